@@ -51,7 +51,8 @@ func (c *Client) CreateTopics(ctx context.Context, specs ...TopicSpec) error {
 			a.Partition = int32(i)
 			a.Replicas = replicas
 			t.ReplicaAssignment = append(t.ReplicaAssignment, a)
-			t.NumPartitions, t.ReplicationFactor = -1, -1
+			t.NumPartitions = -1
+			t.ReplicationFactor = -1
 		}
 
 		for _, name := range slices.Sorted(maps.Keys(s.Configs)) {

@@ -50,7 +50,9 @@ func (c *Client) describeConfigs(ctx context.Context, kind kmsg.ConfigResourceTy
 	build := func() kmsg.Request {
 		req := kmsg.NewPtrDescribeConfigsRequest()
 		res := kmsg.NewDescribeConfigsRequestResource()
-		res.ResourceType, res.ResourceName, res.ConfigNames = kind, name, keys
+		res.ResourceType = kind
+		res.ResourceName = name
+		res.ConfigNames = keys
 		req.Resources = append(req.Resources, res)
 		return req
 	}
@@ -141,14 +143,16 @@ func (c *Client) AlterBrokerConfigs(ctx context.Context, broker int32, changes .
 func newAlterConfigsRequest(kind kmsg.ConfigResourceType, name string, changes []ConfigChange) *kmsg.IncrementalAlterConfigsRequest {
 	req := kmsg.NewPtrIncrementalAlterConfigsRequest()
 	res := kmsg.NewIncrementalAlterConfigsRequestResource()
-	res.ResourceType, res.ResourceName = kind, name
+	res.ResourceType = kind
+	res.ResourceName = name
 	for _, ch := range changes {
 		conf := kmsg.NewIncrementalAlterConfigsRequestResourceConfig()
 		conf.Name = ch.Name
 		conf.Op = kmsg.IncrementalAlterConfigOpSet
 		conf.Value = new(ch.Value)
 		if ch.Delete {
-			conf.Op, conf.Value = kmsg.IncrementalAlterConfigOpDelete, nil
+			conf.Op = kmsg.IncrementalAlterConfigOpDelete
+			conf.Value = nil
 		}
 		res.Configs = append(res.Configs, conf)
 	}

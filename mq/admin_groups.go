@@ -52,7 +52,8 @@ func (c *Client) DescribeGroup(ctx context.Context, group string) (GroupInfo, er
 	err := k.do(ctx, req, func(resp kmsg.Response) error {
 		for _, g := range resp.(*kmsg.DescribeGroupsResponse).Groups {
 			if Error(g.ErrorCode) == ErrGroupIDNotFound { // from version 6 on
-				g.ErrorCode, g.State = 0, "Dead"
+				g.ErrorCode = 0
+				g.State = "Dead"
 			}
 			if err := codeError(g.ErrorCode); err != nil {
 				return err
@@ -162,7 +163,8 @@ func (c *Client) CommitOffsets(ctx context.Context, group string, offsets map[To
 	}
 
 	req := kmsg.NewPtrOffsetCommitRequest()
-	req.Group, req.Generation = group, -1
+	req.Group = group
+	req.Generation = -1
 	for topic, numbers := range byTopic(slices.SortedFunc(maps.Keys(offsets), compareTopicPartitions)) {
 		t := kmsg.NewOffsetCommitRequestTopic()
 		t.Topic = topic

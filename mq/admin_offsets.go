@@ -46,7 +46,8 @@ func (c *Client) listOffsets(ctx context.Context, leader int32, topic string, pa
 	t.Topic = topic
 	for _, p := range partitions {
 		rp := kmsg.NewListOffsetsRequestTopicPartition()
-		rp.Partition, rp.Timestamp = p, at
+		rp.Partition = p
+		rp.Timestamp = at
 		t.Partitions = append(t.Partitions, rp)
 	}
 
@@ -122,7 +123,8 @@ func (d *recordDeletion) request(ctx context.Context, leader int32, partitions [
 	t.Topic = d.topic
 	for _, p := range partitions {
 		rp := kmsg.NewDeleteRecordsRequestTopicPartition()
-		rp.Partition, rp.Offset = p, d.before[p]
+		rp.Partition = p
+		rp.Offset = d.before[p]
 		if end, all := d.ends[p]; all {
 			rp.Offset = end
 		}

@@ -226,7 +226,8 @@ func (c *Client) ElectLeaders(ctx context.Context, how Election, partitions ...T
 	req.ElectionType, req.TimeoutMillis = int8(how), c.adminTimeoutMillis()
 	for topic, numbers := range byTopic(slices.SortedFunc(slices.Values(partitions), compareTopicPartitions)) {
 		t := kmsg.NewElectLeadersRequestTopic()
-		t.Topic, t.Partitions = topic, numbers
+		t.Topic = topic
+		t.Partitions = numbers
 		req.Topics = append(req.Topics, t)
 	}
 

@@ -150,7 +150,8 @@ func (f *FileConfig) BrokerConfig() (Config, error) {
 func (f *FileConfig) SharedConfig() (Config, error) {
 	c, err := f.shared("any listener")
 	for i := range c.Listeners {
-		c.Listeners[i].Address, c.Listeners[i].Advertised = "", ""
+		c.Listeners[i].Address = ""
+		c.Listeners[i].Advertised = ""
 	}
 	return c, err
 }
@@ -219,7 +220,8 @@ func (f *FileConfig) kraftNode() (NodeConfig, error) {
 	}
 
 	node := NodeConfig{ID: quorum.ID, Voters: quorum.Voters, Logger: f.Logger}
-	node.Server.PeerListen, node.Server.PeerTLS = quorum.Listen, quorum.TLS
+	node.Server.PeerListen = quorum.Listen
+	node.Server.PeerTLS = quorum.TLS
 	c := &node.Broker
 	c.Properties = parsed.Fill(c, true)
 	c.BrokerID, c.ZookeeperSessionTimeout = quorum.ID, parsed.SessionTimeout()
@@ -288,7 +290,8 @@ func (c Config) validatePart(f *configkeys.File) error {
 // parsedCopy returns a copy of the parsed file, which collects the errors of one call.
 func (f *FileConfig) parsedCopy() configkeys.File {
 	parsed := f.parsed
-	parsed.JAASFile, parsed.Logger = f.JAASFile, f.Logger
+	parsed.JAASFile = f.JAASFile
+	parsed.Logger = f.Logger
 	return parsed
 }
 

@@ -342,7 +342,8 @@ func (c *Consumer) Rewind(r *Record) error {
 	}
 	pp := c.mu.partitions[tp]
 	if pp.lastRewindOffset != r.Offset {
-		pp.lastRewindOffset, pp.rewinds = r.Offset, 0
+		pp.lastRewindOffset = r.Offset
+		pp.rewinds = 0
 	}
 	pp.rewinds++
 	pp.backoffUntil = time.Now().Add(c.client.longBackoff(pp.rewinds))

@@ -288,7 +288,8 @@ func (c *Consumer) renew(r *offsetRenewal) {
 	wait := renewalPeriod(coordinator.keepsFor())
 	r.seen = seen
 	if err == nil || isRebalanceError(err) || c.untilClose.Err() != nil {
-		r.failures, r.due = 0, time.After(wait)
+		r.failures = 0
+		r.due = time.After(wait)
 		return
 	}
 
@@ -410,7 +411,8 @@ func asRebalanceError(err error) error {
 func (g *consumerGroup) commitRequest(generation int32, member string, items []commitItem, byID bool) kmsg.Request {
 	req := kmsg.NewPtrOffsetCommitRequest()
 	req.Group = g.consumer.cfg.Group
-	req.Generation, req.MemberID = generation, member
+	req.Generation = generation
+	req.MemberID = member
 	if id := g.consumer.cfg.InstanceID; id != "" && req.Generation >= 0 {
 		req.InstanceID = &id
 	}

@@ -198,7 +198,8 @@ func (c *Consumer) updateLeaderLocked(v *transport.View, pp *consumerPartition) 
 		brokerChanged = true
 	}
 
-	pp.leader, pp.leaderEpoch = id, epoch
+	pp.leader = id
+	pp.leaderEpoch = epoch
 	c.startFetcherLocked(id)
 	if brokerChanged {
 		c.refetchLocked(pp)
@@ -303,7 +304,8 @@ func (f *consumerFetcher) plan() (req *kmsg.FetchRequest, items []fetchItem, pau
 	*req = kmsg.FetchRequest{Topics: req.Topics[:0]}
 	req.Default()
 	req.MaxWaitMillis = int32(c.cfg.FetchWaitMax / time.Millisecond)
-	req.MinBytes, req.MaxBytes = int32(c.cfg.FetchBytesMin), int32(c.cfg.FetchBytesMax)
+	req.MinBytes = int32(c.cfg.FetchBytesMin)
+	req.MaxBytes = int32(c.cfg.FetchBytesMax)
 	req.IsolationLevel = int8(c.cfg.Isolation)
 	req.SessionEpoch = -1 // no fetch session
 	for _, pp := range c.mu.partitions {
@@ -320,7 +322,8 @@ func (f *consumerFetcher) plan() (req *kmsg.FetchRequest, items []fetchItem, pau
 			pause = time.Millisecond
 			continue
 		case pp.bufferedChunks >= partitionChunksMax || c.mu.bufferedBytes >= c.cfg.PrefetchBytesMax:
-			req.MaxWaitMillis, bufferFull = 0, true
+			req.MaxWaitMillis = 0
+			bufferFull = true
 			continue
 		}
 		items = append(items, fetchItem{pp, pp.seekCount, pp.fetchOffset})
@@ -337,14 +340,16 @@ func (f *consumerFetcher) plan() (req *kmsg.FetchRequest, items []fetchItem, pau
 	topics := make(map[topicRef]int) // the index in req.Topics
 	for _, it := range items {
 		rp := kmsg.NewFetchRequestTopicPartition()
-		rp.Partition, rp.FetchOffset = it.pp.tp.Partition, it.offset
+		rp.Partition = it.pp.tp.Partition
+		rp.FetchOffset = it.offset
 		rp.CurrentLeaderEpoch = it.pp.leaderEpoch
 		rp.PartitionMaxBytes = int32(c.cfg.PartitionBytesMax)
 		topic := topicRef{it.pp.tp.Topic, it.pp.topicID}
 		i, ok := topics[topic]
 		if !ok {
 			t := wire.Extend(&req.Topics)
-			t.Topic, t.Partitions = it.pp.tp.Topic, t.Partitions[:0]
+			t.Topic = it.pp.tp.Topic
+			t.Partitions = t.Partitions[:0]
 			t.TopicID = it.pp.topicID
 			i = len(req.Topics) - 1
 			topics[topic] = i

@@ -122,7 +122,8 @@ func (m *incrementalMember) handleError(ctx context.Context, err error, failures
 		m.fallbackCause = err
 		m.losePartitions(ctx)
 	case code == ErrInconsistentGroupProtocol: // the member still owns its partitions, and can commit before it falls back
-		m.fallbackCause, m.targetReached = err, false
+		m.fallbackCause = err
+		m.targetReached = false
 		m.step(ctx)
 	case code == ErrUnknownMemberID, code == ErrFencedMemberEpoch, code == ErrFencedInstanceID, code == ErrGroupIDNotFound:
 		m.losePartitions(ctx)
@@ -198,7 +199,8 @@ func (m *incrementalMember) sendHeartbeat(ctx context.Context) error {
 	})
 
 	mayHaveJoined := err == nil || (transport.WasSent(err) && transport.Temporary(err))
-	m.fullStateSent, m.mayHaveJoined = err == nil, m.mayHaveJoined || mayHaveJoined
+	m.fullStateSent = err == nil
+	m.mayHaveJoined = m.mayHaveJoined || mayHaveJoined
 	if err == nil || errors.Is(err, ErrInconsistentGroupProtocol) {
 		m.lastHeartbeatAt = sent
 	}
@@ -213,7 +215,8 @@ func (m *incrementalMember) sendHeartbeat(ctx context.Context) error {
 		m.interval = min(m.consumer.cfg.HeartbeatInterval, time.Duration(r.HeartbeatIntervalMillis)*time.Millisecond)
 	}
 	if r.Assignment != nil {
-		m.target, m.targetReached = r.Assignment.Topics, false
+		m.target = r.Assignment.Topics
+		m.targetReached = false
 	}
 	m.epoch = r.MemberEpoch
 	m.setMembership(m.epoch, m.id)
@@ -225,7 +228,8 @@ func (m *incrementalMember) wanted() (want map[TopicPartition][16]byte, all bool
 	if m.fallbackCause != nil {
 		return nil, true
 	}
-	names, v := map[[16]byte]string{}, m.consumer.client.cluster.View()
+	names := map[[16]byte]string{}
+	v := m.consumer.client.cluster.View()
 	for _, topic := range m.consumer.cfg.Topics {
 		if tv := v.Topics.Get(topic); tv != nil {
 			names[tv.ID] = topic
@@ -302,7 +306,8 @@ func (m *incrementalMember) finishStep(gone []TopicPartition) {
 		delete(m.owned, tp)
 	}
 	m.stopStep()
-	m.stepDone, m.fullStateSent = nil, false
+	m.stepDone = nil
+	m.fullStateSent = false
 }
 
 // interrupt ends the running step, if there is one.

@@ -29,7 +29,8 @@ func (c *Consumer) Lag(ctx context.Context) (map[TopicPartition]int64, error) {
 	lag := map[TopicPartition]int64{}
 	errs := []error{err}
 	for topic, partitions := range byTopic(slices.SortedFunc(maps.Keys(from), compareTopicPartitions)) {
-		starts, ends := map[int32]ListedOffset{}, map[int32]ListedOffset{}
+		starts := map[int32]ListedOffset{}
+		ends := map[int32]ListedOffset{}
 		err := c.client.eachLeader(ctx, topic, partitions, func(leader int32, led []int32) error {
 			if err := c.client.listOffsets(ctx, leader, topic, led, OffsetEarliest, c.cfg.Isolation, starts); err != nil {
 				return err

@@ -81,7 +81,8 @@ func (c *Consumer) setStartOffsetLocked(pp *consumerPartition, offsets map[Topic
 		pp.consumedOffset.Store(given)
 	case ok:
 		pp.committed = o
-		pp.fetchOffset, pp.fetchedEpoch = o.Offset, o.LeaderEpoch
+		pp.fetchOffset = o.Offset
+		pp.fetchedEpoch = o.LeaderEpoch
 		pp.consumedOffset.Store(o.Offset)
 		pp.yieldedEpoch.Store(o.LeaderEpoch)
 	case former != nil && !differentTopics(former.topicID, pp.topicID): // its start was never committed
@@ -113,7 +114,8 @@ func (c *Consumer) setResolvedOffsetLocked(pp *consumerPartition, o CommittedOff
 		pp.txnRewindOffset = o.Offset
 	}
 	if pp.commitNextReset {
-		pp.commitNextReset, pp.uncommittedReset = false, o
+		pp.commitNextReset = false
+		pp.uncommittedReset = o
 		wake.Up(c.resetResolved)
 	}
 }
@@ -211,7 +213,8 @@ func (f *consumerFetcher) validate(items []fetchItem, epochs map[*consumerPartit
 			i++
 		}
 		rp := kmsg.NewOffsetForLeaderEpochRequestTopicPartition()
-		rp.Partition, rp.LeaderEpoch = it.pp.tp.Partition, epochs[it.pp]
+		rp.Partition = it.pp.tp.Partition
+		rp.LeaderEpoch = epochs[it.pp]
 		rp.CurrentLeaderEpoch = -1
 		req.Topics[i].Partitions = append(req.Topics[i].Partitions, rp)
 	}

@@ -320,7 +320,8 @@ func (y *chunkYielder) yieldBatch(h batch.Header, b []byte, filter *abortFilter)
 	}
 
 	// Offsets after the batch's last visible record, of markers or compacted records, are consumed with the batch.
-	position, consumed := y.pp.position.Load(), y.pp.consumedOffset.Load()
+	position := y.pp.position.Load()
+	consumed := y.pp.consumedOffset.Load()
 	if y.pp.revoked.Load() || y.pp.repositioned.Load() || !y.pp.position.CompareAndSwap(position, h.NextOffset()) {
 		return errOutOfDate
 	}
@@ -366,10 +367,12 @@ func (y *chunkYielder) yieldRecords(h batch.Header, section []byte) error {
 		rec.Partition = y.pp.tp.Partition
 		rec.Offset = in.Offset
 		rec.LeaderEpoch = h.LeaderEpoch
-		rec.Key, rec.Value = in.Key, in.Value
+		rec.Key = in.Key
+		rec.Value = in.Value
 		ts := in.Timestamp
 		if h.IsLogAppendTime() {
-			ts, rec.LogAppendTime = h.MaxTimestamp, true
+			ts = h.MaxTimestamp
+			rec.LogAppendTime = true
 		}
 
 		if ts != lastMillis {
@@ -393,7 +396,8 @@ func (y *chunkYielder) yieldRecords(h batch.Header, section []byte) error {
 // yieldRecord yields a record.
 func (y *chunkYielder) yieldRecord(rec *Record) error {
 	pp := y.pp
-	position, consumed := pp.position.Load(), pp.consumedOffset.Load()
+	position := pp.position.Load()
+	consumed := pp.consumedOffset.Load()
 	if pp.revoked.Load() || pp.repositioned.Load() || y.ctx.Err() != nil {
 		return errOutOfDate
 	}

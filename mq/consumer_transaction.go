@@ -120,7 +120,8 @@ func (tx *Transaction) addOffsets(group string) error {
 		return nil
 	}
 	req := kmsg.NewPtrAddOffsetsToTxnRequest()
-	req.TransactionalID, req.Group = tx.transactor.p.cfg.TransactionalID, group
+	req.TransactionalID = tx.transactor.p.cfg.TransactionalID
+	req.Group = group
 	req.ProducerID, req.ProducerEpoch = tx.transactor.identity()
 	return tx.request(req, func(resp kmsg.Response) error {
 		return codeError(resp.(*kmsg.AddOffsetsToTxnResponse).ErrorCode)
@@ -140,9 +141,11 @@ func (g *consumerGroup) commitIn(ctx context.Context, tx *Transaction, generatio
 
 func (g *consumerGroup) txnCommitRequest(tx *Transaction, generation int32, member string, items []commitItem, byID bool) kmsg.Request {
 	req := kmsg.NewPtrTxnOffsetCommitRequest()
-	req.TransactionalID, req.Group = tx.transactor.p.cfg.TransactionalID, g.consumer.cfg.Group
+	req.TransactionalID = tx.transactor.p.cfg.TransactionalID
+	req.Group = g.consumer.cfg.Group
 	req.ProducerID, req.ProducerEpoch = tx.transactor.identity()
-	req.Generation, req.MemberID = generation, member
+	req.Generation = generation
+	req.MemberID = member
 	if id := g.consumer.cfg.InstanceID; id != "" && generation >= 0 {
 		req.InstanceID = &id
 	}
@@ -241,11 +244,13 @@ func (c *Consumer) reloadOffsetsLocked() {
 			c.mu.Lock()
 			defer c.mu.Unlock()
 			for pp, version := range versions {
-				pp.paused, pp.txnOutcomeUnknown = false, false
+				pp.paused = false
+				pp.txnOutcomeUnknown = false
 				o, ok := committed[pp.tp]
 				// Ignore the stored offset if it is still the out-of-range one that made the consumer reset.
 				if ok && ids.match(pp) && (pp.uncommittedReset.Offset < 0 || o.Offset != pp.committed.Offset) {
-					pp.committed, pp.uncommittedReset = o, noOffset
+					pp.committed = o
+					pp.uncommittedReset = noOffset
 				} else {
 					o = CommittedOffset{Offset: pp.txnRewindOffset, LeaderEpoch: -1}
 					wake.Up(c.resetResolved)

@@ -98,7 +98,8 @@ func (h *hookCall) end(err error) {
 // endSend is end for a record that the producer has finished with.
 func (h *hookCall) endSend(r *Record, err error) {
 	if err == nil && r.Topic == h.op.Topic { // a delayed message waits in another topic
-		h.op.Partition, h.op.Offset = r.Partition, r.Offset
+		h.op.Partition = r.Partition
+		h.op.Offset = r.Offset
 	}
 	h.end(err)
 }
@@ -114,7 +115,8 @@ func (h *hookCall) around(fn func() error) (err error) {
 
 // beginSend calls OnSend, which must be set.
 func (c *Client) beginSend(ctx context.Context, op Operation) *hookCall {
-	op.Partition, op.Offset = -1, -1
+	op.Partition = -1
+	op.Offset = -1
 	h := &hookCall{op: op}
 	h.done = c.cfg.OnSend(ctx, &h.op)
 	return h
@@ -278,7 +280,8 @@ func (c *Consumer) withinHandleHook(ctx context.Context, r *Record, deliveries i
 	op.Offset = r.Offset
 	op.Deliveries = deliveries
 	h := c.client.beginHandle(ctx, op)
-	r.hook, r.Headers = h, h.op.Headers
+	r.hook = h
+	r.Headers = h.op.Headers
 	return h.around(func() error { return fn(h.ctx) })
 }
 

@@ -139,7 +139,8 @@ func openEmbedded(ctx context.Context, dir string, cfg ClientConfig) (*Client, e
 		if err != nil {
 			return nil, fmt.Errorf("mq: open: %w", err)
 		}
-		clusterConfig.Brokers, clusterConfig.Servers = size.Brokers, size.Servers
+		clusterConfig.Brokers = size.Brokers
+		clusterConfig.Servers = size.Servers
 	}
 	cluster, err := StartCluster(ctx, clusterConfig)
 	if err != nil {

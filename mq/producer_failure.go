@@ -76,7 +76,8 @@ func (pp *producerPartition) expire(now time.Time) {
 			}
 			pp.finishSentLocked(0, -1, -1, err)
 		}
-		pp.inFlight, pp.recovering = 0, false
+		pp.inFlight = 0
+		pp.recovering = false
 	}
 
 	if (len(pp.queue) > 0 && late(pp.queue[0])) || sentExpired {

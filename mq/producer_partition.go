@@ -207,7 +207,8 @@ func (pp *producerPartition) take(s *producerSink, request, pid int64, epoch int
 	b := pp.queue[0]
 	pp.queue[0] = nil
 	pp.queue = pp.queue[1:]
-	b.sealed, b.encoding = true, true
+	b.sealed = true
+	b.encoding = true
 	b.pid = -1
 	if !pp.p.cfg.DisableIdempotence {
 		pp.sequenceLocked(b, pid, epoch)
@@ -290,7 +291,8 @@ func (pp *producerPartition) finishSentLocked(i int, base, appendTime int64, err
 
 // completeBatchLocked completes a batch that is in neither list: it frees its buffer space and notifies its waiters.
 func (pp *producerPartition) completeBatchLocked(b *producerBatch, base, appendTime int64, err error) {
-	b.state, b.unsafeToReuse = batchDone, b.encoding
+	b.state = batchDone
+	b.unsafeToReuse = b.encoding
 	if err != nil && pp.p.transactor != nil {
 		pp.p.transactor.noteBatchFailed(b.sequenced, err)
 	}

@@ -133,15 +133,18 @@ func (pp *producerPartition) bumpEpochLocked() {
 
 	if pp.needsNewID || pp.epoch == math.MaxInt16 {
 		pp.p.identity.forgetIf(pp.pid)
-		pp.pid, pp.needsNewID = -1, false
+		pp.pid = -1
+		pp.needsNewID = false
 	} else {
 		pp.epoch++
 		pp.p.identity.noteEpoch(pp.pid, pp.epoch)
 	}
 
-	pp.nextSequence, pp.knownToBroker = 0, false
+	pp.nextSequence = 0
+	pp.knownToBroker = false
 	for _, b := range pp.queue {
-		b.sequenced, b.maybeWritten = false, false
+		b.sequenced = false
+		b.maybeWritten = false
 	}
 }
 
@@ -163,7 +166,8 @@ func (pp *producerPartition) setLeader(s *producerSink, leaderEpoch int32) {
 	}
 	for _, b := range pp.sent {
 		if b.state == batchInFlight {
-			b.state, b.maybeWritten = batchFailed, true
+			b.state = batchFailed
+			b.maybeWritten = true
 			pp.inFlight--
 			pp.recovering = true
 		}
@@ -184,7 +188,9 @@ func (pp *producerPartition) retireID() {
 	if pp.pid < 0 || pp.closeErr != nil {
 		return
 	}
-	pp.needsNewID, pp.needsEpochBump, pp.recovering = true, true, true
+	pp.needsNewID = true
+	pp.needsEpochBump = true
+	pp.recovering = true
 	pp.endRecoveryLocked()
 	pp.scheduleLocked()
 }
@@ -194,7 +200,8 @@ func (pp *producerPartition) retireID() {
 func (pp *producerPartition) noteTopicRecreated() {
 	pp.mu.Lock()
 	defer pp.mu.Unlock()
-	pp.knownToBroker, pp.bytesMax = false, pp.p.cfg.BatchBytesMax
+	pp.knownToBroker = false
+	pp.bytesMax = pp.p.cfg.BatchBytesMax
 }
 
 // backOffAfterDialError starts a backoff after a failed connect to the leader. Nothing was sent.

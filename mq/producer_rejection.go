@@ -126,9 +126,11 @@ func (pp *producerPartition) splitLocked(i, limit int, bad map[int]string) (firs
 		w.done()
 	}
 	pp.sent = slices.Replace(pp.sent, i, i+1, parts...)
-	b.state, b.unsafeToReuse = batchDone, b.encoding
+	b.state = batchDone
+	b.unsafeToReuse = b.encoding
 	b.recycle()
-	pp.recovering, pp.recoversFromSplit = true, true
+	pp.recovering = true
+	pp.recoversFromSplit = true
 	return first
 }
 
@@ -158,7 +160,8 @@ func (pp *producerPartition) rejectLocked(i int, r producerResult) {
 		err = unknownOutcome(err)
 	}
 	if !pp.p.cfg.DisableIdempotence {
-		pp.recovering, pp.needsEpochBump = true, true
+		pp.recovering = true
+		pp.needsEpochBump = true
 	}
 	pp.finishSentLocked(i, -1, -1, err)
 }

@@ -245,7 +245,8 @@ func (s *producerSink) fill(req *kmsg.ProduceRequest, ready []*producerPartition
 		total += len(b.bytes)
 		items = append(items, sinkItem{pp, b, b.attempt})
 		part := kmsg.NewProduceRequestTopicPartition()
-		part.Partition, part.Records = pp.number, b.bytes
+		part.Partition = pp.number
+		part.Records = b.bytes
 		if j, ok := topics[pp.topic.name]; ok {
 			req.Topics[j].Partitions = append(req.Topics[j].Partitions, part)
 			continue
@@ -273,7 +274,8 @@ func (s *producerSink) send(conn *transport.Conn, req *kmsg.ProduceRequest, item
 		clear(req.Topics[i].Partitions)
 	}
 
-	version, timeout := req.Version, s.ackTimeout()+s.p.c.cfg.RequestTimeout/2
+	version := req.Version
+	timeout := s.ackTimeout() + s.p.c.cfg.RequestTimeout/2
 	var err error
 	if req.Acks == 0 {
 		err = conn.SendOneWay(f, timeout, func(err error) {

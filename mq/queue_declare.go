@@ -285,7 +285,8 @@ func (r *receiver) applyAgreement(a share.Agreement, hasAgreement bool) (complet
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if hasAgreement {
-		r.clock.brokerMillis, r.clock.local = a.Now, receivedAt
+		r.clock.brokerMillis = a.Now
+		r.clock.local = receivedAt
 	}
 
 	for level := len(r.members); level < a.Levels && r.ctx.Err() == nil; level++ {

@@ -100,7 +100,8 @@ func (c *Client) delayPartitions(ctx context.Context) (int32, error) {
 func (c *Client) readBacklog(ctx context.Context, partition int32, b *delay.Backlog) error {
 	return c.eachLeader(ctx, delay.Topic, []int32{partition}, func(leader int32, only []int32) error {
 		for {
-			starts, ends := map[int32]ListedOffset{}, map[int32]ListedOffset{}
+			starts := map[int32]ListedOffset{}
+			ends := map[int32]ListedOffset{}
 			if err := c.listOffsets(ctx, leader, delay.Topic, only, OffsetEarliest, ReadUncommitted, starts); err != nil {
 				return err
 			}

@@ -143,7 +143,8 @@ func (l *lease) handOutLocked() bool {
 	case l.session.expiredLocked(m):
 		v := verdict{kind: share.Reject, Remark: share.Remark{Reason: share.Expired.Message()}}
 		if !m.expiresQuietly {
-			v.failedLease, v.failure = l, errExpired
+			v.failedLease = l
+			v.failure = errExpired
 		}
 		l.queueVerdictLocked(v)
 	default:
@@ -199,7 +200,8 @@ func (l *lease) aboutToExpire(now time.Time) bool {
 func (l *lease) settle(failure error, result chan<- error) {
 	r := l.member.r
 	v := l.verdictOf(failure)
-	v.result, v.ctx = result, &l.ctx
+	v.result = result
+	v.ctx = &l.ctx
 	if failure != nil && l.message.replyTo != "" && l.givenUp(&v) {
 		l.sendRejection(&v)
 	}
@@ -299,7 +301,8 @@ func (l *lease) failLocked(v verdict, postponed bool) {
 		}
 		l.setStateLocked(leaseBackoff)
 		l.retryAt = l.member.r.q.c.running().Now().Add(v.waitDuration())
-		l.bodyReturned, l.releaseUncounted = false, v.Untouched
+		l.bodyReturned = false
+		l.releaseUncounted = v.Untouched
 		v.finish(nil)
 		l.ctx.end(nil)
 	default:
@@ -397,7 +400,8 @@ func (l *lease) addToCountsLocked(n int) {
 func (l *lease) tickLocked(now time.Time) {
 	switch {
 	case l.aboutToExpire(now):
-		neverSettled, lockTimeLeft := l.state == leaseHandedOut && !l.renews(), l.session.lockDuration-now.Sub(l.lockedAt)
+		neverSettled := l.state == leaseHandedOut && !l.renews()
+		lockTimeLeft := l.session.lockDuration - now.Sub(l.lockedAt)
 		l.loseLocked()
 		if neverSettled && l.session.sendsNotices && lockTimeLeft > 0 { // the broker would take an expired lock for a crash, and not count the delivery
 			remark := share.Remark{Wait: millisUp(lockTimeLeft), Reason: errUnsettled.Error()}

@@ -229,7 +229,10 @@ func (m *Message) allHeaders() ([]Header, error) {
 
 // read fills the message from a record. If the record is addressed to a single queue, read returns that queue's name.
 func (m *Message) read(r *batch.Record) (queue []byte) {
-	m.Key, m.Value, m.Offset, m.Timestamp = r.Key, r.Value, r.Offset, time.UnixMilli(r.Timestamp)
+	m.Key = r.Key
+	m.Value = r.Value
+	m.Offset = r.Offset
+	m.Timestamp = time.UnixMilli(r.Timestamp)
 	for k, v, rest, ok := r.Headers.Next(); ok; k, v, rest, ok = rest.Next() {
 		m.readHeader(string(k), v)
 		switch string(k) {
@@ -240,7 +243,8 @@ func (m *Message) read(r *batch.Record) (queue []byte) {
 				queue = nil
 			}
 		case share.LetterGroup: // earlier headers were for the queue that gave the message up
-			queue, m.TTL = nil, 0
+			queue = nil
+			m.TTL = 0
 		}
 	}
 	return queue

@@ -132,13 +132,16 @@ func (s *shareSession) budgetLocked() int {
 	if r.q.cfg.WaitMax < 0 && usesGrant && !s.emptyCheckPendingLocked() {
 		return 0 // a fetch that outlasted the check for an empty queue (queue_poll.go) could take a message that nobody wants
 	}
-	prefetchLimit, inFlightMax := r.prefetchLimitLocked(), r.q.cfg.InFlightMax
-	budget, capacity := inFlightMax-s.inFlightLocked(), inFlightMax
+	prefetchLimit := r.prefetchLimitLocked()
+	inFlightMax := r.q.cfg.InFlightMax
+	budget := inFlightMax - s.inFlightLocked()
+	capacity := inFlightMax
 	switch {
 	case inFlightMax == 0 && prefetchLimit == 0:
 		return s.member.demandLocked()
 	case inFlightMax == 0:
-		budget, capacity = max(s.member.demandLocked(), 0)+prefetchLimit-s.awaitingHandler, prefetchLimit
+		budget = max(s.member.demandLocked(), 0) + prefetchLimit - s.awaitingHandler
+		capacity = prefetchLimit
 	}
 	switch {
 	case 2*budget < capacity && s.member.awaitingHandler > 0:

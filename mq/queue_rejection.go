@@ -119,7 +119,8 @@ func (c *Client) addResponders(ctx context.Context, broker int32, topic string, 
 	if err != nil {
 		return err
 	}
-	listed, req := resp.(*kmsg.ListGroupsResponse), kmsg.NewPtrShareGroupDescribeRequest()
+	listed := resp.(*kmsg.ListGroupsResponse)
+	req := kmsg.NewPtrShareGroupDescribeRequest()
 	for _, g := range listed.Groups {
 		req.GroupIDs = append(req.GroupIDs, g.Group)
 	}

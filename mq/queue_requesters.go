@@ -64,7 +64,8 @@ func (a *requesters) await(ctx context.Context, w *requester, yield func(*Messag
 		}
 		a.mu.Lock()
 		replies := w.replies
-		w.replies, err = nil, w.err
+		w.replies = nil
+		err = w.err
 		a.mu.Unlock()
 		for _, m := range replies {
 			if !yield(m, nil) {

@@ -154,10 +154,12 @@ func (s *shareSession) resetLocked(cause error) {
 	s.orphanWithSentLocked(func(share.Part, share.Lock) bool { return true }, cause)
 
 	s.epoch = 0
-	s.pendingFetch, s.pendingAck = nil, nil
+	s.pendingFetch = nil
+	s.pendingAck = nil
 	s.partitionsAtBroker = nil
 	s.backlogExpectedAt = time.Time{}
-	s.hasSuspects, s.mode = false, share.Plain
+	s.hasSuspects = false
+	s.mode = share.Plain
 	if s.r.isolation.fetcher == s {
 		s.r.isolation.fetcher = nil
 	}
@@ -210,7 +212,8 @@ func (s *shareSession) serve(addr string) (result error) {
 // disconnectLocked makes serve return err.
 func (s *shareSession) disconnectLocked(err error) {
 	if s.conn != nil {
-		s.conn, s.err = nil, err
+		s.conn = nil
+		s.err = err
 		wake.Up(s.wake)
 	}
 }
@@ -291,7 +294,8 @@ func (s *shareSession) tick() {
 	}
 
 	s.member.ready = slices.DeleteFunc(s.member.ready, func(l *lease) bool { return l.state != leaseFetched })
-	s.pausedUntilTick, s.pausedForBusyHandlers = false, false
+	s.pausedUntilTick = false
+	s.pausedForBusyHandlers = false
 	if len(s.member.ready) > 0 || s.r.handlersStalled || s.r.isolation.active { // handlers may have waited long enough for higher priorities
 		s.r.wakeHandlers.Broadcast()
 	}

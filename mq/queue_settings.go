@@ -73,7 +73,8 @@ func (q *Queue) settings(configs configsByName) []queueSetting {
 		out = append(out, queueSetting{share.KeyDeadLetters, cfg.DeadLetters, ""})
 		// The receiver that names the dead-letter topic lists its own topics, and later ones add theirs. A group that
 		// has no list does not get one afterwards: its receivers may lack the right to set it.
-		own, list := strings.Join(q.topics, ","), configs[share.KeyLettersFrom].Value
+		own := strings.Join(q.topics, ",")
+		list := configs[share.KeyLettersFrom].Value
 		if configs[share.KeyDeadLetters].Value != cfg.DeadLetters {
 			out = append(out, queueSetting{share.KeyLettersFrom, own, ""})
 		} else if joined := share.JoinSources(list, own); list != "" && joined != share.JoinSources(list) {

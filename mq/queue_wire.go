@@ -57,12 +57,14 @@ func acknowledgements(verdicts []verdict, remarks bool, yield func(share.Part, k
 func partitionEntry(topics *[]kmsg.ShareFetchRequestTopic, part share.Part) *kmsg.ShareFetchRequestTopicPartition {
 	if n := len(*topics); n == 0 || (*topics)[n-1].TopicID != part.Topic {
 		t := wire.Extend(topics)
-		t.TopicID, t.Partitions = part.Topic, t.Partitions[:0]
+		t.TopicID = part.Topic
+		t.Partitions = t.Partitions[:0]
 	}
 	t := &(*topics)[len(*topics)-1]
 	if n := len(t.Partitions); n == 0 || t.Partitions[n-1].Partition != part.Index {
 		p := wire.Extend(&t.Partitions)
-		p.Partition, p.AcknowledgementBatches = part.Index, p.AcknowledgementBatches[:0]
+		p.Partition = part.Index
+		p.AcknowledgementBatches = p.AcknowledgementBatches[:0]
 	}
 	return &t.Partitions[len(t.Partitions)-1]
 }
@@ -82,11 +84,13 @@ func (s *shareSession) buildAckLocked(epoch int32) *shareCall {
 		if t == nil || t.TopicID != part.Topic {
 			t = wire.Extend(&req.Topics)
 			p = nil
-			t.TopicID, t.Partitions = part.Topic, t.Partitions[:0]
+			t.TopicID = part.Topic
+			t.Partitions = t.Partitions[:0]
 		}
 		if p == nil || p.Partition != part.Index {
 			p = wire.Extend(&t.Partitions)
-			p.Partition, p.AcknowledgementBatches = part.Index, p.AcknowledgementBatches[:0]
+			p.Partition = part.Index
+			p.AcknowledgementBatches = p.AcknowledgementBatches[:0]
 		}
 		p.AcknowledgementBatches = append(p.AcknowledgementBatches, kmsg.ShareAcknowledgeRequestTopicPartitionAcknowledgementBatch(b))
 	})

@@ -122,7 +122,8 @@ func (r *Relay) Flush(ctx context.Context) error {
 
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	err, r.mu.lossErr = cmp.Or(r.mu.lossErr, err), nil
+	err = cmp.Or(r.mu.lossErr, err)
+	r.mu.lossErr = nil
 	return r.failed("flush", err)
 }
 

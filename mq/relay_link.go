@@ -163,7 +163,8 @@ func (l *relayLink) failLocked(err error) {
 		return
 	}
 	r := l.r
-	l.err, r.mu.link = err, nil
+	l.err = err
+	r.mu.link = nil
 	if !errors.Is(err, ErrClosed) {
 		err = oneLine(ErrMessagesLost, err)
 	}
@@ -201,7 +202,8 @@ func (l *relayLink) handleResponse(body []byte, err error) {
 	l.refusals = resp.Refusals
 	l.responded++
 	if l.responded == 1 { // the broker has accepted the link
-		r.mu.link, r.mu.connectErr = l, nil
+		r.mu.link = l
+		r.mu.connectErr = nil
 		for _, s := range r.mu.subs {
 			l.nextRequest.Ops.Add(s.subscribeOp)
 		}
@@ -251,7 +253,8 @@ func (r *Relay) decodeMessage(op relay.Op) *Message {
 		Message
 		from relayed
 	}{from: relayed{r, op.Peer, op.ID}}
-	m, record := &both.Message, relay.Decode(op.Body)
+	m := &both.Message
+	record := relay.Decode(op.Body)
 	m.read(&record)
 	m.Topic = r.topic
 	m.Offset = -1

@@ -59,7 +59,8 @@ func (r *Relay) runStored() error {
 func (r *Relay) setProducer(p *Producer) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	r.mu.fallbackProducer, r.mu.connectErr = p, nil
+	r.mu.fallbackProducer = p
+	r.mu.connectErr = nil
 	r.wakeSendersLocked()
 }
 

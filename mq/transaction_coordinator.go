@@ -71,7 +71,8 @@ type transactor struct {
 func newTransactor(p *Producer) *transactor {
 	t := &transactor{p: p}
 	t.coordinator = groupClient{c: p.c, group: p.cfg.TransactionalID, transactions: true, class: p.c.pool.NewClass()}
-	t.mu.id, t.mu.epoch = -1, -1
+	t.mu.id = -1
+	t.mu.epoch = -1
 	return t
 }
 
@@ -247,7 +248,8 @@ func (t *transactor) noteFenced(err error) error {
 // endTxn asks the coordinator to commit or abort. After an error, maybeDone reports that it may have done so anyway.
 func (t *transactor) endTxn(ctx context.Context, commit bool) (maybeDone bool, err error) {
 	req := kmsg.NewPtrEndTxnRequest()
-	req.TransactionalID, req.Commit = t.p.cfg.TransactionalID, commit
+	req.TransactionalID = t.p.cfg.TransactionalID
+	req.Commit = commit
 	req.ProducerID, req.ProducerEpoch = t.identity()
 	if t.joinsImplicitly {
 		req.SetVersion(endTxnVersionV2)
@@ -266,7 +268,8 @@ func (t *transactor) endTxn(ctx context.Context, commit bool) (maybeDone bool, e
 		return nil
 	})
 	if err == nil {
-		t.endUnconfirmed, t.maybeCommitted = false, false
+		t.endUnconfirmed = false
+		t.maybeCommitted = false
 	}
 	if err == nil && commit { // an abort may only confirm a timeout that happened long ago
 		t.noteUse(began)
@@ -291,7 +294,8 @@ func (t *transactor) abortOpen(ctx context.Context) (txnOutcome, error) {
 		}
 		fallthrough
 	case errors.Is(err, ErrInvalidProducerIDMapping): // the coordinator no longer knows this producer
-		t.endUnconfirmed, t.maybeCommitted = false, false
+		t.endUnconfirmed = false
+		t.maybeCommitted = false
 		t.needNewEpoch()
 		return outcome, nil
 	}
@@ -479,7 +483,8 @@ func (pp *producerPartition) abortBatches(all bool) {
 		for len(pp.sent) > 0 {
 			pp.finishSentLocked(0, -1, -1, ErrTransactionAbortable)
 		}
-		pp.inFlight, pp.recovering = 0, false
+		pp.inFlight = 0
+		pp.recovering = false
 	}
 	pp.failQueueLocked(func(b *producerBatch) error {
 		if all || b.attempt == 0 {

@@ -255,7 +255,8 @@ func (c *checker) checkSegment(e manifestEntry, exists, clean bool) error {
 	l, r := c.l, c.r
 	s := l.newSegment(e.fileNum, e.id, e.firstKey)
 	s.lastKey, s.end, s.syncedEnd, s.sealed = e.lastKey, e.end, e.end, e.sealed
-	s.firstAppend, s.lastAppend = e.firstAppend, e.lastAppend
+	s.firstAppend = e.firstAppend
+	s.lastAppend = e.lastAppend
 	s.index.indexedEnd = segHeaderBytes
 	l.segs = append(l.segs, s)
 
@@ -317,7 +318,8 @@ func (k *segmentCheck) loadIndex() error {
 	if err != nil {
 		return err
 	}
-	k.hasIndex, k.indexOK = true, true
+	k.hasIndex = true
+	k.indexOK = true
 	if k.index, err = decodeIndex(b, k.s.id); err != nil {
 		k.r.add(Note, name, 0, "%s; it will not be used", err)
 		k.indexOK = false
@@ -337,7 +339,8 @@ func (k *segmentCheck) checkRecords() error {
 		if reason == "" {
 			k.intact++
 			k.checkIndex(h, off)
-			k.last, previousIntact = h.key, true
+			k.last = h.key
+			previousIntact = true
 			off += h.size()
 			continue
 		}

@@ -94,7 +94,8 @@ func (l *Log) leadLocked(g *commitGroup) {
 		err = l.waitDurableLocked(l.changeCount)
 	}
 
-	g.first, g.err = g.recs[0].Key, err
+	g.first = g.recs[0].Key
+	g.err = err
 	g.callersLeft.Store(int64(len(g.recs)))
 	l.expectedCommits = len(g.recs)
 	if l.openGroup != nil {

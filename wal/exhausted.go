@@ -60,7 +60,8 @@ func (w *writer) giveUpZeros(cause error) error {
 	if !vfs.Exhausted(cause) && !syserr.TooLarge.Has(cause) {
 		return cause
 	}
-	w.zerosErr, w.seg.noZerosAhead = cause, true
+	w.zerosErr = cause
+	w.seg.noZerosAhead = true
 	if err := w.f.Truncate(w.bufOff); err == nil {
 		w.seg.fileSize = w.bufOff
 	} // on failure the space is only lost until the log is closed

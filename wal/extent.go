@@ -77,7 +77,8 @@ type recentAppends [2]struct{ from, at int64 }
 func (r *recentAppends) note(from, now int64) {
 	if age := now - r[1].at; age >= recentMillis/2 || age < 0 {
 		r[0] = r[1]
-		r[1].from, r[1].at = from, now
+		r[1].from = from
+		r[1].at = now
 	}
 }
 

@@ -116,13 +116,15 @@ func (f *Flusher) Stats() FlusherStats {
 }
 
 func (h *segFile) link(ring *segFile) {
-	h.prev, h.next = ring, ring.next
+	h.prev = ring
+	h.next = ring.next
 	h.prev.next, h.next.prev = h, h
 }
 
 func (h *segFile) unlink() {
 	h.prev.next, h.next.prev = h.next, h.prev
-	h.prev, h.next = nil, nil
+	h.prev = nil
+	h.next = nil
 }
 
 // pin opens the file if need be and keeps it open until unpin.
@@ -256,7 +258,8 @@ func (c *fileCache) evictLocked(unsynced bool) bool {
 // next writes to the file or syncs it.
 func (c *fileCache) closeLocked(h *segFile, sync bool) {
 	f := h.f
-	h.f, h.busy = nil, true
+	h.f = nil
+	h.busy = true
 	process.Unlock()
 	var err error
 	var later func() error

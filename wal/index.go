@@ -30,7 +30,8 @@ type sparseIndex struct {
 // begins anew at off.
 func (x *sparseIndex) resumeAt(off int64) {
 	if x.indexedEnd != off {
-		x.denseStart, x.indexedEnd = off, off
+		x.denseStart = off
+		x.indexedEnd = off
 	}
 }
 
@@ -60,7 +61,8 @@ func (x *sparseIndex) add(entries []indexEntry, covered int64) {
 func (x *sparseIndex) truncate(end int64) {
 	n := sort.Search(len(x.entries), func(i int) bool { return x.entries[i].off >= end })
 	x.entries = x.entries[:n:n]
-	x.denseStart, x.indexedEnd = min(x.denseStart, end), min(x.indexedEnd, end)
+	x.denseStart = min(x.denseStart, end)
+	x.indexedEnd = min(x.indexedEnd, end)
 }
 
 // locateLocked finds the first record at or above key in a segment. It releases the lock during I/O, so the result is

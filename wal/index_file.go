@@ -143,7 +143,8 @@ func (l *Log) distrustIndexLocked(s *segment) bool {
 	}
 	l.log.Warn("wal: an index file was wrong", "file", indexName(s.fileNum), "dir", l.dir)
 	s.index = sparseIndex{indexedEnd: segHeaderBytes}
-	s.indexLoaded, s.indexSavedEnd = false, 0
+	s.indexLoaded = false
+	s.indexSavedEnd = 0
 	l.forgetIndexLocked(s.fileNum) // the file is removed after the next manifest
 	return true
 }

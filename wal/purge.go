@@ -107,7 +107,8 @@ func (l *Log) truncateStaleBytesLocked(s *segment) error {
 	size, err := l.shorten(s)
 	l.mu.Lock()
 	if err == nil {
-		s.fileSize, s.staleBytes.end = size, min(size, s.staleBytes.end)
+		s.fileSize = size
+		s.staleBytes.end = min(size, s.staleBytes.end)
 	}
 	return err
 }

@@ -56,12 +56,17 @@ func (l *Log) NewReader(from uint64) *Reader {
 
 // Seek positions the reader anew, as NewReader does. It keeps its buffer.
 func (r *Reader) Seek(from uint64) {
-	r.seg, r.fromKey, r.gone, r.bufPos, r.bufEnd = nil, from, false, 0, 0
+	r.seg = nil
+	r.fromKey = from
+	r.gone = false
+	r.bufPos = 0
+	r.bufEnd = 0
 }
 
 // Close releases the buffer. The reader then fails with ErrClosed. Idempotent.
 func (r *Reader) Close() error {
-	r.closed, r.bufEnd = true, r.bufPos
+	r.closed = true
+	r.bufEnd = r.bufPos
 	r.releaseDrainedBuffer()
 	r.seg = nil
 	r.buf = nil
@@ -177,7 +182,10 @@ func (r *Reader) fileOffset() int64 { return r.bufOffset + int64(r.bufPos) }
 
 // moveTo positions the reader at an offset of a segment.
 func (r *Reader) moveTo(s *segment, off int64) {
-	r.seg, r.bufOffset, r.bufPos, r.bufEnd = s, off, 0, 0
+	r.seg = s
+	r.bufOffset = off
+	r.bufPos = 0
+	r.bufEnd = 0
 	r.visibleEnd, r.generation = s.end, r.l.generation.Load()
 }
 
@@ -309,7 +317,8 @@ func (r *Reader) compact(n, ahead int) {
 		copy(r.buf, rest)
 	}
 	r.bufOffset += int64(r.bufPos)
-	r.bufPos, r.bufEnd = 0, len(rest)
+	r.bufPos = 0
+	r.bufEnd = len(rest)
 }
 
 // Wait returns nil when Next will return something other than io.EOF (a record

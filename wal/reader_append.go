@@ -76,7 +76,10 @@ func (r *Reader) releaseDrainedBuffer() {
 	if r.pooledBuf != nil && r.bufPos >= r.bufEnd {
 		scanBufs.Put(r.pooledBuf)
 		r.bufOffset += int64(r.bufPos)
-		r.pooledBuf, r.buf, r.bufPos, r.bufEnd = nil, nil, 0, 0
+		r.pooledBuf = nil
+		r.buf = nil
+		r.bufPos = 0
+		r.bufEnd = 0
 	}
 }
 
@@ -109,7 +112,8 @@ func (r *Reader) peekHeader() (h recHeader, ok bool, err error) {
 // appendPayload appends the payload of the record at the position, from the buffer and then from the file. It returns
 // false without an error if the log changed.
 func (r *Reader) appendPayload(dst []byte, h *recHeader) ([]byte, bool, error) {
-	at, n := r.fileOffset(), padded(h.len)
+	at := r.fileOffset()
+	n := padded(h.len)
 	if cap(dst)-len(dst) < n {
 		dst = slices.Grow(dst, max(n, len(dst)/2))
 	}
@@ -136,7 +140,8 @@ func (r *Reader) appendPayload(dst []byte, h *recHeader) ([]byte, bool, error) {
 func (r *Reader) appendPayloadHead(dst []byte, h *recHeader, rest *Extent) ([]byte, bool, error) {
 	buf := pieces.Get().(*[pieceBytes]byte)
 	defer pieces.Put(buf)
-	at, n := r.fileOffset(), padded(h.len)
+	at := r.fileOffset()
+	n := padded(h.len)
 	sum := initialCRC(r.seg.crcSeed, at)
 	trusted := r.l.appendedRecently(r.seg, at)
 	if trusted {
@@ -165,7 +170,9 @@ func (r *Reader) appendPayloadHead(dst []byte, h *recHeader, rest *Extent) ([]by
 func (r *Reader) advancePast(h *recHeader) {
 	r.bufPos += int(h.size())
 	if r.bufPos > r.bufEnd {
-		r.bufOffset, r.bufPos, r.bufEnd = r.fileOffset(), 0, 0
+		r.bufOffset = r.fileOffset()
+		r.bufPos = 0
+		r.bufEnd = 0
 	}
 	r.fromKey = h.key + 1
 	r.lastWasLong = h.len >= longBytes

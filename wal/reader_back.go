@@ -116,7 +116,10 @@ func (r *Reader) parseBack() (Record, bool, error) {
 		b.seg = nil
 		return Record{}, false, r.corrupt(off, "record payload checksum mismatch")
 	}
-	r.bufOffset, r.bufPos, r.bufEnd, r.fromKey = off, 0, 0, h.key
+	r.bufOffset = off
+	r.bufPos = 0
+	r.bufEnd = 0
+	r.fromKey = h.key
 	return Record{Key: h.key, Payload: body[:h.len:h.len]}, true, nil
 }
 

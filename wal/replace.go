@@ -174,7 +174,9 @@ func (p *Replacement) roll(first uint64) error {
 		return err
 	}
 
-	s.pinned, s.sealed, p.rollNext = true, true, false
+	s.pinned = true
+	s.sealed = true
+	p.rollNext = false
 	p.segs = append(p.segs, s)
 	p.buf = hdr.append(p.buf)
 	p.off = 0
@@ -285,7 +287,8 @@ func (p *Replacement) commitLocked() error {
 	}
 
 	for _, s := range p.segs {
-		s.syncedEnd, s.fileSize = s.end, s.end
+		s.syncedEnd = s.end
+		s.fileSize = s.end
 		s.firstAppend, s.lastAppend = p.oldSegmentOf(s.firstKey).FirstAppend, p.oldSegmentOf(s.lastKey).LastAppend
 	}
 	segs := slices.Concat(l.segs[:i], p.segs, l.segs[i+n:])

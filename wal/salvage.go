@@ -55,7 +55,8 @@ func Salvage(fsys vfs.FS, dir string, whole func(Record) error, lost func(Loss) 
 	s, err := openSalvage(fsys, dir, vfs.LockShared)
 	if err == nil {
 		defer s.close()
-		s.onRecord, s.onLoss = whole, lost
+		s.onRecord = whole
+		s.onLoss = lost
 		for i := 0; i < len(s.segments) && err == nil; i++ {
 			err = s.scan(&s.segments[i])
 		}
@@ -129,7 +130,8 @@ func (s *salvage) findSegments() error {
 
 	m, err := parseManifest(b)
 	if err != nil && len(b) >= manifestHeaderBytes+4 {
-		body, stored := b[:len(b)-4], binary.LittleEndian.Uint32(b[len(b)-4:])
+		body := b[:len(b)-4]
+		stored := binary.LittleEndian.Uint32(b[len(b)-4:])
 		sum := crc32.Checksum(body, castagnoli)
 		if sum == stored && binary.LittleEndian.Uint16(b[4:]) != formatVersion {
 			return err // a later release wrote it

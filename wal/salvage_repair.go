@@ -193,7 +193,8 @@ func (w *segmentWriter) add(rec Record) {
 	if e.end == 0 {
 		header := segHeader{id: e.id, firstKey: rec.Key, flags: segAfterManifest}
 		_, _ = w.out.Write(header.append(nil))
-		e.firstKey, e.end = rec.Key, segHeaderBytes
+		e.firstKey = rec.Key
+		e.end = segHeaderBytes
 	}
 	var header [recHeaderBytes]byte
 	putRecordHeader(header[:], seedOf(e.id), e.end, rec.Key, rec.Payload, 0)

@@ -158,7 +158,9 @@ func (k *segmentScan) reportRecord(off int64, h recHeader) error {
 	if sum == h.payloadCRC {
 		return k.onRecord(Record{Key: h.key, Payload: b[:h.len:h.len]})
 	}
-	loss, likely, flipped := Loss{First: h.key, Last: h.key, Payload: b[:h.len:h.len]}, slices.Clone(b), false
+	loss := Loss{First: h.key, Last: h.key, Payload: b[:h.len:h.len]}
+	likely := slices.Clone(b)
+	flipped := false
 	if crcfix.Mend(likely, sum, h.payloadCRC) {
 		loss.Likely = likely[:h.len]
 		for i := range b { // a zero byte may be a torn write and not corruption

@@ -50,7 +50,8 @@ func (w *fileWindow) bytesAt(off int64, n int) ([]byte, error) {
 	}
 
 	want := int(min(int64(len(w.buf)), w.end-off))
-	w.off, w.n = off, 0
+	w.off = off
+	w.n = 0
 	if want < n {
 		return nil, errShort
 	}
@@ -123,7 +124,8 @@ func search(f vfs.File, s *segment, x sparseIndex, end int64, key uint64) (p sea
 			p.off = off
 			return p, nil
 		}
-		p.prevKey, p.hasPrev = h.key, true
+		p.prevKey = h.key
+		p.hasPrev = true
 		off += h.size()
 	}
 	p.off = end

@@ -220,7 +220,8 @@ func (l *Log) runFlushLocked() error {
 			drops++
 		}
 		m = l.manifestLocked(l.segs[drops:])
-		l.manifestDirty, l.dirDirty = false, false
+		l.manifestDirty = false
+		l.dirDirty = false
 	}
 	l.wantFlush = false
 
@@ -245,7 +246,8 @@ func (l *Log) runFlushLocked() error {
 		l.manifestWrittenLocked(drops)
 	}
 	l.durableChanges = max(l.durableChanges, target)
-	l.syncedKey, l.hasSynced = last, hasLast
+	l.syncedKey = last
+	l.hasSynced = hasLast
 	l.stats.Flushes++
 	if tooManyOpen {
 		l.mu.Unlock()
@@ -301,7 +303,8 @@ func (l *Log) manifestLocked(segs []*segment) *manifest {
 // segments, for an exclusive owner, releasing the lock meanwhile.
 func (l *Log) replaceManifestLocked(m *manifest, drops int) error {
 	dirDirty := l.dirDirty
-	l.manifestDirty, l.dirDirty = false, false
+	l.manifestDirty = false
+	l.dirDirty = false
 	l.mu.Unlock()
 	err := l.syncFiles(nil, m, dirDirty)
 	l.mu.Lock()
@@ -316,7 +319,9 @@ func (l *Log) replaceManifestLocked(m *manifest, drops int) error {
 // manifestWrittenLocked notes that the manifest is durable, and disposes of the first drops segments, which it does not
 // name.
 func (l *Log) manifestWrittenLocked(drops int) {
-	l.hasDir, l.hasManifest, l.indexDue = true, true, true
+	l.hasDir = true
+	l.hasManifest = true
+	l.indexDue = true
 	if drops > 0 {
 		l.dropSegmentsLocked(l.segs[:drops])
 		// A new array: a flush may be looking at the old one.
@@ -329,7 +334,8 @@ func (l *Log) manifestWrittenLocked(drops int) {
 // using it. In memory it keeps none, because a new file is free there and an old one takes up memory.
 func (l *Log) dropSegmentsLocked(segs []*segment) {
 	for _, s := range segs {
-		s.dropped, s.droppedAtHead = true, s.dropping
+		s.dropped = true
+		s.droppedAtHead = s.dropping
 		l.segsToClose = append(l.segsToClose, s)
 		inUse := s.activeReads != 0 || s.sentByKernel
 		if l.spareFile == 0 && !inUse && !l.inMemory {
@@ -351,7 +357,8 @@ func (l *Log) removeDroppedFilesLocked() {
 		return
 	}
 
-	l.segsToClose, l.filesToRemove = nil, nil
+	l.segsToClose = nil
+	l.filesToRemove = nil
 	for _, s := range toClose {
 		l.forgetIndexLocked(s.fileNum)
 	}
@@ -411,7 +418,8 @@ func (q *asyncQueue) push(s asyncSync) {
 	if q.head > 0 && len(q.items) == cap(q.items) {
 		n := copy(q.items, q.items[q.head:])
 		clear(q.items[n:])
-		q.items, q.head = q.items[:n], 0
+		q.items = q.items[:n]
+		q.head = 0
 	}
 	q.items = append(q.items, s)
 }
@@ -421,7 +429,8 @@ func (q *asyncQueue) pop() asyncSync {
 	q.items[q.head] = asyncSync{}
 	q.head++
 	if q.head == len(q.items) {
-		q.items, q.head = q.items[:0], 0
+		q.items = q.items[:0]
+		q.head = 0
 	}
 	return s
 }

@@ -46,7 +46,8 @@ func (l *Log) TruncateAfter(key uint64) error {
 				return err
 			}
 			e := &m.entries[keep-1]
-			e.lastKey, e.end = p.prevKey, p.off
+			e.lastKey = p.prevKey
+			e.end = p.off
 		}
 		m.entries[keep-1].sealed = true
 		m.nextKey = m.entries[keep-1].lastKey + 1
@@ -135,7 +136,8 @@ func (l *Log) Reset(next uint64) error {
 	l.rollbackErr = nil
 	l.durableChanges = l.changeCount
 	l.wantFlush = false
-	l.hasSynced, l.syncedKey = false, 0
+	l.hasSynced = false
+	l.syncedKey = 0
 	l.removeDroppedFilesLocked()
 	return nil
 }

@@ -226,7 +226,8 @@ func (cn *clientConn) keepAlive(ctx context.Context) {
 	defer t.Stop()
 	var probe redial.Probe
 	defer probe.Stop()
-	pace, stretched := memnet.Pace(cn.c.cfg.Network), false
+	pace := memnet.Pace(cn.c.cfg.Network)
+	stretched := false
 	pace.Enlist(cn.c.SessionID())
 	grace := memnet.GraceOf(cn.c.cfg.Network)
 	grace.Connected(cn.c.SessionID())

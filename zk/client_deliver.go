@@ -97,7 +97,8 @@ func (d *delivery) put(items []deliveryItem, canDrain bool) (spare []deliveryIte
 	switch {
 	case !queued:
 	case len(d.mu.queue) == 0:
-		spare, d.mu.queue = d.mu.queue, items[:n]
+		spare = d.mu.queue
+		d.mu.queue = items[:n]
 	default:
 		d.mu.queue = append(d.mu.queue, items[:n]...)
 		clear(items)
@@ -143,7 +144,8 @@ func (d *delivery) checkSlow() {
 		d.mu.timer.Reset(replyDelayMax)
 		d.replaceBusyReader()
 	default:
-		d.mu.takenAtCheck, d.mu.slow = 0, true
+		d.mu.takenAtCheck = 0
+		d.mu.slow = true
 		d.releaseLocked(len(d.mu.queue) - d.mu.head)
 		d.replaceBusyReader()
 	}
@@ -178,9 +180,11 @@ func (d *delivery) next(eventDone bool) (it deliveryItem, found bool) {
 	if eventDone {
 		d.mu.events--
 	}
-	d.mu.running, d.mu.slow = d.mu.head < len(d.mu.queue), false
+	d.mu.running = d.mu.head < len(d.mu.queue)
+	d.mu.slow = false
 	if !d.mu.running {
-		d.mu.queue, d.mu.head = d.mu.queue[:0], 0
+		d.mu.queue = d.mu.queue[:0]
+		d.mu.head = 0
 		if cap(d.mu.queue) > 4096 {
 			d.mu.queue = nil
 		}
@@ -194,14 +198,16 @@ func (d *delivery) next(eventDone bool) (it deliveryItem, found bool) {
 	if d.mu.head >= 1024 && 2*d.mu.head >= len(d.mu.queue) { // the queue may never become empty
 		n := copy(d.mu.queue, d.mu.queue[d.mu.head:])
 		clear(d.mu.queue[n:])
-		d.mu.queue, d.mu.head = d.mu.queue[:n], 0
+		d.mu.queue = d.mu.queue[:n]
+		d.mu.head = 0
 	}
 	it = d.mu.queue[d.mu.head]
 	d.mu.queue[d.mu.head] = deliveryItem{}
 	d.mu.head++
 	d.mu.takenCount++
 	if d.mu.takenAtCheck == 0 {
-		d.mu.takenAtCheck, d.mu.queuedAtCheck = d.mu.takenCount, 0
+		d.mu.takenAtCheck = d.mu.takenCount
+		d.mu.queuedAtCheck = 0
 		if d.mu.timer == nil {
 			d.mu.timer = time.AfterFunc(replyDelayMax, d.checkSlow)
 		} else {
@@ -286,7 +292,8 @@ func (d *delivery) resumeAfterGoexit(it deliveryItem) {
 		d.mu.head--
 		d.mu.queue[d.mu.head] = it
 	}
-	d.mu.running, d.mu.draining = false, false
+	d.mu.running = false
+	d.mu.draining = false
 	d.mu.Unlock()
 	d.replaceBusyReader()
 	d.wakeUp()

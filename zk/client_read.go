@@ -72,7 +72,8 @@ func (cn *clientConn) receive(p []byte) (int, error) {
 // the frame. A connection driven by callbacks keeps no buffer when it is empty.
 func (cn *clientConn) compact() {
 	if cn.callbackReader != nil && len(cn.unparsed) == 0 {
-		cn.unparsed, cn.buf = nil, nil
+		cn.unparsed = nil
+		cn.buf = nil
 		return
 	}
 	want := cn.bufBytes
@@ -292,7 +293,8 @@ func (cn *clientConn) authLocked(h jute.ReplyHeader) error {
 	}
 
 	c.answeredLocked(r)
-	r.zxid, r.buf = h.Zxid, r.buf[:0]
+	r.zxid = h.Zxid
+	r.buf = r.buf[:0]
 	if h.Err != jute.CodeOK {
 		r.err = Error(h.Err)
 		cn.items = appendFinished(cn.items, r)

@@ -64,7 +64,8 @@ func (c *Client) Reconfig(ctx context.Context, change Reconfiguration) (Membersh
 		for _, id := range change.Leaving {
 			leaving = append(leaving, strconv.FormatInt(id, 10))
 		}
-		q.Joining, q.Leaving = new(strings.Join(joining, ",")), new(strings.Join(leaving, ","))
+		q.Joining = new(strings.Join(joining, ","))
+		q.Leaving = new(strings.Join(leaving, ","))
 	}
 	r := c.newRequest("reconfig", ConfigPath, jute.OpReconfig)
 	r.buf = q.Append(r.buf)

@@ -462,7 +462,9 @@ func (r *request) decode(chroot string) {
 		var p jute.CreateResponse
 		p.Decode(&d)
 		r.res.Path = clientPath(chroot, p.Path)
-		r.res.Stat.Czxid, r.res.Stat.Mzxid, r.res.Stat.Pzxid = r.zxid, r.zxid, r.zxid
+		r.res.Stat.Czxid = r.zxid
+		r.res.Stat.Mzxid = r.zxid
+		r.res.Stat.Pzxid = r.zxid
 	case jute.OpCreate2, jute.OpCreateContainer, jute.OpCreateTTL:
 		var p jute.Create2Response
 		p.Decode(&d)

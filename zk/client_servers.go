@@ -92,7 +92,9 @@ func parseAddress(s string) (string, error) {
 	if ip, err := netip.ParseAddr(s); err == nil {
 		return net.JoinHostPort(ip.String(), DefaultPort), nil
 	}
-	host, port, bracketed := s, DefaultPort, strings.HasPrefix(s, "[")
+	host := s
+	port := DefaultPort
+	bracketed := strings.HasPrefix(s, "[")
 	switch {
 	case bracketed && strings.HasSuffix(s, "]"):
 		host = s[1 : len(s)-1]

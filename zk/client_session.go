@@ -387,7 +387,8 @@ func (c *Client) detachConn(cn *clientConn) {
 			asyncWrite := !r.resendable && !r.abandoned && r.callback != nil
 			lostWrite = lostWrite || asyncWrite
 			c.answeredLocked(r)
-			r.err, r.outcomeUnknown = ErrConnectionLoss, !r.resendable
+			r.err = ErrConnectionLoss
+			r.outcomeUnknown = !r.resendable
 			if unsupported {
 				r.err = fmt.Errorf("%w: the server hangs up on it", ErrUnimplemented)
 			}

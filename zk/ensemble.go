@@ -74,7 +74,8 @@ func StartEnsemble(ctx context.Context, cfg EnsembleConfig) (*Ensemble, error) {
 	switch nested := cfg.Server.DataDir; {
 	case nested == "" || nested == cfg.DataDir:
 	case cfg.DataDir == "":
-		cfg.DataDir, cfg.FS = nested, cmp.Or(cfg.FS, cfg.Server.FS)
+		cfg.DataDir = nested
+		cfg.FS = cmp.Or(cfg.FS, cfg.Server.FS)
 	default:
 		cfg.Logger.Warn("Server.DataDir has no effect, since EnsembleConfig.DataDir is set", "directory", cfg.DataDir)
 	}

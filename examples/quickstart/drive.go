@@ -237,7 +237,8 @@ func (d *driver) killBroker(ctx context.Context) error {
 		}
 	}
 	d.mu.Lock()
-	d.killedAt, d.wasLed = time.Now(), led[d.res.brokerKilled]
+	d.killedAt = time.Now()
+	d.wasLed = led[d.res.brokerKilled]
 	d.mu.Unlock()
 	d.p.event("killing broker %d, which leads %d of %d partitions", d.res.brokerKilled, len(d.wasLed), partitions)
 	return d.cluster.Kill(d.res.brokerKilled)

@@ -60,7 +60,8 @@ var (
 func (s Syntax) Parse(text string) (a Address, err error) {
 	text = strings.TrimSpace(strings.TrimPrefix(text, "\ufeff"))
 	colon := strings.IndexByte(text, ':')
-	scheme, rest := strings.ToLower(text[:colon+1]), text[colon+1:]
+	scheme := strings.ToLower(text[:colon+1])
+	rest := text[colon+1:]
 	isRemote := scheme == s.remoteScheme && strings.HasPrefix(rest, "//")
 
 	switch {

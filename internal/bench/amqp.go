@@ -86,7 +86,8 @@ func onCluster(name string, start amqpStarter, load amqpLoad) func(context.Conte
 
 func confirmRate(window int) amqpLoad {
 	return func(env *Env, c *amqpClient, queue string) (float64, error) {
-		began, seconds := time.Now(), env.stopwatch()
+		began := time.Now()
+		seconds := env.stopwatch()
 		n, err := c.publish(queue, window, func(sent int) bool { return sent == 0 || time.Since(began) < env.Dur })
 		return float64(n) / seconds(), err
 	}
@@ -120,7 +121,8 @@ func (c *amqpClient) drain(queue string, prefetch, n int) error {
 // replyQueueTime opens so many exclusive queues, and measures the mean time for each of 100 more. All stay open.
 func replyQueueTime(before int) amqpLoad {
 	return func(env *Env, c *amqpClient, _ string) (float64, error) {
-		unmeasured, measured := clientsFor(env, before), clientsFor(env, 100)
+		unmeasured := clientsFor(env, before)
+		measured := clientsFor(env, 100)
 		var began time.Time
 		for i := range unmeasured + measured {
 			if i == unmeasured {

@@ -130,7 +130,8 @@ func (c *brokerQueues) publishOne(queue string) error {
 func (c *brokerQueues) consumeOne(queue string, publish func() error) error {
 	ctx, cancel := context.WithCancel(c.ctx)
 	handled, ended := make(chan struct{}), make(chan error, 1)
-	q, noteHandled := c.queues[queue], sync.OnceFunc(func() { close(handled) })
+	q := c.queues[queue]
+	noteHandled := sync.OnceFunc(func() { close(handled) })
 	go func() {
 		ended <- q.Receive(ctx, func(context.Context, *mq.Message) error {
 			noteHandled()

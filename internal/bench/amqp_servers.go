@@ -92,7 +92,8 @@ func rabbitNodes(n int) amqpStarter {
 			return err
 		}
 		port := func(i int) int { return int(netip.MustParseAddrPort(addrs[i]).Port()) }
-		s.began, s.addr = time.Now(), addrs[1]
+		s.began = time.Now()
+		s.addr = addrs[1]
 		if err := ps.startListening(ctx, addrs[0], installation.Mapper(port(0))); err != nil {
 			return err
 		}

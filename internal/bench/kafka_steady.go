@@ -135,7 +135,9 @@ func threeSteadyFiles(_ context.Context, env *Env) (*Bench, error) {
 	return &Bench{Close: remove, Run: func(context.Context) (float64, error) {
 		var g errgroup.Group
 		var took [3][]time.Duration
-		batches, data, begin := int(env.Dur/interval)+1, payload(64*batchBytes), time.Now()
+		batches := int(env.Dur/interval) + 1
+		data := payload(64 * batchBytes)
+		begin := time.Now()
 		for i := range took {
 			g.Go(func() error {
 				f, err := os.Create(filepath.Join(dir, fmt.Sprint(i)))

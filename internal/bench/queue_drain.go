@@ -108,7 +108,8 @@ func (d drain) startNATS(ctx context.Context, env *Env) (*Bench, error) {
 	if err != nil {
 		return nil, err
 	}
-	bus, b := &natsBus{natsServers: l.(*natsServers), value: payload(recordBytes)}, newBacklog(env)
+	bus := &natsBus{natsServers: l.(*natsServers), value: payload(recordBytes)}
+	b := newBacklog(env)
 	if bus.conn, bus.js, err = bus.connect(); err != nil {
 		return nil, errors.Join(err, l.Close())
 	}

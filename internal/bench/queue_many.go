@@ -84,14 +84,17 @@ func idleCost(ctx context.Context, f *fleet, n int) (float64, error) {
 		return 0, err
 	}
 	runtime.GC()
-	began, before := time.Now(), ownSeconds()
+	began := time.Now()
+	before := ownSeconds()
 	err := retry.Sleep(ctx, time.Duration(n)*10*time.Millisecond)
 	return max(ownSeconds()-before, 1e-6) * 100 / time.Since(began).Seconds(), err
 }
 
 func temporaryTraffic(late bool) func(context.Context, *fleet, int) (float64, error) {
 	return func(ctx context.Context, f *fleet, n int) (float64, error) {
-		skipped, counted, before := 0, max(n/50, 1), int64(0)
+		skipped := 0
+		counted := max(n/50, 1)
+		before := int64(0)
 		if late {
 			skipped = 14 * counted
 		}
@@ -152,7 +155,8 @@ func (f *fleet) open(ctx context.Context, n int) error {
 		f.opened++
 		cfg := mq.QueueConfig{Name: f.name(), Topic: f.name()}
 		if f.oneTopic {
-			cfg.Topic, cfg.Filter.Subjects = mqTopic, []string{cfg.Name}
+			cfg.Topic = mqTopic
+			cfg.Filter.Subjects = []string{cfg.Name}
 		}
 		q, err := f.client.NewQueue(cfg)
 		if err == nil {

@@ -165,7 +165,8 @@ func (ch *channel) deleteQueue(m *frame.QueueDelete) error {
 func (ch *channel) holdCancels(hold bool) {
 	ch.mu.Lock()
 	held := ch.mu.cancelled
-	ch.mu.deleting, ch.mu.cancelled = hold, nil
+	ch.mu.deleting = hold
+	ch.mu.cancelled = nil
 	ch.mu.Unlock()
 	for _, consumer := range held {
 		ch.Cancel(consumer)

@@ -48,7 +48,9 @@ func newConn(g *Gateway, socket net.Conn, h *handshake) *conn {
 	c.turn = make(chan struct{}, 1)
 	c.ctx, c.cancel = context.WithCancelCause(g.waiting)
 	c.intake, c.channelMemory = c.model.NewIntake(c.ctx), c.model.NewHolding()
-	c.reader.Source, c.reader.SizeMax, c.reader.Buffers = c, c.frameMax, readBuffers{c.intake}
+	c.reader.Source = c
+	c.reader.SizeMax = c.frameMax
+	c.reader.Buffers = readBuffers{c.intake}
 	c.out = newOutbox(socket, c.frameMax, c.model.NewAccount(), c.model.Resume)
 	c.out.reply(0, &frame.OpenOK{})
 	return c
@@ -247,7 +249,8 @@ func (c *conn) openChannel(number uint16, m frame.Method) error {
 // the channel does not exist.
 func (c *conn) refuse(number uint16, err error, cause frame.ID) {
 	if c.ctx.Err() != nil {
-		err, cause = context.Cause(c.ctx), 0
+		err = context.Cause(c.ctx)
+		cause = 0
 	}
 	if e, ch := refusal(err), c.channels[number]; e.Fatal() || ch == nil {
 		c.fail(e, cause)

@@ -207,7 +207,9 @@ func (h *handshake) tune() error {
 	if err := checkNegotiated("frame_max", m.FrameMax, frame.SizeMin, frameMax); err != nil {
 		return err
 	}
-	h.channelsMax, h.frameMax, h.heartbeat = int(m.ChannelMax), int(m.FrameMax), time.Duration(m.Heartbeat)*time.Second
+	h.channelsMax = int(m.ChannelMax)
+	h.frameMax = int(m.FrameMax)
+	h.heartbeat = time.Duration(m.Heartbeat) * time.Second
 	return checkNegotiated("channel_max", uint32(m.ChannelMax), 1, uint32(h.g.channelsMax))
 }
 

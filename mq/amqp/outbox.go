@@ -82,7 +82,8 @@ func (o *outbox) confirm(channel uint16, number uint64, multiple bool) {
 	defer o.mu.Unlock()
 	if n := len(o.mu.items); n > 0 && o.mu.items[n-1].channel == channel {
 		if last, ok := o.mu.items[n-1].method.(*frame.Ack); ok {
-			last.Tag, last.Multiple = number, true
+			last.Tag = number
+			last.Multiple = true
 			return
 		}
 	}
@@ -148,7 +149,8 @@ func (o *outbox) take(spare []item) (items []item, bytes int, ended bool) {
 	items, o.mu.items, ended = o.mu.items, spare[:0], o.mu.ended
 	paused, replyBytes := o.mu.paused, int(o.replyBytes.Swap(0))
 	bytes = o.mu.deliveryBytes + replyBytes
-	o.mu.deliveryBytes, o.mu.paused = 0, false
+	o.mu.deliveryBytes = 0
+	o.mu.paused = false
 	if replyBytes >= exchange.SmallBytes {
 		wake.Up(o.spaceFreed)
 	}

@@ -70,7 +70,8 @@ func (ch *channel) takeHeader(f frame.Frame) error {
 	if in.message.Properties, err = amqpfield.DecodeProperties(header.Properties); err != nil {
 		return &frame.Error{Text: fmt.Sprint("cannot decode the properties of a message: ", err)}
 	}
-	in.hasHeader, in.bodySize = true, int(header.BodySize)
+	in.hasHeader = true
+	in.bodySize = int(header.BodySize)
 	return ch.reserve(len(header.Properties) + cap(in.message.Properties.Headers)*int(unsafe.Sizeof(amqpfield.Entry{})))
 }
 
@@ -110,7 +111,8 @@ func (ch *channel) reserve(bytes int) error {
 
 // takeContent ends the assembly, and returns what it has got.
 func (ch *channel) takeContent() (taken content) {
-	taken, ch.content = ch.content, content{}
+	taken = ch.content
+	ch.content = content{}
 	ch.c.intake.Release(taken.counted)
 	return taken
 }

@@ -78,7 +78,8 @@ const nodesMax = 254
 
 // complete fills in the defaults, validates the configuration, and checks that DataDir is empty.
 func (c *RestoreConfig) complete() error {
-	c.FS, c.Nodes = cmp.Or(c.FS, vfs.OS), cmp.Or(c.Nodes, 1)
+	c.FS = cmp.Or(c.FS, vfs.OS)
+	c.Nodes = cmp.Or(c.Nodes, 1)
 	c.DataDir = vfs.Abs(c.FS, c.DataDir)
 	switch {
 	case c.DataDir == "":

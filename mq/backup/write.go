@@ -55,7 +55,9 @@ func Write(ctx context.Context, client *mq.Client, w io.Writer, cfg Config) (Inf
 	if cfg.KeepMax < 0 || cfg.KeepBytesMax < 0 || cfg.Timeout < 0 {
 		return Info{}, errors.New("backup: KeepMax, KeepBytesMax and Timeout must not be negative")
 	}
-	cfg.KeepMax, cfg.KeepBytesMax, cfg.Timeout = cmp.Or(cfg.KeepMax, time.Hour), cmp.Or(cfg.KeepBytesMax, 8<<30), cmp.Or(cfg.Timeout, time.Minute)
+	cfg.KeepMax = cmp.Or(cfg.KeepMax, time.Hour)
+	cfg.KeepBytesMax = cmp.Or(cfg.KeepBytesMax, 8<<30)
+	cfg.Timeout = cmp.Or(cfg.Timeout, time.Minute)
 	out := backupfile.NewWriter(w)
 	defer out.Abort()
 	info, err := tryCuts(ctx, client, out, &cfg)

@@ -203,7 +203,8 @@ func (p *amqpPage) add(root string, znodes []topology.Znode, filter string) {
 			hosts[z.Exchange.VirtualHost] = true
 			exchanges = append(exchanges, z.Exchange)
 		case z.Queue != nil && z.Queue.State == topology.Ready:
-			hosts[z.Queue.VirtualHost], exists[z.Queue.ID] = true, true
+			hosts[z.Queue.VirtualHost] = true
+			exists[z.Queue.ID] = true
 		case z.Consumer != nil:
 			consumers[z.Consumer.QueueID]++
 		}
@@ -281,7 +282,8 @@ func (be *backend) countAMQPQueues(ctx context.Context, queues []amqpQueue) erro
 		if info.Error != nil {
 			err = cmp.Or[error](err, info.Error)
 		} else if q != nil && info.Exists {
-			q.Ready, q.Unacknowledged = info.Ready, info.Locked
+			q.Ready = info.Ready
+			q.Unacknowledged = info.Locked
 		}
 	}
 	return err

@@ -125,7 +125,8 @@ func (h *Handler) connectZookeeper(ctx context.Context) (*zk.Client, error) {
 	}
 	if len(cfg.Servers) == 0 {
 		own := h.cfg.ensemble().ClientConfig()
-		cfg.Servers, cfg.Network = own.Servers, own.Network
+		cfg.Servers = own.Servers
+		cfg.Network = own.Network
 		cfg.Logger = cmp.Or(cfg.Logger, own.Logger)
 	}
 	return zk.Connect(ctx, cfg)

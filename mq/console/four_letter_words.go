@@ -26,7 +26,8 @@ func (h *Handler) zookeeperServers() (addresses []string, chroot string) {
 	chroot = h.cfg.Zookeeper.Chroot
 	for _, entry := range h.cfg.Zookeeper.Servers {
 		servers, root, _ := zk.ParseConnectString(entry) // New has checked it
-		addresses, chroot = append(addresses, servers...), cmp.Or(chroot, root)
+		addresses = append(addresses, servers...)
+		chroot = cmp.Or(chroot, root)
 	}
 	return addresses, strings.TrimSuffix(chroot, "/")
 }
@@ -96,7 +97,8 @@ var connectionLine = regexp.MustCompile(`/(\S+)\[\d+\]\(.*sid=(0x[0-9a-f]+),.*\b
 
 // parseSessions parses the responses to cons, wchc and dump.
 func parseSessions(connections, watches, dump string) (all []session) {
-	watched, owned := pathsBySession(watches), pathsBySession(dump)
+	watched := pathsBySession(watches)
+	owned := pathsBySession(dump)
 	for _, m := range connectionLine.FindAllStringSubmatch(connections, -1) {
 		all = append(all, session{Client: m[1], ID: m[2], Timeout: m[3], Watches: newPaths(watched[m[2]]), Ephemerals: newPaths(owned[m[2]])})
 	}

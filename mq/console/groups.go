@@ -94,7 +94,8 @@ func (g *group) assign(m *member, topic string, partitions []int32) {
 // staleCopy returns a copy of the group for a later sample that failed to query it.
 func (g *group) staleCopy(err error) *group {
 	out := newGroup(g.id, g.Type, g.State, g.Coordinator)
-	out.members, out.readErr = g.members, err
+	out.members = g.members
+	out.readErr = err
 	for _, p := range g.positions {
 		kept := out.ensurePosition(p.Topic, p.Partition)
 		kept.Offset = p.Offset

@@ -56,7 +56,8 @@ func (be *backend) localStatus(m machine) machineStatus {
 	} else if s := be.cfg.ensemble().Server(m.ID); s != nil && !errors.Is(s.Err(), zk.ErrServerClosed) {
 		stats := s.Stats()
 		p.Down, p.Problem, p.Role, p.Zxid = s.Err() != nil, errorText(s.Err()), stats.Status.State, hexID(stats.Status.Zxid)
-		p.Znodes, p.Connections = strconv.FormatInt(stats.Znodes, 10), strconv.Itoa(stats.Connections)
+		p.Znodes = strconv.FormatInt(stats.Znodes, 10)
+		p.Connections = strconv.Itoa(stats.Connections)
 	}
 	return p
 }

@@ -132,7 +132,8 @@ func newTopic(info mq.TopicInfo, before *topic) *topic {
 		p.endBefore = unknown
 		if before != nil && before.id == t.id && i < len(before.partitionList) {
 			old := before.partitionList[i]
-			p.Start, p.End = old.Start, old.End
+			p.Start = old.Start
+			p.End = old.End
 			if old.hasFreshOffsets() {
 				p.endBefore = old.End
 			}

@@ -101,7 +101,8 @@ func (s *scanner) walk(got *kmsg.FetchResponseTopicPartition, next *int64, end i
 		}
 		rest = after
 		s.bytesLeft = s.bytesLeft - batch.HeaderLen - len(section)
-		r, records := fetchedRecord{partition: got.Partition, transaction: transactionState(got, &h)}, batch.NewReader(h, section)
+		r := fetchedRecord{partition: got.Partition, transaction: transactionState(got, &h)}
+		records := batch.NewReader(h, section)
 		for !h.IsControl() && records.Next() {
 			r.Record = records.Record()
 			if r.Offset < *next || r.Offset >= end {

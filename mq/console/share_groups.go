@@ -73,7 +73,8 @@ func (g *group) readShareOffsets(ctx context.Context, shares *onDemand[*mq.Clien
 			for _, in := range t.Partitions {
 				if in.ErrorCode == 0 {
 					p := g.ensurePosition(t.Topic, in.Partition)
-					p.Offset, p.Lag = jsonInt64(in.StartOffset), jsonInt64(in.Lag)
+					p.Offset = jsonInt64(in.StartOffset)
+					p.Lag = jsonInt64(in.Lag)
 				}
 			}
 		}
@@ -125,7 +126,8 @@ func deadLetterTopic(entries []mq.ConfigEntry) string {
 // dropped. Queue.Redrive commits that progress to the group NAME.redrive. That group has no members and would look
 // stalled, so countDead removes it from the sample.
 func (s *sample) countDead(g *group) {
-	t, progress := s.topics[g.Queue.DeadLetters], s.groups[displayName(g.id+".redrive")]
+	t := s.topics[g.Queue.DeadLetters]
+	progress := s.groups[displayName(g.id+".redrive")]
 	if progress != nil && len(progress.members) == 0 {
 		delete(s.groups, progress.Name)
 	}

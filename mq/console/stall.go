@@ -109,7 +109,8 @@ func (p *position) inherit(old *position, now time.Time) {
 	sameOwnership := (old.Owner == nil) == (p.Owner == nil)
 	probeValid := !old.lastProbe.onlyMarkers || old.End == p.End
 	if stillLags && sameOwnership && probeValid {
-		p.stuckSince, p.lastProbe = old.stuckSince, old.lastProbe
+		p.stuckSince = old.stuckSince
+		p.lastProbe = old.lastProbe
 	}
 }
 
@@ -147,8 +148,10 @@ func (s *sample) diagnose(g, before *group) {
 		if g.stall() == nil {
 			p.Stall = s.stallAt(g, p)
 		}
-		r.Lag, r.Stall = r.Lag.plus(p.Lag), cmp.Or(r.Stall, p.Stall)
-		g.Lag, g.Stall = g.Lag.plus(p.Lag), cmp.Or(g.Stall, p.Stall)
+		r.Lag = r.Lag.plus(p.Lag)
+		r.Stall = cmp.Or(r.Stall, p.Stall)
+		g.Lag = g.Lag.plus(p.Lag)
+		g.Stall = cmp.Or(g.Stall, p.Stall)
 	}
 
 	g.Lags = before.Lags.appended(float64(max(g.Lag, 0)))

@@ -120,7 +120,8 @@ func (be *backend) stream(ctx context.Context, w http.ResponseWriter, details *f
 		}
 		event.addChanges(sent.machines, machines)
 		event.addChanges(sent.detail, detail)
-		sent.machines, sent.detail = machines, detail
+		sent.machines = machines
+		sent.detail = detail
 		if len(event) > 0 || time.Since(sent.at) >= streamHeartbeat {
 			if !sendEvent(w, event) {
 				return

@@ -49,7 +49,8 @@ func (be *backend) znode(ctx context.Context, query url.Values) (any, error) {
 	case err == nil:
 		out.Data = newBlob(data, znodeBytesMax)
 		if isSecret(path, data) {
-			out.Data, out.Withheld = nil, "Hidden: this znode may hold a password or a key."
+			out.Data = nil
+			out.Withheld = "Hidden: this znode may hold a password or a key."
 		}
 		out.Children, _, err = client.Children(ctx, path)
 	}

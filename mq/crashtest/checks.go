@@ -175,7 +175,8 @@ func (c *comparison) checkOrder() error {
 		}
 
 		compared = true
-		earlier, later := c.outputs.first(previous), c.outputs.first(id)
+		earlier := c.outputs.first(previous)
+		later := c.outputs.first(id)
 		if later.Partition != earlier.Partition || later.Offset < earlier.Offset {
 			return fmt.Errorf("key %.80q is out of order: %.80q (%s) does not follow %.80q (%s) in one partition",
 				s.key, id, c.place(later), previous, c.place(earlier))

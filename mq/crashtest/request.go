@@ -66,7 +66,8 @@ type heldRequest struct {
 // in the time that a recovery may take.
 func holdNextRequest(cluster *mqtest.Cluster, s *service, aim *requestClass, skip int) *heldRequest {
 	s.sends[aim].Store(false)
-	held, tooLate := make(chan *heldRequest), make(chan struct{})
+	held := make(chan *heldRequest)
+	tooLate := make(chan struct{})
 	defer close(tooLate)
 
 	injected := cluster.Inject(mqtest.AnyRequest, mqtest.Fault{

@@ -24,6 +24,8 @@ func StartFrom(t testing.TB, file string, cfg ...mq.ClusterConfig) *Cluster {
 	defer f.Close()
 	c, _ := configOf(cfg)
 	const century = 100 * 365 * 24 * time.Hour
-	c.Backup, c.Broker.LogRetention, c.Broker.OffsetsRetention = f, cmp.Or(c.Broker.LogRetention, -1), cmp.Or(c.Broker.OffsetsRetention, century)
+	c.Backup = f
+	c.Broker.LogRetention = cmp.Or(c.Broker.LogRetention, -1)
+	c.Broker.OffsetsRetention = cmp.Or(c.Broker.OffsetsRetention, century)
 	return Start(t, append([]mq.ClusterConfig{c}, cfg...)...) // Start takes the settings from c, and only options from cfg
 }

@@ -254,7 +254,8 @@ func (h hook) faultFor(in *intercept.Request) responder {
 	h.c.leaveIdleMode()
 	return func(ctx context.Context, serve intercept.Serve) kmsg.Response {
 		f := &hit.Effect
-		r.ctx, r.serve = ctx, serve
+		r.ctx = ctx
+		r.serve = serve
 		r.refuse = func(code mq.Error) kmsg.Response {
 			resp, err := f.refusal(&r, code).Refuse(r.Body, r.serve)
 			if err != nil {

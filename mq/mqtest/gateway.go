@@ -29,7 +29,9 @@ func (c *Cluster) MQTT(config ...mqtt.Config) *mqtt.Gateway {
 	c.t.Helper()
 	cfg := atMostOne(c, "MQTT", config)
 	address := fmt.Sprintf("mqtt-%d:1883", c.gateways.mqtt.Add(1))
-	cfg.Cluster, cfg.Address, cfg.Logger = cmp.Or(cfg.Cluster, c.Cluster), cmp.Or(cfg.Address, address), cmp.Or(cfg.Logger, c.log)
+	cfg.Cluster = cmp.Or(cfg.Cluster, c.Cluster)
+	cfg.Address = cmp.Or(cfg.Address, address)
+	cfg.Logger = cmp.Or(cfg.Logger, c.log)
 	if cfg.Network == nil {
 		cfg.Network = c.Network
 	}
@@ -63,7 +65,9 @@ func (c *Cluster) AMQP(config ...amqp.Config) *amqp.Gateway {
 	c.t.Helper()
 	cfg := atMostOne(c, "AMQP", config)
 	address := fmt.Sprintf("amqp-%d:5672", c.gateways.amqp.Add(1))
-	cfg.Cluster, cfg.Address, cfg.Logger = cmp.Or(cfg.Cluster, c.Cluster), cmp.Or(cfg.Address, address), cmp.Or(cfg.Logger, c.log)
+	cfg.Cluster = cmp.Or(cfg.Cluster, c.Cluster)
+	cfg.Address = cmp.Or(cfg.Address, address)
+	cfg.Logger = cmp.Or(cfg.Logger, c.log)
 	if cfg.Network == nil {
 		cfg.Network = c.Network
 	}
@@ -76,7 +80,9 @@ func (c *Cluster) STOMP(config ...stomp.Config) *stomp.Gateway {
 	c.t.Helper()
 	cfg := atMostOne(c, "STOMP", config)
 	address := fmt.Sprintf("stomp-%d:61613", c.gateways.stomp.Add(1))
-	cfg.Cluster, cfg.Address, cfg.Logger = cmp.Or(cfg.Cluster, c.Cluster), cmp.Or(cfg.Address, address), cmp.Or(cfg.Logger, c.log)
+	cfg.Cluster = cmp.Or(cfg.Cluster, c.Cluster)
+	cfg.Address = cmp.Or(cfg.Address, address)
+	cfg.Logger = cmp.Or(cfg.Logger, c.log)
 	if cfg.Network == nil {
 		cfg.Network = c.Network
 	}

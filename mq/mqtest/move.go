@@ -118,7 +118,8 @@ func (c *Cluster) elect(what string, preferred map[mq.TopicPartition]int32) {
 // its election it keeps following, so the former leader may still acknowledge records.
 func deniesLeading(ctx context.Context, client *mq.Client, broker int32, tp mq.TopicPartition) bool {
 	partition := kmsg.NewListOffsetsRequestTopicPartition()
-	partition.Partition, partition.Timestamp = tp.Partition, mq.OffsetEarliest
+	partition.Partition = tp.Partition
+	partition.Timestamp = mq.OffsetEarliest
 	req := kmsg.NewPtrListOffsetsRequest()
 	req.Topics = []kmsg.ListOffsetsRequestTopic{{Topic: tp.Topic, Partitions: []kmsg.ListOffsetsRequestTopicPartition{partition}}}
 	resp, err := client.RoundTrip(ctx, broker, req)

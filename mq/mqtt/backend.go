@@ -106,7 +106,9 @@ func (b *backend) Open() error {
 		return err
 	}
 
-	b.store.Client, b.store.Root, b.store.Wanted = client, "/"+b.cfg.Name, b.cfg.ACL
+	b.store.Client = client
+	b.store.Root = "/" + b.cfg.Name
+	b.store.Wanted = b.cfg.ACL
 	b.wg.Go(func() { b.cancel(gateway.WatchSession(b.ctx, client)) })
 	fetches := gateway.NewFetches(b.g.limits)
 	if b.kafka, err = b.cfg.cluster().ConnectKafka(fetches.ForUser(ctx, ""), b.cfg.Name); err != nil {

@@ -190,7 +190,8 @@ func (c *Config) checkMemory() error {
 			c.MemoryBytesMax, 2*packetsMin, c.PacketBytesMax, c.RetainedBytesMax)
 	}
 
-	least, share := max(packetsMin*c.PacketBytesMax, 4*connectionBytes), c.UserMemoryBytesMax
+	least := max(packetsMin*c.PacketBytesMax, 4*connectionBytes)
+	share := c.UserMemoryBytesMax
 	if share != 0 && (share < least || share > parts.total) {
 		return fmt.Errorf("mqtt: Config.UserMemoryBytesMax is %d, want %d (%d times PacketBytesMax, and a few connections) to %d (MemoryBytesMax)", share, least, packetsMin, parts.total)
 	}

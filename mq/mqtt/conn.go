@@ -329,7 +329,8 @@ func (c *conn) failure(err error) *packet.Error {
 func (c *conn) leave() {
 	b := c.b
 	c.mu.Lock()
-	subs, shares := c.mu.s.Subscriptions(), c.mu.shares
+	subs := c.mu.s.Subscriptions()
+	shares := c.mu.shares
 	c.mu.s.ReturnShared()
 	c.mu.Unlock()
 

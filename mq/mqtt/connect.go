@@ -184,12 +184,15 @@ func (g *Gateway) login(c *conn, pending *gateway.PendingConn) (*packet.Connect,
 		return nil, refusal(packet.BadAuthenticationMethod, "the gateway has no enhanced authentication")
 	}
 
-	c.info.ID, c.info.User, c.info.Version = p.ClientID, p.Username.Value, int(p.Version)
+	c.info.ID = p.ClientID
+	c.info.User = p.Username.Value
+	c.info.Version = int(p.Version)
 	if p.ClientID == "" {
 		c.info.ID = rand.Text()[:23] // the length that every server must take
 	}
 
-	c.sender, c.bridge = []byte(c.info.ID), p.Bridge
+	c.sender = []byte(c.info.ID)
+	c.bridge = p.Bridge
 	if g.cfg.Authenticate != nil {
 		login := Login{ClientID: c.info.ID, User: c.info.User, Password: p.Password, TLS: from.TLS, Address: from.Address}
 		if err := g.cfg.Authenticate(pending.Context, &login); err != nil {
@@ -206,7 +209,8 @@ func (g *Gateway) login(c *conn, pending *gateway.PendingConn) (*packet.Connect,
 	}
 
 	// The packet may now wait long for its CONNACK, and no budget counts these fields.
-	p.Password, props.User = nil, nil
+	p.Password = nil
+	props.User = nil
 	return p, nil
 }
 
@@ -420,7 +424,8 @@ func (c *conn) connack(p *packet.Connect, present bool, expiry uint32) *packet.C
 
 // accept gives the connection its session, and adds it to the feed. From then on only run ends the connection.
 func (c *conn) accept(s *session.Session, state *session.State, from session.Offsets) error {
-	f, subs := c.b.feed, s.Subscriptions()
+	f := c.b.feed
+	subs := s.Subscriptions()
 	f.mu.Lock() // no snapshot may see the session without its position
 	defer f.mu.Unlock()
 
@@ -430,8 +435,12 @@ func (c *conn) accept(s *session.Session, state *session.State, from session.Off
 		return context.Cause(c.ctx)
 	}
 	c.durable = state.Expiry > 0
-	c.reader.SizeMax, c.reader.Reserve = c.b.packetBytesMax, c.reservePacket
-	c.mu.s, c.mu.expiry, c.mu.will, c.mu.saved = s, state.Expiry, state.Will, time.Now()
+	c.reader.SizeMax = c.b.packetBytesMax
+	c.reader.Reserve = c.reservePacket
+	c.mu.s = s
+	c.mu.expiry = state.Expiry
+	c.mu.will = state.Will
+	c.mu.saved = time.Now()
 	s.RetainedPaused = !c.b.retained.loaded.Load()
 	c.mu.Unlock()
 

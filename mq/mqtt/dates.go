@@ -45,7 +45,8 @@ type futureDisconnect struct{ left, seen int64 }
 
 // now returns the time by all clocks. The ensemble's date ignores a step of the local clock until refresh is called.
 func (d *dates) now() session.Time {
-	now, ensemble := d.local.Read(), d.ensemble.Load()
+	now := d.local.Read()
+	ensemble := d.ensemble.Load()
 	if ensemble.stillAgrees(now) {
 		return session.Time{Local: now.Now, Ensemble: now.Now, Steady: now.Steady}
 	}
@@ -73,7 +74,8 @@ func (t *ensembleReading) stillAgrees(now clock.Reading) bool {
 // refresh learns the ensemble's date from the mtime of a write. It does so only if the local clock has stepped, or if
 // the last date is older than dateAgeMax.
 func (d *dates) refresh(ctx context.Context, s *store) error {
-	now, ensemble := d.local.Read(), d.ensemble.Load()
+	now := d.local.Read()
+	ensemble := d.ensemble.Load()
 	if ensemble != nil && ensemble.at.Level == now.Level && now.Steady-ensemble.at.Steady < dateAgeMax {
 		return nil
 	}
@@ -99,7 +101,8 @@ func (d *dates) refresh(ctx context.Context, s *store) error {
 // future, or comes from a clock that was reset, the deadlines count from when this gateway first saw that time. state
 // is nil if the session has gone.
 func (d *dates) nowFor(name string, state *session.State) int64 {
-	now, steady := d.earlier(), d.local.Steady()
+	now := d.earlier()
+	steady := d.local.Steady()
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	s, known := d.ahead[name]

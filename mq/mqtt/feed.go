@@ -92,7 +92,8 @@ func startFeed(ctx context.Context, b *backend, topics []mq.TopicInfo, deadline 
 		if err != nil {
 			return nil, err
 		}
-		f.logs[info.Name], f.mu.tail.next[log] = log, list
+		f.logs[info.Name] = log
+		f.mu.tail.next[log] = list
 		origin, err := b.agreeOnOrigin(ctx, info.Name, session.Offsets{log: f.mu.tail.next[log]})
 		if err != nil {
 			return nil, err
@@ -137,7 +138,8 @@ func (b *backend) agreeOnOrigin(ctx context.Context, topic string, ends session.
 func (f *feed) follow() {
 	for ctx := f.b.ctx; ctx.Err() == nil; {
 		f.mu.Lock()
-		starts, needed := f.startsOf(f.mu.tail.next), f.neededLocked()
+		starts := f.startsOf(f.mu.tail.next)
+		needed := f.neededLocked()
 		f.mu.grown = false
 		f.mu.Unlock()
 		if !needed {
@@ -201,7 +203,8 @@ func (f *feed) grow(log string, partitions int) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	if next, known := f.mu.tail.next[log]; known && partitions > len(next) {
-		f.mu.tail.next[log], f.mu.grown = append(next, make([]int64, partitions-len(next))...), true
+		f.mu.tail.next[log] = append(next, make([]int64, partitions-len(next))...)
+		f.mu.grown = true
 	}
 }
 
@@ -239,7 +242,8 @@ func (f *feed) readerOfLocked(c *conn, tp mq.TopicPartition) *reader {
 // offerLocked notes a record in the index, and offers it to the reader's clients that have a matching subscription. A
 // client gets the record once, however many of its subscriptions match.
 func (f *feed) offerLocked(from *reader, log string, r *mq.Record) {
-	name, tp := nameOf(r), mq.TopicPartition{Topic: r.Topic, Partition: r.Partition}
+	name := nameOf(r)
+	tp := mq.TopicPartition{Topic: r.Topic, Partition: r.Partition}
 	at := session.Position{Log: log, Partition: r.Partition, Offset: r.Offset}
 	var m *session.Message
 	decode := func() *session.Message {

@@ -52,7 +52,8 @@ func (c *Config) memoryParts() memoryParts {
 
 // openBudgets creates the budgets in which each connection has an account.
 func (g *Gateway) openBudgets() {
-	parts, share := g.cfg.memoryParts(), g.cfg.UserMemoryBytesMax
+	parts := g.cfg.memoryParts()
+	share := g.cfg.UserMemoryBytesMax
 	g.memory = parts
 	g.connectionBudget = gateway.NewBudget(parts.connections, share, g.limits).AsPart("connections", parts.total)
 

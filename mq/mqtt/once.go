@@ -58,7 +58,8 @@ var errVoidSequenceID = errors.New("the partition has lost the records before th
 func (b *backend) writeOnce(ctx context.Context, r *mq.Record, stored *session.SequenceID, save func(*session.SequenceID) error) error {
 	if stored != nil {
 		again := *r
-		again.Topic, again.Partition = stored.Topic, stored.Partition
+		again.Topic = stored.Topic
+		again.Partition = stored.Partition
 		err := b.kafka.SendSequenced(ctx, &again, stored.Producer, stored.Sequence)
 		// If the partition was deleted, the record is gone and must be written anew. But a partition that the gateway
 		// still reads is only temporarily unknown.
@@ -105,7 +106,8 @@ func (b *backend) writeOnce(ctx context.Context, r *mq.Record, stored *session.S
 func (b *backend) clearSequenceIDs(ctx context.Context, state *session.State) (cleared bool) {
 	for id, sequenceID := range state.Received {
 		if sequenceID != nil && b.isWritten(ctx, sequenceID) {
-			state.Received[id], cleared = nil, true
+			state.Received[id] = nil
+			cleared = true
 		}
 	}
 	return cleared

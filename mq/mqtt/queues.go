@@ -219,7 +219,8 @@ func (c *conn) checkQueue() {
 	defer c.mu.Unlock()
 	q, level := &c.mu.queue, c.b.queues.pressure()
 	if q.starvedBytes > 0 && q.admits(q.starvedBytes, level) {
-		q.starvedBytes, c.mu.behind = 0, true
+		q.starvedBytes = 0
+		c.mu.behind = true
 		c.flushLocked()
 	}
 	if q.starvedBytes > 0 {

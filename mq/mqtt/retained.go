@@ -59,7 +59,8 @@ type retained struct {
 func loadRetained(ctx context.Context, b *backend, info mq.TopicInfo, deadline time.Time) (*retained, error) {
 	t := &retained{b: b, log: logName(info)}
 	t.ends = offsetFinder{b: b, logs: map[string]string{info.Name: t.log}, at: mq.OffsetLatest}
-	t.mu.expiring, t.mu.replaced = map[string]string{}, map[string]bool{}
+	t.mu.expiring = map[string]string{}
+	t.mu.replaced = map[string]bool{}
 	t.mu.reserved = map[string]int{}
 	list, leaderless, err := b.stableEnds(ctx, info.Name, deadline)
 	if err != nil {
@@ -246,7 +247,8 @@ func (t *retained) checkSpace(r *mq.Record, user string, reserve bool) error {
 	t.mu.Lock()
 	old, _ := t.mu.names.Get(name)
 	more := size - retainedSize(old) - t.mu.reserved[name]
-	used, limit := t.mu.bytes+t.mu.reservedBytes, t.b.cfg.RetainedBytesMax
+	used := t.mu.bytes + t.mu.reservedBytes
+	limit := t.b.cfg.RetainedBytesMax
 	fits := more <= 0 || used+more <= limit
 	if fits && reserve && more > 0 {
 		t.mu.reserved[name] += more
@@ -299,7 +301,8 @@ func (t *retained) records(publication *mq.Record) []*mq.Record {
 		return []*mq.Record{r}
 	}
 	tombstone := *r
-	r.Value, r.Headers = publication.Value, publication.Headers
+	r.Value = publication.Value
+	r.Headers = publication.Headers
 	if _, expires := r.Header(headerExpiry); expires {
 		r.Key = fmt.Appendf(nil, "%s\x00%s", r.Key, rand.Text())
 		// The older message must not come back when this one has gone.

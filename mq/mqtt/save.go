@@ -75,7 +75,8 @@ func (c *conn) snapshot(maySplit bool) (_ *session.State, whole bool) {
 	c.mu.split = maySplit && worthSplitting && c.b.allReadSplitSessions()
 	if c.mu.split {
 		c.lock.serial++
-		state.Progress, state.Serial = c.lock.fence, c.lock.serial
+		state.Progress = c.lock.fence
+		state.Serial = c.lock.serial
 		if c.lock.split {
 			s.SnapshotProgress(state, offered)
 			return state, false

@@ -364,7 +364,9 @@ func (s *share) receive(ctx context.Context, topic string) error {
 			settle(false)
 		case !s.dispatch(ctx, messageOf("", name, r, &s.b.dates), settle, &waitLeft):
 			settle(false)
-			waitLeft, yielded, yieldEnd = shareWaitMax, m, time.Now().Add(shareYield)
+			waitLeft = shareWaitMax
+			yielded = m
+			yieldEnd = time.Now().Add(shareYield)
 		}
 	}
 	return nil
@@ -403,7 +405,8 @@ func (s *share) offer(m *session.Message, settle func(finished bool)) bool {
 
 	for range s.mu.members {
 		s.mu.turn = (s.mu.turn + 1) % len(s.mu.members)
-		next, d := s.mu.members[s.mu.turn], session.Delivery{Message: m, Settle: release}
+		next := s.mu.members[s.mu.turn]
+		d := session.Delivery{Message: m, Settle: release}
 		d.Add(next.sub)
 		if next.c.offerShared(d, credit) {
 			return true

@@ -164,7 +164,8 @@ func (l *lock) checkOwner(owner string) error {
 // evictHolder asks the lock's holder to leave, and replaces the holder if it stays. The replacement is atomic.
 // Otherwise the sweeper of a gateway that cannot reach the brokers could take the lock in between, again and again.
 func (l *lock) evictHolder(ctx context.Context, info ClientInfo) error {
-	path, gone := l.s.Path(clientsDir, l.name), make(chan struct{}, 1)
+	path := l.s.Path(clientsDir, l.name)
+	gone := make(chan struct{}, 1)
 	data, stat, err := l.s.Client.Get(ctx, path, zk.Watch(func(zk.Event) { wake.Up(gone) }))
 	if err != nil {
 		return err
@@ -230,7 +231,8 @@ func (l *lock) do(ctx context.Context, op zk.Op) error {
 
 // verify returns errTakenOver if the lock is no longer held. It is for writes that cannot check the fence themselves.
 func (l *lock) verify(ctx context.Context) error {
-	began, fence := time.Now(), l.s.Path(fencesDir, l.fence)
+	began := time.Now()
+	fence := l.s.Path(fencesDir, l.fence)
 	if began.Sub(l.uncontested) < leaseTime {
 		return nil
 	}

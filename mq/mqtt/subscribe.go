@@ -42,7 +42,8 @@ func (c *conn) subscribe(p *packet.Subscribe) error {
 	for i, asked := range p.Subscriptions {
 		sub := &session.Subscription{Filter: asked.Filter, QoS: asked.QoS, NoLocal: asked.NoLocal, RetainAsPublished: asked.RetainAsPublished}
 		if c.bridge {
-			sub.NoLocal, sub.RetainAsPublished = true, true
+			sub.NoLocal = true
+			sub.RetainAsPublished = true
 		}
 		if ids := p.Properties.SubscriptionIDs; len(ids) > 0 {
 			sub.ID = ids[0]
@@ -54,7 +55,9 @@ func (c *conn) subscribe(p *packet.Subscribe) error {
 		case group != "":
 			err = c.subscribeShared(sub)
 		default:
-			sub.From, sub.Epochs, sub.Backlog = from, epochs, older
+			sub.From = from
+			sub.Epochs = epochs
+			sub.Backlog = older
 			if err = c.addSubscription(sub, asked.RetainHandling); err == nil {
 				awaiting = append(awaiting, sub)
 			}
@@ -120,8 +123,10 @@ func (c *conn) hasPassed(offsets session.Offsets) bool {
 // grantSubscription checks the limits for a filter that is new to the session, and counts its memory.
 func (c *conn) grantSubscription(sub *session.Subscription) error {
 	c.mu.Lock()
-	known, count := c.mu.s.Subscription(sub.Filter) != nil, c.mu.s.SubscriptionCount()
-	bytes, startBytes := c.mu.s.FilterBytes(), c.mu.s.StartBytes()
+	known := c.mu.s.Subscription(sub.Filter) != nil
+	count := c.mu.s.SubscriptionCount()
+	bytes := c.mu.s.FilterBytes()
+	startBytes := c.mu.s.StartBytes()
 	c.mu.Unlock()
 	if known {
 		return nil
@@ -157,7 +162,9 @@ func (c *conn) addSubscription(sub *session.Subscription, handling packet.Retain
 	defer c.mu.Unlock()
 	old := c.mu.s.Subscription(sub.Filter)
 	if old != nil {
-		sub.From, sub.Epochs, sub.Retained = old.From, old.Epochs, old.Retained
+		sub.From = old.From
+		sub.Epochs = old.Epochs
+		sub.Retained = old.Retained
 	}
 	if handling == packet.SendRetained || (handling == packet.SendRetainedIfNew && old == nil) {
 		sub.Retained = session.Span{To: math.MaxInt64}
@@ -209,7 +216,8 @@ func (c *conn) removeSubscription(topicFilter string) bool {
 	c.mu.Lock()
 	f.unsubscribeLocked(c, topicFilter)
 	sub := c.mu.s.Subscription(topicFilter)
-	existed, s := c.mu.s.Unsubscribe(topicFilter), c.mu.shares[topicFilter]
+	existed := c.mu.s.Unsubscribe(topicFilter)
+	s := c.mu.shares[topicFilter]
 	delete(c.mu.shares, topicFilter)
 	c.mu.Unlock()
 	f.mu.Unlock()

@@ -56,7 +56,9 @@ type sweeper struct {
 
 func startSweeper(b *backend) error {
 	s := &sweeper{b: b, more: make(chan struct{}, 1)}
-	s.mu.scan, s.mu.left, s.mu.due = true, map[string]bool{}, map[string]int64{}
+	s.mu.scan = true
+	s.mu.left = map[string]bool{}
+	s.mu.due = map[string]int64{}
 	s.mu.visiting = map[string]bool{}
 	if err := b.store.Client.AddWatch(b.ctx, b.store.Path(clientsDir), zk.WatchRecursive, s.clientChanged); err != nil {
 		return err
@@ -120,7 +122,8 @@ func (s *sweeper) take(now int64) (names map[string]bool, scan bool, wait time.D
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	names, scan = s.mu.left, s.mu.scan
-	s.mu.left, s.mu.scan = map[string]bool{}, false
+	s.mu.left = map[string]bool{}
+	s.mu.scan = false
 	if now >= s.mu.earliest {
 		s.mu.earliest = math.MaxInt64
 		for name, due := range s.mu.due {
@@ -253,7 +256,8 @@ func (b *backend) applyDeadlines(ctx context.Context, l *lock, state *session.St
 		if err := b.sendWill(ctx, l, state); err != nil {
 			return false, err
 		}
-		state.Will, changed = nil, true
+		state.Will = nil
+		changed = true
 	}
 
 	if !end {
@@ -326,7 +330,8 @@ func (b *backend) sendWill(ctx context.Context, l *lock, state *session.State) e
 			return l.save(ctx, state)
 		})
 		if err == nil {
-			will.Written, will.SequenceID = will.Written+1, nil
+			will.Written = will.Written + 1
+			will.SequenceID = nil
 		}
 	}
 	switch {

@@ -92,7 +92,8 @@ func (b *backend) stableEnds(ctx context.Context, topic string, deadline time.Ti
 		if err != nil {
 			return nil, nil, err
 		}
-		list, leaderless = make([]int64, len(info.Partitions)), map[int32]int32{}
+		list = make([]int64, len(info.Partitions))
+		leaderless = map[int32]int32{}
 		for i, p := range info.Partitions {
 			if at, found := listed[p.Partition]; found {
 				list[i] = at.Offset
@@ -251,7 +252,8 @@ func (e *offsetFinder) find() session.Offsets {
 		return e.latest
 	}
 
-	e.number, e.latest = e.begun.Add(1), session.Offsets{}
+	e.number = e.begun.Add(1)
+	e.latest = session.Offsets{}
 	timeout := endsTimeout
 	if e.b.health() != nil || e.at == mq.OffsetEarliest {
 		timeout = endsTimeoutBrief

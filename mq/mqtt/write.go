@@ -82,7 +82,9 @@ func (c *conn) write() {
 		c.b.queues.pin(&c.mu.queue.writing, nil)
 	}
 
-	stopped, inputLeft, disconnectPacket := c.mu.stopped, c.mu.inputLeft, c.mu.disconnectPacket
+	stopped := c.mu.stopped
+	inputLeft := c.mu.inputLeft
+	disconnectPacket := c.mu.disconnectPacket
 	c.mu.writing = stopped // stays set after a stop, so that no further writer starts
 	c.mu.Unlock()
 	buffers.Put(buffer)

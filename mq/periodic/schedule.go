@@ -88,7 +88,8 @@ func parseCron(text string, zone *time.Location) (*schedule, error) {
 	s := &schedule{text: text + " in " + zone.String(), spec: spec}
 	spec.Location = zone
 	if bits.OnesCount64(spec.Hour&(1<<24-1)) < 24 { // the expression names some hours, not all
-		spec.Location, s.wallClockZone = time.UTC, zone
+		spec.Location = time.UTC
+		s.wallClockZone = zone
 	}
 	if s.next(time.Now()).IsZero() {
 		return nil, errors.New("that time never comes")

@@ -335,7 +335,9 @@ func (c *conn) write() {
 		c.mu.Lock()
 		out, c.mu.out = c.mu.out, out[:0]
 		resume := c.mu.paused && !c.mu.closing
-		done, c.mu.paused, c.mu.replyBytes = c.mu.done, false, 0
+		done = c.mu.done
+		c.mu.paused = false
+		c.mu.replyBytes = 0
 		c.mu.Unlock()
 		wake.Up(c.written)
 		if resume && !broken {
@@ -408,7 +410,8 @@ func (c *conn) stop(reason error) {
 
 func (c *conn) stopLocked(reason error) {
 	if c.mu.reason == nil && !c.mu.done {
-		c.mu.reason, c.mu.closing = reason, true
+		c.mu.reason = reason
+		c.mu.closing = true
 		_ = c.socket.SetReadDeadline(time.Now()) // if it fails, so does the read
 		time.AfterFunc(drainTimeout, c.cancel)
 	}

@@ -104,7 +104,8 @@ func (c *conn) login(f *frame.Frame, from gateway.Origin) (err error) {
 
 	c.outputMemory, c.declaredMemory, c.txMemory = c.session.NewAccount(), c.session.NewHolding(), c.session.NewHolding()
 	c.id = "session-" + rand.Text()
-	c.reader.Version, c.reader.BodyBytesMax = c.version, c.g.shell.Settings.MessageBytesMax
+	c.reader.Version = c.version
+	c.reader.BodyBytesMax = c.g.shell.Settings.MessageBytesMax
 	c.reply(&frame.Frame{Command: "CONNECTED", Headers: []frame.Header{
 		{Name: "server", Value: "vivarium"},
 		{Name: "session", Value: c.id},

@@ -35,12 +35,14 @@ type destination struct {
 func parseDestination(text string) (destination, error) {
 	d, rest := destination{}, ""
 	if !strings.HasPrefix(text, "/") {
-		d.kind, rest = kindQueue, strings.ReplaceAll(text, "/", "%2F")
+		d.kind = kindQueue
+		rest = strings.ReplaceAll(text, "/", "%2F")
 	}
 
 	for _, k := range kinds {
 		if after, found := strings.CutPrefix(text+"/", string(k)+"/"); found {
-			d.kind, rest = k, strings.TrimSuffix(after, "/")
+			d.kind = k
+			rest = strings.TrimSuffix(after, "/")
 		}
 	}
 
@@ -54,12 +56,14 @@ func parseDestination(text string) (destination, error) {
 	name, valid := rest, rest != ""
 	if d.kind == kindExchange {
 		name, rest, _ = strings.Cut(rest, "/")
-		d.exchange, valid = unescapeName(name), name != ""
+		d.exchange = unescapeName(name)
+		valid = name != ""
 	}
 
 	d.key = rest
 	if d.kind != kindTemp && d.kind != kindReply {
-		d.key, valid = unescapeName(rest), valid && !strings.Contains(rest, "/")
+		d.key = unescapeName(rest)
+		valid = valid && !strings.Contains(rest, "/")
 	}
 	switch {
 	case !valid:

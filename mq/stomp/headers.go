@@ -66,11 +66,13 @@ func setProperty(p *amqpfield.Properties, h frame.Header) error {
 		return err
 	case "priority":
 		n, err := parseNumber(h, 0, math.MaxUint8)
-		p.Priority, p.Zero = uint8(n), p.Zero|amqpfield.HasPriority
+		p.Priority = uint8(n)
+		p.Zero = p.Zero | amqpfield.HasPriority
 		return err
 	case "timestamp":
 		n, err := parseNumber(h, 0, math.MaxInt64)
-		p.Timestamp, p.Zero = uint64(n), p.Zero|amqpfield.HasTimestamp
+		p.Timestamp = uint64(n)
+		p.Zero = p.Zero | amqpfield.HasTimestamp
 		return err
 	default:
 		if len(h.Name) > amqpfield.ShortMax {

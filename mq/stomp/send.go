@@ -77,7 +77,8 @@ func (c *conn) Confirm(number uint64, _, ok bool) {
 	for ; c.mu.confirmed < number; c.mu.confirmed++ {
 		var ids []frame.Header
 		if r := c.mu.receipts; len(r) > 0 && r[0].publication == c.mu.confirmed+1 {
-			ids, c.mu.receipts = []frame.Header{{Name: "receipt-id", Value: r[0].id}}, r[1:]
+			ids = []frame.Header{{Name: "receipt-id", Value: r[0].id}}
+			c.mu.receipts = r[1:]
 		}
 		if !ok {
 			c.g.counts.refusedFrames.Add(1)
@@ -158,10 +159,12 @@ func queueSpec(f *frame.Frame, spec exchange.QueueSpec) (_ exchange.QueueSpec, e
 		return spec, err
 	}
 	if !spec.Durable && !spec.Exclusive && !spec.AutoDelete {
-		spec.Exclusive, spec.AutoDelete = true, true
+		spec.Exclusive = true
+		spec.AutoDelete = true
 	}
 	if queueType, _ := spec.Arguments.Get("x-queue-type"); queueType.String() == "quorum" {
-		spec.Durable, spec.Exclusive = true, false
+		spec.Durable = true
+		spec.Exclusive = false
 	}
 	if err := readBool(f, "exclusive", &spec.Exclusive); err != nil {
 		return spec, err

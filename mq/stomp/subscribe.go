@@ -183,7 +183,8 @@ func (c *conn) consume(s *subscription, arguments amqpfield.Table, startedLocked
 	return c.channel.Consume(c.ctx, spec, func(string) {
 		c.mu.Lock()
 		defer c.mu.Unlock()
-		c.mu.subscriptions[s.key], s.after = s, c.mu.delivered
+		c.mu.subscriptions[s.key] = s
+		s.after = c.mu.delivered
 		startedLocked()
 	})
 }

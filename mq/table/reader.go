@@ -229,7 +229,8 @@ func (r *reader) catchUp(ctx context.Context, list listEnds) error {
 func (r *reader) checkGaps(ctx context.Context, stable time.Time) error {
 	s := r.store
 	s.mu.Lock()
-	skipped, behind := r.skippedOffsets && s.mu.reader == r, time.Since(r.completeAt)
+	skipped := r.skippedOffsets && s.mu.reader == r
+	behind := time.Since(r.completeAt)
 	s.mu.Unlock()
 	if skipped && behind > retentionMin {
 		_, retention, err := s.describe(ctx)

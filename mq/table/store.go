@@ -274,7 +274,8 @@ func (s *store) publish(r *reader) {
 	for w := range s.mu.watchers {
 		w.snapshotLocked(s.mu.reader.rows)
 	}
-	s.mu.reader, s.mu.err = r, nil
+	s.mu.reader = r
+	s.mu.err = nil
 }
 
 // describe returns the topic's partitions, and how long it keeps tombstones. It waits a little for a new topic, which

@@ -65,7 +65,8 @@ func (m *Mem) allocate(n *inode, size int64) int64 {
 		return size
 	}
 	for {
-		used, more := m.used.Load(), size-n.size
+		used := m.used.Load()
+		more := size - n.size
 		if m.limited {
 			more = min(more, max(m.capacity-used, 0))
 		}

@@ -77,9 +77,13 @@ func syncDir(name string) error {
 // lockFile opens the file without sharing, or shared with readers only. As with LockFileEx, the system keeps others out
 // until the process ends. Unlike LockFileEx, this also keeps the file from being removed.
 func lockFile(name string, shared bool) (io.Closer, error) {
-	access, share, create := uint32(syscall.GENERIC_READ|syscall.GENERIC_WRITE), uint32(0), uint32(syscall.OPEN_ALWAYS)
+	access := uint32(syscall.GENERIC_READ | syscall.GENERIC_WRITE)
+	share := uint32(0)
+	create := uint32(syscall.OPEN_ALWAYS)
 	if shared {
-		access, share, create = syscall.GENERIC_READ, syscall.FILE_SHARE_READ, syscall.OPEN_EXISTING
+		access = syscall.GENERIC_READ
+		share = syscall.FILE_SHARE_READ
+		create = syscall.OPEN_EXISTING
 	}
 	p, err := longPath(name)
 	if err != nil {

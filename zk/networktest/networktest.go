@@ -120,7 +120,8 @@ func bulk(f *fixture) {
 }
 
 func freePorts(f *fixture) {
-	a, b := f.listen(), f.listen()
+	a := f.listen()
+	b := f.listen()
 	require.NotEqual(f, a.Addr().String(), b.Addr().String())
 	_, port, err := net.SplitHostPort(a.Addr().String())
 	require.NoError(f, err)

@@ -253,7 +253,8 @@ func (p *Party) Leave(ctx context.Context) error {
 }
 
 func (p *Party) leave(ctx context.Context) error {
-	b, own := p.b, zk.BaseName(p.path)
+	b := p.b
+	own := zk.BaseName(p.path)
 	for {
 		names, stat, err := b.c.Children(ctx, b.path) // in one read, or the names may be of the next round
 		if err != nil || stat.Version != p.round {

@@ -105,7 +105,8 @@ func (k *Cache) Start(ctx context.Context) error {
 			k.unwatch()
 			k.mu.Lock()
 			defer k.mu.Unlock()
-			k.mu.online, k.mu.err = nil, err
+			k.mu.online = nil
+			k.mu.err = err
 		}()
 		err = k.updateLoop(run)
 	}()

@@ -42,7 +42,8 @@ func (s *LeaderSelector) Run(ctx context.Context, lead func(context.Context, *zk
 	k := newSessionRunner(s.connect, s.Logger, s.path)
 	return k.run(ctx, func(c *zk.Client) func(context.Context) error {
 		e := NewElection(c, s.path)
-		e.ACL, e.Data = s.ACL, s.Data
+		e.ACL = s.ACL
+		e.Data = s.Data
 		return func(ctx context.Context) error {
 			g, err := e.Campaign(ctx)
 			if err != nil {

@@ -148,7 +148,8 @@ func (q *queue) claim(ctx context.Context, wait bool, acl []zk.ACL) (*Item, erro
 // claimInTurn waits, first in line, for an item that it can claim.
 func (q *queue) claimInTurn(ctx context.Context, turn *Grant, acl []zk.ACL) (*Item, error) {
 	for {
-		items, claims := q.changed.forPath(q.items.path), q.changed.forPath(q.claims)
+		items := q.changed.forPath(q.items.path)
+		claims := q.changed.forPath(q.claims)
 		it, due, err := q.claimFree(ctx, acl, items, claims)
 		if it != nil || err != nil {
 			return it, err
@@ -156,7 +157,8 @@ func (q *queue) claimInTurn(ctx context.Context, turn *Grant, acl []zk.ACL) (*It
 		if turn.Err() != nil {
 			return nil, errZnodeDeleted
 		}
-		until, cancel := ctx, context.CancelFunc(func() {})
+		until := ctx
+		cancel := context.CancelFunc(func() {})
 		if due > 0 {
 			until, cancel = context.WithTimeout(ctx, due)
 		}
@@ -206,7 +208,8 @@ func (q *queue) list(ctx context.Context, path string, w *oneShotWatch) ([]strin
 
 // claimOne claims an item. It returns nil if the item is gone or another consumer holds it.
 func (q *queue) claimOne(ctx context.Context, name string, acl []zk.ACL) (it *Item, err error) {
-	claim, tag := zk.JoinPath(q.claims, name), newTag()
+	claim := zk.JoinPath(q.claims, name)
+	tag := newTag()
 	mayExist := false // an attempt may have created the claim
 	item := zk.JoinPath(q.items.path, name)
 	defer func() {

@@ -164,7 +164,9 @@ func (s *Semaphore) take(ctx context.Context, turn *Grant, try bool) (ownZnode, 
 // exchange deletes the caller's entry in the wait queue and creates a lease, in one transaction. After a lost response
 // it finds the lease by the random tag in its name.
 func (s *Semaphore) exchange(ctx context.Context, turn *Grant) (ownZnode, error) {
-	c, tag, lost := s.waiters.c, newTag(), false
+	c := s.waiters.c
+	tag := newTag()
+	lost := false
 	for {
 		res, err := c.Multi(ctx,
 			zk.DeleteOp(turn.path, zk.AnyVersion),

@@ -224,7 +224,8 @@ func (h *hook) Intercept(in *intercept.Request) func(context.Context) intercept.
 		if r.Op == Multi {
 			r.Ops = append(r.Ops, Request{Server: r.Server, Session: r.Session, Op: opOf(op.Type), Path: op.Path, Data: op.Data})
 		} else {
-			r.Path, r.Data = op.Path, op.Data
+			r.Path = op.Path
+			r.Data = op.Data
 		}
 	}
 

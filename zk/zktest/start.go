@@ -34,7 +34,8 @@ func RealPorts() zk.EnsembleConfig { return zk.EnsembleConfig{Network: realPorts
 func configOf(all []zk.EnsembleConfig) (cfg zk.EnsembleConfig, exposed bool) {
 	for _, c := range slices.Backward(all) {
 		if _, marked := c.Network.(realPorts); marked {
-			exposed, c.Network = true, nil
+			exposed = true
+			c.Network = nil
 		}
 		if !reflect.ValueOf(c).IsZero() {
 			cfg = c

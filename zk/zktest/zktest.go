@@ -351,7 +351,9 @@ func (d *disks) heal(id int64) {
 // hook runs before each operation on a disk.
 func (d *disks) hook(id int64, op vfs.Op) error {
 	d.Lock()
-	slow, err, next := d.slow[id], d.fail[id], d.next
+	slow := d.slow[id]
+	err := d.fail[id]
+	next := d.next
 	d.Unlock()
 	if op.Changes() {
 		if slow > 0 {

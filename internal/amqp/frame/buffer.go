@@ -61,5 +61,6 @@ func (r *Reader) replaceBuffer(next []byte, borrowed bool) {
 	if r.borrowed {
 		r.Buffers.Return(r.buffer)
 	}
-	r.buffer, r.borrowed = next, borrowed
+	r.buffer = next
+	r.borrowed = borrowed
 }

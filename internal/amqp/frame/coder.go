@@ -21,7 +21,8 @@ type coder struct {
 
 func (c *coder) take(n uint64) []byte {
 	if n > uint64(len(c.b)) {
-		c.b, c.truncated = nil, true
+		c.b = nil
+		c.truncated = true
 		return nil
 	}
 	taken := c.b[:n:n]

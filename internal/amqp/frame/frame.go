@@ -172,7 +172,8 @@ func (w *Writer) Len() int { return len(w.coder.b) }
 
 // Swap returns what has been written, and goes on in the memory of spare, which may be nil.
 func (w *Writer) Swap(spare []byte) (written []byte) {
-	written, w.coder.b = w.coder.b, spare[:0]
+	written = w.coder.b
+	w.coder.b = spare[:0]
 	return written
 }
 

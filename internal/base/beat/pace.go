@@ -65,7 +65,8 @@ func (p *Pace) WakeFor(d time.Duration) {
 	if p.woken != nil {
 		close(p.woken)
 	}
-	p.woken, p.nextIdleTick = nil, time.Time{}
+	p.woken = nil
+	p.nextIdleTick = time.Time{}
 }
 
 // Wrote is Wake for a write to a log, which may change what a test waits for.

@@ -70,7 +70,8 @@ func (v *votes) decide(steady, own int64) {
 	maps.DeleteFunc(v.byPeer, func(_ int64, p vote) bool { return steady-p.heardAt >= voteLifeMillis })
 	v.ownLevel = own
 	levels := v.levels()
-	low, high := levels[(len(levels)-1)/2], levels[len(levels)/2]
+	low := levels[(len(levels)-1)/2]
+	high := levels[len(levels)/2]
 	median := min(max(own, low), high) // between two middle votes, the level nearest to this machine's
 	v.tied = high-low > largeStepMin
 	v.outvoted = distance(own, median) > tolerance
@@ -131,13 +132,16 @@ func (v *votes) levels() []int64 {
 func (v *votes) awaitCorrection(steady int64, confirmed bool) {
 	waited := v.correctionDeadline != 0 && steady >= v.correctionDeadline
 	if confirmed || waited || v.level-v.safeLevel <= largeStepMin {
-		v.safeLevel, v.correctionDeadline, v.safeLag = v.level, 0, 0
+		v.safeLevel = v.level
+		v.correctionDeadline = 0
+		v.safeLag = 0
 		return
 	}
 	if v.correctionDeadline == 0 {
 		v.correctionDeadline = steady + waitMillis
 	}
-	v.safeLag, v.reviewAt = v.level-v.safeLevel, min(v.reviewAt, v.correctionDeadline)
+	v.safeLag = v.level - v.safeLevel
+	v.reviewAt = min(v.reviewAt, v.correctionDeadline)
 }
 
 func distance(a, b int64) int64 { return max(a-b, b-a) }

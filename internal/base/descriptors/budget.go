@@ -172,7 +172,8 @@ func (s *Slot) leaveLocked() {
 	if s.counter != nil {
 		s.counter.Add(-1)
 	}
-	s.element, s.counter = nil, nil
+	s.element = nil
+	s.counter = nil
 }
 
 // Listener returns l within the budget, for a server of short requests such as probes of health. It serves provisional

@@ -196,7 +196,8 @@ func (l *limiter) admit(line uint64, advice bool, to slog.Handler, r slog.Record
 	if m.omitted == 1 {
 		l.unreported = append(l.unreported, m)
 	}
-	m.lastOmitted, m.to = r, to
+	m.lastOmitted = r
+	m.to = to
 	if l.timer == nil && !l.stopped {
 		l.reports.Add(1)
 		l.timer = time.AfterFunc(window-now.Sub(l.began), func() {

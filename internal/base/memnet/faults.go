@@ -62,7 +62,8 @@ func (n *Network) applyAllFaultsLocked() {
 // Reset breaks every connection between a and b; both ends learn at once.
 func (n *Network) Reset(a, b string) {
 	n.resetWhere(func(c *conn) bool {
-		forward, backward := c.localHost == a && c.remoteHost == b, c.localHost == b && c.remoteHost == a
+		forward := c.localHost == a && c.remoteHost == b
+		backward := c.localHost == b && c.remoteHost == a
 		return forward || backward
 	})
 }

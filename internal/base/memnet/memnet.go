@@ -229,7 +229,8 @@ func (n *Network) wake() {
 // connectLocked makes a connection and queues its far end; nil if the listener
 // has closed or is full.
 func (n *Network) connectLocked(from string, l *listener) *conn {
-	there, back := newHalfConn(n.pool), newHalfConn(n.pool)
+	there := newHalfConn(n.pool)
+	back := newHalfConn(n.pool)
 	local := Addr{Host: from, Port: n.portLocked()}
 	if from == "" {
 		local.Host = "localhost"
@@ -247,7 +248,8 @@ func (n *Network) connectLocked(from string, l *listener) *conn {
 
 // applyFaultsLocked applies the partitions and delays between a connection's hosts to its two halves.
 func (n *Network) applyFaultsLocked(c *conn) {
-	there, back := n.mu.links[direction{c.localHost, c.remoteHost}], n.mu.links[direction{c.remoteHost, c.localHost}]
+	there := n.mu.links[direction{c.localHost, c.remoteHost}]
+	back := n.mu.links[direction{c.remoteHost, c.localHost}]
 	c.out.setFaults(there.blocked, there.latency, n.backOff.Load())
 	c.in.setFaults(back.blocked, back.latency, n.backOff.Load())
 }

@@ -353,7 +353,8 @@ func (h *halfConn) growLocked(need int) {
 	ring := make([]byte, size)
 	c := copy(ring, h.ring[h.readPos:min(h.readPos+h.buffered, len(h.ring))])
 	copy(ring[c:], h.ring[:h.buffered-c])
-	h.ring, h.readPos = ring, 0
+	h.ring = ring
+	h.readPos = 0
 }
 
 // closeWriter ends the stream: the reader gets the buffered bytes, and then io.EOF.
@@ -411,5 +412,6 @@ func (h *halfConn) setFaults(blocked bool, latency time.Duration, backOff bool) 
 func (h *halfConn) resetAfter(n int64, cut func()) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	h.bytesUntilReset, h.resetConn = n, cut
+	h.bytesUntilReset = n
+	h.resetConn = cut
 }

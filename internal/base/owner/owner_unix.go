@@ -25,7 +25,8 @@ func Keep(disk vfs.FS, dirs ...string) (give func() error) {
 		if os.Geteuid() != 0 || disk != vfs.OS || dir == "" {
 			continue
 		}
-		top, owner := dir, ownerOf(dir)
+		top := dir
+		owner := ownerOf(dir)
 		for up := filepath.Dir(top); owner == nil && up != top; up = filepath.Dir(up) {
 			if owner = ownerOf(up); owner == nil {
 				top = up // will be made, too

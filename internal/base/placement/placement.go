@@ -26,7 +26,8 @@ func RoundRobin(spec Spec, rng *rand.Rand) [][]int32 {
 	n := len(order)
 	start, shift := spec.Start, spec.Start
 	if start < 0 {
-		start, shift = rng.IntN(n), rng.IntN(n)
+		start = rng.IntN(n)
+		shift = rng.IntN(n)
 	}
 
 	all := make([][]int32, 0, spec.Partitions)

@@ -136,7 +136,8 @@ func (p *Probe) Start(ctx context.Context, dial Func, address string, returned f
 		return
 	}
 	ctx, cancel := context.WithCancel(ctx)
-	p.ended, p.cancel = ctx, cancel
+	p.ended = ctx
+	p.cancel = cancel
 	p.wg.Go(func() {
 		defer cancel()
 		if Outage(ctx, dial, address) {

@@ -142,7 +142,8 @@ func (p *Pool) next(w *Worker) func(*Worker) {
 
 func (p *Pool) takeLocked() func(*Worker) {
 	if p.mu.head == len(p.mu.queue) {
-		p.mu.queue, p.mu.head = p.mu.queue[:0], 0
+		p.mu.queue = p.mu.queue[:0]
+		p.mu.head = 0
 		if cap(p.mu.queue) > queueMax {
 			p.mu.queue = nil
 		}

@@ -61,7 +61,8 @@ func (c subcommand) usage(ctx context.Context) string {
 // unknownCommand returns the error for a name that is not a subcommand. It suggests the nearest one if the name looks
 // like a typo.
 func unknownCommand(name string) error {
-	hint, nearest := "vivarium help lists them", 1+min(2, len(name)/3)
+	hint := "vivarium help lists them"
+	nearest := 1 + min(2, len(name)/3)
 	for _, s := range sections() {
 		for _, c := range s.commands {
 			if d := editDistance(name, c.name); d < nearest {

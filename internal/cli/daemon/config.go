@@ -46,7 +46,8 @@ func (s *kafkaSources) load(log *slog.Logger) (*mq.FileConfig, error) {
 	if err != nil {
 		return nil, err
 	}
-	file.JAASFile, file.Logger = cmdline.JavaOption(os.Getenv, cmdline.JAASOption), log
+	file.JAASFile = cmdline.JavaOption(os.Getenv, cmdline.JAASOption)
+	file.Logger = log
 	return file, nil
 }
 

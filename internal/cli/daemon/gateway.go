@@ -159,7 +159,8 @@ func (all gateways) forEachConcurrently(do func(*gateway) error) error {
 // start starts all gateways or none, on a cluster or on a node, with the brokers' login at the ensemble.
 func (all gateways) start(ctx context.Context, cluster *mq.Cluster, node *mq.Node, brokers zk.ClientConfig) error {
 	err := all.forEachConcurrently(func(g *gateway) error {
-		g.gatewayEnv.cluster, g.gatewayEnv.node = cluster, node
+		g.gatewayEnv.cluster = cluster
+		g.gatewayEnv.node = node
 		g.gatewayEnv.zookeeper = zk.ClientConfig{SASL: brokers.SASL, Auth: brokers.Auth}
 		running, err := g.config.start(ctx, g.gatewayEnv)
 		if err != nil {

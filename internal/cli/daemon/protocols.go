@@ -57,9 +57,12 @@ func loadMQTT(path string, log *slog.Logger) (gatewayConfig, error) {
 }
 
 func (c mqttConfig) withEnv(s gatewayEnv) mqtt.Config {
-	c.Address, c.AllowInsecure = s.address, s.allowInsecure
+	c.Address = s.address
+	c.AllowInsecure = s.allowInsecure
 	c.Logger = s.log
-	c.Cluster, c.Node, c.Zookeeper = s.cluster, s.node, s.zookeeper
+	c.Cluster = s.cluster
+	c.Node = s.node
+	c.Zookeeper = s.zookeeper
 	c.TLS = s.plainTLS(c.TLS)
 	return c.Config
 }
@@ -148,7 +151,9 @@ func loadAMQP(path string, log *slog.Logger) (_ gatewayConfig, err error) {
 	)
 	valid := func() error {
 		soFar := c
-		soFar.Definitions, soFar.SkipDefinedUsers, soFar.UserMemoryBytesMax = nil, false, 0
+		soFar.Definitions = nil
+		soFar.SkipDefinedUsers = false
+		soFar.UserMemoryBytesMax = 0
 		return soFar.Validate()
 	}
 
@@ -166,9 +171,12 @@ func loadAMQP(path string, log *slog.Logger) (_ gatewayConfig, err error) {
 }
 
 func (c amqpConfig) withEnv(s gatewayEnv) amqp.Config {
-	c.Address, c.AllowInsecure = s.address, s.allowInsecure
+	c.Address = s.address
+	c.AllowInsecure = s.allowInsecure
 	c.Logger = s.log
-	c.Cluster, c.Node, c.Zookeeper = s.cluster, s.node, s.zookeeper
+	c.Cluster = s.cluster
+	c.Node = s.node
+	c.Zookeeper = s.zookeeper
 	return amqp.Config(c)
 }
 
@@ -190,7 +198,9 @@ func loadSTOMP(path string, log *slog.Logger) (_ gatewayConfig, err error) {
 	)
 	valid := func() error {
 		soFar := c
-		soFar.Definitions, soFar.SkipDefinedUsers, soFar.UserMemoryBytesMax = nil, false, 0
+		soFar.Definitions = nil
+		soFar.SkipDefinedUsers = false
+		soFar.UserMemoryBytesMax = 0
 		return soFar.Validate()
 	}
 
@@ -204,9 +214,12 @@ func loadSTOMP(path string, log *slog.Logger) (_ gatewayConfig, err error) {
 }
 
 func (c stompConfig) withEnv(s gatewayEnv) stomp.Config {
-	c.Address, c.AllowInsecure = s.address, s.allowInsecure
+	c.Address = s.address
+	c.AllowInsecure = s.allowInsecure
 	c.Logger = s.log
-	c.Cluster, c.Node, c.Zookeeper = s.cluster, s.node, s.zookeeper
+	c.Cluster = s.cluster
+	c.Node = s.node
+	c.Zookeeper = s.zookeeper
 	c.TLS = s.plainTLS(c.TLS)
 	return stomp.Config(c)
 }

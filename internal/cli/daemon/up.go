@@ -220,7 +220,8 @@ func (f *upFlags) settings(log *slog.Logger) (s upSettings, err error) {
 	if own := s.broker.Zookeeper.SASL; s.login == nil && own != nil { // the login that zookeeper.set.acl needs
 		users := map[string]string{own.User: own.Password}
 		maps.Copy(users, s.server.SASLUsers)
-		s.login, s.server.SASLUsers = own, users
+		s.login = own
+		s.server.SASLUsers = users
 	}
 
 	if s.login != nil {

@@ -28,7 +28,8 @@ func Zookeeper(ctx context.Context, args []string, stdout, stderr io.Writer) err
 	set := cmdline.NewFlags("zk")
 	path := set.String("config", "", "the zoo.cfg")
 	jaas := set.String("jaas", "", "the JAAS file with the clients' users, if neither the zoo.cfg nor KAFKA_OPTS names it (java.security.auth.login.config)")
-	check, logging := addCheckFlag(set), addLogFlags(set, slog.LevelInfo)
+	check := addCheckFlag(set)
+	logging := addLogFlags(set, slog.LevelInfo)
 	isNew := set.Bool("new", false, "have a majority begin a new ensemble while other servers are missing: for the first start of each of its servers, and never again (the file initialize in dataDir says the same, and is removed). A new ensemble whose servers are all there needs no flag")
 	var imports importFlags
 	set.StringVar(&imports.apache, "import", "", "make the data directory of this dataDir of a stopped Apache ZooKeeper, and end")

@@ -57,7 +57,9 @@ func serveAdmin(ctx context.Context, s *zk.Server, file *zk.FileConfig, inEnsemb
 	}
 
 	if a := file.Admin; !a.Disabled {
-		host, port, url := cmp.Or(a.Address, "127.0.0.1"), a.Port, cmp.Or(a.CommandURL, "/commands")
+		host := cmp.Or(a.Address, "127.0.0.1")
+		port := a.Port
+		url := cmp.Or(a.CommandURL, "/commands")
 		if port == 0 && !a.Explicit {
 			port = adminPort
 		}

@@ -63,7 +63,8 @@ func nextWord(line string) (w word, rest string, err error) {
 		if end < 0 {
 			end = len(line)
 		}
-		w.text, rest = line[:end], line[end:]
+		w.text = line[:end]
+		rest = line[end:]
 	}
 	return w, trimBlanks(rest), CheckVisible(w.text)
 }

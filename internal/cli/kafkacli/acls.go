@@ -312,7 +312,8 @@ func parseACLFlags(f *flags) (targets []aclTarget, _ error) {
 		for _, name := range f.flagValuesOr(r.flag, "") {
 			res := mq.ACL{Resource: r.kind, Name: name, Pattern: mq.ACLPattern(strings.TrimPrefix(pattern, "ANY"))}
 			if r.kind == mq.ACLCluster {
-				res.Name, res.Pattern = "kafka-cluster", mq.ACLLiteral
+				res.Name = "kafka-cluster"
+				res.Pattern = mq.ACLLiteral
 			}
 			targets = append(targets, aclTarget{res, slices.Concat(namedACLs(f, res, "allow", operations), namedACLs(f, res, "deny", operations))})
 		}

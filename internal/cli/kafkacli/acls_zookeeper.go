@@ -51,7 +51,8 @@ func upperCase(name string) string {
 
 // toACL returns the entry as an ACL of a's resource.
 func (e aclEntry) toACL(a mq.ACL) mq.ACL {
-	a.Principal, a.Host = e.Principal, e.Host
+	a.Principal = e.Principal
+	a.Host = e.Host
 	a.Operation = mq.ACLOperation(upperCase(e.Operation))
 	a.Permission = mq.ACLPermission(upperCase(e.Permission))
 	return a

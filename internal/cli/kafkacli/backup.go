@@ -70,7 +70,8 @@ func backUp(c *call) error {
 		return cmp.Or(errors.Unwrap(err), err) // without the name of the operation, which the command adds
 	}
 
-	report, err := c.printf, error(nil)
+	report := c.printf
+	err := error(nil)
 	if name == standardStream {
 		report, err = c.warnf, write(c.env.stdout) // not through c.Write, which would let a closed pipe pass as success
 	} else {

@@ -62,7 +62,8 @@ func cluster(c *call) error {
 	hostWidth, rackWidth := 0, 0
 	for _, b := range c.cluster.Brokers {
 		addJSONRow(c, brokerRow(b))
-		hostWidth, rackWidth = max(hostWidth, len(b.Host)), max(rackWidth, len(b.Rack))
+		hostWidth = max(hostWidth, len(b.Host))
+		rackWidth = max(rackWidth, len(b.Rack))
 		rows = append(rows, []string{fmt.Sprint(b.ID), b.Host, fmt.Sprint(b.Port), cmp.Or(b.Rack, "null"), "unfenced", "broker"})
 	}
 	c.printf("%s", table(rows, col("ID", 10), col("HOST", hostWidth), col("PORT", 10), col("RACK", cmp.Or(rackWidth, 10)), col("STATE", 10), col("ENDPOINT_TYPE", 15)))

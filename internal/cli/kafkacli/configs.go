@@ -88,7 +88,8 @@ func parseEntities(f *flags) (all []entity, _ error) {
 		}
 		all = append(all, entity{kind: entityTypes[j]})
 		if i < len(names) {
-			all[i].named, all[i].name = true, names[i]
+			all[i].named = true
+			all[i].name = names[i]
 		}
 	}
 

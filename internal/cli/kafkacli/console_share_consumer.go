@@ -376,7 +376,8 @@ func (m *shareMember) handleAcquired(partition int32, batches []byte, acquired [
 		if m.recordsDone.Load() == m.recordsMax || m.c.ctx.Err() != nil {
 			return errRecordsMax
 		}
-		r.Topic, r.Partition = m.c.flagText("topic"), partition
+		r.Topic = m.c.flagText("topic")
+		r.Partition = partition
 		m.recordsDone.Add(1)
 		verdict, err := m.handleRecord(r, int(acquired[0].DeliveryCount))
 		if err == nil {

@@ -120,7 +120,8 @@ func (k *consumption) run() error {
 
 // subscribe puts the matching topics or partitions into k.cfg.
 func (k *consumption) subscribe() {
-	k.cfg.Topics, k.cfg.Partitions = nil, make(map[mq.TopicPartition]int64)
+	k.cfg.Topics = nil
+	k.cfg.Partitions = make(map[mq.TopicPartition]int64)
 	for _, tp := range k.matched {
 		switch position, known := k.positions[tp]; {
 		case k.cfg.Group != "":
@@ -220,10 +221,12 @@ func (k *consumption) handle(r *mq.Record, err error) error {
 
 // watchIdle stops the consumer when no record comes. The time that a slow reader of the output takes does not count.
 func (k *consumption) watchIdle(ctx context.Context, end func(error)) {
-	seen, since := k.recordsDone.Load(), time.Now()
+	seen := k.recordsDone.Load()
+	since := time.Now()
 	for k.idleTimeout >= 0 && retry.Sleep(ctx, retryPause) == nil {
 		if k.recordsBegun.Load() != seen {
-			seen, since = k.recordsDone.Load(), time.Now()
+			seen = k.recordsDone.Load()
+			since = time.Now()
 		} else if time.Since(since) >= k.idleTimeout {
 			end(errIdle)
 		}

@@ -67,7 +67,8 @@ func classicGroupValue(r *wireReader, version int64) jsonObject {
 }
 
 func transactionValue(r *wireReader, _ int64) jsonObject {
-	id, epoch := jsonObject{"producerId", r.number(8)}, jsonObject{"producerEpoch", r.number(2)}
+	id := jsonObject{"producerId", r.number(8)}
+	epoch := jsonObject{"producerEpoch", r.number(2)}
 	rest := jsonObject{"transactionTimeoutMs", r.number(4), "transactionStatus", r.number(1), "transactionPartitions", r.array(func() any {
 		defer r.tags()
 		return jsonObject{"topic", r.text(), "partitionIds", r.array(func() any { return r.number(4) })}
@@ -91,7 +92,8 @@ type stateRecord struct {
 }
 
 func (types recordTypes) read(r *mq.Record) (s stateRecord, _ error) {
-	key, value := newWireReader(r.Key), newWireReader(r.Value)
+	key := newWireReader(r.Key)
+	value := newWireReader(r.Value)
 	s.kind = key.number(2)
 	if t, ok := types[s.kind]; ok {
 		s.key = t.key(key)

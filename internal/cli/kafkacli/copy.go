@@ -170,7 +170,8 @@ func (c *call) connectSide(s *settings) (*mq.Client, error) {
 
 // showProgress returns a function that shows how many of a unit are done. A total of 0 is unknown.
 func (c *call) showProgress(unit string) func(done, total int64) {
-	began, terminal := time.Now(), isTerminal(c.env.stderr)
+	began := time.Now()
+	terminal := isTerminal(c.env.stderr)
 	lastLogged := began
 	return func(done, total int64) {
 		text := fmt.Sprintf("%d of %d %s (%d%%)", done, total, unit, 100*done/max(total, 1))

@@ -453,8 +453,11 @@ func (d *dump) printProducerSnapshot(f *apacheFile) error {
 
 	r.Bytes(4) // skips the number of entries
 	for r.Len() > 0 {
-		id, epoch := r.number(8), r.number(2)
-		sequence, offset, delta := r.number(4), r.number(8), r.number(4)
+		id := r.number(8)
+		epoch := r.number(2)
+		sequence := r.number(4)
+		offset := r.number(8)
+		delta := r.number(4)
 		timestamp := r.number(8)
 		coordinator := r.number(4)
 		txnFirstOffset := r.number(8)

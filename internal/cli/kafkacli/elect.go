@@ -30,7 +30,8 @@ func Elect(ctx context.Context, args []string, stdout, stderr io.Writer) error {
 	var secretFile string
 	cmdline.SecretFlag(set, &secretFile)
 	_ = set.Parse(args) // to find out where the flags end
-	flags, names := args[:len(args)-set.NArg()], set.Args()
+	flags := args[:len(args)-set.NArg()]
+	names := set.Args()
 	if err := cmdline.Parse(set, flags, stderr); err != nil {
 		return err
 	}
@@ -136,9 +137,11 @@ func logEnd(ctx context.Context, c *mq.Client, broker int32, tp mq.TopicPartitio
 	ctx, cancel := context.WithTimeout(ctx, logEndTimeout)
 	defer cancel()
 	asked := kmsg.NewListOffsetsRequestTopicPartition()
-	asked.Partition, asked.Timestamp = tp.Partition, mq.OffsetLatest
+	asked.Partition = tp.Partition
+	asked.Timestamp = mq.OffsetLatest
 	req := kmsg.NewPtrListOffsetsRequest()
-	req.Version, req.ReplicaID = 5, anyReplica
+	req.Version = 5
+	req.ReplicaID = anyReplica
 	req.Topics = []kmsg.ListOffsetsRequestTopic{{Topic: tp.Topic, Partitions: []kmsg.ListOffsetsRequestTopicPartition{asked}}}
 	resp, err := c.RoundTrip(ctx, broker, req)
 	if err != nil {

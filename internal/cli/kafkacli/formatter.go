@@ -65,7 +65,8 @@ func defaultFormatter(s *settings, delivery formatter) formatter {
 	number := func(dst []byte, label string, n int64) ([]byte, error) {
 		return strconv.AppendInt(append(append(dst, label...), ':'), n, 10), nil
 	}
-	key, value := newDeserializer(s, "key.deserializer"), newDeserializer(s, "value.deserializer")
+	key := newDeserializer(s, "key.deserializer")
+	value := newDeserializer(s, "value.deserializer")
 	var columns []formatter
 	column := func(name string, f formatter) {
 		if s.boolean("print."+name, name == "value") {
@@ -85,7 +86,8 @@ func defaultFormatter(s *settings, delivery formatter) formatter {
 	column("key", func(dst []byte, r *mq.Record) ([]byte, error) { return key(dst, r.Key) })
 	column("value", func(dst []byte, r *mq.Record) ([]byte, error) { return value(dst, r.Value) })
 
-	between, after := s.untrimmed("key.separator", "\t"), s.untrimmed("line.separator", "\n")
+	between := s.untrimmed("key.separator", "\t")
+	after := s.untrimmed("line.separator", "\n")
 	return func(dst []byte, r *mq.Record) (_ []byte, err error) {
 		for i, f := range columns {
 			if dst, err = f(dst, r); err != nil {
@@ -102,7 +104,8 @@ func defaultFormatter(s *settings, delivery formatter) formatter {
 }
 
 func headersFormatter(s *settings) formatter {
-	value, between := newDeserializer(s, "headers.deserializer"), s.untrimmed("headers.separator", ",")
+	value := newDeserializer(s, "headers.deserializer")
+	between := s.untrimmed("headers.separator", ",")
 	return func(dst []byte, r *mq.Record) (_ []byte, err error) {
 		if len(r.Headers) == 0 {
 			return append(dst, "NO_HEADERS"...), nil

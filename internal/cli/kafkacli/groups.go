@@ -272,7 +272,8 @@ func deleteOffsets(c *call, name string) error {
 func printDeletedOffsets(c *call, results map[mq.TopicPartition]error) {
 	var rows [][]string
 	for _, tp := range sortedPartitions(results) {
-		partition, status := numberCell(tp.Partition), "Successful"
+		partition := numberCell(tp.Partition)
+		status := "Successful"
 		if tp.Partition < 0 && c.outputRelease < kafka4 {
 			partition = "Not Provided"
 		}

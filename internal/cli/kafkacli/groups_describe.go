@@ -49,7 +49,8 @@ func (g *group) committed() (map[mq.TopicPartition]mq.CommittedOffset, error) {
 
 // epochs describes a group of the consumer protocol (KIP-848). For other groups its epochs are -1.
 func (g *group) epochs() (d kmsg.ConsumerGroupDescribeResponseGroup, err error) {
-	d.Epoch, d.AssignmentEpoch = -1, -1
+	d.Epoch = -1
+	d.AssignmentEpoch = -1
 	if g.Type != "consumer" {
 		return d, nil
 	}
@@ -132,11 +133,14 @@ func printLag(c *call, g *group) error {
 			addJSONRow(c, row)
 
 			if !hasCommit {
-				commit.Offset, commit.LeaderEpoch, lag = -1, -1, missingCell
+				commit.Offset = -1
+				commit.LeaderEpoch = -1
+				lag = missingCell
 			}
 			if failed[tp] != nil {
 				c.printError(fmt.Errorf("the end of %s is unknown: %w", partitionText(tp), failed[tp]))
-				ends[tp], lag = -1, missingCell
+				ends[tp] = -1
+				lag = missingCell
 			}
 			rows = append(rows, []string{g.Group, tp.Topic, numberCell(tp.Partition), numberCell(commit.LeaderEpoch), numberCell(commit.Offset), numberCell(ends[tp]), lag, m.ID, m.Host, m.ClientID})
 		}

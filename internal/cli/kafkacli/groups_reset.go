@@ -93,7 +93,8 @@ func newReset(c *call) (*reset, error) {
 func parsePlan(text string, groups []string) (map[string]offsets, error) {
 	plan := make(map[string]offsets)
 	r := csv.NewReader(strings.NewReader(text))
-	r.FieldsPerRecord, r.TrimLeadingSpace = -1, true
+	r.FieldsPerRecord = -1
+	r.TrimLeadingSpace = true
 	for {
 		fields, err := r.Read()
 		if errors.Is(err, io.EOF) {

@@ -61,7 +61,8 @@ const electionTime = 3 * time.Second
 
 // listOffsets returns each partition's offset at a time (-1 if no record is that late), or the partition's error.
 func listOffsets(c *call, partitions []mq.TopicPartition, at int64) (found offsets, failed map[mq.TopicPartition]error) {
-	found, failed = make(offsets), make(map[mq.TopicPartition]error)
+	found = make(offsets)
+	failed = make(map[mq.TopicPartition]error)
 	for began := time.Now(); ; {
 		for name, numbers := range byTopic(partitions) {
 			listOffsetsOfTopic(c, name, numbers, at, func(n int32, offset int64, err error) {

@@ -91,7 +91,8 @@ func (s *screen) startProgress(width int) {
 func (s *screen) setProgressLine(status func() string) {
 	s.lock()
 	defer s.unlock()
-	s.status, s.activity = status, ""
+	s.status = status
+	s.activity = ""
 	if status == nil {
 		s.erase()
 	}
@@ -102,14 +103,16 @@ func (s *screen) setActivity(format string, args ...any) {
 	text := escape.Name(fmt.Sprintf(format, args...))
 	s.lock()
 	defer s.unlock()
-	s.status, s.activity = func() string { return text }, text
+	s.status = func() string { return text }
+	s.activity = text
 }
 
 // takeActivity returns and clears the text that setActivity has set, unless progress has replaced that text.
 func (s *screen) takeActivity() (text string) {
 	s.lock()
 	defer s.unlock()
-	text, s.activity = s.activity, ""
+	text = s.activity
+	s.activity = ""
 	return text
 }
 

@@ -127,10 +127,12 @@ func (m *readMeter) add(r *mq.Record) error {
 }
 
 func (m *readMeter) report(now time.Time) {
-	records, bytes := m.records-m.reported.records, m.bytes-m.reported.bytes
+	records := m.records - m.reported.records
+	bytes := m.bytes - m.reported.bytes
 	d := now.Sub(m.reported.since)
 	joining := min(time.Duration(m.rebalanceNanos.Swap(0)), d)
-	first, second := m.date(m.reported.since), m.date(now)
+	first := m.date(m.reported.since)
+	second := m.date(now)
 	if m.reportEvery > 0 {
 		first, second = second, "0" // the columns are time and threadId instead of start.time and end.time
 	}
@@ -181,7 +183,8 @@ func perfConsumer(c *call) error {
 
 	m.begin(k, titles+", data.consumed.in.MB, MB.sec, data.consumed.in.nMsg, nMsg.sec, rebalance.time.ms, fetch.time.ms, fetch.MB.sec, fetch.nMsg.sec")
 	began := time.Now()
-	m.reported.since, m.unassignedSince = began, began
+	m.reported.since = began
+	m.unassignedSince = began
 	if err := k.run(); errors.Is(err, errIdle) {
 		k.printTimeout()
 	} else if err != nil {

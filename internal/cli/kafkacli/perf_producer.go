@@ -209,7 +209,8 @@ func (l *producerLoad) next() *timedRecord {
 	}
 	r := l.free.Get().(*timedRecord)
 	r.Record = mq.Record{Topic: l.topic, Key: l.key(l.sent), Value: l.value(l.sent), Timestamp: time.Now()}
-	r.number, r.began = l.sent, r.Timestamp
+	r.number = l.sent
+	r.began = r.Timestamp
 	l.sent++
 	return r
 }

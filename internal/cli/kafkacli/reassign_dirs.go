@@ -50,7 +50,8 @@ type dirMoves struct {
 // directories must be online.
 func (m *mover) readDirs() error {
 	d := &m.dirs
-	d.current, d.future = replicaDirs{}, replicaDirs{}
+	d.current = replicaDirs{}
+	d.future = replicaDirs{}
 	online := map[int32][]string{}
 	for _, id := range d.plan.brokers() {
 		if !slices.Contains(m.liveBrokers, id) {
@@ -114,7 +115,8 @@ func (m *mover) verifyDirs() (moving bool) {
 	}
 
 	for _, r := range d.plan.sorted() {
-		name, target := partitionText(r.TopicPartition), d.plan[r]
+		name := partitionText(r.TopicPartition)
+		target := d.plan[r]
 		moving = moving || d.future[r] != ""
 		switch {
 		case d.current[r] == "":

@@ -155,7 +155,8 @@ func printTopic(c *call, t *topic, moving map[mq.TopicPartition]reassignment) er
 	var id, deletionMark escapedText
 	row := topicRow{Topic: t.Name, Internal: t.Internal, Configs: t.configs}
 	if t.ID != [16]byte{} && c.outputRelease > kafka2 {
-		id, row.ID = sprintf("\tTopicId: %s", uuidText(t.ID)), uuidText(t.ID)
+		id = sprintf("\tTopicId: %s", uuidText(t.ID))
+		row.ID = uuidText(t.ID)
 	}
 
 	if t.markedForDeletion {
@@ -187,7 +188,8 @@ func printTopic(c *call, t *topic, moving map[mq.TopicPartition]reassignment) er
 			continue
 		}
 		row.Partitions = append(row.Partitions, partitionRow{p.Partition, orNull(p.Leader), orEmpty(p.Replicas), orEmpty(p.ISR)})
-		leader, move := "none", escapedText("")
+		leader := "none"
+		move := escapedText("")
 		if p.Leader >= 0 {
 			leader = fmt.Sprint(p.Leader)
 		}

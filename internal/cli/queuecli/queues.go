@@ -198,7 +198,8 @@ func (c *call) parse(args []string, stderr io.Writer) error {
 		return usagef("queues has no verb %q; -h lists them", words[0])
 	}
 
-	c.verb, c.operands = verbs[i], words[1:]
+	c.verb = verbs[i]
+	c.operands = words[1:]
 	set.Visit(func(f *flag.Flag) {
 		if !slices.Contains(commonFlags, f.Name) && !slices.Contains(c.verb.flags, f.Name) {
 			err = usagef("queues %s takes no -%s", c.verb.name, f.Name)
@@ -216,7 +217,8 @@ func (c *call) parse(args []string, stderr io.Writer) error {
 	if len(c.operands) == 0 || lacksTopic || !c.choosesAsNeeded() {
 		return usagef("queues %s %s", c.verb.name, c.verb.synopsis)
 	}
-	c.queueConfig.Name, c.operands = c.operands[0], c.operands[1:]
+	c.queueConfig.Name = c.operands[0]
+	c.operands = c.operands[1:]
 	return nil
 }
 
@@ -260,6 +262,8 @@ func (c *call) findQueue() error {
 	case len(infos[0].Topics) > 1 && c.verb.name == "redrive":
 		return fmt.Errorf("the queue reads %s; name the one that the letters go to with -topic and -dead-letters", strings.Join(infos[0].Topics, " and "))
 	}
-	c.queueConfig.Topic, c.queueConfig.Priorities, c.queueConfig.DeadLetters = infos[0].Topics[0], infos[0].Priorities, infos[0].DeadLetters
+	c.queueConfig.Topic = infos[0].Topics[0]
+	c.queueConfig.Priorities = infos[0].Priorities
+	c.queueConfig.DeadLetters = infos[0].DeadLetters
 	return nil
 }

@@ -130,7 +130,8 @@ func (c *copier) compare(ctx context.Context, p comparison) (equal int64, err er
 	target.skips = func(r *mq.Record) bool { return !p.isCopy(r.Offset) }
 
 	mayBeRemoved := p.compacted || p.deletesFinished // any record, from either side
-	original, copied := source.next(ctx), target.next(ctx)
+	original := source.next(ctx)
+	copied := target.next(ctx)
 	readable := func() bool { return source.err == nil && target.err == nil }
 	for (original != nil || copied != nil) && readable() {
 		targetOffset, isMapped := p.targetEnd, false

@@ -85,7 +85,8 @@ func (d *deliveries) add(h *handover, offset int64) {
 		d.awaitedByDigest, d.deliveredAt, d.deliveredMax = map[string][]*handover{}, map[int64]*handover{}, undelivered
 	}
 	if offset != undelivered {
-		d.deliveredAt[offset], d.deliveredMax = h, max(d.deliveredMax, offset)
+		d.deliveredAt[offset] = h
+		d.deliveredMax = max(d.deliveredMax, offset)
 		return
 	}
 	identical := d.awaitedByDigest[h.Digest]

@@ -57,7 +57,9 @@ type partition struct {
 // fullEntry returns an entry with the partition's complete state.
 func (p *partition) fullEntry() entry {
 	e := p.entryFrom(p.targetStart)
-	e.Whole, e.Source, e.Target = true, p.sourceID, p.targetID
+	e.Whole = true
+	e.Source = p.sourceID
+	e.Target = p.targetID
 	return e
 }
 

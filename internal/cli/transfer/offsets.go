@@ -85,7 +85,8 @@ func (m *offsetMap) truncate(target int64) {
 		m.runs[i].count = target - m.runs[i].target
 		i++
 	}
-	m.runs, m.targetEnd = m.runs[:i], target
+	m.runs = m.runs[:i]
+	m.targetEnd = target
 }
 
 // encode returns the runs from an offset of the target on, as pairs of uvarints: the gap in the source before the run,

@@ -80,7 +80,9 @@ func (c *copier) translateState(q *queue, p *partition, s mq.ShareState) mq.Shar
 		out.Unfinished = append(out.Unfinished, mq.ShareRecord{Offset: offset})
 	}
 	slices.SortFunc(out.Unfinished, func(a, b mq.ShareRecord) int { return cmp.Compare(a.Offset, b.Offset) })
-	out.Start, out.Next, out.Recall = next, next, next
+	out.Start = next
+	out.Next = next
+	out.Recall = next
 	if len(out.Unfinished) > 0 {
 		out.Start = out.Unfinished[0].Offset
 	}

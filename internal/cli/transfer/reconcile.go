@@ -93,7 +93,8 @@ func (c *copier) reconcile(ctx context.Context, p *partition, sourceRange, targe
 	}
 
 	p.truncate(min(p.confirmedEnd, targetRange.to))
-	source, target := c.newCursor(c.Source, p, originals), c.newCursor(c.Target, p, offsetRange{max(p.targetEnd, targetRange.from), targetRange.to})
+	source := c.newCursor(c.Source, p, originals)
+	target := c.newCursor(c.Target, p, offsetRange{max(p.targetEnd, targetRange.from), targetRange.to})
 	defer source.close()
 	defer target.close()
 
@@ -149,7 +150,8 @@ func (c *copier) writtenByBroker(ctx context.Context, r *mq.Record) (bool, error
 		part := kmsg.NewFetchRequestTopicPartition()
 		part.Partition, part.FetchOffset, part.PartitionMaxBytes = r.Partition, r.Offset, 1 // the first batch comes whole
 		req := kmsg.NewPtrFetchRequest()
-		req.Version, req.Topics = 11, []kmsg.FetchRequestTopic{{Topic: r.Topic, Partitions: []kmsg.FetchRequestTopicPartition{part}}}
+		req.Version = 11
+		req.Topics = []kmsg.FetchRequestTopic{{Topic: r.Topic, Partitions: []kmsg.FetchRequestTopicPartition{part}}}
 		if resp, err := c.Target.RoundTrip(ctx, t.Partitions[r.Partition].Leader, req); err == nil {
 			var b kmsg.RecordBatch
 			topics := resp.(*kmsg.FetchResponse).Topics

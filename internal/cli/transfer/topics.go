@@ -260,9 +260,11 @@ func (c *copier) logEndsAt(ctx context.Context, tp mq.TopicPartition, offset int
 	}
 
 	part := kmsg.NewListOffsetsRequestTopicPartition()
-	part.Partition, part.Timestamp = tp.Partition, mq.OffsetLatest
+	part.Partition = tp.Partition
+	part.Timestamp = mq.OffsetLatest
 	req := kmsg.NewPtrListOffsetsRequest()
-	req.Version, req.ReplicaID = 5, t.Partitions[tp.Partition].Leader
+	req.Version = 5
+	req.ReplicaID = t.Partitions[tp.Partition].Leader
 	req.Topics = []kmsg.ListOffsetsRequestTopic{{Topic: tp.Topic, Partitions: []kmsg.ListOffsetsRequestTopicPartition{part}}}
 	resp, err := c.Target.RoundTrip(ctx, req.ReplicaID, req)
 	if err != nil {

@@ -155,7 +155,8 @@ func (c *copier) countOvertaken(ctx context.Context, p *partition, sourceRange, 
 	for _, h := range handovers.source.deliveredAt {
 		if inBoth(h) {
 			place, _ := p.toTarget(h.Source)
-			sourceFrom, targetFrom = min(sourceFrom, h.Source), min(targetFrom, h.Target, place)
+			sourceFrom = min(sourceFrom, h.Source)
+			targetFrom = min(targetFrom, h.Target, place)
 		}
 	}
 

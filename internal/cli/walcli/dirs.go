@@ -143,7 +143,8 @@ func dirRows(replicas []mq.StoredReplica, perPartition bool) []dirRow {
 	for _, r := range replicas {
 		row := dirRow{Topic: r.Topic, Directory: filepath.Dir(r.Path)}
 		if perPartition {
-			row.Partition, row.Directory = &r.Partition, r.Path
+			row.Partition = &r.Partition
+			row.Directory = r.Path
 		}
 		if len(rows) == 0 || rows[len(rows)-1].Directory != row.Directory {
 			rows = append(rows, row)

@@ -80,7 +80,8 @@ func reconfig(c *call) error {
 
 // parseMembers reads the complete membership from -members or -file.
 func (c *call) parseMembers(change *zk.Reconfiguration) error {
-	text, name := strings.ToLower(c.opts["members"]), c.opts["file"]
+	text := strings.ToLower(c.opts["members"])
+	name := c.opts["file"]
 	if c.hasOption("file") {
 		data, err := os.ReadFile(name)
 		if err != nil {

@@ -101,7 +101,8 @@ func (sh *shell) connect(server string) error {
 	sh.close()
 	ctx, cancel := context.WithCancel(sh.ctx) // no timeout: zkCli keeps trying too
 	p := &connection{ready: make(chan struct{}), stop: cancel, net: new(countingNetwork), servers: len(servers)}
-	sh.session, sh.pending = p, p
+	sh.session = p
+	sh.pending = p
 	sh.server = server
 	statePrinted := make(chan struct{}, 1)
 	cfg := zk.ClientConfig{
@@ -159,7 +160,8 @@ func (sh *shell) adoptPendingClient() error {
 	select {
 	case <-p.ready:
 		if p.err == nil {
-			sh.pending, sh.client = nil, p.client
+			sh.pending = nil
+			sh.client = p.client
 		}
 		return p.err
 	default:
@@ -212,7 +214,9 @@ func (sh *shell) onInterrupt(f func()) (ignore func()) {
 // watchForLoss calls lost once all servers have been tried in vain, counting from now or, for a new session, from its
 // start. A session that has been connected gets reconnectGrace to connect again.
 func (p *connection) watchForLoss(ctx context.Context, isNew bool, reconnectGrace time.Duration, lost func()) {
-	endedBefore, began, grace := p.net.ended.Load(), time.Now(), connectGrace
+	endedBefore := p.net.ended.Load()
+	began := time.Now()
+	grace := connectGrace
 	if isNew {
 		endedBefore = 0
 	}
@@ -227,7 +231,9 @@ func (p *connection) watchForLoss(ctx context.Context, isNew bool, reconnectGrac
 		}
 		switch {
 		case p.connected():
-			endedBefore, began, grace = p.net.ended.Load(), time.Now(), reconnectGrace
+			endedBefore = p.net.ended.Load()
+			began = time.Now()
+			grace = reconnectGrace
 		case p.net.ended.Load()-endedBefore >= int64(p.servers) && time.Since(began) >= grace:
 			lost()
 			return
@@ -248,7 +254,8 @@ func (sh *shell) close() {
 	if p := sh.pending; p != nil {
 		p.stop()
 		<-p.ready
-		sh.pending, sh.client = nil, p.client
+		sh.pending = nil
+		sh.client = p.client
 	}
 
 	sh.session = nil

@@ -150,7 +150,8 @@ func (c *call) mayHaveQuota(target string) error {
 
 // writeQuota creates or changes the znodes of a quota.
 func (c *call) writeQuota(target string, limits quotaValues) error {
-	limitsPath, statsPath := quotaRoot+target+quotaLimits, quotaRoot+target+quotaStats
+	limitsPath := quotaRoot + target + quotaLimits
+	statsPath := quotaRoot + target + quotaStats
 	if err := c.client.EnsurePath(c.ctx, quotaRoot+target); err != nil {
 		return withPath(quotaRoot+target, err)
 	}
@@ -190,7 +191,8 @@ func (c *call) warnOfQuota(limits quotaValues, statsPath string) error {
 	}
 	for _, w := range []struct{ name, hard string }{{keyCount, keyCountHard}, {keyBytes, keyBytesHard}} {
 		have := stats.of(w.name)
-		soft, hard := limits.of(w.name), limits.of(w.hard)
+		soft := limits.of(w.name)
+		hard := limits.of(w.hard)
 		overSoft := soft > -1 && soft < have
 		overHard := hard > -1 && hard < have
 		if overSoft || overHard {

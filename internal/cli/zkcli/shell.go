@@ -264,7 +264,8 @@ func parseOptions(words []string, known string) (opts map[string]string, rest []
 			if len(words) == 0 {
 				return nil, nil, false
 			}
-			opts[name], words = words[0], words[1:]
+			opts[name] = words[0]
+			words = words[1:]
 		case isNumber(w):
 			rest = append(rest, w)
 		case slices.Contains(names, name[:1]+":"):

@@ -191,7 +191,8 @@ func (k *keys) take(b []byte, err error) {
 		k.interrupt()
 		k.typed, b = nil, b[at+1:] // Ctrl-C discards what was typed before it
 	}
-	k.typed, k.err = append(k.typed, b...), err
+	k.typed = append(k.typed, b...)
+	k.err = err
 }
 
 // setInterrupt makes Ctrl-C call interrupt from now on.

@@ -328,7 +328,8 @@ func setACL(c *call) error {
 // parseACL reads scheme:id:perms[,scheme:id:perms…].
 func parseACL(text string) (acl []zk.ACL, err error) {
 	for one := range strings.SplitSeq(text, ",") {
-		first, last := strings.IndexByte(one, ':'), strings.LastIndexByte(one, ':')
+		first := strings.IndexByte(one, ':')
+		last := strings.LastIndexByte(one, ':')
 		if first < 0 || first == last {
 			return nil, fmt.Errorf("%s does not have the form scheme:id:perm", one)
 		}

@@ -76,7 +76,8 @@ func CeleryPython(t testing.TB) string {
 // KombuSource returns a directory with kombu's source package, which has its tests.
 func KombuSource(t *testing.T) string {
 	t.Helper()
-	interpreter, dir := CeleryPython(t), t.TempDir()
+	interpreter := CeleryPython(t)
+	dir := t.TempDir()
 	Fetch(t, dir, interpreter, "-m", "pip", "download", "-q", "--no-deps", "--no-binary", "kombu", kombuRequirement)
 	out, err := Command(dir, "sh", "-c", "tar -x --strip-components 1 -f kombu-*.tar.gz").CombinedOutput()
 	require.NoError(t, err, "%s", out)

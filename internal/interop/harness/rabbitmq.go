@@ -37,7 +37,8 @@ const rabbitPatience = 3 * time.Minute
 // under -short, and where RabbitMQ cannot be installed.
 func StartRabbitMQ(t *testing.T, stomp bool) RabbitMQ {
 	t.Helper()
-	installation, ports := InstallRabbitMQ(t), FreePorts(t, 4)
+	installation := InstallRabbitMQ(t)
+	ports := FreePorts(t, 4)
 	node := rabbitmq.Node{Dir: t.TempDir(), MapperPort: ports[0], DistributionPort: ports[1], Port: ports[2]}
 	if stomp {
 		node.STOMPPort = ports[3]

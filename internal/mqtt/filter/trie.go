@@ -89,7 +89,8 @@ func (t *trie[V]) Set(topic string, value V) {
 	if n.topic == "" {
 		t.len++
 	}
-	n.topic, n.value = topic, value
+	n.topic = topic
+	n.value = value
 }
 
 // Delete removes a topic with the nodes that only it needed, and reports whether the topic was there.
@@ -165,12 +166,14 @@ func (n *node[V]) namesFor(filter string, depth int, yield func(string, V) bool)
 	if level == "#" {
 		rest, more = "#", true
 	}
-	keys, wildcard := []string{level}, level == "+" || level == "#"
+	keys := []string{level}
+	wildcard := level == "+" || level == "#"
 	if wildcard || depth == depthMax {
 		keys = n.children.sortedKeys()
 	}
 	for _, key := range keys {
-		child, goOn := n.children.get(key), true
+		child := n.children.get(key)
+		goOn := true
 		switch {
 		case child == nil, wildcard && depth == 0 && isReserved(key):
 		case depth == depthMax:

@@ -66,7 +66,8 @@ func (d *decoder) packet(flags byte) Packet {
 }
 
 func (d *decoder) connect() *Connect {
-	name, version := d.string("protocol name"), Version(d.byte("protocol level"))
+	name := d.string("protocol name")
+	version := Version(d.byte("protocol level"))
 	bridge := version == V31|bridgeBit || version == V311|bridgeBit
 	if bridge {
 		version &^= bridgeBit
@@ -107,7 +108,8 @@ func (d *decoder) connect() *Connect {
 }
 
 func (d *decoder) will(flags byte) *Will {
-	qos, retain := d.qos(flags>>connectWillQoSShift), flags&connectWillRetain != 0
+	qos := d.qos(flags >> connectWillQoSShift)
+	retain := flags&connectWillRetain != 0
 	if flags&connectWill == 0 {
 		if qos > 0 || retain {
 			d.fail(MalformedPacket, "will QoS or will retain without a will")
@@ -123,7 +125,8 @@ func (d *decoder) will(flags byte) *Will {
 }
 
 func (d *decoder) connack() *Connack {
-	p, flags := &Connack{}, d.byte("flags")
+	p := &Connack{}
+	flags := d.byte("flags")
 	if flags > 1 {
 		d.fail(MalformedPacket, "a reserved flag is set")
 	}
@@ -199,7 +202,8 @@ func (d *decoder) subscribe() *Subscribe {
 		reserved = 0b1100_0000
 	}
 	for d.more(len(p.Subscriptions), "topic filter") {
-		f, options := d.filter(), d.byte("subscription options")
+		f := d.filter()
+		options := d.byte("subscription options")
 		s := Subscription{
 			Filter: f, QoS: d.qos(options), NoLocal: options&optionNoLocal != 0,
 			RetainAsPublished: options&optionRetainAsPublished != 0,

@@ -45,7 +45,9 @@ func (r *Reader) Read() (Packet, error) {
 		if size > 0 && size <= len(data) {
 			r.start += size
 			if r.start == r.end {
-				r.buf, r.start, r.end = nil, 0, 0
+				r.buf = nil
+				r.start = 0
+				r.end = 0
 			}
 			return r.decode(data[0], data[header:size])
 		}

@@ -107,7 +107,8 @@ func (g generator) connect() *packet.Connect {
 		p.Password = maybe(g, g.data())
 	}
 	if g.version == packet.V5 {
-		p.Properties.RequestProblemInfo, p.Properties.RequestResponseInfo = g.flag(), g.coin()
+		p.Properties.RequestProblemInfo = g.flag()
+		p.Properties.RequestResponseInfo = g.coin()
 		if p.Will != nil {
 			p.Will.Properties.WillDelay = maybe(g, g.Uint32())
 		}
@@ -121,10 +122,16 @@ func (g generator) connack() *packet.Connack {
 	p.SessionPresent = p.Code == packet.Success && g.version != packet.V31 && g.coin()
 	q := &p.Properties
 	if g.version == packet.V5 {
-		q.AssignedClientID, q.ResponseInfo, q.ServerReference, q.ReasonString = g.text(), g.text(), g.text(), g.text()
+		q.AssignedClientID = g.text()
+		q.ResponseInfo = g.text()
+		q.ServerReference = g.text()
+		q.ReasonString = g.text()
 		q.ServerKeepAlive = maybe(g, packet.Some(maybe(g, g.id())))
-		q.MaximumQoS, q.RetainAvailable, q.WildcardsAvailable = g.flag(), g.flag(), g.flag()
-		q.SubscriptionIDsAvailable, q.SharedAvailable = g.flag(), g.flag()
+		q.MaximumQoS = g.flag()
+		q.RetainAvailable = g.flag()
+		q.WildcardsAvailable = g.flag()
+		q.SubscriptionIDsAvailable = g.flag()
+		q.SharedAvailable = g.flag()
 	}
 	return p
 }
@@ -132,7 +139,8 @@ func (g generator) connack() *packet.Connack {
 func (g generator) publish() *packet.Publish {
 	p := &packet.Publish{Topic: g.name(), Payload: g.data(), QoS: g.qos(), Retain: g.coin(), Properties: g.message()}
 	if p.QoS > 0 {
-		p.ID, p.Dup = g.id(), g.coin()
+		p.ID = g.id()
+		p.Dup = g.coin()
 	}
 	if g.version == packet.V5 && g.coin() {
 		p.Topic, p.Properties.TopicAlias = maybe(g, p.Topic), g.id()

@@ -79,7 +79,8 @@ func (s Store) List(ctx context.Context, selection Selection, limit int) (sessio
 	if err != nil {
 		return nil, 0, err
 	}
-	only, prefix := ZnodeName(selection.ID), url.QueryEscape(selection.Prefix)
+	only := ZnodeName(selection.ID)
+	prefix := url.QueryEscape(selection.Prefix)
 	names = slices.DeleteFunc(names, func(name string) bool {
 		if selection.ID != "" {
 			return name != only

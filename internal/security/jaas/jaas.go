@@ -116,7 +116,8 @@ func (s *scanner) fail(err error) {
 	if s.err == nil {
 		s.err = err
 	}
-	s.kind, s.rest = end, ""
+	s.kind = end
+	s.rest = ""
 }
 
 // word consumes a word. what describes the expected word for the error message.
@@ -145,7 +146,8 @@ func (s *scanner) next() {
 	case s.rest == "":
 		s.kind = end
 	case strings.IndexByte("{};=", s.rest[0]) >= 0:
-		s.kind, s.rest = s.rest[0], s.rest[1:]
+		s.kind = s.rest[0]
+		s.rest = s.rest[1:]
 	case s.rest[0] == '"', s.rest[0] == '\'' && s.singleQuotes:
 		s.quoted()
 	default:
@@ -160,7 +162,9 @@ func (s *scanner) next() {
 			s.fail(errors.New("a character that must stand in double quotes"))
 			return
 		}
-		s.kind, s.text, s.rest = word, s.rest[:end], s.rest[end:]
+		s.kind = word
+		s.text = s.rest[:end]
+		s.rest = s.rest[end:]
 	}
 }
 

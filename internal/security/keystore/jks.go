@@ -42,7 +42,8 @@ func readJKS(data []byte, p passwords) (*Store, error) {
 		return nil, errJKSDamaged
 	}
 
-	body, digest := data[:len(data)-sha1.Size], data[len(data)-sha1.Size:]
+	body := data[:len(data)-sha1.Size]
+	digest := data[len(data)-sha1.Size:]
 	if !p.unchecked && subtle.ConstantTimeCompare(sha1Of(secret, []byte(jksWhitening), body), digest) != 1 {
 		return nil, ErrPassword
 	}

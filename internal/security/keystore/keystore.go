@@ -114,7 +114,8 @@ func readPEM(data []byte, l *decrypter) (*Store, error) {
 		case block.Headers["DEK-Info"] != "":
 			return nil, errors.New("the private key is encrypted in the old form of PEM, which is not supported: convert it with openssl pkcs8 -topk8")
 		default:
-			der, err := block.Bytes, error(nil)
+			der := block.Bytes
+			err := error(nil)
 			if block.Type == "ENCRYPTED PRIVATE KEY" {
 				der, err = l.openKey(der)
 			}

@@ -57,7 +57,8 @@ func (a *attribute) write(b *strings.Builder) {
 	}
 
 	b.WriteString(name + "=")
-	lead, trail := len(value)-len(strings.TrimLeft(value, " \r")), len(strings.TrimRight(value, " \r"))
+	lead := len(value) - len(strings.TrimLeft(value, " \r"))
+	trail := len(strings.TrimRight(value, " \r"))
 	for i, c := range value {
 		switch {
 		case c == 0:

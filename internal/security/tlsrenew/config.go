@@ -63,14 +63,17 @@ func Load(c *tls.Config, f Files) error {
 	if o.first.pool != nil {
 		o.pool = o.first.pool.Clone()
 	}
-	c.RootCAs, c.ClientCAs = o.pool, o.pool
+	c.RootCAs = o.pool
+	c.ClientCAs = o.pool
 	c.SessionTicketsDisabled = true // a ticket would stay valid after its issuer's trust is withdrawn
 	c.GetConfigForClient = o.configForClient
 	o.mark(c)
 	if f.SkipHostname {
 		// These checks serve dialers of other libraries; Dialing replaces them. Each verifies the chain alone, so the
 		// caller may overwrite one.
-		c.InsecureSkipVerify, c.VerifyPeerCertificate, c.VerifyConnection = true, s.verifyPeer, s.verifyConnection
+		c.InsecureSkipVerify = true
+		c.VerifyPeerCertificate = s.verifyPeer
+		c.VerifyConnection = s.verifyConnection
 	}
 	return nil
 }
@@ -168,8 +171,10 @@ func (o *origin) mergeUnmarked(c *tls.Config) *tls.Config {
 		c.NextProtos = loaded.NextProtos
 	}
 
-	c.RootCAs, c.ClientCAs = cmp.Or(c.RootCAs, loaded.RootCAs), cmp.Or(c.ClientCAs, loaded.ClientCAs)
-	c.MinVersion, c.MaxVersion = max(c.MinVersion, loaded.MinVersion), cmp.Or(c.MaxVersion, loaded.MaxVersion)
+	c.RootCAs = cmp.Or(c.RootCAs, loaded.RootCAs)
+	c.ClientCAs = cmp.Or(c.ClientCAs, loaded.ClientCAs)
+	c.MinVersion = max(c.MinVersion, loaded.MinVersion)
+	c.MaxVersion = cmp.Or(c.MaxVersion, loaded.MaxVersion)
 	c.ClientAuth = max(c.ClientAuth, loaded.ClientAuth)
 	c.SessionTicketsDisabled = c.SessionTicketsDisabled || loaded.SessionTicketsDisabled
 	if own, base := c.VerifyConnection, loaded.VerifyConnection; own == nil {

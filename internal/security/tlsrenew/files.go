@@ -164,7 +164,8 @@ func (s *source) current() *content {
 	due := done == nil && age >= checkInterval
 	if due {
 		done = make(chan struct{})
-		s.mu.checking, s.mu.checked = done, time.Now()
+		s.mu.checking = done
+		s.mu.checked = time.Now()
 	}
 	s.mu.Unlock()
 

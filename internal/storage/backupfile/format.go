@@ -142,8 +142,11 @@ func EachZnode(payload []byte, fn func(*Znode) error) error {
 		for _, n := range [...]*int64{&z.Czxid, &z.Mzxid, &z.Pzxid, &z.Ctime, &z.Mtime} {
 			*n = f.within(math.MinInt64, math.MaxInt64)
 		}
-		z.Version, z.Aversion, z.Creates = f.int32(), f.int32(), f.int32()
-		z.Container, z.TTL = f.within(0, 1) == 1, f.within(0, math.MaxInt64)
+		z.Version = f.int32()
+		z.Aversion = f.int32()
+		z.Creates = f.int32()
+		z.Container = f.within(0, 1) == 1
+		z.TTL = f.within(0, math.MaxInt64)
 		if f.Err() != nil || !strings.HasPrefix(z.Path, "/") {
 			return Damaged("the znode %.200q cannot be decoded", z.Path)
 		}

@@ -111,8 +111,10 @@ func (r *Reader) readFrame(buf []byte) (Kind, []byte, error) {
 		return 0, nil, Damaged("the checksum of the frame's header at byte %d is wrong", at)
 	}
 
-	kind, codec := Kind(head[0]), head[1]
-	stored, length := int64(field(2)), int64(field(6))
+	kind := Kind(head[0])
+	codec := head[1]
+	stored := int64(field(2))
+	length := int64(field(6))
 	into := &buf
 	switch {
 	case !kind.follows(r.last):

@@ -71,7 +71,8 @@ func (w *Writer) run(to io.Writer) {
 		}
 		next = next[:0]
 		if cap(f.plain) > LargeBytes {
-			f.plain, f.compressed = nil, nil
+			f.plain = nil
+			f.compressed = nil
 		}
 		w.free <- f
 	}

@@ -150,7 +150,8 @@ func (b *bubble) compare(members []stacks.Goroutine) {
 
 	b.unchanged++
 	if hash.Sum64() != b.blocked {
-		b.blocked, b.unchanged = hash.Sum64(), 0
+		b.blocked = hash.Sum64()
+		b.unchanged = 0
 	}
 }
 

@@ -54,7 +54,9 @@ func Jars(ctx context.Context, name, pom string) (string, error) {
 		return "", err
 	}
 
-	jars, file, complete := filepath.Join(dir, "jars"), filepath.Join(dir, "pom.xml"), filepath.Join(dir, "complete")
+	jars := filepath.Join(dir, "jars")
+	file := filepath.Join(dir, "pom.xml")
+	complete := filepath.Join(dir, "complete")
 	if err := os.MkdirAll(dir, 0o755); err != nil {
 		return "", err
 	}

@@ -15,7 +15,8 @@ func CheckPage(t *testing.T, path, name, want string) {
 	page, err := os.ReadFile(path)
 	require.NoError(t, err)
 
-	begin, end := "<!-- generated: "+name+" -->\n", "<!-- end -->"
+	begin := "<!-- generated: " + name + " -->\n"
+	end := "<!-- end -->"
 	before, rest, _ := strings.Cut(string(page), begin)
 	got, after, found := strings.Cut(rest, end)
 	require.True(t, found, "%s has no generated part %q", path, name)

@@ -127,7 +127,8 @@ func (e *Engine) Tracef(format string, args ...any) {
 
 func (e *Engine) push(at time.Duration, ev event) {
 	e.seq++
-	ev.at, ev.seq = at, e.seq
+	ev.at = at
+	ev.seq = e.seq
 	e.heap = append(e.heap, ev)
 
 	i := len(e.heap) - 1

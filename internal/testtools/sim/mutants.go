@@ -112,7 +112,8 @@ func build(t *testing.T, sources map[string]string) string {
 	if err != nil {
 		t.Fatal(err)
 	}
-	list, binary := filepath.Join(dir, "overlay.json"), filepath.Join(dir, "mutant.exe")
+	list := filepath.Join(dir, "overlay.json")
+	binary := filepath.Join(dir, "mutant.exe")
 	writeFile(t, list, b)
 
 	cmd := exec.CommandContext(t.Context(), "go", "test", "-c", "-vet=off", "-overlay", list, "-o", binary, ".")

@@ -46,7 +46,8 @@ func DrawNetFaults(r *rand.Rand) NetFaults {
 		f.Duplicate = LogUniform(r, 0.001, 0.3)
 	}
 	if Chance(r, 0.3) {
-		f.Slow, f.SlowDelay = LogUniform(r, 0.0005, 0.02), time.Duration(LogUniform(r, 5e6, 1e9))
+		f.Slow = LogUniform(r, 0.0005, 0.02)
+		f.SlowDelay = time.Duration(LogUniform(r, 5e6, 1e9))
 	}
 	if Chance(r, 0.5) {
 		f.Stale = r.Float64()

@@ -87,7 +87,8 @@ func (c *Client) Open(login *frame.StartOK, virtualHost string) *frame.Close {
 // OpenChannel opens a channel, and makes it the client's Channel.
 func (c *Client) OpenChannel(channel uint16) {
 	c.t.Helper()
-	c.Channel, c.confirming = channel, false
+	c.Channel = channel
+	c.confirming = false
 	Call[*frame.ChannelOpenOK](c, &frame.ChannelOpen{})
 }
 
@@ -169,7 +170,8 @@ func (c *Client) Next() Received {
 		for uint64(len(body)) < header.BodySize {
 			body = append(body, c.nextFrame(frame.TypeBody).Payload...)
 		}
-		r.Properties, r.Body = header.Properties, string(body)
+		r.Properties = header.Properties
+		r.Body = string(body)
 	}
 	return r
 }

@@ -44,7 +44,9 @@ func (b *Buffer) Logger() *slog.Logger { return slog.New(slog.NewTextHandler(b, 
 
 // Default collects what is logged to slog.Default until the test ends. The test must not be parallel.
 func Default(t interface{ Cleanup(func()) }) *Buffer {
-	former, output, flags := slog.Default(), log.Writer(), log.Flags()
+	former := slog.Default()
+	output := log.Writer()
+	flags := log.Flags()
 	t.Cleanup(func() {
 		slog.SetDefault(former)
 		log.SetOutput(output) // SetDefault has redirected package log too

@@ -81,7 +81,8 @@ func (c *Client) Receive() (message string) {
 			c.t.Fatalf("testmqtt: got a %v for a message: %+v", p.Type(), p)
 		}
 	}
-	message, c.messages = c.messages[0], c.messages[1:]
+	message = c.messages[0]
+	c.messages = c.messages[1:]
 	return message
 }
 

@@ -50,7 +50,8 @@ func (l *testLog) Write(line []byte) (int, error) {
 
 	if len(l.kept) > keptBytesMax {
 		_, rest, _ := bytes.Cut(l.kept[len(l.kept)/2:], []byte("\n"))
-		l.kept, l.dropped = append(l.kept[:0], rest...), true
+		l.kept = append(l.kept[:0], rest...)
+		l.dropped = true
 	}
 	l.kept = append(l.kept, line...)
 	l.lines++
@@ -75,7 +76,8 @@ func (l *testLog) end(failed bool) {
 	default:
 		fmt.Fprintf(l.out, "the servers' log:\n%s", l.kept)
 	}
-	l.out, l.kept = nil, nil
+	l.out = nil
+	l.kept = nil
 }
 
 // Logger returns a log of which a passing test prints the first warnings, and a failing one everything. end must be

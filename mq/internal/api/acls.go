@@ -41,7 +41,8 @@ func (s *Server) describeACLs(cl *call, req *kmsg.DescribeACLsRequest) {
 		Principal: req.Principal, Host: req.Host, Operation: req.Operation, PermissionType: req.PermissionType,
 	}
 	if out := s.checkACLs(1, acl.CheckFilter(f)); out.Code != kerr.None {
-		resp.ErrorCode, resp.ErrorMessage = int16(out.Code), &out.Text
+		resp.ErrorCode = int16(out.Code)
+		resp.ErrorMessage = &out.Text
 		return
 	}
 	set := s.backend.Metadata.Image().ACLs
@@ -67,14 +68,16 @@ func (s *Server) createACLs(cl *call, req *kmsg.CreateACLsRequest) {
 		result := func(at int, out backend.Outcome) {
 			resp.Results[at].ErrorCode, resp.Results[at].ErrorMessage = int16(out.Code), apimsg.Optional(out.Text)
 		}
-		places, added := map[acl.Resource][]int{}, map[acl.Resource][]acl.Entry{}
+		places := map[acl.Resource][]int{}
+		added := map[acl.Resource][]acl.Entry{}
 		for i := range req.Creations {
 			b, err := acl.Created(&req.Creations[i])
 			if out := s.checkACLs(len(req.Creations), err); out.Code != kerr.None {
 				result(i, out)
 				continue
 			}
-			places[b.Resource], added[b.Resource] = append(places[b.Resource], i), append(added[b.Resource], b.Entry)
+			places[b.Resource] = append(places[b.Resource], i)
+			added[b.Resource] = append(added[b.Resource], b.Entry)
 		}
 		var updates errgroup.Group
 		updates.SetLimit(updatesMax)

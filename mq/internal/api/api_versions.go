@@ -28,7 +28,8 @@ func (cl *call) apiVersions(body []byte) error {
 	}
 
 	if code := cl.conn.server.checkExpected(cl.req.(*kmsg.ApiVersionsRequest)); code != kerr.None {
-		resp.ErrorCode, resp.ApiKeys = int16(code), nil
+		resp.ErrorCode = int16(code)
+		resp.ApiKeys = nil
 	} else if cl.version >= 3 {
 		cl.conn.server.addFeatures(resp)
 		cl.conn.librdkafka = isLibrdkafka(cl.req.(*kmsg.ApiVersionsRequest).ClientSoftwareName)

@@ -14,7 +14,8 @@ type budget struct {
 }
 
 func (b *budget) init(n int64) {
-	b.left, b.max = n, n
+	b.left = n
+	b.max = n
 	b.free = sync.NewCond(&b.mu)
 }
 

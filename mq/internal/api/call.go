@@ -99,7 +99,8 @@ func (cl *call) parseHeader(frame []byte, memory *wire.FastDecoder) ([]byte, err
 
 	rest = rest[n:]
 	if cl.req = memory.Request(cl.key.Int16(), cl.version, rest); cl.req != nil {
-		cl.flexible, cl.fastDecoded = true, true
+		cl.flexible = true
+		cl.fastDecoded = true
 		return nil, nil
 	}
 	cl.req = requestFor(cl.key)
@@ -174,7 +175,9 @@ func (cl *call) release() {
 	if cl.relayedBytes > 0 {
 		cl.conn.server.relays.buffered.put(cl.relayedBytes)
 	}
-	cl.buf, cl.responseBytes, cl.relayedBytes = nil, 0, 0
+	cl.buf = nil
+	cl.responseBytes = 0
+	cl.relayedBytes = 0
 }
 
 // reply sends a response. Any goroutine may call it.

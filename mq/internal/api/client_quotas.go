@@ -19,7 +19,8 @@ func (s *Server) describeClientQuotas(cl *call, req *kmsg.DescribeClientQuotasRe
 	resp := response[*kmsg.DescribeClientQuotasResponse](cl)
 	defer cl.reply(resp)
 	if out := checkQuotaFilter(req); out.Code != kerr.None {
-		resp.ErrorCode, resp.ErrorMessage = int16(out.Code), &out.Text
+		resp.ErrorCode = int16(out.Code)
+		resp.ErrorMessage = &out.Text
 		return
 	}
 

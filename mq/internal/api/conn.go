@@ -226,7 +226,8 @@ func (c *conn) finish(cl *call, inline bool) {
 // writeNowLocked writes as much of the only queued response as the connection takes without blocking. It leaves the
 // rest, and any error, to the writer. It releases the mutex while writing.
 func (c *conn) writeNowLocked(cl *call) {
-	c.mu.writing, c.mu.queue = true, c.mu.queue[:0]
+	c.mu.writing = true
+	c.mu.queue = c.mu.queue[:0]
 	c.mu.Unlock()
 	n, _ := c.nonblocking.WriteNow(*cl.buf)
 	c.mu.Lock()

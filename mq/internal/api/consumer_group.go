@@ -19,7 +19,9 @@ func (s *Server) consumerGroupHeartbeat(cl *call, req *kmsg.ConsumerGroupHeartbe
 	reply := func(r consumergroup.HeartbeatReply) {
 		resp := response[*kmsg.ConsumerGroupHeartbeatResponse](cl)
 		resp.ErrorCode, resp.ErrorMessage = int16(r.Code), apimsg.Optional(r.Message)
-		resp.MemberID, resp.MemberEpoch, resp.HeartbeatIntervalMillis = apimsg.Optional(r.MemberID), r.Epoch, int32(r.Interval)
+		resp.MemberID = apimsg.Optional(r.MemberID)
+		resp.MemberEpoch = r.Epoch
+		resp.HeartbeatIntervalMillis = int32(r.Interval)
 		if tagged {
 			wire.SetSessionTimeout(&resp.UnknownTags, int32(r.SessionTimeout))
 		}
@@ -112,13 +114,17 @@ func (s *Server) consumerGroupDescribe(cl *call, req *kmsg.ConsumerGroupDescribe
 			}
 		}
 		if code == kerr.None {
-			g.State, g.Epoch, g.AssignmentEpoch, g.AssignorName = d.State, d.Epoch, d.AssignmentEpoch, d.Assignor
+			g.State = d.State
+			g.Epoch = d.Epoch
+			g.AssignmentEpoch = d.AssignmentEpoch
+			g.AssignorName = d.Assignor
 			if req.IncludeAuthorizedOperations {
 				g.AuthorizedOperations = groupOperations
 			}
 		}
 		for i := range d.Members {
-			m, r := &d.Members[i], kmsg.NewConsumerGroupDescribeResponseGroupMember()
+			m := &d.Members[i]
+			r := kmsg.NewConsumerGroupDescribeResponseGroupMember()
 			r.MemberID, r.InstanceID, r.RackID, r.MemberEpoch = m.MemberID, apimsg.Optional(m.InstanceID), apimsg.Optional(m.Rack), m.Epoch
 			r.ClientID, r.ClientHost, r.SubscribedTopics, r.SubscribedTopicRegex = m.ClientID, shownHost(m.ClientHost), m.Topics, &m.Regex
 			r.Assignment.TopicPartitions, r.TargetAssignment.TopicPartitions = s.named(m.Assigned), s.named(m.Target)

@@ -42,7 +42,9 @@ func (s *Server) createTopics(cl *call, req *kmsg.CreateTopicsRequest) {
 			resp := response[*kmsg.CreateTopicsResponse](cl)
 			for i := range req.Topics {
 				t := kmsg.NewCreateTopicsResponseTopic()
-				t.Topic, t.ErrorCode, t.ErrorMessage = req.Topics[i].Topic, int16(code), why
+				t.Topic = req.Topics[i].Topic
+				t.ErrorCode = int16(code)
+				t.ErrorMessage = why
 				resp.Topics = append(resp.Topics, t)
 			}
 			cl.reply(resp)
@@ -123,7 +125,8 @@ func (s *Server) createdTopic(t *kmsg.CreateTopicsRequestTopic, out backend.Outc
 	if out.Code != kerr.None {
 		return r
 	}
-	r.TopicID, r.NumPartitions = out.ID, int32(len(out.Replicas))
+	r.TopicID = out.ID
+	r.NumPartitions = int32(len(out.Replicas))
 	if len(out.Replicas) > 0 {
 		r.ReplicationFactor = int16(len(out.Replicas[0]))
 	}
@@ -137,7 +140,8 @@ func (s *Server) createdTopic(t *kmsg.CreateTopicsRequestTopic, out backend.Outc
 		c := kmsg.NewCreateTopicsResponseTopicConfig()
 		c.Name, c.Value, c.Source = d.Name, &d.Value, int8(sourceOf(d.Given))
 		if v, ok := own[d.Name]; ok {
-			c.Value, c.Source = &v, int8(kmsg.ConfigSourceDynamicTopicConfig)
+			c.Value = &v
+			c.Source = int8(kmsg.ConfigSourceDynamicTopicConfig)
 		} else if d.Internal {
 			continue
 		}

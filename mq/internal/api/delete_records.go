@@ -19,7 +19,8 @@ func (s *Server) deleteRecords(cl *call, req *kmsg.DeleteRecordsRequest) {
 			out := kmsg.DeleteRecordsResponseTopic{Topic: rt.Topic, Partitions: make([]kmsg.DeleteRecordsResponseTopicPartition, len(rt.Partitions))}
 			for j := range rt.Partitions {
 				po := &out.Partitions[j]
-				po.Partition, po.LowWatermark = rt.Partitions[j].Partition, -1
+				po.Partition = rt.Partitions[j].Partition
+				po.LowWatermark = -1
 				p, code := s.backend.Logs.Find(rt.Topic, rt.Partitions[j].Partition)
 				if p != nil { // by now the image has the topic
 					code = s.checkTopicChange(rt.Topic, deleteRecordsOf).Code

@@ -57,7 +57,8 @@ func (s *Server) deleteTopic(ctx context.Context, t *kmsg.DeleteTopicsRequestTop
 		if known == nil {
 			return backend.Outcome{Code: kerr.UnknownTopicID}
 		}
-		t.Topic, id = &known.Name, known.ID
+		t.Topic = &known.Name
+		id = known.ID
 	} else if known := img.Topics.Get(*t.Topic); known != nil {
 		t.TopicID = known.ID
 	}

@@ -43,7 +43,8 @@ func (s *Server) describeCluster(cl *call, req *kmsg.DescribeClusterRequest) {
 	}
 
 	img := cl.clientImage()
-	resp.ClusterID, resp.ControllerID = img.ClusterID, img.Controller
+	resp.ClusterID = img.ClusterID
+	resp.ControllerID = img.Controller
 	for _, id := range img.Advertised() {
 		b, ok := brokerFor(img.Brokers[id], cl.conn.listener)
 		if !ok {

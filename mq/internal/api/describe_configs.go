@@ -69,7 +69,8 @@ func (s *Server) describeResources(ctx context.Context, req *kmsg.DescribeConfig
 				values = s.backend.Consumers.GroupConfigs(rr.ResourceName)
 			}
 		default:
-			code, why = kerr.InvalidRequest, "only topics, groups and brokers have configurations here"
+			code = kerr.InvalidRequest
+			why = "only topics, groups and brokers have configurations here"
 		}
 		if code == kerr.None {
 			s.awaitSettings(ctx, backend.Resource{Type: rr.ResourceType, Name: rr.ResourceName})

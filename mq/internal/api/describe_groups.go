@@ -22,9 +22,11 @@ func (s *Server) describeGroups(cl *call, req *kmsg.DescribeGroupsRequest) {
 		if code == kerr.None && snap.State == classicgroup.Dead && cl.version < describeErrorVersion {
 			snap, code = s.backend.Consumers.DescribeAsClassic(name)
 		}
-		g.Group, g.ErrorCode = name, int16(code)
+		g.Group = name
+		g.ErrorCode = int16(code)
 		if code == kerr.None {
-			g.State, g.ProtocolType = snap.State.String(), snap.ProtocolType
+			g.State = snap.State.String()
+			g.ProtocolType = snap.ProtocolType
 			if snap.State == classicgroup.Stable {
 				g.Protocol = snap.Protocol
 			}
@@ -46,7 +48,8 @@ func describedMembers(snap classicgroup.Snapshot) []kmsg.DescribeGroupsResponseG
 	for i := range snap.Members {
 		m := &snap.Members[i]
 		r := kmsg.DescribeGroupsResponseGroupMember{MemberID: m.MemberID, InstanceID: apimsg.Optional(m.InstanceID), ClientID: m.ClientID, ClientHost: shownHost(m.ClientHost)}
-		r.ProtocolMetadata, r.MemberAssignment = []byte{}, append([]byte{}, m.Assignment...)
+		r.ProtocolMetadata = []byte{}
+		r.MemberAssignment = append([]byte{}, m.Assignment...)
 		if snap.State == classicgroup.Stable { // during a rebalance the members' metadata is about to change
 			r.ProtocolMetadata = append(r.ProtocolMetadata, m.Metadata...)
 		}

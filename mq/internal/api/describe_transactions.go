@@ -21,8 +21,11 @@ func (s *Server) describeTransactions(cl *call, req *kmsg.DescribeTransactionsRe
 		}
 		out.ErrorCode = int16(code)
 		if code == kerr.None {
-			out.State, out.TimeoutMillis, out.StartTimestamp = t.State.String(), int32(t.Timeout), t.Start
-			out.ProducerID, out.ProducerEpoch = t.Producer, t.Epoch
+			out.State = t.State.String()
+			out.TimeoutMillis = int32(t.Timeout)
+			out.StartTimestamp = t.Start
+			out.ProducerID = t.Producer
+			out.ProducerEpoch = t.Epoch
 			for _, p := range t.Partitions {
 				if n := len(out.Topics); n == 0 || out.Topics[n-1].Topic != p.Topic {
 					out.Topics = append(out.Topics, kmsg.DescribeTransactionsResponseTransactionStateTopic{Topic: p.Topic})
@@ -52,7 +55,8 @@ func (s *Server) listTransactions(cl *call, req *kmsg.ListTransactionsRequest) {
 	if apimsg.Text(req.TransactionalIDPattern) != "" {
 		var err error
 		if pattern, err = regexp.Compile("^(?:" + *req.TransactionalIDPattern + ")$"); err != nil {
-			resp.ErrorCode, resp.UnknownStateFilters = int16(kerr.InvalidRegularExpression), nil
+			resp.ErrorCode = int16(kerr.InvalidRegularExpression)
+			resp.UnknownStateFilters = nil
 			cl.reply(resp)
 			return
 		}

@@ -82,7 +82,8 @@ func (s *Server) elect(ctx context.Context, topics []kmsg.ElectLeadersRequestTop
 	for i := range topics {
 		t, rt := &topics[i], &out[i]
 		*rt = kmsg.NewElectLeadersResponseTopic()
-		rt.Topic, rt.Partitions = t.Topic, make([]kmsg.ElectLeadersResponseTopicPartition, len(t.Partitions))
+		rt.Topic = t.Topic
+		rt.Partitions = make([]kmsg.ElectLeadersResponseTopicPartition, len(t.Partitions))
 		for j, partition := range t.Partitions {
 			group.Go(func() error {
 				o := s.backend.Admin.ElectLeader(ctx, t.Topic, partition, unclean)

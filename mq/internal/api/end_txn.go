@@ -12,7 +12,9 @@ func (s *Server) endTxn(cl *call, req *kmsg.EndTxnRequest) {
 	r := txn.End{ID: req.TransactionalID, Producer: req.ProducerID, Epoch: req.ProducerEpoch, Commit: req.Commit, Bumps: cl.version >= 5}
 	reply := func(g txn.Granted) {
 		resp := response[*kmsg.EndTxnResponse](cl)
-		resp.ErrorCode, resp.ProducerID, resp.ProducerEpoch = int16(fencedBefore(cl, 2, g.Code)), g.Producer, g.Epoch
+		resp.ErrorCode = int16(fencedBefore(cl, 2, g.Code))
+		resp.ProducerID = g.Producer
+		resp.ProducerEpoch = g.Epoch
 		cl.reply(resp)
 	}
 	if r.ID == "" {

@@ -84,7 +84,8 @@ func (s *Server) fetch(cl *call, req *kmsg.FetchRequest) {
 
 	who := backend.Read{Follower: req.ReplicaID, Incarnation: -1, Committed: req.IsolationLevel == readCommitted, Rack: cl.keepString(req.Rack), Listener: cl.conn.listener}
 	if cl.version >= apimsg.FetchReplicaStateVersion {
-		who.Follower, who.Incarnation = req.ReplicaState.ID, req.ReplicaState.Epoch
+		who.Follower = req.ReplicaState.ID
+		who.Incarnation = req.ReplicaState.Epoch
 		if who.Follower >= 0 && req.SessionEpoch >= 0 && s.fetchInSession(cl, req) {
 			return
 		}
@@ -130,7 +131,8 @@ func (op *fetchOp) partsOf(req *kmsg.FetchRequest) []*fetchPart {
 	for i := range req.Topics {
 		n += len(req.Topics[i].Partitions)
 	}
-	store, parts := slices.Grow(op.store[:0], n)[:n], slices.Grow(op.named[:0], n)
+	store := slices.Grow(op.store[:0], n)[:n]
+	parts := slices.Grow(op.named[:0], n)
 	for i := range req.Topics {
 		t := &req.Topics[i]
 		topic := topicRef{op.cl.keepString(t.Topic), t.TopicID}
@@ -144,7 +146,8 @@ func (op *fetchOp) partsOf(req *kmsg.FetchRequest) []*fetchPart {
 			parts = append(parts, part)
 		}
 	}
-	op.store, op.named = store, parts
+	op.store = store
+	op.named = parts
 	return parts
 }
 
@@ -155,7 +158,12 @@ func (op *fetchOp) find(s *Server, who *backend.Read) {
 	for _, part := range op.parts {
 		r := &part.read
 		r.Regions = plain && !op.follower
-		r.Follower, r.Incarnation, r.Committed, r.Rack, r.Listener, r.Again = who.Follower, who.Incarnation, who.Committed, who.Rack, who.Listener, false
+		r.Follower = who.Follower
+		r.Incarnation = who.Incarnation
+		r.Committed = who.Committed
+		r.Rack = who.Rack
+		r.Listener = who.Listener
+		r.Again = false
 		part.p = nil
 		part.code = op.cl.access.NeedFetch(part.name, part.id, op.follower)
 		if part.code == kerr.None {
@@ -182,14 +190,17 @@ func (op *fetchOp) build(dst []byte) (body []byte, total int, mustRespond bool) 
 	if op.session != nil {
 		id = op.session.id
 	}
-	topicsAt, topics := w.header(id), 0
+	topicsAt := w.header(id)
+	topics := 0
 	for rest := op.parts; len(rest) > 0; {
 		topic, begin := rest[0].topicRef, len(w.b)
-		partitionsAt, partitions := w.topic(topic), 0
+		partitionsAt := w.topic(topic)
+		partitions := 0
 		for ; len(rest) > 0 && rest[0].topicRef == topic; rest = rest[1:] {
 			part, at := rest[0], len(w.b)
 			n, needsAction := w.partition(part, int(free)-total, total == 0)
-			part.bytes, part.outcome = n, w.res.Code
+			part.bytes = n
+			part.outcome = w.res.Code
 			part.lastRead = fetchOffsets{w.res.Code == kerr.None, w.res.HighWatermark, w.res.LastStable, w.res.LogStart}
 			if n == 0 && !needsAction && part.lastRead == part.lastSent { // a session leaves out partitions without news
 				w.b = w.b[:at]
@@ -210,7 +221,9 @@ func (op *fetchOp) build(dst []byte) (body []byte, total int, mustRespond bool) 
 
 	w.setCount(topicsAt, topics)
 	w.trailer()
-	body, w.b, w.res = w.b, nil, backend.ReadResult{}
+	body = w.b
+	w.b = nil
+	w.res = backend.ReadResult{}
 	return body, total, mustRespond
 }
 
@@ -257,7 +270,8 @@ func (op *fetchOp) finish() {
 		op.watched = nil
 	}
 	if cap(op.named) > keptPartsMax {
-		op.store, op.named = nil, nil
+		op.store = nil
+		op.named = nil
 	}
 	op.fetchRequest = fetchRequest{}
 	<-op.lock
@@ -277,7 +291,8 @@ func (op *fetchOp) wait(d time.Duration) {
 	for _, part := range op.parts {
 		part.read.Again = true
 	}
-	op.cl.waiting, op.until = op, time.Now().Add(d)
+	op.cl.waiting = op
+	op.until = time.Now().Add(d)
 	op.cl.conn.startPolls()
 	if op.watch() || !op.parking.park(op, d) {
 		op.resume()
@@ -329,7 +344,8 @@ func (op *fetchOp) reauthorize() {
 	}
 	for _, part := range op.parts {
 		if code := op.cl.access.NeedFetch(part.name, part.id, op.follower); code != kerr.None {
-			part.p, part.code = nil, code
+			part.p = nil
+			part.code = code
 		}
 	}
 }

@@ -44,7 +44,8 @@ func (op *fetchOp) enterSession(req *kmsg.FetchRequest) kerr.Code {
 		return kerr.None
 	case begins:
 		c.endConsumerSession()
-		f, forgotten = &consumerSession{id: newSessionID(), byID: byID, byKey: map[partitionRef]*fetchPart{}}, nil
+		f = &consumerSession{id: newSessionID(), byID: byID, byKey: map[partitionRef]*fetchPart{}}
+		forgotten = nil
 		c.consumerSession = f
 	case !known:
 		return kerr.FetchSessionIDNotFound
@@ -58,7 +59,8 @@ func (op *fetchOp) enterSession(req *kmsg.FetchRequest) kerr.Code {
 	f.forget(forgotten, &c.server.parkingBudget)
 	if fits && (begins || len(f.parts) > 0) {
 		f.epoch = f.epoch%math.MaxInt32 + 1
-		op.session, op.parts = f, f.parts
+		op.session = f
+		op.parts = f.parts
 		return kerr.None
 	}
 
@@ -84,7 +86,8 @@ func (f *consumerSession) add(parts []*fetchPart, parked *budget) bool {
 		}
 		f.held += part.cost()
 		own := *part // a copy, so that the session does not keep all the request's parts in memory
-		f.parts, f.byKey[own.partitionRef] = append(f.parts, &own), &own
+		f.parts = append(f.parts, &own)
+		f.byKey[own.partitionRef] = &own
 	}
 	return true
 }
@@ -111,7 +114,8 @@ func (f *consumerSession) responded() {
 	var served []*fetchPart
 	others := f.parts[:0]
 	for _, part := range f.parts {
-		part.lastSent, part.p = part.lastRead, nil
+		part.lastSent = part.lastRead
+		part.p = nil
 		if part.bytes > 0 {
 			served = append(served, part)
 		} else {

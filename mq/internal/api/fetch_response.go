@@ -162,10 +162,12 @@ func (w *fetchWriter) partition(part *fetchPart, free int, first bool) (n int, n
 		w.b, res = part.p.Read(w.b, r)
 	}
 	if len(res.Producers) > 0 && w.producerBytes >= producerBytesMax { // the follower retries after a pause
-		w.b, res = w.b[:start], backend.ReadResult{Code: kerr.ThrottlingQuotaExceeded, HighWatermark: -1, LastStable: -1, LogStart: -1, DivergingEpoch: -1}
+		w.b = w.b[:start]
+		res = backend.ReadResult{Code: kerr.ThrottlingQuotaExceeded, HighWatermark: -1, LastStable: -1, LogStart: -1, DivergingEpoch: -1}
 	}
 
-	n, w.res = len(w.b)-start, res
+	n = len(w.b) - start
+	w.res = res
 	w.fixed(w.b[at:start], part.index, &res, n)
 	served := res.Code == kerr.None && res.DivergingEpoch < 0 && !res.Referred
 	if part.read.Committed && served {
@@ -203,7 +205,8 @@ func (w *fetchWriter) partition(part *fetchPart, free int, first bool) (n int, n
 	if size := len(res.Producers); size > 0 {
 		w.b[tagsAt]++
 		w.b = binary.AppendUvarint(binary.AppendUvarint(w.b, backend.ProducersTag), uint64(size))
-		w.b, w.producerBytes = append(w.b, res.Producers...), w.producerBytes+size
+		w.b = append(w.b, res.Producers...)
+		w.producerBytes = w.producerBytes + size
 	}
 	return n, needsAction
 }

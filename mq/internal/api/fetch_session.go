@@ -100,13 +100,15 @@ func (f *fetchSession) takeChanged(urgent bool) []*followerPart {
 	defer f.changed.Unlock()
 	var list []*followerPart
 	if urgent {
-		list, f.changed.urgent = f.changed.urgent, nil
+		list = f.changed.urgent
+		f.changed.urgent = nil
 		for _, part := range list {
 			part.urgent = false
 		}
 		return list
 	}
-	list, f.changed.news = f.changed.news, nil
+	list = f.changed.news
+	f.changed.news = nil
 	for _, part := range list {
 		part.news = false
 	}
@@ -285,7 +287,10 @@ func (op *sessionFetch) tryRespond(force bool) bool {
 	}
 	free := responses.takeUpTo(int64(wanted))
 
-	op.w, op.sent, op.total, op.free = fetchWriter{b: op.cl.beginResponse(), version: op.cl.version}, 0, 0, int(free)
+	op.w = fetchWriter{b: op.cl.beginResponse(), version: op.cl.version}
+	op.sent = 0
+	op.total = 0
+	op.free = int(free)
 	count := op.w.header(op.id) // the response has one topic entry for each partition
 	op.readParts(urgent, false)
 	if op.sent > 0 || force {
@@ -373,7 +378,8 @@ func (op *sessionFetch) readPart(part *followerPart, news bool) {
 			return
 		}
 		// A follower that has started again counts as complete only after its first response.
-		first, deleted := part.logStart < 0, res.LogStart > part.logStart
+		first := part.logStart < 0
+		deleted := res.LogStart > part.logStart
 		urgent := res.Urgent || first || deleted
 		if !news && !urgent {
 			op.note(part, false)
@@ -381,7 +387,8 @@ func (op *sessionFetch) readPart(part *followerPart, news bool) {
 			return
 		}
 	}
-	part.highWatermark, part.logStart = res.HighWatermark, res.LogStart
+	part.highWatermark = res.HighWatermark
+	part.logStart = res.LogStart
 	op.sent++
 	op.total += n
 }
@@ -400,7 +407,8 @@ var _ backend.InlineWatcher = (*followerPart)(nil)
 func (q *followerPart) Serve() {
 	q.session.note(q, true)
 	if op, ok := q.session.parking.unpark().(*sessionFetch); ok {
-		op.cl.inline, op.cl.eager = false, true
+		op.cl.inline = false
+		op.cl.eager = true
 		op.run()
 	}
 }

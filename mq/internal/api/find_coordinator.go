@@ -19,7 +19,10 @@ func (s *Server) findCoordinator(cl *call, req *kmsg.FindCoordinatorRequest) {
 		resp := response[*kmsg.FindCoordinatorResponse](cl)
 		if cl.version < apimsg.FindManyVersion {
 			c := s.coordinatorFor(s.ctx, cl, req.CoordinatorType, req.CoordinatorKey)
-			resp.ErrorCode, resp.NodeID, resp.Host, resp.Port = c.ErrorCode, c.NodeID, c.Host, c.Port
+			resp.ErrorCode = c.ErrorCode
+			resp.NodeID = c.NodeID
+			resp.Host = c.Host
+			resp.Port = c.Port
 		}
 		ctx, cancel := context.WithTimeout(s.ctx, findManyWait)
 		defer cancel()
@@ -50,7 +53,9 @@ func (s *Server) coordinatorFor(ctx context.Context, cl *call, kind int8, key st
 	} else if e, ok := b.Endpoint(cl.conn.listener); !ok {
 		c.ErrorCode = int16(kerr.ListenerNotFound)
 	} else {
-		c.NodeID, c.Host, c.Port = id, e.Host, e.Port
+		c.NodeID = id
+		c.Host = e.Host
+		c.Port = e.Port
 	}
 	return c
 }

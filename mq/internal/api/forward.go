@@ -24,7 +24,8 @@ var forwardable = []kmsg.Key{
 // openEnvelope replaces the call's request by the one in its Envelope, and serves that. The caller has checked that the
 // sender may act for others.
 func (r *reader) openEnvelope(cl *call) error {
-	envelope, corr := cl.req.(*kmsg.EnvelopeRequest), cl.correlationID
+	envelope := cl.req.(*kmsg.EnvelopeRequest)
+	corr := cl.correlationID
 	data := envelope.RequestData
 	if len(data) < 8 || !slices.Contains(forwardable, kmsg.Key(binary.BigEndian.Uint16(data))) {
 		return fmt.Errorf("%w: an envelope without a request for the controller", errMalformed)
@@ -35,7 +36,10 @@ func (r *reader) openEnvelope(cl *call) error {
 		return err
 	}
 	r.server.decodeBudget.put(cl.decodedBytes)
-	cl.correlationID, cl.flexible, cl.decodedBytes, cl.access = corr, true, 0, nil
+	cl.correlationID = corr
+	cl.flexible = true
+	cl.decodedBytes = 0
+	cl.access = nil
 	cl.forwarded = &acl.Client{Principal: string(envelope.RequestPrincipal), Host: string(envelope.ClientHostAddress)}
 	return r.serve(cl, body)
 }

@@ -61,7 +61,8 @@ func (r *reader) startHooked(cl *call, body []byte) error {
 func (c *conn) noteFetch(cl *call, waiting longPoll) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.mu.hookedFetch, c.mu.hookedWait = cl, waiting
+	c.mu.hookedFetch = cl
+	c.mu.hookedWait = waiting
 }
 
 // endFetches makes the clients' fetches respond with what there is. It returns when they have, or when ctx ends.
@@ -176,7 +177,8 @@ func (r *reader) serveCaptured(ctx context.Context, outer *call, req kmsg.Reques
 	}
 	cl.req.SetVersion(cl.version)
 	req.SetVersion(cl.version)
-	captured, resp := cl.captured, req.ResponseKind()
+	captured := cl.captured
+	resp := req.ResponseKind()
 
 	var err error
 	if cl.key == kmsg.ApiVersions {
@@ -247,11 +249,16 @@ func (r *reader) addSessionPartitions(req *kmsg.FetchRequest) {
 		i, ok := topics[part.topicRef]
 		if !ok {
 			topics[part.topicRef] = len(req.Topics)
-			i, req.Topics = len(req.Topics), append(req.Topics, kmsg.FetchRequestTopic{Topic: part.name, TopicID: part.id})
+			i = len(req.Topics)
+			req.Topics = append(req.Topics, kmsg.FetchRequestTopic{Topic: part.name, TopicID: part.id})
 		}
 		p, read := kmsg.NewFetchRequestTopicPartition(), &part.read
-		p.Partition, p.FetchOffset, p.PartitionMaxBytes = part.index, read.Offset, int32(read.MaxBytes)
-		p.CurrentLeaderEpoch, p.LastFetchedEpoch, p.LogStartOffset = read.CurrentEpoch, read.LastEpoch, read.LogStart
+		p.Partition = part.index
+		p.FetchOffset = read.Offset
+		p.PartitionMaxBytes = int32(read.MaxBytes)
+		p.CurrentLeaderEpoch = read.CurrentEpoch
+		p.LastFetchedEpoch = read.LastEpoch
+		p.LogStartOffset = read.LogStart
 		req.Topics[i].Partitions = append(req.Topics[i].Partitions, p)
 	}
 }

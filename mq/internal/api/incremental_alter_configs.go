@@ -49,7 +49,8 @@ func (s *Server) increments(rr *kmsg.IncrementalAlterConfigsRequestResource) (ma
 
 	known, own := s.configsOf(backend.Resource{Type: rr.ResourceType, Name: rr.ResourceName})
 	for _, d := range known {
-		present[d.Name], lists[d.Name] = d.Default, d.Type == kmsg.ConfigTypeList
+		present[d.Name] = d.Default
+		lists[d.Name] = d.Type == kmsg.ConfigTypeList
 	}
 	maps.Copy(present, own)
 
@@ -60,7 +61,8 @@ func (s *Server) increments(rr *kmsg.IncrementalAlterConfigsRequestResource) (ma
 	}
 	for i := range rr.Configs {
 		c := &rr.Configs[i]
-		list, given := backend.SplitList(present[c.Name]), backend.SplitList(apimsg.Text(c.Value))
+		list := backend.SplitList(present[c.Name])
+		given := backend.SplitList(apimsg.Text(c.Value))
 		if (c.Op == kmsg.IncrementalAlterConfigOpAppend || c.Op == kmsg.IncrementalAlterConfigOpSubtract) && !lists[c.Name] {
 			return nil, backend.Outcome{Code: kerr.InvalidConfig, Text: fmt.Sprintf("configuration %q is no list to append to or to subtract from", c.Name)}
 		}

@@ -16,12 +16,15 @@ func (s *Server) initProducerID(cl *call, req *kmsg.InitProducerIDRequest) {
 	r := txn.Init{ID: apimsg.Text(req.TransactionalID), Timeout: int64(req.TransactionTimeoutMillis), Producer: txn.None, Epoch: txn.None}
 	r.InProcess = cl.conn.inProcess()
 	if cl.version >= 3 {
-		r.Producer, r.Epoch = req.ProducerID, req.ProducerEpoch
+		r.Producer = req.ProducerID
+		r.Epoch = req.ProducerEpoch
 	}
 	asksExpiration := wire.Tagged(&req.UnknownTags, wire.TxnIDExpirationTag) != nil
 	reply := func(g txn.Granted) {
 		resp := response[*kmsg.InitProducerIDResponse](cl)
-		resp.ErrorCode, resp.ProducerID, resp.ProducerEpoch = int16(fencedBefore(cl, 4, g.Code)), g.Producer, g.Epoch
+		resp.ErrorCode = int16(fencedBefore(cl, 4, g.Code))
+		resp.ProducerID = g.Producer
+		resp.ProducerEpoch = g.Epoch
 		if asksExpiration {
 			resp.UnknownTags.Set(wire.TxnIDExpirationTag, binary.BigEndian.AppendUint64(nil, uint64(s.cfg.TxnIDExpiration.Milliseconds())))
 		}

@@ -18,7 +18,8 @@ func (s *Server) janitor() {
 	idle := int64(s.cfg.IdleMax/janitorPeriod) + 1
 	stall := int64(s.cfg.StallMax/janitorPeriod) + 1
 	for {
-		began, idleMode := time.Now(), s.cfg.Pace.Idle()
+		began := time.Now()
+		idleMode := s.cfg.Pace.Idle()
 		select {
 		case <-s.ctx.Done():
 			return

@@ -46,7 +46,10 @@ func (s *Server) logReason(what, name, member string, reason *string) {
 
 func (cl *call) joinReply(r classicgroup.JoinReply) {
 	resp := response[*kmsg.JoinGroupResponse](cl)
-	resp.ErrorCode, resp.Generation, resp.LeaderID, resp.MemberID = int16(r.Code), r.Generation, r.Leader, r.MemberID
+	resp.ErrorCode = int16(r.Code)
+	resp.Generation = r.Generation
+	resp.LeaderID = r.Leader
+	resp.MemberID = r.MemberID
 	resp.SkipAssignment = r.SkipAssignment
 	resp.ProtocolType = apimsg.Optional(r.ProtocolType)
 	resp.Protocol = apimsg.Optional(r.Protocol)

@@ -37,7 +37,8 @@ func (l *limitedLog) log(level slog.Level, message string, args ...any) {
 		return
 	}
 	if l.omitted > 0 {
-		args, l.omitted = append(args, "lines left out", l.omitted), 0
+		args = append(args, "lines left out", l.omitted)
+		l.omitted = 0
 	}
 	l.mu.Unlock()
 	l.logger.Log(context.Background(), level, message, args...)

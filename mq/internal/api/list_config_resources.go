@@ -26,7 +26,8 @@ func (s *Server) listConfigResources(cl *call, req *kmsg.ListConfigResourcesRequ
 	}
 	for _, kind := range req.ResourceTypes {
 		if _, known := all[kmsg.ConfigResourceType(kind)]; !known {
-			resp.ErrorCode, all = int16(kerr.UnsupportedVersion), nil
+			resp.ErrorCode = int16(kerr.UnsupportedVersion)
+			all = nil
 		}
 	}
 

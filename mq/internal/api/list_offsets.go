@@ -30,7 +30,10 @@ func (s *Server) listOffsets(cl *call, req *kmsg.ListOffsetsRequest) {
 		for j := range rt.Partitions {
 			rp := &rt.Partitions[j]
 			po := kmsg.NewListOffsetsResponseTopicPartition()
-			po.Partition, po.Offset, po.Timestamp, po.LeaderEpoch = rp.Partition, -1, -1, -1
+			po.Partition = rp.Partition
+			po.Offset = -1
+			po.Timestamp = -1
+			po.LeaderEpoch = -1
 			current := rp.CurrentLeaderEpoch
 			if cl.version < 4 {
 				current = -1
@@ -43,12 +46,16 @@ func (s *Server) listOffsets(cl *call, req *kmsg.ListOffsetsRequest) {
 				r, leader := s.listOffset(req, rt.Topic, rp, current)
 				clientNeedsEnd := req.ReplicaID < 0 && rp.Timestamp != backend.OffsetEarliest
 				if leader != nil && r.Code == kerr.None && clientNeedsEnd {
-					ends.leaders, ends.places = append(ends.leaders, leader), append(ends.places, [2]int{i, j})
+					ends.leaders = append(ends.leaders, leader)
+					ends.places = append(ends.places, [2]int{i, j})
 				}
 				if r.Code == kerr.OffsetNotAvailable && cl.version < 5 {
 					r.Code = kerr.LeaderNotAvailable // as in Kafka: older clients would give up on a code that they do not know
 				}
-				po.ErrorCode, po.Offset, po.Timestamp, po.LeaderEpoch = int16(r.Code), r.Offset, r.Timestamp, r.LeaderEpoch
+				po.ErrorCode = int16(r.Code)
+				po.Offset = r.Offset
+				po.Timestamp = r.Timestamp
+				po.LeaderEpoch = r.LeaderEpoch
 				if cl.version == 0 && r.Offset >= 0 && rp.MaxNumOffsets > 0 { // monitors such as Burrow still use version 0
 					po.OldStyleOffsets = []int64{r.Offset}
 				}
@@ -74,7 +81,11 @@ func (s *Server) withdrawUnconfirmed(resp *kmsg.ListOffsetsResponse, ends listed
 	for i, at := range ends.places {
 		if unconfirmed[ends.leaders[i]] {
 			po := &resp.Topics[at[0]].Partitions[at[1]]
-			po.ErrorCode, po.Offset, po.Timestamp, po.LeaderEpoch, po.OldStyleOffsets = int16(kerr.NotLeaderOrFollower), -1, -1, -1, nil
+			po.ErrorCode = int16(kerr.NotLeaderOrFollower)
+			po.Offset = -1
+			po.Timestamp = -1
+			po.LeaderEpoch = -1
+			po.OldStyleOffsets = nil
 		}
 	}
 }

@@ -146,7 +146,8 @@ func (s *Server) admit(nc net.Conn, l *Listener) {
 		_ = nc.Close()
 		return
 	}
-	gate, hostFull := s.gateLocked(l), s.mu.hosts[c.host] >= each
+	gate := s.gateLocked(l)
+	hostFull := s.mu.hosts[c.host] >= each
 	if hostFull || (len(s.mu.conns) >= all && !s.evictLocked(math.MaxInt64, evicted)) {
 		slot := gate.Try(nc)
 		s.wg.Go(func() { s.serveIfBroker(c, slot, l.InterBroker && !hostFull, "limit", all, "limit of one host", each) })
@@ -265,7 +266,8 @@ func refuse(r io.Reader, w io.Writer) {
 		return
 	}
 	resp := kmsg.NewApiVersionsResponse()
-	resp.Version, resp.ErrorCode = cl.version, int16(kerr.ThrottlingQuotaExceeded)
+	resp.Version = cl.version
+	resp.ErrorCode = int16(kerr.ThrottlingQuotaExceeded)
 	out := resp.AppendTo(binary.BigEndian.AppendUint32(make([]byte, 4), uint32(cl.correlationID)))
 	binary.BigEndian.PutUint32(out, uint32(len(out)-4))
 	_, _ = w.Write(out) // the connection ends either way

@@ -195,12 +195,14 @@ func (r *reader) saslAuthenticate(cl *call) error {
 	defer cl.reply(resp)
 	l := r.login
 	if !l.pending() {
-		resp.ErrorCode, resp.ErrorMessage = int16(kerr.IllegalSASLState), new("no login is under way")
+		resp.ErrorCode = int16(kerr.IllegalSASLState)
+		resp.ErrorMessage = new("no login is under way")
 		return nil
 	}
 	challenge, err := r.loginStep(cl.req.(*kmsg.SASLAuthenticateRequest).SASLAuthBytes)
 	if err != nil {
-		resp.ErrorCode, resp.ErrorMessage = int16(kerr.SASLAuthenticationFailed), new("Authentication failed: invalid credentials for SASL mechanism "+l.mechanism)
+		resp.ErrorCode = int16(kerr.SASLAuthenticationFailed)
+		resp.ErrorMessage = new("Authentication failed: invalid credentials for SASL mechanism " + l.mechanism)
 		return err
 	}
 	resp.SASLAuthBytes = challenge

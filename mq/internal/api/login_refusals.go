@@ -25,7 +25,10 @@ func (l *lastRefusal) note(host, mechanism, reason string) (sameLogin bool) {
 	sameClient := host == l.host && reason == l.reason
 	sameLogin = sameClient && time.Since(l.at) < fallbackWindow && !slices.Contains(l.mechanisms, mechanism)
 	if !sameLogin {
-		l.at, l.host, l.reason, l.mechanisms = time.Now(), host, reason, nil
+		l.at = time.Now()
+		l.host = host
+		l.reason = reason
+		l.mechanisms = nil
 	}
 	l.mechanisms = append(l.mechanisms, mechanism)
 	return sameLogin

@@ -63,7 +63,8 @@ func (s *Server) manageQueues(ctx context.Context, cl *call, img *metadata.Image
 // addCounts adds the result of CountMessages to a queue's description, if that is all there is to count. Otherwise the
 // client sends its further requests.
 func (s *Server) addCounts(ctx context.Context, cl *call, q queueadmin.Queue, described *queueadmin.Result) {
-	img, d := s.backend.Metadata.Image(), described.Definition
+	img := s.backend.Metadata.Image()
+	d := described.Definition
 	if described.Name != q.Name || described.Error != nil || d == nil {
 		return
 	}

@@ -196,8 +196,11 @@ func topicFor(img *metadata.Image, t *metadata.Topic, listener string) kmsg.Meta
 	for i := range t.Partitions {
 		p, out := &t.Partitions[i], &r.Partitions[i]
 		*out = kmsg.NewMetadataResponseTopicPartition()
-		out.Partition, out.Replicas, out.ISR = int32(i), p.Replicas, p.State.ISR
-		out.Leader, out.LeaderEpoch = img.Leader(p), p.State.LeaderEpoch
+		out.Partition = int32(i)
+		out.Replicas = p.Replicas
+		out.ISR = p.State.ISR
+		out.Leader = img.Leader(p)
+		out.LeaderEpoch = p.State.LeaderEpoch
 		if p.Version < 0 {
 			out.LeaderEpoch = -1
 		}
@@ -207,7 +210,8 @@ func topicFor(img *metadata.Image, t *metadata.Topic, listener string) kmsg.Meta
 			}
 		}
 		if leader := img.Brokers[out.Leader]; leader == nil {
-			out.ErrorCode, out.Leader = int16(kerr.LeaderNotAvailable), zklayout.NoLeader
+			out.ErrorCode = int16(kerr.LeaderNotAvailable)
+			out.Leader = zklayout.NoLeader
 		} else if _, ok := leader.Endpoint(listener); !ok {
 			out.ErrorCode = int16(kerr.ListenerNotFound)
 		}

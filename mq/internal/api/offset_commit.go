@@ -82,7 +82,8 @@ func (c *commit) add(topic string, id zklayout.ID, partition int32, o classicgro
 	case c.img.Partition(topic, partition) == nil:
 		code = kerr.UnknownTopicOrPartition
 	case len(o.Metadata) > c.metadataMax:
-		code, c.anyExists = kerr.OffsetMetadataTooLarge, true
+		code = kerr.OffsetMetadataTooLarge
+		c.anyExists = true
 	default:
 		o.TopicID = c.img.OffsetTopicID(topic)
 		o.ByName = !c.byID

@@ -83,7 +83,8 @@ func (s *Server) offsetFetchGroup(cl *call, g *kmsg.OffsetFetchRequestGroup, sta
 	if g.Topics != nil {
 		requested = []classicgroup.TopicPartition{}
 	}
-	img, byID := s.backend.Metadata.Image(), cl.version >= apimsg.OffsetIDsVersion
+	img := s.backend.Metadata.Image()
+	byID := cl.version >= apimsg.OffsetIDsVersion
 	var unknown []kmsg.OffsetFetchResponseGroupTopic
 	for i := range g.Topics {
 		t := &g.Topics[i]
@@ -140,7 +141,9 @@ func fetchedOffset(o *classicgroup.OffsetFetched) kmsg.OffsetFetchResponseGroupT
 	case o.Unstable:
 		p.ErrorCode = int16(kerr.UnstableOffsetCommit)
 	case o.Known:
-		p.Offset, p.LeaderEpoch, p.Metadata = o.Offset.Offset, o.LeaderEpoch, &o.Metadata
+		p.Offset = o.Offset.Offset
+		p.LeaderEpoch = o.LeaderEpoch
+		p.Metadata = &o.Metadata
 	}
 	return p
 }

@@ -69,7 +69,8 @@ func (s *Server) produce(cl *call, req *kmsg.ProduceRequest) {
 		*out = kmsg.NewProduceResponseTopic()
 		out.Topic = cl.keepString(rt.Topic)
 		if cl.version >= apimsg.ProduceIDsVersion {
-			out.Topic, out.TopicID = apimsg.TopicName(s.backend.Metadata.Image(), rt.TopicID), rt.TopicID
+			out.Topic = apimsg.TopicName(s.backend.Metadata.Image(), rt.TopicID)
+			out.TopicID = rt.TopicID
 		}
 		out.Partitions = make([]kmsg.ProduceResponseTopicPartition, len(rt.Partitions))
 		op.left += len(rt.Partitions)
@@ -123,7 +124,8 @@ func transactional(req *kmsg.ProduceRequest) bool {
 // append appends one partition's batch. join is nil for a batch outside of transactions.
 func (op *produceOp) append(s *Server, topic *kmsg.ProduceResponseTopic, rp *kmsg.ProduceRequestTopicPartition, out *kmsg.ProduceResponseTopicPartition, acks int16, refuse kerr.Code, join *backend.Joined) {
 	*out = kmsg.NewProduceResponseTopicPartition()
-	out.Partition, out.ErrorCode = rp.Partition, pendingCode
+	out.Partition = rp.Partition
+	out.ErrorCode = pendingCode
 	done := func(r backend.AppendResult) { op.done(out, r, acks) }
 
 	if refuse == kerr.None && join != nil {
@@ -135,7 +137,9 @@ func (op *produceOp) append(s *Server, topic *kmsg.ProduceResponseTopic, rp *kms
 	}
 	if refuse == kerr.None && topic.Topic == delay.Topic {
 		if r := s.backend.Queues.CheckDelayed(rp.Records, op.cl); r.Code != kerr.None {
-			r.BaseOffset, r.LogAppendTime, r.LogStart = -1, -1, -1
+			r.BaseOffset = -1
+			r.LogAppendTime = -1
+			r.LogStart = -1
 			done(r)
 			return
 		}
@@ -213,7 +217,10 @@ func (op *produceOp) done(out *kmsg.ProduceResponseTopicPartition, r backend.App
 		op.mu.Unlock()
 		return
 	}
-	out.ErrorCode, out.BaseOffset, out.LogAppendTime, out.LogStartOffset = int16(r.Code), r.BaseOffset, r.LogAppendTime, r.LogStart
+	out.ErrorCode = int16(r.Code)
+	out.BaseOffset = r.BaseOffset
+	out.LogAppendTime = r.LogAppendTime
+	out.LogStartOffset = r.LogStart
 	if r.Message != "" {
 		out.ErrorMessage = new(r.Message)
 	}
@@ -247,7 +254,8 @@ func (op *produceOp) expire() {
 	for i := range op.resp.Topics {
 		for j := range op.resp.Topics[i].Partitions {
 			if p := &op.resp.Topics[i].Partitions[j]; p.ErrorCode == pendingCode {
-				p.ErrorCode, p.BaseOffset = int16(kerr.RequestTimedOut), -1
+				p.ErrorCode = int16(kerr.RequestTimedOut)
+				p.BaseOffset = -1
 			}
 		}
 	}
@@ -350,7 +358,9 @@ func (op *produceOp) join(s *Server, req *kmsg.ProduceRequest) []*backend.Joined
 				continue
 			}
 			one := txn
-			one.Producer, one.ProducerEpoch, one.Sequence = h.ProducerID, h.ProducerEpoch, h.BaseSequence
+			one.Producer = h.ProducerID
+			one.ProducerEpoch = h.ProducerEpoch
+			one.Sequence = h.BaseSequence
 			requested++
 			p.Join(&one, func(j backend.Joined) { responses <- result{here, j} })
 		}

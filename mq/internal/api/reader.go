@@ -161,7 +161,8 @@ func (r *reader) readOne() error {
 		r.br = bufio.NewReaderSize(r.nc, produceBufferBytes)
 	}
 	if cap(r.frame) > frameKeepBytes {
-		r.frame, r.fastDecoder = nil, wire.FastDecoder{}
+		r.frame = nil
+		r.fastDecoder = wire.FastDecoder{}
 	}
 	return err
 }
@@ -256,7 +257,8 @@ func (r *reader) handle(a *api) error {
 		return err
 	}
 	r.clientID = cl.clientID
-	cl.statsIndex, cl.arrived = kindOf(cl.key), time.Since(r.server.meter.began)
+	cl.statsIndex = kindOf(cl.key)
+	cl.arrived = time.Since(r.server.meter.began)
 	if r.shared {
 		r.lastRequestAt.Store(int64(cl.arrived))
 	}

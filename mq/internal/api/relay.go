@@ -145,7 +145,8 @@ func (l *relayLink) join() {
 	l.hub.mu.Lock()
 	defer l.hub.mu.Unlock()
 	l.member = l.hub.core.Join(binary.BigEndian.Uint64(address[:]))
-	l.hub.links[l.member], l.timer = l, time.AfterFunc(relayPoll, l.expire)
+	l.hub.links[l.member] = l
+	l.timer = time.AfterFunc(relayPoll, l.expire)
 }
 
 // leave ends a link, which may be nil, when its connection is no longer read.
@@ -198,7 +199,8 @@ func (l *relayLink) authorizeLocked(a *authz.Access) {
 
 // takeLocked ends the poll, and returns it with its response.
 func (l *relayLink) takeLocked() (*call, []byte) {
-	cl, resp := l.poll, relay.Response{Refusals: l.rights.Refusals}
+	cl := l.poll
+	resp := relay.Response{Refusals: l.rights.Refusals}
 	resp.Ops, cl.relayedBytes = l.hub.core.Take(l.member)
 	l.poll, l.responded = nil, l.c.running().Now()
 	return cl, resp.AppendTo(cl.beginResponse())
@@ -208,7 +210,8 @@ func (l *relayLink) takeLocked() (*call, []byte) {
 func (l *relayLink) respondLocked() {
 	if l.poll != nil {
 		cl, frame := l.takeLocked()
-		cl.inline, cl.eager = false, l.cheap
+		cl.inline = false
+		cl.eager = l.cheap
 		cl.endResponse(frame)
 	}
 }

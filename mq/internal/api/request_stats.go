@@ -83,7 +83,9 @@ func (l *latencies) stats() RequestStats {
 		s.Count += now[i]
 	}
 	if time.Since(l.mu.copied) >= latencyWindow {
-		l.mu.older, l.mu.newer, l.mu.copied = l.mu.newer, now, time.Now()
+		l.mu.older = l.mu.newer
+		l.mu.newer = now
+		l.mu.copied = time.Now()
 	}
 
 	recent := int64(0)
@@ -98,7 +100,10 @@ func (l *latencies) stats() RequestStats {
 		}
 		return bucketMax(i)
 	}
-	s.P50, s.P95, s.P99, s.P999 = quantile(500), quantile(950), quantile(990), quantile(999)
+	s.P50 = quantile(500)
+	s.P95 = quantile(950)
+	s.P99 = quantile(990)
+	s.P999 = quantile(999)
 	return s
 }
 

@@ -38,11 +38,14 @@ func (s *Server) describeUserSCRAMCredentials(cl *call, req *kmsg.DescribeUserSC
 		}
 		switch {
 		case requested[user] > 1:
-			r.ErrorCode, r.ErrorMessage, r.CredentialInfos = int16(kerr.DuplicateResource), new("the user is named twice"), nil
+			r.ErrorCode = int16(kerr.DuplicateResource)
+			r.ErrorMessage = new("the user is named twice")
+			r.CredentialInfos = nil
 		case r.CredentialInfos == nil && requested[user] == 0:
 			continue
 		case r.CredentialInfos == nil:
-			r.ErrorCode, r.ErrorMessage = int16(kerr.ResourceNotFound), new("the user has no password")
+			r.ErrorCode = int16(kerr.ResourceNotFound)
+			r.ErrorMessage = new("the user has no password")
 		}
 		resp.Results = append(resp.Results, r)
 	}

@@ -139,7 +139,8 @@ func New(cfg Config, b backend.Backend) *Server {
 	s := &Server{cfg: cfg, backend: b}
 	s.ctx, s.cancel = context.WithCancel(context.Background())
 	s.meter = meter{began: time.Now(), seed: maphash.MakeSeed(), window: cfg.QuotaWindow, buckets: map[bucketKey]quota.Bucket{}}
-	s.connLog, s.accessLog = limitedLog{logger: cfg.Logger, clock: s.meter.now}, limitedLog{logger: cfg.Logger, clock: s.meter.now}
+	s.connLog = limitedLog{logger: cfg.Logger, clock: s.meter.now}
+	s.accessLog = limitedLog{logger: cfg.Logger, clock: s.meter.now}
 	if cfg.Authorizer != nil {
 		s.authorizer = &authz.Authorizer{Policy: *cfg.Authorizer, AutoCreates: cfg.AutoCreates, Metadata: b.Metadata, Shares: b.ShareMembers, Log: s.accessLog.log}
 	}
@@ -150,7 +151,8 @@ func New(cfg Config, b backend.Backend) *Server {
 	s.parkingBudget.init(cfg.QueuedBytesMax)
 	s.relays.buffered.init(cfg.QueuedBytesMax)
 	s.relays.hubs = map[backend.Partition]*relayHub{}
-	s.mu.conns, s.mu.hosts = map[*conn]struct{}{}, map[string]int{}
+	s.mu.conns = map[*conn]struct{}{}
+	s.mu.hosts = map[string]int{}
 	s.mu.gates = map[*Listener]*descriptors.Gate{}
 	s.wg.Go(s.janitor)
 

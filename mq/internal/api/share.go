@@ -47,7 +47,9 @@ func (s *Server) shareGroupHeartbeat(cl *call, req *kmsg.ShareGroupHeartbeatRequ
 			resp.UnknownTags.Set(share.ReceiverConfigTag, []byte(share.JSON(agreement)))
 		}
 		resp.ErrorCode, resp.ErrorMessage = int16(r.Code), apimsg.Optional(r.Message)
-		resp.MemberID, resp.MemberEpoch, resp.HeartbeatIntervalMillis = apimsg.Optional(r.MemberID), r.Epoch, int32(r.Interval)
+		resp.MemberID = apimsg.Optional(r.MemberID)
+		resp.MemberEpoch = r.Epoch
+		resp.HeartbeatIntervalMillis = int32(r.Interval)
 		if r.Assignment != nil {
 			resp.Assignment = &kmsg.ShareGroupHeartbeatResponseAssignment{}
 			for topic, indexes := range byTopic(r.Assignment) {
@@ -136,7 +138,10 @@ func (s *Server) shareGroupDescribe(cl *call, req *kmsg.ShareGroupDescribeReques
 		d, code := s.backend.ShareMembers.DescribeShare(name)
 		g := kmsg.NewShareGroupDescribeResponseGroup()
 		g.GroupID, g.ErrorCode, g.ErrorMessage = name, int16(code), shareMessage(name, code)
-		g.GroupState, g.GroupEpoch, g.AssignmentEpoch, g.Assignor = d.State, d.Epoch, d.AssignmentEpoch, d.Assignor
+		g.GroupState = d.State
+		g.GroupEpoch = d.Epoch
+		g.AssignmentEpoch = d.AssignmentEpoch
+		g.Assignor = d.Assignor
 		if code == kerr.None && req.IncludeAuthorizedOperations {
 			g.AuthorizedOperations = groupOperations
 		}

@@ -84,7 +84,8 @@ func (s *Server) shareOffsetsOf(ctx context.Context, img *metadata.Image, rt kms
 		part := share.Part{Topic: t.TopicID, Index: index}
 		p := kmsg.DescribeShareGroupOffsetsResponseGroupTopicPartition{Partition: index, StartOffset: -1, Lag: -1}
 		if i, ok := slices.BinarySearchFunc(progress, part, share.Progress.Compare); ok {
-			p.StartOffset, p.LeaderEpoch = progress[i].Start, progress[i].LeaderEpoch
+			p.StartOffset = progress[i].Start
+			p.LeaderEpoch = progress[i].LeaderEpoch
 			if end := s.backend.ShareStates.End(ctx, part); end >= 0 {
 				p.Lag = max(end-progress[i].Finished, 0)
 			}

@@ -35,7 +35,8 @@ func (op *shareOp) respond() {
 	clear(results)
 	if op.cl.fastDecoded && len(results) <= keptPartsMax {
 		shares := op.cl.conn.shares
-		op.cl, op.Rights = nil, nil
+		op.cl = nil
+		op.Rights = nil
 		shares.spare.Store(op)
 	}
 }
@@ -119,7 +120,8 @@ func (op *shareOp) addCancelled(tags *kmsg.Tags) {
 
 // leaderOf returns the leader of a partition that this broker refused, if that is another one, and adds it to nodes.
 func (op *shareOp) leaderOf(r *backend.ShareResult, nodes *[]kmsg.ShareFetchResponseNodeEndpoint) (out kmsg.ShareFetchResponseTopicPartitionCurrentLeader) {
-	out.LeaderID, out.LeaderEpoch = -1, -1
+	out.LeaderID = -1
+	out.LeaderEpoch = -1
 	if r.Code != kerr.NotLeaderOrFollower && r.AckCode != kerr.NotLeaderOrFollower {
 		return out
 	}
@@ -136,7 +138,8 @@ func (op *shareOp) leaderOf(r *backend.ShareResult, nodes *[]kmsg.ShareFetchResp
 		return out
 	}
 	if e, ok := b.Endpoint(op.cl.conn.listener); ok {
-		out.LeaderID, out.LeaderEpoch = b.ID, p.State.LeaderEpoch
+		out.LeaderID = b.ID
+		out.LeaderEpoch = p.State.LeaderEpoch
 		if !slices.ContainsFunc(*nodes, func(n kmsg.ShareFetchResponseNodeEndpoint) bool { return n.NodeID == b.ID }) {
 			*nodes = append(*nodes, kmsg.ShareFetchResponseNodeEndpoint{NodeID: b.ID, Host: e.Host, Port: e.Port, Rack: apimsg.Optional(b.Rack)})
 		}

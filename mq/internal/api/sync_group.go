@@ -26,8 +26,10 @@ func (s *Server) syncGroup(cl *call, req *kmsg.SyncGroupRequest) {
 			r.Code = kerr.RebalanceInProgress // as Kafka does: a rebalance is lost with its coordinator, and the member joins again
 		}
 		resp := response[*kmsg.SyncGroupResponse](cl)
-		resp.ErrorCode, resp.MemberAssignment = int16(r.Code), r.Assignment
-		resp.ProtocolType, resp.Protocol = apimsg.Optional(r.ProtocolType), apimsg.Optional(r.Protocol)
+		resp.ErrorCode = int16(r.Code)
+		resp.MemberAssignment = r.Assignment
+		resp.ProtocolType = apimsg.Optional(r.ProtocolType)
+		resp.Protocol = apimsg.Optional(r.Protocol)
 		if resp.MemberAssignment == nil {
 			resp.MemberAssignment = []byte{}
 		}

@@ -57,7 +57,8 @@ func (m *meter) now() float64 { return time.Since(m.began).Seconds() }
 
 // use counts an amount and returns the pause that is due.
 func (m *meter) use(kind quota.Kind, sharers quota.Entity, amount, limit float64) time.Duration {
-	key, now := bucketKey{kind, maphash.Comparable(m.seed, sharers)}, m.now()
+	key := bucketKey{kind, maphash.Comparable(m.seed, sharers)}
+	now := m.now()
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	b, known := m.buckets[key]
@@ -194,7 +195,8 @@ func (m *metered) admit(cl *call) bool {
 			return false
 		}
 		if req.MaxBytes <= 0 || req.MaxBytes > second {
-			req.MaxBytes, req.MinBytes = second, min(req.MinBytes, second/2+1)
+			req.MaxBytes = second
+			req.MinBytes = min(req.MinBytes, second/2+1)
 		}
 	case *kmsg.ShareFetchRequest:
 		req.MaxBytes = min(req.MaxBytes, second)
@@ -248,7 +250,8 @@ func (m *metered) chargeResponse(cl *call, frame []byte) {
 	if cl.key != kmsg.Fetch && cl.key != kmsg.ShareFetch && cl.key != keyRelay {
 		return
 	}
-	pause, at := m.use(quota.Fetch, float64(len(frame))), 8
+	pause := m.use(quota.Fetch, float64(len(frame)))
+	at := 8
 	if cl.flexible {
 		at++
 	}

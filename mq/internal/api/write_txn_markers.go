@@ -26,7 +26,8 @@ func (s *Server) writeTxnMarkers(cl *call, req *kmsg.WriteTxnMarkersRequest) {
 			if requested.Committed {
 				m.Type = batch.Commit
 			}
-			out.ProducerID, out.Topics = requested.ProducerID, make([]kmsg.WriteTxnMarkersResponseMarkerTopic, len(requested.Topics))
+			out.ProducerID = requested.ProducerID
+			out.Topics = make([]kmsg.WriteTxnMarkersResponseMarkerTopic, len(requested.Topics))
 			for j, t := range requested.Topics {
 				out.Topics[j].Topic = t.Topic
 				out.Topics[j].Partitions = make([]kmsg.WriteTxnMarkersResponseMarkerTopicPartition, len(t.Partitions))

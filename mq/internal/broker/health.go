@@ -94,7 +94,8 @@ func (b *Broker) checkServing(inSync bool) error {
 	if b.ctx.Err() != nil {
 		return kerr.ErrClosed
 	}
-	img, session := b.view.Image(), b.view.Session()
+	img := b.view.Image()
+	session := b.view.Session()
 	self, why := img.Brokers[b.cfg.BrokerID], b.replicas.Sickness()
 	switch {
 	case b.stopping.Load():

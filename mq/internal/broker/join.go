@@ -133,7 +133,8 @@ func (b *Broker) join(ctx context.Context, s *zksession.Session, first bool) err
 // register fences the broker's former registration, and creates the new one. In the first session it opens the replicas
 // in between.
 func (b *Broker) register(ctx context.Context, s *zksession.Session, first bool) error {
-	endpoints, lock := b.listeners.Endpoints(), b.dirs.Lock()
+	endpoints := b.listeners.Endpoints()
+	lock := b.dirs.Lock()
 	if first {
 		if err := s.CheckCluster(ctx, &zksession.Registration{Endpoints: endpoints, Lock: lock}, b.dirs.Among); err != nil {
 			return err

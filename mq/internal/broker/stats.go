@@ -45,7 +45,8 @@ func (b *Broker) disks() (all []DiskStats) {
 		s := DiskStats{Dir: d.Label(), TotalBytes: -1, FreeBytes: -1, Full: d.Full(), Failing: d.Failure() != nil}
 		fault := d.Condition()
 		if !s.Failing {
-			s.Stalled, s.Failing = fault == zklayout.DiskStalled, fault == zklayout.DiskFailing
+			s.Stalled = fault == zklayout.DiskStalled
+			s.Failing = fault == zklayout.DiskFailing
 		}
 		if !s.Stalled {
 			s.TotalBytes, s.FreeBytes = d.Size()
@@ -61,7 +62,8 @@ type events struct{ shrinks, expands, unclean, sessionsExpired atomic.Int64 }
 // count compares two images. Changes that undo each other between the two are not seen.
 func (e *events) count(self int32, before, after *metadata.Image, changed []string) {
 	for _, name := range changed {
-		old, now := before.Topics.Get(name), after.Topics.Get(name)
+		old := before.Topics.Get(name)
+		now := after.Topics.Get(name)
 		if old == nil || now == nil || old.ID != now.ID {
 			continue
 		}
@@ -87,7 +89,8 @@ func (e *events) count(self int32, before, after *metadata.Image, changed []stri
 
 // Stats returns the broker's counters and the state of its replicas.
 func (b *Broker) Stats() Stats {
-	img, session := b.view.Image(), b.view.Session()
+	img := b.view.Image()
+	session := b.view.Session()
 	s := Stats{
 		Uptime: time.Since(b.began), Controller: session != nil && session.Controller.Active(),
 		Connections: b.server.ListenerConnections(), Requests: b.server.Requests(), Compaction: b.replicas.CompactionStats(),
@@ -98,7 +101,8 @@ func (b *Broker) Stats() Stats {
 	for _, l := range b.cfg.Listeners {
 		s.Connections[l.Name] += 0 // a listener without connections is listed too
 	}
-	s.Resignations, s.Disks = b.replicas.Resignations(), b.disks()
+	s.Resignations = b.replicas.Resignations()
+	s.Disks = b.disks()
 	s.RefusedLogins = b.server.RefusedLogins()
 	s.ClockOffset = b.ClockOffset()
 	s.Traffic, s.Topics = b.replicas.Traffic()

@@ -69,8 +69,10 @@ type role struct {
 // New returns a Coordinator. Start runs it.
 func New[M fsm.Machine](cfg Config[M]) *Coordinator[M] {
 	c := &Coordinator[M]{cfg: cfg, wake: make(chan struct{}, 1), ended: make(chan struct{})}
-	c.mu.shards, c.roles.m = map[int32]*Shard[M]{}, map[int32]role{}
-	c.tickRequested, c.mu.added = make(chan struct{}, 1), make(chan struct{})
+	c.mu.shards = map[int32]*Shard[M]{}
+	c.roles.m = map[int32]role{}
+	c.tickRequested = make(chan struct{}, 1)
+	c.mu.added = make(chan struct{})
 	return c
 }
 

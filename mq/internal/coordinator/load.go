@@ -70,7 +70,9 @@ func (s *Shard[M]) load() error {
 		report(m, now)
 	}
 
-	s.mu.machine, s.mu.loaded, s.mu.deferredReports = m, true, nil
+	s.mu.machine = m
+	s.mu.loaded = true
+	s.mu.deferredReports = nil
 	close(s.loaded)
 	s.unlockAndDeliver()
 	return nil

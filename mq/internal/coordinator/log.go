@@ -67,7 +67,8 @@ func (s *Shard[M]) appendQueued() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if len(s.mu.queuedWrites) > 0 {
-		n, bytes := 1, size(s.mu.queuedWrites[0])
+		n := 1
+		bytes := size(s.mu.queuedWrites[0])
 		for n < len(s.mu.queuedWrites) {
 			transactional := s.mu.queuedWrites[0].Txn != nil || s.mu.queuedWrites[n].Txn != nil
 			if transactional || bytes+size(s.mu.queuedWrites[n]) > batchBytes {
@@ -111,7 +112,8 @@ func (s *Shard[M]) appendBatch(writes []fsm.Write) {
 		b.Reset()
 	}()
 
-	now, a := s.cfg.Clock.Now(), &appended{writes, -1}
+	now := s.cfg.Clock.Now()
+	a := &appended{writes, -1}
 	for _, w := range writes {
 		for _, r := range w.Records {
 			if err := b.Append(now, r.Key, r.Value, nil); err != nil {
@@ -121,10 +123,14 @@ func (s *Shard[M]) appendBatch(writes []fsm.Write) {
 		}
 	}
 
-	spec, guard := batch.NewSpec(), uint64(0)
+	spec := batch.NewSpec()
+	guard := uint64(0)
 	if t := writes[0].Txn; t != nil {
 		// No sequence number: a producer numbers only the batches that it sends itself.
-		spec.Attributes, spec.ProducerID, spec.ProducerEpoch, guard = batch.Transactional, t.Producer, t.Epoch, t.Guard
+		spec.Attributes = batch.Transactional
+		spec.ProducerID = t.Producer
+		spec.ProducerEpoch = t.Epoch
+		guard = t.Guard
 	}
 
 	s.mu.Lock()

@@ -50,7 +50,8 @@ type Shard[M fsm.Machine] struct {
 func newShard[M fsm.Machine](cfg *Config[M], alarm *wake.Alarm, partition int32, r role) *Shard[M] {
 	s := &Shard[M]{role: r, cfg: cfg, alarm: alarm, partition: partition, wake: make(chan struct{}, 1), done: make(chan struct{}), loaded: make(chan struct{})}
 	s.paused = cfg.Clock.Running().Paused().Milliseconds()
-	s.mu.machine, s.mu.waiting = cfg.New(), map[fsm.Token]func(any){}
+	s.mu.machine = cfg.New()
+	s.mu.waiting = map[fsm.Token]func(any){}
 	return s
 }
 
@@ -134,7 +135,8 @@ func Ask[R any, M fsm.Machine](s *Shard[M], request func(m M, now int64, token f
 func AskNow[R any, M fsm.Machine](s *Shard[M], request func(m M, now int64, token fsm.Token), done func(R)) kerr.Code {
 	callerAppends := false
 	code := s.Do(func(m M, now int64) {
-		callerAppends, s.mu.appending = !s.mu.appending, true
+		callerAppends = !s.mu.appending
+		s.mu.appending = true
 		request(m, now, expectLocked(s, done))
 	})
 	if callerAppends {
@@ -218,7 +220,11 @@ func (s *Shard[M]) Close() {
 		s.mu.Unlock()
 		return
 	}
-	s.mu.closed, s.mu.queuedWrites, s.mu.appended, s.mu.deferredReports, s.mu.effects = true, nil, nil, nil, nil
+	s.mu.closed = true
+	s.mu.queuedWrites = nil
+	s.mu.appended = nil
+	s.mu.deferredReports = nil
+	s.mu.effects = nil
 	close(s.done)
 	s.mu.machine.Fail(kerr.NotCoordinator)
 	s.unlockAndDeliver()

@@ -27,7 +27,8 @@ func (c *Coordinator[M]) tick() {
 	defer t.Stop()
 	for more := true; more; more = c.awaitTick(t) {
 		c.alarm.Arm(c.tickRequested) // before visiting the shards: one with a waiting request fires the alarm when ticked
-		shards, due := c.Shards(), int64(math.MaxInt64)
+		shards := c.Shards()
+		due := int64(math.MaxInt64)
 		for _, s := range shards {
 			s.Do(func(m M, now int64) {
 				m.Tick(now)

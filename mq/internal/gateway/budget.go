@@ -44,7 +44,8 @@ func NewBudget(bytesMax, userBytesMax int, limits *LimitLog) *Budget {
 
 // AsPart makes a new budget appear in the log as a named part of a larger MemoryBytesMax. It returns the budget.
 func (b *Budget) AsPart(name string, memoryBytesMax int) *Budget {
-	b.part, b.memoryBytesMax = name, memoryBytesMax
+	b.part = name
+	b.memoryBytesMax = memoryBytesMax
 	return b
 }
 

@@ -49,7 +49,8 @@ type Supervisor[B Backend] struct {
 // NewSupervisor returns a supervisor of the backends that create returns. protocol is a name for the log.
 func NewSupervisor[B Backend](protocol string, log *slog.Logger, create func() B) *Supervisor[B] {
 	s := &Supervisor[B]{protocol: protocol, log: log, create: create}
-	s.mu.err, s.mu.changed = errors.New("connecting to the cluster"), make(chan struct{})
+	s.mu.err = errors.New("connecting to the cluster")
+	s.mu.changed = make(chan struct{})
 	return s
 }
 
@@ -85,7 +86,9 @@ func (s *Supervisor[B]) set(b B, err error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	close(s.mu.changed)
-	s.mu.backend, s.mu.err, s.mu.changed = b, err, make(chan struct{})
+	s.mu.backend = b
+	s.mu.err = err
+	s.mu.changed = make(chan struct{})
 }
 
 // Current returns the backend, or else the zero value and why there is none.
@@ -99,7 +102,9 @@ func (s *Supervisor[B]) Current() (B, error) {
 func (s *Supervisor[B]) Await(ctx context.Context) (B, error) {
 	for {
 		s.mu.Lock()
-		b, err, changed := s.mu.backend, s.mu.err, s.mu.changed
+		b := s.mu.backend
+		err := s.mu.err
+		changed := s.mu.changed
 		s.mu.Unlock()
 		if err == nil || isPermanent(err) {
 			return b, err

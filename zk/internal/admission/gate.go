@@ -164,7 +164,8 @@ func (g *Gate) mac(role string, p *Peer, nonce []byte) []byte {
 
 // challenge is the acceptor's side of the exchange.
 func (g *Gate) challenge(p *Peer) (proved bool, err error) {
-	nonce, mac := make([]byte, nonceBytes), make([]byte, sha256.Size)
+	nonce := make([]byte, nonceBytes)
+	mac := make([]byte, sha256.Size)
 	_, _ = rand.Read(nonce) // never fails
 	if _, err := p.Conn.Write(nonce); err != nil {
 		return false, err
@@ -182,7 +183,8 @@ func (g *Gate) challenge(p *Peer) (proved bool, err error) {
 
 // prove is the dialer's side of the exchange.
 func (g *Gate) prove(p *Peer) (proved bool, theirs ledger, err error) {
-	nonce, head := make([]byte, nonceBytes), make([]byte, sha256.Size+1)
+	nonce := make([]byte, nonceBytes)
+	head := make([]byte, sha256.Size+1)
 	if _, err := io.ReadFull(p.Conn, nonce); err != nil {
 		return false, nil, err
 	}

@@ -147,7 +147,8 @@ func (im *Image) Beyond(dir fs.FS) (string, error) {
 	if err != nil || len(logs) == 0 {
 		return "", err
 	}
-	newest, probe := logs[len(logs)-1], newImage(im.Zxid)
+	newest := logs[len(logs)-1]
+	probe := newImage(im.Zxid)
 	if err := readLog(dir, newest, probe, true); err != nil || probe.Zxid > im.Zxid {
 		return newest.name, err
 	}

@@ -191,9 +191,15 @@ func (r *reader) readACLs() map[int64][]jute.ACL {
 func (r *reader) node(im *Image, path string, lists map[int64][]jute.ACL) {
 	n := &Node{Data: r.buffer()}
 	list := r.int64()
-	n.Czxid, n.Mzxid, n.Ctime, n.Mtime = r.int64(), r.int64(), r.int64(), r.int64()
-	n.Version, n.Cversion, n.Aversion = r.int32(), r.int32(), r.int32()
-	n.Owner, n.Pzxid = r.int64(), r.int64()
+	n.Czxid = r.int64()
+	n.Mzxid = r.int64()
+	n.Ctime = r.int64()
+	n.Mtime = r.int64()
+	n.Version = r.int32()
+	n.Cversion = r.int32()
+	n.Aversion = r.int32()
+	n.Owner = r.int64()
+	n.Pzxid = r.int64()
 	if r.err != nil {
 		return
 	}

@@ -204,7 +204,8 @@ func (im *Image) apply(h *header, r *jute.Reader) error {
 		acl := r.ACLs()
 		version := r.Int32()
 		if n := im.find(path); n != nil {
-			n.ACL, n.Aversion = acl, version
+			n.ACL = acl
+			n.Aversion = version
 		}
 	case jute.OpMulti:
 		return im.multi(h, r)
@@ -310,7 +311,8 @@ func (im *Image) multi(h *header, r *jute.Reader) error {
 		if p.op == jute.OpMulti {
 			return fmt.Errorf("operation %d: a multi in a multi", i)
 		}
-		sub, body := *h, jute.NewReader(p.body)
+		sub := *h
+		body := jute.NewReader(p.body)
 		sub.op = p.op
 		if err := im.apply(&sub, &body); err != nil {
 			return fmt.Errorf("operation %d: %w", i, err)

@@ -49,7 +49,8 @@ func Restore(cfg servercfg.Config, r io.Reader) (Imported, error) {
 	if err != nil {
 		return Imported{}, err
 	}
-	in, read := bufio.NewReader(r), readTree
+	in := bufio.NewReader(r)
+	read := readTree
 	if magic, _ := in.Peek(len(backupfile.Magic)); string(magic) == backupfile.Magic {
 		read = migrate.ReadBackup
 	}
@@ -139,7 +140,8 @@ func identify(t *tree.Tree) {
 }
 
 func writeSeed(cfg *servercfg.Config, t *tree.Tree) error {
-	snap, restoreOwner := snapshot.Take(t, nil, nil), owner.Keep(cfg.FS, cfg.DataDir, cfg.DataLogDir)
+	snap := snapshot.Take(t, nil, nil)
+	restoreOwner := owner.Keep(cfg.FS, cfg.DataDir, cfg.DataLogDir)
 	err := txnlog.Seed(txnlog.Config{FS: cfg.FS, Dir: cfg.DataDir, LogDir: cfg.DataLogDir, ID: zab.ServerID(cfg.ID), Logger: cfg.Logger}, snap.Zxid(), snap.Stream)
 	if err = errors.Join(err, restoreOwner()); err != nil {
 		return fmt.Errorf("zk: new data directory: %w", err)
@@ -171,7 +173,9 @@ func warnOfOptions(cfg *servercfg.Config, t *tree.Tree) {
 	const setDataBytes = 24 // the size of a setData request without its path and data
 	snap := t.Snapshot()
 	defer snap.Close()
-	timed, largest, size := "", "", 0
+	timed := ""
+	largest := ""
+	size := 0
 	for z := range snap.Znodes() {
 		if z.TTL != 0 && timed == "" {
 			timed = z.Path

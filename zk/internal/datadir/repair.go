@@ -87,7 +87,8 @@ func RepairDataDir(fsys vfs.FS, dataDir, dataLogDir string, apply bool) (out Dat
 	case len(out.Damage) == 0 && !remains.Salvaged:
 		return out, nil
 	case member && remains.Starts:
-		out.Lost, out.Advice = nil, "Start the server: it mends this by itself. Nothing was changed."
+		out.Lost = nil
+		out.Advice = "Start the server: it mends this by itself. Nothing was changed."
 		return out, nil
 	case member:
 		out.Advice = "Start the server: it copies the znodes from the others, and nothing is lost. " + MajorityRemedy + "."

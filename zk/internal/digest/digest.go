@@ -263,7 +263,8 @@ func (c *Checker) Tick(now time.Duration, hasLeader bool) {
 
 // DropWanted forgets the learners that wait for a snapshot. The server calls it when it stops leading.
 func (c *Checker) DropWanted() {
-	c.wanted, c.poll.snapshotsWaiting = nil, 0
+	c.wanted = nil
+	c.poll.snapshotsWaiting = 0
 	if !c.poll.disputed {
 		c.poll = poll{}
 	}

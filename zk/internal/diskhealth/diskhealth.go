@@ -148,5 +148,7 @@ func (s *Space) ask(fsys vfs.FS, dirs []string) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	close(s.asking)
-	s.asking, s.free, s.known = nil, least, known
+	s.asking = nil
+	s.free = least
+	s.known = known
 }

@@ -174,7 +174,10 @@ func (e *Ensemble) start(ctx context.Context, id int64) error {
 		e.mu.Unlock()
 		return fmt.Errorf("zk: no server %d in the ensemble", id)
 	}
-	before, cfg, fs, closed := m.server, m.cfg, m.fs, e.closed
+	before := m.server
+	cfg := m.cfg
+	fs := m.fs
+	closed := e.closed
 	e.mu.Unlock()
 	if closed { // its ports may belong to others by now
 		return server.ErrServerClosed
@@ -225,7 +228,8 @@ func (e *Ensemble) adopt(m *member, s *server.Server, killed *atomic.Bool) bool 
 	if e.closed {
 		return false
 	}
-	m.server, m.killed = s, killed
+	m.server = s
+	m.killed = killed
 	m.cfg.Bootstrap = false
 	m.cfg.Clients = slices.Clone(m.cfg.Clients)
 	for i, a := range s.Listeners.Addrs() {

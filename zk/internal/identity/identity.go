@@ -110,7 +110,8 @@ func (i *State) FindID(entries []zab.Entry) {
 			continue
 		}
 		if id, ok := PropertyID(txn.Name, txn.Value); ok {
-			i.ID, i.SetAt = id, entries[k].Zxid
+			i.ID = id
+			i.SetAt = entries[k].Zxid
 		}
 	}
 }

@@ -71,7 +71,9 @@ func (i *State) ApplyMoves(value []byte) {
 	root := i.origin()
 	rest, ours := bytes.CutPrefix(value, root[:])
 	if moves := DecodeMoves(rest); ours && len(moves) > 0 && moves[len(moves)-1].At > i.MovedAt() {
-		i.root, i.Moves, i.ID = root, moves, moves[len(moves)-1].To
+		i.root = root
+		i.Moves = moves
+		i.ID = moves[len(moves)-1].To
 	}
 	if bytes.Equal(value, i.PendingMoves) {
 		i.PendingMoves = nil
@@ -94,7 +96,8 @@ func (i *State) FindMoves(entries []zab.Entry) {
 		}
 		var txn tree.Txn
 		if tree.DecodeTxn(body, &txn) == nil && txn.Kind == tree.KindSetProperty && txn.Name == MovesProperty {
-			i.PendingMoves, i.PendingMovesAt = bytes.Clone(txn.Value), entries[k].Zxid
+			i.PendingMoves = bytes.Clone(txn.Value)
+			i.PendingMovesAt = entries[k].Zxid
 		}
 	}
 }

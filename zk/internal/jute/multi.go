@@ -50,16 +50,20 @@ func (o *Op) DecodeBody(r *Reader, typ OpCode) bool {
 	*o = Op{Type: typ, ACL: o.ACL[:0]}
 	switch typ {
 	case OpCreate, OpCreate2, OpCreateContainer, OpCreateTTL:
-		o.Path, o.Data = r.String(), r.Buffer()
+		o.Path = r.String()
+		o.Data = r.Buffer()
 		o.ACL = r.appendACLs(o.ACL)
 		o.Flags = r.Int32()
 		if typ == OpCreateTTL {
 			o.TTL = r.Int64()
 		}
 	case OpDelete, OpCheck:
-		o.Path, o.Version = r.String(), r.Int32()
+		o.Path = r.String()
+		o.Version = r.Int32()
 	case OpSetData:
-		o.Path, o.Data, o.Version = r.String(), r.Buffer(), r.Int32()
+		o.Path = r.String()
+		o.Data = r.Buffer()
+		o.Version = r.Int32()
 	case OpSetACL:
 		o.Path = r.String()
 		o.ACL = r.appendACLs(o.ACL)
@@ -67,7 +71,8 @@ func (o *Op) DecodeBody(r *Reader, typ OpCode) bool {
 	case OpDeleteContainer:
 		o.Path = r.String()
 	case OpGetData, OpGetChildren:
-		o.Path, o.Watch = r.String(), r.Bool()
+		o.Path = r.String()
+		o.Watch = r.Bool()
 	default:
 		return false
 	}

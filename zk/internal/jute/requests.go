@@ -146,7 +146,8 @@ func (q *SetWatchesRequest) Append(dst []byte) []byte {
 func (q *SetWatchesRequest) Decode(r *Reader) {
 	*q = SetWatchesRequest{Two: q.Two, RelativeZxid: r.Int64(), Data: r.Strings(), Exist: r.Strings(), Child: r.Strings()}
 	if q.Two {
-		q.Persistent, q.PersistentRecursive = r.Strings(), r.Strings()
+		q.Persistent = r.Strings()
+		q.PersistentRecursive = r.Strings()
 	}
 }
 

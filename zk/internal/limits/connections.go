@@ -39,7 +39,9 @@ func NewConnections(total, perHost int) *Connections {
 // cannot lock a node's broker out. A reserved connection may exceed the limits by ReservedMax and
 // reservedPerHostMax.
 func (l *Connections) Enter(c net.Conn, reserved bool) error {
-	host, extra, extraOfHost := "", 0, 0
+	host := ""
+	extra := 0
+	extraOfHost := 0
 	if reserved {
 		extra, extraOfHost = ReservedMax, reservedPerHostMax
 	}
@@ -48,7 +50,8 @@ func (l *Connections) Enter(c net.Conn, reserved bool) error {
 	}
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	alike, socket := len(l.conns)-l.sockets, descriptors.Counts(c)
+	alike := len(l.conns) - l.sockets
+	socket := descriptors.Counts(c)
 	if socket {
 		alike = l.sockets
 	}

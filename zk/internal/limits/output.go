@@ -221,7 +221,8 @@ func (b *OutputBudget) evictStalled() time.Duration {
 			break
 		}
 		b.holders.Remove(e)
-		h.element, h.evicted = nil, true
+		h.element = nil
+		h.evicted = true
 		b.evictedBytes += h.bytes
 		gone = append(gone, h)
 	}

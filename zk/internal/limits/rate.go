@@ -21,7 +21,8 @@ func (r *Rate) Take(perSecond int, now time.Duration) bool {
 	if !r.begun {
 		r.tokens = float64(perSecond)
 	}
-	r.at, r.begun = now, true
+	r.at = now
+	r.begun = true
 	if r.tokens < 1 {
 		return false
 	}

@@ -78,7 +78,8 @@ func ParseMembership(text string) (Membership, error) {
 		}
 	}
 
-	groups, weights := make(map[int64]int64), make(map[int64]int64)
+	groups := make(map[int64]int64)
+	weights := make(map[int64]int64)
 	for line := range strings.FieldsFuncSeq(text, func(r rune) bool { return r == '\n' || r == ',' || r == '\r' }) {
 		line = strings.TrimSpace(line)
 		if line == "" || line[0] == '#' {
@@ -96,7 +97,8 @@ func ParseMembership(text string) (Membership, error) {
 	for i := range m.Servers {
 		s := &m.Servers[i]
 		if g, ok := groups[s.ID]; ok {
-			s.Group, s.Weight = g, 1
+			s.Group = g
+			s.Weight = 1
 			if w, ok := weights[s.ID]; ok {
 				s.Weight = w
 			}

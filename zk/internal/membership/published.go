@@ -33,11 +33,13 @@ func (m *Membership) AssignElectionPorts() {
 	if !m.LacksElectionPorts() {
 		return
 	}
-	listening, named := make(map[string]bool), make(map[string]bool)
+	listening := make(map[string]bool)
+	named := make(map[string]bool)
 	for _, s := range m.Servers {
 		listening[s.Client] = true
 		for _, a := range append([]PeerAddress{{s.Peer, s.Election}}, s.More...) {
-			listening[a.Peer], named[a.Election] = true, true
+			listening[a.Peer] = true
+			named[a.Election] = true
 		}
 	}
 	name := func(a PeerAddress) string {
@@ -56,7 +58,8 @@ func (m *Membership) AssignElectionPorts() {
 	m.Servers = slices.Clone(m.Servers)
 	for i := range m.Servers {
 		s := &m.Servers[i]
-		s.Election, s.More = name(PeerAddress{s.Peer, s.Election}), slices.Clone(s.More)
+		s.Election = name(PeerAddress{s.Peer, s.Election})
+		s.More = slices.Clone(s.More)
 		for j, a := range s.More {
 			s.More[j].Election = name(a)
 		}
@@ -87,7 +90,9 @@ func (m *Membership) ResolveWildcards(known *Membership) {
 	for i, s := range m.Servers {
 		host, _, _ := net.SplitHostPort(s.Peer)
 		if spec, ok := known.Member(s.ID); ok && IsUnspecified(host) {
-			m.Servers[i].Peer, m.Servers[i].More, m.Servers[i].Client = spec.Peer, spec.More, cmp.Or(s.Client, spec.Client)
+			m.Servers[i].Peer = spec.Peer
+			m.Servers[i].More = spec.More
+			m.Servers[i].Client = cmp.Or(s.Client, spec.Client)
 		}
 	}
 }

@@ -83,7 +83,8 @@ func ParseServerSpec(id int64, value string) (ServerSpec, error) {
 			return spec, err
 		}
 		if i == 0 {
-			spec.Peer, spec.Election = a.Peer, a.Election
+			spec.Peer = a.Peer
+			spec.Election = a.Election
 		} else {
 			spec.More = append(spec.More, a)
 		}

@@ -36,7 +36,8 @@ func (t *Transport) identifyDialer(h *hello) (membership.ServerSpec, error) {
 	if h.version == versionOld && string(h.nonce[peerNonceBytes-len(peerDowngrade):]) == peerDowngrade {
 		return membership.ServerSpec{}, fmt.Errorf("%w: server %d can do better than version %d", errPeerRefused, h.from, h.version)
 	}
-	relocation, book := t.host.Members.Relocation.Load(), t.host.Members.AddressBook.Load()
+	relocation := t.host.Members.Relocation.Load()
+	book := t.host.Members.AddressBook.Load()
 	spec, member := t.host.Members.Member(int64(h.from))
 	// During a move, the addresses that this server was started with (book) go before those in the history.
 	switch confined := h.flags&helloConfined != 0; {
@@ -81,7 +82,8 @@ func (t *Transport) acceptInfo(conn net.Conn, h *hello, peer zab.ServerID, their
 // checkMove tells the loop if an authenticated dialer invites this server to a move, or has reached this server at its
 // new address. It refuses a dialer that a confined server must not talk to.
 func (t *Transport) checkMove(h *hello, theirs *Info) error {
-	mine, relocation := t.info.Load(), t.host.Members.Relocation.Load()
+	mine := t.info.Load()
+	relocation := t.host.Members.Relocation.Load()
 	sameEnsemble := theirs.Has(InfoCommitted) && theirs.Ensemble == mine.Ensemble
 	movedEnsemble := theirs.MovedFrom(mine.Ensemble) != 0 // a move has given the dialer's ensemble a new id
 	moved := t.host.Members.AddressBook.Load().HasAddress(int64(h.from), h.address) && !t.host.Members.IsAt(h.from, h.address)
@@ -220,7 +222,8 @@ func (t *Transport) admitPeer(conn net.Conn, h *hello, theirs *Info) error {
 	if t.admission == nil {
 		return nil
 	}
-	id, dialed := h.from, h.from == zab.ServerID(t.host.Config.ID)
+	id := h.from
+	dialed := h.from == zab.ServerID(t.host.Config.ID)
 	if dialed {
 		id = h.to
 	}

@@ -102,7 +102,8 @@ func readHello(r io.Reader) (h hello, err error) {
 	if h.flags = b[5]; h.flags&^(helloHasSecret|helloConfined) != 0 {
 		return h, fmt.Errorf("%w: flags %x", errPeerFrame, h.flags)
 	}
-	h.from, h.to = zab.ServerID(binary.BigEndian.Uint64(b[6:])), zab.ServerID(binary.BigEndian.Uint64(b[14:]))
+	h.from = zab.ServerID(binary.BigEndian.Uint64(b[6:]))
+	h.to = zab.ServerID(binary.BigEndian.Uint64(b[14:]))
 	copy(h.nonce[:], b[22:])
 	n := int(b[helloBytes-1])
 	if _, err := io.ReadFull(r, b[helloAddressAt:helloAddressAt+n]); err != nil {

@@ -53,7 +53,8 @@ func (r *receivers) identify(from zab.ServerID, c net.Conn) (replaced bool) {
 	if old != nil {
 		_ = old.Close()
 	}
-	r.conns[from], r.all[c] = c, 0
+	r.conns[from] = c
+	r.all[c] = 0
 	return old != nil
 }
 

@@ -235,7 +235,9 @@ func (l *Link) flush(smallBatch bool) {
 		return
 	}
 	out := l.mu.queue[0].frames
-	l.mu.queue, l.mu.bytes, l.mu.writing = l.mu.queue[:0], 0, true
+	l.mu.queue = l.mu.queue[:0]
+	l.mu.bytes = 0
+	l.mu.writing = true
 	direct := l.mu.direct
 	l.mu.Unlock()
 	n, err := direct.WriteNow(out)

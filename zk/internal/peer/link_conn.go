@@ -81,8 +81,12 @@ func (l *Link) dial(ctx context.Context) (net.Conn, error) {
 		_ = conn.Close()
 		return nil, net.ErrClosed
 	}
-	l.mu.connected, l.mu.mustReconnect, l.mu.conn, l.mu.progressAt = true, false, conn, time.Now()
-	l.mu.connectedAt, l.mu.dialedAddress = l.mu.progressAt, address
+	l.mu.connected = true
+	l.mu.mustReconnect = false
+	l.mu.conn = conn
+	l.mu.progressAt = time.Now()
+	l.mu.connectedAt = l.mu.progressAt
+	l.mu.dialedAddress = address
 	l.mu.direct, l.mu.noSyscall = nowait.New(conn)
 	l.deadline = limits.WriteDeadline{}
 
@@ -188,8 +192,11 @@ func (l *Link) take() (batch []outgoing, ok bool) {
 	if l.mu.mustReconnect || l.mu.ended || l.mu.closed {
 		return nil, false
 	}
-	batch, l.mu.queue, l.mu.bytes = l.mu.queue, nil, 0
-	l.mu.writing, l.mu.partial = true, false
+	batch = l.mu.queue
+	l.mu.queue = nil
+	l.mu.bytes = 0
+	l.mu.writing = true
+	l.mu.partial = false
 	return batch, true
 }
 
@@ -246,8 +253,15 @@ func (l *Link) disconnect() {
 	for _, o := range l.mu.queue {
 		o.snapshot.Release()
 	}
-	l.mu.queue, l.mu.bytes, l.mu.extraBytesAllowed, l.mu.connected, l.mu.conn = nil, 0, 0, false, nil
-	l.mu.direct, l.mu.writing, l.mu.partial, l.mu.ended = nil, false, false, false
+	l.mu.queue = nil
+	l.mu.bytes = 0
+	l.mu.extraBytesAllowed = 0
+	l.mu.connected = false
+	l.mu.conn = nil
+	l.mu.direct = nil
+	l.mu.writing = false
+	l.mu.partial = false
+	l.mu.ended = false
 	l.incarnation.Store(0)
 }
 

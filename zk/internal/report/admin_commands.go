@@ -93,7 +93,8 @@ func (rep *Reporter) adminDirs() object {
 }
 
 func (rep *Reporter) adminDisk() object {
-	st, problem := rep.src.Stats(), ""
+	st := rep.src.Stats()
+	problem := ""
 	if err := rep.src.DiskProblem(); err != nil {
 		problem = err.Error()
 	}
@@ -254,9 +255,11 @@ func (rep *Reporter) adminVotingView() object {
 		if m.Observer {
 			continue
 		}
-		servers, elections := []string{m.Peer}, []string{cmp.Or(m.Election, m.Peer)}
+		servers := []string{m.Peer}
+		elections := []string{cmp.Or(m.Election, m.Peer)}
 		for _, more := range m.More {
-			servers, elections = append(servers, more.Peer), append(elections, more.Election)
+			servers = append(servers, more.Peer)
+			elections = append(elections, more.Election)
 		}
 		view = append(view, field{strconv.FormatInt(m.ID, 10), object{
 			{"server_addresses", servers}, {"election_addresses", elections}, {"client_address", m.Client}, {"learner_type", "participant"},
@@ -320,9 +323,11 @@ func (rep *Reporter) adminZabState() object {
 			continue
 		}
 		voting = !m.Observer
-		peers, elections := []string{m.Peer}, []string{cmp.Or(m.Election, m.Peer)}
+		peers := []string{m.Peer}
+		elections := []string{cmp.Or(m.Election, m.Peer)}
 		for _, more := range m.More {
-			peers, elections = append(peers, more.Peer), append(elections, more.Election)
+			peers = append(peers, more.Peer)
+			elections = append(elections, more.Election)
 		}
 		var client any
 		if m.Client != "" {

@@ -43,7 +43,8 @@ func (rep *Reporter) settings() settings {
 	members, version := active.Servers, active.Version
 	for _, m := range members {
 		if m.ID == c.ID {
-			out.quorumPort, out.electionPort = membership.PortOf(m.Peer), membership.PortOf(cmp.Or(m.Election, m.Peer))
+			out.quorumPort = membership.PortOf(m.Peer)
+			out.electionPort = membership.PortOf(cmp.Or(m.Election, m.Peer))
 			if m.Observer {
 				out.peerType = 1
 			}

@@ -51,8 +51,13 @@ func (b *batch) reset() {
 	if cap(b.frames) > batchFramesKeepMax {
 		b.frames = nil
 	}
-	b.events, b.frames, b.completions, b.closed, b.zxid = b.events[:0], b.frames[:0], b.completions[:0], b.closed[:0], 0
-	b.moved, b.notified = b.moved[:0], b.notified[:0]
+	b.events = b.events[:0]
+	b.frames = b.frames[:0]
+	b.completions = b.completions[:0]
+	b.closed = b.closed[:0]
+	b.zxid = 0
+	b.moved = b.moved[:0]
+	b.notified = b.notified[:0]
 }
 
 // apply applies committed entries and publishes them in batches (R4). If a client of this server has queued a read

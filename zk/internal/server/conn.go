@@ -141,7 +141,8 @@ func newConn(s *frontend, nc net.Conn, id uint64) *conn {
 	c.ctx, c.end = context.WithCancelCause(s.ctx)
 	c.log = s.log.With("client", nc.RemoteAddr().String())
 	c.queue.idle.L = &c.queue.Mutex
-	c.output.cond.L, c.output.allowedCap = &c.output.Mutex, outputFreeBytes
+	c.output.cond.L = &c.output.Mutex
+	c.output.allowedCap = outputFreeBytes
 	ip := limits.RemoteIP(nc)
 	if ip == nil {
 		ip = net.IPv4(127, 0, 0, 1) // an in-memory connection is local
@@ -197,7 +198,8 @@ func (c *conn) abandonQueue() {
 	for op := c.queue.head; op != nil; op = op.next {
 		c.front.releaseSlots(op)
 	}
-	c.queue.head, c.queue.tail = nil, nil
+	c.queue.head = nil
+	c.queue.tail = nil
 	c.queue.idle.Broadcast()
 }
 

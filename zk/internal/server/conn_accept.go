@@ -31,7 +31,8 @@ func (f *frontend) acceptClients(l net.Listener, at servercfg.Endpoint) {
 	var gate descriptors.Gate
 	defer gate.Close()
 	for nc := range listen.Accepted(f.ctx, f.log, l, "accepting a client") {
-		overLimit, enter := f.connections.Enter(nc, false), gate.Enter
+		overLimit := f.connections.Enter(nc, false)
+		enter := gate.Enter
 		if errors.Is(overLimit, net.ErrClosed) {
 			f.stats.ConnectionsRejected.Add(1)
 			_ = nc.Close()

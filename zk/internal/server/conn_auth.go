@@ -63,7 +63,8 @@ func (c *conn) startTLS(cfg *tls.Config) error {
 		}
 		return fmt.Errorf("TLS: %w", err)
 	}
-	c.net, c.tls = t, &state
+	c.net = t
+	c.tls = &state
 	if len(state.VerifiedChains) == 0 {
 		return nil
 	}

@@ -86,7 +86,9 @@ func (c *conn) closeOutputLocked() {
 	o := &c.output
 	o.closed = true
 	c.front.outputBudget.Release(&c.account, int64(o.allowedCap-outputFreeBytes)+o.grantedBytes)
-	o.buf, o.allowedCap, o.grantedBytes = nil, outputFreeBytes, 0
+	o.buf = nil
+	o.allowedCap = outputFreeBytes
+	o.grantedBytes = 0
 	o.cond.Broadcast()
 }
 

@@ -87,7 +87,8 @@ func (q *requestReader) awaitSent() bool {
 
 // operations decodes what a hook may want to know of a request. It leaves a malformed one to the server.
 func operations(typ jute.OpCode, body []byte) []jute.Op {
-	r, op := jute.NewReader(body), jute.Op{}
+	r := jute.NewReader(body)
+	op := jute.Op{}
 	switch typ {
 	case jute.OpMulti, jute.OpMultiRead:
 		m := jute.MultiRequest{Read: typ == jute.OpMultiRead}

@@ -28,7 +28,8 @@ type lease struct {
 // markUnconfirmed notes that the session needs a renewal.
 func (l *lease) markUnconfirmed(now time.Duration) {
 	if !l.unconfirmed {
-		l.unconfirmed, l.since = true, now
+		l.unconfirmed = true
+		l.since = now
 	}
 }
 
@@ -55,7 +56,8 @@ func (k *clientClock) at(t time.Duration) time.Duration {
 // deferPing leaves the response to a ping to the next renewal. It reports whether the client has too much to read.
 func (c *conn) deferPing(body *jute.Reader) (full bool) {
 	if body.Len() == jute.LeaseBytes {
-		now, sent := time.Since(c.front.started), time.Duration(body.Int64())
+		now := time.Since(c.front.started)
+		sent := time.Duration(body.Int64())
 		if sent > c.lease.clock.Load().at(now) { // a ping that has waited in a queue tells less than an earlier one
 			c.lease.clock.Store(&clientClock{server: now, client: sent})
 		}

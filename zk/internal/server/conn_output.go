@@ -118,8 +118,12 @@ func (c *conn) flush(smallBatch bool) {
 func (c *conn) takeLocked() (out []byte, reserved int64) {
 	o := &c.output
 	out, reserved = o.buf, int64(o.allowedCap-outputFreeBytes)
-	o.buf, o.spare, o.allowedCap = o.spare, nil, outputFreeBytes
-	o.writing, o.partial, o.largestReadReply = true, false, 0
+	o.buf = o.spare
+	o.spare = nil
+	o.allowedCap = outputFreeBytes
+	o.writing = true
+	o.partial = false
+	o.largestReadReply = 0
 	return out, reserved
 }
 
@@ -128,7 +132,8 @@ func (c *conn) endWriteLocked(out []byte, n int) {
 	o := &c.output
 	o.writing = false
 	if n < len(out) && !o.closed {
-		o.buf, o.partial = append(out[n:], o.buf...), true
+		o.buf = append(out[n:], o.buf...)
+		o.partial = true
 		c.enforceLimitsLocked()
 	} else if cap(out) <= outputKeepBytesMax {
 		o.spare = out[:0]

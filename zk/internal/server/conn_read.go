@@ -91,7 +91,8 @@ func (c *conn) serveRead(xid int32, op jute.OpCode, body *jute.Reader, canWait b
 	if c.output.closed || !r.reserveOutput() {
 		return true, r.missing
 	}
-	c.output.buf, c.output.largestReadReply = r.out, max(c.output.largestReadReply, bytes)
+	c.output.buf = r.out
+	c.output.largestReadReply = max(c.output.largestReadReply, bytes)
 	c.countSentLocked(bytes, false)
 	c.enforceLimitsLocked()
 	return c.outputFullLocked(), 0
@@ -209,7 +210,8 @@ func (r *readOp) rearm(path string, kind watch.Kind) {
 }
 
 func (r *readOp) exists(body *jute.Reader) jute.Code {
-	path, watching := body.String(), body.Bool()
+	path := body.String()
+	watching := body.Bool()
 	if body.Err() != nil {
 		return jute.CodeMarshallingError
 	}
@@ -228,7 +230,8 @@ func (r *readOp) exists(body *jute.Reader) jute.Code {
 }
 
 func (r *readOp) getData(body *jute.Reader) jute.Code {
-	path, watching := body.String(), body.Bool()
+	path := body.String()
+	watching := body.Bool()
 	if body.Err() != nil {
 		return jute.CodeMarshallingError
 	}
@@ -286,7 +289,8 @@ func (r *readOp) getChildren2(body *jute.Reader) jute.Code {
 }
 
 func (r *readOp) children(body *jute.Reader) (tree.Node, jute.Code) {
-	path, watching := body.String(), body.Bool()
+	path := body.String()
+	watching := body.Bool()
 	if body.Err() != nil {
 		return tree.Node{}, jute.CodeMarshallingError
 	}
@@ -364,7 +368,8 @@ func (r *readOp) readOne(op *jute.Op) {
 }
 
 func (r *readOp) addWatch(body *jute.Reader) jute.Code {
-	path, mode := body.String(), body.Int32()
+	path := body.String()
+	mode := body.Int32()
 	kind := watch.Persistent
 	switch {
 	case body.Err() != nil:
@@ -394,7 +399,8 @@ func (r *readOp) removeWatches(body *jute.Reader) jute.Code {
 }
 
 func (r *readOp) onWatches(body *jute.Reader, do func(*watch.Table[*conn], string, int32) bool) jute.Code {
-	path, typ := body.String(), body.Int32()
+	path := body.String()
+	typ := body.Int32()
 	if body.Err() != nil || !watch.ValidWatcherType(typ) {
 		return jute.CodeMarshallingError
 	}
@@ -439,7 +445,8 @@ func (r *readOp) renewWatch(kind watch.Kind, path string, seen int64) {
 			r.rearm(path, kind) // the client may not learn what it missed; notify filters later events
 			return
 		}
-		mzxid, pzxid = n.Mzxid(), n.Pzxid()
+		mzxid = n.Mzxid()
+		pzxid = n.Pzxid()
 	}
 	if typ, missed := watch.Missed(kind, n.Exists(), mzxid, pzxid, seen); missed {
 		r.out = jute.AppendNotification(r.out, noZxid, typ, path)

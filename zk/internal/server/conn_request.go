@@ -78,7 +78,8 @@ func (q *requestReader) serve() error {
 		}
 		q.publishTally()
 		q.flush()
-		q.handled, q.synced = 0, false
+		q.handled = 0
+		q.synced = false
 		q.c.waitForDrain()
 		if err := q.fill(); err != nil {
 			if nowait.HungUp(err) {
@@ -350,13 +351,15 @@ func (q *requestReader) serveLocked(h *jute.RequestHeader, body *jute.Reader) (f
 // write decodes a write and queues it for the loop. It decodes the whole request first, so that no malformed request
 // gets into the log.
 func (q *requestReader) write(h *jute.RequestHeader, body *jute.Reader) error {
-	c, size := q.c, len(body.Rest())
+	c := q.c
+	size := len(body.Rest())
 	q.txn = tree.Txn{Kind: tree.KindOp, Session: c.session, Auth: c.identity(), Op: q.txn.Op}
 	switch h.Op {
 	case jute.OpMulti:
 		var m jute.MultiRequest
 		m.Decode(body)
-		q.txn.Kind, q.txn.Ops = tree.KindMulti, m.Ops
+		q.txn.Kind = tree.KindMulti
+		q.txn.Ops = m.Ops
 	case jute.OpCloseSession:
 		if c.hasLocalSession.Load() {
 			c.front.localSessions.remove(c.session)
@@ -366,7 +369,8 @@ func (q *requestReader) write(h *jute.RequestHeader, body *jute.Reader) error {
 	case jute.OpCreate, jute.OpCreate2, jute.OpCreateContainer, jute.OpCreateTTL, jute.OpDelete, jute.OpSetData, jute.OpSetACL:
 		q.txn.Op.DecodeBody(body, h.Op)
 	case jute.OpDeleteContainer: // the leader's own operation; Apache ZooKeeper also rejects it from a client
-		q.txn.Kind, q.txn.Code = tree.KindError, jute.CodeBadArguments
+		q.txn.Kind = tree.KindError
+		q.txn.Code = jute.CodeBadArguments
 	default:
 		return q.rejectUnknownOp(h)
 	}
@@ -375,7 +379,8 @@ func (q *requestReader) write(h *jute.RequestHeader, body *jute.Reader) error {
 	}
 
 	if c.front.cfg.MayWrite != nil && !c.front.cfg.AllowsWrite(&q.txn) {
-		q.txn.Kind, q.txn.Code = tree.KindError, jute.CodeNoAuth
+		q.txn.Kind = tree.KindError
+		q.txn.Code = jute.CodeNoAuth
 	}
 	if c.hasLocalSession.Load() && !q.prepareLocalWrite() {
 		return io.EOF
@@ -541,12 +546,15 @@ func (q *requestReader) publishTally() {
 		c.stats.reads.observe(took, t.served)
 		c.front.stats.Reads[c.id%stats.ReadShards].ObserveN(took, t.served)
 	}
-	t.frames, t.bytes, t.served = 0, 0, 0
+	t.frames = 0
+	t.bytes = 0
+	t.served = 0
 }
 
 // note counts a frame of a client.
 func (t *tally) note(h *jute.RequestHeader, frame []byte) {
 	t.frames++
 	t.bytes += int64(len(frame)) + 4
-	t.lastXid, t.lastOp = h.Xid, int32(h.Op)
+	t.lastXid = h.Xid
+	t.lastOp = int32(h.Op)
 }

@@ -161,9 +161,12 @@ func (f *frontend) closePrevious(ctx context.Context, c *conn) error {
 // checkSessionLimits returns an error if a new session would exceed SessionsMax or SessionRateMax. reserved marks a
 // broker's session, which has an allowance beyond those limits.
 func (f *frontend) checkSessionLimits(c *conn, reserved bool) error {
-	sessions, extra, newSessions := f.tree.Load().Stats().Sessions+int64(f.localSessions.len()), int64(0), &f.newSessions
+	sessions := f.tree.Load().Stats().Sessions + int64(f.localSessions.len())
+	extra := int64(0)
+	newSessions := &f.newSessions
 	if reserved {
-		extra, newSessions = limits.ReservedMax, &f.newReservedSessions
+		extra = limits.ReservedMax
+		newSessions = &f.newReservedSessions
 	}
 	if limit := f.cfg.SessionsMax; limit > 0 && sessions-extra >= int64(limit) {
 		return fmt.Errorf("%w: %d", errSessionsMany, sessions)
@@ -330,7 +333,8 @@ func (f *frontend) openReadOnly(c *conn, hello *jute.ConnectRequest) error {
 		response.Password = f.password(c.session)
 	}
 	c.timeout = f.cfg.ClampTimeout(hello.Timeout)
-	response.Timeout, response.SessionID = int32(c.timeout.Milliseconds()), c.session
+	response.Timeout = int32(c.timeout.Milliseconds())
+	response.SessionID = c.session
 	if !f.register(c) {
 		return errReadOnlyEnds
 	}

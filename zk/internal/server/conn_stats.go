@@ -63,7 +63,8 @@ func (c *conn) countSentLocked(n int, event bool) {
 	if event {
 		return
 	}
-	o.lastReplyBytes, o.maxReplyBytes = int32(n), max(o.maxReplyBytes, int32(n))
+	o.lastReplyBytes = int32(n)
+	o.maxReplyBytes = max(o.maxReplyBytes, int32(n))
 	if o.minReplyBytes == 0 || int32(n) < o.minReplyBytes {
 		o.minReplyBytes = int32(n)
 	}
@@ -76,7 +77,8 @@ func (c *conn) resetStats() {
 	c.stats.writes.reset()
 	c.output.Lock()
 	defer c.output.Unlock()
-	c.output.framesSent, c.output.bytesSent = 0, 0
+	c.output.framesSent = 0
+	c.output.bytesSent = 0
 }
 
 func (c *conn) info() report.ConnInfo {
@@ -201,17 +203,22 @@ type connTotals struct{ received, bytesReceived, sent, bytesSent int64 }
 
 // fillResponses sets the last, least and greatest size of the replies on the open connections.
 func (o *openConns) fillResponses(out *stats.Stats) {
-	out.LastResponseBytes, out.MinResponseBytes, out.MaxResponseBytes = -1, -1, -1
+	out.LastResponseBytes = -1
+	out.MinResponseBytes = -1
+	out.MaxResponseBytes = -1
 	var newest time.Duration
 	for _, c := range o.connections() {
 		c.output.Lock()
-		last, least, most := c.output.lastReplyBytes, c.output.minReplyBytes, c.output.maxReplyBytes
+		last := c.output.lastReplyBytes
+		least := c.output.minReplyBytes
+		most := c.output.maxReplyBytes
 		c.output.Unlock()
 		if last == 0 {
 			continue
 		}
 		if at := time.Duration(c.stats.lastRequestAt.Load()); at >= newest {
-			newest, out.LastResponseBytes = at, int64(last)
+			newest = at
+			out.LastResponseBytes = int64(last)
 		}
 		if out.MinResponseBytes < 0 || int64(least) < out.MinResponseBytes {
 			out.MinResponseBytes = int64(least)
@@ -245,7 +252,8 @@ func (o *openConns) resetTotals() {
 
 // watching returns who watches what: paths by session, and sessions by path.
 func (f *frontend) watching() (bySession map[int64][]string, byPath map[string][]int64) {
-	bySession, byPath = make(map[int64][]string), make(map[string][]int64)
+	bySession = make(map[int64][]string)
+	byPath = make(map[string][]int64)
 	f.publishMu.RLock()
 	defer f.publishMu.RUnlock()
 	f.watchesMu.Lock()

@@ -126,7 +126,8 @@ func (d *diskWriter) finishWrite(w *diskWrite, took time.Duration, err error) ev
 
 // persist makes one attempt at a write.
 func (d *diskWriter) persist(job *diskWrite) error {
-	w, store := job.write, d.store.Load()
+	w := job.write
+	store := d.store.Load()
 	switch w.Kind {
 	case zab.WriteEntries:
 		return store.Append(w.Entries)

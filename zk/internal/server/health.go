@@ -54,7 +54,8 @@ func (s *Server) Health() error {
 	if err := s.Err(); err != nil {
 		return fmt.Errorf("zk: server %d has stopped: %w", s.cfg.ID, err)
 	}
-	st, problem := s.Status(), s.diskProblem()
+	st := s.Status()
+	problem := s.diskProblem()
 	if st.Serving && problem == nil {
 		return nil
 	}

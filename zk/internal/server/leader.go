@@ -283,7 +283,8 @@ func (s *loop) onBarrier(b zab.Barrier) {
 
 // reply sends a response to the requesting server, which may be this one.
 func (s *loop) reply(to zab.ServerID, asked *peer.Work, response peer.Work) {
-	response.Seq, response.Nonce = asked.Seq, asked.Nonce
+	response.Seq = asked.Seq
+	response.Nonce = asked.Nonce
 	if to == zab.ServerID(s.cfg.ID) {
 		s.onLeaderResponse(&response)
 		return

@@ -35,7 +35,8 @@ func (s *loop) run() {
 	s.drain()
 	for {
 		s.clock.invalidate()
-		smallBatch, firstPeer := true, zab.ServerID(0)
+		smallBatch := true
+		firstPeer := zab.ServerID(0)
 		select {
 		case <-s.ctx.Done():
 			return
@@ -306,12 +307,14 @@ func (s *Server) sleepTicks() int {
 func (s *loop) scheduleTick() {
 	busy, n := s.activeSinceTick, s.sleepTicks()
 	hasSlept := s.idleSleep.until != 0
-	s.activeSinceTick, s.idleSleep = false, idleSleep{}
+	s.activeSinceTick = false
+	s.idleSleep = idleSleep{}
 	if !s.role.Established || s.outstandingWrite != nil || s.front.steppedAside.isOpen() {
 		s.pace.Wake()
 	}
 	if !busy && n > 1 && !s.pace.Idle() { // in a test's idle mode, the pace stretches the ticks instead
-		now, d := time.Since(s.started), beat.Next(s.tick/2, time.Duration(n)*s.tick)
+		now := time.Since(s.started)
+		d := beat.Next(s.tick/2, time.Duration(n)*s.tick)
 		if hasSlept && now >= s.shortSleepsUntil && s.maySleepLong() {
 			d = beat.Next(s.tick/2, beat.QuietPeriod)
 		}

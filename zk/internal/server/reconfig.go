@@ -68,7 +68,8 @@ func (s *loop) decideReconfig(w *peer.Work) (*membership.Membership, jute.Code) 
 		err = r.Err()
 	}
 
-	active, pending := s.members.Active.Load(), s.zab.Memberships().Pending
+	active := s.members.Active.Load()
+	pending := s.zab.Memberships().Pending
 	switch {
 	case err != nil:
 		return nil, jute.CodeMarshallingError
@@ -221,7 +222,8 @@ func (s *loop) onMemberships(ms *zab.Memberships) {
 		if z == nil {
 			continue
 		}
-		m, flawed := *s.members.Initial.Load(), false
+		m := *s.members.Initial.Load()
+		flawed := false
 		if z.Version != 0 {
 			var err error
 			if m, err = membership.ParseMembership(z.Spec); err != nil {
@@ -236,7 +238,8 @@ func (s *loop) onMemberships(ms *zab.Memberships) {
 		}
 		if z == ms.Active {
 			s.members.Active.Store(&m)
-			s.pendingConfig, s.configFlawed = nil, flawed
+			s.pendingConfig = nil
+			s.configFlawed = flawed
 			s.log.Info("configuration", "version", fmt.Sprintf("%x", m.Version), "servers", len(m.Servers))
 			if s.cfg.OnMembership != nil {
 				s.cfg.OnMembership(membership.Membership{Servers: slices.Clone(m.Servers), Version: m.Version})

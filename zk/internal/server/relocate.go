@@ -49,7 +49,8 @@ func (s *loop) updateRelocation() bool {
 	if !s.cfg.Relocate {
 		return false
 	}
-	active, book := s.members.Active.Load(), s.members.AddressBook.Load()
+	active := s.members.Active.Load()
+	book := s.members.AddressBook.Load()
 	_, member := active.Member(s.cfg.ID)
 	selfMoved, majorityMoved := active.MovedIn(book, s.cfg.ID)
 
@@ -132,7 +133,10 @@ func (s *loop) relocate() {
 	for i := range m.Servers {
 		spec := &m.Servers[i]
 		if given, ok := s.members.AddressBook.Load().Member(spec.ID); ok {
-			spec.Peer, spec.Election, spec.More, spec.Client = given.Peer, given.Election, given.More, given.Client
+			spec.Peer = given.Peer
+			spec.Election = given.Election
+			spec.More = given.More
+			spec.Client = given.Client
 		}
 	}
 	m.AssignElectionPorts()

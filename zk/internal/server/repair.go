@@ -56,7 +56,8 @@ func (s *loop) checkRecovered(store *txnlog.Store, rec *zab.Recovered) error {
 		if err := store.SetEpochs(zab.Epochs{Accepted: rec.AcceptedEpoch, Current: rec.CurrentEpoch, VoterMark: true}); err != nil {
 			return err
 		}
-		rec.HasVoterMark, rec.Repairing = true, false
+		rec.HasVoterMark = true
+		rec.Repairing = false
 	}
 
 	mayVote := rec.HasVoterMark || rec.Bootstrap || rec.Newcomer
@@ -119,12 +120,15 @@ func (s *loop) repairIfDue(now time.Duration) {
 		return
 	}
 
-	s.damageToRepair, s.damageToRewrite = nil, nil
+	s.damageToRepair = nil
+	s.damageToRewrite = nil
 	s.repairAt = now + repairPause
 	s.pruneTailsAt = now
-	s.voters, s.votersKnown = nil, false
+	s.voters = nil
+	s.votersKnown = false
 	s.acceptingEpoch = 0
-	s.bootstrapVote, s.mustDiscardHistory = false, false
+	s.bootstrapVote = false
+	s.mustDiscardHistory = false
 	s.startProtocol(zab.Recovered{})
 }
 

@@ -41,7 +41,8 @@ func (s *loop) onRequest(r *submission) {
 	r.seq = s.seq
 	s.requests[r.seq] = r
 	if r.op != nil {
-		r.previousSeq, r.conn.lastSeq = r.conn.lastSeq, r.seq
+		r.previousSeq = r.conn.lastSeq
+		r.conn.lastSeq = r.seq
 	}
 	if s.lead != nil || s.fence.passed {
 		s.submit(r)
@@ -83,7 +84,8 @@ func (s *loop) sendToLeader(w *peer.Work) {
 	if l == nil {
 		return
 	}
-	w.Nonce, w.Index = s.fence.nonce, s.fence.index
+	w.Nonce = s.fence.nonce
+	w.Index = s.fence.index
 	s.fence.index++
 	l.SendWork(w)
 }
@@ -120,7 +122,8 @@ func (s *loop) onWork(from zab.ServerID, w *peer.Work) {
 // onLeaderResponse handles the leader's response to this server's work.
 func (s *loop) onLeaderResponse(w *peer.Work) {
 	if w.Kind == peer.WorkFenced {
-		s.fence.fenced, s.fence.zxid = true, w.Zxid
+		s.fence.fenced = true
+		s.fence.zxid = w.Zxid
 		s.leases.legacyLeader = w.Session != confirmsTouches
 		s.passFence()
 		return

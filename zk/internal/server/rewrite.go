@@ -51,7 +51,8 @@ func (s *loop) rewriteIfDue() {
 	case job != nil && !job.saved, s.diskTaskRunning:
 		return
 	case job != nil && mustAbandon():
-		s.rewrite, s.snapshots.busy = nil, false
+		s.rewrite = nil
+		s.snapshots.busy = false
 		if job.err != nil {
 			s.log.Error(rewriteFailed, "damage", job.damage(), "err", job.err)
 		}
@@ -79,14 +80,19 @@ func (job *rewrite) damage() (all error) {
 
 // beginRewrite starts the goroutine that saves a rewrite's snapshot. The server keeps acknowledging writes meanwhile.
 func (s *loop) beginRewrite() {
-	job, snap, z := &rewrite{found: s.damageToRewrite, tree: s.tree.Load()}, s.snapshots.pin(nil), s.applied
+	job := &rewrite{found: s.damageToRewrite, tree: s.tree.Load()}
+	snap := s.snapshots.pin(nil)
+	z := s.applied
 	job.memory.Applied = z
-	s.rewrite, s.damageToRewrite, s.snapshots.busy = job, nil, true
+	s.rewrite = job
+	s.damageToRewrite = nil
+	s.snapshots.busy = true
 	s.goroutines.Go(func() {
 		defer snap.Release()
 		err := s.disk.store.Load().PrepareRewrite(job.found, z, snap.Stream, time.Now())
 		s.inbox.push(event{kind: eventCall, call: func(s *loop) {
-			job.saved, job.err = true, err
+			job.saved = true
+			job.err = err
 			s.rewriteIfDue()
 		}})
 	})
@@ -137,7 +143,8 @@ func (s *Server) scrub() {
 	pause := min(max(takes(scrubPauseBytes), time.Second), time.Hour)
 	for wait := pause / 10; retry.Sleep(s.ctx, beat.Within(wait)) == nil; wait = pause {
 		s.pace.WaitWhileIdle(s.ctx)
-		store, repairs := s.disk.store.Load(), s.stats.Repairs.Load()
+		store := s.disk.store.Load()
+		repairs := s.stats.Repairs.Load()
 		if found := store.Scrub(pace); len(found) > 0 {
 			s.inbox.push(event{kind: eventCall, call: func(s *loop) {
 				if s.disk.store.Load() == store && s.stats.Repairs.Load() == repairs { // otherwise the damaged files are already replaced

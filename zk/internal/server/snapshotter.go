@@ -57,7 +57,9 @@ func (s *snapshotter) saveIfDue() {
 	if s.busy || s.digests.Disputed() || tooEarly() {
 		return
 	}
-	s.busy, s.appliedSince, s.appliedBytes = true, 0, 0
+	s.busy = true
+	s.appliedSince = 0
+	s.appliedBytes = 0
 	snap := s.pin(nil)
 	s.goroutines.Go(func() { s.save(snap) })
 }
@@ -121,7 +123,8 @@ func (s *snapshotter) refillReserve(housekeeping bool) {
 	treeResized := max(bytes-s.compactedBytes, s.compactedBytes-bytes) >= step
 	logGrown := spent-s.compactedAt >= step
 	worthwhile := mayCompact && (s.compactedBytes == 0 || logGrown || treeResized)
-	s.refilling, s.refilledAt = true, spent
+	s.refilling = true
+	s.refilledAt = spent
 	s.goroutines.Go(func() {
 		var last zab.Zxid
 		if s.cfg.PurgeInterval >= 0 && s.disk.reserves.ReserveShort() {
@@ -137,7 +140,8 @@ func (s *snapshotter) refillReserve(housekeeping bool) {
 		s.inbox.call(func() {
 			s.refilling = false
 			if due {
-				s.compactDue, s.compactZxid = true, last
+				s.compactDue = true
+				s.compactZxid = last
 				s.refillReserve(false)
 			} else if shrunk && worthwhile { // the disk has space, so the next snapshot can wait
 				s.compactedBytes = bytes
@@ -149,11 +153,15 @@ func (s *snapshotter) refillReserve(housekeeping bool) {
 // compact starts a goroutine that replaces the log and all older snapshots by a new snapshot.
 func (s *snapshotter) compact() {
 	s.compactDue, s.compactedAt, s.compactedBytes = false, s.disk.spaceLedger.Spent(), snapshot.EstimateBytes(s.tree.Load())
-	s.busy, s.appliedSince, s.appliedBytes = true, 0, 0
+	s.busy = true
+	s.appliedSince = 0
+	s.appliedBytes = 0
 	snap := s.pin(nil)
 	s.goroutines.Go(func() {
 		defer snap.Release() // in case writing never began
-		z, began, store := snap.Zxid(), time.Now(), s.disk.store.Load()
+		z := snap.Zxid()
+		began := time.Now()
+		store := s.disk.store.Load()
 		err := s.disk.reserves.Compact(func() error {
 			err := store.SaveSnapshot(z, snap.Stream)
 			s.stats.CountSnapshot(z, time.Since(began), err)

@@ -68,7 +68,8 @@ func (g *spaceGuard) hasSpaceFor(txn *tree.Txn, size int) bool {
 	if overdraft == space.Unlimited {
 		return true
 	}
-	voters, others := 0, []int64(nil)
+	voters := 0
+	others := []int64(nil)
 	for _, spec := range g.members.Active.Load().Servers {
 		if spec.Observer {
 			continue

@@ -53,7 +53,8 @@ func (s *Server) ID() int64 { return s.cfg.ID }
 // Status returns the server's state as of its last change.
 func (s *Server) Status() stats.ServerStatus {
 	st := *s.status.Load()
-	st.Zxid, st.Serving = s.tree.Load().Published(), s.front.serving.isOpen() && !s.front.steppedAside.isOpen()
+	st.Zxid = s.tree.Load().Published()
+	st.Serving = s.front.serving.isOpen() && !s.front.steppedAside.isOpen()
 	return st
 }
 

@@ -34,8 +34,10 @@ func (s *Server) quickStats() stats.Stats {
 	out.Status = s.Status()
 
 	totals := s.front.openConns.totals()
-	out.PacketsReceived, out.PacketsSent = totals.received, totals.sent
-	out.BytesReceived, out.BytesSent = totals.bytesReceived, totals.bytesSent
+	out.PacketsReceived = totals.received
+	out.PacketsSent = totals.sent
+	out.BytesReceived = totals.bytesReceived
+	out.BytesSent = totals.bytesSent
 	out.Connections = s.front.connections.Count()
 	out.Outstanding = s.front.outstanding.InUse()
 	out.UnreadBytes = s.front.outputBudget.Bytes()
@@ -55,13 +57,19 @@ func (s *Server) quickStats() stats.Stats {
 // fillState sets the gauges of the tree, the watches, the learners and the open files.
 func (s *Server) fillState(out *stats.Stats) {
 	t := s.tree.Load().Stats()
-	out.Znodes, out.Ephemerals, out.Sessions, out.DataBytes = t.Znodes, t.Ephemerals, t.Sessions, t.DataBytes
+	out.Znodes = t.Znodes
+	out.Ephemerals = t.Ephemerals
+	out.Sessions = t.Sessions
+	out.DataBytes = t.DataBytes
 	s.front.publishMu.RLock()
 	s.front.watchesMu.Lock()
 	w := s.front.watches.Stats()
 	s.front.watchesMu.Unlock()
 	s.front.publishMu.RUnlock()
-	out.Watches, out.WatchedPaths, out.WatchingConnections, out.WatchBytes = w.Data+w.Child, w.Paths, w.Watchers, int64(w.Bytes)
+	out.Watches = w.Data + w.Child
+	out.WatchedPaths = w.Paths
+	out.WatchingConnections = w.Watchers
+	out.WatchBytes = int64(w.Bytes)
 	learners := s.stats.SyncedLearners()
 	out.Learners = len(learners)
 	members := s.members.Active.Load().Servers

@@ -87,7 +87,8 @@ func (s *loop) announceInfo() {
 		if info.SameAs(old) {
 			return
 		}
-		info.Incarnation, info.Serial = old.Incarnation, old.Serial+1
+		info.Incarnation = old.Incarnation
+		info.Serial = old.Serial + 1
 	} else {
 		info.Incarnation = s.rand.Uint64()
 	}
@@ -144,7 +145,10 @@ func (s *loop) updateIdentityAfterWrite(w *zab.Write) {
 // noteProperty updates the identity after a property has been applied.
 func (s *loop) noteProperty(name string, value []byte) {
 	if id, ok := identity.PropertyID(name, value); ok && !s.identity.Committed {
-		s.identity.ID, s.identity.SetAt, s.identity.Committed, s.identity.Imported = id, 0, true, false
+		s.identity.ID = id
+		s.identity.SetAt = 0
+		s.identity.Committed = true
+		s.identity.Imported = false
 		s.announceInfo()
 	}
 	if name == identity.MovesProperty {
@@ -211,7 +215,8 @@ func (s *loop) setVoters(ids []zab.ServerID) {
 		s.fail(fmt.Errorf("zk: whose votes count: %w", err))
 		return
 	}
-	s.voters, s.votersKnown = ids, true
+	s.voters = ids
+	s.votersKnown = true
 	s.announceInfo()
 }
 
@@ -252,7 +257,8 @@ func (s *loop) reviewVote() {
 		rec.AcceptedEpoch = max(rec.AcceptedEpoch, minVote.Epoch)
 	case peer.ExemptAsNewcomer:
 		s.log.Info("this server never had a vote in what the others hold: it takes that over")
-		rec.Newcomer, rec.NewcomerMinVote = true, minVote
+		rec.Newcomer = true
+		rec.NewcomerMinVote = minVote
 	case peer.NotExempt:
 		return
 	}
@@ -309,7 +315,8 @@ func (s *loop) startProtocol(rec zab.Recovered) {
 		s.fail(fmt.Errorf("zk: %w", err))
 		return
 	}
-	s.zab, s.diverged = fresh, nil
+	s.zab = fresh
+	s.diverged = nil
 	if s.role != (zab.Role{}) {
 		s.onRole(&zab.Role{}) // the new zab.Peer does not report the end of the old role
 	}

@@ -27,7 +27,8 @@ func (c *Config) ClientAddress() string {
 // The ports come from s. A server that was started on all interfaces stays on them. If s replaces one of the server's
 // hosts by an unknown one, the server takes that for another name of the old host, and keeps listening on the old one.
 func (c *Config) PeerListenAddresses(s membership.ServerSpec) []string {
-	own, is := membership.PeerAddresses(c.Self()), membership.PeerAddresses(s)
+	own := membership.PeerAddresses(c.Self())
+	is := membership.PeerAddresses(s)
 	if c.PeerListen != "" {
 		return []string{membership.FollowPort(c.PeerListen, own[0], is[0])}
 	}

@@ -169,7 +169,8 @@ func (t *Table) restart(id int64, s *timer, now int64) {
 		return
 	}
 	t.unlink(id, s)
-	s.deadline, s.expired = deadline, false
+	s.deadline = deadline
+	s.expired = false
 	b := t.buckets[deadline]
 	if b == nil {
 		b = map[int64]*timer{}

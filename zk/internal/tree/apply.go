@@ -90,11 +90,13 @@ func (t *Tree) applyMulti(txn *Txn, res *Result) {
 
 	res.Path = ""
 	res.Stat = jute.Stat{}
-	t.inMulti, t.frozenZxid = false, frozen
+	t.inMulti = false
+	t.frozenZxid = frozen
 	t.endMultiForQuotas(failed >= 0)
 	if failed >= 0 {
 		t.rollBack()
-		t.digest, t.stats = digest, stats
+		t.digest = digest
+		t.stats = stats
 		res.Failed = true
 		res.Events = res.Events[:0]
 		res.OverQuota = ""

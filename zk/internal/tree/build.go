@@ -58,11 +58,13 @@ func (b *Builder) Znode(n *Znode) error {
 	}}
 	switch {
 	case n.Session != 0:
-		v.kind, v.owner = kindEphemeral, n.Session
+		v.kind = kindEphemeral
+		v.owner = n.Session
 	case n.Container:
 		v.kind = kindContainer
 	case n.TTL != 0:
-		v.kind, v.owner = kindTTL, n.TTL
+		v.kind = kindTTL
+		v.owner = n.TTL
 	}
 
 	if len(n.ACL) > aclEntriesMax {

@@ -137,7 +137,8 @@ func DecodeTxn(b []byte, t *Txn) error {
 	if t.Features = Features(d.byte()); t.Features >= 1<<7 {
 		d.fail("features that do not exist")
 	}
-	t.Session, t.Time = d.fixed64(), d.fixed64()
+	t.Session = d.fixed64()
+	t.Time = d.fixed64()
 	t.PathMax = d.uint32()
 	for range d.count(2) {
 		t.Auth = append(t.Auth, jute.ID{Scheme: d.text(), ID: d.text()})
@@ -148,7 +149,8 @@ func DecodeTxn(b []byte, t *Txn) error {
 	case KindError:
 		t.Code = jute.Code(d.int32())
 	case KindCreateSession, KindAttachSession:
-		t.Timeout, t.Owner = d.int32(), d.byte()
+		t.Timeout = d.int32()
+		t.Owner = d.byte()
 	case KindOp:
 		d.op(&t.Op)
 	case KindMulti:
@@ -165,7 +167,8 @@ func DecodeTxn(b []byte, t *Txn) error {
 			d.op(&t.Ops[i])
 		}
 	case KindSetProperty:
-		t.Name, t.Value = d.text(), d.blob()
+		t.Name = d.text()
+		t.Value = d.blob()
 	default:
 		d.fail("unknown kind")
 	}
@@ -311,7 +314,8 @@ func (d *decoder) op(o *jute.Op) {
 	acl := o.ACL[:0]
 	*o = jute.Op{}
 	o.ACL = acl
-	o.Type, o.Path = jute.OpCode(d.byte()), d.text()
+	o.Type = jute.OpCode(d.byte())
+	o.Path = d.text()
 	switch o.Type {
 	case jute.OpCreate, jute.OpCreate2, jute.OpCreateContainer, jute.OpCreateTTL:
 		o.Data, o.ACL, o.Flags = d.blob(), d.acl(o.ACL), d.int32()
@@ -319,9 +323,11 @@ func (d *decoder) op(o *jute.Op) {
 			o.TTL = d.varint()
 		}
 	case jute.OpSetData:
-		o.Data, o.Version = d.blob(), d.int32()
+		o.Data = d.blob()
+		o.Version = d.int32()
 	case jute.OpSetACL:
-		o.ACL, o.Version = d.acl(o.ACL), d.int32()
+		o.ACL = d.acl(o.ACL)
+		o.Version = d.int32()
 	case jute.OpDelete, jute.OpCheck:
 		o.Version = d.int32()
 	case jute.OpDeleteContainer:

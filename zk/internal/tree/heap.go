@@ -53,7 +53,8 @@ func (t *Tree) Growth(txn *Txn) (n int64) {
 func (t *Tree) growthOf(op *jute.Op, ids []jute.ID) int64 {
 	var data, acl int64 // the znode's current sizes
 	if node, _ := t.Lookup(op.Path); node.Exists() {
-		data, acl = int64(len(node.Data())), node.ACL().heapBytes()
+		data = int64(len(node.Data()))
+		acl = node.ACL().heapBytes()
 	}
 	switch op.Type {
 	case jute.OpDelete, jute.OpDeleteContainer, jute.OpCheck:

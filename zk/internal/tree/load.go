@@ -245,7 +245,10 @@ func (l *Loader) znode(d *decoder) {
 	for _, n := range []*int64{&v.czxid, &v.mzxid, &v.pzxid, &v.ctime, &v.mtime} {
 		*n = d.varint()
 	}
-	v.version, v.childrenCreated, v.aversion, v.owner = d.int32(), d.int32(), d.int32(), d.varint()
+	v.version = d.int32()
+	v.childrenCreated = d.int32()
+	v.aversion = d.int32()
+	v.owner = d.varint()
 	if d.err != nil {
 		return
 	}

@@ -24,7 +24,8 @@ func createKind(txn *Txn, op *jute.Op) (kind nodeKind, sequential bool, code jut
 		kind = kindEphemeral
 		sequential = op.Flags == jute.FlagEphemeralSequential
 	case jute.FlagTTL, jute.FlagPersistentSequentialTTL:
-		ttl, sequential = true, op.Flags == jute.FlagPersistentSequentialTTL
+		ttl = true
+		sequential = op.Flags == jute.FlagPersistentSequentialTTL
 	default:
 		return 0, false, jute.CodeBadArguments
 	}
@@ -330,7 +331,8 @@ func (t *Tree) setACL(txn *Txn, op *jute.Op, res *Result) jute.Code {
 
 	v = t.writable(e)
 	t.stats.ACLBytes += acl.heapBytes() - v.acl.heapBytes()
-	v.acl, v.aversion = acl, next
+	v.acl = acl
+	v.aversion = next
 	t.updateDigest(e, v)
 	res.Path, res.Stat = e.path, v.stat()
 	return jute.CodeOK

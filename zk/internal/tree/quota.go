@@ -98,7 +98,8 @@ func (t *Tree) checkQuota(txn *Txn, path string, bytes, count int64, res *Result
 	if !ok {
 		return jute.CodeOK
 	}
-	limits, stats := t.quotaTrack(q.limits), t.quotaTrack(q.stats)
+	limits := t.quotaTrack(q.limits)
+	stats := t.quotaTrack(q.stats)
 	if exceeds(count, stats.value(trackCount), limits.value(trackCountHard)) || exceeds(bytes, stats.value(trackBytes), limits.value(trackBytesHard)) {
 		res.RefusedBy = q.target()
 		return jute.CodeQuotaExceeded

@@ -174,7 +174,8 @@ func (t *Tree) sweep(e *entry) {
 	}
 
 	// Keep the unpublished versions, and the one that readers see.
-	keep, published := head, t.published.Load()
+	keep := head
+	published := t.published.Load()
 	for keep.zxid > published {
 		prev := keep.prev.Load()
 		if prev == nil {

@@ -56,7 +56,8 @@ func (s *Store) recoverEpochs() (rec zab.Recovered, err error) {
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return rec, err
 	}
-	s.epochs, s.epochStart = e.Epochs, e.epochStart
+	s.epochs = e.Epochs
+	s.epochStart = e.epochStart
 	s.hasEpochs.Store(err == nil)
 	rec = zab.Recovered{AcceptedEpoch: e.Accepted, CurrentEpoch: e.Current, HasVoterMark: e.VoterMark, EpochStart: e.epochStart}
 	if s.repairing, err = Repairing(s.cfg.FS, s.cfg.Dir); err != nil {
@@ -101,7 +102,8 @@ func (s *Store) writeEpochs(e zab.Epochs, start zab.Zxid) error {
 		return damagef(s.cfg.Dir, "the directory is missing")
 	}
 	if err == nil {
-		s.epochs, s.epochStart = e, start
+		s.epochs = e
+		s.epochStart = start
 		s.hasEpochs.Store(true)
 	}
 	return err

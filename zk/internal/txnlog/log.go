@@ -64,7 +64,8 @@ func (s *Store) openLog() error {
 // not mounted does not count as damage. That mistake may affect all servers at once, and then none could repair
 // another.
 func (s *Store) missingLog() error {
-	dir, former := s.logPath(), s.path(logDir)
+	dir := s.logPath()
+	former := s.path(logDir)
 	if _, err := s.cfg.FS.ReadDir(former); err == nil && former != filepath.Clean(s.cfg.LogDir) {
 		return fmt.Errorf("%s: the log is missing, and there is one in %s: move it, or start without a directory for the log", dir, former)
 	}

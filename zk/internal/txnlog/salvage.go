@@ -74,7 +74,8 @@ func (r *Salvaged) Close() error { return r.s.Close() }
 func (r *Salvaged) starts() bool {
 	cfg := r.s.cfg
 	id, _, _ := r.s.readNumber(r.s.path(myidFile)) // Read reports an error
-	cfg.ID, cfg.Restore = zab.ServerID(id), cfg.Check
+	cfg.ID = zab.ServerID(id)
+	cfg.Restore = cfg.Check
 	rec, err := Read(cfg, func(zab.Entry) error { return nil })
 	return err == nil && rec.HasVoterMark
 }
@@ -98,7 +99,8 @@ func (r *Salvaged) findSet() error {
 	moving, err := r.s.listStamps(damagedPrefix)
 	r.s.repairing = true
 	if r.Salvaged = r.s.Salvaged() && len(moving) == 0; !r.Salvaged {
-		r.stamp, r.moving = markers[0], slices.Contains(moving, markers[0])
+		r.stamp = markers[0]
+		r.moving = slices.Contains(moving, markers[0])
 	}
 	return err
 }
@@ -222,7 +224,8 @@ func (r *Salvaged) readHistory(durable zab.Zxid, to Replay) (zab.Zxid, error) {
 	if errors.Is(err, fs.ErrNotExist) {
 		err = nil
 		if len(bases) > 0 {
-			r.Damage, w.maybeGap = append(r.Damage, damagef(dir, "the log is missing")), true
+			r.Damage = append(r.Damage, damagef(dir, "the log is missing"))
+			w.maybeGap = true
 		}
 	}
 

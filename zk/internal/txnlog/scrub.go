@@ -107,7 +107,8 @@ func (s *Store) scrubEpochs(uncached vfs.FS) error {
 // scrubSnapshot compares a snapshot's checksum with the one from its first read or write since Open. Only a first read
 // decodes the tree. It does not add the snapshot to mu.valid, since Purge may have removed the file meanwhile.
 func (s *Store) scrubSnapshot(uncached vfs.FS, z zab.Zxid) error {
-	path, into := s.snapshotPath(z), s.cfg.Check
+	path := s.snapshotPath(z)
+	into := s.cfg.Check
 	want, known := s.snapshotChecksum(z)
 	if !known {
 		s.mu.Lock()

@@ -179,7 +179,8 @@ func (s *Store) pruneTails(now time.Time) error {
 		for _, name := range names {
 			stamp, _, _ := strings.Cut(name, ".")
 			written, perr := time.Parse(stampLayout, stamp)
-			suffix, path := filepath.Ext(name), filepath.Join(s.path(tailDir), name)
+			suffix := filepath.Ext(name)
+			path := filepath.Join(s.path(tailDir), name)
 			if perr != nil || !slices.Contains(suffixes, suffix) {
 				continue
 			}

@@ -335,7 +335,8 @@ func (s *Store) restoreNewestSnapshot(bases []zab.Zxid) (zab.Zxid, error) {
 // checkNoGap checks that the log holds every entry after the snapshot at z. That is so if z is at or above the base, or
 // if the log still has an entry at or below z. failed holds the errors of the newer snapshots that could not be read.
 func (s *Store) checkNoGap(z zab.Zxid, bases []zab.Zxid, failed []error) error {
-	base, based := zab.Zxid(0), len(bases) > 0
+	base := zab.Zxid(0)
+	based := len(bases) > 0
 	if based {
 		base = bases[len(bases)-1]
 	}
@@ -382,7 +383,8 @@ func (s *Store) Close() error {
 		err = s.log().Close()
 	}
 	if s.lock != nil {
-		err, s.lock = errors.Join(err, s.lock.Close()), nil
+		err = errors.Join(err, s.lock.Close())
+		s.lock = nil
 	}
 	return err
 }

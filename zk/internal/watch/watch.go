@@ -177,7 +177,8 @@ func (t *Table[V]) Trigger(dst []*Watcher[V], typ jute.EventType, path string) [
 	case jute.EventCreated, jute.EventDataChanged:
 		notified, consumed = onData|persistent|recursive, onData
 	case jute.EventDeleted:
-		notified, consumed = onData|onChild|persistent|recursive, onData|onChild
+		notified = onData | onChild | persistent | recursive
+		consumed = onData | onChild
 	case jute.EventChildrenChanged:
 		notified, consumed = onChild|persistent, onChild
 	default:
@@ -290,7 +291,8 @@ func (t *Table[V]) Contains(path string, watcherType int32, w *Watcher[V]) bool 
 
 // Remove disarms a watcher's watches of the type on the path and reports whether there was one (removeWatches).
 func (t *Table[V]) Remove(path string, watcherType int32, w *Watcher[V]) bool {
-	p, m := t.paths[path], modesOfType(watcherType)
+	p := t.paths[path]
+	m := modesOfType(watcherType)
 	if p == nil {
 		return false
 	}

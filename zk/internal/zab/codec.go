@@ -112,7 +112,8 @@ func DecodeMessage(b []byte) (Message, error) {
 	r := reader{binread.New(b, errShort)}
 	m := Message{Type: MessageType(r.Uint8()), Flags: Flags(r.Uint8()), State: State(r.Uint8())}
 	fields := r.Uint8()
-	m.From, m.To = ServerID(r.uvarint(maxID)), ServerID(r.uvarint(maxID))
+	m.From = ServerID(r.uvarint(maxID))
+	m.To = ServerID(r.uvarint(maxID))
 
 	if fields&hasSession != 0 {
 		m.Session = r.nonzero(r.Uint64())

@@ -31,7 +31,8 @@ type ballot struct {
 // startElection opens a new round, in which this server votes for itself if it may lead, and asks all others.
 func (p *Peer) startElection() {
 	p.election.round++
-	p.election.firstVote, p.election.minVote = Vote{}, Vote{}
+	p.election.firstVote = Vote{}
+	p.election.minVote = Vote{}
 	if p.mayVote() {
 		p.election.minVote = Vote{Epoch: p.epochs.Current, Zxid: p.window.zxid(p.durablePos), Leader: p.cfg.ID}
 		isNewcomer := !p.epochs.VoterMark // it may vote although no leader has synchronized it yet
@@ -62,7 +63,8 @@ func (p *Peer) startElection() {
 
 // beginRound sets the vote of a new round, forgets all ballots and tells everybody.
 func (p *Peer) beginRound(v Vote) {
-	p.election.vote, p.election.finalizeAt = v, 0
+	p.election.vote = v
+	p.election.finalizeAt = 0
 	for i := range p.others {
 		p.others[i].ballot = ballot{}
 		p.others[i].leaderOffer.Type = 0
@@ -171,7 +173,8 @@ func (p *Peer) onVoteWhileLooking(c *contact, m Message) {
 		}
 		p.beginRound(v)
 	case p.prefers(m.Vote, p.election.vote):
-		p.election.vote, p.election.finalizeAt = m.Vote, 0
+		p.election.vote = m.Vote
+		p.election.finalizeAt = 0
 		p.notifyAll(0)
 	case m.Flags.has(FlagAsk):
 		p.notify(m.From, 0)

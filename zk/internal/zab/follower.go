@@ -190,7 +190,8 @@ func (p *Peer) onLeaderInfo(m Message) {
 		p.becomeLooking()
 		return
 	}
-	p.following.epoch, p.following.progressAt = m.Epoch, p.now
+	p.following.epoch = m.Epoch
+	p.following.progressAt = p.now
 	p.following.resendAt = p.now + uint64(p.cfg.ResendTicks)
 	if m.Epoch == p.epochs.Accepted || p.following.probe {
 		p.following.phase = followerSync
@@ -249,19 +250,25 @@ func (p *Peer) onSync(m Message) {
 			return
 		}
 		if pos < p.window.end() {
-			p.issuedPos, p.durablePos, p.committedPos = pos, pos, min(p.committedPos, pos)
+			p.issuedPos = pos
+			p.durablePos = pos
+			p.committedPos = min(p.committedPos, pos)
 			p.truncateAfter(pos)
 			p.issueWrite(Write{Kind: WriteTruncate, Truncate: m.Zxid, Committed: committed})
 		}
 	case MsgSnap:
 		p.window.reset(m.Zxid)
 		pos := p.window.start
-		p.issuedPos, p.durablePos, p.committedPos, p.deliveredPos = pos, pos, pos, pos
+		p.issuedPos = pos
+		p.durablePos = pos
+		p.committedPos = pos
+		p.deliveredPos = pos
 		p.resetConfigs(m.Snapshot.Membership())
 		p.issueWrite(Write{Kind: WriteSnapshot, Truncate: m.Prev, Snapshot: m.Snapshot, Committed: committed})
 	}
 
-	p.following.phase, p.following.progressAt = followerHistory, p.now
+	p.following.phase = followerHistory
+	p.following.progressAt = p.now
 }
 
 func (p *Peer) onProposal(m Message) {
@@ -270,7 +277,8 @@ func (p *Peer) onProposal(m Message) {
 		return
 	}
 
-	es, last := m.Entries, p.window.lastZxid()
+	es := m.Entries
+	last := p.window.lastZxid()
 	for len(es) > 0 && es[0].Zxid <= last {
 		es = es[1:] // an earlier connection has delivered this entry
 	}
@@ -351,7 +359,8 @@ func (p *Peer) commitsWith(pos uint64) uint64 {
 }
 
 func (p *Peer) onPing(m Message) {
-	sent, seen := m.Flags.has(FlagNewLeader), p.following.phase >= followerNewLeader
+	sent := m.Flags.has(FlagNewLeader)
+	seen := p.following.phase >= followerNewLeader
 	switch {
 	case sent != seen, sent && m.Zxid > p.window.lastZxid():
 		// Something was lost, or the leader has begun this session again because a copy of its first message came late.
@@ -378,7 +387,8 @@ func (p *Peer) followerPersisted(k WriteKind) {
 	switch {
 	case k == WriteAcceptedEpoch && p.following.phase == followerAccepting:
 		p.following.phase = followerSync
-		held, session := p.following.deferredMessages, p.following.session
+		held := p.following.deferredMessages
+		session := p.following.session
 		p.following.deferredMessages = nil
 		for _, m := range held {
 			if p.state == Following && p.following.session == session {

@@ -223,7 +223,8 @@ func (p *Peer) sendLeaderInfo(i int) {
 func (p *Peer) leaderPersisted(k WriteKind) {
 	switch {
 	case k == WriteAcceptedEpoch && p.leading.phase == leaderAccepting:
-		p.leading.phase, p.leading.progressAt = leaderPromising, p.now
+		p.leading.phase = leaderPromising
+		p.leading.progressAt = p.now
 		for i := range p.leading.learners {
 			if p.leading.learners[i].phase == learnerWaiting {
 				p.invite(i)
@@ -306,7 +307,8 @@ func (p *Peer) countPromises() {
 	if !promised {
 		return
 	}
-	p.leading.phase, p.leading.progressAt = leaderSyncing, p.now
+	p.leading.phase = leaderSyncing
+	p.leading.progressAt = p.now
 	p.issueWrite(Write{Kind: WriteCurrentEpoch, Epochs: Epochs{Accepted: p.leading.epoch, Current: p.leading.epoch, VoterMark: true}})
 	for i := range p.leading.learners {
 		if p.leading.learners[i].phase == learnerEpochAcked {
@@ -324,7 +326,8 @@ func (p *Peer) countSynced() {
 		return
 	}
 
-	p.leading.phase, p.established = leaderEstablished, true
+	p.leading.phase = leaderEstablished
+	p.established = true
 	p.startup = startup{}
 	p.leading.lastContact = p.leading.lastContact[:0]
 	for range p.others {

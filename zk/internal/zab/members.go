@@ -121,7 +121,8 @@ func (p *Peer) updateQuorums() {
 	}
 	n := len(p.configs)
 	last := p.configs[n-1]
-	p.electorates, p.pendingConfigPos = p.electorates[:0], 0
+	p.electorates = p.electorates[:0]
+	p.pendingConfigPos = 0
 	unproven := p.committedPos < last.pos && p.window.end() == last.pos && p.provenConfigVersion != last.electorate.membership.Version
 	if n > 1 && unproven {
 		p.electorates = append(p.electorates, p.configs[n-2].electorate)

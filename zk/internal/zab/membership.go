@@ -118,7 +118,8 @@ func newElectorate(m *Membership, index func(id ServerID) int) *electorate {
 				groups[s.Group] = g
 				e.groupWeights = append(e.groupWeights, 0)
 			}
-			v.group, v.weight = g, s.Weight
+			v.group = g
+			v.weight = s.Weight
 			e.groupWeights[g] += s.Weight
 		}
 		e.voters = append(e.voters, v)

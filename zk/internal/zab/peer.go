@@ -99,7 +99,8 @@ func New(cfg Config, rec Recovered) (*Peer, error) {
 		return nil, err
 	}
 	if rec.Repairing {
-		rec.Bootstrap, rec.Newcomer = false, false
+		rec.Bootstrap = false
+		rec.Newcomer = false
 	}
 
 	p := &Peer{
@@ -123,7 +124,8 @@ func New(cfg Config, rec Recovered) (*Peer, error) {
 	}
 
 	p.issuedPos, p.durablePos = p.window.end(), p.window.end()
-	p.committedPos, p.deliveredPos = p.window.pos(rec.Committed), p.window.start
+	p.committedPos = p.window.pos(rec.Committed)
+	p.deliveredPos = p.window.start
 	p.resetConfigs(rec.Membership)
 	p.noteConfigs(p.window.start, p.window.entries)
 	p.reportedRole = Role{State: Looking}
@@ -204,7 +206,8 @@ func (p *Peer) Heard(id ServerID) {
 	}
 	switch {
 	case p.state == Following && p.leader == id:
-		p.following.heardAt, p.following.progressAt = p.now, p.now
+		p.following.heardAt = p.now
+		p.following.progressAt = p.now
 	case p.state == Leading:
 		p.leading.progressAt = p.now
 		if l := &p.leading.learners[i]; l.phase != learnerGone {
@@ -270,7 +273,9 @@ func (p *Peer) AppendSynced(dst []ServerID) []ServerID {
 // becomeLooking leaves whatever role the peer has and, once no write is outstanding, starts an election.
 func (p *Peer) becomeLooking() {
 	p.dropRoleState()
-	p.state, p.leader, p.established = Looking, 0, false
+	p.state = Looking
+	p.leader = 0
+	p.established = false
 	p.following = following{}
 	p.deferUntilWritten(afterWriteElect)
 }
@@ -303,9 +308,15 @@ func (p *Peer) runAfterWrite() {
 // fail moves the peer to the final state Failed.
 func (p *Peer) fail(err error) {
 	p.dropRoleState()
-	p.state, p.leader, p.established, p.err = Failed, 0, false, err
-	p.afterWrite, p.following = afterWriteNothing, following{}
-	p.msgs, p.snapshotsWanted, p.historyWanted = p.msgs[:0], p.snapshotsWanted[:0], p.historyWanted[:0]
+	p.state = Failed
+	p.leader = 0
+	p.established = false
+	p.err = err
+	p.afterWrite = afterWriteNothing
+	p.following = following{}
+	p.msgs = p.msgs[:0]
+	p.snapshotsWanted = p.snapshotsWanted[:0]
+	p.historyWanted = p.historyWanted[:0]
 }
 
 func (p *Peer) roleEpoch() uint32 {

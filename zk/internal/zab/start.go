@@ -70,7 +70,8 @@ func (c *contact) noteReport(m *Message) {
 	if m.Flags.has(FlagAside) {
 		r = report{} // it has not said what its disk holds
 	}
-	c.report, c.leaderOffer.Type = r, 0
+	c.report = r
+	c.leaderOffer.Type = 0
 }
 
 // othersFollow reports whether a quorum without this server says that it follows or is the given leader.
@@ -139,7 +140,8 @@ func (p *Peer) takeOffer(c *contact) {
 		return
 	}
 	c.leaderOffer.Type = 0
-	p.election.round, p.election.vote = m.Round, m.Vote
+	p.election.round = m.Round
+	p.election.vote = m.Vote
 	p.follow(m.From, probe)
 }
 
@@ -165,7 +167,8 @@ func (p *Peer) mayIgnoreLaterEpoch(m *Message) bool {
 func (p *Peer) failDiverged(m *Message) {
 	err := &DivergedError{Leader: p.leader, Epoch: p.following.epoch, After: m.Zxid, Committed: p.window.zxid(p.committedPos)}
 	if m.Type == MsgSnap {
-		err.After, err.Snapshot = m.Prev, m.Snapshot
+		err.After = m.Prev
+		err.Snapshot = m.Snapshot
 	}
 	p.fail(err)
 }

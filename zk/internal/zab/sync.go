@@ -39,7 +39,8 @@ func (p *Peer) synchronize(i int) {
 
 func (p *Peer) wantSnapshot(i int) {
 	l := &p.leading.learners[i]
-	l.phase, l.truncateAfter = learnerAwaitsSnapshot, p.window.base
+	l.phase = learnerAwaitsSnapshot
+	l.truncateAfter = p.window.base
 	p.snapshotsWanted = append(p.snapshotsWanted, SnapshotWanted{To: p.others[i].id, Session: l.session})
 }
 
@@ -148,7 +149,8 @@ func (p *Peer) sendProposals(i int, to uint64) {
 	var commit Zxid
 	for l.sentPos < to {
 		if p.established {
-			commit, l.knownCommitPos = p.window.zxid(p.committedPos), p.committedPos
+			commit = p.window.zxid(p.committedPos)
+			l.knownCommitPos = p.committedPos
 		}
 		next := p.window.batchEnd(l.sentPos, to, p.cfg.BatchEntriesMax, p.cfg.BatchBytesMax)
 		es := p.window.slice(l.sentPos, next)

@@ -96,7 +96,8 @@ func (p *Peer) Ready() (Ready, bool) {
 	}
 	if p.writeOutstanding && !p.writeHandedOut && p.state != Failed {
 		p.writeHandedOut = true
-		rd.Persist, rd.AfterSync = &p.write, p.afterSync
+		rd.Persist = &p.write
+		rd.AfterSync = p.afterSync
 	}
 	if p.established {
 		rd.Committed = p.deliver()
@@ -114,7 +115,8 @@ func (p *Peer) Ready() (Ready, bool) {
 		p.historyWanted, p.historyWantedSpare = p.historyWantedSpare[:0], p.historyWanted
 	}
 	if r := (Role{State: p.state, Leader: p.leader, Epoch: p.roleEpoch(), Established: p.established, Err: p.err}); r != p.reportedRole {
-		p.reportedRole, p.role = r, r
+		p.reportedRole = r
+		p.role = r
 		rd.Role = &p.role
 	}
 	if p.reconfigured {

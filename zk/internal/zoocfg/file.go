@@ -211,7 +211,8 @@ func (f *FileConfig) applyKey(key, value string, dynamic bool) error {
 			return fmt.Errorf("server id %q is not a number", number)
 		}
 		if id == 0 {
-			id, f.hasServerZero = serverIDOfZero, true
+			id = serverIDOfZero
+			f.hasServerZero = true
 			f.warn("server.0 is known as server.%d here", id)
 		}
 		spec, err := membership.ParseServerSpec(id, value)
@@ -240,7 +241,8 @@ func (f *FileConfig) applyKey(key, value string, dynamic bool) error {
 		return f.applyTLSKey(strings.TrimPrefix(name, "ssl."), value)
 	}
 
-	set, property := configKeys.Get()[name], isProperty(name)
+	set := configKeys.Get()[name]
+	property := isProperty(name)
 	if set == nil || property {
 		f.Properties[propertyName(name)] = value
 	}
@@ -330,7 +332,8 @@ func (f *FileConfig) applyGroups() {
 			case f.Members[i].Group != 0:
 				f.fail(key, "server.%s is in another group, too", member)
 			default:
-				f.Members[i].Group, f.Members[i].Weight = n, 1
+				f.Members[i].Group = n
+				f.Members[i].Weight = 1
 			}
 		}
 	}
@@ -430,7 +433,8 @@ func (f *FileConfig) readMyID() error {
 	text = strings.Trim(strings.TrimSpace(text), `"'`) // Windows' echo writes the quotes
 	id, err := strconv.ParseInt(text, 10, 64)
 	if err == nil && id == 0 {
-		id, f.myIDIsZero = serverIDOfZero, true
+		id = serverIDOfZero
+		f.myIDIsZero = true
 	}
 	if err != nil || id < 1 || id > membership.ServerIDMax {
 		return &Error{File: path, Line: 1, Err: fmt.Errorf("%.40q is not a number between 1 and %d", text, membership.ServerIDMax)}

@@ -51,7 +51,8 @@ func Login(path, section string) (user, password string, err error) {
 		}
 	}
 
-	user, password = m.Options["username"], m.Options["password"]
+	user = m.Options["username"]
+	password = m.Options["password"]
 	if err := servercfg.ValidateSASL(user, password); err != nil {
 		return "", "", j.fail(m.Line, section, "%w", err)
 	}

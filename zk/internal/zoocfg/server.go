@@ -93,7 +93,8 @@ func (f *FileConfig) setIdentity(c *servercfg.Config) error {
 		return nil
 	}
 
-	c.ID, c.Servers = f.MyID, slices.Clone(f.Members)
+	c.ID = f.MyID
+	c.Servers = slices.Clone(f.Members)
 	if f.isStandalone() {
 		c.ID = f.Members[0].ID
 	}

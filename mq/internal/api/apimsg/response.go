@@ -18,7 +18,9 @@ func NoOffset(partition int32, code kerr.Code) kmsg.OffsetFetchResponseGroupTopi
 // UnknownTopic is the entry of Metadata for a topic that does not exist, or that the client may not see.
 func UnknownTopic(name *string, id [16]byte, code kerr.Code) kmsg.MetadataResponseTopic {
 	t := kmsg.NewMetadataResponseTopic()
-	t.ErrorCode, t.Topic, t.TopicID = int16(code), name, id
+	t.ErrorCode = int16(code)
+	t.Topic = name
+	t.TopicID = id
 	return t
 }
 

@@ -24,7 +24,8 @@ func (a *Access) findCoordinator(req *kmsg.FindCoordinatorRequest, denied *kmsg.
 		return a.needCluster(acl.ClusterAction)
 	}
 	if req.Version < apimsg.FindManyVersion {
-		denied.NodeID, denied.Port = -1, -1
+		denied.NodeID = -1
+		denied.Port = -1
 		return permits(&denied.ErrorCode, check(&req.CoordinatorKey))
 	}
 	req.CoordinatorKeys = apimsg.Distinct(req.CoordinatorKeys)
@@ -82,7 +83,8 @@ func (a *Access) needDescribeGroup(name *string) kerr.Code {
 func (a *Access) consumerGroupDescribe(req *kmsg.ConsumerGroupDescribeRequest, denied *kmsg.ConsumerGroupDescribeResponse) bool {
 	refusal := func(name *string, code int16) kmsg.ConsumerGroupDescribeResponseGroup {
 		g := kmsg.NewConsumerGroupDescribeResponseGroup()
-		g.Group, g.ErrorCode = *name, code
+		g.Group = *name
+		g.ErrorCode = code
 		return g
 	}
 	req.Groups = apimsg.Distinct(req.Groups)
@@ -108,7 +110,8 @@ func (a *Access) describeGroups(req *kmsg.DescribeGroupsRequest, denied *kmsg.De
 	req.Groups = apimsg.Distinct(req.Groups)
 	denied.Groups = removeDenied(&req.Groups, a.needDescribeGroup, func(name *string, code int16) kmsg.DescribeGroupsResponseGroup {
 		g := kmsg.NewDescribeGroupsResponseGroup()
-		g.Group, g.ErrorCode = *name, code
+		g.Group = *name
+		g.ErrorCode = code
 		return g
 	})
 	amend(a, func(resp *kmsg.DescribeGroupsResponse) {

@@ -25,7 +25,9 @@ func (a *Access) produce(req *kmsg.ProduceRequest, denied *kmsg.ProduceResponse)
 		out := kmsg.ProduceResponseTopic{Topic: strings.Clone(t.Topic), TopicID: t.TopicID}
 		for i := range t.Partitions {
 			p := kmsg.NewProduceResponseTopicPartition()
-			p.Partition, p.ErrorCode, p.BaseOffset = t.Partitions[i].Partition, code, -1
+			p.Partition = t.Partitions[i].Partition
+			p.ErrorCode = code
+			p.BaseOffset = -1
 			out.Partitions = append(out.Partitions, p)
 		}
 		return out
@@ -46,7 +48,10 @@ func (a *Access) fetch(req *kmsg.FetchRequest, denied *kmsg.FetchResponse) bool 
 		out := kmsg.FetchResponseTopic{Topic: t.Topic, TopicID: t.TopicID}
 		for i := range t.Partitions {
 			p := kmsg.NewFetchResponseTopicPartition()
-			p.Partition, p.ErrorCode, p.HighWatermark, p.RecordBatches = t.Partitions[i].Partition, int16(kerr.TopicAuthorizationFailed), -1, []byte{}
+			p.Partition = t.Partitions[i].Partition
+			p.ErrorCode = int16(kerr.TopicAuthorizationFailed)
+			p.HighWatermark = -1
+			p.RecordBatches = []byte{}
 			out.Partitions = append(out.Partitions, p)
 		}
 		denied.Topics = append(denied.Topics, out)
@@ -69,7 +74,8 @@ func (a *Access) listOffsets(req *kmsg.ListOffsetsRequest, denied *kmsg.ListOffs
 		out := kmsg.ListOffsetsResponseTopic{Topic: t.Topic}
 		for i := range t.Partitions {
 			p := kmsg.NewListOffsetsResponseTopicPartition()
-			p.Partition, p.ErrorCode = t.Partitions[i].Partition, code
+			p.Partition = t.Partitions[i].Partition
+			p.ErrorCode = code
 			out.Partitions = append(out.Partitions, p)
 		}
 		return out
@@ -87,7 +93,8 @@ func (a *Access) offsetForLeaderEpoch(req *kmsg.OffsetForLeaderEpochRequest, den
 		out := kmsg.OffsetForLeaderEpochResponseTopic{Topic: t.Topic}
 		for i := range t.Partitions {
 			p := kmsg.NewOffsetForLeaderEpochResponseTopicPartition()
-			p.Partition, p.ErrorCode = t.Partitions[i].Partition, code
+			p.Partition = t.Partitions[i].Partition
+			p.ErrorCode = code
 			out.Partitions = append(out.Partitions, p)
 		}
 		return out

@@ -52,7 +52,8 @@ func (a *Access) needQueueTopics(group, list string) kerr.Code {
 func (a *Access) shareGroupDescribe(req *kmsg.ShareGroupDescribeRequest, denied *kmsg.ShareGroupDescribeResponse) bool {
 	refusal := func(name *string, code int16) kmsg.ShareGroupDescribeResponseGroup {
 		g := kmsg.NewShareGroupDescribeResponseGroup()
-		g.GroupID, g.ErrorCode = *name, code
+		g.GroupID = *name
+		g.ErrorCode = code
 		return g
 	}
 	req.GroupIDs = apimsg.Distinct(req.GroupIDs)

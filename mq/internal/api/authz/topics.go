@@ -93,13 +93,17 @@ func (a *Access) createTopics(req *kmsg.CreateTopicsRequest, denied *kmsg.Create
 		return a.needCreate(t.Topic)
 	}, func(t *kmsg.CreateTopicsRequestTopic, code int16) kmsg.CreateTopicsResponseTopic {
 		out := kmsg.NewCreateTopicsResponseTopic()
-		out.Topic, out.ErrorCode = t.Topic, code
+		out.Topic = t.Topic
+		out.ErrorCode = code
 		return out
 	})
 	amend(a, func(resp *kmsg.CreateTopicsResponse) {
 		for i := range resp.Topics {
 			if t := &resp.Topics[i]; t.ErrorCode == 0 && !a.Can(acl.DescribeConfigs, acl.Topic, t.Topic) {
-				t.ConfigErrorCode, t.Configs, t.NumPartitions, t.ReplicationFactor = int16(kerr.TopicAuthorizationFailed), nil, -1, -1
+				t.ConfigErrorCode = int16(kerr.TopicAuthorizationFailed)
+				t.Configs = nil
+				t.NumPartitions = -1
+				t.ReplicationFactor = -1
 			}
 		}
 	})

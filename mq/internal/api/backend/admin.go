@@ -128,7 +128,8 @@ func Seal(req kmsg.Request) (kmsg.Request, error) {
 
 // Unseal returns the response to req, which the Envelope response holds without a header.
 func Unseal(req kmsg.Request, sealed kmsg.Response) (kmsg.Response, error) {
-	envelope, resp := sealed.(*kmsg.EnvelopeResponse), req.ResponseKind()
+	envelope := sealed.(*kmsg.EnvelopeResponse)
+	resp := req.ResponseKind()
 	if envelope.ErrorCode != 0 {
 		return nil, fmt.Errorf("the controller does not take this broker's word: %v", kerr.Code(envelope.ErrorCode))
 	}

@@ -139,7 +139,8 @@ func (s subject) with(entry reflect.Value, list string) subject {
 		partition = entry
 	}
 	if partition.IsValid() {
-		s.partition, s.hasPartition = int32(partition.Int()), true
+		s.partition = int32(partition.Int())
+		s.hasPartition = true
 	}
 	return s
 }

@@ -262,7 +262,8 @@ func (r Refusal) prune(v reflect.Value, sub subject) bool {
 				kept = reflect.Append(kept, entry)
 			}
 		}
-		removed, left = removed || kept.Len() < list.Len(), left || kept.Len() > 0
+		removed = removed || kept.Len() < list.Len()
+		left = left || kept.Len() > 0
 		list.Set(kept)
 	})
 	return left || !removed
@@ -273,7 +274,8 @@ func (r Refusal) graft(resp, failed reflect.Value, sub subject) {
 	lists(failed, func(name string, list reflect.Value) {
 		into := resp.FieldByName(name)
 		for _, entry := range list.Seq2() {
-			about, at := sub.with(entry, name), 0
+			about := sub.with(entry, name)
+			at := 0
 			for at < into.Len() && !about.same(sub.with(into.Index(at), name)) {
 				at++
 			}

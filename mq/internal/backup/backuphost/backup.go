@@ -222,7 +222,8 @@ func appendJSON[T any](dst []byte, value T) ([]byte, error) {
 }
 
 func (b *backup) begin(dst []byte, req *backupwire.Args) ([]byte, error) {
-	b.limits, b.began = *req, time.Now()
+	b.limits = *req
+	b.began = time.Now()
 	if s := b.view.Session(); s == nil || s.ZK.State() != zk.StateConnected {
 		return nil, errors.New("it has no connection to the ensemble")
 	}
@@ -245,10 +246,12 @@ func (b *backup) pinLeaders() (seen backupwire.Begun) {
 	img := b.view.Image()
 	for _, t := range img.Topics.All() {
 		for i := range t.Partitions {
-			p, part := &t.Partitions[i], backupwire.Part{Topic: t.ID, Index: int32(i)}
+			p := &t.Partitions[i]
+			part := backupwire.Part{Topic: t.ID, Index: int32(i)}
 			leader := img.Leader(p)
 			if p.Version >= 0 && p.State.Leader == b.cfg.BrokerID && b.logs[part] == nil {
-				b.logs[part], leader = &pinnedLog{Log: backupwire.Log{Part: part, Problem: "its leader does not serve it"}}, zklayout.NoLeader
+				b.logs[part] = &pinnedLog{Log: backupwire.Log{Part: part, Problem: "its leader does not serve it"}}
+				leader = zklayout.NoLeader
 			}
 			if leader == zklayout.NoLeader && p.Version >= 0 {
 				seen.Missing = fmt.Sprintf("%s-%d", t.Name, i)

@@ -79,7 +79,8 @@ func (b *backup) copyZnodes(c *znodeCopy, scope copyScope) (err error) {
 	}
 
 	cfg := *b.cfg
-	cfg.Znodes, cfg.Zookeeper.ShowKinds = nil, true
+	cfg.Znodes = nil
+	cfg.Zookeeper.ShowKinds = true
 	if brokersRoot != "" {
 		// To see the whole tree, the session drops the chroot, which the list of servers may name too.
 		if cfg.Zookeeper.Servers, _, err = zk.ParseConnectString(strings.Join(cfg.Zookeeper.Servers, ",")); err != nil {
@@ -127,7 +128,8 @@ func classifyCopyError(err error) error {
 
 // freezeCopy brings the copy up to date, and returns the function that writes it.
 func (b *backup) freezeCopy(ctx context.Context) (func(context.Context, io.Writer) error, error) {
-	c, h := b.treeCopy, backupfile.Header{ID: rand.Text(), Time: time.Now()}
+	c := b.treeCopy
+	h := backupfile.Header{ID: rand.Text(), Time: time.Now()}
 	select {
 	case <-c.walked:
 	default:
@@ -147,7 +149,8 @@ func (b *backup) freezeCopy(ctx context.Context) (func(context.Context, io.Write
 // copyForEarlierClient serves a backup client of an earlier release, which sends no Copy and shows no warning. Such a
 // client expects a copy of the chroot alone, made after appends have resumed.
 func (b *backup) copyForEarlierClient(ctx context.Context, w io.Writer, zxid int64) error {
-	out, c := backupfile.NewWriter(w), new(znodeCopy)
+	out := backupfile.NewWriter(w)
+	c := new(znodeCopy)
 	defer out.Abort()
 	if err := backupfile.JSON(out, backupfile.KindHeader, &backupfile.Header{ID: rand.Text(), Time: time.Now(), Zxid: zxid}); err != nil {
 		return err
@@ -180,7 +183,8 @@ func (b *backup) snapshot(dst []byte) (_ []byte, err error) {
 		}
 		b.treeCopy = nil // the writer has it for as long as it is needed
 	} else if write == nil { // this process has no server, and the client has not asked for a copy
-		write, chroot = func(ctx context.Context, w io.Writer) error { return b.copyForEarlierClient(ctx, w, synced) }, ""
+		write = func(ctx context.Context, w io.Writer) error { return b.copyForEarlierClient(ctx, w, synced) }
+		chroot = ""
 	}
 
 	r, w := io.Pipe()

@@ -155,6 +155,7 @@ func (r *Response) ReadFrom(b []byte) error {
 	if len(b) < 2 {
 		return errors.New("cut: a response without a code")
 	}
-	r.Code, r.Body = kerr.Code(binary.BigEndian.Uint16(b)), b[2:]
+	r.Code = kerr.Code(binary.BigEndian.Uint16(b))
+	r.Body = b[2:]
 	return nil
 }

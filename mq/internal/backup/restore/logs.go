@@ -25,7 +25,8 @@ import (
 
 // writePartition writes the replicas that a partition has in the plan's directories, as followers would copy it.
 func (w *restorer) writePartition(s *Section, blocks <-chan []byte) error {
-	clients, offsets := newClientScan(s.Topic, w.header.Time.UnixMilli()), newOffsetScan(s.Topic, w.catalog)
+	clients := newClientScan(s.Topic, w.header.Time.UnixMilli())
+	offsets := newOffsetScan(s.Topic, w.catalog)
 	err := w.withLogs(s, func(logs *logSet) error {
 		if err := logs.startAt(s); err != nil {
 			return err

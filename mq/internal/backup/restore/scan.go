@@ -133,7 +133,8 @@ func (s *Section) Follow(next int64, batches []byte) (int64, error) {
 			return 0, backupfile.Damaged("%s-%d at offset %d: a batch from %d to %d, and the end is %d",
 				s.Topic, s.Partition, next, h.BaseOffset, h.NextOffset(), s.End)
 		}
-		next, batches = h.NextOffset(), rest
+		next = h.NextOffset()
+		batches = rest
 	}
 	return next, nil
 }
@@ -156,7 +157,8 @@ type logID struct {
 
 // scan reads a backup to its end.
 func scan(ctx context.Context, r io.Reader, to *restorer) (Info, error) {
-	in, s := backupfile.NewReader(r), scanner{to: to}
+	in := backupfile.NewReader(r)
+	s := scanner{to: to}
 	var buf []byte
 	for ctx.Err() == nil {
 		kind, payload, err := in.Next(buf)
@@ -209,7 +211,10 @@ func (s *scanner) partition(payload []byte) error {
 	if !known || s.seen[id] != "" || !validRange {
 		return backupfile.Damaged("%.300q-%d from offset %d to %d is unknown, repeated or impossible", next.Topic, next.Partition, next.Start, next.End)
 	}
-	s.seen[id], s.section, s.next, s.epoch = next.Topic, next, next.Start, -1
+	s.seen[id] = next.Topic
+	s.section = next
+	s.next = next.Start
+	s.epoch = -1
 	s.catalog.AddSection(next)
 	s.to.partition(next)
 	return nil

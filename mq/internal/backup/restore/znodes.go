@@ -80,7 +80,8 @@ func (w *rewriter) rewrite(z *backupfile.Znode, emit func(*backupfile.Znode) err
 		w.hasSystem = true
 	case ref.Kind == zklayout.KindClusterID:
 		w.clusterIDZnode = *z
-		w.clusterIDZnode.Data, w.clusterIDZnode.ACL = nil, slices.Clone(z.ACL)
+		w.clusterIDZnode.Data = nil
+		w.clusterIDZnode.ACL = slices.Clone(z.ACL)
 		z.Data = zklayout.EncodeClusterID(w.cluster)
 	case ref.Kind == zklayout.KindProducerID:
 		w.hasProducerIDs = true
@@ -114,7 +115,9 @@ func (w *rewriter) register(parent *backupfile.Znode, emit func(*backupfile.Znod
 	err := emit(parent)
 	for i := 0; i < len(w.directories) && err == nil; i++ {
 		z := *parent
-		z.Path, z.Version, z.Creates = w.header.Chroot+zklayout.IncarnationPath(int32(i+1)), 0, 0
+		z.Path = w.header.Chroot + zklayout.IncarnationPath(int32(i+1))
+		z.Version = 0
+		z.Creates = 0
 		z.Data = zklayout.EncodeIncarnation(zklayout.Incarnation{Directories: []zklayout.Directory{{ID: w.directories[i]}}})
 		err = emit(&z)
 	}
@@ -134,7 +137,8 @@ func (w *rewriter) finish(emit func(*backupfile.Znode) error) error {
 			}
 		}
 		z := w.clusterIDZnode // the new znodes inherit its ACL
-		z.Path, z.Data = zklayout.ChrootPath, []byte(w.header.Chroot)
+		z.Path = zklayout.ChrootPath
+		z.Data = []byte(w.header.Chroot)
 		if err := emit(&z); err != nil {
 			return err
 		}
@@ -152,7 +156,8 @@ func skipProducerIDs(data []byte) ([]byte, error) {
 	if err == nil && block.End > share.FirstProducerID-2*producerIDsSkipped {
 		err = fmt.Errorf("no producer ids are left above %d", block.End)
 	}
-	block.Start, block.End = block.Start+producerIDsSkipped, block.End+producerIDsSkipped
+	block.Start = block.Start + producerIDsSkipped
+	block.End = block.End + producerIDsSkipped
 	return zklayout.EncodeProducerIDBlock(block), err
 }
 
@@ -160,7 +165,8 @@ func skipProducerIDs(data []byte) ([]byte, error) {
 // brokers. A partition that was on every broker, or is internal, gets at least the default number, as it does when a
 // cluster grows.
 func (w *rewriter) place(name string, t *Topic) [][]int32 {
-	brokers, all := len(w.directories), make([][]int32, len(t.Replicas))
+	brokers := len(w.directories)
+	all := make([][]int32, len(t.Replicas))
 	for i, old := range t.Replicas {
 		factor := max(len(old)-len(t.Adding[int32(i)]), 1)
 		if factor >= w.header.Brokers || backend.InternalTopic(name) {

@@ -204,7 +204,8 @@ func (m *Mirror) refresh(ctx context.Context, toRead map[string]bool) (missed []
 	}
 	for p := range changed {
 		if !toRead[p] {
-			toRead[p], missed = true, append(missed, p)
+			toRead[p] = true
+			missed = append(missed, p)
 		}
 	}
 	vanished, err := m.store(ctx, found, false)

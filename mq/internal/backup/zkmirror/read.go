@@ -46,7 +46,8 @@ type result struct {
 func (m *Mirror) fetch(ctx context.Context, paths []string) (found []result, atOnce bool, err error) {
 	ops, size := make([]zk.Op, len(paths)), 0
 	for i, p := range paths {
-		ops[i], size = zk.GetOp(p), size+len(p)
+		ops[i] = zk.GetOp(p)
+		size = size + len(p)
 	}
 
 	var results []zk.OpResult
@@ -100,7 +101,8 @@ func (m *Mirror) store(ctx context.Context, found []result, withChildren bool) (
 		case !errors.Is(r.Err, zk.ErrNoAuth) || m.inChroot(r.Path):
 			return nil, fmt.Errorf("%.1000q: %w", r.Path, r.Err)
 		default:
-			m.unreadable[r.Path], r.children = true, nil
+			m.unreadable[r.Path] = true
+			r.children = nil
 			// The chroot needs its ancestors, even unreadable ones, so store a placeholder.
 			if next := m.towardsChroot(r.Path); next != "" {
 				m.put(r.Path, &backupfile.Znode{Path: r.Path, ACL: []backupfile.ACL{{Perms: int32(zk.PermRead), Scheme: "world", ID: "anyone"}}})

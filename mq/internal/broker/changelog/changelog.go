@@ -108,7 +108,8 @@ func (c *Log) ImageChanged(before, img *metadata.Image, topics []string) {
 	}
 
 	for _, name := range topics {
-		was, now := old.Topics.Get(name), img.Topics.Get(name)
+		was := old.Topics.Get(name)
+		now := img.Topics.Get(name)
 		if was == nil || now == nil || was.ID != now.ID {
 			continue
 		}
@@ -173,7 +174,8 @@ func (c *Log) compareStatesLocked(topic string, index int32, was, now *zklayout.
 		ch := c.byTopic[changeKey{kind, topic}]
 		if ch == nil {
 			ch = &change{kind: kind, topic: topic, partitions: map[int32]bool{}}
-			c.byTopic[changeKey{kind, topic}], c.pending = ch, append(c.pending, ch)
+			c.byTopic[changeKey{kind, topic}] = ch
+			c.pending = append(c.pending, ch)
 		}
 		ch.partitions[index] = true
 		ch.from, ch.to = append(ch.from, without(from, ch.from)...), append(ch.to, without(to, ch.to)...)
@@ -220,7 +222,8 @@ func (c *Log) write(ctx context.Context) {
 	pending := c.pending
 	c.pending, c.byTopic = nil, map[changeKey]*change{}
 	c.mu.Unlock()
-	topics, morePartitions := map[changeKind]int{}, map[changeKind]int{}
+	topics := map[changeKind]int{}
+	morePartitions := map[changeKind]int{}
 	for _, ch := range pending {
 		if ch.topic != "" {
 			topics[ch.kind]++
@@ -266,9 +269,11 @@ func ranges(numbers []int32) string {
 			n++
 		}
 		if n < 3 {
-			parts, numbers = append(parts, fmt.Sprint(numbers[0])), numbers[1:]
+			parts = append(parts, fmt.Sprint(numbers[0]))
+			numbers = numbers[1:]
 		} else {
-			parts, numbers = append(parts, fmt.Sprintf("%d-%d", numbers[0], numbers[n-1])), numbers[n:]
+			parts = append(parts, fmt.Sprintf("%d-%d", numbers[0], numbers[n-1]))
+			numbers = numbers[n:]
 		}
 	}
 	if len(numbers) > 0 {

@@ -182,7 +182,9 @@ func (w *Watch) ask(sender *peer.Sender[*peer.Call], broker int32) (heard, witne
 	ctx, cancel := context.WithTimeout(w.ctx, clock.ReportAgeMax)
 	defer cancel()
 	req := kmsg.NewPtrApiVersionsRequest()
-	req.Version, req.ClientSoftwareName, req.ClientSoftwareVersion = wire.ClockVersion, "vivarium-clock", "1"
+	req.Version = wire.ClockVersion
+	req.ClientSoftwareName = "vivarium-clock"
+	req.ClientSoftwareVersion = "1"
 	req.UnknownTags.Set(wire.ClockTag, []byte{0})
 	began := time.Now()
 	resp, err := peer.Ask(ctx, sender, broker, req)

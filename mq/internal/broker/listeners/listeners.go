@@ -119,7 +119,8 @@ func (s *Set) bind(ctx context.Context) error {
 			return fmt.Errorf("listener %s: port %q: %w", l.Name, port, err)
 		}
 		last := &s.bound[len(s.bound)-1]
-		last.host, last.port = host, int32(n)
+		last.host = host
+		last.port = int32(n)
 		if strings.HasSuffix(cmp.Or(l.Advertised, l.Address), ":0") { // DescribeConfigs tells the port that the system chose
 			s.cfg.Listeners[i].Advertised = net.JoinHostPort(host, port)
 		}

@@ -146,7 +146,8 @@ func (c *Cluster) useEnsemble(ctx context.Context, znodes io.Reader) error {
 		if err != nil {
 			return ensembleError{err, c.cfg.DataDir, c.serverRoot}
 		}
-		c.ensemble, c.ownsEnsemble = ens, true
+		c.ensemble = ens
+		c.ownsEnsemble = true
 	case c.network == nil:
 		c.network = zk.NewMemoryNetwork()
 	}
@@ -388,7 +389,8 @@ func (c *Cluster) restart(ctx context.Context, id int32, registered func()) erro
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	m.running, m.hasRun = b, true
+	m.running = b
+	m.hasRun = true
 	return nil
 }
 
@@ -424,7 +426,8 @@ func (c *Cluster) forget(id int32) error {
 
 // Add starts one more broker.
 func (c *Cluster) Add(ctx context.Context) (int32, error) {
-	id, err := c.AddStopped(), kerr.ErrClosed
+	id := c.AddStopped()
+	err := kerr.ErrClosed
 	if !c.ending.Load() {
 		err = c.Restart(ctx, id)
 	}

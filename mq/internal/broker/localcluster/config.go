@@ -42,7 +42,8 @@ type Config struct {
 func (c *Config) reconcileNested() error {
 	b := &c.Broker
 	if c.DataDir == "" && b.DataDir != "" {
-		c.DataDir, c.FS = b.DataDir, cmp.Or(c.FS, b.FS)
+		c.DataDir = b.DataDir
+		c.FS = cmp.Or(c.FS, b.FS)
 	}
 	var o nestedcfg.Overridden
 	o.Note("Broker.BrokerID", b.BrokerID > 0)
@@ -89,7 +90,9 @@ func (c *Cluster) ensembleClient() zk.ClientConfig {
 // config is one broker's configuration.
 func (c *Cluster) config(m *clusterBroker) brokercfg.Config {
 	cfg := c.cfg.Broker
-	cfg.BrokerID, cfg.Listeners, cfg.Logger = m.id, m.listeners, c.cfg.Logger
+	cfg.BrokerID = m.id
+	cfg.Listeners = m.listeners
+	cfg.Logger = c.cfg.Logger
 	cfg.Properties = map[string]string{"controlled.shutdown.linger.ms": "0"} // tests stop brokers often
 	maps.Copy(cfg.Properties, c.cfg.Broker.Properties)
 	cfg.Network, cfg.Owner = c.network, c.owner()
@@ -99,7 +102,8 @@ func (c *Cluster) config(m *clusterBroker) brokercfg.Config {
 
 	cfg.Zookeeper = c.cfg.Zookeeper
 	if c.ensemble != nil {
-		cfg.Zookeeper, cfg.BackUpZnodes = c.ensembleClient(), c.backUpEnsemble
+		cfg.Zookeeper = c.ensembleClient()
+		cfg.BackUpZnodes = c.backUpEnsemble
 		cfg.Zookeeper.Chroot = c.chroot
 	}
 	if c.memoryNetwork != nil {
@@ -117,9 +121,11 @@ func (c *Cluster) config(m *clusterBroker) brokercfg.Config {
 	c.mu.Unlock()
 
 	if m.disk != nil {
-		cfg.DataDir, cfg.FS = "", m.disk
+		cfg.DataDir = ""
+		cfg.FS = m.disk
 	} else {
-		cfg.DataDir, cfg.FS = datadir.BrokerDir(c.brokerRoot, m.id), c.cfg.FS
+		cfg.DataDir = datadir.BrokerDir(c.brokerRoot, m.id)
+		cfg.FS = c.cfg.FS
 	}
 	cfg.ExtraDataDirs = slices.Clone(cfg.ExtraDataDirs)
 	for i, dir := range cfg.ExtraDataDirs {

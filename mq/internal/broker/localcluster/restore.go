@@ -46,7 +46,8 @@ func (c *Cluster) restore(ctx context.Context) (map[int32]*vfs.Mem, error) {
 		}
 		cfg := c.config(m)
 		disk, paths := cfg.Storage()
-		disks[id], dirs[id] = m.disk, restore.Dir{FS: disk, Path: paths[0]}
+		disks[id] = m.disk
+		dirs[id] = restore.Dir{FS: disk, Path: paths[0]}
 	}
 
 	info, err := restore.Run(ctx, c.cfg.Backup, restore.Plan{

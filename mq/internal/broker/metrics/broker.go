@@ -126,13 +126,15 @@ func (p *page) brokers(all []*broker.Broker, labelled bool) {
 		disks       []row[broker.DiskStats]
 	)
 	for _, b := range all {
-		s, l := &brokerState{b.Stats(), b.Health() == nil, b.QueuesAtLimit()}, noLabels
+		s := &brokerState{b.Stats(), b.Health() == nil, b.QueuesAtLimit()}
+		l := noLabels
 		if labelled {
 			l = l.With("broker", strconv.Itoa(int(b.ID())))
 		}
 		states = append(states, row[*brokerState]{l, s})
 		traffic = appendRows(append(traffic, row[replicahost.Traffic]{l, s.Traffic}), l, "topic", s.Topics)
-		requests, connections = appendRows(requests, l, "request", s.Requests), appendRows(connections, l, "listener", s.Connections)
+		requests = appendRows(requests, l, "request", s.Requests)
+		connections = appendRows(connections, l, "listener", s.Connections)
 		for _, c := range b.Certificates() {
 			named := l.With("use", c.Use)
 			if c.Listener != "" {

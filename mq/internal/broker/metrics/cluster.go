@@ -90,7 +90,8 @@ func (p *page) cluster(s clusterScrape) {
 // groups writes the series of consumer groups. It deduplicates groups by name, because two brokers may report the same
 // group while its coordinator changes.
 func (p *page) groups(s clusterScrape, newest offsets) {
-	members, committed := map[string]int{}, map[string][]kmsg.OffsetFetchResponseGroupTopic{}
+	members := map[string]int{}
+	committed := map[string][]kmsg.OffsetFetchResponseGroupTopic{}
 	for _, b := range s.Brokers {
 		maps.Copy(members, b.Members)
 		for _, g := range b.Offsets {
@@ -110,7 +111,8 @@ func (p *page) groups(s clusterScrape, newest offsets) {
 				if end := newest.of(t.Topic, part.Partition); end != unknown {
 					at.lag = max(end-at.offset, 0) // the two offsets were read at different times
 				}
-				sum, whole = progress{sum.offset + at.offset, sum.lag + at.lag}, whole && at.lag != unknown
+				sum = progress{sum.offset + at.offset, sum.lag + at.lag}
+				whole = whole && at.lag != unknown
 				each = append(each, row[progress]{withPartition(g.labels, t.Topic, part.Partition), at})
 			}
 			if !whole {
@@ -125,7 +127,8 @@ func (p *page) groups(s clusterScrape, newest offsets) {
 }
 
 func (p *page) shareGroups(s clusterScrape) {
-	members, shared := map[string]int{}, map[string][]kmsg.DescribeShareGroupOffsetsResponseGroupTopic{}
+	members := map[string]int{}
+	shared := map[string][]kmsg.DescribeShareGroupOffsetsResponseGroupTopic{}
 	for _, b := range s.Brokers {
 		maps.Copy(members, b.ShareMembers)
 		for _, g := range b.Shares {

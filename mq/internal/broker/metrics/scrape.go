@@ -52,7 +52,9 @@ func scrapeCluster(ctx context.Context, dialer *peer.Dialer, image func() *metad
 	}
 	for i, id := range s.Image.BrokerIDs() {
 		q := &scraper{brokerScrape: &s.Brokers[i]}
-		q.ID, q.Members, q.ShareMembers = id, map[string]int{}, map[string]int{}
+		q.ID = id
+		q.Members = map[string]int{}
+		q.ShareMembers = map[string]int{}
 		wg.Go(func() {
 			if q.conn, q.Err = dialer.DialBroker(ctx, s.Image, id, dialer.ClientID(), peer.ResponseBytesMax); q.Err != nil {
 				return
@@ -132,7 +134,8 @@ func (q *scraper) offsets(img *metadata.Image, at int64) map[classicgroup.TopicP
 }
 
 func (q *scraper) groups() {
-	list, byType := scrapeAsk[*kmsg.ListGroupsResponse](q, &kmsg.ListGroupsRequest{Version: 5}), map[string][]string{}
+	list := scrapeAsk[*kmsg.ListGroupsResponse](q, &kmsg.ListGroupsRequest{Version: 5})
+	byType := map[string][]string{}
 	q.ok(list.ErrorCode)
 	for _, g := range list.Groups {
 		byType[g.GroupType] = append(byType[g.GroupType], g.Group)

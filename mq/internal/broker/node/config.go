@@ -202,7 +202,8 @@ func (c *Config) parseHosts() (hosts []nodeHost, err error) {
 
 // fillIn completes Server and Broker.
 func (c *Config) fillIn(hosts []nodeHost, password string) error {
-	own, private := hosts[slices.IndexFunc(hosts, c.isOwn)], zk.NewMemoryNetwork()
+	own := hosts[slices.IndexFunc(hosts, c.isOwn)]
+	private := zk.NewMemoryNetwork()
 	if err := c.reconcileNested(); err != nil {
 		return err
 	}
@@ -212,20 +213,34 @@ func (c *Config) fillIn(hosts []nodeHost, password string) error {
 	}
 
 	s := &c.Server
-	s.ID, s.Servers, s.ReconfigEnabled, s.Relocate, s.Standalone = own.spec().ID, nil, true, true, false
+	s.ID = own.spec().ID
+	s.Servers = nil
+	s.ReconfigEnabled = true
+	s.Relocate = true
+	s.Standalone = false
 	for _, h := range hosts {
 		s.Servers = append(s.Servers, h.spec())
 	}
 	s.Clients = append([]zk.Endpoint{{Network: private, Address: brokercfg.OwnServer}}, s.Clients...)
-	s.Peers, s.PeerTLS = c.Network, cmp.Or(s.PeerTLS, c.TLS)
-	s.SuperDigest, s.AllowInsecure, s.Logger = zk.DigestACL(zk.PermAll, "node", password).ID.ID, c.AllowInsecure, c.Logger
+	s.Peers = c.Network
+	s.PeerTLS = cmp.Or(s.PeerTLS, c.TLS)
+	s.SuperDigest = zk.DigestACL(zk.PermAll, "node", password).ID.ID
+	s.AllowInsecure = c.AllowInsecure
+	s.Logger = c.Logger
 	if s.TickTime == 0 {
-		s.TickTime, s.SyncLimit, s.InitLimit = nodeTick, cmp.Or(s.SyncLimit, nodeSyncLimit), cmp.Or(s.InitLimit, nodeInitLimit)
+		s.TickTime = nodeTick
+		s.SyncLimit = cmp.Or(s.SyncLimit, nodeSyncLimit)
+		s.InitLimit = cmp.Or(s.InitLimit, nodeInitLimit)
 	}
 
 	b := &c.Broker
-	b.BrokerID, b.Network, b.AllowInsecureNonLoopback, b.Logger = c.ID, c.Network, c.AllowInsecure, c.Logger
-	b.Zookeeper.Servers, b.Zookeeper.Network, b.Zookeeper.TLS = []string{brokercfg.OwnServer}, private, nil
+	b.BrokerID = c.ID
+	b.Network = c.Network
+	b.AllowInsecureNonLoopback = c.AllowInsecure
+	b.Logger = c.Logger
+	b.Zookeeper.Servers = []string{brokercfg.OwnServer}
+	b.Zookeeper.Network = private
+	b.Zookeeper.TLS = nil
 	b.SkipsACLs = s.SkipACL
 	b.ZookeeperSessionTimeout = cmp.Or(b.ZookeeperSessionTimeout, nodeSession)
 	if b.Listeners = slices.Clone(b.Listeners); len(b.Listeners) == 0 {
@@ -240,7 +255,9 @@ func (c *Config) fillIn(hosts []nodeHost, password string) error {
 
 // setHostAddresses gives the server and the broker the addresses of the node's entry in Hosts.
 func (c *Config) setHostAddresses(own nodeHost) {
-	s, b, listen := &c.Server, &c.Broker, cmp.Or(strings.Trim(c.ListenHost, "[]"), own.name)
+	s := &c.Server
+	b := &c.Broker
+	listen := cmp.Or(strings.Trim(c.ListenHost, "[]"), own.name)
 	s.Clients = slices.Insert(s.Clients, 0, zk.Endpoint{Network: c.Network, Address: peer.HostPort(listen, own.zookeeper), TLS: c.TLS})
 	s.PeerListen = peer.HostPort(listen, own.quorum)
 	l := &b.Listeners[0]
@@ -261,14 +278,17 @@ func completeListener(l *brokercfg.Listener, listen, name string) {
 	if ip, _ := netip.ParseAddr(advertisedHost); err != nil || (advertisedHost != "" && !ip.IsUnspecified()) {
 		return
 	}
-	l.Address, l.Advertised = net.JoinHostPort(cmp.Or(host, listen), port), net.JoinHostPort(name, advertisedPort)
+	l.Address = net.JoinHostPort(cmp.Or(host, listen), port)
+	l.Advertised = net.JoinHostPort(name, advertisedPort)
 }
 
 // reconcileNested reconciles the nested Broker and Server configurations with the node's. It adopts their directory if
 // the node has none, refuses one that conflicts, and warns of the other fields that the node overrides. It leaves the
 // node with a DataDir and an FS.
 func (c *Config) reconcileNested() error {
-	b, s, byHosts := &c.Broker, &c.Server, len(c.Voters) == 0
+	b := &c.Broker
+	s := &c.Server
+	byHosts := len(c.Voters) == 0
 	if dir := cmp.Or(b.DataDir, s.DataDir); c.DataDir == "" && c.FS == nil && dir != "" {
 		c.DataDir, c.FS, b.DataDir = dir, cmp.Or(b.FS, s.FS), ""
 	}
@@ -303,7 +323,8 @@ func (c *Config) reconcileNested() error {
 	c.FS = cmp.Or(c.FS, vfs.OS)
 	c.DataDir = vfs.Abs(c.FS, cmp.Or(c.DataDir, "node"))
 	servers, brokers := datadir.Roots(c.FS, c.DataDir)
-	serverDir, brokerDir := filepath.Join(servers, datadir.ServerName(c.ID)), datadir.BrokerDir(brokers, c.ID)
+	serverDir := filepath.Join(servers, datadir.ServerName(c.ID))
+	brokerDir := datadir.BrokerDir(brokers, c.ID)
 	err := nestedcfg.CheckDir("Server.DataDir", s.DataDir, c.DataDir, serverDir)
 	if byHosts || b.DataDir == "" {
 		err = errors.Join(err, nestedcfg.CheckDir("Broker.DataDir", b.DataDir, c.DataDir, brokerDir))

@@ -113,7 +113,8 @@ func (n *Node) liveNodes(members zk.Membership, img *metadata.Image) []int32 {
 // grow takes the next step: votes for new nodes, then replicas on them, then the record that both are done.
 func (n *Node) grow(ctx context.Context, members zk.Membership, version int32) error {
 	img := n.Broker.View().Image()
-	live, voters := n.liveNodes(members, img), 0
+	live := n.liveNodes(members, img)
+	voters := 0
 	if len(live) > 1 && n.secondBrokerSeenAt.IsZero() {
 		n.secondBrokerSeenAt = time.Now()
 	}
@@ -219,14 +220,17 @@ func planMoreReplicas(c *brokercfg.Config, img *metadata.Image, formerSize int, 
 		}
 	}
 
-	replicaCount, leads, copying := map[int32]int{}, map[int32]int{}, 0
+	replicaCount := map[int32]int{}
+	leads := map[int32]int{}
+	copying := 0
 	for _, name := range slices.Sorted(maps.Keys(factors)) {
 		t := img.Topics.Get(name)
 		for i := range int32(len(t.Partitions)) {
 			p := &t.Partitions[i]
 			lacks := t.Factor(i) < factors[name] && (t.Factor(i) >= formerSize || backend.InternalTopic(name))
 			moving := len(t.Adding[i])+len(t.Removing[i]) > 0
-			lacking, copying = lacking+oneIf(lacks), copying+oneIf(lacks && moving)
+			lacking = lacking + oneIf(lacks)
+			copying = copying + oneIf(lacks && moving)
 			if lacks && !moving && img.Leader(p) >= 0 {
 				moves = append(moves, controller.Move{TopicPartition: controller.TopicPartition{Topic: name, Partition: i}, Replicas: p.Replicas})
 				continue

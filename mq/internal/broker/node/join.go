@@ -116,7 +116,8 @@ func (n *Node) requestAddress(ctx context.Context, fresh bool) error {
 		return nil // such nodes have no port for clients; the controller's node takes the address from its own list
 	}
 
-	own, cfg := n.ownServerSpec(), n.cfg.Broker.Zookeeper
+	own := n.ownServerSpec()
+	cfg := n.cfg.Broker.Zookeeper
 	cfg.Network = n.cfg.Network
 	cfg.TLS = n.cfg.TLS
 	cfg.Logger = slog.New(slog.DiscardHandler) // the other nodes need not be running
@@ -183,7 +184,8 @@ func (n *Node) movesMajority(members zk.Membership) bool {
 	voters, moved := 0, 0
 	for _, s := range members.Servers {
 		given, listed := memberOf(zk.Membership{Servers: n.cfg.Server.Servers}, s.ID)
-		voters, moved = voters+oneIf(!s.Observer), moved+oneIf(!s.Observer && listed && given.Peer != s.Peer)
+		voters = voters + oneIf(!s.Observer)
+		moved = moved + oneIf(!s.Observer && listed && given.Peer != s.Peer)
 	}
 	return 2*(voters-moved) <= voters
 }

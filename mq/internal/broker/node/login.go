@@ -47,7 +47,8 @@ func (c *Config) requireBrokerLogin() error {
 		return errors.New("ZookeeperSetACL needs a login: Broker.Zookeeper.SASL, or Broker.Zookeeper.Auth")
 	}
 
-	policy, own := znodeacl.New(client.Chroot, owners...), s.MayWrite
+	policy := znodeacl.New(client.Chroot, owners...)
+	own := s.MayWrite
 	c.Broker.Znodes = policy
 	s.MayWrite = func(who []zk.ID, perm zk.Perm, path string) bool {
 		return policy.MayWrite(who, perm, path) && (own == nil || own(who, perm, path))

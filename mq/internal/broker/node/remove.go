@@ -250,7 +250,8 @@ func (n *Node) planRemoval(members zk.Membership, img *metadata.Image, leaving [
 			r.voters = append(r.voters, id)
 		}
 		if r.runs(id) {
-			r.live, r.racks[id] = append(r.live, id), img.Brokers[id].Rack
+			r.live = append(r.live, id)
+			r.racks[id] = img.Brokers[id].Rack
 		}
 	}
 	if len(r.voters) == 0 && len(r.live) > 0 {
@@ -278,7 +279,8 @@ func (r *removal) planMoves() {
 	copying := 0
 	for _, tp := range affected {
 		t := r.img.Topics.Get(tp.Topic)
-		p, removing := &t.Partitions[tp.Partition], t.Removing[tp.Partition]
+		p := &t.Partitions[tp.Partition]
+		removing := t.Removing[tp.Partition]
 		now := slices.DeleteFunc(slices.Clone(p.Replicas), func(id int32) bool { return slices.Contains(removing, id) })
 		next, blocked := r.replace(now)
 		if p.Version >= 0 && !slices.ContainsFunc(p.State.ISR, r.runs) {

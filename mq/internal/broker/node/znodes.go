@@ -96,7 +96,8 @@ func (n *Node) asSuperUser(ctx context.Context, fn func(context.Context, zk.Memb
 	}
 	if n.superClient == nil {
 		cfg := n.cfg.Broker.Zookeeper
-		cfg.Auth, cfg.OnState = append(slices.Clone(cfg.Auth), zk.DigestAuth("node", n.password)), nil
+		cfg.Auth = append(slices.Clone(cfg.Auth), zk.DigestAuth("node", n.password))
+		cfg.OnState = nil
 		cfg.Logger = cmp.Or(cfg.Logger, slog.New(slog.DiscardHandler)) // the broker's client logs the same outages
 		c, err := zk.Connect(ctx, cfg)
 		if err != nil {
@@ -123,7 +124,8 @@ func (n *Node) reconfigure(ctx context.Context, members zk.Membership, servers .
 		kept := slices.DeleteFunc(slices.Clone(members.Servers), func(old zk.ServerSpec) bool {
 			return slices.ContainsFunc(servers, func(s zk.ServerSpec) bool { return s.ID == old.ID })
 		})
-		change.Joining, change.Members = nil, append(kept, servers...)
+		change.Joining = nil
+		change.Members = append(kept, servers...)
 	}
 	_, _, err := n.superClient.Reconfig(ctx, change)
 	return err

@@ -75,7 +75,8 @@ func newCluster(p *Pool) *Cluster {
 	c.view.Store(&View{Controller: -1})
 	c.mu.topics = make(map[string]*trackedTopic)
 	c.mu.suspectedAt = make(map[string]time.Time)
-	c.mu.everListed, c.mu.lastTurn = make(map[string]bool), make(map[string]uint64)
+	c.mu.everListed = make(map[string]bool)
+	c.mu.lastTurn = make(map[string]uint64)
 	c.mu.updated = make(chan struct{})
 	return c
 }
@@ -145,7 +146,8 @@ func (c *Cluster) Refresh(ctx context.Context, topics ...string) error {
 // accepts them, and no error tells an idle client of it. If the check fails, the caller's own request finds out why.
 func (c *Cluster) Confirm(ctx context.Context) {
 	c.mu.Lock()
-	v, age := c.View(), time.Since(c.mu.confirmedAt)
+	v := c.View()
+	age := time.Since(c.mu.confirmedAt)
 	c.mu.Unlock()
 	if len(v.Brokers) <= 1 || age < confirmedTime {
 		return
@@ -339,7 +341,9 @@ func (c *Cluster) attempt(ctx context.Context, rotate bool) (refreshScope, error
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.mu.succeededAttempt, c.mu.lastErr, c.mu.confirmedAt = number, nil, time.Now()
+	c.mu.succeededAttempt = number
+	c.mu.lastErr = nil
+	c.mu.confirmedAt = time.Now()
 	close(c.mu.updated)
 	c.mu.updated = make(chan struct{})
 	return wanted, nil

@@ -231,7 +231,8 @@ func (c *Conn) flush() {
 			c.mu.Unlock()
 			return
 		}
-		frames, c.mu.out = c.mu.out, spare[:0]
+		frames = c.mu.out
+		c.mu.out = spare[:0]
 		c.mu.Unlock()
 
 		oneWay := slices.IndexFunc(frames, func(f *Frame) bool { return f.timeout > 0 })
@@ -354,11 +355,13 @@ func (c *Conn) takeCall(correlation int32) (pendingCall, bool) {
 	c.mu.pending[c.mu.head] = pendingCall{}
 	c.mu.head++
 	if c.mu.head == len(c.mu.pending) {
-		c.mu.pending, c.mu.head = c.mu.pending[:0], 0
+		c.mu.pending = c.mu.pending[:0]
+		c.mu.head = 0
 	} else if c.mu.head >= 64 && c.mu.head*2 >= len(c.mu.pending) {
 		n := copy(c.mu.pending, c.mu.pending[c.mu.head:])
 		clear(c.mu.pending[n:])
-		c.mu.pending, c.mu.head = c.mu.pending[:n], 0
+		c.mu.pending = c.mu.pending[:n]
+		c.mu.head = 0
 	}
 	return call, true
 }
@@ -377,9 +380,12 @@ func (c *Conn) Fail(err error) {
 			pending = append(pending, call)
 		}
 	}
-	c.mu.pending, c.mu.head, c.mu.unordered = nil, 0, nil
+	c.mu.pending = nil
+	c.mu.head = 0
+	c.mu.unordered = nil
 	out, held := c.mu.out, c.mu.awaitingLogin
-	c.mu.out, c.mu.awaitingLogin = nil, nil
+	c.mu.out = nil
+	c.mu.awaitingLogin = nil
 	c.mu.Unlock()
 
 	_ = c.conn.Close()

@@ -76,14 +76,17 @@ var ProcessToken = rand.Text()
 func (c *Conn) negotiate(ctx context.Context, version int16, want brokerIdentity) (mayRetryOlder bool, err error) {
 	cfg, addr := &c.pool.cfg, c.key.addr
 	req := kmsg.NewPtrApiVersionsRequest()
-	req.ClientSoftwareName, req.ClientSoftwareVersion = "vivarium", "0"
+	req.ClientSoftwareName = "vivarium"
+	req.ClientSoftwareVersion = "0"
 	req.UnknownTags.Set(wire.LifeTag, []byte(cmp.Or(cfg.LifeToken, ProcessToken)))
 	req.UnknownTags.Set(wire.SharedTag, []byte{wire.SharedAsk})
 	if c.key.class.isShared() {
 		req.UnknownTags.Set(wire.SharedTag, []byte{wire.SharedBegin})
 	}
 	if want.cluster != "" && version >= apiVersionsDefault {
-		req.ClusterID, req.NodeID, version = &want.cluster, want.id, apiVersionsTargeted
+		req.ClusterID = &want.cluster
+		req.NodeID = want.id
+		version = apiVersionsTargeted
 	}
 
 	for {
@@ -147,7 +150,8 @@ func (c *Conn) logIn(ctx context.Context) error {
 	for _, req := range c.mu.awaitingLogin {
 		c.enqueueLocked(req, c.pool.Running().Now())
 	}
-	c.mu.awaitingLogin, c.mu.reauthAt = nil, reauthAt
+	c.mu.awaitingLogin = nil
+	c.mu.reauthAt = reauthAt
 	return nil
 }
 

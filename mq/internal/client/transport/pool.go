@@ -103,7 +103,8 @@ type connSlot struct {
 func Open(ctx context.Context, cfg Config) (*Pool, *Cluster) {
 	p := &Pool{cfg: cfg, login: sasl.NewClient(cfg.SASL)}
 	p.ctx, p.cancel = context.WithCancel(ctx)
-	p.mu.slots, p.mu.lastClass = make(map[connKey]*connSlot), QuickClass
+	p.mu.slots = make(map[connKey]*connSlot)
+	p.mu.lastClass = QuickClass
 	p.mu.probing = make(map[string]bool)
 	p.cluster = newCluster(p)
 	p.wg.Go(p.watch)
@@ -178,13 +179,16 @@ func (p *Pool) connect(key connKey, slot *connSlot, dialing chan struct{}) {
 	cancel()
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	slot.dialing, slot.err = nil, err
+	slot.dialing = nil
+	slot.err = err
 	if err == nil {
 		slot.conn = conn
 		if ferr := conn.Err(); ferr != nil {
-			slot.conn, slot.err = nil, ferr
+			slot.conn = nil
+			slot.err = ferr
 		} else if p.mu.closed || p.mu.slots[key] != slot { // the pool or the class was closed during the dial
-			slot.conn, slot.err = nil, kerr.ErrClosed
+			slot.conn = nil
+			slot.err = kerr.ErrClosed
 			p.wg.Go(func() { conn.Fail(kerr.ErrClosed) })
 		}
 	}

@@ -86,7 +86,8 @@ func (c *Conn) Encode(req kmsg.Request) *Frame {
 		b = append(b, 0)
 	}
 
-	f.b, f.timeout = req.AppendTo(b), 0
+	f.b = req.AppendTo(b)
+	f.timeout = 0
 	if f.b == nil {
 		return &Frame{err: wire.EncodeError(req)}
 	}

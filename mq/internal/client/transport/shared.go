@@ -127,7 +127,8 @@ func (c *Conn) keepAlive(now time.Time) {
 		late := call.done != nil && now.After(call.slow) && now.After(c.mu.throttledUntil.Add(slowAfter))
 		slow = slow || late
 		if call.done != nil && now.After(call.deadline) && now.After(c.mu.throttledUntil.Add(c.pool.cfg.RequestTimeout)) {
-			overdue, c.mu.unordered[id] = append(overdue, call), pendingCall{}
+			overdue = append(overdue, call)
+			c.mu.unordered[id] = pendingCall{}
 		}
 	}
 	c.mu.Unlock()

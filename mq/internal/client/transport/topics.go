@@ -87,7 +87,8 @@ func (c *Cluster) wantLocked(topics []string) {
 			if wanted.topics == nil {
 				wanted.topics = map[string]struct{}{}
 			}
-			wanted.topics[name], wanted.hasNewTopic = struct{}{}, wanted.hasNewTopic || !t.requested
+			wanted.topics[name] = struct{}{}
+			wanted.hasNewTopic = wanted.hasNewTopic || !t.requested
 		}
 	}
 	wake.Up(c.wake)
@@ -106,7 +107,8 @@ func (c *Cluster) takeWantedLocked() (wanted refreshScope, topics, create []stri
 		}
 	}
 
-	names, view := maps.Keys(wanted.topics), c.View()
+	names := maps.Keys(wanted.topics)
+	view := c.View()
 	if wanted.all || wanted.periodic {
 		names = maps.Keys(c.mu.topics)
 	}
@@ -115,7 +117,8 @@ func (c *Cluster) takeWantedLocked() (wanted refreshScope, topics, create []stri
 		if t == nil {
 			continue
 		}
-		t.requested, topics = true, append(topics, name)
+		t.requested = true
+		topics = append(topics, name)
 		if seen := view.Topics.Get(name); (seen == nil || seen.ErrorCode != 0) && t.creates() {
 			create = append(create, name)
 		}
@@ -150,7 +153,8 @@ func (c *Cluster) publishLocked(wanted refreshScope, requested []string, resp *k
 		if len(requested) < len(c.mu.topics) && !wanted.all && !wanted.periodic { // the other topics may have new leaders too
 			c.wantLocked(nil)
 		}
-		wanted.all, requested = true, slices.Collect(maps.Keys(c.mu.topics))
+		wanted.all = true
+		requested = slices.Collect(maps.Keys(c.mu.topics))
 	}
 
 	users = map[*topicUser]struct{}{}

@@ -132,7 +132,8 @@ func mergeTopic(old *Topic, t *kmsg.MetadataResponseTopic) *Topic {
 		epoch := next.Partitions[i].LeaderEpoch
 		rewound := epoch >= 0 && epoch < old.Partitions[i].LeaderEpoch
 		if rewound && (old.rewinds[i] < epochRewindsMax || next.ID != [16]byte{}) {
-			next.Partitions[i], next.rewinds[i] = old.Partitions[i], old.rewinds[i]+1
+			next.Partitions[i] = old.Partitions[i]
+			next.rewinds[i] = old.rewinds[i] + 1
 		}
 	}
 	return next

@@ -102,7 +102,8 @@ func (l *List) index(e Entry) {
 }
 
 func (l *List) unindex(e Entry) {
-	hosts, alike := hashtrie.Get(l.byPrincipal, e.Principal), l.sameClient(e)
+	hosts := hashtrie.Get(l.byPrincipal, e.Principal)
+	alike := l.sameClient(e)
 	i := slices.Index(alike, e)
 	switch {
 	case len(alike) > 1:

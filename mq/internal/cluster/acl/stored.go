@@ -69,13 +69,15 @@ func (s Stored) WithJournal(journal []byte) (_ Stored, err error) {
 			return Stored{s.kafkaZnode, journal, slices.Concat(s.edits, more), s.list.edited(more)}, nil
 		}
 	}
-	s.journal, s.edits = nil, nil
+	s.journal = nil
+	s.edits = nil
 	if len(journal) > 0 {
 		s.journal = journal
 		s.edits, err = decodeEdits(journal)
 	}
 	if s.edits != nil && (s.edits[0].add || s.edits[0].Principal != linkPrincipal) {
-		s.edits, err = nil, errors.New("journal of ACLs: line 1 removes no mark")
+		s.edits = nil
+		err = errors.New("journal of ACLs: line 1 removes no mark")
 	}
 	return s.replayed(), err
 }

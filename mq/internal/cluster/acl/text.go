@@ -60,7 +60,8 @@ func (t text) edited(edits []edit) text {
 	for _, e := range edits {
 		unplaced := next.has(e.Entry) && !placed[e.Entry]
 		if unplaced && (!t.has(e.Entry) || removed[string(encodeEntry(e.Entry))]) {
-			added, placed[e.Entry] = append(added, e.Entry), true
+			added = append(added, e.Entry)
+			placed[e.Entry] = true
 		}
 	}
 	if next.empty() {

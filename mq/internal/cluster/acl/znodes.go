@@ -50,7 +50,8 @@ func ParsePath(path string) (Resource, bool) {
 		rest, ok = strings.CutPrefix(path, zklayout.PrefixedACLsPath+"/")
 	}
 	kind, name, _ := strings.Cut(rest, "/")
-	r.Type, r.Name = Type(slices.Index(Types, kind)), name
+	r.Type = Type(slices.Index(Types, kind))
+	r.Name = name
 	return r, ok && name != "" && Types.isSpecific(int8(r.Type))
 }
 

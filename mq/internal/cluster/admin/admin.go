@@ -368,7 +368,8 @@ func (a *Admin) Reassign(ctx context.Context, topic string, partition int32, rep
 	out := outcome(session.Controller.Ask(ctx, func(c *controller.Controller, token uint64) { c.Reassign(token, move) }))
 	if out.Code == kerr.None {
 		a.awaitImage(ctx, func(img *metadata.Image) bool {
-			t, p := img.Topics.Get(topic), img.Partition(topic, partition)
+			t := img.Topics.Get(topic)
+			p := img.Partition(topic, partition)
 			if p == nil {
 				return true
 			}

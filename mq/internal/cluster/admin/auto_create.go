@@ -94,10 +94,13 @@ func (a *Admin) EnsureTopic(ctx context.Context, name string, partitions int32, 
 		req.SetVersion(apiCreateTopicsVersion)
 		req.TimeoutMillis = int32(zksession.CallTimeout.Milliseconds())
 		t := kmsg.NewCreateTopicsRequestTopic()
-		t.Topic, t.NumPartitions, t.ReplicationFactor = name, partitions, replicas
+		t.Topic = name
+		t.NumPartitions = partitions
+		t.ReplicationFactor = replicas
 		for k, v := range config {
 			c := kmsg.NewCreateTopicsRequestTopicConfig()
-			c.Name, c.Value = k, &v
+			c.Name = k
+			c.Value = &v
 			t.Configs = append(t.Configs, c)
 		}
 		req.Topics = append(req.Topics, t)

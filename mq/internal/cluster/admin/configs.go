@@ -316,7 +316,8 @@ func (a *Admin) deleteExpired(ctx context.Context, c *zk.Client, parent string, 
 // AwaitGroupConfig waits until the image has the configuration that ZooKeeper now has for a group. Without a session
 // it returns at once.
 func (a *Admin) AwaitGroupConfig(ctx context.Context, group string) {
-	session, node := a.view.Session(), configZnodeOf(backend.Resource{Type: kmsg.ConfigResourceTypeGroupConfig, Name: group})
+	session := a.view.Session()
+	node := configZnodeOf(backend.Resource{Type: kmsg.ConfigResourceTypeGroupConfig, Name: group})
 	if session == nil || session.ZK.Sync(ctx, node.path) != nil {
 		return
 	}

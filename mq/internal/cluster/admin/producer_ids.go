@@ -58,7 +58,8 @@ func (a *Admin) ProducerID(ctx context.Context) (int64, error) {
 		if err != nil {
 			return 0, err
 		}
-		p.next, p.end = start, start+producerIDBlock
+		p.next = start
+		p.end = start + producerIDBlock
 	}
 	p.next++
 	return p.next - 1, nil

@@ -82,7 +82,8 @@ func (a *Admin) FetchFromZnodes(ctx context.Context, name string, partitions []c
 			return err
 		}
 		for i, tp := range partitions {
-			o, at := &offsets[i], offsetPath(name, tp)
+			o := &offsets[i]
+			at := offsetPath(name, tp)
 			o.TopicPartition = tp
 			if a.Image().Partition(tp.Topic, tp.Partition) == nil {
 				continue

@@ -73,7 +73,9 @@ func New(cfg Config) *Controller {
 // Call Start after the broker has registered and all znodes have been passed to Put, and again for each new session.
 // nowMillis is the Unix time that is stored in /controller.
 func (c *Controller) Start(session, nowMillis int64) {
-	c.candidate, c.session, c.now = true, session, nowMillis
+	c.candidate = true
+	c.session = session
+	c.now = nowMillis
 	c.updateRole()
 }
 
@@ -102,7 +104,8 @@ func (c *Controller) updateRole() {
 	}
 	c.role = next
 	c.failRequests()
-	c.queue, c.queued = nil, make(map[TopicPartition]bool)
+	c.queue = nil
+	c.queued = make(map[TopicPartition]bool)
 	c.shuttingDown = make(map[int32]int64)
 	if active {
 		c.enqueueAll()
@@ -292,7 +295,8 @@ func (c *Controller) standForElection() {
 	e := zklayout.ControllerEntry{Broker: c.cfg.Broker, Timestamp: c.now, Epoch: c.epoch + 1, EpochVersion: c.epochVersion + 1}
 	bump := zklayout.Set(zklayout.ControllerEpochPath, zklayout.EncodeControllerEpoch(e.Epoch), c.epochVersion)
 	if !c.hasEpoch {
-		e.Epoch, e.EpochVersion = 1, 0
+		e.Epoch = 1
+		e.EpochVersion = 0
 		bump = zklayout.Create(zklayout.ControllerEpochPath, zklayout.EncodeControllerEpoch(e.Epoch))
 	}
 	c.electing = true

@@ -69,7 +69,8 @@ func (c *Controller) desiredState(t *topic, n int32) (zklayout.PartitionState, s
 		return s, ""
 	}
 	next := s.Clone()
-	next.Leader, next.LeaderIncarnation = zklayout.NoLeader, zklayout.NoIncarnation
+	next.Leader = zklayout.NoLeader
+	next.LeaderIncarnation = zklayout.NoIncarnation
 	next.LeaderEpoch++
 	return next, "offline"
 }
@@ -90,7 +91,8 @@ func (c *Controller) firstState(replicas []int32) (zklayout.PartitionState, bool
 		s.ISR = trusted
 	}
 	s.ISR = c.healthyFirst(s.ISR)
-	s.Leader, s.LeaderIncarnation = s.ISR[0], c.liveIncarnations[s.ISR[0]]
+	s.Leader = s.ISR[0]
+	s.LeaderIncarnation = c.liveIncarnations[s.ISR[0]]
 	return s, true
 }
 
@@ -166,7 +168,8 @@ func (c *Controller) electUncleanly(s zklayout.PartitionState, replicas []int32)
 // elect makes a live broker the leader of a new epoch, with the live and trusted part of the ISR.
 func (c *Controller) elect(s zklayout.PartitionState, leader int32) zklayout.PartitionState {
 	next := s.Clone()
-	next.Leader, next.LeaderIncarnation = leader, c.liveIncarnations[leader]
+	next.Leader = leader
+	next.LeaderIncarnation = c.liveIncarnations[leader]
 	next.LeaderEpoch++
 	next.ISR = slices.DeleteFunc(next.ISR, func(b int32) bool {
 		return b != leader && (!c.isAvailable(b) || slices.Contains(s.Untrusted, b))

@@ -110,7 +110,8 @@ func (c *Controller) Dialed(p Peer, outcome Dial, nowMillis int64) {
 	c.failoverDirty = true
 	for _, s := range c.suspicions { // any dial ages all suspicions, since a dial of the suspected broker itself may hang
 		if !s.dialed {
-			s.dialed, s.dialedAt = true, nowMillis
+			s.dialed = true
+			s.dialedAt = nowMillis
 		}
 		s.confirmed = nowMillis-s.dialedAt >= 2*RefuteMillis
 	}
@@ -119,7 +120,8 @@ func (c *Controller) Dialed(p Peer, outcome Dial, nowMillis int64) {
 		k.refused, k.refusalsIgnored = 0, false
 		k.portClosed = false
 	case DialRefused:
-		k.refused, k.portClosed = min(k.refused+1, refusedDials), true
+		k.refused = min(k.refused+1, refusedDials)
+		k.portClosed = true
 	case DialFailed:
 		k.refused = 0
 	}
@@ -185,7 +187,8 @@ func (c *Controller) recordSuspicion(broker int32, data []byte) error {
 
 // brokerChanged schedules the planning that is needed after a change of a broker's registration or suspicion.
 func (c *Controller) brokerChanged(broker int32) {
-	c.failoverDirty, c.refusedWrites = true, 0
+	c.failoverDirty = true
+	c.refusedWrites = 0
 	c.out.Watch = c.out.Watch || broker == c.cfg.Broker
 	c.enqueueBroker(broker)
 	c.diagnose()
@@ -288,7 +291,8 @@ func (c *Controller) planSuspicions() {
 
 // suspicionOp is the operation that records a suspicion.
 func (c *Controller) suspicionOp(p Peer) zklayout.Op {
-	path, data := zklayout.SuspicionPath(p.Broker), zklayout.EncodeSuspicion(zklayout.Suspicion{Incarnation: p.Incarnation, By: c.cfg.Broker})
+	path := zklayout.SuspicionPath(p.Broker)
+	data := zklayout.EncodeSuspicion(zklayout.Suspicion{Incarnation: p.Incarnation, By: c.cfg.Broker})
 	if m, ok := c.znodeVersions[path]; ok {
 		return zklayout.Set(path, data, m.version)
 	}
@@ -316,7 +320,8 @@ func (c *Controller) replaceController() {
 // failoverDone takes the outcome of a write of planFailover. Other brokers write the same znodes, so they are read
 // again even after a success.
 func (c *Controller) failoverDone(write *pendingWrite, outcome zklayout.Outcome) {
-	c.writingFailover, c.failoverDirty = false, true
+	c.writingFailover = false
+	c.failoverDirty = true
 	for _, op := range write.ops {
 		if op.Type != zklayout.OpCheck {
 			c.reread(op.Path)

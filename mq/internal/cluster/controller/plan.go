@@ -83,7 +83,8 @@ func (c *Controller) planTopic(t *topic) {
 	if idPath := zklayout.TopicIDPath(t.name, t.lastID); t.value.ID.IsZero() && c.znodeExists(idPath) {
 		// Kafka's tools before 2.8 leave out the id when they add partitions. Under a new id the topic would be empty.
 		v := t.value
-		v.ID, t.writingTopic = t.lastID, true
+		v.ID = t.lastID
+		t.writingTopic = true
 		c.writeFenced("restore the id of topic "+t.name, pendingWrite{topic: t.name},
 			zklayout.Check(idPath, zklayout.AnyVersion), zklayout.Set(zklayout.TopicPath(t.name), zklayout.EncodeTopic(v), t.version))
 		return

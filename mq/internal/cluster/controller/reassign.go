@@ -159,7 +159,8 @@ func (c *Controller) nextMoveStep(t *topic, n int32) (next assignment, s zklayou
 	current := t.assignment(n)
 	if move != nil {
 		if move.Replicas == nil && current.moving() {
-			move.Replicas, move.KeepFactor = current.origin(), false
+			move.Replicas = current.origin()
+			move.KeepFactor = false
 		}
 		code, text := c.checkMove(move.Move, current)
 		if code == kerr.None && !slices.Equal(current.target(), move.Replicas) {
@@ -167,7 +168,8 @@ func (c *Controller) nextMoveStep(t *topic, n int32) (next assignment, s zklayou
 			if s, ok = c.restrictISR(p.state, intersect(next.replicas, current.replicas)); ok {
 				return next, s, true
 			}
-			code, text = kerr.InvalidReplicaAssignment, fmt.Sprintf("none of brokers %v is alive and in sync with %s-%d: records would be lost", next.replicas, t.name, n)
+			code = kerr.InvalidReplicaAssignment
+			text = fmt.Sprintf("none of brokers %v is alive and in sync with %s-%d: records would be lost", next.replicas, t.name, n)
 		}
 		c.finishMove(move, code, text)
 	}
@@ -201,7 +203,9 @@ func (c *Controller) checkMove(m Move, current assignment) (kerr.Code, string) {
 // replica in keep is eligible.
 func (c *Controller) restrictISR(s zklayout.PartitionState, keep []int32) (zklayout.PartitionState, bool) {
 	next := s.Clone()
-	next.ISR, next.Untrusted, next.ControllerEpoch = intersect(s.ISR, keep), intersect(s.Untrusted, keep), c.role.Epoch
+	next.ISR = intersect(s.ISR, keep)
+	next.Untrusted = intersect(s.Untrusted, keep)
+	next.ControllerEpoch = c.role.Epoch
 	if len(next.ISR) == len(s.ISR) || c.hasValidLeader(next) {
 		next.LeaderEpoch++
 		return next, true

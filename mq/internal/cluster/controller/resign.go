@@ -33,7 +33,9 @@ func (c *Controller) Report(r zklayout.Report) {
 		c.enqueueAll() // replaceSickLeader postponed elections during the stall
 	}
 	if !r.Equal(c.ownReport) {
-		c.ownReport, c.failoverDirty, c.refusedWrites = r, true, 0
+		c.ownReport = r
+		c.failoverDirty = true
+		c.refusedWrites = 0
 	}
 }
 
@@ -68,7 +70,9 @@ func (c *Controller) recordReport(broker int32, data []byte) error {
 // diagnose recomputes which brokers are sick, after a report or a registration has changed.
 func (c *Controller) diagnose() {
 	before := c.diagnosis
-	c.diagnosis, c.failoverDirty, c.refusedWrites = zklayout.Diagnose(c.reports, c.liveIncarnations), true, 0
+	c.diagnosis = zklayout.Diagnose(c.reports, c.liveIncarnations)
+	c.failoverDirty = true
+	c.refusedWrites = 0
 	if !before.Equal(&c.diagnosis) {
 		c.enqueueAll()
 	}

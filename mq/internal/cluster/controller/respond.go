@@ -133,7 +133,8 @@ func (c *Controller) electionResult(t *topic, tp TopicPartition, e *election) (k
 	if !t.hasPartition(tp.Partition) || !t.parts[tp.Partition].stateReadable {
 		return kerr.UnknownTopicOrPartition, fmt.Sprintf("partition %s-%d does not exist", tp.Topic, tp.Partition)
 	}
-	s, replicas := t.parts[tp.Partition].state, t.value.Replicas[tp.Partition]
+	s := t.parts[tp.Partition].state
+	replicas := t.value.Replicas[tp.Partition]
 	good := c.hasValidLeader(s) && s.Pending != zklayout.PendingRecords
 	if e.how == Preferred {
 		good = good && slices.Index(replicas, s.Leader) == 0

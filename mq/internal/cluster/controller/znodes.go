@@ -203,12 +203,14 @@ func (c *Controller) decode(ref zklayout.Ref, n Node) (err error) {
 	switch ref.Kind {
 	case zklayout.KindController:
 		c.controllerZnode, err = zklayout.DecodeController(n.Data)
-		c.hasController, c.controllerSession = true, n.Owner
+		c.hasController = true
+		c.controllerSession = n.Owner
 		c.noteElected(c.controllerZnode.Broker)
 		c.updateRole()
 	case zklayout.KindControllerEpoch:
 		c.epoch, err = zklayout.DecodeControllerEpoch(n.Data)
-		c.epochVersion, c.hasEpoch = n.Version, true
+		c.epochVersion = n.Version
+		c.hasEpoch = true
 	case zklayout.KindBroker:
 		var b zklayout.Broker
 		if b, err = zklayout.DecodeBroker(n.Data); err == nil {
@@ -218,7 +220,8 @@ func (c *Controller) decode(ref zklayout.Ref, n Node) (err error) {
 	case zklayout.KindIncarnation:
 		var v zklayout.Incarnation
 		v, err = zklayout.DecodeIncarnation(n.Data)
-		c.features[ref.Broker], c.failoverDirty = v.Features, true
+		c.features[ref.Broker] = v.Features
+		c.failoverDirty = true
 	case zklayout.KindSuspicion:
 		err = c.recordSuspicion(ref.Broker, n.Data)
 	case zklayout.KindReport:
@@ -255,7 +258,8 @@ func (c *Controller) decodeTopic(ref zklayout.Ref, n Node) (err error) {
 	case zklayout.KindTopic:
 		c.uncount(t)
 		t.value, err = zklayout.DecodeTopic(n.Data)
-		t.exists, t.version = err == nil, n.Version
+		t.exists = err == nil
+		t.version = n.Version
 		c.count(t)
 		c.enqueueTopic(t)
 		return err
@@ -263,12 +267,14 @@ func (c *Controller) decodeTopic(ref zklayout.Ref, n Node) (err error) {
 		p := t.part(ref.Partition)
 		var s zklayout.PartitionState
 		s, err = zklayout.DecodeState(n.Data)
-		p.stateReadable, p.stateExists = err == nil, true
+		p.stateReadable = err == nil
+		p.stateExists = true
 		if err == nil {
 			if n.Version > p.version {
 				c.noteISRRejoins(TopicPartition{t.name, ref.Partition}, p.state.ISR, s.ISR)
 			}
-			p.state, p.version = s, n.Version
+			p.state = s
+			p.version = n.Version
 		}
 		c.enqueue(t.name, ref.Partition)
 		return err
@@ -349,7 +355,9 @@ func (c *Controller) recordDeletion(path string) {
 		c.hasController = false
 		c.updateRole()
 	case zklayout.KindControllerEpoch:
-		c.hasEpoch, c.epoch, c.epochVersion = false, 0, 0
+		c.hasEpoch = false
+		c.epoch = 0
+		c.epochVersion = 0
 	case zklayout.KindBroker:
 		if _, ok := c.liveIncarnations[ref.Broker]; ok {
 			delete(c.liveIncarnations, ref.Broker)
@@ -393,7 +401,8 @@ func (c *Controller) dropTopic(ref zklayout.Ref) {
 		}
 	case zklayout.KindState:
 		if p := t.parts[ref.Partition]; p != nil {
-			p.stateReadable, p.stateExists = false, false
+			p.stateReadable = false
+			p.stateExists = false
 		}
 		t.statesKnown = min(t.statesKnown, int(ref.Partition))
 	case zklayout.KindPartition:
@@ -408,7 +417,8 @@ func (c *Controller) dropTopic(ref zklayout.Ref) {
 			}
 		}
 	case zklayout.KindTopicConfig:
-		t.allowsUnclean, t.uncleanSet = false, false
+		t.allowsUnclean = false
+		t.uncleanSet = false
 	}
 	c.enqueue(t.name, wholeTopic)
 }
@@ -418,7 +428,8 @@ func (c *Controller) recordRegistration(broker int32, incarnation int64, k *cont
 	if was, ok := c.liveIncarnations[broker]; ok && was == incarnation {
 		return
 	}
-	c.liveIncarnations[broker], c.contacts[broker] = incarnation, k
+	c.liveIncarnations[broker] = incarnation
+	c.contacts[broker] = k
 	if c.shuttingDown[broker] != incarnation {
 		delete(c.shuttingDown, broker)
 	}

@@ -188,10 +188,14 @@ func (b *Builder) put(ref zklayout.Ref, n *Node) error {
 			return err
 		}
 		nodes := b.topicToRebuild(ref.Topic)
-		nodes.topic, nodes.created, nodes.czxid, nodes.version = &t, n.Ctime, n.Czxid, n.Version
+		nodes.topic = &t
+		nodes.created = n.Ctime
+		nodes.czxid = n.Czxid
+		nodes.version = n.Version
 	case zklayout.KindTopicID:
 		if nodes := b.topicToRebuild(ref.Topic); n.Czxid >= nodes.lastIDCzxid {
-			nodes.lastID, nodes.lastIDCzxid = ref.ID, n.Czxid
+			nodes.lastID = ref.ID
+			nodes.lastIDCzxid = n.Czxid
 		}
 	case zklayout.KindTopicConfig:
 		c, err := zklayout.DecodeConfig(n.Data)
@@ -277,7 +281,8 @@ func (b *Builder) drop(ref zklayout.Ref) {
 		b.topicToRebuild(ref.Topic).topic = nil
 	case zklayout.KindTopicID:
 		if nodes := b.topicToRebuild(ref.Topic); nodes.lastID == ref.ID {
-			nodes.lastID, nodes.lastIDCzxid = zklayout.ID{}, 0
+			nodes.lastID = zklayout.ID{}
+			nodes.lastIDCzxid = 0
 		}
 	case zklayout.KindTopicConfig:
 		b.topicToRebuild(ref.Topic).config = nil
@@ -318,7 +323,8 @@ func (b *Builder) nextImage() *Image {
 	if !b.imageCopied {
 		next := *b.image
 		next.revision = new(byte)
-		b.image, b.imageCopied = &next, true
+		b.image = &next
+		b.imageCopied = true
 	}
 	return b.image
 }
@@ -369,7 +375,8 @@ func (b *Builder) tombstone(id zklayout.ID) *Tombstone {
 	m := b.tombstones()
 	t := &Tombstone{Confirmed: map[int32]bool{}}
 	if old := m[id]; old != nil {
-		t.Tombstone, t.Confirmed = old.Tombstone, maps.Clone(old.Confirmed)
+		t.Tombstone = old.Tombstone
+		t.Confirmed = maps.Clone(old.Confirmed)
 	}
 	m[id] = t
 	return t
@@ -398,7 +405,12 @@ func (b *Builder) Image() (img *Image, changed []string) {
 	}
 
 	b.diagnose()
-	b.brokersDirty, b.featuresDirty, b.deletingDirty, b.tombstonesDirty, b.configsDirty, b.imageCopied = false, false, false, false, false, false
+	b.brokersDirty = false
+	b.featuresDirty = false
+	b.deletingDirty = false
+	b.tombstonesDirty = false
+	b.configsDirty = false
+	b.imageCopied = false
 	b.suspicionsDirty = false
 	b.finishSecurity()
 	return b.image, changed
@@ -425,7 +437,8 @@ func (b *Builder) rebuild(next *Image, name string) {
 	if t.ID.IsZero() && n.lastIDCzxid >= n.czxid { // a tool has left out the id, and the controller is about to restore it
 		t.ID = n.lastID
 	}
-	t.Adding, t.Removing = n.topic.Adding, n.topic.Removing
+	t.Adding = n.topic.Adding
+	t.Removing = n.topic.Removing
 	if t.Config == nil {
 		t.Config = map[string]string{}
 		t.ConfigMissing = true

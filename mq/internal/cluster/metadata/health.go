@@ -13,7 +13,8 @@ import (
 func (b *Builder) putReport(broker int32, data []byte) error {
 	r, err := zklayout.DecodeReport(data)
 	if err == nil {
-		b.reports[broker], b.reportsDirty = r, true
+		b.reports[broker] = r
+		b.reportsDirty = true
 	}
 	return err
 }
@@ -27,7 +28,8 @@ func (b *Builder) diagnose() {
 	for id, broker := range b.image.Brokers {
 		live[id] = broker.Incarnation
 	}
-	b.nextImage().Diagnosis, b.reportsDirty = zklayout.Diagnose(b.reports, live), false
+	b.nextImage().Diagnosis = zklayout.Diagnose(b.reports, live)
+	b.reportsDirty = false
 }
 
 // Resignations reports whether every live broker writes health reports, and acts on them.
@@ -38,7 +40,9 @@ func (img *Image) Resignations() bool {
 // WithoutBroker returns an image in which a broker is not registered, and so leads nothing.
 func (img *Image) WithoutBroker(id int32) *Image {
 	next := *img
-	next.Brokers, next.revision, next.brokersRevision = maps.Clone(img.Brokers), new(byte), new(byte)
+	next.Brokers = maps.Clone(img.Brokers)
+	next.revision = new(byte)
+	next.brokersRevision = new(byte)
 	delete(next.Brokers, id)
 	if next.Controller == id {
 		next.Controller = zklayout.NoLeader

@@ -68,7 +68,8 @@ func (b *Builder) Hide(path string) {
 func (b *Builder) acls() *acl.Set {
 	if !b.security.aclsCopied {
 		next := b.nextImage()
-		next.ACLs, b.security.aclsCopied = next.ACLs.Clone(), true
+		next.ACLs = next.ACLs.Clone()
+		b.security.aclsCopied = true
 	}
 	return b.image.ACLs
 }
@@ -95,7 +96,8 @@ func (b *Builder) putSecurity(ref zklayout.Ref, n Node) error {
 
 func (b *Builder) putACLs(path string, n Node) (err error) {
 	delete(b.security.hidden, path)
-	set, next := b.acls(), b.nextImage()
+	set := b.acls()
+	next := b.nextImage()
 	var z ACLZnodes
 	r, ok := acl.ParsePath(path)
 	if ok {

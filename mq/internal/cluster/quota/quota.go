@@ -149,7 +149,9 @@ type Bucket struct{ level, rate, at float64 }
 // Use adds an amount, and returns how long the client must pause until the level is at most rate*window. A negative
 // amount undoes earlier usage.
 func (b *Bucket) Use(now, amount, rate, window float64) (pause float64) {
-	b.level, b.rate, b.at = max(b.left(now)+amount, 0), rate, max(now, b.at)
+	b.level = max(b.left(now)+amount, 0)
+	b.rate = rate
+	b.at = max(now, b.at)
 	return max(b.level/rate-window, 0)
 }
 

@@ -35,7 +35,8 @@ func EncodeBroker(b Broker) []byte {
 	v.Protocols = make(map[string]string, len(b.Endpoints))
 	for _, e := range b.Endpoints {
 		if v.Host == nil && e.Protocol == "PLAINTEXT" {
-			v.Host, v.Port = &e.Host, e.Port
+			v.Host = &e.Host
+			v.Port = e.Port
 		}
 		v.Endpoints = append(v.Endpoints, e.Listener+"://"+joinHostPort(e.Host, e.Port))
 		v.Protocols[e.Listener] = e.Protocol
@@ -167,7 +168,8 @@ type topicJSON struct {
 func EncodeTopic(t Topic) []byte {
 	v := topicJSON{Version: 3, TopicID: t.ID.String()}
 	if t.ID.IsZero() {
-		v.Version, v.TopicID = 2, ""
+		v.Version = 2
+		v.TopicID = ""
 	}
 	v.Partitions, v.Adding, v.Removing = encodeAssignment(t.Replicas), encodeReplicaMap(t.Adding), encodeReplicaMap(t.Removing)
 	return marshal(v)
@@ -328,7 +330,8 @@ type controllerJSON struct {
 func EncodeController(c ControllerEntry) []byte {
 	v := controllerJSON{Version: 1, Broker: &c.Broker, Timestamp: strconv.FormatInt(c.Timestamp, 10)}
 	if c.Epoch >= 0 && c.EpochVersion >= 0 {
-		v.Epoch, v.EpochVersion = &c.Epoch, &c.EpochVersion
+		v.Epoch = &c.Epoch
+		v.EpochVersion = &c.EpochVersion
 	}
 	return marshal(v)
 }
@@ -519,6 +522,7 @@ func (t *fixedJSON) number(before string) (n int32) {
 		n = 10*n + int32(rest[digits]-'0')
 	}
 	malformed := digits == 0 || (digits > 1 && rest[0] == '0')
-	t.rest, t.bad = rest[digits:], t.bad || !found || malformed
+	t.rest = rest[digits:]
+	t.bad = t.bad || !found || malformed
 	return n
 }

@@ -168,8 +168,11 @@ type Tail struct {
 
 // Clone returns a copy that shares nothing with s.
 func (s PartitionState) Clone() PartitionState {
-	s.ISR, s.Untrusted, s.Offline = slices.Clone(s.ISR), slices.Clone(s.Untrusted), slices.Clone(s.Offline)
-	s.Overruled, s.Damaged = slices.Clone(s.Overruled), slices.Clone(s.Damaged)
+	s.ISR = slices.Clone(s.ISR)
+	s.Untrusted = slices.Clone(s.Untrusted)
+	s.Offline = slices.Clone(s.Offline)
+	s.Overruled = slices.Clone(s.Overruled)
+	s.Damaged = slices.Clone(s.Damaged)
 	return s
 }
 
@@ -338,7 +341,8 @@ type ID [16]byte
 func NewID(rng *rand.Rand) ID {
 	for {
 		var id ID
-		hi, lo := rng.Uint64(), rng.Uint64()
+		hi := rng.Uint64()
+		lo := rng.Uint64()
 		for i := range 8 {
 			id[i], id[8+i] = byte(hi>>(8*i)), byte(lo>>(8*i))
 		}

@@ -39,7 +39,8 @@ func (e *Expiry) Overdue(ctx context.Context) bool {
 	e.at = time.Now()
 	// The upper half of a zxid is the epoch, which changes with the ensemble's leader.
 	if epoch := e.client.LastZxid() >> 32; err != nil || epoch != e.epoch {
-		e.epoch, e.waited = epoch, 0
+		e.epoch = epoch
+		e.waited = 0
 		return false
 	}
 	e.waited += step

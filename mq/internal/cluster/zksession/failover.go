@@ -81,7 +81,8 @@ func (r *Controller) watchPeers() {
 			r.step((*controller.Controller).Refute)
 		}
 		r.mu.Lock()
-		peers, suspected := r.mu.core.Watched(), r.mu.core.Suspected()
+		peers := r.mu.core.Watched()
+		suspected := r.mu.core.Suspected()
 		r.mu.Unlock()
 		if !suspected {
 			refute = nil
@@ -116,13 +117,15 @@ func (r *Controller) watchPeer(ctx context.Context, p controller.Peer) {
 		return
 	}
 
-	endWait, redial := func() {}, retry.Backoff{First: redialPause, Max: RedialPauseMax}
+	endWait := func() {}
+	redial := retry.Backoff{First: redialPause, Max: RedialPauseMax}
 	for failures := 1; ctx.Err() == nil; failures++ {
 		conn, err := r.dialer.Dial(ctx, peer.HostPort(endpoints[i].Host, endpoints[i].Port), "vivarium-watch", r.image().Pass(p.Broker), peer.ResponseBytesMax)
 		report := func(c *controller.Controller) { c.Dialed(p, dialOutcome(err), time.Since(r.began).Milliseconds()) }
 		r.step(report)
 		if err == nil {
-			since, lasted := time.Now(), time.AfterFunc(socketCloseMax, endWait)
+			since := time.Now()
+			lasted := time.AfterFunc(socketCloseMax, endWait)
 			conn.AwaitClose(ctx)
 			lasted.Stop()
 			if time.Since(since) >= RedialPauseMax {

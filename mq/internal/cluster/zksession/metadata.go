@@ -250,7 +250,8 @@ func (r *metadataLoop) read(ctx context.Context, paths []string) error {
 // reads both, so they come from the same state of the tree.
 func (r *metadataLoop) rereadTornACLs(ctx context.Context) error {
 	for _, resource := range r.builder.Torn() {
-		list, journal := resource.Path(), resource.JournalPath()
+		list := resource.Path()
+		journal := resource.JournalPath()
 		results, err := r.zk.MultiRead(ctx, zk.GetOp(list), zk.GetOp(journal))
 		if err != nil {
 			return err

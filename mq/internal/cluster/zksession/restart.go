@@ -24,7 +24,8 @@ func RestoredChroot(ctx context.Context, z *zk.Client) (string, error) {
 // DropRegistration deletes a broker's registration below chroot, if dead returns true for it. If the same session holds
 // /controller, it deletes that too. It reports no error: the new broker then just waits for the session to expire.
 func DropRegistration(ctx context.Context, z *zk.Client, chroot string, id int32, dead func(zk.Stat) bool) {
-	own, controller := chroot+zklayout.BrokerPath(id), chroot+zklayout.ControllerPath
+	own := chroot + zklayout.BrokerPath(id)
+	controller := chroot + zklayout.ControllerPath
 	found, err := z.MultiRead(ctx, zk.GetOp(own), zk.GetOp(controller))
 	if err != nil || found[0].Err != nil || !dead(found[0].Stat) {
 		return

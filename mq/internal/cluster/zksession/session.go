@@ -78,7 +78,8 @@ func (s *Session) enforceZnodeACLs() {
 		return
 	}
 	brokers := func() []int32 {
-		img, ids := s.view.Image(), map[int32]bool{}
+		img := s.view.Image()
+		ids := map[int32]bool{}
 		for _, t := range img.Topics.All() {
 			for i := range t.Partitions {
 				for _, id := range t.Partitions[i].Replicas {

@@ -130,7 +130,9 @@ var ErrConnectTimeout = errors.New("does not answer within zookeeper.connection.
 // Connect begins a session with the ensemble, within zookeeper.connection.timeout.ms if that is set.
 func Connect(ctx context.Context, c *brokercfg.Config) (*zk.Client, error) {
 	cfg := c.Zookeeper
-	cfg.SessionTimeout, cfg.OnState, cfg.ReadOnly = c.ZookeeperSessionTimeout, nil, false
+	cfg.SessionTimeout = c.ZookeeperSessionTimeout
+	cfg.OnState = nil
+	cfg.ReadOnly = false
 	cfg.Reserved = true
 	if cfg.Logger == nil {
 		cfg.Logger = c.Logger // it already names the broker

@@ -37,7 +37,8 @@ func (c *Config) consumerHeartbeatBounds() (least, most int64) {
 
 // boundsOr returns two bounds in milliseconds. A bound of 0 takes its default, but never one that empties the range.
 func boundsOr(least, most time.Duration, defaultLeast, defaultMost int64) (int64, int64) {
-	low, high := least.Milliseconds(), most.Milliseconds()
+	low := least.Milliseconds()
+	high := most.Milliseconds()
 	return cmp.Or(low, min(defaultLeast, cmp.Or(high, math.MaxInt64))), cmp.Or(high, max(defaultMost, low))
 }
 

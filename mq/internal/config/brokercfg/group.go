@@ -187,10 +187,12 @@ func (c *Config) ShareSettings(img *metadata.Image, group string) *share.Setting
 	s.Filter, _ = share.ParseFilter(g.value(share.KeyFilter))
 	if topic := g.value(share.KeyDeadLetters); topic != "" {
 		s.LetterTopicGrows = true
-		s.DeadLetters, s.LetterCopies = topic, true
+		s.DeadLetters = topic
+		s.LetterCopies = true
 		// Only a prefix that the operator has set restricts the name. A topic outside the default prefix must exist.
 		if !prefixSet && !strings.HasPrefix(topic, prefix) {
-			s.LetterPrefix, s.LetterCreates = "", false
+			s.LetterPrefix = ""
+			s.LetterCreates = false
 		}
 	}
 	s.LettersFrom, s.LetterTopics = g.value(share.KeyLettersFrom), share.LetterTopics(g.value)

@@ -147,12 +147,15 @@ func (c *Config) PartitionSettings(img *metadata.Image, t *metadata.Topic, repli
 	s.Log.TooOld = timestampLimit(integer("message.timestamp.before.max.ms"), difference)
 	s.Log.TooNew = timestampLimit(integer("message.timestamp.after.max.ms"), difference)
 	if backend.InternalTopic(t.Name) { // these limits are for clients; a coordinator writes many groups' commits as one batch
-		s.Log.MaxMessageBytes, s.Log.TooOld, s.Log.TooNew = max(s.Log.MaxMessageBytes, int(defaults.Get().MessageBytesMax)), 0, 0
+		s.Log.MaxMessageBytes = max(s.Log.MaxMessageBytes, int(defaults.Get().MessageBytesMax))
+		s.Log.TooOld = 0
+		s.Log.TooNew = 0
 	}
 
 	s.Log.FlushMessages = max(integer("flush.messages"), 1)
 	// A retention of 0 keeps nothing in Kafka but means no limit to the log, so 0 becomes 1.
-	s.Log.RetentionBytes, s.Log.RetentionMillis = max(cmp.Or(integer("retention.bytes"), 1), -1), cmp.Or(integer("retention.ms"), 1)
+	s.Log.RetentionBytes = max(cmp.Or(integer("retention.bytes"), 1), -1)
+	s.Log.RetentionMillis = cmp.Or(integer("retention.ms"), 1)
 	s.Log.DeleteDelay = integer("file.delete.delay.ms")
 	s.Durable = s.Log.FlushMessages <= 1
 	if ms := integer("flush.ms"); !s.Durable && ms != math.MaxInt64 {

@@ -335,7 +335,8 @@ func (f *File) DataDirs(used func(dir string) bool) (first string, others []stri
 // The stored id wins over node.id, with a warning: earlier releases ignored node.id, so a broker may have data under
 // another id. Only broker.id has to stay below the range from which the cluster generates ids.
 func (f *File) ID(stored int32) int32 {
-	id, node := int32(number(f.Value("broker.id"))), int32(number(f.Value("node.id")))
+	id := int32(number(f.Value("broker.id")))
+	node := int32(number(f.Value("node.id")))
 	most := number(f.Value("reserved.broker.max.id"))
 	if int64(id) > most && id != node && f.Value("broker.id.generation.enable") == "true" {
 		f.Fail("broker.id", "%d is above reserved.broker.max.id, %d: raise that, or set broker.id.generation.enable=false", id, most)

@@ -91,7 +91,8 @@ func views() (file, dynamic, topic []*Key) {
 	} {
 		for i := range section {
 			k := &section[i]
-			k.Use, k.Dynamic = Use(use), k.Dynamic || (k.Name != "" && k.Topic != "")
+			k.Use = Use(use)
+			k.Dynamic = k.Dynamic || (k.Name != "" && k.Topic != "")
 			if k.Use == stored {
 				k.Doc = cmp.Or(k.Doc, NoEffect)
 			}

@@ -157,7 +157,8 @@ func (f *File) Quorum() (q Quorum) {
 
 // nodeID returns node.id, for which broker.id may stand.
 func (f *File) nodeID() int32 {
-	node, broker := number(f.Value("node.id")), number(f.Value("broker.id"))
+	node := number(f.Value("node.id"))
+	broker := number(f.Value("broker.id"))
 	switch {
 	case node < 0 && broker < 0:
 		f.Fail("node.id", "is missing or negative: it is this node's id in %s", votersKey)

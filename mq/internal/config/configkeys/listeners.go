@@ -95,7 +95,8 @@ func (f *File) Listeners(hostname func() string) (all []Listener, interBroker st
 	if !f.KRaft() && len(f.withoutControllers(slices.Clone(bound))) < len(bound) {
 		f.warn(controllerNamesKey, "these listeners are not opened: they serve no client")
 	}
-	bound, advertised = f.withoutControllers(bound), f.withoutControllers(advertised)
+	bound = f.withoutControllers(bound)
+	advertised = f.withoutControllers(advertised)
 	if len(bound) == 0 {
 		f.Fail(key, "names no listener for clients")
 		return nil, ""

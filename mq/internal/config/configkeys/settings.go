@@ -42,7 +42,8 @@ func newSetting(source, key, text string) Setting {
 	default:
 		s.property = all[0]
 	}
-	s.property.Key, s.property.Line = key, 0
+	s.property.Key = key
+	s.property.Line = 0
 	return s
 }
 
@@ -154,7 +155,8 @@ func (f *File) apply(settings []Setting, check func(key, value string) error) {
 			continue
 		}
 		if key != "" {
-			f.sources[key], f.lines[key] = s.source, 0
+			f.sources[key] = s.source
+			f.lines[key] = 0
 		}
 		if s.err == nil {
 			s.err = f.take(&s.property, check)

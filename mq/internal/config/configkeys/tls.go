@@ -48,12 +48,17 @@ func (s scope) tls(clientAuth tls.ClientAuthType) *tls.Config {
 		{s.key("ssl.enabled.protocols"), func() { stores.Protocols = s.value("ssl.enabled.protocols") }},
 		{s.key("ssl.cipher.suites"), func() { stores.CipherSuites = s.value("ssl.cipher.suites") }},
 		{s.key("ssl.keystore.key", "ssl.keystore.location"), func() {
-			stores.KeyStore, stores.KeyStorePassword, stores.KeyPassword = s.value("ssl.keystore.location"), s.value("ssl.keystore.password"), s.value("ssl.key.password")
+			stores.KeyStore = s.value("ssl.keystore.location")
+			stores.KeyStorePassword = s.value("ssl.keystore.password")
+			stores.KeyPassword = s.value("ssl.key.password")
 			stores.KeyStorePEM = s.value("ssl.keystore.key") + s.value("ssl.keystore.certificate.chain")
 		}},
 		{s.key("ssl.truststore.certificates", "ssl.truststore.location"), func() {
-			stores.TrustStore, stores.TrustStorePassword = s.value("ssl.truststore.location"), s.value("ssl.truststore.password")
-			stores.TrustStorePEM, stores.ClientAuth, stores.Logger = s.value("ssl.truststore.certificates"), clientAuth, s.Logger
+			stores.TrustStore = s.value("ssl.truststore.location")
+			stores.TrustStorePassword = s.value("ssl.truststore.password")
+			stores.TrustStorePEM = s.value("ssl.truststore.certificates")
+			stores.ClientAuth = clientAuth
+			stores.Logger = s.Logger
 			stores.SkipHostnameVerification = s.value("ssl.endpoint.identification.algorithm") == ""
 		}},
 	} {

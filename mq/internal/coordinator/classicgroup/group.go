@@ -88,7 +88,8 @@ func New(cfg Config, id string, now int64) *Group {
 func Restore(cfg Config, s Snapshot, now int64) *Group {
 	g := New(cfg, s.Group, now)
 	g.stateChangedAt = s.StateTimestamp
-	g.generation, g.protocolType = s.Generation, s.ProtocolType
+	g.generation = s.Generation
+	g.protocolType = s.ProtocolType
 	if len(s.Members) == 0 {
 		return g
 	}
@@ -193,8 +194,10 @@ func (g *Group) Fail(code kerr.Code) {
 	for _, m := range g.members {
 		g.failWaiting(m, code)
 	}
-	g.members, g.pendingMembers = nil, nil
-	g.unconfirmedWrite, g.onPersist = 0, persistNothing
+	g.members = nil
+	g.pendingMembers = nil
+	g.unconfirmedWrite = 0
+	g.onPersist = persistNothing
 	g.ready.Persist = nil
 	g.setState(Dead)
 }
@@ -228,7 +231,8 @@ func (g *Group) setState(s State) {
 // persist offers the group's metadata for writing. A newer offer supersedes an unconfirmed older one.
 func (g *Group) persist(why persistPurpose) {
 	g.persistID++
-	g.unconfirmedWrite, g.onPersist = g.persistID, why
+	g.unconfirmedWrite = g.persistID
+	g.onPersist = why
 	g.ready.Persist = &Persist{ID: g.persistID, Snapshot: g.Snapshot()}
 }
 
@@ -238,7 +242,8 @@ func (g *Group) Persisted(id uint64, code kerr.Code) {
 		return
 	}
 	why := g.onPersist
-	g.unconfirmedWrite, g.onPersist = 0, persistNothing
+	g.unconfirmedWrite = 0
+	g.onPersist = persistNothing
 	g.respondToWaitingJoins(code) // the write that they wait for is this one or an earlier one
 	if why == persistAssignment && g.state == CompletingRebalance {
 		g.completeSync(code)

@@ -127,8 +127,10 @@ func (g *Group) takeJoin(m *member, j *Join) {
 
 // update copies a member's metadata from its join.
 func (m *member) update(j *Join) {
-	m.clientID, m.clientHost = j.ClientID, j.ClientHost
-	m.sessionTimeout, m.rebalanceTimeout = j.SessionTimeout, j.RebalanceTimeout
+	m.clientID = j.ClientID
+	m.clientHost = j.ClientHost
+	m.sessionTimeout = j.SessionTimeout
+	m.rebalanceTimeout = j.RebalanceTimeout
 	if m.rebalanceTimeout <= 0 {
 		m.rebalanceTimeout = j.SessionTimeout // version 0 of the request has no rebalance timeout
 	}
@@ -266,7 +268,8 @@ func (g *Group) completeJoin() {
 	g.syncDeadline = g.now + g.rebalanceTimeout()
 	g.setState(CompletingRebalance)
 	for _, m := range g.members {
-		m.owesSync, m.generationLag = true, 0
+		m.owesSync = true
+		m.generationLag = 0
 		if m.awaitsJoinReply {
 			m.awaitsJoinReply = false
 			g.restartSession(m)
@@ -287,7 +290,8 @@ func nextGeneration(n int32) int32 {
 // becomeEmpty starts a generation without members, and persists it.
 func (g *Group) becomeEmpty() {
 	g.generation = nextGeneration(g.generation)
-	g.protocol, g.leader = "", ""
+	g.protocol = ""
+	g.leader = ""
 	g.inInitialDelay = false
 	g.setState(Empty)
 	g.persist(persistNothing)

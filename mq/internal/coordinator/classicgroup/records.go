@@ -77,7 +77,8 @@ func AppendOffsetValue(dst []byte, o Offset) []byte {
 	v.Version = offsetValueVersion
 	v.Offset = o.Offset
 	v.LeaderEpoch = o.LeaderEpoch
-	v.Metadata, v.CommitTimestamp = o.Metadata, o.CommitTime
+	v.Metadata = o.Metadata
+	v.CommitTimestamp = o.CommitTime
 	switch {
 	case o.TopicID != [16]byte{} || o.GraceStart > 0:
 		v.Version = offsetValueTagged
@@ -133,7 +134,8 @@ func ParseOffsetValue(b []byte) (Offset, error) {
 // AppendGroupKey appends the key of a group's metadata.
 func AppendGroupKey(dst []byte, group string) []byte {
 	k := kmsg.NewGroupMetadataKey()
-	k.Version, k.Group = groupKeyVersion, group
+	k.Version = groupKeyVersion
+	k.Group = group
 	return k.AppendTo(dst)
 }
 
@@ -145,19 +147,23 @@ func AppendGroupValue(dst []byte, s Snapshot) []byte {
 	v.Generation = s.Generation
 	v.CurrentStateTimestamp = s.StateTimestamp
 	if len(s.Members) > 0 {
-		v.Protocol, v.Leader = &s.Protocol, &s.Leader
+		v.Protocol = &s.Protocol
+		v.Leader = &s.Leader
 	}
 
 	for i := range s.Members {
 		m := &s.Members[i]
 		r := kmsg.NewGroupMetadataValueMember()
-		r.MemberID, r.ClientID, r.ClientHost = m.MemberID, m.ClientID, m.ClientHost
+		r.MemberID = m.MemberID
+		r.ClientID = m.ClientID
+		r.ClientHost = m.ClientHost
 		if m.InstanceID != "" {
 			r.InstanceID = &m.InstanceID
 		}
 		r.RebalanceTimeoutMillis = int32(m.RebalanceTimeout)
 		r.SessionTimeoutMillis = int32(m.SessionTimeout)
-		r.Subscription, r.Assignment = m.Metadata, m.Assignment
+		r.Subscription = m.Metadata
+		r.Assignment = m.Assignment
 		v.Members = append(v.Members, r)
 	}
 	return v.AppendTo(dst)

@@ -34,7 +34,8 @@ func (g *Group) Sync(s Sync) {
 		if m.awaitsSyncReply {
 			g.ready.Syncs = append(g.ready.Syncs, SyncReply{Token: m.syncToken, Code: kerr.UnknownMemberID})
 		}
-		m.awaitsSyncReply, m.syncToken = true, s.Token
+		m.awaitsSyncReply = true
+		m.syncToken = s.Token
 		if m.id == g.leader && g.onPersist != persistAssignment {
 			g.assign(s.Assignments)
 		}
@@ -89,7 +90,8 @@ func (g *Group) completeSync(code kerr.Code) {
 
 	g.setState(Stable)
 	for _, m := range g.members {
-		m.assignment, m.pendingAssignment = m.pendingAssignment, nil
+		m.assignment = m.pendingAssignment
+		m.pendingAssignment = nil
 		if m.awaitsSyncReply {
 			m.awaitsSyncReply = false
 			g.restartSession(m)

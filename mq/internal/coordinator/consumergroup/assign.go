@@ -193,7 +193,8 @@ func assignRange(p *assignorInput) [][]Partition {
 			return cmp.Or(cmp.Compare(x.instance, y.instance), cmp.Compare(x.id, y.id))
 		})
 		for _, t := range pool.topics {
-			each, more := t.partitions/len(order), t.partitions%len(order)
+			each := t.partitions / len(order)
+			more := t.partitions % len(order)
 			next := int32(0)
 			for i, at := range order {
 				n := each

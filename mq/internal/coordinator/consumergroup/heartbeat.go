@@ -221,7 +221,8 @@ func (g *Group) leave(hb *Heartbeat) HeartbeatReply {
 		return refused(kerr.FencedInstanceID, fmt.Sprintf("Instance id %.100s is owned by member %.100s.", hb.InstanceID, m.id))
 	case hb.Epoch == PauseEpoch:
 		g.releasePartitions(m)
-		m.epoch, m.toRevoke = PauseEpoch, nil
+		m.epoch = PauseEpoch
+		m.toRevoke = nil
 		for i := range m.assigned {
 			m.assigned[i].assignedEpoch = 0
 			g.owners[m.assigned[i].Partition] = m

@@ -70,7 +70,8 @@ func (p profile) updated(hb *Heartbeat) profile {
 	if hb.Epoch == JoinEpoch { // a joining member inherits only the instance id
 		p = profile{instance: p.instance, sessionTimeout: hb.SessionTimeout}
 	}
-	p.clientID, p.clientHost = hb.ClientID, hb.ClientHost
+	p.clientID = hb.ClientID
+	p.clientHost = hb.ClientHost
 	if hb.InstanceID != "" {
 		p.instance = hb.InstanceID
 	}

@@ -258,8 +258,14 @@ func (g *Group) loadMember(k recordKey, value []byte, r *reader) error {
 		next.profile = profile{}
 		next.hasProfile = true
 		tag = next.loadTag
-		next.instance, next.rack, next.clientID, next.clientHost = r.text(), r.text(), r.text(), r.text()
-		next.topics, next.regex, next.rebalanceTimeout, next.assignor = r.texts(), r.text(), int64(r.int32()), r.text()
+		next.instance = r.text()
+		next.rack = r.text()
+		next.clientID = r.text()
+		next.clientHost = r.text()
+		next.topics = r.texts()
+		next.regex = r.text()
+		next.rebalanceTimeout = int64(r.int32())
+		next.assignor = r.text()
 	case k.kind == keyTarget && value == nil:
 		next.target = nil
 	case k.kind == keyTarget:
@@ -272,7 +278,8 @@ func (g *Group) loadMember(k recordKey, value []byte, r *reader) error {
 		next.toRevoke = nil
 	case k.kind == keyCurrent:
 		next.epoch, next.previousEpoch, next.state = r.int32(), r.int32(), memberState(r.int8())
-		next.assigned, next.toRevoke = r.owned(), r.owned()
+		next.assigned = r.owned()
+		next.toRevoke = r.owned()
 	}
 	r.tags(tag)
 	if r.Err() != nil {
@@ -308,7 +315,8 @@ func (g *Group) finishLoading(now int64) {
 		}
 		if slices.ContainsFunc(m.assigned, taken) || slices.ContainsFunc(m.toRevoke, taken) {
 			inconsistent = true
-			m.assigned, m.toRevoke = slices.DeleteFunc(m.assigned, taken), slices.DeleteFunc(m.toRevoke, taken)
+			m.assigned = slices.DeleteFunc(m.assigned, taken)
+			m.toRevoke = slices.DeleteFunc(m.toRevoke, taken)
 			g.markUnsaved(keyCurrent, id)
 		}
 		inconsistent = inconsistent || m.epoch > g.targetEpoch
@@ -325,7 +333,8 @@ func (g *Group) finishLoading(now int64) {
 
 	for expr, p := range patterns {
 		if e := g.patterns[expr]; e != nil {
-			e.topics, e.changedAt = p.topics, p.changedAt
+			e.topics = p.topics
+			e.changedAt = p.changedAt
 		} else {
 			g.markUnsaved(keyRegex, expr)
 		}

@@ -42,7 +42,10 @@ func (e *entry) saved() bool { return e.writesInFlight == 0 && len(e.unsaved) ==
 // markDeleted removes the members and marks the group's records for deletion.
 func (e *entry) markDeleted() {
 	e.remove(slices.Clone(e.sortedMembers)...)
-	e.deleted, e.upgrading, e.downgrading, e.autoUpgraded = true, false, false, false
+	e.deleted = true
+	e.upgrading = false
+	e.downgrading = false
+	e.autoUpgraded = false
 	e.markUnsaved(keyTargetEpoch, "")
 	e.markUnsaved(keyGroup, "")
 }
@@ -85,7 +88,8 @@ func (g *Groups) save(e *entry) {
 	w := &write{entry: e}
 	size := 0
 	if e.classicRecordLeft && !e.upgrading {
-		w.deletesClassicRecord, e.classicRecordLeft = true, false
+		w.deletesClassicRecord = true
+		e.classicRecordLeft = false
 		records = append(records, fsm.Record{Key: classicgroup.AppendGroupKey(nil, e.name)})
 		for i := range e.pendingReplies {
 			e.pendingReplies[i].awaitedWrite = (g.lastWrite + 1) | consumerWriteBit

@@ -168,10 +168,12 @@ func (g *Groups) admitShare(name string, hb *Heartbeat, membersMax int) (*shareG
 
 func (m *shareMember) update(hb *Heartbeat) {
 	if hb.Rack != nil && *hb.Rack != m.rack {
-		m.rack, m.saved = *hb.Rack, false
+		m.rack = *hb.Rack
+		m.saved = false
 	}
 	if topics := slices.Compact(slices.Sorted(slices.Values(hb.Topics))); hb.Topics != nil && !slices.Equal(topics, m.topics) {
-		m.topics, m.saved = topics, false
+		m.topics = topics
+		m.saved = false
 	}
 }
 

@@ -151,7 +151,8 @@ func isShareKey(key []byte) bool {
 
 // load takes a record for which isShareKey holds.
 func (g *shareGroups) load(key, value []byte) error {
-	k, v := newReader(key), newReader(value)
+	k := newReader(key)
+	v := newReader(value)
 	kind := k.int16()
 	name := string(k.Bytes(int64(k.int16())))
 	id := ""

@@ -182,7 +182,8 @@ func (g *Group) trimTarget(m *member) {
 	})
 	left := slices.DeleteFunc(slices.Clone(m.target), func(p Partition) bool { return !ids[p.Topic] })
 	if len(left) < len(m.target) {
-		m.target, m.targetTrimmed = left, true
+		m.target = left
+		m.targetTrimmed = true
 		g.markUnsaved(keyTarget, m.id)
 	}
 }

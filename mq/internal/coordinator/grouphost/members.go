@@ -20,7 +20,8 @@ import (
 func (g *Host) NewMemberID(name string) string {
 	var b [16]byte
 	g.rngMu.Lock()
-	hi, lo := g.cfg.Rand.Uint64(), g.cfg.Rand.Uint64()
+	hi := g.cfg.Rand.Uint64()
+	lo := g.cfg.Rand.Uint64()
 	g.rngMu.Unlock()
 	for i := range 8 {
 		b[i], b[8+i] = byte(hi>>(8*i)), byte(lo>>(8*i))

@@ -145,10 +145,12 @@ func (g *Host) listQueues(img *metadata.Image, more []string) (queues []queueadm
 // topics in which it has progress count too.
 func (g *Host) describeQueue(ctx context.Context, img *metadata.Image, q *queueadmin.Queue, members []consumergroup.MemberDescription) queueadmin.Result {
 	name := string(q.Name)
-	set, declared := g.cfg.Broker.ShareSettings(img, name), img.GroupConfig(name)[share.KeyTopics]
+	set := g.cfg.Broker.ShareSettings(img, name)
+	declared := img.GroupConfig(name)[share.KeyTopics]
 	d := &queueadmin.Definition{Exists: declared != "", DeadLetters: cmp.Or(set.DeadLetters, q.DeadLetters), Paused: set.Paused}
 	d.CoordinatorLimits = g.cfg.Queues.LimitsOf(name)
-	r, readers := queueadmin.Result{Name: q.Name, Definition: d}, map[string]int{}
+	r := queueadmin.Result{Name: q.Name, Definition: d}
+	readers := map[string]int{}
 	for _, base := range slices.AppendSeq(slices.Clone(q.Topics), share.Sources(declared)) {
 		for _, topic := range levelTopics(img, base) {
 			readers[topic] = 0
@@ -159,7 +161,8 @@ func (g *Host) describeQueue(ctx context.Context, img *metadata.Image, q *queuea
 		r.Error = queueadmin.Refusal(a.Code, "the queue's progress cannot be read")
 		for _, p := range a.Progress {
 			if t := img.TopicByID(p.Topic); t != nil {
-				readers[t.Name], d.Exists = 0, true
+				readers[t.Name] = 0
+				d.Exists = true
 			}
 		}
 	}

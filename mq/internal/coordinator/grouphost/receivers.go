@@ -141,7 +141,8 @@ func (g *Host) planRegistry(name, member string, own *share.ReceiverConfig) (c r
 	}
 
 	c.registry.Cluster = img.ClusterID
-	want, has := c.keys.GroupSettings(), c.before.PlainConfig()
+	want := c.keys.GroupSettings()
+	has := c.before.PlainConfig()
 	c.changes = map[string]*string{}
 	for key, value := range has.GroupSettings() {
 		if want[key] != value {
@@ -184,7 +185,8 @@ func (g *Host) updateRegistry(ctx context.Context, name, member string, own *sha
 }
 
 func (g *Host) logRegistry(name string, c *registryChange) {
-	log, before := g.cfg.Broker.Logger.With("queue", name), c.before.Registry
+	log := g.cfg.Broker.Logger.With("queue", name)
+	before := c.before.Registry
 	if before == nil {
 		before = &share.Registry{}
 	}

@@ -274,7 +274,8 @@ func (m *Transactions) End(now int64, token fsm.Token, r End) {
 		after.Epoch = next.Epoch
 		if e.Epoch >= LastEpoch {
 			next.NextProducer = r.Fresh
-			after.Producer, after.Epoch = r.Fresh, 0
+			after.Producer = r.Fresh
+			after.Epoch = 0
 		}
 	}
 	m.grant(e, next, token, after)

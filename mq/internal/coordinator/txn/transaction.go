@@ -107,7 +107,8 @@ const previousEpochTag = 10000
 // appendKey appends a record's key.
 func appendKey(dst []byte, id string) []byte {
 	k := kmsg.NewTxnMetadataKey()
-	k.Version, k.TransactionalID = keyVersion, id
+	k.Version = keyVersion
+	k.TransactionalID = id
 	return k.AppendTo(dst)
 }
 
@@ -121,7 +122,8 @@ func (t *Transaction) appendValue(dst []byte) []byte {
 	v.State = kmsg.TransactionState(t.State)
 	v.LastUpdateTimestamp = t.Updated
 	v.StartTimestamp = t.Start
-	v.PreviousProducerID, v.NextProducerID = t.PreviousProducer, t.NextProducer
+	v.PreviousProducerID = t.PreviousProducer
+	v.NextProducerID = t.NextProducer
 	if t.Bumps {
 		v.ClientTransactionVersion = bumpingVersion
 	}

@@ -168,7 +168,8 @@ func (m *Transactions) add(t Transaction) *entry {
 
 func (m *Transactions) forget(e *entry) {
 	last := m.all[len(m.all)-1]
-	m.all[e.index], last.index = last, e.index
+	m.all[e.index] = last
+	last.index = e.index
 	m.all = m.all[:len(m.all)-1]
 	delete(m.byID, e.ID)
 }

@@ -82,7 +82,10 @@ func sendConfirms(c *peer.Conn, requests []*confirmRequest) error {
 	req.SetVersion(confirmVersion)
 	for _, p := range requests {
 		one := kmsg.NewAddPartitionsToTxnRequestTransaction()
-		one.TransactionalID, one.ProducerID, one.ProducerEpoch, one.VerifyOnly = p.join.ID, p.join.Producer, p.join.Epoch, !p.add
+		one.TransactionalID = p.join.ID
+		one.ProducerID = p.join.Producer
+		one.ProducerEpoch = p.join.Epoch
+		one.VerifyOnly = !p.add
 		for _, part := range p.join.Partitions {
 			one.Topics = append(one.Topics, kmsg.AddPartitionsToTxnRequestTransactionTopic{Topic: part.Topic, Partitions: []int32{part.Index}})
 		}

@@ -146,7 +146,8 @@ func fatalRefusal[R kerr.Code | txn.Granted](reply R) bool {
 // failed. A replaced coordinator usually finds out when a write fails. A refusal writes nothing, and could fence a
 // producer whose transaction has gone on at the new coordinator.
 func (t *Host) ifCurrent(s *txnShard, refuse func(), failed func(kerr.Code)) {
-	session, p := t.cfg.View.Session(), t.cfg.View.Image().Partition(backend.TxnTopic, s.Partition())
+	session := t.cfg.View.Session()
+	p := t.cfg.View.Image().Partition(backend.TxnTopic, s.Partition())
 	if session == nil || p == nil || p.State.LeaderEpoch != s.Epoch() {
 		failed(kerr.NotCoordinator)
 		return

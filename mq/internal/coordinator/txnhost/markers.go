@@ -83,7 +83,8 @@ func (t *Host) writeMarkers(epoch int32, m *txn.Markers, to []txn.Partition) (le
 	img := t.cfg.View.Image()
 	remote := map[int32][]txn.Partition{}
 	for _, part := range to {
-		p, leader := img.Partition(part.Topic, part.Index), int32(-1)
+		p := img.Partition(part.Topic, part.Index)
+		leader := int32(-1)
 		if p != nil {
 			leader = img.Leader(p)
 		}
@@ -166,7 +167,10 @@ func sendMarkers(c *peer.Conn, requests []*markerRequest) error {
 	req.SetVersion(markersVersion)
 	for _, p := range requests {
 		m := kmsg.NewWriteTxnMarkersRequestMarker()
-		m.ProducerID, m.ProducerEpoch, m.Committed, m.CoordinatorEpoch = p.markers.Producer, p.markers.Epoch, p.markers.Commit, p.epoch
+		m.ProducerID = p.markers.Producer
+		m.ProducerEpoch = p.markers.Epoch
+		m.Committed = p.markers.Commit
+		m.CoordinatorEpoch = p.epoch
 		if p.markers.Bumps {
 			m.TransactionVersion = bumpingTxnVersion
 		}

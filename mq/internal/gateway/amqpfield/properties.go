@@ -149,17 +149,23 @@ func DecodeProperties(b []byte) (Properties, error) {
 
 	short := func(f Flags) string { return d.take(number(f, 1)) }
 	var p Properties
-	p.ContentType, p.ContentEncoding = short(HasContentType), short(HasContentEncoding)
+	p.ContentType = short(HasContentType)
+	p.ContentEncoding = short(HasContentEncoding)
 	if flags&HasHeaders != 0 {
 		p.Headers = d.table()
 	}
 
-	p.DeliveryMode, p.Priority = uint8(number(HasDeliveryMode, 1)), uint8(number(HasPriority, 1))
-	p.CorrelationID, p.ReplyTo = short(HasCorrelationID), short(HasReplyTo)
-	p.Expiration, p.MessageID = short(HasExpiration), short(HasMessageID)
+	p.DeliveryMode = uint8(number(HasDeliveryMode, 1))
+	p.Priority = uint8(number(HasPriority, 1))
+	p.CorrelationID = short(HasCorrelationID)
+	p.ReplyTo = short(HasReplyTo)
+	p.Expiration = short(HasExpiration)
+	p.MessageID = short(HasMessageID)
 	p.Timestamp = number(HasTimestamp, 8)
-	p.Type, p.UserID = short(HasType), short(HasUserID)
-	p.AppID, p.ClusterID = short(HasAppID), short(HasClusterID)
+	p.Type = short(HasType)
+	p.UserID = short(HasUserID)
+	p.AppID = short(HasAppID)
+	p.ClusterID = short(HasClusterID)
 	if d.more() {
 		d.fail(errors.New("bytes follow the last property"))
 	}

@@ -51,7 +51,8 @@ func (ch *Channel) binding(ctx context.Context, spec BindingSpec) (_ *topology.B
 		return nil, nil, 0, err
 	}
 
-	binding.DestinationID, mode = q.def.ID, zk.Persistent
+	binding.DestinationID = q.def.ID
+	mode = zk.Persistent
 	if q.exclusive() {
 		mode = zk.Ephemeral
 	}
@@ -70,7 +71,8 @@ func (ch *Channel) Bind(ctx context.Context, spec BindingSpec) error {
 		if invalid := source.CheckBinding(spec.Arguments); invalid != nil {
 			return invalidArgument(invalid, "a binding of "+describe("exchange", source.Name, source.VirtualHost))
 		}
-		former, z := b.entry(topology.BindingsDir, binding.Znode()), topology.Znode{Binding: binding}
+		former := b.entry(topology.BindingsDir, binding.Znode())
+		z := topology.Znode{Binding: binding}
 		create := func() error {
 			if former != nil && former.Binding != nil && former.Binding.Principal != binding.Principal {
 				if err := b.update(topology.BindingsDir, binding.Znode(), z); !errors.Is(err, zk.ErrNoNode) {

@@ -135,11 +135,15 @@ func (br *Broker) Metrics() []gateway.Metric {
 
 	if b, _ := br.backends.Current(); b != nil {
 		b.mu.Lock()
-		clients, budget, queues = len(b.mu.conns), b.budget, len(b.mu.table.Queues)
-		exchanges, bindings = len(b.mu.znodes[topology.ExchangesDir]), len(b.mu.znodes[topology.BindingsDir])
+		clients = len(b.mu.conns)
+		budget = b.budget
+		queues = len(b.mu.table.Queues)
+		exchanges = len(b.mu.znodes[topology.ExchangesDir])
+		bindings = len(b.mu.znodes[topology.BindingsDir])
 		for c := range b.mu.conns {
 			for ch := range c.channels {
-				consumers, unacknowledged = consumers+len(ch.consumers), unacknowledged+len(ch.unacked)
+				consumers = consumers + len(ch.consumers)
+				unacknowledged = unacknowledged + len(ch.unacked)
 			}
 		}
 		b.mu.Unlock()
@@ -249,7 +253,9 @@ func (b *backend) Open() error {
 		return err
 	}
 
-	b.znodes.Client, b.znodes.Root, b.znodes.Wanted = client, "/"+b.cfg.Name, b.cfg.ACL
+	b.znodes.Client = client
+	b.znodes.Root = "/" + b.cfg.Name
+	b.znodes.Wanted = b.cfg.ACL
 	b.wg.Go(func() { b.cancel(gateway.WatchSession(b.ctx, client)) })
 	if b.own, err = b.connect(ctx, "", b.cfg.Kafka); err != nil {
 		return err

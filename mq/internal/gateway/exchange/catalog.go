@@ -178,8 +178,12 @@ func (b *backend) follow() {
 			return
 		}
 		v.mu.Lock()
-		changed, reload, synced := v.mu.changed, v.mu.reload, v.mu.synced
-		v.mu.changed, v.mu.reload, v.mu.synced = nil, false, nil
+		changed := v.mu.changed
+		reload := v.mu.reload
+		synced := v.mu.synced
+		v.mu.changed = nil
+		v.mu.reload = false
+		v.mu.synced = nil
 		v.mu.Unlock()
 		var err error
 		if reload {
@@ -271,7 +275,8 @@ func (b *backend) applyLocked(n znodeName, e *entry) {
 	case old != nil && old.stat.Mzxid == e.stat.Mzxid:
 		return
 	default:
-		b.mu.znodes[n.dir][n.name], after = e, e.Znode
+		b.mu.znodes[n.dir][n.name] = e
+		after = e.Znode
 	}
 
 	b.mu.catalogMemory.replace(old, e)
@@ -335,7 +340,8 @@ func (b *backend) applyQueueLocked(before, after *topology.Queue) {
 	}
 
 	if after.State == topology.Ready {
-		b.mu.table.Queues[topology.Name{VirtualHost: after.VirtualHost, Name: after.Name}], b.mu.queues[after.ID] = after, q
+		b.mu.table.Queues[topology.Name{VirtualHost: after.VirtualHost, Name: after.Name}] = after
+		b.mu.queues[after.ID] = q
 		q.closing = after.Closing
 		q.reportWithheldLocked()
 	}

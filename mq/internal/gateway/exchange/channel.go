@@ -179,7 +179,8 @@ func (ch *Channel) globalCreditLocked(k *consumer) int {
 func (ch *Channel) reserveCreditLocked(k *consumer) {
 	outOfCredit := ch.globalPrefetch > 0 && ch.consumerUnacked >= ch.globalPrefetch
 	if outOfCredit && (ch.starved == nil || k.lastTag < ch.starved.lastTag) {
-		ch.starved, ch.reservedUntil = k, time.Time{}
+		ch.starved = k
+		ch.reservedUntil = time.Time{}
 	}
 }
 
@@ -197,7 +198,8 @@ func (ch *Channel) Qos(prefetch int, global bool) {
 
 // newDeliveryLocked makes a delivery of an item. k is nil for Get.
 func (ch *Channel) newDeliveryLocked(it *item, k *consumer, noAck bool) Delivery {
-	c, d := ch.c, it.deliveryLocked()
+	c := ch.c
+	d := it.deliveryLocked()
 	ch.lastTag++
 	c.b.br.delivered.Add(1)
 	d.Tag = ch.lastTag
@@ -239,7 +241,8 @@ func (ch *Channel) newDeliveryLocked(it *item, k *consumer, noAck bool) Delivery
 
 func (ch *Channel) countLocked(d *delivery, n int) {
 	if d.k != nil {
-		d.k.unacked, ch.consumerUnacked = d.k.unacked+n, ch.consumerUnacked+n
+		d.k.unacked = d.k.unacked + n
+		ch.consumerUnacked = ch.consumerUnacked + n
 	}
 	if d.stored != nil {
 		ch.c.unackedBytes += n * d.size

@@ -143,7 +143,9 @@ func (c *Connection) Open(ctx context.Context, vhost, address, name string) erro
 		return Refuse(NotAllowed, "vhost %.255s not found", vhost)
 	}
 	c.b.mu.Lock()
-	c.info.VirtualHost, c.info.Address, c.info.Name = vhost, address, strings.ToValidUTF8(name[:min(len(name), 255)], "")
+	c.info.VirtualHost = vhost
+	c.info.Address = address
+	c.info.Name = strings.ToValidUTF8(name[:min(len(name), 255)], "")
 	info := c.info
 	c.b.mu.Unlock()
 	info.User = info.User[:min(len(info.User), 255)]

@@ -196,7 +196,8 @@ func (k *consumer) start(ok func(tag string)) (err error) {
 	}
 	ch.c.account.Charge(k.bytes())
 	ch.consumers[k.tag], k.s.consumers = k, append(k.s.consumers, k)
-	q.cachedCount, q.consumerStarted = 0, time.Now()
+	q.cachedCount = 0
+	q.consumerStarted = time.Now()
 	ok(k.tag)
 	k.s.dispatchLocked()
 	return nil
@@ -243,7 +244,8 @@ func (b *backend) register(ctx context.Context, k *consumer) error {
 		conflict := k.exclusive && q.options().SingleActive
 		b.mu.Lock()
 		for _, other := range b.mu.consumers[q.def.ID] {
-			k.turn, conflict = max(k.turn, other.Turn+1), conflict || k.exclusive || other.Exclusive
+			k.turn = max(k.turn, other.Turn+1)
+			conflict = conflict || k.exclusive || other.Exclusive
 		}
 		b.mu.Unlock()
 		if conflict {
@@ -299,7 +301,8 @@ func (b *backend) unregister(ctx context.Context, k *consumer) error {
 // consumer, which has ended. Otherwise the next one would get the messages out of order.
 func (q *queue) awaitSurplus(ctx context.Context) {
 	q.b.mu.Lock()
-	until, last := q.surplusUntilLocked(sourceKey{}), (q.consumersLocked() == 1 || q.options().SingleActive) && !q.gone
+	until := q.surplusUntilLocked(sourceKey{})
+	last := (q.consumersLocked() == 1 || q.options().SingleActive) && !q.gone
 	q.b.mu.Unlock()
 	if last && time.Until(until) > 0 {
 		ctx, cancel := context.WithDeadline(ctx, until)
@@ -357,7 +360,8 @@ func (ch *Channel) Get(ctx context.Context, name string, noAck bool, ok func(d D
 func (ch *Channel) takeOne(ctx context.Context, q *queue, noAck bool) ([]*item, error) {
 	c, b := ch.c, ch.c.b
 	b.mu.Lock()
-	full, throttle := c.atUnackedLimitLocked(), time.Until(c.user.consumedUntil)
+	full := c.atUnackedLimitLocked()
+	throttle := time.Until(c.user.consumedUntil)
 	b.mu.Unlock()
 
 	if full && !noAck && !q.exclusive() {
@@ -433,7 +437,8 @@ func (ch *Channel) openReplies(ctx context.Context, noAck bool) (*queue, error) 
 	if ch.replies != nil {
 		return nil, Refuse(PreconditionFailed, "reply consumer already set")
 	}
-	ch.replies, b.mu.queues[q.def.ID] = q, q
+	ch.replies = q
+	b.mu.queues[q.def.ID] = q
 	q.ownLocked(c)
 	return q, nil
 }

@@ -85,7 +85,8 @@ func (ch *Channel) DeclareExchange(ctx context.Context, spec ExchangeSpec) error
 }
 
 func (c *Connection) createExchange(ctx context.Context, x *topology.Exchange) error {
-	b, key := c.b, topology.Key(x.VirtualHost, x.Name)
+	b := c.b
+	key := topology.Key(x.VirtualHost, x.Name)
 	if invalid := x.Check(); invalid != nil {
 		return invalidArgument(invalid, describe("exchange", x.Name, x.VirtualHost))
 	}
@@ -236,7 +237,8 @@ func (ch *Channel) DeclareQueue(ctx context.Context, spec QueueSpec) (status Que
 	}
 
 	if spec.Exclusive {
-		def.Gateway, def.Connection = b.id, c.info.ID
+		def.Gateway = b.id
+		def.Connection = c.info.ID
 	}
 	err := c.do(ctx, func(ctx context.Context) (err error) {
 		if def.Name == replyTo || strings.HasPrefix(def.Name, replyTo+".") {
@@ -330,7 +332,8 @@ func (c *Connection) checkQueue(ctx context.Context, def *topology.Queue, genera
 
 // createQueue creates a queue unless another client is faster. It reports whether the queue is new and empty.
 func (c *Connection) createQueue(ctx context.Context, def topology.Queue, generated bool) (bool, error) {
-	b, key := c.b, topology.Key(def.VirtualHost, def.Name)
+	b := c.b
+	key := topology.Key(def.VirtualHost, def.Name)
 	if err := c.checkQueue(ctx, &def, generated); err != nil {
 		return false, err
 	}

@@ -89,7 +89,8 @@ func (q *queue) putLetters(batch []put) {
 		for _, p := range q.letterWriter.waiting {
 			p.done(errStalled)
 		}
-		q.letterWriter.waiting, q.letterWriter.stalled = nil, true
+		q.letterWriter.waiting = nil
+		q.letterWriter.stalled = true
 	})
 	defer stall.Stop()
 

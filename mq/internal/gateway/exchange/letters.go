@@ -45,10 +45,13 @@ func (q *queue) deadLetterLocked(original *Message, reason string, from origin) 
 		Queue: q.def.Name, Reason: reason, Exchange: m.Exchange, RoutingKeys: m.visibleKeys(), Expiration: p.Expiration, Seconds: time.Now().Unix(),
 	}
 	m.setHeaders(death.Record(p.Headers, m.dead))
-	p.Expiration, p.Zero = "", p.Zero&^amqpfield.HasExpiration
-	m.Exchange, m.dead = *o.DeadLetterExchange, true
+	p.Expiration = ""
+	p.Zero = p.Zero &^ amqpfield.HasExpiration
+	m.Exchange = *o.DeadLetterExchange
+	m.dead = true
 	if o.DeadLetterKey != nil {
-		m.RoutingKey, m.bcc = *o.DeadLetterKey, nil
+		m.RoutingKey = *o.DeadLetterKey
+		m.bcc = nil
 		m.setHeaders(p.Headers.Without("CC"))
 	}
 

@@ -70,7 +70,9 @@ func (q *queue) startLimiterLocked() {
 		for {
 			b.mu.Lock()
 			batch, check := l.waiting, l.recheck
-			l.waiting, l.recheck, l.running = nil, false, len(batch) > 0 || check
+			l.waiting = nil
+			l.recheck = false
+			l.running = len(batch) > 0 || check
 			b.mu.Unlock()
 			if len(batch) == 0 && !check {
 				return
@@ -140,7 +142,8 @@ func (l *limiter) closeAccount() {
 
 // storeAll appends messages, and waits for their outcomes.
 func (q *queue) storeAll(ctx context.Context, batch []put) []error {
-	outcomes, done := make([]error, len(batch)), make(chan struct{}, len(batch))
+	outcomes := make([]error, len(batch))
+	done := make(chan struct{}, len(batch))
 	for i, p := range batch {
 		q.store(ctx, put{p.user, p.encodedMessage, func(err error) {
 			outcomes[i] = err
@@ -166,7 +169,8 @@ func (q *queue) storeWhatFits(ctx context.Context, batch []put) (outcomes []erro
 		}
 		switch {
 		case n > 0:
-			outcomes, waited = append(outcomes, q.storeAll(ctx, rest[:n])...), false
+			outcomes = append(outcomes, q.storeAll(ctx, rest[:n])...)
+			waited = false
 		case !waited && q.hasReadyConsumer():
 			waited = retry.Sleep(ctx, drainTime) == nil
 		default:
@@ -287,7 +291,9 @@ func (q *queue) measure(ctx context.Context) (messages int, bytes int64, err err
 
 // readSizes fills limiter.sizes with the body sizes of the topic's last n records.
 func (q *queue) readSizes(ctx context.Context, n int) error {
-	l, kafka, partition := &q.limiter, q.b.own.kafka, mq.TopicPartition{Topic: q.def.Topic}
+	l := &q.limiter
+	kafka := q.b.own.kafka
+	partition := mq.TopicPartition{Topic: q.def.Topic}
 	ends, err := kafka.ListOffsets(ctx, q.def.Topic, mq.OffsetLatest)
 	if err != nil {
 		return err
@@ -295,7 +301,8 @@ func (q *queue) readSizes(ctx context.Context, n int) error {
 
 	end, n := ends[0].Offset, min(n, sizesMax)
 	if fresh := end - l.sizesEnd; fresh < 0 || fresh >= int64(n) || len(l.sizes)+int(fresh) < n {
-		l.sizes, l.sizesEnd = nil, max(end-int64(n), 0)
+		l.sizes = nil
+		l.sizesEnd = max(end-int64(n), 0)
 	}
 
 	if l.sizesEnd < end {
@@ -320,7 +327,8 @@ func (q *queue) readSizes(ctx context.Context, n int) error {
 			cancel()
 			at, err := consumer.Position(partition)
 			if err != nil {
-				l.sizes, l.sizesEnd = nil, 0
+				l.sizes = nil
+				l.sizesEnd = 0
 				return err
 			}
 			l.sizesEnd = min(max(at, l.sizesEnd), end)

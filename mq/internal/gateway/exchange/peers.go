@@ -147,12 +147,15 @@ func (b *backend) startEviction(id string) {
 func (b *backend) evict(id string) bool {
 	const step = 250 * time.Millisecond
 	client, path := b.znodes.Client, b.znodes.Path(topology.GatewaysDir, id)
-	connected, connectedSince, relayWorksSince := client.WhileConnected(), time.Now(), time.Now()
+	connected := client.WhileConnected()
+	connectedSince := time.Now()
+	relayWorksSince := time.Now()
 	for {
 		e := b.entry(topology.GatewaysDir, id)
 		// While this gateway cannot reach ZooKeeper, the suspect may be unable to as well. So the wait starts again.
 		if connected.Err() != nil {
-			connected, connectedSince = client.WhileConnected(), time.Now()
+			connected = client.WhileConnected()
+			connectedSince = time.Now()
 		}
 		switch {
 		case e == nil:
@@ -293,7 +296,8 @@ func (b *backend) receivePart(req *request) *response {
 		return nil
 	}
 
-	in.data, in.response = nil, &response{Refusals: make([]string, len(copies))}
+	in.data = nil
+	in.response = &response{Refusals: make([]string, len(copies))}
 	for i, f := range copies {
 		m := encodeMessage(messageOf("", f.Headers, f.Body))
 		b.mu.Lock()
@@ -382,7 +386,8 @@ func (b *backend) forwardLocked(q *queue, p put) {
 		l = &link{}
 		b.peers.links[id] = l
 	}
-	l.queues, l.puts = append(l.queues, q), append(l.puts, p)
+	l.queues = append(l.queues, q)
+	l.puts = append(l.puts, p)
 	if !l.running {
 		l.running = true
 		b.goLocked(func() {
@@ -398,11 +403,13 @@ func (b *backend) forward(id string, l *link) bool {
 	var copies []forwarded
 	for size := 0; len(copies) < len(l.puts) && size < partBytesMax/2; {
 		p := l.puts[len(copies)]
-		copies, size = append(copies, forwarded{l.queues[len(copies)].def.ID, p.headers, p.Body}), size+p.size
+		copies = append(copies, forwarded{l.queues[len(copies)].def.ID, p.headers, p.Body})
+		size = size + p.size
 	}
 
 	if l.running = len(copies) > 0; !l.running {
-		l.queues, l.puts = nil, nil
+		l.queues = nil
+		l.puts = nil
 	}
 	b.mu.Unlock()
 
@@ -436,6 +443,7 @@ func (b *backend) forward(id string, l *link) bool {
 		}
 	}
 	clear(l.puts[:len(copies)])
-	l.queues, l.puts = l.queues[len(copies):], l.puts[len(copies):]
+	l.queues = l.queues[len(copies):]
+	l.puts = l.puts[len(copies):]
 	return true
 }

@@ -103,7 +103,8 @@ func (ch *Channel) Publish(ctx context.Context, m *Message, mandatory bool) erro
 	if err := c.reserveMessageLocked(size, false); err != nil {
 		return AsError(err)
 	}
-	ch.tx.publications, ch.tx.bytes = append(ch.tx.publications, p), ch.tx.bytes+size
+	ch.tx.publications = append(ch.tx.publications, p)
+	ch.tx.bytes = ch.tx.bytes + size
 	return nil
 }
 
@@ -230,7 +231,8 @@ func (ch *Channel) send(ctx context.Context, p *publication) error {
 	}
 
 	p.pendingCopies, ch.pending = len(targets)+len(p.delaying)+1, append(ch.pending, p)
-	c.pending, c.pendingBytes = c.pending+1, c.pendingBytes+p.size
+	c.pending = c.pending + 1
+	c.pendingBytes = c.pendingBytes + p.size
 	if len(targets)+len(p.delaying) == 0 {
 		b.br.unroutable.Add(1)
 		if p.mandatory && !ch.closed {
@@ -307,7 +309,8 @@ func (ch *Channel) confirmLocked() {
 	for run := 0; len(ch.pending) > 0 && ch.pending[0].pendingCopies == 0; {
 		p := ch.pending[0]
 		ch.pending[0], ch.pending = nil, ch.pending[1:]
-		c.pending, c.pendingBytes = c.pending-1, c.pendingBytes-p.size
+		c.pending = c.pending - 1
+		c.pendingBytes = c.pendingBytes - p.size
 		c.account.Release(p.size)
 		for _, t := range p.targets {
 			ch.copies[t]--
@@ -407,7 +410,8 @@ func (q *queue) reportWithheldLocked() {
 
 // appendInMemoryLocked appends a message to an exclusive queue of this gateway.
 func (q *queue) appendInMemoryLocked(m *encodedMessage) error {
-	s, o := q.exclusiveSourceLocked(), q.options()
+	s := q.exclusiveSourceLocked()
+	o := q.options()
 	if s == nil {
 		return nil
 	}

@@ -165,7 +165,8 @@ func (q *queue) awaitOtherSources(ctx context.Context, key sourceKey) (err error
 func (q *queue) count(ctx context.Context, exact bool) (int, error) {
 	b := q.b
 	b.mu.Lock()
-	s, until := q.exclusiveSourceLocked(), q.surplusUntilLocked(sourceKey{})
+	s := q.exclusiveSourceLocked()
+	until := q.surplusUntilLocked(sourceKey{})
 	if q.exclusive() {
 		defer b.mu.Unlock()
 		if s == nil {
@@ -179,9 +180,12 @@ func (q *queue) count(ctx context.Context, exact bool) (int, error) {
 	for {
 		info, err := q.info(ctx)
 		b.mu.Lock()
-		held, spare, gone := 0, 0, q.gone
+		held := 0
+		spare := 0
+		gone := q.gone
 		for _, s := range q.sources {
-			held, spare = held+s.heldLocks-s.releasing, spare+len(s.ready)
+			held = held + s.heldLocks - s.releasing
+			spare = spare + len(s.ready)
 		}
 		b.mu.Unlock()
 		switch {
@@ -190,7 +194,8 @@ func (q *queue) count(ctx context.Context, exact bool) (int, error) {
 		case err != nil:
 			return 0, err
 		}
-		ready, fetched := int(info.Ready+info.Retrying)+spare, int(info.Locked)-held
+		ready := int(info.Ready+info.Retrying) + spare
+		fetched := int(info.Locked) - held
 		if fetched <= 0 || time.Until(until) <= 0 {
 			return ready, nil
 		} else if !exact { // a poll has fetched one message of each other level
@@ -277,7 +282,8 @@ func (q *queue) readyAfterGet(ctx context.Context, taken *item) (n int, err erro
 	n, err = q.count(ctx, false)
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	q.cachedCount, q.countedAt = n, time.Now()
+	q.cachedCount = n
+	q.countedAt = time.Now()
 	return n, err
 }
 
@@ -285,7 +291,8 @@ func (q *queue) readyAfterGet(ctx context.Context, taken *item) (n int, err erro
 // taken and the records of lower priority levels, although some may not be ready.
 func (q *queue) estimate(ctx context.Context, taken *item) (n int, _ error) {
 	for level := range q.options().Levels() {
-		kafka, topic := q.b.own.kafka, topology.LevelTopic(q.def.Topic, level)
+		kafka := q.b.own.kafka
+		topic := topology.LevelTopic(q.def.Topic, level)
 		ends, err := kafka.ListOffsets(ctx, topic, mq.OffsetLatest)
 		if err != nil {
 			return 0, err

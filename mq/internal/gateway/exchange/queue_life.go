@@ -43,7 +43,8 @@ func (c *Connection) createFromScratch(ctx context.Context, def topology.Queue) 
 	def.State = topology.Creating
 	def.Marked = true
 	def.Topic = topology.QueueTopic(b.cfg.Name, def.VirtualHost, def.Name, false)
-	q, z := b.newQueue(&def, nil), topology.Znode{Queue: &def}
+	q := b.newQueue(&def, nil)
+	z := topology.Znode{Queue: &def}
 	if q.options().Levels() > 1 || z.LaterFeature() != "" {
 		return false, nil
 	}
@@ -195,7 +196,8 @@ func (c *Connection) createTopics(ctx context.Context, q *queue, existing []stri
 // the lock of its znode, which has def. If the gateway ends halfway, a sweeper opens the queue again.
 func (b *backend) deleteIfEmpty(ctx context.Context, lock *znodeLock, q *queue, def topology.Queue) error {
 	def.Closing = true
-	err, messages := b.setState(def, topology.Ready), 0
+	err := b.setState(def, topology.Ready)
+	messages := 0
 	if err == nil {
 		err = b.announce(ctx)
 	}

@@ -143,7 +143,8 @@ func messageOf(queue string, headers []mq.Header, body []byte) *Message {
 		case headerProperties:
 			p, err := amqpfield.DecodeProperties(h.Value)
 			if err == nil {
-				m.Properties, decoded = p, true
+				m.Properties = p
+				decoded = true
 			}
 		}
 	}

@@ -44,7 +44,8 @@ func (b *backend) permitsKey(ctx context.Context, u *user, key rightsKey, op mq.
 		return true, nil
 	}
 
-	permitted, timeout := slices.Contains(known.allowed, op), requestTimeout
+	permitted := slices.Contains(known.allowed, op)
+	timeout := requestTimeout
 	trusted := permitted || (found && refusalLasts)
 	if trusted {
 		timeout = time.Second
@@ -53,7 +54,8 @@ func (b *backend) permitsKey(ctx context.Context, u *user, key rightsKey, op mq.
 		}
 	}
 
-	principal, ask := key.principal, u.kafka.AuthorizedOperations
+	principal := key.principal
+	ask := u.kafka.AuthorizedOperations
 	if key.group {
 		ask = b.groupOperations
 	} else if u != b.own {
@@ -260,7 +262,8 @@ type claim struct {
 
 // openLocked reports whether routing may take a hop. A hop counts as open until check has found it closed.
 func (w *hopAuthorizer) openLocked(h topology.Hop) bool {
-	b, k := w.c.b, claim{principal: h.Principal, delegated: h.Delegated}
+	b := w.c.b
+	k := claim{principal: h.Principal, delegated: h.Delegated}
 	switch {
 	case w.m.Exchange == "" || (h.Exchange != nil && h.Exchange.Name == ""):
 		return true // the right to the queue decides
@@ -285,7 +288,8 @@ func (w *hopAuthorizer) check(ctx context.Context) (open bool, _ error) {
 		if err != nil {
 			return false, err
 		} else if !ok && w.delegated == nil {
-			w.delegated, w.closed = map[string]bool{}, map[claim]bool{}
+			w.delegated = map[string]bool{}
+			w.closed = map[claim]bool{}
 		}
 		switch {
 		case ok:

@@ -74,7 +74,8 @@ func (s *source) settleLocked(all []*item, verdict error, c *Connection) {
 		return
 	}
 	if verdict != nil {
-		s.releasing, s.q.cachedCount = s.releasing+len(all), 0
+		s.releasing = s.releasing + len(all)
+		s.q.cachedCount = 0
 		s.surplusUntil = time.Now().Add(giveBackTime)
 	}
 	s.account.Release(bytesOf(all))

@@ -135,7 +135,9 @@ func (q *queue) sourceLocked(u *user, polls bool) (*source, error) {
 	}
 
 	cfg := q.config()
-	cfg.Credit, cfg.IgnoreSuspects, cfg.StrictPriorities = 1<<20, true, true
+	cfg.Credit = 1 << 20
+	cfg.IgnoreSuspects = true
+	cfg.StrictPriorities = true
 	if polls {
 		cfg.WaitMax = -1
 	}
@@ -202,10 +204,12 @@ func (s *source) receive(ctx context.Context) {
 }
 
 func (s *source) receivedLocked(it *item) {
-	o, stored := s.q.options(), it.stored
+	o := s.q.options()
+	stored := it.stored
 	s.received++
 	s.heldLocks++
-	it.number, it.deliveries = s.received, stored.Deliveries-1
+	it.number = s.received
+	it.deliveries = stored.Deliveries - 1
 	if o.Levels() > 1 {
 		s.surplusUntil = time.Now().Add(giveBackTime) // the other levels have been asked too
 	}
@@ -253,7 +257,8 @@ func millis(n int64) time.Duration { return time.Duration(n) * time.Millisecond 
 
 func (s *source) pushLocked(it *item) {
 	heap.Push(&s.ready, it)
-	s.readyBodyBytes, s.lastPushed = s.readyBodyBytes+int64(len(it.Body)), time.Now()
+	s.readyBodyBytes = s.readyBodyBytes + int64(len(it.Body))
+	s.lastPushed = time.Now()
 }
 
 func (s *source) popLocked() *item {

@@ -95,7 +95,8 @@ func (w *sweeper) beginLocked(n znodeName, task func(context.Context) error) {
 		return
 	}
 
-	w.running, w.notBefore[n] = w.running+1, time.Time{}
+	w.running = w.running + 1
+	w.notBefore[n] = time.Time{}
 	b.goLocked(func() {
 		ctx, cancel := context.WithTimeout(b.ctx, stepTimeout)
 		defer cancel()
@@ -109,7 +110,8 @@ func (w *sweeper) beginLocked(n znodeName, task func(context.Context) error) {
 		if err != nil || unfinished {
 			rest = checkPeriod
 		}
-		w.running, w.notBefore[n] = w.running-1, time.Now().Add(rest)
+		w.running = w.running - 1
+		w.notBefore[n] = time.Now().Add(rest)
 	})
 }
 
@@ -121,17 +123,20 @@ func (w *sweeper) sweepQueuesLocked() {
 			delete(b.mu.watched, key)
 			continue
 		}
-		n, q := znodeName{topology.QueuesDir, key}, b.mu.queues[e.Queue.ID]
+		n := znodeName{topology.QueuesDir, key}
+		q := b.mu.queues[e.Queue.ID]
 		needsWatching := func() bool { return q.broken || e.Queue.Consumed || q.options().ExpiresMillis != topology.None }
 		var due, dueSoon bool
 		task := func(ctx context.Context) error { return b.maintainQueue(ctx, b.lockOf(topology.QueuesDir, key), key) }
 		switch {
 		case e.Queue.State != topology.Ready || e.Queue.Closing:
-			due, dueSoon = e.olderThan(graceTime), true
+			due = e.olderThan(graceTime)
+			dueSoon = true
 		case q == nil || !needsWatching():
 			delete(b.mu.watched, key)
 		case !q.exclusive():
-			due, dueSoon = q.broken || q.dueLocked(e, 0), q.dueLocked(e, checkPeriod)
+			due = q.broken || q.dueLocked(e, 0)
+			dueSoon = q.dueLocked(e, checkPeriod)
 		case q.owner != nil && q.consumersLocked() == 0:
 			left := millis(q.options().ExpiresMillis) - time.Since(q.used)
 			due, dueSoon = left < 0, left < checkPeriod
@@ -175,7 +180,8 @@ func (b *backend) maintainQueue(ctx context.Context, lock *znodeLock, key string
 		}
 		b.mu.Lock()
 		q := b.mu.queues[def.ID]
-		due, broken := q != nil && q.dueLocked(e, 0), q != nil && q.broken
+		due := q != nil && q.dueLocked(e, 0)
+		broken := q != nil && q.broken
 		if broken {
 			q.broken = false
 		}

@@ -83,7 +83,8 @@ func (b *backend) findLogins(ctx context.Context) error {
 		return err
 	}
 
-	own, l := b.own.kafka.Config(), logins{cfg: b.cfg.Users, brokers: len(cluster.Brokers)}
+	own := b.own.kafka.Config()
+	l := logins{cfg: b.cfg.Users, brokers: len(cluster.Brokers)}
 	l.cfg.Logger = cmp.Or(l.cfg.Logger, own.Logger)
 	if l.cfg.Network == nil {
 		l.cfg.Network = own.Network
@@ -91,7 +92,8 @@ func (b *backend) findLogins(ctx context.Context) error {
 	switch {
 	case len(l.cfg.Seeds) > 0:
 	case own.SASL != nil:
-		l.cfg.Seeds, l.cfg.TLS = own.Seeds, cmp.Or(l.cfg.TLS, own.TLS)
+		l.cfg.Seeds = own.Seeds
+		l.cfg.TLS = cmp.Or(l.cfg.TLS, own.TLS)
 	default:
 		if err := b.findListeners(ctx, cluster.Brokers, &l.cfg); err != nil {
 			return err
@@ -315,7 +317,8 @@ func (b *backend) chargeLocked(u *user, until *time.Time, key string, bytes int)
 	clients := []string{u.kafka.Config().ClientID, mq.QuotaDefault, ""}
 	rate, best := 0.0, len(users)*len(clients)
 	for _, q := range b.mu.quotas {
-		i, j := slices.Index(users, q.Entity.User), slices.Index(clients, q.Entity.ClientID)
+		i := slices.Index(users, q.Entity.User)
+		j := slices.Index(clients, q.Entity.ClientID)
 		applies := i >= 0 && j >= 0
 		if rank := i*len(clients) + j; applies && rank < best && q.Limits[key] > 0 {
 			rate, best = q.Limits[key], rank

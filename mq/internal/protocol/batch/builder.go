@@ -51,7 +51,9 @@ type Builder struct {
 // Reset forgets the records, keeping the buffers. Bytes that Build returned are
 // no longer valid.
 func (b *Builder) Reset() {
-	b.buf, b.count, b.last = b.buf[:0], 0, 0
+	b.buf = b.buf[:0]
+	b.count = 0
+	b.last = 0
 }
 
 // Count is the number of records appended since Reset.
@@ -111,7 +113,8 @@ func (b *Builder) AppendAt(delta int32, timestamp int64, key, value []byte, head
 		b.buf = append(b.buf[:0], make([]byte, HeaderLen)...)
 	}
 	if b.count == 0 {
-		b.baseTS, b.maxTS = timestamp, timestamp
+		b.baseTS = timestamp
+		b.maxTS = timestamp
 	}
 
 	b.maxTS = max(b.maxTS, timestamp)
@@ -209,7 +212,9 @@ func (b *Builder) header(s Spec, c Codec) Header {
 		ProducerID: s.ProducerID, ProducerEpoch: s.ProducerEpoch, BaseSequence: s.BaseSequence, Count: b.count,
 	}
 	if b.count == 0 {
-		h.LastOffsetDelta, h.BaseTimestamp, h.MaxTimestamp = 0, NoTimestamp, NoTimestamp
+		h.LastOffsetDelta = 0
+		h.BaseTimestamp = NoTimestamp
+		h.MaxTimestamp = NoTimestamp
 	}
 	return h
 }

@@ -19,7 +19,9 @@ type Record struct {
 // Clone returns a copy that does not keep the record's batch in memory.
 func (r *Record) Clone() Record {
 	clone := *r
-	clone.Key, clone.Value, clone.Headers.raw = bytes.Clone(r.Key), bytes.Clone(r.Value), bytes.Clone(r.Headers.raw)
+	clone.Key = bytes.Clone(r.Key)
+	clone.Value = bytes.Clone(r.Value)
+	clone.Headers.raw = bytes.Clone(r.Headers.raw)
 	return clone
 }
 
@@ -136,7 +138,8 @@ func (r *Reader) readShort() bool {
 		return false
 	}
 
-	offset, stamp := int64(delta/2), r.h.BaseTimestamp+int64(ts/2)
+	offset := int64(delta / 2)
+	stamp := r.h.BaseTimestamp + int64(ts/2)
 	if offset <= r.last || offset > int64(r.h.LastOffsetDelta) || stamp < r.h.BaseTimestamp {
 		return false
 	}
@@ -145,14 +148,19 @@ func (r *Reader) readShort() bool {
 	}
 
 	rec := &r.rec
-	rec.Offset, rec.Timestamp, rec.Key, rec.Value, rec.Headers = r.h.BaseOffset+offset, stamp, nil, nil, Headers{raw: b[:0]}
+	rec.Offset = r.h.BaseOffset + offset
+	rec.Timestamp = stamp
+	rec.Key = nil
+	rec.Value = nil
+	rec.Headers = Headers{raw: b[:0]}
 	if key != nullLength {
 		rec.Key = b[keyAt:keyEnd:keyEnd]
 	}
 	if value != nullLength {
 		rec.Value = b[valueAt:end:end]
 	}
-	r.last, r.d.b = offset, b[end+1:]
+	r.last = offset
+	r.d.b = b[end+1:]
 	return true
 }
 

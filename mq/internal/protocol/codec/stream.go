@@ -82,7 +82,8 @@ func compressGzip(dst, src []byte, level int) ([]byte, error) {
 	if err == nil {
 		err = closeErr
 	}
-	dst, w.out.b = w.out.b, nil
+	dst = w.out.b
+	w.out.b = nil
 	gzipWriters[level].Put(w)
 	return dst, err
 }
@@ -160,7 +161,8 @@ func compressLZ4(dst, src []byte, level int) ([]byte, error) {
 	if err == nil {
 		err = closeErr
 	}
-	dst, w.out.b = w.out.b, nil
+	dst = w.out.b
+	w.out.b = nil
 	lz4Writers.Put(w)
 	return dst, err
 }

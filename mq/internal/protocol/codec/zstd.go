@@ -56,7 +56,8 @@ func compressZstd(dst, src []byte, level int) ([]byte, error) {
 		err = closeErr
 	}
 
-	dst, w.out.b = w.out.b, nil
+	dst = w.out.b
+	w.out.b = nil
 	if err == nil {
 		w.zw.Reset(nil)
 		zstdWriters[l].Put(w)

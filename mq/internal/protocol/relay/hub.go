@@ -219,7 +219,8 @@ func (h *Hub) publish(from *Member, op Op) {
 	}
 
 	clear(h.recipients)
-	h.matchedGroups, h.recipients = h.matchedGroups[:0], h.recipients[:0]
+	h.matchedGroups = h.matchedGroups[:0]
+	h.recipients = h.recipients[:0]
 }
 
 // before orders the subscriptions of a group: they take turns, and one whose messages are being dropped comes last.
@@ -236,7 +237,8 @@ func (h *Hub) addRecipient(s *subscription) {
 	if len(m.matchedIDs) == 0 {
 		h.recipients = append(h.recipients, m)
 	}
-	s.lastTurn, m.matchedIDs = h.turn, binary.AppendUvarint(m.matchedIDs, s.id)
+	s.lastTurn = h.turn
+	m.matchedIDs = binary.AppendUvarint(m.matchedIDs, s.id)
 }
 
 // enqueue queues a message for a member. If the queue is full, it drops the message and queues one Lost instead.

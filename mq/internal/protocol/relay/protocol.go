@@ -81,7 +81,8 @@ func (o *Ops) Next() (Op, bool) {
 		if n <= 0 {
 			return Op{}, false
 		}
-		head[i], b = v, b[n:]
+		head[i] = v
+		b = b[n:]
 	}
 	meta, end := head[3], head[3]+head[4]
 	if end < meta || end > uint64(len(b)) {
@@ -162,7 +163,8 @@ func (r *Request) ReadFrom(b []byte) error {
 		return errShort
 	}
 	end := 2 + int(binary.BigEndian.Uint16(b))
-	r.Topic, r.Ops = b[2:end], b[end:]
+	r.Topic = b[2:end]
+	r.Ops = b[end:]
 	return r.Ops.check(Subscribe, Reply)
 }
 

@@ -57,9 +57,11 @@ func (l *Login) Following(listener *Config) *Login {
 		return l
 	}
 
-	configured, changes := listener.SCRAMUsers, listener.SCRAMPassword
+	configured := listener.SCRAMUsers
+	changes := listener.SCRAMPassword
 	if l.Name() == Plain {
-		configured, changes = listener.PlainUsers, listener.PlainPassword
+		configured = listener.PlainUsers
+		changes = listener.PlainPassword
 	}
 	listed := configured[l.User]
 	overridden := listed != "" && listed != l.Password // by a SCRAM password that the cluster stores

@@ -71,7 +71,9 @@ func (s *keySet) reload(ctx context.Context) {
 	if err != nil {
 		next.err = fmt.Errorf("keys of tokens at %s: %w", s.url.Redacted(), err)
 	} else {
-		next.byID, next.loadedAt, next.err = keys, next.triedAt, nil
+		next.byID = keys
+		next.loadedAt = next.triedAt
+		next.err = nil
 	}
 	s.current.Store(&next)
 }
@@ -147,7 +149,10 @@ func (k *webKey) public() jwt.VerificationKey {
 		b, _ := base64.RawURLEncoding.DecodeString(strings.TrimRight(text, "="))
 		return new(big.Int).SetBytes(b)
 	}
-	n, e, x, y := number(k.N), number(k.E), number(k.X), number(k.Y)
+	n := number(k.N)
+	e := number(k.E)
+	x := number(k.X)
+	y := number(k.Y)
 	curve := map[string]elliptic.Curve{"P-256": elliptic.P256(), "P-384": elliptic.P384(), "P-521": elliptic.P521()}[k.Crv]
 	fitsRSA := n.BitLen() >= 2048 && n.BitLen() <= 8192 && e.BitLen() < 32
 	isEd25519 := k.Kty == "OKP" && k.Crv == "Ed25519"

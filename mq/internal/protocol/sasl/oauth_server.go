@@ -62,7 +62,8 @@ func newTokenChecker(ctx context.Context, c OAuthConfig) (t *tokenChecker, err e
 	if c.CheckToken != nil {
 		return t, nil
 	}
-	t.CheckToken, t.ClockSkew = t.checkJWT, max(cmp.Or(c.ClockSkew, 30*time.Second), 0)
+	t.CheckToken = t.checkJWT
+	t.ClockSkew = max(cmp.Or(c.ClockSkew, 30*time.Second), 0)
 	methods := []string{jwt.SigningMethodNone.Alg()}
 	if !c.Unsigned {
 		methods = signatures

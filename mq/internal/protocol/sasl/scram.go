@@ -338,7 +338,8 @@ func (c *Client) scram(ctx context.Context, m *SCRAM, nonce string, exchange fun
 	}
 	withoutProof := "c=" + b64.EncodeToString([]byte(header)) + ",r=" + v[0]
 	authMessage := bare + "," + string(response) + "," + withoutProof
-	credential, proof := m.Credential(salted.hashed, salt, iterations), m.clientKey(salted.hashed)
+	credential := m.Credential(salted.hashed, salt, iterations)
+	proof := m.clientKey(salted.hashed)
 	subtle.XORBytes(proof, proof, m.mac(credential.StoredKey, authMessage))
 	if response, err = exchange(b64.AppendEncode([]byte(withoutProof+",p="), proof)); err != nil {
 		return err

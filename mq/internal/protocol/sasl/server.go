@@ -94,7 +94,9 @@ type Server struct {
 // NewServer returns a server for a valid configuration, and loads the keys for OAUTHBEARER tokens. stored returns a
 // user's configuration in the cluster, which maps mechanisms to credentials.
 func NewServer(ctx context.Context, c Config, stored func(user string) map[string]string) (s *Server, err error) {
-	c.Mechanisms, c.PlainUsers, c.Custom = slices.Clone(c.Enabled()), maps.Clone(c.PlainUsers), maps.Clone(c.Custom)
+	c.Mechanisms = slices.Clone(c.Enabled())
+	c.PlainUsers = maps.Clone(c.PlainUsers)
+	c.Custom = maps.Clone(c.Custom)
 	c.SCRAMUsers = maps.Clone(c.SCRAMUsers)
 	s = &Server{Config: c}
 	if s.users, err = newSCRAMUsers(&c, stored, []byte(rand.Text())); err == nil && c.OAuth != nil {
@@ -172,7 +174,9 @@ func (s *Server) plain(ctx context.Context, message []byte) (Result, error) {
 	if len(parts) != 3 || parts[1] == "" || parts[2] == "" {
 		return Result{}, errMalformed
 	}
-	actAs, user, password := parts[0], parts[1], parts[2]
+	actAs := parts[0]
+	user := parts[1]
+	password := parts[2]
 	if actAs != "" && actAs != user {
 		return Result{}, errOtherUser
 	}

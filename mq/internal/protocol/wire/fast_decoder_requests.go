@@ -54,7 +54,10 @@ func (s *fetchRequest) read(r *scanner) kmsg.Request {
 	if r.version <= 14 {
 		m.ReplicaID = r.int32()
 	}
-	m.MaxWaitMillis, m.MinBytes, m.MaxBytes, m.IsolationLevel = r.int32(), r.int32(), r.int32(), r.int8()
+	m.MaxWaitMillis = r.int32()
+	m.MinBytes = r.int32()
+	m.MaxBytes = r.int32()
+	m.IsolationLevel = r.int8()
 	m.SessionID, m.SessionEpoch, m.Topics = r.int32(), r.int32(), elements(r, &s.topics)
 	for i := range m.Topics {
 		name, id := r.topic(&s.topic)
@@ -75,7 +78,8 @@ func (s *fetchRequest) read(r *scanner) kmsg.Request {
 	if r.skip(1) { // a follower sends one tagged field: its number, its size, its value
 		r.expect(1)
 		r.expect(4 + 8 + 1)
-		m.ReplicaState.ID, m.ReplicaState.Epoch = r.int32(), r.int64()
+		m.ReplicaState.ID = r.int32()
+		m.ReplicaState.Epoch = r.int64()
 	}
 	r.expect(noTags)
 	return m
@@ -91,14 +95,18 @@ type shareFetchRequest struct {
 }
 
 func (s *shareFetchRequest) read(r *scanner) kmsg.Request {
-	s.topics, s.partitions, s.batches, s.verdicts = s.topics[:0], s.partitions[:0], s.batches[:0], s.verdicts[:0]
+	s.topics = s.topics[:0]
+	s.partitions = s.partitions[:0]
+	s.batches = s.batches[:0]
+	s.verdicts = s.verdicts[:0]
 	m := &s.m
 	*m = kmsg.ShareFetchRequest{
 		Version: r.version, GroupID: r.text(&s.group), MemberID: r.text(&s.member), ShareSessionEpoch: r.int32(),
 		MaxWaitMillis: r.int32(), MinBytes: r.int32(), MaxBytes: r.int32(), MaxRecords: r.int32(), BatchSize: r.int32(),
 	}
 	if r.version >= 2 {
-		m.ShareAcquireMode, m.IsRenewAck = r.int8(), r.int8() != 0
+		m.ShareAcquireMode = r.int8()
+		m.IsRenewAck = r.int8() != 0
 	}
 
 	m.Topics = elements(r, &s.topics)
@@ -131,7 +139,10 @@ type acknowledgeRequest struct {
 }
 
 func (s *acknowledgeRequest) read(r *scanner) kmsg.Request {
-	s.topics, s.partitions, s.batches, s.verdicts = s.topics[:0], s.partitions[:0], s.batches[:0], s.verdicts[:0]
+	s.topics = s.topics[:0]
+	s.partitions = s.partitions[:0]
+	s.batches = s.batches[:0]
+	s.verdicts = s.verdicts[:0]
 	m := &s.m
 	*m = kmsg.ShareAcknowledgeRequest{Version: r.version, GroupID: r.text(&s.group), MemberID: r.text(&s.member), ShareSessionEpoch: r.int32()}
 	m.IsRenewAck = r.version >= 2 && r.int8() != 0

@@ -14,7 +14,8 @@ type produceResponse struct {
 }
 
 func (s *produceResponse) read(r *scanner) kmsg.Response {
-	s.topics, s.partitions = s.topics[:0], s.partitions[:0]
+	s.topics = s.topics[:0]
+	s.partitions = s.partitions[:0]
 	m := &s.m
 	*m = kmsg.ProduceResponse{Version: r.version, Topics: elements(r, &s.topics)}
 	for i := range m.Topics {
@@ -24,7 +25,11 @@ func (s *produceResponse) read(r *scanner) kmsg.Response {
 		for j := range partitions {
 			p := &partitions[j]
 			*p = kmsg.NewProduceResponseTopicPartition()
-			p.Partition, p.ErrorCode, p.BaseOffset, p.LogAppendTime, p.LogStartOffset = r.int32(), r.int16(), r.int64(), r.int64(), r.int64()
+			p.Partition = r.int32()
+			p.ErrorCode = r.int16()
+			p.BaseOffset = r.int64()
+			p.LogAppendTime = r.int64()
+			p.LogStartOffset = r.int64()
 			r.expect(noElements) // records with errors
 			r.expect(null)       // the error's text
 			r.expect(noTags)
@@ -44,7 +49,8 @@ type fetchResponse struct {
 }
 
 func (s *fetchResponse) read(r *scanner) kmsg.Response {
-	s.topics, s.partitions = s.topics[:0], s.partitions[:0]
+	s.topics = s.topics[:0]
+	s.partitions = s.partitions[:0]
 	m := &s.m
 	*m = kmsg.FetchResponse{Version: r.version, ThrottleMillis: r.int32(), ErrorCode: r.int16(), SessionID: r.int32(), Topics: elements(r, &s.topics)}
 	for i := range m.Topics {
@@ -54,12 +60,17 @@ func (s *fetchResponse) read(r *scanner) kmsg.Response {
 		for j := range partitions {
 			p := &partitions[j]
 			*p = kmsg.NewFetchResponseTopicPartition()
-			p.Partition, p.ErrorCode, p.HighWatermark, p.LastStableOffset, p.LogStartOffset = r.int32(), r.int16(), r.int64(), r.int64(), r.int64()
+			p.Partition = r.int32()
+			p.ErrorCode = r.int16()
+			p.HighWatermark = r.int64()
+			p.LastStableOffset = r.int64()
+			p.LogStartOffset = r.int64()
 			if !r.skip(null) {
 				r.expect(noElements)
 				p.AbortedTransactions = []kmsg.FetchResponseTopicPartitionAbortedTransaction{}
 			}
-			p.PreferredReadReplica, p.RecordBatches = r.int32(), r.bytes()
+			p.PreferredReadReplica = r.int32()
+			p.RecordBatches = r.bytes()
 			r.expect(noTags)
 		}
 		r.expect(noTags)
@@ -76,7 +87,9 @@ type shareFetchResponse struct {
 }
 
 func (s *shareFetchResponse) read(r *scanner) kmsg.Response {
-	s.topics, s.partitions, s.acquired = s.topics[:0], s.partitions[:0], s.acquired[:0]
+	s.topics = s.topics[:0]
+	s.partitions = s.partitions[:0]
+	s.acquired = s.acquired[:0]
 	m := &s.m
 	*m = kmsg.ShareFetchResponse{
 		Version: r.version, ThrottleMillis: r.int32(), ErrorCode: r.code(), AcquisitionLockTimeoutMillis: r.int32(), Topics: elements(r, &s.topics),
@@ -112,7 +125,8 @@ type acknowledgeResponse struct {
 }
 
 func (s *acknowledgeResponse) read(r *scanner) kmsg.Response {
-	s.topics, s.partitions = s.topics[:0], s.partitions[:0]
+	s.topics = s.topics[:0]
+	s.partitions = s.partitions[:0]
 	m := &s.m
 	*m = kmsg.ShareAcknowledgeResponse{Version: r.version, ThrottleMillis: r.int32(), ErrorCode: r.code()}
 	if r.version >= 2 {
@@ -143,7 +157,8 @@ func (r *scanner) code() int16 {
 }
 
 func (r *scanner) leader() (l kmsg.ShareFetchResponseTopicPartitionCurrentLeader) {
-	l.LeaderID, l.LeaderEpoch = r.int32(), r.int32()
+	l.LeaderID = r.int32()
+	l.LeaderEpoch = r.int32()
 	r.expect(noTags)
 	return l
 }

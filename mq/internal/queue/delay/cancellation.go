@@ -103,7 +103,8 @@ func (s *Cancellations) Trim(start int64) {
 	maps.DeleteFunc(s.hiddenFrom, func(offset int64, _ []string) bool { return offset < start })
 	s.trimmedTo = start
 	if len(s.cancelled)+len(s.hiddenFrom) == 0 {
-		s.cancelled, s.hiddenFrom = nil, nil
+		s.cancelled = nil
+		s.hiddenFrom = nil
 	}
 }
 
@@ -154,7 +155,8 @@ func (s *Schedule) Cancel(cancellation *Cancellation) {
 	}
 	for _, offset := range cancellation.Offsets {
 		if i := sort.Search(len(s.spans), func(i int) bool { return s.spans[i].end > offset }); i < len(s.spans) {
-			s.spans[i].due, s.wakeAt = 0, 0
+			s.spans[i].due = 0
+			s.wakeAt = 0
 		}
 	}
 }

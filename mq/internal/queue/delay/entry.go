@@ -24,7 +24,8 @@ func EntryOf(r *batch.Record) (e Entry, a Address, ok bool) {
 		a, ok = addressOf(r, HeaderStaged)
 		e.Staged = true
 	}
-	e.Offset, e.Due = r.Offset, a.Due
+	e.Offset = r.Offset
+	e.Due = a.Due
 	e.First, _ = FirstOf(r)
 	return e, a, ok
 }

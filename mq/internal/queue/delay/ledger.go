@@ -18,7 +18,8 @@ type Ledger struct {
 // Note takes the next record of the log.
 func (l *Ledger) Note(r *batch.Record) {
 	if plan, ok := PlanOf(r); ok {
-		l.plan, l.pending = plan, nil
+		l.plan = plan
+		l.pending = nil
 	} else if cancellation, ok := CancellationOf(r); ok {
 		l.Add(&cancellation)
 	} else if next, ok := adoptedOf(r); ok {

@@ -79,8 +79,10 @@ func PlanOf(r *batch.Record) (_ Plan, ok bool) {
 
 	for ok && len(b) > 0 {
 		s := &PendingBatch{BatchID: share.BatchID(readInRange(1, math.MaxInt64))}
-		s.Partition, s.NotBefore = int32(readInRange(0, math.MaxInt32)), readInRange(0, math.MaxInt64)
-		length, last := readInRange(0, math.MaxInt16), int64(0)
+		s.Partition = int32(readInRange(0, math.MaxInt32))
+		s.NotBefore = readInRange(0, math.MaxInt64)
+		length := readInRange(0, math.MaxInt16)
+		last := int64(0)
 		for count := readInRange(1, math.MaxInt32); count > 0 && ok; count-- {
 			last += readInRange(-last, math.MaxInt64-last)
 			s.Offsets = append(s.Offsets, last)

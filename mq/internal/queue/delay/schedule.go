@@ -150,7 +150,8 @@ func (s *Schedule) BeginRound(now int64) bool {
 	switch {
 	case s.At > 0: // the previous leader's round continues
 	case now < s.Done.Time || s.mustRedate: // the due times mean nothing by this clock
-		s.Round, s.movesAll = s.Done, true
+		s.Round = s.Done
+		s.movesAll = true
 	default:
 		s.Round = Cut{s.indexedTo, now}
 		s.movesAll = s.mostlyDelivered()

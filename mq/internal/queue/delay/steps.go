@@ -35,7 +35,8 @@ func (l *Levels) Observe(level, end, floor int64) (back bool) {
 		l.past = append(l.past, pastLevel{end, l.level})
 		back = level < l.level
 	}
-	l.known, l.level = true, level
+	l.known = true
+	l.level = level
 	return back
 }
 

@@ -128,7 +128,8 @@ func (c *Cluster) incompleteError(code kerr.Code, text string) *Error {
 }
 
 func (r *Result) merge(other *Result) {
-	r.Error, r.Definition = cmp.Or(r.Error, other.Error), cmp.Or(r.Definition, other.Definition)
+	r.Error = cmp.Or(r.Error, other.Error)
+	r.Definition = cmp.Or(r.Definition, other.Definition)
 	r.Parts = append(r.Parts, other.Parts...)
 	if r.Redriven == nil {
 		r.Redriven = other.Redriven

@@ -54,7 +54,8 @@ func (p *partition) nowLocked() int64 {
 	p.mu.core.Date = dateOf(now)
 	if now.Level != p.mu.clockLevel {
 		p.mu.core.Step(now.Level - p.mu.clockLevel)
-		p.mu.clockLevel, p.mu.forgetAt = now.Level, 0
+		p.mu.clockLevel = now.Level
+		p.mu.forgetAt = 0
 		p.work.Wake()
 	}
 	if paused != p.mu.paused {
@@ -76,10 +77,13 @@ func (k *sweeper) followClockStep(now clock.Reading) {
 	k.clocksDisagree = disputed
 	k.findLogsAt = 0
 	for _, l := range k.logs {
-		l.workAt, l.deleteAt = 0, 0
+		l.workAt = 0
+		l.deleteAt = 0
 		for _, w := range l.watches {
 			w.resetBackoff()
-			w.retryAt, w.rereadIDsAt, w.nextExpiryAt = 0, 0, 0
+			w.retryAt = 0
+			w.rereadIDsAt = 0
+			w.nextExpiryAt = 0
 		}
 	}
 }

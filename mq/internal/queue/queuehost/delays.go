@@ -129,7 +129,8 @@ func (m *mover) run(grown *backend.Waiter) error {
 		if err = m.flush(nil); err != nil {
 			break
 		}
-		began, indexed := m.s.now(), m.Indexed()
+		began := m.s.now()
+		indexed := m.Indexed()
 		if err = m.scan(indexed, m.index); err != nil {
 			break
 		}
@@ -164,7 +165,8 @@ func (m *mover) followClock(indexed int64) int64 {
 	now := m.s.cfg.Clock.Read()
 	if m.clockLevels.Observe(now.Level, indexed, m.outbox.Plan(m.Progress).Start()) {
 		m.Redate()
-		m.trimAt, m.status.pruneAt = 0, 0
+		m.trimAt = 0
+		m.status.pruneAt = 0
 	}
 	m.CheckDates(dateOf(now))
 	return now.Now
@@ -299,7 +301,8 @@ func (s *Service) CheckDelayed(records []byte, rights backend.Rights) (res backe
 		changed = delay.SetWait(s.now(), &rec) || changed
 		a, ok := delay.AddressOf(&rec)
 		if ok && h.IsTransactional() {
-			ok, changed = delay.Stage(&rec), true
+			ok = delay.Stage(&rec)
+			changed = true
 		}
 		if ok && string(a.Topic) != topic {
 			topic = string(a.Topic)

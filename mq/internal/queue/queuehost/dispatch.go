@@ -114,7 +114,8 @@ func (d *dispatcher) sleep(p *partition, f *share.Fetch, from int64) {
 	}
 
 	if len(d.mu.sleepers) == 0 {
-		d.mu.next, d.mu.img = from, img
+		d.mu.next = from
+		d.mu.img = img
 		d.mu.sleepers = map[string]*sleeper{}
 		d.mu.bySubject = map[string]map[*sleeper]struct{}{}
 		d.mu.byFilter = map[*sleeper]struct{}{}

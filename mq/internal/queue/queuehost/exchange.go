@@ -263,7 +263,8 @@ func (x *exchange) End() ([]backend.ShareResult, int32) {
 		if u.saves == savesLocks {
 			r := &x.results[u.result]
 			u.p.withdraw(x.session.holder, r.Acquired)
-			r.Records, r.Acquired = nil, nil
+			r.Records = nil
+			r.Acquired = nil
 		}
 	}
 	slices.SortFunc(x.results, func(a, b backend.ShareResult) int { return a.Compare(b.Part) })

@@ -219,7 +219,8 @@ func (t *task) count(ctx context.Context, op queueadmin.Op) {
 func (t *task) countUnstable() int64 {
 	var x recordIndex
 	all := *t.ledPartition
-	all.end, all.committed = t.highWatermark, false
+	all.end = t.highWatermark
+	all.committed = false
 	x.update(&all, "", t.end, t.deadline, t.takes) // offsets that cannot be read count as messages
 	n, _ := x.count(t.end, all.end)
 	return n
@@ -281,7 +282,8 @@ func (t *task) countDead() {
 	}
 	from := done.Next(t.start)
 	t.withIndex("letters", from, func(r *share.Record) bool { return isLetterOf(r, t.q.name) }, func(x *recordIndex) {
-		t.part.Unfinished, t.part.Counts.Estimated = false, x.next < t.end
+		t.part.Unfinished = false
+		t.part.Counts.Estimated = x.next < t.end
 		for from, to := range done.Gaps(from, t.end) {
 			n, _ := x.count(from, to)
 			t.part.Counts.Dead += n

@@ -129,7 +129,8 @@ func listDelayed(l *ledPartition, entries []delayEntry, q *managedQueue, part *q
 // chooser returns a function that reports whether an operation affects a message, and whether it cancels the message
 // for all readers or only for this queue. A purge skips the messages that are sent after it has begun.
 func chooser(op queueadmin.Op, q *managedQueue, l *ledPartition) func(*delayEntry) (affected, forAll bool) {
-	end, named := l.end, slices.Sorted(slices.Values(q.Cancel[l.Index]))
+	end := l.end
+	named := slices.Sorted(slices.Values(q.Cancel[l.Index]))
 	return func(e *delayEntry) (bool, bool) {
 		forAll := op == queueadmin.CancelDelayed || slices.Contains(q.Unused, q.Topics[e.topic])
 		if op == queueadmin.PurgeDelayed {

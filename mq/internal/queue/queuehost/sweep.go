@@ -294,7 +294,8 @@ func (k *sweeper) check(logs []*sweptLog, now int64) {
 
 // endSweep ends the visits in some logs and prunes the indexes. It returns when the logs or the indexes next need work.
 func (k *sweeper) endSweep(logs []*sweptLog, now int64) (wakeAt int64) {
-	records, delays := k.s.recordIndexes.prune(), k.s.delayIndexes.prune()
+	records := k.s.recordIndexes.prune()
+	delays := k.s.delayIndexes.prune()
 	lastErrors := k.s.lastErrors.prune()
 	wakeAt = share.Never
 	if records || delays || lastErrors {
@@ -449,6 +450,7 @@ func (l *sweptLog) readBounds() bool {
 			w.resetBackoff()
 		}
 	}
-	l.start, l.end = start.Offset, end.Offset
+	l.start = start.Offset
+	l.end = end.Offset
 	return true
 }

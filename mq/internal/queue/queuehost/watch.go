@@ -92,7 +92,8 @@ func (w *watch) resetBackoff() { w.idleChecks, w.backoffUntil = 0, 0 }
 
 // checkAndBackOff checks the watch, and doubles its backoff if nothing has changed.
 func (w *watch) checkAndBackOff() {
-	needs, scanned := w.state.FirstNeeded(), w.scannedTo
+	needs := w.state.FirstNeeded()
+	scanned := w.scannedTo
 	w.check()
 	if pause := (w.state.Pending() - w.state.Backlogged) / checkedPerMilli; pause > sweepPeriod.Milliseconds() {
 		w.retryAt = max(w.retryAt, min(w.s.now()+pause, w.nextExpiryAt))
@@ -156,7 +157,8 @@ func (w *watch) check() {
 		return
 	}
 	if w.state.Start() < before.Start() || w.state.Next < before.Next { // an administrator has reset the group
-		w.expiring, w.scannedTo = nil, 0
+		w.expiring = nil
+		w.scannedTo = 0
 	}
 
 	if before.Next == 0 || w.state.Next-before.Next < busyOffsets {
@@ -179,7 +181,8 @@ func (w *watch) check() {
 		return
 	}
 	if !w.visit(func(p *partition) { w.expireAndReport(p, due) }) {
-		w.retryAt, w.nextExpiryAt = now+retryMillis, 0
+		w.retryAt = now + retryMillis
+		w.nextExpiryAt = 0
 	}
 }
 

@@ -256,7 +256,8 @@ func (p *Partition) acquireNew(now int64, f *Fetch, page *Page) {
 	if len(added) == 0 && next > p.firstUnread { // no verdict will save this progress
 		p.needsSave = true
 	}
-	p.firstUnread, p.idsReadTo = next, next
+	p.firstUnread = next
+	p.idsReadTo = next
 }
 
 // admits reports whether a record is for this group, notes its id, and returns the key that orders it. mine says that

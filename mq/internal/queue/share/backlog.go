@@ -63,7 +63,8 @@ func (s *backlogs) setStarving(b *backlog, on bool) {
 
 // load finds the backlogs of a state.
 func (s *backlogs) load(state *State) {
-	s.records, s.orderedFrom = state.Backlogged, state.Next
+	s.records = state.Backlogged
+	s.orderedFrom = state.Next
 	for _, r := range state.Runs {
 		if r.Key != 0 && (r.HasBacklog || s.byKey[r.Key] != nil) {
 			s.open(r.Key, r.Last+1, state.Next)
@@ -160,7 +161,8 @@ func (p *Partition) refillBacklogs(page *Page) {
 		case !served || r.Offset < b.from || r.Offset >= b.to:
 		case !p.settings.Takes(p.group, p.Topic, r) || s.isDuplicate(r.Offset):
 		case !b.starving && (b.entries >= quota || p.tracked()+len(found) >= p.settings.PendingLimit()):
-			b.from, b.stopped = r.Offset, true
+			b.from = r.Offset
+			b.stopped = true
 		default:
 			found = append(found, entry{offset: r.Offset, key: key, firstFetchSize: 1})
 			b.entries++
@@ -191,7 +193,8 @@ func (p *Partition) insert(found []entry) {
 	}
 	for _, e := range found {
 		last := p.entryAt(p.lastOfKey[e.key])
-		last.nextOfKey, p.lastOfKey[e.key] = e.offset, e.offset
+		last.nextOfKey = e.offset
+		p.lastOfKey[e.key] = e.offset
 		p.alsoToSave = append(p.alsoToSave, e.offset)
 		p.detachBacklog(last)
 	}
@@ -236,7 +239,8 @@ func (p *Partition) trimBacklogs(offset int64) (dropped int64) {
 	}
 	for _, b := range s.byKey {
 		if b.from < offset {
-			b.from, p.needsSave = offset, true
+			b.from = offset
+			p.needsSave = true
 			dropped++
 		}
 	}

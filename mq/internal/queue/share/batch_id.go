@@ -26,6 +26,8 @@ func (t BatchID) Skip() BatchID { return t + 1<<epochBits }
 // so batches of different streams may overtake each other.
 func (t BatchID) Spec(stream int32) batch.Spec {
 	s := batch.NewSpec()
-	s.ProducerID, s.ProducerEpoch, s.BaseSequence = FirstProducerID|(int64(t)>>epochBits^int64(stream)<<31), int16(t%(1<<epochBits)), 0
+	s.ProducerID = FirstProducerID | (int64(t)>>epochBits ^ int64(stream)<<31)
+	s.ProducerEpoch = int16(t % (1 << epochBits))
+	s.BaseSequence = 0
 	return s
 }

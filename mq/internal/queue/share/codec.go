@@ -177,7 +177,9 @@ func (r *reader) trailer(s *State) {
 	if r.Len() == 0 {
 		return
 	}
-	s.Window, s.SuspectsEnd, s.Backlogged = r.UpTo(min(windowMax, math.MaxInt64-s.Next)), r.int64(), r.UpTo(math.MaxInt64-PendingMax)
+	s.Window = r.UpTo(min(windowMax, math.MaxInt64-s.Next))
+	s.SuspectsEnd = r.int64()
+	s.Backlogged = r.UpTo(math.MaxInt64 - PendingMax)
 	flags := r.Bytes(int64(len(s.Runs)))
 	for i, m := range flags {
 		s.Runs[i].Crashes = crashesOf(m)
@@ -223,7 +225,9 @@ func encodeKey(group string, p Part, slot int) []byte {
 
 func parseKey(b []byte) (group string, p Part, slot int, err error) {
 	r := newReader(b)
-	group, p, slot = r.text(math.MaxInt16), r.part(), int(r.UpTo(slotsMax))
+	group = r.text(math.MaxInt16)
+	p = r.part()
+	slot = int(r.UpTo(slotsMax))
 	return group, p, slot, r.Err()
 }
 

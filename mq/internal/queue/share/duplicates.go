@@ -82,7 +82,8 @@ func (s *dedupWindow) drop(n int) {
 		}
 	}
 	if s.list, s.first = s.list[n:], s.first+int64(n); len(s.list) == 0 {
-		s.list, s.newest = nil, nil
+		s.list = nil
+		s.newest = nil
 	}
 }
 
@@ -154,7 +155,8 @@ func (p *Partition) ForgetIDs(end, sent int64) {
 		return
 	}
 	if s.horizon.end == 0 || end <= p.firstUnread { // a group that lags must reach one end before it is given the next
-		s.horizon.end, s.horizon.sent = end, sent
+		s.horizon.end = end
+		s.horizon.sent = sent
 	}
 	if s.horizon.end <= p.firstUnread && p.idsReadTo == p.firstUnread {
 		p.needsSave = s.forget(s.horizon.sent-p.settings.longestWindow()) > 0 || p.needsSave

@@ -25,7 +25,8 @@ type Pace struct {
 // Busy records how many handlers are busy from now on.
 func (p *Pace) Busy(now int64, handlers int) {
 	p.work += int64(p.busy) * (now - p.at)
-	p.at, p.busy = now, handlers
+	p.at = now
+	p.busy = handlers
 }
 
 // Update revises the estimated time per message. The estimate rises at once, also while no handler finishes. It falls
@@ -39,7 +40,8 @@ func (p *Pace) Update(now int64) {
 	} else {
 		p.perMessage = max(measured, (p.perMessage+measured)/2)
 		p.ahead = 2 * (p.ahead + p.Handlers)
-		p.work, p.Done = 0, 0
+		p.work = 0
+		p.Done = 0
 	}
 
 	limit := min(p.ahead, max(aheadMax, p.Handlers))

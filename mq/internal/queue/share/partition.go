@@ -312,7 +312,8 @@ func (p *Partition) Change() (State, int64) {
 		s.add(p.savedForm(&p.entries[i]))
 	}
 	p.beingSaved, p.decided, p.alsoToSave = p.decided, p.beingSaved[:0], p.alsoToSave[:0]
-	p.sentFirstUnread, p.needsSave = p.firstUnread, false
+	p.sentFirstUnread = p.firstUnread
+	p.needsSave = false
 	p.sentChange++
 	return s, p.sentChange
 }
@@ -350,7 +351,8 @@ func (p *Partition) savedForm(e *entry) Run {
 // Saved records that the Store has the last change. It returns what that change has given up without a member's
 // verdict, which no member can therefore report.
 func (p *Partition) Saved(now int64) (unjudged []GivenUp) {
-	p.savedChange, p.window.saved = p.sentChange, p.window.sent
+	p.savedChange = p.sentChange
+	p.window.saved = p.window.sent
 	before := len(p.freeOffsets)
 	for _, offset := range p.beingSaved {
 		e := p.entryAt(offset)
@@ -364,7 +366,8 @@ func (p *Partition) Saved(now int64) (unjudged []GivenUp) {
 		slices.Sort(p.freeOffsets)
 	}
 	if p.goneCount > len(p.entries)/2 {
-		p.entries, p.goneCount = slices.DeleteFunc(p.entries, func(e entry) bool { return e.phase == gone }), 0
+		p.entries = slices.DeleteFunc(p.entries, func(e entry) bool { return e.phase == gone })
+		p.goneCount = 0
 	}
 	return unjudged
 }

@@ -98,7 +98,8 @@ func (r *Redriven) Add(from, to int64) {
 		added = append(added, to)
 	}
 	if r.bounds = slices.Replace(r.bounds, i, j, added...); r.bounds[0] == r.start {
-		r.start, r.bounds = r.bounds[1], r.bounds[2:]
+		r.start = r.bounds[1]
+		r.bounds = r.bounds[2:]
 	}
 }
 

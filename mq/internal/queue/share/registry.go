@@ -218,15 +218,18 @@ func (r *Registry) declare(own *ReceiverConfig) {
 func (r *Registry) notePlain(now int64, keys ReceiverConfig, members Membership, declares bool) {
 	switch changed := r.Keys != keys.ID(); {
 	case members.Plain:
-		r.Plain, r.SettleAt = true, 0
+		r.Plain = true
+		r.SettleAt = 0
 	case !r.Plain && !changed:
 	case declares && !members.Unknown:
-		r.Plain, r.SettleAt = false, 0
+		r.Plain = false
+		r.SettleAt = 0
 	case changed || r.SettleAt == 0 || r.SettleAt > now+settleMillis: // the clock may have been set back
 		r.Plain = true
 		r.SettleAt = now + settleMillis
 	case now >= r.SettleAt && !members.Unknown:
-		r.Plain, r.SettleAt = false, 0
+		r.Plain = false
+		r.SettleAt = 0
 		for _, keys.Topic = range r.Topics() {
 			r.add(Listed{ReceiverConfig: keys, Away: 1, CountedAt: now})
 		}
@@ -246,7 +249,8 @@ func (r *Registry) noteAbsences(now int64, members Membership, grace int64) {
 	}
 
 	if r.overflow() != nil {
-		hasMember[0], topicIsRead[overflowTopic] = len(unlisted) > 0, true
+		hasMember[0] = len(unlisted) > 0
+		topicIsRead[overflowTopic] = true
 	}
 	for i := range r.ReceiverConfigs {
 		l := &r.ReceiverConfigs[i]
@@ -256,9 +260,11 @@ func (r *Registry) noteAbsences(now int64, members Membership, grace int64) {
 			*l = Listed{ReceiverConfig: l.ReceiverConfig, Partial: l.Partial}
 		case !topicIsRead[l.Topic] && !l.Revoked:
 		case l.Away == 0 && !members.Unknown:
-			l.Away, l.CountedAt = 1, now
+			l.Away = 1
+			l.CountedAt = now
 		case l.Away > 0 && !members.Unknown && elapsed >= max(grace/graceSteps, 1):
-			l.Away, l.CountedAt = l.Away+elapsed, now
+			l.Away = l.Away + elapsed
+			l.CountedAt = now
 		}
 	}
 }

@@ -99,8 +99,10 @@ func (s *State) Pending() int64 {
 // truncated returns the state without the records from an offset on.
 func (s *State) truncated(end int64) State {
 	change := *s
-	change.Next, change.Runs = end, nil
-	change.Recall, change.SuspectsEnd = min(s.Recall, end), min(s.SuspectsEnd, end)
+	change.Next = end
+	change.Runs = nil
+	change.Recall = min(s.Recall, end)
+	change.SuspectsEnd = min(s.SuspectsEnd, end)
 	return s.withChange(&change)
 }
 
@@ -117,7 +119,8 @@ func (s *State) Limited(n int64) State {
 
 // attributes returns the run without its offsets.
 func (r Run) attributes() Run {
-	r.First, r.Last = 0, 0
+	r.First = 0
+	r.Last = 0
 	return r
 }
 
@@ -147,7 +150,8 @@ func (s *State) overlaid(change *State, keepDone bool) State {
 	keepBelow := func(end int64) {
 		for ; len(old) > 0 && old[0].First < end; old = old[1:] {
 			r := old[0]
-			r.First, r.Last = max(r.First, from), min(r.Last, end-1)
+			r.First = max(r.First, from)
+			r.Last = min(r.Last, end-1)
 			out.add(r)
 			if old[0].Last >= end {
 				return

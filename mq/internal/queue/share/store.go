@@ -87,7 +87,8 @@ func (k *storedState) replaceOwner(owner uint64) {
 	if k.owner != 0 {
 		k.formerOwners = append(k.formerOwners[max(len(k.formerOwners)-formerMax+1, 0):], k.owner)
 	}
-	k.owner, k.changeNumber = owner, 0
+	k.owner = owner
+	k.changeNumber = 0
 }
 
 // noteRecord notes a snapshot or a change that is written or loaded.

@@ -147,7 +147,8 @@ func (w *suspectWindow) announce(next int64) int64 {
 // returns the change that saves this, or 0.
 func (p *Partition) CloseWindow() (change int64) {
 	w := &p.window
-	w.size, w.demand = 0, 0
+	w.size = 0
+	w.demand = 0
 	w.reclaimable = false
 	if w.saved.window+w.sent.window == 0 {
 		return 0

@@ -35,7 +35,8 @@ type disk struct {
 func (w *diskWatch) check(now int) (changed bool) {
 	hung := false
 	for i := range w.all {
-		d, fault := &w.all[i], zklayout.DiskFault("")
+		d := &w.all[i]
+		fault := zklayout.DiskFault("")
 		d.dir = w.dirs.All()[i] // a directory that returns from being offline is a new Dir
 		if d.dir.Tick(w.stallTicks) {
 			w.spawn(d.dir.Test)

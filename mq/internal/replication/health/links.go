@@ -108,7 +108,8 @@ func (w *linkWatch) check(now int, img *metadata.Image, fetchers []Fetcher, sess
 	accusers := img.Diagnosis.Accusers(w.self)
 	for id, l := range peers {
 		if newRound && !l.probing {
-			l.probing, l.silentAt = true, now
+			l.probing = true
+			l.silentAt = now
 		}
 		w.advance(now, img, l, session)
 		l.reportedTicks++
@@ -147,7 +148,8 @@ func (w *linkWatch) followersSilent(now int) bool {
 func (w *linkWatch) advance(now int, img *metadata.Image, l *link, session sessionStatus) {
 	switch state := l.probe.Load(); {
 	case state == probeAnswered || state == probeUnlisted:
-		l.probing, l.unlisted = false, state == probeUnlisted
+		l.probing = false
+		l.unlisted = state == probeUnlisted
 		l.probe.Store(probeNone)
 	case state == probeNone && l.probing && now-l.probedAt >= probeTicks:
 		l.probedAt = now
@@ -204,7 +206,8 @@ func (w *linkWatch) findings() (unreached []zklayout.Registration, acknowledged 
 func (w *linkWatch) isolation() (unlisted, alone bool) {
 	alone = len(w.peers) > 0
 	for _, l := range w.peers {
-		unlisted, alone = unlisted || l.unlisted, alone && l.unreached
+		unlisted = unlisted || l.unlisted
+		alone = alone && l.unreached
 	}
 	return unlisted, alone
 }

@@ -54,7 +54,8 @@ func (s *sessionWatch) update(unlisted, isolated bool) (changed bool) {
 	timedOut := s.unconfirmed > Ticks(s.timeout)
 	replaced := unlisted && s.unconfirmed >= stuckTicks
 	lapsed := timedOut || replaced || isolated
-	changed, s.lapsed = lapsed != s.lapsed, lapsed
+	changed = lapsed != s.lapsed
+	s.lapsed = lapsed
 	return changed
 }
 

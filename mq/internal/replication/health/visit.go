@@ -31,8 +31,11 @@ func (w *Watchdog) ClientImage() (img *metadata.Image, dismiss bool) {
 // hold that lock.
 func (w *Watchdog) visit() {
 	all := w.cfg.Replicas()
-	img, stalled := w.cfg.View.Image(), w.disks.stalled()
-	suspended, led, servedHung := map[zklayout.ID][]int32{}, 0, 0
+	img := w.cfg.View.Image()
+	stalled := w.disks.stalled()
+	suspended := map[zklayout.ID][]int32{}
+	led := 0
+	servedHung := 0
 
 	for _, p := range all {
 		diskStalled := w.disks.faultOf(p.Dir()) == zklayout.DiskStalled

@@ -117,7 +117,8 @@ func New(ctx context.Context, cfg Config) *Watchdog {
 
 // Check takes the steps of one tick. now is the number of that tick.
 func (w *Watchdog) Check(now int) {
-	img, session := w.cfg.View.Image(), w.cfg.View.Session()
+	img := w.cfg.View.Image()
+	session := w.cfg.View.Session()
 	if session != nil && session.Incarnation() < 0 {
 		session = nil
 	}
@@ -142,7 +143,8 @@ func (w *Watchdog) Check(now int) {
 	repeat := (troubled || w.troubled) && now-w.visitedAt >= visitTicks
 	due := changed || repeat
 	if due {
-		w.troubled, w.visitedAt = troubled, now
+		w.troubled = troubled
+		w.visitedAt = now
 		w.visit()
 	}
 	w.sendReport(session, due)
@@ -190,7 +192,8 @@ func (w *Watchdog) sendReport(session *zksession.Session, relist bool) {
 	}
 
 	if session != w.reportedIn || !r.Equal(w.report) {
-		w.report, w.reportedIn = r, session
+		w.report = r
+		w.reportedIn = session
 		session.Controller.Report(r)
 	}
 }

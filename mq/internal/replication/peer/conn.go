@@ -53,7 +53,8 @@ const streamBufferBytes = 64 << 10
 // Stream prepares a connection without requests in flight for one Fetch after the other. From then on a whole response
 // is valid only until the next Receive.
 func (c *Conn) Stream() {
-	c.br, c.fastDecoder = bufio.NewReaderSize(c.Net, streamBufferBytes), new(wire.FastDecoder)
+	c.br = bufio.NewReaderSize(c.Net, streamBufferBytes)
+	c.fastDecoder = new(wire.FastDecoder)
 }
 
 // LogIn authenticates. Send repeats the login before its lifetime ends.
@@ -61,7 +62,8 @@ func (c *Conn) LogIn(ctx context.Context, login *sasl.Client) (err error) {
 	ctx, cancel := context.WithTimeout(ctx, DialTimeout)
 	defer cancel()
 	defer context.AfterFunc(ctx, c.Close)()
-	c.login, c.renewAt = login, time.Time{}
+	c.login = login
+	c.renewAt = time.Time{}
 	c.renewAt, err = login.LogIn(ctx, c.Ask)
 	return err
 }

@@ -70,7 +70,10 @@ func (d *Dialer) Dial(ctx context.Context, addr, clientID string, pass int32, by
 		nc, err = tlsconn.Client(ctx, plain, addr, d.tls)
 	}
 	c := NewConn(nc, clientID, bytesMax)
-	c.plain, c.addr, c.dial, c.corr = plain, addr, d.cfg.Network.DialContext, pass-1
+	c.plain = plain
+	c.addr = addr
+	c.dial = d.cfg.Network.DialContext
+	c.corr = pass - 1
 	if err == nil && d.login != nil {
 		err = c.LogIn(ctx, d.login)
 	}

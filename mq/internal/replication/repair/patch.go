@@ -58,19 +58,25 @@ func (p *Replica) Patch(req replicastate.FetchRequest, rp *kmsg.FetchResponseTop
 		return
 	}
 
-	ps, at := &c.patches, replicastate.Position{Epoch: req.LastEpoch, End: req.Offset}
+	ps := &c.patches
+	at := replicastate.Position{Epoch: req.LastEpoch, End: req.Offset}
 	ps.mu.Lock()
 	defer ps.mu.Unlock()
 	switch code := kerr.Code(rp.ErrorCode); {
 	case code == kerr.None && rp.DivergingEpoch.Epoch < 0:
-		ps.wanted, ps.appended = false, false
+		ps.wanted = false
+		ps.appended = false
 	case code != kerr.KafkaStorageError:
 	case ps.tried == at && len(ps.records) > 0:
 		*rp = kmsg.NewFetchResponseTopicPartition()
-		rp.Partition, rp.RecordBatches, rp.LastStableOffset = p.Key.Index, ps.records, math.MaxInt64
-		ps.records, ps.appended = nil, true
+		rp.Partition = p.Key.Index
+		rp.RecordBatches = ps.records
+		rp.LastStableOffset = math.MaxInt64
+		ps.records = nil
+		ps.appended = true
 	default:
-		ps.refused, ps.wanted = at, true
+		ps.refused = at
+		ps.wanted = true
 	}
 }
 
@@ -79,7 +85,8 @@ func (p *Replica) Patch(req replicastate.FetchRequest, rp *kmsg.FetchResponseTop
 func (c *newCopy) preparePatch(erased int64, log *slog.Logger) (more bool) {
 	ps := &c.patches
 	ps.mu.Lock()
-	at, due := ps.refused, ps.wanted && (!ps.hasTried || ps.tried != ps.refused)
+	at := ps.refused
+	due := ps.wanted && (!ps.hasTried || ps.tried != ps.refused)
 	ps.mu.Unlock()
 	if !due || at.End < erased { // below that, old batches could bring back keys whose tombstones are gone
 		return false
@@ -100,7 +107,9 @@ func (c *newCopy) preparePatch(erased int64, log *slog.Logger) (more bool) {
 
 	ps.mu.Lock()
 	defer ps.mu.Unlock()
-	ps.tried, ps.hasTried, ps.records = at, true, records
+	ps.tried = at
+	ps.hasTried = true
+	ps.records = records
 	if len(records) == 0 {
 		log.Error("a repair is stuck: neither the leader nor the damaged files have a whole batch at this offset",
 			"topic", c.topic, "partition", c.key.Index, "offset", at.End, "to go on without it, stop the leader and run", "vivarium repair DIR")

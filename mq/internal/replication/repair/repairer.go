@@ -147,7 +147,8 @@ type round struct {
 
 // runRound takes one step for each replica, and reports whether some have more to read at once.
 func (r *Repairer) runRound(damaged []*damage, copying []*newCopy) bool {
-	session, img := r.cfg.Session(), r.cfg.Image()
+	session := r.cfg.Session()
+	img := r.cfg.Image()
 	if session == nil {
 		return false
 	}

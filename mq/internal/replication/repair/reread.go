@@ -25,7 +25,8 @@ type reread struct {
 func (r *reread) later() {
 	r.attempts++
 	pause := retry.Backoff{First: repairRetry, Max: rereadPauseMax}.Delay(r.attempts)
-	r.notBefore, r.offset = time.Now().Add(pause), 0
+	r.notBefore = time.Now().Add(pause)
+	r.offset = 0
 }
 
 // reread finds out whether the last replica in sync can be read again after an I/O error. There is no other replica to

@@ -29,7 +29,8 @@ func (s *progress) stuckAt(at int64) bool {
 	if stuck && time.Since(s.since) < stuckMax {
 		return false
 	}
-	s.at, s.since = at, time.Now()
+	s.at = at
+	s.since = time.Now()
 	return stuck
 }
 
@@ -103,7 +104,8 @@ func (r *Repairer) requestTurn(rd *round, d *damage) {
 	_, free := d.dir.Size()
 	d.noSpace.Store(!rd.space.claim(d.dir, free, bytes))
 	if d.noSpace.Load() {
-		d.claimedBytes, d.notBefore = 0, time.Now().Add(repairRetry)
+		d.claimedBytes = 0
+		d.notBefore = time.Now().Add(repairRetry)
 		return
 	}
 

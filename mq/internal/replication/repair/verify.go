@@ -84,7 +84,8 @@ func (r *Repairer) verify(c *newCopy, p *Replica, mp *metadata.Partition) (done 
 		}
 		c.verifiedOffset, n, err = p.Log.Integrity.Scrub(c.verifiedOffset, scrubPieceBytes)
 		if errors.Is(err, io.EOF) || (err == nil && c.verifiedOffset > c.caughtUpEnd) {
-			c.verifiedOffset, err = math.MaxInt64, nil
+			c.verifiedOffset = math.MaxInt64
+			err = nil
 		}
 	}
 	if err != nil {
@@ -145,7 +146,8 @@ func (r *Repairer) saveMissing(c *newCopy, p *Replica, mp *metadata.Partition) (
 		if err != nil {
 			return false, err
 		}
-		old.saved, old.keep = true, old.missing.Gaps || end < tail.End
+		old.saved = true
+		old.keep = old.missing.Gaps || end < tail.End
 	}
 	if old.keep {
 		kept, err := c.dir.KeepDamaged(c.key, old.reader, tail)

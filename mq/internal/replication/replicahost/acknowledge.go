@@ -32,7 +32,8 @@ func (p *Replica) drainLocked() effects {
 	for rd, ok := p.mu.core.Ready(); ok; rd, ok = p.mu.core.Ready() {
 		if rd.Role != nil {
 			role := *rd.Role
-			p.mu.role, fx.roleChanged = &role, true
+			p.mu.role = &role
+			fx.roleChanged = true
 		}
 		if rd.SuspensionMoved {
 			p.suspensionChanges.Add(1)
@@ -43,7 +44,8 @@ func (p *Replica) drainLocked() effects {
 		}
 		if rd.Write != nil {
 			w := *rd.Write
-			w.State, w.Joins = w.State.Clone(), slices.Clone(w.Joins)
+			w.State = w.State.Clone()
+			w.Joins = slices.Clone(w.Joins)
 			fx.write = &w
 		}
 		fx.readState = fx.readState || rd.Read

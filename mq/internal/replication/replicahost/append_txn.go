@@ -128,8 +128,12 @@ func (p *Replica) Producers() ([]kmsg.DescribeProducersResponseTopicPartitionAct
 	out := make([]kmsg.DescribeProducersResponseTopicPartitionActiveProducer, 0, len(all))
 	for _, q := range all {
 		a := kmsg.NewDescribeProducersResponseTopicPartitionActiveProducer()
-		a.ProducerID, a.ProducerEpoch, a.LastSequence, a.LastTimestamp = q.ID, int32(q.Epoch), q.LastSequence, q.LastTimestamp
-		a.CoordinatorEpoch, a.CurrentTxnStartOffset = q.CoordinatorEpoch, q.TxnStart
+		a.ProducerID = q.ID
+		a.ProducerEpoch = int32(q.Epoch)
+		a.LastSequence = q.LastSequence
+		a.LastTimestamp = q.LastTimestamp
+		a.CoordinatorEpoch = q.CoordinatorEpoch
+		a.CurrentTxnStartOffset = q.TxnStart
 		out = append(out, a)
 	}
 	return out, kerr.None

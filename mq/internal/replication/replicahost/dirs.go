@@ -34,7 +34,8 @@ func (h *Host) MoveReplica(topic string, partition int32, dir string) kerr.Code 
 		return kerr.UnknownTopicOrPartition
 	}
 
-	key, session := logdir.Key{Topic: img.Topics.Get(topic).ID, Index: partition}, h.view.Session()
+	key := logdir.Key{Topic: img.Topics.Get(topic).ID, Index: partition}
+	session := h.view.Session()
 	switch p := h.ByKey(key); {
 	case h.replicas.cannotOpen(key):
 		return kerr.KafkaStorageError

@@ -115,7 +115,8 @@ func (h *Host) raiseEpochs(ctx context.Context, s *zksession.Session, img *metad
 
 		raise := func(state zklayout.PartitionState) (zklayout.PartitionState, bool) {
 			next := state.Clone()
-			next.Leader, next.LeaderIncarnation = zklayout.NoLeader, zklayout.NoIncarnation
+			next.Leader = zklayout.NoLeader
+			next.LeaderIncarnation = zklayout.NoIncarnation
 			next.LeaderEpoch = int32(min(int64(last)+epochsSkipped, math.MaxInt32))
 			return next, last > state.LeaderEpoch
 		}

@@ -161,7 +161,8 @@ func (h *Host) run() {
 		resume := h.pauseRun()
 		h.pending.Lock()
 		topics, all := h.pending.topics, h.pending.all
-		h.pending.topics, h.pending.all = map[string]struct{}{}, false
+		h.pending.topics = map[string]struct{}{}
+		h.pending.all = false
 		h.pending.Unlock()
 		h.watchdog.BeginApply(h.ticks.Load())
 		h.relaxed.forgetHardened() // before anything is relaxed again

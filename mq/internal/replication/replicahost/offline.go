@@ -44,7 +44,8 @@ func (m *offlineReporter) updateSoon() { wake.Up(m.wake) }
 // run writes the amendments that are due, until the host ends.
 func (m *offlineReporter) run() {
 	for wake.Wait(m.ctx, m.wake) {
-		session, img := m.view.Session(), m.view.Image()
+		session := m.view.Session()
+		img := m.view.Image()
 		var writing bulkio.Group
 		for _, t := range img.Topics.All() {
 			for i := range int32(len(t.Partitions)) {
@@ -67,7 +68,8 @@ func (m *offlineReporter) run() {
 // neededAmendment returns the amendment that brings a partition's state in line with the condition of this broker's
 // replica. It returns nil if none is needed.
 func (m *offlineReporter) neededAmendment(img *metadata.Image, t *metadata.Topic, index int32) zksession.Amendment {
-	mp, key := &t.Partitions[index], logdir.Key{Topic: t.ID, Index: index}
+	mp := &t.Partitions[index]
+	key := logdir.Key{Topic: t.ID, Index: index}
 	if mp.Version < 0 || !slices.Contains(mp.Replicas, m.self) {
 		return nil
 	}

@@ -40,7 +40,8 @@ func (p *Replica) ListOffset(currentEpoch int32, at int64, follower, committed b
 		out.LeaderEpoch = p.log.EpochAt(out.Offset)
 		return out
 	case at == backend.OffsetLatest && follower:
-		out.Offset, out.LeaderEpoch = end, epoch
+		out.Offset = end
+		out.LeaderEpoch = epoch
 		return out
 	case at == backend.OffsetLatestTiered, at == backend.OffsetPendingUpload:
 		return out
@@ -48,7 +49,8 @@ func (p *Replica) ListOffset(currentEpoch int32, at int64, follower, committed b
 		out.Code = kerr.OffsetNotAvailable
 		return out
 	case at == backend.OffsetLatest:
-		out.Offset, out.LeaderEpoch = hw, epoch
+		out.Offset = hw
+		out.LeaderEpoch = epoch
 		return out
 	}
 
@@ -58,7 +60,9 @@ func (p *Replica) ListOffset(currentEpoch int32, at int64, follower, committed b
 		p.reportDamage(err)
 		out.Code = kerr.KafkaStorageError
 	case ok:
-		out.Offset, out.Timestamp, out.LeaderEpoch = f.Offset, f.Timestamp, f.LeaderEpoch
+		out.Offset = f.Offset
+		out.Timestamp = f.Timestamp
+		out.LeaderEpoch = f.LeaderEpoch
 	}
 	return out
 }
@@ -141,7 +145,8 @@ const deletedPause = 10 * time.Millisecond
 func (p *Replica) AwaitDeleted(ctx context.Context, logStart int64) kerr.Code {
 	for {
 		p.mu.Lock()
-		leads, deleted := !p.mu.closed && p.mu.core.Role().Kind == replicastate.Leader, p.mu.core.Deleted(logStart)
+		leads := !p.mu.closed && p.mu.core.Role().Kind == replicastate.Leader
+		deleted := p.mu.core.Deleted(logStart)
 		p.mu.Unlock()
 		switch {
 		case !leads:

@@ -26,9 +26,11 @@ func (h *Host) live(broker int32) bool {
 // openLog opens a log that reports to p.
 func (h *Host) openLog(d *logdir.Dir, key logdir.Key, s *brokercfg.TopicSettings, p *Replica) (*partition.Partition, error) {
 	cfg := d.LogConfig(key)
-	cfg.Settings, cfg.Logger = s.Log, h.log
+	cfg.Settings = s.Log
+	cfg.Logger = h.log
 	cfg.Clock = h.cfg.Clock
-	cfg.OnSynced, cfg.OnError = func(int64) { p.synced() }, p.Fail
+	cfg.OnSynced = func(int64) { p.synced() }
+	cfg.OnError = p.Fail
 	cfg.OnDiscard = func() { h.upkeep.EraseLater(&p.upkeep) }
 	return partition.Open(cfg)
 }
@@ -62,8 +64,10 @@ func (h *Host) open(name string, key logdir.Key, s *brokercfg.TopicSettings, rep
 
 	p.log, p.repair.Log, p.upkeep.Log = log, log, log
 	p.mu.acks = map[uint64]ackWaiter{}
-	p.mu.retains, p.mu.flushMillis = s.Retains, s.FlushMillis
-	p.mu.settings, p.mu.replicas = *s, replicas
+	p.mu.retains = s.Retains
+	p.mu.flushMillis = s.FlushMillis
+	p.mu.settings = *s
+	p.mu.replicas = replicas
 	p.relaxed.Store(!s.Durable)
 
 	starting := incarnation < 0 || h.replicas.cannotOpen(key)

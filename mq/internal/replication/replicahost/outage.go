@@ -146,7 +146,8 @@ func (sup *dirSupervisor) closeReplicas(o *outage, session *zksession.Session) b
 	ctx, cancel := context.WithTimeout(session.Context(), zksession.CallTimeout)
 	defer cancel()
 
-	img, open := sup.view.Image(), sup.replicas.inDir(o.dir)
+	img := sup.view.Image()
+	open := sup.replicas.inDir(o.dir)
 	var ready []*Replica
 	var working bulkio.Group
 	for _, p := range open {

@@ -77,12 +77,16 @@ func (p *Replica) readConsumer(dst []byte, r *backend.Read) ([]byte, backend.Rea
 		return dst, res
 	}
 
-	start, stable := p.log.LogStart(), p.log.Txns.LastStable(hw)
+	start := p.log.LogStart()
+	stable := p.log.Txns.LastStable(hw)
 	if r.LastEpoch >= 0 { // the consumer may have read what another leader has truncated (KIP-595)
 		epoch, ends := p.log.EndOffsetFor(r.LastEpoch)
 		if epoch >= 0 && (epoch < r.LastEpoch || ends < r.Offset) {
-			res.HighWatermark, res.LastStable, res.LogStart = hw, stable, start
-			res.DivergingEpoch, res.DivergingEnd = epoch, ends
+			res.HighWatermark = hw
+			res.LastStable = stable
+			res.LogStart = start
+			res.DivergingEpoch = epoch
+			res.DivergingEnd = ends
 			return dst, res
 		}
 		if epoch < 0 { // the log does not know the consumer's epoch, so no offset is in range
@@ -94,8 +98,11 @@ func (p *Replica) readConsumer(dst []byte, r *backend.Read) ([]byte, backend.Rea
 		return dst, res
 	}
 
-	res.HighWatermark, res.LastStable, res.LogStart = hw, stable, start
-	res.ReadReplica, res.Referred = follower, referred
+	res.HighWatermark = hw
+	res.LastStable = stable
+	res.LogStart = start
+	res.ReadReplica = follower
+	res.Referred = referred
 	if referred || p.shared.repairs.BlocksReads(&p.repair) {
 		return dst, res
 	}
@@ -185,8 +192,12 @@ func (p *Replica) readFollower(dst []byte, r *backend.Read) ([]byte, backend.Rea
 	p.carryOut(&fx)
 
 	// Followers get the log end in the field of the last stable offset, which they do not need.
-	res.Code, res.HighWatermark, res.LogStart, res.LastStable = resp.Code, resp.HighWatermark, resp.LogStart, resp.LogEnd
-	res.DivergingEpoch, res.DivergingEnd = resp.DivergingEpoch, resp.DivergingEnd
+	res.Code = resp.Code
+	res.HighWatermark = resp.HighWatermark
+	res.LogStart = resp.LogStart
+	res.LastStable = resp.LogEnd
+	res.DivergingEpoch = resp.DivergingEpoch
+	res.DivergingEnd = resp.DivergingEnd
 	if resp.Code != kerr.None {
 		p.rereadIfStale(resp.Code)
 		return dst, res

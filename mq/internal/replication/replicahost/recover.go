@@ -102,9 +102,12 @@ func (h *Host) openReplicas(ctx context.Context, s *zksession.Session) error {
 // broker registers, since the logs change afterwards.
 func (h *Host) logRecovered() {
 	for _, name := range slices.Sorted(slices.Values(h.replicas.topicNames())) {
-		partitions, offsets, unclean := h.OfTopic(name), int64(0), false
+		partitions := h.OfTopic(name)
+		offsets := int64(0)
+		unclean := false
 		for _, p := range partitions {
-			offsets, unclean = offsets+p.log.LEO()-p.log.LogStart(), unclean || p.log.Unclean()
+			offsets = offsets + p.log.LEO() - p.log.LogStart()
+			unclean = unclean || p.log.Unclean()
 		}
 		if unclean {
 			h.log.Info("recovered after an abrupt end", "topic", name, "partitions", len(partitions), "offsets", offsets)

@@ -46,7 +46,8 @@ type hostedTopic struct {
 func newRegistry() *registry {
 	r := &registry{}
 	r.mu.byName, r.mu.byID, r.mu.topics = map[partitionName]*Replica{}, map[logdir.Key]*Replica{}, map[string]*hostedTopic{}
-	r.mu.broken, r.mu.progress = map[logdir.Key]struct{}{}, make(chan struct{})
+	r.mu.broken = map[logdir.Key]struct{}{}
+	r.mu.progress = make(chan struct{})
 	return r
 }
 
@@ -58,7 +59,8 @@ func (r *registry) add(p *Replica) bool {
 		return false
 	}
 
-	r.mu.byName[partitionName{p.topic, p.key.Index}], r.mu.byID[p.key] = p, p
+	r.mu.byName[partitionName{p.topic, p.key.Index}] = p
+	r.mu.byID[p.key] = p
 	r.topicLocked(p.topic).replicas[p] = struct{}{}
 	return true
 }
@@ -279,7 +281,8 @@ func (r *registry) keepTrafficLocked(p *Replica) {
 func (r *registry) traffic() (Traffic, map[string]Traffic) {
 	r.mu.RLock()
 	defer r.mu.RUnlock()
-	all, topics := r.mu.released, make(map[string]Traffic, len(r.mu.topics))
+	all := r.mu.released
+	topics := make(map[string]Traffic, len(r.mu.topics))
 	for name, t := range r.mu.topics {
 		sum := t.released
 		for p := range t.replicas {

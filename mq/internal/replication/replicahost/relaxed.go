@@ -67,7 +67,8 @@ func (rt *relaxedTopics) syncHardened() {
 		return // without an incarnation the replicas may not be open yet
 	}
 
-	relaxing, synced := rt.replicas.relaxing(), map[zklayout.ID]bool{}
+	relaxing := rt.replicas.relaxing()
+	synced := map[zklayout.ID]bool{}
 	for id := range noted {
 		if !relaxing[id] {
 			synced[id] = true

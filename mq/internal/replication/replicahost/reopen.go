@@ -103,7 +103,9 @@ func (r *reopener) round() (waiting bool) {
 	if session := r.registeredSession(); session != nil && !time.Now().Before(r.due) {
 		r.due = time.Now().Add(reopenBackoff.First)
 		if r.reopenReady(session, failed) {
-			r.attempts, r.lastTry, r.due = r.attempts+1, time.Now(), time.Time{}
+			r.attempts = r.attempts + 1
+			r.lastTry = time.Now()
+			r.due = time.Time{}
 		}
 	}
 

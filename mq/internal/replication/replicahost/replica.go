@@ -281,7 +281,8 @@ func (p *Replica) close(clean bool) error {
 func (p *Replica) configure(s *brokercfg.TopicSettings, replicas []int32, lagTicks int) {
 	p.mu.Lock()
 	same := p.mu.settings == *s && slices.Equal(p.mu.replicas, replicas)
-	p.mu.settings, p.mu.replicas = *s, replicas
+	p.mu.settings = *s
+	p.mu.replicas = replicas
 	p.mu.Unlock()
 	if same {
 		return
@@ -294,7 +295,8 @@ func (p *Replica) configure(s *brokercfg.TopicSettings, replicas []int32, lagTic
 	p.relaxed.Store(!s.Durable)
 
 	p.withCore(func(c *replicastate.Replica) {
-		p.mu.retains, p.mu.flushMillis = s.Retains, s.FlushMillis
+		p.mu.retains = s.Retains
+		p.mu.flushMillis = s.FlushMillis
 		p.shared.upkeep.Configure(&p.upkeep, s)
 		// Durable is set for every topic, since the log decides which records count as synced (partition.SyncedEnd).
 		c.Configure(replicastate.Config{Replicas: replicas, MinInsync: s.MinInsync, Durable: true, LagTicks: lagTicks})

@@ -254,7 +254,8 @@ func (f *fetchLoop) pauseAt(p *Replica, epoch int32, unknown bool) {
 // retryWithin makes resume run after d at the latest.
 func (f *fetchLoop) retryWithin(d time.Duration) {
 	if at := time.Now().Add(d); !f.retrying || at.Before(f.retryAt) {
-		f.retrying, f.retryAt = true, at
+		f.retrying = true
+		f.retryAt = at
 	}
 }
 
@@ -301,7 +302,9 @@ func (f *fetchLoop) disconnect() {
 	}
 	f.unwatch()
 	f.conn.Close()
-	f.conn, f.session, f.epoch = nil, 0, 0
+	f.conn = nil
+	f.session = 0
+	f.epoch = 0
 	clear(f.forgotten)
 	f.resendAll()
 }
@@ -381,10 +384,15 @@ func (f *fetchLoop) request() *kmsg.FetchRequest {
 	cfg := f.cfg
 	req, lists := &f.req, f.req.Topics[:0]
 	*req = kmsg.NewFetchRequest()
-	req.Version, req.Topics = FetchVersion, lists
-	req.MaxWaitMillis, req.MinBytes, req.MaxBytes = int32(cfg.ReplicaFetchWaitMax.Milliseconds()), 1, cfg.ReplicaFetchResponseBytesMax
-	req.ReplicaState.ID, req.ReplicaState.Epoch = f.self, -1
-	req.SessionID, req.SessionEpoch = f.session, f.epoch
+	req.Version = FetchVersion
+	req.Topics = lists
+	req.MaxWaitMillis = int32(cfg.ReplicaFetchWaitMax.Milliseconds())
+	req.MinBytes = 1
+	req.MaxBytes = cfg.ReplicaFetchResponseBytesMax
+	req.ReplicaState.ID = f.self
+	req.ReplicaState.Epoch = -1
+	req.SessionID = f.session
+	req.SessionEpoch = f.epoch
 
 	for _, q := range f.unsent {
 		req.ReplicaState.Epoch = max(req.ReplicaState.Epoch, q.req.Incarnation) // a position with an older incarnation is about to be replaced
@@ -396,11 +404,16 @@ func (f *fetchLoop) request() *kmsg.FetchRequest {
 			i = len(req.Topics)
 			topics[key.Topic] = i
 			req.Topics = slices.Grow(req.Topics, 1)[:i+1]
-			req.Topics[i].TopicID, req.Topics[i].Partitions = key.Topic, req.Topics[i].Partitions[:0]
+			req.Topics[i].TopicID = key.Topic
+			req.Topics[i].Partitions = req.Topics[i].Partitions[:0]
 		}
 		rp := kmsg.NewFetchRequestTopicPartition()
-		rp.Partition, rp.CurrentLeaderEpoch, rp.FetchOffset = key.Index, q.req.LeaderEpoch, q.req.Offset
-		rp.LastFetchedEpoch, rp.LogStartOffset, rp.PartitionMaxBytes = q.req.LastEpoch, q.req.LogStart, cfg.ReplicaFetchBytesMax
+		rp.Partition = key.Index
+		rp.CurrentLeaderEpoch = q.req.LeaderEpoch
+		rp.FetchOffset = q.req.Offset
+		rp.LastFetchedEpoch = q.req.LastEpoch
+		rp.LogStartOffset = q.req.LogStart
+		rp.PartitionMaxBytes = cfg.ReplicaFetchBytesMax
 		req.Topics[i].Partitions = append(req.Topics[i].Partitions, rp)
 		f.sent[key] = q
 	}
@@ -410,7 +423,8 @@ func (f *fetchLoop) request() *kmsg.FetchRequest {
 	}
 	for key := range f.forgotten {
 		t := kmsg.NewFetchRequestForgottenTopic()
-		t.TopicID, t.Partitions = key.Topic, []int32{key.Index}
+		t.TopicID = key.Topic
+		t.Partitions = []int32{key.Index}
 		req.ForgottenTopics = append(req.ForgottenTopics, t)
 	}
 	clear(f.unsent)
@@ -464,7 +478,8 @@ func (f *fetchLoop) warm(resp *kmsg.FetchResponse) (withRecords int) {
 		t := &resp.Topics[i]
 		cold.Expect(max(len(resp.Topics), len(t.Partitions)))
 		for j := range t.Partitions {
-			index, size := t.Partitions[j].Partition, len(t.Partitions[j].RecordBatches)
+			index := t.Partitions[j].Partition
+			size := len(t.Partitions[j].RecordBatches)
 			withRecords += min(size, 1)
 			if q := f.sent[logdir.Key{Topic: t.TopicID, Index: index}]; q != nil && size > 0 && q.p.log.Cold(size) {
 				cold.Go(func() { q.p.log.Warm(size) })

@@ -104,7 +104,8 @@ func (h *Host) Faults(img *metadata.Image, inSync bool) (first string) {
 }
 
 func (h *Host) faultOf(img *metadata.Image, t *metadata.Topic, index int32, inSync bool) string {
-	mp, key := &t.Partitions[index], logdir.Key{Topic: t.ID, Index: index}
+	mp := &t.Partitions[index]
+	key := logdir.Key{Topic: t.ID, Index: index}
 	if !slices.Contains(mp.Replicas, h.self) || img.Deleting[t.Name] {
 		return ""
 	}
@@ -181,7 +182,9 @@ func (h *Host) Stats(t *metadata.Topic, index int32) ReplicaStats {
 
 	p.mu.Lock()
 	role := p.mu.core.Role().Kind
-	s.Leads, s.Offline, s.MinInsync = p.leads.Load() && !p.mu.closed, role == replicastate.Failed, p.mu.settings.MinInsync
+	s.Leads = p.leads.Load() && !p.mu.closed
+	s.Offline = role == replicastate.Failed
+	s.MinInsync = p.mu.settings.MinInsync
 	s.HighWatermark, _ = p.mu.core.HighWatermark()
 	p.mu.Unlock()
 

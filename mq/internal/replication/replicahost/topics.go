@@ -74,7 +74,8 @@ func (h *Host) openAll(img *metadata.Image, incarnation int64) {
 		}
 		s := h.relaxed.settingsOf(img, t)
 		for i := range t.Partitions {
-			key, replicas := logdir.Key{Topic: t.ID, Index: int32(i)}, t.Partitions[i].Replicas
+			key := logdir.Key{Topic: t.ID, Index: int32(i)}
+			replicas := t.Partitions[i].Replicas
 			if slices.Contains(replicas, h.self) && h.ByKey(key) == nil {
 				opening.Go(func() { _, _ = h.open(t.Name, key, &s, replicas, incarnation) })
 			}
@@ -131,7 +132,8 @@ func (h *Host) applyTopic(img *metadata.Image, name string, incarnation int64) {
 // applyPartition opens, configures or closes one replica as the image says. It returns false if the replica cannot be
 // opened, or has to wait.
 func (h *Host) applyPartition(img *metadata.Image, t *metadata.Topic, i int32, s *brokercfg.TopicSettings, incarnation int64) bool {
-	mp, key := &t.Partitions[i], logdir.Key{Topic: t.ID, Index: i}
+	mp := &t.Partitions[i]
+	key := logdir.Key{Topic: t.ID, Index: i}
 	p := h.ByKey(key)
 	if p != nil && p.skipsHungDisk() {
 		return false

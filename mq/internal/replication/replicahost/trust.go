@@ -48,7 +48,8 @@ func (tc *trustCheck) leaveUntrusted(ctx context.Context, s *zksession.Session, 
 		}
 		settings := tc.cfg.TopicSettings(img, t)
 		for i := range t.Partitions {
-			p, key := &t.Partitions[i], logdir.Key{Topic: t.ID, Index: int32(i)}
+			p := &t.Partitions[i]
+			key := logdir.Key{Topic: t.ID, Index: int32(i)}
 			if !slices.Contains(p.Replicas, tc.self) || p.Version < 0 {
 				continue
 			}
@@ -78,7 +79,8 @@ func (tc *trustCheck) leaveUntrusted(ctx context.Context, s *zksession.Session, 
 // lostUnsynced describes the unsynced records that a log may have lost with the page cache. It returns "" if it lost
 // none.
 func (tc *trustCheck) lostUnsynced(d *logdir.Dir, key logdir.Key, s *brokercfg.TopicSettings) (missing string) {
-	log, err := (*partition.Partition)(nil), error(nil)
+	log := (*partition.Partition)(nil)
+	err := error(nil)
 	if p := tc.replicas.byKey(key); p != nil { // opened by an earlier attempt to start, which lost its session
 		log = p.log
 	} else if log, err = tc.peekLog(d, key, s); err != nil {
@@ -124,7 +126,8 @@ func (tc *trustCheck) acceptComplete(ctx context.Context, ends map[logdir.Key]lo
 			continue
 		}
 
-		settings, complete := tc.cfg.TopicSettings(img, t), false
+		settings := tc.cfg.TopicSettings(img, t)
+		complete := false
 		if log, err := tc.peekLog(d, key, &settings); err == nil {
 			complete = log.LEO() >= had.End && (had.Epoch < 0 || log.EpochAt(had.End-1) == had.Epoch)
 			log.Abort()
@@ -149,6 +152,7 @@ func (tc *trustCheck) acceptComplete(ctx context.Context, ends map[logdir.Key]lo
 // peekLog opens a log that is only examined. The caller aborts it.
 func (tc *trustCheck) peekLog(d *logdir.Dir, key logdir.Key, s *brokercfg.TopicSettings) (*partition.Partition, error) {
 	cfg := d.LogConfig(key)
-	cfg.Settings, cfg.Logger = s.Log, tc.log
+	cfg.Settings = s.Log
+	cfg.Logger = tc.log
 	return partition.Open(cfg)
 }

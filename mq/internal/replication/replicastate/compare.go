@@ -72,8 +72,10 @@ func (r *Replica) noteReport(req FetchRequest) kerr.Code {
 		return code
 	}
 	m := r.member(req.Replica)
-	m.reported, m.incarnation = true, req.Incarnation
-	m.log, m.start = Position{req.LastEpoch, req.Offset}, req.LogStart
+	m.reported = true
+	m.incarnation = req.Incarnation
+	m.log = Position{req.LastEpoch, req.Offset}
+	m.start = req.LogStart
 	r.reviewTrust()
 	return kerr.NotLeaderOrFollower
 }
@@ -194,9 +196,12 @@ func bestOf(all []candidate) []candidate {
 func (r *Replica) yield(all, best []candidate, absent []int32, reason Reason) {
 	s := r.state.Clone()
 	if reason != Overrule { // else this replica stays elected: the controller of an earlier release would drop the list
-		s.Leader, s.LeaderIncarnation = zklayout.NoLeader, zklayout.NoIncarnation
+		s.Leader = zklayout.NoLeader
+		s.LeaderIncarnation = zklayout.NoIncarnation
 	}
-	s.LeaderEpoch, s.ISR, s.Untrusted = s.LeaderEpoch+1, nil, nil
+	s.LeaderEpoch = s.LeaderEpoch + 1
+	s.ISR = nil
+	s.Untrusted = nil
 	for _, c := range best {
 		if slices.Contains(r.state.ISR, c.broker) {
 			s.ISR = append(s.ISR, c.broker)
@@ -212,7 +217,8 @@ func (r *Replica) yield(all, best []candidate, absent []int32, reason Reason) {
 			r.awaitBest(best)
 			return
 		}
-		s.ISR, joins = []int32{best[i].broker}, []Join{{best[i].broker, best[i].member.incarnation}}
+		s.ISR = []int32{best[i].broker}
+		joins = []Join{{best[i].broker, best[i].member.incarnation}}
 	}
 
 	if reason == Abandon {

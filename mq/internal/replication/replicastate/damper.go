@@ -19,13 +19,18 @@ func (d *Damper) Observe(now int, faulty bool) bool {
 	recentlySick := d.hold > 0 && now-d.changed < max(relapseTicks, 2*d.hold)
 	switch {
 	case faulty && !d.sick && recentlySick:
-		d.sick, d.changed, d.hold = true, now, min(2*d.hold, holdTicksMax)
+		d.sick = true
+		d.changed = now
+		d.hold = min(2*d.hold, holdTicksMax)
 	case faulty && !d.sick:
-		d.sick, d.changed, d.hold = true, now, holdTicksMin
+		d.sick = true
+		d.changed = now
+		d.hold = holdTicksMin
 	case faulty:
 		d.changed = now
 	case d.sick && now-d.changed >= d.hold:
-		d.sick, d.changed = false, now
+		d.sick = false
+		d.changed = now
 	}
 	return d.sick
 }

@@ -82,7 +82,8 @@ func (r *Replica) HandleFetch(resp FetchResponse, records bool) Action {
 	r.trust.noteLeaderEnd(resp.LogEnd)
 	r.trust.noteOwnEnd(r.end)
 	if records {
-		r.logChange, r.leaderHW = appending, resp.HighWatermark
+		r.logChange = appending
+		r.leaderHW = resp.HighWatermark
 		return Action{Kind: Append, Offset: r.end}
 	}
 	r.raiseHighWatermark(min(resp.HighWatermark, r.end))
@@ -103,7 +104,8 @@ func (r *Replica) outOfRange(resp FetchResponse) Action {
 }
 
 func (r *Replica) reset(start, erased int64) Action {
-	r.logChange, r.truncationOffset = resetting, start
+	r.logChange = resetting
+	r.truncationOffset = start
 	return Action{Kind: Reset, Offset: start, Erased: erased}
 }
 
@@ -121,7 +123,8 @@ func (r *Replica) truncate(resp FetchResponse) Action {
 	if target < r.start {
 		return r.withSetAside(r.reset(resp.LogStart, resp.Erased), resp.LogStart)
 	}
-	r.logChange, r.truncationOffset = truncating, target
+	r.logChange = truncating
+	r.truncationOffset = target
 	return r.withSetAside(Action{Kind: Truncate, Offset: target}, target)
 }
 
@@ -130,7 +133,8 @@ func (r *Replica) truncate(resp FetchResponse) Action {
 func (r *Replica) withSetAside(action Action, from int64) Action {
 	from = max(from, r.start)
 	if from < r.end && (from < r.hw || slices.Contains(r.state.Overruled, r.cfg.Broker)) {
-		action.SetAside, action.AsideFrom = true, from
+		action.SetAside = true
+		action.AsideFrom = from
 	}
 	return action
 }

@@ -32,7 +32,10 @@ type isrWrite struct {
 
 // settle forgets the writes at an older version: none can take effect any more.
 func (w *isrWrite) settle() {
-	w.inFlight, w.unsent, w.unknown, w.refused = false, false, false, false
+	w.inFlight = false
+	w.unsent = false
+	w.unknown = false
+	w.refused = false
 	w.proposedISR = w.proposedISR[:0]
 }
 
@@ -46,7 +49,8 @@ func (w *isrWrite) idle() bool {
 func (r *Replica) proposeState(s zklayout.PartitionState, reason Reason, joins ...Join) {
 	w := &r.stateWrites
 	w.last++
-	w.inFlight, w.unsent = true, true
+	w.inFlight = true
+	w.unsent = true
 	w.write = StateWrite{ID: w.last, State: s, Version: r.version, Joins: joins, Reason: reason}
 	for _, b := range s.ISR {
 		if !slices.Contains(w.proposedISR, b) {
@@ -66,7 +70,8 @@ func (r *Replica) shrinkISR() {
 	lagTicks := r.lagTicks()
 	for i := range r.members {
 		m := &r.members[i]
-		lags, lost := m.end < r.end && r.now-m.caughtUpAt > lagTicks, m.end >= 0 && m.end < r.hw
+		lags := m.end < r.end && r.now-m.caughtUpAt > lagTicks
+		lost := m.end >= 0 && m.end < r.hw
 		unfit := lags || lost || r.Excludes(m.broker)
 		if unfit && slices.Contains(r.state.ISR, m.broker) {
 			out = append(out, m.broker)
@@ -126,9 +131,15 @@ func (r *Replica) WriteDone(id uint64, outcome zklayout.Outcome) {
 	case zklayout.Committed:
 		r.SetState(w.write.State, w.write.Version+1) // settles it, now or at the end of a change of the log
 	case zklayout.Refused:
-		w.inFlight, w.unsent, w.refused, w.wantRead = false, false, true, true
+		w.inFlight = false
+		w.unsent = false
+		w.refused = true
+		w.wantRead = true
 	default:
-		w.inFlight, w.unsent, w.unknown, w.wantRead = false, false, true, true
+		w.inFlight = false
+		w.unsent = false
+		w.unknown = true
+		w.wantRead = true
 	}
 }
 
@@ -151,7 +162,8 @@ func (r *Replica) ReadDone(ok bool) {
 		w.refused = false
 		for _, j := range w.write.Joins {
 			if m := r.member(j.Broker); m != nil {
-				m.refusedIncarnation, m.refusedAt = j.Incarnation, r.now
+				m.refusedIncarnation = j.Incarnation
+				m.refusedAt = r.now
 			}
 		}
 		if !w.unknown {

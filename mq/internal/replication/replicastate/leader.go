@@ -145,7 +145,8 @@ func (r *Replica) Fetch(req FetchRequest) FetchResponse {
 
 	resp.LogStart, resp.LogEnd = r.start, r.end
 	if epoch, end, differs := r.diverges(req); differs {
-		resp.DivergingEpoch, resp.DivergingEnd = epoch, end
+		resp.DivergingEpoch = epoch
+		resp.DivergingEnd = end
 	} else if req.Offset < r.start || req.Offset > r.end {
 		resp.Code = kerr.OffsetOutOfRange
 	} else {
@@ -212,16 +213,21 @@ func (r *Replica) recordFetchOffset(req FetchRequest) {
 	m := r.member(req.Replica)
 	if req.Incarnation > m.incarnation {
 		fresh := newMember(m.broker)
-		fresh.incarnation, fresh.caughtUpAt, fresh.refusedIncarnation, fresh.refusedAt = req.Incarnation, m.caughtUpAt, m.refusedIncarnation, m.refusedAt
+		fresh.incarnation = req.Incarnation
+		fresh.caughtUpAt = m.caughtUpAt
+		fresh.refusedIncarnation = m.refusedIncarnation
+		fresh.refusedAt = m.refusedAt
 		*m = fresh
 	}
 
-	m.end, m.start = req.Offset, req.LogStart
+	m.end = req.Offset
+	m.start = req.LogStart
 	// The goal stays until the follower reaches it. Kafka moves it with every fetch, but this leader appends while
 	// earlier requests of a connection wait, so one producer could keep it ahead of healthy followers indefinitely.
 	if req.Offset >= m.goal {
 		m.caughtUpAt = max(m.caughtUpAt, m.goalAt)
-		m.goal, m.goalAt = r.end, r.now
+		m.goal = r.end
+		m.goalAt = r.now
 	}
 	if req.Offset >= r.end {
 		m.caughtUpAt = r.now
@@ -295,7 +301,8 @@ func (r *Replica) release(q *waiters, code kerr.Code, ignoresMinInsync bool) {
 			r.acks = append(r.acks, Ack{w.token, code})
 		}
 	}
-	q.list, q.head = q.list[:stay], 0
+	q.list = q.list[:stay]
+	q.head = 0
 }
 
 // waiters is a queue of producers in append order. Its memory is reused.
@@ -326,7 +333,8 @@ func (q *waiters) pop(reached int64) (waiter, bool) {
 	w := q.list[q.head]
 	q.head++
 	if q.head == len(q.list) {
-		q.list, q.head = q.list[:0], 0
+		q.list = q.list[:0]
+		q.head = 0
 	}
 	return w, true
 }
@@ -339,7 +347,9 @@ func (r *Replica) ReadReplica(offset int64, near func(broker int32) bool) (broke
 		m := &r.members[i]
 		better := m.start <= offset && m.end > end
 		if better && slices.Contains(r.state.ISR, m.broker) && near(m.broker) {
-			broker, end, ok = m.broker, m.end, true
+			broker = m.broker
+			end = m.end
+			ok = true
 		}
 	}
 	return broker, ok

@@ -21,7 +21,8 @@ import (
 
 // FenceOps returns the multi of step 1. version is the data version of the incarnation znode, -1 if it does not exist.
 func FenceOps(broker int32, former zklayout.Incarnation, version int32) []zklayout.Op {
-	path, data := zklayout.IncarnationPath(broker), zklayout.EncodeIncarnation(former)
+	path := zklayout.IncarnationPath(broker)
+	data := zklayout.EncodeIncarnation(former)
 	if version < 0 {
 		return []zklayout.Op{zklayout.Create(path, data)}
 	}
@@ -48,7 +49,8 @@ func Leave(s zklayout.PartitionState, broker int32) (zklayout.PartitionState, bo
 
 	n := s.Clone()
 	if n.Leader == broker {
-		n.Leader, n.LeaderIncarnation = zklayout.NoLeader, zklayout.NoIncarnation
+		n.Leader = zklayout.NoLeader
+		n.LeaderIncarnation = zklayout.NoIncarnation
 		n.LeaderEpoch++
 	}
 	switch {

@@ -86,7 +86,8 @@ func (r *Replica) Register(incarnation int64) {
 	switch {
 	case r.version < 0 || r.nextVersion >= 0: // the role is derived when the next state is adopted
 	case r.logChange != idle:
-		r.nextState, r.nextVersion = r.state.Clone(), r.version
+		r.nextState = r.state.Clone()
+		r.nextVersion = r.version
 	default:
 		r.adopt(r.state, r.version)
 	}
@@ -95,9 +96,13 @@ func (r *Replica) Register(incarnation int64) {
 // Configure changes Replicas, MinInsync, Durable and LagTicks, and ignores the other fields.
 func (r *Replica) Configure(cfg Config) {
 	if r.cfg.Replicas != nil { // nil only in the first call, from New
-		cfg.Broker, cfg.Incarnation = r.cfg.Broker, r.cfg.Incarnation
-		cfg.CompareTicks, cfg.Live = r.cfg.CompareTicks, r.cfg.Live
-		cfg.Fitness, cfg.DiagnosisTicks, cfg.FetchTicks = r.cfg.Fitness, r.cfg.DiagnosisTicks, r.cfg.FetchTicks
+		cfg.Broker = r.cfg.Broker
+		cfg.Incarnation = r.cfg.Incarnation
+		cfg.CompareTicks = r.cfg.CompareTicks
+		cfg.Live = r.cfg.Live
+		cfg.Fitness = r.cfg.Fitness
+		cfg.DiagnosisTicks = r.cfg.DiagnosisTicks
+		cfg.FetchTicks = r.cfg.FetchTicks
 	}
 
 	cfg.MinInsync = max(cfg.MinInsync, 1)
@@ -134,7 +139,8 @@ func (r *Replica) SetState(s zklayout.PartitionState, version int32) {
 		return
 	}
 	if r.logChange != idle {
-		r.nextState, r.nextVersion = s.Clone(), version
+		r.nextState = s.Clone()
+		r.nextVersion = version
 		return
 	}
 	r.adopt(s.Clone(), version)
@@ -145,7 +151,9 @@ func (r *Replica) adopt(s zklayout.PartitionState, version int32) {
 	if allUntrusted(r.state) && !allUntrusted(s) {
 		r.acceptLoss()
 	}
-	r.state, r.version, r.nextVersion = s, version, -1
+	r.state = s
+	r.version = version
+	r.nextVersion = -1
 	r.stateWrites.settle()
 	if r.role.Kind == Failed {
 		r.leaveISR()
@@ -200,7 +208,9 @@ func (r *Replica) setRole(role Role) {
 	if r.role.Kind == Leader {
 		r.releaseAll(kerr.NotLeaderOrFollower)
 	}
-	r.role, r.roleMoved, r.suspension.active = role, true, false
+	r.role = role
+	r.roleMoved = true
+	r.suspension.active = false
 }
 
 // endChange ends a change of the log, and applies a state that arrived meanwhile.
@@ -258,7 +268,8 @@ func (r *Replica) Behind() bool {
 func (r *Replica) Ready() (Ready, bool) {
 	var rd Ready
 	if r.roleMoved {
-		r.readyRole, r.roleMoved = r.role, false
+		r.readyRole = r.role
+		r.roleMoved = false
 		rd.Role = &r.readyRole
 	}
 	if r.stateWrites.unsent {
@@ -267,7 +278,8 @@ func (r *Replica) Ready() (Ready, bool) {
 		rd.Write = &r.readyWrite
 	}
 	if r.stateWrites.wantRead && !r.stateWrites.reading {
-		r.stateWrites.wantRead, r.stateWrites.reading = false, true
+		r.stateWrites.wantRead = false
+		r.stateWrites.reading = true
 		rd.Read = true
 	}
 
@@ -275,8 +287,10 @@ func (r *Replica) Ready() (Ready, bool) {
 		r.acks, r.given = r.given[:0], r.acks
 		rd.Acks = r.given
 	}
-	rd.HighWatermarkMoved, r.hwMoved = r.hwMoved, false
-	rd.SuspensionMoved, r.suspension.moved = r.suspension.moved, false
+	rd.HighWatermarkMoved = r.hwMoved
+	r.hwMoved = false
+	rd.SuspensionMoved = r.suspension.moved
+	r.suspension.moved = false
 	needsZooKeeper := rd.Write != nil || rd.Read
 	changed := rd.Role != nil || rd.HighWatermarkMoved || rd.SuspensionMoved
 	return rd, needsZooKeeper || changed || len(rd.Acks) > 0
@@ -342,7 +356,8 @@ func (r *Replica) Fail() {
 // raiseHighWatermark moves the high watermark up, never down.
 func (r *Replica) raiseHighWatermark(hw int64) {
 	if hw > r.hw {
-		r.hw, r.hwMoved = hw, true
+		r.hw = hw
+		r.hwMoved = true
 	}
 }
 

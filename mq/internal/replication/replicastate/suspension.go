@@ -32,7 +32,9 @@ type suspension struct {
 // stalled says that the replica's disk has stalled too: a healthy member of the ISR is then about to take over, whether
 // it still fetches or not.
 func (r *Replica) Lapse(ticks int, stalled bool) {
-	r.suspension.lapsed, r.suspension.stalled, r.suspension.unconfirmedSince = true, stalled, r.now-ticks
+	r.suspension.lapsed = true
+	r.suspension.stalled = stalled
+	r.suspension.unconfirmedSince = r.now - ticks
 	r.updateSuspension()
 }
 
@@ -71,7 +73,8 @@ func (r *Replica) updateSuspension() {
 	if active == s.active {
 		return
 	}
-	s.active, s.moved = active, true
+	s.active = active
+	s.moved = true
 	if active {
 		r.releaseAll(kerr.NotLeaderOrFollower)
 	}

@@ -44,14 +44,17 @@ func (t *trust) noteLeaderEnd(leaderEnd int64) { t.goal = min(t.goal, leaderEnd)
 // noteOwnEnd notes where a follower's log ends.
 func (t *trust) noteOwnEnd(end int64) {
 	if end >= t.goal {
-		t.verified, t.lostHighWatermark = true, 0
+		t.verified = true
+		t.lostHighWatermark = 0
 	}
 }
 
 // beginLeading notes that the replica has begun to lead. If it has uncommitted records of an old epoch that another log
 // could outrank, it notes them as the inherited tail; see mayCommit.
 func (t *trust) beginLeading(r *Replica, compared bool) {
-	t.verified, t.lostHighWatermark, t.inherited = true, 0, zklayout.Tail{}
+	t.verified = true
+	t.lostHighWatermark = 0
+	t.inherited = zklayout.Tail{}
 	if r.hw == r.end || compared || len(r.members) == 0 {
 		return
 	}

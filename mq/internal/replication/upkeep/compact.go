@@ -59,7 +59,8 @@ func (c *compactor) run() {
 	for wake.Wait(c.ctx, tick.C) {
 		c.pace.Reset(tick, beat.Within(CompactPeriod))
 
-		all, dirty := c.toCompact(), int64(0)
+		all := c.toCompact()
+		dirty := int64(0)
 		for _, p := range all {
 			dirty += p.Log.Compactor.DirtyBytes()
 		}
@@ -92,11 +93,14 @@ func (c *compactor) compact(p *Replica, nowMillis int64) {
 		return
 	}
 
-	before, began := p.Log.Size(), time.Now()
+	before := p.Log.Size()
+	began := time.Now()
 	pace := pacer{ctx: c.ctx, since: began}
 	removed, err := p.Log.Compactor.Compact(nowMillis, p.UpkeepStatus().HighWatermark, func(bytes int) error {
 		c.progress.with(func(s *CompactionStats) {
-			s.Topic, s.Partition, s.BytesRead = p.Topic, p.Key.Index, s.BytesRead+int64(bytes)
+			s.Topic = p.Topic
+			s.Partition = p.Key.Index
+			s.BytesRead = s.BytesRead + int64(bytes)
 		})
 		return pace.read(bytes)
 	})
@@ -109,7 +113,10 @@ func (c *compactor) compact(p *Replica, nowMillis int64) {
 			s.RecordsRemoved += int64(removed)
 		}
 		if failed || s.Topic != "" {
-			s.Topic, s.Partition, s.Runs, s.Time = "", 0, s.Runs+1, s.Time+time.Since(began)
+			s.Topic = ""
+			s.Partition = 0
+			s.Runs = s.Runs + 1
+			s.Time = s.Time + time.Since(began)
 		}
 	})
 
@@ -150,6 +157,7 @@ func (p *pacer) read(bytes int) error {
 		return nil
 	}
 	err := retry.Sleep(p.ctx, time.Since(p.since))
-	p.since, p.bytes = time.Now(), 0
+	p.since = time.Now()
+	p.bytes = 0
 	return err
 }

@@ -116,12 +116,14 @@ func (b *eraseBudget) Reserve(bytes int64) error { return b.dir.CheckSpace(bytes
 
 func (b *eraseBudget) Pace(bytes int) error {
 	b.bytes += int64(bytes)
-	worked, allowed := time.Since(b.since), time.Duration(b.bytes)*time.Second/eraseBytesPerSecond
+	worked := time.Since(b.since)
+	allowed := time.Duration(b.bytes) * time.Second / eraseBytesPerSecond
 	if max(worked, allowed) < eraseSlice {
 		return nil
 	}
 
 	err := retry.Sleep(b.ctx, max(min(worked, erasePeriod), allowed-worked))
-	b.since, b.bytes = time.Now(), 0
+	b.since = time.Now()
+	b.bytes = 0
 	return err
 }

@@ -11,7 +11,8 @@ const catchUpDelay = 5 * time.Second
 // expire forgets idle producers. The check intervals begin anew with each process, which may end before they do. So
 // soon after the start, expire also applies retention and expiry to the logs that are older than those intervals.
 func (s *Scheduler) expire() {
-	catchUp, check := time.NewTimer(catchUpDelay), time.NewTicker(s.cfg.Broker.ProducerIDExpirationCheckInterval)
+	catchUp := time.NewTimer(catchUpDelay)
+	check := time.NewTicker(s.cfg.Broker.ProducerIDExpirationCheckInterval)
 	defer catchUp.Stop()
 	defer check.Stop()
 	for {

@@ -110,7 +110,8 @@ func (r *rounds) lead(next *round) {
 		return
 	}
 
-	begin, changes := time.Now(), r.changes.Load()
+	begin := time.Now()
+	changes := r.changes.Load()
 	if next.synced = r.syncVolume() == nil; next.synced {
 		r.durable.Store(changes)
 	} else {

@@ -40,7 +40,8 @@ func (v *volume) open(dir string) func() error {
 	if err != nil {
 		return nil
 	}
-	v.dir, v.device = f, uint64(st.Dev)
+	v.dir = f
+	v.device = uint64(st.Dev)
 	return v.sync
 }
 

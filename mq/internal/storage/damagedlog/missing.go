@@ -59,7 +59,9 @@ func (m *Missing) addGap(r partition.Range) {
 // in the log.
 func (r *Reader) Compare(log *partition.Partition, missing *Missing, offset, bytesMax int64, compacts bool) (next int64, err error) {
 	if missing.absent == nil {
-		missing.absent, missing.aborted, missing.searched = map[superseded.Hash]int64{}, map[int64]bool{}, math.MaxInt64
+		missing.absent = map[superseded.Hash]int64{}
+		missing.aborted = map[int64]bool{}
+		missing.searched = math.MaxInt64
 		missing.hasher = superseded.NewHasher()
 	}
 
@@ -145,7 +147,8 @@ func (m *Missing) explains(log *partition.Partition, h *batch.Header, want, has 
 		case rec.Value == nil && rec.Offset < log.Erased():
 			delete(m.absent, m.hasher.Hash(rec.Key))
 		default:
-			m.absent[m.hasher.Hash(rec.Key)], m.searched = rec.Offset, min(m.searched, rec.Offset)
+			m.absent[m.hasher.Hash(rec.Key)] = rec.Offset
+			m.searched = min(m.searched, rec.Offset)
 		}
 	}) && explained
 }

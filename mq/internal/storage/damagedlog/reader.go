@@ -57,7 +57,9 @@ func (r *Reader) records(yield func(wal.Record, error) bool) {
 
 // step moves to the next intact batch.
 func (r *Reader) step() error {
-	r.before, r.stepped, r.raw = r.head, r.raw != nil, nil
+	r.before = r.head
+	r.stepped = r.raw != nil
+	r.raw = nil
 	for {
 		rec, err, ok := r.next()
 		if err != nil {
@@ -67,7 +69,8 @@ func (r *Reader) step() error {
 			return err
 		}
 		if h, err := partition.RecordHeader(rec); err == nil {
-			r.head, r.raw = h, rec.Payload
+			r.head = h
+			r.raw = rec.Payload
 			return nil
 		}
 	}

@@ -78,7 +78,8 @@ func (r *repair) planTrust(z *znodes, broker int32, registered bool, stored map[
 	for _, name := range slices.Sorted(maps.Keys(z.topics)) {
 		var unserved, absent, untrusted []string
 		for i := range int32(len(z.topics[name].Replicas)) {
-			key, state := logdir.Key{Topic: z.topics[name].ID, Index: i}, z.states[zklayout.StatePath(name, i)]
+			key := logdir.Key{Topic: z.topics[name].ID, Index: i}
+			state := z.states[zklayout.StatePath(name, i)]
 			isUntrusted := slices.Contains(state.Untrusted, broker)
 			_, hasFiles := stored[key]
 			_, listed := r.watermarks[key]

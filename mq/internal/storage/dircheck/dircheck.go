@@ -247,7 +247,8 @@ func checkBatches(disk vfs.FS, name string) (n int, _ error) {
 		case h.BaseOffset < next: // no checksum covers the offset
 			err = fmt.Errorf("a batch of offset %d follows offset %d", h.BaseOffset, next-1)
 		default:
-			b, next = slices.Grow(b[:0], h.Size())[:h.Size()], h.NextOffset()
+			b = slices.Grow(b[:0], h.Size())[:h.Size()]
+			next = h.NextOffset()
 			if _, err = io.ReadFull(r, b); err == nil {
 				err = h.VerifyCRC(b)
 			}

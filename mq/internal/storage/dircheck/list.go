@@ -35,7 +35,9 @@ func List(disk vfs.FS, dir string) (all []Replica, err error) {
 		return nil, fmt.Errorf("%s: the broker must not run: %w", dir, err)
 	}
 
-	names, topics, logs := logdir.TopicNames(disk, dir), filepath.Join(dir, topicsDir), disk
+	names := logdir.TopicNames(disk, dir)
+	topics := filepath.Join(dir, topicsDir)
+	logs := disk
 	if _, err := disk.ReadDir(filepath.Join(topics, packfs.JournalDir)); err == nil {
 		packed := packfs.Open(packfs.Config{Disk: disk, Root: topics, MarkerFile: partition.MarkerFile, ReadOnly: true})
 		defer packed.Close()

@@ -152,7 +152,9 @@ func (r *repair) plan() error {
 
 	for _, key := range slices.SortedFunc(maps.Keys(found), logdir.Key.Compare) {
 		cfg := found[key]
-		cfg.Dir, cfg.TopicID, cfg.Replicated = r.path(topicsDir, partitionName(key)), key.Topic, r.watermarks[key]
+		cfg.Dir = r.path(topicsDir, partitionName(key))
+		cfg.TopicID = key.Topic
+		cfg.Replicated = r.watermarks[key]
 		if err := r.ctx.Err(); err != nil {
 			return err
 		}
@@ -208,12 +210,14 @@ func (r *repair) planOwnFiles() error {
 }
 
 func (r *repair) discardFile(name string, damage error) {
-	r.Damage, r.discard = append(r.Damage, fmt.Sprintf("%s: %v", r.path(name), damage)), append(r.discard, name)
+	r.Damage = append(r.Damage, fmt.Sprintf("%s: %v", r.path(name), damage))
+	r.discard = append(r.discard, name)
 }
 
 // findPartitions returns the partitions on the disk, those in the journal, and those that are missing.
 func (r *repair) findPartitions() (map[logdir.Key]partition.SalvageConfig, error) {
-	found, replaced := map[logdir.Key]partition.SalvageConfig{}, map[logdir.Key]bool{}
+	found := map[logdir.Key]partition.SalvageConfig{}
+	replaced := map[logdir.Key]bool{}
 	topics, err := r.disk.ReadDir(r.path(topicsDir))
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return nil, err
@@ -275,7 +279,8 @@ func (r *repair) label(key logdir.Key) string {
 }
 
 func (r *repair) describe(key logdir.Key, s *partition.Salvage) {
-	label, lines := r.label(key), len(r.Lost)
+	label := r.label(key)
+	lines := len(r.Lost)
 	for _, line := range s.Damage {
 		r.Damage = append(r.Damage, label+": "+line)
 	}

@@ -36,7 +36,8 @@ func (z *znodes) add(path string, data []byte) {
 		}
 	case zklayout.KindTopic:
 		if t, err := zklayout.DecodeTopic(data); err == nil {
-			z.topics[ref.Topic], z.names[t.ID] = t, ref.Topic
+			z.topics[ref.Topic] = t
+			z.names[t.ID] = ref.Topic
 		}
 	case zklayout.KindState:
 		if state, err := zklayout.DecodeState(data); err == nil {

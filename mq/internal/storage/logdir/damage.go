@@ -105,7 +105,8 @@ func (d *Dir) damagedInJournal(key Key) bool {
 // new path. old is the reader of those files, which KeepDamaged closes. A damaged journal will be deleted, so if the
 // files are in one, KeepDamaged copies the records in tail to the new path.
 func (d *Dir) KeepDamaged(key Key, old *damagedlog.Reader, tail setaside.Tail) (string, error) {
-	from, to := d.DamagedDir(key), d.PartitionDir(key)+KeptInfix+strconv.FormatInt(time.Now().UnixMilli(), 10)
+	from := d.DamagedDir(key)
+	to := d.PartitionDir(key) + KeptInfix + strconv.FormatInt(time.Now().UnixMilli(), 10)
 	if d.damagedInJournal(key) {
 		if _, err := setaside.New(d.disk, from, math.MaxInt64, 0).Save(old, tail, time.Now()); err != nil {
 			return "", err
@@ -175,7 +176,8 @@ func logBytes(fsys vfs.FS, partitionDir string) (total int64) {
 // Only a replica's first files are kept. If the new copy turns out to be damaged as well, it is deleted: it holds only
 // what the leader has sent, and a disk that damages every copy would otherwise fill up with them.
 func (d *Dir) Quarantine(key Key) error {
-	from, to := d.PartitionDir(key), d.DamagedDir(key)
+	from := d.PartitionDir(key)
+	to := d.DamagedDir(key)
 	_, err := d.disk.ReadDir(to)
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return err

@@ -123,9 +123,14 @@ var errForeign = errors.New("belongs to broker")
 func newDir(disk vfs.FS, dir string) *Dir {
 	d := &Dir{fs: disk, dir: dir, label: filepath.Clean(dir), probeWanted: make(chan struct{}, 1), saveLock: make(chan struct{}, 1)}
 	d.probing, d.log = make(chan struct{}, 1), slog.New(slog.DiscardHandler)
-	d.watermarks, d.foundAtOpen, d.unreadableTopics = map[Key]int64{}, map[Key]bool{}, map[zklayout.ID]error{}
-	d.configuredPath, d.salvageLock, d.deletedWhileOffline = dir, make(chan struct{}, 1), map[zklayout.ID]bool{}
-	d.updates.watermarks, d.updates.quarantined = map[Key]int64{}, map[Key]bool{}
+	d.watermarks = map[Key]int64{}
+	d.foundAtOpen = map[Key]bool{}
+	d.unreadableTopics = map[zklayout.ID]error{}
+	d.configuredPath = dir
+	d.salvageLock = make(chan struct{}, 1)
+	d.deletedWhileOffline = map[zklayout.ID]bool{}
+	d.updates.watermarks = map[Key]int64{}
+	d.updates.quarantined = map[Key]bool{}
 	return d
 }
 
@@ -134,7 +139,8 @@ func newDir(disk vfs.FS, dir string) *Dir {
 func (d *Dir) open(cfg *brokercfg.Config, fresh zklayout.ID) (err error) {
 	defer func() {
 		if err != nil {
-			d.lock, err = nil, fmt.Errorf("data directory %s: %w", d.dir, err)
+			d.lock = nil
+			err = fmt.Errorf("data directory %s: %w", d.dir, err)
 		}
 	}()
 

@@ -141,10 +141,12 @@ func (set *Set) MendIdentities(former []zklayout.Directory, lastCopy func() stri
 
 		absent := slices.DeleteFunc(slices.Clone(former), func(f zklayout.Directory) bool { return set.Among([]zklayout.Directory{f}) })
 		known := slices.IndexFunc(absent, func(f zklayout.Directory) bool { return bytes.Contains(lost.text, []byte(f.ID.String())) })
-		outcome, obstacle := "the directory counts as a new one, and its replicas catch up", ""
+		outcome := "the directory counts as a new one, and its replicas catch up"
+		obstacle := ""
 		switch {
 		case known >= 0:
-			d.id.Directory, outcome = absent[known].ID, "the cluster knows the directory by its id"
+			d.id.Directory = absent[known].ID
+			outcome = "the cluster knows the directory by its id"
 		case d.consent.Trust:
 			outcome = "a repair has vouched for the directory"
 		case len(absent) == 0:

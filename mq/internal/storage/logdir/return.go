@@ -138,7 +138,8 @@ func (r *Return) decideTrust() {
 	r.absentMayReturn = r.someAbsent && slices.ContainsFunc(set.All(), func(o *Dir) bool { return o != r.old && !o.scanned })
 
 	if r.old.scanned { // the disk may have lost writes, including the removal of the file boot
-		d.pageCacheSurvived, d.bootRecorded = false, false
+		d.pageCacheSurvived = false
+		d.bootRecorded = false
 	}
 	r.old.updates.Lock()
 	defer r.old.updates.Unlock()
@@ -224,7 +225,8 @@ func (r *Return) Commit() (deleted []zklayout.ID, duplicates error) {
 	set.mu.registered = slices.Clone(set.mu.registered)
 	set.mu.registered[slices.IndexFunc(set.mu.registered, d.is)].OfflineSince = 0
 	all := slices.Clone(set.All())
-	all[slices.Index(all, r.old)], d.scanned = d, true
+	all[slices.Index(all, r.old)] = d
+	d.scanned = true
 	set.all.Store(&all)
 	return slices.Collect(maps.Keys(r.old.deletedWhileOffline)), duplicates
 }

@@ -38,7 +38,8 @@ func (set *Set) Scan(former []zklayout.Directory, incarnation int64) *Scan {
 	s := &Scan{set: set, online: set.Online()}
 	absent, now := slices.Clone(former), []zklayout.Directory{}
 	for _, d := range s.online {
-		absent, now = slices.DeleteFunc(absent, d.is), append(now, zklayout.Directory{ID: d.id.Directory})
+		absent = slices.DeleteFunc(absent, d.is)
+		now = append(now, zklayout.Directory{ID: d.id.Directory})
 	}
 
 	s.someAbsent = len(absent) > 0 || len(former) == 0

@@ -56,7 +56,9 @@ func (c *condition) watchShared(disk vfs.FS) vfs.FS {
 // directory is not tested, but needs its ticks for Hung.
 func (d *Dir) Tick(limit int) (test bool) {
 	c := &d.condition
-	age, otherAge, slow := c.vital.Tick(), c.other.Tick(), (limit+1)/2
+	age := c.vital.Tick()
+	otherAge := c.other.Tick()
+	slow := (limit + 1) / 2
 	c.sinceTest++
 	c.allFast = c.allFast && age < slow
 	c.slow.Store(age >= slow)
@@ -79,7 +81,8 @@ func (d *Dir) Tick(limit int) (test bool) {
 		c.errorSeen.Store(false)
 		c.testWanted.Store(false)
 		c.testing.Store(true)
-		c.sinceTest, c.allFast = 0, true
+		c.sinceTest = 0
+		c.allFast = true
 		return true
 	}
 	return false

@@ -107,7 +107,8 @@ func (f *FS) OpenFile(name string, flag int, perm fs.FileMode) (vfs.File, error)
 
 // Rename implements vfs.FS.
 func (f *FS) Rename(oldName, newName string) error {
-	from, to := f.locate(oldName), f.locate(newName)
+	from := f.locate(oldName)
+	to := f.locate(newName)
 	if from.dir.lockIfPacked() {
 		defer from.dir.unlockAndTrim()
 		if from.dir != to.dir {

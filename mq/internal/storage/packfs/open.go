@@ -50,7 +50,9 @@ type Config struct {
 // Open reads the journal, which need not exist yet. If the journal is unreadable, Err says why. Each use of a directory
 // that is not on the disk then fails with the same error, since the directory may be in the journal.
 func Open(cfg Config) *FS {
-	cfg.DirBytes, cfg.TotalBytes, cfg.SegmentBytes = cmp.Or(cfg.DirBytes, 64<<10), cmp.Or(cfg.TotalBytes, 32<<20), cmp.Or(cfg.SegmentBytes, 2<<20)
+	cfg.DirBytes = cmp.Or(cfg.DirBytes, 64<<10)
+	cfg.TotalBytes = cmp.Or(cfg.TotalBytes, 32<<20)
+	cfg.SegmentBytes = cmp.Or(cfg.SegmentBytes, 2<<20)
 	f := &FS{cfg: cfg, disk: cfg.Disk, root: filepath.ToSlash(filepath.Clean(cfg.Root)), flusher: wal.NewFlusher(1)}
 	f.flusher.SetOpenFilesMax(2)
 	f.journal.ioMu = make(ioMutex, 1)

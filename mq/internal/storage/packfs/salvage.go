@@ -60,7 +60,8 @@ func Salvage(cfg Config) (*Salvaged, error) {
 	gap := func() {
 		s.Incomplete = true
 		for _, t := range trees {
-			t.MayLackWrites, t.MayLackTail = true, true
+			t.MayLackWrites = true
+			t.MayLackTail = true
 		}
 	}
 
@@ -114,7 +115,8 @@ func (s *Salvaged) path(names ...string) string {
 // takeAsOpened reads a journal with a torn tail as a broker would, which ignores that tail.
 func (s *Salvaged) takeAsOpened() error {
 	cfg := s.cfg
-	cfg.ReadOnly, s.Incomplete = true, false
+	cfg.ReadOnly = true
+	s.Incomplete = false
 	f := Open(cfg)
 	err := f.Err()
 	for _, name := range slices.Sorted(maps.Keys(f.mu.dirs)) {

@@ -108,7 +108,8 @@ func (t *tree) unlink(n *node) {
 
 func (n *node) apply(c change) {
 	if c.kind == truncate {
-		n.size, n.data = c.offset, n.data[:min(int(c.offset), len(n.data))]
+		n.size = c.offset
+		n.data = n.data[:min(int(c.offset), len(n.data))]
 		return
 	}
 	if short := int(c.offset) + len(c.data) - len(n.data); short > 0 {

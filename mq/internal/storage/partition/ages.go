@@ -77,11 +77,13 @@ func decodeAges(b []byte) (*ages, error) {
 		return nil, err
 	}
 	f := fieldReader{binread.New(b, ErrCorrupt)}
-	a, before := &ages{clampFrom: f.Varint()}, stamp{0, math.MinInt64}
+	a := &ages{clampFrom: f.Varint()}
+	before := stamp{0, math.MinInt64}
 	for range f.Count(2) {
 		s := stamp{f.Varint(), f.Varint()}
 		f.Require(s.end > before.end && s.time >= before.time)
-		a.stamps, before = append(a.stamps, s), s
+		a.stamps = append(a.stamps, s)
+		before = s
 	}
 	for f.Err() == nil && f.Len() > 0 && len(a.holds) < holdsMax {
 		a.holds = append(a.holds, hold{from: f.Varint(), correctedAt: f.Varint(), pending: f.UpTo(1) == 1})
@@ -118,13 +120,15 @@ func (store *ageStore) load() (*ages, error) {
 		return a, nil
 	}
 
-	a, err := noAges(), error(nil)
+	a := noAges()
+	err := error(nil)
 	if !store.dir.lacks(agesFile) {
 		a, err = readAges(store.dir.cfg.FS, store.dir.path(agesFile))
 	}
 	if errors.Is(err, ErrCorrupt) { // without the file, records and producers only stay longer
 		store.dir.cfg.Logger.Warn("a partition's ages file is ignored", "dir", store.dir.cfg.Dir, "err", err)
-		a, err = noAges(), nil
+		a = noAges()
+		err = nil
 	}
 	if err != nil {
 		return nil, err

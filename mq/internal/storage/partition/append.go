@@ -62,7 +62,9 @@ func (p *Partition) appendLeading(epoch int32, in *Inspected, now int64) (Append
 // p.records.
 func (p *Partition) assignOffsets(in *Inspected, epoch int32, now int64, res *Appended) error {
 	s := in.settings
-	p.headers, p.records, p.staged = p.headers[:0], p.records[:0], p.staged[:0]
+	p.headers = p.headers[:0]
+	p.records = p.records[:0]
+	p.staged = p.staged[:0]
 	next := p.live.leo.Load()
 	for rest, first := in.records, true; len(rest) > 0; first = false {
 		h, b, after, err := batch.Cut(rest)
@@ -141,7 +143,8 @@ func (p *Partition) write(s *Settings, now int64, syncNow bool) error {
 	}
 
 	// Even a topic that does not sync each append must wait until the next process would find the newest segment.
-	sync, survivesKill := s.durable(), l.Kept()
+	sync := s.durable()
+	survivesKill := l.Kept()
 	p.live.mu.Lock()
 	st := p.live.state
 	p.Txns.forgetReplicatedLocked()
@@ -239,7 +242,8 @@ func (p *Partition) appendFollowing(epoch int32, records []byte, s *Settings, sy
 		return nil
 	}
 
-	p.headers, p.records = p.headers[:0], p.records[:0]
+	p.headers = p.headers[:0]
+	p.records = p.records[:0]
 	next := p.live.leo.Load()
 	latest := p.live.state.epochs.truncateEnd(next).latest() // the latest epoch with records
 	for rest := records; len(rest) > 0; {
@@ -269,7 +273,8 @@ func (p *Partition) appendFollowing(epoch int32, records []byte, s *Settings, sy
 			}
 		}
 
-		next, latest = h.NextOffset(), h.LeaderEpoch
+		next = h.NextOffset()
+		latest = h.LeaderEpoch
 		p.headers = append(p.headers, h)
 		p.records = append(p.records, wal.Record{Key: uint64(h.BaseOffset), Payload: b})
 	}

@@ -142,7 +142,8 @@ func (cp *Checkpointer) writeIfGrownBy(atLeast int64) error {
 		cp.store.changeMu.unlock()
 		return err
 	}
-	b, end := cp.live.state.encode(), cp.live.state.end
+	b := cp.live.state.encode()
+	end := cp.live.state.end
 	cp.sinceCheckpoint = 0
 	cp.store.changeMu.unlock()
 	return cp.files.write(b, end)

@@ -125,7 +125,8 @@ func (co *Compactor) plan(now, upTo int64) (*compaction, error) {
 	upTo = co.lastStable(upTo)
 	c := &compaction{dir: &co.store.dir, closed: co.store.isClosed, log: l, settings: s, progressBefore: co.store.meta.compacted, now: now, expiredBelow: expiredBelow, epoch: noEpoch - 1}
 	co.live.mu.Lock()
-	c.lastBase, c.end = co.live.state.lastBatchOffset, co.live.state.end
+	c.lastBase = co.live.state.lastBatchOffset
+	c.end = co.live.state.end
 	co.live.mu.Unlock()
 	if !c.plan(l.Segments(), co.times, upTo, overdue > 0) {
 		return nil, nil
@@ -190,9 +191,11 @@ func (co *Compactor) commit(c *compaction, r *wal.Replacement) error {
 	m.compactedBelow = max(m.compactedBelow, c.keysScannedTo)
 	// One range of tombstones waits for its expiry at a time. If none waits now, those that this run has kept are next.
 	if c.expiredBelow > 0 || m.tombstonesBelow == 0 {
-		m.tombstonesBelow, m.tombstonesSince = 0, 0
+		m.tombstonesBelow = 0
+		m.tombstonesSince = 0
 		if c.keptTombstones {
-			m.tombstonesBelow, m.tombstonesSince = m.compactedBelow, c.now
+			m.tombstonesBelow = m.compactedBelow
+			m.tombstonesSince = c.now
 		}
 	}
 	if err := co.store.writeMeta(m); err != nil {
@@ -296,11 +299,13 @@ func (co *Compactor) DirtyBytes() (n int64) {
 // endInheritedTxns takes the transactions that have ended out of the file of inherited producers, before compaction
 // removes their markers. The caller holds upkeepMu.
 func (co *Compactor) endInheritedTxns() error {
-	in, ended := co.store.dir.loadInherited(), false
+	in := co.store.dir.loadInherited()
+	ended := false
 	co.live.mu.Lock()
 	for id, old := range in.producers {
 		if now := co.live.state.producers[id]; old.txnStart >= 0 && (now == nil || now.txnStart != old.txnStart) {
-			old.txnStart, ended = -1, true
+			old.txnStart = -1
+			ended = true
 		}
 	}
 	co.live.mu.Unlock()

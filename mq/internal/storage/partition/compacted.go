@@ -32,7 +32,9 @@ func (c *compacted) expiredBelow(now, deleteRetention int64) int64 {
 
 // truncatedTo returns the progress that is left after the log is truncated to end.
 func (c compacted) truncatedTo(end int64) compacted {
-	c.compactedBelow, c.tombstonesBelow, c.erased = min(c.compactedBelow, end), min(c.tombstonesBelow, end), min(c.erased, end)
+	c.compactedBelow = min(c.compactedBelow, end)
+	c.tombstonesBelow = min(c.tombstonesBelow, end)
+	c.erased = min(c.erased, end)
 	if c.tombstonesBelow == 0 {
 		c.tombstonesSince = 0
 	}

@@ -75,7 +75,9 @@ func (c *compaction) plan(segments []wal.SegmentInfo, times *segmentTimes, upTo 
 	rules := &c.settings.Compaction
 	synced, _ := c.log.Synced()
 	c.from = int64(segments[0].First)
-	clean, dirty, oldest := int64(0), int64(0), c.now
+	clean := int64(0)
+	dirty := int64(0)
+	oldest := c.now
 	for i, s := range segments {
 		next := c.end
 		if i+1 < len(segments) {
@@ -172,7 +174,8 @@ func (c *compaction) scanKeys(keysMax int) error {
 func (c *compaction) sortKeys() error {
 	finder := superseded.NewFinder(c.dir.cfg.FS, c.dir.path(keysFile))
 	defer finder.Close()
-	c.latest, c.keysScannedTo = nil, c.to
+	c.latest = nil
+	c.keysScannedTo = c.to
 	c.lastBatches.fromLog = c.lastBatches.older().fromLog
 
 	var old uint64 // records in the compacted part
@@ -266,7 +269,8 @@ func splitsByAge(segments []wal.SegmentInfo, span int64) (splits []int64) {
 	since := segments[0].FirstAppend
 	for _, s := range segments[1:] {
 		if span > 0 && s.LastAppend-since > span {
-			splits, since = append(splits, int64(s.First)), s.FirstAppend
+			splits = append(splits, int64(s.First))
+			since = s.FirstAppend
 		}
 	}
 	return splits
@@ -308,7 +312,8 @@ func (c *compaction) reduce(h *batch.Header, b []byte) []byte {
 		packed, err := codec.Compress(c.packed[:0], records, h.Codec(), 0)
 		c.packed = packed
 		if err == nil && len(packed) < len(records) {
-			use, records = h.Codec(), packed
+			use = h.Codec()
+			records = packed
 		}
 	}
 	c.out = batch.AppendReduced(c.out[:0], *h, records, use, n, latest)

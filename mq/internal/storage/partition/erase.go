@@ -72,7 +72,9 @@ func (er *Eraser) Erase(budget packfs.Budget) (left bool, err error) {
 
 	e := &er.erasure
 	if e.gen != gen {
-		e.gen, e.done, e.waiting = gen, 0, min(e.waiting, start)
+		e.gen = gen
+		e.done = 0
+		e.waiting = min(e.waiting, start)
 	}
 	if exists {
 		left, err = er.erase(start, budget)
@@ -108,12 +110,14 @@ func (er *Eraser) erase(start int64, budget packfs.Budget) (left bool, err error
 	left = ok && start > max(int64(first), e.done)
 	if left {
 		if e.waiting <= max(int64(first), e.done) { // the records that waited have gone with their segment
-			e.waiting, e.since = start, time.Now()
+			e.waiting = start
+			e.since = time.Now()
 		}
 		if time.Since(e.since) >= wait {
 			var rewritten bool
 			if rewritten, err = er.eraseHead(l, start, budget); err == nil {
-				e.done, left = start, false
+				e.done = start
+				left = false
 			}
 			if rewritten {
 				wait = 0 // the old segment has waited already

@@ -62,7 +62,8 @@ func retainRecords(h *batch.Header, b []byte, keep func(*batch.Record) bool) ([]
 	use := batch.None
 	if n > 0 && h.Codec() != batch.None {
 		if packed, err := codec.Compress(nil, records, h.Codec(), 0); err == nil && len(packed) < len(records) {
-			use, records = h.Codec(), packed
+			use = h.Codec()
+			records = packed
 		}
 	}
 	return batch.AppendReduced(nil, *h, records, use, n, latest), true
@@ -122,7 +123,8 @@ func replaceHead(l *wal.Log, start int64) (r *wal.Replacement, err error) {
 // copyTo fills the replacement: first with the stubs of the batches below the log start, then with all other batches.
 func (head logHead) copyTo(r *wal.Replacement, stubs *stubs) error {
 	start, budget := head.start, head.budget
-	run, rest := r.Segments(), int64(0)
+	run := r.Segments()
+	rest := int64(0)
 	for _, s := range run {
 		rest += s.Bytes
 	}

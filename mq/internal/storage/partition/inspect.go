@@ -104,7 +104,8 @@ func inspect(h *batch.Header, b []byte, s *Settings, now int64, own bool, budget
 // withinSlack reports whether a batch may exceed MaxMessageBytes, as a dead letter or a redriven record that has only
 // gained headers.
 func (s *Settings) withinSlack(h *batch.Header, b []byte, budget *codec.Budget) bool {
-	over, section := len(b)-s.maxMessageBytes(), batch.Section(b)
+	over := len(b) - s.maxMessageBytes()
+	section := batch.Section(b)
 	if h.Codec() == batch.None {
 		return over <= s.slack(h, section)
 	}

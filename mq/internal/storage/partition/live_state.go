@@ -23,7 +23,8 @@ type liveState struct {
 // inRange checks an offset to read from.
 func (live *liveState) inRange(from int64) error {
 	// The start is loaded first, so that it cannot lie above the end.
-	start, end := live.logStart.Load(), live.leo.Load()
+	start := live.logStart.Load()
+	end := live.leo.Load()
 	if from < start || from > end {
 		return fmt.Errorf("%w: %d, log from %d to %d", ErrOffsetOutOfRange, from, start, end)
 	}

@@ -42,7 +42,9 @@ func (p *Partition) appendMarker(epoch int32, producer int64, producerEpoch int1
 		return res, err
 	}
 	if again {
-		res.BaseOffset, res.NextOffset, res.Duplicate = q.markerOffset, q.markerOffset+1, true
+		res.BaseOffset = q.markerOffset
+		res.NextOffset = q.markerOffset + 1
+		res.Duplicate = true
 		return res, nil
 	}
 
@@ -57,7 +59,8 @@ func (p *Partition) appendMarker(epoch int32, producer int64, producerEpoch int1
 		return res, err
 	}
 
-	res.BaseOffset, res.NextOffset = base, base+1
+	res.BaseOffset = base
+	res.NextOffset = base + 1
 	p.headers = append(p.headers[:0], h)
 	p.records = append(p.records[:0], wal.Record{Key: uint64(base), Payload: b})
 	if err := p.write(s, timeUnknown, false); err != nil {

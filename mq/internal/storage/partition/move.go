@@ -108,7 +108,8 @@ func (m *move) bytesLeft() (bytes int64) {
 
 // copySegments brings the copy to where the log is now.
 func (m *move) copySegments() error {
-	segments, live := m.log.Segments(), map[string]bool{}
+	segments := m.log.Segments()
+	live := map[string]bool{}
 	m.size = 0
 	for _, s := range segments {
 		live[s.File] = true
@@ -161,7 +162,8 @@ func (m *move) copySegment(s wal.SegmentInfo) (err error) {
 		if _, err := dst.WriteAt(piece, at); err != nil {
 			return err
 		}
-		at, m.size = at+int64(len(piece)), m.size+int64(len(piece))
+		at = at + int64(len(piece))
+		m.size = m.size + int64(len(piece))
 		if at == s.Bytes || (at-from)%moveSyncBytes == 0 {
 			err = dst.Sync()
 		}

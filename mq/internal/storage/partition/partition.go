@@ -56,7 +56,10 @@ func newPartition(cfg Config) *Partition {
 	p := &Partition{store: store, live: live, ages: ageStore{dir: &store.dir}, pins: pinSet{live: live}, epoch: noEpoch}
 	p.onSynced = p.synced
 
-	checkpoints, cursors, pins, ages := &p.Checkpoints, &p.cursors, &p.pins, &p.ages
+	checkpoints := &p.Checkpoints
+	cursors := &p.cursors
+	pins := &p.pins
+	ages := &p.ages
 	times := &segmentTimes{clock: cfg.Clock, fail: store.fail}
 	p.Reader = Reader{store: store, live: live, cursors: cursors}
 	p.Txns = Transactions{live: live}
@@ -118,7 +121,9 @@ func (p *Partition) load() error {
 	}
 
 	p.store.found = true
-	p.store.meta, p.store.dirExists, p.unclean = m, true, m.dirty
+	p.store.meta = m
+	p.store.dirExists = true
+	p.unclean = m.dirty
 	p.store.erased.Store(m.erased)
 	if !m.dirty {
 		if st, err := p.Checkpoints.readState(stateFile); err == nil && st != nil && st.end == m.end {

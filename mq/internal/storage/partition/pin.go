@@ -110,7 +110,9 @@ func (k *Pin) Kept() (bytes int64) {
 	k.live.mu.Lock()
 	from := k.from
 	k.live.mu.Unlock()
-	l, start, compacts := k.store.log.Load(), k.live.logStart.Load(), k.store.settings.Load().Compacts
+	l := k.store.log.Load()
+	start := k.live.logStart.Load()
+	compacts := k.store.settings.Load().Compacts
 	if l == nil || (from >= start && !compacts) {
 		return 0
 	}

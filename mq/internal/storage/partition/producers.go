@@ -102,7 +102,9 @@ func (p *producer) check(h *batch.Header) (verdict, sequenceRange, error) {
 // apply adds a batch of the log. The result depends only on the batches and their order (K22).
 func (p *producer) apply(h *batch.Header) {
 	if h.ProducerEpoch != p.epoch {
-		p.epoch, p.batchCount, p.window = h.ProducerEpoch, 0, [windowLen]sequenceRange{}
+		p.epoch = h.ProducerEpoch
+		p.batchCount = 0
+		p.window = [windowLen]sequenceRange{}
 	}
 	p.lastTimestamp = h.MaxTimestamp
 	if h.IsTransactional() && p.txnStart < 0 {
@@ -125,11 +127,14 @@ func (p *producer) apply(h *batch.Header) {
 // applyMarker adds a transaction marker of the log.
 func (p *producer) applyMarker(h *batch.Header, m batch.Marker) {
 	if h.ProducerEpoch != p.epoch {
-		p.epoch, p.batchCount, p.window = h.ProducerEpoch, 0, [windowLen]sequenceRange{}
+		p.epoch = h.ProducerEpoch
+		p.batchCount = 0
+		p.window = [windowLen]sequenceRange{}
 	}
 	p.lastTimestamp = h.MaxTimestamp
 	p.txnStart = -1
-	p.coordinatorEpoch, p.markerOffset = m.CoordinatorEpoch, h.BaseOffset
+	p.coordinatorEpoch = m.CoordinatorEpoch
+	p.markerOffset = h.BaseOffset
 }
 
 func newProducer(h *batch.Header) *producer {

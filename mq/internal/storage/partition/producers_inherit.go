@@ -45,7 +45,8 @@ func (s *state) producersBelow(offset int64) inherited {
 			q.window[q.batchCount] = sequenceRange{}
 		}
 		if q.markerOffset >= offset {
-			q.markerOffset, q.coordinatorEpoch = -1, -1
+			q.markerOffset = -1
+			q.coordinatorEpoch = -1
 		}
 		if q.txnStart >= offset {
 			q.txnStart = -1
@@ -107,7 +108,8 @@ func decodeInherited(b []byte) (inherited, error) {
 	f := fieldReader{binread.New(b, ErrCorrupt)}
 	in := inherited{f.Varint(), map[int64]*producer{}}
 	for f.Len() > 0 {
-		id, p := f.Varint(), f.producer()
+		id := f.Varint()
+		p := f.producer()
 		p.markerOffset = f.Varint()
 		if p.end() > in.below || p.txnStart >= in.below {
 			return inherited{}, fmt.Errorf("%w: producer id %d is not below offset %d", ErrCorrupt, id, in.below)

@@ -135,13 +135,15 @@ func (ret *Retention) apply(byAge bool, now, upTo int64) (int64, error) {
 		return ret.live.logStart.Load(), err
 	}
 
-	start, end := ret.live.logStart.Load(), ret.live.leo.Load()
+	start := ret.live.logStart.Load()
+	end := ret.live.leo.Load()
 	segments := l.Segments()
 	size := l.Size()
 	for i := range segments {
 		next, large := end, false
 		if i+1 < len(segments) {
-			next, large = int64(segments[i+1].First), s.RetentionBytes > 0 && size-segments[i].Bytes >= s.RetentionBytes
+			next = int64(segments[i+1].First)
+			large = s.RetentionBytes > 0 && size-segments[i].Bytes >= s.RetentionBytes
 		}
 		mayExpire := byAge && s.RetentionMillis > 0
 		if next > min(upTo, end) || (!large && !mayExpire) {

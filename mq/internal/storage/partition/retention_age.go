@@ -36,7 +36,8 @@ const warnAhead = 60_000
 // before the cutoff.
 func (ret *Retention) expired(l *wal.Log, seg *wal.SegmentInfo, next, cutoff int64) (bool, error) {
 	ret.live.mu.Lock()
-	bound, gen := ret.live.state.maxTimestampBound(seg, next), ret.live.generation
+	bound := ret.live.state.maxTimestampBound(seg, next)
+	gen := ret.live.generation
 	ret.live.mu.Unlock()
 	start := ret.live.logStart.Load()
 	if bound < cutoff || next <= start {
@@ -135,7 +136,8 @@ func (ret *Retention) firstExpired(l *wal.Log, segments []wal.SegmentInfo, next,
 func (ret *Retention) SaveLastAppend() error {
 	ret.store.upkeepMu.lock()
 	defer ret.store.upkeepMu.unlock()
-	l, s := ret.store.log.Load(), ret.store.settings.Load()
+	l := ret.store.log.Load()
+	s := ret.store.settings.Load()
 	ret.live.mu.Lock()
 	now, untimed := position{ret.live.generation, ret.live.state.end}, ret.live.state.untimedBelow > ret.live.logStart.Load()
 	ret.live.mu.Unlock()

@@ -24,7 +24,8 @@ func (p *Partition) StartEpoch(epoch int32) error {
 	if epoch > p.epoch {
 		p.Txns.dropGuards()
 	}
-	p.epoch, p.leading = epoch, true
+	p.epoch = epoch
+	p.leading = true
 	p.live.mu.Lock()
 	p.live.state.epochs = p.live.state.epochs.assign(epoch, p.live.leo.Load())
 	p.live.mu.Unlock()
@@ -62,7 +63,8 @@ func (p *Partition) Follow(epoch int32) error {
 	if epoch < 0 || epoch < p.epoch || leadsInIt {
 		return p.fenced("follow", epoch)
 	}
-	p.epoch, p.leading = epoch, false
+	p.epoch = epoch
+	p.leading = false
 	p.Txns.dropGuards()
 	return nil
 }

@@ -219,7 +219,8 @@ func (s *Salvage) readLog(checkpoint *state, closedCleanly bool) error {
 		return err
 	}
 
-	reached, end := scan.intactEnd(int64(found.Next)), max(s.cfg.Replicated, s.End)
+	reached := scan.intactEnd(int64(found.Next))
+	end := max(s.cfg.Replicated, s.End)
 	if closedCleanly {
 		end = max(end, s.meta.end)
 	}
@@ -372,8 +373,10 @@ func (s *Salvage) resume(b []byte) bool {
 	}
 	f, next := fieldReader{binread.New(b, ErrCorrupt)}, *s
 	next.meta, err = decodeMeta(f.Bytes(f.Count(1)))
-	next.rewrite, next.End = true, next.meta.end
-	next.changed, next.Unbounded = f.Uint8() == 1, f.Uint8() == 1
+	next.rewrite = true
+	next.End = next.meta.end
+	next.changed = f.Uint8() == 1
+	next.Unbounded = f.Uint8() == 1
 	for _, ranges := range []*[]Range{&next.Lost, &next.Aborted} {
 		for range f.Count(2) {
 			*ranges = append(*ranges, Range{f.Varint(), f.Varint()})

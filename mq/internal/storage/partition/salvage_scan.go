@@ -100,7 +100,8 @@ func (s *salvageScan) addLost(l wal.Loss) error {
 
 	g := &s.gap
 	if !g.found {
-		g.found, g.From = true, int64(l.First)
+		g.found = true
+		g.From = int64(l.First)
 		if s.batches > 0 {
 			g.From = max(g.From, s.last.NextOffset())
 		}
@@ -113,7 +114,8 @@ func (s *salvageScan) addLost(l wal.Loss) error {
 		}
 	}
 
-	g.End, g.unbounded = int64(l.Last)+1, err != nil
+	g.End = int64(l.Last) + 1
+	g.unbounded = err != nil
 	if err == nil {
 		g.End = h.NextOffset()
 	}
@@ -127,7 +129,9 @@ func (s *salvageScan) closeGap(end int64) {
 	if !g.found || g.From >= end {
 		return
 	}
-	g.End, g.epoch, g.timestamp = end, s.last.LeaderEpoch, s.last.MaxTimestamp
+	g.End = end
+	g.epoch = s.last.LeaderEpoch
+	g.timestamp = s.last.MaxTimestamp
 	s.gaps = append(s.gaps, g)
 	if start := max(g.From, s.logStart); s.batches == 0 && start < end {
 		s.newBatches[start] = emptyBatch(start, g.epoch, g.timestamp)
@@ -161,7 +165,8 @@ func (s *salvageScan) finish(plan *Salvage, reached, end int64) {
 	}
 
 	if end > max(reached, s.gap.End) || plan.Unbounded { // batches are gone without a trace
-		s.gap.found, s.gap.mayHaveMarker = true, true
+		s.gap.found = true
+		s.gap.mayHaveMarker = true
 	}
 	end = max(end, reached, s.gap.End)
 	s.gap.From = reached
@@ -186,7 +191,8 @@ func (s *salvageScan) finish(plan *Salvage, reached, end int64) {
 		plan.newBatches = append(plan.newBatches, wal.Record{Key: uint64(offset), Payload: b})
 	}
 	slices.SortFunc(plan.newBatches, func(a, b wal.Record) int { return cmp.Compare(a.Key, b.Key) })
-	plan.Aborted, plan.drop = append(plan.Aborted, s.aborted...), s.drop
+	plan.Aborted = append(plan.Aborted, s.aborted...)
+	plan.drop = s.drop
 	plan.changed = plan.changed || len(plan.Lost)+len(s.missingMarkers)+len(s.drop) > 0
 }
 

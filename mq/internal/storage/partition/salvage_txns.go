@@ -82,7 +82,8 @@ func (s *salvageScan) followTxn(h *batch.Header, m batch.Marker) {
 		t = &salvagedTxn{producer: h.ProducerID}
 		s.openTxns[h.ProducerID] = t
 	}
-	t.epoch, t.lastGapEnd = h.ProducerEpoch, 0
+	t.epoch = h.ProducerEpoch
+	t.lastGapEnd = 0
 	t.batches = append(t.batches, salvagedBatch{Range{h.BaseOffset, h.NextOffset()}, h.LeaderEpoch, h.MaxTimestamp})
 }
 
@@ -132,7 +133,9 @@ func (s *salvageScan) placeMarkers(plan *Salvage, end int64) int64 {
 	for _, need := range s.missingMarkers {
 		offset, g := s.freeOffset(Range{max(need.span().End, need.at), need.before})
 		if offset < 0 && need.before == math.MaxInt64 {
-			offset, g.epoch, g.timestamp = end, s.last.LeaderEpoch, s.last.MaxTimestamp
+			offset = end
+			g.epoch = s.last.LeaderEpoch
+			g.timestamp = s.last.MaxTimestamp
 			end++
 		}
 		if offset >= 0 {

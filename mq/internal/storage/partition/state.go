@@ -89,7 +89,10 @@ func (s *state) apply(h *batch.Header, b []byte) error {
 	}
 
 	s.epochs = s.epochs.assign(h.LeaderEpoch, h.BaseOffset)
-	s.end, s.lastBatchOffset, s.lastEpoch, s.lastCRC = h.NextOffset(), h.BaseOffset, h.LeaderEpoch, h.CRC
+	s.end = h.NextOffset()
+	s.lastBatchOffset = h.BaseOffset
+	s.lastEpoch = h.LeaderEpoch
+	s.lastCRC = h.CRC
 
 	if h.IsIdempotent() {
 		p := s.producers[h.ProducerID]

@@ -59,7 +59,10 @@ func (ls *logStore) relocate(to *Config) {
 	ls.packed.Store(nil)
 	ls.mu.Lock()
 	defer ls.mu.Unlock()
-	ls.cfg.Dir, ls.cfg.FS, ls.cfg.Pack, ls.cfg.Flusher = to.Dir, to.FS, to.Pack, to.Flusher
+	ls.cfg.Dir = to.Dir
+	ls.cfg.FS = to.FS
+	ls.cfg.Pack = to.Pack
+	ls.cfg.Flusher = to.Flusher
 }
 
 // locate returns where a file beside the log is, for a caller that holds no lock against a move.

@@ -16,9 +16,11 @@ func (q *pendingSyncs) pop() (end int64) {
 	end = q.ends[q.head]
 	q.head++
 	if n := len(q.ends); q.head == n {
-		q.ends, q.head = q.ends[:0], 0
+		q.ends = q.ends[:0]
+		q.head = 0
 	} else if q.head > 64 && q.head > n/2 {
-		q.ends, q.head = q.ends[:copy(q.ends, q.ends[q.head:])], 0
+		q.ends = q.ends[:copy(q.ends, q.ends[q.head:])]
+		q.head = 0
 	}
 	return end
 }

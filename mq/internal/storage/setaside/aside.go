@@ -135,7 +135,9 @@ func (s *Store) copy(out vfs.File, log Log, tail Tail, saved *Saved) (size int64
 			if total := size + int64(fits); total > 0 && total+int64(h.Size()) > s.bytesMax {
 				break
 			}
-			fits, saved.End, saved.Records = fits+h.Size(), h.NextOffset(), saved.Records+int64(h.Count)
+			fits = fits + h.Size()
+			saved.End = h.NextOffset()
+			saved.Records = saved.Records + int64(h.Count)
 		}
 
 		if _, err := out.WriteAt(chunk[:fits], size); err != nil {

@@ -106,7 +106,8 @@ func (f *Finder) overflow(b *bucket) error {
 	if _, err := f.file.WriteAt(b.rest, f.size); err != nil {
 		return err
 	}
-	b.blocks, b.rest = append(b.blocks, block{f.size, crc32.ChecksumIEEE(b.rest)}), b.rest[:0]
+	b.blocks = append(b.blocks, block{f.size, crc32.ChecksumIEEE(b.rest)})
+	b.rest = b.rest[:0]
 	f.size += blockBytes
 	return nil
 }
@@ -114,11 +115,13 @@ func (f *Finder) overflow(b *bucket) error {
 // Find returns the records that are superseded by a record whose number is from or higher. Only the keys of those later
 // records need memory. pace is called with the bytes that were searched since its last call; its error ends the search.
 func (f *Finder) Find(from uint64, pace func(bytes int) error) (Set, error) {
-	found, later := make(Set, (f.records+63)/64), map[Hash]struct{}{}
+	found := make(Set, (f.records+63)/64)
+	later := map[Hash]struct{}{}
 	search := func(entries []byte) error { // backwards
 		for end := len(entries); end > 0; end -= entryBytes {
 			e := entries[end-entryBytes : end]
-			h, number := Hash{binary.LittleEndian.Uint64(e), binary.LittleEndian.Uint64(e[8:])}, binary.LittleEndian.Uint64(e[16:])
+			h := Hash{binary.LittleEndian.Uint64(e), binary.LittleEndian.Uint64(e[8:])}
+			number := binary.LittleEndian.Uint64(e[16:])
 			if _, ok := later[h]; ok {
 				found[number/64] |= 1 << (number % 64)
 			} else if number >= from {

@@ -24,7 +24,8 @@ func (all *scans) add(s scan) {
 	var before, after scan // what remains of the scans that s touches
 	for _, old := range list[first:end] {
 		if old.generation == s.generation {
-			s.from, s.to = min(s.from, old.from), max(s.to, old.to)
+			s.from = min(s.from, old.from)
+			s.to = max(s.to, old.to)
 		}
 		if old.from < s.from {
 			before = scan{old.from, s.from, old.generation}

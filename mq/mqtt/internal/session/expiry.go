@@ -18,7 +18,8 @@ type Expiry struct {
 
 // Left returns for how many more milliseconds the message lives.
 func (e *Expiry) Left(now Time) int64 {
-	local, ensemble := now.Local-e.Since.Local, now.Ensemble-e.Since.Ensemble
+	local := now.Local - e.Since.Local
+	ensemble := now.Ensemble - e.Since.Ensemble
 
 	// The lower age counts, so that a clock which jumps ahead expires nothing. But a negative age shows that its clock
 	// is behind, and then the other clock counts.

@@ -133,7 +133,8 @@ func Resume(state *State, messages map[Position]*Message, limits Limits) *Sessio
 		f := flight{Sent: sent, mustResend: true}
 		switch m := messages[sent.Position]; {
 		case m != nil && !sent.Released:
-			f.again, f.size = m, m.Size
+			f.again = m
+			f.size = m.Size
 		case sent.QoS == 2: // the client may hold the id, and only PUBREL frees it
 			f.Released = true
 		default:
@@ -143,7 +144,8 @@ func Resume(state *State, messages map[Position]*Message, limits Limits) *Sessio
 		s.sentBytes += f.size
 		s.sentIDs += len(f.SubscriptionIDs)
 	}
-	s.resends, s.resendBytes = len(s.flights), s.sentBytes
+	s.resends = len(s.flights)
+	s.resendBytes = s.sentBytes
 	return s
 }
 
@@ -170,7 +172,9 @@ func (s *Session) SnapshotProgress(state *State, offered Offsets) {
 			offered[at.Log][at.Partition] = at.Offset
 		}
 	}
-	state.Next, state.LastID, state.Received = offered, s.lastID, maps.Clone(s.received)
+	state.Next = offered
+	state.LastID = s.lastID
+	state.Received = maps.Clone(s.received)
 	for _, f := range s.flights {
 		if f.settle == nil {
 			state.Sent = append(state.Sent, f.Sent)
@@ -185,7 +189,8 @@ func (s *Session) Offer(d Delivery, bytesMax int) bool {
 		return false
 	}
 	if len(s.queue) == cap(s.queue) && s.head > len(s.queue)/2 {
-		s.queue, s.head = slices.Delete(s.queue, 0, s.head), 0
+		s.queue = slices.Delete(s.queue, 0, s.head)
+		s.head = 0
 	}
 	s.queue = append(s.queue, d)
 	s.queuedBytes += d.Size()
@@ -234,7 +239,8 @@ func (s *Session) Shed(offered Offsets) {
 			offered[at.Log][at.Partition] = at.Offset
 		}
 	}
-	s.queue, s.head = kept, 0
+	s.queue = kept
+	s.head = 0
 }
 
 // WantsShared reports whether the client keeps up well enough to get a message of a shared subscription: fewer
@@ -297,20 +303,23 @@ func (s *Session) firstToResend() *flight {
 // pop removes the delivery that Next returned, which must not be a retransmission.
 func (s *Session) pop() (d Delivery) {
 	if len(s.retained) > 0 {
-		d, s.next = s.next, Delivery{}
+		d = s.next
+		s.next = Delivery{}
 		s.awaiting[0].Retained.From = d.Message.Offset + 1
 		s.retained = s.retained[1:]
 		s.closeRetainedDue()
 		return d
 	}
-	d, s.queue[s.head] = s.queue[s.head], Delivery{}
+	d = s.queue[s.head]
+	s.queue[s.head] = Delivery{}
 	if d.Message.Retain && s.AwaitsRetained() && !s.awaiting[0].Backlog.Covers(d.Message.Position) {
 		s.overtaken = true
 	}
 	s.queuedBytes -= d.Size()
 	s.head++
 	if s.head == len(s.queue) {
-		s.queue, s.head = s.queue[:0], 0
+		s.queue = s.queue[:0]
+		s.head = 0
 		if cap(s.queue) > 64 {
 			s.queue = nil
 		}
@@ -326,7 +335,8 @@ func (s *Session) Skip() {
 			d.Settle(true)
 		}
 	case f.QoS == 2:
-		f.Released, f.again = true, nil
+		f.Released = true
+		f.again = nil
 	default:
 		s.endFlight(s.find(f.ID))
 	}
@@ -335,7 +345,8 @@ func (s *Session) Skip() {
 // Send appends the PUBLISH packet for d, which Next returned, to dst. It leaves out the payload, which the caller must
 // write next. It skips a message that has expired or is too large for the client, and then returns false.
 func (s *Session) Send(dst []byte, d *Delivery, now Time) (_ []byte, sent bool) {
-	m, again := d.Message, s.firstToResend()
+	m := d.Message
+	again := s.firstToResend()
 	p := packet.Publish{Topic: m.Topic, Payload: m.Payload, QoS: d.QoS, Retain: d.Retain}
 	if m.Properties != nil {
 		p.Properties = *m.Properties
@@ -360,7 +371,8 @@ func (s *Session) Send(dst []byte, d *Delivery, now Time) (_ []byte, sent bool) 
 		s.alias(&p)
 	}
 	if again != nil {
-		p.ID, p.Dup = again.ID, true
+		p.ID = again.ID
+		p.Dup = true
 		s.markResent(again)
 	} else {
 		p.ID = s.beginFlight(s.pop())
@@ -372,7 +384,8 @@ func (s *Session) Send(dst []byte, d *Delivery, now Time) (_ []byte, sent bool) 
 // alias replaces a packet's topic with its alias, or assigns the topic an alias while some are unused.
 func (s *Session) alias(p *packet.Publish) {
 	if alias := s.aliases[p.Topic]; alias != 0 {
-		p.Topic, p.Properties.TopicAlias = "", alias
+		p.Topic = ""
+		p.Properties.TopicAlias = alias
 	} else if len(s.aliases) < min(s.limits.AliasesMax, aliasesMax) && len(p.Topic) <= aliasBytesMax {
 		if s.aliases == nil {
 			s.aliases = map[string]uint16{}
@@ -406,7 +419,8 @@ func (s *Session) beginFlight(d Delivery) uint16 {
 	}
 
 	if d.QoS == 2 {
-		s.unsaved, s.usedQoS2 = true, true
+		s.unsaved = true
+		s.usedQoS2 = true
 	}
 	return s.lastID
 }
@@ -423,7 +437,9 @@ func (s *Session) find(id uint16) int {
 // markResent notes that a flight no longer needs a retransmission.
 func (s *Session) markResent(f *flight) {
 	if f.mustResend {
-		f.mustResend, f.again, s.next = false, nil, Delivery{}
+		f.mustResend = false
+		f.again = nil
+		s.next = Delivery{}
 		s.resends--
 		s.resendBytes -= f.size
 	}

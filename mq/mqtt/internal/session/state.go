@@ -192,9 +192,11 @@ func (s *State) Join(progress *State) {
 	if progress != nil && progress.Serial > s.Serial {
 		subscriptions, will := s.Subscriptions, s.Will
 		*s = *progress
-		s.Subscriptions, s.Will = subscriptions, will
+		s.Subscriptions = subscriptions
+		s.Will = will
 	}
-	s.Progress, s.Serial = "", 0
+	s.Progress = ""
+	s.Serial = 0
 }
 
 // Needed returns the offsets below which a resumption needs no message.
@@ -256,5 +258,7 @@ func (s *State) HasSequenceIDs() bool {
 // true.
 func (s *State) DropResumeState(keep func(filter string) bool) {
 	s.Subscriptions = slices.DeleteFunc(s.Subscriptions, func(sub Subscription) bool { return !keep(sub.Filter) })
-	s.Next, s.Sent, s.Received = nil, nil, nil
+	s.Next = nil
+	s.Sent = nil
+	s.Received = nil
 }

@@ -53,7 +53,8 @@ func (s *Session) Subscribe(sub *Subscription) {
 		s.subs = map[string]*Subscription{}
 	}
 	s.subs[sub.Filter] = sub
-	s.subsChanged, s.plain = true, nil
+	s.subsChanged = true
+	s.plain = nil
 	s.startBytes += sub.From.StoredSize()
 	s.filterBytes += StoredSize(sub.Filter)
 	if sub.Retained != (Span{}) {
@@ -67,7 +68,8 @@ func (s *Session) Unsubscribe(filter string) bool {
 		return false
 	}
 	delete(s.subs, filter)
-	s.subsChanged, s.plain = true, nil
+	s.subsChanged = true
+	s.plain = nil
 	s.filterBytes -= StoredSize(filter)
 	s.pruneRetainedDue()
 	return true
@@ -78,7 +80,8 @@ func (s *Session) Unsubscribe(filter string) bool {
 func (s *Session) pruneRetainedDue() {
 	removed := func(sub *Subscription) bool { return s.subs[sub.Filter] != sub }
 	for len(s.awaiting) > 0 && removed(s.awaiting[0]) {
-		s.awaiting[0], s.retained = nil, nil
+		s.awaiting[0] = nil
+		s.retained = nil
 		s.awaiting = s.awaiting[1:]
 	}
 	if len(s.awaiting) > 2*len(s.subs) {
@@ -128,7 +131,8 @@ func (s *Session) Supply(sub *Subscription, matches []*Message) {
 // finishRetained removes the first awaiting subscription once all its retained messages are sent.
 func (s *Session) closeRetainedDue() {
 	if len(s.retained) == 0 {
-		s.awaiting[0].Retained, s.retained = Span{}, nil
+		s.awaiting[0].Retained = Span{}
+		s.retained = nil
 		s.awaiting[0] = nil
 		s.awaiting = s.awaiting[1:]
 		s.subsChanged = true

@@ -30,7 +30,9 @@ func (e *evaluation) term(s *Selector) value {
 	for i, operand := range s.operands {
 		operands[i] = e.term(operand)
 	}
-	a, b, c := operands[0], operands[1], operands[2]
+	a := operands[0]
+	b := operands[1]
+	c := operands[2]
 	if !e.spend(1 + min(len(a.text), len(b.text)+len(c.text))) {
 		return value{}
 	}

@@ -61,7 +61,8 @@ func (d Death) Record(headers amqpfield.Table, again bool) amqpfield.Table {
 		entry, _ = deaths[i].Table()
 		v, _ := entry.Get("count")
 		count, _ := v.Int()
-		entry, deaths = entry.With("count", amqpfield.Int(count+1)), slices.Delete(deaths, i, i+1)
+		entry = entry.With("count", amqpfield.Int(count+1))
+		deaths = slices.Delete(deaths, i, i+1)
 	}
 	return headers.With(deathsHeader, amqpfield.Array(slices.Insert(deaths, 0, amqpfield.Nested(entry))...))
 }

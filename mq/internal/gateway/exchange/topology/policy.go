@@ -173,7 +173,8 @@ func (h *Host) ApplyQueueType(q *Queue) {
 func (h *Host) Updated(update *Host) *Host {
 	next := &Host{Name: update.Name}
 	if h != nil {
-		next.QueueType, next.Policies = h.QueueType, slices.Clone(h.Policies)
+		next.QueueType = h.QueueType
+		next.Policies = slices.Clone(h.Policies)
 	}
 
 	next.QueueType = cmp.Or(update.QueueType, next.QueueType)

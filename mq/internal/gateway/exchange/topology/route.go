@@ -130,7 +130,8 @@ type Hop struct {
 
 // hop returns where a binding leads, which may be nowhere.
 func (t *Table) hop(b *Binding) Hop {
-	h, name := Hop{Delegated: true, Principal: b.Principal}, Name{b.VirtualHost, b.Destination}
+	h := Hop{Delegated: true, Principal: b.Principal}
+	name := Name{b.VirtualHost, b.Destination}
 	if x := t.Exchanges[name]; b.ToExchange && x != nil && x.ID == b.DestinationID {
 		h.Exchange = x
 	} else if q := t.Queues[name]; q != nil && q.ID == b.DestinationID {
@@ -262,7 +263,9 @@ func matchTopic(pattern, key string) bool {
 		bothHaveWord := p.more && k.more
 		switch {
 		case p.more && want == "#":
-			p, backP, backK = restP, restP, k
+			p = restP
+			backP = restP
+			backK = k
 		case bothHaveWord && (want == "*" || want == word):
 			p, k = restP, restK
 		case backK.more:
