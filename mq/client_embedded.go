@@ -25,7 +25,8 @@ func (c *Client) Err() error {
 
 // closeAfterNode closes the client, whose node has ended by itself.
 func (c *Client) closeAfterNode(cause error) {
-	c.alerts.Error("the node in this process has ended, and its client closes", "err", cause)
+	c.alerts.Error("the node in this process has ended, and its client closes", "err", cause,
+		"cure", "remove the cause that the error names, and open the bus again")
 	c.nodeErr.Store(new(fmt.Errorf("%w: its node has ended: %w", ErrClosed, cause)))
 	c.closing.background.Store(true) // the program's Close then waits for this one
 	c.stopAccepting()

@@ -141,9 +141,10 @@ func (c *Consumer) warnOfMissingTopics(topics []string) {
 		switch tv := c.client.cluster.View().Topics.Get(topic); {
 		case tv == nil:
 		case Error(tv.ErrorCode) == ErrUnknownTopicOrPartition:
-			c.client.alerts.Warn(unknownTopicText, "topic", topic)
+			c.client.alerts.Warn(unknownTopicText, "topic", topic, "cure", cureOfCode(ErrUnknownTopicOrPartition))
 		case tv.ErrorCode == 0:
-			c.client.alerts.Warn("mq consumer: waiting for a partition that the cluster does not know", "topic", topic, "partition", partition)
+			c.client.alerts.Warn("mq consumer: waiting for a partition that the cluster does not know", "topic", topic, "partition", partition,
+				"cure", "correct the partition's number, or add partitions to the topic")
 		}
 	}
 }

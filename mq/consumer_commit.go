@@ -241,7 +241,8 @@ func (c *Consumer) handleResetCommitError(err error) {
 	if err == nil || closing || isRebalanceError(err) {
 		return
 	}
-	c.client.cfg.Logger.LogAttrs(c.ctx, slog.LevelWarn, "mq consumer: where the group starts could not be committed", slog.Any("err", err))
+	c.client.cfg.Logger.LogAttrs(c.ctx, slog.LevelWarn, "mq consumer: where the group starts could not be committed", slog.Any("err", err),
+		slog.String("cure", c.client.cfg.cure(err)))
 	if transport.Temporary(err) {
 		wake.Up(c.resetResolved) // no backoff: the attempt already lasted a whole timeout
 	}
@@ -295,7 +296,8 @@ func (c *Consumer) renew(r *offsetRenewal) {
 
 	r.failures++
 	if r.failures == 1 {
-		c.client.cfg.Logger.LogAttrs(c.ctx, slog.LevelWarn, "mq consumer: the group's offsets could not be renewed, and may expire", slog.Any("err", err))
+		c.client.cfg.Logger.LogAttrs(c.ctx, slog.LevelWarn, "mq consumer: the group's offsets could not be renewed, and may expire", slog.Any("err", err),
+			slog.String("cure", c.client.cfg.cure(err)))
 	}
 	if transport.Temporary(err) && !errors.Is(err, ErrUnknownTopicOrPartition) {
 		wait = min(wait, c.client.longBackoff(r.failures))

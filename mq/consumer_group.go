@@ -259,7 +259,8 @@ func (g *consumerGroup) members(ctx context.Context, joined *kmsg.JoinGroupRespo
 		m, err := decodeMember(&joined.Members[i])
 		if err != nil { // the others still get their partitions
 			g.consumer.client.cfg.Logger.LogAttrs(ctx, slog.LevelWarn, "mq consumer: a member gets no partitions, since its subscription cannot be read",
-				slog.String("group", g.consumer.cfg.Group), slog.String("member", m.ID), slog.Any("err", err))
+				slog.String("group", g.consumer.cfg.Group), slog.String("member", m.ID), slog.Any("err", err),
+				slog.String("cure", "give that member a group of its own, or a client that speaks the consumer protocol"))
 		}
 		members = append(members, m)
 		topics = append(topics, m.Topics...)

@@ -46,7 +46,8 @@ func (c *Consumer) noteTopicsLocked(v *transport.View, viewIsOld bool) {
 		switch {
 		case !known:
 			if tv.ErrorCode != 0 {
-				loglimit.IfSet(c.client.cfg.Logger).Warn(unknownTopicText, "topic", topic)
+				loglimit.IfSet(c.client.cfg.Logger).Warn(unknownTopicText, "topic", topic,
+					"cure", cureOfCode(ErrUnknownTopicOrPartition))
 			}
 			c.mu.firstSeenTopics[topic] = firstSeenTopic{tv.ID, len(tv.Partitions)}
 		case len(tv.Partitions) == 0 || tv.ID == firstSeen.id:

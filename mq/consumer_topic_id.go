@@ -39,7 +39,8 @@ var errTopicGone = fmt.Errorf("the consumed topic is gone: %w", ErrUnknownTopicO
 // that waits for its successor.
 func (c *Consumer) ignoreTopicGone(err error) error {
 	if errors.Is(err, errTopicGone) {
-		c.client.cfg.Logger.Warn("mq consumer: an offset is not committed, because the coordinator does not know its topic", "group", c.cfg.Group, "err", err)
+		c.client.cfg.Logger.Warn("mq consumer: an offset is not committed, because the coordinator does not know its topic", "group", c.cfg.Group, "err", err,
+			"cure", "create the topic again, or take it out of the consumer's topics")
 		return nil
 	}
 	return err

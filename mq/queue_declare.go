@@ -278,7 +278,8 @@ func (r *receiver) applyAgreement(a share.Agreement, hasAgreement bool) (complet
 		case errors.Is(err, ErrInvalidConfig) && last.Now == 0: // this is the receiver's first agreement
 			r.fail(q.withFieldNames(err))
 		default:
-			q.c.cfg.Logger.Warn("the queue's settings cannot be brought in line with its receivers", "queue", q.cfg.Name, "err", err)
+			q.c.cfg.Logger.Warn("the queue's settings cannot be brought in line with its receivers", "queue", q.cfg.Name, "err", err,
+				"cure", q.c.cfg.cure(err))
 		}
 	}
 
@@ -318,7 +319,8 @@ func (m *shareMember) failLocked(err error) {
 	if m.priority < len(q.topics) || (!errors.Is(err, ErrTopicAuthorizationFailed) && !errors.Is(err, ErrGroupMaxSizeReached)) {
 		m.r.failLocked(err)
 	} else if !m.topicRefused {
-		q.c.alerts.Error("a priority of the queue cannot be read, and its messages wait", "queue", q.cfg.Name, "topic", m.topic, "err", err)
+		q.c.alerts.Error("a priority of the queue cannot be read, and its messages wait", "queue", q.cfg.Name, "topic", m.topic, "err", err,
+			"cure", "let this client's user read the topic by an ACL; if the group is full, raise group.share.max.size")
 		m.topicRefused = true
 		m.routeLocked()
 	}

@@ -72,8 +72,8 @@ func (r *receiver) warnOfSlowHandler(l *lease, age time.Duration, takesNoMore bo
 	if err == nil {
 		attrs = append(attrs, "waiting", info.Ready+info.Blocked)
 	}
-	attrs = append(attrs, "cure", "set QueueConfig.HandlerTimeout to the longest time that a job may take; raise Concurrency if jobs are this long")
-	r.q.c.cfg.Logger.Warn("a handler has not returned, and may hang", attrs...)
+	const cure = "set QueueConfig.HandlerTimeout to the longest time that a job may take; raise Concurrency if jobs are this long"
+	r.q.c.cfg.Logger.Warn("a handler has not returned, and may hang", append(attrs, "cure", cure)...)
 
 	r.mu.Lock()
 	defer r.mu.Unlock()

@@ -74,7 +74,8 @@ func (r *receiver) advanceIsolationLocked() {
 		iso.active = true
 		iso.since = now
 		iso.progressAt = now
-		r.q.c.cfg.Logger.Warn("messages that may have been in flight when a process ended run one at a time", "queue", r.q.cfg.Name)
+		r.q.c.cfg.Logger.Warn("messages that may have been in flight when a process ended run one at a time", "queue", r.q.cfg.Name,
+			"cure", "this ends by itself; close queues before their process ends, and look for a job that crashes it")
 	case next == nil && iso.active:
 		iso.active = false
 		r.q.c.isolatingSince.Store(nil)

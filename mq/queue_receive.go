@@ -68,7 +68,8 @@ func (q *Queue) Receive(ctx context.Context, handle func(ctx context.Context, m 
 	select {
 	case <-w.done:
 	case <-q.abandonHandlers:
-		q.c.cfg.Logger.Error("a queue closes without the handlers that ignore their contexts", "queue", q.cfg.Name, "handlers", w.running.Load())
+		q.c.cfg.Logger.Error("a queue closes without the handlers that ignore their contexts", "queue", q.cfg.Name, "handlers", w.running.Load(),
+			"cure", cureIgnoredContext)
 		r.handlersAbandoned = true
 	}
 	return r.stop()

@@ -390,6 +390,7 @@ func (s *shareSession) nextEpoch() int32 {
 func (s *shareSession) warnOfSessionLimit() {
 	if lasted, report := s.failures.Failed(time.Now()); report {
 		s.r.q.c.alerts.Warn("a receiver waits, because a broker has reached group.share.max.share.sessions",
-			"queue", s.r.q.cfg.Name, "broker", s.broker, "for", lasted)
+			"queue", s.r.q.cfg.Name, "broker", s.broker, "for", lasted,
+			"cure", "raise that setting, or run fewer receivers")
 	}
 }

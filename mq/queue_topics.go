@@ -155,7 +155,8 @@ func (d *redeclarer) start(ctx context.Context, c *Client, topics []string, decl
 			return
 		}
 		if err := declare(ctx); err != nil && ctx.Err() == nil {
-			c.cfg.Logger.Warn("a topic that was deleted or changed cannot be declared again", "err", err)
+			c.cfg.Logger.Warn("a topic that was deleted or changed cannot be declared again", "err", err,
+				"cure", c.cfg.cure(err))
 			_ = c.sleep(ctx, redeclarePause)
 		}
 	})

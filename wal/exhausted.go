@@ -83,7 +83,8 @@ func (l *Log) retryWhileExhausted(do func() error) error {
 		case !retriable(err): // nil, too
 			return err
 		case vfs.OutOfFiles(err):
-			l.warnOnce("wal: a log waits for a file descriptor", "dir", l.dir, "err", err)
+			l.warnOnce("wal: a log waits for a file descriptor", "dir", l.dir, "err", err,
+				"cure", "raise ulimit -n, or close other files and connections")
 		case l.removeSpareFile():
 			continue
 		case waited >= spaceWait:

@@ -282,7 +282,8 @@ func (l *Log) poisonLocked(cause error) {
 		return
 	}
 	l.poisonErr = &poisonError{cause}
-	l.log.Error("wal: poisoned until reopened", "dir", l.dir, "err", cause)
+	l.log.Error("wal: poisoned until reopened", "dir", l.dir, "err", cause,
+		"cure", "check the free space and the health of the disk, then close the log and open it again")
 	l.wakeLocked()
 	l.scheduleFlushLocked()
 }

@@ -319,7 +319,8 @@ func (c *conn) failure(err error) *packet.Error {
 		return e
 	}
 	if c.ctx.Err() == nil {
-		c.b.log.Warn("the MQTT gateway cannot serve a client", "client", c.info.ID, "err", err)
+		c.b.log.Warn("the MQTT gateway cannot serve a client", "client", c.info.ID, "err", err,
+			"cure", gateway.Cure(err))
 	}
 	return &packet.Error{Code: packet.ServerBusy, Text: "the cluster does not serve at the moment"}
 }
@@ -343,7 +344,8 @@ func (c *conn) leave() {
 	c.closeAccounts()         // first, since the next connection of this client may need the memory
 	_ = c.lock.release(b.ctx) // fails only with the backend, whose locks end with it
 	if gateway.Ignore(err, errTakenOver, zk.ErrSessionExpired) != nil && b.ctx.Err() == nil {
-		b.log.Warn("the MQTT gateway cannot close a client's session, and leaves that for later", "client", c.info.ID, "err", err)
+		b.log.Warn("the MQTT gateway cannot close a client's session, and leaves that for later", "client", c.info.ID, "err", err,
+			"cure", gateway.Cure(err))
 	}
 }
 

@@ -148,7 +148,8 @@ func (g *Gateway) refuse(c *conn, err error) {
 func (g *Gateway) login(c *conn, pending *gateway.PendingConn) (*packet.Connect, error) {
 	from, err := pending.Origin()
 	if gateway.IsRefusedTLS(err) {
-		g.log.Warn("the TLS handshake of an MQTT client has failed", "address", from.Address, "err", err)
+		g.log.Warn("the TLS handshake of an MQTT client has failed", "address", from.Address, "err", err,
+			"cure", "check that the client uses TLS, and that each side trusts the other's certificate")
 		g.counts.refusedConnections.Add(1)
 	}
 	if err != nil {
@@ -396,7 +397,7 @@ func (c *conn) takeSession(ctx context.Context, clean, stored bool) (_ *session.
 			return nil, false, err
 		}
 		if count >= c.b.cfg.SessionsMax {
-			c.b.g.limits.Reached("SessionsMax", c.b.cfg.SessionsMax, c.info.User, "remedy", sessionsRemedy)
+			c.b.g.limits.Reached("SessionsMax", c.b.cfg.SessionsMax, c.info.User, "cure", sessionsCure)
 			return nil, false, refusal(packet.QuotaExceeded, "%d sessions are stored, which is SessionsMax", count)
 		}
 		if err := c.checkStoredBytes(); err != nil {

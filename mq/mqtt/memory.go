@@ -83,7 +83,7 @@ const (
 	// reclaimPeriod is how often the gateway looks for memory that stalled clients hold.
 	reclaimPeriod = time.Second
 
-	sessionsRemedy = "vivarium mqtt-sessions and the console list and delete stored sessions, and a lower SessionExpiryMax ends old ones"
+	sessionsCure = "vivarium mqtt-sessions and the console list and delete stored sessions, and a lower SessionExpiryMax ends old ones"
 )
 
 // subscriptionBytes estimates the memory for a subscription of a connected client.
@@ -216,7 +216,7 @@ func (s *storedSizes) counts() (sessions, bytes int) {
 // checkStoredBytes refuses to store more while the stored sessions are at their limit.
 func (c *conn) checkStoredBytes() error {
 	if _, bytes := c.b.stored.counts(); bytes >= c.b.g.memory.stored {
-		return c.b.g.reachedMemory(c.info.User, "stored sessions", "remedy", sessionsRemedy)
+		return c.b.g.reachedMemory(c.info.User, "stored sessions", "cure", sessionsCure)
 	}
 	return nil
 }

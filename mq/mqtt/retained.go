@@ -257,7 +257,7 @@ func (t *retained) checkSpace(r *mq.Record, user string, reserve bool) error {
 	t.mu.Unlock()
 
 	if !fits {
-		t.b.g.limits.Reached("RetainedBytesMax", limit, user, "remedy", "an empty retained publication deletes its topic's message")
+		t.b.g.limits.Reached("RetainedBytesMax", limit, user, "cure", "an empty retained publication deletes its topic's message")
 		return refusal(packet.QuotaExceeded, "the retained messages take %d bytes, and RetainedBytesMax is %d", used, limit)
 	}
 	return nil

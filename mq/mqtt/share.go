@@ -126,7 +126,7 @@ func (b *backend) createShare(ctx context.Context, name, subscription, owner str
 		return err
 	}
 	if count >= b.cfg.SharedSubscriptionsMax {
-		b.g.limits.Reached("SharedSubscriptionsMax", b.cfg.SharedSubscriptionsMax, owner, "remedy", sessionsRemedy)
+		b.g.limits.Reached("SharedSubscriptionsMax", b.cfg.SharedSubscriptionsMax, owner, "cure", sessionsCure)
 		return refusal(packet.QuotaExceeded, "there are %d shared subscriptions, which is SharedSubscriptionsMax", count)
 	}
 	start, epochs := b.feed.subscriptionStart(b.feed.ends.find())
@@ -298,7 +298,8 @@ func (s *share) setKeyPattern(ctx context.Context, topic string) {
 		if err == nil || ctx.Err() != nil {
 			return
 		}
-		s.b.log.Warn("the MQTT gateway cannot give the brokers the filter of a shared subscription, and keeps trying", "filter", s.filter, "err", err)
+		s.b.log.Warn("the MQTT gateway cannot give the brokers the filter of a shared subscription, and keeps trying", "filter", s.filter, "err", err,
+			"cure", gateway.Cure(err))
 		_ = retry.Sleep(ctx, maintenancePeriod)
 	}
 }
@@ -306,7 +307,8 @@ func (s *share) setKeyPattern(ctx context.Context, topic string) {
 func (s *share) run(ctx context.Context, topic string) {
 	for failures := 1; ctx.Err() == nil; failures++ {
 		if err := s.receive(ctx, topic); err != nil && ctx.Err() == nil {
-			s.b.log.Warn("the MQTT gateway cannot receive for a shared subscription, and keeps trying", "filter", s.filter, "err", err)
+			s.b.log.Warn("the MQTT gateway cannot receive for a shared subscription, and keeps trying", "filter", s.filter, "err", err,
+				"cure", gateway.Cure(err))
 		}
 		_ = retry.Sleep(ctx, gateway.Backoff.Delay(failures))
 	}

@@ -139,7 +139,7 @@ func (c *conn) grantSubscription(sub *session.Subscription) error {
 	if c.durable || isShared(sub.Filter) {
 		bytes += session.StoredSize(sub.Filter)
 		if bytes > storedFilterBytesMax || bytes+startBytes+sub.From.StoredSize() > storedSubscriptionBytesMax {
-			c.b.g.limits.Reached("StoredFilterBytes", storedFilterBytesMax, c.info.User, "client", c.info.ID, "remedy", "wildcards, or a clean session")
+			c.b.g.limits.Reached("StoredFilterBytes", storedFilterBytesMax, c.info.User, "client", c.info.ID, "cure", "wildcards, or a clean session")
 			return refusal(packet.QuotaExceeded, "the filters of a stored session take %d bytes at most", storedFilterBytesMax)
 		}
 		if err := c.checkStoredBytes(); err != nil {

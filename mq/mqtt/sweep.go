@@ -188,7 +188,8 @@ func (s *sweeper) visit(name string) {
 		}
 	}
 	if err != nil && b.ctx.Err() == nil {
-		b.log.Warn("the MQTT gateway cannot send a will or end a session", "session", name, "err", err)
+		b.log.Warn("the MQTT gateway cannot send a will or end a session", "session", name, "err", err,
+			"cure", gateway.Cure(err))
 		if !errors.Is(err, errUnreadable) {
 			s.schedule(name, checkPeriod.Milliseconds())
 		}
@@ -354,7 +355,8 @@ func (b *backend) maintain() {
 		for _, task := range []func(context.Context) error{b.recheckDate, b.widenTopics, b.retained.sweep, b.sweepShares, b.store.sweepProgress} {
 			ctx, cancel := context.WithTimeout(b.ctx, stepTimeout)
 			if err := task(ctx); err != nil && b.ctx.Err() == nil {
-				b.log.Warn("the MQTT gateway cannot finish its maintenance, and tries again later", "err", err)
+				b.log.Warn("the MQTT gateway cannot finish its maintenance, and tries again later", "err", err,
+					"cure", gateway.Cure(err))
 			}
 			cancel()
 		}

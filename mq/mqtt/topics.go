@@ -103,7 +103,8 @@ func (b *backend) stableEnds(ctx context.Context, topic string, deadline time.Ti
 		}
 		if len(leaderless) > 0 && len(listed)+len(leaderless) == len(list) {
 			b.setTopicsErr(fmt.Errorf("a partition of topic %s has no leader", topic))
-			b.log.Warn("the MQTT gateway starts without a partition, and reads it when it has a leader", "err", failure)
+			b.log.Warn("the MQTT gateway starts without a partition, and reads it when it has a leader", "err", failure,
+				"cure", gateway.Cure(failure))
 			return list, leaderless, nil
 		}
 	}
@@ -267,7 +268,8 @@ func (e *offsetFinder) find() session.Offsets {
 		asking.Go(func() {
 			listed, err := e.b.kafka.ListOffsets(ctx, topic, e.at)
 			if err != nil && e.b.ctx.Err() == nil && e.at == mq.OffsetLatest {
-				e.b.log.Warn("the MQTT gateway cannot find the end of a topic, and goes on from what it has read", "err", err)
+				e.b.log.Warn("the MQTT gateway cannot find the end of a topic, and goes on from what it has read", "err", err,
+					"cure", gateway.Cure(err))
 			}
 			noting.Lock()
 			defer noting.Unlock()
@@ -358,7 +360,7 @@ func (b *backend) readFor(ctx context.Context, d time.Duration, c *mq.Consumer, 
 		case errors.Is(err, mq.ErrClosed):
 			b.cancel(fmt.Errorf("the Kafka client is closed: %w", err))
 		case err != nil:
-			b.log.Warn("the MQTT gateway cannot read a topic, and keeps trying", "err", err)
+			b.log.Warn("the MQTT gateway cannot read a topic, and keeps trying", "err", err, "cure", gateway.Cure(err))
 		case !take(r):
 			return
 		}

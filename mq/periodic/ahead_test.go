@@ -28,7 +28,7 @@ func TestScheduleWhoseLastTickLiesAhead(t *testing.T) {
 		reset := time.Now().Add(70 * time.Second)
 		time.AfterFunc(time.Until(reset), func() { assert.NoError(t, c.Connect().DeleteTopics(t.Context(), s.topic)) })
 		runFor(t, s.client, "jobs", cfg, 140*time.Second, log)
-		require.Equal(t, 1, log.Count(`until=2000-01-03T00:00:10.000Z "to reset it"="delete the topic periodic.report"`), log.String())
+		require.Equal(t, 1, log.Count(`until=2000-01-03T00:00:10.000Z cure="to reset it, delete the topic periodic.report"`), log.String())
 		ticks, _ := sent(t, c, mq.ReadCommitted)
 		require.NotEmpty(t, ticks)
 		require.WithinRange(t, ticks[0], reset, reset.Add(time.Minute))

@@ -155,7 +155,8 @@ func (r *runner) run(ctx context.Context) error {
 		case err != nil:
 			r.standBy()
 			if !errors.Is(err, mq.ErrProducerFenced) { // which means that another process is at work
-				r.log.Warn("a periodic message is held up, and is tried again", "err", err)
+				r.log.Warn("a periodic message is held up, and is tried again", "err", err,
+					"cure", "start the brokers that are down; if all run, their log or Health has the reason")
 			}
 			wake = time.Now().Add(jitter(standbyDelay << failures))
 			failures = min(failures+1, failuresMax)
@@ -181,7 +182,7 @@ func (r *runner) sleep(ctx context.Context, last, wake time.Time) error {
 		if ahead && !last.Equal(r.loggedAhead) {
 			r.loggedAhead = last
 			r.log.Warn("the schedule waits, because its last tick lies ahead of the clock and no tick is sent twice",
-				"until", r.schedule.next(last), "to reset it", "delete the topic "+r.store.topic)
+				"until", r.schedule.next(last), "cure", "to reset it, delete the topic "+r.store.topic)
 		}
 		if err := retry.Sleep(ctx, min(time.Until(wake), lateMax/2)); err != nil || ahead {
 			return err

@@ -73,7 +73,8 @@ func (k *sessionRunner) repeat(ctx context.Context, fn func(context.Context) err
 		case isPermanent(err), errors.Is(err, zk.ErrClosed):
 			return err
 		case err != nil:
-			k.log.Warn("recipes: trying again", "err", err)
+			k.log.Warn("recipes: trying again", "err", err,
+				"cure", "check that a majority of the servers runs, and that this machine reaches them")
 		}
 		k.failures++
 		if time.Since(began) >= sessionBackoff.Max {

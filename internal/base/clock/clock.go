@@ -217,7 +217,8 @@ func (c *Clock) update(change func(v *votes, steady int64)) {
 		c.log.Warn("the clock of this machine has stepped, or the machine has slept", "by", roundedDuration(is.ownLevel-was.ownLevel))
 	}
 	if is.correctionDeadline != 0 && was.correctionDeadline == 0 && is.absentPeers >= 0 {
-		c.log.Warn("retention waits, so that the clock can be corrected first", "for", roundedDuration(waitMillis))
+		c.log.Warn("retention waits, so that the clock can be corrected first", "for", roundedDuration(waitMillis),
+			"cure", "correct the machine's clock if it is wrong; otherwise the wait ends by itself")
 	}
 	if is.outvoted && !was.outvoted {
 		c.log.Warn("the clock of this machine differs from most others, whose time is used instead", "ahead by", roundedDuration(is.ownLevel-is.level))

@@ -26,8 +26,8 @@ const (
 	linesKept, messagesKept = 1 << 15, 256
 	// A run of this many digits in an error or a remote address is a port, an offset or a time.
 	volatileDigits = 4
-	// commandPrefix begins every command that a line recommends.
-	commandPrefix = "vivarium "
+	// commandPhrase begins every command that a cure recommends.
+	commandPhrase = "run vivarium "
 )
 
 type exemptKey struct{}
@@ -77,7 +77,7 @@ func (h *handler) Handle(ctx context.Context, r slog.Record) error {
 	advice := false
 	r.Attrs(func(a slog.Attr) bool {
 		line = h.hashAttr(line, a)
-		advice = advice || (a.Value.Kind() == slog.KindString && strings.HasPrefix(a.Value.String(), commandPrefix))
+		advice = advice || (a.Key == "cure" && strings.Contains(a.Value.String(), commandPhrase))
 		return true
 	})
 

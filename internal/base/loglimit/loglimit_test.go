@@ -46,7 +46,7 @@ func TestWhatIsNeverLeftOut(t *testing.T) {
 	limited(t, func(t *testing.T, log *slog.Logger, _ func(), out *testlog.Buffer) {
 		const n = linesKept + 100
 		for i := range n {
-			log.Error("offline", "partition", i, "to accept it", "vivarium elect t "+strconv.Itoa(i))
+			log.Error("offline", "partition", i, "cure", "to accept it, run vivarium elect t "+strconv.Itoa(i))
 		}
 		for range 2 * messageMax {
 			log.Debug("detail")

@@ -103,10 +103,10 @@ func (p *Port) begin() bool {
 
 func (p *Port) upgrade(w http.ResponseWriter, r *http.Request) {
 	if !allowsOrigin(r, p.cfg.Origins) {
-		remedy := "name the site in -" + p.cfg.Protocol.name + "-ws-origin"
+		cure := "name the site in -" + p.cfg.Protocol.name + "-ws-origin"
 		p.cfg.Logger.Warn("the WebSocket port refuses the page of another site",
-			"origin", fmt.Sprintf("%.256s", r.Header.Get("Origin")), "remote", r.RemoteAddr, "remedy", remedy)
-		http.Error(w, "pages of this origin may not connect: "+remedy, http.StatusForbidden)
+			"origin", fmt.Sprintf("%.256s", r.Header.Get("Origin")), "remote", r.RemoteAddr, "cure", cure)
+		http.Error(w, "pages of this origin may not connect: "+cure, http.StatusForbidden)
 		return
 	}
 	if !p.begin() {

@@ -76,7 +76,8 @@ func (b *Broker) keepAlive(session *zksession.Session) {
 			return
 		}
 		b.events.sessionsExpired.Add(1)
-		b.cfg.Logger.Warn("the ZooKeeper session has ended", "err", session.ZK.Err())
+		b.cfg.Logger.Warn("the ZooKeeper session has ended", "err", session.ZK.Err(),
+			"cure", "the broker rejoins by itself; if this repeats on a slow machine or network, raise ZookeeperSessionTimeout")
 		b.view.End(false)
 		next := b.rejoin()
 		if next == nil {
@@ -100,7 +101,8 @@ func (b *Broker) rejoin() *zksession.Session {
 		}
 		cancel()
 		if b.ctx.Err() == nil {
-			b.cfg.Logger.Warn("rejoining failed", "err", err)
+			b.cfg.Logger.Warn("rejoining failed", "err", err,
+				"cure", "check that a majority of the ZooKeeper servers runs, and that this broker reaches them")
 			_ = retry.Sleep(b.ctx, 5*zksession.RetryPause)
 		}
 	}

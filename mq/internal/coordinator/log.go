@@ -42,7 +42,8 @@ func (s *Shard[M]) run() {
 	}
 	for err := s.load(); err != nil; err = s.load() {
 		// A machine that lacks some records could, for example, make groups start over or skip records.
-		s.cfg.Logger.Error("loading a coordinator's state failed", "partition", s.partition, "epoch", s.epoch, "err", err)
+		s.cfg.Logger.Error("loading a coordinator's state failed", "partition", s.partition, "epoch", s.epoch, "err", err,
+			"cure", "check this broker's disk; stopping the broker hands the partition to another in-sync replica, if there is one")
 		s.log.Unreadable(err)
 		select {
 		case <-time.After(loadRetryPause):

@@ -235,7 +235,8 @@ func (z *Znodes) Guard(ctx context.Context, protocol string, log *slog.Logger, s
 		return
 	}
 
-	log.Warn("the "+protocol+" gateway's znodes are open to everybody, until no gateway without an ACL is running", "root", z.Root)
+	log.Warn("the "+protocol+" gateway's znodes are open to everybody, until no gateway without an ACL is running", "root", z.Root,
+		"cure", "restart the other gateways with the same ACL")
 	for retry.Sleep(ctx, guardPeriod) == nil {
 		if z.createsOpen.Load() { // the znodes that are being created open get a period to arrive
 			z.createsOpen.Store(z.mayHaveUnguarded(ctx))
@@ -251,7 +252,8 @@ func (z *Znodes) Guard(ctx context.Context, protocol string, log *slog.Logger, s
 			stop(z.explain(err))
 			return
 		case ctx.Err() == nil:
-			log.Warn("the "+protocol+" gateway cannot close its znodes, and keeps trying", "err", err)
+			log.Warn("the "+protocol+" gateway cannot close its znodes, and keeps trying", "err", err,
+				"cure", Cure(err))
 		}
 	}
 }

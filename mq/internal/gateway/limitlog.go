@@ -38,7 +38,7 @@ func NewLimitLog(protocol string, log *slog.Logger) *LimitLog {
 }
 
 // Reached counts that a limit has refused or delayed a user, and warns once a minute. limit is a constant: the name of
-// the Config's field if there is one. details are further attributes of the warning, such as a remedy.
+// the Config's field if there is one. details are further attributes of the warning, and may have its cure.
 func (l *LimitLog) Reached(limit string, value int, user string, details ...any) {
 	l.mu.Lock()
 	l.mu.times[limit]++
@@ -51,6 +51,9 @@ func (l *LimitLog) Reached(limit string, value int, user string, details ...any)
 
 	if due {
 		attrs := []any{"limit", limit, "value", value, "user", fmt.Sprintf("%.256s", user), "times", times}
+		if !slices.Contains(details, any("cure")) {
+			details = append(details, "cure", cureOfLimit(limit))
+		}
 		l.log.Warn("the "+l.protocol+" gateway has reached a limit", append(attrs, details...)...)
 	}
 }

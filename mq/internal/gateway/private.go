@@ -140,7 +140,7 @@ func (p *PrivateTopics) warnOfWildcard(principal string) {
 		names = append(names, acl.Types[r.Type]+":"+r.Name)
 	}
 	loglimit.IfSet(p.Log).Warn("the "+p.Protocol+" gateway's login reaches its private topics only by a wildcard or the lack of an ACL",
-		"principal", principal, "remedy", "make it a super user, or allow it All on these by their literal names", "resources", names)
+		"principal", principal, "cure", "make it a super user, or allow it All on these by their literal names", "resources", names)
 }
 
 // updateSetting copies the notes into the setting, and creates its topic if that is missing.

@@ -73,7 +73,10 @@ func (s *Server) serve(l net.Listener) error {
 				}
 			})
 		}
-	}, func(err error) { s.log.Warn("the "+s.protocol+" gateway cannot accept a connection", "err", err) })
+	}, func(err error) {
+		s.log.Warn("the "+s.protocol+" gateway cannot accept a connection", "err", err,
+			"cure", "if the process is out of file descriptors, raise ulimit -n")
+	})
 	if s.open.Err() != nil {
 		return mq.ErrClosed
 	}

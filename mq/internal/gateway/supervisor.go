@@ -74,7 +74,8 @@ func (s *Supervisor[B]) run(ctx context.Context) {
 		}
 		s.set(none, err)
 		if ctx.Err() == nil {
-			s.log.Warn("the "+s.protocol+" gateway cannot serve clients, and connects to the cluster again", "err", err)
+			s.log.Warn("the "+s.protocol+" gateway cannot serve clients, and connects to the cluster again", "err", err,
+				"cure", Cure(err))
 		}
 		b.Close()
 		s.running.Go(b.Wait) // a hook that blocks in a closed backend must not delay the next one

@@ -24,7 +24,7 @@ func Accepted(ctx context.Context, log *slog.Logger, l net.Listener, msg string)
 			if err == nil || errors.Is(err, net.ErrClosed) || ctx.Err() != nil {
 				return
 			}
-			log.Warn(msg, "err", err)
+			log.Warn(msg, "err", err, "cure", "if the process is out of file descriptors, raise ulimit -n")
 			if retry.Sleep(ctx, acceptBackoff) != nil {
 				return
 			}

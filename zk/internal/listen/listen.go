@@ -151,7 +151,7 @@ func (s *Set) warnOfOpenJoining() {
 	hasSecret := len(s.cfg.PeerJoinSecret) > 0 || len(s.cfg.PeerSecret) > 0 || secret.IsUsedBy(s.cfg.PeerTLS)
 	if s.cfg.ReconfigEnabled && s.cfg.PeerTLS != nil && !hasSecret {
 		loglimit.IfSet(s.log).Warn("whoever has a certificate of the servers' authority can join the ensemble and read every znode, also a client",
-			"remedy", "set peerJoinSecretPath (Config.PeerJoinSecret), or on nodes zookeeper.set.acl")
+			"cure", "set peerJoinSecretPath (Config.PeerJoinSecret), or on nodes zookeeper.set.acl")
 	}
 }
 
@@ -255,7 +255,8 @@ func (s *Set) move() {
 		at := s.wanted
 		s.mu.Unlock()
 		if err := s.moveTo(&at); err != nil {
-			s.log.Warn("the configuration has this server at an address where it cannot listen", "err", err)
+			s.log.Warn("the configuration has this server at an address where it cannot listen", "err", err,
+				"cure", "free that port, or reconfigure the server with an address of this machine")
 			_ = retry.Sleep(s.ctx, moveRetryPause)
 		} else if s.finishMove(&at) {
 			return

@@ -186,7 +186,7 @@ func (t *Transport) checkInfo(from zab.ServerID, theirs *Info) error {
 	}
 	if t.refusals.due(fmt.Sprintf("server %d", from)) {
 		t.host.Log.Error("two servers hold the data of two ensembles, and neither takes the other's", "peer", from, "address", address,
-			"its directory", theirs.Directory, "this directory", mine.Directory, "what to do", ForeignRemedy)
+			"its directory", theirs.Directory, "this directory", mine.Directory, "cure", ForeignRemedy)
 	}
 	return err
 }

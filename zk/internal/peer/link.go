@@ -106,7 +106,8 @@ func newLink(s *Transport, spec membership.ServerSpec) *Link {
 			conn, infos, err := s.dialHello(ctx, conn, zab.ServerID(spec.ID), address, version)
 			err = secret.Explain(s.host.Config.PeerTLS, err)
 			if errors.Is(err, secret.ErrDiffer) && s.refusals.due(address) {
-				s.host.Log.Warn("this server and a peer do not accept each other", "address", address, "err", err)
+				s.host.Log.Warn("this server and a peer do not accept each other", "address", address, "err", err,
+					"cure", "give all servers the same list of servers and join secret, and certificates that the others trust")
 			}
 			return conn, infos, err
 		},
@@ -194,7 +195,8 @@ func (l *Link) sendLocked(early bool, snap *snapshot.Handle, add func(dst []byte
 	tail.snapshot = snap
 	l.mu.bytes += len(tail.frames) - before
 	if l.overflows() || n > peerQueueItemsMax {
-		l.log.Warn("peer does not keep up, connection starts over", "queued", l.mu.bytes)
+		l.log.Warn("peer does not keep up, connection starts over", "queued", l.mu.bytes,
+			"cure", "check the peer's disk and network, or raise PeerQueueBytesMax")
 		l.breakLocked()
 	}
 }

@@ -61,7 +61,8 @@ func (t *Transport) receive(conn net.Conn, slot *descriptors.Slot) {
 		if nowait.HungUp(err) { // a port probe, or a peer that stops
 			log = loglimit.IfSet(log)
 		}
-		log.Warn("connection to the peer port refused", "remote", conn.RemoteAddr().String(), "err", err)
+		log.Warn("connection to the peer port refused", "remote", conn.RemoteAddr().String(), "err", err,
+			"cure", "give all servers the same list of servers and join secret, and certificates that the others trust")
 	}
 }
 

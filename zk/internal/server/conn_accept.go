@@ -54,7 +54,8 @@ func (f *frontend) admitProvisional(nc net.Conn, slot *descriptors.Slot, overLim
 	}
 	if overLimit != nil {
 		f.stats.ConnectionsRejected.Add(1)
-		f.log.Log(f.ctx, f.anonymousLevel(slog.LevelWarn), "client not let in", "remote", nc.RemoteAddr().String(), "err", overLimit)
+		f.log.Log(f.ctx, f.anonymousLevel(slog.LevelWarn), "client not let in", "remote", nc.RemoteAddr().String(), "err", overLimit,
+			"cure", "close clients that are not needed, or raise the limit that the error names")
 		return overLimit
 	}
 

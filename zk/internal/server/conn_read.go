@@ -155,7 +155,8 @@ func (r *readOp) exceeded() *jute.TooLarge {
 func (r *readOp) logRefusal(op jute.OpCode, limit *jute.TooLarge) {
 	if c := r.c; !c.readRefused {
 		c.readRefused = true
-		c.log.Warn("read refused: its result is too large", "session", sessionID(c.session), "op", op, limit.Limit, limit.Bytes)
+		c.log.Warn("read refused: its result is too large", "session", sessionID(c.session), "op", op, limit.Limit, limit.Bytes,
+			"cure", "read less at once, or raise the limit that this line names")
 	}
 }
 
@@ -196,7 +197,8 @@ func (r *readOp) watch(path string, kind watch.Kind) bool {
 	armed := r.arm(path, kind)
 	if !armed && !c.watchRefused {
 		c.watchRefused = true
-		c.log.Warn("watches refused", "session", sessionID(c.session), "err", errWatchesMany, "limit", c.front.cfg.WatchBytesMax)
+		c.log.Warn("watches refused", "session", sessionID(c.session), "err", errWatchesMany, "limit", c.front.cfg.WatchBytesMax,
+			"cure", "remove watches, use one recursive watch for many znodes, or raise WatchBytesMax")
 	}
 	return armed
 }

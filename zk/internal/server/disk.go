@@ -48,7 +48,8 @@ func (s *loop) checkDisk() {
 		state, _ := s.disk.condition.State()
 		if now := time.Since(s.started); changed && state == diskhealth.Stalled && now >= s.stallLogAt {
 			s.stallLogAt = now + stallLogInterval
-			s.log.Warn("the server's disk has stalled: writes wait for it", "for", stallLimit, "directory", s.cfg.DataDir)
+			s.log.Warn("the server's disk has stalled: writes wait for it", "for", stallLimit, "directory", s.cfg.DataDir,
+				"cure", diskCure)
 		}
 	case changed && s.front.steppedAside.isOpen():
 		s.front.steppedAside.set(false)
@@ -71,7 +72,7 @@ func (s *loop) startDiskTask(task func(), done func(*loop)) {
 func (s *loop) onSnapshotted(e *event) {
 	s.snapshots.busy = false
 	if e.err != nil {
-		s.log.Error("snapshot not saved", "zxid", e.zxid, "err", e.err)
+		s.log.Error("snapshot not saved", "zxid", e.zxid, "err", e.err, "cure", diskCure)
 		return
 	}
 	s.zab.Compact(e.zxid)

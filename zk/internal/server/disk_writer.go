@@ -100,7 +100,8 @@ func (d *diskWriter) noteWrite(err error) {
 	switch changed := d.condition.SetFailure(err); {
 	case changed && err != nil:
 		_, why := d.condition.State()
-		d.log.Error("the server acknowledges nothing until it can write again, and keeps trying", "why", why, "directory", d.cfg.DataDir)
+		d.log.Error("the server acknowledges nothing until it can write again, and keeps trying", "why", why, "directory", d.cfg.DataDir,
+			"cure", diskCure)
 	case changed && d.ctx.Err() == nil:
 		d.log.Info("the server can write again")
 	}

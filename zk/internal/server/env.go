@@ -15,6 +15,9 @@ import (
 	"github.com/vivarium-go/vivarium/zk/internal/tree"
 )
 
+// diskCure is the cure that is logged with a write that fails or hangs.
+const diskCure = "check the free space, the load and the health of the server's disk"
+
 // env holds the values that all parts of a server share. It refers to none of the parts, so a test can build one part
 // on an env alone.
 type env struct {

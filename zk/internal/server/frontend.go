@@ -103,7 +103,8 @@ func (f *frontend) stepAside() {
 	if f.ctx.Err() != nil || f.steppedAside.isOpen() {
 		return
 	}
-	f.log.Warn("the server steps aside until its disk completes a write: it does not lead or vote, and sends its clients to the others", "directory", f.cfg.DataDir)
+	f.log.Warn("the server steps aside until its disk completes a write: it does not lead or vote, and sends its clients to the others", "directory", f.cfg.DataDir,
+		"cure", diskCure)
 	f.publishMu.Lock() // nobody registers meanwhile
 	f.steppedAside.set(true)
 	conns := f.clientList()

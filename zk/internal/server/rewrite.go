@@ -54,7 +54,7 @@ func (s *loop) rewriteIfDue() {
 		s.rewrite = nil
 		s.snapshots.busy = false
 		if job.err != nil {
-			s.log.Error(rewriteFailed, "damage", job.damage(), "err", job.err)
+			s.log.Error(rewriteFailed, "damage", job.damage(), "err", job.err, "cure", diskCure)
 		}
 		return
 	}
@@ -105,7 +105,7 @@ func (s *loop) finishRewrite(job *rewrite) {
 	s.startDiskTask(func() { job.err = s.disk.store.Load().Rewrite(job.found, job.memory, time.Now()) }, func(s *loop) {
 		s.snapshots.busy = false
 		if job.err != nil {
-			s.log.Error(rewriteFailed, "damage", damage, "err", job.err)
+			s.log.Error(rewriteFailed, "damage", damage, "err", job.err, "cure", diskCure)
 			return
 		}
 		s.damageToRewrite = nil // reports made meanwhile concern the old files, or the next scrub repeats them

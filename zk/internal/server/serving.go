@@ -136,7 +136,8 @@ func (s *loop) reportNoLeader(now time.Duration) {
 		if err := s.missingPeerErrs(); err != nil {
 			log = log.With("err", err)
 		}
-		log.Warn("no leader yet: "+why, "directory", s.cfg.DataDir)
+		log.Warn("no leader yet: "+why, "directory", s.cfg.DataDir,
+			"cure", "start the servers that are down, give all the same list of servers, and let them reach each other's peer ports")
 		s.noLeaderLoggedAt = now
 	}
 }

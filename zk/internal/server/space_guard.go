@@ -55,7 +55,8 @@ func (g *spaceGuard) hasMemoryFor(txn *tree.Txn, size int) bool {
 	}
 	if now := time.Since(g.started); now >= g.treeFullLogAt {
 		g.treeFullLogAt = now + time.Minute
-		g.log.Error("the znodes take all the memory that TreeBytesMax (treeBytesMax) allows: writes that add more are refused", "limit", limit, "bytes", used)
+		g.log.Error("the znodes take all the memory that TreeBytesMax (treeBytesMax) allows: writes that add more are refused", "limit", limit, "bytes", used,
+			"cure", "delete znodes, or raise TreeBytesMax on all servers")
 	}
 	return false
 }
@@ -85,7 +86,8 @@ func (g *spaceGuard) hasSpaceFor(txn *tree.Txn, size int) bool {
 	g.disk.watchdog.Leave()
 	if !g.disk.spaceLedger.Admits(size, overdraft, budget, voters, others) {
 		if g.refusedAt == 0 {
-			g.log.Error("the disks of a quorum are full: writes other than deletions are refused until there is free space")
+			g.log.Error("the disks of a quorum are full: writes other than deletions are refused until there is free space",
+				"cure", "delete znodes or other files, or enlarge the disks")
 		}
 		g.refusedAt = now + 1 // never 0
 		return false

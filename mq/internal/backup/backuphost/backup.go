@@ -107,7 +107,8 @@ func (b *backup) Run() {
 		if !live {
 			b.end(kerr.ErrClosed)
 		} else if err := b.checkLimits(); err != nil {
-			b.cfg.Logger.Warn("a backup is given up", "err", err)
+			b.cfg.Logger.Warn("a backup is given up", "err", err,
+				"cure", "raise the limit or free the disk that the error names, and start the backup again")
 			b.end(finalError{kerr.PolicyViolation, err})
 		}
 		live = b.ended == nil

@@ -147,7 +147,8 @@ func (w *Watch) saveDue() bool {
 // warnOfSave logs a failed save if a suspicion depends on it.
 func (w *Watch) warnOfSave(err error) {
 	if err != nil && w.ctx.Err() == nil && w.cfg.Clock.History().Suspect() {
-		w.cfg.Logger.Warn("the broker cannot save that its clock may be slow; after a restart, new waits may end early", "err", err)
+		w.cfg.Logger.Warn("the broker cannot save that its clock may be slow; after a restart, new waits may end early", "err", err,
+			"cure", "correct the clock, and check that a majority of the ZooKeeper servers runs")
 	}
 }
 

@@ -362,7 +362,7 @@ func TestOnlyCopyServesWhatIsWhole(t *testing.T) {
 			w.kill(1)
 			w.start(1)
 		}
-		require.Equal(t, 3, w.count(`stop the broker and run"="vivarium repair broker"`), "once for each process")
+		require.Equal(t, 3, w.count(`stop the broker and run vivarium repair broker"`), "once for each process")
 
 		w.write()
 		_, code := w.c.Broker(1).ReplicaHost().OfTopic("t")[0].DeleteRecords(-1)

@@ -61,8 +61,8 @@ func (c *Cluster) warnOfOtherBrokers() {
 		return id <= c.cfg.Brokers || name != datadir.BrokerName(int32(id))
 	})
 	if len(names) > 0 {
-		cmp.Or(c.cfg.Logger, slog.Default()).Warn("the data is of more brokers than are started, and their replicas stay offline: raise ClusterConfig.Brokers",
-			"brokers", c.cfg.Brokers, "directories", strings.Join(names, ", "))
+		cmp.Or(c.cfg.Logger, slog.Default()).Warn("the data is of more brokers than are started, and their replicas stay offline",
+			"brokers", c.cfg.Brokers, "directories", strings.Join(names, ", "), "cure", "raise ClusterConfig.Brokers")
 	}
 }
 

@@ -67,7 +67,8 @@ func (n *Node) maintain() {
 		newFailure := err != nil && n.ctx.Err() == nil && err.Error() != lastWarning
 		if newFailure && (!isRetriable(err) || errors.Is(err, errMoveRefused)) {
 			lastWarning = err.Error()
-			n.log.Warn("a change of the cluster's nodes failed, and is tried again", "err", err)
+			n.log.Warn("a change of the cluster's nodes failed, and is tried again", "err", err,
+				"cure", "check that all nodes run with the same list of hosts, and that they reach each other")
 		}
 		_ = retry.Sleep(n.ctx, period)
 	}

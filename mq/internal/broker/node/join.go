@@ -162,7 +162,8 @@ func (n *Node) requestAddress(ctx context.Context, fresh bool) error {
 			return nil
 		}
 		if !fresh && n.movesMajority(members) {
-			n.log.Warn("a cluster serves at addresses that this node does not list: it stays out, and waits for a majority with its own list", "held at", was.Peer)
+			n.log.Warn("a cluster serves at addresses that this node does not list: it stays out, and waits for a majority with its own list", "held at", was.Peer,
+				"cure", "give this node the cluster's list of hosts, or restart a majority with the new list")
 			return nil
 		}
 		overdue := expiry.Overdue(asking)

@@ -105,7 +105,8 @@ func (n *Node) warnOfMovedVoters() {
 	for _, h := range n.hosts {
 		if was, member := memberOf(n.Server.Membership(), h.spec().ID); len(n.cfg.Voters) > 1 && member && was.Peer != h.spec().Peer {
 			n.log.Warn("a voter has a new address, which counts once the controller has this list too, or a majority has moved with it",
-				"voter", h.id, "stored", was.Peer, "new", h.spec().Peer)
+				"voter", h.id, "stored", was.Peer, "new", h.spec().Peer,
+				"cure", "restart the other nodes with the same list of hosts")
 		}
 	}
 }

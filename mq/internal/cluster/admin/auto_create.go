@@ -161,6 +161,7 @@ func (a *Admin) reportTooFewBrokers(topic string, replicas int16) {
 	if topic == backend.TxnTopic {
 		key = "transaction.state.log.replication.factor"
 	}
-	a.cfg.Logger.Warn("clients find no coordinator: start more brokers, or lower the replication factor",
-		"topic", topic, key, replicas, "brokers", len(a.Image().Brokers))
+	a.cfg.Logger.Warn("clients find no coordinator",
+		"topic", topic, key, replicas, "brokers", len(a.Image().Brokers),
+		"cure", "start more brokers, or lower the replication factor")
 }

@@ -178,7 +178,8 @@ func (r *metadataLoop) run(ctx context.Context) {
 			if ctx.Err() != nil {
 				return
 			}
-			r.log.Warn("reading metadata failed", "err", err)
+			r.log.Warn("reading metadata failed", "err", err,
+				"cure", "check that a majority of the ZooKeeper servers runs, and that this broker reaches them")
 			r.mu.Lock()
 			r.mu.rescan = true
 			r.mu.Unlock()
@@ -296,7 +297,8 @@ func (r *metadataLoop) multiRead(ctx context.Context, ops []zk.Op) ([]zk.OpResul
 func (r *metadataLoop) deliver(path string, res *zk.OpResult) {
 	if res.Err != nil {
 		if !errors.Is(res.Err, zk.ErrNoNode) {
-			r.log.Warn("a znode cannot be read", "path", path, "err", res.Err)
+			r.log.Warn("a znode cannot be read", "path", path, "err", res.Err,
+				"cure", "give the brokers' login the right to read the znode")
 			r.builder.Hide(path)
 			return
 		}
@@ -307,7 +309,8 @@ func (r *metadataLoop) deliver(path string, res *zk.OpResult) {
 	st := &res.Stat
 	n := metadata.Node{Path: path, Data: res.Data, Czxid: st.Czxid, Mzxid: st.Mzxid, Ctime: st.Ctime, Version: st.Version, Owner: st.EphemeralOwner}
 	if err := r.builder.Set(n); err != nil {
-		r.log.Warn("a znode has a value that cannot be read", "path", path, "err", err)
+		r.log.Warn("a znode has a value that cannot be read", "path", path, "err", err,
+			"cure", "correct the znode's value; give the program's own znodes a Chroot")
 	}
 	r.sink.put(controller.Node{Path: path, Data: res.Data, Version: st.Version, Mzxid: st.Mzxid, Owner: st.EphemeralOwner})
 }

@@ -196,7 +196,8 @@ func (s *Session) awaitDuplicateID(ctx context.Context, r *Registration, owns fu
 		case !logged && own:
 			s.cfg.Logger.Info("waiting for the session of this broker's former process to end", "registered at", other.Endpoints)
 		case !logged:
-			s.cfg.Logger.Warn("a broker with another data directory has this id: waiting for its session to end", "registered at", other.Endpoints)
+			s.cfg.Logger.Warn("a broker with another data directory has this id: waiting for its session to end", "registered at", other.Endpoints,
+				"cure", "give each broker its own id; after a kill the wait ends within ZookeeperSessionTimeout")
 		}
 		_ = retry.Sleep(ctx, RetryPause)
 		if s.ZK.Err() != nil {

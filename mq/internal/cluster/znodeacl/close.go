@@ -58,7 +58,8 @@ func (p *Policy) Keep(ctx context.Context, c *zk.Client, self int32, brokers fun
 			first = false
 			w.report(log)
 		} else if ctx.Err() == nil {
-			log.Warn("checking the ACLs of the brokers' znodes failed, and is tried again", "err", err)
+			log.Warn("checking the ACLs of the brokers' znodes failed, and is tried again", "err", err,
+				"cure", "check that a majority of the ZooKeeper servers runs, and that all brokers have the same login")
 		}
 		if retry.Sleep(ctx, delay) != nil {
 			return

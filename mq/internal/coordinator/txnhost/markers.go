@@ -63,7 +63,8 @@ func (t *Host) complete(s *txnShard, m txn.Markers) {
 			if !warned && time.Since(began) > markerWarnAfter {
 				warned = true
 				t.cfg.Broker.Logger.Warn("a transaction has ended, but partitions cannot be told: readers of committed records wait there",
-					"transactional id", m.ID, "partitions", fmt.Sprint(left))
+					"transactional id", m.ID, "partitions", fmt.Sprint(left),
+					"cure", "start the brokers of these partitions that are down")
 			}
 			_ = retry.Sleep(t.ctx, retry.Backoff{First: markerPause, Max: markerPauseMax}.Delay(failures))
 		}

@@ -332,6 +332,11 @@ func (b *backend) goLocked(fn func()) {
 	}
 }
 
+// warnOfCluster is warn for a failed request to the cluster. It adds the cure.
+func (b *backend) warnOfCluster(what string, err error, args ...any) {
+	b.warn(what, err, append(args, "cure", gateway.Cure(err))...)
+}
+
 // warn logs a failure of the background work, unless the backend's end has caused it.
 func (b *backend) warn(what string, err error, args ...any) {
 	if err != nil && b.ctx.Err() == nil {
@@ -358,9 +363,9 @@ func (b *backend) watchBrokers() {
 			b.loadQuotas(ctx)
 			b.checkDelayedTopic(ctx)
 			if readsLetters {
-				b.warn("cannot set up the topic of the dead letters", b.ensureLetters(ctx))
+				b.warnOfCluster("cannot set up the topic of the dead letters", b.ensureLetters(ctx))
 			}
-			b.warn("cannot add replicas to its topics", gateway.Ignore(b.znodes.WidenTopics(ctx, b.own.kafka), mq.ErrClusterAuthorizationFailed))
+			b.warnOfCluster("cannot add replicas to its topics", gateway.Ignore(b.znodes.WidenTopics(ctx, b.own.kafka), mq.ErrClusterAuthorizationFailed))
 		case errors.Is(brokersErr, mq.ErrClosed), failedBefore && time.Since(reached) >= outageMax:
 			b.cancel(fmt.Errorf("the brokers do not respond: %w", brokersErr))
 		}

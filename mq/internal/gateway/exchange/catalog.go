@@ -248,7 +248,8 @@ func (b *backend) load(changed map[znodeName]struct{}) error {
 				return r.Err
 			}
 			z, err := topology.Decode(r.Data)
-			b.warn("cannot read a znode, and leaves it alone", err, "path", r.Path)
+			b.warn("cannot read a znode, and leaves it alone", err, "path", r.Path,
+				"cure", "upgrade this gateway if a newer one wrote the znode; otherwise delete the znode, and declare its object again")
 			entries = append(entries, &entry{Znode: z, stat: r.Stat, seen: time.Now()})
 		}
 	}

@@ -231,7 +231,7 @@ func (c *Connection) finish(ctx context.Context, cleanup func(context.Context) e
 		defer close(done)
 		ctx, cancel := context.WithTimeout(b.ctx, requestTimeout)
 		defer cancel()
-		b.warn("cannot clean up after a client, and leaves that to its sweeper", cleanup(ctx))
+		b.warnOfCluster("cannot clean up after a client, and leaves that to its sweeper", cleanup(ctx))
 	})
 	b.mu.Unlock()
 	select {

@@ -106,7 +106,7 @@ func (b *backend) checkDelayedTopic(ctx context.Context) {
 		defer b.mu.Unlock()
 		b.readDelayedLocked()
 	case err == nil && b.delays.created.Load():
-		b.warn("cannot set up the topic of the delayed messages", b.ensureTopic(ctx, b.own, b.delayedTopic()))
+		b.warnOfCluster("cannot set up the topic of the delayed messages", b.ensureTopic(ctx, b.own, b.delayedTopic()))
 	}
 }
 

@@ -231,6 +231,7 @@ func (b *backend) importError(place string, err error) error {
 	case AsError(err).Fatal():
 		return fmt.Errorf("%s: %w", place, err)
 	}
-	b.log.Error("the "+b.cfg.protocol+" gateway serves without an object of its definitions", "place", place, "err", err)
+	b.log.Error("the "+b.cfg.protocol+" gateway serves without an object of its definitions", "place", place, "err", err,
+		"cure", "correct the definition at this place, and restart the gateway")
 	return nil
 }

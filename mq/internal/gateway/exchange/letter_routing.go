@@ -171,7 +171,7 @@ func (b *backend) noteOutcomeLocked(a *attempt, to destination, err error) {
 func (b *backend) endAttemptLocked(a *attempt) {
 	switch {
 	case a.failure != nil:
-		b.warn("cannot route a dead letter or a delayed message, and tries again later", a.failure,
+		b.warnOfCluster("cannot route a dead letter or a delayed message, and tries again later", a.failure,
 			"vhost", a.VirtualHost, "exchange", a.Exchange, "from", a.Origin)
 		a.Failures++
 		b.goLocked(func() { b.postpone(a.letter) })
@@ -187,7 +187,7 @@ func (b *backend) endAttemptLocked(a *attempt) {
 // postpone stores a letter until its next attempt, so that it holds up no other.
 func (b *backend) postpone(l *letter) {
 	b.storeDelayed(b.ctx, l.envelope, l.message, l.pause(), func(err error) {
-		b.warn("cannot store a letter for a later attempt", err, "topic", b.delayedTopic(), "from", l.Origin)
+		b.warnOfCluster("cannot store a letter for a later attempt", err, "topic", b.delayedTopic(), "from", l.Origin)
 		switch {
 		case err == nil:
 			b.br.postponed.Add(1)
@@ -242,7 +242,8 @@ func (b *backend) destinations(ctx context.Context, l *letter) (queues []*queue,
 		}
 		if err == nil && !ok {
 			b.warn("does not route a dead letter or a delayed message, because its user may not write the destination",
-				mq.ErrTopicAuthorizationFailed, "exchange", l.Exchange, "from", l.Origin, "topic", topic, "principal", l.Principal)
+				mq.ErrTopicAuthorizationFailed, "exchange", l.Exchange, "from", l.Origin, "topic", topic, "principal", l.Principal,
+				"cure", "give that user the right to write the topic by an ACL")
 		}
 		return ok, err
 	}

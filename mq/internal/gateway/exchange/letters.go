@@ -150,7 +150,7 @@ func (b *backend) readOwnTopic(topic string, ensure func(context.Context) error,
 		if err == nil {
 			err = withQueue(b.own, ownQueue(topic), read)
 		}
-		b.warn("cannot read a topic of its own, and keeps trying", err, "topic", topic)
+		b.warnOfCluster("cannot read a topic of its own, and keeps trying", err, "topic", topic)
 		_ = retry.Sleep(b.ctx, gateway.Backoff.Delay(failures))
 	}
 }

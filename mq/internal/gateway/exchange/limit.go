@@ -110,7 +110,7 @@ func (q *queue) storeWithinLimits(batch []put) {
 	}
 
 	q.countSizesLocked()
-	b.warn("cannot apply the limit of a queue", err, "queue", q.def.Name)
+	b.warnOfCluster("cannot apply the limit of a queue", err, "queue", q.def.Name)
 	for i, p := range batch {
 		if i >= len(outcomes) {
 			p.done(err)

@@ -73,7 +73,8 @@ func (q *queue) checkLocks(ctx context.Context, user string) (mq.QueueInfo, erro
 		return info, nil
 	}
 
-	b.br.limits.Reached("unacknowledged messages of a queue", limit.value, user, "vhost", q.def.VirtualHost, "queue", q.def.Name)
+	b.br.limits.Reached("unacknowledged messages of a queue", limit.value, user, "vhost", q.def.VirtualHost, "queue", q.def.Name,
+		"cure", "acknowledge messages sooner, or lower the consumers' prefetch")
 	return info, Refuse(PreconditionFailed, "%s has %d unacknowledged messages, which is its limit", q, info.Locked)
 }
 

@@ -200,7 +200,7 @@ func (b *backend) openRelay() {
 		if err == nil {
 			return
 		}
-		b.warn("cannot reach the other gateways, and keeps trying", err)
+		b.warnOfCluster("cannot reach the other gateways, and keeps trying", err)
 		if retry.Sleep(b.ctx, gateway.Backoff.Delay(failures)) != nil {
 			return
 		}

@@ -24,7 +24,7 @@ func (b *backend) protectTopics() error {
 		defer cancel()
 		err := private.Protect(ctx)
 		if !failing {
-			b.warn("cannot check that its private topics are closed to wildcards, and keeps trying", err)
+			b.warnOfCluster("cannot check that its private topics are closed to wildcards, and keeps trying", err)
 		}
 		failing = err != nil
 		return err
@@ -38,7 +38,7 @@ func (b *backend) protectTopics() error {
 	}
 	if err != nil || private.HasAuthorizer() {
 		for _, topic := range []string{b.lettersTopic(), b.delayedTopic()} {
-			b.warn("cannot discard the records from before its first start", b.discardForeignRecords(topic), "topic", topic)
+			b.warnOfCluster("cannot discard the records from before its first start", b.discardForeignRecords(topic), "topic", topic)
 		}
 	}
 	b.wg.Go(func() {

@@ -325,7 +325,7 @@ func (ch *Channel) confirmLocked() {
 		} else {
 			c.b.br.refused.Add(1)
 			if !declined {
-				c.b.warn("cannot put a message into a queue", p.err, "exchange", p.Exchange, "key", p.RoutingKey)
+				c.b.warnOfCluster("cannot put a message into a queue", p.err, "exchange", p.Exchange, "key", p.RoutingKey)
 			}
 		}
 		ch.tx.failed = ch.tx.failed || p.err != nil

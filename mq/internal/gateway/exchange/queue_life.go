@@ -238,7 +238,7 @@ func (b *backend) deleteQueue(ctx context.Context, lock *znodeLock, q *queue) er
 		if errors.Is(failure, zk.ErrNoNode) { // WidenTopics has just removed a topic's note
 			failure = b.writeEach(lastWrites)
 		}
-		b.warn("cannot delete the topics of a queue yet", failure, "queue", q.def.Name)
+		b.warnOfCluster("cannot delete the topics of a queue yet", failure, "queue", q.def.Name)
 	}
 	return err
 }

@@ -296,7 +296,8 @@ func (w *hopAuthorizer) check(ctx context.Context) (open bool, _ error) {
 		case !k.delegated:
 			w.closed[k] = true
 			b.warn("does not route a message through the default exchange to a queue that its publisher may not write",
-				mq.ErrTopicAuthorizationFailed, "exchange", w.m.Exchange, "topic", k.topic, "publisher", c.principal)
+				mq.ErrTopicAuthorizationFailed, "exchange", w.m.Exchange, "topic", k.topic, "publisher", c.principal,
+				"cure", "give that user the right to write the topic by an ACL")
 		case k.principal != c.principal:
 			w.delegated[k.topic] = true
 		default:

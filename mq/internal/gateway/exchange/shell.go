@@ -75,7 +75,8 @@ func (s *Shell) Origin(pending *gateway.PendingConn) (gateway.Origin, error) {
 	from, err := pending.Origin()
 	if gateway.IsRefusedTLS(err) {
 		s.Broker.refusedLogins.Add(1)
-		s.Log.Warn("the TLS handshake of a client of the "+s.Settings.protocol+" gateway has failed", "address", from.Address, "err", err)
+		s.Log.Warn("the TLS handshake of a client of the "+s.Settings.protocol+" gateway has failed", "address", from.Address, "err", err,
+			"cure", "check that the client uses TLS, and that each side trusts the other's certificate")
 	}
 	return from, err
 }

@@ -435,7 +435,7 @@ func (s *source) endLocked(err error) {
 		} else {
 			k.ch.handler.Cancel(k.tag)
 		}
-		s.q.b.goLocked(func() { s.q.b.warn("cannot remove a consumer", s.q.b.unregister(s.q.b.ctx, k)) })
+		s.q.b.goLocked(func() { s.q.b.warnOfCluster("cannot remove a consumer", s.q.b.unregister(s.q.b.ctx, k)) })
 	}
 	if err == nil {
 		err = s.q.notFound()

@@ -101,7 +101,7 @@ func (w *sweeper) beginLocked(n znodeName, task func(context.Context) error) {
 		ctx, cancel := context.WithTimeout(b.ctx, stepTimeout)
 		defer cancel()
 		err := task(ctx)
-		b.warn("cannot clean up a znode, and keeps trying", err, "path", b.znodes.Path(n.dir, n.name))
+		b.warnOfCluster("cannot clean up a znode, and keeps trying", err, "path", b.znodes.Path(n.dir, n.name))
 		b.mu.Lock()
 		defer b.mu.Unlock()
 		rest := sweepPeriod

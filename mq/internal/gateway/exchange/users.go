@@ -300,7 +300,7 @@ const quotaBurst = 10 * time.Second
 func (b *backend) loadQuotas(ctx context.Context) {
 	quotas, err := b.own.kafka.Quotas(ctx)
 	if err != nil {
-		b.warn("cannot read the quotas", gateway.Ignore(err, mq.ErrClusterAuthorizationFailed))
+		b.warnOfCluster("cannot read the quotas", gateway.Ignore(err, mq.ErrClusterAuthorizationFailed))
 		return
 	}
 	b.mu.Lock()

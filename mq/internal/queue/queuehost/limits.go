@@ -108,7 +108,8 @@ func (t *limitTable) queues() []string {
 // Refused reports that a limit has kept a receiver from its queue.
 func (s *Service) Refused(queue string, limit queueadmin.Limits) {
 	if s.limits.note(queue, limit, nil) {
-		s.cfg.Logger.Warn(limit.Texts()[0].Sentence, "queue", queue)
+		text := limit.Texts()[0]
+		s.cfg.Logger.Warn(text.Sentence, "queue", queue, "cure", text.Cure)
 	}
 }
 
@@ -169,7 +170,8 @@ func (p *partition) limits() (limits queueadmin.Limits) {
 func (p *partition) reportLimits() {
 	for _, text := range p.limits().Texts() {
 		if p.s.limits.note(p.group, text.Limit, p) {
-			p.s.cfg.Logger.Warn(text.Sentence, "queue", p.group, "topic", p.topicName(), "partition", p.Index)
+			p.s.cfg.Logger.Warn(text.Sentence, "queue", p.group, "topic", p.topicName(), "partition", p.Index,
+				"cure", text.Cure)
 		}
 	}
 }

@@ -84,7 +84,8 @@ func (d *Dialer) Dial(ctx context.Context, addr, clientID string, pass int32, by
 	if _, refused := errors.AsType[*sasl.RefusedError](err); refused || tlsconn.Refused(err) {
 		// Callers retry, which will not help: the operator has to know.
 		if minute := d.cfg.Clock.Steady() / time.Minute.Milliseconds(); d.loggedAt.Swap(minute) != minute {
-			d.cfg.Logger.Error("this broker and another do not accept each other", "address", addr, "err", err)
+			d.cfg.Logger.Error("this broker and another do not accept each other", "address", addr, "err", err,
+				"cure", "give all brokers the same login between brokers, and certificates that the others trust")
 		}
 	}
 	_ = plain.Close()

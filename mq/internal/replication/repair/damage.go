@@ -54,7 +54,7 @@ func (r *Repairer) noteDamage(d *damage) bool {
 		log.Warn("a replica was salvaged: it is copied anew as soon as another one is in sync")
 	case mp != nil && r.isLastCopy(mp):
 		log.Error("a replica is damaged, and no other one is in sync: its files stay as they are",
-			"to keep what is whole, stop the broker and run", d.dir.RepairAdvice())
+			"cure", "to keep what is whole, stop the broker and run "+d.dir.RepairAdvice())
 	default:
 		log.Error("a replica is damaged: it leaves the ISR, and is copied anew from the others")
 	}

@@ -165,7 +165,8 @@ func (r *Repairer) quarantine(d *damage, closeReplica func(logdir.Key)) {
 
 	c.oldHighWatermark = c.dir.SavedWatermark(d.key)
 	if err := c.dir.Quarantine(d.key); err != nil {
-		r.log.Warn("a damaged replica cannot be quarantined yet", "topic", d.topic, "partition", d.key.Index, "err", err)
+		r.log.Warn("a damaged replica cannot be quarantined yet", "topic", d.topic, "partition", d.key.Index, "err", err,
+			"cure", logdir.DiskCure)
 		c.dir.ProbeSoon()
 		return
 	}

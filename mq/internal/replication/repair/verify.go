@@ -9,6 +9,7 @@ import (
 
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/metadata"
 	"github.com/vivarium-go/vivarium/mq/internal/storage/damagedlog"
+	"github.com/vivarium-go/vivarium/mq/internal/storage/logdir"
 	"github.com/vivarium-go/vivarium/mq/internal/storage/partition"
 	"github.com/vivarium-go/vivarium/mq/internal/storage/setaside"
 )
@@ -46,7 +47,8 @@ func (r *Repairer) advance(rd *round, c *newCopy) (more bool) {
 	case err != nil:
 		c.notBefore = time.Now().Add(repairRetry)
 		if !r.Report(p, err) && r.cfg.Find(c.key) == p && r.ctx.Err() == nil {
-			r.log.Warn("the repair of a replica cannot be completed yet", "topic", c.topic, "partition", c.key.Index, "err", err)
+			r.log.Warn("the repair of a replica cannot be completed yet", "topic", c.topic, "partition", c.key.Index, "err", err,
+				"cure", logdir.DiskCure)
 		}
 		return false
 	case !done:

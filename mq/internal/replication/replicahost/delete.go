@@ -60,7 +60,8 @@ func (r *removalRetry) stop() {
 func (del *deleter) dropAll(img *metadata.Image, session *zksession.Session) (done bool) {
 	err := errors.Join(del.dropTombstoned(img, session), del.dropMissed(), del.dropStrays(img, session))
 	if err != nil && session.Context().Err() == nil {
-		del.log.Warn("the data of a deleted topic or a reassigned partition cannot be deleted yet: the broker keeps trying", "err", err)
+		del.log.Warn("the data of a deleted topic or a reassigned partition cannot be deleted yet: the broker keeps trying", "err", err,
+			"cure", logdir.DiskCure)
 	}
 	return err == nil
 }

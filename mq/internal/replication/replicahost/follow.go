@@ -50,7 +50,8 @@ func (p *Replica) takeFetched(req replicastate.FetchRequest, rp *kmsg.FetchRespo
 	if err := p.applyAction(action, req.LeaderEpoch, rp, syncNow); err != nil {
 		failed = true
 		if !errors.Is(err, logdir.ErrFull) && !errors.Is(err, errSetAsideLater) && !p.reportDamage(err) { // these are logged where they arise
-			p.shared.log.Warn("following failed", "topic", p.topic, "partition", p.key.Index, "err", err)
+			p.shared.log.Warn("following failed", "topic", p.topic, "partition", p.key.Index, "err", err,
+				"cure", "check the free space and the health of this broker's disk, and the leader's log")
 		}
 	}
 	if resp.Code == kerr.None && resp.DivergingEpoch < 0 {

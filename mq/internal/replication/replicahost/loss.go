@@ -36,10 +36,11 @@ func (p *Replica) logComparison(w *replicastate.StateWrite) {
 			"topic", p.topic, "partition", index, "overruled", w.State.Overruled)
 	case replicastate.Await:
 		log.Error("a partition is offline: this replica lacks records, and waits for a replica that may have them",
-			"topic", p.topic, "partition", index, "end", p.log.LEO(), "to go on without them", electAdvice(p.topic, index))
+			"topic", p.topic, "partition", index, "end", p.log.LEO(),
+			"cure", "start the brokers that are down; to go on without the records, run "+electAdvice(p.topic, index))
 	case replicastate.Abandon:
 		log.Error("a partition is offline: all its replicas have lost records", "topic", p.topic, "partition", index,
-			"best", w.State.ISR, "to accept it as it is", electAdvice(p.topic, index))
+			"best", w.State.ISR, "cure", "to accept it as it is, run "+electAdvice(p.topic, index))
 	}
 }
 
@@ -48,7 +49,8 @@ func (h *Host) logLost(p *Replica, acknowledged int64, only bool) {
 	d := p.dir.Load()
 	log := h.log.With("topic", p.topic, "partition", p.key.Index, "end", p.log.LEO(), "acknowledged below", acknowledged, "dir", d.PartitionDir(p.key))
 	if only {
-		log.Error("a replica has lost acknowledged records, and there is no other one", "to keep what is whole, stop the broker and run", d.RepairAdvice())
+		log.Error("a replica has lost acknowledged records, and there is no other one",
+			"cure", "to keep what is whole, stop the broker and run "+d.RepairAdvice())
 	} else {
 		log.Error("a replica has lost acknowledged records: it does not lead, and copies them from a replica that has them")
 	}

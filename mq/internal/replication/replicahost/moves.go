@@ -207,7 +207,7 @@ func (ms *mover) move(m *dirMove) {
 		m.p.failIfDirOffline()
 		ms.reportSoon()
 	case !errors.Is(ms.abortReason(m), context.Canceled):
-		log.Error("a replica could not be moved to another data directory", "err", err)
+		log.Error("a replica could not be moved to another data directory", "err", err, "cure", logdir.DiskCure)
 		from.ProbeSoon()
 		m.to.ProbeSoon()
 	}

@@ -98,7 +98,7 @@ func (sup *dirSupervisor) watchDisk(d *logdir.Dir) {
 	}
 
 	lost := sup.replicas.inDir(d)
-	sup.log.Error(logdir.OfflineMessage, "dir", d.Path(), "replicas", len(lost), "err", err)
+	sup.log.Error(logdir.OfflineMessage, "dir", d.Path(), "replicas", len(lost), "err", err, "cure", logdir.OfflineCure)
 	for _, p := range lost {
 		p.failIfDirOffline()
 	}
@@ -134,7 +134,8 @@ func (sup *dirSupervisor) awaitReturn(o *outage, notBefore time.Time) *logdir.Di
 		}
 		if err.Error() != o.lastError && sup.ctx.Err() == nil {
 			o.lastError = err.Error()
-			sup.log.Warn("an offline data directory cannot be used yet", "dir", o.dir.Label(), "err", err)
+			sup.log.Warn("an offline data directory cannot be used yet", "dir", o.dir.Label(), "err", err,
+				"cure", logdir.OfflineCure)
 		}
 	}
 	return nil
@@ -218,7 +219,8 @@ func (sup *dirSupervisor) admit(o *outage, session *zksession.Session, back *log
 
 	sup.log.Info("a data directory is online again", "dir", back.Dir.Label())
 	if twice != nil {
-		sup.log.Error("replicas are in two data directories: remove the older copies before the next start", "err", twice)
+		sup.log.Error("replicas are in two data directories", "err", twice,
+			"cure", "remove the older copies before the next start")
 	}
 	return nil
 }

@@ -7,6 +7,7 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/api/backend"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
 	"github.com/vivarium-go/vivarium/mq/internal/replication/replicastate"
+	"github.com/vivarium-go/vivarium/mq/internal/storage/logdir"
 	"github.com/vivarium-go/vivarium/mq/internal/storage/partition"
 	"github.com/vivarium-go/vivarium/wal"
 )
@@ -146,7 +147,8 @@ func (p *Replica) readLog(dst []byte, r *backend.Read, upTo int64, res backend.R
 		res.Code = kerr.KafkaStorageError
 		return dst, res
 	default:
-		p.shared.log.Error("reading a partition failed", "topic", p.topic, "partition", p.key.Index, "offset", r.Offset, "err", err)
+		p.shared.log.Error("reading a partition failed", "topic", p.topic, "partition", p.key.Index, "offset", r.Offset, "err", err,
+			"cure", logdir.DiskCure)
 		res.Code = kerr.KafkaStorageError
 		return dst, res
 	}

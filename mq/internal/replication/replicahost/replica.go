@@ -129,7 +129,8 @@ func (p *Replica) applyRole() {
 		// broker is registered, before it learns the new incarnation.
 	}
 	if err != nil {
-		p.shared.log.Error("a change of role failed", "topic", p.topic, "partition", p.key.Index, "role", role.Kind.String(), "err", err)
+		p.shared.log.Error("a change of role failed", "topic", p.topic, "partition", p.key.Index, "role", role.Kind.String(), "err", err,
+			"cure", logdir.DiskCure)
 	}
 
 	p.mu.Lock()
@@ -224,7 +225,8 @@ func (p *Replica) synced() {
 // Fail takes the replica out of service because its log takes no more appends.
 func (p *Replica) Fail(err error) {
 	if !p.reportDamage(err) {
-		p.shared.log.Error("a partition's log failed", "topic", p.topic, "partition", p.key.Index, "err", err)
+		p.shared.log.Error("a partition's log failed", "topic", p.topic, "partition", p.key.Index, "err", err,
+			"cure", logdir.DiskCure)
 	}
 	p.withCore(func(c *replicastate.Replica) { c.Fail() })
 	if err := p.dir.Load().NoteFailedWrite(); err != nil {

@@ -41,13 +41,14 @@ func (s *tailSaver) save(d *logdir.Dir, from setaside.Log, tail setaside.Tail) (
 	log := s.log.With("topic", s.topic, "partition", tail.Partition, "from", tail.From, "end", tail.End)
 	if err != nil {
 		s.retryAt = time.Now().Add(setAsideRetry)
-		log.Error("records that the leader lacks cannot be set aside: this replica keeps them, and stays out of sync", "err", err)
+		log.Error("records that the leader lacks cannot be set aside: this replica keeps them, and stays out of sync", "err", err,
+			"cure", logdir.DiskCure)
 		return 0, errSetAsideLater
 	}
 
 	s.total.Add(saved.Records)
 	log.Error("dropping records that the leader lacks and that may have been acknowledged: they are set aside",
-		"records", saved.Records, "to read them", "vivarium dump-log --print-data-log --files "+saved.Path)
+		"records", saved.Records, "cure", "to read them, run vivarium dump-log --print-data-log --files "+saved.Path)
 	for _, name := range saved.Evicted {
 		s.log.Warn("deleted older records that were set aside, for log.set.aside.bytes", "file", name)
 	}

@@ -162,7 +162,8 @@ func (h *Host) applyPartition(img *metadata.Image, t *metadata.Topic, i int32, s
 			// An offline directory is logged once, not for each replica.
 			expected := errors.Is(err, logdir.ErrOffline) || errors.Is(err, kerr.ErrClosed)
 			if !h.repairs.OpenFailed(t.Name, key, err) && !expected {
-				h.log.Error("a partition cannot be opened", "topic", t.Name, "partition", i, "err", err)
+				h.log.Error("a partition cannot be opened", "topic", t.Name, "partition", i, "err", err,
+					"cure", logdir.DiskCure)
 				wake.Up(h.reopener.openFailed)
 			}
 			return false

@@ -13,6 +13,7 @@ import (
 	"github.com/vivarium-go/vivarium/internal/base/retry"
 	"github.com/vivarium-go/vivarium/internal/base/wake"
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/metadata"
+	"github.com/vivarium-go/vivarium/mq/internal/storage/logdir"
 	"github.com/vivarium-go/vivarium/mq/internal/storage/partition"
 )
 
@@ -123,7 +124,7 @@ func (c *compactor) compact(p *Replica, nowMillis int64) {
 	switch {
 	case p.ReportDamage(err):
 	case failed:
-		c.log.Warn("compaction failed", "topic", p.Topic, "partition", p.Key.Index, "err", err)
+		c.log.Warn("compaction failed", "topic", p.Topic, "partition", p.Key.Index, "err", err, "cure", logdir.DiskCure)
 	case removed > 0:
 		c.log.Info("compacted", "topic", p.Topic, "partition", p.Key.Index, "records removed", removed,
 			"bytes before", before, "bytes after", p.Log.Size(), "took", time.Since(began).Round(time.Millisecond))

@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/vivarium-go/vivarium/internal/base/wake"
+	"github.com/vivarium-go/vivarium/mq/internal/storage/logdir"
 	"github.com/vivarium-go/vivarium/mq/internal/storage/partition"
 )
 
@@ -77,7 +78,8 @@ func (s *Scheduler) retainOne(p *Replica) {
 	start, err := apply(s.cfg.Broker.Clock.Read().Safe, status.HighWatermark)
 	if err != nil {
 		if !errors.Is(err, partition.ErrClosed) && !p.ReportDamage(err) {
-			s.log.Warn("retention failed", "topic", p.Topic, "partition", p.Key.Index, "err", err)
+			s.log.Warn("retention failed", "topic", p.Topic, "partition", p.Key.Index, "err", err,
+				"cure", logdir.DiskCure)
 		}
 		return
 	}

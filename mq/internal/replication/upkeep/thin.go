@@ -9,6 +9,7 @@ import (
 	"github.com/vivarium-go/vivarium/internal/base/wake"
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/metadata"
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
+	"github.com/vivarium-go/vivarium/mq/internal/storage/logdir"
 )
 
 // One unfinished message keeps a queue's log from being deleted beyond it. Thinning removes the finished records behind
@@ -115,7 +116,8 @@ func (s *Scheduler) thin(p *Replica) (rewritten bool) {
 	}
 
 	if p.isNewError(err) && s.ctx.Err() == nil && !p.ReportDamage(err) {
-		s.log.Warn("finished messages cannot be removed from the files yet", "topic", p.Topic, "partition", p.Key.Index, "err", err)
+		s.log.Warn("finished messages cannot be removed from the files yet", "topic", p.Topic, "partition", p.Key.Index, "err", err,
+			"cure", logdir.DiskCure)
 	}
 	return rewritten
 }

@@ -161,7 +161,7 @@ func (set *Set) MendIdentities(former []zklayout.Directory, lastCopy func() stri
 				return err
 			}
 			d.offline.Store(&err)
-			d.log.Error(OfflineMessage, "err", err)
+			d.log.Error(OfflineMessage, "err", err, "cure", OfflineCure)
 			continue
 		}
 

@@ -29,9 +29,10 @@ func (d *Dir) openPack(cfg *brokercfg.Config) {
 	err := d.pack.Err()
 	if d.JournalDamaged() {
 		cfg.Logger.Error("the journal of small partitions is damaged: they are copied anew from the other replicas", "err", err,
-			"for those without another replica in sync", d.RepairAdvice())
+			"cure", "for those without another replica in sync, stop the broker and run "+d.RepairAdvice())
 	} else if err != nil {
-		cfg.Logger.Error("small partitions are offline here: mend the cause, and restart the broker", "err", err)
+		cfg.Logger.Error("small partitions are offline here", "err", err,
+			"cure", "mend the cause, and restart the broker")
 	}
 }
 

@@ -50,7 +50,8 @@ func openReserve(disk vfs.FS, name string, log *slog.Logger) *dirReserve {
 
 func (r *dirReserve) noteFull(err error) {
 	if !r.full.Swap(true) {
-		r.log.Error("the disk is full: records are refused until there is free space", "err", err)
+		r.log.Error("the disk is full: records are refused until there is free space", "err", err,
+			"cure", "delete topics or records, lower their retention, or enlarge the disk")
 		wake.Up(r.filled)
 	}
 }

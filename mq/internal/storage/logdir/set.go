@@ -84,13 +84,19 @@ func Open(cfg *brokercfg.Config, rng *rand.Rand) (*Set, error) {
 		return nil, errors.Join(failures...)
 	}
 	for _, err := range failures {
-		cfg.Logger.Error(OfflineMessage, "err", err)
+		cfg.Logger.Error(OfflineMessage, "err", err, "cure", OfflineCure)
 	}
 	return set, nil
 }
 
-// OfflineMessage is logged when a directory goes offline.
-const OfflineMessage = "a data directory is offline with its replicas, until it works again: to replace or remove it, restart the broker"
+const (
+	// OfflineMessage is logged when a directory goes offline.
+	OfflineMessage = "a data directory is offline with its replicas, until it works again"
+	// OfflineCure is the cure that goes with OfflineMessage.
+	OfflineCure = "mend or mount the disk; to replace or remove the directory, restart the broker"
+	// DiskCure is the cure that is logged with a failed operation on a directory's files.
+	DiskCure = "check the free space and the health of the disk, the rights to its files, and ulimit -n"
+)
 
 // Several reports whether the broker has more than one data directory, and so can go on if one fails.
 func (set *Set) Several() bool { return len(set.All()) > 1 }

@@ -66,8 +66,9 @@ func (ret *Retention) expired(l *wal.Log, seg *wal.SegmentInfo, next, cutoff int
 
 	if !t.warned && t.largest >= cutoff && t.largest > seg.LastAppend+warnAhead {
 		t.warned = true
-		ret.store.cfg.Logger.Warn("retention waits for a record that an earlier release stored with a date in the future; DeleteRecords removes it",
-			"dir", ret.store.cfg.Dir, "below offset", t.next, "timestamp", time.UnixMilli(t.largest).UTC())
+		ret.store.cfg.Logger.Warn("retention waits for a record that an earlier release stored with a date in the future",
+			"dir", ret.store.cfg.Dir, "below offset", t.next, "timestamp", time.UnixMilli(t.largest).UTC(),
+			"cure", "remove the record with DeleteRecords")
 	}
 	return t.largest < cutoff && (!t.untimed || seg.LastAppend < cutoff), nil
 }

@@ -310,7 +310,8 @@ func (ls *logStore) fail(err error) error {
 	ls.mu.err = err
 	ls.mu.Unlock()
 	if ls.cfg.OnError == nil || !IsDamage(err) { // otherwise OnError logs the damage, and what becomes of the replica
-		ls.cfg.Logger.Error("partition log failed", "dir", dir, "err", err)
+		ls.cfg.Logger.Error("partition log failed", "dir", dir, "err", err,
+			"cure", "check the free space and the health of the disk")
 	}
 	if ls.cfg.OnError != nil {
 		ls.cfg.OnError(err)
