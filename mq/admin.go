@@ -13,6 +13,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/vivarium-go/vivarium/mq/internal/client/transport"
+	"github.com/vivarium-go/vivarium/mq/internal/queue/share"
 )
 
 // This file has the Client's methods that create, delete and describe topics, and the request helpers that all
@@ -76,6 +77,52 @@ func (c *Client) CreateTopics(ctx context.Context, specs ...TopicSpec) error {
 	}
 	err := c.controllerChange(ctx, "create topics", req, results)
 	return errors.Join(err, c.awaitTopics(ctx, names))
+}
+
+// ensureTopic creates a topic if it is missing. It checks first, so an existing topic needs no Create permission.
+func (c *Client) ensureTopic(ctx context.Context, name string, configs map[string]string) error {
+	return c.retry(ctx, func() error {
+		resp, err := c.cluster.Metadata(ctx, []string{name}, false)
+		if err != nil {
+			return err
+		}
+		if len(resp.Topics) == 1 && resp.Topics[0].ErrorCode == 0 {
+			return nil
+		}
+		switch err := c.CreateTopic(ctx, TopicSpec{Name: name, Configs: configs}); {
+		case errors.Is(err, ErrTopicAlreadyExists):
+			return nil
+		case errors.Is(err, ErrUnknownOutcome):
+			return err
+		default:
+			return final(err)
+		}
+	})
+}
+
+// ensureOwnedTopic is ensureTopic for a topic that Queue.Delete may delete, if this call creates it.
+func (c *Client) ensureOwnedTopic(ctx context.Context, name string, configs map[string]string) error {
+	owned := map[string]string{share.KeyOwned: "true"}
+	maps.Copy(owned, configs)
+	return c.retry(ctx, func() error {
+		conn, err := c.cluster.AnyConn(ctx)
+		if err != nil {
+			return err
+		}
+		if conn.IsVivarium() {
+			if err := c.ensureTopic(ctx, name, owned); !errors.Is(err, ErrInvalidConfig) { // earlier releases refuse the key
+				return final(err)
+			}
+		}
+		return final(c.ensureTopic(ctx, name, configs))
+	})
+}
+
+// disownTopic keeps Queue.Delete from deleting a topic, if the client has the rights for that.
+func (c *Client) disownTopic(ctx context.Context, name string) {
+	if entries, _ := c.DescribeTopicConfigs(ctx, name); byName(entries)[share.KeyOwned].Value != "" {
+		_ = c.AlterTopicConfigs(ctx, name, ConfigChange{Name: share.KeyOwned, Delete: true})
+	}
 }
 
 // DeleteTopics deletes topics, each independently; the errors are joined. It returns when the brokers take no more
@@ -380,20 +427,6 @@ func (c *Client) metadataNow(ctx context.Context, topics []string, all bool) (*k
 	return resp, err
 }
 
-func deref(s *string) string {
-	if s == nil {
-		return ""
-	}
-	return *s
-}
-
-func btoi(b bool) int {
-	if b {
-		return 1
-	}
-	return 0
-}
-
 // RoundTrip sends an administrative request that has no method here to the given broker, once, and returns the
 // response. The caller handles error codes and retries. Set req's version to the highest that it is filled in for:
 // RoundTrip lowers it to the broker's highest, and the response has the version used. The connection is shared with
@@ -440,17 +473,4 @@ func (c *Client) requestAtCommonVersion(ctx context.Context, broker int32, req k
 		err = unknownOutcome(err)
 	}
 	return resp, err
-}
-
-// topicNameMax is the length of the longest topic name that any broker accepts.
-const topicNameMax = 249
-
-// checkTopicNames rejects names that are too long. A broker would only report that the topic does not exist yet.
-func checkTopicNames(names ...string) error {
-	for _, name := range names {
-		if len(name) > topicNameMax {
-			return fmt.Errorf("topic name %.40q… has %d bytes, want %d at most: %w", name, len(name), topicNameMax, ErrInvalidTopicException)
-		}
-	}
-	return nil
 }

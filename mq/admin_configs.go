@@ -9,6 +9,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/vivarium-go/vivarium/mq/internal/client/transport"
+	"github.com/vivarium-go/vivarium/mq/internal/queue/share"
 )
 
 // DescribeTopicConfigs returns the configurations of a topic, in the broker's order. Error: ErrUnknownTopicOrPartition.
@@ -36,6 +37,21 @@ func (c *Client) DescribeBrokerConfigs(ctx context.Context, broker int32) ([]Con
 		return c.cluster.Request(ctx, broker, transport.QuickClass, build(), 0)
 	})
 }
+
+// configsByName is the configuration of a group or of a topic.
+type configsByName map[string]ConfigEntry
+
+func byName(entries []ConfigEntry) configsByName {
+	out := make(configsByName, len(entries))
+	for _, e := range entries {
+		out[e.Name] = e
+	}
+	return out
+}
+
+// vivarium reports whether a group's configuration comes from vivarium's brokers. Only those can delay messages and
+// retries.
+func (c configsByName) vivarium() bool { return c[share.KeyFilter].Name != "" }
 
 // topicConfigs describes only some keys of a topic, which is much cheaper than all.
 func (c *Client) topicConfigs(ctx context.Context, topic string, keys ...string) (configsByName, error) {

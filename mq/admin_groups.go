@@ -156,11 +156,7 @@ func (c *Client) CommittedOffsets(ctx context.Context, group string) (map[TopicP
 // CommitOffsets sets the committed offsets of an empty group. Errors: ErrUnknownMemberID if the group has members;
 // ErrUnknownTopicOrPartition if a partition does not exist, in which case the others are still committed.
 func (c *Client) CommitOffsets(ctx context.Context, group string, offsets map[TopicPartition]CommittedOffset) error {
-	for _, consumer := range childrenOf[*Consumer](c) {
-		if consumer.cfg.Group == group {
-			consumer.commitReminder.dismiss()
-		}
-	}
+	c.dismissCommitReminders(group)
 
 	req := kmsg.NewPtrOffsetCommitRequest()
 	req.Group = group

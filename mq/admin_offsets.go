@@ -196,14 +196,6 @@ func (c *Client) eachLeader(ctx context.Context, topic string, only []int32, ask
 	})
 }
 
-// lastsFor reports whether more than limit has passed since *since, which it sets to now if it is zero.
-func (c *Client) lastsFor(since *time.Time, limit time.Duration) bool {
-	if since.IsZero() {
-		*since = c.running().Now()
-	}
-	return c.running().Since(*since) > limit
-}
-
 // joinPermanentFirst joins errors with the permanent ones first, because the first error decides whether to retry.
 func joinPermanentFirst(errs []error) error {
 	slices.SortStableFunc(errs, func(a, b error) int {
@@ -234,6 +226,3 @@ func leadersOf(info *TopicInfo, only []int32) (leaders map[int32][]int32, missin
 	}
 	return leaders, oneLine(errs...), nil
 }
-
-// newTopicWaitMax is how long an unknown topic is retried, in case it was just created.
-const newTopicWaitMax = time.Second

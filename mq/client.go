@@ -126,6 +126,15 @@ type clientChild interface {
 	awaitedCallback() *callback
 }
 
+// embeddedCluster is what Open has started for a client. A field of the concrete type would link the broker into
+// programs that only connect.
+type embeddedCluster interface {
+	// releaseSessions ends the sessions of Client.ConnectZookeeper gracefully.
+	releaseSessions(ctx context.Context) error
+	Shutdown(ctx context.Context) error
+	Close() error
+}
+
 // Connect returns a client once a seed has responded. It retries until ctx ends; ctx does not bound the client's life.
 // It returns an error for an invalid cfg, or that of the last attempt. ErrSASLAuthenticationFailed,
 // ErrUnsupportedSASLMechanism and a rejected certificate are not retried.
@@ -179,8 +188,35 @@ func (c *Client) Config() ClientConfig { return c.cfg }
 // leaves out lines that repeat too often. Packages that build on a client log there.
 func (c *Client) Logger() *slog.Logger { return c.cfg.Logger }
 
+// Err returns nil unless the node that [Open] has started has ended by itself, for example with ErrNodeRemoved. The
+// client then closes, and its loops return this error, which wraps ErrClosed and the node's.
+func (c *Client) Err() error {
+	if err := c.nodeErr.Load(); err != nil {
+		return *err
+	}
+	return nil
+}
+
 // running returns the time on which the client's own timeouts, sessions and locks count (R29).
 func (c *Client) running() *pause.Clock { return c.pool.Running() }
+
+// beginSend calls OnSend, which must be set.
+func (c *Client) beginSend(ctx context.Context, op Operation) *hookCall {
+	op.Partition = -1
+	op.Offset = -1
+	h := &hookCall{op: op}
+	h.done = c.cfg.OnSend(ctx, &h.op)
+	return h
+}
+
+// beginHandle calls OnHandle, which must be set.
+func (c *Client) beginHandle(ctx context.Context, op Operation) *hookCall {
+	h := &hookCall{op: op}
+	if h.ctx, h.done = c.cfg.OnHandle(ctx, &h.op); h.ctx == nil {
+		h.ctx = ctx
+	}
+	return h
+}
 
 // protocol returns Kafka's name of the client's security protocol.
 func (cfg *ClientConfig) protocol() string { return sasl.Protocol(cfg.TLS != nil, cfg.SASL != nil) }
@@ -284,6 +320,18 @@ func (c *Client) removeChild(child clientChild) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	delete(c.mu.children, child)
+}
+
+// childrenOf returns the client's open children of one type.
+func childrenOf[T clientChild](c *Client) (children []T) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	for child := range c.mu.children {
+		if typed, ok := child.(T); ok {
+			children = append(children, typed)
+		}
+	}
+	return children
 }
 
 // Close closes the client's producers and consumers, then all connections. Calls in progress return ErrClosed. It is

@@ -2,6 +2,7 @@ package mq
 
 import (
 	"context"
+	"errors"
 	"log/slog"
 	"maps"
 	"slices"
@@ -98,4 +99,23 @@ func awaitClosed(ctx context.Context, done <-chan struct{}) bool {
 	default:
 		return false
 	}
+}
+
+// Stopping returns a channel that is closed when Shutdown begins, so that the program's own loops can end too. It is
+// also closed when the client's node ends by itself; see [Client.Err].
+func (c *Client) Stopping() <-chan struct{} { return c.untilShutdown.Done() }
+
+// stopping reports whether Shutdown has begun.
+func (c *Client) stopping() bool { return c.untilShutdown.Err() != nil }
+
+// ignoreClosedInShutdown returns a loop's error, or nil if the error only says that Shutdown has closed something.
+// The error of a node that has ended by itself goes before both.
+func (c *Client) ignoreClosedInShutdown(err error) error {
+	if nodeErr := c.Err(); nodeErr != nil {
+		return nodeErr
+	}
+	if c.stopping() && errors.Is(err, ErrClosed) {
+		return nil
+	}
+	return err
 }

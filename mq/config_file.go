@@ -2,7 +2,6 @@ package mq
 
 import (
 	"cmp"
-	"errors"
 	"fmt"
 	"io"
 	"log/slog"
@@ -352,26 +351,4 @@ func (c *Config) validateFile(f *configkeys.File) error {
 		}
 	}
 	return configErrors(f)
-}
-
-// ConfigError describes an error at one position of a properties file.
-type ConfigError struct {
-	File string // empty: the properties came from no file
-	Line int    // from 1; 0: the file as a whole, or a key that is missing
-	Key  string // as spelled in the file; empty: none
-	Err  error
-}
-
-func (e *ConfigError) Error() string { return (*configkeys.Error)(e).Error() }
-
-// Unwrap returns the underlying error.
-func (e *ConfigError) Unwrap() error { return e.Err }
-
-// configErrors joins the errors that f has recorded. It returns nil if there are none.
-func configErrors(f *configkeys.File) error {
-	all := make([]error, len(f.Errors))
-	for i, e := range f.Errors {
-		all[i] = (*ConfigError)(e)
-	}
-	return errors.Join(all...)
 }

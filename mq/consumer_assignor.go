@@ -106,15 +106,6 @@ func encodeSubscription(topics []string, owned []TopicPartition) []byte {
 	return m.AppendTo(nil)
 }
 
-// byTopic groups partition numbers by topic.
-func byTopic(partitions []TopicPartition) map[string][]int32 {
-	m := make(map[string][]int32)
-	for _, tp := range partitions {
-		m[tp.Topic] = append(m[tp.Topic], tp.Partition)
-	}
-	return m
-}
-
 // decodeMember decodes a member's subscription. After an error the member has no topics.
 func decodeMember(m *kmsg.JoinGroupResponseMember) (GroupMember, error) {
 	gm := GroupMember{ID: m.MemberID, InstanceID: deref(m.InstanceID)}
@@ -135,33 +126,4 @@ func decodeMember(m *kmsg.JoinGroupResponseMember) (GroupMember, error) {
 func compareMembers(a, b GroupMember) int {
 	key := func(m GroupMember) string { return cmp.Or(m.InstanceID, m.ID) }
 	return cmp.Or(cmp.Compare(key(a), key(b)), cmp.Compare(a.ID, b.ID))
-}
-
-// encodeAssignment encodes a member's partitions for SyncGroup.
-func encodeAssignment(partitions []TopicPartition) []byte {
-	a := kmsg.NewConsumerMemberAssignment()
-	grouped := byTopic(partitions)
-	for _, topic := range slices.Sorted(maps.Keys(grouped)) {
-		a.Topics = append(a.Topics, kmsg.ConsumerMemberAssignmentTopic{Topic: topic, Partitions: grouped[topic]})
-	}
-	return a.AppendTo(nil)
-}
-
-// decodeAssignment is the inverse of encodeAssignment. No bytes mean no partitions.
-func decodeAssignment(b []byte) ([]TopicPartition, error) {
-	if len(b) == 0 {
-		return nil, nil
-	}
-	a := kmsg.NewConsumerMemberAssignment()
-	if err := wire.Decode(&a, b); err != nil {
-		return nil, err
-	}
-	var partitions []TopicPartition
-	for _, t := range a.Topics {
-		for _, p := range t.Partitions {
-			partitions = append(partitions, TopicPartition{t.Topic, p})
-		}
-	}
-	slices.SortFunc(partitions, compareTopicPartitions)
-	return slices.Compact(partitions), nil
 }

@@ -263,6 +263,11 @@ func renewalPeriod(retention time.Duration) time.Duration {
 	return min(max(retention/renewalsPerRetention, renewalMin), renewalMax)
 }
 
+// keepsFor returns for how long the coordinator keeps an offset or a TransactionalID that is not renewed.
+func (k *groupClient) keepsFor() time.Duration {
+	return cmp.Or(time.Duration(k.retention.Load()), retentionAssumed)
+}
+
 // lapsed reports whether renewals have stopped for so long that an offset may have expired. It allows for one more
 // period, because the last renewal skipped recently committed offsets. Round(0) selects the wall clock, by which
 // offsets expire also while this machine sleeps.
@@ -372,10 +377,6 @@ func (c *Consumer) committedPartitions() (partitions []TopicPartition) {
 	slices.SortFunc(partitions, compareTopicPartitions)
 	return partitions
 }
-
-// offsetFetchVersionKIP211 is the first OffsetFetch version of brokers that keep subscribed offsets (KIP-211, Kafka
-// 2.1).
-const offsetFetchVersionKIP211 = 5
 
 // isRebalanceError reports whether a commit failed because of a rebalance, which is not worth reporting.
 func isRebalanceError(err error) bool {

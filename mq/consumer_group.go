@@ -515,3 +515,24 @@ func (g *consumerGroup) report(ctx context.Context, err error) {
 		g.consumer.client.logIfPersistent(&g.failureStreak, "mq consumer: the group is held up", g.consumer.name(), err)
 	}
 }
+
+// refusalDetail returns why a group has refused a consumer with err, if the code alone does not tell, or else "".
+func (g *consumerGroup) refusalDetail(ctx context.Context, err error) string {
+	if !errors.Is(err, ErrInconsistentGroupProtocol) && !errors.Is(err, ErrGroupIDNotFound) {
+		return ""
+	}
+	ctx, cancel := g.consumer.client.running().WithTimeout(ctx, g.consumer.client.cfg.RequestTimeout)
+	defer cancel()
+	info, failed := g.consumer.client.DescribeGroup(ctx, g.consumer.cfg.Group)
+	switch {
+	case failed != nil:
+		return ""
+	case info.Type == "share":
+		return "the name belongs to a queue (a share group); give ConsumerConfig.Group another one"
+	case info.ProtocolType != "" && info.ProtocolType != "consumer":
+		return fmt.Sprintf("the name belongs to a group of protocol type %q; give ConsumerConfig.Group another one", info.ProtocolType)
+	case info.Protocol != "" && errors.Is(err, ErrInconsistentGroupProtocol):
+		return fmt.Sprintf("the members use the assignor %q, and ConsumerConfig.Assignors must have one in common with them", info.Protocol)
+	}
+	return ""
+}

@@ -59,6 +59,23 @@ func (c *Consumer) Handle(ctx context.Context, cfg HandleConfig, handle func(ctx
 	return c.client.ignoreClosedInShutdown(c.handleAndCommit(running, cfg, handle))
 }
 
+// withHandleHook returns a loop's body with OnHandle around it.
+func (c *Consumer) withHandleHook(ctx context.Context, yield func(*Record, error) bool) func(*Record, error) bool {
+	if !c.hasHook() {
+		return yield
+	}
+	return func(r *Record, err error) (more bool) {
+		if err != nil {
+			return yield(r, err)
+		}
+		_ = c.withinHandleHook(ctx, r, 0, func(context.Context) error {
+			more = yield(r, nil)
+			return nil
+		})
+		return more
+	}
+}
+
 func (c *Consumer) handleAndCommit(running *loop, cfg HandleConfig, handle func(context.Context, *Record) error) error {
 	ctx := running.handlerCtx
 	producer, err := c.client.NewProducer(ProducerConfig{DisableHooks: true})
@@ -265,4 +282,26 @@ func (h *recordHandler) writeDeadLetter(ctx context.Context, r *Record, deliveri
 		}
 	}
 	return err
+}
+
+// warnOfUnprotectedLetters logs once that the ACLs of the consumed topic (source) do not protect the dead letters that
+// Consumer.Handle writes. Handle does not turn that protection on, since it would lock out present readers of the
+// letters.
+func (c *Client) warnOfUnprotectedLetters(ctx context.Context, letters, source string) {
+	if _, checked := c.alerts.loggedMistakes.LoadOrStore(mistake("letters of "+source+" in "+letters), true); checked {
+		return
+	}
+
+	entries, _ := c.DescribeTopicConfigs(ctx, letters)
+	sources, known := byName(entries)[share.KeyLetterSources]
+	if !known || share.HasSource(sources.Value, source) {
+		return
+	}
+
+	_, err := c.DescribeACLs(ctx, ACLFilter{Name: source})
+	hasAuthorizer := err == nil || errors.Is(err, ErrClusterAuthorizationFailed)
+	if hasAuthorizer {
+		c.alerts.Warn("clients that may not read a topic can read its dead letters; add the source to the setting "+
+			share.KeyLetterSources+" of their topic", "source", source, "topic", letters)
+	}
 }

@@ -2,6 +2,7 @@ package mq
 
 import (
 	"fmt"
+	"maps"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kmsg"
@@ -106,5 +107,47 @@ func (c *Consumer) checkBody() {
 		c.client.cfg.Logger.Warn("mq consumer: a handler or loop body has not returned, and later records wait",
 			"group", c.cfg.Group, "partition", pp.tp.String(), "offset", w.position-1, "for", time.Duration(w.repeats)*bodyCheckPeriod,
 			"cure", "give its calls a timeout, or run long work from a job queue")
+	}
+}
+
+const (
+	unknownTopicText = "mq consumer: waiting for a topic that the cluster does not know"
+	// missingTopicGrace is how long a program has to create a topic after it has created the consumer.
+	missingTopicGrace = 2 * time.Second
+)
+
+// warnOfMissingTopics logs the consumer's topics and partitions that the cluster still lacks a moment after the start.
+func (c *Consumer) warnOfMissingTopics(topics []string) {
+	if retry.Sleep(c.ctx, missingTopicGrace) != nil {
+		return
+	}
+	needed := map[string]int32{} // the highest partition
+	for _, topic := range c.cfg.Topics {
+		if c.client.alerts.usesDefaultLogger { // a Logger hears of the topic at once, from noteTopicsLocked
+			needed[topic] = 0
+		}
+	}
+	for tp := range c.cfg.Partitions {
+		needed[tp.Topic] = max(needed[tp.Topic], tp.Partition)
+	}
+	present := func(topic string, partition int32) bool {
+		tv := c.client.cluster.View().Topics.Get(topic)
+		return tv != nil && int(partition) < len(tv.Partitions)
+	}
+	maps.DeleteFunc(needed, present)
+	if len(needed) == 0 || c.client.cluster.Refresh(c.ctx, topics...) != nil {
+		return
+	}
+
+	maps.DeleteFunc(needed, present)
+	for topic, partition := range needed {
+		switch tv := c.client.cluster.View().Topics.Get(topic); {
+		case tv == nil:
+		case Error(tv.ErrorCode) == ErrUnknownTopicOrPartition:
+			c.client.alerts.Warn(unknownTopicText, "topic", topic, "cure", cureOfCode(ErrUnknownTopicOrPartition))
+		case tv.ErrorCode == 0:
+			c.client.alerts.Warn("mq consumer: waiting for a partition that the cluster does not know", "topic", topic, "partition", partition,
+				"cure", "correct the partition's number, or add partitions to the topic")
+		}
 	}
 }

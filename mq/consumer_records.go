@@ -421,6 +421,24 @@ func (y *chunkYielder) yieldRecord(rec *Record) error {
 	return nil
 }
 
+func (c *Consumer) hasHook() bool { return c.client.cfg.OnHandle != nil && !c.cfg.DisableHooks }
+
+// withinHandleHook calls fn with OnHandle around it, if the consumer has that hook.
+func (c *Consumer) withinHandleHook(ctx context.Context, r *Record, deliveries int, fn func(context.Context) error) error {
+	if !c.hasHook() {
+		return fn(ctx)
+	}
+	op := r.operation()
+	op.Group = c.cfg.Group
+	op.Partition = r.Partition
+	op.Offset = r.Offset
+	op.Deliveries = deliveries
+	h := c.client.beginHandle(ctx, op)
+	r.hook = h
+	r.Headers = h.op.Headers
+	return h.around(func() error { return fn(h.ctx) })
+}
+
 // abortFilter knows which transactions of a chunk were aborted (KIP-98: the broker lists them with the fetch).
 type abortFilter struct {
 	aborted []abortedTxn

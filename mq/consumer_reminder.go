@@ -47,3 +47,12 @@ func (r *commitReminder) remind() {
 			"use Consumer.Handle, set ConsumerConfig.AutoCommitInterval, or call Commit", "group", r.group)
 	}
 }
+
+// dismissCommitReminders prevents the warning for the client's consumers in a group.
+func (c *Client) dismissCommitReminders(group string) {
+	for _, consumer := range childrenOf[*Consumer](c) {
+		if consumer.cfg.Group == group {
+			consumer.commitReminder.dismiss()
+		}
+	}
+}

@@ -82,6 +82,67 @@ func hasPartitions(v *transport.View, topic string) bool {
 	return tv != nil && len(tv.Partitions) > 0
 }
 
+// fetchCommitted returns the group's offsets of some partitions, and the ids of the topics that they belong to.
+func (c *Consumer) fetchCommitted(ctx context.Context, partitions []TopicPartition) (found map[TopicPartition]CommittedOffset, ids topicIDs, err error) {
+	cluster := c.client.cluster
+	topics := topicsOf(partitions)
+	if slices.ContainsFunc(topics, func(topic string) bool { return !hasPartitions(cluster.View(), topic) }) {
+		if err := cluster.Refresh(ctx, topics...); err != nil {
+			return nil, nil, err
+		}
+	}
+
+	k := &c.group.coordinator
+	err = k.retry(ctx, func() (err error) {
+		ids = topicIDsIn(cluster.View(), topics)
+		if len(ids) == len(topics) {
+			found, err = k.fetchByID(ctx, partitions, ids)
+			if !errors.Is(err, ErrVersion) {
+				return err
+			}
+		}
+		found, err = k.fetchByName(ctx, partitions)
+		return err
+	})
+	return found, ids, err
+}
+
+// fetchByID makes one attempt to fetch the offsets of partitions whose topics are all in ids.
+func (k *groupClient) fetchByID(ctx context.Context, partitions []TopicPartition, ids topicIDs) (fetchedOffsets, error) {
+	group := kmsg.NewOffsetFetchRequestGroup()
+	group.Group = k.group
+	names := map[[16]byte]string{}
+	for topic, numbers := range byTopic(partitions) {
+		names[ids[topic]] = topic
+		group.Topics = append(group.Topics, kmsg.OffsetFetchRequestGroupTopic{TopicID: ids[topic], Partitions: numbers})
+	}
+	req := kmsg.NewPtrOffsetFetchRequest()
+	req.SetVersion(offsetFetchVersionByID)
+	req.Groups = append(req.Groups, group)
+
+	found := fetchedOffsets{}
+	err := k.fetchOnce(ctx, req, func(r *kmsg.OffsetFetchResponse) error {
+		if len(r.Groups) != 1 {
+			return fmt.Errorf("%w: an OffsetFetch response has %d groups instead of one", ErrProtocol, len(r.Groups))
+		}
+		if err := codeError(r.Groups[0].ErrorCode); err != nil {
+			return err
+		}
+		for _, t := range r.Groups[0].Topics {
+			for _, part := range t.Partitions {
+				if err := found.add(names[t.TopicID], kmsg.OffsetFetchResponseTopicPartition(part)); err != nil {
+					return err
+				}
+			}
+		}
+		return nil
+	})
+	if errors.Is(err, ErrUnknownTopicID) {
+		k.c.cluster.RefreshSoon(topicsOf(partitions)...)
+	}
+	return found, err
+}
+
 // followTopicIDLocked gives a partition the id that its topic has now. If the id has changed, the new topic is read
 // from its start. It returns false if the new topic is not this consumer's to read.
 func (c *Consumer) followTopicIDLocked(pp *consumerPartition, id [16]byte) bool {

@@ -181,3 +181,16 @@
 // [the page on faults]: https://github.com/vivarium-go/vivarium/blob/main/mq/docs/operations/faults.md
 // [The design]: https://github.com/vivarium-go/vivarium/blob/main/mq/DESIGN.md
 package mq
+
+// The files of this package lie in layers, the highest first. A file uses only its own layer and those below.
+// TestUsesGoDown in internal/tidy checks that, and lists the exceptions.
+//
+//	opening     open*.go
+//	servers     broker.go cluster.go node.go fronts.go config*.go
+//	shutdown    shutdown.go
+//	relays      relay*.go
+//	queues      queue*.go
+//	records     producer*.go consumer*.go transaction*.go dead_letters.go
+//	admin       admin*.go
+//	client      client*.go
+//	vocabulary  types.go errors.go verdict.go hooks.go callback.go network.go security.go

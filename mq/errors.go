@@ -2,10 +2,12 @@ package mq
 
 import (
 	"errors"
+	"fmt"
 	"slices"
 	"strings"
 
 	"github.com/vivarium-go/vivarium/mq/internal/client/transport"
+	"github.com/vivarium-go/vivarium/mq/internal/config/configkeys"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
 )
 
@@ -56,6 +58,19 @@ func codeError(code int16) error {
 	return Error(code)
 }
 
+// codeErrorWithText is codeError with the broker's error message added.
+func codeErrorWithText(code int16, message *string) error {
+	if code == 0 || deref(message) == "" {
+		return codeError(code)
+	}
+	return fmt.Errorf("%w (%s)", Error(code), *message)
+}
+
+// unsupported returns an errors.ErrUnsupported that names a feature which the brokers lack.
+func unsupported(what string) error {
+	return fmt.Errorf("these brokers have no means for %s: %w", what, errors.ErrUnsupported)
+}
+
 // OpError adds the operation and its subject to an error. Err is the cause: an Error from a broker, a network error, a
 // context's error, or one of this package's Err variables. errors.Is and errors.As unwrap it.
 type OpError struct {
@@ -100,6 +115,28 @@ func (e *UnreadableError) Error() string { return e.Err.Error() }
 
 // Unwrap returns Err.
 func (e *UnreadableError) Unwrap() error { return e.Err }
+
+// ConfigError describes an error at one position of a properties file.
+type ConfigError struct {
+	File string // empty: the properties came from no file
+	Line int    // from 1; 0: the file as a whole, or a key that is missing
+	Key  string // as spelled in the file; empty: none
+	Err  error
+}
+
+func (e *ConfigError) Error() string { return (*configkeys.Error)(e).Error() }
+
+// Unwrap returns the underlying error.
+func (e *ConfigError) Unwrap() error { return e.Err }
+
+// configErrors joins the errors that f has recorded. It returns nil if there are none.
+func configErrors(f *configkeys.File) error {
+	all := make([]error, len(f.Errors))
+	for i, e := range f.Errors {
+		all[i] = (*ConfigError)(e)
+	}
+	return errors.Join(all...)
+}
 
 // unknownOutcomeError joins ErrUnknownOutcome with the reason.
 type unknownOutcomeError struct{ cause error }

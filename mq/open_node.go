@@ -61,6 +61,17 @@ func openNode(ctx context.Context, addr address.Address, cfg ClientConfig) (*Cli
 	return client, nil
 }
 
+// closeAfterNode closes the client, whose node has ended by itself.
+func (c *Client) closeAfterNode(cause error) {
+	c.alerts.Error("the node in this process has ended, and its client closes", "err", cause,
+		"cure", "remove the cause that the error names, and open the bus again")
+	c.nodeErr.Store(new(fmt.Errorf("%w: its node has ended: %w", ErrClosed, cause)))
+	c.closing.background.Store(true) // the program's Close then waits for this one
+	c.stopAccepting()
+	c.cancel()
+	_ = c.Close()
+}
+
 // nodeAsCluster is the clusterImpl of Client.Embedded under a node: address. Its one broker is the node's.
 type nodeAsCluster struct{ *node.Node }
 

@@ -1,6 +1,7 @@
 package mq
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -248,6 +249,51 @@ func (p *Producer) sendSync(ctx context.Context, records []*Record, calls hookCa
 	err := w.err()
 	p.syncWaitPool.Put(w)
 	return err
+}
+
+// sendHooked is Send with OnSend.
+func (p *Producer) sendHooked(ctx context.Context, r *Record, done func(*Record, error)) error {
+	h := p.c.beginSend(ctx, r.operation())
+	err := p.send(ctx, r, h.op.Headers, producerEntry{record: r, done: func(r *Record, err error) {
+		h.endSend(r, err)
+		if done != nil {
+			done(r, err)
+		}
+	}})
+	if err != nil {
+		h.end(err)
+	}
+	return err
+}
+
+// sendSyncHooked is SendSync that ends each record's call with that record's outcome.
+func (p *Producer) sendSyncHooked(ctx context.Context, records []*Record, calls hookCalls) error {
+	waits := make([]*syncWait, len(records))
+	for i, r := range records {
+		headers := r.Headers // a message's record already has the hook's headers
+		if op := &calls[i].op; op.Kind == OperationRecord {
+			headers = op.Headers
+		}
+		waits[i] = p.syncWaitPool.Get().(*syncWait)
+		waits[i].prepare(1)
+		if err := p.send(ctx, r, headers, producerEntry{record: r, wait: waits[i]}); err != nil {
+			waits[i].finish(err)
+		}
+	}
+
+	var all syncWait
+	var unknown error
+	for i, w := range waits {
+		if !w.await(ctx) {
+			unknown = unknownOutcome(ctx.Err())
+			calls[i].end(unknown)
+			continue
+		}
+		calls[i].endSend(records[i], w.err())
+		all.errs = append(all.errs, w.errs...)
+		p.syncWaitPool.Put(w)
+	}
+	return cmp.Or(unknown, all.err())
 }
 
 // send adds r to a batch, with the given headers in place of its own.

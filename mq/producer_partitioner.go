@@ -2,6 +2,9 @@ package mq
 
 import (
 	"encoding/binary"
+	"reflect"
+
+	"github.com/vivarium-go/vivarium/mq/internal/queue/share"
 )
 
 // Partitioner chooses a record's partition among n > 0. sticky is the partition that records without a preference
@@ -19,6 +22,31 @@ func DefaultPartitioner(r *Record, n, sticky int32) int32 {
 
 // ManualPartitioner returns Record.Partition.
 func ManualPartitioner(r *Record, _, _ int32) int32 { return r.Partition }
+
+// messagePartitioner keeps an explicit partition, or hashes the key or else the id, so duplicates share a partition.
+func messagePartitioner(r *Record, n, sticky int32) int32 {
+	if r.Partition >= 0 {
+		return r.Partition
+	}
+	if id, ok := r.Header(share.HeaderID); ok && r.Key == nil {
+		r = &Record{Key: id}
+	}
+	return DefaultPartitioner(r, n, sticky)
+}
+
+// isDefaultPartitioner reports whether a partitioner is DefaultPartitioner.
+func isDefaultPartitioner(p Partitioner) bool {
+	return reflect.ValueOf(p).Pointer() == reflect.ValueOf(DefaultPartitioner).Pointer()
+}
+
+// warnOfPartition logs a Record.Partition that the default partitioner is about to ignore. A record that was sent or
+// consumed before has a Partition that the caller has not chosen, and also a Timestamp or an Offset.
+func (p *Producer) warnOfPartition(r *Record) {
+	if p.partitionsByKey && r.Offset == 0 && r.Timestamp.IsZero() {
+		p.c.warnOnce("Record.Partition", "is ignored by the default partitioner; set ProducerConfig.Partitioner to ManualPartitioner",
+			"topic", r.Topic, "partition", r.Partition)
+	}
+}
 
 // murmur2 is the hash of Kafka's clients: MurmurHash2 with Kafka's seed.
 func murmur2(b []byte) uint32 {

@@ -19,7 +19,7 @@ import (
 
 // A message takes this way through a Queue:
 //
-//  1. Send writes the message as a record to the topic of its priority (queue_message.go).
+//  1. Send writes the message as a record to the topic of its priority (queue_send.go).
 //  2. Receive or Messages starts a receiver (queue_receive.go), which joins the share group (queue_member.go).
 //  3. A session fetches the message, which the broker locks (queue_session.go). A lease tracks that lock
 //     (queue_lease.go).
@@ -259,6 +259,52 @@ func (c *Client) NewQueue(cfg QueueConfig) (*Queue, error) {
 	return q, nil
 }
 
+// openQueuesWarning is how many open Queues may repeat the name of another without a warning.
+const openQueuesWarning = 1000
+
+// warnOfOpenQueues logs that the program seems to make Queues without closing them. Queues that receive do not count.
+func (c *Client) warnOfOpenQueues() {
+	open := map[string]int{}
+	repeats := 0
+	commonest := ""
+	for _, q := range c.queuesIfGrown() {
+		if q.receives() {
+			continue
+		}
+
+		name := q.cfg.Name
+		open[name]++
+		if open[name] > 1 {
+			repeats++
+		}
+		if open[name] > open[commonest] {
+			commonest = name
+		}
+	}
+
+	if repeats >= openQueuesWarning {
+		c.warnOnce("Client.NewQueue", "has made many Queues that are not closed, and each takes memory; call Queue.Close, or share one Queue",
+			"open", repeats+len(open), "commonest queue", commonest)
+	}
+}
+
+// queuesIfGrown returns the open Queues if the client has gained many children since it last returned them.
+func (c *Client) queuesIfGrown() (queues []*Queue) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if len(c.mu.children) < max(c.mu.childrenChecked*5/4, openQueuesWarning) {
+		return nil
+	}
+
+	c.mu.childrenChecked = len(c.mu.children)
+	for child := range c.mu.children {
+		if q, ok := child.(*Queue); ok {
+			queues = append(queues, q)
+		}
+	}
+	return queues
+}
+
 // Config returns the queue's configuration, with the defaults of NewQueue filled in. The caller must not change its
 // slices and maps.
 func (q *Queue) Config() QueueConfig { return q.cfg }
@@ -334,23 +380,4 @@ func (q *Queue) failed(op string, err error) error {
 		return nil
 	}
 	return &OpError{Op: op, Subject: "queue " + q.cfg.Name, Err: err}
-}
-
-// onceOK runs a function until it has succeeded once. Concurrent callers each run it, under their own contexts.
-type onceOK struct{ done atomic.Bool }
-
-func (o *onceOK) do(fn func() error) error {
-	if o.done.Load() {
-		return nil
-	}
-	err := fn()
-	if err == nil {
-		o.done.Store(true)
-	}
-	return err
-}
-
-// unsupported returns an errors.ErrUnsupported that names a feature which the brokers lack.
-func unsupported(what string) error {
-	return fmt.Errorf("these brokers have no means for %s: %w", what, errors.ErrUnsupported)
 }

@@ -169,14 +169,6 @@ func (m *shareMember) heartbeat(ctx context.Context) (interval time.Duration, er
 	return interval, err
 }
 
-// codeErrorWithText is codeError with the broker's error message added.
-func codeErrorWithText(code int16, message *string) error {
-	if code == 0 || deref(message) == "" {
-		return codeError(code)
-	}
-	return fmt.Errorf("%w (%s)", Error(code), *message)
-}
-
 // routeLocked gives each assigned partition to the session with its leader.
 func (m *shareMember) routeLocked() {
 	if m.r.ctx.Err() != nil {

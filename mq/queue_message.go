@@ -1,17 +1,12 @@
 package mq
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
-	"slices"
 	"strconv"
 	"strings"
 	"time"
-
-	"github.com/twmb/franz-go/pkg/kmsg"
-	"golang.org/x/sync/errgroup"
 
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/batch"
 	"github.com/vivarium-go/vivarium/mq/internal/queue/delay"
@@ -62,6 +57,12 @@ type Message struct {
 	hook           *hookCall // of OnHandle
 }
 
+// relayed is a message's origin. requestID is 0 unless the broker relayed the message as a request.
+type relayed struct {
+	r               *Relay
+	peer, requestID uint64
+}
+
 // headerReplyTo holds a request's reply address: a partition of the reply topic, a colon, and the headerReplyID.
 const headerReplyTo = share.HeaderPrefix + "reply.to"
 
@@ -107,70 +108,15 @@ func (m *Message) Settle(ctx context.Context, verdict error) error {
 	}
 }
 
-// verdictError is a handler's failure that also says what to do with the message.
-type verdictError struct {
-	err      error
-	reject   bool
-	postpone bool
-	wait     time.Duration
-}
-
-func (e *verdictError) Error() string { return e.err.Error() }
-func (e *verdictError) Unwrap() error { return e.err }
-
-// RetryAfter returns a handler result that redelivers the message after d instead of the exponential backoff. The
-// delivery counts, as with any other error. err may be nil, and the result may be wrapped.
-func RetryAfter(d time.Duration, err error) error {
-	if err == nil {
-		err = errors.New("to be tried again")
-	}
-	return &verdictError{err: err, wait: max(d, 0)}
-}
-
-// Postpone returns a handler result that redelivers the message after d, and does not use up a delivery. The result may
-// be wrapped. On Apache Kafka, which counts every delivery, it ends the receiver with errors.ErrUnsupported.
-func Postpone(d time.Duration) error {
-	return &verdictError{err: errors.New("postponed"), postpone: true, wait: max(d, 0)}
-}
-
-// postponed reports whether a handler's result is from Postpone.
-func postponed(failure error) bool {
-	v, ok := errors.AsType[*verdictError](failure)
-	return ok && v.postpone
-}
-
-// Reject returns a handler result that gives the message up at once. The dead letter carries the text of err. err may
-// be nil, and the result may be wrapped.
-func Reject(err error) error {
-	if err == nil {
-		err = errors.New("rejected")
-	}
-	return &verdictError{err: err, reject: true}
-}
-
-// retryPolicy decides what follows a failure of the n-th delivery. first is RetryBackoff, and most is RetryBackoffMax.
-func retryPolicy(failure error, n int, first, most time.Duration) (reject bool, wait time.Duration) {
-	if v, ok := errors.AsType[*verdictError](failure); ok {
-		return v.reject, v.wait
-	}
-	first = cmp.Or(first, time.Second)
-	most = cmp.Or(most, max(first, 10*time.Minute))
-	if doublings := max(n-1, 0); first <= most>>doublings {
-		return false, first << doublings
-	}
-	return false, most
-}
-
-// reasonOf returns a failure's text, truncated to fit a dead letter.
-func reasonOf(failure error) string {
-	text := failure.Error()
-	return strings.ToValidUTF8(text[:min(len(text), share.ReasonBytesMax)], "")
-}
-
 // millisUp rounds up, so that nothing happens early.
 func millisUp(d time.Duration) int64 { return d.Milliseconds() + int64(btoi(d%time.Millisecond > 0)) }
 
 func numberHeader(key string, n int64) Header { return Header{key, strconv.AppendInt(nil, n, 10)} }
+
+func headerText(r *Record, key string) string {
+	value, _ := r.Header(key)
+	return string(value)
+}
 
 func (m *Message) delayed() bool { return m.Delay != 0 || !m.DeliverAt.IsZero() }
 
@@ -268,159 +214,4 @@ func (m *Message) readHeader(key string, value []byte) {
 		ms, _ := strconv.ParseInt(string(value), 10, 44) // 44 bits of milliseconds fit into a Duration
 		m.TTL = time.Duration(max(ms, 0)) * time.Millisecond
 	}
-}
-
-var errNilMessage = errors.New("the message is nil")
-
-// Send appends messages to the queue's topic, for every queue on that topic, and returns when they are replicated.
-// Messages of one call and of concurrent calls are batched. If one is invalid none is sent; otherwise each succeeds or
-// fails independently.
-//
-// Errors: those of Producer.SendSync; ErrInvalidRecord for an invalid message; errors.ErrUnsupported for a Delay or
-// DeliverAt on Apache Kafka.
-func (q *Queue) Send(ctx context.Context, messages ...*Message) (err error) {
-	messages, calls := q.beginSends(ctx, messages)
-	defer func() { calls.end(err) }()
-	if q.producer.isClosed() {
-		return ErrClosed
-	}
-	q.activeSends.Add(1)
-	defer q.activeSends.Add(-1)
-	records, err := q.recordsOf(ctx, messages)
-	if err != nil {
-		return q.failed("send to", err)
-	}
-	return q.producer.sendSync(ctx, records, calls)
-}
-
-// SendIn adds messages to a transaction of a producer on the same cluster. Queues get them only if the transaction
-// commits. They go to the partitions that Send would choose, whatever the producer's Partitioner. A Delay counts from
-// the sending, but no message arrives before the commit. The transaction owns the messages' bytes until it has ended.
-//
-// After an error the transaction can only be aborted. Errors: those of Send and Transaction.Send; errors.ErrUnsupported
-// for a Delay or DeliverAt while a broker of an earlier release runs.
-func (q *Queue) SendIn(tx *Transaction, messages ...*Message) error {
-	if tx == nil {
-		return q.failed("send to", errors.New("the transaction is nil"))
-	}
-	var calls hookCalls
-	if tx.transactor.p.hasHook() {
-		messages, calls = q.beginSends(tx.hookContext(), messages)
-	}
-
-	err := ErrClosed
-	var records []*Record
-	if !q.producer.isClosed() {
-		q.activeSends.Add(1)
-		context.AfterFunc(tx.ctx, func() { q.activeSends.Add(-1) }) // the records may be written as late as the commit
-		records, err = q.recordsOf(tx.ctx, messages)
-	}
-	if err == nil && slices.ContainsFunc(messages, (*Message).delayed) {
-		err = q.txnDelaySupport.do(func() error { return q.checkTxnDelaySupport(tx.ctx) })
-	}
-
-	if err = q.failed("send to", err); err == nil {
-		err = tx.send(records, true, calls)
-	}
-	if err != nil {
-		tx.fail(err)
-		calls.end(err)
-	}
-	return err
-}
-
-// txnDelayCheckTimeout is how long checkTxnDelaySupport waits for a broker.
-const txnDelayCheckTimeout = time.Second
-
-// checkTxnDelaySupport returns an error if a broker is of a release that refuses delayed messages in transactions. It
-// passes over a broker that does not respond: the leader checks too, only with a less specific error.
-func (q *Queue) checkTxnDelaySupport(ctx context.Context) error {
-	ctx, cancel := q.c.running().WithTimeout(ctx, txnDelayCheckTimeout)
-	defer cancel()
-	var g errgroup.Group
-	for id := range q.c.cluster.View().Brokers {
-		g.Go(func() error {
-			configs, err := q.configsAt(ctx, id, kmsg.ConfigResourceTypeGroupConfig, q.cfg.Name)
-			if err == nil && !configs.hasRegistry() { // both features came in one release
-				return unsupported("Message.Delay and Message.DeliverAt in a transaction")
-			}
-			return nil
-		})
-	}
-	return g.Wait()
-}
-
-// recordsOf creates the queue's missing topics, and returns the records of valid messages.
-func (q *Queue) recordsOf(ctx context.Context, messages []*Message) ([]*Record, error) {
-	q.tracked.Do(func() { q.c.cluster.Track(q.ctx, false, q.metadataChanged, q.topics...) })
-	if err := q.createTopics(ctx); err != nil {
-		return nil, err
-	}
-	records := make([]*Record, len(messages))
-	for i, m := range messages {
-		r, err := q.recordOf(m)
-		if err != nil {
-			return nil, &renamedError{err.Error(), errors.Join(err, ErrInvalidRecord)}
-		}
-		if m.delayed() {
-			if err := q.addressDelayed(ctx, m, r); err != nil {
-				return nil, err
-			}
-		}
-		if err := checkMessageSize(r); err != nil {
-			return nil, err
-		}
-		records[i] = r
-	}
-	q.checkAfterSend()
-	return records, nil
-}
-
-func (q *Queue) recordOf(m *Message) (*Record, error) {
-	if m == nil {
-		return nil, errNilMessage
-	}
-	if m.Priority < 0 || m.Priority >= len(q.topics) {
-		return nil, fmt.Errorf("Message.Priority is %d, and QueueConfig.Priorities allows 0 to %d", m.Priority, len(q.topics)-1)
-	}
-	q.c.warnOfUnit("Message.TTL", m.TTL)
-	if m.Delay < time.Microsecond { // a longer delay may be the result of time.Until
-		q.c.warnOfUnit("Message.Delay", m.Delay)
-	}
-	return m.record(q.topics[m.Priority])
-}
-
-// addressDelayed turns the record of a delayed message into one for delay.Topic.
-func (q *Queue) addressDelayed(ctx context.Context, m *Message, r *Record) error {
-	err := q.delaySupport.do(func() error {
-		configs, err := q.groupSettings(ctx)
-		if err == nil && !configs.vivarium() {
-			return unsupported("Message.Delay and Message.DeliverAt")
-		}
-		return err
-	})
-	if err != nil {
-		return err
-	}
-
-	t, err := q.producer.topic(ctx, r.Topic)
-	if err != nil {
-		return err
-	}
-	n := len(*t.partitions.Load())
-	partition := messagePartitioner(r, int32(n), int32(q.c.random.intN(n)))
-	r.Headers = m.appendWait(append(r.Headers, Header{delay.HeaderTopic, []byte(r.Topic)}, numberHeader(delay.HeaderPartition, int64(partition))))
-	r.Topic = delay.Topic
-	return nil
-}
-
-// messagePartitioner keeps an explicit partition, or hashes the key or else the id, so duplicates share a partition.
-func messagePartitioner(r *Record, n, sticky int32) int32 {
-	if r.Partition >= 0 {
-		return r.Partition
-	}
-	if id, ok := r.Header(share.HeaderID); ok && r.Key == nil {
-		r = &Record{Key: id}
-	}
-	return DefaultPartitioner(r, n, sticky)
 }

@@ -21,21 +21,6 @@ import (
 // every leader must have the settings before the first fetch. So declare creates the topics, sends the missing settings
 // to the controller, and then polls the brokers until they all report those settings.
 
-// configsByName is the configuration of a group or of a topic.
-type configsByName map[string]ConfigEntry
-
-func byName(entries []ConfigEntry) configsByName {
-	out := make(configsByName, len(entries))
-	for _, e := range entries {
-		out[e.Name] = e
-	}
-	return out
-}
-
-// vivarium reports whether a group's configuration comes from vivarium's brokers. Only those can delay messages and
-// retries.
-func (c configsByName) vivarium() bool { return c[share.KeyFilter].Name != "" }
-
 func (q *Queue) groupSettings(ctx context.Context) (configsByName, error) {
 	err := q.c.retry(ctx, func() error {
 		conn, err := q.c.cluster.AnyConn(ctx)

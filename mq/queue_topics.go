@@ -3,10 +3,7 @@ package mq
 import (
 	"cmp"
 	"context"
-	"errors"
 	"fmt"
-	"maps"
-	"math"
 	"slices"
 	"strconv"
 	"strings"
@@ -45,52 +42,6 @@ func (cfg QueueConfig) checkNames() error {
 		return check("DeadLetters", cfg.DeadLetters)
 	}
 	return err
-}
-
-// ensureTopic creates a topic if it is missing. It checks first, so an existing topic needs no Create permission.
-func (c *Client) ensureTopic(ctx context.Context, name string, configs map[string]string) error {
-	return c.retry(ctx, func() error {
-		resp, err := c.cluster.Metadata(ctx, []string{name}, false)
-		if err != nil {
-			return err
-		}
-		if len(resp.Topics) == 1 && resp.Topics[0].ErrorCode == 0 {
-			return nil
-		}
-		switch err := c.CreateTopic(ctx, TopicSpec{Name: name, Configs: configs}); {
-		case errors.Is(err, ErrTopicAlreadyExists):
-			return nil
-		case errors.Is(err, ErrUnknownOutcome):
-			return err
-		default:
-			return final(err)
-		}
-	})
-}
-
-// ensureOwnedTopic is ensureTopic for a topic that Queue.Delete may delete, if this call creates it.
-func (c *Client) ensureOwnedTopic(ctx context.Context, name string, configs map[string]string) error {
-	owned := map[string]string{share.KeyOwned: "true"}
-	maps.Copy(owned, configs)
-	return c.retry(ctx, func() error {
-		conn, err := c.cluster.AnyConn(ctx)
-		if err != nil {
-			return err
-		}
-		if conn.IsVivarium() {
-			if err := c.ensureTopic(ctx, name, owned); !errors.Is(err, ErrInvalidConfig) { // earlier releases refuse the key
-				return final(err)
-			}
-		}
-		return final(c.ensureTopic(ctx, name, configs))
-	})
-}
-
-// disownTopic keeps Queue.Delete from deleting a topic, if the client has the rights for that.
-func (c *Client) disownTopic(ctx context.Context, name string) {
-	if entries, _ := c.DescribeTopicConfigs(ctx, name); byName(entries)[share.KeyOwned].Value != "" {
-		_ = c.AlterTopicConfigs(ctx, name, ConfigChange{Name: share.KeyOwned, Delete: true})
-	}
 }
 
 // createTopics creates the queue's missing topics, at first use and whenever the client has seen one deleted.
@@ -160,23 +111,6 @@ func (d *redeclarer) start(ctx context.Context, c *Client, topics []string, decl
 			_ = c.sleep(ctx, redeclarePause)
 		}
 	})
-}
-
-// letterBytes is roughly the most that a dead letter adds to the size of its message.
-const letterBytes = 8 << 10
-
-// letterConfigs returns the configuration of a new dead-letter topic that accepts the largest message of its source.
-func (c *Client) letterConfigs(ctx context.Context, source string) map[string]string {
-	return map[string]string{keyBatchBytesMax: strconv.Itoa(max(c.batchBytesMax(ctx, source), 1<<20) + letterBytes)}
-}
-
-const keyBatchBytesMax = "max.message.bytes"
-
-// batchBytesMax returns a topic's max.message.bytes, or about Kafka's default if the client cannot learn it.
-func (c *Client) batchBytesMax(ctx context.Context, topic string) int {
-	configs, _ := c.topicConfigs(ctx, topic, keyBatchBytesMax)
-	size, _ := strconv.ParseInt(configs[keyBatchBytesMax].Value, 10, 32)
-	return min(cmp.Or(int(size), 1<<20), math.MaxInt32-letterBytes)
 }
 
 // declareLetters makes the dead-letter topic meet KIP-1191's rules. Otherwise Apache Kafka logs and drops the letters.

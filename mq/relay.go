@@ -164,12 +164,6 @@ func (r *Relay) request(ctx context.Context, request *Message, yield func(*Messa
 	return r.requesters.await(ctx, w, reply)
 }
 
-// relayed is a message's origin. requestID is 0 unless the broker relayed the message as a request.
-type relayed struct {
-	r               *Relay
-	peer, requestID uint64
-}
-
 func (from *relayed) reply(ctx context.Context, request, reply *Message) error {
 	r := from.r
 	if from.requestID == 0 && request.replyTo == "" {

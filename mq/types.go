@@ -35,6 +35,28 @@ func compareTopicPartitions(a, b TopicPartition) int {
 	return cmp.Or(cmp.Compare(a.Topic, b.Topic), cmp.Compare(a.Partition, b.Partition))
 }
 
+// byTopic groups partition numbers by topic.
+func byTopic(partitions []TopicPartition) map[string][]int32 {
+	m := make(map[string][]int32)
+	for _, tp := range partitions {
+		m[tp.Topic] = append(m[tp.Topic], tp.Partition)
+	}
+	return m
+}
+
+// topicNameMax is the length of the longest topic name that any broker accepts.
+const topicNameMax = 249
+
+// checkTopicNames rejects names that are too long. A broker would only report that the topic does not exist yet.
+func checkTopicNames(names ...string) error {
+	for _, name := range names {
+		if len(name) > topicNameMax {
+			return fmt.Errorf("topic name %.40q… has %d bytes, want %d at most: %w", name, len(name), topicNameMax, ErrInvalidTopicException)
+		}
+	}
+	return nil
+}
+
 // TopicSpec describes a topic to create.
 type TopicSpec struct {
 	Name string
@@ -290,4 +312,18 @@ func decodedRecord(in batch.Record) Record {
 		r.Headers = append(r.Headers, Header{string(k), v})
 	}
 	return r
+}
+
+func deref(s *string) string {
+	if s == nil {
+		return ""
+	}
+	return *s
+}
+
+func btoi(b bool) int {
+	if b {
+		return 1
+	}
+	return 0
 }

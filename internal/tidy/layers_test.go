@@ -20,12 +20,20 @@ import (
 )
 
 // layered lists the packages whose doc.go orders their files in layers, one line a layer, the highest first. An
-// indented line continues the layer above it.
-var layered = []string{"zk/internal/server"}
+// indented line continues the layer above it, and a name may have a * in it.
+var layered = []string{"mq", "zk/internal/server"}
+
+// upwardUses lists the exceptions: for a file, the one name of a higher layer that it may use.
+var upwardUses = map[string]string{
+	// A program that commits with Client.CommitOffsets needs no warning that its consumers never commit.
+	"mq/admin_groups.go": "dismissCommitReminders",
+	// Queues and relays share the type Message, so Message.Reply serves both.
+	"mq/queue_request.go": "reply",
+}
 
 var (
 	layerLine = regexp.MustCompile(`(?m)^//\t.*\.go.*(\n//\t .*)*$`)
-	fileName  = regexp.MustCompile(`\b[a-z_]+\.go\b`)
+	fileName  = regexp.MustCompile(`\b[a-z_*]+\.go\b`)
 )
 
 func TestUsesGoDown(t *testing.T) {
@@ -53,7 +61,7 @@ func TestUsesGoDownFindsPlantedFaults(t *testing.T) {
 		"p/low.go:3: uses call, which is above it in high.go",
 		"p/stray.go: doc.go names no layer for it",
 	}, layerFaults(t, []*source{
-		parse(t, fset, "p/doc.go", "//\thigh.go\n//\tlow.go\npackage p"),
+		parse(t, fset, "p/doc.go", "//\thigh.go\n//\tl*.go\npackage p"),
 		parse(t, fset, "p/high.go", "package p\ntype high struct{ field int }\nconst limit = 1\nfunc call() { low(nil) }"),
 		parse(t, fset, "p/low.go", "package p\nfunc low(h *high) {\nh.field = limit; call()\n}"),
 		parse(t, fset, "p/stray.go", "package p"),
@@ -69,10 +77,8 @@ func layerFaults(t *testing.T, files []*source, imports types.Importer) (faults 
 	for _, s := range files {
 		parsed = append(parsed, s.ast)
 		if path.Base(s.path) == "doc.go" {
-			for i, line := range layerLine.FindAllString(s.text, -1) {
-				for _, name := range fileName.FindAllString(line, -1) {
-					layer[path.Join(s.dir, name)] = i + 1
-				}
+			for _, file := range files {
+				layer[file.path] = layerOf(s.text, path.Base(file.path))
 			}
 		}
 	}
@@ -89,12 +95,25 @@ func layerFaults(t *testing.T, files []*source, imports types.Importer) (faults 
 			if _, isType := used.(*types.TypeName); used == nil || isType || used.Pkg() != pkg {
 				continue
 			}
-			if to := s.fset.Position(used.Pos()).Filename; layer[to] < layer[s.path] {
+			to := s.fset.Position(used.Pos()).Filename
+			if layer[to] < layer[s.path] && upwardUses[s.path] != id.Name {
 				faults = append(faults, fmt.Sprintf("%s: uses %s, which is above it in %s", s.at(id), id.Name, path.Base(to)))
 			}
 		}
 	}
 	return faults
+}
+
+// layerOf returns the number of the layer in which the text of a doc.go names a file, or 0.
+func layerOf(doc, file string) int {
+	for i, line := range layerLine.FindAllString(doc, -1) {
+		for _, pattern := range fileName.FindAllString(line, -1) {
+			if matches, _ := path.Match(pattern, file); matches {
+				return i + 1
+			}
+		}
+	}
+	return 0
 }
 
 // compiled returns an importer for the export data of packages of this module and their dependencies.

@@ -64,25 +64,6 @@ func (c *Client) Shutdown(ctx context.Context) error {
 	return nil
 }
 
-// Stopping returns a channel that is closed when Shutdown begins, so that the program's own loops can end too. It is
-// also closed when the client's node ends by itself; see [Client.Err].
-func (c *Client) Stopping() <-chan struct{} { return c.untilShutdown.Done() }
-
-// stopping reports whether Shutdown has begun.
-func (c *Client) stopping() bool { return c.untilShutdown.Err() != nil }
-
-// ignoreClosedInShutdown returns a loop's error, or nil if the error only says that Shutdown has closed something.
-// The error of a node that has ended by itself goes before both.
-func (c *Client) ignoreClosedInShutdown(err error) error {
-	if nodeErr := c.Err(); nodeErr != nil {
-		return nodeErr
-	}
-	if c.stopping() && errors.Is(err, ErrClosed) {
-		return nil
-	}
-	return err
-}
-
 // beginShutdown returns false if another call of Shutdown or Close came first.
 func (c *Client) beginShutdown() bool {
 	c.mu.Lock()
@@ -109,18 +90,6 @@ func (c *Client) calledFromHandler() bool {
 	current := currentCallback()
 	isCurrent := func(child clientChild) bool { return child.awaitedCallback() == current }
 	return c.loops.hasCaller() || slices.ContainsFunc(childrenOf[clientChild](c), isCurrent)
-}
-
-// childrenOf returns the client's open children of one type.
-func childrenOf[T clientChild](c *Client) (children []T) {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	for child := range c.mu.children {
-		if typed, ok := child.(T); ok {
-			children = append(children, typed)
-		}
-	}
-	return children
 }
 
 // shutdown has the steps of Client.Shutdown, and collects their errors.

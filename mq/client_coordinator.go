@@ -1,7 +1,6 @@
 package mq
 
 import (
-	"cmp"
 	"context"
 	"encoding/binary"
 	"errors"
@@ -241,11 +240,6 @@ func (k *groupClient) noteRetention(tags *kmsg.Tags, tag uint32) {
 	k.retention.Store(int64(millis) * int64(time.Millisecond))
 }
 
-// keepsFor returns for how long the coordinator keeps an offset or a TransactionalID that is not renewed.
-func (k *groupClient) keepsFor() time.Duration {
-	return cmp.Or(time.Duration(k.retention.Load()), retentionAssumed)
-}
-
 // retryLimit returns how long to retry a retriable code that may last forever: a topic may have been deleted, and a
 // transaction stays open as long as its producer likes. 0 means no limit.
 func (c *Client) retryLimit(code Error) time.Duration {
@@ -256,25 +250,6 @@ func (c *Client) retryLimit(code Error) time.Duration {
 		return c.cfg.RequestTimeout
 	}
 	return 0
-}
-
-// commitError returns the first error in the response. An unknown partition ranks last, since the others are committed.
-func commitError(resp *kmsg.OffsetCommitResponse) error {
-	var unknown error
-	for _, t := range resp.Topics {
-		for _, part := range t.Partitions {
-			err := codeError(part.ErrorCode)
-			if err == nil {
-				continue
-			}
-			err = fmt.Errorf("%s: %w", TopicPartition{t.Topic, part.Partition}, err)
-			if !errors.Is(err, ErrUnknownTopicOrPartition) {
-				return err
-			}
-			unknown = cmp.Or(unknown, err)
-		}
-	}
-	return unknown
 }
 
 // lostCoordinator reports whether another broker may be the coordinator by now.

@@ -1,9 +1,11 @@
 package mq
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"slices"
 
 	"github.com/twmb/franz-go/pkg/kmsg"
@@ -11,32 +13,8 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/wire"
 )
 
-// This file reads a group's committed offsets: by topic id where the coordinator takes ids, and otherwise by name.
-
-// fetchCommitted returns the group's offsets of some partitions, and the ids of the topics that they belong to.
-func (c *Consumer) fetchCommitted(ctx context.Context, partitions []TopicPartition) (found map[TopicPartition]CommittedOffset, ids topicIDs, err error) {
-	cluster := c.client.cluster
-	topics := topicsOf(partitions)
-	if slices.ContainsFunc(topics, func(topic string) bool { return !hasPartitions(cluster.View(), topic) }) {
-		if err := cluster.Refresh(ctx, topics...); err != nil {
-			return nil, nil, err
-		}
-	}
-
-	k := &c.group.coordinator
-	err = k.retry(ctx, func() (err error) {
-		ids = topicIDsIn(cluster.View(), topics)
-		if len(ids) == len(topics) {
-			found, err = k.fetchByID(ctx, partitions, ids)
-			if !errors.Is(err, ErrVersion) {
-				return err
-			}
-		}
-		found, err = k.fetchByName(ctx, partitions)
-		return err
-	})
-	return found, ids, err
-}
+// This file has what consumers and the administrative methods both need of a group: its committed offsets, and the
+// encoding of its members' assignments.
 
 // fetchCommitted asks for the group's offsets of the given partitions, or of all for nil.
 func (k *groupClient) fetchCommitted(ctx context.Context, partitions []TopicPartition) (found map[TopicPartition]CommittedOffset, err error) {
@@ -74,41 +52,9 @@ func (k *groupClient) fetchByName(ctx context.Context, partitions []TopicPartiti
 	})
 }
 
-// fetchByID makes one attempt to fetch the offsets of partitions whose topics are all in ids.
-func (k *groupClient) fetchByID(ctx context.Context, partitions []TopicPartition, ids topicIDs) (fetchedOffsets, error) {
-	group := kmsg.NewOffsetFetchRequestGroup()
-	group.Group = k.group
-	names := map[[16]byte]string{}
-	for topic, numbers := range byTopic(partitions) {
-		names[ids[topic]] = topic
-		group.Topics = append(group.Topics, kmsg.OffsetFetchRequestGroupTopic{TopicID: ids[topic], Partitions: numbers})
-	}
-	req := kmsg.NewPtrOffsetFetchRequest()
-	req.SetVersion(offsetFetchVersionByID)
-	req.Groups = append(req.Groups, group)
-
-	found := fetchedOffsets{}
-	err := k.fetchOnce(ctx, req, func(r *kmsg.OffsetFetchResponse) error {
-		if len(r.Groups) != 1 {
-			return fmt.Errorf("%w: an OffsetFetch response has %d groups instead of one", ErrProtocol, len(r.Groups))
-		}
-		if err := codeError(r.Groups[0].ErrorCode); err != nil {
-			return err
-		}
-		for _, t := range r.Groups[0].Topics {
-			for _, part := range t.Partitions {
-				if err := found.add(names[t.TopicID], kmsg.OffsetFetchResponseTopicPartition(part)); err != nil {
-					return err
-				}
-			}
-		}
-		return nil
-	})
-	if errors.Is(err, ErrUnknownTopicID) {
-		k.c.cluster.RefreshSoon(topicsOf(partitions)...)
-	}
-	return found, err
-}
+// offsetFetchVersionKIP211 is the first OffsetFetch version of brokers that keep subscribed offsets (KIP-211, Kafka
+// 2.1).
+const offsetFetchVersionKIP211 = 5
 
 // fetchOnce asks for stable offsets, and learns from the response when they expire.
 func (k *groupClient) fetchOnce(ctx context.Context, req *kmsg.OffsetFetchRequest, read func(*kmsg.OffsetFetchResponse) error) error {
@@ -138,4 +84,52 @@ func (f fetchedOffsets) add(topic string, part kmsg.OffsetFetchResponseTopicPart
 		f[tp] = CommittedOffset{Offset: part.Offset, LeaderEpoch: part.LeaderEpoch, Metadata: deref(part.Metadata)}
 	}
 	return nil
+}
+
+// commitError returns the first error in the response. An unknown partition ranks last, since the others are committed.
+func commitError(resp *kmsg.OffsetCommitResponse) error {
+	var unknown error
+	for _, t := range resp.Topics {
+		for _, part := range t.Partitions {
+			err := codeError(part.ErrorCode)
+			if err == nil {
+				continue
+			}
+			err = fmt.Errorf("%s: %w", TopicPartition{t.Topic, part.Partition}, err)
+			if !errors.Is(err, ErrUnknownTopicOrPartition) {
+				return err
+			}
+			unknown = cmp.Or(unknown, err)
+		}
+	}
+	return unknown
+}
+
+// encodeAssignment encodes a member's partitions for SyncGroup.
+func encodeAssignment(partitions []TopicPartition) []byte {
+	a := kmsg.NewConsumerMemberAssignment()
+	grouped := byTopic(partitions)
+	for _, topic := range slices.Sorted(maps.Keys(grouped)) {
+		a.Topics = append(a.Topics, kmsg.ConsumerMemberAssignmentTopic{Topic: topic, Partitions: grouped[topic]})
+	}
+	return a.AppendTo(nil)
+}
+
+// decodeAssignment is the inverse of encodeAssignment. No bytes mean no partitions.
+func decodeAssignment(b []byte) ([]TopicPartition, error) {
+	if len(b) == 0 {
+		return nil, nil
+	}
+	a := kmsg.NewConsumerMemberAssignment()
+	if err := wire.Decode(&a, b); err != nil {
+		return nil, err
+	}
+	var partitions []TopicPartition
+	for _, t := range a.Topics {
+		for _, p := range t.Partitions {
+			partitions = append(partitions, TopicPartition{t.Topic, p})
+		}
+	}
+	slices.SortFunc(partitions, compareTopicPartitions)
+	return slices.Compact(partitions), nil
 }

@@ -1,0 +1,106 @@
+package mq
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"math"
+	"slices"
+	"strconv"
+	"strings"
+
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/batch"
+	"github.com/vivarium-go/vivarium/mq/internal/queue/share"
+)
+
+// This file has what Consumer.Handle and queues share about dead letters: the settings of their topic, their headers,
+// and the sending of records that exceed a producer's batch size.
+
+// letterBytes is roughly the most that a dead letter adds to the size of its message.
+const letterBytes = 8 << 10
+
+// letterConfigs returns the configuration of a new dead-letter topic that accepts the largest message of its source.
+func (c *Client) letterConfigs(ctx context.Context, source string) map[string]string {
+	return map[string]string{keyBatchBytesMax: strconv.Itoa(max(c.batchBytesMax(ctx, source), 1<<20) + letterBytes)}
+}
+
+const keyBatchBytesMax = "max.message.bytes"
+
+// batchBytesMax returns a topic's max.message.bytes, or about Kafka's default if the client cannot learn it.
+func (c *Client) batchBytesMax(ctx context.Context, topic string) int {
+	configs, _ := c.topicConfigs(ctx, topic, keyBatchBytesMax)
+	size, _ := strconv.ParseInt(configs[keyBatchBytesMax].Value, 10, 32)
+	return min(cmp.Or(int(size), 1<<20), math.MaxInt32-letterBytes)
+}
+
+// ownHeaders returns a record's headers without those added by dead-lettering or Redrive.
+func ownHeaders(r *Record) []Header {
+	return slices.DeleteFunc(slices.Clone(r.Headers), func(h Header) bool {
+		return strings.HasPrefix(h.Key, share.LetterPrefix) || h.Key == share.HeaderQueue || h.Key == share.HeaderQueueTopic
+	})
+}
+
+// sendEach sends records in order, and returns the outcome of each. A record larger than bytesMax goes through
+// sendAnySize.
+func (p *Producer) sendEach(ctx context.Context, records []*Record, bytesMax int) []error {
+	outcomes := make([]chan error, len(records))
+	errs := make([]error, len(records))
+	for i, r := range records {
+		outcomes[i] = make(chan error, 1)
+		if batch.HeaderLen+recordSizeBound(r) > bytesMax {
+			err := p.awaitWritten(ctx)
+			if err == nil {
+				err = p.sendAnySize(ctx, r)
+			}
+			outcomes[i] <- err
+		} else if err := p.Send(ctx, r, func(_ *Record, err error) { outcomes[i] <- err }); err != nil {
+			outcomes[i] <- err
+		}
+	}
+
+	_ = p.Flush(ctx) // if ctx ends, some outcomes are missing
+	for i, r := range records {
+		select {
+		case errs[i] = <-outcomes[i]:
+		default:
+			errs[i] = unknownOutcome(ctx.Err())
+		}
+		if errors.Is(errs[i], ErrMessageTooLarge) && batch.HeaderLen+recordSizeBound(r) <= bytesMax { // its topic has a lower limit
+			errs[i] = p.sendAnySize(ctx, r)
+		}
+	}
+	return errs
+}
+
+// sendAnySize sends a record that a topic has accepted before, perhaps from a producer with larger batches or with
+// compression. It compresses the record only if that is needed, and harder if that is not enough.
+func (p *Producer) sendAnySize(ctx context.Context, r *Record) error {
+	err := p.SendSync(ctx, r)
+	for _, way := range []struct {
+		codec Compression
+		level int
+	}{{CompressionNone, 0}, {CompressionZstd, 0}, {CompressionZstd, 22}} {
+		if !errors.Is(err, ErrMessageTooLarge) {
+			break
+		}
+		if way.codec == CompressionNone && recordSizeBound(r) > requestBytesMax {
+			continue
+		}
+		var large *Producer
+		if large, err = p.c.newLargeProducer(ProducerConfig{Partitioner: p.cfg.Partitioner, Compression: way.codec, DisableHooks: true}, way.level); err != nil {
+			break
+		}
+		err = large.SendSync(ctx, r)
+		_ = large.Close()
+	}
+	return err
+}
+
+// newLargeProducer returns a producer without a bound on the size of a record.
+func (c *Client) newLargeProducer(cfg ProducerConfig, level int) (*Producer, error) {
+	p, err := c.NewProducer(cfg)
+	if err == nil {
+		p.cfg.BatchBytesMax, p.compressionLevel = math.MaxInt32, level // only Send and what it starts read them
+	}
+	return p, err
+}

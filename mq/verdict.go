@@ -1,0 +1,88 @@
+package mq
+
+import (
+	"cmp"
+	"errors"
+	"strings"
+	"time"
+
+	"github.com/vivarium-go/vivarium/mq/internal/queue/share"
+)
+
+// verdictError is a handler's failure that also says what to do with the message.
+type verdictError struct {
+	err      error
+	reject   bool
+	postpone bool
+	wait     time.Duration
+}
+
+func (e *verdictError) Error() string { return e.err.Error() }
+
+func (e *verdictError) Unwrap() error { return e.err }
+
+// RetryAfter returns a handler result that redelivers the message after d instead of the exponential backoff. The
+// delivery counts, as with any other error. err may be nil, and the result may be wrapped.
+func RetryAfter(d time.Duration, err error) error {
+	if err == nil {
+		err = errors.New("to be tried again")
+	}
+	return &verdictError{err: err, wait: max(d, 0)}
+}
+
+// Postpone returns a handler result that redelivers the message after d, and does not use up a delivery. The result may
+// be wrapped. On Apache Kafka, which counts every delivery, it ends the receiver with errors.ErrUnsupported.
+func Postpone(d time.Duration) error {
+	return &verdictError{err: errors.New("postponed"), postpone: true, wait: max(d, 0)}
+}
+
+// postponed reports whether a handler's result is from Postpone.
+func postponed(failure error) bool {
+	v, ok := errors.AsType[*verdictError](failure)
+	return ok && v.postpone
+}
+
+// Reject returns a handler result that gives the message up at once. The dead letter carries the text of err. err may
+// be nil, and the result may be wrapped.
+func Reject(err error) error {
+	if err == nil {
+		err = errors.New("rejected")
+	}
+	return &verdictError{err: err, reject: true}
+}
+
+// retryPolicy decides what follows a failure of the n-th delivery. first is RetryBackoff, and most is RetryBackoffMax.
+func retryPolicy(failure error, n int, first, most time.Duration) (reject bool, wait time.Duration) {
+	if v, ok := errors.AsType[*verdictError](failure); ok {
+		return v.reject, v.wait
+	}
+	first = cmp.Or(first, time.Second)
+	most = cmp.Or(most, max(first, 10*time.Minute))
+	if doublings := max(n-1, 0); first <= most>>doublings {
+		return false, first << doublings
+	}
+	return false, most
+}
+
+// reasonOf returns a failure's text, truncated to fit a dead letter.
+func reasonOf(failure error) string {
+	text := failure.Error()
+	return strings.ToValidUTF8(text[:min(len(text), share.ReasonBytesMax)], "")
+}
+
+// Verdict is what a handler's error asks for. With neither Reject nor Postpone it is that of RetryAfter.
+type Verdict struct {
+	Reject, Postpone bool
+	// Wait is the duration that RetryAfter or Postpone was given.
+	Wait time.Duration
+}
+
+// VerdictOf returns the verdict in a result of Reject, RetryAfter or Postpone, which may be wrapped. It lets a test
+// check a handler without a queue. ok is false for nil, and for any other error, which gets the queue's backoff.
+func VerdictOf(err error) (_ Verdict, ok bool) {
+	v, ok := errors.AsType[*verdictError](err)
+	if !ok {
+		return Verdict{}, false
+	}
+	return Verdict{Reject: v.reject, Postpone: v.postpone, Wait: v.wait}, true
+}
