@@ -17,8 +17,8 @@ import (
 
 	"github.com/vivarium-go/vivarium/internal/base/retry"
 	"github.com/vivarium-go/vivarium/internal/base/wake"
-	"github.com/vivarium-go/vivarium/mq/internal/api/backend"
 	"github.com/vivarium-go/vivarium/mq/internal/client/transport"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/topicname"
 )
 
 // This file has what all requests of a Client share: the protocol versions, retries with backoff, and asking each
@@ -243,7 +243,7 @@ func (c *Client) eachBroker(ctx context.Context, topics []string, skipNonLeaders
 
 // eachCoordinator is eachBroker for a request about the groups that a broker coordinates.
 func (c *Client) eachCoordinator(ctx context.Context, ask func(ctx context.Context, id int32) error) error {
-	return c.eachBroker(ctx, []string{backend.OffsetsTopic}, true, ask)
+	return c.eachBroker(ctx, []string{topicname.Offsets}, true, ask)
 }
 
 // nonLeaderWait is how long a queue waits for a broker that leads none of its partitions.

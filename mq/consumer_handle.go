@@ -11,7 +11,7 @@ import (
 	"time"
 
 	"github.com/vivarium-go/vivarium/internal/base/retry"
-	"github.com/vivarium-go/vivarium/mq/internal/queue/share"
+	"github.com/vivarium-go/vivarium/mq/internal/core/share"
 )
 
 // Handle retries a failed record without blocking other partitions:

@@ -9,8 +9,8 @@ import (
 	"strconv"
 	"strings"
 
+	"github.com/vivarium-go/vivarium/mq/internal/core/share"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/batch"
-	"github.com/vivarium-go/vivarium/mq/internal/queue/share"
 )
 
 // This file has what Consumer.Handle and queues share about dead letters: the settings of their topic, their headers,

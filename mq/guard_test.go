@@ -6,7 +6,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/vivarium-go/vivarium/mq/internal/api/backend"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/topicname"
 )
 
 // ownConfigs are the configurations that a topic sets itself.
@@ -29,7 +29,7 @@ func TestCommittedOffsetsAreGuarded(t *testing.T) {
 		require.NoError(t, client.CreateTopic(ctx, TopicSpec{Name: "t"}))
 		committed := map[TopicPartition]CommittedOffset{{Topic: "t"}: {Offset: 7, LeaderEpoch: -1}}
 		require.NoError(t, client.CommitOffsets(ctx, "g", committed))
-		const topic = backend.OffsetsTopic
+		const topic = topicname.Offsets
 
 		for _, offset := range []int64{-1, 0, 1} {
 			_, err := client.DeleteRecords(ctx, topic, map[int32]int64{0: offset})

@@ -4,9 +4,9 @@ import (
 	"sync"
 	"time"
 
+	"github.com/vivarium-go/vivarium/mq/internal/core/delay"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/batch"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/codec"
-	"github.com/vivarium-go/vivarium/mq/internal/queue/delay"
 )
 
 // A batch collects the records for one partition until it is full or is sent. It is encoded once: a retry changes only

@@ -6,7 +6,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/vivarium-go/vivarium/mq/internal/queue/delay"
+	"github.com/vivarium-go/vivarium/mq/internal/core/delay"
 )
 
 // When one batch of a partition fails, later ones may already be in flight. To keep their order, the partition

@@ -5,8 +5,8 @@ import (
 	"math"
 	"slices"
 
+	"github.com/vivarium-go/vivarium/mq/internal/core/delay"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/batch"
-	"github.com/vivarium-go/vivarium/mq/internal/queue/delay"
 )
 
 // This file decides what a partition does about each error in a produce response: refresh the leader, start a new

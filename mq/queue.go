@@ -14,7 +14,7 @@ import (
 	"time"
 
 	"github.com/vivarium-go/vivarium/internal/base/timer"
-	"github.com/vivarium-go/vivarium/mq/internal/queue/share"
+	"github.com/vivarium-go/vivarium/mq/internal/core/share"
 )
 
 // A message takes this way through a Queue:

@@ -11,8 +11,8 @@ import (
 
 	"github.com/vivarium-go/vivarium/mq/internal/client/transport"
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
+	"github.com/vivarium-go/vivarium/mq/internal/core/share"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/wire"
-	"github.com/vivarium-go/vivarium/mq/internal/queue/share"
 	"github.com/vivarium-go/vivarium/zk"
 )
 

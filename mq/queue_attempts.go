@@ -7,7 +7,7 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/vivarium-go/vivarium/mq/internal/queue/queueadmin"
+	"github.com/vivarium-go/vivarium/mq/internal/contract/queueadmin"
 )
 
 // Running yields the messages that receivers are handling or have fetched ahead, in no particular order. DeliverAt says

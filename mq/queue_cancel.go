@@ -7,7 +7,7 @@ import (
 	"fmt"
 	"slices"
 
-	"github.com/vivarium-go/vivarium/mq/internal/queue/queueadmin"
+	"github.com/vivarium-go/vivarium/mq/internal/contract/queueadmin"
 )
 
 // ErrCancelled is the cause with which a handler's context ends when its message is cancelled. The message does not

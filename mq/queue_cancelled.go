@@ -3,7 +3,7 @@ package mq
 import (
 	"time"
 
-	"github.com/vivarium-go/vivarium/mq/internal/queue/share"
+	"github.com/vivarium-go/vivarium/mq/internal/core/share"
 )
 
 // Each response of a vivarium broker lists the cancelled messages that the session holds. A session whose handlers are

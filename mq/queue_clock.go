@@ -3,7 +3,7 @@ package mq
 import (
 	"time"
 
-	"github.com/vivarium-go/vivarium/mq/internal/queue/share"
+	"github.com/vivarium-go/vivarium/mq/internal/core/share"
 )
 
 // A time to live counts by the brokers' clocks, which may differ from the receiver's. Brokers report their time in

@@ -18,8 +18,8 @@ import (
 
 	"github.com/vivarium-go/vivarium/internal/testtools/testlog"
 	"github.com/vivarium-go/vivarium/internal/testtools/testwait"
-	"github.com/vivarium-go/vivarium/mq/internal/api/backend"
-	"github.com/vivarium-go/vivarium/mq/internal/queue/share"
+	"github.com/vivarium-go/vivarium/mq/internal/core/share"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/topicname"
 	"github.com/vivarium-go/vivarium/wal/vfs"
 	"github.com/vivarium-go/vivarium/zk"
 )
@@ -295,7 +295,7 @@ func TestOnlyAnUncleanEndLeavesSuspects(t *testing.T) {
 func TestNextLeaderWaitsForTheHandOver(t *testing.T) {
 	network := zk.NewMemoryNetwork()
 	withQueuesOn(t, 2, network, func(t *queueTest) {
-		require.NoError(t, t.c.CreateTopics(t.ctx, TopicSpec{Name: "orders", Assignment: [][]int32{{1}}}, TopicSpec{Name: backend.ShareTopic, Assignment: [][]int32{{2}}}))
+		require.NoError(t, t.c.CreateTopics(t.ctx, TopicSpec{Name: "orders", Assignment: [][]int32{{1}}}, TopicSpec{Name: topicname.ShareState, Assignment: [][]int32{{2}}}))
 		q := t.queue(QueueConfig{Concurrency: 4})
 		require.NoError(t, q.Send(t.ctx, numbered(20)...))
 		var jobs endlessJobs
@@ -347,7 +347,7 @@ func TestHealthyQueueWritesOnlyItsVerdicts(t *testing.T) {
 						require.NoError(t, <-done)
 					}
 				}
-				return len(t.records(backend.ShareTopic))
+				return len(t.records(topicname.ShareState))
 			}
 			before := writes(6)
 			require.Equal(t, 40, writes(40)-before)

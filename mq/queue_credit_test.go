@@ -11,7 +11,7 @@ import (
 
 	"github.com/vivarium-go/vivarium/internal/testtools/testwait"
 	"github.com/vivarium-go/vivarium/mq/internal/client/fetchlimit"
-	"github.com/vivarium-go/vivarium/mq/internal/queue/share"
+	"github.com/vivarium-go/vivarium/mq/internal/core/share"
 	"github.com/vivarium-go/vivarium/zk"
 )
 

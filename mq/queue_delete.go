@@ -6,10 +6,11 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/vivarium-go/vivarium/mq/internal/api/backend"
-	"github.com/vivarium-go/vivarium/mq/internal/protocol/relay"
-	"github.com/vivarium-go/vivarium/mq/internal/queue/queueadmin"
-	"github.com/vivarium-go/vivarium/mq/internal/queue/share"
+	"github.com/vivarium-go/vivarium/mq/internal/contract/backend"
+	"github.com/vivarium-go/vivarium/mq/internal/contract/queueadmin"
+	"github.com/vivarium-go/vivarium/mq/internal/core/relay"
+	"github.com/vivarium-go/vivarium/mq/internal/core/share"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/topicname"
 )
 
 // This file purges and deletes queues.
@@ -118,7 +119,7 @@ func withRepliesAndLetters(queue queueadmin.Queue) queueadmin.Queue {
 	all := slices.Clone(queue.Topics)
 	for _, topic := range queue.Topics {
 		replies := topic + relay.RepliesSuffix
-		if share.BaseTopic(topic) == topic && backend.CheckTopicName(replies) == "" {
+		if share.BaseTopic(topic) == topic && topicname.Check(replies) == "" {
 			all = append(all, replies)
 		}
 	}

@@ -3,7 +3,7 @@ package mq
 import (
 	"time"
 
-	"github.com/vivarium-go/vivarium/mq/internal/queue/share"
+	"github.com/vivarium-go/vivarium/mq/internal/core/share"
 )
 
 // Within a priority, retries and new messages share the handlers' time. The member's share.Balance says which kind has

@@ -16,7 +16,7 @@ import (
 
 	"github.com/vivarium-go/vivarium/internal/testtools/sim"
 	"github.com/vivarium-go/vivarium/internal/testtools/testwait"
-	"github.com/vivarium-go/vivarium/mq/internal/queue/delay"
+	"github.com/vivarium-go/vivarium/mq/internal/core/delay"
 )
 
 var queueDelayed = flag.Int("queue.delayed", 3000, "how many messages wait in TestDelayedMessagesOutlastTheBrokers")

@@ -5,7 +5,7 @@ import (
 	"fmt"
 	"iter"
 
-	"github.com/vivarium-go/vivarium/mq/internal/queue/queueadmin"
+	"github.com/vivarium-go/vivarium/mq/internal/contract/queueadmin"
 )
 
 // MessageState says where in its queue a ListedMessage is.

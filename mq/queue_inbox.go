@@ -14,7 +14,7 @@ import (
 	"golang.org/x/sync/singleflight"
 
 	"github.com/vivarium-go/vivarium/mq/internal/client/transport"
-	"github.com/vivarium-go/vivarium/mq/internal/protocol/relay"
+	"github.com/vivarium-go/vivarium/mq/internal/core/relay"
 )
 
 // Client.Request gets its replies through the topic "<topic>.replies". All requests of a client to one topic share an

@@ -4,7 +4,7 @@ import (
 	"time"
 
 	"github.com/vivarium-go/vivarium/internal/base/wake"
-	"github.com/vivarium-go/vivarium/mq/internal/queue/share"
+	"github.com/vivarium-go/vivarium/mq/internal/core/share"
 )
 
 // A suspect is a message that may have been running when a process crashed. After a second crash it runs alone, so

@@ -11,7 +11,7 @@ import (
 	"time"
 
 	"github.com/vivarium-go/vivarium/internal/base/wake"
-	"github.com/vivarium-go/vivarium/mq/internal/queue/share"
+	"github.com/vivarium-go/vivarium/mq/internal/core/share"
 )
 
 // A broker locks each message that it delivers, and redelivers the message when the lock expires. A lease tracks one

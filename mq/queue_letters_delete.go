@@ -5,8 +5,8 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/vivarium-go/vivarium/mq/internal/queue/queueadmin"
-	"github.com/vivarium-go/vivarium/mq/internal/queue/share"
+	"github.com/vivarium-go/vivarium/mq/internal/contract/queueadmin"
+	"github.com/vivarium-go/vivarium/mq/internal/core/share"
 )
 
 // A job queue's dead letters have no retention, so the queue itself deletes those that it has redriven or dropped.

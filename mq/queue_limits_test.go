@@ -12,7 +12,7 @@ import (
 
 	"github.com/vivarium-go/vivarium/internal/testtools/testlog"
 	"github.com/vivarium-go/vivarium/internal/testtools/testwait"
-	"github.com/vivarium-go/vivarium/mq/internal/queue/queueadmin"
+	"github.com/vivarium-go/vivarium/mq/internal/contract/queueadmin"
 )
 
 // requireLimit demands that a limit shows in the health, the metrics, and the counts that the console reads.

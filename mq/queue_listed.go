@@ -10,9 +10,9 @@ import (
 	"strings"
 	"time"
 
-	"github.com/vivarium-go/vivarium/mq/internal/queue/delay"
-	"github.com/vivarium-go/vivarium/mq/internal/queue/queueadmin"
-	"github.com/vivarium-go/vivarium/mq/internal/queue/share"
+	"github.com/vivarium-go/vivarium/mq/internal/contract/queueadmin"
+	"github.com/vivarium-go/vivarium/mq/internal/core/delay"
+	"github.com/vivarium-go/vivarium/mq/internal/core/share"
 )
 
 // This file has the listed form of a message, reads lists from the brokers, and cancels delayed messages.

@@ -11,7 +11,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/vivarium-go/vivarium/mq/internal/client/transport"
-	"github.com/vivarium-go/vivarium/mq/internal/queue/queueadmin"
+	"github.com/vivarium-go/vivarium/mq/internal/contract/queueadmin"
 )
 
 // A queue's state is spread over the brokers, so most operations that manage it go to all of them (package queueadmin).

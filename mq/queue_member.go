@@ -17,8 +17,8 @@ import (
 	"github.com/vivarium-go/vivarium/internal/base/retry"
 	"github.com/vivarium-go/vivarium/internal/base/wake"
 	"github.com/vivarium-go/vivarium/mq/internal/client/transport"
+	"github.com/vivarium-go/vivarium/mq/internal/core/share"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/wire"
-	"github.com/vivarium-go/vivarium/mq/internal/queue/share"
 )
 
 // A receiver must stay in its share group to be assigned partitions, and a client may have thousands of idle receivers.

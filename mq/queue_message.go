@@ -8,9 +8,9 @@ import (
 	"strings"
 	"time"
 
+	"github.com/vivarium-go/vivarium/mq/internal/core/delay"
+	"github.com/vivarium-go/vivarium/mq/internal/core/share"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/batch"
-	"github.com/vivarium-go/vivarium/mq/internal/queue/delay"
-	"github.com/vivarium-go/vivarium/mq/internal/queue/share"
 )
 
 // Message is what a Queue or a Relay carries: a record whose extra fields travel as headers with the prefix

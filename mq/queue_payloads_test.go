@@ -10,11 +10,11 @@ import (
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/vivarium-go/vivarium/mq/internal/api/backend"
 	"github.com/vivarium-go/vivarium/mq/internal/client/transport"
+	"github.com/vivarium-go/vivarium/mq/internal/core/delay"
+	"github.com/vivarium-go/vivarium/mq/internal/core/share"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/batch"
-	"github.com/vivarium-go/vivarium/mq/internal/queue/delay"
-	"github.com/vivarium-go/vivarium/mq/internal/queue/share"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/topicname"
 	"github.com/vivarium-go/vivarium/zk"
 )
 
@@ -98,7 +98,7 @@ func TestInternalTopicsOfQueuesAreClosed(t *testing.T) {
 		q := t.queue(QueueConfig{})
 		require.NoError(t, q.Send(t.ctx, &Message{Value: []byte("91,000"), Delay: time.Hour}))
 		t.rejectOne(QueueConfig{OrderByKey: true})
-		for _, topic := range []string{delay.Topic, backend.ShareTopic} {
+		for _, topic := range []string{delay.Topic, topicname.ShareState} {
 			t.closedToBob(topic)
 			err := t.bob.AlterTopicConfigs(t.ctx, topic, ConfigChange{Name: "flush.messages", Value: "1000"})
 			require.ErrorIs(t, err, ErrTopicAuthorizationFailed)

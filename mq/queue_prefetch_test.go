@@ -12,7 +12,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/vivarium-go/vivarium/mq/internal/api/backend"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/topicname"
 	"github.com/vivarium-go/vivarium/zk"
 )
 
@@ -109,7 +109,7 @@ func TestBacklogTakesOneWriteForEachFetch(t *testing.T) {
 				return nil
 			}))
 			require.EqualValues(t, jobs, t.firstUnfinished())
-			writes := slices.DeleteFunc(t.records(backend.ShareTopic), func(r *Record) bool { return r.Timestamp.Before(from) })
+			writes := slices.DeleteFunc(t.records(topicname.ShareState), func(r *Record) bool { return r.Timestamp.Before(from) })
 			require.InDelta(t, (jobs-warm)/1000, len(writes), 8)
 		})
 	}

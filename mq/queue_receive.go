@@ -12,7 +12,7 @@ import (
 
 	"github.com/vivarium-go/vivarium/internal/base/retry"
 	"github.com/vivarium-go/vivarium/internal/base/wake"
-	"github.com/vivarium-go/vivarium/mq/internal/queue/share"
+	"github.com/vivarium-go/vivarium/mq/internal/core/share"
 )
 
 // A receiver is one call of Receive or Messages. It goes through these steps:

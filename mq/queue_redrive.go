@@ -16,10 +16,10 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/vivarium-go/vivarium/internal/base/retry"
-	"github.com/vivarium-go/vivarium/mq/internal/api/backend"
 	"github.com/vivarium-go/vivarium/mq/internal/client/transport"
-	"github.com/vivarium-go/vivarium/mq/internal/queue/queueadmin"
-	"github.com/vivarium-go/vivarium/mq/internal/queue/share"
+	"github.com/vivarium-go/vivarium/mq/internal/contract/backend"
+	"github.com/vivarium-go/vivarium/mq/internal/contract/queueadmin"
+	"github.com/vivarium-go/vivarium/mq/internal/core/share"
 )
 
 // Dead letters stay in their topic, so a queue must record which of them it has resent or dropped. These marks

@@ -9,8 +9,8 @@ import (
 
 	"github.com/vivarium-go/vivarium/internal/base/wake"
 	"github.com/vivarium-go/vivarium/mq/internal/client/transport"
+	"github.com/vivarium-go/vivarium/mq/internal/core/share"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/batch"
-	"github.com/vivarium-go/vivarium/mq/internal/queue/share"
 )
 
 // A request that nobody will reply to should fail at once, not at its deadline. But every queue on the topic gets the

@@ -8,8 +8,8 @@ import (
 	"strings"
 	"time"
 
-	"github.com/vivarium-go/vivarium/mq/internal/protocol/relay"
-	"github.com/vivarium-go/vivarium/mq/internal/queue/share"
+	"github.com/vivarium-go/vivarium/mq/internal/core/relay"
+	"github.com/vivarium-go/vivarium/mq/internal/core/share"
 )
 
 // A stored request is an ordinary message with a reply address. The client reads from that address before it sends the

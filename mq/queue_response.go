@@ -7,8 +7,8 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/vivarium-go/vivarium/mq/internal/core/share"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/wire"
-	"github.com/vivarium-go/vivarium/mq/internal/queue/share"
 )
 
 // This file handles the responses of a receiver's share session (queue_session.go), on the connection's reading

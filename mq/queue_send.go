@@ -10,7 +10,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 	"golang.org/x/sync/errgroup"
 
-	"github.com/vivarium-go/vivarium/mq/internal/queue/delay"
+	"github.com/vivarium-go/vivarium/mq/internal/core/delay"
 )
 
 var errNilMessage = errors.New("the message is nil")

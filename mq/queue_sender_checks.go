@@ -7,7 +7,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/vivarium-go/vivarium/mq/internal/queue/share"
+	"github.com/vivarium-go/vivarium/mq/internal/core/share"
 )
 
 // Send stores none of a queue's configuration, and succeeds whether or not anybody receives. So a sender looks at its

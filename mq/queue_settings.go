@@ -14,7 +14,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/vivarium-go/vivarium/mq/internal/client/transport"
-	"github.com/vivarium-go/vivarium/mq/internal/queue/share"
+	"github.com/vivarium-go/vivarium/mq/internal/core/share"
 )
 
 // This file turns a QueueConfig into the settings of its share group. Brokers learn of a change at different times, and

@@ -11,7 +11,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/vivarium-go/vivarium/internal/testtools/testlog"
-	"github.com/vivarium-go/vivarium/mq/internal/queue/share"
+	"github.com/vivarium-go/vivarium/mq/internal/core/share"
 )
 
 // withoutLogger runs a cluster and a client that have no Logger. log is what reaches slog.Default.

@@ -9,7 +9,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/vivarium-go/vivarium/internal/testtools/testwait"
-	"github.com/vivarium-go/vivarium/mq/internal/queue/delay"
+	"github.com/vivarium-go/vivarium/mq/internal/core/delay"
 )
 
 const month = 30 * 24 * time.Hour

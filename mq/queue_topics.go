@@ -12,8 +12,9 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/vivarium-go/vivarium/mq/internal/api/backend"
-	"github.com/vivarium-go/vivarium/mq/internal/queue/share"
+	"github.com/vivarium-go/vivarium/mq/internal/contract/backend"
+	"github.com/vivarium-go/vivarium/mq/internal/core/share"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/topicname"
 )
 
 // A Queue creates its own topics: one for each priority, and one for dead letters. It does so at first use, and again
@@ -26,7 +27,7 @@ func (cfg QueueConfig) checkNames() error {
 		return fmt.Errorf("mq: QueueConfig.Name has %d bytes, want %d at most", len(cfg.Name), backend.GroupNameMax)
 	}
 	check := func(field, topic string) error {
-		why := backend.CheckTopicName(topic)
+		why := topicname.Check(topic)
 		if strings.HasPrefix(topic, "__") && field == "DeadLetters" {
 			why = "the topic name begins with __"
 		}

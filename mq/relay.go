@@ -11,9 +11,9 @@ import (
 	"sync"
 
 	"github.com/vivarium-go/vivarium/mq/internal/client/transport"
+	"github.com/vivarium-go/vivarium/mq/internal/core/relay"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/batch"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
-	"github.com/vivarium-go/vivarium/mq/internal/protocol/relay"
 )
 
 // A Relay works in one of two modes, which the leader of its topic decides:

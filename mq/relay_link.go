@@ -11,7 +11,7 @@ import (
 	"github.com/vivarium-go/vivarium/internal/base/retry"
 	"github.com/vivarium-go/vivarium/internal/base/wake"
 	"github.com/vivarium-go/vivarium/mq/internal/client/transport"
-	"github.com/vivarium-go/vivarium/mq/internal/protocol/relay"
+	"github.com/vivarium-go/vivarium/mq/internal/core/relay"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/wire"
 )
 

@@ -8,8 +8,8 @@ import (
 	"time"
 
 	"github.com/vivarium-go/vivarium/mq/internal/client/transport"
-	"github.com/vivarium-go/vivarium/mq/internal/protocol/relay"
-	"github.com/vivarium-go/vivarium/mq/internal/queue/share"
+	"github.com/vivarium-go/vivarium/mq/internal/core/relay"
+	"github.com/vivarium-go/vivarium/mq/internal/core/share"
 )
 
 // This file is a Relay's fallback for a leader that cannot pass messages on in memory, such as Apache Kafka. Messages

@@ -14,8 +14,8 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/vivarium-go/vivarium/mq/internal/protocol/relay"
-	"github.com/vivarium-go/vivarium/mq/internal/queue/delay"
+	"github.com/vivarium-go/vivarium/mq/internal/core/delay"
+	"github.com/vivarium-go/vivarium/mq/internal/core/relay"
 )
 
 // relayNetwork can hold a client's requests, and make brokers seem unable to relay by hiding the client's name.

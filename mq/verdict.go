@@ -6,7 +6,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/vivarium-go/vivarium/mq/internal/queue/share"
+	"github.com/vivarium-go/vivarium/mq/internal/core/share"
 )
 
 // verdictError is a handler's failure that also says what to do with the message.

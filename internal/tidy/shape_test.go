@@ -215,7 +215,7 @@ func TestExamples(t *testing.T) {
 // Pure packages take their randomness from a seed.
 func TestNoGlobalRandomness(t *testing.T) {
 	for _, s := range sources(t) {
-		if s.test || !slices.Contains(pure, s.dir) {
+		if s.test || !isPure(s.dir) {
 			continue
 		}
 		for n := range ast.Preorder(s.ast) {
@@ -234,7 +234,7 @@ var globalRand = map[string]bool{
 // A pure package starts no goroutine.
 func TestPureStartsNothing(t *testing.T) {
 	for _, s := range sources(t) {
-		if s.test || !slices.Contains(pure, s.dir) {
+		if s.test || !isPure(s.dir) {
 			continue
 		}
 		ast.Inspect(s.ast, func(n ast.Node) bool {

@@ -12,9 +12,9 @@ import (
 
 	"github.com/vivarium-go/vivarium/internal/storage/backupfile"
 	"github.com/vivarium-go/vivarium/mq"
-	"github.com/vivarium-go/vivarium/mq/internal/api/backend"
-	"github.com/vivarium-go/vivarium/mq/internal/backup/backupwire"
 	"github.com/vivarium-go/vivarium/mq/internal/backup/restore"
+	"github.com/vivarium-go/vivarium/mq/internal/contract/backupwire"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/topicname"
 )
 
 // Brokers keep appending while a backup reads, so an attempt first fixes an end offset for every log: the cut. It
@@ -214,7 +214,7 @@ func (a *attempt) matchSections() ([]section, error) {
 
 			s.Section = restore.Section{Topic: name, Partition: i, Start: s.log.Start, End: s.log.End}
 			a.catalog.AddSection(&s.Section)
-			if backend.InternalTopic(name) {
+			if topicname.Internal(name) {
 				internal = append(internal, s)
 			} else {
 				others = append(others, s)

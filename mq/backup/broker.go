@@ -12,11 +12,11 @@ import (
 	"github.com/vivarium-go/vivarium/internal/base/redial"
 	"github.com/vivarium-go/vivarium/internal/storage/backupfile"
 	"github.com/vivarium-go/vivarium/mq"
-	"github.com/vivarium-go/vivarium/mq/internal/backup/backupwire"
+	"github.com/vivarium-go/vivarium/mq/internal/contract/backupwire"
+	"github.com/vivarium-go/vivarium/mq/internal/control/peer"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/sasl"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/tlsconn"
-	"github.com/vivarium-go/vivarium/mq/internal/replication/peer"
 )
 
 // A backup talks to each broker over a dedicated connection, with the requests of package backupwire. The broker keeps

@@ -10,8 +10,8 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/vivarium-go/vivarium/mq/internal/contract/queueadmin"
 	"github.com/vivarium-go/vivarium/mq/internal/gateway/exchange/topology"
-	"github.com/vivarium-go/vivarium/mq/internal/queue/queueadmin"
 	"github.com/vivarium-go/vivarium/zk"
 )
 

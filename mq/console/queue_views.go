@@ -14,7 +14,7 @@ import (
 	"unicode/utf8"
 
 	"github.com/vivarium-go/vivarium/mq"
-	"github.com/vivarium-go/vivarium/mq/internal/queue/queueadmin"
+	"github.com/vivarium-go/vivarium/mq/internal/contract/queueadmin"
 )
 
 // This file serves the list of queues, the page of one queue with its messages, and a viewer's actions on a queue.

@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"github.com/vivarium-go/vivarium/mq"
-	"github.com/vivarium-go/vivarium/mq/internal/queue/share"
+	"github.com/vivarium-go/vivarium/mq/internal/core/share"
 )
 
 // This file has the HTTP handlers that produce a record and that redrive a queue, which means sending its dead letters

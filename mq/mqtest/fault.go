@@ -12,8 +12,8 @@ import (
 	"github.com/vivarium-go/vivarium/internal/testtools/inject"
 	"github.com/vivarium-go/vivarium/mq"
 	"github.com/vivarium-go/vivarium/mq/internal/api/intercept"
+	"github.com/vivarium-go/vivarium/mq/internal/core/relay"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
-	"github.com/vivarium-go/vivarium/mq/internal/protocol/relay"
 )
 
 // Fault injection: Cluster.Inject adds a rule to the cluster. Brokers pass clients' requests to hook.Intercept, which

@@ -12,8 +12,8 @@ import (
 	"github.com/vivarium-go/vivarium/internal/base/retry"
 	"github.com/vivarium-go/vivarium/internal/testtools/inject"
 	"github.com/vivarium-go/vivarium/mq"
-	"github.com/vivarium-go/vivarium/mq/internal/api/backend"
-	"github.com/vivarium-go/vivarium/mq/internal/coordinator/classicgroup"
+	"github.com/vivarium-go/vivarium/mq/internal/core/classicgroup"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/topicname"
 )
 
 // MoveLeader makes a broker the leader of a partition, and waits until it is. A broker without a replica takes over
@@ -133,14 +133,14 @@ func deniesLeading(ctx context.Context, client *mq.Client, broker int32, tp mq.T
 // Coordinator returns the broker that coordinates a group.
 func (c *Cluster) Coordinator(name string) int32 {
 	c.t.Helper()
-	return c.WaitLeader(backend.OffsetsTopic, c.offsetsPartition(name))
+	return c.WaitLeader(topicname.Offsets, c.offsetsPartition(name))
 }
 
 // MoveCoordinator makes a broker the coordinator of a group, and of the groups that share its partition of
 // __consumer_offsets.
 func (c *Cluster) MoveCoordinator(name string, to int32) {
 	c.t.Helper()
-	c.MoveLeader(backend.OffsetsTopic, c.offsetsPartition(name), to)
+	c.MoveLeader(topicname.Offsets, c.offsetsPartition(name), to)
 }
 
 // offsetsPartition returns a group's partition of __consumer_offsets.
@@ -150,7 +150,7 @@ func (c *Cluster) offsetsPartition(name string) (partition int32) {
 		if _, err := client.RoundTrip(ctx, c.Controller(), &kmsg.FindCoordinatorRequest{CoordinatorKey: name}); err != nil { // creates the topic
 			return err
 		}
-		info, err := client.DescribeTopic(ctx, backend.OffsetsTopic)
+		info, err := client.DescribeTopic(ctx, topicname.Offsets)
 		if err == nil {
 			partition = classicgroup.PartitionFor(name, int32(len(info.Partitions)))
 		}

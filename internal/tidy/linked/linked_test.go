@@ -16,9 +16,9 @@ var serverPackages = []string{
 	"zk/internal/server", "zk/internal/zab", "zk/internal/txnlog", "zk/internal/session", "zk/internal/watch",
 	"zk/internal/peer", "zk/internal/listen", "zk/internal/report", "zk/internal/ensemble", "zk/internal/datadir",
 	"mq/internal/api", "mq/internal/broker", "mq/internal/queue/queuehost", "mq/internal/replication/replicahost",
-	"mq/internal/cluster/admin", "mq/internal/cluster/controller", "mq/internal/cluster/zksession",
-	"mq/internal/coordinator", "mq/internal/coordinator/txn",
-	"mq/internal/coordinator/classicgroup", "mq/internal/coordinator/consumergroup",
+	"mq/internal/control/admin", "mq/internal/core/controller", "mq/internal/control/zksession",
+	"mq/internal/coordinator", "mq/internal/core/txn",
+	"mq/internal/core/classicgroup", "mq/internal/core/consumergroup",
 	"mq/internal/storage/logdir", "mq/internal/storage/partition",
 }
 

@@ -4,10 +4,10 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/vivarium-go/vivarium/mq/internal/api/authz"
-	"github.com/vivarium-go/vivarium/mq/internal/api/backend"
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/acl"
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/topicname"
 )
 
 // accessOf returns the access of a call's client. The server must have an authorizer.
@@ -49,7 +49,7 @@ func (cl *call) CanWrite(topic string) bool { return cl.access.Can(acl.Write, ac
 
 // NeedWrite implements backend.Rights.
 func (cl *call) NeedWrite(topic string) kerr.Code {
-	if backend.InternalTopic(topic) {
+	if topicname.Internal(topic) {
 		return kerr.InvalidTopicException
 	}
 	return cl.access.Need(acl.Write, acl.Topic, topic)

@@ -3,9 +3,9 @@ package api
 import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/vivarium-go/vivarium/mq/internal/api/backend"
-	"github.com/vivarium-go/vivarium/mq/internal/coordinator/txn"
+	"github.com/vivarium-go/vivarium/mq/internal/core/txn"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/topicname"
 )
 
 // addPartitionsToTxn handles AddPartitionsToTxn. Producers send versions up to 3, for one transaction. Brokers send the
@@ -114,7 +114,7 @@ func (s *Server) addOffsetsToTxn(cl *call, req *kmsg.AddOffsetsToTxnRequest) {
 	}
 
 	cl.background(func() {
-		if s.backend.Metadata.Image().Topics.Get(backend.OffsetsTopic) == nil { // the partition depends on the topic's size
+		if s.backend.Metadata.Image().Topics.Get(topicname.Offsets) == nil { // the partition depends on the topic's size
 			if _, code := s.backend.Groups.Coordinator(s.ctx, req.Group); code != kerr.None {
 				reply(code)
 				return

@@ -7,8 +7,9 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/vivarium-go/vivarium/mq/internal/api/apimsg"
-	"github.com/vivarium-go/vivarium/mq/internal/api/backend"
+	"github.com/vivarium-go/vivarium/mq/internal/contract/backend"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/topicname"
 )
 
 // alterConfigs handles AlterConfigs, which replaces the whole dynamic configuration of a resource.
@@ -112,7 +113,7 @@ func (s *Server) checkResource(of backend.Resource) backend.Outcome {
 	case of.Name == "":
 		return backend.Outcome{Code: kerr.InvalidRequest, Text: "there are no configurations for all topics"}
 	default:
-		if why := backend.CheckTopicName(of.Name); why != "" {
+		if why := topicname.Check(of.Name); why != "" {
 			return backend.Outcome{Code: kerr.InvalidTopicException, Text: why}
 		}
 	}

@@ -20,12 +20,13 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/vivarium-go/vivarium/internal/base/memnet"
-	"github.com/vivarium-go/vivarium/mq/internal/api/backend"
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/metadata"
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
-	"github.com/vivarium-go/vivarium/mq/internal/coordinator/classicgroup"
+	"github.com/vivarium-go/vivarium/mq/internal/contract/backend"
+	"github.com/vivarium-go/vivarium/mq/internal/core/classicgroup"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/codec"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/topicname"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/wire"
 )
 
@@ -538,10 +539,10 @@ func TestCloseAfterDrain(t *testing.T) {
 func TestCheckTopicName(t *testing.T) {
 	t.Parallel()
 	for _, ok := range []string{"a", "A.b_c-9", "..."} {
-		require.Empty(t, backend.CheckTopicName(ok))
+		require.Empty(t, topicname.Check(ok))
 	}
 	for _, bad := range []string{"", ".", "..", "a/b", "a b", "ü", string(bytes.Repeat([]byte("x"), 250))} {
-		require.NotEmpty(t, backend.CheckTopicName(bad), "%q", bad)
+		require.NotEmpty(t, topicname.Check(bad), "%q", bad)
 	}
 }
 

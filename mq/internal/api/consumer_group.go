@@ -8,8 +8,8 @@ import (
 
 	"github.com/vivarium-go/vivarium/mq/internal/api/apimsg"
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
-	"github.com/vivarium-go/vivarium/mq/internal/coordinator/classicgroup"
-	"github.com/vivarium-go/vivarium/mq/internal/coordinator/consumergroup"
+	"github.com/vivarium-go/vivarium/mq/internal/core/classicgroup"
+	"github.com/vivarium-go/vivarium/mq/internal/core/consumergroup"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/wire"
 )

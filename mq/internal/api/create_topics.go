@@ -7,8 +7,9 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/vivarium-go/vivarium/mq/internal/api/apimsg"
-	"github.com/vivarium-go/vivarium/mq/internal/api/backend"
+	"github.com/vivarium-go/vivarium/mq/internal/contract/backend"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/topicname"
 	"github.com/vivarium-go/vivarium/mq/internal/storage/bulkio"
 )
 
@@ -82,7 +83,7 @@ func (s *Server) createTopics(cl *call, req *kmsg.CreateTopicsRequest) {
 }
 
 func (s *Server) createTopic(ctx context.Context, t *kmsg.CreateTopicsRequestTopic, validateOnly bool) backend.Outcome {
-	if why := backend.CheckTopicName(t.Topic); why != "" {
+	if why := topicname.Check(t.Topic); why != "" {
 		return backend.Outcome{Code: kerr.InvalidTopicException, Text: why}
 	}
 	if s.backend.Metadata.Image().Topics.Get(t.Topic) != nil { // this error takes precedence over invalid parameters

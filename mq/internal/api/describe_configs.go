@@ -10,8 +10,9 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/vivarium-go/vivarium/mq/internal/api/apimsg"
-	"github.com/vivarium-go/vivarium/mq/internal/api/backend"
+	"github.com/vivarium-go/vivarium/mq/internal/contract/backend"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/topicname"
 )
 
 // describeConfigs handles DescribeConfigs for topics, for groups, for this broker and for all brokers.
@@ -43,7 +44,7 @@ func (s *Server) describeResources(ctx context.Context, req *kmsg.DescribeConfig
 		switch rr.ResourceType {
 		case kmsg.ConfigResourceTypeTopic:
 			img := s.backend.Metadata.Image()
-			if why = backend.CheckTopicName(rr.ResourceName); why != "" {
+			if why = topicname.Check(rr.ResourceName); why != "" {
 				code = kerr.InvalidTopicException
 			} else if t := img.Topics.Get(rr.ResourceName); t == nil {
 				code = kerr.UnknownTopicOrPartition

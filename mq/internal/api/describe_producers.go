@@ -7,8 +7,8 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/vivarium-go/vivarium/mq/internal/api/apimsg"
-	"github.com/vivarium-go/vivarium/mq/internal/api/backend"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/topicname"
 )
 
 // describeProducers handles DescribeProducers: the partitions' active producers, and where their transactions began.
@@ -21,7 +21,7 @@ func (s *Server) describeProducers(cl *call, req *kmsg.DescribeProducersRequest)
 			p, code := s.backend.Logs.Find(rt.Topic, index)
 			if p != nil {
 				po.ActiveProducers, code = p.Producers()
-			} else if backend.CheckTopicName(rt.Topic) != "" {
+			} else if topicname.Check(rt.Topic) != "" {
 				code = kerr.InvalidTopicException
 			}
 			slices.SortFunc(po.ActiveProducers, func(a, b kmsg.DescribeProducersResponseTopicPartitionActiveProducer) int {

@@ -7,7 +7,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/vivarium-go/vivarium/mq/internal/api/apimsg"
-	"github.com/vivarium-go/vivarium/mq/internal/coordinator/txn"
+	"github.com/vivarium-go/vivarium/mq/internal/core/txn"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
 )
 

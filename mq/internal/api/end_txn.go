@@ -3,7 +3,7 @@ package api
 import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/vivarium-go/vivarium/mq/internal/coordinator/txn"
+	"github.com/vivarium-go/vivarium/mq/internal/core/txn"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
 )
 

@@ -1,9 +1,10 @@
 package api
 
 import (
-	"github.com/vivarium-go/vivarium/mq/internal/api/backend"
+	"github.com/vivarium-go/vivarium/mq/internal/contract/backend"
+	"github.com/vivarium-go/vivarium/mq/internal/core/delay"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
-	"github.com/vivarium-go/vivarium/mq/internal/queue/delay"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/topicname"
 )
 
 // change is what a client wants to do to a topic.
@@ -20,7 +21,7 @@ const (
 // changes of configurations go through backend.GuardConfig. Apache Kafka refuses Produce and DeleteRecords with the
 // same codes, but lets authorized clients delete or extend an internal topic.
 func (s *Server) checkTopicChange(topic string, what change) backend.Outcome {
-	if backend.InternalTopic(topic) && (topic != delay.Topic || what != appendTo) { // Queues.CheckDelayed guards that
+	if topicname.Internal(topic) && (topic != delay.Topic || what != appendTo) { // Queues.CheckDelayed guards that
 		switch what {
 		case appendTo:
 			return backend.Outcome{Code: kerr.InvalidTopicException, Text: "the topic is internal: whoever writes there can change the offsets of any group"}

@@ -13,7 +13,7 @@ import (
 	"github.com/vivarium-go/vivarium/internal/base/retry"
 	"github.com/vivarium-go/vivarium/mq/internal/api/apimsg"
 	"github.com/vivarium-go/vivarium/mq/internal/api/intercept"
-	"github.com/vivarium-go/vivarium/mq/internal/protocol/relay"
+	"github.com/vivarium-go/vivarium/mq/internal/core/relay"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/wire"
 )
 

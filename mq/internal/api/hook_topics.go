@@ -9,9 +9,9 @@ import (
 
 	"github.com/vivarium-go/vivarium/internal/base/retry"
 	"github.com/vivarium-go/vivarium/mq/internal/api/apimsg"
-	"github.com/vivarium-go/vivarium/mq/internal/api/backend"
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/metadata"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/topicname"
 )
 
 // testCreationTimeout bounds createForTest. It is below the usual timeouts of requests.
@@ -25,7 +25,7 @@ func (s *Server) createForTest(cl *call, req *kmsg.MetadataRequest) {
 	for i := range req.Topics {
 		name := apimsg.Text(req.Topics[i].Topic)
 		byName := req.Topics[i].TopicID == [16]byte{}
-		ordinary := byName && backend.CheckTopicName(name) == "" && !backend.InternalTopic(name)
+		ordinary := byName && topicname.Check(name) == "" && !topicname.Internal(name)
 		if ordinary && s.isUnfinished(name) && cl.access.CanAutoCreate(name) {
 			missing = append(missing, name)
 		}

@@ -5,20 +5,20 @@ import (
 	"errors"
 	"slices"
 
-	"github.com/vivarium-go/vivarium/mq/internal/api/backend"
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/acl"
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/metadata"
+	"github.com/vivarium-go/vivarium/mq/internal/contract/queueadmin"
+	"github.com/vivarium-go/vivarium/mq/internal/core/delay"
+	"github.com/vivarium-go/vivarium/mq/internal/core/share"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
-	"github.com/vivarium-go/vivarium/mq/internal/queue/delay"
-	"github.com/vivarium-go/vivarium/mq/internal/queue/queueadmin"
-	"github.com/vivarium-go/vivarium/mq/internal/queue/share"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/topicname"
 )
 
 // manageQueues authorizes and handles the value of queueadmin.Tag.
 func (s *Server) manageQueues(ctx context.Context, cl *call, img *metadata.Image, text []byte) *queueadmin.Response {
 	r, err := queueadmin.ParseRequest(text)
 	switch {
-	case !img.Management(), err == nil && r.Op.NeedsLongJobs() && !img.LongJobs(backend.ShareTopic):
+	case !img.Management(), err == nil && r.Op.NeedsLongJobs() && !img.LongJobs(topicname.ShareState):
 		return &queueadmin.Response{Error: queueadmin.Refusal(kerr.UnsupportedVersion, "some brokers are of an earlier release")}
 	case errors.Is(err, errors.ErrUnsupported):
 		return &queueadmin.Response{Error: queueadmin.Refusal(kerr.UnsupportedVersion, "%v", err)}

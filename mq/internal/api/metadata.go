@@ -7,13 +7,14 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/vivarium-go/vivarium/mq/internal/api/apimsg"
-	"github.com/vivarium-go/vivarium/mq/internal/api/backend"
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/acl"
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/metadata"
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
+	"github.com/vivarium-go/vivarium/mq/internal/contract/backend"
+	"github.com/vivarium-go/vivarium/mq/internal/core/delay"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/topicname"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/wire"
-	"github.com/vivarium-go/vivarium/mq/internal/queue/delay"
 )
 
 func (s *Server) metadata(cl *call, req *kmsg.MetadataRequest) {
@@ -175,7 +176,7 @@ func (s *Server) requestedTopic(img *metadata.Image, req *kmsg.MetadataRequestTo
 		return topicFor(img, t, listener)
 	}
 	code := kerr.UnknownTopicOrPartition
-	if backend.CheckTopicName(name) != "" {
+	if topicname.Check(name) != "" {
 		code = kerr.InvalidTopicException
 	} else if (create || name == delay.Topic) && s.backend.Admin.AutoCreate(name) {
 		code = kerr.LeaderNotAvailable
@@ -191,7 +192,7 @@ func brokerFor(b *metadata.Broker, listener string) (kmsg.MetadataResponseBroker
 
 func topicFor(img *metadata.Image, t *metadata.Topic, listener string) kmsg.MetadataResponseTopic {
 	r := kmsg.NewMetadataResponseTopic()
-	r.Topic, r.TopicID, r.IsInternal = &t.Name, t.ID, backend.InternalTopic(t.Name)
+	r.Topic, r.TopicID, r.IsInternal = &t.Name, t.ID, topicname.Internal(t.Name)
 	r.Partitions = make([]kmsg.MetadataResponseTopicPartition, len(t.Partitions))
 	for i := range t.Partitions {
 		p, out := &t.Partitions[i], &r.Partitions[i]

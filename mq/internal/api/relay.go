@@ -12,12 +12,13 @@ import (
 	"github.com/vivarium-go/vivarium/internal/base/nowait"
 	"github.com/vivarium-go/vivarium/internal/base/timer"
 	"github.com/vivarium-go/vivarium/mq/internal/api/authz"
-	"github.com/vivarium-go/vivarium/mq/internal/api/backend"
-	"github.com/vivarium-go/vivarium/mq/internal/backup/backupwire"
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/acl"
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/metadata"
+	"github.com/vivarium-go/vivarium/mq/internal/contract/backend"
+	"github.com/vivarium-go/vivarium/mq/internal/contract/backupwire"
+	"github.com/vivarium-go/vivarium/mq/internal/core/relay"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
-	"github.com/vivarium-go/vivarium/mq/internal/protocol/relay"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/topicname"
 )
 
 // The relay passes messages to connected subscribers without storing them. All clients of a topic connect to the leader
@@ -112,7 +113,7 @@ func (s *Server) relay(cl *call, req *relay.Request) {
 func (s *Server) relayLink(c *conn, topic []byte) (*relayLink, kerr.Code) {
 	if c.relay == nil {
 		name := string(topic)
-		if backend.InternalTopic(name) {
+		if topicname.Internal(name) {
 			return nil, kerr.InvalidTopicException
 		}
 		log, code := s.backend.Logs.Find(name, 0)

@@ -17,11 +17,11 @@ import (
 	"github.com/vivarium-go/vivarium/internal/base/descriptors"
 	"github.com/vivarium-go/vivarium/internal/base/retry"
 	"github.com/vivarium-go/vivarium/mq/internal/api/authz"
-	"github.com/vivarium-go/vivarium/mq/internal/api/backend"
 	"github.com/vivarium-go/vivarium/mq/internal/api/intercept"
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/acl"
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/metadata"
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/quota"
+	"github.com/vivarium-go/vivarium/mq/internal/contract/backend"
 )
 
 // Clients must not be able to exhaust the memory of the process, however many connections they open. So whatever a

@@ -9,14 +9,15 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/vivarium-go/vivarium/mq/internal/api/apimsg"
-	"github.com/vivarium-go/vivarium/mq/internal/api/backend"
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/acl"
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/metadata"
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
+	"github.com/vivarium-go/vivarium/mq/internal/contract/backend"
+	"github.com/vivarium-go/vivarium/mq/internal/contract/queueadmin"
+	"github.com/vivarium-go/vivarium/mq/internal/core/share"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/topicname"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/wire"
-	"github.com/vivarium-go/vivarium/mq/internal/queue/queueadmin"
-	"github.com/vivarium-go/vivarium/mq/internal/queue/share"
 )
 
 // shareAdminMax bounds a request about the offsets of share groups, which has no timeout of its own.
@@ -164,7 +165,7 @@ func (s *Server) resetShare(ctx context.Context, group string, topic zklayout.ID
 			p.ErrorCode, p.ErrorMessage = int16(kerr.InvalidRequest), apimsg.Optional("the state is malformed, or has another start offset")
 			return p
 		}
-		if state.Pending() > share.EarlierPendingMax && !s.backend.Metadata.Image().LongJobs(backend.ShareTopic) {
+		if state.Pending() > share.EarlierPendingMax && !s.backend.Metadata.Image().LongJobs(topicname.ShareState) {
 			p.ErrorCode = int16(kerr.InvalidRequest)
 			p.ErrorMessage = apimsg.Optional("the state has more unfinished records than a broker of an earlier release reads")
 			return p

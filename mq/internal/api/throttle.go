@@ -15,9 +15,9 @@ import (
 
 	"github.com/vivarium-go/vivarium/internal/base/retry"
 	"github.com/vivarium-go/vivarium/mq/internal/api/apimsg"
-	"github.com/vivarium-go/vivarium/mq/internal/api/backend"
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/acl"
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/quota"
+	"github.com/vivarium-go/vivarium/mq/internal/contract/backend"
 )
 
 // A client over its quota gets its response at once, with a throttle time during which the server does not read its

@@ -4,8 +4,8 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/vivarium-go/vivarium/mq/internal/api/apimsg"
-	"github.com/vivarium-go/vivarium/mq/internal/api/backend"
-	"github.com/vivarium-go/vivarium/mq/internal/coordinator/classicgroup"
+	"github.com/vivarium-go/vivarium/mq/internal/contract/backend"
+	"github.com/vivarium-go/vivarium/mq/internal/core/classicgroup"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
 )
 

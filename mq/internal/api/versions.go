@@ -5,7 +5,7 @@ import (
 
 	"github.com/vivarium-go/vivarium/internal/base/lazy"
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/metadata"
-	"github.com/vivarium-go/vivarium/mq/internal/queue/share"
+	"github.com/vivarium-go/vivarium/mq/internal/core/share"
 )
 
 // api is one Kafka API: the versions served, and its handler.

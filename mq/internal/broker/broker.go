@@ -15,21 +15,21 @@ import (
 	"github.com/vivarium-go/vivarium/internal/base/retry"
 	"github.com/vivarium-go/vivarium/internal/base/wake"
 	"github.com/vivarium-go/vivarium/mq/internal/api"
-	"github.com/vivarium-go/vivarium/mq/internal/api/backend"
 	"github.com/vivarium-go/vivarium/mq/internal/broker/changelog"
 	"github.com/vivarium-go/vivarium/mq/internal/broker/clockwatch"
 	"github.com/vivarium-go/vivarium/mq/internal/broker/listeners"
-	"github.com/vivarium-go/vivarium/mq/internal/cluster/admin"
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/metadata"
-	"github.com/vivarium-go/vivarium/mq/internal/cluster/zksession"
 	"github.com/vivarium-go/vivarium/mq/internal/config/brokercfg"
+	"github.com/vivarium-go/vivarium/mq/internal/control/admin"
+	"github.com/vivarium-go/vivarium/mq/internal/control/peer"
+	"github.com/vivarium-go/vivarium/mq/internal/control/zksession"
 	"github.com/vivarium-go/vivarium/mq/internal/coordinator/grouphost"
 	"github.com/vivarium-go/vivarium/mq/internal/coordinator/locate"
 	"github.com/vivarium-go/vivarium/mq/internal/coordinator/txnhost"
+	"github.com/vivarium-go/vivarium/mq/internal/core/replicastate"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
-	"github.com/vivarium-go/vivarium/mq/internal/replication/peer"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/topicname"
 	"github.com/vivarium-go/vivarium/mq/internal/replication/replicahost"
-	"github.com/vivarium-go/vivarium/mq/internal/replication/replicastate"
 	"github.com/vivarium-go/vivarium/mq/internal/storage/logdir"
 )
 
@@ -114,7 +114,7 @@ func StartWith(ctx context.Context, cfg brokercfg.Config, registered func()) (*B
 
 // start starts the parts. If it fails, the caller ends those that have started.
 func (b *Broker) start(ctx context.Context) error {
-	dirs, err := logdir.Open(&b.cfg, b.random.rng)
+	dirs, err := logdir.Open(b.cfg.LogDirs(), b.random.rng)
 	if err != nil {
 		return err
 	}
@@ -186,13 +186,13 @@ func (b *Broker) wireCoordinators() {
 func (b *Broker) roleChanged(p *replicahost.Replica, role replicastate.Role) {
 	leads := role.Kind == replicastate.Leader
 	switch {
-	case p.Topic() == backend.OffsetsTopic && leads:
+	case p.Topic() == topicname.Offsets && leads:
 		b.groups.Lead(p.Key().Index, p.StateLog(), role.Epoch)
-	case p.Topic() == backend.OffsetsTopic:
+	case p.Topic() == topicname.Offsets:
 		b.groups.Resign(p.Key().Index)
-	case p.Topic() == backend.TxnTopic && leads:
+	case p.Topic() == topicname.Transactions && leads:
 		b.txns.Lead(p.Key().Index, p.StateLog(), role.Epoch)
-	case p.Topic() == backend.TxnTopic:
+	case p.Topic() == topicname.Transactions:
 		b.txns.Resign(p.Key().Index)
 	}
 	b.queues.roleChanged(p, role)

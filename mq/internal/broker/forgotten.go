@@ -6,7 +6,7 @@ import (
 	"slices"
 
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/metadata"
-	"github.com/vivarium-go/vivarium/mq/internal/cluster/zksession"
+	"github.com/vivarium-go/vivarium/mq/internal/control/zksession"
 )
 
 // A topic is forgotten if a broker has its logs, but the ensemble has neither its znodes nor a tombstone. That happens

@@ -6,8 +6,8 @@ import (
 	"fmt"
 
 	"github.com/vivarium-go/vivarium/internal/base/retry"
-	"github.com/vivarium-go/vivarium/mq/internal/cluster/zksession"
 	"github.com/vivarium-go/vivarium/mq/internal/config/brokercfg"
+	"github.com/vivarium-go/vivarium/mq/internal/control/zksession"
 	"github.com/vivarium-go/vivarium/mq/internal/storage/logdir"
 	"github.com/vivarium-go/vivarium/wal/vfs"
 )
@@ -21,7 +21,7 @@ func IsDataDir(dir string) bool {
 // StoredID returns the id of the broker that has used the configured directories, or brokercfg.AnyID. Start reports a
 // directory that cannot be read.
 func StoredID(cfg brokercfg.Config) int32 {
-	if id, found, _ := logdir.BrokerID(&cfg); found {
+	if id, found, _ := logdir.BrokerID(cfg.LogDirs()); found {
 		return id
 	}
 	return brokercfg.AnyID
@@ -29,7 +29,7 @@ func StoredID(cfg brokercfg.Config) int32 {
 
 // findID returns the id of a broker that was given none: the one in its directories, or node.id, or a new one.
 func findID(ctx context.Context, cfg brokercfg.Config) (int32, error) {
-	switch id, found, err := logdir.BrokerID(&cfg); {
+	switch id, found, err := logdir.BrokerID(cfg.LogDirs()); {
 	case found:
 		return id, nil
 	case cfg.NodeID != brokercfg.AnyID && (err == nil || errors.Is(err, logdir.ErrIdentityDamaged)):

@@ -3,12 +3,12 @@ package broker
 import (
 	"github.com/vivarium-go/vivarium/internal/base/clock"
 	"github.com/vivarium-go/vivarium/mq/internal/api"
-	"github.com/vivarium-go/vivarium/mq/internal/cluster/admin"
-	"github.com/vivarium-go/vivarium/mq/internal/cluster/zksession"
 	"github.com/vivarium-go/vivarium/mq/internal/config/brokercfg"
+	"github.com/vivarium-go/vivarium/mq/internal/control/admin"
+	"github.com/vivarium-go/vivarium/mq/internal/control/peer"
+	"github.com/vivarium-go/vivarium/mq/internal/control/zksession"
 	"github.com/vivarium-go/vivarium/mq/internal/coordinator/grouphost"
 	"github.com/vivarium-go/vivarium/mq/internal/coordinator/txnhost"
-	"github.com/vivarium-go/vivarium/mq/internal/replication/peer"
 	"github.com/vivarium-go/vivarium/mq/internal/replication/replicahost"
 	"github.com/vivarium-go/vivarium/mq/internal/storage/logdir"
 )

@@ -7,20 +7,21 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/vivarium-go/vivarium/internal/base/memnet"
-	"github.com/vivarium-go/vivarium/mq/internal/api/backend"
-	"github.com/vivarium-go/vivarium/mq/internal/cluster/admin"
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/metadata"
-	"github.com/vivarium-go/vivarium/mq/internal/cluster/zksession"
 	"github.com/vivarium-go/vivarium/mq/internal/config/brokercfg"
+	"github.com/vivarium-go/vivarium/mq/internal/contract/backend"
+	"github.com/vivarium-go/vivarium/mq/internal/contract/queueadmin"
+	"github.com/vivarium-go/vivarium/mq/internal/control/admin"
+	"github.com/vivarium-go/vivarium/mq/internal/control/peer"
+	"github.com/vivarium-go/vivarium/mq/internal/control/zksession"
 	"github.com/vivarium-go/vivarium/mq/internal/coordinator/grouphost"
+	"github.com/vivarium-go/vivarium/mq/internal/core/delay"
+	"github.com/vivarium-go/vivarium/mq/internal/core/replicastate"
+	"github.com/vivarium-go/vivarium/mq/internal/core/share"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
-	"github.com/vivarium-go/vivarium/mq/internal/queue/delay"
-	"github.com/vivarium-go/vivarium/mq/internal/queue/queueadmin"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/topicname"
 	"github.com/vivarium-go/vivarium/mq/internal/queue/queuehost"
-	"github.com/vivarium-go/vivarium/mq/internal/queue/share"
-	"github.com/vivarium-go/vivarium/mq/internal/replication/peer"
 	"github.com/vivarium-go/vivarium/mq/internal/replication/replicahost"
-	"github.com/vivarium-go/vivarium/mq/internal/replication/replicastate"
 )
 
 // queueHost runs the service of package queuehost, and implements its Cluster.
@@ -64,9 +65,9 @@ func (q *queueHost) roleChanged(p *replicahost.Replica, role replicastate.Role) 
 	switch {
 	case p.Topic() == delay.Topic && leads:
 		q.LeadDelays(p, p.EpochLog(), role.Epoch)
-	case p.Topic() == backend.ShareTopic && leads:
+	case p.Topic() == topicname.ShareState && leads:
 		q.Stores.Lead(p.Key().Index, p.StateLog(), role.Epoch)
-	case p.Topic() == backend.ShareTopic:
+	case p.Topic() == topicname.ShareState:
 		q.Stores.Resign(p.Key().Index)
 	}
 }
@@ -94,7 +95,7 @@ func (q *queueHost) Positions(topics map[string]int32, except string, keep func(
 func (q *queueHost) Create(ctx context.Context, topic string) kerr.Code {
 	ctx, cancel := context.WithTimeout(ctx, zksession.CallTimeout)
 	defer cancel()
-	if topic == backend.ShareTopic {
+	if topic == topicname.ShareState {
 		return q.admin.EnsureDefaultTopic(ctx, topic)
 	}
 	config := map[string]string{share.KeyTakesLetters: "true"}

@@ -6,9 +6,9 @@ import (
 
 	"github.com/vivarium-go/vivarium/internal/base/memnet"
 	"github.com/vivarium-go/vivarium/mq/internal/api"
-	"github.com/vivarium-go/vivarium/mq/internal/api/backend"
 	"github.com/vivarium-go/vivarium/mq/internal/api/intercept"
 	"github.com/vivarium-go/vivarium/mq/internal/backup/backuphost"
+	"github.com/vivarium-go/vivarium/mq/internal/contract/backend"
 )
 
 // stallMax is how long a client may take to finish a frame, to double what it has sent of one, or to read a response.

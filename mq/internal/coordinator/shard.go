@@ -5,7 +5,7 @@ import (
 	"time"
 
 	"github.com/vivarium-go/vivarium/internal/base/wake"
-	"github.com/vivarium-go/vivarium/mq/internal/coordinator/fsm"
+	"github.com/vivarium-go/vivarium/mq/internal/core/fsm"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/batch"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
 )

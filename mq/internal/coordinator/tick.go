@@ -5,7 +5,7 @@ import (
 	"time"
 
 	"github.com/vivarium-go/vivarium/internal/base/beat"
-	"github.com/vivarium-go/vivarium/mq/internal/coordinator/fsm"
+	"github.com/vivarium-go/vivarium/mq/internal/core/fsm"
 )
 
 // Machines are ticked every TickPeriod while a request waits, then every beat.IdlePeriod for followUpTime, and then

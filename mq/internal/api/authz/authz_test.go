@@ -7,14 +7,14 @@ import (
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/vivarium-go/vivarium/mq/internal/api/backend"
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/acl"
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/metadata/metadatatest"
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
+	"github.com/vivarium-go/vivarium/mq/internal/core/delay"
+	"github.com/vivarium-go/vivarium/mq/internal/core/relay"
+	"github.com/vivarium-go/vivarium/mq/internal/core/share"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
-	"github.com/vivarium-go/vivarium/mq/internal/protocol/relay"
-	"github.com/vivarium-go/vivarium/mq/internal/queue/delay"
-	"github.com/vivarium-go/vivarium/mq/internal/queue/share"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/topicname"
 )
 
 func TestRequestsWithoutARuleAreRefused(t *testing.T) {
@@ -98,7 +98,7 @@ func TestWildcardsDoNotOpenCopiesOfADeniedTopic(t *testing.T) {
 	f.AddTopic("letters", 1, 1)
 	f.Set(zklayout.TopicConfigPath("letters"), zklayout.EncodeConfig(map[string]string{share.KeyLetterSources: "secret"}))
 	f.setACL(acl.Wildcard, acl.Read, acl.Allow)
-	for _, topic := range []string{"letters", delay.Topic, backend.ShareTopic, "secret" + relay.RepliesSuffix, share.LevelTopic("secret", 1)} {
+	for _, topic := range []string{"letters", delay.Topic, topicname.ShareState, "secret" + relay.RepliesSuffix, share.LevelTopic("secret", 1)} {
 		f.setACL("secret", acl.Read, acl.Allow)
 		require.True(t, f.canRead(topic), topic)
 		f.setACL("secret", acl.Read, acl.Deny)

@@ -7,19 +7,20 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/vivarium-go/vivarium/mq/internal/api/apimsg"
-	"github.com/vivarium-go/vivarium/mq/internal/api/backend"
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/acl"
+	"github.com/vivarium-go/vivarium/mq/internal/contract/backend"
+	"github.com/vivarium-go/vivarium/mq/internal/core/delay"
+	"github.com/vivarium-go/vivarium/mq/internal/core/relay"
+	"github.com/vivarium-go/vivarium/mq/internal/core/share"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
-	"github.com/vivarium-go/vivarium/mq/internal/protocol/relay"
-	"github.com/vivarium-go/vivarium/mq/internal/queue/delay"
-	"github.com/vivarium-go/vivarium/mq/internal/queue/share"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/topicname"
 )
 
 // The rules for topics that hold payloads of other topics. A client that may not read the source may not read these.
 
 // canTopic is Can for a topic.
 func (a *Access) canTopic(op acl.Operation, name string) bool {
-	holdsOtherTopics := name == delay.Topic || name == backend.ShareTopic
+	holdsOtherTopics := name == delay.Topic || name == topicname.ShareState
 	switch {
 	case name == delay.Topic && (op == acl.Write || op == acl.Describe): // each message needs Write on its own topic
 		return a.img.ACLs.Judge(a.client, op, acl.Topic, name) != acl.Denied
@@ -81,7 +82,7 @@ func (a *Access) canReadLetterSources(topic string) bool {
 		return true
 	}
 	for source := range share.Sources(t.Config[share.KeyLetterSources]) {
-		if source == share.AllSources || backend.InternalTopic(source) {
+		if source == share.AllSources || topicname.Internal(source) {
 			return a.canEveryTopic(acl.Read)
 		}
 		if !a.canReadTopic(source) {

@@ -2,7 +2,7 @@ package authz
 
 import (
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/acl"
-	"github.com/vivarium-go/vivarium/mq/internal/queue/share"
+	"github.com/vivarium-go/vivarium/mq/internal/core/share"
 )
 
 // The rules for the topics and groups that gateways keep for themselves: see acl.KeyPrivate.

@@ -6,8 +6,8 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/vivarium-go/vivarium/internal/base/lazy"
-	"github.com/vivarium-go/vivarium/mq/internal/backup/backupwire"
-	"github.com/vivarium-go/vivarium/mq/internal/protocol/relay"
+	"github.com/vivarium-go/vivarium/mq/internal/contract/backupwire"
+	"github.com/vivarium-go/vivarium/mq/internal/core/relay"
 )
 
 // rule authorizes the requests of one API before their handler runs.

@@ -7,9 +7,9 @@ import (
 
 	"github.com/vivarium-go/vivarium/mq/internal/api/apimsg"
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/acl"
+	"github.com/vivarium-go/vivarium/mq/internal/core/share"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/wire"
-	"github.com/vivarium-go/vivarium/mq/internal/queue/share"
 )
 
 func (a *Access) shareGroupHeartbeat(req *kmsg.ShareGroupHeartbeatRequest, denied *kmsg.ShareGroupHeartbeatResponse) bool {

@@ -7,9 +7,9 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/vivarium-go/vivarium/mq/internal/api/apimsg"
-	"github.com/vivarium-go/vivarium/mq/internal/api/backend"
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/acl"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/topicname"
 )
 
 // The rules for producers' ids and transactions.
@@ -32,7 +32,7 @@ func (a *Access) addPartitionsToTxn(req *kmsg.AddPartitionsToTxnRequest, denied 
 	refused := whole != kerr.None
 	for _, t := range req.Topics {
 		code := cmp.Or(whole, a.Need(acl.Write, acl.Topic, t.Topic))
-		if code == kerr.None && backend.InternalTopic(t.Topic) {
+		if code == kerr.None && topicname.Internal(t.Topic) {
 			code = kerr.TopicAuthorizationFailed
 		}
 		refused = refused || code != kerr.None

@@ -12,10 +12,10 @@ import (
 	"time"
 
 	"github.com/vivarium-go/vivarium/internal/storage/backupfile"
-	"github.com/vivarium-go/vivarium/mq/internal/backup/backupwire"
 	"github.com/vivarium-go/vivarium/mq/internal/backup/zkmirror"
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/metadata"
-	"github.com/vivarium-go/vivarium/mq/internal/cluster/zksession"
+	"github.com/vivarium-go/vivarium/mq/internal/contract/backupwire"
+	"github.com/vivarium-go/vivarium/mq/internal/control/zksession"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
 	"github.com/vivarium-go/vivarium/zk"
 )

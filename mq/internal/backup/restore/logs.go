@@ -6,13 +6,13 @@ import (
 	"maps"
 	"slices"
 
-	"github.com/vivarium-go/vivarium/mq/internal/api/backend"
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/metadata"
-	"github.com/vivarium-go/vivarium/mq/internal/coordinator/classicgroup"
-	"github.com/vivarium-go/vivarium/mq/internal/coordinator/consumergroup"
-	"github.com/vivarium-go/vivarium/mq/internal/coordinator/txn"
+	"github.com/vivarium-go/vivarium/mq/internal/core/classicgroup"
+	"github.com/vivarium-go/vivarium/mq/internal/core/consumergroup"
+	"github.com/vivarium-go/vivarium/mq/internal/core/txn"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/batch"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/codec"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/topicname"
 	"github.com/vivarium-go/vivarium/mq/internal/storage/logdir"
 	"github.com/vivarium-go/vivarium/mq/internal/storage/partition"
 )
@@ -157,9 +157,9 @@ type clientScan struct {
 func newClientScan(topic string, now int64) *clientScan {
 	l := &clientScan{now: now, endingValues: map[string][]byte{}}
 	switch topic {
-	case backend.TxnTopic:
+	case topicname.Transactions:
 		l.end = txn.Abort
-	case backend.OffsetsTopic:
+	case topicname.Offsets:
 		l.end = removeMembers
 	}
 	return l

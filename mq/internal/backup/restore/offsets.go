@@ -3,10 +3,10 @@ package restore
 import (
 	"maps"
 
-	"github.com/vivarium-go/vivarium/mq/internal/api/backend"
-	"github.com/vivarium-go/vivarium/mq/internal/coordinator/classicgroup"
+	"github.com/vivarium-go/vivarium/mq/internal/core/classicgroup"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/batch"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/codec"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/topicname"
 )
 
 // Coordinators remove a topic's offsets a moment after its deletion, and a backup may fall in between. The restored
@@ -38,7 +38,7 @@ type offsetScan struct {
 }
 
 func newOffsetScan(topic string, c *Catalog) *offsetScan {
-	if topic != backend.OffsetsTopic {
+	if topic != topicname.Offsets {
 		return nil
 	}
 	return &offsetScan{catalog: c, committed: staleCandidates{}, open: map[int64]staleCandidates{}}

@@ -11,10 +11,10 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/vivarium-go/vivarium/internal/storage/backupfile"
-	"github.com/vivarium-go/vivarium/mq/internal/api/backend"
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
-	"github.com/vivarium-go/vivarium/mq/internal/coordinator/classicgroup"
+	"github.com/vivarium-go/vivarium/mq/internal/core/classicgroup"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/batch"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/topicname"
 	"github.com/vivarium-go/vivarium/wal/vfs"
 )
 
@@ -114,7 +114,7 @@ func TestImpossibleLogsLeaveNoFiles(t *testing.T) {
 func TestWhichOffsetsMayBeStale(t *testing.T) {
 	c := NewCatalog(new(backupfile.Header))
 	c.Topics["t"] = &Topic{Topic: zklayout.Topic{Replicas: [][]int32{{1}}}, created: 100}
-	s := newOffsetScan(backend.OffsetsTopic, c)
+	s := newOffsetScan(topicname.Offsets, c)
 	commit := func(group, topic string, at int64) string {
 		key := classicgroup.AppendOffsetKey(nil, group, classicgroup.TopicPartition{Topic: topic})
 		s.record(new(batch.Header), key, classicgroup.AppendOffsetValue(nil, classicgroup.Offset{CommitTime: at}))

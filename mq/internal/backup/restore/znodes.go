@@ -9,10 +9,10 @@ import (
 	"strings"
 
 	"github.com/vivarium-go/vivarium/internal/storage/backupfile"
-	"github.com/vivarium-go/vivarium/mq/internal/api/backend"
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
 	"github.com/vivarium-go/vivarium/mq/internal/config/brokercfg"
-	"github.com/vivarium-go/vivarium/mq/internal/queue/share"
+	"github.com/vivarium-go/vivarium/mq/internal/core/share"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/topicname"
 )
 
 // A restored cluster is a new cluster, which may have another number of brokers. So the restore rewrites the znodes:
@@ -90,7 +90,7 @@ func (w *rewriter) rewrite(z *backupfile.Znode, emit func(*backupfile.Znode) err
 		if config, err := zklayout.DecodeConfig(z.Data); err == nil && share.MoveRegistry(config, w.catalog.Info.Cluster, w.cluster) {
 			z.Data = zklayout.EncodeConfig(config)
 		}
-	case ref.Kind == zklayout.KindTopicConfig && w.keepExpired && !backend.InternalTopic(ref.Topic):
+	case ref.Kind == zklayout.KindTopicConfig && w.keepExpired && !topicname.Internal(ref.Topic):
 		if config, err := zklayout.DecodeConfig(z.Data); err == nil {
 			config["retention.ms"] = "-1"
 			z.Data = zklayout.EncodeConfig(config)
@@ -169,7 +169,7 @@ func (w *rewriter) place(name string, t *Topic) [][]int32 {
 	all := make([][]int32, len(t.Replicas))
 	for i, old := range t.Replicas {
 		factor := max(len(old)-len(t.Adding[int32(i)]), 1)
-		if factor >= w.header.Brokers || backend.InternalTopic(name) {
+		if factor >= w.header.Brokers || topicname.Internal(name) {
 			factor = max(factor, brokercfg.DefaultReplicas)
 		}
 		for n := range min(factor, brokers) {

@@ -14,8 +14,8 @@ import (
 	"github.com/vivarium-go/vivarium/internal/base/clock"
 	"github.com/vivarium-go/vivarium/internal/base/wake"
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/metadata"
+	"github.com/vivarium-go/vivarium/mq/internal/control/peer"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/wire"
-	"github.com/vivarium-go/vivarium/mq/internal/replication/peer"
 	"github.com/vivarium-go/vivarium/zk"
 )
 

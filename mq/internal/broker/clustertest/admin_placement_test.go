@@ -7,11 +7,12 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/vivarium-go/vivarium/mq/internal/api/backend"
 	"github.com/vivarium-go/vivarium/mq/internal/broker/datadir"
 	"github.com/vivarium-go/vivarium/mq/internal/broker/localcluster"
-	"github.com/vivarium-go/vivarium/mq/internal/cluster/admin"
+	"github.com/vivarium-go/vivarium/mq/internal/contract/backend"
+	"github.com/vivarium-go/vivarium/mq/internal/control/admin"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/topicname"
 	"github.com/vivarium-go/vivarium/zk"
 )
 
@@ -24,8 +25,8 @@ func TestPlacementMeetsANewBroker(t *testing.T) {
 		"two": func(ctx context.Context, a *admin.Admin) kerr.Code {
 			return a.CreateTopic(ctx, backend.NewTopic{Name: "two", Partitions: 1, Replicas: 2}).Code
 		},
-		backend.OffsetsTopic: func(ctx context.Context, a *admin.Admin) kerr.Code {
-			return a.EnsureTopic(ctx, backend.OffsetsTopic, 1, 0, nil)
+		topicname.Offsets: func(ctx context.Context, a *admin.Admin) kerr.Code {
+			return a.EnsureTopic(ctx, topicname.Offsets, 1, 0, nil)
 		},
 		"old": func(ctx context.Context, a *admin.Admin) kerr.Code {
 			return a.Reassign(ctx, "old", 0, []int32{1, 2}, false).Code

@@ -14,10 +14,10 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/vivarium-go/vivarium/internal/testtools/testwait"
-	"github.com/vivarium-go/vivarium/mq/internal/api/backend"
 	"github.com/vivarium-go/vivarium/mq/internal/broker/localcluster"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/batch"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/topicname"
 )
 
 // inBubble runs a test in a bubble, with a bound in the bubble's time.
@@ -178,7 +178,7 @@ func TestInternalTopicsAreNotForClients(t *testing.T) {
 		r := newRawClient(ctx, t, c)
 		defer r.close()
 		r.coordinator("g")
-		p, err := r.produce(1, backend.OffsetsTopic, 0, -1, records(nil, "a"))
+		p, err := r.produce(1, topicname.Offsets, 0, -1, records(nil, "a"))
 		require.NoError(t, err)
 		require.Equal(t, int16(kerr.InvalidTopicException), p.ErrorCode)
 	})

@@ -13,10 +13,10 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/vivarium-go/vivarium/internal/testtools/testwait"
-	"github.com/vivarium-go/vivarium/mq/internal/api/backend"
 	"github.com/vivarium-go/vivarium/mq/internal/broker/localcluster"
 	"github.com/vivarium-go/vivarium/mq/internal/config/brokercfg"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/topicname"
 )
 
 // txnLedger records the outcome of each transaction as its producer learned it, by name.
@@ -112,7 +112,7 @@ func chaosTransactions(ctx context.Context, t *testing.T, seed uint64) {
 	t.Logf("seed %d: %d faults, transactions %v", seed, faults, outcomes)
 	require.NotZero(t, outcomes[committedTxn])
 	require.NotZero(t, outcomes[abortedTxn])
-	require.NotNil(t, c.Broker(1).View().Image().Topics.Get(backend.TxnTopic))
+	require.NotNil(t, c.Broker(1).View().Image().Topics.Get(topicname.Transactions))
 }
 
 // chaosTxnProducer writes one transaction after the other until it is told to stop.

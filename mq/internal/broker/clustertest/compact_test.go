@@ -9,14 +9,14 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/vivarium-go/vivarium/internal/testtools/testwait"
-	"github.com/vivarium-go/vivarium/mq/internal/api/backend"
 	"github.com/vivarium-go/vivarium/mq/internal/broker/localcluster"
 	"github.com/vivarium-go/vivarium/mq/internal/config/brokercfg"
-	"github.com/vivarium-go/vivarium/mq/internal/coordinator/classicgroup"
-	"github.com/vivarium-go/vivarium/mq/internal/coordinator/consumergroup"
+	"github.com/vivarium-go/vivarium/mq/internal/core/classicgroup"
+	"github.com/vivarium-go/vivarium/mq/internal/core/consumergroup"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/batch"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/codec"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/topicname"
 	"github.com/vivarium-go/vivarium/mq/internal/replication/replicahost"
 )
 
@@ -112,7 +112,7 @@ func TestOffsetsAreCompacted(t *testing.T) {
 			require.Equal(t, kerr.None, <-done)
 		}
 		testwait.Until(t, "the coordinator is there", func() bool { return withGroups(b, "g", func(*consumergroup.Groups, int64) {}) == kerr.None })
-		log := b.ReplicaHost().OfTopic(backend.OffsetsTopic)[0].Log()
+		log := b.ReplicaHost().OfTopic(topicname.Offsets)[0].Log()
 		for i := range int64(60) {
 			commit(i)
 		}

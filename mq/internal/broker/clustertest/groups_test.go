@@ -13,16 +13,16 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/vivarium-go/vivarium/internal/testtools/testwait"
-	"github.com/vivarium-go/vivarium/mq/internal/api/backend"
 	"github.com/vivarium-go/vivarium/mq/internal/broker/localcluster"
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
 	"github.com/vivarium-go/vivarium/mq/internal/config/brokercfg"
 	"github.com/vivarium-go/vivarium/mq/internal/coordinator"
-	"github.com/vivarium-go/vivarium/mq/internal/coordinator/classicgroup"
-	"github.com/vivarium-go/vivarium/mq/internal/coordinator/consumergroup"
+	"github.com/vivarium-go/vivarium/mq/internal/core/classicgroup"
+	"github.com/vivarium-go/vivarium/mq/internal/core/consumergroup"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/batch"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/codec"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/topicname"
 	"github.com/vivarium-go/vivarium/mq/internal/replication/replicahost"
 	"github.com/vivarium-go/vivarium/zk"
 )
@@ -227,7 +227,7 @@ func TestGroupSurvivesItsCoordinator(t *testing.T) {
 			require.Equal(t, kerr.None, r.commit("g", j.MemberID, j.Generation, int64(100+i)))
 			require.NoError(t, c.Restart(ctx, victim))
 			for part := range int32(4) {
-				testwait.Until(t, "all are in sync again", func() bool { return len(isr(c, backend.OffsetsTopic, part)) == 3 })
+				testwait.Until(t, "all are in sync again", func() bool { return len(isr(c, topicname.Offsets, part)) == 3 })
 			}
 			require.Equal(t, int64(100+i), r.committed("g"))
 		}
@@ -316,7 +316,7 @@ func TestGroupsOutliveABadBatch(t *testing.T) {
 			return codec.Compress(dst, src, batch.Gzip, 0)
 		})
 		require.NoError(t, err)
-		p := c.Broker(1).ReplicaHost().OfTopic(backend.OffsetsTopic)[0]
+		p := c.Broker(1).ReplicaHost().OfTopic(topicname.Offsets)[0]
 		in, err := p.Log().Inspect(bad, 1, nil)
 		require.NoError(t, err)
 		copy(batch.Section(bad), "no gzip")
@@ -511,8 +511,8 @@ func commitWhileLocked(c *localcluster.Cluster, name string, offset int64, codes
 
 // offsetsPartition is broker 1's replica of the partition that a group's offsets are in.
 func offsetsPartition(c *localcluster.Cluster, name string) *replicahost.Replica {
-	partitions := c.Broker(1).View().Image().Topics.Get(backend.OffsetsTopic).Partitions
-	p, _ := c.Broker(1).ReplicaHost().Find(backend.OffsetsTopic, classicgroup.PartitionFor(name, int32(len(partitions))))
+	partitions := c.Broker(1).View().Image().Topics.Get(topicname.Offsets).Partitions
+	p, _ := c.Broker(1).ReplicaHost().Find(topicname.Offsets, classicgroup.PartitionFor(name, int32(len(partitions))))
 	return p.(*replicahost.Replica)
 }
 
@@ -549,7 +549,7 @@ func TestGroupsAreNotMoved(t *testing.T) {
 		}
 		grow := kmsg.NewPtrCreatePartitionsRequest()
 		grow.TimeoutMillis = 5000
-		grow.Topics = []kmsg.CreatePartitionsRequestTopic{{Topic: backend.OffsetsTopic, Count: 9}}
+		grow.Topics = []kmsg.CreatePartitionsRequestTopic{{Topic: topicname.Offsets, Count: 9}}
 		code := r.do(1, grow).(*kmsg.CreatePartitionsResponse).Topics[0].ErrorCode
 		for _, name := range names {
 			require.Equal(t, int64(7), r.committed(name))

@@ -11,12 +11,12 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/vivarium-go/vivarium/internal/testtools/testwait"
-	"github.com/vivarium-go/vivarium/mq/internal/api/backend"
 	"github.com/vivarium-go/vivarium/mq/internal/broker/localcluster"
 	"github.com/vivarium-go/vivarium/mq/internal/config/brokercfg"
-	"github.com/vivarium-go/vivarium/mq/internal/coordinator/classicgroup"
+	"github.com/vivarium-go/vivarium/mq/internal/core/classicgroup"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/batch"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/topicname"
 )
 
 // A commit whose client was told that it is not replicated may be so later, since its record stays in the log. The
@@ -34,7 +34,7 @@ func TestCommitReplicatedLate(t *testing.T) {
 		commit := classicgroup.OffsetCommit{TopicPartition: classicgroup.TopicPartition{Topic: "t"}, Offset: classicgroup.Offset{Offset: 6, Metadata: "note"}}
 		codes := make(chan kerr.Code, 1)
 		groups.Commit(classicgroup.Commit{Group: "g", Generation: -1, Offsets: []classicgroup.OffsetCommit{commit}}, func(code kerr.Code) { codes <- code })
-		testwait.Until(t, "the others leave the in-sync set", func() bool { return len(isr(c, backend.OffsetsTopic, partition)) == 1 })
+		testwait.Until(t, "the others leave the in-sync set", func() bool { return len(isr(c, topicname.Offsets, partition)) == 1 })
 		require.Equal(t, kerr.CoordinatorNotAvailable, <-codes)
 		offsets, code := groups.Fetch("g", []classicgroup.TopicPartition{commit.TopicPartition}, true)
 		require.Equal(t, kerr.None, code)
@@ -80,7 +80,7 @@ func (x *txnBench) endOffsets(how batch.ControlType) {
 	x.t.Helper()
 	partition := classicgroup.PartitionFor("g", 4)
 	testwait.Until(x.t, "the marker is written", func() bool {
-		p, code := x.c.Broker(x.r.coordinator("g")).ReplicaHost().Find(backend.OffsetsTopic, partition)
+		p, code := x.c.Broker(x.r.coordinator("g")).ReplicaHost().Find(topicname.Offsets, partition)
 		if code != kerr.None {
 			return false
 		}
@@ -115,8 +115,8 @@ func TestOffsetsOfTransactions(t *testing.T) {
 		}
 		partition := classicgroup.PartitionFor("g", 4)
 		asked := strings.Join(x.coordinator.asked, "; ")
-		require.Contains(t, asked, fmt.Sprintf("txn 7/0 %s-%d false", backend.OffsetsTopic, partition), "AddOffsetsToTxn has had it join")
-		require.Contains(t, asked, fmt.Sprintf("txn 7/0 %s-%d true", backend.OffsetsTopic, partition), "from version 5 on this request does")
+		require.Contains(t, asked, fmt.Sprintf("txn 7/0 %s-%d false", topicname.Offsets, partition), "AddOffsetsToTxn has had it join")
+		require.Contains(t, asked, fmt.Sprintf("txn 7/0 %s-%d true", topicname.Offsets, partition), "from version 5 on this request does")
 	})
 }
 

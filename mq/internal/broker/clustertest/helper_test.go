@@ -16,11 +16,11 @@ import (
 	"github.com/vivarium-go/vivarium/internal/testtools/testwait"
 	"github.com/vivarium-go/vivarium/mq/internal/broker"
 	"github.com/vivarium-go/vivarium/mq/internal/broker/localcluster"
-	"github.com/vivarium-go/vivarium/mq/internal/coordinator/consumergroup"
+	"github.com/vivarium-go/vivarium/mq/internal/control/peer"
+	"github.com/vivarium-go/vivarium/mq/internal/core/consumergroup"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/batch"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/codec"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
-	"github.com/vivarium-go/vivarium/mq/internal/replication/peer"
 	"github.com/vivarium-go/vivarium/zk"
 )
 

@@ -20,17 +20,18 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/vivarium-go/vivarium/internal/testtools/testcert"
-	"github.com/vivarium-go/vivarium/mq/internal/api/backend"
 	"github.com/vivarium-go/vivarium/mq/internal/broker/datadir"
 	"github.com/vivarium-go/vivarium/mq/internal/broker/localcluster"
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/acl"
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/quota"
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
 	"github.com/vivarium-go/vivarium/mq/internal/config/brokercfg"
+	"github.com/vivarium-go/vivarium/mq/internal/contract/backend"
+	"github.com/vivarium-go/vivarium/mq/internal/control/peer"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/sasl"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/tlsconn"
-	"github.com/vivarium-go/vivarium/mq/internal/replication/peer"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/topicname"
 	"github.com/vivarium-go/vivarium/zk"
 )
 
@@ -284,7 +285,7 @@ func TestPrincipalsTravel(t *testing.T) {
 		}
 		g.only("ann", acl.Write, acl.Topic, "*")
 		ann.Format = kmsg.NewRequestFormatter(kmsg.FormatterClientID("__admin_client"))
-		require.EqualValues(t, kerr.InvalidTopicException, answerOn[*kmsg.ProduceResponse](t, ann, producing(1, backend.OffsetsTopic)).Topics[0].Partitions[0].ErrorCode)
+		require.EqualValues(t, kerr.InvalidTopicException, answerOn[*kmsg.ProduceResponse](t, ann, producing(1, topicname.Offsets)).Topics[0].Partitions[0].ErrorCode)
 	})
 }
 

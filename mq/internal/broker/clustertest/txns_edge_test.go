@@ -9,14 +9,14 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/vivarium-go/vivarium/internal/testtools/testwait"
-	"github.com/vivarium-go/vivarium/mq/internal/api/backend"
 	"github.com/vivarium-go/vivarium/mq/internal/broker/datadir"
 	"github.com/vivarium-go/vivarium/mq/internal/broker/localcluster"
 	"github.com/vivarium-go/vivarium/mq/internal/config/brokercfg"
-	"github.com/vivarium-go/vivarium/mq/internal/coordinator/classicgroup"
 	"github.com/vivarium-go/vivarium/mq/internal/coordinator/locate"
-	"github.com/vivarium-go/vivarium/mq/internal/coordinator/txn"
+	"github.com/vivarium-go/vivarium/mq/internal/core/classicgroup"
+	"github.com/vivarium-go/vivarium/mq/internal/core/txn"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/topicname"
 )
 
 // A coordinator finds a decision in its log that the third in-sync replica lacks. If it wrote markers and died, that
@@ -32,7 +32,7 @@ func TestDecisionThatIsNotReplicated(t *testing.T) {
 		for p := range int32(3) {
 			require.Equal(t, kerr.None, x.send("t", p, "v"))
 		}
-		order := c.Broker(1).View().Image().Partition(backend.TxnTopic, 0).Replicas
+		order := c.Broker(1).View().Image().Partition(topicname.Transactions, 0).Replicas
 		first, second, third := order[0], order[1], order[2]
 		memoryOf(c).Partition(datadir.BrokerName(third), datadir.BrokerName(first))
 		memoryOf(c).Partition(datadir.BrokerName(third), datadir.BrokerName(second))
@@ -40,7 +40,7 @@ func TestDecisionThatIsNotReplicated(t *testing.T) {
 		pause(ctx, time.Second)
 		require.NoError(t, c.Kill(first))
 		pause(ctx, 2*time.Second) // less than it takes the brokers to notice the cut
-		require.Equal(t, second, c.Leader(backend.TxnTopic, 0))
+		require.Equal(t, second, c.Leader(topicname.Transactions, 0))
 		own := c.Broker(second).ReplicaHost().OfTopic("t")[0].Key().Index
 		require.Empty(t, r.readCommitted("t", own))
 		chaosEnd(ctx, t, c)
@@ -138,8 +138,8 @@ func TestReplacedCoordinatorRefusesNothing(t *testing.T) {
 		for _, server := range []string{"zk-1", "zk-2", "zk-3"} {
 			memoryOf(c).Partition(datadir.BrokerName(old.ID()), server)
 		}
-		index, _ := locate.Partition(old.View().Image(), backend.TxnTopic, "x")
-		testwait.Until(t, "it is replaced", func() bool { l := c.Leader(backend.TxnTopic, index); return l >= 0 && l != old.ID() })
+		index, _ := locate.Partition(old.View().Image(), topicname.Transactions, "x")
+		testwait.Until(t, "it is replaced", func() bool { l := c.Leader(topicname.Transactions, index); return l >= 0 && l != old.ID() })
 		end, join, verify = ask()
 		require.Equal(t, []kerr.Code{kerr.NotCoordinator, kerr.NotCoordinator, kerr.NotCoordinator}, []kerr.Code{end, join, verify})
 	})

@@ -21,9 +21,9 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/quota"
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
 	"github.com/vivarium-go/vivarium/mq/internal/config/brokercfg"
+	"github.com/vivarium-go/vivarium/mq/internal/control/peer"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/sasl"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/tlsconn"
-	"github.com/vivarium-go/vivarium/mq/internal/replication/peer"
 	"github.com/vivarium-go/vivarium/zk"
 )
 

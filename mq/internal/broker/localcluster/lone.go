@@ -4,7 +4,7 @@ import (
 	"context"
 	"time"
 
-	"github.com/vivarium-go/vivarium/mq/internal/cluster/zksession"
+	"github.com/vivarium-go/vivarium/mq/internal/control/zksession"
 	"github.com/vivarium-go/vivarium/zk"
 )
 

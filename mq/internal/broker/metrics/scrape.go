@@ -9,12 +9,13 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/vivarium-go/vivarium/mq/internal/api/backend"
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/metadata"
-	"github.com/vivarium-go/vivarium/mq/internal/coordinator/classicgroup"
+	"github.com/vivarium-go/vivarium/mq/internal/contract/backend"
+	"github.com/vivarium-go/vivarium/mq/internal/contract/queueadmin"
+	"github.com/vivarium-go/vivarium/mq/internal/control/peer"
+	"github.com/vivarium-go/vivarium/mq/internal/core/classicgroup"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
-	"github.com/vivarium-go/vivarium/mq/internal/queue/queueadmin"
-	"github.com/vivarium-go/vivarium/mq/internal/replication/peer"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/topicname"
 )
 
 // clusterScrape is the state of the whole cluster as one broker collects it for metrics.
@@ -47,7 +48,7 @@ func scrapeCluster(ctx context.Context, dialer *peer.Dialer, image func() *metad
 	s := clusterScrape{Image: image(), Listener: listener}
 	s.Brokers = make([]brokerScrape, len(s.Image.Brokers))
 	var wg sync.WaitGroup
-	if s.Image.Management() && s.Image.Topics.Get(backend.OffsetsTopic) != nil {
+	if s.Image.Management() && s.Image.Topics.Get(topicname.Offsets) != nil {
 		wg.Go(func() { s.Queues = scrapeQueues(ctx, dialer, image, s.Image.BrokerIDs()) })
 	}
 	for i, id := range s.Image.BrokerIDs() {

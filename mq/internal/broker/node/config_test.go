@@ -9,7 +9,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/vivarium-go/vivarium/mq/internal/replication/peer"
+	"github.com/vivarium-go/vivarium/mq/internal/control/peer"
 	"github.com/vivarium-go/vivarium/zk"
 )
 

@@ -14,12 +14,12 @@ import (
 
 	"github.com/vivarium-go/vivarium/internal/base/placement"
 	"github.com/vivarium-go/vivarium/internal/base/retry"
-	"github.com/vivarium-go/vivarium/mq/internal/api/backend"
-	"github.com/vivarium-go/vivarium/mq/internal/cluster/controller"
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/metadata"
 	"github.com/vivarium-go/vivarium/mq/internal/config/brokercfg"
 	"github.com/vivarium-go/vivarium/mq/internal/config/configkeys"
+	"github.com/vivarium-go/vivarium/mq/internal/core/controller"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/topicname"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/wire"
 	"github.com/vivarium-go/vivarium/zk"
 )
@@ -200,11 +200,11 @@ func (n *Node) reassign(ctx context.Context, moves []controller.Move) error {
 func defaultFactor(c *brokercfg.Config, topic string) int {
 	factor := c.DefaultReplicationFactor
 	switch {
-	case topic == backend.OffsetsTopic:
+	case topic == topicname.Offsets:
 		factor = c.OffsetsTopicReplicationFactor
-	case topic == backend.TxnTopic:
+	case topic == topicname.Transactions:
 		factor = c.TxnTopicReplicationFactor
-	case backend.InternalTopic(topic):
+	case topicname.Internal(topic):
 		factor = cmp.Or(c.ShareTopicReplicationFactor, c.OffsetsTopicReplicationFactor)
 	}
 	return int(cmp.Or(factor, brokercfg.DefaultReplicas))
@@ -216,7 +216,7 @@ func defaultFactor(c *brokercfg.Config, topic string) int {
 func planMoreReplicas(c *brokercfg.Config, img *metadata.Image, formerSize int, nodes []int32) (moves []controller.Move, lacking int) {
 	factors := map[string]int{}
 	for name := range img.Topics.Keys() {
-		if !img.Deleting[name] && (formerSize < len(nodes) || backend.InternalTopic(name)) {
+		if !img.Deleting[name] && (formerSize < len(nodes) || topicname.Internal(name)) {
 			factors[name] = min(defaultFactor(c, name), len(nodes))
 		}
 	}
@@ -228,7 +228,7 @@ func planMoreReplicas(c *brokercfg.Config, img *metadata.Image, formerSize int, 
 		t := img.Topics.Get(name)
 		for i := range int32(len(t.Partitions)) {
 			p := &t.Partitions[i]
-			lacks := t.Factor(i) < factors[name] && (t.Factor(i) >= formerSize || backend.InternalTopic(name))
+			lacks := t.Factor(i) < factors[name] && (t.Factor(i) >= formerSize || topicname.Internal(name))
 			moving := len(t.Adding[i])+len(t.Removing[i]) > 0
 			lacking = lacking + oneIf(lacks)
 			copying = copying + oneIf(lacks && moving)

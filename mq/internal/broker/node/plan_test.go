@@ -5,9 +5,9 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/vivarium-go/vivarium/mq/internal/api/backend"
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/metadata/metadatatest"
 	"github.com/vivarium-go/vivarium/mq/internal/config/brokercfg"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/topicname"
 	"github.com/vivarium-go/vivarium/zk"
 )
 
@@ -15,11 +15,11 @@ func TestGrowthCopiesOnlyWhatWasOnEveryNode(t *testing.T) {
 	c := metadatatest.New(t, 1, 2, 3)
 	c.AddTopic("everywhere", 1, 1, 2)
 	c.AddTopic("single", 1, 1)
-	c.AddTopic(backend.OffsetsTopic, 1, 1)
+	c.AddTopic(topicname.Offsets, 1, 1)
 
 	moves, lacking := planMoreReplicas(new(brokercfg.Config), c.Image(), 2, []int32{1, 2, 3})
 	require.Equal(t, 2, lacking)
-	for i, topic := range []string{backend.OffsetsTopic, "everywhere"} {
+	for i, topic := range []string{topicname.Offsets, "everywhere"} {
 		require.Equal(t, topic, moves[i].Topic)
 		require.ElementsMatch(t, []int32{1, 2, 3}, moves[i].Replicas)
 	}

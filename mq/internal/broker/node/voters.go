@@ -11,7 +11,7 @@ import (
 
 	"github.com/vivarium-go/vivarium/internal/base/loopback"
 	"github.com/vivarium-go/vivarium/mq/internal/config/configkeys"
-	"github.com/vivarium-go/vivarium/mq/internal/replication/peer"
+	"github.com/vivarium-go/vivarium/mq/internal/control/peer"
 	"github.com/vivarium-go/vivarium/zk"
 )
 

@@ -12,7 +12,7 @@ import (
 	"strings"
 
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
-	"github.com/vivarium-go/vivarium/mq/internal/cluster/zksession"
+	"github.com/vivarium-go/vivarium/mq/internal/control/zksession"
 	"github.com/vivarium-go/vivarium/zk"
 )
 

@@ -17,6 +17,7 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/znodeacl"
 	"github.com/vivarium-go/vivarium/mq/internal/config/configkeys"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/sasl"
+	"github.com/vivarium-go/vivarium/mq/internal/storage/logdir"
 	"github.com/vivarium-go/vivarium/wal/vfs"
 	"github.com/vivarium-go/vivarium/zk"
 )
@@ -227,6 +228,20 @@ func (c *Config) ResolveDirs(disk vfs.FS) {
 	for i, dir := range c.ExtraDataDirs {
 		c.ExtraDataDirs[i] = vfs.Abs(disk, dir)
 	}
+}
+
+// LogDirs returns the configuration of the broker's data directories.
+func (c *Config) LogDirs() *logdir.Config {
+	cfg := &logdir.Config{
+		BrokerID: c.BrokerID, Logger: c.Logger,
+		PackPartitionBytes: c.LogPackPartitionBytes, PackMinReplicas: c.LogPackMinReplicas,
+		SetAsideBytes: c.LogSetAsideBytes, SetAsideRetention: c.LogSetAsideRetention,
+	}
+	cfg.FS, cfg.Dirs = c.Storage()
+	if c.Owner.Cluster {
+		cfg.ClusterRoot = c.Owner.Root
+	}
+	return cfg
 }
 
 // Storage returns the broker's file system and its data directories. Without FS and DataDir, each call returns a new

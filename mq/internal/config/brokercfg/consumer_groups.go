@@ -5,7 +5,7 @@ import (
 	"math"
 	"time"
 
-	"github.com/vivarium-go/vivarium/mq/internal/coordinator/consumergroup"
+	"github.com/vivarium-go/vivarium/mq/internal/core/consumergroup"
 )
 
 // heartbeatIntervalMin is the shortest heartbeat interval that a group may set by default, in milliseconds.

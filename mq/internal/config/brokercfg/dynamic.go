@@ -9,10 +9,10 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/vivarium-go/vivarium/mq/internal/api/backend"
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/metadata"
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
 	"github.com/vivarium-go/vivarium/mq/internal/config/configkeys"
+	"github.com/vivarium-go/vivarium/mq/internal/contract/backend"
 )
 
 // Some broker configs can be changed while the brokers run. Their values are in ZooKeeper, for one broker or for all,

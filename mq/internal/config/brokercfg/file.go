@@ -6,8 +6,8 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/vivarium-go/vivarium/mq/internal/api/backend"
 	"github.com/vivarium-go/vivarium/mq/internal/config/configkeys"
+	"github.com/vivarium-go/vivarium/mq/internal/contract/backend"
 )
 
 // File remembers the server.properties that a Config was read from, so that DescribeConfigs can show its keys under

@@ -10,11 +10,12 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/vivarium-go/vivarium/mq/internal/api/backend"
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/metadata"
 	"github.com/vivarium-go/vivarium/mq/internal/config/configkeys"
-	"github.com/vivarium-go/vivarium/mq/internal/coordinator/consumergroup"
-	"github.com/vivarium-go/vivarium/mq/internal/queue/share"
+	"github.com/vivarium-go/vivarium/mq/internal/contract/backend"
+	"github.com/vivarium-go/vivarium/mq/internal/core/consumergroup"
+	"github.com/vivarium-go/vivarium/mq/internal/core/share"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/topicname"
 )
 
 // Each group may override some of the broker's settings, and a queue keeps its whole configuration that way. This file
@@ -181,7 +182,7 @@ func (c *Config) ShareSettings(img *metadata.Image, group string) *share.Setting
 	}
 
 	s.Backlogs = img.KeyBacklogs()
-	s.LongJobs = img.LongJobs(backend.ShareTopic)
+	s.LongJobs = img.LongJobs(topicname.ShareState)
 	s.Start, _ = share.ParseStart(g.value(share.KeyReset)) // g.value returns only valid values
 	s.KeyPattern = share.KeyPattern(g.value(share.KeyKeyPattern))
 	s.Filter, _ = share.ParseFilter(g.value(share.KeyFilter))

@@ -11,9 +11,9 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/vivarium-go/vivarium/internal/base/lazy"
-	"github.com/vivarium-go/vivarium/mq/internal/api/backend"
 	"github.com/vivarium-go/vivarium/mq/internal/config/configkeys"
-	"github.com/vivarium-go/vivarium/mq/internal/queue/share"
+	"github.com/vivarium-go/vivarium/mq/internal/core/share"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/topicname"
 )
 
 // This file is the table of group configs: each key's type, default, valid values and documentation.
@@ -200,7 +200,7 @@ func plainKey(name string, kind kmsg.ConfigType, def, doc, want string, valid fu
 const deadLetterTopicWanted = "the name of a topic that does not begin with __"
 
 func isDeadLetterTopic(name string) bool {
-	return name == "" || (backend.CheckTopicName(name) == "" && !strings.HasPrefix(name, "__"))
+	return name == "" || (topicname.Check(name) == "" && !strings.HasPrefix(name, "__"))
 }
 
 // violation returns "" for a valid value, and otherwise a description of the valid values.

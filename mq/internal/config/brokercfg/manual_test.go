@@ -6,7 +6,7 @@ import (
 	"testing"
 
 	"github.com/vivarium-go/vivarium/internal/testtools/script"
-	"github.com/vivarium-go/vivarium/mq/internal/queue/share"
+	"github.com/vivarium-go/vivarium/mq/internal/core/share"
 )
 
 func TestManualListsGroupSettings(t *testing.T) {

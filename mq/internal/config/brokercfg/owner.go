@@ -4,7 +4,7 @@ import (
 	"context"
 
 	"github.com/vivarium-go/vivarium/internal/base/pause"
-	"github.com/vivarium-go/vivarium/mq/internal/api/backend"
+	"github.com/vivarium-go/vivarium/mq/internal/contract/backend"
 )
 
 // Owner holds the settings that a cluster or a node gives to the brokers that it starts. It is zero for a standalone

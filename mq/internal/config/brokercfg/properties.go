@@ -12,8 +12,9 @@ import (
 	"strings"
 	"time"
 
-	"github.com/vivarium-go/vivarium/mq/internal/api/backend"
 	"github.com/vivarium-go/vivarium/mq/internal/config/configkeys"
+	"github.com/vivarium-go/vivarium/mq/internal/contract/backend"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/topicname"
 )
 
 // Config.Properties holds the keys of server.properties that have no field of their own. This file validates and reads
@@ -69,9 +70,9 @@ func (c *Config) property(k *configkeys.Key) string {
 // default of all topics applies.
 func (c *Config) StateTopicMinISR(topic string) (value string, set bool) {
 	switch topic {
-	case backend.TxnTopic:
+	case topicname.Transactions:
 		value, set = c.Properties["transaction.state.log.min.isr"]
-	case backend.ShareTopic:
+	case topicname.ShareState:
 		value, set = c.Properties["share.coordinator.state.topic.min.isr"]
 	}
 	return value, set

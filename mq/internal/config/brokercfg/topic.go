@@ -9,11 +9,12 @@ import (
 	"strconv"
 	"strings"
 
-	"github.com/vivarium-go/vivarium/mq/internal/api/backend"
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/metadata"
 	"github.com/vivarium-go/vivarium/mq/internal/config/configkeys"
-	"github.com/vivarium-go/vivarium/mq/internal/queue/delay"
-	"github.com/vivarium-go/vivarium/mq/internal/queue/share"
+	"github.com/vivarium-go/vivarium/mq/internal/contract/backend"
+	"github.com/vivarium-go/vivarium/mq/internal/core/delay"
+	"github.com/vivarium-go/vivarium/mq/internal/core/share"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/topicname"
 	"github.com/vivarium-go/vivarium/mq/internal/storage/partition"
 )
 
@@ -128,7 +129,7 @@ func (c *Config) PartitionSettings(img *metadata.Image, t *metadata.Topic, repli
 	}
 
 	s.Log.SegmentBytes, s.Log.SegmentMillis = max(integer("segment.bytes"), segmentBytesMin), zeroIfUnlimited(integer("segment.ms"))
-	if _, own := t.Config["segment.bytes"]; !own && backend.InternalTopic(t.Name) {
+	if _, own := t.Config["segment.bytes"]; !own && topicname.Internal(t.Name) {
 		s.Log.SegmentBytes = min(s.Log.SegmentBytes, StateSegmentBytes)
 	}
 
@@ -139,14 +140,14 @@ func (c *Config) PartitionSettings(img *metadata.Image, t *metadata.Topic, repli
 		s.Log.SegmentBytes = max(number(own), segmentBytesMin)
 	}
 
-	if n := integer("max.decompressed.message.bytes"); n < decompressedRecordBytesMax && !backend.InternalTopic(t.Name) {
+	if n := integer("max.decompressed.message.bytes"); n < decompressedRecordBytesMax && !topicname.Internal(t.Name) {
 		s.Log.DecompressedRecordBytesMax = int(n)
 	}
 	s.Log.LogAppendTime = value("message.timestamp.type") == "LogAppendTime"
 	difference := integer("message.timestamp.difference.max.ms")
 	s.Log.TooOld = timestampLimit(integer("message.timestamp.before.max.ms"), difference)
 	s.Log.TooNew = timestampLimit(integer("message.timestamp.after.max.ms"), difference)
-	if backend.InternalTopic(t.Name) { // these limits are for clients; a coordinator writes many groups' commits as one batch
+	if topicname.Internal(t.Name) { // these limits are for clients; a coordinator writes many groups' commits as one batch
 		s.Log.MaxMessageBytes = max(s.Log.MaxMessageBytes, int(defaults.Get().MessageBytesMax))
 		s.Log.TooOld = 0
 		s.Log.TooNew = 0
@@ -176,7 +177,7 @@ func batchBytesMax(topic string, configured int) int {
 	switch topic {
 	case delay.Topic: // its stored value is the one that brokers of earlier releases insist on
 		return 2 * delay.LargeMessageBytesMax
-	case backend.ShareTopic:
+	case topicname.ShareState:
 		return max(configured, share.StateBytesMax)
 	}
 	return max(configured, 1)

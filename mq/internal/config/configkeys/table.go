@@ -4,7 +4,7 @@ import (
 	"math"
 
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/acl"
-	"github.com/vivarium-go/vivarium/mq/internal/queue/share"
+	"github.com/vivarium-go/vivarium/mq/internal/core/share"
 )
 
 // This file is the table of keys, in one section for each Use. It has every broker and topic config of Apache Kafka 2.8

@@ -6,8 +6,8 @@ import (
 
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/metadata"
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
-	"github.com/vivarium-go/vivarium/mq/internal/coordinator/classicgroup"
-	"github.com/vivarium-go/vivarium/mq/internal/coordinator/consumergroup"
+	"github.com/vivarium-go/vivarium/mq/internal/core/classicgroup"
+	"github.com/vivarium-go/vivarium/mq/internal/core/consumergroup"
 )
 
 // A topic's committed offsets must go with the topic, or a new topic of that name would inherit them. Loaded shards

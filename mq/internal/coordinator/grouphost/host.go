@@ -12,18 +12,19 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/vivarium-go/vivarium/internal/base/memnet"
-	"github.com/vivarium-go/vivarium/mq/internal/api/backend"
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/metadata"
-	"github.com/vivarium-go/vivarium/mq/internal/cluster/zksession"
 	"github.com/vivarium-go/vivarium/mq/internal/config/brokercfg"
+	"github.com/vivarium-go/vivarium/mq/internal/contract/backend"
+	"github.com/vivarium-go/vivarium/mq/internal/contract/queueadmin"
+	"github.com/vivarium-go/vivarium/mq/internal/control/zksession"
 	"github.com/vivarium-go/vivarium/mq/internal/coordinator"
-	"github.com/vivarium-go/vivarium/mq/internal/coordinator/classicgroup"
-	"github.com/vivarium-go/vivarium/mq/internal/coordinator/consumergroup"
-	"github.com/vivarium-go/vivarium/mq/internal/coordinator/fsm"
 	"github.com/vivarium-go/vivarium/mq/internal/coordinator/locate"
+	"github.com/vivarium-go/vivarium/mq/internal/core/classicgroup"
+	"github.com/vivarium-go/vivarium/mq/internal/core/consumergroup"
+	"github.com/vivarium-go/vivarium/mq/internal/core/fsm"
+	"github.com/vivarium-go/vivarium/mq/internal/core/share"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
-	"github.com/vivarium-go/vivarium/mq/internal/queue/queueadmin"
-	"github.com/vivarium-go/vivarium/mq/internal/queue/share"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/topicname"
 )
 
 // offsetsGraceMax is how long after a coordinator's start the groups that were stopped with it have to come back.
@@ -106,7 +107,7 @@ func New(cfg Config) *Host {
 		},
 		Ticked: g.countMetadata, Pace: memnet.Pace(g.cfg.Broker.Network),
 		Clock:  g.cfg.Broker.Clock,
-		Logger: g.cfg.Broker.Logger.With("topic", backend.OffsetsTopic),
+		Logger: g.cfg.Broker.Logger.With("topic", topicname.Offsets),
 	})
 	return g
 }
@@ -154,7 +155,7 @@ func (g *Host) Shard(name string) (*Shard, kerr.Code) {
 	if len(name) > backend.GroupNameMax {
 		return nil, kerr.InvalidGroupID
 	}
-	t := g.cfg.Image().Topics.Get(backend.OffsetsTopic)
+	t := g.cfg.Image().Topics.Get(topicname.Offsets)
 	if t == nil {
 		return nil, kerr.NotCoordinator
 	}
@@ -188,8 +189,8 @@ func (g *Host) Coordinator(ctx context.Context, name string) (int32, kerr.Code) 
 	if len(name) > backend.GroupNameMax {
 		return -1, kerr.InvalidGroupID
 	}
-	leader, code := g.cfg.Finder.Coordinator(ctx, name, backend.OffsetsTopic, g.cfg.Broker.OffsetsTopicNumPartitions, g.cfg.Broker.OffsetsTopicReplicationFactor)
-	if index, ok := locate.Partition(g.cfg.Image(), backend.OffsetsTopic, name); ok && leader == g.cfg.Broker.BrokerID {
+	leader, code := g.cfg.Finder.Coordinator(ctx, name, topicname.Offsets, g.cfg.Broker.OffsetsTopicNumPartitions, g.cfg.Broker.OffsetsTopicReplicationFactor)
+	if index, ok := locate.Partition(g.cfg.Image(), topicname.Offsets, name); ok && leader == g.cfg.Broker.BrokerID {
 		g.shards.AwaitShard(ctx, index)
 	}
 	return leader, code

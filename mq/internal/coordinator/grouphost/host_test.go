@@ -9,13 +9,14 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/vivarium-go/vivarium/mq/internal/api/backend"
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/metadata/metadatatest"
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
 	"github.com/vivarium-go/vivarium/mq/internal/config/brokercfg"
+	"github.com/vivarium-go/vivarium/mq/internal/contract/backend"
 	"github.com/vivarium-go/vivarium/mq/internal/coordinator"
-	"github.com/vivarium-go/vivarium/mq/internal/coordinator/classicgroup"
+	"github.com/vivarium-go/vivarium/mq/internal/core/classicgroup"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/topicname"
 )
 
 // emptyLog is a coordinator.Log that starts empty, and replicates each append at once.
@@ -33,7 +34,7 @@ func (l *emptyLog) Append(_ int32, _ []byte, _ uint64, done func(int64, kerr.Cod
 // startHost returns a host that coordinates all groups.
 func startHost(t *testing.T, cfg brokercfg.Config) (*Host, *metadatatest.Cluster) {
 	c := metadatatest.New(t, 1)
-	c.AddTopic(backend.OffsetsTopic, 1, 1)
+	c.AddTopic(topicname.Offsets, 1, 1)
 	g := New(Config{Broker: new(cfg.WithDefaults()), Image: c.Image})
 	t.Cleanup(g.Close)
 	g.Start()

@@ -4,14 +4,15 @@ import (
 	"context"
 	"strings"
 
-	"github.com/vivarium-go/vivarium/mq/internal/api/backend"
+	"github.com/vivarium-go/vivarium/mq/internal/contract/backend"
 	"github.com/vivarium-go/vivarium/mq/internal/coordinator"
-	"github.com/vivarium-go/vivarium/mq/internal/coordinator/classicgroup"
-	"github.com/vivarium-go/vivarium/mq/internal/coordinator/consumergroup"
-	"github.com/vivarium-go/vivarium/mq/internal/coordinator/fsm"
 	"github.com/vivarium-go/vivarium/mq/internal/coordinator/locate"
+	"github.com/vivarium-go/vivarium/mq/internal/core/classicgroup"
+	"github.com/vivarium-go/vivarium/mq/internal/core/consumergroup"
+	"github.com/vivarium-go/vivarium/mq/internal/core/fsm"
+	"github.com/vivarium-go/vivarium/mq/internal/core/share"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
-	"github.com/vivarium-go/vivarium/mq/internal/queue/share"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/topicname"
 )
 
 // MetadataBytesMax implements backend.Offsets.
@@ -39,7 +40,7 @@ func (g *Host) CommitTxn(t backend.Txn, c classicgroup.Commit, done func(kerr.Co
 	s, code := g.Shard(c.Group)
 	var p backend.Partition
 	if code == kerr.None {
-		p, code = g.cfg.FindPartition(backend.OffsetsTopic, s.Partition())
+		p, code = g.cfg.FindPartition(topicname.Offsets, s.Partition())
 	}
 	if code != kerr.None {
 		done(joinCode(code))

@@ -8,14 +8,15 @@ import (
 	"strings"
 	"time"
 
-	"github.com/vivarium-go/vivarium/mq/internal/api/backend"
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/metadata"
-	"github.com/vivarium-go/vivarium/mq/internal/coordinator/classicgroup"
-	"github.com/vivarium-go/vivarium/mq/internal/coordinator/consumergroup"
-	"github.com/vivarium-go/vivarium/mq/internal/coordinator/fsm"
+	"github.com/vivarium-go/vivarium/mq/internal/contract/backend"
+	"github.com/vivarium-go/vivarium/mq/internal/contract/queueadmin"
+	"github.com/vivarium-go/vivarium/mq/internal/core/classicgroup"
+	"github.com/vivarium-go/vivarium/mq/internal/core/consumergroup"
+	"github.com/vivarium-go/vivarium/mq/internal/core/fsm"
+	"github.com/vivarium-go/vivarium/mq/internal/core/share"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
-	"github.com/vivarium-go/vivarium/mq/internal/queue/queueadmin"
-	"github.com/vivarium-go/vivarium/mq/internal/queue/share"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/topicname"
 )
 
 // This file has the coordinator's part of queue management. It describes queues, checks whether one can be deleted, and
@@ -58,7 +59,7 @@ func (g *Host) Manage(ctx context.Context, r *queueadmin.Request, rights backend
 }
 
 // hasGroups reports whether any group can exist.
-func hasGroups(img *metadata.Image) bool { return img.Topics.Get(backend.OffsetsTopic) != nil }
+func hasGroups(img *metadata.Image) bool { return img.Topics.Get(topicname.Offsets) != nil }
 
 func (g *Host) describeQueues(ctx context.Context, queues []queueadmin.Queue) (results []queueadmin.Result) {
 	img := g.cfg.Image()
@@ -117,15 +118,15 @@ func levelTopics(img *metadata.Image, base string) (topics []string) {
 }
 
 // listQueues returns the share groups of this coordinator, all declared queues and some more, and a result that says
-// which partitions of backend.OffsetsTopic that covers.
+// which partitions of topicname.Offsets that covers.
 func (g *Host) listQueues(img *metadata.Image, more []string) (queues []queueadmin.Queue, listing queueadmin.Result) {
-	_, size, _ := img.Topic(backend.OffsetsTopic)
-	listing.Sizes = map[string]int32{backend.OffsetsTopic: int32(size)}
+	_, size, _ := img.Topic(topicname.Offsets)
+	listing.Sizes = map[string]int32{topicname.Offsets: int32(size)}
 	names := slices.DeleteFunc(img.ConfiguredGroups(), func(name string) bool { return img.GroupConfig(name)[share.KeyTopics] == "" })
 	for _, s := range g.Shards() {
 		var all []consumergroup.Listed
 		if s.Do(func(groups *consumergroup.Groups, _ int64) { all = groups.List() }) == kerr.None {
-			listing.Parts = append(listing.Parts, queueadmin.Part{Place: queueadmin.Place{Topic: backend.OffsetsTopic, Index: s.Partition()}})
+			listing.Parts = append(listing.Parts, queueadmin.Part{Place: queueadmin.Place{Topic: topicname.Offsets, Index: s.Partition()}})
 		}
 		for _, l := range all {
 			if l.Type == "share" {
@@ -156,7 +157,7 @@ func (g *Host) describeQueue(ctx context.Context, img *metadata.Image, q *queuea
 			readers[topic] = 0
 		}
 	}
-	if declared == "" && img.Topics.Get(backend.ShareTopic) != nil {
+	if declared == "" && img.Topics.Get(topicname.ShareState) != nil {
 		a := g.cfg.Queues.Call(ctx, &share.Call{Op: share.List, Group: name})
 		r.Error = queueadmin.Refusal(a.Code, "the queue's progress cannot be read")
 		for _, p := range a.Progress {

@@ -5,7 +5,7 @@ import (
 	"time"
 
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/metadata"
-	"github.com/vivarium-go/vivarium/mq/internal/coordinator/classicgroup"
+	"github.com/vivarium-go/vivarium/mq/internal/core/classicgroup"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
 )
 

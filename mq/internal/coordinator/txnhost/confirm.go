@@ -5,11 +5,11 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/vivarium-go/vivarium/mq/internal/api/backend"
+	"github.com/vivarium-go/vivarium/mq/internal/control/peer"
 	"github.com/vivarium-go/vivarium/mq/internal/coordinator/locate"
-	"github.com/vivarium-go/vivarium/mq/internal/coordinator/txn"
+	"github.com/vivarium-go/vivarium/mq/internal/core/txn"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
-	"github.com/vivarium-go/vivarium/mq/internal/replication/peer"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/topicname"
 )
 
 // A delayed batch must not open a transaction that has already ended, because no marker would ever close it.
@@ -36,13 +36,13 @@ func (t *Host) Confirm(txnID string, producer int64, epoch int16, topic string, 
 		add:  add, done: func(code kerr.Code) { done(partitionCode(code, add), coordinator) },
 	}
 	img := t.cfg.View.Image()
-	index, ok := locate.Partition(img, backend.TxnTopic, txnID)
+	index, ok := locate.Partition(img, topicname.Transactions, txnID)
 	if !ok {
 		p.done(kerr.InvalidProducerIDMapping)
 		return
 	}
 
-	state := &img.Topics.Get(backend.TxnTopic).Partitions[index]
+	state := &img.Topics.Get(topicname.Transactions).Partitions[index]
 	coordinator = state.State.LeaderEpoch
 	switch leader := img.Leader(state); {
 	case leader < 0:

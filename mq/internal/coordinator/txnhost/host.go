@@ -6,17 +6,18 @@ import (
 
 	"github.com/vivarium-go/vivarium/internal/base/memnet"
 	"github.com/vivarium-go/vivarium/internal/base/spawn"
-	"github.com/vivarium-go/vivarium/mq/internal/api/backend"
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/metadata"
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
-	"github.com/vivarium-go/vivarium/mq/internal/cluster/zksession"
 	"github.com/vivarium-go/vivarium/mq/internal/config/brokercfg"
+	"github.com/vivarium-go/vivarium/mq/internal/contract/backend"
+	"github.com/vivarium-go/vivarium/mq/internal/control/peer"
+	"github.com/vivarium-go/vivarium/mq/internal/control/zksession"
 	"github.com/vivarium-go/vivarium/mq/internal/coordinator"
-	"github.com/vivarium-go/vivarium/mq/internal/coordinator/fsm"
 	"github.com/vivarium-go/vivarium/mq/internal/coordinator/locate"
-	"github.com/vivarium-go/vivarium/mq/internal/coordinator/txn"
+	"github.com/vivarium-go/vivarium/mq/internal/core/fsm"
+	"github.com/vivarium-go/vivarium/mq/internal/core/txn"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
-	"github.com/vivarium-go/vivarium/mq/internal/replication/peer"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/topicname"
 	"github.com/vivarium-go/vivarium/zk"
 )
 
@@ -60,7 +61,7 @@ func New(ctx context.Context, cfg Config) *Host {
 		Replicated: true, // markers cannot be taken back
 		Pace:       memnet.Pace(cfg.Broker.Network),
 		Clock:      cfg.Broker.Clock,
-		Logger:     cfg.Broker.Logger.With("topic", backend.TxnTopic),
+		Logger:     cfg.Broker.Logger.With("topic", topicname.Transactions),
 	})
 	t.markerSender = peer.NewSender(ctx, cfg.Dialer, cfg.View.Image, sendMarkers)
 	t.confirmSender = peer.NewSender(ctx, cfg.Dialer, cfg.View.Image, sendConfirms)
@@ -96,12 +97,12 @@ func (t *Host) TxnCoordinator(ctx context.Context, id string) (int32, kerr.Code)
 	if !t.cfg.View.Image().Transactional() {
 		return -1, kerr.CoordinatorNotAvailable
 	}
-	return t.cfg.Finder.Coordinator(ctx, id, backend.TxnTopic, t.cfg.Broker.TxnTopicNumPartitions, t.cfg.Broker.TxnTopicReplicationFactor)
+	return t.cfg.Finder.Coordinator(ctx, id, topicname.Transactions, t.cfg.Broker.TxnTopicNumPartitions, t.cfg.Broker.TxnTopicReplicationFactor)
 }
 
 // shard returns the shard of a transactional id, or the code that says why it is not here.
 func (t *Host) shard(id string) (*txnShard, kerr.Code) {
-	index, ok := locate.Partition(t.cfg.View.Image(), backend.TxnTopic, id)
+	index, ok := locate.Partition(t.cfg.View.Image(), topicname.Transactions, id)
 	if !ok {
 		return nil, kerr.NotCoordinator
 	}
@@ -147,7 +148,7 @@ func fatalRefusal[R kerr.Code | txn.Granted](reply R) bool {
 // producer whose transaction has gone on at the new coordinator.
 func (t *Host) ifCurrent(s *txnShard, refuse func(), failed func(kerr.Code)) {
 	session := t.cfg.View.Session()
-	p := t.cfg.View.Image().Partition(backend.TxnTopic, s.Partition())
+	p := t.cfg.View.Image().Partition(topicname.Transactions, s.Partition())
 	if session == nil || p == nil || p.State.LeaderEpoch != s.Epoch() {
 		failed(kerr.NotCoordinator)
 		return
@@ -160,7 +161,7 @@ func (t *Host) ifCurrent(s *txnShard, refuse func(), failed func(kerr.Code)) {
 		} else {
 			refuse()
 		}
-	}, zk.CheckOp(zklayout.StatePath(backend.TxnTopic, s.Partition()), p.Version))
+	}, zk.CheckOp(zklayout.StatePath(topicname.Transactions, s.Partition()), p.Version))
 }
 
 func notGranted(code kerr.Code) txn.Granted {
@@ -232,6 +233,6 @@ func (t *Host) ListTxns() ([]txn.Transaction, kerr.Code) {
 
 // OffsetsOf implements backend.Transactions.
 func (t *Host) OffsetsOf(group string) txn.Partition {
-	index, _ := locate.Partition(t.cfg.View.Image(), backend.OffsetsTopic, group)
-	return txn.Partition{Topic: backend.OffsetsTopic, Index: index}
+	index, _ := locate.Partition(t.cfg.View.Image(), topicname.Offsets, group)
+	return txn.Partition{Topic: topicname.Offsets, Index: index}
 }

@@ -6,14 +6,15 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/vivarium-go/vivarium/mq/internal/api/backend"
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/metadata/metadatatest"
-	"github.com/vivarium-go/vivarium/mq/internal/cluster/zksession"
 	"github.com/vivarium-go/vivarium/mq/internal/config/brokercfg"
+	"github.com/vivarium-go/vivarium/mq/internal/contract/backend"
+	"github.com/vivarium-go/vivarium/mq/internal/control/zksession"
 	"github.com/vivarium-go/vivarium/mq/internal/coordinator"
-	"github.com/vivarium-go/vivarium/mq/internal/coordinator/txn"
+	"github.com/vivarium-go/vivarium/mq/internal/core/txn"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/batch"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/topicname"
 )
 
 // offlineView is the View of a broker that has no session.
@@ -41,7 +42,7 @@ func (emptyLog) Replicated(_ int32, _ int64, done func(bool)) { done(true) }
 // newHost returns a host whose broker leads the topic t, which has one partition for each code.
 func newHost(t *testing.T, codes ...kerr.Code) *Host {
 	c := metadatatest.New(t, 1)
-	c.AddTopic(backend.TxnTopic, 1, 1)
+	c.AddTopic(topicname.Transactions, 1, 1)
 	c.AddTopic("t", int32(len(codes)), 1)
 	h := New(t.Context(), Config{
 		Broker: new(brokercfg.Config{BrokerID: 1}.WithDefaults()), View: offlineView{c},

@@ -5,7 +5,7 @@ import (
 
 	"github.com/vivarium-go/vivarium/internal/base/clock"
 	"github.com/vivarium-go/vivarium/internal/base/retry"
-	"github.com/vivarium-go/vivarium/mq/internal/queue/share"
+	"github.com/vivarium-go/vivarium/mq/internal/core/share"
 )
 
 // Queues use the wall clock (the date), since their times are stored and compared with timestamps. This file has what

@@ -6,7 +6,7 @@ import (
 	"time"
 
 	"github.com/vivarium-go/vivarium/internal/base/retry"
-	"github.com/vivarium-go/vivarium/mq/internal/queue/delay"
+	"github.com/vivarium-go/vivarium/mq/internal/core/delay"
 )
 
 // failingTargetsMax bounds the partitions that a mover remembers, since one of a deleted topic never succeeds.

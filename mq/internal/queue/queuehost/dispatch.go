@@ -6,10 +6,10 @@ import (
 	"sync/atomic"
 
 	"github.com/vivarium-go/vivarium/internal/mqtt/filter"
-	"github.com/vivarium-go/vivarium/mq/internal/api/backend"
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/metadata"
+	"github.com/vivarium-go/vivarium/mq/internal/contract/backend"
+	"github.com/vivarium-go/vivarium/mq/internal/core/share"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
-	"github.com/vivarium-go/vivarium/mq/internal/queue/share"
 )
 
 // If many filtered groups each read every new record of a log, an append costs work for all of them. A dispatcher reads

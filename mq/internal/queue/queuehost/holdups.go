@@ -3,7 +3,7 @@ package queuehost
 import (
 	"time"
 
-	"github.com/vivarium-go/vivarium/mq/internal/queue/share"
+	"github.com/vivarium-go/vivarium/mq/internal/core/share"
 )
 
 // This file logs what holds up messages without an error to any client.

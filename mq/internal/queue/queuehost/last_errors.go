@@ -1,6 +1,6 @@
 package queuehost
 
-import "github.com/vivarium-go/vivarium/mq/internal/queue/share"
+import "github.com/vivarium-go/vivarium/mq/internal/core/share"
 
 // The last errors of messages are not stored, and a partition ends when its last receiver leaves. So the leader caches
 // them, for an operator who has stopped a failing worker, and for the worker that replaces it.

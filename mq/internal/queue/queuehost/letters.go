@@ -10,10 +10,10 @@ import (
 
 	"github.com/vivarium-go/vivarium/internal/base/retry"
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/metadata"
+	"github.com/vivarium-go/vivarium/mq/internal/core/delay"
+	"github.com/vivarium-go/vivarium/mq/internal/core/share"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/batch"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/codec"
-	"github.com/vivarium-go/vivarium/mq/internal/queue/delay"
-	"github.com/vivarium-go/vivarium/mq/internal/queue/share"
 )
 
 // A dead letter and its record's state are in different partitions, and a leader may fail between the two writes. A

@@ -7,7 +7,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/vivarium-go/vivarium/mq/internal/queue/queueadmin"
+	"github.com/vivarium-go/vivarium/mq/internal/contract/queueadmin"
 )
 
 // A receiver that meets a limit mostly sees only fetches without records. So the broker logs each limit that holds a

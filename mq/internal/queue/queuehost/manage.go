@@ -13,11 +13,12 @@ import (
 
 	"github.com/vivarium-go/vivarium/internal/base/hashtrie"
 	"github.com/vivarium-go/vivarium/internal/base/retry"
-	"github.com/vivarium-go/vivarium/mq/internal/api/backend"
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/metadata"
+	"github.com/vivarium-go/vivarium/mq/internal/contract/backend"
+	"github.com/vivarium-go/vivarium/mq/internal/contract/queueadmin"
+	"github.com/vivarium-go/vivarium/mq/internal/core/share"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
-	"github.com/vivarium-go/vivarium/mq/internal/queue/queueadmin"
-	"github.com/vivarium-go/vivarium/mq/internal/queue/share"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/topicname"
 )
 
 // This file serves the requests that count, list and purge queues (package queueadmin). The client sends each request
@@ -371,14 +372,14 @@ func (s *Service) findUsers(img *metadata.Image, q *managedQueue) {
 	query := &share.NeedsQuery{Positions: q.Topics, Except: []byte(q.name)}
 	needs := s.queryCluster(s.ctx, img, query)
 	s.addConfigNeeds(img, query, needs)
-	if len(q.Topics) > 0 && !allResponded(img, needs, backend.OffsetsTopic, backend.ShareTopic) {
+	if len(q.Topics) > 0 && !allResponded(img, needs, topicname.Offsets, topicname.ShareState) {
 		q.result.Error = queueadmin.Refusal(kerr.CoordinatorNotAvailable, "some coordinator has not said which topics its groups use")
 		return
 	}
 	for _, topic := range q.Topics {
 		t := img.Topics.Get(topic)
 		foreign := t != nil && !share.Owned(t.Config)
-		if len(needs.Offsets[topic]) > 0 || backend.InternalTopic(topic) || foreign {
+		if len(needs.Offsets[topic]) > 0 || topicname.Internal(topic) || foreign {
 			q.result.Used = append(q.result.Used, topic)
 		} else {
 			q.result.Unused = append(q.result.Unused, topic)

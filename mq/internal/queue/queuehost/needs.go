@@ -7,13 +7,14 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/vivarium-go/vivarium/mq/internal/api/backend"
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/metadata"
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
+	"github.com/vivarium-go/vivarium/mq/internal/contract/backend"
+	"github.com/vivarium-go/vivarium/mq/internal/core/delay"
+	"github.com/vivarium-go/vivarium/mq/internal/core/share"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/topicname"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/wire"
-	"github.com/vivarium-go/vivarium/mq/internal/queue/delay"
-	"github.com/vivarium-go/vivarium/mq/internal/queue/share"
 )
 
 // Before a leader deletes finished records or forgets ids, it must know what other groups and delayed messages still
@@ -94,7 +95,7 @@ func (s *Service) QueryNeeds(q *share.NeedsQuery) *share.Needs {
 		}
 	}
 	if len(q.Positions) > 0 {
-		n.Covered[backend.OffsetsTopic] = s.cfg.Cluster.Positions(partitions, string(q.Except), n.Keep)
+		n.Covered[topicname.Offsets] = s.cfg.Cluster.Positions(partitions, string(q.Except), n.Keep)
 		s.addStoreNeeds(names, q, n)
 	}
 	if q.Gaps != nil {
@@ -126,7 +127,7 @@ func (s *Service) addStoreNeeds(names map[zklayout.ID]string, q *share.NeedsQuer
 			}
 		})
 		if code == kerr.None {
-			n.Covered[backend.ShareTopic] = append(n.Covered[backend.ShareTopic], shard.Partition())
+			n.Covered[topicname.ShareState] = append(n.Covered[topicname.ShareState], shard.Partition())
 		}
 	}
 }
@@ -162,7 +163,7 @@ func (s *Service) addDelayNeeds(index int32, topics []string, n *share.Needs) {
 // incomplete.
 func (s *Service) queryCluster(ctx context.Context, img *metadata.Image, q *share.NeedsQuery) *share.Needs {
 	leaders := map[int32]bool{}
-	for name, asked := range map[string][]string{backend.OffsetsTopic: q.Positions, backend.ShareTopic: q.Positions, delay.Topic: q.Delays} {
+	for name, asked := range map[string][]string{topicname.Offsets: q.Positions, topicname.ShareState: q.Positions, delay.Topic: q.Delays} {
 		if t := img.Topics.Get(name); t != nil && len(asked) > 0 {
 			for i := range t.Partitions {
 				leaders[img.Leader(&t.Partitions[i])] = true

@@ -9,12 +9,13 @@ import (
 
 	"github.com/vivarium-go/vivarium/internal/base/retry"
 	"github.com/vivarium-go/vivarium/internal/base/timer"
-	"github.com/vivarium-go/vivarium/mq/internal/api/backend"
+	"github.com/vivarium-go/vivarium/mq/internal/contract/backend"
+	"github.com/vivarium-go/vivarium/mq/internal/contract/queueadmin"
 	"github.com/vivarium-go/vivarium/mq/internal/coordinator"
-	"github.com/vivarium-go/vivarium/mq/internal/coordinator/fsm"
+	"github.com/vivarium-go/vivarium/mq/internal/core/fsm"
+	"github.com/vivarium-go/vivarium/mq/internal/core/share"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
-	"github.com/vivarium-go/vivarium/mq/internal/queue/queueadmin"
-	"github.com/vivarium-go/vivarium/mq/internal/queue/share"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/topicname"
 )
 
 // A group's locks live on the leader of the topic partition, but its progress is stored in __share_group_state,
@@ -408,7 +409,7 @@ func (p *partition) storeFailed(failures *retry.Lasting, code kerr.Code) {
 	}
 	if lasted, report := failures.Failed(time.Now()); report {
 		p.s.cfg.Logger.Warn("a queue is held up, because its progress cannot be read or saved",
-			"group", p.group, "topic", p.topicName(), "partition", p.Index, "for", lasted, "err", code.String(), "cure", cureUnavailable(backend.ShareTopic))
+			"group", p.group, "topic", p.topicName(), "partition", p.Index, "for", lasted, "err", code.String(), "cure", cureUnavailable(topicname.ShareState))
 	}
 }
 

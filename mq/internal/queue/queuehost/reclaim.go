@@ -1,8 +1,8 @@
 package queuehost
 
 import (
+	"github.com/vivarium-go/vivarium/mq/internal/core/share"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
-	"github.com/vivarium-go/vivarium/mq/internal/queue/share"
 )
 
 // A member reclaims the locks that it had from an earlier leader (share/reclaim.go). Whatever this broker cannot decide

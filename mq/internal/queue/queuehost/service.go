@@ -16,13 +16,14 @@ import (
 	"github.com/vivarium-go/vivarium/internal/base/beat"
 	"github.com/vivarium-go/vivarium/internal/base/clock"
 	"github.com/vivarium-go/vivarium/internal/base/retry"
-	"github.com/vivarium-go/vivarium/mq/internal/api/backend"
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/metadata"
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
+	"github.com/vivarium-go/vivarium/mq/internal/contract/backend"
 	"github.com/vivarium-go/vivarium/mq/internal/coordinator"
+	"github.com/vivarium-go/vivarium/mq/internal/core/share"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/batch"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
-	"github.com/vivarium-go/vivarium/mq/internal/queue/share"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/topicname"
 )
 
 // Cluster is the broker that a Service runs on.
@@ -33,14 +34,14 @@ type Cluster interface {
 	Settings(img *metadata.Image, group string) *share.Settings
 	// Rules returns the limits of a topic.
 	Rules(img *metadata.Image, t *metadata.Topic) Rules
-	// Create creates backend.ShareTopic or a dead-letter topic, unless it exists.
+	// Create creates topicname.ShareState or a dead-letter topic, unless it exists.
 	Create(ctx context.Context, topic string) kerr.Code
 	// AddLetterSources adds to a topic's share.KeyLetterSources.
 	AddLetterSources(ctx context.Context, topic, sources string) kerr.Code
 	// RaiseBatchBytesMax sets a topic's max.message.bytes.
 	RaiseBatchBytesMax(ctx context.Context, topic string, bytes int) kerr.Code
 	// Positions calls keep with the consumer groups' positions in some topics, whose numbers of partitions are given.
-	// It returns the partitions of backend.OffsetsTopic for which it has done so. If except names a queue, the
+	// It returns the partitions of topicname.Offsets for which it has done so. If except names a queue, the
 	// positions of that queue's redrive group are left out.
 	Positions(topics map[string]int32, except string, keep func(topic string, index int32, offset int64)) (covered []int32)
 	// Ask sends a request to a broker, which may be this one.
@@ -89,7 +90,7 @@ type Service struct {
 	lastErrors    indexCache[lastErrorsKey, share.LastErrors]
 	idNeeds       idNeedsTable
 	limits        limitTable
-	// Stores runs the partitions of backend.ShareTopic. The broker tells it which of them it leads.
+	// Stores runs the partitions of topicname.ShareState. The broker tells it which of them it leads.
 	Stores *coordinator.Coordinator[*share.Store]
 
 	// dirty lists the partitions for the next sweep. No other lock is taken while its mutex is held.
@@ -135,7 +136,7 @@ func Start(ctx context.Context, cfg Config) *Service {
 		return store
 	}
 	s.Stores = coordinator.New(coordinator.Config[*share.Store]{
-		New: newStore, Pace: cfg.Pace, Clock: cfg.Clock, Replicated: true, Logger: cfg.Logger.With("topic", backend.ShareTopic),
+		New: newStore, Pace: cfg.Pace, Clock: cfg.Clock, Replicated: true, Logger: cfg.Logger.With("topic", topicname.ShareState),
 	})
 	s.Stores.Start()
 	s.wg.Go(s.sweep)

@@ -4,7 +4,7 @@ import (
 	"slices"
 
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/metadata"
-	"github.com/vivarium-go/vivarium/mq/internal/queue/share"
+	"github.com/vivarium-go/vivarium/mq/internal/core/share"
 )
 
 // A session may list partitions that are not in the image, since the image may lag. A client can make up any number of

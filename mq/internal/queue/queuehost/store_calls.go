@@ -6,21 +6,21 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/vivarium-go/vivarium/internal/base/retry"
-	"github.com/vivarium-go/vivarium/mq/internal/api/backend"
 	"github.com/vivarium-go/vivarium/mq/internal/coordinator"
-	"github.com/vivarium-go/vivarium/mq/internal/coordinator/classicgroup"
-	"github.com/vivarium-go/vivarium/mq/internal/coordinator/fsm"
+	"github.com/vivarium-go/vivarium/mq/internal/core/classicgroup"
+	"github.com/vivarium-go/vivarium/mq/internal/core/fsm"
+	"github.com/vivarium-go/vivarium/mq/internal/core/share"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/topicname"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/wire"
-	"github.com/vivarium-go/vivarium/mq/internal/queue/share"
 )
 
-// A group's progress is kept by a share.Store, on the leader of one partition of backend.ShareTopic. This file routes a
-// call to that store: directly if this broker leads the partition, and otherwise in a request to the leader.
+// A group's progress is kept by a share.Store, on the leader of one partition of topicname.ShareState. This file routes
+// a call to that store: directly if this broker leads the partition, and otherwise in a request to the leader.
 
-// storeOf returns the partition of backend.ShareTopic that holds a group's states, or -1 if that topic is missing.
+// storeOf returns the partition of topicname.ShareState that holds a group's states, or -1 if that topic is missing.
 func (s *Service) storeOf(name string) int32 {
-	if _, n, _ := s.cfg.Cluster.Image().Topic(backend.ShareTopic); n > 0 {
+	if _, n, _ := s.cfg.Cluster.Image().Topic(topicname.ShareState); n > 0 {
 		return classicgroup.PartitionFor(name, int32(n))
 	}
 	return -1
@@ -56,11 +56,11 @@ func retriable(code kerr.Code) bool {
 
 func (s *Service) callStoreOnce(ctx context.Context, c *share.Call) share.Response {
 	unavailable := share.Response{Code: kerr.CoordinatorNotAvailable}
-	if s.storeOf(c.Group) < 0 && s.cfg.Cluster.Create(ctx, backend.ShareTopic) != kerr.None {
+	if s.storeOf(c.Group) < 0 && s.cfg.Cluster.Create(ctx, topicname.ShareState) != kerr.None {
 		return unavailable
 	}
 	index := s.storeOf(c.Group)
-	if s.leader(backend.ShareTopic, index) == s.cfg.Self {
+	if s.leader(topicname.ShareState, index) == s.cfg.Self {
 		s.Stores.AwaitShard(ctx, index)
 	}
 	if s.Stores.Shard(index) != nil {
@@ -71,7 +71,7 @@ func (s *Service) callStoreOnce(ctx context.Context, c *share.Call) share.Respon
 
 	req := kmsg.NewPtrWriteShareGroupStateRequest()
 	req.UnknownTags.Set(share.CallTag, c.Encode())
-	resp, err := s.requestLeader(ctx, backend.ShareTopic, index, req)
+	resp, err := s.requestLeader(ctx, topicname.ShareState, index, req)
 	if err != nil {
 		return unavailable
 	}

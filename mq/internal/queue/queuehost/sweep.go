@@ -11,10 +11,11 @@ import (
 
 	"github.com/vivarium-go/vivarium/internal/base/hashtrie"
 	"github.com/vivarium-go/vivarium/internal/base/retry"
-	"github.com/vivarium-go/vivarium/mq/internal/api/backend"
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/metadata"
+	"github.com/vivarium-go/vivarium/mq/internal/contract/backend"
+	"github.com/vivarium-go/vivarium/mq/internal/core/share"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
-	"github.com/vivarium-go/vivarium/mq/internal/queue/share"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/topicname"
 )
 
 // Messages must expire, and finished records must be deleted, even if no receiver fetches. The sweeper does that work
@@ -80,7 +81,7 @@ func (d *declarations) advance(img *metadata.Image, topicsOf func(img *metadata.
 			}
 		}
 		slices.Sort(list)
-		if len(list) == 0 || backend.InternalTopic(topic) {
+		if len(list) == 0 || topicname.Internal(topic) {
 			queues = hashtrie.Without(queues, topic)
 		} else if !slices.Equal(list, hashtrie.Get(last.queues, topic)) {
 			queues = hashtrie.With(queues, topic, list)

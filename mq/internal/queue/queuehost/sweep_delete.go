@@ -3,10 +3,10 @@ package queuehost
 import (
 	"slices"
 
-	"github.com/vivarium-go/vivarium/mq/internal/api/backend"
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/metadata"
+	"github.com/vivarium-go/vivarium/mq/internal/core/share"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
-	"github.com/vivarium-go/vivarium/mq/internal/queue/share"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/topicname"
 )
 
 // This file has the step of a sweep that raises the start of a log to the first record that anybody needs.
@@ -65,7 +65,7 @@ func (k *sweeper) deleteFinished(img *metadata.Image, due []*sweptLog) {
 	slices.Sort(topics)
 
 	needs := k.s.queryCluster(k.s.ctx, img, &share.NeedsQuery{Positions: slices.Compact(topics)})
-	if !allResponded(img, needs, backend.OffsetsTopic, backend.ShareTopic) {
+	if !allResponded(img, needs, topicname.Offsets, topicname.ShareState) {
 		return
 	}
 	for _, l := range logs {

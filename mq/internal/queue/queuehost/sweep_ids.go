@@ -6,9 +6,9 @@ import (
 
 	"github.com/vivarium-go/vivarium/internal/base/intervals"
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/metadata"
+	"github.com/vivarium-go/vivarium/mq/internal/core/delay"
+	"github.com/vivarium-go/vivarium/mq/internal/core/share"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
-	"github.com/vivarium-go/vivarium/mq/internal/queue/delay"
-	"github.com/vivarium-go/vivarium/mq/internal/queue/share"
 )
 
 // A queue with a duplicate window keeps the records whose ids it remembers. This file has the step of a sweep that lets

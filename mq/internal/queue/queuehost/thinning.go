@@ -8,9 +8,9 @@ import (
 	"sync"
 
 	"github.com/vivarium-go/vivarium/internal/base/intervals"
-	"github.com/vivarium-go/vivarium/mq/internal/api/backend"
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
-	"github.com/vivarium-go/vivarium/mq/internal/queue/share"
+	"github.com/vivarium-go/vivarium/mq/internal/core/share"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/topicname"
 )
 
 // The sweeper deletes only a prefix of a log. Package upkeep removes the finished records behind an unfinished one,
@@ -45,7 +45,7 @@ func (s *Service) queryProgress(part share.Part) (finished intervals.Set, _ *sha
 	needs := s.queryCluster(s.ctx, img, &share.NeedsQuery{Positions: []string{t.Name}, Progress: &part})
 
 	img = s.cfg.Cluster.Image() // a queue may have been declared during the query
-	if !allResponded(img, needs, backend.OffsetsTopic, backend.ShareTopic) {
+	if !allResponded(img, needs, topicname.Offsets, topicname.ShareState) {
 		return nil, nil, errNeedsUnknown
 	}
 	declared := s.declared(img).of(t.Name)

@@ -5,7 +5,7 @@ import (
 	"sync"
 	"sync/atomic"
 
-	"github.com/vivarium-go/vivarium/mq/internal/api/backend"
+	"github.com/vivarium-go/vivarium/mq/internal/contract/backend"
 )
 
 // waitQueue holds the fetches that wait for a group's records in a partition, oldest first. Wake wakes only the first,

@@ -5,7 +5,7 @@ import (
 	"sync/atomic"
 
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
-	"github.com/vivarium-go/vivarium/mq/internal/replication/replicastate"
+	"github.com/vivarium-go/vivarium/mq/internal/core/replicastate"
 	"github.com/vivarium-go/vivarium/mq/internal/storage/logdir"
 )
 

@@ -10,10 +10,10 @@ import (
 	"github.com/vivarium-go/vivarium/internal/base/beat"
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/metadata"
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
-	"github.com/vivarium-go/vivarium/mq/internal/cluster/zksession"
 	"github.com/vivarium-go/vivarium/mq/internal/config/brokercfg"
-	"github.com/vivarium-go/vivarium/mq/internal/replication/peer"
-	"github.com/vivarium-go/vivarium/mq/internal/replication/replicastate"
+	"github.com/vivarium-go/vivarium/mq/internal/control/peer"
+	"github.com/vivarium-go/vivarium/mq/internal/control/zksession"
+	"github.com/vivarium-go/vivarium/mq/internal/core/replicastate"
 	"github.com/vivarium-go/vivarium/mq/internal/storage/logdir"
 )
 

@@ -13,9 +13,9 @@ import (
 
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/metadata"
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
-	"github.com/vivarium-go/vivarium/mq/internal/cluster/zksession"
 	"github.com/vivarium-go/vivarium/mq/internal/config/brokercfg"
-	"github.com/vivarium-go/vivarium/mq/internal/replication/replicastate"
+	"github.com/vivarium-go/vivarium/mq/internal/control/zksession"
+	"github.com/vivarium-go/vivarium/mq/internal/core/replicastate"
 	"github.com/vivarium-go/vivarium/mq/internal/storage/logdir"
 	"github.com/vivarium-go/vivarium/wal/vfs"
 )
@@ -61,7 +61,7 @@ func withBroker(t *testing.T, fn func(t *testing.T, b *testBroker)) {
 		})
 		cfg := brokercfg.Config{BrokerID: 1, DataDir: "good", ExtraDataDirs: []string{"bad"}, FS: disk}.WithDefaults()
 		cfg.LogDirStallTimeout = 10 * Tick
-		dirs, err := logdir.Open(&cfg, rand.New(rand.NewPCG(1, 1)))
+		dirs, err := logdir.Open(cfg.LogDirs(), rand.New(rand.NewPCG(1, 1)))
 		require.NoError(t, err)
 
 		leaderIn := func(dir byte) *testReplica {

@@ -19,11 +19,11 @@ import (
 
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/metadata"
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
-	"github.com/vivarium-go/vivarium/mq/internal/cluster/zksession"
 	"github.com/vivarium-go/vivarium/mq/internal/config/brokercfg"
+	"github.com/vivarium-go/vivarium/mq/internal/control/zksession"
+	"github.com/vivarium-go/vivarium/mq/internal/core/replicastate"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/batch"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
-	"github.com/vivarium-go/vivarium/mq/internal/replication/replicastate"
 	"github.com/vivarium-go/vivarium/mq/internal/storage/logdir"
 	"github.com/vivarium-go/vivarium/mq/internal/storage/partition"
 	"github.com/vivarium-go/vivarium/mq/internal/storage/setaside"
@@ -50,7 +50,7 @@ type testBroker struct {
 func withBroker(t *testing.T, state zklayout.PartitionState, fn func(t *testing.T, b *testBroker)) {
 	synctest.Test(t, func(t *testing.T) {
 		cfg := brokercfg.Config{BrokerID: 1, DataDir: "data", FS: vfs.NewMem()}.WithDefaults()
-		dirs, err := logdir.Open(&cfg, rand.New(rand.NewPCG(1, 1)))
+		dirs, err := logdir.Open(cfg.LogDirs(), rand.New(rand.NewPCG(1, 1)))
 		require.NoError(t, err)
 		dirs.PackWhen(func() bool { return false })
 

@@ -7,7 +7,7 @@ import (
 
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/metadata"
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
-	"github.com/vivarium-go/vivarium/mq/internal/cluster/zksession"
+	"github.com/vivarium-go/vivarium/mq/internal/control/zksession"
 )
 
 // A salvaged log can be read without an error, but lacks records. If the partition has other replicas, the log counts

@@ -7,7 +7,7 @@ import (
 
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/metadata"
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
-	"github.com/vivarium-go/vivarium/mq/internal/replication/replicastate"
+	"github.com/vivarium-go/vivarium/mq/internal/core/replicastate"
 	"github.com/vivarium-go/vivarium/mq/internal/storage/bulkio"
 	"github.com/vivarium-go/vivarium/mq/internal/storage/logdir"
 )

@@ -3,9 +3,9 @@ package replicahost
 import (
 	"slices"
 
-	"github.com/vivarium-go/vivarium/mq/internal/api/backend"
+	"github.com/vivarium-go/vivarium/mq/internal/contract/backend"
+	"github.com/vivarium-go/vivarium/mq/internal/core/replicastate"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
-	"github.com/vivarium-go/vivarium/mq/internal/replication/replicastate"
 )
 
 // The core, a replica's state machine, runs under the replica's mutex and does no I/O. Invariant: no producer's

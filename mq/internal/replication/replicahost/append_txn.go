@@ -5,11 +5,12 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/vivarium-go/vivarium/mq/internal/api/backend"
+	"github.com/vivarium-go/vivarium/mq/internal/contract/backend"
+	"github.com/vivarium-go/vivarium/mq/internal/core/replicastate"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/batch"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/codec"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
-	"github.com/vivarium-go/vivarium/mq/internal/replication/replicastate"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/topicname"
 	"github.com/vivarium-go/vivarium/mq/internal/storage/partition"
 )
 
@@ -97,7 +98,7 @@ func (p *Replica) AppendMarker(producer int64, producerEpoch int16, m batch.Mark
 	p.appendWith(-1, acksOwn, func(epoch int32) (partition.Appended, error) {
 		return p.log.AppendMarker(epoch, producer, producerEpoch, m, strict)
 	}, func(r backend.AppendResult) {
-		if r.Code == kerr.None && p.topic == backend.OffsetsTopic {
+		if r.Code == kerr.None && p.topic == topicname.Offsets {
 			p.shared.hooks.TxnEnded(p.key.Index, producer, r.BaseOffset, m.Type == batch.Commit)
 		}
 		done(r.Code)

@@ -11,7 +11,7 @@ import (
 	"github.com/vivarium-go/vivarium/internal/base/wake"
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/metadata"
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
-	"github.com/vivarium-go/vivarium/mq/internal/cluster/zksession"
+	"github.com/vivarium-go/vivarium/mq/internal/control/zksession"
 	"github.com/vivarium-go/vivarium/mq/internal/storage/logdir"
 )
 

@@ -7,8 +7,8 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/vivarium-go/vivarium/mq/internal/api/backend"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/topicname"
 	"github.com/vivarium-go/vivarium/mq/internal/storage/logdir"
 )
 
@@ -28,7 +28,7 @@ func (h *Host) MoveReplica(topic string, partition int32, dir string) kerr.Code 
 	}
 
 	if img.Partition(topic, partition) == nil {
-		if backend.CheckTopicName(topic) == "" {
+		if topicname.Check(topic) == "" {
 			h.dirs.Prefer(topic, partition, to)
 		}
 		return kerr.UnknownTopicOrPartition

@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"github.com/vivarium-go/vivarium/internal/base/wake"
-	"github.com/vivarium-go/vivarium/mq/internal/replication/peer"
+	"github.com/vivarium-go/vivarium/mq/internal/control/peer"
 	"github.com/vivarium-go/vivarium/mq/internal/storage/logdir"
 )
 

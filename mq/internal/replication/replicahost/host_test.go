@@ -10,16 +10,16 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/vivarium-go/vivarium/mq/internal/api/backend"
-	"github.com/vivarium-go/vivarium/mq/internal/cluster/controller"
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/metadata"
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
-	"github.com/vivarium-go/vivarium/mq/internal/cluster/zksession"
 	"github.com/vivarium-go/vivarium/mq/internal/config/brokercfg"
+	"github.com/vivarium-go/vivarium/mq/internal/contract/backend"
+	"github.com/vivarium-go/vivarium/mq/internal/control/peer"
+	"github.com/vivarium-go/vivarium/mq/internal/control/zksession"
+	"github.com/vivarium-go/vivarium/mq/internal/core/controller"
+	"github.com/vivarium-go/vivarium/mq/internal/core/replicastate"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/batch"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
-	"github.com/vivarium-go/vivarium/mq/internal/replication/peer"
-	"github.com/vivarium-go/vivarium/mq/internal/replication/replicastate"
 	"github.com/vivarium-go/vivarium/mq/internal/storage/logdir"
 	"github.com/vivarium-go/vivarium/zk"
 )
@@ -40,7 +40,7 @@ func withHost(t *testing.T, cfg brokercfg.Config, fn func(t *testing.T, h testHo
 		cfg.BrokerID, cfg.Zookeeper, cfg.Network = 1, ensemble.ClientConfig(), zk.NewMemoryNetwork()
 		cfg = cfg.WithDefaults()
 		random := func() *rand.Rand { return rand.New(rand.NewPCG(1, 1)) }
-		dirs, err := logdir.Open(&cfg, random())
+		dirs, err := logdir.Open(cfg.LogDirs(), random())
 		require.NoError(t, err)
 
 		h, dialer := testHost{t: t}, peer.NewDialer(&cfg)

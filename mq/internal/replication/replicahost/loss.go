@@ -3,7 +3,7 @@ package replicahost
 import (
 	"fmt"
 
-	"github.com/vivarium-go/vivarium/mq/internal/replication/replicastate"
+	"github.com/vivarium-go/vivarium/mq/internal/core/replicastate"
 	"github.com/vivarium-go/vivarium/mq/internal/storage/setaside"
 )
 

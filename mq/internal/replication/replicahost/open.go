@@ -5,10 +5,10 @@ import (
 
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
 	"github.com/vivarium-go/vivarium/mq/internal/config/brokercfg"
+	"github.com/vivarium-go/vivarium/mq/internal/core/replicastate"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
 	"github.com/vivarium-go/vivarium/mq/internal/replication/health"
 	"github.com/vivarium-go/vivarium/mq/internal/replication/repair"
-	"github.com/vivarium-go/vivarium/mq/internal/replication/replicastate"
 	"github.com/vivarium-go/vivarium/mq/internal/replication/upkeep"
 	"github.com/vivarium-go/vivarium/mq/internal/storage/logdir"
 	"github.com/vivarium-go/vivarium/mq/internal/storage/partition"

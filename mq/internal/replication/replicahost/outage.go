@@ -7,9 +7,9 @@ import (
 
 	"github.com/vivarium-go/vivarium/internal/base/retry"
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
-	"github.com/vivarium-go/vivarium/mq/internal/cluster/zksession"
+	"github.com/vivarium-go/vivarium/mq/internal/control/zksession"
+	"github.com/vivarium-go/vivarium/mq/internal/core/replicastate"
 	"github.com/vivarium-go/vivarium/mq/internal/replication/repair"
-	"github.com/vivarium-go/vivarium/mq/internal/replication/replicastate"
 	"github.com/vivarium-go/vivarium/mq/internal/storage/bulkio"
 	"github.com/vivarium-go/vivarium/mq/internal/storage/logdir"
 )

@@ -13,11 +13,11 @@ import (
 
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/metadata"
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
-	"github.com/vivarium-go/vivarium/mq/internal/cluster/zksession"
 	"github.com/vivarium-go/vivarium/mq/internal/config/brokercfg"
+	"github.com/vivarium-go/vivarium/mq/internal/control/zksession"
+	"github.com/vivarium-go/vivarium/mq/internal/core/replicastate"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/batch"
 	"github.com/vivarium-go/vivarium/mq/internal/replication/repair"
-	"github.com/vivarium-go/vivarium/mq/internal/replication/replicastate"
 	"github.com/vivarium-go/vivarium/mq/internal/storage/logdir"
 	"github.com/vivarium-go/vivarium/mq/internal/storage/partition"
 	"github.com/vivarium-go/vivarium/mq/internal/storage/setaside"
@@ -77,7 +77,7 @@ func TestForgottenTopicStaysKnownAfterItsDeletion(t *testing.T) {
 // twoDirs returns an env with two data directories and an empty image, and a registry with p in the first directory.
 func twoDirs(t *testing.T, p *Replica) (env, *registry) {
 	cfg := brokercfg.Config{BrokerID: 1, DataDir: "a", ExtraDataDirs: []string{"b"}, FS: vfs.NewMem()}.WithDefaults()
-	dirs, err := logdir.Open(&cfg, rand.New(rand.NewPCG(1, 1)))
+	dirs, err := logdir.Open(cfg.LogDirs(), rand.New(rand.NewPCG(1, 1)))
 	require.NoError(t, err)
 	t.Cleanup(func() { require.NoError(t, dirs.Close(false)) })
 

@@ -4,9 +4,10 @@ import (
 	"errors"
 	"slices"
 
-	"github.com/vivarium-go/vivarium/mq/internal/api/backend"
+	"github.com/vivarium-go/vivarium/mq/internal/contract/backend"
+	"github.com/vivarium-go/vivarium/mq/internal/core/replicastate"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
-	"github.com/vivarium-go/vivarium/mq/internal/replication/replicastate"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/topicname"
 	"github.com/vivarium-go/vivarium/mq/internal/storage/logdir"
 	"github.com/vivarium-go/vivarium/mq/internal/storage/partition"
 	"github.com/vivarium-go/vivarium/wal"
@@ -257,5 +258,5 @@ func (p *Replica) producersFor(r *backend.Read, res *backend.ReadResult) []byte 
 // broker may have been down when the others began to use them. As a leader it would show aborted records to readers of
 // committed ones, and a controller of its release would elect it, so the leader keeps it out of the ISR.
 func (p *Replica) tooOldToFollow(follower int32) bool {
-	return !p.shared.view.Image().Features[follower].Transactions && (p.topic == backend.TxnTopic || p.log.Txns.Used())
+	return !p.shared.view.Image().Features[follower].Transactions && (p.topic == topicname.Transactions || p.log.Txns.Used())
 }

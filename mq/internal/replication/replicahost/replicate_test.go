@@ -11,7 +11,7 @@ import (
 
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
 	"github.com/vivarium-go/vivarium/mq/internal/config/brokercfg"
-	"github.com/vivarium-go/vivarium/mq/internal/replication/replicastate"
+	"github.com/vivarium-go/vivarium/mq/internal/core/replicastate"
 )
 
 // A restarted follower is ready only after a response in the current epoch, and a leader sends none for a quiet

@@ -10,9 +10,9 @@ import (
 	"github.com/vivarium-go/vivarium/internal/base/wake"
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/metadata"
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
-	"github.com/vivarium-go/vivarium/mq/internal/cluster/zksession"
+	"github.com/vivarium-go/vivarium/mq/internal/control/zksession"
+	"github.com/vivarium-go/vivarium/mq/internal/core/replicastate"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
-	"github.com/vivarium-go/vivarium/mq/internal/replication/replicastate"
 	"github.com/vivarium-go/vivarium/zk"
 )
 

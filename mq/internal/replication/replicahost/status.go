@@ -7,9 +7,9 @@ import (
 
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/metadata"
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
+	"github.com/vivarium-go/vivarium/mq/internal/core/replicastate"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
 	"github.com/vivarium-go/vivarium/mq/internal/replication/repair"
-	"github.com/vivarium-go/vivarium/mq/internal/replication/replicastate"
 	"github.com/vivarium-go/vivarium/mq/internal/replication/upkeep"
 	"github.com/vivarium-go/vivarium/mq/internal/storage/logdir"
 )

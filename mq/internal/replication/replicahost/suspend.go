@@ -2,7 +2,7 @@ package replicahost
 
 import (
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
-	"github.com/vivarium-go/vivarium/mq/internal/replication/replicastate"
+	"github.com/vivarium-go/vivarium/mq/internal/core/replicastate"
 )
 
 // announceRole tells the coordinators the role that the log is in; a suspended leader counts as waiting. Only a caller

@@ -4,8 +4,8 @@ import (
 	"time"
 
 	"github.com/vivarium-go/vivarium/internal/base/beat"
+	"github.com/vivarium-go/vivarium/mq/internal/core/replicastate"
 	"github.com/vivarium-go/vivarium/mq/internal/replication/health"
-	"github.com/vivarium-go/vivarium/mq/internal/replication/replicastate"
 )
 
 // tick ticks the watchdog, and the replicas that wait for followers. It never waits for a disk: one stalled

@@ -61,7 +61,7 @@ func withScheduler(t *testing.T, settings brokercfg.TopicSettings, fn func(t *te
 			return nil
 		})
 		cfg := brokercfg.Config{DataDir: "data", FS: disk, LogRetentionCheckInterval: checkInterval}.WithDefaults()
-		dirs, err := logdir.Open(&cfg, rand.New(rand.NewPCG(1, 1)))
+		dirs, err := logdir.Open(cfg.LogDirs(), rand.New(rand.NewPCG(1, 1)))
 		require.NoError(t, err)
 		p.Control, p.dir = p, dirs.All()[0]
 		p.Log, err = partition.Open(partition.Config{FS: disk, Dir: "log", Settings: settings.Log})

@@ -9,9 +9,9 @@ import (
 	"github.com/vivarium-go/vivarium/internal/testtools/clocksim"
 	"github.com/vivarium-go/vivarium/internal/testtools/sim"
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
-	"github.com/vivarium-go/vivarium/mq/internal/coordinator/classicgroup"
-	"github.com/vivarium-go/vivarium/mq/internal/coordinator/consumergroup"
-	"github.com/vivarium-go/vivarium/mq/internal/coordinator/fsm"
+	"github.com/vivarium-go/vivarium/mq/internal/core/classicgroup"
+	"github.com/vivarium-go/vivarium/mq/internal/core/consumergroup"
+	"github.com/vivarium-go/vivarium/mq/internal/core/fsm"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
 )
 

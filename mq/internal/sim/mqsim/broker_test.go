@@ -5,10 +5,10 @@ import (
 	"time"
 
 	"github.com/vivarium-go/vivarium/internal/testtools/sim"
-	"github.com/vivarium-go/vivarium/mq/internal/cluster/controller"
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
+	"github.com/vivarium-go/vivarium/mq/internal/core/controller"
+	"github.com/vivarium-go/vivarium/mq/internal/core/replicastate"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
-	"github.com/vivarium-go/vivarium/mq/internal/replication/replicastate"
 )
 
 const topicName = "t"

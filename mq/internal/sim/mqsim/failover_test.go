@@ -9,8 +9,8 @@ import (
 	"time"
 
 	"github.com/vivarium-go/vivarium/internal/testtools/sim"
-	"github.com/vivarium-go/vivarium/mq/internal/cluster/controller"
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
+	"github.com/vivarium-go/vivarium/mq/internal/core/controller"
 )
 
 // peerWatcher is the part of a simulated broker that watches other brokers.

@@ -5,7 +5,7 @@ import (
 	"slices"
 
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
-	"github.com/vivarium-go/vivarium/mq/internal/replication/replicastate"
+	"github.com/vivarium-go/vivarium/mq/internal/core/replicastate"
 )
 
 // rec is a record of the model: who led when it was written, and a value that is unique in a run.

@@ -8,7 +8,7 @@ import (
 
 	"github.com/vivarium-go/vivarium/internal/testtools/sim"
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
-	"github.com/vivarium-go/vivarium/mq/internal/replication/replicastate"
+	"github.com/vivarium-go/vivarium/mq/internal/core/replicastate"
 )
 
 // The fault of this file makes a broker find a replica damaged, on any number of brokers at once. The model has

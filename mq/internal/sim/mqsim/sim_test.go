@@ -9,9 +9,9 @@ import (
 
 	"github.com/vivarium-go/vivarium/internal/testtools/clocksim"
 	"github.com/vivarium-go/vivarium/internal/testtools/sim"
-	"github.com/vivarium-go/vivarium/mq/internal/cluster/controller"
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
-	"github.com/vivarium-go/vivarium/mq/internal/replication/replicastate"
+	"github.com/vivarium-go/vivarium/mq/internal/core/controller"
+	"github.com/vivarium-go/vivarium/mq/internal/core/replicastate"
 )
 
 const (

@@ -5,8 +5,8 @@ import (
 	"slices"
 
 	"github.com/vivarium-go/vivarium/internal/testtools/sim"
+	"github.com/vivarium-go/vivarium/mq/internal/core/share"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/batch"
-	"github.com/vivarium-go/vivarium/mq/internal/queue/share"
 )
 
 // delayMax bounds how long a message has waited before it reaches the queue's log.

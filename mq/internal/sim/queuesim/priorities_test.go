@@ -3,7 +3,7 @@ package queuesim
 import (
 	"time"
 
-	"github.com/vivarium-go/vivarium/mq/internal/queue/share"
+	"github.com/vivarium-go/vivarium/mq/internal/core/share"
 )
 
 // priorities is one receiver of three levels, each a queue with its own faults and checks. It is slower than the

@@ -5,7 +5,7 @@ import (
 	"time"
 
 	"github.com/vivarium-go/vivarium/internal/testtools/sim"
-	"github.com/vivarium-go/vivarium/mq/internal/queue/share"
+	"github.com/vivarium-go/vivarium/mq/internal/core/share"
 )
 
 // grace is the period of grace. The registry's clock runs speed times as fast as the world's.

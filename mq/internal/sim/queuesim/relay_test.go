@@ -6,10 +6,10 @@ import (
 	"time"
 
 	"github.com/vivarium-go/vivarium/internal/testtools/sim"
+	"github.com/vivarium-go/vivarium/mq/internal/core/relay"
+	"github.com/vivarium-go/vivarium/mq/internal/core/share"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/batch"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
-	"github.com/vivarium-go/vivarium/mq/internal/protocol/relay"
-	"github.com/vivarium-go/vivarium/mq/internal/queue/share"
 )
 
 // relays is a relay.Hub whose clients request, reply, stall and lose connections. Each may have two subscriptions.

@@ -8,9 +8,9 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/vivarium-go/vivarium/mq/internal/coordinator/fsm"
+	"github.com/vivarium-go/vivarium/mq/internal/core/fsm"
+	"github.com/vivarium-go/vivarium/mq/internal/core/share"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
-	"github.com/vivarium-go/vivarium/mq/internal/queue/share"
 )
 
 // These tests set up directly what random histories cannot tell: that something is not paid for, or does not wait.

@@ -4,7 +4,7 @@ import (
 	"maps"
 	"slices"
 
-	"github.com/vivarium-go/vivarium/mq/internal/queue/share"
+	"github.com/vivarium-go/vivarium/mq/internal/core/share"
 )
 
 // A record is a suspect if it was in flight when its member or leader crashed. After two crashes it is delivered alone,

@@ -7,7 +7,7 @@ import (
 
 	"github.com/vivarium-go/vivarium/internal/base/intervals"
 	"github.com/vivarium-go/vivarium/internal/testtools/sim"
-	"github.com/vivarium-go/vivarium/mq/internal/queue/share"
+	"github.com/vivarium-go/vivarium/mq/internal/core/share"
 )
 
 // This file removes from a queue's log whatever thinning may remove, as early as it may. The queue's own checks then

@@ -4,8 +4,8 @@ import (
 	"time"
 
 	"github.com/vivarium-go/vivarium/internal/testtools/sim"
-	"github.com/vivarium-go/vivarium/mq/internal/coordinator/fsm"
-	"github.com/vivarium-go/vivarium/mq/internal/coordinator/txn"
+	"github.com/vivarium-go/vivarium/mq/internal/core/fsm"
+	"github.com/vivarium-go/vivarium/mq/internal/core/txn"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/batch"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
 )

@@ -10,7 +10,6 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
-	"github.com/vivarium-go/vivarium/mq/internal/config/brokercfg"
 	"github.com/vivarium-go/vivarium/mq/internal/storage/partition"
 	"github.com/vivarium-go/vivarium/wal/vfs"
 )
@@ -19,14 +18,14 @@ import (
 func TestFailedQuarantineKeepsPackedFiles(t *testing.T) {
 	for _, kind := range []vfs.OpKind{vfs.OpReadDir, vfs.OpMkdir} {
 		var failNext atomic.Bool
-		cfg := brokercfg.Config{DataDir: "data", FS: vfs.Inject(vfs.NewMem(), func(op vfs.Op) error {
+		cfg := testConfig("data", vfs.Inject(vfs.NewMem(), func(op vfs.Op) error {
 			if op.Kind == kind && failNext.Swap(false) {
 				return fs.ErrPermission
 			}
 			return nil
-		})}.WithDefaults()
-		cfg.LogPackMinReplicas = 0
-		set, err := Open(&cfg, rand.New(rand.NewPCG(1, 1)))
+		}))
+		cfg.PackMinReplicas = 0
+		set, err := Open(cfg, rand.New(rand.NewPCG(1, 1)))
 		require.NoError(t, err)
 		set.PackWhen(func() bool { return true })
 

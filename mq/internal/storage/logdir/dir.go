@@ -18,9 +18,8 @@ import (
 	"github.com/vivarium-go/vivarium/internal/storage/opendir"
 	"github.com/vivarium-go/vivarium/internal/storage/reserve"
 	"github.com/vivarium-go/vivarium/internal/storage/sweep"
-	"github.com/vivarium-go/vivarium/mq/internal/api/backend"
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
-	"github.com/vivarium-go/vivarium/mq/internal/config/brokercfg"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/topicname"
 	"github.com/vivarium-go/vivarium/mq/internal/storage/bulkio"
 	"github.com/vivarium-go/vivarium/mq/internal/storage/mountid"
 	"github.com/vivarium-go/vivarium/mq/internal/storage/packfs"
@@ -136,7 +135,7 @@ func newDir(disk vfs.FS, dir string) *Dir {
 
 // open locks the directory and reads its identity and contents. An empty directory becomes this broker's, with fresh as
 // its id. If fresh is zero, an empty directory is an error.
-func (d *Dir) open(cfg *brokercfg.Config, fresh zklayout.ID) (err error) {
+func (d *Dir) open(cfg *Config, fresh zklayout.ID) (err error) {
 	defer func() {
 		if err != nil {
 			d.lock = nil
@@ -156,7 +155,7 @@ func (d *Dir) open(cfg *brokercfg.Config, fresh zklayout.ID) (err error) {
 		_ = d.release()
 		return err
 	}
-	if err = d.listReplicas(); err == nil && len(cfg.ExtraDataDirs) > 0 {
+	if err = d.listReplicas(); err == nil && len(cfg.Dirs) > 1 {
 		err = d.probe()
 	}
 	if err != nil {
@@ -166,7 +165,7 @@ func (d *Dir) open(cfg *brokercfg.Config, fresh zklayout.ID) (err error) {
 }
 
 // prepare reads the locked directory, and sets up the file system layers and the flusher that its partitions share.
-func (d *Dir) prepare(cfg *brokercfg.Config, fresh zklayout.ID) (err error) {
+func (d *Dir) prepare(cfg *Config, fresh zklayout.ID) (err error) {
 	plain := d.fs
 	d.condition.root = path.Clean(filepath.ToSlash(d.dir)) + "/"
 	d.reserve = openReserve(d.condition.watch(plain), d.name(reserve.FileName), cfg.Logger)
@@ -174,7 +173,7 @@ func (d *Dir) prepare(cfg *brokercfg.Config, fresh zklayout.ID) (err error) {
 		d.mount, d.lockID = mountid.ID(d.dir), mountid.File(d.name(lockFile))
 	}
 
-	d.aside = setaside.New(d.condition.watch(plain), d.dir, cfg.LogSetAsideBytes, cfg.LogSetAsideRetention) // on the plain disk: it never draws on the reserve
+	d.aside = setaside.New(d.condition.watch(plain), d.dir, cfg.SetAsideBytes, cfg.SetAsideRetention) // on the plain disk: it never draws on the reserve
 	d.fs = d.reserve.guard(d.condition.watch(plain))
 	d.unshared = d.fs
 	if err := d.load(cfg.BrokerID, fresh); err != nil {
@@ -203,10 +202,10 @@ func (d *Dir) prepare(cfg *brokercfg.Config, fresh zklayout.ID) (err error) {
 
 // makeDir creates the directory. In a new one that is world-writable, as the volumes of containers are, the broker uses
 // a subdirectory of its own, and keeps it even if the mode changes.
-func (d *Dir) makeDir(cfg *brokercfg.Config) error {
+func (d *Dir) makeDir(cfg *Config) error {
 	disk := d.fs
 	root := filepath.Dir(d.dir)
-	if cfg.Owner.Cluster && cfg.Owner.Root == root {
+	if cfg.ClusterRoot == root {
 		disk = below{disk, root} // the cluster's ensemble has made the root durable
 	}
 	if err := vfs.MakeDir(disk, d.dir); err != nil {
@@ -313,7 +312,7 @@ func (d *Dir) release() (err error) {
 
 // Refuses reports whether records of a topic are rejected because the disk is full. Those of internal topics are not.
 func (d *Dir) Refuses(topic string) bool {
-	return d.Full() && !backend.InternalTopic(topic)
+	return d.Full() && !topicname.Internal(topic)
 }
 
 // Full reports whether the disk has run out of space and has not yet got enough back.

@@ -11,7 +11,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
-	"github.com/vivarium-go/vivarium/mq/internal/config/brokercfg"
+	"github.com/vivarium-go/vivarium/wal/vfs"
 )
 
 // A world-writable volume, such as an emptyDir of Kubernetes, works as DataDir. Whatever happens to its mode, the
@@ -20,7 +20,7 @@ func TestDataDirThatEverybodyMayWriteTo(t *testing.T) {
 	rng := rand.New(rand.NewPCG(1, 1))
 	open := func(dir string, mode os.FileMode) (zklayout.ID, error) {
 		require.NoError(t, os.Chmod(dir, mode))
-		set, err := Open(new(brokercfg.Config{BrokerID: 1, DataDir: dir}.WithDefaults()), rng)
+		set, err := Open(testConfig(dir, vfs.OS), rng)
 		if err != nil {
 			return zklayout.ID{}, err
 		}

@@ -7,8 +7,8 @@ import (
 	"maps"
 	"slices"
 
-	"github.com/vivarium-go/vivarium/mq/internal/api/backend"
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/topicname"
 )
 
 // Forgotten is a topic that has files on the disk for partitions which the ensemble does not know.
@@ -33,7 +33,7 @@ func (f Forgotten) String() string {
 // RecoveredName returns the name under which a wholly forgotten topic comes back: its own, unless that is unknown or
 // taken.
 func (f Forgotten) RecoveredName(taken func(name string) bool) string {
-	if backend.CheckTopicName(f.Name) != "" || taken(f.Name) {
+	if topicname.Check(f.Name) != "" || taken(f.Name) {
 		return "recovered-" + f.ID.String()
 	}
 	return f.Name

@@ -11,7 +11,6 @@ import (
 	"slices"
 
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
-	"github.com/vivarium-go/vivarium/mq/internal/config/brokercfg"
 	"github.com/vivarium-go/vivarium/mq/internal/storage/packfs"
 	"github.com/vivarium-go/vivarium/mq/internal/storage/partition"
 	"github.com/vivarium-go/vivarium/wal/vfs"
@@ -244,8 +243,8 @@ func Used(disk vfs.FS, dir string) (bool, error) {
 }
 
 // BrokerID returns the id of the broker that has used the configured directories, without opening them.
-func BrokerID(cfg *brokercfg.Config) (id int32, found bool, unread error) {
-	disk, dirs := cfg.Storage()
+func BrokerID(cfg *Config) (id int32, found bool, unread error) {
+	disk, dirs := cfg.FS, cfg.Dirs
 	for _, dir := range dirs {
 		name, data, err := findIdentity(disk, dir)
 		if err == nil {

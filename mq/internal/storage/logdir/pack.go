@@ -3,7 +3,6 @@ package logdir
 import (
 	"path/filepath"
 
-	"github.com/vivarium-go/vivarium/mq/internal/config/brokercfg"
 	"github.com/vivarium-go/vivarium/mq/internal/storage/packfs"
 	"github.com/vivarium-go/vivarium/mq/internal/storage/partition"
 	"github.com/vivarium-go/vivarium/wal/vfs"
@@ -14,10 +13,10 @@ import (
 const packedVersion = 1.1
 
 // openPack layers the packed partitions over the disk.
-func (d *Dir) openPack(cfg *brokercfg.Config) {
-	size := cfg.LogPackPartitionBytes
+func (d *Dir) openPack(cfg *Config) {
+	size := cfg.PackPartitionBytes
 	d.markedPacked.Store(d.id.Version == packedVersion)
-	if vfs.InMemory(d.fs) && !d.markedPacked.Load() && cfg.LogPackMinReplicas > 0 {
+	if vfs.InMemory(d.fs) && !d.markedPacked.Load() && cfg.PackMinReplicas > 0 {
 		return
 	}
 

@@ -63,7 +63,7 @@ func (set *Set) Reopen(old *Dir, cluster string) (*Return, error) {
 		return nil, errBusy
 	}
 
-	disk, _ := set.cfg.Storage()
+	disk := set.cfg.FS
 	d := newDir(disk, old.configuredPath)
 	id, err := set.recognize(old, disk)
 	if err != nil {

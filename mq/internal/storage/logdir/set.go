@@ -14,7 +14,6 @@ import (
 	"sync/atomic"
 
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
-	"github.com/vivarium-go/vivarium/mq/internal/config/brokercfg"
 	"github.com/vivarium-go/vivarium/wal/vfs"
 )
 
@@ -32,7 +31,7 @@ var ErrOffline = errors.New("its data directory is offline")
 
 // Set is a broker's data directories. It knows each replica's home: the directory that the replica lives in.
 type Set struct {
-	cfg *brokercfg.Config
+	cfg *Config
 	all atomic.Pointer[[]*Dir] // see All; replaced when a directory returns
 
 	mu struct {
@@ -49,11 +48,11 @@ type Set struct {
 
 // Open opens the data directories. A directory that fails is offline, as long as another one works. A directory that is
 // locked or belongs to another broker is an error.
-func Open(cfg *brokercfg.Config, rng *rand.Rand) (*Set, error) {
+func Open(cfg *Config, rng *rand.Rand) (*Set, error) {
 	set := &Set{cfg: cfg}
 	set.mu.homes, set.mu.replicaCounts, set.mu.openErrors = map[Key]*Dir{}, map[*Dir]int{}, map[Key]error{}
 
-	disk, dirs := cfg.Storage()
+	disk, dirs := cfg.FS, cfg.Dirs
 	var all, used, empty []*Dir
 	for _, dir := range dirs {
 		d := newDir(disk, dir)

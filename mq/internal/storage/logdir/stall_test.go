@@ -12,7 +12,6 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
-	"github.com/vivarium-go/vivarium/mq/internal/config/brokercfg"
 	"github.com/vivarium-go/vivarium/wal/vfs"
 )
 
@@ -30,13 +29,13 @@ func withSlowDir(t *testing.T, suffix string, fn func(t *testing.T, d *slowDir))
 	synctest.Test(t, func(t *testing.T) {
 		d := &slowDir{}
 		d.suffix.Store(new("none"))
-		cfg := brokercfg.Config{DataDir: "data", FS: vfs.Inject(vfs.NewMem(), func(op vfs.Op) error {
+		cfg := testConfig("data", vfs.Inject(vfs.NewMem(), func(op vfs.Op) error {
 			if op.Kind == vfs.OpSync && strings.HasSuffix(op.Name, *d.suffix.Load()) {
 				time.Sleep(time.Minute) // virtual
 			}
 			return nil
-		})}.WithDefaults()
-		set, err := Open(&cfg, rand.New(rand.NewPCG(1, 1)))
+		}))
+		set, err := Open(cfg, rand.New(rand.NewPCG(1, 1)))
 		require.NoError(t, err)
 		d.Dir, d.plain = set.All()[0], cfg.FS
 		require.NoError(t, vfs.MakeDir(d.fs, d.name(topicsDir)))

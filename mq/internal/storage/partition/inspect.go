@@ -7,9 +7,9 @@ import (
 	"slices"
 	"sync"
 
+	"github.com/vivarium-go/vivarium/mq/internal/core/share"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/batch"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/codec"
-	"github.com/vivarium-go/vivarium/mq/internal/queue/share"
 )
 
 // Inspected holds one or more whole batches that Inspect has accepted.

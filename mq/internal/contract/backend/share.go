@@ -1,0 +1,152 @@
+package backend
+
+import (
+	"context"
+	"sync/atomic"
+
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
+	"github.com/vivarium-go/vivarium/mq/internal/contract/queueadmin"
+	"github.com/vivarium-go/vivarium/mq/internal/core/consumergroup"
+	"github.com/vivarium-go/vivarium/mq/internal/core/share"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
+)
+
+// ShareMembers is the group coordinator for share groups (KIP-932).
+type ShareMembers interface {
+	// ShareHeartbeat calls done once, on any goroutine.
+	ShareHeartbeat(group string, hb consumergroup.Heartbeat, done func(consumergroup.HeartbeatReply))
+	// Agree updates the group's share.Registry after a heartbeat has succeeded. own is the member's receiver config, or
+	// nil.
+	Agree(ctx context.Context, group, member string, own *share.ReceiverConfig) (share.Agreement, Outcome)
+	// Renew extends a member's session, and returns true, if its heartbeat would change nothing and bring no news.
+	Renew(share.Renewal) bool
+	// ShareSettings returns a group's settings.
+	ShareSettings(group string) *share.Settings
+	// DescribeShare describes a share group, or returns GroupIDNotFound.
+	DescribeShare(group string) (consumergroup.Description, kerr.Code)
+	// VacantShare returns None for a share group without members. With create, it creates the group if the name is
+	// free.
+	VacantShare(ctx context.Context, group string, create bool) kerr.Code
+}
+
+// ShareStates stores the progress of share groups.
+type ShareStates interface {
+	// Serve passes another broker's call to a local store. It calls done once, on any goroutine.
+	Serve(c *share.Call, done func(share.Response))
+	// Call sends a call to its store on whichever broker, and retries until ctx ends.
+	Call(ctx context.Context, c *share.Call) share.Response
+	// End returns a partition's high watermark, or -1 if its leader does not respond.
+	End(ctx context.Context, part share.Part) int64
+	// AdmitSource returns None if a client may have a group consume a topic, whose records can then become dead
+	// letters.
+	AdmitSource(ctx context.Context, group string, topic zklayout.ID, rights Rights) kerr.Code
+	// QueryNeeds returns what the groups and delayed messages on this broker still need of some topics.
+	QueryNeeds(q *share.NeedsQuery) *share.Needs
+	// Counts counts the unfinished records in the partitions that this broker serves to members of a group.
+	Counts(group string) map[share.Part]share.Counts
+}
+
+// QueueAdmin serves the requests of package queueadmin.
+type QueueAdmin interface {
+	// Manage does this broker's part of a request that the caller has authorized.
+	Manage(ctx context.Context, r *queueadmin.Request, rights Rights) []queueadmin.Result
+}
+
+// Queues delivers the records of the partitions that the broker leads to share groups, and holds delayed messages.
+type Queues interface {
+	// Begin advances a share session and applies the request's acknowledgements. On success the caller must call End.
+	Begin(r *ShareRequest) (ShareExchange, kerr.Code)
+	// Disconnected ends the sessions whose last request came over a connection. If the broker has closed it because of
+	// its own failure, the locks that can be reclaimed stay.
+	Disconnected(conn any, brokerFailed bool)
+	// Drop is Disconnected for one member's session.
+	Drop(conn any, group, member string)
+	// CheckDelayed checks a client's batch for delay.Topic. It returns the zero value if the batch may be appended.
+	CheckDelayed(records []byte, rights Rights) AppendResult
+}
+
+// Rights authorizes the client of a request. The Need methods log a denial and return its error code.
+type Rights interface {
+	NeedRead(topic zklayout.ID) kerr.Code
+	NeedWrite(topic string) kerr.Code
+	// CanWrite is NeedWrite without the log line, for callers that have another way to admit the client.
+	CanWrite(topic string) bool
+}
+
+// The special epochs of a share session.
+const (
+	ShareOpen  = 0
+	ShareClose = -1
+)
+
+// ShareRequest is a ShareFetch or a ShareAcknowledge.
+type ShareRequest struct {
+	Group, Member string
+	Epoch         int32
+	Conn          any
+	InProcess     bool // the member runs in the broker's process
+	// ReceiverConfig is nil unless the request opens a session and has a share.ReceiverConfigTag.
+	ReceiverConfig *share.ReceiverConfig
+	// Parts are added to the session if Adds is set. Forgotten are removed from it.
+	Parts     []ShareAcks
+	Adds      bool
+	Forgotten []share.Part
+	Renews    bool
+	// Records is how many records to acquire, possibly 0. The response lists them in ranges of about Batch records.
+	Records, Batch int
+	Strict         bool
+	// Rights are checked for each partition, because a session remembers topics that the request does not name.
+	Rights Rights
+	// Waiter is woken when the exchange may be able to proceed.
+	Waiter *Waiter
+	// Ended is nil, or an exchange whose response has been sent. Begin may reuse its memory.
+	Ended ShareExchange
+	// Mode replaces the session's, unless it is share.Plain in a request that does not open the session.
+	Mode share.Mode
+	// CrashesMax replaces the session's whenever Mode does. See share.Fetch.
+	CrashesMax uint8
+	// Prefers chooses between retries and new records, for this request.
+	Prefers share.Preference
+	// Claimant counts in a request that opens a session. The exchange sets Outcomes, one for each of Reclaims.
+	Claimant share.Claimant
+	Reclaims []share.Reclaim
+	Outcomes []int32
+	// Notice and Cancelled are set by the exchange. See share.CancelledTag.
+	Notice    share.Notice
+	Cancelled []share.Reclaim
+	// Paused points to the time until which a quota withholds records from the session. Begin sets the pointer, and
+	// the caller stores the time, which lasts across the session's requests.
+	Paused *atomic.Int64
+}
+
+// ShareAcks is a partition that a request names, with its acknowledgements.
+type ShareAcks struct {
+	share.Part
+	Acks []share.Ack
+}
+
+// ShareExchange is a share request in progress. Only one goroutine may use it at a time.
+type ShareExchange interface {
+	// Fetch acquires about bytesMax of records, and returns their size. due reports that there are records or errors to
+	// send. unsure reports that some partitions do not know yet whether they have records.
+	Fetch(bytesMax int) (bytes int, due, unsure bool)
+	// Settled stops fetching, and reports whether every acknowledgement is saved or has failed.
+	Settled() bool
+	// End returns the results sorted by topic, and the duration of acquisition locks in milliseconds.
+	End() ([]ShareResult, int32)
+}
+
+// ShareResult is the response for one partition.
+type ShareResult struct {
+	share.Part
+	Code, AckCode kerr.Code
+	AckMessage    string
+	Expiring      bool  // see share.Fetch
+	ClockLag      int64 // see share.Fetch
+	Reclaimable   bool  // likewise
+	LeaderEpoch   int32 // in which the records were acquired
+	Records       []byte
+	Acquired      []kmsg.ShareFetchResponseTopicPartitionAcquiredRecord
+}

@@ -1,0 +1,355 @@
+package queueadmin
+
+import (
+	"encoding/json"
+	"errors"
+	"fmt"
+	"net/url"
+	"slices"
+	"strings"
+
+	"github.com/vivarium-go/vivarium/mq/internal/core/share"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
+)
+
+// This file defines the JSON requests and responses by which queues are counted, listed, purged and deleted. Each
+// broker responds only for the partitions that it leads and the groups that it coordinates.
+
+// Tag is the tagged field of DescribeShareGroupOffsets that holds a Request, or its Response.
+const Tag = 10_060
+
+// The bounds of a request.
+const (
+	requestBytesMax = 4 << 20
+	queuesMax       = 200
+	topicsMax       = 1000
+	// RefsMax bounds Queue.Cancel and Queue.Chosen.
+	RefsMax = 50_000
+	// CancelsMax bounds Queue.Chosen for Cancel, which reads each record.
+	CancelsMax = 1000
+)
+
+// Op is the operation of a Request.
+type Op string
+
+// The operations from Users on take one queue.
+const (
+	// Describe returns the Definition of the queues that the broker coordinates. The empty name stands for all.
+	Describe Op = "describe"
+	// CountDelayed also returns Result.Redriven, from the coordinator of the queue's redrive group.
+	CountDelayed  Op = "countDelayed"
+	CountMessages Op = "countMessages"
+	CountDead     Op = "countDead"
+	// Users says which of the topics another group uses, or no queue has created. Any one broker serves it.
+	Users       Op = "users"
+	ListDelayed Op = "listDelayed"
+	// CancelDelayed cancels the messages of Queue.Cancel, for all readers of their topics.
+	CancelDelayed Op = "cancelDelayed"
+	// PurgeDelayed takes its delayed messages from the queue: it cancels those for Queue.Unused, and hides the others.
+	PurgeDelayed Op = "purgeDelayed"
+	Purge        Op = "purge"
+	// ListRunning and ListRetrying return a page of the locked messages, or of those that wait for a retry.
+	ListRunning  Op = "listRunning"
+	ListRetrying Op = "listRetrying"
+	// RetryNow ends the waits of Queue.Chosen.
+	RetryNow Op = "retryNow"
+	// FindDelayed and Find return a page of the messages with Queue.ID: the delayed ones, or the other unfinished ones.
+	FindDelayed Op = "findDelayed"
+	Find        Op = "find"
+	// PurgeChosenDelayed is PurgeDelayed for the messages of Queue.Cancel.
+	PurgeChosenDelayed Op = "purgeChosenDelayed"
+	// Cancel cancels the messages of Queue.Chosen for this queue. If Queue.ID is set, they must have that id.
+	Cancel Op = "cancel"
+	// MarkLetters adds Queue.Redriven to what the coordinator of the queue's redrive group has.
+	MarkLetters Op = "markLetters"
+	// Delete has the coordinator delete the group with its progress and its configuration.
+	Delete Op = "delete"
+	// Create has the coordinator declare a queue that has its Topics already, but no group and no configuration. The
+	// queue gets Queue.Limits, and no filter, guarantees or dead letters. Earlier releases lack this operation.
+	Create Op = "create"
+	// DeleteOrphan is Delete, provided that the queue's topics are gone and that it can have neither dead letters nor
+	// delayed messages. Earlier releases lack this operation.
+	DeleteOrphan Op = "deleteOrphan"
+)
+
+// NeedsLongJobs reports whether an operation came with the feature of that name, and waits until all brokers have it.
+func (op Op) NeedsLongJobs() bool {
+	return slices.Contains([]Op{FindDelayed, Find, PurgeChosenDelayed, Cancel}, op)
+}
+
+// Name is a text that need not be UTF-8, which JSON would alter.
+type Name string
+
+// MarshalText implements encoding.TextMarshaler.
+func (n Name) MarshalText() ([]byte, error) { return []byte(url.QueryEscape(string(n))), nil }
+
+// UnmarshalText implements encoding.TextUnmarshaler.
+func (n *Name) UnmarshalText(text []byte) error {
+	s, err := url.QueryUnescape(string(text))
+	*n = Name(s)
+	return err
+}
+
+// Request asks a broker to do its part of an operation.
+type Request struct {
+	Op     Op      `json:"op"`
+	Queues []Queue `json:"queues"`
+}
+
+// Queue is a queue in a Request.
+type Queue struct {
+	Name Name `json:"name"`
+	// Topics lists the topics of all priorities. For Describe it has topics of priority 0 to add to those that the
+	// cluster knows.
+	Topics      []string `json:"topics,omitempty"`
+	DeadLetters string   `json:"deadLetters,omitempty"`
+	// Assumed is the filter of a caller that will declare the queue. It applies while the queue is undeclared.
+	Assumed *share.Filter `json:"assumed,omitempty"`
+	// Redriven says which dead letters were already resent or dropped, by partition of DeadLetters.
+	Redriven map[int32]Position `json:"redriven,omitempty"`
+	// Cursor has the offsets from which ListDelayed and FindDelayed go on, by partition. Negative: the end.
+	Cursor map[int32]int64 `json:"cursor,omitempty"`
+	// Cancel has delay.Entry.First of messages, by partition.
+	Cancel map[int32][]int64 `json:"cancel,omitempty"`
+	// Unused lists the topics that no other group uses, as the operation Users has reported them.
+	Unused []string `json:"unused,omitempty"`
+	// From is like Cursor, for the other lists. RetryNow skips the partitions with a negative one.
+	From ByPartition[int64] `json:"from,omitempty"`
+	// Chosen has the offsets for Cancel and RetryNow. If it is empty, RetryNow takes all.
+	Chosen ByPartition[[]int64] `json:"chosen,omitempty"`
+	// ID is the value of share.HeaderID to look for.
+	ID Name `json:"id,omitempty"`
+	// Deleting makes Users check that the queue can be deleted, and PurgeDelayed disregard the queue's filter.
+	Deleting bool `json:"deleting,omitempty"`
+	// WithCounts asks Describe to count the messages too, if its broker has all of them. See Definition.Counted.
+	WithCounts bool `json:"withCounts,omitempty"`
+	// OrTopic asks Describe also for the queues that are known only by their topics. See Definition.OnlyTopic.
+	OrTopic bool `json:"orTopic,omitempty"`
+	// Limits are those of the queue that Create declares.
+	Limits share.Limits `json:"limits,omitzero"`
+}
+
+// ByPartition has values by topic and partition.
+type ByPartition[T any] map[string]map[int32]T
+
+// Set sets the value of one partition.
+func (m ByPartition[T]) Set(topic string, index int32, value T) {
+	if m[topic] == nil {
+		m[topic] = map[int32]T{}
+	}
+	m[topic][index] = value
+}
+
+// Position is an encoded share.Redriven.
+type Position struct {
+	Offset   int64  `json:"offset"`
+	Metadata string `json:"metadata,omitempty"`
+}
+
+// ParseRequest reads and checks the value of Tag in a request.
+func ParseRequest(b []byte) (*Request, error) {
+	if len(b) > requestBytesMax {
+		return nil, fmt.Errorf("%d bytes, want %d at most", len(b), requestBytesMax)
+	}
+	// Each queue has a name, and JSON would decode any number of empty ones.
+	if n := strings.Count(string(b), "{"); n > requestBytesMax/32 {
+		return nil, fmt.Errorf("%d objects", n)
+	}
+
+	r := new(Request)
+	if err := json.Unmarshal(b, r); err != nil {
+		return nil, err
+	}
+	most := 1
+	switch r.Op {
+	case Describe, CountDelayed, CountMessages, CountDead:
+		most = queuesMax
+	case Users, ListDelayed, CancelDelayed, PurgeDelayed, Purge, ListRunning, ListRetrying, RetryNow, MarkLetters, Delete, Create, DeleteOrphan,
+		FindDelayed, Find, PurgeChosenDelayed, Cancel:
+	default:
+		return nil, fmt.Errorf("operation %.40q: %w", r.Op, errors.ErrUnsupported)
+	}
+
+	if len(r.Queues) == 0 || len(r.Queues) > most {
+		return nil, fmt.Errorf("%d queues, want 1 to %d", len(r.Queues), most)
+	}
+	if n := r.Queues[0].countChosen(); r.Op == Cancel && n > CancelsMax {
+		return nil, fmt.Errorf("%d offsets, want %d at most", n, CancelsMax)
+	}
+	for i := range r.Queues {
+		if err := r.Queues[i].check(r.Op == Describe && len(r.Queues) == 1); err != nil {
+			return nil, err
+		}
+	}
+	return r, nil
+}
+
+func (q *Queue) countChosen() (n int) {
+	for _, partitions := range q.Chosen {
+		for _, offsets := range partitions {
+			n += len(offsets)
+		}
+	}
+	return n
+}
+
+func (q *Queue) check(mayBeAll bool) (err error) {
+	switch {
+	case q.Name == "" && !mayBeAll:
+		return errors.New("a queue has no name")
+	case len(q.Topics)+len(q.Unused) > topicsMax:
+		return fmt.Errorf("%d topics, want %d at most", len(q.Topics)+len(q.Unused), topicsMax)
+	case q.Assumed != nil:
+		_, err = q.Assumed.Text()
+	}
+	return err
+}
+
+// Response is a broker's response to a Request.
+type Response struct {
+	// Error refuses the whole request.
+	Error   *Error   `json:"error,omitempty"`
+	Results []Result `json:"results,omitempty"`
+}
+
+// Error is a refusal, or says which part of a result is missing.
+type Error struct {
+	Code kerr.Code `json:"code"`
+	Text string    `json:"text,omitempty"`
+}
+
+// Refusal returns an Error, or nil for kerr.None.
+func Refusal(code kerr.Code, format string, args ...any) *Error {
+	if code == kerr.None {
+		return nil
+	}
+	return &Error{code, fmt.Sprintf(format, args...)}
+}
+
+func (e *Error) Error() string { return e.Text + ": " + e.Code.String() }
+
+// Result is one broker's result for a queue, or the merged results of all brokers.
+type Result struct {
+	Name       Name        `json:"name"`
+	Error      *Error      `json:"error,omitempty"`
+	Definition *Definition `json:"definition,omitempty"`
+	// Redriven is nil unless its coordinator has responded.
+	Redriven map[int32]Position `json:"redriven,omitzero"`
+	// RedrivenBytesMax is the result of MarkLetters: the bound on Position.Metadata. Earlier releases leave it out.
+	RedrivenBytesMax int `json:"redrivenBytesMax,omitempty"`
+	// Sizes has the numbers of partitions of the topics that the operation concerns. Parts are those that the broker
+	// leads.
+	Sizes map[string]int32 `json:"sizes,omitempty"`
+	Parts []Part           `json:"parts,omitempty"`
+	// Used and Unused are the result of Users. Unused includes missing topics, and neither has those that the caller
+	// may not describe.
+	Used   []string `json:"used,omitempty"`
+	Unused []string `json:"unused,omitempty"`
+}
+
+// Definition is what a queue's coordinator knows.
+type Definition struct {
+	// Exists is false for a name that no receiver or declaration has used, unless OnlyTopic is set.
+	Exists bool `json:"exists,omitempty"`
+	// OnlyTopic says that the name is that of a topic which a sender has created, and no group reads.
+	OnlyTopic bool `json:"onlyTopic,omitempty"`
+	// Topics has the topics of all priorities, sorted. Those of priority 0 may be missing in the cluster.
+	Topics      []string `json:"topics,omitempty"`
+	DeadLetters string   `json:"deadLetters,omitempty"`
+	Paused      bool     `json:"paused,omitempty"`
+	Receivers   int      `json:"receivers,omitempty"`
+	// CoordinatorLimits are the limits that hold the queue up at its coordinator.
+	CoordinatorLimits Limits `json:"coordinatorLimits,omitempty"`
+	// Counted says that the Result is also that of CountMessages, and that there is nothing else to count.
+	Counted bool `json:"counted,omitempty"`
+}
+
+// Place is a partition.
+type Place struct {
+	Topic string `json:"topic"`
+	Index int32  `json:"index"`
+}
+
+// Part is the result of an operation in one partition.
+type Part struct {
+	Place
+	// Epoch is the leader epoch in which the broker has done its part. Earlier releases give none.
+	Epoch int32 `json:"epoch,omitempty"`
+	// Unfinished asks the caller to repeat the operation.
+	Unfinished bool   `json:"unfinished,omitempty"`
+	Counts     Counts `json:"counts,omitzero"`
+	// Changed counts the messages that were purged, cancelled or retried.
+	Changed int64 `json:"changed,omitempty"`
+	// Refusal says why Cancel has left a message as it was.
+	Refusal *Error `json:"refusal,omitempty"`
+	// Messages and Cursor are a page of a list.
+	Messages []Message `json:"messages,omitempty"`
+	Cursor   int64     `json:"cursor,omitempty"`
+}
+
+// Counts are a queue's messages by state. See mq.QueueInfo.
+type Counts struct {
+	Ready        int64 `json:"ready,omitempty"`
+	Locked       int64 `json:"locked,omitempty"`
+	Retrying     int64 `json:"retrying,omitempty"`
+	Blocked      int64 `json:"blocked,omitempty"`
+	Dying        int64 `json:"dying,omitempty"`
+	Delayed      int64 `json:"delayed,omitempty"`
+	Dead         int64 `json:"dead,omitempty"`
+	OldestMillis int64 `json:"oldestMs,omitempty"`
+	Estimated    bool  `json:"estimated,omitempty"`
+	// Earlier releases leave these out. See share.Tally.
+	Dropped    int64 `json:"dropped,omitempty"`
+	Handled    int64 `json:"handled,omitempty"`
+	Failed     int64 `json:"failed,omitempty"`
+	LockMillis int64 `json:"lockMs,omitempty"`
+	AtLimit    bool  `json:"atLimit,omitempty"`
+	// LeaderLimits are the limits that hold the queue up at the leaders of its partitions.
+	LeaderLimits Limits `json:"limits,omitempty"`
+}
+
+func (c *Counts) add(d *Counts) {
+	c.Ready += d.Ready
+	c.Locked += d.Locked
+	c.Retrying += d.Retrying
+	c.Blocked += d.Blocked
+	c.Dying += d.Dying
+	c.Delayed += d.Delayed
+	c.Dead += d.Dead
+	c.Dropped += d.Dropped
+	c.Handled += d.Handled
+	c.Failed += d.Failed
+
+	c.OldestMillis = max(c.OldestMillis, d.OldestMillis)
+	c.LockMillis = max(c.LockMillis, d.LockMillis)
+	c.Estimated = c.Estimated || d.Estimated
+	c.AtLimit = c.AtLimit || d.AtLimit
+	c.LeaderLimits |= d.LeaderLimits
+}
+
+// Message is a listed message. For a delayed one Place is where it goes, and First is delay.Entry.First. For any other
+// they are its partition and offset, and Due is share.Attempt.At.
+type Message struct {
+	Place
+	First      int64    `json:"first"`
+	Due        int64    `json:"due"`
+	Key        []byte   `json:"key"`
+	Value      []byte   `json:"value"`
+	Headers    []Header `json:"headers,omitempty"`
+	Deliveries int      `json:"deliveries,omitempty"`
+	LastError  string   `json:"lastError,omitempty"`
+	// Status is set only by Find.
+	Status share.Status `json:"status,omitempty"`
+}
+
+// Header is a header of a message.
+type Header struct {
+	Key   Name   `json:"key"`
+	Value []byte `json:"value"`
+}
+
+// JSON encodes a Request or a Response.
+func JSON[T Request | Response](v *T) []byte {
+	b, _ := json.Marshal(v) // these types always encode
+	return b
+}

@@ -1,0 +1,162 @@
+package admin
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"time"
+
+	"github.com/vivarium-go/vivarium/internal/base/hashtrie"
+	"github.com/vivarium-go/vivarium/internal/base/retry"
+	"github.com/vivarium-go/vivarium/mq/internal/cluster/acl"
+	"github.com/vivarium-go/vivarium/mq/internal/cluster/metadata"
+	"github.com/vivarium-go/vivarium/mq/internal/contract/backend"
+	"github.com/vivarium-go/vivarium/mq/internal/control/zksession"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
+	"github.com/vivarium-go/vivarium/zk"
+)
+
+// Kafka keeps all ACLs of a resource in one znode, so a series of changes to a long list would rewrite the list each
+// time. Such changes go to a small journal znode instead. The effective ACLs are always the list plus its journal.
+//  1. UpdateACLs writes to the journal, on the condition that neither znode has changed since it was read.
+//  2. After journalAge, any broker folds the journal: one multi merges it into Kafka's znode.
+
+const (
+	// journalAge is how long the journal of a list of ACLs may wait to be folded. A change starts a journal only if
+	// Kafka's znode was written less than journalAge ago.
+	journalAge = 5 * time.Second
+	// foldTimeout bounds FoldACLs, and with it the delay of a shutdown without an ensemble.
+	foldTimeout = 5 * time.Second
+	// foldPause is the least time between two rounds of folding.
+	foldPause = 100 * time.Millisecond
+)
+
+// UpdateACLs implements backend.Security.
+func (a *Admin) UpdateACLs(ctx context.Context, r acl.Resource, change acl.Change) (removed []acl.Entry, _ backend.Outcome) {
+	out := a.updateZnode(ctx, r.Path(), func(ctx context.Context, session *zksession.Session) (backend.Outcome, error) {
+		img := a.Image()
+		z, err := readACLs(ctx, session.ZK, r, img)
+		if err != nil {
+			return backend.Outcome{}, err
+		}
+		removed = append(removed, z.List().Removed(change)...)
+		changedRecently := z.Journaled() || time.Since(z.kafka.stat.ModifiedAt()) < journalAge
+		if changedRecently && img.ACLJournals() {
+			if out, err := a.writeACLs(ctx, session, z, change, true); !refusesJournal(err) {
+				return out, err
+			}
+		}
+		return a.writeACLs(ctx, session, z, change, false)
+	}, func(img *metadata.Image) bool { return img.ACLs.List(r).Shows(change) })
+	return removed, out
+}
+
+// refusesJournal reports whether an error may be due to the journal alone, so that a write without it may succeed. The
+// journal's path may be too long, or the broker may lack the permission or the space for it.
+func refusesJournal(err error) bool {
+	return errors.Is(err, zk.ErrBadArguments) || errors.Is(err, zk.ErrNoAuth) || errors.Is(err, zk.ErrQuotaExceeded)
+}
+
+// KeepFoldingACLs brings Kafka's znodes up to date, for the programs that know no journals, until ctx ends. Every
+// broker does that, since the one that began a journal may be gone.
+func (a *Admin) KeepFoldingACLs(ctx context.Context) {
+	for a.view.Await(ctx, func(img *metadata.Image) bool { return hashtrie.Len(img.Journaled) > 0 }) == nil {
+		aging, cancel := context.WithTimeout(ctx, journalAge)
+		// A broker that reads no journals needs the fold at once.
+		_ = a.view.Await(aging, func(img *metadata.Image) bool { return !img.ACLJournals() })
+		cancel()
+		pause := foldPause
+		if !a.FoldACLs(ctx) {
+			pause = journalAge
+		}
+		if retry.Sleep(ctx, pause) != nil {
+			return
+		}
+	}
+}
+
+// FoldACLs folds the journals that the image has. It returns false if one is left.
+func (a *Admin) FoldACLs(ctx context.Context) bool {
+	most := foldTimeout
+	if deadline, ok := ctx.Deadline(); ok {
+		most = min(most, time.Until(deadline)/4) // a shutdown needs the rest for closing the logs
+	}
+	bounded, cancel := context.WithTimeout(ctx, most)
+	defer cancel()
+	all := true
+	for r := range hashtrie.Keys(a.Image().Journaled) {
+		out := a.updateZnode(bounded, r.Path(), func(ctx context.Context, session *zksession.Session) (backend.Outcome, error) {
+			z, err := readACLs(ctx, session.ZK, r, a.Image())
+			if err != nil {
+				return backend.Outcome{}, err
+			}
+			return a.writeACLs(ctx, session, z, acl.Change{}, false)
+		}, func(*metadata.Image) bool { return true })
+		all = all && out.Code == kerr.None
+		if out.Code != kerr.None && ctx.Err() == nil {
+			a.cfg.Logger.Warn("a journal of ACLs cannot be folded yet", "path", r.Path(), "code", out.Code, "err", out.Text)
+		}
+	}
+	return all
+}
+
+// aclZnodes is the two znodes of a resource, as they were at one moment.
+type aclZnodes struct {
+	acl.Stored
+	resource       acl.Resource
+	kafka, journal znode
+}
+
+// readACLs reads the znodes of a resource. It does not transfer a long list that the image has.
+func readACLs(ctx context.Context, c *zk.Client, r acl.Resource, img *metadata.Image) (_ *aclZnodes, err error) {
+	known := hashtrie.Get(img.ACLZnodes, r)
+	var found []zk.OpResult
+	if len(known.Value()) > acl.ShortBytesMax {
+		// Read the journal first. If Kafka's znode then still matches the image, the two values are consistent.
+		data, stat, err := c.Get(ctx, r.JournalPath())
+		journal := zk.OpResult{Data: data, Stat: stat, Err: err}
+		if stat, err := c.Exists(ctx, r.Path()); err == nil && stat.Mzxid == known.Mzxid {
+			found = []zk.OpResult{{Data: known.Value(), Stat: stat}, journal}
+		}
+	}
+	if found == nil {
+		if found, err = c.MultiRead(ctx, zk.GetOp(r.Path()), zk.GetOp(r.JournalPath())); err != nil {
+			return nil, err
+		}
+	}
+
+	z := &aclZnodes{resource: r}
+	if z.kafka, err = znodeOf(r.Path(), found[0]); err != nil {
+		return nil, err
+	}
+	if z.journal, err = znodeOf(r.JournalPath(), found[1]); err != nil {
+		return nil, err
+	}
+	z.Stored, _ = known.WithValue(z.kafka.data) // what cannot be read counts as a denial, which can be deleted
+	z.Stored, _ = z.WithJournal(z.journal.data)
+	return z, nil
+}
+
+// writeACLs writes a change, to the journal if that is allowed and worthwhile.
+func (a *Admin) writeACLs(ctx context.Context, session *zksession.Session, z *aclZnodes, change acl.Change, mayJournal bool) (out backend.Outcome, err error) {
+	plan := acl.Plan{BytesMax: securityBytesMax}
+	if mayJournal {
+		plan.JournalID = z.kafka.stat.Mzxid
+	}
+	value, lines, ok := z.Apply(change, plan)
+	journal := znodeWrite{z.journal, lines}
+	switch {
+	case !ok:
+		return tooLarge(z.kafka.path, len(value)), nil
+	case !bytes.Equal(value, z.Value()):
+		writes := []znodeWrite{{z.kafka, value}}
+		if lines != nil || !journal.missing {
+			writes = append(writes, journal)
+		}
+		prefix, notification := z.resource.Announcement()
+		err = a.writeAndNotify(ctx, session, prefix, notification, writes...)
+	case !bytes.Equal(lines, z.Journal()):
+		_, err = session.ZK.Multi(ctx, zk.CheckOp(z.kafka.path, z.kafka.stat.Version), journal.op(a.cfg))
+	}
+	return out, err
+}

@@ -1,0 +1,384 @@
+package admin
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/vivarium-go/vivarium/internal/base/retry"
+	"github.com/vivarium-go/vivarium/mq/internal/cluster/metadata"
+	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
+	"github.com/vivarium-go/vivarium/mq/internal/config/brokercfg"
+	"github.com/vivarium-go/vivarium/mq/internal/contract/backend"
+	"github.com/vivarium-go/vivarium/mq/internal/control/peer"
+	"github.com/vivarium-go/vivarium/mq/internal/control/zksession"
+	"github.com/vivarium-go/vivarium/mq/internal/core/controller"
+	"github.com/vivarium-go/vivarium/mq/internal/core/share"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/topicname"
+)
+
+// Only the controller creates and deletes topics, elects leaders and moves replicas. This file passes such a request to
+// the controller in this broker (askController) or in another one (Forward). Most calls then wait until the image, this
+// broker's copy of the metadata, shows the change, so that the client's next request sees it.
+
+// imageWaitMax is how long a response waits for its change to show in this broker's own image.
+const imageWaitMax = 2 * time.Second
+
+// Admin implements the interfaces of package backend that read and change the cluster as a whole. It is safe for
+// concurrent use.
+type Admin struct {
+	// GroupRefused is told of each group that gets no configuration because of max.groups. Set it before any request.
+	GroupRefused func(group string)
+
+	ctx           context.Context // the broker's
+	cfg           *brokercfg.Config
+	view          *zksession.View
+	dialer        *peer.Dialer
+	wg            sync.WaitGroup // goroutines of AutoCreate and Announce
+	announcements *peer.Sender[*peer.Call]
+	producerIDs   producerIDs
+
+	mu sync.Mutex
+	// creating are the topics that this broker is creating automatically.
+	creating map[string]bool
+	// warnedAt holds, by internal topic, when reportTooFewBrokers last logged it.
+	warnedAt map[string]time.Time
+	// notifications are the names of change notifications that were listed and have not expired, by their parent.
+	notifications map[string][]string
+	// overdue has, by broker, the last announcement that took too long. Its channel is closed when it ends.
+	overdue map[int32]chan struct{}
+}
+
+// New returns an admin that works until ctx ends.
+func New(ctx context.Context, cfg *brokercfg.Config, view *zksession.View, dialer *peer.Dialer) *Admin {
+	a := &Admin{ctx: ctx, cfg: cfg, view: view, dialer: dialer, creating: map[string]bool{}, warnedAt: map[string]time.Time{}}
+	a.GroupRefused = func(string) {}
+	a.notifications = map[string][]string{}
+	a.overdue = map[int32]chan struct{}{}
+	a.announcements = peer.NewSender(ctx, dialer, view.Image, peer.Pipeline)
+	a.producerIDs.lock = make(chan struct{}, 1)
+	return a
+}
+
+// Wait returns when no goroutine is left. The context must have ended, and no other method may be called meanwhile.
+func (a *Admin) Wait() {
+	a.wg.Wait()
+	a.announcements.Close()
+}
+
+// Image implements backend.Metadata.
+func (a *Admin) Image() *metadata.Image { return a.view.Image() }
+
+// Self implements backend.Metadata.
+func (a *Admin) Self() int32 { return a.cfg.BrokerID }
+
+// Controls implements backend.Admin. It reports whether this broker is the controller.
+func (a *Admin) Controls() bool {
+	session := a.view.Session()
+	return session != nil && session.Controller.Active()
+}
+
+// Forward implements backend.Admin. It sends the request to the current controller. If the request creates or deletes
+// topics, Forward then waits until this broker's image shows that.
+func (a *Admin) Forward(ctx context.Context, req kmsg.Request) (kmsg.Response, error) {
+	for {
+		if a.Controls() {
+			return nil, backend.ErrControls
+		}
+		resp, err := a.forwardOnce(ctx, req)
+		if err == nil || ctx.Err() != nil {
+			return resp, err
+		}
+		if _, ok := errors.AsType[*noControllerError](err); !ok {
+			return nil, err
+		}
+		_ = retry.Sleep(ctx, zksession.RetryPause)
+	}
+}
+
+// noControllerError says that there is no controller at the moment.
+type noControllerError struct{ controller int32 }
+
+func (e *noControllerError) Error() string {
+	return fmt.Sprintf("mq: no controller to ask (the last known is %d)", e.controller)
+}
+
+// forwardClientID tells controllers of releases without envelopes not to forward a request again. This release
+// ignores it.
+const forwardClientID = "vivarium-forward"
+
+// forwardOnce sends a request to the controller on a connection of its own, in an Envelope if the controller supports
+// that.
+func (a *Admin) forwardOnce(ctx context.Context, req kmsg.Request) (kmsg.Response, error) {
+	img := a.Image()
+	c := img.Brokers[img.Controller]
+	if c == nil || c.ID == a.cfg.BrokerID {
+		return nil, &noControllerError{img.Controller}
+	}
+
+	inEnvelope, sent := img.Features[c.ID].Envelopes, req
+	if inEnvelope {
+		var err error
+		if sent, err = backend.Seal(req); err != nil {
+			return nil, err
+		}
+	}
+
+	conn, err := a.dialer.DialBroker(ctx, img, c.ID, forwardClientID, peer.ResponseBytesMax)
+	if err != nil {
+		return nil, err
+	}
+	stop := context.AfterFunc(ctx, conn.Close)
+	unguard := conn.Guard(ctx, a.Image, c.ID)
+	resp, err := conn.Ask(sent)
+	unguard()
+	stop()
+	conn.Close()
+	if err != nil {
+		return nil, fmt.Errorf("%w: %w", backend.ErrResponseLost, err)
+	}
+
+	if inEnvelope {
+		if resp, err = backend.Unseal(req, resp); err != nil {
+			return nil, err
+		}
+	}
+	a.awaitChange(ctx, resp)
+	return resp, nil
+}
+
+// awaitChange waits until the image shows the topics that a forwarded request created or deleted.
+func (a *Admin) awaitChange(ctx context.Context, resp kmsg.Response) {
+	switch r := resp.(type) {
+	case *kmsg.CreateTopicsResponse:
+		for i := range r.Topics {
+			if r.Topics[i].ErrorCode == 0 {
+				a.awaitTopic(ctx, r.Topics[i].Topic, true)
+			}
+		}
+	case *kmsg.DeleteTopicsResponse:
+		for i := range r.Topics {
+			if r.Topics[i].ErrorCode == 0 && r.Topics[i].Topic != nil {
+				a.awaitTopic(ctx, *r.Topics[i].Topic, false)
+			}
+		}
+	}
+}
+
+// awaitTopic waits until the image has a topic with the states of all its partitions. If exists is false, it waits
+// until the topic is gone.
+func (a *Admin) awaitTopic(ctx context.Context, name string, exists bool) {
+	a.awaitImage(ctx, func(img *metadata.Image) bool {
+		t := img.Topics.Get(name)
+		if !exists {
+			return t == nil
+		}
+		return hasPartitions(t, 0)
+	})
+}
+
+// hasPartitions reports whether a topic exists with at least n partitions, and all its partitions have their states.
+func hasPartitions(t *metadata.Topic, n int) bool {
+	lacksState := func(p metadata.Partition) bool { return p.Version < 0 }
+	return t != nil && len(t.Partitions) >= n && !slices.ContainsFunc(t.Partitions, lacksState)
+}
+
+// replicationFactor returns the configured factor, or else the default for the number of live brokers.
+func (a *Admin) replicationFactor(configured int16) int16 {
+	if configured > 0 {
+		return configured
+	}
+	return int16(max(min(brokercfg.DefaultReplicas, len(a.Image().Brokers)), 1))
+}
+
+// defaultReplicas returns the replication factor of a topic that asks for none. Nodes that are down count, since a new
+// release creates its topics while they restart. Other brokers that are down may have been retired, and do not count.
+func (a *Admin) defaultReplicas() int {
+	factor := int(a.replicationFactor(a.cfg.DefaultReplicationFactor))
+	if a.cfg.DefaultReplicationFactor > 0 || a.cfg.Owner.IsNode == nil {
+		return factor
+	}
+	nodes := 0
+	for id := range a.Image().Features { // every broker that has ever registered
+		if a.cfg.Owner.IsNode(id) {
+			nodes++
+		}
+	}
+	return max(factor, min(brokercfg.DefaultReplicas, nodes))
+}
+
+// CreateTopic implements backend.Topics.
+func (a *Admin) CreateTopic(ctx context.Context, t backend.NewTopic) backend.Outcome {
+	spec := controller.TopicSpec{
+		Name: t.Name, Partitions: int(t.Partitions), Replicas: int(t.Replicas), Assignment: t.Assignment,
+		Config: a.initialConfig(t), ValidateOnly: t.ValidateOnly, Internal: topicname.Internal(t.Name),
+	}
+	if t.Partitions == -1 {
+		spec.Partitions = int(a.cfg.NumPartitions)
+	}
+	a.awaitBrokers(ctx)
+	if t.Replicas == -1 {
+		spec.Replicas = a.defaultReplicas()
+	}
+	out := outcome(a.askController(ctx, func(c *controller.Controller, token uint64) { c.CreateTopic(token, spec) }))
+	if out.Code == kerr.None && !t.ValidateOnly {
+		a.awaitTopic(ctx, t.Name, true)
+	}
+	return out
+}
+
+// initialConfig returns a new topic's configuration. A queue has a topic for each priority, and a new one inherits
+// share.KeyDeleteFinished from the topic of priority 0. Otherwise retention would remove the jobs of a priority that a
+// sender adds while no receiver runs.
+func (a *Admin) initialConfig(t backend.NewTopic) map[string]string {
+	base := a.Image().Topics.Get(share.BaseTopic(t.Name))
+	if base == nil || base.Name == t.Name || !share.DeletesFinished(base.Config) {
+		return t.Config
+	}
+	config := map[string]string{share.KeyDeleteFinished: "true"}
+	maps.Copy(config, t.Config)
+	return config
+}
+
+// CreatePartitions implements backend.Topics.
+func (a *Admin) CreatePartitions(ctx context.Context, topic string, total int, assignment [][]int32, validateOnly bool) backend.Outcome {
+	a.awaitBrokers(ctx)
+	out := outcome(a.askController(ctx, func(c *controller.Controller, token uint64) {
+		c.CreatePartitions(token, topic, total, assignment, validateOnly)
+	}))
+	if out.Code == kerr.None && !validateOnly {
+		a.awaitImage(ctx, func(img *metadata.Image) bool { return hasPartitions(img.Topics.Get(topic), total) })
+	}
+	return out
+}
+
+// DeleteTopic implements backend.Topics.
+func (a *Admin) DeleteTopic(ctx context.Context, topic string, id zklayout.ID) backend.Outcome {
+	out := outcome(a.askController(ctx, func(c *controller.Controller, token uint64) { c.DeleteTopic(token, topic, id) }))
+	if out.Code == kerr.None {
+		a.awaitTopic(ctx, topic, false)
+	}
+	return out
+}
+
+// ElectLeader implements backend.Admin.
+func (a *Admin) ElectLeader(ctx context.Context, topic string, partition int32, unclean bool) backend.Outcome {
+	how := controller.Preferred
+	if unclean {
+		how = controller.Unclean
+	}
+	out := outcome(a.askController(ctx, func(c *controller.Controller, token uint64) { c.ElectLeader(token, topic, partition, how) }))
+	if out.Code == kerr.None {
+		wait := imageWaitMax
+		if unclean { // the elected replica, and then the best one, may each wait for the others
+			wait += 2 * a.cfg.ReplicaComparisonTimeout
+		}
+		ctx, cancel := context.WithTimeout(ctx, wait)
+		defer cancel()
+		_ = a.view.Await(ctx, func(img *metadata.Image) bool {
+			p := img.Partition(topic, partition)
+			if p == nil {
+				return true
+			}
+			return img.Leader(p) >= 0 && (unclean || p.State.Leader == p.Replicas[0])
+		})
+	}
+	return out
+}
+
+// ControlledShutdown implements backend.Admin.
+func (a *Admin) ControlledShutdown(ctx context.Context, broker int32, incarnation int64) (int, kerr.Code) {
+	r := a.askController(ctx, func(c *controller.Controller, token uint64) { c.ShutDown(token, broker, incarnation) })
+	return len(r.Remaining), r.Code
+}
+
+// outcome converts a reply of the controller core.
+func outcome(r controller.Reply) backend.Outcome {
+	return backend.Outcome{Code: r.Code, Text: r.Text, ID: r.Topic.ID, Replicas: r.Topic.Replicas}
+}
+
+// AskShutdown asks the controller, once, to move leadership away from this broker. It returns how many partitions
+// remain.
+func (a *Admin) AskShutdown(ctx context.Context, session *zksession.Session) (remaining int, code kerr.Code) {
+	if a.Controls() {
+		return a.ControlledShutdown(ctx, a.cfg.BrokerID, session.Incarnation())
+	}
+	req := kmsg.NewPtrControlledShutdownRequest()
+	req.SetVersion(3)
+	req.BrokerID, req.BrokerEpoch = a.cfg.BrokerID, session.Incarnation()
+	resp, err := a.Forward(ctx, req)
+	if err != nil {
+		return 0, kerr.NotController
+	}
+	r := resp.(*kmsg.ControlledShutdownResponse)
+	return len(r.PartitionsRemaining), kerr.Code(r.ErrorCode)
+}
+
+// askController passes a request to this broker's controller core, and returns its reply.
+func (a *Admin) askController(ctx context.Context, request func(c *controller.Controller, token uint64)) controller.Reply {
+	session := a.view.Session()
+	if session == nil {
+		return controller.Reply{Code: kerr.NotController}
+	}
+	return session.Controller.Ask(ctx, request)
+}
+
+// awaitImage waits until the image shows a change, or for imageWaitMax.
+func (a *Admin) awaitImage(ctx context.Context, shows func(*metadata.Image) bool) {
+	ctx, cancel := context.WithTimeout(ctx, imageWaitMax)
+	defer cancel()
+	_ = a.view.Await(ctx, shows)
+}
+
+// awaitBrokers waits until the image, and with it the controller, has every broker that registered before the call. A
+// program that has seen its third broker start expects three replicas, and its request may arrive before the watch
+// event of that start.
+func (a *Admin) awaitBrokers(ctx context.Context) {
+	if session := a.view.Session(); session != nil {
+		session.AwaitRegistrations(ctx)
+	}
+}
+
+// Reassign implements backend.Placement.
+func (a *Admin) Reassign(ctx context.Context, topic string, partition int32, replicas []int32, keepFactor bool) backend.Outcome {
+	session := a.view.Session()
+	if session == nil {
+		return backend.Outcome{Code: kerr.NotController}
+	}
+	if slices.ContainsFunc(replicas, func(id int32) bool { return a.Image().Brokers[id] == nil }) {
+		a.awaitBrokers(ctx)
+	}
+
+	img := a.Image()
+	for _, id := range slices.Concat(img.BrokerIDs(), replicas) {
+		can, known := img.Features[id]
+		olderRelease := !can.Reassignments && (known || img.Brokers[id] != nil)
+		if replicas != nil && olderRelease {
+			return backend.Outcome{Code: kerr.UnsupportedVersion, Text: fmt.Sprintf("broker %d runs a release without reassignments", id)}
+		}
+	}
+
+	move := controller.Move{TopicPartition: controller.TopicPartition{Topic: topic, Partition: partition}, Replicas: replicas, KeepFactor: keepFactor}
+	out := outcome(session.Controller.Ask(ctx, func(c *controller.Controller, token uint64) { c.Reassign(token, move) }))
+	if out.Code == kerr.None {
+		a.awaitImage(ctx, func(img *metadata.Image) bool {
+			t := img.Topics.Get(topic)
+			p := img.Partition(topic, partition)
+			if p == nil {
+				return true
+			}
+			if replicas == nil {
+				return len(t.Adding[partition])+len(t.Removing[partition]) == 0
+			}
+			return slices.Equal(p.Replicas, slices.Concat(replicas, t.Removing[partition]))
+		})
+	}
+	return out
+}

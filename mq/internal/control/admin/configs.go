@@ -1,0 +1,343 @@
+package admin
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"math"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/vivarium-go/vivarium/internal/base/retry"
+	"github.com/vivarium-go/vivarium/mq/internal/cluster/acl"
+	"github.com/vivarium-go/vivarium/mq/internal/cluster/metadata"
+	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
+	"github.com/vivarium-go/vivarium/mq/internal/config/brokercfg"
+	"github.com/vivarium-go/vivarium/mq/internal/contract/backend"
+	"github.com/vivarium-go/vivarium/mq/internal/control/zksession"
+	"github.com/vivarium-go/vivarium/mq/internal/core/share"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
+	"github.com/vivarium-go/vivarium/zk"
+)
+
+// The dynamic configuration of a topic, a group or a broker is one znode, which any broker may change. AlterConfig
+// takes these steps, and starts over if another write has come in between:
+//
+//  1. It reads the znode, applies the changes, and validates the result.
+//  2. It writes the znode, on the condition that its version is the same.
+//  3. It waits until the image, this broker's copy of the metadata, shows the result.
+
+// TopicDefaults implements backend.Metadata.
+func (a *Admin) TopicDefaults(replicas int) []backend.ConfigValue {
+	now := a.cfg.Dynamic(a.Image())
+	return now.TopicDefaults(replicas)
+}
+
+// BrokerConfigs implements backend.Metadata.
+func (a *Admin) BrokerConfigs(all bool) []backend.ConfigValue {
+	now := a.cfg.Dynamic(a.Image())
+	if all {
+		return now.ClusterDefaults()
+	}
+	return now.BrokerConfigs()
+}
+
+// CheckConfig implements backend.Metadata.
+func (a *Admin) CheckConfig(kind kmsg.ConfigResourceType, config map[string]string) error {
+	switch kind {
+	case kmsg.ConfigResourceTypeBroker:
+		return cmp.Or(brokercfg.CheckBroker(config), a.checkBatchLimit(config, "message.max.bytes"))
+	case kmsg.ConfigResourceTypeGroupConfig:
+		if _, set := config[share.KeyQueueLocks]; set && !a.Image().LargeQueues() {
+			return fmt.Errorf("configuration %s cannot be set while a broker of an earlier release runs", share.KeyQueueLocks)
+		}
+		return a.cfg.CheckGroup(config)
+	}
+	if _, set := config[acl.KeyQueue]; set && !a.Image().GatewayQueues() {
+		return fmt.Errorf("configuration %s cannot be set while a broker of an earlier release runs", acl.KeyQueue)
+	}
+	return cmp.Or(brokercfg.CheckTopic(config), a.checkBatchLimit(config, "max.message.bytes"))
+}
+
+// checkBatchLimit refuses a batch limit that no request could carry. It accepts math.MaxInt32, by which programs mean
+// "no limit".
+func (a *Admin) checkBatchLimit(config map[string]string, key string) error {
+	n, _ := strconv.Atoi(strings.TrimSpace(config[key]))
+	if frame := int(a.cfg.SocketRequestBytesMax); n > frame && n != math.MaxInt32 {
+		return fmt.Errorf("configuration %s is %d, but socket.request.max.bytes is %d: such a batch could never arrive", key, n, frame)
+	}
+	return nil
+}
+
+// configZnode is the znode that holds a configuration. One of topic, group and broker is set.
+type configZnode struct {
+	path   string
+	topic  string
+	group  string
+	broker string // the name below /config/brokers
+}
+
+func configZnodeOf(r backend.Resource) configZnode {
+	if r.Type == kmsg.ConfigResourceTypeTopic {
+		return configZnode{path: zklayout.TopicConfigPath(r.Name), topic: r.Name}
+	}
+	if r.Type == kmsg.ConfigResourceTypeGroupConfig {
+		return configZnode{path: zklayout.GroupConfigPath(r.Name), group: r.Name}
+	}
+	entity := zklayout.BrokerEntity(r.Name)
+	return configZnode{path: zklayout.BrokerConfigPath(entity), broker: entity}
+}
+
+// fromImage returns the configuration as an image has it, or nil.
+func (n *configZnode) fromImage(img *metadata.Image) map[string]string {
+	if n.group != "" {
+		return img.GroupConfig(n.group)
+	}
+	if n.broker != "" {
+		return img.BrokerConfigs[n.broker]
+	}
+	if t := img.Topics.Get(n.topic); t != nil {
+		return t.Config
+	}
+	return nil
+}
+
+// noZnode is the version of a znode that has to be created.
+const noZnode int32 = -1
+
+// read returns the configuration and its version. A broker's or a group's configuration is empty until it is first
+// changed.
+func (n *configZnode) read(ctx context.Context, c *zk.Client) (map[string]string, int32, error) {
+	data, st, err := c.Get(ctx, n.path)
+	if n.topic == "" && errors.Is(err, zk.ErrNoNode) {
+		return map[string]string{}, noZnode, nil
+	}
+	if err != nil {
+		return nil, 0, err
+	}
+	config, err := zklayout.DecodeConfig(data)
+	return config, st.Version, err
+}
+
+// write replaces the given version of the configuration. For brokers it also writes Apache Kafka's change notification,
+// for programs that watch those. Our brokers watch the configuration itself, so any tool's change counts, with or
+// without a notification.
+func (n *configZnode) write(ctx context.Context, c *zk.Client, cfg *brokercfg.Config, config map[string]string, version int32) error {
+	value := zklayout.EncodeConfig(config)
+	if n.topic != "" {
+		_, err := c.Set(ctx, n.path, value, version)
+		return err
+	}
+	op := zk.SetOp(n.path, value, version)
+	if version == noZnode {
+		op = zksession.CreateOp(cfg, n.path, value, zk.Persistent)
+	}
+	if n.group != "" {
+		if len(config) == 0 { // groups come and go, and leave no znodes behind
+			op = zk.DeleteOp(n.path, version)
+		}
+		_, err := c.Multi(ctx, op)
+		return err
+	}
+	notification := zklayout.EncodeConfigChange(zklayout.ConfigChange{EntityPath: "brokers/" + n.broker})
+	_, err := c.Multi(ctx, op, zksession.CreateOp(cfg, zklayout.ConfigChangePrefix, notification, zk.PersistentSequential))
+	return err
+}
+
+// AlterConfig implements backend.Topics: a conditional write of the configuration, by whichever broker is asked.
+func (a *Admin) AlterConfig(ctx context.Context, of backend.Resource, changes map[string]*string, replace, validateOnly bool) backend.Outcome {
+	ctx, cancel := context.WithTimeout(ctx, zksession.CallTimeout)
+	defer cancel()
+	session := a.view.Session()
+	if session == nil {
+		return backend.Outcome{Code: kerr.NotController}
+	}
+
+	node := configZnodeOf(of)
+	if node.fromImage(a.Image()) == nil { // another broker may have just created it
+		if err := session.ZK.Sync(ctx, node.path); err != nil {
+			return backend.Outcome{Code: kerr.RequestTimedOut, Text: err.Error()}
+		}
+	}
+	a.recreateConfigZnode(ctx, session.ZK, node.topic)
+
+	for {
+		config, version, err := node.read(ctx, session.ZK)
+		if errors.Is(err, zk.ErrNoNode) {
+			return backend.Outcome{Code: kerr.UnknownTopicOrPartition}
+		}
+		if err != nil {
+			return backend.Outcome{Code: kerr.UnknownServerError, Text: err.Error()}
+		}
+		next := applyChanges(config, changes, replace)
+		if node.topic != "" {
+			if out := backend.GuardConfig(node.topic, next); out.Code != kerr.None {
+				return out
+			}
+			// A contradiction that is in the znode already does not block other changes.
+			if err := brokercfg.CheckCompactionLags(next); err != nil && brokercfg.CheckCompactionLags(config) == nil {
+				return backend.Outcome{Code: kerr.InvalidConfig, Text: err.Error()}
+			}
+		}
+		if node.group != "" {
+			if err := cmp.Or(brokercfg.KeepLaterLimits(next, changes), a.cfg.GroupWith(next).Check()); err != nil {
+				return backend.Outcome{Code: kerr.InvalidConfig, Text: err.Error()}
+			}
+			if version == noZnode && len(next) > 0 {
+				if err := a.cfg.AdmitGroup(a.Image()); err != nil {
+					if !validateOnly {
+						a.GroupRefused(node.group)
+					}
+					return backend.Outcome{Code: kerr.PolicyViolation, Text: err.Error()}
+				}
+			}
+		}
+		if validateOnly || maps.Equal(config, next) {
+			return backend.Outcome{}
+		}
+		err = node.write(ctx, session.ZK, a.cfg, next, version)
+		responseLost := zksession.OutcomeOf(err) == zklayout.Unknown && ctx.Err() == nil && session.ZK.Err() == nil
+		raced := errors.Is(err, zk.ErrBadVersion) || errors.Is(err, zk.ErrNodeExists)
+		groupDeleted := errors.Is(err, zk.ErrNoNode) && node.group != "" && version != noZnode
+		switch {
+		case err == nil:
+			a.awaitConfig(ctx, &node, next)
+			if node.broker != "" {
+				a.expireNotifications(ctx, session.ZK, zklayout.ConfigChangesPath)
+			}
+			return backend.Outcome{}
+		case responseLost, raced, groupDeleted:
+			_ = retry.Sleep(ctx, zksession.RetryPause) // read again: this write, or another one, may have taken effect
+		case errors.Is(err, zk.ErrQuotaExceeded):
+			return backend.Outcome{Code: kerr.KafkaStorageError, Text: err.Error()}
+		default:
+			return backend.Outcome{Code: kerr.RequestTimedOut, Text: err.Error()}
+		}
+	}
+}
+
+// recreateConfigZnode gives a topic an empty configuration if a client of ZooKeeper has deleted its znode, perhaps with
+// all of /config. After a failure the znode is still missing, which the caller's read reports.
+func (a *Admin) recreateConfigZnode(ctx context.Context, c *zk.Client, topic string) {
+	if t := a.Image().Topics.Get(topic); t == nil || !t.ConfigMissing {
+		return
+	}
+	if zksession.EnsurePaths(ctx, a.cfg, c, zklayout.RootPaths()...) != nil {
+		return
+	}
+	create := zksession.CreateOp(a.cfg, zklayout.TopicConfigPath(topic), zklayout.EncodeConfig(map[string]string{}), zk.Persistent)
+	_, _ = c.Multi(ctx, zk.CheckOp(zklayout.TopicPath(topic), zk.AnyVersion), create)
+}
+
+// applyChanges returns a configuration with the changes applied. A change without a value removes its key.
+func applyChanges(config map[string]string, changes map[string]*string, replace bool) map[string]string {
+	next := map[string]string{}
+	if !replace {
+		maps.Copy(next, config)
+	}
+	if mark, ok := config[acl.KeyQueue]; ok { // a tool that replaces the settings does not mean to disown the topic
+		next[acl.KeyQueue] = mark
+	}
+	for name, v := range changes {
+		if v == nil {
+			delete(next, name)
+		} else {
+			next[name] = *v
+		}
+	}
+	// Readers of a dead-letter topic need Read on every listed source. So the list only grows, unless the client
+	// removes the key expressly, which needs more rights.
+	if v, named := changes[share.KeyLetterSources]; !named || v != nil {
+		if sources := share.JoinSources(config[share.KeyLetterSources], next[share.KeyLetterSources]); sources != "" {
+			next[share.KeyLetterSources] = sources
+		}
+	}
+	return next
+}
+
+// awaitConfig waits until the image shows a configuration.
+func (a *Admin) awaitConfig(ctx context.Context, node *configZnode, want map[string]string) {
+	a.awaitImage(ctx, func(img *metadata.Image) bool {
+		now := node.fromImage(img)
+		return (now != nil || node.group != "") && maps.Equal(now, want)
+	})
+}
+
+// notificationAge is how long a change notification is kept, as in Apache Kafka.
+const notificationAge = 15 * time.Minute
+
+// expireNotifications removes old change notifications, the oldest first. It lists them again only when all of the last
+// list are gone. A failed deletion is retried after the next listing.
+func (a *Admin) expireNotifications(ctx context.Context, c *zk.Client, parent string) {
+	a.mu.Lock()
+	names := a.notifications[parent]
+	a.mu.Unlock()
+	if names = a.deleteExpired(ctx, c, parent, names); len(names) == 0 {
+		names, _, _ = c.Children(ctx, parent)
+		slices.Sort(names)
+		names = a.deleteExpired(ctx, c, parent, names)
+	}
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	a.notifications[parent] = names
+}
+
+// deleteExpired deletes the expired notifications among the first ReadChunk names, and returns the remaining names.
+func (a *Admin) deleteExpired(ctx context.Context, c *zk.Client, parent string, names []string) []string {
+	ops := make([]zk.Op, 0, zksession.ReadChunk)
+	for _, name := range names[:min(len(names), zksession.ReadChunk)] {
+		ops = append(ops, zk.GetOp(zk.JoinPath(parent, name)))
+	}
+	if len(ops) == 0 {
+		return nil
+	}
+	found, err := c.MultiRead(ctx, ops...)
+	if err != nil {
+		return names
+	}
+	for i := range found {
+		if r := &found[i]; r.Err == nil {
+			if a.cfg.Clock.Read().Safe-r.Stat.Ctime <= notificationAge.Milliseconds() {
+				break
+			}
+			_ = c.Delete(ctx, r.Path, zk.AnyVersion)
+		}
+		names = names[1:]
+	}
+	return names
+}
+
+// AwaitGroupConfig waits until the image has the configuration that ZooKeeper now has for a group. Without a session
+// it returns at once.
+func (a *Admin) AwaitGroupConfig(ctx context.Context, group string) {
+	session := a.view.Session()
+	node := configZnodeOf(backend.Resource{Type: kmsg.ConfigResourceTypeGroupConfig, Name: group})
+	if session == nil || session.ZK.Sync(ctx, node.path) != nil {
+		return
+	}
+	if config, _, err := node.read(ctx, session.ZK); err == nil {
+		a.awaitConfig(ctx, &node, config)
+	}
+}
+
+// CreateGroupConfig makes one attempt to store the configuration of a group that has none, and waits until the image
+// has it. The caller has checked the values.
+func (a *Admin) CreateGroupConfig(ctx context.Context, group string, config map[string]string) error {
+	session := a.view.Session()
+	if session == nil {
+		return zk.ErrSessionExpired
+	}
+
+	node := configZnodeOf(backend.Resource{Type: kmsg.ConfigResourceTypeGroupConfig, Name: group})
+	if err := node.write(ctx, session.ZK, a.cfg, config, noZnode); err != nil {
+		return err
+	}
+	a.awaitImage(ctx, func(img *metadata.Image) bool { return img.GroupConfig(group) != nil })
+	return nil
+}

@@ -1,0 +1,105 @@
+package admin
+
+import (
+	"context"
+	"crypto/rand"
+	"errors"
+	"fmt"
+	"math/big"
+
+	"github.com/vivarium-go/vivarium/internal/base/retry"
+	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
+	"github.com/vivarium-go/vivarium/mq/internal/control/zksession"
+	"github.com/vivarium-go/vivarium/mq/internal/core/share"
+	"github.com/vivarium-go/vivarium/zk"
+)
+
+// producerIDs hands out producer ids from a block that this broker has reserved.
+type producerIDs struct {
+	lock      chan struct{} // held while an id is taken, and while the next block is fetched when one is used up
+	next, end int64         // [next, end)
+}
+
+const (
+	// producerIDBlock is how many ids a broker takes at a time.
+	producerIDBlock = 1000
+	// firstGapMax bounds the first id of a cluster, so that a JSON number holds the ids exactly for a long time.
+	firstGapMax = 1 << 50
+	// gapMax bounds the ids that are left out between two blocks. It leaves room for two billion blocks.
+	gapMax = 1 << 32
+)
+
+// nextBlock returns a block that begins a random gap, of fewer than most ids, after the id last.
+//
+// Producers and logs outlive ZooKeeper's record of the last block: a cluster in memory starts again, a repair truncates
+// ZooKeeper's log, or a backup is restored. If an id were given out twice, a partition would acknowledge the batches of
+// one producer and drop them as duplicates of the other's. A broker cannot always tell that the record has gone back,
+// so every block skips ahead.
+func nextBlock(broker int32, last, most int64) (zklayout.ProducerIDBlock, error) {
+	if last >= share.FirstProducerID-most-producerIDBlock {
+		return zklayout.ProducerIDBlock{}, fmt.Errorf("mq: no producer ids are left above %d", last)
+	}
+	gap, _ := rand.Int(rand.Reader, big.NewInt(most)) // this reader does not fail, and no seed repeats it
+	start := last + 1 + gap.Int64()
+	return zklayout.ProducerIDBlock{Broker: broker, Start: start, End: start + producerIDBlock - 1}, nil
+}
+
+// ProducerID implements backend.Admin.
+func (a *Admin) ProducerID(ctx context.Context) (int64, error) {
+	p := &a.producerIDs
+	select {
+	case p.lock <- struct{}{}:
+	case <-ctx.Done():
+		return 0, ctx.Err()
+	}
+	defer func() { <-p.lock }()
+	if p.next == p.end {
+		start, err := a.takeProducerIDs(ctx)
+		if err != nil {
+			return 0, err
+		}
+		p.next = start
+		p.end = start + producerIDBlock
+	}
+	p.next++
+	return p.next - 1, nil
+}
+
+// takeProducerIDs reserves the next block by a conditional write. A block whose write has an unknown outcome is not
+// used.
+func (a *Admin) takeProducerIDs(ctx context.Context) (int64, error) {
+	ctx, cancel := context.WithTimeout(ctx, zksession.CallTimeout)
+	defer cancel()
+	session := a.view.Session()
+	if session == nil {
+		return 0, errors.New("mq: no session with the ensemble")
+	}
+
+	for {
+		var block zklayout.ProducerIDBlock
+		data, st, err := session.ZK.Get(ctx, zklayout.ProducerIDPath)
+		switch {
+		case errors.Is(err, zk.ErrNoNode):
+			if block, err = nextBlock(a.cfg.BrokerID, -1, firstGapMax); err != nil {
+				return 0, err
+			}
+			_, err = session.ZK.Create(ctx, zklayout.ProducerIDPath, zklayout.EncodeProducerIDBlock(block), zk.Persistent, a.cfg.Znodes.ACL(zklayout.ProducerIDPath)...)
+		case err == nil:
+			last, derr := zklayout.DecodeProducerIDBlock(data)
+			if derr != nil {
+				return 0, derr
+			}
+			if block, err = nextBlock(a.cfg.BrokerID, last.End, gapMax); err != nil {
+				return 0, err
+			}
+			_, err = session.ZK.Set(ctx, zklayout.ProducerIDPath, zklayout.EncodeProducerIDBlock(block), st.Version)
+		}
+		if err == nil {
+			return block.Start, nil
+		}
+		if ctx.Err() != nil || session.ZK.Err() != nil {
+			return 0, err
+		}
+		_ = retry.Sleep(ctx, zksession.RetryPause)
+	}
+}

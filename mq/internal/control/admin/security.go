@@ -1,0 +1,158 @@
+package admin
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"path"
+	"strings"
+
+	"github.com/vivarium-go/vivarium/internal/base/hashtrie"
+	"github.com/vivarium-go/vivarium/internal/base/retry"
+	"github.com/vivarium-go/vivarium/mq/internal/cluster/metadata"
+	"github.com/vivarium-go/vivarium/mq/internal/cluster/quota"
+	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
+	"github.com/vivarium-go/vivarium/mq/internal/config/brokercfg"
+	"github.com/vivarium-go/vivarium/mq/internal/contract/backend"
+	"github.com/vivarium-go/vivarium/mq/internal/control/zksession"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
+	"github.com/vivarium-go/vivarium/zk"
+)
+
+const (
+	// securityBytesMax bounds a znode with ACLs, some 6,000 of them, well within what ZooKeeper takes.
+	securityBytesMax = 512 << 10
+	// securityPathMax bounds a path that is built from names that a client gave.
+	securityPathMax = 4 << 10
+)
+
+// UpdateClientConfig implements backend.Security.
+func (a *Admin) UpdateClientConfig(ctx context.Context, e quota.Entity, change func(map[string]string) backend.Outcome) backend.Outcome {
+	var next map[string]string
+	try := func(ctx context.Context, session *zksession.Session) (out backend.Outcome, _ error) {
+		stored, stat, err := session.ZK.Get(ctx, e.Path())
+		z, err := znodeOf(e.Path(), zk.OpResult{Data: stored, Stat: stat, Err: err})
+		if err != nil {
+			return out, err
+		}
+		if next, err = zklayout.DecodeSecretConfig(z.data); err != nil {
+			return backend.Outcome{Code: kerr.UnknownServerError, Text: z.path + ": " + err.Error()}, nil
+		}
+		var data []byte
+		out = change(next)
+		if len(next) > 0 {
+			data = zklayout.EncodeConfig(next)
+		}
+		switch {
+		case out.Code != kerr.None, bytes.Equal(data, z.data):
+			return out, nil
+		case len(data) > max(securityBytesMax, len(z.data)):
+			return tooLarge(z.path, len(data)), nil
+		}
+		notification := zklayout.EncodeConfigChange(zklayout.ConfigChange{EntityPath: strings.TrimPrefix(z.path, "/config/")})
+		return out, a.writeAndNotify(ctx, session, zklayout.ConfigChangePrefix, notification, znodeWrite{z, data})
+	}
+	return a.updateZnode(ctx, e.Path(), try, func(img *metadata.Image) bool { return maps.Equal(hashtrie.Get(img.ClientConfigs, e), next) })
+}
+
+func tooLarge(path string, size int) backend.Outcome {
+	return backend.Outcome{Code: kerr.PolicyViolation, Text: fmt.Sprintf("%s would have %d bytes, limit is %d", path, size, securityBytesMax)}
+}
+
+// znode is what a read has found at a path.
+type znode struct {
+	path    string
+	data    []byte
+	stat    zk.Stat
+	missing bool
+}
+
+func znodeOf(path string, read zk.OpResult) (znode, error) {
+	if errors.Is(read.Err, zk.ErrNoNode) {
+		return znode{path: path, missing: true}, nil
+	}
+	return znode{path: path, data: read.Data, stat: read.Stat}, read.Err
+}
+
+// znodeWrite replaces the value of a znode, unless that has changed since it was read. A nil value deletes the znode.
+type znodeWrite struct {
+	znode
+	next []byte
+}
+
+func (w *znodeWrite) op(cfg *brokercfg.Config) zk.Op {
+	switch {
+	case w.missing:
+		return zksession.CreateOp(cfg, w.path, w.next, zk.Persistent)
+	case w.next == nil && w.stat.NumChildren == 0:
+		return zk.DeleteOp(w.path, w.stat.Version)
+	}
+	return zk.SetOp(w.path, w.next, w.stat.Version)
+}
+
+// attempt reads znodes, and writes them on the condition that they are unchanged.
+type attempt func(context.Context, *zksession.Session) (backend.Outcome, error)
+
+// updateZnode retries a change of the znode at path until no other broker's write interferes. It then waits until the
+// image shows the change.
+func (a *Admin) updateZnode(ctx context.Context, path string, try attempt, shown func(*metadata.Image) bool) backend.Outcome {
+	if zk.ValidatePath(path) != nil || len(path) > securityPathMax {
+		return backend.Outcome{Code: kerr.InvalidRequest, Text: fmt.Sprintf("the name cannot be kept in ZooKeeper: %.200q is no path, or too long", path)}
+	}
+	session := a.view.Session()
+	if session == nil {
+		return backend.Outcome{Code: kerr.NotController}
+	}
+	ctx, cancel := context.WithTimeout(ctx, zksession.CallTimeout)
+	defer cancel()
+
+	for {
+		var out backend.Outcome
+		err := session.ZK.Sync(ctx, "/") // or a stale value could make a revocation seem needless
+		if err == nil {
+			out, err = try(ctx, session)
+		}
+		raced := errors.Is(err, zk.ErrBadVersion) || errors.Is(err, zk.ErrNodeExists) || errors.Is(err, zk.ErrNoNode) || errors.Is(err, zk.ErrNotEmpty)
+		switch {
+		case out.Code != kerr.None:
+			return out
+		case err == nil:
+			a.awaitImage(ctx, shown)
+			return out
+		case ctx.Err() != nil || session.ZK.Err() != nil:
+			return backend.Outcome{Code: kerr.RequestTimedOut, Text: err.Error()}
+		case !raced && zksession.OutcomeOf(err) == zklayout.Refused:
+			return backend.Outcome{Code: kerr.UnknownServerError, Text: err.Error()}
+		}
+		_ = retry.Sleep(ctx, zksession.RetryPause) // read again: this write, or another one, may have taken effect
+	}
+}
+
+// writeAndNotify executes writes in one multi with Apache Kafka's change notification, a sequential znode.
+func (a *Admin) writeAndNotify(ctx context.Context, session *zksession.Session, prefix string, notification []byte, writes ...znodeWrite) error {
+	var ops []zk.Op
+	parents := []string{path.Dir(prefix)}
+	for _, w := range writes {
+		ops = append(ops, w.op(a.cfg))
+		if w.missing {
+			parents = append(parents, path.Dir(w.path))
+		}
+	}
+
+	ops = append(ops, zksession.CreateOp(a.cfg, prefix, notification, zk.PersistentSequential))
+	results, err := session.Write(ctx, writes[0].path, writes[0].next, ops...)
+	if errors.Is(err, zk.ErrNoNode) {
+		if err = zksession.EnsurePaths(ctx, a.cfg, session.ZK, parents...); err == nil {
+			results, err = session.Write(ctx, writes[0].path, writes[0].next, ops...)
+		}
+	}
+	if err != nil {
+		return err
+	}
+	if name := results[len(writes)].Path; strings.HasSuffix(name, "00") || strings.HasSuffix(name, "50") {
+		a.expireNotifications(ctx, session.ZK, path.Dir(prefix)) // every 50th time, since it reads many notifications
+	}
+	return nil
+}

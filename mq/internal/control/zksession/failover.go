@@ -1,0 +1,152 @@
+package zksession
+
+import (
+	"context"
+	"slices"
+	"time"
+
+	"github.com/vivarium-go/vivarium/internal/base/retry"
+	"github.com/vivarium-go/vivarium/mq/internal/cluster/metadata"
+	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
+	"github.com/vivarium-go/vivarium/mq/internal/control/peer"
+	"github.com/vivarium-go/vivarium/mq/internal/core/controller"
+)
+
+// A killed broker's session lasts for seconds more, but its kernel closes its connections at once. This file does the
+// I/O by which the controller core notices such a death early. It only reports dials, and the core draws the
+// conclusions.
+//  1. watchPeer keeps an idle connection to each other broker, and dials again when that connection closes.
+//  2. The core suspects a broker whose port refuses, and moves its partitions.
+//  3. Meanwhile AwaitFailover delays the responses that would send clients to that broker.
+//  4. If this broker is wrongly suspected, watchPeers refutes that after RefuteAfter.
+
+const (
+	// A watched broker is dialed again after a pause that doubles from redialPause to RedialPauseMax. A connection that
+	// lasts RedialPauseMax resets the pause.
+	redialPause, RedialPauseMax = time.Millisecond, time.Second
+	// RefuteAfter is how long a suspected broker waits before it declares that it is alive.
+	RefuteAfter = controller.RefuteMillis * time.Millisecond
+	// failoverWaitMax is how long responses wait for the successors of a broker that has hung up.
+	failoverWaitMax = 250 * time.Millisecond
+	// socketCloseMax is how long a killed process may still accept connections: the kernel closes its sockets one by
+	// one.
+	socketCloseMax = 30 * time.Millisecond
+	// noticeLag is how much later than a client a broker may notice that another has hung up.
+	noticeLag = 4 * time.Millisecond
+)
+
+// hangUp records that a broker has closed its connection and may be dead. Its context ends when a new connection
+// has lasted socketCloseMax, or after failoverWaitMax.
+type hangUp struct {
+	ctx    context.Context
+	broker int32
+}
+
+// noteHangUp records a hang-up, and returns the function that ends it.
+func (r *Controller) noteHangUp(ctx context.Context, broker int32) context.CancelFunc {
+	ctx, cancel := context.WithTimeout(ctx, failoverWaitMax)
+	r.lastHangUp.Store(&hangUp{ctx, broker})
+	return cancel
+}
+
+// AwaitFailover delays a response that would name a broker which has just died. Clients request metadata the moment
+// their connection breaks, and Java's client then waits 0.1 to 1 s before it asks again. working says that the client
+// has produced or fetched on this connection. Such a client usually asks because a broker has died, so AwaitFailover
+// first gives this broker time to notice that too.
+func (v *View) AwaitFailover(working bool) {
+	session := v.Session()
+	if session == nil {
+		return
+	}
+	if working && len(v.Image().Brokers) > 1 && v.cfg.Broker.FastFailoverEnable {
+		_ = retry.Sleep(v.ctx, noticeLag)
+	}
+	if d := session.Controller.lastHangUp.Load(); d != nil && d.ctx.Err() == nil {
+		_ = v.Await(d.ctx, func(img *metadata.Image) bool { return !img.Replaceable(d.broker) })
+	}
+}
+
+// watchPeers runs watchPeer for each broker that the core names, and refutes suspicions of this broker, until the
+// session ends.
+func (r *Controller) watchPeers() {
+	watching := map[controller.Peer]context.CancelFunc{}
+	var refute <-chan time.Time
+	for {
+		select {
+		case <-r.ctx.Done():
+			return
+		case <-r.peersChanged:
+		case <-refute:
+			refute = nil
+			r.step((*controller.Controller).Refute)
+		}
+		r.mu.Lock()
+		peers := r.mu.core.Watched()
+		suspected := r.mu.core.Suspected()
+		r.mu.Unlock()
+		if !suspected {
+			refute = nil
+		} else if refute == nil {
+			r.log.Info("this broker is taken for dead: its address has refused another broker", "listener", r.cfg.InterBrokerListenerName)
+			refute = time.After(RefuteAfter)
+		}
+		for p, cancel := range watching {
+			if !slices.Contains(peers, p) {
+				cancel()
+				delete(watching, p)
+			}
+		}
+		for _, p := range peers {
+			if watching[p] == nil {
+				ctx, cancel := context.WithCancel(r.ctx)
+				watching[p] = cancel
+				r.wg.Go(func() { r.watchPeer(ctx, p) })
+			}
+		}
+	}
+}
+
+// watchPeer keeps an idle connection to a broker, and reports every dial to the core. When that broker's process dies,
+// its kernel closes the connection.
+func (r *Controller) watchPeer(ctx context.Context, p controller.Peer) {
+	r.mu.Lock()
+	endpoints := r.mu.core.Endpoints(p)
+	r.mu.Unlock()
+	i := slices.IndexFunc(endpoints, func(e zklayout.Endpoint) bool { return e.Listener == r.cfg.InterBrokerListenerName })
+	if i < 0 {
+		return
+	}
+
+	endWait := func() {}
+	redial := retry.Backoff{First: redialPause, Max: RedialPauseMax}
+	for failures := 1; ctx.Err() == nil; failures++ {
+		conn, err := r.dialer.Dial(ctx, peer.HostPort(endpoints[i].Host, endpoints[i].Port), "vivarium-watch", r.image().Pass(p.Broker), peer.ResponseBytesMax)
+		report := func(c *controller.Controller) { c.Dialed(p, dialOutcome(err), time.Since(r.began).Milliseconds()) }
+		r.step(report)
+		if err == nil {
+			since := time.Now()
+			lasted := time.AfterFunc(socketCloseMax, endWait)
+			conn.AwaitClose(ctx)
+			lasted.Stop()
+			if time.Since(since) >= RedialPauseMax {
+				failures = 1
+			}
+			if redial.Delay(failures) < socketCloseMax { // otherwise the broker closes every connection, or has only just become reachable
+				endWait = r.noteHangUp(ctx, p.Broker)
+			}
+			r.step(report)
+		}
+		_ = retry.Sleep(ctx, redial.Delay(failures))
+	}
+}
+
+// dialOutcome classifies the error of a dial.
+func dialOutcome(err error) controller.Dial {
+	switch {
+	case err == nil:
+		return controller.DialAccepted
+	case peer.PortRefused(err):
+		return controller.DialRefused
+	}
+	return controller.DialFailed
+}

@@ -1,0 +1,383 @@
+package zksession
+
+import (
+	"context"
+	"errors"
+	"log/slog"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/vivarium-go/vivarium/internal/base/retry"
+	"github.com/vivarium-go/vivarium/internal/base/wake"
+	"github.com/vivarium-go/vivarium/mq/internal/cluster/metadata"
+	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
+	"github.com/vivarium-go/vivarium/mq/internal/core/controller"
+	"github.com/vivarium-go/vivarium/zk"
+)
+
+const (
+	// ReadChunk is how many znodes are read by one request.
+	ReadChunk = 100
+	// Building an image copies each changed topic. If that took longer than imageCheap, the reader lets changes gather
+	// for imagePauseFactor times as long. Otherwise an election in a large topic would cost a copy for every few
+	// partitions. The quicker of the last two images counts: a single slow one has usually only waited for a processor.
+	imageCheap       = 300 * time.Microsecond
+	imagePauseFactor = 10
+	// ownWriteBytesMin is the size from which a value is worth a request of its own to avoid reading it back.
+	ownWriteBytesMin = 4 << 10
+	// RetryPause is the pause before a failed ZooKeeper operation is retried.
+	RetryPause = 20 * time.Millisecond
+)
+
+// scanRoots are the subtrees that a broker reads.
+var scanRoots = []string{
+	zklayout.ControllerPath, zklayout.ControllerEpochPath, zklayout.BrokersPath, zklayout.TopicConfigsPath, zklayout.BrokerConfigsPath,
+	zklayout.DeleteTopicsPath, zklayout.ClusterIDPath, zklayout.NodesPath, zklayout.GroupConfigsPath,
+	zklayout.LiteralACLsPath, zklayout.PrefixedACLsPath, zklayout.ACLJournalsPath,
+	zklayout.UserConfigsPath, zklayout.ClientConfigsPath, zklayout.IPConfigsPath,
+}
+
+// znodeSink receives every znode that the metadata reader reads.
+type znodeSink interface {
+	put(controller.Node)
+	remove(path string)
+}
+
+// metadataReader keeps a broker's image of the cluster. One recursive watch collects the paths that changed, and one
+// goroutine reads them and publishes the next image. Events are only hints: a dirty path is read whatever the
+// event said. So nothing depends on the order of events and reads, and a burst of changes to one znode costs one read.
+type metadataReader struct {
+	zk      *zk.Client
+	log     *slog.Logger
+	sink    znodeSink
+	publish func(img *metadata.Image, changed []string)
+
+	mu struct {
+		sync.Mutex
+		dirty  map[string]struct{}
+		rescan bool
+		// flushed is closed when an image has what is dirty now. It is nil unless somebody waits for that.
+		flushed chan struct{}
+	}
+	wake chan struct{}
+	// lastOwnWrite is this broker's latest write of a large value, until the reader has used it.
+	lastOwnWrite atomic.Pointer[ownWrite]
+	// firstImageReady is closed when the first image is published.
+	firstImageReady chan struct{}
+	once            sync.Once
+}
+
+// ownWrite is a value that this broker writes to a znode.
+type ownWrite struct {
+	path  string
+	data  []byte
+	done  chan struct{} // closed when the write has returned
+	mzxid int64         // set before that; 0 unless the write is known to have succeeded
+}
+
+// metadataLoop is the state that only the metadataReader's own goroutine uses.
+type metadataLoop struct {
+	*metadataReader
+	builder *metadata.Builder
+	// flushes wait for the image that is being read.
+	flushes []chan struct{}
+}
+
+func newMetadataReader(c *zk.Client, log *slog.Logger, sink znodeSink, publish func(*metadata.Image, []string)) *metadataReader {
+	r := &metadataReader{
+		zk: c, log: log, sink: sink, publish: publish,
+		wake: make(chan struct{}, 1), firstImageReady: make(chan struct{}),
+	}
+	r.mu.dirty = map[string]struct{}{}
+	r.mu.rescan = true
+	return r
+}
+
+// watch sets the watch. It must be called before run, so that no change is missed.
+func (r *metadataReader) watch(ctx context.Context) error {
+	err := r.zk.AddWatch(ctx, "/", zk.WatchRecursive, r.event)
+	if errors.Is(err, zk.ErrUnimplemented) {
+		return errors.New("the ensemble is older than ZooKeeper 3.6: it has no persistent watches")
+	}
+	return err
+}
+
+// event notes a changed path. It runs on the ZooKeeper client's goroutine.
+func (r *metadataReader) event(ev zk.Event) {
+	switch ev.Type {
+	case zk.EventResync:
+		r.mu.Lock()
+		r.mu.rescan = true
+		r.mu.Unlock()
+		r.wakeUp()
+	case zk.EventCreated, zk.EventDeleted, zk.EventDataChanged:
+		if zklayout.ParsePath(ev.Path).Kind != zklayout.KindOther {
+			r.invalidate(ev.Path)
+		}
+	}
+}
+
+// invalidate queues znodes to be read again.
+func (r *metadataReader) invalidate(paths ...string) {
+	r.mu.Lock()
+	for _, p := range paths {
+		r.mu.dirty[p] = struct{}{}
+	}
+	r.mu.Unlock()
+	r.wakeUp()
+}
+
+// flush returns a channel that is closed when the image has every change whose event has arrived.
+func (r *metadataReader) flush() <-chan struct{} {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if r.mu.flushed == nil {
+		r.mu.flushed = make(chan struct{})
+	}
+	r.wakeUp()
+	return r.mu.flushed
+}
+
+func (r *metadataReader) wakeUp() {
+	wake.Up(r.wake)
+}
+
+// run reads the dirty paths and publishes images, until ctx ends.
+func (r *metadataReader) run(ctx context.Context) {
+	(&metadataLoop{metadataReader: r, builder: metadata.NewBuilder()}).run(ctx)
+}
+
+func (r *metadataLoop) run(ctx context.Context) {
+	for tookBefore := time.Duration(0); ; {
+		dirty, rescan := r.takeWork()
+		var err error
+		switch {
+		case rescan:
+			err = r.scan(ctx)
+		case len(dirty) > 0:
+			paths := make([]string, 0, len(dirty))
+			for p := range dirty {
+				paths = append(paths, p)
+			}
+			err = r.read(ctx, paths)
+		default:
+			r.finishFlushes()
+			select {
+			case <-r.wake:
+				continue
+			case <-ctx.Done():
+				return
+			}
+		}
+		if err == nil {
+			err = r.rereadTornACLs(ctx)
+		}
+		if err != nil {
+			if ctx.Err() != nil {
+				return
+			}
+			r.log.Warn("reading metadata failed", "err", err,
+				"cure", "check that a majority of the ZooKeeper servers runs, and that this broker reaches them")
+			r.mu.Lock()
+			r.mu.rescan = true
+			r.mu.Unlock()
+			_ = retry.Sleep(ctx, RetryPause)
+			continue
+		}
+		began := time.Now()
+		img, changed := r.builder.Image()
+		took := time.Since(began)
+		r.publish(img, changed)
+		r.finishFlushes()
+		r.once.Do(func() { close(r.firstImageReady) })
+		quicker := min(took, tookBefore)
+		tookBefore = took
+		if !rescan && quicker > imageCheap {
+			_ = retry.Sleep(ctx, min(imagePauseFactor*quicker, RetryPause))
+		}
+	}
+}
+
+// takeWork returns what must be read for the next image.
+func (r *metadataLoop) takeWork() (dirty map[string]struct{}, rescan bool) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	dirty, rescan = r.mu.dirty, r.mu.rescan
+	r.mu.dirty = map[string]struct{}{}
+	r.mu.rescan = false
+
+	if r.mu.flushed != nil {
+		r.flushes = append(r.flushes, r.mu.flushed)
+		r.mu.flushed = nil
+	}
+	return dirty, rescan
+}
+
+func (r *metadataLoop) finishFlushes() {
+	for _, flushed := range r.flushes {
+		close(flushed)
+	}
+	r.flushes = nil
+}
+
+// read reads znodes and passes them to the builder and the sink.
+func (r *metadataLoop) read(ctx context.Context, paths []string) error {
+	if w := r.lastOwnWrite.Load(); w != nil {
+		if i := slices.Index(paths, w.path); i >= 0 && r.deliverOwnWrite(ctx, w) {
+			paths = slices.Delete(paths, i, i+1)
+		}
+	}
+	for len(paths) > 0 {
+		n := min(len(paths), ReadChunk)
+		ops := make([]zk.Op, n)
+		for i, p := range paths[:n] {
+			ops[i] = zk.GetOp(p)
+		}
+		results, err := r.multiRead(ctx, ops)
+		if err != nil {
+			return err
+		}
+		for i := range results {
+			r.deliver(paths[i], &results[i])
+		}
+		paths = paths[n:]
+	}
+	return nil
+}
+
+// rereadTornACLs rereads the list and the journal of each resource whose two ACL znodes are inconsistent. One request
+// reads both, so they come from the same state of the tree.
+func (r *metadataLoop) rereadTornACLs(ctx context.Context) error {
+	for _, resource := range r.builder.Torn() {
+		list := resource.Path()
+		journal := resource.JournalPath()
+		results, err := r.zk.MultiRead(ctx, zk.GetOp(list), zk.GetOp(journal))
+		if err != nil {
+			return err
+		}
+		r.deliver(list, &results[0])
+		r.deliver(journal, &results[1])
+	}
+	return nil
+}
+
+// deliverOwnWrite applies the value of this broker's own write without reading it back. It returns false if the znode
+// no longer holds that value.
+func (r *metadataLoop) deliverOwnWrite(ctx context.Context, w *ownWrite) bool {
+	r.lastOwnWrite.CompareAndSwap(w, nil)
+	select {
+	case <-w.done: // the event precedes the write's response; a read would queue behind that response too
+	case <-ctx.Done():
+		return false
+	}
+	stat, err := r.zk.Exists(ctx, w.path)
+	if err != nil || stat.Mzxid != w.mzxid {
+		return false
+	}
+	r.deliver(w.path, &zk.OpResult{Data: w.data, Stat: stat})
+	return true
+}
+
+// multiRead is MultiRead that halves a request whose response would be too large, as with many long lists of ACLs.
+func (r *metadataLoop) multiRead(ctx context.Context, ops []zk.Op) ([]zk.OpResult, error) {
+	results, err := r.zk.MultiRead(ctx, ops...)
+	if len(ops) < 2 || (!errors.Is(err, zk.ErrBadArguments) && !errors.Is(err, zk.ErrTooLarge)) {
+		return results, err
+	}
+	if results, err = r.multiRead(ctx, ops[:len(ops)/2]); err != nil {
+		return nil, err
+	}
+	rest, err := r.multiRead(ctx, ops[len(ops)/2:])
+	return append(results, rest...), err
+}
+
+// deliver passes the result of reading one znode to the builder and the sink.
+func (r *metadataLoop) deliver(path string, res *zk.OpResult) {
+	if res.Err != nil {
+		if !errors.Is(res.Err, zk.ErrNoNode) {
+			r.log.Warn("a znode cannot be read", "path", path, "err", res.Err,
+				"cure", "give the brokers' login the right to read the znode")
+			r.builder.Hide(path)
+			return
+		}
+		r.builder.Remove(path)
+		r.sink.remove(path)
+		return
+	}
+	st := &res.Stat
+	n := metadata.Node{Path: path, Data: res.Data, Czxid: st.Czxid, Mzxid: st.Mzxid, Ctime: st.Ctime, Version: st.Version, Owner: st.EphemeralOwner}
+	if err := r.builder.Set(n); err != nil {
+		r.log.Warn("a znode has a value that cannot be read", "path", path, "err", err,
+			"cure", "correct the znode's value; give the program's own znodes a Chroot")
+	}
+	r.sink.put(controller.Node{Path: path, Data: res.Data, Version: st.Version, Mzxid: st.Mzxid, Owner: st.EphemeralOwner})
+}
+
+// scan reads everything, and removes the znodes that were deleted while there was no watch. The old image stays in use
+// until the caller publishes the new one.
+func (r *metadataLoop) scan(ctx context.Context) error {
+	found := map[string]bool{}
+	level := scanRoots
+	for len(level) > 0 {
+		var next []string
+		for len(level) > 0 {
+			n := min(len(level), ReadChunk)
+			children, err := r.scanChunk(ctx, level[:n], found)
+			if err != nil {
+				return err
+			}
+			next, level = append(next, children...), level[n:]
+		}
+		level = next
+	}
+	for _, path := range r.builder.Missing(found) {
+		r.builder.Remove(path)
+		r.sink.remove(path)
+	}
+	return nil
+}
+
+// scanChunk reads some znodes and returns the paths of their children.
+func (r *metadataLoop) scanChunk(ctx context.Context, paths []string, found map[string]bool) ([]string, error) {
+	ops := make([]zk.Op, 0, 2*len(paths))
+	for _, p := range paths {
+		ops = append(ops, zk.GetOp(p), zk.ChildrenOp(p))
+	}
+	results, err := r.multiRead(ctx, ops)
+	if err != nil {
+		return nil, err
+	}
+
+	var children []string
+	for i, p := range paths {
+		get, list := &results[2*i], &results[2*i+1]
+		kind := zklayout.ParsePath(p).Kind
+		readable := kind != zklayout.KindOther && get.Err == nil
+		existingACL := kind == zklayout.KindACL && !errors.Is(get.Err, zk.ErrNoNode)
+		if readable || existingACL {
+			found[p] = true
+			r.deliver(p, get)
+		}
+		if list.Err == nil {
+			for _, name := range list.Children {
+				children = append(children, zk.JoinPath(p, name))
+			}
+		}
+	}
+	return children, nil
+}
+
+// CatchUp waits until the image has every change that was committed before the call. It returns earlier if ctx or the
+// session ends, or the connection is lost.
+func (s *Session) CatchUp(ctx context.Context) {
+	if s.ZK.Sync(ctx, "/") != nil { // its response follows the events of those changes
+		return
+	}
+	select {
+	case <-s.reader.flush():
+	case <-ctx.Done():
+	case <-s.ctx.Done():
+	}
+}

@@ -1,0 +1,219 @@
+package consumergroup
+
+import (
+	"cmp"
+	"maps"
+	"slices"
+
+	"github.com/vivarium-go/vivarium/mq/internal/core/classicgroup"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/wire"
+)
+
+// A consumer protocol group may contain classic members. The coordinator computes their assignments, so none of them is
+// the group's leader. Their generation is their member epoch, and their requests map to reconciliation as follows:
+//  1. Heartbeat tells the member to rejoin whenever it has partitions to revoke or take, or an epoch to enter.
+//  2. JoinGroup acts as a heartbeat that reports the partitions which the member owns.
+//  3. SyncGroup returns the member's assignment.
+
+// Join passes a JoinGroup to the group of that name. A classic group replaces an empty consumer protocol group.
+func (g *Groups) Join(now int64, name string, j classicgroup.Join) {
+	if g.shares.byName[name] != nil {
+		g.reply(j.Token, classicgroup.JoinReply{Token: j.Token, Code: kerr.InconsistentGroupProtocol, Generation: -1, MemberID: j.MemberID})
+		return
+	}
+	e := g.consumerAt(now, name)
+	if e != nil && len(e.sortedMembers) > 0 {
+		g.refreshTopics(e)
+		g.respondWhenSaved(e, j.Token, e.classicJoin(&j))
+		return
+	}
+	if e != nil && j.MemberID == "" {
+		g.delete(e)
+	}
+	g.Groups.Join(now, name, j)
+}
+
+// Sync passes a SyncGroup to the group of that name.
+func (g *Groups) Sync(now int64, name string, s classicgroup.Sync) {
+	if e := g.consumerAt(now, name); e != nil {
+		g.refreshTopics(e)
+		g.respondWhenSaved(e, s.Token, e.classicSync(&s))
+		return
+	}
+	g.Groups.Sync(now, name, s)
+}
+
+// Heartbeat passes a classic member's heartbeat to the group of that name.
+func (g *Groups) Heartbeat(now int64, name, member, instance string, generation int32) kerr.Code {
+	if e := g.consumerAt(now, name); e != nil {
+		return e.classicHeartbeat(member, instance, generation)
+	}
+	return g.Groups.Heartbeat(now, name, member, instance, generation)
+}
+
+// Leave removes members, and returns one code for each. Administrators use it to remove members of either protocol.
+func (g *Groups) Leave(now int64, name string, leavers []classicgroup.Leaver) []kerr.Code {
+	e := g.consumerAt(now, name)
+	if e == nil {
+		return g.Groups.Leave(now, name, leavers)
+	}
+	codes := make([]kerr.Code, len(leavers))
+	for i, l := range leavers {
+		if static := e.byInstanceID[l.InstanceID]; static != nil && l.MemberID == "" {
+			l.MemberID = static.id
+		}
+		var m *member
+		if m, codes[i] = e.findMember(l.MemberID, l.InstanceID); codes[i] == kerr.None {
+			e.remove(m)
+		}
+	}
+	if slices.Contains(codes, kerr.None) {
+		e.bumpEpoch()
+		g.save(e)
+	}
+	return codes
+}
+
+// findMember returns the member that a request of the classic protocol names.
+func (g *Group) findMember(id, instance string) (*member, kerr.Code) {
+	m := g.members[id]
+	if instance != "" {
+		m = g.byInstanceID[instance]
+	}
+	switch {
+	case m == nil:
+		return nil, kerr.UnknownMemberID
+	case m.id != id:
+		return nil, kerr.FencedInstanceID
+	}
+	return m, kerr.None
+}
+
+// classicJoin handles a JoinGroup.
+func (g *Group) classicJoin(j *classicgroup.Join) classicgroup.JoinReply {
+	r := classicgroup.JoinReply{Generation: -1, MemberID: j.MemberID}
+	if r.Code = g.checkJoin(j); r.Code != kerr.None {
+		return r
+	}
+	next, owned, ok := classicProfile(g.topics, &classicgroup.HandedMember{Protocols: j.Protocols, MemberSnapshot: classicgroup.MemberSnapshot{
+		InstanceID: j.InstanceID, ClientID: j.ClientID, ClientHost: j.ClientHost,
+		SessionTimeout: j.SessionTimeout, RebalanceTimeout: cmp.Or(max(j.RebalanceTimeout, 0), j.SessionTimeout),
+	}})
+	if !ok {
+		r.Code = kerr.InconsistentGroupProtocol
+		return r
+	}
+
+	var m *member
+	if m, r.Code = g.identifyClassic(j); r.Code != kerr.None {
+		if r.Code == kerr.MemberIDRequired {
+			r.MemberID = j.NewMemberID
+		}
+		return r
+	}
+
+	next.instance = cmp.Or(next.instance, m.instance)
+	g.updateProfile(m, next)
+	g.computeTargets()
+	g.reconcile(m, owned)
+	m.joinOrSyncDeadline = g.now + m.rebalanceTimeout
+	g.restartSession(m)
+	return classicgroup.JoinReply{Generation: m.epoch, ProtocolType: protocolType, Protocol: m.protocols[0].Name, MemberID: m.id}
+}
+
+// checkJoin validates a JoinGroup. The classic members must have an assignor in common, because the group may be
+// downgraded later.
+func (g *Group) checkJoin(j *classicgroup.Join) kerr.Code {
+	common := func(p classicgroup.Protocol) bool {
+		return !slices.ContainsFunc(g.sortedMembers, func(m *member) bool { return !m.accepts(p.Name) })
+	}
+	switch {
+	case g.topics == nil:
+		return kerr.CoordinatorLoadInProgress
+	case !g.cfg.classic.AllowsSession(j.SessionTimeout):
+		return kerr.InvalidSessionTimeout
+	case j.ProtocolType != protocolType || !slices.ContainsFunc(j.Protocols, common):
+		return kerr.InconsistentGroupProtocol
+	}
+	return kerr.None
+}
+
+// accepts reports whether the member supports an assignor in a classic group. It returns true for a member that never
+// uses the classic protocol.
+func (p *profile) accepts(assignor string) bool {
+	if p.assignor == wire.ClassicRange {
+		return assignor == rangeAssignor || assignor == roundRobin
+	}
+	return !p.classic() || slices.ContainsFunc(p.protocols, func(q classicgroup.Protocol) bool { return q.Name == assignor })
+}
+
+// identifyClassic returns the sender of a JoinGroup, and adds it if it is new. It refuses the id of an expired member,
+// which would otherwise resume at its old positions in partitions that other members have consumed since.
+func (g *Group) identifyClassic(j *classicgroup.Join) (*member, kerr.Code) {
+	if static := g.byInstanceID[j.InstanceID]; static != nil && j.MemberID == "" {
+		return g.replaceStatic(static, j.NewMemberID), kerr.None
+	}
+	m, code := g.findMember(j.MemberID, j.InstanceID)
+	_, isPending := g.pendingIDs[j.MemberID]
+	maps.DeleteFunc(g.pendingIDs, func(id string, until int64) bool { return id == j.MemberID || until <= g.now })
+	switch {
+	case m != nil && !m.classic():
+		return nil, kerr.UnknownMemberID
+	case m != nil, j.MemberID != "" && (j.InstanceID != "" || !isPending):
+		return m, code
+	case g.cfg.full(len(g.sortedMembers) + len(g.pendingIDs)):
+		return nil, kerr.GroupMaxSizeReached
+	case j.MemberID == "" && j.InstanceID == "" && j.RequireKnownMemberID:
+		g.pendingIDs[j.NewMemberID] = g.now + j.SessionTimeout
+		return nil, kerr.MemberIDRequired
+	}
+	return g.admit(cmp.Or(j.MemberID, j.NewMemberID)), kerr.None
+}
+
+// renewClassic checks a classic member's id and generation, and renews its session.
+func (g *Group) renewClassic(id, instance string, generation int32) (*member, kerr.Code) {
+	m, code := g.findMember(id, instance)
+	switch {
+	case code != kerr.None:
+		return nil, code
+	case !m.classic():
+		return nil, kerr.UnknownMemberID
+	case m.epoch != generation:
+		return nil, kerr.IllegalGeneration
+	}
+	g.restartSession(m)
+	return m, kerr.None
+}
+
+// classicSync handles a SyncGroup.
+func (g *Group) classicSync(s *classicgroup.Sync) classicgroup.SyncReply {
+	m, code := g.renewClassic(s.MemberID, s.InstanceID, s.Generation)
+	switch {
+	case code != kerr.None:
+		return classicgroup.SyncReply{Code: code}
+	case s.ProtocolType != "" && s.ProtocolType != protocolType, s.Protocol != "" && !m.accepts(s.Protocol):
+		return classicgroup.SyncReply{Code: kerr.InconsistentGroupProtocol}
+	case g.topics == nil, m.epoch < g.targetEpoch && m.state != revoking:
+		return classicgroup.SyncReply{Code: kerr.RebalanceInProgress}
+	}
+	m.joinOrSyncDeadline = 0
+	return classicgroup.SyncReply{ProtocolType: protocolType, Protocol: cmp.Or(s.Protocol, m.protocols[0].Name), Assignment: g.encodeAssignment(m, m.assigned)}
+}
+
+// classicHeartbeat handles a Heartbeat. A member that awaits partitions is told to rejoin only when all of them are
+// free, since each rejoin may pause the partitions that it already has.
+func (g *Group) classicHeartbeat(id, instance string, generation int32) kerr.Code {
+	m, code := g.renewClassic(id, instance, generation)
+	if code != kerr.None {
+		return code
+	}
+	blocked := m.epoch == g.targetEpoch && m.state == awaiting && g.blockingOwner(m) != nil
+	reconciled := m.epoch == g.targetEpoch && m.state == settled
+	if reconciled || blocked {
+		return kerr.None
+	}
+	m.joinOrSyncDeadline = cmp.Or(m.joinOrSyncDeadline, g.now+m.rebalanceTimeout)
+	g.scheduleTick(m.joinOrSyncDeadline)
+	return kerr.RebalanceInProgress
+}

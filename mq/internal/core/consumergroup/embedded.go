@@ -1,0 +1,118 @@
+package consumergroup
+
+import (
+	"slices"
+
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/vivarium-go/vivarium/mq/internal/core/classicgroup"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/wire"
+)
+
+// This file decodes and encodes the subscriptions and assignments that classic consumers embed in their requests. A
+// classic group passes them on unread.
+//
+// Our own client asks for the assignor wire.ClassicRange when its user has chosen no protocol. Such a member can fall
+// back to the classic protocol.
+
+// protocolType is the protocol type with which classic consumers join.
+const protocolType = "consumer"
+
+// roundRobin is the assignor that a member with wire.ClassicRange has besides range.
+const roundRobin = "roundrobin"
+
+// commonAssignors are the assignors built into Kafka's clients. They work even if an assignment's user data is lost.
+var commonAssignors = []string{rangeAssignor, roundRobin, "sticky", "cooperative-sticky"}
+
+// classicProfile returns a classic member's profile and the partitions that it owned at its last join, as a non-nil
+// slice. It returns false if the member's metadata is too large or is not a consumer's subscription.
+func classicProfile(topics Topics, m *classicgroup.HandedMember) (p profile, owned []Partition, ok bool) {
+	if 2*classicgroup.ProtocolBytes(m.Protocols) > profileBytesMax { // the member's record stores the topics twice
+		return p, nil, false
+	}
+	sub, err := wire.DecodeSubscription(m.Protocols[0].Metadata)
+	if err != nil {
+		return p, nil, false
+	}
+
+	p = profile{
+		instance: m.InstanceID, clientID: m.ClientID, clientHost: m.ClientHost, rebalanceTimeout: m.RebalanceTimeout,
+		sessionTimeout: m.SessionTimeout, protocols: m.Protocols, topics: slices.Compact(slices.Sorted(slices.Values(sub.Topics))),
+	}
+	if sub.Rack != nil {
+		p.rack = *sub.Rack
+	}
+
+	owned = []Partition{}
+	for _, t := range sub.OwnedPartitions {
+		owned = appendPartitions(owned, topics, t.Topic, t.Partitions)
+	}
+	return p, owned, true
+}
+
+// appendPartitions appends those of a topic's partitions that exist.
+func appendPartitions(list []Partition, topics Topics, name string, indexes []int32) []Partition {
+	id, n, ok := topics.Topic(name)
+	for _, i := range indexes {
+		if ok && i >= 0 && int(i) < n {
+			list = append(list, Partition{id, i})
+		}
+	}
+	return list
+}
+
+// decodeAssignment returns the partitions that a classic group's leader assigned to a member. It returns false if the
+// assignment is undecodable, or has user data that a custom assignor may depend on.
+func decodeAssignment(topics Topics, m *classicgroup.HandedMember) (list []Partition, ok bool) {
+	if len(m.Assignment) == 0 {
+		return nil, true
+	}
+	a := kmsg.NewConsumerMemberAssignment()
+	if wire.Decode(&a, m.Assignment) != nil || (len(a.UserData) > 0 && !slices.Contains(commonAssignors, m.Protocols[0].Name)) {
+		return nil, false
+	}
+	for _, t := range a.Topics {
+		list = appendPartitions(list, topics, t.Topic, t.Partitions)
+	}
+	return list, true
+}
+
+// encodeAssignment encodes partitions as a classic assignment. It omits topics that the member does not subscribe to.
+func (g *Group) encodeAssignment(m *member, list []ownedPartition) []byte {
+	var names []string
+	g.eachSubscribedTopic(&m.profile, func(name string) { names = append(names, name) })
+	slices.Sort(names)
+	a := kmsg.NewConsumerMemberAssignment()
+	for _, name := range slices.Compact(names) {
+		id, _, ok := g.topics.Topic(name)
+		t := kmsg.ConsumerMemberAssignmentTopic{Topic: name}
+		for i, _ := find(list, Partition{Topic: id}); ok && i < len(list) && list[i].Topic == id; i++ {
+			t.Partitions = append(t.Partitions, list[i].Index)
+		}
+		if len(t.Partitions) > 0 {
+			a.Topics = append(a.Topics, t)
+		}
+	}
+	return a.AppendTo(nil)
+}
+
+// snapshot describes a member as a classic group would.
+func (g *Group) snapshot(m *member) classicgroup.MemberSnapshot {
+	sub := kmsg.ConsumerMemberMetadata{Topics: m.topics}
+	return classicgroup.MemberSnapshot{
+		MemberID: m.id, InstanceID: m.instance, ClientID: m.clientID, ClientHost: m.clientHost,
+		SessionTimeout: m.sessionTimeout, RebalanceTimeout: m.rebalanceTimeout,
+		Metadata: sub.AppendTo(nil), Assignment: g.encodeAssignment(m, mergePartitions(m.assigned, m.toRevoke)),
+	}
+}
+
+// rejectsRange reports whether the member is classic and either lacks the range assignor or prefers round robin to it.
+// These are the two assignors that a member with wire.ClassicRange offers in a classic group.
+func (p *profile) rejectsRange() bool {
+	for _, q := range p.protocols {
+		if q.Name == rangeAssignor || q.Name == roundRobin {
+			return q.Name == roundRobin
+		}
+	}
+	return p.classic()
+}

@@ -1,0 +1,349 @@
+package consumergroup
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+
+	"github.com/vivarium-go/vivarium/mq/internal/core/classicgroup"
+	"github.com/vivarium-go/vivarium/mq/internal/core/fsm"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
+)
+
+// Groups is the fsm.Machine for all groups of one partition of __consumer_offsets. A group is classic while all its
+// members are (migrate.go). The embedded classic groups store all offsets, and provide the methods not declared here.
+type Groups struct {
+	*classicgroup.Groups
+	cfg    Config
+	now    int64
+	topics Topics
+	// topicsCurrent means that the groups know the current topics; topicsAt is the earliest time of the next update.
+	topicsCurrent bool
+	topicsAt      int64
+	byName        map[string]*entry
+	// sortedGroups holds the same entries, sorted by name.
+	sortedGroups []*entry
+	loading      bool
+	// writes are in flight, oldest first; lastWrite is the newest one's id.
+	writes    []*write
+	lastWrite uint64
+	expireAt  int64
+	ready     fsm.Ready
+	shares    shareGroups
+}
+
+const (
+	// topicsPeriod is the least time between topic updates, in milliseconds: regular expressions scan all topics.
+	topicsPeriod = 200
+	// emptyKept is how long a group without members and offsets stays at least, in milliseconds. A member that was
+	// removed joins again if its group is still there, but may give up if it is not.
+	emptyKept = 60_000
+	// replyWaitMax is how long a reply waits for replication, in milliseconds, before the member may retry.
+	replyWaitMax = 5000
+	// retryPause is the pause before a failed write is retried, in milliseconds.
+	retryPause = 500
+)
+
+// NewGroups returns the groups of an empty partition.
+func NewGroups(cfg Config, classic classicgroup.Config) *Groups {
+	cfg.classic = classic
+	g := &Groups{Groups: classicgroup.NewGroups(classic), cfg: cfg, byName: map[string]*entry{}, loading: true}
+	g.cfg.calendar = &g.Calendar
+	g.SetKeepers(func(name string) classicgroup.Keeper {
+		if s := g.shares.byName[name]; s != nil {
+			return s
+		}
+		if e := g.byName[name]; e != nil && !e.deleted {
+			return e
+		}
+		return nil
+	})
+	return g
+}
+
+// Load implements fsm.Machine.
+func (g *Groups) Load(offset int64, key, value []byte) error {
+	if isShareKey(key) {
+		return g.shares.load(key, value)
+	}
+	if !Owns(key) {
+		k, err := classicgroup.ParseKey(key)
+		isClassicGroup := err == nil && !k.IsOffset && value != nil
+		if isClassicGroup && g.byName[k.Group] != nil {
+			g.byName[k.Group].deleted = true // a classic group has taken the name
+		}
+		return g.Groups.Load(offset, key, value)
+	}
+
+	name, k, err := parseKey(key)
+	if err != nil || k.kind == keyTopics {
+		return err
+	}
+	e := g.byName[name]
+	if e == nil {
+		if value == nil {
+			return nil
+		}
+		e = &entry{Group: newGroup(&g.cfg, name, nil, 0), deleted: true}
+		g.byName[name] = e
+	}
+
+	if k.kind == keyGroup {
+		if e.deleted, e.hasGroupRecord = value == nil, value != nil; !e.deleted {
+			// This record supersedes any classic group of the same name.
+			if err := g.Groups.Load(offset, classicgroup.AppendGroupKey(nil, name), nil); err != nil {
+				return err
+			}
+		}
+	}
+	return e.load(k, value)
+}
+
+// finishLoading builds the groups once all records are loaded. A group without a group record was deleted or
+// downgraded, so its remaining records are deleted.
+func (g *Groups) finishLoading() {
+	g.loading = false
+	for name, e := range g.byName {
+		if e.deleted && !e.hasGroupRecord && len(e.members)+len(e.patterns) == 0 {
+			delete(g.byName, name)
+		} else {
+			g.sortedGroups = append(g.sortedGroups, e)
+		}
+	}
+	slices.SortFunc(g.sortedGroups, func(a, b *entry) int { return cmp.Compare(a.name, b.name) })
+	for _, e := range g.sortedGroups {
+		e.finishLoading(g.now)
+		if e.deleted {
+			e.markDeleted()
+		}
+		g.save(e)
+	}
+	g.expireAt = g.now + classicgroup.ExpiryGrace
+}
+
+// SetTopics sets the cluster's topics. Heartbeats are refused until the first call.
+func (g *Groups) SetTopics(topics Topics) {
+	g.topics, g.topicsCurrent = topics, g.topicsCurrent && g.topics == topics
+}
+
+// refreshTopics updates one group's topics at once: a joining member may have just created its topic.
+func (g *Groups) refreshTopics(e *entry) {
+	if e.topics != g.topics {
+		e.setTopics(g.topics, g.topics.TopicNames)
+	}
+}
+
+func (g *Groups) updateTopics() {
+	var names []string
+	for _, e := range g.sortedGroups {
+		e.now = g.now
+		e.setTopics(g.topics, func() []string {
+			if names == nil {
+				names = g.topics.TopicNames()
+			}
+			return names
+		})
+	}
+	g.topicsCurrent = true
+	g.topicsAt = g.now + topicsPeriod
+}
+
+// Tick implements fsm.Machine.
+func (g *Groups) Tick(now int64) {
+	g.now = max(g.now, now)
+	g.Groups.Tick(now)
+	g.shares.tick(g.now, &g.cfg)
+	if g.loading {
+		g.finishLoading()
+	}
+	if !g.topicsCurrent && g.topics != nil && g.now >= g.topicsAt {
+		g.updateTopics()
+	}
+
+	for _, e := range g.sortedGroups {
+		e.Tick(g.now)
+		if len(e.pendingReplies) > 0 && e.pendingReplies[0].deadline < g.now {
+			g.failPendingReplies(e, kerr.CoordinatorNotAvailable)
+		}
+		if len(e.unsaved) > 0 && g.now >= e.retryAt {
+			g.save(e)
+		}
+		g.downgrade(e)
+	}
+
+	if g.now >= g.expireAt {
+		g.expireAt = g.now + g.cfg.classic.ExpiryPeriod()
+		for _, e := range slices.Clone(g.sortedGroups) {
+			if len(e.sortedMembers) == 0 && !g.Has(e.name) && g.SafeDate(g.now)-e.emptySince >= emptyKept {
+				g.delete(e)
+			}
+		}
+	}
+}
+
+// ConsumerHeartbeat handles a ConsumerGroupHeartbeat. The reply is a HeartbeatReply.
+func (g *Groups) ConsumerHeartbeat(now int64, name string, hb Heartbeat) {
+	e := g.consumerAt(now, name)
+	refusal := refused(hb.check(&g.cfg))
+	switch {
+	case refusal.Code != kerr.None:
+	case g.topics == nil:
+		refusal.Code = kerr.CoordinatorLoadInProgress
+	case hb.Epoch == JoinEpoch && g.exceedsLimit(name):
+		refusal = g.tooManyGroups()
+	case e == nil && hb.Epoch == JoinEpoch && g.shares.byName[name] == nil:
+		e, refusal = g.createOrUpgrade(name, &hb)
+	case e == nil && len(g.Handover(name).Members) > 0:
+		// The group became classic when this member's session ended. Clients rejoin after this code, but give up after
+		// the one below.
+		refusal = refused(kerr.UnknownMemberID, fmt.Sprintf("Group %.100s has only classic members.", name))
+	case e == nil:
+		refusal = refused(kerr.GroupIDNotFound, fmt.Sprintf("Group %.100s is not a consumer group.", name))
+	case hb.isFull() || e.topics == nil:
+		g.refreshTopics(e)
+	}
+
+	if refusal.Code != kerr.None {
+		g.reply(hb.Token, refusal)
+		return
+	}
+	g.respondWhenSaved(e, hb.Token, e.heartbeat(&hb))
+}
+
+// exceedsLimit reports whether no group has this name and the limit on groups has been reached.
+func (g *Groups) exceedsLimit(name string) bool {
+	return g.cfg.classic.Full(len(g.byName)) && g.byName[name] == nil && !g.Has(name)
+}
+
+// tooManyGroups refuses a member whose group would exceed the limit on groups.
+func (g *Groups) tooManyGroups() HeartbeatReply {
+	return refused(kerr.PolicyViolation, fmt.Sprintf("the coordinator's partition has %d groups of this kind (max.groups)", g.cfg.classic.GroupsMax))
+}
+
+// search finds a name's position in sortedGroups.
+func (g *Groups) search(name string) (int, bool) {
+	return slices.BinarySearchFunc(g.sortedGroups, name, func(e *entry, name string) int { return cmp.Compare(e.name, name) })
+}
+
+// consumer returns the consumer protocol group with this name, or nil.
+func (g *Groups) consumer(name string) *entry {
+	if e := g.byName[name]; e != nil && !e.deleted {
+		return e
+	}
+	return nil
+}
+
+// consumerAt is like consumer, for a request that arrives at now.
+func (g *Groups) consumerAt(now int64, name string) *entry {
+	g.now = max(g.now, now)
+	e := g.consumer(name)
+	if e != nil {
+		e.now = g.now
+	}
+	return e
+}
+
+// Delete deletes an empty group and its offsets.
+func (g *Groups) Delete(now int64, token fsm.Token, name string) {
+	e := g.consumerAt(now, name)
+	switch {
+	case e == nil:
+	case len(e.sortedMembers) > 0:
+		g.reply(token, kerr.NonEmptyGroup)
+		return
+	case g.Has(name):
+		g.delete(e)
+	default:
+		e.markDeleted()
+		g.respondWhenSaved(e, token, kerr.None)
+		return
+	}
+	g.Groups.Delete(now, token, name)
+}
+
+// DeleteOffsets extends the classic method to consumer protocol groups, which may have no offsets.
+func (g *Groups) DeleteOffsets(now int64, token fsm.Token, name string, partitions []classicgroup.TopicPartition) []kerr.Code {
+	if e := g.consumer(name); e != nil && !g.Has(name) {
+		codes := make([]kerr.Code, len(partitions))
+		topics, _ := e.Subscribed()
+		for i, tp := range partitions {
+			if topics[tp.Topic] {
+				codes[i] = kerr.GroupSubscribedToTopic
+			}
+		}
+		g.reply(token, kerr.None)
+		return codes
+	}
+	return g.Groups.DeleteOffsets(now, token, name, partitions)
+}
+
+// ValidateFetch checks whether a member may fetch offsets. A non-member passes no id and a negative epoch.
+func (g *Groups) ValidateFetch(name, memberID string, epoch int32) kerr.Code {
+	e := g.consumer(name)
+	if e == nil || (memberID == "" && epoch < 0) {
+		return kerr.None
+	}
+	_, code := e.checkEpoch(memberID, epoch)
+	return code
+}
+
+// DescribeConsumer describes a consumer protocol group; false if there is none with this name.
+func (g *Groups) DescribeConsumer(name string) (Description, bool) {
+	if e := g.consumer(name); e != nil {
+		return e.describe(), true
+	}
+	return Description{}, false
+}
+
+// Describe describes a classic group. A consumer protocol group counts as missing.
+func (g *Groups) Describe(name string) classicgroup.Snapshot {
+	if g.consumer(name) != nil {
+		return classicgroup.Snapshot{Group: name, State: classicgroup.Dead}
+	}
+	return g.Groups.Describe(name)
+}
+
+// Listed is a group in a ListGroups response.
+type Listed struct {
+	Group string
+	// Type is classic or consumer.
+	Type, ProtocolType, State string
+}
+
+// List lists all groups, by name.
+func (g *Groups) List() []Listed {
+	out := g.shares.list()
+	for _, s := range g.Groups.List() {
+		if g.consumer(s.Group) == nil {
+			out = append(out, Listed{s.Group, "classic", s.ProtocolType, s.State.String()})
+		}
+	}
+	for _, e := range g.sortedGroups {
+		if !e.deleted {
+			out = append(out, Listed{e.name, "consumer", "consumer", e.state()})
+		}
+	}
+	slices.SortFunc(out, func(a, b Listed) int { return cmp.Compare(a.Group, b.Group) })
+	return out
+}
+
+// MetadataBytes returns the size of the metadata of all members.
+func (g *Groups) MetadataBytes() int64 {
+	n := g.Groups.MetadataBytes() + g.shares.metadataBytes
+	for _, e := range g.sortedGroups {
+		n += e.metadataBytes
+	}
+	return n
+}
+
+// Due implements fsm.Timed.
+func (g *Groups) Due() int64 {
+	due := g.Groups.Due()
+	if g.shares.firstDeadline > 0 {
+		due = min(due, max(g.shares.firstDeadline, g.shares.nextCheck))
+	}
+	for _, e := range g.sortedGroups {
+		due = min(due, e.nextTickAt)
+	}
+	return due
+}

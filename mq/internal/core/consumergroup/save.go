@@ -1,0 +1,230 @@
+package consumergroup
+
+import (
+	"slices"
+
+	"github.com/vivarium-go/vivarium/mq/internal/core/classicgroup"
+	"github.com/vivarium-go/vivarium/mq/internal/core/fsm"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
+)
+
+// A member must never act on an assignment that the next coordinator will not load. Each change takes these steps:
+//  1. The request changes the group in memory, which marks record keys in Group.unsaved.
+//  2. save encodes those records from the current state and queues them. respondWhenSaved delays the reply.
+//  3. Written releases the reply once the records are replicated. After a failure it tells the waiting members to
+//     retry, and marks the keys again.
+
+// entry is a group and the state of its writes.
+type entry struct {
+	*Group
+	// deleted means that the group was deleted. It is kept until its tombstones are replicated.
+	deleted bool
+	// hasGroupRecord means that the log has the group's keyGroup. It is used during loading.
+	hasGroupRecord bool
+	// classicRecordLeft means that the record of the classic group with this name is still to be deleted.
+	classicRecordLeft bool
+	// upgrading and downgrading order the writes of a migration so that a single record switches the protocol. During
+	// an upgrade, the keyGroup record waits for the members' records. During a downgrade, the tombstones wait for the
+	// classic group's record.
+	upgrading, downgrading bool
+	// pendingReplies holds the replies that depend on unreplicated records, oldest first.
+	pendingReplies []pendingReply
+	// lastWriteID is the group's latest write, and writesInFlight counts its unfinished ones.
+	lastWriteID    uint64
+	writesInFlight int
+	// retryAt is when failed writes are retried.
+	retryAt int64
+}
+
+// saved reports whether the log matches the group.
+func (e *entry) saved() bool { return e.writesInFlight == 0 && len(e.unsaved) == 0 }
+
+// markDeleted removes the members and marks the group's records for deletion.
+func (e *entry) markDeleted() {
+	e.remove(slices.Clone(e.sortedMembers)...)
+	e.deleted = true
+	e.upgrading = false
+	e.downgrading = false
+	e.autoUpgraded = false
+	e.markUnsaved(keyTargetEpoch, "")
+	e.markUnsaved(keyGroup, "")
+}
+
+// pendingReply is a reply that waits for a write.
+type pendingReply struct {
+	fsm.Reply
+	awaitedWrite uint64
+	deadline     int64
+}
+
+// write is a write in flight, with its contents.
+type write struct {
+	id                   uint64
+	entry                *entry
+	keys                 []recordKey
+	deletesClassicRecord bool
+}
+
+const (
+	// consumerWriteBit distinguishes this package's write ids from those of the classic groups.
+	consumerWriteBit = 1 << 63
+	// writeBytes roughly bounds a write, which must fit into one batch.
+	writeBytes = 128 << 10
+)
+
+// save writes everything that has changed in a group.
+func (g *Groups) save(e *entry) {
+	if e.downgrading || len(e.unsaved) == 0 {
+		return
+	}
+	keys := e.takeUnsaved()
+	// During an upgrade keys[0] is the keyGroup record, which waits until all other records are replicated.
+	if e.upgrading = e.upgrading && (len(keys) > 1 || e.writesInFlight > 0); e.upgrading {
+		keys = keys[1:]
+		e.markUnsaved(keyGroup, "")
+	}
+
+	var records []fsm.Record
+	w := &write{entry: e}
+	size := 0
+	if e.classicRecordLeft && !e.upgrading {
+		w.deletesClassicRecord = true
+		e.classicRecordLeft = false
+		records = append(records, fsm.Record{Key: classicgroup.AppendGroupKey(nil, e.name)})
+		for i := range e.pendingReplies {
+			e.pendingReplies[i].awaitedWrite = (g.lastWrite + 1) | consumerWriteBit
+		}
+	}
+
+	queue := func() {
+		if len(records) == 0 {
+			return
+		}
+		g.lastWrite++
+		w.id = g.lastWrite | consumerWriteBit
+		e.lastWriteID = w.id
+		e.writesInFlight++
+		g.writes = append(g.writes, w)
+		g.ready.Writes = append(g.ready.Writes, fsm.Write{ID: w.id, Records: records})
+		w = &write{entry: e}
+		records = nil
+		size = 0
+	}
+
+	for _, k := range keys {
+		r := e.record(k, e.deleted)
+		n := len(r.Key) + len(r.Value)
+		if size+n > writeBytes {
+			queue()
+		}
+		size += n
+		w.keys = append(w.keys, k)
+		records = append(records, r)
+	}
+	queue()
+}
+
+// respondWhenSaved replies once the group's current state is replicated.
+func (g *Groups) respondWhenSaved(e *entry, token fsm.Token, value any) {
+	g.save(e)
+	if e.writesInFlight == 0 {
+		g.reply(token, value)
+		return
+	}
+	e.pendingReplies = append(e.pendingReplies, pendingReply{fsm.Reply{Token: token, Value: value}, e.lastWriteID, g.now + replyWaitMax})
+}
+
+func (g *Groups) reply(token fsm.Token, value any) {
+	g.ready.Replies = append(g.ready.Replies, fsm.Reply{Token: token, Value: value})
+}
+
+// failPendingReplies tells all requests that wait for a group's records that the write may have failed.
+func (g *Groups) failPendingReplies(e *entry, code kerr.Code) {
+	for _, r := range e.pendingReplies {
+		switch v := r.Value.(type) {
+		case HeartbeatReply:
+			g.reply(r.Token, refused(code, ""))
+		case classicgroup.JoinReply:
+			g.reply(r.Token, classicgroup.JoinReply{Code: code, Generation: -1, MemberID: v.MemberID})
+		case classicgroup.SyncReply:
+			g.reply(r.Token, classicgroup.SyncReply{Code: code})
+		default:
+			g.reply(r.Token, code)
+		}
+	}
+	e.pendingReplies = nil
+}
+
+// Ready implements fsm.Machine. Own writes come first, so a group's tombstone precedes its classic successor's records.
+func (g *Groups) Ready() (fsm.Ready, bool) {
+	rd := g.ready
+	g.ready = fsm.Ready{}
+	g.shares.drain(&rd)
+	classic, _ := g.Groups.Ready()
+	rd.Writes = append(rd.Writes, classic.Writes...)
+	rd.Replies = append(rd.Replies, classic.Replies...)
+	rd.Effects = append(rd.Effects, classic.Effects...)
+	return rd, len(rd.Writes)+len(rd.Replies)+len(rd.Effects) > 0
+}
+
+// Written implements fsm.Machine.
+func (g *Groups) Written(id uint64, offset int64, code kerr.Code) {
+	if id&shareWriteBit != 0 {
+		g.shares.Written(id&^shareWriteBit, offset, code)
+		return
+	}
+	if id&consumerWriteBit == 0 {
+		g.Groups.Written(id, offset, code)
+		return
+	}
+
+	i := slices.IndexFunc(g.writes, func(w *write) bool { return w.id == id })
+	if i < 0 {
+		return
+	}
+	w := g.writes[i]
+	g.writes = slices.Delete(g.writes, i, i+1)
+	e := w.entry
+	e.writesInFlight--
+
+	if code != kerr.None {
+		for _, k := range w.keys {
+			e.unsaved[k] = true
+		}
+		e.classicRecordLeft = e.classicRecordLeft || (w.deletesClassicRecord && !e.deleted) // otherwise the record may be a new classic group's
+		e.retryAt = g.now + retryPause
+		g.failPendingReplies(e, code)
+		return
+	}
+	if e.upgrading {
+		g.save(e)
+		return
+	}
+
+	for len(e.pendingReplies) > 0 && e.pendingReplies[0].awaitedWrite <= id {
+		g.reply(e.pendingReplies[0].Token, e.pendingReplies[0].Value)
+		e.pendingReplies = e.pendingReplies[1:]
+	}
+	g.downgrade(e)
+	if e.deleted && e.saved() {
+		delete(g.byName, e.name)
+		if i, ok := g.search(e.name); ok {
+			g.sortedGroups = slices.Delete(g.sortedGroups, i, i+1)
+		}
+	}
+}
+
+// Fail implements fsm.Machine.
+func (g *Groups) Fail(code kerr.Code) {
+	for _, e := range g.sortedGroups {
+		g.failPendingReplies(e, code)
+	}
+	g.shares.Fail(code)
+	g.Groups.Fail(code)
+}
+
+// delete deletes an empty group. Its offsets stay.
+func (g *Groups) delete(e *entry) {
+	e.markDeleted()
+	g.save(e)
+}

@@ -1,0 +1,320 @@
+package consumergroup
+
+import (
+	"fmt"
+	"maps"
+	"slices"
+
+	"github.com/vivarium-go/vivarium/mq/internal/core/classicgroup"
+	"github.com/vivarium-go/vivarium/mq/internal/core/fsm"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
+)
+
+// shareGroup holds the members of a share group (KIP-932). Each is assigned every partition of its topics: locks keep
+// members apart (package share), so there is no rebalance, and no record waits while a member is idle. The group keeps
+// its name until it is deleted.
+type shareGroup struct {
+	epoch   int32
+	members map[string]*shareMember
+	// hasGroupRecord says that the log had the group's own record when it was loaded.
+	hasGroupRecord bool
+	// writeCount counts the group's writes, so that a deletion can tell whether one followed it.
+	writeCount int
+	// hadPlainMember means that a member without a receiver configuration has joined under this coordinator.
+	hadPlainMember bool
+}
+
+type shareMember struct {
+	rack, clientID, clientHost string
+	topics                     []string // ascending
+	epoch                      int32    // 0: loaded from the log, with no heartbeat since
+	assigned                   []Partition
+	deadline, timeout          int64 // timeout is that of the last heartbeat
+	saved                      bool
+	renewed                    renewal // the last renewal granted
+	receiverConfig             uint64  // Heartbeat.ReceiverConfig
+	firstSeenAt                int64   // when this coordinator first heard of the member
+}
+
+// ShareLimits holds the limits of one share group. Times are in milliseconds.
+type ShareLimits struct {
+	MembersMax                        int
+	SessionTimeout, HeartbeatInterval int64
+}
+
+// missingTopicInterval is the heartbeat interval of a member that waits for a topic to be created, in milliseconds.
+const missingTopicInterval = 250
+
+// ValidateCommit implements classicgroup.Keeper: a share group has no committed offsets.
+func (*shareGroup) ValidateCommit(*classicgroup.Commit, bool) kerr.Code { return kerr.GroupIDNotFound }
+
+// Subscribed implements classicgroup.Keeper.
+func (*shareGroup) Subscribed() (map[string]bool, int64) { return nil, 0 }
+
+func (s *shareGroup) state() string {
+	if len(s.members) == 0 {
+		return "Empty"
+	}
+	return "Stable"
+}
+
+// shareGroup returns the named share group. It creates one if create is set and the name is free.
+func (g *Groups) shareGroup(name string, create bool) *shareGroup {
+	if create && g.consumer(name) == nil && !g.Has(name) {
+		return g.shares.add(name)
+	}
+	return g.shares.byName[name]
+}
+
+// refusesNewShare reports whether this share group is missing and the limit on groups is reached.
+func (g *Groups) refusesNewShare(name string) bool {
+	return g.cfg.classic.Full(len(g.shares.byName)) && g.shares.byName[name] == nil
+}
+
+// ShareHeartbeat handles a ShareGroupHeartbeat, after SetTopics. The reply is a HeartbeatReply.
+func (g *Groups) ShareHeartbeat(now int64, name string, hb Heartbeat) {
+	limits := g.cfg.Share(name)
+	g.evictLoadedMembers(now, name, &hb, limits.MembersMax)
+	s, refusal := g.admitShare(name, &hb, limits.MembersMax)
+	if s == nil {
+		g.shares.Respond(hb.Token, refusal)
+		return
+	}
+
+	r := HeartbeatReply{MemberID: hb.MemberID, Epoch: hb.Epoch}
+	m := s.members[hb.MemberID]
+	if hb.Epoch == LeaveEpoch {
+		delete(s.members, hb.MemberID)
+		s.epoch++
+	} else {
+		if m.epoch == 0 {
+			m.firstSeenAt = now
+		}
+		m.update(&hb)
+		m.receiverConfig = hb.ReceiverConfig
+		s.hadPlainMember = s.hadPlainMember || hb.ReceiverConfig == 0
+		m.deadline = now + limits.SessionTimeout
+		m.timeout = limits.SessionTimeout
+		r.Interval = limits.HeartbeatInterval
+		g.shares.noteDeadline(m.deadline)
+		if !s.assign(m, g.topics) {
+			r.Interval = min(r.Interval, missingTopicInterval)
+		}
+		r.Epoch = m.epoch
+		if hb.Epoch != m.epoch || hb.Topics != nil {
+			r.Assignment = m.assigned
+		}
+		if m.saved {
+			g.shares.Respond(hb.Token, r)
+			return
+		}
+	}
+
+	g.shares.write(now, name, &fsm.PendingWrite{Token: hb.Token, Reply: func(code kerr.Code) any {
+		if m.saved = code == kerr.None; !m.saved {
+			return refused(code, "")
+		}
+		return r
+	}}, s.record(name), s.memberRecord(name, hb.MemberID))
+}
+
+// evictLoadedMembers lets a new member of a full group replace a member that was loaded from the log and has sent no
+// heartbeat since. Each new coordinator restarts all sessions, so the members of a process that keeps crashing with its
+// broker would otherwise never expire. A replaced member that is alive joins again.
+func (g *Groups) evictLoadedMembers(now int64, name string, hb *Heartbeat, membersMax int) {
+	s := g.shares.byName[name]
+	full := s != nil && len(s.members) >= membersMax
+	if !full || hb.Epoch != JoinEpoch || s.members[hb.MemberID] != nil {
+		return
+	}
+	for _, id := range slices.Sorted(maps.Keys(s.members)) {
+		if s.members[id].epoch == 0 && len(s.members) >= membersMax {
+			delete(s.members, id)
+			g.shares.write(now, name, &fsm.PendingWrite{}, s.memberRecord(name, id))
+		}
+	}
+}
+
+// admitShare returns the group with the heartbeat's member in it, or nil and the reply.
+func (g *Groups) admitShare(name string, hb *Heartbeat, membersMax int) (*shareGroup, HeartbeatReply) {
+	switch {
+	case hb.Epoch < LeaveEpoch:
+		return nil, refused(kerr.InvalidRequest, fmt.Sprintf("the member epoch is %d, want -1 or more", hb.Epoch))
+	case hb.Epoch == JoinEpoch && len(hb.Topics) == 0:
+		return nil, refused(kerr.InvalidRequest, "a member that joins must name its topics")
+	case hb.Bytes()+int64(len(hb.Topics)) > profileBytesMax:
+		return nil, refused(kerr.InvalidRequest, fmt.Sprintf("the subscription has more than %d bytes", profileBytesMax))
+	case hb.Epoch == JoinEpoch && g.refusesNewShare(name):
+		return nil, g.tooManyGroups()
+	}
+
+	s := g.shareGroup(name, hb.Epoch == JoinEpoch)
+	if s == nil {
+		return nil, refused(kerr.GroupIDNotFound, fmt.Sprintf("%.100q is not the name of a share group", name))
+	}
+	switch m := s.members[hb.MemberID]; {
+	case m != nil && m.epoch > 0 && hb.Epoch > m.epoch:
+		return nil, refused(kerr.FencedMemberEpoch, fmt.Sprintf("the member epoch is %d, want %d", hb.Epoch, m.epoch))
+	case m != nil:
+	case hb.Epoch != JoinEpoch:
+		return nil, refused(kerr.UnknownMemberID, "")
+	case len(s.members) >= membersMax:
+		return nil, refused(kerr.GroupMaxSizeReached, fmt.Sprintf("group.share.max.size is %d", membersMax))
+	default:
+		s.members[hb.MemberID] = &shareMember{clientID: hb.ClientID, clientHost: hb.ClientHost}
+	}
+	return s, HeartbeatReply{}
+}
+
+func (m *shareMember) update(hb *Heartbeat) {
+	if hb.Rack != nil && *hb.Rack != m.rack {
+		m.rack = *hb.Rack
+		m.saved = false
+	}
+	if topics := slices.Compact(slices.Sorted(slices.Values(hb.Topics))); hb.Topics != nil && !slices.Equal(topics, m.topics) {
+		m.topics = topics
+		m.saved = false
+	}
+}
+
+// assign sets a member's partitions, with a new epoch if they changed, and reports whether all its topics exist.
+func (s *shareGroup) assign(m *shareMember, topics Topics) (complete bool) {
+	assigned := make([]Partition, 0, len(m.assigned))
+	complete = true
+	for _, name := range m.topics {
+		id, n, ok := topics.Topic(name)
+		complete = complete && ok
+		for index := range int32(n) {
+			assigned = append(assigned, Partition{id, index})
+		}
+	}
+	if m.epoch == 0 || !slices.Equal(assigned, m.assigned) {
+		s.epoch++
+		m.epoch = s.epoch
+		m.assigned = assigned
+		m.saved = false
+	}
+	return complete
+}
+
+// SteadyShare returns a share group's epoch, and whether a member is saved and has all partitions of its topics.
+func (g *Groups) SteadyShare(name, member string, topics Topics) (epoch int32, steady bool) {
+	s := g.shares.byName[name]
+	if s == nil || s.members[member] == nil {
+		return 0, false
+	}
+	m := s.members[member]
+	rest := m.assigned
+	for _, name := range m.topics {
+		id, n, _ := topics.Topic(name)
+		if n == 0 || n > len(rest) || rest[n-1] != (Partition{id, int32(n - 1)}) {
+			return 0, false
+		}
+		rest = rest[n:]
+	}
+	return s.epoch, m.epoch > 0 && m.saved && len(rest) == 0
+}
+
+// RenewShare extends a member's session without a full heartbeat, and reports whether it did. The member must be steady
+// (see SteadyShare), and stamp must equal stampOf(group epoch). The result of stampOf must change only with the epoch
+// and the topics.
+func (g *Groups) RenewShare(now int64, name, member string, topics Topics, stamp uint64, stampOf func(epoch int32) uint64) bool {
+	s := g.shares.byName[name]
+	if s == nil || s.members[member] == nil {
+		return false
+	}
+	m := s.members[member]
+	requested := renewal{topics, s.epoch, stamp}
+	if m.renewed != requested {
+		if _, steady := g.SteadyShare(name, member, topics); !steady || stampOf(s.epoch) != stamp {
+			m.renewed = renewal{}
+			return false
+		}
+	}
+	m.deadline = now + m.timeout
+	m.renewed = requested
+	return true
+}
+
+// renewal holds the inputs of a successful RenewShare. While they are unchanged, its checks are skipped.
+type renewal struct {
+	topics Topics
+	epoch  int32
+	stamp  uint64
+}
+
+// DescribeShare describes a share group; false if there is none with this name.
+func (g *Groups) DescribeShare(name string) (Description, bool) {
+	s := g.shares.byName[name]
+	if s == nil {
+		return Description{}, false
+	}
+	d := Description{Group: name, State: s.state(), Epoch: s.epoch, AssignmentEpoch: s.epoch, Assignor: "simple"}
+	for _, id := range slices.Sorted(maps.Keys(s.members)) {
+		m := s.members[id]
+		d.Members = append(d.Members, MemberDescription{
+			MemberID: id, Rack: m.rack, ClientID: m.clientID, ClientHost: m.clientHost, Epoch: m.epoch, Topics: m.topics, Assigned: m.assigned,
+		})
+	}
+	return d, true
+}
+
+// Membership says which receiver configurations the members of a share group have.
+type Membership struct {
+	ReceiverConfigs []uint64
+	Plain           bool  // some member has sent no configuration
+	Unknown         bool  // some member was loaded from the log, and has sent no heartbeat since
+	Used            bool  // the group predates this coordinator, or has had a member without a configuration
+	Since           int64 // when this coordinator first heard of the member that asks
+}
+
+// ShareMembership returns the membership of a group, for a heartbeat of one of its members.
+func (g *Groups) ShareMembership(now int64, name, member string) Membership {
+	a := Membership{Since: now}
+	s := g.shares.byName[name]
+	if s == nil {
+		return a
+	}
+	for id, m := range s.members {
+		switch {
+		case m.epoch == 0:
+			a.Unknown = true
+			continue
+		case m.receiverConfig == 0:
+			a.Plain = true
+		default:
+			a.ReceiverConfigs = append(a.ReceiverConfigs, m.receiverConfig)
+		}
+		if id == member {
+			a.Since = m.firstSeenAt
+		}
+	}
+	slices.Sort(a.ReceiverConfigs)
+	a.Used = s.hasGroupRecord || s.hadPlainMember
+	return a
+}
+
+// VacantShare replies None if the name is an empty share group, which it creates if create is set.
+func (g *Groups) VacantShare(now int64, token fsm.Token, name string, create bool) {
+	if create && g.refusesNewShare(name) {
+		g.shares.Respond(token, kerr.PolicyViolation)
+	} else if s := g.shareGroup(name, create); g.shares.requireEmpty(token, s) {
+		g.shares.write(now, name, &fsm.PendingWrite{Token: token, Reply: codeReply}, s.record(name))
+	}
+}
+
+// DeleteShare deletes an empty share group. The reply is a code.
+func (g *Groups) DeleteShare(now int64, token fsm.Token, name string) {
+	s := g.shares.byName[name]
+	if !g.shares.requireEmpty(token, s) {
+		return
+	}
+	deletionNumber := s.writeCount + 1
+	g.shares.write(now, name, &fsm.PendingWrite{Token: token, Reply: codeReply, Then: func(_ int64, code kerr.Code) {
+		if code == kerr.None && s.writeCount == deletionNumber {
+			delete(g.shares.byName, name)
+		}
+	}}, fsm.Record{Key: s.record(name).Key})
+}
+
+func codeReply(code kerr.Code) any { return code }

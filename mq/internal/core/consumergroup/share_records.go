@@ -1,0 +1,182 @@
+package consumergroup
+
+import (
+	"maps"
+	"slices"
+
+	"github.com/vivarium-go/vivarium/mq/internal/core/fsm"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
+)
+
+// This file stores and loads the membership of share groups (queues), and expires their members' sessions. Their
+// progress is stored elsewhere, by package share.
+
+const (
+	// keyShareMember and keyShareGroup are Kafka's record types for a member's subscription and a share group's epoch.
+	// Assignments follow from the subscriptions, and have no records.
+	keyShareMember = 10
+	keyShareGroup  = 11
+	// shareWriteBit distinguishes the ids of these writes from the others.
+	shareWriteBit = 1 << 62
+	// sharePeriod is how often sessions are checked for expiry, in milliseconds.
+	sharePeriod = 250
+)
+
+// shareGroups are the share groups of a partition of __consumer_offsets, and their writes.
+type shareGroups struct {
+	fsm.Outbox
+	byName        map[string]*shareGroup
+	nextCheck     int64 // 0 while the log is being loaded
+	metadataBytes int64 // bytes of member metadata, as of the last check
+	// firstDeadline is no later than the deadline of any member. It is 0 if the last check found none.
+	firstDeadline     int64
+	changedSinceCheck bool // a group has changed since the last check
+}
+
+func (g *shareGroups) noteDeadline(at int64) {
+	if g.firstDeadline == 0 || at < g.firstDeadline {
+		g.firstDeadline = max(at, 1)
+	}
+}
+
+func (g *shareGroups) add(name string) *shareGroup {
+	if g.byName == nil {
+		g.byName = map[string]*shareGroup{}
+	}
+	if g.byName[name] == nil {
+		g.byName[name] = &shareGroup{members: map[string]*shareMember{}}
+	}
+	return g.byName[name]
+}
+
+// requireEmpty reports whether a group exists and is empty, and otherwise replies to the request.
+func (g *shareGroups) requireEmpty(token fsm.Token, s *shareGroup) bool {
+	switch {
+	case s == nil:
+		g.Respond(token, kerr.GroupIDNotFound)
+	case len(s.members) > 0:
+		g.Respond(token, kerr.NonEmptyGroup)
+	default:
+		return true
+	}
+	return false
+}
+
+func (g *shareGroups) write(now int64, name string, f *fsm.PendingWrite, records ...fsm.Record) {
+	g.changedSinceCheck = true
+	g.byName[name].writeCount++
+	f.Deadline = now + replyWaitMax
+	g.Send(f, records...)
+}
+
+// drain adds the share groups' output.
+func (g *shareGroups) drain(rd *fsm.Ready) {
+	own, _ := g.Ready()
+	for _, w := range own.Writes {
+		w.ID |= shareWriteBit
+		rd.Writes = append(rd.Writes, w)
+	}
+	rd.Replies = append(rd.Replies, own.Replies...)
+}
+
+// tick removes members whose session has expired. If that write fails, the next coordinator removes them again.
+func (g *shareGroups) tick(now int64, cfg *Config) {
+	g.Expire(now)
+	if now < g.nextCheck {
+		return
+	}
+	if g.nextCheck == 0 {
+		maps.DeleteFunc(g.byName, func(_ string, s *shareGroup) bool { return !s.hasGroupRecord })
+	} else if !g.changedSinceCheck && (g.firstDeadline == 0 || g.firstDeadline >= now) {
+		g.nextCheck = now + sharePeriod
+		return
+	}
+
+	g.nextCheck = now + sharePeriod
+	g.metadataBytes = 0
+	g.firstDeadline = 0
+	g.changedSinceCheck = false
+	var expired [][2]string
+	for name, s := range g.byName {
+		for id, m := range s.members {
+			// A member that was just loaded has no deadline. It gets a full session, unless its process has ended.
+			if m.deadline == 0 && !cfg.classic.DiedWithProcess("", m.clientHost) {
+				m.deadline = now + cfg.Share(name).SessionTimeout
+			} else if m.deadline < now {
+				expired = append(expired, [2]string{name, id})
+			}
+			g.noteDeadline(m.deadline)
+			g.metadataBytes += (&Heartbeat{Topics: m.topics}).Bytes()
+		}
+	}
+
+	slices.SortFunc(expired, func(a, b [2]string) int { return slices.Compare(a[:], b[:]) })
+	for _, m := range expired {
+		name := m[0]
+		id := m[1]
+		s := g.byName[m[0]]
+		delete(s.members, id)
+		s.epoch++
+		g.write(now, name, &fsm.PendingWrite{}, s.record(name), s.memberRecord(name, id))
+	}
+}
+
+// list lists the groups, in any order.
+func (g *shareGroups) list() (out []Listed) {
+	for name, s := range g.byName {
+		out = append(out, Listed{name, "share", "share", s.state()})
+	}
+	return out
+}
+
+func (s *shareGroup) record(name string) fsm.Record {
+	return fsm.Record{Key: appendKeyText([]byte{0, keyShareGroup}, name), Value: append(appendInt64(appendInt32([]byte{0, 0}, s.epoch), 0), 0)}
+}
+
+// memberRecord returns a member's record, or a tombstone if the member has left.
+func (s *shareGroup) memberRecord(name, id string) fsm.Record {
+	r := fsm.Record{Key: appendKeyText(appendKeyText([]byte{0, keyShareMember}, name), id)}
+	if m := s.members[id]; m != nil {
+		r.Value = append(appendTexts(appendText(appendText(appendOptional([]byte{0, 0}, m.rack), m.clientID), m.clientHost), m.topics), 0)
+	}
+	return r
+}
+
+func isShareKey(key []byte) bool {
+	if len(key) < 2 || key[0] != 0 {
+		return false
+	}
+	return key[1] == keyShareGroup || key[1] == keyShareMember
+}
+
+// load takes a record for which isShareKey holds.
+func (g *shareGroups) load(key, value []byte) error {
+	k := newReader(key)
+	v := newReader(value)
+	kind := k.int16()
+	name := string(k.Bytes(int64(k.int16())))
+	id := ""
+	if kind == keyShareMember {
+		id = string(k.Bytes(int64(k.int16())))
+	}
+
+	if k.Err() != nil {
+		return k.Err()
+	}
+	v.int16() // the version
+	s := g.add(name)
+	switch {
+	case value == nil && kind == keyShareGroup:
+		delete(g.byName, name)
+		return nil
+	case value == nil:
+		delete(s.members, id)
+		return nil
+	case kind == keyShareGroup:
+		s.epoch = v.int32()
+		s.hasGroupRecord = true
+	default:
+		s.members[id] = &shareMember{rack: v.text(), clientID: v.text(), clientHost: v.text(), topics: v.texts()}
+	}
+	return v.Err()
+}

@@ -1,0 +1,189 @@
+package consumergroup
+
+import (
+	"crypto/sha256"
+	"encoding/binary"
+	"fmt"
+	"maps"
+	"regexp"
+	"regexp/syntax"
+	"slices"
+
+	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
+	"github.com/vivarium-go/vivarium/mq/internal/core/classicgroup"
+)
+
+// Members subscribe to topics by name or by regular expression. This file counts a group's subscriptions, resolves the
+// expressions, and raises the group's epoch when a subscribed topic is created, deleted or given more partitions.
+
+// pattern is a regular expression that members subscribe to.
+type pattern struct {
+	re      *regexp.Regexp
+	members int
+	// topics holds the matching topic names, sorted. changedAt is the time when that list last changed.
+	topics    []string
+	changedAt int64
+}
+
+// compile compiles a regular expression that has to match whole names, in RE2's syntax as in Kafka.
+func compile(expr string) (*regexp.Regexp, error) {
+	parsed, err := syntax.Parse(expr, syntax.Perl) // parse it unanchored, so that an error quotes the client's own text
+	if err != nil {
+		return nil, err
+	}
+	if n := expandedSize(parsed); n > patternSizeMax {
+		return nil, fmt.Errorf("it has %d elements with its repetitions written out, want %d at most", n, patternSizeMax)
+	}
+	return regexp.Compile(`\A(?:` + expr + `)\z`)
+}
+
+// patternSizeMax bounds expandedSize, and so the memory and time that a regular expression takes: a few kilobytes could
+// compile to a hundred megabytes.
+const patternSizeMax = 50_000
+
+// expandedSize is about how many instructions a regular expression compiles to.
+func expandedSize(re *syntax.Regexp) int {
+	n := 1
+	if re.Op == syntax.OpLiteral {
+		n = len(re.Rune)
+	}
+	for _, sub := range re.Sub {
+		n += expandedSize(sub)
+	}
+	if re.Op == syntax.OpRepeat {
+		n *= max(re.Min, re.Max, 1)
+	}
+	return n
+}
+
+// countSubscription adds a profile to the group's counts of subscriptions if n is 1, and removes it if n is -1.
+func (g *Group) countSubscription(p *profile, n int) {
+	if p.classic() {
+		g.classicMembers += n
+	}
+	if p.rejectsRange() {
+		g.rejectingRange += n
+	}
+	g.metadataBytes += int64(n) * (int64(len(p.regex)) + classicgroup.ProtocolBytes(p.protocols))
+	for _, t := range p.topics {
+		g.metadataBytes += int64(n * len(t))
+		g.subscribersByTopic[t] += n
+		if g.subscribersByTopic[t] == 0 {
+			delete(g.subscribersByTopic, t)
+		}
+	}
+
+	if p.regex == "" {
+		return
+	}
+	e := g.patterns[p.regex]
+	if e == nil {
+		re, err := compile(p.regex)
+		if err != nil { // another release accepted and stored this expression; let it match nothing
+			re = regexp.MustCompile(`[^\x00-\x{10FFFF}]`)
+		}
+		e = &pattern{re: re}
+		g.patterns[p.regex] = e
+		if g.topics != nil {
+			g.resolve(p.regex, e, g.topics.TopicNames())
+		}
+	}
+
+	e.members += n
+	if e.members == 0 {
+		delete(g.patterns, p.regex)
+		g.markUnsaved(keyRegex, p.regex)
+	}
+}
+
+// resolve finds the topics that a regular expression matches.
+func (g *Group) resolve(expr string, e *pattern, names []string) {
+	var topics []string
+	for _, name := range names {
+		if e.re.MatchString(name) {
+			topics = append(topics, name)
+		}
+	}
+	if e.changedAt == 0 || !slices.Equal(topics, e.topics) {
+		e.topics = topics
+		e.changedAt = max(g.now, 1)
+		g.markUnsaved(keyRegex, expr)
+	}
+}
+
+// hashTopics returns a hash of the subscribed topics' names, ids and partition counts.
+func (g *Group) hashTopics() int64 {
+	if g.topics == nil {
+		return g.topicsHash
+	}
+	sum := uint64(0)
+	add := func(name string) {
+		id, n, ok := g.topics.Topic(name)
+		if !ok {
+			return
+		}
+		// With a weaker hash, such as FNV, the changes of two topics that grow at once often cancel out in the sum.
+		h := sha256.Sum256(append(binary.BigEndian.AppendUint32(id[:], uint32(n)), name...))
+		sum += binary.BigEndian.Uint64(h[:])
+	}
+
+	for name := range g.subscribersByTopic {
+		add(name)
+	}
+	for _, p := range g.patterns {
+		for _, name := range p.topics {
+			add(name)
+		}
+	}
+	return int64(sum)
+}
+
+// setTopics updates the cluster's topics, and bumps the epoch if a subscribed topic has changed. names returns the
+// names of all topics.
+func (g *Group) setTopics(topics Topics, names func() []string) {
+	loaded := g.topics == nil
+	g.topics = topics
+	for _, expr := range slices.Sorted(maps.Keys(g.patterns)) {
+		g.resolve(expr, g.patterns[expr], names())
+	}
+	if len(g.sortedMembers) > 0 && g.targetOutdated(loaded) {
+		g.bumpEpoch()
+	}
+	g.scheduleTick(g.assignAt)
+}
+
+// targetOutdated reports whether the subscribed topics have changed, or a target that was just loaded is incomplete.
+func (g *Group) targetOutdated(justLoaded bool) bool {
+	return g.hashTopics() != g.topicsHash || (justLoaded && g.targetIncomplete())
+}
+
+// eachSubscribedTopic calls fn with the name of each topic that a profile subscribes to. A name may be repeated.
+func (g *Group) eachSubscribedTopic(p *profile, fn func(name string)) {
+	for _, name := range p.topics {
+		fn(name)
+	}
+	if e := g.patterns[p.regex]; e != nil {
+		for _, name := range e.topics {
+			fn(name)
+		}
+	}
+}
+
+// trimTarget removes unsubscribed topics from a member's target at once, because the next assignment may be postponed.
+func (g *Group) trimTarget(m *member) {
+	if len(m.target) == 0 || g.topics == nil {
+		return
+	}
+	ids := map[zklayout.ID]bool{}
+	g.eachSubscribedTopic(&m.profile, func(name string) {
+		if id, _, ok := g.topics.Topic(name); ok {
+			ids[id] = true
+		}
+	})
+	left := slices.DeleteFunc(slices.Clone(m.target), func(p Partition) bool { return !ids[p.Topic] })
+	if len(left) < len(m.target) {
+		m.target = left
+		m.targetTrimmed = true
+		g.markUnsaved(keyTarget, m.id)
+	}
+}

@@ -1,0 +1,123 @@
+package delay
+
+import (
+	"cmp"
+	"errors"
+	"slices"
+
+	"github.com/vivarium-go/vivarium/mq/internal/core/share"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/batch"
+)
+
+// A client lists delayed messages by reading Topic itself. It collects every message, replays the leader's records into
+// a Ledger, and drops the messages that the Ledger reports as delivered or cancelled.
+
+// Waiting is a delayed message that has not been delivered.
+type Waiting struct {
+	batch.Record
+	Address
+	// Moved reports that a broker appended the message again after it had waited at a lower offset.
+	Moved bool
+	// Gains has the headers that cancellations will add.
+	Gains  []batch.RecordHeader
+	staged bool
+}
+
+// Backlog computes the waiting messages from the batches of a partition of Topic, for readers other than its leader.
+// A staged message (one of a transaction) counts from its commit, even before the leader has appended it again.
+type Backlog struct {
+	// Wanted selects messages by their target topic.
+	Wanted func(topic string) bool
+	// Next is the offset to read next.
+	Next        int64
+	ledger      Ledger
+	messages    []Waiting
+	uncommitted map[int64][]Waiting // the staged messages of open transactions, by producer id
+}
+
+// Read consumes batches that cover Next; the last may be truncated. It stops as soon as the backlog is Complete.
+func (b *Backlog) Read(batches []byte, end int64) error {
+	for len(batches) > 0 && !b.Complete(end) {
+		h, whole, rest, err := batch.Cut(batches)
+		if errors.Is(err, batch.ErrPartial) {
+			return nil
+		}
+		if err == nil {
+			err = h.VerifyCRC(whole)
+		}
+		if err == nil && h.IsControl() {
+			err = b.readMarker(h, whole)
+		} else if err == nil {
+			err = b.readBatch(h, slices.Clone(batch.Section(whole))) // never compressed
+		}
+		if err != nil {
+			return err
+		}
+		batches = rest
+	}
+	return nil
+}
+
+func (b *Backlog) readBatch(h batch.Header, section []byte) error {
+	r := batch.NewReader(h, section)
+	for r.Next() {
+		record := r.Record()
+		if record.Offset < b.Next {
+			continue
+		}
+		switch e, a, ok := EntryOf(&record); {
+		case !ok:
+			b.ledger.Note(&record)
+		case !b.Wanted(string(a.Topic)):
+		case e.Staged:
+			if b.uncommitted == nil {
+				b.uncommitted = map[int64][]Waiting{}
+			}
+			b.uncommitted[h.ProducerID] = append(b.uncommitted[h.ProducerID], Waiting{Record: record, Address: a, staged: true})
+		default:
+			b.messages = append(b.messages, Waiting{Record: record, Address: a, Moved: h.ProducerID >= share.FirstProducerID})
+		}
+	}
+	b.Next = max(b.Next, h.NextOffset())
+	return r.Err()
+}
+
+func (b *Backlog) readMarker(h batch.Header, whole []byte) error {
+	marker, err := batch.ParseMarker(h, whole)
+	if err != nil || h.BaseOffset < b.Next {
+		return err
+	}
+	b.Next = h.NextOffset()
+	if marker.Type == batch.Commit {
+		b.messages = append(b.messages, b.uncommitted[h.ProducerID]...)
+	}
+	delete(b.uncommitted, h.ProducerID)
+	return nil
+}
+
+// Skip advances to the log start offset. Messages below it were delivered, or deleted by an administrator.
+func (b *Backlog) Skip(start int64) {
+	b.Next = max(b.Next, start)
+	gone := func(w Waiting) bool { return w.Offset < start }
+	b.messages = slices.DeleteFunc(b.messages, gone)
+	for producer, staged := range b.uncommitted {
+		b.uncommitted[producer] = slices.DeleteFunc(staged, gone)
+	}
+}
+
+// Complete reports whether the log has been read up to end, and on to a point with no pending batch. At that point each
+// message either waits or is in its topic.
+func (b *Backlog) Complete(end int64) bool { return b.Next >= end && len(b.ledger.plan.Pending) == 0 }
+
+// Messages returns the waiting messages in offset order.
+func (b *Backlog) Messages() []Waiting {
+	b.messages = slices.DeleteFunc(b.messages, func(w Waiting) bool {
+		return !b.ledger.Waits(Entry{Offset: w.Offset, Due: w.Due, Staged: w.staged}, "")
+	})
+	slices.SortFunc(b.messages, func(v, w Waiting) int { return cmp.Compare(v.Offset, w.Offset) })
+	for i := range b.messages {
+		w := &b.messages[i]
+		w.Gains = b.ledger.Headers(w.Offset, w.Topic)
+	}
+	return b.messages
+}

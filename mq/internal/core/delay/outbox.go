@@ -1,0 +1,228 @@
+package delay
+
+import (
+	"cmp"
+	"slices"
+
+	"github.com/vivarium-go/vivarium/mq/internal/core/share"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/batch"
+)
+
+// A leader may fail between appending a due message to its topic and recording that. The Outbox prevents both loss and
+// duplicates: no batch is sent before it is saved with its batch id, by which the target deduplicates it.
+//
+//  1. Add packs messages into pending batches.
+//  2. The caller saves the Plan.
+//  3. SendQueue.Send appends each target's batches in order.
+//  4. Report drops the batches that have arrived, keeps those in doubt, and returns the others to the log.
+//
+// A batch is "in doubt" if an attempt to append it may have succeeded, as after a timeout. The time in doubt is
+// measured on the steady clock: a step of the wall clock would end it early, and messages could then arrive twice.
+
+// Times are in milliseconds.
+const (
+	// refusedWait is the extra delay of a message that its partition did not accept.
+	refusedWait = 1000
+	// firstRefusedWait replaces refusedWait for the first message of a refused batch, which may have caused the
+	// refusal.
+	firstRefusedWait = 11 * refusedWait
+	// retryWait is the pause before a pending batch is sent again.
+	retryWait = 250
+	// inDoubtWaitMax is how long a batch in doubt keeps its batch id. Meanwhile it holds back the log start offset.
+	inDoubtWaitMax = 60_000
+)
+
+const (
+	// pendingMax bounds the batches for target partitions, and inDoubtMax the messages in doubt, so a Plan fits a
+	// batch.
+	pendingMax = 4096
+	inDoubtMax = 100_000
+	// growthMax is the most bytes that a record grows by in a pending batch.
+	growthMax = 16
+)
+
+// Target is a message's destination partition. The zero value is the log that the message waits in.
+type Target struct {
+	Topic     string
+	Partition int32
+}
+
+// PendingBatch is one batch of messages that were taken from the log for delivery.
+type PendingBatch struct {
+	BatchID share.BatchID
+	Target
+	// NotBefore is the earliest due time of messages that go back into the log.
+	NotBefore int64
+	Offsets   []int64
+
+	inDoubtSince int64 // the steady time since which the batch may have arrived; 0: it certainly has not
+	inherited    bool  // from an earlier leader
+	ended        bool
+}
+
+// Outcome is the result of an attempt to append a pending batch.
+type Outcome uint8
+
+// All outcomes but the first two mean that this attempt appended nothing.
+const (
+	Arrived Outcome = iota
+	Unknown
+	Away    // the partition is unavailable
+	Refused // the partition rejects this batch
+	Fenced  // the partition has seen a later batch id
+)
+
+// Outbox holds the batches that are not known to have arrived. The caller saves the Plan while it is Unsaved, sends the
+// SendQueues and calls Report, until nothing is left. It is not safe for concurrent use.
+type Outbox struct {
+	pending  []*PendingBatch // each sender's batches are in batch id order
+	nextID   share.BatchID
+	failedAt int64 // of the last failure
+	// Unsaved is set when the Plan has changed. The caller clears it after saving.
+	Unsaved bool
+}
+
+// NewOutbox continues with the pending batches of a log's last Plan.
+func NewOutbox(steady int64, first share.BatchID, pending []*PendingBatch) *Outbox {
+	for _, p := range pending {
+		p.inDoubtSince, p.inherited = steady, true
+	}
+	return &Outbox{pending: pending, nextID: first}
+}
+
+// Plan returns the plan to save. The caller has added all messages that p counts as taken from the log.
+func (o *Outbox) Plan(p Progress) *Plan { return &Plan{p, o.pending} }
+
+// newBatch adds an empty batch with the next batch id.
+func (o *Outbox) newBatch(to Target, notBefore int64) *PendingBatch {
+	p := &PendingBatch{BatchID: o.nextID, Target: to, NotBefore: notBefore}
+	o.pending = append(o.pending, p)
+	o.nextID++
+	return p
+}
+
+// Add packs messages into batches within their topics' size limits. Messages for a partition with a batch in doubt go
+// back into the log.
+func (o *Outbox) Add(now int64, out []Leaving, bytesMax func(topic string) int) {
+	type destination struct {
+		Target
+		notBefore int64
+	}
+	type openBatch struct {
+		*PendingBatch
+		free int
+	}
+
+	hasPending := map[Target]bool{}
+	open := map[destination]openBatch{}
+	for _, p := range o.pending {
+		hasPending[p.Target] = true
+	}
+	slices.SortStableFunc(out, func(a, b Leaving) int { return cmp.Compare(a.Due, b.Due) })
+	for _, l := range out {
+		w := destination{Target: Target{string(l.Topic), l.Partition}}
+		size := len(l.Raw) + l.AddedBytes + growthMax
+		if l.IsDue && hasPending[w.Target] {
+			w = destination{notBefore: now + refusedWait}
+		} else if !l.IsDue || len(o.pending) >= pendingMax {
+			w = destination{}
+		}
+		f := open[w]
+		if f.free < size {
+			f = openBatch{o.newBatch(w.Target, w.notBefore), MessageBytesMax}
+			if w.Topic != "" {
+				f.free = min(f.free, bytesMax(w.Topic)-batch.HeaderLen)
+			}
+		}
+		f.Offsets = append(f.Offsets, l.Offset)
+		f.free -= size
+		open[w] = f
+	}
+	o.Unsaved = true
+}
+
+// WakeAt is when the pending batches in doubt are to be sent again.
+func (o *Outbox) WakeAt(now int64) int64 {
+	switch {
+	case len(o.pending) == 0:
+		return share.Never
+	case now < o.failedAt: // the clock was set back
+		return now
+	}
+	return o.failedAt + retryWait
+}
+
+// SendQueue holds the pending batches for one target. Different queues may be sent concurrently.
+type SendQueue struct {
+	pending []*PendingBatch
+	arrived int
+	outcome Outcome // of the first batch that did not arrive
+}
+
+// SendQueues returns what is to be sent now.
+func (o *Outbox) SendQueues(now int64) (queues []*SendQueue) {
+	byTarget, again := map[Target]*SendQueue{}, now >= o.WakeAt(now)
+	for _, p := range o.pending {
+		q := byTarget[p.Target]
+		if q == nil {
+			q = new(SendQueue)
+			byTarget[p.Target] = q
+			if again || p.inDoubtSince == 0 {
+				queues = append(queues, q)
+			}
+		}
+		q.pending = append(q.pending, p)
+	}
+	return queues
+}
+
+// Send appends the batches in order, and stops at the first failure. Every leader does the same, so if an inherited
+// batch is fenced by a later batch id, the batch has already arrived.
+func (q *SendQueue) Send(attempt func(*PendingBatch) Outcome) {
+	for _, p := range q.pending {
+		if q.outcome = attempt(p); q.outcome != Arrived && (q.outcome != Fenced || !p.inherited) {
+			return
+		}
+		q.arrived++
+	}
+}
+
+// Report applies the outcomes of sent queues. Messages that certainly did not arrive go back into the log, so that an
+// unavailable partition blocks no other.
+func (o *Outbox) Report(now, steady int64, queues []*SendQueue) {
+	inDoubt := 0
+	for _, q := range queues {
+		for i, p := range q.pending {
+			failed := i == q.arrived
+			mustResend := q.outcome == Unknown || p.Topic == ""
+			if failed && q.outcome == Fenced {
+				o.nextID = o.nextID.Skip()
+			} else if failed && p.inDoubtSince == 0 && mustResend {
+				p.inDoubtSince = steady
+			}
+			forOwnLog := p.Topic == "" && q.outcome != Fenced
+			keepInDoubt := p.inDoubtSince != 0 && steady-p.inDoubtSince < inDoubtWaitMax && inDoubt < inDoubtMax
+			switch {
+			case i < q.arrived:
+			case forOwnLog || keepInDoubt:
+				o.failedAt = now
+				inDoubt += len(p.Offsets)
+				continue
+			default:
+				o.requeue(now, p.Offsets, failed && q.outcome == Refused)
+			}
+			p.ended, o.Unsaved = true, true
+		}
+	}
+	o.pending = slices.DeleteFunc(o.pending, func(p *PendingBatch) bool { return p.ended })
+}
+
+// requeue queues messages to be appended to the delay log again, with a short delay.
+func (o *Outbox) requeue(now int64, offsets []int64, refused bool) {
+	if refused { // the first message may be the cause, and must not block the others forever
+		o.newBatch(Target{}, now+firstRefusedWait).Offsets, offsets = offsets[:1], offsets[1:]
+	}
+	if len(offsets) > 0 {
+		o.newBatch(Target{}, now+refusedWait).Offsets = offsets
+	}
+}

@@ -1,0 +1,97 @@
+package delay
+
+import (
+	"encoding/binary"
+	"math"
+	"slices"
+
+	"github.com/vivarium-go/vivarium/mq/internal/core/share"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/batch"
+)
+
+// The leader of a partition of Topic saves its progress as a record in that same log, and the next leader continues
+// from the last such record. A message has "left" once the leader has taken it from the log for delivery.
+
+// The keys of a Plan's record, which has no headers, so that no client can write one. Its value is the six numbers of
+// the Progress, big-endian. Under planKey the pending batches follow, each as varints (batch id, partition, not before,
+// length of the topic, number of offsets, offset deltas) and then the topic.
+//
+// Earlier releases read only progressKey: they resume from the last plan without pending batches, and resend the rest.
+const (
+	progressKey = "progress.v1"
+	planKey     = "plan.v1"
+)
+
+// Plan is all that a leader saves: which messages have left, and which of those may not have arrived.
+type Plan struct {
+	Progress
+	Pending []*PendingBatch
+}
+
+// Start returns the first offset of the log that is still needed.
+func (p *Plan) Start() int64 {
+	start := p.Floor
+	for _, s := range p.Pending {
+		start = min(start, slices.Min(s.Offsets))
+	}
+	return start
+}
+
+// Encode returns the plan's record.
+func (p *Plan) Encode() (key, value []byte) {
+	b, _ := binary.Append(nil, binary.BigEndian, &p.Progress) // fails only for a type without a fixed size
+	if len(p.Pending) == 0 {
+		return []byte(progressKey), b
+	}
+	for _, s := range p.Pending {
+		for _, n := range []int64{int64(s.BatchID), int64(s.Partition), s.NotBefore, int64(len(s.Topic)), int64(len(s.Offsets))} {
+			b = binary.AppendVarint(b, n)
+		}
+		last := int64(0)
+		for _, offset := range s.Offsets {
+			b = binary.AppendVarint(b, offset-last)
+			last = offset
+		}
+		b = append(b, s.Topic...)
+	}
+	return []byte(planKey), b
+}
+
+// PlanOf decodes a record. It returns false for a message or a damaged plan.
+func PlanOf(r *batch.Record) (_ Plan, ok bool) {
+	if r.Headers.Len() > 0 || (string(r.Key) != progressKey && string(r.Key) != planKey) {
+		return Plan{}, false
+	}
+	var p Plan
+	n, err := binary.Decode(r.Value, binary.BigEndian, &p.Progress)
+	b := r.Value[n:]
+	ok = err == nil
+	readInRange := func(least, most int64) int64 {
+		v, n := binary.Varint(b)
+		ok = ok && n > 0
+		ok = ok && least <= v && v <= most
+		if !ok {
+			return 0
+		}
+		b = b[n:]
+		return v
+	}
+
+	for ok && len(b) > 0 {
+		s := &PendingBatch{BatchID: share.BatchID(readInRange(1, math.MaxInt64))}
+		s.Partition = int32(readInRange(0, math.MaxInt32))
+		s.NotBefore = readInRange(0, math.MaxInt64)
+		length := readInRange(0, math.MaxInt16)
+		last := int64(0)
+		for count := readInRange(1, math.MaxInt32); count > 0 && ok; count-- {
+			last += readInRange(-last, math.MaxInt64-last)
+			s.Offsets = append(s.Offsets, last)
+		}
+		if ok = ok && length <= int64(len(b)); ok {
+			s.Topic = string(b[:length])
+			b = b[length:]
+			p.Pending = append(p.Pending, s)
+		}
+	}
+	return p, ok
+}

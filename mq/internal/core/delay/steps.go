@@ -1,0 +1,147 @@
+package delay
+
+import (
+	"slices"
+
+	"github.com/vivarium-go/vivarium/mq/internal/core/share"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/batch"
+)
+
+// A step is a jump of the wall clock. A message is due at its timestamp plus its wait, so a step back would lengthen
+// the wait. The due time of a record cannot be changed, because the saved Progress depends on it. So after a step back
+// the leader "moves" all waiting messages: it appends them again, with new timestamps and their remaining waits.
+//
+// The new date may be the wrong one, so a moved message keeps its deadline in a HeaderDue. When a slow clock is
+// corrected, the leader moves the messages once more before it delivers any. Each then waits for the rest of its span,
+// or until its HeaderDue if that comes first. A message that was sent under the slow clock has only its span.
+
+// Levels remembers the clock's level at the time when messages were appended. The level is the sum of the clock's
+// steps. The zero value is empty.
+type Levels struct {
+	known bool
+	level int64 // at the last Observe
+	// Each element covers the offsets from the previous element's end to its own. Those messages were appended before
+	// the clock left the element's level.
+	past []pastLevel
+}
+
+type pastLevel struct{ end, level int64 }
+
+// Observe takes the clock's level, and reports whether the clock has stepped back. The messages below the offset end
+// were appended before the last call. The levels of offsets below floor are dropped.
+func (l *Levels) Observe(level, end, floor int64) (back bool) {
+	l.past = slices.DeleteFunc(l.past, func(p pastLevel) bool { return p.end <= floor })
+	if l.known && level != l.level {
+		l.past = append(l.past, pastLevel{end, l.level})
+		back = level < l.level
+	}
+	l.known = true
+	l.level = level
+	return back
+}
+
+// Remaining returns how long a message still has to wait, at a date and level of the clock, and its next HeaderDue or
+// share.Never. The wait never exceeds the original one, unless the message has a HeaderAt, which follows the clock.
+func (l *Levels) Remaining(r *batch.Record, date share.Date, level int64) (wait, deadline int64) {
+	due := DueOf(r)
+	if hasAbsoluteTime(r) {
+		return max(due-date.Now, 0), share.Never
+	}
+
+	deadline = KeptDeadline(r)
+	if deadline == share.Never && !date.History.Covers(r.Timestamp, date.Now) {
+		deadline = due
+	}
+	spanEnd := l.appendedAt(r, date, level) + due - r.Timestamp
+	wait = max(min(spanEnd, deadline)-date.Now, 0)
+
+	endsAtDeadline := deadline <= spanEnd && !date.History.Suspect()
+	if wait == 0 || endsAtDeadline {
+		return wait, share.Never
+	}
+	return wait, deadline
+}
+
+// appendedAt returns the latest date by the present clock at which a message may have been appended.
+func (l *Levels) appendedAt(r *batch.Record, date share.Date, level int64) int64 {
+	if corrected := date.Correct(r.Timestamp); corrected != r.Timestamp {
+		return min(corrected, date.Now)
+	}
+	if clockSkippedSpan(r, DueOf(r), date.Now) {
+		return date.Now
+	}
+
+	back := max(r.Timestamp-date.Now, 0)
+	if i := slices.IndexFunc(l.past, func(p pastLevel) bool { return r.Offset < p.end }); i >= 0 {
+		back = max(back, l.past[i].level-level)
+	}
+	return r.Timestamp - back
+}
+
+// overdueMax is by how many milliseconds a round may be late without a jump of the clock as the likely cause.
+const overdueMax = 10 * 60_000
+
+// clockSkippedSpan reports whether a message is long overdue by its timestamp, but not due by its HeaderDue. It guards
+// the deadline against a correction of which no record was saved.
+func clockSkippedSpan(r *batch.Record, due, now int64) bool {
+	if now-due <= overdueMax {
+		return false
+	}
+	deadline := KeptDeadline(r)
+	return now < deadline && deadline != share.Never
+}
+
+// KeptDeadline returns a message's HeaderDue, or share.Never.
+func KeptDeadline(r *batch.Record) int64 {
+	for k, v, rest, ok := r.Headers.Next(); ok; k, v, rest, ok = rest.Next() {
+		if string(k) != HeaderDue {
+			continue
+		}
+		if deadline := parseNumber(v, share.Never); deadline >= 0 {
+			return deadline
+		}
+	}
+	return share.Never
+}
+
+func hasAbsoluteTime(r *batch.Record) bool {
+	for k, _, rest, ok := r.Headers.Next(); ok; k, _, rest, ok = rest.Next() {
+		if string(k) == HeaderAt {
+			return true
+		}
+	}
+	return false
+}
+
+// Redate makes the next round come at once, and move all messages.
+func (s *Schedule) Redate() { s.mustRedate = len(s.spans) > 0 }
+
+// CheckDates calls Redate if a waiting message may be dated in the future, or by a slow clock that has been corrected.
+// The caller passes the same date to BeginRound.
+func (s *Schedule) CheckDates(date share.Date) {
+	t := s.timestamps
+	if !t.known {
+		return
+	}
+	if t.newest > date.Now+share.AheadMax || date.History.Lag(t.oldest, t.newest, date.Now) > 0 {
+		s.Redate()
+		s.timestamps = timestampRange{}
+	}
+}
+
+// timestampRange bounds the timestamps of some messages. The zero value is empty.
+type timestampRange struct {
+	known          bool
+	oldest, newest int64
+}
+
+func (t *timestampRange) add(timestamp int64) {
+	if !t.known {
+		*t = timestampRange{known: true, oldest: timestamp, newest: timestamp}
+	}
+	t.oldest = min(t.oldest, timestamp)
+	t.newest = max(t.newest, timestamp)
+}
+
+// MinWait returns how long the messages of a batch that goes back into the log have to wait at least.
+func (p *PendingBatch) MinWait(now int64) int64 { return min(p.NotBefore-now, firstRefusedWait) }

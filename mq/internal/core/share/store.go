@@ -1,0 +1,385 @@
+package share
+
+import (
+	"cmp"
+	"maps"
+	"slices"
+
+	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
+	"github.com/vivarium-go/vivarium/mq/internal/core/fsm"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
+)
+
+// After an election, the old and the new leader of a partition may both try to save a group's state, and their calls
+// may be repeated or delayed. The Store accepts changes from one owner only, and only in order.
+//
+//  1. A leader sends Claim with its leader epoch and a random owner id. That fences the previous owner.
+//  2. The owner sends Save with consecutive numbers. The Store accepts the next number, or the last one again.
+//  3. Reset, Delete or another Claim ends the ownership, and further saves fail with FencedStateEpoch.
+
+// Op is the operation of a Call. The numbers are part of the inter-broker protocol.
+type Op uint8
+
+const (
+	// Claim makes Owner the only writer, and returns the state (State if there is none yet), truncated at End.
+	Claim Op = iota
+	// Save applies State, the owner's change of this Number.
+	Save
+	// Reset replaces the state by State, and fences its owner.
+	Reset
+	// Delete removes the group's states in Part.Topic, or all of them if that is zero.
+	Delete
+	// List returns the group's Progress.
+	List
+	// Read returns the State. An earlier release refuses it, and the client then gets only the start offset.
+	Read
+)
+
+// Call is a request to the Store. Its sender may repeat it.
+type Call struct {
+	Op          Op
+	Group       string
+	Part        Part
+	LeaderEpoch int32
+	Owner       uint64 // drawn at random for each attempt to claim; not 0
+	Number      int64
+	End         int64 // of the partition's log, which an unclean election may have truncated
+	State       State
+}
+
+// Response is the response to a Call.
+type Response struct {
+	Code     kerr.Code
+	State    State
+	Progress []Progress // ascending
+}
+
+// Progress summarizes a State. The group's lag is the log end offset minus Finished.
+type Progress struct {
+	Part
+	LeaderEpoch     int32
+	Start, Finished int64
+}
+
+// storedState is one group's state in one partition.
+//
+// Its records are a snapshot in slot 0, and later changes in slots 1, 2 and so on. The slot is part of the key, so
+// compaction keeps the last snapshot and every change after it. Leftover older changes precede that snapshot.
+type storedState struct {
+	savedAt                   int64 // the date of the last write
+	leaderEpoch               int32
+	owner                     uint64
+	changeNumber              int64
+	state                     history
+	formerOwners              []uint64 // the last owners that were replaced, whose claims may still arrive again
+	key                       []byte   // of slot 0, once that was written
+	slot, highestSlot         int      // the last slot written, and the highest that may have a record
+	snapshotRuns, changedRuns int      // the sizes of the last snapshot, and of all changes since
+	absent                    bool     // there is no snapshot, or its tombstone is in flight
+	orphan                    bool     // the next sweep deletes it unless the topic exists
+}
+
+// replaceOwner makes owner the only writer, and fences the previous owner if that is a different one.
+func (k *storedState) replaceOwner(owner uint64) {
+	if owner == k.owner {
+		return
+	}
+	if k.owner != 0 {
+		k.formerOwners = append(k.formerOwners[max(len(k.formerOwners)-formerMax+1, 0):], k.owner)
+	}
+	k.owner = owner
+	k.changeNumber = 0
+}
+
+// noteRecord notes a snapshot or a change that is written or loaded.
+func (k *storedState) noteRecord(slot int, state *State) {
+	k.slot = slot
+	k.highestSlot = max(k.highestSlot, slot)
+	k.changedRuns += len(state.Runs)
+	if slot == 0 {
+		k.snapshotRuns = len(state.Runs)
+		k.changedRuns = 0
+	}
+}
+
+// snapshotDue reports whether the slots are used up. A large state has more of them, or its snapshots would cost each
+// change many kilobytes. Only brokers that read such a state have to read its slots.
+func (k *storedState) snapshotDue() bool {
+	if k.snapshotRuns > EarlierPendingMax {
+		return k.slot >= slotsMax || k.changedRuns >= k.snapshotRuns
+	}
+	return k.slot >= earlierSlotsMax
+}
+
+// recordValue is the value of a record.
+type recordValue struct {
+	leaderEpoch int32
+	owner       uint64
+	number      int64
+	state       State
+}
+
+const (
+	// slotsMax is how many changes follow a snapshot at most; a state of smallRuns runs is always written whole.
+	slotsMax  = 4095
+	smallRuns = 4
+	// earlierSlotsMax is the highest slot that brokers without the feature LongJobs read.
+	earlierSlotsMax = 255
+	// formerMax bounds storedState.formerOwners.
+	formerMax = 16
+	// responseWaitMax is how long a Call waits for its records to be replicated, in milliseconds.
+	responseWaitMax = 5000
+	// inFlightMax bounds the writes in flight.
+	inFlightMax = 100_000
+	// sweepPeriod is how often the states of deleted topics are removed, in milliseconds. The first sweep comes
+	// sweepGrace after loading, since the process may not live for a whole period.
+	sweepPeriod = 5 * 60 * 1000
+	sweepGrace  = 10_000
+)
+
+// Store is the fsm.Machine that holds the group states of one partition of __share_group_state.
+//
+// It updates memory first and responds when the record is replicated. After a failed write, the next one for that state
+// is a repeated Save, a Claim or a Reset, each of which writes a snapshot, so no change follows a missing one.
+type Store struct {
+	fsm.Outbox
+	fsm.Calendar
+	// GroupsMax bounds the groups with a state, since a fetch needs no membership. 0: no bound.
+	GroupsMax int
+	// TopicExists reports whether the broker knows a topic. If it is nil, no state is swept.
+	TopicExists func(zklayout.ID) bool
+	groups      map[string]map[Part]*storedState
+	sweepAt     int64 // 0 until loading is complete
+	loadDate    int64 // of the records that are being loaded
+}
+
+// NewStore returns the store of an empty partition.
+func NewStore() *Store { return &Store{groups: map[string]map[Part]*storedState{}} }
+
+// findOrAdd returns a state, which it creates as absent if there was none.
+func (s *Store) findOrAdd(group string, part Part) *storedState {
+	if s.groups[group] == nil {
+		s.groups[group] = map[Part]*storedState{}
+	}
+	if s.groups[group][part] == nil {
+		s.groups[group][part] = &storedState{absent: true}
+	}
+	return s.groups[group][part]
+}
+
+func (s *Store) forget(group string, part Part) {
+	delete(s.groups[group], part)
+	if len(s.groups[group]) == 0 {
+		delete(s.groups, group)
+	}
+}
+
+// LoadDate implements fsm.Dated.
+func (s *Store) LoadDate(millis int64) { s.loadDate = millis }
+
+// Load implements fsm.Machine.
+func (s *Store) Load(_ int64, key, value []byte) error {
+	group, part, slot, err := parseKey(key)
+	if err != nil {
+		return err
+	}
+	if value == nil {
+		s.forget(group, part)
+		return nil
+	}
+
+	v, err := parseValue(value)
+	if err != nil {
+		return err
+	}
+	stored := s.findOrAdd(group, part)
+	stored.noteRecord(slot, &v.state)
+	stored.orphan = true // its topic is older than this leadership
+	stored.savedAt = s.loadDate
+	if slot == 0 {
+		stored.replaceOwner(v.owner)
+		stored.leaderEpoch = v.leaderEpoch
+		stored.changeNumber = v.number
+		stored.state = history{base: v.state}
+		stored.absent = false
+	} else if !stored.absent {
+		stored.changeNumber = v.number
+		stored.state.add(v.state)
+	}
+	return nil
+}
+
+// Tick implements fsm.Machine.
+func (s *Store) Tick(now int64) {
+	s.Expire(now)
+	switch {
+	case s.sweepAt == 0:
+		s.sweepAt = now + sweepGrace
+	case now >= s.sweepAt && s.TopicExists != nil:
+		s.sweepAt = now + sweepPeriod
+		s.sweep(now)
+	}
+}
+
+// Serve handles a call. The reply is a Response.
+func (s *Store) Serve(now int64, token fsm.Token, c *Call) {
+	creates := c.Op == Claim || c.Op == Reset
+	full := s.GroupsMax > 0 && len(s.groups) >= s.GroupsMax
+	switch {
+	case s.PendingWrites() >= inFlightMax:
+		s.Respond(token, Response{Code: kerr.CoordinatorNotAvailable})
+	case creates && full && s.groups[c.Group] == nil:
+		s.Respond(token, Response{Code: kerr.PolicyViolation})
+	case c.Op == Claim:
+		s.claim(now, token, c)
+	case c.Op == Save:
+		s.save(now, token, c)
+	case c.Op == Reset:
+		stored := s.findOrAdd(c.Group, c.Part)
+		stored.replaceOwner(0)
+		stored.absent = false
+		stored.state = history{base: c.State}
+		s.write(now, token, c, stored, 0, *stored.state.current())
+	case c.Op == Delete:
+		s.delete(now, token, c.Group, func(p Part) bool { return c.Part.Topic.IsZero() || p.Topic == c.Part.Topic })
+	case c.Op == Read:
+		if stored := s.groups[c.Group][c.Part]; stored != nil && !stored.absent {
+			s.Respond(token, Response{State: *stored.state.current()})
+		} else {
+			s.Respond(token, Response{Code: kerr.UnknownTopicOrPartition})
+		}
+	default:
+		var resp Response
+		for _, part := range s.parts(c.Group) {
+			if stored := s.groups[c.Group][part]; !stored.absent {
+				state := stored.state.current()
+				resp.Progress = append(resp.Progress, Progress{part, stored.leaderEpoch, state.Start(), state.Next - state.Pending()})
+			}
+		}
+		s.Respond(token, resp)
+	}
+}
+
+func (s *Store) parts(group string) []Part {
+	return slices.SortedFunc(maps.Keys(s.groups[group]), Part.Compare)
+}
+
+// claim serves a Claim. A repeated claim does not reset the owner's change number, because a late copy of its first
+// change would then rewind the state.
+func (s *Store) claim(now int64, token fsm.Token, c *Call) {
+	stored := s.findOrAdd(c.Group, c.Part)
+	if c.LeaderEpoch < stored.leaderEpoch {
+		s.Respond(token, Response{Code: kerr.FencedLeaderEpoch})
+		return
+	}
+	if slices.Contains(stored.formerOwners, c.Owner) {
+		s.Respond(token, Response{Code: kerr.FencedStateEpoch})
+		return
+	}
+
+	if stored.absent {
+		stored.absent = false
+		stored.state = history{base: c.State}
+	}
+	// Within an epoch the log only grows, and the End of a delayed claim is stale.
+	if c.End < stored.state.current().Next && (c.LeaderEpoch > stored.leaderEpoch || stored.owner == 0) {
+		stored.state = history{base: stored.state.current().truncated(c.End)}
+	}
+	// A last write in the future means that the clock was set back, which must not lengthen locks and retry waits.
+	if setBackSince(stored.savedAt, s.Date(now)) > 0 {
+		stored.state = history{base: stored.state.current().savedAt(stored.savedAt)}
+	}
+	stored.state = history{base: stored.state.current().Corrected(Date{s.Date(now), s.History})}
+	stored.replaceOwner(c.Owner)
+	stored.leaderEpoch = c.LeaderEpoch
+	s.write(now, token, c, stored, 0, *stored.state.current())
+}
+
+func (s *Store) save(now int64, token fsm.Token, c *Call) {
+	stored := s.groups[c.Group][c.Part]
+	fenced := stored == nil || stored.absent || stored.owner != c.Owner
+	if fenced || (c.Number != stored.changeNumber && c.Number != stored.changeNumber+1) {
+		s.Respond(token, Response{Code: kerr.FencedStateEpoch})
+		return
+	}
+	again := c.Number == stored.changeNumber
+	stored.changeNumber = c.Number
+	stored.state.add(c.State)
+	if again || stored.snapshotDue() || stored.state.hasAtMost(smallRuns+len(c.State.Runs)) {
+		s.write(now, token, c, stored, 0, *stored.state.current())
+	} else {
+		s.write(now, token, c, stored, stored.slot+1, c.State)
+	}
+}
+
+// write puts a snapshot or a change into a slot.
+func (s *Store) write(now int64, token fsm.Token, c *Call, stored *storedState, slot int, state State) {
+	stored.noteRecord(slot, &state)
+	stored.savedAt = s.Date(now)
+	reply := codeResponse
+	if c.Op == Claim {
+		reply = func(code kerr.Code) any { return Response{Code: code, State: state} }
+	}
+	key := stored.key
+	if key == nil || slot > 0 {
+		key = encodeKey(c.Group, c.Part, slot)
+		if slot == 0 {
+			stored.key = key
+		}
+	}
+	s.Send(&fsm.PendingWrite{Token: token, Deadline: now + responseWaitMax, Reply: reply},
+		fsm.Record{Key: key, Value: encodeValue(&recordValue{stored.leaderEpoch, stored.owner, stored.changeNumber, state})})
+}
+
+func codeResponse(code kerr.Code) any {
+	if code == kerr.None {
+		return success
+	}
+	return Response{Code: code}
+}
+
+var success any = Response{}
+
+// delete writes the tombstones of states, one write each, since one batch may not hold them all.
+func (s *Store) delete(now int64, token fsm.Token, group string, selected func(Part) bool) {
+	var last *fsm.PendingWrite
+	failed := kerr.None
+	for _, part := range s.parts(group) {
+		if !selected(part) {
+			continue
+		}
+		stored := s.groups[group][part]
+		stored.absent = true
+		records := make([]fsm.Record, stored.highestSlot+1)
+		for slot := range records {
+			records[slot].Key = encodeKey(group, part, slot)
+		}
+		last = &fsm.PendingWrite{Deadline: now + responseWaitMax, Then: func(_ int64, code kerr.Code) {
+			if code != kerr.None {
+				failed = code
+			} else if stored.absent && s.groups[group][part] == stored {
+				s.forget(group, part)
+			}
+		}}
+		s.Send(last, records...)
+	}
+
+	if last != nil {
+		last.Token, last.Reply = token, func(code kerr.Code) any { return Response{Code: cmp.Or(code, failed)} }
+	} else if token != 0 {
+		s.Respond(token, Response{})
+	}
+}
+
+// sweep deletes the states of missing topics. A state that was created in this leadership must be missing twice in a
+// row: its topic may just be new, and a broker that is cut off from ZooKeeper does not stay a leader for two periods.
+func (s *Store) sweep(now int64) {
+	for _, group := range slices.Sorted(maps.Keys(s.groups)) {
+		s.delete(now, 0, group, func(p Part) bool {
+			stored := s.groups[group][p]
+			was := stored.orphan
+			stored.orphan = !s.TopicExists(p.Topic)
+			return was && stored.orphan
+		})
+	}
+}
