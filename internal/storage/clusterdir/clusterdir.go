@@ -6,6 +6,7 @@ import (
 	"strconv"
 	"strings"
 
+	"github.com/vivarium-go/vivarium/internal/base/lazy"
 	"github.com/vivarium-go/vivarium/wal/vfs"
 )
 
@@ -52,6 +53,11 @@ const (
 	MergingDir = "uniting" // its name while it is written
 	MergedDir  = "united"  // its name when it is complete
 )
+
+var seedFiles = lazy.Regexp{Expr: `^(lock|myid|epochs|` + VotersFile + `|snapshot\.[0-9a-f]{16})(\.tmp)?$`}
+
+// IsSeedFile reports whether the restore of a server may have written a file of this name, as it does in MergingDir.
+func IsSeedFile(name string) bool { return seedFiles.Get().MatchString(name) }
 
 // IsMember reports whether name is that of a broker's or a server's directory.
 func IsMember(name string) bool {

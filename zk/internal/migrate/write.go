@@ -11,6 +11,7 @@ import (
 	"path/filepath"
 
 	"github.com/vivarium-go/vivarium/internal/base/litter"
+	"github.com/vivarium-go/vivarium/internal/storage/sweep"
 	"github.com/vivarium-go/vivarium/wal/vfs"
 	"github.com/vivarium-go/vivarium/zk/internal/apache"
 	"github.com/vivarium-go/vivarium/zk/internal/tree"
@@ -73,7 +74,11 @@ func Write(dir string, t *tree.Tree, epochs zab.Epochs) error {
 		err = vfs.OS.Rename(unfinished, made)
 	}
 	if err != nil {
-		return errors.Join(err, os.RemoveAll(unfinished))
+		written := func(file string) bool {
+			file = sweep.WithoutTemp(file)
+			return file == name || file == "currentEpoch" || file == "acceptedEpoch"
+		}
+		return errors.Join(err, sweep.Dir(vfs.OS, unfinished, written))
 	}
 	return vfs.SyncDir(vfs.OS, dir)
 }

@@ -7,7 +7,6 @@ import (
 	"io/fs"
 	"path/filepath"
 	"slices"
-	"strings"
 	"time"
 
 	"github.com/vivarium-go/vivarium/internal/base/syserr"
@@ -97,12 +96,8 @@ func (s *Store) listStamps(prefixes ...string) (stamps []string, err error) {
 		}
 		for _, name := range names {
 			for _, prefix := range prefixes {
-				rest, ok := strings.CutPrefix(name, prefix)
-				if prefix == asidePrefix {
-					rest, _, _ = strings.Cut(rest, ".")
-				}
-				if _, err := time.Parse(stampLayout, rest); ok && err == nil {
-					stamps = append(stamps, rest)
+				if stamp := stampOf(name, prefix); stamp != "" {
+					stamps = append(stamps, stamp)
 				}
 			}
 		}
@@ -202,7 +197,7 @@ func (s *Store) finishAbandon() error {
 	}
 	paths := []string{s.path(initializeFile), s.path(epochsFile), s.path(clearFile), s.path(votersFile), s.path(salvagedFile)}
 	for _, name := range names {
-		if strings.HasPrefix(name, snapshotPrefix) || strings.HasPrefix(name, basePrefix) {
+		if isSnapshotOrBase(name) {
 			paths = append(paths, s.path(name))
 		}
 	}
@@ -269,7 +264,7 @@ func (s *Store) pruneDamaged(now time.Time) error {
 			names, derr := s.cfg.FS.ReadDir(dir)
 			err = errors.Join(err, derr)
 			for _, name := range names {
-				if strings.HasPrefix(name, asidePrefix+stamp+".") {
+				if stampOf(name, asidePrefix) == stamp {
 					err = errors.Join(err, s.removeAll(filepath.Join(dir, name)))
 				}
 			}

@@ -10,8 +10,6 @@ import (
 	"maps"
 	"os"
 	"slices"
-	"strconv"
-	"strings"
 
 	"github.com/vivarium-go/vivarium/wal/vfs"
 	"github.com/vivarium-go/vivarium/zk/internal/zab"
@@ -25,7 +23,7 @@ func (s *Store) zxidPath(prefix string, z zab.Zxid) string {
 	return s.path(fmt.Sprintf("%s%016x", prefix, uint64(z)))
 }
 
-// listZxids lists the zxids in the names of the files that begin with prefix, oldest first.
+// listZxids lists the zxids in the names of the server's files that begin with prefix, oldest first.
 func (s *Store) listZxids(prefix string) ([]zab.Zxid, error) {
 	names, err := s.cfg.FS.ReadDir(s.cfg.Dir)
 	if err != nil {
@@ -33,15 +31,9 @@ func (s *Store) listZxids(prefix string) ([]zab.Zxid, error) {
 	}
 	var zs []zab.Zxid
 	for _, n := range names {
-		digits, ok := strings.CutPrefix(n, prefix)
-		if !ok || strings.HasSuffix(n, tempSuffix) {
-			continue
+		if z, ok := zxidOf(n, prefix); ok {
+			zs = append(zs, z)
 		}
-		z, err := strconv.ParseUint(digits, 16, 63)
-		if err != nil {
-			return nil, fmt.Errorf("%s: not a zxid in its name", s.path(n))
-		}
-		zs = append(zs, zab.Zxid(z))
 	}
 	slices.Sort(zs)
 	return zs, nil

@@ -171,6 +171,7 @@ func (s *Store) pruneTails(now time.Time) error {
 		return nil
 	}
 
+	names = slices.DeleteFunc(names, func(name string) bool { return !tailNames.Get().MatchString(name) })
 	slices.Reverse(names)
 	var files int
 	var bytes int64

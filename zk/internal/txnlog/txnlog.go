@@ -17,7 +17,6 @@ import (
 	"github.com/vivarium-go/vivarium/internal/base/litter"
 	"github.com/vivarium-go/vivarium/internal/storage/clusterdir"
 	"github.com/vivarium-go/vivarium/internal/storage/reserve"
-	"github.com/vivarium-go/vivarium/internal/storage/sweep"
 	"github.com/vivarium-go/vivarium/wal"
 	"github.com/vivarium-go/vivarium/wal/vfs"
 	"github.com/vivarium-go/vivarium/zk/internal/zab"
@@ -39,17 +38,6 @@ const (
 
 	smallFileMax = 256 // bytes of a file that holds a few numbers
 )
-
-// IsOwnName reports whether a server may keep a file or a directory of this name in its directories.
-func IsOwnName(name string) bool {
-	name = sweep.WithoutTemp(name)
-	fixed := []string{
-		myidFile, lockFile, initializeFile, epochsFile, clearFile, votersFile, elsewhereFile, salvagedFile,
-		logDir, logDir + newLogSuffix, tailDir, reserve.FileName,
-	}
-	prefixes := []string{snapshotPrefix, basePrefix, asidePrefix, damagedPrefix, repairingPrefix}
-	return slices.Contains(fixed, name) || slices.ContainsFunc(prefixes, func(p string) bool { return strings.HasPrefix(name, p) })
-}
 
 // Config names a Store's directories, and the server that owns them.
 type Config struct {

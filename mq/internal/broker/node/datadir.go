@@ -13,10 +13,10 @@ import (
 
 	"github.com/vivarium-go/vivarium/internal/base/lazy"
 	"github.com/vivarium-go/vivarium/internal/storage/clusterdir"
+	"github.com/vivarium-go/vivarium/internal/storage/sweep"
 	"github.com/vivarium-go/vivarium/mq/internal/broker/datadir"
 	"github.com/vivarium-go/vivarium/mq/internal/config/configkeys"
 	"github.com/vivarium-go/vivarium/mq/internal/storage/logdir"
-	"github.com/vivarium-go/vivarium/mq/internal/storage/packfs"
 	"github.com/vivarium-go/vivarium/wal/vfs"
 	"github.com/vivarium-go/vivarium/zk"
 )
@@ -104,7 +104,7 @@ func (c *Config) snapshotServers(ctx context.Context, root string, servers int) 
 		return err
 	}
 	next := filepath.Join(root, clusterdir.MergingDir)
-	if err := packfs.RemoveAll(c.FS, next); err != nil && !errors.Is(err, fs.ErrNotExist) {
+	if err := sweep.Dir(c.FS, next, clusterdir.IsSeedFile); err != nil { // what an interrupted merge has left
 		return err
 	}
 	if _, err := zk.Restore(zk.Config{ID: 1, Servers: []zk.ServerSpec{{ID: 1, Peer: "localhost:0"}}, DataDir: next, FS: c.FS}, &state); err != nil {

@@ -22,7 +22,8 @@ func (d *Dir) openPack(cfg *Config) {
 
 	d.pack = packfs.Open(packfs.Config{
 		Disk: d.fs, Root: d.name(topicsDir), MarkerFile: partition.MarkerFile, Logger: cfg.Logger, DirBytes: size, SyncAll: d.syncAll,
-		Wanted: func() bool { return size > 0 && d.shouldPack() && d.markPacked() },
+		RemoveCopy: partition.Remove,
+		Wanted:     func() bool { return size > 0 && d.shouldPack() && d.markPacked() },
 	})
 	d.fs = d.pack
 	err := d.pack.Err()

@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"io/fs"
 	"os"
-	"path"
 	"slices"
 
 	"github.com/vivarium-go/vivarium/internal/base/litter"
@@ -55,8 +54,37 @@ func BeginRestore(disk vfs.FS, dir string, flusher *wal.Flusher) (*Restoring, er
 // LogConfig returns the part of a log's configuration that says where it is stored.
 func (r *Restoring) LogConfig(key Key) partition.Config { return r.d.LogConfig(key) }
 
-// RemoveLogs removes all partitions, whose logs are closed.
-func (r *Restoring) RemoveLogs() error { return RemoveAll(r.d.fs, r.d.name(topicsDir)) }
+// RemoveLogs removes all partitions, whose logs are closed. Foreign files stay.
+func (r *Restoring) RemoveLogs() error {
+	d := r.d
+	names, err := d.fs.ReadDir(d.name(topicsDir))
+	if err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return err
+	}
+	for _, name := range names {
+		topic, err := zklayout.ParseID(name)
+		if err != nil {
+			continue
+		}
+		if err := r.removeTopic(topic); err != nil {
+			return err
+		}
+	}
+	return sweep.Dir(d.fs, d.name(topicsDir), func(string) bool { return false })
+}
+
+func (r *Restoring) removeTopic(topic zklayout.ID) error {
+	keys, err := r.d.PartitionsOf(topic)
+	if err != nil {
+		return err
+	}
+	for _, key := range keys {
+		if err := partition.Remove(r.d.fs, r.d.PartitionDir(key)); err != nil {
+			return err
+		}
+	}
+	return r.d.RemoveTopicIfEmpty(topic)
+}
 
 // Finish writes the files that a broker leaves beside its logs when it ends gracefully.
 func (r *Restoring) Finish(broker int32, id zklayout.ID, cluster string, ends []partition.Offset, names map[zklayout.ID]string) error {
@@ -73,35 +101,16 @@ func (r *Restoring) Finish(broker int32, id zklayout.ID, cluster string, ends []
 // Commit removes the restoringFile, so that a broker may start.
 func (r *Restoring) Commit() error { return vfs.Remove(r.d.fs, r.d.name(restoringFile)) }
 
-// Discard removes the directory. The restoringFile goes last, when all other files are durably gone.
+// Discard removes the directory, except for foreign files. The restoringFile goes last, when the restore's other files
+// are durably gone.
 func (r *Restoring) Discard() error {
 	d := r.d
-	names, err := d.fs.ReadDir(d.dir)
-	for _, name := range litter.Without(names) { // a trash or lost+found may hold a person's files
-		if name != restoringFile {
-			err = errors.Join(err, RemoveAll(d.fs, d.name(name)))
-		}
+	if err := r.RemoveLogs(); err != nil {
+		return err
 	}
-	if err = errors.Join(err, vfs.SyncDir(d.fs, d.dir)); err != nil {
+	besideLogs := func(name string) bool { return isOwnName(name) && name != topicsDir && name != restoringFile }
+	if err := sweep.Dir(d.fs, d.dir, besideLogs); err != nil {
 		return err
 	}
 	return sweep.Dir(d.fs, d.dir, func(name string) bool { return name == restoringFile })
-}
-
-// RemoveAll removes a file, or a directory with all that is in it. A missing one is no error.
-func RemoveAll(disk vfs.FS, name string) error {
-	err := disk.Remove(name)
-	if err == nil || errors.Is(err, fs.ErrNotExist) {
-		return nil
-	}
-	names, unlisted := disk.ReadDir(name)
-	if unlisted != nil {
-		return err
-	}
-	for _, child := range names {
-		if err := RemoveAll(disk, path.Join(name, child)); err != nil {
-			return err
-		}
-	}
-	return disk.Remove(name)
 }

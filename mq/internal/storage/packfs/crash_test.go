@@ -98,7 +98,7 @@ func (s *story) write(dir string, records, unpackAt int) {
 
 func (s *story) remove(dir string) bool {
 	s.promise(func() { delete(s.promised, dir) })
-	ok := RemoveAll(s.f, dir) == nil && s.f.SyncDir("root/t") == nil
+	ok := removeAll(s.f, dir) == nil && s.f.SyncDir("root/t") == nil
 	if ok {
 		s.promise(func() { s.promised[dir] = removed })
 	}

@@ -33,7 +33,7 @@ func holdsSecret(t *testing.T, disk vfs.FS) bool {
 
 // withSecret returns an FS that has a file with a secret in one packed directory.
 func withSecret(t *testing.T, disk vfs.FS) (*FS, vfs.File) {
-	f := Open(Config{Disk: onDisk{disk}, Root: "root", MarkerFile: "meta", Wanted: func() bool { return true }, SegmentBytes: 2 << 10})
+	f := Open(Config{Disk: onDisk{disk}, Root: "root", MarkerFile: "meta", RemoveCopy: removeAll, Wanted: func() bool { return true }, SegmentBytes: 2 << 10})
 	t.Cleanup(func() { _ = f.Close() })
 	require.NoError(t, add(f, "root/t/0"))
 	file, err := f.OpenFile(secretFile, os.O_RDWR|os.O_CREATE, 0o600)
@@ -48,7 +48,7 @@ func TestErase(t *testing.T) {
 	for name, discard := range map[string]func(f *FS, file vfs.File) error{
 		"removed":   func(f *FS, _ vfs.File) error { return f.Remove(secretFile) },
 		"cut off":   func(_ *FS, file vfs.File) error { return file.Truncate(4) },
-		"directory": func(f *FS, _ vfs.File) error { return RemoveAll(f, "root/t/0") },
+		"directory": func(f *FS, _ vfs.File) error { return removeAll(f, "root/t/0") },
 		"overwritten": func(_ *FS, file vfs.File) error {
 			_, err := file.WriteAt([]byte("public "), 5)
 			return err

@@ -36,6 +36,9 @@ type Config struct {
 	Logger     *slog.Logger
 	// Wanted reports whether a new directory should be packed.
 	Wanted func() bool
+	// RemoveCopy removes the files that a failed Unpack has left in a directory of Disk. Only the caller can tell them
+	// from foreign files, which must stay. It may be nil with ReadOnly.
+	RemoveCopy func(disk vfs.FS, dir string) error
 	// SyncAll may sync the whole file system, in place of the given number of syncs in and above a directory of Disk.
 	// It reports whether it has done so. It may be nil.
 	SyncAll func(dir string, syncs int) bool

@@ -19,7 +19,7 @@ import (
 )
 
 func open(disk vfs.FS) *FS {
-	return Open(Config{Disk: disk, Root: "root", MarkerFile: "meta", Wanted: func() bool { return true }, SegmentBytes: 512})
+	return Open(Config{Disk: disk, Root: "root", MarkerFile: "meta", RemoveCopy: removeAll, Wanted: func() bool { return true }, SegmentBytes: 512})
 }
 
 // add creates a packed directory with its marker file.
@@ -160,7 +160,7 @@ func TestBounds(t *testing.T) {
 	require.NoError(t, f.Close())
 	require.Zero(t, names.Load(), "no journal before its first directory")
 
-	f = Open(Config{Disk: disk, Root: "root", MarkerFile: "meta", Wanted: func() bool { return true }, DirBytes: 1000, TotalBytes: 20_000, SegmentBytes: 32 << 10})
+	f = Open(Config{Disk: disk, Root: "root", MarkerFile: "meta", RemoveCopy: removeAll, Wanted: func() bool { return true }, DirBytes: 1000, TotalBytes: 20_000, SegmentBytes: 32 << 10})
 	defer f.Close()
 	for i := range 100 {
 		_, err := f.Add(fmt.Sprint("root/t/", i), 0)
@@ -258,4 +258,22 @@ func TestSweptParentIsForgotten(t *testing.T) {
 		require.NoError(t, sweep.Dir(f, dir, func(string) bool { return true }))
 	}
 	require.NotContains(t, f.mu.parents, "topic")
+}
+
+// removeAll removes a file, or a directory with all that is in it.
+func removeAll(disk vfs.FS, name string) error {
+	refused := disk.Remove(name)
+	if refused == nil {
+		return nil
+	}
+	names, err := disk.ReadDir(name)
+	if err != nil {
+		return refused
+	}
+	for _, base := range names {
+		if err := removeAll(disk, name+"/"+base); err != nil {
+			return err
+		}
+	}
+	return disk.Remove(name)
 }

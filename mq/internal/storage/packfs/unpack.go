@@ -187,7 +187,7 @@ func (d *Dir) removeStaleCopy() error {
 	for _, step := range []func() error{
 		func() error { return vfs.Remove(disk, d.path(d.fs.cfg.MarkerFile)) },
 		func() error { return vfs.SyncDir(disk, dir) }, // an earlier attempt may have failed to sync
-		func() error { return RemoveAll(disk, dir) },
+		func() error { return d.fs.cfg.RemoveCopy(disk, dir) },
 		func() error { return vfs.SyncDir(disk, filepath.Dir(dir)) },
 	} {
 		if err := step(); err != nil && !errors.Is(err, fs.ErrNotExist) {
@@ -196,22 +196,4 @@ func (d *Dir) removeStaleCopy() error {
 	}
 	d.staleCopy = false
 	return nil
-}
-
-// RemoveAll removes a file, or a directory with all that is in it.
-func RemoveAll(disk vfs.FS, name string) error {
-	refused := disk.Remove(name)
-	if refused == nil {
-		return nil
-	}
-	names, err := disk.ReadDir(name)
-	if err != nil {
-		return refused
-	}
-	for _, base := range names {
-		if err := RemoveAll(disk, filepath.Join(name, base)); err != nil {
-			return err
-		}
-	}
-	return disk.Remove(name)
 }

@@ -13,7 +13,9 @@ import (
 
 	"github.com/vivarium-go/vivarium/internal/testtools/testwait"
 	"github.com/vivarium-go/vivarium/mq"
+	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
 	"github.com/vivarium-go/vivarium/mq/internal/storage/logdir"
+	"github.com/vivarium-go/vivarium/mq/internal/storage/packfs"
 	"github.com/vivarium-go/vivarium/wal/vfs"
 	"github.com/vivarium-go/vivarium/zk"
 )
@@ -101,6 +103,57 @@ func TestFailedRestoreSparesTheTrash(t *testing.T) {
 	require.NoError(t, restoring.Discard())
 	_, files := walk(disk, "volume")
 	require.Equal(t, []string{"volume/.Trashes/thesis"}, files)
+}
+
+func TestFailedRestoreSparesForeignFiles(t *testing.T) {
+	disk := vfs.NewMem()
+	restoring, err := logdir.BeginRestore(disk, "volume", nil)
+	require.NoError(t, err)
+	id := zklayout.ID{1}
+	dir := restoring.LogConfig(logdir.Key{Topic: id}).Dir
+	require.NoError(t, vfs.MakeDir(disk, dir+"/log"))
+	require.NoError(t, vfs.WriteFile(disk, dir+"/meta", nil))
+	require.NoError(t, vfs.WriteFile(disk, dir+"/log/00000001.seg", nil))
+	require.NoError(t, restoring.Finish(1, id, "cluster", nil, map[zklayout.ID]string{id: "orders"}))
+	foreign := scatter(t, disk, "volume", "notes.txt")
+
+	require.NoError(t, restoring.Discard())
+	_, files := walk(disk, "volume")
+	require.ElementsMatch(t, foreign, files)
+}
+
+func TestForeignFilesOutliveAHalfUnpackedPartition(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		grow := func(b *bus) int64 {
+			producer, err := b.client.NewProducer(mq.ProducerConfig{})
+			require.NoError(t, err)
+			record := &mq.Record{Topic: "orders", Value: make([]byte, 100_000)}
+			_, _ = rand.NewChaCha8([32]byte{}).Read(record.Value)
+			require.NoError(t, producer.SendSync(b.ctx, record))
+			return record.Offset
+		}
+		packs := mq.Config{Properties: map[string]string{"log.pack.min.replicas": "0"}}
+		disk := vfs.NewMem()
+		var killed *vfs.Mem
+		b := startBusWith(t, vfs.Inject(disk, func(op vfs.Op) error {
+			if op.Kind == vfs.OpRename && filepath.Base(op.Name) == packfs.MarkerTempName {
+				killed = disk.Clone()
+			}
+			return nil
+		}), "data", packs)
+		b.fill("orders", 1)
+		grow(b)
+		b.stop()
+		require.NotNil(t, killed)
+
+		foreign := scatter(t, killed, topicsDir, "notes.txt")
+		b = startBusWith(t, killed, "data", packs)
+		b.write("orders", 1)
+		require.EqualValues(t, 2, grow(b))
+		require.NoError(t, b.cluster.Health())
+		_, files := walk(killed, topicsDir)
+		require.Subset(t, files, foreign)
+	})
 }
 
 func TestFailedRemovalIsRepeated(t *testing.T) {

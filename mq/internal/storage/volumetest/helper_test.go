@@ -54,12 +54,16 @@ type bus struct {
 }
 
 func startBus(t *testing.T, disk vfs.FS, dir string) *bus {
+	return startBusWith(t, disk, dir, mq.Config{})
+}
+
+func startBusWith(t *testing.T, disk vfs.FS, dir string, broker mq.Config) *bus {
 	ctx, cancel := context.WithTimeout(t.Context(), 10*time.Minute)
 	t.Cleanup(cancel)
 	b := &bus{T: t, ctx: ctx}
 
 	var err error
-	b.cluster, err = mq.StartCluster(ctx, mq.ClusterConfig{Brokers: 1, Servers: 1, DataDir: dir, FS: disk, Logger: b.log.Logger()})
+	b.cluster, err = mq.StartCluster(ctx, mq.ClusterConfig{Brokers: 1, Servers: 1, DataDir: dir, FS: disk, Broker: broker, Logger: b.log.Logger()})
 	require.NoError(t, err)
 	t.Cleanup(func() { _ = b.cluster.Close() })
 	b.client, err = b.cluster.Connect(ctx)
