@@ -61,8 +61,8 @@ func examine(fsys vfs.FS, dir string) (_ Kind, self int) {
 	return Open, self
 }
 
-// probe returns how the volume shows a new private file.
-func probe(dir string) (fs.FileInfo, error) {
+// probe returns how the volume shows a new private file. Tests replace it, since they cannot mount a volume.
+var probe = func(dir string) (fs.FileInfo, error) {
 	f, err := os.CreateTemp(dir, litter.ProbePrefix)
 	if err != nil {
 		return nil, err
