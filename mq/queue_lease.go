@@ -64,6 +64,7 @@ type lease struct {
 	bodyReturned      bool // the loop body of Messages has returned
 	cancelled         bool // the broker finishes the message, whatever its verdict
 	releaseUncounted  bool // the release after leaseBackoff uses up no delivery
+	acceptMayWait     bool // see holdsAcceptsLocked
 	waitedAtLastTick  bool // it was waiting for a handler at the last tick
 	ctx               leaseContext
 }
@@ -73,6 +74,7 @@ type verdict struct {
 	leaseKey
 	lastOffset int64
 	kind       int8
+	mayWait    bool // see holdsAcceptsLocked
 	lock       share.Lock
 	share.Remark
 	renewedLease *lease // set if the verdict only renews this lease's lock
@@ -88,7 +90,7 @@ type verdict struct {
 func (v *verdict) canMerge(next *verdict) bool {
 	bothAccept := v.kind == share.Accept && next.kind == share.Accept
 	adjacent := v.lastOffset+1 == next.offset && v.Part == next.Part
-	alike := bothAccept && v.lock == next.lock
+	alike := bothAccept && v.lock == next.lock && v.mayWait == next.mayWait
 	return alike && next.result == nil && adjacent
 }
 
@@ -218,6 +220,7 @@ func (l *lease) settle(failure error, result chan<- error) {
 	case failure != nil:
 		l.failLocked(v, postponed(failure))
 	default:
+		v.mayWait = l.acceptMayWait && result == nil
 		l.queueVerdictLocked(v)
 	}
 
@@ -226,8 +229,8 @@ func (l *lease) settle(failure error, result chan<- error) {
 	}
 	if result != nil {
 		l.session.sendLocked()
-	} else if l.session.lingerTimer == nil { // the handler moves on to the next message, whose verdict may share the request
-		wake.Up(l.session.wake)
+	} else if l.session.lingerTimer == nil && !l.session.holdsAcceptsLocked() {
+		wake.Up(l.session.wake) // the handler moves on to the next message, whose verdict may share the request
 	}
 }
 

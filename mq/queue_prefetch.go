@@ -211,6 +211,40 @@ func (s *shareSession) endLingerLocked() {
 	}
 }
 
+// heldVerdictsMax bounds the verdicts that holdsAcceptsLocked holds back, since it looks at all of them each time.
+const heldVerdictsMax = 64
+
+// holdsAcceptsLocked reports whether the session has verdicts, and holds them back while it goes on fetching. When
+// quick handlers keep up with the senders, each accept would otherwise cost a sync, which competes with the senders'
+// syncs. Only the broker knows whether other messages could wait for an accept, so it grants the delay with each fetch
+// (share.Partition.AcceptDelay). Any verdict that may not wait takes the others along.
+func (s *shareSession) holdsAcceptsLocked() bool {
+	if !s.delaysAccepts || len(s.verdicts) == 0 || len(s.verdicts) > heldVerdictsMax {
+		return false
+	}
+	r := s.r
+	keepsUp := s.backlogExpectedAt.IsZero() && r.prefetchLimitLocked() > 0
+	limitsRepeats := r.q.cfg.InFlightMax > 0 || r.q.cfg.IgnoreSuspects || r.isolation.active
+	if !keepsUp || limitsRepeats || r.stopped() {
+		return false
+	}
+	return !slices.ContainsFunc(s.verdicts, func(v verdict) bool { return !v.mayWait })
+}
+
+// delayAcceptsLocked runs when verdicts are sent. The delay counts from then, so a lone message is accepted at once.
+func (s *shareSession) delayAcceptsLocked() {
+	if s.delaysAccepts || s.acceptDelay == 0 {
+		return
+	}
+	s.delaysAccepts = true
+	time.AfterFunc(s.acceptDelay, func() {
+		s.r.mu.Lock()
+		defer s.r.mu.Unlock()
+		s.delaysAccepts = false
+		wake.Up(s.wake)
+	})
+}
+
 // passTurnLocked wakes the sessions that may have waited for this one's response.
 func (s *shareSession) passTurnLocked() {
 	for _, other := range s.member.sessions {

@@ -82,6 +82,10 @@ type shareSession struct {
 	ticker          *time.Ticker
 	ticking         bool // ticker runs; see idleLocked
 
+	// When to send accepts; see holdsAcceptsLocked:
+	acceptDelay   time.Duration // what the broker allowed with the last messages
+	delaysAccepts bool          // verdicts were sent less than acceptDelay ago
+
 	// When to fetch; see queue_prefetch.go:
 	lastFetch         int         // the number of the session's last fetch, from receiver.fetchCount
 	lastEmptyFetch    int         // the number of its last fetch that found nothing
@@ -329,7 +333,7 @@ func (s *shareSession) nextRequestLocked() (_ *shareCall, over bool) {
 	piggyback := mayCarry && !slices.ContainsFunc(s.verdicts, func(v verdict) bool { return v.renewedLease != nil })
 
 	// An acknowledgement carries the other verdicts. Even an empty one ends the fetch that waits at the broker.
-	needsAck := len(s.verdicts) > 0 && !piggyback
+	needsAck := len(s.verdicts) > 0 && !piggyback && !s.holdsAcceptsLocked()
 	mustEndFetch := func() bool {
 		mayWait := s.pendingFetch != nil && s.pendingFetch.reclaims == nil
 		return mayWait && (partitionsChanged || s.unwantedFetchLocked())

@@ -25,6 +25,9 @@ func (s *shareSession) takeVerdictsLocked() []verdict {
 	n := min(len(s.verdicts), verdictsMax)
 	taken := slices.DeleteFunc(s.verdicts[:n:n], func(v verdict) bool { return v.renewedLease != nil && v.renewedLease.state >= leaseSettled })
 	s.verdicts = s.verdicts[n:]
+	if n > 0 {
+		s.delayAcceptsLocked()
+	}
 	slices.SortFunc(taken, func(a, b verdict) int { return cmp.Or(a.Compare(b.Part), cmp.Compare(a.offset, b.offset)) })
 	return taken
 }
@@ -162,7 +165,9 @@ func (s *shareSession) buildFetchLocked(records int, piggyback bool) *shareCall 
 	s.lastFetch = s.r.fetchCount
 	s.pendingFetch = &shareCall{req: req, recordsMax: records, prefers: prefers, wait: wait, opensSession: req.ShareSessionEpoch == 0}
 	if piggyback {
-		s.pendingFetch.verdicts = s.takeVerdictsLocked()
+		if !s.holdsAcceptsLocked() {
+			s.pendingFetch.verdicts = s.takeVerdictsLocked()
+		}
 		acknowledgements(s.pendingFetch.verdicts, s.r.onVivarium, func(part share.Part, b kmsg.ShareFetchRequestTopicPartitionAcknowledgementBatch) {
 			p := partitionEntry(&req.Topics, part)
 			p.AcknowledgementBatches = append(p.AcknowledgementBatches, b)
@@ -317,6 +322,9 @@ func (s *shareSession) applyFetchLocked(call *shareCall, result *fetchResult, lo
 
 	s.verdicts = append(s.verdicts, result.skipped...)
 	s.limitUnforwardedLocked(result)
+	if len(result.leases) > 0 {
+		s.acceptDelay = time.Duration(share.ParseNotice(result.notice).AcceptDelay) * time.Millisecond
+	}
 	for i := range result.leases {
 		s.addLeaseLocked(&result.leases[i], call)
 	}
@@ -345,7 +353,8 @@ func (s *shareSession) addLeaseLocked(l *lease, call *shareCall) {
 	}
 	s.member.loseOrphanLocked(l.leaseKey)
 
-	l.lockedAt = call.sentAt // not now: the response may have waited for verdicts to be saved
+	l.lockedAt = call.sentAt                              // not now: the response may have waited for verdicts to be saved
+	l.acceptMayWait = s.acceptDelay > 0 && l.crashes == 0 // a second crash must not be charged to a finished suspect
 	l.message.lease = l
 	s.leases[l.leaseKey] = l
 	l.addToCountsLocked(1)

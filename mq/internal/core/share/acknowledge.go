@@ -64,9 +64,11 @@ type Notice struct {
 	Retries bool
 	// Reserved is Fetch.Reserved: the queue is not known to be empty.
 	Reserved bool
+	// AcceptDelay is how long the member may hold back its accepts of the response's records, in milliseconds.
+	AcceptDelay uint8
 }
 
-// Encode returns a byte of flags and two of DeliveriesMax.
+// Encode returns a byte of flags and two of DeliveriesMax, and then AcceptDelay unless that is 0.
 func (n Notice) Encode() []byte {
 	b := []byte{0, byte(n.DeliveriesMax >> 8), byte(n.DeliveriesMax)}
 	if n.NoLetterTopic {
@@ -81,16 +83,19 @@ func (n Notice) Encode() []byte {
 	if n.Reserved {
 		b[0] |= 8
 	}
+	if n.AcceptDelay > 0 {
+		b = append(b, n.AcceptDelay)
+	}
 	return b
 }
 
 // ParseNotice reads the value of NoticeTag. Missing bytes count as zeros.
 func ParseNotice(value []byte) Notice {
-	var b [3]byte
+	var b [4]byte
 	copy(b[:], value)
 	return Notice{
 		NoLetterTopic: b[0]&1 != 0, Suspects: b[0]&2 != 0, Retries: b[0]&4 != 0, Reserved: b[0]&8 != 0,
-		DeliveriesMax: int16(b[1]&0x7f)<<8 | int16(b[2]),
+		DeliveriesMax: int16(b[1]&0x7f)<<8 | int16(b[2]), AcceptDelay: b[3],
 	}
 }
 

@@ -87,6 +87,8 @@ type Fetch struct {
 	Expiring bool
 	// ClockLag is the most by which a slow clock has made one of those records seem older, in milliseconds.
 	ClockLag int64
+	// AcceptDelay is where the caller keeps the result of Partition.AcceptDelay.
+	AcceptDelay uint8
 
 	freeScannedTo    int64 // the pass has looked at the free entries below this offset
 	retriesScannedTo int64 // likewise for the retries of the current round

@@ -61,3 +61,15 @@ func (p *Pace) Gather(took int64) int64 {
 
 // Ahead returns how many messages may wait for a handler.
 func (p *Pace) Ahead() int { return p.ahead }
+
+// AcceptDelay returns for how many milliseconds a member may hold back its accepts of the records that it has just
+// locked, so that they share one save. saveTook is the duration of the last save, in microseconds. The delay is 0 if
+// another record could have to wait for those accepts, or if saves cost next to nothing.
+func (p *Partition) AcceptDelay(saveTook int64) uint8 {
+	nearLimit := p.lockCount > p.settings.LocksMax/4 || p.tracked() > p.settings.PendingLimit()/2
+	if p.settings.Ordered || p.settings.DurableLocks || nearLimit {
+		return 0
+	}
+	const delayInSaves = 50 // saves then take 2 % of the disk's time
+	return uint8(min(delayInSaves*saveTook, paceWindow) / 1000)
+}

@@ -190,6 +190,10 @@ func (x *exchange) fetchFrom(i int, prefers share.Preference, progress *fetchPro
 	}
 
 	p.log.Fetched(len(out.records), code)
+	isShortest := !progress.hasResults || f.AcceptDelay < x.Notice.AcceptDelay
+	if isShortest && x.Mode != share.Plain {
+		x.Notice.AcceptDelay = f.AcceptDelay
+	}
 	progress.hasResults = true
 	at := x.result(x.parts[i])
 	r := &x.results[at]

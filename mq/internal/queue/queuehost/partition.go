@@ -70,6 +70,8 @@ type partition struct {
 		// awaitedChange is the change that has to be saved before records are handed out.
 		awaitedChange  int64
 		change         share.Call        // the latest change
+		changeSentAt   time.Time         // when change was made
+		saveTook       time.Duration     // of the last change that was saved
 		mustResend     bool              // change must be sent again
 		saveWaiters    []*backend.Waiter // requests that wait for the change in flight, or the next
 		wakeAt         int64             // when run wakes by itself
@@ -203,6 +205,7 @@ func (p *partition) acknowledge(h share.Holder, acks []share.Ack, direct bool) (
 func (p *partition) changeLocked() *share.Call {
 	c := &p.mu.change
 	c.State, c.Number = p.mu.core.Change()
+	p.mu.changeSentAt = time.Now()
 	return c
 }
 
@@ -211,6 +214,7 @@ func (p *partition) storeResponded(resp share.Response) {
 	var givenUp []share.GivenUp
 	p.mu.Lock()
 	if p.mu.mustResend = resp.Code != kerr.None; !p.mu.mustResend {
+		p.mu.saveTook = time.Since(p.mu.changeSentAt)
 		givenUp = p.mu.core.Saved(p.nowLocked())
 		p.wakeLocked(p.mu.change.Number == p.mu.awaitedChange)
 	}
@@ -274,6 +278,7 @@ func (p *partition) fetch(f *share.Fetch, out *packer, w *backend.Waiter) (sure 
 		pg := p.pageLocked(offset, set.Committed, read)
 		if pg != nil {
 			p.mu.core.Acquire(p.nowLocked(), f, &pg.Page)
+			f.AcceptDelay = p.mu.core.AcceptDelay(p.mu.saveTook.Microseconds())
 			p.waitQueue.setSelective(p.mu.core.Selective())
 		}
 		p.unlock()

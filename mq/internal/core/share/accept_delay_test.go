@@ -1,0 +1,28 @@
+package share
+
+import (
+	"testing"
+
+	"github.com/stretchr/testify/require"
+)
+
+func TestAcceptDelay(t *testing.T) {
+	for name, c := range map[string]struct {
+		settings Settings
+		locks    int
+		saveTook int64
+		want     uint8
+	}{
+		"a quick disk":  {locks: 25, saveTook: 200, want: 10},
+		"a slow disk":   {saveTook: 20_000, want: 50},
+		"memory":        {saveTook: 10},
+		"many locks":    {locks: 26, saveTook: 200},
+		"order by key":  {settings: Settings{Ordered: true}, saveTook: 200},
+		"durable locks": {settings: Settings{DurableLocks: true}, saveTook: 200},
+	} {
+		c.settings.LocksMax = 100
+		p := &Partition{settings: &c.settings, lockCount: c.locks}
+		notice := Notice{AcceptDelay: p.AcceptDelay(c.saveTook)}
+		require.Equal(t, c.want, ParseNotice(notice.Encode()).AcceptDelay, name)
+	}
+}
