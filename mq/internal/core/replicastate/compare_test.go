@@ -6,6 +6,8 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
+	"github.com/vivarium-go/vivarium/mq/internal/core/leaderepoch"
+	"github.com/vivarium-go/vivarium/mq/internal/core/leaderepoch/epochtest"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
 )
 
@@ -47,7 +49,7 @@ func restarted(broker, epoch int32, end, savedHW int64) *Replica {
 	cfg := config(broker)
 	cfg.Replicas, cfg.CompareTicks = []int32{1, 2, 3}, 3
 	log := Log{End: end, Synced: end, HighWatermark: savedHW, Reopened: true}
-	r := New(cfg, log, &EpochList{Starts: []EpochStart{{epoch, 0}}, End: end})
+	r := New(cfg, log, &epochtest.Log{Cache: leaderepoch.Cache{{Epoch: epoch}}, End: end})
 	r.Register(cfg.Incarnation)
 	return r
 }

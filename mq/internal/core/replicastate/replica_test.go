@@ -6,13 +6,14 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
+	"github.com/vivarium-go/vivarium/mq/internal/core/leaderepoch/epochtest"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
 )
 
 // pair is a leader on broker 1 and a follower on broker 2. Their logs consist only of their end offsets.
 type pair struct {
 	lead, follow *Replica
-	l, f         EpochList
+	l, f         epochtest.Log
 }
 
 func state(leader int32, epoch int32, isr ...int32) zklayout.PartitionState {
@@ -212,8 +213,10 @@ func TestAdmission(t *testing.T) {
 	require.Equal(t, kerr.None, p.lead.CheckReader(-1))
 	require.Equal(t, kerr.None, p.lead.CheckReader(0))
 	require.Equal(t, kerr.NotLeaderOrFollower, p.follow.CheckReader(0))
-	code, epoch, end := p.lead.OffsetForEpoch(0, 5)
+	code, epoch, end := p.lead.OffsetForEpoch(0, 0)
 	require.Equal(t, []any{kerr.None, int32(0), int64(0)}, []any{code, epoch, end})
+	code, epoch, end = p.lead.OffsetForEpoch(0, 5)
+	require.Equal(t, []any{kerr.None, int32(-1), int64(-1)}, []any{code, epoch, end}, "an epoch newer than all")
 	code, _, _ = p.follow.OffsetForEpoch(0, 5)
 	require.Equal(t, kerr.NotLeaderOrFollower, code)
 	_, code = p.lead.BeginAppend(3, false)
@@ -248,7 +251,7 @@ func TestReadIsTriedAgain(t *testing.T) {
 
 func TestOutOfRange(t *testing.T) {
 	ask := func(log Log, a FetchResponse) Action {
-		e := &EpochList{End: log.End}
+		e := &epochtest.Log{End: log.End}
 		if log.End > log.Start {
 			e.Assign(0, log.Start)
 		}
@@ -265,7 +268,7 @@ func TestOutOfRange(t *testing.T) {
 }
 
 func TestLogStart(t *testing.T) {
-	var e EpochList
+	var e epochtest.Log
 	e.End = 9
 	r := New(config(1), Log{Start: 2, End: 9, Synced: 9, HighWatermark: 1}, &e)
 	hw, _ := r.HighWatermark()
@@ -305,28 +308,6 @@ func TestLeave(t *testing.T) {
 		require.Equal(t, c.changed, changed, c.name)
 		require.True(t, c.want.Equal(got), "%s: %+v", c.name, got)
 	}
-}
-
-func TestEpochList(t *testing.T) {
-	var l EpochList
-	end := func(asked int32) [2]int64 { e, end := l.EndOffsetFor(asked); return [2]int64{int64(e), end} }
-	require.Equal(t, int32(-1), l.LatestEpoch())
-	require.Equal(t, [2]int64{-1, -1}, end(3))
-	l.Assign(1, 0)
-	l.Assign(1, 5)
-	l.Assign(3, 10)
-	l.Assign(2, 10) // nothing was appended in 3
-	l.Assign(2, 11)
-	l.Assign(5, 12)
-	l.End = 20
-	require.Equal(t, int32(5), l.LatestEpoch())
-	require.Equal(t, [][2]int64{{-1, -1}, {1, 10}, {2, 12}, {2, 12}, {2, 12}, {5, 20}, {5, 20}}, [][2]int64{end(0), end(1), end(2), end(3), end(4), end(5), end(9)})
-	l.TruncateTo(10)
-	require.Equal(t, []EpochStart{{2, 10}, {5, 12}}, l.Starts)
-	l.TruncateTo(12)
-	require.Equal(t, []EpochStart{{5, 12}}, l.Starts)
-	l.TruncateFrom(12)
-	require.Empty(t, l.Starts)
 }
 
 func BenchmarkProduceAndFetch(b *testing.B) {

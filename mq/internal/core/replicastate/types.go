@@ -8,13 +8,13 @@ import (
 // Busy is not a Kafka code: an append is in progress, and the caller retries after it.
 const Busy kerr.Code = -2
 
-// Epochs is a log's leader epoch cache. The caller's log implements it, and so does EpochList, in memory.
+// Epochs is a log's leader epoch cache. The caller's log implements it with package leaderepoch.
 type Epochs interface {
 	// LatestEpoch returns the epoch of the newest entry of the cache, -1 if there is none.
 	LatestEpoch() int32
 	// EndOffsetFor returns the largest epoch <= asked, and where it ends: the start of the next epoch, or the log's end
-	// for the newest one. Implementations may differ at both ends. For an epoch older than all, the result is -1 and
-	// -1, or that epoch and the start of the first one. For an epoch newer than all, it may be -1 and -1.
+	// for the newest one. For an epoch older than all, it returns that epoch and the start of the first one. For an
+	// epoch newer than all, it returns -1 and -1.
 	EndOffsetFor(asked int32) (epoch int32, end int64)
 }
 

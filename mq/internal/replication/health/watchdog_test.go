@@ -15,6 +15,7 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
 	"github.com/vivarium-go/vivarium/mq/internal/config/brokercfg"
 	"github.com/vivarium-go/vivarium/mq/internal/control/zksession"
+	"github.com/vivarium-go/vivarium/mq/internal/core/leaderepoch/epochtest"
 	"github.com/vivarium-go/vivarium/mq/internal/core/replicastate"
 	"github.com/vivarium-go/vivarium/mq/internal/storage/logdir"
 	"github.com/vivarium-go/vivarium/wal/vfs"
@@ -65,7 +66,7 @@ func withBroker(t *testing.T, fn func(t *testing.T, b *testBroker)) {
 		require.NoError(t, err)
 
 		leaderIn := func(dir byte) *testReplica {
-			core := replicastate.New(replicastate.Config{Broker: 1, Replicas: []int32{1, 2}}, replicastate.Log{}, &replicastate.EpochList{})
+			core := replicastate.New(replicastate.Config{Broker: 1, Replicas: []int32{1, 2}}, replicastate.Log{}, &epochtest.Log{})
 			core.SetState(zklayout.PartitionState{Leader: 1, ISR: []int32{1, 2}}, 0)
 			return &testReplica{key: logdir.Key{Topic: zklayout.ID{dir}}, dir: dirs.All()[dir], core: core}
 		}

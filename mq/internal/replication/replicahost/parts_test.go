@@ -15,6 +15,7 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
 	"github.com/vivarium-go/vivarium/mq/internal/config/brokercfg"
 	"github.com/vivarium-go/vivarium/mq/internal/control/zksession"
+	"github.com/vivarium-go/vivarium/mq/internal/core/leaderepoch/epochtest"
 	"github.com/vivarium-go/vivarium/mq/internal/core/replicastate"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/batch"
 	"github.com/vivarium-go/vivarium/mq/internal/replication/repair"
@@ -27,7 +28,7 @@ import (
 // bareReplica returns a replica of broker 1 that has a core, and no log.
 func bareReplica(log replicastate.Log) *Replica {
 	p := &Replica{shared: &services{env: env{self: 1}}, topic: "t", key: logdir.Key{Topic: zklayout.ID{1}}}
-	p.mu.core = replicastate.New(replicastate.Config{Broker: 1, Replicas: []int32{1, 2}}, log, &replicastate.EpochList{})
+	p.mu.core = replicastate.New(replicastate.Config{Broker: 1, Replicas: []int32{1, 2}}, log, &epochtest.Log{})
 	return p
 }
 

@@ -11,6 +11,7 @@ import (
 
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
 	"github.com/vivarium-go/vivarium/mq/internal/config/brokercfg"
+	"github.com/vivarium-go/vivarium/mq/internal/core/leaderepoch/epochtest"
 	"github.com/vivarium-go/vivarium/mq/internal/core/replicastate"
 )
 
@@ -20,7 +21,7 @@ import (
 func TestUnverifiedReplicaAsksAnewInAnOpeningSession(t *testing.T) {
 	e := env{cfg: &brokercfg.Config{}, self: 1}
 	p := &Replica{}
-	p.mu.core = replicastate.New(replicastate.Config{Broker: 1, Replicas: []int32{2, 1}}, replicastate.Log{Reopened: true}, &replicastate.EpochList{})
+	p.mu.core = replicastate.New(replicastate.Config{Broker: 1, Replicas: []int32{2, 1}}, replicastate.Log{Reopened: true}, &epochtest.Log{})
 	f := newFetchLoop(&fetcher{fetchConfig: &fetchConfig{env: e, ticks: new(atomic.Int64)}, fetcherKey: fetcherKey{leader: 2}})
 	elect := func(epoch int32) {
 		p.mu.core.SetState(zklayout.PartitionState{Leader: 2, LeaderEpoch: epoch, ISR: []int32{1, 2}}, epoch)

@@ -5,7 +5,7 @@ import (
 	"slices"
 
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
-	"github.com/vivarium-go/vivarium/mq/internal/core/replicastate"
+	"github.com/vivarium-go/vivarium/mq/internal/core/leaderepoch/epochtest"
 )
 
 // rec is a record of the model: who led when it was written, and a value that is unique in a run.
@@ -19,7 +19,7 @@ type modelLog struct {
 	start  int64
 	recs   []rec
 	synced int64 // on disk below this offset
-	epochs replicastate.EpochList
+	epochs epochtest.Log
 	compaction
 }
 
@@ -58,7 +58,8 @@ func (l *modelLog) truncate(end int64) {
 	l.compaction.truncateCompaction(end)
 	l.recs = l.recs[:end-l.start]
 	l.synced = min(l.synced, end)
-	l.epochs.TruncateFrom(end)
+	l.epochs.Cache = l.epochs.Cache.TruncateEnd(end)
+	l.epochs.End = end
 }
 
 func (l *modelLog) reset(start, erased int64) {
@@ -69,7 +70,7 @@ func (l *modelLog) reset(start, erased int64) {
 func (l *modelLog) trim(start int64) {
 	l.recs = slices.Clone(l.recs[start-l.start:])
 	l.start, l.synced = start, max(l.synced, start)
-	l.epochs.TruncateTo(start)
+	l.epochs.Cache = l.epochs.Cache.TruncateStart(start)
 }
 
 // loseFrom leaves what is below end; what a restart finds is all synced. The epochs are those of the records.

@@ -245,7 +245,7 @@ func (p *Partition) appendFollowing(epoch int32, records []byte, s *Settings, sy
 	p.headers = p.headers[:0]
 	p.records = p.records[:0]
 	next := p.live.leo.Load()
-	latest := p.live.state.epochs.truncateEnd(next).latest() // the latest epoch with records
+	latest := p.live.state.epochs.TruncateEnd(next).Latest() // the latest epoch with records
 	for rest := records; len(rest) > 0; {
 		h, b, after, err := batch.Cut(rest)
 		if err != nil {

@@ -17,6 +17,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/vivarium-go/vivarium/internal/testtools/testwait"
+	"github.com/vivarium-go/vivarium/mq/internal/core/leaderepoch"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/batch"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/codec"
 	"github.com/vivarium-go/vivarium/wal/vfs"
@@ -88,7 +89,7 @@ type observed struct {
 	checksum           uint32
 	records            []string
 	aborted            []int64 // by producer
-	epochs             epochs
+	epochs             leaderepoch.Cache
 	producers          []string
 }
 

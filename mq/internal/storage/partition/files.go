@@ -7,6 +7,7 @@ import (
 	"slices"
 
 	"github.com/vivarium-go/vivarium/internal/base/binread"
+	"github.com/vivarium-go/vivarium/mq/internal/core/leaderepoch"
 )
 
 // MarkerFile is the commit marker file: a directory without it is not a partition.
@@ -198,7 +199,7 @@ func decodeState(b []byte) (*state, error) {
 	s.maxTime = f.Varint()
 
 	for range f.Count(2) {
-		s.epochs = append(s.epochs, epochStart{Epoch: int32(f.Varint()), Start: f.Varint()})
+		s.epochs = append(s.epochs, leaderepoch.Entry{Epoch: int32(f.Varint()), Start: f.Varint()})
 	}
 	var ids []int64
 	for range f.Count(6) {

@@ -15,7 +15,7 @@ func (p *Partition) StartEpoch(epoch int32) error {
 	if err := p.store.usable(); err != nil {
 		return err
 	}
-	begunLater := epoch < p.epoch || epoch < p.live.state.epochs.latest()
+	begunLater := epoch < p.epoch || epoch < p.live.state.epochs.Latest()
 	followsInIt := epoch == p.epoch && !p.leading
 	if epoch < 0 || begunLater || followsInIt {
 		return p.fenced("lead", epoch)
@@ -27,7 +27,7 @@ func (p *Partition) StartEpoch(epoch int32) error {
 	p.epoch = epoch
 	p.leading = true
 	p.live.mu.Lock()
-	p.live.state.epochs = p.live.state.epochs.assign(epoch, p.live.leo.Load())
+	p.live.state.epochs = p.live.state.epochs.Assign(epoch, p.live.leo.Load())
 	p.live.mu.Unlock()
 	return nil
 }
@@ -93,7 +93,7 @@ func (p *Partition) checkRole(what string, epoch int32, leading bool) error {
 func (p *Partition) LatestEpoch() int32 {
 	p.live.mu.Lock()
 	defer p.live.mu.Unlock()
-	return p.live.state.epochs.latest()
+	return p.live.state.epochs.Latest()
 }
 
 // EpochStart returns the offset at which an epoch's records begin; ok is false
@@ -101,14 +101,14 @@ func (p *Partition) LatestEpoch() int32 {
 func (p *Partition) EpochStart(epoch int32) (offset int64, ok bool) {
 	p.live.mu.Lock()
 	defer p.live.mu.Unlock()
-	return p.live.state.epochs.startOf(epoch)
+	return p.live.state.epochs.StartOf(epoch)
 }
 
 // EpochAt returns the leader epoch at an offset, -1 if it is not known.
 func (p *Partition) EpochAt(offset int64) int32 {
 	p.live.mu.Lock()
 	defer p.live.mu.Unlock()
-	return p.live.state.epochs.at(offset)
+	return p.live.state.epochs.At(offset)
 }
 
 // EndOffsetFor answers OffsetForLeaderEpoch (KIP-101, KIP-279): the largest epoch
@@ -118,5 +118,5 @@ func (p *Partition) EpochAt(offset int64) int32 {
 func (p *Partition) EndOffsetFor(epoch int32) (int32, int64) {
 	p.live.mu.Lock()
 	defer p.live.mu.Unlock()
-	return p.live.state.epochs.endFor(epoch, p.live.leo.Load())
+	return p.live.state.epochs.EndOffsetFor(epoch, p.live.leo.Load())
 }

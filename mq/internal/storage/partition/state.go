@@ -5,6 +5,7 @@ import (
 	"math"
 	"slices"
 
+	"github.com/vivarium-go/vivarium/mq/internal/core/leaderepoch"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/batch"
 	"github.com/vivarium-go/vivarium/wal"
 )
@@ -37,7 +38,7 @@ type state struct {
 	lastCRC         uint32
 	maxTime         int64 // of all batches, MinInt64 if there is none
 	untimedBelow    int64 // the offset after the last batch whose time maxTime and index may not cover, or 0
-	epochs          epochs
+	epochs          leaderepoch.Cache
 	producers       producerTable
 	txns            txns
 	timeIndex       []indexEntry
@@ -66,7 +67,7 @@ func (s *state) apply(h *batch.Header, b []byte) error {
 	if h.BaseOffset < s.end {
 		return fmt.Errorf("%w: batch at offset %d before the log end %d", ErrCorrupt, h.BaseOffset, s.end)
 	}
-	if latest := s.epochs.truncateEnd(s.end).latest(); h.LeaderEpoch < latest {
+	if latest := s.epochs.TruncateEnd(s.end).Latest(); h.LeaderEpoch < latest {
 		return fmt.Errorf("%w: batch at offset %d of leader epoch %d after epoch %d",
 			ErrCorrupt, h.BaseOffset, h.LeaderEpoch, latest)
 	}
@@ -88,7 +89,7 @@ func (s *state) apply(h *batch.Header, b []byte) error {
 		s.untimedBelow = h.NextOffset()
 	}
 
-	s.epochs = s.epochs.assign(h.LeaderEpoch, h.BaseOffset)
+	s.epochs = s.epochs.Assign(h.LeaderEpoch, h.BaseOffset)
 	s.end = h.NextOffset()
 	s.lastBatchOffset = h.BaseOffset
 	s.lastEpoch = h.LeaderEpoch
@@ -118,7 +119,7 @@ func (s *state) apply(h *batch.Header, b []byte) error {
 
 // raiseStart forgets what concerns only the offsets below start. It reports whether that included aborted transactions.
 func (s *state) raiseStart(start int64) (forgot bool) {
-	s.epochs = s.epochs.truncateStart(start)
+	s.epochs = s.epochs.TruncateStart(start)
 	i := 0
 	for i+1 < len(s.timeIndex) && s.timeIndex[i+1].Offset <= start {
 		i++
@@ -130,12 +131,12 @@ func (s *state) raiseStart(start int64) (forgot bool) {
 // dropEmptyEpochs forgets the epochs that StartEpoch has recorded after the last batch. A follower that kept them would
 // ask its leader again and again about epochs that no other replica has (K7).
 func (s *state) dropEmptyEpochs() {
-	for len(s.epochs) > 0 && s.epochs.latest() > s.lastEpoch {
+	for len(s.epochs) > 0 && s.epochs.Latest() > s.lastEpoch {
 		s.epochs = s.epochs[:len(s.epochs)-1]
 	}
 	if len(s.epochs) == 0 && s.lastBatchOffset >= 0 {
 		// All records were deleted, so the last batch's epoch began at the log end, where an empty epoch replaced it.
-		s.epochs = append(s.epochs, epochStart{s.lastEpoch, s.end})
+		s.epochs = append(s.epochs, leaderepoch.Entry{Epoch: s.lastEpoch, Start: s.end})
 	}
 }
 
