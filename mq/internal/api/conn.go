@@ -9,8 +9,8 @@ import (
 	"time"
 
 	"github.com/vivarium-go/vivarium/internal/base/nowait"
+	"github.com/vivarium-go/vivarium/internal/base/tokenbucket"
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/acl"
-	"github.com/vivarium-go/vivarium/mq/internal/cluster/quota"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/tlsconn"
 )
 
@@ -69,7 +69,7 @@ type conn struct {
 	shared        bool
 	lastRequestAt atomic.Int64
 	// overQuota limits a shared connection to sharedRequestRate while its client is over the quota. The reader owns it.
-	overQuota quota.Bucket
+	overQuota tokenbucket.Bucket
 	// relay is set by the first relay request. The reader owns it.
 	relay *relayLink
 	// backup is set by the first request of a backup. Only the reader sets it.

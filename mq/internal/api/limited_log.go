@@ -5,7 +5,7 @@ import (
 	"log/slog"
 	"sync"
 
-	"github.com/vivarium-go/vivarium/mq/internal/cluster/quota"
+	"github.com/vivarium-go/vivarium/internal/base/tokenbucket"
 )
 
 // A limitedLog writes a burst of logBurst lines, and after that one line every logSeconds.
@@ -20,7 +20,7 @@ type limitedLog struct {
 	clock  func() float64
 
 	mu      sync.Mutex
-	bucket  quota.Bucket
+	bucket  tokenbucket.Bucket
 	omitted int
 }
 
@@ -29,9 +29,7 @@ func (l *limitedLog) log(level slog.Level, message string, args ...any) {
 		return
 	}
 	l.mu.Lock()
-	if tried := l.bucket; tried.Use(l.clock(), logSeconds, 1, logBurst*logSeconds) == 0 {
-		l.bucket = tried
-	} else {
+	if !l.bucket.Take(l.clock(), logSeconds, 1, logBurst*logSeconds) {
 		l.omitted++
 		l.mu.Unlock()
 		return

@@ -16,11 +16,11 @@ import (
 	"github.com/vivarium-go/vivarium/internal/base/clock"
 	"github.com/vivarium-go/vivarium/internal/base/descriptors"
 	"github.com/vivarium-go/vivarium/internal/base/retry"
+	"github.com/vivarium-go/vivarium/internal/base/tokenbucket"
 	"github.com/vivarium-go/vivarium/mq/internal/api/authz"
 	"github.com/vivarium-go/vivarium/mq/internal/api/intercept"
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/acl"
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/metadata"
-	"github.com/vivarium-go/vivarium/mq/internal/cluster/quota"
 	"github.com/vivarium-go/vivarium/mq/internal/contract/backend"
 )
 
@@ -138,7 +138,7 @@ type Server struct {
 func New(cfg Config, b backend.Backend) *Server {
 	s := &Server{cfg: cfg, backend: b}
 	s.ctx, s.cancel = context.WithCancel(context.Background())
-	s.meter = meter{began: time.Now(), seed: maphash.MakeSeed(), window: cfg.QuotaWindow, buckets: map[bucketKey]quota.Bucket{}}
+	s.meter = meter{began: time.Now(), seed: maphash.MakeSeed(), window: cfg.QuotaWindow, buckets: map[bucketKey]tokenbucket.Bucket{}}
 	s.connLog = limitedLog{logger: cfg.Logger, clock: s.meter.now}
 	s.accessLog = limitedLog{logger: cfg.Logger, clock: s.meter.now}
 	if cfg.Authorizer != nil {

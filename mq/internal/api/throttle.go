@@ -14,6 +14,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/vivarium-go/vivarium/internal/base/retry"
+	"github.com/vivarium-go/vivarium/internal/base/tokenbucket"
 	"github.com/vivarium-go/vivarium/mq/internal/api/apimsg"
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/acl"
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/quota"
@@ -44,7 +45,7 @@ type meter struct {
 	window time.Duration
 
 	mu      sync.Mutex
-	buckets map[bucketKey]quota.Bucket
+	buckets map[bucketKey]tokenbucket.Bucket
 }
 
 type bucketKey struct {
@@ -71,12 +72,12 @@ func (m *meter) use(kind quota.Kind, sharers quota.Entity, amount, limit float64
 	return time.Duration(min(seconds, pauseMax.Seconds()) * float64(time.Second))
 }
 
-// sweep forgets the buckets that have drained.
+// sweep forgets the buckets that are full again.
 func (m *meter) sweep() {
 	now := m.now()
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	maps.DeleteFunc(m.buckets, func(_ bucketKey, b quota.Bucket) bool { return b.Empty(now) })
+	maps.DeleteFunc(m.buckets, func(_ bucketKey, b tokenbucket.Bucket) bool { return b.Full(now) })
 }
 
 // meterAccept delays a listener while the broker exceeds its connection rate.

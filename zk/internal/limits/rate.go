@@ -3,29 +3,19 @@ package limits
 import (
 	"sync"
 	"time"
+
+	"github.com/vivarium-go/vivarium/internal/base/tokenbucket"
 )
 
-// Rate is a token bucket whose burst is one second's tokens.
+// Rate is a token bucket whose burst is one second's tokens. It is safe for concurrent use.
 type Rate struct {
 	mu     sync.Mutex
-	tokens float64
-	at     time.Duration // the time of the last take
-	begun  bool          // Take has been called
+	bucket tokenbucket.Bucket
 }
 
 // Take takes one token, or returns false if there is none. now is a monotonic time.
 func (r *Rate) Take(perSecond int, now time.Duration) bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	r.tokens = min(r.tokens+float64(perSecond)*(now-r.at).Seconds(), float64(perSecond))
-	if !r.begun {
-		r.tokens = float64(perSecond)
-	}
-	r.at = now
-	r.begun = true
-	if r.tokens < 1 {
-		return false
-	}
-	r.tokens--
-	return true
+	return r.bucket.Take(now.Seconds(), 1, float64(perSecond), 1)
 }

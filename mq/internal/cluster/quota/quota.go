@@ -141,21 +141,3 @@ func (t *Table) ConnectionRate(host string) (limit float64, ok bool) {
 	}
 	return limit, ok
 }
-
-// Bucket is a leaky bucket: usage fills it, and it drains at the rate. Times are seconds on any clock. The zero value
-// is empty.
-type Bucket struct{ level, rate, at float64 }
-
-// Use adds an amount, and returns how long the client must pause until the level is at most rate*window. A negative
-// amount undoes earlier usage.
-func (b *Bucket) Use(now, amount, rate, window float64) (pause float64) {
-	b.level = max(b.left(now)+amount, 0)
-	b.rate = rate
-	b.at = max(now, b.at)
-	return max(b.level/rate-window, 0)
-}
-
-// Empty reports whether the bucket has drained completely.
-func (b *Bucket) Empty(now float64) bool { return b.left(now) == 0 }
-
-func (b *Bucket) left(now float64) float64 { return max(b.level-max(now-b.at, 0)*b.rate, 0) }

@@ -1,7 +1,6 @@
 package quota
 
 import (
-	"math/rand/v2"
 	"strconv"
 	"testing"
 
@@ -26,20 +25,6 @@ func TestMostSpecificQuotaHolds(t *testing.T) {
 	}
 	_, _, ok := table.Find(Fetch, "u", "c")
 	require.False(t, ok)
-}
-
-// A user that pauses as it is told gets the rate and one window more.
-func TestBucket(t *testing.T) {
-	rng := rand.New(rand.NewPCG(1, 2))
-	var b Bucket
-	now, used := 0.0, 0.0
-	for range 1000 {
-		amount := 300 * rng.Float64()
-		now, used = now+b.Use(now, amount, 100, 10), used+amount
-	}
-	require.InDelta(t, 100*(now+10), used, 0.01)
-	require.False(t, b.Empty(now+9))
-	require.True(t, b.Empty(now+11))
 }
 
 func TestNamesAreEncodedAsInKafka(t *testing.T) {

@@ -6,6 +6,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/vivarium-go/vivarium/internal/base/tokenbucket"
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/metadata"
 	"github.com/vivarium-go/vivarium/mq/internal/config/brokercfg"
 	"github.com/vivarium-go/vivarium/mq/internal/storage/logdir"
@@ -21,15 +22,16 @@ type throttle struct {
 	cfg         *brokercfg.Config
 	image       func() *metadata.Image
 	limit       brokercfg.Throttle
-	replicasKey string // the topic configuration that lists the throttled replicas
+	replicasKey string    // the topic configuration that lists the throttled replicas
+	began       time.Time // the zero of the bucket's clock
 
-	mu   sync.Mutex
-	debt float64 // bytes beyond the rate as of at; not a duration, so that a new rate applies at once
-	at   time.Time
+	mu     sync.Mutex
+	bucket tokenbucket.Bucket // of bytes
 }
 
 func newThrottle(cfg *brokercfg.Config, image func() *metadata.Image, limit brokercfg.Throttle) *throttle {
-	return &throttle{cfg: cfg, image: image, limit: limit, replicasKey: strings.TrimSuffix(string(limit), "rate") + "replicas"}
+	replicasKey := strings.TrimSuffix(string(limit), "rate") + "replicas"
+	return &throttle{cfg: cfg, image: image, limit: limit, replicasKey: replicasKey, began: time.Now()}
 }
 
 // rate returns a replica's limit in bytes a second, or 0 if it is not throttled.
@@ -64,8 +66,6 @@ func (t *throttle) spend(key logdir.Key, bytes int) (wait bool) {
 
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	now := time.Now()
-	t.debt = max(t.debt-rate*now.Sub(t.at).Seconds(), -rate*throttleCredit.Seconds()) + float64(bytes)
-	t.at = now
-	return t.debt > 0
+	t.bucket.Resize(rate, throttleCredit.Seconds())
+	return t.bucket.Use(time.Since(t.began).Seconds(), float64(bytes), rate, throttleCredit.Seconds()) > 0
 }
