@@ -44,7 +44,7 @@ type ShareRecord struct {
 // Errors: ErrVersion from brokers without share groups; ErrGroupAuthorizationFailed.
 func (c *Client) ShareStates(ctx context.Context, group string) (map[TopicPartition]ShareState, error) {
 	req := &kmsg.DescribeShareGroupOffsetsRequest{Groups: []kmsg.DescribeShareGroupOffsetsRequestGroup{{GroupID: group}}}
-	req.UnknownTags.Set(share.StateTag, []byte{share.WantsLargeStates})
+	req.UnknownTags.Set(wire.ShareStateTag, []byte{share.WantsLargeStates})
 	all := map[TopicPartition]ShareState{}
 	k := &groupClient{c: c, group: group, class: transport.QuickClass}
 	err := k.do(ctx, req, func(resp kmsg.Response) (err error) {
@@ -53,7 +53,7 @@ func (c *Client) ShareStates(ctx context.Context, group string) (map[TopicPartit
 			for _, t := range g.Topics {
 				for _, p := range t.Partitions {
 					if err = cmp.Or(err, codeError(p.ErrorCode)); err == nil && p.StartOffset >= 0 {
-						all[TopicPartition{t.Topic, p.Partition}], err = shareStateOf(p.StartOffset, wire.Tagged(&p.UnknownTags, share.StateTag))
+						all[TopicPartition{t.Topic, p.Partition}], err = shareStateOf(p.StartOffset, wire.Tagged(&p.UnknownTags, wire.ShareStateTag))
 					}
 				}
 			}
@@ -93,7 +93,7 @@ func (c *Client) SetShareStates(ctx context.Context, group string, states map[To
 		s := states[tp]
 		part := kmsg.AlterShareGroupOffsetsRequestTopicPartition{Partition: tp.Partition, StartOffset: s.Start}
 		if s.Detailed {
-			part.UnknownTags.Set(share.StateTag, s.encode())
+			part.UnknownTags.Set(wire.ShareStateTag, s.encode())
 		}
 		req := &kmsg.AlterShareGroupOffsetsRequest{GroupID: group, Topics: []kmsg.AlterShareGroupOffsetsRequestTopic{{
 			Topic: tp.Topic, Partitions: []kmsg.AlterShareGroupOffsetsRequestTopicPartition{part},
@@ -103,7 +103,7 @@ func (c *Client) SetShareStates(ctx context.Context, group string, states map[To
 			err := codeError(r.ErrorCode)
 			for _, t := range r.Topics {
 				for _, p := range t.Partitions {
-					if err = cmp.Or(err, codeError(p.ErrorCode)); err == nil && wire.Tagged(&p.UnknownTags, share.StateTag) == nil {
+					if err = cmp.Or(err, codeError(p.ErrorCode)); err == nil && wire.Tagged(&p.UnknownTags, wire.ShareStateTag) == nil {
 						detailed = false
 					}
 				}

@@ -434,7 +434,7 @@ func (g *consumerGroup) commitRequest(generation int32, member string, items []c
 	}
 
 	if items[0].renews {
-		req.UnknownTags.Set(wire.RenewalTag, []byte{1})
+		req.UnknownTags.Set(wire.OffsetRenewalTag, []byte{1})
 	}
 	if byID {
 		req.SetVersion(offsetCommitVersionByID)

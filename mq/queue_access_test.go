@@ -67,7 +67,7 @@ func TestQueueRights(t *testing.T) {
 		call := kmsg.NewPtrWriteShareGroupStateRequest()
 		resp, err := conn.RoundTripAsIs(ctx, call, 0)
 		require.NoError(t, err)
-		answer, err := share.ParseResponse(wire.Tagged(&resp.(*kmsg.WriteShareGroupStateResponse).UnknownTags, share.CallTag))
+		answer, err := share.ParseResponse(wire.Tagged(&resp.(*kmsg.WriteShareGroupStateResponse).UnknownTags, wire.StoreCallTag))
 		require.NoError(t, err)
 		require.Equal(t, ErrClusterAuthorizationFailed, Error(answer.Code))
 	})
@@ -85,7 +85,7 @@ func TestReceiverConfigsRaiseNoLimitsWithoutTheRight(t *testing.T) {
 		bob := s.as("bob")
 		join := func(limits share.Limits) Error {
 			req := &kmsg.ShareGroupHeartbeatRequest{Version: 1, GroupID: "mail", MemberID: "bob", SubscribedTopicNames: []string{"orders"}}
-			req.UnknownTags.Set(share.ReceiverConfigTag, []byte(share.JSON(&share.ReceiverConfig{Topic: "orders", Limits: limits})))
+			req.UnknownTags.Set(wire.ReceiverConfigTag, []byte(share.JSON(&share.ReceiverConfig{Topic: "orders", Limits: limits})))
 			resp, err := bob.RoundTrip(ctx, 1, req)
 			require.NoError(t, err)
 			return Error(resp.(*kmsg.ShareGroupHeartbeatResponse).ErrorCode)

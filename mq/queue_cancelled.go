@@ -22,7 +22,7 @@ func (s *shareSession) cancelPollDueLocked() bool {
 	return polls && s.r.q.c.running().Since(s.lastSentAt) >= cancelPollPeriod
 }
 
-// applyCancellationsLocked acts on the value of share.CancelledTag, which is empty if the response lacks the tag.
+// applyCancellationsLocked acts on the value of wire.CancelledTag, which is empty if the response lacks the tag.
 func (s *shareSession) applyCancellationsLocked(value []byte) {
 	if len(value) == 0 {
 		return

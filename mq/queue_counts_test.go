@@ -7,7 +7,6 @@ import (
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/vivarium-go/vivarium/mq/internal/core/share"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/wire"
 )
 
@@ -20,7 +19,7 @@ func TestCountsNeedsDescribe(t *testing.T) {
 		require.NoError(t, q.Send(ctx, &Message{}))
 		counts := func() kmsg.DescribeShareGroupOffsetsResponseGroup {
 			req := &kmsg.DescribeShareGroupOffsetsRequest{Groups: []kmsg.DescribeShareGroupOffsetsRequestGroup{{GroupID: "mail"}}}
-			req.UnknownTags.Set(share.CountsTag, []byte{1})
+			req.UnknownTags.Set(wire.CountsTag, []byte{1})
 			resp, err := bob.RoundTrip(ctx, 1, req)
 			require.NoError(t, err)
 			return resp.(*kmsg.DescribeShareGroupOffsetsResponse).Groups[0]
@@ -33,7 +32,7 @@ func TestCountsNeedsDescribe(t *testing.T) {
 			require.Empty(t, counts().Topics)
 			s.allow("bob", ACLDescribe, ACLTopic, "orders")
 			for _, topic := range counts().Topics {
-				told = append(told, wire.Tagged(&topic.Partitions[0].UnknownTags, share.CountsTag)...)
+				told = append(told, wire.Tagged(&topic.Partitions[0].UnknownTags, wire.CountsTag)...)
 			}
 			break
 		}

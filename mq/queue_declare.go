@@ -51,7 +51,7 @@ func (q *Queue) Declare(ctx context.Context) error {
 	// leaves.
 	coordinator := &groupClient{c: q.c, group: q.cfg.Name, class: transport.ProduceClass}
 	req := &kmsg.ShareGroupHeartbeatRequest{GroupID: q.cfg.Name, MemberID: rand.Text(), SubscribedTopicNames: q.topics[:1]}
-	req.UnknownTags.Set(share.ReceiverConfigTag, []byte(share.JSON(&receiverConfig)))
+	req.UnknownTags.Set(wire.ReceiverConfigTag, []byte(share.JSON(&receiverConfig)))
 	var agreed share.Agreement
 	err = coordinator.do(ctx, req, func(r kmsg.Response) error {
 		resp := r.(*kmsg.ShareGroupHeartbeatResponse)
@@ -230,12 +230,12 @@ func (q *Queue) selectionSettings(configs configsByName) []queueSetting {
 // addReceiverConfig adds the queue's receiver config to a request. Brokers that do not know the field ignore it.
 func (r *receiver) addReceiverConfig(tags *kmsg.Tags) {
 	if r.onVivarium {
-		tags.Set(share.ReceiverConfigTag, []byte(share.JSON(new(r.q.cfg.receiverConfig()))))
+		tags.Set(wire.ReceiverConfigTag, []byte(share.JSON(new(r.q.cfg.receiverConfig()))))
 	}
 }
 
 func agreementOf(resp *kmsg.ShareGroupHeartbeatResponse) (a share.Agreement, ok bool) {
-	err := json.Unmarshal(wire.Tagged(&resp.UnknownTags, share.ReceiverConfigTag), &a)
+	err := json.Unmarshal(wire.Tagged(&resp.UnknownTags, wire.ReceiverConfigTag), &a)
 	return a, err == nil
 }
 

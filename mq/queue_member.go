@@ -213,8 +213,9 @@ func (m *shareMember) expectsMessagesLocked() bool {
 	return len(m.sessions) == 0 && time.Since(m.started) < backlogWaitMax
 }
 
-// renewals sends the heartbeats of a client's steady members, as one request for each coordinator (share.RenewalTag).
-// Such a member has no goroutine. It runs again when its renewal is not granted, or its receiver stops.
+// renewals sends the heartbeats of a client's steady members, as one request for each coordinator
+// (wire.MemberRenewalTag). Such a member has no goroutine. It runs again when its renewal is not granted, or its
+// receiver stops.
 type renewals struct {
 	mu      sync.Mutex
 	batches map[renewalKey]map[*shareMember]struct{} // the members that are renewed together; each batch has a goroutine
@@ -312,9 +313,9 @@ func (c *Client) renew(ctx context.Context, coordinator string, list []share.Ren
 		encoded = list[i].AppendTo(encoded)
 	}
 	req := kmsg.NewPtrShareGroupHeartbeatRequest()
-	req.UnknownTags.Set(share.RenewalTag, encoded)
+	req.UnknownTags.Set(wire.MemberRenewalTag, encoded)
 	if resp, err := c.pool.Request(ctx, coordinator, transport.QuickClass, req, 0); err == nil { // each member handles a failure itself
-		renewed = wire.Tagged(&resp.(*kmsg.ShareGroupHeartbeatResponse).UnknownTags, share.RenewalTag)
+		renewed = wire.Tagged(&resp.(*kmsg.ShareGroupHeartbeatResponse).UnknownTags, wire.MemberRenewalTag)
 	}
 	return share.ParseRenewed(renewed, len(list))
 }

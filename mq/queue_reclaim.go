@@ -7,6 +7,7 @@ import (
 	"github.com/vivarium-go/vivarium/internal/base/retry"
 	"github.com/vivarium-go/vivarium/internal/base/wake"
 	"github.com/vivarium-go/vivarium/mq/internal/core/share"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/wire"
 )
 
 // A running job outlives the leader that has delivered it, because the receiver reclaims its lock at the next leader
@@ -221,7 +222,7 @@ func (s *shareSession) reclaimsDueLocked() (list []share.Reclaim) {
 // buildReclaimLocked builds a fetch for no records. Unlike an acknowledgement, that can open the session.
 func (s *shareSession) buildReclaimLocked(list []share.Reclaim) *shareCall {
 	req := s.newFetchRequestLocked()
-	req.UnknownTags.Set(share.ReclaimTag, share.EncodeReclaims(list))
+	req.UnknownTags.Set(wire.ReclaimTag, share.EncodeReclaims(list))
 	s.reclaimedInTick = true
 	s.pendingFetch = &shareCall{req: req, reclaims: list}
 	return s.pendingFetch

@@ -76,8 +76,8 @@ func (s *shareSession) applyAckLocked(call *shareCall, acked *kmsg.ShareAcknowle
 	}
 	s.pendingAck = nil
 	if acked.UnknownTags.Len() > 0 {
-		s.applyNoticeLocked(wire.Tagged(&acked.UnknownTags, share.NoticeTag))
-		s.applyCancellationsLocked(wire.Tagged(&acked.UnknownTags, share.CancelledTag))
+		s.applyNoticeLocked(wire.Tagged(&acked.UnknownTags, wire.NoticeTag))
+		s.applyCancellationsLocked(wire.Tagged(&acked.UnknownTags, wire.CancelledTag))
 	}
 	err := s.finishCallLocked(call, refused, acked.AcquisitionLockTimeoutMillis)
 	if s.r.isolation.active {

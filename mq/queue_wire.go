@@ -50,7 +50,7 @@ func acknowledgements(verdicts []verdict, remarks bool, yield func(share.Part, k
 			b.LastOffset = next.lastOffset
 		}
 		if remarks && v.Remark != (share.Remark{}) {
-			b.UnknownTags.Set(share.RemarkTag, v.Encode())
+			b.UnknownTags.Set(wire.RemarkTag, v.Encode())
 		}
 		yield(v.Part, b)
 	}
@@ -137,9 +137,9 @@ func (s *shareSession) newFetchRequestLocked() *kmsg.ShareFetchRequest {
 	}
 
 	s.r.addReceiverConfig(&req.UnknownTags)
-	req.UnknownTags.Set(share.NoticeTag, []byte{0})
+	req.UnknownTags.Set(wire.NoticeTag, []byte{0})
 	if s.r.reclaims() {
-		req.UnknownTags.Set(share.ReclaimTag, share.EncodeReclaims(nil))
+		req.UnknownTags.Set(wire.ReclaimTag, share.EncodeReclaims(nil))
 	}
 	return req
 }
@@ -155,10 +155,10 @@ func (s *shareSession) buildFetchLocked(records int, piggyback bool) *shareCall 
 
 	if mode := s.modeLocked(); mode != s.mode && s.r.onVivarium {
 		s.mode = mode
-		req.UnknownTags.Set(share.ModeTag, []byte{byte(mode), s.r.q.cfg.crashesMax()})
+		req.UnknownTags.Set(wire.ModeTag, []byte{byte(mode), s.r.q.cfg.crashesMax()})
 	}
 	if prefers != share.InTurn {
-		req.UnknownTags.Set(share.PreferenceTag, []byte{byte(prefers)})
+		req.UnknownTags.Set(wire.PreferenceTag, []byte{byte(prefers)})
 	}
 
 	s.r.fetchCount++
@@ -204,11 +204,11 @@ type fetchResult struct {
 	skipped []verdict
 	// verdictErrs holds the errors of piggybacked verdicts, and fetchErrs those of the fetch itself.
 	verdictErrs, fetchErrs partErrors
-	notice                 []byte        // the value of share.NoticeTag
-	outcomes               []byte        // the value of share.ReclaimTag
-	cancelled              []byte        // the value of share.CancelledTag
+	notice                 []byte        // the value of wire.NoticeTag
+	outcomes               []byte        // the value of wire.ReclaimTag
+	cancelled              []byte        // the value of wire.CancelledTag
 	waited                 time.Duration // how long the fetch waited at the broker before it locked anything
-	clock                  brokerClock   // from share.TimeTag
+	clock                  brokerClock   // from wire.LeaderTimeTag
 	// throttledAtOpen reports that the broker may not have looked for messages, since the session began over its quota.
 	throttledAtOpen bool
 }
@@ -224,10 +224,10 @@ func (s *shareSession) unpackAll(result *fetchResult, resp *kmsg.ShareFetchRespo
 		return err
 	}
 	if resp.UnknownTags.Len() > 0 {
-		result.notice = wire.Tagged(&resp.UnknownTags, share.NoticeTag)
-		result.outcomes = wire.Tagged(&resp.UnknownTags, share.ReclaimTag)
-		result.cancelled = wire.Tagged(&resp.UnknownTags, share.CancelledTag)
-		if now := wire.Tagged(&resp.UnknownTags, share.TimeTag); len(now) == 8 {
+		result.notice = wire.Tagged(&resp.UnknownTags, wire.NoticeTag)
+		result.outcomes = wire.Tagged(&resp.UnknownTags, wire.ReclaimTag)
+		result.cancelled = wire.Tagged(&resp.UnknownTags, wire.CancelledTag)
+		if now := wire.Tagged(&resp.UnknownTags, wire.LeaderTimeTag); len(now) == 8 {
 			result.clock = brokerClock{brokerMillis: int64(binary.BigEndian.Uint64(now)), local: time.Now()}
 		}
 		if waited := wire.Tagged(&resp.UnknownTags, wire.WaitedTag); len(waited) == 4 {
@@ -451,12 +451,12 @@ func (s *shareSession) unpack(result *fetchResult, part share.Part, p *kmsg.Shar
 			skip(locked[0].FirstOffset, rec.Offset-1, share.Gap)
 			locked[0].FirstOffset = rec.Offset + 1
 			m := Message{Topic: s.member.topic, Partition: part.Index, Priority: s.member.priority, Deliveries: int(locked[0].DeliveryCount)}
-			crashes := taggedByte(&locked[0].UnknownTags, share.SuspectTag)
+			crashes := taggedByte(&locked[0].UnknownTags, wire.SuspectTag)
 			m.Suspect = crashes > 0
 			if queue := m.read(&rec); queue != nil && string(queue) != s.r.q.cfg.Name {
 				skip(rec.Offset, rec.Offset, share.Accept)
 			} else {
-				retry := taggedByte(&locked[0].UnknownTags, share.RetryTag) != 0
+				retry := taggedByte(&locked[0].UnknownTags, wire.RetryTag) != 0
 				result.retries += btoi(retry)
 				var lock share.Lock
 				if reclaimable {

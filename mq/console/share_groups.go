@@ -12,6 +12,7 @@ import (
 
 	"github.com/vivarium-go/vivarium/mq"
 	"github.com/vivarium-go/vivarium/mq/internal/core/share"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/wire"
 )
 
 // A queue is a share group (KIP-932). This file reads the share groups for a sample, the console's periodic snapshot of
@@ -160,7 +161,7 @@ func (s *sample) readCounts(ctx context.Context, client *mq.Client, queues []*gr
 	responses := make([][]kmsg.DescribeShareGroupOffsetsResponseGroup, len(brokers))
 	inParallel(ctx, brokers, func(ctx context.Context, i int, b *broker) {
 		req := shareOffsetsRequest(queues...)
-		req.UnknownTags.Set(share.CountsTag, []byte{1})
+		req.UnknownTags.Set(wire.CountsTag, []byte{1})
 		if resp, err := requestOnce[*kmsg.DescribeShareGroupOffsetsResponse](ctx, client, b.ID, req); err == nil {
 			responses[i] = resp.Groups
 		}
@@ -179,7 +180,7 @@ func (g *group) noteCounts(topics []kmsg.DescribeShareGroupOffsetsResponseGroupT
 	for _, t := range topics {
 		for _, p := range t.Partitions {
 			p.UnknownTags.Each(func(tag uint32, value []byte) {
-				if c := new(share.Counts); tag == share.CountsTag && json.Unmarshal(value, c) == nil {
+				if c := new(share.Counts); tag == wire.CountsTag && json.Unmarshal(value, c) == nil {
 					g.ensurePosition(t.Topic, p.Partition).Counts = c
 				}
 			})

@@ -26,7 +26,7 @@ import (
 //	    tags: 0 = diverging epoch (epoch int32, end offset int64)          version 12 and later, which are flexible
 //	          1 = current leader (id int32, epoch int32)                   version 16 and later, with a refusal
 //	          2 = snapshot (end offset int64, epoch int32)                 to followers: where ReadResult.Erased is
-//	          backend.ProducersTag                                         to followers: ReadResult.Producers
+//	          wire.ProducersTag                                            to followers: ReadResult.Producers
 //	tags: 0 = the addresses of those leaders
 //	      wire.ClockTag                                                    to followers
 type fetchWriter struct {
@@ -204,7 +204,7 @@ func (w *fetchWriter) partition(part *fetchPart, free int, first bool) (n int, n
 	}
 	if size := len(res.Producers); size > 0 {
 		w.b[tagsAt]++
-		w.b = binary.AppendUvarint(binary.AppendUvarint(w.b, backend.ProducersTag), uint64(size))
+		w.b = binary.AppendUvarint(binary.AppendUvarint(w.b, wire.ProducersTag), uint64(size))
 		w.b = append(w.b, res.Producers...)
 		w.producerBytes = w.producerBytes + size
 	}

@@ -207,7 +207,7 @@ func TestFetchResponseBoundsProducers(t *testing.T) {
 	parts := resp.Topics[0].Partitions
 	for _, p := range parts[:2] {
 		require.EqualValues(t, 9, p.DivergingEpoch.EndOffset)
-		require.Equal(t, log.producers, wire.Tagged(&p.UnknownTags, backend.ProducersTag))
+		require.Equal(t, log.producers, wire.Tagged(&p.UnknownTags, wire.ProducersTag))
 	}
 	require.EqualValues(t, kerr.ThrottlingQuotaExceeded, parts[2].ErrorCode)
 	require.Zero(t, parts[2].UnknownTags.Len())

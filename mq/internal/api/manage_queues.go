@@ -14,7 +14,7 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/topicname"
 )
 
-// manageQueues authorizes and handles the value of queueadmin.Tag.
+// manageQueues authorizes and handles the value of wire.QueueAdminTag.
 func (s *Server) manageQueues(ctx context.Context, cl *call, img *metadata.Image, text []byte) *queueadmin.Response {
 	r, err := queueadmin.ParseRequest(text)
 	switch {

@@ -21,7 +21,7 @@ func (s *Server) offsetCommit(cl *call, req *kmsg.OffsetCommitRequest) {
 	c := s.newCommit(cl.version >= apimsg.OffsetIDsVersion, classicgroup.Commit{
 		Group: req.Group, Member: req.MemberID, Instance: apimsg.Text(req.InstanceID), Generation: req.Generation,
 		Retention: req.RetentionTimeMillis, KnowsMemberEpochs: cl.version >= commitEpochsVersion,
-		Renewal: wire.Tagged(&req.UnknownTags, wire.RenewalTag) != nil,
+		Renewal: wire.Tagged(&req.UnknownTags, wire.OffsetRenewalTag) != nil,
 	})
 	for _, t := range req.Topics {
 		for _, p := range t.Partitions {

@@ -34,7 +34,7 @@ func checkShareMember(group, member string) string {
 const sharesNotYet = "some brokers are of a release without share groups"
 
 func (s *Server) shareGroupHeartbeat(cl *call, req *kmsg.ShareGroupHeartbeatRequest) {
-	if renewals := wire.Tagged(&req.UnknownTags, share.RenewalTag); renewals != nil {
+	if renewals := wire.Tagged(&req.UnknownTags, wire.MemberRenewalTag); renewals != nil {
 		s.renewMembers(cl, renewals)
 		return
 	}
@@ -44,7 +44,7 @@ func (s *Server) shareGroupHeartbeat(cl *call, req *kmsg.ShareGroupHeartbeatRequ
 	reply := func(r consumergroup.HeartbeatReply) {
 		resp := response[*kmsg.ShareGroupHeartbeatResponse](cl)
 		if agreement != nil {
-			resp.UnknownTags.Set(share.ReceiverConfigTag, []byte(share.JSON(agreement)))
+			resp.UnknownTags.Set(wire.ReceiverConfigTag, []byte(share.JSON(agreement)))
 		}
 		resp.ErrorCode, resp.ErrorMessage = int16(r.Code), apimsg.Optional(r.Message)
 		resp.MemberID = apimsg.Optional(r.MemberID)
@@ -115,7 +115,7 @@ func (s *Server) heartbeatAndAgree(group string, hb consumergroup.Heartbeat, rec
 	return r, &agreement
 }
 
-// renewMembers handles share.RenewalTag. A member that is refused learns the reason from its own next heartbeat.
+// renewMembers handles wire.MemberRenewalTag. A member that is refused learns the reason from its own next heartbeat.
 func (s *Server) renewMembers(cl *call, encoded []byte) {
 	resp := response[*kmsg.ShareGroupHeartbeatResponse](cl)
 	renewals, err := share.ParseRenewals(encoded)
@@ -128,7 +128,7 @@ func (s *Server) renewMembers(cl *call, encoded []byte) {
 	for i, n := range renewals {
 		granted[i] = cl.access.Can(acl.Read, acl.Group, n.Group) && cl.access.Can(acl.Describe, acl.Topic, n.Topic) && s.backend.ShareMembers.Renew(n)
 	}
-	resp.UnknownTags.Set(share.RenewalTag, share.EncodeRenewed(s.cfg.Clock.Now(), granted))
+	resp.UnknownTags.Set(wire.MemberRenewalTag, share.EncodeRenewed(s.cfg.Clock.Now(), granted))
 	cl.reply(resp)
 }
 
@@ -174,11 +174,11 @@ func shareMessage(group string, code kerr.Code) *string {
 // writeShareGroupState handles another broker's share.Call or share.NeedsQuery.
 func (s *Server) writeShareGroupState(cl *call, req *kmsg.WriteShareGroupStateRequest) {
 	var query share.NeedsQuery
-	if b := wire.Tagged(&req.UnknownTags, share.NeedsQueryTag); b != nil && json.Unmarshal(b, &query) == nil {
+	if b := wire.Tagged(&req.UnknownTags, wire.NeedsQueryTag); b != nil && json.Unmarshal(b, &query) == nil {
 		cl.background(func() {
 			resp := response[*kmsg.WriteShareGroupStateResponse](cl)
 			needs, _ := json.Marshal(s.backend.ShareStates.QueryNeeds(&query)) // maps of numbers always encode
-			resp.UnknownTags.Set(share.NeedsQueryTag, needs)
+			resp.UnknownTags.Set(wire.NeedsQueryTag, needs)
 			cl.reply(resp)
 		})
 		return
@@ -186,10 +186,10 @@ func (s *Server) writeShareGroupState(cl *call, req *kmsg.WriteShareGroupStateRe
 
 	reply := func(a share.Response) {
 		resp := response[*kmsg.WriteShareGroupStateResponse](cl)
-		resp.UnknownTags.Set(share.CallTag, a.Encode())
+		resp.UnknownTags.Set(wire.StoreCallTag, a.Encode())
 		cl.reply(resp)
 	}
-	c, err := share.ParseCall(wire.Tagged(&req.UnknownTags, share.CallTag))
+	c, err := share.ParseCall(wire.Tagged(&req.UnknownTags, wire.StoreCallTag))
 	if err != nil {
 		reply(share.Response{Code: kerr.InvalidRequest})
 		return

@@ -35,7 +35,7 @@ type shareOp struct {
 	cl       *call
 	bytesMax int
 	fetching bool          // the request still looks for records
-	notice   bool          // the request has share.NoticeTag
+	notice   bool          // the request has wire.NoticeTag
 	cutShort atomic.Bool   // set by endWait
 	waited   time.Duration // before the last pass over the partitions; see wire.WaitedTag
 	// Reused memory for responses.
@@ -81,7 +81,7 @@ func (op *shareOp) addPartition(topic zklayout.ID, index int32) *backend.ShareAc
 // acknowledgement.
 func shareAck(b kmsg.ShareAcknowledgeRequestTopicPartitionAcknowledgementBatch) share.Ack {
 	a := share.Ack{First: b.FirstOffset, Last: b.LastOffset, Verdicts: b.AcknowledgeTypes}
-	if remark := wire.Tagged(&b.UnknownTags, share.RemarkTag); remark != nil {
+	if remark := wire.Tagged(&b.UnknownTags, wire.RemarkTag); remark != nil {
 		var err error
 		if a.Remark, err = share.ParseRemark(remark); err != nil {
 			a.Verdicts = nil
@@ -133,17 +133,17 @@ func (op *shareOp) readFetchTags(tags *kmsg.Tags) (malformed string) {
 	if tags.Len() == 0 {
 		return ""
 	}
-	if mode := wire.Tagged(tags, share.ModeTag); len(mode) > 0 && share.Mode(mode[0]) <= share.Relaying {
+	if mode := wire.Tagged(tags, wire.ModeTag); len(mode) > 0 && share.Mode(mode[0]) <= share.Relaying {
 		op.Mode = share.Mode(mode[0])
 		if len(mode) > 1 {
 			op.CrashesMax = mode[1]
 		}
 	}
-	if prefers := wire.Tagged(tags, share.PreferenceTag); len(prefers) > 0 && share.Preference(prefers[0]) <= share.NewOnly {
+	if prefers := wire.Tagged(tags, wire.PreferenceTag); len(prefers) > 0 && share.Preference(prefers[0]) <= share.NewOnly {
 		op.Prefers = share.Preference(prefers[0])
 	}
 
-	if tag := wire.Tagged(tags, share.ReclaimTag); tag != nil {
+	if tag := wire.Tagged(tags, wire.ReclaimTag); tag != nil {
 		reclaims, err := share.ParseReclaims(tag)
 		if err != nil {
 			return "the list of locks to reclaim is malformed"
@@ -153,7 +153,7 @@ func (op *shareOp) readFetchTags(tags *kmsg.Tags) (malformed string) {
 	}
 
 	if op.Epoch == backend.ShareOpen {
-		op.notice = wire.Tagged(tags, share.NoticeTag) != nil
+		op.notice = wire.Tagged(tags, wire.NoticeTag) != nil
 		op.ReceiverConfig, malformed = apimsg.ReceiverConfigOf(tags)
 	}
 	return malformed

@@ -32,12 +32,12 @@ func (s *Server) shareAdmin(cl *call, build func(ctx context.Context, img *metad
 func (s *Server) describeShareGroupOffsets(cl *call, req *kmsg.DescribeShareGroupOffsetsRequest) {
 	s.shareAdmin(cl, func(ctx context.Context, img *metadata.Image) kmsg.Response {
 		resp := response[*kmsg.DescribeShareGroupOffsetsResponse](cl)
-		if b := wire.Tagged(&req.UnknownTags, queueadmin.Tag); b != nil {
-			resp.UnknownTags.Set(queueadmin.Tag, queueadmin.JSON(s.manageQueues(ctx, cl, img, b)))
+		if b := wire.Tagged(&req.UnknownTags, wire.QueueAdminTag); b != nil {
+			resp.UnknownTags.Set(wire.QueueAdminTag, queueadmin.JSON(s.manageQueues(ctx, cl, img, b)))
 			return resp
 		}
 		for _, rg := range apimsg.DistinctBy(req.Groups, func(g *kmsg.DescribeShareGroupOffsetsRequestGroup) string { return g.GroupID }) {
-			if wire.Tagged(&req.UnknownTags, share.CountsTag) != nil {
+			if wire.Tagged(&req.UnknownTags, wire.CountsTag) != nil {
 				resp.Groups = append(resp.Groups, s.shareCounts(img, rg.GroupID))
 				continue
 			}
@@ -52,7 +52,7 @@ func (s *Server) describeShareGroupOffsets(cl *call, req *kmsg.DescribeShareGrou
 			for _, rt := range rg.Topics {
 				t := s.shareOffsetsOf(ctx, img, rt, a.Progress)
 				// A state has the hashes of keys, so Describe on the topic is not enough.
-				if tag := wire.Tagged(&req.UnknownTags, share.StateTag); tag != nil && cl.access.Can(acl.Read, acl.Topic, t.Topic) {
+				if tag := wire.Tagged(&req.UnknownTags, wire.ShareStateTag); tag != nil && cl.access.Can(acl.Read, acl.Topic, t.Topic) {
 					s.addShareStates(ctx, rg.GroupID, &t, slices.Contains(tag, share.WantsLargeStates))
 				}
 				g.Topics = append(g.Topics, t)
@@ -109,7 +109,7 @@ func (s *Server) addShareStates(ctx context.Context, group string, t *kmsg.Descr
 			if !large {
 				a.State = a.State.Limited(share.EarlierPendingMax)
 			}
-			p.UnknownTags.Set(share.StateTag, a.State.Encode())
+			p.UnknownTags.Set(wire.ShareStateTag, a.State.Encode())
 		case kerr.CoordinatorNotAvailable:
 			p.ErrorCode = int16(a.Code)
 		}
@@ -128,7 +128,7 @@ func (s *Server) vacantShare(ctx context.Context, img *metadata.Image, group str
 }
 
 // alterShareGroupOffsets restarts a group at the given offsets, without delivery counts, or with the state in
-// share.StateTag.
+// wire.ShareStateTag.
 func (s *Server) alterShareGroupOffsets(cl *call, req *kmsg.AlterShareGroupOffsetsRequest) {
 	s.shareAdmin(cl, func(ctx context.Context, img *metadata.Image) kmsg.Response {
 		resp := response[*kmsg.AlterShareGroupOffsetsResponse](cl)
@@ -159,7 +159,7 @@ func (s *Server) alterShareGroupOffsets(cl *call, req *kmsg.AlterShareGroupOffse
 func (s *Server) resetShare(ctx context.Context, group string, topic zklayout.ID, rp *kmsg.AlterShareGroupOffsetsRequestTopicPartition) (p kmsg.AlterShareGroupOffsetsResponseTopicPartition) {
 	p.Partition = rp.Partition
 	state := share.State{Next: rp.StartOffset, Recall: rp.StartOffset}
-	if tag := wire.Tagged(&rp.UnknownTags, share.StateTag); tag != nil {
+	if tag := wire.Tagged(&rp.UnknownTags, wire.ShareStateTag); tag != nil {
 		var err error
 		if state, err = share.ParseState(tag); err != nil || state.Start() != rp.StartOffset {
 			p.ErrorCode, p.ErrorMessage = int16(kerr.InvalidRequest), apimsg.Optional("the state is malformed, or has another start offset")
@@ -170,7 +170,7 @@ func (s *Server) resetShare(ctx context.Context, group string, topic zklayout.ID
 			p.ErrorMessage = apimsg.Optional("the state has more unfinished records than a broker of an earlier release reads")
 			return p
 		}
-		p.UnknownTags.Set(share.StateTag, []byte{1})
+		p.UnknownTags.Set(wire.ShareStateTag, []byte{1})
 	}
 	if rp.StartOffset < 0 {
 		p.ErrorCode, p.ErrorMessage = int16(kerr.InvalidRequest), apimsg.Optional("the start offset is negative")
@@ -199,7 +199,7 @@ func (s *Server) deleteShareGroupOffsets(cl *call, req *kmsg.DeleteShareGroupOff
 	})
 }
 
-// shareCounts returns one group's result for a request with share.CountsTag. It has a topic entry for each partition.
+// shareCounts returns one group's result for a request with wire.CountsTag. It has a topic entry for each partition.
 func (s *Server) shareCounts(img *metadata.Image, group string) kmsg.DescribeShareGroupOffsetsResponseGroup {
 	g := kmsg.DescribeShareGroupOffsetsResponseGroup{GroupID: group}
 	for part, counts := range s.backend.ShareStates.Counts(group) {
@@ -209,7 +209,7 @@ func (s *Server) shareCounts(img *metadata.Image, group string) kmsg.DescribeSha
 		}
 		p := []kmsg.DescribeShareGroupOffsetsResponseGroupTopicPartition{{Partition: part.Index, StartOffset: -1, Lag: -1}}
 		text, _ := json.Marshal(counts) // cannot fail for numbers and a string
-		p[0].UnknownTags.Set(share.CountsTag, text)
+		p[0].UnknownTags.Set(wire.CountsTag, text)
 		g.Topics = append(g.Topics, kmsg.DescribeShareGroupOffsetsResponseGroupTopic{Topic: t.Name, TopicID: part.Topic, Partitions: p})
 	}
 	return g

@@ -48,11 +48,11 @@ func (op *shareOp) fetchResponse(results []backend.ShareResult, lock int32) *kms
 		resp.UnknownTags.Set(wire.WaitedTag, binary.BigEndian.AppendUint32(nil, uint32(op.waited.Milliseconds())))
 	}
 	if len(op.Outcomes) > 0 {
-		resp.UnknownTags.Set(share.ReclaimTag, share.EncodeOutcomes(op.Outcomes))
+		resp.UnknownTags.Set(wire.ReclaimTag, share.EncodeOutcomes(op.Outcomes))
 	}
 	op.addCancelled(&resp.UnknownTags)
 	if op.notice || op.Notice != (share.Notice{}) {
-		resp.UnknownTags.Set(share.NoticeTag, op.Notice.Encode())
+		resp.UnknownTags.Set(wire.NoticeTag, op.Notice.Encode())
 	}
 	if slices.ContainsFunc(results, func(r backend.ShareResult) bool { return r.Expiring }) {
 		lag := int64(0)
@@ -60,7 +60,7 @@ func (op *shareOp) fetchResponse(results []backend.ShareResult, lock int32) *kms
 			lag = max(lag, results[i].ClockLag)
 		}
 		date := max(op.cl.conn.server.cfg.Clock.Read().Expiry-lag, 1) // the client takes 0 for none
-		resp.UnknownTags.Set(share.TimeTag, binary.BigEndian.AppendUint64(nil, uint64(date)))
+		resp.UnknownTags.Set(wire.LeaderTimeTag, binary.BigEndian.AppendUint64(nil, uint64(date)))
 	}
 
 	for i, r := range results {
@@ -90,7 +90,7 @@ func (op *shareOp) acknowledgeResponse(results []backend.ShareResult, lock int32
 	resp := &op.acked
 	*resp = kmsg.ShareAcknowledgeResponse{AcquisitionLockTimeoutMillis: lock, Topics: resp.Topics[:0]}
 	if op.Notice != (share.Notice{}) {
-		resp.UnknownTags.Set(share.NoticeTag, op.Notice.Encode())
+		resp.UnknownTags.Set(wire.NoticeTag, op.Notice.Encode())
 	}
 	op.addCancelled(&resp.UnknownTags)
 	var nodes []kmsg.ShareFetchResponseNodeEndpoint
@@ -114,7 +114,7 @@ func (op *shareOp) acknowledgeResponse(results []backend.ShareResult, lock int32
 
 func (op *shareOp) addCancelled(tags *kmsg.Tags) {
 	if len(op.Cancelled) > 0 {
-		tags.Set(share.CancelledTag, share.EncodeReclaims(op.Cancelled))
+		tags.Set(wire.CancelledTag, share.EncodeReclaims(op.Cancelled))
 	}
 }
 

@@ -65,7 +65,7 @@ func AlteredUsers(req *kmsg.AlterUserSCRAMCredentialsRequest) (users []string) {
 
 // ReceiverConfigOf returns the receiver config in a request, or nil, and why it is malformed, or "".
 func ReceiverConfigOf(tags *kmsg.Tags) (*share.ReceiverConfig, string) {
-	b := wire.Tagged(tags, share.ReceiverConfigTag)
+	b := wire.Tagged(tags, wire.ReceiverConfigTag)
 	if b == nil {
 		return nil, ""
 	}

@@ -13,7 +13,7 @@ import (
 )
 
 func (a *Access) shareGroupHeartbeat(req *kmsg.ShareGroupHeartbeatRequest, denied *kmsg.ShareGroupHeartbeatResponse) bool {
-	if wire.Tagged(&req.UnknownTags, share.RenewalTag) != nil { // renewMembers checks each member
+	if wire.Tagged(&req.UnknownTags, wire.MemberRenewalTag) != nil { // renewMembers checks each member
 		return true
 	}
 	code := a.needSubscription(req.GroupID, req.SubscribedTopicNames)
@@ -84,7 +84,7 @@ func (a *Access) shareAcknowledge(req *kmsg.ShareAcknowledgeRequest, denied *kms
 
 func (a *Access) writeShareGroupState(_ *kmsg.WriteShareGroupStateRequest, denied *kmsg.WriteShareGroupStateResponse) bool {
 	refusal := share.Response{Code: a.needCluster(acl.ClusterAction)}
-	denied.UnknownTags.Set(share.CallTag, refusal.Encode())
+	denied.UnknownTags.Set(wire.StoreCallTag, refusal.Encode())
 	return refusal.Code == kerr.None
 }
 

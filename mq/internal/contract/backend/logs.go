@@ -171,13 +171,9 @@ type ReadResult struct {
 	ReadReplica int32
 }
 
-// ProducersTag is the tagged field of a partition in a Fetch response that holds ReadResult.Producers. Earlier releases
-// neither send nor read it.
-const ProducersTag = 10_000
-
 // FetchedProducers returns the ReadResult.Producers of a leader's response, or nil.
 func FetchedProducers(p *kmsg.FetchResponseTopicPartition) []byte {
-	return wire.Tagged(&p.UnknownTags, ProducersTag)
+	return wire.Tagged(&p.UnknownTags, wire.ProducersTag)
 }
 
 // FileRegion is a part of a consumer's fetch response that the kernel sends from a log file. The response buffer

@@ -87,7 +87,7 @@ type ShareRequest struct {
 	Epoch         int32
 	Conn          any
 	InProcess     bool // the member runs in the broker's process
-	// ReceiverConfig is nil unless the request opens a session and has a share.ReceiverConfigTag.
+	// ReceiverConfig is nil unless the request opens a session and has a wire.ReceiverConfigTag.
 	ReceiverConfig *share.ReceiverConfig
 	// Parts are added to the session if Adds is set. Forgotten are removed from it.
 	Parts     []ShareAcks
@@ -113,7 +113,7 @@ type ShareRequest struct {
 	Claimant share.Claimant
 	Reclaims []share.Reclaim
 	Outcomes []int32
-	// Notice and Cancelled are set by the exchange. See share.CancelledTag.
+	// Notice and Cancelled are set by the exchange. See wire.CancelledTag.
 	Notice    share.Notice
 	Cancelled []share.Reclaim
 	// Paused points to the time until which a quota withholds records from the session. Begin sets the pointer, and

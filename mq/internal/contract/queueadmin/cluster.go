@@ -24,14 +24,14 @@ import (
 // Message returns the request that carries r.
 func (r *Request) Message() kmsg.Request {
 	req := new(kmsg.DescribeShareGroupOffsetsRequest)
-	req.UnknownTags.Set(Tag, JSON(r))
+	req.UnknownTags.Set(wire.QueueAdminTag, JSON(r))
 	return req
 }
 
 // Results reads the response to Message. Its error is an *Error, with kerr.UnsupportedVersion if a broker does not
 // know the protocol.
 func Results(resp kmsg.Response) ([]Result, error) {
-	b := wire.Tagged(&resp.(*kmsg.DescribeShareGroupOffsetsResponse).UnknownTags, Tag)
+	b := wire.Tagged(&resp.(*kmsg.DescribeShareGroupOffsetsResponse).UnknownTags, wire.QueueAdminTag)
 	var r Response
 	if b == nil {
 		r.Error = Refusal(kerr.UnsupportedVersion, "a broker cannot manage queues")

@@ -58,14 +58,14 @@ func TestABrokerThatHangsHidesOnlyItsPart(t *testing.T) {
 				<-ctx.Done()
 				return nil, ctx.Err()
 			}
-			r, err := ParseRequest(wire.Tagged(&req.(*kmsg.DescribeShareGroupOffsetsRequest).UnknownTags, Tag))
+			r, err := ParseRequest(wire.Tagged(&req.(*kmsg.DescribeShareGroupOffsetsRequest).UnknownTags, wire.QueueAdminTag))
 			here, there := Result{Name: "here", Definition: &Definition{}}, Result{Name: "there", Definition: &Definition{}}
 			if r.Op == CountMessages {
 				here.Sizes, there.Sizes = map[string]int32{"a": 1}, map[string]int32{"b": 1}
 				here.Parts = []Part{{Place: Place{"a", 0}, Counts: Counts{Ready: 3}}}
 			}
 			resp := new(kmsg.DescribeShareGroupOffsetsResponse)
-			resp.UnknownTags.Set(Tag, JSON(&Response{Results: []Result{here, there}}))
+			resp.UnknownTags.Set(wire.QueueAdminTag, JSON(&Response{Results: []Result{here, there}}))
 			return resp, errors.Join(err, ctx.Err())
 		}
 		ctx, cancel := context.WithTimeout(t.Context(), time.Second)

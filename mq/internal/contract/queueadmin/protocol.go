@@ -15,9 +15,6 @@ import (
 // This file defines the JSON requests and responses by which queues are counted, listed, purged and deleted. Each
 // broker responds only for the partitions that it leads and the groups that it coordinates.
 
-// Tag is the tagged field of DescribeShareGroupOffsets that holds a Request, or its Response.
-const Tag = 10_060
-
 // The bounds of a request.
 const (
 	requestBytesMax = 4 << 20
@@ -146,7 +143,7 @@ type Position struct {
 	Metadata string `json:"metadata,omitempty"`
 }
 
-// ParseRequest reads and checks the value of Tag in a request.
+// ParseRequest reads and checks the value of wire.QueueAdminTag in a request.
 func ParseRequest(b []byte) (*Request, error) {
 	if len(b) > requestBytesMax {
 		return nil, fmt.Errorf("%d bytes, want %d at most", len(b), requestBytesMax)

@@ -23,13 +23,6 @@ const (
 	groupValueVersion = 3
 )
 
-// Our tagged fields of an offset's value. A date is in milliseconds, as a big-endian int64.
-const (
-	expireTimeTag = 10_150
-	graceStartTag = 10_151
-	byNameTag     = 10_153 // has one byte
-)
-
 // Key is the key of a record of __consumer_offsets: of a committed offset, or of a group's metadata.
 type Key struct {
 	Group string
@@ -83,10 +76,10 @@ func AppendOffsetValue(dst []byte, o Offset) []byte {
 	case o.TopicID != [16]byte{} || o.GraceStart > 0:
 		v.Version = offsetValueTagged
 		v.TopicID = o.TopicID
-		setDateTag(&v.UnknownTags, expireTimeTag, o.ExpireTime)
-		setDateTag(&v.UnknownTags, graceStartTag, o.GraceStart)
+		setDateTag(&v.UnknownTags, wire.ExpireTimeTag, o.ExpireTime)
+		setDateTag(&v.UnknownTags, wire.GraceStartTag, o.GraceStart)
 		if o.ByName {
-			v.UnknownTags.Set(byNameTag, []byte{1})
+			v.UnknownTags.Set(wire.ByNameTag, []byte{1})
 		}
 	case o.ExpireTime > 0:
 		v.Version = offsetValueExpiring
@@ -119,8 +112,8 @@ func ParseOffsetValue(b []byte) (Offset, error) {
 	}
 	o := Offset{
 		Offset: v.Offset, LeaderEpoch: v.LeaderEpoch, Metadata: v.Metadata, CommitTime: v.CommitTimestamp, TopicID: v.TopicID,
-		ExpireTime: dateTag(&v.UnknownTags, expireTimeTag), GraceStart: dateTag(&v.UnknownTags, graceStartTag),
-		ByName: wire.Tagged(&v.UnknownTags, byNameTag) != nil,
+		ExpireTime: dateTag(&v.UnknownTags, wire.ExpireTimeTag), GraceStart: dateTag(&v.UnknownTags, wire.GraceStartTag),
+		ByName: wire.Tagged(&v.UnknownTags, wire.ByNameTag) != nil,
 	}
 	if v.Version < 3 {
 		o.LeaderEpoch = -1

@@ -9,6 +9,7 @@ import (
 
 	"github.com/vivarium-go/vivarium/mq/internal/core/classicgroup"
 	"github.com/vivarium-go/vivarium/mq/internal/core/fsm"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/wire"
 )
 
 // A group is stored in __consumer_offsets as many small records in Kafka's format, so that a change rewrites only its
@@ -128,14 +129,8 @@ func (g *Group) record(k recordKey, gone bool) fsm.Record {
 	return rec
 }
 
-// The tagged fields of a keyGroup. Kafka knows only the first.
-const (
-	hashTag = 0
-	// autoUpgradedTag is empty, and stands for Group.autoUpgraded.
-	autoUpgradedTag = 10_000
-	// emptySinceTag holds Group.emptySince while the group has no members. Its offsets expire counting from then.
-	emptySinceTag = 10_001
-)
+// hashTag is Kafka's tagged field of a keyGroup.
+const hashTag = 0
 
 // appendTags appends the tagged fields of a keyGroup.
 func (g *Group) appendTags(b []byte) []byte {
@@ -143,23 +138,18 @@ func (g *Group) appendTags(b []byte) []byte {
 	b = appendTag(append(b, 1), hashTag, appendInt64(nil, g.topicsHash))
 	if g.autoUpgraded {
 		b[count]++
-		b = appendTag(b, autoUpgradedTag, nil)
+		b = appendTag(b, wire.AutoUpgradedTag, nil)
 	}
 	if len(g.sortedMembers) == 0 {
 		b[count]++
-		b = appendTag(b, emptySinceTag, appendInt64(nil, g.emptySince))
+		b = appendTag(b, wire.EmptySinceTag, appendInt64(nil, g.emptySince))
 	}
 	return b
 }
 
-// The tagged fields of a keyMember.
-const (
-	// classicTag is null, or holds a classic member's session timeout and protocols. Kafka reads its absence as
-	// classic.
-	classicTag = 0
-	// sessionTag holds the session timeout that a non-classic member requested. Kafka does not know it.
-	sessionTag = 10_000
-)
+// classicTag is Kafka's tagged field of a keyMember. It is null, or holds a classic member's session timeout and
+// protocols. Kafka reads its absence as classic.
+const classicTag = 0
 
 // appendTags appends the tagged fields of a keyMember.
 func (p *profile) appendTags(b []byte) []byte {
@@ -171,7 +161,7 @@ func (p *profile) appendTags(b []byte) []byte {
 		}
 		return appendTag(append(b, 1), classicTag, append(v, 0))
 	case p.sessionTimeout > 0:
-		return appendTag(appendTag(append(b, 2), classicTag, []byte{0}), sessionTag, appendInt32(nil, int32(p.sessionTimeout)))
+		return appendTag(appendTag(append(b, 2), classicTag, []byte{0}), wire.MemberSessionTag, appendInt32(nil, int32(p.sessionTimeout)))
 	}
 	return appendTag(append(b, 1), classicTag, []byte{0})
 }
@@ -179,7 +169,7 @@ func (p *profile) appendTags(b []byte) []byte {
 // loadTag reads a tagged field of a keyMember.
 func (p *profile) loadTag(tag uint64, r *reader) {
 	switch {
-	case tag == sessionTag:
+	case tag == wire.MemberSessionTag:
 		p.sessionTimeout = int64(r.int32())
 	case tag == classicTag && r.Uvarint() > 0:
 		p.sessionTimeout = int64(r.int32())
@@ -210,9 +200,9 @@ func (g *Group) load(k recordKey, value []byte) error {
 			switch tag {
 			case hashTag:
 				hash = value.int64()
-			case autoUpgradedTag:
+			case wire.AutoUpgradedTag:
 				autoUpgraded = true
-			case emptySinceTag:
+			case wire.EmptySinceTag:
 				emptySince = value.int64()
 			}
 		})

@@ -26,11 +26,11 @@ type Ack struct {
 	Remark
 }
 
-// Remark is what our client adds to verdicts, in the tagged field RemarkTag, which Apache's brokers ignore.
+// Remark is what our client adds to verdicts, in the tagged field wire.RemarkTag, which Apache's brokers ignore.
 type Remark struct {
 	// Wait is how long a released record waits for its next delivery, in milliseconds.
 	Wait int64
-	// Untouched says that the delivery of the released record does not count. Brokers that send no NoticeTag then
+	// Untouched says that the delivery of the released record does not count. Brokers that send no wire.NoticeTag then
 	// ignore Wait.
 	Untouched bool
 	// Reason is for the dead letter, and for Attempt.LastError. A member rejects a record that has expired before a
@@ -40,16 +40,8 @@ type Remark struct {
 	Surplus bool
 }
 
-const (
-	// RemarkTag is far above the tags that Kafka uses.
-	RemarkTag = 10_000
-	// NoticeTag is a tagged field of ShareFetch. A broker includes it in the response if the request has it. When the
-	// broker has something to report, it includes it in any response, also to a ShareAcknowledge. In a response it
-	// holds an encoded Notice.
-	NoticeTag = 10_040
-	// ReasonBytesMax bounds Remark.Reason.
-	ReasonBytesMax = 1024
-)
+// ReasonBytesMax bounds Remark.Reason.
+const ReasonBytesMax = 1024
 
 // Notice is what a broker tells a Queue beside its records.
 type Notice struct {
@@ -89,7 +81,7 @@ func (n Notice) Encode() []byte {
 	return b
 }
 
-// ParseNotice reads the value of NoticeTag. Missing bytes count as zeros.
+// ParseNotice reads the value of wire.NoticeTag. Missing bytes count as zeros.
 func ParseNotice(value []byte) Notice {
 	var b [4]byte
 	copy(b[:], value)

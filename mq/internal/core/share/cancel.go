@@ -12,10 +12,6 @@ import (
 //   - A locked record keeps its lock, which can be renewed and reclaimed. Responses tell its holder of the mark.
 //     However the delivery ends, the record is then finished.
 
-// CancelledTag is a tagged field of the responses to ShareFetch and ShareAcknowledge. It lists the cancelled records
-// that the session holds, as Reclaims without a Lock.
-const CancelledTag = 10_200
-
 // Capacity returns how many more unfinished records the group can keep track of.
 func (p *Partition) Capacity() int { return p.settings.PendingLimit() - p.tracked() }
 

@@ -22,10 +22,6 @@ const (
 	SkewMax = 250
 )
 
-// TimeTag is a tagged field of a ShareFetch response that has a record with a time to live. It holds the leader's time
-// in milliseconds, as a big-endian int64, so that the member measures the record's age on the clock that has dated it.
-const TimeTag = 10_141
-
 // Skewed reports whether a timestamp differs from now by more than SkewMax.
 func Skewed(timestamp, now int64) bool { return timestamp < now-SkewMax || timestamp > now+SkewMax }
 

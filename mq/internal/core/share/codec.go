@@ -289,7 +289,7 @@ func (m *Remark) Encode() []byte {
 	return b
 }
 
-// ParseRemark reads the tagged field RemarkTag.
+// ParseRemark reads the tagged field wire.RemarkTag.
 func ParseRemark(b []byte) (Remark, error) {
 	r := newReader(b)
 	m := Remark{Wait: r.UpTo(waitMax), Untouched: r.UpTo(1) == 1, Reason: r.text(ReasonBytesMax)}
@@ -299,17 +299,8 @@ func ParseRemark(b []byte) (Remark, error) {
 	return m, r.Err()
 }
 
-// CallTag is the tagged field of WriteShareGroupState in which brokers exchange a Call and its Response. Kafka's own
-// fields cannot express backoffs and keys, and stay empty.
-const CallTag = 10_000
-
-// StateTag is a tagged field that carries a whole State between a client and a broker, where Kafka has only the start
-// offset. In a request of DescribeShareGroupOffsets it asks for states, which come in the partitions of the response.
-// In a partition of AlterShareGroupOffsets it replaces the start offset, and the response has it to confirm that.
-const StateTag = 10_001
-
-// WantsLargeStates is the byte in a request's StateTag by which a client says that it reads states of more than
-// EarlierPendingMax records.
+// WantsLargeStates is the byte in a request's wire.ShareStateTag by which a client says that it reads states of more
+// than EarlierPendingMax records.
 const WantsLargeStates = 2
 
 // Encode returns what ParseState reads. That format has no trailer, so it ends where the first backlog begins: the
@@ -323,8 +314,8 @@ func (s *State) Encode() []byte {
 	return appendState(newBuffer(), &out)
 }
 
-// ParseState reads the value of StateTag. It drops the batch ids of dead letters, which mean nothing in another
-// cluster, and with which a client could have a broker's batch pass for a duplicate.
+// ParseState reads the value of wire.ShareStateTag. It drops the batch ids of dead letters, which mean nothing in
+// another cluster, and with which a client could have a broker's batch pass for a duplicate.
 func ParseState(b []byte) (State, error) {
 	r := newReader(b)
 	in := r.state()

@@ -10,9 +10,6 @@ import (
 // message can repeat it. Other brokers have that knowledge. The leader sends them a NeedsQuery, and merges their Needs
 // by taking the lowest offsets and times.
 
-// NeedsQueryTag is the tagged field of WriteShareGroupState in which a leader sends a JSON NeedsQuery to every broker.
-const NeedsQueryTag = 10_021
-
 // NeedsQuery asks a broker which records and ids of some topics its groups and delayed messages still need.
 type NeedsQuery struct {
 	// Positions lists the topics whose group positions the sender asks for. Delays lists those whose delayed messages

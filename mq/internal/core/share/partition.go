@@ -384,10 +384,6 @@ func (p *Partition) AllWritten() bool {
 	return allSaved && len(p.dying)+len(p.dyingWithBatchID) == 0
 }
 
-// CountsTag is a tagged field of DescribeShareGroupOffsets. In a request it asks about the partitions that the broker
-// currently serves to members, instead of the stored offsets. In each partition of the response it holds JSON Counts.
-const CountsTag = 10_000
-
 // Counts tallies the unfinished records that a group has read in a partition.
 type Counts struct {
 	Locked   int `json:"locked"`

@@ -15,10 +15,6 @@ import (
 // The receivers of one queue may be configured differently, as during a deploy. Each sends its ReceiverConfig with its
 // heartbeats. The group's coordinator combines them (registry.go), and responds with an Agreement.
 
-// ReceiverConfigTag is a tagged field. In a ShareGroupHeartbeat, and in the ShareFetch that opens a session, it holds a
-// JSON ReceiverConfig. In the heartbeat's response it holds a JSON Agreement.
-const ReceiverConfigTag = 10_020
-
 // receiverConfigBytesMax bounds the text of a ReceiverConfig.
 const receiverConfigBytesMax = filterBytesMax + 2<<10
 
@@ -103,7 +99,7 @@ func JSON[T ReceiverConfig | Agreement | Registry](v *T) string {
 	return strings.TrimSpace(b.String())
 }
 
-// ParseReceiverConfig reads the value of ReceiverConfigTag in a request. It ignores the fields of later releases.
+// ParseReceiverConfig reads the value of wire.ReceiverConfigTag in a request. It ignores the fields of later releases.
 func ParseReceiverConfig(b []byte) (*ReceiverConfig, error) {
 	if len(b) > receiverConfigBytesMax {
 		return nil, fmt.Errorf("%d bytes, want %d at most", len(b), receiverConfigBytesMax)

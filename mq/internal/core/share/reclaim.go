@@ -168,11 +168,6 @@ func (e *entry) reclaimableBy(claimant Claimant, lock Lock) bool {
 	return e.claimant == claimant && (e.deliveries == lock.Count-1 || savedAsInterrupted)
 }
 
-// ReclaimTag is a tagged field of ShareFetch. In a request it holds Reclaims, and in the response their outcomes. A
-// member that will reclaim its locks opens each session with the tag, even if the list is empty. Responses then name
-// the leader epoch of such locks in the partition's CurrentLeader.
-const ReclaimTag = 10_172
-
 // ReclaimsMax bounds the Reclaims of one request.
 const ReclaimsMax = 1000
 
@@ -186,7 +181,7 @@ func EncodeReclaims(list []Reclaim) []byte {
 	return b
 }
 
-// ParseReclaims reads the value of ReclaimTag in a request.
+// ParseReclaims reads the value of wire.ReclaimTag in a request.
 func ParseReclaims(b []byte) (list []Reclaim, err error) {
 	r := newReader(b)
 	for n := r.UpTo(ReclaimsMax); n > 0 && r.Err() == nil; n-- {

@@ -10,11 +10,6 @@ import (
 // a stamp, which stands for everything that the response depends on. The client then sends only the stamps of all its
 // members, in one request. A member whose renewal is not granted goes back to full heartbeats.
 
-// RenewalTag is the tagged field of a ShareGroupHeartbeat that stands for the heartbeats of many members, to which the
-// coordinator would respond as it did last time. The request holds their Renewals one after another, and no other field
-// counts. The response holds what EncodeRenewed returns.
-const RenewalTag = 10_122
-
 // RenewalsMax bounds the Renewals of one request.
 const RenewalsMax = 2000
 
@@ -33,7 +28,7 @@ func (n *Renewal) AppendTo(b []byte) []byte {
 	return binary.AppendUvarint(appendText(appendText(appendText(b, n.Group), n.Member), n.Topic), n.Stamp)
 }
 
-// ParseRenewals reads the value of RenewalTag in a request.
+// ParseRenewals reads the value of wire.MemberRenewalTag in a request.
 func ParseRenewals(b []byte) (list []Renewal, err error) {
 	r := &reader{binread.New(b, errFormat)}
 	for r.Len() > 0 && len(list) < RenewalsMax {

@@ -24,12 +24,6 @@ const (
 	NewOnly
 )
 
-// PreferenceTag is a tagged field of ShareFetch that holds one byte: the Preference of this fetch.
-const PreferenceTag = 10_170
-
-// RetryTag is a tagged field of a ShareFetch response's acquired records. It holds the byte 1 if they are retries.
-const RetryTag = 10_171
-
 // Passes makes the passes of one fetch. pass goes over all partitions with the given Fetch.Prefers. It reports whether
 // the fetch has got something, and whether a partition has set Fetch.RetriesLeft.
 func (prefers Preference) Passes(pass func(Preference) (got, retriesLeft bool)) {

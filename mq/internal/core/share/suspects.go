@@ -47,14 +47,6 @@ const (
 // isolates reports whether the member runs suspects alone.
 func (m Mode) isolates() bool { return m != Plain && m != Relaying }
 
-// ModeTag is a tagged field of ShareFetch. Its first byte is the Mode of this fetch and of the session's later ones. A
-// second byte is their Fetch.CrashesMax.
-const ModeTag = 10_050
-
-// SuspectTag is a tagged field of a ShareFetch response's acquired records. It holds a byte with their crash count,
-// if they are suspects. Earlier releases always send 1.
-const SuspectTag = 10_051
-
 // ReasonCrashed is the LetterReason of a suspect that has used up its deliveries, or has reached Fetch.CrashesMax.
 const ReasonCrashed = "the receiver ended or lost its lock while the message ran alone"
 

@@ -100,10 +100,6 @@ const (
 // bumpingVersion is the transaction.version of Kafka with an epoch for each transaction.
 const bumpingVersion = 2
 
-// previousEpochTag is the tagged field for Transaction.PreviousEpoch, far above Kafka's own. Without it the next
-// coordinator would fence a producer that repeats its InitProducerId.
-const previousEpochTag = 10000
-
 // appendKey appends a record's key.
 func appendKey(dst []byte, id string) []byte {
 	k := kmsg.NewTxnMetadataKey()
@@ -128,7 +124,7 @@ func (t *Transaction) appendValue(dst []byte) []byte {
 		v.ClientTransactionVersion = bumpingVersion
 	}
 	if t.PreviousEpoch != None {
-		v.UnknownTags.Set(previousEpochTag, binary.BigEndian.AppendUint16(nil, uint16(t.PreviousEpoch)))
+		v.UnknownTags.Set(wire.PreviousEpochTag, binary.BigEndian.AppendUint16(nil, uint16(t.PreviousEpoch)))
 	}
 	for _, p := range t.Partitions {
 		if n := len(v.Topics); n == 0 || v.Topics[n-1].Topic != p.Topic {
@@ -170,7 +166,7 @@ func parseValue(id string, b []byte) (Transaction, error) {
 		return Transaction{}, fmt.Errorf("txn: transaction %q: state %d", id, v.State)
 	}
 	v.UnknownTags.Each(func(tag uint32, b []byte) {
-		if tag == previousEpochTag && len(b) == 2 {
+		if tag == wire.PreviousEpochTag && len(b) == 2 {
 			t.PreviousEpoch = int16(binary.BigEndian.Uint16(b))
 		}
 	})

@@ -13,37 +13,22 @@ const (
 	// ClassicRange is the assignor name of a member that can also join a classic group, with the assignors range and
 	// roundrobin. It assigns partitions as range does.
 	ClassicRange = "classic-range"
-	// sessionTag is the tagged field with a session timeout: the requested value in a request, and the granted value in
-	// the response. Brokers that know it also echo it in ConsumerGroupDescribe.
-	sessionTag = 10_000
 )
 
 // SetSessionTimeout adds a session timeout in milliseconds to the tagged fields of a request or its response.
 func SetSessionTimeout(tags *kmsg.Tags, millis int32) {
-	tags.Set(sessionTag, binary.BigEndian.AppendUint32(nil, uint32(millis)))
+	tags.Set(SessionTimeoutTag, binary.BigEndian.AppendUint32(nil, uint32(millis)))
 }
 
 // SessionTimeout returns what SetSessionTimeout has added.
 func SessionTimeout(tags *kmsg.Tags) (millis int32, ok bool) {
 	tags.Each(func(tag uint32, value []byte) {
-		if tag == sessionTag && len(value) == 4 {
+		if tag == SessionTimeoutTag && len(value) == 4 {
 			millis, ok = int32(binary.BigEndian.Uint32(value)), true
 		}
 	})
 	return millis, ok
 }
-
-// RetentionTag is a tagged field of OffsetFetch. In a request it has one byte, and asks how long offsets are kept. In
-// the response it has that time in milliseconds, as a big-endian int64.
-const RetentionTag = 10_000
-
-// TxnIDExpirationTag is a tagged field of InitProducerID, in the format of RetentionTag. It tells how long an idle
-// transactional id is kept.
-const TxnIDExpirationTag = 10_152
-
-// RenewalTag is a tagged field of an OffsetCommit request, with one byte. The coordinator then commits only the offsets
-// that the group has already, so that a renewal undoes neither a deletion nor another commit.
-const RenewalTag = 10_143
 
 // subscriptionVersionMax is the newest version of a member's metadata.
 const subscriptionVersionMax = 3

@@ -198,9 +198,9 @@ func (s *Service) queryCluster(ctx context.Context, img *metadata.Image, q *shar
 func (s *Service) queryBroker(ctx context.Context, broker int32, query []byte) *share.Needs {
 	req := kmsg.NewPtrWriteShareGroupStateRequest()
 	n := new(share.Needs)
-	req.UnknownTags.Set(share.NeedsQueryTag, query)
+	req.UnknownTags.Set(wire.NeedsQueryTag, query)
 	resp, err := s.cfg.Cluster.Ask(ctx, broker, req)
-	if err != nil || json.Unmarshal(wire.Tagged(&resp.(*kmsg.WriteShareGroupStateResponse).UnknownTags, share.NeedsQueryTag), n) != nil {
+	if err != nil || json.Unmarshal(wire.Tagged(&resp.(*kmsg.WriteShareGroupStateResponse).UnknownTags, wire.NeedsQueryTag), n) != nil {
 		return new(share.Needs)
 	}
 	return n

@@ -7,6 +7,7 @@ import (
 
 	"github.com/vivarium-go/vivarium/mq/internal/core/share"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/batch"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/wire"
 )
 
 // A ShareFetch response has, for each partition, record batches and the ranges of offsets that the member has acquired.
@@ -71,9 +72,9 @@ func (k *packer) addToRanges(d share.Delivery, firstOfBatch bool) {
 	k.last = d
 	tags := &k.acquired[len(k.acquired)-1].UnknownTags
 	if d.Crashes > 0 {
-		tags.Set(share.SuspectTag, []byte{d.Crashes})
+		tags.Set(wire.SuspectTag, []byte{d.Crashes})
 	}
 	if d.Retry {
-		tags.Set(share.RetryTag, []byte{1})
+		tags.Set(wire.RetryTag, []byte{1})
 	}
 }

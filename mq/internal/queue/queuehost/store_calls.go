@@ -70,13 +70,13 @@ func (s *Service) callStoreOnce(ctx context.Context, c *share.Call) share.Respon
 	}
 
 	req := kmsg.NewPtrWriteShareGroupStateRequest()
-	req.UnknownTags.Set(share.CallTag, c.Encode())
+	req.UnknownTags.Set(wire.StoreCallTag, c.Encode())
 	resp, err := s.requestLeader(ctx, topicname.ShareState, index, req)
 	if err != nil {
 		return unavailable
 	}
 
-	a, err := share.ParseResponse(wire.Tagged(&resp.(*kmsg.WriteShareGroupStateResponse).UnknownTags, share.CallTag))
+	a, err := share.ParseResponse(wire.Tagged(&resp.(*kmsg.WriteShareGroupStateResponse).UnknownTags, wire.StoreCallTag))
 	if err != nil {
 		return unavailable
 	}
