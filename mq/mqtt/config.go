@@ -1,22 +1,14 @@
 package mqtt
 
 import (
-	"cmp"
 	"context"
 	"crypto/tls"
-	"errors"
-	"fmt"
 	"log/slog"
-	"math"
-	"regexp"
-	"slices"
 	"time"
 
-	"github.com/vivarium-go/vivarium/internal/base/descriptors"
-	"github.com/vivarium-go/vivarium/internal/base/loglimit"
-	"github.com/vivarium-go/vivarium/internal/mqtt/filter"
 	"github.com/vivarium-go/vivarium/mq"
 	"github.com/vivarium-go/vivarium/mq/internal/gateway"
+	"github.com/vivarium-go/vivarium/mq/mqtt/internal/server"
 	"github.com/vivarium-go/vivarium/zk"
 )
 
@@ -133,106 +125,47 @@ const (
 	Subscribe
 )
 
-var validTopic = regexp.MustCompile(`^[a-zA-Z0-9._-]{1,249}$`)
-
 // Validate reports every violation that shows without listening or connecting. It does not ask for a cluster, so a
 // program can check its settings before it starts one.
-func (c Config) Validate() error {
-	_, err := c.withDefaults()
-	return err
-}
+func (c Config) Validate() error { return c.serverConfig().Validate() }
 
-// withDefaults returns the Config with defaults in place of zero fields, and the errors that Validate reports.
-// MemoryBytesMax stays zero, since memoryParts derives its default.
-func (c Config) withDefaults() (Config, error) {
-	errs := []error{c.endpoint().Check(), gateway.FillLimits("mqtt", []gateway.Limit{
-		{Name: "PacketBytesMax", Value: &c.PacketBytesMax, Default: packetBytesDefault, Least: 1024, Most: 8_000_000},
-		{Name: "ConnectionsMax", Value: &c.ConnectionsMax, Default: min(100_000, descriptors.Limit()/2), Least: 1, Most: math.MaxInt32},
-		{Name: "SessionsMax", Value: &c.SessionsMax, Default: 100_000, Least: 1, Most: math.MaxInt32},
-		{Name: "SubscriptionsMax", Value: &c.SubscriptionsMax, Default: 100_000, Least: 1, Most: 1 << 23},
-		{Name: "SharedSubscriptionsMax", Value: &c.SharedSubscriptionsMax, Default: 100, Least: 1, Most: math.MaxInt32},
-		{Name: "InFlightMax", Value: &c.InFlightMax, Default: 100, Least: 1, Most: 1000},
-		{Name: "RetainedBytesMax", Value: &c.RetainedBytesMax, Default: c.retainedBytesDefault(), Least: 1, Most: math.MaxInt / 4},
-	})}
-	errs = append(errs, c.checkMemory())
-	if c.SessionExpiryMax = cmp.Or(c.SessionExpiryMax, 30*24*time.Hour); c.SessionExpiryMax < time.Second {
-		errs = append(errs, fmt.Errorf("mqtt: Config.SessionExpiryMax is %v, want a second or more", c.SessionExpiryMax))
-	}
+// serverConfig converts the Config to the types of package server.
+func (c Config) serverConfig() server.Config {
+	cfg := server.Config{
+		Cluster: gateway.Cluster{Cluster: c.Cluster, Node: c.Node, Kafka: c.Kafka, Zookeeper: c.Zookeeper},
+		Endpoint: gateway.Endpoint{
+			Package: "mqtt", Address: c.Address, Network: c.Network, TLS: c.TLS, AllowInsecure: c.AllowInsecure,
+			HasLogins: c.Authenticate != nil, Logins: "Authenticate",
+		},
+		ACL:    c.ACL,
+		Name:   c.Name,
+		Logger: c.Logger,
 
-	if c.KeepAliveMax != 0 && (c.KeepAliveMax < time.Second || c.KeepAliveMax > math.MaxUint16*time.Second) {
-		errs = append(errs, fmt.Errorf("mqtt: Config.KeepAliveMax is %v, want 1 to 65,535 seconds", c.KeepAliveMax))
+		PacketBytesMax:         c.PacketBytesMax,
+		ConnectionsMax:         c.ConnectionsMax,
+		SessionsMax:            c.SessionsMax,
+		SessionExpiryMax:       c.SessionExpiryMax,
+		KeepAliveMax:           c.KeepAliveMax,
+		SubscriptionsMax:       c.SubscriptionsMax,
+		SharedSubscriptionsMax: c.SharedSubscriptionsMax,
+		InFlightMax:            c.InFlightMax,
+		RetainedBytesMax:       c.RetainedBytesMax,
+		MemoryBytesMax:         c.MemoryBytesMax,
+		UserMemoryBytesMax:     c.UserMemoryBytesMax,
 	}
-	c.Name = cmp.Or(c.Name, "mqtt")
-	errs = append(errs, gateway.CheckName("mqtt", c.Name))
-	c.Routes = slices.Clone(c.Routes)
-	for i, route := range c.Routes {
-		if err := c.checkRoute(route); err != nil {
-			errs = append(errs, fmt.Errorf("mqtt: Config.Routes[%d]: %w", i, err))
-		}
-	}
-	c.ACL = c.cluster().ACL(c.ACL)
-	c.Logger = loglimit.OrDefault(c.Logger)
-	return c, errors.Join(errs...)
-}
-
-func (c *Config) retainedBytesDefault() int {
-	const bytes = 256 << 20
-	if c.MemoryBytesMax <= 0 {
-		return bytes
-	}
-	return min(bytes, c.MemoryBytesMax/8)
-}
-
-func (c *Config) checkMemory() error {
-	parts := c.memoryParts()
-	if least := c.RetainedBytesMax + max(2*packetsMin*c.PacketBytesMax, 1<<20); parts.total < least {
-		return fmt.Errorf("mqtt: Config.MemoryBytesMax is %d, want at least %d times PacketBytesMax (%d) and 1 MiB beyond RetainedBytesMax (%d)",
-			c.MemoryBytesMax, 2*packetsMin, c.PacketBytesMax, c.RetainedBytesMax)
-	}
-
-	least := max(packetsMin*c.PacketBytesMax, 4*connectionBytes)
-	share := c.UserMemoryBytesMax
-	if share != 0 && (share < least || share > parts.total) {
-		return fmt.Errorf("mqtt: Config.UserMemoryBytesMax is %d, want %d (%d times PacketBytesMax, and a few connections) to %d (MemoryBytesMax)", share, least, packetsMin, parts.total)
-	}
-	return nil
-}
-
-func (c *Config) checkRoute(route Route) error {
-	if err := filter.Check(route.Filter); err != nil {
-		return fmt.Errorf("filter %q: %w", route.Filter, err)
-	}
-	switch group, _ := filter.SplitShared(route.Filter); {
-	case group != "":
-		return fmt.Errorf("filter %q is a shared subscription", route.Filter)
-	case !validTopic.MatchString(route.Topic) || route.Topic == "." || route.Topic == "..":
-		return fmt.Errorf("%q is not the name of a Kafka topic", route.Topic)
-	case route.Topic == c.retainedTopic():
-		return fmt.Errorf("topic %s holds the retained messages", route.Topic)
-	}
-	return nil
-}
-
-func (c *Config) retainedTopic() string { return c.Name + ".retained" }
-
-// topics returns the Kafka topics of publications. The first is for publications that match no route.
-func (c *Config) topics() []string {
-	topics := []string{c.Name + ".messages"}
 	for _, route := range c.Routes {
-		if !slices.Contains(topics, route.Topic) {
-			topics = append(topics, route.Topic)
+		cfg.Routes = append(cfg.Routes, server.Route(route))
+	}
+
+	if c.Authenticate != nil {
+		cfg.Authenticate = func(ctx context.Context, login *server.Login) error {
+			return c.Authenticate(ctx, (*Login)(login))
 		}
 	}
-	return topics
-}
-
-func (c *Config) endpoint() gateway.Endpoint {
-	return gateway.Endpoint{
-		Package: "mqtt", Address: c.Address, Network: c.Network, TLS: c.TLS, AllowInsecure: c.AllowInsecure,
-		HasLogins: c.Authenticate != nil, Logins: "Authenticate",
+	if c.Authorize != nil {
+		cfg.Authorize = func(client *server.ClientInfo, action server.Action, topic string) bool {
+			return c.Authorize((*ClientInfo)(client), Action(action), topic)
+		}
 	}
-}
-
-func (c *Config) cluster() gateway.Cluster {
-	return gateway.Cluster{Cluster: c.Cluster, Node: c.Node, Kafka: c.Kafka, Zookeeper: c.Zookeeper, Logger: c.Logger}
+	return cfg
 }

@@ -1,0 +1,311 @@
+package server
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"maps"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"golang.org/x/sync/errgroup"
+
+	"github.com/vivarium-go/vivarium/internal/base/clock"
+	"github.com/vivarium-go/vivarium/internal/base/memnet"
+	"github.com/vivarium-go/vivarium/internal/base/retry"
+	"github.com/vivarium-go/vivarium/internal/base/wake"
+	"github.com/vivarium-go/vivarium/internal/mqtt/packet"
+	"github.com/vivarium-go/vivarium/mq"
+	"github.com/vivarium-go/vivarium/mq/internal/gateway"
+	"github.com/vivarium-go/vivarium/mq/mqtt/internal/session"
+	"github.com/vivarium-go/vivarium/zk"
+)
+
+const (
+	// stepTimeout bounds one operation on the cluster, whether a client waits for it or it runs in the background.
+	stepTimeout = 10 * time.Second
+	// checkPeriod is how often the backend looks at its topics, and saves the sessions that have received messages.
+	checkPeriod = 5 * time.Second
+	// idleSavePeriod is how often the backend saves sessions that have received nothing. Their offsets then stay near
+	// the ends of the logs, so that little must be read again after a crash.
+	idleSavePeriod = time.Minute
+	// drainTimeout is how long Shutdown waits for the acknowledgements under way.
+	drainTimeout = time.Second
+	// workers is how many sessions the background work handles at a time.
+	workers = 32
+)
+
+// backend is all that a gateway has for the life of one ZooKeeper session. When the session or a topic is lost, the
+// backend ends with its connections, and the gateway opens another.
+type backend struct {
+	g      *Gateway
+	cfg    *Config
+	log    *slog.Logger
+	ctx    context.Context
+	cancel context.CancelCauseFunc
+	wg     sync.WaitGroup
+
+	store          store
+	dates          dates
+	kafka          *mq.Client
+	clusterID      string
+	producer       *mq.Producer
+	packetBytesMax int
+	feed           *feed
+	retained       *retained
+	sequences      sequences
+	queues         queues
+	stored         storedSizes
+	largePackets   atomic.Int64 // how many incoming packets have memory reserved
+	shares         shares
+	resends        resends
+	resync         chan struct{} // capacity 1: watch events for fences may have been missed
+
+	upgrade struct { // see upgraded
+		asking     sync.Once
+		brokers    chan struct{}             // closed once all brokers know keyPatternSetting
+		all        atomic.Bool               // the last check found no broker and no lock of an earlier release
+		oldGateway atomic.Pointer[time.Time] // when a gateway of an earlier release last took a lock
+	}
+
+	mu struct {
+		sync.Mutex
+		conns     map[string]*conn // by fence
+		draining  bool
+		topicsErr error // the result of the last check of the topics
+	}
+}
+
+func newBackend(g *Gateway) *backend {
+	b := &backend{g: g, cfg: &g.cfg, log: g.log, resync: make(chan struct{}, 1)}
+	b.ctx, b.cancel = context.WithCancelCause(g.ctx)
+	b.mu.conns = map[string]*conn{}
+	b.resends.waiting = map[session.Position][]*resendBatch{}
+	b.upgrade.brokers = make(chan struct{})
+	b.queues = queues{bytesMax: int64(g.memory.queues), pins: map[*session.Message]int{}}
+	b.store.limitExpiry = g.cfg.limitExpiry
+	b.store.seen = func(name string, state *session.State, bytes int) {
+		b.stored.set(name, bytes)
+		b.feed.indexSession(name, state)
+	}
+	b.dates.local = clock.New(memnet.Attached[clock.Machines](g.cfg.Endpoint.Network)[0], g.log)
+	b.dates.ahead = map[string]futureDisconnect{}
+	return b
+}
+
+// Open connects to the cluster, loads the retained messages, and starts the background work. The caller closes the
+// backend, also after an error.
+func (b *backend) Open() error {
+	ctx, cancel := context.WithTimeout(b.ctx, stepTimeout)
+	defer cancel()
+	client, err := b.cfg.Cluster.ConnectZookeeper(ctx)
+	if err != nil {
+		return err
+	}
+
+	b.store.Client = client
+	b.store.Root = "/" + b.cfg.Name
+	b.store.Wanted = b.cfg.ACL
+	b.wg.Go(func() { b.cancel(gateway.WatchSession(b.ctx, client)) })
+	fetches := gateway.NewFetches(b.g.limits)
+	if b.kafka, err = b.cfg.Cluster.ConnectKafka(fetches.ForUser(ctx, ""), b.cfg.Name); err != nil {
+		return err
+	}
+	if err := b.store.Prepare(ctx, b.kafka, clientsDir, fencesDir, sessionsDir, progressDir, sharesDir, routesDir); err != nil {
+		return err
+	}
+
+	b.refreshDate(ctx)
+	if err := client.AddWatch(ctx, b.store.Path(fencesDir), zk.WatchRecursive, b.fenceChanged); err != nil {
+		return err
+	}
+
+	cluster, err := b.kafka.Cluster(ctx)
+	if err != nil {
+		return err
+	}
+
+	b.clusterID = cluster.ID
+	if err := b.openTopics(); err != nil {
+		return err
+	}
+
+	b.wg.Go(b.watchTopics)
+	b.wg.Go(b.saveSessions)
+	b.wg.Go(b.reclaimMemory)
+	b.wg.Go(b.checkFences)
+	b.wg.Go(func() { b.store.Guard(b.ctx, "MQTT", b.log, b.cancel) })
+	return startSweeper(b)
+}
+
+// Context ends when the backend has failed.
+func (b *backend) Context() context.Context { return b.ctx }
+
+// Wait returns when the goroutines of a closed backend have ended.
+func (b *backend) Wait() { b.wg.Wait() }
+
+// Close disconnects the clients and leaves the cluster. It does not wait for the goroutines in b.wg.
+func (b *backend) Close() {
+	b.cancel(mq.ErrClosed)
+	b.disconnectAll(&packet.Error{Code: packet.ServerShuttingDown, Text: "the gateway has left its cluster"})
+	if b.kafka != nil {
+		_ = b.kafka.Close() // also closes the producer, whose records were not acknowledged
+	}
+	if b.store.Client != nil {
+		_ = b.store.Client.Close() // if this fails, the session expires by itself
+	}
+}
+
+func (b *backend) health() error {
+	if b.ctx.Err() != nil {
+		return context.Cause(b.ctx)
+	}
+	if b.store.Client.State() != zk.StateConnected {
+		return errors.New("the connection to ZooKeeper is lost")
+	}
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	return b.mu.topicsErr
+}
+
+// add registers a connection, unless a limit or a shutdown forbids that. After success the caller must call remove.
+func (b *backend) add(c *conn) error {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	switch {
+	case b.mu.draining || b.g.server.Open().Err() != nil:
+		return mq.ErrClosed
+	case c.disconnects != b.g.disconnects.Load():
+		return refusal(packet.ServerUnavailable, "the users have changed during the login")
+	case len(b.mu.conns) >= b.cfg.ConnectionsMax:
+		b.g.limits.Reached("ConnectionsMax", b.cfg.ConnectionsMax, c.info.User)
+		return refusal(packet.QuotaExceeded, "the gateway has %d clients, which is its ConnectionsMax", len(b.mu.conns))
+	}
+	b.mu.conns[c.lock.fence] = c
+	b.wg.Add(1)
+	return nil
+}
+
+func (b *backend) remove(c *conn) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	c.closeAccounts()
+	delete(b.mu.conns, c.lock.fence)
+	b.wg.Done()
+}
+
+func (b *backend) conns() []*conn {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	return slices.Collect(maps.Values(b.mu.conns))
+}
+
+// disconnectAll stops every connection, and admits no more.
+func (b *backend) disconnectAll(reason error) {
+	b.mu.Lock()
+	b.mu.draining = true
+	b.mu.Unlock()
+	for _, c := range b.conns() {
+		c.stop(reason)
+	}
+}
+
+// drain waits up to drainTimeout for the acknowledgements in flight, so that the next gateway need not repeat their
+// messages. Then it disconnects all clients.
+func (b *backend) drain(reason error) {
+	defer b.disconnectAll(reason)
+	ctx, cancel := context.WithTimeout(b.ctx, drainTimeout)
+	defer cancel()
+	for conns := b.conns(); ; {
+		conns = slices.DeleteFunc(conns, func(c *conn) bool { return c.drain(reason) })
+		if len(conns) == 0 || retry.Sleep(ctx, 5*time.Millisecond) != nil {
+			return
+		}
+	}
+}
+
+// drain lets no new exchange of packets begin, and stops the connection if no exchange is in flight. It reports whether
+// the connection is stopped.
+func (c *conn) drain(reason error) bool {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	s := c.mu.s
+	c.mu.draining = true
+	if s != nil {
+		s.Paused = true
+	}
+	idle := s == nil || (len(c.mu.acks) == 0 && !c.mu.writing && !s.Exchanging())
+	if idle {
+		c.stopLocked(reason)
+	}
+	return c.mu.stopped
+}
+
+var errTakenOver = &packet.Error{Code: packet.SessionTakenOver, Text: "another connection has this client id"}
+
+// fenceChanged stops a connection when another connection asks for its client id or has taken that id.
+func (b *backend) fenceChanged(e zk.Event) {
+	switch e.Type {
+	case zk.EventResync:
+		wake.Up(b.resync)
+	case zk.EventCreated:
+		if isOldFence(e.Path) {
+			b.upgrade.oldGateway.Store(new(time.Now()))
+		}
+	case zk.EventDataChanged, zk.EventDeleted:
+		b.mu.Lock()
+		c := b.mu.conns[zk.BaseName(e.Path)]
+		b.mu.Unlock()
+		if c != nil && e.Type == zk.EventDeleted {
+			c.stop(errTakenOver)
+		} else if c != nil { // its last publications and its DISCONNECT may be waiting to be read
+			time.AfterFunc(handoverWait/10, func() { c.stop(errTakenOver) })
+		}
+	}
+}
+
+// checkFences stops the connections that were taken over while the gateway was not connected to ZooKeeper.
+func (b *backend) checkFences() {
+	for {
+		select {
+		case <-b.resync:
+		case <-b.ctx.Done():
+			return
+		}
+		holders := slices.DeleteFunc(b.conns(), func(c *conn) bool { return !c.lock.held.Load() })
+		fences, err := b.store.Children(b.ctx, fencesDir)
+		if err != nil {
+			b.cancel(err)
+			return
+		}
+		for _, c := range holders {
+			if _, found := slices.BinarySearch(fences, c.lock.fence); !found {
+				c.stop(errTakenOver)
+			}
+		}
+	}
+}
+
+// saveSessions saves sessions periodically. That bounds the messages that clients receive again after a crash, and the
+// records that their next gateway must read.
+func (b *backend) saveSessions() {
+	for retry.Sleep(b.ctx, checkPeriod) == nil {
+		var saving errgroup.Group
+		saving.SetLimit(workers)
+		progress := b.feed.tailRecords.Load()
+		for _, c := range b.conns() {
+			if c.wantsSave(progress) {
+				saving.Go(func() error { return c.save(c.ctx) })
+			}
+		}
+		_ = saving.Wait() // a failed save has stopped its connection
+	}
+}
+
+// refusal returns an error whose code and text are for the client.
+func refusal(code packet.ReasonCode, format string, args ...any) *packet.Error {
+	return &packet.Error{Code: code, Text: fmt.Sprintf(format, args...)}
+}

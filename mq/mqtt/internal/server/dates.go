@@ -1,0 +1,137 @@
+package server
+
+import (
+	"context"
+	"sync"
+	"sync/atomic"
+
+	"github.com/vivarium-go/vivarium/internal/base/clock"
+	"github.com/vivarium-go/vivarium/internal/base/slowclock"
+	"github.com/vivarium-go/vivarium/mq/internal/gateway"
+	"github.com/vivarium-go/vivarium/mq/mqtt/internal/session"
+	"github.com/vivarium-go/vivarium/zk"
+)
+
+const (
+	// dateSlack is by how many milliseconds two clocks may differ and still count as agreeing.
+	dateSlack = session.SlackMillis
+	// dateAgeMax is for how many milliseconds a gateway relies on one reading of the ensemble's clock.
+	dateAgeMax = 30_000
+)
+
+// dates compares the local clock with the ensemble's. Either may be wrong, because Apache ZooKeeper and earlier
+// releases report only their leader's clock. So that no session expires early, an interval starts by the later clock
+// and ends by the earlier clock. It is safe for concurrent use.
+type dates struct {
+	local    *clock.Clock
+	ensemble atomic.Pointer[ensembleReading]
+
+	mu sync.Mutex
+	// ahead has the sessions, by name, whose disconnection time was in the future, or decades ago, when this gateway
+	// first saw it.
+	ahead map[string]futureDisconnect
+}
+
+// ensembleReading is one reading of the ensemble's clock, relative to the local clock.
+type ensembleReading struct {
+	at    clock.Reading
+	lead  int64 // the ensemble's date minus the local monotonic time
+	agree bool  // the two clocks differed by at most dateSlack
+}
+
+// futureDisconnect is a State.Left that lay in the future or decades ago, and the monotonic time at which the gateway
+// first saw it.
+type futureDisconnect struct{ left, seen int64 }
+
+// now returns the time by all clocks. The ensemble's date ignores a step of the local clock until refresh is called.
+func (d *dates) now() session.Time {
+	now := d.local.Read()
+	ensemble := d.ensemble.Load()
+	if ensemble.stillAgrees(now) {
+		return session.Time{Local: now.Now, Ensemble: now.Now, Steady: now.Steady}
+	}
+	return session.Time{Local: now.Now, Ensemble: now.Steady + ensemble.lead, Steady: now.Steady}
+}
+
+// earlier returns the earlier of the local date and the ensemble's. Sessions expire by this date.
+func (d *dates) earlier() int64 {
+	now := d.now()
+	return min(now.Local, now.Ensemble)
+}
+
+// later returns the later of the local date and the ensemble's. Disconnections are recorded with this date.
+func (d *dates) later() int64 {
+	now := d.now()
+	return max(now.Local, now.Ensemble)
+}
+
+// stillAgrees reports whether the clocks agreed at this reading, and the local clock has not stepped since. Without a
+// reading they count as agreeing.
+func (t *ensembleReading) stillAgrees(now clock.Reading) bool {
+	return t == nil || (t.agree && t.at.Level == now.Level)
+}
+
+// refresh learns the ensemble's date from the mtime of a write. It does so only if the local clock has stepped, or if
+// the last date is older than dateAgeMax.
+func (d *dates) refresh(ctx context.Context, s *store) error {
+	now := d.local.Read()
+	ensemble := d.ensemble.Load()
+	if ensemble != nil && ensemble.at.Level == now.Level && now.Steady-ensemble.at.Steady < dateAgeMax {
+		return nil
+	}
+	return gateway.Again(ctx, func() error {
+		before := d.local.Read()
+		stat, err := s.Client.Set(ctx, s.Path(sessionsDir), nil, zk.AnyVersion)
+		if err != nil {
+			return err
+		}
+		after := d.local.Read()
+		stepped := before.Level != after.Level
+		agree := !stepped && before.Now-dateSlack <= stat.Mtime && stat.Mtime <= after.Now+dateSlack
+		lead := stat.Mtime - after.Steady
+		if agree {
+			lead = after.Now - after.Steady
+		}
+		d.ensemble.Store(&ensembleReading{at: after, lead: lead, agree: agree})
+		return nil
+	})
+}
+
+// nowFor returns the current date for judging a session's deadlines. If the session's disconnection time was in the
+// future, or comes from a clock that was reset, the deadlines count from when this gateway first saw that time. state
+// is nil if the session has gone.
+func (d *dates) nowFor(name string, state *session.State) int64 {
+	now := d.earlier()
+	steady := d.local.Steady()
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	s, known := d.ahead[name]
+	reset := state != nil && state.Left != 0 && slowclock.LooksReset(state.Left, now)
+	switch {
+	case reset && known && s.left == state.Left:
+		return s.left + steady - s.seen
+	case state != nil && known && s.left == state.Left:
+		return max(now, s.left+steady-s.seen)
+	case reset, state != nil && state.Left > now+dateSlack:
+		d.ahead[name] = futureDisconnect{state.Left, steady}
+		return state.Left
+	}
+	delete(d.ahead, name)
+	return now
+}
+
+// refreshDate calls refresh. After a failure, such as a full disk of the ensemble, the last reading stays in use.
+func (b *backend) refreshDate(ctx context.Context) {
+	if err := b.dates.refresh(ctx, &b.store); err != nil && b.ctx.Err() == nil {
+		b.log.Debug("the MQTT gateway cannot learn the ensemble's time", "err", err)
+	}
+}
+
+// recheckDate asks the ensemble again while the two clocks disagree, since the ensemble's clock may be the one that
+// gets corrected. Reading the local clock also notices a step, and so wakes the sweeper.
+func (b *backend) recheckDate(ctx context.Context) error {
+	if !b.dates.ensemble.Load().stillAgrees(b.dates.local.Read()) {
+		b.refreshDate(ctx)
+	}
+	return nil
+}

@@ -1,0 +1,151 @@
+package server
+
+import (
+	"github.com/vivarium-go/vivarium/internal/base/wake"
+	"github.com/vivarium-go/vivarium/mq/mqtt/internal/backlog"
+	"github.com/vivarium-go/vivarium/mq/mqtt/internal/session"
+)
+
+// A returning session should cost only its own messages, not a read of everybody's. So the feed caches the matches of
+// stored sessions in an index, and this file serves clients from it.
+//
+// Invariant: a client's floor passes only offsets for which the index has every match of the client's filters.
+//  1. indexSession gives the index a session's filters whenever the gateway reads or writes that session.
+//  2. The tail and the replays add each matching record to the index.
+//  3. offerIndexedLocked queues the cached messages from the client's floor on. At a gap the client needs a replay.
+
+// indexSession makes the index keep the messages of a stored session. state is nil if the session has ended.
+func (f *feed) indexSession(name string, state *session.State) {
+	var filters []string
+	var needed session.Offsets
+	if state != nil {
+		needed = state.Needed()
+		for _, sub := range state.Subscriptions {
+			if !isShared(sub.Filter) {
+				filters = append(filters, sub.Filter)
+			}
+		}
+	}
+
+	f.mu.Lock()
+	held := f.mu.index.SetSession(name, filters, needed)
+	f.mu.Unlock()
+
+	if !held {
+		f.b.g.reachedMemory("", "the index of stored sessions")
+	} else if len(filters) > 0 {
+		wake.Up(f.subscribed)
+	}
+}
+
+// hideDeleted keeps the index from giving a returning session the messages that the logs have deleted.
+func (f *feed) hideDeleted(name string) {
+	f.mu.Lock()
+	indexed := f.mu.index.HasMessages(name)
+	f.mu.Unlock()
+	if !indexed {
+		return
+	}
+
+	starts := f.starts.find()
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	for log, list := range starts {
+		for p, start := range list {
+			f.mu.index.Deleted(backlog.Partition{Log: log, Number: int32(p)}, start)
+		}
+	}
+}
+
+// findIndexed adds the unacknowledged messages that the index has to found, and returns the others.
+func (f *feed) findIndexed(sent []session.Sent, found map[session.Position]*session.Message) (missing []session.Sent) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	for _, s := range sent {
+		if m := f.mu.index.Message(s.Position); m != nil {
+			found[s.Position] = m
+		} else {
+			missing = append(missing, s)
+		}
+	}
+	return missing
+}
+
+// offerIndexedLocked queues the indexed messages for a client that has no reader. It returns false if the client needs
+// a replay. Otherwise the client has joined the tail, or its queue is full.
+func (f *feed) offerIndexedLocked(c *conn) bool {
+	defer f.reportOfferedLocked(c)
+	c.position.floor = f.offeredLocked(c) // extends the floor to every partition
+	subs := c.plainSubscriptions()
+
+	for log, ends := range f.mu.tail.next {
+		for p, end := range ends {
+			if c.position.floor[log][p] < end && !f.offerIndexedPartitionLocked(c, subs, backlog.Partition{Log: log, Number: int32(p)}) {
+				return true
+			}
+		}
+	}
+
+	caughtUp := c.position.floor.Reaches(f.mu.tail.next)
+	if caughtUp {
+		f.moveLocked(c, &f.mu.tail)
+	}
+	return caughtUp
+}
+
+// offerIndexedPartitionLocked moves a client as far as the index reaches in one partition. It returns false if the
+// client's queue is full before that.
+func (f *feed) offerIndexedPartitionLocked(c *conn, subs []*session.Subscription, p backlog.Partition) bool {
+	floor := &c.position.floor[p.Log][p.Number]
+	until := min(f.mu.index.Until(subs, p, *floor), f.mu.tail.next[p.Log][p.Number])
+	if until == *floor {
+		return true
+	}
+
+	f.checkMissedLocked(c, subs, p)
+	for m, matching := range f.mu.index.Read(subs, p, *floor) {
+		if m.Offset >= until {
+			break
+		}
+		*floor = m.Offset
+		var d session.Delivery
+		for _, sub := range matching {
+			if sub.Takes(m, c.info.ID) {
+				d.Message = m
+				d.Add(sub)
+			}
+		}
+		if d.Message != nil && !f.deliverLocked(c, d, f.b.queues.pressure()) {
+			return false
+		}
+	}
+	*floor = until
+	return true
+}
+
+// backlogLocked returns the offsets below which a client's messages must precede the retained messages that it asks for
+// now. The offsets stop at the ends in found, so that the retained messages do not wait for a leaderless partition.
+func (f *feed) backlogLocked(found session.Offsets) session.Offsets {
+	offsets := f.mu.tail.next.Clone()
+	for log, list := range offsets {
+		for p := range list {
+			list[p] = min(list[p], found.At(log, int32(p)))
+		}
+	}
+	return offsets
+}
+
+// reportOfferedLocked tells a session how much of its backlog has been offered, because its retained messages may be
+// waiting for that backlog.
+func (f *feed) reportOfferedLocked(c *conn) {
+	if c.position.backlog == nil {
+		return
+	}
+
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.mu.s.AwaitsRetained() || c.mu.s.Paused { // a SUBSCRIBE in progress may ask for retained messages
+		c.mu.s.Offered = f.offeredLocked(c)
+		c.flushLocked()
+	}
+}

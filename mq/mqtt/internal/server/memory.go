@@ -1,0 +1,222 @@
+package server
+
+import (
+	"cmp"
+	"context"
+	"maps"
+	"math"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/vivarium-go/vivarium/internal/base/retry"
+	"github.com/vivarium-go/vivarium/internal/mqtt/filter"
+	"github.com/vivarium-go/vivarium/internal/mqtt/packet"
+	"github.com/vivarium-go/vivarium/mq/internal/gateway"
+	"github.com/vivarium-go/vivarium/mq/mqtt/internal/session"
+)
+
+// memoryParts is how the gateway divides MemoryBytesMax, in bytes. Each use of memory has its own part, so that it
+// cannot starve another. The part for retained messages is RetainedBytesMax.
+type memoryParts struct {
+	total int
+
+	connections int // what each connection takes from its start, with its TLS and WebSocket
+	accounts    int // subscriptions, wills, aliases, incoming packets, and publications that are being written
+	queues      int // output that waits for connected clients
+	index       int // messages for stored sessions
+	prefetch    int // messages that shared subscriptions have fetched ahead
+
+	// stored bounds the znodes of all sessions. They are in the ensemble's memory, so total does not include them.
+	stored int
+}
+
+// memoryParts divides the memory of a Config whose other limits have their defaults.
+func (c *Config) memoryParts() memoryParts {
+	total := cmp.Or(c.MemoryBytesMax, c.RetainedBytesMax+1<<30)
+	rest := total - c.RetainedBytesMax
+	parts := memoryParts{
+		total: total, connections: rest / 4, accounts: rest / 4, queues: rest / 4, index: rest / 8, prefetch: rest / 8,
+		stored: rest / 4,
+	}
+
+	if c.MemoryBytesMax == 0 { // the default grows, so that ConnectionsMax clients with TLS and WebSockets fit
+		const bytesEach = (connectionBytes + gateway.UsualTransportBytes) * 8 / 7 // Grant leaves an eighth
+		needed := min(c.ConnectionsMax, math.MaxInt/4/bytesEach) * bytesEach
+		more := max(needed-parts.connections, 0)
+		parts.connections += more
+		parts.total += more
+	}
+	return parts
+}
+
+// openBudgets creates the budgets in which each connection has an account.
+func (g *Gateway) openBudgets() {
+	parts := g.cfg.memoryParts()
+	share := g.cfg.UserMemoryBytesMax
+	g.memory = parts
+	g.connectionBudget = gateway.NewBudget(parts.connections, share, g.limits).AsPart("connections", parts.total)
+
+	// Grants leave more than a sixteenth of that part unused, which serves the clients that have not logged in.
+	loginBytes := max(parts.connections/16, packetCopies*connectBytesMax)
+	g.loginBudget = gateway.NewBudget(loginBytes, 0, g.limits).AsPart("large CONNECT packets", parts.total)
+
+	// A Budget keeps an eighth of its size free for packets. The queues, which count their own memory, are charged to
+	// this one in full, so that its eighth is a quarter of the accounts' part.
+	g.budget = gateway.NewBudget(parts.accounts+parts.queues, share, g.limits).AsPart("subscriptions and packets", parts.total)
+	g.budget.CommonAccount().Charge(parts.queues)
+}
+
+const (
+	// connectionBytes estimates the memory that a plain connection takes without being charged for it: its structures,
+	// the stacks of its goroutines, a small packet in each direction, and short aliases.
+	connectionBytes = 16 << 10
+	// packetCopies is how many times its size a packet takes while it is read and decoded.
+	packetCopies = 2
+	// packetsMin is the smallest budget, as a multiple of the largest packet. One such packet then fits into the eighth
+	// of the budget that subscriptions may not use.
+	packetsMin = 8 * packetCopies
+	// packetTimeout is how long a packet may stay incomplete while the budget is exhausted.
+	packetTimeout = 10 * time.Second
+	// ordinaryPacketBytes is the size up to which a packet does not wait behind larger ones.
+	ordinaryPacketBytes = 64 << 10
+	// reclaimPeriod is how often the gateway looks for memory that stalled clients hold.
+	reclaimPeriod = time.Second
+
+	sessionsCure = "vivarium mqtt-sessions and the console list and delete stored sessions, and a lower SessionExpiryMax ends old ones"
+)
+
+// subscriptionBytes estimates the memory for a subscription of a connected client.
+func subscriptionBytes(sub *session.Subscription) int {
+	const fixedBytes, mapBytes = 640, 400
+	bytes := fixedBytes + filter.MemoryBytes(sub.Filter)
+	if sub.From != nil {
+		bytes += mapBytes + sub.From.StoredSize()
+	}
+	return bytes
+}
+
+// overBudget turns the error of an account, which may be nil, into a refusal.
+func overBudget(err error) error {
+	if err == nil {
+		return nil
+	}
+	return refusal(packet.QuotaExceeded, "%v", err)
+}
+
+// reachedMemory reports that a part of MemoryBytesMax is used up, and returns the refusal for that.
+func (g *Gateway) reachedMemory(user, part string, details ...any) *packet.Error {
+	g.limits.Reached("MemoryBytesMax", g.memory.total, user, append([]any{"part", part}, details...)...)
+	return refusal(packet.QuotaExceeded, "the part of MemoryBytesMax for %s is used up", part)
+}
+
+// reservePacket waits until the budget has space for a large packet. It reserves the whole packet at once, because
+// connections with partial reservations could deadlock.
+func (c *conn) reservePacket(size int) error {
+	await := c.account.Await
+	if size > ordinaryPacketBytes {
+		await = c.account.AwaitLarge
+	}
+	if err := await(c.ctx, packetCopies*size); err != nil {
+		return overBudget(err)
+	}
+	c.packetBytes = packetCopies * size
+	c.b.largePackets.Add(1)
+	c.renewKeepAlive()
+
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.mu.packetBegan = time.Now()
+	return context.Cause(c.ctx)
+}
+
+// completePacket notes that the current packet has fully arrived, so that it can no longer time out.
+func (c *conn) completePacket() {
+	if c.packetBytes > 0 {
+		c.mu.Lock()
+		defer c.mu.Unlock()
+		c.mu.packetBegan = time.Time{}
+	}
+}
+
+func (c *conn) releasePacket() {
+	if c.packetBytes > 0 {
+		c.account.Release(c.packetBytes)
+		c.packetBytes = 0
+		c.b.largePackets.Add(-1)
+	}
+}
+
+// timeOutPacket stops a connection whose incomplete packet holds memory that others need.
+func (c *conn) timeOutPacket() {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	late := !c.mu.packetBegan.IsZero() && time.Since(c.mu.packetBegan) > packetTimeout
+	if late && c.account.Exhausted() {
+		c.stopLocked(refusal(packet.QuotaExceeded, "a packet is incomplete after %v, and the gateway needs its memory", packetTimeout))
+	}
+}
+
+// reclaimMemory periodically takes memory back from clients that leave packets incomplete or messages unread.
+func (b *backend) reclaimMemory() {
+	for retry.Sleep(b.ctx, reclaimPeriod) == nil {
+		crowded := b.queues.bytes.Load() > b.queues.bytesMax/4
+		starving := b.queues.starving.Swap(false)
+		if !crowded && !starving && b.largePackets.Load() == 0 {
+			continue
+		}
+
+		for _, c := range b.conns() {
+			c.timeOutPacket()
+			if crowded {
+				b.feed.shed(c)
+			}
+			c.checkQueue()
+		}
+		if b.queues.pressure() != pressureNone {
+			b.g.reachedMemory("", queuesPart)
+		}
+	}
+}
+
+// storedSizes has the size of each stored session, as this gateway has last seen it. It is safe for concurrent use.
+type storedSizes struct {
+	mu     sync.Mutex
+	byName map[string]int
+	sum    int
+}
+
+// set notes the size of a session, which is 0 if it has ended.
+func (s *storedSizes) set(name string, bytes int) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.byName == nil {
+		s.byName = map[string]int{}
+	}
+
+	s.sum += bytes - s.byName[name]
+	s.byName[name] = bytes
+	if bytes == 0 {
+		delete(s.byName, name)
+	}
+}
+
+func (s *storedSizes) names() []string {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return slices.Collect(maps.Keys(s.byName))
+}
+
+func (s *storedSizes) counts() (sessions, bytes int) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return len(s.byName), s.sum
+}
+
+// checkStoredBytes refuses to store more while the stored sessions are at their limit.
+func (c *conn) checkStoredBytes() error {
+	if _, bytes := c.b.stored.counts(); bytes >= c.b.g.memory.stored {
+		return c.b.g.reachedMemory(c.info.User, "stored sessions", "cure", sessionsCure)
+	}
+	return nil
+}

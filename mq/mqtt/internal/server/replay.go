@@ -1,0 +1,199 @@
+package server
+
+import (
+	"maps"
+	"slices"
+	"time"
+
+	"github.com/vivarium-go/vivarium/mq"
+	"github.com/vivarium-go/vivarium/mq/mqtt/internal/backlog"
+)
+
+// A client that is behind may need records that the index lacks. A consumer for each such client would read the log
+// thousands of times, so clients share a few readers, the replays.
+//
+// Invariant: in each partition a replay offers only the records below the tail's offset. The tail offers all others.
+//  1. requestReplayLocked puts the client on the waiting list, and starts a goroutine unless replaysMax are running.
+//  2. nextReplay groups the longest waiting client with the clients that are about as far behind.
+//  3. replay reads until the tail or the index can take over, or until its turn ends while others wait.
+//  4. endReplay passes each member to the index and the tail, or puts it back on the waiting list.
+
+const (
+	// replaysMax bounds the concurrent replays. replayTurn is how long a replay may run while other clients wait.
+	replaysMax, replayTurn = 4, time.Second
+	// Two clients share a replay if the greater lag is at most twice the smaller lag plus replaySlack.
+	replaySlack = 10_000
+	// shortReplayMax is the number of records up to which a replay uses small fetches.
+	shortReplayMax = 100
+	// loadWait bounds how long the first replays wait until the index has the stored sessions' filters. For a filter
+	// that comes later, the log must be read again.
+	loadWait = 10 * time.Second
+)
+
+// catchUp serves a client that is behind and has space in its queue again.
+func (f *feed) catchUp(c *conn) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	if c.ctx.Err() == nil && !f.offerIndexedLocked(c) {
+		f.requestReplayLocked(c)
+	}
+}
+
+func (f *feed) requestReplayLocked(c *conn) {
+	f.mu.waiting = append(f.mu.waiting, c)
+	if f.mu.replays < replaysMax {
+		f.mu.replays++
+		f.b.wg.Go(func() {
+			<-f.indexLoading.Done()
+			for r, starts := f.nextReplay(); r != nil; r, starts = f.nextReplay() {
+				f.replay(r, starts)
+			}
+		})
+	}
+}
+
+// lagLocked returns how many offsets lie between a waiting client and the tail.
+func (f *feed) lagLocked(c *conn) (lag int64) {
+	for log, list := range f.mu.tail.next {
+		for p, next := range list {
+			lag += max(next-c.position.floor.At(log, int32(p)), 0)
+		}
+	}
+	return lag
+}
+
+// nextReplay returns a replay for the longest waiting client and the clients that are about as far behind, with the
+// offsets at which it starts. If no client waits it returns nil, and the calling goroutine must end.
+func (f *feed) nextReplay() (*reader, map[mq.TopicPartition]int64) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	f.mu.waiting = slices.DeleteFunc(f.mu.waiting, f.offerIndexedLocked) // other replays may have read their records
+	if len(f.mu.waiting) == 0 || f.b.ctx.Err() != nil {
+		f.mu.replays--
+		return nil, nil
+	}
+
+	r := &reader{next: f.mu.tail.next.Clone(), members: map[*conn]struct{}{}, behind: map[mq.TopicPartition]bool{}}
+	r.indexedFrom = f.mu.tail.next.Clone()
+	for _, list := range r.indexedFrom {
+		clear(list)
+	}
+
+	first := f.lagLocked(f.mu.waiting[0])
+	f.mu.waiting = slices.DeleteFunc(f.mu.waiting, func(c *conn) bool {
+		if lag := f.lagLocked(c); max(lag, first) > 2*min(lag, first)+replaySlack {
+			return false
+		}
+		f.moveLocked(c, r)
+		subs := c.plainSubscriptions()
+		for log, list := range r.next {
+			for p := range list {
+				list[p] = min(list[p], c.position.floor.At(log, int32(p)))
+				indexed := f.mu.index.Since(subs, backlog.Partition{Log: log, Number: int32(p)}, f.mu.tail.next[log][p])
+				r.indexedFrom[log][p] = max(r.indexedFrom[log][p], indexed)
+			}
+		}
+		return true
+	})
+
+	starts := f.startsOf(r.next)
+	maps.DeleteFunc(starts, func(tp mq.TopicPartition, start int64) bool {
+		return start >= f.mu.tail.next.At(f.logs[tp.Topic], tp.Partition)
+	})
+	for tp := range starts {
+		r.behind[tp] = true
+	}
+	return r, starts
+}
+
+// replay runs a replay until it is finished, or has had its turn.
+func (f *feed) replay(r *reader, starts map[mq.TopicPartition]int64) {
+	defer f.endReplay(r)
+	if len(starts) == 0 {
+		return
+	}
+
+	f.noteUnreadable(r, starts)
+	consumer, err := f.replayConsumer(r, starts)
+	if err != nil {
+		f.b.cancel(err)
+		return
+	}
+	defer consumer.Close()
+	for began, more := time.Now(), true; more && f.b.ctx.Err() == nil; {
+		f.b.readFor(f.b.ctx, positionPoll, consumer, func(record *mq.Record) bool {
+			f.mu.Lock()
+			defer f.mu.Unlock()
+			tp := mq.TopicPartition{Topic: record.Topic, Partition: record.Partition}
+			if f.advanceLocked(r, tp, record.Offset) {
+				f.offerLocked(r, f.logs[tp.Topic], record)
+				f.advanceLocked(r, tp, record.Offset+1)
+			}
+			return f.unfinishedLocked(r)
+		})
+		f.mu.Lock()
+		for tp := range r.behind {
+			at, _ := consumer.Position(tp) // negative with an error
+			f.advanceLocked(r, tp, at)
+		}
+		for c := range r.members {
+			f.reportOfferedLocked(c)
+		}
+		more = f.unfinishedLocked(r) && (len(f.mu.waiting) == 0 || time.Since(began) < replayTurn)
+		f.mu.Unlock()
+	}
+}
+
+// replayConsumer returns a consumer for a replay. If the index lacks only a few records, a fetch of the usual size
+// would mostly bring those that it has.
+func (f *feed) replayConsumer(r *reader, starts map[mq.TopicPartition]int64) (*mq.Consumer, error) {
+	for tp, start := range starts {
+		if r.indexedFrom.At(f.logs[tp.Topic], tp.Partition)-start > shortReplayMax {
+			return f.b.consumer(starts)
+		}
+	}
+	return f.b.smallConsumer(starts)
+}
+
+// unfinishedLocked reports whether a replay still has records that neither the tail nor the index can offer. A replay
+// without members continues to fill the index. Devices disconnect as soon as they have their messages, so otherwise
+// each device would need its own replay.
+func (f *feed) unfinishedLocked(r *reader) bool {
+	for tp := range r.behind {
+		p := backlog.Partition{Log: f.logs[tp.Topic], Number: tp.Partition}
+		next := r.next.At(p.Log, p.Number)
+		if next < r.indexedFrom.At(p.Log, p.Number) && (len(r.members) > 0 || f.mu.index.Lacks(p, next)) {
+			return true
+		}
+	}
+	return false
+}
+
+// advanceLocked moves a replay forward to an offset. It reports whether the replay, and not the tail, must offer the
+// record at that offset.
+func (f *feed) advanceLocked(r *reader, tp mq.TopicPartition, offset int64) bool {
+	log := f.logs[tp.Topic]
+	next, end := &r.next[log][tp.Partition], f.mu.tail.next[log][tp.Partition]
+	if !r.behind[tp] || offset < *next {
+		return false
+	}
+
+	f.mu.index.Scanned(backlog.Partition{Log: log, Number: tp.Partition}, *next, min(offset, end))
+	*next = offset
+	if offset >= end {
+		delete(r.behind, tp)
+	}
+	return r.behind[tp]
+}
+
+// endReplay hands the members to the index and the tail, or has them wait for another replay.
+func (f *feed) endReplay(r *reader) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	for c := range r.members {
+		f.moveLocked(c, nil)
+		if !f.offerIndexedLocked(c) {
+			f.mu.waiting = append(f.mu.waiting, c)
+		}
+	}
+}

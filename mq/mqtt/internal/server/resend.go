@@ -1,0 +1,212 @@
+package server
+
+import (
+	"context"
+	"maps"
+	"slices"
+	"sync"
+
+	"github.com/vivarium-go/vivarium/internal/base/retry"
+	"github.com/vivarium-go/vivarium/mq"
+	"github.com/vivarium-go/vivarium/mq/internal/gateway"
+	"github.com/vivarium-go/vivarium/mq/mqtt/internal/session"
+)
+
+// A resumed session must get its unacknowledged messages again, but it stores only their positions. After an outage
+// thousands of sessions need such messages at once.
+//
+// Invariant: the gateway runs at most one read of unacknowledged messages in each partition.
+//  1. findSent takes the messages that the index has.
+//  2. readSent groups the other positions by partition, and adds them to that partition's next batch.
+//  3. readResends reads one batch after another, and wakes the sessions that wait for each.
+
+// resendSkipMax is the distance between two wanted records from which the consumer seeks, instead of reading on.
+const resendSkipMax = 100
+
+// findSent returns the messages whose PUBLISH must be repeated, from the index or else from the logs. It reads only
+// while the queues have space.
+func (c *conn) findSent(ctx context.Context, sent []session.Sent) (map[session.Position]*session.Message, error) {
+	if len(sent) == 0 {
+		return nil, nil
+	}
+	found := map[session.Position]*session.Message{}
+	missing := c.b.feed.findIndexed(sent, found)
+
+	for attempts := 1; len(missing) > 0 && c.b.queues.pressure() != pressureNone; attempts++ {
+		if retry.Sleep(ctx, gateway.Backoff.Delay(attempts)) != nil {
+			return nil, c.b.g.reachedMemory(c.info.User, queuesPart)
+		}
+	}
+	read, err := c.b.readSent(ctx, missing)
+	if err != nil {
+		return nil, err
+	}
+
+	maps.Copy(found, read)
+	c.checkResendable(missing, found)
+	return found, nil
+}
+
+// readSent returns the messages whose PUBLISH must be repeated, as far as their logs still have them.
+func (b *backend) readSent(ctx context.Context, sent []session.Sent) (map[session.Position]*session.Message, error) {
+	topics := map[string]string{b.retained.log: b.cfg.retainedTopic()}
+	for topic, log := range b.feed.logs {
+		topics[log] = topic
+	}
+
+	wanted := map[session.Position][]int64{} // offsets by partition; the key's Offset is 0
+	for _, s := range sent {
+		if _, known := topics[s.Log]; !known { // only other gateways have a route to the topic, or it has gone
+			topic := topicOf(s.Log)
+			info, err := b.kafka.DescribeTopic(ctx, topic)
+			if gateway.Ignore(err, mq.ErrUnknownTopicOrPartition, mq.ErrTopicAuthorizationFailed) != nil {
+				return nil, err
+			}
+			topics[s.Log] = ""
+			if err == nil && logName(info) == s.Log {
+				topics[s.Log] = topic
+			}
+		}
+		if !s.Released && topics[s.Log] != "" {
+			partition := session.Position{Log: s.Log, Partition: s.Partition}
+			wanted[partition] = append(wanted[partition], s.Offset)
+		}
+	}
+	if len(wanted) == 0 {
+		return nil, nil
+	}
+
+	feedEnds := b.feed.ends.find()
+	found := map[session.Position]*session.Message{}
+	for at, offsets := range wanted {
+		ends := feedEnds
+		if at.Log == b.retained.log {
+			ends = b.retained.ends.find()
+		}
+		last := session.Position{Log: at.Log, Partition: at.Partition, Offset: slices.Max(offsets)}
+		if end := endIn(ends, at.Log, at.Partition); end <= last.Offset && b.hasLost(ctx, last) {
+			offsets = slices.DeleteFunc(offsets, func(offset int64) bool { return offset >= end })
+		}
+
+		batch := b.joinResend(at, offsets)
+		select {
+		case <-batch.done:
+		case <-ctx.Done():
+			return nil, ctx.Err()
+		}
+		if batch.err != nil {
+			return nil, batch.err
+		}
+		for _, offset := range offsets {
+			if m := batch.found[offset]; m != nil {
+				found[m.Position] = m
+			}
+		}
+	}
+	return found, nil
+}
+
+// resends holds the reads of unacknowledged messages that wait for their turn. Each partition has its own turns, so one
+// without a leader holds up no other.
+type resends struct {
+	mu      sync.Mutex
+	waiting map[session.Position][]*resendBatch // by partition, with Offset 0; the first batch is being read
+}
+
+// resendBatch is one read for up to workers sessions, whose messages are often neighbours after an outage.
+type resendBatch struct {
+	offsets  []int64
+	sessions int
+
+	done  chan struct{} // closed when the other results are set
+	found map[int64]*session.Message
+	err   error
+}
+
+// joinResend returns the batch that will read some offsets of a partition.
+func (b *backend) joinResend(partition session.Position, offsets []int64) *resendBatch {
+	b.resends.mu.Lock()
+	defer b.resends.mu.Unlock()
+	batches := b.resends.waiting[partition]
+	if len(batches) < 2 || batches[len(batches)-1].sessions == workers {
+		batches = append(batches, &resendBatch{done: make(chan struct{}), found: map[int64]*session.Message{}})
+		b.resends.waiting[partition] = batches
+	}
+
+	batch := batches[len(batches)-1]
+	batch.offsets = append(batch.offsets, offsets...)
+	batch.sessions++
+	if len(batches) == 1 {
+		b.wg.Go(func() { b.readResends(partition, batch) })
+	}
+	return batch
+}
+
+// readResends reads the batches of a partition until none is left. After a failure all waiting batches fail too.
+// Otherwise the batches of clients that have given up would pile up.
+func (b *backend) readResends(partition session.Position, batch *resendBatch) {
+	var err error
+	for batch != nil {
+		if err == nil {
+			err = b.readBatch(partition, batch)
+		}
+		batch.err = err
+		close(batch.done)
+
+		b.resends.mu.Lock()
+		rest := slices.Delete(b.resends.waiting[partition], 0, 1)
+		b.resends.waiting[partition] = rest
+		batch = nil
+		if len(rest) > 0 {
+			batch = rest[0]
+		}
+		b.resends.mu.Unlock()
+	}
+}
+
+func (b *backend) readBatch(partition session.Position, batch *resendBatch) error {
+	ctx, cancel := context.WithTimeout(b.ctx, outageMax)
+	defer cancel()
+	slices.Sort(batch.offsets)
+
+	tp := mq.TopicPartition{Topic: topicOf(partition.Log), Partition: partition.Partition}
+	return b.readAt(ctx, tp, slices.Compact(batch.offsets), func(r *mq.Record) {
+		name := nameOf(r)
+		if partition.Log == b.retained.log {
+			name = retainedName(string(r.Key))
+		}
+		batch.found[r.Offset] = messageOf(partition.Log, name, r, &b.dates)
+	})
+}
+
+// readAt passes the records at the sorted offsets to take, except those that the partition no longer has.
+func (b *backend) readAt(ctx context.Context, tp mq.TopicPartition, offsets []int64, take func(*mq.Record)) error {
+	if len(offsets) == 0 {
+		return nil
+	}
+	consumer, err := b.smallConsumer(map[mq.TopicPartition]int64{tp: offsets[0]}) // the offsets are scattered over the log
+	if err != nil {
+		return err
+	}
+	defer consumer.Close()
+	pass := func(next int64) {
+		i, _ := slices.BinarySearch(offsets, next)
+		offsets = offsets[i:]
+	}
+
+	for len(offsets) > 0 && ctx.Err() == nil {
+		b.readFor(ctx, positionPoll, consumer, func(r *mq.Record) bool {
+			if _, wanted := slices.BinarySearch(offsets, r.Offset); wanted {
+				take(r)
+			}
+			pass(r.Offset + 1)
+			return len(offsets) > 0 && offsets[0]-r.Offset < resendSkipMax
+		})
+		at, _ := consumer.Position(tp) // negative with an error
+		pass(at)
+		if len(offsets) > 0 && at >= 0 && offsets[0]-at >= resendSkipMax-1 {
+			_ = consumer.Seek(tp, offsets[0]) // fails only for a partition that is not assigned
+		}
+	}
+	return ctx.Err()
+}

@@ -1,0 +1,347 @@
+package server
+
+import (
+	"context"
+	"crypto/rand"
+	"errors"
+	"fmt"
+	"math"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/vivarium-go/vivarium/internal/base/retry"
+	"github.com/vivarium-go/vivarium/internal/mqtt/filter"
+	"github.com/vivarium-go/vivarium/internal/mqtt/packet"
+	"github.com/vivarium-go/vivarium/mq"
+	"github.com/vivarium-go/vivarium/mq/internal/gateway"
+	"github.com/vivarium-go/vivarium/mq/mqtt/internal/session"
+)
+
+// A new subscription needs the retained messages that match it, whichever gateway has received them. So they are stored
+// in a compacted topic, of which each gateway keeps a copy in memory.
+//
+// Invariant: the copy changes only by applying the topic's records in order, so all gateways agree.
+//  1. checkSpace reserves memory for a retained publication, and the connection writes its records (stage.go).
+//  2. Each gateway's consumer reads them, and take applies them to the copy.
+//  3. A SUBSCRIBE calls sync to wait for the topic's current end, and then reads the copy.
+//  4. sweep writes tombstones for the messages that have expired.
+
+// retained is a copy of the compacted topic of retained messages.
+//
+// A record's key is its MQTT topic. A message that expires has a unique key instead: the topic, a NUL and a random
+// text. So the tombstone for an expired message cannot delete a later message of the same topic.
+type retained struct {
+	b      *backend
+	log    string
+	ends   offsetFinder
+	loaded atomic.Bool // the copy has what the topic had at the start
+	// probed is the start time of the last successful probe.
+	probed atomic.Pointer[time.Time]
+
+	mu struct {
+		sync.RWMutex
+		names    filter.Names[*session.Message]
+		bytes    int
+		expiring map[string]string // the unique keys of messages that expire, by MQTT topic
+		replaced map[string]bool   // unique keys of replaced messages, which still need a tombstone
+		next     int64
+		changed  chan struct{} // closed when next changes; nil unless a caller waits
+
+		reserved      map[string]int // what publications under way add to bytes, by MQTT topic
+		reservedBytes int
+	}
+}
+
+// loadRetained starts the copy, and waits until it is complete, unless the topic has no leader at the deadline. ctx
+// bounds only the first request.
+func loadRetained(ctx context.Context, b *backend, info mq.TopicInfo, deadline time.Time) (*retained, error) {
+	t := &retained{b: b, log: logName(info)}
+	t.ends = offsetFinder{b: b, logs: map[string]string{info.Name: t.log}, at: mq.OffsetLatest}
+	t.mu.expiring = map[string]string{}
+	t.mu.replaced = map[string]bool{}
+	t.mu.reserved = map[string]int{}
+	list, leaderless, err := b.stableEnds(ctx, info.Name, deadline)
+	if err != nil {
+		return nil, err
+	}
+
+	tp := mq.TopicPartition{Topic: info.Name}
+	consumer, err := b.consumer(map[mq.TopicPartition]int64{tp: mq.OffsetEarliest})
+	if err != nil {
+		return nil, err
+	}
+
+	b.wg.Go(func() {
+		defer consumer.Close()
+		backoff := retry.Backoff{First: positionPoll, Max: time.Second}
+		for round := 1; b.ctx.Err() == nil; round++ {
+			b.readFor(b.ctx, backoff.Delay(round), consumer, t.take)
+			at, _ := consumer.Position(tp) // negative with an error
+			t.mu.Lock()
+			t.advanceLocked(at)
+			t.mu.Unlock()
+		}
+	})
+
+	if leaderless != nil {
+		b.wg.Go(t.loadLate)
+		return t, nil
+	}
+	if !t.await(b.ctx, list[0], stepTimeout) {
+		return nil, errors.Join(fmt.Errorf("topic %s yields no records", info.Name), context.Cause(b.ctx))
+	}
+	t.loaded.Store(true)
+	return t, nil
+}
+
+// loadLate waits until the topic has a leader and the copy is complete. Then the subscriptions that were made meanwhile
+// get their retained messages.
+func (t *retained) loadLate() {
+	for ctx := t.b.ctx; !t.loaded.Load(); {
+		if retry.Sleep(ctx, gateway.Backoff.Max) != nil {
+			return
+		}
+		listed, err := t.b.kafka.ListStableOffsets(ctx, t.b.cfg.retainedTopic(), mq.OffsetLatest) // watchTopics reports errors
+		t.loaded.Store(err == nil && t.await(ctx, listed[0].Offset, stepTimeout))
+	}
+	for _, c := range t.b.conns() {
+		c.mu.Lock()
+		if s := c.mu.s; s != nil {
+			s.RetainedPaused = false
+			c.flushLocked()
+		}
+		c.mu.Unlock()
+	}
+}
+
+// retainedSize estimates the memory for a message and the levels of its topic.
+func retainedSize(m *session.Message) int {
+	if m == nil {
+		return 0
+	}
+	return m.Size + 256*min(1+strings.Count(m.Topic, "/"), 16)
+}
+
+// retainedName returns the MQTT topic in a key.
+func retainedName(key string) string {
+	name, _, _ := strings.Cut(key, "\x00")
+	return name
+}
+
+// take applies a record of the topic to the copy, and reports whether reading should go on.
+func (t *retained) take(r *mq.Record) bool {
+	key := string(r.Key)
+	name := retainedName(key)
+	expires := name != key
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if r.Offset < t.mu.next {
+		t.b.cancel(fmt.Errorf("topic %s has lost records, or was created anew", r.Topic))
+		return false
+	}
+
+	t.advanceLocked(r.Offset + 1)
+	t.endReservationLocked(name)
+	own := t.mu.expiring[name]
+	staleTombstone := expires && len(r.Value) == 0 && own != key
+	if staleTombstone || !packet.ValidString(name) || filter.CheckName(name) != nil {
+		delete(t.mu.replaced, key)
+		return true
+	}
+
+	delete(t.mu.expiring, name)
+	if own != "" && own != key {
+		t.mu.replaced[own] = true
+	}
+
+	old, _ := t.mu.names.Get(name)
+	t.mu.bytes -= retainedSize(old)
+	m := messageOf(t.log, name, r, &t.b.dates)
+	full := len(r.Value) > 0 && t.mu.bytes+retainedSize(m) > 2*t.b.cfg.RetainedBytesMax
+	if full { // gateways refuse long before, so Kafka clients have written this much, or the limit was lowered
+		t.b.g.limits.Reached("twice RetainedBytesMax", 2*t.b.cfg.RetainedBytesMax, "", "omitted", fmt.Sprintf("%.256s", name))
+	}
+
+	if expires && len(r.Value) > 0 && !full {
+		t.mu.expiring[name] = key
+	}
+	if len(r.Value) == 0 || full {
+		t.mu.names.Delete(name)
+	} else {
+		t.mu.names.Set(name, m)
+		t.mu.bytes += retainedSize(m)
+	}
+	return true
+}
+
+func (t *retained) advanceLocked(next int64) {
+	if next <= t.mu.next {
+		return
+	}
+	t.mu.next = next
+	if t.mu.changed != nil {
+		close(t.mu.changed)
+		t.mu.changed = nil
+	}
+}
+
+// await waits until the copy has the records below an offset. It returns false if ctx ends first, or if no record comes
+// for the given time.
+func (t *retained) await(ctx context.Context, end int64, timeout time.Duration) bool {
+	for {
+		t.mu.Lock()
+		if t.mu.next >= end {
+			t.mu.Unlock()
+			return true
+		}
+		if t.mu.changed == nil {
+			t.mu.changed = make(chan struct{})
+		}
+		changed := t.mu.changed
+		t.mu.Unlock()
+		select {
+		case <-changed:
+		case <-time.After(timeout):
+			return false
+		case <-ctx.Done():
+			return false
+		}
+	}
+}
+
+// sync waits until the copy has every message that was retained before the call, and returns the offset that the copy
+// has reached. It gives up after endsTimeout, since an outdated copy is better than none. Before the copy is loaded it
+// returns math.MaxInt64.
+func (t *retained) sync(ctx context.Context) int64 {
+	if !t.loaded.Load() {
+		return math.MaxInt64
+	}
+	t.await(ctx, t.ends.find().At(t.log, 0), endsTimeout)
+	t.mu.RLock()
+	defer t.mu.RUnlock()
+	return t.mu.next
+}
+
+func (t *retained) matching(topicFilter string) (matches []*session.Message) {
+	t.mu.RLock()
+	defer t.mu.RUnlock()
+	for _, m := range t.mu.names.Matching(topicFilter) {
+		if m.Sender == "" || !isSystemTopic(m.Topic) { // earlier releases let clients publish there
+			matches = append(matches, m)
+		}
+	}
+	return matches
+}
+
+// checkSpace refuses a user's publication that would take the retained messages beyond their limit. With reserve, the
+// publication counts from now on, although the copy gets it only after the write.
+func (t *retained) checkSpace(r *mq.Record, user string, reserve bool) error {
+	if len(r.Value) == 0 {
+		return nil
+	}
+	name := string(r.Key)
+	size := retainedSize(messageOf(t.log, name, &mq.Record{Headers: r.Headers}, &t.b.dates)) + len(r.Value)
+
+	t.mu.Lock()
+	old, _ := t.mu.names.Get(name)
+	more := size - retainedSize(old) - t.mu.reserved[name]
+	used := t.mu.bytes + t.mu.reservedBytes
+	limit := t.b.cfg.RetainedBytesMax
+	fits := more <= 0 || used+more <= limit
+	if fits && reserve && more > 0 {
+		t.mu.reserved[name] += more
+		t.mu.reservedBytes += more
+	}
+	t.mu.Unlock()
+
+	if !fits {
+		t.b.g.limits.Reached("RetainedBytesMax", limit, user, "cure", "an empty retained publication deletes its topic's message")
+		return refusal(packet.QuotaExceeded, "the retained messages take %d bytes, and RetainedBytesMax is %d", used, limit)
+	}
+	return nil
+}
+
+// cancelReservation undoes checkSpace for a publication that has failed.
+func (t *retained) cancelReservation(r *mq.Record) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	t.endReservationLocked(string(r.Key))
+}
+
+func (t *retained) endReservationLocked(name string) {
+	t.mu.reservedBytes -= t.mu.reserved[name]
+	delete(t.mu.reserved, name)
+}
+
+// probe waits until the topic's leader responds, unless the leader has responded within leaseTime. It leaves other
+// errors for the write to report.
+func (t *retained) probe(ctx context.Context) error {
+	if last := t.probed.Load(); last != nil && time.Since(*last) < leaseTime {
+		return nil
+	}
+	for attempts := 1; ; attempts++ {
+		began := time.Now()
+		_, err := t.b.kafka.ListOffsets(ctx, t.b.cfg.retainedTopic(), mq.OffsetLatest)
+		if err == nil {
+			t.probed.Store(&began)
+		}
+		if !errors.Is(err, mq.ErrLeaderNotAvailable) || retry.Sleep(ctx, gateway.Backoff.Delay(attempts)) != nil {
+			return ctx.Err()
+		}
+	}
+}
+
+// records returns the records that make a publication its topic's retained message. For an empty payload it returns the
+// tombstone that deletes the retained message.
+func (t *retained) records(publication *mq.Record) []*mq.Record {
+	r := &mq.Record{Topic: t.b.cfg.retainedTopic(), Key: publication.Key}
+	if len(publication.Value) == 0 {
+		return []*mq.Record{r}
+	}
+	tombstone := *r
+	r.Value = publication.Value
+	r.Headers = publication.Headers
+	if _, expires := r.Header(headerExpiry); expires {
+		r.Key = fmt.Appendf(nil, "%s\x00%s", r.Key, rand.Text())
+		// The older message must not come back when this one has gone.
+		return []*mq.Record{&tombstone, r}
+	}
+	return []*mq.Record{r}
+}
+
+// sweep writes a tombstone for each unique key whose message has expired or been replaced.
+func (t *retained) sweep(ctx context.Context) error {
+	var tombstones []*mq.Record
+	remove := func(key string) {
+		tombstones = append(tombstones, &mq.Record{Topic: t.b.cfg.retainedTopic(), Key: []byte(key)})
+	}
+
+	t.mu.RLock()
+	expiring := len(t.mu.expiring) > 0
+	t.mu.RUnlock()
+	if expiring {
+		t.b.refreshDate(ctx)
+	}
+
+	now := t.b.dates.now()
+	t.mu.RLock()
+	for key := range t.mu.replaced {
+		remove(key)
+	}
+
+	for name, key := range t.mu.expiring {
+		if m, _ := t.mu.names.Get(name); m.Expired(now) {
+			remove(key)
+		}
+	}
+	t.mu.RUnlock()
+	return t.b.producer.SendSync(ctx, tombstones...)
+}
+
+func (t *retained) counts() (messages, bytes int64) {
+	t.mu.RLock()
+	defer t.mu.RUnlock()
+	return int64(t.mu.names.Len()), int64(t.mu.bytes)
+}

@@ -1,0 +1,117 @@
+package server
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"time"
+
+	"github.com/vivarium-go/vivarium/internal/mqtt/sessionadmin"
+	"github.com/vivarium-go/vivarium/mq/internal/gateway"
+	"github.com/vivarium-go/vivarium/mq/mqtt/internal/session"
+	"github.com/vivarium-go/vivarium/zk"
+)
+
+// QoS 2 saves a session twice for each message, which is costly if the session has many subscriptions. Such a session
+// is split: its progress, the offsets and open exchanges, goes to a small znode of its own.
+//
+// Invariant: a progress znode counts only if the session's znode names it and has a lower serial number.
+//  1. The first save of a split writes the whole session, with the name of the progress znode.
+//  2. Later saves write only the progress, each with a higher serial number.
+//  3. A change of the subscriptions, or the end of the connection, writes the whole session without that name.
+//  4. sweepProgress deletes the progress znodes that no connection and no session uses.
+
+// splitFilterBytes is the size of its subscriptions from which a session that uses QoS 2 is split.
+const splitFilterBytes = 2 << 10
+
+// wantsSave reports whether the stored session is worth bringing up to date.
+func (c *conn) wantsSave(progress int64) bool {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.mu.s == nil || !c.durable || c.mu.stopped {
+		return false
+	}
+
+	outdated := c.mu.progress != progress && time.Since(c.mu.saved) > idleSavePeriod
+	mustJoin := c.mu.split && !c.b.allReadSplitSessions()
+	return c.mu.changed || outdated || mustJoin
+}
+
+// save stores the session. If that fails, it stops the connection.
+func (c *conn) save(ctx context.Context) (err error) {
+	c.saving.Lock()
+	defer c.saving.Unlock()
+	if c.ctx.Err() != nil { // leave saves for the last time
+		return context.Cause(c.ctx)
+	}
+
+	if state, whole := c.snapshot(true); whole {
+		err = c.lock.save(ctx, state)
+	} else {
+		err = c.lock.saveProgress(ctx, state)
+	}
+	if err != nil {
+		c.stop(c.failure(err))
+	}
+	return err
+}
+
+// snapshot returns the session's state. With maySplit it may return only the progress. The caller holds c.saving.
+func (c *conn) snapshot(maySplit bool) (_ *session.State, whole bool) {
+	f, now := c.b.feed, time.Now()
+	f.mu.Lock()
+	offered := f.offeredLocked(c)
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.mu.changed, c.mu.saved, c.mu.progress = false, now, f.tailRecords.Load()
+	f.mu.Unlock()
+
+	s := c.mu.s
+	state := &session.State{ClientID: c.info.ID, Owner: c.lock.owner, Expiry: c.mu.expiry, Saved: c.b.dates.later()}
+	if c.durable && s.ReceivedCount() > 0 {
+		state.Cluster = c.b.clusterID
+	}
+	worthSplitting := c.durable && s.ProgressOnly() && s.FilterBytes() >= splitFilterBytes
+	c.mu.split = maySplit && worthSplitting && c.b.allReadSplitSessions()
+	if c.mu.split {
+		c.lock.serial++
+		state.Progress = c.lock.fence
+		state.Serial = c.lock.serial
+		if c.lock.split {
+			s.SnapshotProgress(state, offered)
+			return state, false
+		}
+	}
+
+	state.Will = c.mu.will
+	s.Snapshot(state, offered)
+	if !c.durable { // it is stored only so that a sweeper can send its will and end its shared subscriptions
+		state.DropResumeState(isShared)
+	}
+	return state, true
+}
+
+// sweepProgress deletes the znodes of progress whose connections have ended, and that no session names any more.
+func (s *store) sweepProgress(ctx context.Context) error {
+	fences, err := s.Children(ctx, progressDir)
+	for _, fence := range fences {
+		used, failure := s.usesProgress(ctx, fence)
+		if !used && failure == nil {
+			_, failure = s.Do(ctx, zk.DeleteOp(s.Path(progressDir, fence), zk.AnyVersion))
+		}
+		err = cmp.Or(err, gateway.Ignore(failure, zk.ErrNoNode, errUnreadable))
+	}
+	return err
+}
+
+func (s *store) usesProgress(ctx context.Context, fence string) (bool, error) {
+	if _, err := s.Do(ctx, zk.ExistsOp(s.Path(fencesDir, fence))); !errors.Is(err, zk.ErrNoNode) {
+		return true, err
+	}
+	progress, _, err := s.readState(ctx, s.Path(progressDir, fence))
+	if progress == nil {
+		return false, err
+	}
+	state, _, err := s.readState(ctx, s.Path(sessionsDir, sessionadmin.ZnodeName(progress.ClientID)))
+	return state != nil && state.Progress == fence, err
+}

@@ -1,0 +1,256 @@
+package server
+
+import (
+	"context"
+	"math"
+
+	"github.com/vivarium-go/vivarium/internal/mqtt/filter"
+	"github.com/vivarium-go/vivarium/internal/mqtt/packet"
+	"github.com/vivarium-go/vivarium/mq/mqtt/internal/session"
+)
+
+// A new subscription gets the retained messages, and every publication from its SUBACK on. The client must end up with
+// each topic's latest state, although older messages may still be on their way to it.
+//
+// Invariant: the client gets its older messages, the backlog, before the subscription's retained messages.
+//  1. subscribe asks the brokers where the logs end. The new subscriptions begin there.
+//  2. It pauses the client's deliveries, and adds each permitted filter to the session and the feed.
+//  3. It waits until the gateway's copy of the retained messages is current.
+//  4. It queues the SUBACK, which is sent once the session is saved, and resumes the deliveries.
+
+// storedFilterBytesMax bounds the subscriptions of a stored session, because the whole session must fit one znode.
+const storedFilterBytesMax = 512 << 10
+
+// storedSubscriptionBytesMax bounds those subscriptions together with their start offsets, which are stored until the
+// session has passed them.
+const storedSubscriptionBytesMax = 768 << 10
+
+// subscribe handles a SUBSCRIBE. It returns an error only if the connection must end.
+func (c *conn) subscribe(p *packet.Subscribe) error {
+	if err := c.awaitWritten(); err != nil { // the subscriptions begin after the client's own publications
+		return err
+	}
+	found := c.b.feed.ends.find()
+	from, epochs := c.b.feed.subscriptionStart(found)
+	if c.hasPassed(from) {
+		from = nil
+	}
+	older := c.pauseDeliveries(found)
+
+	ack := &packet.Suback{ID: p.ID, Codes: make([]packet.ReasonCode, len(p.Subscriptions))}
+	var awaiting []*session.Subscription
+	for i, asked := range p.Subscriptions {
+		sub := &session.Subscription{Filter: asked.Filter, QoS: asked.QoS, NoLocal: asked.NoLocal, RetainAsPublished: asked.RetainAsPublished}
+		if c.bridge {
+			sub.NoLocal = true
+			sub.RetainAsPublished = true
+		}
+		if ids := p.Properties.SubscriptionIDs; len(ids) > 0 {
+			sub.ID = ids[0]
+		}
+		var err error
+		switch group, plain := filter.SplitShared(sub.Filter); {
+		case !c.may(Subscribe, plain):
+			err = refusal(packet.NotAuthorized, "the client may not subscribe to %.200q", plain)
+		case group != "":
+			err = c.subscribeShared(sub)
+		default:
+			sub.From = from
+			sub.Epochs = epochs
+			sub.Backlog = older
+			if err = c.addSubscription(sub, asked.RetainHandling); err == nil {
+				awaiting = append(awaiting, sub)
+			}
+		}
+		ack.Codes[i] = packet.ReasonCode(sub.QoS)
+		if err != nil {
+			refused := refusalOf(err)
+			if refused == nil {
+				return c.failure(err)
+			}
+			c.b.log.Info("the MQTT gateway refuses a subscription", "client", c.info.ID, "reason", err)
+			ack.Codes[i] = refused.Code
+		}
+	}
+
+	end := c.b.retained.sync(c.ctx) // what is retained after this offset arrives as a publication
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	for _, sub := range awaiting {
+		sub.Retained.To = min(sub.Retained.To, end)
+	}
+	c.mu.s.Paused = false
+	c.mu.s.ReplySaved(ack)
+	c.wakeSharesLocked()
+	c.flushLocked()
+	return nil
+}
+
+// pauseDeliveries stops sending messages to the client, and returns the Backlog for its new subscriptions. found has
+// the logs' ends.
+func (c *conn) pauseDeliveries(found session.Offsets) session.Offsets {
+	f := c.b.feed
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	c.mu.Lock()
+	defer c.mu.Unlock()
+
+	s := c.mu.s
+	s.Paused = true
+	if s.SubscriptionCount() == 0 && s.QueuedBytes() == 0 {
+		return nil
+	}
+	c.position.backlog, s.Offered = f.backlogLocked(found), f.offeredLocked(c)
+	return c.position.backlog
+}
+
+func (c *conn) plainSubscriptions() []*session.Subscription {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.mu.s.PlainSubscriptions()
+}
+
+// hasPassed reports whether the client is beyond all records below offsets. A new subscription then needs no start.
+func (c *conn) hasPassed(offsets session.Offsets) bool {
+	f := c.b.feed
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.position.reader == &f.mu.tail && c.mu.s.QueuedBytes() == 0 && f.mu.tail.next.Reaches(offsets)
+}
+
+// grantSubscription checks the limits for a filter that is new to the session, and counts its memory.
+func (c *conn) grantSubscription(sub *session.Subscription) error {
+	c.mu.Lock()
+	known := c.mu.s.Subscription(sub.Filter) != nil
+	count := c.mu.s.SubscriptionCount()
+	bytes := c.mu.s.FilterBytes()
+	startBytes := c.mu.s.StartBytes()
+	c.mu.Unlock()
+	if known {
+		return nil
+	}
+
+	if count >= c.b.cfg.SubscriptionsMax {
+		c.b.g.limits.Reached("SubscriptionsMax", c.b.cfg.SubscriptionsMax, c.info.User, "client", c.info.ID)
+		return refusal(packet.QuotaExceeded, "the session has %d subscriptions, which is SubscriptionsMax", count)
+	}
+	if c.durable || isShared(sub.Filter) {
+		bytes += session.StoredSize(sub.Filter)
+		if bytes > storedFilterBytesMax || bytes+startBytes+sub.From.StoredSize() > storedSubscriptionBytesMax {
+			c.b.g.limits.Reached("StoredFilterBytes", storedFilterBytesMax, c.info.User, "client", c.info.ID, "cure", "wildcards, or a clean session")
+			return refusal(packet.QuotaExceeded, "the filters of a stored session take %d bytes at most", storedFilterBytesMax)
+		}
+		if err := c.checkStoredBytes(); err != nil {
+			return err
+		}
+	}
+	return overBudget(c.account.Grant(subscriptionBytes(sub)))
+}
+
+// addSubscription adds a subscription to the session and the feed, or replaces one without a gap.
+func (c *conn) addSubscription(sub *session.Subscription, handling packet.RetainHandling) error {
+	if err := c.grantSubscription(sub); err != nil {
+		return err
+	}
+
+	f := c.b.feed
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	old := c.mu.s.Subscription(sub.Filter)
+	if old != nil {
+		sub.From = old.From
+		sub.Epochs = old.Epochs
+		sub.Retained = old.Retained
+	}
+	if handling == packet.SendRetained || (handling == packet.SendRetainedIfNew && old == nil) {
+		sub.Retained = session.Span{To: math.MaxInt64}
+	}
+	c.mu.s.Subscribe(sub)
+	f.subscribeLocked(c, sub)
+	return nil
+}
+
+// subscribeShared adds a shared subscription. It saves the session before it creates the membership's znode, so that a
+// sweeper can find that znode after a crash.
+func (c *conn) subscribeShared(sub *session.Subscription) error {
+	sub.QoS = min(sub.QoS, 1) // a queue delivers at least once
+	if err := c.addSubscription(sub, packet.SendNoRetained); err != nil {
+		return err
+	}
+	ctx, cancel := context.WithTimeout(c.ctx, stepTimeout)
+	defer cancel()
+	if err := c.save(ctx); err != nil {
+		return err
+	}
+	id, err := c.b.joinShare(ctx, c.lock, sub.Filter)
+	if err == nil {
+		c.attach(id, sub)
+	} else if refusalOf(err) != nil {
+		c.removeSubscription(sub.Filter)
+	}
+	return err
+}
+
+func (c *conn) attach(id string, sub *session.Subscription) {
+	s := c.b.attach(id, c, sub)
+	c.mu.Lock()
+	old := c.mu.shares[sub.Filter]
+	if c.mu.shares == nil {
+		c.mu.shares = map[string]*share{}
+	}
+	c.mu.shares[sub.Filter] = s
+	c.mu.Unlock()
+	if old != nil && old != s { // a person has deleted its znode
+		old.detach(c)
+	}
+}
+
+// removeSubscription removes a subscription from the session and the feed, and reports whether it existed.
+func (c *conn) removeSubscription(topicFilter string) bool {
+	f := c.b.feed
+	f.mu.Lock()
+	c.mu.Lock()
+	f.unsubscribeLocked(c, topicFilter)
+	sub := c.mu.s.Subscription(topicFilter)
+	existed := c.mu.s.Unsubscribe(topicFilter)
+	s := c.mu.shares[topicFilter]
+	delete(c.mu.shares, topicFilter)
+	c.mu.Unlock()
+	f.mu.Unlock()
+	if s != nil {
+		s.detach(c)
+	}
+	if existed {
+		c.account.Release(subscriptionBytes(sub))
+	}
+	return existed
+}
+
+func (c *conn) unsubscribe(p *packet.Unsubscribe) error {
+	ctx, cancel := context.WithTimeout(c.ctx, stepTimeout)
+	defer cancel()
+	ack := &packet.Unsuback{ID: p.ID, Codes: make([]packet.ReasonCode, len(p.Filters))}
+	for i, topicFilter := range p.Filters {
+		c.mu.Lock()
+		member := isShared(topicFilter) && c.mu.s.Subscription(topicFilter) != nil
+		c.mu.Unlock()
+		if member {
+			if err := c.b.leaveShare(ctx, c.lock, topicFilter); err != nil {
+				return c.failure(err)
+			}
+		}
+		if !c.removeSubscription(topicFilter) {
+			ack.Codes[i] = packet.NoSubscriptionExisted
+		}
+	}
+
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.mu.s.ReplySaved(ack)
+	c.flushLocked()
+	return nil
+}

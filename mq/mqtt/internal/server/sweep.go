@@ -1,0 +1,364 @@
+package server
+
+import (
+	"bytes"
+	"context"
+	"encoding/json"
+	"errors"
+	"math"
+	"sync"
+	"time"
+
+	"golang.org/x/sync/errgroup"
+
+	"github.com/vivarium-go/vivarium/internal/base/retry"
+	"github.com/vivarium-go/vivarium/internal/base/wake"
+	"github.com/vivarium-go/vivarium/internal/mqtt/packet"
+	"github.com/vivarium-go/vivarium/mq"
+	"github.com/vivarium-go/vivarium/mq/internal/gateway"
+	"github.com/vivarium-go/vivarium/mq/mqtt/internal/session"
+	"github.com/vivarium-go/vivarium/zk"
+)
+
+// A will must be sent, and a session must expire, even if the client's gateway has died. So every gateway has a sweeper
+// that watches all sessions. A single elected sweeper could be on the one gateway that cannot reach the brokers.
+//
+// Invariant: a sweeper changes a session only while it holds the session's lock, so only one of them acts.
+//  1. The deletion of a client's znode makes each sweeper visit that session. After missed events it visits all.
+//  2. visit reads the session. If nothing is due yet, it schedules the next visit.
+//  3. Otherwise sweepSession takes the lock, and applyDeadlines sends the will or deletes the session.
+
+const (
+	// sweepPause is the least time between two scans of the sessions' due times. A will may be late by this much.
+	sweepPause = 100 * time.Millisecond
+	// maintenancePeriod is how often a gateway runs its maintenance, such as deleting unused znodes and queues.
+	maintenancePeriod = 30 * time.Second
+	// sequenceIDWait is how long after a disconnection a sweeper first checks the session's sequence ids. Most clients
+	// return sooner. The checks repeat at doubling intervals up to sequenceIDWaitMax, since a paused gateway may still
+	// write the record.
+	sequenceIDWait, sequenceIDWaitMax = 30 * time.Second, time.Hour
+)
+
+// sweeper sends the wills and ends the sessions of disconnected clients.
+type sweeper struct {
+	b    *backend
+	more chan struct{} // capacity 1: mu has changed
+
+	mu struct {
+		sync.Mutex
+		scan     bool             // events may have been missed
+		left     map[string]bool  // sessions to visit now, because their lock was released
+		due      map[string]int64 // when to visit the other sessions, in monotonic milliseconds
+		earliest int64            // no entry of due is handled before this
+		visiting map[string]bool  // sessions being visited; true if another visit must follow
+	}
+}
+
+func startSweeper(b *backend) error {
+	s := &sweeper{b: b, more: make(chan struct{}, 1)}
+	s.mu.scan = true
+	s.mu.left = map[string]bool{}
+	s.mu.due = map[string]int64{}
+	s.mu.visiting = map[string]bool{}
+	if err := b.store.Client.AddWatch(b.ctx, b.store.Path(clientsDir), zk.WatchRecursive, s.clientChanged); err != nil {
+		return err
+	}
+	b.wg.Go(s.run)
+	b.wg.Go(b.maintain)
+	return nil
+}
+
+func (s *sweeper) clientChanged(e zk.Event) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	switch e.Type {
+	case zk.EventResync:
+		s.mu.scan = true
+	case zk.EventDeleted:
+		s.mu.left[zk.BaseName(e.Path)] = true
+	default:
+		return
+	}
+	wake.Up(s.more)
+}
+
+func (s *sweeper) run() {
+	var visits errgroup.Group
+	visits.SetLimit(workers)
+	defer visits.Wait()
+	for ctx := s.b.ctx; ctx.Err() == nil; {
+		names, scan, wait := s.take(s.b.dates.local.Steady())
+		if scan {
+			all, err := s.b.store.Children(ctx, sessionsDir)
+			if err != nil {
+				s.b.cancel(err)
+			}
+			for _, name := range append(all, s.b.stored.names()...) { // some may have been deleted unnoticed
+				names[name] = true
+			}
+		}
+		for name := range names { // in random order, so that gateways rarely compete
+			visits.Go(func() error {
+				s.visitInTurn(name)
+				return nil
+			})
+		}
+		s.b.feed.indexLoaded()
+		if len(names) == 0 {
+			select {
+			case <-s.more:
+			case <-s.b.dates.local.Stepped(): // the machine may have slept
+				s.clientChanged(zk.Event{Type: zk.EventResync})
+				s.b.refreshDate(ctx)
+			case <-time.After(wait):
+			case <-ctx.Done():
+			}
+		}
+	}
+}
+
+// take returns the sessions to visit now, whether a full scan is needed, and how long to wait if there is no work.
+func (s *sweeper) take(now int64) (names map[string]bool, scan bool, wait time.Duration) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	names, scan = s.mu.left, s.mu.scan
+	s.mu.left = map[string]bool{}
+	s.mu.scan = false
+	if now >= s.mu.earliest {
+		s.mu.earliest = math.MaxInt64
+		for name, due := range s.mu.due {
+			if due <= now {
+				names[name] = true
+			} else {
+				s.mu.earliest = min(s.mu.earliest, max(due, now+sweepPause.Milliseconds()))
+			}
+		}
+	}
+	for name := range names {
+		delete(s.mu.due, name)
+	}
+	return names, scan, time.Duration(min(s.mu.earliest-now, time.Minute.Milliseconds())) * time.Millisecond
+}
+
+// schedule plans a visit of a session in at most wait milliseconds.
+func (s *sweeper) schedule(name string, wait int64) {
+	due := s.b.dates.local.Steady() + wait
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if known, ok := s.mu.due[name]; !ok || due < known {
+		s.mu.due[name] = due
+	}
+	if due < s.mu.earliest {
+		s.mu.earliest = due
+		wake.Up(s.more)
+	}
+}
+
+// visitInTurn keeps the visits of one session from overlapping. Otherwise an earlier read could end last, and put a
+// deleted session back into the index.
+func (s *sweeper) visitInTurn(name string) {
+	s.mu.Lock()
+	_, busy := s.mu.visiting[name]
+	s.mu.visiting[name] = busy
+	s.mu.Unlock()
+	if busy {
+		return
+	}
+
+	s.visit(name)
+
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.mu.visiting[name] {
+		s.mu.left[name] = true
+		wake.Up(s.more)
+	}
+	delete(s.mu.visiting, name)
+}
+
+// visit handles a session if its will or its expiry is due, and otherwise schedules the next visit. It skips a locked
+// session, because the release of the lock triggers another visit.
+func (s *sweeper) visit(name string) {
+	b := s.b
+	state, err := b.store.session(b.ctx, name)
+	now := b.dates.nowFor(name, state)
+	if state != nil && !s.postpone(name, state, now) {
+		if _, err = b.store.Do(b.ctx, zk.ExistsOp(b.store.Path(clientsDir, name))); errors.Is(err, zk.ErrNoNode) {
+			err = b.sweepSession(name, state.ClientID)
+		}
+	}
+	if err != nil && b.ctx.Err() == nil {
+		b.log.Warn("the MQTT gateway cannot send a will or end a session", "session", name, "err", err,
+			"cure", gateway.Cure(err))
+		if !errors.Is(err, errUnreadable) {
+			s.schedule(name, checkPeriod.Milliseconds())
+		}
+	}
+}
+
+// postpone schedules the next visit of a session, or returns false if the session must be changed now.
+func (s *sweeper) postpone(name string, state *session.State, now int64) bool {
+	due := state.Due()
+	if due <= now {
+		return false
+	}
+	away := now - state.Left
+	if state.HasSequenceIDs() {
+		if away >= sequenceIDWait.Milliseconds() && s.b.clearSequenceIDs(s.b.ctx, state) {
+			return false
+		}
+		due = min(due, max(state.Left+sequenceIDWait.Milliseconds(), now+min(away, sequenceIDWaitMax.Milliseconds())))
+	}
+	s.schedule(name, due-now)
+	return true
+}
+
+// sweepSession locks the session of an absent client, and makes the changes that are due. It does nothing if the
+// session is locked.
+func (b *backend) sweepSession(name, clientID string) error {
+	ctx, cancel := context.WithTimeout(b.ctx, stepTimeout)
+	defer cancel()
+	l := b.store.newLock(name)
+	taken, err := l.try(ctx, ClientInfo{ID: clientID, Gateway: b.g.name, Since: time.Now()})
+	if !taken && err == nil {
+		return nil
+	}
+
+	var state *session.State
+	if err == nil {
+		state, err = l.load(ctx)
+	}
+
+	nothingDue := state != nil && state.Due() > b.dates.nowFor(name, state)
+	if nothingDue && b.clearSequenceIDs(ctx, state) { // asking the brokers must not delay a will
+		err = l.save(ctx, state)
+	} else if state != nil {
+		_, err = b.applyDeadlines(ctx, l, state, false)
+	}
+
+	if err = gateway.Ignore(err, errTakenOver); err != nil {
+		_ = retry.Sleep(b.ctx, time.Second) // the release makes every gateway try again
+	}
+	return errors.Join(err, l.release(b.ctx))
+}
+
+// applyDeadlines sends the will of a session without a connection if the will is due, and deletes the session if it has
+// expired. With end, both happen now. It reports whether the session still exists.
+func (b *backend) applyDeadlines(ctx context.Context, l *lock, state *session.State, end bool) (alive bool, _ error) {
+	b.refreshDate(ctx)
+	changed := state.Left == 0
+	if changed {
+		state.Orphan(b.dates.later())
+	}
+
+	now := b.dates.nowFor(l.name, state)
+	end = end || now >= state.Ends()
+	if state.Will != nil && (end || now >= state.Due()) {
+		if err := b.sendWill(ctx, l, state); err != nil {
+			return false, err
+		}
+		state.Will = nil
+		changed = true
+	}
+
+	if !end {
+		if changed {
+			return true, l.save(ctx, state)
+		}
+		return true, nil
+	}
+
+	for _, sub := range state.Subscriptions {
+		if isShared(sub.Filter) {
+			if err := b.leaveShare(ctx, l, sub.Filter); err != nil {
+				return false, err
+			}
+		}
+	}
+	return false, l.deleteSession(ctx)
+}
+
+// willOf returns the stored form of a will.
+func willOf(w *packet.Will, info ClientInfo) *session.Will {
+	p := packet.Publish{Topic: w.Topic, Payload: w.Payload, ID: 1, QoS: w.QoS, Retain: w.Retain, Properties: w.Properties}
+	p.Properties.WillDelay = 0
+	client, _ := json.Marshal(info) // fails only beyond the year 9999
+	return &session.Will{Packet: packet.Append(nil, packet.V5, &p), Delay: w.Properties.WillDelay, Client: client}
+}
+
+// maySend reports whether the current rules allow a will. A partly written will is always allowed to finish.
+func (b *backend) maySend(will *session.Will, topic string) bool {
+	if will.SequenceID != nil || will.Written > 0 {
+		return true
+	}
+	var client ClientInfo
+	if json.Unmarshal(will.Client, &client) != nil { // an earlier release has stored the will
+		return !isSystemTopic(topic)
+	}
+	return b.cfg.allows(&client, Publish, topic)
+}
+
+// willRecord returns the record of a stored will.
+func (b *backend) willRecord(will *session.Will, clientID string) (_ *mq.Record, retain bool, _ error) {
+	read, err := (&packet.Reader{Source: bytes.NewReader(will.Packet), Version: packet.V5}).Read()
+	p, ok := read.(*packet.Publish)
+	if err != nil || !ok {
+		return nil, false, errors.Join(errors.New("the stored will is no PUBLISH packet"), err)
+	}
+	return new(recordOf(b.g.route(p.Topic), p, []byte(clientID), &b.dates)), p.Retain, nil
+}
+
+// sendWill writes a will once, if it is still allowed. It drops a will that can never be written, because that will
+// would otherwise keep its client from connecting.
+func (b *backend) sendWill(ctx context.Context, l *lock, state *session.State) error {
+	will := state.Will
+	r, retain, err := b.willRecord(will, state.ClientID)
+	unreadable := err != nil
+	if !unreadable && !b.maySend(will, string(r.Key)) {
+		b.g.counts.refusedPublications.Add(1)
+		b.log.Info("the MQTT gateway drops a will that its client may no longer publish", "client", state.ClientID)
+		return nil
+	}
+
+	records := []*mq.Record{r}
+	if retain { // these records need sequence ids too, or a late duplicate could replace a newer retained message
+		records = append(b.retained.records(r), r)
+	}
+
+	for err == nil && will.Written < len(records) {
+		err = b.writeOnce(ctx, records[will.Written], will.SequenceID, func(sequenceID *session.SequenceID) error {
+			will.SequenceID = sequenceID
+			return l.save(ctx, state)
+		})
+		if err == nil {
+			will.Written = will.Written + 1
+			will.SequenceID = nil
+		}
+	}
+	switch {
+	case err == nil:
+		b.g.counts.wills.Add(1)
+	case errors.Is(err, errVoidSequenceID):
+		will.SequenceID = nil
+		return errors.Join(err, l.save(ctx, state))
+	case unreadable || errors.Is(err, mq.ErrMessageTooLarge) || errors.Is(err, mq.ErrInvalidRecord):
+		b.log.Error("the MQTT gateway gives up a will", "client", state.ClientID, "err", err)
+		return nil
+	}
+	return err
+}
+
+// maintain runs the periodic maintenance tasks.
+func (b *backend) maintain() {
+	backoff := retry.Backoff{First: checkPeriod, Max: maintenancePeriod}
+	for round := 1; retry.Sleep(b.ctx, backoff.Delay(round)) == nil; round++ {
+		for _, task := range []func(context.Context) error{b.recheckDate, b.widenTopics, b.retained.sweep, b.sweepShares, b.store.sweepProgress} {
+			ctx, cancel := context.WithTimeout(b.ctx, stepTimeout)
+			if err := task(ctx); err != nil && b.ctx.Err() == nil {
+				b.log.Warn("the MQTT gateway cannot finish its maintenance, and tries again later", "err", err,
+					"cure", gateway.Cure(err))
+			}
+			cancel()
+		}
+	}
+}

@@ -1,0 +1,203 @@
+package server
+
+import (
+	"slices"
+	"time"
+
+	"github.com/vivarium-go/vivarium/internal/base/wake"
+	"github.com/vivarium-go/vivarium/mq/internal/gateway"
+	"github.com/vivarium-go/vivarium/mq/mqtt/internal/session"
+)
+
+// A write can block on a slow client, so the feed and the producer's callbacks only queue output. An idle client should
+// cost no second goroutine, so the writing goroutine runs only while there is output.
+//
+// Invariant: output that depends on a change of a stored session is written only after that session is saved.
+//  1. flushLocked starts the writing goroutine, unless it is running.
+//  2. collectLocked moves replies and messages from the session into a buffer.
+//  3. write saves the session if the output needs that, writes the buffer, and repeats until nothing is left.
+//  4. If the connection has been stopped, write sends the DISCONNECT and closes the socket.
+
+// flushLocked makes sure that the writing goroutine runs, unless the connection is stopped.
+func (c *conn) flushLocked() {
+	if !c.mu.stopped {
+		c.startWriterLocked()
+	}
+}
+
+// flushRepliesLocked is flushLocked for replies that the client waits for. If the socket takes them without blocking,
+// it writes them itself, which costs less than starting a goroutine.
+func (c *conn) flushRepliesLocked() {
+	socketIdle := !c.mu.writing && !c.mu.stopped && !c.mu.broken
+	if replies := c.mu.s.SendableReplies(); len(replies) > 0 && socketIdle && c.nowait != nil {
+		written, _ := c.nowait.WriteNow(replies) // the writing goroutine meets the error again
+		c.mu.s.DropReplies(written)
+		c.recountQueueLocked()
+	}
+	if !c.mu.s.Idle() {
+		c.flushLocked()
+	}
+}
+
+func (c *conn) startWriterLocked() {
+	if !c.mu.writing {
+		c.mu.writing = true
+		c.writing.Go(c.write)
+	}
+}
+
+// write writes until there is no more output. If the connection is stopped by then, it closes the socket.
+func (c *conn) write() {
+	buffer := buffers.Get().(*[]byte)
+	c.mu.Lock()
+	for {
+		out := c.collectLocked((*buffer)[:0])
+		if cap(out) <= bufferBytesMax {
+			*buffer = out
+		}
+		save := c.mu.s.TakeUnsaved() && c.durable
+		catchUp := c.mu.behind && c.mu.s.QueuedBytes() == 0
+		if len(out) == 0 && !save && !catchUp {
+			break
+		}
+		c.mu.behind = c.mu.behind && !catchUp
+		broken, large := c.mu.broken, c.mu.queue.writing
+		c.mu.Unlock()
+
+		if catchUp {
+			c.b.feed.catchUp(c)
+		}
+		if save && !broken {
+			broken = c.save(c.ctx) != nil
+		}
+		if !broken && len(out) > 0 {
+			if err := c.writeOut(out, large); err != nil { // reading goes on for a moment, since a DISCONNECT may have come
+				broken = true
+				time.AfterFunc(gateway.FarewellTimeout, func() { c.stop(err) })
+			}
+		}
+
+		c.mu.Lock()
+		c.mu.broken = broken
+		c.b.queues.pin(&c.mu.queue.writing, nil)
+	}
+
+	stopped := c.mu.stopped
+	inputLeft := c.mu.inputLeft
+	disconnectPacket := c.mu.disconnectPacket
+	c.mu.writing = stopped // stays set after a stop, so that no further writer starts
+	c.mu.Unlock()
+	buffers.Put(buffer)
+	if stopped {
+		c.close(disconnectPacket, inputLeft)
+	}
+}
+
+// writeOut writes the result of collectLocked, and then the payload of the large message, which may be nil.
+func (c *conn) writeOut(out []byte, large *session.Message) error {
+	if len(out) > bufferBytesMax { // a message has very long properties
+		if err := c.account.Reserve(len(out)); err != nil {
+			return overBudget(err)
+		}
+		defer c.account.Release(len(out))
+	}
+	if _, err := c.socket.Write(out); err != nil || large == nil {
+		return err
+	}
+
+	for part := range slices.Chunk(large.Payload, 2*writeBytes) {
+		if _, err := c.socket.Write(part); err != nil {
+			return err
+		}
+		c.mu.Lock()
+		c.mu.queue.stalled = 0
+		c.mu.Unlock()
+	}
+	return nil
+}
+
+// supplyLocked gives the session the retained messages of a subscription. It releases the mutex meanwhile.
+func (c *conn) supplyLocked(sub *session.Subscription) {
+	overtaken := c.mu.s.TakeOvertaken()
+	c.mu.Unlock()
+	if overtaken {
+		c.b.retained.sync(c.ctx)
+	}
+	matches := c.b.retained.matching(sub.Filter)
+	c.mu.Lock()
+	c.mu.s.Supply(sub, matches)
+}
+
+// close sends the DISCONNECT, if there is one, and closes the socket.
+func (c *conn) close(disconnectPacket []byte, inputLeft bool) {
+	defer gateway.HangUp(c.socket)
+	if disconnectPacket == nil {
+		return
+	}
+	if _, err := c.socket.Write(disconnectPacket); err == nil && inputLeft {
+		gateway.Linger(c.socket)
+	}
+}
+
+// collectLocked appends the replies to out, and as many messages as the client may get. It does not copy a large
+// payload: it pins that message in queue.writing and returns. It releases the mutex while it calls Authorize or looks
+// up retained messages.
+func (c *conn) collectLocked(out []byte) []byte {
+	s, now := c.mu.s, c.b.dates.now()
+	bytesMax := c.b.queues.pressure().writeBytes()
+	if s.ReplyBytes() >= smallBytes { // awaitReplies may be waiting
+		wake.Up(c.changed)
+	}
+
+	var checked *session.Message // the message to which allowed applies
+	var sent, skipped int64
+	allowed := true
+	for out = s.Drain(out); len(out) < bytesMax && !c.mu.stopped && !c.mu.broken; out = s.Drain(out) {
+		if sub := s.RetainedDue(); sub != nil {
+			c.supplyLocked(sub)
+			continue
+		}
+		d := s.Next()
+		if d == nil {
+			break
+		}
+		m := d.Message
+		if c.b.cfg.Authorize != nil && checked != m {
+			checked = m
+			c.mu.Unlock()
+			allowed = c.may(Subscribe, m.Topic)
+			c.mu.Lock()
+			continue // the session may have changed meanwhile
+		}
+
+		ok := allowed
+		if ok {
+			out, ok = s.Send(out, d, now)
+		} else {
+			s.Skip()
+		}
+		if !ok {
+			skipped++
+			continue
+		}
+		sent++
+		if m.Size > bytesMax {
+			c.b.queues.pin(&c.mu.queue.writing, m)
+			break
+		}
+		out = append(out, m.Payload...)
+	}
+
+	c.mu.queue.bufferBytes = 0
+	if len(out) > 0 {
+		c.mu.queue.bufferBytes = cap(out)
+	}
+	c.recountQueueLocked()
+	if sent+skipped > 0 && !c.mu.stopped {
+		c.mu.queue.stalled = 0
+		c.wakeSharesLocked()
+	}
+	c.b.g.counts.delivered.Add(sent)
+	c.b.g.counts.skipped.Add(skipped)
+	return out
+}
