@@ -171,3 +171,11 @@ type ConsumerSpec struct {
 	NoAck, Exclusive bool
 	Arguments        amqpfield.Table
 }
+
+func notFound(kind, name, vhost string) *Error {
+	return Refuse(NotFound, "no %s", describe(kind, name, vhost))
+}
+
+func describe(kind, name, vhost string) string {
+	return fmt.Sprintf("%s '%s' in vhost '%s'", kind, name, vhost)
+}

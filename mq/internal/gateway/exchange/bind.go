@@ -32,13 +32,13 @@ func (ch *Channel) binding(ctx context.Context, spec BindingSpec) (_ *topology.B
 	if err := cmp.Or(c.checkStorable(binding.Key, spec.Arguments), c.needExchange(ctx, mq.ACLRead, binding.Source)); err != nil {
 		return nil, nil, 0, err
 	}
-	if source = c.b.exchange(vhost, binding.Source); source == nil {
+	if source = c.b.catalog.exchange(vhost, binding.Source); source == nil {
 		return nil, nil, 0, notFound("exchange", binding.Source, vhost)
 	}
 
 	binding.SourceID = source.ID
 	if spec.ToExchange {
-		x := c.b.exchange(vhost, binding.Destination)
+		x := c.b.catalog.exchange(vhost, binding.Destination)
 		if err := c.needExchange(ctx, mq.ACLWrite, binding.Destination); err != nil || x == nil {
 			return nil, nil, 0, cmp.Or(err, error(notFound("exchange", binding.Destination, vhost)))
 		}
@@ -71,22 +71,22 @@ func (ch *Channel) Bind(ctx context.Context, spec BindingSpec) error {
 		if invalid := source.CheckBinding(spec.Arguments); invalid != nil {
 			return invalidArgument(invalid, "a binding of "+describe("exchange", source.Name, source.VirtualHost))
 		}
-		former := b.entry(topology.BindingsDir, binding.Znode())
+		former := b.catalog.entry(topology.BindingsDir, binding.Znode())
 		z := topology.Znode{Binding: binding}
 		create := func() error {
 			if former != nil && former.Binding != nil && former.Binding.Principal != binding.Principal {
-				if err := b.update(topology.BindingsDir, binding.Znode(), z); !errors.Is(err, zk.ErrNoNode) {
+				if err := b.znodes.update(topology.BindingsDir, binding.Znode(), z); !errors.Is(err, zk.ErrNoNode) {
 					return err
 				}
 			}
-			return b.create(topology.BindingsDir, binding.Znode(), z, mode)
+			return b.znodes.create(topology.BindingsDir, binding.Znode(), z, mode)
 		}
 		if former == nil {
 			err = ch.c.checkSpace(topology.BindingsDir, z)
 		}
 		key := topology.Key(source.VirtualHost, source.Name)
 		if err == nil && source.AutoDelete {
-			err = b.change(ctx, topology.ExchangesDir, key, func(_ *znodeLock, e *entry) error {
+			err = b.catalog.change(ctx, topology.ExchangesDir, key, func(_ *znodeLock, e *entry) error {
 				if e == nil || e.Exchange == nil || e.Exchange.ID != source.ID {
 					return notFound("exchange", source.Name, source.VirtualHost)
 				}
@@ -95,7 +95,7 @@ func (ch *Channel) Bind(ctx context.Context, spec BindingSpec) error {
 					return err
 				}
 				x.Bound = true
-				return b.update(topology.ExchangesDir, key, topology.Znode{Exchange: &x})
+				return b.znodes.update(topology.ExchangesDir, key, topology.Znode{Exchange: &x})
 			})
 		} else if err == nil {
 			err = create()
@@ -103,7 +103,7 @@ func (ch *Channel) Bind(ctx context.Context, spec BindingSpec) error {
 		if err != nil {
 			return err
 		}
-		return b.announce(ctx)
+		return b.peers.announce(ctx)
 	})
 }
 
@@ -119,14 +119,41 @@ func (ch *Channel) Unbind(ctx context.Context, spec BindingSpec) error {
 			return nil
 		}
 		if err == nil {
-			err = b.remove(topology.BindingsDir, binding.Znode())
+			err = b.znodes.remove(topology.BindingsDir, binding.Znode())
 		}
 		if err == nil {
-			err = b.announce(ctx)
+			err = b.peers.announce(ctx)
 		}
 		if err != nil {
 			return err
 		}
 		return b.autoDelete(ctx, binding.VirtualHost, binding.Source)
 	})
+}
+
+// unbindAll removes the bindings of a queue or an exchange that is deleted.
+func (b *backend) unbindAll(ctx context.Context, id string) error {
+	b.mu.Lock()
+	bindings := b.catalog.table.Bindings(id)
+	b.mu.Unlock()
+	for _, binding := range bindings {
+		if err := b.znodes.remove(topology.BindingsDir, binding.Znode()); err != nil {
+			return err
+		}
+		if err := b.autoDelete(ctx, binding.VirtualHost, binding.Source); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// removeDangling removes all bindings of the deleted queue or exchange that a binding refers to.
+func (b *backend) removeDangling(ctx context.Context, binding *topology.Binding) error {
+	if err := b.catalog.sync(ctx); err != nil {
+		return err
+	}
+	b.mu.Lock()
+	id := b.catalog.lostEndLocked(binding)
+	b.mu.Unlock()
+	return b.unbindAll(ctx, id)
 }

@@ -1,17 +1,13 @@
 package exchange
 
 import (
+	"cmp"
 	"context"
-	"errors"
-	"slices"
-	"strings"
-	"sync"
-	"sync/atomic"
+	"iter"
+	"maps"
 	"time"
 
 	"github.com/vivarium-go/vivarium/internal/base/slowclock"
-	"github.com/vivarium-go/vivarium/internal/base/wake"
-	"github.com/vivarium-go/vivarium/mq/internal/gateway"
 	"github.com/vivarium-go/vivarium/mq/internal/gateway/exchange/topology"
 	"github.com/vivarium-go/vivarium/zk"
 )
@@ -24,13 +20,11 @@ import (
 //  2. It asks every other gateway to sync, and waits for the responses or for one lease (announce).
 //  3. Before a gateway routes, it syncs if its own lease has expired (fresh).
 
-// lease is how long after the start of a sync a gateway may route by its catalog. So a change has reached every
-// gateway that long after it was made, even one that does not respond.
-const lease = time.Second
-
 // catalogDirs are the directories that the catalog follows. A znode refers only to znodes in later directories, so a
 // listing in this order includes every znode that a listed znode refers to.
 var catalogDirs = []string{topology.BindingsDir, topology.ConsumersDir, topology.QueuesDir, topology.ExchangesDir, topology.HostsDir, topology.GatewaysDir}
+
+type znodeName struct{ dir, name string }
 
 // entry is a znode of the catalog. It is empty if this release cannot read the znode.
 type entry struct {
@@ -38,6 +32,14 @@ type entry struct {
 	stat    zk.Stat
 	seen    time.Time // when this gateway read it
 	charged int       // see catalogMemory
+}
+
+// contents returns the decoded znode, which is empty if e is nil.
+func (e *entry) contents() topology.Znode {
+	if e == nil {
+		return topology.Znode{}
+	}
+	return e.Znode
 }
 
 // isQueue reports whether e is the znode of the queue with an id. e may be nil.
@@ -56,385 +58,207 @@ func (e *entry) olderThan(d time.Duration) bool {
 	return age > d || (trusted && time.Since(e.stat.ModifiedAt()) > d)
 }
 
-// catalog is a gateway's copy of the znodes.
+// catalog is a gateway's copy of the znodes, with indexes for routing.
 type catalog struct {
-	znodes    map[string]map[string]*entry // by directory and name
+	*follower
+	// changedLocked is called after a znode has changed in the catalog. after is nil if the znode is deleted.
+	changedLocked func(n znodeName, before topology.Znode, after *entry)
+
+	entries   map[string]map[string]*entry // by directory and name
+	memory    *catalogMemory
 	table     *topology.Table
 	queues    map[string]*queue                        // by id: those that are Ready, and this gateway's direct replies
-	byTopic   map[string]*topology.Queue               // in any state
+	byTopic   map[string]*topology.Queue               // the shared queues, in any state
 	consumers map[string]map[string]*topology.Consumer // by the queue's id and the znode's name
-	// watched has the znodes of the queues that the sweeper must check.
-	watched map[string]struct{}
-	// maybeDangling has the bindings that may have lost their source or destination, and the exchanges that may have
-	// lost their last binding.
-	maybeDangling map[znodeName]struct{}
 }
 
-func newCatalog(vhosts []string) catalog {
-	c := catalog{
-		znodes: map[string]map[string]*entry{}, table: topology.NewTable(vhosts), queues: map[string]*queue{},
-		byTopic: map[string]*topology.Queue{}, consumers: map[string]map[string]*topology.Consumer{},
-		watched: map[string]struct{}{}, maybeDangling: map[znodeName]struct{}{},
+func newCatalog(s *session, znodes *znodeStore, table *topology.Table, memory *catalogMemory, changedLocked func(znodeName, topology.Znode, *entry)) *catalog {
+	c := &catalog{
+		changedLocked: changedLocked, entries: map[string]map[string]*entry{}, memory: memory, table: table,
+		queues: map[string]*queue{}, byTopic: map[string]*topology.Queue{}, consumers: map[string]map[string]*topology.Consumer{},
 	}
+	c.follower = &follower{session: s, znodes: znodes, replica: c, wake: make(chan struct{}, 1)}
 	for _, dir := range catalogDirs {
-		c.znodes[dir] = map[string]*entry{}
+		c.entries[dir] = map[string]*entry{}
 	}
 	return c
 }
 
-type znodeName struct{ dir, name string }
-
-// events is the work that ZooKeeper's callbacks leave for follow.
-type events struct {
-	wake       chan struct{}
-	freshUntil atomic.Pointer[time.Time]
-
-	mu struct {
-		sync.Mutex
-		changed map[znodeName]struct{}
-		reload  bool
-		synced  []chan<- error // each waits for the changes that came before it
-	}
-}
-
-func (b *backend) openCatalog(ctx context.Context) error {
-	if err := b.joinRelay(ctx); err != nil {
-		return err
-	}
-	// The gateway is listed before it reads, so a change is either read here or announced to it.
-	if err := b.create(topology.GatewaysDir, b.id, topology.Znode{Reads: topology.Format}, zk.Ephemeral); err != nil {
-		return err
-	}
-	if err := b.znodes.Client.AddWatch(ctx, b.znodes.Root, zk.WatchRecursive, b.onEvent); err != nil {
-		return err
-	}
-	b.onEvent(zk.Event{Type: zk.EventResync})
-	b.wg.Go(b.follow)
-	return b.sync(ctx)
-}
-
-func (b *backend) onEvent(e zk.Event) {
-	dir, name, _ := strings.Cut(strings.TrimPrefix(e.Path, b.znodes.Root+"/"), "/")
-	v := &b.events
-	v.mu.Lock()
-	defer v.mu.Unlock()
-	switch {
-	case e.Type == zk.EventResync:
-		v.mu.reload = true
-	case name == "" || !slices.Contains(catalogDirs, dir):
-		return
-	case v.mu.changed == nil:
-		v.mu.changed = map[znodeName]struct{}{{dir, name}: {}}
-	default:
-		v.mu.changed[znodeName{dir, name}] = struct{}{}
-	}
-	wake.Up(v.wake)
-}
-
-// sync returns when the catalog has every change that was made before the call.
-func (b *backend) sync(ctx context.Context) error {
-	v := &b.events
-	return gateway.Again(ctx, func() error {
-		until, done := time.Now().Add(lease), make(chan error, 1)
-		b.znodes.Client.Go(ctx, zk.SyncOp(b.znodes.Root), func(r zk.OpResult) {
-			if r.Err != nil {
-				done <- r.Err
-				return
-			}
-			v.mu.Lock()
-			defer v.mu.Unlock()
-			v.mu.synced = append(v.mu.synced, done)
-			wake.Up(v.wake)
-		})
-		select {
-		case err := <-done:
-			if err == nil {
-				v.freshUntil.Store(&until)
-			}
-			return err
-		case <-ctx.Done():
-			return ctx.Err()
-		case <-b.ctx.Done():
-			return context.Cause(b.ctx)
-		}
-	})
-}
-
-// ensureFresh returns when the catalog has every change that was confirmed to a client. It syncs only if the lease has
-// expired.
-func (b *backend) ensureFresh(ctx context.Context) error {
-	if until := b.events.freshUntil.Load(); until != nil && time.Until(*until) > 0 {
-		return nil
-	}
-	return b.sync(ctx)
-}
-
-// follow keeps the catalog up to date.
-func (b *backend) follow() {
-	for v := &b.events; ; {
-		select {
-		case <-v.wake:
-		case <-b.ctx.Done():
-			return
-		}
-		v.mu.Lock()
-		changed := v.mu.changed
-		reload := v.mu.reload
-		synced := v.mu.synced
-		v.mu.changed = nil
-		v.mu.reload = false
-		v.mu.synced = nil
-		v.mu.Unlock()
-		var err error
-		if reload {
-			changed, err = b.listAll()
-		}
-		if err == nil {
-			err = b.load(changed)
-		}
-		for _, done := range synced {
-			done <- err
-		}
-		if err != nil {
-			b.cancel(err)
-		}
-	}
-}
-
-// listAll returns the znodes that exist, and those that the catalog has.
-func (b *backend) listAll() (map[znodeName]struct{}, error) {
-	all := map[znodeName]struct{}{}
-	for _, dir := range catalogDirs {
-		names, err := b.znodes.Children(b.ctx, dir)
-		if err != nil {
-			return nil, err
-		}
-		for _, name := range names {
-			all[znodeName{dir, name}] = struct{}{}
-		}
-		for name := range b.mu.znodes[dir] { // only this goroutine writes it
-			all[znodeName{dir, name}] = struct{}{}
-		}
-	}
-	return all, nil
-}
-
-// readsAtOnce bounds the znodes of one request.
-const readsAtOnce = 256
-
-// load reads znodes, and applies them in one step.
-func (b *backend) load(changed map[znodeName]struct{}) error {
-	var names []znodeName
-	var ops []zk.Op
-	for n := range changed {
-		names, ops = append(names, n), append(ops, zk.GetOp(b.znodes.Path(n.dir, n.name)))
-	}
-
-	var entries []*entry
-	for chunk := range slices.Chunk(ops, readsAtOnce) {
-		var results []zk.OpResult
-		err := gateway.Again(b.ctx, func() (err error) {
-			results, err = b.znodes.Client.MultiRead(b.ctx, chunk...)
-			return err
-		})
-		if err != nil {
-			return err
-		}
-		for _, r := range results {
-			if errors.Is(r.Err, zk.ErrNoNode) {
-				entries = append(entries, nil)
-				continue
-			} else if r.Err != nil {
-				return r.Err
-			}
-			z, err := topology.Decode(r.Data)
-			b.warn("cannot read a znode, and leaves it alone", err, "path", r.Path,
-				"cure", "upgrade this gateway if a newer one wrote the znode; otherwise delete the znode, and declare its object again")
-			entries = append(entries, &entry{Znode: z, stat: r.Stat, seen: time.Now()})
-		}
-	}
-
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	for i, n := range names {
-		b.applyLocked(n, entries[i])
-		b.sweepSoon()
-	}
-	return nil
-}
+// names lists a directory of the catalog for the follower, which needs no lock because it is the only writer.
+func (c *catalog) names(dir string) iter.Seq[string] { return maps.Keys(c.entries[dir]) }
 
 // applyLocked puts a znode into the catalog, or removes it if e is nil.
-func (b *backend) applyLocked(n znodeName, e *entry) {
-	var before, after topology.Znode
-	old := b.mu.znodes[n.dir][n.name]
-	if old != nil {
-		before = old.Znode
-	}
-	switch {
-	case e == nil:
-		delete(b.mu.znodes[n.dir], n.name)
-	case old != nil && old.stat.Mzxid == e.stat.Mzxid:
+func (c *catalog) applyLocked(n znodeName, e *entry) {
+	old := c.entries[n.dir][n.name]
+	if old != nil && e != nil && old.stat.Mzxid == e.stat.Mzxid {
 		return
-	default:
-		b.mu.znodes[n.dir][n.name] = e
-		after = e.Znode
 	}
+	if e == nil {
+		delete(c.entries[n.dir], n.name)
+	} else {
+		c.entries[n.dir][n.name] = e
+	}
+	c.memory.replace(old, e)
 
-	b.mu.catalogMemory.replace(old, e)
-	b.markMaybeDanglingLocked(n, before)
-	table := b.mu.table
+	before, after := old.contents(), e.contents()
 	switch n.dir {
 	case topology.HostsDir:
-		b.applyHostLocked(before.Host, after.Host)
+		c.indexHostLocked(before.Host, after.Host)
 	case topology.ExchangesDir:
-		if x := before.Exchange; x != nil {
-			delete(table.Exchanges, topology.Name{VirtualHost: x.VirtualHost, Name: x.Name})
-		}
-		if x := after.Exchange; x != nil {
-			table.Exchanges[topology.Name{VirtualHost: x.VirtualHost, Name: x.Name}] = x
-			table.AddVirtualHost(x.VirtualHost) // this gateway routes delayed messages even if it does not serve it
-			if x.Type == topology.Delayed {
-				b.readDelayedLocked()
-			}
-		}
+		c.indexExchangeLocked(before.Exchange, after.Exchange)
 	case topology.BindingsDir:
-		if before.Binding != nil {
-			table.SetBinding(before.Binding, false)
-		}
-		if after.Binding != nil {
-			table.SetBinding(after.Binding, true)
-		}
+		c.indexBindingLocked(before.Binding, after.Binding)
 	case topology.QueuesDir:
-		b.mu.watched[n.name] = struct{}{}
-		b.applyQueueLocked(before.Queue, after.Queue)
+		c.indexQueueLocked(before.Queue, after.Queue)
 	case topology.ConsumersDir:
-		b.applyConsumerLocked(n.name, before.Consumer, after.Consumer)
-	case topology.GatewaysDir:
-		b.peerChangedLocked(n.name, e)
+		c.indexConsumerLocked(n.name, before.Consumer, after.Consumer)
+	}
+	c.changedLocked(n, before, e)
+}
+
+func (c *catalog) indexHostLocked(before, after *topology.Host) {
+	if changed := cmp.Or(after, before); changed != nil {
+		c.table.Hosts[changed.Name] = after
+		c.table.AddVirtualHost(changed.Name)
 	}
 }
 
-func (b *backend) applyQueueLocked(before, after *topology.Queue) {
+func (c *catalog) indexExchangeLocked(before, after *topology.Exchange) {
 	if before != nil {
-		delete(b.mu.table.Queues, topology.Name{VirtualHost: before.VirtualHost, Name: before.Name})
-		delete(b.mu.byTopic, before.Topic)
-		queueEnded := after == nil || after.ID != before.ID || after.State != topology.Ready
-		if q := b.mu.queues[before.ID]; q != nil && queueEnded {
-			q.endLocked()
-		}
+		delete(c.table.Exchanges, topology.Name{VirtualHost: before.VirtualHost, Name: before.Name})
 	}
+	if after != nil {
+		c.table.Exchanges[topology.Name{VirtualHost: after.VirtualHost, Name: after.Name}] = after
+		c.table.AddVirtualHost(after.VirtualHost) // a gateway routes delayed messages even in hosts that it does not serve
+	}
+}
 
+func (c *catalog) indexBindingLocked(before, after *topology.Binding) {
+	if before != nil {
+		c.table.SetBinding(before, false)
+	}
+	if after != nil {
+		c.table.SetBinding(after, true)
+	}
+}
+
+func (c *catalog) indexQueueLocked(before, after *topology.Queue) {
+	if before != nil {
+		delete(c.table.Queues, topology.Name{VirtualHost: before.VirtualHost, Name: before.Name})
+		delete(c.byTopic, before.Topic)
+	}
 	if after == nil {
 		return
 	}
 	if after.Topic != "" {
-		b.mu.byTopic[after.Topic] = after
-		b.mu.table.AddVirtualHost(after.VirtualHost) // this gateway routes dead letters even if it does not serve it
+		c.byTopic[after.Topic] = after
+		c.table.AddVirtualHost(after.VirtualHost) // a gateway routes dead letters even in hosts that it does not serve
 	}
-
-	q := b.mu.queues[after.ID]
-	if q == nil {
-		q = b.newQueue(after, b.mu.table.Hosts[after.VirtualHost])
-		if !q.exclusive() && after.State == topology.Ready {
-			b.noteTwinLocked(after)
-		}
-	}
-
 	if after.State == topology.Ready {
-		b.mu.table.Queues[topology.Name{VirtualHost: after.VirtualHost, Name: after.Name}] = after
-		b.mu.queues[after.ID] = q
-		q.closing = after.Closing
-		q.reportWithheldLocked()
+		c.table.Queues[topology.Name{VirtualHost: after.VirtualHost, Name: after.Name}] = after
 	}
-	q.readLettersLocked()
 }
 
-func (b *backend) applyConsumerLocked(name string, before, after *topology.Consumer) {
-	var id string
+func (c *catalog) indexConsumerLocked(name string, before, after *topology.Consumer) {
 	if before != nil {
-		id = before.QueueID
-		delete(b.mu.consumers[id], name)
-		if len(b.mu.consumers[id]) == 0 {
-			delete(b.mu.consumers, id)
+		delete(c.consumers[before.QueueID], name)
+		if len(c.consumers[before.QueueID]) == 0 {
+			delete(c.consumers, before.QueueID)
 		}
 	}
 	if after != nil {
-		if id = after.QueueID; b.mu.consumers[id] == nil {
-			b.mu.consumers[id] = map[string]*topology.Consumer{}
+		if c.consumers[after.QueueID] == nil {
+			c.consumers[after.QueueID] = map[string]*topology.Consumer{}
 		}
-		b.mu.consumers[id][name] = after
-	}
-	if q := b.mu.queues[id]; q != nil && q.options().SingleActive {
-		for _, s := range q.sources {
-			s.dispatchLocked()
-		}
+		c.consumers[after.QueueID][name] = after
 	}
 }
 
 // entry returns a znode of the catalog, or nil.
-func (b *backend) entry(dir, name string) *entry {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	return b.mu.znodes[dir][name]
+func (c *catalog) entry(dir, name string) *entry {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.entries[dir][name]
 }
 
 // exchange returns an exchange, or nil.
-func (b *backend) exchange(vhost, name string) *topology.Exchange {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	return b.mu.table.Exchanges[topology.Name{VirtualHost: vhost, Name: name}]
+func (c *catalog) exchange(vhost, name string) *topology.Exchange {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.table.Exchanges[topology.Name{VirtualHost: vhost, Name: name}]
 }
 
 // queue returns a queue that is Ready, or nil.
-func (b *backend) queue(vhost, name string) *queue {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	if def := b.mu.table.Queues[topology.Name{VirtualHost: vhost, Name: name}]; def != nil {
-		return b.mu.queues[def.ID]
+func (c *catalog) queue(vhost, name string) *queue {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if def := c.table.Queues[topology.Name{VirtualHost: vhost, Name: name}]; def != nil {
+		return c.queues[def.ID]
 	}
 	return nil
 }
 
-// checkSpace returns an error if a new znode would exceed the count of its directory, or the memory.
-func (c *Connection) checkSpace(dir string, z topology.Znode) error {
-	b := c.b
-	limit, most := "QueuesMax", b.cfg.QueuesMax
-	if dir == topology.BindingsDir || dir == topology.ConsumersDir {
-		limit, most = "BindingsMax", b.cfg.BindingsMax
+// host returns a stored virtual host, or nil.
+func (c *catalog) host(name string) *topology.Host {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.table.Hosts[name]
+}
+
+// lostEndLocked returns the id of a binding's source or destination if that no longer exists, and otherwise "". It does
+// not go by the table, which lacks what this gateway cannot read, and may lack a virtual host that it does not serve.
+func (c *catalog) lostEndLocked(binding *topology.Binding) string {
+	lost := func(dir, name, id string) bool {
+		key := topology.Key(binding.VirtualHost, name)
+		switch e := c.entries[dir][key]; {
+		case e == nil:
+			return id != key // otherwise it is a built-in exchange
+		case e.Exchange != nil:
+			return e.Exchange.ID != id
+		case e.Queue != nil:
+			return e.Queue.ID != id || e.Queue.State != topology.Ready
+		}
+		return false
 	}
 
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	if n := len(b.mu.znodes[dir]); n >= most {
-		c.Reached(limit, most)
-		return Refuse(PreconditionFailed, "there are %d %s, which is the gateway's %s", n, dir, limit)
+	dir := topology.QueuesDir
+	if binding.ToExchange {
+		dir = topology.ExchangesDir
 	}
-	if dir == topology.ConsumersDir { // others' declarations must not keep a client from a queue that exists
-		return nil
+
+	if lost(topology.ExchangesDir, binding.Source, binding.SourceID) {
+		return binding.SourceID
+	} else if lost(dir, binding.Destination, binding.DestinationID) {
+		return binding.DestinationID
 	}
-	return b.mu.catalogMemory.admit(z)
+	return ""
 }
 
-// The following writes continue until they have an outcome or the session ends, even if their client disconnects.
-
-// create creates a znode unless it exists.
-func (b *backend) create(dir, name string, z topology.Znode, mode zk.CreateMode) error {
-	_, err := b.znodes.Do(b.ctx, b.createOp(dir, name, z, mode))
-	return gateway.Ignore(err, zk.ErrNodeExists)
+// change takes a znode's lock, syncs the catalog, and calls fn with the znode, or with nil if the znode does not exist.
+func (c *catalog) change(ctx context.Context, dir, name string, fn func(*znodeLock, *entry) error) error {
+	return c.changeUnder(ctx, c.znodes.lockOf(dir, name), dir, name, fn)
 }
 
-func (b *backend) createOp(dir, name string, z topology.Znode, mode zk.CreateMode) zk.Op {
-	return zk.CreateOp(b.znodes.Path(dir, name), z.Encode(), mode, b.znodes.ACL()...)
+// changeUnder is change with the znode's lock, which may be held already.
+func (c *catalog) changeUnder(ctx context.Context, lock *znodeLock, dir, name string, fn func(*znodeLock, *entry) error) error {
+	return lock.run(ctx, func() error {
+		if err := c.sync(ctx); err != nil {
+			return err
+		}
+		e := c.entry(dir, name)
+		if e != nil && e.Format == 0 {
+			return Refuse(PreconditionFailed, "the znode %s is damaged, or of a later release", c.znodes.Path(dir, name))
+		}
+		return fn(lock, e)
+	})
 }
 
-// update replaces the data of a znode. The caller holds the lock of a queue or an exchange.
-func (b *backend) update(dir, name string, z topology.Znode) error {
-	_, err := b.znodes.Do(b.ctx, zk.SetOp(b.znodes.Path(dir, name), z.Encode(), zk.AnyVersion))
-	return err
-}
-
-// remove deletes a znode if it exists.
-func (b *backend) remove(dir, name string) error {
-	_, err := b.znodes.Do(b.ctx, zk.DeleteOp(b.znodes.Path(dir, name), zk.AnyVersion))
-	return gateway.Ignore(err, zk.ErrNoNode)
+// changeQueue is change for a shared queue that must be Ready.
+func (c *catalog) changeQueue(ctx context.Context, q *queue, fn func(*znodeLock, *entry) error) error {
+	return c.change(ctx, topology.QueuesDir, q.znode(), func(lock *znodeLock, e *entry) error {
+		if !e.isQueue(q.def.ID) || e.Queue.State != topology.Ready {
+			return q.notFound()
+		}
+		return fn(lock, e)
+	})
 }

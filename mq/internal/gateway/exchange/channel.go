@@ -201,10 +201,10 @@ func (ch *Channel) newDeliveryLocked(it *item, k *consumer, noAck bool) Delivery
 	c := ch.c
 	d := it.deliveryLocked()
 	ch.lastTag++
-	c.b.br.delivered.Add(1)
+	c.b.counters.delivered.Add(1)
 	d.Tag = ch.lastTag
 	if it.stored == nil {
-		c.b.chargeLocked(c.user, &c.user.consumedUntil, "consumer_byte_rate", it.size-it.overhead())
+		c.b.quotas.chargeConsumedLocked(c.user, it.size-it.overhead())
 	}
 
 	if noAck {
@@ -314,7 +314,7 @@ func (ch *Channel) applyVerdictLocked(j acknowledgement) {
 	for s, all := range bySource {
 		switch j.verdict {
 		case accept:
-			c.b.br.acknowledged.Add(int64(len(all)))
+			c.b.counters.acknowledged.Add(int64(len(all)))
 			s.acceptLocked(all, c)
 		case requeue:
 			s.requeueLocked(all, c)

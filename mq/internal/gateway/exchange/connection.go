@@ -64,7 +64,7 @@ func (br *Broker) Login(ctx context.Context, who Credentials) (_ *Connection, er
 		return nil, Refuse(ConnectionForced, "the gateway cannot reach its cluster: %v", err)
 	}
 
-	u, principal, err := b.login(ctx, who)
+	u, principal, err := b.auth.login(ctx, who)
 	if err != nil {
 		return nil, err
 	}
@@ -73,19 +73,19 @@ func (br *Broker) Login(ctx context.Context, who Credentials) (_ *Connection, er
 	defer b.mu.Unlock()
 	if b.mu.closed {
 		return nil, errLeft
-	} else if len(b.mu.conns) >= b.cfg.ConnectionsMax {
-		b.releaseLocked(u)
+	} else if len(b.conns) >= b.cfg.ConnectionsMax {
+		b.users.releaseLocked(u)
 		br.limits.Reached("ConnectionsMax", b.cfg.ConnectionsMax, who.User)
-		return nil, Refuse(NotAllowed, "the gateway has %d clients, which is its ConnectionsMax", len(b.mu.conns))
+		return nil, Refuse(NotAllowed, "the gateway has %d clients, which is its ConnectionsMax", len(b.conns))
 	}
 
 	c := b.newConnection(u, principal, who.User)
 	if err := c.socketAccount.Grant(connectionBytes + who.TransportBytes); err != nil {
 		c.cancel(nil)
-		b.releaseLocked(u)
+		b.users.releaseLocked(u)
 		return nil, Refuse(NotAllowed, "%v", err)
 	}
-	b.mu.conns[c] = struct{}{}
+	b.conns[c] = struct{}{}
 	br.connections.Add(1)
 	return c, nil
 }
@@ -93,7 +93,7 @@ func (br *Broker) Login(ctx context.Context, who Credentials) (_ *Connection, er
 // newConnection returns a connection that the backend does not count yet. name is the one that the client has given.
 func (b *backend) newConnection(u *user, principal, name string) *Connection {
 	c := &Connection{b: b, user: u, principal: principal, channels: map[*Channel]struct{}{}, queues: map[*queue]struct{}{}}
-	c.info = ClientInfo{ID: rand.Text(), Protocol: b.cfg.protocol, Gateway: b.cfg.gatewayName, User: name, Since: time.Now()}
+	c.info = ClientInfo{ID: rand.Text(), Protocol: b.protocol, Gateway: b.cfg.gatewayName, User: name, Since: time.Now()}
 	c.ctx, c.cancel = context.WithCancelCause(b.ctx)
 	c.socketAccount = c.NewAccount().ForObjects()
 	c.account = c.NewAccount()
@@ -126,7 +126,7 @@ func (c *Connection) do(ctx context.Context, op func(context.Context) error) err
 	defer cancel()
 	defer context.AfterFunc(c.ctx, cancel)()
 	if err == nil {
-		err = c.b.ensureFresh(ctx)
+		err = c.b.catalog.ensureFresh(ctx)
 	}
 	if err == nil {
 		err = op(ctx)
@@ -136,7 +136,7 @@ func (c *Connection) do(ctx context.Context, op func(context.Context) error) err
 
 // Open enters a virtual host. name is what the client calls the connection.
 func (c *Connection) Open(ctx context.Context, vhost, address, name string) error {
-	if err := c.b.ensureFresh(ctx); err != nil {
+	if err := c.b.catalog.ensureFresh(ctx); err != nil {
 		return c.reply(err)
 	}
 	if !c.HasVirtualHost(vhost) {
@@ -150,7 +150,7 @@ func (c *Connection) Open(ctx context.Context, vhost, address, name string) erro
 	c.b.mu.Unlock()
 	info.User = info.User[:min(len(info.User), 255)]
 	return c.do(ctx, func(context.Context) error {
-		return c.b.create(topology.ConnectionsDir, info.ID, topology.Znode{Client: &info}, zk.Ephemeral)
+		return c.b.znodes.create(topology.ConnectionsDir, info.ID, topology.Znode{Client: &info}, zk.Ephemeral)
 	})
 }
 
@@ -176,7 +176,7 @@ func (c *Connection) Resume() {
 // throttleLocked has the sweeper try the connection's deliveries again.
 func (c *Connection) throttleLocked() {
 	c.throttled = true
-	c.b.sweepSoon()
+	c.b.sweeper.sweepSoon()
 }
 
 func (c *Connection) dispatchLocked() {
@@ -201,12 +201,12 @@ func (c *Connection) Close(ctx context.Context) {
 			b.mu.Lock()
 			queues := slices.Collect(maps.Keys(c.queues))
 			b.mu.Unlock()
-			errs := []error{b.remove(topology.ConnectionsDir, c.info.ID)}
+			errs := []error{b.znodes.remove(topology.ConnectionsDir, c.info.ID)}
 			for _, q := range queues {
 				errs = append(errs, b.removeExclusive(q))
 			}
 			if len(queues) > 0 {
-				errs = append(errs, b.announce(ctx))
+				errs = append(errs, b.peers.announce(ctx))
 			}
 			for _, q := range queues {
 				errs = append(errs, b.unbindAll(ctx, q.def.ID))
@@ -214,10 +214,10 @@ func (c *Connection) Close(ctx context.Context) {
 			errs = append(errs, c.await(b.ctx, func() bool { return c.pending == 0 })) // they need the user's producer
 			b.mu.Lock()
 			defer b.mu.Unlock()
-			delete(b.mu.conns, c)
+			delete(b.conns, c)
 			c.socketAccount.Close()
 			c.account.Close()
-			b.releaseLocked(c.user)
+			b.users.releaseLocked(c.user)
 			return errors.Join(errs...)
 		})
 	})

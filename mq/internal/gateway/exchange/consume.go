@@ -71,7 +71,7 @@ func (k *consumer) activeLocked() bool {
 	if k.q.exclusive() {
 		return k.s.consumers[0] == k
 	}
-	for _, other := range k.q.b.mu.consumers[k.q.def.ID] {
+	for _, other := range k.q.b.catalog.consumers[k.q.def.ID] {
 		if other.Turn < k.turn {
 			return false
 		}
@@ -102,7 +102,7 @@ func (k *consumer) endLocked() {
 	s.consumers = slices.DeleteFunc(s.consumers, func(other *consumer) bool { return other == k })
 	k.q.used = time.Now()
 	s.lastUsed = k.q.used
-	k.q.b.sweepSoon()
+	k.q.b.sweeper.sweepSoon()
 	if k.ch.replies == k.q {
 		k.ch.replies = nil
 		k.q.endLocked()
@@ -167,7 +167,7 @@ func (ch *Channel) Consume(ctx context.Context, spec ConsumerSpec, ok func(tag s
 // registration would delete an auto-delete queue.
 func (c *Connection) admitConsumer(k *consumer, queue string) error {
 	bytes := k.bytes()
-	if q := c.b.queue(c.info.VirtualHost, cmp.Or(oneLine(queue), k.ch.lastQueue)); q != nil && !q.exclusive() {
+	if q := c.b.catalog.queue(c.info.VirtualHost, cmp.Or(oneLine(queue), k.ch.lastQueue)); q != nil && !q.exclusive() {
 		bytes += q.receiverBytes()
 	}
 
@@ -210,22 +210,12 @@ func inExclusiveUse(q *queue) error { return Refuse(AccessRefused, "%s in exclus
 func (q *queue) hasExclusiveConsumer() bool {
 	q.b.mu.Lock()
 	defer q.b.mu.Unlock()
-	for _, other := range q.b.mu.consumers[q.def.ID] {
+	for _, other := range q.b.catalog.consumers[q.def.ID] {
 		if other.Exclusive {
 			return true
 		}
 	}
 	return false
-}
-
-// changeQueue is backend.change for a shared queue that must be Ready.
-func (b *backend) changeQueue(ctx context.Context, q *queue, fn func(*znodeLock, *entry) error) error {
-	return b.change(ctx, topology.QueuesDir, q.znode(), func(lock *znodeLock, e *entry) error {
-		if !e.isQueue(q.def.ID) || e.Queue.State != topology.Ready {
-			return q.notFound()
-		}
-		return fn(lock, e)
-	})
 }
 
 // register makes the consumer of a shared queue known to all gateways.
@@ -234,7 +224,7 @@ func (b *backend) register(ctx context.Context, k *consumer) error {
 	if err := k.ch.c.checkSpace(topology.ConsumersDir, topology.Znode{}); err != nil {
 		return err
 	}
-	return b.changeQueue(ctx, q, func(lock *znodeLock, e *entry) error {
+	return b.catalog.changeQueue(ctx, q, func(lock *znodeLock, e *entry) error {
 		if k.exclusive || q.options().SingleActive || q.hasExclusiveConsumer() {
 			if err := b.reclaimConsumers(ctx, q); err != nil {
 				return err
@@ -243,7 +233,7 @@ func (b *backend) register(ctx context.Context, k *consumer) error {
 
 		conflict := k.exclusive && q.options().SingleActive
 		b.mu.Lock()
-		for _, other := range b.mu.consumers[q.def.ID] {
+		for _, other := range b.catalog.consumers[q.def.ID] {
 			k.turn = max(k.turn, other.Turn+1)
 			conflict = conflict || k.exclusive || other.Exclusive
 		}
@@ -255,15 +245,15 @@ func (b *backend) register(ctx context.Context, k *consumer) error {
 		var writes []zk.Op
 		if def := *e.Queue; !def.Consumed && (def.AutoDelete || q.options().ExpiresMillis != topology.None) {
 			def.Consumed = true
-			writes = append(writes, b.stateOp(def, topology.Ready))
+			writes = append(writes, b.znodes.stateOp(def, topology.Ready))
 		}
 		k.znode = rand.Text()
 		z := topology.Znode{Consumer: &topology.Consumer{QueueID: q.def.ID, Connection: k.ch.c.info.ID, Tag: k.tag, Exclusive: k.exclusive, Turn: k.turn}}
-		writes = append(writes, b.createOp(topology.ConsumersDir, k.znode, z, zk.Ephemeral))
+		writes = append(writes, b.znodes.createOp(topology.ConsumersDir, k.znode, z, zk.Ephemeral))
 		if err := lock.release(writes...); err != nil {
 			return err
 		}
-		return b.sync(ctx)
+		return b.catalog.sync(ctx)
 	})
 }
 
@@ -272,7 +262,7 @@ func (b *backend) register(ctx context.Context, k *consumer) error {
 func (b *backend) unregister(ctx context.Context, k *consumer) error {
 	q := k.q
 	if q.exclusive() {
-		if q.def.AutoDelete && q.consumers() == 0 && b.queue(q.def.VirtualHost, q.def.Name) == q {
+		if q.def.AutoDelete && q.consumers() == 0 && b.catalog.queue(q.def.VirtualHost, q.def.Name) == q {
 			return b.deleteQueue(ctx, nil, q)
 		}
 		return nil
@@ -284,13 +274,13 @@ func (b *backend) unregister(ctx context.Context, k *consumer) error {
 		q.awaitSurplus(ctx)
 	}
 	mayBeDeleted := q.def.AutoDelete || q.options().ExpiresMillis != topology.None
-	if !mayBeDeleted || b.queue(q.def.VirtualHost, q.def.Name) != q {
-		return b.remove(topology.ConsumersDir, k.znode)
+	if !mayBeDeleted || b.catalog.queue(q.def.VirtualHost, q.def.Name) != q {
+		return b.znodes.remove(topology.ConsumersDir, k.znode)
 	}
 
-	lock := b.lockOf(topology.QueuesDir, q.znode())
+	lock := b.znodes.lockOf(topology.QueuesDir, q.znode())
 	if lock.tryAcquire(zk.DeleteOp(b.znodes.Path(topology.ConsumersDir, k.znode), zk.AnyVersion)) != nil {
-		if err := b.remove(topology.ConsumersDir, k.znode); err != nil { // the lock's holder may be waiting for that
+		if err := b.znodes.remove(topology.ConsumersDir, k.znode); err != nil { // the lock's holder may be waiting for that
 			return err
 		}
 	}
@@ -383,7 +373,7 @@ func (ch *Channel) takeOne(ctx context.Context, q *queue, noAck bool) ([]*item, 
 	}
 
 	// A receiver of this gateway may be about to give messages back.
-	if !b.countsSlowly() {
+	if !b.slowCounts.isSlow() {
 		if n, err := q.count(ctx, true); n == 0 {
 			return nil, err
 		}
@@ -438,7 +428,7 @@ func (ch *Channel) openReplies(ctx context.Context, noAck bool) (*queue, error) 
 		return nil, Refuse(PreconditionFailed, "reply consumer already set")
 	}
 	ch.replies = q
-	b.mu.queues[q.def.ID] = q
+	b.catalog.queues[q.def.ID] = q
 	q.ownLocked(c)
 	return q, nil
 }

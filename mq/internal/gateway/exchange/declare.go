@@ -26,6 +26,26 @@ func (c *Connection) checkStorable(name string, arguments amqpfield.Table) error
 	return nil
 }
 
+// checkSpace returns an error if a new znode would exceed the count of its directory, or the memory.
+func (c *Connection) checkSpace(dir string, z topology.Znode) error {
+	b := c.b
+	limit, most := "QueuesMax", b.cfg.QueuesMax
+	if dir == topology.BindingsDir || dir == topology.ConsumersDir {
+		limit, most = "BindingsMax", b.cfg.BindingsMax
+	}
+
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	if n := len(b.catalog.entries[dir]); n >= most {
+		c.Reached(limit, most)
+		return Refuse(PreconditionFailed, "there are %d %s, which is the gateway's %s", n, dir, limit)
+	}
+	if dir == topology.ConsumersDir { // others' declarations must not keep a client from a queue that exists
+		return nil
+	}
+	return b.catalog.memory.admit(z)
+}
+
 // oneLine drops line ends from a name, as RabbitMQ does.
 var oneLine = strings.NewReplacer("\n", "", "\r", "").Replace
 
@@ -64,7 +84,7 @@ func (ch *Channel) DeclareExchange(ctx context.Context, spec ExchangeSpec) error
 	}
 	return c.do(ctx, func(ctx context.Context) error {
 		for {
-			current := b.exchange(vhost, x.Name)
+			current := b.catalog.exchange(vhost, x.Name)
 			if current == nil && !spec.Passive {
 				if err := c.createExchange(ctx, x); err != nil {
 					return err
@@ -99,14 +119,14 @@ func (c *Connection) createExchange(ctx context.Context, x *topology.Exchange) e
 	if err != nil {
 		return err
 	}
-	return b.change(ctx, topology.ExchangesDir, key, func(*znodeLock, *entry) error {
-		if err := b.checkFormat(ctx, topology.Znode{Exchange: x}); err != nil {
+	return b.catalog.change(ctx, topology.ExchangesDir, key, func(*znodeLock, *entry) error {
+		if err := b.peers.checkFormat(ctx, topology.Znode{Exchange: x}); err != nil {
 			return err
 		}
-		if err := b.create(topology.ExchangesDir, key, topology.Znode{Exchange: x}, zk.Persistent); err != nil {
+		if err := b.znodes.create(topology.ExchangesDir, key, topology.Znode{Exchange: x}, zk.Persistent); err != nil {
 			return err
 		}
-		return b.announce(ctx)
+		return b.peers.announce(ctx)
 	})
 }
 
@@ -119,7 +139,7 @@ func (ch *Channel) DeleteExchange(ctx context.Context, name string, ifUnused boo
 		return Refuse(AccessRefused, "deletion of system %s not allowed", describe("exchange", name, vhost))
 	}
 	return c.do(ctx, func(ctx context.Context) error {
-		if err := c.needExchange(ctx, mq.ACLDelete, name); err != nil || b.exchange(vhost, name) == nil {
+		if err := c.needExchange(ctx, mq.ACLDelete, name); err != nil || b.catalog.exchange(vhost, name) == nil {
 			return err
 		}
 		return b.deleteExchange(ctx, topology.Key(vhost, name), func(_ *topology.Exchange, used bool) (bool, error) {
@@ -134,23 +154,23 @@ func (ch *Channel) DeleteExchange(ctx context.Context, name string, ifUnused boo
 // deleteExchange deletes an exchange if it exists and decide says so. used says that it is the source of a binding.
 func (b *backend) deleteExchange(ctx context.Context, key string, decide func(x *topology.Exchange, used bool) (bool, error)) error {
 	var id string
-	err := b.change(ctx, topology.ExchangesDir, key, func(_ *znodeLock, e *entry) error {
+	err := b.catalog.change(ctx, topology.ExchangesDir, key, func(_ *znodeLock, e *entry) error {
 		if e == nil || e.Exchange == nil {
 			return nil
 		}
 		b.mu.Lock()
-		used := b.mu.table.IsSource(e.Exchange)
+		used := b.catalog.table.IsSource(e.Exchange)
 		b.mu.Unlock()
 		if yes, err := decide(e.Exchange, used); !yes {
 			return err
 		}
 		id = e.Exchange.ID
-		return b.remove(topology.ExchangesDir, key)
+		return b.znodes.remove(topology.ExchangesDir, key)
 	})
 	if err != nil || id == "" {
 		return err
 	}
-	if err := b.announce(ctx); err != nil {
+	if err := b.peers.announce(ctx); err != nil {
 		return err
 	}
 	return b.unbindAll(ctx, id)
@@ -158,28 +178,12 @@ func (b *backend) deleteExchange(ctx context.Context, key string, decide func(x 
 
 // autoDelete deletes an auto-delete exchange that has lost its last binding.
 func (b *backend) autoDelete(ctx context.Context, vhost, name string) error {
-	if x := b.exchange(vhost, name); x == nil || !x.AutoDelete {
+	if x := b.catalog.exchange(vhost, name); x == nil || !x.AutoDelete {
 		return nil
 	}
 	return b.deleteExchange(ctx, topology.Key(vhost, name), func(x *topology.Exchange, used bool) (bool, error) {
 		return x.AutoDelete && x.Bound && !used, nil
 	})
-}
-
-// unbindAll removes the bindings of a queue or an exchange that is deleted.
-func (b *backend) unbindAll(ctx context.Context, id string) error {
-	b.mu.Lock()
-	bindings := b.mu.table.Bindings(id)
-	b.mu.Unlock()
-	for _, binding := range bindings {
-		if err := b.remove(topology.BindingsDir, binding.Znode()); err != nil {
-			return err
-		}
-		if err := b.autoDelete(ctx, binding.VirtualHost, binding.Source); err != nil {
-			return err
-		}
-	}
-	return nil
 }
 
 // queueName resolves the empty name to the channel's last declared queue.
@@ -204,7 +208,7 @@ func (ch *Channel) use(ctx context.Context, name string, op mq.ACLOperation) (*q
 		return nil, err
 	}
 
-	q := c.b.queue(c.info.VirtualHost, name)
+	q := c.b.catalog.queue(c.info.VirtualHost, name)
 	switch {
 	case q == nil:
 		return nil, cmp.Or(c.needName(ctx, op, name), error(notFound("queue", name, c.info.VirtualHost)))
@@ -246,11 +250,11 @@ func (ch *Channel) DeclareQueue(ctx context.Context, spec QueueSpec) (status Que
 			return err
 		}
 		// A classic queue that is older than its host's default keeps its type.
-		if q := b.queue(def.VirtualHost, def.Name); q == nil || q.options().Quorum {
-			b.host(def.VirtualHost).ApplyQueueType(&def)
+		if q := b.catalog.queue(def.VirtualHost, def.Name); q == nil || q.options().Quorum {
+			b.catalog.host(def.VirtualHost).ApplyQueueType(&def)
 		}
 		for attempts := 1; ; attempts++ {
-			if b.queue(def.VirtualHost, def.Name) == nil && !spec.Passive {
+			if b.catalog.queue(def.VirtualHost, def.Name) == nil && !spec.Passive {
 				if created, err := c.createQueue(ctx, def, generated); err != nil || created {
 					status.Name = def.Name
 					return err
@@ -276,7 +280,7 @@ func (c *Connection) declareReplies(ctx context.Context, name string) (QueueStat
 	if err := c.needName(ctx, mq.ACLDescribe, replyTo); err != nil || name == replyTo {
 		return status, err
 	}
-	if q := c.b.replyQueue(c.info.VirtualHost, name); q != nil && c.b.exists(ctx, q) {
+	if q := c.b.replyQueue(c.info.VirtualHost, name); q != nil && c.b.peers.hasQueue(ctx, q) {
 		return status, nil
 	}
 	return status, notFound("queue", name, c.info.VirtualHost)
@@ -284,7 +288,7 @@ func (c *Connection) declareReplies(ctx context.Context, name string) (QueueStat
 
 func (ch *Channel) redeclare(ctx context.Context, def *topology.Queue, passive bool) (QueueStatus, error) {
 	b := ch.c.b
-	if err := b.sync(ctx); err != nil { // for the number of consumers
+	if err := b.catalog.sync(ctx); err != nil { // for the number of consumers
 		return QueueStatus{}, err
 	}
 
@@ -315,7 +319,7 @@ func (c *Connection) checkQueue(ctx context.Context, def *topology.Queue, genera
 	if !generated {
 		err = cmp.Or(err, checkPrefix("queue", def.Name))
 	}
-	o, invalid := def.Options(c.b.host(def.VirtualHost))
+	o, invalid := def.Options(c.b.catalog.host(def.VirtualHost))
 	switch {
 	case err != nil:
 		return err
@@ -339,7 +343,7 @@ func (c *Connection) createQueue(ctx context.Context, def topology.Queue, genera
 	}
 
 	def.ID = rand.Text()
-	if b.entry(topology.QueuesDir, key) == nil {
+	if b.catalog.entry(topology.QueuesDir, key) == nil {
 		if def.Connection != "" {
 			return c.createExclusive(def)
 		}
@@ -348,7 +352,7 @@ func (c *Connection) createQueue(ctx context.Context, def topology.Queue, genera
 		}
 	}
 
-	err := b.change(ctx, topology.QueuesDir, key, func(_ *znodeLock, e *entry) error {
+	err := b.catalog.change(ctx, topology.QueuesDir, key, func(_ *znodeLock, e *entry) error {
 		switch {
 		case e != nil && (e.Queue == nil || e.Queue.State == topology.Ready):
 			return nil
@@ -358,9 +362,9 @@ func (c *Connection) createQueue(ctx context.Context, def topology.Queue, genera
 			if e == nil {
 				return nil
 			}
-			return b.remove(topology.QueuesDir, key)
+			return b.znodes.remove(topology.QueuesDir, key)
 		}
-		if err := b.checkFormat(ctx, topology.Znode{Queue: &def}); err != nil {
+		if err := b.peers.checkFormat(ctx, topology.Znode{Queue: &def}); err != nil {
 			return err
 		}
 		if err := c.chooseLevels(ctx, &def); err != nil {
@@ -369,7 +373,7 @@ func (c *Connection) createQueue(ctx context.Context, def topology.Queue, genera
 		return c.createUnderFreeTopic(ctx, def)
 	})
 	if err == nil {
-		err = b.announce(ctx)
+		err = b.peers.announce(ctx)
 	}
 	return false, err
 }
@@ -379,15 +383,15 @@ func (c *Connection) createExclusive(def topology.Queue) (bool, error) {
 	def.State = topology.Ready
 	// The queue has its owner before any gateway can route to it.
 	b.mu.Lock()
-	q := b.newQueue(&def, b.mu.table.Hosts[def.VirtualHost])
-	b.mu.queues[def.ID] = q
+	q := b.newQueue(&def, b.catalog.table.Hosts[def.VirtualHost])
+	b.catalog.queues[def.ID] = q
 	q.ownLocked(c)
 	b.mu.Unlock()
-	err := b.create(topology.QueuesDir, q.znode(), topology.Znode{Queue: &def}, zk.Ephemeral)
+	err := b.znodes.create(topology.QueuesDir, q.znode(), topology.Znode{Queue: &def}, zk.Ephemeral)
 	if err == nil {
-		err = b.announce(b.ctx)
+		err = b.peers.announce(b.ctx)
 	}
-	if err == nil && b.queue(def.VirtualHost, def.Name) == q {
+	if err == nil && b.catalog.queue(def.VirtualHost, def.Name) == q {
 		return true, nil
 	}
 	b.mu.Lock()
@@ -403,12 +407,12 @@ func (b *backend) touch(ctx context.Context, q *queue) error {
 	}
 	b.mu.Lock()
 	q.used = time.Now()
-	e := b.mu.znodes[topology.QueuesDir][q.znode()]
+	e := b.catalog.entries[topology.QueuesDir][q.znode()]
 	b.mu.Unlock()
 	if q.exclusive() || (e != nil && max(time.Since(e.seen), time.Since(e.stat.ModifiedAt())) < q.touchPeriod()) {
 		return nil
 	}
-	return b.changeQueue(ctx, q, func(_ *znodeLock, e *entry) error { return b.setState(*e.Queue, topology.Ready) })
+	return b.catalog.changeQueue(ctx, q, func(_ *znodeLock, e *entry) error { return b.znodes.setState(*e.Queue, topology.Ready) })
 }
 
 // touchPeriod is how long the time in a shared queue's znode may lag its last use.
@@ -446,7 +450,7 @@ func (ch *Channel) DeleteQueue(ctx context.Context, name string, ifUnused, ifEmp
 		if err == nil && q.exclusive() {
 			err = remove(nil, nil)
 		} else if err == nil {
-			err = b.changeQueue(ctx, q, remove)
+			err = b.catalog.changeQueue(ctx, q, remove)
 		}
 		if isNotFound(err) {
 			return nil
@@ -454,7 +458,7 @@ func (ch *Channel) DeleteQueue(ctx context.Context, name string, ifUnused, ifEmp
 		if err != nil {
 			return err
 		}
-		return b.sync(ctx) // so that the queue and its bindings no longer count for the limits
+		return b.catalog.sync(ctx) // so that the queue and its bindings no longer count for the limits
 	})
 	return messages, err
 }

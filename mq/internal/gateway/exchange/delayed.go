@@ -23,45 +23,51 @@ const (
 	headerDelayPartition = brokersPrefix + "delay.partition"
 )
 
-// headerEnvelope has the envelope of a record in the delayedTopic.
+// headerEnvelope has the envelope of a record in the delayStore's topic.
 const headerEnvelope = headerPrefix + "envelope"
 
-// delayWriter writes delayed messages. It has its own producer, so that a stalled queue cannot fill its buffer.
-type delayWriter struct {
-	producer *mq.Producer
+// delayStore has the brokers keep letters until they are due: the messages of delayed exchanges, and the letters that
+// wait for another attempt. The brokers then move each letter to the store's topic, which all gateways read.
+type delayStore struct {
+	*session
+	topic    string
+	own      *user
+	producer *mq.Producer // not that of own, whose buffer a stalled queue could fill
+	reader   *letterReader
+	topics   *topicAdmin
+	quotas   *quotaMeter
+	counters *counters
+
 	creating wake.Mutex
-	created  atomic.Bool // the delayedTopic has been set up
+	created  atomic.Bool // the topic has been set up
 }
 
-// delayedTopic gets the letters whose time has come: the messages of delayed exchanges, and those that were postponed.
-func (b *backend) delayedTopic() string { return b.cfg.Name + "--delayed" }
-
 // delay stores a message until an exchange is to route it. done is as for a put.
-func (b *backend) delay(ctx context.Context, x *topology.Exchange, principal string, original *Message, done func(error)) {
+func (d *delayStore) delay(ctx context.Context, x *topology.Exchange, principal string, original *Message, done func(error)) {
 	// The negated header tells consumers of the delay, as in RabbitMQ, and no exchange delays the message again.
 	m := *original
 	wait := topology.DelayMillis(m.Properties.Headers)
 	m.setHeaders(m.Properties.Headers.With(topology.DelayHeader, amqpfield.Int(-wait)))
 
 	env := envelope{VirtualHost: x.VirtualHost, Exchange: x.Name, ExchangeID: x.ID, Principal: principal, Admitted: true}
-	b.storeDelayed(ctx, env, &m, millis(wait), func(err error) {
+	d.store(ctx, env, &m, millis(wait), func(err error) {
 		if err == nil {
-			b.br.delayed.Add(1)
-			b.chargeLetterLocked(principal, len(m.Body)+m.Properties.Size())
+			d.counters.delayed.Add(1)
+			d.quotas.chargeLetterLocked(principal, len(m.Body)+m.Properties.Size())
 		}
 		done(err)
 	})
 }
 
-// storeDelayed has the brokers keep a letter for some time. done is as for a put.
-func (b *backend) storeDelayed(ctx context.Context, env envelope, m *Message, wait time.Duration, done func(error)) {
+// store has the brokers keep a letter for some time. done is as for a put.
+func (d *delayStore) store(ctx context.Context, env envelope, m *Message, wait time.Duration, done func(error)) {
 	report := func(_ *mq.Record, err error) {
-		b.mu.Lock()
-		defer b.mu.Unlock()
-		b.readDelayedLocked()
+		d.mu.Lock()
+		defer d.mu.Unlock()
+		d.reader.startLocked()
 		done(err)
 	}
-	if err := b.ensureDelayedTopic(ctx); err != nil {
+	if err := d.ensureTopic(ctx); err != nil {
 		report(nil, err)
 		return
 	}
@@ -70,64 +76,57 @@ func (b *backend) storeDelayed(ctx context.Context, env envelope, m *Message, wa
 	r := &mq.Record{Topic: delaysTopic, Value: m.Body, Headers: append(m.recordHeaders(),
 		mq.Header{Key: headerEnvelope, Value: encoded},
 		mq.Header{Key: headerDelayMillis, Value: strconv.AppendInt(nil, wait.Milliseconds(), 10)},
-		mq.Header{Key: headerDelayTopic, Value: []byte(b.delayedTopic())},
+		mq.Header{Key: headerDelayTopic, Value: []byte(d.topic)},
 		mq.Header{Key: headerDelayPartition, Value: []byte("0")},
 	)}
-	if err := b.delays.producer.Send(ctx, r, report); errors.Is(err, mq.ErrMessageTooLarge) {
+	if err := d.producer.Send(ctx, r, report); errors.Is(err, mq.ErrMessageTooLarge) {
 		report(r, errOversized)
 	} else if err != nil {
 		report(r, err)
 	}
 }
 
-func (b *backend) ensureDelayedTopic(ctx context.Context) error {
-	b.delays.creating.Lock()
-	defer b.delays.creating.Unlock()
-	if b.delays.created.Load() {
+func (d *delayStore) ensureTopic(ctx context.Context) error {
+	d.creating.Lock()
+	defer d.creating.Unlock()
+	if d.created.Load() {
 		return nil
 	}
 
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
-	intact, err := b.settingIsOn(ctx, b.delayedTopic(), deleteFinished)
+	intact, err := d.topics.settingIsOn(ctx, d.topic, deleteFinished)
 	if err == nil && !intact {
-		err = b.ensureTopic(ctx, b.own, b.delayedTopic())
+		err = d.topics.ensure(ctx, d.own, d.topic)
 	}
-	b.delays.created.Store(err == nil)
+	d.created.Store(err == nil)
 	return err
 }
 
-// checkDelayedTopic begins to read the topic once any gateway has created it, and creates it again after a deletion.
-func (b *backend) checkDelayedTopic(ctx context.Context) {
-	intact, err := b.settingIsOn(ctx, b.delayedTopic(), deleteFinished)
+// checkTopic begins to read the topic once any gateway has created it, and creates it again after a deletion.
+func (d *delayStore) checkTopic(ctx context.Context) {
+	intact, err := d.topics.settingIsOn(ctx, d.topic, deleteFinished)
 	switch {
 	case intact:
-		b.mu.Lock()
-		defer b.mu.Unlock()
-		b.readDelayedLocked()
-	case err == nil && b.delays.created.Load():
-		b.warnOfCluster("cannot set up the topic of the delayed messages", b.ensureTopic(ctx, b.own, b.delayedTopic()))
+		d.mu.Lock()
+		defer d.mu.Unlock()
+		d.reader.startLocked()
+	case err == nil && d.created.Load():
+		d.warnOfCluster("cannot set up the topic of the delayed messages", d.topics.ensure(ctx, d.own, d.topic))
 	}
 }
 
-func (b *backend) readDelayedLocked() {
-	if !b.mu.readsDelayed {
-		b.mu.readsDelayed = true
-		b.goLocked(func() { b.readOwnTopic(b.delayedTopic(), b.ensureDelayedTopic, b.takeDelayedLocked) })
-	}
-}
-
-func (b *backend) takeDelayedLocked(stored *mq.Message, from origin) {
+func (r *letterRouter) takeDelayedLocked(stored *mq.Message, from origin) {
 	l := &letter{message: messageOf("", stored.Headers, stored.Value), origin: from}
 	encoded, _ := stored.Header(headerEnvelope)
 	if err := json.Unmarshal(encoded, &l.envelope); err != nil {
-		b.warn("drops a record that no gateway has written", err, "topic", stored.Topic, "offset", stored.Offset)
-		b.br.dropped.Add(1)
+		r.warn("drops a record that no gateway has written", err, "topic", stored.Topic, "offset", stored.Offset)
+		r.counters.dropped.Add(1)
 		from.done()
 		return
 	}
 	if from.served != nil {
 		l.Served = from.served
 	}
-	b.queueLetterLocked(l)
+	r.enqueueLocked(l)
 }

@@ -7,5 +7,5 @@ func (c *Connection) FillBudget() { c.b.budget.CommonAccount().Charge(c.b.cfg.bu
 func (c *Connection) CachedRights() (n, most int) {
 	c.b.mu.Lock()
 	defer c.b.mu.Unlock()
-	return len(c.b.mu.rights), c.b.cfg.rightsMax()
+	return len(c.b.rights.entries), c.b.rights.entriesMax
 }

@@ -2,14 +2,11 @@ package exchange
 
 import (
 	"bytes"
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"maps"
 	"slices"
-	"strings"
-	"time"
 
 	"github.com/vivarium-go/vivarium/mq"
 	"github.com/vivarium-go/vivarium/mq/internal/gateway/amqpfield"
@@ -35,41 +32,14 @@ func (br *Broker) AddVirtualHost(ctx context.Context, name string) error {
 
 // HasVirtualHost reports whether a virtual host is configured or stored.
 func (c *Connection) HasVirtualHost(name string) bool {
-	return slices.Contains(c.b.cfg.VirtualHosts, name) || c.b.host(name) != nil
-}
-
-// host returns a stored virtual host, or nil.
-func (b *backend) host(name string) *topology.Host {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	return b.mu.table.Hosts[name]
-}
-
-// applyHostLocked puts a virtual host into the catalog, and gives its queues their new options.
-func (b *backend) applyHostLocked(before, after *topology.Host) {
-	changed := cmp.Or(after, before)
-	if changed == nil {
-		return
-	}
-	b.mu.table.Hosts[changed.Name] = after
-	b.mu.table.AddVirtualHost(changed.Name)
-
-	for _, q := range b.mu.queues {
-		if q.def.VirtualHost != changed.Name || strings.HasPrefix(q.def.Name, replyTo) {
-			continue
-		}
-		q.applyPolicies(after)
-		q.used = time.Now()
-		q.readLettersLocked()
-		b.mu.watched[q.znode()] = struct{}{}
-	}
+	return slices.Contains(c.b.cfg.VirtualHosts, name) || c.b.catalog.host(name) != nil
 }
 
 // updateHost stores a virtual host, or merges settings into the stored one.
 func (b *backend) updateHost(ctx context.Context, update *topology.Host) error {
 	key := topology.Key(update.Name, "")
-	return b.change(ctx, topology.HostsDir, key, func(_ *znodeLock, e *entry) error {
-		before := b.host(update.Name)
+	return b.catalog.change(ctx, topology.HostsDir, key, func(_ *znodeLock, e *entry) error {
+		before := b.catalog.host(update.Name)
 		after := topology.Znode{Host: before.Updated(update)}
 		if e != nil && bytes.Equal(e.Encode(), after.Encode()) {
 			return nil
@@ -81,15 +51,15 @@ func (b *backend) updateHost(ctx context.Context, update *topology.Host) error {
 		case err != nil:
 			return err
 		case e == nil:
-			err = b.create(topology.HostsDir, key, after, zk.Persistent)
+			err = b.znodes.create(topology.HostsDir, key, after, zk.Persistent)
 		default:
-			err = b.update(topology.HostsDir, key, after)
+			err = b.znodes.update(topology.HostsDir, key, after)
 		}
 		if err != nil {
 			return err
 		}
 
-		if err := b.announce(ctx); err != nil {
+		if err := b.peers.announce(ctx); err != nil {
 			return err
 		}
 		return b.prepareForPolicies(ctx, before, after.Host, prepared) // for the queues that were declared meanwhile
@@ -100,7 +70,7 @@ func (b *backend) updateHost(ctx context.Context, update *topology.Host) error {
 // in prepared, and adds the other ids to prepared.
 func (b *backend) prepareForPolicies(ctx context.Context, before, after *topology.Host, prepared map[string]bool) error {
 	b.mu.Lock()
-	shared := slices.Collect(maps.Values(b.mu.byTopic))
+	shared := slices.Collect(maps.Values(b.catalog.byTopic))
 	b.mu.Unlock()
 
 	for _, def := range shared {
@@ -128,10 +98,10 @@ func (q *queue) prepareForOptions(ctx context.Context, former *topology.Options)
 		return nil
 	}
 
-	return q.b.changeQueue(ctx, q, func(_ *znodeLock, e *entry) error {
+	return q.b.catalog.changeQueue(ctx, q, func(_ *znodeLock, e *entry) error {
 		def := *e.Queue
 		def.Consumed = def.Consumed || q.consumers() > 0
-		if err := q.b.setState(def, topology.Ready); err != nil {
+		if err := q.b.znodes.setState(def, topology.Ready); err != nil {
 			return err
 		}
 

@@ -1,6 +1,7 @@
 package exchange
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"maps"
@@ -43,38 +44,50 @@ func (cfg *Settings) checkCounts(file *definitions.File, existing func(dir strin
 	)
 }
 
-// importDefinitions creates what the cluster lacks of a file. Other gateways may be doing the same.
-func (b *backend) importDefinitions(file *definitions.File) error {
-	hasACLs, err := b.hasACLs(b.ctx)
+// importer applies a file of RabbitMQ's definitions when a gateway starts.
+type importer struct {
+	*session
+	cfg        *Settings
+	catalog    *catalog
+	auth       *authenticator
+	rights     *rightsCache
+	peers      *peers
+	updateHost func(context.Context, *topology.Host) error
+}
+
+// run creates the objects of a file that the cluster lacks. Other gateways may be doing the same. c is a connection
+// with the gateway's own login.
+func (im *importer) run(file *definitions.File, c *Connection) error {
+	hasACLs, err := im.rights.hasACLs(im.ctx)
 	if err != nil {
 		return err
 	}
 
-	absent, overLimit := b.absentDefinitions(file)
-	refusals := []error{b.checkImport(file)}
+	absent, overLimit := im.absentDefinitions(file)
+	refusals := []error{im.check(file)}
 	if hasACLs {
-		refusals = append(refusals, b.checkQueuesForACLs(file))
+		refusals = append(refusals, im.checkQueuesForACLs(file))
 	}
 	// What clients declare after the first import must not keep the gateway from its next start.
-	if slices.ContainsFunc(slices.Collect(maps.Keys(file.Hosts)), func(name string) bool { return b.host(name) == nil }) {
+	if slices.ContainsFunc(slices.Collect(maps.Keys(file.Hosts)), func(name string) bool { return im.catalog.host(name) == nil }) {
 		refusals = append(refusals, overLimit)
 	}
 	if err := errors.Join(refusals...); err != nil {
 		return fmt.Errorf("%w: %w", mq.ErrInvalidConfig, err) // which fails the start
 	}
 
-	b.warnOfSkipped(file)
+	im.warnOfSkipped(file)
 	for _, host := range file.Hosts {
-		if err := b.updateHost(b.ctx, host); err != nil {
+		if err := im.updateHost(im.ctx, host); err != nil {
 			return fmt.Errorf("the virtual host %q: %w", host.Name, err)
 		}
 	}
-	return b.declareAll(absent)
+	return im.declareAll(absent, c)
 }
 
-// checkImport returns an error if the brokers' logins or the other gateways rule out a file.
-func (b *backend) checkImport(file *definitions.File) error {
-	if file.HasUsers && len(b.logins.Load().mechanisms) > 0 && !b.cfg.SkipDefinedUsers {
+// check returns an error if the brokers' logins or the other gateways rule out a file.
+func (im *importer) check(file *definitions.File) error {
+	if file.HasUsers && im.auth.takesPasswords() && !im.cfg.SkipDefinedUsers {
 		return errors.New("users, permissions: the brokers' own users and ACLs apply; " +
 			"create those, and set SkipDefinedUsers (skip-defined-users in the command's file)")
 	}
@@ -90,7 +103,7 @@ func (b *backend) checkImport(file *definitions.File) error {
 		byPlace[e.Place] = topology.Znode{Queue: &e.Object}
 	}
 	for place, z := range byPlace {
-		if err := b.checkFormat(b.ctx, z); err != nil {
+		if err := im.peers.checkFormat(im.ctx, z); err != nil {
 			return fmt.Errorf("%s: %w", place, err)
 		}
 	}
@@ -98,17 +111,17 @@ func (b *backend) checkImport(file *definitions.File) error {
 }
 
 // checkQueuesForACLs returns an error if a queue in the file would let clients bypass ACLs.
-func (b *backend) checkQueuesForACLs(file *definitions.File) error {
+func (im *importer) checkQueuesForACLs(file *definitions.File) error {
 	names := map[string]string{} // by topic, with dots for underscores
 	for _, e := range file.Queues {
 		q := e.Object
-		topic := strings.ReplaceAll(topology.QueueTopic(b.cfg.Name, q.VirtualHost, q.Name, false), "_", ".")
+		topic := strings.ReplaceAll(topology.QueueTopic(im.name, q.VirtualHost, q.Name, false), "_", ".")
 		if twin, taken := names[topic]; taken {
 			return fmt.Errorf("%s.name: %q collides with %q; on a cluster with ACLs, names must differ in more than dots and underscores", e.Place, q.Name, twin)
 		}
 		names[topic] = q.Name
 
-		o, _ := q.Options(b.host(q.VirtualHost).Updated(file.Hosts[q.VirtualHost]))
+		o, _ := q.Options(im.catalog.host(q.VirtualHost).Updated(file.Hosts[q.VirtualHost]))
 		if o.DeadLetterExchange != nil && *o.DeadLetterExchange == "" && o.DeadLetterKey == nil {
 			return fmt.Errorf("%s: the dead letters of %q would reach any queue that a publisher names, with the gateway's rights; "+
 				"give it a dead-letter-routing-key, or let a user declare it", e.Place, q.Name)
@@ -119,16 +132,16 @@ func (b *backend) checkQueuesForACLs(file *definitions.File) error {
 
 // absentDefinitions returns the objects of a file that the cluster lacks, and an error if they exceed a limit. It warns
 // of those that the cluster has in another form.
-func (b *backend) absentDefinitions(file *definitions.File) (*definitions.File, error) {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	table, absent := b.mu.table, &definitions.File{}
+func (im *importer) absentDefinitions(file *definitions.File) (*definitions.File, error) {
+	im.mu.Lock()
+	defer im.mu.Unlock()
+	table, absent := im.catalog.table, &definitions.File{}
 	const conflict = "keeps what exists, which differs from its definition"
 
 	for _, e := range file.Exchanges {
 		x := e.Object
 		if current := table.Exchanges[topology.Name{VirtualHost: x.VirtualHost, Name: x.Name}]; current != nil {
-			b.warn(conflict, inequivalent(x.Differs(current), describe("exchange", x.Name, x.VirtualHost)), "place", e.Place)
+			im.warn(conflict, inequivalent(x.Differs(current), describe("exchange", x.Name, x.VirtualHost)), "place", e.Place)
 		} else {
 			absent.Exchanges = append(absent.Exchanges, e)
 		}
@@ -138,60 +151,58 @@ func (b *backend) absentDefinitions(file *definitions.File) (*definitions.File, 
 	for _, e := range file.Queues {
 		q := e.Object
 		if current := table.Queues[topology.Name{VirtualHost: q.VirtualHost, Name: q.Name}]; current != nil {
-			b.warn(conflict, inequivalent(q.Differs(current), describe("queue", q.Name, q.VirtualHost)), "place", e.Place)
+			im.warn(conflict, inequivalent(q.Differs(current), describe("queue", q.Name, q.VirtualHost)), "place", e.Place)
 			continue
 		}
 		absent.Queues = append(absent.Queues, e)
-		if b.mu.znodes[topology.QueuesDir][topology.Key(q.VirtualHost, q.Name)] != nil {
+		if im.catalog.entries[topology.QueuesDir][topology.Key(q.VirtualHost, q.Name)] != nil {
 			creating++
 		}
 	}
 
 	for _, e := range file.Bindings {
-		if b.mu.znodes[topology.BindingsDir][table.WithIDs(e.Object).Znode()] == nil {
+		if im.catalog.entries[topology.BindingsDir][table.WithIDs(e.Object).Znode()] == nil {
 			absent.Bindings = append(absent.Bindings, e)
 		}
 	}
 
-	return absent, b.cfg.checkCounts(absent, func(dir string) int {
+	return absent, im.cfg.checkCounts(absent, func(dir string) int {
 		if dir == topology.QueuesDir {
-			return len(b.mu.znodes[dir]) - creating
+			return len(im.catalog.entries[dir]) - creating
 		}
-		return len(b.mu.znodes[dir])
+		return len(im.catalog.entries[dir])
 	})
 }
 
-func (b *backend) warnOfSkipped(file *definitions.File) {
-	subject := "the " + b.cfg.protocol + " gateway "
-	if file.HasUsers && !b.cfg.SkipDefinedUsers {
-		b.log.Warn(subject + "skips the users and permissions of its definitions")
+func (im *importer) warnOfSkipped(file *definitions.File) {
+	subject := "the " + im.protocol + " gateway "
+	if file.HasUsers && !im.cfg.SkipDefinedUsers {
+		im.log.Warn(subject + "skips the users and permissions of its definitions")
 	}
 	for _, place := range file.Skipped {
-		b.log.Warn(subject+"skips the limits of a virtual host in its definitions", "place", place)
+		im.log.Warn(subject+"skips the limits of a virtual host in its definitions", "place", place)
 	}
 	for _, place := range file.Mirrored {
-		b.log.Warn(subject+"skips ha-mode and the other ha- keys of a policy, since the brokers replicate every queue", "place", place)
+		im.log.Warn(subject+"skips ha-mode and the other ha- keys of a policy, since the brokers replicate every queue", "place", place)
 	}
 	for name, host := range file.Hosts {
-		for _, stored := range b.host(name).Updated(host).Policies {
+		for _, stored := range im.catalog.host(name).Updated(host).Policies {
 			if !slices.ContainsFunc(host.Policies, func(p topology.Policy) bool { return p.Name == stored.Name }) {
-				b.log.Warn(subject+"keeps a policy that its definitions lack; an empty definition removes it", "vhost", name, "policy", stored.Name)
+				im.log.Warn(subject+"keeps a policy that its definitions lack; an empty definition removes it", "vhost", name, "policy", stored.Name)
 			}
 		}
 	}
 }
 
-// declareAll declares the objects of a file as a client would, with the gateway's own login.
-func (b *backend) declareAll(file *definitions.File) error {
-	c := b.newConnection(b.own, "", "")
-	defer c.cancel(nil)
+// declareAll declares the objects of a file as a client would.
+func (im *importer) declareAll(file *definitions.File, c *Connection) error {
 	ch := c.Channel(nil) // declarations call no handler
 
 	for _, e := range file.Exchanges {
 		x := e.Object
 		c.info.VirtualHost = x.VirtualHost
 		spec := ExchangeSpec{Name: x.Name, Type: x.Type, Durable: x.Durable, AutoDelete: x.AutoDelete, Internal: x.Internal, Arguments: x.Arguments.Table}
-		if err := b.importError(e.Place, ch.DeclareExchange(b.ctx, spec)); err != nil {
+		if err := im.importError(e.Place, ch.DeclareExchange(im.ctx, spec)); err != nil {
 			return err
 		}
 	}
@@ -200,8 +211,8 @@ func (b *backend) declareAll(file *definitions.File) error {
 		q := e.Object
 		c.info.VirtualHost = q.VirtualHost
 		spec := QueueSpec{Name: q.Name, Durable: q.Durable, AutoDelete: q.AutoDelete, Arguments: q.Arguments.Table}
-		_, err := ch.DeclareQueue(b.ctx, spec)
-		if err := b.importError(e.Place, err); err != nil {
+		_, err := ch.DeclareQueue(im.ctx, spec)
+		if err := im.importError(e.Place, err); err != nil {
 			return err
 		}
 	}
@@ -213,7 +224,7 @@ func (b *backend) declareAll(file *definitions.File) error {
 			Source: binding.Source, Destination: binding.Destination, ToExchange: binding.ToExchange,
 			Key: binding.Key, Arguments: binding.Arguments.Table,
 		}
-		if err := b.importError(e.Place, ch.Bind(b.ctx, spec)); err != nil {
+		if err := im.importError(e.Place, ch.Bind(im.ctx, spec)); err != nil {
 			return err
 		}
 	}
@@ -222,7 +233,7 @@ func (b *backend) declareAll(file *definitions.File) error {
 
 // importError decides whether a declaration's error fails the import. A refusal that clients may have caused is
 // only logged, because removing its cause needs a running gateway.
-func (b *backend) importError(place string, err error) error {
+func (im *importer) importError(place string, err error) error {
 	switch {
 	case err == nil:
 		return nil
@@ -231,7 +242,7 @@ func (b *backend) importError(place string, err error) error {
 	case AsError(err).Fatal():
 		return fmt.Errorf("%s: %w", place, err)
 	}
-	b.log.Error("the "+b.cfg.protocol+" gateway serves without an object of its definitions", "place", place, "err", err,
+	im.log.Error("the "+im.protocol+" gateway serves without an object of its definitions", "place", place, "err", err,
 		"cure", "correct the definition at this place, and restart the gateway")
 	return nil
 }

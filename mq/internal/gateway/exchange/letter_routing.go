@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"slices"
-	"strings"
 	"time"
 
 	"github.com/vivarium-go/vivarium/internal/base/retry"
@@ -77,26 +76,42 @@ const unstoredPause = 5 * time.Second
 
 var errNoRoute = errors.New("no queue takes the dead letter, and its x-dead-letter-strategy is at-least-once")
 
-// queueLetterLocked queues a letter for routing. Letters keep their order, unless one fails.
-func (b *backend) queueLetterLocked(l *letter) {
-	b.mu.letters = append(b.mu.letters, l)
-	if !b.mu.routing {
-		b.mu.routing = true
-		b.goLocked(b.routeLetters)
+// letterRouter routes letters in the order of their arrival.
+type letterRouter struct {
+	*session
+	own      *user
+	catalog  *catalog
+	rights   *rightsCache
+	quotas   *quotaMeter
+	delays   *delayStore
+	counters *counters
+	route    func(vhost, exchange string, m *Message, open func(topology.Hop) bool) (*topology.Exchange, []*queue, []*topology.Exchange)
+
+	waiting    []*letter
+	running    bool           // routeLetters runs
+	batchBytes map[string]int // the size of the letter writers' batches under way, by virtual host
+}
+
+// enqueueLocked queues a letter for routing. Letters keep their order, unless one fails.
+func (r *letterRouter) enqueueLocked(l *letter) {
+	r.waiting = append(r.waiting, l)
+	if !r.running {
+		r.running = true
+		r.goLocked(r.routeLetters)
 	}
 }
 
-func (b *backend) routeLetters() {
+func (r *letterRouter) routeLetters() {
 	for {
-		b.mu.Lock()
-		letters := b.mu.letters
-		b.mu.letters, b.mu.routing = nil, len(letters) > 0
-		b.mu.Unlock()
+		r.mu.Lock()
+		letters := r.waiting
+		r.waiting, r.running = nil, len(letters) > 0
+		r.mu.Unlock()
 		if len(letters) == 0 {
 			return
 		}
 		for _, l := range letters {
-			b.routeLetter(l)
+			r.routeLetter(l)
 		}
 	}
 }
@@ -111,47 +126,47 @@ type attempt struct {
 }
 
 // routeLetter begins an attempt. It waits for no destination.
-func (b *backend) routeLetter(l *letter) {
+func (r *letterRouter) routeLetter(l *letter) {
 	m := encodeMessage(l.message)
-	queues, delaying, err := b.destinations(b.ctx, l)
+	queues, delaying, err := r.destinations(r.ctx, l)
 
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	if b.mu.closed { // the catalog has lost its queues, which must not pass for a letter without a route
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if r.mu.closed { // the catalog has lost its queues, which must not pass for a letter without a route
 		return
 	}
-	a := &attempt{letter: l, kept: b.mu.queues[l.KeptFor] != nil, pendingOutcomes: len(queues) + len(delaying)}
+	a := &attempt{letter: l, kept: r.catalog.queues[l.KeptFor] != nil, pendingOutcomes: len(queues) + len(delaying)}
 	if a.pendingOutcomes == 0 {
 		if err != nil {
 			a.failure = err
 		} else if a.kept && len(l.Served) == 0 {
 			a.failure = errNoRoute
 		}
-		b.endAttemptLocked(a)
+		r.endAttemptLocked(a)
 	}
 
 	for _, q := range queues {
-		q.offerLetterLocked(put{b.own, m, func(err error) {
+		q.offerLetterLocked(put{r.own, m, func(err error) {
 			if err == nil {
-				b.chargeLetterLocked(l.Principal, m.size-m.overhead())
+				r.quotas.chargeLetterLocked(l.Principal, m.size-m.overhead())
 			}
-			b.noteOutcomeLocked(a, destination{Queue: q.def.Name}, err)
+			r.noteOutcomeLocked(a, destination{Queue: q.def.Name}, err)
 		}})
 	}
 	for _, x := range delaying {
-		b.goLocked(func() {
-			b.delay(b.ctx, x, l.Principal, l.message, func(err error) { b.noteOutcomeLocked(a, destination{Exchange: x.Name}, err) })
+		r.goLocked(func() {
+			r.delays.delay(r.ctx, x, l.Principal, l.message, func(err error) { r.noteOutcomeLocked(a, destination{Exchange: x.Name}, err) })
 		})
 	}
 }
 
-func (b *backend) noteOutcomeLocked(a *attempt, to destination, err error) {
+func (r *letterRouter) noteOutcomeLocked(a *attempt, to destination, err error) {
 	served := true
 	switch {
 	case err == nil:
 		a.reached++
 	case errors.Is(err, errOversized):
-		b.warn("drops a dead letter", err, "from", a.Origin, "to", cmp.Or(to.Queue, to.Exchange), "bytes", len(a.message.Body))
+		r.warn("drops a dead letter", err, "from", a.Origin, "to", cmp.Or(to.Queue, to.Exchange), "bytes", len(a.message.Body))
 	case errors.Is(err, errOverflow) && !a.kept, errors.Is(err, errMemory) && a.transient:
 	// The queue is full, and goes without the letter.
 	default:
@@ -164,45 +179,45 @@ func (b *backend) noteOutcomeLocked(a *attempt, to destination, err error) {
 
 	a.pendingOutcomes--
 	if a.pendingOutcomes == 0 {
-		b.endAttemptLocked(a)
+		r.endAttemptLocked(a)
 	}
 }
 
-func (b *backend) endAttemptLocked(a *attempt) {
+func (r *letterRouter) endAttemptLocked(a *attempt) {
 	switch {
 	case a.failure != nil:
-		b.warnOfCluster("cannot route a dead letter or a delayed message, and tries again later", a.failure,
+		r.warnOfCluster("cannot route a dead letter or a delayed message, and tries again later", a.failure,
 			"vhost", a.VirtualHost, "exchange", a.Exchange, "from", a.Origin)
 		a.Failures++
-		b.goLocked(func() { b.postpone(a.letter) })
+		r.goLocked(func() { r.postpone(a.letter) })
 		return
 	case a.reached == 0:
-		b.br.dropped.Add(1)
+		r.counters.dropped.Add(1)
 	case a.Origin != "":
-		b.br.deadLettered.Add(1)
+		r.counters.deadLettered.Add(1)
 	}
 	a.done()
 }
 
 // postpone stores a letter until its next attempt, so that it holds up no other.
-func (b *backend) postpone(l *letter) {
-	b.storeDelayed(b.ctx, l.envelope, l.message, l.pause(), func(err error) {
-		b.warnOfCluster("cannot store a letter for a later attempt", err, "topic", b.delayedTopic(), "from", l.Origin)
+func (r *letterRouter) postpone(l *letter) {
+	r.delays.store(r.ctx, l.envelope, l.message, l.pause(), func(err error) {
+		r.warnOfCluster("cannot store a letter for a later attempt", err, "topic", r.delays.topic, "from", l.Origin)
 		switch {
 		case err == nil:
-			b.br.postponed.Add(1)
+			r.counters.postponed.Add(1)
 			l.done()
 		case errors.Is(err, errOversized): // no queue could take it either
-			b.br.dropped.Add(1)
+			r.counters.dropped.Add(1)
 			l.done()
 		case l.putBack != nil:
 			l.putBack(l.Served)
 		default:
-			b.goLocked(func() {
-				if retry.Sleep(b.ctx, unstoredPause) == nil {
-					b.mu.Lock()
-					defer b.mu.Unlock()
-					b.queueLetterLocked(l)
+			r.goLocked(func() {
+				if retry.Sleep(r.ctx, unstoredPause) == nil {
+					r.mu.Lock()
+					defer r.mu.Unlock()
+					r.enqueueLocked(l)
 				}
 			})
 		}
@@ -212,8 +227,8 @@ func (b *backend) postpone(l *letter) {
 // destinations returns the queues and the delaying exchanges that are to get a letter. It marks the queues of a cycle
 // as served. It omits a destination unless the letter's principal may write it, or reaches it through another user's
 // binding.
-func (b *backend) destinations(ctx context.Context, l *letter) (queues []*queue, delaying []*topology.Exchange, _ error) {
-	if err := b.ensureFresh(ctx); err != nil {
+func (r *letterRouter) destinations(ctx context.Context, l *letter) (queues []*queue, delaying []*topology.Exchange, _ error) {
+	if err := r.catalog.ensureFresh(ctx); err != nil {
 		return nil, nil, err
 	}
 
@@ -222,7 +237,7 @@ func (b *backend) destinations(ctx context.Context, l *letter) (queues []*queue,
 		entered = append(entered, l.Exchange)
 	}
 	delegated := map[string]bool{} // the ids of the queues that others have bound
-	x, routed, reachedDelays := b.route(l.VirtualHost, l.Exchange, l.message, func(h topology.Hop) bool {
+	x, routed, reachedDelays := r.route(l.VirtualHost, l.Exchange, l.message, func(h topology.Hop) bool {
 		byOthers := h.Delegated && h.Principal != l.Principal
 		if h.Queue != nil {
 			delegated[h.Queue.ID] = delegated[h.Queue.ID] || byOthers
@@ -236,12 +251,12 @@ func (b *backend) destinations(ctx context.Context, l *letter) (queues []*queue,
 	}
 
 	permitted := func(topic string, borrows bool) (bool, error) {
-		ok, err := b.permitsKey(ctx, b.own, rightsKey{principal: l.Principal, topic: topic}, mq.ACLWrite, borrows)
+		ok, err := r.rights.permitsKey(ctx, r.own, rightsKey{principal: l.Principal, topic: topic}, mq.ACLWrite, borrows)
 		if err == nil && !ok && borrows {
-			ok, err = b.mayWriteExchanges(ctx, &l.envelope, entered)
+			ok, err = r.mayWriteExchanges(ctx, &l.envelope, entered)
 		}
 		if err == nil && !ok {
-			b.warn("does not route a dead letter or a delayed message, because its user may not write the destination",
+			r.warn("does not route a dead letter or a delayed message, because its user may not write the destination",
 				mq.ErrTopicAuthorizationFailed, "exchange", l.Exchange, "from", l.Origin, "topic", topic, "principal", l.Principal,
 				"cure", "give that user the right to write the topic by an ACL")
 		}
@@ -264,7 +279,7 @@ func (b *backend) destinations(ctx context.Context, l *letter) (queues []*queue,
 		}
 	}
 	for _, x := range reachedDelays {
-		if ok, err := permitted(topology.ExchangeTopic(b.cfg.Name, x.VirtualHost, x.Name), true); err != nil {
+		if ok, err := permitted(topology.ExchangeTopic(r.name, x.VirtualHost, x.Name), true); err != nil {
 			return nil, nil, err
 		} else if ok && !slices.Contains(l.Served, destination{Exchange: x.Name}) {
 			delaying = append(delaying, x)
@@ -274,28 +289,15 @@ func (b *backend) destinations(ctx context.Context, l *letter) (queues []*queue,
 }
 
 // mayWriteExchanges reports whether a letter's principal may write all of some exchanges.
-func (b *backend) mayWriteExchanges(ctx context.Context, env *envelope, names []string) (bool, error) {
+func (r *letterRouter) mayWriteExchanges(ctx context.Context, env *envelope, names []string) (bool, error) {
 	for _, name := range names {
 		if name == "" { // the default exchange needs no right, and delegates none
 			continue
 		}
-		ok, err := b.permits(ctx, b.own, env.Principal, mq.ACLWrite, topology.ExchangeTopic(b.cfg.Name, env.VirtualHost, name))
+		ok, err := r.rights.permits(ctx, r.own, env.Principal, mq.ACLWrite, topology.ExchangeTopic(r.name, env.VirtualHost, name))
 		if !ok {
 			return false, err
 		}
 	}
 	return true, nil
-}
-
-// chargeLetterLocked counts a letter against the quota of its principal, who then publishes that much less.
-func (b *backend) chargeLetterLocked(principal string, bytes int) {
-	if len(b.mu.quotas) == 0 {
-		return
-	}
-	for key, u := range b.mu.users {
-		if key.name == strings.TrimPrefix(principal, "User:") {
-			b.chargeProducedLocked(u, bytes)
-			return
-		}
-	}
 }

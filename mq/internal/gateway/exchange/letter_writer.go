@@ -124,9 +124,9 @@ func (q *queue) beginBatch(bytes int) bool {
 	for attempts := 1; ; attempts++ {
 		b.mu.Lock()
 		stalled := q.letterWriter.stalled
-		fits := !stalled && b.mu.letterBytes[q.def.VirtualHost] < hostBatchesBytes
+		fits := !stalled && b.letters.batchBytes[q.def.VirtualHost] < hostBatchesBytes
 		if fits {
-			b.mu.letterBytes[q.def.VirtualHost] += bytes
+			b.letters.batchBytes[q.def.VirtualHost] += bytes
 		}
 		b.mu.Unlock()
 
@@ -139,5 +139,5 @@ func (q *queue) beginBatch(bytes int) bool {
 func (q *queue) endBatch(bytes int) {
 	q.b.mu.Lock()
 	defer q.b.mu.Unlock()
-	q.b.mu.letterBytes[q.def.VirtualHost] -= bytes
+	q.b.letters.batchBytes[q.def.VirtualHost] -= bytes
 }

@@ -2,7 +2,6 @@ package exchange
 
 import (
 	"context"
-	"math"
 	"strings"
 	"time"
 
@@ -17,7 +16,7 @@ import (
 // acceptLocked, but does not wait until a dead letter is routed.
 func (s *source) deadLetterItemLocked(it *item, reason string, c *Connection) {
 	if s.q.options().DeadLetterExchange == nil || (s.q.gone && !s.q.b.mu.closed) {
-		s.q.b.br.dropped.Add(1)
+		s.q.b.counters.dropped.Add(1)
 		s.acceptLocked([]*item{it}, c)
 		return
 	}
@@ -34,7 +33,7 @@ func (s *source) deadLetterItemLocked(it *item, reason string, c *Connection) {
 func (q *queue) deadLetterLocked(original *Message, reason string, from origin) {
 	o := q.options()
 	if o.DeadLetterExchange == nil {
-		q.b.br.dropped.Add(1)
+		q.b.counters.dropped.Add(1)
 		from.done()
 		return
 	}
@@ -63,105 +62,35 @@ func (q *queue) deadLetterLocked(original *Message, reason string, from origin) 
 	if o.KeepsLetters {
 		env.KeptFor = q.def.ID
 	}
-	q.b.queueLetterLocked(&letter{envelope: env, message: &m, origin: from})
+	q.b.letters.enqueueLocked(&letter{envelope: env, message: &m, origin: from})
 }
 
-// lettersTopic is where the brokers put the messages that expire in the shared queues with a dead-letter exchange, and
-// those that an mq.Queue rejects. Every gateway takes part in routing them.
-func (b *backend) lettersTopic() string { return b.cfg.Name + "--letters" }
-
-// ownQueue returns the queue by which all gateways share the reading of one of their own topics.
-func ownQueue(topic string) mq.QueueConfig {
-	return mq.QueueConfig{Name: topic, Topic: topic, DeliveriesMax: -1, LockDuration: lockDuration, Credit: 64, IgnoreSuspects: true}
+// brokerLetters is the topic of the dead letters that the brokers make: the messages that expire in shared queues with
+// a dead-letter exchange, and those that an mq.Queue rejects. Every gateway takes part in routing them.
+type brokerLetters struct {
+	topic  string
+	own    *user
+	topics *topicAdmin
+	reader *letterReader
 }
 
-// ensureLetters creates the topic of the letters, or mends one that a receiver has created after a deletion.
-func (b *backend) ensureLetters(ctx context.Context) error {
+// ensureTopic creates the topic of the letters, or mends one that a receiver has created after a deletion.
+func (l *brokerLetters) ensureTopic(ctx context.Context) error {
 	const takesLetters = "errors.deadletterqueue.group.enable"
-	if on, err := b.settingIsOn(ctx, b.lettersTopic(), takesLetters); on || err != nil {
+	if on, err := l.topics.settingIsOn(ctx, l.topic, takesLetters); on || err != nil {
 		return err
 	}
-	if err := b.ensureTopic(ctx, b.own, b.lettersTopic()); err != nil {
+	if err := l.topics.ensure(ctx, l.own, l.topic); err != nil {
 		return err
 	}
-	return b.own.kafka.AlterTopicConfigs(ctx, b.lettersTopic(), mq.ConfigChange{Name: takesLetters, Value: "true"})
+	return l.own.kafka.AlterTopicConfigs(ctx, l.topic, mq.ConfigChange{Name: takesLetters, Value: "true"})
 }
 
 // readLettersLocked makes the gateway read the letters that the brokers write, if the queue can have any.
 func (q *queue) readLettersLocked() {
-	b := q.b
-	if !q.exclusive() && q.options().DeadLetterExchange != nil && !b.mu.readsLetters {
-		b.mu.readsLetters = true
-		b.goLocked(func() { b.readOwnTopic(b.lettersTopic(), b.ensureLetters, b.takeLetterLocked) })
+	if !q.exclusive() && q.options().DeadLetterExchange != nil {
+		q.b.brokerLetters.reader.startLocked()
 	}
-}
-
-// readOwnTopic passes the records of a topic to takeLocked until the backend ends.
-func (b *backend) readOwnTopic(topic string, ensure func(context.Context) error, takeLocked func(stored *mq.Message, from origin)) {
-	type recordKey struct{ offset, millis int64 } // offsets begin anew if somebody deletes the topic
-	served := map[recordKey][]destination{}       // of the records that were put back; the mutex guards it
-	read := func(records *mq.Queue) error {
-		settled, heldBytes := int64(0), 0 // the mutex guards them
-		for stored, err := range records.Messages(b.ctx) {
-			if err != nil {
-				return err
-			}
-			if err := b.ensureFresh(b.ctx); err != nil {
-				return err
-			}
-
-			account := b.budget.CommonAccount()
-			size := overheadBytes + len(stored.Value)
-			account.Charge(size)
-			settle := func(verdict error) {
-				account.Close()
-				_ = stored.Settle(cancelled, verdict)
-				settled++
-				heldBytes -= size
-				grantLetters(records, settled, heldBytes, account)
-			}
-			key := recordKey{stored.Offset, stored.Timestamp.UnixMilli()}
-			from := origin{done: func() { settle(nil) }, putBack: func(destinations []destination) {
-				if len(served) > 2*locksMax { // other gateways have finished most of them
-					clear(served)
-				}
-				served[key] = destinations
-				settle(mq.Postpone(unstoredPause))
-			}}
-
-			b.mu.Lock()
-			from.served = served[key]
-			delete(served, key)
-			heldBytes += size
-			grantLetters(records, settled, heldBytes, account)
-			if stored.Topic == topic {
-				takeLocked(stored, from)
-			} else { // a receiver also reads the topics of further priorities, which no gateway writes
-				b.br.dropped.Add(1)
-				from.done()
-			}
-			b.mu.Unlock()
-		}
-		return nil
-	}
-
-	for failures := 1; b.ctx.Err() == nil; failures++ {
-		err := ensure(b.ctx)
-		if err == nil {
-			err = withQueue(b.own, ownQueue(topic), read)
-		}
-		b.warnOfCluster("cannot read a topic of its own, and keeps trying", err, "topic", topic)
-		_ = retry.Sleep(b.ctx, gateway.Backoff.Delay(failures))
-	}
-}
-
-// grantLetters lets the reader of an own topic hold only a few large letters while memory is tight.
-func grantLetters(records *mq.Queue, settled int64, heldBytes int, account *gateway.Account) {
-	total := int64(math.MaxInt64)
-	if heldBytes >= 1<<20 && account.Tight() {
-		total = settled + 4
-	}
-	_ = records.Grant(total) // it fails only without QueueConfig.Credit
 }
 
 func (b *backend) takeLetterLocked(stored *mq.Message, from origin) {
@@ -173,23 +102,23 @@ func (b *backend) takeLetterLocked(stored *mq.Message, from origin) {
 		reason = topology.DeliveryLimit
 	}
 
-	def := b.mu.byTopic[string(group)]
+	def := b.catalog.byTopic[string(group)]
 	if def == nil {
-		b.br.dropped.Add(1)
+		b.counters.dropped.Add(1)
 		from.done()
 		return
 	}
-	q := b.mu.queues[def.ID]
+	q := b.catalog.queues[def.ID]
 	if q == nil { // it is being deleted
-		q = b.newQueue(def, b.mu.table.Hosts[def.VirtualHost])
+		q = b.newQueue(def, b.catalog.table.Hosts[def.VirtualHost])
 	}
 	q.deadLetterLocked(messageOf(def.Name, stored.Headers, stored.Value), reason, from)
 }
 
-// awaitLetters waits until a queue's existing dead letters are routed. Routing them needs the queue's znode.
-func (b *backend) awaitLetters(ctx context.Context, group string) error {
+// awaitRouted waits until a queue's existing dead letters are routed. Routing them needs the queue's znode.
+func (l *brokerLetters) awaitRouted(ctx context.Context, group string) error {
 	err := awaitInfo(ctx, func() (mq.QueueInfo, error) {
-		infos, err := b.own.kafka.Queues(ctx, group)
+		infos, err := l.own.kafka.Queues(ctx, group)
 		if err != nil {
 			return mq.QueueInfo{}, err
 		}
@@ -201,7 +130,7 @@ func (b *backend) awaitLetters(ctx context.Context, group string) error {
 
 	// Queue.Info, unlike Client.Queues, counts the letters even if no gateway has begun to read them.
 	written := time.Now()
-	return withQueue(b.own, ownQueue(b.lettersTopic()), func(letters *mq.Queue) error {
+	return withQueue(l.own, ownQueue(l.topic), func(letters *mq.Queue) error {
 		return awaitInfo(ctx, func() (mq.QueueInfo, error) { return letters.Info(ctx) }, func(info mq.QueueInfo) bool {
 			return info.Unfinished() == 0 || info.Oldest+time.Second < time.Since(written)
 		})

@@ -89,9 +89,9 @@ func (q *queue) storeWithinLimits(batch []put) {
 	defer cancel()
 	var outcomes []error
 	var err error
-	lock := b.newLock("limit:" + q.def.ID)
+	lock := b.znodes.newLock("limit:" + q.def.ID)
 	if q.options().Overflow != topology.DropHead {
-		err = b.locked(ctx, lock, func() (err error) {
+		err = lock.run(ctx, func() (err error) {
 			outcomes, err = q.storeWhatFits(ctx, batch)
 			return err
 		})
@@ -99,7 +99,7 @@ func (q *queue) storeWithinLimits(batch []put) {
 		outcomes = q.storeAll(ctx, batch)
 		var excess int
 		if excess, err = q.excess(ctx); excess > 0 {
-			err = b.locked(ctx, lock, func() error { return q.dropHead(ctx) })
+			err = lock.run(ctx, func() error { return q.dropHead(ctx) })
 		}
 	}
 

@@ -31,8 +31,8 @@ type lockLimit struct {
 	brokersUpgraded bool // all know wideLocksKey, and 16 levels of priority
 }
 
-func (b *backend) describeLockLimit(ctx context.Context, group string) (lockLimit, error) {
-	entries, err := b.own.kafka.DescribeGroupConfigs(ctx, group)
+func (t *topicAdmin) describeLockLimit(ctx context.Context, group string) (lockLimit, error) {
+	entries, err := t.kafka.DescribeGroupConfigs(ctx, group)
 	var narrow, wide mq.ConfigEntry
 	for _, e := range entries {
 		switch e.Name {
@@ -56,13 +56,13 @@ func (q *queue) checkLocks(ctx context.Context, user string) (mq.QueueInfo, erro
 	if err != nil || info.Locked == 0 {
 		return info, err
 	}
-	limit, err := b.describeLockLimit(ctx, q.def.Topic)
+	limit, err := b.topics.describeLockLimit(ctx, q.def.Topic)
 	if err != nil || int(info.Locked) < limit.value/2 {
 		return info, err
 	}
 
 	if limit.isDefault && limit.brokersUpgraded {
-		err := b.changeQueue(ctx, q, func(*znodeLock, *entry) error {
+		err := b.catalog.changeQueue(ctx, q, func(*znodeLock, *entry) error {
 			return b.own.kafka.AlterGroupConfigs(ctx, q.def.Topic, mq.ConfigChange{Name: wideLocksKey, Value: strconv.Itoa(locksMax)})
 		})
 		if !errors.Is(err, mq.ErrInvalidConfig) { // which means that an operator has set a lower bound
@@ -73,7 +73,7 @@ func (q *queue) checkLocks(ctx context.Context, user string) (mq.QueueInfo, erro
 		return info, nil
 	}
 
-	b.br.limits.Reached("unacknowledged messages of a queue", limit.value, user, "vhost", q.def.VirtualHost, "queue", q.def.Name,
+	b.limits.Reached("unacknowledged messages of a queue", limit.value, user, "vhost", q.def.VirtualHost, "queue", q.def.Name,
 		"cure", "acknowledge messages sooner, or lower the consumers' prefetch")
 	return info, Refuse(PreconditionFailed, "%s has %d unacknowledged messages, which is its limit", q, info.Locked)
 }
@@ -110,7 +110,7 @@ func (s *source) watchLocksLocked() {
 func (q *queue) takeDespiteLocks(ctx context.Context, u *user) ([]*item, error) {
 	for deadline := time.Now().Add(time.Second); ; {
 		taken, err := q.take(ctx, u, 1)
-		if len(taken) > 0 || err != nil || q.b.countsSlowly() {
+		if len(taken) > 0 || err != nil || q.b.slowCounts.isSlow() {
 			return taken, err
 		}
 

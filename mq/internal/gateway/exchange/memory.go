@@ -76,7 +76,7 @@ func (c *Connection) NewAccount() *gateway.Account { return c.b.budget.Account(c
 
 // Reached reports to the operator that the connection has met a limit.
 func (c *Connection) Reached(limit string, value int) {
-	c.b.br.limits.Reached(limit, value, c.info.User)
+	c.b.limits.Reached(limit, value, c.info.User)
 }
 
 // Bytes returns what the holding counts.
@@ -130,7 +130,7 @@ func (c *Connection) atUnackedLimitLocked() bool {
 	}
 
 	// While memory is tight, the connections that hold little share an eighth of it.
-	fairPart := cmp.Or(c.b.cfg.UserMemoryBytesMax, c.b.cfg.MemoryBytesMax) / 8 / max(len(c.b.mu.conns), 1)
+	fairPart := cmp.Or(c.b.cfg.UserMemoryBytesMax, c.b.cfg.MemoryBytesMax) / 8 / max(len(c.b.conns), 1)
 	return c.unackedBytes >= max(fairPart, SmallBytes) && c.account.Tight()
 }
 
@@ -152,6 +152,13 @@ type catalogMemory struct {
 
 	bytes     int
 	userBytes map[string]int
+}
+
+func newCatalogMemory(cfg *Settings, budget *gateway.Budget, limits *gateway.LimitLog) *catalogMemory {
+	return &catalogMemory{
+		budget: budget, limits: limits, userBytes: map[string]int{},
+		bytesMax: max(cfg.budgetBytes()/2, cfg.growth.catalogBytes), userBytesMax: cfg.UserMemoryBytesMax / 2,
+	}
 }
 
 // costOf returns the user who has declared a znode, if any, and the memory of the znode with so many bytes of data.

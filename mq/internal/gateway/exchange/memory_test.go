@@ -30,9 +30,9 @@ func TestDefaultBudgetHasSpaceForEveryCountAtOnce(t *testing.T) {
 	declared := &entry{Znode: topology.Znode{Binding: &topology.Binding{Key: rand.Text()}}}
 	declared.stat.DataLength = 400
 	for range 2 * (cfg.QueuesMax + cfg.BindingsMax) {
-		b.mu.catalogMemory.replace(nil, declared)
+		b.catalog.memory.replace(nil, declared)
 	}
-	require.NoError(t, b.mu.catalogMemory.admit(declared.Znode))
+	require.NoError(t, b.catalog.memory.admit(declared.Znode))
 
 	require.NoError(t, others.Grant(256<<20))
 	require.False(t, others.Tight())

@@ -3,15 +3,12 @@ package exchange
 import (
 	"context"
 	"errors"
-	"maps"
 	"slices"
 	"strings"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kmsg"
-	"golang.org/x/sync/errgroup"
 
-	"github.com/vivarium-go/vivarium/internal/base/retry"
 	"github.com/vivarium-go/vivarium/mq"
 	"github.com/vivarium-go/vivarium/mq/internal/gateway/amqpfield"
 )
@@ -23,19 +20,14 @@ const plainMechanism = "PLAIN"
 
 var passwordMechanisms = []string{"SCRAM-SHA-512", "SCRAM-SHA-256", plainMechanism}
 
-// passwordChecksMax bounds the requests of watchPasswords that are in flight.
-const passwordChecksMax = 16
-
-var errWithdrawn = Refuse(ConnectionForced, "the user's password has been withdrawn")
-
 // enabledMechanisms returns the passwordMechanisms that some broker has enabled, or all if the brokers do not tell.
-func (b *backend) enabledMechanisms(ctx context.Context, brokers []mq.BrokerInfo) []string {
+func (a *authenticator) enabledMechanisms(ctx context.Context, brokers []mq.BrokerInfo) []string {
 	ctx, cancel := context.WithTimeout(ctx, time.Second)
 	defer cancel()
 
 	var described []string
 	for _, broker := range brokers {
-		entries, err := b.own.kafka.DescribeBrokerConfigs(ctx, broker.ID)
+		entries, err := a.own.kafka.DescribeBrokerConfigs(ctx, broker.ID)
 		if err != nil {
 			return passwordMechanisms
 		}
@@ -54,13 +46,13 @@ func (b *backend) enabledMechanisms(ctx context.Context, brokers []mq.BrokerInfo
 }
 
 // checkPassword connects to the brokers as a client's user.
-func (b *backend) checkPassword(ctx context.Context, l *logins, who Credentials) (u *user, err error) {
+func (a *authenticator) checkPassword(ctx context.Context, l *logins, who Credentials) (u *user, err error) {
 	err = mq.ErrSASLAuthenticationFailed
 	if who.User == "" || who.Password == "" {
 		return nil, err
 	}
 
-	mechanisms, oneSCRAM := b.mechanismsOf(ctx, who.User, l.mechanisms)
+	mechanisms, oneSCRAM := a.mechanismsOf(ctx, who.User, l.mechanisms)
 	refusedSCRAM := false
 	for _, mechanism := range mechanisms {
 		isSCRAM := mechanism != plainMechanism
@@ -70,7 +62,7 @@ func (b *backend) checkPassword(ctx context.Context, l *logins, who Credentials)
 
 		cfg := l.cfg
 		cfg.SASL = &mq.SASLLogin{Mechanism: mechanism, User: who.User, Password: who.Password}
-		u, err = b.connect(ctx, who.User, cfg)
+		u, err = a.users.connect(ctx, who.User, cfg)
 		if !isRefusedLogin(err) {
 			break
 		}
@@ -82,13 +74,13 @@ func (b *backend) checkPassword(ctx context.Context, l *logins, who Credentials)
 // mechanismsOf returns the enabled mechanisms for which a user may have a password, the likeliest first. oneSCRAM is
 // set if the cluster stores no credentials for the user. One SCRAM attempt is then enough, because a password in the
 // brokers' configuration works with both kinds of SCRAM or with neither.
-func (b *backend) mechanismsOf(ctx context.Context, name string, enabled []string) (mechanisms []string, oneSCRAM bool) {
+func (a *authenticator) mechanismsOf(ctx context.Context, name string, enabled []string) (mechanisms []string, oneSCRAM bool) {
 	if len(enabled) == 1 || len(name) > amqpfield.ShortMax { // a broker closes the connection for a huge name
 		return enabled, false
 	}
 	ctx, cancel := context.WithTimeout(ctx, time.Second)
 	defer cancel()
-	stored, err := b.storedMechanisms(ctx, name)
+	stored, err := a.storedMechanisms(ctx, name)
 	if err != nil {
 		return enabled, false
 	}
@@ -104,13 +96,13 @@ func (b *backend) mechanismsOf(ctx context.Context, name string, enabled []strin
 }
 
 // storedMechanisms returns the kinds of SCRAM for which the cluster keeps a password of a user.
-func (b *backend) storedMechanisms(ctx context.Context, name string) (mechanisms []string, _ error) {
-	cluster, err := b.own.kafka.Cluster(ctx)
+func (a *authenticator) storedMechanisms(ctx context.Context, name string) (mechanisms []string, _ error) {
+	cluster, err := a.own.kafka.Cluster(ctx)
 	if err != nil {
 		return nil, err
 	}
 	req := &kmsg.DescribeUserSCRAMCredentialsRequest{Users: []kmsg.DescribeUserSCRAMCredentialsRequestUser{{Name: name}}}
-	resp, err := b.own.kafka.RoundTrip(ctx, cluster.Controller, req)
+	resp, err := a.own.kafka.RoundTrip(ctx, cluster.Controller, req)
 	if err != nil {
 		return nil, err
 	}
@@ -130,40 +122,4 @@ func (b *backend) storedMechanisms(ctx context.Context, name string) (mechanisms
 
 func isRefusedLogin(err error) bool {
 	return errors.Is(err, mq.ErrSASLAuthenticationFailed) || errors.Is(err, mq.ErrUnsupportedSASLMechanism)
-}
-
-// watchPasswords ends the connections whose password the brokers no longer take. The brokers close the user's own
-// connections, but a client that is idle or has only exclusive queues would not notice that.
-func (b *backend) watchPasswords() {
-	for retry.Sleep(b.ctx, checkPeriod) == nil {
-		b.mu.Lock()
-		users := slices.Collect(maps.Values(b.mu.users))
-		b.mu.Unlock()
-
-		var checks errgroup.Group
-		checks.SetLimit(passwordChecksMax)
-		for _, u := range users {
-			checks.Go(func() error {
-				b.recheckPassword(u)
-				return nil
-			})
-		}
-		_ = checks.Wait() // no check fails
-	}
-}
-
-func (b *backend) recheckPassword(u *user) {
-	ctx, cancel := context.WithTimeout(b.ctx, checkPeriod)
-	defer cancel()
-	if _, err := u.kafka.Cluster(ctx); !errors.Is(err, mq.ErrSASLAuthenticationFailed) {
-		return
-	}
-
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	for c := range b.mu.conns {
-		if c.user == u {
-			c.cancel(errWithdrawn)
-		}
-	}
 }

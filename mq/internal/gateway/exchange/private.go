@@ -11,20 +11,30 @@ import (
 	"github.com/vivarium-go/vivarium/zk"
 )
 
-// protectTopics closes the gateways' private topics, and keeps them closed in the background. A gateway that cannot
+// topicGuard keeps Kafka clients out of the gateways' private topics, which carry dead letters, delayed messages and
+// the relay. A client that could write them could publish with any user's rights. To close a topic is to give it a
+// setting under which wildcard ACLs do not apply to it.
+type topicGuard struct {
+	*session
+	kafka  *mq.Client
+	znodes *gateway.Znodes
+	topics *topicAdmin
+}
+
+// start closes the gateways' private topics, and keeps them closed in the background. A gateway that cannot
 // close them warns and serves, unless they are closed to itself and it needs them to reach other gateways.
-func (b *backend) protectTopics() error {
+func (g *topicGuard) start(letterTopics ...string) error {
 	private := &gateway.PrivateTopics{
-		Name: b.cfg.Name, Protocol: b.cfg.protocol, ID: b.id, GatewaysDir: topology.GatewaysDir,
-		Kafka: b.own.kafka, Znodes: &b.znodes, Log: b.log,
+		Name: g.name, Protocol: g.protocol, ID: g.id, GatewaysDir: topology.GatewaysDir,
+		Kafka: g.kafka, Znodes: g.znodes, Log: g.log,
 	}
 	failing := false
 	protect := func() error {
-		ctx, cancel := context.WithTimeout(b.ctx, stepTimeout)
+		ctx, cancel := context.WithTimeout(g.ctx, stepTimeout)
 		defer cancel()
 		err := private.Protect(ctx)
 		if !failing {
-			b.warnOfCluster("cannot check that its private topics are closed to wildcards, and keeps trying", err)
+			g.warnOfCluster("cannot check that its private topics are closed to wildcards, and keeps trying", err)
 		}
 		failing = err != nil
 		return err
@@ -32,17 +42,17 @@ func (b *backend) protectTopics() error {
 
 	err := protect()
 	if errors.Is(err, gateway.ErrBarred) {
-		if others, _ := b.znodes.Count(b.ctx, topology.GatewaysDir); others > 0 {
+		if others, _ := g.znodes.Count(g.ctx, topology.GatewaysDir); others > 0 {
 			return err
 		}
 	}
 	if err != nil || private.HasAuthorizer() {
-		for _, topic := range []string{b.lettersTopic(), b.delayedTopic()} {
-			b.warnOfCluster("cannot discard the records from before its first start", b.discardForeignRecords(topic), "topic", topic)
+		for _, topic := range letterTopics {
+			g.warnOfCluster("cannot discard the records from before its first start", g.discardForeignRecords(topic), "topic", topic)
 		}
 	}
-	b.wg.Go(func() {
-		for retry.Sleep(b.ctx, checkPeriod) == nil {
+	g.wg.Go(func() {
+		for retry.Sleep(g.ctx, checkPeriod) == nil {
 			_ = protect() // it has warned
 		}
 	})
@@ -51,20 +61,20 @@ func (b *backend) protectTopics() error {
 
 // discardForeignRecords empties a private topic if no queue has ever been declared. Any records then come from a client
 // that created the topic before the first gateway could close it.
-func (b *backend) discardForeignRecords(topic string) error {
-	ctx, cancel := context.WithTimeout(b.ctx, stepTimeout)
+func (g *topicGuard) discardForeignRecords(topic string) error {
+	ctx, cancel := context.WithTimeout(g.ctx, stepTimeout)
 	defer cancel()
-	if used, err := b.wasUsed(ctx); used || err != nil {
+	if used, err := g.wasUsed(ctx); used || err != nil {
 		return err
 	}
-	if exists, err := b.topicExists(ctx, topic); !exists {
+	if exists, err := g.topics.exists(ctx, topic); !exists {
 		return err
 	}
-	ends, err := b.own.kafka.ListOffsets(ctx, topic, mq.OffsetLatest)
+	ends, err := g.kafka.ListOffsets(ctx, topic, mq.OffsetLatest)
 	if err != nil {
 		return err
 	}
-	if used, err := b.wasUsed(ctx); used || err != nil { // another gateway may serve by now
+	if used, err := g.wasUsed(ctx); used || err != nil { // another gateway may serve by now
 		return err
 	}
 
@@ -72,15 +82,15 @@ func (b *backend) discardForeignRecords(topic string) error {
 	for partition, end := range ends {
 		before[partition] = end.Offset
 	}
-	_, err = b.own.kafka.DeleteRecords(ctx, topic, before)
+	_, err = g.kafka.DeleteRecords(ctx, topic, before)
 	return err
 }
 
 // wasUsed reports whether a queue has ever been declared.
-func (b *backend) wasUsed(ctx context.Context) (bool, error) {
-	if _, err := b.znodes.Do(ctx, zk.SyncOp(b.znodes.Root)); err != nil {
+func (g *topicGuard) wasUsed(ctx context.Context) (bool, error) {
+	if _, err := g.znodes.Do(ctx, zk.SyncOp(g.znodes.Root)); err != nil {
 		return false, err
 	}
-	result, err := b.znodes.Do(ctx, zk.ExistsOp(b.znodes.Path(topology.QueuesDir)))
+	result, err := g.znodes.Do(ctx, zk.ExistsOp(g.znodes.Path(topology.QueuesDir)))
 	return result.Stat.Cversion != 0 || result.Stat.NumChildren > 0, err
 }

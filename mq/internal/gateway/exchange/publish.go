@@ -143,7 +143,7 @@ func (ch *Channel) prepare(m *Message) (err error) {
 
 // route finds the destinations of a client's message. If the user may not take some hops, it routes again without them.
 func (c *Connection) route(ctx context.Context, m *Message) (*publication, error) {
-	if err := c.b.ensureFresh(ctx); err != nil {
+	if err := c.b.catalog.ensureFresh(ctx); err != nil {
 		return nil, err
 	}
 	if err := c.needExchange(ctx, mq.ACLWrite, m.Exchange); err != nil {
@@ -172,13 +172,13 @@ func (b *backend) route(vhost, name string, m *Message, open func(topology.Hop) 
 	keys := append(m.visibleKeys(), m.bcc...)
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	if x = b.mu.table.Exchanges[topology.Name{VirtualHost: vhost, Name: name}]; x == nil {
+	if x = b.catalog.table.Exchanges[topology.Name{VirtualHost: vhost, Name: name}]; x == nil {
 		return nil, nil, nil
 	}
 
-	defs, delaying := b.mu.table.Route(x, keys, m.Properties.Headers, open)
+	defs, delaying := b.catalog.table.Route(x, keys, m.Properties.Headers, open)
 	for _, def := range defs {
-		if q := b.mu.queues[def.ID]; q != nil {
+		if q := b.catalog.queues[def.ID]; q != nil {
 			targets = append(targets, q)
 		}
 	}
@@ -186,9 +186,9 @@ func (b *backend) route(vhost, name string, m *Message, open func(topology.Hop) 
 	for _, key := range keys {
 		q := b.replyQueue(vhost, key)
 		if q != nil && q.def.Gateway == b.id {
-			q = b.mu.queues[q.def.ID]
+			q = b.catalog.queues[q.def.ID]
 		}
-		if q != nil && x.Name == "" && b.mu.znodes[topology.GatewaysDir][q.def.Gateway] != nil {
+		if q != nil && x.Name == "" && b.catalog.entries[topology.GatewaysDir][q.def.Gateway] != nil {
 			targets = append(targets, q)
 		}
 	}
@@ -234,7 +234,7 @@ func (ch *Channel) send(ctx context.Context, p *publication) error {
 	c.pending = c.pending + 1
 	c.pendingBytes = c.pendingBytes + p.size
 	if len(targets)+len(p.delaying) == 0 {
-		b.br.unroutable.Add(1)
+		b.counters.unroutable.Add(1)
 		if p.mandatory && !ch.closed {
 			ch.handler.Return(p.Message)
 		}
@@ -243,7 +243,7 @@ func (ch *Channel) send(ctx context.Context, p *publication) error {
 	for _, t := range targets {
 		ch.copies[t]++
 		if t.q.exclusive() || (t.delegated && c.user != b.own) {
-			b.chargeProducedLocked(c.user, p.size-p.overhead())
+			b.quotas.chargeProducedLocked(c.user, p.size-p.overhead())
 		}
 	}
 	done(nil)
@@ -258,7 +258,7 @@ func (ch *Channel) send(ctx context.Context, p *publication) error {
 	}
 
 	for _, x := range p.delaying {
-		b.delay(ctx, x, c.principal, p.Message, done)
+		b.delays.delay(ctx, x, c.principal, p.Message, done)
 	}
 	return nil
 }
@@ -321,9 +321,9 @@ func (ch *Channel) confirmLocked() {
 		c.changedLocked()
 		declined := errors.Is(p.err, errOverflow) || errors.Is(p.err, errDeleted)
 		if p.err == nil {
-			c.b.br.published.Add(1)
+			c.b.counters.published.Add(1)
 		} else {
-			c.b.br.refused.Add(1)
+			c.b.counters.refused.Add(1)
 			if !declined {
 				c.b.warnOfCluster("cannot put a message into a queue", p.err, "exchange", p.Exchange, "key", p.RoutingKey)
 			}
@@ -372,7 +372,7 @@ func (q *queue) put(ctx context.Context, p put) {
 	case q.gone:
 		p.done(nil)
 	case q.exclusive() && q.def.Gateway != b.id:
-		b.forwardLocked(q, p)
+		b.forwarder.forwardLocked(q, p)
 	case q.exclusive():
 		p.done(q.appendInMemoryLocked(p.encodedMessage))
 	case p.ttlIn(q) == 0 && q.consumersLocked() == 0 && !p.dead: // dead letters that multiply must wait in topics
@@ -471,7 +471,7 @@ func (q *queue) store(ctx context.Context, p put) {
 			q.noteExpiryLocked(millis(ttl))
 		}
 		if err == nil && r.Offset == 0 {
-			q.checkTopicLocked(r.Topic)
+			b.topicChecker.checkSoonLocked(q, r.Topic)
 		}
 		p.done(err)
 	}

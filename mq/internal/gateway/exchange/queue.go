@@ -101,7 +101,7 @@ func withQueue(u *user, cfg mq.QueueConfig, fn func(*mq.Queue) error) error {
 // endLocked cancels the consumers of a queue that is deleted, and drops what the gateway has of its messages.
 func (q *queue) endLocked() {
 	q.gone = true
-	delete(q.b.mu.queues, q.def.ID)
+	delete(q.b.catalog.queues, q.def.ID)
 	q.limiter.closeAccount()
 	q.reportWithheldLocked()
 	for _, s := range q.sources {
@@ -120,7 +120,7 @@ func (q *queue) consumersLocked() int {
 	if s := q.exclusiveSourceLocked(); s != nil {
 		return len(s.consumers)
 	}
-	return len(q.b.mu.consumers[q.def.ID])
+	return len(q.b.catalog.consumers[q.def.ID])
 }
 
 func (q *queue) consumers() int {
@@ -212,7 +212,7 @@ func (q *queue) info(ctx context.Context) (info mq.QueueInfo, _ error) {
 	b, began := q.b, time.Now()
 	infos, err := b.own.kafka.Queues(ctx, q.def.Topic)
 	if time.Since(began) > slowCount {
-		b.noteSlowCount(q.def.Topic)
+		b.slowCounts.note(q.def.Topic)
 	}
 	switch {
 	case err == nil:
@@ -233,30 +233,38 @@ func (q *queue) info(ctx context.Context) (info mq.QueueInfo, _ error) {
 // slowCount is a little less than the time that a count waits for an unresponsive broker. A count asks every broker.
 const slowCount = 400 * time.Millisecond
 
-// noteSlowCount makes Get stop counting messages, until a count in the background is fast again.
-func (b *backend) noteSlowCount(group string) {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	if b.mu.countsSlowly {
+// slowCounts tracks whether counting a queue's messages is slow, as it is while any broker does not respond. Get then
+// estimates the number, so that one dead broker does not slow down the queues on all others.
+type slowCounts struct {
+	*session
+	kafka *mq.Client
+	slow  bool
+}
+
+// note makes Get stop counting messages, until a count in the background is fast again.
+func (s *slowCounts) note(group string) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.slow {
 		return
 	}
-	b.mu.countsSlowly = true
-	b.goLocked(func() {
+	s.slow = true
+	s.goLocked(func() {
 		for slow := true; slow; {
 			began := time.Now()
-			_, _ = b.own.kafka.Queues(b.ctx, group) // only its time matters
+			_, _ = s.kafka.Queues(s.ctx, group) // only its time matters
 			slow = time.Since(began) > slowCount
 		}
-		b.mu.Lock()
-		defer b.mu.Unlock()
-		b.mu.countsSlowly = false
+		s.mu.Lock()
+		defer s.mu.Unlock()
+		s.slow = false
 	})
 }
 
-func (b *backend) countsSlowly() bool {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	return b.mu.countsSlowly
+func (s *slowCounts) isSlow() bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.slow
 }
 
 // Get reuses a count of at least longQueue messages for countLasts, unless this gateway changes the queue in another
@@ -271,7 +279,7 @@ func (q *queue) readyAfterGet(ctx context.Context, taken *item) (n int, err erro
 	}
 	b.mu.Lock()
 	q.cachedCount--
-	n, slow := q.cachedCount, b.mu.countsSlowly
+	n, slow := q.cachedCount, b.slowCounts.slow
 	known := n >= longQueue && time.Since(q.countedAt) < countLasts && q.consumersLocked() == 0
 	b.mu.Unlock()
 	if known {

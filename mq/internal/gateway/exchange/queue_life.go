@@ -23,19 +23,6 @@ import (
 //  3. Deleting: deleteQueue removes the bindings, and finishDeletion deletes the topics, the group and the znode.
 //  4. Deleted: the topics are gone, but the group still has members. A client may declare the name again.
 
-// setState writes a shared queue's znode, whose lock the caller holds.
-func (b *backend) setState(def topology.Queue, state topology.State) error {
-	_, err := b.znodes.Do(b.ctx, b.stateOp(def, state))
-	return err
-}
-
-// stateOp returns the write of setState.
-func (b *backend) stateOp(def topology.Queue, state topology.State) zk.Op {
-	def.State = state
-	z := topology.Znode{Queue: &def}
-	return zk.SetOp(b.znodes.Path(topology.QueuesDir, topology.Key(def.VirtualHost, def.Name)), z.Encode(), zk.AnyVersion)
-}
-
 // createFromScratch is createShared for the usual case, in two writes: the queue has one topic, all releases read its
 // znode, and nothing of it exists. In any other case it returns false and no error.
 func (c *Connection) createFromScratch(ctx context.Context, def topology.Queue) (created bool, _ error) {
@@ -48,21 +35,21 @@ func (c *Connection) createFromScratch(ctx context.Context, def topology.Queue) 
 	if q.options().Levels() > 1 || z.LaterFeature() != "" {
 		return false, nil
 	}
-	if !b.allowsEverything(ctx) { // an earlier release's sweeper would adopt an existing topic, whatever the user's rights are
-		if exists, err := b.topicExists(ctx, def.Topic); exists || err != nil {
+	if !b.rights.allowsEverything(ctx) { // an earlier release's sweeper would adopt an existing topic, whatever the user's rights are
+		if exists, err := b.topics.exists(ctx, def.Topic); exists || err != nil {
 			return false, err
 		}
 	}
 
-	lock := b.lockOf(topology.QueuesDir, q.znode())
-	if err := lock.tryAcquire(b.createOp(topology.QueuesDir, q.znode(), z, zk.Persistent), b.znodes.NoteOp(def.Topic)); err != nil {
+	lock := b.znodes.lockOf(topology.QueuesDir, q.znode())
+	if err := lock.tryAcquire(b.znodes.createOp(topology.QueuesDir, q.znode(), z, zk.Persistent), b.znodes.NoteOp(def.Topic)); err != nil {
 		return false, gateway.Ignore(err, zk.ErrNodeExists)
 	}
-	defer b.unlock(lock)
-	if err := b.sync(ctx); err != nil {
+	defer lock.unlock()
+	if err := b.catalog.sync(ctx); err != nil {
 		return false, err
 	}
-	q.applyPolicies(b.host(def.VirtualHost)) // whoever changes them from now on sees the znode
+	q.applyPolicies(b.catalog.host(def.VirtualHost)) // whoever changes them from now on sees the znode
 
 	err := q.writeMarked(func(settings []mq.ConfigChange) error {
 		return c.user.kafka.CreateTopic(ctx, newTopic(def.Topic, settings))
@@ -77,10 +64,10 @@ func (c *Connection) createFromScratch(ctx context.Context, def topology.Queue) 
 		return false, q.undoCreation(ctx, q.topics(), err)
 	}
 
-	if err := lock.release(b.stateOp(def, topology.Ready)); err != nil {
+	if err := lock.release(b.znodes.stateOp(def, topology.Ready)); err != nil {
 		return false, err
 	}
-	return true, b.announce(ctx)
+	return true, b.peers.announce(ctx)
 }
 
 // undoCreation deletes a queue that the brokers have refused, and returns the refusal. After any other failure a
@@ -93,7 +80,7 @@ func (q *queue) undoCreation(ctx context.Context, created []string, cause error)
 	}
 	if len(created) == len(q.topics()) {
 		q.def.State = topology.Deleting
-		return errors.Join(cause, b.setState(*q.def, topology.Deleting), b.finishDeletion(ctx, q.def))
+		return errors.Join(cause, b.znodes.setState(*q.def, topology.Deleting), b.finishDeletion(ctx, q.def))
 	}
 	// The state Deleting would let a sweeper delete all the topics.
 	return errors.Join(cause, b.deleteTopics(ctx, created), q.removeZnodes(ctx))
@@ -103,7 +90,7 @@ func (q *queue) undoCreation(ctx context.Context, created []string, cause error)
 func (q *queue) removeZnodes(ctx context.Context) error {
 	b := q.b
 	notes, err := b.znodes.RemoveNoteOps(ctx, q.topics())
-	return errors.Join(err, b.writeEach(notes), b.remove(topology.QueuesDir, q.znode()))
+	return errors.Join(err, b.znodes.writeEach(notes), b.znodes.remove(topology.QueuesDir, q.znode()))
 }
 
 // createShared creates a shared queue. The caller holds the lock of its znode, which is missing or Deleted. If the
@@ -114,24 +101,24 @@ func (c *Connection) createShared(ctx context.Context, def topology.Queue) error
 	b, q := c.b, c.b.newQueue(&def, nil)
 	existing, err := c.checkExistingTopics(ctx, q)
 	if err == nil {
-		err = b.sync(ctx)
+		err = b.catalog.sync(ctx)
 	}
 
-	e := b.entry(topology.QueuesDir, q.znode())
+	e := b.catalog.entry(topology.QueuesDir, q.znode())
 	markedDeleted := e != nil && e.Queue != nil && e.Queue.State == topology.Deleted
 	if err == nil && markedDeleted {
-		err = b.setState(def, topology.Creating)
+		err = b.znodes.setState(def, topology.Creating)
 	} else if err == nil {
-		err = b.create(topology.QueuesDir, q.znode(), topology.Znode{Queue: &def}, zk.Persistent)
+		err = b.znodes.create(topology.QueuesDir, q.znode(), topology.Znode{Queue: &def}, zk.Persistent)
 	}
 	if err == nil {
-		err = b.sync(ctx)
+		err = b.catalog.sync(ctx)
 	}
 
-	if e := b.entry(topology.QueuesDir, q.znode()); err != nil || !e.isQueue(def.ID) {
+	if e := b.catalog.entry(topology.QueuesDir, q.znode()); err != nil || !e.isQueue(def.ID) {
 		return err // an exclusive queue has come first
 	}
-	q.applyPolicies(b.host(def.VirtualHost)) // whoever changes them from now on sees the znode
+	q.applyPolicies(b.catalog.host(def.VirtualHost)) // whoever changes them from now on sees the znode
 
 	created, err := c.createTopics(ctx, q, existing)
 	if err == nil {
@@ -140,14 +127,14 @@ func (c *Connection) createShared(ctx context.Context, def topology.Queue) error
 	if err != nil {
 		return q.undoCreation(ctx, created, err)
 	}
-	return b.setState(def, topology.Ready)
+	return b.znodes.setState(def, topology.Ready)
 }
 
 // checkExistingTopics returns the topics of a new queue that exist already, and checks the rights to adopt them. The
 // right to create each topic is checked here too, because a sweeper may finish the creation with the gateway's login.
 func (c *Connection) checkExistingTopics(ctx context.Context, q *queue) (existing []string, _ error) {
 	for _, topic := range q.topics() {
-		exists, err := c.b.topicExists(ctx, topic)
+		exists, err := c.b.topics.exists(ctx, topic)
 		if err == nil {
 			err = c.need(ctx, mq.ACLCreate, "queue", q.def.Name, topic)
 		}
@@ -196,10 +183,10 @@ func (c *Connection) createTopics(ctx context.Context, q *queue, existing []stri
 // the lock of its znode, which has def. If the gateway ends halfway, a sweeper opens the queue again.
 func (b *backend) deleteIfEmpty(ctx context.Context, lock *znodeLock, q *queue, def topology.Queue) error {
 	def.Closing = true
-	err := b.setState(def, topology.Ready)
+	err := b.znodes.setState(def, topology.Ready)
 	messages := 0
 	if err == nil {
-		err = b.announce(ctx)
+		err = b.peers.announce(ctx)
 	}
 	if err == nil {
 		messages, err = q.count(ctx, true)
@@ -208,7 +195,7 @@ func (b *backend) deleteIfEmpty(ctx context.Context, lock *znodeLock, q *queue, 
 		return b.deleteQueue(ctx, lock, q)
 	}
 	def.Closing = false
-	return cmp.Or(b.setState(def, topology.Ready), err, q.notEmpty())
+	return cmp.Or(b.znodes.setState(def, topology.Ready), err, q.notEmpty())
 }
 
 func (q *queue) notEmpty() error { return Refuse(PreconditionFailed, "%s not empty", q) }
@@ -220,10 +207,10 @@ func (b *backend) deleteQueue(ctx context.Context, lock *znodeLock, q *queue) er
 	if q.exclusive() {
 		err = b.removeExclusive(q)
 	} else {
-		err = b.setState(*q.def, topology.Deleting)
+		err = b.znodes.setState(*q.def, topology.Deleting)
 	}
 	if err == nil {
-		err = b.announce(ctx)
+		err = b.peers.announce(ctx)
 	}
 	if err == nil {
 		err = b.unbindAll(ctx, q.def.ID)
@@ -236,7 +223,7 @@ func (b *backend) deleteQueue(ctx context.Context, lock *znodeLock, q *queue) er
 			failure = lock.release(lastWrites...)
 		}
 		if errors.Is(failure, zk.ErrNoNode) { // WidenTopics has just removed a topic's note
-			failure = b.writeEach(lastWrites)
+			failure = b.znodes.writeEach(lastWrites)
 		}
 		b.warnOfCluster("cannot delete the topics of a queue yet", failure, "queue", q.def.Name)
 	}
@@ -254,15 +241,15 @@ func (b *backend) removeExclusive(q *queue) error {
 	}
 	return gateway.Again(b.ctx, func() error {
 		if again {
-			if err := b.sync(b.ctx); err != nil {
+			if err := b.catalog.sync(b.ctx); err != nil {
 				return err
 			}
-			if e := b.entry(topology.QueuesDir, q.znode()); !e.isQueue(q.def.ID) {
+			if e := b.catalog.entry(topology.QueuesDir, q.znode()); !e.isQueue(q.def.ID) {
 				return nil
 			}
 		}
 		again = true
-		return b.removeQueueWhile(b.znodes.Path(topology.GatewaysDir, b.id), q) // an evicted gateway has lost the name
+		return b.znodes.removeQueueWhile(b.znodes.Path(topology.GatewaysDir, b.id), q) // an evicted gateway has lost the name
 	})
 }
 
@@ -276,22 +263,12 @@ func (b *backend) finishDeletion(ctx context.Context, def *topology.Queue) error
 	if err != nil {
 		return err
 	}
-	return b.writeEach(lastWrites)
-}
-
-// writeEach makes some writes one by one, and skips those whose znodes are gone.
-func (b *backend) writeEach(writes []zk.Op) error {
-	for _, op := range writes {
-		if _, err := b.znodes.Do(b.ctx, op); gateway.Ignore(err, zk.ErrNoNode) != nil {
-			return err
-		}
-	}
-	return nil
+	return b.znodes.writeEach(lastWrites)
 }
 
 // deleteStorage deletes the topics and the share group of a queue, and returns the writes that record the outcome.
 func (b *backend) deleteStorage(ctx context.Context, def *topology.Queue) ([]zk.Op, error) {
-	q := b.newQueue(def, b.host(def.VirtualHost))
+	q := b.newQueue(def, b.catalog.host(def.VirtualHost))
 	own, err := q.ownTopics(ctx)
 	if err != nil {
 		return nil, err
@@ -318,13 +295,13 @@ func (b *backend) deleteStorage(ctx context.Context, def *topology.Queue) ([]zk.
 		return writes, nil
 	}
 	// The receivers of a killed gateway stay members for longer than a client can wait to declare the name again.
-	return append(writes, b.stateOp(*def, topology.Deleted)), nil
+	return append(writes, b.znodes.stateOp(*def, topology.Deleted)), nil
 }
 
 func (q *queue) deleteTopics(ctx context.Context, topics []string) error {
 	b := q.b
 	if q.options().DeadLetterExchange != nil {
-		if err := b.awaitLetters(ctx, q.def.Topic); err != nil {
+		if err := b.brokerLetters.awaitRouted(ctx, q.def.Topic); err != nil {
 			return err
 		}
 	}
@@ -335,7 +312,7 @@ func (q *queue) deleteTopics(ctx context.Context, topics []string) error {
 func (b *backend) deleteTopics(ctx context.Context, topics []string) error {
 	for _, topic := range topics {
 		// If the session has ended meanwhile, so has the lock, and the topic may be that of a new queue.
-		if err := b.ensureFresh(ctx); err != nil {
+		if err := b.catalog.ensureFresh(ctx); err != nil {
 			return err
 		}
 		if err := b.own.kafka.DeleteTopics(ctx, topic); gateway.Ignore(err, mq.ErrUnknownTopicOrPartition) != nil {
@@ -355,4 +332,58 @@ func (q *queue) deleteGroup(ctx context.Context) error {
 			}
 		}
 	})
+}
+
+// maintainQueue does what is due for the shared queue with a znode. The caller may have taken its lock already.
+func (b *backend) maintainQueue(ctx context.Context, lock *znodeLock, key string) error {
+	return b.catalog.changeUnder(ctx, lock, topology.QueuesDir, key, func(lock *znodeLock, e *entry) error {
+		if e == nil || e.Queue == nil || e.Queue.Topic == "" {
+			return nil
+		}
+		def := *e.Queue
+		if def.State != topology.Ready {
+			return b.finishStateChange(ctx, &def)
+		} else if def.Closing { // its deleter has lost the lock
+			def.Closing = false
+			return b.znodes.setState(def, topology.Ready)
+		}
+		b.mu.Lock()
+		q := b.catalog.queues[def.ID]
+		due := q != nil && q.dueLocked(e, 0)
+		broken := q != nil && q.broken
+		if broken {
+			q.broken = false
+		}
+		b.mu.Unlock()
+		switch {
+		case due && def.Consumed && !def.AutoDelete:
+			def.Consumed = false
+			return b.znodes.setState(def, topology.Ready)
+		case due:
+			return b.deleteQueue(ctx, lock, q)
+		case broken:
+			return q.provision(ctx)
+		}
+		return nil
+	})
+}
+
+// finishStateChange finishes the creation or the deletion of a shared queue. The caller holds the lock of its znode.
+func (b *backend) finishStateChange(ctx context.Context, def *topology.Queue) error {
+	if def.State != topology.Creating {
+		if err := b.peers.announce(ctx); err != nil {
+			return err
+		}
+		return b.finishDeletion(ctx, def)
+	}
+
+	def = new(*def) // provision may change it
+	switch err := b.newQueue(def, b.catalog.host(def.VirtualHost)).provision(ctx); {
+	case err == nil:
+		return b.znodes.setState(*def, topology.Ready)
+	case AsError(err).Code == InternalError:
+		return err
+	}
+	// The topics stay, since they may have been there before.
+	return b.znodes.remove(topology.QueuesDir, topology.Key(def.VirtualHost, def.Name))
 }

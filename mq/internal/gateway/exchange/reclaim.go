@@ -6,7 +6,6 @@ import (
 
 	"github.com/vivarium-go/vivarium/mq/internal/gateway"
 	"github.com/vivarium-go/vivarium/mq/internal/gateway/exchange/topology"
-	"github.com/vivarium-go/vivarium/zk"
 )
 
 // The znodes of a killed gateway's exclusive queues and consumers last until its session expires, and its clients are
@@ -14,69 +13,62 @@ import (
 
 // gatewayRuns reports whether the gateway with a ZooKeeper session runs. For a dead one it waits until that is evicted.
 // If ctx ends first, it returns true.
-func (b *backend) gatewayRuns(ctx context.Context, session int64) bool {
+func (p *peers) gatewayRuns(ctx context.Context, session int64) bool {
 	var owner string
-	b.mu.Lock()
-	for id, e := range b.mu.znodes[topology.GatewaysDir] {
+	p.mu.Lock()
+	for id, e := range p.catalog.entries[topology.GatewaysDir] {
 		if e.stat.EphemeralOwner == session {
 			owner = id
 		}
 	}
-	b.mu.Unlock()
-	if owner == b.id {
+	p.mu.Unlock()
+	if owner == p.id {
 		return true
 	}
 
-	_, err := b.call(ctx, owner, &request{Probe: owner})
+	_, err := p.call(ctx, owner, &request{Probe: owner})
 	return !errors.Is(err, errPeerGone)
 }
 
 // reclaimQueue deletes another connection's exclusive queue if its gateway is dead. Otherwise it returns the refusal.
 func (b *backend) reclaimQueue(ctx context.Context, q *queue) error {
-	if e := b.entry(topology.QueuesDir, q.znode()); e.isQueue(q.def.ID) && b.gatewayRuns(ctx, e.stat.EphemeralOwner) {
+	if e := b.catalog.entry(topology.QueuesDir, q.znode()); e.isQueue(q.def.ID) && b.peers.gatewayRuns(ctx, e.stat.EphemeralOwner) {
 		return lockedByOwner(q)
 	}
 
 	return gateway.Again(ctx, func() error {
-		return b.change(ctx, topology.QueuesDir, q.znode(), func(_ *znodeLock, e *entry) error {
+		return b.catalog.change(ctx, topology.QueuesDir, q.znode(), func(_ *znodeLock, e *entry) error {
 			if !e.isQueue(q.def.ID) {
 				return nil
 			}
 			// If the session expires right now, a new queue may take the name. The owner's znode is then gone too.
-			if err := b.removeQueueWhile(b.znodes.Path(topology.ConnectionsDir, q.def.Connection), q); err != nil {
+			if err := b.znodes.removeQueueWhile(b.znodes.Path(topology.ConnectionsDir, q.def.Connection), q); err != nil {
 				return err
 			}
-			return b.sync(ctx)
+			return b.catalog.sync(ctx)
 		})
 	})
-}
-
-// removeQueueWhile makes one attempt to delete the znode of an exclusive queue, provided that another znode exists.
-func (b *backend) removeQueueWhile(path string, q *queue) error {
-	_, err := b.znodes.Client.Multi(b.ctx,
-		zk.CheckOp(path, zk.AnyVersion), zk.DeleteOp(b.znodes.Path(topology.QueuesDir, q.znode()), zk.AnyVersion))
-	return gateway.Ignore(err, zk.ErrNoNode)
 }
 
 // reclaimConsumers removes the consumers that dead gateways have left on a queue.
 func (b *backend) reclaimConsumers(ctx context.Context, q *queue) error {
 	bySession := map[int64][]string{}
 	b.mu.Lock()
-	for name := range b.mu.consumers[q.def.ID] {
-		session := b.mu.znodes[topology.ConsumersDir][name].stat.EphemeralOwner
+	for name := range b.catalog.consumers[q.def.ID] {
+		session := b.catalog.entries[topology.ConsumersDir][name].stat.EphemeralOwner
 		bySession[session] = append(bySession[session], name)
 	}
 	b.mu.Unlock()
 
 	for session, names := range bySession {
-		if b.gatewayRuns(ctx, session) {
+		if b.peers.gatewayRuns(ctx, session) {
 			continue
 		}
 		for _, name := range names {
-			if err := b.remove(topology.ConsumersDir, name); err != nil {
+			if err := b.znodes.remove(topology.ConsumersDir, name); err != nil {
 				return err
 			}
 		}
 	}
-	return b.sync(ctx)
+	return b.catalog.sync(ctx)
 }

@@ -8,14 +8,14 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/gateway/exchange/topology"
 )
 
-// allGatewaysUpgraded reports whether every running gateway reads this release's format. The caller has synced.
-func (b *backend) allGatewaysUpgraded(ctx context.Context) bool {
-	b.mu.Lock()
-	gateways := maps.Clone(b.mu.znodes[topology.GatewaysDir])
-	b.mu.Unlock()
+// allUpgraded reports whether every running gateway reads this release's format. The caller has synced.
+func (p *peers) allUpgraded(ctx context.Context) bool {
+	p.mu.Lock()
+	gateways := maps.Clone(p.catalog.entries[topology.GatewaysDir])
+	p.mu.Unlock()
 
 	for _, e := range gateways {
-		if e.Reads < topology.Format && b.gatewayRuns(ctx, e.stat.EphemeralOwner) {
+		if e.Reads < topology.Format && p.gatewayRuns(ctx, e.stat.EphemeralOwner) {
 			return false
 		}
 	}
@@ -23,8 +23,8 @@ func (b *backend) allGatewaysUpgraded(ctx context.Context) bool {
 }
 
 // checkFormat refuses a znode that a running gateway could not read. The caller has synced.
-func (b *backend) checkFormat(ctx context.Context, z topology.Znode) error {
-	if feature := z.LaterFeature(); feature != "" && !b.allGatewaysUpgraded(ctx) {
+func (p *peers) checkFormat(ctx context.Context, z topology.Znode) error {
+	if feature := z.LaterFeature(); feature != "" && !p.allUpgraded(ctx) {
 		return Refuse(PreconditionFailed, "%s cannot be used while a gateway of an earlier release runs", feature)
 	}
 	return nil
@@ -36,12 +36,12 @@ func (c *Connection) chooseLevels(ctx context.Context, def *topology.Queue) erro
 	b := c.b
 	options, _ := def.Options(nil) // its declaration has checked them
 	levels := options.NewLevels()
-	if levels == nil || !b.allGatewaysUpgraded(ctx) {
+	if levels == nil || !b.peers.allUpgraded(ctx) {
 		return nil
 	}
 
 	topic := topology.QueueTopic(b.cfg.Name, def.VirtualHost, def.Name, false)
-	limit, err := b.describeLockLimit(ctx, topic)
+	limit, err := b.topics.describeLockLimit(ctx, topic)
 	if !limit.brokersUpgraded {
 		return err
 	}

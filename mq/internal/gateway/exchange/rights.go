@@ -3,132 +3,16 @@ package exchange
 import (
 	"context"
 	"errors"
-	"maps"
-	"slices"
 	"strings"
 	"time"
 
 	"github.com/vivarium-go/vivarium/mq"
-	"github.com/vivarium-go/vivarium/mq/internal/gateway"
 	"github.com/vivarium-go/vivarium/mq/internal/gateway/exchange/topology"
 )
 
-// rightsKey identifies cached rights. It includes the login that asked, so that a login whose password was withdrawn
-// cannot use the results of a later login.
-type rightsKey struct {
-	asker            userKey
-	principal, topic string
-	group            bool // the rights are those to the share group of the topic's name
-}
-
-type rights struct {
-	allowed []mq.ACLOperation
-	asked   time.Time
-}
-
-// rightsMax bounds the cached rights, to about a tenth of the budget. Clients choose the names in them.
-func (cfg *Settings) rightsMax() int { return cfg.budgetBytes() / 5000 }
-
-// permits reports whether the brokers let a principal do something to a topic. It asks them as u. A permission is
-// remembered for checkPeriod, and for longer while the brokers do not respond.
-func (b *backend) permits(ctx context.Context, u *user, principal string, op mq.ACLOperation, topic string) (bool, error) {
-	return b.permitsKey(ctx, u, rightsKey{asker: u.key, principal: principal, topic: topic}, op, false)
-}
-
-// permitsKey is like permits, but takes any key. With refusalLasts it caches a refusal for as long as a permission.
-func (b *backend) permitsKey(ctx context.Context, u *user, key rightsKey, op mq.ACLOperation, refusalLasts bool) (bool, error) {
-	b.mu.Lock()
-	known, found := b.mu.rights[key]
-	b.mu.Unlock()
-	if !found && key.principal == "" && b.allowsEverything(ctx) {
-		return true, nil
-	}
-
-	permitted := slices.Contains(known.allowed, op)
-	timeout := requestTimeout
-	trusted := permitted || (found && refusalLasts)
-	if trusted {
-		timeout = time.Second
-		if time.Since(known.asked) < checkPeriod {
-			return permitted, nil
-		}
-	}
-
-	principal := key.principal
-	ask := u.kafka.AuthorizedOperations
-	if key.group {
-		ask = b.groupOperations
-	} else if u != b.own {
-		principal = ""
-	}
-
-	ctx, cancel := context.WithTimeout(ctx, timeout)
-	defer cancel()
-	allowed, err := ask(ctx, principal, key.topic)
-	if trusted && errors.Is(err, context.DeadlineExceeded) {
-		allowed = known.allowed
-	} else if err != nil {
-		return false, err
-	}
-
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	for other := range b.mu.rights { // a full cache drops a random entry
-		if len(b.mu.rights) < b.cfg.rightsMax() {
-			break
-		}
-		delete(b.mu.rights, other)
-	}
-	b.mu.rights[key] = rights{allowed, time.Now()}
-	return slices.Contains(allowed, op), nil
-}
-
-// authorizerCheck is what the brokers last said about their authorizer.
-type authorizerCheck struct {
-	present bool // it is never unset
-	absent  bool // neither is set if the brokers did not respond
-	asked   time.Time
-}
-
-// allowsEverything reports whether the brokers have no authorizer, which saves a request for each queue. The result is
-// remembered for as long as a permission.
-func (b *backend) allowsEverything(ctx context.Context) bool {
-	b.mu.Lock()
-	last := b.mu.authorizer
-	b.mu.Unlock()
-	if last.present || time.Since(last.asked) < checkPeriod {
-		return last.absent
-	}
-
-	ctx, cancel := context.WithTimeout(ctx, time.Second)
-	defer cancel()
-	hasACLs, err := b.hasACLs(ctx)
-	check := authorizerCheck{present: hasACLs && err == nil, absent: !hasACLs, asked: time.Now()}
-	if errors.Is(err, context.DeadlineExceeded) {
-		check.absent = last.absent
-	}
-
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	b.mu.authorizer = check
-	return check.absent
-}
-
-// pruneCachesLocked drops the cached rights that are older than outageMax, and the quota usage of the users who have
-// disconnected and whose quota has recovered.
-func (b *backend) pruneCachesLocked() {
-	maps.DeleteFunc(b.mu.rights, func(_ rightsKey, r rights) bool { return time.Since(r.asked) > outageMax })
-	maps.DeleteFunc(b.mu.usages, func(_ string, u *usage) bool {
-		return min(time.Since(u.producedUntil), time.Since(u.consumedUntil)) > quotaBurst
-	})
-	for key, u := range b.mu.users {
-		b.mu.usages[key.name] = u.usage
-	}
-}
-
 // need returns AccessRefused unless the connection's user may do something to the topic of a queue or an exchange.
 func (c *Connection) need(ctx context.Context, op mq.ACLOperation, kind, name, topic string) error {
-	ok, err := c.b.permits(ctx, c.user, c.principal, op, topic)
+	ok, err := c.b.rights.permits(ctx, c.user, c.principal, op, topic)
 	if err != nil || ok {
 		return err
 	}
@@ -160,9 +44,6 @@ func (c *Connection) needQueue(ctx context.Context, op mq.ACLOperation, q *queue
 // usesGatewayLogin reports whether the brokers see the gateway's login in place of the connection's principal.
 func (c *Connection) usesGatewayLogin() bool { return c.user == c.b.own && c.principal != "" }
 
-// groupNeeds is what a receiver needs on its share group.
-var groupNeeds = []mq.ACLOperation{mq.ACLRead, mq.ACLDescribeConfigs}
-
 // needToTake checks the right to read a queue. If the connection uses the gateway's login, needToTake also checks the
 // priority topics and the share group, because the brokers do not see the user.
 func (c *Connection) needToTake(ctx context.Context, q *queue) error {
@@ -175,53 +56,13 @@ func (c *Connection) needToTake(ctx context.Context, q *queue) error {
 		}
 	}
 	for _, op := range groupNeeds {
-		if ok, err := c.b.permitsKey(ctx, c.user, rightsKey{principal: c.principal, topic: q.resource, group: true}, op, false); err != nil {
+		if ok, err := c.b.rights.permitsKey(ctx, c.user, rightsKey{principal: c.principal, topic: q.resource, group: true}, op, false); err != nil {
 			return err
 		} else if !ok {
 			return Refuse(AccessRefused, "read access to %s refused for user '%s': it needs %s on the group %s", q, c.info.User, op, q.resource)
 		}
 	}
 	return nil
-}
-
-// groupOperations returns the operations in groupNeeds that a principal may perform on a share group. Brokers report
-// another principal's rights only for topics, so the gateway evaluates the ACLs itself. The gateway does not know which
-// host the brokers see, so an ACL for one host can only deny.
-func (b *backend) groupOperations(ctx context.Context, principal, name string) (allowed []mq.ACLOperation, _ error) {
-	acls, err := b.own.kafka.DescribeACLs(ctx, mq.ACLFilter{Name: name, Pattern: mq.ACLMatch})
-	if err != nil {
-		return groupNeeds, gateway.Ignore(err, mq.ErrSecurityDisabled)
-	}
-
-	onTopic, err := b.own.kafka.AuthorizedOperations(ctx, principal, name)
-	if err != nil {
-		return nil, err
-	}
-
-	exists := func(resource mq.ACLResource) bool {
-		return slices.ContainsFunc(acls, func(a mq.ACL) bool { return a.Resource == resource })
-	}
-	says := func(resource mq.ACLResource, permission mq.ACLPermission, op mq.ACLOperation) bool {
-		return slices.ContainsFunc(acls, func(a mq.ACL) bool {
-			grants := permission == mq.ACLAllow && resource == mq.ACLGroup
-			implied := grants && op == mq.ACLDescribeConfigs && a.Operation == mq.ACLAlterConfigs
-			matchesPrincipal := a.Principal == principal || a.Principal == "User:*"
-			matchesOperation := a.Operation == op || a.Operation == mq.ACLAll || implied
-			matchesHost := a.Host == "*" || !grants
-			matches := matchesPrincipal && matchesOperation && matchesHost
-			return a.Resource == resource && a.Permission == permission && matches
-		})
-	}
-
-	// If the principal may read the topic although no ACL allows it, then either the principal is a super user or the
-	// brokers allow access to resources without ACLs.
-	needsNone := slices.Contains(onTopic, mq.ACLRead) && !says(mq.ACLTopic, mq.ACLAllow, mq.ACLRead) && (exists(mq.ACLTopic) || !exists(mq.ACLGroup))
-	for _, op := range groupNeeds {
-		if !says(mq.ACLGroup, mq.ACLDeny, op) && (needsNone || says(mq.ACLGroup, mq.ACLAllow, op)) {
-			allowed = append(allowed, op)
-		}
-	}
-	return allowed, nil
 }
 
 // recheckLocked is called after a delivery for which no broker has checked the user's rights. Once in a checkPeriod it
@@ -269,10 +110,10 @@ func (w *hopAuthorizer) openLocked(h topology.Hop) bool {
 		return true // the right to the queue decides
 	case h.Exchange != nil:
 		k.topic = topology.ExchangeTopic(b.cfg.Name, h.Exchange.VirtualHost, h.Exchange.Name)
-	case b.mu.queues[h.Queue.ID] == nil:
+	case b.catalog.queues[h.Queue.ID] == nil:
 		return true // it gets nothing
 	default:
-		k.topic = b.mu.queues[h.Queue.ID].resourceFor(w.m)
+		k.topic = b.catalog.queues[h.Queue.ID].resourceFor(w.m)
 	}
 	if !w.closed[k] {
 		w.unchecked = append(w.unchecked, k)
@@ -284,7 +125,7 @@ func (w *hopAuthorizer) openLocked(h topology.Hop) bool {
 func (w *hopAuthorizer) check(ctx context.Context) (open bool, _ error) {
 	c, b, closed := w.c, w.c.b, len(w.closed)
 	for _, k := range w.unchecked {
-		ok, err := b.permitsKey(ctx, c.user, rightsKey{asker: c.user.key, principal: c.principal, topic: k.topic}, mq.ACLWrite, true)
+		ok, err := b.rights.permitsKey(ctx, c.user, rightsKey{asker: c.user.key, principal: c.principal, topic: k.topic}, mq.ACLWrite, true)
 		if err != nil {
 			return false, err
 		} else if !ok && w.delegated == nil {

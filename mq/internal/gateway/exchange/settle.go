@@ -36,7 +36,7 @@ func (s *source) requeueLocked(all []*item, c *Connection) {
 		}
 		return over
 	})
-	s.q.b.br.requeued.Add(int64(len(all)))
+	s.q.b.counters.requeued.Add(int64(len(all)))
 	s.releaseLocked(all, mq.RetryAfter(0, nil), c)
 }
 

@@ -157,7 +157,7 @@ func (q *queue) sourceLocked(u *user, polls bool) (*source, error) {
 	if q.sources == nil {
 		q.sources = map[sourceKey]*source{}
 	}
-	q.sources[key], b.mu.sources[s] = s, struct{}{}
+	q.sources[key], b.sweeper.sources[s] = s, struct{}{}
 	u.refs++
 	b.goLocked(func() { s.receive(ctx) })
 	return s, nil
@@ -200,7 +200,7 @@ func (s *source) receive(ctx context.Context) {
 		failure = errLeft
 	}
 	s.endLocked(failure)
-	b.releaseLocked(s.user)
+	b.users.releaseLocked(s.user)
 }
 
 func (s *source) receivedLocked(it *item) {
@@ -295,7 +295,7 @@ func (s *source) dispatchLocked() {
 	}
 
 	if !s.needsNoSweepLocked() {
-		s.q.b.sweepSoon()
+		s.q.b.sweeper.sweepSoon()
 	}
 
 	demand := 0
@@ -458,7 +458,7 @@ func (s *source) endLocked(err error) {
 		s.expiry.Stop()
 	}
 	delete(s.q.sources, s.sourceKey)
-	delete(s.q.b.mu.sources, s)
+	delete(s.q.b.sweeper.sources, s)
 }
 
 // drainLocked takes all that is ready.

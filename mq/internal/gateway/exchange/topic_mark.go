@@ -107,7 +107,7 @@ func (q *queue) createTopic(ctx context.Context, u *user, topic string) error {
 
 // adoptTopic gives an existing topic the queue's settings and mark.
 func (q *queue) adoptTopic(ctx context.Context, u *user, topic string) error {
-	return q.writeMarked(func(settings []mq.ConfigChange) error { return q.b.ensureTopic(ctx, u, topic, settings...) })
+	return q.writeMarked(func(settings []mq.ConfigChange) error { return q.b.topics.ensure(ctx, u, topic, settings...) })
 }
 
 // writeMarked calls write with the queue's further settings and its mark. The brokers refuse a mark while one of them

@@ -5,7 +5,6 @@ import (
 	"errors"
 
 	"github.com/vivarium-go/vivarium/mq"
-	"github.com/vivarium-go/vivarium/mq/internal/gateway"
 	"github.com/vivarium-go/vivarium/mq/internal/gateway/exchange/topology"
 )
 
@@ -21,7 +20,7 @@ func (c *Connection) createUnderFreeTopic(ctx context.Context, def topology.Queu
 		return collision
 	}
 
-	hasACLs, err := b.hasACLs(ctx)
+	hasACLs, err := b.rights.hasACLs(ctx)
 	if err != nil {
 		return err
 	}
@@ -33,24 +32,15 @@ func (c *Connection) createUnderFreeTopic(ctx context.Context, def topology.Queu
 	return c.createShared(ctx, def)
 }
 
-// hasACLs reports whether the brokers have an authorizer.
-func (b *backend) hasACLs(ctx context.Context) (bool, error) {
-	_, err := b.own.kafka.DescribeACLs(ctx, mq.ACLFilter{Name: b.cfg.Name})
-	if errors.Is(err, mq.ErrSecurityDisabled) {
-		return false, nil
-	}
-	return true, gateway.Ignore(err, mq.ErrClusterAuthorizationFailed)
-}
-
-// noteTwinLocked warns if a shared queue has an escaped topic although the cluster has ACLs.
-func (b *backend) noteTwinLocked(def *topology.Queue) {
-	usual := topology.QueueTopic(b.cfg.Name, def.VirtualHost, def.Name, false)
+// warnOfTwinLocked warns if a shared queue has an escaped topic although the cluster has ACLs.
+func (r *rightsCache) warnOfTwinLocked(def *topology.Queue) {
+	usual := topology.QueueTopic(r.name, def.VirtualHost, def.Name, false)
 	if def.Topic == usual {
 		return
 	}
-	b.goLocked(func() {
-		if hasACLs, err := b.hasACLs(b.ctx); hasACLs && err == nil {
-			b.log.Warn("the "+b.cfg.protocol+" gateway has a queue that the ACLs on its usual topic do not cover, because that name collides with another",
+	r.goLocked(func() {
+		if hasACLs, err := r.hasACLs(r.ctx); hasACLs && err == nil {
+			r.log.Warn("the "+r.protocol+" gateway has a queue that the ACLs on its usual topic do not cover, because that name collides with another",
 				"vhost", def.VirtualHost, "queue", def.Name, "topic", def.Topic, "usual", usual)
 		}
 	})

@@ -19,18 +19,18 @@ var lockBackoff = retry.Backoff{First: time.Millisecond, Max: 20 * time.Millisec
 // Every write to ZooKeeper costs a sync. So the first and the last write under a lock can be one transaction with the
 // creation or the deletion of the lock. If a response is lost, the token tells whether the transaction took effect.
 type znodeLock struct {
-	session     context.Context // ends with the ZooKeeper session
+	session     *session
 	znodes      *gateway.Znodes
 	path, token string
 	held        bool
 }
 
-func (b *backend) newLock(name string) *znodeLock {
-	return &znodeLock{session: b.ctx, znodes: &b.znodes, path: b.znodes.Path(topology.LocksDir, name), token: rand.Text()}
+func (s *znodeStore) newLock(name string) *znodeLock {
+	return &znodeLock{session: s.session, znodes: s.Znodes, path: s.Path(topology.LocksDir, name), token: rand.Text()}
 }
 
 // lockOf returns the lock of a znode of the catalog.
-func (b *backend) lockOf(dir, name string) *znodeLock { return b.newLock(dir + ":" + name) }
+func (s *znodeStore) lockOf(dir, name string) *znodeLock { return s.newLock(dir + ":" + name) }
 
 // tryAcquire takes the lock and makes some writes, or does neither. It returns zk.ErrNodeExists if the lock is taken.
 func (l *znodeLock) tryAcquire(writes ...zk.Op) error {
@@ -45,14 +45,14 @@ func (l *znodeLock) release(writes ...zk.Op) error {
 // setHeld repeats the transaction that takes or frees the lock until its outcome is known, or the session ends.
 func (l *znodeLock) setHeld(held bool, transaction []zk.Op) error {
 	sent := false
-	err := gateway.Again(l.session, func() error {
+	err := gateway.Again(l.session.ctx, func() error {
 		if sent {
 			if hasToken, err := l.hasToken(); err != nil || hasToken == held {
 				return err
 			}
 		}
 		sent = true
-		_, err := l.znodes.Client.Multi(l.session, transaction...)
+		_, err := l.znodes.Client.Multi(l.session.ctx, transaction...)
 		return err
 	})
 	if err == nil {
@@ -62,31 +62,31 @@ func (l *znodeLock) setHeld(held bool, transaction []zk.Op) error {
 }
 
 func (l *znodeLock) hasToken() (bool, error) {
-	if _, err := l.znodes.Do(l.session, zk.SyncOp(l.path)); err != nil {
+	if _, err := l.znodes.Do(l.session.ctx, zk.SyncOp(l.path)); err != nil {
 		return false, err
 	}
-	result, err := l.znodes.Do(l.session, zk.GetOp(l.path))
+	result, err := l.znodes.Do(l.session.ctx, zk.GetOp(l.path))
 	return string(result.Data) == l.token, gateway.Ignore(err, zk.ErrNoNode)
 }
 
-// unlock frees a lock if it is still held.
-func (b *backend) unlock(l *znodeLock) {
+// unlock frees the lock if it is still held.
+func (l *znodeLock) unlock() {
 	if !l.held {
 		return
 	}
 	if err := gateway.Ignore(l.release(), zk.ErrNoNode); err != nil {
-		b.cancel(err) // only the end of the session frees the lock now
+		l.session.cancel(err) // only the end of the session frees the lock now
 	}
 }
 
-// locked waits for a lock, and calls fn under it. As its last step, fn may release the lock.
-func (b *backend) locked(ctx context.Context, l *znodeLock, fn func() error) error {
+// run waits for the lock, and calls fn under it. As its last step, fn may release the lock.
+func (l *znodeLock) run(ctx context.Context, fn func() error) error {
 	var streak retry.Lasting
 	for attempts := 1; !l.held; attempts++ {
 		err := l.tryAcquire()
 		if errors.Is(err, zk.ErrNodeExists) {
 			if lasted, report := streak.Failed(time.Now()); report {
-				b.warn("waits for a lock", err, "for", lasted, "cure", "stop a gateway that hangs; a dead one's locks end with its ZooKeeper session")
+				l.session.warn("waits for a lock", err, "for", lasted, "cure", "stop a gateway that hangs; a dead one's locks end with its ZooKeeper session")
 			}
 			err = retry.Sleep(ctx, lockBackoff.Delay(attempts))
 		}
@@ -94,25 +94,6 @@ func (b *backend) locked(ctx context.Context, l *znodeLock, fn func() error) err
 			return err
 		}
 	}
-	defer b.unlock(l)
+	defer l.unlock()
 	return fn()
-}
-
-// change takes a znode's lock, syncs the catalog, and calls fn with the znode, or with nil if the znode does not exist.
-func (b *backend) change(ctx context.Context, dir, name string, fn func(*znodeLock, *entry) error) error {
-	return b.changeUnder(ctx, b.lockOf(dir, name), dir, name, fn)
-}
-
-// changeUnder is change with the znode's lock, which may be held already.
-func (b *backend) changeUnder(ctx context.Context, lock *znodeLock, dir, name string, fn func(*znodeLock, *entry) error) error {
-	return b.locked(ctx, lock, func() error {
-		if err := b.sync(ctx); err != nil {
-			return err
-		}
-		e := b.entry(dir, name)
-		if e != nil && e.Format == 0 {
-			return Refuse(PreconditionFailed, "the znode %s is damaged, or of a later release", b.znodes.Path(dir, name))
-		}
-		return fn(lock, e)
-	})
 }

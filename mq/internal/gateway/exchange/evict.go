@@ -1,0 +1,83 @@
+package exchange
+
+import (
+	"time"
+
+	"github.com/vivarium-go/vivarium/internal/base/retry"
+	"github.com/vivarium-go/vivarium/mq/internal/gateway/exchange/topology"
+	"github.com/vivarium-go/vivarium/zk"
+)
+
+// An unresponsive gateway holds up confirms and declarations, and its session may last long. So a peer evicts it by
+// deleting its znode. An evicted gateway closes its connections, so its exclusive queues need no more messages.
+//  1. The peer writes the suspect's znode, which makes the version odd.
+//  2. A live suspect writes the znode again, which makes the version even.
+//  3. The peer deletes the znode if the version stays odd for suspectTime, or if the suspect is silent on a working
+//     relay for silenceMax.
+
+const (
+	// suspectTime is how long a gateway has to make the version of its znode even again, after another has made it odd.
+	suspectTime = 2500 * time.Millisecond
+	// silenceMax is how long a suspect that still writes its znode may stay silent on a working relay.
+	silenceMax = 8 * time.Second
+)
+
+func (p *peers) bumpVersion(id string, e *entry) error {
+	z := e.Znode
+	if id == p.id { // a gateway of an earlier release drops this field
+		z.Reads = topology.Format
+	}
+	_, err := p.znodes.Do(p.ctx, zk.SetOp(p.znodes.Path(topology.GatewaysDir, id), z.Encode(), e.stat.Version))
+	return err
+}
+
+// startEviction watches a gateway until it responds, or has lost its znode.
+func (p *peers) startEviction(id string) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if p.suspects[id] {
+		return
+	}
+	p.suspects[id] = true
+	p.goLocked(func() {
+		if p.evict(id) {
+			p.log.Warn("the "+p.protocol+" gateway takes another for dead, which does not respond", "gateway", id)
+		}
+		p.mu.Lock()
+		defer p.mu.Unlock()
+		delete(p.suspects, id)
+	})
+}
+
+// evict takes the steps above, and reports whether it has deleted the suspect's znode.
+func (p *peers) evict(id string) bool {
+	const step = 250 * time.Millisecond
+	client, path := p.znodes.Client, p.znodes.Path(topology.GatewaysDir, id)
+	connected := client.WhileConnected()
+	connectedSince := time.Now()
+	relayWorksSince := time.Now()
+	for {
+		e := p.catalog.entry(topology.GatewaysDir, id)
+		// While this gateway cannot reach ZooKeeper, the suspect may be unable to as well. So the wait starts again.
+		if connected.Err() != nil {
+			connected = client.WhileConnected()
+			connectedSince = time.Now()
+		}
+		switch {
+		case e == nil:
+			return false
+		case e.stat.Version%2 == 0:
+			_ = p.bumpVersion(id, e) // fails if another gateway has written first
+		case min(time.Since(connectedSince), time.Since(e.seen)) > suspectTime && client.Delete(p.ctx, path, e.stat.Version) == nil:
+			return true
+		}
+		if retry.Sleep(p.ctx, step) != nil || p.responds(id, step) {
+			return false
+		}
+		if !p.responds(p.id, step) {
+			relayWorksSince = time.Now()
+		} else if time.Since(relayWorksSince) > silenceMax {
+			return !p.responds(id, callTimeout) && p.znodes.remove(topology.GatewaysDir, id) == nil
+		}
+	}
+}

@@ -1,0 +1,189 @@
+package exchange
+
+import (
+	"bytes"
+	"context"
+	"encoding/json"
+	"errors"
+
+	"github.com/vivarium-go/vivarium/mq"
+	"github.com/vivarium-go/vivarium/mq/internal/gateway"
+	"github.com/vivarium-go/vivarium/mq/internal/gateway/exchange/topology"
+)
+
+// An exclusive queue lives in the memory of one gateway, so the other gateways forward their copies of messages to it.
+// A sender has one numbered batch under way to each receiver, and sends the batch in parts that fit the relay. The
+// relay may lose messages, so the sender repeats each part until it gets a response. The receiver recognizes a repeated
+// part by its batch number and offset, and so appends no copy twice.
+
+// partBytesMax keeps a request within what a relay carries.
+const partBytesMax = 512 << 10
+
+const refusedOverflow, refusedMemory = "overflow", "memory"
+
+// forwarded is a copy of a message for an exclusive queue.
+type forwarded struct {
+	Queue   string      `json:"queue"`
+	Headers []mq.Header `json:"headers"`
+	Body    []byte      `json:"body"`
+}
+
+// forwarder sends copies to the exclusive queues of other gateways.
+type forwarder struct {
+	*session
+	catalog *catalog
+	peers   *peers
+	links   map[string]*link // by the receiver's id
+}
+
+// link has the copies that wait for another gateway. Its goroutine runs while there are any.
+type link struct {
+	queues  []*queue
+	puts    []put
+	running bool
+	batch   int64
+}
+
+// forwardLocked sends a copy to the gateway of an exclusive queue.
+func (f *forwarder) forwardLocked(q *queue, p put) {
+	id := q.def.Gateway
+	if f.catalog.entries[topology.GatewaysDir][id] == nil {
+		p.done(nil)
+		return
+	}
+	l := f.links[id]
+	if l == nil {
+		l = &link{}
+		f.links[id] = l
+	}
+	l.queues = append(l.queues, q)
+	l.puts = append(l.puts, p)
+	if !l.running {
+		l.running = true
+		f.goLocked(func() {
+			for f.sendBatch(id, l) {
+			}
+		})
+	}
+}
+
+// sendBatch sends the next batch of a link, and returns false if there is none.
+func (f *forwarder) sendBatch(id string, l *link) bool {
+	f.mu.Lock()
+	var copies []forwarded
+	for size := 0; len(copies) < len(l.puts) && size < partBytesMax/2; {
+		p := l.puts[len(copies)]
+		copies = append(copies, forwarded{l.queues[len(copies)].def.ID, p.headers, p.Body})
+		size = size + p.size
+	}
+
+	if l.running = len(copies) > 0; !l.running {
+		l.queues = nil
+		l.puts = nil
+	}
+	f.mu.Unlock()
+
+	if len(copies) == 0 {
+		return false
+	}
+	ctx, cancel := context.WithTimeout(f.ctx, requestTimeout)
+	defer cancel()
+	var resp response
+	data, err := json.Marshal(copies)
+	l.batch++
+	for rest := bytes.NewBuffer(data); err == nil && rest.Len() > 0; {
+		req := &request{From: f.id, Batch: l.batch, Offset: len(data) - rest.Len()}
+		req.Part = rest.Next(partBytesMax)
+		req.Last = rest.Len() == 0
+		resp, err = f.peers.call(ctx, id, req)
+	}
+
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	for i, p := range l.puts[:len(copies)] {
+		switch {
+		case err != nil || i >= len(resp.Refusals):
+			p.done(gateway.Ignore(err, errPeerGone)) // its queues have ended with it
+		case resp.Refusals[i] == "":
+			p.done(nil)
+		case resp.Refusals[i] == refusedOverflow:
+			p.done(errOverflow)
+		default:
+			p.done(errMemory)
+		}
+	}
+	clear(l.puts[:len(copies)])
+	l.queues = l.queues[len(copies):]
+	l.puts = l.puts[len(copies):]
+	return true
+}
+
+// forgetLocked drops the link to a gateway that has ended.
+func (f *forwarder) forgetLocked(id string) { delete(f.links, id) }
+
+// copyReceiver appends the copies from other gateways to this gateway's exclusive queues.
+type copyReceiver struct {
+	*session
+	catalog *catalog
+	inboxes map[string]*inbox // by the sender's id
+}
+
+// inbox is the last batch from another gateway.
+type inbox struct {
+	batch    int64
+	data     []byte
+	response *response // set when the batch is complete
+}
+
+// receivePart returns the response to a part of a batch, or nil if the gateway cannot take it.
+func (r *copyReceiver) receivePart(req *request) *response {
+	r.mu.Lock()
+	in := r.inboxes[req.From]
+	if in == nil && r.catalog.entries[topology.GatewaysDir][req.From] != nil {
+		in = &inbox{}
+		r.inboxes[req.From] = in
+	}
+	r.mu.Unlock()
+
+	if in == nil || req.Batch < in.batch {
+		return nil
+	} else if req.Batch > in.batch {
+		*in = inbox{batch: req.Batch}
+	}
+
+	if in.response != nil {
+		return in.response
+	}
+	if req.Offset == len(in.data) {
+		in.data = append(in.data, req.Part...)
+	}
+
+	if !req.Last {
+		return &response{}
+	}
+	var copies []forwarded
+	if json.Unmarshal(in.data, &copies) != nil {
+		return nil
+	}
+
+	in.data = nil
+	in.response = &response{Refusals: make([]string, len(copies))}
+	for i, f := range copies {
+		m := encodeMessage(messageOf("", f.Headers, f.Body))
+		r.mu.Lock()
+		var err error
+		if q := r.catalog.queues[f.Queue]; q != nil {
+			err = q.appendInMemoryLocked(m)
+		}
+		r.mu.Unlock()
+		if errors.Is(err, errOverflow) {
+			in.response.Refusals[i] = refusedOverflow
+		} else if err != nil {
+			in.response.Refusals[i] = refusedMemory
+		}
+	}
+	return in.response
+}
+
+// forgetLocked drops the inbox of a gateway that has ended.
+func (r *copyReceiver) forgetLocked(id string) { delete(r.inboxes, id) }

@@ -1,0 +1,181 @@
+package exchange
+
+import (
+	"context"
+	"errors"
+	"maps"
+	"slices"
+	"time"
+
+	"github.com/vivarium-go/vivarium/mq"
+	"github.com/vivarium-go/vivarium/mq/internal/gateway"
+)
+
+// rightsCache asks the brokers what a principal may do, and caches the responses. The gateway needs them wherever no
+// broker sees the user: for exchanges, for exclusive queues, and for what the gateway does with its own login.
+type rightsCache struct {
+	*session
+	own        *user
+	entriesMax int
+
+	entries    map[rightsKey]rights
+	authorizer authorizerCheck
+}
+
+// rightsKey identifies cached rights. It includes the login that asked, so that a login whose password was withdrawn
+// cannot use the results of a later login.
+type rightsKey struct {
+	asker            userKey
+	principal, topic string
+	group            bool // the rights are those to the share group of the topic's name
+}
+
+type rights struct {
+	allowed []mq.ACLOperation
+	asked   time.Time
+}
+
+// rightsMax bounds the cached rights, to about a tenth of the budget. Clients choose the names in them.
+func (cfg *Settings) rightsMax() int { return cfg.budgetBytes() / 5000 }
+
+// permits reports whether the brokers let a principal do something to a topic. It asks them as u. A permission is
+// remembered for checkPeriod, and for longer while the brokers do not respond.
+func (r *rightsCache) permits(ctx context.Context, u *user, principal string, op mq.ACLOperation, topic string) (bool, error) {
+	return r.permitsKey(ctx, u, rightsKey{asker: u.key, principal: principal, topic: topic}, op, false)
+}
+
+// permitsKey is like permits, but takes any key. With refusalLasts it caches a refusal for as long as a permission.
+func (r *rightsCache) permitsKey(ctx context.Context, u *user, key rightsKey, op mq.ACLOperation, refusalLasts bool) (bool, error) {
+	r.mu.Lock()
+	known, found := r.entries[key]
+	r.mu.Unlock()
+	if !found && key.principal == "" && r.allowsEverything(ctx) {
+		return true, nil
+	}
+
+	permitted := slices.Contains(known.allowed, op)
+	timeout := requestTimeout
+	trusted := permitted || (found && refusalLasts)
+	if trusted {
+		timeout = time.Second
+		if time.Since(known.asked) < checkPeriod {
+			return permitted, nil
+		}
+	}
+
+	principal := key.principal
+	ask := u.kafka.AuthorizedOperations
+	if key.group {
+		ask = r.groupOperations
+	} else if u != r.own {
+		principal = ""
+	}
+
+	ctx, cancel := context.WithTimeout(ctx, timeout)
+	defer cancel()
+	allowed, err := ask(ctx, principal, key.topic)
+	if trusted && errors.Is(err, context.DeadlineExceeded) {
+		allowed = known.allowed
+	} else if err != nil {
+		return false, err
+	}
+
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	for other := range r.entries { // a full cache drops a random entry
+		if len(r.entries) < r.entriesMax {
+			break
+		}
+		delete(r.entries, other)
+	}
+	r.entries[key] = rights{allowed, time.Now()}
+	return slices.Contains(allowed, op), nil
+}
+
+// pruneLocked drops the entries that are too old to bridge an outage of the brokers.
+func (r *rightsCache) pruneLocked() {
+	maps.DeleteFunc(r.entries, func(_ rightsKey, cached rights) bool { return time.Since(cached.asked) > outageMax })
+}
+
+// authorizerCheck is what the brokers last said about their authorizer.
+type authorizerCheck struct {
+	present bool // it is never unset
+	absent  bool // neither is set if the brokers did not respond
+	asked   time.Time
+}
+
+// allowsEverything reports whether the brokers have no authorizer, which saves a request for each queue. The result is
+// remembered for as long as a permission.
+func (r *rightsCache) allowsEverything(ctx context.Context) bool {
+	r.mu.Lock()
+	last := r.authorizer
+	r.mu.Unlock()
+	if last.present || time.Since(last.asked) < checkPeriod {
+		return last.absent
+	}
+
+	ctx, cancel := context.WithTimeout(ctx, time.Second)
+	defer cancel()
+	hasACLs, err := r.hasACLs(ctx)
+	check := authorizerCheck{present: hasACLs && err == nil, absent: !hasACLs, asked: time.Now()}
+	if errors.Is(err, context.DeadlineExceeded) {
+		check.absent = last.absent
+	}
+
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.authorizer = check
+	return check.absent
+}
+
+// hasACLs reports whether the brokers have an authorizer.
+func (r *rightsCache) hasACLs(ctx context.Context) (bool, error) {
+	_, err := r.own.kafka.DescribeACLs(ctx, mq.ACLFilter{Name: r.name})
+	if errors.Is(err, mq.ErrSecurityDisabled) {
+		return false, nil
+	}
+	return true, gateway.Ignore(err, mq.ErrClusterAuthorizationFailed)
+}
+
+// groupNeeds is what a receiver needs on its share group.
+var groupNeeds = []mq.ACLOperation{mq.ACLRead, mq.ACLDescribeConfigs}
+
+// groupOperations returns the operations in groupNeeds that a principal may perform on a share group. Brokers report
+// another principal's rights only for topics, so the gateway evaluates the ACLs itself. The gateway does not know which
+// host the brokers see, so an ACL for one host can only deny.
+func (r *rightsCache) groupOperations(ctx context.Context, principal, name string) (allowed []mq.ACLOperation, _ error) {
+	acls, err := r.own.kafka.DescribeACLs(ctx, mq.ACLFilter{Name: name, Pattern: mq.ACLMatch})
+	if err != nil {
+		return groupNeeds, gateway.Ignore(err, mq.ErrSecurityDisabled)
+	}
+
+	onTopic, err := r.own.kafka.AuthorizedOperations(ctx, principal, name)
+	if err != nil {
+		return nil, err
+	}
+
+	exists := func(resource mq.ACLResource) bool {
+		return slices.ContainsFunc(acls, func(a mq.ACL) bool { return a.Resource == resource })
+	}
+	says := func(resource mq.ACLResource, permission mq.ACLPermission, op mq.ACLOperation) bool {
+		return slices.ContainsFunc(acls, func(a mq.ACL) bool {
+			grants := permission == mq.ACLAllow && resource == mq.ACLGroup
+			implied := grants && op == mq.ACLDescribeConfigs && a.Operation == mq.ACLAlterConfigs
+			matchesPrincipal := a.Principal == principal || a.Principal == "User:*"
+			matchesOperation := a.Operation == op || a.Operation == mq.ACLAll || implied
+			matchesHost := a.Host == "*" || !grants
+			matches := matchesPrincipal && matchesOperation && matchesHost
+			return a.Resource == resource && a.Permission == permission && matches
+		})
+	}
+
+	// If the principal may read the topic although no ACL allows it, then either the principal is a super user or the
+	// brokers allow access to resources without ACLs.
+	needsNone := slices.Contains(onTopic, mq.ACLRead) && !says(mq.ACLTopic, mq.ACLAllow, mq.ACLRead) && (exists(mq.ACLTopic) || !exists(mq.ACLGroup))
+	for _, op := range groupNeeds {
+		if !says(mq.ACLGroup, mq.ACLDeny, op) && (needsNone || says(mq.ACLGroup, mq.ACLAllow, op)) {
+			allowed = append(allowed, op)
+		}
+	}
+	return allowed, nil
+}

@@ -1,0 +1,94 @@
+package exchange
+
+import (
+	"context"
+	"errors"
+	"slices"
+	"strconv"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/vivarium-go/vivarium/mq"
+	"github.com/vivarium-go/vivarium/mq/internal/gateway"
+)
+
+// topicAdmin describes, creates and configures the gateways' topics.
+type topicAdmin struct {
+	kafka  *mq.Client      // has the gateway's own login
+	znodes *gateway.Znodes // keeps a note of each new topic, which gets more replicas when the cluster grows
+}
+
+// deleteFinished is the setting with which a topic keeps exactly the messages that are not acknowledged.
+const deleteFinished = "queue.delete.finished"
+
+// topicSettings returns the settings that every topic of the gateways needs, after some further ones.
+func topicSettings(further []mq.ConfigChange) []mq.ConfigChange {
+	return append(slices.Clip(further),
+		mq.ConfigChange{Name: "max.message.bytes", Value: strconv.Itoa(recordBytesMax + 4*textBytesMax)},
+		mq.ConfigChange{Name: deleteFinished, Value: "true"})
+}
+
+// newTopic describes a topic with one partition and the topicSettings.
+func newTopic(name string, further []mq.ConfigChange) mq.TopicSpec {
+	configs := map[string]string{"retention.bytes": "-1", "cleanup.policy": "delete"} // whatever the brokers' defaults are
+	for _, setting := range topicSettings(further) {
+		configs[setting.Name] = setting.Value
+	}
+	return mq.TopicSpec{Name: name, Partitions: 1, Configs: configs}
+}
+
+// ensure creates a topic as u, or gives the topicSettings to a topic that exists.
+func (t *topicAdmin) ensure(ctx context.Context, u *user, topic string, further ...mq.ConfigChange) error {
+	exists, err := t.exists(ctx, topic)
+	if err != nil {
+		return err
+	}
+	if exists {
+		// A broker may still describe a topic that has just been deleted.
+		if err := t.kafka.AlterTopicConfigs(ctx, topic, topicSettings(further)...); !errors.Is(err, mq.ErrUnknownTopicOrPartition) {
+			return err
+		}
+	}
+	return t.znodes.CreateTopic(ctx, u.kafka, newTopic(topic, further))
+}
+
+func (t *topicAdmin) exists(ctx context.Context, topic string) (bool, error) {
+	_, err := t.kafka.DescribeTopic(ctx, topic)
+	return err == nil, gateway.Ignore(err, mq.ErrUnknownTopicOrPartition)
+}
+
+// settingIsOn reports whether a topic exists, and has a setting with the value true.
+func (t *topicAdmin) settingIsOn(ctx context.Context, topic, name string) (bool, error) {
+	entries, err := t.kafka.DescribeTopicConfigs(ctx, topic)
+	on := slices.ContainsFunc(entries, func(e mq.ConfigEntry) bool { return e.Name == name && e.Value == "true" })
+	return on, gateway.Ignore(err, mq.ErrUnknownTopicOrPartition)
+}
+
+// intact asks one broker which of some topics have the setting deleteFinished. After a failure it returns none.
+func (t *topicAdmin) intact(ctx context.Context, topics []string) (intact []string) {
+	ctx, cancel := context.WithTimeout(ctx, time.Second)
+	defer cancel()
+	cluster, err := t.kafka.Cluster(ctx)
+	if err != nil {
+		return nil
+	}
+
+	req := kmsg.NewPtrDescribeConfigsRequest()
+	for _, topic := range topics {
+		req.Resources = append(req.Resources, kmsg.DescribeConfigsRequestResource{
+			ResourceType: kmsg.ConfigResourceTypeTopic, ResourceName: topic, ConfigNames: []string{deleteFinished},
+		})
+	}
+	resp, err := t.kafka.RoundTrip(ctx, cluster.Controller, req)
+	if err != nil {
+		return nil
+	}
+
+	for _, topic := range resp.(*kmsg.DescribeConfigsResponse).Resources {
+		if len(topic.Configs) == 1 && topic.Configs[0].Value != nil && *topic.Configs[0].Value == "true" {
+			intact = append(intact, topic.ResourceName)
+		}
+	}
+	return intact
+}
