@@ -11,39 +11,40 @@ import (
 // adminCommand is one of the AdminServer's commands.
 type adminCommand struct {
 	names   []string // the response carries the first name
-	respond func(*Reporter) object
-	always  bool // works on a server that is not serving
-	post    bool // changes something, and takes POST, too
+	respond func(*State) object
+	parts   Parts        // the parts of State that respond reads
+	always  bool         // works on a server that is not serving
+	reset   func(Server) // the effect on the server; may be nil. A command with an effect takes POST, too
 }
 
 // adminCommands are in the order of the AdminServer's list.
 var adminCommands = []adminCommand{
-	{names: []string{"configuration", "conf", "config"}, respond: (*Reporter).adminConfiguration},
-	{names: []string{"connection_stat_reset", "crst"}, respond: (*Reporter).adminConnectionReset, post: true},
-	{names: []string{"connections", "cons"}, respond: (*Reporter).adminConnections},
-	{names: []string{"dirs"}, respond: (*Reporter).adminDirs},
-	{names: []string{"disk"}, respond: (*Reporter).adminDisk, always: true}, // ZooKeeper has none
-	{names: []string{"dump"}, respond: (*Reporter).adminDump},
-	{names: []string{"environment", "env", "envi"}, respond: (*Reporter).adminEnvironment, always: true},
-	{names: []string{"get_trace_mask", "gtmk"}, respond: (*Reporter).adminTraceMask, always: true},
-	{names: []string{"hash"}, respond: (*Reporter).adminHash},
-	{names: []string{"initial_configuration", "icfg"}, respond: (*Reporter).adminInitial, always: true},
-	{names: []string{"is_read_only", "isro"}, respond: (*Reporter).adminReadOnly},
-	{names: []string{"last_snapshot", "lsnp"}, respond: (*Reporter).adminLastSnapshot},
-	{names: []string{"leader", "lead"}, respond: (*Reporter).adminLeader},
-	{names: []string{"monitor", "mntr"}, respond: (*Reporter).adminMonitor},
-	{names: []string{"observer_connection_stat_reset", "orst"}, respond: func(*Reporter) object { return nil }, post: true}, // the server keeps no such statistics
-	{names: []string{"observers", "obsr"}, respond: (*Reporter).adminObservers},
-	{names: []string{"ruok"}, respond: func(*Reporter) object { return nil }, always: true},
-	{names: []string{"server_stats", "srvr"}, respond: (*Reporter).adminServerStats},
-	{names: []string{"stat_reset", "srst"}, respond: (*Reporter).adminStatReset, post: true},
-	{names: []string{"stats", "stat"}, respond: (*Reporter).adminStats},
-	{names: []string{"system_properties", "sysp"}, respond: (*Reporter).adminProperties, always: true},
-	{names: []string{"voting_view"}, respond: (*Reporter).adminVotingView},
-	{names: []string{"watch_summary", "wchs"}, respond: (*Reporter).adminWatchSummary},
-	{names: []string{"watches", "wchc"}, respond: (*Reporter).adminWatches},
-	{names: []string{"watches_by_path", "wchp"}, respond: (*Reporter).adminWatchesByPath},
-	{names: []string{"zabstate"}, respond: (*Reporter).adminZabState},
+	{names: []string{"configuration", "conf", "config"}, respond: (*State).adminConfiguration, parts: WithAddrs},
+	{names: []string{"connection_stat_reset", "crst"}, respond: (*State).adminEmpty, reset: Server.ResetConnectionStats},
+	{names: []string{"connections", "cons"}, respond: (*State).adminConnections, parts: WithConnections},
+	{names: []string{"dirs"}, respond: (*State).adminDirs},
+	{names: []string{"disk"}, respond: (*State).adminDisk, parts: WithStats | WithDisk, always: true}, // ZooKeeper has none
+	{names: []string{"dump"}, respond: (*State).adminDump, parts: WithExpiries},
+	{names: []string{"environment", "env", "envi"}, respond: (*State).adminEnvironment, always: true},
+	{names: []string{"get_trace_mask", "gtmk"}, respond: (*State).adminTraceMask, always: true},
+	{names: []string{"hash"}, respond: (*State).adminHash, parts: WithDigests},
+	{names: []string{"initial_configuration", "icfg"}, respond: (*State).adminInitial, always: true},
+	{names: []string{"is_read_only", "isro"}, respond: (*State).adminReadOnly},
+	{names: []string{"last_snapshot", "lsnp"}, respond: (*State).adminLastSnapshot, parts: WithStats},
+	{names: []string{"leader", "lead"}, respond: (*State).adminLeader},
+	{names: []string{"monitor", "mntr"}, respond: (*State).adminMonitor, parts: WithStats | WithQuotas},
+	{names: []string{"observer_connection_stat_reset", "orst"}, respond: (*State).adminEmpty, reset: func(Server) {}}, // the server keeps no such statistics
+	{names: []string{"observers", "obsr"}, respond: (*State).adminObservers, parts: WithPeers},
+	{names: []string{"ruok"}, respond: (*State).adminEmpty, always: true},
+	{names: []string{"server_stats", "srvr"}, respond: (*State).adminServerStats, parts: WithStats},
+	{names: []string{"stat_reset", "srst"}, respond: (*State).adminEmpty, reset: Server.ResetStats},
+	{names: []string{"stats", "stat"}, respond: (*State).adminStats, parts: WithStats | WithConnections},
+	{names: []string{"system_properties", "sysp"}, respond: (*State).adminEmpty, always: true}, // they are Java's
+	{names: []string{"voting_view"}, respond: (*State).adminVotingView},
+	{names: []string{"watch_summary", "wchs"}, respond: (*State).adminWatchSummary, parts: WithStats},
+	{names: []string{"watches", "wchc"}, respond: (*State).adminWatches, parts: WithWatches},
+	{names: []string{"watches_by_path", "wchp"}, respond: (*State).adminWatchesByPath, parts: WithWatches},
+	{names: []string{"zabstate"}, respond: (*State).adminZabState},
 }
 
 // AdminHandler serves the JSON commands of ZooKeeper's AdminServer, and a list of them. Mount it at /commands and
@@ -69,19 +70,33 @@ func (rep *Reporter) AdminHandler() http.Handler {
 			return
 		}
 		c, known := byName[strings.ToLower(name)]
-		allowedPost := func() bool { return c.post && r.Method == http.MethodPost }
-		switch {
-		case !known:
+		if !known {
 			writeAdmin(w, http.StatusOK, name, "Unknown command: "+name, nil)
-		case r.Method != http.MethodGet && r.Method != http.MethodHead && !allowedPost():
-			w.Header().Set("Allow", "GET")
-			writeAdmin(w, http.StatusMethodNotAllowed, c.names[0], "Method not allowed", nil)
-		case rep.src.Err() != nil, !c.always && !rep.src.Status().Serving:
-			writeAdmin(w, http.StatusServiceUnavailable, c.names[0], "This ZooKeeper instance is not currently serving requests", nil)
-		default:
-			writeAdmin(w, http.StatusOK, c.names[0], nil, c.respond(rep))
+			return
 		}
+		rep.runAdmin(w, r.Method, c)
 	})
+}
+
+// runAdmin runs a command, if the HTTP method and the server's condition allow it.
+func (rep *Reporter) runAdmin(w http.ResponseWriter, method string, c adminCommand) {
+	allowedPost := c.reset != nil && method == http.MethodPost
+	if method != http.MethodGet && method != http.MethodHead && !allowedPost {
+		w.Header().Set("Allow", "GET")
+		writeAdmin(w, http.StatusMethodNotAllowed, c.names[0], "Method not allowed", nil)
+		return
+	}
+	s := rep.state(Basics)
+	available := s.serving() || (c.always && !s.Stopped)
+	if !available {
+		writeAdmin(w, http.StatusServiceUnavailable, c.names[0], "This ZooKeeper instance is not currently serving requests", nil)
+		return
+	}
+
+	if c.reset != nil {
+		c.reset(rep.server)
+	}
+	writeAdmin(w, http.StatusOK, c.names[0], nil, c.respond(rep.state(c.parts)))
 }
 
 // adminList serves /commands, a page of links to all commands.

@@ -6,15 +6,19 @@ import (
 	"net"
 	"slices"
 	"strconv"
-	"strings"
 
 	"github.com/vivarium-go/vivarium/zk/internal/membership"
 	"github.com/vivarium-go/vivarium/zk/internal/stats"
-	"github.com/vivarium-go/vivarium/zk/internal/zab"
 )
 
-func (rep *Reporter) adminConfiguration() object {
-	c := rep.settings()
+// This file renders the responses to the AdminServer's commands, with Apache ZooKeeper's field names and order.
+// admin.go lists the commands.
+
+// adminEmpty is the response of a command that has nothing to report.
+func (*State) adminEmpty() object { return nil }
+
+func (s *State) adminConfiguration() object {
+	c := s.settings()
 	a := object{
 		{"client_port", c.clientPort},
 		{"data_dir", c.dataDir},
@@ -23,7 +27,7 @@ func (rep *Reporter) adminConfiguration() object {
 		{"max_client_cnxns", c.cnxnsMax},
 		{"min_session_timeout", c.minMS},
 		{"max_session_timeout", c.maxMS},
-		{"server_id", rep.src.Config.ID},
+		{"server_id", s.cfg.ID},
 		{"client_port_listen_backlog", -1},
 	}
 	if c.securePort > 0 {
@@ -32,18 +36,8 @@ func (rep *Reporter) adminConfiguration() object {
 	return a
 }
 
-func (rep *Reporter) adminConnectionReset() object {
-	rep.src.ResetConnections()
-	return nil
-}
-
-func (rep *Reporter) adminStatReset() object {
-	rep.src.ResetStats()
-	return nil
-}
-
 // adminInfo returns the fields of ZooKeeper's ServerCnxn.getConnectionInfo.
-func (i ConnInfo) adminInfo(brief bool) object {
+func (i ConnInfo) adminInfo(detail connDetail) object {
 	a := object{
 		{"remote_socket_address", "/" + i.Remote},
 		{"interest_ops", i.interestOps()},
@@ -51,7 +45,7 @@ func (i ConnInfo) adminInfo(brief bool) object {
 		{"packets_received", i.Received},
 		{"packets_sent", i.Sent},
 	}
-	if !brief && i.Session != 0 {
+	if detail == withSession && i.Session != 0 {
 		a = append(a, object{
 			{"session_id", i.Session},
 			{"last_operation", i.LastOp},
@@ -70,58 +64,58 @@ func (i ConnInfo) adminInfo(brief bool) object {
 }
 
 // adminConnectionLists returns the connections without TLS, and those with it.
-func (rep *Reporter) adminConnectionLists(brief bool) (plain, secure []object) {
+func (s *State) adminConnectionLists(detail connDetail) (plain, secure []object) {
 	plain, secure = []object{}, []object{}
-	for _, c := range rep.src.Connections() {
+	for _, c := range s.Connections {
 		if c.TLS {
-			secure = append(secure, c.adminInfo(brief))
+			secure = append(secure, c.adminInfo(detail))
 		} else {
-			plain = append(plain, c.adminInfo(brief))
+			plain = append(plain, c.adminInfo(detail))
 		}
 	}
 	return plain, secure
 }
 
-func (rep *Reporter) adminConnections() object {
-	plain, secure := rep.adminConnectionLists(false)
+func (s *State) adminConnections() object {
+	plain, secure := s.adminConnectionLists(withSession)
 	return object{{"connections", plain}, {"secure_connections", secure}}
 }
 
-func (rep *Reporter) adminDirs() object {
-	data, log := rep.dirBytes()
+func (s *State) adminDirs() object {
+	data, log := s.dirBytes()
 	return object{{"datadir_size", data}, {"logdir_size", log}}
 }
 
-func (rep *Reporter) adminDisk() object {
-	st := rep.src.Stats()
+func (s *State) adminDisk() object {
+	st := &s.Stats
 	problem := ""
-	if err := rep.src.DiskProblem(); err != nil {
+	if err := s.DiskProblem; err != nil {
 		problem = err.Error()
 	}
 	return object{
 		{"state", st.Disk},
 		{"problem", problem},
-		{"stepped_aside", rep.src.SteppedAside()},
+		{"stepped_aside", s.SteppedAside},
 		{"free_bytes", st.DiskFreeBytes},
 		{"repairing", st.Repairing},
 		{"repairs", st.Repairs},
 	}
 }
 
-func (rep *Reporter) adminDump() object {
-	sets, _ := rep.src.Expiries()
+func (s *State) adminDump() object {
+	sets := s.Expiries
 	times := make(map[string][]int64) // empty unless the server leads
 	for at, ids := range sets {
 		times[strconv.FormatInt(at.UnixMilli(), 10)] = ids
 	}
 	paths := make(map[string][]string)
-	for id, p := range rep.ephemerals() {
+	for id, p := range s.ephemerals() {
 		paths[strconv.FormatInt(id, 10)] = p
 	}
 	return object{{"expiry_time_to_session_ids", times}, {"session_id_to_ephemeral_paths", paths}}
 }
 
-func (rep *Reporter) adminEnvironment() object {
+func (s *State) adminEnvironment() object {
 	var a object
 	for _, e := range environment() {
 		a = append(a, field{e[0], e[1]})
@@ -129,28 +123,28 @@ func (rep *Reporter) adminEnvironment() object {
 	return a
 }
 
-func (rep *Reporter) adminTraceMask() object {
-	return object{{"tracemask", cmp.Or(rep.traceMask.Load(), traceMaskDefault)}}
+func (s *State) adminTraceMask() object {
+	return object{{"tracemask", s.traceMask}}
 }
 
-func (rep *Reporter) adminHash() object {
+func (s *State) adminHash() object {
 	digests := []object{}
-	for _, d := range rep.src.Digests() {
+	for _, d := range s.Digests {
 		digests = append(digests, object{{"zxid", fmt.Sprintf("%x", uint64(d.Zxid))}, {"digest", fmt.Sprintf("%x", d.Digest)}})
 	}
 	return object{{"digests", digests}}
 }
 
-func (rep *Reporter) adminInitial() object {
+func (s *State) adminInitial() object {
 	return object{{"initial_configuration", nil}}
 }
 
-func (rep *Reporter) adminReadOnly() object {
-	return object{{"read_only", rep.src.Status().State == stats.ReadOnlyState}}
+func (s *State) adminReadOnly() object {
+	return object{{"read_only", s.Status.State == stats.ReadOnlyState}}
 }
 
-func (rep *Reporter) adminLastSnapshot() object {
-	st := rep.src.QuickStats()
+func (s *State) adminLastSnapshot() object {
+	st := &s.Stats
 	at := int64(-1)
 	if !st.LastSnapshotAt.IsZero() {
 		at = st.LastSnapshotAt.Unix()
@@ -158,23 +152,19 @@ func (rep *Reporter) adminLastSnapshot() object {
 	return object{{"zxid", fmt.Sprintf("%x", uint64(st.LastSnapshot))}, {"timestamp", at}}
 }
 
-func (rep *Reporter) adminLeader() object {
-	st := rep.src.Status()
-	a := object{{"is_leader", st.Leader == st.ID && st.Leader != 0}, {"leader_id", st.Leader}, {"leader_ip", ""}}
-	members := rep.src.Membership().Servers
-	for _, m := range members {
-		if m.ID == st.Leader {
-			host, _, _ := net.SplitHostPort(m.Peer)
-			a[2].value = host
-		}
+func (s *State) adminLeader() object {
+	st := s.Status
+	host := ""
+	if leader, ok := s.Membership.Member(st.Leader); ok {
+		host, _, _ = net.SplitHostPort(leader.Peer)
 	}
-	return a
+	return object{{"is_leader", st.Leader == st.ID && st.Leader != 0}, {"leader_id", st.Leader}, {"leader_ip", host}}
 }
 
-func (rep *Reporter) adminMonitor() object {
-	st := rep.src.Stats()
+func (s *State) adminMonitor() object {
+	st := &s.Stats
 	var a object
-	for _, m := range monitorLines(&st) {
+	for _, m := range monitorLines(st) {
 		if m.text {
 			a = append(a, field{m.name, m.value})
 		} else {
@@ -184,16 +174,16 @@ func (rep *Reporter) adminMonitor() object {
 	return a
 }
 
-func (rep *Reporter) adminObservers() object {
+func (s *State) adminObservers() object {
 	observers := []object{}
-	learners := rep.src.SyncedLearners()
-	members := rep.src.Membership().Servers
+	members := s.Membership.Servers
 	for _, m := range members {
-		if !m.Observer || !slices.Contains(learners, zab.ServerID(m.ID)) {
+		queued, synced := s.LearnerQueues[m.ID]
+		if !m.Observer || !synced {
 			continue
 		}
 		observers = append(observers, object{
-			{"remote_socket_address", m.Peer}, {"sid", m.ID}, {"queued_packets_size", rep.src.QueuedBytes(zab.ServerID(m.ID))},
+			{"remote_socket_address", m.Peer}, {"sid", m.ID}, {"queued_packets_size", queued},
 		})
 	}
 	return object{{"synced_observers", len(observers)}, {"observers", observers}}
@@ -204,10 +194,10 @@ func adminBuffers(last, least, most int64) object {
 	return object{{"last_buffer_size", last}, {"min_buffer_size", least}, {"max_buffer_size", most}}
 }
 
-func (rep *Reporter) adminServerStats() object {
-	st := rep.src.QuickStats()
+func (s *State) adminServerStats() object {
+	st := &s.Stats
 	l := st.Latency()
-	data, log := rep.dirBytes()
+	data, log := s.dirBytes()
 	responses := adminBuffers(st.LastResponseBytes, st.MinResponseBytes, st.MaxResponseBytes)
 	a := object{
 		{"version", version},
@@ -240,27 +230,19 @@ func (rep *Reporter) adminServerStats() object {
 	return append(a, field{"node_count", st.Znodes})
 }
 
-func (rep *Reporter) adminStats() object {
-	plain, secure := rep.adminConnectionLists(true)
-	return append(rep.adminServerStats(), field{"connections", plain}, field{"secure_connections", secure})
+func (s *State) adminStats() object {
+	plain, secure := s.adminConnectionLists(trafficOnly)
+	return append(s.adminServerStats(), field{"connections", plain}, field{"secure_connections", secure})
 }
 
-// adminProperties returns nothing, because the server has no Java system properties.
-func (rep *Reporter) adminProperties() object { return nil }
-
-func (rep *Reporter) adminVotingView() object {
+func (s *State) adminVotingView() object {
 	var view object
-	members := rep.src.Membership().Servers
+	members := s.Membership.Servers
 	for _, m := range slices.SortedFunc(slices.Values(members), func(a, b membership.ServerSpec) int { return cmp.Compare(a.ID, b.ID) }) {
 		if m.Observer {
 			continue
 		}
-		servers := []string{m.Peer}
-		elections := []string{cmp.Or(m.Election, m.Peer)}
-		for _, more := range m.More {
-			servers = append(servers, more.Peer)
-			elections = append(elections, more.Election)
-		}
+		servers, elections := peerAddresses(m)
 		view = append(view, field{strconv.FormatInt(m.ID, 10), object{
 			{"server_addresses", servers}, {"election_addresses", elections}, {"client_address", m.Client}, {"learner_type", "participant"},
 		}})
@@ -268,13 +250,13 @@ func (rep *Reporter) adminVotingView() object {
 	return object{{"current_config", view}}
 }
 
-func (rep *Reporter) adminWatchSummary() object {
-	st := rep.src.QuickStats()
+func (s *State) adminWatchSummary() object {
+	st := &s.Stats
 	return object{{"num_connections", st.WatchingConnections}, {"num_paths", st.WatchedPaths}, {"num_total_watches", st.Watches}}
 }
 
-func (rep *Reporter) adminWatches() object {
-	sessions, _ := rep.src.Watches()
+func (s *State) adminWatches() object {
+	sessions := s.WatchedPaths
 	all := make(map[string][]string)
 	for id, paths := range sessions {
 		all[strconv.FormatInt(id, 10)] = paths
@@ -282,8 +264,8 @@ func (rep *Reporter) adminWatches() object {
 	return object{{"session_id_to_watched_paths", all}}
 }
 
-func (rep *Reporter) adminWatchesByPath() object {
-	_, paths := rep.src.Watches()
+func (s *State) adminWatchesByPath() object {
+	paths := s.WatchingSessions
 	for _, ids := range paths {
 		slices.Sort(ids)
 	}
@@ -296,9 +278,11 @@ func adminAddress(all []string) object {
 	var ports []int
 	for _, a := range all {
 		host, port, _ := net.SplitHostPort(a)
-		wildcards, hosts, ports = append(wildcards, "0.0.0.0:"+port), append(hosts, host), append(ports, membership.PortOf(a))
+		wildcards = append(wildcards, "0.0.0.0:"+port)
+		hosts = append(hosts, host)
+		ports = append(ports, membership.PortOf(a))
 	}
-	first := strings.Join(all[:1], "")
+	first := all[0]
 	return object{
 		{"empty", false},
 		{"all_addresses", all},
@@ -313,22 +297,13 @@ func adminAddress(all []string) object {
 	}
 }
 
-func (rep *Reporter) adminZabState() object {
-	st := rep.src.Status()
+func (s *State) adminZabState() object {
+	st := s.Status
 	a := object{{"myid", st.ID}, {"is_leader", st.Leader == st.ID && st.Leader != 0}}
-	members := rep.src.Membership().Servers
 	voting := true
-	for _, m := range members {
-		if m.ID != st.ID {
-			continue
-		}
+	if m, ok := s.Membership.Member(st.ID); ok {
 		voting = !m.Observer
-		peers := []string{m.Peer}
-		elections := []string{cmp.Or(m.Election, m.Peer)}
-		for _, more := range m.More {
-			peers = append(peers, more.Peer)
-			elections = append(elections, more.Election)
-		}
+		peers, elections := peerAddresses(m)
 		var client any
 		if m.Client != "" {
 			client = m.Client
@@ -346,4 +321,15 @@ func (rep *Reporter) adminZabState() object {
 		{"zab_counter", uint64(st.Zxid) & 0xffffffff},
 		{"zabstate", state},
 	}...)
+}
+
+// peerAddresses returns all quorum and election addresses of a server.
+func peerAddresses(m membership.ServerSpec) (quorum, election []string) {
+	quorum = []string{m.Peer}
+	election = []string{cmp.Or(m.Election, m.Peer)}
+	for _, more := range m.More {
+		quorum = append(quorum, more.Peer)
+		election = append(election, more.Election)
+	}
+	return quorum, election
 }

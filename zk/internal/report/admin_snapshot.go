@@ -14,21 +14,21 @@ import (
 
 var errNotAuthorized = errors.New("not authorized: an Authorization header of the form \"digest user:password\" is needed, of the super user or of one whom the ACL of / gives all permissions by name")
 
-// adminSnapshot streams a snapshot for Restore, one at a time. Its zxid follows
-// in the trailer last_zxid.
+// adminSnapshot streams a snapshot for Restore, one at a time. Its zxid follows in the trailer last_zxid.
 func (rep *Reporter) adminSnapshot(w http.ResponseWriter, r *http.Request) {
 	const command = "snapshot"
+	s := rep.state(Basics)
 	switch {
 	case r.Method != http.MethodGet:
 		w.Header().Set("Allow", "GET")
 		writeAdmin(w, http.StatusMethodNotAllowed, command, "Method not allowed", nil)
 		return
-	case !rep.mayReadEverything(r.Header.Get("Authorization")):
-		rep.src.LoginRefused(r.RemoteAddr, errNotAuthorized)
+	case !s.mayReadEverything(r.Header.Get("Authorization")):
+		rep.server.NoteRefusedLogin(r.RemoteAddr, errNotAuthorized)
 		w.Header().Set("WWW-Authenticate", "digest")
 		writeAdmin(w, http.StatusUnauthorized, command, errNotAuthorized.Error(), nil)
 		return
-	case rep.src.Err() != nil || !rep.src.Status().Serving:
+	case !s.serving():
 		writeAdmin(w, http.StatusServiceUnavailable, command, "This ZooKeeper instance is not currently serving requests", nil)
 		return
 	case !rep.snapshotStreams.TryLock():
@@ -39,9 +39,9 @@ func (rep *Reporter) adminSnapshot(w http.ResponseWriter, r *http.Request) {
 	_ = http.NewResponseController(w).SetWriteDeadline(time.Time{}) // a snapshot may take long; not every HTTP server supports this
 	w.Header().Set("Content-Type", "application/octet-stream")
 	w.Header().Set("Trailer", "last_zxid")
-	zxid, err := rep.src.WriteSnapshot(r.Context(), w)
+	zxid, err := rep.server.WriteSnapshot(r.Context(), w)
 	if err != nil {
-		rep.src.Log.Warn("snapshot not sent", "err", err)
+		rep.log.Warn("snapshot not sent", "err", err)
 		panic(http.ErrAbortHandler) // the client must not mistake the snapshot for complete
 	}
 	w.Header().Set("last_zxid", fmt.Sprintf("0x%x", uint64(zxid)))
@@ -49,16 +49,16 @@ func (rep *Reporter) adminSnapshot(w http.ResponseWriter, r *http.Request) {
 
 // mayReadEverything reports whether a credential belongs to the super user, or to a user whom the ACL of / names with
 // all permissions. An entry for world does not count, because any credential would match it.
-func (rep *Reporter) mayReadEverything(authorization string) bool {
+func (s *State) mayReadEverything(authorization string) bool {
 	scheme, credential, ok := strings.Cut(strings.TrimSpace(authorization), " ")
 	if !ok || !strings.EqualFold(scheme, "digest") || !strings.Contains(credential, ":") {
 		return false
 	}
-	id := servercfg.DigestID(rep.src.Config.DigestAlgorithm, []byte(strings.TrimSpace(credential)))
-	if rep.src.Config.SuperDigest != "" && subtle.ConstantTimeCompare([]byte(id), []byte(rep.src.Config.SuperDigest)) == 1 {
+	id := servercfg.DigestID(s.cfg.DigestAlgorithm, []byte(strings.TrimSpace(credential)))
+	if s.cfg.SuperDigest != "" && subtle.ConstantTimeCompare([]byte(id), []byte(s.cfg.SuperDigest)) == 1 {
 		return true
 	}
-	root, _ := rep.src.Tree().Lookup("/")
+	root, _ := s.Tree.Lookup("/")
 	if !root.Exists() {
 		return false
 	}

@@ -39,14 +39,7 @@ func (n number) MarshalJSON() ([]byte, error) { return []byte(n), nil }
 // appendJackson formats compact JSON as Java's library Jackson does: an array stays on one line, and an object takes a
 // line for each field.
 func appendJackson(dst, compact []byte) []byte {
-	var inside []byte // the kinds of brackets that are open
-	depth := 0        // of objects
-	line := func() {
-		dst = append(dst, '\n')
-		for range depth {
-			dst = append(dst, "  "...)
-		}
-	}
+	var open []byte // the opening brackets that are not closed yet
 	for i := 0; i < len(compact); i++ {
 		switch c := compact[i]; c {
 		case '"':
@@ -60,39 +53,39 @@ func appendJackson(dst, compact []byte) []byte {
 			dst = append(dst, compact[i:end+1]...)
 			i = end
 		case '{', '[':
-			inside = append(inside, c)
 			dst = append(dst, c)
-			switch {
-			case compact[i+1] == c+2: // an empty object or array: in ASCII, } and ] come two after { and [
-				dst = append(dst, ' ')
-			case c == '{':
-				depth++
-				line()
-			default:
-				dst = append(dst, ' ')
+			if next := compact[i+1]; next == '}' || next == ']' { // empty
+				dst = append(dst, ' ', next)
+				i++
+				continue
 			}
+			open = append(open, c)
+			dst = appendSeparator(dst, c, open)
 		case '}', ']':
-			inside = inside[:len(inside)-1]
-			switch {
-			case compact[i-1] == c-2:
-			case c == '}':
-				depth--
-				line()
-			default:
-				dst = append(dst, ' ')
-			}
-			dst = append(dst, c)
+			closed := open[len(open)-1]
+			open = open[:len(open)-1]
+			dst = append(appendSeparator(dst, closed, open), c)
 		case ',':
-			dst = append(dst, c)
-			if inside[len(inside)-1] == '{' {
-				line()
-			} else {
-				dst = append(dst, ' ')
-			}
+			dst = appendSeparator(append(dst, c), open[len(open)-1], open)
 		case ':':
 			dst = append(dst, " : "...)
 		default:
 			dst = append(dst, c)
+		}
+	}
+	return dst
+}
+
+// appendSeparator appends the white space for the inside of bracket: a blank in an array, and in an object a new line
+// that is indented by the number of open objects.
+func appendSeparator(dst []byte, bracket byte, open []byte) []byte {
+	if bracket == '[' {
+		return append(dst, ' ')
+	}
+	dst = append(dst, '\n')
+	for _, c := range open {
+		if c == '{' {
+			dst = append(dst, "  "...)
 		}
 	}
 	return dst

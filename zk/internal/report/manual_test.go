@@ -36,7 +36,8 @@ func TestManualListsMetrics(t *testing.T) {
 	require.NoError(t, err)
 	reporter := looking(servercfg.Config{PeerTLS: &tls.Config{Certificates: []tls.Certificate{certificate}}})
 	scrape := appendPrometheus(nil, &stats.Stats{Status: stats.ServerStatus{State: "leader"}})
-	scrape = reporter.appendClockOffset(reporter.appendCertificates(scrape))
+	state := reporter.state(Basics)
+	scrape = state.appendClockOffset(state.appendCertificates(scrape))
 
 	var page strings.Builder
 	page.WriteString("| `vivarium_zookeeper_…` | meaning |\n|---|---|\n")

@@ -51,18 +51,21 @@ func monitorLines(s *stats.Stats) []metric {
 }
 
 func appendSummary(all []metric, s *stats.Stats, m summary) []metric {
-	name, scale, d := m.name, m.scale, m.value(s)
+	name, scale := m.name, m.scale
+	d := m.value(s)
 	whole := func(v int64) string { return strconv.FormatInt(int64(float64(v)/scale), 10) }
-	all = append(
-		all, metric{name: "avg_" + name, value: javaDouble(round4(d.Avg() / scale))}, metric{name: "min_" + name, value: whole(d.Min)},
-		metric{name: "max_" + name, value: whole(d.Max)}, metric{name: "cnt_" + name, value: strconv.FormatInt(d.Count, 10)},
-		metric{name: "sum_" + name, value: whole(d.Sum)},
-	)
+	add := func(prefix, value string) { all = append(all, metric{name: prefix + name, value: value}) }
+
+	add("avg_", javaDouble(round4(d.Avg()/scale)))
+	add("min_", whole(d.Min))
+	add("max_", whole(d.Max))
+	add("cnt_", strconv.FormatInt(d.Count, 10))
+	add("sum_", whole(d.Sum))
 	if m.percentiles {
-		all = append(
-			all, metric{name: "p50_" + name, value: whole(d.P50)}, metric{name: "p95_" + name, value: whole(d.P95)},
-			metric{name: "p99_" + name, value: whole(d.P99)}, metric{name: "p999_" + name, value: whole(d.P999)},
-		)
+		add("p50_", whole(d.P50))
+		add("p95_", whole(d.P95))
+		add("p99_", whole(d.P99))
+		add("p999_", whole(d.P999))
 	}
 	return all
 }

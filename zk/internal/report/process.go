@@ -44,23 +44,25 @@ func processStats() []processMetric {
 
 // systemStats takes the contents of /proc/self/stat and /proc/stat, and returns the process's metrics; see proc(5).
 func systemStats(stat, system string) (all []processMetric) {
+	const state, utime, stime, starttime, vsize, rss = 3, 14, 15, 22, 23, 24 // the numbers of the fields
+
 	fields := strings.Fields(stat[strings.LastIndexByte(stat, ')')+1:]) // after the name, which may contain anything
-	if len(fields) < 22 {
+	if len(fields) <= rss-state {
 		return nil
 	}
-	field := func(n int) float64 { // n is the field's number in proc(5)
-		v, _ := strconv.ParseFloat(fields[n-3], 64)
+	field := func(n int) float64 {
+		v, _ := strconv.ParseFloat(fields[n-state], 64)
 		return v
 	}
 	all = []processMetric{
-		{"process_cpu_seconds_total", "counter", (field(14) + field(15)) / clockTicks},
-		{"process_virtual_memory_bytes", "gauge", field(23)},
-		{"process_resident_memory_bytes", "gauge", field(24) * float64(os.Getpagesize())},
+		{"process_cpu_seconds_total", "counter", (field(utime) + field(stime)) / clockTicks},
+		{"process_virtual_memory_bytes", "gauge", field(vsize)},
+		{"process_resident_memory_bytes", "gauge", field(rss) * float64(os.Getpagesize())},
 	}
 	_, booted, _ := strings.Cut(system, "\nbtime ")
 	booted, _, _ = strings.Cut(booted, "\n")
 	if at, err := strconv.ParseFloat(booted, 64); err == nil {
-		all = append(all, processMetric{"process_start_time_seconds", "gauge", at + field(22)/clockTicks})
+		all = append(all, processMetric{"process_start_time_seconds", "gauge", at + field(starttime)/clockTicks})
 	}
 	return all
 }
@@ -79,22 +81,21 @@ func appendProcess(b []byte) []byte {
 
 // OpenFiles returns the process's number of open files and its limit, read from /proc. Each is -1 if unknown.
 func OpenFiles() (open, most int64) {
-	open, most = -1, -1
-	if names, err := os.ReadDir("/proc/self/fd"); err == nil {
-		open = int64(len(names))
-	}
-	limits, err := os.ReadFile("/proc/self/limits")
+	names, err := os.ReadDir("/proc/self/fd")
 	if err != nil {
-		return open, most
+		return -1, openFilesLimit()
 	}
-	for line := range strings.Lines(string(limits)) {
-		if rest, ok := strings.CutPrefix(line, "Max open files"); ok {
-			if fields := strings.Fields(rest); len(fields) > 0 {
-				if n, err := strconv.ParseInt(fields[0], 10, 64); err == nil {
-					most = n
-				}
-			}
-		}
+	return int64(len(names)), openFilesLimit()
+}
+
+// openFilesLimit returns the soft limit of open files, or -1 if it is unknown or unlimited.
+func openFilesLimit() int64 {
+	limits, _ := os.ReadFile("/proc/self/limits") // empty without /proc
+	_, rest, _ := strings.Cut(string(limits), "Max open files")
+	soft, _, _ := strings.Cut(strings.TrimSpace(rest), " ")
+	n, err := strconv.ParseInt(soft, 10, 64)
+	if err != nil {
+		return -1
 	}
-	return open, most
+	return n
 }

@@ -21,35 +21,34 @@ func (rep *Reporter) MetricsHandler() http.Handler {
 			return
 		}
 		w.Header().Set("Content-Type", promtext.ContentType)
-		st := rep.src.Stats()
-		text := appendPrometheus(nil, &st)
-		text = rep.appendCertificates(text)
-		text = rep.appendClockOffset(text)
+		s := rep.state(WithStats | WithQuotas | WithDisk | WithPeers)
+		text := appendPrometheus(nil, &s.Stats)
+		text = s.appendCertificates(text)
+		text = s.appendClockOffset(text)
 		_, _ = w.Write(appendProcess(text)) // fails if the scraper has gone
 	})
 }
 
 // appendCertificates adds the time until the certificate of each port with TLS expires. ZooKeeper has no such metric.
-func (rep *Reporter) appendCertificates(b []byte) []byte {
+func (s *State) appendCertificates(b []byte) []byte {
 	const name = "vivarium_zookeeper_certificate_expiry_seconds"
 	header := promtext.AppendFamily(nil, name, "gauge", "Time until a certificate in use expires.")
 	add := func(l promtext.Labels, c *tls.Config) {
 		if end, ok := tlsrenew.Expiry(c); ok {
 			b = promtext.AppendSample(append(b, header...), name, l, strconv.FormatInt(end.Unix()-time.Now().Unix(), 10))
-			header = nil
+			header = nil // only the first sample has it
 		}
 	}
-	for i, e := range rep.src.Config.Clients {
+	for i, e := range s.cfg.Clients {
 		add(promtext.NoLabels.With("use", "client").With("endpoint", strconv.Itoa(i)), e.TLS)
 	}
-	add(promtext.NoLabels.With("use", "quorum"), rep.src.Config.PeerTLS)
+	add(promtext.NoLabels.With("use", "quorum"), s.cfg.PeerTLS)
 	return b
 }
 
 // appendClockOffset adds by how much the machine's clock is ahead of the time that most servers share.
-func (rep *Reporter) appendClockOffset(b []byte) []byte {
-	ahead, _ := rep.src.Clock.Offsets()
-	return appendSingle(b, "vivarium_zookeeper_clock_offset_seconds", "gauge", ahead.Seconds())
+func (s *State) appendClockOffset(b []byte) []byte {
+	return appendSingle(b, "vivarium_zookeeper_clock_offset_seconds", "gauge", s.ClockAhead.Seconds())
 }
 
 // appendSingle appends a metric that has one sample. ZooKeeper repeats the name as the help text.
@@ -97,7 +96,8 @@ func appendPrometheusDisk(b []byte, s *stats.Stats) []byte {
 }
 
 func appendPrometheusSummary(b []byte, s *stats.Stats, m summary) []byte {
-	name, scale, d := m.name, m.scale, m.value(s)
+	name, scale := m.name, m.scale
+	d := m.value(s)
 	b = promtext.AppendFamily(b, name, "summary", name)
 	quantile := func(q string, v int64) {
 		text := "NaN"

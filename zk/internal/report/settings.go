@@ -23,14 +23,14 @@ type settings struct {
 	members                  string
 }
 
-func (rep *Reporter) settings() settings {
-	c := rep.src.Config
+func (s *State) settings() settings {
+	c := s.cfg
 	out := settings{
 		clientPort: -1, securePort: -1, dataDir: c.DataDir, logDir: cmp.Or(c.DataLogDir, c.DataDir),
 		tickMillis: c.TickTime.Milliseconds(), minMS: c.MinSessionTimeout.Milliseconds(), maxMS: c.MaxSessionTimeout.Milliseconds(),
 		cnxnsMax: max(c.ClientCnxnsMax, 0), initLimit: c.InitLimit, syncLimit: c.SyncLimit,
 	}
-	for i, a := range rep.src.Addrs() {
+	for i, a := range s.Addrs {
 		port := membership.PortOf(a.String())
 		if c.Clients[i].TLS != nil {
 			out.securePort = port
@@ -38,8 +38,8 @@ func (rep *Reporter) settings() settings {
 			out.clientPort = port
 		}
 	}
-	out.dataBytes, out.logBytes = rep.dirBytes()
-	active := rep.src.Membership()
+	out.dataBytes, out.logBytes = s.dirBytes()
+	active := s.Membership
 	members, version := active.Servers, active.Version
 	for _, m := range members {
 		if m.ID == c.ID {
@@ -66,17 +66,17 @@ func environment() [][2]string {
 }
 
 // dirBytes returns the size of the data directory without the log, and the size of the log.
-func (rep *Reporter) dirBytes() (data, log int64) {
-	logDir := filepath.Join(rep.src.Config.DataDir, "log")
-	if rep.src.Config.DataLogDir != "" {
-		logDir = rep.src.Config.DataLogDir
+func (s *State) dirBytes() (data, log int64) {
+	logDir := filepath.Join(s.cfg.DataDir, "log")
+	if s.cfg.DataLogDir != "" {
+		logDir = s.cfg.DataLogDir
 	}
-	return rep.sizeOf(rep.src.Config.DataDir), rep.sizeOf(logDir)
+	return s.sizeOf(s.cfg.DataDir), s.sizeOf(logDir)
 }
 
 // sizeOf adds up the files of a directory; 0 if it cannot be read.
-func (rep *Reporter) sizeOf(dir string) (n int64) {
-	names, err := rep.src.Config.FS.ReadDir(dir)
+func (s *State) sizeOf(dir string) (n int64) {
+	names, err := s.cfg.FS.ReadDir(dir)
 	if err != nil {
 		return 0
 	}
@@ -84,7 +84,7 @@ func (rep *Reporter) sizeOf(dir string) (n int64) {
 		if name == reserve.FileName {
 			continue
 		}
-		f, err := rep.src.Config.FS.OpenFile(filepath.Join(dir, name), os.O_RDONLY, 0)
+		f, err := s.cfg.FS.OpenFile(filepath.Join(dir, name), os.O_RDONLY, 0)
 		if err != nil {
 			continue
 		}

@@ -10,22 +10,38 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/vivarium-go/vivarium/internal/base/clock"
 	"github.com/vivarium-go/vivarium/zk/internal/servercfg"
 	"github.com/vivarium-go/vivarium/zk/internal/stats"
 	"github.com/vivarium-go/vivarium/zk/internal/tree"
 )
 
+// fakeServer has a fixed status, and records which parts it was asked for.
+type fakeServer struct {
+	Server
+	status stats.ServerStatus
+	asked  Parts
+}
+
+func (f *fakeServer) ReportState(parts Parts) *State {
+	f.asked |= parts
+	return &State{Status: f.status, Tree: tree.New(tree.Config{})}
+}
+
+func (*fakeServer) NoteRefusedLogin(string, error) {}
+
 // looking returns the Reporter of a server without a leader.
 func looking(cfg servercfg.Config) *Reporter {
-	return New(Source{
-		Config:       &cfg,
-		Clock:        clock.New(nil, slog.New(slog.DiscardHandler)),
-		Status:       func() stats.ServerStatus { return stats.ServerStatus{State: "looking"} },
-		Err:          func() error { return nil },
-		Tree:         func() *tree.Tree { return tree.New(tree.Config{}) },
-		LoginRefused: func(string, error) {},
-	})
+	return New(&fakeServer{status: stats.ServerStatus{State: "looking"}}, &cfg, slog.New(slog.DiscardHandler))
+}
+
+func TestProbesCollectNoCostlyParts(t *testing.T) {
+	for name, want := range map[string]Parts{"ruok": Basics, "isro": Basics, "srvr": WithStats} {
+		server := &fakeServer{status: stats.ServerStatus{Serving: true}}
+		word, err := New(server, &servercfg.Config{FourLetterWords: []string{"*"}}, nil).Word(name, nil)
+		require.NoError(t, err)
+		word.Respond(new(strings.Builder))
+		require.Equal(t, want, server.asked, name)
+	}
 }
 
 func TestDefaultWhitelist(t *testing.T) {

@@ -98,7 +98,7 @@ func newServer(cfg servercfg.Config) *loop {
 	s.Listeners = listen.New(ctx, &s.cfg, log, s.members, listen.Acceptors{
 		Clients: s.front.acceptClients, Peers: s.peers.Accept, Go: s.goroutines.Go,
 	})
-	s.front.reports = report.New(s.reportSource())
+	s.front.reports = report.New(s.Server, &s.cfg, log)
 	s.initLoop()
 	return s
 }

@@ -22,9 +22,42 @@ func (s *Server) ResetStats() {
 // Stats returns the server's counters. It takes time in proportion to the number of connections, watches and quotas,
 // and is not an atomic snapshot.
 func (s *Server) Stats() stats.Stats {
-	out := s.quickStats()
-	out.Quotas = s.stats.QuotaStats(s.tree.Load())
-	out.DiskFreeBytes = s.disk.space.Free(s.cfg.FS, s.cfg.DataDir, s.cfg.DataLogDir)
+	return s.ReportState(report.WithStats | report.WithQuotas | report.WithDisk).Stats
+}
+
+// ReportState implements report.Server.
+func (s *Server) ReportState(parts report.Parts) *report.State {
+	out := &report.State{Status: s.Status(), Stopped: s.Err() != nil, Membership: s.members.Active.Load(), Tree: s.tree.Load()}
+	if parts&report.WithStats != 0 {
+		out.Stats = s.quickStats()
+	}
+	if parts&report.WithQuotas != 0 {
+		out.Stats.Quotas = s.stats.QuotaStats(out.Tree)
+	}
+	if parts&report.WithDisk != 0 {
+		out.Stats.DiskFreeBytes = s.disk.space.Free(s.cfg.FS, s.cfg.DataDir, s.cfg.DataLogDir)
+		out.DiskProblem = s.diskProblem()
+		out.SteppedAside = s.front.steppedAside.isOpen()
+	}
+	if parts&report.WithPeers != 0 {
+		out.LearnerQueues = s.learnerQueues()
+		out.ClockAhead, _ = s.wallClock.Offsets()
+	}
+	if parts&report.WithAddrs != 0 {
+		out.Addrs = s.Addrs()
+	}
+	if parts&report.WithConnections != 0 {
+		out.Connections = s.front.openConns.infos()
+	}
+	if parts&report.WithWatches != 0 {
+		out.WatchedPaths, out.WatchingSessions = s.front.watching()
+	}
+	if parts&report.WithExpiries != 0 {
+		out.Expiries = s.sessionExpiries()
+	}
+	if parts&report.WithDigests != 0 {
+		out.Digests = s.treeDigests()
+	}
 	return out
 }
 
@@ -61,6 +94,7 @@ func (s *Server) fillState(out *stats.Stats) {
 	out.Ephemerals = t.Ephemerals
 	out.Sessions = t.Sessions
 	out.DataBytes = t.DataBytes
+
 	s.front.publishMu.RLock()
 	s.front.watchesMu.Lock()
 	w := s.front.watches.Stats()
@@ -70,6 +104,7 @@ func (s *Server) fillState(out *stats.Stats) {
 	out.WatchedPaths = w.Paths
 	out.WatchingConnections = w.Watchers
 	out.WatchBytes = int64(w.Bytes)
+
 	learners := s.stats.SyncedLearners()
 	out.Learners = len(learners)
 	members := s.members.Active.Load().Servers
@@ -91,8 +126,8 @@ func (s *Server) fillState(out *stats.Stats) {
 // commandTimeout is how long a monitoring command waits for the loop.
 const commandTimeout = 2 * time.Second
 
-// sessionExpiries reads the leader's session table. It returns false if this server does not lead.
-func (s *Server) sessionExpiries() (report.Expiries, bool) {
+// sessionExpiries reads the leader's session table. It returns nil if this server does not lead.
+func (s *Server) sessionExpiries() report.Expiries {
 	ctx, cancel := context.WithTimeout(s.ctx, commandTimeout)
 	defer cancel()
 	var all report.Expiries
@@ -107,9 +142,9 @@ func (s *Server) sessionExpiries() (report.Expiries, bool) {
 		}
 	})
 	if !asked {
-		return nil, false
+		return nil
 	}
-	return all, all != nil
+	return all
 }
 
 // treeDigests asks the loop for the newest digests, oldest first.
@@ -132,25 +167,22 @@ func (s *Server) treeDigests() []report.TreeDigest {
 // digestsReported is the number of digests that the monitoring command "hash" reports.
 const digestsReported = 128
 
-// reportSource gives the reports access to the server's parts.
-func (s *Server) reportSource() report.Source {
-	return report.Source{
-		Config: &s.cfg, Log: s.log, Clock: s.wallClock,
-
-		Status: s.Status, Err: s.Err, DiskProblem: s.diskProblem, SteppedAside: s.front.steppedAside.isOpen,
-		Stats: s.Stats, QuickStats: s.quickStats, ResetStats: s.ResetStats,
-
-		Membership: s.members.Active.Load, SyncedLearners: s.stats.SyncedLearners,
-		QueuedBytes: func(id zab.ServerID) int { return s.peers.Link(id).QueuedBytes() },
-
-		Addrs: s.Listeners.Addrs, Connections: s.front.openConns.infos, ResetConnections: s.front.openConns.resetEach, Watches: s.front.watching,
-		LoginRefused: func(remote string, why error) {
-			s.stats.AuthFailures.Add(1)
-			s.log.Log(s.ctx, s.front.anonymousLevel(slog.LevelWarn), "login refused", "remote", remote, "err", why)
-		},
-
-		Tree: s.tree.Load, Expiries: s.sessionExpiries, Digests: s.treeDigests, WriteSnapshot: s.WriteSnapshot,
+// learnerQueues returns the unsent bytes of each synchronized learner.
+func (s *Server) learnerQueues() map[int64]int {
+	queues := make(map[int64]int)
+	for _, id := range s.stats.SyncedLearners() {
+		queues[int64(id)] = s.peers.Link(id).QueuedBytes()
 	}
+	return queues
+}
+
+// ResetConnectionStats implements report.Server.
+func (s *Server) ResetConnectionStats() { s.front.openConns.resetEach() }
+
+// NoteRefusedLogin implements report.Server.
+func (s *Server) NoteRefusedLogin(remote string, why error) {
+	s.stats.AuthFailures.Add(1)
+	s.log.Log(s.ctx, s.front.anonymousLevel(slog.LevelWarn), "login refused", "remote", remote, "err", why)
 }
 
 // Reports returns the server's AdminServer and metrics.
