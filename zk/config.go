@@ -6,8 +6,6 @@ import (
 	"time"
 
 	"github.com/vivarium-go/vivarium/wal/vfs"
-	"github.com/vivarium-go/vivarium/zk/internal/jute"
-	"github.com/vivarium-go/vivarium/zk/internal/servercfg"
 )
 
 // Endpoint is an address on which a server listens for clients. A server may have several, for example one in memory
@@ -205,15 +203,3 @@ type Config struct {
 
 // Validate reports every violation in the configuration, joined into one error. It opens no file and no port.
 func (c Config) Validate() error { return c.internal().Validate() }
-
-// internal converts the configuration for the internal packages. MayWrite runs for every write, so it is converted
-// without reflection.
-func (c Config) internal() servercfg.Config {
-	out := convert[servercfg.Config](c)
-	if may := c.MayWrite; may != nil {
-		out.MayWrite = func(who []jute.ID, perm int32, path string) bool {
-			return may(mapSlice(who, func(id jute.ID) ID { return ID(id) }), Perm(perm), path)
-		}
-	}
-	return out
-}

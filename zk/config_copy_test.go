@@ -122,13 +122,13 @@ func TestEveryFieldIsPassedOn(t *testing.T) {
 	})
 	inner := cfg.internal()
 	passedOn(t, cfg, inner)
-	back := convert[Config](inner)
+	back := configOf(inner)
 	passedOn(t, inner, back)
 
 	members := filled(Membership{})
-	passedOn(t, members, convert[membership.Membership](members))
-	require.Equal(t, members, convert[Membership](convert[membership.Membership](members)))
-	inner.OnMembership(convert[membership.Membership](members))
+	passedOn(t, members, members.internal())
+	require.Equal(t, members, membershipOf(members.internal()))
+	inner.OnMembership(members.internal())
 	back.OnMembership(members)
 	require.Equal(t, []Membership{members, members}, told)
 	at := &net.TCPAddr{Port: 7}
@@ -153,16 +153,18 @@ func TestEveryFieldIsPassedOn(t *testing.T) {
 	file, err := fileConfigOf(new(filled(zoocfg.FileConfig{Server: inner})), nil)
 	require.NoError(t, err)
 	passedOn(t, *file, *file.internal())
+	file.read = zoocfg.FileConfig{} // so that only the copied fields are set
+	passedOn(t, *file, *file.internal())
 	counted := filled(stats.Stats{LastSnapshotAt: time.Unix(7, 0)})
-	passedOn(t, counted, convert[Stats](counted))
-	passedOn(t, convert[Stats](counted), counted)
+	passedOn(t, counted, statsOf(counted))
+	passedOn(t, statsOf(counted), counted)
 }
 
 // Fields that are not set stay so: nil and empty are not the same to a server.
 func TestZeroConfigIsPassedOn(t *testing.T) {
 	require.Equal(t, servercfg.Config{}, Config{}.internal())
-	require.Equal(t, Config{}, convert[Config](servercfg.Config{}))
+	require.Equal(t, Config{}, configOf(servercfg.Config{}))
 	require.Equal(t, ensemble.Config{}, EnsembleConfig{}.internal())
 	require.NotNil(t, Config{Clients: []Endpoint{}}.internal().Clients)
-	require.Equal(t, []ServerSpec{}, convert[[]ServerSpec]([]membership.ServerSpec{}))
+	require.Equal(t, []ServerSpec{}, mapSlice([]membership.ServerSpec{}, serverSpecOf))
 }

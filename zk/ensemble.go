@@ -11,6 +11,7 @@ import (
 	"github.com/vivarium-go/vivarium/internal/base/starthook"
 	"github.com/vivarium-go/vivarium/wal/vfs"
 	"github.com/vivarium-go/vivarium/zk/internal/ensemble"
+	"github.com/vivarium-go/vivarium/zk/internal/servercfg"
 )
 
 // EnsembleConfig configures a whole ensemble in this process. The zero value is three servers in memory.
@@ -41,8 +42,20 @@ type EnsembleConfig struct {
 
 // internal converts the configuration for package ensemble.
 func (c EnsembleConfig) internal() ensemble.Config {
-	out := convert[ensemble.Config](c)
-	out.Server = c.Server.internal()
+	out := ensemble.Config{
+		Servers:  c.Servers,
+		Network:  c.Network,
+		DataDir:  c.DataDir,
+		FS:       c.FS,
+		DiskHook: c.DiskHook,
+		Server:   c.Server.internal(),
+		Backup:   c.Backup,
+		Seed:     c.Seed,
+		Logger:   c.Logger,
+	}
+	if c.Clients != nil {
+		out.Clients = func(id int64) []servercfg.Endpoint { return mapSlice(c.Clients(id), Endpoint.internal) }
+	}
 	if memory, ok := c.Network.(*MemoryNetwork); ok {
 		out.Network = memory.net
 	}

@@ -33,17 +33,17 @@ type PeerAddress struct {
 // expect it.
 func ParseServerSpec(id int64, value string) (ServerSpec, error) {
 	s, err := membership.ParseServerSpec(id, value)
-	return convert[ServerSpec](s), err
+	return serverSpecOf(s), err
 }
 
 // String returns the server as the dynamic configuration has it, without the
 // "server.N=" before it. ParseServerSpec reads it.
-func (s ServerSpec) String() string { return convert[membership.ServerSpec](s).String() }
+func (s ServerSpec) String() string { return s.internal().String() }
 
 // FormatMembers returns an ensemble's members and the version of its configuration as /zookeeper/config and a dynamic
 // configuration file have them, servers in the order of their ids, without a last line feed.
 func FormatMembers(servers []ServerSpec, version int64) string {
-	return membership.FormatMembers(convert[[]membership.ServerSpec](servers), version)
+	return membership.FormatMembers(mapSlice(servers, ServerSpec.internal), version)
 }
 
 // Membership is the configuration of an ensemble: its servers and their votes. The znode /zookeeper/config holds it.
@@ -54,12 +54,12 @@ type Membership struct {
 
 // String returns the configuration as /zookeeper/config and a dynamic
 // configuration file have it. ParseMembership reads it.
-func (m Membership) String() string { return convert[membership.Membership](m).String() }
+func (m Membership) String() string { return m.internal().String() }
 
 // ParseMembership reads the lines server.N=, group.N=, weight.N= and version= of
 // a dynamic configuration, separated by line feeds or, as in the argument of a
 // reconfiguration, by commas. Empty lines and those that begin with # are skipped.
 func ParseMembership(text string) (Membership, error) {
 	m, err := membership.ParseMembership(text)
-	return convert[Membership](m), err
+	return membershipOf(m), err
 }

@@ -73,11 +73,11 @@ func (s *Server) Status() ServerStatus { return ServerStatus(s.server.Status()) 
 
 // Membership returns the configuration in force at this server: the newest one known to be committed, or the one that
 // the server was started with.
-func (s *Server) Membership() Membership { return convert[Membership](s.server.Membership()) }
+func (s *Server) Membership() Membership { return membershipOf(s.server.Membership()) }
 
 // Stats returns the server's counters. It takes time in proportion to the number of connections, watches and quotas,
 // and the result is not an atomic snapshot.
-func (s *Server) Stats() Stats { return convert[Stats](s.server.Stats()) }
+func (s *Server) Stats() Stats { return statsOf(s.server.Stats()) }
 
 // ResetStats zeroes the latencies and packet counts, as the four-letter word srst does.
 func (s *Server) ResetStats() { s.server.ResetStats() }

@@ -78,15 +78,53 @@ func fileConfigOf(m *zoocfg.FileConfig, err error) (*FileConfig, error) {
 	if err != nil {
 		return nil, configErrorOf(err)
 	}
-	f := convert[FileConfig](*m)
-	f.read = *m
-	return &f, nil
+	return &FileConfig{
+		File:              m.File,
+		Server:            configOf(m.Server),
+		MyID:              m.MyID,
+		Members:           mapSlice(m.Members, serverSpecOf),
+		Version:           m.Version,
+		DataDir:           m.DataDir,
+		DataLogDir:        m.DataLogDir,
+		ClientPort:        m.ClientPort,
+		ClientAddress:     m.ClientAddress,
+		SecureClientPort:  m.SecureClientPort,
+		SecureAddress:     m.SecureAddress,
+		ListenOnAll:       m.ListenOnAll,
+		Observer:          m.Observer,
+		DynamicConfigFile: m.DynamicConfigFile,
+		JAASFile:          m.JAASFile,
+		Admin:             AdminConfig(m.Admin),
+		Metrics:           MetricsConfig(m.Metrics),
+		Properties:        m.Properties,
+		Warnings:          m.Warnings,
+		read:              *m,
+	}, nil
 }
 
 // internal converts f for package zoocfg, with the caller's changes to its fields.
 func (f *FileConfig) internal() *zoocfg.FileConfig {
 	m := f.read
-	convertInto(&m, *f)
+	m.File = f.File
+	m.Server = f.Server.internal()
+	m.Server.Internal = f.read.Server.Internal
+	m.MyID = f.MyID
+	m.Members = mapSlice(f.Members, ServerSpec.internal)
+	m.Version = f.Version
+	m.DataDir = f.DataDir
+	m.DataLogDir = f.DataLogDir
+	m.ClientPort = f.ClientPort
+	m.ClientAddress = f.ClientAddress
+	m.SecureClientPort = f.SecureClientPort
+	m.SecureAddress = f.SecureAddress
+	m.ListenOnAll = f.ListenOnAll
+	m.Observer = f.Observer
+	m.DynamicConfigFile = f.DynamicConfigFile
+	m.JAASFile = f.JAASFile
+	m.Admin = zoocfg.AdminConfig(f.Admin)
+	m.Metrics = zoocfg.MetricsConfig(f.Metrics)
+	m.Properties = f.Properties
+	m.Warnings = f.Warnings
 	return &m
 }
 
@@ -101,9 +139,9 @@ func (f *FileConfig) ServerConfig() (Config, error) {
 	m := f.internal()
 	c, err := m.ServerConfig()
 	f.Warnings = m.Warnings
-	out := convert[Config](c)
+	out := configOf(c)
 	if out.MayWrite != nil {
-		out.MayWrite = f.Server.MayWrite // no file sets it, and reflection would slow down every write
+		out.MayWrite = f.Server.MayWrite // no file sets it, and converting it twice would slow down every write
 	}
 	return out, configErrorOf(err)
 }
