@@ -52,13 +52,13 @@ func (o *olderServer) answer(s *fakeConn, q fakeRequest) {
 	d := jute.NewReader(q.body)
 	switch q.Op {
 	case jute.OpCreate:
-		var create jute.CreateRequest
+		create := jute.Op{Type: jute.OpCreate}
 		create.Decode(&d)
 		o.made = append(o.made, create.Path)
 		o.zxid++
 		s.replyTo(q, o.zxid, &jute.CreateResponse{Path: create.Path})
 	case jute.OpExists:
-		s.replyTo(q, o.zxid, &jute.StatResponse{Czxid: o.zxid, Ctime: 1234, Mtime: 5678, Version: 9})
+		s.replyTo(q, o.zxid, &jute.Stat{Czxid: o.zxid, Ctime: 1234, Mtime: 5678, Version: 9})
 	case jute.OpMulti:
 		var multi jute.MultiRequest
 		multi.Decode(&d)

@@ -206,7 +206,7 @@ func TestAnswerBehindABrokenWrite(t *testing.T) {
 		first := async(func() error { _, err := c.Set(t.Context(), "/a", nil, AnyVersion); return err })
 		q := s.expect(jute.OpSetData)
 		m.Delay("server", "client", time.Second)
-		s.replyTo(q, 1, &jute.StatResponse{})
+		s.replyTo(q, 1, &jute.Stat{})
 		require.NoError(t, s.Close())
 		require.NoError(t, l.Close())
 		ctx, cancel := context.WithTimeout(t.Context(), 2*time.Second)

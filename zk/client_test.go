@@ -382,7 +382,7 @@ func TestClientMalformedBody(t *testing.T) {
 	inBubble(t, func(t *testing.T, f *fakeServers) {
 		c, s := f.connect(ClientConfig{})
 		got := async(func() error { _, err := c.Exists(t.Context(), "/x"); return err })
-		s.replyTo(s.expect(jute.OpExists), 1, &jute.Int32Response{})
+		s.replyTo(s.expect(jute.OpExists), 1, &jute.StringsResponse{})
 		require.ErrorIs(t, got(), jute.ErrMalformed)
 		wrote := async(func() error { _, err := c.Multi(t.Context(), DeleteOp("/x", 0)); return err })
 		s.replyTo(s.expect(jute.OpMulti), 1, &jute.MultiResponse{})

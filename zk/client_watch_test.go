@@ -131,7 +131,7 @@ func TestWatchCallbackCloses(t *testing.T) {
 
 func addWatch(t *testing.T, c *Client, s *fakeConn, path string, mode AddWatchMode, fn func(Event)) error {
 	added := async(func() error { return c.AddWatch(t.Context(), path, mode, fn) })
-	s.replyTo(s.expect(jute.OpAddWatch), 1, &jute.Int32Response{})
+	s.replyTo(s.expect(jute.OpAddWatch), 1, &jute.StringsResponse{}) // the same bytes as the error code 0
 	return added()
 }
 

@@ -163,7 +163,7 @@ func TestUnreadEventsAndQueuedReadsHaveALimit(t *testing.T) {
 		}
 		for i := range slow {
 			w := newSession(t, e, 1)
-			w.raw(append(request(1, jute.OpCreate, &jute.CreateRequest{Path: fmt.Sprintf("/w%d", i), ACL: openACL}), pipe(10)...))
+			w.raw(append(request(1, jute.OpCreate, &jute.Op{Type: jute.OpCreate, Path: fmt.Sprintf("/w%d", i), ACL: openACL}), pipe(10)...))
 			idle = append(idle, w)
 			synctest.Wait()
 			require.LessOrEqual(t, unread(e), int64(total))

@@ -92,8 +92,8 @@ func TestWriteOfFormerConnection(t *testing.T) {
 				former := newSession(t, e, at)
 				e.Memory.Delay(zktest.Host(at), zktest.Host(e.Leader()), 200*time.Millisecond)
 				former.raw(concat(
-					request(1, jute.OpCreate, &jute.CreateRequest{Path: "/first", ACL: openACL}),
-					request(2, jute.OpCreate, &jute.CreateRequest{Path: "/second", ACL: openACL}),
+					request(1, jute.OpCreate, &jute.Op{Type: jute.OpCreate, Path: "/first", ACL: openACL}),
+					request(2, jute.OpCreate, &jute.Op{Type: jute.OpCreate, Path: "/second", ACL: openACL}),
 				))
 				time.Sleep(100 * time.Millisecond)
 				w, p := attach(t, e, at, former, 10_000)
@@ -114,14 +114,14 @@ func TestReadBehindReconfig(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		e := zktest.Start(t, zk.EnsembleConfig{Server: zk.Config{ReconfigEnabled: true, SkipACL: true}})
 		w := newSession(t, e, e.Leader())
-		w.raw(request(1, jute.OpCreate, &jute.CreateRequest{Path: "/x", Data: []byte("old"), ACL: openACL}))
+		w.raw(request(1, jute.OpCreate, &jute.Op{Type: jute.OpCreate, Path: "/x", Data: []byte("old"), ACL: openACL}))
 		h, _ := w.reply()
 		require.Equal(t, jute.CodeOK, h.Err)
 		leaving := strconv.FormatInt(followers(e)[0], 10)
 		w.raw(concat(
 			request(2, jute.OpReconfig, &jute.ReconfigRequest{Leaving: &leaving, ConfigVersion: -1}),
 			request(3, jute.OpGetData, &jute.PathWatchRequest{Path: "/x"}),
-			request(4, jute.OpSetData, &jute.SetDataRequest{Path: "/x", Data: []byte("new"), Version: -1}),
+			request(4, jute.OpSetData, &jute.Op{Type: jute.OpSetData, Path: "/x", Data: []byte("new"), Version: -1}),
 		))
 		h, _ = w.reply()
 		require.Equal(t, jute.CodeOK, h.Err)

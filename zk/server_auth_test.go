@@ -293,7 +293,7 @@ func everyOperationChecksACL(t *testing.T, scheme string, authenticate func(owne
 		authenticate(owner)
 		mine := []jute.ACL{{Perms: jute.PermAll, ID: jute.ID{Scheme: "auth"}}}
 		for i, path := range []string{"/p", "/p/x"} {
-			owner.raw(request(int32(i), jute.OpCreate, &jute.CreateRequest{Path: path, Data: []byte("secret"), ACL: mine}))
+			owner.raw(request(int32(i), jute.OpCreate, &jute.Op{Type: jute.OpCreate, Path: path, Data: []byte("secret"), ACL: mine}))
 			h, _ := owner.reply()
 			require.Equal(t, jute.CodeOK, h.Err)
 		}
@@ -305,17 +305,17 @@ func everyOperationChecksACL(t *testing.T, scheme string, authenticate func(owne
 		require.Equal(t, scheme, acl.ACL[0].ID.Scheme)
 		w := newSession(t, e, 1)
 		w.login("bob")
-		create := jute.CreateRequest{Path: "/p/y", ACL: openACL}
+		create := jute.Op{Type: jute.OpCreate, Path: "/p/y", ACL: openACL}
 		for op, body := range map[jute.OpCode]jute.Record{
 			jute.OpCreate:               &create,
 			jute.OpCreate2:              &create,
 			jute.OpCreateContainer:      &create,
-			jute.OpDelete:               &jute.PathVersionRequest{Path: "/p/x", Version: -1},
+			jute.OpDelete:               &jute.Op{Type: jute.OpDelete, Path: "/p/x", Version: -1},
 			jute.OpExists:               &jute.PathWatchRequest{Path: "/p"},
 			jute.OpGetData:              &jute.PathWatchRequest{Path: "/p"},
-			jute.OpSetData:              &jute.SetDataRequest{Path: "/p", Version: -1},
+			jute.OpSetData:              &jute.Op{Type: jute.OpSetData, Path: "/p", Version: -1},
 			jute.OpGetACL:               &jute.PathRequest{Path: "/p"},
-			jute.OpSetACL:               &jute.SetACLRequest{Path: "/p", ACL: openACL, Version: -1},
+			jute.OpSetACL:               &jute.Op{Type: jute.OpSetACL, Path: "/p", ACL: openACL, Version: -1},
 			jute.OpGetChildren:          &jute.PathWatchRequest{Path: "/p"},
 			jute.OpGetChildren2:         &jute.PathWatchRequest{Path: "/p"},
 			jute.OpGetAllChildrenNumber: &jute.PathRequest{Path: "/p"},

@@ -20,8 +20,8 @@ import (
 // znode, create an ephemeral one, and close the session.
 func goodbyes(i int) []byte {
 	return concat(
-		request(1, jute.OpCreate, &jute.CreateRequest{Path: "/stays-" + strconv.Itoa(i), ACL: openACL}),
-		request(2, jute.OpCreate, &jute.CreateRequest{Path: "/goes-" + strconv.Itoa(i), ACL: openACL, Flags: jute.FlagEphemeral}),
+		request(1, jute.OpCreate, &jute.Op{Type: jute.OpCreate, Path: "/stays-" + strconv.Itoa(i), ACL: openACL}),
+		request(2, jute.OpCreate, &jute.Op{Type: jute.OpCreate, Path: "/goes-" + strconv.Itoa(i), ACL: openACL, Flags: jute.FlagEphemeral}),
 		request(3, jute.OpCloseSession, nil),
 	)
 }

@@ -46,7 +46,7 @@ func TestCloseWhileRequestsWait(t *testing.T) {
 				id := e.Leader()
 				w := newSession(t, e, id)
 				e.Isolate(id)
-				w.raw(append(request(1, jute.OpCreate, &jute.CreateRequest{Path: "/x", ACL: openACL}), last...))
+				w.raw(append(request(1, jute.OpCreate, &jute.Op{Type: jute.OpCreate, Path: "/x", ACL: openACL}), last...))
 				synctest.Wait()
 				ends(t, "close", func() { _ = e.Server(id).Close() })
 				require.NoError(t, w.Close())
@@ -64,7 +64,7 @@ func TestClientLeavesWhileRequestsWait(t *testing.T) {
 		id := e.Leader()
 		w := newSession(t, e, id)
 		e.Isolate(id)
-		w.raw(append(request(1, jute.OpCreate, &jute.CreateRequest{Path: "/x", ACL: openACL}), request(2, jute.OpSync, &jute.PathRequest{Path: "/"})...))
+		w.raw(append(request(1, jute.OpCreate, &jute.Op{Type: jute.OpCreate, Path: "/x", ACL: openACL}), request(2, jute.OpSync, &jute.PathRequest{Path: "/"})...))
 		synctest.Wait()
 		require.True(t, strings.Contains(stacks(), "(*conn).waitIdle"))
 		require.NoError(t, w.Close())
@@ -167,7 +167,7 @@ func TestAnswersHaveALimit(t *testing.T) {
 	}{
 		"multiRead":            {requests: request(0, jute.OpMultiRead, multi)},
 		"reads":                {requests: reads(0), goesOn: true},
-		"reads behind a write": {requests: append(request(0, jute.OpCreate, &jute.CreateRequest{Path: "/x", ACL: openACL}), reads(1)...), goesOn: true},
+		"reads behind a write": {requests: append(request(0, jute.OpCreate, &jute.Op{Type: jute.OpCreate, Path: "/x", ACL: openACL}), reads(1)...), goesOn: true},
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
@@ -214,7 +214,7 @@ func TestIdleConnectionsAreSmall(t *testing.T) {
 		before := heap()
 		for range conns {
 			w := newSession(t, e, 1)
-			w.raw(request(1, jute.OpSetData, &jute.SetDataRequest{Path: "/big", Data: make([]byte, 900_000), Version: -1}))
+			w.raw(request(1, jute.OpSetData, &jute.Op{Type: jute.OpSetData, Path: "/big", Data: make([]byte, 900_000), Version: -1}))
 			_, _ = w.reply()
 			w.raw(request(2, jute.OpGetData, &jute.PathWatchRequest{Path: "/big"}))
 			_, _ = w.reply()
@@ -238,7 +238,7 @@ func TestSetWatchesAsksTheACL(t *testing.T) {
 		owner.raw(request(jute.XidAuth, jute.OpAuth, &jute.AuthRequest{Scheme: "digest", Auth: []byte("a:b")}))
 		_, _ = owner.reply()
 		acl := []jute.ACL{{Perms: jute.PermAll, ID: jute.ID{Scheme: "auth"}}}
-		owner.raw(request(1, jute.OpCreate, &jute.CreateRequest{Path: "/hidden", ACL: acl}))
+		owner.raw(request(1, jute.OpCreate, &jute.Op{Type: jute.OpCreate, Path: "/hidden", ACL: acl}))
 		h, _ := owner.reply()
 		require.Equal(t, jute.CodeOK, h.Err)
 		q := &jute.SetWatchesRequest{Data: []string{"/hidden"}, Exist: []string{"/hidden"}, Child: []string{"/hidden"}}
@@ -326,7 +326,7 @@ func TestLargeRequestsHaveALimit(t *testing.T) {
 		w.raw(request(0, jute.OpSync, &jute.PathRequest{Path: "/"}))
 		w.reply()
 		e.Isolate(at)
-		set := request(1, jute.OpSetData, &jute.SetDataRequest{Path: "/x", Data: make([]byte, 900<<10), Version: -1})
+		set := request(1, jute.OpSetData, &jute.Op{Type: jute.OpSetData, Path: "/x", Data: make([]byte, 900<<10), Version: -1})
 		const count = 40
 		sent := make(chan struct{})
 		go func() {
@@ -357,7 +357,7 @@ func TestLargeRequestsHaveALimit(t *testing.T) {
 func TestUnfinishedRequestsHaveALimit(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		e := zktest.Start(t, zk.EnsembleConfig{Servers: 1, Server: zk.Config{OutstandingBytesMax: 1 << 20}})
-		set := request(1, jute.OpSetData, &jute.SetDataRequest{Path: "/", Data: make([]byte, 900<<10), Version: -1})
+		set := request(1, jute.OpSetData, &jute.Op{Type: jute.OpSetData, Path: "/", Data: make([]byte, 900<<10), Version: -1})
 		var unfinished []*wire
 		for range 4 {
 			w := newSession(t, e, 1)
@@ -385,7 +385,7 @@ func TestUnfinishedRequestsHaveALimit(t *testing.T) {
 func TestWaitingRequestKeepsNoDeadClient(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		e := zktest.Start(t, zk.EnsembleConfig{Servers: 1, Server: zk.Config{OutstandingBytesMax: 1 << 20, TickTime: time.Second, MaxSessionTimeout: time.Minute}})
-		set := request(1, jute.OpSetData, &jute.SetDataRequest{Path: "/", Data: make([]byte, 900<<10), Version: -1})
+		set := request(1, jute.OpSetData, &jute.Op{Type: jute.OpSetData, Path: "/", Data: make([]byte, 900<<10), Version: -1})
 		for range 4 {
 			w := dialWire(t, e, 1)
 			defer w.Close()

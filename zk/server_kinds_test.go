@@ -21,10 +21,10 @@ func TestKindsOnTheWire(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		e := zktest.Start(t, zk.EnsembleConfig{Servers: 1})
 		w := newSession(t, e, 1)
-		w.raw(request(1, jute.OpCreateTTL, &jute.CreateTTLRequest{CreateRequest: jute.CreateRequest{Path: "/t", ACL: openACL, Flags: jute.FlagTTL}, TTL: 1000}))
+		w.raw(request(1, jute.OpCreateTTL, &jute.Op{Type: jute.OpCreateTTL, Path: "/t", ACL: openACL, Flags: jute.FlagTTL, TTL: 1000}))
 		h, _ := w.reply()
 		require.Equal(t, jute.CodeUnimplemented, h.Err)
-		w.raw(request(2, jute.OpCreateContainer, &jute.CreateRequest{Path: "/c", ACL: openACL, Flags: jute.FlagContainer}))
+		w.raw(request(2, jute.OpCreateContainer, &jute.Op{Type: jute.OpCreate, Path: "/c", ACL: openACL, Flags: jute.FlagContainer}))
 		h, body := w.reply()
 		require.Equal(t, jute.CodeOK, h.Err)
 		var made jute.Create2Response
@@ -138,7 +138,7 @@ func TestEphemeralsPrefix(t *testing.T) {
 		e := zktest.Start(t, zk.EnsembleConfig{Servers: 1})
 		w := newSession(t, e, 1)
 		for i, path := range []string{"/e1", "/e2", "/f"} {
-			w.raw(request(int32(i), jute.OpCreate, &jute.CreateRequest{Path: path, ACL: openACL, Flags: jute.FlagEphemeral}))
+			w.raw(request(int32(i), jute.OpCreate, &jute.Op{Type: jute.OpCreate, Path: path, ACL: openACL, Flags: jute.FlagEphemeral}))
 			h, _ := w.reply()
 			require.Equal(t, jute.CodeOK, h.Err)
 		}

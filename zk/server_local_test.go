@@ -13,7 +13,7 @@ import (
 )
 
 func createEphemeral(path string) []byte {
-	return request(7, jute.OpCreate, &jute.CreateRequest{Path: path, ACL: openACL, Flags: jute.FlagEphemeral})
+	return request(7, jute.OpCreate, &jute.Op{Type: jute.OpCreate, Path: path, ACL: openACL, Flags: jute.FlagEphemeral})
 }
 
 // A local session takes no entry of the history, writes as any other, owns
@@ -25,7 +25,7 @@ func TestLocalSessions(t *testing.T) {
 		before := e.Server(at).Status().Zxid
 		w := newSession(t, e, at)
 		require.Equal(t, before, e.Server(at).Status().Zxid)
-		w.raw(request(1, jute.OpCreate, &jute.CreateRequest{Path: "/x", ACL: openACL}))
+		w.raw(request(1, jute.OpCreate, &jute.Op{Type: jute.OpCreate, Path: "/x", ACL: openACL}))
 		h, _ := w.reply()
 		require.Equal(t, jute.CodeOK, h.Err)
 		w.raw(createEphemeral("/e"))
@@ -131,7 +131,7 @@ func TestLocalSessionTriesElsewhere(t *testing.T) {
 
 		w, p := attach(t, e, here, first, 10_000)
 		require.Equal(t, first.session, p.SessionID)
-		w.raw(request(1, jute.OpCreate, &jute.CreateRequest{Path: "/x", ACL: openACL}))
+		w.raw(request(1, jute.OpCreate, &jute.Op{Type: jute.OpCreate, Path: "/x", ACL: openACL}))
 		h, _ := w.reply()
 		require.Equal(t, jute.CodeOK, h.Err)
 		require.NoError(t, e.Close())

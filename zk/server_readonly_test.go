@@ -44,7 +44,7 @@ func TestReadOnlyMode(t *testing.T) {
 			jute.OpCreate, jute.OpCreate2, jute.OpCreateContainer, jute.OpCreateTTL, jute.OpDelete, jute.OpSetData, jute.OpSetACL, jute.OpMulti,
 			jute.OpSync, jute.OpReconfig,
 		} {
-			w.raw(request(int32(i), op, &jute.PathVersionRequest{Path: "/x"}))
+			w.raw(request(int32(i), op, &jute.Op{Type: jute.OpDelete, Path: "/x"}))
 			h, _ := w.reply()
 			require.Equal(t, jute.ReplyHeader{Xid: int32(i), Zxid: h.Zxid, Err: jute.CodeNotReadOnly}, h, op.String())
 		}

@@ -173,7 +173,7 @@ func TestSASLFailedClients(t *testing.T) {
 			require.Equal(t, jute.CodeOK, code)
 			require.Nil(t, token)
 		}
-		w.raw(request(5, jute.OpCreate, &jute.CreateRequest{Path: "/x", ACL: []jute.ACL{{Perms: jute.PermAll, ID: jute.ID{Scheme: "auth"}}}}))
+		w.raw(request(5, jute.OpCreate, &jute.Op{Type: jute.OpCreate, Path: "/x", ACL: []jute.ACL{{Perms: jute.PermAll, ID: jute.ID{Scheme: "auth"}}}}))
 		h, _ := w.reply()
 		require.Equal(t, jute.CodeInvalidACL, h.Err, "it is nobody")
 		require.ErrorIs(t, tryConnect(t, e, &zk.SASLLogin{User: "bob", Password: "guess"}), zk.ErrAuthFailed, "a client that is asked to be somebody is nobody else")
@@ -187,7 +187,7 @@ func TestSASLRequired(t *testing.T) {
 		bob := newSession(t, e, 1)
 		bob.login("bob")
 		for _, q := range [][]byte{
-			request(7, jute.OpGetData, &jute.PathWatchRequest{Path: "/"}), request(7, jute.OpCreate, &jute.CreateRequest{Path: "/x", ACL: openACL}),
+			request(7, jute.OpGetData, &jute.PathWatchRequest{Path: "/"}), request(7, jute.OpCreate, &jute.Op{Type: jute.OpCreate, Path: "/x", ACL: openACL}),
 			request(7, jute.OpSync, &jute.PathRequest{Path: "/"}), request(7, jute.OpMulti, &jute.MultiRequest{}), request(7, jute.OpCloseSession, nil),
 			request(7, jute.OpPing, nil), request(7, 4711, nil), request(7, jute.OpReconfig, nil), request(7, jute.OpWhoAmI, nil),
 		} {
@@ -251,7 +251,7 @@ func TestSASLInAPipe(t *testing.T) {
 		owner := newSession(t, e, 1)
 		owner.login("bob")
 		acl := []jute.ACL{{Perms: jute.PermAll, ID: jute.ID{Scheme: "auth"}}}
-		owner.raw(request(3, jute.OpCreate, &jute.CreateRequest{Path: "/his", ACL: acl}))
+		owner.raw(request(3, jute.OpCreate, &jute.Op{Type: jute.OpCreate, Path: "/his", ACL: acl}))
 		h, _ := owner.reply()
 		require.Equal(t, jute.CodeOK, h.Err)
 		for id := int64(1); id <= 3; id++ {
@@ -260,7 +260,7 @@ func TestSASLInAPipe(t *testing.T) {
 			w.reply()
 			response := w.challenged("bob", "bobsecret")
 			var pipe []byte
-			set, get := &jute.SetDataRequest{Path: "/his", Version: -1}, &jute.PathWatchRequest{Path: "/his"}
+			set, get := &jute.Op{Type: jute.OpSetData, Path: "/his", Version: -1}, &jute.PathWatchRequest{Path: "/his"}
 			for _, q := range [][]byte{
 				request(2, jute.OpSetData, set), request(3, jute.OpGetData, get), request(4, jute.OpSASL, &jute.SASLToken{Token: response}),
 				request(5, jute.OpSetData, set), request(6, jute.OpGetData, get),

@@ -102,8 +102,8 @@ func TestReadsOnTheWire(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		e := zktest.Start(t, zk.EnsembleConfig{Servers: 1})
 		w := newSession(t, e, 1)
-		w.must(1, jute.OpCreate, &jute.CreateRequest{Path: "/a", Data: []byte("x"), ACL: openACL})
-		w.must(2, jute.OpCreate, &jute.CreateRequest{Path: "/a/b", ACL: openACL})
+		w.must(1, jute.OpCreate, &jute.Op{Type: jute.OpCreate, Path: "/a", Data: []byte("x"), ACL: openACL})
+		w.must(2, jute.OpCreate, &jute.Op{Type: jute.OpCreate, Path: "/a/b", ACL: openACL})
 		_, rest := w.must(3, jute.OpAddWatch, &jute.PathTypeRequest{Path: "/no/such", Type: jute.AddWatchPersistent})
 		require.Equal(t, []byte{0, 0, 0, 0}, rest.Rest(), "an error code that is none")
 		for xid, row := range []struct {

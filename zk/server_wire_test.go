@@ -225,7 +225,7 @@ func TestUndecodableAndUnknown(t *testing.T) {
 			require.Equal(t, jute.CodeMarshallingError, h.Err, op.String())
 			require.Equal(t, int32(i), h.Xid)
 		}
-		w.raw(request(50, jute.OpCreate, &jute.CreateRequest{Path: "/x", ACL: openACL}))
+		w.raw(request(50, jute.OpCreate, &jute.Op{Type: jute.OpCreate, Path: "/x", ACL: openACL}))
 		h, _ := w.reply()
 		require.Equal(t, jute.CodeOK, h.Err)
 		w.raw(request(51, jute.OpCode(4711), nil))
@@ -256,13 +256,13 @@ func TestPipelineOrder(t *testing.T) {
 		for _, id := range e.IDs() {
 			w := newSession(t, e, id)
 			path := fmt.Sprintf("/p%d", id)
-			w.raw(request(0, jute.OpCreate, &jute.CreateRequest{Path: path, ACL: openACL}))
+			w.raw(request(0, jute.OpCreate, &jute.Op{Type: jute.OpCreate, Path: path, ACL: openACL}))
 			_, _ = w.reply()
 			const rounds = 500
 			go func() {
 				var out []byte
 				for i := range int32(rounds) {
-					out = append(out, request(3*i, jute.OpSetData, &jute.SetDataRequest{Path: path, Data: fmt.Appendf(nil, "%d", i), Version: -1})...)
+					out = append(out, request(3*i, jute.OpSetData, &jute.Op{Type: jute.OpSetData, Path: path, Data: fmt.Appendf(nil, "%d", i), Version: -1})...)
 					out = append(out, request(3*i+1, jute.OpGetData, &jute.PathWatchRequest{Path: path, Watch: i%7 == 0})...)
 					out = append(out, request(3*i+2, jute.OpExists, &jute.PathWatchRequest{Path: path})...)
 				}

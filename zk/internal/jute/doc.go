@@ -13,7 +13,7 @@
 //
 // Decoded byte slices alias the input; they are valid as long as the input is neither changed nor reused. Decoded
 // strings are copies, unless the Reader was made by [NewAliasReader]: then they alias the input, too, nothing is
-// allocated for them, and whoever keeps one clones it (strings.Clone).
+// allocated for them, and a caller that keeps such a string must clone it (strings.Clone).
 //
 // # Limits
 //

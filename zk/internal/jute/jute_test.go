@@ -12,11 +12,67 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// clientOps are all operations that a client may send.
+// clientOps are all operations that a client may send with a body, or whose reply has one.
 var clientOps = []OpCode{
-	OpCreate, OpDelete, OpExists, OpGetData, OpSetData, OpGetACL, OpSetACL, OpGetChildren, OpSync, OpPing, OpGetChildren2, OpCheck,
+	OpCreate, OpDelete, OpExists, OpGetData, OpSetData, OpGetACL, OpSetACL, OpGetChildren, OpSync, OpGetChildren2, OpCheck,
 	OpMulti, OpCreate2, OpReconfig, OpCheckWatches, OpRemoveWatches, OpCreateContainer, OpDeleteContainer, OpCreateTTL, OpMultiRead,
-	OpAuth, OpSetWatches, OpSASL, OpGetEphemerals, OpGetAllChildrenNumber, OpSetWatches2, OpAddWatch, OpWhoAmI, OpCloseSession,
+	OpAuth, OpSetWatches, OpSASL, OpGetEphemerals, OpGetAllChildrenNumber, OpSetWatches2, OpAddWatch, OpWhoAmI,
+}
+
+// newRequest returns an empty record for the request of op, or nil if there is no such record.
+func newRequest(op OpCode) Record {
+	switch op {
+	case OpCreate, OpCreate2, OpCreateContainer, OpCreateTTL, OpDelete, OpCheck, OpSetData, OpSetACL:
+		return &Op{Type: op}
+	case OpExists, OpGetData, OpGetChildren, OpGetChildren2:
+		return new(PathWatchRequest)
+	case OpGetACL, OpSync, OpDeleteContainer, OpGetEphemerals, OpGetAllChildrenNumber:
+		return new(PathRequest)
+	case OpMulti:
+		return new(MultiRequest)
+	case OpMultiRead:
+		return &MultiRequest{Read: true}
+	case OpReconfig:
+		return new(ReconfigRequest)
+	case OpCheckWatches, OpRemoveWatches, OpAddWatch:
+		return new(PathTypeRequest)
+	case OpAuth:
+		return new(AuthRequest)
+	case OpSetWatches:
+		return new(SetWatchesRequest)
+	case OpSetWatches2:
+		return &SetWatchesRequest{Two: true}
+	case OpSASL:
+		return new(SASLToken)
+	}
+	return nil
+}
+
+// newReply returns an empty record for the reply of op, or nil if there is no such record.
+func newReply(op OpCode) Record {
+	switch op {
+	case OpCreate, OpSync:
+		return new(PathRequest)
+	case OpCreate2, OpCreateContainer, OpCreateTTL:
+		return new(Create2Response)
+	case OpExists, OpSetData, OpSetACL:
+		return new(Stat)
+	case OpGetData, OpReconfig:
+		return new(DataResponse)
+	case OpGetACL:
+		return new(ACLResponse)
+	case OpGetChildren, OpGetEphemerals:
+		return new(StringsResponse)
+	case OpGetChildren2:
+		return new(Children2Response)
+	case OpMulti, OpMultiRead:
+		return new(MultiResponse)
+	case OpSASL:
+		return new(SASLToken)
+	case OpWhoAmI:
+		return new(WhoAmIResponse)
+	}
+	return nil
 }
 
 func unhex(t testing.TB, s string) []byte {
@@ -45,10 +101,10 @@ func TestGolden(t *testing.T) {
 		{"reply header", &ReplyHeader{3, 1 << 32, CodeNoNode}, "00000003 0000000100000000 ffffff9b"},
 		{"event", &WatcherEvent{EventDeleted, StateSyncConnected, "/a"}, "00000002 00000003 00000002 2f61"},
 		{"stat", &stat, statHex},
-		{"create with null data", &CreateRequest{"/a", nil, OpenACL(), FlagEphemeralSequential}, "00000002 2f61 ffffffff 00000001 0000001f" +
+		{"create with null data", &Op{Type: OpCreate, Path: "/a", Data: nil, ACL: OpenACL(), Flags: FlagEphemeralSequential}, "00000002 2f61 ffffffff 00000001 0000001f" +
 			"00000005 776f726c64 00000006 616e796f6e65 00000003"},
-		{"create with empty data", &CreateRequest{"/a", []byte{}, nil, 0}, "00000002 2f61 00000000 00000000 00000000"},
-		{"createTTL", &CreateTTLRequest{CreateRequest{"/a", []byte("d"), nil, FlagTTL}, 9}, "00000002 2f61 00000001 64 00000000 00000005" +
+		{"create with empty data", &Op{Type: OpCreate, Path: "/a", Data: []byte{}, ACL: nil, Flags: 0}, "00000002 2f61 00000000 00000000 00000000"},
+		{"createTTL", &Op{Type: OpCreateTTL, Path: "/a", Data: []byte("d"), Flags: FlagTTL, TTL: 9}, "00000002 2f61 00000001 64 00000000 00000005" +
 			"0000000000000009"},
 		{"setWatches", &SetWatchesRequest{RelativeZxid: 1, Data: []string{"/a"}}, "0000000000000001 00000001 00000002 2f61 00000000 00000000"},
 		{"setWatches2", &SetWatchesRequest{Two: true, PersistentRecursive: []string{"/"}}, "0000000000000000 00000000 00000000 00000000 00000000" +
@@ -79,6 +135,9 @@ func TestGolden(t *testing.T) {
 			back := reflect.New(reflect.TypeOf(c.rec).Elem()).Interface().(Record)
 			if s, ok := c.rec.(*SetWatchesRequest); ok {
 				back.(*SetWatchesRequest).Two = s.Two
+			}
+			if o, ok := c.rec.(*Op); ok {
+				back.(*Op).Type = o.Type
 			}
 			r := NewReader(want)
 			back.Decode(&r)
@@ -133,15 +192,17 @@ func sample(v reflect.Value, n *int) {
 
 func TestRoundTripOfEveryOperation(t *testing.T) {
 	for _, op := range clientOps {
-		for _, rec := range []Record{NewRequest(op), NewReply(op)} {
-			require.NotNil(t, rec, op)
+		for _, rec := range []Record{newRequest(op), newReply(op)} {
 			n := 0
 			switch m := rec.(type) {
 			case *MultiRequest:
 				m.Ops = sampleOps(m.Read)
 			case *MultiResponse:
 				m.Results = sampleResults()
-			case *Empty:
+			case *Op:
+				*m = sampleWrite(op)
+			case nil:
+				continue
 			default:
 				sample(reflect.ValueOf(rec).Elem(), &n)
 			}
@@ -151,6 +212,8 @@ func TestRoundTripOfEveryOperation(t *testing.T) {
 				switch m := back.(type) {
 				case *MultiRequest:
 					m.Read = rec.(*MultiRequest).Read
+				case *Op:
+					m.Type = op
 				case *SetWatchesRequest:
 					m.Two = rec.(*SetWatchesRequest).Two
 				}
@@ -165,8 +228,6 @@ func TestRoundTripOfEveryOperation(t *testing.T) {
 			}
 		}
 	}
-	require.Nil(t, NewRequest(10))
-	require.Nil(t, NewReply(OpCreateSession))
 }
 
 func sampleOps(read bool) []Op {
@@ -182,6 +243,11 @@ func sampleOps(read bool) []Op {
 		{Type: OpSetData, Path: "/f", Data: []byte{}, Version: 3},
 		{Type: OpCheck, Path: "/g", Version: 2},
 	}
+}
+
+func sampleWrite(op OpCode) Op {
+	all := append(sampleOps(false), Op{Type: OpSetACL, Path: "/h", ACL: OpenACL(), Version: 4})
+	return all[slices.IndexFunc(all, func(o Op) bool { return o.Type == op })]
 }
 
 func sampleResults() []OpResult {
@@ -204,9 +270,9 @@ func TestCountBomb(t *testing.T) {
 		acl := AppendInt32(AppendBuffer(AppendString(nil, "/a"), nil), count)
 		paths := AppendInt32(AppendInt64(nil, 0), count)
 		buffer := AppendInt32(AppendString(nil, "/a"), count)
-		var cr CreateRequest
+		cr := Op{Type: OpCreate}
 		var sw SetWatchesRequest
-		var sd SetDataRequest
+		sd := Op{Type: OpSetData}
 		allocated := testing.AllocsPerRun(10, func() {
 			r := NewAliasReader(acl)
 			cr.Decode(&r)
@@ -252,8 +318,8 @@ func TestNames(t *testing.T) {
 
 func TestAllocations(t *testing.T) {
 	body := (&PathWatchRequest{"/some/path", true}).Append(nil)
-	set := (&SetDataRequest{"/some/path", []byte("data"), -1}).Append(nil)
-	create := (&CreateRequest{"/some/path", []byte("data"), OpenACL(), 0}).Append(nil)
+	set := (&Op{Type: OpSetData, Path: "/some/path", Data: []byte("data"), Version: -1}).Append(nil)
+	create := (&Op{Type: OpCreate, Path: "/some/path", Data: []byte("data"), ACL: OpenACL(), Flags: 0}).Append(nil)
 	var op Op
 	op.ACL = make([]ACL, 0, 1)
 	out := make([]byte, 0, 1024)
@@ -274,12 +340,15 @@ func TestAllocations(t *testing.T) {
 // decodes the same.
 func FuzzRequest(f *testing.F) {
 	for _, op := range clientOps {
-		rec := NewRequest(op)
+		rec := newRequest(op)
 		n := 0
 		switch m := rec.(type) {
 		case *MultiRequest:
 			m.Ops = sampleOps(m.Read)
-		case *Empty:
+		case *Op:
+			*m = sampleWrite(op)
+		case nil:
+			continue
 		default:
 			sample(reflect.ValueOf(rec).Elem(), &n)
 		}
@@ -287,7 +356,7 @@ func FuzzRequest(f *testing.F) {
 	}
 	f.Add(int32(0), (&ConnectRequest{Password: make([]byte, 16)}).Append(nil))
 	f.Fuzz(func(t *testing.T, op int32, b []byte) {
-		fuzzRecord(t, b, NewRequest(OpCode(op)), NewRequest(OpCode(op)))
+		fuzzRecord(t, b, newRequest(OpCode(op)), newRequest(OpCode(op)))
 		fuzzRecord(t, b, new(ConnectRequest), new(ConnectRequest))
 		var o Op
 		r := NewAliasReader(b)
@@ -302,7 +371,7 @@ func FuzzReply(f *testing.F) {
 	}
 	f.Add(int32(OpMulti), (&MultiResponse{sampleResults()}).Append(nil))
 	f.Fuzz(func(t *testing.T, op int32, b []byte) {
-		fuzzRecord(t, b, NewReply(OpCode(op)), NewReply(OpCode(op)))
+		fuzzRecord(t, b, newReply(OpCode(op)), newReply(OpCode(op)))
 		fuzzRecord(t, b, new(ConnectResponse), new(ConnectResponse))
 		fuzzRecord(t, b, new(WatcherEvent), new(WatcherEvent))
 	})
@@ -330,7 +399,7 @@ func fuzzRecord(t *testing.T, b []byte, rec, back Record) {
 }
 
 func BenchmarkDecodeSetData(b *testing.B) {
-	body := (&SetDataRequest{"/some/path/of/a/znode", make([]byte, 100), -1}).Append(nil)
+	body := (&Op{Type: OpSetData, Path: "/some/path/of/a/znode", Data: make([]byte, 100), Version: -1}).Append(nil)
 	var op Op
 	b.ReportAllocs()
 	for b.Loop() {

@@ -3,14 +3,14 @@ package jute
 // OpsMax bounds the operations that a Multi may carry when decoded; ZooKeeper bounds them by the frame only.
 const OpsMax = 1 << 16
 
-// Op is one operation that a multi or a replicated transaction carries. Type says which fields count:
+// Op is one operation of a request, a multi or a replicated transaction. Type says which fields count:
 //
 //	create, create2, createContainer   Path Data ACL Flags
 //	createTTL                          Path Data ACL Flags TTL
 //	delete, check                      Path Version
 //	setData                            Path Data Version
-//	setACL                             Path ACL Version (in transactions only)
-//	deleteContainer                    Path TTL (in transactions only; TTL: ms after which containers go that were never used, 0: they stay)
+//	setACL                             Path ACL Version (not in a multi)
+//	deleteContainer                    Path TTL (in transactions only; TTL: the lifetime of an unused container, 0: unlimited)
 //	getData, getChildren               Path Watch (in multiRead only)
 type Op struct {
 	Type    OpCode
@@ -23,8 +23,8 @@ type Op struct {
 	Watch   bool
 }
 
-// AppendBody appends the request body of the operation, as it stands in a request of its own.
-func (o *Op) AppendBody(dst []byte) []byte {
+// Append implements Record. It appends the request body of the operation, as it stands in a request of its own.
+func (o *Op) Append(dst []byte) []byte {
 	dst = AppendString(dst, o.Path)
 	switch o.Type {
 	case OpCreate, OpCreate2, OpCreateContainer, OpCreateTTL:
@@ -43,6 +43,9 @@ func (o *Op) AppendBody(dst []byte) []byte {
 	}
 	return dst
 }
+
+// Decode implements Record. The caller sets o.Type first.
+func (o *Op) Decode(r *Reader) { o.DecodeBody(r, o.Type) }
 
 // DecodeBody takes the request body of an operation of type typ and reports whether that type can be an Op at all. It
 // reuses the capacity of o.ACL.
@@ -89,9 +92,9 @@ type MultiRequest struct {
 func (m *MultiRequest) Append(dst []byte) []byte {
 	for i := range m.Ops {
 		dst = appendMultiHeader(dst, m.Ops[i].Type, false, -1)
-		dst = m.Ops[i].AppendBody(dst)
+		dst = m.Ops[i].Append(dst)
 	}
-	return appendMultiHeader(dst, -1, true, -1)
+	return AppendMultiEnd(dst)
 }
 
 // Decode implements Record. It reuses the capacity of m.Ops. Operations that may not stand in a multi fail it.
@@ -152,6 +155,7 @@ func inMulti(typ OpCode, read bool) bool {
 	return false
 }
 
+// appendMultiHeader appends the header that precedes each operation or result. done marks the end of the multi.
 func appendMultiHeader(dst []byte, typ OpCode, done bool, err Code) []byte {
 	return AppendInt32(AppendBool(AppendInt32(dst, int32(typ)), done), int32(err))
 }
@@ -237,7 +241,7 @@ func (m *MultiResponse) Decode(r *Reader) {
 			res.Children = r.Strings()
 		case OpError:
 			res.Err = Code(r.Int32())
-		case OpDelete, OpCheck:
+		case OpDelete, OpCheck: // these results have no body
 		default:
 			r.Fail("result of " + typ.String() + " in a multi")
 			return

@@ -6,9 +6,6 @@ type CreateResponse = PathRequest
 // SyncResponse is the reply of sync.
 type SyncResponse = PathRequest
 
-// StatResponse is the reply of exists, setData and setACL.
-type StatResponse = Stat
-
 // Create2Response is the reply of create2, createContainer and createTTL.
 type Create2Response struct {
 	Path string
@@ -80,15 +77,6 @@ func (p *Children2Response) Decode(r *Reader) {
 	p.Stat.Decode(r)
 }
 
-// Int32Response is the reply of getAllChildrenNumber (the number) and of addWatch (the error code 0).
-type Int32Response struct{ Value int32 }
-
-// Append implements Record.
-func (p *Int32Response) Append(dst []byte) []byte { return AppendInt32(dst, p.Value) }
-
-// Decode implements Record.
-func (p *Int32Response) Decode(r *Reader) { p.Value = r.Int32() }
-
 // WhoAmIResponse is the reply of whoAmI: ID.Scheme and the user's name.
 type WhoAmIResponse struct{ Clients []ID }
 
@@ -107,76 +95,4 @@ func (p *WhoAmIResponse) Decode(r *Reader) {
 	for range r.Count(8) {
 		p.Clients = append(p.Clients, ID{r.String(), r.String()})
 	}
-}
-
-// NewRequest returns an empty body for a request of type op, or nil if no client may send that type.
-func NewRequest(op OpCode) Record {
-	switch op {
-	case OpCreate, OpCreate2, OpCreateContainer:
-		return new(CreateRequest)
-	case OpCreateTTL:
-		return new(CreateTTLRequest)
-	case OpDelete, OpCheck:
-		return new(PathVersionRequest)
-	case OpExists, OpGetData, OpGetChildren, OpGetChildren2:
-		return new(PathWatchRequest)
-	case OpSetData:
-		return new(SetDataRequest)
-	case OpSetACL:
-		return new(SetACLRequest)
-	case OpGetACL, OpSync, OpDeleteContainer, OpGetEphemerals, OpGetAllChildrenNumber:
-		return new(PathRequest)
-	case OpMulti:
-		return new(MultiRequest)
-	case OpMultiRead:
-		return &MultiRequest{Read: true}
-	case OpReconfig:
-		return new(ReconfigRequest)
-	case OpCheckWatches, OpRemoveWatches, OpAddWatch:
-		return new(PathTypeRequest)
-	case OpAuth:
-		return new(AuthRequest)
-	case OpSetWatches:
-		return new(SetWatchesRequest)
-	case OpSetWatches2:
-		return &SetWatchesRequest{Two: true}
-	case OpSASL:
-		return new(SASLToken)
-	case OpPing, OpCloseSession, OpWhoAmI:
-		return new(Empty)
-	}
-	return nil
-}
-
-// NewReply returns an empty body for the reply to a successful request of type op, or nil if no client may send that
-// type.
-func NewReply(op OpCode) Record {
-	switch op {
-	case OpCreate, OpSync:
-		return new(PathRequest)
-	case OpCreate2, OpCreateContainer, OpCreateTTL:
-		return new(Create2Response)
-	case OpExists, OpSetData, OpSetACL:
-		return new(Stat)
-	case OpGetData, OpReconfig:
-		return new(DataResponse)
-	case OpGetACL:
-		return new(ACLResponse)
-	case OpGetChildren, OpGetEphemerals:
-		return new(StringsResponse)
-	case OpGetChildren2:
-		return new(Children2Response)
-	case OpGetAllChildrenNumber, OpAddWatch:
-		return new(Int32Response)
-	case OpMulti, OpMultiRead:
-		return new(MultiResponse)
-	case OpSASL:
-		return new(SASLToken)
-	case OpWhoAmI:
-		return new(WhoAmIResponse)
-	case OpDelete, OpCheck, OpDeleteContainer, OpCheckWatches, OpRemoveWatches, OpAuth, OpSetWatches, OpSetWatches2,
-		OpPing, OpCloseSession:
-		return new(Empty)
-	}
-	return nil
 }

@@ -24,89 +24,6 @@ func (q *PathWatchRequest) Append(dst []byte) []byte {
 // Decode implements Record.
 func (q *PathWatchRequest) Decode(r *Reader) { *q = PathWatchRequest{r.String(), r.Bool()} }
 
-// PathVersionRequest is the body of delete and check.
-type PathVersionRequest struct {
-	Path    string
-	Version int32 // -1: any
-}
-
-// Append implements Record.
-func (q *PathVersionRequest) Append(dst []byte) []byte {
-	return AppendInt32(AppendString(dst, q.Path), q.Version)
-}
-
-// Decode implements Record.
-func (q *PathVersionRequest) Decode(r *Reader) { *q = PathVersionRequest{r.String(), r.Int32()} }
-
-// CreateRequest is the body of create, create2 and createContainer.
-type CreateRequest struct {
-	Path  string
-	Data  []byte // nil: null data
-	ACL   []ACL
-	Flags int32
-}
-
-// Append implements Record.
-func (q *CreateRequest) Append(dst []byte) []byte {
-	return AppendInt32(AppendACLs(AppendBuffer(AppendString(dst, q.Path), q.Data), q.ACL), q.Flags)
-}
-
-// Decode implements Record.
-func (q *CreateRequest) Decode(r *Reader) {
-	*q = CreateRequest{Path: r.String(), Data: r.Buffer(), ACL: r.ACLs(), Flags: r.Int32()}
-}
-
-// CreateTTLRequest is the body of createTTL.
-type CreateTTLRequest struct {
-	CreateRequest
-	TTL int64 // ms
-}
-
-// Append implements Record.
-func (q *CreateTTLRequest) Append(dst []byte) []byte {
-	return AppendInt64(q.CreateRequest.Append(dst), q.TTL)
-}
-
-// Decode implements Record.
-func (q *CreateTTLRequest) Decode(r *Reader) {
-	q.CreateRequest.Decode(r)
-	q.TTL = r.Int64()
-}
-
-// SetDataRequest is the body of setData.
-type SetDataRequest struct {
-	Path    string
-	Data    []byte // nil: null data
-	Version int32  // -1: any
-}
-
-// Append implements Record.
-func (q *SetDataRequest) Append(dst []byte) []byte {
-	return AppendInt32(AppendBuffer(AppendString(dst, q.Path), q.Data), q.Version)
-}
-
-// Decode implements Record.
-func (q *SetDataRequest) Decode(r *Reader) {
-	*q = SetDataRequest{Path: r.String(), Data: r.Buffer(), Version: r.Int32()}
-}
-
-// SetACLRequest is the body of setACL.
-type SetACLRequest struct {
-	Path    string
-	ACL     []ACL
-	Version int32 // of the ACL; -1: any
-}
-
-// Append implements Record.
-func (q *SetACLRequest) Append(dst []byte) []byte {
-	return AppendInt32(AppendACLs(AppendString(dst, q.Path), q.ACL), q.Version)
-}
-
-// Decode implements Record.
-func (q *SetACLRequest) Decode(r *Reader) {
-	*q = SetACLRequest{Path: r.String(), ACL: r.ACLs(), Version: r.Int32()}
-}
-
 // PathTypeRequest is the body of checkWatches and removeWatches, where Type is WatcherChildren and so on, and of
 // addWatch, where it is the mode.
 type PathTypeRequest struct {
@@ -197,12 +114,3 @@ func (q *ReconfigRequest) Append(dst []byte) []byte {
 func (q *ReconfigRequest) Decode(r *Reader) {
 	*q = ReconfigRequest{r.NullString(), r.NullString(), r.NullString(), r.Int64()}
 }
-
-// Empty is a body without bytes: ping, closeSession, whoAmI, and replies without a body.
-type Empty struct{}
-
-// Append implements Record.
-func (*Empty) Append(dst []byte) []byte { return dst }
-
-// Decode implements Record.
-func (*Empty) Decode(*Reader) {}

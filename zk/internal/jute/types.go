@@ -165,12 +165,21 @@ func (c *ConnectRequest) Decode(r *Reader) {
 	*c = ConnectRequest{
 		ProtocolVersion: r.Int32(), LastZxidSeen: r.Int64(), Timeout: r.Int32(), SessionID: r.Int64(), Password: r.Buffer(),
 	}
-	if c.HasReadOnly = r.Len() > 0; c.HasReadOnly {
+	c.HasReadOnly = r.Len() > 0
+	if c.HasReadOnly {
 		c.ReadOnly = r.Bool()
 	}
-	marked := r.Len() > 0 && r.Len() <= 2 && r.Rest()[0] == reservedMark
-	c.Reserved = marked && r.Bool()
-	c.ShowKinds = r.Len() == 1 && r.Rest()[0] == showKindsMark && r.Bool()
+	c.Reserved = r.Len() <= 2 && r.takeMark(reservedMark)
+	c.ShowKinds = r.Len() == 1 && r.takeMark(showKindsMark)
+}
+
+// takeMark takes the next byte if it equals mark, and reports whether it did.
+func (r *Reader) takeMark(mark byte) bool {
+	if len(r.buf) == 0 || r.buf[0] != mark {
+		return false
+	}
+	r.buf = r.buf[1:]
+	return true
 }
 
 // ConnectResponse answers a ConnectRequest. A refused session has Timeout and SessionID 0 and a password of 16 zero
@@ -199,7 +208,8 @@ func (c *ConnectResponse) Append(dst []byte) []byte {
 // Decode implements Record.
 func (c *ConnectResponse) Decode(r *Reader) {
 	*c = ConnectResponse{ProtocolVersion: r.Int32(), Timeout: r.Int32(), SessionID: r.Int64(), Password: r.Buffer()}
-	if c.HasReadOnly = r.Len() > 0; c.HasReadOnly {
+	c.HasReadOnly = r.Len() > 0
+	if c.HasReadOnly {
 		c.ReadOnly = r.Bool()
 	}
 }

@@ -36,7 +36,7 @@ func TestShutdownAnswersWhatItDoes(t *testing.T) {
 				wg.Go(func() {
 					for i := int32(1); ; i++ {
 						op := jute.Op{Type: jute.OpCreate, Path: fmt.Sprintf("/w-%d-%d", n, i), ACL: jute.OpenACL()}
-						body := op.AppendBody((&jute.RequestHeader{Xid: i, Op: jute.OpCreate}).Append(nil))
+						body := op.Append((&jute.RequestHeader{Xid: i, Op: jute.OpCreate}).Append(nil))
 						if _, err := c.Write(append(binary.BigEndian.AppendUint32(nil, uint32(len(body))), body...)); err != nil {
 							return
 						}
@@ -81,7 +81,7 @@ func TestShutdownBehindHungUp(t *testing.T) {
 		var all []byte
 		for i := int32(1); i < 200; i++ {
 			op := jute.Op{Type: jute.OpCreate, Path: fmt.Sprintf("/w-%d", i), ACL: jute.OpenACL()}
-			body := op.AppendBody((&jute.RequestHeader{Xid: i, Op: jute.OpCreate}).Append(nil))
+			body := op.Append((&jute.RequestHeader{Xid: i, Op: jute.OpCreate}).Append(nil))
 			all = append(binary.BigEndian.AppendUint32(all, uint32(len(body))), body...)
 		}
 		_, err := c.Write(all)
