@@ -40,7 +40,7 @@ func startLoneNode(ctx context.Context, disk vfs.FS) (embeddedBus, error) {
 }
 
 // The same program must work on whatever a crash leaves, anywhere between an empty directory and the first handled job.
-// With seed 0 the crash is a kill of the process. With other seeds the power fails.
+// With seed 0 the crash is a kill of the process. With other seeds the power fails, on each model of vfs in turn.
 func TestCrashDuringTheFirstStart(t *testing.T) {
 	for name, bus := range map[string]struct {
 		start  busStarter
@@ -72,7 +72,7 @@ type crashedDisk struct {
 
 func crashesOfFirstStart(t *testing.T, start busStarter, seed uint64) (crashes []crashedDisk) {
 	var mu sync.Mutex
-	disk, random := vfs.NewMem(), rand.New(rand.NewPCG(seed, 0))
+	disk, random := vfs.NewMemNames(vfs.NameSync(seed%3)), rand.New(rand.NewPCG(seed, 0))
 	watched := vfs.Inject(disk, func(op vfs.Op) error {
 		mu.Lock()
 		defer mu.Unlock()

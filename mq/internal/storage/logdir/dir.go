@@ -63,7 +63,7 @@ type Dir struct {
 	pageCacheSurvived bool
 	lockID            string // see mountid.File; empty unless the disk is the operating system's
 	mount             string // see mountid.ID
-	topicsDurable     bool   // topicsDir was made durable at the start
+	topicsDurable     bool   // the start makes topicsDir durable
 	bootRecorded      bool   // the files boot and mount are up to date
 	aside             *setaside.Store
 	flusher           *wal.Flusher
@@ -182,10 +182,7 @@ func (d *Dir) prepare(cfg *Config, fresh zklayout.ID) (err error) {
 
 	d.flusher = wal.NewFlusher(0)
 	if !vfs.InMemory(plain) {
-		if err := d.fs.MkdirAll(d.name(topicsDir), 0o700); err != nil {
-			return err
-		}
-		if err := vfs.SyncDir(d.fs, d.dir); err != nil { // makeDir has synced the directories above
+		if err := d.makeTopicsDir(); err != nil {
 			return err
 		}
 		d.topicsDurable = true
@@ -198,6 +195,17 @@ func (d *Dir) prepare(cfg *Config, fresh zklayout.ID) (err error) {
 	d.disk = d.fs
 	d.openPack(cfg)
 	return nil
+}
+
+// makeTopicsDir creates topicsDir, which must be durable before a partition is written.
+func (d *Dir) makeTopicsDir() error {
+	if err := d.fs.MkdirAll(d.name(topicsDir), 0o700); err != nil {
+		return err
+	}
+	if d.id.Cluster == "" && d.damagedIdentity.Load() == nil {
+		return nil // joinCluster syncs the directory, and the broker has no partitions until then
+	}
+	return vfs.SyncDir(d.fs, d.dir) // makeDir has synced the directories above
 }
 
 // makeDir creates the directory. In a new one that is world-writable, as the volumes of containers are, the broker uses

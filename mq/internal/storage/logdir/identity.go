@@ -208,7 +208,11 @@ func (d *Dir) joinCluster(id string) error {
 		return nil
 	case "":
 		d.id.Cluster = id
-		return d.saveIdentity()
+		err := d.saveIdentity()
+		if err != nil {
+			d.id.Cluster = "" // the next attempt must write the file again
+		}
+		return err
 	}
 	return fmt.Errorf("data directory %s belongs to cluster %s, but the ensemble's is %s: is this the right ensemble and chroot? "+
 		"If the ensemble in the same process has lost its files, run %s", d.dir, d.id.Cluster, id, d.RepairAdvice())

@@ -36,7 +36,7 @@ func TestSyncsOfTheFirstJob(t *testing.T) {
 		for _, err := range jobs.Messages(b.ctx) {
 			require.NoError(t, err)
 			t.Log(syncs.Load(), "syncs")
-			require.LessOrEqual(t, syncs.Load(), int64(68), "a few writes to the ensemble may or may not share a sync")
+			require.LessOrEqual(t, syncs.Load(), int64(66), "a few writes to the ensemble may or may not share a sync")
 			break
 		}
 	})
