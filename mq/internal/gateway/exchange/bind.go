@@ -10,8 +10,9 @@ import (
 	"github.com/vivarium-go/vivarium/zk"
 )
 
-// binding resolves what Bind or Unbind asks for, and checks the rights.
-func (ch *Channel) binding(ctx context.Context, spec BindingSpec) (_ *topology.Binding, source *topology.Exchange, mode zk.CreateMode, err error) {
+// resolveBinding looks up both ends of a binding, and checks the user's rights to them. mode is that of the binding's
+// znode, which is ephemeral if the destination is an exclusive queue.
+func (ch *Channel) resolveBinding(ctx context.Context, spec BindingSpec) (_ *topology.Binding, source *topology.Exchange, mode zk.CreateMode, err error) {
 	c, vhost := ch.c, ch.c.info.VirtualHost
 	binding := &topology.Binding{
 		VirtualHost: vhost, Source: oneLine(spec.Source), Destination: oneLine(spec.Destination), ToExchange: spec.ToExchange,
@@ -21,7 +22,8 @@ func (ch *Channel) binding(ctx context.Context, spec BindingSpec) (_ *topology.B
 	if !spec.ToExchange {
 		if binding.Destination, err = ch.queueName(spec.Destination); err != nil {
 			return nil, nil, 0, err
-		} else if spec.Destination == "" && spec.Key == "" {
+		}
+		if spec.Destination == "" && spec.Key == "" { // AMQP then takes the queue's name as the key
 			binding.Key = binding.Destination
 		}
 	}
@@ -39,14 +41,17 @@ func (ch *Channel) binding(ctx context.Context, spec BindingSpec) (_ *topology.B
 	binding.SourceID = source.ID
 	if spec.ToExchange {
 		x := c.b.catalog.exchange(vhost, binding.Destination)
-		if err := c.needExchange(ctx, mq.ACLWrite, binding.Destination); err != nil || x == nil {
-			return nil, nil, 0, cmp.Or(err, error(notFound("exchange", binding.Destination, vhost)))
+		if err := c.needExchange(ctx, mq.ACLWrite, binding.Destination); err != nil {
+			return nil, nil, 0, err
+		}
+		if x == nil {
+			return nil, nil, 0, notFound("exchange", binding.Destination, vhost)
 		}
 		binding.DestinationID = x.ID
 		return binding, source, zk.Persistent, nil
 	}
 
-	q, err := ch.use(ctx, binding.Destination, mq.ACLWrite)
+	q, err := ch.useQueue(ctx, binding.Destination, mq.ACLWrite)
 	if err != nil {
 		return nil, nil, 0, err
 	}
@@ -64,46 +69,57 @@ func (ch *Channel) binding(ctx context.Context, spec BindingSpec) (_ *topology.B
 func (ch *Channel) Bind(ctx context.Context, spec BindingSpec) error {
 	b := ch.c.b
 	return ch.c.do(ctx, func(ctx context.Context) error {
-		binding, source, mode, err := ch.binding(ctx, spec)
+		binding, source, mode, err := ch.resolveBinding(ctx, spec)
 		if err != nil {
 			return err
 		}
 		if invalid := source.CheckBinding(spec.Arguments); invalid != nil {
 			return invalidArgument(invalid, "a binding of "+describe("exchange", source.Name, source.VirtualHost))
 		}
-		former := b.catalog.entry(topology.BindingsDir, binding.Znode())
-		z := topology.Znode{Binding: binding}
-		create := func() error {
-			if former != nil && former.Binding != nil && former.Binding.Principal != binding.Principal {
-				if err := b.znodes.update(topology.BindingsDir, binding.Znode(), z); !errors.Is(err, zk.ErrNoNode) {
-					return err
-				}
-			}
-			return b.znodes.create(topology.BindingsDir, binding.Znode(), z, mode)
-		}
-		if former == nil {
-			err = ch.c.checkSpace(topology.BindingsDir, z)
-		}
-		key := topology.Key(source.VirtualHost, source.Name)
-		if err == nil && source.AutoDelete {
-			err = b.catalog.change(ctx, topology.ExchangesDir, key, func(_ *znodeLock, e *entry) error {
-				if e == nil || e.Exchange == nil || e.Exchange.ID != source.ID {
-					return notFound("exchange", source.Name, source.VirtualHost)
-				}
-				x := *e.Exchange
-				if err := create(); err != nil || x.Bound {
-					return err
-				}
-				x.Bound = true
-				return b.znodes.update(topology.ExchangesDir, key, topology.Znode{Exchange: &x})
-			})
-		} else if err == nil {
-			err = create()
-		}
-		if err != nil {
+		if err := ch.c.storeBinding(ctx, binding, source, mode); err != nil {
 			return err
 		}
 		return b.peers.announce(ctx)
+	})
+}
+
+// storeBinding creates a binding's znode, or changes the owner in an existing znode.
+func (c *Connection) storeBinding(ctx context.Context, binding *topology.Binding, source *topology.Exchange, mode zk.CreateMode) error {
+	b := c.b
+	z := topology.Znode{Binding: binding}
+	former := b.catalog.entry(topology.BindingsDir, binding.Znode())
+	if former == nil {
+		if err := c.checkSpace(topology.BindingsDir, z); err != nil {
+			return err
+		}
+	}
+
+	write := func() error {
+		changesOwner := former != nil && former.Binding != nil && former.Binding.Principal != binding.Principal
+		if changesOwner {
+			if err := b.znodes.update(topology.BindingsDir, binding.Znode(), z); !errors.Is(err, zk.ErrNoNode) {
+				return err
+			}
+		}
+		return b.znodes.create(topology.BindingsDir, binding.Znode(), z, mode)
+	}
+	if !source.AutoDelete {
+		return write()
+	}
+
+	// The lock keeps other gateways from deleting the exchange as unused meanwhile. Once the exchange is marked as
+	// Bound, it is deleted with its last binding.
+	key := topology.Key(source.VirtualHost, source.Name)
+	return b.catalog.change(ctx, topology.ExchangesDir, key, func(_ *znodeLock, e *entry) error {
+		if e == nil || e.Exchange == nil || e.Exchange.ID != source.ID {
+			return notFound("exchange", source.Name, source.VirtualHost)
+		}
+		x := *e.Exchange
+		if err := write(); err != nil || x.Bound {
+			return err
+		}
+		x.Bound = true
+		return b.znodes.update(topology.ExchangesDir, key, topology.Znode{Exchange: &x})
 	})
 }
 
@@ -114,17 +130,17 @@ func (ch *Channel) Unbind(ctx context.Context, spec BindingSpec) error {
 		if _, err := ch.queueName(spec.Destination); err != nil && !spec.ToExchange {
 			return err
 		}
-		binding, _, _, err := ch.binding(ctx, spec)
+		binding, _, _, err := ch.resolveBinding(ctx, spec)
 		if isNotFound(err) {
 			return nil
 		}
-		if err == nil {
-			err = b.znodes.remove(topology.BindingsDir, binding.Znode())
-		}
-		if err == nil {
-			err = b.peers.announce(ctx)
-		}
 		if err != nil {
+			return err
+		}
+		if err := b.znodes.remove(topology.BindingsDir, binding.Znode()); err != nil {
+			return err
+		}
+		if err := b.peers.announce(ctx); err != nil {
 			return err
 		}
 		return b.autoDelete(ctx, binding.VirtualHost, binding.Source)
@@ -153,7 +169,7 @@ func (b *backend) removeDangling(ctx context.Context, binding *topology.Binding)
 		return err
 	}
 	b.mu.Lock()
-	id := b.catalog.lostEndLocked(binding)
+	id := b.catalog.deletedEndLocked(binding)
 	b.mu.Unlock()
 	return b.unbindAll(ctx, id)
 }

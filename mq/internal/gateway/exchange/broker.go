@@ -107,10 +107,10 @@ func (br *Broker) Clients() (clients []ClientInfo) {
 // Queue returns the configuration with which an mq.Queue shares a declared queue's messages.
 func (br *Broker) Queue(ctx context.Context, vhost, name string) (mq.QueueConfig, error) {
 	b, err := br.backends.Await(ctx)
-	if err == nil {
-		err = b.catalog.sync(ctx)
-	}
 	if err != nil {
+		return mq.QueueConfig{}, err
+	}
+	if err := b.catalog.sync(ctx); err != nil {
 		return mq.QueueConfig{}, err
 	}
 	switch q := b.catalog.queue(vhost, name); {
@@ -140,8 +140,8 @@ func (br *Broker) Metrics() []gateway.Metric {
 		bindings = len(b.catalog.entries[topology.BindingsDir])
 		for c := range b.conns {
 			for ch := range c.channels {
-				consumers = consumers + len(ch.consumers)
-				unacknowledged = unacknowledged + len(ch.unacked)
+				consumers += len(ch.consumers)
+				unacknowledged += len(ch.unacked)
 			}
 		}
 		b.mu.Unlock()

@@ -17,8 +17,8 @@ import (
 //
 // Invariant: once a declaration is confirmed to a client, no gateway routes without it.
 //  1. The declaring gateway writes the znode.
-//  2. It asks every other gateway to sync, and waits for the responses or for one lease (announce).
-//  3. Before a gateway routes, it syncs if its own lease has expired (fresh).
+//  2. It asks every other gateway to sync, and waits for the responses or for one lease (peers.announce).
+//  3. Before a gateway routes, it syncs if its last sync is older than a lease (follower.ensureFresh).
 
 // catalogDirs are the directories that the catalog follows. A znode refers only to znodes in later directories, so a
 // listing in this order includes every znode that a listed znode refers to.
@@ -205,9 +205,10 @@ func (c *catalog) host(name string) *topology.Host {
 	return c.table.Hosts[name]
 }
 
-// lostEndLocked returns the id of a binding's source or destination if that no longer exists, and otherwise "". It does
-// not go by the table, which lacks what this gateway cannot read, and may lack a virtual host that it does not serve.
-func (c *catalog) lostEndLocked(binding *topology.Binding) string {
+// deletedEndLocked returns the id of a binding's source or destination if that no longer exists, and otherwise "". It
+// reads the znodes, because the routing table lacks those that this release cannot decode, and may lack the built-in
+// exchanges of a virtual host that this gateway does not serve.
+func (c *catalog) deletedEndLocked(binding *topology.Binding) string {
 	lost := func(dir, name, id string) bool {
 		key := topology.Key(binding.VirtualHost, name)
 		switch e := c.entries[dir][key]; {

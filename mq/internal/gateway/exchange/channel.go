@@ -21,8 +21,10 @@ type Channel struct {
 	prefetch      int
 	transactional bool
 
+	// The mutex guards the following fields.
+
 	// stopped is set once the channel has no more consumers or deliveries. closed is set once the handler must not
-	// be called.
+	// be called, and failed once the handler has got an error.
 	stopped, closed, failed bool
 	consumers               map[string]*consumer
 	replies                 *queue // of the consumer of direct replies
@@ -35,10 +37,11 @@ type Channel struct {
 	starved       *consumer
 	reservedUntil time.Time
 
+	// confirms is set in confirm mode, in which published is the number of the last publication.
 	confirms  bool
 	published uint64
-	pending   []*publication // those without an outcome, and those behind them
-	copies    map[target]int // of pending
+	pending   []*publication // in order, from the oldest publication that has no outcome
+	copies    map[target]int // how many pending publications go to each target
 	tx        transaction
 }
 
@@ -59,17 +62,10 @@ const (
 	reject
 )
 
+// acknowledgement is a client's verdict on some deliveries.
 type acknowledgement struct {
 	deliveries []*delivery
 	verdict    verdict
-}
-
-// transaction is what a channel has done since its last commit or rollback.
-type transaction struct {
-	publications     []*publication
-	acknowledgements []acknowledgement
-	bytes            int
-	failed           bool // a publication of the commit under way
 }
 
 // Channel opens a channel.
@@ -108,12 +104,12 @@ func (c *Connection) closeChannels(ctx context.Context, channels []*Channel) {
 	}
 	b.mu.Unlock()
 
-	c.finish(ctx, func(ctx context.Context) error {
+	c.cleanUp(ctx, func(ctx context.Context) error {
 		errs := []error{c.await(ctx, func() bool {
 			return c.settling == 0 && !slices.ContainsFunc(channels, func(ch *Channel) bool { return len(ch.pending) > 0 })
 		})}
 		for _, k := range ended {
-			errs = append(errs, b.unregister(ctx, k))
+			errs = append(errs, k.unregister(ctx))
 		}
 		return errors.Join(errs...)
 	})
@@ -203,20 +199,21 @@ func (ch *Channel) newDeliveryLocked(it *item, k *consumer, noAck bool) Delivery
 	ch.lastTag++
 	c.b.counters.delivered.Add(1)
 	d.Tag = ch.lastTag
-	if it.stored == nil {
+	if it.stored == nil { // no broker counts the messages of an exclusive queue
 		c.b.quotas.chargeConsumedLocked(c.user, it.size-it.overhead())
 	}
 
 	if noAck {
-		waits := c
-		if k != nil { // a consumer's stream of them must not hold up the connection's requests
-			waits = nil
+		waiter := c
+		if k != nil { // a consumer's automatic acknowledgements must not hold up the connection's requests
+			waiter = nil
 		}
-		it.s.acceptLocked([]*item{it}, waits)
+		it.s.acceptLocked([]*item{it}, waiter)
 		return d
 	}
 
-	held, timeout := &delivery{item: it, tag: d.Tag, k: k}, it.s.q.options().ConsumerTimeoutMillis
+	held := &delivery{item: it, tag: d.Tag, k: k}
+	timeout := it.s.q.options().ConsumerTimeoutMillis
 	if k != nil {
 		timeout = k.timeoutMillis
 	}
@@ -239,10 +236,11 @@ func (ch *Channel) newDeliveryLocked(it *item, k *consumer, noAck bool) Delivery
 	return d
 }
 
+// countLocked adds a delivery to the counts of unacknowledged messages if n is 1, and removes it if n is -1.
 func (ch *Channel) countLocked(d *delivery, n int) {
 	if d.k != nil {
-		d.k.unacked = d.k.unacked + n
-		ch.consumerUnacked = ch.consumerUnacked + n
+		d.k.unacked += n
+		ch.consumerUnacked += n
 	}
 	if d.stored != nil {
 		ch.c.unackedBytes += n * d.size
@@ -277,7 +275,7 @@ func (ch *Channel) acknowledge(tag uint64, multiple bool, v verdict) error {
 		from = 0
 	}
 
-	j := acknowledgement{slices.Clone(ch.unacked[from:to]), v}
+	ack := acknowledgement{slices.Clone(ch.unacked[from:to]), v}
 	if from == 0 {
 		clear(ch.unacked[:to])
 		ch.unacked = ch.unacked[to:]
@@ -286,18 +284,19 @@ func (ch *Channel) acknowledge(tag uint64, multiple bool, v verdict) error {
 	}
 
 	if !ch.transactional {
-		ch.applyVerdictLocked(j)
-	} else if len(j.deliveries) > 0 {
-		ch.tx.acknowledgements = append(ch.tx.acknowledgements, j)
+		ch.applyVerdictLocked(ack)
+	} else if len(ack.deliveries) > 0 {
+		ch.tx.acknowledgements = append(ch.tx.acknowledgements, ack)
 	}
 	return nil
 }
 
 // applyVerdictLocked applies a verdict to deliveries that are no longer in unacked.
-func (ch *Channel) applyVerdictLocked(j acknowledgement) {
-	c, full := ch.c, ch.c.atUnackedLimitLocked()
+func (ch *Channel) applyVerdictLocked(ack acknowledgement) {
+	c := ch.c
+	wasAtLimit := c.atUnackedLimitLocked()
 	bySource := make(map[*source][]*item, 1)
-	for _, d := range j.deliveries {
+	for _, d := range ack.deliveries {
 		ch.countLocked(d, -1)
 		if d.timeout != nil {
 			d.timeout.Stop()
@@ -306,13 +305,15 @@ func (ch *Channel) applyVerdictLocked(j acknowledgement) {
 		bySource[d.s] = append(bySource[d.s], d.item)
 	}
 
-	takesTurns := ch.globalPrefetch > 0 && j.verdict != requeue // a requeued message comes before newer ones
+	// Freed global credit goes to the consumer whose turn it is, before the settled messages' queues can use it. But
+	// requeued messages must be back in their queues first, or newer messages would overtake them.
+	takesTurns := ch.globalPrefetch > 0 && ack.verdict != requeue
 	if takesTurns {
 		ch.dispatchLocked()
 	}
 
 	for s, all := range bySource {
-		switch j.verdict {
+		switch ack.verdict {
 		case accept:
 			c.b.counters.acknowledged.Add(int64(len(all)))
 			s.acceptLocked(all, c)
@@ -326,7 +327,7 @@ func (ch *Channel) applyVerdictLocked(j acknowledgement) {
 		s.dispatchLocked()
 	}
 
-	if full {
+	if wasAtLimit {
 		c.dispatchLocked()
 	} else if ch.globalPrefetch > 0 && !takesTurns {
 		ch.dispatchLocked()
@@ -358,73 +359,4 @@ func (ch *Channel) SelectConfirms() error {
 	defer ch.c.b.mu.Unlock()
 	ch.confirms = true
 	return nil
-}
-
-// SelectTransactions makes publications and verdicts wait for Commit.
-func (ch *Channel) SelectTransactions() error {
-	if ch.confirms {
-		return Refuse(PreconditionFailed, "cannot switch from confirm to tx mode")
-	}
-	ch.transactional = true
-	return nil
-}
-
-var errNotTransactional = Refuse(PreconditionFailed, "channel is not transactional")
-
-// Commit sends the transaction's publications and then, if all have reached their queues, its verdicts. It returns when
-// the brokers have saved both. A failure may leave some of the publications, but never a verdict without them.
-func (ch *Channel) Commit(ctx context.Context) error {
-	if !ch.transactional {
-		return errNotTransactional
-	}
-	c, b := ch.c, ch.c.b
-	b.mu.Lock()
-	publications := ch.tx.publications
-	ch.tx.publications = nil
-	b.mu.Unlock()
-
-	for _, p := range publications {
-		if err := ch.send(ctx, p); err != nil {
-			return c.reply(err)
-		}
-	}
-
-	if err := ch.Flush(ctx); err != nil {
-		return err
-	}
-	b.mu.Lock()
-	tx := ch.tx
-	if tx.failed = tx.failed || ch.stopped; !tx.failed { // stopLocked has dropped the verdicts, and any failure
-		ch.tx = transaction{}
-		c.messageMemory.Release(tx.bytes)
-		for _, j := range tx.acknowledgements {
-			ch.applyVerdictLocked(j)
-		}
-	}
-	b.mu.Unlock()
-
-	if tx.failed {
-		return c.reply(Refuse(PreconditionFailed, "partial tx completion"))
-	}
-	return ch.Settle(ctx)
-}
-
-// Rollback drops the transaction's publications and verdicts. Its deliveries are unacknowledged again.
-func (ch *Channel) Rollback() error {
-	if !ch.transactional {
-		return errNotTransactional
-	}
-	ch.c.b.mu.Lock()
-	defer ch.c.b.mu.Unlock()
-	ch.rollbackLocked()
-	return nil
-}
-
-func (ch *Channel) rollbackLocked() {
-	for _, j := range ch.tx.acknowledgements {
-		ch.unacked = append(ch.unacked, j.deliveries...)
-	}
-	slices.SortFunc(ch.unacked, func(a, b *delivery) int { return cmp.Compare(a.tag, b.tag) })
-	ch.c.messageMemory.Release(ch.tx.bytes)
-	ch.tx = transaction{}
 }

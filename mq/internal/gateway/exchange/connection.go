@@ -44,7 +44,7 @@ type Connection struct {
 	// atUnackedLimitLocked or for a starved consumer, and the sweeper clears it.
 	paused, throttled     bool
 	pending, pendingBytes int           // publications without an outcome
-	settling              int           // verdicts that the brokers have not saved
+	settling              int           // acknowledgements and requeues that the brokers have not saved
 	unackedBytes          int           // of messages in topics
 	messageMemory         Holding       // of exclusive queues and open transactions
 	changed               chan struct{} // closed when pending or settling falls; nil unless somebody waits
@@ -120,18 +120,19 @@ func (c *Connection) do(ctx context.Context, op func(context.Context) error) err
 	c.busy.Lock()
 	defer c.busy.Unlock()
 	if c.ctx.Err() != nil {
-		err = errStopped
+		return c.reply(errStopped)
 	}
+	if err != nil {
+		return c.reply(err)
+	}
+
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
 	defer context.AfterFunc(c.ctx, cancel)()
-	if err == nil {
-		err = c.b.catalog.ensureFresh(ctx)
+	if err := c.b.catalog.ensureFresh(ctx); err != nil {
+		return c.reply(err)
 	}
-	if err == nil {
-		err = op(ctx)
-	}
-	return c.reply(err)
+	return c.reply(op(ctx))
 }
 
 // Open enters a virtual host. name is what the client calls the connection.
@@ -195,37 +196,44 @@ func (c *Connection) Close(ctx context.Context) {
 		b.mu.Unlock()
 		c.closeChannels(ctx, channels)
 		c.cancel(nil)
-		c.finish(ctx, func(ctx context.Context) error {
-			c.busy.Lock()
-			defer c.busy.Unlock()
-			b.mu.Lock()
-			queues := slices.Collect(maps.Keys(c.queues))
-			b.mu.Unlock()
-			errs := []error{b.znodes.remove(topology.ConnectionsDir, c.info.ID)}
-			for _, q := range queues {
-				errs = append(errs, b.removeExclusive(q))
-			}
-			if len(queues) > 0 {
-				errs = append(errs, b.peers.announce(ctx))
-			}
-			for _, q := range queues {
-				errs = append(errs, b.unbindAll(ctx, q.def.ID))
-			}
-			errs = append(errs, c.await(b.ctx, func() bool { return c.pending == 0 })) // they need the user's producer
-			b.mu.Lock()
-			defer b.mu.Unlock()
-			delete(b.conns, c)
-			c.socketAccount.Close()
-			c.account.Close()
-			b.users.releaseLocked(c.user)
-			return errors.Join(errs...)
-		})
+		c.cleanUp(ctx, c.release)
 	})
 }
 
-// finish runs cleanup in the background, and waits for it within ctx.
-func (c *Connection) finish(ctx context.Context, cleanup func(context.Context) error) {
-	b, done := c.b, make(chan struct{})
+// release deletes a closed connection's znode and exclusive queues, and then frees its memory and its user.
+func (c *Connection) release(ctx context.Context) error {
+	b := c.b
+	c.busy.Lock()
+	defer c.busy.Unlock()
+	b.mu.Lock()
+	queues := slices.Collect(maps.Keys(c.queues))
+	b.mu.Unlock()
+
+	errs := []error{b.znodes.remove(topology.ConnectionsDir, c.info.ID)}
+	for _, q := range queues {
+		errs = append(errs, b.removeExclusive(q))
+	}
+	if len(queues) > 0 {
+		errs = append(errs, b.peers.announce(ctx))
+	}
+	for _, q := range queues {
+		errs = append(errs, b.unbindAll(ctx, q.def.ID))
+	}
+	errs = append(errs, c.await(b.ctx, func() bool { return c.pending == 0 })) // publications need the user's producer
+
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	delete(b.conns, c)
+	c.socketAccount.Close()
+	c.account.Close()
+	b.users.releaseLocked(c.user)
+	return errors.Join(errs...)
+}
+
+// cleanUp runs cleanup in the background, and waits for it within ctx.
+func (c *Connection) cleanUp(ctx context.Context, cleanup func(context.Context) error) {
+	b := c.b
+	done := make(chan struct{})
 	b.mu.Lock()
 	b.goLocked(func() {
 		defer close(done)
@@ -243,7 +251,8 @@ func (c *Connection) finish(ctx context.Context, cleanup func(context.Context) e
 
 // await waits for a condition on pending and settling, which it checks under the mutex.
 func (c *Connection) await(ctx context.Context, holds func() bool) error {
-	for b := c.b; ; {
+	b := c.b
+	for {
 		b.mu.Lock()
 		if holds() {
 			b.mu.Unlock()
@@ -271,7 +280,8 @@ func (c *Connection) changedLocked() {
 	}
 }
 
-// beginSettlingLocked and endSettlingLocked accept a nil connection.
+// beginSettlingLocked counts a verdict that the connection's next request must wait for, until endSettlingLocked. Both
+// methods accept a nil connection, for a verdict that no client waits for.
 func (c *Connection) beginSettlingLocked() {
 	if c != nil {
 		c.settling++

@@ -5,12 +5,9 @@ import (
 	"context"
 	"crypto/rand"
 	"errors"
-	"maps"
 	"slices"
-	"strings"
 	"time"
 
-	"github.com/vivarium-go/vivarium/internal/base/retry"
 	"github.com/vivarium-go/vivarium/mq"
 	"github.com/vivarium-go/vivarium/mq/internal/gateway/exchange/topology"
 	"github.com/vivarium-go/vivarium/zk"
@@ -23,7 +20,8 @@ type consumer struct {
 	s                *source
 	tag              string
 	znode            string // empty for an exclusive queue
-	turn, priority   int64
+	turn             int64  // see topology.Consumer.Turn
+	priority         int64  // x-priority
 	noAck, exclusive bool
 	prefetch         int
 	timeoutMillis    int64
@@ -39,7 +37,8 @@ func (k *consumer) bytes() int { return consumerBytes + 2*len(k.tag) }
 // creditLocked returns how many messages the consumer takes now.
 func (k *consumer) creditLocked() int {
 	ch, c := k.ch, k.ch.c
-	if k.s.receiver == nil && time.Until(c.user.consumedUntil) > 0 {
+	overQuota := k.s.receiver == nil && time.Until(c.user.consumedUntil) > 0 // the brokers throttle a receiver
+	if overQuota {
 		c.throttleLocked()
 		return 0
 	}
@@ -66,7 +65,7 @@ func (k *consumer) creditLocked() int {
 	return max(credit, 0)
 }
 
-// activeLocked reports whether the consumer is its queue's oldest.
+// activeLocked reports whether the consumer is its queue's oldest, which x-single-active-consumer makes the active one.
 func (k *consumer) activeLocked() bool {
 	if k.q.exclusive() {
 		return k.s.consumers[0] == k
@@ -115,31 +114,23 @@ func (k *consumer) endLocked() {
 
 // Consume starts a consumer. It calls ok as it would a method of the Handler, before the first delivery.
 func (ch *Channel) Consume(ctx context.Context, spec ConsumerSpec, ok func(tag string)) error {
-	c, b := ch.c, ch.c.b
+	c := ch.c
 	k := &consumer{ch: ch, tag: spec.Tag, noAck: spec.NoAck, exclusive: spec.Exclusive, prefetch: ch.prefetch, checked: time.Now()}
 	if k.tag == "" {
 		k.tag = "amq.ctag-" + rand.Text()
 	}
 	return c.do(ctx, func(ctx context.Context) (err error) {
-		b.mu.Lock()
-		taken, consumers := ch.consumers[k.tag] != nil, 0
-		for other := range c.channels {
-			consumers += len(other.consumers)
-		}
-		b.mu.Unlock()
 		if err := c.admitConsumer(k, spec.Queue); err != nil {
 			return err
 		}
-		switch {
-		case taken:
-			return Refuse(NotAllowed, "attempt to reuse consumer tag '%s'", k.tag)
-		case consumers >= consumersMax:
-			c.Reached("consumers of a connection", consumersMax)
-			return Refuse(PreconditionFailed, "the connection has %d consumers, which is the limit", consumers)
-		case spec.Queue == replyTo:
+		if err := ch.checkNewConsumer(k.tag); err != nil {
+			return err
+		}
+
+		if spec.Queue == replyTo {
 			k.q, err = ch.openReplies(ctx, spec.NoAck)
-		default:
-			k.q, err = ch.use(ctx, spec.Queue, mq.ACLRead)
+		} else {
+			k.q, err = ch.useQueue(ctx, spec.Queue, mq.ACLRead)
 		}
 		if err != nil {
 			return err
@@ -148,19 +139,33 @@ func (ch *Channel) Consume(ctx context.Context, spec ConsumerSpec, ok func(tag s
 		if k.priority, k.timeoutMillis, invalid = k.q.options().ConsumerOptions(spec.Arguments); invalid != nil {
 			return invalidArgument(invalid, k.q.String())
 		}
-		if !k.q.exclusive() {
-			if err = b.register(ctx, k); err == nil {
-				err = k.q.awaitOtherSources(ctx, sourceKey{c.user, false})
-			}
-		}
-		if err == nil {
-			err = k.start(ok)
-		}
-		if err != nil {
-			return errors.Join(err, b.unregister(ctx, k))
+
+		if err := k.start(ctx, ok); err != nil {
+			return errors.Join(err, k.unregister(ctx))
 		}
 		return nil
 	})
+}
+
+// checkNewConsumer returns an error if the channel uses a tag already, or the connection has consumersMax consumers.
+func (ch *Channel) checkNewConsumer(tag string) error {
+	c := ch.c
+	c.b.mu.Lock()
+	taken := ch.consumers[tag] != nil
+	consumers := 0
+	for other := range c.channels {
+		consumers += len(other.consumers)
+	}
+	c.b.mu.Unlock()
+
+	if taken {
+		return Refuse(NotAllowed, "attempt to reuse consumer tag '%s'", tag)
+	}
+	if consumers >= consumersMax {
+		c.Reached("consumers of a connection", consumersMax)
+		return Refuse(PreconditionFailed, "the connection has %d consumers, which is the limit", consumers)
+	}
+	return nil
 }
 
 // admitConsumer returns an error if the budget has no space for a consumer and its receiver. A refusal after its
@@ -179,14 +184,24 @@ func (c *Connection) admitConsumer(k *consumer, queue string) error {
 // consumersMax bounds the consumers of a connection.
 const consumersMax = 10_000
 
-func (k *consumer) start(ok func(tag string)) (err error) {
+// start registers the consumer, calls ok, and begins the deliveries. After an error the caller unregisters it.
+func (k *consumer) start(ctx context.Context, ok func(tag string)) (err error) {
 	ch, q := k.ch, k.q
+	if !q.exclusive() {
+		if err := k.register(ctx); err != nil {
+			return err
+		}
+		if err := q.awaitOtherSources(ctx, sourceKey{user: ch.c.user}); err != nil {
+			return err
+		}
+	}
+
 	q.b.mu.Lock()
 	defer q.b.mu.Unlock()
 	if ch.stopped {
 		return errStopped
 	}
-	if k.s, err = q.sourceLocked(ch.c.user, false); err != nil {
+	if k.s, err = q.sourceLocked(sourceKey{user: ch.c.user}); err != nil {
 		return err
 	}
 	others := k.s.consumers
@@ -195,7 +210,8 @@ func (k *consumer) start(ok func(tag string)) (err error) {
 		return inExclusiveUse(q)
 	}
 	ch.c.account.Charge(k.bytes())
-	ch.consumers[k.tag], k.s.consumers = k, append(k.s.consumers, k)
+	ch.consumers[k.tag] = k
+	k.s.consumers = append(k.s.consumers, k)
 	q.cachedCount = 0
 	q.consumerStarted = time.Now()
 	ok(k.tag)
@@ -219,8 +235,8 @@ func (q *queue) hasExclusiveConsumer() bool {
 }
 
 // register makes the consumer of a shared queue known to all gateways.
-func (b *backend) register(ctx context.Context, k *consumer) error {
-	q := k.q
+func (k *consumer) register(ctx context.Context) error {
+	q, b := k.q, k.q.b
 	if err := k.ch.c.checkSpace(topology.ConsumersDir, topology.Znode{}); err != nil {
 		return err
 	}
@@ -259,8 +275,8 @@ func (b *backend) register(ctx context.Context, k *consumer) error {
 
 // unregister removes the znode of a consumer that has ended. It deletes an auto-delete queue that has no other
 // consumer.
-func (b *backend) unregister(ctx context.Context, k *consumer) error {
-	q := k.q
+func (k *consumer) unregister(ctx context.Context) error {
+	q, b := k.q, k.q.b
 	if q.exclusive() {
 		if q.def.AutoDelete && q.consumers() == 0 && b.catalog.queue(q.def.VirtualHost, q.def.Name) == q {
 			return b.deleteQueue(ctx, nil, q)
@@ -278,6 +294,7 @@ func (b *backend) unregister(ctx context.Context, k *consumer) error {
 		return b.znodes.remove(topology.ConsumersDir, k.znode)
 	}
 
+	// If the lock is free, one write takes it and removes the consumer.
 	lock := b.znodes.lockOf(topology.QueuesDir, q.znode())
 	if lock.tryAcquire(zk.DeleteOp(b.znodes.Path(topology.ConsumersDir, k.znode), zk.AnyVersion)) != nil {
 		if err := b.znodes.remove(topology.ConsumersDir, k.znode); err != nil { // the lock's holder may be waiting for that
@@ -287,17 +304,18 @@ func (b *backend) unregister(ctx context.Context, k *consumer) error {
 	return b.maintainQueue(ctx, lock, q.znode())
 }
 
-// awaitSurplus waits until the receivers have given back what they have fetched for the queue's only or active
-// consumer, which has ended. Otherwise the next one would get the messages out of order.
+// awaitSurplus is called when a consumer has ended. If that was the queue's only or active consumer, it waits until the
+// receivers have given back the messages that they have fetched. Otherwise the next consumer would get newer messages
+// first.
 func (q *queue) awaitSurplus(ctx context.Context) {
 	q.b.mu.Lock()
 	until := q.surplusUntilLocked(sourceKey{})
-	last := (q.consumersLocked() == 1 || q.options().SingleActive) && !q.gone
+	keepsOrder := (q.consumersLocked() == 1 || q.options().SingleActive) && !q.gone
 	q.b.mu.Unlock()
-	if last && time.Until(until) > 0 {
+	if keepsOrder && time.Until(until) > 0 {
 		ctx, cancel := context.WithDeadline(ctx, until)
 		defer cancel()
-		_, _ = q.count(ctx, true) // called only for its wait
+		_, _ = q.count(ctx, exactCount) // called only for its wait
 	}
 }
 
@@ -311,136 +329,9 @@ func (ch *Channel) Cancel(ctx context.Context, tag string) error {
 	}
 	b.mu.Unlock()
 	if k != nil {
-		ch.c.finish(ctx, func(ctx context.Context) error {
-			return errors.Join(ch.c.await(ctx, func() bool { return ch.c.settling == 0 }), b.unregister(ctx, k))
+		ch.c.cleanUp(ctx, func(ctx context.Context) error {
+			return errors.Join(ch.c.await(ctx, func() bool { return ch.c.settling == 0 }), k.unregister(ctx))
 		})
 	}
 	return nil
-}
-
-// Get takes one message, if one is ready. It calls ok as it would a method of the Handler, with the number of the
-// messages that are left.
-func (ch *Channel) Get(ctx context.Context, name string, noAck bool, ok func(d Delivery, left int)) (found bool, _ error) {
-	c, b := ch.c, ch.c.b
-	err := c.do(ctx, func(ctx context.Context) error {
-		q, err := ch.use(ctx, name, mq.ACLRead)
-		if err != nil {
-			return err
-		}
-		taken, err := ch.takeOne(ctx, q, noAck)
-		if len(taken) == 0 {
-			return err
-		}
-		left, err := q.readyAfterGet(ctx, taken[0])
-		b.mu.Lock()
-		defer b.mu.Unlock()
-		if err == nil && ch.stopped {
-			err = errStopped
-		}
-		if found = err == nil; found {
-			ok(ch.newDeliveryLocked(taken[0], nil, noAck), left)
-		} else {
-			taken[0].s.giveBackLocked(taken, c)
-		}
-		return err
-	})
-	return found, err
-}
-
-func (ch *Channel) takeOne(ctx context.Context, q *queue, noAck bool) ([]*item, error) {
-	c, b := ch.c, ch.c.b
-	b.mu.Lock()
-	full := c.atUnackedLimitLocked()
-	throttle := time.Until(c.user.consumedUntil)
-	b.mu.Unlock()
-
-	if full && !noAck && !q.exclusive() {
-		return nil, Refuse(PreconditionFailed, "the unacknowledged messages exceed the connection's share of the gateway's MemoryBytesMax")
-	}
-	err := b.touch(ctx, q)
-	if err == nil && !q.exclusive() {
-		err = cmp.Or(q.awaitNewConsumer(ctx), q.awaitOtherSources(ctx, sourceKey{c.user, true}))
-	} else if err == nil && throttle > 0 {
-		err = retry.Sleep(ctx, throttle)
-	}
-	if err != nil {
-		return nil, err
-	}
-
-	taken, err := q.take(ctx, c.user, 1)
-	if len(taken) > 0 || err != nil || q.exclusive() {
-		return taken, err
-	}
-
-	// A receiver of this gateway may be about to give messages back.
-	if !b.slowCounts.isSlow() {
-		if n, err := q.count(ctx, true); n == 0 {
-			return nil, err
-		}
-	}
-	return q.takeDespiteLocks(ctx, c.user)
-}
-
-// receiverStartTime is how long a Get gives way to a new consumer, whose receiver must first join its share group.
-const receiverStartTime = time.Second
-
-// awaitNewConsumer waits while a consumer that has just started takes messages, and the queue has some. In RabbitMQ it
-// would have got those at once, and before any later Get.
-func (q *queue) awaitNewConsumer(ctx context.Context) error {
-	q.b.mu.Lock()
-	deadline := q.consumerStarted.Add(receiverStartTime)
-	q.b.mu.Unlock()
-
-	for attempts := 1; time.Until(deadline) > 0; attempts++ {
-		q.b.mu.Lock()
-		wanted := slices.ContainsFunc(slices.Collect(maps.Values(q.sources)), (*source).hasCreditLocked)
-		q.b.mu.Unlock()
-		if !wanted {
-			return nil
-		}
-
-		if ready, err := q.count(ctx, false); ready == 0 {
-			return err
-		}
-		if err := retry.Sleep(ctx, lockBackoff.Delay(attempts)); err != nil {
-			return err
-		}
-	}
-	return nil
-}
-
-// replyTo is the name of the pseudo-queue of direct replies. A channel that consumes it gets an exclusive queue without
-// a znode, whose name tells its gateway and its id.
-const replyTo = "amq.rabbitmq.reply-to"
-
-func (ch *Channel) openReplies(ctx context.Context, noAck bool) (*queue, error) {
-	c, b := ch.c, ch.c.b
-	if !noAck {
-		return nil, Refuse(PreconditionFailed, "reply consumer cannot acknowledge")
-	}
-	if err := c.needName(ctx, mq.ACLRead, replyTo); err != nil {
-		return nil, err
-	}
-	q := b.replyQueue(c.info.VirtualHost, replyTo+"."+b.id+"."+rand.Text())
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	if ch.replies != nil {
-		return nil, Refuse(PreconditionFailed, "reply consumer already set")
-	}
-	ch.replies = q
-	b.catalog.queues[q.def.ID] = q
-	q.ownLocked(c)
-	return q, nil
-}
-
-// replyQueue returns a queue that stands for the address of direct replies, or nil if name is no such address.
-func (b *backend) replyQueue(vhost, name string) *queue {
-	address, isReply := strings.CutPrefix(name, replyTo+".")
-	gateway, _, ok := strings.Cut(address, ".")
-	if !isReply || !ok {
-		return nil
-	}
-	q := b.newQueue(&topology.Queue{ID: topology.Key(vhost, name), VirtualHost: vhost, Name: name, Gateway: gateway}, nil)
-	q.resource = topology.QueueTopic(b.cfg.Name, vhost, replyTo, false)
-	return q
 }

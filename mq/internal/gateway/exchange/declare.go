@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"crypto/rand"
-	"slices"
 	"strings"
 	"time"
 
@@ -67,125 +66,6 @@ func checkPrefix(kind, name string) error {
 	return nil
 }
 
-var errDefaultExchange = Refuse(AccessRefused, "operation not permitted on the default exchange")
-
-// DeclareExchange creates an exchange, or checks the one that has the name.
-func (ch *Channel) DeclareExchange(ctx context.Context, spec ExchangeSpec) error {
-	c, b, vhost := ch.c, ch.c.b, ch.c.info.VirtualHost
-	x := &topology.Exchange{
-		ID: rand.Text(), VirtualHost: vhost, Name: oneLine(spec.Name), Type: spec.Type, Durable: spec.Durable,
-		AutoDelete: spec.AutoDelete, Internal: spec.Internal, Arguments: topology.Arguments{Table: spec.Arguments}, Principal: c.principal,
-	}
-	switch {
-	case !spec.Passive && !slices.Contains(topology.ExchangeTypes, x.Type):
-		return Refuse(PreconditionFailed, "unknown exchange type '%s'", x.Type)
-	case x.Name == "":
-		return errDefaultExchange
-	}
-	return c.do(ctx, func(ctx context.Context) error {
-		for {
-			current := b.catalog.exchange(vhost, x.Name)
-			if current == nil && !spec.Passive {
-				if err := c.createExchange(ctx, x); err != nil {
-					return err
-				}
-				continue
-			}
-			switch err := c.needExchange(ctx, mq.ACLDescribe, x.Name); {
-			case err != nil:
-				return err
-			case current == nil:
-				return notFound("exchange", x.Name, vhost)
-			case spec.Passive:
-				return nil
-			}
-			return inequivalent(x.Differs(current), describe("exchange", x.Name, vhost))
-		}
-	})
-}
-
-func (c *Connection) createExchange(ctx context.Context, x *topology.Exchange) error {
-	b := c.b
-	key := topology.Key(x.VirtualHost, x.Name)
-	if invalid := x.Check(); invalid != nil {
-		return invalidArgument(invalid, describe("exchange", x.Name, x.VirtualHost))
-	}
-
-	err := cmp.Or(checkPrefix("exchange", x.Name), c.checkStorable(x.Name, x.Arguments.Table),
-		c.needExchange(ctx, mq.ACLCreate, x.Name), c.checkSpace(topology.ExchangesDir, topology.Znode{Exchange: x}))
-	if alternate, ok := x.Alternate(); ok && err == nil {
-		err = cmp.Or(c.needExchange(ctx, mq.ACLRead, x.Name), c.needExchange(ctx, mq.ACLWrite, alternate))
-	}
-	if err != nil {
-		return err
-	}
-	return b.catalog.change(ctx, topology.ExchangesDir, key, func(*znodeLock, *entry) error {
-		if err := b.peers.checkFormat(ctx, topology.Znode{Exchange: x}); err != nil {
-			return err
-		}
-		if err := b.znodes.create(topology.ExchangesDir, key, topology.Znode{Exchange: x}, zk.Persistent); err != nil {
-			return err
-		}
-		return b.peers.announce(ctx)
-	})
-}
-
-// DeleteExchange deletes an exchange with its bindings, if it exists.
-func (ch *Channel) DeleteExchange(ctx context.Context, name string, ifUnused bool) error {
-	c, b, vhost := ch.c, ch.c.b, ch.c.info.VirtualHost
-	if name = oneLine(name); name == "" {
-		return errDefaultExchange
-	} else if strings.HasPrefix(name, "amq.") {
-		return Refuse(AccessRefused, "deletion of system %s not allowed", describe("exchange", name, vhost))
-	}
-	return c.do(ctx, func(ctx context.Context) error {
-		if err := c.needExchange(ctx, mq.ACLDelete, name); err != nil || b.catalog.exchange(vhost, name) == nil {
-			return err
-		}
-		return b.deleteExchange(ctx, topology.Key(vhost, name), func(_ *topology.Exchange, used bool) (bool, error) {
-			if used && ifUnused {
-				return false, Refuse(PreconditionFailed, "%s in use", describe("exchange", name, vhost))
-			}
-			return true, nil
-		})
-	})
-}
-
-// deleteExchange deletes an exchange if it exists and decide says so. used says that it is the source of a binding.
-func (b *backend) deleteExchange(ctx context.Context, key string, decide func(x *topology.Exchange, used bool) (bool, error)) error {
-	var id string
-	err := b.catalog.change(ctx, topology.ExchangesDir, key, func(_ *znodeLock, e *entry) error {
-		if e == nil || e.Exchange == nil {
-			return nil
-		}
-		b.mu.Lock()
-		used := b.catalog.table.IsSource(e.Exchange)
-		b.mu.Unlock()
-		if yes, err := decide(e.Exchange, used); !yes {
-			return err
-		}
-		id = e.Exchange.ID
-		return b.znodes.remove(topology.ExchangesDir, key)
-	})
-	if err != nil || id == "" {
-		return err
-	}
-	if err := b.peers.announce(ctx); err != nil {
-		return err
-	}
-	return b.unbindAll(ctx, id)
-}
-
-// autoDelete deletes an auto-delete exchange that has lost its last binding.
-func (b *backend) autoDelete(ctx context.Context, vhost, name string) error {
-	if x := b.catalog.exchange(vhost, name); x == nil || !x.AutoDelete {
-		return nil
-	}
-	return b.deleteExchange(ctx, topology.Key(vhost, name), func(x *topology.Exchange, used bool) (bool, error) {
-		return x.AutoDelete && x.Bound && !used, nil
-	})
-}
-
 // queueName resolves the empty name to the channel's last declared queue.
 func (ch *Channel) queueName(name string) (string, error) {
 	if name = cmp.Or(oneLine(name), ch.lastQueue); name == "" {
@@ -199,9 +79,9 @@ func lockedByOwner(q *queue) error {
 		"connection or the exclusive property value does not match that of the original declaration.", q)
 }
 
-// use returns the named queue if the connection may perform op on it. The owner of an exclusive queue may always delete
-// it.
-func (ch *Channel) use(ctx context.Context, name string, op mq.ACLOperation) (*queue, error) {
+// useQueue returns the named queue if the connection may perform op on it. The owner of an exclusive queue may always
+// delete it.
+func (ch *Channel) useQueue(ctx context.Context, name string, op mq.ACLOperation) (*queue, error) {
 	c := ch.c
 	name, err := ch.queueName(name)
 	if err != nil {
@@ -211,16 +91,19 @@ func (ch *Channel) use(ctx context.Context, name string, op mq.ACLOperation) (*q
 	q := c.b.catalog.queue(c.info.VirtualHost, name)
 	switch {
 	case q == nil:
-		return nil, cmp.Or(c.needName(ctx, op, name), error(notFound("queue", name, c.info.VirtualHost)))
+		return nil, cmp.Or(c.needQueueName(ctx, op, name), error(notFound("queue", name, c.info.VirtualHost)))
 	case q.exclusive() && q.def.Connection != c.info.ID:
 		if err := c.needQueue(ctx, op, q); err != nil {
 			return nil, err
 		}
-		return nil, cmp.Or(c.b.reclaimQueue(ctx, q), q.notFound())
+		if err := c.b.reclaimQueue(ctx, q); err != nil {
+			return nil, err
+		}
+		return nil, q.notFound() // the owner's gateway was dead, and the queue is deleted now
 	case q.exclusive() && op == mq.ACLDelete:
 		return q, nil
 	case op == mq.ACLRead:
-		return q, c.needToTake(ctx, q)
+		return q, c.needToConsume(ctx, q)
 	}
 	return q, c.needQueue(ctx, op, q)
 }
@@ -249,73 +132,81 @@ func (ch *Channel) DeclareQueue(ctx context.Context, spec QueueSpec) (status Que
 			status, err = c.declareReplies(ctx, def.Name)
 			return err
 		}
-		// A classic queue that is older than its host's default keeps its type.
-		if q := b.catalog.queue(def.VirtualHost, def.Name); q == nil || q.options().Quorum {
-			b.catalog.host(def.VirtualHost).ApplyQueueType(&def)
-		}
-		for attempts := 1; ; attempts++ {
-			if b.catalog.queue(def.VirtualHost, def.Name) == nil && !spec.Passive {
-				if created, err := c.createQueue(ctx, def, generated); err != nil || created {
-					status.Name = def.Name
-					return err
-				}
-			}
-			if status, err = ch.redeclare(ctx, &def, spec.Passive); spec.Passive || !isNotFound(err) {
-				return err
-			}
-			if err := retry.Sleep(ctx, lockBackoff.Delay(attempts)); err != nil { // another client has deleted it
-				return err
-			}
-		}
+		status, err = ch.createOrCheckQueue(ctx, def, spec.Passive, generated)
+		return err
 	})
-	if err == nil {
-		ch.lastQueue = status.Name
-	}
-	return status, err
-}
-
-// declareReplies tells whether an address of direct replies has its consumer.
-func (c *Connection) declareReplies(ctx context.Context, name string) (QueueStatus, error) {
-	status := QueueStatus{Name: name, Consumers: 1}
-	if err := c.needName(ctx, mq.ACLDescribe, replyTo); err != nil || name == replyTo {
+	if err != nil {
 		return status, err
 	}
-	if q := c.b.replyQueue(c.info.VirtualHost, name); q != nil && c.b.peers.hasQueue(ctx, q) {
-		return status, nil
-	}
-	return status, notFound("queue", name, c.info.VirtualHost)
+	ch.lastQueue = status.Name
+	return status, nil
 }
 
+// createOrCheckQueue repeats a declaration while other clients delete the queue between its steps. generated says that
+// the gateway has chosen the name.
+func (ch *Channel) createOrCheckQueue(ctx context.Context, def topology.Queue, passive, generated bool) (QueueStatus, error) {
+	catalog := ch.c.b.catalog
+	// A classic queue that is older than its host's default keeps its type.
+	if q := catalog.queue(def.VirtualHost, def.Name); q == nil || q.options().Quorum {
+		catalog.host(def.VirtualHost).ApplyQueueType(&def)
+	}
+
+	for attempts := 1; ; attempts++ {
+		if catalog.queue(def.VirtualHost, def.Name) == nil && !passive {
+			if created, err := ch.c.createQueue(ctx, def, generated); err != nil || created {
+				return QueueStatus{Name: def.Name}, err
+			}
+		}
+		status, err := ch.redeclare(ctx, &def, passive)
+		if passive || !isNotFound(err) {
+			return status, err
+		}
+		if err := retry.Sleep(ctx, pollBackoff.Delay(attempts)); err != nil {
+			return status, err
+		}
+	}
+}
+
+// redeclare serves the declaration of a queue that exists.
 func (ch *Channel) redeclare(ctx context.Context, def *topology.Queue, passive bool) (QueueStatus, error) {
 	b := ch.c.b
 	if err := b.catalog.sync(ctx); err != nil { // for the number of consumers
 		return QueueStatus{}, err
 	}
 
-	q, err := ch.use(ctx, def.Name, mq.ACLDescribe)
-	switch {
-	case err != nil || passive:
-	case q.def.Connection != def.Connection:
-		err = lockedByOwner(q)
-	default:
-		err = inequivalent(def.Differs(q.def), q.String())
-		if _, invalid := def.Options(nil); err == nil && invalid != nil {
-			err = invalidArgument(invalid, q.String())
-		}
-	}
-	if err == nil {
-		err = b.touch(ctx, q)
-	}
+	q, err := ch.useQueue(ctx, def.Name, mq.ACLDescribe)
 	if err != nil {
 		return QueueStatus{}, err
 	}
-	messages, err := q.count(ctx, true)
+	if !passive {
+		if err := q.checkEquivalent(def); err != nil {
+			return QueueStatus{}, err
+		}
+	}
+	if err := b.touch(ctx, q); err != nil {
+		return QueueStatus{}, err
+	}
+	messages, err := q.count(ctx, exactCount)
 	return QueueStatus{q.def.Name, messages, q.consumers()}, err
+}
+
+// checkEquivalent returns an error if a repeated declaration differs from the queue, or is invalid.
+func (q *queue) checkEquivalent(def *topology.Queue) error {
+	if q.def.Connection != def.Connection {
+		return lockedByOwner(q)
+	}
+	if err := inequivalent(def.Differs(q.def), q.String()); err != nil {
+		return err
+	}
+	if _, invalid := def.Options(nil); invalid != nil {
+		return invalidArgument(invalid, q.String())
+	}
+	return nil
 }
 
 // checkQueue returns an error if the connection cannot create a queue.
 func (c *Connection) checkQueue(ctx context.Context, def *topology.Queue, generated bool) error {
-	err := cmp.Or(c.checkStorable(def.Name, def.Arguments.Table), c.needName(ctx, mq.ACLCreate, def.Name))
+	err := cmp.Or(c.checkStorable(def.Name, def.Arguments.Table), c.needQueueName(ctx, mq.ACLCreate, def.Name))
 	if !generated {
 		err = cmp.Or(err, checkPrefix("queue", def.Name))
 	}
@@ -326,15 +217,17 @@ func (c *Connection) checkQueue(ctx context.Context, def *topology.Queue, genera
 	case invalid != nil:
 		return invalidArgument(invalid, describe("queue", def.Name, def.VirtualHost))
 	case o.DeadLetterExchange != nil && !o.LettersByPolicy:
-		err = cmp.Or(c.needName(ctx, mq.ACLRead, def.Name), c.needExchange(ctx, mq.ACLWrite, *o.DeadLetterExchange))
+		err = cmp.Or(c.needQueueName(ctx, mq.ACLRead, def.Name), c.needExchange(ctx, mq.ACLWrite, *o.DeadLetterExchange))
 		if *o.DeadLetterExchange == "" && o.DeadLetterKey != nil {
-			err = cmp.Or(err, c.needName(ctx, mq.ACLWrite, *o.DeadLetterKey))
+			err = cmp.Or(err, c.needQueueName(ctx, mq.ACLWrite, *o.DeadLetterKey))
 		}
 	}
 	return cmp.Or(err, c.checkSpace(topology.QueuesDir, topology.Znode{Queue: def}))
 }
 
-// createQueue creates a queue unless another client is faster. It reports whether the queue is new and empty.
+// createQueue makes one attempt to create a queue. It returns true if the queue is known to be new and empty. Otherwise
+// the caller looks the name up again: another client may have been faster, the queue may have adopted a topic with
+// records, or the attempt may only have cleared away an earlier queue.
 func (c *Connection) createQueue(ctx context.Context, def topology.Queue, generated bool) (bool, error) {
 	b := c.b
 	key := topology.Key(def.VirtualHost, def.Name)
@@ -347,18 +240,18 @@ func (c *Connection) createQueue(ctx context.Context, def topology.Queue, genera
 		if def.Connection != "" {
 			return c.createExclusive(def)
 		}
-		if created, err := c.createFromScratch(ctx, def); created || err != nil {
+		if created, err := c.createSharedQuickly(ctx, def); created || err != nil {
 			return created, err
 		}
 	}
 
 	err := b.catalog.change(ctx, topology.QueuesDir, key, func(_ *znodeLock, e *entry) error {
 		switch {
-		case e != nil && (e.Queue == nil || e.Queue.State == topology.Ready):
+		case e != nil && (e.Queue == nil || e.Queue.State == topology.Ready): // the name is taken
 			return nil
-		case e != nil && e.Queue.State != topology.Deleted:
+		case e != nil && e.Queue.State != topology.Deleted: // a gateway has stopped halfway
 			return b.finishStateChange(ctx, e.Queue)
-		case def.Connection != "":
+		case def.Connection != "": // an exclusive queue needs a new, ephemeral znode
 			if e == nil {
 				return nil
 			}
@@ -372,13 +265,13 @@ func (c *Connection) createQueue(ctx context.Context, def topology.Queue, genera
 		}
 		return c.createUnderFreeTopic(ctx, def)
 	})
-	if err == nil {
-		err = b.peers.announce(ctx)
+	if err != nil {
+		return false, err
 	}
-	return false, err
+	return false, b.peers.announce(ctx)
 }
 
-func (c *Connection) createExclusive(def topology.Queue) (bool, error) {
+func (c *Connection) createExclusive(def topology.Queue) (created bool, _ error) {
 	b := c.b
 	def.State = topology.Ready
 	// The queue has its owner before any gateway can route to it.
@@ -387,20 +280,24 @@ func (c *Connection) createExclusive(def topology.Queue) (bool, error) {
 	b.catalog.queues[def.ID] = q
 	q.ownLocked(c)
 	b.mu.Unlock()
-	err := b.znodes.create(topology.QueuesDir, q.znode(), topology.Znode{Queue: &def}, zk.Ephemeral)
-	if err == nil {
-		err = b.peers.announce(b.ctx)
+	defer func() {
+		if !created {
+			b.mu.Lock()
+			defer b.mu.Unlock()
+			q.endLocked()
+		}
+	}()
+
+	if err := b.znodes.create(topology.QueuesDir, q.znode(), topology.Znode{Queue: &def}, zk.Ephemeral); err != nil {
+		return false, err
 	}
-	if err == nil && b.catalog.queue(def.VirtualHost, def.Name) == q {
-		return true, nil
+	if err := b.peers.announce(b.ctx); err != nil {
+		return false, err
 	}
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	q.endLocked()
-	return false, err
+	return b.catalog.queue(def.VirtualHost, def.Name) == q, nil // another client may have taken the name
 }
 
-// touch restarts the count of a queue's x-expires.
+// touch restarts a queue's x-expires period. For a shared queue it rewrites the znode, whose age all gateways see.
 func (b *backend) touch(ctx context.Context, q *queue) error {
 	if q.options().ExpiresMillis == topology.None {
 		return nil
@@ -409,7 +306,8 @@ func (b *backend) touch(ctx context.Context, q *queue) error {
 	q.used = time.Now()
 	e := b.catalog.entries[topology.QueuesDir][q.znode()]
 	b.mu.Unlock()
-	if q.exclusive() || (e != nil && max(time.Since(e.seen), time.Since(e.stat.ModifiedAt())) < q.touchPeriod()) {
+	recentlyWritten := e != nil && max(time.Since(e.seen), time.Since(e.stat.ModifiedAt())) < q.touchPeriod()
+	if q.exclusive() || recentlyWritten {
 		return nil
 	}
 	return b.catalog.changeQueue(ctx, q, func(_ *znodeLock, e *entry) error { return b.znodes.setState(*e.Queue, topology.Ready) })
@@ -420,67 +318,28 @@ func (q *queue) touchPeriod() time.Duration {
 	return min(millis(q.options().ExpiresMillis)/10, time.Minute)
 }
 
-// DeleteQueue deletes a queue if it exists, and returns the number of its ready messages.
-func (ch *Channel) DeleteQueue(ctx context.Context, name string, ifUnused, ifEmpty bool) (messages int, _ error) {
-	b := ch.c.b
-	err := ch.c.do(ctx, func(ctx context.Context) error {
-		name, err := ch.queueName(name)
-		if err != nil {
-			return err
-		}
-		q, err := ch.use(ctx, name, mq.ACLDelete)
-		remove := func(lock *znodeLock, e *entry) (err error) {
-			if ifUnused {
-				if err := b.reclaimConsumers(ctx, q); err != nil {
-					return err
-				}
-			}
-			switch messages, err = q.count(ctx, true); {
-			case err != nil:
-				return err
-			case ifUnused && q.consumers() > 0:
-				return Refuse(PreconditionFailed, "%s in use", q)
-			case ifEmpty && messages > 0:
-				return q.notEmpty()
-			case ifEmpty && !q.exclusive():
-				return b.deleteIfEmpty(ctx, lock, q, *e.Queue)
-			}
-			return b.deleteQueue(ctx, lock, q)
-		}
-		if err == nil && q.exclusive() {
-			err = remove(nil, nil)
-		} else if err == nil {
-			err = b.catalog.changeQueue(ctx, q, remove)
-		}
-		if isNotFound(err) {
-			return nil
-		}
-		if err != nil {
-			return err
-		}
-		return b.catalog.sync(ctx) // so that the queue and its bindings no longer count for the limits
-	})
-	return messages, err
-}
-
 // Purge drops a queue's ready messages, and returns their number.
 func (ch *Channel) Purge(ctx context.Context, name string) (messages int, _ error) {
 	c, b := ch.c, ch.c.b
 	err := c.do(ctx, func(ctx context.Context) error {
-		q, err := ch.use(ctx, name, mq.ACLRead)
-		if err == nil {
-			_, err = q.count(ctx, true) // it waits for what receivers give back
+		q, err := ch.useQueue(ctx, name, mq.ACLRead)
+		if err != nil {
+			return err
 		}
-		if err == nil && !q.exclusive() {
-			err = withQueue(c.user, q.config(), func(stored *mq.Queue) error {
+		if _, err := q.count(ctx, exactCount); err != nil { // waits for the messages that receivers give back
+			return err
+		}
+		if !q.exclusive() {
+			err := withQueue(c.user, q.config(), func(stored *mq.Queue) error {
 				n, err := stored.Purge(ctx)
 				messages = int(n)
 				return err
 			})
+			if err != nil {
+				return err
+			}
 		}
-		if err != nil {
-			return err
-		}
+
 		b.mu.Lock()
 		defer b.mu.Unlock()
 		q.cachedCount = 0

@@ -42,7 +42,7 @@ type delayStore struct {
 	created  atomic.Bool // the topic has been set up
 }
 
-// delay stores a message until an exchange is to route it. done is as for a put.
+// delay stores a message until an exchange is to route it. done is called once, under the mutex.
 func (d *delayStore) delay(ctx context.Context, x *topology.Exchange, principal string, original *Message, done func(error)) {
 	// The negated header tells consumers of the delay, as in RabbitMQ, and no exchange delays the message again.
 	m := *original
@@ -59,7 +59,7 @@ func (d *delayStore) delay(ctx context.Context, x *topology.Exchange, principal 
 	})
 }
 
-// store has the brokers keep a letter for some time. done is as for a put.
+// store has the brokers keep a letter for some time. done is called once, under the mutex.
 func (d *delayStore) store(ctx context.Context, env envelope, m *Message, wait time.Duration, done func(error)) {
 	report := func(_ *mq.Record, err error) {
 		d.mu.Lock()
@@ -96,11 +96,16 @@ func (d *delayStore) ensureTopic(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
 	intact, err := d.topics.settingIsOn(ctx, d.topic, deleteFinished)
-	if err == nil && !intact {
-		err = d.topics.ensure(ctx, d.own, d.topic)
+	if err != nil {
+		return err
 	}
-	d.created.Store(err == nil)
-	return err
+	if !intact {
+		if err := d.topics.ensure(ctx, d.own, d.topic); err != nil {
+			return err
+		}
+	}
+	d.created.Store(true)
+	return nil
 }
 
 // checkTopic begins to read the topic once any gateway has created it, and creates it again after a deletion.
@@ -116,6 +121,7 @@ func (d *delayStore) checkTopic(ctx context.Context) {
 	}
 }
 
+// takeDelayedLocked routes a record of the delayStore's topic, which is due.
 func (r *letterRouter) takeDelayedLocked(stored *mq.Message, from origin) {
 	l := &letter{message: messageOf("", stored.Headers, stored.Value), origin: from}
 	encoded, _ := stored.Header(headerEnvelope)

@@ -22,6 +22,9 @@ const (
 	silenceMax = 8 * time.Second
 )
 
+// isSuspected reports whether a gateway's znode is between steps 1 and 2.
+func (e *entry) isSuspected() bool { return e.stat.Version%2 == 1 }
+
 func (p *peers) bumpVersion(id string, e *entry) error {
 	z := e.Znode
 	if id == p.id { // a gateway of an earlier release drops this field
@@ -52,7 +55,8 @@ func (p *peers) startEviction(id string) {
 // evict takes the steps above, and reports whether it has deleted the suspect's znode.
 func (p *peers) evict(id string) bool {
 	const step = 250 * time.Millisecond
-	client, path := p.znodes.Client, p.znodes.Path(topology.GatewaysDir, id)
+	client := p.znodes.Client
+	path := p.znodes.Path(topology.GatewaysDir, id)
 	connected := client.WhileConnected()
 	connectedSince := time.Now()
 	relayWorksSince := time.Now()
@@ -63,17 +67,21 @@ func (p *peers) evict(id string) bool {
 			connected = client.WhileConnected()
 			connectedSince = time.Now()
 		}
-		switch {
-		case e == nil:
+		if e == nil {
 			return false
-		case e.stat.Version%2 == 0:
+		}
+
+		overdue := min(time.Since(connectedSince), time.Since(e.seen)) > suspectTime
+		if !e.isSuspected() {
 			_ = p.bumpVersion(id, e) // fails if another gateway has written first
-		case min(time.Since(connectedSince), time.Since(e.seen)) > suspectTime && client.Delete(p.ctx, path, e.stat.Version) == nil:
+		} else if overdue && client.Delete(p.ctx, path, e.stat.Version) == nil {
 			return true
 		}
+
 		if retry.Sleep(p.ctx, step) != nil || p.responds(id, step) {
 			return false
 		}
+		// A request to this gateway itself shows whether the relay works.
 		if !p.responds(p.id, step) {
 			relayWorksSince = time.Now()
 		} else if time.Since(relayWorksSince) > silenceMax {

@@ -78,7 +78,8 @@ func (f *follower) onEvent(e zk.Event) {
 // sync returns when the catalog has every change that was made before the call.
 func (f *follower) sync(ctx context.Context) error {
 	return gateway.Again(ctx, func() error {
-		until, done := time.Now().Add(lease), make(chan error, 1)
+		until := time.Now().Add(lease)
+		done := make(chan error, 1)
 		f.znodes.Client.Go(ctx, zk.SyncOp(f.znodes.Root), func(r zk.OpResult) {
 			if r.Err != nil {
 				done <- r.Err
@@ -91,10 +92,11 @@ func (f *follower) sync(ctx context.Context) error {
 		})
 		select {
 		case err := <-done:
-			if err == nil {
-				f.freshUntil.Store(&until)
+			if err != nil {
+				return err
 			}
-			return err
+			f.freshUntil.Store(&until)
+			return nil
 		case <-ctx.Done():
 			return ctx.Err()
 		case <-f.ctx.Done():
@@ -172,7 +174,8 @@ func (f *follower) load(changed map[znodeName]struct{}) error {
 	var names []znodeName
 	var ops []zk.Op
 	for n := range changed {
-		names, ops = append(names, n), append(ops, zk.GetOp(f.znodes.Path(n.dir, n.name)))
+		names = append(names, n)
+		ops = append(ops, zk.GetOp(f.znodes.Path(n.dir, n.name)))
 	}
 
 	var entries []*entry

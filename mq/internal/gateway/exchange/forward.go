@@ -1,7 +1,6 @@
 package exchange
 
 import (
-	"bytes"
 	"context"
 	"encoding/json"
 	"errors"
@@ -38,10 +37,10 @@ type forwarder struct {
 
 // link has the copies that wait for another gateway. Its goroutine runs while there are any.
 type link struct {
-	queues  []*queue
+	queues  []*queue // the destination of each put
 	puts    []put
 	running bool
-	batch   int64
+	batch   int64 // the number of the last batch
 }
 
 // forwardLocked sends a copy to the gateway of an exclusive queue.
@@ -74,10 +73,11 @@ func (f *forwarder) sendBatch(id string, l *link) bool {
 	for size := 0; len(copies) < len(l.puts) && size < partBytesMax/2; {
 		p := l.puts[len(copies)]
 		copies = append(copies, forwarded{l.queues[len(copies)].def.ID, p.headers, p.Body})
-		size = size + p.size
+		size += p.size
 	}
 
-	if l.running = len(copies) > 0; !l.running {
+	l.running = len(copies) > 0
+	if !l.running {
 		l.queues = nil
 		l.puts = nil
 	}
@@ -86,17 +86,8 @@ func (f *forwarder) sendBatch(id string, l *link) bool {
 	if len(copies) == 0 {
 		return false
 	}
-	ctx, cancel := context.WithTimeout(f.ctx, requestTimeout)
-	defer cancel()
-	var resp response
-	data, err := json.Marshal(copies)
 	l.batch++
-	for rest := bytes.NewBuffer(data); err == nil && rest.Len() > 0; {
-		req := &request{From: f.id, Batch: l.batch, Offset: len(data) - rest.Len()}
-		req.Part = rest.Next(partBytesMax)
-		req.Last = rest.Len() == 0
-		resp, err = f.peers.call(ctx, id, req)
-	}
+	resp, err := f.sendInParts(id, l.batch, copies)
 
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -116,6 +107,24 @@ func (f *forwarder) sendBatch(id string, l *link) bool {
 	l.queues = l.queues[len(copies):]
 	l.puts = l.puts[len(copies):]
 	return true
+}
+
+// sendInParts sends a batch to a gateway, and returns the response to the last part.
+func (f *forwarder) sendInParts(id string, batch int64, copies []forwarded) (resp response, _ error) {
+	ctx, cancel := context.WithTimeout(f.ctx, requestTimeout)
+	defer cancel()
+	data, err := json.Marshal(copies)
+	if err != nil {
+		return resp, err
+	}
+	for offset := 0; offset < len(data); offset += partBytesMax {
+		end := min(offset+partBytesMax, len(data))
+		req := &request{From: f.id, Batch: batch, Offset: offset, Part: data[offset:end], Last: end == len(data)}
+		if resp, err = f.peers.call(ctx, id, req); err != nil {
+			return resp, err
+		}
+	}
+	return resp, nil
 }
 
 // forgetLocked drops the link to a gateway that has ended.

@@ -45,6 +45,7 @@ func (b *backend) updateHost(ctx context.Context, update *topology.Host) error {
 			return nil
 		}
 
+		// The brokers get the queues' new settings before any gateway applies the policies.
 		prepared := map[string]bool{}
 		err := b.prepareForPolicies(ctx, before, after.Host, prepared)
 		switch {

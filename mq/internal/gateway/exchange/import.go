@@ -115,7 +115,7 @@ func (im *importer) checkQueuesForACLs(file *definitions.File) error {
 	names := map[string]string{} // by topic, with dots for underscores
 	for _, e := range file.Queues {
 		q := e.Object
-		topic := strings.ReplaceAll(topology.QueueTopic(im.name, q.VirtualHost, q.Name, false), "_", ".")
+		topic := strings.ReplaceAll(im.queueTopic(q.VirtualHost, q.Name), "_", ".")
 		if twin, taken := names[topic]; taken {
 			return fmt.Errorf("%s.name: %q collides with %q; on a cluster with ACLs, names must differ in more than dots and underscores", e.Place, q.Name, twin)
 		}
@@ -135,7 +135,8 @@ func (im *importer) checkQueuesForACLs(file *definitions.File) error {
 func (im *importer) absentDefinitions(file *definitions.File) (*definitions.File, error) {
 	im.mu.Lock()
 	defer im.mu.Unlock()
-	table, absent := im.catalog.table, &definitions.File{}
+	table := im.catalog.table
+	absent := &definitions.File{}
 	const conflict = "keeps what exists, which differs from its definition"
 
 	for _, e := range file.Exchanges {

@@ -29,14 +29,16 @@ type letter struct {
 	message *Message
 }
 
-// origin is the holder of a letter until the letter is routed or postponed. Its functions are called under the mutex.
+// origin is where a letter comes from, such as a locked record. It keeps the letter until the letter is routed or
+// postponed. Its functions are called under the mutex.
 type origin struct {
 	// transient says that the message was only in memory. It does not wait for space in an exclusive queue.
 	transient bool
-	done      func()
+	// done lets the origin forget the letter.
+	done func()
 	// putBack makes the origin deliver the letter again later, and remembers the served destinations. It may be nil.
 	putBack func(served []destination)
-	served  []destination
+	served  []destination // from an earlier putBack
 }
 
 // envelope has what routing a letter needs besides its message. It is stored as JSON with a letter that waits.
@@ -71,7 +73,7 @@ func (e *envelope) pause() time.Duration {
 	return retry.Backoff{First: time.Second, Max: 3 * time.Minute}.Delay(e.Failures)
 }
 
-// unstoredPause is the wait of a letter that cannot be postponed.
+// unstoredPause is the wait before the next attempt for a letter that postpone has failed to store.
 const unstoredPause = 5 * time.Second
 
 var errNoRoute = errors.New("no queue takes the dead letter, and its x-dead-letter-strategy is at-least-once")
@@ -105,7 +107,8 @@ func (r *letterRouter) routeLetters() {
 	for {
 		r.mu.Lock()
 		letters := r.waiting
-		r.waiting, r.running = nil, len(letters) > 0
+		r.waiting = nil
+		r.running = len(letters) > 0
 		r.mu.Unlock()
 		if len(letters) == 0 {
 			return
@@ -119,9 +122,9 @@ func (r *letterRouter) routeLetters() {
 // attempt gathers the outcomes of one attempt to route a letter. The mutex guards it.
 type attempt struct {
 	*letter
-	kept            bool // the queue of KeptFor exists
+	kept            bool // the queue of KeptFor exists, so the letter waits for a route and for space
 	pendingOutcomes int
-	reached         int
+	reached         int // the destinations that have taken the letter
 	failure         error
 }
 
@@ -160,21 +163,22 @@ func (r *letterRouter) routeLetter(l *letter) {
 	}
 }
 
+// noteOutcomeLocked records one destination's outcome. A destination is served if it has the letter, or is to go
+// without it.
 func (r *letterRouter) noteOutcomeLocked(a *attempt, to destination, err error) {
-	served := true
+	oversized := errors.Is(err, errOversized)
+	if oversized {
+		r.warn("drops a dead letter", err, "from", a.Origin, "to", cmp.Or(to.Queue, to.Exchange), "bytes", len(a.message.Body))
+	}
+	skipsFullQueue := (errors.Is(err, errOverflow) && !a.kept) || (errors.Is(err, errMemory) && a.transient)
 	switch {
 	case err == nil:
 		a.reached++
-	case errors.Is(err, errOversized):
-		r.warn("drops a dead letter", err, "from", a.Origin, "to", cmp.Or(to.Queue, to.Exchange), "bytes", len(a.message.Body))
-	case errors.Is(err, errOverflow) && !a.kept, errors.Is(err, errMemory) && a.transient:
-	// The queue is full, and goes without the letter.
-	default:
-		served = false
-		a.failure = fmt.Errorf("to '%s': %w", cmp.Or(to.Queue, to.Exchange), err)
-	}
-	if served {
 		a.Served = append(a.Served, to)
+	case oversized || skipsFullQueue:
+		a.Served = append(a.Served, to)
+	default:
+		a.failure = fmt.Errorf("to '%s': %w", cmp.Or(to.Queue, to.Exchange), err)
 	}
 
 	a.pendingOutcomes--
@@ -246,21 +250,26 @@ func (r *letterRouter) destinations(ctx context.Context, l *letter) (queues []*q
 		}
 		return true
 	})
-	if x == nil || cmp.Or(l.ExchangeID, x.ID) != x.ID {
+	exchangeDeleted := x == nil || (l.ExchangeID != "" && l.ExchangeID != x.ID)
+	if exchangeDeleted {
 		return nil, nil, nil
 	}
 
-	permitted := func(topic string, borrows bool) (bool, error) {
-		ok, err := r.rights.permitsKey(ctx, r.own, rightsKey{principal: l.Principal, topic: topic}, mq.ACLWrite, borrows)
-		if err == nil && !ok && borrows {
-			ok, err = r.mayWriteExchanges(ctx, &l.envelope, entered)
+	// With a delegated right to a destination, the principal needs only the right to the exchanges on the way.
+	permitted := func(topic string, isDelegated bool) (bool, error) {
+		ok, err := r.rights.permitsKey(ctx, r.own, rightsKey{principal: l.Principal, topic: topic}, mq.ACLWrite, isDelegated)
+		if ok || err != nil {
+			return ok, err
 		}
-		if err == nil && !ok {
-			r.warn("does not route a dead letter or a delayed message, because its user may not write the destination",
-				mq.ErrTopicAuthorizationFailed, "exchange", l.Exchange, "from", l.Origin, "topic", topic, "principal", l.Principal,
-				"cure", "give that user the right to write the topic by an ACL")
+		if isDelegated {
+			if ok, err := r.mayWriteExchanges(ctx, &l.envelope, entered); ok || err != nil {
+				return ok, err
+			}
 		}
-		return ok, err
+		r.warn("does not route a dead letter or a delayed message, because its user may not write the destination",
+			mq.ErrTopicAuthorizationFailed, "exchange", l.Exchange, "from", l.Origin, "topic", topic, "principal", l.Principal,
+			"cure", "give that user the right to write the topic by an ACL")
+		return false, nil
 	}
 
 	for _, q := range routed {
@@ -279,7 +288,7 @@ func (r *letterRouter) destinations(ctx context.Context, l *letter) (queues []*q
 		}
 	}
 	for _, x := range reachedDelays {
-		if ok, err := permitted(topology.ExchangeTopic(r.name, x.VirtualHost, x.Name), true); err != nil {
+		if ok, err := permitted(r.exchangeTopic(x.VirtualHost, x.Name), true); err != nil {
 			return nil, nil, err
 		} else if ok && !slices.Contains(l.Served, destination{Exchange: x.Name}) {
 			delaying = append(delaying, x)
@@ -294,7 +303,7 @@ func (r *letterRouter) mayWriteExchanges(ctx context.Context, env *envelope, nam
 		if name == "" { // the default exchange needs no right, and delegates none
 			continue
 		}
-		ok, err := r.rights.permits(ctx, r.own, env.Principal, mq.ACLWrite, topology.ExchangeTopic(r.name, env.VirtualHost, name))
+		ok, err := r.rights.permits(ctx, r.own, env.Principal, mq.ACLWrite, r.exchangeTopic(env.VirtualHost, name))
 		if !ok {
 			return false, err
 		}

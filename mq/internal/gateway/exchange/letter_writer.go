@@ -9,8 +9,10 @@ import (
 	"github.com/vivarium-go/vivarium/internal/base/retry"
 )
 
-// letterWriter puts letters into one queue, in order and one batch at a time. So a queue that does not respond has only
-// that batch in the gateway's producer, and its other letters fail at once.
+// letterWriter puts letters (dead letters, and delayed messages that are due) into one queue, in order and one batch at
+// a time. All queues share the gateway's producer, whose buffer an unresponsive queue must not fill. So when a batch
+// has no response for stallTime, the writer is stalled: it fails all letters until the batch ends, and the letterRouter
+// tries them again later.
 type letterWriter struct {
 	waiting []put
 	running bool
@@ -48,7 +50,7 @@ func (q *queue) offerLetterLocked(p put) {
 	}
 }
 
-// nextLetters takes the next batch. If there is none, the caller must end.
+// nextLetters takes the next batch, and ends a stall. If no letters wait, the writer's goroutine must end.
 func (q *queue) nextLetters() []put {
 	q.b.mu.Lock()
 	defer q.b.mu.Unlock()
@@ -66,7 +68,8 @@ func (q *queue) nextLetters() []put {
 	return batch
 }
 
-// putLetters returns when the queue has responded to a whole batch, however late.
+// putLetters writes a batch, and reports each letter's outcome once: the queue's response, or errStalled after
+// stallTime. It returns only when the queue has responded to all letters that were sent, however late.
 func (q *queue) putLetters(batch []put) {
 	b := q.b
 	reported := make([]bool, len(batch))
@@ -130,7 +133,7 @@ func (q *queue) beginBatch(bytes int) bool {
 		}
 		b.mu.Unlock()
 
-		if fits || stalled || retry.Sleep(b.ctx, lockBackoff.Delay(attempts)) != nil {
+		if fits || stalled || retry.Sleep(b.ctx, pollBackoff.Delay(attempts)) != nil {
 			return fits
 		}
 	}

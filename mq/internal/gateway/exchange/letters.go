@@ -12,15 +12,16 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/gateway/exchange/topology"
 )
 
-// deadLetterItemLocked dead-letters an item, or drops it if the queue has no dead-letter exchange. c is as for
-// acceptLocked, but does not wait until a dead letter is routed.
+// deadLetterItemLocked dead-letters an item, or drops it if the queue has no dead-letter exchange. The next request of
+// c, which may be nil, waits until a drop is saved, but not until a dead letter is routed.
 func (s *source) deadLetterItemLocked(it *item, reason string, c *Connection) {
-	if s.q.options().DeadLetterExchange == nil || (s.q.gone && !s.q.b.mu.closed) {
+	if s.q.options().DeadLetterExchange == nil || s.q.deletedLocked() {
 		s.q.b.counters.dropped.Add(1)
 		s.acceptLocked([]*item{it}, c)
 		return
 	}
-	if it.stored != nil && it.deliveries >= it.stored.Deliveries {
+	reachedClient := it.stored != nil && it.deliveries >= it.stored.Deliveries
+	if reachedClient {
 		s.rejected[it] = struct{}{}
 	}
 	s.q.deadLetterLocked(it.Message, reason, origin{transient: it.stored == nil, done: func() {
@@ -93,6 +94,7 @@ func (q *queue) readLettersLocked() {
 	}
 }
 
+// takeLetterLocked routes a dead letter that the brokers have made. Its headers name its share group, and so its queue.
 func (b *backend) takeLetterLocked(stored *mq.Message, from origin) {
 	group, _ := stored.Header(letterGroup)
 	reason := topology.Rejected
@@ -144,7 +146,7 @@ func awaitInfo(ctx context.Context, describe func() (mq.QueueInfo, error), holds
 		if err != nil || holds(info) {
 			return gateway.Ignore(err, mq.ErrGroupIDNotFound, mq.ErrUnknownTopicOrPartition)
 		}
-		if err := retry.Sleep(ctx, lockBackoff.Delay(attempts)); err != nil {
+		if err := retry.Sleep(ctx, pollBackoff.Delay(attempts)); err != nil {
 			return err
 		}
 	}

@@ -3,7 +3,7 @@ package exchange
 import (
 	"context"
 	"errors"
-	"slices"
+	"math"
 	"time"
 
 	"github.com/vivarium-go/vivarium/internal/base/retry"
@@ -19,7 +19,8 @@ type limiter struct {
 	recheck bool // messages were requeued
 	running bool
 
-	// These fields belong to the running goroutine. sizes has the body sizes of the last records before sizesEnd.
+	// These fields belong to the running goroutine. Brokers do not count a queue's bytes, so sizes caches the body
+	// sizes of the last records before the offset sizesEnd.
 	sizes    []int32
 	sizesEnd int64
 	// account counts sizes between two batches. It may be nil.
@@ -87,25 +88,11 @@ func (q *queue) storeWithinLimits(batch []put) {
 	b := q.b
 	ctx, cancel := context.WithTimeout(b.ctx, requestTimeout)
 	defer cancel()
-	var outcomes []error
-	var err error
-	lock := b.znodes.newLock("limit:" + q.def.ID)
-	if q.options().Overflow != topology.DropHead {
-		err = lock.run(ctx, func() (err error) {
-			outcomes, err = q.storeWhatFits(ctx, batch)
-			return err
-		})
-	} else {
-		outcomes = q.storeAll(ctx, batch)
-		var excess int
-		if excess, err = q.excess(ctx); excess > 0 {
-			err = lock.run(ctx, func() error { return q.dropHead(ctx) })
-		}
-	}
+	outcomes, err := q.applyOverflow(ctx, batch)
 
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	if q.gone && !b.mu.closed {
+	if q.deletedLocked() {
 		err = nil
 	}
 
@@ -121,6 +108,25 @@ func (q *queue) storeWithinLimits(batch []put) {
 		}
 		p.done(outcomes[i])
 	}
+}
+
+// applyOverflow stores a batch as x-overflow says: it refuses the messages that do not fit, or stores all and drops the
+// oldest. It returns the outcomes of the first messages, and an error for the rest.
+func (q *queue) applyOverflow(ctx context.Context, batch []put) (outcomes []error, _ error) {
+	lock := q.b.znodes.newLock("limit:" + q.def.ID)
+	if q.options().Overflow != topology.DropHead {
+		err := lock.run(ctx, func() (err error) {
+			outcomes, err = q.storeWhatFits(ctx, batch)
+			return err
+		})
+		return outcomes, err
+	}
+
+	outcomes = q.storeAll(ctx, batch)
+	if excess, err := q.excess(ctx); excess == 0 {
+		return outcomes, err
+	}
+	return outcomes, lock.run(ctx, func() error { return q.dropHead(ctx) })
 }
 
 // countSizesLocked counts limiter.sizes in the budget, even if they do not fit: without them each batch would read the
@@ -171,9 +177,9 @@ func (q *queue) storeWhatFits(ctx context.Context, batch []put) (outcomes []erro
 		case n > 0:
 			outcomes = append(outcomes, q.storeAll(ctx, rest[:n])...)
 			waited = false
-		case !waited && q.hasReadyConsumer():
+		case !waited && q.hasReadyConsumer(): // the consumer may make space
 			waited = retry.Sleep(ctx, drainTime) == nil
-		default:
+		default: // refuse messages up to the next that is small enough
 			for _, p := range rest {
 				if !q.exceeded(messages+1, bytes+int64(len(p.Body))) {
 					break
@@ -202,22 +208,25 @@ func (q *queue) hasReadyConsumer() bool {
 
 // dropHead gives up the oldest messages until the queue is within its limits.
 func (q *queue) dropHead(ctx context.Context) error {
-	for before := -1; ; {
+	waitBelow := math.MaxInt // consumers get more time only while they reduce the excess
+	for {
 		excess, err := q.excess(ctx)
 		if excess == 0 {
 			return err
 		}
-		if (before < 0 || excess < before) && q.hasReadyConsumer() {
-			before = excess
+		if excess < waitBelow && q.hasReadyConsumer() {
+			waitBelow = excess
 			if retry.Sleep(ctx, drainTime) == nil {
 				continue
 			}
 		}
+
+		waitBelow = 0
 		taken, err := q.take(ctx, q.b.own, min(excess, creditWindow))
 		if len(taken) == 0 {
 			return err
 		}
-		if before, err = 0, q.dropExcess(ctx, taken); err != nil || excess <= creditWindow {
+		if err := q.dropExcess(ctx, taken); err != nil || excess <= creditWindow {
 			return err
 		}
 	}
@@ -226,21 +235,28 @@ func (q *queue) dropHead(ctx context.Context) error {
 // dropExcess drops the messages that were taken from the head, but gives back those that fit after all. The excess can
 // be overestimated, because expired messages count as ready until a fetch skips them.
 func (q *queue) dropExcess(ctx context.Context, taken []*item) error {
-	n := len(taken)
-	messages, bytes, err := q.countNewerThan(ctx, taken[n-1].stored)
-	for ; n > 0; n-- {
-		if messages, bytes = messages+1, bytes+int64(len(taken[n-1].Body)); err == nil && q.exceeded(messages, bytes) {
+	s := taken[0].s
+	messages, bytes, err := q.countNewerThan(ctx, taken[len(taken)-1].stored)
+	q.b.mu.Lock()
+	defer q.b.mu.Unlock()
+	if err != nil {
+		s.giveBackLocked(taken, nil)
+		return err
+	}
+
+	dropped := len(taken)
+	for ; dropped > 0; dropped-- {
+		messages++
+		bytes += int64(len(taken[dropped-1].Body))
+		if q.exceeded(messages, bytes) {
 			break
 		}
 	}
-	q.b.mu.Lock()
-	defer q.b.mu.Unlock()
-	s := taken[0].s
-	for _, it := range taken[:n] {
+	for _, it := range taken[:dropped] {
 		s.deadLetterItemLocked(it, topology.MaxLength, nil)
 	}
-	s.giveBackLocked(taken[n:], nil)
-	return err
+	s.giveBackLocked(taken[dropped:], nil)
+	return nil
 }
 
 // countNewerThan returns the number and the bytes of the messages that are newer than head. It counts by offsets where
@@ -252,7 +268,8 @@ func (q *queue) countNewerThan(ctx context.Context, head *mq.Message) (messages 
 		return q.measure(ctx)
 	}
 	l := &q.limiter
-	for _, size := range l.sizes[len(l.sizes)-min(max(int(l.sizesEnd-head.Offset-1), 0), len(l.sizes)):] {
+	newer := min(max(int(l.sizesEnd-head.Offset-1), 0), len(l.sizes))
+	for _, size := range l.sizes[len(l.sizes)-newer:] {
 		bytes += int64(size)
 	}
 	return int(ends[0].Offset - head.Offset - 1), bytes, nil
@@ -265,19 +282,23 @@ func (q *queue) exceeded(messages int, bytes int64) bool {
 // excess returns how many of the oldest messages are beyond the limits.
 func (q *queue) excess(ctx context.Context) (n int, _ error) {
 	messages, bytes, err := q.measure(ctx)
-	for sizes := q.limiter.sizes; err == nil && n < messages && q.exceeded(messages-n, bytes); n++ {
-		if i := n - (messages - len(sizes)); i >= 0 {
-			bytes -= int64(sizes[i])
+	if err != nil {
+		return 0, err
+	}
+	unmeasured := messages - len(q.limiter.sizes) // the oldest messages, whose sizes are not in bytes
+	for ; n < messages && q.exceeded(messages-n, bytes); n++ {
+		if n >= unmeasured {
+			bytes -= int64(q.limiter.sizes[n-unmeasured])
 		}
 	}
-	return n, err
+	return n, nil
 }
 
 // measure returns the number of ready messages and, if the queue has a byte limit, their size. Brokers do not count
 // bytes, so measure assumes that the ready messages are the topic's last records. That holds unless some were requeued.
 func (q *queue) measure(ctx context.Context) (messages int, bytes int64, err error) {
 	l := &q.limiter
-	if messages, err = q.count(ctx, true); err != nil || q.options().BytesMax == topology.None {
+	if messages, err = q.count(ctx, exactCount); err != nil || q.options().BytesMax == topology.None {
 		return messages, 0, err
 	}
 	if err := q.readSizes(ctx, messages); err != nil {
@@ -291,123 +312,63 @@ func (q *queue) measure(ctx context.Context) (messages int, bytes int64, err err
 
 // readSizes fills limiter.sizes with the body sizes of the topic's last n records.
 func (q *queue) readSizes(ctx context.Context, n int) error {
-	l := &q.limiter
-	kafka := q.b.own.kafka
-	partition := mq.TopicPartition{Topic: q.def.Topic}
+	l, kafka := &q.limiter, q.b.own.kafka
 	ends, err := kafka.ListOffsets(ctx, q.def.Topic, mq.OffsetLatest)
 	if err != nil {
 		return err
 	}
+	end := ends[0].Offset
+	n = min(n, sizesMax)
 
-	end, n := ends[0].Offset, min(n, sizesMax)
-	if fresh := end - l.sizesEnd; fresh < 0 || fresh >= int64(n) || len(l.sizes)+int(fresh) < n {
+	unread := end - l.sizesEnd // negative if the topic was created again
+	cacheHelps := unread >= 0 && unread < int64(n) && len(l.sizes)+int(unread) >= n
+	if !cacheHelps {
 		l.sizes = nil
 		l.sizesEnd = max(end-int64(n), 0)
 	}
 
 	if l.sizesEnd < end {
-		consumer, err := kafka.NewConsumer(mq.ConsumerConfig{
-			Partitions: map[mq.TopicPartition]int64{partition: l.sizesEnd}, AutoOffsetReset: mq.ResetEarliest, PrefetchBytesMax: 4 << 20, DisableHooks: true,
-		})
-		if err != nil {
+		if err := l.appendSizes(ctx, kafka, mq.TopicPartition{Topic: q.def.Topic}, end); err != nil {
 			return err
-		}
-		defer consumer.Close()
-		for l.sizesEnd < end && ctx.Err() == nil {
-			// The consumer passes over the markers of transactions without yielding anything.
-			reading, cancel := context.WithTimeout(ctx, drainTime)
-			for r, err := range consumer.Records(reading) {
-				if err == nil && r.Offset < end {
-					l.sizes = append(l.sizes, int32(len(r.Value)))
-				}
-				if err == nil && r.Offset+1 >= end {
-					break
-				}
-			}
-			cancel()
-			at, err := consumer.Position(partition)
-			if err != nil {
-				l.sizes = nil
-				l.sizesEnd = 0
-				return err
-			}
-			l.sizesEnd = min(max(at, l.sizesEnd), end)
 		}
 	}
 	l.sizes = l.sizes[max(len(l.sizes)-n, 0):]
 	return ctx.Err()
 }
 
-// expiredLocked applies the queue's time to live to a record without one, such as a Kafka client writes.
-func (q *queue) expiredLocked(stored *mq.Message) bool {
-	ttl := q.options().TTLMillis
-	if stored.TTL != 0 || ttl == topology.None {
-		return false
-	}
-	if !q.sawRecordWithoutTTL { // an earlier release may have created the topic, which then has the senders' timestamps
-		q.sawRecordWithoutTTL = true
-		q.markBrokenLocked()
-	}
-	return stored.Age() > max(millis(ttl), transitTime)
-}
-
-// Brokers look for expired messages once a second, and whenever a receiver fetches. So the gateway that has stored a
-// message polls its queue when it expires, unless consumers do.
-
-const (
-	// expiryStep is the least time between two such polls of a queue.
-	expiryStep = 20 * time.Millisecond
-	// expiriesMax bounds the polls that a gateway plans for a queue.
-	expiriesMax = 128
-)
-
-// noteExpiryLocked plans a poll of the queue for when a message with this time to live has expired.
-func (q *queue) noteExpiryLocked(ttl time.Duration) {
-	at := time.Now().Add(ttl + 2*time.Millisecond + expiryStep/2)
-	if len(q.expiries) > 0 { // rounding the time itself would put it on the wall clock
-		at = q.expiries[0].Add(at.Sub(q.expiries[0]).Round(expiryStep))
-	}
-
-	i, found := slices.BinarySearchFunc(q.expiries, at, time.Time.Compare)
-	if found || q.gone || i >= expiriesMax {
-		return
-	}
-
-	q.expiries = slices.Insert(q.expiries[:min(len(q.expiries), expiriesMax-1)], i, at)
-	if i > 0 {
-		return
-	}
-
-	wait := max(time.Until(at), time.Millisecond)
-	if q.expiry != nil {
-		q.expiry.Reset(wait)
-		return
-	}
-
-	q.expiry = time.AfterFunc(wait, func() {
-		q.b.mu.Lock()
-		defer q.b.mu.Unlock()
-		q.expiries = slices.DeleteFunc(q.expiries, func(at time.Time) bool { return time.Until(at) <= 0 })
-		if len(q.expiries) > 0 && !q.gone {
-			q.expiry.Reset(max(time.Until(q.expiries[0]), time.Millisecond))
-		}
-		if q.consumersLocked() == 0 && !q.expiring {
-			q.expiring = true
-			q.b.goLocked(q.expire)
-		}
+// appendSizes reads the records from sizesEnd to end, or until ctx ends.
+func (l *limiter) appendSizes(ctx context.Context, kafka *mq.Client, partition mq.TopicPartition, end int64) error {
+	consumer, err := kafka.NewConsumer(mq.ConsumerConfig{
+		Partitions: map[mq.TopicPartition]int64{partition: l.sizesEnd}, AutoOffsetReset: mq.ResetEarliest, PrefetchBytesMax: 4 << 20, DisableHooks: true,
 	})
-}
-
-// expire polls the queue once, which makes the brokers give up the expired messages at its head.
-func (q *queue) expire() {
-	b := q.b
-	ctx, cancel := context.WithTimeout(b.ctx, time.Second)
-	defer cancel()
-	taken, _ := q.take(ctx, b.own, 1) // on failure the brokers expire the message
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	q.expiring = false
-	if len(taken) > 0 {
-		taken[0].s.giveBackLocked(taken, nil)
+	if err != nil {
+		return err
 	}
+	defer consumer.Close()
+
+	for l.sizesEnd < end && ctx.Err() == nil {
+		// The last offset may be a transaction's marker, which yields no record. So the position is checked regularly.
+		reading, cancel := context.WithTimeout(ctx, drainTime)
+		for r, err := range consumer.Records(reading) {
+			if err != nil {
+				continue
+			}
+			if r.Offset < end {
+				l.sizes = append(l.sizes, int32(len(r.Value)))
+			}
+			if r.Offset+1 >= end {
+				break
+			}
+		}
+		cancel()
+
+		position, err := consumer.Position(partition)
+		if err != nil {
+			l.sizes = nil
+			l.sizesEnd = 0
+			return err
+		}
+		l.sizesEnd = min(max(position, l.sizesEnd), end)
+	}
+	return nil
 }

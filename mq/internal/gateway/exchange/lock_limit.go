@@ -28,7 +28,7 @@ const (
 type lockLimit struct {
 	value           int
 	isDefault       bool // neither an operator nor a gateway has set it
-	brokersUpgraded bool // all know wideLocksKey, and 16 levels of priority
+	brokersUpgraded bool // all brokers know wideLocksKey, and 16 levels of priority
 }
 
 func (t *topicAdmin) describeLockLimit(ctx context.Context, group string) (lockLimit, error) {
@@ -120,7 +120,7 @@ func (q *queue) takeDespiteLocks(ctx context.Context, u *user) ([]*item, error) 
 		if err != nil || !mayBeLimited {
 			return nil, err
 		}
-		if err := retry.Sleep(ctx, lockBackoff.Max); err != nil {
+		if err := retry.Sleep(ctx, pollBackoff.Max); err != nil {
 			return nil, err
 		}
 	}

@@ -89,13 +89,11 @@ func (a *authenticator) findLogins(ctx context.Context) error {
 	if l.cfg.Network == nil {
 		l.cfg.Network = own.Network
 	}
-	switch {
-	case len(l.cfg.Seeds) > 0:
-	case own.SASL != nil:
-		l.cfg.Seeds = own.Seeds
-		l.cfg.TLS = cmp.Or(l.cfg.TLS, own.TLS)
-	default:
-		if err := a.findListeners(ctx, cluster.Brokers, &l.cfg); err != nil {
+	if len(l.cfg.Seeds) == 0 { // Config.Users does not say where users log in
+		if own.SASL != nil {
+			l.cfg.Seeds = own.Seeds
+			l.cfg.TLS = cmp.Or(l.cfg.TLS, own.TLS)
+		} else if err := a.findListeners(ctx, cluster.Brokers, &l.cfg); err != nil {
 			return err
 		}
 	}
@@ -125,21 +123,13 @@ func (a *authenticator) findListeners(ctx context.Context, brokers []mq.BrokerIn
 	takesPasswords := map[string]bool{} // by the ids of the brokers that have responded
 	var silent []mq.BrokerInfo
 	for _, broker := range brokers {
-		ctx, cancel := context.WithTimeout(ctx, time.Second)
-		entries, err := a.own.kafka.DescribeBrokerConfigs(ctx, broker.ID)
-		cancel()
-		var address, protocol string
-		if err == nil {
-			address, protocol, err = saslListener(entries)
-		}
-		if err == nil || failure != nil {
+		address, protocol, err := a.describeSASLListener(ctx, broker)
+		if err != nil {
 			failure = err
-		}
-		if err == nil {
-			takesPasswords[fmt.Sprint(broker.ID)] = address != ""
-		} else {
 			silent = append(silent, broker)
+			continue
 		}
+		takesPasswords[fmt.Sprint(broker.ID)] = address != ""
 		if address == "" {
 			continue
 		}
@@ -153,14 +143,20 @@ func (a *authenticator) findListeners(ctx context.Context, brokers []mq.BrokerIn
 		}
 	}
 
-	if failure != nil {
+	if len(takesPasswords) == 0 {
 		return fmt.Errorf("cannot tell whether the brokers take passwords, and Config.Users has no Seeds: %w", failure)
 	}
 	noted, err := a.notePasswords(ctx, takesPasswords)
-	switch {
-	case err != nil || len(cfg.Seeds) > 0 || a.logins.Load() != nil:
+	if err != nil {
 		return err
-	case len(noted) > 0:
+	}
+	starting := a.logins.Load() == nil
+	if len(cfg.Seeds) > 0 || !starting {
+		return nil
+	}
+
+	// The gateway is about to admit clients without passwords, so no absent broker may be one that takes them.
+	if len(noted) > 0 {
 		return fmt.Errorf("broker %s takes passwords, and does not respond; if it is gone for good, delete the znode %s",
 			noted[0], a.znodes.Path(topology.PasswordsDir, noted[0]))
 	}
@@ -177,16 +173,24 @@ func (a *authenticator) findListeners(ctx context.Context, brokers []mq.BrokerIn
 // listeners. It returns the ids of the brokers that have a znode and are not in takesPasswords.
 func (a *authenticator) notePasswords(ctx context.Context, takesPasswords map[string]bool) (others []string, _ error) {
 	noted, err := a.znodes.Children(ctx, topology.PasswordsDir)
+	if err != nil {
+		return nil, err
+	}
 	for id, takesThem := range takesPasswords {
-		switch {
-		case err != nil || takesThem == slices.Contains(noted, id):
-		case takesThem:
+		isNoted := slices.Contains(noted, id)
+		if takesThem && !isNoted {
 			err = a.znodes.create(topology.PasswordsDir, id, topology.Znode{}, zk.Persistent)
-		default:
+		} else if !takesThem && isNoted {
 			err = a.znodes.remove(topology.PasswordsDir, id)
 		}
+		if err != nil {
+			return nil, err
+		}
 	}
-	return slices.DeleteFunc(noted, func(id string) bool { _, responded := takesPasswords[id]; return responded }), err
+	return slices.DeleteFunc(noted, func(id string) bool {
+		_, responded := takesPasswords[id]
+		return responded
+	}), nil
 }
 
 // registeredWithoutSASL reports whether a broker's registration, in Kafka's format, shows that it takes no passwords.
@@ -211,6 +215,16 @@ func (a *authenticator) registeredWithoutSASL(ctx context.Context, broker mq.Bro
 	return found
 }
 
+func (a *authenticator) describeSASLListener(ctx context.Context, broker mq.BrokerInfo) (address, protocol string, _ error) {
+	ctx, cancel := context.WithTimeout(ctx, time.Second)
+	defer cancel()
+	entries, err := a.own.kafka.DescribeBrokerConfigs(ctx, broker.ID)
+	if err != nil {
+		return "", "", err
+	}
+	return saslListener(entries)
+}
+
 // saslListener returns a broker's first listener with SASL. The address is empty if it has none. Earlier releases do
 // not describe the protocol of every listener.
 func saslListener(entries []mq.ConfigEntry) (address, protocol string, err error) {
@@ -227,11 +241,10 @@ func saslListener(entries []mq.ConfigEntry) (address, protocol string, err error
 				protocol = p
 			}
 		}
-		switch protocol {
-		case "SASL_PLAINTEXT", "SASL_SSL":
+		if protocol == "SASL_PLAINTEXT" || protocol == "SASL_SSL" {
 			return address, protocol, nil
-		case "PLAINTEXT", "SSL":
-		default:
+		}
+		if protocol != "PLAINTEXT" && protocol != "SSL" {
 			err = fmt.Errorf("a broker does not describe the protocol of its listener %q", name)
 		}
 	}

@@ -35,7 +35,7 @@ type peers struct {
 type request struct {
 	// Probe asks whether there is a queue with this id.
 	Probe string `json:"probe,omitempty"`
-	// A batch of copies is the JSON of a []forwarded, and travels in parts. A request may be repeated.
+	// The other fields carry a part of a batch of messages, which is the JSON of a []forwarded. See forward.go.
 	From   string `json:"from,omitempty"`
 	Batch  int64  `json:"batch,omitempty"`
 	Offset int    `json:"offset,omitempty"`
@@ -59,8 +59,8 @@ func (p *peers) gatewayChangedLocked(id string, e *entry) {
 	switch {
 	case id == p.id && e == nil:
 		p.cancel(errors.New("another gateway has taken this one for dead"))
-	case id == p.id && e.stat.Version%2 == 1:
-		p.goLocked(func() { _ = p.bumpVersion(id, e) }) // otherwise the gateway ends
+	case id == p.id && e.isSuspected(): // see evict.go
+		p.goLocked(func() { _ = p.bumpVersion(id, e) }) // if this fails, the gateway is evicted
 	case e == nil:
 		p.copies.forgetLocked(id)
 	case id != p.id && !p.opening:
@@ -114,11 +114,13 @@ func (p *peers) subscribeToRelay() error {
 	defer cancel()
 	topic := p.name + "--relay"
 	exists, err := p.topics.exists(ctx, topic)
-	if err == nil && !exists {
-		err = p.znodes.CreateTopic(ctx, p.kafka, mq.TopicSpec{Name: topic, Partitions: 1})
-	}
 	if err != nil {
 		return err
+	}
+	if !exists {
+		if err := p.znodes.CreateTopic(ctx, p.kafka, mq.TopicSpec{Name: topic, Partitions: 1}); err != nil {
+			return err
+		}
 	}
 
 	relay, err := p.kafka.OpenRelay(ctx, topic)
@@ -159,7 +161,7 @@ func (p *peers) serve(ctx context.Context, m *mq.Message) error {
 		ctx, cancel := context.WithTimeout(ctx, lease)
 		defer cancel()
 		if p.catalog.sync(ctx) != nil {
-			return nil // the lease has run out
+			return nil // the sender no longer waits, and this gateway syncs before it routes again
 		}
 	}
 	value, _ := json.Marshal(resp) // no field can fail
@@ -197,14 +199,15 @@ func (p *peers) call(ctx context.Context, id string, req *request) (resp respons
 		if time.Since(began) >= callTimeout/2 {
 			p.startEviction(id)
 		}
-		if err := retry.Sleep(ctx, lockBackoff.Delay(attempts)); err != nil {
+		if err := retry.Sleep(ctx, pollBackoff.Delay(attempts)); err != nil {
 			return resp, err
 		}
 	}
 	return resp, errPeerGone
 }
 
-// announce returns when every gateway's routing includes the changes that were made before the call.
+// announce returns when every gateway's routing includes the changes that were made before the call. It waits for
+// another gateway for one lease at most, since after that time the gateway must sync before it routes.
 func (p *peers) announce(ctx context.Context) error {
 	waiting, cancel := context.WithTimeout(ctx, lease)
 	defer cancel()

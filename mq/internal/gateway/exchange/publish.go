@@ -17,22 +17,8 @@ import (
 // Invariant: a channel confirms publications in order, and only after every copy has an outcome.
 //  1. prepare validates the message, and route finds and authorizes its destinations.
 //  2. send waits for flow control, and appends the publication to Channel.pending.
-//  3. put passes each copy to a topic, to a local exclusive queue, or to another gateway.
+//  3. put passes each copy to a topic, to a local exclusive queue, or to another gateway (put.go).
 //  4. confirmLocked confirms the finished publications at the head of Channel.pending.
-
-var (
-	// errOverflow is a queue's refusal under x-overflow.
-	errOverflow = errors.New("the queue has reached its limit of length")
-	errMemory   = errors.New("an exclusive queue has reached its share of Config.MemoryBytesMax")
-	// errOversized is for a message that no gateway can write. Only a Kafka client can have put it into a queue.
-	errOversized = errors.New("the message is larger than a gateway's records can be")
-	// errDeleted is for a message that has come too late to keep its queue from a deletion with if-empty.
-	errDeleted = errors.New("the queue was deleted as empty")
-)
-
-// transitTime is the least time to live in a queue with consumers. Even the first message in the queue may need that
-// long to reach a consumer.
-const transitTime = 200 * time.Millisecond
 
 // encodedMessage is a message with its record headers, size and expiration, which are computed once for all its queues.
 type encodedMessage struct {
@@ -99,12 +85,12 @@ func (ch *Channel) Publish(ctx context.Context, m *Message, mandatory bool) erro
 
 	c.b.mu.Lock()
 	defer c.b.mu.Unlock()
-	size := p.size + 16*(len(p.targets)+len(p.delaying))
+	size := p.size + 16*(len(p.targets)+len(p.delaying)) // with the list of its destinations
 	if err := c.reserveMessageLocked(size, false); err != nil {
 		return AsError(err)
 	}
 	ch.tx.publications = append(ch.tx.publications, p)
-	ch.tx.bytes = ch.tx.bytes + size
+	ch.tx.bytes += size
 	return nil
 }
 
@@ -150,11 +136,13 @@ func (c *Connection) route(ctx context.Context, m *Message) (*publication, error
 		return nil, err
 	}
 
-	for w := (hopAuthorizer{c: c, m: m}); ; {
+	w := hopAuthorizer{c: c, m: m}
+	for {
 		x, queues, delaying := c.b.route(c.info.VirtualHost, m.Exchange, m, w.openLocked)
 		if x == nil {
 			return nil, notFound("exchange", m.Exchange, c.info.VirtualHost)
-		} else if x.Internal {
+		}
+		if x.Internal {
 			return nil, Refuse(AccessRefused, "cannot publish to internal %s", describe("exchange", x.Name, x.VirtualHost))
 		}
 		if open, err := w.check(ctx); err != nil {
@@ -183,6 +171,7 @@ func (b *backend) route(vhost, name string, m *Message, open func(topology.Hop) 
 		}
 	}
 
+	// The default exchange also routes to the addresses of direct replies, which are not in the table.
 	for _, key := range keys {
 		q := b.replyQueue(vhost, key)
 		if q != nil && q.def.Gateway == b.id {
@@ -197,21 +186,9 @@ func (b *backend) route(vhost, name string, m *Message, open func(topology.Hop) 
 
 // send puts a publication into its queues.
 func (ch *Channel) send(ctx context.Context, p *publication) error {
-	c, b, targets := ch.c, ch.c.b, p.targets
+	c, b := ch.c, ch.c.b
 	c.account.Charge(p.size) // the Intake or the transaction has admitted it
-	var throttle time.Duration
-	err := c.await(ctx, func() bool {
-		throttle = time.Until(c.user.producedUntil)
-		if slices.ContainsFunc(targets, func(t target) bool { return ch.copies[target{t.q, !t.delegated}] > 0 }) {
-			return false // the user's right has changed, and two producers keep no order
-		}
-		withinLimits := c.pending < pendingMax && c.pendingBytes < pendingBytesMax
-		return c.pendingBytes < SmallBytes || (withinLimits && !c.account.Tight())
-	})
-	if err == nil && throttle > 0 {
-		err = retry.Sleep(ctx, throttle)
-	}
-	if err != nil {
+	if err := ch.awaitFlowControl(ctx, p); err != nil {
 		c.account.Release(p.size)
 		return err
 	}
@@ -225,31 +202,11 @@ func (ch *Channel) send(ctx context.Context, p *publication) error {
 	}
 
 	b.mu.Lock()
-	if ch.confirms {
-		ch.published++
-		p.number = ch.published
-	}
-
-	p.pendingCopies, ch.pending = len(targets)+len(p.delaying)+1, append(ch.pending, p)
-	c.pending = c.pending + 1
-	c.pendingBytes = c.pendingBytes + p.size
-	if len(targets)+len(p.delaying) == 0 {
-		b.counters.unroutable.Add(1)
-		if p.mandatory && !ch.closed {
-			ch.handler.Return(p.Message)
-		}
-	}
-
-	for _, t := range targets {
-		ch.copies[t]++
-		if t.q.exclusive() || (t.delegated && c.user != b.own) {
-			b.quotas.chargeProducedLocked(c.user, p.size-p.overhead())
-		}
-	}
-	done(nil)
+	ch.addPendingLocked(p)
+	ch.confirmLocked() // a publication without destinations is finished already
 	b.mu.Unlock()
 
-	for i, t := range targets {
+	for i, t := range p.targets {
 		if i > 0 && !t.q.exclusive() && c.account.Tight() {
 			ctx = b.ctx // the other queues get the message even if its publisher leaves during the wait
 			c.awaitCopies(ctx, p)
@@ -261,6 +218,55 @@ func (ch *Channel) send(ctx context.Context, p *publication) error {
 		b.delays.delay(ctx, x, c.principal, p.Message, done)
 	}
 	return nil
+}
+
+// awaitFlowControl waits until the connection may have another publication in flight, and the user's quota allows it.
+func (ch *Channel) awaitFlowControl(ctx context.Context, p *publication) error {
+	c := ch.c
+	// If the user's right to a queue has changed, another producer writes to it now. Two producers keep no order.
+	otherProducerBusy := func(t target) bool { return ch.copies[target{t.q, !t.delegated}] > 0 }
+
+	var throttle time.Duration
+	err := c.await(ctx, func() bool {
+		throttle = time.Until(c.user.producedUntil)
+		if slices.ContainsFunc(p.targets, otherProducerBusy) {
+			return false
+		}
+		withinLimits := c.pending < pendingMax && c.pendingBytes < pendingBytesMax
+		return c.pendingBytes < SmallBytes || (withinLimits && !c.account.Tight())
+	})
+	if err != nil || throttle <= 0 {
+		return err
+	}
+	return retry.Sleep(ctx, throttle)
+}
+
+// addPendingLocked numbers and counts a publication. It returns a mandatory one without destinations to the client.
+func (ch *Channel) addPendingLocked(p *publication) {
+	c, b := ch.c, ch.c.b
+	if ch.confirms {
+		ch.published++
+		p.number = ch.published
+	}
+
+	p.pendingCopies = len(p.targets) + len(p.delaying)
+	ch.pending = append(ch.pending, p)
+	c.pending++
+	c.pendingBytes += p.size
+	if p.pendingCopies == 0 {
+		b.counters.unroutable.Add(1)
+		if p.mandatory && !ch.closed {
+			ch.handler.Return(p.Message)
+		}
+	}
+
+	for _, t := range p.targets {
+		ch.copies[t]++
+		bypassesBrokersQuota := t.q.exclusive() || (t.delegated && c.user != b.own)
+		if bypassesBrokersQuota {
+			b.quotas.chargeProducedLocked(c.user, p.size-p.overhead())
+		}
+	}
 }
 
 // copyWaitMax is how long a queue that does not respond holds up a publication's copies for other queues.
@@ -303,182 +309,78 @@ func (c *Connection) putCopy(ctx context.Context, p *publication, t target, done
 	}})
 }
 
-// confirmLocked reports the outcomes of the oldest publications, as far as they have one.
+// confirmLocked reports the outcomes of the finished publications at the head of pending. Consecutive successes share
+// one confirm.
 func (ch *Channel) confirmLocked() {
-	c := ch.c
-	for run := 0; len(ch.pending) > 0 && ch.pending[0].pendingCopies == 0; {
-		p := ch.pending[0]
-		ch.pending[0], ch.pending = nil, ch.pending[1:]
-		c.pending = c.pending - 1
-		c.pendingBytes = c.pendingBytes - p.size
-		c.account.Release(p.size)
-		for _, t := range p.targets {
-			ch.copies[t]--
-			if ch.copies[t] == 0 {
-				delete(ch.copies, t)
-			}
-		}
-		c.changedLocked()
-		declined := errors.Is(p.err, errOverflow) || errors.Is(p.err, errDeleted)
-		if p.err == nil {
-			c.b.counters.published.Add(1)
-		} else {
-			c.b.counters.refused.Add(1)
-			if !declined {
-				c.b.warnOfCluster("cannot put a message into a queue", p.err, "exchange", p.Exchange, "key", p.RoutingKey)
-			}
-		}
-		ch.tx.failed = ch.tx.failed || p.err != nil
-
-		unexpected := p.err != nil && !declined && !errors.Is(p.err, errMemory)
-		nextSucceeded := len(ch.pending) > 0 && ch.pending[0].pendingCopies == 0 && ch.pending[0].err == nil
-		switch {
-		case ch.closed:
-		case p.err != nil && AsError(p.err).Code == AccessRefused:
+	multiple := false
+	for ch.headFinishedLocked() {
+		p := ch.popPendingLocked()
+		if p.failsChannel() {
 			ch.failLocked(p.err)
-		case p.number == 0 && unexpected:
-			ch.failLocked(p.err) // there is no other way to tell the client
-		case p.number == 0 || ch.failed:
-		case nextSucceeded && p.err == nil:
-			run++
-		default:
-			ch.handler.Confirm(p.number, run > 0, p.err == nil)
-			run = 0
+		}
+		if p.number == 0 || ch.closed || ch.failed {
+			continue
+		}
+
+		nextSucceeded := ch.headFinishedLocked() && ch.pending[0].err == nil
+		if p.err == nil && nextSucceeded {
+			multiple = true
+			continue
+		}
+		ch.handler.Confirm(p.number, multiple, p.err == nil)
+		multiple = false
+	}
+}
+
+func (ch *Channel) headFinishedLocked() bool {
+	return len(ch.pending) > 0 && ch.pending[0].pendingCopies == 0
+}
+
+// popPendingLocked removes the oldest publication, frees its share of the flow control, and counts its outcome.
+func (ch *Channel) popPendingLocked() *publication {
+	c := ch.c
+	p := ch.pending[0]
+	ch.pending[0] = nil
+	ch.pending = ch.pending[1:]
+	c.pending--
+	c.pendingBytes -= p.size
+	c.account.Release(p.size)
+	for _, t := range p.targets {
+		ch.copies[t]--
+		if ch.copies[t] == 0 {
+			delete(ch.copies, t)
 		}
 	}
+	c.changedLocked()
+
+	if p.err == nil {
+		c.b.counters.published.Add(1)
+		return p
+	}
+	c.b.counters.refused.Add(1)
+	if !p.declined() {
+		c.b.warnOfCluster("cannot put a message into a queue", p.err, "exchange", p.Exchange, "key", p.RoutingKey)
+	}
+	ch.tx.failed = true
+	return p
+}
+
+// declined reports whether a queue has refused the publication by its own rules, which is no fault.
+func (p *publication) declined() bool {
+	return errors.Is(p.err, errOverflow) || errors.Is(p.err, errDeleted)
+}
+
+// failsChannel reports whether the publication's outcome closes its channel. A missing right always does. Without
+// confirms an unexpected error does too, because there is no other way to tell the client.
+func (p *publication) failsChannel() bool {
+	if p.err == nil {
+		return false
+	}
+	unexpected := !p.declined() && !errors.Is(p.err, errMemory)
+	return AsError(p.err).Code == AccessRefused || (p.number == 0 && unexpected)
 }
 
 // Flush waits until the channel's publications have their outcomes.
 func (ch *Channel) Flush(ctx context.Context) error {
 	return ch.c.reply(ch.c.await(ctx, func() bool { return len(ch.pending) == 0 }))
-}
-
-// put is a copy of a message for one queue.
-type put struct {
-	user *user
-	*encodedMessage
-	// done is called once, under the mutex, with nil when the queue has the message or is deleted.
-	done func(error)
-}
-
-// put appends a message to the queue. Those of one goroutine keep their order.
-func (q *queue) put(ctx context.Context, p put) {
-	b, done := q.b, p.done
-	p.done = func(err error) { q.reportLocked(done, err) }
-	b.mu.Lock()
-	switch {
-	case b.mu.closed:
-		p.done(errLeft)
-	case q.gone:
-		p.done(nil)
-	case q.exclusive() && q.def.Gateway != b.id:
-		b.forwarder.forwardLocked(q, p)
-	case q.exclusive():
-		p.done(q.appendInMemoryLocked(p.encodedMessage))
-	case p.ttlIn(q) == 0 && q.consumersLocked() == 0 && !p.dead: // dead letters that multiply must wait in topics
-		q.deadLetterLocked(p.Message, topology.Expired, origin{done: func() { p.done(nil) }})
-	case q.options().Limited():
-		q.putLimitedLocked(p)
-	default:
-		defer q.store(ctx, p)
-	}
-	b.mu.Unlock()
-}
-
-// reportLocked tells the outcome of a put. While the queue is closing, a success waits for the outcome of the deletion,
-// whose count may have missed the message.
-func (q *queue) reportLocked(done func(error), err error) {
-	q.cachedCount = 0
-	switch {
-	case err != nil || !q.closing:
-		done(err)
-	case q.gone:
-		done(errDeleted)
-	default:
-		q.withheldOutcomes = append(q.withheldOutcomes, done)
-	}
-}
-
-// reportWithheldLocked tries again to report the withheld outcomes. It is called after q.closing or q.gone has changed.
-func (q *queue) reportWithheldLocked() {
-	withheld := q.withheldOutcomes
-	q.withheldOutcomes = nil
-	for _, done := range withheld {
-		q.reportLocked(done, nil)
-	}
-}
-
-// appendInMemoryLocked appends a message to an exclusive queue of this gateway.
-func (q *queue) appendInMemoryLocked(m *encodedMessage) error {
-	s := q.exclusiveSourceLocked()
-	o := q.options()
-	if s == nil {
-		return nil
-	}
-
-	s.expireLocked()
-	full := o.Overflow != topology.DropHead && o.Exceeded(int64(len(s.ready)+1), s.readyBodyBytes+int64(len(m.Body)))
-	if full && (len(s.ready) > 0 || !s.hasCreditLocked()) {
-		q.deadLetterRefusedLocked(m)
-		return errOverflow
-	}
-
-	deliveredNow := len(s.ready) == 0 && s.hasCreditLocked()
-	if q.owner.reserveMessageLocked(m.size, deliveredNow) != nil {
-		return errMemory
-	}
-
-	s.received++
-	it := &item{Message: m.Message, s: s, size: m.size, priority: o.Priority(m.Properties.Priority), number: s.received}
-	if ttl := m.ttlIn(q); ttl != topology.None {
-		it.expires = time.Now().Add(millis(ttl))
-	}
-
-	if deliveredNow { // even if its time to live is 0
-		s.nextConsumerLocked().deliverLocked(it)
-		return nil
-	}
-	s.pushLocked(it)
-	s.dispatchLocked()
-	return nil
-}
-
-// store appends a message to a shared queue's topic.
-func (q *queue) store(ctx context.Context, p put) {
-	b := q.b
-	r := &mq.Record{Topic: topology.LevelTopic(q.def.Topic, q.options().Level(p.Properties.Priority)), Value: p.Body, Headers: p.headers}
-	if r.Value == nil {
-		r.Value = []byte{}
-	}
-
-	ttl := p.ttlIn(q)
-	if ttl != topology.None {
-		if q.consumers() > 0 {
-			ttl = max(ttl, transitTime.Milliseconds())
-		}
-		r.Headers = withTTL(r.Headers, max(ttl, 1))
-	}
-
-	done := func(_ *mq.Record, err error) {
-		b.mu.Lock()
-		defer b.mu.Unlock()
-		if q.gone && !b.mu.closed {
-			err = nil
-		}
-		if errors.Is(err, mq.ErrUnknownTopicOrPartition) || errors.Is(err, mq.ErrMessageTooLarge) {
-			q.markBrokenLocked()
-		} else if err == nil && ttl != topology.None {
-			q.noteExpiryLocked(millis(ttl))
-		}
-		if err == nil && r.Offset == 0 {
-			b.topicChecker.checkSoonLocked(q, r.Topic)
-		}
-		p.done(err)
-	}
-
-	if err := p.user.producer.Send(ctx, r, done); errors.Is(err, mq.ErrMessageTooLarge) {
-		done(r, errOversized)
-	} else if err != nil {
-		done(r, err)
-	}
 }

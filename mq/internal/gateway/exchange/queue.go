@@ -22,9 +22,9 @@ type queue struct {
 
 	sources map[sourceKey]*source
 	owner   *Connection // of an exclusive queue in this gateway
-	gone    bool
-	broken  bool // a topic or the share group is missing, or has other settings
-	// closing follows the znode until the queue is gone. withheldOutcomes wait meanwhile: see reportLocked.
+	gone    bool        // the queue is deleted, or the backend is closed
+	broken  bool        // a topic or the share group is missing, or has other settings
+	// closing is set while a deletion with if-empty counts the messages. Confirms wait in withheldOutcomes meanwhile.
 	closing          bool
 	withheldOutcomes []func(error)
 	// cachedCount caches the number of ready messages for Get, as of countedAt. It is 0 or less if the number is
@@ -44,9 +44,10 @@ type queue struct {
 	sawRecordWithoutTTL bool // see expiredLocked
 }
 
+// sourceKey identifies one of a queue's sources. It is zero for the only source of an exclusive queue.
 type sourceKey struct {
 	user  *user
-	polls bool
+	polls bool // the source serves queue.take, and not consumers
 }
 
 // newQueue returns a queue under the policies of a host, which may be nil.
@@ -54,7 +55,7 @@ func (b *backend) newQueue(def *topology.Queue, host *topology.Host) *queue {
 	q := &queue{b: b, def: def, resource: def.Topic, used: time.Now()}
 	q.applyPolicies(host)
 	if q.exclusive() {
-		q.resource = topology.QueueTopic(b.cfg.Name, def.VirtualHost, def.Name, false)
+		q.resource = b.queueTopic(def.VirtualHost, def.Name)
 	}
 	return q
 }
@@ -115,6 +116,9 @@ func (q *queue) endLocked() {
 	}
 }
 
+// deletedLocked reports whether the queue is deleted. Closing the backend also ends its queues, but deletes none.
+func (q *queue) deletedLocked() bool { return q.gone && !q.b.mu.closed }
+
 // consumersLocked counts the queue's consumers in all gateways.
 func (q *queue) consumersLocked() int {
 	if s := q.exclusiveSourceLocked(); s != nil {
@@ -132,10 +136,15 @@ func (q *queue) consumers() int {
 // exclusiveSourceLocked returns the source of an exclusive queue in this gateway, and otherwise nil.
 func (q *queue) exclusiveSourceLocked() *source { return q.sources[sourceKey{}] }
 
+// A receiver may have fetched more messages than its consumers take, for example when a consumer ends. This surplus is
+// locked until the receiver has given it back. Meanwhile the brokers do not count it as ready, and newer messages could
+// overtake it.
+
 // giveBackTime is a little more than a receiver takes to give back the messages that no consumer has taken.
 const giveBackTime = 300 * time.Millisecond
 
-// surplusUntilLocked returns the latest source.surplusUntil of all sources but one.
+// surplusUntilLocked returns when all sources except one will have given back their surplus. The zero key excepts no
+// source of a shared queue.
 func (q *queue) surplusUntilLocked(except sourceKey) (until time.Time) {
 	for key, s := range q.sources {
 		if key != except && s.surplusUntil.After(until) {
@@ -155,51 +164,38 @@ func (q *queue) awaitOtherSources(ctx context.Context, key sourceKey) (err error
 	until := q.surplusUntilLocked(key)
 	q.b.mu.Unlock()
 	if time.Until(until) > 0 {
-		_, err = q.count(ctx, true)
+		_, err = q.count(ctx, exactCount)
 	}
 	return err
 }
 
-// count returns the number of ready messages. With exact, it first waits until this gateway's receivers have given back
-// their surplus messages.
-func (q *queue) count(ctx context.Context, exact bool) (int, error) {
-	b := q.b
-	b.mu.Lock()
-	s := q.exclusiveSourceLocked()
-	until := q.surplusUntilLocked(sourceKey{})
+// countMode says how a count deals with the surplus of this gateway's receivers.
+type countMode int
+
+const (
+	exactCount countMode = iota // waits until the surplus is given back
+	quickCount                  // estimates the surplus
+)
+
+// count returns the number of ready messages.
+func (q *queue) count(ctx context.Context, mode countMode) (int, error) {
 	if q.exclusive() {
-		defer b.mu.Unlock()
-		if s == nil {
-			return 0, q.notFound()
-		}
-		s.expireLocked()
-		return len(s.ready), nil
+		return q.countInMemory()
 	}
-	b.mu.Unlock()
+	q.b.mu.Lock()
+	until := q.surplusUntilLocked(sourceKey{})
+	q.b.mu.Unlock()
 
 	for {
-		info, err := q.info(ctx)
-		b.mu.Lock()
-		held := 0
-		spare := 0
-		gone := q.gone
-		for _, s := range q.sources {
-			held = held + s.heldLocks - s.releasing
-			spare = spare + len(s.ready)
-		}
-		b.mu.Unlock()
-		switch {
-		case gone:
-			return 0, q.notFound()
-		case err != nil:
+		ready, maybeSurplus, err := q.countStored(ctx)
+		if err != nil {
 			return 0, err
 		}
-		ready := int(info.Ready+info.Retrying) + spare
-		fetched := int(info.Locked) - held
-		if fetched <= 0 || time.Until(until) <= 0 {
+		if maybeSurplus <= 0 || time.Until(until) <= 0 {
 			return ready, nil
-		} else if !exact { // a poll has fetched one message of each other level
-			return ready + min(fetched, q.options().Levels()-1), nil
+		}
+		if mode == quickCount { // a poll has fetched one message of each other level of priority
+			return ready + min(maybeSurplus, q.options().Levels()-1), nil
 		}
 		if err := retry.Sleep(ctx, 5*time.Millisecond); err != nil {
 			return 0, err
@@ -207,9 +203,43 @@ func (q *queue) count(ctx context.Context, exact bool) (int, error) {
 	}
 }
 
+func (q *queue) countInMemory() (int, error) {
+	q.b.mu.Lock()
+	defer q.b.mu.Unlock()
+	s := q.exclusiveSourceLocked()
+	if s == nil {
+		return 0, q.notFound()
+	}
+	s.expireLocked()
+	return len(s.ready), nil
+}
+
+// countStored counts a shared queue once. ready includes the messages that wait in this gateway's sources.
+// maybeSurplus counts the locks that those sources do not keep: they are surplus, or belong to other gateways.
+func (q *queue) countStored(ctx context.Context) (ready, maybeSurplus int, _ error) {
+	info, err := q.info(ctx)
+	q.b.mu.Lock()
+	defer q.b.mu.Unlock()
+	if q.gone {
+		return 0, 0, q.notFound()
+	}
+	if err != nil {
+		return 0, 0, err
+	}
+
+	ready = int(info.Ready + info.Retrying)
+	maybeSurplus = int(info.Locked)
+	for _, s := range q.sources {
+		ready += len(s.ready)
+		maybeSurplus -= s.heldLocks - s.releasing
+	}
+	return ready, maybeSurplus, nil
+}
+
 // info has the brokers count the messages of a shared queue.
 func (q *queue) info(ctx context.Context) (info mq.QueueInfo, _ error) {
-	b, began := q.b, time.Now()
+	b := q.b
+	began := time.Now()
 	infos, err := b.own.kafka.Queues(ctx, q.def.Topic)
 	if time.Since(began) > slowCount {
 		b.slowCounts.note(q.def.Topic)
@@ -220,6 +250,8 @@ func (q *queue) info(ctx context.Context) (info mq.QueueInfo, _ error) {
 	case !errors.Is(err, mq.ErrGroupIDNotFound):
 		return info, err
 	}
+
+	// Somebody has deleted the share group. Queue.Info counts without it.
 	b.mu.Lock()
 	q.markBrokenLocked()
 	b.mu.Unlock()
@@ -228,91 +260,4 @@ func (q *queue) info(ctx context.Context) (info mq.QueueInfo, _ error) {
 		return err
 	})
 	return info, err
-}
-
-// slowCount is a little less than the time that a count waits for an unresponsive broker. A count asks every broker.
-const slowCount = 400 * time.Millisecond
-
-// slowCounts tracks whether counting a queue's messages is slow, as it is while any broker does not respond. Get then
-// estimates the number, so that one dead broker does not slow down the queues on all others.
-type slowCounts struct {
-	*session
-	kafka *mq.Client
-	slow  bool
-}
-
-// note makes Get stop counting messages, until a count in the background is fast again.
-func (s *slowCounts) note(group string) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	if s.slow {
-		return
-	}
-	s.slow = true
-	s.goLocked(func() {
-		for slow := true; slow; {
-			began := time.Now()
-			_, _ = s.kafka.Queues(s.ctx, group) // only its time matters
-			slow = time.Since(began) > slowCount
-		}
-		s.mu.Lock()
-		defer s.mu.Unlock()
-		s.slow = false
-	})
-}
-
-func (s *slowCounts) isSlow() bool {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	return s.slow
-}
-
-// Get reuses a count of at least longQueue messages for countLasts, unless this gateway changes the queue in another
-// way.
-const longQueue, countLasts = 100, 100 * time.Millisecond
-
-// readyAfterGet returns the number of ready messages after Get has taken one.
-func (q *queue) readyAfterGet(ctx context.Context, taken *item) (n int, err error) {
-	b := q.b
-	if q.exclusive() {
-		return q.count(ctx, false)
-	}
-	b.mu.Lock()
-	q.cachedCount--
-	n, slow := q.cachedCount, b.slowCounts.slow
-	known := n >= longQueue && time.Since(q.countedAt) < countLasts && q.consumersLocked() == 0
-	b.mu.Unlock()
-	if known {
-		return n, nil
-	} else if slow {
-		return q.estimate(ctx, taken)
-	}
-	n, err = q.count(ctx, false)
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	q.cachedCount = n
-	q.countedAt = time.Now()
-	return n, err
-}
-
-// estimate approximates the number of ready messages, and asks only the queue's leaders. It counts the records after
-// taken and the records of lower priority levels, although some may not be ready.
-func (q *queue) estimate(ctx context.Context, taken *item) (n int, _ error) {
-	for level := range q.options().Levels() {
-		kafka := q.b.own.kafka
-		topic := topology.LevelTopic(q.def.Topic, level)
-		ends, err := kafka.ListOffsets(ctx, topic, mq.OffsetLatest)
-		if err != nil {
-			return 0, err
-		}
-		if topic == taken.stored.Topic {
-			return n + int(max(ends[taken.stored.Partition].Offset-taken.stored.Offset-1, 0)), nil
-		}
-		starts, err := kafka.ListOffsets(ctx, topic, mq.OffsetEarliest)
-		if err != nil {
-			return 0, err
-		}
-		n += int(max(ends[0].Offset-starts[0].Offset, 0))
-	}
-	return n, nil
 }

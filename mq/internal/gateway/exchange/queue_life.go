@@ -5,9 +5,7 @@ import (
 	"context"
 	"errors"
 	"slices"
-	"time"
 
-	"github.com/vivarium-go/vivarium/internal/base/retry"
 	"github.com/vivarium-go/vivarium/mq"
 	"github.com/vivarium-go/vivarium/mq/internal/gateway"
 	"github.com/vivarium-go/vivarium/mq/internal/gateway/exchange/topology"
@@ -20,16 +18,16 @@ import (
 // Invariant: only a Ready queue is in the routing table, and the state changes only under the znode's lock.
 //  1. Creating: createShared has written the znode, and creates the topics and the group.
 //  2. Ready: clients use the queue.
-//  3. Deleting: deleteQueue removes the bindings, and finishDeletion deletes the topics, the group and the znode.
+//  3. Deleting: deleteQueue removes the bindings, the topics, the group and the znode (queue_delete.go).
 //  4. Deleted: the topics are gone, but the group still has members. A client may declare the name again.
 
-// createFromScratch is createShared for the usual case, in two writes: the queue has one topic, all releases read its
-// znode, and nothing of it exists. In any other case it returns false and no error.
-func (c *Connection) createFromScratch(ctx context.Context, def topology.Queue) (created bool, _ error) {
+// createSharedQuickly is a fast path for createShared, with only two writes to ZooKeeper. It applies if the queue has
+// one topic, all releases read its znode, and nothing of it exists. Otherwise it returns false and no error.
+func (c *Connection) createSharedQuickly(ctx context.Context, def topology.Queue) (created bool, _ error) {
 	b := c.b
 	def.State = topology.Creating
 	def.Marked = true
-	def.Topic = topology.QueueTopic(b.cfg.Name, def.VirtualHost, def.Name, false)
+	def.Topic = b.queueTopic(def.VirtualHost, def.Name)
 	q := b.newQueue(&def, nil)
 	z := topology.Znode{Queue: &def}
 	if q.options().Levels() > 1 || z.LaterFeature() != "" {
@@ -49,7 +47,7 @@ func (c *Connection) createFromScratch(ctx context.Context, def topology.Queue) 
 	if err := b.catalog.sync(ctx); err != nil {
 		return false, err
 	}
-	q.applyPolicies(b.catalog.host(def.VirtualHost)) // whoever changes them from now on sees the znode
+	q.applyPolicies(b.catalog.host(def.VirtualHost)) // a later change of the policies finds the znode, and prepares the queue
 
 	err := q.writeMarked(func(settings []mq.ConfigChange) error {
 		return c.user.kafka.CreateTopic(ctx, newTopic(def.Topic, settings))
@@ -86,7 +84,8 @@ func (q *queue) undoCreation(ctx context.Context, created []string, cause error)
 	return errors.Join(cause, b.deleteTopics(ctx, created), q.removeZnodes(ctx))
 }
 
-// removeZnodes removes the znode of a queue that never was Ready, and the notes of its topics.
+// removeZnodes removes the znode of a queue that never was Ready, and the znodes that list its topics for
+// gateway.Znodes.WidenTopics.
 func (q *queue) removeZnodes(ctx context.Context) error {
 	b := q.b
 	notes, err := b.znodes.RemoveNoteOps(ctx, q.topics())
@@ -98,36 +97,47 @@ func (q *queue) removeZnodes(ctx context.Context) error {
 func (c *Connection) createShared(ctx context.Context, def topology.Queue) error {
 	def.State = topology.Creating
 	def.Marked = true
-	b, q := c.b, c.b.newQueue(&def, nil)
+	b := c.b
+	q := b.newQueue(&def, nil)
 	existing, err := c.checkExistingTopics(ctx, q)
-	if err == nil {
-		err = b.catalog.sync(ctx)
+	if err != nil {
+		return err
 	}
-
-	e := b.catalog.entry(topology.QueuesDir, q.znode())
-	markedDeleted := e != nil && e.Queue != nil && e.Queue.State == topology.Deleted
-	if err == nil && markedDeleted {
-		err = b.znodes.setState(def, topology.Creating)
-	} else if err == nil {
-		err = b.znodes.create(topology.QueuesDir, q.znode(), topology.Znode{Queue: &def}, zk.Persistent)
+	if err := q.writeCreating(ctx); err != nil {
+		return err
 	}
-	if err == nil {
-		err = b.catalog.sync(ctx)
+	if !b.catalog.entry(topology.QueuesDir, q.znode()).isQueue(def.ID) {
+		return nil // an exclusive queue, which needs no lock, has taken the name
 	}
-
-	if e := b.catalog.entry(topology.QueuesDir, q.znode()); err != nil || !e.isQueue(def.ID) {
-		return err // an exclusive queue has come first
-	}
-	q.applyPolicies(b.catalog.host(def.VirtualHost)) // whoever changes them from now on sees the znode
+	q.applyPolicies(b.catalog.host(def.VirtualHost)) // a later change of the policies finds the znode, and prepares the queue
 
 	created, err := c.createTopics(ctx, q, existing)
-	if err == nil {
-		err = q.declareGroup(ctx)
-	}
 	if err != nil {
 		return q.undoCreation(ctx, created, err)
 	}
+	if err := q.declareGroup(ctx); err != nil {
+		return q.undoCreation(ctx, created, err)
+	}
 	return b.znodes.setState(def, topology.Ready)
+}
+
+// writeCreating creates a new queue's znode, or reuses that of a Deleted queue, and syncs the catalog.
+func (q *queue) writeCreating(ctx context.Context) (err error) {
+	b := q.b
+	if err := b.catalog.sync(ctx); err != nil {
+		return err
+	}
+
+	former := b.catalog.entry(topology.QueuesDir, q.znode()).contents().Queue
+	if former != nil && former.State == topology.Deleted {
+		err = b.znodes.setState(*q.def, topology.Creating)
+	} else {
+		err = b.znodes.create(topology.QueuesDir, q.znode(), topology.Znode{Queue: q.def}, zk.Persistent)
+	}
+	if err != nil {
+		return err
+	}
+	return b.catalog.sync(ctx)
 }
 
 // checkExistingTopics returns the topics of a new queue that exist already, and checks the rights to adopt them. The
@@ -135,16 +145,19 @@ func (c *Connection) createShared(ctx context.Context, def topology.Queue) error
 func (c *Connection) checkExistingTopics(ctx context.Context, q *queue) (existing []string, _ error) {
 	for _, topic := range q.topics() {
 		exists, err := c.b.topics.exists(ctx, topic)
-		if err == nil {
-			err = c.need(ctx, mq.ACLCreate, "queue", q.def.Name, topic)
-		}
-		if err == nil && exists {
-			existing = append(existing, topic)
-			err = c.needToAdopt(ctx, q, topic)
-		}
 		if err != nil {
 			return nil, err
 		}
+		if err := c.need(ctx, mq.ACLCreate, "queue", q.def.Name, topic); err != nil {
+			return nil, err
+		}
+		if !exists {
+			continue
+		}
+		if err := c.needToAdopt(ctx, q, topic); err != nil {
+			return nil, err
+		}
+		existing = append(existing, topic)
 	}
 	return existing, nil
 }
@@ -179,162 +192,8 @@ func (c *Connection) createTopics(ctx context.Context, q *queue, existing []stri
 	return created, nil
 }
 
-// deleteIfEmpty deletes a shared queue that was empty a moment ago, unless it has got a message since. The caller holds
-// the lock of its znode, which has def. If the gateway ends halfway, a sweeper opens the queue again.
-func (b *backend) deleteIfEmpty(ctx context.Context, lock *znodeLock, q *queue, def topology.Queue) error {
-	def.Closing = true
-	err := b.znodes.setState(def, topology.Ready)
-	messages := 0
-	if err == nil {
-		err = b.peers.announce(ctx)
-	}
-	if err == nil {
-		messages, err = q.count(ctx, true)
-	}
-	if err == nil && messages == 0 {
-		return b.deleteQueue(ctx, lock, q)
-	}
-	def.Closing = false
-	return cmp.Or(b.znodes.setState(def, topology.Ready), err, q.notEmpty())
-}
-
-func (q *queue) notEmpty() error { return Refuse(PreconditionFailed, "%s not empty", q) }
-
-// deleteQueue deletes a queue. For a shared queue the caller holds the znode's lock, and does nothing more under
-// it. If the brokers cannot delete the topics now, a sweeper deletes them later.
-func (b *backend) deleteQueue(ctx context.Context, lock *znodeLock, q *queue) error {
-	var err error
-	if q.exclusive() {
-		err = b.removeExclusive(q)
-	} else {
-		err = b.znodes.setState(*q.def, topology.Deleting)
-	}
-	if err == nil {
-		err = b.peers.announce(ctx)
-	}
-	if err == nil {
-		err = b.unbindAll(ctx, q.def.ID)
-	}
-	if err == nil && !q.exclusive() {
-		ctx, cancel := context.WithTimeout(ctx, stepTimeout)
-		defer cancel()
-		lastWrites, failure := b.deleteStorage(ctx, q.def)
-		if failure == nil {
-			failure = lock.release(lastWrites...)
-		}
-		if errors.Is(failure, zk.ErrNoNode) { // WidenTopics has just removed a topic's note
-			failure = b.znodes.writeEach(lastWrites)
-		}
-		b.warnOfCluster("cannot delete the topics of a queue yet", failure, "queue", q.def.Name)
-	}
-	return err
-}
-
-// removeExclusive deletes the znode of an exclusive queue, but not that of a later queue with its name.
-func (b *backend) removeExclusive(q *queue) error {
-	q.b.mu.Lock()
-	again := q.gone
-	q.endLocked()
-	q.b.mu.Unlock()
-	if again {
-		return nil
-	}
-	return gateway.Again(b.ctx, func() error {
-		if again {
-			if err := b.catalog.sync(b.ctx); err != nil {
-				return err
-			}
-			if e := b.catalog.entry(topology.QueuesDir, q.znode()); !e.isQueue(q.def.ID) {
-				return nil
-			}
-		}
-		again = true
-		return b.znodes.removeQueueWhile(b.znodes.Path(topology.GatewaysDir, b.id), q) // an evicted gateway has lost the name
-	})
-}
-
-// leaveTime is how long deleteGroup waits for the members of a share group to leave.
-const leaveTime = 200 * time.Millisecond
-
-// finishDeletion deletes the topics, the share group and the znode of a queue that is Deleting or Deleted. The caller
-// holds the lock of the znode.
-func (b *backend) finishDeletion(ctx context.Context, def *topology.Queue) error {
-	lastWrites, err := b.deleteStorage(ctx, def)
-	if err != nil {
-		return err
-	}
-	return b.znodes.writeEach(lastWrites)
-}
-
-// deleteStorage deletes the topics and the share group of a queue, and returns the writes that record the outcome.
-func (b *backend) deleteStorage(ctx context.Context, def *topology.Queue) ([]zk.Op, error) {
-	q := b.newQueue(def, b.catalog.host(def.VirtualHost))
-	own, err := q.ownTopics(ctx)
-	if err != nil {
-		return nil, err
-	}
-	if def.State != topology.Deleted {
-		if err := q.deleteTopics(ctx, own); err != nil {
-			return nil, err
-		}
-	}
-	writes, err := b.znodes.RemoveNoteOps(ctx, q.topics())
-	if err != nil {
-		return nil, err
-	}
-
-	if len(own) == len(q.topics()) { // the group of a foreign topic's name may be foreign too
-		err = q.deleteGroup(ctx)
-	}
-	switch {
-	case err == nil:
-		return append(writes, zk.DeleteOp(b.znodes.Path(topology.QueuesDir, q.znode()), zk.AnyVersion)), nil
-	case !errors.Is(err, mq.ErrNonEmptyGroup):
-		return nil, err
-	case def.State == topology.Deleted:
-		return writes, nil
-	}
-	// The receivers of a killed gateway stay members for longer than a client can wait to declare the name again.
-	return append(writes, b.znodes.stateOp(*def, topology.Deleted)), nil
-}
-
-func (q *queue) deleteTopics(ctx context.Context, topics []string) error {
-	b := q.b
-	if q.options().DeadLetterExchange != nil {
-		if err := b.brokerLetters.awaitRouted(ctx, q.def.Topic); err != nil {
-			return err
-		}
-	}
-	return b.deleteTopics(ctx, topics)
-}
-
-// deleteTopics deletes topics of a queue. The caller holds the lock of its znode.
-func (b *backend) deleteTopics(ctx context.Context, topics []string) error {
-	for _, topic := range topics {
-		// If the session has ended meanwhile, so has the lock, and the topic may be that of a new queue.
-		if err := b.catalog.ensureFresh(ctx); err != nil {
-			return err
-		}
-		if err := b.own.kafka.DeleteTopics(ctx, topic); gateway.Ignore(err, mq.ErrUnknownTopicOrPartition) != nil {
-			return err
-		}
-	}
-	return nil
-}
-
-func (q *queue) deleteGroup(ctx context.Context) error {
-	began := time.Now()
-	return withQueue(q.b.own, q.config(), func(stored *mq.Queue) error {
-		for attempts := 1; ; attempts++ {
-			_, err := stored.Delete(ctx)
-			if !errors.Is(err, mq.ErrNonEmptyGroup) || time.Since(began) > leaveTime || retry.Sleep(ctx, lockBackoff.Delay(attempts)) != nil {
-				return err
-			}
-		}
-	})
-}
-
-// maintainQueue does what is due for the shared queue with a znode. The caller may have taken its lock already.
+// maintainQueue finishes a half-done change of the shared queue with the znode key, applies auto-delete and x-expires,
+// or repairs the queue's topics. The caller may have taken the lock already.
 func (b *backend) maintainQueue(ctx context.Context, lock *znodeLock, key string) error {
 	return b.catalog.changeUnder(ctx, lock, topology.QueuesDir, key, func(lock *znodeLock, e *entry) error {
 		if e == nil || e.Queue == nil || e.Queue.Topic == "" {
@@ -343,7 +202,8 @@ func (b *backend) maintainQueue(ctx context.Context, lock *znodeLock, key string
 		def := *e.Queue
 		if def.State != topology.Ready {
 			return b.finishStateChange(ctx, &def)
-		} else if def.Closing { // its deleter has lost the lock
+		}
+		if def.Closing { // its deleter has lost the lock
 			def.Closing = false
 			return b.znodes.setState(def, topology.Ready)
 		}
@@ -356,7 +216,7 @@ func (b *backend) maintainQueue(ctx context.Context, lock *znodeLock, key string
 		}
 		b.mu.Unlock()
 		switch {
-		case due && def.Consumed && !def.AutoDelete:
+		case due && def.Consumed && !def.AutoDelete: // the last consumer has left, so x-expires begins to count
 			def.Consumed = false
 			return b.znodes.setState(def, topology.Ready)
 		case due:
@@ -384,6 +244,6 @@ func (b *backend) finishStateChange(ctx context.Context, def *topology.Queue) er
 	case AsError(err).Code == InternalError:
 		return err
 	}
-	// The topics stay, since they may have been there before.
+	// The brokers refuse the queue. Its topics stay, since they may have been there before.
 	return b.znodes.remove(topology.QueuesDir, topology.Key(def.VirtualHost, def.Name))
 }

@@ -86,7 +86,8 @@ func (q *queue) furtherSettings() []mq.ConfigChange {
 }
 
 func (q *queue) declareGroup(ctx context.Context) error {
-	b, cfg := q.b, q.config()
+	b := q.b
+	cfg := q.config()
 	if q.options().DeadLetterExchange != nil {
 		cfg.DeadLetters = b.brokerLetters.topic
 		if err := b.brokerLetters.ensureTopic(ctx); err != nil {

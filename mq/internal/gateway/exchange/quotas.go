@@ -39,7 +39,9 @@ func (m *quotaMeter) load(ctx context.Context) {
 	m.configured = quotas
 }
 
-// chargeLocked adds bytes to what a user has used of the most specific quota with a key.
+// chargeLocked advances until, the end of a user's throttling, by the time that some bytes take at the user's rate, and
+// by an hour at most. The rate is the value of key in the most specific quota that applies, in Kafka's order: first by
+// user, then by client id.
 func (m *quotaMeter) chargeLocked(u *user, until *time.Time, key string, bytes int) {
 	if len(m.configured) == 0 {
 		return
@@ -68,7 +70,8 @@ func (m *quotaMeter) chargeConsumedLocked(u *user, bytes int) {
 	m.chargeLocked(u, &u.consumedUntil, "consumer_byte_rate", bytes)
 }
 
-// chargeLetterLocked counts a letter against the quota of its principal, who then publishes that much less.
+// chargeLetterLocked counts a dead letter or a delayed message against the quota of its principal, if that user is
+// logged in at this gateway.
 func (m *quotaMeter) chargeLetterLocked(principal string, bytes int) {
 	if len(m.configured) == 0 {
 		return

@@ -40,7 +40,7 @@ func (c *Connection) chooseLevels(ctx context.Context, def *topology.Queue) erro
 		return nil
 	}
 
-	topic := topology.QueueTopic(b.cfg.Name, def.VirtualHost, def.Name, false)
+	topic := b.queueTopic(def.VirtualHost, def.Name)
 	limit, err := b.topics.describeLockLimit(ctx, topic)
 	if !limit.brokersUpgraded {
 		return err

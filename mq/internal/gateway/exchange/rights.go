@@ -10,6 +10,9 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/gateway/exchange/topology"
 )
 
+// Rights are Kafka ACLs. A queue is named by its topic, and an exchange by the name of a topic that does not exist.
+// Each method whose name begins with need returns AccessRefused if the connection's user lacks a right.
+
 // need returns AccessRefused unless the connection's user may do something to the topic of a queue or an exchange.
 func (c *Connection) need(ctx context.Context, op mq.ACLOperation, kind, name, topic string) error {
 	ok, err := c.b.rights.permits(ctx, c.user, c.principal, op, topic)
@@ -29,12 +32,12 @@ func (c *Connection) needExchange(ctx context.Context, op mq.ACLOperation, name 
 	if name == "" {
 		return nil
 	}
-	return c.need(ctx, op, "exchange", name, topology.ExchangeTopic(c.b.cfg.Name, c.info.VirtualHost, name))
+	return c.need(ctx, op, "exchange", name, c.b.exchangeTopic(c.info.VirtualHost, name))
 }
 
-// needName is need for a queue that may not exist.
-func (c *Connection) needName(ctx context.Context, op mq.ACLOperation, name string) error {
-	return c.need(ctx, op, "queue", name, topology.QueueTopic(c.b.cfg.Name, c.info.VirtualHost, name, false))
+// needQueueName calls need for a queue that may not exist.
+func (c *Connection) needQueueName(ctx context.Context, op mq.ACLOperation, name string) error {
+	return c.need(ctx, op, "queue", name, c.b.queueTopic(c.info.VirtualHost, name))
 }
 
 func (c *Connection) needQueue(ctx context.Context, op mq.ACLOperation, q *queue) error {
@@ -44,9 +47,9 @@ func (c *Connection) needQueue(ctx context.Context, op mq.ACLOperation, q *queue
 // usesGatewayLogin reports whether the brokers see the gateway's login in place of the connection's principal.
 func (c *Connection) usesGatewayLogin() bool { return c.user == c.b.own && c.principal != "" }
 
-// needToTake checks the right to read a queue. If the connection uses the gateway's login, needToTake also checks the
+// needToConsume checks the right to read a queue. If the connection uses the gateway's login, it also checks the
 // priority topics and the share group, because the brokers do not see the user.
-func (c *Connection) needToTake(ctx context.Context, q *queue) error {
+func (c *Connection) needToConsume(ctx context.Context, q *queue) error {
 	if err := c.needQueue(ctx, mq.ACLRead, q); err != nil || q.exclusive() || !c.usesGatewayLogin() {
 		return err
 	}
@@ -74,7 +77,7 @@ func (k *consumer) recheckLocked() {
 	}
 	k.checked = time.Now()
 	b.goLocked(func() {
-		if err := c.needToTake(c.ctx, k.q); err != nil && (AsError(err).Code == AccessRefused || errors.Is(err, mq.ErrSASLAuthenticationFailed)) {
+		if err := c.needToConsume(c.ctx, k.q); err != nil && (AsError(err).Code == AccessRefused || errors.Is(err, mq.ErrSASLAuthenticationFailed)) {
 			b.mu.Lock()
 			defer b.mu.Unlock()
 			k.ch.failLocked(err)
@@ -87,16 +90,19 @@ func (k *consumer) recheckLocked() {
 //  1. Another user has created the hop. The message passes, with the right that the creator had at that time.
 //  2. The publisher has created the hop. The message is refused.
 //  3. No user has created the hop. Routing skips the hop.
+//
+// Routing holds the mutex, and so cannot ask the brokers. It therefore takes every hop that is not known to be closed,
+// and check authorizes those hops afterwards. If check closes a hop, the caller routes again.
 type hopAuthorizer struct {
 	c         *Connection
 	m         *Message
-	unchecked []claim
-	closed    map[claim]bool
+	unchecked []hopKey
+	closed    map[hopKey]bool
 	delegated map[string]bool // the topics that the publisher may not write
 }
 
-// claim is a hop, with the topic by which ACLs name its destination.
-type claim struct {
+// hopKey is a hop, with the topic by which ACLs name its destination.
+type hopKey struct {
 	topic, principal string
 	delegated        bool
 }
@@ -104,12 +110,12 @@ type claim struct {
 // openLocked reports whether routing may take a hop. A hop counts as open until check has found it closed.
 func (w *hopAuthorizer) openLocked(h topology.Hop) bool {
 	b := w.c.b
-	k := claim{principal: h.Principal, delegated: h.Delegated}
+	k := hopKey{principal: h.Principal, delegated: h.Delegated}
 	switch {
 	case w.m.Exchange == "" || (h.Exchange != nil && h.Exchange.Name == ""):
 		return true // the right to the queue decides
 	case h.Exchange != nil:
-		k.topic = topology.ExchangeTopic(b.cfg.Name, h.Exchange.VirtualHost, h.Exchange.Name)
+		k.topic = b.exchangeTopic(h.Exchange.VirtualHost, h.Exchange.Name)
 	case b.catalog.queues[h.Queue.ID] == nil:
 		return true // it gets nothing
 	default:
@@ -123,17 +129,22 @@ func (w *hopAuthorizer) openLocked(h topology.Hop) bool {
 
 // check reports whether all hops that were taken since its last call are open.
 func (w *hopAuthorizer) check(ctx context.Context) (open bool, _ error) {
-	c, b, closed := w.c, w.c.b, len(w.closed)
+	c, b := w.c, w.c.b
+	closedBefore := len(w.closed)
 	for _, k := range w.unchecked {
 		ok, err := b.rights.permitsKey(ctx, c.user, rightsKey{asker: c.user.key, principal: c.principal, topic: k.topic}, mq.ACLWrite, true)
 		if err != nil {
 			return false, err
-		} else if !ok && w.delegated == nil {
+		}
+		if ok {
+			continue
+		}
+
+		if w.delegated == nil {
 			w.delegated = map[string]bool{}
-			w.closed = map[claim]bool{}
+			w.closed = map[hopKey]bool{}
 		}
 		switch {
-		case ok:
 		case !k.delegated:
 			w.closed[k] = true
 			b.warn("does not route a message through the default exchange to a queue that its publisher may not write",
@@ -141,14 +152,14 @@ func (w *hopAuthorizer) check(ctx context.Context) (open bool, _ error) {
 				"cure", "give that user the right to write the topic by an ACL")
 		case k.principal != c.principal:
 			w.delegated[k.topic] = true
-		default:
+		default: // need asks the brokers again, since the refusal may be from the cache
 			if err := c.need(ctx, mq.ACLWrite, "a destination of exchange", w.m.Exchange, k.topic); err != nil {
 				return false, err
 			}
 		}
 	}
 	w.unchecked = nil
-	return len(w.closed) == closed, nil
+	return len(w.closed) == closedBefore, nil
 }
 
 // targets decides whether the user or the gateway writes to each queue. It refuses a message to the default exchange if
@@ -157,7 +168,7 @@ func (w *hopAuthorizer) targets(ctx context.Context, queues []*queue) ([]target,
 	targets := make([]target, len(queues))
 	for i, q := range queues {
 		topic := q.resourceFor(w.m)
-		targets[i] = (target{q, w.delegated[topic]})
+		targets[i] = target{q, w.delegated[topic]}
 		if w.m.Exchange == "" {
 			if err := w.c.need(ctx, mq.ACLWrite, "queue", q.def.Name, topic); err != nil {
 				return nil, err

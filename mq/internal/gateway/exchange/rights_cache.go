@@ -25,9 +25,10 @@ type rightsCache struct {
 // rightsKey identifies cached rights. It includes the login that asked, so that a login whose password was withdrawn
 // cannot use the results of a later login.
 type rightsKey struct {
-	asker            userKey
-	principal, topic string
-	group            bool // the rights are those to the share group of the topic's name
+	asker     userKey
+	principal string // empty for the gateway's own
+	topic     string
+	group     bool // the rights are those to the share group of the topic's name
 }
 
 type rights struct {
@@ -44,8 +45,8 @@ func (r *rightsCache) permits(ctx context.Context, u *user, principal string, op
 	return r.permitsKey(ctx, u, rightsKey{asker: u.key, principal: principal, topic: topic}, op, false)
 }
 
-// permitsKey is like permits, but takes any key. With refusalLasts it caches a refusal for as long as a permission.
-func (r *rightsCache) permitsKey(ctx context.Context, u *user, key rightsKey, op mq.ACLOperation, refusalLasts bool) (bool, error) {
+// permitsKey is like permits, but takes any key. With cacheRefusal it caches a refusal for as long as a permission.
+func (r *rightsCache) permitsKey(ctx context.Context, u *user, key rightsKey, op mq.ACLOperation, cacheRefusal bool) (bool, error) {
 	r.mu.Lock()
 	known, found := r.entries[key]
 	r.mu.Unlock()
@@ -55,7 +56,8 @@ func (r *rightsCache) permitsKey(ctx context.Context, u *user, key rightsKey, op
 
 	permitted := slices.Contains(known.allowed, op)
 	timeout := requestTimeout
-	trusted := permitted || (found && refusalLasts)
+	// A trusted entry is used as it is while it is recent, and later if the brokers do not respond within a second.
+	trusted := permitted || (found && cacheRefusal)
 	if trusted {
 		timeout = time.Second
 		if time.Since(known.asked) < checkPeriod {
@@ -68,7 +70,7 @@ func (r *rightsCache) permitsKey(ctx context.Context, u *user, key rightsKey, op
 	if key.group {
 		ask = r.groupOperations
 	} else if u != r.own {
-		principal = ""
+		principal = "" // the user asks for its own rights
 	}
 
 	ctx, cancel := context.WithTimeout(ctx, timeout)
@@ -171,9 +173,9 @@ func (r *rightsCache) groupOperations(ctx context.Context, principal, name strin
 
 	// If the principal may read the topic although no ACL allows it, then either the principal is a super user or the
 	// brokers allow access to resources without ACLs.
-	needsNone := slices.Contains(onTopic, mq.ACLRead) && !says(mq.ACLTopic, mq.ACLAllow, mq.ACLRead) && (exists(mq.ACLTopic) || !exists(mq.ACLGroup))
+	needsNoACL := slices.Contains(onTopic, mq.ACLRead) && !says(mq.ACLTopic, mq.ACLAllow, mq.ACLRead) && (exists(mq.ACLTopic) || !exists(mq.ACLGroup))
 	for _, op := range groupNeeds {
-		if !says(mq.ACLGroup, mq.ACLDeny, op) && (needsNone || says(mq.ACLGroup, mq.ACLAllow, op)) {
+		if !says(mq.ACLGroup, mq.ACLDeny, op) && (needsNoACL || says(mq.ACLGroup, mq.ACLAllow, op)) {
 			allowed = append(allowed, op)
 		}
 	}

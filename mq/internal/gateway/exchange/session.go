@@ -7,6 +7,7 @@ import (
 	"sync"
 
 	"github.com/vivarium-go/vivarium/mq/internal/gateway"
+	"github.com/vivarium-go/vivarium/mq/internal/gateway/exchange/topology"
 )
 
 // session is what all parts of a backend share: the lifetime of one ZooKeeper session, the goroutines that end with it,
@@ -51,4 +52,14 @@ func (s *session) warn(what string, err error, args ...any) {
 // warnOfCluster is warn for a failed request to the cluster. It adds the cure.
 func (s *session) warnOfCluster(what string, err error, args ...any) {
 	s.warn(what, err, append(args, "cure", gateway.Cure(err))...)
+}
+
+// queueTopic returns the usual topic of a queue, by which ACLs name the queue. See twins.go for the exception.
+func (s *session) queueTopic(vhost, queue string) string {
+	return topology.QueueTopic(s.name, vhost, queue, false)
+}
+
+// exchangeTopic returns the topic name by which ACLs name an exchange.
+func (s *session) exchangeTopic(vhost, exchange string) string {
+	return topology.ExchangeTopic(s.name, vhost, exchange)
 }

@@ -9,10 +9,16 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/gateway/exchange/topology"
 )
 
-// The following methods settle items of the source. If c is not nil, c.settling counts the verdict until the brokers
-// have saved it.
+// To settle a message is to end the gateway's hold on it, in one of three ways:
+//   - accept: the message leaves its queue;
+//   - requeue: the message returns to its queue, and its delivery counts;
+//   - give back: the message returns to its queue as if it had never been fetched.
+//
+// An exclusive queue, whose source has no receiver, settles in memory. A shared queue sends the brokers a verdict: the
+// argument of mq.Message.Settle, which is nil to accept. The next request of the connection c waits until the brokers
+// have saved the verdict. c is nil if no client needs to wait.
 
-// acceptLocked finishes messages.
+// acceptLocked removes messages from their queue for good.
 func (s *source) acceptLocked(all []*item, c *Connection) {
 	if s.receiver != nil {
 		s.settleLocked(all, nil, c)
@@ -26,7 +32,7 @@ func (s *source) acceptLocked(all []*item, c *Connection) {
 // giveBackLocked returns messages that no client has seen.
 func (s *source) giveBackLocked(all []*item, c *Connection) { s.releaseLocked(all, mq.Postpone(0), c) }
 
-// requeueLocked returns delivered messages to their places.
+// requeueLocked returns delivered messages to their places, or dead-letters those beyond x-delivery-limit.
 func (s *source) requeueLocked(all []*item, c *Connection) {
 	limit := s.q.options().DeliveryLimit
 	all = slices.DeleteFunc(all, func(it *item) bool {
@@ -74,7 +80,7 @@ func (s *source) settleLocked(all []*item, verdict error, c *Connection) {
 		return
 	}
 	if verdict != nil {
-		s.releasing = s.releasing + len(all)
+		s.releasing += len(all)
 		s.q.cachedCount = 0
 		s.surplusUntil = time.Now().Add(giveBackTime)
 	}
@@ -108,7 +114,7 @@ func (s *source) settle() {
 			}
 			v.c.endSettlingLocked()
 		}
-		s.settlements = slices.Clone(s.settlements[len(batch):]) // until now endLocked could send them too
+		s.settlements = slices.Clone(s.settlements[len(batch):]) // the batch stayed queued, so that endLocked could flush it
 		s.releasing -= released
 		if released > 0 {
 			s.dispatchLocked()

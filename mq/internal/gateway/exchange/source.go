@@ -10,7 +10,6 @@ import (
 	"github.com/vivarium-go/vivarium/internal/base/wake"
 	"github.com/vivarium-go/vivarium/mq"
 	"github.com/vivarium-go/vivarium/mq/internal/gateway"
-	"github.com/vivarium-go/vivarium/mq/internal/gateway/amqpfield"
 	"github.com/vivarium-go/vivarium/mq/internal/gateway/exchange/topology"
 )
 
@@ -21,45 +20,6 @@ import (
 //     it to the ready ones.
 //  3. dispatchLocked passes the ready messages to the consumers in turn, or to a waiting poll.
 //  4. The client's verdict goes to the brokers (settle.go). The sweeper gives back what no consumer has taken.
-
-// item is a message of a queue that is in the gateway's memory.
-type item struct {
-	*Message
-	s      *source
-	stored *mq.Message // the lock of a message in a topic
-	size   int
-	// priority and number give the item its place among the ready ones.
-	priority int
-	number   int64
-	// deliveries counts the earlier deliveries of the message.
-	deliveries int
-	expires    time.Time // zero: never
-}
-
-func bytesOf(all []*item) (bytes int) {
-	for _, it := range all {
-		bytes += it.size
-	}
-	return bytes
-}
-
-// items is a heap, with the next one to deliver first.
-type items []*item
-
-func (h items) Len() int      { return len(h) }
-func (h items) Swap(i, j int) { h[i], h[j] = h[j], h[i] }
-func (h *items) Push(x any)   { *h = append(*h, x.(*item)) }
-
-func (h items) Less(i, j int) bool {
-	return h[i].priority > h[j].priority || (h[i].priority == h[j].priority && h[i].number < h[j].number)
-}
-
-func (h *items) Pop() any {
-	last := len(*h) - 1
-	it := (*h)[last]
-	(*h)[last], *h = nil, (*h)[:last]
-	return it
-}
 
 // source distributes a queue's messages to consumers. An exclusive queue has one source, which holds all its messages.
 // In each gateway, a shared queue has one source for each consuming user and one for each polling user. Such a source
@@ -75,6 +35,7 @@ type source struct {
 	ended          bool
 	expiry         *time.Timer
 
+	// Only the sources of shared queues use the fields of this block.
 	receiver        *mq.Queue
 	cancel          context.CancelFunc
 	grantedTotal    int64 // the last total that was passed to Queue.Grant
@@ -85,7 +46,7 @@ type source struct {
 	// nothing before pausedUntil.
 	account     *gateway.Account
 	pausedUntil time.Time
-	// rejected has the messages that a client has got, while their dead letters are routed.
+	// rejected has the delivered messages whose dead letters are being routed.
 	rejected map[*item]struct{}
 	// releasing counts the messages whose return is not saved yet. Meanwhile nothing newer is handed out.
 	releasing   int
@@ -115,36 +76,32 @@ const (
 )
 
 // sourceLocked returns the source from which a user consumes or polls a queue.
-func (q *queue) sourceLocked(u *user, polls bool) (*source, error) {
-	b, key := q.b, sourceKey{u, polls}
+func (q *queue) sourceLocked(key sourceKey) (*source, error) {
 	if q.exclusive() {
 		key = sourceKey{}
 	}
-	if s := q.sources[key]; s != nil && !q.gone {
-		s.lastUsed = time.Now()
-		return s, nil
-	} else if q.gone || q.exclusive() {
+	s := q.sources[key]
+	if q.gone || (s == nil && q.exclusive()) {
 		return nil, q.notFound()
 	}
+	if s == nil {
+		return q.startSourceLocked(key)
+	}
+	s.lastUsed = time.Now()
+	return s, nil
+}
 
+// startSourceLocked adds a source with a receiver to a shared queue.
+func (q *queue) startSourceLocked(key sourceKey) (*source, error) {
+	b, u := q.b, key.user
 	receiverAccount := accountOf(b.budget, u.key.name).ForObjects()
-	if !polls { // admitConsumer has checked that the receiver fits
+	if !key.polls { // admitConsumer has checked that the receiver fits
 		receiverAccount.Charge(q.receiverBytes())
 	} else if err := receiverAccount.Reserve(q.receiverBytes()); err != nil {
 		return nil, err
 	}
 
-	cfg := q.config()
-	cfg.Credit = 1 << 20
-	cfg.IgnoreSuspects = true
-	cfg.StrictPriorities = true
-	if polls {
-		cfg.WaitMax = -1
-	}
-	receiver, err := u.kafka.NewQueue(cfg)
-	if err == nil {
-		err = receiver.Grant(0)
-	}
+	receiver, err := q.newReceiver(key)
 	if err != nil {
 		receiverAccount.Close()
 		return nil, err
@@ -157,20 +114,39 @@ func (q *queue) sourceLocked(u *user, polls bool) (*source, error) {
 	if q.sources == nil {
 		q.sources = map[sourceKey]*source{}
 	}
-	q.sources[key], b.sweeper.sources[s] = s, struct{}{}
+	q.sources[key] = s
+	b.sweeper.addSourceLocked(s)
 	u.refs++
 	b.goLocked(func() { s.receive(ctx) })
 	return s, nil
+}
+
+// newReceiver returns a receiver that fetches nothing until it is granted credit.
+func (q *queue) newReceiver(key sourceKey) (*mq.Queue, error) {
+	cfg := q.config()
+	cfg.Credit = 1 << 20
+	cfg.IgnoreSuspects = true
+	cfg.StrictPriorities = true
+	if key.polls {
+		cfg.WaitMax = -1 // an empty queue yields mq.ErrNoMessage at once
+	}
+	receiver, err := key.user.kafka.NewQueue(cfg)
+	if err != nil {
+		return nil, err
+	}
+	return receiver, receiver.Grant(0)
 }
 
 func (q *queue) receiverBytes() int { return receiverBytes * q.options().Levels() }
 
 // ownLocked gives an exclusive queue its owner and its source.
 func (q *queue) ownLocked(c *Connection) {
-	q.owner, q.sources = c, map[sourceKey]*source{{}: {q: q}}
+	q.owner = c
+	q.sources = map[sourceKey]*source{{}: {q: q}}
 	c.queues[q] = struct{}{}
 }
 
+// receive runs the source's receiver until it fails or is stopped, and then ends the source.
 func (s *source) receive(ctx context.Context) {
 	b := s.q.b
 	var failure error
@@ -213,10 +189,16 @@ func (s *source) receivedLocked(it *item) {
 	if o.Levels() > 1 {
 		s.surplusUntil = time.Now().Add(giveBackTime) // the other levels have been asked too
 	}
+	if s.ended {
+		return
+	}
+
 	switch {
-	case s.ended:
 	case !s.reserveMemoryLocked(it):
-		it.Message, stored.Value, stored.Headers = nil, nil, nil // frees them before the brokers have responded
+		// Free the memory now, and not only when the brokers have responded.
+		it.Message = nil
+		stored.Value = nil
+		stored.Headers = nil
 		s.giveBackLocked([]*item{it}, nil)
 	case s.q.expiredLocked(stored):
 		s.deadLetterItemLocked(it, topology.Expired, nil)
@@ -257,7 +239,7 @@ func millis(n int64) time.Duration { return time.Duration(n) * time.Millisecond 
 
 func (s *source) pushLocked(it *item) {
 	heap.Push(&s.ready, it)
-	s.readyBodyBytes = s.readyBodyBytes + int64(len(it.Body))
+	s.readyBodyBytes += int64(len(it.Body))
 	s.lastPushed = time.Now()
 }
 
@@ -274,7 +256,8 @@ func (s *source) dispatchLocked() {
 	}
 	for s.releasing == 0 && len(s.ready) > 0 {
 		if p := s.poll; p != nil {
-			if p.taken = append(p.taken, s.popLocked()); len(p.taken) == p.want {
+			p.taken = append(p.taken, s.popLocked())
+			if len(p.taken) == p.want {
 				s.endPollLocked(nil)
 			}
 			continue
@@ -297,7 +280,11 @@ func (s *source) dispatchLocked() {
 	if !s.needsNoSweepLocked() {
 		s.q.b.sweeper.sweepSoon()
 	}
+	s.grantLocked()
+}
 
+// grantLocked lets the receiver fetch as many messages as the consumers or the poll take now.
+func (s *source) grantLocked() {
 	demand := 0
 	for _, k := range s.consumers {
 		demand += k.creditLocked()
@@ -357,8 +344,10 @@ func (s *source) expireLocked() (some bool) {
 // trimLocked applies the limits of an exclusive queue, and sets the timer for its head.
 func (s *source) trimLocked() {
 	o := s.q.options()
-	for s.expireLocked(); o.Overflow == topology.DropHead && o.Exceeded(int64(len(s.ready)), s.readyBodyBytes); s.expireLocked() {
+	s.expireLocked()
+	for o.Overflow == topology.DropHead && o.Exceeded(int64(len(s.ready)), s.readyBodyBytes) {
 		s.deadLetterItemLocked(s.popLocked(), topology.MaxLength, nil)
+		s.expireLocked()
 	}
 	if len(s.ready) == 0 || s.ready[0].expires.IsZero() {
 		return
@@ -386,7 +375,7 @@ func (s *source) endPollLocked(err error) {
 func (q *queue) take(ctx context.Context, u *user, n int) ([]*item, error) {
 	b := q.b
 	b.mu.Lock()
-	s, err := q.sourceLocked(u, true)
+	s, err := q.sourceLocked(sourceKey{user: u, polls: true})
 	b.mu.Unlock()
 	if err != nil {
 		return nil, err
@@ -435,7 +424,7 @@ func (s *source) endLocked(err error) {
 		} else {
 			k.ch.handler.Cancel(k.tag)
 		}
-		s.q.b.goLocked(func() { s.q.b.warnOfCluster("cannot remove a consumer", s.q.b.unregister(s.q.b.ctx, k)) })
+		s.q.b.goLocked(func() { s.q.b.warnOfCluster("cannot remove a consumer", k.unregister(s.q.b.ctx)) })
 	}
 	if err == nil {
 		err = s.q.notFound()
@@ -458,10 +447,10 @@ func (s *source) endLocked(err error) {
 		s.expiry.Stop()
 	}
 	delete(s.q.sources, s.sourceKey)
-	delete(s.q.b.sweeper.sources, s)
+	s.q.b.sweeper.removeSourceLocked(s)
 }
 
-// drainLocked takes all that is ready.
+// drainLocked removes and returns the ready messages.
 func (s *source) drainLocked() (all []*item) {
 	for len(s.ready) > 0 {
 		all = append(all, s.popLocked())
@@ -500,15 +489,4 @@ func (s *source) releaseUnusedLocked() {
 	} else if time.Since(s.lastUsed) > lingerTime {
 		s.endLocked(nil)
 	}
-}
-
-// deliveryLocked counts a delivery of the item, and returns it without its tags.
-func (it *item) deliveryLocked() Delivery {
-	d := Delivery{Message: it.Message, Redelivered: it.deliveries > 0 || (it.stored != nil && it.stored.Suspect)}
-	if it.deliveries > 0 && it.s.q.options().Quorum {
-		d.Message = new(*it.Message)
-		d.Properties.Headers = d.Properties.Headers.With("x-delivery-count", amqpfield.Int(int64(it.deliveries)))
-	}
-	it.deliveries++
-	return d
 }

@@ -63,6 +63,9 @@ func newSweeper(s *session, znodes *znodeStore, catalog *catalog, conns iter.Seq
 // watchQueueLocked has the sweeper check the queue with a znode, for as long as the queue may need work.
 func (w *sweeper) watchQueueLocked(key string) { w.watched[key] = struct{}{} }
 
+func (w *sweeper) addSourceLocked(s *source)    { w.sources[s] = struct{}{} }
+func (w *sweeper) removeSourceLocked(s *source) { delete(w.sources, s) }
+
 // sweepSoon tells the sweeper that it may have work. It does not block.
 func (w *sweeper) sweepSoon() { wake.Up(w.wake) }
 
@@ -125,7 +128,7 @@ func (w *sweeper) beginLocked(n znodeName, task func(context.Context) error) {
 		return
 	}
 
-	w.running = w.running + 1
+	w.running++
 	w.notBefore[n] = time.Time{}
 	w.goLocked(func() {
 		ctx, cancel := context.WithTimeout(w.ctx, stepTimeout)
@@ -140,11 +143,12 @@ func (w *sweeper) beginLocked(n znodeName, task func(context.Context) error) {
 		if err != nil || unfinished {
 			rest = checkPeriod
 		}
-		w.running = w.running - 1
+		w.running--
 		w.notBefore[n] = time.Now().Add(rest)
 	})
 }
 
+// sweepQueuesLocked starts the tasks of the watched queues that are due, and stops watching those that need none.
 func (w *sweeper) sweepQueuesLocked() {
 	for key := range w.watched {
 		e := w.catalog.entries[topology.QueuesDir][key]
@@ -160,7 +164,7 @@ func (w *sweeper) sweepQueuesLocked() {
 			return w.tasks.maintainQueue(ctx, w.znodes.lockOf(topology.QueuesDir, key), key)
 		}
 		switch {
-		case e.Queue.State != topology.Ready || e.Queue.Closing:
+		case e.Queue.State != topology.Ready || e.Queue.Closing: // a change is under way, or abandoned
 			due = e.olderThan(graceTime)
 			dueSoon = true
 		case q == nil || !needsWatching():
@@ -168,7 +172,7 @@ func (w *sweeper) sweepQueuesLocked() {
 		case !q.exclusive():
 			due = q.broken || q.dueLocked(e, 0)
 			dueSoon = q.dueLocked(e, checkPeriod)
-		case q.owner != nil && q.consumersLocked() == 0:
+		case q.owner != nil && q.consumersLocked() == 0: // an unused exclusive queue with x-expires
 			left := millis(q.options().ExpiresMillis) - time.Since(q.used)
 			due, dueSoon = left < 0, left < checkPeriod
 			task = func(ctx context.Context) error { return w.tasks.deleteQueue(ctx, nil, q) }
@@ -223,7 +227,7 @@ func (w *sweeper) sweepBindingsLocked() {
 		e := w.catalog.entries[n.dir][n.name]
 		wasBound := e != nil && e.Exchange != nil && e.Exchange.Bound
 		switch {
-		case e != nil && e.Binding != nil && w.catalog.lostEndLocked(e.Binding) != "":
+		case e != nil && e.Binding != nil && w.catalog.deletedEndLocked(e.Binding) != "":
 			w.beginLocked(n, func(ctx context.Context) error { return w.tasks.removeDangling(ctx, e.Binding) })
 		case wasBound && !w.catalog.table.IsSource(e.Exchange):
 			w.beginLocked(n, func(ctx context.Context) error {

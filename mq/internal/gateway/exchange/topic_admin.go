@@ -22,7 +22,7 @@ type topicAdmin struct {
 // deleteFinished is the setting with which a topic keeps exactly the messages that are not acknowledged.
 const deleteFinished = "queue.delete.finished"
 
-// topicSettings returns the settings that every topic of the gateways needs, after some further ones.
+// topicSettings appends the settings that every topic of the gateways needs to a copy of further.
 func topicSettings(further []mq.ConfigChange) []mq.ConfigChange {
 	return append(slices.Clip(further),
 		mq.ConfigChange{Name: "max.message.bytes", Value: strconv.Itoa(recordBytesMax + 4*textBytesMax)},

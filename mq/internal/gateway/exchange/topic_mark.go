@@ -10,7 +10,7 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/gateway/exchange/topology"
 )
 
-// A name does not show whose a topic is: another program may have created it before the queue, or after the queue's own
+// A name does not show who owns a topic: another program may have created it before the queue, or after the queue's own
 // topic was deleted. So the write that creates or adopts a topic marks it with the queue's id.
 
 const (
@@ -20,7 +20,7 @@ const (
 	ownedKey = "queue.owned"
 )
 
-// topicOwner says whose a topic is that has the name of a queue's topic.
+// topicOwner says whether the topic with the name that a queue uses belongs to that queue.
 type topicOwner int
 
 const (

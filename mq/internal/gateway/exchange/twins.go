@@ -11,10 +11,10 @@ import (
 // Two queues are twins if their names differ only in dots and underscores. Brokers refuse the second one's topic. That
 // queue can get a topic in which both characters are escaped, but no ACL on its name or a prefix would cover that.
 
-// createUnderFreeTopic is createShared for a queue without a topic. It refuses a twin on a cluster with ACLs.
+// createUnderFreeTopic chooses a new queue's topic, and calls createShared. It refuses a twin on a cluster with ACLs.
 func (c *Connection) createUnderFreeTopic(ctx context.Context, def topology.Queue) error {
 	b := c.b
-	def.Topic = topology.QueueTopic(b.cfg.Name, def.VirtualHost, def.Name, false)
+	def.Topic = b.queueTopic(def.VirtualHost, def.Name)
 	collision := c.createShared(ctx, def)
 	if !errors.Is(collision, mq.ErrInvalidTopicException) {
 		return collision
@@ -34,7 +34,7 @@ func (c *Connection) createUnderFreeTopic(ctx context.Context, def topology.Queu
 
 // warnOfTwinLocked warns if a shared queue has an escaped topic although the cluster has ACLs.
 func (r *rightsCache) warnOfTwinLocked(def *topology.Queue) {
-	usual := topology.QueueTopic(r.name, def.VirtualHost, def.Name, false)
+	usual := r.queueTopic(def.VirtualHost, def.Name)
 	if def.Topic == usual {
 		return
 	}

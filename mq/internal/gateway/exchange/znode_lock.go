@@ -12,7 +12,8 @@ import (
 	"github.com/vivarium-go/vivarium/zk"
 )
 
-var lockBackoff = retry.Backoff{First: time.Millisecond, Max: 20 * time.Millisecond}
+// pollBackoff paces the polls for something that is expected within milliseconds, such as a free lock.
+var pollBackoff = retry.Backoff{First: time.Millisecond, Max: 20 * time.Millisecond}
 
 // znodeLock excludes all other callers in all gateways. It is an ephemeral znode with a random token.
 //
@@ -88,7 +89,7 @@ func (l *znodeLock) run(ctx context.Context, fn func() error) error {
 			if lasted, report := streak.Failed(time.Now()); report {
 				l.session.warn("waits for a lock", err, "for", lasted, "cure", "stop a gateway that hangs; a dead one's locks end with its ZooKeeper session")
 			}
-			err = retry.Sleep(ctx, lockBackoff.Delay(attempts))
+			err = retry.Sleep(ctx, pollBackoff.Delay(attempts))
 		}
 		if err != nil {
 			return err

@@ -89,10 +89,13 @@ func decodeDocument(data []byte) (doc document, _ error) {
 	if syntax, ok := errors.AsType[*json.SyntaxError](err); ok {
 		return doc, fmt.Errorf("line %d: %w", 1+strings.Count(text[:syntax.Offset], "\n"), err)
 	}
-	if err == nil && reflect.ValueOf(doc).IsZero() {
+	if err != nil {
+		return doc, explain(err)
+	}
+	if reflect.ValueOf(doc).IsZero() {
 		return doc, errors.New("the text has none of vhosts, policies, exchanges, queues and bindings")
 	}
-	return doc, explain(err)
+	return doc, nil
 }
 
 // explain rewrites an error of package json without the names of Go's types.
@@ -137,11 +140,11 @@ func eachEntry[Entry any](list string, entries []json.RawMessage, add func(place
 	for i, raw := range entries {
 		place := fmt.Sprintf("%s[%d]", list, i)
 		var e Entry
-		err := explain(json.Unmarshal(raw, &e))
-		if err == nil {
-			err = add(place, e)
+		if err := json.Unmarshal(raw, &e); err != nil {
+			errs = append(errs, at(place, explain(err)))
+			continue
 		}
-		if err != nil {
+		if err := add(place, e); err != nil {
 			errs = append(errs, at(place, err))
 		}
 	}

@@ -33,6 +33,7 @@ func (e *evaluation) term(s *Selector) value {
 	a := operands[0]
 	b := operands[1]
 	c := operands[2]
+	// A term costs one step, and one for each character that a comparison of its operands may read.
 	if !e.spend(1 + min(len(a.text), len(b.text)+len(c.text))) {
 		return value{}
 	}

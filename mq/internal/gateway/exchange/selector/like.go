@@ -37,6 +37,7 @@ func newPattern(text string, escape rune) (p pattern) {
 // like reports whether a text matches a pattern. After a mismatch only the last % takes another character, so the
 // number of steps is at most the product of the two lengths.
 func (e *evaluation) like(text string, p pattern) value {
+	// These are the rests of the text and of the pattern after the last %.
 	var retryText string
 	var retryPattern pattern
 	for len(p) > 0 || text != "" {

@@ -161,6 +161,7 @@ func (r *reader) queueOptions() Options {
 		}
 	}
 
+	// These arguments are only checked, and have no effect.
 	r.number("x-quorum-initial-group-size", 1, most)
 	r.choice("x-queue-mode", "default", "lazy")
 	r.forbid("it is not supported", "x-max-age", "x-stream-max-segment-size-bytes", "x-stream-filter-size-bytes", "x-message-deduplication",

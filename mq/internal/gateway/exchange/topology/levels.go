@@ -13,7 +13,8 @@ const (
 	strictLevels = 11
 )
 
-// NewLevels returns Queue.Levels for a new queue, or nil if the default gives each of its priorities a level.
+// NewLevels returns Queue.Levels for a new queue: the lowest priority of each level. The priorities from strictLevels
+// on are spread evenly over the remaining levels. It returns nil if the default gives each priority its own level.
 func (o *Options) NewLevels() (lowest []int) {
 	priorities := int(o.PriorityMax) + 1
 	if priorities <= defaultLevelsMax {
@@ -33,7 +34,7 @@ func (o *Options) NewLevels() (lowest []int) {
 // Levels returns the number of the queue's topics.
 func (o *Options) Levels() int { return o.Level(math.MaxUint8) + 1 }
 
-// Priority returns what a message's priority counts as.
+// Priority returns a message's priority, capped by the queue's x-max-priority.
 func (o *Options) Priority(p uint8) int { return int(min(int64(p), max(o.PriorityMax, 0))) }
 
 // Level returns the level of a message's priority.
@@ -43,7 +44,7 @@ func (o *Options) Level(p uint8) int {
 		level, _ := slices.BinarySearch(o.levels[1:], priority+1)
 		return level
 	}
-	if most := int(o.PriorityMax); most >= defaultLevelsMax {
+	if most := int(o.PriorityMax); most >= defaultLevelsMax { // scale and round up, so only priority 0 has level 0
 		return (priority*(defaultLevelsMax-1) + most - 1) / most
 	}
 	return priority

@@ -67,12 +67,16 @@ const (
 // without ACLs such a queue gets the topic with strict set, in which both are escaped.
 func QueueTopic(prefix, vhost, name string, strict bool) string {
 	escaped := escape(name, strict)
-	if rest, ok := strings.CutPrefix(escaped, exchangeWord); ok {
+	if rest, ok := strings.CutPrefix(escaped, exchangeWord); ok { // it must not collide with an ExchangeTopic
 		escaped = "exchange--2e" + rest
 	}
-	// Brokers give these suffixes a meaning.
-	if dot := strings.LastIndexByte(escaped, '.'); escaped[dot+1:] == "replies" || (strings.HasPrefix(escaped[dot+1:], "priority") && len(escaped)-dot == len(".priority1")) {
-		escaped = fmt.Sprintf("%s--%02x%s", escaped[:dot+1], escaped[dot+1], escaped[dot+2:])
+
+	// Brokers give the suffixes .replies and .priorityN a meaning, so the first letter of such a suffix is escaped.
+	start := strings.LastIndexByte(escaped, '.') + 1
+	suffix := escaped[start:]
+	isPriority := strings.HasPrefix(suffix, "priority") && len(suffix) == len("priority1")
+	if suffix == "replies" || isPriority {
+		escaped = fmt.Sprintf("%s--%02x%s", escaped[:start], suffix[0], suffix[1:])
 	}
 	return topicIn(prefix, vhost, escaped)
 }
@@ -98,7 +102,7 @@ func topicIn(prefix, vhost, escaped string) string {
 		prefix += "-" + escape(vhost, true)
 	}
 	topic := prefix + "." + escaped
-	if len(topic) > topicBytesMax {
+	if len(topic) > topicBytesMax { // the end becomes three hyphens and 32 digits of a hash
 		sum := sha256.Sum256([]byte(topic))
 		topic = fmt.Sprintf("%s---%x", topic[:topicBytesMax-35], sum[:16])
 	}

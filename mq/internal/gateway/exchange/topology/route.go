@@ -38,10 +38,11 @@ type Table struct {
 	// OnSlowSelector is told of a binding that misses a message because its selector has run out of steps.
 	OnSlowSelector func(*Binding)
 
-	from, to, patterns index[string] // by id; patterns has the bindings with a wildcard in their key
-	keyed              index[sourceKey]
-	selectors          map[*Binding]*selector.Selector
-	steps              int // what the selectors have left for the message that is being routed
+	from, to  index[string] // by the id of the source, and of the destination
+	patterns  index[string] // the bindings with a wildcard in their key, by the id of the source
+	keyed     index[sourceKey]
+	selectors map[*Binding]*selector.Selector
+	steps     int // what the selectors have left for the message that is being routed
 }
 
 // NewTable returns a table that has only the built-in exchanges of some virtual hosts.
@@ -256,7 +257,7 @@ func (w words) next() (word string, after words) {
 // mismatch only the last # takes another word, so the time is at most the product of the two lengths.
 func matchTopic(pattern, key string) bool {
 	p, k := words{pattern, pattern != ""}, words{key, key != ""}
-	var backP, backK words
+	var backP, backK words // where to resume after the last #
 	for p.more || k.more {
 		want, restP := p.next()
 		word, restK := k.next()
@@ -288,8 +289,12 @@ func matchHeaders(arguments, headers amqpfield.Table) bool {
 			continue
 		}
 		got, ok := headers.Get(e.Name)
-		if ok = ok && (e.Value.Kind() == amqpfield.KindVoid || got.Equal(e.Value)); ok == (mode == "any") {
-			return ok
+		matches := ok && (e.Value.Kind() == amqpfield.KindVoid || got.Equal(e.Value))
+		if mode == "any" && matches {
+			return true
+		}
+		if mode != "any" && !matches {
+			return false
 		}
 	}
 	return mode != "any"

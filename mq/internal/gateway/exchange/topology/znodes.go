@@ -106,9 +106,10 @@ func (a Arguments) MarshalJSON() ([]byte, error) { return json.Marshal(a.Append(
 // UnmarshalJSON implements json.Unmarshaler.
 func (a *Arguments) UnmarshalJSON(data []byte) (err error) {
 	var encoded []byte
-	if err = json.Unmarshal(data, &encoded); err == nil {
-		a.Table, _, err = amqpfield.DecodeTable(encoded)
+	if err := json.Unmarshal(data, &encoded); err != nil {
+		return err
 	}
+	a.Table, _, err = amqpfield.DecodeTable(encoded)
 	return err
 }
 

@@ -1,0 +1,195 @@
+package exchange
+
+import (
+	"cmp"
+	"context"
+	"maps"
+	"slices"
+	"time"
+
+	"github.com/vivarium-go/vivarium/internal/base/retry"
+	"github.com/vivarium-go/vivarium/mq"
+	"github.com/vivarium-go/vivarium/mq/internal/gateway/exchange/topology"
+)
+
+// Get takes one message, if one is ready. It calls ok as it would a method of the Handler, with the number of the
+// messages that are left.
+func (ch *Channel) Get(ctx context.Context, name string, noAck bool, ok func(d Delivery, left int)) (found bool, _ error) {
+	c, b := ch.c, ch.c.b
+	err := c.do(ctx, func(ctx context.Context) error {
+		q, err := ch.useQueue(ctx, name, mq.ACLRead)
+		if err != nil {
+			return err
+		}
+		taken, err := ch.takeOne(ctx, q, noAck)
+		if len(taken) == 0 {
+			return err
+		}
+		left, err := q.readyAfterGet(ctx, taken[0])
+		b.mu.Lock()
+		defer b.mu.Unlock()
+		if err != nil || ch.stopped {
+			taken[0].s.giveBackLocked(taken, c)
+			return cmp.Or(err, error(errStopped))
+		}
+		found = true
+		ok(ch.newDeliveryLocked(taken[0], nil, noAck), left)
+		return nil
+	})
+	return found, err
+}
+
+// takeOne returns the queue's next message, or no item if the queue is empty.
+func (ch *Channel) takeOne(ctx context.Context, q *queue, noAck bool) ([]*item, error) {
+	c, b := ch.c, ch.c.b
+	b.mu.Lock()
+	full := c.atUnackedLimitLocked()
+	throttle := time.Until(c.user.consumedUntil)
+	b.mu.Unlock()
+
+	if full && !noAck && !q.exclusive() {
+		return nil, Refuse(PreconditionFailed, "the unacknowledged messages exceed the connection's share of the gateway's MemoryBytesMax")
+	}
+	if err := b.touch(ctx, q); err != nil {
+		return nil, err
+	}
+	if q.exclusive() {
+		if throttle > 0 { // no broker applies the quota to an exclusive queue
+			if err := retry.Sleep(ctx, throttle); err != nil {
+				return nil, err
+			}
+		}
+		return q.take(ctx, c.user, 1)
+	}
+
+	if err := cmp.Or(q.awaitNewConsumer(ctx), q.awaitOtherSources(ctx, sourceKey{user: c.user, polls: true})); err != nil {
+		return nil, err
+	}
+	if taken, err := q.take(ctx, c.user, 1); len(taken) > 0 || err != nil {
+		return taken, err
+	}
+
+	// An empty poll does not prove an empty queue: a receiver of this gateway may be about to give messages back, or
+	// the share group may have reached its limit of locks.
+	if !b.slowCounts.isSlow() {
+		if n, err := q.count(ctx, exactCount); n == 0 {
+			return nil, err
+		}
+	}
+	return q.takeDespiteLocks(ctx, c.user)
+}
+
+// receiverStartTime is how long a Get gives way to a new consumer, whose receiver must first join its share group.
+const receiverStartTime = time.Second
+
+// awaitNewConsumer waits while a consumer that has just started has credit and the queue has messages. In RabbitMQ that
+// consumer would have got the messages at once, before any later Get.
+func (q *queue) awaitNewConsumer(ctx context.Context) error {
+	q.b.mu.Lock()
+	deadline := q.consumerStarted.Add(receiverStartTime)
+	q.b.mu.Unlock()
+
+	for attempts := 1; time.Until(deadline) > 0; attempts++ {
+		q.b.mu.Lock()
+		wanted := slices.ContainsFunc(slices.Collect(maps.Values(q.sources)), (*source).hasCreditLocked)
+		q.b.mu.Unlock()
+		if !wanted {
+			return nil
+		}
+
+		if ready, err := q.count(ctx, quickCount); ready == 0 {
+			return err
+		}
+		if err := retry.Sleep(ctx, pollBackoff.Delay(attempts)); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// Get reuses a count of at least longQueue messages for countLasts, unless this gateway changes the queue in another
+// way.
+const longQueue, countLasts = 100, 100 * time.Millisecond
+
+// readyAfterGet returns the number of ready messages after Get has taken one.
+func (q *queue) readyAfterGet(ctx context.Context, taken *item) (n int, err error) {
+	b := q.b
+	if q.exclusive() {
+		return q.count(ctx, quickCount)
+	}
+	b.mu.Lock()
+	q.cachedCount--
+	n, slow := q.cachedCount, b.slowCounts.slow
+	known := n >= longQueue && time.Since(q.countedAt) < countLasts && q.consumersLocked() == 0
+	b.mu.Unlock()
+	if known {
+		return n, nil
+	} else if slow {
+		return q.estimate(ctx, taken)
+	}
+	n, err = q.count(ctx, quickCount)
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	q.cachedCount = n
+	q.countedAt = time.Now()
+	return n, err
+}
+
+// estimate approximates the number of ready messages, and asks only the queue's leaders. It counts the records after
+// taken and the records of lower priority levels, although some may not be ready.
+func (q *queue) estimate(ctx context.Context, taken *item) (n int, _ error) {
+	for level := range q.options().Levels() {
+		kafka := q.b.own.kafka
+		topic := topology.LevelTopic(q.def.Topic, level)
+		ends, err := kafka.ListOffsets(ctx, topic, mq.OffsetLatest)
+		if err != nil {
+			return 0, err
+		}
+		if topic == taken.stored.Topic {
+			return n + int(max(ends[taken.stored.Partition].Offset-taken.stored.Offset-1, 0)), nil
+		}
+		starts, err := kafka.ListOffsets(ctx, topic, mq.OffsetEarliest)
+		if err != nil {
+			return 0, err
+		}
+		n += int(max(ends[0].Offset-starts[0].Offset, 0))
+	}
+	return n, nil
+}
+
+// slowCount is a little less than the time that a count waits for an unresponsive broker. A count asks every broker.
+const slowCount = 400 * time.Millisecond
+
+// slowCounts tracks whether counting a queue's messages is slow, as it is while any broker does not respond. Get then
+// estimates the number, so that one dead broker does not slow down the queues on all others.
+type slowCounts struct {
+	*session
+	kafka *mq.Client
+	slow  bool
+}
+
+// note makes Get stop counting messages, until a count in the background is fast again.
+func (s *slowCounts) note(group string) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.slow {
+		return
+	}
+	s.slow = true
+	s.goLocked(func() {
+		for slow := true; slow; {
+			began := time.Now()
+			_, _ = s.kafka.Queues(s.ctx, group) // only its time matters
+			slow = time.Since(began) > slowCount
+		}
+		s.mu.Lock()
+		defer s.mu.Unlock()
+		s.slow = false
+	})
+}
+
+func (s *slowCounts) isSlow() bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.slow
+}
