@@ -211,9 +211,6 @@ func (b *backend) maintainQueue(ctx context.Context, lock *znodeLock, key string
 		q := b.catalog.queues[def.ID]
 		due := q != nil && q.dueLocked(e, 0)
 		broken := q != nil && q.broken
-		if broken {
-			q.broken = false
-		}
 		b.mu.Unlock()
 		switch {
 		case due && def.Consumed && !def.AutoDelete: // the last consumer has left, so x-expires begins to count
@@ -222,7 +219,7 @@ func (b *backend) maintainQueue(ctx context.Context, lock *znodeLock, key string
 		case due:
 			return b.deleteQueue(ctx, lock, q)
 		case broken:
-			return q.provision(ctx)
+			return q.repair(ctx)
 		}
 		return nil
 	})

@@ -1,6 +1,7 @@
 package exchange_test
 
 import (
+	"slices"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -56,5 +57,23 @@ func TestAdoptingATopicThatWasJustCreatedNeedsRights(t *testing.T) {
 		_, err := g.connectAs("ann", "/").DeclareQueue(s.ctx, exchange.QueueSpec{Name: "ann.q", Arguments: table("x-max-priority", 1)})
 		s.refused(exchange.AccessRefused, topic, err)
 		require.True(s, s.hasTopic(topic))
+	})
+}
+
+// Without the setting, the brokers' retention would delete messages that nobody has acknowledged.
+func TestFailedRepairOfATopicIsRepeated(t *testing.T) {
+	withStage(t, 1, func(s *stage) {
+		const setting = "queue.delete.finished"
+		c := s.start().connect()
+		c.declare("q")
+		require.NoError(s, s.kafka.AlterTopicConfigs(s.ctx, "amqp.q", mq.ConfigChange{Name: setting, Value: "false"}))
+
+		s.cluster.Inject(kmsg.IncrementalAlterConfigs, mqtest.Fault{Err: mq.ErrUnknownServerError})
+		c.send("q", "first") // which makes the gateway check the topic
+		s.eventually("the setting is back", func() bool {
+			entries, err := s.kafka.DescribeTopicConfigs(s.ctx, "amqp.q")
+			require.NoError(s, err)
+			return slices.ContainsFunc(entries, func(e mq.ConfigEntry) bool { return e.Name == setting && e.Value == "true" })
+		})
 	})
 }

@@ -66,6 +66,22 @@ func (c *topicChecker) checkAll() {
 	}
 }
 
+// repair provisions a broken queue. Unless the brokers have refused, a failure leaves the queue broken, so that the
+// sweeper tries again. The caller holds the lock of the queue's znode.
+func (q *queue) repair(ctx context.Context) error {
+	q.b.mu.Lock()
+	q.broken = false // first, so that damage during the repair is not forgotten
+	q.b.mu.Unlock()
+
+	err := q.provision(ctx)
+	if err != nil && AsError(err).Code == InternalError {
+		q.b.mu.Lock()
+		defer q.b.mu.Unlock()
+		q.markBrokenLocked()
+	}
+	return err
+}
+
 // provision creates what the brokers lack of a shared queue. The caller holds the lock of its znode.
 func (q *queue) provision(ctx context.Context) error {
 	for _, topic := range q.topics() {
