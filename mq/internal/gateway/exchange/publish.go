@@ -46,9 +46,10 @@ func (m *encodedMessage) ttlIn(q *queue) int64 {
 // publication is a message on its way to its queues.
 type publication struct {
 	*encodedMessage
-	mandatory bool
-	targets   []target
-	delaying  []*topology.Exchange
+	mandatory     bool
+	transactional bool
+	targets       []target
+	delaying      []*topology.Exchange
 
 	number        uint64 // 0 without confirms
 	pendingCopies int    // copies without an outcome
@@ -79,6 +80,7 @@ func (ch *Channel) Publish(ctx context.Context, m *Message, mandatory bool) erro
 	}
 
 	p.mandatory = mandatory
+	p.transactional = ch.transactional
 	if !ch.transactional {
 		return c.reply(ch.send(ctx, p))
 	}
@@ -361,7 +363,9 @@ func (ch *Channel) popPendingLocked() *publication {
 	if !p.declined() {
 		c.b.warnOfCluster("cannot put a message into a queue", p.err, "exchange", p.Exchange, "key", p.RoutingKey)
 	}
-	ch.tx.failed = true
+	if p.transactional {
+		ch.tx.failed = true
+	}
 	return p
 }
 

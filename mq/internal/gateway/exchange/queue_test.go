@@ -442,3 +442,20 @@ func TestHeldMessageDoesNotKeepItsFetch(t *testing.T) {
 		require.Nil(s, body.Value())
 	})
 }
+
+func TestOnlyItsOwnPublicationsFailATransaction(t *testing.T) {
+	bothKinds(t, func(s *stage, c kind) {
+		c.declare("q")
+		c.declare("full", "x-max-length", 0, "x-overflow", "reject-publish")
+		tx := c.plain()
+		tx.publish(messages("", "full", "before the transaction")...)
+
+		require.NoError(s, tx.SelectTransactions())
+		tx.publish(messages("", "q", "a")...)
+		require.NoError(s, tx.Commit(s.ctx))
+		require.Equal(s, []string{"a"}, c.drain("q"))
+
+		tx.publish(messages("", "full", "b")...)
+		s.refused(exchange.PreconditionFailed, "partial tx completion", tx.Commit(s.ctx))
+	})
+}
