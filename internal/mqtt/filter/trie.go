@@ -136,21 +136,24 @@ func (n *node[V]) filtersFor(name string, depth int, yield func(string, V) bool)
 		return true
 	}
 	level, rest, more := strings.Cut(name, "/")
-	next := [2]*node[V]{n.children.get(level)}
-	if depth > 0 || !isReserved(level) {
+	next := [2]*node[V]{n.children.get(level)} // the children for this exact level, and for "+"
+	if depth > 0 || !isReserved(level) {       // no wildcard matches a first level that begins with "$"
 		next[1] = n.children.get("+")
 		if !n.children.get("#").visit(yield) {
 			return false
 		}
 	}
 	for _, child := range next {
-		switch {
-		case child == nil:
-		case more:
-			if !child.filtersFor(rest, depth+1, yield) {
-				return false
-			}
-		case !child.visit(yield) || !child.children.get("#").visit(yield):
+		if child == nil {
+			continue
+		}
+		var goOn bool
+		if more {
+			goOn = child.filtersFor(rest, depth+1, yield)
+		} else { // the name ends here, and "a/#" matches "a" too
+			goOn = child.visit(yield) && child.children.get("#").visit(yield)
+		}
+		if !goOn {
 			return false
 		}
 	}
@@ -163,7 +166,7 @@ func (n *node[V]) namesFor(filter string, depth int, yield func(string, V) bool)
 		return false
 	}
 	level, rest, more := strings.Cut(filter, "/")
-	if level == "#" {
+	if level == "#" { // it matches all deeper levels too
 		rest, more = "#", true
 	}
 	keys := []string{level}
@@ -173,9 +176,13 @@ func (n *node[V]) namesFor(filter string, depth int, yield func(string, V) bool)
 	}
 	for _, key := range keys {
 		child := n.children.get(key)
-		goOn := true
+		hiddenFromWildcard := wildcard && depth == 0 && isReserved(key)
+		if child == nil || hiddenFromWildcard {
+			continue
+		}
+
+		var goOn bool
 		switch {
-		case child == nil, wildcard && depth == 0 && isReserved(key):
 		case depth == depthMax:
 			goOn = !matchLevels(filter, key) || child.visit(yield)
 		case more:

@@ -16,7 +16,10 @@ func ValidString(s string) bool {
 }
 
 func isDisallowed(r rune) bool {
-	return r < 0x20 || (r >= 0x7f && (r <= 0x9f || (r >= 0xfdd0 && r <= 0xfdef) || r&0xfffe == 0xfffe))
+	if r <= 0x9f {
+		return r < 0x20 || r >= 0x7f // a control character
+	}
+	return (r >= 0xfdd0 && r <= 0xfdef) || r&0xfffe == 0xfffe // a noncharacter
 }
 
 // Size returns the number of bytes that [Append] writes for p. It returns SizeMax+1 if p, or one of its fields, is too
@@ -234,7 +237,7 @@ func (e *encoder) uint16(n uint16) {
 
 func (e *encoder) varint(n int64) {
 	if n > varintMax {
-		e.size += SizeMax
+		e.size += SizeMax // makes Size report the packet as too long
 	}
 	for ; n >= 0x80; n >>= 7 {
 		e.byte(byte(n) | 0x80)
@@ -245,7 +248,7 @@ func (e *encoder) varint(n int64) {
 // length writes the prefix of a string or of binary data.
 func (e *encoder) length(n int) {
 	if n > stringMax {
-		e.size += SizeMax
+		e.size += SizeMax // makes Size report the packet as too long
 	}
 	e.uint16(uint16(n))
 }

@@ -116,14 +116,18 @@ func (r *Reader) fill(size int) error {
 		}
 	}
 
+	packetFillsBuffer := len(data) == len(r.buf)
+	idleBufferFull := r.end == len(r.buf) && len(r.buf) < chunkBytes
 	switch {
 	case r.buf == nil:
 		r.buf = r.idle[:]
-	case len(data) == len(r.buf), r.end == len(r.buf) && len(r.buf) < chunkBytes:
+	case packetFillsBuffer, idleBufferFull:
 		r.buf = make([]byte, max(chunkBytes, min(size, 2*len(data))))
-		r.start, r.end = 0, copy(r.buf, data)
+		r.start = 0
+		r.end = copy(r.buf, data)
 	case r.start > 0:
-		r.start, r.end = 0, copy(r.buf, data)
+		r.start = 0
+		r.end = copy(r.buf, data)
 	}
 	n, err := io.ReadAtLeast(r.Source, r.buf[r.end:], 1)
 	r.end += n

@@ -49,7 +49,8 @@ func (g generator) packet(t packet.Type) packet.Packet {
 		return p
 	case t == packet.TypeAuth && v5:
 		p := &packet.Auth{Code: one(g, packet.Success, packet.ContinueAuthentication), Properties: g.outcome()}
-		p.Properties.AuthMethod, p.Properties.AuthData = "SCRAM-SHA-256", maybe(g, g.data())
+		p.Properties.AuthMethod = "SCRAM-SHA-256"
+		p.Properties.AuthData = maybe(g, g.data())
 		return p
 	case g.fromServer:
 		return g.serverPacket(t)
@@ -143,7 +144,8 @@ func (g generator) publish() *packet.Publish {
 		p.Dup = g.coin()
 	}
 	if g.version == packet.V5 && g.coin() {
-		p.Topic, p.Properties.TopicAlias = maybe(g, p.Topic), g.id()
+		p.Topic = maybe(g, p.Topic)
+		p.Properties.TopicAlias = g.id()
 	}
 	if g.version == packet.V5 && g.fromServer {
 		p.Properties.SubscriptionIDs = maybe(g, several(g, g.subscriptionID))
@@ -163,7 +165,8 @@ func (g generator) subscription() packet.Subscription {
 	s := packet.Subscription{Filter: g.filter(), QoS: g.qos()}
 	if g.version == packet.V5 {
 		s.NoLocal = g.coin() && !strings.HasPrefix(s.Filter, "$share/")
-		s.RetainAsPublished, s.RetainHandling = g.coin(), packet.RetainHandling(g.IntN(3))
+		s.RetainAsPublished = g.coin()
+		s.RetainHandling = packet.RetainHandling(g.IntN(3))
 	}
 	return s
 }

@@ -192,11 +192,14 @@ func (s Store) delete(ctx context.Context, stored Session) error {
 	}
 	for _, share := range stored.shares {
 		membership := s.path("shares", share, stored.znode)
-		if _, err := s.Client.Exists(ctx, membership); err == nil {
-			ops = append(ops, zk.DeleteOp(membership, zk.AnyVersion))
-		} else if !errors.Is(err, zk.ErrNoNode) {
+		_, err := s.Client.Exists(ctx, membership)
+		if errors.Is(err, zk.ErrNoNode) {
+			continue
+		}
+		if err != nil {
 			return err
 		}
+		ops = append(ops, zk.DeleteOp(membership, zk.AnyVersion))
 	}
 	_, err := s.Client.Multi(ctx, ops...)
 	return err

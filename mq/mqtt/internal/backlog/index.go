@@ -1,11 +1,14 @@
 // Package backlog keeps the messages that match the filters of stored sessions, so that a session which returns need
 // not read the records of other clients. It does no I/O.
 //
-// An [Index] is only a cache of the logs. Whoever reads a log passes each record to [Index.Note], and the offsets that
+// An [Index] is only a cache of the logs. A reader of a log passes each record to [Index.Note], and the offsets that
 // it has read to [Index.Scanned]. [Index.Since] and [Index.Until] then tell where the index has every match of some
 // filters. Other matches must be read from the log.
 //
 // Messages are kept for each filter, not for each session, so a broadcast to a sleeping fleet costs one entry.
+//
+// A filter has no matches from the records that were read before it was added. To know which records those are, the
+// index numbers its filters by generation, and stores the latest generation with each range of offsets that was read.
 package backlog
 
 import (

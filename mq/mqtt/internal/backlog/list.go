@@ -88,6 +88,7 @@ func (x *Index) evict() {
 		return
 	}
 
+	// Cap the bytes of every list, and halve the cap until enough memory is free.
 	limit := 0
 	for l := range x.filled {
 		limit = max(limit, l.bytes)

@@ -97,23 +97,23 @@ func (x *Index) Message(at session.Position) *session.Message {
 func (x *Index) Read(subs []*session.Subscription, name Partition, from int64) iter.Seq2[*session.Message, []*session.Subscription] {
 	return func(yield func(*session.Message, []*session.Subscription) bool) {
 		p := x.partition(name)
-		var rests merger
+		var cursors merger
 		for _, sub := range subs {
 			e, _ := x.filters.Get(sub.Filter) // the caller has checked with Until that the filter is indexed
 			if l := e.listOf(p); l != nil {
-				rests = append(rests, rest{sub, l.messages[l.countBelow(max(from, p.start)):]})
+				cursors = append(cursors, cursor{sub, l.messages[l.countBelow(max(from, p.start)):]})
 			}
 		}
-		rests = slices.DeleteFunc(rests, func(r rest) bool { return len(r.messages) == 0 })
-		heap.Init(&rests)
+		cursors = slices.DeleteFunc(cursors, func(r cursor) bool { return len(r.messages) == 0 })
+		heap.Init(&cursors)
 
 		var matching []*session.Subscription
-		for len(rests) > 0 {
-			m := rests[0].messages[0]
+		for len(cursors) > 0 {
+			m := cursors[0].messages[0]
 			matching = matching[:0]
-			for len(rests) > 0 && rests[0].messages[0] == m {
-				matching = append(matching, rests[0].sub)
-				rests.advance()
+			for len(cursors) > 0 && cursors[0].messages[0] == m {
+				matching = append(matching, cursors[0].sub)
+				cursors.advance()
 			}
 			if !yield(m, matching) {
 				return
@@ -122,14 +122,14 @@ func (x *Index) Read(subs []*session.Subscription, name Partition, from int64) i
 	}
 }
 
-// rest holds the messages of a subscription that Read has yet to yield. There is at least one.
-type rest struct {
+// cursor holds the messages of a subscription that Read has yet to yield. There is at least one.
+type cursor struct {
 	sub      *session.Subscription
 	messages []*session.Message
 }
 
 // merger is a heap by the offset of the first message.
-type merger []rest
+type merger []cursor
 
 // advance removes the message with the lowest offset.
 func (h *merger) advance() {
@@ -145,7 +145,7 @@ func (h *merger) advance() {
 func (h *merger) Len() int           { return len(*h) }
 func (h *merger) Less(i, j int) bool { return (*h)[i].messages[0].Offset < (*h)[j].messages[0].Offset }
 func (h *merger) Swap(i, j int)      { (*h)[i], (*h)[j] = (*h)[j], (*h)[i] }
-func (h *merger) Push(r any)         { *h = append(*h, r.(rest)) }
+func (h *merger) Push(r any)         { *h = append(*h, r.(cursor)) }
 
 func (h *merger) Pop() any {
 	*h = (*h)[:len(*h)-1]

@@ -5,6 +5,9 @@ import (
 	"sort"
 )
 
+// The index has all matches of a filter only in the offset ranges that were read after the filter was added. Each
+// filter gets the next generation number, and each range notes the latest generation at the time of its reading.
+
 // scansMax bounds the scans that a partition remembers. Each new filter raises the generation, and so starts a new
 // scan.
 const scansMax = 256
@@ -18,6 +21,7 @@ type scans []scan
 // add records a scan of the latest generation, which replaces what it overlaps.
 func (all *scans) add(s scan) {
 	list := *all
+	// list[first:end] are the scans that overlap or adjoin s.
 	first := sort.Search(len(list), func(i int) bool { return list[i].to >= s.from })
 	end := sort.Search(len(list), func(i int) bool { return list[i].from > s.to })
 

@@ -11,15 +11,13 @@ import (
 	"sync/atomic"
 	"time"
 
-	"golang.org/x/sync/errgroup"
-
 	"github.com/vivarium-go/vivarium/internal/base/clock"
 	"github.com/vivarium-go/vivarium/internal/base/memnet"
 	"github.com/vivarium-go/vivarium/internal/base/retry"
-	"github.com/vivarium-go/vivarium/internal/base/wake"
 	"github.com/vivarium-go/vivarium/internal/mqtt/packet"
 	"github.com/vivarium-go/vivarium/mq"
 	"github.com/vivarium-go/vivarium/mq/internal/gateway"
+	"github.com/vivarium-go/vivarium/mq/mqtt/internal/backlog"
 	"github.com/vivarium-go/vivarium/mq/mqtt/internal/session"
 	"github.com/vivarium-go/vivarium/zk"
 )
@@ -32,6 +30,8 @@ const (
 	// idleSavePeriod is how often the backend saves sessions that have received nothing. Their offsets then stay near
 	// the ends of the logs, so that little must be read again after a crash.
 	idleSavePeriod = time.Minute
+	// maintenancePeriod is how often a gateway runs its maintenance, such as deleting unused znodes and queues.
+	maintenancePeriod = 30 * time.Second
 	// drainTimeout is how long Shutdown waits for the acknowledgements under way.
 	drainTimeout = time.Second
 	// workers is how many sessions the background work handles at a time.
@@ -48,32 +48,29 @@ type backend struct {
 	cancel context.CancelCauseFunc
 	wg     sync.WaitGroup
 
-	store          store
-	dates          dates
+	store    store         // the znodes
+	dates    dates         // the local and the ensemble's clock
+	resync   chan struct{} // capacity 1: watch events for fences may have been missed
+	releases releases
+
 	kafka          *mq.Client
 	clusterID      string
 	producer       *mq.Producer
-	packetBytesMax int
-	feed           *feed
-	retained       *retained
-	sequences      sequences
-	queues         queues
-	stored         storedSizes
-	largePackets   atomic.Int64 // how many incoming packets have memory reserved
-	shares         shares
-	resends        resends
-	resync         chan struct{} // capacity 1: watch events for fences may have been missed
+	sequences      sequences // the producer ids for records that must be written exactly once
+	packetBytesMax int       // Config.PacketBytesMax, lowered to fit the topics' max.message.bytes
 
-	upgrade struct { // see upgraded
-		asking     sync.Once
-		brokers    chan struct{}             // closed once all brokers know keyPatternSetting
-		all        atomic.Bool               // the last check found no broker and no lock of an earlier release
-		oldGateway atomic.Pointer[time.Time] // when a gateway of an earlier release last took a lock
-	}
+	feed     *feed     // delivers to plain subscriptions
+	shares   shares    // delivers to shared subscriptions
+	retained *retained // the copy of the retained messages
+	resends  resends   // reads unacknowledged messages again for resumed sessions
+
+	queues       queues // counts the memory for output to clients
+	stored       storedSizes
+	largePackets atomic.Int64 // how many incoming packets have memory reserved
 
 	mu struct {
 		sync.Mutex
-		conns     map[string]*conn // by fence
+		conns     map[string]*conn // by the name of the connection's fence (lock.go)
 		draining  bool
 		topicsErr error // the result of the last check of the topics
 	}
@@ -83,8 +80,8 @@ func newBackend(g *Gateway) *backend {
 	b := &backend{g: g, cfg: &g.cfg, log: g.log, resync: make(chan struct{}, 1)}
 	b.ctx, b.cancel = context.WithCancelCause(g.ctx)
 	b.mu.conns = map[string]*conn{}
-	b.resends.waiting = map[session.Position][]*resendBatch{}
-	b.upgrade.brokers = make(chan struct{})
+	b.resends.waiting = map[backlog.Partition][]*resendBatch{}
+	b.releases.brokersUpgraded = make(chan struct{})
 	b.queues = queues{bytesMax: int64(g.memory.queues), pins: map[*session.Message]int{}}
 	b.store.limitExpiry = g.cfg.limitExpiry
 	b.store.seen = func(name string, state *session.State, bytes int) {
@@ -92,7 +89,7 @@ func newBackend(g *Gateway) *backend {
 		b.feed.indexSession(name, state)
 	}
 	b.dates.local = clock.New(memnet.Attached[clock.Machines](g.cfg.Endpoint.Network)[0], g.log)
-	b.dates.ahead = map[string]futureDisconnect{}
+	b.dates.implausible = map[string]implausibleDate{}
 	return b
 }
 
@@ -138,7 +135,11 @@ func (b *backend) Open() error {
 	b.wg.Go(b.reclaimMemory)
 	b.wg.Go(b.checkFences)
 	b.wg.Go(func() { b.store.Guard(b.ctx, "MQTT", b.log, b.cancel) })
-	return startSweeper(b)
+	if err := startSweeper(b); err != nil {
+		return err
+	}
+	b.wg.Go(b.maintain)
+	return nil
 }
 
 // Context ends when the backend has failed.
@@ -176,9 +177,9 @@ func (b *backend) add(c *conn) error {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	switch {
-	case b.mu.draining || b.g.server.Open().Err() != nil:
+	case b.mu.draining || b.g.stopping():
 		return mq.ErrClosed
-	case c.disconnects != b.g.disconnects.Load():
+	case c.loginEpoch != b.g.loginEpoch.Load():
 		return refusal(packet.ServerUnavailable, "the users have changed during the login")
 	case len(b.mu.conns) >= b.cfg.ConnectionsMax:
 		b.g.limits.Reached("ConnectionsMax", b.cfg.ConnectionsMax, c.info.User)
@@ -219,7 +220,9 @@ func (b *backend) drain(reason error) {
 	defer b.disconnectAll(reason)
 	ctx, cancel := context.WithTimeout(b.ctx, drainTimeout)
 	defer cancel()
-	for conns := b.conns(); ; {
+
+	conns := b.conns()
+	for {
 		conns = slices.DeleteFunc(conns, func(c *conn) bool { return c.drain(reason) })
 		if len(conns) == 0 || retry.Sleep(ctx, 5*time.Millisecond) != nil {
 			return
@@ -232,7 +235,7 @@ func (b *backend) drain(reason error) {
 func (c *conn) drain(reason error) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	s := c.mu.s
+	s := c.mu.session
 	c.mu.draining = true
 	if s != nil {
 		s.Paused = true
@@ -244,68 +247,25 @@ func (c *conn) drain(reason error) bool {
 	return c.mu.stopped
 }
 
-var errTakenOver = &packet.Error{Code: packet.SessionTakenOver, Text: "another connection has this client id"}
-
-// fenceChanged stops a connection when another connection asks for its client id or has taken that id.
-func (b *backend) fenceChanged(e zk.Event) {
-	switch e.Type {
-	case zk.EventResync:
-		wake.Up(b.resync)
-	case zk.EventCreated:
-		if isOldFence(e.Path) {
-			b.upgrade.oldGateway.Store(new(time.Now()))
-		}
-	case zk.EventDataChanged, zk.EventDeleted:
-		b.mu.Lock()
-		c := b.mu.conns[zk.BaseName(e.Path)]
-		b.mu.Unlock()
-		if c != nil && e.Type == zk.EventDeleted {
-			c.stop(errTakenOver)
-		} else if c != nil { // its last publications and its DISCONNECT may be waiting to be read
-			time.AfterFunc(handoverWait/10, func() { c.stop(errTakenOver) })
-		}
-	}
-}
-
-// checkFences stops the connections that were taken over while the gateway was not connected to ZooKeeper.
-func (b *backend) checkFences() {
-	for {
-		select {
-		case <-b.resync:
-		case <-b.ctx.Done():
-			return
-		}
-		holders := slices.DeleteFunc(b.conns(), func(c *conn) bool { return !c.lock.held.Load() })
-		fences, err := b.store.Children(b.ctx, fencesDir)
-		if err != nil {
-			b.cancel(err)
-			return
-		}
-		for _, c := range holders {
-			if _, found := slices.BinarySearch(fences, c.lock.fence); !found {
-				c.stop(errTakenOver)
-			}
-		}
-	}
-}
-
-// saveSessions saves sessions periodically. That bounds the messages that clients receive again after a crash, and the
-// records that their next gateway must read.
-func (b *backend) saveSessions() {
-	for retry.Sleep(b.ctx, checkPeriod) == nil {
-		var saving errgroup.Group
-		saving.SetLimit(workers)
-		progress := b.feed.tailRecords.Load()
-		for _, c := range b.conns() {
-			if c.wantsSave(progress) {
-				saving.Go(func() error { return c.save(c.ctx) })
-			}
-		}
-		_ = saving.Wait() // a failed save has stopped its connection
-	}
-}
-
 // refusal returns an error whose code and text are for the client.
 func refusal(code packet.ReasonCode, format string, args ...any) *packet.Error {
 	return &packet.Error{Code: code, Text: fmt.Sprintf(format, args...)}
+}
+
+// maintain runs the periodic maintenance tasks.
+func (b *backend) maintain() {
+	tasks := []func(context.Context) error{
+		b.recheckDate, b.widenTopics, b.retained.sweep, b.sweepShares, b.store.sweepProgress,
+	}
+	backoff := retry.Backoff{First: checkPeriod, Max: maintenancePeriod}
+	for round := 1; retry.Sleep(b.ctx, backoff.Delay(round)) == nil; round++ {
+		for _, task := range tasks {
+			ctx, cancel := context.WithTimeout(b.ctx, stepTimeout)
+			if err := task(ctx); err != nil && b.ctx.Err() == nil {
+				b.log.Warn("the MQTT gateway cannot finish its maintenance, and tries again later", "err", err,
+					"cure", gateway.Cure(err))
+			}
+			cancel()
+		}
+	}
 }

@@ -98,13 +98,15 @@ func (c Config) withDefaults() (Config, error) {
 		{Name: "RetainedBytesMax", Value: &c.RetainedBytesMax, Default: c.retainedBytesDefault(), Least: 1, Most: math.MaxInt / 4},
 	})}
 	errs = append(errs, c.checkMemory())
-	if c.SessionExpiryMax = cmp.Or(c.SessionExpiryMax, 30*24*time.Hour); c.SessionExpiryMax < time.Second {
+
+	c.SessionExpiryMax = cmp.Or(c.SessionExpiryMax, 30*24*time.Hour)
+	if c.SessionExpiryMax < time.Second {
 		errs = append(errs, fmt.Errorf("mqtt: Config.SessionExpiryMax is %v, want a second or more", c.SessionExpiryMax))
 	}
-
 	if c.KeepAliveMax != 0 && (c.KeepAliveMax < time.Second || c.KeepAliveMax > math.MaxUint16*time.Second) {
 		errs = append(errs, fmt.Errorf("mqtt: Config.KeepAliveMax is %v, want 1 to 65,535 seconds", c.KeepAliveMax))
 	}
+
 	c.Name = cmp.Or(c.Name, "mqtt")
 	errs = append(errs, gateway.CheckName("mqtt", c.Name))
 	for i, route := range c.Routes {
@@ -112,6 +114,7 @@ func (c Config) withDefaults() (Config, error) {
 			errs = append(errs, fmt.Errorf("mqtt: Config.Routes[%d]: %w", i, err))
 		}
 	}
+
 	c.ACL = c.Cluster.ACL(c.ACL)
 	c.Logger = loglimit.OrDefault(c.Logger)
 	c.Cluster.Logger = c.Logger
@@ -134,9 +137,9 @@ func (c *Config) checkMemory() error {
 	}
 
 	least := max(packetsMin*c.PacketBytesMax, 4*connectionBytes)
-	share := c.UserMemoryBytesMax
-	if share != 0 && (share < least || share > parts.total) {
-		return fmt.Errorf("mqtt: Config.UserMemoryBytesMax is %d, want %d (%d times PacketBytesMax, and a few connections) to %d (MemoryBytesMax)", share, least, packetsMin, parts.total)
+	perUser := c.UserMemoryBytesMax
+	if perUser != 0 && (perUser < least || perUser > parts.total) {
+		return fmt.Errorf("mqtt: Config.UserMemoryBytesMax is %d, want %d (%d times PacketBytesMax, and a few connections) to %d (MemoryBytesMax)", perUser, least, packetsMin, parts.total)
 	}
 	return nil
 }
@@ -167,4 +170,9 @@ func (c *Config) topics() []string {
 		}
 	}
 	return topics
+}
+
+// limitExpiry lowers a session expiry interval to the configured limit.
+func (c *Config) limitExpiry(seconds uint32) uint32 {
+	return uint32(min(int64(seconds), int64(c.SessionExpiryMax/time.Second)))
 }

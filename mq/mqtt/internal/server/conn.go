@@ -33,26 +33,24 @@ const (
 	unreadTimeout = time.Minute
 )
 
-var buffers = sync.Pool{New: func() any { return new([]byte) }}
-
 // conn is a client's connection. One goroutine reads and handles its packets. Another writes, and exists only while
 // there is something to write.
 type conn struct {
-	b           *backend
-	socket      net.Conn
-	nowait      nowait.Conn // the socket for non-blocking writes; nil if it has none, as with TLS
-	info        ClientInfo
-	sender      []byte // info.ID, as the value of the header mqtt.client
-	limits      session.Limits
-	keepAlive   time.Duration
-	disconnects int64 // Gateway.disconnects when the login began
-	bridge      bool  // the client is another broker, which wants its retain flags and no echoes
-	durable     bool  // the session outlasts the connection
-	ctx         context.Context
-	cancel      context.CancelCauseFunc
-	changed     chan struct{} // capacity 1: something that the reading goroutine may wait for has changed
-	writing     sync.WaitGroup
-	staging     sync.WaitGroup // the goroutine of writeStaged
+	b          *backend
+	socket     net.Conn
+	nowait     nowait.Conn // the socket for non-blocking writes; nil if it has none, as with TLS
+	info       ClientInfo
+	sender     []byte // info.ID, as the value of the header mqtt.client
+	limits     session.Limits
+	keepAlive  time.Duration
+	loginEpoch int64 // Gateway.loginEpoch when the login began
+	bridge     bool  // the client is another broker, which wants its retain flags and no echoes
+	durable    bool  // the session outlasts the connection
+	ctx        context.Context
+	cancel     context.CancelCauseFunc
+	wakeReader chan struct{}  // capacity 1: something that the reading goroutine may wait for has changed
+	writer     sync.WaitGroup // the writing goroutine
+	staging    sync.WaitGroup // the goroutine of writeStaged
 
 	transportBytes    int              // the memory for its TLS and WebSocket
 	connectionAccount *gateway.Account // in Gateway.connectionBudget
@@ -69,28 +67,33 @@ type conn struct {
 
 	mu struct {
 		sync.Mutex
-		s      *session.Session // nil until the client is accepted
-		expiry uint32           // seconds
-		will   *session.Will
-		shares map[string]*share // by subscription; only the reading goroutine changes it
-		queue  queueCount
-		behind bool // the feed offers nothing until the queue is empty
+		session *session.Session // nil until the client is accepted
+		expiry  uint32           // the session expiry interval, in seconds
+		will    *session.Will
+		shares  map[string]*share // by subscription; only the reading goroutine changes it
 
+		// Publications from the client (publish.go).
 		acks         []*publication // publications to acknowledge, in the order of their arrival
+		staged       []*publication // publications that wait for the write of a retained message
 		pending      int            // publications that are staged, or that the producer has
 		pendingBytes int
-		staged       []*publication // see stage.go
-		packetBegan  time.Time      // zero unless a large packet is incomplete
+		packetBegan  time.Time // zero unless a large packet is incomplete
 
-		changed  bool // acknowledgements have come since the last save
-		split    bool // the last save has left the session split
-		saved    time.Time
-		progress int64 // feed.tailRecords at the last save
+		// Output to the client (queues.go, write.go).
+		queue   queueCount
+		behind  bool // the feed offers nothing until the queue is empty
+		writing bool // the writing goroutine runs, or has closed the socket
 
-		writing          bool // the writing goroutine runs, or has closed the socket
-		broken           bool // a write or a save has failed, so later output must not follow
-		draining         bool // the gateway is shutting down, and takes no more publications
-		stopped          bool
+		// The last save of the session (save.go).
+		saved            time.Time
+		savedTailRecords int64 // feed.tailRecords at that time
+		split            bool  // that save has put the session's progress into a separate znode
+		dirty            bool  // an exchange of QoS 1 or 2 has advanced since then
+
+		// The end of the connection. Either of draining and broken leads to stopped, and none is ever cleared.
+		draining         bool   // the gateway is shutting down, and takes no more publications
+		broken           bool   // a write or a save has failed, so later output must not follow
+		stopped          bool   // stop has been called
 		inputLeft        bool   // the gateway stopped reading first, so the socket may hold more input
 		disconnectPacket []byte // the DISCONNECT to send
 	}
@@ -99,7 +102,7 @@ type conn struct {
 func (c *conn) connected() bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	return c.mu.s != nil && !c.mu.stopped
+	return c.mu.session != nil && !c.mu.stopped
 }
 
 func (c *conn) closeAccounts() {
@@ -123,7 +126,7 @@ func (c *conn) run() {
 	c.stopLocked(err)
 	c.mu.Unlock()
 	c.leave()
-	c.writing.Wait()
+	c.writer.Wait()
 	c.uncountQueue()
 	c.b.remove(c)
 }
@@ -159,6 +162,7 @@ func (c *conn) renewKeepAlive() {
 	}
 }
 
+// readFailure counts a failed read in the metrics, and returns the reason for ending the connection.
 func (c *conn) readFailure(err error) error {
 	if errors.Is(err, os.ErrDeadlineExceeded) {
 		return refusal(packet.KeepAliveTimeout, "no packet came for %v", c.keepAlive*3/2)
@@ -193,30 +197,31 @@ func (c *conn) handle(p packet.Packet) error {
 	defer c.mu.Unlock()
 	switch p := p.(type) {
 	case *packet.Pingreq:
-		c.mu.s.Reply(&packet.Pingresp{})
+		c.mu.session.Reply(&packet.Pingresp{})
 		c.flushRepliesLocked()
 		return nil
 	case *packet.Puback:
-		c.mu.s.Puback(p.ID)
+		c.mu.session.Puback(p.ID)
 	case *packet.Pubrec:
-		c.mu.s.Pubrec(p.ID, p.Code)
+		c.mu.session.Pubrec(p.ID, p.Code)
 	case *packet.Pubrel:
-		c.mu.s.Pubrel(p.ID)
+		c.mu.session.Pubrel(p.ID)
 	case *packet.Pubcomp:
-		c.mu.s.Pubcomp(p.ID)
+		c.mu.session.Pubcomp(p.ID)
 	default:
 		return c.violation(packet.ProtocolError, "unexpected "+p.Type().String())
 	}
 
-	c.mu.changed = true
+	c.mu.dirty = true
 	c.recountQueueLocked()
 	c.wakeSharesLocked()
-	if !c.mu.s.Idle() {
+	if !c.mu.session.Idle() {
 		c.flushLocked()
 	}
 	return nil
 }
 
+// disconnect handles the client's DISCONNECT, which may change the session's expiry and withdraw the will.
 func (c *conn) disconnect(p *packet.Disconnect) error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -237,7 +242,7 @@ func (c *conn) awaitLocked(ctx context.Context, ready func() bool) error {
 	for !ready() {
 		c.mu.Unlock()
 		select {
-		case <-c.changed:
+		case <-c.wakeReader:
 		case <-ctx.Done():
 		}
 		c.mu.Lock()
@@ -252,12 +257,12 @@ func (c *conn) awaitLocked(ctx context.Context, ready func() bool) error {
 func (c *conn) awaitReplies() error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if c.mu.s.ReplyBytes() < smallBytes {
+	if c.mu.session.ReplyBytes() < smallBytes {
 		return nil
 	}
 
 	c.recountQueueLocked()
-	fewReplies := func() bool { return c.mu.s.ReplyBytes() < c.b.queues.pressure().writeBytes() }
+	fewReplies := func() bool { return c.mu.session.ReplyBytes() < c.b.queues.pressure().writeBytes() }
 	if fewReplies() {
 		return nil
 	}
@@ -283,7 +288,7 @@ func (c *conn) stopLocked(reason error) {
 	}
 	c.mu.stopped = true
 	c.cancel(reason)
-	if c.mu.s == nil { // the client is not accepted yet, so Gateway.connect responds and closes the socket
+	if c.mu.session == nil { // the client is not accepted yet, so Gateway.connect responds and closes the socket
 		return
 	}
 	if e, ok := errors.AsType[*packet.Error](reason); ok && c.limits.Version == packet.V5 {
@@ -330,9 +335,9 @@ func (c *conn) failure(err error) *packet.Error {
 func (c *conn) leave() {
 	b := c.b
 	c.mu.Lock()
-	subs := c.mu.s.Subscriptions()
+	subs := c.mu.session.Subscriptions()
 	shares := c.mu.shares
-	c.mu.s.ReturnShared()
+	c.mu.session.ReturnShared()
 	c.mu.Unlock()
 
 	b.feed.leave(c, subs)
@@ -363,7 +368,7 @@ func (c *conn) closeSession() error {
 	}
 
 	b := c.b
-	state, _ := c.snapshot(false)
+	state, _ := c.snapshot(wholeSession)
 	state.Left = state.Saved
 	var err error
 	if c.lock.stored {
@@ -375,8 +380,10 @@ func (c *conn) closeSession() error {
 	c.mu.Lock()
 	err = errors.Join(err, c.awaitWrittenLocked(ctx)) // the will and later connections must not overtake them
 	c.mu.Unlock()
-	if err == nil {
-		_, err = b.applyDeadlines(ctx, c.lock, state, false)
+	if err != nil {
+		return err
 	}
+
+	_, err = b.applyDeadlines(ctx, c.lock, state)
 	return err
 }

@@ -1,14 +1,9 @@
 package server
 
 import (
-	"cmp"
 	"context"
-	"crypto/rand"
 	"errors"
-	"fmt"
-	"log/slog"
 	"math"
-	"net"
 	"time"
 
 	"github.com/vivarium-go/vivarium/internal/base/nowait"
@@ -22,7 +17,7 @@ import (
 // A client may connect to any gateway, even while its previous connection is still open at another.
 //
 // Invariant: only the holder of a client id's lock changes that client's stored session.
-//  1. login reads the CONNECT, and authenticates the client.
+//  1. login reads the CONNECT, and authenticates the client (login.go).
 //  2. takeSession takes the lock from its holder, loads the session, and sends a will that is due.
 //  3. resume finds the unacknowledged messages, and the offsets from which delivery continues.
 //  4. open saves the session if it is to be stored. accept joins the feed, and open sends the CONNACK.
@@ -30,46 +25,26 @@ import (
 const (
 	// connectBytesMax bounds the first packet, which comes from a client that has not logged in.
 	connectBytesMax = 128 << 10
-	// clientIDBytesMax bounds a client id, which each of its records repeats.
-	clientIDBytesMax = 1024
 	// busyTimeout is how long a client waits for its CONNACK from a gateway that is healthy but busy.
 	busyTimeout = time.Minute
-	// usualWillBytes is the size up to which a will is accepted even while stored sessions are at their size limit.
-	usualWillBytes = 2 << 10
 )
-
-// limitExpiry lowers a session expiry interval to the configured limit.
-func (c *Config) limitExpiry(seconds uint32) uint32 {
-	return uint32(min(int64(seconds), int64(c.SessionExpiryMax/time.Second)))
-}
 
 // connect reads a new connection's CONNECT, and responds to it. It returns the function that serves the client, or nil
 // if it has closed the connection.
 func (g *Gateway) connect(pending *gateway.PendingConn) (run func()) {
-	socket := pending.Socket
-	c := &conn{socket: socket, changed: make(chan struct{}, 1)}
-	c.nowait, _ = nowait.New(socket)
-	c.reader = packet.Reader{Source: socket, SizeMax: min(connectBytesMax, g.cfg.PacketBytesMax)}
+	c := &conn{socket: pending.Socket, wakeReader: make(chan struct{}, 1)}
+	c.nowait, _ = nowait.New(c.socket)
+	c.reader = packet.Reader{Source: c.socket, SizeMax: min(connectBytesMax, g.cfg.PacketBytesMax)}
 	c.limits.PacketBytesMax = packet.SizeMax
 
-	loginAccount := g.loginBudget.CommonAccount()
-	c.reader.Reserve = func(size int) error { return loginAccount.Await(pending.Context, packetCopies*size) }
 	p, err := g.login(c, pending)
-	loginAccount.Close()
-	if !pending.Finish() && err == nil {
-		err = net.ErrClosed
-	}
-
-	if err == nil {
-		c.b, err = g.awaitBackend()
-	}
 	if err != nil {
-		defer pending.Leave()
 		g.refuse(c, err)
+		pending.Leave()
 		return nil
 	}
+	pending.Leave() // the connection no longer counts against the limit of pending logins
 
-	pending.Leave()
 	c.lock = c.b.store.newLock(sessionadmin.ZnodeName(c.info.ID))
 	if g.cfg.Authenticate != nil {
 		c.lock.owner = sessionadmin.ZnodeName(c.info.User)
@@ -95,135 +70,16 @@ func (g *Gateway) connect(pending *gateway.PendingConn) (run func()) {
 	return c.run
 }
 
-// awaitBackend returns the current backend, for which it waits up to stepTimeout.
-func (g *Gateway) awaitBackend() (*backend, error) {
-	if b, err := g.backends.Current(); err == nil { // the usual case needs no timer
-		return b, nil
-	}
-
-	ctx, cancel := context.WithTimeout(g.server.Open(), stepTimeout)
-	defer cancel()
-	b, err := g.backends.Await(ctx)
-	if err != nil {
-		return nil, refusal(packet.ServerUnavailable, "the gateway is not connected to its cluster")
-	}
-	return b, nil
-}
-
-// refuse closes a connection that was not accepted. If err is a *packet.Error, the client first gets it in a CONNACK.
-func (g *Gateway) refuse(c *conn, err error) {
-	defer gateway.HangUp(c.socket)
-	e, ok := errors.AsType[*packet.Error](err)
-	if !ok {
-		g.log.Debug("an MQTT connection has ended before its login", "address", c.info.Address, "err", err)
-		return
-	}
-
-	g.counts.refusedConnections.Add(1)
-	if e.Code == packet.PacketTooLarge {
-		g.limits.Reached("size of a CONNECT", c.reader.SizeMax, c.info.User, "reason", e.Text)
-	}
-
-	level := slog.LevelInfo // a limit has its own warning
-	if e.Code == packet.NotAuthorized {
-		level = slog.LevelWarn
-	}
-
-	g.log.Log(g.ctx, level, "the MQTT gateway refuses a client", "client", c.info.ID, "user", fmt.Sprintf("%.256s", c.info.User), "address", c.info.Address, "reason", err)
-	p := &packet.Connack{Code: e.Code}
-	switch e.Code {
-	case packet.ServerBusy, packet.ServerShuttingDown, packet.SessionTakenOver:
-		p.Code = packet.ServerUnavailable
-	case packet.MalformedPacket, packet.ProtocolError, packet.PacketTooLarge, packet.TopicNameInvalid:
-		if c.reader.Version != packet.V5 { // earlier versions have no code for these
-			return
-		}
-	}
-	c.limits.Version = c.reader.Version
-	_ = c.socket.SetWriteDeadline(time.Now().Add(gateway.FarewellTimeout))
-	_, _ = c.socket.Write(encodeWithReason(p, &p.Properties, e.Text, c.limits)) // the client may have gone
-}
-
-// login reads the CONNECT and decides whether the client may connect.
-func (g *Gateway) login(c *conn, pending *gateway.PendingConn) (*packet.Connect, error) {
-	from, err := pending.Origin()
-	if gateway.IsRefusedTLS(err) {
-		g.log.Warn("the TLS handshake of an MQTT client has failed", "address", from.Address, "err", err,
-			"cure", "check that the client uses TLS, and that each side trusts the other's certificate")
-		g.counts.refusedConnections.Add(1)
-	}
-	if err != nil {
-		return nil, err
-	}
-
-	c.info = ClientInfo{Address: from.Address, Gateway: g.name, Since: time.Now()}
-	c.transportBytes = from.TransportBytes()
-	first, err := c.reader.Read()
-	if err != nil {
-		return nil, err
-	}
-
-	pending.LoginReceived()
-	c.disconnects = g.disconnects.Load()
-	p := first.(*packet.Connect) // the reader accepts no other first packet
-	props := &p.Properties
-	c.keepAlive = time.Duration(p.KeepAlive) * time.Second
-	if limit := g.cfg.KeepAliveMax.Truncate(time.Second); limit > 0 && p.Version == packet.V5 {
-		c.keepAlive = min(cmp.Or(c.keepAlive, limit), limit)
-	}
-
-	c.limits = session.Limits{
-		Version: p.Version, Window: min(int(cmp.Or(props.ReceiveMaximum, math.MaxUint16)), g.cfg.InFlightMax),
-		PacketBytesMax: int(min(cmp.Or(props.MaximumPacketSize, packet.SizeMax), packet.SizeMax)), AliasesMax: int(props.TopicAliasMaximum),
-	}
-	switch {
-	case !g.cfg.Endpoint.Admits(from):
-		return nil, refusal(packet.NotAuthorized, "a client on another machine needs TLS and a login, unless the gateway has AllowInsecure")
-	case len(p.ClientID) > clientIDBytesMax:
-		return nil, refusal(packet.ClientIdentifierNotValid, "the client id has more than %d bytes", clientIDBytesMax)
-	case props.AuthMethod != "":
-		return nil, refusal(packet.BadAuthenticationMethod, "the gateway has no enhanced authentication")
-	}
-
-	c.info.ID = p.ClientID
-	c.info.User = p.Username.Value
-	c.info.Version = int(p.Version)
-	if p.ClientID == "" {
-		c.info.ID = rand.Text()[:23] // the length that every server must take
-	}
-
-	c.sender = []byte(c.info.ID)
-	c.bridge = p.Bridge
-	if g.cfg.Authenticate != nil {
-		login := Login{ClientID: c.info.ID, User: c.info.User, Password: p.Password, TLS: from.TLS, Address: from.Address}
-		if err := g.cfg.Authenticate(pending.Context, &login); err != nil {
-			return nil, errors.Join(refusal(packet.NotAuthorized, "the login is refused"), err)
-		}
-		c.info.User = login.User
-	}
-
-	if p.Will != nil && isBridgeState(p.Will.Topic) {
-		p.Will = nil
-	}
-	if p.Will != nil && !g.cfg.allows(&c.info, Publish, p.Will.Topic) {
-		return nil, refusal(packet.NotAuthorized, "the client may not publish its will")
-	}
-
-	// The packet may now wait long for its CONNACK, and no budget counts these fields.
-	p.Password = nil
-	props.User = nil
-	return p, nil
-}
-
 // open takes the client id, resumes or begins the session, and sends the CONNACK. After an error the caller releases
 // the lock.
 func (c *conn) open(p *packet.Connect) error {
 	b := c.b
 	ctx, cancel := c.openingContext()
 	defer cancel()
+
 	expiry := p.Properties.SessionExpiry.Value
 	if p.Version != packet.V5 && !p.CleanStart {
-		expiry = math.MaxUint32
+		expiry = math.MaxUint32 // before version 5, a session that is not clean never expires
 	}
 	will, err := c.checkWill(p.Will)
 	if err != nil {
@@ -233,7 +89,8 @@ func (c *conn) open(p *packet.Connect) error {
 		return err
 	}
 
-	state, present, err := c.takeSession(ctx, p.CleanStart, expiry > 0 || will != nil)
+	mustStore := expiry > 0 || will != nil
+	state, present, err := c.takeSession(ctx, p.CleanStart, mustStore)
 	if err != nil {
 		return err
 	}
@@ -241,17 +98,16 @@ func (c *conn) open(p *packet.Connect) error {
 	if err != nil {
 		return err
 	}
-	subs, shareIDs := s.Subscriptions(), map[*session.Subscription]string{}
-	for _, sub := range subs {
-		if isShared(sub.Filter) {
-			if shareIDs[sub], err = b.joinShare(ctx, c.lock, sub.Filter); err != nil {
-				return err
-			}
-		}
+	shareIDs, err := c.rejoinShares(ctx, s)
+	if err != nil {
+		return err
 	}
 
-	state.Owner, state.Expiry, state.Will, state.Left = c.lock.owner, b.cfg.limitExpiry(expiry), will, 0
-	if present || expiry > 0 || will != nil {
+	state.Owner = c.lock.owner
+	state.Expiry = b.cfg.limitExpiry(expiry)
+	state.Will = will
+	state.Left = 0
+	if present || mustStore {
 		if err := c.lock.save(ctx, state); err != nil {
 			return err
 		}
@@ -272,11 +128,31 @@ func (c *conn) open(p *packet.Connect) error {
 	return nil
 }
 
+// rejoinShares makes sure that a resumed session is a member of its shared subscriptions, and returns their ids.
+func (c *conn) rejoinShares(ctx context.Context, s *session.Session) (map[*session.Subscription]string, error) {
+	var ids map[*session.Subscription]string
+	for _, sub := range s.Subscriptions() {
+		if !isShared(sub.Filter) {
+			continue
+		}
+		id, err := c.b.joinShare(ctx, c.lock, sub.Filter)
+		if err != nil {
+			return nil, err
+		}
+		if ids == nil {
+			ids = map[*session.Subscription]string{}
+		}
+		ids[sub] = id
+	}
+	return ids, nil
+}
+
 // grantConnection charges the budgets for a connection. A client that resumes a stored session may use a reserve that
 // new clients cannot.
 func (c *conn) grantConnection(ctx context.Context, clean bool, will *session.Will) error {
 	grant := (*gateway.Account).Grant
-	if !clean && (c.account.Exhausted() || c.connectionAccount.Tight()) {
+	mayNeedReserve := !clean && (c.account.Exhausted() || c.connectionAccount.Tight())
+	if mayNeedReserve {
 		if state, _ := c.b.store.session(ctx, c.lock.name); state != nil { // an error comes again in takeSession
 			grant = (*gateway.Account).Regrant
 		}
@@ -307,16 +183,17 @@ func (c *conn) openingContext() (context.Context, context.CancelFunc) {
 // nil if the session needs only new records.
 func (c *conn) resume(ctx context.Context, state *session.State) (_ *session.Session, from session.Offsets, _ error) {
 	f := c.b.feed
-	bytes, plain := 0, false
+	bytes := 0
+	usesFeed := false // the feed serves all subscriptions but the shared ones
 	for _, sub := range state.Subscriptions {
 		bytes += subscriptionBytes(&sub)
-		plain = plain || !isShared(sub.Filter)
+		usesFeed = usesFeed || !isShared(sub.Filter)
 	}
 	if err := c.account.Regrant(bytes); err != nil {
 		return nil, nil, overBudget(err)
 	}
 
-	if plain {
+	if usesFeed {
 		f.hideDeleted(c.lock.name)
 	}
 	messages, err := c.findSent(ctx, state.Sent)
@@ -327,46 +204,26 @@ func (c *conn) resume(ctx context.Context, state *session.State) (_ *session.Ses
 		state.Received = nil
 	}
 	s := session.Resume(state, messages, c.limits)
-	if !plain {
+	if !usesFeed {
 		return s, nil, nil
 	}
 
-	found := f.ends.find()
-	c.position.absentUntil = f.startAt(found)
-	if s.AwaitsRetained() {
+	ends := f.ends.find()
+	c.position.absentUntil = f.startAt(ends)
+	if s.AwaitsRetained() { // the messages that the client has missed are older, and must come first
 		f.mu.Lock()
-		c.position.backlog = f.backlogLocked(found)
+		c.position.backlog = f.backlogLocked(ends)
 		f.mu.Unlock()
 		for _, sub := range s.Subscriptions() {
 			sub.Backlog = c.position.backlog
 		}
 	}
-	return s, f.resumeOffsets(ctx, state.Next, found), nil
+	return s, f.resumeOffsets(ctx, state.Next, ends), nil
 }
 
-// checkWill returns the stored form of a will, or refuses one that could not be sent.
-func (c *conn) checkWill(w *packet.Will) (*session.Will, error) {
-	if w == nil {
-		return nil, nil
-	}
-	will := willOf(w, c.info)
-	r, retain, err := c.b.willRecord(will, c.info.ID)
-	switch {
-	case err != nil:
-	case recordSize(r) > c.b.packetBytesMax+recordExtraBytes/2:
-		err = refusal(packet.PacketTooLarge, "the will is too large for its topic")
-	case retain:
-		err = c.b.retained.checkSpace(r, c.info.User, false)
-	}
-	if err == nil && will.Size() > usualWillBytes {
-		err = c.checkStoredBytes()
-	}
-	return will, err
-}
-
-// takeSession takes the lock, and returns the session to resume, or a new session. stored says that a new session will
-// be stored, and so must fit the limits.
-func (c *conn) takeSession(ctx context.Context, clean, stored bool) (_ *session.State, present bool, _ error) {
+// takeSession takes the lock, and returns the session to resume, or a new session. present is the CONNACK's flag for a
+// resumed session. mustStore says that a new session will be stored, and so must fit the limits.
+func (c *conn) takeSession(ctx context.Context, clean, mustStore bool) (_ *session.State, present bool, _ error) {
 	if c.lock.owner != "" { // another user must not hold the lock even briefly, which would keep the owner out
 		if state, _ := c.b.store.session(ctx, c.lock.name); state != nil { // an error comes again below
 			if err := c.lock.checkOwner(state.Owner); err != nil {
@@ -379,32 +236,51 @@ func (c *conn) takeSession(ctx context.Context, clean, stored bool) (_ *session.
 		return nil, false, err
 	}
 	state, err := c.lock.load(ctx)
-	known := c.lock.stored
-	if clean && errors.Is(err, errUnreadable) {
+	hadZnode := c.lock.stored
+	switch {
+	case clean && errors.Is(err, errUnreadable):
 		err = c.lock.deleteSession(ctx)
-	} else if state != nil {
-		if err = c.lock.checkOwner(state.Owner); err == nil {
-			present, err = c.b.applyDeadlines(ctx, c.lock, state, clean)
-		}
+	case state != nil:
+		present, err = c.keepOrEndSession(ctx, state, clean)
 	}
-	if err != nil || present {
-		return state, present, err
+	if err != nil {
+		return nil, false, err
+	}
+	if present {
+		return state, true, nil
 	}
 
-	if stored && !known {
-		count, err := c.b.store.Count(ctx, sessionsDir)
-		if err != nil {
-			return nil, false, err
-		}
-		if count >= c.b.cfg.SessionsMax {
-			c.b.g.limits.Reached("SessionsMax", c.b.cfg.SessionsMax, c.info.User, "cure", sessionsCure)
-			return nil, false, refusal(packet.QuotaExceeded, "%d sessions are stored, which is SessionsMax", count)
-		}
-		if err := c.checkStoredBytes(); err != nil {
+	if mustStore && !hadZnode {
+		if err := c.checkSessionLimits(ctx); err != nil {
 			return nil, false, err
 		}
 	}
 	return &session.State{ClientID: c.info.ID, Saved: c.b.dates.later()}, false, nil
+}
+
+// keepOrEndSession ends the client's stored session if it has expired, or if the client asks for a clean start.
+func (c *conn) keepOrEndSession(ctx context.Context, state *session.State, clean bool) (kept bool, _ error) {
+	if err := c.lock.checkOwner(state.Owner); err != nil {
+		return false, err
+	}
+	if !clean {
+		return c.b.applyDeadlines(ctx, c.lock, state)
+	}
+	c.b.noteDisconnection(ctx, state)
+	return false, c.b.endSession(ctx, c.lock, state)
+}
+
+// checkSessionLimits refuses to store one more session if the stored sessions are too many or too large.
+func (c *conn) checkSessionLimits(ctx context.Context) error {
+	count, err := c.b.store.Count(ctx, sessionsDir)
+	if err != nil {
+		return err
+	}
+	if count >= c.b.cfg.SessionsMax {
+		c.b.g.limits.Reached("SessionsMax", c.b.cfg.SessionsMax, c.info.User, "cure", sessionsCure)
+		return refusal(packet.QuotaExceeded, "%d sessions are stored, which is SessionsMax", count)
+	}
+	return c.checkStoredBytes()
 }
 
 func (c *conn) connack(p *packet.Connect, present bool, expiry uint32) *packet.Connack {
@@ -438,7 +314,7 @@ func (c *conn) accept(s *session.Session, state *session.State, from session.Off
 	c.durable = state.Expiry > 0
 	c.reader.SizeMax = c.b.packetBytesMax
 	c.reader.Reserve = c.reservePacket
-	c.mu.s = s
+	c.mu.session = s
 	c.mu.expiry = state.Expiry
 	c.mu.will = state.Will
 	c.mu.saved = time.Now()

@@ -12,6 +12,12 @@ import (
 	"github.com/vivarium-go/vivarium/zk"
 )
 
+// One gateway records when a client left, and another may decide that the session has expired. Their clocks may differ
+// or jump, so each gateway also reads a clock that all of them share: the ZooKeeper ensemble's.
+//
+// A date is a wall-clock time in Unix milliseconds. Steady is the local monotonic time. A step is a jump of the local
+// wall clock, and shows as a change of clock.Reading.Level.
+
 const (
 	// dateSlack is by how many milliseconds two clocks may differ and still count as agreeing.
 	dateSlack = session.SlackMillis
@@ -26,10 +32,8 @@ type dates struct {
 	local    *clock.Clock
 	ensemble atomic.Pointer[ensembleReading]
 
-	mu sync.Mutex
-	// ahead has the sessions, by name, whose disconnection time was in the future, or decades ago, when this gateway
-	// first saw it.
-	ahead map[string]futureDisconnect
+	mu          sync.Mutex
+	implausible map[string]implausibleDate // by session
 }
 
 // ensembleReading is one reading of the ensemble's clock, relative to the local clock.
@@ -39,9 +43,11 @@ type ensembleReading struct {
 	agree bool  // the two clocks differed by at most dateSlack
 }
 
-// futureDisconnect is a State.Left that lay in the future or decades ago, and the monotonic time at which the gateway
-// first saw it.
-type futureDisconnect struct{ left, seen int64 }
+// implausibleDate is a date of disconnection that lay in the future, or decades ago, when this gateway first saw it.
+type implausibleDate struct {
+	left      int64 // as in session.State
+	firstSeen int64 // monotonic
+}
 
 // now returns the time by all clocks. The ensemble's date ignores a step of the local clock until refresh is called.
 func (d *dates) now() session.Time {
@@ -105,18 +111,26 @@ func (d *dates) nowFor(name string, state *session.State) int64 {
 	steady := d.local.Steady()
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	s, known := d.ahead[name]
-	reset := state != nil && state.Left != 0 && slowclock.LooksReset(state.Left, now)
-	switch {
-	case reset && known && s.left == state.Left:
-		return s.left + steady - s.seen
-	case state != nil && known && s.left == state.Left:
-		return max(now, s.left+steady-s.seen)
-	case reset, state != nil && state.Left > now+dateSlack:
-		d.ahead[name] = futureDisconnect{state.Left, steady}
+	if state == nil {
+		delete(d.implausible, name)
+		return now
+	}
+
+	clockWasReset := state.Left != 0 && slowclock.LooksReset(state.Left, now)
+	if noted, found := d.implausible[name]; found && noted.left == state.Left {
+		elapsed := steady - noted.firstSeen
+		if clockWasReset {
+			return state.Left + elapsed
+		}
+		return max(now, state.Left+elapsed)
+	}
+
+	inFuture := state.Left > now+dateSlack
+	if clockWasReset || inFuture {
+		d.implausible[name] = implausibleDate{left: state.Left, firstSeen: steady}
 		return state.Left
 	}
-	delete(d.ahead, name)
+	delete(d.implausible, name)
 	return now
 }
 

@@ -7,7 +7,8 @@ import (
 )
 
 // A returning session should cost only its own messages, not a read of everybody's. So the feed caches the matches of
-// stored sessions in an index, and this file serves clients from it.
+// stored sessions in an index, and this file serves clients from it. A client's floor is the offset, in each partition,
+// from which the client still needs messages. feed.go describes the tail and the replays, which read the logs.
 //
 // Invariant: a client's floor passes only offsets for which the index has every match of the client's filters.
 //  1. indexSession gives the index a session's filters whenever the gateway reads or writes that session.
@@ -28,10 +29,10 @@ func (f *feed) indexSession(name string, state *session.State) {
 	}
 
 	f.mu.Lock()
-	held := f.mu.index.SetSession(name, filters, needed)
+	fits := f.mu.index.SetSession(name, filters, needed)
 	f.mu.Unlock()
 
-	if !held {
+	if !fits {
 		f.b.g.reachedMemory("", "the index of stored sessions")
 	} else if len(filters) > 0 {
 		wake.Up(f.subscribed)
@@ -73,15 +74,19 @@ func (f *feed) findIndexed(sent []session.Sent, found map[session.Position]*sess
 
 // offerIndexedLocked queues the indexed messages for a client that has no reader. It returns false if the client needs
 // a replay. Otherwise the client has joined the tail, or its queue is full.
-func (f *feed) offerIndexedLocked(c *conn) bool {
+func (f *feed) offerIndexedLocked(c *conn) (served bool) {
 	defer f.reportOfferedLocked(c)
 	c.position.floor = f.offeredLocked(c) // extends the floor to every partition
 	subs := c.plainSubscriptions()
 
 	for log, ends := range f.mu.tail.next {
 		for p, end := range ends {
-			if c.position.floor[log][p] < end && !f.offerIndexedPartitionLocked(c, subs, backlog.Partition{Log: log, Number: int32(p)}) {
-				return true
+			if c.position.floor[log][p] >= end {
+				continue
+			}
+			hadSpace := f.offerIndexedPartitionLocked(c, subs, backlog.Partition{Log: log, Number: int32(p)})
+			if !hadSpace {
+				return true // the connection calls catchUp when it has emptied its queue
 			}
 		}
 	}
@@ -124,12 +129,12 @@ func (f *feed) offerIndexedPartitionLocked(c *conn, subs []*session.Subscription
 }
 
 // backlogLocked returns the offsets below which a client's messages must precede the retained messages that it asks for
-// now. The offsets stop at the ends in found, so that the retained messages do not wait for a leaderless partition.
-func (f *feed) backlogLocked(found session.Offsets) session.Offsets {
+// now. The offsets stop at the given ends, so that the retained messages do not wait for a leaderless partition.
+func (f *feed) backlogLocked(ends session.Offsets) session.Offsets {
 	offsets := f.mu.tail.next.Clone()
 	for log, list := range offsets {
 		for p := range list {
-			list[p] = min(list[p], found.At(log, int32(p)))
+			list[p] = min(list[p], ends.At(log, int32(p)))
 		}
 	}
 	return offsets
@@ -144,8 +149,8 @@ func (f *feed) reportOfferedLocked(c *conn) {
 
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if c.mu.s.AwaitsRetained() || c.mu.s.Paused { // a SUBSCRIBE in progress may ask for retained messages
-		c.mu.s.Offered = f.offeredLocked(c)
+	if c.mu.session.AwaitsRetained() || c.mu.session.Paused { // a SUBSCRIBE in progress may ask for retained messages
+		c.mu.session.Offered = f.offeredLocked(c)
 		c.flushLocked()
 	}
 }

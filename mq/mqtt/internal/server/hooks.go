@@ -30,7 +30,7 @@ func (h *hooks) wrap(cfg *Config) {
 	if authenticate := cfg.Authenticate; authenticate != nil {
 		cfg.Authenticate = func(ctx context.Context, login *Login) (err error) {
 			h.running.Add(1)
-			defer h.leave("Authenticate")
+			defer h.endCall("Authenticate")
 			err = errHookPanicked // the result if the call panics
 			return authenticate(ctx, login)
 		}
@@ -38,13 +38,14 @@ func (h *hooks) wrap(cfg *Config) {
 	if authorize := cfg.Authorize; authorize != nil {
 		cfg.Authorize = func(client *ClientInfo, action Action, topic string) bool {
 			h.running.Add(1)
-			defer h.leave("Authorize")
+			defer h.endCall("Authorize")
 			return authorize(client, action, topic)
 		}
 	}
 }
 
-func (h *hooks) leave(name string) {
+// endCall is deferred around a hook. It recovers from a panic, so the wrapper returns its preset refusal.
+func (h *hooks) endCall(name string) {
 	h.running.Add(-1)
 	if p := recover(); p != nil {
 		h.log.Error("a hook of the MQTT gateway has panicked, which counts as a refusal", "hook", name, "panic", fmt.Sprint(p), "stack", string(debug.Stack()))

@@ -3,10 +3,7 @@ package server
 import (
 	"cmp"
 	"context"
-	"maps"
 	"math"
-	"slices"
-	"sync"
 	"time"
 
 	"github.com/vivarium-go/vivarium/internal/base/retry"
@@ -41,7 +38,7 @@ func (c *Config) memoryParts() memoryParts {
 	}
 
 	if c.MemoryBytesMax == 0 { // the default grows, so that ConnectionsMax clients with TLS and WebSockets fit
-		const bytesEach = (connectionBytes + gateway.UsualTransportBytes) * 8 / 7 // Grant leaves an eighth
+		const bytesEach = (connectionBytes + gateway.UsualTransportBytes) * 8 / 7 // Grant fills only 7/8 of a budget
 		needed := min(c.ConnectionsMax, math.MaxInt/4/bytesEach) * bytesEach
 		more := max(needed-parts.connections, 0)
 		parts.connections += more
@@ -53,17 +50,17 @@ func (c *Config) memoryParts() memoryParts {
 // openBudgets creates the budgets in which each connection has an account.
 func (g *Gateway) openBudgets() {
 	parts := g.cfg.memoryParts()
-	share := g.cfg.UserMemoryBytesMax
+	perUser := g.cfg.UserMemoryBytesMax
 	g.memory = parts
-	g.connectionBudget = gateway.NewBudget(parts.connections, share, g.limits).AsPart("connections", parts.total)
+	g.connectionBudget = gateway.NewBudget(parts.connections, perUser, g.limits).AsPart("connections", parts.total)
 
-	// Grants leave more than a sixteenth of that part unused, which serves the clients that have not logged in.
+	// Connections never fill the last sixteenth of their budget, so logins can use that much.
 	loginBytes := max(parts.connections/16, packetCopies*connectBytesMax)
 	g.loginBudget = gateway.NewBudget(loginBytes, 0, g.limits).AsPart("large CONNECT packets", parts.total)
 
-	// A Budget keeps an eighth of its size free for packets. The queues, which count their own memory, are charged to
-	// this one in full, so that its eighth is a quarter of the accounts' part.
-	g.budget = gateway.NewBudget(parts.accounts+parts.queues, share, g.limits).AsPart("subscriptions and packets", parts.total)
+	// A Budget keeps an eighth of its size free for packets, but packets should get a quarter of parts.accounts. So
+	// this budget is made twice as large by adding the output queues' part, which is then marked as used.
+	g.budget = gateway.NewBudget(parts.accounts+parts.queues, perUser, g.limits).AsPart("subscriptions and packets", parts.total)
 	g.budget.CommonAccount().Charge(parts.queues)
 }
 
@@ -177,46 +174,4 @@ func (b *backend) reclaimMemory() {
 			b.g.reachedMemory("", queuesPart)
 		}
 	}
-}
-
-// storedSizes has the size of each stored session, as this gateway has last seen it. It is safe for concurrent use.
-type storedSizes struct {
-	mu     sync.Mutex
-	byName map[string]int
-	sum    int
-}
-
-// set notes the size of a session, which is 0 if it has ended.
-func (s *storedSizes) set(name string, bytes int) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	if s.byName == nil {
-		s.byName = map[string]int{}
-	}
-
-	s.sum += bytes - s.byName[name]
-	s.byName[name] = bytes
-	if bytes == 0 {
-		delete(s.byName, name)
-	}
-}
-
-func (s *storedSizes) names() []string {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	return slices.Collect(maps.Keys(s.byName))
-}
-
-func (s *storedSizes) counts() (sessions, bytes int) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	return len(s.byName), s.sum
-}
-
-// checkStoredBytes refuses to store more while the stored sessions are at their limit.
-func (c *conn) checkStoredBytes() error {
-	if _, bytes := c.b.stored.counts(); bytes >= c.b.g.memory.stored {
-		return c.b.g.reachedMemory(c.info.User, "stored sessions", "cure", sessionsCure)
-	}
-	return nil
 }

@@ -27,6 +27,7 @@ func (g *Gateway) ServeMetrics(w http.ResponseWriter, _ *http.Request) {
 		queued = b.queues.bytes.Load()
 		sessions, sessionBytes = b.stored.counts()
 	}
+	// The output queues are charged to the budget at their limit. The metric counts their real size instead.
 	accounts := int64(g.connectionBudget.Bytes() + g.budget.Bytes() - g.memory.queues)
 
 	metrics := []gateway.Metric{

@@ -40,7 +40,7 @@ func (f *feed) checkMissedLocked(c *conn, subs []*session.Subscription, p backlo
 // checkResendable logs if an unacknowledged message is not among those that were found.
 func (c *conn) checkResendable(sent []session.Sent, found map[session.Position]*session.Message) {
 	for _, s := range sent {
-		replaceable := s.Log == c.b.retained.log
+		replaceable := s.Log == c.b.retained.log // a retained message may be gone because a newer one replaced it
 		if found[s.Position] == nil && !s.Released && !replaceable {
 			c.warnOfMissed(s.Log)
 			return

@@ -31,9 +31,11 @@ const sequencesMax = 64
 // a sequence id, and a sequence that has moved past a sequence id proves that the record is written.
 type sequences struct {
 	mu   sync.Mutex
-	idle map[mq.TopicPartition]chan *session.SequenceID // the next sequence id of each sequence; nil for one not yet begun
+	idle map[mq.TopicPartition]chan *session.SequenceID
 }
 
+// of returns a partition's pool. Each element is the next sequence id of an idle producer, or nil for a producer that
+// has yet to be created.
 func (s *sequences) of(tp mq.TopicPartition) chan *session.SequenceID {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -65,13 +67,20 @@ func (b *backend) writeOnce(ctx context.Context, r *mq.Record, stored *session.S
 		// still reads is only temporarily unknown.
 		deleted := errors.Is(err, mq.ErrUnknownTopicOrPartition) && stored.Partition >= b.partitions(stored.Topic)
 		if !deleted || ctx.Err() != nil {
+			// Either error shows that the producer's sequence has moved on, so the record is written.
 			return gateway.Ignore(err, mq.ErrOutOfOrderSequenceNumber, mq.ErrDuplicateSequenceNumber)
 		}
 	}
 
+	return b.writeWithNewSequenceID(ctx, r, save)
+}
+
+// writeWithNewSequenceID borrows a producer from the pool, saves its next sequence id, and then sends the record.
+func (b *backend) writeWithNewSequenceID(ctx context.Context, r *mq.Record, save func(*session.SequenceID) error) error {
 	r.Partition = mq.DefaultPartitioner(r, b.partitions(r.Topic), 0)
 	idle := b.sequences.of(mq.TopicPartition{Topic: r.Topic, Partition: r.Partition})
-	var sequenceID, next *session.SequenceID
+	var sequenceID *session.SequenceID
+	var next *session.SequenceID // goes back to the pool; if it stays nil, the producer is dropped
 	select {
 	case sequenceID = <-idle:
 		defer func() { idle <- next }()
@@ -94,11 +103,15 @@ func (b *backend) writeOnce(ctx context.Context, r *mq.Record, stored *session.S
 	if errors.Is(err, mq.ErrOutOfOrderSequenceNumber) {
 		return fmt.Errorf("%w: %w", errVoidSequenceID, err)
 	}
-	if err == nil && sequenceID.Sequence < math.MaxInt32 {
+	if err != nil {
+		return err
+	}
+
+	if sequenceID.Sequence < math.MaxInt32 {
 		next = new(*sequenceID)
 		next.Sequence++
 	}
-	return err
+	return nil
 }
 
 // clearSequenceIDs removes the sequence ids of a session's written publications, and reports whether it removed any.
@@ -114,16 +127,16 @@ func (b *backend) clearSequenceIDs(ctx context.Context, state *session.State) (c
 }
 
 // isWritten reports whether all in-sync replicas say that they have a sequence id's record. A failure counts as no.
-func (b *backend) isWritten(ctx context.Context, t *session.SequenceID) bool {
+func (b *backend) isWritten(ctx context.Context, id *session.SequenceID) bool {
 	ctx, cancel := context.WithTimeout(ctx, endsTimeout)
 	defer cancel()
-	info, _ := b.kafka.DescribeTopic(ctx, t.Topic) // after an error it has no partitions
+	info, _ := b.kafka.DescribeTopic(ctx, id.Topic) // after an error it has no partitions
 	reached := func(p kmsg.DescribeProducersResponseTopicPartitionActiveProducer) bool {
-		return p.ProducerID == t.Producer && p.LastSequence >= t.Sequence
+		return p.ProducerID == id.Producer && p.LastSequence >= id.Sequence
 	}
 	lacks := func(broker int32) bool {
 		resp, err := b.kafka.RoundTrip(ctx, broker, &kmsg.DescribeProducersRequest{
-			Topics: []kmsg.DescribeProducersRequestTopic{{Topic: t.Topic, Partitions: []int32{t.Partition}}},
+			Topics: []kmsg.DescribeProducersRequestTopic{{Topic: id.Topic, Partitions: []int32{id.Partition}}},
 		})
 		if err != nil {
 			return true
@@ -131,7 +144,7 @@ func (b *backend) isWritten(ctx context.Context, t *session.SequenceID) bool {
 		topics := resp.(*kmsg.DescribeProducersResponse).Topics
 		return len(topics) != 1 || len(topics[0].Partitions) != 1 || !slices.ContainsFunc(topics[0].Partitions[0].ActiveProducers, reached)
 	}
-	replicas := inSync(info, t.Partition)
+	replicas := inSync(info, id.Partition)
 	return len(replicas) > 0 && !slices.ContainsFunc(replicas, lacks)
 }
 

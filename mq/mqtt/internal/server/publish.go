@@ -51,34 +51,38 @@ func recordSize(r *mq.Record) int {
 	return size
 }
 
+// publish handles a PUBLISH. It returns an error only if the connection must end.
 func (c *conn) publish(p *packet.Publish) error {
 	if err := c.resolveAlias(p); err != nil {
 		return err
 	}
 	pub := &publication{c: c, record: recordOf(c.b.g.route(p.Topic), p, c.sender, &c.b.dates), id: p.ID, qos: p.QoS}
 	sequenceID, repeated, err := c.admit(pub)
-	switch {
-	case err != nil:
+	if err != nil {
 		return gateway.Ignore(err, errDraining)
-	case repeated && sequenceID == nil, isBridgeState(p.Topic):
+	}
+
+	alreadyWritten := repeated && sequenceID == nil
+	switch {
+	case alreadyWritten, isBridgeState(p.Topic):
 		err = errDiscarded
 	case !c.may(Publish, p.Topic): // a retransmission is checked too, since it may name another topic
 		err = refusal(packet.NotAuthorized, "the client may not publish to %.200q", p.Topic)
 	case p.Retain && !repeated:
-		err = c.b.retained.checkSpace(&pub.record, c.info.User, true)
+		err = c.b.retained.checkSpace(&pub.record, c.info.User, checkAndReserve)
 		pub.retain = err == nil
 	}
-
-	switch {
-	case err != nil:
+	if err != nil {
 		c.staging.Wait() // a refusal may end the connection, and must not take earlier publications with it
 		pub.finish(err)
-	case p.QoS == 2 && (c.durable || repeated):
-		pub.finish(c.writeOnce(pub, sequenceID))
-	default:
-		return c.send(pub)
+		return nil
 	}
-	return nil
+
+	if p.QoS == 2 && (c.durable || repeated) {
+		pub.finish(c.writeOnce(pub, sequenceID))
+		return nil
+	}
+	return c.send(pub)
 }
 
 var (
@@ -88,24 +92,34 @@ var (
 	errDraining = errors.New("draining")
 )
 
+// resolveAlias fills in the topic of a packet that has only an alias. A packet that has both defines the alias.
 func (c *conn) resolveAlias(p *packet.Publish) error {
-	switch alias := p.Properties.TopicAlias; {
-	case alias == 0:
-	case alias > aliasesMax:
-		return c.violation(packet.TopicAliasInvalid, "the topic alias exceeds the announced maximum")
-	case p.Topic != "":
-		if err := c.account.Grant(aliasBytes(p.Topic) - aliasBytes(c.aliases[alias])); err != nil {
-			return overBudget(err)
-		}
-		if c.aliases == nil {
-			c.aliases = map[uint16]string{}
-		}
-		c.aliases[alias] = p.Topic
-	default:
-		if p.Topic = c.aliases[alias]; p.Topic == "" {
-			return c.violation(packet.ProtocolError, "the topic alias stands for no topic")
-		}
+	alias := p.Properties.TopicAlias
+	if alias == 0 {
+		return nil
 	}
+	if alias > aliasesMax {
+		return c.violation(packet.TopicAliasInvalid, "the topic alias exceeds the announced maximum")
+	}
+	if p.Topic != "" {
+		return c.defineAlias(alias, p.Topic)
+	}
+
+	p.Topic = c.aliases[alias]
+	if p.Topic == "" {
+		return c.violation(packet.ProtocolError, "the topic alias stands for no topic")
+	}
+	return nil
+}
+
+func (c *conn) defineAlias(alias uint16, topic string) error {
+	if err := c.account.Grant(aliasBytes(topic) - aliasBytes(c.aliases[alias])); err != nil {
+		return overBudget(err)
+	}
+	if c.aliases == nil {
+		c.aliases = map[uint16]string{}
+	}
+	c.aliases[alias] = topic
 	return nil
 }
 
@@ -122,19 +136,21 @@ func (c *conn) admit(pub *publication) (_ *session.SequenceID, repeated bool, _ 
 	err := c.awaitLocked(c.ctx, func() bool {
 		return max(c.mu.pending, len(c.mu.acks)) < receiveMax && c.mu.pendingBytes < pendingBytesMax
 	})
-	if err == nil && c.mu.draining {
-		err = errDraining
-	}
-	if err != nil || pub.qos == 0 {
+	switch {
+	case err != nil:
 		return nil, false, err
+	case c.mu.draining:
+		return nil, false, errDraining
+	case pub.qos == 0:
+		return nil, false, nil
 	}
 
 	var sequenceID *session.SequenceID
 	if pub.qos == 2 {
-		sequenceID, repeated = c.mu.s.Received(pub.id)
+		sequenceID, repeated = c.mu.session.Received(pub.id)
 	}
 
-	if !repeated && c.limits.Version == packet.V5 && c.mu.s.ReceivedCount() >= receiveMax {
+	if !repeated && c.limits.Version == packet.V5 && c.mu.session.ReceivedCount() >= receiveMax {
 		return nil, false, c.violation(packet.ReceiveMaximumExceeded, "too many publications await PUBREL")
 	}
 	c.mu.acks = append(c.mu.acks, pub)
@@ -155,7 +171,7 @@ func (c *conn) send(pub *publication) error {
 	c.mu.pending++
 	c.mu.pendingBytes += pub.size
 	if pub.qos == 2 {
-		c.mu.s.Receive(pub.id, nil)
+		c.mu.session.Receive(pub.id, nil)
 		c.recountQueueLocked()
 	}
 	staged := c.stageLocked(pub)
@@ -192,27 +208,32 @@ func (c *conn) awaitWritten() error {
 // writeOnce writes a publication of QoS 2 that the client may retransmit to another gateway. sequenceID is nil unless
 // this packet is such a retransmission.
 func (c *conn) writeOnce(pub *publication, sequenceID *session.SequenceID) error {
-	err := c.awaitWritten() // the producer's records must not be overtaken
-	if err == nil && pub.retain {
-		err = c.retain([]*publication{pub})[0]
+	if err := c.awaitWritten(); err != nil { // the producer's records must not be overtaken
+		return err
+	}
+	if pub.retain {
+		if errs := c.retain([]*publication{pub}); errs[0] != nil {
+			return errs[0]
+		}
 	}
 
-	note := func(sequenceID *session.SequenceID) {
-		c.mu.Lock()
-		defer c.mu.Unlock()
-		c.mu.s.Receive(pub.id, sequenceID)
-		c.mu.changed = true // save soon: a stored sequence id is useless once the brokers forget its producer
+	save := func(sequenceID *session.SequenceID) error {
+		c.noteReceived(pub.id, sequenceID)
+		return c.save(c.ctx)
 	}
-	if err == nil {
-		err = c.b.writeOnce(c.ctx, &pub.record, sequenceID, func(sequenceID *session.SequenceID) error {
-			note(sequenceID)
-			return c.save(c.ctx)
-		})
+	if err := c.b.writeOnce(c.ctx, &pub.record, sequenceID, save); err != nil {
+		return err
 	}
-	if err == nil {
-		note(nil)
-	}
-	return err
+	c.noteReceived(pub.id, nil)
+	return nil
+}
+
+// noteReceived records a publication of QoS 2 in the session. sequenceID is nil once the record is written.
+func (c *conn) noteReceived(packetID uint16, sequenceID *session.SequenceID) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.mu.session.Receive(packetID, sequenceID)
+	c.mu.dirty = true // save soon: a stored sequence id is useless once the brokers forget its producer
 }
 
 // refusalOf returns the reason if err is a final refusal. It returns nil if the record may have been written, or if
@@ -234,10 +255,6 @@ func refusalOf(err error) *packet.Error {
 
 // finish records the outcome of a publication, and sends the acknowledgements that are next in order. It does not
 // block.
-//
-// MQTT 5 has reason codes for a refusal. A client of an earlier version would take any acknowledgement for success, so
-// the gateway disconnects it instead. After a temporary failure the gateway disconnects a client of any version, so
-// that the client sends the message again.
 func (pub *publication) finish(err error) {
 	c := pub.c
 	c.account.Release(pub.reserved)
@@ -246,23 +263,7 @@ func (pub *publication) finish(err error) {
 	}
 	pub.record = mq.Record{} // the publication may wait long in acks, where no budget counts its payload
 
-	var refused *packet.Error // the code for the acknowledgement
-	var failed *packet.Error  // the reason to disconnect
-	switch {
-	case err == nil:
-		c.b.g.counts.published.Add(1)
-	case errors.Is(err, errDiscarded):
-	default:
-		c.b.g.counts.refusedPublications.Add(1)
-		if refused = refusalOf(err); refused == nil {
-			failed = c.failure(err)
-		} else {
-			c.b.log.Info("the MQTT gateway refuses a publication", "client", c.info.ID, "reason", err)
-			if pub.qos > 0 && c.limits.Version != packet.V5 {
-				failed = refused
-			}
-		}
-	}
+	refused, failed := pub.classify(err)
 
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -270,9 +271,9 @@ func (pub *publication) finish(err error) {
 		c.mu.pending--
 		c.mu.pendingBytes -= pub.size
 	}
-	wake.Up(c.changed)
+	wake.Up(c.wakeReader)
 	if pub.qos == 2 && (refused != nil || errors.Is(err, errVoidSequenceID)) {
-		c.mu.s.Forget(pub.id)
+		c.mu.session.Forget(pub.id)
 	}
 	if failed != nil {
 		c.stopLocked(failed)
@@ -286,21 +287,46 @@ func (pub *publication) finish(err error) {
 	c.acknowledgeLocked()
 }
 
+// classify counts the outcome of a publication, and decides what the client learns. refused has the code for a negative
+// acknowledgement, and failed the reason to disconnect the client. Both are nil for a positive acknowledgement.
+func (pub *publication) classify(err error) (refused, failed *packet.Error) {
+	c := pub.c
+	switch {
+	case err == nil:
+		c.b.g.counts.published.Add(1)
+		return nil, nil
+	case errors.Is(err, errDiscarded):
+		return nil, nil
+	}
+
+	c.b.g.counts.refusedPublications.Add(1)
+	refused = refusalOf(err)
+	if refused == nil { // the failure is temporary, and a client sends the message again when it reconnects
+		return nil, c.failure(err)
+	}
+
+	c.b.log.Info("the MQTT gateway refuses a publication", "client", c.info.ID, "reason", err)
+	if pub.qos > 0 && c.limits.Version != packet.V5 { // such a client would take any acknowledgement for success
+		return refused, refused
+	}
+	return refused, nil
+}
+
 // acknowledgeLocked acknowledges the finished publications at the head of acks.
 func (c *conn) acknowledgeLocked() {
 	n := 0
 	for ; n < len(c.mu.acks) && c.mu.acks[n].done; n++ {
 		if pub := c.mu.acks[n]; pub.qos == 1 {
-			c.mu.s.Reply(&packet.Puback{ID: pub.id, Code: pub.code})
+			c.mu.session.Reply(&packet.Puback{ID: pub.id, Code: pub.code})
 		} else {
-			c.mu.s.Reply(&packet.Pubrec{ID: pub.id, Code: pub.code})
+			c.mu.session.Reply(&packet.Pubrec{ID: pub.id, Code: pub.code})
 		}
 	}
 
 	if n == 0 {
 		return
 	}
-	if n == len(c.mu.acks) && cap(c.mu.acks) <= 64 {
+	if n == len(c.mu.acks) && cap(c.mu.acks) <= 64 { // reuse a small array
 		c.mu.acks = slices.Delete(c.mu.acks, 0, n)
 	} else {
 		clear(c.mu.acks[:n])

@@ -18,6 +18,10 @@ import (
 //     buffer.
 //  2. That sum sets the pressure. The higher the pressure, the less offer queues and the less the writer copies.
 //  3. Under pressure, checkQueue disconnects a client that holds more than its allowance and takes no message.
+//
+// Clients share a message's memory. A large message that is being written, or is next, is therefore pinned: it is
+// reference-counted, and counts once for all those clients. A client is starved if pressure has kept a message out of
+// its empty queue. No write will then restart its delivery, so checkQueue does.
 
 const (
 	// queueBytesMax bounds the messages that wait in memory for one client. queueBytesMin is the bound under pressure.
@@ -71,10 +75,10 @@ type queues struct {
 	// These are the parts of bytes that exceed the clients' allowances. Only they cause pressure, because the gateway
 	// never takes an allowance back, and the pressure would then never end.
 	beyondSmall, beyondOrdinary atomic.Int64
-	starving                    atomic.Bool // a client may have a starvedBytes
+	starving                    atomic.Bool // some client may be starved
 
 	mu   sync.Mutex
-	pins map[*session.Message]int
+	pins map[*session.Message]int // the reference counts
 }
 
 // queueCount is one client's part of the queues.
@@ -121,7 +125,7 @@ func (q *queues) addPinned(bytes int) {
 	q.beyondOrdinary.Add(int64(bytes))
 }
 
-// pin replaces the message in one of a client's slots. Either message may be nil.
+// pin pins m in place of the message in slot, which is a queueCount's first or writing. Either message may be nil.
 func (q *queues) pin(slot **session.Message, m *session.Message) {
 	old := *slot
 	if old == m {
@@ -151,19 +155,19 @@ func (c *conn) offer(d session.Delivery, level pressure) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	admitted := c.mu.queue.admits(d.Size(), level)
-	if !admitted && c.mu.s.QueuedBytes() == 0 { // no write will restart the delivery, so checkQueue must
+	if !admitted && c.mu.session.QueuedBytes() == 0 {
 		c.mu.queue.starvedBytes = d.Size()
 		c.b.queues.starving.Store(true)
 		return false
 	}
 
-	if !admitted || !c.mu.s.Offer(d, level.queueBytes()) {
+	if !admitted || !c.mu.session.Offer(d, level.queueBytes()) {
 		c.mu.behind = true
 		return false
 	}
 
 	c.recountQueueLocked()
-	if !c.mu.writing && !c.mu.s.Idle() {
+	if !c.mu.writing && !c.mu.session.Idle() {
 		c.flushLocked()
 	}
 	return true
@@ -173,15 +177,15 @@ func (c *conn) offer(d session.Delivery, level pressure) bool {
 func (c *conn) offerShared(d session.Delivery, credit int) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if c.mu.stopped || c.mu.broken || !c.mu.s.WantsShared(credit) {
+	if c.mu.stopped || c.mu.broken || !c.mu.session.WantsShared(credit) {
 		return false
 	}
 	level := c.b.queues.pressure()
-	if !c.mu.queue.admits(d.Size(), level) || c.mu.s.QueuedBytes() > level.queueBytes() {
+	if !c.mu.queue.admits(d.Size(), level) || c.mu.session.QueuedBytes() > level.queueBytes() {
 		return false
 	}
 
-	c.mu.s.Offer(d, math.MaxInt)
+	c.mu.session.Offer(d, math.MaxInt)
 	c.recountQueueLocked()
 	c.flushLocked()
 	return true
@@ -189,8 +193,8 @@ func (c *conn) offerShared(d session.Delivery, credit int) bool {
 
 // recountQueueLocked brings the client's part of the queues up to date.
 func (c *conn) recountQueueLocked() {
-	bytes := c.mu.s.HeldBytes() + c.mu.queue.bufferBytes
-	if first := c.mu.s.First(); first != nil && first.Size > ordinaryBytes {
+	bytes := c.mu.session.HeldBytes() + c.mu.queue.bufferBytes
+	if first := c.mu.session.First(); first != nil && first.Size > ordinaryBytes {
 		c.setCountLocked(bytes-first.Size, first)
 	} else {
 		c.setCountLocked(bytes, nil)
@@ -217,7 +221,8 @@ func (c *conn) uncountQueue() {
 func (c *conn) checkQueue() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	q, level := &c.mu.queue, c.b.queues.pressure()
+	q := &c.mu.queue
+	level := c.b.queues.pressure()
 	if q.starvedBytes > 0 && q.admits(q.starvedBytes, level) {
 		q.starvedBytes = 0
 		c.mu.behind = true

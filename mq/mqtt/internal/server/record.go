@@ -31,13 +31,14 @@ const (
 )
 
 const (
-	// subjectBytesMax is the longest topic that is repeated as a subject.
+	// subjectBytesMax is the longest topic that is repeated in headerSubject, by which job queues can filter records.
 	subjectBytesMax = 1024
 	// messageBytes is the memory for a message beyond its topic and payload. It is also more than a PUBLISH packet's
 	// overhead, so Message.Size bounds the packet.
 	messageBytes = 192
 )
 
+// digits is sliced for the values of one-digit headers, which then need no allocation.
 var digits = []byte("012")
 
 func isReserved(header string) bool {
@@ -57,7 +58,7 @@ func (g *Gateway) route(name string) string {
 // recordOf returns a publication as a record of a Kafka topic. It shares memory with p.
 func recordOf(topic string, p *packet.Publish, sender []byte, clocks *dates) mq.Record {
 	n := len(p.Topic)
-	texts := append(make([]byte, 0, 2*n), p.Topic...)
+	texts := append(make([]byte, 0, 2*n), p.Topic...) // one allocation for the key and the subject
 	r := mq.Record{Topic: topic, Key: texts[:n:n], Value: p.Payload, Headers: make([]mq.Header, 0, 3+len(p.Properties.User))}
 	if r.Value == nil {
 		r.Value = []byte{} // nil would be a tombstone
@@ -153,6 +154,7 @@ func messageOf(log, name string, r *mq.Record, clocks *dates) *session.Message {
 				m.Expiry = expiryOf(r, int64(seconds), clocks)
 			}
 		case headerSubject, headerClocks:
+			continue // these are not for subscribers
 		default:
 			addProperty(m, h)
 		}
@@ -170,6 +172,7 @@ func expiryOf(r *mq.Record, seconds int64, clocks *dates) *session.Expiry {
 	return &session.Expiry{Millis: 1000 * max(seconds, 1), Since: since} // 0 would expire on its way through the log
 }
 
+// addProperty converts a record's header to a property of the message, unless MQTT cannot carry the header.
 func addProperty(m *session.Message, h mq.Header) {
 	if m.Properties == nil {
 		m.Properties = new(packet.Properties)
@@ -177,10 +180,16 @@ func addProperty(m *session.Message, h mq.Header) {
 	}
 	m.Size += 32 + len(h.Key) + len(h.Value)
 	p, text := m.Properties, string(h.Value)
-	switch name, escaped := strings.CutPrefix(h.Key, headerUser); {
-	case h.Key == headerCorrelation && len(text) < 1<<16:
+	if h.Key == headerCorrelation && len(text) < 1<<16 { // the only property that may be binary
 		p.CorrelationData = []byte(text)
-	case !packet.ValidString(text):
+		return
+	}
+	if !packet.ValidString(text) {
+		return
+	}
+
+	name, escaped := strings.CutPrefix(h.Key, headerUser)
+	switch {
 	case h.Key == headerUTF8:
 		p.PayloadIsUTF8 = packet.Some(text == "1")
 	case h.Key == headerContentType:

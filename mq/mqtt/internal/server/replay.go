@@ -10,7 +10,8 @@ import (
 )
 
 // A client that is behind may need records that the index lacks. A consumer for each such client would read the log
-// thousands of times, so clients share a few readers, the replays.
+// thousands of times, so clients share a few readers, the replays. The tail is the reader of new records (feed.go), and
+// the index is the cache of messages for stored sessions (from_index.go).
 //
 // Invariant: in each partition a replay offers only the records below the tail's offset. The tail offers all others.
 //  1. requestReplayLocked puts the client on the waiting list, and starts a goroutine unless replaysMax are running.
@@ -43,12 +44,19 @@ func (f *feed) requestReplayLocked(c *conn) {
 	f.mu.waiting = append(f.mu.waiting, c)
 	if f.mu.replays < replaysMax {
 		f.mu.replays++
-		f.b.wg.Go(func() {
-			<-f.indexLoading.Done()
-			for r, starts := f.nextReplay(); r != nil; r, starts = f.nextReplay() {
-				f.replay(r, starts)
-			}
-		})
+		f.b.wg.Go(f.runReplays)
+	}
+}
+
+// runReplays runs one replay after another, until no client waits.
+func (f *feed) runReplays() {
+	<-f.indexLoading.Done()
+	for {
+		r, starts := f.nextReplay()
+		if r == nil {
+			return
+		}
+		f.replay(r, starts)
 	}
 }
 
@@ -73,27 +81,21 @@ func (f *feed) nextReplay() (*reader, map[mq.TopicPartition]int64) {
 		return nil, nil
 	}
 
+	// The replay's range begins empty, and each member widens it.
 	r := &reader{next: f.mu.tail.next.Clone(), members: map[*conn]struct{}{}, behind: map[mq.TopicPartition]bool{}}
 	r.indexedFrom = f.mu.tail.next.Clone()
 	for _, list := range r.indexedFrom {
 		clear(list)
 	}
 
-	first := f.lagLocked(f.mu.waiting[0])
+	firstLag := f.lagLocked(f.mu.waiting[0])
 	f.mu.waiting = slices.DeleteFunc(f.mu.waiting, func(c *conn) bool {
-		if lag := f.lagLocked(c); max(lag, first) > 2*min(lag, first)+replaySlack {
-			return false
+		lag := f.lagLocked(c)
+		similarLag := max(lag, firstLag) <= 2*min(lag, firstLag)+replaySlack
+		if similarLag {
+			f.joinReplayLocked(c, r)
 		}
-		f.moveLocked(c, r)
-		subs := c.plainSubscriptions()
-		for log, list := range r.next {
-			for p := range list {
-				list[p] = min(list[p], c.position.floor.At(log, int32(p)))
-				indexed := f.mu.index.Since(subs, backlog.Partition{Log: log, Number: int32(p)}, f.mu.tail.next[log][p])
-				r.indexedFrom[log][p] = max(r.indexedFrom[log][p], indexed)
-			}
-		}
-		return true
+		return similarLag
 	})
 
 	starts := f.startsOf(r.next)
@@ -104,6 +106,20 @@ func (f *feed) nextReplay() (*reader, map[mq.TopicPartition]int64) {
 		r.behind[tp] = true
 	}
 	return r, starts
+}
+
+// joinReplayLocked makes a client a member of a replay that has not started. It widens the replay's range, from r.next
+// to r.indexedFrom, to the records that the client needs and the index lacks.
+func (f *feed) joinReplayLocked(c *conn, r *reader) {
+	f.moveLocked(c, r)
+	subs := c.plainSubscriptions()
+	for log, next := range r.next {
+		for p := range next {
+			next[p] = min(next[p], c.position.floor.At(log, int32(p)))
+			indexed := f.mu.index.Since(subs, backlog.Partition{Log: log, Number: int32(p)}, f.mu.tail.next[log][p])
+			r.indexedFrom[log][p] = max(r.indexedFrom[log][p], indexed)
+		}
+	}
 }
 
 // replay runs a replay until it is finished, or has had its turn.
@@ -120,27 +136,43 @@ func (f *feed) replay(r *reader, starts map[mq.TopicPartition]int64) {
 		return
 	}
 	defer consumer.Close()
-	for began, more := time.Now(), true; more && f.b.ctx.Err() == nil; {
-		f.b.readFor(f.b.ctx, positionPoll, consumer, func(record *mq.Record) bool {
-			f.mu.Lock()
-			defer f.mu.Unlock()
-			tp := mq.TopicPartition{Topic: record.Topic, Partition: record.Partition}
-			if f.advanceLocked(r, tp, record.Offset) {
-				f.offerLocked(r, f.logs[tp.Topic], record)
-				f.advanceLocked(r, tp, record.Offset+1)
-			}
-			return f.unfinishedLocked(r)
-		})
+
+	began := time.Now()
+	for f.b.ctx.Err() == nil {
+		f.b.readFor(f.b.ctx, positionPoll, consumer, func(record *mq.Record) bool { return f.takeReplayed(r, record) })
+
 		f.mu.Lock()
-		for tp := range r.behind {
-			at, _ := consumer.Position(tp) // negative with an error
-			f.advanceLocked(r, tp, at)
-		}
-		for c := range r.members {
-			f.reportOfferedLocked(c)
-		}
-		more = f.unfinishedLocked(r) && (len(f.mu.waiting) == 0 || time.Since(began) < replayTurn)
+		f.followConsumerLocked(r, consumer)
+		finished := !f.unfinishedLocked(r)
+		turnOver := len(f.mu.waiting) > 0 && time.Since(began) >= replayTurn
 		f.mu.Unlock()
+		if finished || turnOver {
+			return
+		}
+	}
+}
+
+// takeReplayed handles a replay's next record, and reports whether the replay should keep reading.
+func (f *feed) takeReplayed(r *reader, record *mq.Record) bool {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	tp := mq.TopicPartition{Topic: record.Topic, Partition: record.Partition}
+	if f.advanceLocked(r, tp, record.Offset) {
+		f.offerLocked(r, f.logs[tp.Topic], record)
+		f.advanceLocked(r, tp, record.Offset+1)
+	}
+	return f.unfinishedLocked(r)
+}
+
+// followConsumerLocked moves a replay to its consumer's position, which may lie beyond transaction markers and gaps,
+// and reports that progress to the members' sessions.
+func (f *feed) followConsumerLocked(r *reader, consumer *mq.Consumer) {
+	for tp := range r.behind {
+		at, _ := consumer.Position(tp) // negative with an error
+		f.advanceLocked(r, tp, at)
+	}
+	for c := range r.members {
+		f.reportOfferedLocked(c)
 	}
 }
 
@@ -173,7 +205,8 @@ func (f *feed) unfinishedLocked(r *reader) bool {
 // record at that offset.
 func (f *feed) advanceLocked(r *reader, tp mq.TopicPartition, offset int64) bool {
 	log := f.logs[tp.Topic]
-	next, end := &r.next[log][tp.Partition], f.mu.tail.next[log][tp.Partition]
+	next := &r.next[log][tp.Partition]
+	end := f.mu.tail.next[log][tp.Partition]
 	if !r.behind[tp] || offset < *next {
 		return false
 	}

@@ -9,6 +9,7 @@ import (
 	"github.com/vivarium-go/vivarium/internal/base/retry"
 	"github.com/vivarium-go/vivarium/mq"
 	"github.com/vivarium-go/vivarium/mq/internal/gateway"
+	"github.com/vivarium-go/vivarium/mq/mqtt/internal/backlog"
 	"github.com/vivarium-go/vivarium/mq/mqtt/internal/session"
 )
 
@@ -16,7 +17,7 @@ import (
 // thousands of sessions need such messages at once.
 //
 // Invariant: the gateway runs at most one read of unacknowledged messages in each partition.
-//  1. findSent takes the messages that the index has.
+//  1. findSent takes the messages that are cached in the index (from_index.go).
 //  2. readSent groups the other positions by partition, and adds them to that partition's next batch.
 //  3. readResends reads one batch after another, and wakes the sessions that wait for each.
 
@@ -49,28 +50,9 @@ func (c *conn) findSent(ctx context.Context, sent []session.Sent) (map[session.P
 
 // readSent returns the messages whose PUBLISH must be repeated, as far as their logs still have them.
 func (b *backend) readSent(ctx context.Context, sent []session.Sent) (map[session.Position]*session.Message, error) {
-	topics := map[string]string{b.retained.log: b.cfg.retainedTopic()}
-	for topic, log := range b.feed.logs {
-		topics[log] = topic
-	}
-
-	wanted := map[session.Position][]int64{} // offsets by partition; the key's Offset is 0
-	for _, s := range sent {
-		if _, known := topics[s.Log]; !known { // only other gateways have a route to the topic, or it has gone
-			topic := topicOf(s.Log)
-			info, err := b.kafka.DescribeTopic(ctx, topic)
-			if gateway.Ignore(err, mq.ErrUnknownTopicOrPartition, mq.ErrTopicAuthorizationFailed) != nil {
-				return nil, err
-			}
-			topics[s.Log] = ""
-			if err == nil && logName(info) == s.Log {
-				topics[s.Log] = topic
-			}
-		}
-		if !s.Released && topics[s.Log] != "" {
-			partition := session.Position{Log: s.Log, Partition: s.Partition}
-			wanted[partition] = append(wanted[partition], s.Offset)
-		}
+	wanted, err := b.offsetsToResend(ctx, sent)
+	if err != nil {
+		return nil, err
 	}
 	if len(wanted) == 0 {
 		return nil, nil
@@ -78,17 +60,18 @@ func (b *backend) readSent(ctx context.Context, sent []session.Sent) (map[sessio
 
 	feedEnds := b.feed.ends.find()
 	found := map[session.Position]*session.Message{}
-	for at, offsets := range wanted {
+	for partition, offsets := range wanted {
 		ends := feedEnds
-		if at.Log == b.retained.log {
+		if partition.Log == b.retained.log {
 			ends = b.retained.ends.find()
 		}
-		last := session.Position{Log: at.Log, Partition: at.Partition, Offset: slices.Max(offsets)}
-		if end := endIn(ends, at.Log, at.Partition); end <= last.Offset && b.hasLost(ctx, last) {
+		// After an unclean election the log may end before these offsets, and a read would wait for them in vain.
+		last := session.Position{Log: partition.Log, Partition: partition.Number, Offset: slices.Max(offsets)}
+		if end := endIn(ends, partition.Log, partition.Number); end <= last.Offset && b.hasLost(ctx, last) {
 			offsets = slices.DeleteFunc(offsets, func(offset int64) bool { return offset >= end })
 		}
 
-		batch := b.joinResend(at, offsets)
+		batch := b.joinResend(partition, offsets)
 		select {
 		case <-batch.done:
 		case <-ctx.Done():
@@ -106,11 +89,36 @@ func (b *backend) readSent(ctx context.Context, sent []session.Sent) (map[sessio
 	return found, nil
 }
 
+// offsetsToResend groups the messages whose PUBLISH must be repeated by partition. It leaves out the logs that the
+// gateway can no longer read.
+func (b *backend) offsetsToResend(ctx context.Context, sent []session.Sent) (map[backlog.Partition][]int64, error) {
+	readable := map[string]bool{b.retained.log: true}
+	for _, log := range b.feed.logs {
+		readable[log] = true
+	}
+
+	wanted := map[backlog.Partition][]int64{}
+	for _, s := range sent {
+		if _, known := readable[s.Log]; !known { // only other gateways have a route to the topic, or it has gone
+			info, err := b.kafka.DescribeTopic(ctx, topicOf(s.Log))
+			if gateway.Ignore(err, mq.ErrUnknownTopicOrPartition, mq.ErrTopicAuthorizationFailed) != nil {
+				return nil, err
+			}
+			readable[s.Log] = err == nil && logName(info) == s.Log
+		}
+		if readable[s.Log] && !s.Released {
+			partition := backlog.Partition{Log: s.Log, Number: s.Partition}
+			wanted[partition] = append(wanted[partition], s.Offset)
+		}
+	}
+	return wanted, nil
+}
+
 // resends holds the reads of unacknowledged messages that wait for their turn. Each partition has its own turns, so one
 // without a leader holds up no other.
 type resends struct {
 	mu      sync.Mutex
-	waiting map[session.Position][]*resendBatch // by partition, with Offset 0; the first batch is being read
+	waiting map[backlog.Partition][]*resendBatch // the first batch is being read
 }
 
 // resendBatch is one read for up to workers sessions, whose messages are often neighbours after an outage.
@@ -124,11 +132,12 @@ type resendBatch struct {
 }
 
 // joinResend returns the batch that will read some offsets of a partition.
-func (b *backend) joinResend(partition session.Position, offsets []int64) *resendBatch {
+func (b *backend) joinResend(partition backlog.Partition, offsets []int64) *resendBatch {
 	b.resends.mu.Lock()
 	defer b.resends.mu.Unlock()
 	batches := b.resends.waiting[partition]
-	if len(batches) < 2 || batches[len(batches)-1].sessions == workers {
+	canJoinLast := len(batches) > 1 && batches[len(batches)-1].sessions < workers // the first is already being read
+	if !canJoinLast {
 		batches = append(batches, &resendBatch{done: make(chan struct{}), found: map[int64]*session.Message{}})
 		b.resends.waiting[partition] = batches
 	}
@@ -144,32 +153,38 @@ func (b *backend) joinResend(partition session.Position, offsets []int64) *resen
 
 // readResends reads the batches of a partition until none is left. After a failure all waiting batches fail too.
 // Otherwise the batches of clients that have given up would pile up.
-func (b *backend) readResends(partition session.Position, batch *resendBatch) {
-	var err error
+func (b *backend) readResends(partition backlog.Partition, batch *resendBatch) {
 	for batch != nil {
-		if err == nil {
-			err = b.readBatch(partition, batch)
+		err := b.readBatch(partition, batch)
+		batch = b.resends.finishFirst(partition, err)
+		for err != nil && batch != nil {
+			batch = b.resends.finishFirst(partition, err)
 		}
-		batch.err = err
-		close(batch.done)
-
-		b.resends.mu.Lock()
-		rest := slices.Delete(b.resends.waiting[partition], 0, 1)
-		b.resends.waiting[partition] = rest
-		batch = nil
-		if len(rest) > 0 {
-			batch = rest[0]
-		}
-		b.resends.mu.Unlock()
 	}
 }
 
-func (b *backend) readBatch(partition session.Position, batch *resendBatch) error {
+// finishFirst wakes the sessions that wait for a partition's first batch, and returns the next batch, or nil.
+func (r *resends) finishFirst(partition backlog.Partition, err error) *resendBatch {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	batches := r.waiting[partition]
+	batches[0].err = err
+	close(batches[0].done)
+
+	batches = slices.Delete(batches, 0, 1)
+	r.waiting[partition] = batches
+	if len(batches) == 0 {
+		return nil
+	}
+	return batches[0]
+}
+
+func (b *backend) readBatch(partition backlog.Partition, batch *resendBatch) error {
 	ctx, cancel := context.WithTimeout(b.ctx, outageMax)
 	defer cancel()
 	slices.Sort(batch.offsets)
 
-	tp := mq.TopicPartition{Topic: topicOf(partition.Log), Partition: partition.Partition}
+	tp := mq.TopicPartition{Topic: topicOf(partition.Log), Partition: partition.Number}
 	return b.readAt(ctx, tp, slices.Compact(batch.offsets), func(r *mq.Record) {
 		name := nameOf(r)
 		if partition.Log == b.retained.log {
@@ -189,7 +204,7 @@ func (b *backend) readAt(ctx context.Context, tp mq.TopicPartition, offsets []in
 		return err
 	}
 	defer consumer.Close()
-	pass := func(next int64) {
+	dropBelow := func(next int64) {
 		i, _ := slices.BinarySearch(offsets, next)
 		offsets = offsets[i:]
 	}
@@ -199,11 +214,11 @@ func (b *backend) readAt(ctx context.Context, tp mq.TopicPartition, offsets []in
 			if _, wanted := slices.BinarySearch(offsets, r.Offset); wanted {
 				take(r)
 			}
-			pass(r.Offset + 1)
+			dropBelow(r.Offset + 1)
 			return len(offsets) > 0 && offsets[0]-r.Offset < resendSkipMax
 		})
 		at, _ := consumer.Position(tp) // negative with an error
-		pass(at)
+		dropBelow(at)
 		if len(offsets) > 0 && at >= 0 && offsets[0]-at >= resendSkipMax-1 {
 			_ = consumer.Seek(tp, offsets[0]) // fails only for a partition that is not assigned
 		}

@@ -46,8 +46,8 @@ type retained struct {
 		bytes    int
 		expiring map[string]string // the unique keys of messages that expire, by MQTT topic
 		replaced map[string]bool   // unique keys of replaced messages, which still need a tombstone
-		next     int64
-		changed  chan struct{} // closed when next changes; nil unless a caller waits
+		next     int64             // the offset of the next record to apply
+		changed  chan struct{}     // closed when next changes; nil unless a caller waits
 
 		reserved      map[string]int // what publications under way add to bytes, by MQTT topic
 		reservedBytes int
@@ -62,7 +62,7 @@ func loadRetained(ctx context.Context, b *backend, info mq.TopicInfo, deadline t
 	t.mu.expiring = map[string]string{}
 	t.mu.replaced = map[string]bool{}
 	t.mu.reserved = map[string]int{}
-	list, leaderless, err := b.stableEnds(ctx, info.Name, deadline)
+	ends, leaderless, err := b.stableEnds(ctx, info.Name, deadline)
 	if err != nil {
 		return nil, err
 	}
@@ -73,27 +73,31 @@ func loadRetained(ctx context.Context, b *backend, info mq.TopicInfo, deadline t
 		return nil, err
 	}
 
-	b.wg.Go(func() {
-		defer consumer.Close()
-		backoff := retry.Backoff{First: positionPoll, Max: time.Second}
-		for round := 1; b.ctx.Err() == nil; round++ {
-			b.readFor(b.ctx, backoff.Delay(round), consumer, t.take)
-			at, _ := consumer.Position(tp) // negative with an error
-			t.mu.Lock()
-			t.advanceLocked(at)
-			t.mu.Unlock()
-		}
-	})
+	b.wg.Go(func() { t.follow(consumer, tp) })
 
 	if leaderless != nil {
 		b.wg.Go(t.loadLate)
 		return t, nil
 	}
-	if !t.await(b.ctx, list[0], stepTimeout) {
+	if !t.await(b.ctx, ends[0], stepTimeout) {
 		return nil, errors.Join(fmt.Errorf("topic %s yields no records", info.Name), context.Cause(b.ctx))
 	}
 	t.loaded.Store(true)
 	return t, nil
+}
+
+// follow applies the topic's records to the copy until the backend ends. Between reads it takes the consumer's
+// position, since compaction may have removed the last offsets for which a caller of await waits.
+func (t *retained) follow(consumer *mq.Consumer, tp mq.TopicPartition) {
+	defer consumer.Close()
+	backoff := retry.Backoff{First: positionPoll, Max: time.Second}
+	for round := 1; t.b.ctx.Err() == nil; round++ {
+		t.b.readFor(t.b.ctx, backoff.Delay(round), consumer, t.take)
+		at, _ := consumer.Position(tp) // negative with an error
+		t.mu.Lock()
+		t.advanceLocked(at)
+		t.mu.Unlock()
+	}
 }
 
 // loadLate waits until the topic has a leader and the copy is complete. Then the subscriptions that were made meanwhile
@@ -108,7 +112,7 @@ func (t *retained) loadLate() {
 	}
 	for _, c := range t.b.conns() {
 		c.mu.Lock()
-		if s := c.mu.s; s != nil {
+		if s := c.mu.session; s != nil {
 			s.RetainedPaused = false
 			c.flushLocked()
 		}
@@ -134,7 +138,6 @@ func retainedName(key string) string {
 func (t *retained) take(r *mq.Record) bool {
 	key := string(r.Key)
 	name := retainedName(key)
-	expires := name != key
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if r.Offset < t.mu.next {
@@ -144,36 +147,45 @@ func (t *retained) take(r *mq.Record) bool {
 
 	t.advanceLocked(r.Offset + 1)
 	t.endReservationLocked(name)
-	own := t.mu.expiring[name]
-	staleTombstone := expires && len(r.Value) == 0 && own != key
-	if staleTombstone || !packet.ValidString(name) || filter.CheckName(name) != nil {
-		delete(t.mu.replaced, key)
-		return true
-	}
+	t.applyLocked(name, key, r)
+	return true
+}
 
-	delete(t.mu.expiring, name)
-	if own != "" && own != key {
-		t.mu.replaced[own] = true
+// applyLocked replaces or deletes the retained message of the MQTT topic name. key is the record's key.
+func (t *retained) applyLocked(name, key string, r *mq.Record) {
+	hasUniqueKey := key != name
+	isTombstone := len(r.Value) == 0
+	oldUniqueKey := t.mu.expiring[name]
+	deletesReplaced := isTombstone && hasUniqueKey && key != oldUniqueKey
+	validName := packet.ValidString(name) && filter.CheckName(name) == nil
+	if deletesReplaced || !validName {
+		delete(t.mu.replaced, key)
+		return
 	}
 
 	old, _ := t.mu.names.Get(name)
 	t.mu.bytes -= retainedSize(old)
-	m := messageOf(t.log, name, r, &t.b.dates)
-	full := len(r.Value) > 0 && t.mu.bytes+retainedSize(m) > 2*t.b.cfg.RetainedBytesMax
-	if full { // gateways refuse long before, so Kafka clients have written this much, or the limit was lowered
-		t.b.g.limits.Reached("twice RetainedBytesMax", 2*t.b.cfg.RetainedBytesMax, "", "omitted", fmt.Sprintf("%.256s", name))
+	delete(t.mu.expiring, name)
+	if oldUniqueKey != "" && oldUniqueKey != key {
+		t.mu.replaced[oldUniqueKey] = true
+	}
+	if isTombstone {
+		t.mu.names.Delete(name)
+		return
 	}
 
-	if expires && len(r.Value) > 0 && !full {
+	m := messageOf(t.log, name, r, &t.b.dates)
+	if limit := 2 * t.b.cfg.RetainedBytesMax; t.mu.bytes+retainedSize(m) > limit {
+		// Gateways refuse long before, so Kafka clients have written this much, or the limit was lowered.
+		t.b.g.limits.Reached("twice RetainedBytesMax", limit, "", "omitted", fmt.Sprintf("%.256s", name))
+		t.mu.names.Delete(name)
+		return
+	}
+	t.mu.names.Set(name, m)
+	t.mu.bytes += retainedSize(m)
+	if hasUniqueKey {
 		t.mu.expiring[name] = key
 	}
-	if len(r.Value) == 0 || full {
-		t.mu.names.Delete(name)
-	} else {
-		t.mu.names.Set(name, m)
-		t.mu.bytes += retainedSize(m)
-	}
-	return true
 }
 
 func (t *retained) advanceLocked(next int64) {
@@ -235,9 +247,16 @@ func (t *retained) matching(topicFilter string) (matches []*session.Message) {
 	return matches
 }
 
-// checkSpace refuses a user's publication that would take the retained messages beyond their limit. With reserve, the
-// publication counts from now on, although the copy gets it only after the write.
-func (t *retained) checkSpace(r *mq.Record, user string, reserve bool) error {
+// spaceCheck says whether checkSpace also reserves the space.
+type spaceCheck int
+
+const (
+	checkOnly       spaceCheck = iota // for a will, which may never be sent
+	checkAndReserve                   // the publication counts at once, although the copy gets it only after the write
+)
+
+// checkSpace refuses a user's publication that would take the retained messages beyond their limit.
+func (t *retained) checkSpace(r *mq.Record, user string, mode spaceCheck) error {
 	if len(r.Value) == 0 {
 		return nil
 	}
@@ -250,7 +269,7 @@ func (t *retained) checkSpace(r *mq.Record, user string, reserve bool) error {
 	used := t.mu.bytes + t.mu.reservedBytes
 	limit := t.b.cfg.RetainedBytesMax
 	fits := more <= 0 || used+more <= limit
-	if fits && reserve && more > 0 {
+	if fits && mode == checkAndReserve && more > 0 {
 		t.mu.reserved[name] += more
 		t.mu.reservedBytes += more
 	}
@@ -286,6 +305,7 @@ func (t *retained) probe(ctx context.Context) error {
 		_, err := t.b.kafka.ListOffsets(ctx, t.b.cfg.retainedTopic(), mq.OffsetLatest)
 		if err == nil {
 			t.probed.Store(&began)
+			return ctx.Err()
 		}
 		if !errors.Is(err, mq.ErrLeaderNotAvailable) || retry.Sleep(ctx, gateway.Backoff.Delay(attempts)) != nil {
 			return ctx.Err()

@@ -6,6 +6,9 @@ import (
 	"errors"
 	"time"
 
+	"golang.org/x/sync/errgroup"
+
+	"github.com/vivarium-go/vivarium/internal/base/retry"
 	"github.com/vivarium-go/vivarium/internal/mqtt/sessionadmin"
 	"github.com/vivarium-go/vivarium/mq/internal/gateway"
 	"github.com/vivarium-go/vivarium/mq/mqtt/internal/session"
@@ -24,17 +27,18 @@ import (
 // splitFilterBytes is the size of its subscriptions from which a session that uses QoS 2 is split.
 const splitFilterBytes = 2 << 10
 
-// wantsSave reports whether the stored session is worth bringing up to date.
-func (c *conn) wantsSave(progress int64) bool {
+// wantsSave reports whether the stored session is worth bringing up to date. tailRecords counts the records that the
+// gateway has read, and shows whether the logs have grown since the last save.
+func (c *conn) wantsSave(tailRecords int64) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if c.mu.s == nil || !c.durable || c.mu.stopped {
+	if c.mu.session == nil || !c.durable || c.mu.stopped {
 		return false
 	}
 
-	outdated := c.mu.progress != progress && time.Since(c.mu.saved) > idleSavePeriod
-	mustJoin := c.mu.split && !c.b.allReadSplitSessions()
-	return c.mu.changed || outdated || mustJoin
+	outdated := c.mu.savedTailRecords != tailRecords && time.Since(c.mu.saved) > idleSavePeriod
+	mustJoin := c.mu.split && !c.b.allReadSplitSessions() // an old gateway has appeared
+	return c.mu.dirty || outdated || mustJoin
 }
 
 // save stores the session. If that fails, it stops the connection.
@@ -45,7 +49,7 @@ func (c *conn) save(ctx context.Context) (err error) {
 		return context.Cause(c.ctx)
 	}
 
-	if state, whole := c.snapshot(true); whole {
+	if state, whole := c.snapshot(progressIfPossible); whole {
 		err = c.lock.save(ctx, state)
 	} else {
 		err = c.lock.saveProgress(ctx, state)
@@ -56,28 +60,41 @@ func (c *conn) save(ctx context.Context) (err error) {
 	return err
 }
 
-// snapshot returns the session's state. With maySplit it may return only the progress. The caller holds c.saving.
-func (c *conn) snapshot(maySplit bool) (_ *session.State, whole bool) {
-	f, now := c.b.feed, time.Now()
+// snapshotScope says whether a snapshot may split the session.
+type snapshotScope int
+
+const (
+	wholeSession snapshotScope = iota
+	progressIfPossible
+)
+
+// snapshot returns the session's state, or only its progress if whole is false. The caller holds c.saving.
+func (c *conn) snapshot(scope snapshotScope) (_ *session.State, whole bool) {
+	f := c.b.feed
+	now := time.Now()
+
+	// The feed must offer no message between the reading of the offsets and the snapshot of the queue.
 	f.mu.Lock()
 	offered := f.offeredLocked(c)
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.mu.changed, c.mu.saved, c.mu.progress = false, now, f.tailRecords.Load()
+	c.mu.dirty = false
+	c.mu.saved = now
+	c.mu.savedTailRecords = f.tailRecords.Load()
 	f.mu.Unlock()
 
-	s := c.mu.s
+	s := c.mu.session
 	state := &session.State{ClientID: c.info.ID, Owner: c.lock.owner, Expiry: c.mu.expiry, Saved: c.b.dates.later()}
 	if c.durable && s.ReceivedCount() > 0 {
 		state.Cluster = c.b.clusterID
 	}
 	worthSplitting := c.durable && s.ProgressOnly() && s.FilterBytes() >= splitFilterBytes
-	c.mu.split = maySplit && worthSplitting && c.b.allReadSplitSessions()
+	c.mu.split = scope == progressIfPossible && worthSplitting && c.b.allReadSplitSessions()
 	if c.mu.split {
 		c.lock.serial++
 		state.Progress = c.lock.fence
 		state.Serial = c.lock.serial
-		if c.lock.split {
+		if c.lock.split { // the session's znode already names the progress znode
 			s.SnapshotProgress(state, offered)
 			return state, false
 		}
@@ -104,6 +121,8 @@ func (s *store) sweepProgress(ctx context.Context) error {
 	return err
 }
 
+// usesProgress reports whether a progress znode is still needed. The znode is named after the fence of the connection
+// that wrote it, and that fence exists as long as the connection holds the session's lock.
 func (s *store) usesProgress(ctx context.Context, fence string) (bool, error) {
 	if _, err := s.Do(ctx, zk.ExistsOp(s.Path(fencesDir, fence))); !errors.Is(err, zk.ErrNoNode) {
 		return true, err
@@ -114,4 +133,20 @@ func (s *store) usesProgress(ctx context.Context, fence string) (bool, error) {
 	}
 	state, _, err := s.readState(ctx, s.Path(sessionsDir, sessionadmin.ZnodeName(progress.ClientID)))
 	return state != nil && state.Progress == fence, err
+}
+
+// saveSessions saves sessions periodically. That bounds the messages that clients receive again after a crash, and the
+// records that their next gateway must read.
+func (b *backend) saveSessions() {
+	for retry.Sleep(b.ctx, checkPeriod) == nil {
+		var saving errgroup.Group
+		saving.SetLimit(workers)
+		tailRecords := b.feed.tailRecords.Load()
+		for _, c := range b.conns() {
+			if c.wantsSave(tailRecords) {
+				saving.Go(func() error { return c.save(c.ctx) })
+			}
+		}
+		_ = saving.Wait() // a failed save has stopped its connection
+	}
 }

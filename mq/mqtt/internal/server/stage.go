@@ -60,20 +60,23 @@ func (c *conn) retain(batch []*publication) []error {
 		err   error
 	}
 	outcomes := make(chan outcome, 2*len(batch)) // a retained message has two records at most
-	errs, sent := make([]error, len(batch)), 0
+	errs := make([]error, len(batch))
+	sent := 0
 
 	for i, pub := range batch {
 		if !pub.retain {
 			continue
 		}
 		errs[i] = c.checkLease()
+		if errs[i] != nil {
+			continue
+		}
 		for _, r := range c.b.retained.records(&pub.record) {
-			if errs[i] == nil {
-				errs[i] = c.b.producer.Send(c.ctx, r, func(_ *mq.Record, err error) { outcomes <- outcome{i, err} })
+			errs[i] = c.b.producer.Send(c.ctx, r, func(_ *mq.Record, err error) { outcomes <- outcome{i, err} })
+			if errs[i] != nil {
+				break
 			}
-			if errs[i] == nil {
-				sent++
-			}
+			sent++
 		}
 	}
 

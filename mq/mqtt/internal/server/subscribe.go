@@ -30,24 +30,17 @@ func (c *conn) subscribe(p *packet.Subscribe) error {
 	if err := c.awaitWritten(); err != nil { // the subscriptions begin after the client's own publications
 		return err
 	}
-	found := c.b.feed.ends.find()
-	from, epochs := c.b.feed.subscriptionStart(found)
+	ends := c.b.feed.ends.find()
+	from, epochs := c.b.feed.subscriptionStart(ends)
 	if c.hasPassed(from) {
 		from = nil
 	}
-	older := c.pauseDeliveries(found)
+	older := c.pauseDeliveries(ends)
 
 	ack := &packet.Suback{ID: p.ID, Codes: make([]packet.ReasonCode, len(p.Subscriptions))}
-	var awaiting []*session.Subscription
+	var awaiting []*session.Subscription // the subscriptions that may get retained messages
 	for i, asked := range p.Subscriptions {
-		sub := &session.Subscription{Filter: asked.Filter, QoS: asked.QoS, NoLocal: asked.NoLocal, RetainAsPublished: asked.RetainAsPublished}
-		if c.bridge {
-			sub.NoLocal = true
-			sub.RetainAsPublished = true
-		}
-		if ids := p.Properties.SubscriptionIDs; len(ids) > 0 {
-			sub.ID = ids[0]
-		}
+		sub := c.subscriptionOf(asked, p.Properties.SubscriptionIDs)
 		var err error
 		switch group, plain := filter.SplitShared(sub.Filter); {
 		case !c.may(Subscribe, plain):
@@ -58,11 +51,8 @@ func (c *conn) subscribe(p *packet.Subscribe) error {
 			sub.From = from
 			sub.Epochs = epochs
 			sub.Backlog = older
-			if err = c.addSubscription(sub, asked.RetainHandling); err == nil {
-				awaiting = append(awaiting, sub)
-			}
+			err = c.addSubscription(sub, asked.RetainHandling)
 		}
-		ack.Codes[i] = packet.ReasonCode(sub.QoS)
 		if err != nil {
 			refused := refusalOf(err)
 			if refused == nil {
@@ -70,6 +60,12 @@ func (c *conn) subscribe(p *packet.Subscribe) error {
 			}
 			c.b.log.Info("the MQTT gateway refuses a subscription", "client", c.info.ID, "reason", err)
 			ack.Codes[i] = refused.Code
+			continue
+		}
+
+		ack.Codes[i] = packet.ReasonCode(sub.QoS)
+		if !isShared(sub.Filter) {
+			awaiting = append(awaiting, sub)
 		}
 	}
 
@@ -79,35 +75,49 @@ func (c *conn) subscribe(p *packet.Subscribe) error {
 	for _, sub := range awaiting {
 		sub.Retained.To = min(sub.Retained.To, end)
 	}
-	c.mu.s.Paused = false
-	c.mu.s.ReplySaved(ack)
+	c.mu.session.Paused = false
+	c.mu.session.ReplySaved(ack)
 	c.wakeSharesLocked()
 	c.flushLocked()
 	return nil
 }
 
-// pauseDeliveries stops sending messages to the client, and returns the Backlog for its new subscriptions. found has
-// the logs' ends.
-func (c *conn) pauseDeliveries(found session.Offsets) session.Offsets {
+// subscriptionOf converts one filter of a SUBSCRIBE. ids has the packet's subscription identifier, if there is one.
+func (c *conn) subscriptionOf(asked packet.Subscription, ids []uint32) *session.Subscription {
+	sub := &session.Subscription{
+		Filter:            asked.Filter,
+		QoS:               asked.QoS,
+		NoLocal:           asked.NoLocal || c.bridge,
+		RetainAsPublished: asked.RetainAsPublished || c.bridge,
+	}
+	if len(ids) > 0 {
+		sub.ID = ids[0]
+	}
+	return sub
+}
+
+// pauseDeliveries stops sending messages to the client, and returns the Backlog for its new subscriptions.
+func (c *conn) pauseDeliveries(ends session.Offsets) session.Offsets {
 	f := c.b.feed
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	c.mu.Lock()
 	defer c.mu.Unlock()
 
-	s := c.mu.s
+	s := c.mu.session
 	s.Paused = true
 	if s.SubscriptionCount() == 0 && s.QueuedBytes() == 0 {
 		return nil
 	}
-	c.position.backlog, s.Offered = f.backlogLocked(found), f.offeredLocked(c)
+	c.position.backlog = f.backlogLocked(ends)
+	s.Offered = f.offeredLocked(c)
 	return c.position.backlog
 }
 
 func (c *conn) plainSubscriptions() []*session.Subscription {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	return c.mu.s.PlainSubscriptions()
+	return c.mu.session.PlainSubscriptions()
 }
 
 // hasPassed reports whether the client is beyond all records below offsets. A new subscription then needs no start.
@@ -117,16 +127,16 @@ func (c *conn) hasPassed(offsets session.Offsets) bool {
 	defer f.mu.Unlock()
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	return c.position.reader == &f.mu.tail && c.mu.s.QueuedBytes() == 0 && f.mu.tail.next.Reaches(offsets)
+	return c.position.reader == &f.mu.tail && c.mu.session.QueuedBytes() == 0 && f.mu.tail.next.Reaches(offsets)
 }
 
 // grantSubscription checks the limits for a filter that is new to the session, and counts its memory.
 func (c *conn) grantSubscription(sub *session.Subscription) error {
 	c.mu.Lock()
-	known := c.mu.s.Subscription(sub.Filter) != nil
-	count := c.mu.s.SubscriptionCount()
-	bytes := c.mu.s.FilterBytes()
-	startBytes := c.mu.s.StartBytes()
+	known := c.mu.session.Subscription(sub.Filter) != nil
+	count := c.mu.session.SubscriptionCount()
+	bytes := c.mu.session.FilterBytes()
+	startBytes := c.mu.session.StartBytes()
 	c.mu.Unlock()
 	if known {
 		return nil
@@ -160,16 +170,16 @@ func (c *conn) addSubscription(sub *session.Subscription, handling packet.Retain
 	defer f.mu.Unlock()
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	old := c.mu.s.Subscription(sub.Filter)
+	old := c.mu.session.Subscription(sub.Filter)
 	if old != nil {
 		sub.From = old.From
 		sub.Epochs = old.Epochs
 		sub.Retained = old.Retained
 	}
 	if handling == packet.SendRetained || (handling == packet.SendRetainedIfNew && old == nil) {
-		sub.Retained = session.Span{To: math.MaxInt64}
+		sub.Retained = session.Span{To: math.MaxInt64} // subscribe lowers the bound once it knows the end
 	}
-	c.mu.s.Subscribe(sub)
+	c.mu.session.Subscribe(sub)
 	f.subscribeLocked(c, sub)
 	return nil
 }
@@ -187,14 +197,17 @@ func (c *conn) subscribeShared(sub *session.Subscription) error {
 		return err
 	}
 	id, err := c.b.joinShare(ctx, c.lock, sub.Filter)
-	if err == nil {
-		c.attach(id, sub)
-	} else if refusalOf(err) != nil {
-		c.removeSubscription(sub.Filter)
+	if err != nil {
+		if refusalOf(err) != nil {
+			c.removeSubscription(sub.Filter)
+		}
+		return err
 	}
-	return err
+	c.attach(id, sub)
+	return nil
 }
 
+// attach starts the delivery of a shared subscription to the client. id is the result of joinShare.
 func (c *conn) attach(id string, sub *session.Subscription) {
 	s := c.b.attach(id, c, sub)
 	c.mu.Lock()
@@ -204,7 +217,7 @@ func (c *conn) attach(id string, sub *session.Subscription) {
 	}
 	c.mu.shares[sub.Filter] = s
 	c.mu.Unlock()
-	if old != nil && old != s { // a person has deleted its znode
+	if old != nil && old != s { // an operator has deleted its znode
 		old.detach(c)
 	}
 }
@@ -215,8 +228,8 @@ func (c *conn) removeSubscription(topicFilter string) bool {
 	f.mu.Lock()
 	c.mu.Lock()
 	f.unsubscribeLocked(c, topicFilter)
-	sub := c.mu.s.Subscription(topicFilter)
-	existed := c.mu.s.Unsubscribe(topicFilter)
+	sub := c.mu.session.Subscription(topicFilter)
+	existed := c.mu.session.Unsubscribe(topicFilter)
 	s := c.mu.shares[topicFilter]
 	delete(c.mu.shares, topicFilter)
 	c.mu.Unlock()
@@ -236,7 +249,7 @@ func (c *conn) unsubscribe(p *packet.Unsubscribe) error {
 	ack := &packet.Unsuback{ID: p.ID, Codes: make([]packet.ReasonCode, len(p.Filters))}
 	for i, topicFilter := range p.Filters {
 		c.mu.Lock()
-		member := isShared(topicFilter) && c.mu.s.Subscription(topicFilter) != nil
+		member := isShared(topicFilter) && c.mu.session.Subscription(topicFilter) != nil
 		c.mu.Unlock()
 		if member {
 			if err := c.b.leaveShare(ctx, c.lock, topicFilter); err != nil {
@@ -250,7 +263,7 @@ func (c *conn) unsubscribe(p *packet.Unsubscribe) error {
 
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.mu.s.ReplySaved(ack)
+	c.mu.session.ReplySaved(ack)
 	c.flushLocked()
 	return nil
 }

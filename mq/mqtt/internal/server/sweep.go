@@ -1,9 +1,7 @@
 package server
 
 import (
-	"bytes"
 	"context"
-	"encoding/json"
 	"errors"
 	"math"
 	"sync"
@@ -13,8 +11,6 @@ import (
 
 	"github.com/vivarium-go/vivarium/internal/base/retry"
 	"github.com/vivarium-go/vivarium/internal/base/wake"
-	"github.com/vivarium-go/vivarium/internal/mqtt/packet"
-	"github.com/vivarium-go/vivarium/mq"
 	"github.com/vivarium-go/vivarium/mq/internal/gateway"
 	"github.com/vivarium-go/vivarium/mq/mqtt/internal/session"
 	"github.com/vivarium-go/vivarium/zk"
@@ -27,12 +23,12 @@ import (
 //  1. The deletion of a client's znode makes each sweeper visit that session. After missed events it visits all.
 //  2. visit reads the session. If nothing is due yet, it schedules the next visit.
 //  3. Otherwise sweepSession takes the lock, and applyDeadlines sends the will or deletes the session.
+//
+// A sweeper also removes the sequence ids of written QoS 2 publications from a session. once.go says why.
 
 const (
 	// sweepPause is the least time between two scans of the sessions' due times. A will may be late by this much.
 	sweepPause = 100 * time.Millisecond
-	// maintenancePeriod is how often a gateway runs its maintenance, such as deleting unused znodes and queues.
-	maintenancePeriod = 30 * time.Second
 	// sequenceIDWait is how long after a disconnection a sweeper first checks the session's sequence ids. Most clients
 	// return sooner. The checks repeat at doubling intervals up to sequenceIDWaitMax, since a paused gateway may still
 	// write the record.
@@ -64,7 +60,6 @@ func startSweeper(b *backend) error {
 		return err
 	}
 	b.wg.Go(s.run)
-	b.wg.Go(b.maintain)
 	return nil
 }
 
@@ -103,7 +98,7 @@ func (s *sweeper) run() {
 				return nil
 			})
 		}
-		s.b.feed.indexLoaded()
+		s.b.feed.indexLoaded() // the visits have given the stored sessions' filters to the feed's index
 		if len(names) == 0 {
 			select {
 			case <-s.more:
@@ -207,7 +202,9 @@ func (s *sweeper) postpone(name string, state *session.State, now int64) bool {
 		if away >= sequenceIDWait.Milliseconds() && s.b.clearSequenceIDs(s.b.ctx, state) {
 			return false
 		}
-		due = min(due, max(state.Left+sequenceIDWait.Milliseconds(), now+min(away, sequenceIDWaitMax.Milliseconds())))
+		firstCheck := state.Left + sequenceIDWait.Milliseconds()
+		nextCheck := now + min(away, sequenceIDWaitMax.Milliseconds()) // when the absence has doubled
+		due = min(due, max(firstCheck, nextCheck))
 	}
 	s.schedule(name, due-now)
 	return true
@@ -223,142 +220,76 @@ func (b *backend) sweepSession(name, clientID string) error {
 	if !taken && err == nil {
 		return nil
 	}
-
-	var state *session.State
-	if err == nil {
-		state, err = l.load(ctx)
+	if taken {
+		err = gateway.Ignore(b.applyDueChanges(ctx, l), errTakenOver)
 	}
-
-	nothingDue := state != nil && state.Due() > b.dates.nowFor(name, state)
-	if nothingDue && b.clearSequenceIDs(ctx, state) { // asking the brokers must not delay a will
-		err = l.save(ctx, state)
-	} else if state != nil {
-		_, err = b.applyDeadlines(ctx, l, state, false)
-	}
-
-	if err = gateway.Ignore(err, errTakenOver); err != nil {
+	if err != nil {
 		_ = retry.Sleep(b.ctx, time.Second) // the release makes every gateway try again
 	}
 	return errors.Join(err, l.release(b.ctx))
 }
 
-// applyDeadlines sends the will of a session without a connection if the will is due, and deletes the session if it has
-// expired. With end, both happen now. It reports whether the session still exists.
-func (b *backend) applyDeadlines(ctx context.Context, l *lock, state *session.State, end bool) (alive bool, _ error) {
-	b.refreshDate(ctx)
-	changed := state.Left == 0
-	if changed {
-		state.Orphan(b.dates.later())
+// applyDueChanges loads a locked session, and applies its deadlines or clears its sequence ids.
+func (b *backend) applyDueChanges(ctx context.Context, l *lock) error {
+	state, err := l.load(ctx)
+	if err != nil || state == nil {
+		return err
 	}
 
+	nothingDue := state.Due() > b.dates.nowFor(l.name, state)
+	if nothingDue && b.clearSequenceIDs(ctx, state) { // asking the brokers must not delay a will
+		return l.save(ctx, state)
+	}
+	_, err = b.applyDeadlines(ctx, l, state)
+	return err
+}
+
+// applyDeadlines sends the will of a session without a connection if the will is due, and ends the session if it has
+// expired. It reports whether the session still exists.
+func (b *backend) applyDeadlines(ctx context.Context, l *lock, state *session.State) (alive bool, _ error) {
+	changed := b.noteDisconnection(ctx, state)
 	now := b.dates.nowFor(l.name, state)
-	end = end || now >= state.Ends()
-	if state.Will != nil && (end || now >= state.Due()) {
+	if now >= state.Ends() {
+		return false, b.endSession(ctx, l, state)
+	}
+
+	if state.Will != nil && now >= state.Due() {
 		if err := b.sendWill(ctx, l, state); err != nil {
 			return false, err
 		}
 		state.Will = nil
 		changed = true
 	}
-
-	if !end {
-		if changed {
-			return true, l.save(ctx, state)
-		}
+	if !changed {
 		return true, nil
 	}
+	return true, l.save(ctx, state)
+}
 
+// noteDisconnection refreshes the date. If the session's gateway has died without recording when the client left, the
+// client counts as leaving now.
+func (b *backend) noteDisconnection(ctx context.Context, state *session.State) (changed bool) {
+	b.refreshDate(ctx)
+	if state.Left != 0 {
+		return false
+	}
+	state.Orphan(b.dates.later())
+	return true
+}
+
+// endSession sends a session's will, takes the session out of its shared subscriptions, and deletes it.
+func (b *backend) endSession(ctx context.Context, l *lock, state *session.State) error {
+	if state.Will != nil {
+		if err := b.sendWill(ctx, l, state); err != nil {
+			return err
+		}
+	}
 	for _, sub := range state.Subscriptions {
 		if isShared(sub.Filter) {
 			if err := b.leaveShare(ctx, l, sub.Filter); err != nil {
-				return false, err
+				return err
 			}
 		}
 	}
-	return false, l.deleteSession(ctx)
-}
-
-// willOf returns the stored form of a will.
-func willOf(w *packet.Will, info ClientInfo) *session.Will {
-	p := packet.Publish{Topic: w.Topic, Payload: w.Payload, ID: 1, QoS: w.QoS, Retain: w.Retain, Properties: w.Properties}
-	p.Properties.WillDelay = 0
-	client, _ := json.Marshal(info) // fails only beyond the year 9999
-	return &session.Will{Packet: packet.Append(nil, packet.V5, &p), Delay: w.Properties.WillDelay, Client: client}
-}
-
-// maySend reports whether the current rules allow a will. A partly written will is always allowed to finish.
-func (b *backend) maySend(will *session.Will, topic string) bool {
-	if will.SequenceID != nil || will.Written > 0 {
-		return true
-	}
-	var client ClientInfo
-	if json.Unmarshal(will.Client, &client) != nil { // an earlier release has stored the will
-		return !isSystemTopic(topic)
-	}
-	return b.cfg.allows(&client, Publish, topic)
-}
-
-// willRecord returns the record of a stored will.
-func (b *backend) willRecord(will *session.Will, clientID string) (_ *mq.Record, retain bool, _ error) {
-	read, err := (&packet.Reader{Source: bytes.NewReader(will.Packet), Version: packet.V5}).Read()
-	p, ok := read.(*packet.Publish)
-	if err != nil || !ok {
-		return nil, false, errors.Join(errors.New("the stored will is no PUBLISH packet"), err)
-	}
-	return new(recordOf(b.g.route(p.Topic), p, []byte(clientID), &b.dates)), p.Retain, nil
-}
-
-// sendWill writes a will once, if it is still allowed. It drops a will that can never be written, because that will
-// would otherwise keep its client from connecting.
-func (b *backend) sendWill(ctx context.Context, l *lock, state *session.State) error {
-	will := state.Will
-	r, retain, err := b.willRecord(will, state.ClientID)
-	unreadable := err != nil
-	if !unreadable && !b.maySend(will, string(r.Key)) {
-		b.g.counts.refusedPublications.Add(1)
-		b.log.Info("the MQTT gateway drops a will that its client may no longer publish", "client", state.ClientID)
-		return nil
-	}
-
-	records := []*mq.Record{r}
-	if retain { // these records need sequence ids too, or a late duplicate could replace a newer retained message
-		records = append(b.retained.records(r), r)
-	}
-
-	for err == nil && will.Written < len(records) {
-		err = b.writeOnce(ctx, records[will.Written], will.SequenceID, func(sequenceID *session.SequenceID) error {
-			will.SequenceID = sequenceID
-			return l.save(ctx, state)
-		})
-		if err == nil {
-			will.Written = will.Written + 1
-			will.SequenceID = nil
-		}
-	}
-	switch {
-	case err == nil:
-		b.g.counts.wills.Add(1)
-	case errors.Is(err, errVoidSequenceID):
-		will.SequenceID = nil
-		return errors.Join(err, l.save(ctx, state))
-	case unreadable || errors.Is(err, mq.ErrMessageTooLarge) || errors.Is(err, mq.ErrInvalidRecord):
-		b.log.Error("the MQTT gateway gives up a will", "client", state.ClientID, "err", err)
-		return nil
-	}
-	return err
-}
-
-// maintain runs the periodic maintenance tasks.
-func (b *backend) maintain() {
-	backoff := retry.Backoff{First: checkPeriod, Max: maintenancePeriod}
-	for round := 1; retry.Sleep(b.ctx, backoff.Delay(round)) == nil; round++ {
-		for _, task := range []func(context.Context) error{b.recheckDate, b.widenTopics, b.retained.sweep, b.sweepShares, b.store.sweepProgress} {
-			ctx, cancel := context.WithTimeout(b.ctx, stepTimeout)
-			if err := task(ctx); err != nil && b.ctx.Err() == nil {
-				b.log.Warn("the MQTT gateway cannot finish its maintenance, and tries again later", "err", err,
-					"cure", gateway.Cure(err))
-			}
-			cancel()
-		}
-	}
+	return l.deleteSession(ctx)
 }

@@ -5,20 +5,13 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"math"
 	"strconv"
 	"strings"
-	"sync"
-	"sync/atomic"
 	"time"
 
-	"github.com/twmb/franz-go/pkg/kmsg"
-
 	"github.com/vivarium-go/vivarium/internal/base/retry"
-	"github.com/vivarium-go/vivarium/internal/base/wake"
 	"github.com/vivarium-go/vivarium/mq"
 	"github.com/vivarium-go/vivarium/mq/internal/gateway"
-	"github.com/vivarium-go/vivarium/mq/mqtt/internal/session"
 )
 
 const (
@@ -29,9 +22,6 @@ const (
 	// outageMax is how long a gateway keeps its clients while a leader is out of its reach. Another gateway may
 	// serve them.
 	outageMax = 30 * time.Second
-	// endsTimeout is how long a subscription waits for a partition without a leader. endsTimeoutBrief applies instead
-	// once the gateway has noticed the missing leader.
-	endsTimeout, endsTimeoutBrief = 3 * time.Second, 500 * time.Millisecond
 	// leaderWait is how long a starting gateway waits for leaders, as in an election. Then it serves without them.
 	leaderWait = 5 * time.Second
 )
@@ -56,7 +46,8 @@ func (b *backend) openTopics() (err error) {
 		if err != nil {
 			return err
 		}
-		infos, batchBytesMax = append(infos, info), min(batchBytesMax, b.raiseLimit(ctx, topic, bytesMax))
+		infos = append(infos, info)
+		batchBytesMax = min(batchBytesMax, b.raiseLimit(ctx, topic, bytesMax))
 	}
 
 	b.packetBytesMax = max(batchBytesMax-recordExtraBytes, batchBytesMax/2)
@@ -69,45 +60,13 @@ func (b *backend) openTopics() (err error) {
 		return err
 	}
 
+	retainedInfo, routeInfos := infos[0], infos[1:]
 	deadline := time.Now().Add(leaderWait)
-	if b.feed, err = startFeed(ctx, b, infos[1:], deadline); err != nil {
+	if b.feed, err = startFeed(ctx, b, routeInfos, deadline); err != nil {
 		return err
 	}
-	b.retained, err = loadRetained(ctx, b, infos[0], deadline)
+	b.retained, err = loadRetained(ctx, b, retainedInfo, deadline)
 	return err
-}
-
-// stableEnds returns where a topic's partitions end for a reader of committed records. A partition that has no leader
-// at the deadline gets the offset 0, and an entry with its leader epoch.
-func (b *backend) stableEnds(ctx context.Context, topic string, deadline time.Time) (list []int64, leaderless map[int32]int32, _ error) {
-	for timeout := max(time.Until(deadline), endsTimeoutBrief); ; timeout *= 2 {
-		attempt, cancel := context.WithTimeout(ctx, timeout)
-		listed, failure := b.kafka.ListStableOffsets(attempt, topic, mq.OffsetLatest)
-		waited := attempt.Err() != nil || errors.Is(failure, mq.ErrLeaderNotAvailable)
-		cancel()
-		if failure == nil || !waited || ctx.Err() != nil {
-			return offsetList(listed), nil, failure
-		}
-		info, err := b.kafka.DescribeTopic(ctx, topic)
-		if err != nil {
-			return nil, nil, err
-		}
-		list = make([]int64, len(info.Partitions))
-		leaderless = map[int32]int32{}
-		for i, p := range info.Partitions {
-			if at, found := listed[p.Partition]; found {
-				list[i] = at.Offset
-			} else if p.Leader < 0 {
-				leaderless[p.Partition] = p.LeaderEpoch
-			}
-		}
-		if len(leaderless) > 0 && len(listed)+len(leaderless) == len(list) {
-			b.setTopicsErr(fmt.Errorf("a partition of topic %s has no leader", topic))
-			b.log.Warn("the MQTT gateway starts without a partition, and reads it when it has a leader", "err", failure,
-				"cure", gateway.Cure(failure))
-			return list, leaderless, nil
-		}
-	}
 }
 
 func (b *backend) setTopicsErr(err error) {
@@ -117,41 +76,68 @@ func (b *backend) setTopicsErr(err error) {
 }
 
 // ensureTopic returns a topic with its max.message.bytes, and creates it if it is missing.
-func (b *backend) ensureTopic(ctx context.Context, topic string) (info mq.TopicInfo, bytesMax int, err error) {
-	var configs []mq.ConfigEntry
-	for attempts := 1; ; attempts++ { // not every broker knows a new topic at once
-		if info, err = b.kafka.DescribeTopic(ctx, topic); err == nil {
-			if configs, err = b.kafka.DescribeTopicConfigs(ctx, topic); errors.Is(err, mq.ErrTopicAuthorizationFailed) {
-				err = nil // reading and writing need no right to describe the configuration
-			}
+func (b *backend) ensureTopic(ctx context.Context, topic string) (_ mq.TopicInfo, bytesMax int, _ error) {
+	info, configs, err := b.describeOrCreateTopic(ctx, topic)
+	if err != nil {
+		return info, 0, err
+	}
+	if topic == b.cfg.retainedTopic() {
+		if err := checkRetainedTopic(info, configs); err != nil {
+			return info, 0, err
 		}
+	}
+	return info, maxMessageBytes(configs), nil
+}
+
+func (b *backend) describeOrCreateTopic(ctx context.Context, topic string) (mq.TopicInfo, []mq.ConfigEntry, error) {
+	for attempts := 1; ; attempts++ {
+		info, configs, err := b.describeTopic(ctx, topic)
 		if !errors.Is(err, mq.ErrUnknownTopicOrPartition) {
-			break
+			return info, configs, err
 		}
+
 		if attempts == 1 {
 			err = b.createTopic(ctx, topic)
-		} else {
+		} else { // not every broker knows a new topic at once
 			err = retry.Sleep(ctx, gateway.Backoff.Delay(attempts))
 		}
 		if err != nil {
-			break
+			return info, nil, err
 		}
 	}
+}
 
-	bytesMax = 1_000_000
+// describeTopic returns a topic with its configuration. The configuration is empty if the gateway lacks the right to
+// describe it, which reading and writing do not need.
+func (b *backend) describeTopic(ctx context.Context, topic string) (mq.TopicInfo, []mq.ConfigEntry, error) {
+	info, err := b.kafka.DescribeTopic(ctx, topic)
+	if err != nil {
+		return info, nil, err
+	}
+	configs, err := b.kafka.DescribeTopicConfigs(ctx, topic)
+	return info, configs, gateway.Ignore(err, mq.ErrTopicAuthorizationFailed)
+}
+
+func checkRetainedTopic(info mq.TopicInfo, configs []mq.ConfigEntry) error {
+	if len(info.Partitions) > 1 {
+		return fmt.Errorf("topic %s has %d partitions, want 1", info.Name, len(info.Partitions))
+	}
 	for _, c := range configs {
-		if n, bad := strconv.Atoi(c.Value); c.Name == "max.message.bytes" && bad == nil {
-			bytesMax = n
-		}
-		if c.Name == "cleanup.policy" && c.Value != "compact" && topic == b.cfg.retainedTopic() {
-			err = fmt.Errorf("topic %s has cleanup.policy %q, want \"compact\"", topic, c.Value)
+		if c.Name == "cleanup.policy" && c.Value != "compact" {
+			return fmt.Errorf("topic %s has cleanup.policy %q, want \"compact\"", info.Name, c.Value)
 		}
 	}
+	return nil
+}
 
-	if len(info.Partitions) > 1 && topic == b.cfg.retainedTopic() {
-		err = fmt.Errorf("topic %s has %d partitions, want 1", topic, len(info.Partitions))
+// maxMessageBytes returns a topic's max.message.bytes. If that is unknown, it assumes a little under Kafka's default.
+func maxMessageBytes(configs []mq.ConfigEntry) int {
+	for _, c := range configs {
+		if n, err := strconv.Atoi(c.Value); c.Name == "max.message.bytes" && err == nil {
+			return n
+		}
 	}
-	return info, bytesMax, err
+	return 1_000_000
 }
 
 // raiseLimit returns the max.message.bytes that a topic has after the call; bytesMax is its current value. It raises
@@ -183,11 +169,13 @@ func (b *backend) createTopic(ctx context.Context, topic string) error {
 	}}
 	if topic == b.cfg.retainedTopic() {
 		spec.Partitions = 1
-		spec.Configs["cleanup.policy"], spec.Configs["segment.bytes"] = "compact", strconv.Itoa(16<<20)
+		spec.Configs["cleanup.policy"] = "compact"
+		spec.Configs["segment.bytes"] = strconv.Itoa(16 << 20)
 	}
 	return b.store.CreateTopic(ctx, b.kafka, spec)
 }
 
+// widenTopics adds replicas to the topics that gateways created while the cluster had fewer than three brokers.
 func (b *backend) widenTopics(ctx context.Context) error { return b.store.WidenTopics(ctx, b.kafka) }
 
 // watchTopics follows new partitions, and ends the backend when a topic has been deleted or a leader is out of reach.
@@ -210,6 +198,8 @@ func (b *backend) watchTopics() {
 	}
 }
 
+// checkTopic returns an error unless the leaders of all the topic's partitions respond. It passes new partitions to the
+// feed, and ends the backend if the topic has been deleted or re-created.
 func (b *backend) checkTopic(ctx context.Context, topic, log string) error {
 	info, err := b.kafka.DescribeTopic(ctx, topic)
 	if errors.Is(err, mq.ErrUnknownTopicOrPartition) && retry.Sleep(ctx, time.Second) == nil { // the broker may be behind
@@ -229,110 +219,6 @@ func (b *backend) checkTopic(ctx context.Context, topic, log string) error {
 	}
 	_, err = b.kafka.ListOffsets(ctx, topic, mq.OffsetLatest) // only to hear from each leader
 	return err
-}
-
-// offsetFinder asks the brokers where logs end or begin. Callers that arrive during a request share the next request.
-type offsetFinder struct {
-	b     *backend
-	logs  map[string]string // by topic
-	at    int64             // mq.OffsetLatest, or mq.OffsetEarliest for where the logs begin
-	begun atomic.Int64      // counts the requests
-
-	mu     wake.Mutex
-	latest session.Offsets
-	number int64 // of the request that gave latest
-}
-
-// find returns the logs' ends as of the call or later. If a partition does not respond in time, its end is missing or
-// -1. The caller must not change the result.
-func (e *offsetFinder) find() session.Offsets {
-	before := e.begun.Load()
-	e.mu.Lock()
-	defer e.mu.Unlock()
-	if e.number > before {
-		return e.latest
-	}
-
-	e.number = e.begun.Add(1)
-	e.latest = session.Offsets{}
-	timeout := endsTimeout
-	if e.b.health() != nil || e.at == mq.OffsetEarliest {
-		timeout = endsTimeoutBrief
-	}
-
-	ctx, cancel := context.WithTimeout(e.b.ctx, timeout)
-	defer cancel()
-	var asking sync.WaitGroup
-	var noting sync.Mutex
-	for topic, log := range e.logs {
-		asking.Go(func() {
-			listed, err := e.b.kafka.ListOffsets(ctx, topic, e.at)
-			if err != nil && e.b.ctx.Err() == nil && e.at == mq.OffsetLatest {
-				e.b.log.Warn("the MQTT gateway cannot find the end of a topic, and goes on from what it has read", "err", err,
-					"cure", gateway.Cure(err))
-			}
-			noting.Lock()
-			defer noting.Unlock()
-			e.latest[log] = offsetList(listed)
-		})
-	}
-	asking.Wait()
-	return e.latest
-}
-
-// endIn returns a partition's end from a result of find, or math.MaxInt64 if the end is unknown.
-func endIn(found session.Offsets, log string, partition int32) int64 {
-	if list := found[log]; int(partition) < len(list) && list[partition] >= 0 {
-		return list[partition]
-	}
-	return math.MaxInt64
-}
-
-// hasLost reports whether a partition ends before a record that a session has read, as after an unclean election. One
-// low end offset is no proof, since it may come from an isolated leader that has been replaced. The new leader is among
-// the old leader's in-sync replicas, so hasLost asks them all. After a failure it returns false.
-func (b *backend) hasLost(ctx context.Context, at session.Position) (lost bool) {
-	ctx, cancel := context.WithTimeout(ctx, endsTimeout)
-	defer cancel()
-	info, _ := b.kafka.DescribeTopic(ctx, topicOf(at.Log)) // after an error it has no partitions
-	for _, broker := range inSync(info, at.Partition) {
-		resp, err := b.kafka.RoundTrip(ctx, broker, &kmsg.ListOffsetsRequest{Version: 2, ReplicaID: -1, Topics: []kmsg.ListOffsetsRequestTopic{{
-			Topic: info.Name, Partitions: []kmsg.ListOffsetsRequestTopicPartition{{Partition: at.Partition, Timestamp: mq.OffsetLatest}},
-		}}})
-		if err != nil {
-			return false
-		}
-		for _, topic := range resp.(*kmsg.ListOffsetsResponse).Topics {
-			for _, p := range topic.Partitions {
-				if p.ErrorCode == 0 && p.Offset <= at.Offset {
-					lost = true
-				} else if mq.Error(p.ErrorCode) != mq.ErrNotLeaderOrFollower {
-					return false
-				}
-			}
-		}
-	}
-	return lost
-}
-
-// inSync returns a partition's in-sync replicas, or nil if it has no leader.
-func inSync(info mq.TopicInfo, partition int32) []int32 {
-	for _, p := range info.Partitions {
-		if p.Partition == partition && p.Leader >= 0 {
-			return p.ISR
-		}
-	}
-	return nil
-}
-
-func offsetList(listed map[int32]mq.ListedOffset) (list []int64) {
-	for p, at := range listed {
-		for len(list) <= int(p) {
-			list = append(list, -1)
-		}
-		list[p] = at.Offset
-	}
-	return list
 }
 
 // consumer returns a consumer of committed records that starts at the given offsets.

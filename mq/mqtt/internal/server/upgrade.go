@@ -5,12 +5,20 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/vivarium-go/vivarium/internal/base/retry"
 )
+
+// During a rolling upgrade, old brokers and gateways run beside new ones. Two features must wait for the upgrade:
+//   - Brokers filter the records of a shared subscription only once all brokers know keyPatternSetting (share.go).
+//   - A session is split over two znodes only while all gateways can read that format (save.go).
+//
+// Gateways do not register their release. An old gateway shows only by the name of the fence, the znode that it creates
+// to lock a session (lock.go).
 
 // keyPatternSetting is the setting of a queue that makes brokers pass over the records of other MQTT topics.
 const keyPatternSetting = "queue.key.pattern"
@@ -23,36 +31,48 @@ const (
 	oldGatewayMemory = time.Hour
 )
 
+// releases is what a backend knows of the releases that the brokers and the other gateways run.
+type releases struct {
+	startWatching   sync.Once
+	brokersUpgraded chan struct{}             // closed once all brokers know keyPatternSetting
+	allUpgraded     atomic.Bool               // the last check found no old broker and no old gateway's fence
+	oldGatewaySeen  atomic.Pointer[time.Time] // when an old gateway last took a lock; nil for never
+}
+
 func isOldFence(name string) bool { return !strings.HasSuffix(name, fenceSuffix) }
 
-// upgraded returns a channel that is closed once every running broker knows keyPatternSetting. The first call starts
-// watchReleases.
-func (b *backend) upgraded() <-chan struct{} {
-	b.upgrade.asking.Do(func() { b.wg.Go(b.watchReleases) })
-	return b.upgrade.brokers
+// brokersUpgraded returns a channel that is closed once every running broker knows keyPatternSetting.
+func (b *backend) brokersUpgraded() <-chan struct{} {
+	b.startWatchingReleases()
+	return b.releases.brokersUpgraded
+}
+
+// startWatchingReleases starts watchReleases at the first call. A gateway that uses neither feature sends no requests.
+func (b *backend) startWatchingReleases() {
+	b.releases.startWatching.Do(func() { b.wg.Go(b.watchReleases) })
 }
 
 // watchReleases periodically looks for brokers and gateways of earlier releases. It goes on after an upgrade, because a
 // node may be rolled back.
 func (b *backend) watchReleases() {
-	announce := sync.OnceFunc(func() { close(b.upgrade.brokers) })
+	announce := sync.OnceFunc(func() { close(b.releases.brokersUpgraded) })
 	for b.ctx.Err() == nil {
 		brokersKnow := b.brokersKnowKeyPattern()
 		if brokersKnow {
 			announce()
 		}
 		fences, err := b.store.Children(b.ctx, fencesDir)
-		b.upgrade.all.Store(brokersKnow && err == nil && !slices.ContainsFunc(fences, isOldFence))
+		b.releases.allUpgraded.Store(brokersKnow && err == nil && !slices.ContainsFunc(fences, isOldFence))
 		_ = retry.Sleep(b.ctx, maintenancePeriod)
 	}
 }
 
-// allReadSplitSessions reports whether all gateways seem able to read split sessions. A lock of an earlier release
-// shows that one cannot. So does a broker of an earlier release, since a gateway may run in its process.
+// allReadSplitSessions reports whether all gateways seem able to read split sessions. An old broker counts as an old
+// gateway, since a gateway may run in its process.
 func (b *backend) allReadSplitSessions() bool {
-	b.upgraded()
-	seen := b.upgrade.oldGateway.Load()
-	return b.upgrade.all.Load() && (seen == nil || time.Since(*seen) > oldGatewayMemory)
+	b.startWatchingReleases()
+	seen := b.releases.oldGatewaySeen.Load()
+	return b.releases.allUpgraded.Load() && (seen == nil || time.Since(*seen) > oldGatewayMemory)
 }
 
 // brokersKnowKeyPattern reports whether every broker knows keyPatternSetting. A failed request counts as no.

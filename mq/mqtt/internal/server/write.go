@@ -2,6 +2,7 @@ package server
 
 import (
 	"slices"
+	"sync"
 	"time"
 
 	"github.com/vivarium-go/vivarium/internal/base/wake"
@@ -18,6 +19,8 @@ import (
 //  3. write saves the session if the output needs that, writes the buffer, and repeats until nothing is left.
 //  4. If the connection has been stopped, write sends the DISCONNECT and closes the socket.
 
+var buffers = sync.Pool{New: func() any { return new([]byte) }}
+
 // flushLocked makes sure that the writing goroutine runs, unless the connection is stopped.
 func (c *conn) flushLocked() {
 	if !c.mu.stopped {
@@ -29,12 +32,12 @@ func (c *conn) flushLocked() {
 // it writes them itself, which costs less than starting a goroutine.
 func (c *conn) flushRepliesLocked() {
 	socketIdle := !c.mu.writing && !c.mu.stopped && !c.mu.broken
-	if replies := c.mu.s.SendableReplies(); len(replies) > 0 && socketIdle && c.nowait != nil {
+	if replies := c.mu.session.SendableReplies(); len(replies) > 0 && socketIdle && c.nowait != nil {
 		written, _ := c.nowait.WriteNow(replies) // the writing goroutine meets the error again
-		c.mu.s.DropReplies(written)
+		c.mu.session.DropReplies(written)
 		c.recountQueueLocked()
 	}
-	if !c.mu.s.Idle() {
+	if !c.mu.session.Idle() {
 		c.flushLocked()
 	}
 }
@@ -42,7 +45,7 @@ func (c *conn) flushRepliesLocked() {
 func (c *conn) startWriterLocked() {
 	if !c.mu.writing {
 		c.mu.writing = true
-		c.writing.Go(c.write)
+		c.writer.Go(c.write)
 	}
 }
 
@@ -55,26 +58,22 @@ func (c *conn) write() {
 		if cap(out) <= bufferBytesMax {
 			*buffer = out
 		}
-		save := c.mu.s.TakeUnsaved() && c.durable
-		catchUp := c.mu.behind && c.mu.s.QueuedBytes() == 0
+		save := c.mu.session.TakeUnsaved() && c.durable
+		catchUp := c.mu.behind && c.mu.session.QueuedBytes() == 0 // the queue was full, and can now be refilled
 		if len(out) == 0 && !save && !catchUp {
 			break
 		}
-		c.mu.behind = c.mu.behind && !catchUp
+		if catchUp {
+			c.mu.behind = false
+		}
 		broken, large := c.mu.broken, c.mu.queue.writing
 		c.mu.Unlock()
 
 		if catchUp {
 			c.b.feed.catchUp(c)
 		}
-		if save && !broken {
-			broken = c.save(c.ctx) != nil
-		}
-		if !broken && len(out) > 0 {
-			if err := c.writeOut(out, large); err != nil { // reading goes on for a moment, since a DISCONNECT may have come
-				broken = true
-				time.AfterFunc(gateway.FarewellTimeout, func() { c.stop(err) })
-			}
+		if !broken {
+			broken = c.saveAndWrite(save, out, large) != nil
 		}
 
 		c.mu.Lock()
@@ -91,6 +90,26 @@ func (c *conn) write() {
 	if stopped {
 		c.close(disconnectPacket, inputLeft)
 	}
+}
+
+// saveAndWrite saves the session if the output depends on that, and then writes the output. A failure of either stops
+// the connection.
+func (c *conn) saveAndWrite(mustSave bool, out []byte, large *session.Message) error {
+	if mustSave {
+		if err := c.save(c.ctx); err != nil {
+			return err
+		}
+	}
+	if len(out) == 0 {
+		return nil
+	}
+
+	if err := c.writeOut(out, large); err != nil {
+		// Reading goes on for a moment, since a DISCONNECT that withdraws the will may have come.
+		time.AfterFunc(gateway.FarewellTimeout, func() { c.stop(err) })
+		return err
+	}
+	return nil
 }
 
 // writeOut writes the result of collectLocked, and then the payload of the large message, which may be nil.
@@ -110,7 +129,7 @@ func (c *conn) writeOut(out []byte, large *session.Message) error {
 			return err
 		}
 		c.mu.Lock()
-		c.mu.queue.stalled = 0
+		c.mu.queue.stalled = 0 // the client is reading, however slowly
 		c.mu.Unlock()
 	}
 	return nil
@@ -118,17 +137,18 @@ func (c *conn) writeOut(out []byte, large *session.Message) error {
 
 // supplyLocked gives the session the retained messages of a subscription. It releases the mutex meanwhile.
 func (c *conn) supplyLocked(sub *session.Subscription) {
-	overtaken := c.mu.s.TakeOvertaken()
+	overtaken := c.mu.session.TakeOvertaken()
 	c.mu.Unlock()
-	if overtaken {
+	if overtaken { // the client has had a retained publication that the copy may still lack
 		c.b.retained.sync(c.ctx)
 	}
 	matches := c.b.retained.matching(sub.Filter)
 	c.mu.Lock()
-	c.mu.s.Supply(sub, matches)
+	c.mu.session.Supply(sub, matches)
 }
 
-// close sends the DISCONNECT, if there is one, and closes the socket.
+// close sends the DISCONNECT, if there is one, and closes the socket. With inputLeft it lingers first, because closing
+// a socket with unread input resets the connection, and the client could lose the DISCONNECT.
 func (c *conn) close(disconnectPacket []byte, inputLeft bool) {
 	defer gateway.HangUp(c.socket)
 	if disconnectPacket == nil {
@@ -143,10 +163,11 @@ func (c *conn) close(disconnectPacket []byte, inputLeft bool) {
 // payload: it pins that message in queue.writing and returns. It releases the mutex while it calls Authorize or looks
 // up retained messages.
 func (c *conn) collectLocked(out []byte) []byte {
-	s, now := c.mu.s, c.b.dates.now()
+	s := c.mu.session
+	now := c.b.dates.now()
 	bytesMax := c.b.queues.pressure().writeBytes()
 	if s.ReplyBytes() >= smallBytes { // awaitReplies may be waiting
-		wake.Up(c.changed)
+		wake.Up(c.wakeReader)
 	}
 
 	var checked *session.Message // the message to which allowed applies
@@ -170,13 +191,15 @@ func (c *conn) collectLocked(out []byte) []byte {
 			continue // the session may have changed meanwhile
 		}
 
-		ok := allowed
-		if ok {
-			out, ok = s.Send(out, d, now)
-		} else {
+		if !allowed {
 			s.Skip()
+			skipped++
+			continue
 		}
-		if !ok {
+
+		var ok bool
+		out, ok = s.Send(out, d, now)
+		if !ok { // the message has expired, or is too large for the client
 			skipped++
 			continue
 		}
@@ -188,6 +211,12 @@ func (c *conn) collectLocked(out []byte) []byte {
 		out = append(out, m.Payload...)
 	}
 
+	c.countCollectedLocked(out, sent, skipped)
+	return out
+}
+
+// countCollectedLocked updates the memory accounting and the metrics for the output that collectLocked has taken.
+func (c *conn) countCollectedLocked(out []byte, sent, skipped int64) {
 	c.mu.queue.bufferBytes = 0
 	if len(out) > 0 {
 		c.mu.queue.bufferBytes = cap(out)
@@ -199,5 +228,4 @@ func (c *conn) collectLocked(out []byte) []byte {
 	}
 	c.b.g.counts.delivered.Add(sent)
 	c.b.g.counts.skipped.Add(skipped)
-	return out
 }

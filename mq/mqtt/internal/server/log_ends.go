@@ -1,0 +1,169 @@
+package server
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"math"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/vivarium-go/vivarium/internal/base/wake"
+	"github.com/vivarium-go/vivarium/mq"
+	"github.com/vivarium-go/vivarium/mq/internal/gateway"
+	"github.com/vivarium-go/vivarium/mq/mqtt/internal/session"
+)
+
+// Each SUBSCRIBE and each resumed session needs the end offsets of the gateway's topics. This file finds them without a
+// request for each client, and without letting one leaderless partition block all clients.
+
+const (
+	// endsTimeout is how long a subscription waits for a partition without a leader. endsTimeoutBrief applies instead
+	// once the gateway has noticed the missing leader.
+	endsTimeout, endsTimeoutBrief = 3 * time.Second, 500 * time.Millisecond
+	// unknownEnd stands for an end offset that no broker has reported. No session's offset lies beyond it.
+	unknownEnd = math.MaxInt64
+)
+
+// offsetFinder asks the brokers where logs end or begin. Callers that arrive during a request share the next request.
+type offsetFinder struct {
+	b     *backend
+	logs  map[string]string // by topic
+	at    int64             // mq.OffsetLatest, or mq.OffsetEarliest for where the logs begin
+	begun atomic.Int64      // counts the requests
+
+	mu     wake.Mutex // held during a request
+	latest session.Offsets
+	number int64 // of the request that gave latest
+}
+
+// find returns the logs' ends as of the call or later. If a partition does not respond in time, its end is missing or
+// -1. The caller must not change the result.
+func (e *offsetFinder) find() session.Offsets {
+	before := e.begun.Load()
+	e.mu.Lock()
+	defer e.mu.Unlock()
+	if e.number > before { // another caller has made a request that began after this call
+		return e.latest
+	}
+
+	e.number = e.begun.Add(1)
+	e.latest = session.Offsets{}
+	timeout := endsTimeout
+	if e.b.health() != nil || e.at == mq.OffsetEarliest {
+		timeout = endsTimeoutBrief
+	}
+
+	ctx, cancel := context.WithTimeout(e.b.ctx, timeout)
+	defer cancel()
+	var asking sync.WaitGroup
+	var noting sync.Mutex
+	for topic, log := range e.logs {
+		asking.Go(func() {
+			listed, err := e.b.kafka.ListOffsets(ctx, topic, e.at)
+			if err != nil && e.b.ctx.Err() == nil && e.at == mq.OffsetLatest {
+				e.b.log.Warn("the MQTT gateway cannot find the end of a topic, and goes on from what it has read", "err", err,
+					"cure", gateway.Cure(err))
+			}
+			noting.Lock()
+			defer noting.Unlock()
+			e.latest[log] = offsetList(listed)
+		})
+	}
+	asking.Wait()
+	return e.latest
+}
+
+// endIn returns a partition's end from a result of find, or unknownEnd.
+func endIn(found session.Offsets, log string, partition int32) int64 {
+	if list := found[log]; int(partition) < len(list) && list[partition] >= 0 {
+		return list[partition]
+	}
+	return unknownEnd
+}
+
+// offsetList returns the offsets indexed by partition, with -1 in the gaps.
+func offsetList(listed map[int32]mq.ListedOffset) (list []int64) {
+	for p, at := range listed {
+		for len(list) <= int(p) {
+			list = append(list, -1)
+		}
+		list[p] = at.Offset
+	}
+	return list
+}
+
+// stableEnds returns where a topic's partitions end for a reader of committed records. A partition that has no leader
+// at the deadline gets the offset 0, and an entry with its leader epoch.
+func (b *backend) stableEnds(ctx context.Context, topic string, deadline time.Time) (list []int64, leaderless map[int32]int32, _ error) {
+	for timeout := max(time.Until(deadline), endsTimeoutBrief); ; timeout *= 2 {
+		attempt, cancel := context.WithTimeout(ctx, timeout)
+		listed, failure := b.kafka.ListStableOffsets(attempt, topic, mq.OffsetLatest)
+		mayLackLeader := attempt.Err() != nil || errors.Is(failure, mq.ErrLeaderNotAvailable)
+		cancel()
+		if failure == nil || !mayLackLeader || ctx.Err() != nil {
+			return offsetList(listed), nil, failure
+		}
+
+		info, err := b.kafka.DescribeTopic(ctx, topic)
+		if err != nil {
+			return nil, nil, err
+		}
+		list = make([]int64, len(info.Partitions))
+		leaderless = map[int32]int32{}
+		for i, p := range info.Partitions {
+			if at, found := listed[p.Partition]; found {
+				list[i] = at.Offset
+			} else if p.Leader < 0 {
+				leaderless[p.Partition] = p.LeaderEpoch
+			}
+		}
+		onlyLeaderlessMissing := len(leaderless) > 0 && len(listed)+len(leaderless) == len(list)
+		if onlyLeaderlessMissing { // otherwise a leader was merely slow, and gets twice the time
+			b.setTopicsErr(fmt.Errorf("a partition of topic %s has no leader", topic))
+			b.log.Warn("the MQTT gateway starts without a partition, and reads it when it has a leader", "err", failure,
+				"cure", gateway.Cure(failure))
+			return list, leaderless, nil
+		}
+	}
+}
+
+// hasLost reports whether a partition ends before a record that a session has read, as after an unclean election. One
+// low end offset is no proof, since it may come from an isolated leader that has been replaced. The new leader is among
+// the old leader's in-sync replicas, so hasLost asks them all. After a failure it returns false.
+func (b *backend) hasLost(ctx context.Context, at session.Position) (lost bool) {
+	ctx, cancel := context.WithTimeout(ctx, endsTimeout)
+	defer cancel()
+	info, _ := b.kafka.DescribeTopic(ctx, topicOf(at.Log)) // after an error it has no partitions
+	for _, broker := range inSync(info, at.Partition) {
+		resp, err := b.kafka.RoundTrip(ctx, broker, &kmsg.ListOffsetsRequest{Version: 2, ReplicaID: -1, Topics: []kmsg.ListOffsetsRequestTopic{{
+			Topic: info.Name, Partitions: []kmsg.ListOffsetsRequestTopicPartition{{Partition: at.Partition, Timestamp: mq.OffsetLatest}},
+		}}})
+		if err != nil {
+			return false
+		}
+		for _, topic := range resp.(*kmsg.ListOffsetsResponse).Topics {
+			for _, p := range topic.Partitions {
+				if p.ErrorCode == 0 && p.Offset <= at.Offset {
+					lost = true
+				} else if mq.Error(p.ErrorCode) != mq.ErrNotLeaderOrFollower {
+					return false
+				}
+			}
+		}
+	}
+	return lost
+}
+
+// inSync returns a partition's in-sync replicas, or nil if it has no leader.
+func inSync(info mq.TopicInfo, partition int32) []int32 {
+	for _, p := range info.Partitions {
+		if p.Partition == partition && p.Leader >= 0 {
+			return p.ISR
+		}
+	}
+	return nil
+}
