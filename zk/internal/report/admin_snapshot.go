@@ -50,6 +50,9 @@ func (rep *Reporter) adminSnapshot(w http.ResponseWriter, r *http.Request) {
 // mayReadEverything reports whether a credential belongs to the super user, or to a user whom the ACL of / names with
 // all permissions. An entry for world does not count, because any credential would match it.
 func (s *State) mayReadEverything(authorization string) bool {
+	if s.cfg.DisableDigest {
+		return false
+	}
 	scheme, credential, ok := strings.Cut(strings.TrimSpace(authorization), " ")
 	if !ok || !strings.EqualFold(scheme, "digest") || !strings.Contains(credential, ":") {
 		return false

@@ -76,3 +76,13 @@ func TestAdminCommandsWithoutALeader(t *testing.T) {
 		require.Equal(t, want, response.Code, command)
 	}
 }
+
+func TestSnapshotObeysDisableDigest(t *testing.T) {
+	for disabled, want := range map[bool]int{false: http.StatusServiceUnavailable, true: http.StatusUnauthorized} {
+		cfg := servercfg.Config{DigestAlgorithm: "SHA1", SuperDigest: servercfg.DigestID("SHA1", []byte("super:pw")), DisableDigest: disabled}
+		request, response := httptest.NewRequest(http.MethodGet, "/commands/snapshot", nil), httptest.NewRecorder()
+		request.Header.Set("Authorization", "digest super:pw")
+		looking(cfg).AdminHandler().ServeHTTP(response, request)
+		require.Equal(t, want, response.Code)
+	}
+}
