@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"hash/fnv"
+	"net"
 	"slices"
 	"strconv"
 	"strings"
@@ -157,11 +158,16 @@ func (m *Membership) Zab() *zab.Membership {
 	return z
 }
 
-// CheckAddresses refuses a configuration in which two servers share an address.
+// CheckAddresses refuses a configuration in which two servers share an address. A client address without a host,
+// as in ";2181", is on the host of its server's peer address.
 func (m *Membership) CheckAddresses() error {
 	taken := make(map[string]int64)
 	for _, s := range m.Servers {
-		for _, a := range []string{s.Peer, s.Election, s.Client} {
+		client := s.Client
+		if host, port, _ := net.SplitHostPort(client); port != "" && IsUnspecified(host) {
+			client = net.JoinHostPort(HostOf(s.Peer), port)
+		}
+		for _, a := range []string{s.Peer, s.Election, client} {
 			if other, ok := taken[a]; ok && a != "" && other != s.ID {
 				return fmt.Errorf("zk: servers %d and %d share the address %s", other, s.ID, a)
 			}

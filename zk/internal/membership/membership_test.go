@@ -86,3 +86,16 @@ func FuzzParseMembership(f *testing.F) {
 		require.Equal(t, m, again)
 	})
 }
+
+func TestBareClientPortBelongsToItsServersHost(t *testing.T) {
+	for text, shared := range map[string]bool{
+		"server.1=a:1:2;2181,server.2=b:1:2;2181":           false,
+		"server.1=a:1:2;[::]:2181,server.2=b:1:2;[::]:2181": false,
+		"server.1=a:1:2;2181,server.2=a:3:4;2181":           true,
+		"server.1=a:1:2;c:2181,server.2=b:1:2;c:2181":       true,
+	} {
+		m, err := ParseMembership(text)
+		require.NoError(t, err)
+		require.Equal(t, shared, m.CheckAddresses() != nil, text)
+	}
+}
