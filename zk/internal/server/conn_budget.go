@@ -64,9 +64,8 @@ func (c *conn) releaseGranted() {
 	c.output.grantedBytes = 0
 }
 
-// writeLarge writes output that holds budget, and then releases the budget.
-func (c *conn) writeLarge(out []byte, reserved int64) error {
-	defer c.front.outputBudget.Release(&c.account, reserved)
+// writeLarge writes in chunks, and reports each to the output budget, which disconnects clients without progress.
+func (c *conn) writeLarge(out []byte) error {
 	for {
 		n, err := c.net.Write(out[:min(len(out), outputChunkBytes)])
 		if err != nil {

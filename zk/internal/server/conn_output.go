@@ -96,8 +96,8 @@ func (c *conn) flush(smallBatch bool) {
 	if len(o.buf) == 0 || o.writing {
 		return // nothing to write, or the current writer will do it
 	}
-	large := cap(o.buf) > outputFreeBytes
-	needsWriter := o.direct == nil || (!smallBatch && !o.noSyscall) || large
+	holdsBudget := o.allowedCap > outputFreeBytes // only the writer goroutine releases a reservation
+	needsWriter := o.direct == nil || (!smallBatch && !o.noSyscall) || holdsBudget
 	ending := o.closeWhenSent || o.closed
 	if needsWriter || o.partial || ending {
 		o.cond.Broadcast()
@@ -154,12 +154,7 @@ func (c *conn) runWriter() {
 		if !ok {
 			return
 		}
-		err := deadline.Extend(c.net, clientWriteTimeout)
-		if err == nil && reserved > 0 {
-			err = c.writeLarge(out, reserved)
-		} else if err == nil {
-			_, err = c.net.Write(out)
-		}
+		err := c.writeAll(out, reserved, &deadline)
 		if nowait.HungUp(err) {
 			c.onClientHangUp(err)
 			return
@@ -172,6 +167,19 @@ func (c *conn) runWriter() {
 		c.endWriteLocked(out, len(out))
 		c.output.Unlock()
 	}
+}
+
+// writeAll writes out, waiting for the client, and then releases the reserved bytes of the output budget.
+func (c *conn) writeAll(out []byte, reserved int64, deadline *limits.WriteDeadline) error {
+	defer c.front.outputBudget.Release(&c.account, reserved)
+	if err := deadline.Extend(c.net, clientWriteTimeout); err != nil {
+		return err
+	}
+	if reserved > 0 {
+		return c.writeLarge(out)
+	}
+	_, err := c.net.Write(out)
+	return err
 }
 
 // onClientHangUp closes the output of a client that has hung up. The reader goroutine continues with the remaining

@@ -114,3 +114,36 @@ func TestFrontendKeepsOneConnectionForASession(t *testing.T) {
 	require.ErrorIs(t, second.closeReason(), errSteppedAside)
 	require.False(t, front.register(connect()))
 }
+
+func TestWriterReleasesTheBudgetOfAClosedSocket(t *testing.T) {
+	front := newFrontend(testEnv(t, servercfg.Config{}))
+	near, _ := net.Pipe()
+	c := newConn(front, near, 1)
+	c.appendOutput(make([]byte, 2*outputFreeBytes))
+	require.Positive(t, front.outputBudget.Bytes())
+
+	c.HangUp(errSlowClient) // setting a deadline fails from now on
+	c.runWriter()
+	require.Zero(t, front.outputBudget.Bytes())
+}
+
+// drainedSocket takes every write at once.
+type drainedSocket struct{}
+
+func (drainedSocket) WriteNow(p []byte) (int, error) { return len(p), nil }
+
+// A read may reserve for its reply and then discard that reply, which leaves a small buffer with a reservation.
+func TestFlushKeepsTrackOfAnUnusedReservation(t *testing.T) {
+	front := newFrontend(testEnv(t, servercfg.Config{}))
+	near, _ := net.Pipe()
+	c := newConn(front, near, 1)
+	c.output.direct = drainedSocket{}
+	discarded := readOp{c: c, out: make([]byte, 2*outputFreeBytes), canWait: true}
+	require.True(t, discarded.reserveOutput())
+	require.Positive(t, front.outputBudget.Bytes())
+
+	c.reply(1, jute.CodeBadArguments, nil)
+	c.flush(true)
+	c.close(errClosing)
+	require.Zero(t, front.outputBudget.Bytes())
+}
