@@ -110,12 +110,20 @@ func (g *Gate) Admit(p Peer) error {
 // certificates a member that went back to an older release looks the same, so in that case the ledger counts only once
 // every member is in it.
 func (g *Gate) impersonates(id uint8, shown certNamesHash) bool {
-	l := g.ledger()
-	known, ok := l[id]
-	if shown != (certNamesHash{}) {
-		return ok && known != shown
+	proved := g.ledger()
+	recorded, hasProved := proved[id]
+	if !hasProved {
+		return false
 	}
-	return ok && !slices.ContainsFunc(g.cfg.Others(), func(id uint8) bool { _, ok := l[id]; return !ok })
+	if hasCertificate := shown != (certNamesHash{}); hasCertificate {
+		return recorded != shown
+	}
+	for _, other := range g.cfg.Others() {
+		if _, ok := proved[other]; !ok {
+			return false
+		}
+	}
+	return true
 }
 
 // ledger returns the present ledger, which is replaced and never changed.
@@ -151,6 +159,7 @@ func (g *Gate) record(id uint8, shown certNamesHash, theirs ledger) {
 	}
 }
 
+// mac returns the proof of one side. It covers the TLS session, so that it cannot be relayed to another connection.
 func (g *Gate) mac(role string, p *Peer, nonce []byte) []byte {
 	var session []byte
 	if secure, ok := p.Conn.(*tls.Conn); ok {
@@ -173,8 +182,9 @@ func (g *Gate) challenge(p *Peer) (proved bool, err error) {
 	if _, err := io.ReadFull(p.Conn, mac); err != nil {
 		return false, err
 	}
-	response := make([]byte, sha256.Size+1)
-	if proved = hmac.Equal(mac, g.mac(roleDialer, p, nonce)); proved {
+	response := make([]byte, sha256.Size+1) // after a wrong proof: a MAC of zeros, and an empty ledger
+	proved = hmac.Equal(mac, g.mac(roleDialer, p, nonce))
+	if proved {
 		response = g.ledger().append(g.mac(roleAcceptor, p, nonce))
 	}
 	_, err = p.Conn.Write(response)
@@ -184,7 +194,7 @@ func (g *Gate) challenge(p *Peer) (proved bool, err error) {
 // prove is the dialer's side of the exchange.
 func (g *Gate) prove(p *Peer) (proved bool, theirs ledger, err error) {
 	nonce := make([]byte, nonceBytes)
-	head := make([]byte, sha256.Size+1)
+	head := make([]byte, sha256.Size+1) // the acceptor's MAC, and the number of entries in its ledger
 	if _, err := io.ReadFull(p.Conn, nonce); err != nil {
 		return false, nil, err
 	}

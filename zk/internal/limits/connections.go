@@ -50,15 +50,15 @@ func (l *Connections) Enter(c net.Conn, reserved bool) error {
 	}
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	alike := len(l.conns) - l.sockets
+	ofSameKind := len(l.conns) - l.sockets
 	socket := descriptors.Counts(c)
 	if socket {
-		alike = l.sockets
+		ofSameKind = l.sockets
 	}
 	switch {
 	case l.closed:
 		return net.ErrClosed
-	case alike-extra >= l.max:
+	case ofSameKind-extra >= l.max:
 		return fmt.Errorf("zk: as many connections as ConnectionsMax (maxCnxns) allows: %d", l.max)
 	case host != "" && l.perHost >= 0 && l.hosts[host]-extraOfHost >= l.perHost:
 		return fmt.Errorf("zk: as many connections from %s as ClientCnxnsMax (maxClientCnxns) allows from one address: %d", host, l.perHost)

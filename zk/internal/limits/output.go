@@ -35,7 +35,7 @@ type OutputBudget struct {
 	wanted       int64        // the sum that the waiting replies need
 	holders      list.List    // of *OutputAccount: the one without progress for the longest time first
 	waiting      [2]list.List // of *outputWait, oldest first: new clients, and clients with provenReader
-	turn         int
+	turn         int          // the index in waiting of the queue that is served next
 }
 
 // Client is the connection that an OutputAccount belongs to.
@@ -57,46 +57,49 @@ type OutputAccount struct {
 	provenReader bool // the client has read a large output completely before
 }
 
+// outputWait is a reply that waits for budget.
 type outputWait struct {
-	h       *OutputAccount
+	account *OutputAccount
 	bytes   int64
 	queue   *list.List
 	granted chan struct{} // closed when the bytes are reserved for the account
 }
 
-func (b *OutputBudget) reserveLocked(h *OutputAccount, n int64) {
+func (b *OutputBudget) reserveLocked(account *OutputAccount, n int64) {
 	b.used += n
-	h.bytes += n
+	account.bytes += n
 	switch {
-	case h.evicted:
+	case account.evicted:
 		b.evictedBytes += n
-	case h.element == nil:
-		h.progressAt, h.element = time.Now(), b.holders.PushBack(h)
+	case account.element == nil:
+		account.progressAt = time.Now()
+		account.element = b.holders.PushBack(account)
 	}
 	b.Tight.Store(b.used > b.Max/4)
 }
 
+// fitsLocked reports whether a reply that can wait may have n bytes now. A reply above half of Max must be alone.
 func (b *OutputBudget) fitsLocked(n int64) bool {
 	return b.used+n <= b.Max/2 || (b.used == 0 && n <= b.Max)
 }
 
-// TryReserve reserves n bytes for h if they are free and no other client waits.
-func (b *OutputBudget) TryReserve(h *OutputAccount, n int64) bool {
+// TryReserve reserves n bytes for account if they are free and no other client waits.
+func (b *OutputBudget) TryReserve(account *OutputAccount, n int64) bool {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	if b.waiting[0].Len()+b.waiting[1].Len() > 0 || !b.fitsLocked(n) {
 		return false
 	}
-	b.reserveLocked(h, n)
+	b.reserveLocked(account, n)
 	return true
 }
 
 // ForceReserve reserves n bytes for output that cannot wait. It returns false if that would exceed Max.
-func (b *OutputBudget) ForceReserve(h *OutputAccount, n int64) bool {
+func (b *OutputBudget) ForceReserve(account *OutputAccount, n int64) bool {
 	b.mu.Lock()
 	ok := b.used+n <= b.Max
 	if ok {
-		b.reserveLocked(h, n)
+		b.reserveLocked(account, n)
 	}
 	overHalf := b.used > b.Max/2
 	b.mu.Unlock()
@@ -106,42 +109,43 @@ func (b *OutputBudget) ForceReserve(h *OutputAccount, n int64) bool {
 	return ok
 }
 
-// Release releases n bytes of h's budget after their output has been sent or lost.
-func (b *OutputBudget) Release(h *OutputAccount, n int64) {
+// Release releases n bytes of account's budget after their output has been sent or lost.
+func (b *OutputBudget) Release(account *OutputAccount, n int64) {
 	if n == 0 {
 		return
 	}
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	b.used -= n
-	h.bytes -= n
-	if h.evicted {
+	account.bytes -= n
+	if account.evicted {
 		b.evictedBytes -= n
 	}
-	if h.bytes == 0 && h.element != nil {
-		b.holders.Remove(h.element)
-		h.element = nil
+	if account.bytes == 0 && account.element != nil {
+		b.holders.Remove(account.element)
+		account.element = nil
 	}
-	b.progressLocked(h)
+	b.progressLocked(account)
 	b.Tight.Store(b.used > b.Max/4)
 	b.grantLocked()
 }
 
 // Progress records that a client is reading. whole means that it has read a large output to the end.
-func (b *OutputBudget) Progress(h *OutputAccount, whole bool) {
+func (b *OutputBudget) Progress(account *OutputAccount, whole bool) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	h.provenReader = h.provenReader || whole
-	b.progressLocked(h)
+	account.provenReader = account.provenReader || whole
+	b.progressLocked(account)
 }
 
-func (b *OutputBudget) progressLocked(h *OutputAccount) {
-	if h.element != nil {
-		h.progressAt = time.Now()
-		b.holders.MoveToBack(h.element)
+func (b *OutputBudget) progressLocked(account *OutputAccount) {
+	if account.element != nil {
+		account.progressAt = time.Now()
+		b.holders.MoveToBack(account.element)
 	}
 }
 
+// grantLocked reserves for waiting replies, from the two queues in turn, until the next reply does not fit.
 func (b *OutputBudget) grantLocked() {
 	for {
 		e := b.waiting[b.turn].Front()
@@ -155,24 +159,25 @@ func (b *OutputBudget) grantLocked() {
 		w := b.waiting[b.turn].Remove(e).(*outputWait)
 		b.turn = 1 - b.turn
 		b.wanted -= w.bytes
-		b.reserveLocked(w.h, w.bytes)
+		b.reserveLocked(w.account, w.bytes)
 		close(w.granted)
 	}
 }
 
-// Wait blocks until it has reserved n bytes for h, or returns false if ctx ends first. n must not exceed Max. It keeps
-// the client's session alive meanwhile, because the server is not reading the client's pings.
-func (b *OutputBudget) Wait(ctx context.Context, h *OutputAccount, n int64) bool {
-	w := &outputWait{h: h, bytes: n, granted: make(chan struct{})}
+// Wait blocks until it has reserved n bytes for account, or returns false if ctx ends first. n must not exceed Max. It
+// keeps the client's session alive meanwhile, because the server is not reading the client's pings.
+func (b *OutputBudget) Wait(ctx context.Context, account *OutputAccount, n int64) bool {
+	w := &outputWait{account: account, bytes: n, granted: make(chan struct{})}
 	b.mu.Lock()
 	b.wanted += n
 	w.queue = &b.waiting[0]
-	if h.provenReader {
+	if account.provenReader {
 		w.queue = &b.waiting[1]
 	}
 	place := w.queue.PushBack(w)
 	b.grantLocked()
 	b.mu.Unlock()
+
 	for {
 		again := time.NewTimer(b.evictStalled())
 		select {
@@ -184,7 +189,7 @@ func (b *OutputBudget) Wait(ctx context.Context, h *OutputAccount, n int64) bool
 			b.cancelWait(w, place)
 			return false
 		case <-again.C:
-			h.Client.MarkAlive()
+			account.Client.MarkAlive()
 		}
 	}
 }
@@ -195,7 +200,7 @@ func (b *OutputBudget) cancelWait(w *outputWait, place *list.Element) {
 	select {
 	case <-w.granted:
 		b.mu.Unlock()
-		b.Release(w.h, w.bytes)
+		b.Release(w.account, w.bytes)
 	default:
 		defer b.mu.Unlock()
 		w.queue.Remove(place)
@@ -215,20 +220,20 @@ func (b *OutputBudget) evictStalled() time.Duration {
 		if left+b.wanted <= b.Max/2 {
 			break
 		}
-		h := e.Value.(*OutputAccount)
-		if silent := now.Sub(h.progressAt); silent < outputGrace && left <= b.Max/4*3 {
+		account := e.Value.(*OutputAccount)
+		if silent := now.Sub(account.progressAt); silent < outputGrace && left <= b.Max/4*3 {
 			again = outputGrace - silent
 			break
 		}
 		b.holders.Remove(e)
-		h.element = nil
-		h.evicted = true
-		b.evictedBytes += h.bytes
-		gone = append(gone, h)
+		account.element = nil
+		account.evicted = true
+		b.evictedBytes += account.bytes
+		gone = append(gone, account)
 	}
 	b.mu.Unlock()
-	for _, h := range gone {
-		h.Client.HangUp(ErrOutputFull)
+	for _, account := range gone {
+		account.Client.HangUp(ErrOutputFull)
 	}
 	return again
 }

@@ -18,10 +18,13 @@ func Accepted(ctx context.Context, log *slog.Logger, l net.Listener, msg string)
 	return func(yield func(net.Conn) bool) {
 		for {
 			conn, err := l.Accept()
-			if err == nil && yield(conn) {
+			if err == nil {
+				if !yield(conn) {
+					return
+				}
 				continue
 			}
-			if err == nil || errors.Is(err, net.ErrClosed) || ctx.Err() != nil {
+			if errors.Is(err, net.ErrClosed) || ctx.Err() != nil {
 				return
 			}
 			log.Warn(msg, "err", err, "cure", "if the process is out of file descriptors, raise ulimit -n")

@@ -90,17 +90,19 @@ func (s *Set) configuredAddresses() addresses {
 			}
 		}
 	}
+
 	active, ok := s.members.Active.Load().Member(s.cfg.ID)
 	if !ok {
 		active = own
 	}
-	if s.members.Relocation.Load() != membership.InPlace {
+	if s.members.Relocation.Load() != membership.InPlace { // during a move, the addresses given at the start count
 		active, _ = s.members.AddressBook.Load().Member(s.cfg.ID)
 		at.peers = s.cfg.PeerListenAddresses(active)
 	}
-	if len(at.peers) == 0 { // it is no member, and may become one again
+	if len(at.peers) == 0 { // the server is no member, and may become one again
 		at.peers = s.cfg.PeerListenAddresses(own)
 	}
+
 	for _, e := range s.cfg.Clients {
 		at.clients = append(at.clients, membership.FollowPort(e.Address, s.cfg.ClientAddress(), active.Client))
 	}
@@ -164,6 +166,8 @@ func (s *Set) listenPeers(ctx context.Context, address string) (listener, error)
 	return s.listenAt(ctx, s.cfg.Peers, "peer", address, s.cfg.PeerTLS != nil)
 }
 
+// listenAt opens a listener for whose, which is "client" or "peer". Unless TLS authenticates those, it refuses an
+// address that other machines can reach; see checkListener.
 func (s *Set) listenAt(ctx context.Context, n servercfg.Network, whose, address string, authenticated bool) (listener, error) {
 	l, err := n.Listen(ctx, "tcp", address)
 	if err != nil && ctx.Err() != nil { // cancelled: do not blame the address

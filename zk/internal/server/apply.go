@@ -24,10 +24,10 @@ type batch struct {
 	events      []tree.Event
 	frames      []byte // replies to this server's clients, one after the other
 	completions []completion
-	notified    []*conn // the connections that got events, possibly more than once
-	closed      []int64 // sessions that ended
-	moved       []int64 // sessions that went to another server
-	zxid        zab.Zxid
+	notified    []*conn  // the connections that got events, possibly more than once
+	closed      []int64  // sessions that ended
+	moved       []int64  // sessions that went to another server
+	zxid        zab.Zxid // of the last entry; 0 if the batch has only replies
 }
 
 // completion is the result of one applied request. For a client's write, the reply is batch.frames[from:to]. For any
@@ -63,6 +63,9 @@ func (b *batch) reset() {
 // apply applies committed entries and publishes them in batches (R4). If a client of this server has queued a read
 // behind its write, the batch ends after that write, so that the read sees no later one.
 func (s *loop) apply(entries []zab.Entry) {
+	if len(entries) == 0 {
+		return
+	}
 	s.observeCommitted(entries)
 	if s.rewrite != nil {
 		s.rewrite.memory.Entries = append(s.rewrite.memory.Entries, entries...)
@@ -77,39 +80,37 @@ func (s *loop) apply(entries []zab.Entry) {
 			s.publish()
 		}
 	}
-	if len(entries) > 0 {
-		s.stats.Commits.Add(int64(len(entries)))
-		if s.lead == nil {
-			s.stats.LearnerCommits.Add(int64(len(entries)))
-		}
-		s.publish()
-		s.observeAge(&s.stats.EntryAge.Applied, entries)
-		s.afterApplying()
-		s.clock.invalidate()
+
+	s.stats.Commits.Add(int64(len(entries)))
+	if s.lead == nil {
+		s.stats.LearnerCommits.Add(int64(len(entries)))
 	}
+	s.publish()
+	s.observeAge(&s.stats.EntryAge.Applied, entries)
+	s.afterApplying()
+	s.clock.invalidate()
 }
 
 // applyOne applies an entry to the tree, and adds its effects to the batch. It reports whether a queued read waits for
 // that entry.
 func (s *loop) applyOne(e *zab.Entry) (readWaits bool, err error) {
-	env, txn, err := logentry.CutEnvelope(e.Data)
-	if err == nil {
-		err = tree.DecodeTxn(txn, &s.txn)
-	}
+	envelope, err := decodeEntry(e.Data, &s.txn)
 	if err != nil {
 		return false, fmt.Errorf("zk: entry %v cannot be applied: %w", e.Zxid, err)
 	}
 
-	s.digests.Compare(&env)
+	s.digests.Compare(&envelope)
 	if len(s.reconfigReplies) > 0 {
 		s.releaseReconfigReplies()
 		s.publish() // reads that are queued behind those reconfigurations must not see this entry
 	}
-	var own *submission
-	if env.Origin == zab.ServerID(s.cfg.ID) {
-		own = s.requests[env.Seq]
+	var own *submission // the request behind this entry, if this server submitted it
+	if envelope.Origin == zab.ServerID(s.cfg.ID) {
+		own = s.requests[envelope.Seq]
 	}
-	if own != nil { // an earlier write of the connection that still has no entry was refused
+	if own != nil {
+		// Entries keep the order of a connection's writes. So an earlier write that is still pending has no entry: the
+		// leader refused it for lack of space, and that reply must go first.
 		s.refuseForSpace(s.requests[own.previousSeq])
 	}
 
@@ -126,7 +127,7 @@ func (s *loop) applyOne(e *zab.Entry) (readWaits bool, err error) {
 	s.batch.zxid = e.Zxid
 	s.batch.events = append(s.batch.events, s.result.Events...)
 
-	s.followSessions(&env)
+	s.followSessions(&envelope)
 	s.warnOfQuota()
 	if s.result.RefusedBy != "" && s.lead != nil {
 		s.stats.CountQuotaRefusal(s.result.RefusedBy)
@@ -134,8 +135,17 @@ func (s *loop) applyOne(e *zab.Entry) (readWaits bool, err error) {
 	return own != nil && s.completeRequest(own, e.Zxid), nil
 }
 
+// decodeEntry decodes an entry's transaction into txn, and returns the envelope that precedes the transaction.
+func decodeEntry(data []byte, txn *tree.Txn) (logentry.Envelope, error) {
+	envelope, encoded, err := logentry.CutEnvelope(data)
+	if err != nil {
+		return envelope, err
+	}
+	return envelope, tree.DecodeTxn(encoded, txn)
+}
+
 // followSessions updates the leader's session table, and notes which clients to disconnect.
-func (s *loop) followSessions(env *logentry.Envelope) {
+func (s *loop) followSessions(envelope *logentry.Envelope) {
 	if s.result.Err != jute.CodeOK {
 		if s.lead != nil && s.txn.Kind == tree.KindAttachSession {
 			delete(s.lead.sessionOwners, s.txn.Session) // there is no such session
@@ -145,14 +155,14 @@ func (s *loop) followSessions(env *logentry.Envelope) {
 	switch s.txn.Kind {
 	case tree.KindCreateSession:
 		if s.lead != nil {
-			s.lead.addSession(s.txn.Session, s.txn.Timeout, env.Origin, s.sessionMillis())
+			s.lead.addSession(s.txn.Session, s.txn.Timeout, envelope.Origin, s.sessionMillis())
 		}
 	case tree.KindAttachSession:
-		if env.Origin != zab.ServerID(s.cfg.ID) {
+		if envelope.Origin != zab.ServerID(s.cfg.ID) {
 			s.batch.moved = append(s.batch.moved, s.txn.Session)
 		}
 		if s.lead != nil {
-			s.lead.moveSession(s.applied, s.txn.Session, s.txn.Timeout, env.Origin, s.sessionMillis())
+			s.lead.moveSession(s.applied, s.txn.Session, s.txn.Timeout, envelope.Origin, s.sessionMillis())
 		}
 	case tree.KindCloseSession:
 		if s.lead != nil {
@@ -195,6 +205,7 @@ func (s *loop) publish() {
 		}
 		s.front.publishMu.Unlock()
 	}
+
 	s.clock.invalidate()
 	now := s.clock.read().Sub(s.started)
 	for i := range b.completions {
@@ -238,7 +249,7 @@ func (f *frontend) flush(b *batch) {
 	for chunk := range slices.Chunk(slow, connsPerSender) {
 		f.goroutines.Go(func() {
 			for _, c := range chunk {
-				c.flush(true)
+				c.flush(writeInline)
 			}
 		})
 	}
@@ -270,7 +281,7 @@ func (s *loop) afterApplying() {
 	s.passFence()
 	s.checkServing()
 	s.retryBacklog()
-	s.snapshots.refillReserve(false)
+	s.snapshots.refillAfterWrites()
 	s.digests.AnswerPolls()
 }
 
@@ -296,6 +307,7 @@ func (s *loop) replaceTree(t *tree.Tree) {
 	for _, c := range conns {
 		c.HangUp(errTreeReplaced)
 	}
+
 	for seq, r := range s.requests {
 		delete(s.requests, seq)
 		if r.done != nil {

@@ -13,10 +13,10 @@ import (
 // ctx between writes.
 func (s *Server) WriteSnapshot(ctx context.Context, w io.Writer) (zxid int64, err error) {
 	h, err := s.takeSnapshot(ctx)
-	if err == nil {
-		err = h.Stream(&contextWriter{ctx, w})
-	}
 	if err != nil {
+		return 0, fmt.Errorf("zk: snapshot: %w", err)
+	}
+	if err := h.Stream(&contextWriter{ctx, w}); err != nil {
 		return 0, fmt.Errorf("zk: snapshot: %w", err)
 	}
 	return int64(h.Zxid()), nil
@@ -25,11 +25,11 @@ func (s *Server) WriteSnapshot(ctx context.Context, w io.Writer) (zxid int64, er
 // WriteBackup is WriteSnapshot in the format of backups, which leaves out sessions and ephemerals.
 func (s *Server) WriteBackup(ctx context.Context, w io.Writer) error {
 	h, err := s.takeSnapshot(ctx)
-	if err == nil {
-		defer h.Release()
-		err = h.WriteBackup(&contextWriter{ctx, w})
-	}
 	if err != nil {
+		return fmt.Errorf("zk: backup: %w", err)
+	}
+	defer h.Release()
+	if err := h.WriteBackup(&contextWriter{ctx, w}); err != nil {
 		return fmt.Errorf("zk: backup: %w", err)
 	}
 	return nil

@@ -16,33 +16,33 @@ import (
 // If the learner reconnects during the read with the same log (Base and Tails), the result serves its new session.
 // Otherwise a slow read would be repeated forever.
 func (s *loop) readHistory(w zab.HistoryWanted) {
-	if r := s.historyReads[w.To]; r != nil && r.Base == w.Base && slices.Equal(r.Tails, w.Tails) {
-		r.Session = w.Session
+	if read := s.historyReads[w.To]; read != nil && read.Base == w.Base && slices.Equal(read.Tails, w.Tails) {
+		read.Session = w.Session
 		return
 	}
 	if s.historyReads == nil {
 		s.historyReads = make(map[zab.ServerID]*zab.HistoryWanted)
 	}
-	r := &w
-	s.historyReads[w.To] = r
+	read := &w
+	s.historyReads[w.To] = read
 	bytesMax := max(s.cfg.PeerQueueBytesMax, s.treeBytes()/2)
-	wanted := w
+	wanted := w // the goroutine's own copy, since the loop may change read.Session
 	s.goroutines.Go(func() {
 		from, entries, err := s.disk.store.Load().MissingEntries(&wanted, bytesMax)
 		if err != nil {
 			s.log.Warn("log not read for a learner, which gets a snapshot", "peer", wanted.To, "err", err)
 		}
 		s.inbox.push(event{kind: eventCall, call: func(s *loop) {
-			if s.historyReads[r.To] == r {
-				delete(s.historyReads, r.To)
+			if s.historyReads[read.To] == read {
+				delete(s.historyReads, read.To)
 			}
 			if len(entries) > 0 {
-				s.peers.Link(r.To).RaiseLimit(bytesMax + s.zab.WindowBytes())
+				s.peers.Link(read.To).RaiseLimit(bytesMax + s.zab.WindowBytes())
 			}
 			if d, ok := errors.AsType[*txnlog.Damage](err); ok {
 				s.onDamage(d)
 			}
-			s.zab.HistoryRead(r.To, r.Session, from, entries)
+			s.zab.HistoryRead(read.To, read.Session, from, entries)
 		}})
 	})
 }

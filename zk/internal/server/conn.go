@@ -16,7 +16,6 @@ import (
 	"github.com/vivarium-go/vivarium/zk/internal/jute"
 	"github.com/vivarium-go/vivarium/zk/internal/limits"
 	"github.com/vivarium-go/vivarium/zk/internal/watch"
-	"github.com/vivarium-go/vivarium/zk/internal/zab"
 )
 
 // Reasons for closing a client's connection, for the server's log.
@@ -78,7 +77,7 @@ type conn struct {
 		noSyscall     bool        // a write needs no system call, as on an in-memory network
 		direct        nowait.Conn // set by the writer; nil: only the writer writes
 		buf           []byte
-		spare         []byte
+		spare         []byte // a sent buffer, which becomes the next buf
 
 		allowedCap            int   // how large buf may grow: outputFreeBytes plus its reservation
 		largestReadReply      int   // the largest response to a read in buf, which does not count towards OutputBytesMax
@@ -121,25 +120,14 @@ type conn struct {
 	}
 }
 
-// operation is a request in a connection's queue that has no reply yet.
-type operation struct {
-	next     *operation
-	xid      int32
-	op       jute.OpCode
-	readBody []byte // the body of a read that waits; nil for a write
-
-	bytes     int  // a write's size, or the expected size of a read's reply; see backlog
-	large     bool // it also holds a slot of frontend.largeRequests
-	arrivedAt time.Duration
-}
-
-func newConn(s *frontend, nc net.Conn, id uint64) *conn {
-	c := &conn{front: s, net: nc, id: id}
+func newConn(f *frontend, nc net.Conn, id uint64) *conn {
+	c := &conn{front: f, net: nc, id: id}
 	c.watcher = watch.Watcher[*conn]{ID: id, Value: c}
 	c.account.Client = c
-	c.stats.established, c.stats.remote = time.Now(), nc.RemoteAddr().String()
-	c.ctx, c.end = context.WithCancelCause(s.ctx)
-	c.log = s.log.With("client", nc.RemoteAddr().String())
+	c.stats.established = time.Now()
+	c.stats.remote = nc.RemoteAddr().String()
+	c.ctx, c.end = context.WithCancelCause(f.ctx)
+	c.log = f.log.With("client", nc.RemoteAddr().String())
 	c.queue.idle.L = &c.queue.Mutex
 	c.output.cond.L = &c.output.Mutex
 	c.output.allowedCap = outputFreeBytes
@@ -154,9 +142,14 @@ func newConn(s *frontend, nc net.Conn, id uint64) *conn {
 // identity returns the client's current identities. The caller must not modify them.
 func (c *conn) identity() []jute.ID { return *c.ids.Load() }
 
-// MarkAlive notes that the client is alive, for the next touchSessions. The first connection to do so wakes the loop.
+// MarkAlive notes that the client is alive, so that the next touchSessions has the leader renew its session. The first
+// connection to do so wakes the loop.
 func (c *conn) MarkAlive() {
-	if !c.heardSinceTouch.Load() && !c.heardSinceTouch.Swap(true) && !c.front.anyClientHeard.Swap(true) {
+	alreadyMarked := c.heardSinceTouch.Load() || c.heardSinceTouch.Swap(true) // Load spares most requests a write
+	if alreadyMarked {
+		return
+	}
+	if !c.front.anyClientHeard.Swap(true) {
 		c.front.inbox.push(event{kind: eventClientHeard})
 	}
 }
@@ -189,137 +182,12 @@ func (c *conn) HangUp(why error) {
 // requests are done; see requestReader.serve.
 func (c *conn) ended() bool { return c.ctx.Err() != nil }
 
-// abandonQueue drops the queued operations and wakes their waiters. It runs when ctx ends, since the reader itself may
-// be waiting. It is idempotent.
-func (c *conn) abandonQueue() {
-	c.queue.Lock()
-	defer c.queue.Unlock()
-	c.queue.closed = true
-	for op := c.queue.head; op != nil; op = op.next {
-		c.front.releaseSlots(op)
-	}
-	c.queue.head = nil
-	c.queue.tail = nil
-	c.queue.idle.Broadcast()
-}
-
-// enqueue appends an operation to the queue, or returns false if the connection has ended. The caller has acquired a
-// slot of frontend.outstanding.
-func (c *conn) enqueue(op *operation) bool {
-	c.queue.Lock()
-	defer c.queue.Unlock()
-	return c.enqueueLocked(op)
-}
-
-func (c *conn) enqueueLocked(op *operation) bool {
-	if c.queue.closed {
-		c.front.releaseSlots(op)
-		return false
-	}
-	if c.queue.tail == nil {
-		c.queue.head = op
-	} else {
-		c.queue.tail.next = op
-	}
-	c.queue.tail = op
-	c.queue.backlog.add(op)
-	return true
-}
-
-// idle reports whether all earlier requests have their replies.
-func (c *conn) idle() bool {
-	c.queue.Lock()
-	defer c.queue.Unlock()
-	return c.queue.head == nil
-}
-
-// waitIdle waits until all earlier requests have their replies. It returns false if the connection ends first.
-func (c *conn) waitIdle() bool {
-	c.queue.Lock()
-	defer c.queue.Unlock()
-	if c.queue.head != nil {
-		defer c.simulatePings()()
-	}
-	for c.queue.head != nil && !c.queue.closed {
-		c.queue.idle.Wait()
-	}
-	return !c.queue.closed
-}
-
-// simulatePings acts as if the client's pings were read, until stop is called. The reader calls it while it waits for
-// the ensemble, as on a stalled disk. Otherwise the client would give the connection up, and its session would expire.
-func (c *conn) simulatePings() (stop func()) {
-	var stopped atomic.Bool
-	var timer atomic.Pointer[time.Timer]
-	var ping func()
-	again := func() { timer.Store(time.AfterFunc(max(c.timeout/6, time.Millisecond), ping)) }
-	ping = func() {
-		if stopped.Load() || c.ended() {
-			return
-		}
-		c.ping(new(jute.Reader))
-		c.flush(false)
-		again()
-	}
-	again()
-	return func() {
-		stopped.Store(true)
-		timer.Load().Stop()
-	}
-}
-
-// readWaitsBehind reports whether the next request after op is a read.
-func (c *conn) readWaitsBehind(op *operation) bool {
-	c.queue.Lock()
-	defer c.queue.Unlock()
-	return op.next != nil && op.next.readBody != nil
-}
-
-// complete sends the reply of the oldest operation, a write, and then serves the reads that waited for it.
-func (c *conn) complete(op *operation, frame []byte, now time.Duration) {
-	c.queue.Lock()
-	defer c.queue.Unlock()
-	if c.queue.head != op {
-		return // the connection has ended
-	}
-	c.appendReply(frame, op.op == jute.OpCloseSession && op.next == nil)
-	c.popLocked() // after the reply: Shutdown waits for the slot, then ends the output
-	c.observeLatency(op, now)
-	for c.queue.head != nil && c.queue.head.readBody != nil {
-		next := c.queue.head
-		c.serveQueued(next)
-		c.popLocked()
-		c.observeLatency(next, now)
-	}
-	if op.op == jute.OpCloseSession {
-		c.finishOutput()
-	}
-}
-
-func (c *conn) popLocked() {
-	c.front.releaseSlots(c.queue.head)
-	c.queue.backlog.remove(c.queue.head)
-	c.queue.head = c.queue.head.next
-	if c.queue.head == nil {
-		c.queue.tail = nil
-		c.queue.idle.Broadcast()
-	}
-}
-
 // reject closes the connection of a write that the leader did not propose. No reply can be sent in order, so the client
 // must reconnect.
-func (c *conn) reject(_ *operation, _ zab.Zxid, code jute.Code) {
+func (c *conn) reject(code jute.Code) {
 	if code == jute.CodeSessionMoved {
 		c.close(errSessionMoved)
 		return
 	}
 	c.close(fmt.Errorf("%w: %w", errRejected, code))
-}
-
-// releaseSlots releases an operation's slots.
-func (f *frontend) releaseSlots(op *operation) {
-	f.outstanding.Release()
-	if op.large {
-		f.largeRequests.Release()
-	}
 }

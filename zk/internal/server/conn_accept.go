@@ -1,14 +1,15 @@
 package server
 
 import (
-	"cmp"
 	"context"
+	"crypto/tls"
 	"encoding/binary"
 	"errors"
 	"fmt"
 	"io"
 	"log/slog"
 	"net"
+	"slices"
 	"time"
 
 	"github.com/vivarium-go/vivarium/internal/base/descriptors"
@@ -22,8 +23,9 @@ import (
 // Each client connection has a reader goroutine (serveClient). It does the TLS handshake, reads the connect request
 // (hello), opens the session, and then serves requests.
 //
-// A connection beyond the limits is not closed at once, because a broker may exceed them, and only the connect request
-// tells whether the client is one. It gets provisionalTimeout to send that request (admitProvisional).
+// A connection beyond the limits is not closed at once, because a broker of package mq may exceed them, and only the
+// connect request tells whether the client is a broker. The client gets provisionalTimeout to send that request
+// (admitProvisional).
 
 // acceptClients is a goroutine for each client listener.
 func (f *frontend) acceptClients(l net.Listener, at servercfg.Endpoint) {
@@ -32,12 +34,12 @@ func (f *frontend) acceptClients(l net.Listener, at servercfg.Endpoint) {
 	defer gate.Close()
 	for nc := range listen.Accepted(f.ctx, f.log, l, "accepting a client") {
 		overLimit := f.connections.Enter(nc, false)
-		enter := gate.Enter
 		if errors.Is(overLimit, net.ErrClosed) {
 			f.stats.ConnectionsRejected.Add(1)
 			_ = nc.Close()
 			continue
 		}
+		enter := gate.Enter // takes the slot that accounts for the socket's file descriptor
 		if overLimit != nil {
 			enter = gate.Try
 		}
@@ -84,7 +86,9 @@ func (f *frontend) serveClient(nc net.Conn, at servercfg.Endpoint, slot *descrip
 	c.stats.tls = at.TLS != nil
 	f.openConns.enter(c)
 	defer f.openConns.leave(c)
-	defer context.AfterFunc(c.ctx, c.abandonQueue)()
+	stopAbandoning := context.AfterFunc(c.ctx, c.abandonQueue)
+	defer stopAbandoning()
+
 	err := f.serveConn(c, at, slot, overLimit)
 	if c.closesAfterOutput() {
 		c.waitClosed() // the last reply goes out before the connection ends
@@ -93,6 +97,7 @@ func (f *frontend) serveClient(nc net.Conn, at servercfg.Endpoint, slot *descrip
 	f.unregister(c)
 	f.pace.WakeFor(c.timeout) // in a test, timers must keep running until the session can have expired
 	c.abandonQueue()
+
 	why := c.closeReason()
 	if !errors.Is(why, errSessionClosed) && c.session != 0 {
 		f.stats.ConnectionsDropped.Add(1)
@@ -125,6 +130,7 @@ func (f *frontend) anonymousLevel(l slog.Level) slog.Level {
 	return l
 }
 
+// serveConn takes a connection through its handshake, and then serves its requests. It returns why the connection ends.
 func (f *frontend) serveConn(c *conn, at servercfg.Endpoint, slot *descriptors.Slot, overLimit error) error {
 	wait := helloTimeout
 	if slot.Provisional() {
@@ -134,18 +140,15 @@ func (f *frontend) serveConn(c *conn, at servercfg.Endpoint, slot *descriptors.S
 		return err
 	}
 	q := &requestReader{c: c, unauthenticated: len(f.cfg.RequireAuth) > 0}
-	var hello *jute.ConnectRequest
-	nc := c.net
-	err := c.startTLS(at.TLS)
-	if err == nil {
-		hello, err = q.hello(overLimit == nil)
-	}
-	if err != nil {
-		hello = nil
-	}
-	if err = cmp.Or(f.admitProvisional(nc, slot, overLimit, hello), err); err != nil || hello == nil {
+	socket := c.net // the limits know the connection by this value, which TLS replaces
+	hello, helloErr := q.hello(at.TLS, overLimit)
+	if err := f.admitProvisional(socket, slot, overLimit, hello); err != nil {
 		return err
 	}
+	if hello == nil {
+		return helloErr
+	}
+
 	ctx, cancel := context.WithTimeout(f.ctx, f.grace.Extend(f.cfg.ClampTimeout(hello.Timeout)/3))
 	defer cancel()
 	if err := f.openSession(ctx, c, hello); err != nil {
@@ -168,35 +171,46 @@ func fourLetters(b []byte) (string, bool) {
 	return string(b[:4]), true
 }
 
-// hello reads the first frame and returns the connect request. If it is a four-letter word, hello returns nil, and
-// responds if words is set.
-func (q *requestReader) hello(words bool) (*jute.ConnectRequest, error) {
-	for {
-		if len(q.buf) >= 4 {
-			if word, ok := fourLetters(q.buf); ok && !words {
-				return nil, nil
-			} else if ok {
-				return nil, q.serveFourLetters(word, q.buf[4:])
-			}
-			if n := int(int32(binary.BigEndian.Uint32(q.buf))); n <= 0 || n > helloFrameBytesMax {
-				return nil, fmt.Errorf("%w: %d, and a first one has %d at most", errClientFrame, n, helloFrameBytesMax)
-			}
-		}
-		frame, err := q.nextFrame()
-		if err != nil {
-			return nil, err
-		}
-		if frame != nil {
-			r := jute.NewReader(frame)
-			hello := new(jute.ConnectRequest)
-			hello.Decode(&r)
-			hello.Password = append([]byte(nil), hello.Password...)
-			return hello, r.Err()
-		}
+// hello does the TLS handshake, if any, and returns the connect request. If the client sends a four-letter word
+// instead, hello returns no request, and responds unless the connection is over a limit.
+func (q *requestReader) hello(tlsConfig *tls.Config, overLimit error) (*jute.ConnectRequest, error) {
+	if err := q.c.startTLS(tlsConfig); err != nil {
+		return nil, err
+	}
+	for len(q.buf) < 4 {
 		if err := q.fill(); err != nil {
 			return nil, err
 		}
 	}
+
+	word, isWord := fourLetters(q.buf)
+	if !isWord {
+		return q.readConnectRequest()
+	}
+	if overLimit != nil {
+		return nil, nil
+	}
+	return nil, q.serveFourLetters(word, q.buf[4:])
+}
+
+// readConnectRequest reads and decodes the first frame, whose length is already in the buffer.
+func (q *requestReader) readConnectRequest() (*jute.ConnectRequest, error) {
+	if n := int(int32(binary.BigEndian.Uint32(q.buf))); n <= 0 || n > helloFrameBytesMax {
+		return nil, fmt.Errorf("%w: %d, and a first one has %d at most", errClientFrame, n, helloFrameBytesMax)
+	}
+	frame, err := q.awaitFrame()
+	if err != nil {
+		return nil, err
+	}
+
+	r := jute.NewReader(frame)
+	hello := new(jute.ConnectRequest)
+	hello.Decode(&r)
+	if r.Err() != nil {
+		return nil, r.Err()
+	}
+	hello.Password = slices.Clone(hello.Password) // the buffer is reused
+	return hello, nil
 }
 
 // waitClosed waits until the writer has sent the last reply, or given up.

@@ -51,11 +51,7 @@ func (c *conn) startTLS(cfg *tls.Config) error {
 		return nil
 	}
 	t := tls.Server(c.net, cfg)
-	err := secret.Explain(cfg, t.HandshakeContext(c.ctx))
-	state := t.ConnectionState()
-	if err == nil {
-		err = tlsrenew.CheckClient(cfg, &state)
-	}
+	state, err := handshake(c.ctx, t, cfg)
 	if err != nil {
 		c.front.stats.TLSFailures.Add(1)
 		if !isHangUp(err) || errors.Is(err, secret.ErrDiffer) {
@@ -64,7 +60,7 @@ func (c *conn) startTLS(cfg *tls.Config) error {
 		return fmt.Errorf("TLS: %w", err)
 	}
 	c.net = t
-	c.tls = &state
+	c.tls = state
 	if len(state.VerifiedChains) == 0 {
 		return nil
 	}
@@ -79,6 +75,15 @@ func (c *conn) startTLS(cfg *tls.Config) error {
 		return errIdentitiesMany
 	}
 	return nil
+}
+
+// handshake does the server's side of a TLS handshake, and checks the client's certificate.
+func handshake(ctx context.Context, t *tls.Conn, cfg *tls.Config) (*tls.ConnectionState, error) {
+	if err := secret.Explain(cfg, t.HandshakeContext(ctx)); err != nil {
+		return nil, err
+	}
+	state := t.ConnectionState()
+	return &state, tlsrenew.CheckClient(cfg, &state)
 }
 
 // isHangUp reports whether a TLS handshake has failed only because the connection ended, as with a probe of the port.
@@ -265,8 +270,7 @@ func (q *requestReader) sasl(h *jute.RequestHeader, body *jute.Reader) error {
 		c.replyAt(0, h.Xid, jute.CodeOK, &jute.SASLToken{})
 		return nil
 	}
-	q.flush()
-	if !c.waitIdle() {
+	if !q.awaitEarlierReplies() {
 		return io.EOF
 	}
 
@@ -275,15 +279,17 @@ func (q *requestReader) sasl(h *jute.RequestHeader, body *jute.Reader) error {
 	if key, known := c.front.saslKey(claimed); known {
 		keys[claimed] = key
 	}
-	answer, user, err := q.saslAttempt.next(token.Token, keys)
-	if err == nil && user != "" {
-		c.login.Store(&saslLogin{user, keys[user]})
-		err = c.addSASLIdentity(user)
-	}
+	response, user, err := q.saslAttempt.next(token.Token, keys)
 	if err != nil {
 		return q.refuseSASL(h, err)
 	}
-	c.replyAt(0, h.Xid, jute.CodeOK, &jute.SASLToken{Token: answer})
+	if user != "" {
+		c.login.Store(&saslLogin{user, keys[user]})
+		if err := c.addSASLIdentity(user); err != nil {
+			return q.refuseSASL(h, err)
+		}
+	}
+	c.replyAt(0, h.Xid, jute.CodeOK, &jute.SASLToken{Token: response})
 	return nil
 }
 
@@ -307,16 +313,16 @@ func (q *requestReader) refuseSASL(h *jute.RequestHeader, why error) error {
 	why = fmt.Errorf("%w: SASL: %w", errAuthRefused, why)
 	c.noteRefusal(why)
 	c.delayRefusal()
-	code, goesOn := jute.CodeAuthFailed, false
-	if slices.Contains(c.front.cfg.RequireAuth, servercfg.SchemeSASL) {
+
+	code := jute.CodeAuthFailed
+	switch {
+	case slices.Contains(c.front.cfg.RequireAuth, servercfg.SchemeSASL):
 		code = jute.CodeSessionClosedSASL
-	} else if goesOn = c.front.cfg.SASLFailedClients; goesOn {
-		code = jute.CodeOK
-	}
-	c.replyAt(0, h.Xid, code, &jute.SASLToken{})
-	if goesOn {
+	case c.front.cfg.SASLFailedClients:
+		c.replyAt(0, h.Xid, jute.CodeOK, &jute.SASLToken{})
 		return nil
 	}
+	c.replyAt(0, h.Xid, code, &jute.SASLToken{})
 	c.finishOutput()
 	return why
 }

@@ -33,7 +33,7 @@ func (b *backlog) add(op *operation) {
 
 func (b *backlog) remove(op *operation) {
 	switch {
-	case op.next == nil:
+	case op.next == nil: // the queue becomes empty
 		*b = backlog{}
 	case op.readBody != nil:
 		b.readBytes -= op.bytes
@@ -43,18 +43,18 @@ func (b *backlog) remove(op *operation) {
 }
 
 // estimateReply returns the size that a read's response may have after the queued writes.
-func (b *backlog) estimateReply(s *frontend, op jute.OpCode, body jute.Reader) int {
-	s.publishMu.RLock()
-	defer s.publishMu.RUnlock()
+func (b *backlog) estimateReply(f *frontend, op jute.OpCode, body jute.Reader) int {
+	f.publishMu.RLock()
+	defer f.publishMu.RUnlock()
 	bytes := 0
 	switch op {
 	case jute.OpGetData:
-		if n, _ := s.tree.Load().Lookup(body.String()); n.Exists() {
+		if n, _ := f.tree.Load().Lookup(body.String()); n.Exists() {
 			bytes = len(n.Data())
 		}
 		bytes = max(bytes, b.largestWrite)
 	case jute.OpGetChildren, jute.OpGetChildren2:
-		if n, _ := s.tree.Load().Lookup(body.String()); n.Exists() {
+		if n, _ := f.tree.Load().Lookup(body.String()); n.Exists() {
 			bytes = n.NumChildren() * (tree.DefaultPathMax / namesShare)
 		}
 		bytes += b.writeBytes / namesShare
@@ -77,7 +77,7 @@ func (c *conn) serveQueued(op *operation) {
 	}
 
 	body := jute.NewAliasReader(op.readBody)
-	c.serveRead(op.xid, op.op, &body, false) // does nothing once the connection is closed
+	c.serveRead(op.xid, op.op, &body, cannotWait) // does nothing once the connection is closed
 }
 
 func (c *conn) unsentBytes() int {

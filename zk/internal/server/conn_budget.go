@@ -5,7 +5,7 @@ import "github.com/vivarium-go/vivarium/zk/internal/limits"
 // A connection may have an output buffer of outputFreeBytes. For any capacity above that, it must hold a reservation in
 // the server's limits.OutputBudget, until the buffer is sent or dropped.
 //
-// A read first builds its reply, and then reserves (reserveLocked). If the budget is short, the reader discards the
+// A read first builds its reply, and then reserves (tryReserveLocked). If the budget is short, the reader discards the
 // reply, waits (waitForGrant), and repeats the read.
 
 const (
@@ -14,30 +14,39 @@ const (
 	outputChunkBytes = 256 << 10          // a client that has read this much is making progress
 )
 
-// reserveLocked reserves budget for the growth of the connection's buffer to out. If the budget is short, it returns
-// the missing bytes when canWait is set, and otherwise disconnects the client. The caller holds the output lock.
-func (c *conn) reserveLocked(out []byte, canWait bool) (missing int64) {
-	o, budget := &c.output, &c.front.outputBudget
-	need := int64(cap(out) - o.allowedCap) // above 0
-	granted := o.grantedBytes
-	o.grantedBytes = 0
-	switch {
-	case granted >= need:
-		budget.Release(&c.account, granted-need)
-	case canWait:
-		budget.Release(&c.account, granted)
-		if !budget.TryReserve(&c.account, need) {
-			return need
-		}
-	default:
-		budget.Release(&c.account, granted)
-		if !budget.ForceReserve(&c.account, need) {
-			c.closeLocked(limits.ErrOutputFull)
-			return 0
-		}
+// tryReserveLocked reserves budget for the growth of the connection's buffer to out. If the budget is short, it returns
+// the missing bytes. The caller holds the output lock.
+func (c *conn) tryReserveLocked(out []byte) (missing int64) {
+	need := int64(cap(out) - c.output.allowedCap)
+	if !c.useGrantLocked(need) && !c.front.outputBudget.TryReserve(&c.account, need) {
+		return need
 	}
-	o.allowedCap = cap(out)
+	c.output.allowedCap = cap(out)
 	return 0
+}
+
+// reserveOrCloseLocked reserves budget for a buffer that has grown by output that cannot wait. If the budget is
+// exhausted, it disconnects the client.
+func (c *conn) reserveOrCloseLocked() {
+	need := int64(cap(c.output.buf) - c.output.allowedCap)
+	if !c.useGrantLocked(need) && !c.front.outputBudget.ForceReserve(&c.account, need) {
+		c.closeLocked(limits.ErrOutputFull)
+		return
+	}
+	c.output.allowedCap = cap(c.output.buf)
+}
+
+// useGrantLocked reports whether the bytes that waitForGrant has reserved cover need. It releases the surplus, or the
+// whole grant if that is too small.
+func (c *conn) useGrantLocked(need int64) bool {
+	unused := c.output.grantedBytes
+	c.output.grantedBytes = 0
+	covered := unused >= need
+	if covered {
+		unused -= need
+	}
+	c.front.outputBudget.Release(&c.account, unused)
+	return covered
 }
 
 // waitForGrant waits until the connection has the budget that a reply lacked. It returns false if the connection
@@ -78,17 +87,6 @@ func (c *conn) writeLarge(out []byte) error {
 			return nil
 		}
 	}
-}
-
-// closeOutputLocked ends the output; what is not sent is lost. Idempotent.
-func (c *conn) closeOutputLocked() {
-	o := &c.output
-	o.closed = true
-	c.front.outputBudget.Release(&c.account, int64(o.allowedCap-outputFreeBytes)+o.grantedBytes)
-	o.buf = nil
-	o.allowedCap = outputFreeBytes
-	o.grantedBytes = 0
-	o.cond.Broadcast()
 }
 
 // outputFullLocked reports whether the client has so much unread output that its requests must wait.

@@ -36,7 +36,7 @@ func (f *frontend) interceptHello(c *conn, hello *jute.ConnectRequest) bool {
 	return decide == nil || !decide(c.ctx).Drop
 }
 
-// intercept shows a request to the test's hook, and reports whether that has dealt with it.
+// intercept shows a request to the test's hook, and reports whether the hook has disposed of the request.
 func (q *requestReader) intercept(h *jute.RequestHeader, body *jute.Reader) (taken bool, err error) {
 	c := q.c
 	if !c.front.hook.Watching() {
@@ -54,7 +54,7 @@ func (q *requestReader) intercept(h *jute.RequestHeader, body *jute.Reader) (tak
 	switch v := decide(c.ctx); {
 	case v.Drop:
 		return true, errInjected
-	case v.Lose:
+	case v.Lose: // the request takes effect, but its reply is lost
 		c.closeOutput()
 		_ = q.dispatch(*h, *body) // the connection ends anyway
 		q.flush()
@@ -73,8 +73,9 @@ func (q *requestReader) intercept(h *jute.RequestHeader, body *jute.Reader) (tak
 // awaitSent waits until the replies to all earlier requests are written. It returns false if the connection ends first.
 func (q *requestReader) awaitSent() bool {
 	q.flush()
-	for c := q.c; c.waitIdle(); {
-		c.flush(true)
+	c := q.c
+	for c.waitIdle() {
+		c.flush(writeInline)
 		c.output.Lock()
 		sent := c.output.closed || (len(c.output.buf) == 0 && !c.output.writing)
 		c.output.Unlock()
@@ -113,9 +114,11 @@ func failedMulti(ops int, v intercept.Verdict) *jute.MultiResponse {
 	return &jute.MultiResponse{Results: results}
 }
 
-// attachTestHooks adopts the pace, grace and hook that a test has attached to the server's network, if any.
+// attachTestHooks adopts what a test has attached to the server's network, if anything: the hook, the pace that slows
+// idle timers, and the grace that extends timeouts.
 func (f *frontend) attachTestHooks(expire func(ctx context.Context, session int64) bool) {
-	f.pace, f.hook = memnet.Pace(f.cfg.Peers), memnet.Attached[intercept.Hook](f.cfg.Peers)
+	f.pace = memnet.Pace(f.cfg.Peers)
+	f.hook = memnet.Attached[intercept.Hook](f.cfg.Peers)
 	for _, at := range f.cfg.Clients {
 		f.grace = cmp.Or(f.grace, memnet.GraceOf(at.Network))
 		if f.pace == nil { // a standalone server may have no network for peers

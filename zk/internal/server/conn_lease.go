@@ -73,12 +73,17 @@ func (c *conn) deferPing(body *jute.Reader) (full bool) {
 func (c *conn) extendLease(at time.Duration, smallBatch bool) {
 	l := &c.lease
 	l.renewed = max(l.renewed, at)
-	l.unconfirmed = l.unconfirmed && at < l.since
+	if at >= l.since {
+		l.unconfirmed = false
+	}
+
 	clock := l.clock.Load()
 	if clock == nil || c.closesAfterOutput() {
 		return
 	}
-	if l.pinged.Swap(false) || at-max(l.opened, l.sent) >= c.timeout/4 {
+	pinged := l.pinged.Swap(false)
+	updateDue := at-max(l.opened, l.sent) >= c.timeout/4
+	if pinged || updateDue {
 		l.sent = l.renewed
 		c.reply(jute.XidPing, jute.CodeOK, &jute.LeaseTime{Nanos: int64(clock.at(l.renewed))})
 		c.flush(smallBatch)
@@ -88,7 +93,7 @@ func (c *conn) extendLease(at time.Duration, smallBatch bool) {
 // ping handles a client's ping, or acts as if one had come. It reports whether the client has too much to read.
 func (c *conn) ping(body *jute.Reader) (full bool) {
 	if c.lease.clock.Load() == nil {
-		full, _ = c.serveRead(jute.XidPing, jute.OpPing, body, false) // ignore the client's xid, as Apache does
+		full, _ = c.serveRead(jute.XidPing, jute.OpPing, body, cannotWait) // ignore the client's xid, as Apache does
 	} else {
 		full = c.deferPing(body)
 	}

@@ -20,10 +20,11 @@ func (c *conn) notify(frame []byte) {
 		return
 	}
 	c.output.buf = append(c.output.buf, frame...)
-	c.countSentLocked(len(frame), true)
+	c.countFrameLocked(len(frame))
 	c.enforceLimitsLocked()
 }
 
+// appendOutput queues a reply after which the connection stays open.
 func (c *conn) appendOutput(frame []byte) { c.appendReply(frame, false) }
 
 // appendReply queues a reply. If last is set, the connection ends after the reply. Both happen under one lock,
@@ -35,7 +36,7 @@ func (c *conn) appendReply(frame []byte, last bool) {
 		return
 	}
 	c.output.buf = append(c.output.buf, frame...)
-	c.countSentLocked(len(frame), false)
+	c.countReplyLocked(len(frame))
 	c.output.closeWhenSent = c.output.closeWhenSent || last
 	c.enforceLimitsLocked()
 }
@@ -46,7 +47,7 @@ func (c *conn) enforceLimitsLocked() {
 		c.closeLocked(errSlowClient)
 	}
 	if cap(c.output.buf) > c.output.allowedCap {
-		c.reserveLocked(c.output.buf, false)
+		c.reserveOrCloseLocked()
 	}
 }
 
@@ -85,11 +86,18 @@ func (c *conn) writesWithoutSyscall() bool {
 	return c.output.noSyscall
 }
 
-// flush writes as much output as the connection accepts without blocking, and leaves the rest to the writer
-// goroutine. Unless the caller has handled only a small batch, or writing is cheap, it leaves
-// everything to the writer, so that system calls run in parallel with the handling of requests. A goroutine that adds
-// output must call flush when it has no more to add, and before it blocks.
-func (c *conn) flush(smallBatch bool) {
+// The arguments of flush.
+const (
+	writeInline = true
+	viaWriter   = false
+)
+
+// flush starts sending the queued output, without blocking. A goroutine that adds output must call flush when it has no
+// more to add, and before it blocks.
+//
+// If inline is set, or a write needs no system call, the caller itself writes what the connection accepts at once. The
+// writer goroutine sends everything else. A busy caller passes viaWriter, so that system calls run in parallel with it.
+func (c *conn) flush(inline bool) {
 	c.output.Lock()
 	defer c.output.Unlock()
 	o := &c.output
@@ -97,7 +105,7 @@ func (c *conn) flush(smallBatch bool) {
 		return // nothing to write, or the current writer will do it
 	}
 	holdsBudget := o.allowedCap > outputFreeBytes // only the writer goroutine releases a reservation
-	needsWriter := o.direct == nil || (!smallBatch && !o.noSyscall) || holdsBudget
+	needsWriter := o.direct == nil || (!inline && !o.noSyscall) || holdsBudget
 	ending := o.closeWhenSent || o.closed
 	if needsWriter || o.partial || ending {
 		o.cond.Broadcast()
@@ -193,7 +201,8 @@ func (c *conn) onClientHangUp(why error) {
 	}
 }
 
-// takeOutput waits for output that nobody else sends.
+// takeOutput waits until there is output and no flush is writing, and then calls takeLocked. ok is false once the
+// output is closed.
 func (c *conn) takeOutput() (out []byte, reserved int64, ok bool) {
 	c.output.Lock()
 	defer c.output.Unlock()
@@ -202,7 +211,7 @@ func (c *conn) takeOutput() (out []byte, reserved int64, ok bool) {
 	for !o.closed && mustWait() {
 		o.cond.Wait()
 		o.Unlock()
-		nowait.Gather()
+		nowait.Gather() // lets runnable goroutines add output, so that one write carries more
 		o.Lock()
 	}
 	if o.closed {
@@ -240,4 +249,15 @@ func (c *conn) replyAt(zxid int64, xid int32, code jute.Code, body jute.Record) 
 		frame = body.Append(frame)
 	}
 	c.appendOutput(jute.EndFrame(frame, 0))
+}
+
+// closeOutputLocked ends the output; what is not sent is lost. Idempotent.
+func (c *conn) closeOutputLocked() {
+	o := &c.output
+	o.closed = true
+	c.front.outputBudget.Release(&c.account, int64(o.allowedCap-outputFreeBytes)+o.grantedBytes)
+	o.buf = nil
+	o.allowedCap = outputFreeBytes
+	o.grantedBytes = 0
+	o.cond.Broadcast()
 }

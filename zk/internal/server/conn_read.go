@@ -5,7 +5,6 @@ import (
 	"strings"
 
 	"github.com/vivarium-go/vivarium/zk/internal/jute"
-	"github.com/vivarium-go/vivarium/zk/internal/limits"
 	"github.com/vivarium-go/vivarium/zk/internal/tree"
 	"github.com/vivarium-go/vivarium/zk/internal/watch"
 )
@@ -74,6 +73,12 @@ func (r *readOp) body(op jute.OpCode, body *jute.Reader) jute.Code {
 	return jute.CodeUnimplemented
 }
 
+// The values of serveRead's argument canWait.
+const (
+	mayWaitForBudget = true
+	cannotWait       = false
+)
+
 // serveRead executes a read at the published zxid and queues the reply, while it excludes publishing (R4). full
 // reports that the client's next request must wait for the output to drain. If canWait is set and a large reply does
 // not fit the output budget, serveRead queues nothing and returns the missing bytes. The caller then retries after
@@ -93,7 +98,7 @@ func (c *conn) serveRead(xid int32, op jute.OpCode, body *jute.Reader, canWait b
 	}
 	c.output.buf = r.out
 	c.output.largestReadReply = max(c.output.largestReadReply, bytes)
-	c.countSentLocked(bytes, false)
+	c.countReplyLocked(bytes)
 	c.enforceLimitsLocked()
 	return c.outputFullLocked(), 0
 }
@@ -104,11 +109,13 @@ func (r *readOp) reserveOutput() bool {
 	if r.exceeded() != nil {
 		return false
 	}
-	if !r.canWait || cap(r.out) <= r.c.output.allowedCap || len(r.out)-len(r.c.output.buf) <= smallReplyBytes {
+	covered := cap(r.out) <= r.c.output.allowedCap
+	small := len(r.out)-len(r.c.output.buf) <= smallReplyBytes
+	if !r.canWait || covered || small {
 		return true
 	}
-	if r.missing == 0 {
-		r.missing = r.c.reserveLocked(r.out, true)
+	if r.missing == 0 { // otherwise an earlier call for this reply has failed
+		r.missing = r.c.tryReserveLocked(r.out)
 	}
 	return r.missing == 0
 }
@@ -128,11 +135,12 @@ func (r *readOp) reply(xid int32, op jute.OpCode, body *jute.Reader) (bytes int)
 	}
 	if limit := r.exceeded(); limit != nil {
 		r.logRefusal(op, limit)
-		header.Err = jute.CodeBadArguments // a disconnected client would only repeat the read
-		r.out = limit.Append(header.Append(jute.BeginFrame(slices.Clone(r.out[:start]))))
+		header.Err = jute.CodeBadArguments     // a disconnected client would only repeat the read
+		earlier := slices.Clone(r.out[:start]) // lets go of the oversized buffer
+		r.out = limit.Append(header.Append(jute.BeginFrame(earlier)))
 	} else if code != jute.CodeOK {
 		header.Err = code
-		r.out = header.Append(r.out[:start+4])
+		r.out = header.Append(r.out[:start+4]) // replaces everything after the frame's length
 	}
 	r.out = jute.EndFrame(r.out, start)
 	return len(r.out) - start
@@ -140,13 +148,15 @@ func (r *readOp) reply(xid int32, op jute.OpCode, body *jute.Reader) (bytes int)
 
 // exceeded returns the configured limit that the reply already exceeds by itself, or nil.
 func (r *readOp) exceeded() *jute.TooLarge {
-	s, bytes := r.c.front, len(r.out)-r.start
+	f := r.c.front
+	bytes := len(r.out) - r.start
 	switch {
 	case bytes <= smallReplyBytes:
-	case bytes > s.cfg.OutputBytesMax:
-		return &jute.TooLarge{Limit: "OutputBytesMax", Bytes: int64(s.cfg.OutputBytesMax)}
-	case int64(cap(r.out)-outputFreeBytes) > s.outputBudget.Max:
-		return &jute.TooLarge{Limit: "OutputBytesTotalMax", Bytes: s.outputBudget.Max}
+		return nil
+	case bytes > f.cfg.OutputBytesMax:
+		return &jute.TooLarge{Limit: "OutputBytesMax", Bytes: int64(f.cfg.OutputBytesMax)}
+	case int64(cap(r.out)-outputFreeBytes) > f.outputBudget.Max:
+		return &jute.TooLarge{Limit: "OutputBytesTotalMax", Bytes: f.outputBudget.Max}
 	}
 	return nil
 }
@@ -175,40 +185,6 @@ func (r *readOp) find(path string, perm int32) (tree.Node, jute.Code) {
 		return n, jute.CodeNoAuth
 	}
 	return n, jute.CodeOK
-}
-
-// arm arms a watch, unless the client's watches would then take more than WatchBytesMax.
-func (r *readOp) arm(path string, kind watch.Kind) bool {
-	s, w := r.c.front, &r.c.watcher
-	s.watchesMu.Lock()
-	defer s.watchesMu.Unlock()
-	overLimit := w.Bytes()+watch.Cost(path) > limits.WatchBytesMax(s.cfg.WatchBytesMax, s.watches.Stats().Bytes)
-	if overLimit && !s.watches.Contains(path, jute.WatcherAny, w) {
-		return false
-	}
-	s.watches.Add(strings.Clone(path), kind, w)
-	return true
-}
-
-// watch arms a watch, or returns false if the request must be refused. Disconnecting would not help, because the
-// client would reconnect and ask again forever.
-func (r *readOp) watch(path string, kind watch.Kind) bool {
-	c := r.c
-	armed := r.arm(path, kind)
-	if !armed && !c.watchRefused {
-		c.watchRefused = true
-		c.log.Warn("watches refused", "session", sessionID(c.session), "err", errWatchesMany, "limit", c.front.cfg.WatchBytesMax,
-			"cure", "remove watches, use one recursive watch for many znodes, or raise WatchBytesMax")
-	}
-	return armed
-}
-
-// rearm arms a watch that the client had on its last connection. If the watch exceeds the limit, it closes the
-// connection, because clients ignore an error in the reply to setWatches.
-func (r *readOp) rearm(path string, kind watch.Kind) {
-	if !r.arm(path, kind) {
-		r.c.closeLocked(errWatchesMany)
-	}
 }
 
 func (r *readOp) exists(body *jute.Reader) jute.Code {
@@ -367,94 +343,6 @@ func (r *readOp) readOne(op *jute.Op) {
 	default:
 		r.out = (&jute.OpResult{Type: op.Type, Data: n.Data(), Stat: r.dataStat(n)}).Append(r.out)
 	}
-}
-
-func (r *readOp) addWatch(body *jute.Reader) jute.Code {
-	path := body.String()
-	mode := body.Int32()
-	kind := watch.Persistent
-	switch {
-	case body.Err() != nil:
-		return jute.CodeMarshallingError
-	case mode == jute.AddWatchPersistentRecursive:
-		kind = watch.PersistentRecursive
-	case mode != jute.AddWatchPersistent:
-		return jute.CodeMarshallingError
-	}
-	if !r.watch(path, kind) {
-		return jute.CodeQuotaExceeded
-	}
-	r.out = jute.AppendInt32(r.out, 0)
-	return jute.CodeOK
-}
-
-func (r *readOp) checkWatches(body *jute.Reader) jute.Code {
-	return r.onWatches(body, func(t *watch.Table[*conn], path string, typ int32) bool {
-		return t.Contains(path, typ, &r.c.watcher)
-	})
-}
-
-func (r *readOp) removeWatches(body *jute.Reader) jute.Code {
-	return r.onWatches(body, func(t *watch.Table[*conn], path string, typ int32) bool {
-		return t.Remove(path, typ, &r.c.watcher)
-	})
-}
-
-func (r *readOp) onWatches(body *jute.Reader, do func(*watch.Table[*conn], string, int32) bool) jute.Code {
-	path := body.String()
-	typ := body.Int32()
-	if body.Err() != nil || !watch.ValidWatcherType(typ) {
-		return jute.CodeMarshallingError
-	}
-	s := r.c.front
-	s.watchesMu.Lock()
-	defer s.watchesMu.Unlock()
-	if !do(s.watches, path, typ) {
-		return jute.CodeNoWatcher
-	}
-	return jute.CodeOK
-}
-
-// renewWatches handles setWatches. For each watch of a reconnected client, it either sends the event that the client
-// has missed, or arms the watch again.
-func (r *readOp) renewWatches(op jute.OpCode, body *jute.Reader) {
-	q := jute.SetWatchesRequest{Two: op == jute.OpSetWatches2}
-	q.Decode(body)
-	if body.Err() != nil {
-		return
-	}
-	for _, l := range []struct {
-		kind  watch.Kind
-		paths []string
-	}{{watch.Data, q.Data}, {watch.Exist, q.Exist}, {watch.Child, q.Child}} {
-		for _, path := range l.paths {
-			r.renewWatch(l.kind, path, q.RelativeZxid)
-		}
-	}
-	for _, path := range q.Persistent {
-		r.rearm(path, watch.Persistent)
-	}
-	for _, path := range q.PersistentRecursive {
-		r.rearm(path, watch.PersistentRecursive)
-	}
-}
-
-func (r *readOp) renewWatch(kind watch.Kind, path string, seen int64) {
-	var mzxid, pzxid int64
-	n, _ := r.tree.Lookup(path)
-	if n.Exists() {
-		if !r.allowed(n, jute.PermRead) {
-			r.rearm(path, kind) // the client may not learn what it missed; notify filters later events
-			return
-		}
-		mzxid = n.Mzxid()
-		pzxid = n.Pzxid()
-	}
-	if typ, missed := watch.Missed(kind, n.Exists(), mzxid, pzxid, seen); missed {
-		r.out = jute.AppendNotification(r.out, noZxid, typ, path)
-		return
-	}
-	r.rearm(path, kind)
 }
 
 func (r *readOp) whoAmI() jute.Code {

@@ -42,7 +42,7 @@ func (f *frontend) openSession(ctx context.Context, c *conn, hello *jute.Connect
 		return err
 	}
 	foreign, err := f.waitForZxid(ctx, c, hello.LastZxidSeen, readOnly)
-	if err != nil {
+	if err != nil && !foreign {
 		return err
 	}
 
@@ -51,94 +51,118 @@ func (f *frontend) openSession(ctx context.Context, c *conn, hello *jute.Connect
 	if readOnly {
 		return f.openReadOnly(c, hello)
 	}
-
-	response := jute.ConnectResponse{Password: make([]byte, passwordBytes), HasReadOnly: hello.HasReadOnly}
-	var timeout int32
-	c.lease.opened = time.Since(f.started)
-	if err = foreign; err == nil {
-		timeout, err = f.negotiate(ctx, c, hello)
-	}
-	if err == nil {
-		response.Timeout, response.SessionID, response.Password = timeout, c.session, f.password(c.session)
-		c.timeout = time.Duration(timeout) * time.Millisecond
-		if !f.register(c) {
-			return errSessionClosed
-		}
-	}
-	if err != nil && !errors.Is(err, errRefused) {
+	if foreign {
+		f.respondExpired(c, hello)
 		return err
 	}
 
-	c.appendOutput(jute.EndFrame(response.Append(jute.BeginFrame(nil)), 0))
-	if err != nil {
-		c.finishOutput()
-		f.goroutines.Go(c.runWriter)
+	c.lease.opened = time.Since(f.started)
+	timeout, err := f.negotiate(ctx, c, hello)
+	if errors.Is(err, errRefused) {
+		f.respondExpired(c, hello)
 	}
-	return err
+	if err != nil {
+		return err
+	}
+	response := jute.ConnectResponse{Timeout: timeout, SessionID: c.session, Password: f.password(c.session), HasReadOnly: hello.HasReadOnly}
+	c.timeout = time.Duration(timeout) * time.Millisecond
+	if !f.register(c) {
+		return errSessionClosed
+	}
+	c.appendConnectResponse(&response)
+	return nil
 }
 
-// waitForZxid waits until this server has applied the last zxid that the client has seen. It returns an error as
-// foreign if no server has that zxid, so the client's session belongs to a former ensemble. It returns err if another
-// server may have it.
-func (f *frontend) waitForZxid(ctx context.Context, c *conn, seen int64, readOnly bool) (foreign, err error) {
-	behind := func() error {
-		if here := f.tree.Load().Published(); seen > here {
-			return fmt.Errorf("%w: client has seen zxid %#x, this server %#x", errRefused, seen, here)
-		}
-		return nil
+// respondExpired tells the client that its session has expired, and ends the connection after that response.
+func (f *frontend) respondExpired(c *conn, hello *jute.ConnectRequest) {
+	c.appendConnectResponse(&jute.ConnectResponse{Password: make([]byte, passwordBytes), HasReadOnly: hello.HasReadOnly})
+	c.finishOutput()
+	f.goroutines.Go(c.runWriter)
+}
+
+func (c *conn) appendConnectResponse(r *jute.ConnectResponse) {
+	c.appendOutput(jute.EndFrame(r.Append(jute.BeginFrame(nil)), 0))
+}
+
+// checkZxid returns an error if a client has seen a later zxid than this server has published.
+func (f *frontend) checkZxid(seen int64) error {
+	if here := f.tree.Load().Published(); seen > here {
+		return fmt.Errorf("%w: client has seen zxid %#x, this server %#x", errRefused, seen, here)
 	}
-	if err := behind(); err == nil || readOnly {
-		return nil, err
+	return nil
+}
+
+// waitForZxid waits until this server has applied the last zxid that the client has seen. If an error comes with
+// foreign set, no server has that zxid, so the session belongs to a former ensemble. After any other error, another
+// server may have the zxid.
+func (f *frontend) waitForZxid(ctx context.Context, c *conn, seen int64, readOnly bool) (foreign bool, err error) {
+	behind := f.checkZxid(seen)
+	if behind == nil || readOnly {
+		return false, behind
 	}
-	// After a sync, this server has every zxid that a client can have seen.
-	if o, ok := f.submitAndWait(ctx, &submission{kind: peer.WorkSync, conn: c}); !ok || o.code != jute.CodeOK {
-		return nil, behind()
-	}
-	return behind(), nil
+
+	// After a sync, this server has every zxid that a client of this ensemble can have seen.
+	o, ok := f.submitAndWait(ctx, &submission{kind: peer.WorkSync, conn: c})
+	synced := ok && o.code == jute.CodeOK
+	behind = f.checkZxid(seen)
+	return synced && behind != nil, behind
 }
 
 // negotiate creates or resumes the session that the client asks for, and returns its timeout in ms. An error that wraps
 // errRefused means that the client is to be told that its session has expired.
 func (f *frontend) negotiate(ctx context.Context, c *conn, hello *jute.ConnectRequest) (timeout int32, err error) {
 	timeout = int32(f.cfg.ClampTimeout(hello.Timeout).Milliseconds())
-	txn := tree.Txn{Kind: tree.KindAttachSession, Session: hello.SessionID, Timeout: timeout, Owner: uint8(f.cfg.ID)}
-	switch {
-	case txn.Session == 0:
-		if err := f.checkSessionLimits(c, hello.Reserved); err != nil {
-			return 0, err
-		}
-		txn.Kind, txn.Session = tree.KindCreateSession, f.newSessionID()
-	case !f.passwordMatches(hello):
-		c.delayRefusal()
-		return 0, fmt.Errorf("%w: wrong password for %v", errRefused, sessionID(txn.Session))
+	if hello.SessionID == 0 {
+		return timeout, f.createSession(ctx, c, hello, timeout)
 	}
+	return timeout, f.resumeSession(ctx, c, hello, timeout)
+}
 
-	c.session = txn.Session
-	if txn.Kind == tree.KindAttachSession {
-		if err := f.closePrevious(ctx, c); err != nil {
-			return 0, err
-		}
+func (f *frontend) createSession(ctx context.Context, c *conn, hello *jute.ConnectRequest, timeout int32) error {
+	if err := f.checkSessionLimits(c, hello.Reserved); err != nil {
+		return err
 	}
-	switch {
-	case txn.Kind == tree.KindCreateSession && f.cfg.LocalSessions:
+	c.session = f.newSessionID()
+	if f.cfg.LocalSessions {
 		f.localSessions.add(c.session, timeout, f.sessionMillis())
 		c.hasLocalSession.Store(true)
-		return timeout, nil
-	case f.localSessions.resume(c.session, timeout, f.sessionMillis()):
-		c.hasLocalSession.Store(true)
-		return timeout, nil
+		return nil
+	}
+	return f.commitSession(ctx, c, tree.KindCreateSession, timeout)
+}
+
+func (f *frontend) resumeSession(ctx context.Context, c *conn, hello *jute.ConnectRequest, timeout int32) error {
+	if !f.passwordMatches(hello) {
+		c.delayRefusal()
+		return fmt.Errorf("%w: wrong password for %v", errRefused, sessionID(hello.SessionID))
+	}
+	c.session = hello.SessionID
+	if err := f.closePrevious(ctx, c); err != nil {
+		return err
 	}
 
+	if f.localSessions.resume(c.session, timeout, f.sessionMillis()) {
+		c.hasLocalSession.Store(true)
+		return nil
+	}
+	if err := f.commitSession(ctx, c, tree.KindAttachSession, timeout); err != nil {
+		return err
+	}
+	f.stats.SessionsRevalidated.Add(1)
+	return nil
+}
+
+// commitSession commits the entry that creates c's session, or attaches it to this server.
+func (f *frontend) commitSession(ctx context.Context, c *conn, kind tree.Kind, timeout int32) error {
+	txn := tree.Txn{Kind: kind, Session: c.session, Timeout: timeout, Owner: uint8(f.cfg.ID)}
 	o, ok := f.submitAndWait(ctx, &submission{kind: peer.WorkWrite, session: c.session, txn: tree.AppendTxn(nil, &txn), conn: c})
 	switch {
 	case ok && o.code == jute.CodeSessionExpired:
-		return 0, fmt.Errorf("%w: %v has expired", errRefused, sessionID(c.session))
+		return fmt.Errorf("%w: %v has expired", errRefused, sessionID(c.session))
 	case !ok || o.code != jute.CodeOK:
-		return 0, fmt.Errorf("zk: session neither made nor attached: %w", o.code)
-	case txn.Kind == tree.KindAttachSession:
-		f.stats.SessionsRevalidated.Add(1)
+		return fmt.Errorf("zk: session neither made nor attached: %w", o.code)
 	}
-	return timeout, nil
+	return nil
 }
 
 // closePrevious closes the session's previous connection to this server, so that its requests cannot follow the attach.
@@ -246,47 +270,8 @@ func (f *frontend) unregister(c *conn) {
 	f.publishMu.Unlock()
 }
 
+// watchesAtATime is how many watches unregister removes before it releases publishMu.
 const watchesAtATime = 4096
-
-// prepareLocalWrite prepares a write of a local session. It upgrades the session to a global one if the write creates
-// an ephemeral and upgrading is enabled; otherwise it marks the write as local. It returns false if the connection must
-// end.
-func (q *requestReader) prepareLocalWrite() bool {
-	c, s := q.c, q.c.front
-	if !s.cfg.LocalSessionsUpgrading || !makesEphemeral(&q.txn) {
-		q.txn.Features |= tree.FeatureLocalSession
-		return true
-	}
-	q.flush()
-	if !c.waitIdle() {
-		return false
-	}
-	txn := tree.Txn{Kind: tree.KindCreateSession, Session: c.session, Timeout: int32(c.timeout.Milliseconds()), Owner: uint8(s.cfg.ID)}
-	o, ok := s.submitAndWait(c.ctx, &submission{kind: peer.WorkWrite, session: c.session, txn: tree.AppendTxn(nil, &txn), conn: c})
-	if !ok || o.code != jute.CodeOK {
-		return false
-	}
-	c.hasLocalSession.Store(false)
-	s.localSessions.remove(c.session)
-	return true
-}
-
-// makesEphemeral reports whether a transaction creates an ephemeral znode.
-func makesEphemeral(txn *tree.Txn) bool {
-	is := func(op *jute.Op) bool {
-		creates := op.Type == jute.OpCreate || op.Type == jute.OpCreate2
-		return creates && (op.Flags == jute.FlagEphemeral || op.Flags == jute.FlagEphemeralSequential)
-	}
-	if txn.Kind == tree.KindOp {
-		return is(&txn.Op)
-	}
-	for i := range txn.Ops {
-		if is(&txn.Ops[i]) {
-			return true
-		}
-	}
-	return false
-}
 
 // waitServing waits until the server can serve a client, and reports whether it serves only reads. A read-only
 // server returns an error at once unless readOnlyToo is set.
@@ -314,64 +299,6 @@ func (f *frontend) waitServing(ctx context.Context, readOnlyToo bool) (readOnly 
 	}
 }
 
-// openReadOnly starts a session that ends with the connection, or resumes a global session for reading. A server
-// without a quorum cannot declare a session expired, so it disconnects the client of an unknown session without a
-// response.
-func (f *frontend) openReadOnly(c *conn, hello *jute.ConnectRequest) error {
-	c.readOnly = true
-	response := jute.ConnectResponse{HasReadOnly: hello.HasReadOnly, ReadOnly: true}
-	c.session = hello.SessionID
-	switch {
-	case c.session == 0:
-		c.session, response.Password = f.newSessionID(), identity.RandomBytes(passwordBytes)
-	case !f.passwordMatches(hello):
-		c.delayRefusal()
-		return fmt.Errorf("%w: wrong password for %v", errRefused, sessionID(c.session))
-	case !f.isGlobal(c.session):
-		return fmt.Errorf("%w: %v is not known here", errRefused, sessionID(c.session))
-	default:
-		response.Password = f.password(c.session)
-	}
-	c.timeout = f.cfg.ClampTimeout(hello.Timeout)
-	response.Timeout = int32(c.timeout.Milliseconds())
-	response.SessionID = c.session
-	if !f.register(c) {
-		return errReadOnlyEnds
-	}
-	c.appendOutput(jute.EndFrame(response.Append(jute.BeginFrame(nil)), 0))
-	return nil
-}
-
-// isGlobal reports whether the tree knows a session.
-func (f *frontend) isGlobal(session int64) bool {
-	_, there := f.tree.Load().Session(session)
-	return there
-}
-
-// handleReadOnly handles a request other than a read on a read-only connection.
-func (q *requestReader) handleReadOnly(h *jute.RequestHeader) error {
-	switch h.Op {
-	case jute.OpCreate, jute.OpCreate2, jute.OpCreateContainer, jute.OpCreateTTL, jute.OpDelete, jute.OpDeleteContainer, jute.OpSetData,
-		jute.OpSetACL, jute.OpMulti, jute.OpCheck, jute.OpSync, jute.OpReconfig:
-		return q.replyInOrder(h, jute.CodeNotReadOnly)
-	case jute.OpCloseSession:
-		if q.c.front.isGlobal(q.c.session) {
-			return q.replyInOrder(h, jute.CodeNotReadOnly)
-		}
-		return q.closeLocalSession(h)
-	}
-	return q.rejectUnknownOp(h)
-}
-
-// closeLocalSession ends a local or read-only session, which needs no entry.
-func (q *requestReader) closeLocalSession(h *jute.RequestHeader) error {
-	if err := q.replyInOrder(h, jute.CodeOK); err != nil {
-		return err
-	}
-	q.c.finishOutput()
-	return errSessionClosed
-}
-
 // asksForLeases reports whether a request is the one by which our client asks for leases; see jute.LeasePath. A
 // read-only session has no leader to renew it, and a connection asks only once.
 func (c *conn) asksForLeases(h *jute.RequestHeader, body jute.Reader) bool {
@@ -385,8 +312,7 @@ func (c *conn) asksForLeases(h *jute.RequestHeader, body jute.Reader) bool {
 func (q *requestReader) startLeases(h *jute.RequestHeader) error {
 	c := q.c
 	clock := &clientClock{server: time.Since(c.front.started)}
-	q.flush()
-	if !c.waitIdle() {
+	if !q.awaitEarlierReplies() {
 		return errClosing
 	}
 	c.reply(h.Xid, jute.CodeOK, &jute.LeaseTime{Nanos: int64(clock.at(c.lease.opened))})

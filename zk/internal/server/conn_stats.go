@@ -2,6 +2,7 @@ package server
 
 import (
 	"cmp"
+	"maps"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -55,14 +56,16 @@ func (c *conn) observeLatency(op *operation, now time.Duration) {
 	c.front.stats.Writes.Observe(took)
 }
 
-// countSentLocked counts a reply or an event of n bytes at the end of the output.
-func (c *conn) countSentLocked(n int, event bool) {
+// countFrameLocked counts a queued frame of n bytes.
+func (c *conn) countFrameLocked(n int) {
+	c.output.framesSent++
+	c.output.bytesSent += int64(n)
+}
+
+// countReplyLocked is countFrameLocked for a reply. Unlike events, replies also count towards the reported sizes.
+func (c *conn) countReplyLocked(n int) {
+	c.countFrameLocked(n)
 	o := &c.output
-	o.framesSent++
-	o.bytesSent += int64(n)
-	if event {
-		return
-	}
 	o.lastReplyBytes = int32(n)
 	o.maxReplyBytes = max(o.maxReplyBytes, int32(n))
 	if o.minReplyBytes == 0 || int32(n) < o.minReplyBytes {
@@ -81,6 +84,7 @@ func (c *conn) resetStats() {
 	c.output.bytesSent = 0
 }
 
+// info describes the connection for monitoring commands.
 func (c *conn) info() report.ConnInfo {
 	i := report.ConnInfo{
 		Remote: c.stats.remote, Session: c.stats.session.Load(),
@@ -96,6 +100,7 @@ func (c *conn) info() report.ConnInfo {
 		i.Timeout = c.timeout
 		i.Deadline = lastRequest.Add(c.timeout)
 	}
+
 	c.queue.Lock()
 	for op := c.queue.head; op != nil; op = op.next {
 		i.Queued++
@@ -105,7 +110,13 @@ func (c *conn) info() report.ConnInfo {
 	i.Sent = c.output.framesSent
 	c.output.Unlock()
 	i.LastResponse = lastRequest.UnixMilli()
-	r, w := &c.stats.reads, &c.stats.writes
+	c.stats.fillLatencies(&i)
+	return i
+}
+
+// fillLatencies sets the latencies of reads and writes together, in ms.
+func (s *connStats) fillLatencies(i *report.ConnInfo) {
+	r, w := &s.reads, &s.writes
 	n := r.count.Load() + w.count.Load()
 	if n > 0 {
 		i.AvgLatency = (r.sum.Load() + w.sum.Load()) / n / 1000
@@ -117,8 +128,10 @@ func (c *conn) info() report.ConnInfo {
 	}
 	i.MinLatency = max(least-1, 0) / 1000
 	i.LastLatency = max(r.last.Load(), w.last.Load()) / 1000
-	return i
 }
+
+// connTotals are sums over connections.
+type connTotals struct{ received, bytesReceived, sent, bytesSent int64 }
 
 func (t *connTotals) add(c *conn) {
 	t.received += c.stats.received.Load()
@@ -157,12 +170,7 @@ func (o *openConns) leave(c *conn) {
 func (o *openConns) connections() []*conn {
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	all := make([]*conn, 0, len(o.open))
-	for c := range o.open {
-		all = append(all, c)
-	}
-	sortConns(all)
-	return all
+	return slices.SortedFunc(maps.Keys(o.open), func(a, b *conn) int { return cmp.Compare(a.id, b.id) })
 }
 
 func (o *openConns) totals() connTotals {
@@ -173,10 +181,6 @@ func (o *openConns) totals() connTotals {
 		t.add(c)
 	}
 	return t
-}
-
-func sortConns(all []*conn) {
-	slices.SortFunc(all, func(a, b *conn) int { return cmp.Compare(a.id, b.id) })
 }
 
 // lastOpNames are ZooKeeper's words for a connection's last operation.
@@ -197,9 +201,6 @@ func lastOpName(op jute.OpCode) string {
 	}
 	return "NA"
 }
-
-// connTotals are sums over connections.
-type connTotals struct{ received, bytesReceived, sent, bytesSent int64 }
 
 // fillResponses sets the last, least and greatest size of the replies on the open connections.
 func (o *openConns) fillResponses(out *stats.Stats) {

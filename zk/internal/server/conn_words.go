@@ -31,15 +31,15 @@ func (q *requestReader) serveFourLetters(name string, rest []byte) error {
 // serveLarge responds to a word whose response may be large. Such responses are built one at a time and then count
 // against the output budget, so a client that does not read cannot block others for long.
 func (q *requestReader) serveLarge(word report.Word) error {
-	s, c := q.c.front, q.c
-	if !s.largeResponses.Acquire(c.ctx) {
+	c := q.c
+	if !c.front.largeResponses.Acquire(c.ctx) {
 		return errClosing
 	}
 	var b strings.Builder
 	word.Respond(&b)
 	n := int64(max(0, b.Cap()-outputFreeBytes))
 	reserved := n == 0 || c.waitForBudget(n)
-	s.largeResponses.Release()
+	c.front.largeResponses.Release()
 	if !reserved {
 		return errClosing
 	}

@@ -63,7 +63,10 @@ func (s *loop) startDiskTask(task func(), done func(*loop)) {
 	s.diskTaskRunning = true
 	s.disk.queue <- diskWrite{task: func() {
 		task()
-		s.inbox.push(event{kind: eventCall, call: func(s *loop) { s.diskTaskRunning = false; done(s) }})
+		s.inbox.push(event{kind: eventCall, call: func(s *loop) {
+			s.diskTaskRunning = false
+			done(s)
+		}})
 	}}
 }
 

@@ -111,18 +111,18 @@ func (d *diskWriter) noteWrite(err error) {
 func (d *diskWriter) finishWrite(w *diskWrite, took time.Duration, err error) event {
 	d.stats.CountWrite(w.write, took)
 	if err == nil && d.cfg.IsKilled() {
-		err = ErrKilled // the write may have followed the cloning of the disk
+		err = ErrKilled // a test's kill copies the disk, and the copy may lack this write
 	}
 	if err != nil {
-		err = fmt.Errorf("zk: write %v: %w", w.write.Kind, err)
-	} else {
-		for i := range w.afterSync { // acks and the like; a learner's catch-up data does not wait
-			if l := d.peers.Link(w.afterSync[i].To); l != nil {
-				l.SendZab(&w.afterSync[i])
-			}
+		return event{kind: eventPersisted, write: w.write.ID, err: fmt.Errorf("zk: write %v: %w", w.write.Kind, err)}
+	}
+
+	for i := range w.afterSync { // acks and the like; a learner's catch-up data does not wait
+		if l := d.peers.Link(w.afterSync[i].To); l != nil {
+			l.SendZab(&w.afterSync[i])
 		}
 	}
-	return event{kind: eventPersisted, write: w.write.ID, err: err}
+	return event{kind: eventPersisted, write: w.write.ID}
 }
 
 // persist makes one attempt at a write.
@@ -135,6 +135,8 @@ func (d *diskWriter) persist(job *diskWrite) error {
 	case zab.WriteAcceptedEpoch, zab.WriteCurrentEpoch:
 		return store.SetEpochs(w.Epochs)
 	}
+
+	// A truncation and a snapshot both remove the end of the log, which is saved first; see disk_tail.go.
 	if !job.tailSaved {
 		if err := d.saveTail(txnlog.Tail{After: w.Truncate, Gaps: gapsOf(w.Snapshot), Committed: w.Committed}); err != nil {
 			return err

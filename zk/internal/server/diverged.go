@@ -4,6 +4,7 @@ import (
 	"encoding/binary"
 	"errors"
 	"fmt"
+	"slices"
 	"time"
 
 	"github.com/vivarium-go/vivarium/zk/internal/peer"
@@ -16,7 +17,7 @@ import (
 // them, and must not drop them unnoticed. See "Disks that go back" in DESIGN.md.
 //
 //  1. Package zab fails with a DivergedError. The server continues only if the leader is of its own ensemble
-//     (mayStartOver).
+//     (scheduleStartOver).
 //  2. It saves the entries that the leader lacks, and empties its directory and tree (startOverIfDiverged).
 //  3. It restarts the protocol, and the leader synchronizes it.
 
@@ -39,7 +40,8 @@ func (s *loop) proposeEpochGap() {
 		return
 	}
 	old := s.tree.Load().Property(gapsProperty)
-	value := append([]byte(nil), old[max(0, len(old)-(gapsMax-1)*gapBytes):]...)
+	keptBytes := min(len(old), (gapsMax-1)*gapBytes) // the newest gaps, with space for one more
+	value := slices.Clone(old[len(old)-keptBytes:])
 	value = binary.BigEndian.AppendUint32(binary.BigEndian.AppendUint64(value, uint64(last)), s.role.Epoch)
 	s.proposeInternal(&tree.Txn{Kind: tree.KindSetProperty, Features: tree.FeatureInternal, Name: gapsProperty, Value: value})
 }
@@ -52,21 +54,10 @@ func (s *loop) pruneTailsIfDue(now time.Duration) {
 	}
 }
 
-// startWait is how long a newly started server delays an election for voters that it has not heard from.
-const startWait = 3 * time.Second
-
-// logAwaitedVoters logs that an election waits for voters.
-func (s *loop) logAwaitedVoters() {
-	awaited := s.zab.Awaited()
-	if len(awaited) > 0 && len(s.awaited) == 0 {
-		s.log.Info("this server has just started, and waits for all voters before it helps to elect a leader", "missing", awaited, "at most", startWait)
-	}
-	s.awaited = awaited
-}
-
-// mayStartOver reports whether the protocol failed because a leader of this same ensemble has a different history. If
-// so, startOverIfDiverged will run. Nothing is removed for a leader that does not identify its ensemble (R16).
-func (s *loop) mayStartOver(err error) bool {
+// scheduleStartOver arranges for startOverIfDiverged to run, if the protocol failed because a leader of this same
+// ensemble has a different history. It reports whether it did. Nothing is removed for a leader that does not identify
+// its ensemble (R16).
+func (s *loop) scheduleStartOver(err error) bool {
 	d, ok := errors.AsType[*zab.DivergedError](err)
 	if !ok {
 		return false
@@ -97,16 +88,10 @@ func (s *loop) startOverIfDiverged() {
 		s.startProtocol(rec) // the leader has gone meanwhile: the next one decides
 		return
 	}
-	err := s.writeBlocking(func() error {
-		return s.disk.saveTail(txnlog.Tail{After: d.After, Gaps: gapsOf(d.Snapshot), Committed: d.Committed, Epoch: d.Epoch})
-	})
-	if err == nil {
-		// The server keeps its vote: the leader's history is on the disks of a quorum without this server.
-		err = s.writeBlocking(func() error {
-			return s.disk.store.Load().Clear(zab.Epochs{Accepted: d.Epoch, VoterMark: rec.HasVoterMark})
-		})
-	}
-	if s.mayRepair(err) {
+
+	// The server keeps its vote: the leader's history is on the disks of a quorum without this server.
+	err := s.saveTailAndClear(d, zab.Epochs{Accepted: d.Epoch, VoterMark: rec.HasVoterMark})
+	if s.scheduleRepair(err) {
 		return
 	}
 	if err != nil {
@@ -116,6 +101,15 @@ func (s *loop) startOverIfDiverged() {
 	s.acceptingEpoch = d.Epoch
 	s.replaceTree(tree.New(s.cfg.TreeConfig()))
 	s.startProtocol(zab.Recovered{HasVoterMark: rec.HasVoterMark, AcceptedEpoch: d.Epoch})
+}
+
+// saveTailAndClear saves the entries that the leader lacks, and then empties the store, which keeps only epochs.
+func (s *loop) saveTailAndClear(d *zab.DivergedError, epochs zab.Epochs) error {
+	tail := txnlog.Tail{After: d.After, Gaps: gapsOf(d.Snapshot), Committed: d.Committed, Epoch: d.Epoch}
+	if err := s.writeBlocking(func() error { return s.disk.saveTail(tail) }); err != nil {
+		return err
+	}
+	return s.writeBlocking(func() error { return s.disk.store.Load().Clear(epochs) })
 }
 
 // sameEnsemble reports whether the server may give up its history for that of a peer, whose info may be nil. It may if

@@ -9,7 +9,7 @@
 // # The path of a write
 //
 //  1. conn_accept.go accepts the client, and conn_session.go gives it a session.
-//  2. conn_request.go: the connection's reader decodes the whole request and passes a transaction to the loop.
+//  2. conn_write.go: the connection's reader decodes the whole request and passes a transaction to the loop.
 //  3. request.go: the loop numbers the transaction and sends it to the leader (package peer).
 //  4. leader.go: the leader checks, completes and proposes it.
 //  5. disk_writer.go: every server makes it durable. Once a quorum has, it is committed.
@@ -24,16 +24,19 @@
 //
 //	server.go startup.go                                          start and stop
 //	stats.go health.go backup.go                                  what a host program asks of a running server
-//	loop.go                                                       event dispatch, ticks and idle periods
+//	loop.go loop_sleep.go                                         event dispatch, ticks and idle periods
 //	loop_state.go request.go leader.go lease_leader.go apply.go   the loop's state and its event handlers
 //	  reconfig.go relocate.go voting.go catchup.go serving.go
 //	  disk.go diverged.go repair.go rewrite.go
+//	  leader_sessions.go members.go identity.go leaderless.go
 //	state.go                                                      type Server, which holds the parts below
 //	lease.go                                                      keeping sessions alive
 //	conn_accept.go conn_session.go conn_request.go                client sessions and requests
 //	  conn_auth.go conn_hook.go conn_words.go
+//	  conn_input.go conn_write.go conn_local.go
 //	frontend.go conn.go conn_read.go conn_output.go               client connections
 //	  conn_lease.go conn_backlog.go conn_budget.go conn_stats.go
+//	  conn_queue.go conn_watch.go
 //	snapshotter.go space_guard.go                                 when to take snapshots; whether a write fits
 //	disk_writer.go disk_tail.go                                   durable writes
 //	env.go mailbox.go gate.go local.go                            what the parts share

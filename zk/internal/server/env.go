@@ -24,8 +24,8 @@ type env struct {
 	cfg     servercfg.Config
 	started time.Time                 // the origin of every time that is called an uptime
 	tree    atomic.Pointer[tree.Tree] // only the loop changes or replaces it
-	pace    *beat.Pace                // nil outside of tests
-	grace   *memnet.Grace             // nil outside of tests
+	pace    *beat.Pace                // slows the timers of an idle cluster; nil outside of tests
+	grace   *memnet.Grace             // extends the timeouts of sessions; nil outside of tests
 	members *membership.View
 	log     *slog.Logger
 	ctx     context.Context // ends when the server stops

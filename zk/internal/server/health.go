@@ -71,12 +71,14 @@ func (s *Server) Health() error {
 
 // diskProblem says what is wrong with the server's disk or files, if anything.
 func (s *Server) diskProblem() error {
-	_, err := s.disk.condition.State()
-	if err == nil && s.repairing.Load() {
-		err = errors.New("it is under repair")
+	if _, err := s.disk.condition.State(); err != nil {
+		return err
 	}
-	if err == nil && s.disk.reserves.Exhausted() {
-		err = errors.New("its disk is full, and it has space only for deletions")
+	if s.repairing.Load() {
+		return errors.New("it is under repair")
 	}
-	return err
+	if s.disk.reserves.Exhausted() {
+		return errors.New("its disk is full, and it has space only for deletions")
+	}
+	return nil
 }

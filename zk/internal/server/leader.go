@@ -1,11 +1,9 @@
 package server
 
 import (
-	"context"
 	"slices"
 	"time"
 
-	"github.com/vivarium-go/vivarium/zk/internal/datadir"
 	"github.com/vivarium-go/vivarium/zk/internal/identity"
 	"github.com/vivarium-go/vivarium/zk/internal/jute"
 	"github.com/vivarium-go/vivarium/zk/internal/logentry"
@@ -24,8 +22,8 @@ import (
 // (admitSession). It adds what could differ between servers, such as the time and the feature flags, and proposes the
 // entry (admitWrite). Work that cannot be proposed yet waits in order of arrival (retryBacklog).
 //
-// Work with a Seq of 0 is the leader's own, such as the expiry of a session. Work with a Nonce of 0 comes from this
-// server.
+// Work (peer.Work) is a request from a server to the leader, or its response. Work with a Seq of 0 is the leader's own,
+// such as the expiry of a session. Work with a Nonce of 0 comes from this server.
 
 // entriesAtATime is the number of entries that share an allocation. They also leave the in-memory history together.
 const entriesAtATime = 64
@@ -80,6 +78,7 @@ func (s *loop) becomeLeader() {
 			s.lead.sessionOwners[e.ID] = zab.ServerID(e.Owner)
 		}
 	}
+
 	s.proposeEpochGap()
 	s.ensureMembership()
 	s.ensureIdentity()
@@ -89,12 +88,6 @@ func (s *loop) becomeLeader() {
 	s.leases.touchAgain()
 	s.checkServing()
 	s.digests.OfferSnapshots()
-}
-
-// advanceClock moves the session clock to now, an uptime, but by at most one TickTime.
-func (s *loop) advanceClock(now time.Duration) {
-	s.sessionClock.Add(int64(min(now-s.tickedAt, s.cfg.TickTime)))
-	s.tickedAt = now
 }
 
 // ensureSecret proposes the key from which session passwords are derived, if the history has none.
@@ -110,38 +103,18 @@ func (s *loop) proposeInternal(txn *tree.Txn) {
 	s.admit(zab.ServerID(s.cfg.ID), &peer.Work{Kind: peer.WorkWrite, Data: tree.AppendTxn(nil, txn)})
 }
 
-func (l *leadership) addSession(id int64, timeout int32, owner zab.ServerID, now int64) {
-	l.sessions.Add(id, timeout, now)
-	if _, moved := l.sessionOwners[id]; !moved {
-		l.sessionOwners[id] = owner
-	}
-}
-
-// moveSession records an applied session move. Moves of this epoch were recorded when they were proposed.
-func (l *leadership) moveSession(z zab.Zxid, id int64, timeout int32, owner zab.ServerID, now int64) {
-	l.sessions.Add(id, timeout, now)
-	if z <= l.inheritedZxid {
-		l.sessionOwners[id] = owner
-	}
-}
-
-func (l *leadership) removeSession(id int64) {
-	l.sessions.Remove(id)
-	delete(l.sessionOwners, id)
-}
-
 // onWork accepts work from another server if it is next in that server's sequence.
 func (l *leadership) onWork(s *loop, from zab.ServerID, w *peer.Work) {
-	if w.Kind == peer.WorkFence {
+	if w.Kind == peer.WorkFence { // the server has just joined, and begins a new sequence; see fence
 		l.sequences[from] = &workSequence{nonce: w.Nonce, next: 1}
 		s.peers.SendWork(from, &peer.Work{Kind: peer.WorkFenced, Nonce: w.Nonce, Session: confirmsTouches, Zxid: s.zab.Status().LastZxid})
 		return
 	}
-	o := l.sequences[from]
-	if o == nil || o.nonce != w.Nonce || o.next != w.Index {
+	sequence := l.sequences[from]
+	if sequence == nil || sequence.nonce != w.Nonce || sequence.next != w.Index {
 		return // stale, or after a lost message that the sender will learn of
 	}
-	o.next++
+	sequence.next++
 	if w.Kind == peer.WorkTouch {
 		s.renew(from, w)
 		return
@@ -177,8 +150,8 @@ func (s *loop) retryBacklog() {
 
 // isCurrent reports whether work belongs to its origin's current sequence.
 func (l *leadership) isCurrent(from zab.ServerID, w *peer.Work) bool {
-	o := l.sequences[from]
-	return w.Nonce == 0 || (o != nil && o.nonce == w.Nonce)
+	sequence := l.sequences[from]
+	return w.Nonce == 0 || (sequence != nil && sequence.nonce == w.Nonce)
 }
 
 // tryAdmit handles one piece of work. It returns false if the work must wait, because the protocol's queue is full or
@@ -199,23 +172,6 @@ func (s *loop) tryAdmit(from zab.ServerID, w *peer.Work) bool {
 	return true
 }
 
-// admitSession decides whether a server may submit this transaction for a session now. Only the server that the client
-// is attached to may write for it. A session moves when the move is proposed, so no write from the old server follows
-// the move, and the next leader finds the move in the history. An unknown session may be one that this leader has not
-// applied yet, so applying the entry decides.
-func (l *leadership) admitSession(from zab.ServerID, txn *tree.Txn, now int64) jute.Code {
-	switch owner, known := l.sessionOwners[txn.Session]; {
-	case txn.Kind == tree.KindAttachSession:
-		l.sessionOwners[txn.Session] = from
-	case txn.Kind == tree.KindCreateSession, txn.Features&tree.FeatureLocalSession != 0: // no entry records its server
-		return jute.CodeOK
-	case known && owner != from:
-		return jute.CodeSessionMoved
-	}
-	l.sessions.Touch(txn.Session, now)
-	return jute.CodeOK
-}
-
 // admitWrite adds the time and the feature flags to a write, so that it has the same effect on every server (R5), and
 // proposes it. It returns false if the write must wait.
 func (s *loop) admitWrite(from zab.ServerID, w *peer.Work) bool {
@@ -228,7 +184,7 @@ func (s *loop) admitWrite(from zab.ServerID, w *peer.Work) bool {
 		return true
 	}
 	txn := &s.proposalTxn
-	if txn.Session != 0 && w.Seq != 0 {
+	if fromClient := txn.Session != 0 && w.Seq != 0; fromClient {
 		if code := s.lead.admitSession(from, txn, s.sessionMillis()); code != jute.CodeOK {
 			s.reply(from, w, peer.Work{Kind: peer.WorkRejected, Code: code})
 			return true
@@ -246,17 +202,19 @@ func (s *loop) admitWrite(from zab.ServerID, w *peer.Work) bool {
 		encoded = tree.AppendTxn(nil, &tree.Txn{Kind: tree.KindError, Session: txn.Session, Code: jute.CodeQuotaExceeded})
 	}
 
-	data := logentry.AppendEnvelope(s.lead.entries.Take(logentry.EnvelopeBytes+len(encoded), entriesAtATime-1), logentry.Envelope{
+	data := s.lead.entries.Take(logentry.EnvelopeBytes+len(encoded), entriesAtATime-1)
+	data = logentry.AppendEnvelope(data, logentry.Envelope{
 		Origin: from, Seq: w.Seq, DigestZxid: s.applied, Digest: s.tree.Load().Digest(),
 	})
 	data = append(data, encoded...)
-	tree.StampTxn(data[logentry.EnvelopeBytes:], txn.Features&^servercfg.LeaderFeatures|s.cfg.Features(), s.leaderTime())
-	_, err := s.zab.Propose(data)
-	if err == nil {
-		s.stats.CountProposal(len(data))
-		s.disk.spaceLedger.Proposed(len(data))
+	features := txn.Features&^servercfg.LeaderFeatures | s.cfg.Features() // the leader's settings replace the sender's
+	tree.StampTxn(data[logentry.EnvelopeBytes:], features, s.leaderTime())
+	if _, err := s.zab.Propose(data); err != nil {
+		return !mustWait(err)
 	}
-	return !mustWait(err)
+	s.stats.CountProposal(len(data))
+	s.disk.spaceLedger.Proposed(len(data))
+	return true
 }
 
 // onBarrier responds to a sync or a touch, once it is confirmed that this server was the leader when that arrived.
@@ -294,82 +252,11 @@ func (s *loop) reply(to zab.ServerID, asked *peer.Work, response peer.Work) {
 	}
 }
 
-// expireSessions proposes to close the sessions that have timed out. They end when that is committed, not before (E4).
-func (s *loop) expireSessions() {
-	if s.lead == nil {
-		return
-	}
-	if deadline, _ := s.lead.sessions.NextDeadline(); deadline <= s.sessionMillis() {
-		for id := range s.grace.Excused {
-			s.lead.sessions.Touch(id, s.sessionMillis())
-		}
-	}
-
-	s.expired = s.lead.sessions.Expired(s.sessionMillis(), s.expired[:0])
-	for _, id := range s.expired {
-		s.stats.SessionsExpired.Add(1)
-		s.log.Info("session expired", "session", sessionID(id))
-		s.proposeInternal(&tree.Txn{Kind: tree.KindCloseSession, Session: id})
-	}
-}
-
-// expireNow ends a session for a test, see intercept.Hook. Any goroutine may call it.
-func (s *loop) expireNow(ctx context.Context, session int64) (existed bool) {
-	if s.front.localSessions.has(session) {
-		s.front.localSessions.remove(session)
-		s.front.endSession(session, errSessionClosed)
-		return true
-	}
-	known := make(chan bool, 1)
-	s.inbox.push(event{kind: eventCall, call: func(s *loop) {
-		global := s.front.isGlobal(session)
-		known <- global
-		if global && s.lead != nil {
-			s.proposeInternal(&tree.Txn{Kind: tree.KindCloseSession, Session: session})
-		}
-	}})
-	select {
-	case existed = <-known:
-	case <-s.ctx.Done():
-	case <-ctx.Done():
-	}
-	return existed
-}
-
-// onRole handles a change of this server's role.
-func (s *loop) onRole(r *zab.Role) {
-	was := s.role
-	s.role = *r
-	s.log.Info("role", "state", r.State.String(), "leader", r.Leader, "epoch", r.Epoch, "established", r.Established)
-	if r.State == zab.Failed && !s.mayStartOver(r.Err) && !s.mayRepair(r.Err) {
-		s.fail(datadir.ExplainDamage(&s.cfg, r.Err))
-		return
-	}
-	s.stats.OnRole(&was, r, time.Since(s.started))
-	if was.Established && !r.Established {
-		s.leaderLostAt = time.Since(s.started)
-	}
-	s.lead = nil
-	s.fence = fence{}
-	s.historyReads = nil // the log may lose what was read
-	if r.State != zab.Leading {
-		s.digests.DropWanted()
-	}
-	if r.Established && r.State == zab.Leading {
-		s.becomeLeader()
-	}
-	if r.Established && r.State == zab.Following {
-		s.openFence()
-	}
-	s.publishStatus()
-	s.checkReadOnly(time.Since(s.started))
-}
-
 // leaderTime returns the next entry's timestamp, in ms since 1970, by the time that most servers share. Timestamps do
 // not decrease within an epoch, unless the clock is set back by over a second. Then they go back too, or no TTL znode
 // would expire until the clock had caught up.
 func (s *loop) leaderTime() int64 {
-	const setBack = 1000
+	const setBack = 1000 // ms
 	if now := s.clock.readDate(s.wallClock); now > s.lead.lastTime || now < s.lead.lastTime-setBack {
 		s.lead.lastTime = now
 	}

@@ -43,9 +43,21 @@ func (r *renewer) touchSessions() {
 	r.front.anyClientPinged.Store(false)
 	r.front.touchLocals()
 
-	var overdue []*conn
+	overdue := r.collectHeard(now, hasLeader)
+	for _, c := range overdue {
+		c.close(errNotRenewed)
+	}
+	if len(r.touched) > 0 {
+		r.sendTouch(now)
+	}
+}
+
+// collectHeard sets r.touched to the global sessions that the next touch renews. It returns the connections that have
+// waited too long for a confirmation.
+func (r *renewer) collectHeard(now time.Duration, hasLeader bool) (overdue []*conn) {
 	r.touched = r.touched[:0]
 	r.front.publishMu.RLock()
+	defer r.front.publishMu.RUnlock()
 	for _, c := range r.front.clients {
 		if c.hasLocalSession.Load() { // touchLocals handles local sessions
 			continue
@@ -59,18 +71,12 @@ func (r *renewer) touchSessions() {
 				r.touched = append(r.touched, c.session)
 			}
 		}
-		if !c.readOnly && !r.legacyLeader && c.lease.overdue(now, r.front.grace.Extend(c.timeout)) {
+		expectsConfirmation := !c.readOnly && !r.legacyLeader
+		if expectsConfirmation && c.lease.overdue(now, r.front.grace.Extend(c.timeout)) {
 			overdue = append(overdue, c)
 		}
 	}
-	r.front.publishMu.RUnlock()
-
-	for _, c := range overdue {
-		c.close(errNotRenewed)
-	}
-	if len(r.touched) > 0 {
-		r.sendTouch(now)
-	}
+	return overdue
 }
 
 // sendTouch sends r.touched to the leader, with the time in Seq, which the response repeats. Under a leader of an

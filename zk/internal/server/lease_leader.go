@@ -37,9 +37,10 @@ func (s *loop) renew(from zab.ServerID, w *peer.Work) {
 		return
 	}
 	s.lead.barrierToken++
-	if err := s.zab.Barrier(s.lead.barrierToken); err == nil {
-		s.lead.renewals[s.lead.barrierToken] = admittedWork{from, peer.Work{Nonce: w.Nonce, Seq: w.Seq, Sessions: renewed}}
+	if err := s.zab.Barrier(s.lead.barrierToken); err != nil {
+		return // no longer leading: the sender repeats the touch to the next leader
 	}
+	s.lead.renewals[s.lead.barrierToken] = admittedWork{from, peer.Work{Nonce: w.Nonce, Seq: w.Seq, Sessions: renewed}}
 }
 
 // confirmRenewal responds to a touch, once a quorum has confirmed that this server led when the touch arrived.

@@ -40,7 +40,7 @@ func TestNobodyReadsAcrossGoLive(t *testing.T) {
 			c.net = &closeConn{c.net, func() { // one is closed before the other
 				for _, other := range conns {
 					body := jute.NewReader((&jute.PathWatchRequest{Path: "/between"}).Append(nil))
-					other.serveRead(1, jute.OpExists, &body, false)
+					other.serveRead(1, jute.OpExists, &body, cannotWait)
 					other.output.Lock()
 					seen += len(other.output.buf)
 					other.output.Unlock()

@@ -3,7 +3,6 @@ package server
 import (
 	"time"
 
-	"github.com/vivarium-go/vivarium/internal/base/beat"
 	"github.com/vivarium-go/vivarium/internal/base/nowait"
 	"github.com/vivarium-go/vivarium/zk/internal/peer"
 	"github.com/vivarium-go/vivarium/zk/internal/snapshot"
@@ -16,8 +15,7 @@ import (
 //  2. It does what zab asks for in return: it sends messages, starts a write and applies entries (drain).
 //  3. It flushes the output to the peers.
 //
-// An idle server saves wake-ups by sleeping through several ticks (scheduleTick), and adds them to its clocks
-// afterwards (countSleptTicks). s.pace exists only in tests, where it stretches the timers of an idle cluster further.
+// An idle loop sleeps through several ticks: see loop_sleep.go.
 
 // eventsKeepMax bounds the mailbox capacity that is kept after a burst. sweepPerTick bounds the old versions that an
 // idle server's tree frees at a time.
@@ -26,8 +24,8 @@ const (
 	sweepPerTick  = 1 << 12
 )
 
-// run is the goroutine that owns the protocol's state, the tree's writer side
-// and the table of requests. Everything else talks to it through the mailbox.
+// run is the goroutine that owns the protocol's state, the tree's writer side and the table of requests. Everything
+// else talks to it through the mailbox.
 func (s *loop) run() {
 	s.ticker = s.pace.New(s.tick)
 	defer s.ticker.Stop()
@@ -36,7 +34,7 @@ func (s *loop) run() {
 	for {
 		s.clock.invalidate()
 		smallBatch := true
-		firstPeer := zab.ServerID(0)
+		var firstPeer zab.ServerID // its link is flushed first, since a client probably waits there
 		select {
 		case <-s.ctx.Done():
 			return
@@ -47,14 +45,7 @@ func (s *loop) run() {
 		case <-s.inbox.wake:
 			s.gather()
 			events = s.inbox.take(events[:0])
-			if len(events) > max(1, s.peers.Len()) { // a lone write brings one message of each peer
-				s.yieldsLeft = yieldsAfterBatch
-			}
-			s.countSleptTicks()
-			for i := range events {
-				s.activeSinceTick = s.activeSinceTick || !events[i].signOfLife()
-				s.onEvent(&events[i])
-			}
+			s.onEvents(events)
 			smallBatch = len(events) <= smallBatchMax
 			if len(events) > 0 {
 				firstPeer = events[0].fromPeer.Peer
@@ -80,6 +71,18 @@ func (s *loop) gather() {
 	if s.yieldsLeft > 0 {
 		s.yieldsLeft--
 		nowait.Gather()
+	}
+}
+
+// onEvents handles the events of one iteration.
+func (s *loop) onEvents(events []event) {
+	if len(events) > max(1, s.peers.Len()) { // a lone write brings one message of each peer
+		s.yieldsLeft = yieldsAfterBatch
+	}
+	s.countSleptTicks()
+	for i := range events {
+		s.activeSinceTick = s.activeSinceTick || !events[i].signOfLife()
+		s.onEvent(&events[i])
 	}
 }
 
@@ -145,38 +148,47 @@ func (s *loop) drain() {
 		if !ok {
 			return
 		}
-		onLoop := rd.Persist != nil && s.writesOnLoop()
-		if rd.Persist != nil {
-			s.outstandingWrite = rd.Persist
-			if s.lead == nil {
-				s.observeAge(&s.stats.EntryAge.Proposed, rd.Persist.Entries)
-			}
-			if !onLoop {
-				s.disk.queue <- diskWrite{write: rd.Persist, afterSync: rd.AfterSync}
-			}
+		s.actOn(&rd)
+	}
+}
+
+// actOn does what a Ready asks for besides sending messages: it starts the write, applies the committed entries, serves
+// learners, and changes the role.
+func (s *loop) actOn(rd *zab.Ready) {
+	onLoop := rd.Persist != nil && s.writesOnLoop()
+	if rd.Persist != nil {
+		s.outstandingWrite = rd.Persist
+		if s.lead == nil {
+			s.observeAge(&s.stats.EntryAge.Proposed, rd.Persist.Entries)
 		}
-		if rd.Memberships != nil {
-			s.onMemberships(rd.Memberships) // before apply, which may decide the next reconfiguration
+		if !onLoop {
+			s.disk.queue <- diskWrite{write: rd.Persist, afterSync: rd.AfterSync}
 		}
-		if len(rd.Committed) > 1 {
-			s.yieldsLeft = yieldsAfterBatch
-		}
-		s.apply(rd.Committed)
-		for _, b := range rd.Barriers {
-			s.onBarrier(b)
-		}
-		s.digests.WantSnapshots(rd.SnapshotsWanted)
-		for i := range rd.HistoryWanted {
-			s.readHistory(rd.HistoryWanted[i])
-		}
-		if rd.Role != nil {
-			s.onRole(rd.Role)
-		}
-		s.proveMembership()
-		s.advanceMove()
-		if onLoop {
-			s.writeOnLoop(diskWrite{write: rd.Persist, afterSync: rd.AfterSync})
-		}
+	}
+
+	if rd.Memberships != nil {
+		s.onMemberships(rd.Memberships) // before apply, which may decide the next reconfiguration
+	}
+	if len(rd.Committed) > 1 {
+		s.yieldsLeft = yieldsAfterBatch // see gather
+	}
+	s.apply(rd.Committed)
+	for _, b := range rd.Barriers {
+		s.onBarrier(b)
+	}
+
+	s.digests.WantSnapshots(rd.SnapshotsWanted)
+	for i := range rd.HistoryWanted {
+		s.readHistory(rd.HistoryWanted[i])
+	}
+
+	if rd.Role != nil {
+		s.onRole(rd.Role)
+	}
+	s.proveMembership()
+	s.advanceMove()
+	if onLoop {
+		s.writeOnLoop(diskWrite{write: rd.Persist, afterSync: rd.AfterSync})
 	}
 }
 
@@ -265,7 +277,11 @@ func (s *loop) onTick() {
 		}
 		return
 	}
+	s.housekeep(now)
+}
 
+// housekeep does the periodic work that is due every half TickTime.
+func (s *loop) housekeep(now time.Duration) {
 	s.housekeepingAt = now
 	s.wallClock.Read() // notices and logs a jump of the wall clock, on followers too
 	s.startOverIfDiverged()
@@ -286,130 +302,14 @@ func (s *loop) onTick() {
 	s.checkReadOnly(now)
 	s.digests.Tick(now, s.role.Established)
 
-	s.snapshots.refillReserve(true)
+	s.snapshots.refillPeriodically()
 	s.snapshots.saveIfDue()
 	s.snapshots.purgeIfDue(now)
 	s.pruneTailsIfDue(now)
 }
 
-// sleepsInSyncLimit is the least number of sleeps that fit into SyncLimit. A sleeping leader pings once per sleep.
-const sleepsInSyncLimit = 5
-
-// sleepTicks returns the length of a sleep. If it is below 2, the server never sleeps.
-func (s *Server) sleepTicks() int {
-	if s.cfg.LocalSessions { // connections read the session clock themselves
-		return 0
-	}
-	return int(min(beat.IdlePeriod, s.cfg.TickTime*time.Duration(s.cfg.SyncLimit)/sleepsInSyncLimit) / s.tick)
-}
-
-// scheduleTick sets the timer after a tick: for the next tick or, if the server is idle, for the end of a sleep.
-func (s *loop) scheduleTick() {
-	busy, n := s.activeSinceTick, s.sleepTicks()
-	hasSlept := s.idleSleep.until != 0
-	s.activeSinceTick = false
-	s.idleSleep = idleSleep{}
-	if !s.role.Established || s.outstandingWrite != nil || s.front.steppedAside.isOpen() {
-		s.pace.Wake()
-	}
-	if !busy && n > 1 && !s.pace.Idle() { // in a test's idle mode, the pace stretches the ticks instead
-		now := time.Since(s.started)
-		d := beat.Next(s.tick/2, time.Duration(n)*s.tick)
-		if hasSlept && now >= s.shortSleepsUntil && s.maySleepLong() {
-			d = beat.Next(s.tick/2, beat.QuietPeriod)
-		}
-		if s.lead != nil {
-			d = min(d, s.reaper.IdleFor(now))
-		}
-		if d > s.tick/2 && s.idleFor(d) && s.zab.MaySkipTicks(n) {
-			s.idleSleep = idleSleep{until: now + d, ticksLeft: int((d - s.tick/2) / s.tick), touchesLeft: 1 + int(2*d/s.cfg.TickTime)}
-			s.ticker.Reset(d)
-			return
-		}
-	}
-	s.ticker.Again()
-}
-
-// sleepsInSession is the least number of long sleeps that fit into the time that any session has left. A pause that
-// ends within a sleep goes unnoticed, so the clients need time to be heard after it.
-const sleepsInSession = 3
-
-// maySleepLong reports whether a sleep may last for beat.QuietPeriod. Only a server without peers sleeps so long.
-func (s *loop) maySleepLong() bool {
-	if s.lead == nil || s.zab.HasPeers() || s.disk.reserves.ReserveShort() {
-		return false
-	}
-	deadline, ok := s.lead.sessions.NextDeadline()
-	return !ok || deadline > s.sessionMillis()+sleepsInSession*beat.QuietPeriod.Milliseconds()
-}
-
-// idleFor reports whether the server's own housekeeping has nothing to do for that long.
-func (s *loop) idleFor(d time.Duration) bool {
-	unfinished := s.hasOldVersions || s.mustDiscardHistory || s.snapshots.compactDue || !s.digests.Idle()
-	damaged := len(s.damageToRewrite) > 0 || s.rewrite != nil || s.damageToRepair != nil
-	if s.front.anyClientHeard.Load() || unfinished || damaged || len(s.requests) > 0 {
-		return false
-	}
-	if s.lead == nil {
-		return s.fence.passed
-	}
-	// A late timer can advance the clock by another TickTime before the loop hears from any client.
-	deadline, ok := s.lead.sessions.NextDeadline()
-	return !ok || deadline > s.sessionMillis()+(d+s.cfg.TickTime).Milliseconds()
-}
-
-// shortSleepTime is how long a server does without long sleeps after it has woken late. Otherwise timers that are
-// always late would slow the session clock to a tenth.
-const shortSleepTime = time.Minute
-
-// countSleptTicks advances the clocks by the part of a sleep that has passed.
-//
-// If the loop wakes late, the process may have been paused ever since the loop last ran. The session clock then counts
-// no more than a short sleep.
-func (s *loop) countSleptTicks() {
-	if s.idleSleep.until == 0 {
-		return
-	}
-	uptime := time.Since(s.started)
-	now := min(uptime, s.idleSleep.until)
-	left := min(int((s.idleSleep.until-now-1)/s.tick), s.idleSleep.ticksLeft)
-	s.zab.SkippedTicks(s.idleSleep.ticksLeft - left)
-	s.idleSleep.ticksLeft = left
-
-	slept := now - s.tickedAt
-	if uptime-s.idleSleep.until > s.cfg.TickTime {
-		slept = min(slept, beat.IdlePeriod)
-		s.shortSleepsUntil = uptime + shortSleepTime
-	}
-	s.sessionClock.Add(int64(slept))
+// advanceClock moves the session clock to now, an uptime, but by at most one TickTime.
+func (s *loop) advanceClock(now time.Duration) {
+	s.sessionClock.Add(int64(min(now-s.tickedAt, s.cfg.TickTime)))
 	s.tickedAt = now
-}
-
-// wakeIfBusy ends a sleep if events have arrived. The next tick comes when it would have without the sleep.
-func (s *loop) wakeIfBusy() {
-	if s.idleSleep.until != 0 && (s.activeSinceTick || !s.zab.MaySkipTicks(s.sleepTicks())) {
-		s.ticker.Reset(s.idleSleep.until - time.Duration(s.idleSleep.ticksLeft)*s.tick - time.Since(s.started))
-		s.idleSleep = idleSleep{}
-	}
-}
-
-// signOfLife reports whether the event only shows that a peer or a client is alive.
-func (e *event) signOfLife() bool {
-	switch p := &e.fromPeer; p.Kind {
-	case peer.EventMessage:
-		return p.Message.Type == zab.MsgPing || p.Message.Type == zab.MsgPong
-	case peer.EventWork:
-		return p.Work.Kind == peer.WorkTouch || p.Work.Kind == peer.WorkRenewed
-	}
-	return e.kind == eventClientHeard
-}
-
-// onClientHeard has the leader renew the sessions at once if the loop sleeps, but no more often than ticks would.
-func (s *loop) onClientHeard() {
-	if s.idleSleep.touchesLeft == 0 {
-		s.activeSinceTick = true
-		return
-	}
-	s.idleSleep.touchesLeft--
-	s.leases.touchSessions()
 }

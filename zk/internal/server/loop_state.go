@@ -26,7 +26,7 @@ type loop struct {
 	outstandingWrite *zab.Write // the write in progress
 	applied          zab.Zxid
 	requests         map[uint64]*submission // without an outcome yet, by seq
-	seq              uint64
+	seq              uint64                 // of the newest request
 	syncs            []pendingSync
 	refusedForSpace  []*submission // refused by the leader; they wait for earlier writes of their connections
 	reconfigReplies  []reconfigReply
@@ -62,7 +62,7 @@ type loop struct {
 
 	// These times are uptimes.
 	tickedAt         time.Duration // when the session clock last advanced
-	housekeepingAt   time.Duration // when onTick last did its slower work
+	housekeepingAt   time.Duration // when housekeep last ran
 	leaderLostAt     time.Duration
 	shortSleepsUntil time.Duration // see shortSleepTime
 	noLeaderLoggedAt time.Duration
@@ -81,7 +81,7 @@ type loop struct {
 // asks for the time about twenty times on its way through three servers.
 type stepClock struct {
 	now  time.Time
-	date int64
+	date int64 // see readDate
 }
 
 // read returns the time at which this step first asked.

@@ -38,13 +38,13 @@ type event struct {
 }
 
 // submission is a request that only the leader can decide: a write or a sync. It stays in the server's table until its
-// outcome is known, across elections too. One that was certainly not proposed is submitted again (R7).
+// outcome is known, across elections too. A request that was certainly not proposed is submitted again (R7).
 type submission struct {
-	kind        peer.WorkKind // peer.WorkWrite or peer.WorkSync
+	kind        peer.WorkKind // peer.WorkWrite, WorkSync or WorkReconfig
 	seq         uint64        // set by the loop
 	previousSeq uint64        // seq of the connection's previous write; 0: none
 	session     int64
-	txn         []byte // peer.WorkWrite, peer.WorkReconfig
+	txn         []byte // the encoded transaction; nil for a sync
 
 	conn *conn      // the client's connection; may be nil
 	op   *operation // a client's write, in conn's queue; nil if done is set
@@ -100,7 +100,10 @@ func (m *mailbox) take(empty []event) []event {
 // onLoop runs f on the loop's goroutine and waits for it. It returns false if ctx ends or the server stops first.
 func (s *Server) onLoop(ctx context.Context, f func(*loop)) bool {
 	done := make(chan struct{})
-	s.inbox.push(event{kind: eventCall, call: func(s *loop) { f(s); close(done) }})
+	s.inbox.push(event{kind: eventCall, call: func(s *loop) {
+		f(s)
+		close(done)
+	}})
 	select {
 	case <-done:
 		return true

@@ -143,7 +143,7 @@ func TestFlushKeepsTrackOfAnUnusedReservation(t *testing.T) {
 	require.Positive(t, front.outputBudget.Bytes())
 
 	c.reply(1, jute.CodeBadArguments, nil)
-	c.flush(true)
+	c.flush(writeInline)
 	c.close(errClosing)
 	require.Zero(t, front.outputBudget.Bytes())
 }

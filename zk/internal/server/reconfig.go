@@ -1,10 +1,8 @@
 package server
 
 import (
-	"cmp"
 	"errors"
 	"fmt"
-	"slices"
 
 	"github.com/vivarium-go/vivarium/zk/internal/jute"
 	"github.com/vivarium-go/vivarium/zk/internal/logentry"
@@ -56,22 +54,21 @@ func (s *loop) admitReconfig(from zab.ServerID, w *peer.Work) bool {
 	return !mustWait(err)
 }
 
-// decideReconfig returns the configuration that a request asks for. Its checks
-// and their order are those of ZooKeeper's PrepRequestProcessor.
+// decideReconfig returns the configuration that a request asks for. Its checks and their order are those of ZooKeeper's
+// PrepRequestProcessor.
 func (s *loop) decideReconfig(w *peer.Work) (*membership.Membership, jute.Code) {
 	var txn tree.Txn
 	var req jute.ReconfigRequest
-	err := tree.DecodeTxn(w.Data, &txn)
-	if err == nil {
-		r := jute.NewReader(txn.Value)
-		req.Decode(&r)
-		err = r.Err()
+	if err := tree.DecodeTxn(w.Data, &txn); err != nil {
+		return nil, jute.CodeMarshallingError
 	}
+	r := jute.NewReader(txn.Value)
+	req.Decode(&r)
 
 	active := s.members.Active.Load()
 	pending := s.zab.Memberships().Pending
 	switch {
-	case err != nil:
+	case r.Err() != nil:
 		return nil, jute.CodeMarshallingError
 	case !s.cfg.ReconfigEnabled:
 		return nil, jute.CodeReconfigDisabled
@@ -83,17 +80,9 @@ func (s *loop) decideReconfig(w *peer.Work) (*membership.Membership, jute.Code) 
 
 	n, _ := s.tree.Load().Lookup(tree.ConfigPath)
 	permitted := s.cfg.SkipACL || s.tree.Load().Allowed(n.ACL(), jute.PermWrite, txn.Auth)
-	m, err := active.Apply(&req)
+	m, err := s.nextMembership(active, &req)
 	if errors.Is(err, membership.ErrServerID) && !permitted { // Apache ZooKeeper accepts such an id
 		return nil, jute.CodeNoAuth
-	}
-	tooFew := func() bool { return m.Participants() < 1 || (s.cfg.Standalone && m.Participants() < 2) }
-	if err == nil && tooFew() {
-		err = fmt.Errorf("zk: a configuration with %d participants", m.Participants())
-	}
-	if err == nil {
-		m.AssignElectionPorts()
-		err = errors.Join(m.CheckAddresses(), m.Zab().Validate())
 	}
 	if err != nil {
 		s.log.Warn("reconfiguration refused", "err", err)
@@ -107,6 +96,23 @@ func (s *loop) decideReconfig(w *peer.Work) (*membership.Membership, jute.Code) 
 		return nil, jute.CodeNoAuth
 	}
 	return m, jute.CodeOK
+}
+
+// nextMembership returns the configuration that results from a request, or an error if that is not valid.
+func (s *loop) nextMembership(active *membership.Membership, req *jute.ReconfigRequest) (*membership.Membership, error) {
+	m, err := active.Apply(req)
+	if err != nil {
+		return nil, err
+	}
+	participantsMin := 1
+	if s.cfg.Standalone {
+		participantsMin = 2
+	}
+	if m.Participants() < participantsMin {
+		return nil, fmt.Errorf("zk: a configuration with %d participants", m.Participants())
+	}
+	m.AssignElectionPorts()
+	return m, errors.Join(m.CheckAddresses(), m.Zab().Validate())
 }
 
 // proposeMembership proposes a configuration, whose version is the zxid that it gets. If decidesQuorum is false, the
@@ -125,7 +131,8 @@ func (s *loop) proposeAsIs(m membership.Membership, e logentry.Envelope, decides
 		Kind: tree.KindOp, Features: tree.FeatureInternal | tree.FeatureMembership, Time: s.leaderTime(),
 		Op: jute.Op{Type: jute.OpSetData, Path: tree.ConfigPath, Data: []byte(m.String()), Version: -1},
 	}
-	e.DigestZxid, e.Digest = s.applied, s.tree.Load().Digest()
+	e.DigestZxid = s.applied
+	e.Digest = s.tree.Load().Digest()
 	if !decidesQuorum {
 		_, err := s.zab.Propose(tree.AppendTxn(logentry.AppendEnvelope(nil, e), &txn))
 		return err
@@ -138,7 +145,8 @@ func (s *loop) proposeAsIs(m membership.Membership, e logentry.Envelope, decides
 // reconfiguration is disabled, the configuration is only published for reading.
 func (s *loop) ensureMembership() {
 	m := *s.members.Active.Load()
-	if (s.cfg.ReconfigEnabled && m.Version != 0) || s.cfg.IsStandalone() {
+	inHistory := s.cfg.ReconfigEnabled && m.Version != 0
+	if inHistory || s.cfg.IsStandalone() {
 		return
 	}
 	if !s.cfg.ReconfigEnabled {
@@ -214,136 +222,4 @@ func (s *loop) releaseReconfigReplies() {
 	}
 	clear(s.reconfigReplies)
 	s.reconfigReplies = s.reconfigReplies[:0]
-}
-
-// onMemberships records the active and pending configurations, and connects to all their members.
-func (s *loop) onMemberships(ms *zab.Memberships) {
-	for _, z := range []*zab.Membership{ms.Active, ms.Pending} {
-		if z == nil {
-			continue
-		}
-		m := *s.members.Initial.Load()
-		flawed := false
-		if z.Version != 0 {
-			var err error
-			if m, err = membership.ParseMembership(z.Spec); err != nil {
-				s.log.Error("configuration not understood", "err", err)
-				continue
-			}
-			flawed = m.LacksElectionPorts() || slices.ContainsFunc(m.Servers, membership.HasWildcardClient)
-			m.ResolveWildcards(s.members.Initial.Load())
-		}
-		if z == ms.Pending {
-			s.pendingConfig = &m
-		}
-		if z == ms.Active {
-			s.members.Active.Store(&m)
-			s.pendingConfig = nil
-			s.configFlawed = flawed
-			s.log.Info("configuration", "version", fmt.Sprintf("%x", m.Version), "servers", len(m.Servers))
-			if s.cfg.OnMembership != nil {
-				s.cfg.OnMembership(membership.Membership{Servers: slices.Clone(m.Servers), Version: m.Version})
-			}
-		}
-	}
-	s.updateRelocation()
-	s.connectMembers()
-	s.publishStatus()
-	s.announceInfo()
-}
-
-// updateAddressSources records the servers' addresses. The newest configuration decides, committed or not, unless the
-// server is confined: started at a new address, it may dial only the addresses that it was given.
-func (s *loop) updateAddressSources() []*membership.Membership {
-	newestFirst := []*membership.Membership{s.members.Active.Load()}
-	for _, m := range []*membership.Membership{s.pendingConfig, s.reportedConfig} {
-		if m != nil && m.Version > newestFirst[0].Version {
-			newestFirst = slices.Insert(newestFirst, 0, m)
-		}
-	}
-	if s.members.Relocation.Load() == membership.Confined {
-		newestFirst = []*membership.Membership{s.members.AddressBook.Load()}
-	}
-	s.members.AddressSources.Store(&newestFirst)
-	return newestFirst
-}
-
-// connectMembers opens links to all servers whose addresses are known.
-func (s *loop) connectMembers() {
-	newestFirst := s.updateAddressSources()
-	if s.members.Relocation.Load() == membership.Confined {
-		s.peers.DisconnectExcept(newestFirst[0])
-	}
-	for _, m := range newestFirst {
-		for _, spec := range m.Servers {
-			there, _ := s.members.Member(spec.ID)
-			s.peers.Connect(there, true)
-		}
-	}
-	s.Listeners.FollowMembership()
-}
-
-// sendMembers sends the current addresses to a looking server that has an older configuration. That server may not know
-// where the leader is now.
-func (s *loop) sendMembers(m *zab.Message) {
-	if m.Type != zab.MsgNotification || m.State != zab.Looking {
-		return
-	}
-	if active := s.members.Active.Load(); int64(m.Commit) < active.Version {
-		s.peers.SendWork(m.From, &peer.Work{Kind: peer.WorkMembers, Data: []byte(active.String())})
-	}
-}
-
-// onMembers takes newer server addresses from a voter. It uses them only for dialing, since the history alone decides
-// who is a member.
-func (s *loop) onMembers(from zab.ServerID, w *peer.Work) {
-	if !s.cfg.ReconfigEnabled || s.role.Established || !s.zab.Votes(from) {
-		return
-	}
-	m, err := membership.ParseMembership(string(w.Data))
-	alreadyTold := s.reportedConfig != nil && m.Version <= s.reportedConfig.Version
-	if err != nil || m.Version <= s.members.Active.Load().Version || alreadyTold {
-		return
-	}
-	m.ResolveWildcards(s.members.Initial.Load())
-	s.reportedConfig = &m
-	s.connectMembers()
-}
-
-// warnOfIgnoredConfig warns if the server was reconfigured earlier but now has reconfiguration disabled, and so follows
-// its file again. If the other servers do not, the ensemble splits in two.
-func (s *loop) warnOfIgnoredConfig(rec *zab.Recovered) {
-	n, _ := s.tree.Load().Lookup(tree.ConfigPath)
-	var stored *zab.Membership
-	if n.Exists() {
-		stored = membership.FromZnode(n.Data())
-	}
-	for _, e := range rec.Entries {
-		if m := membership.FromEntry(e.Zxid, e.Data); m != nil {
-			stored = m
-		}
-	}
-	if stored == nil {
-		return
-	}
-	file := membership.Membership{Servers: slices.SortedFunc(slices.Values(s.cfg.Servers), func(a, b membership.ServerSpec) int { return cmp.Compare(a.ID, b.ID) })}
-	if !slices.Equal(stored.Members, file.Zab().Members) {
-		s.log.Warn("INCONSISTENT: the history names other servers than this server was started with, which count without ReconfigEnabled (reconfigEnabled): "+
-			"servers that go by the history would be another ensemble", "started with", file.String(), "history", stored.Spec)
-	}
-}
-
-// initialMembership returns the configuration at the start of the history. A server that joined later has no vote in
-// it, and gets one by a reconfiguration.
-func (s *loop) initialMembership(rec *zab.Recovered) membership.Membership {
-	m := membership.Membership{}
-	for _, spec := range s.cfg.Servers {
-		lacksVote := !rec.HasVoterMark && (rec.Repairing || (!rec.Bootstrap && !rec.Newcomer))
-		if spec.ID == s.cfg.ID && s.cfg.ReconfigEnabled && lacksVote {
-			spec.Observer = true
-		}
-		m.Servers = append(m.Servers, spec)
-	}
-	m.AssignElectionPorts()
-	return m
 }

@@ -20,6 +20,9 @@ import (
 //  1. The members that stayed are reconfigured with its new address, and dial it there.
 //  2. A confined majority elects a leader. That leader commits a new ensemble id, which shuts out any originals, and
 //     then the new addresses (relocate).
+//
+// members.Relocation holds the state: Confined; MayMove while the server is not confined but its addresses are not
+// final; otherwise InPlace. Once the server has settled at its stored address, the state stays InPlace.
 
 // moveState is the loop's state for Config.Relocate.
 type moveState struct {
@@ -51,23 +54,16 @@ func (s *loop) updateRelocation() bool {
 	}
 	active := s.members.Active.Load()
 	book := s.members.AddressBook.Load()
-	_, member := active.Member(s.cfg.ID)
 	selfMoved, majorityMoved := active.MovedIn(book, s.cfg.ID)
-
-	// A server that has moved is confined until the members know its address. A server that has stayed is confined
-	// only if it takes part in the move of a majority.
-	followsMajority := s.invitedToMove || ((s.noStoredConfig || !member) && !s.reachedAtNewAddress)
-	confined := (selfMoved && !s.reachedAtNewAddress) || (!selfMoved && majorityMoved && followsMajority)
-	leader := s.peerInfos[s.role.Leader]
-	leaderSettled := s.role.Established && leader != nil && !leader.Has(peer.InfoMoving)
-	if !selfMoved && leaderSettled {
-		confined = false // no move is under way, and the list is out of date
-	}
+	applied := int64(s.applied) >= active.Version
 
 	// New addresses take effect before their entry is applied, but the new ensemble id only once it is. So a confined
 	// server stays confined until it has applied both.
-	applied := int64(s.applied) >= active.Version
-	confined = confined || (s.members.Relocation.Load() == membership.Confined && !s.reachedAtNewAddress && !applied)
+	staysConfined := s.members.Relocation.Load() == membership.Confined && !s.reachedAtNewAddress && !applied
+	awaitsMembers := selfMoved && !s.reachedAtNewAddress
+	movesWithMajority := !selfMoved && majorityMoved && s.joinsMove(active)
+	confined := staysConfined || awaitsMembers || movesWithMajority
+
 	inPlace := !selfMoved && !confined && s.pendingConfig == nil
 	caughtUp := s.role.Established && applied
 	s.moveSettled = s.moveSettled || (caughtUp && inPlace)
@@ -87,6 +83,20 @@ func (s *loop) updateRelocation() bool {
 			"stored", active.DescribePeers(), "given", book.DescribePeers())
 	}
 	return was != relocation
+}
+
+// joinsMove reports whether a server that has kept its own address takes part in the move of a majority.
+func (s *loop) joinsMove(active *membership.Membership) bool {
+	leader := s.peerInfos[s.role.Leader]
+	if s.role.Established && leader != nil && !leader.Has(peer.InfoMoving) {
+		return false // no move is under way, so Config.Servers is out of date
+	}
+	if s.invitedToMove {
+		return true
+	}
+	_, member := active.Member(s.cfg.ID)
+	newcomer := s.noStoredConfig || !member
+	return newcomer && !s.reachedAtNewAddress
 }
 
 // updateMoveEpoch records the earliest epoch of a move that the server may still join. If the server's own epoch is
@@ -123,7 +133,8 @@ func (s *loop) advanceMove() {
 func (s *loop) relocate() {
 	if !s.lead.moveProposed {
 		s.lead.moveProposed = true
-		value := s.identity.WithMove(identity.EnsembleID(identity.RandomBytes(len(identity.EnsembleID{}))), s.zab.NextZxid())
+		newID := identity.EnsembleID(identity.RandomBytes(len(identity.EnsembleID{})))
+		value := s.identity.WithMove(newID, s.zab.NextZxid())
 		s.proposeInternal(&tree.Txn{Kind: tree.KindSetProperty, Features: tree.FeatureInternal, Name: identity.MovesProperty, Value: value})
 	}
 	if s.identity.MovedAt() <= s.lead.inheritedZxid {

@@ -13,7 +13,7 @@ import (
 // A repair replaces a damaged history by a copy from the leader. The server has then forgotten what it acknowledged, so
 // it must not vote until the copy is complete (R3). See "Damaged files" in DESIGN.md.
 //
-//  1. The start finds damage (checkRecovered), or a write does (mayRepair). A server that has the only copy stops.
+//  1. The start finds damage (checkRecovered), or a write does (scheduleRepair). A server that has the only copy stops.
 //  2. The server moves its files out of the way (abandonFiles), and runs the protocol without data.
 //  3. A leader synchronizes it, and it votes again (endRepair).
 //
@@ -38,39 +38,51 @@ func (s *loop) checkRecovered(store *txnlog.Store, rec *zab.Recovered) error {
 	if n := len(rec.Entries); n > 0 {
 		last = rec.Entries[n-1].Zxid
 	}
-	damaged := func(format string, args ...any) error {
-		return &txnlog.Damage{Path: s.cfg.DataDir, Err: fmt.Errorf("%s: %s", s.cfg.DataDir, fmt.Sprintf(format, args...))}
-	}
 
 	incomplete := rec.Repairing || last < rec.EpochStart // the log is known to have reached EpochStart
 	if incomplete && datadir.IsOnlyCopy(&s.cfg) {
-		voters, _, _ := txnlog.Voters(s.cfg.FS, s.cfg.DataDir) // if unknown, the configuration has decided
-		switch {
-		case len(voters) > 1:
-			return damaged("the servers %v hold its history too: list them in its configuration", voters)
-		case !rec.Repairing:
-			return damaged("the history ends at %v, and was durable up to %v", last, rec.EpochStart)
-		case !store.Salvaged():
-			return damaged("damaged files were set aside, and nothing has taken their place")
-		}
-		if err := store.SetEpochs(zab.Epochs{Accepted: rec.AcceptedEpoch, Current: rec.CurrentEpoch, VoterMark: true}); err != nil {
+		if err := s.adoptSalvaged(store, rec, last); err != nil {
 			return err
 		}
-		rec.HasVoterMark = true
-		rec.Repairing = false
 	}
 
 	mayVote := rec.HasVoterMark || rec.Bootstrap || rec.Newcomer
 	if last != 0 && !mayVote && !s.cfg.OthersVote() {
-		return damaged("the file epochs is missing")
+		return s.damagef("the file epochs is missing")
 	}
 	if rec.Repairing && store.Salvaged() {
-		return damaged("it holds what vivarium repair has kept, which the other servers may not have")
+		return s.damagef("it holds what vivarium repair has kept, which the other servers may not have")
 	}
-	if !s.repairing.Swap(rec.Repairing) && rec.Repairing {
+	wasRepairing := s.repairing.Swap(rec.Repairing)
+	if rec.Repairing && !wasRepairing {
 		s.log.Info("the server goes on with its repair: it does not vote until it has a verified copy of the leader's znodes")
 	}
 	return nil
+}
+
+// adoptSalvaged gives a lone server its vote back, if its incomplete history, which ends at last, is what an operator
+// has salvaged with vivarium repair. Otherwise it returns the damage.
+func (s *loop) adoptSalvaged(store *txnlog.Store, rec *zab.Recovered, last zab.Zxid) error {
+	voters, _, _ := txnlog.Voters(s.cfg.FS, s.cfg.DataDir) // if unknown, the configuration has decided
+	switch {
+	case len(voters) > 1:
+		return s.damagef("the servers %v hold its history too: list them in its configuration", voters)
+	case !rec.Repairing:
+		return s.damagef("the history ends at %v, and was durable up to %v", last, rec.EpochStart)
+	case !store.Salvaged():
+		return s.damagef("damaged files were set aside, and nothing has taken their place")
+	}
+	if err := store.SetEpochs(zab.Epochs{Accepted: rec.AcceptedEpoch, Current: rec.CurrentEpoch, VoterMark: true}); err != nil {
+		return err
+	}
+	rec.HasVoterMark = true
+	rec.Repairing = false
+	return nil
+}
+
+// damagef returns an error that reports damage of the data directory.
+func (s *loop) damagef(format string, args ...any) error {
+	return &txnlog.Damage{Path: s.cfg.DataDir, Err: fmt.Errorf("%s: %s", s.cfg.DataDir, fmt.Sprintf(format, args...))}
 }
 
 // abandonFiles moves the damaged history out of the way, and begins a repair. The store must be closed.
@@ -84,8 +96,9 @@ func (s *Server) abandonFiles(damage error) error {
 	return nil
 }
 
-// mayRepair reports whether err is damage that a copy from other servers can repair. If so, repairIfDue will do that.
-func (s *loop) mayRepair(err error) bool {
+// scheduleRepair arranges for repairIfDue to run, if err is damage that a copy from other servers can repair. It
+// reports whether it did.
+func (s *loop) scheduleRepair(err error) bool {
 	if !txnlog.IsDamage(err) || datadir.IsOnlyCopy(&s.cfg) {
 		return false
 	}
@@ -102,20 +115,7 @@ func (s *loop) repairIfDue(now time.Duration) {
 	s.repairing.Store(true)
 	s.checkReadOnly(now)
 	s.replaceTree(tree.New(s.cfg.TreeConfig()))
-	s.disk.watchdog.Enter()
-	_ = s.disk.store.Load().Close() // its files are given up
-	s.disk.watchdog.Leave()
-	err := s.writeBlocking(func() error { return s.abandonFiles(s.damageToRepair) })
-	if err == nil {
-		err = s.writeBlocking(func() error {
-			store, _, err := s.disk.openStore()
-			if err == nil {
-				s.disk.store.Store(store)
-			}
-			return err
-		})
-	}
-	if err != nil {
+	if err := s.replaceStore(); err != nil {
 		s.fail(fmt.Errorf("zk: repair of %s: %w", s.cfg.DataDir, err))
 		return
 	}
@@ -130,6 +130,24 @@ func (s *loop) repairIfDue(now time.Duration) {
 	s.bootstrapVote = false
 	s.mustDiscardHistory = false
 	s.startProtocol(zab.Recovered{})
+}
+
+// replaceStore closes the damaged store, moves its files out of the way, and opens an empty store.
+func (s *loop) replaceStore() error {
+	s.disk.watchdog.Enter()
+	_ = s.disk.store.Load().Close() // its files are given up
+	s.disk.watchdog.Leave()
+	if err := s.writeBlocking(func() error { return s.abandonFiles(s.damageToRepair) }); err != nil {
+		return err
+	}
+	return s.writeBlocking(func() error {
+		store, _, err := s.disk.openStore()
+		if err != nil {
+			return err
+		}
+		s.disk.store.Store(store)
+		return nil
+	})
 }
 
 // endRepair notes that the server has its vote again, which the store grants only to a verified copy.

@@ -25,7 +25,7 @@ import (
 // request that is not among the entries up to that zxid was never proposed and never will be.
 type fence struct {
 	nonce  uint64
-	index  uint64 // of the last work sent under nonce
+	index  uint64 // of the next work to send under nonce
 	zxid   zab.Zxid
 	fenced bool // zxid is known
 	passed bool // zxid is applied: requests may go to the leader
@@ -44,7 +44,7 @@ func (s *loop) onRequest(r *submission) {
 		r.previousSeq = r.conn.lastSeq
 		r.conn.lastSeq = r.seq
 	}
-	if s.lead != nil || s.fence.passed {
+	if s.hasLeader() {
 		s.submit(r)
 	}
 }
@@ -75,7 +75,7 @@ func (s *loop) dropClosedRequests() {
 
 // openFence asks the leader that this server has just joined to drop the server's earlier requests.
 func (s *loop) openFence() {
-	s.fence = fence{nonce: s.rand.Uint64() | 1}
+	s.fence = fence{nonce: s.rand.Uint64() | 1} // never 0, which marks the leader's own work
 	s.sendToLeader(&peer.Work{Kind: peer.WorkFence})
 }
 
@@ -144,15 +144,15 @@ func (s *loop) onLeaderResponse(w *peer.Work) {
 			s.answerRefused()
 			return
 		}
-		s.finish(r, outcome{code: w.Code})
+		s.finishWithoutEntry(r, outcome{code: w.Code})
 	case peer.WorkSynced:
 		s.syncs = append(s.syncs, pendingSync{submission: r, zxid: w.Zxid})
 		s.answerSyncs()
 	}
 }
 
-// finish ends a request that got no entry. It does nothing if the request has already ended.
-func (s *loop) finish(r *submission, o outcome) {
+// finishWithoutEntry ends a request that got no entry. It does nothing if the request has already ended.
+func (s *loop) finishWithoutEntry(r *submission, o outcome) {
 	if s.requests[r.seq] != r {
 		return
 	}
@@ -161,7 +161,7 @@ func (s *loop) finish(r *submission, o outcome) {
 		r.done(o)
 		return
 	}
-	r.conn.reject(r.op, s.applied, o.code)
+	r.conn.reject(o.code)
 }
 
 // answerRefused responds to the writes that the leader had no space for, once the earlier ones of their connections
@@ -202,7 +202,7 @@ func (s *loop) answerSyncs() {
 		if p.zxid > s.applied {
 			return false
 		}
-		s.finish(p.submission, outcome{zxid: s.applied})
+		s.finishWithoutEntry(p.submission, outcome{zxid: s.applied})
 		return true
 	})
 }

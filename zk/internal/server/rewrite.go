@@ -34,39 +34,58 @@ type rewrite struct {
 	found  []*txnlog.Damage
 	tree   *tree.Tree
 	memory txnlog.Memory // its entries are those that have been applied since the snapshot
-	saved  bool
+	saved  bool          // the attempt to save the snapshot has ended, with err
 	err    error
 }
 
 // rewriteIfDue begins or finishes a rewrite. It does either only while memory holds exactly what is durable. If the
 // rewrite fails, the next scrub finds the damage again.
 func (s *loop) rewriteIfDue() {
-	job := s.rewrite
-	untrusted := s.digests.Disputed() || s.role.State == zab.Failed
-	cannotBegin := len(s.damageToRewrite) == 0 || s.snapshots.busy || untrusted
-	mustAbandon := func() bool { return job.err != nil || job.tree != s.tree.Load() || untrusted }
-	switch {
-	case job == nil && cannotBegin:
+	if s.diskTaskRunning {
 		return
-	case job != nil && !job.saved, s.diskTaskRunning:
+	}
+	if s.rewrite != nil {
+		s.continueRewrite(s.rewrite)
 		return
-	case job != nil && mustAbandon():
+	}
+	if len(s.damageToRewrite) == 0 || s.snapshots.busy || !s.memoryIsTrusted() {
+		return
+	}
+	if _, ok := s.durableUnapplied(); ok {
+		s.beginRewrite()
+	}
+}
+
+// continueRewrite finishes or abandons a rewrite, once the attempt to save its snapshot has ended.
+func (s *loop) continueRewrite(job *rewrite) {
+	if !job.saved {
+		return
+	}
+	if job.err != nil {
+		s.log.Error(rewriteFailed, "damage", job.damage(), "err", job.err, "cure", diskCure)
+	}
+	treeReplaced := job.tree != s.tree.Load()
+	if job.err != nil || treeReplaced || !s.memoryIsTrusted() {
 		s.rewrite = nil
 		s.snapshots.busy = false
-		if job.err != nil {
-			s.log.Error(rewriteFailed, "damage", job.damage(), "err", job.err, "cure", diskCure)
-		}
 		return
 	}
-	rec, idle := s.zab.Recovered()
-	switch {
-	case !idle || rec.Snapshot != s.applied: // a write is outstanding, or the tree lacks delivered entries
-	case job == nil:
-		s.beginRewrite()
-	default:
-		job.memory.Entries = append(job.memory.Entries, rec.Entries...)
+
+	if entries, ok := s.durableUnapplied(); ok {
+		job.memory.Entries = append(job.memory.Entries, entries...)
 		s.finishRewrite(job)
 	}
+}
+
+// memoryIsTrusted reports whether the state in memory may replace files: no peer disputes the tree's digest, and the
+// protocol has not failed.
+func (s *loop) memoryIsTrusted() bool { return !s.digests.Disputed() && s.role.State != zab.Failed }
+
+// durableUnapplied returns the durable entries that follow the tree's state. ok is false while a write is outstanding,
+// or while the tree lacks entries that the protocol has delivered.
+func (s *loop) durableUnapplied() (entries []zab.Entry, ok bool) {
+	rec, noWriteOutstanding := s.zab.Recovered()
+	return rec.Entries, noWriteOutstanding && rec.Snapshot == s.applied
 }
 
 const rewriteFailed = "the server's files are damaged, and it could not write new ones yet"
@@ -131,15 +150,17 @@ func (s *Server) scrub() {
 	takes := func(bytes int) time.Duration {
 		return time.Duration(float64(bytes) / float64(rate) * float64(time.Second))
 	}
-	owed := 0
+	owed := 0 // bytes read since the last sleep
 	pace := func(bytes int) error {
 		owed += bytes
 		if takes(owed) < beat.IdlePeriod {
 			return s.ctx.Err()
 		}
-		defer func() { owed = 0 }()
-		return retry.Sleep(s.ctx, takes(owed))
+		sleep := takes(owed)
+		owed = 0
+		return retry.Sleep(s.ctx, sleep)
 	}
+
 	pause := min(max(takes(scrubPauseBytes), time.Second), time.Hour)
 	for wait := pause / 10; retry.Sleep(s.ctx, beat.Within(wait)) == nil; wait = pause {
 		s.pace.WaitWhileIdle(s.ctx)

@@ -35,18 +35,20 @@ func Start(ctx context.Context, cfg servercfg.Config) (*Server, error) {
 	if err := checkOpenDirs(&cfg); err != nil {
 		return nil, err
 	}
+
 	s := newServer(cfg)
-	problem := s.recover()
-	if problem != nil && !isTransient(problem) {
+	diskErr := s.recover()
+	if diskErr != nil && !isTransient(diskErr) {
 		s.stopLog()
 		_ = s.disk.reserves.Close()
-		return nil, problem
+		return nil, diskErr
 	}
-	if problem != nil {
+	if diskErr != nil { // the disk is full or failing: refuse clients until startLate succeeds
 		s.members.Begin(new(s.initialMembership(&zab.Recovered{})))
-		s.disk.noteWrite(problem)
+		s.disk.noteWrite(diskErr)
 		s.front.steppedAside.set(true)
 	}
+
 	if err := s.Listeners.Open(ctx); err != nil {
 		s.stopLog()
 		return nil, errors.Join(err, s.release())
@@ -55,7 +57,7 @@ func Start(ctx context.Context, cfg servercfg.Config) (*Server, error) {
 	if cfg.SASLPassword != nil {
 		s.goroutines.Go(s.front.watchPasswords)
 	}
-	if problem != nil {
+	if diskErr != nil {
 		s.goroutines.Go(s.startLate)
 	} else {
 		s.start()
@@ -141,7 +143,10 @@ func (s *loop) start() {
 	s.Listeners.AcceptPeers() // before the loop, which may move the listeners
 	s.goroutines.Go(s.scrub)
 	s.goroutines.Go(s.disk.run)
-	s.goroutines.Go(func() { defer close(s.disk.queue); s.run() })
+	s.goroutines.Go(func() {
+		defer close(s.disk.queue)
+		s.run()
+	})
 }
 
 // Shutdown stops accepting clients, waits until the replies to pending requests are sent or ctx ends, and closes the
@@ -161,8 +166,10 @@ func (s *Server) Quiesce(ctx context.Context) {
 	defer s.shutdown.Unlock()
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	defer context.AfterFunc(s.ctx, cancel)() // closed meanwhile, or failed
-	s.front.outstanding.AcquireAll(ctx)      // never released
+	stop := context.AfterFunc(s.ctx, cancel) // the server may be closed, or fail, meanwhile
+	defer stop()
+
+	s.front.outstanding.AcquireAll(ctx) // waits for the pending requests, and admits no more
 	conns := s.front.sessionConns()
 	for _, c := range conns {
 		c.finishOutput()

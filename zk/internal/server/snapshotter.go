@@ -1,7 +1,6 @@
 package server
 
 import (
-	"io"
 	"math"
 	"time"
 
@@ -31,6 +30,8 @@ type snapshotter struct {
 	appliedBytes int           // the size of those entries
 	purgeAt      time.Duration // the uptime at which the next purge is due
 
+	// A compaction has three steps: a refill finds the disk full and rolls the log; the loop applies the entries of the
+	// older segments, up to compactZxid; compact replaces those segments by a snapshot.
 	refilling      bool  // a goroutine is refilling the disk's reserve
 	refilledAt     int64 // Ledger.Spent when the last refill began
 	compactDue     bool  // a compaction begins once compactZxid is applied
@@ -53,15 +54,20 @@ func (s *snapshotter) pin(members *zab.Membership) *snapshot.Handle {
 
 // saveIfDue starts a snapshot when enough has been applied since the last one.
 func (s *snapshotter) saveIfDue() {
-	tooEarly := func() bool { return s.appliedSince < s.cfg.SnapCount && s.appliedBytes < s.dueBytes() }
-	if s.busy || s.digests.Disputed() || tooEarly() {
+	tooEarly := s.appliedSince < s.cfg.SnapCount && s.appliedBytes < s.dueBytes()
+	if s.busy || s.digests.Disputed() || tooEarly {
 		return
 	}
+	snap := s.begin()
+	s.goroutines.Go(func() { s.save(snap) })
+}
+
+// begin marks a snapshot as in progress, and pins the tree for it.
+func (s *snapshotter) begin() *snapshot.Handle {
 	s.busy = true
 	s.appliedSince = 0
 	s.appliedBytes = 0
-	snap := s.pin(nil)
-	s.goroutines.Go(func() { s.save(snap) })
+	return s.pin(nil)
 }
 
 // dueBytes returns how many bytes of writes make a snapshot due.
@@ -77,7 +83,7 @@ func (s *snapshotter) save(snap *snapshot.Handle) {
 	defer snap.Release() // in case writing never began
 	z := snap.Zxid()
 	began := time.Now()
-	err := s.disk.store.Load().SaveSnapshot(z, func(w io.Writer) error { return snap.Stream(w) })
+	err := s.disk.store.Load().SaveSnapshot(z, snap.Stream)
 	s.stats.CountSnapshot(z, time.Since(began), err)
 	if err == nil && s.cfg.PurgeInterval == 0 {
 		err = s.disk.store.Load().Purge(s.cfg.SnapRetainCount)
@@ -91,7 +97,8 @@ func (s *snapshotter) purgeIfDue(now time.Duration) {
 	if s.busy || s.cfg.PurgeInterval <= 0 || now < s.purgeAt {
 		return
 	}
-	s.busy, s.purgeAt = true, now+min(s.cfg.PurgeInterval, math.MaxInt64-now) // excludes a snapshot meanwhile
+	s.busy = true
+	s.purgeAt = now + min(s.cfg.PurgeInterval, math.MaxInt64-now) // without overflow
 	s.goroutines.Go(func() {
 		if err := s.disk.store.Load().Purge(s.cfg.SnapRetainCount); err != nil {
 			s.log.Error("old snapshots not removed", "err", err)
@@ -100,63 +107,94 @@ func (s *snapshotter) purgeIfDue(now time.Duration) {
 	})
 }
 
-// refillReserve refills the disk's reserve after enough writes, and at each housekeeping while it is short. If the disk
-// is too full for that, it begins a new log segment, and compacts once the older segments are applied.
-func (s *snapshotter) refillReserve(housekeeping bool) {
-	maySnapshot := !s.busy && !s.digests.Disputed()
-	if s.compactDue && s.digests.Applied() >= s.compactZxid && maySnapshot {
-		s.compact()
+// refillAfterWrites refills the disk's reserve once enough has been written since the last refill.
+func (s *snapshotter) refillAfterWrites() {
+	s.compactIfDue()
+	if !s.refilling && s.logGrownSince(s.refilledAt) {
+		s.refillReserve(false)
 	}
+}
 
-	step := s.disk.reserves.LogReserveBytes() / 8 // an eighth of the log's reserve; a smaller change is not worth the I/O
-	spent := s.disk.spaceLedger.Spent()           // the disk space that all entries applied so far may take
-	bytes := snapshot.EstimateBytes(s.tree.Load())
-	shrunk := housekeeping && s.compactedBytes-bytes >= step
-	littleChanged := spent-s.refilledAt < step && !shrunk
-	reserveShort := func() bool { return housekeeping && s.disk.reserves.ReserveShort() }
-	if s.refilling || (littleChanged && !reserveShort()) {
+// refillPeriodically is refillAfterWrites for housekeeping. It also refills while the reserve is short, and after
+// deletions have shrunk the tree, when a compaction could free space.
+func (s *snapshotter) refillPeriodically() {
+	s.compactIfDue()
+	if s.refilling {
 		return
 	}
+	treeShrunk := s.compactedBytes-snapshot.EstimateBytes(s.tree.Load()) >= s.notableBytes()
+	if treeShrunk || s.logGrownSince(s.refilledAt) || s.disk.reserves.ReserveShort() {
+		s.refillReserve(treeShrunk)
+	}
+}
 
-	// Without purging, the operator has asked to keep all history.
-	mayCompact := s.cfg.PurgeInterval >= 0 && !s.compactDue && !s.busy
-	treeResized := max(bytes-s.compactedBytes, s.compactedBytes-bytes) >= step
-	logGrown := spent-s.compactedAt >= step
-	worthwhile := mayCompact && (s.compactedBytes == 0 || logGrown || treeResized)
+// notableBytes returns the least change in size that is worth the I/O of a refill or a compaction.
+func (s *snapshotter) notableBytes() int64 { return s.disk.reserves.LogReserveBytes() / 8 }
+
+// logGrownSince reports whether the log has grown notably since Ledger.Spent, the disk space that all applied entries
+// may take, had the given value.
+func (s *snapshotter) logGrownSince(spent int64) bool {
+	return s.disk.spaceLedger.Spent()-spent >= s.notableBytes()
+}
+
+// refillReserve starts a goroutine that refills the disk's reserve. If the disk is too full, a compaction becomes due.
+func (s *snapshotter) refillReserve(treeShrunk bool) {
+	treeBytes := snapshot.EstimateBytes(s.tree.Load())
+	mayCompact := s.worthCompacting(treeBytes)
 	s.refilling = true
-	s.refilledAt = spent
+	s.refilledAt = s.disk.spaceLedger.Spent()
 	s.goroutines.Go(func() {
-		var last zab.Zxid
-		if s.cfg.PurgeInterval >= 0 && s.disk.reserves.ReserveShort() {
-			_ = s.disk.store.Load().FinishCompact() // the next write reports a log that has failed
-		}
-		nearlyFull := s.disk.reserves.Refill()
-		due := nearlyFull && worthwhile
-		if due {
-			var err error
-			last, err = s.disk.store.Load().Roll()
-			due = err == nil // the next write reports a log that has failed
-		}
+		last, rolled := s.refillOrRoll(mayCompact)
 		s.inbox.call(func() {
 			s.refilling = false
-			if due {
+			if rolled {
 				s.compactDue = true
 				s.compactZxid = last
-				s.refillReserve(false)
-			} else if shrunk && worthwhile { // the disk has space, so the next snapshot can wait
-				s.compactedBytes = bytes
+				s.refillAfterWrites()
+			} else if treeShrunk && mayCompact { // the disk has space, so this shrinking need not be looked at again
+				s.compactedBytes = treeBytes
 			}
 		})
 	})
 }
 
+// worthCompacting reports whether a compaction may begin, and whether enough has changed since the last one.
+func (s *snapshotter) worthCompacting(treeBytes int64) bool {
+	keepsAllHistory := s.cfg.PurgeInterval < 0
+	if keepsAllHistory || s.compactDue || s.busy {
+		return false
+	}
+	treeResized := max(treeBytes-s.compactedBytes, s.compactedBytes-treeBytes) >= s.notableBytes()
+	return s.compactedBytes == 0 || s.logGrownSince(s.compactedAt) || treeResized
+}
+
+// refillOrRoll does the I/O of refillReserve. If the disk is nearly full and mayCompact is set, it begins a new log
+// segment, and returns the last zxid of the older segments. It drops the log's errors, which the next write reports.
+func (s *snapshotter) refillOrRoll(mayCompact bool) (last zab.Zxid, rolled bool) {
+	if s.cfg.PurgeInterval >= 0 && s.disk.reserves.ReserveShort() {
+		_ = s.disk.store.Load().FinishCompact()
+	}
+	nearlyFull := s.disk.reserves.Refill()
+	if !nearlyFull || !mayCompact {
+		return 0, false
+	}
+	last, err := s.disk.store.Load().Roll()
+	return last, err == nil
+}
+
+func (s *snapshotter) compactIfDue() {
+	maySnapshot := !s.busy && !s.digests.Disputed()
+	if s.compactDue && s.digests.Applied() >= s.compactZxid && maySnapshot {
+		s.compact()
+	}
+}
+
 // compact starts a goroutine that replaces the log and all older snapshots by a new snapshot.
 func (s *snapshotter) compact() {
-	s.compactDue, s.compactedAt, s.compactedBytes = false, s.disk.spaceLedger.Spent(), snapshot.EstimateBytes(s.tree.Load())
-	s.busy = true
-	s.appliedSince = 0
-	s.appliedBytes = 0
-	snap := s.pin(nil)
+	s.compactDue = false
+	s.compactedAt = s.disk.spaceLedger.Spent()
+	s.compactedBytes = snapshot.EstimateBytes(s.tree.Load())
+	snap := s.begin()
 	s.goroutines.Go(func() {
 		defer snap.Release() // in case writing never began
 		z := snap.Zxid()

@@ -34,11 +34,13 @@ func (g *spaceGuard) needOf(txn *tree.Txn) space.Need {
 	})
 }
 
-// hasMemoryFor reports whether a transaction, in an entry of that size, keeps the tree within TreeBytesMax. Brokers'
-// essential writes may add an eighth of that limit. If the leader has inherited a larger tree, they may add it to that.
+// hasMemoryFor reports whether a transaction, in an entry of that size, keeps the tree within TreeBytesMax. The writes
+// that mq's brokers need to keep running (space.Essential) may exceed the limit by an eighth. If the leader has
+// inherited a tree above the limit, that eighth is added to the inherited size.
 func (g *spaceGuard) hasMemoryFor(txn *tree.Txn, size int) bool {
 	const growthMax = 16 // the most bytes of memory that one byte of an entry can add
-	limit, used := g.cfg.TreeBytesMax, g.tree.Load().Stats().HeapBytes()
+	limit := g.cfg.TreeBytesMax
+	used := g.tree.Load().Stats().HeapBytes()
 	g.inheritedBytes = cmp.Or(g.inheritedBytes, used)
 	if limit < 0 || used+growthMax*int64(size) <= limit {
 		return true
@@ -69,17 +71,8 @@ func (g *spaceGuard) hasSpaceFor(txn *tree.Txn, size int) bool {
 	if overdraft == space.Unlimited {
 		return true
 	}
-	voters := 0
-	others := []int64(nil)
-	for _, spec := range g.members.Active.Load().Servers {
-		if spec.Observer {
-			continue
-		}
-		voters++
-		if spec.ID != g.cfg.ID && g.connected(zab.ServerID(spec.ID)) {
-			others = append(others, spec.ID)
-		}
-	}
+
+	voters, others := g.voters()
 	now := time.Since(g.started)
 	g.disk.watchdog.Enter()
 	budget := g.disk.reserves.Budget()
@@ -97,6 +90,20 @@ func (g *spaceGuard) hasSpaceFor(txn *tree.Txn, size int) bool {
 		g.log.Info("the disks have free space again")
 	}
 	return true
+}
+
+// voters returns the number of voters, and the ids of the other voters that are connected.
+func (g *spaceGuard) voters() (voters int, others []int64) {
+	for _, spec := range g.members.Active.Load().Servers {
+		if spec.Observer {
+			continue
+		}
+		voters++
+		if spec.ID != g.cfg.ID && g.connected(zab.ServerID(spec.ID)) {
+			others = append(others, spec.ID)
+		}
+	}
+	return voters, others
 }
 
 // refusalNeedsEntry reports whether a write that is refused for lack of space must still get an entry, which holds only

@@ -81,12 +81,14 @@ func (s *loop) recover() error {
 		return err
 	}
 	err := s.load()
-	if txnlog.IsDamage(err) && !datadir.IsOnlyCopy(&s.cfg) {
-		if err = s.abandonFiles(err); err == nil {
-			err = s.load()
-		}
+	repairable := txnlog.IsDamage(err) && !datadir.IsOnlyCopy(&s.cfg)
+	if !repairable {
+		return datadir.ExplainDamage(&s.cfg, err)
 	}
-	return datadir.ExplainDamage(&s.cfg, err)
+	if err := s.abandonFiles(err); err != nil {
+		return datadir.ExplainDamage(&s.cfg, err)
+	}
+	return datadir.ExplainDamage(&s.cfg, s.load())
 }
 
 // load opens the data directory, and builds the protocol's state from it. After an error the directory is closed.
@@ -110,7 +112,7 @@ func (s *loop) makeProtocol(store *txnlog.Store, rec zab.Recovered) (err error) 
 	if err := s.checkRecovered(store, &rec); err != nil {
 		return err
 	}
-	unmarked := !rec.HasVoterMark && !rec.Bootstrap && !rec.Repairing
+	unmarked := !rec.HasVoterMark && !rec.Bootstrap && !rec.Repairing // no record of a vote, a founding or a repair
 	noHistory := rec.Snapshot == 0 && len(rec.Entries) == 0
 	empty := unmarked && noHistory
 	if empty && s.cfg.Bootstrap {
@@ -127,8 +129,34 @@ func (s *loop) makeProtocol(store *txnlog.Store, rec zab.Recovered) (err error) 
 	s.applied = rec.Snapshot
 	s.digests.Record(s.applied, s.tree.Load().Digest())
 
+	cfg := s.protocolConfig()
+	initial := s.initialMembership(&rec)
+	s.members.Begin(&initial)
+	cfg.Initial = *initial.Zab()
+	if s.cfg.ReconfigEnabled {
+		cfg.Membership = membership.FromEntry
+		rec.Membership = s.cfg.TreeMembership(s.tree.Load())
+	} else {
+		s.warnOfIgnoredConfig(&rec)
+	}
+
+	s.zabConfig = cfg
+	s.zab, err = zab.New(cfg, rec)
+	if errors.Is(err, zab.ErrRecovered) {
+		return &txnlog.Damage{Path: s.cfg.DataDir, Err: fmt.Errorf("%s: %w", s.cfg.DataDir, err)}
+	}
+	if err != nil {
+		return fmt.Errorf("zk: %s: %w", s.cfg.DataDir, err)
+	}
+	s.recoverRelocation()
+	s.announceInfo()
+	return nil
+}
+
+// protocolConfig returns the protocol's timeouts and limits.
+func (s *loop) protocolConfig() zab.Config {
 	ticks := func(d time.Duration) int { return max(1, int(d/s.tick)) }
-	pc := zab.Config{
+	cfg := zab.Config{
 		ID: zab.ServerID(s.cfg.ID), Rand: s.rand,
 		PingTicks:        ticks(s.cfg.TickTime / 2),
 		SyncLimitTicks:   max(ticks(s.cfg.TickTime*time.Duration(s.cfg.SyncLimit)), ticks(s.cfg.TickTime/2)+1),
@@ -147,28 +175,7 @@ func (s *loop) makeProtocol(store *txnlog.Store, rec zab.Recovered) (err error) 
 		CounterMax:       s.cfg.CounterMax,
 	}
 	if s.cfg.ShortHistory {
-		pc.WindowBytesMax = min(pc.WindowBytesMax, servercfg.ShortHistoryBytes)
+		cfg.WindowBytesMax = min(cfg.WindowBytesMax, servercfg.ShortHistoryBytes)
 	}
-
-	initial := s.initialMembership(&rec)
-	s.members.Begin(&initial)
-	pc.Initial = *initial.Zab()
-	if s.cfg.ReconfigEnabled {
-		pc.Membership = membership.FromEntry
-		rec.Membership = s.cfg.TreeMembership(s.tree.Load())
-	} else {
-		s.warnOfIgnoredConfig(&rec)
-	}
-
-	s.zabConfig = pc
-	s.zab, err = zab.New(pc, rec)
-	if errors.Is(err, zab.ErrRecovered) {
-		return &txnlog.Damage{Path: s.cfg.DataDir, Err: fmt.Errorf("%s: %w", s.cfg.DataDir, err)}
-	}
-	if err != nil {
-		return fmt.Errorf("zk: %s: %w", s.cfg.DataDir, err)
-	}
-	s.recoverRelocation()
-	s.announceInfo()
-	return nil
+	return cfg
 }

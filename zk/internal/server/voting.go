@@ -1,15 +1,12 @@
 package server
 
 import (
-	"errors"
 	"fmt"
 	"slices"
 
 	"github.com/vivarium-go/vivarium/zk/internal/identity"
-	"github.com/vivarium-go/vivarium/zk/internal/membership"
 	"github.com/vivarium-go/vivarium/zk/internal/peer"
 	"github.com/vivarium-go/vivarium/zk/internal/tree"
-	"github.com/vivarium-go/vivarium/zk/internal/txnlog"
 	"github.com/vivarium-go/vivarium/zk/internal/zab"
 )
 
@@ -25,145 +22,12 @@ import (
 type votingState struct {
 	identity           identity.State
 	voters             []zab.ServerID              // the servers whose votes have counted for the history
-	votersKnown        bool                        // voters is known
+	votersKnown        bool                        // false if no record of the voters exists, as opposed to an empty record
 	peerInfos          map[zab.ServerID]*peer.Info // the newest of each connected peer
 	acceptingEpoch     uint32                      // the greatest epoch that the disk was told to accept
 	zabConfig          zab.Config                  // the settings of loop.zab, for restarting it
 	mustDiscardHistory bool                        // discardHistory is due
 	bootstrapVote      bool                        // the server votes only because of Config.Bootstrap; see revokeBootstrap
-}
-
-// recoverIdentity determines which ensemble the stored history belongs to.
-func (s *loop) recoverIdentity(rec *zab.Recovered) (err error) {
-	s.peerInfos = make(map[zab.ServerID]*peer.Info)
-	s.bootstrapVote = rec.Bootstrap && !rec.HasVoterMark && !rec.Repairing
-	s.identity = identity.OfTree(s.tree.Load())
-	s.identity.FindID(rec.Entries)
-	s.identity.FindMoves(rec.Entries)
-	s.voters, s.votersKnown, err = txnlog.Voters(s.cfg.FS, s.cfg.DataDir)
-	if d, ok := errors.AsType[*txnlog.Damage](err); ok {
-		s.onDamage(d)
-		return nil // the server learns the voters again from its next leader
-	}
-	if !s.votersKnown && s.identity.Imported && len(rec.Entries) == 0 {
-		s.votersKnown = true // there has been no leader since the import
-	}
-	if s.votersKnown && len(s.voters) == 0 && s.cfg.OthersVote() {
-		s.log.Info("this server holds what was imported, restored or recovered (vivarium zk -import, -restore, -survivor), and no ensemble has voted on it yet: servers that start without data take it over")
-	}
-	return err
-}
-
-// announceInfo rebuilds this server's peer.Info, and sends it to all peers if it has changed.
-func (s *loop) announceInfo() {
-	st := s.zab.Status()
-	info := &peer.Info{
-		Ensemble: s.identity.ID, VotersHash: membership.VotersHash(&membership.Membership{Servers: s.cfg.Servers}), Voters: s.voters,
-		Accepted: max(st.AcceptedEpoch, s.acceptingEpoch), Current: st.CurrentEpoch, Last: st.LastZxid, Directory: s.cfg.DataDir,
-		Moves: s.identity.Moves, Features: peer.FeatureClocks,
-	}
-	s.updateMoveEpoch(st.CurrentEpoch)
-
-	set := func(flag byte, on bool) {
-		if on {
-			info.Flags |= flag
-		}
-	}
-	// An imported history without later entries has a certain id, although no entry has committed that id.
-	untouched := s.identity.Imported && s.identity.SetAt == 0 && st.LastZxid == s.applied
-	set(peer.InfoCommitted, s.identity.Committed || untouched)
-	repairing := s.repairing.Load() // it had data, so nobody may take the ensemble for new
-	set(peer.InfoRepairing, repairing)
-	set(peer.InfoEmpty, st.LastZxid == 0 && !repairing)
-	set(peer.InfoVoters, s.votersKnown)
-	set(peer.InfoMoving, s.members.Relocation.Load() != membership.InPlace)
-	set(peer.InfoJoinSecret, len(s.cfg.PeerJoinSecret) > 0)
-	rec, _ := s.zab.Recovered()
-	set(peer.InfoPartial, (st.LastZxid != 0 && !rec.HasVoterMark) || repairing)
-	ms := s.zab.Memberships()
-	set(peer.InfoConfigured, ms.Active.Version != 0 || ms.Pending != nil)
-
-	if old := s.peers.Info(); old != nil {
-		if info.SameAs(old) {
-			return
-		}
-		info.Incarnation = old.Incarnation
-		info.Serial = old.Serial + 1
-	} else {
-		info.Incarnation = s.rand.Uint64()
-	}
-	s.peers.Announce(info)
-}
-
-// repeatInfo sends the peer.Info again while there is no leader. A peer may learn of an old connection's end after
-// the new connection's handshake, and then drops the peer.Info of that handshake.
-func (s *loop) repeatInfo() {
-	if s.role.Established {
-		return
-	}
-	s.peers.Announce(s.peers.Info())
-}
-
-func (s *loop) onPeerInfo(from zab.ServerID, info *peer.Info) {
-	old := s.peerInfos[from]
-	sameProcess := info != nil && old != nil && old.Incarnation == info.Incarnation
-	if sameProcess && old.Serial > info.Serial {
-		return // a newer one has arrived on the other connection
-	}
-	s.peerInfos[from] = info
-
-	own := &s.identity
-	ownUncommitted := !own.Committed && !own.Imported && own.SetAt != 0
-	otherCommitted := info != nil && info.Has(peer.InfoCommitted) && own.ID != info.Ensemble
-	if ownUncommitted && otherCommitted {
-		s.mustDiscardHistory = true
-	}
-	s.reviewVote()
-}
-
-// updateIdentityAfterWrite updates the identity after a durable write, while the ensemble id is uncertain or may still
-// move.
-func (s *loop) updateIdentityAfterWrite(w *zab.Write) {
-	if s.identity.Committed && s.members.Relocation.Load() == membership.InPlace {
-		return
-	}
-	switch w.Kind {
-	case zab.WriteEntries:
-		s.identity.FindID(w.Entries)
-		s.identity.FindMoves(w.Entries)
-	case zab.WriteTruncate:
-		if !s.identity.Committed && s.identity.SetAt > w.Truncate {
-			s.identity = identity.OfTree(s.tree.Load())
-		}
-		if s.identity.PendingMovesAt > w.Truncate {
-			s.identity.PendingMoves = nil
-		}
-	}
-	s.announceInfo()
-}
-
-// noteProperty updates the identity after a property has been applied.
-func (s *loop) noteProperty(name string, value []byte) {
-	if id, ok := identity.PropertyID(name, value); ok && !s.identity.Committed {
-		s.identity.ID = id
-		s.identity.SetAt = 0
-		s.identity.Committed = true
-		s.identity.Imported = false
-		s.announceInfo()
-	}
-	if name == identity.MovesProperty {
-		s.identity.ApplyMoves(value)
-		s.announceInfo()
-		s.publishStatus()
-	}
-}
-
-// ensureIdentity proposes to store the id of an imported tree, so that the session secret does not replace that id.
-func (s *loop) ensureIdentity() {
-	t := s.tree.Load()
-	if s.identity.Imported && t.Property(identity.EnsembleProperty) == nil && t.Property(identity.SecretProperty) == nil {
-		s.proposeInternal(&tree.Txn{Kind: tree.KindSetProperty, Features: tree.FeatureInternal, Name: identity.EnsembleProperty, Value: s.identity.ID[:]})
-	}
 }
 
 // recordBeforeActing records the voters and announces the accepted epoch before the server acts on rd. A peer may lose
@@ -197,9 +61,12 @@ func (s *loop) recordVoters() {
 	var ids []zab.ServerID
 	ms := s.zab.Memberships()
 	for _, m := range []*zab.Membership{ms.Active, ms.Pending} {
-		for i := 0; m != nil && i < len(m.Members); i++ {
-			if !m.Members[i].Observer {
-				ids = append(ids, m.Members[i].ID)
+		if m == nil {
+			continue
+		}
+		for _, member := range m.Members {
+			if !member.Observer {
+				ids = append(ids, member.ID)
 			}
 		}
 	}
@@ -228,7 +95,7 @@ func (s *loop) reviewVote() {
 	if st.State != zab.Looking && !s.mustDiscardHistory {
 		return
 	}
-	rec, noWriteOutstanding := s.zab.Recovered()
+	_, noWriteOutstanding := s.zab.Recovered()
 	discardMustWait := s.mustDiscardHistory && (s.diskTaskRunning || s.rewrite != nil)
 	awaitsRepair := st.State == zab.Failed && s.damageToRepair != nil
 	if !noWriteOutstanding || discardMustWait || awaitsRepair {
@@ -238,17 +105,19 @@ func (s *loop) reviewVote() {
 	if s.mustDiscardHistory {
 		s.discardHistory(&st)
 		st = s.zab.Status()
-		rec, _ = s.zab.Recovered()
 	}
 	if s.bootstrapVote && s.revokeBootstrap(&st) {
 		s.startProtocol(zab.Recovered{})
-		st = s.zab.Status()
-		rec, _ = s.zab.Recovered()
 	}
+	s.voteIfExempt()
+}
 
-	if st.Voter || !s.cfg.Votes() || s.repairing.Load() {
+// voteIfExempt restarts the protocol with a vote, if the server has none and cannot have forgotten an acknowledgement.
+func (s *loop) voteIfExempt() {
+	if s.zab.Status().Voter || !s.cfg.Votes() || s.repairing.Load() {
 		return
 	}
+	rec, _ := s.zab.Recovered()
 	why, minVote := peer.MayVoteWithoutData(&s.cfg, s.peers.Info(), s.peerInfos)
 	switch why {
 	case peer.ExemptAsFirst:

@@ -10,7 +10,7 @@ import (
 )
 
 // ReadShards is the number of summaries over which connections spread their reads, to avoid contention.
-const ReadShards = 8 // of the readers' summaries, to avoid contention
+const ReadShards = 8
 
 // Counters are the counters behind Stats. They are grouped by the goroutine that writes them, which the comments
 // name, so that processors do not contend for cache lines.
@@ -18,7 +18,7 @@ type Counters struct {
 	Reads  [ReadShards]paddedSummary
 	Writes Summary // written by the loop; includes reads that waited for a write
 
-	created, deleted, changed, children      Summary // written by the loop
+	created, deleted, changed, children      Summary // the watches that each event fired; written by the loop
 	eventBytes                               atomic.Int64
 	proposals, Commits                       atomic.Int64
 	proposalLast                             atomic.Int64 // the size in bytes plus one, so that 0 means none

@@ -7,7 +7,7 @@ import "time"
 type Stats struct {
 	Status ServerStatus
 	Uptime time.Duration
-	// LeaderUptime is how long it has led; 0: it does not.
+	// LeaderUptime is how long the server has led; 0 if it does not lead.
 	LeaderUptime time.Duration
 
 	PacketsReceived, PacketsSent int64 // frames of clients; reset by ResetStats
@@ -47,22 +47,22 @@ type Stats struct {
 	CommitPropagationLatency Distribution // until this learner knew it was committed
 	PropagationLatency       Distribution // until clients could read it here
 
-	Proposals, Commits  int64 // as leader; applied here
+	Proposals, Commits  int64 // entries proposed as leader; entries applied here
 	LastProposalBytes   int64 // -1: none yet
 	MinProposalBytes    int64
 	MaxProposalBytes    int64
 	Learners            int   // synchronized, if it leads: followers, observers, and servers that are no members
-	SyncedFollowers     int   // of them
-	SyncedObservers     int   // of them
+	SyncedFollowers     int   // among Learners
+	SyncedObservers     int   // among Learners
 	QuorumSize          int   // participants
 	DiffsSent           int64 // learners synchronized out of the log, as leader
 	SnapshotsSent       int64 // learners that got a snapshot, as leader
 	LearnerCommits      int64 // entries applied while it did not lead
 	PendingSyncs        int   // Client.Sync that a quorum has not confirmed yet, if it leads
 	LocalSessions       int64
-	Lookings            int64
+	Lookings            int64        // how often the server began to look for a leader
 	ElectionTime        Distribution // microseconds without an established leader
-	LeaderElectionTime  Distribution // those before it led itself
+	LeaderElectionTime  Distribution // ElectionTime of the elections that this server won
 	LoadTime            Distribution // microseconds of reading the data directory
 	FsyncTime           Distribution // microseconds for each durable write
 	BatchSize           Distribution // entries of each durable write
@@ -70,12 +70,12 @@ type Stats struct {
 	Snapshots           int64
 	SnapshotErrors      int64
 	DigestMismatches    int64
-	HistoriesSetAside   int64
+	HistoriesSetAside   int64 // how often a leader lacked writes that this server may have acknowledged
 	FilesOpen, FilesMax int64 // of the process; -1: not known
 	LastSnapshot        int64 // zxid
 	LastSnapshotAt      time.Time
 
-	Disk          string
+	Disk          string // a state of package diskhealth
 	DiskFreeBytes int64
 	Repairing     bool
 	Repairs       int64
@@ -105,7 +105,7 @@ type ServerStatus struct {
 	Epoch   uint32
 	Zxid    int64 // last applied
 	Serving bool  // clients are served
-	MovedAt int64
+	MovedAt int64 // the zxid of the ensemble's last move to new addresses; 0: none
 }
 
 // ReadOnlyState is the state of a server that serves reads without a quorum.

@@ -13,7 +13,8 @@ type Distribution struct {
 	P50, P90, P95, P99, P999 int64 // to within an eighth
 }
 
-// summaryBuckets covers every value: those below 8 exactly, others to within an eighth.
+// Values below 8 have a bucket each. Every higher power of two is split into 8 buckets, by the summarySubBits bits that
+// follow a value's leading 1. So a bucket gives a value to within an eighth.
 const (
 	summarySubBits = 3
 	summaryBuckets = (64 - summarySubBits) << summarySubBits
@@ -52,9 +53,16 @@ func (s *Summary) ObserveN(v, n int64) {
 	s.count.Add(n)
 	s.sum.Add(v * n)
 	s.buckets[bucketOf(uint64(v))].Add(uint32(n))
-	for m := s.max.Load(); v > m && !s.max.CompareAndSwap(m, v); m = s.max.Load() {
+
+	for old := s.max.Load(); v > old; old = s.max.Load() {
+		if s.max.CompareAndSwap(old, v) {
+			break
+		}
 	}
-	for m := s.least.Load(); (m == 0 || v+1 < m) && !s.least.CompareAndSwap(m, v+1); m = s.least.Load() {
+	for old := s.least.Load(); old == 0 || v+1 < old; old = s.least.Load() {
+		if s.least.CompareAndSwap(old, v+1) {
+			break
+		}
 	}
 }
 
@@ -88,19 +96,23 @@ func Merge(all ...*Summary) Distribution {
 		}
 	}
 	d.Min = max(least-1, 0)
-	for _, q := range []struct {
-		at       *int64
-		perMille int64
-	}{{&d.P50, 500}, {&d.P90, 900}, {&d.P95, 950}, {&d.P99, 990}, {&d.P999, 999}} {
-		rank, seen := (inBuckets*q.perMille+999)/1000, int64(0)
-		for i, n := range counts {
+
+	percentile := func(perMille int64) int64 {
+		rank := (inBuckets*perMille + 999) / 1000 // rounded up
+		var seen int64
+		for i, n := range counts[:] {
 			seen += n
 			if n > 0 && seen >= rank {
-				*q.at = min(bucketLeast(i), d.Max)
-				break
+				return min(bucketLeast(i), d.Max)
 			}
 		}
+		return 0
 	}
+	d.P50 = percentile(500)
+	d.P90 = percentile(900)
+	d.P95 = percentile(950)
+	d.P99 = percentile(990)
+	d.P999 = percentile(999)
 	return d
 }
 

@@ -1,0 +1,152 @@
+package server
+
+import (
+	"errors"
+
+	"github.com/vivarium-go/vivarium/zk/internal/identity"
+	"github.com/vivarium-go/vivarium/zk/internal/membership"
+	"github.com/vivarium-go/vivarium/zk/internal/peer"
+	"github.com/vivarium-go/vivarium/zk/internal/tree"
+	"github.com/vivarium-go/vivarium/zk/internal/txnlog"
+	"github.com/vivarium-go/vivarium/zk/internal/zab"
+)
+
+// Histories of different ensembles must never mix (R16). So a history has an ensemble id, which an early entry sets and
+// which is certain once that entry is committed. A move to new addresses replaces the id (relocate.go).
+//
+// This file keeps loop.identity in step with the log and the tree. It also tells the peers that id and how much of the
+// history this server holds (peer.Info), from which they decide whether they may vote (voting.go).
+
+// recoverIdentity determines which ensemble the stored history belongs to.
+func (s *loop) recoverIdentity(rec *zab.Recovered) (err error) {
+	s.peerInfos = make(map[zab.ServerID]*peer.Info)
+	s.bootstrapVote = rec.Bootstrap && !rec.HasVoterMark && !rec.Repairing
+	s.identity = identity.OfTree(s.tree.Load())
+	s.identity.FindID(rec.Entries)
+	s.identity.FindMoves(rec.Entries)
+	s.voters, s.votersKnown, err = txnlog.Voters(s.cfg.FS, s.cfg.DataDir)
+	if d, ok := errors.AsType[*txnlog.Damage](err); ok {
+		s.onDamage(d)
+		return nil // the server learns the voters again from its next leader
+	}
+	if !s.votersKnown && s.identity.Imported && len(rec.Entries) == 0 {
+		s.votersKnown = true // there has been no leader since the import
+	}
+	if s.votersKnown && len(s.voters) == 0 && s.cfg.OthersVote() {
+		s.log.Info("this server holds what was imported, restored or recovered (vivarium zk -import, -restore, -survivor), and no ensemble has voted on it yet: servers that start without data take it over")
+	}
+	return err
+}
+
+// announceInfo rebuilds this server's peer.Info, and sends it to all peers if it has changed.
+func (s *loop) announceInfo() {
+	st := s.zab.Status()
+	info := &peer.Info{
+		Ensemble: s.identity.ID, VotersHash: membership.VotersHash(&membership.Membership{Servers: s.cfg.Servers}), Voters: s.voters,
+		Accepted: max(st.AcceptedEpoch, s.acceptingEpoch), Current: st.CurrentEpoch, Last: st.LastZxid, Directory: s.cfg.DataDir,
+		Moves: s.identity.Moves, Features: peer.FeatureClocks,
+	}
+	s.updateMoveEpoch(st.CurrentEpoch)
+
+	set := func(flag byte, on bool) {
+		if on {
+			info.Flags |= flag
+		}
+	}
+	// An imported history without later entries has a certain id, although no entry has committed that id.
+	untouched := s.identity.Imported && s.identity.SetAt == 0 && st.LastZxid == s.applied
+	set(peer.InfoCommitted, s.identity.Committed || untouched)
+	repairing := s.repairing.Load() // it had data, so nobody may take the ensemble for new
+	set(peer.InfoRepairing, repairing)
+	set(peer.InfoEmpty, st.LastZxid == 0 && !repairing)
+	set(peer.InfoVoters, s.votersKnown)
+	set(peer.InfoMoving, s.members.Relocation.Load() != membership.InPlace)
+	set(peer.InfoJoinSecret, len(s.cfg.PeerJoinSecret) > 0)
+	rec, _ := s.zab.Recovered()
+	set(peer.InfoPartial, (st.LastZxid != 0 && !rec.HasVoterMark) || repairing)
+	ms := s.zab.Memberships()
+	set(peer.InfoConfigured, ms.Active.Version != 0 || ms.Pending != nil)
+
+	if old := s.peers.Info(); old != nil {
+		if info.SameAs(old) {
+			return
+		}
+		info.Incarnation = old.Incarnation
+		info.Serial = old.Serial + 1
+	} else {
+		info.Incarnation = s.rand.Uint64()
+	}
+	s.peers.Announce(info)
+}
+
+// repeatInfo sends the peer.Info again while there is no leader. A peer may learn of an old connection's end after
+// the new connection's handshake, and then drops the peer.Info of that handshake.
+func (s *loop) repeatInfo() {
+	if s.role.Established {
+		return
+	}
+	s.peers.Announce(s.peers.Info())
+}
+
+// onPeerInfo records a peer's announcement, which may be nil. An uncommitted ensemble id gives way to a committed one.
+func (s *loop) onPeerInfo(from zab.ServerID, info *peer.Info) {
+	old := s.peerInfos[from]
+	sameProcess := info != nil && old != nil && old.Incarnation == info.Incarnation
+	if sameProcess && old.Serial > info.Serial {
+		return // a newer one has arrived on the other connection
+	}
+	s.peerInfos[from] = info
+
+	own := &s.identity
+	ownUncommitted := !own.Committed && !own.Imported && own.SetAt != 0
+	otherCommitted := info != nil && info.Has(peer.InfoCommitted) && own.ID != info.Ensemble
+	if ownUncommitted && otherCommitted {
+		s.mustDiscardHistory = true
+	}
+	s.reviewVote()
+}
+
+// updateIdentityAfterWrite updates the identity after a durable write, while the ensemble id is uncertain or may still
+// move.
+func (s *loop) updateIdentityAfterWrite(w *zab.Write) {
+	if s.identity.Committed && s.members.Relocation.Load() == membership.InPlace {
+		return
+	}
+	switch w.Kind {
+	case zab.WriteEntries:
+		s.identity.FindID(w.Entries)
+		s.identity.FindMoves(w.Entries)
+	case zab.WriteTruncate:
+		if !s.identity.Committed && s.identity.SetAt > w.Truncate {
+			s.identity = identity.OfTree(s.tree.Load())
+		}
+		if s.identity.PendingMovesAt > w.Truncate {
+			s.identity.PendingMoves = nil
+		}
+	}
+	s.announceInfo()
+}
+
+// noteProperty updates the identity after a property has been applied.
+func (s *loop) noteProperty(name string, value []byte) {
+	if id, ok := identity.PropertyID(name, value); ok && !s.identity.Committed {
+		s.identity.ID = id
+		s.identity.SetAt = 0
+		s.identity.Committed = true
+		s.identity.Imported = false
+		s.announceInfo()
+	}
+	if name == identity.MovesProperty {
+		s.identity.ApplyMoves(value)
+		s.announceInfo()
+		s.publishStatus()
+	}
+}
+
+// ensureIdentity proposes to store the id of an imported tree, so that the session secret does not replace that id.
+func (s *loop) ensureIdentity() {
+	t := s.tree.Load()
+	if s.identity.Imported && t.Property(identity.EnsembleProperty) == nil && t.Property(identity.SecretProperty) == nil {
+		s.proposeInternal(&tree.Txn{Kind: tree.KindSetProperty, Features: tree.FeatureInternal, Name: identity.EnsembleProperty, Value: s.identity.ID[:]})
+	}
+}

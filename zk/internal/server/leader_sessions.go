@@ -1,0 +1,93 @@
+package server
+
+import (
+	"context"
+
+	"github.com/vivarium-go/vivarium/zk/internal/jute"
+	"github.com/vivarium-go/vivarium/zk/internal/tree"
+	"github.com/vivarium-go/vivarium/zk/internal/zab"
+)
+
+// The leader keeps two facts about each session: its timer, and its owner, which is the server that the client is
+// connected to. Only the leader expires sessions, and it accepts a session's writes only from the owner. Times are in
+// ms of the session clock (sessionMillis).
+
+// addSession records an applied session creation. A move that was proposed meanwhile keeps its owner.
+func (l *leadership) addSession(id int64, timeout int32, owner zab.ServerID, now int64) {
+	l.sessions.Add(id, timeout, now)
+	if _, moved := l.sessionOwners[id]; !moved {
+		l.sessionOwners[id] = owner
+	}
+}
+
+// moveSession records an applied session move. Moves of this epoch were recorded when they were proposed.
+func (l *leadership) moveSession(z zab.Zxid, id int64, timeout int32, owner zab.ServerID, now int64) {
+	l.sessions.Add(id, timeout, now)
+	if z <= l.inheritedZxid {
+		l.sessionOwners[id] = owner
+	}
+}
+
+func (l *leadership) removeSession(id int64) {
+	l.sessions.Remove(id)
+	delete(l.sessionOwners, id)
+}
+
+// admitSession decides whether a server may submit this transaction for a session now. Only the server that the client
+// is attached to may write for it. A session moves when the move is proposed, so no write from the old server follows
+// the move, and the next leader finds the move in the history. An unknown session may be one that this leader has not
+// applied yet, so applying the entry decides.
+func (l *leadership) admitSession(from zab.ServerID, txn *tree.Txn, now int64) jute.Code {
+	switch owner, known := l.sessionOwners[txn.Session]; {
+	case txn.Kind == tree.KindAttachSession:
+		l.sessionOwners[txn.Session] = from
+	case txn.Kind == tree.KindCreateSession, txn.Features&tree.FeatureLocalSession != 0: // no entry records its server
+		return jute.CodeOK
+	case known && owner != from:
+		return jute.CodeSessionMoved
+	}
+	l.sessions.Touch(txn.Session, now)
+	return jute.CodeOK
+}
+
+// expireSessions proposes to close the sessions that have timed out. They end when that is committed, not before (E4).
+func (s *loop) expireSessions() {
+	if s.lead == nil {
+		return
+	}
+	if deadline, _ := s.lead.sessions.NextDeadline(); deadline <= s.sessionMillis() {
+		for id := range s.grace.Excused { // only in tests
+			s.lead.sessions.Touch(id, s.sessionMillis())
+		}
+	}
+
+	s.expired = s.lead.sessions.Expired(s.sessionMillis(), s.expired[:0])
+	for _, id := range s.expired {
+		s.stats.SessionsExpired.Add(1)
+		s.log.Info("session expired", "session", sessionID(id))
+		s.proposeInternal(&tree.Txn{Kind: tree.KindCloseSession, Session: id})
+	}
+}
+
+// expireNow ends a session for a test, see intercept.Hook. Any goroutine may call it.
+func (s *loop) expireNow(ctx context.Context, session int64) (existed bool) {
+	if s.front.localSessions.has(session) {
+		s.front.localSessions.remove(session)
+		s.front.endSession(session, errSessionClosed)
+		return true
+	}
+	known := make(chan bool, 1)
+	s.inbox.push(event{kind: eventCall, call: func(s *loop) {
+		global := s.front.isGlobal(session)
+		known <- global
+		if global && s.lead != nil {
+			s.proposeInternal(&tree.Txn{Kind: tree.KindCloseSession, Session: session})
+		}
+	}})
+	select {
+	case existed = <-known:
+	case <-s.ctx.Done():
+	case <-ctx.Done():
+	}
+	return existed
+}

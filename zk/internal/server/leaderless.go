@@ -1,0 +1,179 @@
+package server
+
+import (
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/vivarium-go/vivarium/internal/base/retry"
+	"github.com/vivarium-go/vivarium/zk/internal/datadir"
+	"github.com/vivarium-go/vivarium/zk/internal/membership"
+	"github.com/vivarium-go/vivarium/zk/internal/peer"
+	"github.com/vivarium-go/vivarium/zk/internal/zab"
+)
+
+// An ensemble without a leader usually needs an operator. This file explains what is missing, in the log and in Health,
+// from what the peers have announced about their data and their configuration (peer.Info).
+
+// noLeaderLogTicks is how many ticks a server looks for a leader before Health says what may be wrong. The log also
+// waits for retry.LastingAfter, since an election on a slow disk takes many ticks. It repeats the same message after
+// noLeaderLogInterval.
+const (
+	noLeaderLogTicks    = 5
+	noLeaderLogInterval = time.Minute
+)
+
+// startWait is how long a newly started server delays an election for voters that it has not heard from.
+const startWait = 3 * time.Second
+
+// logAwaitedVoters logs that an election waits for voters.
+func (s *loop) logAwaitedVoters() {
+	awaited := s.zab.Awaited()
+	if len(awaited) > 0 && len(s.awaited) == 0 {
+		s.log.Info("this server has just started, and waits for all voters before it helps to elect a leader", "missing", awaited, "at most", startWait)
+	}
+	s.awaited = awaited
+}
+
+// reportNoLeader reports why there is no leader, in the log and to Health.
+func (s *loop) reportNoLeader(now time.Duration) {
+	if s.role.Established || s.front.steppedAside.isOpen() || now-s.leaderLostAt < noLeaderLogTicks*s.cfg.TickTime {
+		s.noLeaderReason.Store(nil)
+		return
+	}
+	why := s.whyNoLeader()
+	old := s.noLeaderReason.Swap(&why)
+	if now-s.leaderLostAt < retry.LastingAfter {
+		return
+	}
+
+	first := s.noLeaderLoggedAt <= s.leaderLostAt
+	sinceLogged := now - s.noLeaderLoggedAt
+	newReason := (old == nil || *old != why) && sinceLogged > noLeaderLogTicks*s.cfg.TickTime
+	if first || newReason || sinceLogged > noLeaderLogInterval {
+		log := s.log
+		if err := s.missingPeerErrs(); err != nil {
+			log = log.With("err", err)
+		}
+		log.Warn("no leader yet: "+why, "directory", s.cfg.DataDir,
+			"cure", "start the servers that are down, give all the same list of servers, and let them reach each other's peer ports")
+		s.noLeaderLoggedAt = now
+	}
+}
+
+// missingPeerErrs returns why the servers that have not been heard of cannot be reached.
+func (s *loop) missingPeerErrs() error {
+	var errs []error
+	for _, spec := range s.expectedServers() {
+		id := zab.ServerID(spec.ID)
+		if _, heard := s.peerInfos[id]; !heard && spec.ID != s.cfg.ID {
+			errs = append(errs, s.peers.Link(id).LastErr())
+		}
+	}
+	return errors.Join(errs...)
+}
+
+// peerFindings groups the other servers by what may keep them from electing a leader. The lists hold text for people.
+type peerFindings struct {
+	foreign     []string // belong to another ensemble
+	missing     []string // are not connected
+	otherConfig []string // were started with other voters
+	withoutData []string // are voters with no history, or an incomplete one
+	holders     int      // how many voters hold data that other servers may have voted on too
+}
+
+func (s *loop) classifyPeers() (found peerFindings) {
+	for _, spec := range s.expectedServers() {
+		if spec.ID == s.cfg.ID {
+			continue
+		}
+		id := zab.ServerID(spec.ID)
+		if text, foreign := s.peers.Foreign(id); foreign {
+			found.foreign = append(found.foreign, text)
+			continue
+		}
+
+		info, connected := s.peerInfos[id]
+		switch {
+		case !connected:
+			found.missing = append(found.missing, fmt.Sprintf("%d (%s)", spec.ID, s.peers.Link(id).Describe()))
+		case info != nil && info.VotersHash != s.peers.Info().VotersHash:
+			found.otherConfig = append(found.otherConfig, fmt.Sprint(spec.ID))
+		}
+		if info == nil || spec.Observer {
+			continue
+		}
+		switch {
+		case info.Has(peer.InfoEmpty) || info.Has(peer.InfoPartial):
+			found.withoutData = append(found.withoutData, fmt.Sprint(spec.ID))
+		case !info.HoldsAll(spec.ID):
+			found.holders++
+		}
+	}
+	return found
+}
+
+// whyNoLeader describes what is missing and, where only an operator can decide, the remedies.
+func (s *loop) whyNoLeader() string {
+	var why []string
+	say := func(format string, args ...any) { why = append(why, fmt.Sprintf(format, args...)) }
+	own := s.peers.Info()
+	peers := s.classifyPeers()
+
+	if s.members.Relocation.Load() == membership.Confined {
+		say("addresses have changed, so this server waits for a majority that was started with the same new list, or for the others to take its address")
+	}
+	if len(peers.foreign) > 0 {
+		say("%s: %s", strings.Join(peers.foreign, "; "), peer.ForeignRemedy)
+	}
+	if len(peers.missing) > 0 {
+		say("not heard of yet: server %s, which must run and have this server in its configuration", strings.Join(peers.missing, ", "))
+	}
+	if len(peers.otherConfig) > 0 {
+		say("server %s was started with other servers in its configuration than this one", strings.Join(peers.otherConfig, ", "))
+	}
+
+	lacksData := own.Has(peer.InfoEmpty) || own.Has(peer.InfoPartial)
+	switch damaged := s.underRepair(); {
+	case len(damaged) > 0:
+		say("server %s found damaged files, and votes again when a leader that is elected without it has given it a copy. %s", strings.Join(damaged, ", "), datadir.MajorityRemedy)
+	case !lacksData && len(peers.withoutData) > 0:
+		say("server %s has no data, or not all yet, and may have had a vote in what this server holds. If its disk is lost for good, and this server has the newest of what is left, "+
+			"stop this server, make what it holds the whole truth by vivarium zk -survivor (zk.Recover), and start it again", strings.Join(peers.withoutData, ", "))
+	case lacksData && !s.zab.Status().Voter && peers.holders > 0:
+		say("this server has no data, or not all yet, and may have had a vote: it gets its state from the others before it votes again; they are no majority without it")
+	case own.Has(peer.InfoEmpty) && !s.zab.Status().Voter:
+		say("this server has no data: either the others give it theirs, or the ensemble begins as soon as all of its servers are there and none has any. " +
+			"Only if those that are missing have no data either may a majority begin without them: each of its servers then is started once with -new (Config.Bootstrap)")
+	}
+	if len(why) == 0 {
+		return "the servers have not agreed upon one"
+	}
+	return strings.Join(why, "; ")
+}
+
+// expectedServers returns the servers that this one was started with, and the voters that only the history names.
+func (s *loop) expectedServers() []membership.ServerSpec {
+	all := membership.Membership{Servers: slices.Clone(s.cfg.Servers)}
+	for _, spec := range s.members.Active.Load().Servers {
+		if _, listed := all.Member(spec.ID); !listed && !spec.Observer {
+			all.Servers = append(all.Servers, spec)
+		}
+	}
+	return all.Servers
+}
+
+// underRepair lists the servers that are known to be under repair.
+func (s *loop) underRepair() (ids []string) {
+	for _, spec := range s.cfg.Servers {
+		info := s.peerInfos[zab.ServerID(spec.ID)]
+		peerRepairing := info != nil && info.Has(peer.InfoRepairing)
+		selfRepairing := spec.ID == s.cfg.ID && s.repairing.Load()
+		if peerRepairing || selfRepairing {
+			ids = append(ids, fmt.Sprint(spec.ID))
+		}
+	}
+	return ids
+}

@@ -1,0 +1,157 @@
+package server
+
+import (
+	"time"
+
+	"github.com/vivarium-go/vivarium/internal/base/beat"
+	"github.com/vivarium-go/vivarium/zk/internal/peer"
+	"github.com/vivarium-go/vivarium/zk/internal/zab"
+)
+
+// An idle server saves wake-ups by sleeping through several ticks. The protocol's timeouts and the session clock are
+// driven by ticks, so a sleep begins only if no timeout can expire during it (scheduleTick), and the skipped ticks are
+// added to both afterwards (countSleptTicks). Any event other than a sign of life ends the sleep (wakeIfBusy).
+//
+// A short sleep lasts up to beat.IdlePeriod. A server without peers that stays idle takes long sleeps of
+// beat.QuietPeriod. s.pace exists only in tests, where it stretches the timers of an idle cluster instead.
+
+// sleepsInSyncLimit is the least number of sleeps that fit into SyncLimit. A sleeping leader pings once per sleep.
+const sleepsInSyncLimit = 5
+
+// sleepTicks returns the length of a short sleep, in ticks. If it is below 2, the server never sleeps.
+func (s *Server) sleepTicks() int {
+	if s.cfg.LocalSessions { // connections read the session clock themselves
+		return 0
+	}
+	return int(min(beat.IdlePeriod, s.cfg.TickTime*time.Duration(s.cfg.SyncLimit)/sleepsInSyncLimit) / s.tick)
+}
+
+// scheduleTick sets the timer after a tick: for the next tick or, if the server is idle, for the end of a sleep.
+func (s *loop) scheduleTick() {
+	busy := s.activeSinceTick
+	hasSlept := s.idleSleep.until != 0
+	s.activeSinceTick = false
+	s.idleSleep = idleSleep{}
+	if !s.role.Established || s.outstandingWrite != nil || s.front.steppedAside.isOpen() {
+		s.pace.Wake()
+	}
+	if busy || s.sleepTicks() < 2 || s.pace.Idle() {
+		s.ticker.Again()
+		return
+	}
+
+	now := time.Since(s.started)
+	length := s.sleepLength(now, hasSlept)
+	maySleep := length > s.tick/2 && s.idleFor(length) && s.zab.MaySkipTicks(s.sleepTicks())
+	if !maySleep {
+		s.ticker.Again()
+		return
+	}
+	s.idleSleep = idleSleep{
+		until:       now + length,
+		ticksLeft:   int((length - s.tick/2) / s.tick),
+		touchesLeft: 1 + int(2*length/s.cfg.TickTime), // as many as housekeeping would send
+	}
+	s.ticker.Reset(length)
+}
+
+// sleepLength returns how long a sleep that begins now would last. A long sleep only follows another sleep.
+func (s *loop) sleepLength(now time.Duration, hasSlept bool) time.Duration {
+	period := time.Duration(s.sleepTicks()) * s.tick
+	if hasSlept && now >= s.shortSleepsUntil && s.maySleepLong() {
+		period = beat.QuietPeriod
+	}
+	length := beat.Next(s.tick/2, period)
+	if s.lead != nil {
+		return min(length, s.reaper.IdleFor(now))
+	}
+	return length
+}
+
+// sleepsInSession is the least number of long sleeps that fit into the time that any session has left. A pause that
+// ends within a sleep goes unnoticed, so the clients need time to be heard after it.
+const sleepsInSession = 3
+
+// maySleepLong reports whether a sleep may last for beat.QuietPeriod. Only a server without peers sleeps so long.
+func (s *loop) maySleepLong() bool {
+	if s.lead == nil || s.zab.HasPeers() || s.disk.reserves.ReserveShort() {
+		return false
+	}
+	deadline, ok := s.lead.sessions.NextDeadline()
+	return !ok || deadline > s.sessionMillis()+sleepsInSession*beat.QuietPeriod.Milliseconds()
+}
+
+// idleFor reports whether the server's own housekeeping has nothing to do for that long.
+func (s *loop) idleFor(d time.Duration) bool {
+	unfinished := s.hasOldVersions || s.mustDiscardHistory || s.snapshots.compactDue || !s.digests.Idle()
+	damaged := len(s.damageToRewrite) > 0 || s.rewrite != nil || s.damageToRepair != nil
+	if s.front.anyClientHeard.Load() || unfinished || damaged || len(s.requests) > 0 {
+		return false
+	}
+	if s.lead == nil {
+		return s.fence.passed
+	}
+	// A late timer can advance the clock by another TickTime before the loop hears from any client.
+	deadline, ok := s.lead.sessions.NextDeadline()
+	return !ok || deadline > s.sessionMillis()+(d+s.cfg.TickTime).Milliseconds()
+}
+
+// shortSleepTime is how long a server does without long sleeps after it has woken late. Otherwise timers that are
+// always late would slow the session clock to a tenth.
+const shortSleepTime = time.Minute
+
+// countSleptTicks advances the clocks by the part of a sleep that has passed.
+//
+// If the loop wakes late, the process may have been paused ever since the loop last ran. The session clock then counts
+// no more than a short sleep.
+func (s *loop) countSleptTicks() {
+	if s.idleSleep.until == 0 {
+		return
+	}
+	uptime := time.Since(s.started)
+	now := min(uptime, s.idleSleep.until)
+	left := min(int((s.idleSleep.until-now-1)/s.tick), s.idleSleep.ticksLeft)
+	s.zab.SkippedTicks(s.idleSleep.ticksLeft - left)
+	s.idleSleep.ticksLeft = left
+
+	slept := now - s.tickedAt
+	if wokeLate := uptime-s.idleSleep.until > s.cfg.TickTime; wokeLate {
+		slept = min(slept, beat.IdlePeriod)
+		s.shortSleepsUntil = uptime + shortSleepTime
+	}
+	s.sessionClock.Add(int64(slept))
+	s.tickedAt = now
+}
+
+// wakeIfBusy ends a sleep if events have arrived. The next tick comes when it would have without the sleep.
+func (s *loop) wakeIfBusy() {
+	if s.idleSleep.until == 0 {
+		return
+	}
+	if s.activeSinceTick || !s.zab.MaySkipTicks(s.sleepTicks()) {
+		nextTick := s.idleSleep.until - time.Duration(s.idleSleep.ticksLeft)*s.tick
+		s.ticker.Reset(nextTick - time.Since(s.started))
+		s.idleSleep = idleSleep{}
+	}
+}
+
+// signOfLife reports whether the event only shows that a peer or a client is alive.
+func (e *event) signOfLife() bool {
+	switch p := &e.fromPeer; p.Kind {
+	case peer.EventMessage:
+		return p.Message.Type == zab.MsgPing || p.Message.Type == zab.MsgPong
+	case peer.EventWork:
+		return p.Work.Kind == peer.WorkTouch || p.Work.Kind == peer.WorkRenewed
+	}
+	return e.kind == eventClientHeard
+}
+
+// onClientHeard has the leader renew the sessions at once if the loop sleeps, but no more often than ticks would.
+func (s *loop) onClientHeard() {
+	if s.idleSleep.touchesLeft == 0 {
+		s.activeSinceTick = true
+		return
+	}
+	s.idleSleep.touchesLeft--
+	s.leases.touchSessions()
+}
