@@ -97,7 +97,7 @@ func TestCallsBeyondLimits(t *testing.T) {
 			require.ErrorIs(t, err, zk.ErrQuotaExceeded)
 			require.ErrorContains(t, err, "WatchBytesMax")
 		}
-		require.Equal(t, 1, strings.Count(log.String(), "WatchBytesMax"))
+		require.Equal(t, 1, strings.Count(log.String(), "more than WatchBytesMax allows"))
 		_, err := c.Create(ctx, "/a", nil, zk.Persistent)
 		require.NoError(t, err)
 		require.Equal(t, []string{"/a", "/a"}, []string{(<-events).Path, (<-events).Path})
