@@ -84,7 +84,7 @@ func (s *Scheduler) settleLogs() {
 
 		due := map[*Replica]int64{}
 		for _, p := range s.cfg.Replicas() {
-			if n, d := p.Log.Checkpoints.Unsettled(), p.Dir(); n >= settleBytes && !d.Full() && !d.InMemory() {
+			if n, d := p.Log.Checkpoints.RecoveryBytes(), p.Dir(); n >= settleBytes && !d.Full() && !d.InMemory() {
 				due[p] = n
 			}
 		}
@@ -93,7 +93,7 @@ func (s *Scheduler) settleLogs() {
 			if i == settleMax || s.ctx.Err() != nil {
 				break
 			}
-			if err := p.Log.Checkpoints.Settle(); p.isNewError(err) {
+			if err := p.Log.Checkpoints.AdvanceRecoveryPoint(); p.isNewError(err) {
 				s.log.Warn("a checkpoint failed", "topic", p.Topic, "partition", p.Key.Index, "err", err)
 			}
 		}

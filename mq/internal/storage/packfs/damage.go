@@ -47,25 +47,34 @@ func (f *FS) Scrub(budget Budget) (mended, err error) {
 		return nil, nil
 	}
 
-	j := &f.journal
-	for key, last := uint64(0), j.lastKey.Load(); err == nil; {
-		var read int64
-		if key > last {
-			key = wal.KeyMax // what was appended meanwhile waits for the next time
-		}
-		if key, read, err = j.log.Load().Scrub(key, scrubPieceBytes); err == nil {
-			err = budget.Pace(int(read))
-		}
-	}
-
-	switch {
-	case errors.Is(err, io.EOF):
-		return nil, nil
-	case !IsDamage(err):
+	err = f.journal.verify(budget)
+	if !IsDamage(err) {
 		return nil, err
 	}
 	f.hasDeadData.Store(true) // if this attempt fails, or another rewrite is under way, the next Erase makes up for it
 	return err, f.Erase(budget)
+}
+
+// verify reads the journal's files piece by piece. Records that are appended meanwhile are left to the next call.
+func (j *journal) verify(budget Budget) error {
+	last := j.lastKey.Load()
+	for key := uint64(0); ; {
+		next, read, err := j.log.Load().Scrub(key, scrubPieceBytes)
+		if errors.Is(err, io.EOF) {
+			return nil
+		}
+		if err != nil {
+			return err
+		}
+		if err := budget.Pace(int(read)); err != nil {
+			return err
+		}
+
+		key = next
+		if key > last {
+			key = wal.KeyMax // skips to the end, where the wal checks its manifest
+		}
+	}
 }
 
 // Discard deletes a journal that cannot be read, and begins an empty one. The caller has made sure that every directory
@@ -86,11 +95,12 @@ func (f *FS) Discard() error {
 	}
 
 	log, err := f.openJournal()
-	if err == nil {
-		f.journal.log.Store(log)
-		f.err.Store(nil)
+	if err != nil {
+		return err
 	}
-	return err
+	f.journal.log.Store(log)
+	f.err.Store(nil)
+	return nil
 }
 
 // Revive reopens a journal whose write or sync has failed. It appends a snapshot of every directory, since the failure
@@ -99,10 +109,10 @@ func (f *FS) Revive() error {
 	if f == nil || f.Err() != nil || f.journal.log.Load().Sync() == nil {
 		return nil
 	}
-	if f.trimming.Swap(true) {
+	if f.rewriting.Swap(true) {
 		return errors.New("the journal is being rewritten")
 	}
-	defer f.trimming.Store(false)
+	defer f.rewriting.Store(false)
 
 	f.mu.Lock()
 	dirs := slices.Collect(maps.Values(f.mu.dirs))
@@ -122,7 +132,8 @@ func (f *FS) Revive() error {
 	}
 
 	first := max(j.lastKey.Load()+1, log.Next())
-	last, err := f.snapshotAll(log, first, slices.DeleteFunc(slices.Clone(dirs), func(d *Dir) bool { return d.leftJournal.Load() }))
+	stillPacked := slices.DeleteFunc(dirs, func(d *Dir) bool { return d.leftJournal.Load() })
+	last, err := f.snapshotAll(log, first, stillPacked)
 	if err != nil {
 		return errors.Join(err, log.Close())
 	}
@@ -136,21 +147,27 @@ func (f *FS) Revive() error {
 // snapshotAll durably replaces a log's content with snapshots of the directories, from a key on. It returns the last
 // key. The caller holds every ioMu.
 func (f *FS) snapshotAll(log *wal.Log, first uint64, dirs []*Dir) (last uint64, err error) {
-	if err = log.Roll(); err == nil {
-		err = log.Append(wal.Record{Key: first, Payload: appendRecord(nil, noDir, change{kind: dropDir})})
+	if err := log.Roll(); err != nil {
+		return 0, err
 	}
-	for last = first; err == nil && len(dirs) > 0; dirs = dirs[1:] {
+	// A record without effect begins the new segment, even if there is no directory.
+	if err := log.Append(wal.Record{Key: first, Payload: appendRecord(nil, noDir, change{kind: dropDir})}); err != nil {
+		return 0, err
+	}
+
+	last = first
+	for _, d := range dirs {
 		last++
-		err = log.Append(wal.Record{Key: last, Payload: appendRecord(nil, dirs[0].name, dirs[0].tree.snapshot()...)})
+		if err := log.Append(wal.Record{Key: last, Payload: appendRecord(nil, d.name, d.tree.snapshot()...)}); err != nil {
+			return 0, err
+		}
 		f.mu.Lock()
-		dirs[0].snapshotKey = first
+		d.snapshotKey = first
 		f.mu.Unlock()
 	}
-	if err == nil {
-		err = log.Sync()
+
+	if err := log.Sync(); err != nil {
+		return 0, err
 	}
-	if err == nil {
-		err = log.TruncateBefore(first)
-	}
-	return last, err
+	return last, log.TruncateBefore(first)
 }

@@ -7,7 +7,8 @@ import (
 	"sync/atomic"
 )
 
-// Dir is a directory that is packed, or was.
+// Dir is a partition's directory. It begins packed: its files are in memory, and each change is a record of the
+// journal. It leaves the journal for good when it is removed, or when Unpack moves it to the disk.
 type Dir struct {
 	fs          *FS
 	name        string // below the root
@@ -15,7 +16,7 @@ type Dir struct {
 	lastKey     atomic.Uint64 // the key of its newest record
 	leftJournal atomic.Bool   // unpacked or removed
 
-	ioMu ioMutex
+	ioMu ioMutex // held during a change or an Unpack
 	// staleCopy says that the disk may hold a copy from a failed Unpack. That copy is removed before the next change,
 	// because after a crash it could override the journal.
 	staleCopy bool
@@ -42,7 +43,7 @@ func (f *FS) Add(name string, size int) (*Dir, error) {
 		return nil, nil
 	}
 	at := f.locate(name)
-	isNewDir := at.dir == nil && at.depth == 2
+	isNewDir := at.dir == nil && at.depth == depthDir
 	if !isNewDir || !f.fits(0, size) || !f.cfg.Wanted() {
 		return at.dir, nil
 	}
@@ -57,12 +58,13 @@ func (f *FS) Add(name string, size int) (*Dir, error) {
 	f.mu.Unlock()
 	defer d.ioMu.unlock()
 	if err := d.change(change{kind: beginDir}); err != nil {
-		d.apply(0, change{kind: dropDir})
+		d.apply(noRecord, change{kind: dropDir})
 		return nil, err
 	}
 	return d, nil
 }
 
+// fits reports whether a directory of has bytes can take more bytes and stay packed.
 func (f *FS) fits(has int64, more int) bool {
 	return has+int64(more) <= f.cfg.DirBytes && f.bytes.Load()+int64(more) <= f.cfg.TotalBytes
 }
@@ -101,7 +103,7 @@ func (d *Dir) unlockAndTrim() {
 	d.fs.trim()
 }
 
-// change makes a change, first in the journal. The caller holds ioMu.
+// change writes a change to the journal, and then applies it in memory. The caller holds ioMu.
 func (d *Dir) change(c change) error {
 	if err := d.tree.check(c); err != nil {
 		return err
@@ -110,13 +112,17 @@ func (d *Dir) change(c change) error {
 		return err
 	}
 	key, err := d.fs.journal.append(d.name, c)
-	if err == nil {
-		d.apply(key, c)
+	if err != nil {
+		return err
 	}
-	return err
+	d.apply(key, c)
+	return nil
 }
 
-// apply makes a change in memory.
+// noRecord is the key of a change for which no sync has to wait.
+const noRecord = 0
+
+// apply makes a change in memory. key is the change's record in the journal, or noRecord.
 func (d *Dir) apply(key uint64, c change) {
 	f := d.fs
 	f.mu.Lock()
@@ -146,12 +152,13 @@ func (d *Dir) apply(key uint64, c change) {
 // appendSnapshot appends the directory's whole content to the journal. The caller holds ioMu.
 func (d *Dir) appendSnapshot() error {
 	key, err := d.fs.journal.append(d.name, d.tree.snapshot()...)
-	if err == nil {
-		d.fs.mu.Lock()
-		d.snapshotKey = key
-		d.fs.mu.Unlock()
+	if err != nil {
+		return err
 	}
-	return err
+	d.fs.mu.Lock()
+	defer d.fs.mu.Unlock()
+	d.snapshotKey = key
+	return nil
 }
 
 // sync makes the directory's changes durable.

@@ -2,6 +2,9 @@ package packfs
 
 import "cmp"
 
+// The journal only appends, so it still holds dead data: bytes that were removed, overwritten or moved to the disk.
+// Deleted records must leave the disk within file.delete.delay.ms. Erasure achieves that by rewriting the journal.
+
 // Budget bounds the work of an erasure. An error from either method ends it.
 type Budget interface {
 	// Reserve is called before about this many bytes are written.
@@ -10,7 +13,7 @@ type Budget interface {
 	Pace(bytes int) error
 }
 
-// noDir is a valid name that no directory has.
+// noDir is a valid name that no directory has. A record that drops it has no effect.
 const noDir = "-/-"
 
 // discards reports whether a change that has passed check takes data out of the tree. A file that is replaced by a
@@ -45,20 +48,28 @@ func (f *FS) Erase(budget Budget) error {
 	if f == nil || f.Err() != nil {
 		return nil
 	}
-	var err error
-	if f.hasDeadData.Load() && !f.trimming.Swap(true) {
-		f.hasDeadData.Store(false) // first, so that what is discarded from now on sets it again
-		f.lastErasures.Store(f.erasures.Swap(0))
-		if err = f.rewriteIntoNewSegments(budget); err != nil {
-			f.hasDeadData.Store(true)
-		}
-		f.trimming.Store(false)
-	}
-	_, failed := f.journal.log.Load().Purge(0)
-	return cmp.Or(err, failed)
+	rewriteErr := f.rewriteIfDeadData(budget)
+	_, purgeErr := f.journal.log.Load().Purge(0)
+	return cmp.Or(rewriteErr, purgeErr)
 }
 
-// rewriteIntoNewSegments rewrites the journal into new segments. The caller has set trimming.
+// rewriteIfDeadData rewrites the journal if it may hold dead data, unless another rewrite is under way.
+func (f *FS) rewriteIfDeadData(budget Budget) error {
+	if !f.hasDeadData.Load() || f.rewriting.Swap(true) {
+		return nil
+	}
+	defer f.rewriting.Store(false)
+
+	f.hasDeadData.Store(false) // first, so that what is discarded from now on sets it again
+	f.lastErasures.Store(f.erasures.Swap(0))
+	err := f.rewriteIntoNewSegments(budget)
+	if err != nil {
+		f.hasDeadData.Store(true)
+	}
+	return err
+}
+
+// rewriteIntoNewSegments rewrites the journal into new segments. The caller has set rewriting.
 func (f *FS) rewriteIntoNewSegments(budget Budget) error {
 	if err := budget.Reserve(f.bytes.Load()); err != nil {
 		return err
@@ -75,9 +86,9 @@ func (f *FS) rewriteIntoNewSegments(budget Budget) error {
 func (j *journal) roll() (uint64, error) {
 	j.ioMu.lock()
 	defer j.ioMu.unlock()
-	err := j.log.Load().Roll()
-	if err == nil {
-		err = j.write(noDir, change{kind: dropDir})
+	if err := j.log.Load().Roll(); err != nil {
+		return 0, err
 	}
+	err := j.write(noDir, change{kind: dropDir})
 	return j.lastKey.Load(), err
 }

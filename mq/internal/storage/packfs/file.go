@@ -12,7 +12,8 @@ import (
 	"github.com/vivarium-go/vivarium/wal/vfs"
 )
 
-// file is a file that was opened while its directory was packed.
+// file is a handle that was opened while its directory was packed. It reads a node in memory, and writes through the
+// journal. Once Dir.Unpack has moved the directory to the disk, it passes every call on to the file there.
 type file struct {
 	dir    *Dir
 	node   *node
@@ -79,28 +80,39 @@ func (h *file) change(c change) (vfs.File, error) {
 		return f, nil
 	}
 
+	if h.access == os.O_RDONLY {
+		return nil, pathError("write", d.path(n.name), fs.ErrPermission)
+	}
+	return nil, d.changeFile(n, c)
+}
+
+// changeFile writes to a packed file, or truncates it. The caller holds ioMu.
+func (d *Dir) changeFile(n *node, c change) error {
 	// Zeros behind a file's data, as a log preallocates them, only raise the file's size.
 	if c.kind == write && c.offset >= int64(len(n.data)) && bytes.Count(c.data, []byte{0}) == len(c.data) {
 		c = change{kind: truncate, offset: max(n.size, c.offset+int64(len(c.data)))}
 	}
-	c.name = n.name
-	switch {
-	case h.access == os.O_RDONLY:
-		return nil, pathError("write", d.path(n.name), fs.ErrPermission)
-	case n.name != "": // a removed file has no name, and changes only in memory
-		// A log cuts off its preallocated zeros when it undoes an append, which must work on a full disk. That change
-		// is then made in memory only, and a crash may bring the zeros back.
-		err := d.change(c)
-		cutsZeros := c.kind == truncate && c.offset >= int64(len(n.data)) && c.offset <= n.size
-		if !vfs.Exhausted(err) || !cutsZeros {
-			return nil, err
-		}
+	if removed := n.name == ""; removed {
+		d.changeInMemory(n, c)
+		return nil
 	}
 
+	c.name = n.name
+	err := d.change(c)
+	cutsZeros := c.kind == truncate && c.offset >= int64(len(n.data)) && c.offset <= n.size
+	if vfs.Exhausted(err) && cutsZeros {
+		// A log cuts off its preallocated zeros when it undoes an append, which must work on a full disk. That change
+		// is then made in memory only, and a crash may bring the zeros back.
+		d.changeInMemory(n, c)
+		return nil
+	}
+	return err
+}
+
+func (d *Dir) changeInMemory(n *node, c change) {
 	d.fs.mu.Lock()
 	defer d.fs.mu.Unlock()
 	n.apply(c)
-	return nil, nil
 }
 
 // ReadAt implements vfs.File.
@@ -108,7 +120,8 @@ func (h *file) ReadAt(p []byte, off int64) (n int, err error) {
 	f := h.readIfPacked(func() {
 		data := h.node.data
 		n = int(max(0, min(int64(len(p)), h.node.size-off)))
-		clear(p[copy(p, data[min(off, int64(len(data))):]):n])
+		copied := copy(p, data[min(off, int64(len(data))):])
+		clear(p[copied:n]) // a node does not store its trailing zeros
 	})
 	switch {
 	case f != nil:
@@ -170,7 +183,8 @@ func (h *file) SyncLater() func() error {
 // Close implements vfs.File.
 func (h *file) Close() error {
 	d := h.dir
-	if f := h.readIfPacked(func() { d.openFiles = slices.DeleteFunc(d.openFiles, func(other *file) bool { return other == h }) }); f != nil {
+	unregister := func() { d.openFiles = slices.DeleteFunc(d.openFiles, func(other *file) bool { return other == h }) }
+	if f := h.readIfPacked(unregister); f != nil {
 		return f.Close()
 	}
 	return nil

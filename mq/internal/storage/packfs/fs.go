@@ -16,7 +16,8 @@ import (
 	"github.com/vivarium-go/vivarium/wal/vfs"
 )
 
-// FS overlays the packed directories on a disk. Everything below its root must be changed through it.
+// FS overlays a disk with packed directories, which exist only in memory and in a journal. Each call goes to the packed
+// directory that its path lies in, or else to the disk. Everything below the root must be changed through the FS.
 type FS struct {
 	cfg     Config
 	disk    vfs.FS
@@ -26,8 +27,8 @@ type FS struct {
 	journal journal
 
 	bytes       atomic.Int64 // of all packed directories
-	trimming    atomic.Bool
-	hasDeadData atomic.Bool // the journal may hold data that no file has any more
+	rewriting   atomic.Bool  // a goroutine is rewriting the journal; only one may
+	hasDeadData atomic.Bool  // the journal may hold data that no file has any more
 	// erasures counts the calls of NoteErasure since the last rewrite, and lastErasures those that led to it.
 	erasures, lastErasures atomic.Int64
 	retryTrimAtBytes       atomic.Int64 // after a failed trim: the journal size at which to retry
@@ -39,12 +40,20 @@ type FS struct {
 	}
 }
 
+// The depths of paths. A greater depth lies inside a partition's directory.
+const (
+	depthOutside = -1 // not below the root
+	depthRoot    = 0
+	depthTopic   = 1 // root/topic
+	depthDir     = 2 // root/topic/partition, which may be packed
+)
+
 // place says where a path lies in relation to the root and the packed directories.
 type place struct {
 	name   string // below the root, with slashes
-	depth  int    // the root's is 0; -1: not below it
-	dir    *Dir   // the packed directory that it is or lies in
-	inside string // from depth 2 on: its name in the directory
+	depth  int
+	dir    *Dir   // the packed directory that the path names or lies in, or nil
+	inside string // from depthDir on: the path relative to the partition's directory
 }
 
 func (f *FS) locate(name string) place {
@@ -53,12 +62,12 @@ func (f *FS) locate(name string) place {
 	case ok && below == "":
 		return place{name: "."}
 	case !ok || below[0] != '/':
-		return place{depth: -1}
+		return place{depth: depthOutside}
 	}
 
 	at := place{name: below[1:], depth: strings.Count(below, "/"), inside: "."}
 	dir := at.name
-	if at.depth > 2 {
+	if at.depth > depthDir {
 		_, rest, _ := strings.Cut(dir, "/")
 		_, at.inside, _ = strings.Cut(rest, "/")
 		dir = dir[:len(dir)-len(at.inside)-1]
@@ -82,7 +91,7 @@ func pathError(op, name string, err error) error {
 // explainMissing replaces "does not exist" with the journal's error if the journal is unreadable, since the missing
 // directory may be in it.
 func (f *FS) explainMissing(at place, err error) error {
-	decidesExistence := at.depth == 2 || at.inside == f.cfg.MarkerFile
+	decidesExistence := at.depth == depthDir || at.inside == f.cfg.MarkerFile
 	if failed := f.Err(); failed != nil && errors.Is(err, fs.ErrNotExist) && decidesExistence {
 		return failed
 	}
@@ -129,7 +138,7 @@ func (f *FS) Remove(name string) error {
 	if d := at.dir; d.lockIfPacked() {
 		defer d.unlockAndTrim()
 		switch {
-		case at.depth > 2:
+		case at.depth > depthDir:
 			return pathError("remove", name, d.change(change{kind: remove, name: at.inside}))
 		case len(d.tree) > 0:
 			return pathError("remove", name, syscall.ENOTEMPTY)
@@ -137,7 +146,7 @@ func (f *FS) Remove(name string) error {
 		return pathError("remove", name, d.change(change{kind: dropDir}))
 	}
 
-	if at.depth == 1 && len(f.packedIn(at.name, 1)) > 0 {
+	if at.depth == depthTopic && len(f.packedIn(at.name, 1)) > 0 {
 		return pathError("remove", name, syscall.ENOTEMPTY)
 	}
 	if err := f.beforeRemoval(at); err != nil {
@@ -151,7 +160,7 @@ func (f *FS) Remove(name string) error {
 // bring back a packed directory whose drop was not durable yet.
 func (f *FS) beforeRemoval(at place) error {
 	f.forgetCreation(at)
-	if at.depth == 1 || at.inside == f.cfg.MarkerFile {
+	if at.depth == depthTopic || at.inside == f.cfg.MarkerFile {
 		return f.journal.flush()
 	}
 	return nil
@@ -169,7 +178,7 @@ func (f *FS) ReadDir(name string) ([]string, error) {
 	}
 
 	packed := f.packedIn(at.name, math.MaxInt) // read first, so that a directory being unpacked is in at least one list
-	if at.depth == 0 {
+	if at.depth == depthRoot {
 		packed = f.packedParents()
 	}
 	names, err := f.disk.ReadDir(name)
@@ -180,7 +189,7 @@ func (f *FS) ReadDir(name string) ([]string, error) {
 		return nil, f.explainMissing(at, err)
 	}
 
-	names = slices.DeleteFunc(append(names, packed...), func(base string) bool { return at.depth == 0 && base == JournalDir })
+	names = slices.DeleteFunc(append(names, packed...), func(base string) bool { return at.depth == depthRoot && base == JournalDir })
 	slices.Sort(names)
 	return slices.Compact(names), nil
 }
@@ -193,12 +202,13 @@ func (f *FS) MkdirAll(name string, perm fs.FileMode) error {
 		return pathError("mkdir", name, at.dir.mkdirAll(at.inside))
 	}
 	err := f.disk.MkdirAll(name, perm)
-	if err == nil && at.depth >= 2 {
+	if err == nil && at.depth >= depthDir {
 		f.noteMkdirAll(at)
 		return nil
 	}
-	for ; at.depth > 0; at.name, at.depth = path.Dir(at.name), at.depth-1 {
+	for ; at.depth > depthRoot; at.depth-- { // any of the ancestors may be new
 		f.noteDiskChange(at)
+		at.name = path.Dir(at.name)
 	}
 	return err
 }
@@ -218,7 +228,7 @@ func (f *FS) SyncDir(name string) error {
 	switch at := f.locate(name); {
 	case at.dir != nil:
 		return at.dir.sync()
-	case at.depth == 0 || at.depth == 1:
+	case at.depth == depthRoot || at.depth == depthTopic:
 		return f.syncParent(at.name)
 	}
 	return f.disk.SyncDir(name)

@@ -42,13 +42,14 @@ type journal struct {
 func (j *journal) append(dir string, changes ...change) (uint64, error) {
 	j.ioMu.lock()
 	defer j.ioMu.unlock()
-	err := j.writeDrops()
-	if err == nil {
-		err = j.write(dir, changes...)
+	if err := j.writeDrops(); err != nil {
+		return 0, err
 	}
+	err := j.write(dir, changes...)
 	return j.lastKey.Load(), err
 }
 
+// write appends one record. The caller holds ioMu.
 func (j *journal) write(dir string, changes ...change) error {
 	j.buf = appendRecord(j.buf[:0], dir, changes...)
 	if err := j.log.Load().Append(wal.Record{Key: j.lastKey.Load() + 1, Payload: j.buf}); err != nil {
@@ -56,7 +57,7 @@ func (j *journal) write(dir string, changes ...change) error {
 	}
 	j.lastKey.Add(1)
 	j.size.Add(int64(recordBytes + len(j.buf)))
-	if !j.log.Load().Kept() {
+	if !j.log.Load().Kept() { // the record has begun a segment that the next process would not find yet
 		return j.log.Load().Sync()
 	}
 	return nil
@@ -110,40 +111,61 @@ func raise(v *atomic.Uint64, to uint64) {
 // many segments as it can, by rewriting the oldest directories first, and tries again a segment later.
 func (f *FS) trim() {
 	j := &f.journal
-	if j.size.Load() < max(2*(f.bytes.Load()+f.cfg.SegmentBytes), f.retryTrimAtBytes.Load()) || f.trimming.Swap(true) {
+	limit := max(2*(f.bytes.Load()+f.cfg.SegmentBytes), f.retryTrimAtBytes.Load())
+	if j.size.Load() < limit || f.rewriting.Swap(true) {
 		return
 	}
-	defer f.trimming.Store(false)
+	defer f.rewriting.Store(false)
 	_ = f.rewrite(j.lastKey.Load()+1, func(int) error { return nil }) // the next record reports a lasting failure
 }
 
 // rewrite appends every directory anew, and deletes the segments that lie below the key keep. If a directory cannot be
-// appended, the segments that it and the later ones need stay. The caller has set trimming.
-func (f *FS) rewrite(keep uint64, pace func(bytes int) error) (err error) {
-	j, again := &f.journal, int64(0)
+// appended, the segments that it and the later ones need stay. The caller has set rewriting.
+func (f *FS) rewrite(keep uint64, pace func(bytes int) error) error {
+	j := &f.journal
 	f.mu.Lock()
 	dirs := slices.SortedFunc(maps.Values(f.mu.dirs), func(a, b *Dir) int { return cmp.Compare(a.snapshotKey, b.snapshotKey) })
 	f.mu.Unlock()
 
-	for _, d := range dirs {
-		d.ioMu.lock()
-		if !d.leftJournal.Load() && err == nil {
-			err = d.appendSnapshot()
-		}
-		if !d.leftJournal.Load() && err != nil {
-			keep, again = min(keep, d.snapshotKey), j.size.Load()+f.cfg.SegmentBytes
-		}
-		d.ioMu.unlock()
-		if err == nil {
-			err = pace(int(d.bytes.Load()))
+	skipped, appendErr := appendSnapshots(dirs, pace)
+	retryAtBytes := int64(0)
+	for _, d := range skipped {
+		if d.lockIfPacked() {
+			keep = min(keep, d.snapshotKey)
+			retryAtBytes = j.size.Load() + f.cfg.SegmentBytes
+			d.ioMu.unlock()
 		}
 	}
 
-	failed := j.log.Load().Sync()
-	if failed == nil {
-		failed = j.log.Load().TruncateBefore(keep)
-	}
+	deleteErr := j.deleteBefore(keep)
 	j.size.Store(j.log.Load().Size())
-	f.retryTrimAtBytes.Store(again)
-	return cmp.Or(err, failed)
+	f.retryTrimAtBytes.Store(retryAtBytes)
+	return cmp.Or(appendErr, deleteErr)
+}
+
+// appendSnapshots appends a snapshot of each directory that is still packed. At the first error it returns the
+// directories that have no new snapshot.
+func appendSnapshots(dirs []*Dir, pace func(bytes int) error) (skipped []*Dir, _ error) {
+	for i, d := range dirs {
+		if d.lockIfPacked() {
+			err := d.appendSnapshot()
+			d.ioMu.unlock()
+			if err != nil {
+				return dirs[i:], err
+			}
+		}
+		if err := pace(int(d.bytes.Load())); err != nil {
+			return dirs[i+1:], err
+		}
+	}
+	return nil, nil
+}
+
+// deleteBefore syncs the journal, and then deletes the segments below a key.
+func (j *journal) deleteBefore(key uint64) error {
+	log := j.log.Load()
+	if err := log.Sync(); err != nil {
+		return err
+	}
+	return log.TruncateBefore(key)
 }

@@ -59,13 +59,14 @@ func Open(cfg Config) *FS {
 	f := &FS{cfg: cfg, disk: cfg.Disk, root: filepath.ToSlash(filepath.Clean(cfg.Root)), flusher: wal.NewFlusher(1)}
 	f.flusher.SetOpenFilesMax(2)
 	f.journal.ioMu = make(ioMutex, 1)
-	f.mu.dirs, f.mu.parents = map[string]*Dir{}, map[string]*parent{}
+	f.mu.dirs = map[string]*Dir{}
+	f.mu.parents = map[string]*parent{}
 
-	err := f.replay()
-	if err == nil {
-		err = f.reconcile()
+	if err := f.replay(); err != nil {
+		f.failOpen(err)
+		return f
 	}
-	if err != nil {
+	if err := f.reconcile(); err != nil {
 		f.failOpen(err)
 	}
 	return f
@@ -107,7 +108,10 @@ func (f *FS) Close() (err error) {
 }
 
 func (f *FS) openJournal() (*wal.Log, error) {
-	return wal.Open(f.path(JournalDir), wal.Config{FS: f.disk, SegmentBytes: f.cfg.SegmentBytes, Flusher: f.flusher, Logger: f.cfg.Logger, NoLock: true, ReadOnly: f.cfg.ReadOnly})
+	return wal.Open(f.path(JournalDir), wal.Config{
+		FS: f.disk, SegmentBytes: f.cfg.SegmentBytes, Flusher: f.flusher, Logger: f.cfg.Logger,
+		NoLock: true, ReadOnly: f.cfg.ReadOnly,
+	})
 }
 
 func (f *FS) replay() error {
@@ -118,13 +122,13 @@ func (f *FS) replay() error {
 	}
 
 	j.log.Store(log)
-	first, _ := j.log.Load().First()
-	last, _ := j.log.Load().Last()
+	first, _ := log.First()
+	last, _ := log.Last()
 	j.lastKey.Store(last)
 	j.syncedKey.Store(last)
-	j.size.Store(j.log.Load().Size())
+	j.size.Store(log.Size())
 
-	r := j.log.Load().NewReader(first)
+	r := log.NewReader(first)
 	defer r.Close()
 	for {
 		rec, err := r.Next()
@@ -175,13 +179,17 @@ func (f *FS) reconcile() error {
 		if errors.Is(err, fs.ErrNotExist) {
 			continue
 		}
-		for _, base := range onDisk {
-			if d := f.mu.dirs[path.Join(name, base)]; d != nil && err == nil {
-				err = d.reconcile()
-			}
-		}
 		if err != nil {
 			return err
+		}
+		for _, base := range onDisk {
+			d := f.mu.dirs[path.Join(name, base)]
+			if d == nil {
+				continue
+			}
+			if err := d.reconcile(); err != nil {
+				return err
+			}
 		}
 	}
 	return nil
@@ -203,6 +211,6 @@ func (d *Dir) reconcile() error {
 		}
 		f.journal.forget(d.name)
 	}
-	d.apply(0, change{kind: dropDir})
+	d.apply(noRecord, change{kind: dropDir})
 	return nil
 }

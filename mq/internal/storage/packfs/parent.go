@@ -8,13 +8,16 @@ import (
 	"sync/atomic"
 )
 
-// parent is a directory above the packed ones: the root, or a topic's directory. Some of its entries may exist only
-// in the journal. A topic's directory that has no other entries need not be on the disk.
+// parent is a directory above the partitions' directories: the root, or a topic's directory. Its packed entries exist
+// only in the journal, so a topic's directory that has no other entries need not be on the disk.
+//
+// Every new partition syncs all its ancestors, mostly in vain. So a parent tracks what has changed since its last sync,
+// in the journal and on the disk, and syncParent skips the rest.
 type parent struct {
-	packed  map[string]struct{} // guarded by FS.mu
-	lastKey atomic.Uint64       // the key of the record that changed packed last
-	// changes counts the changes of its entries on the disk, and synced those that are durable. Every new directory
-	// syncs all its ancestors, and the counts let syncParent skip the needless syncs.
+	packed  map[string]struct{} // the names of the packed entries; guarded by FS.mu
+	lastKey atomic.Uint64       // the key of the journal's last record that added or dropped a packed entry
+
+	// changes counts the changes of the entries on the disk, and synced the changes that are durable.
 	changes, synced atomic.Uint64
 	syncing         ioMutex // held during a sync, which the callers that wait may share
 	created         bool    // its creation on the disk has been counted as a change of the root; guarded by FS.mu
@@ -30,13 +33,14 @@ func (f *FS) parentLocked(name string) *parent {
 	return p
 }
 
-// packedIn returns some names of packed directories in a parent.
+// packedIn returns the names of the packed directories in a parent, but no more than most.
 func (f *FS) packedIn(name string, most int) (names []string) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	if p := f.mu.parents[name]; p != nil {
 		for base := range p.packed {
-			if names = append(names, base); len(names) == most {
+			names = append(names, base)
+			if len(names) == most {
 				break
 			}
 		}
@@ -58,7 +62,7 @@ func (f *FS) packedParents() (names []string) {
 
 // noteDiskChange notes that a name on the disk may have come or gone.
 func (f *FS) noteDiskChange(at place) {
-	if at.depth != 1 && at.depth != 2 {
+	if at.depth != depthTopic && at.depth != depthDir {
 		return
 	}
 	f.mu.Lock()
@@ -73,7 +77,7 @@ func (f *FS) noteDiskChange(at place) {
 }
 
 // noteMkdirAll notes the names that a successful MkdirAll two or more levels below the root may have added. Only the
-// first one in a parent can have created that parent.
+// first such call below a topic's directory can have created that directory, and so changed the root.
 func (f *FS) noteMkdirAll(at place) {
 	name, _, _ := strings.Cut(at.name, "/")
 	f.mu.Lock()
@@ -95,6 +99,7 @@ func (f *FS) forgetCreation(at place) {
 	}
 }
 
+// syncParent makes a parent's entries durable: the packed ones through the journal, and the others on the disk.
 func (f *FS) syncParent(name string) error {
 	f.mu.Lock()
 	p := f.parentLocked(name)
@@ -106,16 +111,15 @@ func (f *FS) syncParent(name string) error {
 
 	p.syncing.lock()
 	defer p.syncing.unlock()
-	if p.synced.Load() >= changes {
+	if p.synced.Load() >= changes { // another caller's sync has covered these changes
 		return nil
 	}
 	changes = p.changes.Load()
 	err := f.disk.SyncDir(f.path(name))
-	if errors.Is(err, fs.ErrNotExist) && p.lastKey.Load() > 0 { // all its entries have been in the journal
-		err = nil
+	onlyInJournal := errors.Is(err, fs.ErrNotExist) && p.lastKey.Load() > 0
+	if err != nil && !onlyInJournal {
+		return err
 	}
-	if err == nil {
-		raise(&p.synced, changes)
-	}
-	return err
+	raise(&p.synced, changes)
+	return nil
 }

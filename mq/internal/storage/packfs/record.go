@@ -27,7 +27,7 @@ const (
 // fileBytesMax bounds a packed file, far above the size at which its directory is unpacked.
 const fileBytesMax = 16 << 20
 
-// change is one step of a directory. name is relative to it, with slashes.
+// change is one operation on a packed directory. name is relative to the directory, with slashes.
 type change struct {
 	kind   kind
 	name   string
@@ -40,6 +40,7 @@ func appendText[T string | []byte](b []byte, text T) []byte {
 	return append(binary.AppendUvarint(b, uint64(len(text))), text...)
 }
 
+// appendRecord encodes a record of the journal: a directory's name, and changes that apply to it atomically.
 func appendRecord(b []byte, dir string, changes ...change) []byte {
 	b = appendText(b, dir)
 	for _, c := range changes {
@@ -63,7 +64,9 @@ func parseRecord(b []byte, changes []change) (dir string, _ []change, err error)
 		if c.kind < beginDir || c.kind > remove {
 			return "", nil, fmt.Errorf("a change of kind %d, which this version does not know", c.kind)
 		}
-		c.name, c.offset, c.data = string(readText(&r)), r.UpTo(fileBytesMax), readText(&r)
+		c.name = string(readText(&r))
+		c.offset = r.UpTo(fileBytesMax)
+		c.data = readText(&r)
 		c.dataAt = len(b) - r.Len() - len(c.data)
 		badName := c.kind > dropDir && !fs.ValidPath(c.name)
 		badTarget := c.kind == rename && !fs.ValidPath(string(c.data))

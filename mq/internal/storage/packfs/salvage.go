@@ -35,7 +35,7 @@ type Salvaged struct {
 	Incomplete bool
 
 	cfg  Config
-	next uint64
+	next uint64 // above every key that the journal is known to have had
 }
 
 // SalvagedDir is a directory of a salvaged journal.
@@ -56,8 +56,9 @@ type salvagedTree struct {
 // Salvage reads the journal below cfg.Root, and changes nothing. Of cfg it uses Disk, Root and MarkerFile. Without a
 // journal the error is fs.ErrNotExist.
 func Salvage(cfg Config) (*Salvaged, error) {
-	s, trees := &Salvaged{Files: vfs.NewMem(), cfg: cfg}, map[string]*salvagedTree{}
-	gap := func() {
+	s := &Salvaged{Files: vfs.NewMem(), cfg: cfg}
+	trees := salvagedTrees{}
+	noteLostRecords := func() { // they may have changed any directory
 		s.Incomplete = true
 		for _, t := range trees {
 			t.MayLackWrites = true
@@ -65,28 +66,31 @@ func Salvage(cfg Config) (*Salvaged, error) {
 		}
 	}
 
-	found, err := wal.Salvage(cfg.Disk, s.path(JournalDir), func(rec wal.Record) error {
+	onIntact := func(rec wal.Record) error {
 		name, changes, err := parseRecord(rec.Payload, nil)
 		if err != nil {
 			return fmt.Errorf("record %d: %w", rec.Key, err)
 		}
-		s.replayRecord(trees, name, changes, false)
+		trees.replay(name, changes)
 		return nil
-	}, func(l wal.Loss) error {
-		if name, changes, ok := parseDamaged(l); ok {
-			s.replayRecord(trees, name, changes, true)
-		} else {
-			gap()
+	}
+	onDamaged := func(l wal.Loss) error {
+		name, changes, ok := parseDamaged(l)
+		if !ok {
+			noteLostRecords()
+			return nil
 		}
+		trees.replayDamaged(name, changes)
 		return nil
-	})
+	}
+	found, err := wal.Salvage(cfg.Disk, s.path(JournalDir), onIntact, onDamaged)
 	if err != nil {
 		return nil, err
 	}
 
 	s.next = found.Next
-	if found.Guessed {
-		gap()
+	if found.Guessed { // the manifest is lost, so whole segments may be missing
+		noteLostRecords()
 	}
 	for _, f := range found.Findings {
 		if f.Severity == wal.Corrupt || strings.HasSuffix(f.File, ".idx") {
@@ -94,8 +98,9 @@ func Salvage(cfg Config) (*Salvaged, error) {
 		}
 	}
 
-	torn := !slices.ContainsFunc(found.Findings, func(f wal.Finding) bool { return f.Severity == wal.Corrupt })
-	if torn && (s.Incomplete || slices.ContainsFunc(slices.Collect(maps.Values(trees)), (*salvagedTree).mayLackWrites)) {
+	corrupt := slices.ContainsFunc(found.Findings, func(f wal.Finding) bool { return f.Severity == wal.Corrupt })
+	lacksRecords := s.Incomplete || slices.ContainsFunc(slices.Collect(maps.Values(trees)), (*salvagedTree).mayLackWrites)
+	if lacksRecords && !corrupt { // only a crash has torn the tail
 		return s, s.takeAsOpened()
 	}
 	for _, name := range slices.Sorted(maps.Keys(trees)) {
@@ -140,8 +145,11 @@ func parseDamaged(l wal.Loss) (dir string, changes []change, ok bool) {
 	return dir, changes, true
 }
 
-// replayRecord applies a record as far as it can. It supplies the directories and files whose creation is lost.
-func (s *Salvaged) replayRecord(trees map[string]*salvagedTree, name string, changes []change, damaged bool) {
+// salvagedTrees holds the directories by name while the journal is read.
+type salvagedTrees map[string]*salvagedTree
+
+// replay applies the changes of a record as far as it can.
+func (trees salvagedTrees) replay(name string, changes []change) {
 	for _, c := range changes {
 		if c.kind == dropDir {
 			delete(trees, name)
@@ -149,29 +157,47 @@ func (s *Salvaged) replayRecord(trees map[string]*salvagedTree, name string, cha
 		}
 		t := trees[name]
 		if t == nil || c.kind == beginDir {
-			t = &salvagedTree{SalvagedDir: SalvagedDir{Name: name, MayLackWrites: c.kind != beginDir, MayLackTail: c.kind != beginDir}}
+			creationLost := c.kind != beginDir
+			t = &salvagedTree{SalvagedDir: SalvagedDir{Name: name, MayLackWrites: creationLost, MayLackTail: creationLost}}
 			trees[name] = t
 		}
 
-		var steps []change
 		if t.MayLackWrites && c.kind != beginDir {
-			steps = []change{{kind: mkdir, name: path.Dir(c.name)}}
-			switch c.kind {
-			case create:
-				steps = append(steps, change{kind: remove, name: c.name})
-			case write, truncate:
-				steps = append(steps, change{kind: create, name: c.name})
-			}
+			t.prepareFor(c)
 		}
-		for _, step := range append(steps, c) {
-			if t.check(step) == nil {
-				t.apply(step)
-			}
-		}
+		t.applyIfValid(c)
 
-		t.MayLackWrites = t.MayLackWrites || damaged
 		writesSegment := c.kind == write && strings.HasSuffix(c.name, ".seg") && len(c.data) > 0
-		t.MayLackTail = t.MayLackTail && !writesSegment
+		if writesSegment { // the lost writes were not the partition's last ones
+			t.MayLackTail = false
+		}
+	}
+}
+
+// replayDamaged is like replay, for changes whose data may be wrong.
+func (trees salvagedTrees) replayDamaged(name string, changes []change) {
+	for _, c := range changes {
+		trees.replay(name, []change{c})
+		if t := trees[name]; t != nil {
+			t.MayLackWrites = true
+		}
+	}
+}
+
+// prepareFor makes the changes that must have preceded c, in case their records are lost.
+func (t *salvagedTree) prepareFor(c change) {
+	t.applyIfValid(change{kind: mkdir, name: path.Dir(c.name)})
+	switch c.kind {
+	case create:
+		t.applyIfValid(change{kind: remove, name: c.name})
+	case write, truncate:
+		t.applyIfValid(change{kind: create, name: c.name})
+	}
+}
+
+func (t *salvagedTree) applyIfValid(c change) {
+	if t.check(c) == nil {
+		t.apply(c)
 	}
 }
 
@@ -182,15 +208,15 @@ func (s *Salvaged) add(t *salvagedTree) error {
 		return err
 	}
 	s.Dirs = append(s.Dirs, t.SalvagedDir)
-	err = s.Files.MkdirAll(s.path(t.Name), 0o700)
+	if err := s.Files.MkdirAll(s.path(t.Name), 0o700); err != nil {
+		return err
+	}
 	for _, n := range t.tree {
-		if err == nil && n.isDir {
-			err = s.Files.MkdirAll(s.path(t.Name, n.name), 0o700)
-		} else if err == nil {
-			err = n.save(s.Files, s.path(t.Name, n.name))
+		if err := n.save(s.Files, s.path(t.Name, n.name)); err != nil {
+			return err
 		}
 	}
-	return err
+	return nil
 }
 
 // Commit replaces the journal, atomically and durably, by one that holds Dirs as Files has them now. backupPath returns
@@ -220,8 +246,10 @@ func (s *Salvaged) readTree(t tree, dir, name string) (tree, error) {
 	if name != "." {
 		t = append(t, &node{name: name, isDir: true})
 	}
-	for i := 0; i < len(names) && err == nil; i++ {
-		t, err = s.readTree(t, dir, path.Join(name, names[i]))
+	for _, base := range names {
+		if t, err = s.readTree(t, dir, path.Join(name, base)); err != nil {
+			return nil, err
+		}
 	}
-	return t, err
+	return t, nil
 }

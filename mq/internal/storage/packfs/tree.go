@@ -56,9 +56,12 @@ func (t tree) bytes() int64 {
 
 // check returns why a change cannot be applied.
 func (t tree) check(c change) error {
+	if c.kind == beginDir || c.kind == dropDir {
+		return nil
+	}
+
 	n := t.find(c.name)
 	switch {
-	case c.kind == beginDir || c.kind == dropDir:
 	case !t.isDir(path.Dir(c.name)):
 		return fs.ErrNotExist
 	case c.kind == mkdir || c.kind == create:

@@ -45,40 +45,45 @@ func (d *Dir) Unpack() error {
 		return err
 	}
 	d.fs.journal.forget(d.name)
-	d.apply(0, change{kind: dropDir})
+	d.apply(noRecord, change{kind: dropDir})
 	return nil
 }
 
 // copy writes the tree to the disk.
 func (d *Dir) copy() error {
 	f := d.fs
-	marker := d.tree.find(f.cfg.MarkerFile)
-	if marker == nil {
+	if d.tree.find(f.cfg.MarkerFile) == nil {
 		return &fs.PathError{Op: "unpack", Path: d.path(f.cfg.MarkerFile), Err: fs.ErrNotExist}
 	}
 
 	pending := unsynced{disk: f.disk, dirs: []string{f.path(), filepath.Dir(d.path(".")), d.path(".")}}
-	err := f.disk.MkdirAll(d.path("."), 0o700)
-	for _, n := range d.tree {
-		switch {
-		case err != nil:
-		case n.isDir:
-			pending.dirs = append(pending.dirs, d.path(n.name))
-			err = f.disk.MkdirAll(d.path(n.name), 0o700)
-		case n == marker:
-			err = pending.write(n, d.path(MarkerTempName))
-		default:
-			err = pending.write(n, d.path(n.name))
-		}
-	}
-
-	if err == nil && (f.cfg.SyncAll == nil || !f.cfg.SyncAll(d.path("."), len(pending.files)+len(pending.dirs))) {
-		err = pending.sync()
-	}
+	err := d.writeAndSync(&pending)
 	if err := errors.Join(err, pending.close()); err != nil {
 		return err
 	}
-	return vfs.Rename(f.disk, d.path(MarkerTempName), d.path(marker.name))
+	return vfs.Rename(f.disk, d.path(MarkerTempName), d.path(f.cfg.MarkerFile))
+}
+
+// writeAndSync makes a durable copy of the tree, in which the marker file has its temporary name.
+func (d *Dir) writeAndSync(pending *unsynced) error {
+	f := d.fs
+	if err := f.disk.MkdirAll(d.path("."), 0o700); err != nil {
+		return err
+	}
+	for _, n := range d.tree {
+		name := n.name
+		if name == f.cfg.MarkerFile {
+			name = MarkerTempName
+		}
+		if err := pending.write(n, d.path(name)); err != nil {
+			return err
+		}
+	}
+
+	if f.cfg.SyncAll != nil && f.cfg.SyncAll(d.path("."), len(pending.files)+len(pending.dirs)) {
+		return nil
+	}
+	return pending.sync()
 }
 
 // unsynced is what copy has written and not yet synced. The files stay open, because the kernel may report a failed
@@ -89,9 +94,14 @@ type unsynced struct {
 	dirs  []string
 }
 
-// write creates a file. Hundreds of copies may be under way, so each keeps at most three files open, and fewer in a
-// process that has few descriptors.
+// write creates a file or a subdirectory. Hundreds of copies may be under way, so each keeps at most three files open,
+// and fewer in a process that has few descriptors.
 func (u *unsynced) write(n *node, name string) error {
+	if n.isDir {
+		u.dirs = append(u.dirs, name)
+		return u.disk.MkdirAll(name, 0o700)
+	}
+
 	if len(u.files) == min(1+descriptors.Burst()/32, 3) {
 		oldest := u.files[0]
 		u.files = u.files[1:]
@@ -105,24 +115,27 @@ func (u *unsynced) write(n *node, name string) error {
 		return err
 	}
 	u.files = append(u.files, f)
-	if _, err = f.WriteAt(n.data, 0); err == nil && n.size > int64(len(n.data)) {
-		err = f.Truncate(n.size)
+	if _, err := f.WriteAt(n.data, 0); err != nil {
+		return err
 	}
-	return err
+	if n.size > int64(len(n.data)) {
+		return f.Truncate(n.size)
+	}
+	return nil
 }
 
-func (u *unsynced) sync() (err error) {
+func (u *unsynced) sync() error {
 	for _, f := range u.files {
-		if err == nil {
-			err = f.Sync()
+		if err := f.Sync(); err != nil {
+			return err
 		}
 	}
 	for _, dir := range u.dirs {
-		if err == nil {
-			err = vfs.SyncDir(u.disk, dir)
+		if err := vfs.SyncDir(u.disk, dir); err != nil {
+			return err
 		}
 	}
-	return err
+	return nil
 }
 
 func (u *unsynced) close() (err error) {
@@ -132,14 +145,13 @@ func (u *unsynced) close() (err error) {
 	return err
 }
 
-// save writes one file and syncs it.
+// save writes one node and syncs it.
 func (n *node) save(disk vfs.FS, name string) error {
 	u := unsynced{disk: disk}
-	err := u.write(n, name)
-	if err == nil {
-		err = u.sync()
+	if err := u.write(n, name); err != nil {
+		return errors.Join(err, u.close())
 	}
-	return errors.Join(err, u.close())
+	return errors.Join(u.sync(), u.close())
 }
 
 // redirect switches the open files to their copies: all of them, or none.
@@ -156,7 +168,7 @@ func (d *Dir) redirect() error {
 		}
 	}()
 	for _, h := range open {
-		if h.node.name == "" {
+		if removed := h.node.name == ""; removed {
 			continue
 		}
 		onDisk, err := f.disk.OpenFile(d.path(h.node.name), h.access, 0)
@@ -183,7 +195,8 @@ func (d *Dir) removeStaleCopy() error {
 	if !d.staleCopy {
 		return nil
 	}
-	disk, dir := d.fs.disk, d.path(".")
+	disk := d.fs.disk
+	dir := d.path(".")
 	for _, step := range []func() error{
 		func() error { return vfs.Remove(disk, d.path(d.fs.cfg.MarkerFile)) },
 		func() error { return vfs.SyncDir(disk, dir) }, // an earlier attempt may have failed to sync

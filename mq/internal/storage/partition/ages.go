@@ -37,8 +37,10 @@ type ages struct {
 	// clampFrom is the offset from which retention limits a batch's timestamp to the time of its append. Future-dated
 	// batches below it were stored by an earlier release, which kept them until their date.
 	clampFrom int64
-	stamps    []stamp // ascending in both fields
-	// holds end the file, if there are any. A release that does not know them ignores such a file as damaged.
+	// stamps tell for how long a producer has been idle (producers_expiry.go). They ascend in both fields.
+	stamps []stamp
+	// holds keep the records that a slow clock has dated from expiring early. They come last in the file, and a release
+	// that does not know them ignores a file with holds as damaged.
 	holds []hold
 }
 
@@ -120,21 +122,25 @@ func (store *ageStore) load() (*ages, error) {
 		return a, nil
 	}
 
-	a := noAges()
-	err := error(nil)
-	if !store.dir.lacks(agesFile) {
-		a, err = readAges(store.dir.cfg.FS, store.dir.path(agesFile))
-	}
-	if errors.Is(err, ErrCorrupt) { // without the file, records and producers only stay longer
-		store.dir.cfg.Logger.Warn("a partition's ages file is ignored", "dir", store.dir.cfg.Dir, "err", err)
-		a = noAges()
-		err = nil
-	}
+	a, err := store.read()
 	if err != nil {
 		return nil, err
 	}
 	store.cached.CompareAndSwap(nil, a)
 	return store.cached.Load(), nil
+}
+
+// read treats a damaged file like a missing one.
+func (store *ageStore) read() (*ages, error) {
+	if store.dir.lacks(agesFile) {
+		return noAges(), nil
+	}
+	a, err := readAges(store.dir.cfg.FS, store.dir.path(agesFile))
+	if errors.Is(err, ErrCorrupt) { // without the file, records and producers only stay longer
+		store.dir.cfg.Logger.Warn("a partition's ages file is ignored", "dir", store.dir.cfg.Dir, "err", err)
+		return noAges(), nil
+	}
+	return a, err
 }
 
 // update applies change to a copy of the ages, and stores the result durably if it differs.
@@ -200,12 +206,6 @@ func (store *ageStore) clampFuture(headers []batch.Header, now int64) error {
 		return store.update(func(a *ages) { a.clampFrom = min(a.clampFrom, h.BaseOffset) })
 	}
 	return nil
-}
-
-// position is an offset in one generation of the log.
-type position struct {
-	gen    uint64
-	offset int64
 }
 
 // lastExpired returns the index of the newest stamp that is older than idleMax, or -1.

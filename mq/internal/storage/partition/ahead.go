@@ -8,15 +8,22 @@ import (
 // A clock that was ahead, and has been corrected, leaves stored times in the future. They would hold up retention and
 // compaction until their dates. So each is replaced, in memory, by a time that is certainly no earlier than the true
 // one. Nothing is rewritten on disk, because it may be the present clock that is wrong.
+//
+// The opposite fault, a clock that was behind, is handled by the Correct methods of package clock. They move a time
+// that such a clock has stored forward, and every stored time passes through them here.
+
+// skewTolerance is by how many milliseconds two clocks may differ before one of them counts as wrong.
+const skewTolerance = 60_000
 
 // datedAhead reports whether a stored time lies in the future.
-func datedAhead(stored, now int64) bool { return stored > now+warnAhead }
+func datedAhead(stored, now int64) bool { return stored > now+skewTolerance }
 
-// futureTime remembers when a stored time was first seen to lie in the future.
+// futureTime remembers when a stored time was first seen to lie in the future. The event that it dates had happened by
+// then.
 type futureTime struct{ stored, seen int64 }
 
-// of returns the stored time, or if that lies in the future, the time at which this was first noticed.
-func (s *futureTime) of(stored, now int64) int64 {
+// effective returns the stored time, or if that lies in the future, the time at which this was first noticed.
+func (s *futureTime) effective(stored, now int64) int64 {
 	if !datedAhead(stored, now) {
 		return stored
 	}
@@ -38,19 +45,23 @@ type segmentTimes struct {
 // lastAppend returns the time of the last append to segments[0]. segments must reach to the log's end. If that time
 // lies in the future, it returns the time of a later append: the wal begins a new segment when the clock goes back.
 func (t *segmentTimes) lastAppend(segments []wal.SegmentInfo) int64 {
-	now := t.clock.Read()
-	if last := now.Correct(segments[0].LastAppend); !datedAhead(last, now.Now) {
+	reading := t.clock.Read()
+	if last := reading.Correct(segments[0].LastAppend); !datedAhead(last, reading.Now) {
 		return last
 	}
-	for i := 1; i < len(segments); i++ {
-		if last := now.Correct(segments[i].LastAppend); !datedAhead(last, now.Now) {
-			return min(now.Correct(segments[i].FirstAppend), last)
+	for _, later := range segments[1:] {
+		if last := reading.Correct(later.LastAppend); !datedAhead(last, reading.Now) {
+			return min(reading.Correct(later.FirstAppend), last)
 		}
 	}
-	return now.Correct(t.appendAhead.of(now.Correct(segments[len(segments)-1].LastAppend), now.Now))
+
+	// Nothing has been appended since the clock went back.
+	newest := reading.Correct(segments[len(segments)-1].LastAppend)
+	return reading.Correct(t.appendAhead.effective(newest, reading.Now))
 }
 
-// tombstonesSince returns the date from which the waiting tombstones age. The caller holds upkeepMu.
+// tombstonesSince returns the time from which delete.retention.ms counts for the tombstones that compaction has kept,
+// or 0 if there are none. The caller holds upkeepMu.
 func (co *Compactor) tombstonesSince(now int64) int64 {
 	m := co.store.meta.compacted
 	if m.tombstonesBelow == 0 {
@@ -60,10 +71,11 @@ func (co *Compactor) tombstonesSince(now int64) int64 {
 	history := co.store.cfg.Clock.History()
 	since := history.Correct(m.tombstonesSince, now)
 	if since != m.tombstonesSince && !history.Suspect() {
-		// The next slow start may show the same dates, and its correction would postpone these tombstones again.
+		// The clock was behind, and is right now. A machine that always boots in 1970 will show the same dates again,
+		// so each further correction would postpone these tombstones unless this one is stored.
 		co.saveTombstonesSince(min(since, now))
 	}
-	return history.Correct(co.tombstonesAhead.of(since, now), now)
+	return history.Correct(co.tombstonesAhead.effective(since, now), now)
 }
 
 // saveTombstonesSince stores a corrected date. If that fails, the next compaction tries again.

@@ -8,8 +8,8 @@ import (
 	"github.com/vivarium-go/vivarium/wal"
 )
 
-// An append must change the log and the state together, or neither. Invariant: the state has only batches that the log
-// has (K22).
+// An append must change both the log and the state that is derived from it (epochs, producers, transactions), or
+// neither. Invariant: the state has only batches that the log has (K22).
 //
 //  1. A leader checks each batch against its producer, and assigns offsets. A follower checks offsets and epochs. Both
 //     only fill scratch space.
@@ -31,17 +31,18 @@ func (p *Partition) AppendAsLeader(epoch int32, in Inspected, now int64) (Append
 	res, err := p.appendLeading(epoch, &in, now)
 	end := p.live.leo.Load()
 	p.store.changeMu.unlock()
-	if err == nil && !res.Duplicate {
-		p.advanceRelaxed(s, end)
+	if err != nil || res.Duplicate {
+		return res, err
 	}
-	return res, err
+	p.advanceRelaxed(s, end)
+	return res, nil
 }
 
 // appendLeading does the work of AppendAsLeader. The caller holds changeMu.
 func (p *Partition) appendLeading(epoch int32, in *Inspected, now int64) (Appended, error) {
 	s := in.settings
 	res := Appended{LogAppendTime: -1, LogStart: p.live.logStart.Load()}
-	if err := p.checkRole("append", epoch, true); err != nil {
+	if err := p.checkRole("append", epoch, asLeader); err != nil {
 		return res, err
 	}
 
@@ -55,7 +56,7 @@ func (p *Partition) appendLeading(epoch int32, in *Inspected, now int64) (Append
 		res.Duplicate = true
 		return res, nil
 	}
-	return res, p.write(s, now, false)
+	return res, p.write(s, now, syncInBackground)
 }
 
 // assignOffsets checks each batch, skips duplicates, gives the others their offsets, and puts them into p.headers and
@@ -75,13 +76,7 @@ func (p *Partition) assignOffsets(in *Inspected, epoch int32, now int64, res *Ap
 
 		base := next
 		if h.IsIdempotent() {
-			q := p.staged.find(p.live.state.producers, h.ProducerID)
-			v, was, err := q.check(&h)
-			if v == fresh {
-				if err := p.Txns.check(q, &h, in.guard); err != nil {
-					return err
-				}
-			}
+			v, was, err := p.checkProducer(&h, in.guard)
 			if err != nil {
 				return err
 			}
@@ -105,7 +100,7 @@ func (p *Partition) assignOffsets(in *Inspected, epoch int32, now int64, res *Ap
 		if h, err = batch.ParseHeader(b); err != nil { // the offsets may overflow
 			return err
 		}
-		if h.IsIdempotent() && len(rest) > 0 {
+		if h.IsIdempotent() && len(rest) > 0 { // the producer's next batch is checked against this one
 			p.staged.add(p.live.state.producers, &h)
 		}
 
@@ -120,9 +115,47 @@ func (p *Partition) assignOffsets(in *Inspected, epoch int32, now int64, res *Ap
 	return nil
 }
 
-// write appends p.records to the log, applies them to the state, and requests a sync if one is due. With syncNow, it
-// syncs on the caller's goroutine where it can. now is the time in milliseconds, or timeUnknown.
-func (p *Partition) write(s *Settings, now int64, syncNow bool) error {
+// checkProducer checks an idempotent batch against its producer's sequence and transaction. For a duplicate it returns
+// the earlier batch. If both checks fail, the transaction's error takes precedence.
+func (p *Partition) checkProducer(h *batch.Header, guard uint64) (verdict, sequenceRange, error) {
+	known := p.staged.find(p.live.state.producers, h.ProducerID)
+	v, was, sequenceErr := known.check(h)
+	if v == fresh {
+		if err := p.Txns.check(known, h, guard); err != nil {
+			return v, was, err
+		}
+	}
+	return v, was, sequenceErr
+}
+
+// syncMode says how an append reaches the disk.
+type syncMode uint8
+
+const (
+	syncInBackground syncMode = iota // the flusher syncs the log, and then calls Partition.synced
+	syncInline                       // the appending goroutine syncs the log
+	// The other modes are for a topic that relaxes flush, between two of its syncs.
+	syncNewSegment // the flusher lists the newest segment in the manifest, and then calls Partition.synced
+	syncNothing
+)
+
+// chooseSync decides how the append that was just applied reaches the disk. survivesKill says that the next process
+// would find the newest segment. Even a topic that relaxes flush must wait for that before it acknowledges records.
+func (p *Partition) chooseSync(s *Settings, preferred syncMode, survivesKill bool) syncMode {
+	switch {
+	case s.durable() && survivesKill:
+		return preferred
+	case s.durable() || p.unsynced >= s.FlushMessages:
+		return syncInBackground
+	case !survivesKill:
+		return syncNewSegment
+	}
+	return syncNothing
+}
+
+// write appends p.records to the log, applies them to the state, and starts a sync if one is due. preferred is
+// syncInBackground or syncInline. now is the time in milliseconds, or timeUnknown.
+func (p *Partition) write(s *Settings, now int64, preferred syncMode) error {
 	size := 0
 	for i := range p.records {
 		size += len(p.records[i].Payload)
@@ -142,49 +175,55 @@ func (p *Partition) write(s *Settings, now int64, syncNow bool) error {
 		return p.store.failUnlessExhausted(err)
 	}
 
-	// Even a topic that does not sync each append must wait until the next process would find the newest segment.
-	sync := s.durable()
 	survivesKill := l.Kept()
 	p.live.mu.Lock()
-	st := p.live.state
-	p.Txns.forgetReplicatedLocked()
-	for i := range p.headers {
-		if err := st.apply(&p.headers[i], p.records[i].Payload); err != nil {
-			p.live.mu.Unlock()
-			return p.store.fail(err) // the caller has checked the batch, so the log and the state differ now
-		}
-		p.Txns.guards.batchAppended(&p.headers[i])
-		p.unsynced += int64(p.headers[i].Count)
+	if err := p.applyLocked(int64(size)); err != nil {
+		p.live.mu.Unlock()
+		return p.store.fail(err) // the caller has checked the batch, so the log and the state differ now
 	}
-	end := st.end
-	p.live.leo.Store(end)
-	p.Checkpoints.appended(int64(size))
-	p.Retention.appended(int64(size))
-
-	if !sync && p.unsynced >= s.FlushMessages {
-		sync = true
-	}
-	syncNow = syncNow && s.durable() && survivesKill
-	if !syncNow && (sync || !survivesKill) {
+	end := p.live.state.end
+	mode := p.chooseSync(s, preferred, survivesKill)
+	if mode == syncInBackground || mode == syncNewSegment {
 		p.pendingSyncs.push(end)
-	}
-	if sync {
-		p.unsynced = 0
 	}
 	p.live.mu.Unlock()
 
 	clear(p.records) // they point into the caller's buffer
-	switch {
-	case syncNow:
+	return p.startSync(l, mode, end)
+}
+
+// applyLocked applies p.records, which have size bytes, to the state, and publishes the new log end.
+func (p *Partition) applyLocked(size int64) error {
+	st := p.live.state
+	p.Txns.forgetReplicatedLocked()
+	for i := range p.headers {
+		if err := st.apply(&p.headers[i], p.records[i].Payload); err != nil {
+			return err
+		}
+		p.Txns.guards.batchAppended(&p.headers[i])
+		p.unsynced += int64(p.headers[i].Count)
+	}
+	p.live.leo.Store(st.end)
+	p.Checkpoints.appended(size)
+	p.Retention.appended(size)
+	return nil
+}
+
+// startSync carries out a syncMode for the records below end.
+func (p *Partition) startSync(l *wal.Log, mode syncMode, end int64) error {
+	switch mode {
+	case syncInline:
+		p.unsynced = 0
 		if err := l.Sync(); err != nil {
 			return p.store.fail(err)
 		}
 		p.live.mu.Lock()
 		p.syncedEnd.Store(end)
 		p.live.mu.Unlock()
-	case sync:
+	case syncInBackground:
+		p.unsynced = 0
 		l.SyncAsync(p.onSynced)
-	case !survivesKill:
+	case syncNewSegment:
 		l.KeepAsync(p.onSynced)
 	}
 	return nil
@@ -197,16 +236,16 @@ func (p *Partition) write(s *Settings, now int64, syncNow bool) error {
 // compacted. Only the first batch of an empty log may begin earlier, because the leader's log start may lie inside a
 // batch (KIP-107). Other errors are those of AppendAsLeader.
 func (p *Partition) AppendAsFollower(epoch int32, records []byte) (int64, error) {
-	return p.appendCopy(epoch, records, false)
+	return p.appendCopy(epoch, records, syncInBackground)
 }
 
 // AppendAsFollowerNow is like AppendAsFollower, for a caller that would only wait for the sync. It usually syncs on the
 // caller's goroutine. SyncedEnd has then advanced on return, and OnSynced is not called.
 func (p *Partition) AppendAsFollowerNow(epoch int32, records []byte) (int64, error) {
-	return p.appendCopy(epoch, records, true)
+	return p.appendCopy(epoch, records, syncInline)
 }
 
-func (p *Partition) appendCopy(epoch int32, records []byte, syncNow bool) (int64, error) {
+func (p *Partition) appendCopy(epoch int32, records []byte, preferred syncMode) (int64, error) {
 	for rest := records; len(rest) > 0; {
 		h, b, after, err := batch.Cut(rest)
 		if errors.Is(err, batch.ErrPartial) {
@@ -224,18 +263,19 @@ func (p *Partition) appendCopy(epoch int32, records []byte, syncNow bool) (int64
 
 	s := p.store.settings.Load()
 	p.store.changeMu.lock()
-	err := p.appendFollowing(epoch, records, s, syncNow)
+	err := p.appendFollowing(epoch, records, s, preferred)
 	end := p.live.leo.Load()
 	p.store.changeMu.unlock()
-	if err == nil && len(records) > 0 {
-		p.advanceRelaxed(s, end)
+	if err != nil || len(records) == 0 {
+		return end, err
 	}
-	return end, err
+	p.advanceRelaxed(s, end)
+	return end, nil
 }
 
 // appendFollowing does the work of AppendAsFollower. The caller holds changeMu.
-func (p *Partition) appendFollowing(epoch int32, records []byte, s *Settings, syncNow bool) error {
-	if err := p.checkRole("replicate", epoch, false); err != nil {
+func (p *Partition) appendFollowing(epoch int32, records []byte, s *Settings, preferred syncMode) error {
+	if err := p.checkRole("replicate", epoch, asFollower); err != nil {
 		return err
 	}
 	if len(records) == 0 {
@@ -278,7 +318,7 @@ func (p *Partition) appendFollowing(epoch int32, records []byte, s *Settings, sy
 		p.headers = append(p.headers, h)
 		p.records = append(p.records, wal.Record{Key: uint64(h.BaseOffset), Payload: b})
 	}
-	return p.write(s, timeUnknown, syncNow)
+	return p.write(s, timeUnknown, preferred)
 }
 
 // restartAt lets an empty log begin at an offset below its log start.

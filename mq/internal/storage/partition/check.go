@@ -15,20 +15,12 @@ import (
 // changes nothing. replicated is the high watermark that the broker has saved, which the log must reach; 0 if unknown.
 func Check(fsys vfs.FS, dir string, replicated int64, checked func(path, summary string, err error)) {
 	name := filepath.Join(dir, metaFile)
-	b, _, err := readMetaFile(fsys, dir, [16]byte{})
-	var m meta
-	if err == nil {
-		m, err = decodeMeta(b)
-	}
+	m, err := checkMeta(fsys, dir)
 	checked(name, "", err)
 
 	for _, base := range []string{stateFile, oldStateFile} {
 		name := filepath.Join(dir, base)
-		b, err := vfs.ReadFile(fsys, name, stateFileMax)
-		if err == nil {
-			_, err = decodeState(b)
-		}
-		if !errors.Is(err, fs.ErrNotExist) {
+		if err := checkFile(fsys, name, errorOf(decodeState)); !errors.Is(err, fs.ErrNotExist) {
 			checked(name, "", err)
 		}
 	}
@@ -47,10 +39,37 @@ func Check(fsys vfs.FS, dir string, replicated int64, checked func(path, summary
 	}
 	name = filepath.Join(dir, logDir)
 	summary, end, err := checkLog(fsys, name)
-	if end = max(end, m.logStart); err == nil && end < replicated {
+	end = max(end, m.logStart)
+	if endsEarly := err == nil && end < replicated; endsEarly {
 		err = fmt.Errorf("%w: the log ends at offset %d, and has had records up to %d", ErrCorrupt, end, replicated)
 	}
 	checked(name, summary, err)
+}
+
+// checkMeta reads the meta file of a partition of any topic.
+func checkMeta(fsys vfs.FS, dir string) (meta, error) {
+	b, _, err := readMetaFile(fsys, dir, [16]byte{})
+	if err != nil {
+		return meta{}, err
+	}
+	return decodeMeta(b)
+}
+
+// checkFile returns why a file cannot be read or decoded.
+func checkFile(fsys vfs.FS, name string, decode func([]byte) error) error {
+	b, err := vfs.ReadFile(fsys, name, stateFileMax)
+	if err != nil {
+		return err
+	}
+	return decode(b)
+}
+
+// errorOf turns a decoder into a function that only validates.
+func errorOf[T any](decode func([]byte) (T, error)) func([]byte) error {
+	return func(b []byte) error {
+		_, err := decode(b)
+		return err
+	}
 }
 
 // checkLog returns the report on a partition's log, and the offset after its last batch.
@@ -77,10 +96,10 @@ func checkLog(fsys vfs.FS, dir string) (summary string, end int64, _ error) {
 		return summary, int64(l.Next()), nil
 	}
 	for r, err := range l.All(last) {
-		var h batch.Header
-		if err == nil {
-			h, err = batch.Check(r.Payload)
+		if err != nil {
+			return summary, 0, err
 		}
+		h, err := batch.Check(r.Payload)
 		if err != nil {
 			return summary, 0, err
 		}

@@ -38,16 +38,19 @@ func (p *Partition) Close() error {
 	if failed != nil || !p.store.dirty.Load() {
 		return failed
 	}
-	if err := p.Checkpoints.writeLast(); err != nil {
+	if err := p.Checkpoints.writeAtClose(); err != nil {
 		return err
 	}
 
 	m := p.store.meta
-	m.dirty, m.end, m.logStart = false, p.live.state.end, p.live.logStart.Load()
+	m.dirty = false
+	m.end = p.live.state.end
+	m.logStart = p.live.logStart.Load()
 	if err := vfs.WriteFile(p.store.cfg.FS, p.store.dir.path(metaFile), m.encode()); err != nil {
 		return err
 	}
-	// A crash may bring newFile back. That is harmless, since only the dirty flag and the end have changed.
+	// newFile lets Open derive a torn meta file (first_meta.go). Its removal needs no sync: while it exists, the meta
+	// file differs from the derived one only in the dirty flag and the end.
 	return removeFile(p.store.cfg.FS, p.store.dir.path(newFile))
 }
 

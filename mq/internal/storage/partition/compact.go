@@ -49,14 +49,15 @@ type Compactor struct {
 func (co *Compactor) Compact(now, upTo int64, pace func(bytes int) error) (removed int, err error) {
 	co.store.compactMu.lock()
 	defer co.store.compactMu.unlock()
-	if removed, err = co.compact(now, upTo, pace, true); errors.Is(err, errCannotSort) {
-		return co.compact(now, upTo, pace, false)
+	removed, err = co.compact(now, upTo, pace, (*compaction).findSuperseded)
+	if errors.Is(err, errCannotSort) {
+		return co.compact(now, upTo, pace, (*compaction).findSupersededInMemory)
 	}
 	return removed, err
 }
 
-// compact makes one run. If sorts is false, the run covers only as many keys as fit into a table in memory.
-func (co *Compactor) compact(now, upTo int64, pace func(bytes int) error, sorts bool) (removed int, err error) {
+// compact makes one run, which reads the keys with findSuperseded.
+func (co *Compactor) compact(now, upTo int64, pace func(bytes int) error, findSuperseded func(*compaction) error) (removed int, err error) {
 	c, err := co.plan(now, upTo)
 	if c == nil || err != nil {
 		return 0, err
@@ -74,7 +75,7 @@ func (co *Compactor) compact(now, upTo int64, pace func(bytes int) error, sorts 
 	defer r.Abort()
 
 	c.limitToSegments(r.Segments())
-	if err := c.findSuperseded(sorts); err != nil {
+	if err := findSuperseded(c); err != nil {
 		return 0, err
 	}
 	if err := c.copyTo(r); err != nil {
@@ -88,11 +89,11 @@ func (co *Compactor) compact(now, upTo int64, pace func(bytes int) error, sorts 
 	return c.removed, err
 }
 
-// plan returns nil if there is nothing to do yet.
+// plan prepares a run, and seals the active segment if that is old. It returns nil if there is nothing to do yet.
 func (co *Compactor) plan(now, upTo int64) (*compaction, error) {
 	s := co.store.settings.Load()
 	unusedAndEmpty := co.store.log.Load() == nil && co.live.leo.Load() == co.live.logStart.Load()
-	if !s.Compacts || co.pins.lowest() != math.MaxInt64 || unusedAndEmpty {
+	if !s.Compacts || co.pins.any() || unusedAndEmpty {
 		return nil, nil
 	}
 
@@ -118,12 +119,15 @@ func (co *Compactor) plan(now, upTo int64) (*compaction, error) {
 		return nil, err
 	}
 	// Expired tombstones may be in the active segment after a restart, because a Roll is not durable.
-	if err := co.times.endOldSegment(l, s, now, max(overdue, expiredBelow)); err != nil {
+	if err := co.times.rollIfDue(l, s, now, max(overdue, expiredBelow)); err != nil {
 		return nil, err
 	}
 
 	upTo = co.lastStable(upTo)
-	c := &compaction{dir: &co.store.dir, closed: co.store.isClosed, log: l, settings: s, progressBefore: co.store.meta.compacted, now: now, expiredBelow: expiredBelow, epoch: noEpoch - 1}
+	c := &compaction{
+		dir: &co.store.dir, closed: co.store.isClosed, log: l, settings: s,
+		progressBefore: co.store.meta.compacted, now: now, expiredBelow: expiredBelow, epoch: beforeFirstBatch,
+	}
 	co.live.mu.Lock()
 	c.lastBase = co.live.state.lastBatchOffset
 	c.end = co.live.state.end
@@ -134,12 +138,14 @@ func (co *Compactor) plan(now, upTo int64) (*compaction, error) {
 
 	co.live.mu.Lock()
 	defer co.live.mu.Unlock()
-	c.gen, c.lastBatches, c.txns = co.live.generation, newLastBatches(co.live.state.producers, c.to), newTxnCleaner(co.live.state, c.to, upTo)
+	c.gen = co.live.generation
+	c.lastBatches = newLastBatches(co.live.state.producers, c.to)
+	c.txns = newTxnCleaner(co.live.state, c.to, upTo)
 	return c, nil
 }
 
-// commit swaps the replacement in. The meta file gets the removed tombstones before the swap, and the
-// progress after it, so that a crash in between errs on the safe side.
+// commit swaps the replacement in, unless the log was truncated since plan. It stores the run's progress last, so that
+// a crash only makes the next run repeat work.
 func (co *Compactor) commit(c *compaction, r *wal.Replacement) error {
 	co.store.upkeepMu.lock()
 	defer co.store.upkeepMu.unlock()
@@ -155,20 +161,8 @@ func (co *Compactor) commit(c *compaction, r *wal.Replacement) error {
 		return nil
 	}
 
-	m := co.store.meta
 	if c.removed > 0 {
-		if c.erased > m.erased {
-			m.erased = c.erased
-			if err := co.store.writeMeta(m); err != nil {
-				return err
-			}
-		}
-		if c.erased > 0 {
-			if err := co.endInheritedTxns(); err != nil {
-				return err
-			}
-		}
-		if err := co.forgetAborted(c.txns.removedAborts); err != nil {
+		if err := co.prepareSwap(c); err != nil {
 			return err
 		}
 
@@ -188,6 +182,29 @@ func (co *Compactor) commit(c *compaction, r *wal.Replacement) error {
 		co.store.notifyDiscard()
 	}
 
+	return co.saveProgress(c)
+}
+
+// prepareSwap updates the files beside the log for the tombstones and markers that the run removes. After a crash those
+// files may report a removal that has not happened, but they never miss one.
+func (co *Compactor) prepareSwap(c *compaction) error {
+	if m := co.store.meta; c.erased > m.erased {
+		m.erased = c.erased
+		if err := co.store.writeMeta(m); err != nil {
+			return err
+		}
+	}
+	if c.erased > 0 {
+		if err := co.endInheritedTxns(); err != nil {
+			return err
+		}
+	}
+	return co.forgetAborted(c.txns.removedAborts)
+}
+
+// saveProgress stores how far the log is compacted, and which tombstones now wait for delete.retention.ms.
+func (co *Compactor) saveProgress(c *compaction) error {
+	m := co.store.meta
 	m.compactedBelow = max(m.compactedBelow, c.keysScannedTo)
 	// One range of tombstones waits for its expiry at a time. If none waits now, those that this run has kept are next.
 	if c.expiredBelow > 0 || m.tombstonesBelow == 0 {
@@ -202,7 +219,7 @@ func (co *Compactor) commit(c *compaction, r *wal.Replacement) error {
 		return err
 	}
 	// A checkpoint that ends within the replaced segments no longer matches the log.
-	return co.checkpoints.writeIfGrownBy(1)
+	return co.checkpoints.writeIfGrownBy(anyChange)
 }
 
 // updateLastBatch gives the state the checksum that the log's last batch has after a compaction, and makes a checkpoint
@@ -210,7 +227,7 @@ func (co *Compactor) commit(c *compaction, r *wal.Replacement) error {
 func (co *Compactor) updateLastBatch(c *compaction) {
 	co.store.changeMu.lock()
 	defer co.store.changeMu.unlock()
-	co.checkpoints.makeDue()
+	co.checkpoints.markChanged()
 	co.live.mu.Lock()
 	defer co.live.mu.Unlock()
 	if c.lastBase < c.to && co.live.state.lastBatchOffset == c.lastBase {
@@ -230,9 +247,9 @@ func (co *Compactor) forgetAborted(markers []int64) error {
 	co.live.state.txns.forgetAborted(markers)
 	co.live.abortedForgetCount++
 	co.live.mu.Unlock()
-	co.checkpoints.makeDue()
+	co.checkpoints.markChanged()
 	co.store.changeMu.unlock()
-	return co.checkpoints.files.dropAbove(-1)
+	return co.checkpoints.files.dropAll()
 }
 
 // CaughtUp tells the log of a follower that it has copied batches which the leader got some time ago.
@@ -256,8 +273,8 @@ func (co *Compactor) overdueByTimestamp(l *wal.Log, lagMax, now int64) (int64, e
 	co.live.mu.Lock()
 	at := position{co.live.generation, co.store.meta.compactedBelow}
 	co.live.mu.Unlock()
-	inherited := min(co.caughtUpEnd.Load(), co.live.leo.Load())
-	if lagMax <= 0 || at.offset >= inherited {
+	caughtUpEnd := min(co.caughtUpEnd.Load(), co.live.leo.Load())
+	if lagMax <= 0 || at.offset >= caughtUpEnd {
 		return 0, nil
 	}
 
@@ -269,7 +286,7 @@ func (co *Compactor) overdueByTimestamp(l *wal.Log, lagMax, now int64) (int64, e
 		if err != nil {
 			return 0, err
 		}
-		*d = firstDirty{at, true, h.MaxTimestamp}
+		*d = firstDirty{at: at, known: true, timestamp: h.MaxTimestamp}
 		if d.timestamp == batch.NoTimestamp {
 			d.timestamp = math.MaxInt64
 		}
@@ -277,7 +294,7 @@ func (co *Compactor) overdueByTimestamp(l *wal.Log, lagMax, now int64) (int64, e
 	if co.firstDirty.timestamp > now-lagMax {
 		return 0, nil
 	}
-	return inherited, nil
+	return caughtUpEnd, nil
 }
 
 // DirtyBytes is the size of the full segments that wait to be compacted.

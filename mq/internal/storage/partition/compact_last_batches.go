@@ -6,9 +6,14 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/batch"
 )
 
-// lastBatches finds each producer's last windowLen batches below some offset, whose headers compaction must keep. The
-// state's own windows are not enough: they may be filled with uncommitted batches, and after a truncation the earlier
-// ones count again. Both maps hold ascending base offsets by producer id.
+// lastBatches finds each producer's last windowLen batches below some offset. Compaction must keep their headers, so
+// that a replay of the log still recognizes the producer's retries.
+//
+// The log's state has a window of each producer's newest batches, which usually tells. But a window may be filled with
+// batches above the offset. A truncation may remove those, and then the earlier batches count again. For such a
+// producer the caller scans the log, and passes each batch to see.
+//
+// Both maps hold ascending base offsets by producer id.
 type lastBatches struct {
 	fromState map[int64][]int64 // taken from the state
 	fromLog   map[int64][]int64 // collected from the log, for the producers whose windows do not reach back far enough
@@ -16,7 +21,7 @@ type lastBatches struct {
 
 // newLastBatches takes what the state knows of the batches below to.
 func newLastBatches(producers map[int64]*producer, to int64) lastBatches {
-	h := lastBatches{fromState: map[int64][]int64{}, fromLog: map[int64][]int64{}}
+	lb := lastBatches{fromState: map[int64][]int64{}, fromLog: map[int64][]int64{}}
 	for id, p := range producers {
 		var below []int64
 		for _, w := range p.window[:p.batchCount] {
@@ -25,27 +30,27 @@ func newLastBatches(producers map[int64]*producer, to int64) lastBatches {
 			}
 		}
 		if p.batchCount == windowLen && len(below) < windowLen {
-			h.fromLog[id] = nil
+			lb.fromLog[id] = nil
 		} else {
-			h.fromState[id] = below
+			lb.fromState[id] = below
 		}
 	}
-	return h
+	return lb
 }
 
 // see takes the next batch of the log.
-func (h lastBatches) see(b *batch.Header) {
-	if last, ok := h.fromLog[b.ProducerID]; ok && b.BaseSequence >= 0 { // a marker has no sequence to remember
+func (lb lastBatches) see(b *batch.Header) {
+	if last, ok := lb.fromLog[b.ProducerID]; ok && b.BaseSequence >= 0 { // a marker has no sequence to remember
 		if len(last) == windowLen {
 			last = slices.Delete(last, 0, 1)
 		}
-		h.fromLog[b.ProducerID] = append(last, b.BaseOffset)
+		lb.fromLog[b.ProducerID] = append(last, b.BaseOffset)
 	}
 }
 
 // incomplete reports whether some producer needs batches from before those that were seen.
-func (h lastBatches) incomplete() bool {
-	for _, last := range h.fromLog {
+func (lb lastBatches) incomplete() bool {
+	for _, last := range lb.fromLog {
 		if len(last) < windowLen {
 			return true
 		}
@@ -53,24 +58,24 @@ func (h lastBatches) incomplete() bool {
 	return false
 }
 
-// older returns an empty lastBatches for the same open producers, to scan an earlier part of the log.
-func (h lastBatches) older() lastBatches {
+// older returns an empty lastBatches for the producers in fromLog, to scan an earlier part of the log.
+func (lb lastBatches) older() lastBatches {
 	o := lastBatches{fromLog: map[int64][]int64{}}
-	for id := range h.fromLog {
+	for id := range lb.fromLog {
 		o.fromLog[id] = nil
 	}
 	return o
 }
 
 // prepend adds the batches that older has seen.
-func (h lastBatches) prepend(older lastBatches) {
-	for id, last := range h.fromLog {
+func (lb lastBatches) prepend(older lastBatches) {
+	for id, last := range lb.fromLog {
 		all := slices.Concat(older.fromLog[id], last)
-		h.fromLog[id] = all[max(len(all)-windowLen, 0):]
+		lb.fromLog[id] = all[max(len(all)-windowLen, 0):]
 	}
 }
 
 // has reports whether a batch is among its producer's last ones.
-func (h lastBatches) has(b *batch.Header) bool {
-	return slices.Contains(h.fromState[b.ProducerID], b.BaseOffset) || slices.Contains(h.fromLog[b.ProducerID], b.BaseOffset)
+func (lb lastBatches) has(b *batch.Header) bool {
+	return slices.Contains(lb.fromState[b.ProducerID], b.BaseOffset) || slices.Contains(lb.fromLog[b.ProducerID], b.BaseOffset)
 }

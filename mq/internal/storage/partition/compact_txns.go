@@ -1,6 +1,7 @@
 package partition
 
 import (
+	"cmp"
 	"slices"
 
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/batch"
@@ -16,12 +17,18 @@ type txnCleaner struct {
 	aborted          map[int64][]abortedTxn // by producer, in order
 	lastMarkerOffset map[int64]int64        // each producer's last replicated marker, as far as it is known
 	knownProducers   map[int64]bool         // the state's producers, whose last markers a replay needs
-	keepsBatchOfTxn  map[int64]bool         // producers whose marker the copy has not reached yet; true if one of their batches stays
 	removedAborts    []int64                // the abort markers that are removed
+	// keepsBatchOfTxn has an entry for each producer whose transaction is being copied, until the copy reaches its
+	// marker. The entry is true if a batch of that transaction stays.
+	keepsBatchOfTxn map[int64]bool
 }
 
+// newTxnCleaner prepares for a compaction of the offsets below to. upTo is the last stable offset.
 func newTxnCleaner(st *state, to, upTo int64) txnCleaner {
-	c := txnCleaner{aborted: map[int64][]abortedTxn{}, lastMarkerOffset: map[int64]int64{}, knownProducers: map[int64]bool{}, keepsBatchOfTxn: map[int64]bool{}}
+	c := txnCleaner{
+		aborted: map[int64][]abortedTxn{}, lastMarkerOffset: map[int64]int64{},
+		knownProducers: map[int64]bool{}, keepsBatchOfTxn: map[int64]bool{},
+	}
 	for _, a := range st.txns.aborted {
 		if a.First < to {
 			c.aborted[a.Producer] = append(c.aborted[a.Producer], a)
@@ -46,7 +53,7 @@ func (c *txnCleaner) see(h *batch.Header) {
 // abortedTxnOf returns the aborted transaction that a batch is part of, or that a marker ends.
 func (c *txnCleaner) abortedTxnOf(h *batch.Header) (abortedTxn, bool) {
 	all := c.aborted[h.ProducerID]
-	i, _ := slices.BinarySearchFunc(all, h.BaseOffset, func(a abortedTxn, at int64) int { return int(min(max(a.marker-at, -1), 1)) })
+	i, _ := slices.BinarySearchFunc(all, h.BaseOffset, func(a abortedTxn, at int64) int { return cmp.Compare(a.marker, at) })
 	if i == len(all) || !h.IsTransactional() || h.BaseOffset < all[i].First {
 		return abortedTxn{}, false
 	}

@@ -17,7 +17,7 @@ import (
 //
 //  1. plan chooses the segments. Those that no earlier run has covered are called dirty.
 //  2. findSuperseded reads the keys, and finds the last record of each.
-//  3. copyTo writes the records that stay to new segments.
+//  3. copyTo writes the records that stay to new segments (compaction_copy.go).
 
 const (
 	// compactFewKeys is how many new keys a compaction keeps in a table. For more, sorting is quicker.
@@ -48,8 +48,8 @@ type compaction struct {
 	keysScannedTo int64 // the keys are known up to here
 	expiredBelow  int64 // tombstones below this offset are removed
 
-	// scanKeys fills latest with the offset of each new key's last record. sortKeys fills sorted with the superseded
-	// records instead.
+	// The first pass leaves its result in one of two forms. scanKeys fills latest with the offset of each dirty key's
+	// last record. sortKeys numbers all records in log order, and fills sorted with the numbers of the superseded ones.
 	latest           map[superseded.Hash]int64
 	hasher           superseded.Hasher
 	sorted           superseded.Set
@@ -66,7 +66,8 @@ type compaction struct {
 	section, records, packed, out []byte // scratch
 }
 
-// plan chooses the segments, and reports whether compaction is due.
+// plan chooses the sealed and synced segments below upTo, and reports whether compaction is due. overdue says that
+// max.compaction.lag.ms has passed according to the records' timestamps.
 func (c *compaction) plan(segments []wal.SegmentInfo, times *segmentTimes, upTo int64, overdue bool) bool {
 	if len(segments) == 0 {
 		return false
@@ -117,11 +118,11 @@ func (c *compaction) each(from int64, fn func(h *batch.Header, b []byte) (bool, 
 	return eachBatch(c.log, Range{from, c.to}, c.closed, c.pace, fn)
 }
 
+// findSupersededInMemory is the fallback after errCannotSort. It covers only as many keys as fit into a table.
+func (c *compaction) findSupersededInMemory() error { return c.scanKeys(compactKeysMax) }
+
 // findSuperseded reads the keys: into a table if they are few, and otherwise by sorting them.
-func (c *compaction) findSuperseded(sorts bool) error {
-	if !sorts {
-		return c.scanKeys(compactKeysMax)
-	}
+func (c *compaction) findSuperseded() error {
 	if err := c.scanKeys(compactFewKeys); err != nil || c.keysScannedTo == c.to {
 		return err
 	}
@@ -135,7 +136,8 @@ func (c *compaction) findSuperseded(sorts bool) error {
 // scanKeys finds each key's last record in the uncompacted part, until it has keysMax. In the compacted part every key
 // is unique.
 func (c *compaction) scanKeys(keysMax int) error {
-	c.latest, c.hasher = map[superseded.Hash]int64{}, superseded.NewHasher()
+	c.latest = map[superseded.Hash]int64{}
+	c.hasher = superseded.NewHasher()
 	c.keysScannedTo = c.to
 	dirty := max(c.progressBefore.compactedBelow, c.from)
 	err := c.each(dirty, func(h *batch.Header, b []byte) (bool, error) {
@@ -157,10 +159,14 @@ func (c *compaction) scanKeys(keysMax int) error {
 	if err != nil || dirty == c.from || !c.lastBatches.incomplete() {
 		return err
 	}
+	return c.findLastBatchesBelow(dirty)
+}
 
+// findLastBatchesBelow reads the compacted part, for the producers that have too few batches from the offset dirty on.
+func (c *compaction) findLastBatchesBelow(dirty int64) error {
 	older := c.lastBatches.older()
-	err = c.each(c.from, func(h *batch.Header, _ []byte) (bool, error) {
-		if h.BaseOffset >= dirty { // it follows a gap, and has been seen above
+	err := c.each(c.from, func(h *batch.Header, _ []byte) (bool, error) {
+		if h.BaseOffset >= dirty { // the batch follows a gap, and scanKeys has seen it
 			return false, nil
 		}
 		older.see(h)
@@ -191,7 +197,7 @@ func (c *compaction) sortKeys() error {
 			for r := batch.NewReader(*h, section); r.Next(); {
 				key := r.Record().Key
 				if aborted {
-					key = nil
+					key = nil // the record gets its number, but supersedes nothing
 				}
 				if err := finder.Add(key); err != nil {
 					return false, err
@@ -237,140 +243,4 @@ func (c *compaction) limitToSegments(segments []wal.SegmentInfo) {
 		}
 	}
 	c.from = int64(segments[0].First)
-}
-
-// copyTo fills the replacement with what stays.
-func (c *compaction) copyTo(r *wal.Replacement) error {
-	splits := splitsByAge(r.Segments(), c.settings.Compaction.MergeSpan)
-	return c.each(c.from, func(h *batch.Header, b []byte) (bool, error) {
-		for ; len(splits) > 0 && h.BaseOffset >= splits[0]; splits = splits[1:] {
-			r.Roll()
-		}
-
-		b = c.reduce(h, b)
-		c.txns.noteCopied(h, b != nil)
-		if b == nil {
-			return true, nil
-		}
-		if h.BaseOffset == c.lastBase {
-			kept, err := batch.ParseHeader(b)
-			if err != nil {
-				return false, err
-			}
-			c.lastCRC = kept.CRC
-		}
-		return true, r.Append(wal.Record{Key: uint64(h.BaseOffset), Payload: b})
-	})
-}
-
-// splitsByAge returns the first offsets of the segments that must not be merged with those before them, because the
-// appends would span more than span milliseconds. With a span of 0 there are none.
-func splitsByAge(segments []wal.SegmentInfo, span int64) (splits []int64) {
-	since := segments[0].FirstAppend
-	for _, s := range segments[1:] {
-		if span > 0 && s.LastAppend-since > span {
-			splits = append(splits, int64(s.First))
-			since = s.FirstAppend
-		}
-	}
-	return splits
-}
-
-// reduce returns a batch without the removed records, or nil to remove the whole batch.
-func (c *compaction) reduce(h *batch.Header, b []byte) []byte {
-	needsHeader := h.LeaderEpoch != c.epoch || c.lastBatches.has(h) || h.BaseOffset == c.lastBase
-	if h.BaseOffset >= c.keysScannedTo && h.BaseSequence >= 0 {
-		needsHeader = true // lastBatches has not seen it, and it may be among its producer's last ones
-	}
-	c.epoch = h.LeaderEpoch
-	if h.IsControl() && !needsHeader && c.dropsMarker(h) {
-		return nil
-	}
-
-	section, ok := c.unpack(h, b)
-	if !ok {
-		return b
-	}
-	before, keeps := c.removed, c.keeps
-	if c.txns.isAborted(h) {
-		keeps = c.drops
-	}
-	records, n, latest, err := batch.Retain(c.records[:0], h, section, keeps)
-	c.records = records
-	switch {
-	case err != nil:
-		c.removed = before
-		return b
-	case n == 0 && !needsHeader:
-		return nil
-	case n == h.Count:
-		return b
-	}
-
-	use := batch.None
-	if n > 0 && h.Codec() != batch.None {
-		packed, err := codec.Compress(c.packed[:0], records, h.Codec(), 0)
-		c.packed = packed
-		if err == nil && len(packed) < len(records) {
-			use = h.Codec()
-			records = packed
-		}
-	}
-	c.out = batch.AppendReduced(c.out[:0], *h, records, use, n, latest)
-	return c.out
-}
-
-// keeps reports whether a record stays.
-func (c *compaction) keeps(rec *batch.Record) bool {
-	number := c.nextRecordNumber
-	c.nextRecordNumber++
-	if rec.Key == nil {
-		return true
-	}
-	if c.sorted.Has(number) || (c.latest != nil && c.latest[c.hasher.Hash(rec.Key)] > rec.Offset) {
-		c.removed++
-		return false
-	}
-
-	if rec.Value != nil || rec.Offset >= c.keysScannedTo {
-		return true
-	}
-	// Kafka never removes a log's last record, and some clients read until they see it. Only max.compaction.lag.ms
-	// overrides that.
-	if rec.Offset == c.end-1 && c.settings.Compaction.LagMax <= 0 {
-		return true
-	}
-	if rec.Offset < c.expiredBelow {
-		c.removed++
-		c.erased = rec.Offset + 1
-		return false
-	}
-	c.keptTombstones = true
-	return true
-}
-
-// drops takes the place of keeps for the records of aborted transactions, and removes them all.
-func (c *compaction) drops(*batch.Record) bool {
-	c.nextRecordNumber++
-	c.removed++
-	return false
-}
-
-// dropsMarker decides whether a marker is removed, and counts it if so.
-func (c *compaction) dropsMarker(h *batch.Header) bool {
-	t := &c.txns
-	stays, begun := t.keepsBatchOfTxn[h.ProducerID]
-	if stays || (t.knownProducers[h.ProducerID] && t.lastMarkerOffset[h.ProducerID] <= h.BaseOffset) {
-		return false
-	}
-	if begun || h.BaseOffset >= c.expiredBelow {
-		c.keptTombstones = true
-		return false
-	}
-	if _, aborted := t.abortedTxnOf(h); aborted {
-		t.removedAborts = append(t.removedAborts, h.BaseOffset)
-	}
-	c.removed++
-	c.erased = h.BaseOffset + 1
-	return true
 }

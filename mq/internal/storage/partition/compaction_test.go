@@ -49,7 +49,7 @@ func TestCompactionOfABareLog(t *testing.T) {
 	require.True(t, c.plan(l.Segments(), nil, 5, false))
 	r, err := l.NewTailReplacement(0, 4)
 	require.NoError(t, err)
-	require.NoError(t, errors.Join(c.findSuperseded(false), c.copyTo(r), r.Commit()))
+	require.NoError(t, errors.Join(c.findSupersededInMemory(), c.copyTo(r), r.Commit()))
 
 	counts := map[int64]int32{}
 	require.NoError(t, c.each(0, func(h *batch.Header, _ []byte) (bool, error) {

@@ -15,11 +15,12 @@ const cursorsMax = 4
 // search.
 type cursor struct {
 	r    *wal.Reader
-	gen  uint64
-	next int64 // the base offset of the batch that r yields next
+	gen  uint64 // cursorCache.gen when the cursor was made
+	next int64  // the base offset of the batch that r yields next
 }
 
-// append extends dst by the next batch, if that has space bytes at most.
+// append extends dst by the next batch, if that has space bytes at most. With regions, the body of a long batch stays
+// in its file for sendfile: out then ends in undefined bytes of that length, and rest says where the body is.
 func (c *cursor) append(dst []byte, space int, regions bool) (out []byte, rest wal.Extent, key uint64, err error) {
 	if !regions {
 		out, key, err = c.r.AppendNext(dst, space)

@@ -40,17 +40,18 @@ type Integrity struct {
 // Damage returns the cause in the DamagedFile, or nil if there is no such file. err says that the file could not be
 // read.
 func (ig *Integrity) Damage() (cause, err error) {
-	err = ig.withDamageFile(func(fsys vfs.FS, name string) error {
-		text, err := vfs.ReadFile(fsys, name, smallFileMax)
-		if string(text) == salvagedText {
-			cause = ErrSalvaged
-		} else if err == nil || IsDamage(err) {
-			cause = fmt.Errorf("%w, as was found earlier: %q", ErrCorrupt, text)
-		}
+	var text []byte
+	err = ig.withDamageFile(func(fsys vfs.FS, name string) (err error) {
+		text, err = vfs.ReadFile(fsys, name, smallFileMax)
 		return err
 	})
-	if cause != nil || errors.Is(err, fs.ErrNotExist) {
-		return cause, nil
+	switch {
+	case string(text) == salvagedText:
+		return ErrSalvaged, nil
+	case err == nil, IsDamage(err):
+		return fmt.Errorf("%w, as was found earlier: %q", ErrCorrupt, text), nil
+	case errors.Is(err, fs.ErrNotExist):
+		return nil, nil
 	}
 	return nil, err
 }
@@ -87,14 +88,14 @@ func (ig *Integrity) SealDamage() error {
 		return err
 	}
 	l, err := ig.store.wal()
-	if err == nil {
-		err = l.Roll()
-	}
 	if err != nil {
 		return err
 	}
-	ig.checkpoints.unsettled.Add(1)
-	return ig.checkpoints.Settle()
+	if err := l.Roll(); err != nil {
+		return err
+	}
+	ig.checkpoints.recoveryBytes.Add(1) // forces the next call to act, even if nothing was appended
+	return ig.checkpoints.AdvanceRecoveryPoint()
 }
 
 // Scrub verifies about bytesMax of the log's files, from the batch at or after an offset on. It returns the offset at
@@ -136,44 +137,55 @@ func (ig *Integrity) rewriteDamagedFiles() error {
 		return ig.store.usable()
 	}
 
-	for _, f := range []struct {
-		name   string
-		needed bool
-		decode func([]byte) error
-		mend   func() error
-	}{
-		{metaFile, true, errorOf(decodeMeta), func() error { return ig.store.writeMeta(ig.store.meta) }},
-		{oldStateFile, false, errorOf(decodeState), func() error { return removeFile(ig.store.cfg.FS, ig.store.dir.path(oldStateFile)) }},
-		{stateFile, false, errorOf(decodeState), func() error {
-			ig.checkpoints.files.newestEnd = -1 // the damaged file must not replace the older checkpoint
-			return ig.checkpoints.files.write(ig.live.state.encode(), ig.live.state.end)
-		}},
-		{agesFile, false, errorOf(decodeAges), ig.ages.rewrite},
-		{inheritedFile, false, errorOf(decodeInherited), func() error { return ig.store.dir.saveInherited(ig.live.state.producersBelow(ig.live.logStart.Load())) }},
-	} {
-		b, err := vfs.ReadFile(ig.store.cfg.FS, ig.store.dir.path(f.name), stateFileMax)
-		if err == nil {
-			err = f.decode(b)
-		}
-		switch missing := errors.Is(err, fs.ErrNotExist); {
-		case missing && f.needed, IsDamage(err):
-			ig.store.cfg.Logger.Warn("a damaged file of a partition is written anew", "file", ig.store.dir.path(f.name), "err", err)
-			ig.store.changeMu.lock()
-			err = f.mend()
-			ig.store.changeMu.unlock()
-		case missing:
-			err = nil
-		}
-		if err != nil {
+	for _, f := range ig.sideFiles() {
+		if err := ig.rewriteIfDamaged(f); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-func errorOf[T any](decode func([]byte) (T, error)) func([]byte) error {
-	return func(b []byte) error {
-		_, err := decode(b)
+// sideFile is a small file beside the log, which the partition can restore from memory or do without.
+type sideFile struct {
+	name     string
+	required bool // its absence is damage too
+	decode   func([]byte) error
+	mend     func() error // is called with upkeepMu and changeMu
+}
+
+func (ig *Integrity) sideFiles() []sideFile {
+	store, live := ig.store, ig.live
+	return []sideFile{
+		{name: metaFile, required: true, decode: errorOf(decodeMeta), mend: func() error {
+			return store.writeMeta(store.meta)
+		}},
+		{name: oldStateFile, decode: errorOf(decodeState), mend: func() error {
+			return removeFile(store.cfg.FS, store.dir.path(oldStateFile))
+		}},
+		{name: stateFile, decode: errorOf(decodeState), mend: func() error {
+			ig.checkpoints.files.newestEnd = noCheckpoint // the damaged file must not replace the older checkpoint
+			return ig.checkpoints.files.write(live.state.encode(), live.state.end)
+		}},
+		{name: agesFile, decode: errorOf(decodeAges), mend: ig.ages.rewrite},
+		{name: inheritedFile, decode: errorOf(decodeInherited), mend: func() error {
+			return store.dir.saveInherited(live.state.producersBelow(live.logStart.Load()))
+		}},
+	}
+}
+
+func (ig *Integrity) rewriteIfDamaged(f sideFile) error {
+	path := ig.store.dir.path(f.name)
+	err := checkFile(ig.store.cfg.FS, path, f.decode)
+	missing := errors.Is(err, fs.ErrNotExist)
+	if missing && !f.required {
+		return nil
+	}
+	if !missing && !IsDamage(err) {
 		return err
 	}
+
+	ig.store.cfg.Logger.Warn("a damaged file of a partition is written anew", "file", path, "err", err)
+	ig.store.changeMu.lock()
+	defer ig.store.changeMu.unlock()
+	return f.mend()
 }

@@ -169,7 +169,7 @@ func TestTruncateUsesCheckpoints(t *testing.T) {
 		for range 5 {
 			b.add(1, plain(2, 100, 0))
 		}
-		require.NoError(t, b.Checkpoints.writeIfGrownBy(1))
+		require.NoError(t, b.Checkpoints.writeIfGrownBy(anyChange))
 	}
 	have := func(file string) int64 {
 		st, err := b.Checkpoints.readState(file)

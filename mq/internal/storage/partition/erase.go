@@ -39,12 +39,12 @@ type Eraser struct {
 
 // erasure is what Erase remembers between calls. None of it is stored: after Open, whatever is dead is overdue.
 type erasure struct {
-	begun bool   // the records that were dead at Open have been erased
-	gen   uint64 // of the log, for the offsets that follow
-	done  int64  // the segments have no records below this offset
-	// The records below the offset waiting are the next to be erased. since is when they were first found dead.
-	waiting int64
-	since   time.Time
+	caughtUp    bool   // the records that were dead at Open have been erased
+	gen         uint64 // the log's generation; a truncation outdates the offsets that follow
+	erasedBelow int64  // the segments have no records below this offset
+	// The records below waitingBelow are the next to be erased. waitingSince is when they were first found dead.
+	waitingBelow int64
+	waitingSince time.Time
 }
 
 // Erase removes dead records from the log's files, once they have been dead for Settings.EraseWait. The first call
@@ -60,21 +60,23 @@ func (er *Eraser) Erase(budget packfs.Budget) (left bool, err error) {
 
 	er.store.changeMu.lock()
 	er.live.mu.Lock()
-	exists, start, gen := er.store.dirExists, er.live.logStart.Load(), er.live.generation
+	exists := er.store.dirExists
+	start := er.live.logStart.Load()
+	gen := er.live.generation
 	er.live.mu.Unlock()
 	er.store.changeMu.unlock()
 	if err := er.store.usable(); err != nil {
 		return false, err
 	}
-	if er.pins.lowest() < start {
+	if er.pins.lowest() < start { // a backup is still reading dead records
 		return true, nil
 	}
 
 	e := &er.erasure
 	if e.gen != gen {
 		e.gen = gen
-		e.done = 0
-		e.waiting = min(e.waiting, start)
+		e.erasedBelow = 0
+		e.waitingBelow = min(e.waitingBelow, start)
 	}
 	if exists {
 		left, err = er.erase(start, budget)
@@ -88,7 +90,7 @@ func (er *Eraser) Erase(budget packfs.Budget) (left bool, err error) {
 	case err != nil:
 		return true, err
 	}
-	e.begun = true
+	e.caughtUp = true
 	return left, nil
 }
 
@@ -102,31 +104,59 @@ func (er *Eraser) erase(start int64, budget packfs.Budget) (left bool, err error
 		return true, err
 	}
 
-	e, wait := &er.erasure, time.Duration(0)
-	if e.begun {
+	var wait time.Duration
+	if er.erasure.caughtUp {
 		wait = er.store.settings.Load().EraseWait()
 	}
-	first, ok := l.First()
-	left = ok && start > max(int64(first), e.done)
-	if left {
-		if e.waiting <= max(int64(first), e.done) { // the records that waited have gone with their segment
-			e.waiting = start
-			e.since = time.Now()
-		}
-		if time.Since(e.since) >= wait {
-			var rewritten bool
-			if rewritten, err = er.eraseHead(l, start, budget); err == nil {
-				e.done = start
-				left = false
-			}
-			if rewritten {
-				wait = 0 // the old segment has waited already
-			}
-		}
+	outcome, headErr := er.eraseHeadAfter(wait, l, start, budget)
+	if outcome == headRewritten {
+		wait = 0 // the old segment has waited already
 	}
 
-	more, failed := l.Purge(wait)
-	return left || more, errors.Join(err, failed)
+	filesLeft, purgeErr := l.Purge(wait)
+	return outcome == headPending || filesLeft, errors.Join(headErr, purgeErr)
+}
+
+// headOutcome says what an attempt to erase has done about the log's head.
+type headOutcome uint8
+
+const (
+	headClean   headOutcome = iota // it had no dead records
+	headPending                    // it may have dead records, which are left to a later call
+	headRewritten
+)
+
+// eraseHeadAfter erases the records below start, if the oldest of them has been dead for wait.
+func (er *Eraser) eraseHeadAfter(wait time.Duration, l *wal.Log, start int64, budget packfs.Budget) (headOutcome, error) {
+	e := &er.erasure
+	first, ok := l.First()
+	firstStored := max(int64(first), e.erasedBelow)
+	if !ok || start <= firstStored {
+		return headClean, nil
+	}
+
+	if e.waitingBelow <= firstStored { // the records that waited are gone, so a new wait begins
+		e.waitingBelow = start
+		e.waitingSince = time.Now()
+	}
+	if time.Since(e.waitingSince) < wait {
+		return headPending, nil
+	}
+
+	head := logHead{l, start, budget, er.store.isClosed}
+	dead, err := head.hasDead()
+	if err != nil {
+		return headPending, err
+	}
+	outcome := headClean
+	if dead {
+		if err := er.rewriteHead(head); err != nil {
+			return headPending, err
+		}
+		outcome = headRewritten
+	}
+	e.erasedBelow = start
+	return outcome, nil
 }
 
 // eraseUnopened purges a log that has not been used since a clean start, and leaves it closed. It reports whether that
@@ -141,44 +171,37 @@ func (er *Eraser) eraseUnopened(start int64, budget packfs.Budget) (done bool, e
 	if err != nil {
 		return false, err
 	}
-	_, err = l.Purge(0)
-	dead := false
-	if err == nil {
-		dead, err = logHead{l, start, budget, er.store.isClosed}.hasDead()
+	if _, err := l.Purge(0); err != nil {
+		return false, errors.Join(err, l.Close())
 	}
+	dead, err := logHead{l, start, budget, er.store.isClosed}.hasDead()
 	return !dead, errors.Join(err, l.Close())
 }
 
-// eraseHead replaces the segments that hold records below start, and reports whether there were any.
-func (er *Eraser) eraseHead(l *wal.Log, start int64, budget packfs.Budget) (rewritten bool, err error) {
-	head := logHead{l, start, budget, er.store.isClosed}
-	if dead, err := head.hasDead(); !dead || err != nil {
-		return false, err
-	}
-	if err := budget.Reserve(0); err != nil {
-		return false, err
+// rewriteHead replaces the head with a copy that has no dead records.
+func (er *Eraser) rewriteHead(head logHead) error {
+	if err := head.budget.Reserve(0); err != nil {
+		return err
 	}
 	if err := er.store.markDirty(); err != nil {
-		return false, err
+		return err
 	}
-
 	if err := er.leaveJournalIfCostly(); err != nil {
-		return false, err
+		return err
 	}
 
-	r, err := replaceHead(l, start)
+	r, err := replaceHead(head.log, head.start)
 	if err != nil {
-		return false, err
+		return err
 	}
 	defer r.Abort()
 	er.live.mu.Lock()
 	stubs := newStubs(er.live.state.producers)
 	er.live.mu.Unlock()
 	if err := head.copyTo(r, stubs); err != nil {
-		return false, err
+		return err
 	}
-	err = er.commitHead(l, r, start)
-	return err == nil, err
+	return er.commitHead(head.log, r, head.start)
 }
 
 // commitHead swaps the replacement in, unless the log was truncated since Erase began.
@@ -211,8 +234,8 @@ func (er *Eraser) commitHead(l *wal.Log, r *wal.Replacement, start int64) error 
 	return er.checkpoints.writeNow() // earlier releases would ignore a checkpoint with the old checksum
 }
 
-// advanceInherited brings the inherited producers up to start. Otherwise the file might show a transaction as open
-// whose marker is about to be removed.
+// advanceInherited brings the file of deleted batches' producers (producers_inherit.go) up to start. Otherwise the file
+// might show a transaction as open whose marker is about to be removed.
 func (er *Eraser) advanceInherited(start int64) error {
 	if old := er.store.dir.loadInherited(); len(old.producers) == 0 || old.below >= start {
 		return nil

@@ -1,5 +1,8 @@
 package partition
 
+// Deleting a few records can cause many writes. To erase their bytes, the Eraser copies the rest of their segment,
+// keeps some stubs (batches without records) for each producer, and writes checkpoints. This file estimates that work.
+
 // About how many bytes a deletion and its erasure write for each item that a log keeps track of.
 const (
 	costPerProducerBatch = 256 // up to two stubs, and its place in the checkpoints
@@ -59,7 +62,8 @@ func (er *Eraser) stateCost() int64 {
 	return cost
 }
 
-// leaveJournalIfCostly gives a packed log its own files, if its erasures would rewrite much of other logs.
+// leaveJournalIfCostly gives a small log its own files, if it shares the journal of package packfs and its erasures
+// would rewrite much of the other logs there.
 func (er *Eraser) leaveJournalIfCostly() error {
 	er.store.changeMu.lock()
 	defer er.store.changeMu.unlock()

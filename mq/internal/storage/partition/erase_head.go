@@ -61,7 +61,8 @@ func retainRecords(h *batch.Header, b []byte, keep func(*batch.Record) bool) ([]
 
 	use := batch.None
 	if n > 0 && h.Codec() != batch.None {
-		if packed, err := codec.Compress(nil, records, h.Codec(), 0); err == nil && len(packed) < len(records) {
+		packed, err := codec.Compress(nil, records, h.Codec(), 0)
+		if smaller := err == nil && len(packed) < len(records); smaller {
 			use = h.Codec()
 			records = packed
 		}
@@ -102,18 +103,20 @@ func replaceHead(l *wal.Log, start int64) (r *wal.Replacement, err error) {
 	case 0:
 		return nil, wal.ErrGone
 	case len(all):
-		if err = l.Roll(); err == nil {
-			r, err = l.NewTailReplacement(0, wal.KeyMax)
+		if err := l.Roll(); err != nil {
+			return nil, err
 		}
+		r, err = l.NewTailReplacement(0, wal.KeyMax)
 	default:
-		if err = l.Sync(); err == nil {
-			r, err = l.NewReplacement(0, all[n-1].Last)
+		if err := l.Sync(); err != nil {
+			return nil, err
 		}
+		r, err = l.NewReplacement(0, all[n-1].Last)
 	}
 	if err != nil {
 		return nil, err
 	}
-	if run := r.Segments(); run[len(run)-1].Last < all[n-1].Last {
+	if run := r.Segments(); run[len(run)-1].Last < all[n-1].Last { // the log has changed meanwhile
 		r.Abort()
 		return nil, wal.ErrGone
 	}
@@ -124,34 +127,35 @@ func replaceHead(l *wal.Log, start int64) (r *wal.Replacement, err error) {
 func (head logHead) copyTo(r *wal.Replacement, stubs *stubs) error {
 	start, budget := head.start, head.budget
 	run := r.Segments()
-	rest := int64(0)
+	liveBytes := int64(0) // the dead batches are subtracted as they are read
 	for _, s := range run {
-		rest += s.Bytes
+		liveBytes += s.Bytes
 	}
 
-	beginCopy := func() error {
-		if stubs == nil {
+	// Only after the last dead batch is it known which stubs stay, and how much space the copy needs.
+	stubsWritten := false
+	writeStubsOnce := func() error {
+		if stubsWritten {
 			return nil
 		}
-		records := stubs.records()
-		stubs = nil
-		r.SetSegmentBytes(max(rest/headPieces, headPieceMin))
-		if err := budget.Reserve(rest); err != nil {
+		stubsWritten = true
+		r.SetSegmentBytes(max(liveBytes/headPieces, headPieceMin))
+		if err := budget.Reserve(liveBytes); err != nil {
 			return err
 		}
-		return r.Append(records...)
+		return r.Append(stubs.records()...)
 	}
 
 	replaced := Range{0, int64(run[len(run)-1].Last) + 1}
 	err := eachBatch(head.log, replaced, head.closed, budget.Pace, func(h *batch.Header, b []byte) (bool, error) {
 		kept, _ := withoutDead(h, b, start)
 		rec := wal.Record{Key: uint64(h.BaseOffset), Payload: kept}
-		if stubs != nil && h.NextOffset() <= start {
-			rest -= int64(len(b))
+		if !stubsWritten && h.NextOffset() <= start {
+			liveBytes -= int64(len(b))
 			stubs.see(h, rec)
 			return true, nil
 		}
-		if err := beginCopy(); err != nil {
+		if err := writeStubsOnce(); err != nil {
 			return false, err
 		}
 		return true, r.Append(rec)
@@ -159,7 +163,7 @@ func (head logHead) copyTo(r *wal.Replacement, stubs *stubs) error {
 	if err != nil {
 		return err
 	}
-	return beginCopy()
+	return writeStubsOnce() // all batches may have been dead
 }
 
 // stubsMax is how many batches of a producer stay below the log start: those of its window, each with a marker.

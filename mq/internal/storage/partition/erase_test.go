@@ -181,7 +181,7 @@ func TestErase(t *testing.T) {
 		b.eraseAll()
 		require.Nil(t, b.store.log.Load(), "a log with nothing to erase stays closed")
 		require.Equal(t, want, b.observe(), start)
-		require.NoError(t, b.Checkpoints.files.dropAbove(-1))
+		require.NoError(t, b.Checkpoints.files.dropAll())
 		b.crash(recycling{disk.Clone()})
 		require.Equal(t, want, b.observe(), start)
 		require.EqualValues(t, 53, b.lead(3).add(3, plain(1, 1, 1)).BaseOffset)
@@ -324,7 +324,7 @@ func TestEraseInheritedTransaction(t *testing.T) {
 	b.ProducerExpiry.forgetProducers(56)
 	require.NoError(t, b.Retention.DeleteRecordsBefore(57))
 	b.eraseAll()
-	require.NoError(t, b.Checkpoints.files.dropAbove(-1))
+	require.NoError(t, b.Checkpoints.files.dropAll())
 	b.crash(disk.Clone())
 	require.EqualValues(t, 58, b.Txns.LastStable(58))
 }
@@ -388,7 +388,7 @@ func TestEraseOfABusyLogCopiesLittle(t *testing.T) {
 func TestEraseBehindAnOldCheckpoint(t *testing.T) {
 	b := mixedLog(t, vfs.NewMem(), 1<<20)
 	b.add(2, idempotent(9, 0, 0, 1))
-	require.NoError(t, b.Checkpoints.Settle())
+	require.NoError(t, b.Checkpoints.AdvanceRecoveryPoint())
 	b.end(2, 2, 0, batch.Commit)
 	b.end(2, 4, 0, batch.Commit)
 	for i := range int32(3) {

@@ -61,7 +61,8 @@ func unframeFile(magic string, newest byte, b []byte) (format byte, body []byte,
 	if len(b) < 9 || string(b[:4]) != magic {
 		return 0, nil, fmt.Errorf("%w: not a %q file", ErrCorrupt, magic)
 	}
-	b, sum := b[:len(b)-4], binary.BigEndian.Uint32(b[len(b)-4:])
+	sum := binary.BigEndian.Uint32(b[len(b)-4:])
+	b = b[:len(b)-4]
 	if crc32.Checksum(b, castagnoli) != sum {
 		return 0, nil, fmt.Errorf("%w: checksum of a %q file", ErrCorrupt, magic)
 	}
@@ -95,6 +96,9 @@ func (m *meta) encode() []byte {
 	})
 }
 
+// metaV1Bytes is the size of the body in format 1: topic id (16), log start (8), log end (8) and dirty flag (1).
+const metaV1Bytes = 33
+
 func decodeMeta(b []byte) (meta, error) {
 	format, b, err := unframeFile(metaMagic, formatV2, b)
 	if err != nil {
@@ -102,19 +106,22 @@ func decodeMeta(b []byte) (meta, error) {
 	}
 
 	var c compacted
-	if format == formatV2 && len(b) == 33+8*len(c.fields()) {
+	if format == formatV2 && len(b) == metaV1Bytes+8*len(c.fields()) {
 		for i, v := range c.fields() {
-			*v = int64(binary.BigEndian.Uint64(b[33+8*i:]))
+			*v = int64(binary.BigEndian.Uint64(b[metaV1Bytes+8*i:]))
 		}
-		b = b[:33]
+		b = b[:metaV1Bytes]
 	}
 	badProgress := format == formatV2 && !c.valid()
-	if len(b) != 33 || b[32] > 1 || badProgress {
+	if len(b) != metaV1Bytes || b[32] > 1 || badProgress {
 		return meta{}, fmt.Errorf("%w: meta of %d bytes", ErrCorrupt, len(b))
 	}
 
 	m := meta{
-		logStart: int64(binary.BigEndian.Uint64(b[16:])), end: int64(binary.BigEndian.Uint64(b[24:])), dirty: b[32] == 1, compacted: c,
+		logStart:  int64(binary.BigEndian.Uint64(b[16:])),
+		end:       int64(binary.BigEndian.Uint64(b[24:])),
+		dirty:     b[32] == 1,
+		compacted: c,
 	}
 	copy(m.topicID[:], b)
 	if m.logStart < 0 || m.end < 0 {
@@ -183,7 +190,8 @@ func (p *producer) encode(b []byte) []byte {
 	return b
 }
 
-// fieldReader decodes the body of a file beside the log.
+// fieldReader decodes the body of a file beside the log. Its errors are sticky. Count takes the least size of an
+// element, with which it bounds the length of a list.
 type fieldReader struct{ binread.Reader }
 
 func decodeState(b []byte) (*state, error) {
@@ -230,7 +238,12 @@ func decodeState(b []byte) (*state, error) {
 
 func (f *fieldReader) producer() *producer {
 	p := &producer{
-		epoch: int16(f.Varint()), lastTimestamp: f.Varint(), txnStart: f.Varint(), coordinatorEpoch: int32(f.Varint()), markerOffset: -1, batchCount: f.Uint8(),
+		epoch:            int16(f.Varint()),
+		lastTimestamp:    f.Varint(),
+		txnStart:         f.Varint(),
+		coordinatorEpoch: int32(f.Varint()),
+		batchCount:       f.Uint8(),
+		markerOffset:     -1, // stored apart from the other fields
 	}
 	if !f.Require(p.batchCount <= windowLen) {
 		p.batchCount = 0

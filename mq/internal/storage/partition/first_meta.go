@@ -11,8 +11,9 @@ import (
 	"github.com/vivarium-go/vivarium/wal/vfs"
 )
 
-// A new partition's meta file says nothing that cannot be derived, so it is written without a sync. Invariant: while a
-// crash may tear the meta file, the empty file newFile is durable, and stands for that first content.
+// The meta file holds a partition's topic id, log start and dirty flag. A new partition's values are known without it,
+// so its first meta file is written without a sync, which speeds up the first append. An empty file, newFile, tells
+// Open to assume those values if a crash has torn the meta file. Invariant: while that can happen, newFile is durable.
 //
 //  1. beginMeta creates both files empty, and syncs their names with that of the log's directory. It then writes meta.
 //  2. readMetaFile returns the first content for a torn meta file if newFile exists. A missing one remains damage.
@@ -28,7 +29,8 @@ func (d *directory) beginMeta() error {
 			return err
 		}
 	}
-	// A topic that relaxes flush may never sync its log. Only these names then show that records may be lost (R9).
+	// A topic with flush.messages above 1 may never sync its log. After a loss of power, only these two files then show
+	// that the partition had records, which may be lost (R9).
 	if err := vfs.SyncName(d.cfg.FS, d.path(metaFile)); err != nil {
 		return err
 	}

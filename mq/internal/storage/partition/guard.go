@@ -83,8 +83,8 @@ func (gs *txnGuards) batchAppended(h *batch.Header) {
 	}
 }
 
-// markerAppended removes a producer's guard. If strict, a marker carries the epoch of the next transaction, so a guard
-// of that epoch stays.
+// markerAppended removes a producer's guard. strict says that each marker raises the producer's epoch (KIP-890). The
+// marker then carries the epoch of the next transaction, so a guard of that epoch stays.
 func (gs *txnGuards) markerAppended(producer int64, producerEpoch int16, strict bool) {
 	if !strict || gs.byProducer[producer].epoch != producerEpoch {
 		delete(gs.byProducer, producer)

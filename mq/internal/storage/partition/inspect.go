@@ -16,7 +16,7 @@ import (
 type Inspected struct {
 	records  []byte
 	settings *Settings
-	guard    uint64
+	guard    uint64 // see Guarded
 }
 
 // Len is the size of the batches in bytes.
@@ -30,22 +30,30 @@ func (in Inspected) Len() int { return len(in.records) }
 // ErrMessageTooLarge, ErrInvalidRecord, ErrInvalidTimestamp, ErrUnsupportedCodec and ErrUnsupportedMagic.
 // codec.ErrBudget says that the request's other batches have used up the budget, which may be nil.
 func (p *Partition) Inspect(records []byte, now int64, budget *codec.Budget) (Inspected, error) {
-	return p.inspect(records, now, false, budget)
+	return p.inspect(records, now, fromProducer, budget)
 }
 
 // InspectOwn is like Inspect, for batches that a broker itself makes. Those that belong to a producer's transaction
 // have no sequence: the producer knows nothing of them.
 func (p *Partition) InspectOwn(records []byte, now int64) (Inspected, error) {
-	return p.inspect(records, now, true, nil)
+	return p.inspect(records, now, fromBroker, nil)
 }
 
-func (p *Partition) inspect(records []byte, now int64, own bool, budget *codec.Budget) (Inspected, error) {
+// origin says who has made a batch.
+type origin uint8
+
+const (
+	fromProducer origin = iota
+	fromBroker
+)
+
+func (p *Partition) inspect(records []byte, now int64, from origin, budget *codec.Budget) (Inspected, error) {
 	s := p.store.settings.Load()
 	if len(records) == 0 {
 		return Inspected{}, fmt.Errorf("%w: no batch", ErrInvalidRecord)
 	}
 
-	var rebuilt []byte // nil until a batch has been stamped
+	var rebuilt []byte // a copy of records, begun at the first batch that inspectBatch replaces
 	for rest := records; len(rest) > 0; {
 		h, b, after, err := batch.Cut(rest)
 		switch {
@@ -56,7 +64,7 @@ func (p *Partition) inspect(records []byte, now int64, own bool, budget *codec.B
 		case err != nil:
 			return Inspected{}, err
 		}
-		stamped, err := inspect(&h, b, s, now, own, budget)
+		stamped, err := inspectBatch(&h, b, s, now, from, budget)
 		switch {
 		case err != nil:
 			return Inspected{}, err
@@ -76,73 +84,34 @@ func (p *Partition) inspect(records []byte, now int64, own bool, budget *codec.B
 	return Inspected{records: records, settings: s}, nil
 }
 
-// inspect validates the batch b with header h. If records need the time of their append added (share.Stamp), it returns
-// the batch that replaces b.
-func inspect(h *batch.Header, b []byte, s *Settings, now int64, own bool, budget *codec.Budget) ([]byte, error) {
+// inspectBatch validates the batch b with header h. It usually returns nil. If a skewed clock has dated a queue's
+// records, it returns a stamped batch to replace b, in which they carry the time of their append (share.Stamp).
+func inspectBatch(h *batch.Header, b []byte, s *Settings, now int64, from origin, budget *codec.Budget) ([]byte, error) {
 	if most := s.maxMessageBytes(); len(b) > most && !s.withinSlack(h, b, budget) {
 		return nil, fmt.Errorf("%w: %d bytes, at most %d", ErrMessageTooLarge, len(b), most)
 	}
 	if err := h.VerifyCRC(b); err != nil {
 		return nil, err
 	}
-	if err := validateHeader(h, own); err != nil {
+	if err := validateHeader(h, from); err != nil {
 		return nil, err
 	}
 
-	stamped := h.IsLogAppendTime()
+	claimsAppendTime := h.IsLogAppendTime()
 	h.Attributes &^= batch.LogAppendTime // the topic decides the timestamp type, not the producer
 	latest, replacement, err := inspectRecords(h, b, s, now, budget)
 	if err != nil {
 		return nil, err
 	}
-	if !s.LogAppendTime && (stamped || h.MaxTimestamp != latest) { // with LogAppendTime the append overwrites it anyway
+	wrongHeader := claimsAppendTime || h.MaxTimestamp != latest
+	if wrongHeader && !s.LogAppendTime { // with LogAppendTime the append overwrites the timestamp anyway
 		batch.SetCreateTime(b, latest)
 	}
 	return replacement, nil
 }
 
-// withinSlack reports whether a batch may exceed MaxMessageBytes, as a dead letter or a redriven record that has only
-// gained headers.
-func (s *Settings) withinSlack(h *batch.Header, b []byte, budget *codec.Budget) bool {
-	over := len(b) - s.maxMessageBytes()
-	section := batch.Section(b)
-	if h.Codec() == batch.None {
-		return over <= s.slack(h, section)
-	}
-	over -= s.maxMessageBytes() / 4
-	if h.Count != 1 || over > SlackBytes || h.Codec() != batch.Zstd {
-		return false
-	}
-
-	unpacking <- struct{}{}
-	defer func() { <-unpacking }()
-	section, err := budget.Decompress(nil, section, h.Codec())
-	slack := s.slack(h, section)
-	return err == nil && slack > 0 && over <= slack
-}
-
-// slack returns how many bytes a record has gained since it was first accepted, if a decompressed section is one dead
-// letter, or one record that is redriven to this topic. Otherwise it returns 0.
-func (s *Settings) slack(h *batch.Header, section []byte) int {
-	const lengthsBytes = 4 // of a header's key and value; more than a record's own lengths grow by
-	forwarded, gained := false, lengthsBytes
-	if r := batch.NewReader(*h, section); h.Count == 1 && r.Next() {
-		for k, v, rest, ok := r.Record().Headers.Next(); ok; k, v, rest, ok = rest.Next() {
-			redriven := string(k) == share.HeaderQueueTopic && string(v) == s.Topic
-			forwarded = forwarded || redriven || string(k) == share.LetterGroup
-			if most, added := share.AddedHeader(string(k)); added {
-				gained += lengthsBytes + len(k) + min(len(v), most)
-			}
-		}
-	}
-	if !forwarded {
-		return 0
-	}
-	return min(gained, SlackBytes)
-}
-
-func validateHeader(h *batch.Header, own bool) error {
-	needsSequence := !own || !h.IsTransactional()
+func validateHeader(h *batch.Header, from origin) error {
+	needsSequence := from == fromProducer || !h.IsTransactional()
 	badProducer := h.ProducerEpoch < 0 || (h.BaseSequence < 0 && needsSequence)
 	switch {
 	case !h.Codec().Valid():
@@ -166,8 +135,8 @@ func invalidAsSent(err error) error { return fmt.Errorf("%w: %v", ErrInvalidReco
 func inspectRecords(h *batch.Header, b []byte, s *Settings, now int64, budget *codec.Budget) (latest int64, stamped []byte, err error) {
 	section := batch.Section(b)
 	if c := h.Codec(); c != batch.None {
-		unpacking <- struct{}{}
-		defer func() { <-unpacking }()
+		decompressSlots <- struct{}{}
+		defer func() { <-decompressSlots }()
 		buf := sections.Get().(*[]byte)
 		defer putSection(buf)
 		*buf, err = budget.Decompress((*buf)[:0], section, c)
@@ -197,9 +166,18 @@ func inspectRecords(h *batch.Header, b []byte, s *Settings, now int64, budget *c
 		}
 	}
 
+	if err := s.checkKeysAndTimes(h, section, earliest, latest, now); err != nil {
+		return 0, nil, err
+	}
+	return latest, stamped, nil
+}
+
+// checkKeysAndTimes returns a RecordsError for the records whose timestamps are too far from now, or that lack a key in
+// a compacted topic. earliest and latest are the extremes of the records' timestamps.
+func (s *Settings) checkKeysAndTimes(h *batch.Header, section []byte, earliest, latest, now int64) error {
 	outOfBounds := s.outOfBounds(earliest, now) || s.outOfBounds(latest, now)
 	if !outOfBounds && !s.Compacts {
-		return latest, stamped, nil
+		return nil
 	}
 
 	var refused []int32
@@ -212,11 +190,11 @@ func inspectRecords(h *batch.Header, b []byte, s *Settings, now int64, budget *c
 	}
 	switch {
 	case len(refused) == 0:
-		return latest, stamped, nil
+		return nil
 	case outOfBounds:
-		return 0, nil, &RecordsError{Records: refused, Err: fmt.Errorf("%w: from %d to %d, while it is %d", ErrInvalidTimestamp, earliest, latest, now)}
+		return &RecordsError{Records: refused, Err: fmt.Errorf("%w: from %d to %d, while it is %d", ErrInvalidTimestamp, earliest, latest, now)}
 	}
-	return 0, nil, &RecordsError{Records: refused, Err: fmt.Errorf("%w: a record without a key, in a topic that is compacted", ErrInvalidRecord)}
+	return &RecordsError{Records: refused, Err: fmt.Errorf("%w: a record without a key, in a topic that is compacted", ErrInvalidRecord)}
 }
 
 // stampBatch returns the batch with the time of the append on the records that need it, or nil if none does.
@@ -242,10 +220,10 @@ func (s *Settings) outOfBounds(ts, now int64) bool {
 	return tooOld || tooNew
 }
 
-// unpacking bounds how many batches are decompressed at once, and so the memory that small batches can expand to. It is
-// created when the program starts, because a channel that is made inside a testing/synctest bubble must not be used
-// outside it.
-var unpacking = make(chan struct{}, runtime.GOMAXPROCS(0))
+// decompressSlots bounds how many batches are decompressed at once, and so the memory that small batches can expand to.
+// It is created when the program starts, because a channel that is made inside a testing/synctest bubble must not be
+// used outside it.
+var decompressSlots = make(chan struct{}, runtime.GOMAXPROCS(0))
 
 // sections are buffers to decompress records into.
 var sections = sync.Pool{New: func() any { return new([]byte) }}

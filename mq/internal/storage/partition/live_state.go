@@ -20,6 +20,12 @@ type liveState struct {
 	abortedForgetCount uint64 // how often aborted transactions were forgotten
 }
 
+// position is an offset in one generation of the log. After a truncation, the same offset may hold another batch.
+type position struct {
+	gen    uint64
+	offset int64
+}
+
 // inRange checks an offset to read from.
 func (live *liveState) inRange(from int64) error {
 	// The start is loaded first, so that it cannot lie above the end.
@@ -37,7 +43,8 @@ func (live *liveState) aborted(dst []batch.AbortedTxn, from, to int64) []batch.A
 	return live.state.txns.appendAborted(dst, from, to)
 }
 
-// forgetCount changes whenever aborted transactions have been forgotten.
+// forgetCount changes whenever aborted transactions have left the state. A read of committed records compares it before
+// and after, to know that the list of aborted transactions still covers the batches that it has read.
 func (live *liveState) forgetCount() uint64 {
 	live.mu.Lock()
 	defer live.mu.Unlock()

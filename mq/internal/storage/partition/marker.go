@@ -19,16 +19,17 @@ func (p *Partition) AppendMarker(epoch int32, producer int64, producerEpoch int1
 	res, err := p.appendMarker(epoch, producer, producerEpoch, m, strict, s)
 	end := p.live.leo.Load()
 	p.store.changeMu.unlock()
-	if err == nil && !res.Duplicate {
-		p.advanceRelaxed(s, end)
+	if err != nil || res.Duplicate {
+		return res, err
 	}
-	return res, err
+	p.advanceRelaxed(s, end)
+	return res, nil
 }
 
 // appendMarker does the work of AppendMarker. The caller holds changeMu.
 func (p *Partition) appendMarker(epoch int32, producer int64, producerEpoch int16, m batch.Marker, strict bool, s *Settings) (Appended, error) {
 	res := Appended{LogAppendTime: -1, LogStart: p.live.logStart.Load()}
-	if err := p.checkRole("append", epoch, true); err != nil {
+	if err := p.checkRole("append", epoch, asLeader); err != nil {
 		return res, err
 	}
 	knownType := m.Type == batch.Abort || m.Type == batch.Commit
@@ -63,7 +64,7 @@ func (p *Partition) appendMarker(epoch int32, producer int64, producerEpoch int1
 	res.NextOffset = base + 1
 	p.headers = append(p.headers[:0], h)
 	p.records = append(p.records[:0], wal.Record{Key: uint64(base), Payload: b})
-	if err := p.write(s, timeUnknown, false); err != nil {
+	if err := p.write(s, timeUnknown, syncInBackground); err != nil {
 		return res, err
 	}
 

@@ -60,22 +60,25 @@ func (p *Partition) Move(to Config, mover Mover) error {
 		return err
 	}
 
-	m := &move{from: &p.store.dir, usable: p.store.usable, log: l, to: to, mover: mover, copies: map[string]wal.SegmentInfo{}, buf: make([]byte, movePiece)}
-	for before := int64(math.MaxInt64); ; {
+	m := &move{
+		from: &p.store.dir, usable: p.store.usable, log: l, to: to, mover: mover,
+		copies: map[string]wal.SegmentInfo{}, buf: make([]byte, movePiece),
+	}
+	for leftBefore := int64(math.MaxInt64); ; {
 		if err := m.copySegments(); err != nil {
 			return err
 		}
-		p.store.compactMu.lock()
-		rest := m.bytesLeft()
-		if rest <= movePiece || (rest >= before && rest <= moveRestMax) {
-			break
+
+		p.store.compactMu.lock() // a compaction between this measurement and the last pass could replace every segment
+		left := m.bytesLeft()
+		gaining := left < leftBefore
+		if left <= movePiece || (!gaining && left <= moveRestMax) {
+			defer p.store.compactMu.unlock()
+			return p.finishMove(m)
 		}
 		p.store.compactMu.unlock()
-		before = rest
+		leftBefore = left
 	}
-
-	defer p.store.compactMu.unlock()
-	return p.finishMove(m)
 }
 
 // move is the copy of a log's files in another directory.
@@ -130,7 +133,8 @@ func (m *move) copySegments() error {
 			continue
 		}
 		if err := m.copySegment(s); err != nil {
-			if slices.ContainsFunc(m.log.Segments(), func(now wal.SegmentInfo) bool { return now.ID == s.ID && now.Bytes >= s.Bytes }) {
+			stillWhole := func(now wal.SegmentInfo) bool { return now.ID == s.ID && now.Bytes >= s.Bytes }
+			if slices.ContainsFunc(m.log.Segments(), stillWhole) {
 				return err
 			}
 			s.Bytes = 0 // it was freed or cut meanwhile
@@ -153,8 +157,14 @@ func (m *move) copySegment(s wal.SegmentInfo) (err error) {
 	defer func() { err = errors.Join(err, dst.Close()) }()
 
 	from := m.copied(s)
-	err = dst.Truncate(from)
-	for at := from; err == nil && at < s.Bytes; {
+	if err := dst.Truncate(from); err != nil {
+		return err
+	}
+	if from == s.Bytes {
+		return dst.Sync()
+	}
+
+	for at := from; at < s.Bytes; {
 		piece := m.buf[:min(movePiece, s.Bytes-at)]
 		if _, err := io.ReadFull(io.NewSectionReader(src, at, movePiece), piece); err != nil {
 			return err
@@ -162,20 +172,28 @@ func (m *move) copySegment(s wal.SegmentInfo) (err error) {
 		if _, err := dst.WriteAt(piece, at); err != nil {
 			return err
 		}
-		at = at + int64(len(piece))
-		m.size = m.size + int64(len(piece))
+		at += int64(len(piece))
+		m.size += int64(len(piece))
 		if at == s.Bytes || (at-from)%moveSyncBytes == 0 {
-			err = dst.Sync()
+			if err := dst.Sync(); err != nil {
+				return err
+			}
 		}
-		if err == nil && !m.final {
-			end := int64(s.First) + int64(float64(s.Last-s.First)*float64(at)/float64(s.Bytes))
-			err = errors.Join(m.mover.Copied(len(piece), m.size, end), m.usable())
+		if err := m.reportProgress(s, at, len(piece)); err != nil {
+			return err
 		}
 	}
-	if err == nil && from == s.Bytes {
-		err = dst.Sync()
+	return nil
+}
+
+// reportProgress tells the Mover that a segment is copied up to the position at. The Mover may block, so it is not
+// called in the last pass.
+func (m *move) reportProgress(s wal.SegmentInfo, at int64, pieceBytes int) error {
+	if m.final {
+		return nil
 	}
-	return err
+	end := int64(s.First) + int64(float64(s.Last-s.First)*float64(at)/float64(s.Bytes))
+	return errors.Join(m.mover.Copied(pieceBytes, m.size, end), m.usable())
 }
 
 // copyOthers copies the small files of a directory. Index files are left behind: they are caches, and as many as the
@@ -237,6 +255,7 @@ func (p *Partition) finishMove(m *move) error {
 	return nil
 }
 
+// commit makes the last pass, opens the copy, and asks the Mover to commit.
 func (m *move) commit(open func(*Config) (*wal.Log, error)) (*wal.Log, error) {
 	m.final = true
 	if err := errors.Join(m.copySegments(), m.copyOthers(logDir), m.copyOthers("")); err != nil {

@@ -18,10 +18,13 @@ type Offset struct {
 	Offset    int64
 }
 
+// offsetBytes is the size of a stored Offset.
+const offsetBytes = 16 + 4 + 8
+
 // SaveOffsets writes offsets, such as a data directory's high watermarks, to a file, atomically and durably.
 func SaveOffsets(fsys vfs.FS, name string, offsets []Offset) error {
 	return vfs.WriteFile(fsys, name, frameFile(offsetsMagic, formatV1, func(b []byte) []byte {
-		b = slices.Grow(b, len(offsets)*28+4)
+		b = slices.Grow(b, len(offsets)*offsetBytes+4)
 		for _, o := range offsets {
 			b = append(b, o.TopicID[:]...)
 			b = binary.BigEndian.AppendUint32(b, uint32(o.Partition))
@@ -43,11 +46,11 @@ func LoadOffsets(fsys vfs.FS, name string) ([]Offset, error) {
 	if _, b, err = unframeFile(offsetsMagic, formatV1, b); err != nil {
 		return nil, err
 	}
-	if len(b)%28 != 0 {
+	if len(b)%offsetBytes != 0 {
 		return nil, fmt.Errorf("%w: offsets file of %d bytes", ErrCorrupt, len(b))
 	}
-	out := make([]Offset, 0, len(b)/28)
-	for ; len(b) > 0; b = b[28:] {
+	out := make([]Offset, 0, len(b)/offsetBytes)
+	for ; len(b) > 0; b = b[offsetBytes:] {
 		o := Offset{Partition: int32(binary.BigEndian.Uint32(b[16:])), Offset: int64(binary.BigEndian.Uint64(b[20:]))}
 		copy(o.TopicID[:], b)
 		if o.Offset < 0 || o.Partition < 0 || o.Offset == math.MaxInt64 {

@@ -37,7 +37,7 @@ type Partition struct {
 
 	// changeMu guards these fields.
 	epoch    int32
-	leading  bool
+	role     role
 	unsynced int64           // records since the last requested sync, if the topic relaxes flush
 	headers  []batch.Header  // scratch
 	records  []wal.Record    // scratch
@@ -64,7 +64,7 @@ func newPartition(cfg Config) *Partition {
 	p.Reader = Reader{store: store, live: live, cursors: cursors}
 	p.Txns = Transactions{live: live}
 	p.ProducerExpiry = ProducerExpiry{store: store, live: live, ages: ages, times: times, expireGuards: p.Txns.expireGuards}
-	p.Checkpoints = Checkpointer{store: store, live: live, files: checkpointFiles{dir: &store.dir, newestEnd: -1}}
+	p.Checkpoints = Checkpointer{store: store, live: live, files: checkpointFiles{dir: &store.dir, newestEnd: noCheckpoint}}
 	p.Retention = Retention{store: store, live: live, checkpoints: checkpoints, cursors: cursors, pins: pins, ages: ages, times: times}
 	p.Compactor = Compactor{
 		store: store, live: live, checkpoints: checkpoints, cursors: cursors, pins: pins, times: times, lastStable: p.Txns.LastStable,
@@ -97,7 +97,8 @@ func (p *Partition) load() error {
 	b, derived, err := readMetaFile(p.store.cfg.FS, p.store.cfg.Dir, p.store.cfg.TopicID)
 	if errors.Is(err, fs.ErrNotExist) {
 		// The meta file is created before the log, and removed after it.
-		if names, err := p.store.cfg.FS.ReadDir(p.store.dir.path(logDir)); err == nil && slices.ContainsFunc(names, sweep.LogFile) {
+		names, _ := p.store.cfg.FS.ReadDir(p.store.dir.path(logDir)) // a new partition has no such directory
+		if slices.ContainsFunc(names, sweep.LogFile) {
 			return fmt.Errorf("%w: there is a log but no meta file", ErrCorrupt)
 		}
 		return nil
@@ -125,14 +126,17 @@ func (p *Partition) load() error {
 	p.store.dirExists = true
 	p.unclean = m.dirty
 	p.store.erased.Store(m.erased)
-	if !m.dirty {
-		if st, err := p.Checkpoints.readState(stateFile); err == nil && st != nil && st.end == m.end {
-			p.Checkpoints.files.newestEnd = st.end
-			p.adopt(st, m.logStart)
-			return nil
-		}
+	if m.dirty {
+		return p.recover()
 	}
-	return p.recover()
+
+	st, err := p.Checkpoints.readState(stateFile)
+	if err != nil || st == nil || st.end != m.end { // the checkpoint of the clean close is damaged or lost
+		return p.recover()
+	}
+	p.Checkpoints.files.newestEnd = st.end
+	p.adopt(st, m.logStart)
+	return nil
 }
 
 // adopt makes st the state of the partition.

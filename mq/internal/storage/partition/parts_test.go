@@ -20,7 +20,7 @@ func emptyDirectory(t *testing.T) *directory {
 }
 
 func TestOlderCheckpointServesAfterATruncation(t *testing.T) {
-	files := checkpointFiles{dir: emptyDirectory(t), newestEnd: -1}
+	files := checkpointFiles{dir: emptyDirectory(t), newestEnd: noCheckpoint}
 	for _, end := range []int64{10, 20, 30, 30} {
 		require.NoError(t, files.write(newState(end, 0).encode(), end))
 	}
@@ -116,7 +116,7 @@ func TestStoreReportsOnlyItsFirstFailure(t *testing.T) {
 
 func TestCheckpointWaitsForEnoughBytes(t *testing.T) {
 	store := bareStore(t)
-	cp := Checkpointer{store: store, live: store.live, files: checkpointFiles{dir: &store.dir, newestEnd: -1}}
+	cp := Checkpointer{store: store, live: store.live, files: checkpointFiles{dir: &store.dir, newestEnd: noCheckpoint}}
 	for _, newest := range []int64{-1, 2, 2, 4} {
 		store.live.state.end++
 		cp.appended(50)

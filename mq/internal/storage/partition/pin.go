@@ -62,11 +62,14 @@ func (ps *pinSet) lowest() int64 {
 	return from
 }
 
+// any reports whether the log is pinned.
+func (ps *pinSet) any() bool { return ps.lowest() != math.MaxInt64 }
+
 // truncatedLocked tells the pins about a truncation. st is the state after it.
 func (ps *pinSet) truncatedLocked(st *state) {
 	for _, pin := range ps.all {
 		pin.cutAt = min(pin.cutAt, st.end)
-		if st.lastBatchOffset < 0 {
+		if emptied := st.lastBatchOffset < 0; emptied {
 			pin.cutAt = 0
 		}
 	}
@@ -74,19 +77,19 @@ func (ps *pinSet) truncatedLocked(st *state) {
 
 // Read is like Partition.Read, but can read below the log start. It unpins the batches below from, and leaves out the
 // records below Start. It fails if the log has been truncated below upTo.
-func (k *Pin) Read(dst []byte, from int64, maxBytes int, upTo int64) ([]byte, error) {
-	k.live.mu.Lock()
-	passed := from < k.from
-	k.from = max(k.from, from)
-	k.live.mu.Unlock()
+func (pin *Pin) Read(dst []byte, from int64, maxBytes int, upTo int64) ([]byte, error) {
+	pin.live.mu.Lock()
+	passed := from < pin.from
+	pin.from = max(pin.from, from)
+	pin.live.mu.Unlock()
 	if passed {
 		return dst, ErrOffsetOutOfRange
 	}
 
-	out, err := k.reader.readRetrying(dst, from, maxBytes, upTo, nil, true)
-	k.live.mu.Lock()
-	cut := k.cutAt < upTo
-	k.live.mu.Unlock()
+	out, err := pin.reader.readRetrying(dst, readRequest{from: from, upTo: upTo, maxBytes: maxBytes, pinned: true})
+	pin.live.mu.Lock()
+	cut := pin.cutAt < upTo
+	pin.live.mu.Unlock()
 	if cut {
 		return dst, errPinCut
 	}
@@ -98,7 +101,7 @@ func (k *Pin) Read(dst []byte, from int64, maxBytes int, upTo int64) ([]byte, er
 	if err != nil {
 		return dst, err
 	}
-	if live, reduced := withoutDead(&h, first, k.Start); reduced {
+	if live, reduced := withoutDead(&h, first, pin.Start); reduced {
 		out = slices.Concat(dst, live, rest)
 	}
 	return out, nil
@@ -106,13 +109,13 @@ func (k *Pin) Read(dst []byte, from int64, maxBytes int, upTo int64) ([]byte, er
 
 // Kept returns the size of the segments that the pin may be keeping: those below the log start, and those that a
 // compacted log has begun since it was pinned.
-func (k *Pin) Kept() (bytes int64) {
-	k.live.mu.Lock()
-	from := k.from
-	k.live.mu.Unlock()
-	l := k.store.log.Load()
-	start := k.live.logStart.Load()
-	compacts := k.store.settings.Load().Compacts
+func (pin *Pin) Kept() (bytes int64) {
+	pin.live.mu.Lock()
+	from := pin.from
+	pin.live.mu.Unlock()
+	l := pin.store.log.Load()
+	start := pin.live.logStart.Load()
+	compacts := pin.store.settings.Load().Compacts
 	if l == nil || (from >= start && !compacts) {
 		return 0
 	}
@@ -121,7 +124,7 @@ func (k *Pin) Kept() (bytes int64) {
 	for i := 1; i < len(segments); i++ {
 		next := int64(segments[i].First)
 		deleted := next > from && next <= start
-		if deleted || (compacts && next > k.end) {
+		if deleted || (compacts && next > pin.end) {
 			bytes += segments[i-1].Bytes
 		}
 	}
@@ -129,16 +132,16 @@ func (k *Pin) Kept() (bytes int64) {
 }
 
 // Release ends the pin, and frees the segments that it has kept. It may be called again.
-func (k *Pin) Release() {
-	k.live.mu.Lock()
-	i := slices.Index(k.set.all, k)
+func (pin *Pin) Release() {
+	pin.live.mu.Lock()
+	i := slices.Index(pin.set.all, pin)
 	if i >= 0 {
-		k.set.all = slices.Delete(k.set.all, i, i+1)
+		pin.set.all = slices.Delete(pin.set.all, i, i+1)
 	}
-	k.live.mu.Unlock()
-	if i < 0 || k.live.logStart.Load() <= k.Start {
+	pin.live.mu.Unlock()
+	if i < 0 || pin.live.logStart.Load() <= pin.Start {
 		return
 	}
 
-	k.retention.freeUnpinned()
+	pin.retention.freeUnpinned()
 }

@@ -142,7 +142,7 @@ func newProducer(h *batch.Header) *producer {
 }
 
 // checkMarker returns an error if the leader must refuse a marker. again says that the log has the marker already. p is
-// nil for an unknown producer.
+// nil for an unknown producer. strict says that each marker raises the producer's epoch (KIP-890).
 func (p *producer) checkMarker(id int64, epoch int16, m batch.Marker, strict bool) (again bool, err error) {
 	if p == nil {
 		return false, nil

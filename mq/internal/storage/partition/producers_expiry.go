@@ -38,7 +38,7 @@ func (ex *ProducerExpiry) Expire(now, idleMax int64) error {
 		return err
 	}
 	a := ex.ages.cached.Load()
-	if n := len(a.stamps); n == 0 || (newest > a.stamps[n-1].end && now-a.stamps[n-1].time >= idleMax/stampsPerExpiry) {
+	if a.needsStamp(newest, now, idleMax) {
 		err = ex.stampEnd(now, idleMax)
 	}
 	a = ex.ages.cached.Load()
@@ -46,6 +46,15 @@ func (ex *ProducerExpiry) Expire(now, idleMax int64) error {
 		ex.forgetProducers(a.stamps[i].end)
 	}
 	return err
+}
+
+// needsStamp reports whether a new stamp is due. producersEnd is the offset after the last batch of any producer.
+func (a *ages) needsStamp(producersEnd, now, idleMax int64) bool {
+	if len(a.stamps) == 0 {
+		return true
+	}
+	last := a.stamps[len(a.stamps)-1]
+	return producersEnd > last.end && now-last.time >= idleMax/stampsPerExpiry
 }
 
 // dropMisdatedStamps removes the stamps of a clock that was ahead, by which no producer would expire until their date,
@@ -78,7 +87,8 @@ func (ex *ProducerExpiry) stampEnd(now, idleMax int64) error {
 		}
 		if s.end > last.end {
 			a.stamps = append(a.stamps, stamp{s.end, max(s.time, last.time)})
-			a.stamps = a.stamps[max(a.lastExpired(now, idleMax), len(a.stamps)-stampsMax, 0):]
+			oldestKept := max(a.lastExpired(now, idleMax), len(a.stamps)-stampsMax, 0)
+			a.stamps = a.stamps[oldestKept:]
 		}
 	})
 }

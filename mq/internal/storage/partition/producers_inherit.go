@@ -77,7 +77,9 @@ func (s *state) inherit(in inherited) {
 				s.txns.open = append(s.txns.open, old.txnStart)
 			}
 		case p.epoch == old.epoch:
-			older := slices.DeleteFunc(old.window[:old.batchCount], func(w sequenceRange) bool { return p.batchCount > 0 && w.End > p.window[0].Base })
+			// The inherited batches go before the replayed ones, and the window keeps the newest.
+			replayed := func(w sequenceRange) bool { return p.batchCount > 0 && w.End > p.window[0].Base }
+			older := slices.DeleteFunc(old.window[:old.batchCount], replayed)
 			all := slices.Concat(older, p.window[:p.batchCount])
 			p.batchCount = uint8(copy(p.window[:], all[max(len(all)-windowLen, 0):]))
 		}
@@ -94,7 +96,9 @@ func (in inherited) encode(bytesMax int) []byte {
 		b = binary.AppendVarint(b, in.below)
 		for i := 0; i < len(ids) && len(b) < bytesMax; i++ {
 			p := in.producers[ids[i]]
-			b = binary.AppendVarint(p.encode(binary.AppendVarint(b, ids[i])), p.markerOffset)
+			b = binary.AppendVarint(b, ids[i])
+			b = p.encode(b)
+			b = binary.AppendVarint(b, p.markerOffset)
 		}
 		return b
 	})
@@ -145,7 +149,7 @@ func (p *Partition) leadersProducers(offset int64, sent []byte) inherited {
 		return inherited{}
 	}
 	in, err := decodeInherited(sent)
-	if err == nil && in.below != offset {
+	if wrongOffset := err == nil && in.below != offset; wrongOffset {
 		err = fmt.Errorf("they are those below offset %d, not %d", in.below, offset)
 	}
 	if err != nil {
@@ -161,7 +165,7 @@ func (d *directory) saveInherited(in inherited) error {
 	name := d.path(inheritedFile)
 	if len(in.producers) > 0 {
 		err := vfs.WriteFile(d.cfg.FS, name, in.encode(math.MaxInt))
-		if err == nil || !vfs.Exhausted(err) {
+		if !vfs.Exhausted(err) {
 			return err
 		}
 		d.cfg.Logger.Warn("the producers of deleted batches cannot be saved", "dir", d.cfg.Dir, "err", err)

@@ -191,7 +191,7 @@ func TestCompactionOfInheritedTransactions(t *testing.T) {
 			b := newBench(t, disk, func(c *Config) { c.Settings = deadline(0, hour) }).follow(3)
 			require.NoError(t, b.TruncateFullyAndStartAt(3, 53, 0, mixedLog(t, vfs.NewMem(), 1<<20).ProducersBelow(53)))
 			b.lead(4).add(4, dated("a", "value", 1))
-			require.NoError(t, b.Checkpoints.Settle())
+			require.NoError(t, b.Checkpoints.AdvanceRecoveryPoint())
 			b.end(4, 2, 0, how)
 			b.end(4, 4, 0, how)
 			b.add(4, dated("b", "value", 1))

@@ -82,7 +82,7 @@ func (h *history) step() {
 	case k < 14:
 		h.truncate()
 	case k < 15:
-		require.NoError(h.t, h.Checkpoints.writeIfGrownBy(1))
+		require.NoError(h.t, h.Checkpoints.writeIfGrownBy(anyChange))
 		if h.Checkpoints.files.newestEnd >= 0 {
 			h.marks["checkpoint used"]++
 		}

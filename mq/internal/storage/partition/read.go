@@ -30,7 +30,7 @@ func (p *Partition) Read(dst []byte, from int64, maxBytes int, upTo int64) ([]by
 // result then has undefined bytes after such a batch's header, and region is called with their position and the part of
 // the file that belongs there. After an error the caller must ignore those calls. A nil region copies everything.
 func (rd *Reader) ReadWithRegions(dst []byte, from int64, maxBytes int, upTo int64, region func(at int, rest wal.Extent)) ([]byte, error) {
-	return rd.readRetrying(dst, from, maxBytes, upTo, region, false)
+	return rd.readRetrying(dst, readRequest{from: from, upTo: upTo, maxBytes: maxBytes, region: region})
 }
 
 // ReadCommitted reads for a consumer that skips the records of aborted transactions. It appends to aborted the
@@ -43,25 +43,32 @@ func (rd *Reader) ReadCommitted(dst []byte, aborted []batch.AbortedTxn, from int
 			return out, aborted, err
 		}
 		found := rd.live.aborted(aborted, from, batch.End(out[len(dst):]))
-		if rd.live.forgetCount() == before { // otherwise the result may hold aborted records whose transactions are no longer listed
+		// If retention or compaction has dropped aborted transactions meanwhile, found may lack some that out has.
+		if rd.live.forgetCount() == before {
 			return out, found, nil
 		}
 	}
 	return dst, aborted, nil
 }
 
-// readRetrying reads, and begins anew if a truncation or a move interrupts it. If pinned is set, from may lie below the
-// log start.
-func (rd *Reader) readRetrying(dst []byte, from int64, maxBytes int, upTo int64, region func(int, wal.Extent), pinned bool) ([]byte, error) {
+// readRequest holds the arguments of ReadWithRegions.
+type readRequest struct {
+	from, upTo int64
+	maxBytes   int
+	region     func(at int, rest wal.Extent)
+	pinned     bool // a Pin keeps the batches, so from may lie below the log start
+}
+
+// readRetrying reads, and begins anew if a truncation or a move interrupts it. After readTries it returns no batches.
+func (rd *Reader) readRetrying(dst []byte, req readRequest) ([]byte, error) {
 	for range readTries {
-		out, err := rd.read(dst, from, maxBytes, upTo, region, pinned)
+		out, err := rd.read(dst, &req)
 		if err == nil {
 			return out, nil
 		}
 		if rd.store.isClosed() {
 			return dst, ErrClosed
 		}
-		// Truncated while reading: the range is checked anew.
 		if !rd.store.interrupted(err) {
 			return dst, err
 		}
@@ -87,7 +94,9 @@ func (rd *Reader) Checksum(start, end int64) (sum uint32, err error) {
 				return sum, err
 			}
 			b, _ = withoutDead(&h, b, start)
-			sum, rest, next = crc32.Update(sum, table, b), after, h.NextOffset()
+			sum = crc32.Update(sum, table, b)
+			next = h.NextOffset()
+			rest = after
 		}
 	}
 	return sum, nil
@@ -96,60 +105,82 @@ func (rd *Reader) Checksum(start, end int64) (sum uint32, err error) {
 // readTries is how often a read begins anew because the log was truncated.
 const readTries = 3
 
-func (rd *Reader) read(dst []byte, from int64, maxBytes int, upTo int64, region func(int, wal.Extent), pinned bool) ([]byte, error) {
+// read makes one attempt, with a cursor that it leaves in the cache for the consumer's next read.
+func (rd *Reader) read(dst []byte, req *readRequest) ([]byte, error) {
 	if rd.store.isClosed() {
 		return dst, ErrClosed
 	}
-	if err := rd.live.inRange(from); err != nil && !pinned {
+	if err := rd.live.inRange(req.from); err != nil && !req.pinned {
 		return dst, err
 	}
-	if upTo = min(upTo, rd.live.leo.Load()); from >= upTo {
+	upTo := min(req.upTo, rd.live.leo.Load())
+	if req.from >= upTo {
 		return dst, nil
 	}
 
-	c, err := rd.takeCursor(from)
+	c, err := rd.takeCursor(req.from)
 	if err != nil {
 		return dst, err
 	}
+	out, reusable, err := rd.appendBatches(dst, c, req, upTo)
+	if !reusable || !rd.cursors.put(c) {
+		c.close()
+	}
+
+	if err == nil || errors.Is(err, io.EOF) {
+		return out, nil
+	}
+	// The batches before a truncation or damage are returned, and the next read meets the error.
+	if len(out) > len(dst) && (errors.Is(err, wal.ErrGone) || IsDamage(err)) {
+		return out, nil
+	}
+	return dst, err
+}
+
+// appendBatches appends the cursor's batches to dst, until it reaches upTo, maxBytes or an error. reusable says that
+// the cursor stands right after the last appended batch.
+func (rd *Reader) appendBatches(dst []byte, c *cursor, req *readRequest, upTo int64) (_ []byte, reusable bool, _ error) {
 	start := len(dst)
-	for c.next < upTo && (len(dst) == start || len(dst)-start < maxBytes) {
-		space := wal.RecordBytesMax
-		if len(dst) > start {
-			space = maxBytes - (len(dst) - start)
+	for c.next < upTo {
+		isFirst := len(dst) == start
+		space := req.maxBytes - (len(dst) - start)
+		if isFirst {
+			space = wal.RecordBytesMax
 		}
-		out, rest, key, err := c.append(dst, space, region != nil)
-		if errors.Is(err, io.ErrShortBuffer) {
+		if space <= 0 {
 			break
 		}
 
-		var h batch.Header
-		if err == nil {
-			h, err = RecordHeader(wal.Record{Key: key, Payload: out[len(dst):]})
+		out, rest, key, err := c.append(dst, space, req.region != nil)
+		if errors.Is(err, io.ErrShortBuffer) {
+			break
 		}
-		beginsLater := len(dst) == start && h.BaseOffset > from
-		if err == nil && beginsLater && !pinned {
-			err = rd.live.inRange(from) // retention may have deleted the offset meanwhile
+		if err != nil {
+			return dst, false, err
 		}
-		if err != nil || h.NextOffset() > upTo {
-			c.close()
-			partial := len(dst) > start && (errors.Is(err, wal.ErrGone) || IsDamage(err))
-			if err == nil || errors.Is(err, io.EOF) || partial {
-				return dst, nil // the next read meets the error
+		h, err := RecordHeader(wal.Record{Key: key, Payload: out[len(dst):]})
+		if err != nil {
+			return dst, false, err
+		}
+		if isFirst && h.BaseOffset > req.from && !req.pinned { // retention may have deleted the offset meanwhile
+			if err := rd.live.inRange(req.from); err != nil {
+				return dst, false, err
 			}
-			return dst[:start], err
+		}
+		if h.NextOffset() > upTo {
+			return dst, false, nil
 		}
 
-		if c.next = h.NextOffset(); c.next > from {
-			dst = out
-			if rest.Len() > 0 {
-				region(len(dst)-rest.Len(), rest)
-			}
+		c.next = h.NextOffset()
+		if c.next <= req.from { // from lies in a gap, and the cursor began at the batch before it
+			continue
+		}
+		dst = out
+		if rest.Len() > 0 {
+			req.region(len(dst)-rest.Len(), rest)
 		}
 	}
-	if !rd.cursors.put(c) {
-		c.close()
-	}
-	return dst, nil
+	return dst, true, nil
 }
 
 // eachBatch calls fn with the batches that begin in a range, until fn returns false. It passes the size of each to

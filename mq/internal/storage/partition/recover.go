@@ -11,8 +11,8 @@ import (
 )
 
 // After a crash the log may have lost its tail, while the files beside it still describe that tail. Invariant: once
-// Open returns, no checkpoint, stamp or inherited producer refers to an offset above the log end, because other batches
-// will get those offsets.
+// Open returns, none of those files (checkpoints, ages, producers) refers to an offset above the log end, because other
+// batches will get those offsets.
 //
 //  1. The wal recovers its segments, and syncs them.
 //  2. rebuild replays the batches, from the newest checkpoint that matches the log.
@@ -64,7 +64,7 @@ func (p *Partition) recover() (err error) {
 	}
 
 	if p.Checkpoints.files.newestEnd != st.end {
-		p.Checkpoints.unsettled.Store(l.Size())
+		p.Checkpoints.recoveryBytes.Store(l.Size())
 	}
 	p.adopt(st, logStart)
 	return nil
@@ -79,7 +79,7 @@ func (p *Partition) recoverEmpty(l *wal.Log) error {
 		}
 	}
 
-	if err := p.Checkpoints.files.dropAbove(-1); err != nil {
+	if err := p.Checkpoints.files.dropAll(); err != nil {
 		return err
 	}
 	if err := p.ages.truncate(end); err != nil {
@@ -100,6 +100,27 @@ func (p *Partition) recoverEmpty(l *wal.Log) error {
 // rebuild returns the state of the log's batches with base offsets from first to
 // below end, beginning at the newest checkpoint that fits the log.
 func (cp *Checkpointer) rebuild(l *wal.Log, first, end int64) (*state, error) {
+	st := cp.newestUsable(l, first, end)
+
+	// The producers of deleted batches come from a file (producers_inherit.go), and are added when the replay reaches
+	// that file's offset. The file is outdated if the checkpoint is newer, or if later batches have been deleted too.
+	before := cp.store.dir.loadInherited()
+	fromScratch := st.lastBatchOffset < 0
+	current := before.below >= st.end || (fromScratch && before.below >= cp.store.meta.logStart)
+	if len(before.producers) > 0 && current {
+		if err := replay(l, st, min(before.below, end)); err != nil {
+			return st, err
+		}
+		logEndsEarlier := before.below >= end && before.below > st.end
+		if !logEndsEarlier {
+			st.inherit(before)
+		}
+	}
+	return st, replay(l, st, end)
+}
+
+// newestUsable returns the newest checkpoint that fits the log below end, or else an empty state that begins at first.
+func (cp *Checkpointer) newestUsable(l *wal.Log, first, end int64) *state {
 	st := cp.store.newState(first)
 	for _, name := range []string{stateFile, oldStateFile} {
 		c, err := cp.readState(name)
@@ -115,19 +136,7 @@ func (cp *Checkpointer) rebuild(l *wal.Log, first, end int64) (*state, error) {
 			st = c
 		}
 	}
-
-	// The inherited producers help unless the checkpoint is newer, or batches above them have been deleted since.
-	before := cp.store.dir.loadInherited()
-	helps := before.below >= st.end || (st.lastBatchOffset < 0 && before.below >= cp.store.meta.logStart)
-	if len(before.producers) > 0 && helps {
-		if err := replay(l, st, min(before.below, end)); err != nil {
-			return st, err
-		}
-		if before.below < end || before.below <= st.end { // else the log has lost its tail
-			st.inherit(before)
-		}
-	}
-	return st, replay(l, st, end)
+	return st
 }
 
 // fits reports whether the checkpoint describes a prefix of the log below end.
@@ -157,12 +166,12 @@ func headerAt(l *wal.Log, base int64) (batch.Header, error) {
 // key. The wal has verified the bytes.
 func RecordHeader(rec wal.Record) (batch.Header, error) {
 	h, err := batch.ParseHeader(rec.Payload)
-	if err == nil && (uint64(h.BaseOffset) != rec.Key || h.Size() != len(rec.Payload)) {
-		err = fmt.Errorf("batch of %d bytes at offset %d, stored as %d bytes under %d",
-			h.Size(), h.BaseOffset, len(rec.Payload), rec.Key)
-	}
 	if err != nil {
 		return batch.Header{}, fmt.Errorf("%w: %w", ErrCorrupt, err)
+	}
+	if uint64(h.BaseOffset) != rec.Key || h.Size() != len(rec.Payload) {
+		return batch.Header{}, fmt.Errorf("%w: batch of %d bytes at offset %d, stored as %d bytes under %d",
+			ErrCorrupt, h.Size(), h.BaseOffset, len(rec.Payload), rec.Key)
 	}
 	return h, nil
 }

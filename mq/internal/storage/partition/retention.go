@@ -111,19 +111,29 @@ func (ret *Retention) free(l *wal.Log, offset int64) error {
 // The active segment expires by age only, and its file is freed once it is full. Records from upTo on, which is the
 // high watermark, stay.
 func (ret *Retention) Apply(now, upTo int64) (int64, error) {
-	return ret.apply(true, now, upTo)
+	return ret.apply(bySizeAndAge, now, upTo)
 }
 
 // ApplyBySize is like Apply, but removes nothing for its age. It still seals an active segment that is too old.
 func (ret *Retention) ApplyBySize(now, upTo int64) (int64, error) {
-	return ret.apply(false, now, upTo)
+	return ret.apply(bySize, now, upTo)
 }
 
-func (ret *Retention) apply(byAge bool, now, upTo int64) (int64, error) {
+// retentionLimits says which of a topic's limits a run of retention enforces.
+type retentionLimits uint8
+
+const (
+	bySize retentionLimits = iota
+	bySizeAndAge
+)
+
+func (ret *Retention) apply(limits retentionLimits, now, upTo int64) (int64, error) {
 	s := ret.store.settings.Load()
 	ret.store.upkeepMu.lock()
 	defer ret.store.upkeepMu.unlock()
-	if (s.RetentionBytes <= 0 && s.RetentionMillis <= 0) || ret.live.leo.Load() == ret.live.logStart.Load() {
+	unlimited := s.RetentionBytes <= 0 && s.RetentionMillis <= 0
+	empty := ret.live.leo.Load() == ret.live.logStart.Load()
+	if unlimited || empty {
 		return ret.live.logStart.Load(), ret.store.usable()
 	}
 
@@ -131,32 +141,40 @@ func (ret *Retention) apply(byAge bool, now, upTo int64) (int64, error) {
 	if err != nil {
 		return ret.live.logStart.Load(), err
 	}
-	if err := ret.times.endOldSegment(l, s, now, 0); err != nil {
+	if err := ret.times.rollIfDue(l, s, now, 0); err != nil {
 		return ret.live.logStart.Load(), err
 	}
 
+	start, readErr := ret.chooseStart(l, s, limits, now, upTo)
+	err = errors.Join(readErr, ret.raiseStart(start))
+	return ret.live.logStart.Load(), err
+}
+
+// chooseStart returns the log start that follows the segments which exceed the limits. If it cannot read a segment, it
+// returns the start so far together with the error.
+func (ret *Retention) chooseStart(l *wal.Log, s *Settings, limits retentionLimits, now, upTo int64) (int64, error) {
+	mayExpire := limits == bySizeAndAge && s.RetentionMillis > 0
 	start := ret.live.logStart.Load()
 	end := ret.live.leo.Load()
 	segments := l.Segments()
 	size := l.Size()
 	for i := range segments {
-		next, large := end, false
-		if i+1 < len(segments) {
+		isLast := i == len(segments)-1
+		next := end
+		if !isLast {
 			next = int64(segments[i+1].First)
-			large = s.RetentionBytes > 0 && size-segments[i].Bytes >= s.RetentionBytes
 		}
-		mayExpire := byAge && s.RetentionMillis > 0
-		if next > min(upTo, end) || (!large && !mayExpire) {
+		if next > min(upTo, end) {
 			break
 		}
-		if !large {
-			old, err := ret.firstExpired(l, segments[i:], next, now-s.RetentionMillis)
-			if err != nil {
-				err = errors.Join(err, ret.raiseStart(start))
-				return ret.live.logStart.Load(), err
-			}
-			if !old {
+
+		tooLarge := !isLast && s.RetentionBytes > 0 && size-segments[i].Bytes >= s.RetentionBytes
+		if !tooLarge {
+			if !mayExpire {
 				break
+			}
+			if expired, err := ret.firstExpired(l, segments[i:], next, now-s.RetentionMillis); err != nil || !expired {
+				return start, err
 			}
 			if next > start {
 				ret.warnOfEarlyExpiry(s, &segments[i], now)
@@ -165,11 +183,7 @@ func (ret *Retention) apply(byAge bool, now, upTo int64) (int64, error) {
 		size -= segments[i].Bytes
 		start = max(start, next)
 	}
-
-	if err := ret.raiseStart(start); err != nil {
-		return ret.live.logStart.Load(), err
-	}
-	return ret.live.logStart.Load(), nil
+	return start, nil
 }
 
 // grownMin is the least growth after which retention is due again, however small the segments are.

@@ -15,18 +15,16 @@ import (
 // the last append to its segment. Future dates below ages.clampFrom are the exception: an earlier release stored those
 // batches, and promised to keep them until their date.
 
-// segmentTime is the largest timestamp of one segment, as far as that has been read.
+// segmentTime is the largest timestamp of one segment, as far as that has been read. It is kept between the runs of
+// retention, so that each batch is read once.
 type segmentTime struct {
-	id, gen uint64 // of the segment and of the log
-	start   int64  // the log start offset; batches below it do not count
-	next    int64  // the offset up to which it has been read
+	id      uint64   // of the segment
+	start   position // the batches below it are deleted, and do not count
+	next    int64    // the offset up to which it has been read
 	largest int64
 	untimed bool // some batch has no usable timestamp, and is dated to the segment's last append
 	warned  bool
 }
-
-// warnAhead is by how many milliseconds a stored timestamp must be ahead of its append for a warning.
-const warnAhead = 60_000
 
 // expired reports whether all records of a segment are older than the cutoff. next is the first offset after the
 // segment. The caller holds upkeepMu.
@@ -43,7 +41,8 @@ func (ret *Retention) expired(l *wal.Log, seg *wal.SegmentInfo, next, cutoff int
 	if bound < cutoff || next <= start {
 		return true, nil
 	}
-	if seg.LastAppend >= cutoff && (!seg.Sealed || seg.Bytes > indexBytes) {
+	cheapToRead := seg.Sealed && seg.Bytes <= indexBytes
+	if seg.LastAppend >= cutoff && !cheapToRead {
 		return false, nil
 	}
 
@@ -52,19 +51,22 @@ func (ret *Retention) expired(l *wal.Log, seg *wal.SegmentInfo, next, cutoff int
 		return false, err
 	}
 	if seg.LastAppend < cutoff && int64(seg.First) >= a.clampFrom {
-		return true, nil
+		return true, nil // none of its batches counts as newer than its append
 	}
+	return ret.expiredByBatches(l, seg, position{gen, max(start, int64(seg.First))}, next, cutoff, a.clampFrom)
+}
 
+// expiredByBatches is like expired, and reads the timestamps of the segment's batches from start on.
+func (ret *Retention) expiredByBatches(l *wal.Log, seg *wal.SegmentInfo, start position, next, cutoff, clampFrom int64) (bool, error) {
 	t := &ret.oldest
-	start = max(start, int64(seg.First))
-	if t.id != seg.ID || t.gen != gen || t.start != start {
-		*t = segmentTime{id: seg.ID, gen: gen, start: start, next: int64(seg.First), largest: math.MinInt64}
+	if t.id != seg.ID || t.start != start {
+		*t = segmentTime{id: seg.ID, start: start, next: int64(seg.First), largest: math.MinInt64}
 	}
-	if err := t.read(l, seg, next, cutoff, a.clampFrom); err != nil {
+	if err := t.read(l, seg, next, cutoff, clampFrom); err != nil {
 		return false, err
 	}
 
-	if !t.warned && t.largest >= cutoff && t.largest > seg.LastAppend+warnAhead {
+	if !t.warned && t.largest >= cutoff && t.largest > seg.LastAppend+skewTolerance {
 		t.warned = true
 		ret.store.cfg.Logger.Warn("retention waits for a record that an earlier release stored with a date in the future",
 			"dir", ret.store.cfg.Dir, "below offset", t.next, "timestamp", time.UnixMilli(t.largest).UTC(),
@@ -89,12 +91,16 @@ func (t *segmentTime) read(l *wal.Log, seg *wal.SegmentInfo, next, cutoff, clamp
 		if err != nil {
 			return err
 		}
-		switch t.next = h.NextOffset(); {
-		case t.next <= t.start:
-		case h.MaxTimestamp == batch.NoTimestamp, h.MaxTimestamp > seg.LastAppend+aheadMax,
-			h.MaxTimestamp > seg.LastAppend && h.BaseOffset >= clampFrom:
+		t.next = h.NextOffset()
+		if t.next <= t.start.offset {
+			continue
+		}
+
+		implausible := h.MaxTimestamp > seg.LastAppend+aheadMax
+		clamped := h.MaxTimestamp > seg.LastAppend && h.BaseOffset >= clampFrom
+		if h.MaxTimestamp == batch.NoTimestamp || implausible || clamped {
 			t.untimed = true
-		default:
+		} else {
 			t.largest = max(t.largest, h.MaxTimestamp)
 		}
 	}
@@ -105,7 +111,7 @@ func (t *segmentTime) read(l *wal.Log, seg *wal.SegmentInfo, next, cutoff, clamp
 // retention. The caller holds upkeepMu.
 func (ret *Retention) warnOfEarlyExpiry(s *Settings, seg *wal.SegmentInfo, now int64) {
 	stored := now - seg.FirstAppend
-	if ret.warnedEarly || stored < 0 || stored+warnAhead > s.RetentionMillis/2 {
+	if ret.warnedEarly || stored < 0 || stored+skewTolerance > s.RetentionMillis/2 {
 		return
 	}
 	ret.warnedEarly = true
@@ -113,15 +119,17 @@ func (ret *Retention) warnOfEarlyExpiry(s *Settings, seg *wal.SegmentInfo, now i
 		"if a producer's clock is behind, correct it or set message.timestamp.type=LogAppendTime", "topic", s.Topic)
 }
 
-// firstExpired reports whether segments[0] has expired, even if its times lie in the future. segments must reach to the
-// log's end.
+// firstExpired is like expired for segments[0], and allows for a broker's clock that was ahead (ahead.go) or behind
+// (retention_holds.go). segments must reach to the log's end.
 func (ret *Retention) firstExpired(l *wal.Log, segments []wal.SegmentInfo, next, cutoff int64) (bool, error) {
 	last := ret.times.lastAppend(segments)
 	if datedAhead(cutoff, ret.store.cfg.Clock.Now()) && ret.store.cfg.Clock.History().Suspect() {
 		return false, nil // the clock has stepped back since the caller read it
 	}
 
-	if last == segments[0].LastAppend || last >= cutoff {
+	// If a wrong clock has dated the segment, the corrected time of its last append is enough to expire it.
+	oldByCorrectedTime := last != segments[0].LastAppend && last < cutoff
+	if !oldByCorrectedTime {
 		expired, err := ret.expired(l, &segments[0], next, cutoff)
 		if err != nil || !expired {
 			return false, err
@@ -140,9 +148,10 @@ func (ret *Retention) SaveLastAppend() error {
 	l := ret.store.log.Load()
 	s := ret.store.settings.Load()
 	ret.live.mu.Lock()
-	now, untimed := position{ret.live.generation, ret.live.state.end}, ret.live.state.untimedBelow > ret.live.logStart.Load()
+	end := position{ret.live.generation, ret.live.state.end}
+	untimed := ret.live.state.untimedBelow > ret.live.logStart.Load()
 	ret.live.mu.Unlock()
-	if l == nil || now == ret.saved || ret.store.usable() != nil {
+	if l == nil || end == ret.saved || ret.store.usable() != nil {
 		return nil
 	}
 
@@ -152,7 +161,7 @@ func (ret *Retention) SaveLastAppend() error {
 		if err != nil {
 			return err
 		}
-		needed = untimed || a.clampFrom < now.offset
+		needed = untimed || a.clampFrom < end.offset
 	}
 	if !needed {
 		return nil
@@ -161,7 +170,7 @@ func (ret *Retention) SaveLastAppend() error {
 	if err := l.Checkpoint(); err != nil {
 		return ret.store.fail(err)
 	}
-	ret.saved = now
+	ret.saved = end
 	return nil
 }
 

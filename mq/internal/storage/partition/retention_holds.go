@@ -8,9 +8,16 @@ import (
 	"github.com/vivarium-go/vivarium/wal"
 )
 
-// Records that arrive while a clock is slow would seem old after its correction. So each replica notes a hold in its
-// ages file before it appends the first of them, and they age from the correction, whatever their timestamps. A hold
-// names an offset and no dates, because a machine that always boots in 1970 shows the same dates each time.
+// A machine may boot with its clock far behind, say in 1970, and be corrected later. The records that arrived in
+// between would then seem old, and retention would delete them at once. A hold prevents that: from the hold's offset
+// on, records age from the correction, whatever their timestamps. The clock's History tells whether a clock is suspect
+// of being behind now, and when the last correction was.
+//
+//  1. Before it appends the first such record, a replica stores a pending hold in its ages file (holdMisdated).
+//  2. After the correction, the hold gets that date (datePendingHolds).
+//  3. Once that date is older than the retention time, the hold is dropped (held).
+//
+// A hold names its records by offset, because a machine that always boots in 1970 shows the same dates each time.
 
 // holdsMax bounds the holds of a log. Beyond it the two newest become one, which only keeps records longer.
 const holdsMax = 32
@@ -20,15 +27,15 @@ type hold struct {
 	from int64
 	// correctedAt is the date of the correction. While that is pending, it is the date of the previous correction.
 	correctedAt int64
-	pending     bool
+	pending     bool // the clock has yet to be corrected
 }
 
-// holdMisdated stores a hold before batches are appended, if a slow clock may have dated them. copied is set on a
-// follower.
+// holdMisdated stores a hold before batches are appended, if a slow clock may have dated them. copied says that they
+// may come from the leader, and so from before a correction that this broker has seen already.
 func (store *ageStore) holdMisdated(s *Settings, headers []batch.Header, copied bool) error {
 	history := store.dir.cfg.Clock.History()
 	alwaysSound := !history.AnySuspect() && history.CorrectedAt() == 0
-	if alwaysSound || s.NoRetention { // groups must be able to commit on a full disk
+	if alwaysSound || s.NoRetention { // a needless write would keep groups from committing offsets on a full disk
 		return nil
 	}
 
@@ -39,7 +46,8 @@ func (store *ageStore) holdMisdated(s *Settings, headers []batch.Header, copied 
 	}
 	i := slices.IndexFunc(headers, func(h batch.Header) bool {
 		mayPrecedeCorrection := copied && h.MaxTimestamp < next.correctedAt
-		return next.pending || mayPrecedeCorrection || now.History.Covers(h.MaxTimestamp, now.Now)
+		datedInSlowPeriod := now.History.Covers(h.MaxTimestamp, now.Now)
+		return next.pending || mayPrecedeCorrection || datedInSlowPeriod
 	})
 	if i < 0 {
 		return nil
@@ -50,12 +58,12 @@ func (store *ageStore) holdMisdated(s *Settings, headers []batch.Header, copied 
 		return nil
 	}
 	return store.update(func(a *ages) {
-		a.settleHolds(now)
+		a.datePendingHolds(now)
 		a.addHold(next)
 	})
 }
 
-// hasHold reports whether a stored hold does all that h would.
+// hasHold reports whether a stored hold already covers h's records, for the same correction.
 func (a *ages) hasHold(h hold) bool {
 	return slices.ContainsFunc(a.holds, func(stored hold) bool {
 		return stored.from <= h.from && stored.correctedAt == h.correctedAt && stored.pending == h.pending
@@ -73,8 +81,8 @@ func (a *ages) addHold(h hold) {
 	a.holds = append(a.holds, h)
 }
 
-// settleHolds gives the pending holds the date of their correction, if that has come.
-func (a *ages) settleHolds(now clock.Reading) {
+// datePendingHolds gives the pending holds the date of their correction, if that has come.
+func (a *ages) datePendingHolds(now clock.Reading) {
 	for i, h := range a.holds {
 		if !h.pending {
 			continue
@@ -87,19 +95,19 @@ func (a *ages) settleHolds(now clock.Reading) {
 	}
 }
 
-// held reports whether a hold keeps segments[0], which ends before the offset next. segments must reach to the log's
-// end. The caller holds upkeepMu.
+// held reports whether a hold keeps segments[0], which ends before the offset next. cutoff is the time before which
+// records have expired. segments must reach to the log's end. The caller holds upkeepMu.
 func (ret *Retention) held(segments []wal.SegmentInfo, next, cutoff int64) (bool, error) {
 	stored, err := ret.ages.load()
 	if err != nil || len(stored.holds) == 0 {
 		return false, err
 	}
 
-	// Retention must work on a full disk, so it goes by a copy. The next call repeats a write that has failed.
+	// Retention must work on a full disk, so it ignores a failed write, and makes the same change to a copy.
 	review := func(a *ages) {
 		now := ret.store.cfg.Clock.Read()
-		a.settleHolds(now)
-		// A suspicion may have ended while the clock was still slow.
+		a.datePendingHolds(now)
+		// correctedAt is itself too early if the clock was still behind at that time.
 		a.holds = slices.DeleteFunc(a.holds, func(h hold) bool { return !h.pending && now.Correct(h.correctedAt) < cutoff })
 	}
 	_ = ret.ages.update(review)
@@ -108,8 +116,8 @@ func (ret *Retention) held(segments []wal.SegmentInfo, next, cutoff int64) (bool
 
 	now := ret.store.cfg.Clock.Now()
 	return slices.ContainsFunc(a.holds, func(h hold) bool {
-		// The correction may never come, since it may be the earlier clock that was wrong. The time since the append
-		// counts.
+		// The awaited correction may never come, since it may be the earlier clock that was wrong. So a hold without a
+		// usable date keeps a segment only for the retention time since its last append.
 		if h.pending || datedAhead(h.correctedAt, now) {
 			return h.from < next && ret.times.lastAppend(segments) >= cutoff
 		}

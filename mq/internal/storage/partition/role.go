@@ -16,7 +16,7 @@ func (p *Partition) StartEpoch(epoch int32) error {
 		return err
 	}
 	begunLater := epoch < p.epoch || epoch < p.live.state.epochs.Latest()
-	followsInIt := epoch == p.epoch && !p.leading
+	followsInIt := epoch == p.epoch && p.role == asFollower
 	if epoch < 0 || begunLater || followsInIt {
 		return p.fenced("lead", epoch)
 	}
@@ -25,15 +25,16 @@ func (p *Partition) StartEpoch(epoch int32) error {
 		p.Txns.dropGuards()
 	}
 	p.epoch = epoch
-	p.leading = true
+	p.role = asLeader
 	p.live.mu.Lock()
 	p.live.state.epochs = p.live.state.epochs.Assign(epoch, p.live.leo.Load())
 	p.live.mu.Unlock()
 	return nil
 }
 
-// capErased lowers Erased to the log end. It lies above the end if this replica is elected before it has finished
-// copying another leader's log. Its followers would then be told to start over again and again.
+// capErased lowers Erased, the offset below which compaction may have removed tombstones, to the log end. It lies above
+// the end if this replica is elected before it has finished copying another leader's log. Its followers, which must
+// start over while their logs end below Erased, would then do so for ever.
 func (p *Partition) capErased() error {
 	if p.store.erased.Load() <= p.live.leo.Load() {
 		return nil
@@ -59,31 +60,38 @@ func (p *Partition) Follow(epoch int32) error {
 	if err := p.store.usable(); err != nil {
 		return err
 	}
-	leadsInIt := epoch == p.epoch && p.leading
+	leadsInIt := epoch == p.epoch && p.role == asLeader
 	if epoch < 0 || epoch < p.epoch || leadsInIt {
 		return p.fenced("follow", epoch)
 	}
 	p.epoch = epoch
-	p.leading = false
+	p.role = asFollower
 	p.Txns.dropGuards()
 	return nil
 }
 
 func (p *Partition) fenced(what string, epoch int32) error {
-	role := "following"
-	if p.leading {
-		role = "leading"
+	doing := "following"
+	if p.role == asLeader {
+		doing = "leading"
 	}
-	return fmt.Errorf("%w: cannot %s in epoch %d, %s in epoch %d", ErrFencedEpoch, what, epoch, role, p.epoch)
+	return fmt.Errorf("%w: cannot %s in epoch %d, %s in epoch %d", ErrFencedEpoch, what, epoch, doing, p.epoch)
 }
 
-// checkRole returns an error unless the partition is usable, and leads or follows in this epoch. The caller holds
-// changeMu.
-func (p *Partition) checkRole(what string, epoch int32, leading bool) error {
+// role is what a replica does in a leader epoch.
+type role uint8
+
+const (
+	asFollower role = iota
+	asLeader
+)
+
+// checkRole returns an error unless the partition is usable, and has a role in an epoch. The caller holds changeMu.
+func (p *Partition) checkRole(what string, epoch int32, want role) error {
 	if err := p.store.usable(); err != nil {
 		return err
 	}
-	if epoch != p.epoch || leading != p.leading || epoch == noEpoch {
+	if epoch != p.epoch || want != p.role || epoch == noEpoch {
 		return p.fenced(what, epoch)
 	}
 	return nil

@@ -12,7 +12,6 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/vivarium-go/vivarium/internal/base/binread"
 	"github.com/vivarium-go/vivarium/internal/base/crcfix"
 	"github.com/vivarium-go/vivarium/wal"
 	"github.com/vivarium-go/vivarium/wal/vfs"
@@ -23,15 +22,10 @@ import (
 // used again.
 //
 //  1. PlanSalvage reads all files. salvage_scan.go finds the gaps, and salvage_txns.go the lost markers.
-//  2. Apply stores the plan's outcome in the meta file, and rewrites the log.
-//  3. Apply removes outdated files, writes the DamagedFile if the log has changed, and writes a normal meta file.
+//  2. Apply carries the plan out (salvage_apply.go).
 
-const (
-	// salvagingMagic begins the meta file while a salvage is applied. No release opens such a partition.
-	salvagingMagic = "VVPR"
-	// salvagedText is what a salvage writes into the DamagedFile of a log that lacks records.
-	salvagedText = "salvaged by vivarium repair: the log is readable, and lacks records"
-)
+// salvagedText is what a salvage writes into the DamagedFile of a log that lacks records.
+const salvagedText = "salvaged by vivarium repair: the log is readable, and lacks records"
 
 // ErrSalvaged is what Integrity.Damage returns for a salvaged log that lacks records.
 var ErrSalvaged = fmt.Errorf("%w: %s", ErrCorrupt, salvagedText)
@@ -63,12 +57,12 @@ type Salvage struct {
 	Unbounded bool
 
 	cfg        SalvageConfig
-	meta       meta
-	discard    []string // damaged files that the partition can do without
-	rewrite    bool     // the log or the meta file is damaged
-	changed    bool     // the log may differ from the one that was written
-	newBatches []wal.Record
-	drop       map[uint64]bool
+	meta       meta            // what the meta file will hold
+	discard    []string        // damaged files that the partition can do without
+	rewrite    bool            // the log or the meta file is damaged, so Apply rewrites both
+	changed    bool            // the salvaged log may differ from the original, so Apply marks the partition as salvaged
+	newBatches []wal.Record    // markers and empty batches to put at lost offsets
+	drop       map[uint64]bool // the keys of the wal's records that are no valid batches
 }
 
 // PlanSalvage reads all of a partition's files and changes nothing. An error means that the files could not be read, or
@@ -87,9 +81,8 @@ func PlanSalvage(cfg SalvageConfig) (*Salvage, error) {
 		return nil, err
 	}
 
-	for _, ranges := range []*[]Range{&s.Lost, &s.Aborted} {
-		*ranges = mergeRanges(*ranges, s.meta.logStart)
-	}
+	s.Lost = mergeRanges(s.Lost, s.meta.logStart)
+	s.Aborted = mergeRanges(s.Aborted, s.meta.logStart)
 	s.changed = s.changed || s.Unbounded
 	if len(s.Damage) == 0 && s.changed {
 		s.noteDamage(".", "writes to its files are lost")
@@ -121,8 +114,10 @@ func (s *Salvage) readMeta() (closed bool, err error) {
 	if err != nil {
 		return false, err
 	}
+	// A new partition's meta file may be torn by a crash, which is no damage (first_meta.go). But no crash leaves just
+	// one wrong byte.
 	first, derived, _ := readMetaFile(s.cfg.FS, s.cfg.Dir, s.cfg.TopicID) // errors show below
-	if derived && correctOneByte(b) == nil {                              // no crash leaves one wrong byte, so that is reported
+	if derived && correctOneByte(b) == nil {
 		b = first
 	}
 	if s.resume(b) {
@@ -145,13 +140,18 @@ func (s *Salvage) readMeta() (closed bool, err error) {
 
 	s.rewrite = true
 	s.noteDamage(metaFile, err)
-	if m, err := decodeMeta(correctOneByte(b)); err == nil && m.topicID == s.cfg.TopicID {
-		s.meta = m
-		return !m.dirty, nil
+	m, err = decodeMeta(correctOneByte(b))
+	if err != nil || m.topicID != s.cfg.TopicID {
+		s.meta = meta{topicID: s.cfg.TopicID, logStart: logStartUnknown}
+		s.changed = true
+		return false, nil
 	}
-	s.meta, s.changed = meta{topicID: s.cfg.TopicID, logStart: -1}, true // readSideFiles looks for the log start
-	return false, nil
+	s.meta = m
+	return !m.dirty, nil
 }
+
+// logStartUnknown is the log start of a lost meta file, until readSideFiles has estimated it from a checkpoint.
+const logStartUnknown = -1
 
 // correctOneByte returns a file that ends in a CRC-32C with its one wrong byte corrected, or nil.
 func correctOneByte(b []byte) []byte {
@@ -169,10 +169,13 @@ func correctOneByte(b []byte) []byte {
 func (s *Salvage) readSideFiles() (checkpoint *state, _ error) {
 	decodeCheckpoint := func(b []byte) error {
 		st, err := decodeState(b)
-		if err == nil && (checkpoint == nil || st.end > checkpoint.end) {
+		if err != nil {
+			return err
+		}
+		if checkpoint == nil || st.end > checkpoint.end {
 			checkpoint = st
 		}
-		return err
+		return nil
 	}
 
 	for _, f := range []struct {
@@ -196,7 +199,7 @@ func (s *Salvage) readSideFiles() (checkpoint *state, _ error) {
 		}
 	}
 
-	if s.meta.logStart < 0 {
+	if s.meta.logStart == logStartUnknown {
 		s.meta.logStart = 0
 		if checkpoint != nil && len(checkpoint.epochs) > 0 {
 			s.meta.logStart = checkpoint.epochs[0].Start
@@ -219,6 +222,7 @@ func (s *Salvage) readLog(checkpoint *state, closedCleanly bool) error {
 		return err
 	}
 
+	// The intact batches end at reached, while the log is known to have had records up to end.
 	reached := scan.intactEnd(int64(found.Next))
 	end := max(s.cfg.Replicated, s.End)
 	if closedCleanly {
@@ -226,19 +230,9 @@ func (s *Salvage) readLog(checkpoint *state, closedCleanly bool) error {
 	}
 	// What looks like a torn tail is damage if acknowledged records lie behind it.
 	gapBelowEnd := len(scan.gaps) > 0 && scan.gaps[0].From < end
-	tornTooEarly := gapBelowEnd || (found.Guessed && end > 0)
-	for _, f := range append(found.Findings, scan.findings...) {
-		name := path.Join(logDir, f.File)
-		switch {
-		case strings.HasSuffix(name, ".idx"):
-			s.discard = append(s.discard, name)
-		case f.Severity == wal.Corrupt, f.Severity == wal.Torn && tornTooEarly:
-			s.rewrite = true
-		default:
-			continue
-		}
-		s.noteDamage(name, fmt.Sprintf("at position %d: %s", f.Offset, f.Text))
-	}
+	manifestLost := found.Guessed
+	tornIsDamage := gapBelowEnd || (manifestLost && end > 0)
+	s.noteFindings(append(found.Findings, scan.findings...), tornIsDamage)
 
 	if reached < end {
 		s.rewrite = true
@@ -254,137 +248,46 @@ func (s *Salvage) readLog(checkpoint *state, closedCleanly bool) error {
 	if checkpoint != nil {
 		end = max(end, checkpoint.end)
 	}
-	endUnknown := !closedCleanly && (found.Guessed || scan.gap.unbounded)
+	endUnknown := !closedCleanly && (manifestLost || scan.gap.unbounded)
 	s.Unbounded = s.Unbounded || s.cfg.MayLackTail || endUnknown
 	scan.finish(s, reached, end)
 	s.meta.end = s.End
-	if found.Guessed {
-		s.changed, s.meta.compacted = true, compacted{erased: s.meta.erased} // replaced records may be back
+	if manifestLost { // segments that compaction had replaced may be back
+		s.changed = true
+		s.meta.compacted = compacted{erased: s.meta.erased}
 	}
 	return nil
+}
+
+// noteFindings reports the damage in the log's files. A damaged index is only discarded, since the wal rebuilds it.
+func (s *Salvage) noteFindings(findings []wal.Finding, tornIsDamage bool) {
+	for _, f := range findings {
+		name := path.Join(logDir, f.File)
+		switch {
+		case strings.HasSuffix(name, ".idx"):
+			s.discard = append(s.discard, name)
+		case f.Severity == wal.Corrupt, f.Severity == wal.Torn && tornIsDamage:
+			s.rewrite = true
+		default:
+			continue
+		}
+		s.noteDamage(name, fmt.Sprintf("at position %d: %s", f.Offset, f.Text))
+	}
 }
 
 // mergeRanges sorts ranges, joins those that touch, and leaves out the offsets below start.
 func mergeRanges(ranges []Range, start int64) (out []Range) {
 	slices.SortFunc(ranges, func(a, b Range) int { return cmp.Compare(a.From, b.From) })
 	for _, r := range ranges {
-		switch r.From = max(r.From, start); {
-		case r.From >= r.End:
-		case len(out) > 0 && r.From <= out[len(out)-1].End:
+		r.From = max(r.From, start)
+		if r.From >= r.End {
+			continue
+		}
+		if len(out) > 0 && r.From <= out[len(out)-1].End {
 			out[len(out)-1].End = max(out[len(out)-1].End, r.End)
-		default:
+		} else {
 			out = append(out, r)
 		}
 	}
 	return out
-}
-
-// Apply carries the plan out, durably. backupPath returns the path, in an existing directory, to which a file is copied
-// before it changes; name is relative to the partition's directory. With nil no copies are kept.
-//
-// While Apply is at work the meta file holds the plan's outcome in a form that Open refuses. So an interrupted salvage
-// serves nothing, and the next one finishes it and names the same losses.
-func (s *Salvage) Apply(backupPath func(name string) string) error {
-	fsys, discard := s.cfg.FS, s.discard
-	if s.changed { // they describe batches that the log no longer has
-		discard = append(discard, stateFile, oldStateFile, inheritedFile)
-	}
-	if s.rewrite {
-		if err := s.repairLog(backupPath); err != nil {
-			return err
-		}
-	}
-
-	for _, name := range discard {
-		if name == DamagedFile && s.changed {
-			continue // it is replaced below
-		}
-		if err := s.backUp(name, backupPath); err != nil {
-			return err
-		}
-		if err := vfs.Remove(fsys, s.path(name)); err != nil && !errors.Is(err, fs.ErrNotExist) {
-			return err
-		}
-	}
-
-	if s.changed {
-		if err := vfs.WriteFile(fsys, s.path(DamagedFile), []byte(salvagedText)); err != nil {
-			return err
-		}
-	}
-	if !s.rewrite {
-		return nil
-	}
-	return vfs.WriteFile(fsys, s.path(metaFile), s.meta.encode())
-}
-
-// repairLog records in the meta file that the salvage has begun, and rewrites the log.
-func (s *Salvage) repairLog(backupPath func(name string) string) error {
-	if err := vfs.MakeDir(s.cfg.FS, s.path(logDir)); err != nil {
-		return err
-	}
-	if err := s.backUp(metaFile, backupPath); err != nil {
-		return err
-	}
-	if err := replaceMeta(s.cfg.FS, s.cfg.Dir, s.encodeBegun()); err != nil {
-		return err
-	}
-	cfg := wal.RepairConfig{FS: s.cfg.FS, Put: s.newBatches, Keep: func(key uint64) bool { return !s.drop[key] }}
-	if backupPath != nil {
-		cfg.Aside = func(name string) string { return backupPath(path.Join(logDir, name)) }
-	}
-	return wal.Repair(s.path(logDir), cfg)
-}
-
-func (s *Salvage) backUp(name string, backupPath func(name string) string) error {
-	b, exists, err := s.read(name)
-	if err != nil || !exists || backupPath == nil {
-		return err
-	}
-	return vfs.WriteFile(s.cfg.FS, backupPath(name), b)
-}
-
-// encodeBegun returns the meta file of a partition whose salvage has begun.
-func (s *Salvage) encodeBegun() []byte {
-	return frameFile(salvagingMagic, formatV1, func(b []byte) []byte {
-		m := s.meta.encode()
-		b = append(binary.AppendUvarint(b, uint64(len(m))), m...)
-		for _, flag := range []bool{s.changed, s.Unbounded} {
-			b = append(b, 0)
-			if flag {
-				b[len(b)-1] = 1
-			}
-		}
-		for _, ranges := range [][]Range{s.Lost, s.Aborted} {
-			b = binary.AppendUvarint(b, uint64(len(ranges)))
-			for _, r := range ranges {
-				b = binary.AppendVarint(binary.AppendVarint(b, r.From), r.End)
-			}
-		}
-		return b
-	})
-}
-
-// resume restores an interrupted salvage from the meta file b. It returns false if encodeBegun did not write b.
-func (s *Salvage) resume(b []byte) bool {
-	_, b, err := unframeFile(salvagingMagic, formatV1, b)
-	if err != nil {
-		return false
-	}
-	f, next := fieldReader{binread.New(b, ErrCorrupt)}, *s
-	next.meta, err = decodeMeta(f.Bytes(f.Count(1)))
-	next.rewrite = true
-	next.End = next.meta.end
-	next.changed = f.Uint8() == 1
-	next.Unbounded = f.Uint8() == 1
-	for _, ranges := range []*[]Range{&next.Lost, &next.Aborted} {
-		for range f.Count(2) {
-			*ranges = append(*ranges, Range{f.Varint(), f.Varint()})
-		}
-	}
-	if err != nil || f.Err() != nil {
-		return false
-	}
-	*s = next
-	return true
 }

@@ -14,7 +14,9 @@ import (
 // markerBytes is the size of every transaction marker that a broker writes.
 var markerBytes = len(batch.AppendMarker(nil, batch.NewSpec(), batch.Marker{}))
 
-// salvageScan follows the intact batches of a damaged log, and the gaps between them.
+// salvageScan plans the repair of a damaged log. wal.Salvage reads the log in order, and passes each intact record to
+// addIntact and each damaged stretch to addLost. Adjacent losses form a gap, which the next intact batch closes. At the
+// end, finish writes the result into the plan.
 //
 // A gap within the log stays empty, as those of compaction do. One at either end gets a batch without records, so that
 // the log starts and ends where it did.
@@ -23,21 +25,23 @@ type salvageScan struct {
 	checkpoint *state // nil if there is none
 	findings   []wal.Finding
 
-	batches        int
-	last           batch.Header // if there are batches
-	gap            gap          // since the last batch
-	gaps           []gap        // those that are over
-	newBatches     map[int64][]byte
-	drop           map[uint64]bool
+	batches    int              // how many were intact so far
+	last       batch.Header     // the last intact batch
+	gap        gap              // the open gap, after the last intact batch
+	gaps       []gap            // the closed gaps
+	newBatches map[int64][]byte // the batches to insert, by offset
+	drop       map[uint64]bool  // the keys of the records to remove
+
+	// These fields follow the transactions (salvage_txns.go).
 	openTxns       map[int64]*salvagedTxn // by producer
 	missingMarkers []missingMarker
 	aborted        []Range
 }
 
-// gap is a run of lost batches. Until it is over, End is the least end that it can have.
+// gap is a run of lost batches. Until it is closed, End is the least end that it can have.
 type gap struct {
 	Range
-	found         bool
+	found         bool  // false: nothing is lost here
 	mayHaveMarker bool  // a marker may be among the batches
 	unbounded     bool  // the end of its last batch is not known
 	epoch         int32 // the leader epoch and the time for batches that are put there
@@ -53,17 +57,22 @@ func newSalvageScan(logStart int64, checkpoint *state) *salvageScan {
 
 // parse returns a batch's header, and its marker if it is one. It fails unless the batch can follow those so far.
 func (s *salvageScan) parse(rec wal.Record) (h batch.Header, m batch.Marker, err error) {
-	if h, err = RecordHeader(rec); err == nil {
-		err = h.VerifyCRC(rec.Payload)
+	if h, err = RecordHeader(rec); err != nil {
+		return h, m, err
 	}
-	if err == nil && h.IsControl() {
-		m, err = batch.ParseMarker(h, rec.Payload)
+	if err := h.VerifyCRC(rec.Payload); err != nil {
+		return h, m, err
+	}
+	if h.IsControl() {
+		if m, err = batch.ParseMarker(h, rec.Payload); err != nil {
+			return h, m, err
+		}
 	}
 	outOfOrder := s.batches > 0 && (h.BaseOffset < s.last.NextOffset() || h.LeaderEpoch < s.last.LeaderEpoch)
-	if err == nil && outOfOrder {
-		err = fmt.Errorf("leader epoch %d follows offset %d of epoch %d", h.LeaderEpoch, s.last.LastOffset(), s.last.LeaderEpoch)
+	if outOfOrder {
+		return h, m, fmt.Errorf("leader epoch %d follows offset %d of epoch %d", h.LeaderEpoch, s.last.LastOffset(), s.last.LeaderEpoch)
 	}
-	return h, m, err
+	return h, m, nil
 }
 
 // addIntact takes a record whose checksum in the wal is correct. If it is no valid batch, it counts as lost.
@@ -89,10 +98,12 @@ func (s *salvageScan) take(h *batch.Header, m batch.Marker) {
 	s.batches++
 }
 
-// addLost adds damaged records to the current gap.
+// addLost adds damaged records to the open gap. If one wrong byte explains the damage, l.Likely is the record with that
+// byte corrected. This guess tells which offsets are lost, but is not kept as a producer's data.
 func (s *salvageScan) addLost(l wal.Loss) error {
 	h, m, err := s.parse(wal.Record{Key: l.First, Payload: l.Likely})
-	if err == nil && h.IsControl() { // a marker is so short and regular that its one-byte correction can be trusted
+	corrected := err == nil
+	if corrected && h.IsControl() { // a marker is so short and regular that its correction can be trusted
 		s.newBatches[h.BaseOffset] = slices.Clone(l.Likely)
 		s.take(&h, m)
 		return nil
@@ -106,20 +117,29 @@ func (s *salvageScan) addLost(l wal.Loss) error {
 			g.From = max(g.From, s.last.NextOffset())
 		}
 	}
-	mayBeMarker := err != nil && (l.Payload == nil || len(l.Payload) == markerBytes)
-	g.mayHaveMarker = g.mayHaveMarker || mayBeMarker
-	if err != nil { // a header that agrees with itself and with the wal is probably not where the damage is
-		if h, err = RecordHeader(wal.Record{Key: l.First, Payload: l.Payload}); err == nil && h.Count != h.LastOffsetDelta+1 {
-			err = ErrCorrupt
-		}
+	if corrected {
+		g.End = h.NextOffset()
+		g.unbounded = false
+		return nil
 	}
 
-	g.End = int64(l.Last) + 1
-	g.unbounded = err != nil
-	if err == nil {
-		g.End = h.NextOffset()
+	if l.Payload == nil || len(l.Payload) == markerBytes {
+		g.mayHaveMarker = true
 	}
+	end, known := endOfLoss(l)
+	g.End = end
+	g.unbounded = !known
 	return nil
+}
+
+// endOfLoss returns the offset after a damaged stretch, or a lower bound if that is not known. A batch's header that
+// agrees with itself and with the wal is probably not where the damage is.
+func endOfLoss(l wal.Loss) (end int64, known bool) {
+	h, err := RecordHeader(wal.Record{Key: l.First, Payload: l.Payload})
+	if err != nil || h.Count != h.LastOffsetDelta+1 {
+		return int64(l.Last) + 1, false
+	}
+	return h.NextOffset(), true
 }
 
 // closeGap ends the gap, if there is one, at an offset.
@@ -155,9 +175,10 @@ func (s *salvageScan) intactEnd(next int64) int64 {
 	return max(s.logStart, next)
 }
 
-// finish puts the outcome into a plan. The log has had records below end.
+// finish closes the last gap, replaces the lost markers, and fills in the plan. The intact batches end at reached, and
+// the log is known to have had records up to end.
 func (s *salvageScan) finish(plan *Salvage, reached, end int64) {
-	if s.batches == 0 {
+	if s.batches == 0 { // no batch can lend its time and epoch to the new ones
 		s.last.MaxTimestamp = time.Now().UnixMilli()
 		if s.checkpoint != nil {
 			s.last.LeaderEpoch = max(s.checkpoint.lastEpoch, 0)
@@ -173,14 +194,14 @@ func (s *salvageScan) finish(plan *Salvage, reached, end int64) {
 	s.closeGap(end)
 
 	for _, id := range slices.Sorted(maps.Keys(s.openTxns)) {
-		if plan.Unbounded {
+		if plan.Unbounded { // the marker may have been beyond the known end
 			s.openTxns[id].lastGapEnd = end + 1
 		}
-		s.needsMarker(s.openTxns[id], nil, batch.Marker{})
+		s.replaceLostMarker(s.openTxns[id], nil, batch.Marker{})
 	}
 
 	plan.End = s.placeMarkers(plan, end)
-	if plan.End > reached && s.newBatches[plan.End-1] == nil {
+	if plan.End > reached && s.newBatches[plan.End-1] == nil { // the offsets of a lost tail must not be used again
 		s.newBatches[end-1] = emptyBatch(end-1, s.last.LeaderEpoch, s.last.MaxTimestamp)
 	}
 

@@ -34,8 +34,8 @@ func (t *salvagedTxn) span() Range { return Range{t.batches[0].From, t.batches[l
 type missingMarker struct {
 	*salvagedTxn
 	how    batch.ControlType
-	before int64
-	at     int64 // where it was; -1 if that is not known
+	before int64 // the producer's next batch; math.MaxInt64 if there is none
+	at     int64 // the lost marker's offset; -1 if that is not known
 }
 
 // txnOutcome is what a checkpoint says of the transaction that a batch belongs to.
@@ -70,10 +70,11 @@ func (s *salvageScan) followTxn(h *batch.Header, m batch.Marker) {
 	if !h.IsTransactional() && !h.IsControl() {
 		return
 	}
-	if t := s.openTxns[h.ProducerID]; (t != nil && s.needsMarker(t, h, m)) || h.IsControl() {
-		delete(s.openTxns, h.ProducerID)
+	if t := s.openTxns[h.ProducerID]; t != nil && s.replaceLostMarker(t, h, m) {
+		delete(s.openTxns, h.ProducerID) // the new marker ends it before this batch
 	}
 	if h.IsControl() {
+		delete(s.openTxns, h.ProducerID)
 		return
 	}
 
@@ -87,9 +88,9 @@ func (s *salvageScan) followTxn(h *batch.Header, m batch.Marker) {
 	t.batches = append(t.batches, salvagedBatch{Range{h.BaseOffset, h.NextOffset()}, h.LeaderEpoch, h.MaxTimestamp})
 }
 
-// needsMarker reports whether a transaction has lost its marker before its producer's next batch, and if so adds one to
-// s.missingMarkers. next is nil at the end of the log. m is the marker in next, if that is one.
-func (s *salvageScan) needsMarker(t *salvagedTxn, next *batch.Header, m batch.Marker) bool {
+// replaceLostMarker adds a marker to s.missingMarkers if a transaction may have lost its own before its producer's next
+// batch, and reports whether it did. next is nil at the end of the log. m is the marker in next, if that is one.
+func (s *salvageScan) replaceLostMarker(t *salvagedTxn, next *batch.Header, m batch.Marker) bool {
 	if t.lastGapEnd == 0 {
 		return false
 	}
@@ -98,26 +99,26 @@ func (s *salvageScan) needsMarker(t *salvagedTxn, next *batch.Header, m batch.Ma
 	if next != nil {
 		need.before = next.BaseOffset
 	}
-	ends := func(how batch.ControlType) bool { return next != nil && next.IsControl() && m.Type == how }
+	nextIsMarker := func(how batch.ControlType) bool { return next != nil && next.IsControl() && m.Type == how }
 	outcome, marker := s.outcome(t.producer, t.span().End-1)
 	need.at = marker
-	switch {
-	case outcome == outcomeAborted && marker >= need.before, outcome == outcomeOpen && t.lastGapEnd <= s.checkpoint.end:
-		return false
-	case outcome == outcomeAborted:
-	case outcome == outcomeCommitted:
-		if ends(batch.Commit) {
+	switch outcome {
+	case outcomeAborted:
+		if marker >= need.before { // the transaction goes on after the gap
 			return false
 		}
-		if next != nil && !next.IsControl() && next.Count > 0 { // two committed transactions may become one
-			if later, _ := s.outcome(t.producer, next.BaseOffset); later == outcomeCommitted {
-				return false
-			}
+	case outcomeCommitted:
+		if nextIsMarker(batch.Commit) || s.hasCommittedRecords(next) { // two committed transactions may become one
+			return false
 		}
 		need.how = batch.Commit
-	default:
+	case outcomeOpen, outcomeUnknown:
+		openAfterGap := outcome == outcomeOpen && t.lastGapEnd <= s.checkpoint.end
+		if openAfterGap {
+			return false
+		}
 		s.aborted = append(s.aborted, t.span())
-		if ends(batch.Abort) {
+		if nextIsMarker(batch.Abort) {
 			return false
 		}
 	}
@@ -125,11 +126,23 @@ func (s *salvageScan) needsMarker(t *salvagedTxn, next *batch.Header, m batch.Ma
 	return true
 }
 
+// hasCommittedRecords reports whether the checkpoint shows that a batch holds committed records. h may be nil.
+func (s *salvageScan) hasCommittedRecords(h *batch.Header) bool {
+	if h == nil || h.IsControl() || h.Count <= 0 {
+		return false
+	}
+	outcome, _ := s.outcome(h.ProducerID, h.BaseOffset)
+	return outcome == outcomeCommitted
+}
+
 // placeMarkers puts the missing markers at lost offsets, and returns the log's end. A producer's last marker may go
 // behind the end instead, which raises it. A transaction loses its records if no offset is free before its producer's
 // next batch.
 func (s *salvageScan) placeMarkers(plan *Salvage, end int64) int64 {
-	slices.SortStableFunc(s.missingMarkers, func(a, b missingMarker) int { return cmp.Or(cmp.Compare(b.at, a.at), cmp.Compare(a.before, b.before)) })
+	// Markers whose offsets are known choose first, and then those that must come earliest.
+	slices.SortStableFunc(s.missingMarkers, func(a, b missingMarker) int {
+		return cmp.Or(cmp.Compare(b.at, a.at), cmp.Compare(a.before, b.before))
+	})
 	for _, need := range s.missingMarkers {
 		offset, g := s.freeOffset(Range{max(need.span().End, need.at), need.before})
 		if offset < 0 && need.before == math.MaxInt64 {

@@ -9,8 +9,9 @@ import (
 // shrinkBytesMin is the least gain in disk space for which Shrink rewrites a log.
 const shrinkBytesMin = 64 << 10
 
-// Shrink frees the disk space that deleted records still take in an idle log. A log with appends does not need it: they
-// reuse the spare file, and begin a new segment, after which the old one can be deleted.
+// Shrink frees the disk space that deleted records still take in an idle log. It removes the spare file, an old segment
+// that the wal keeps for reuse. If all records are deleted, it also reduces the log to its last batch. A busy log needs
+// neither: its appends reuse the spare file, and begin a new segment, after which the old one can be deleted.
 func (ret *Retention) Shrink() error {
 	ret.store.upkeepMu.lock()
 	defer ret.store.upkeepMu.unlock()
@@ -23,7 +24,8 @@ func (ret *Retention) Shrink() error {
 	ret.store.changeMu.lock()
 	defer ret.store.changeMu.unlock()
 	key, ok := l.Last()
-	if !ok || min(ret.live.logStart.Load(), ret.pins.lowest()) < ret.live.leo.Load() || l.Size() < shrinkBytesMin {
+	firstNeeded := min(ret.live.logStart.Load(), ret.pins.lowest())
+	if !ok || firstNeeded < ret.live.leo.Load() || l.Size() < shrinkBytesMin {
 		return nil
 	}
 

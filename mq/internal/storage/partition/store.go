@@ -13,7 +13,15 @@ import (
 )
 
 // logStore owns a partition's wal and meta file. It creates and opens them when they are first needed, and refuses
-// changes after a failure or a close. Whoever changes the partition's files takes its ioMutexes, in the order below.
+// changes after a failure or a close. Code that changes the partition's files takes its ioMutexes, in the order below.
+//
+// The files are in one of three states:
+//
+//   - absent (dirExists is false): nothing has been written yet.
+//   - clean: the meta file has the log end, so a start need not read the log.
+//   - dirty: the meta file says that the log may have changed, so a start recovers it.
+//
+// prepareWrite makes the files dirty before any change, and only Partition.Close makes them clean again.
 type logStore struct {
 	cfg      Config // relocate changes Dir, FS, Pack and Flusher
 	dir      directory
@@ -28,12 +36,12 @@ type logStore struct {
 	openMu    ioMutex // for opening the wal
 
 	log    atomic.Pointer[wal.Log]    // nil until needed
-	packed atomic.Pointer[packfs.Dir] // nil unless the directory was packed in this run
+	packed atomic.Pointer[packfs.Dir] // nil unless the directory was in the small partitions' journal in this run
 
 	// changeMu guards these fields.
-	dirExists bool        // the directory exists
-	fresh     bool        // the wal is new, and has yet to be reset to the log end
-	dirty     atomic.Bool // meta says that the log may have changed; Cold reads it without the lock
+	dirExists  bool        // the directory exists, with its meta file
+	needsReset bool        // the wal is new, and has yet to be told the offset at which the log begins
+	dirty      atomic.Bool // meta says that the log may have changed; Cold reads it without the lock
 
 	// changeMu guards meta until dirty is set, and then upkeepMu does. To read meta.compacted, upkeepMu suffices.
 	meta   meta
@@ -81,11 +89,11 @@ func (ls *logStore) markDirty() error {
 }
 
 // resumeDirty makes a dirty meta file that Open has found durable, since appends will not write it again. The last
-// process may have died before it synced the file's name, and a crash would then bring back a clean one. derived is as
-// in readMetaFile.
+// process may have died before it synced the file's name, and a crash would then bring back a clean one. derived says
+// that the file is torn, and that m is the content which it must have had (first_meta.go).
 func (ls *logStore) resumeDirty(m meta, derived bool) (err error) {
 	if derived {
-		err = ls.storeMeta(m)
+		err = ls.writeMetaFile(m)
 	} else {
 		err = vfs.SyncName(ls.cfg.FS, ls.dir.path(metaFile))
 	}
@@ -116,8 +124,9 @@ func (ls *logStore) createDir(size int) error {
 	if err := ls.cfg.FS.MkdirAll(ls.dir.path(logDir), 0o700); err != nil {
 		return err
 	}
-	ls.fresh = true
+	ls.needsReset = true
 
+	// In the usual case the first meta file can do without a sync (first_meta.go). Otherwise prepareWrite writes it.
 	isFirstAppend := size > 0 && ls.live.leo.Load() == 0
 	derivable := ls.meta == meta{topicID: ls.cfg.TopicID} // a follower may have taken over its leader's Erased
 	if packed != nil || !isFirstAppend || !derivable {
@@ -146,7 +155,7 @@ func (ls *logStore) prepareWrite(size int) (*wal.Log, error) {
 		m := ls.meta
 		m.dirty = true
 		m.logStart = ls.live.logStart.Load()
-		if err := ls.storeMeta(m); err != nil {
+		if err := ls.writeMetaFile(m); err != nil {
 			return nil, err
 		}
 
@@ -166,12 +175,12 @@ func (ls *logStore) prepareWrite(size int) (*wal.Log, error) {
 	if err != nil {
 		return nil, err
 	}
-	if leo := ls.live.leo.Load(); ls.fresh && leo > 0 {
+	if leo := ls.live.leo.Load(); ls.needsReset && leo > 0 {
 		if err := l.Reset(uint64(leo)); err != nil {
 			return nil, err
 		}
 	}
-	ls.fresh = false
+	ls.needsReset = false
 	return l, nil
 }
 
@@ -202,7 +211,7 @@ func (ls *logStore) openLog(at *Config) (*wal.Log, error) {
 	cfg := wal.Config{FS: at.FS, SegmentBytes: ls.segmentBytes(ls.settings.Load()), Flusher: at.Flusher, Logger: ls.cfg.Logger, NoLock: true}
 	cfg.Clock = ls.cfg.Clock
 	cfg.ParentDurable = true   // the directory is durable by the time that it has a meta file, or a move begins
-	cfg.DirDurable = !ls.found // createDir and a move see to that
+	cfg.DirDurable = !ls.found // a log's directory that this process has created is synced already
 	if !ls.inMemory {
 		cfg.PreallocateBytes = preallocateBytes
 	}
@@ -246,14 +255,14 @@ func (ls *logStore) segmentBytes(s *Settings) int64 {
 	return n
 }
 
-// storeMeta replaces the meta file.
-func (ls *logStore) storeMeta(m meta) error {
+// writeMetaFile replaces the meta file.
+func (ls *logStore) writeMetaFile(m meta) error {
 	return replaceMeta(ls.cfg.FS, ls.cfg.Dir, m.encode())
 }
 
 // writeMeta replaces the meta file and ls.meta. The caller holds upkeepMu, and also changeMu unless dirty is set.
 func (ls *logStore) writeMeta(m meta) error {
-	if err := ls.storeMeta(m); err != nil {
+	if err := ls.writeMetaFile(m); err != nil {
 		return err
 	}
 	ls.meta = m

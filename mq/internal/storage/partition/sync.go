@@ -82,8 +82,8 @@ func (p *Partition) Flush() error {
 	return nil
 }
 
-// advanceRelaxed advances SyncedEnd to end, if the topic relaxes flush. It does nothing while the next process would
-// not find the newest segment: the append has then asked the wal to call synced.
+// advanceRelaxed advances SyncedEnd to end without a sync, if the topic relaxes flush (flush.messages above 1). It does
+// nothing while the next process would not find the newest segment: the append has then asked the wal to call synced.
 func (p *Partition) advanceRelaxed(s *Settings, end int64) {
 	if l := p.store.log.Load(); s.durable() || (l != nil && !l.Kept()) {
 		return

@@ -3,7 +3,6 @@ package partition
 import (
 	"cmp"
 	"errors"
-	"math"
 	"slices"
 	"sync/atomic"
 
@@ -12,12 +11,15 @@ import (
 	"github.com/vivarium-go/vivarium/wal"
 )
 
-// Thinning removes records from the middle of a log by their offsets, which the caller names. Invariant: every other
-// record stays at its offset, with the outcome of its transaction, and a replay gives the same leader epochs,
-// producers' sequences and log end.
+// One unfinished job keeps a queue's log start from advancing, however many finished jobs follow it. So thinning
+// removes records from the middle of a log. The leader is told which offsets no queue needs any more. A follower is
+// told the leader's gaps, which are the offsets that the leader's log lacks, and removes the same records.
+//
+// Invariant: every other record stays at its offset, with the outcome of its transaction, and a replay gives the same
+// leader epochs, producers' sequences and log end. A pass has three steps:
 //
 //  1. measure finds out how many bytes of each segment can be removed (thin_measure.go).
-//  2. chooseRun picks a few neighbouring segments.
+//  2. chooseRun picks a run: a few neighbouring segments.
 //  3. rewrite copies what stays of them (thin_copy.go), and commit swaps the copy in. Appends and reads go on.
 
 // Thinner thins one log. One goroutine at a time makes passes.
@@ -63,7 +65,7 @@ type ThinPass struct {
 	th         *Thinner
 	budget     packfs.Budget
 	generation uint64 // of the log
-	stableEnd  int64
+	stableEnd  int64  // the last stable offset at Begin
 
 	log       *wal.Log
 	limit     int64 // the batches from this offset on stay as they are
@@ -82,9 +84,9 @@ func (th *Thinner) generation() uint64 {
 	return th.live.generation
 }
 
-// AsLeader rewrites some segments that are at least half unneeded, if all such segments together free one. It leaves
-// the records before the first needed one to DeleteRecordsBefore, which is cheaper. If it returns true, more may be
-// left.
+// AsLeader rewrites a run of segments that are at least half unneeded. It waits until all such segments together free a
+// segment's worth of bytes. It leaves the records before the first needed one to DeleteRecordsBefore, which is cheaper.
+// If it returns true, more may be left.
 func (p *ThinPass) AsLeader(unneeded intervals.Set) (rewritten bool, err error) {
 	if len(unneeded) > 0 && unneeded[0].From <= p.th.live.logStart.Load() {
 		unneeded = unneeded[1:]
@@ -94,7 +96,7 @@ func (p *ThinPass) AsLeader(unneeded intervals.Set) (rewritten bool, err error) 
 		if p.th.gaps.Load() == nil {
 			p.th.measured = nil // as a follower, the log may have copied gaps since it was measured
 		}
-		segments, err := p.measure(false)
+		segments, err := p.measure(roughly)
 		if err != nil {
 			return nil, err
 		}
@@ -105,26 +107,28 @@ func (p *ThinPass) AsLeader(unneeded intervals.Set) (rewritten bool, err error) 
 	})
 }
 
-// AsFollower rewrites some segments that have records in the leader's gaps. It removes only finished records, and calls
-// finished only if it has found any such segment. If it returns true, more may be left.
+// AsFollower rewrites a run of segments that have records in the leader's gaps. It removes only records that finished
+// confirms as unneeded, and calls finished only if it has found such a segment. If it returns true, more may be left.
 func (p *ThinPass) AsFollower(gaps intervals.Set, finished func() intervals.Set) (rewritten bool, err error) {
 	p.th.gaps.Store(nil)
 	hasRemovable := func(s thinSegment) bool { return s.freed > 0 }
 
 	return p.run(gaps, func() ([]thinSegment, error) {
-		segments, err := p.measure(true)
+		segments, err := p.measure(exactly)
 		if err != nil || !slices.ContainsFunc(segments, hasRemovable) {
 			return nil, err
 		}
 
 		p.th.requested.Store(true)
-		p.removable = p.removable.Without(finished().Complement())
-		segments, err = p.measure(true)
+		p.removable = intersect(p.removable, finished())
+		segments, err = p.measure(exactly)
 		return chooseRun(segments, hasRemovable, 1, p.th.segmentBytes()), err
 	})
 }
 
-// run rewrites the segments that choose returns.
+func intersect(a, b intervals.Set) intervals.Set { return a.Without(b.Complement()) }
+
+// run removes offsets from the segments that choose returns. It sets p.removable before it calls choose.
 func (p *ThinPass) run(offsets intervals.Set, choose func() ([]thinSegment, error)) (rewritten bool, err error) {
 	store := p.th.store
 	store.compactMu.lock()
@@ -160,7 +164,7 @@ func (p *ThinPass) failure(err error) error {
 // interrupted reports whether the log was truncated since Begin, or is pinned. A backup holds the queues' progress as
 // of its start, and so needs records that have been finished since.
 func (p *ThinPass) interrupted() bool {
-	return p.th.generation() != p.generation || p.th.pins.lowest() != math.MaxInt64
+	return p.th.generation() != p.generation || p.th.pins.any()
 }
 
 // setRemovable opens the log, and limits the offsets to those that the pass may remove. The last stable batch stays, so
@@ -174,7 +178,7 @@ func (p *ThinPass) setRemovable(offsets intervals.Set) (err error) {
 		return err
 	}
 	p.limit = int64(lastStable)
-	p.removable = offsets.Without(intervals.Of(p.th.live.logStart.Load(), p.limit).Complement())
+	p.removable = intersect(offsets, intervals.Of(p.th.live.logStart.Load(), p.limit))
 	return nil
 }
 
@@ -201,7 +205,8 @@ func chooseRun(segments []thinSegment, selected func(thinSegment) bool, freedMin
 	written := read - segments[first].freed
 	for ; end < len(segments) && read < runSegmentsMax*segmentBytes && written < segmentBytes; end++ {
 		s := segments[end]
-		if !selected(s) && !(small(s) && 2*written+s.Bytes <= read) {
+		cheapToMerge := small(s) && 2*written+s.Bytes <= read // the copy stays within half of what is read
+		if !selected(s) && !cheapToMerge {
 			break
 		}
 		read += s.Bytes

@@ -5,13 +5,18 @@ import (
 	"github.com/vivarium-go/vivarium/wal"
 )
 
-// A batch whose records are all removed keeps its header if it is the first of the copy or of a leader epoch, or among
-// its producer's last ones.
+// Thinning removes a queue's finished records from the middle of a log (thin.go). This file makes the copy that lacks
+// them. A replay of the copy must give the same leader epochs, producers and outcomes of transactions, so:
 //
-// An abort marker always stays. A commit marker is removed if nothing is left of its transaction, and its producer has
-// an earlier and a later marker in the copy. The earlier one shows that the whole transaction was seen. The later one
-// ends the transaction for a follower that has copied its records, but not yet its marker; those records are finished,
-// so their outcome no longer matters.
+// A batch whose records are all removed keeps its header if it is the first of the copy or of a leader epoch, or among
+// its producer's last batches.
+//
+// An abort marker always stays. A commit marker is removed only if all of these hold:
+//
+//   - Nothing is left of its transaction.
+//   - Its producer has an earlier marker in the copied range, which shows that the whole transaction was seen.
+//   - Its producer has a later marker there. A follower may have fetched the transaction's records but not yet this
+//     marker, and the later marker then ends the transaction. The outcome no longer matters for finished records.
 
 // thinCopy copies what stays of a range of batches.
 type thinCopy struct {
@@ -33,7 +38,7 @@ func (p *ThinPass) newCopy(batches Range) *thinCopy {
 	defer live.mu.Unlock()
 	return &thinCopy{
 		pass: p, batches: batches, lastBatches: newLastBatches(live.state.producers, p.limit),
-		lastMarkers: map[int64]int64{}, txnRemoved: map[int64]bool{}, epoch: noEpoch - 1,
+		lastMarkers: map[int64]int64{}, txnRemoved: map[int64]bool{}, epoch: beforeFirstBatch,
 	}
 }
 

@@ -6,8 +6,9 @@ import (
 	"github.com/vivarium-go/vivarium/wal"
 )
 
-// Offsets do not tell how many bytes thinning would free: a few large records may lie among many small ones. So a
-// segment with removable offsets is read, and read again only when enough has changed to make a difference.
+// Thinning removes records from the middle of a log by their offsets (thin.go), and rewrites a segment only if that
+// frees enough. Offsets do not tell how many bytes it would free: a few large records may lie among many small ones. So
+// a segment with removable offsets is read, and the measurement is cached until enough has changed to matter.
 
 // frameBytes is about what the wal adds to each batch.
 const frameBytes = 24
@@ -20,17 +21,28 @@ type thinSegment struct {
 
 // measurement is the result of reading a segment.
 type measurement struct {
-	bytes     int64 // the size of the segment at that time
-	from      int64 // its first offset that could be removable
-	removable int64 // how many of its offsets were
-	freed     int64
+	bytes     int64         // the size of the segment at that time
+	from      int64         // its first offset that could be removable
+	removable int64         // how many of its offsets were removable
+	freed     int64         // about how many bytes their removal frees
 	largest   int64         // the most that one more removable offset can add to freed
 	gaps      intervals.Set // the offsets without a record or marker, up to the next segment
 }
 
-// measure returns the log's segments. Unless exact is set, freed may be too low for a segment that is less than half
-// removable, and is 0 for an active segment of the usual size.
-func (p *ThinPass) measure(exact bool) ([]thinSegment, error) {
+// precision says how current the measurements have to be.
+type precision uint8
+
+const (
+	// roughly serves a leader, which looks for segments that are at least half removable. freed may be too low for the
+	// other segments, and is 0 for an active segment of the usual size.
+	roughly precision = iota
+	// exactly serves a follower, which rewrites every segment that has a removable record.
+	exactly
+)
+
+// measure returns the log's segments with what a rewrite would free. It drops the measurements of deleted segments.
+func (p *ThinPass) measure(how precision) ([]thinSegment, error) {
+	exact := how == exactly
 	infos := p.log.Segments()
 	segments := make([]thinSegment, len(infos))
 	measured := map[uint64]*measurement{}
@@ -68,16 +80,17 @@ func (p *ThinPass) measure(exact bool) ([]thinSegment, error) {
 	return segments, nil
 }
 
-// outdated reports whether the segment has to be read again.
+// outdated reports whether the segment has to be read again. now has the fields that are known without reading it.
 func (m *measurement) outdated(now *measurement, exact bool) bool {
 	added := now.removable - m.removable
-	if added < 0 || now.from > m.from {
+	if added < 0 || now.from > m.from { // m counts records that are no longer removable
 		return true
 	}
 	if added == 0 {
 		return false
 	}
-	mayBeHalf := 2*(m.freed+min(added, m.bytes)*m.largest) >= m.bytes
+	freedAtMost := m.freed + min(added, m.bytes)*m.largest
+	mayBeHalf := 2*freedAtMost >= m.bytes
 	return exact || now.bytes != m.bytes || mayBeHalf
 }
 
@@ -119,7 +132,8 @@ func (p *ThinPass) measureBatch(h *batch.Header, b []byte, m *measurement, prese
 		return present
 	}
 
-	m.freed += max(removed*int64(len(batch.Section(b)))/int64(len(section)), 1)
+	compressedShare := removed * int64(len(batch.Section(b))) / int64(len(section))
+	m.freed += max(compressedShare, 1)
 	if removed == int64(len(section)) {
 		m.freed += overhead
 	}

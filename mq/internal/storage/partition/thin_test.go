@@ -107,7 +107,7 @@ func TestThinningHistories(t *testing.T) {
 		want := whole.observe()
 		for _, b := range []*bench{leader, follower} {
 			require.NoError(t, b.Flush())
-			require.NoError(t, b.Checkpoints.files.dropAbove(-1))
+			require.NoError(t, b.Checkpoints.files.dropAll())
 			b.crash(b.fs.(*vfs.Mem).Clone())
 
 			got := b.observe()

@@ -34,23 +34,28 @@ func (rd *Reader) offsetForTimestamp(ts, upTo int64) (found Found, ok bool, err 
 	rd.live.mu.Lock()
 	logStart := rd.live.logStart.Load()
 	from := rd.live.state.seekTime(ts, logStart)
-	later := rd.live.state.maxTime >= ts
+	mayMatch := rd.live.state.maxTime >= ts
 	untimed := rd.live.state.untimedBelow
 	rd.live.mu.Unlock()
 	upTo = min(upTo, rd.live.leo.Load())
-	if untimed > logStart {
+	if untimed > logStart { // the time index does not cover the batches below untimed
 		at, ok, err := rd.seekUntimed(ts, untimed)
 		if err != nil {
 			return Found{}, false, err
 		}
-		if ok && (!later || at < from) {
-			from, later = max(at, logStart), true
+		if ok && (!mayMatch || at < from) {
+			from = max(at, logStart)
+			mayMatch = true
 		}
 	}
-	if !later || from >= upTo {
+	if !mayMatch || from >= upTo {
 		return Found{}, false, nil
 	}
+	return rd.scanForTimestamp(ts, from, logStart, upTo)
+}
 
+// scanForTimestamp does the search of OffsetForTimestamp, beginning with the batch at the offset from.
+func (rd *Reader) scanForTimestamp(ts, from, logStart, upTo int64) (Found, bool, error) {
 	c, err := rd.takeCursor(from)
 	if err != nil {
 		return Found{}, false, err

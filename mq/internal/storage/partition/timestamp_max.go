@@ -29,9 +29,10 @@ func (rd *Reader) OffsetOfMaxTimestamp(upTo int64) (found Found, ok bool, err er
 func (rd *Reader) offsetOfMaxTimestamp(upTo int64) (Found, error) {
 	rd.live.mu.Lock()
 	from := rd.live.logStart.Load()
-	var last indexEntry
+	indexCoversAll := rd.live.state.untimedBelow <= from
+	var last indexEntry // its Max is the largest timestamp below its Offset
 	for _, e := range rd.live.state.timeIndex {
-		if e.Offset <= upTo && rd.live.state.untimedBelow <= from {
+		if indexCoversAll && e.Offset <= upTo {
 			last = e
 		}
 	}
@@ -76,7 +77,7 @@ func (rd *Reader) scanForMax(from, upTo int64) (Found, error) {
 			}
 			return true
 		})
-		if err != nil && h.MaxTimestamp > best.Timestamp { // as in a search by time
+		if err != nil && h.MaxTimestamp > best.Timestamp { // the records are undecodable, so the header has to do
 			best = Found{Offset: max(h.BaseOffset, from), Timestamp: h.MaxTimestamp, LeaderEpoch: h.LeaderEpoch}
 		}
 	}

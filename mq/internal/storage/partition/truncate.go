@@ -21,7 +21,7 @@ func (p *Partition) TruncateTo(epoch int32, offset int64) (int64, error) {
 	defer p.store.upkeepMu.unlock()
 	p.store.changeMu.lock()
 	defer p.store.changeMu.unlock()
-	if err := p.checkRole("truncate", epoch, false); err != nil {
+	if err := p.checkRole("truncate", epoch, asFollower); err != nil {
 		return p.live.leo.Load(), err
 	}
 	if offset < 0 {
@@ -54,7 +54,7 @@ func (p *Partition) TruncateFullyAndStartAt(epoch int32, offset, erased int64, p
 	defer p.store.upkeepMu.unlock()
 	p.store.changeMu.lock()
 	defer p.store.changeMu.unlock()
-	if err := p.checkRole("truncate", epoch, false); err != nil {
+	if err := p.checkRole("truncate", epoch, asFollower); err != nil {
 		return err
 	}
 	if offset < 0 {
@@ -144,25 +144,7 @@ func lastBatchBelow(l *wal.Log, offset int64) (base, end int64, err error) {
 // directory nor such a producer, it leaves the disk to the first append.
 func (p *Partition) startAt(offset int64, before inherited) error {
 	if p.store.dirExists || len(before.producers) > 0 {
-		l, err := p.store.prepareWrite(0)
-		if err == nil {
-			err = p.store.dir.saveInherited(before)
-		}
-		if err == nil {
-			err = p.lowerMeta(offset, 0)
-		}
-		if err == nil {
-			err = p.Checkpoints.files.dropAbove(-1)
-		}
-		if err == nil {
-			err = l.Reset(uint64(offset))
-		}
-		if err == nil && p.store.meta.logStart < offset {
-			m := p.store.meta
-			m.logStart = offset
-			err = p.store.writeMeta(m)
-		}
-		if err != nil {
+		if err := p.resetFiles(offset, before); err != nil {
 			return p.store.fail(err)
 		}
 	}
@@ -171,6 +153,34 @@ func (p *Partition) startAt(offset int64, before inherited) error {
 	st.inherit(before)
 	p.replaceState(st, offset)
 	return nil
+}
+
+// resetFiles does the work of startAt on the disk. The stored log start is lowered before the wal is emptied, but
+// raised only afterwards.
+func (p *Partition) resetFiles(offset int64, before inherited) error {
+	l, err := p.store.prepareWrite(0)
+	if err != nil {
+		return err
+	}
+	if err := p.store.dir.saveInherited(before); err != nil {
+		return err
+	}
+	if err := p.lowerMeta(offset, 0); err != nil {
+		return err
+	}
+	if err := p.Checkpoints.files.dropAll(); err != nil {
+		return err
+	}
+	if err := l.Reset(uint64(offset)); err != nil {
+		return err
+	}
+
+	m := p.store.meta
+	if m.logStart >= offset {
+		return nil
+	}
+	m.logStart = offset
+	return p.store.writeMeta(m)
 }
 
 // lowerMeta lowers the stored log start, ages and progress of compaction, before the log is truncated to end.

@@ -63,7 +63,8 @@ func (t *txns) end(producer, first, marker int64, how batch.ControlType) {
 	t.aborted = append(t.aborted, abortedTxn{batch.AbortedTxn{Producer: producer, First: first}, marker, stable})
 }
 
-// mergeOldest merges the two oldest entries of a size wherever more than endedPerSize entries have that size.
+// mergeOldest merges the two oldest entries of a size wherever more than endedPerSize entries have that size. Like a
+// carry in a binary counter, a merge may overfill the next size. Merging can only lower the last stable offset.
 func mergeOldest(all []endedTxn) []endedTxn {
 	for end := len(all); end > endedPerSize; {
 		i := end - 1

@@ -1,0 +1,157 @@
+package partition
+
+import (
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/batch"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/codec"
+	"github.com/vivarium-go/vivarium/wal"
+)
+
+// This is the second pass of a compaction. The first (compaction.go) has read the keys below keysScannedTo. The copy
+// leaves out superseded and aborted records, and the tombstones and transaction markers whose delete.retention.ms has
+// passed.
+//
+// A batch that loses all its records keeps its header if a replay of the log needs it: the first batch of a leader
+// epoch, a producer's last batches, and the log's last batch.
+
+// beforeFirstBatch differs from every leader epoch, so that the first batch of a copy counts as beginning an epoch.
+const beforeFirstBatch = noEpoch - 1
+
+// copyTo fills the replacement with what stays.
+func (c *compaction) copyTo(r *wal.Replacement) error {
+	splits := splitsByAge(r.Segments(), c.settings.Compaction.MergeSpan)
+	return c.each(c.from, func(h *batch.Header, b []byte) (bool, error) {
+		for ; len(splits) > 0 && h.BaseOffset >= splits[0]; splits = splits[1:] {
+			r.Roll()
+		}
+
+		b = c.reduce(h, b)
+		c.txns.noteCopied(h, b != nil)
+		if b == nil {
+			return true, nil
+		}
+		if h.BaseOffset == c.lastBase {
+			kept, err := batch.ParseHeader(b)
+			if err != nil {
+				return false, err
+			}
+			c.lastCRC = kept.CRC
+		}
+		return true, r.Append(wal.Record{Key: uint64(h.BaseOffset), Payload: b})
+	})
+}
+
+// splitsByAge returns the first offsets of the segments that must not be merged with those before them, because the
+// appends would span more than span milliseconds. With a span of 0 there are none.
+func splitsByAge(segments []wal.SegmentInfo, span int64) (splits []int64) {
+	since := segments[0].FirstAppend
+	for _, s := range segments[1:] {
+		if span > 0 && s.LastAppend-since > span {
+			splits = append(splits, int64(s.First))
+			since = s.FirstAppend
+		}
+	}
+	return splits
+}
+
+// reduce returns a batch without the removed records, or nil to remove the whole batch.
+func (c *compaction) reduce(h *batch.Header, b []byte) []byte {
+	needsHeader := h.LeaderEpoch != c.epoch || c.lastBatches.has(h) || h.BaseOffset == c.lastBase
+	if h.BaseOffset >= c.keysScannedTo && h.BaseSequence >= 0 {
+		needsHeader = true // lastBatches has not seen it, and it may be among its producer's last ones
+	}
+	c.epoch = h.LeaderEpoch
+	if h.IsControl() && !needsHeader && c.dropsMarker(h) {
+		return nil
+	}
+
+	section, ok := c.unpack(h, b)
+	if !ok {
+		return b
+	}
+	removedBefore := c.removed
+	keeps := c.keeps
+	if c.txns.isAborted(h) {
+		keeps = c.drops
+	}
+	records, n, latest, err := batch.Retain(c.records[:0], h, section, keeps)
+	c.records = records
+	switch {
+	case err != nil: // an undecodable batch stays whole
+		c.removed = removedBefore
+		return b
+	case n == 0 && !needsHeader:
+		return nil
+	case n == h.Count:
+		return b
+	}
+
+	use := batch.None
+	if n > 0 && h.Codec() != batch.None {
+		packed, err := codec.Compress(c.packed[:0], records, h.Codec(), 0)
+		c.packed = packed
+		if smaller := err == nil && len(packed) < len(records); smaller {
+			use = h.Codec()
+			records = packed
+		}
+	}
+	c.out = batch.AppendReduced(c.out[:0], *h, records, use, n, latest)
+	return c.out
+}
+
+// keeps reports whether a record stays, and counts it if not. It must see every record once, in log order.
+func (c *compaction) keeps(rec *batch.Record) bool {
+	number := c.nextRecordNumber
+	c.nextRecordNumber++
+	if rec.Key == nil {
+		return true
+	}
+	if c.sorted.Has(number) || (c.latest != nil && c.latest[c.hasher.Hash(rec.Key)] > rec.Offset) {
+		c.removed++
+		return false
+	}
+
+	isTombstone := rec.Value == nil
+	if !isTombstone || rec.Offset >= c.keysScannedTo {
+		return true
+	}
+	// Kafka never removes a log's last record, and some clients read until they see it. Only max.compaction.lag.ms
+	// overrides that.
+	if rec.Offset == c.end-1 && c.settings.Compaction.LagMax <= 0 {
+		return true
+	}
+	if rec.Offset < c.expiredBelow {
+		c.removed++
+		c.erased = rec.Offset + 1
+		return false
+	}
+	c.keptTombstones = true
+	return true
+}
+
+// drops takes the place of keeps for the records of aborted transactions, and removes them all.
+func (c *compaction) drops(*batch.Record) bool {
+	c.nextRecordNumber++
+	c.removed++
+	return false
+}
+
+// dropsMarker decides whether a marker is removed, and counts it if so.
+func (c *compaction) dropsMarker(h *batch.Header) bool {
+	t := &c.txns
+	stays, begun := t.keepsBatchOfTxn[h.ProducerID]
+	mayBeProducersLast := t.knownProducers[h.ProducerID] && t.lastMarkerOffset[h.ProducerID] <= h.BaseOffset
+	if stays || mayBeProducersLast {
+		return false
+	}
+	// The marker waits like a tombstone. If this run has met its transaction's batches (begun), the wait starts now.
+	if begun || h.BaseOffset >= c.expiredBelow {
+		c.keptTombstones = true
+		return false
+	}
+	if _, aborted := t.abortedTxnOf(h); aborted {
+		t.removedAborts = append(t.removedAborts, h.BaseOffset)
+	}
+	c.removed++
+	c.erased = h.BaseOffset + 1
+	return true
+}
