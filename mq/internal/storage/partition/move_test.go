@@ -11,6 +11,7 @@ import (
 	"github.com/stretchr/testify/require"
 	"golang.org/x/sync/errgroup"
 
+	"github.com/vivarium-go/vivarium/wal"
 	"github.com/vivarium-go/vivarium/wal/vfs"
 )
 
@@ -102,4 +103,27 @@ func TestMoveIsNotNoticed(t *testing.T) {
 	done.Store(true)
 	require.NoError(t, users.Wait())
 	b.sameAsReplay()
+}
+
+func TestMoveDuringAReadReportsEachRegionOnce(t *testing.T) {
+	b := newBench(t, vfs.OS, func(c *Config) { c.Dir = t.TempDir() }).lead(1)
+	long := plain(1, 200<<10, 1000)
+	b.add(1, long)
+	b.add(1, long)
+	to := b.cfg
+	to.Dir = t.TempDir()
+	defer b.Abort()
+
+	regions := 0
+	out, err := b.Reader.ReadWithRegions(nil, 0, 1<<20, math.MaxInt64, func(int, wal.Extent) {
+		regions++
+		if regions == 1 {
+			require.NoError(t, b.Move(to, testMover{func() {}, nil}))
+		}
+	})
+	require.NoError(t, err)
+	if regions == 0 {
+		t.Skip("this system does not send from files")
+	}
+	require.Equal(t, len(out)/len(long), regions)
 }

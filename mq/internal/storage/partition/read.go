@@ -130,8 +130,10 @@ func (rd *Reader) read(dst []byte, req *readRequest) ([]byte, error) {
 	if err == nil || errors.Is(err, io.EOF) {
 		return out, nil
 	}
-	// The batches before a truncation or damage are returned, and the next read meets the error.
-	if len(out) > len(dst) && (errors.Is(err, wal.ErrGone) || IsDamage(err)) {
+	// The batches before a truncation, a move or damage are returned, and the next read deals with the cause. A retry
+	// would report their regions a second time.
+	interrupted := errors.Is(err, wal.ErrGone) || errors.Is(err, wal.ErrClosed)
+	if len(out) > len(dst) && (interrupted || IsDamage(err)) {
 		return out, nil
 	}
 	return dst, err
