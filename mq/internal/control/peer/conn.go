@@ -90,16 +90,28 @@ func (c *Conn) Ask(req kmsg.Request) (kmsg.Response, error) {
 	return c.Receive(req, c.corr)
 }
 
-// Send writes a request. If the login is about to expire, Send logs in again first.
-// That reads from the connection, so it is left out for ApiVersions, the only request that is sent while a response
-// is awaited or in use.
+// Send writes a request, after renewing a login that is about to expire. So no response may be outstanding or in use.
+// The exception is ApiVersions, which never renews the login: a follower sends it to interrupt a fetch.
 func (c *Conn) Send(req kmsg.Request) error {
-	if !c.renewAt.IsZero() && req.Key() != int16(kmsg.ApiVersions) && time.Now().After(c.renewAt) {
-		if err := c.LogIn(context.Background(), c.login); err != nil {
+	if req.Key() != int16(kmsg.ApiVersions) {
+		if err := c.renewLogin(); err != nil {
 			return err
 		}
 	}
+	return c.write(req)
+}
 
+// renewLogin logs in again if the login is about to expire. A login uses up correlation ids and reads from the
+// connection, so no response may be outstanding.
+func (c *Conn) renewLogin() error {
+	if c.renewAt.IsZero() || !time.Now().After(c.renewAt) {
+		return nil
+	}
+	return c.LogIn(context.Background(), c.login)
+}
+
+// write writes a request with the next correlation id.
+func (c *Conn) write(req kmsg.Request) error {
 	if c.out = c.Format.AppendRequest(c.out[:0], req, c.corr+1); c.out == nil {
 		return wire.EncodeError(req)
 	}

@@ -180,9 +180,13 @@ const pipelineDepth = 64
 func Pipeline(conn *Conn, calls []*Call) error {
 	for some := range slices.Chunk(calls, pipelineDepth) {
 		some = slices.DeleteFunc(slices.Clone(some), func(c *Call) bool { return c.ctx.Err() != nil })
+		if err := conn.renewLogin(); err != nil {
+			return err
+		}
+
 		first := conn.corr + 1
 		for _, c := range some {
-			if err := conn.Send(c.req); err != nil {
+			if err := conn.write(c.req); err != nil {
 				return err
 			}
 		}
