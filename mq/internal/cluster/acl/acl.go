@@ -78,7 +78,7 @@ var (
 	}
 )
 
-// Code returns the value of a name in either spelling, or 0 if the name is unknown.
+// Code returns the value of a name, spelled as ClusterAction or CLUSTER_ACTION, or 0 if the name is unknown.
 func (n Names) Code(name string) int8 {
 	name = strings.ReplaceAll(name, "_", "")
 	return int8(max(slices.IndexFunc(n, func(known string) bool { return strings.EqualFold(known, name) }), 0))
@@ -192,8 +192,9 @@ func (r Resource) Fits(f *Filter) bool {
 func (e Entry) Fits(f *Filter) bool {
 	fitsPrincipal := f.Principal == nil || *f.Principal == e.Principal
 	fitsHost := f.Host == nil || *f.Host == e.Host
-	return fitsPrincipal && fitsHost &&
-		(f.Operation == anything || f.Operation == e.Operation) && (f.PermissionType == anything || f.PermissionType == e.Permission)
+	fitsOperation := f.Operation == anything || f.Operation == e.Operation
+	fitsPermission := f.PermissionType == anything || f.PermissionType == e.Permission
+	return fitsPrincipal && fitsHost && fitsOperation && fitsPermission
 }
 
 // Authorizer holds the settings of a broker that checks ACLs. mq.AuthorizerConfig documents the fields.

@@ -96,6 +96,7 @@ func (l List) sameClient(e Entry) []Entry {
 	return hashtrie.Get(hashtrie.Get(l.byPrincipal, e.Principal), CanonicalHost(e.Host))
 }
 
+// index adds an entry, and unindex removes one. Both replace l's trie, so other copies of the list do not change.
 func (l *List) index(e Entry) {
 	hosts := hashtrie.With(hashtrie.Get(l.byPrincipal, e.Principal), CanonicalHost(e.Host), append(slices.Clip(l.sameClient(e)), e))
 	l.byPrincipal = hashtrie.With(l.byPrincipal, e.Principal, hosts)

@@ -6,9 +6,10 @@ import (
 	"strings"
 )
 
-// Gateways with the name N keep a few topics and groups for themselves, which carry the messages of all their users.
-// Once they have set KeyPrivate on the topic N--relay, only an ACL with the literal name grants access to these. An
-// application's topic that merely has such a name is not affected.
+// A gateway serves MQTT, AMQP or STOMP on top of topics. Gateways with the name N keep a few private topics and groups,
+// which carry the messages of all their users, so a wildcard or prefixed ACL must not open them. Once the gateways have
+// set KeyPrivate on the topic N--relay, only an ACL with the literal name grants access. An application's topic that
+// merely has such a name is not affected.
 const (
 	// RelaySuffix ends the name of the topic that has KeyPrivate.
 	RelaySuffix = "--relay"
@@ -47,8 +48,8 @@ func GatewayOf(t Type, name string) (gateway string, ok bool) {
 	return "", false
 }
 
-// PrivateValue returns a value of KeyPrivate: the word "on" and the exempt principals, with blanks between them. Those
-// are the query-escaped logins of gateways, for which wildcards still count.
+// PrivateValue returns a value of KeyPrivate: the word "on" and the exempt principals, separated by spaces. The exempt
+// principals are the gateways' own, query-escaped. Wildcard and prefixed ACLs still apply to them.
 func PrivateValue(exempt []string) string {
 	return strings.Join(append([]string{"on"}, exempt...), " ")
 }

@@ -36,7 +36,7 @@ type Set struct {
 	prefixLengths []int
 }
 
-// Clone returns a set that can be changed. It copies nothing.
+// Clone returns a set that can be changed without affecting s. It is cheap, because the tries are immutable and shared.
 func (s *Set) Clone() *Set { return new(*s) }
 
 // Put replaces the list of a resource.
@@ -146,19 +146,19 @@ func (s *Set) JudgeSome(c Client, op Operation, t Type) Verdict {
 // JudgeEvery returns Allowed if the client may do something to every resource of a type, whatever its name, and NoACL
 // if the client may do it to every resource that has ACLs.
 func (s *Set) JudgeEvery(c Client, op Operation, t Type) Verdict {
-	rest := s.judgePrefix(c, op, t, "")
-	if rest != Allowed && rest != NoACL {
-		return rest
+	byWildcard := s.judgePrefix(c, op, t, "")
+	if byWildcard != Allowed && byWildcard != NoACL {
+		return byWildcard
 	}
 	for r, l := range hashtrie.All(s.lists) {
 		if r.Type == t && max(l.judge(c, op), s.judgePrefix(c, op, t, r.Name)) != Allowed {
 			return NotAllowed
 		}
 	}
-	return rest
+	return byWildcard
 }
 
-// JudgeNamed is Judge by those ACLs alone that name the resource literally, or by a prefix of more than stem bytes.
+// JudgeNamed is like Judge, but ignores broad ACLs: the wildcard name, and prefixes of up to stem bytes.
 func (s *Set) JudgeNamed(c Client, op Operation, t Type, name string, stem int) Verdict {
 	v := s.List(Resource{t, Literal, name}).judge(c, op)
 	for _, n := range s.prefixLengths {

@@ -29,9 +29,9 @@ const (
 // Stored is the two znodes of a resource: Kafka's, and the journal. It is immutable, and in the zero value neither
 // exists. The slices that it is given or returns must not be changed.
 type Stored struct {
-	kafkaZnode text
+	kafkaZnode encodedList
 	journal    []byte
-	edits      []edit // the journal's; nil if it cannot be read
+	edits      []edit // the journal's lines, of which the first removes the link; nil without a readable journal
 	list       List   // the entries of Kafka's znode, with the edits applied
 }
 
@@ -49,7 +49,8 @@ func (s Stored) Journaled() bool { return s.edits != nil && s.kafkaZnode.has(s.e
 
 // Torn reports whether there is a journal without its link, or a link without its journal.
 func (s Stored) Torn() bool {
-	return !s.Journaled() && (s.journal != nil || hashtrie.Len(hashtrie.Get(s.kafkaZnode.byPrincipal, linkPrincipal)) > 0)
+	hasLink := hashtrie.Len(hashtrie.Get(s.kafkaZnode.byPrincipal, linkPrincipal)) > 0
+	return !s.Journaled() && (s.journal != nil || hasLink)
 }
 
 // WithValue returns s with another value of Kafka's znode. If the value is malformed, the list denies everything.
@@ -64,11 +65,13 @@ func (s Stored) WithValue(value []byte) (_ Stored, err error) {
 // WithJournal returns s with another value of the journal. A malformed journal is reported and not applied, so the
 // guard in Kafka's znode stays in force.
 func (s Stored) WithJournal(journal []byte) (_ Stored, err error) {
+	// Usually the journal has only grown, and just its new lines need decoding.
 	if rest, grown := bytes.CutPrefix(journal, s.journal); grown && s.Journaled() {
 		if more, err := decodeEdits(rest); err == nil {
 			return Stored{s.kafkaZnode, journal, slices.Concat(s.edits, more), s.list.edited(more)}, nil
 		}
 	}
+
 	s.journal = nil
 	s.edits = nil
 	if len(journal) > 0 {
@@ -82,6 +85,7 @@ func (s Stored) WithJournal(journal []byte) (_ Stored, err error) {
 	return s.replayed(), err
 }
 
+// replayed returns s with its list computed anew from the two znodes.
 func (s Stored) replayed() Stored {
 	s.list = s.kafkaZnode.List
 	if s.Journaled() {
@@ -94,41 +98,59 @@ func (s Stored) replayed() Stored {
 type Plan struct {
 	// BytesMax is the size beyond which a list may not grow, in Kafka's format.
 	BytesMax int
-	// JournalID is for a new journal, and differs from those of the resource's earlier ones. With 0 the resource is
-	// left without a journal that counts.
+	// JournalID is the id for a new journal, and must differ from the ids of the resource's earlier journals.
 	JournalID int64
 }
+
+// NoJournal as Plan.JournalID folds the current journal and begins no other.
+const NoJournal = 0
 
 // Apply returns the values of the two znodes after a change; nil for one that is not to exist. If the list would grow
 // too large it returns false, and the value that was refused.
 func (s Stored) Apply(c Change, p Plan) (value, journal []byte, ok bool) {
 	edits := s.list.edits(c)
-	if len(edits) == 0 && (p.JournalID != 0 || !s.Journaled()) {
+	mayJournal := p.JournalID != NoJournal
+	mustFold := s.Journaled() && !mayJournal
+	if len(edits) == 0 && !mustFold {
 		return s.kafkaZnode.value, s.journal, true
 	}
-	before := s.kafkaZnode
-	if s.Journaled() {
+
+	// Append to the journal if possible.
+	if s.Journaled() && mayJournal && !slices.ContainsFunc(edits, s.needsFold) {
 		journal = appendEdits(slices.Clip(s.journal), edits)
-		fits := len(c.Add) == 0 || len(s.kafkaZnode.value)+len(journal) <= p.BytesMax // a line is longer than its entry
-		journalHasSpace := fits && len(journal) <= journalBytesMax
-		if p.JournalID != 0 && journalHasSpace && !slices.ContainsFunc(edits, s.needsFold) {
+		foldedBytesMax := len(s.kafkaZnode.value) + len(journal) // a line is longer than the entry that it adds
+		listFits := len(c.Add) == 0 || foldedBytesMax <= p.BytesMax
+		if listFits && len(journal) <= journalBytesMax {
 			return s.kafkaZnode.value, journal, true
 		}
-		before = before.edited(s.edits)
 	}
 
-	next := before.edited(edits)
-	if size := len(next.value); p.JournalID == 0 || size <= ShortBytesMax || size > p.BytesMax {
-		return next.value, nil, size <= max(p.BytesMax, len(before.value))
+	// Otherwise fold the journal and the change into Kafka's znode.
+	before := s.kafkaZnode
+	if s.Journaled() {
+		before = before.edited(s.edits)
 	}
-	// Kafka's znode gets the link and the guard, and a new journal takes them away.
-	extra := Change{Add: append([]Entry{{linkPrincipal, strconv.FormatInt(p.JournalID, 10), All, Deny}}, Closed()...)}
-	edits = next.edits(extra)
-	value = next.edited(edits).value
+	next := before.edited(edits)
+	if len(next.value) > p.BytesMax {
+		grows := len(next.value) > len(before.value)
+		return next.value, nil, !grows
+	}
+	if !mayJournal || len(next.value) <= ShortBytesMax {
+		return next.value, nil, true
+	}
+	value, journal = beginJournal(next, p.JournalID)
+	return value, journal, true
+}
+
+// beginJournal returns Kafka's znode with the link and the guard added, and a new journal that removes them again.
+func beginJournal(list encodedList, id int64) (value, journal []byte) {
+	link := Entry{linkPrincipal, strconv.FormatInt(id, 10), All, Deny}
+	edits := list.edits(Change{Add: append([]Entry{link}, Closed()...)})
+	value = list.edited(edits).value
 	for i := range edits {
 		edits[i].add = false
 	}
-	return value, appendEdits(nil, edits), true
+	return value, appendEdits(nil, edits)
 }
 
 // needsFold reports whether an edit must not go to the journal, where it would undo a later restriction that another

@@ -44,7 +44,7 @@ func apply(t testing.TB, s Stored, c Change, journalID int64) Stored {
 }
 
 // requireReads checks that a value is read as Decode does, whatever the znode has held before.
-func requireReads(t *testing.T, before text, value []byte) {
+func requireReads(t *testing.T, before encodedList, value []byte) {
 	want, wantErr := Decode(value)
 	got, err := before.read(value)
 	require.Equal(t, wantErr, err)

@@ -20,7 +20,7 @@ func (r Resource) Path() string {
 	return root + "/" + Types[r.Type] + "/" + r.Name
 }
 
-// JournalPath is the znode with the resource's journal, if it has one.
+// JournalPath is the znode that holds the latest changes to a long list, until they are merged into the znode at Path.
 func (r Resource) JournalPath() string {
 	return zklayout.ACLJournalsPath + "/" + url.PathEscape(r.Path())
 }
@@ -32,7 +32,7 @@ func ParseJournalPath(path string) (Resource, bool) {
 	return r, ok && r.JournalPath() == path
 }
 
-// Parents are the znodes above those of resources, and of announcements.
+// Parents returns the parents of the resources' znodes, and of Kafka's change notifications.
 func Parents() []string {
 	all := []string{zklayout.LiteralACLChangesPath, zklayout.PrefixedACLChangesPath}
 	for _, t := range Types[Topic:] {

@@ -40,11 +40,13 @@ type Builder struct {
 	// reports are the health reports by broker. reportsDirty says that the next image needs a new diagnosis.
 	reports      map[int32]zklayout.Report
 	reportsDirty bool
-	// These flags say which parts have been copied for the next image.
-	brokersDirty, featuresDirty, deletingDirty, tombstonesDirty, configsDirty, imageCopied bool
+	copied       copiedParts
+	security     securityChanges
+}
 
-	suspicionsDirty bool
-	security        securityChanges
+// copiedParts says which parts of the last image have been copied for the next one, and so may be changed in place.
+type copiedParts struct {
+	image, brokers, features, deleting, tombstones, configs, suspicions bool
 }
 
 // topicNodes holds the decoded znodes of one topic.
@@ -320,42 +322,47 @@ func (b *Builder) drop(ref zklayout.Ref) {
 
 // nextImage returns the next image, so that the caller can change a plain field.
 func (b *Builder) nextImage() *Image {
-	if !b.imageCopied {
+	if !b.copied.image {
 		next := *b.image
 		next.revision = new(byte)
 		b.image = &next
-		b.imageCopied = true
+		b.copied.image = true
 	}
 	return b.image
 }
 
 // copyOnWrite copies one of the next image's maps the first time it changes.
-func copyOnWrite[K comparable, V any](b *Builder, dirty *bool, field func(*Image) *map[K]V) map[K]V {
+func copyOnWrite[K comparable, V any](b *Builder, copied *bool, field func(*Image) *map[K]V) map[K]V {
 	m := field(b.nextImage())
-	if !*dirty {
-		*m, *dirty = maps.Clone(*m), true
+	if !*copied {
+		*m = maps.Clone(*m)
+		*copied = true
 	}
 	return *m
 }
 
 func (b *Builder) brokers() map[int32]*Broker {
-	return copyOnWrite(b, &b.brokersDirty, func(i *Image) *map[int32]*Broker { return &i.Brokers })
+	return copyOnWrite(b, &b.copied.brokers, func(i *Image) *map[int32]*Broker { return &i.Brokers })
 }
 
 func (b *Builder) features() map[int32]zklayout.Features {
-	return copyOnWrite(b, &b.featuresDirty, func(i *Image) *map[int32]zklayout.Features { return &i.Features })
+	return copyOnWrite(b, &b.copied.features, func(i *Image) *map[int32]zklayout.Features { return &i.Features })
+}
+
+func (b *Builder) suspicions() map[int32]int64 {
+	return copyOnWrite(b, &b.copied.suspicions, func(i *Image) *map[int32]int64 { return &i.suspicions })
 }
 
 func (b *Builder) deleting() map[string]bool {
-	return copyOnWrite(b, &b.deletingDirty, func(i *Image) *map[string]bool { return &i.Deleting })
+	return copyOnWrite(b, &b.copied.deleting, func(i *Image) *map[string]bool { return &i.Deleting })
 }
 
 func (b *Builder) tombstones() map[zklayout.ID]*Tombstone {
-	return copyOnWrite(b, &b.tombstonesDirty, func(i *Image) *map[zklayout.ID]*Tombstone { return &i.Tombstones })
+	return copyOnWrite(b, &b.copied.tombstones, func(i *Image) *map[zklayout.ID]*Tombstone { return &i.Tombstones })
 }
 
 func (b *Builder) brokerConfigs() map[string]map[string]string {
-	return copyOnWrite(b, &b.configsDirty, func(i *Image) *map[string]map[string]string { return &i.BrokerConfigs })
+	return copyOnWrite(b, &b.copied.configs, func(i *Image) *map[string]map[string]string { return &i.BrokerConfigs })
 }
 
 // setGroupConfig sets a group's configuration, or removes it if c is nil.
@@ -397,7 +404,7 @@ func (b *Builder) Image() (img *Image, changed []string) {
 		slices.Sort(changed)
 		clear(b.dirty)
 	}
-	if b.brokersDirty || b.featuresDirty || b.configsDirty {
+	if b.copied.brokers || b.copied.features || b.copied.configs {
 		b.image.brokersRevision = new(byte)
 	}
 	if b.digest != b.image.Digest {
@@ -405,13 +412,7 @@ func (b *Builder) Image() (img *Image, changed []string) {
 	}
 
 	b.diagnose()
-	b.brokersDirty = false
-	b.featuresDirty = false
-	b.deletingDirty = false
-	b.tombstonesDirty = false
-	b.configsDirty = false
-	b.imageCopied = false
-	b.suspicionsDirty = false
+	b.copied = copiedParts{}
 	b.finishSecurity()
 	return b.image, changed
 }

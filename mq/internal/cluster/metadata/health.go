@@ -12,16 +12,17 @@ import (
 
 func (b *Builder) putReport(broker int32, data []byte) error {
 	r, err := zklayout.DecodeReport(data)
-	if err == nil {
-		b.reports[broker] = r
-		b.reportsDirty = true
+	if err != nil {
+		return err
 	}
-	return err
+	b.reports[broker] = r
+	b.reportsDirty = true
+	return nil
 }
 
 // diagnose gives the next image its diagnosis, if a report or a registration has changed.
 func (b *Builder) diagnose() {
-	if !b.reportsDirty && !b.brokersDirty {
+	if !b.reportsDirty && !b.copied.brokers {
 		return
 	}
 	live := make(map[int32]int64, len(b.image.Brokers))

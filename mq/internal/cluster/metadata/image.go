@@ -27,7 +27,7 @@ type Image struct {
 	Features map[int32]zklayout.Features
 	// BrokerConfigs are the dynamic configurations under /config/brokers by entity.
 	BrokerConfigs map[string]map[string]string
-	// Diagnosis says which brokers are sick.
+	// Diagnosis says which live brokers cannot serve, because their disks or their links to other brokers fail.
 	Diagnosis zklayout.Diagnosis
 	// Digest is the same on all brokers whose images are made of the same versions of the same znodes. 0: not known.
 	Digest uint64
@@ -38,7 +38,7 @@ type Image struct {
 	suspicions map[int32]int64
 	// groupConfigs are the configurations under /config/groups by entity.
 	groupConfigs              hashtrie.Map[string, *groupConfig]
-	groupNameBytes            int // the length of its keys
+	groupNameBytes            int // the total length of the keys of groupConfigs
 	revision, brokersRevision Revision
 }
 
@@ -128,7 +128,8 @@ func (img *Image) GroupVersion(group string) int64 {
 	return 0
 }
 
-// Revision identifies a version of part of an image. If two images have the same revision, that part is equal.
+// Revision identifies a version of part of an image. If two images have the same revision, that part is equal. Only the
+// pointer's identity matters.
 type Revision *byte
 
 // BrokersRevision returns the revision of Brokers, Features and BrokerConfigs.
@@ -198,88 +199,6 @@ func (img *Image) TopicNames() []string {
 	return names
 }
 
-// Reassignments reports whether every live broker, and so the controller, supports reassignments.
-func (img *Image) Reassignments() bool {
-	return img.allBrokersHave(func(a zklayout.Features) bool { return a.Reassignments })
-}
-
-// Transactional reports whether every live broker supports transactions. An older one would expose uncommitted records.
-func (img *Image) Transactional() bool {
-	return img.allBrokersHave(func(a zklayout.Features) bool { return a.Transactions })
-}
-
-// ConsumerGroups reports whether every live broker supports KIP-848 groups. An older coordinator skips their records.
-func (img *Image) ConsumerGroups() bool {
-	return img.allBrokersHave(func(a zklayout.Features) bool { return a.ConsumerGroups })
-}
-
-// Queues reports whether every live broker supports share groups and delays. An older leader would not serve them.
-func (img *Image) Queues() bool {
-	return img.allBrokersHave(func(a zklayout.Features) bool { return a.Queues })
-}
-
-// ReceiverConfigs reports whether every live broker combines what the receivers of a queue ask for.
-func (img *Image) ReceiverConfigs() bool {
-	return img.allBrokersHave(func(a zklayout.Features) bool { return a.ReceiverConfigs })
-}
-
-// Management reports whether every live broker can count, purge and delete queues.
-func (img *Image) Management() bool {
-	return img.allBrokersHave(func(a zklayout.Features) bool { return a.Management })
-}
-
-// StagedDelays reports whether every live broker delivers the delayed messages of transactions.
-func (img *Image) StagedDelays() bool {
-	return img.allBrokersHave(func(a zklayout.Features) bool { return a.StagedDelays })
-}
-
-// KeyBacklogs reports whether every live broker knows share.Run.HasBacklog. An older leader would skip those records.
-func (img *Image) KeyBacklogs() bool {
-	return img.allBrokersHave(func(a zklayout.Features) bool { return a.KeyBacklogs })
-}
-
-// LongJobs reports whether every live broker has that feature, and so has every replica of the topic that stores the
-// queues' states. A replica that came back without it could not load them.
-func (img *Image) LongJobs(stateTopic string) bool {
-	lacks := func(id int32) bool {
-		features, known := img.Features[id]
-		return known && !features.LongJobs
-	}
-	if t := img.Topics.Get(stateTopic); t != nil {
-		for i := range t.Partitions {
-			if slices.ContainsFunc(t.Partitions[i].Replicas, lacks) {
-				return false
-			}
-		}
-	}
-	return img.allBrokersHave(func(a zklayout.Features) bool { return a.LongJobs })
-}
-
-// LargeQueues reports whether every live broker supports 16 priorities, queue.locks.max and large delayed messages.
-func (img *Image) LargeQueues() bool {
-	return img.allBrokersHave(func(a zklayout.Features) bool { return a.LargeQueues })
-}
-
-// Backups reports whether every live broker takes part in backups.
-func (img *Image) Backups() bool {
-	return img.allBrokersHave(func(a zklayout.Features) bool { return a.Backups })
-}
-
-// OffsetTopicID returns the id to store with an offset that is committed for a topic. It is zero until every live
-// broker reads such ids.
-func (img *Image) OffsetTopicID(topic string) zklayout.ID {
-	if !img.allBrokersHave(func(a zklayout.Features) bool { return a.OffsetTopicIDs }) {
-		return zklayout.ID{}
-	}
-	id, _, _ := img.Topic(topic)
-	return id
-}
-
-// Packs reports whether every live broker supports packed partitions.
-func (img *Image) Packs() bool {
-	return img.allBrokersHave(func(a zklayout.Features) bool { return a.Packs })
-}
-
 // Pass returns the correlation id with which other brokers open a connection to this broker, to get one of the
 // connection slots that it withholds from clients. The id derives from the broker's session id, which no response to a
 // client reveals.
@@ -288,36 +207,6 @@ func (img *Image) Pass(broker int32) int32 {
 		return int32(b.Owner&(1<<29-1) | 1<<29) // far from an overflow, and from the ids with which clients begin
 	}
 	return 1
-}
-
-// Passes reports whether every live broker begins its connections with Pass.
-func (img *Image) Passes() bool {
-	return img.allBrokersHave(func(a zklayout.Features) bool { return a.Passes })
-}
-
-// ACLJournals reports whether every live broker reads the journals of ACLs.
-func (img *Image) ACLJournals() bool {
-	return img.allBrokersHave(func(a zklayout.Features) bool { return a.ACLJournals })
-}
-
-// GatewayQueues reports whether every live broker knows acl.KeyQueue.
-func (img *Image) GatewayQueues() bool {
-	return img.allBrokersHave(func(a zklayout.Features) bool { return a.GatewayQueues })
-}
-
-// PrivateTopics reports whether every live broker knows acl.KeyPrivate.
-func (img *Image) PrivateTopics() bool {
-	return img.allBrokersHave(func(a zklayout.Features) bool { return a.PrivateTopics })
-}
-
-// allBrokersHave reports whether every live broker has a feature.
-func (img *Image) allBrokersHave(has func(a zklayout.Features) bool) bool {
-	for id := range img.Brokers {
-		if !has(img.Features[id]) {
-			return false
-		}
-	}
-	return true
 }
 
 // ConfiguredGroups returns the groups that have a configuration of their own, in order.
@@ -352,7 +241,8 @@ func (img *Image) Offline(p *Partition, id int32) bool {
 // response names.
 func (img *Image) Advertised() []int32 {
 	return slices.DeleteFunc(img.BrokerIDs(), func(id int32) bool {
-		return img.Suspected(id) && id != img.Controller && !img.anyState(func(s *zklayout.PartitionState) bool { return slices.Contains(s.ISR, id) })
+		hasInISR := func(s *zklayout.PartitionState) bool { return slices.Contains(s.ISR, id) }
+		return img.Suspected(id) && id != img.Controller && !img.anyState(hasInISR)
 	})
 }
 
@@ -370,8 +260,4 @@ func (img *Image) anyState(fits func(*zklayout.PartitionState) bool) bool {
 		}
 	}
 	return false
-}
-
-func (b *Builder) suspicions() map[int32]int64 {
-	return copyOnWrite(b, &b.suspicionsDirty, func(i *Image) *map[int32]int64 { return &i.suspicions })
 }

@@ -40,9 +40,9 @@ type ACLZnodes struct {
 
 // securityChanges is the Builder's state for Security.
 type securityChanges struct {
-	aclsCopied bool                  // the next image has its own copy
-	hidden     map[string]bool       // by path
-	torn       map[acl.Resource]bool // among the resources that have changed since the last image
+	aclsCopied bool                  // the next image has its own copy of the ACLs
+	hidden     map[string]bool       // the paths given to Hide
+	torn       map[acl.Resource]bool // the resources changed since the last image whose list and journal do not match
 }
 
 // Torn returns the resources whose two znodes may have been read on either side of a write to both. The caller reads
@@ -62,9 +62,10 @@ func (b *Builder) Hide(path string) {
 	}
 	b.security.hidden[path] = true
 	b.recordMzxid(path, 0)
-	b.acls()
+	b.acls() // makes finishSecurity update ACLsHidden
 }
 
+// acls returns the next image's ACLs, which it copies on the first call.
 func (b *Builder) acls() *acl.Set {
 	if !b.security.aclsCopied {
 		next := b.nextImage()

@@ -22,7 +22,7 @@ const (
 	DiskFailing DiskFault = "failing" // writes fail, and not for lack of space
 )
 
-// Registration names one incarnation of a broker.
+// Registration names one incarnation of a broker. The incarnation grows each time that the broker registers.
 type Registration struct {
 	Broker      int32 `json:"broker"`
 	Incarnation int64 `json:"incarnation"`
@@ -33,12 +33,12 @@ type Report struct {
 	// Incarnation is the registration that reports. The report says nothing about any other.
 	Incarnation int64     `json:"incarnation"`
 	Disk        DiskFault `json:"disk,omitempty"`
-	// Partitions are those that Disk concerns, ascending for each topic. Nil means all, and those of future topics.
+	// Partitions are the partitions on the faulty disk, ascending for each topic. Nil means all, even of future topics.
 	Partitions map[ID][]int32 `json:"partitions,omitzero"`
 	// Unreached are the brokers whose inter-broker listeners do not respond to this one, ascending.
 	Unreached []Registration `json:"unreached,omitempty"`
-	// Acknowledged are the brokers that list this one as Unreached, ascending. By naming them it shows that it is
-	// alive, and that the link is at fault.
+	// Acknowledged are the brokers that list this broker as Unreached, ascending. By naming them this broker shows that
+	// it is alive, and so that the link is at fault.
 	Acknowledged []int32 `json:"acknowledged,omitempty"`
 }
 

@@ -28,7 +28,8 @@ const (
 	DefaultEntity = "<default>"
 )
 
-// ChrootPath is outside any chroot. A restore writes the brokers' chroot there, for nodes that are given none.
+// ChrootPath is outside any chroot. A restore writes the brokers' chroot there, for the nodes that are configured with
+// none. A node is a broker that runs with its own ZooKeeper server.
 const ChrootPath = "/zookeeper/kafka-chroot"
 
 // RootPaths returns every persistent znode that a cluster needs before its first broker registers, parents first, with
@@ -50,7 +51,7 @@ func IncarnationPath(broker int32) string { return IncarnationsPath + "/" + itoa
 // LeavingPath exists while a node is being removed. Its broker gets no new replicas.
 func LeavingPath(broker int32) string { return LeavingPrefix + itoa(broker) }
 
-// RemovedPath exists once a node has been removed, until an empty one takes its id.
+// RemovedPath exists once a node has been removed, until a node without data takes its id.
 func RemovedPath(broker int32) string { return RemovedPrefix + itoa(broker) }
 
 // The prefixes of LeavingPath and RemovedPath.
@@ -307,4 +308,32 @@ func GroupEntity(group string) string {
 		done = i + 1
 	}
 	return b.String() + group[done:]
+}
+
+// The parents of the znodes with ACLs (package acl), and of those with passwords and quotas (package quota).
+const (
+	LiteralACLsPath        = "/kafka-acl"
+	PrefixedACLsPath       = "/kafka-acl-extended/prefixed"
+	ACLJournalsPath        = "/kafka-acl-extended/journals"
+	LiteralACLChangesPath  = "/kafka-acl-changes"
+	PrefixedACLChangesPath = "/kafka-acl-extended-changes"
+	UserConfigsPath        = "/config/users"
+	ClientConfigsPath      = "/config/clients"
+	IPConfigsPath          = "/config/ips"
+)
+
+// parseSecurity parses the path of a znode with ACLs, passwords or quotas.
+func parseSecurity(path string) Ref {
+	below := func(parent string) bool {
+		rest, ok := strings.CutPrefix(path, parent)
+		return ok && strings.HasPrefix(rest, "/")
+	}
+	switch {
+	case path == LiteralACLsPath, path == PrefixedACLsPath, path == ACLJournalsPath,
+		below(LiteralACLsPath), below(PrefixedACLsPath), below(ACLJournalsPath):
+		return Ref{Kind: KindACL, Entity: path}
+	case below(UserConfigsPath), below(ClientConfigsPath), below(IPConfigsPath):
+		return Ref{Kind: KindClientConfig, Entity: path}
+	}
+	return Ref{}
 }

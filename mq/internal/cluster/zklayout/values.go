@@ -1,15 +1,7 @@
 package zklayout
 
 import (
-	"bytes"
-	"encoding/base64"
-	"encoding/json"
-	"errors"
-	"fmt"
-	"math/rand/v2"
 	"slices"
-	"strconv"
-	"strings"
 )
 
 const (
@@ -50,66 +42,6 @@ type Incarnation struct {
 	Features
 }
 
-// Features lists what a broker supported at its last registration. A feature is used once all brokers concerned have
-// it.
-type Features struct {
-	// Sparse: it replicates logs with the offset gaps that compaction leaves.
-	Sparse bool `json:"sparse,omitempty"`
-	// Thinning: it removes the finished messages that its leader has removed, and takes their gaps for no loss.
-	Thinning bool `json:"thinning,omitempty"`
-	// OfflineReplicas: it maintains PartitionState.Offline, and honors it as the controller.
-	OfflineReplicas bool `json:"offlineReplicas,omitempty"`
-	// Envelopes: as the controller it accepts forwarded requests in an Envelope, with their principals.
-	Envelopes bool `json:"envelopes,omitempty"`
-	// Reassignments: it completes them as the controller, and as a leader waits for ISR members it does not know yet.
-	Reassignments bool `json:"reassignments,omitempty"`
-	// Transactions: it takes part in transactions, as a coordinator and as a leader.
-	Transactions bool `json:"transactions,omitempty"`
-	// ConsumerGroups: it coordinates groups of the consumer protocol, and finds those of others.
-	ConsumerGroups bool `json:"consumerGroups,omitempty"`
-	// Failover: it honors suspicions as the controller, and refutes those about itself.
-	Failover bool `json:"failover,omitempty"`
-	// Resignations: it reports the health of its disks and links, and acts on the reports of others.
-	Resignations bool `json:"resignations,omitempty"`
-	// Packs: it reads partitions that share a journal. Until all brokers do, any of them may be rolled back.
-	Packs bool `json:"packs,omitempty"`
-	// FollowerReads: it serves consumers as a follower.
-	FollowerReads bool `json:"followerReads,omitempty"`
-	// Queues: it serves share groups, keeps their states, and moves delayed messages.
-	Queues bool `json:"queues,omitempty"`
-	// Comparisons: before it leads after a start or an unclean election, it compares its log with the other replicas'.
-	Comparisons bool `json:"comparisons,omitempty"`
-	// ReceiverConfigs: it combines what the receivers of a queue ask for, as a coordinator and as a leader.
-	ReceiverConfigs bool `json:"wishes,omitempty"`
-	// Management: it serves the requests of package queueadmin, and honors the cancellations of delayed messages.
-	Management bool `json:"management,omitempty"`
-	// StagedDelays: it delivers the delayed messages of committed transactions.
-	StagedDelays bool `json:"stagedDelays,omitempty"`
-	// KeyBacklogs: it knows that a queue's state may leave out the later records of a busy key.
-	KeyBacklogs bool `json:"keyBacklogs,omitempty"`
-	// LongJobs: it reads a queue's state of up to 250,000 unfinished records, and lets receivers reclaim their locks.
-	LongJobs bool `json:"longJobs,omitempty"`
-	// LargeQueues: it knows 16 levels of priority, queue.locks.max, and delayed messages of more than 1 MiB.
-	LargeQueues bool `json:"largeQueues,omitempty"`
-	// OffsetTopicIDs: it reads a committed offset's topic id, and the expiry time in a record that has such an id.
-	OffsetTopicIDs bool `json:"offsetTopicIds,omitempty"`
-	// Backups: it pauses appends while a backup notes the ends of the logs, and serves the backup's reads.
-	Backups bool `json:"backups,omitempty"`
-	// Repairs: it copies its damaged replicas anew, and maintains its entries in PartitionState.Damaged.
-	Repairs bool `json:"repairs,omitempty"`
-	// PrivateTopics: it closes the private topics and groups of gateways to wildcards.
-	PrivateTopics bool `json:"privateTopics,omitempty"`
-	// GatewayQueues: it knows the topic configuration gateway.queue.
-	GatewayQueues bool `json:"gatewayQueues,omitempty"`
-	// Passes: it opens each connection to another broker with the correlation id from metadata.Image.Pass.
-	Passes bool `json:"passes,omitempty"`
-	// Removals: as the controller it gives a node that is being removed no new replicas, and its node completes
-	// removals.
-	Removals bool `json:"removals,omitempty"`
-	// ACLJournals: it reads the journals of long lists of ACLs, and folds them into Kafka's znodes.
-	ACLJournals bool `json:"aclJournals,omitempty"`
-}
-
 // Topic is the value of /brokers/topics/T.
 type Topic struct {
 	ID       ID                // zero: written by Apache Kafka before 2.8
@@ -140,7 +72,8 @@ type PartitionState struct {
 	// Overruled lists replicas that may hold acknowledged records which the leader lacks. They save the records that
 	// they truncate in separate files. A replica leaves the list when it joins the ISR.
 	Overruled []int32
-	// Inherited is the latest tail that a leader committed without a record of its own epoch.
+	// Inherited is the latest end of the log that a leader committed without having written a record of its own epoch.
+	// The logs do not show such a commit, so replicas need it when they compare their logs to find the best one.
 	Inherited Tail
 	// LogStart is the highest log start offset seen in a comparison of logs, if the best log began below it. The leader
 	// deletes the records below it. It is reset to 0 when the ISR grows.
@@ -225,171 +158,4 @@ type ProducerIDBlock struct {
 // ConfigChange is the value of a /config/changes znode.
 type ConfigChange struct {
 	EntityPath string // topics/T, brokers/1
-}
-
-// decodeError says which kind of znode could not be read, and why.
-func decodeError(what string, data []byte, err error) error {
-	return fmt.Errorf("layout: %s %.80q: %w", what, data, err)
-}
-
-// unmarshal decodes exactly one JSON value.
-func unmarshal(what string, data []byte, v any) error {
-	if err := json.Unmarshal(data, v); err != nil {
-		return decodeError(what, data, err)
-	}
-	return nil
-}
-
-// marshal encodes v in field order, without HTML escaping. Values of this package always encode.
-func marshal(v any) []byte {
-	var b bytes.Buffer
-	e := json.NewEncoder(&b)
-	e.SetEscapeHTML(false)
-	if err := e.Encode(v); err != nil {
-		return nil
-	}
-	return bytes.TrimSuffix(b.Bytes(), []byte("\n"))
-}
-
-// EncodeControllerEpoch returns the value of /controller_epoch.
-func EncodeControllerEpoch(epoch int32) []byte { return strconv.AppendInt(nil, int64(epoch), 10) }
-
-// DecodeControllerEpoch reads the value of /controller_epoch.
-func DecodeControllerEpoch(data []byte) (int32, error) {
-	n, err := strconv.ParseInt(string(data), 10, 32)
-	if err != nil || n < 0 {
-		return 0, decodeError("controller epoch", data, fmt.Errorf("not a number that fits"))
-	}
-	return int32(n), nil
-}
-
-// The parents of the znodes with ACLs (package acl), and of those with passwords and quotas (package quota).
-const (
-	LiteralACLsPath        = "/kafka-acl"
-	PrefixedACLsPath       = "/kafka-acl-extended/prefixed"
-	ACLJournalsPath        = "/kafka-acl-extended/journals"
-	LiteralACLChangesPath  = "/kafka-acl-changes"
-	PrefixedACLChangesPath = "/kafka-acl-extended-changes"
-	UserConfigsPath        = "/config/users"
-	ClientConfigsPath      = "/config/clients"
-	IPConfigsPath          = "/config/ips"
-)
-
-// parseSecurity parses the path of a znode with ACLs, passwords or quotas.
-func parseSecurity(path string) Ref {
-	below := func(parent string) bool {
-		rest, ok := strings.CutPrefix(path, parent)
-		return ok && strings.HasPrefix(rest, "/")
-	}
-	switch {
-	case path == LiteralACLsPath, path == PrefixedACLsPath, path == ACLJournalsPath,
-		below(LiteralACLsPath), below(PrefixedACLsPath), below(ACLJournalsPath):
-		return Ref{Kind: KindACL, Entity: path}
-	case below(UserConfigsPath), below(ClientConfigsPath), below(IPConfigsPath):
-		return Ref{Kind: KindClientConfig, Entity: path}
-	}
-	return Ref{}
-}
-
-// DecodeSecretConfig is DecodeConfig for a znode that may hold passwords: its error does not quote the value.
-func DecodeSecretConfig(data []byte) (map[string]string, error) {
-	config, err := DecodeConfig(data)
-	if err != nil {
-		return nil, errors.New("the znode holds no configuration in JSON")
-	}
-	return config, nil
-}
-
-// SuspicionsPath is the parent of all suspicions.
-const SuspicionsPath = "/brokers/suspicions"
-
-// SuspicionPath says that a broker is taken for dead before its session has ended.
-func SuspicionPath(broker int32) string { return SuspicionsPath + "/" + itoa(broker) }
-
-// Suspicion is the value of /brokers/suspicions/N, which says that a broker's process seems to be dead.
-type Suspicion struct {
-	// Incarnation is the registration whose address refused connections. The suspicion says nothing about any other.
-	Incarnation int64 `json:"incarnation"`
-	// By is the broker that was refused.
-	By int32 `json:"by"`
-}
-
-type suspicionJSON struct {
-	Version int `json:"version"`
-	Suspicion
-}
-
-// EncodeSuspicion returns the value of /brokers/suspicions/N.
-func EncodeSuspicion(s Suspicion) []byte { return marshal(suspicionJSON{1, s}) }
-
-// DecodeSuspicion reads the value of /brokers/suspicions/N.
-func DecodeSuspicion(data []byte) (Suspicion, error) {
-	var v suspicionJSON
-	if err := unmarshal("suspicion", data, &v); err != nil {
-		return Suspicion{}, err
-	}
-	if v.Version < 1 {
-		return Suspicion{}, decodeError("suspicion", data, errUnversioned)
-	}
-	return v.Suspicion, nil
-}
-
-// ID is Kafka's Uuid: of a topic, a cluster or a data directory. The zero value stands for none.
-type ID [16]byte
-
-// NewID draws a version 4 UUID from rng. The text form never begins with '-', which command lines mistake for a flag.
-func NewID(rng *rand.Rand) ID {
-	for {
-		var id ID
-		hi := rng.Uint64()
-		lo := rng.Uint64()
-		for i := range 8 {
-			id[i], id[8+i] = byte(hi>>(8*i)), byte(lo>>(8*i))
-		}
-		id[6] = id[6]&0x0f | 0x40
-		id[8] = id[8]&0x3f | 0x80
-		if id.String()[0] != '-' {
-			return id
-		}
-	}
-}
-
-// String returns the 22 characters that Kafka writes: URL-safe base64 without padding.
-func (id ID) String() string { return base64.RawURLEncoding.EncodeToString(id[:]) }
-
-// AppendTo appends String's form.
-func (id ID) AppendTo(b []byte) []byte { return base64.RawURLEncoding.AppendEncode(b, id[:]) }
-
-// IsZero reports whether id stands for none.
-func (id ID) IsZero() bool { return id == ID{} }
-
-// ParseID reads the 22 characters of String.
-func ParseID(s string) (ID, error) {
-	var id ID
-	if len(s) != 22 {
-		return id, fmt.Errorf("layout: id %.40q: has %d characters, not 22", s, len(s))
-	}
-	b, err := base64.RawURLEncoding.Strict().DecodeString(s)
-	if err != nil {
-		return id, fmt.Errorf("layout: id %q: %w", s, err)
-	}
-	copy(id[:], b)
-	return id, nil
-}
-
-// MarshalText writes String's form; the zero value is written as well.
-func (id ID) MarshalText() ([]byte, error) { return []byte(id.String()), nil }
-
-// UnmarshalText reads String's form; empty text gives the zero value.
-func (id *ID) UnmarshalText(b []byte) error {
-	if len(b) == 0 {
-		*id = ID{}
-		return nil
-	}
-	v, err := ParseID(string(b))
-	if err != nil {
-		return err
-	}
-	*id = v
-	return nil
 }

@@ -36,28 +36,26 @@ const (
 // Keep closes the brokers' znodes and keeps them closed until ctx is done. c is the session in which broker self is
 // registered. brokers returns the brokers that must have the login first: the live ones and those that hold replicas.
 func (p *Policy) Keep(ctx context.Context, c *zk.Client, self int32, brokers func() []int32, log *slog.Logger) {
-	for p.awaitsLogins.Load() {
-		missing, err := p.withoutLogin(ctx, c, self, brokers())
-		if err == nil && len(missing) > 0 {
-			p.whyOpen.Store(new(fmt.Sprintf("brokers %v do not run with ZookeeperSetACL (zookeeper.set.acl) and this broker's login", missing)))
-		}
-		if err == nil && len(missing) == 0 {
-			p.awaitsLogins.Store(false)
-		} else if retry.Sleep(ctx, pollPeriod) != nil {
+	for p.awaitsLogins.Load() && !p.allHaveLogin(ctx, c, self, brokers()) {
+		if retry.Sleep(ctx, pollPeriod) != nil {
 			return
 		}
 	}
+	p.awaitsLogins.Store(false)
 
-	for first := true; ; {
+	walkedBefore := false
+	for {
 		w := walk{policy: p, client: c}
 		delay := recheckDelay
-		if err := w.run(ctx); err == nil {
-			if !first || (w.changed == 0 && p.whyOpen.Load() == nil) {
+		switch err := w.run(ctx); {
+		case err == nil:
+			wasClosed := w.changed == 0 && p.whyOpen.Load() == nil
+			if walkedBefore || wasClosed {
 				delay = auditPeriod
 			}
-			first = false
+			walkedBefore = true
 			w.report(log)
-		} else if ctx.Err() == nil {
+		case ctx.Err() == nil:
 			log.Warn("checking the ACLs of the brokers' znodes failed, and is tried again", "err", err,
 				"cure", "check that a majority of the ZooKeeper servers runs, and that all brokers have the same login")
 		}
@@ -67,8 +65,22 @@ func (p *Policy) Keep(ctx context.Context, c *zk.Client, self int32, brokers fun
 	}
 }
 
+// allHaveLogin reports whether closing the znodes is known to lock no broker out. It records the brokers that lack the
+// login for WhyOpen.
+func (p *Policy) allHaveLogin(ctx context.Context, c *zk.Client, self int32, brokers []int32) bool {
+	missing, err := p.withoutLogin(ctx, c, self, brokers)
+	if err != nil {
+		return false
+	}
+	if len(missing) > 0 {
+		p.whyOpen.Store(new(fmt.Sprintf("brokers %v do not run with ZookeeperSetACL (zookeeper.set.acl) and this broker's login", missing)))
+	}
+	return len(missing) == 0
+}
+
 // withoutLogin returns the brokers whose registrations do not show this broker's login. It returns none if another
-// broker has begun to close the cluster. On nodes, every member of the ensemble counts as a broker.
+// broker has begun to close the cluster. If each broker runs with its own ZooKeeper server, every member of the
+// ensemble counts as a broker.
 func (p *Policy) withoutLogin(ctx context.Context, c *zk.Client, self int32, brokers []int32) (missing []int32, err error) {
 	if list, _, err := c.ACL(ctx, zklayout.BrokerIDsPath); err != nil || !worldWrites(list) {
 		return nil, err
@@ -93,14 +105,15 @@ func (p *Policy) withoutLogin(ctx context.Context, c *zk.Client, self int32, bro
 		if err != nil && !errors.Is(err, zk.ErrNoNode) && !errors.Is(err, zk.ErrNoAuth) {
 			return nil, err
 		}
-		if worldWrites(list) || !slices.ContainsFunc(list, func(a zk.ACL) bool { return a.ID != world && slices.Contains(own, a) }) {
+		sharesLogin := slices.ContainsFunc(list, func(a zk.ACL) bool { return a.ID != world && slices.Contains(own, a) })
+		if worldWrites(list) || !sharesLogin {
 			missing = append(missing, id)
 		}
 	}
 	return missing, nil
 }
 
-// walk is one pass over the brokers' znodes.
+// walk is one breadth-first pass over the brokers' znodes.
 type walk struct {
 	policy *Policy
 	client *zk.Client
@@ -124,7 +137,8 @@ func (w *walk) run(ctx context.Context) error {
 		}
 	}
 
-	for level := ownedSubtrees; len(level) > 0; level, w.next = w.next, nil {
+	for level := ownedSubtrees; len(level) > 0; level = w.next {
+		w.next = nil
 		g, ctx := errgroup.WithContext(ctx)
 		g.SetLimit(walkers)
 		for _, path := range level {
@@ -147,37 +161,44 @@ func (w *walk) visit(ctx context.Context, path string) error {
 		return err
 	}
 	names, _, err := w.client.Children(ctx, path)
+	if err != nil {
+		return w.tolerate(path, err)
+	}
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	for _, name := range names {
 		w.next = append(w.next, zk.JoinPath(path, name))
 	}
-	return w.tolerateLocked(path, err)
+	return nil
 }
 
 // closeZnode gives a znode the brokers' ACL, unless it is already closed.
 func (w *walk) closeZnode(ctx context.Context, path string) (zk.Stat, error) {
 	list, st, err := w.client.ACL(ctx, path)
-	if err == nil && w.policy.isClosed(path, list) {
+	if err != nil {
+		return st, w.tolerate(path, err)
+	}
+	if w.policy.isClosed(path, list) {
 		return st, nil
 	}
-	if err == nil {
-		w.policy.whyOpen.Store(new("they are being closed"))
-		st, err = w.client.SetACL(ctx, path, zk.AnyVersion, w.policy.closedACL(path)...)
+
+	w.policy.whyOpen.Store(new("they are being closed"))
+	st, err = w.client.SetACL(ctx, path, zk.AnyVersion, w.policy.closedACL(path)...)
+	if err != nil {
+		return st, w.tolerate(path, err)
 	}
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	if err == nil {
-		w.changed++
-	}
-	return st, w.tolerateLocked(path, err)
+	w.changed++
+	return st, nil
 }
 
-// tolerateLocked returns nil for the errors that affect only one znode, and records a znode that the brokers may not
-// access.
-func (w *walk) tolerateLocked(path string, err error) error {
+// tolerate returns nil for the errors that affect only one znode, and records a znode that the brokers may not access.
+func (w *walk) tolerate(path string, err error) error {
 	switch {
 	case errors.Is(err, zk.ErrNoAuth):
+		w.mu.Lock()
+		defer w.mu.Unlock()
 		w.inaccessible = append(w.inaccessible, path)
 	case !errors.Is(err, zk.ErrNoNode):
 		return err

@@ -113,7 +113,9 @@ func (p *Policy) Probe(ctx context.Context, c *zk.Client) error {
 	if err != nil && !errors.Is(err, zk.ErrNoNode) {
 		return err
 	}
-	if !p.awaitsLogins.Swap(worldWrites(list)) && worldWrites(list) {
+	open := worldWrites(list)
+	wasOpen := p.awaitsLogins.Swap(open)
+	if open && !wasOpen {
 		p.whyOpen.Store(new("they are closed once all brokers run with ZookeeperSetACL (zookeeper.set.acl) and the same login"))
 	}
 	return nil
@@ -141,17 +143,24 @@ func (p *Policy) MayWrite(who []zk.ID, perm zk.Perm, path string) bool {
 	if path == "/" {
 		return perm != zk.PermAdmin
 	}
-	if limits, ok := strings.CutPrefix(path, "/zookeeper/quota"); ok {
-		if path, ok = strings.CutSuffix(limits, "/zookeeper_limits"); !ok {
-			return true
-		}
+	if quota, isQuota := strings.CutPrefix(path, "/zookeeper/quota"); isQuota {
+		limited, setsLimit := strings.CutSuffix(quota, "/zookeeper_limits")
+		return !setsLimit || !p.belongsToBrokers(limited)
 	}
+	return !p.belongsToBrokers(path)
+}
+
+// belongsToBrokers reports whether an absolute path is one of the brokers' znodes, their chroot, or an ancestor of it.
+func (p *Policy) belongsToBrokers(path string) bool {
 	chroot := *p.chroot.Load()
 	if within(chroot, path) {
+		return true
+	}
+	path, inChroot := strings.CutPrefix(path, chroot)
+	if !inChroot {
 		return false
 	}
-	path, ok := strings.CutPrefix(path, chroot)
-	return !ok || (!slices.Contains(sharedParents, path) && !slices.ContainsFunc(ownedSubtrees, func(root string) bool { return within(path, root) }))
+	return slices.Contains(sharedParents, path) || slices.ContainsFunc(ownedSubtrees, func(root string) bool { return within(path, root) })
 }
 
 // consumersPath is where consumers older than Kafka 0.9 write their own znodes. Only nodes close its descendants.
@@ -164,6 +173,7 @@ var sharedParents = []string{"/config", "/admin", "/cluster"}
 // ownedSubtrees are the znodes that belong to the brokers together with all their descendants.
 var ownedSubtrees = findRoots()
 
+// findRoots reduces each of the brokers' paths to its top-level znode, except for the paths below sharedParents.
 func findRoots() (all []string) {
 	single := []string{
 		zklayout.ControllerPath, zklayout.ControllerEpochPath, zklayout.ClusterIDPath, zklayout.NodesPath, zklayout.ClocksPath,
@@ -171,11 +181,12 @@ func findRoots() (all []string) {
 	}
 	for _, path := range slices.Concat(acl.Parents(), zklayout.RootPaths(), single) {
 		top, _, _ := strings.Cut(path[1:], "/")
-		switch top = "/" + top; {
-		case !slices.Contains(sharedParents, top):
-			path = top
-		case path == top:
+		top = "/" + top
+		if slices.Contains(sharedParents, path) {
 			continue
+		}
+		if !slices.Contains(sharedParents, top) {
+			path = top
 		}
 		if !slices.Contains(all, path) {
 			all = append(all, path)

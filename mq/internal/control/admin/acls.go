@@ -33,7 +33,7 @@ const (
 
 // UpdateACLs implements backend.Security.
 func (a *Admin) UpdateACLs(ctx context.Context, r acl.Resource, change acl.Change) (removed []acl.Entry, _ backend.Outcome) {
-	out := a.updateZnode(ctx, r.Path(), func(ctx context.Context, session *zksession.Session) (backend.Outcome, error) {
+	try := func(ctx context.Context, session *zksession.Session) (backend.Outcome, error) {
 		img := a.Image()
 		z, err := readACLs(ctx, session.ZK, r, img)
 		if err != nil {
@@ -42,12 +42,14 @@ func (a *Admin) UpdateACLs(ctx context.Context, r acl.Resource, change acl.Chang
 		removed = append(removed, z.List().Removed(change)...)
 		changedRecently := z.Journaled() || time.Since(z.kafka.stat.ModifiedAt()) < journalAge
 		if changedRecently && img.ACLJournals() {
-			if out, err := a.writeACLs(ctx, session, z, change, true); !refusesJournal(err) {
+			journalID := z.kafka.stat.Mzxid // unique, since beginning a journal also writes Kafka's znode
+			if out, err := a.writeACLs(ctx, session, z, change, journalID); !refusesJournal(err) {
 				return out, err
 			}
 		}
-		return a.writeACLs(ctx, session, z, change, false)
-	}, func(img *metadata.Image) bool { return img.ACLs.List(r).Shows(change) })
+		return a.writeACLs(ctx, session, z, change, acl.NoJournal)
+	}
+	out := a.updateZnode(ctx, r.Path(), try, func(img *metadata.Image) bool { return img.ACLs.List(r).Shows(change) })
 	return removed, out
 }
 
@@ -75,29 +77,39 @@ func (a *Admin) KeepFoldingACLs(ctx context.Context) {
 	}
 }
 
-// FoldACLs folds the journals that the image has. It returns false if one is left.
+// FoldACLs folds the journals that the image has. It returns false if any fold fails.
 func (a *Admin) FoldACLs(ctx context.Context) bool {
-	most := foldTimeout
+	timeout := foldTimeout
 	if deadline, ok := ctx.Deadline(); ok {
-		most = min(most, time.Until(deadline)/4) // a shutdown needs the rest for closing the logs
+		timeout = min(timeout, time.Until(deadline)/4) // a shutdown needs the rest for closing the logs
 	}
-	bounded, cancel := context.WithTimeout(ctx, most)
+	bounded, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
-	all := true
+
+	allFolded := true
 	for r := range hashtrie.Keys(a.Image().Journaled) {
-		out := a.updateZnode(bounded, r.Path(), func(ctx context.Context, session *zksession.Session) (backend.Outcome, error) {
-			z, err := readACLs(ctx, session.ZK, r, a.Image())
-			if err != nil {
-				return backend.Outcome{}, err
-			}
-			return a.writeACLs(ctx, session, z, acl.Change{}, false)
-		}, func(*metadata.Image) bool { return true })
-		all = all && out.Code == kerr.None
-		if out.Code != kerr.None && ctx.Err() == nil {
+		out := a.foldJournal(bounded, r)
+		if out.Code == kerr.None {
+			continue
+		}
+		allFolded = false
+		if ctx.Err() == nil {
 			a.cfg.Logger.Warn("a journal of ACLs cannot be folded yet", "path", r.Path(), "code", out.Code, "err", out.Text)
 		}
 	}
-	return all
+	return allFolded
+}
+
+// foldJournal folds one resource's journal. That changes no ACL, so it does not wait for a new image.
+func (a *Admin) foldJournal(ctx context.Context, r acl.Resource) backend.Outcome {
+	try := func(ctx context.Context, session *zksession.Session) (backend.Outcome, error) {
+		z, err := readACLs(ctx, session.ZK, r, a.Image())
+		if err != nil {
+			return backend.Outcome{}, err
+		}
+		return a.writeACLs(ctx, session, z, acl.Change{}, acl.NoJournal)
+	}
+	return a.updateZnode(ctx, r.Path(), try, func(*metadata.Image) bool { return true })
 }
 
 // aclZnodes is the two znodes of a resource, as they were at one moment.
@@ -132,18 +144,15 @@ func readACLs(ctx context.Context, c *zk.Client, r acl.Resource, img *metadata.I
 	if z.journal, err = znodeOf(r.JournalPath(), found[1]); err != nil {
 		return nil, err
 	}
-	z.Stored, _ = known.WithValue(z.kafka.data) // what cannot be read counts as a denial, which can be deleted
+	// A malformed value is no error here. It becomes an ACL that denies everything, which a client can then delete.
+	z.Stored, _ = known.WithValue(z.kafka.data)
 	z.Stored, _ = z.WithJournal(z.journal.data)
 	return z, nil
 }
 
-// writeACLs writes a change, to the journal if that is allowed and worthwhile.
-func (a *Admin) writeACLs(ctx context.Context, session *zksession.Session, z *aclZnodes, change acl.Change, mayJournal bool) (out backend.Outcome, err error) {
-	plan := acl.Plan{BytesMax: securityBytesMax}
-	if mayJournal {
-		plan.JournalID = z.kafka.stat.Mzxid
-	}
-	value, lines, ok := z.Apply(change, plan)
+// writeACLs writes a change. Unless journalID is acl.NoJournal, a change of a long list may go to its journal.
+func (a *Admin) writeACLs(ctx context.Context, session *zksession.Session, z *aclZnodes, change acl.Change, journalID int64) (out backend.Outcome, err error) {
+	value, lines, ok := z.Apply(change, acl.Plan{BytesMax: securityBytesMax, JournalID: journalID})
 	journal := znodeWrite{z.journal, lines}
 	switch {
 	case !ok:

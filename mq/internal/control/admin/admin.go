@@ -2,7 +2,6 @@ package admin
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"maps"
 	"slices"
@@ -11,7 +10,6 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/vivarium-go/vivarium/internal/base/retry"
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/metadata"
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
 	"github.com/vivarium-go/vivarium/mq/internal/config/brokercfg"
@@ -52,7 +50,7 @@ type Admin struct {
 	warnedAt map[string]time.Time
 	// notifications are the names of change notifications that were listed and have not expired, by their parent.
 	notifications map[string][]string
-	// overdue has, by broker, the last announcement that took too long. Its channel is closed when it ends.
+	// overdue has, by broker, the last request of Announce that timed out. Its channel is closed when it ends.
 	overdue map[int32]chan struct{}
 }
 
@@ -85,103 +83,13 @@ func (a *Admin) Controls() bool {
 	return session != nil && session.Controller.Active()
 }
 
-// Forward implements backend.Admin. It sends the request to the current controller. If the request creates or deletes
-// topics, Forward then waits until this broker's image shows that.
-func (a *Admin) Forward(ctx context.Context, req kmsg.Request) (kmsg.Response, error) {
-	for {
-		if a.Controls() {
-			return nil, backend.ErrControls
-		}
-		resp, err := a.forwardOnce(ctx, req)
-		if err == nil || ctx.Err() != nil {
-			return resp, err
-		}
-		if _, ok := errors.AsType[*noControllerError](err); !ok {
-			return nil, err
-		}
-		_ = retry.Sleep(ctx, zksession.RetryPause)
-	}
+// awaitTopic waits until the image has a topic with the states of all its partitions.
+func (a *Admin) awaitTopic(ctx context.Context, name string) {
+	a.awaitImage(ctx, func(img *metadata.Image) bool { return hasPartitions(img.Topics.Get(name), 0) })
 }
 
-// noControllerError says that there is no controller at the moment.
-type noControllerError struct{ controller int32 }
-
-func (e *noControllerError) Error() string {
-	return fmt.Sprintf("mq: no controller to ask (the last known is %d)", e.controller)
-}
-
-// forwardClientID tells controllers of releases without envelopes not to forward a request again. This release
-// ignores it.
-const forwardClientID = "vivarium-forward"
-
-// forwardOnce sends a request to the controller on a connection of its own, in an Envelope if the controller supports
-// that.
-func (a *Admin) forwardOnce(ctx context.Context, req kmsg.Request) (kmsg.Response, error) {
-	img := a.Image()
-	c := img.Brokers[img.Controller]
-	if c == nil || c.ID == a.cfg.BrokerID {
-		return nil, &noControllerError{img.Controller}
-	}
-
-	inEnvelope, sent := img.Features[c.ID].Envelopes, req
-	if inEnvelope {
-		var err error
-		if sent, err = backend.Seal(req); err != nil {
-			return nil, err
-		}
-	}
-
-	conn, err := a.dialer.DialBroker(ctx, img, c.ID, forwardClientID, peer.ResponseBytesMax)
-	if err != nil {
-		return nil, err
-	}
-	stop := context.AfterFunc(ctx, conn.Close)
-	unguard := conn.Guard(ctx, a.Image, c.ID)
-	resp, err := conn.Ask(sent)
-	unguard()
-	stop()
-	conn.Close()
-	if err != nil {
-		return nil, fmt.Errorf("%w: %w", backend.ErrResponseLost, err)
-	}
-
-	if inEnvelope {
-		if resp, err = backend.Unseal(req, resp); err != nil {
-			return nil, err
-		}
-	}
-	a.awaitChange(ctx, resp)
-	return resp, nil
-}
-
-// awaitChange waits until the image shows the topics that a forwarded request created or deleted.
-func (a *Admin) awaitChange(ctx context.Context, resp kmsg.Response) {
-	switch r := resp.(type) {
-	case *kmsg.CreateTopicsResponse:
-		for i := range r.Topics {
-			if r.Topics[i].ErrorCode == 0 {
-				a.awaitTopic(ctx, r.Topics[i].Topic, true)
-			}
-		}
-	case *kmsg.DeleteTopicsResponse:
-		for i := range r.Topics {
-			if r.Topics[i].ErrorCode == 0 && r.Topics[i].Topic != nil {
-				a.awaitTopic(ctx, *r.Topics[i].Topic, false)
-			}
-		}
-	}
-}
-
-// awaitTopic waits until the image has a topic with the states of all its partitions. If exists is false, it waits
-// until the topic is gone.
-func (a *Admin) awaitTopic(ctx context.Context, name string, exists bool) {
-	a.awaitImage(ctx, func(img *metadata.Image) bool {
-		t := img.Topics.Get(name)
-		if !exists {
-			return t == nil
-		}
-		return hasPartitions(t, 0)
-	})
+func (a *Admin) awaitTopicGone(ctx context.Context, name string) {
+	a.awaitImage(ctx, func(img *metadata.Image) bool { return img.Topics.Get(name) == nil })
 }
 
 // hasPartitions reports whether a topic exists with at least n partitions, and all its partitions have their states.
@@ -198,8 +106,9 @@ func (a *Admin) replicationFactor(configured int16) int16 {
 	return int16(max(min(brokercfg.DefaultReplicas, len(a.Image().Brokers)), 1))
 }
 
-// defaultReplicas returns the replication factor of a topic that asks for none. Nodes that are down count, since a new
-// release creates its topics while they restart. Other brokers that are down may have been retired, and do not count.
+// defaultReplicas returns the replication factor of a topic that asks for none. A node (a broker with its own ZooKeeper
+// server) counts even while it is down, since a program's new release creates its topics during a rolling restart.
+// Other brokers that are down may have been retired, and do not count.
 func (a *Admin) defaultReplicas() int {
 	factor := int(a.replicationFactor(a.cfg.DefaultReplicationFactor))
 	if a.cfg.DefaultReplicationFactor > 0 || a.cfg.Owner.IsNode == nil {
@@ -214,22 +123,25 @@ func (a *Admin) defaultReplicas() int {
 	return max(factor, min(brokercfg.DefaultReplicas, nodes))
 }
 
+// brokerDefault is the number of partitions or replicas by which a CreateTopics request asks for the broker's default.
+const brokerDefault = -1
+
 // CreateTopic implements backend.Topics.
 func (a *Admin) CreateTopic(ctx context.Context, t backend.NewTopic) backend.Outcome {
 	spec := controller.TopicSpec{
 		Name: t.Name, Partitions: int(t.Partitions), Replicas: int(t.Replicas), Assignment: t.Assignment,
 		Config: a.initialConfig(t), ValidateOnly: t.ValidateOnly, Internal: topicname.Internal(t.Name),
 	}
-	if t.Partitions == -1 {
+	if t.Partitions == brokerDefault {
 		spec.Partitions = int(a.cfg.NumPartitions)
 	}
 	a.awaitBrokers(ctx)
-	if t.Replicas == -1 {
+	if t.Replicas == brokerDefault {
 		spec.Replicas = a.defaultReplicas()
 	}
 	out := outcome(a.askController(ctx, func(c *controller.Controller, token uint64) { c.CreateTopic(token, spec) }))
 	if out.Code == kerr.None && !t.ValidateOnly {
-		a.awaitTopic(ctx, t.Name, true)
+		a.awaitTopic(ctx, t.Name)
 	}
 	return out
 }
@@ -263,7 +175,7 @@ func (a *Admin) CreatePartitions(ctx context.Context, topic string, total int, a
 func (a *Admin) DeleteTopic(ctx context.Context, topic string, id zklayout.ID) backend.Outcome {
 	out := outcome(a.askController(ctx, func(c *controller.Controller, token uint64) { c.DeleteTopic(token, topic, id) }))
 	if out.Code == kerr.None {
-		a.awaitTopic(ctx, topic, false)
+		a.awaitTopicGone(ctx, topic)
 	}
 	return out
 }
@@ -275,21 +187,24 @@ func (a *Admin) ElectLeader(ctx context.Context, topic string, partition int32, 
 		how = controller.Unclean
 	}
 	out := outcome(a.askController(ctx, func(c *controller.Controller, token uint64) { c.ElectLeader(token, topic, partition, how) }))
-	if out.Code == kerr.None {
-		wait := imageWaitMax
-		if unclean { // the elected replica, and then the best one, may each wait for the others
-			wait += 2 * a.cfg.ReplicaComparisonTimeout
-		}
-		ctx, cancel := context.WithTimeout(ctx, wait)
-		defer cancel()
-		_ = a.view.Await(ctx, func(img *metadata.Image) bool {
-			p := img.Partition(topic, partition)
-			if p == nil {
-				return true
-			}
-			return img.Leader(p) >= 0 && (unclean || p.State.Leader == p.Replicas[0])
-		})
+	if out.Code != kerr.None {
+		return out
 	}
+
+	wait := imageWaitMax
+	if unclean {
+		// The elected replica compares its log with the others', and may hand over to a replica that compares again.
+		wait += 2 * a.cfg.ReplicaComparisonTimeout
+	}
+	ctx, cancel := context.WithTimeout(ctx, wait)
+	defer cancel()
+	_ = a.view.Await(ctx, func(img *metadata.Image) bool {
+		p := img.Partition(topic, partition)
+		if p == nil {
+			return true
+		}
+		return img.Leader(p) >= 0 && (unclean || p.State.Leader == p.Replicas[0])
+	})
 	return out
 }
 
@@ -312,7 +227,8 @@ func (a *Admin) AskShutdown(ctx context.Context, session *zksession.Session) (re
 	}
 	req := kmsg.NewPtrControlledShutdownRequest()
 	req.SetVersion(3)
-	req.BrokerID, req.BrokerEpoch = a.cfg.BrokerID, session.Incarnation()
+	req.BrokerID = a.cfg.BrokerID
+	req.BrokerEpoch = session.Incarnation()
 	resp, err := a.Forward(ctx, req)
 	if err != nil {
 		return 0, kerr.NotController
@@ -346,7 +262,7 @@ func (a *Admin) awaitBrokers(ctx context.Context) {
 	}
 }
 
-// Reassign implements backend.Placement.
+// Reassign implements backend.Placement. Nil replicas cancel the reassignment in progress.
 func (a *Admin) Reassign(ctx context.Context, topic string, partition int32, replicas []int32, keepFactor bool) backend.Outcome {
 	session := a.view.Session()
 	if session == nil {
@@ -358,8 +274,8 @@ func (a *Admin) Reassign(ctx context.Context, topic string, partition int32, rep
 
 	img := a.Image()
 	for _, id := range slices.Concat(img.BrokerIDs(), replicas) {
-		can, known := img.Features[id]
-		olderRelease := !can.Reassignments && (known || img.Brokers[id] != nil)
+		features, known := img.Features[id]
+		olderRelease := !features.Reassignments && (known || img.Brokers[id] != nil)
 		if replicas != nil && olderRelease {
 			return backend.Outcome{Code: kerr.UnsupportedVersion, Text: fmt.Sprintf("broker %d runs a release without reassignments", id)}
 		}

@@ -51,8 +51,8 @@ func (a *Admin) Announce(ctx context.Context) {
 	}
 }
 
-// isOverdue reports whether a broker has still not responded to an announcement that gave up on it. Such a broker does
-// not delay each change of a series.
+// isOverdue reports whether a broker has still not responded to an earlier request that timed out. Announce skips such
+// a broker, which would otherwise delay every change by announceWaitMax.
 func (a *Admin) isOverdue(id int32) bool {
 	a.mu.Lock()
 	defer a.mu.Unlock()

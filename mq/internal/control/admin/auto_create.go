@@ -29,7 +29,7 @@ func (a *Admin) autoCreates(topic string) bool {
 // replicas of __consumer_offsets, unless the broker's properties say otherwise.
 func (a *Admin) EnsureDefaultTopic(ctx context.Context, topic string) kerr.Code {
 	if !topicname.Internal(topic) {
-		return a.EnsureTopic(ctx, topic, -1, -1, nil)
+		return a.EnsureTopic(ctx, topic, brokerDefault, brokerDefault, nil)
 	}
 	if !a.Image().Queues() {
 		return kerr.UnsupportedVersion
@@ -91,21 +91,7 @@ func (a *Admin) EnsureTopic(ctx context.Context, name string, partitions int32, 
 			}
 			return kerr.None
 		}
-		req := kmsg.NewPtrCreateTopicsRequest()
-		req.SetVersion(apiCreateTopicsVersion)
-		req.TimeoutMillis = int32(zksession.CallTimeout.Milliseconds())
-		t := kmsg.NewCreateTopicsRequestTopic()
-		t.Topic = name
-		t.NumPartitions = partitions
-		t.ReplicationFactor = replicas
-		for k, v := range config {
-			c := kmsg.NewCreateTopicsRequestTopicConfig()
-			c.Name = k
-			c.Value = &v
-			t.Configs = append(t.Configs, c)
-		}
-		req.Topics = append(req.Topics, t)
-		resp, err := a.Forward(ctx, req)
+		resp, err := a.Forward(ctx, createTopicRequest(name, partitions, replicas, config))
 		if err != nil {
 			if ctx.Err() != nil {
 				return kerr.RequestTimedOut
@@ -116,7 +102,7 @@ func (a *Admin) EnsureTopic(ctx context.Context, name string, partitions int32, 
 		code := kerr.Code(resp.(*kmsg.CreateTopicsResponse).Topics[0].ErrorCode)
 		switch code {
 		case kerr.None, kerr.TopicAlreadyExists:
-			a.awaitTopic(ctx, name, true)
+			a.awaitTopic(ctx, name)
 			return kerr.None
 		case kerr.NotController:
 			_ = retry.Sleep(ctx, zksession.RetryPause)
@@ -128,6 +114,22 @@ func (a *Admin) EnsureTopic(ctx context.Context, name string, partitions int32, 
 		}
 	}
 	return kerr.None
+}
+
+func createTopicRequest(name string, partitions int32, replicas int16, config map[string]string) *kmsg.CreateTopicsRequest {
+	t := kmsg.NewCreateTopicsRequestTopic()
+	t.Topic = name
+	t.NumPartitions = partitions
+	t.ReplicationFactor = replicas
+	for key, value := range config {
+		t.Configs = append(t.Configs, kmsg.CreateTopicsRequestTopicConfig{Name: key, Value: &value})
+	}
+
+	req := kmsg.NewPtrCreateTopicsRequest()
+	req.SetVersion(apiCreateTopicsVersion)
+	req.TimeoutMillis = int32(zksession.CallTimeout.Milliseconds())
+	req.Topics = append(req.Topics, t)
+	return req
 }
 
 // apiCreateTopicsVersion is the version of CreateTopics between brokers.

@@ -7,10 +7,8 @@ import (
 	"fmt"
 	"maps"
 	"math"
-	"slices"
 	"strconv"
 	"strings"
-	"time"
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
@@ -176,31 +174,21 @@ func (a *Admin) AlterConfig(ctx context.Context, of backend.Resource, changes ma
 			return backend.Outcome{Code: kerr.UnknownServerError, Text: err.Error()}
 		}
 		next := applyChanges(config, changes, replace)
-		if node.topic != "" {
-			if out := backend.GuardConfig(node.topic, next); out.Code != kerr.None {
-				return out
-			}
-			// A contradiction that is in the znode already does not block other changes.
-			if err := brokercfg.CheckCompactionLags(next); err != nil && brokercfg.CheckCompactionLags(config) == nil {
-				return backend.Outcome{Code: kerr.InvalidConfig, Text: err.Error()}
-			}
+		if out := a.constrainConfig(&node, config, next, changes); out.Code != kerr.None {
+			return out
 		}
-		if node.group != "" {
-			if err := cmp.Or(brokercfg.KeepLaterLimits(next, changes), a.cfg.GroupWith(next).Check()); err != nil {
-				return backend.Outcome{Code: kerr.InvalidConfig, Text: err.Error()}
-			}
-			if version == noZnode && len(next) > 0 {
-				if err := a.cfg.AdmitGroup(a.Image()); err != nil {
-					if !validateOnly {
-						a.GroupRefused(node.group)
-					}
-					return backend.Outcome{Code: kerr.PolicyViolation, Text: err.Error()}
+		if addsGroup := node.group != "" && version == noZnode && len(next) > 0; addsGroup {
+			if err := a.cfg.AdmitGroup(a.Image()); err != nil {
+				if !validateOnly {
+					a.GroupRefused(node.group)
 				}
+				return backend.Outcome{Code: kerr.PolicyViolation, Text: err.Error()}
 			}
 		}
 		if validateOnly || maps.Equal(config, next) {
 			return backend.Outcome{}
 		}
+
 		err = node.write(ctx, session.ZK, a.cfg, next, version)
 		responseLost := zksession.OutcomeOf(err) == zklayout.Unknown && ctx.Err() == nil && session.ZK.Err() == nil
 		raced := errors.Is(err, zk.ErrBadVersion) || errors.Is(err, zk.ErrNodeExists)
@@ -222,6 +210,26 @@ func (a *Admin) AlterConfig(ctx context.Context, of backend.Resource, changes ma
 	}
 }
 
+// constrainConfig applies the rules that concern a topic's or a group's configuration as a whole. It may adjust next,
+// which is the result of applying the changes to current.
+func (a *Admin) constrainConfig(node *configZnode, current, next map[string]string, changes map[string]*string) backend.Outcome {
+	switch {
+	case node.topic != "":
+		if out := backend.GuardConfig(node.topic, next); out.Code != kerr.None {
+			return out
+		}
+		// A contradiction that is in the znode already does not block other changes.
+		if err := brokercfg.CheckCompactionLags(next); err != nil && brokercfg.CheckCompactionLags(current) == nil {
+			return backend.Outcome{Code: kerr.InvalidConfig, Text: err.Error()}
+		}
+	case node.group != "":
+		if err := cmp.Or(brokercfg.KeepLaterLimits(next, changes), a.cfg.GroupWith(next).Check()); err != nil {
+			return backend.Outcome{Code: kerr.InvalidConfig, Text: err.Error()}
+		}
+	}
+	return backend.Outcome{}
+}
+
 // recreateConfigZnode gives a topic an empty configuration if a client of ZooKeeper has deleted its znode, perhaps with
 // all of /config. After a failure the znode is still missing, which the caller's read reports.
 func (a *Admin) recreateConfigZnode(ctx context.Context, c *zk.Client, topic string) {
@@ -241,8 +249,9 @@ func applyChanges(config map[string]string, changes map[string]*string, replace 
 	if !replace {
 		maps.Copy(next, config)
 	}
-	if mark, ok := config[acl.KeyQueue]; ok { // a tool that replaces the settings does not mean to disown the topic
-		next[acl.KeyQueue] = mark
+	// acl.KeyQueue ties a topic to a gateway's queue. A tool that replaces all settings does not mean to cut that tie.
+	if queueID, ok := config[acl.KeyQueue]; ok {
+		next[acl.KeyQueue] = queueID
 	}
 	for name, v := range changes {
 		if v == nil {
@@ -267,50 +276,6 @@ func (a *Admin) awaitConfig(ctx context.Context, node *configZnode, want map[str
 		now := node.fromImage(img)
 		return (now != nil || node.group != "") && maps.Equal(now, want)
 	})
-}
-
-// notificationAge is how long a change notification is kept, as in Apache Kafka.
-const notificationAge = 15 * time.Minute
-
-// expireNotifications removes old change notifications, the oldest first. It lists them again only when all of the last
-// list are gone. A failed deletion is retried after the next listing.
-func (a *Admin) expireNotifications(ctx context.Context, c *zk.Client, parent string) {
-	a.mu.Lock()
-	names := a.notifications[parent]
-	a.mu.Unlock()
-	if names = a.deleteExpired(ctx, c, parent, names); len(names) == 0 {
-		names, _, _ = c.Children(ctx, parent)
-		slices.Sort(names)
-		names = a.deleteExpired(ctx, c, parent, names)
-	}
-	a.mu.Lock()
-	defer a.mu.Unlock()
-	a.notifications[parent] = names
-}
-
-// deleteExpired deletes the expired notifications among the first ReadChunk names, and returns the remaining names.
-func (a *Admin) deleteExpired(ctx context.Context, c *zk.Client, parent string, names []string) []string {
-	ops := make([]zk.Op, 0, zksession.ReadChunk)
-	for _, name := range names[:min(len(names), zksession.ReadChunk)] {
-		ops = append(ops, zk.GetOp(zk.JoinPath(parent, name)))
-	}
-	if len(ops) == 0 {
-		return nil
-	}
-	found, err := c.MultiRead(ctx, ops...)
-	if err != nil {
-		return names
-	}
-	for i := range found {
-		if r := &found[i]; r.Err == nil {
-			if a.cfg.Clock.Read().Safe-r.Stat.Ctime <= notificationAge.Milliseconds() {
-				break
-			}
-			_ = c.Delete(ctx, r.Path, zk.AnyVersion)
-		}
-		names = names[1:]
-	}
-	return names
 }
 
 // AwaitGroupConfig waits until the image has the configuration that ZooKeeper now has for a group. Without a session

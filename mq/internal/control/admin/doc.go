@@ -1,7 +1,7 @@
 // Package admin carries out the requests that change a cluster: topics, elections, reassignments, configurations, ACLs,
 // users, quotas, producer ids, and offsets in znodes. What only the controller may do goes to this broker's controller
 // core or is forwarded; any broker does the rest by conditional writes. Most calls then wait, for a limited time, until
-// this broker's image shows the change. CreatePartitions does not wait.
+// this broker's image, its copy of the metadata, shows the change.
 //
 // An [Admin] owns a block of producer ids and the set of topics that it is creating automatically, with one goroutine
 // for each. The broker gives it one more goroutine, for [Admin.KeepFoldingACLs].

@@ -29,17 +29,17 @@ const (
 	gapMax = 1 << 32
 )
 
-// nextBlock returns a block that begins a random gap, of fewer than most ids, after the id last.
+// nextBlock returns a block that begins after the id last, with a random gap of fewer than gapLimit ids.
 //
 // Producers and logs outlive ZooKeeper's record of the last block: a cluster in memory starts again, a repair truncates
 // ZooKeeper's log, or a backup is restored. If an id were given out twice, a partition would acknowledge the batches of
 // one producer and drop them as duplicates of the other's. A broker cannot always tell that the record has gone back,
 // so every block skips ahead.
-func nextBlock(broker int32, last, most int64) (zklayout.ProducerIDBlock, error) {
-	if last >= share.FirstProducerID-most-producerIDBlock {
+func nextBlock(broker int32, last, gapLimit int64) (zklayout.ProducerIDBlock, error) {
+	if last >= share.FirstProducerID-gapLimit-producerIDBlock {
 		return zklayout.ProducerIDBlock{}, fmt.Errorf("mq: no producer ids are left above %d", last)
 	}
-	gap, _ := rand.Int(rand.Reader, big.NewInt(most)) // this reader does not fail, and no seed repeats it
+	gap, _ := rand.Int(rand.Reader, big.NewInt(gapLimit)) // never fails; a seeded source could repeat an earlier gap
 	start := last + 1 + gap.Int64()
 	return zklayout.ProducerIDBlock{Broker: broker, Start: start, End: start + producerIDBlock - 1}, nil
 }

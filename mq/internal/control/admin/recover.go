@@ -18,8 +18,8 @@ import (
 
 // This file writes the znodes of topics whose logs a sole broker still has, although the ensemble has lost them.
 
-// RecoverTopic creates a topic with its former id. The topic's ACLs and settings are lost. So it is closed to all
-// clients, and exempt from retention, from the moment that it exists.
+// RecoverTopic creates a topic with its former id. The topic's ACLs and settings are lost. To be safe, it gets an ACL
+// that denies everything, if ACLs are checked, and unlimited retention.
 func (a *Admin) RecoverTopic(ctx context.Context, s *zksession.Session, name string, id zklayout.ID, partitions int) error {
 	if a.cfg.Authorizer != nil {
 		resource := acl.Resource{Type: acl.Topic, Pattern: acl.Literal, Name: name}

@@ -95,6 +95,14 @@ func (w *znodeWrite) op(cfg *brokercfg.Config) zk.Op {
 // attempt reads znodes, and writes them on the condition that they are unchanged.
 type attempt func(context.Context, *zksession.Session) (backend.Outcome, error)
 
+// afterSync makes the attempt after a sync with ZooKeeper. A stale read could make a revocation seem needless.
+func (try attempt) afterSync(ctx context.Context, session *zksession.Session) (backend.Outcome, error) {
+	if err := session.ZK.Sync(ctx, "/"); err != nil {
+		return backend.Outcome{}, err
+	}
+	return try(ctx, session)
+}
+
 // updateZnode retries a change of the znode at path until no other broker's write interferes. It then waits until the
 // image shows the change.
 func (a *Admin) updateZnode(ctx context.Context, path string, try attempt, shown func(*metadata.Image) bool) backend.Outcome {
@@ -109,11 +117,7 @@ func (a *Admin) updateZnode(ctx context.Context, path string, try attempt, shown
 	defer cancel()
 
 	for {
-		var out backend.Outcome
-		err := session.ZK.Sync(ctx, "/") // or a stale value could make a revocation seem needless
-		if err == nil {
-			out, err = try(ctx, session)
-		}
+		out, err := try.afterSync(ctx, session)
 		raced := errors.Is(err, zk.ErrBadVersion) || errors.Is(err, zk.ErrNodeExists) || errors.Is(err, zk.ErrNoNode) || errors.Is(err, zk.ErrNotEmpty)
 		switch {
 		case out.Code != kerr.None:
@@ -144,15 +148,18 @@ func (a *Admin) writeAndNotify(ctx context.Context, session *zksession.Session, 
 	ops = append(ops, zksession.CreateOp(a.cfg, prefix, notification, zk.PersistentSequential))
 	results, err := session.Write(ctx, writes[0].path, writes[0].next, ops...)
 	if errors.Is(err, zk.ErrNoNode) {
-		if err = zksession.EnsurePaths(ctx, a.cfg, session.ZK, parents...); err == nil {
-			results, err = session.Write(ctx, writes[0].path, writes[0].next, ops...)
+		if err := zksession.EnsurePaths(ctx, a.cfg, session.ZK, parents...); err != nil {
+			return err
 		}
+		results, err = session.Write(ctx, writes[0].path, writes[0].next, ops...)
 	}
 	if err != nil {
 		return err
 	}
+
+	// Expiry reads many notifications, so it runs only for every 50th sequence number.
 	if name := results[len(writes)].Path; strings.HasSuffix(name, "00") || strings.HasSuffix(name, "50") {
-		a.expireNotifications(ctx, session.ZK, path.Dir(prefix)) // every 50th time, since it reads many notifications
+		a.expireNotifications(ctx, session.ZK, path.Dir(prefix))
 	}
 	return nil
 }

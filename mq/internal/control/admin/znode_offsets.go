@@ -16,8 +16,8 @@ import (
 	"github.com/vivarium-go/vivarium/zk"
 )
 
-// consumersPath is where consumers before Kafka 0.9 keep their groups. As in Kafka, znodes below it are open to every
-// client of the ensemble, except on nodes: those consumers write there themselves.
+// consumersPath is where consumers before Kafka 0.9 keep their groups and offsets. Those consumers write there
+// themselves, so as in Kafka the znodes below it are open to all, unless the broker runs its own ZooKeeper server.
 const consumersPath = "/consumers"
 
 // offsetPath names the znode that holds an offset, as a decimal number.

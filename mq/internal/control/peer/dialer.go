@@ -67,20 +67,25 @@ func (d *Dialer) Dial(ctx context.Context, addr, clientID string, pass int32, by
 
 	nc := plain
 	if d.tls != nil {
-		nc, err = tlsconn.Client(ctx, plain, addr, d.tls)
+		if nc, err = tlsconn.Client(ctx, plain, addr, d.tls); err != nil {
+			return nil, d.failHandshake(plain, addr, err)
+		}
 	}
 	c := NewConn(nc, clientID, bytesMax)
 	c.plain = plain
 	c.addr = addr
 	c.dial = d.cfg.Network.DialContext
 	c.corr = pass - 1
-	if err == nil && d.login != nil {
-		err = c.LogIn(ctx, d.login)
+	if d.login != nil {
+		if err := c.LogIn(ctx, d.login); err != nil {
+			return nil, d.failHandshake(plain, addr, err)
+		}
 	}
-	if err == nil {
-		return c, nil
-	}
+	return c, nil
+}
 
+// failHandshake closes a connection on which TLS or the login has failed, and returns the error for Dial.
+func (d *Dialer) failHandshake(plain net.Conn, addr string, err error) error {
 	if _, refused := errors.AsType[*sasl.RefusedError](err); refused || tlsconn.Refused(err) {
 		// Callers retry, which will not help: the operator has to know.
 		if minute := d.cfg.Clock.Steady() / time.Minute.Milliseconds(); d.loggedAt.Swap(minute) != minute {
@@ -89,7 +94,7 @@ func (d *Dialer) Dial(ctx context.Context, addr, clientID string, pass int32, by
 		}
 	}
 	_ = plain.Close()
-	return nil, handshakeError{err}
+	return handshakeError{err}
 }
 
 // handshakeError is a failure after the other broker has accepted the connection.

@@ -13,9 +13,12 @@ import (
 // guardPeriod is how often Guard checks on a broker whose response is outstanding.
 const guardPeriod = 2 * time.Second
 
-// Guard closes a connection when waiting for its response has become pointless. That is when the broker has left the
-// cluster, when it is blamed for cut links, or when the network is back after an outage and TCP still waits to
-// retransmit. A broker that is only slow keeps its connection. The caller calls stop when it has its responses.
+// Guard closes a connection when waiting for its response has become pointless:
+//   - the broker has left the cluster;
+//   - the brokers' health reports blame it for broken links between them; or
+//   - a probing dial shows that the network is back after an outage, while TCP still waits to retransmit.
+//
+// A broker that is only slow keeps its connection. The caller calls stop when it has its responses.
 func (c *Conn) Guard(ctx context.Context, image func() *metadata.Image, broker int32) (stop func()) {
 	ctx, cancel := context.WithCancel(ctx)
 	ended := make(chan struct{})
@@ -23,12 +26,13 @@ func (c *Conn) Guard(ctx context.Context, image func() *metadata.Image, broker i
 		defer close(ended)
 		var probe redial.Probe
 		defer probe.Stop()
-		for ; ctx.Err() == nil; _ = retry.Sleep(ctx, guardPeriod/2) {
+		for ctx.Err() == nil {
 			if img := image(); img.Brokers[broker] == nil || img.Diagnosis.Blamed(broker) {
 				c.Close()
 				return
 			}
 			probe.Start(ctx, c.dial, c.addr, c.Close)
+			_ = retry.Sleep(ctx, guardPeriod/2)
 		}
 	})
 	return func() {

@@ -85,10 +85,10 @@ func (s *Sender[R]) run(broker int32, q *queue[R]) {
 	idle := time.NewTimer(idleMax)
 	defer idle.Stop()
 	for {
-		over := true
+		woken := false
 		select {
 		case <-q.wake:
-			over = false
+			woken = true
 		case <-idle.C:
 		case <-s.ctx.Done():
 		}
@@ -96,12 +96,13 @@ func (s *Sender[R]) run(broker int32, q *queue[R]) {
 		s.mu.Lock()
 		batch := q.waiting
 		q.waiting = nil
-		if over = over && len(batch) == 0; over {
+		done := !woken && len(batch) == 0
+		if done {
 			delete(s.queues, broker)
 		}
 		s.mu.Unlock()
 
-		if over {
+		if done {
 			if conn != nil {
 				conn.Close()
 			}
@@ -118,31 +119,35 @@ func (s *Sender[R]) run(broker int32, q *queue[R]) {
 func (s *Sender[R]) send(broker int32, conn *Conn, batch []R) *Conn {
 	ctx, cancel := context.WithTimeout(s.ctx, exchangeMax)
 	defer cancel()
-	var err error
 	if conn == nil {
+		var err error
 		conn, err = s.dialer.DialBroker(ctx, s.image(), broker, s.dialer.ClientID(), ResponseBytesMax)
-	}
-
-	if err == nil {
-		stop := context.AfterFunc(ctx, conn.Close)
-		unguard := conn.Guard(ctx, s.image, broker)
-		err = s.exchange(conn, batch)
-		unguard()
-		if !stop() && err == nil {
-			conn = nil // the timeout has closed it after the last response
+		if err != nil {
+			failAll(batch, err)
+			return nil
 		}
 	}
-	if err == nil {
-		return conn
-	}
 
-	if conn != nil {
+	cancelClose := context.AfterFunc(ctx, conn.Close)
+	unguard := conn.Guard(ctx, s.image, broker)
+	err := s.exchange(conn, batch)
+	unguard()
+	stillOpen := cancelClose()
+	if err != nil {
 		conn.Close()
+		failAll(batch, err)
+		return nil
 	}
+	if !stillOpen {
+		return nil // the timeout has closed the connection after the last response
+	}
+	return conn
+}
+
+func failAll[R Request](batch []R, err error) {
 	for _, req := range batch {
 		req.Fail(err)
 	}
-	return nil
 }
 
 // Call is a Request that is sent as it is. Its Sender uses Pipeline.
@@ -153,7 +158,7 @@ type Call struct {
 	done chan error
 }
 
-// Fail implements Request.
+// Fail implements Request. It does nothing if the call got its response before the exchange failed.
 func (c *Call) Fail(err error) {
 	if c.resp == nil {
 		c.done <- err
@@ -178,25 +183,26 @@ const pipelineDepth = 64
 // Pipeline is the exchange of a Sender of calls. It leaves out calls whose callers have given up: those are being
 // sent again.
 func Pipeline(conn *Conn, calls []*Call) error {
-	for some := range slices.Chunk(calls, pipelineDepth) {
-		some = slices.DeleteFunc(slices.Clone(some), func(c *Call) bool { return c.ctx.Err() != nil })
+	for chunk := range slices.Chunk(calls, pipelineDepth) {
+		chunk = slices.DeleteFunc(slices.Clone(chunk), func(c *Call) bool { return c.ctx.Err() != nil })
 		if err := conn.renewLogin(); err != nil {
 			return err
 		}
 
 		first := conn.corr + 1
-		for _, c := range some {
+		for _, c := range chunk {
 			if err := conn.write(c.req); err != nil {
 				return err
 			}
 		}
 
-		for i, c := range some {
+		for i, c := range chunk {
 			resp, err := conn.Receive(c.req, first+int32(i))
 			if err != nil {
 				return err
 			}
-			c.resp, conn.in = resp, nil // the response keeps the buffer
+			c.resp = resp
+			conn.SwapBuffer(nil) // the response keeps the buffer
 			c.done <- nil
 		}
 	}

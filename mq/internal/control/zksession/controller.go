@@ -54,11 +54,11 @@ type Controller struct {
 }
 
 func newController(ctx context.Context, wg *spawn.Group, c *zk.Client, view *View) *Controller {
-	from, cfg := &view.cfg, view.cfg.Broker
-	r := &Controller{zk: c, cfg: cfg, dialer: from.Dialer, image: view.Image, log: cfg.Logger, ctx: ctx, wg: wg, peersChanged: make(chan struct{}, 1)}
+	cfg := view.cfg.Broker
+	r := &Controller{zk: c, cfg: cfg, dialer: view.cfg.Dialer, image: view.Image, log: cfg.Logger, ctx: ctx, wg: wg, peersChanged: make(chan struct{}, 1)}
 	r.began = time.Now()
 	r.mu.core = controller.New(controller.Config{
-		Broker: cfg.BrokerID, Rand: from.Random(), UncleanElection: cfg.UncleanLeaderElectionEnable, ClusterPartitionsMax: cfg.ClusterPartitionsMax,
+		Broker: cfg.BrokerID, Rand: view.cfg.Random(), UncleanElection: cfg.UncleanLeaderElectionEnable, ClusterPartitionsMax: cfg.ClusterPartitionsMax,
 		KeepTopics: !cfg.DeleteTopicEnable,
 	})
 	r.mu.waiting = map[uint64]chan controller.Reply{}
@@ -171,48 +171,38 @@ func (r *Controller) carryOut(rd *controller.Ready) {
 	}
 
 	for i := range rd.Writes {
-		w := &rd.Writes[i]
-		id, reason := w.ID, w.Reason
-		r.zk.GoMulti(r.ctx, func(_ []zk.OpResult, err error) {
-			outcome := OutcomeOf(err)
-			if outcome != zklayout.Committed {
-				r.log.Debug("controller write", "reason", reason, "outcome", outcome.String(), "err", err)
-			}
-			// Unlike other refusals this one is temporary, so the core must not give the topic up.
-			if errors.Is(err, zk.ErrQuotaExceeded) {
-				r.log.Warn("the ensemble has no space for a change, which is tried again", "change", reason, "err", err,
-					"cure", "free space on the ZooKeeper servers' disks, delete topics or znodes, or raise TreeBytesMax")
-				time.AfterFunc(noSpacePause, func() { r.step(func(c *controller.Controller) { c.NoSpace(id) }) })
-				return
-			}
-			r.step(func(c *controller.Controller) { c.Done(id, outcome) })
-		}, Ops(r.cfg, w.Ops)...)
+		r.startWrite(&rd.Writes[i])
 	}
-
-	if len(rd.Reads) > 0 {
-		paths := rd.Reads
+	if paths := rd.Reads; len(paths) > 0 {
 		r.wg.Go(func() { r.readAgain(paths) })
 	}
 }
 
+// startWrite sends a multi, and passes its outcome to the core when that arrives.
+func (r *Controller) startWrite(w *controller.Write) {
+	id, reason := w.ID, w.Reason
+	r.zk.GoMulti(r.ctx, func(_ []zk.OpResult, err error) {
+		outcome := OutcomeOf(err)
+		if outcome != zklayout.Committed {
+			r.log.Debug("controller write", "reason", reason, "outcome", outcome.String(), "err", err)
+		}
+		// Unlike other refusals this one is temporary, so the core must not give the topic up.
+		if errors.Is(err, zk.ErrQuotaExceeded) {
+			r.log.Warn("the ensemble has no space for a change, which is tried again", "change", reason, "err", err,
+				"cure", "free space on the ZooKeeper servers' disks, delete topics or znodes, or raise TreeBytesMax")
+			time.AfterFunc(noSpacePause, func() { r.step(func(c *controller.Controller) { c.NoSpace(id) }) })
+			return
+		}
+		r.step(func(c *controller.Controller) { c.Done(id, outcome) })
+	}, Ops(r.cfg, w.Ops)...)
+}
+
 // readAgain reads znodes for the core, after a sync.
 func (r *Controller) readAgain(paths []string) {
-	err := r.zk.Sync(r.ctx, "/")
+	synced := r.zk.Sync(r.ctx, "/") == nil
 	for _, path := range paths {
-		var data []byte
-		var st zk.Stat
-		gerr := err
-		if gerr == nil {
-			data, st, gerr = r.zk.Get(r.ctx, path)
-		}
-		ok := true
-		switch {
-		case gerr == nil:
-			r.put(controller.Node{Path: path, Data: data, Version: st.Version, Mzxid: st.Mzxid, Owner: st.EphemeralOwner})
-		case errors.Is(gerr, zk.ErrNoNode):
-			r.remove(path)
-		default:
-			ok = false
+		ok := synced && r.readZnode(path) == nil
+		if !ok { // the core asks again at once
 			_ = retry.Sleep(r.ctx, RetryPause)
 		}
 		if r.ctx.Err() != nil {
@@ -220,6 +210,20 @@ func (r *Controller) readAgain(paths []string) {
 		}
 		r.step(func(c *controller.Controller) { c.ReadDone(path, ok) })
 	}
+}
+
+// readZnode tells the core a znode's value, or that the znode does not exist.
+func (r *Controller) readZnode(path string) error {
+	data, st, err := r.zk.Get(r.ctx, path)
+	if errors.Is(err, zk.ErrNoNode) {
+		r.remove(path)
+		return nil
+	}
+	if err != nil {
+		return err
+	}
+	r.put(controller.Node{Path: path, Data: data, Version: st.Version, Mzxid: st.Mzxid, Owner: st.EphemeralOwner})
+	return nil
 }
 
 // Ask passes a request to the core and waits for its reply.

@@ -117,25 +117,35 @@ func (r *Controller) watchPeer(ctx context.Context, p controller.Peer) {
 		return
 	}
 
-	endWait := func() {}
+	addr := peer.HostPort(endpoints[i].Host, endpoints[i].Port)
+	report := func(outcome controller.Dial) {
+		r.step(func(c *controller.Controller) { c.Dialed(p, outcome, time.Since(r.began).Milliseconds()) })
+	}
+	endHangUp := func() {}
 	redial := retry.Backoff{First: redialPause, Max: RedialPauseMax}
 	for failures := 1; ctx.Err() == nil; failures++ {
-		conn, err := r.dialer.Dial(ctx, peer.HostPort(endpoints[i].Host, endpoints[i].Port), "vivarium-watch", r.image().Pass(p.Broker), peer.ResponseBytesMax)
-		report := func(c *controller.Controller) { c.Dialed(p, dialOutcome(err), time.Since(r.began).Milliseconds()) }
-		r.step(report)
-		if err == nil {
-			since := time.Now()
-			lasted := time.AfterFunc(socketCloseMax, endWait)
-			conn.AwaitClose(ctx)
-			lasted.Stop()
-			if time.Since(since) >= RedialPauseMax {
-				failures = 1
-			}
-			if redial.Delay(failures) < socketCloseMax { // otherwise the broker closes every connection, or has only just become reachable
-				endWait = r.noteHangUp(ctx, p.Broker)
-			}
-			r.step(report)
+		conn, err := r.dialer.Dial(ctx, addr, "vivarium-watch", r.image().Pass(p.Broker), peer.ResponseBytesMax)
+		report(dialOutcome(err))
+		if err != nil {
+			_ = retry.Sleep(ctx, redial.Delay(failures))
+			continue
 		}
+
+		// A connection that lasts socketCloseMax proves that the broker has survived its last hang-up.
+		connectedAt := time.Now()
+		survived := time.AfterFunc(socketCloseMax, endHangUp)
+		conn.AwaitClose(ctx)
+		survived.Stop()
+		if time.Since(connectedAt) >= RedialPauseMax {
+			failures = 1
+		}
+
+		// After many failures in a row a hang-up is no sign of a sudden death, and must not delay clients: the broker
+		// closes every connection, or has only just become reachable.
+		if fewFailures := redial.Delay(failures) < socketCloseMax; fewFailures {
+			endHangUp = r.noteHangUp(ctx, p.Broker)
+		}
+		report(controller.DialAccepted) // the broker was reachable until now
 		_ = retry.Sleep(ctx, redial.Delay(failures))
 	}
 }

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"log/slog"
+	"maps"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -25,7 +26,8 @@ const (
 	// partitions. The quicker of the last two images counts: a single slow one has usually only waited for a processor.
 	imageCheap       = 300 * time.Microsecond
 	imagePauseFactor = 10
-	// ownWriteBytesMin is the size from which a value is worth a request of its own to avoid reading it back.
+	// ownWriteBytesMin is the size from which the reader reuses a value that this broker has written. That saves the
+	// transfer, but costs a request to check that the znode still has the value.
 	ownWriteBytesMin = 4 << 10
 	// RetryPause is the pause before a failed ZooKeeper operation is retried.
 	RetryPause = 20 * time.Millisecond
@@ -108,15 +110,19 @@ func (r *metadataReader) watch(ctx context.Context) error {
 func (r *metadataReader) event(ev zk.Event) {
 	switch ev.Type {
 	case zk.EventResync:
-		r.mu.Lock()
-		r.mu.rescan = true
-		r.mu.Unlock()
+		r.requestRescan()
 		r.wakeUp()
 	case zk.EventCreated, zk.EventDeleted, zk.EventDataChanged:
 		if zklayout.ParsePath(ev.Path).Kind != zklayout.KindOther {
 			r.invalidate(ev.Path)
 		}
 	}
+}
+
+func (r *metadataReader) requestRescan() {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.mu.rescan = true
 }
 
 // invalidate queues znodes to be read again.
@@ -150,19 +156,10 @@ func (r *metadataReader) run(ctx context.Context) {
 }
 
 func (r *metadataLoop) run(ctx context.Context) {
-	for tookBefore := time.Duration(0); ; {
+	var previousBuildTime time.Duration
+	for {
 		dirty, rescan := r.takeWork()
-		var err error
-		switch {
-		case rescan:
-			err = r.scan(ctx)
-		case len(dirty) > 0:
-			paths := make([]string, 0, len(dirty))
-			for p := range dirty {
-				paths = append(paths, p)
-			}
-			err = r.read(ctx, paths)
-		default:
+		if !rescan && len(dirty) == 0 {
 			r.finishFlushes()
 			select {
 			case <-r.wake:
@@ -171,33 +168,49 @@ func (r *metadataLoop) run(ctx context.Context) {
 				return
 			}
 		}
-		if err == nil {
-			err = r.rereadTornACLs(ctx)
-		}
-		if err != nil {
+
+		if err := r.readChanges(ctx, dirty, rescan); err != nil {
 			if ctx.Err() != nil {
 				return
 			}
 			r.log.Warn("reading metadata failed", "err", err,
 				"cure", "check that a majority of the ZooKeeper servers runs, and that this broker reaches them")
-			r.mu.Lock()
-			r.mu.rescan = true
-			r.mu.Unlock()
+			r.requestRescan()
 			_ = retry.Sleep(ctx, RetryPause)
 			continue
 		}
-		began := time.Now()
-		img, changed := r.builder.Image()
-		took := time.Since(began)
-		r.publish(img, changed)
-		r.finishFlushes()
-		r.once.Do(func() { close(r.firstImageReady) })
-		quicker := min(took, tookBefore)
-		tookBefore = took
-		if !rescan && quicker > imageCheap {
+
+		buildTime := r.publishImage()
+		if quicker := min(buildTime, previousBuildTime); !rescan && quicker > imageCheap {
 			_ = retry.Sleep(ctx, min(imagePauseFactor*quicker, RetryPause))
 		}
+		previousBuildTime = buildTime
 	}
+}
+
+// readChanges brings the builder up to date, from the dirty znodes or by a scan of all znodes.
+func (r *metadataLoop) readChanges(ctx context.Context, dirty map[string]struct{}, rescan bool) (err error) {
+	if rescan {
+		err = r.scan(ctx)
+	} else {
+		err = r.read(ctx, slices.AppendSeq(make([]string, 0, len(dirty)), maps.Keys(dirty)))
+	}
+	if err != nil {
+		return err
+	}
+	return r.rereadTornACLs(ctx)
+}
+
+// publishImage builds the next image, publishes it, and wakes the goroutines that wait for it.
+func (r *metadataLoop) publishImage() (buildTime time.Duration) {
+	began := time.Now()
+	img, changed := r.builder.Image()
+	buildTime = time.Since(began)
+
+	r.publish(img, changed)
+	r.finishFlushes()
+	r.once.Do(func() { close(r.firstImageReady) })
+	return buildTime
 }
 
 // takeWork returns what must be read for the next image.
@@ -229,10 +242,9 @@ func (r *metadataLoop) read(ctx context.Context, paths []string) error {
 			paths = slices.Delete(paths, i, i+1)
 		}
 	}
-	for len(paths) > 0 {
-		n := min(len(paths), ReadChunk)
-		ops := make([]zk.Op, n)
-		for i, p := range paths[:n] {
+	for chunk := range slices.Chunk(paths, ReadChunk) {
+		ops := make([]zk.Op, len(chunk))
+		for i, p := range chunk {
 			ops[i] = zk.GetOp(p)
 		}
 		results, err := r.multiRead(ctx, ops)
@@ -240,9 +252,8 @@ func (r *metadataLoop) read(ctx context.Context, paths []string) error {
 			return err
 		}
 		for i := range results {
-			r.deliver(paths[i], &results[i])
+			r.deliver(chunk[i], &results[i])
 		}
-		paths = paths[n:]
 	}
 	return nil
 }
@@ -295,17 +306,18 @@ func (r *metadataLoop) multiRead(ctx context.Context, ops []zk.Op) ([]zk.OpResul
 
 // deliver passes the result of reading one znode to the builder and the sink.
 func (r *metadataLoop) deliver(path string, res *zk.OpResult) {
-	if res.Err != nil {
-		if !errors.Is(res.Err, zk.ErrNoNode) {
-			r.log.Warn("a znode cannot be read", "path", path, "err", res.Err,
-				"cure", "give the brokers' login the right to read the znode")
-			r.builder.Hide(path)
-			return
-		}
+	if errors.Is(res.Err, zk.ErrNoNode) {
 		r.builder.Remove(path)
 		r.sink.remove(path)
 		return
 	}
+	if res.Err != nil {
+		r.log.Warn("a znode cannot be read", "path", path, "err", res.Err,
+			"cure", "give the brokers' login the right to read the znode")
+		r.builder.Hide(path)
+		return
+	}
+
 	st := &res.Stat
 	n := metadata.Node{Path: path, Data: res.Data, Czxid: st.Czxid, Mzxid: st.Mzxid, Ctime: st.Ctime, Version: st.Version, Owner: st.EphemeralOwner}
 	if err := r.builder.Set(n); err != nil {
@@ -322,13 +334,12 @@ func (r *metadataLoop) scan(ctx context.Context) error {
 	level := scanRoots
 	for len(level) > 0 {
 		var next []string
-		for len(level) > 0 {
-			n := min(len(level), ReadChunk)
-			children, err := r.scanChunk(ctx, level[:n], found)
+		for chunk := range slices.Chunk(level, ReadChunk) {
+			children, err := r.scanChunk(ctx, chunk, found)
 			if err != nil {
 				return err
 			}
-			next, level = append(next, children...), level[n:]
+			next = append(next, children...)
 		}
 		level = next
 	}

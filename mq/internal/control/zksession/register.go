@@ -19,7 +19,8 @@ import (
 )
 
 // A restarted broker may have lost records while its former registration still exists, and two processes may be started
-// with one id. The incarnation, which only conditional writes raise, tells such processes apart.
+// with one id. The incarnation tells such processes apart. It is the data version of /brokers/incarnations/N, which
+// only conditional writes raise.
 //  1. CheckCluster refuses a start in a foreign cluster, or under the id of a live broker.
 //  2. Fence raises the incarnation, so that no leader admits the former process to an ISR.
 //  3. Register creates the ephemeral registration, provided that the incarnation has not changed since Fence.
@@ -29,7 +30,7 @@ import (
 func (s *Session) Fence(ctx context.Context) (former zklayout.Incarnation, version int32, err error) {
 	path := zklayout.IncarnationPath(s.cfg.BrokerID)
 	for {
-		version = -1
+		version = -1 // FenceOps then creates the znode
 		data, st, err := s.ZK.Get(ctx, path)
 		switch {
 		case err == nil:
@@ -65,19 +66,22 @@ type Registration struct {
 
 // replaces reports whether this process is the successor of a registered one. If it holds the same directory locks, the
 // former process must be dead. If the locks differ, this process may run on a copy of a live broker's data, even with
-// equal addresses. The addresses decide only if the locks are unknown and byAddress is set.
-func (r *Registration) replaces(former *zklayout.Broker, byAddress bool) bool {
-	if r.Lock != "" && former.Lock != "" {
+// equal addresses. The addresses decide only if the locks are unknown.
+func (r *Registration) replaces(former *zklayout.Broker) bool {
+	if r.locksKnown(former) {
 		return r.Lock == former.Lock
 	}
-	return byAddress && slices.Equal(r.Endpoints, former.Endpoints)
+	return slices.Equal(r.Endpoints, former.Endpoints)
+}
+
+func (r *Registration) locksKnown(former *zklayout.Broker) bool {
+	return r.Lock != "" && former.Lock != ""
 }
 
 // Register registers the broker. It waits for a former registration to expire, unless it can remove that itself.
 func (s *Session) Register(ctx context.Context, r Registration) error {
-	version := r.Version
 	reg := zklayout.Broker{Endpoints: r.Endpoints, Rack: s.cfg.Rack, Lock: r.Lock, Timestamp: s.cfg.Clock.Now(), Incarnation: zklayout.NoIncarnation}
-	ops := replicastate.RegisterOps(s.cfg.BrokerID, &reg, r.Incarnation, version)
+	ops := replicastate.RegisterOps(s.cfg.BrokerID, &reg, r.Incarnation, r.Version)
 	path := zklayout.BrokerPath(s.cfg.BrokerID)
 
 	expiry := NewExpiry(s.ZK, s.cfg.ZookeeperSessionTimeout)
@@ -90,29 +94,33 @@ func (s *Session) Register(ctx context.Context, r Registration) error {
 		if ctx.Err() != nil || s.ZK.Err() != nil {
 			return err
 		}
+
+		// The current registration tells why the multi has failed.
 		overdue := expiry.Overdue(ctx)
-		data, st, gerr := s.ZK.Get(ctx, path)
-		switch {
-		case gerr == nil && st.EphemeralOwner == s.ZK.SessionID(): // the multi succeeded, but its response was lost
-		case gerr == nil && overdue:
+		data, st, readErr := s.ZK.Get(ctx, path)
+		registered := readErr == nil
+		if !registered && !errors.Is(readErr, zk.ErrNoNode) {
+			return readErr
+		}
+		if registered && st.EphemeralOwner == s.ZK.SessionID() {
+			break // the multi succeeded, but its response was lost
+		}
+		if registered {
 			other, _ := zklayout.DecodeBroker(data)
-			return registeredError(s.cfg.BrokerID, other.Endpoints)
-		case gerr == nil || errors.Is(gerr, zk.ErrNoNode):
-			if gerr == nil && !logged {
+			if overdue { // a dead process's session would have expired by now
+				return registeredError(s.cfg.BrokerID, other.Endpoints)
+			}
+			if !logged {
 				logged = true
-				defer WarnOfFormerSession(s.cfg.Logger)()
-				other, _ := zklayout.DecodeBroker(data)
+				stopWarning := WarnOfFormerSession(s.cfg.Logger)
+				defer stopWarning()
 				s.cfg.Logger.Info("waiting for the session of this broker's former process to end", "registered at", other.Endpoints)
 			}
-			if errors.Is(err, zk.ErrBadVersion) && s.incarnationChanged(ctx, version) {
-				return fmt.Errorf("another broker is starting as broker %d: %w", s.cfg.BrokerID, err)
-			}
-			_ = retry.Sleep(ctx, RetryPause)
-			continue
-		default:
-			return gerr
 		}
-		break
+		if errors.Is(err, zk.ErrBadVersion) && s.incarnationChanged(ctx, r.Version) {
+			return fmt.Errorf("another broker is starting as broker %d: %w", s.cfg.BrokerID, err)
+		}
+		_ = retry.Sleep(ctx, RetryPause)
 	}
 
 	s.incarnation.Store(reg.Incarnation)
@@ -167,8 +175,9 @@ func (s *Session) CheckCluster(ctx context.Context, r *Registration, owns func([
 	return s.awaitDuplicateID(ctx, r, owns)
 }
 
-// awaitDuplicateID waits while the broker's id is registered with another data directory, or with what may be the
-// original of this one. That registration ends if the disk was replaced, or the broker has moved.
+// awaitDuplicateID waits while the broker's id is registered by a process that may be alive: one with another data
+// directory, or one whose directory this broker's may be a copy of. If the disk was merely replaced, or the broker has
+// moved, that registration expires. Otherwise awaitDuplicateID fails.
 func (s *Session) awaitDuplicateID(ctx context.Context, r *Registration, owns func([]zklayout.Directory) bool) error {
 	id := s.cfg.BrokerID
 	data, _, err := s.ZK.Get(ctx, zklayout.IncarnationPath(id))
@@ -184,18 +193,19 @@ func (s *Session) awaitDuplicateID(ctx context.Context, r *Registration, owns fu
 	}
 
 	defer WarnOfFormerSession(s.cfg.Logger)()
-	own := owns(former.Directories)
-	for expiry, logged := NewExpiry(s.ZK, s.cfg.ZookeeperSessionTimeout), false; ctx.Err() == nil; logged = true {
+	sameDirectory := owns(former.Directories)
+	expiry := NewExpiry(s.ZK, s.cfg.ZookeeperSessionTimeout)
+	for first := true; ctx.Err() == nil; first = false {
 		overdue := expiry.Overdue(ctx)
 		other := s.view.Image().Brokers[id]
 		switch {
-		case other == nil, own && r.replaces(&other.Broker, true):
+		case other == nil, sameDirectory && r.replaces(&other.Broker):
 			return nil
 		case overdue:
 			return registeredError(id, other.Endpoints)
-		case !logged && own:
+		case first && sameDirectory:
 			s.cfg.Logger.Info("waiting for the session of this broker's former process to end", "registered at", other.Endpoints)
-		case !logged:
+		case first:
 			s.cfg.Logger.Warn("a broker with another data directory has this id: waiting for its session to end", "registered at", other.Endpoints,
 				"cure", "give each broker its own id; after a kill the wait ends within ZookeeperSessionTimeout")
 		}
@@ -223,11 +233,19 @@ func (s *Session) formerZnodeOps(ctx context.Context, r *Registration) []zklayou
 	if err != nil || found[0].Err != nil {
 		return nil
 	}
-	if reg, err := zklayout.DecodeBroker(found[0].Data); err != nil || !r.replaces(&reg, r.FormerDead) {
+	registration, controllerZnode := &found[0], &found[1]
+	former, err := zklayout.DecodeBroker(registration.Data)
+	if err != nil || !r.replaces(&former) {
 		return nil
 	}
+	if !r.FormerDead && !r.locksKnown(&former) {
+		return nil // equal addresses alone do not prove that the former process is dead
+	}
+
 	ops := []zklayout.Op{zklayout.Delete(path, zklayout.AnyVersion)}
-	if c, err := zklayout.DecodeController(found[1].Data); err == nil && found[1].Stat.EphemeralOwner == found[0].Stat.EphemeralOwner {
+	c, err := zklayout.DecodeController(controllerZnode.Data)
+	wasController := err == nil && controllerZnode.Stat.EphemeralOwner == registration.Stat.EphemeralOwner
+	if wasController {
 		ops = append(ops, zklayout.Check(zklayout.ControllerEpochPath, c.EpochVersion), zklayout.Delete(zklayout.ControllerPath, zklayout.AnyVersion))
 	}
 	return ops

@@ -8,7 +8,7 @@ import (
 	"github.com/vivarium-go/vivarium/zk"
 )
 
-// This file has what a cluster or a node does in its own ensemble before it starts its brokers again.
+// A program that runs both the ZooKeeper servers and the brokers calls these functions before it restarts its brokers.
 
 // RestoredChroot returns the chroot that a restore has recorded in an ensemble, or "". It ignores the record if there
 // is a cluster at the root, since any client could otherwise redirect that cluster's brokers. The client z must have no
@@ -31,7 +31,9 @@ func DropRegistration(ctx context.Context, z *zk.Client, chroot string, id int32
 		return
 	}
 	ops := []zk.Op{zk.DeleteOp(own, zk.AnyVersion)}
-	if c, err := zklayout.DecodeController(found[1].Data); err == nil && found[1].Stat.EphemeralOwner == found[0].Stat.EphemeralOwner {
+	c, err := zklayout.DecodeController(found[1].Data)
+	wasController := err == nil && found[1].Stat.EphemeralOwner == found[0].Stat.EphemeralOwner
+	if wasController {
 		ops = append(ops, zk.CheckOp(chroot+zklayout.ControllerEpochPath, c.EpochVersion), zk.DeleteOp(controller, zk.AnyVersion))
 	}
 	_, _ = z.Multi(ctx, ops...)

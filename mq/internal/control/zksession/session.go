@@ -58,10 +58,11 @@ func (s *Session) Write(ctx context.Context, path string, data []byte, ops ...zk
 		s.reader.lastOwnWrite.Store(w)
 	}
 	results, err := s.ZK.Multi(ctx, ops...)
-	if err == nil {
-		w.mzxid = results[0].Stat.Mzxid
+	if err != nil {
+		return results, err
 	}
-	return results, err
+	w.mzxid = results[0].Stat.Mzxid
+	return results, nil
 }
 
 // Start begins the duties of a registered broker: it enforces the ACLs of the cluster's znodes, and stands for

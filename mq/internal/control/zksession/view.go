@@ -66,35 +66,42 @@ func (v *View) Begin(ctx context.Context) (*Session, error) {
 	}
 
 	s := &Session{view: v, cfg: cfg, ZK: c}
-	s.incarnation.Store(-1)
+	s.incarnation.Store(zklayout.NoIncarnation)
 	s.ctx, s.cancel = context.WithCancel(v.ctx)
-	id, err := prepareEnsemble(ctx, c, cfg, func() zklayout.ID { return zklayout.NewID(v.cfg.Random()) })
-	if err == nil {
-		v.clusterID.Store(&id)
-		err = v.cfg.JoinCluster(id)
-	}
-	if err == nil {
-		s.Controller = newController(s.ctx, &s.wg, c, v)
-		s.reader = newMetadataReader(c, cfg.Logger, s.Controller, v.publish)
-		err = s.reader.watch(ctx)
-	}
-	if err != nil {
+	if err := v.join(ctx, s); err != nil {
 		s.end(false)
 		return nil, err
 	}
+	v.session.Store(s)
+	return s, nil
+}
 
+// join checks the cluster's id, starts a new session's metadata reader, and waits for its first image.
+func (v *View) join(ctx context.Context, s *Session) error {
+	id, err := prepareEnsemble(ctx, s.ZK, s.cfg, func() zklayout.ID { return zklayout.NewID(v.cfg.Random()) })
+	if err != nil {
+		return err
+	}
+	v.clusterID.Store(&id)
+	if err := v.cfg.JoinCluster(id); err != nil {
+		return err
+	}
+
+	s.Controller = newController(s.ctx, &s.wg, s.ZK, v)
+	s.reader = newMetadataReader(s.ZK, s.cfg.Logger, s.Controller, v.publish)
+	if err := s.reader.watch(ctx); err != nil {
+		return err
+	}
 	s.wg.Go(func() { s.reader.run(s.ctx) })
 	select {
 	case <-s.reader.firstImageReady:
-		v.session.Store(s)
-		return s, nil
+		return nil
 	case <-ctx.Done():
 		err = ctx.Err()
-	case <-c.Done():
-		err = c.Err()
+	case <-s.ZK.Done():
+		err = s.ZK.Err()
 	}
-	s.end(false)
-	return nil, fmt.Errorf("reading the cluster's metadata: %w", err)
+	return fmt.Errorf("reading the cluster's metadata: %w", err)
 }
 
 // End ends the current session, if there is one, and waits for its goroutines. Unless closeSession is set, the

@@ -35,7 +35,7 @@ func EnsurePaths(ctx context.Context, c *brokercfg.Config, client *zk.Client, pa
 	return nil
 }
 
-// Ops converts the operations of a core to those of a multi.
+// Ops converts the operations that a state machine has planned to those of the ZooKeeper client.
 func Ops(c *brokercfg.Config, ops []zklayout.Op) []zk.Op {
 	out := make([]zk.Op, len(ops))
 	for i, op := range ops {
@@ -79,13 +79,13 @@ func prepareEnsemble(ctx context.Context, c *zk.Client, cfg *brokercfg.Config, n
 		return "", err
 	}
 
-	missing := make(chan error, len(zklayout.RootPaths()))
+	results := make(chan error, len(zklayout.RootPaths()))
 	for _, p := range zklayout.RootPaths() {
-		c.Go(ctx, CreateOp(cfg, p, nil, zk.Persistent), func(r zk.OpResult) { missing <- r.Err })
+		c.Go(ctx, CreateOp(cfg, p, nil, zk.Persistent), func(r zk.OpResult) { results <- r.Err })
 	}
 	full := false
 	for range zklayout.RootPaths() {
-		if err := <-missing; errors.Is(err, zk.ErrQuotaExceeded) {
+		if err := <-results; errors.Is(err, zk.ErrQuotaExceeded) {
 			full = true
 		} else if err != nil && !errors.Is(err, zk.ErrNodeExists) {
 			return "", err
@@ -102,7 +102,11 @@ func prepareEnsemble(ctx context.Context, c *zk.Client, cfg *brokercfg.Config, n
 			return "", err
 		}
 	}
+	return ensureClusterID(ctx, c, cfg, newID)
+}
 
+// ensureClusterID returns the value of /cluster/id, which it creates if no other broker has.
+func ensureClusterID(ctx context.Context, c *zk.Client, cfg *brokercfg.Config, newID func() zklayout.ID) (string, error) {
 	for {
 		data, _, err := c.Get(ctx, zklayout.ClusterIDPath)
 		if err == nil {
@@ -146,18 +150,21 @@ func Connect(ctx context.Context, c *brokercfg.Config) (*zk.Client, error) {
 		bounded, cancel = context.WithTimeout(ctx, timeout)
 		defer cancel()
 	}
-	client, err := zk.Connect(bounded, cfg)
-	if err == nil {
-		if err = c.Znodes.Probe(bounded, client); err != nil {
-			_ = client.Close()
+	explain := func(err error) error {
+		if timedOut := bounded.Err() != nil && ctx.Err() == nil; timedOut {
+			// err is not wrapped: a starting broker would take it for a lost connection, and retry.
+			return fmt.Errorf("ensemble %v %w, %v: %v", cfg.Servers, ErrConnectTimeout, timeout, err)
 		}
+		return fmt.Errorf("ensemble %v: %w", cfg.Servers, err)
 	}
 
-	switch {
-	case err == nil:
-		return client, nil
-	case bounded.Err() != nil && ctx.Err() == nil: // not wrapped, since a start retries after a lost connection
-		return nil, fmt.Errorf("ensemble %v %w, %v: %v", cfg.Servers, ErrConnectTimeout, timeout, err)
+	client, err := zk.Connect(bounded, cfg)
+	if err != nil {
+		return nil, explain(err)
 	}
-	return nil, fmt.Errorf("ensemble %v: %w", cfg.Servers, err)
+	if err := c.Znodes.Probe(bounded, client); err != nil {
+		_ = client.Close()
+		return nil, explain(err)
+	}
+	return client, nil
 }

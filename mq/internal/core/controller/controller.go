@@ -42,7 +42,8 @@ type Controller struct {
 	out Ready // what the next call of Ready returns
 }
 
-// pendingWrite is a write whose outcome the caller has not reported yet.
+// pendingWrite is a write whose outcome the caller has not reported yet. At most one of topic, tombstone and failover
+// is set, and names the write's subject. If none is, the write is that of standForElection.
 type pendingWrite struct {
 	ops       []zklayout.Op
 	topic     string  // "" for a write that concerns no topic
@@ -208,7 +209,8 @@ func (c *Controller) recordCommitted(p *pendingWrite) {
 			}
 			c.recordZnode(n, fromOwnWrite)
 		case zklayout.OpSet:
-			if n.Version = op.Version + 1; n.Version >= c.znodeVersions[op.Path].version { // otherwise Put has already recorded a later write
+			n.Version = op.Version + 1
+			if n.Version >= c.znodeVersions[op.Path].version { // otherwise Put has already recorded a later write
 				c.recordZnode(n, fromOwnWrite)
 			}
 		case zklayout.OpDelete:
@@ -220,10 +222,10 @@ func (c *Controller) recordCommitted(p *pendingWrite) {
 // reread asks the caller to read a path again. Planning that depends on the path waits for the read.
 func (c *Controller) reread(path string) {
 	ref := zklayout.ParsePath(path)
-	if c.pendingReads[path] > 0 || ref.Kind == zklayout.KindOther {
+	if c.pendingReads[path] || ref.Kind == zklayout.KindOther {
 		return
 	}
-	c.pendingReads[path] = 1
+	c.pendingReads[path] = true
 	c.out.Reads = append(c.out.Reads, path)
 	c.countReads(ref, 1)
 }
@@ -257,14 +259,15 @@ func (c *Controller) countReads(ref zklayout.Ref, n int) {
 // ReadDone reports that the caller has read a path of Ready.Reads and called Put or Remove. If ok is false, the read
 // failed and the next Ready asks for it again; the caller must pace such retries.
 func (c *Controller) ReadDone(path string, ok bool) {
-	switch {
-	case c.pendingReads[path] == 0:
-	case !ok:
-		c.out.Reads = append(c.out.Reads, path)
-	default:
-		delete(c.pendingReads, path)
-		c.countReads(zklayout.ParsePath(path), -1)
+	if !c.pendingReads[path] {
+		return
 	}
+	if !ok {
+		c.out.Reads = append(c.out.Reads, path)
+		return
+	}
+	delete(c.pendingReads, path)
+	c.countReads(zklayout.ParsePath(path), -1)
 }
 
 // Ready returns the work that the caller has to carry out, or false if there is none.

@@ -29,12 +29,14 @@ func (c *topicCounts) count(t *topic) {
 
 // uncount undoes count.
 func (c *topicCounts) uncount(t *topic) {
+	if !t.exists {
+		return
+	}
+	c.partitions -= len(t.value.Replicas)
 	flat := metricName(t.name)
-	if t.exists {
-		c.partitions -= len(t.value.Replicas)
-		if c.byMetricName[flat] = slices.DeleteFunc(c.byMetricName[flat], func(name string) bool { return name == t.name }); len(c.byMetricName[flat]) == 0 {
-			delete(c.byMetricName, flat)
-		}
+	c.byMetricName[flat] = slices.DeleteFunc(c.byMetricName[flat], func(name string) bool { return name == t.name })
+	if len(c.byMetricName[flat]) == 0 {
+		delete(c.byMetricName, flat)
 	}
 }
 
@@ -47,7 +49,8 @@ func (c *Controller) collides(name string) string {
 			others = append(others, other)
 		}
 	}
-	if others = slices.DeleteFunc(others, func(other string) bool { return other == name }); len(others) == 0 {
+	others = slices.DeleteFunc(others, func(other string) bool { return other == name })
+	if len(others) == 0 {
 		return ""
 	}
 	return slices.Min(others)
@@ -56,17 +59,17 @@ func (c *Controller) collides(name string) string {
 // checkPartitionLimit checks that more partitions fit beside the existing ones and those being created.
 func (c *Controller) checkPartitionLimit(name string, more int) (kerr.Code, string) {
 	total := c.partitions
-	promise := func(name string, partitions int) {
+	addPending := func(name string, partitions int) {
 		if t := c.topics[name]; t != nil && t.exists {
 			partitions -= len(t.value.Replicas)
 		}
 		total += max(partitions, 0)
 	}
 	for name, r := range c.creations {
-		promise(name, len(r.topic.Replicas))
+		addPending(name, len(r.topic.Replicas))
 	}
 	for name, g := range c.growths {
-		promise(name, g.total)
+		addPending(name, g.total)
 	}
 	if limit := c.cfg.ClusterPartitionsMax; limit > 0 && total+more > limit {
 		return kerr.PolicyViolation, fmt.Sprintf("no space for %d partitions of topic %q: the cluster has %d, and max.partitions (ClusterPartitionsMax) is %d", more, name, total, limit)

@@ -30,13 +30,11 @@ func (c *Controller) planDeletion(t *topic) {
 		return
 	}
 	if !c.znodeExists(zklayout.TopicPath(t.name)) {
-		t.writingTopic = true
-		c.writeFenced("no topic "+t.name+" to delete", pendingWrite{topic: t.name}, zklayout.Delete(zklayout.DeleteTopicPath(t.name), zklayout.AnyVersion))
+		c.writeTopic(t, "no topic "+t.name+" to delete", zklayout.Delete(zklayout.DeleteTopicPath(t.name), zklayout.AnyVersion))
 		return
 	}
 	if c.cfg.KeepTopics && !c.znodeExists(zklayout.TombstonePath(t.value.ID)) {
-		t.writingTopic = true
-		c.writeFenced("keep topic "+t.name, pendingWrite{topic: t.name}, zklayout.Delete(zklayout.DeleteTopicPath(t.name), zklayout.AnyVersion))
+		c.writeTopic(t, "keep topic "+t.name, zklayout.Delete(zklayout.DeleteTopicPath(t.name), zklayout.AnyVersion))
 		return
 	}
 	if !t.exists {
@@ -52,27 +50,32 @@ func (c *Controller) planDeletion(t *topic) {
 	if !c.znodeExists(zklayout.TombstonePath(id)) {
 		ops = append(ops, zklayout.Create(zklayout.TombstonePath(id), zklayout.EncodeTombstone(zklayout.Tombstone{Topic: t.name, ID: id, Replicas: t.value.Replicas})))
 	}
-	left := 0
-	for _, p := range sortedParts(t) {
-		part := t.part(p)
-		if !part.stateExists && !part.parentExists {
-			continue
-		}
-		left++
-		if left > c.cfg.ChunkMax {
-			break
-		}
-		ops = append(ops, deleteOps(c.existingPaths(zklayout.StatePath(t.name, p), zklayout.PartitionPath(t.name, p)))...)
-	}
-
-	ops = slices.Insert(ops, 0, zklayout.Check(zklayout.TopicPath(t.name), t.version))
-	if left <= c.cfg.ChunkMax { // the last multi: its deletion of the topic checks the version, so ops[0] is dropped
-		ops = append(ops[1:], deleteOps(c.existingPaths(zklayout.PartitionsPath(t.name), zklayout.TopicIDPath(t.name, id)))...)
+	partitionOps, more := c.deletePartitionOps(t)
+	ops = append(ops, partitionOps...)
+	if more {
+		ops = slices.Insert(ops, 0, zklayout.Check(zklayout.TopicPath(t.name), t.version))
+	} else {
+		ops = append(ops, deleteOps(c.existingPaths(zklayout.PartitionsPath(t.name), zklayout.TopicIDPath(t.name, id)))...)
 		ops = append(ops, zklayout.Delete(zklayout.TopicPath(t.name), t.version))
 		ops = append(ops, deleteOps(c.existingPaths(zklayout.TopicConfigPath(t.name), zklayout.DeleteTopicPath(t.name)))...)
 	}
-	t.writingTopic = true
-	c.writeFenced("delete topic "+t.name, pendingWrite{topic: t.name}, ops...)
+	c.writeTopic(t, "delete topic "+t.name, ops...)
+}
+
+// deletePartitionOps returns the operations that delete up to Config.ChunkMax partitions, and whether more remain.
+func (c *Controller) deletePartitionOps(t *topic) (ops []zklayout.Op, more bool) {
+	deleted := 0
+	for _, n := range sortedParts(t) {
+		if part := t.part(n); !part.stateExists && !part.parentExists {
+			continue
+		}
+		if deleted == c.cfg.ChunkMax {
+			return ops, true
+		}
+		ops = append(ops, deleteOps(c.existingPaths(zklayout.StatePath(t.name, n), zklayout.PartitionPath(t.name, n)))...)
+		deleted++
+	}
+	return ops, false
 }
 
 // sortedParts returns the numbers of every partition that has a znode or should have.
@@ -142,4 +145,23 @@ func (c *Controller) planTombstone(id zklayout.ID) {
 	s.writing = true
 	c.writeFenced("topic "+s.value.Topic+" is gone everywhere", pendingWrite{tombstone: id},
 		append(ops, zklayout.Delete(zklayout.TombstonePath(id), zklayout.AnyVersion))...)
+}
+
+// planRequestedDeletions begins the deletions that clients have requested among the named topics.
+func (c *Controller) planRequestedDeletions(names []string) {
+	for _, name := range names {
+		r := c.deletions[name]
+		t := c.topics[name]
+		deletable := t != nil && t.exists && !t.deleting
+		if r == nil || !deletable || !t.isIdle() {
+			continue
+		}
+		r.tries++
+		if r.tries == 1 && c.deletableAtOnce(t) {
+			c.planDeletion(t)
+			continue
+		}
+		c.writeTopic(t, "mark topic "+name+" for deletion",
+			zklayout.Check(zklayout.TopicPath(name), t.version), zklayout.Create(zklayout.DeleteTopicPath(name), nil))
+	}
 }

@@ -8,8 +8,11 @@ import (
 )
 
 // This file decides the leader and the ISR of one partition. A leader must have every acknowledged record. So a clean
-// election picks only a member of the ISR whose data is trusted. An unclean election gives that up, and needs the
-// topic's setting or an operator's request.
+// election picks only a member of the ISR that is trusted, which means that it cannot have lost data in a restart. An
+// unclean election gives that up, and needs the topic's setting or an operator's request.
+//
+// A registered broker may be suspected of being dead, because its port refuses connections (failover.go). Or it may be
+// sick, because its disk or its links to other brokers fail (resign.go).
 //
 // desiredState applies the first of these rules that fits:
 //  1. A requested election takes place.
@@ -36,7 +39,8 @@ func (c *Controller) desiredState(t *topic, n int32) (zklayout.PartitionState, s
 		}
 	}
 
-	if hasLeader && slices.Contains(replicas, s.Leader) && len(without(s.ISR, replicas)) > 0 { // the leader had not heard of a reassignment
+	// A leader that has not yet seen a reassignment may admit a removed replica to the ISR.
+	if hasLeader && slices.Contains(replicas, s.Leader) && len(without(s.ISR, replicas)) > 0 {
 		next, _ := c.restrictISR(s, replicas)
 		return next, "replicas that are not assigned leave the ISR"
 	}
@@ -87,8 +91,8 @@ func (c *Controller) firstState(replicas []int32) (zklayout.PartitionState, bool
 	if len(s.ISR) == 0 {
 		return s, false
 	}
-	if trusted := slices.DeleteFunc(slices.Clone(s.ISR), c.suspected); len(trusted) > 0 {
-		s.ISR = trusted
+	if unsuspected := slices.DeleteFunc(slices.Clone(s.ISR), c.suspected); len(unsuspected) > 0 {
+		s.ISR = unsuspected
 	}
 	s.ISR = c.healthyFirst(s.ISR)
 	s.Leader = s.ISR[0]
@@ -161,7 +165,9 @@ func (c *Controller) electUncleanly(s zklayout.PartitionState, replicas []int32)
 	}
 	s.Pending = zklayout.PendingUnclean
 	next := c.elect(s, live[i])
-	next.ISR, next.Overruled, next.LogStart = []int32{next.Leader}, without(replicas, live[i:i+1]), 0
+	next.ISR = []int32{next.Leader}
+	next.Overruled = without(replicas, next.ISR)
+	next.LogStart = 0
 	return next, true
 }
 
@@ -181,21 +187,26 @@ func (c *Controller) elect(s zklayout.PartitionState, leader int32) zklayout.Par
 	return next
 }
 
-// electOnRequest serves ElectLeaders.
+// electOnRequest serves ElectLeaders. The returned reason is empty if the election is needless or impossible.
 func (c *Controller) electOnRequest(s zklayout.PartitionState, replicas []int32, hasLeader bool, how Election) (zklayout.PartitionState, string) {
-	switch {
-	case len(replicas) == 0:
-	case how == Preferred:
-		if b := replicas[0]; s.Leader != b && c.cleanlyElectable(s, b) {
-			return c.elect(s, b), fmt.Sprintf("preferred broker %d leads", b)
-		}
-	default:
-		if _, clean := c.pickCleanLeader(s, replicas); (hasLeader || clean) && s.Pending != zklayout.PendingRecords {
+	if len(replicas) == 0 {
+		return s, ""
+	}
+	if how == Preferred {
+		preferred := replicas[0]
+		if s.Leader == preferred || !c.cleanlyElectable(s, preferred) {
 			return s, ""
 		}
-		if next, ok := c.electUncleanly(s, replicas); ok {
-			return next, fmt.Sprintf("broker %d leads by unclean election, on request", next.Leader)
-		}
+		return c.elect(s, preferred), fmt.Sprintf("preferred broker %d leads", preferred)
+	}
+
+	_, hasCleanCandidate := c.pickCleanLeader(s, replicas)
+	awaitsAbsentReplica := s.Pending == zklayout.PendingRecords
+	if (hasLeader || hasCleanCandidate) && !awaitsAbsentReplica {
+		return s, ""
+	}
+	if next, ok := c.electUncleanly(s, replicas); ok {
+		return next, fmt.Sprintf("broker %d leads by unclean election, on request", next.Leader)
 	}
 	return s, ""
 }

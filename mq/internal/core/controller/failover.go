@@ -55,8 +55,8 @@ type failover struct {
 	watched    []Peer
 
 	failoverDirty   bool // planFailover must run again
-	writingFailover bool
-	refusedWrites   int // writes refused since a broker or a suspicion last changed
+	writingFailover bool // a write of planFailover is in flight
+	refusedWrites   int  // such writes that ZooKeeper has refused since a broker or a suspicion last changed
 }
 
 // contact holds a broker's registration and the results of dialing that broker.
@@ -68,7 +68,9 @@ type contact struct {
 	portClosed      bool // the broker has refused a dial since it last accepted one
 }
 
-// suspicion is a znode below /brokers/suspicions.
+// suspicion is a znode below /brokers/suspicions. It holds until the suspected registration ends, or until the broker
+// refutes it by a sign of life. A suspicion that has held for twice RefuteMillis is confirmed, which allows the next
+// one. The controller has no clock, so it measures that age by the times that Dialed is given.
 type suspicion struct {
 	incarnation int64
 	returned    map[TopicPartition]bool // the ISRs that the suspected broker has rejoined
@@ -117,7 +119,8 @@ func (c *Controller) Dialed(p Peer, outcome Dial, nowMillis int64) {
 	}
 	switch outcome {
 	case DialAccepted:
-		k.refused, k.refusalsIgnored = 0, false
+		k.refused = 0
+		k.refusalsIgnored = false
 		k.portClosed = false
 	case DialRefused:
 		k.refused = min(k.refused+1, refusedDials)
@@ -218,20 +221,26 @@ func (c *Controller) planFailover() {
 	for b, k := range c.contacts {
 		networkAtFault := c.Suspected() && c.refusesConnections(b)
 		k.refusalsIgnored = k.refusalsIgnored || c.suspected(b) || networkAtFault
-		reading = reading || c.pendingReads[zklayout.SuspicionPath(b)] > 0
+		reading = reading || c.pendingReads[zklayout.SuspicionPath(b)]
 	}
 
-	if !c.writingFailover && c.refusedWrites < refusalsMax && c.planReport() {
+	if c.writingFailover || c.refusedWrites >= refusalsMax {
+		return // failoverDone, or the next change of a broker, triggers another plan
+	}
+	if c.planReport() {
 		return
 	}
+	if !c.candidate || reading {
+		return // Start, or the end of the read, triggers another plan
+	}
+
 	switch self := c.suspicions[c.cfg.Broker]; {
-	case !c.candidate || c.refusedWrites >= refusalsMax:
-	case c.writingFailover || reading: // the end of the write or read triggers another plan
 	case c.role.Active:
 		c.planSuspicions()
 	case self != nil && self.refuted:
 		c.writingFailover = true
-		c.writeUnfenced("this broker is alive", pendingWrite{failover: true, ops: []zklayout.Op{zklayout.Delete(zklayout.SuspicionPath(c.cfg.Broker), zklayout.AnyVersion)}})
+		refutation := zklayout.Delete(zklayout.SuspicionPath(c.cfg.Broker), zklayout.AnyVersion)
+		c.writeUnfenced("this broker is alive", pendingWrite{failover: true, ops: []zklayout.Op{refutation}})
 	case c.shouldSuspect(c.controllerZnode.Broker) && c.isController(c.controllerZnode.Broker):
 		c.replaceController()
 	case c.shouldReplaceSick():
@@ -274,12 +283,13 @@ func (c *Controller) planSuspicions() {
 	var ops []zklayout.Op
 	for _, p := range c.watched {
 		if c.shouldSuspect(p.Broker) {
-			write.suspects, ops = append(write.suspects, p), append(ops, c.suspicionOp(p))
+			write.suspects = []Peer{p}
+			ops = append(ops, c.suspicionOp(p))
 			break
 		}
 	}
 	for _, b := range slices.Sorted(maps.Keys(c.suspicions)) {
-		if path := zklayout.SuspicionPath(b); !c.suspected(b) && !c.shouldSuspect(b) && c.pendingReads[path] == 0 {
+		if path := zklayout.SuspicionPath(b); !c.suspected(b) && !c.shouldSuspect(b) && !c.pendingReads[path] {
 			ops = append(ops, zklayout.Delete(path, c.znodeVersions[path].version))
 		}
 	}
@@ -312,7 +322,8 @@ func (c *Controller) replaceController() {
 		zklayout.CreateEphemeral(zklayout.ControllerPath, zklayout.EncodeController(e)),
 	}}
 	if c.shouldSuspect(p.Broker) {
-		write.suspects, write.ops = []Peer{p}, append(write.ops, c.suspicionOp(p))
+		write.suspects = []Peer{p}
+		write.ops = append(write.ops, c.suspicionOp(p))
 	}
 	c.writeUnfenced(fmt.Sprintf("replace controller %d", old.Broker), write)
 }

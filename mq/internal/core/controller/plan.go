@@ -32,7 +32,9 @@ func (c *Controller) planQueued() {
 		c.planTombstones()
 	}
 	if c.hasRequests() {
-		c.planCreations()
+		toRecheck := slices.Sorted(maps.Keys(c.toRecheck))
+		c.planCreations(toRecheck)
+		c.planRequestedDeletions(toRecheck)
 	}
 	for len(c.queue) > 0 && len(c.inFlight) < c.cfg.WritesMax {
 		tp := c.queue[0]
@@ -77,64 +79,80 @@ func (c *Controller) forgetTopic(t *topic) {
 	}
 }
 
-// planTopic issues the first write that a topic still needs, in this order: a lost id, requested partitions, a new id
-// and the id znode, the first states of partitions, and a step of its reassignments.
+// writeTopic issues a write of a topic as a whole. Nothing more is planned for the topic until the outcome is known.
+func (c *Controller) writeTopic(t *topic, reason string, ops ...zklayout.Op) {
+	t.writingTopic = true
+	c.writeFenced(reason, pendingWrite{topic: t.name}, ops...)
+}
+
+// planTopic issues the first write that a topic still needs.
 func (c *Controller) planTopic(t *topic) {
-	if idPath := zklayout.TopicIDPath(t.name, t.lastID); t.value.ID.IsZero() && c.znodeExists(idPath) {
-		// Kafka's tools before 2.8 leave out the id when they add partitions. Under a new id the topic would be empty.
-		v := t.value
-		v.ID = t.lastID
-		t.writingTopic = true
-		c.writeFenced("restore the id of topic "+t.name, pendingWrite{topic: t.name},
-			zklayout.Check(idPath, zklayout.AnyVersion), zklayout.Set(zklayout.TopicPath(t.name), zklayout.EncodeTopic(v), t.version))
+	if lostID := t.value.ID.IsZero() && c.znodeExists(zklayout.TopicIDPath(t.name, t.lastID)); lostID {
+		c.restoreID(t)
 		return
 	}
 	if c.growths[t.name] != nil && c.planGrowth(t) {
 		return
 	}
-
 	if t.value.ID.IsZero() || !c.znodeExists(zklayout.TopicIDPath(t.name, t.value.ID)) {
-		var ops []zklayout.Op
-		v := t.value
-		if v.ID.IsZero() {
-			v.ID = zklayout.NewID(c.cfg.Rand)
-			ops = append(ops, zklayout.Set(zklayout.TopicPath(t.name), zklayout.EncodeTopic(v), t.version))
-		} else {
-			ops = append(ops, zklayout.Check(zklayout.TopicPath(t.name), t.version))
-		}
-		t.writingTopic = true
-		c.writeFenced("name topic "+t.name, pendingWrite{topic: t.name}, append(ops, zklayout.Create(zklayout.TopicIDPath(t.name, v.ID), nil))...)
+		c.createIDZnode(t)
 		return
 	}
-
-	var ops []zklayout.Op
-	n := 0
-	for p := t.firstWithoutState(); p < len(t.value.Replicas) && n < c.cfg.ChunkMax; p++ {
-		if t.part(int32(p)).stateExists {
-			continue
-		}
-		replicas := t.value.Replicas[p]
-		if first, ok := c.firstState(replicas); ok {
-			ops = c.createState(ops, t.name, int32(p), first, n == 0)
-			n++
-		}
-	}
-	if n > 0 {
-		t.writingTopic = true
-		ops = slices.Insert(ops, 0, zklayout.Check(zklayout.TopicIDPath(t.name, t.value.ID), zklayout.AnyVersion))
-		c.writeFenced(fmt.Sprintf("%d partitions of topic %s", n, t.name), pendingWrite{topic: t.name}, ops...)
+	if c.planFirstStates(t) {
 		return
 	}
-
 	c.planMoves(t)
 }
 
-// createState appends the operations that create a partition's znodes. If parent is set, it also creates the topic's
-// partitions znode where that is missing.
-func (c *Controller) createState(ops []zklayout.Op, topic string, p int32, s zklayout.PartitionState, parent bool) []zklayout.Op {
-	if parent && !c.znodeExists(zklayout.PartitionsPath(topic)) {
-		ops = append(ops, zklayout.Create(zklayout.PartitionsPath(topic), nil))
+// restoreID writes a topic's id back into its assignment. Kafka's tools before 2.8 leave out the id when they add
+// partitions, and under a new id the topic would be empty.
+func (c *Controller) restoreID(t *topic) {
+	v := t.value
+	v.ID = t.lastID
+	c.writeTopic(t, "restore the id of topic "+t.name,
+		zklayout.Check(zklayout.TopicIDPath(t.name, v.ID), zklayout.AnyVersion),
+		zklayout.Set(zklayout.TopicPath(t.name), zklayout.EncodeTopic(v), t.version))
+}
+
+// createIDZnode creates a topic's id znode. A topic without an id gets one in the same multi.
+func (c *Controller) createIDZnode(t *topic) {
+	v := t.value
+	topicOp := zklayout.Check(zklayout.TopicPath(t.name), t.version)
+	if v.ID.IsZero() {
+		v.ID = zklayout.NewID(c.cfg.Rand)
+		topicOp = zklayout.Set(zklayout.TopicPath(t.name), zklayout.EncodeTopic(v), t.version)
 	}
+	c.writeTopic(t, "name topic "+t.name, topicOp, zklayout.Create(zklayout.TopicIDPath(t.name, v.ID), nil))
+}
+
+// planFirstStates creates the states of up to Config.ChunkMax partitions that have a live replica and no state yet. It
+// returns false if there is no such partition.
+func (c *Controller) planFirstStates(t *topic) bool {
+	var creates []zklayout.Op
+	count := 0
+	for p := t.firstWithoutState(); p < len(t.value.Replicas) && count < c.cfg.ChunkMax; p++ {
+		if t.part(int32(p)).stateExists {
+			continue
+		}
+		if first, ok := c.firstState(t.value.Replicas[p]); ok {
+			creates = c.createState(creates, t.name, int32(p), first)
+			count++
+		}
+	}
+	if count == 0 {
+		return false
+	}
+
+	ops := []zklayout.Op{zklayout.Check(zklayout.TopicIDPath(t.name, t.value.ID), zklayout.AnyVersion)}
+	if !c.znodeExists(zklayout.PartitionsPath(t.name)) {
+		ops = append(ops, zklayout.Create(zklayout.PartitionsPath(t.name), nil))
+	}
+	c.writeTopic(t, fmt.Sprintf("%d partitions of topic %s", count, t.name), append(ops, creates...)...)
+	return true
+}
+
+// createState appends the operations that create a partition's znodes.
+func (c *Controller) createState(ops []zklayout.Op, topic string, p int32, s zklayout.PartitionState) []zklayout.Op {
 	if !c.topic(topic).part(p).parentExists {
 		ops = append(ops, zklayout.Create(zklayout.PartitionPath(topic, p), nil))
 	}
@@ -199,19 +217,22 @@ func (c *Controller) enqueueBroker(broker int32) {
 	for _, t := range c.topics {
 		t.refusedWrites = 0 // something has changed
 	}
-	for _, hasLeader := range [...]bool{true, false} {
-		for _, name := range names {
-			t := c.topics[name]
-			for n, replicas := range t.value.Replicas {
-				p := t.parts[int32(n)]
-				switch {
-				case hasLeader:
-					if p != nil && p.state.Leader == broker {
-						c.enqueue(name, int32(n))
-					}
-				case slices.Contains(replicas, broker) || (p != nil && slices.Contains(p.state.ISR, broker)):
-					c.enqueue(name, int32(n))
-				}
+	for _, name := range names {
+		t := c.topics[name]
+		for n := range int32(len(t.value.Replicas)) {
+			if p := t.parts[n]; p != nil && p.state.Leader == broker {
+				c.enqueue(name, n)
+			}
+		}
+	}
+
+	for _, name := range names {
+		t := c.topics[name]
+		for n, replicas := range t.value.Replicas {
+			p := t.parts[int32(n)]
+			inISR := p != nil && slices.Contains(p.state.ISR, broker)
+			if inISR || slices.Contains(replicas, broker) {
+				c.enqueue(name, int32(n))
 			}
 		}
 	}

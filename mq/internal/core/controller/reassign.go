@@ -117,8 +117,7 @@ func (c *Controller) planMoves(t *topic) {
 	if len(states) == 0 {
 		return
 	}
-	t.writingTopic = true
-	c.writeFenced(fmt.Sprintf("replicas of %d partitions of topic %s", len(states), t.name), pendingWrite{topic: t.name}, append(states,
+	c.writeTopic(t, fmt.Sprintf("replicas of %d partitions of topic %s", len(states), t.name), append(states,
 		zklayout.Check(zklayout.TopicIDPath(t.name, t.value.ID), zklayout.AnyVersion),
 		zklayout.Set(zklayout.TopicPath(t.name), zklayout.EncodeTopic(t.with(next)), t.version))...)
 }
@@ -157,8 +156,9 @@ func (c *Controller) nextMoveStep(t *topic, n int32) (next assignment, s zklayou
 	}
 
 	current := t.assignment(n)
+	// The first write adds the new replicas.
 	if move != nil {
-		if move.Replicas == nil && current.moving() {
+		if cancels := move.Replicas == nil && current.moving(); cancels { // a cancellation is a move back
 			move.Replicas = current.origin()
 			move.KeepFactor = false
 		}
@@ -174,6 +174,7 @@ func (c *Controller) nextMoveStep(t *topic, n int32) (next assignment, s zklayou
 		c.finishMove(move, code, text)
 	}
 
+	// The second write removes the old replicas.
 	next = assignment{replicas: current.target()}
 	lags := func(b int32) bool { return !c.cleanlyElectable(p.state, b) }
 	if !current.moving() || slices.ContainsFunc(next.replicas, lags) {

@@ -7,8 +7,8 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
 )
 
-// Leadership follows the ability to serve (R18). A broker whose disk or links fail says so in its report, and
-// zklayout.Diagnose tells from all reports who is sick. Then
+// A broker is sick if it is registered but cannot serve, because its disk or its links to other brokers fail (R18).
+// Each broker writes such faults to its report, a znode, and zklayout.Diagnose tells from all reports who is sick. Then
 //
 //   - the controller moves each partition that a sick broker cannot lead to an in-sync replica that can. Without one
 //     nothing moves, so leadership never goes in circles;
@@ -40,7 +40,7 @@ func (c *Controller) Report(r zklayout.Report) {
 }
 
 // TolerateStalls sets whether brokers with stalled disks keep their leaderships, and the controller role, for now. The
-// caller sets it when this broker's disk has just been slow too.
+// caller sets it when this broker's disk has just been slow too: if all disks stall together, elections do not help.
 func (c *Controller) TolerateStalls(tolerateStalls bool) {
 	if c.tolerateStalls && !tolerateStalls && !c.diagnosis.Empty() {
 		c.failoverDirty = true
@@ -78,10 +78,10 @@ func (c *Controller) diagnose() {
 	}
 }
 
-// planReport starts a write that brings this broker's report znode up to date. It returns false if none is needed.
+// planReport starts a write that brings this broker's report znode up to date. It returns false if it starts none.
 func (c *Controller) planReport() bool {
 	path := zklayout.ReportPath(c.cfg.Broker)
-	if incarnation, ok := c.liveIncarnations[c.cfg.Broker]; !ok || incarnation != c.ownReport.Incarnation || c.pendingReads[path] > 0 {
+	if incarnation, ok := c.liveIncarnations[c.cfg.Broker]; !ok || incarnation != c.ownReport.Incarnation || c.pendingReads[path] {
 		return false
 	}
 	wanted := !c.ownReport.Empty()
@@ -135,8 +135,9 @@ func (c *Controller) replaceSickLeader(t *topic, n int32) (zklayout.PartitionSta
 	}
 	healthy := slices.DeleteFunc(slices.Clone(t.value.Replicas[n]), func(b int32) bool { return !c.canLead(b, t, n) })
 	if c.ownReport.Disk == zklayout.DiskStalled {
-		// All disks may have stalled, the ensemble's too, which delays the reports. A broker that is really healthy
-		// replaces this controller, and then takes over.
+		// This controller's own disk is stalled. If all disks are, the ensemble's too, then reports are delayed, and a
+		// missing report is no proof of health. So only a broker that has reported a fault of other partitions is
+		// elected here. A broker that is really healthy replaces this controller, and then holds the election.
 		healthy = slices.DeleteFunc(healthy, func(b int32) bool { return !c.diagnosis.Sick(b) })
 	}
 	leader, ok := c.pickCleanLeader(s, healthy)

@@ -10,6 +10,9 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
 )
 
+// A request may need several writes, and any of them may lose its response. So the controller replies from what its
+// copy of the znodes shows, once no write or read that could change the reply is in flight.
+
 // respond replies to the requests whose outcome is visible in the znodes.
 func (c *Controller) respond() {
 	if !c.role.Active || !c.hasRequests() {
@@ -25,44 +28,51 @@ func (c *Controller) respond() {
 			c.respondToCreation(name, r)
 		}
 	}
-
 	for _, name := range toRecheck {
-		g := c.growths[name]
-		if g == nil {
-			continue
-		}
-		if t := c.topics[name]; t == nil || !t.exists || t.deleting {
-			delete(c.growths, name)
-			c.refuse(g.token, kerr.UnknownTopicOrPartition, "topic %q was deleted", name)
-		} else if t.isIdle() && len(t.value.Replicas) >= g.total && c.hasAllStates(t) {
-			delete(c.growths, name)
-			c.reply(Reply{Token: g.token})
-		} else if t.refusedWrites >= refusalsMax { // fail the request, but retry the topic's other writes
-			delete(c.growths, name)
-			t.refusedWrites = 0
-			c.enqueueTopic(t)
-			c.refuse(g.token, kerr.RequestTimedOut, "partitions of topic %q could not be written", name)
+		if g := c.growths[name]; g != nil {
+			c.respondToGrowth(name, g)
 		}
 	}
-
 	for _, name := range toRecheck {
-		r := c.deletions[name]
-		t := c.topics[name]
-		if r == nil || (t != nil && !t.isIdle()) {
-			continue
-		}
-		deleted := t == nil || t.deleting || !t.exists
-		if deleted || t.value.ID != r.id {
-			delete(c.deletions, name)
-			c.reply(Reply{Token: r.token})
-		} else if r.tries > refusalsMax {
-			delete(c.deletions, name)
-			c.refuse(r.token, kerr.RequestTimedOut, "the deletion of topic %q could not be written", name)
+		if r := c.deletions[name]; r != nil {
+			c.respondToDeletion(name, r)
 		}
 	}
-
 	c.respondToElections()
 	c.shutdowns = slices.DeleteFunc(c.shutdowns, c.respondToShutdown)
+}
+
+// respondToGrowth replies to CreatePartitions once the new partitions have their states, or cannot get them.
+func (c *Controller) respondToGrowth(name string, g *growth) {
+	switch t := c.topics[name]; {
+	case t == nil || !t.exists || t.deleting:
+		delete(c.growths, name)
+		c.refuse(g.token, kerr.UnknownTopicOrPartition, "topic %q was deleted", name)
+	case t.isIdle() && len(t.value.Replicas) >= g.total && c.hasAllStates(t):
+		delete(c.growths, name)
+		c.reply(Reply{Token: g.token})
+	case t.refusedWrites >= refusalsMax: // fail the request, but retry the topic's other writes
+		delete(c.growths, name)
+		t.refusedWrites = 0
+		c.enqueueTopic(t)
+		c.refuse(g.token, kerr.RequestTimedOut, "partitions of topic %q could not be written", name)
+	}
+}
+
+// respondToDeletion replies to DeleteTopic once the topic is gone or marked for deletion, or after too many tries.
+func (c *Controller) respondToDeletion(name string, r *deletion) {
+	t := c.topics[name]
+	if t != nil && !t.isIdle() {
+		return
+	}
+	deleted := t == nil || t.deleting || !t.exists
+	if deleted || t.value.ID != r.id {
+		delete(c.deletions, name)
+		c.reply(Reply{Token: r.token})
+	} else if r.tries > refusalsMax {
+		delete(c.deletions, name)
+		c.refuse(r.token, kerr.RequestTimedOut, "the deletion of topic %q could not be written", name)
+	}
 }
 
 // hasPartition reports whether the topic exists and partition n is assigned and tracked. t may be nil.
@@ -96,7 +106,7 @@ func (c *Controller) respondToCreation(name string, r *creation) {
 	}
 	if t.exists && t.deleting && t.value.ID == r.topic.ID {
 		// A request that stayed pending would create the topic again after the deletion.
-		c.endCreation(name, kerr.UnknownTopicOrPartition, "topic %q was deleted", name)
+		c.failCreation(name, kerr.UnknownTopicOrPartition, "topic %q was deleted", name)
 		return
 	}
 	if !t.isIdle() || t.deleting || !c.znodeExists(zklayout.TopicPath(name)) {
@@ -104,9 +114,9 @@ func (c *Controller) respondToCreation(name string, r *creation) {
 	}
 	switch {
 	case t.value.ID != r.topic.ID:
-		c.endCreation(name, kerr.TopicAlreadyExists, "topic %q already exists", name)
+		c.failCreation(name, kerr.TopicAlreadyExists, "topic %q already exists", name)
 	case c.hasAllStates(t):
-		c.endCreation(name, kerr.None, "")
+		c.completeCreation(name)
 	}
 }
 
@@ -156,7 +166,8 @@ func compareTP(a, b TopicPartition) int {
 	return cmp.Or(cmp.Compare(a.Topic, b.Topic), cmp.Compare(a.Partition, b.Partition))
 }
 
-// respondToShutdown answers a shutdown once nothing is under way that could still take leadership from the broker.
+// respondToShutdown replies to ShutDown once nothing is under way that could still take leadership from the broker. It
+// reports whether it has replied.
 func (c *Controller) respondToShutdown(r shutdown) bool {
 	if _, ok := c.shuttingDown[r.broker]; !ok {
 		c.refuse(r.token, kerr.StaleBrokerEpoch, "broker %d has gone or come back meanwhile", r.broker)

@@ -9,11 +9,16 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
 )
 
+// The controller learns of a znode in two ways: the caller reads it (Put, Remove), or a write of the controller itself
+// commits. These come in any order, so each znode's version is kept, and older values are ignored. Recording a change
+// writes nothing. It only queues the affected topics and partitions for planning (enqueue), and marks the clients'
+// requests that may now be complete (recheck).
+
 // znodes is the controller's view of the cluster: the latest version of each znode, and what follows from them.
 // (Brokers serve requests from metadata.Image, an immutable model of the same znodes.)
 type znodes struct {
 	znodeVersions map[string]znodeVersion // every znode of a kind that matters
-	pendingReads  map[string]int          // paths being read again
+	pendingReads  map[string]bool         // paths being read again
 
 	// The value of /controller, and the session that owns that znode.
 	controllerZnode   zklayout.ControllerEntry
@@ -74,7 +79,7 @@ type part struct {
 	writing       bool // a write is under way
 }
 
-// tombstone is what is left of a deleted topic.
+// tombstone is the znode that replaces a deleted topic, until all its brokers confirm that their data is gone.
 type tombstone struct {
 	value        zklayout.Tombstone
 	exists       bool
@@ -85,10 +90,17 @@ type tombstone struct {
 
 func newZnodes() znodes {
 	return znodes{
-		znodeVersions: make(map[string]znodeVersion), pendingReads: make(map[string]int), liveIncarnations: make(map[int32]int64), rackOf: make(map[int32]string), unclean: make(map[string]bool),
-		features: make(map[int32]zklayout.Features),
-		topics:   make(map[string]*topic), tombstones: make(map[zklayout.ID]*tombstone), tombstoneQueue: make(map[zklayout.ID]bool),
-		tombstonesOf: make(map[string]map[zklayout.ID]*tombstone), topicCounts: topicCounts{byMetricName: make(map[string][]string)},
+		znodeVersions:    make(map[string]znodeVersion),
+		pendingReads:     make(map[string]bool),
+		liveIncarnations: make(map[int32]int64),
+		features:         make(map[int32]zklayout.Features),
+		rackOf:           make(map[int32]string),
+		unclean:          make(map[string]bool),
+		topics:           make(map[string]*topic),
+		tombstones:       make(map[zklayout.ID]*tombstone),
+		tombstoneQueue:   make(map[zklayout.ID]bool),
+		tombstonesOf:     make(map[string]map[zklayout.ID]*tombstone),
+		topicCounts:      topicCounts{byMetricName: make(map[string][]string)},
 	}
 }
 
@@ -110,20 +122,33 @@ func (p *znodes) tombstone(id zklayout.ID) *tombstone {
 	return s
 }
 
-// setTombstone records whether a tombstone exists.
-func (c *Controller) setTombstone(id zklayout.ID, s *tombstone, exists bool) {
+// recordTombstone records a tombstone's znode. An undecodable tombstone counts as missing.
+func (c *Controller) recordTombstone(id zklayout.ID, data []byte) error {
+	c.tombstoneQueue[id] = true
+	v, err := zklayout.DecodeTombstone(data)
+	if err != nil {
+		c.recordMissingTombstone(id)
+		return err
+	}
+
+	s := c.tombstone(id)
+	s.value = v
+	s.exists = true
+	if c.tombstonesOf[v.Topic] == nil {
+		c.tombstonesOf[v.Topic] = make(map[zklayout.ID]*tombstone)
+	}
+	c.tombstonesOf[v.Topic][id] = s
+	c.recheck(v.Topic)
+	return nil
+}
+
+func (c *Controller) recordMissingTombstone(id zklayout.ID) {
+	s := c.tombstone(id)
+	s.exists = false
 	name := s.value.Topic
-	s.exists = exists
-	if exists {
-		if c.tombstonesOf[name] == nil {
-			c.tombstonesOf[name] = make(map[zklayout.ID]*tombstone)
-		}
-		c.tombstonesOf[name][id] = s
-	} else {
-		delete(c.tombstonesOf[name], id)
-		if len(c.tombstonesOf[name]) == 0 {
-			delete(c.tombstonesOf, name)
-		}
+	delete(c.tombstonesOf[name], id)
+	if len(c.tombstonesOf[name]) == 0 {
+		delete(c.tombstonesOf, name)
 	}
 	c.recheck(name)
 }
@@ -158,14 +183,16 @@ func (c *Controller) Put(n Node) { c.recordZnode(n, fromRead) }
 
 // Remove records that a znode did not exist at zxid. A zxid of 0 means now.
 func (c *Controller) Remove(path string, zxid int64) {
-	m, ok := c.znodeVersions[path]
-	switch {
-	case !ok || (zxid != 0 && m.mzxid > zxid):
-	case m.local && c.pendingReads[path] == 0:
-		c.reread(path) // we have just written this path, so the deletion may be that of an earlier znode
-	default:
-		c.recordDeletion(path)
+	known, exists := c.znodeVersions[path]
+	writtenSince := zxid != 0 && known.mzxid > zxid
+	if !exists || writtenSince {
+		return
 	}
+	if known.local && !c.pendingReads[path] {
+		c.reread(path) // we have just written this path, so the deletion may be that of an earlier znode
+		return
+	}
+	c.recordDeletion(path)
 }
 
 // The values of recordZnode's parameter local.
@@ -212,11 +239,12 @@ func (c *Controller) decode(ref zklayout.Ref, n Node) (err error) {
 		c.epochVersion = n.Version
 		c.hasEpoch = true
 	case zklayout.KindBroker:
-		var b zklayout.Broker
-		if b, err = zklayout.DecodeBroker(n.Data); err == nil {
-			c.rackOf[ref.Broker] = b.Rack
-			c.recordRegistration(ref.Broker, b.Incarnation, &contact{endpoints: b.Endpoints, session: n.Owner})
+		b, err := zklayout.DecodeBroker(n.Data)
+		if err != nil {
+			return err
 		}
+		c.rackOf[ref.Broker] = b.Rack
+		c.recordRegistration(ref.Broker, b.Incarnation, &contact{endpoints: b.Endpoints, session: n.Owner})
 	case zklayout.KindIncarnation:
 		var v zklayout.Incarnation
 		v, err = zklayout.DecodeIncarnation(n.Data)
@@ -227,18 +255,13 @@ func (c *Controller) decode(ref zklayout.Ref, n Node) (err error) {
 	case zklayout.KindReport:
 		err = c.recordReport(ref.Broker, n.Data)
 	case zklayout.KindBrokerConfig:
-		var config map[string]string
-		if config, err = zklayout.DecodeConfig(n.Data); err == nil {
-			c.setUnclean(ref.Entity, config)
+		config, err := zklayout.DecodeConfig(n.Data)
+		if err != nil {
+			return err
 		}
+		c.setUnclean(ref.Entity, config)
 	case zklayout.KindTombstone:
-		s := c.tombstone(ref.ID)
-		var v zklayout.Tombstone
-		if v, err = zklayout.DecodeTombstone(n.Data); err == nil {
-			s.value = v
-		}
-		c.setTombstone(ref.ID, s, err == nil)
-		c.tombstoneQueue[ref.ID] = true
+		return c.recordTombstone(ref.ID, n.Data)
 	case zklayout.KindTombstoneConfirm:
 		s := c.tombstone(ref.ID)
 		s.confirmed[ref.Broker] = true
@@ -264,18 +287,7 @@ func (c *Controller) decodeTopic(ref zklayout.Ref, n Node) (err error) {
 		c.enqueueTopic(t)
 		return err
 	case zklayout.KindState:
-		p := t.part(ref.Partition)
-		var s zklayout.PartitionState
-		s, err = zklayout.DecodeState(n.Data)
-		p.stateReadable = err == nil
-		p.stateExists = true
-		if err == nil {
-			if n.Version > p.version {
-				c.noteISRRejoins(TopicPartition{t.name, ref.Partition}, p.state.ISR, s.ISR)
-			}
-			p.state = s
-			p.version = n.Version
-		}
+		err = c.recordState(t, ref.Partition, n)
 		c.enqueue(t.name, ref.Partition)
 		return err
 	case zklayout.KindPartition:
@@ -288,15 +300,34 @@ func (c *Controller) decodeTopic(ref zklayout.Ref, n Node) (err error) {
 	case zklayout.KindDeleteTopic:
 		t.deleting = true
 	case zklayout.KindTopicConfig:
-		var config map[string]string
-		if config, err = zklayout.DecodeConfig(n.Data); err == nil {
-			t.allowsUnclean, t.uncleanSet = uncleanIn(config)
-			c.enqueueTopic(t)
+		config, err := zklayout.DecodeConfig(n.Data)
+		if err != nil {
+			c.enqueue(t.name, wholeTopic)
+			return err
 		}
+		t.allowsUnclean, t.uncleanSet = uncleanIn(config)
+		c.enqueueTopic(t)
 	}
 
 	c.enqueue(t.name, wholeTopic)
-	return err
+	return nil
+}
+
+// recordState records a partition's state znode.
+func (c *Controller) recordState(t *topic, partition int32, n Node) error {
+	p := t.part(partition)
+	s, err := zklayout.DecodeState(n.Data)
+	p.stateExists = true
+	p.stateReadable = err == nil
+	if err != nil {
+		return err
+	}
+	if n.Version > p.version {
+		c.noteISRRejoins(TopicPartition{t.name, partition}, p.state.ISR, s.ISR)
+	}
+	p.state = s
+	p.version = n.Version
+	return nil
 }
 
 // uncleanIn reads unclean.leader.election.enable; ok is false if the configuration does not set it.
@@ -375,7 +406,7 @@ func (c *Controller) recordDeletion(path string) {
 	case zklayout.KindBrokerConfig:
 		c.setUnclean(ref.Entity, nil)
 	case zklayout.KindTombstone:
-		c.setTombstone(ref.ID, c.tombstone(ref.ID), false)
+		c.recordMissingTombstone(ref.ID)
 		c.forgetTombstone(ref.ID)
 	case zklayout.KindTombstoneConfirm:
 		delete(c.tombstone(ref.ID).confirmed, ref.Broker)
@@ -387,6 +418,7 @@ func (c *Controller) recordDeletion(path string) {
 	}
 }
 
+// dropTopic is recordDeletion for the znodes that belong to a topic.
 func (c *Controller) dropTopic(ref zklayout.Ref) {
 	t := c.topic(ref.Topic)
 	t.refusedWrites = 0

@@ -1,0 +1,100 @@
+package zklayout
+
+import (
+	"bytes"
+	"math"
+	"slices"
+)
+
+type stateJSON struct {
+	Version           int     `json:"version"`
+	ControllerEpoch   int32   `json:"controller_epoch"`
+	Leader            *int32  `json:"leader"`
+	LeaderEpoch       int32   `json:"leader_epoch"`
+	ISR               []int32 `json:"isr"`
+	LeaderIncarnation *int64  `json:"leader_incarnation,omitempty"`
+	Untrusted         []int32 `json:"suspect,omitempty"`
+	Offline           []int32 `json:"offline,omitempty"`
+	Pending           Pending `json:"pending,omitempty"`
+	Overruled         []int32 `json:"overruled,omitempty"`
+	Inherited         Tail    `json:"inherited,omitzero"`
+	LogStart          int64   `json:"log_start,omitempty"`
+	Damaged           []int32 `json:"damaged,omitempty"`
+}
+
+// EncodeState returns the value of a partition's state.
+func EncodeState(s PartitionState) []byte {
+	v := stateJSON{
+		Version: 1, ControllerEpoch: s.ControllerEpoch, Leader: &s.Leader, LeaderEpoch: s.LeaderEpoch,
+		ISR: slices.Concat([]int32{}, s.ISR), Untrusted: s.Untrusted, Offline: s.Offline,
+		Pending: s.Pending, Overruled: s.Overruled, Inherited: s.Inherited, LogStart: s.LogStart, Damaged: s.Damaged,
+	}
+	if s.LeaderIncarnation >= 0 {
+		v.LeaderIncarnation = &s.LeaderIncarnation
+	}
+	return marshal(v)
+}
+
+// DecodeState reads the value of a partition's state. A state of Apache Kafka has no leader incarnation: NoIncarnation.
+func DecodeState(data []byte) (PartitionState, error) {
+	v, plain := decodeStateFast(data)
+	if !plain {
+		var other stateJSON
+		if err := unmarshal("partition state", data, &other); err != nil {
+			return PartitionState{}, err
+		}
+		v = other
+	}
+	if v.Version < 1 || v.Leader == nil {
+		return PartitionState{}, decodeError("partition state", data, errUnversioned)
+	}
+	if err := checkReplicas(v.ISR); err != nil {
+		return PartitionState{}, decodeError("partition state", data, err)
+	}
+
+	s := PartitionState{
+		ControllerEpoch: v.ControllerEpoch, Leader: *v.Leader, LeaderEpoch: v.LeaderEpoch, ISR: v.ISR,
+		LeaderIncarnation: NoIncarnation, Untrusted: v.Untrusted, Offline: v.Offline,
+		Pending: v.Pending, Overruled: v.Overruled, Inherited: v.Inherited, LogStart: v.LogStart, Damaged: v.Damaged,
+	}
+	if v.LeaderIncarnation != nil && *v.LeaderIncarnation >= 0 && *v.LeaderIncarnation <= math.MaxInt32 {
+		s.LeaderIncarnation = *v.LeaderIncarnation
+	}
+	return s, nil
+}
+
+// decodeStateFast is a fast path for the bytes that EncodeState writes for a healthy partition, ten times as fast as
+// package json. That matters because every broker reads every state at its start and after each election. For any other
+// input ok is false and v is meaningless.
+func decodeStateFast(data []byte) (v stateJSON, ok bool) {
+	t := fixedJSON{rest: data}
+	v.Version = int(t.number(`{"version":`))
+	v.ControllerEpoch = t.number(`,"controller_epoch":`)
+	v.Leader = new(t.number(`,"leader":`))
+	v.LeaderEpoch = t.number(`,"leader_epoch":`)
+	v.ISR = append(make([]int32, 0, 4), t.number(`,"isr":[`))
+	for !t.bad && bytes.HasPrefix(t.rest, []byte(",")) {
+		v.ISR = append(v.ISR, t.number(","))
+	}
+	v.LeaderIncarnation = new(int64(t.number(`],"leader_incarnation":`)))
+	return v, !t.bad && string(t.rest) == "}"
+}
+
+// fixedJSON reads JSON in which only the numbers vary. Its error flag is sticky.
+type fixedJSON struct {
+	rest []byte
+	bad  bool
+}
+
+// number consumes the text before, and then a number of up to nine digits.
+func (t *fixedJSON) number(before string) (n int32) {
+	rest, found := bytes.CutPrefix(t.rest, []byte(before))
+	digits := 0
+	for ; digits < min(len(rest), 9) && rest[digits]-'0' <= 9; digits++ {
+		n = 10*n + int32(rest[digits]-'0')
+	}
+	malformed := digits == 0 || (digits > 1 && rest[0] == '0')
+	t.rest = rest[digits:]
+	t.bad = t.bad || !found || malformed
+	return n
+}
