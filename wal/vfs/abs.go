@@ -1,8 +1,6 @@
 package vfs
 
 import (
-	"errors"
-	"os"
 	"path/filepath"
 
 	"github.com/vivarium-go/vivarium/internal/base/abspath"
@@ -31,11 +29,6 @@ func reachesOS(fsys FS, name string) bool {
 	if fsys == nil {
 		return true
 	}
-	f, err := fsys.OpenFile(name, os.O_RDONLY|flagLocate, 0)
-	if err == nil {
-		_ = f.Close()
-		return false
-	}
-	l, ok := errors.AsType[*located](err)
+	l, ok := locate(fsys, name)
 	return ok && l.onOS && filepath.Clean(l.name) == filepath.Clean(name)
 }

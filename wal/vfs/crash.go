@@ -70,11 +70,11 @@ func eachSector(off, n int64, fn func(from, to int64)) {
 	}
 }
 
-// pendingOp is a change that a crash may undo. It holds the change's units, and where to store the first one's number.
+// pendingOp is a change of a directory or a file that a crash may undo.
 type pendingOp struct {
 	seq   uint64
-	unit  *int
-	kinds []unitKind
+	unit  *int       // where numberUnits stores the number of the change's first unit
+	kinds []unitKind // of the change's units
 }
 
 // numberUnits numbers the units of unsynced change in the order in which they happened, and returns the kind of each.
@@ -114,6 +114,7 @@ func (m *Mem) numberUnits() []unitKind {
 	return kinds
 }
 
+// kinds lists the operation's units: the file's size, if it changed, and then each sector that was written.
 func (op *fileOp) kinds() []unitKind {
 	var kinds []unitKind
 	if op.truncate || op.newSize > op.oldSize {
@@ -215,6 +216,8 @@ func (d *dirNode) entriesAfterCrash(outcomes []uint8, lost uint64) map[string]an
 	return entries
 }
 
+// afterCrash returns the file as a crash with these outcomes leaves it. An operation's units come in the order of
+// fileOp.kinds.
 func (n *inode) afterCrash(outcomes []uint8) *inode {
 	c := &inode{size: n.size}
 	if len(n.unsyncedOps) == 0 {
@@ -228,7 +231,7 @@ func (n *inode) afterCrash(outcomes []uint8) *inode {
 	img, redo := n.undoUnsynced()
 	for i, op := range n.unsyncedOps {
 		unit := op.unit
-		outcome := func() uint8 {
+		nextOutcome := func() uint8 {
 			switch {
 			case op.lostBySync:
 				return outcomeOld
@@ -239,16 +242,16 @@ func (n *inode) afterCrash(outcomes []uint8) *inode {
 			return outcomes[unit-1]
 		}
 		if op.truncate {
-			if outcome() != outcomeOld {
+			if nextOutcome() != outcomeOld {
 				img = fit(img, op.newSize)
 			}
 			continue
 		}
-		if op.newSize > op.oldSize && outcome() != outcomeOld {
+		if op.newSize > op.oldSize && nextOutcome() != outcomeOld {
 			img = fit(img, max(op.newSize, int64(len(img))))
 		}
 		eachSector(op.off, op.n, func(from, to int64) {
-			o := outcome()
+			o := nextOutcome()
 			if o == outcomeOld {
 				return
 			}
@@ -283,6 +286,7 @@ func (m *Mem) CrashClone(rng *rand.Rand) *Mem {
 	outcomes := make([]uint8, len(kinds))
 	switch rng.IntN(4) {
 	case 0:
+		fill(outcomes, outcomeOld)
 	case 1:
 		fill(outcomes, outcomeNew)
 	default:
@@ -307,6 +311,7 @@ func fill(outcomes []uint8, o uint8) {
 	}
 }
 
+// drawOutcomes draws a probability of survival, and then the outcome of each unit.
 func drawOutcomes(outcomes []uint8, kinds []unitKind, rng *rand.Rand) {
 	p := rng.Float64()
 	for i, k := range kinds {
@@ -350,22 +355,8 @@ func (m *Mem) Crashes(o CrashOptions) iter.Seq[*Mem] {
 			m.mu.Unlock()
 			return yield(c)
 		}
-		if !subsets(outcomes, o.ExhaustiveMax, try) {
+		if !subsets(outcomes, o.ExhaustiveMax, try) || !damagedSectors(outcomes, kinds, try) {
 			return
-		}
-		for i, k := range kinds {
-			if k != unitData {
-				continue
-			}
-			for _, rest := range []uint8{outcomeOld, outcomeNew} {
-				for _, o := range []uint8{outcomeZero, outcomeGarbage} {
-					fill(outcomes, rest)
-					outcomes[i] = o
-					if !try() {
-						return
-					}
-				}
-			}
 		}
 		for range o.Random {
 			if n == 0 {
@@ -379,7 +370,28 @@ func (m *Mem) Crashes(o CrashOptions) iter.Seq[*Mem] {
 	}
 }
 
-// subsets calls try for subsets of surviving units: for every subset if there are few units.
+// damagedSectors calls try with each sector in turn zeroed or garbled, while the other units are all old or all new.
+// It returns false as soon as try does.
+func damagedSectors(outcomes []uint8, kinds []unitKind, try func() bool) bool {
+	for i, k := range kinds {
+		if k != unitData {
+			continue
+		}
+		for _, rest := range []uint8{outcomeOld, outcomeNew} {
+			for _, o := range []uint8{outcomeZero, outcomeGarbage} {
+				fill(outcomes, rest)
+				outcomes[i] = o
+				if !try() {
+					return false
+				}
+			}
+		}
+	}
+	return true
+}
+
+// subsets calls try with outcomes set to each subset of surviving units that CrashOptions.ExhaustiveMax describes. It
+// returns false as soon as try does.
 func subsets(outcomes []uint8, exhaustiveMax int, try func() bool) bool {
 	n := len(outcomes)
 	if n <= exhaustiveMax {
@@ -405,7 +417,7 @@ func subsets(outcomes []uint8, exhaustiveMax int, try func() bool) bool {
 	for i := range n {
 		for _, rest := range []uint8{outcomeOld, outcomeNew} {
 			fill(outcomes, rest)
-			outcomes[i] = outcomeNew - rest
+			outcomes[i] = outcomeNew - rest // the opposite of the other units
 			if !try() {
 				return false
 			}

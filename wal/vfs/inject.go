@@ -1,6 +1,7 @@
 package vfs
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -234,9 +235,5 @@ func (f *injectFile) Size() (int64, error) {
 
 func (f *injectFile) Close() error {
 	err := f.i.runHook(Op{Kind: OpClose, Name: f.name})
-	cerr := f.f.Close()
-	if err == nil {
-		err = cerr
-	}
-	return err
+	return cmp.Or(err, f.f.Close()) // the file is closed even if the hook fails
 }

@@ -41,12 +41,12 @@ func mapWrites(f osFile) File { return &mappedFile{osFile: f} }
 func (f *mappedFile) WriteAt(p []byte, off int64) (int, error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	switch {
-	case len(p) > storeBytesMax || off < 0 || f.mu.disabled:
-	case f.smallWrites.Load() < storeAfter:
-		f.smallWrites.Add(1)
-	case f.storeLocked(p, off):
-		return len(p), nil
+	if eligible := len(p) <= storeBytesMax && off >= 0 && !f.mu.disabled; eligible {
+		if f.smallWrites.Load() < storeAfter {
+			f.smallWrites.Add(1)
+		} else if f.storeLocked(p, off) {
+			return len(p), nil
+		}
 	}
 	n, err := f.osFile.WriteAt(p, off)
 	if n > 0 {

@@ -74,6 +74,7 @@ func NewMemNames(names NameSync) *Mem {
 
 func newDir() *dirNode { return &dirNode{entries: map[string]any{}} }
 
+// setLocked points a name of d to node, or removes the name if node is nil. It records the change as unsynced.
 func (m *Mem) setLocked(d *dirNode, name string, node any) {
 	op := dirOp{seq: m.changeSeq.Add(1), name: name, node: node, prev: d.entries[name]}
 	d.unsyncedOps = append(d.unsyncedOps, op)
@@ -101,6 +102,7 @@ func (d *dirNode) makeDurable(seq uint64) {
 	d.unsyncedOps = slices.DeleteFunc(d.unsyncedOps, func(op dirOp) bool { return op.seq <= seq })
 }
 
+// split returns the elements of a path, from the root on.
 func split(name string) []string {
 	name = filepath.ToSlash(filepath.Clean(name))
 	name = strings.TrimPrefix(name, filepath.ToSlash(filepath.VolumeName(name)))

@@ -87,12 +87,15 @@ func TestFreeSpaceFollowsTheFiles(t *testing.T) {
 
 func TestSpaceOfTheOS(t *testing.T) {
 	total, free, err := vfs.Space(vfs.OS, t.TempDir())
-	if errors.Is(err, errors.ErrUnsupported) && runtime.GOOS != "linux" {
+	if errors.Is(err, errors.ErrUnsupported) && runtime.GOOS != "linux" && runtime.GOOS != "windows" {
 		t.Skip(err)
 	}
 	require.NoError(t, err)
 	require.Positive(t, free)
 	require.GreaterOrEqual(t, total, free)
+
+	_, _, err = vfs.Space(vfs.OS, t.TempDir()+"/missing")
+	require.ErrorIs(t, err, os.ErrNotExist)
 }
 
 func TestVolumeWithoutASizeIsNotFull(t *testing.T) {

@@ -3,6 +3,7 @@ package vfs
 import (
 	"io"
 	"io/fs"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"syscall"
@@ -38,10 +39,9 @@ type fileOp struct {
 	off, n           int64 // the bytes written
 	oldBytes         []byte
 	oldSize, newSize int64
-	// A lost operation was dropped by a failed Sync: it stays visible but never becomes durable. A synced operation is
-	// durable, and stays in the history only because lost ones do.
-	lostBySync, synced bool
-	unit               int // index of this change's first outcome in a simulated crash
+	lostBySync       bool // a failed Sync dropped the operation, which stays visible but never becomes durable
+	synced           bool // the operation is durable, and stays in the history only because lost operations do
+	unit             int  // index of this change's first outcome in a simulated crash
 }
 
 // grow makes the chunks hold bytes up to end.
@@ -150,13 +150,13 @@ func (n *inode) truncate(size int64, seq uint64) {
 // sync makes the changes durable by forgetting their history. If some are lost, it keeps the history and marks the
 // others as synced.
 func (n *inode) sync() {
-	for i := range n.unsyncedOps {
-		if n.unsyncedOps[i].lostBySync {
-			for j := range n.unsyncedOps {
-				n.unsyncedOps[j].synced = n.unsyncedOps[j].synced || !n.unsyncedOps[j].lostBySync
+	if slices.ContainsFunc(n.unsyncedOps, func(op fileOp) bool { return op.lostBySync }) {
+		for i := range n.unsyncedOps {
+			if op := &n.unsyncedOps[i]; !op.lostBySync {
+				op.synced = true
 			}
-			return
 		}
+		return
 	}
 	if cap(n.unsyncedOps) > opsKept {
 		n.unsyncedOps = nil
@@ -169,7 +169,9 @@ func (n *inode) sync() {
 // loseWrites marks the unsynced writes as lost: they stay visible but never become durable.
 func (n *inode) loseWrites() {
 	for i := range n.unsyncedOps {
-		n.unsyncedOps[i].lostBySync = n.unsyncedOps[i].lostBySync || !n.unsyncedOps[i].synced
+		if op := &n.unsyncedOps[i]; !op.synced {
+			op.lostBySync = true
+		}
 	}
 }
 
@@ -183,11 +185,12 @@ func (n *inode) dropCache() {
 	n.copyIn(base, 0)
 	apply := func(synced bool) {
 		for i, op := range ops {
-			switch {
-			case op.lostBySync || op.synced != synced:
-			case op.truncate:
+			if op.lostBySync || op.synced != synced {
+				continue
+			}
+			if op.truncate {
 				n.truncate(op.newSize, op.seq)
-			default:
+			} else {
 				n.write(redo[i], op.off, op.seq)
 			}
 		}
@@ -207,18 +210,25 @@ type memFile struct {
 	closed   atomic.Bool
 }
 
-func (f *memFile) check(op string, write bool) error {
-	switch {
-	case f.closed.Load():
+func (f *memFile) checkOpen(op string) error {
+	if f.closed.Load() {
 		return &fs.PathError{Op: op, Path: f.name, Err: fs.ErrClosed}
-	case write && f.readOnly:
+	}
+	return nil
+}
+
+func (f *memFile) checkWritable(op string) error {
+	if err := f.checkOpen(op); err != nil {
+		return err
+	}
+	if f.readOnly {
 		return &fs.PathError{Op: op, Path: f.name, Err: fs.ErrPermission}
 	}
 	return nil
 }
 
 func (f *memFile) ReadAt(p []byte, off int64) (int, error) {
-	if err := f.check("read", false); err != nil {
+	if err := f.checkOpen("read"); err != nil {
 		return 0, err
 	}
 	if off < 0 {
@@ -235,7 +245,7 @@ func (f *memFile) ReadAt(p []byte, off int64) (int, error) {
 }
 
 func (f *memFile) WriteAt(p []byte, off int64) (int, error) {
-	if err := f.check("write", true); err != nil {
+	if err := f.checkWritable("write"); err != nil {
 		return 0, err
 	}
 	if off < 0 {
@@ -253,7 +263,7 @@ func (f *memFile) WriteAt(p []byte, off int64) (int, error) {
 	if n > 0 {
 		f.ino.write(p[:n], off, f.m.changeSeq.Add(1))
 	} else {
-		f.m.correctUsed(f.ino, end)
+		f.m.correctUsed(f.ino, end) // the granted space ends before off, so give it back
 	}
 
 	if n < len(p) {
@@ -274,7 +284,7 @@ func (f *memFile) unlock() {
 }
 
 func (f *memFile) Sync() error {
-	if err := f.check("sync", false); err != nil {
+	if err := f.checkOpen("sync"); err != nil {
 		return err
 	}
 	f.m.waitWhileHung()
@@ -290,7 +300,7 @@ func (f *memFile) Sync() error {
 }
 
 func (f *memFile) Truncate(size int64) error {
-	if err := f.check("truncate", true); err != nil {
+	if err := f.checkWritable("truncate"); err != nil {
 		return err
 	}
 	if size < 0 {
@@ -311,7 +321,7 @@ func (f *memFile) Truncate(size int64) error {
 
 // DropCache implements CacheDropper.
 func (f *memFile) DropCache() error {
-	if err := f.check("dropcache", false); err != nil {
+	if err := f.checkOpen("dropcache"); err != nil {
 		return err
 	}
 	f.lock()
@@ -328,7 +338,7 @@ func (f *memFile) loseWrites() {
 }
 
 func (f *memFile) Size() (int64, error) {
-	if err := f.check("stat", false); err != nil {
+	if err := f.checkOpen("stat"); err != nil {
 		return 0, err
 	}
 	f.ino.mu.RLock()

@@ -17,8 +17,11 @@ func reserve(f *os.File, n int64) error {
 	err = c.Control(func(fd uintptr) {
 		_, _, errno = syscall.Syscall(syscall.SYS_FCNTL, fd, syscall.F_PREALLOCATE, uintptr(unsafe.Pointer(&st)))
 	})
-	if err == nil && errno != 0 {
-		err = &os.PathError{Op: "preallocate", Path: f.Name(), Err: errno}
+	if err != nil {
+		return err
 	}
-	return err
+	if errno != 0 {
+		return &os.PathError{Op: "preallocate", Path: f.Name(), Err: errno}
+	}
+	return nil
 }

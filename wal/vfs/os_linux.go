@@ -32,9 +32,11 @@ func control(f *os.File, op string, call func(fd int) error) error {
 			}
 		}
 	})
-
-	if err == nil && cerr != nil {
-		err = &os.PathError{Op: op, Path: f.Name(), Err: cerr}
+	if err != nil {
+		return err
 	}
-	return err
+	if cerr != nil {
+		return &os.PathError{Op: op, Path: f.Name(), Err: cerr}
+	}
+	return nil
 }

@@ -35,43 +35,52 @@ func moveFile(oldName, newName string) error {
 	const replaceExisting, writeThrough = 0x1, 0x8
 	from, err := longPath(oldName)
 	to, toErr := longPath(newName)
-	if err = errors.Join(err, toErr); err == nil {
-		ok, _, errno := moveFileEx.Call(uintptr(unsafe.Pointer(from)), uintptr(unsafe.Pointer(to)), replaceExisting|writeThrough)
-		if ok != 0 {
-			return nil
-		}
-		err = errno
+	if err := errors.Join(err, toErr); err != nil {
+		return &os.LinkError{Op: "rename", Old: oldName, New: newName, Err: err}
 	}
-	return &os.LinkError{Op: "rename", Old: oldName, New: newName, Err: err}
+	ok, _, errno := moveFileEx.Call(uintptr(unsafe.Pointer(from)), uintptr(unsafe.Pointer(to)), replaceExisting|writeThrough)
+	if ok == 0 {
+		return &os.LinkError{Op: "rename", Old: oldName, New: newName, Err: errno}
+	}
+	return nil
 }
 
-// longPath encodes a path for a system call that package os does not make. From 248
-// characters on, older systems take only the extended form.
+// longPath encodes a path of any length for a system call that package os does not make.
 func longPath(name string) (*uint16, error) {
-	abs, err := filepath.Abs(name)
+	abs, err := extendedPath(name)
 	if err != nil {
 		return nil, err
 	}
-	share, ok := strings.CutPrefix(abs, `\\`)
-	isDevicePath := func() bool { return ok && (share[0] == '?' || share[0] == '.') }
-	switch {
-	case len(abs) < 248 || isDevicePath():
-	case ok:
-		abs = `\\?\UNC\` + share
-	default:
-		abs = `\\?\` + abs
-	}
 	return syscall.UTF16PtrFromString(abs)
+}
+
+// extendedPath makes a path absolute. From 248 characters on it adds the prefix \\?\, which older systems require.
+func extendedPath(name string) (string, error) {
+	abs, err := filepath.Abs(name)
+	if err != nil || len(abs) < 248 {
+		return abs, err
+	}
+	share, isUNC := strings.CutPrefix(abs, `\\`)
+	if !isUNC {
+		return `\\?\` + abs, nil
+	}
+	if isDevicePath := share[0] == '?' || share[0] == '.'; isDevicePath {
+		return abs, nil
+	}
+	return `\\?\UNC\` + share, nil
 }
 
 // syncDir only checks that the directory exists, because Windows has no call to sync one. Renames are written through,
 // and FlushFileBuffers covers a file's metadata, including its name.
 func syncDir(name string) error {
 	info, err := os.Stat(name)
-	if err == nil && !info.IsDir() {
-		err = &fs.PathError{Op: "sync", Path: name, Err: syscall.ENOTDIR}
+	if err != nil {
+		return err
 	}
-	return err
+	if !info.IsDir() {
+		return &fs.PathError{Op: "sync", Path: name, Err: syscall.ENOTDIR}
+	}
+	return nil
 }
 
 // lockFile opens the file without sharing, or shared with readers only. As with LockFileEx, the system keeps others out

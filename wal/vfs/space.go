@@ -3,20 +3,18 @@ package vfs
 import (
 	"errors"
 	"io/fs"
-	"os"
 )
+
+// volumeBytesMax caps the results of Space, because elastic file systems claim 8 EiB, which overflows an int64.
+const volumeBytesMax = 1 << 62
 
 // Space returns the size of the volume that holds a directory, and how much of it this process may still use, in bytes.
 // Like [Lock] it reaches through wrappers. With an error both results are -1. The error Is errors.ErrUnsupported for a
 // [Mem] without a capacity, for a foreign file system, for a volume that reports no size, and on systems other than
-// Linux, macOS and FreeBSD.
+// Linux, macOS, FreeBSD and Windows.
 func Space(fsys FS, dir string) (total, free int64, err error) {
-	f, err := fsys.OpenFile(dir, os.O_RDONLY|flagLocate, 0)
-	if l, ok := errors.AsType[*located](err); ok {
+	if l, ok := locate(fsys, dir); ok {
 		return l.space(l.name)
-	}
-	if err == nil {
-		_ = f.Close()
 	}
 	return unknownSpace(dir)
 }
