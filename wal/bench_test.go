@@ -225,7 +225,7 @@ const headersOnlyStep = 16 << 10
 func (f headersOnly) ReadAt(p []byte, off int64) (int, error) {
 	first := (off - segHeaderBytes + headersOnlyStep - 1) / headersOnlyStep
 	for at := first*headersOnlyStep + segHeaderBytes; at+recHeaderBytes <= off+int64(len(p)); at += headersOnlyStep {
-		sealRecordHeader(p[at-off:], initialCRC(f.seed, at), 0, uint64(at/headersOnlyStep), headersOnlyStep-recHeaderBytes, 0)
+		encodeRecordHeader(p[at-off:], initialCRC(f.seed, at), 0, uint64(at/headersOnlyStep), headersOnlyStep-recHeaderBytes, 0)
 	}
 	return len(p), nil
 }

@@ -190,27 +190,17 @@ func (c *checker) run() error {
 	}
 	names = litter.Without(names)
 
-	m, err := l.readManifest()
-	if errors.Is(err, fs.ErrNotExist) {
-		if len(names) > 0 && !slices.ContainsFunc(names, isLogFile) {
-			return errNoLog
-		}
-		m = &manifest{}
-		if err = l.checkOrphans(names); err == nil {
-			r.add(Note, manifestName, 0, "there is none: nothing was ever synced")
-		}
-	}
-	if err = r.addErr(err); err != nil {
+	m, err := c.checkManifest(names)
+	if err != nil {
 		return err
-	}
-	if m == nil {
-		m = &manifest{} // damaged
 	}
 
 	live := map[uint32]bool{}
 	for i, e := range m.entries {
 		live[e.fileNum] = true
-		if err := c.checkSegment(e, slices.Contains(names, segName(e.fileNum)), m.clean && i == len(m.entries)-1); err != nil {
+		exists := slices.Contains(names, segName(e.fileNum))
+		closedCleanly := m.clean && i == len(m.entries)-1
+		if err := c.checkSegment(e, exists, closedCleanly); err != nil {
 			return err
 		}
 	}
@@ -218,6 +208,26 @@ func (c *checker) run() error {
 	r.Clean = m.clean && !l.needsCleanClose && r.Err() == nil
 	c.noteUnusedFiles(names, live)
 	return nil
+}
+
+// checkManifest reads the manifest. If that is missing or damaged, it adds a finding and returns an empty manifest.
+func (c *checker) checkManifest(names []string) (*manifest, error) {
+	m, err := c.l.readManifest()
+	if err == nil {
+		return m, nil
+	}
+	if !errors.Is(err, fs.ErrNotExist) {
+		return &manifest{}, c.r.addErr(err)
+	}
+
+	if len(names) > 0 && !slices.ContainsFunc(names, isLogFile) {
+		return nil, errNoLog
+	}
+	if err := c.l.checkOrphans(names); err != nil {
+		return &manifest{}, c.r.addErr(err)
+	}
+	c.r.add(Note, manifestName, 0, "there is none: nothing was ever synced")
+	return &manifest{}, nil
 }
 
 // isLogFile reports whether a log may have a file of this name.
@@ -231,20 +241,16 @@ func isLogFile(name string) bool {
 // noteUnusedFiles adds a note for each file that the log does not use.
 func (c *checker) noteUnusedFiles(names []string, live map[uint32]bool) {
 	for _, name := range names {
-		if num, ok := parseSegName(name); ok {
-			if !live[num] {
-				c.r.add(Note, name, 0, "free: the manifest does not name it")
-			}
-			continue
-		}
-		num, ok := parseIndexName(name)
+		segNum, isSegment := parseSegName(name)
+		indexNum, isIndex := parseIndexName(name)
 		switch {
-		case ok && !live[num]:
+		case isSegment && !live[segNum]:
+			c.r.add(Note, name, 0, "free: the manifest does not name it")
+		case isIndex && !live[indexNum]:
 			c.r.add(Note, name, 0, "free: the index of no segment")
-		case ok, name == manifestName, name == lockName:
 		case name == manifestName+".tmp":
 			c.r.add(Note, name, 0, "left by a crash")
-		default:
+		case !isLogFile(name):
 			c.r.add(Note, name, 0, "not a file of the log")
 		}
 	}
@@ -253,11 +259,7 @@ func (c *checker) noteUnusedFiles(names []string, live map[uint32]bool) {
 // checkSegment checks a segment that the manifest names.
 func (c *checker) checkSegment(e manifestEntry, exists, clean bool) error {
 	l, r := c.l, c.r
-	s := l.newSegment(e.fileNum, e.id, e.firstKey)
-	s.lastKey, s.end, s.syncedEnd, s.sealed = e.lastKey, e.end, e.end, e.sealed
-	s.firstAppend = e.firstAppend
-	s.lastAppend = e.lastAppend
-	s.index.indexedEnd = segHeaderBytes
+	s := l.listedSegment(e)
 	l.segs = append(l.segs, s)
 
 	if !exists {
@@ -302,11 +304,11 @@ type segmentCheck struct {
 	*checker
 	s        *segment
 	w        fileWindow
-	intact   int    // records that are whole
-	last     uint64 // key of the last of them
-	index    sparseIndex
+	intact   int         // records that are whole
+	last     uint64      // key of the last of them
+	index    sparseIndex // the index file's entries that have not been matched with a record yet
 	hasIndex bool
-	indexOK  bool // so far
+	indexOK  bool // no fault has been found in the index file so far
 }
 
 func (k *segmentCheck) loadIndex() error {

@@ -49,7 +49,8 @@ func (l *Log) Commit(payload []byte) (key uint64, err error) {
 
 	g := l.openGroup
 	if g == nil {
-		if g = l.spareGroup.Swap(nil); g == nil {
+		g = l.spareGroup.Swap(nil)
+		if g == nil {
 			g = new(commitGroup)
 		}
 		g.done.Add(1)
@@ -88,11 +89,7 @@ func (l *Log) leadLocked(g *commitGroup) {
 	l.committing = true
 	l.yieldLocked(func() bool { return len(g.recs) >= l.expectedCommits })
 	l.openGroup = nil
-	err := l.appendLocked(g.recs, true)
-	if err == nil {
-		l.syncRequested = true
-		err = l.waitDurableLocked(l.changeCount)
-	}
+	err := l.appendAndSyncLocked(g.recs)
 
 	g.first = g.recs[0].Key
 	g.err = err
@@ -103,11 +100,20 @@ func (l *Log) leadLocked(g *commitGroup) {
 	}
 
 	clear(g.recs)
-	if g.recs = g.recs[:0]; cap(g.recs) > commitsKeptMax {
+	g.recs = g.recs[:0]
+	if cap(g.recs) > commitsKeptMax {
 		g.recs = nil
 	}
 	l.committing = false
 	l.commitCond.Signal()
+}
+
+func (l *Log) appendAndSyncLocked(recs []Record) error {
+	if err := l.appendLocked(recs, nextKeys); err != nil {
+		return err
+	}
+	l.syncRequested = true
+	return l.waitDurableLocked(l.changeCount)
 }
 
 // yieldLocked lets other goroutines run until enough returns true or no more callers arrive. The callers that the last

@@ -6,7 +6,6 @@ import (
 	"time"
 
 	"github.com/vivarium-go/vivarium/internal/base/retry"
-	"github.com/vivarium-go/vivarium/internal/base/syserr"
 	"github.com/vivarium-go/vivarium/wal/vfs"
 )
 
@@ -29,43 +28,29 @@ func retriable(err error) bool {
 // rollBack rolls back a failed append. If the cause is transient it removes what was written, durably: the next records
 // go to the same place, and after a crash no record of this append may follow them. It returns false if the log must be
 // poisoned.
-func (l *Log) rollBack(w *writer, cause error) (error, bool) {
+func (l *Log) rollBack(w *writer, cause error) (rolledBack bool, err error) {
 	for _, s := range w.newSegments {
 		l.flusher.files.closeForGood(&s.file)
 	}
 	if !retriable(cause) {
-		return cause, false
+		return false, cause
 	}
 
 	for _, s := range w.newSegments {
 		l.removeFile(segName(s.fileNum))
 	}
-	s := w.seg
+	active := w.seg // the segment in which the append began
 	if len(w.newSegments) > 0 {
-		s = w.firstWrite.seg
+		active = w.activeWrite.seg
 	}
 
-	if s != nil && w.touchedActive {
-		if err := l.retryWhileExhausted(func() error { return l.truncateToRecords(s, true) }); err != nil {
-			return errors.Join(cause, err), false
+	if active != nil && w.touchedActive {
+		if err := l.retryWhileExhausted(func() error { return l.truncateToRecords(active, withSync) }); err != nil {
+			return false, errors.Join(cause, err)
 		}
-		s.fileSize = s.end
+		active.fileSize = active.end
 	}
-	return fmt.Errorf("wal: nothing was appended: %w", cause), true
-}
-
-// giveUpZeros releases the preallocated zeros, which are only an optimization, when there is no space for more. The
-// records may still fit.
-func (w *writer) giveUpZeros(cause error) error {
-	if !vfs.Exhausted(cause) && !syserr.TooLarge.Has(cause) {
-		return cause
-	}
-	w.zerosErr = cause
-	w.seg.noZerosAhead = true
-	if err := w.f.Truncate(w.bufOff); err == nil {
-		w.seg.fileSize = w.bufOff
-	} // on failure the space is only lost until the log is closed
-	return nil
+	return true, fmt.Errorf("wal: nothing was appended: %w", cause)
 }
 
 // spaceWait is how long retryWhileExhausted waits for free space. Tests change it.
@@ -102,9 +87,10 @@ func (l *Log) RemoveSpare() {
 	l.mu.Lock()
 	err := l.usableLocked()
 	l.mu.Unlock()
-	if err == nil {
-		l.removeSpareFile()
+	if err != nil {
+		return
 	}
+	l.removeSpareFile()
 }
 
 // removeSpareFile removes the file that the log keeps for recycling, and reports whether there was such a file.

@@ -147,7 +147,7 @@ func TestEvictedUnsynced(t *testing.T) {
 		evict := func() {
 			process.Lock()
 			defer process.Unlock()
-			require.True(t, l.flusher.files.evictLocked(true))
+			require.True(t, l.flusher.files.evictUnsyncedLocked())
 			require.Zero(t, l.flusher.files.open)
 		}
 		require.NoError(t, l.Append(recs(0, 10, 2)...))

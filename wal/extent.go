@@ -1,6 +1,7 @@
 package wal
 
 import (
+	"cmp"
 	"io"
 
 	"github.com/vivarium-go/vivarium/internal/base/sendfile"
@@ -34,13 +35,11 @@ func (e Extent) WriteTo(w io.Writer) (int64, error) {
 
 	files := &e.l.flusher.files
 	f, err := files.pin(&e.seg.file, 0)
-	if err == nil {
-		defer files.unpin(&e.seg.file)
-	}
-	if gone := e.markSent(); gone != nil { // the file may have been recycled before it was opened
-		return 0, gone
-	}
 	if err != nil {
+		return 0, cmp.Or(e.markSent(), err) // ErrGone or ErrClosed explains the failure better
+	}
+	defer files.unpin(&e.seg.file)
+	if err := e.markSent(); err != nil { // the file may have been recycled before it was opened
 		return 0, err
 	}
 

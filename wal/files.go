@@ -36,6 +36,14 @@ const (
 	fileWriting  // an append is writing to it
 )
 
+// syncMode says whether an operation on a file also syncs the file.
+type syncMode bool
+
+const (
+	withSync    syncMode = true
+	withoutSync syncMode = false
+)
+
 // segFile is a segment's file, open or not. An open file is in its cache's unsynced ring if it has unsynced appends,
 // else in the idle ring if it is not pinned, else in no ring. The mutex of process guards the fields after writeState.
 type segFile struct {
@@ -49,8 +57,8 @@ type segFile struct {
 	pins         int          // being in the unsynced ring counts as one
 	busy         bool         // being opened or closed
 	closeOnUnpin bool         // close for good at the last unpin
-	syncErr      error        // why the last bytes may not be synced
-	syncLater    func() error // of a descriptors.LateSyncer that was closed unsynced
+	syncErr      error        // the sync at an eviction failed; later writes and syncs return this error
+	syncLater    func() error // syncs a file that was evicted without a sync; see descriptors.LateSyncer
 	prev, next   *segFile
 }
 
@@ -75,14 +83,16 @@ type fileCache struct {
 	cond           sync.Cond // signalled when a file is no longer busy
 	open           int       // files, those being opened or closed included
 	max            int
-	idle, unsynced segFile // rings: next is the newest
+	idle, unsynced segFile // sentinels of two circular lists: next is the newest file, prev the oldest
 }
 
 func (c *fileCache) init() {
 	c.cond.L = &process
 	c.max = openFilesMax
-	c.idle.prev, c.idle.next = &c.idle, &c.idle
-	c.unsynced.prev, c.unsynced.next = &c.unsynced, &c.unsynced
+	c.idle.prev = &c.idle
+	c.idle.next = &c.idle
+	c.unsynced.prev = &c.unsynced
+	c.unsynced.next = &c.unsynced
 }
 
 // SetOpenFilesMax sets how many files the Flusher's logs keep open; the default is 512. Files that are in use or not
@@ -118,16 +128,18 @@ func (f *Flusher) Stats() FlusherStats {
 func (h *segFile) link(ring *segFile) {
 	h.prev = ring
 	h.next = ring.next
-	h.prev.next, h.next.prev = h, h
+	h.prev.next = h
+	h.next.prev = h
 }
 
 func (h *segFile) unlink() {
-	h.prev.next, h.next.prev = h.next, h.prev
+	h.prev.next = h.next
+	h.next.prev = h.prev
 	h.prev = nil
 	h.next = nil
 }
 
-// pin opens the file if need be and keeps it open until unpin.
+// pin opens the file if need be, and keeps it open until unpin. flag holds extra flags for opening, such as O_CREATE.
 func (c *fileCache) pin(h *segFile, flag int) (vfs.File, error) {
 	process.Lock()
 	defer process.Unlock()
@@ -184,7 +196,7 @@ func (c *fileCache) openLocked(h *segFile, flag int) (vfs.File, error) {
 
 // reserveLocked counts a file that is about to be opened, first evicting others to stay within the limits.
 func (c *fileCache) reserveLocked(h *segFile) error {
-	for c.open >= c.max && c.evictLocked(false) {
+	for c.open >= c.max && c.evictIdleLocked() {
 	}
 	for tries := 0; h.usesDescriptor && process.open >= descriptors.FilesMax(); {
 		if evictAnywhereLocked(c) {
@@ -215,14 +227,14 @@ func (c *fileCache) countLocked(h *segFile, n int) {
 }
 
 // evictAnywhereLocked closes one file of any log, and reports whether it found one. It prefers files that need no sync,
-// and among equals those of c.
+// and among equals the files of c, which may be nil.
 func evictAnywhereLocked(c *fileCache) bool {
-	for _, unsynced := range []bool{false, true} {
-		if c != nil && c.evictLocked(unsynced) {
+	for _, evict := range []func(*fileCache) bool{(*fileCache).evictIdleLocked, (*fileCache).evictUnsyncedLocked} {
+		if c != nil && evict(c) {
 			return true
 		}
 		for other := range process.caches {
-			if other.evictLocked(unsynced) {
+			if evict(other) {
 				return true
 			}
 		}
@@ -230,24 +242,25 @@ func evictAnywhereLocked(c *fileCache) bool {
 	return false
 }
 
-// evictLocked closes the least recently used idle file or, if unsynced is set, syncs and closes an unsynced one. It
-// reports whether it found a file; if so, it has released the lock meanwhile.
-func (c *fileCache) evictLocked(unsynced bool) bool {
-	if !unsynced {
-		h := c.idle.prev
-		if h == &c.idle {
-			return false
-		}
-		h.unlink()
-		c.closeLocked(h, false)
-		return true
+// evictIdleLocked closes the least recently used idle file. It reports whether it found a file; if so, it has released
+// the lock meanwhile.
+func (c *fileCache) evictIdleLocked() bool {
+	h := c.idle.prev
+	if h == &c.idle {
+		return false
 	}
+	h.unlink()
+	c.closeLocked(h, withoutSync)
+	return true
+}
 
+// evictUnsyncedLocked is like evictIdleLocked, but syncs and closes the oldest unsynced file that is not in use.
+func (c *fileCache) evictUnsyncedLocked() bool {
 	for h := c.unsynced.prev; h != &c.unsynced; h = h.prev {
 		if h.pins == 1 && h.writeState.CompareAndSwap(fileUnsynced, fileSynced) {
 			h.unlink()
 			h.pins = 0
-			c.closeLocked(h, true)
+			c.closeLocked(h, withSync)
 			return true
 		}
 	}
@@ -256,19 +269,15 @@ func (c *fileCache) evictLocked(unsynced bool) bool {
 
 // closeLocked closes a file that is in no ring, releasing the lock meanwhile. The log learns of a failed sync when it
 // next writes to the file or syncs it.
-func (c *fileCache) closeLocked(h *segFile, sync bool) {
+func (c *fileCache) closeLocked(h *segFile, mode syncMode) {
 	f := h.f
 	h.f = nil
 	h.busy = true
 	process.Unlock()
 	var err error
 	var later func() error
-	if late, ok := f.(descriptors.LateSyncer); ok && sync {
-		later = late.SyncLater()
-	}
-
-	if sync && later == nil {
-		err = f.Sync()
+	if mode == withSync {
+		later, err = syncNowOrLater(f)
 	}
 	_ = f.Close() // the file is synced or no longer needed
 	process.Lock()
@@ -284,6 +293,16 @@ func (c *fileCache) closeLocked(h *segFile, sync bool) {
 	c.cond.Broadcast()
 }
 
+// syncNowOrLater syncs a file that is about to be closed, unless the file offers a function that syncs it afterwards.
+func syncNowOrLater(f vfs.File) (later func() error, err error) {
+	if late, ok := f.(descriptors.LateSyncer); ok {
+		if later := late.SyncLater(); later != nil {
+			return later, nil
+		}
+	}
+	return nil, f.Sync()
+}
+
 // unpin releases a pin.
 func (c *fileCache) unpin(h *segFile) {
 	process.Lock()
@@ -294,17 +313,18 @@ func (c *fileCache) unpin(h *segFile) {
 
 func (c *fileCache) unpinLocked(h *segFile) {
 	h.pins--
-	switch {
-	case h.pins > 0:
-	case h.closeOnUnpin:
-		c.closeLocked(h, false)
-	default:
-		h.link(&c.idle)
+	if h.pins > 0 {
+		return
 	}
+	if h.closeOnUnpin {
+		c.closeLocked(h, withoutSync)
+		return
+	}
+	h.link(&c.idle)
 }
 
 func (c *fileCache) trimLocked() {
-	for c.open > c.max && c.evictLocked(false) {
+	for c.open > c.max && c.evictIdleLocked() {
 	}
 }
 
@@ -361,15 +381,19 @@ func (c *fileCache) sync(h *segFile) error {
 	process.Lock()
 	defer process.Unlock()
 	c.waitLocked(h)
-	if later := h.syncLater; later != nil && h.syncErr == nil && h.f == nil {
+	if h.syncErr != nil {
+		return h.syncErr
+	}
+	if h.f == nil {
+		later := h.syncLater
+		if later == nil {
+			return nil
+		}
 		process.Unlock()
 		defer process.Lock()
 		return later()
 	}
 
-	if h.syncErr != nil || h.f == nil {
-		return h.syncErr
-	}
 	f, err := c.pinLocked(h, 0)
 	if err != nil {
 		return err
@@ -388,12 +412,12 @@ func (c *fileCache) closeForGood(h *segFile) {
 	c.waitLocked(h)
 	h.closeOnUnpin = true
 	if h.writeState.Swap(fileSynced) != fileSynced {
-		h.unlink()
+		h.unlink() // from the unsynced ring, which held a pin
 		h.pins--
 	} else if h.pins == 0 && h.f != nil {
-		h.unlink()
+		h.unlink() // from the idle ring
 	}
 	if h.pins == 0 && h.f != nil {
-		c.closeLocked(h, false)
+		c.closeLocked(h, withoutSync)
 	}
 }

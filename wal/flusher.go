@@ -1,14 +1,6 @@
 package wal
 
-import (
-	"errors"
-	"io/fs"
-	"path/filepath"
-	"reflect"
-	"sync"
-
-	"github.com/vivarium-go/vivarium/wal/vfs"
-)
+import "sync"
 
 // flusherParallelism is the default parallelism of a Flusher.
 const flusherParallelism = 4
@@ -35,62 +27,6 @@ type Flusher struct {
 		durable map[durableDir]bool
 		warned  map[string]bool // warnings that have been logged
 	}
-}
-
-// durableDirsMax bounds what a Flusher remembers, whose logs may come and go for years.
-const durableDirsMax = 1024
-
-type durableDir struct {
-	fs   vfs.FS
-	name string
-}
-
-// makeDir creates the log's directory durably.
-func (l *Log) makeDir() error {
-	f := l.flusher
-	parent := durableDir{l.fs, filepath.Dir(filepath.Clean(l.dir))}
-	usableAsMapKey := reflect.TypeOf(l.fs).Comparable()
-	f.mu.Lock()
-	known := usableAsMapKey && f.mu.durable[parent]
-	f.mu.Unlock()
-
-	if !known && !l.parentDurable {
-		if err := vfs.MakeDir(l.fs, l.dir); err != nil {
-			return err
-		}
-		if usableAsMapKey {
-			f.mu.Lock()
-			if len(f.mu.durable) == durableDirsMax {
-				clear(f.mu.durable)
-			}
-			f.mu.durable[parent] = true
-			f.mu.Unlock()
-		}
-	}
-
-	if err := l.fs.MkdirAll(l.dir, 0o700); err != nil {
-		return err
-	}
-	err := l.syncDir(parent.name)
-	if errors.Is(err, fs.ErrPermission) {
-		l.warnOnce("wal: the directory above the log cannot be read, and so not be synced; a loss of power soon after a log was created may take it whole", "dir", parent.name, "err", err)
-		return nil
-	}
-	return err
-}
-
-// syncDir makes the names in a directory durable. Where directories cannot be
-// synced it does nothing, and says so once for all logs of the Flusher.
-func (l *Log) syncDir(name string) error {
-	err := l.fs.SyncDir(name)
-	switch {
-	case err == nil || vfs.OutOfFiles(err):
-		return err
-	case !vfs.NoDirSync(err):
-		return &unsyncedError{err}
-	}
-	l.warnOnce("wal: this file system cannot sync directories; a loss of power is survived only if it saves a file's name when the file is synced", "dir", name, "err", err)
-	return nil
 }
 
 // warnOnce logs a warning unless a log of the same Flusher has already logged it.
@@ -204,7 +140,9 @@ func (q *logQueue) pop() *Log {
 	if l == nil {
 		return nil
 	}
-	if q.head, l.flusherNext = l.flusherNext, nil; q.head == nil {
+	q.head = l.flusherNext
+	l.flusherNext = nil
+	if q.head == nil {
 		q.tail = nil
 	}
 	return l

@@ -63,24 +63,25 @@ func putRecord(b []byte, seed uint32, off int64, key uint64, payload []byte, mar
 	binary.LittleEndian.PutUint64(b[len(b)-recAlign:], 0) // zero the padding; the other bytes are overwritten below
 	copy(b[recHeaderBytes:], payload)
 	init := initialCRC(seed, off)
-	sealRecordHeader(b, init, crc32.Update(init, castagnoli, b[recHeaderBytes:]), key, len(payload), mark)
+	encodeRecordHeader(b, init, crc32.Update(init, castagnoli, b[recHeaderBytes:]), key, len(payload), mark)
 }
 
 // putRecordHeader writes the header of a record at off into b.
 func putRecordHeader(b []byte, seed uint32, off int64, key uint64, payload []byte, mark int64) {
 	init := initialCRC(seed, off)
-	pcrc := crc32.Update(init, castagnoli, payload)
+	payloadCRC := crc32.Update(init, castagnoli, payload)
 	if pad := padded(len(payload)) - len(payload); pad > 0 {
-		pcrc = crc32.Update(pcrc, castagnoli, zeroPad[:pad])
+		payloadCRC = crc32.Update(payloadCRC, castagnoli, zeroPad[:pad])
 	}
-	sealRecordHeader(b, init, pcrc, key, len(payload), mark)
+	encodeRecordHeader(b, init, payloadCRC, key, len(payload), mark)
 }
 
-func sealRecordHeader(b []byte, init, pcrc uint32, key uint64, n int, mark int64) {
+// encodeRecordHeader fills in the header of a record whose payload has n bytes. mark becomes recHeader.syncedMark.
+func encodeRecordHeader(b []byte, init, payloadCRC uint32, key uint64, n int, mark int64) {
 	_ = b[recHeaderBytes-1]
 	binary.LittleEndian.PutUint32(b[4:], kindData<<28|uint32(n))
 	binary.LittleEndian.PutUint64(b[8:], key)
-	binary.LittleEndian.PutUint32(b[16:], pcrc)
+	binary.LittleEndian.PutUint32(b[16:], payloadCRC)
 	binary.LittleEndian.PutUint32(b[20:], uint32(mark/recAlign))
 	binary.LittleEndian.PutUint32(b, crc32.Update(init, castagnoli, b[4:recHeaderBytes]))
 }

@@ -73,29 +73,35 @@ func (l *Log) locateLocked(s *segment, key uint64) (searchResult, error) {
 	if errors.Is(err, ErrCorrupt) && l.distrustIndexLocked(s) {
 		p, err = l.searchLocked(s, key)
 	}
-	if err == nil && s.wantsIndexLocked() {
+	if err != nil {
+		return p, err
+	}
+	if s.wantsIndexLocked() {
 		l.saveIndexLocked(s)
 	}
-	return p, err
+	return p, nil
 }
 
 func (l *Log) searchLocked(s *segment, key uint64) (searchResult, error) {
 	x, end := s.index, s.end
 	s.activeReads++
 	l.mu.Unlock()
-	f, err := l.flusher.files.pin(&s.file, 0)
-	var p searchResult
-	if err == nil {
-		p, err = search(f, s, x, end, key)
-		l.flusher.files.unpin(&s.file)
-	}
-
+	p, err := l.searchFile(s, x, end, key)
 	l.mu.Lock()
 	s.activeReads--
 	if errors.Is(err, os.ErrNotExist) && !s.dropped {
 		err = &CorruptError{File: s.file.name, Reason: "segment is missing"}
 	}
 	return p, err
+}
+
+func (l *Log) searchFile(s *segment, x sparseIndex, end int64, key uint64) (searchResult, error) {
+	f, err := l.flusher.files.pin(&s.file, 0)
+	if err != nil {
+		return searchResult{}, err
+	}
+	defer l.flusher.files.unpin(&s.file)
+	return search(f, s, x, end, key)
 }
 
 // segmentForLocked returns the index of the last segment that begins at or below key, or -1.

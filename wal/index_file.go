@@ -1,6 +1,7 @@
 package wal
 
 import (
+	"cmp"
 	"encoding/binary"
 	"errors"
 	"fmt"
@@ -101,38 +102,43 @@ func (l *Log) loadIndexLocked(s *segment) {
 		return
 	}
 	s.indexTried = true
-	if !l.indexFiles[s.fileNum] || (s.index.denseStart == 0 && s.index.indexedEnd == s.end) {
+	complete := s.index.denseStart == 0 && s.index.indexedEnd == s.end
+	if complete || !l.indexFiles[s.fileNum] {
 		return
 	}
 
 	s.activeReads++
 	l.mu.Unlock()
-	b, err := vfs.ReadFile(l.fs, filepath.Join(l.dir, indexName(s.fileNum)), indexBytesMax)
-	var x sparseIndex
-	if err == nil {
-		x, err = decodeIndex(b, s.id)
-	}
+	x, err := l.readIndex(s)
 	l.mu.Lock()
 	s.activeReads--
 
-	switch {
-	case s.dropped:
-	case err != nil:
-		if !errors.Is(err, fs.ErrNotExist) {
-			l.log.Warn("wal: an index file is of no use", "file", indexName(s.fileNum), "dir", l.dir, "err", err)
-			l.forgetIndexLocked(s.fileNum)
-		}
-	default:
-		s.indexSavedEnd = x.indexedEnd
-		x.truncate(s.end)
-		if s.index.indexedEnd == segHeaderBytes { // nothing has been indexed since Open
-			s.index = x
-		} else {
-			s.index.prependSaved(x)
-		}
-		s.indexLoaded = true
-		l.stats.IndexesLoaded++
+	if s.dropped || errors.Is(err, fs.ErrNotExist) {
+		return
 	}
+	if err != nil {
+		l.log.Warn("wal: an index file is of no use", "file", indexName(s.fileNum), "dir", l.dir, "err", err)
+		l.forgetIndexLocked(s.fileNum)
+		return
+	}
+
+	s.indexSavedEnd = x.indexedEnd
+	x.truncate(s.end)
+	if s.index.indexedEnd == segHeaderBytes { // nothing has been indexed since Open
+		s.index = x
+	} else {
+		s.index.prependSaved(x)
+	}
+	s.indexLoaded = true
+	l.stats.IndexesLoaded++
+}
+
+func (l *Log) readIndex(s *segment) (sparseIndex, error) {
+	b, err := vfs.ReadFile(l.fs, filepath.Join(l.dir, indexName(s.fileNum)), indexBytesMax)
+	if err != nil {
+		return sparseIndex{}, err
+	}
+	return decodeIndex(b, s.id)
 }
 
 // distrustIndexLocked discards an index that was loaded from a file, after a search with it has failed. It reports
@@ -191,7 +197,7 @@ func (l *Log) saveIndexLocked(s *segment) {
 	err := writeIndex(l.fs, filepath.Join(l.dir, indexName(s.fileNum)), encodeIndex(&x, s.id))
 	l.mu.Lock()
 
-	l.backgroundIO--
+	l.endBackgroundIOLocked()
 	s.activeReads--
 	s.indexSaving = false
 	s.indexSavedEnd = x.indexedEnd // also after a failure, which is not retried
@@ -207,9 +213,6 @@ func (l *Log) saveIndexLocked(s *segment) {
 		l.log.Warn("wal: no index file", "file", indexName(s.fileNum), "dir", l.dir, "err", err)
 	} else {
 		l.stats.IndexesSaved++
-	}
-	if l.closed {
-		l.closeCond.Broadcast()
 	}
 }
 
@@ -227,9 +230,5 @@ func writeIndex(fsys vfs.FS, name string, b []byte) error {
 		return err
 	}
 	_, err = f.WriteAt(b, 0)
-	cerr := f.Close()
-	if err == nil {
-		err = cerr
-	}
-	return err
+	return cmp.Or(err, f.Close())
 }

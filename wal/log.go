@@ -1,11 +1,9 @@
 package wal
 
 import (
-	"crypto/rand"
-	"encoding/binary"
+	"cmp"
 	"io"
 	"log/slog"
-	"path/filepath"
 	"sync"
 	"sync/atomic"
 
@@ -55,6 +53,8 @@ type logState struct {
 	exclusive bool
 	writeCond sync.Cond // writing or exclusive ended
 	idleCond  sync.Cond // writing or flushing ended while exclusive is set
+
+	// Callers of Sync share flushes (sync.go).
 	// A caller whose changes the running flush makes durable waits on flushDone[flushNumber%2]. A caller that needs the
 	// next flush waits on the other element.
 	flushDone       [2]sync.Cond
@@ -79,7 +79,7 @@ type logState struct {
 
 	segs    []*segment // live, in key order
 	nextKey uint64     // least key for Append
-	// spareFile is the number of a file that may be overwritten; 0: none.
+	// spareFile is the number of a dropped segment's file that the next segment will overwrite; 0: none.
 	spareFile     uint32
 	spareSince    int64      // when its segment was dropped, in Unix milliseconds; 0: before Open
 	lastFileNum   uint32     // the highest file number used so far
@@ -92,7 +92,7 @@ type logState struct {
 	indexDue     bool            // newly sealed segments may need index files
 
 	hasDir          bool // the directory is durable
-	hasManifest     bool // there is one on the disk
+	hasManifest     bool // a manifest has been written
 	manifestDirty   bool // the manifest on disk is out of date
 	dirDirty        bool // a file was created since the last SyncDir
 	needsCleanClose bool // Close must flush and write a clean manifest
@@ -102,10 +102,10 @@ type logState struct {
 	durableChanges uint64 // changes that are durable
 	lastRollChange uint64 // the newest change that began a segment
 	flushTarget    uint64 // changes that the flush under way covers
-	syncedKey      uint64
+	syncedKey      uint64 // key of the last durable record, if hasSynced
 	hasSynced      bool
 
-	syncCallbacks    asyncQueue
+	syncCallbacks    callbackQueue
 	scheduled        bool  // in the flusher's queue or being served
 	wantFlush        bool  // a flush that nobody waits for
 	flusherClosed    bool  // the Flusher was closed before the log, so callers of SyncAsync flush by themselves
@@ -114,64 +114,6 @@ type logState struct {
 
 	appended chan struct{} // closed at the next append; nil: nobody waits
 	stats    Stats
-}
-
-// segment is one file of the log. Log.mu guards its fields, except id, crcSeed, firstKey and file. fileSize and
-// noZerosAhead belong to the append that has set Log.writing.
-type segment struct {
-	file        segFile
-	fileNum     uint32
-	id          uint64
-	crcSeed     uint32
-	firstKey    uint64
-	lastKey     uint64
-	end         int64 // file offset at which the visible records end
-	syncedEnd   int64 // file offset up to which the records are durable; 0: not in the manifest yet
-	firstAppend int64
-	lastAppend  int64
-	sealed      bool
-	replaced    bool // dropped in favor of the segments of a Replacement
-	pinned      bool // a Replacement holds its file open
-	dropping    bool // TruncateBefore has chosen the segment, and the next manifest omits it
-	dropped     bool // no longer in the log
-	// droppedAtHead means that TruncateBefore dropped the segment. A reader at its end has missed nothing, and
-	// continues.
-	droppedAtHead bool
-	activeReads   int   // reads under way; their file is not recycled
-	sentByKernel  bool  // sockets may refer to its pages: the file is not recycled, and no record is cut off it
-	fileSize      int64 // the file's size, including zeros written ahead of the records
-	noZerosAhead  bool  // the disk was full, so no more zeros are written ahead
-	recentAppends recentAppends
-	staleBytes    staleBytes
-	index         sparseIndex
-	indexTried    bool  // the index file was looked for
-	indexLoaded   bool  // index has entries from the index file
-	indexSavedEnd int64 // file offset up to which the index file covers the segment
-	indexSaving   bool
-	lastSeek      indexEntry // caches the last search, since tailing readers seek the same key
-}
-
-func (l *Log) newSegment(num uint32, id, first uint64) *segment {
-	return &segment{
-		file:    l.segFile(segName(num)),
-		fileNum: num, id: id, crcSeed: seedOf(id), firstKey: first,
-	}
-}
-
-func (l *Log) segFile(name string) segFile {
-	return segFile{fs: l.fs, name: filepath.Join(l.dir, name), readOnly: l.readOnly, usesDescriptor: !vfs.InMemory(l.fs)}
-}
-
-// randomID returns a new segment id. It uses crypto/rand, because a payload that predicts the id could pass for a
-// record.
-func randomID() uint64 {
-	var b [8]byte
-	for {
-		_, _ = rand.Read(b[:]) // never fails
-		if id := binary.LittleEndian.Uint64(b[:]); id != 0 {
-			return id
-		}
-	}
 }
 
 // First returns the key of the first record, or false if there is none.
@@ -238,19 +180,13 @@ func (l *Log) Segments() []SegmentInfo {
 	return infos
 }
 
-func (s *segment) info() SegmentInfo {
-	return SegmentInfo{
-		File: segName(s.fileNum), ID: s.id, First: s.firstKey, Last: s.lastKey,
-		Bytes: s.end, FirstAppend: s.firstAppend, LastAppend: s.lastAppend, Sealed: s.sealed,
-	}
-}
-
 // Stats returns counters since Open.
 func (l *Log) Stats() Stats {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	s := l.stats
-	s.Segments, s.Bytes = len(l.segs), l.sizeLocked()
+	s.Segments = len(l.segs)
+	s.Bytes = l.sizeLocked()
 	return s
 }
 
@@ -305,12 +241,25 @@ func (l *Log) wakeReadersLocked() {
 	}
 }
 
-// enterExclusiveLocked waits for the running append and flush, and makes later ones wait. It fails if the log is
-// closed, but not if it is poisoned.
-func (l *Log) enterExclusiveLocked() error {
+// endBackgroundIOLocked ends an operation that was counted in backgroundIO, and wakes a Close that waits for it.
+func (l *Log) endBackgroundIOLocked() {
+	l.backgroundIO--
+	if l.closed {
+		l.closeCond.Broadcast()
+	}
+}
+
+// waitWhileExclusiveLocked waits until no operation has exclusive access, or the log is closed.
+func (l *Log) waitWhileExclusiveLocked() {
 	for l.exclusive && !l.closed {
 		l.writeCond.Wait()
 	}
+}
+
+// enterExclusiveLocked waits for the running append and flush, and makes later ones wait. It fails if the log is
+// closed, but not if it is poisoned.
+func (l *Log) enterExclusiveLocked() error {
+	l.waitWhileExclusiveLocked()
 	if l.closed {
 		return ErrClosed
 	}
@@ -337,10 +286,7 @@ func (l *Log) Close() error {
 		l.mu.Unlock()
 		return nil
 	}
-	err := l.poisonErr
-	if err == nil && l.needsCleanClose && !l.readOnly {
-		err = l.closeCleanlyLocked()
-	}
+	err := l.closeCleanlyLocked()
 
 	l.closed = true
 	l.generation.Add(1)
@@ -352,31 +298,39 @@ func (l *Log) Close() error {
 	l.runCallbacksLocked()
 	segs := l.segs
 	l.mu.Unlock()
+	return cmp.Or(err, l.release(segs))
+}
 
+// release closes the segments' files, the Flusher if the log owns it, and the directory's lock.
+func (l *Log) release(segs []*segment) error {
 	for _, s := range segs {
 		l.flusher.files.closeForGood(&s.file)
 	}
 	if l.ownFlusher {
 		_ = l.flusher.Close() // never fails
 	}
-	if l.lock != nil {
-		cerr := l.lock.Close()
-		if err == nil {
-			err = cerr
-		}
+	if l.lock == nil {
+		return nil
 	}
-	return err
+	return l.lock.Close()
 }
 
 // closeCleanlyLocked flushes, truncates the preallocated zeros, and writes a manifest that marks the log as cleanly
 // closed. The caller has exclusive access.
 func (l *Log) closeCleanlyLocked() error {
+	if l.poisonErr != nil {
+		return l.poisonErr
+	}
+	if l.readOnly || !l.needsCleanClose {
+		return nil
+	}
+
 	if err := l.flushAllLocked(); err != nil {
 		return err
 	}
 	if a := l.activeLocked(); a != nil && a.fileSize != a.end {
 		l.mu.Unlock()
-		err := l.truncateToRecords(a, false) // if a crash undoes this, Open searches the zeros for records
+		err := l.truncateToRecords(a, withoutSync) // if a crash undoes this, Open searches the zeros for records
 		l.mu.Lock()
 		if err != nil {
 			l.poisonLocked(err)
@@ -386,29 +340,13 @@ func (l *Log) closeCleanlyLocked() error {
 
 	m := l.manifestLocked(l.segs)
 	m.clean = true
-	if err := l.replaceManifestLocked(m, 0); err != nil {
+	if err := l.replaceManifestLocked(m); err != nil {
 		return err
 	}
 	l.indexDue = true
 	l.saveIndexesLocked()
 	if a := l.activeLocked(); a != nil && a.indexSavedEnd < a.end {
 		l.saveIndexLocked(a)
-	}
-	return nil
-}
-
-// truncateToRecords shortens a segment's file to its records.
-func (l *Log) truncateToRecords(s *segment, sync bool) error {
-	f, err := l.flusher.files.pin(&s.file, 0)
-	if err != nil {
-		return err
-	}
-	defer l.flusher.files.unpin(&s.file)
-	if err := f.Truncate(s.end); err != nil || !sync {
-		return err
-	}
-	if err := f.Sync(); err != nil {
-		return &unsyncedError{err}
 	}
 	return nil
 }

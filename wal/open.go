@@ -1,7 +1,6 @@
 package wal
 
 import (
-	"encoding/binary"
 	"errors"
 	"fmt"
 	"io"
@@ -16,13 +15,6 @@ import (
 	"github.com/vivarium-go/vivarium/wal/vfs"
 )
 
-// Recovery must tell a torn tail, which it may drop, from corruption of synced records, which it must report. The
-// manifest says how far the log was durable, and so does each record's synced mark: the file offset that had been
-// synced when the record was written.
-//  1. Open checks each segment's header and size against the manifest.
-//  2. Unless the log was closed cleanly, it scans the last segment from the manifest's end to the first invalid record.
-//  3. It searches the rest of the file for valid headers. If one has a mark beyond that record, the log is corrupt.
-
 // Open opens the log in dir, or a new empty log if there is none. With NoLock a new log creates nothing before its
 // first record, and with ReadOnly the directory must exist. After a crash Open drops a torn tail and syncs the
 // remaining records. It returns ErrLocked, ErrCorrupt or an error of the file system. Apart from creating the directory
@@ -34,15 +26,7 @@ func Open(dir string, cfg Config) (*Log, error) {
 		return nil, err
 	}
 	if err := l.open(cfg.NoLock); err != nil {
-		for _, s := range l.segs {
-			l.flusher.files.closeForGood(&s.file)
-		}
-		if l.ownFlusher {
-			_ = l.flusher.Close() // never fails
-		}
-		if l.lock != nil {
-			_ = l.lock.Close() // the first error counts
-		}
+		_ = l.release(l.segs) // the first error counts
 		return nil, fmt.Errorf("wal: open %s: %w", dir, err)
 	}
 	l.progress = nil
@@ -104,7 +88,29 @@ func (l *Log) open(noLock bool) error {
 		return err
 	}
 
-	files := map[uint32]bool{} // segment files, true where the manifest names them
+	files := l.noteFiles(names)
+	if l.lastFileNum == math.MaxUint32 {
+		return &CorruptError{File: filepath.Join(l.dir, segName(l.lastFileNum)), Reason: "no file number is left above this one"}
+	}
+
+	m, err := l.recoverManifest(names)
+	if err != nil {
+		return err
+	}
+	if err := l.load(m, files); err != nil {
+		return err
+	}
+	l.disposeUnlistedFiles(files)
+	return nil
+}
+
+// segmentFiles holds the numbers of a directory's segment files. load sets the value to true for each file that the
+// manifest lists.
+type segmentFiles map[uint32]bool
+
+// noteFiles records the index files and the highest file number among names, and returns the segment files.
+func (l *Log) noteFiles(names []string) segmentFiles {
+	files := segmentFiles{}
 	for _, name := range names {
 		if num, ok := parseSegName(name); ok && num != 0 {
 			files[num] = false
@@ -116,48 +122,49 @@ func (l *Log) open(noLock bool) error {
 			l.indexFiles[num] = true
 		}
 	}
-	if l.lastFileNum == math.MaxUint32 {
-		return &CorruptError{File: filepath.Join(l.dir, segName(l.lastFileNum)), Reason: "no file number is left above this one"}
-	}
+	return files
+}
 
+// recoverManifest reads the manifest, and makes sure that it is durable. A log that never had one gets an empty one.
+func (l *Log) recoverManifest(names []string) (*manifest, error) {
 	m, err := l.readManifest()
 	if errors.Is(err, fs.ErrNotExist) {
-		err = l.checkOrphans(names)
-		m = &manifest{}
-	} else if err == nil {
-		// A manifest is written only into a durable directory.
-		l.hasDir, l.hasManifest = true, true
-		if !m.clean && !l.readOnly {
-			// The last process may have died before it made the manifest's name durable. A clean manifest needs no
-			// sync, since the previous one recovers the same records.
-			err = vfs.SyncName(l.fs, filepath.Join(l.dir, manifestName))
-		}
+		return &manifest{}, l.checkOrphans(names)
 	}
 	if err != nil {
-		return err
-	}
-	if err := l.load(m, files); err != nil {
-		return err
+		return nil, err
 	}
 
-	for _, name := range names {
-		num, ok := parseSegName(name)
-		switch {
-		case !ok || num == 0 || files[num]:
-		case l.spareFile == 0 && !l.inMemory:
-			// Whoever created it may have died before the name was durable, and the
-			// next manifest may name it.
-			l.spareFile, l.dirDirty = num, true
-		default:
-			l.filesToRemove = append(l.filesToRemove, num)
+	l.hasManifest = true
+	l.hasDir = true // a manifest is written only into a durable directory
+	if m.clean || l.readOnly {
+		return m, nil
+	}
+	// The last process may have died before it made the manifest's name durable. A clean manifest needs no
+	// sync, since the previous one recovers the same records.
+	return m, vfs.SyncName(l.fs, filepath.Join(l.dir, manifestName))
+}
+
+// disposeUnlistedFiles keeps one unlisted segment file for recycling. It schedules the others for removal, along with
+// their index files.
+func (l *Log) disposeUnlistedFiles(listed segmentFiles) {
+	for _, num := range slices.Sorted(maps.Keys(listed)) {
+		if listed[num] {
+			continue
 		}
+		if l.spareFile != 0 || l.inMemory {
+			l.filesToRemove = append(l.filesToRemove, num)
+			continue
+		}
+		l.spareFile = num
+		// The file's creator may have died before the name was durable, and the next manifest may list it.
+		l.dirDirty = true
 	}
 	for _, num := range slices.Sorted(maps.Keys(l.indexFiles)) {
-		if !files[num] {
+		if !listed[num] {
 			l.forgetIndexLocked(num) // left by a crash
 		}
 	}
-	return nil
 }
 
 func (l *Log) takeLock() error {
@@ -171,7 +178,7 @@ func (l *Log) takeLock() error {
 		return err
 	}
 
-	if !l.parentDurable { // whoever has prepared the parent answers for the modes
+	if !l.parentDurable { // a caller that has prepared the parent directory is responsible for permissions
 		if err := opendir.Check(l.fs, l.dir, isLogFile); err != nil {
 			return err
 		}
@@ -184,7 +191,8 @@ func (l *Log) takeLock() error {
 	if err != nil {
 		return err
 	}
-	l.lock, l.hasDir = lock, true
+	l.lock = lock
+	l.hasDir = true
 	return nil
 }
 
@@ -205,26 +213,25 @@ func (l *Log) readManifest() (*manifest, error) {
 }
 
 // load checks the segments that the manifest names and recovers the last one.
-func (l *Log) load(m *manifest, files map[uint32]bool) error {
+func (l *Log) load(m *manifest, files segmentFiles) error {
 	l.nextKey = m.nextKey
 	done := Progress{SegmentsTotal: len(m.entries)}
 	for i, e := range m.entries {
 		l.report(done)
 		done.Segments++
-		s := l.newSegment(e.fileNum, e.id, e.firstKey)
-		s.lastKey, s.end, s.syncedEnd, s.sealed = e.lastKey, e.end, e.end, e.sealed
-		s.firstAppend, s.lastAppend = e.firstAppend, e.lastAppend
-		s.index.indexedEnd = segHeaderBytes
+		s := l.listedSegment(e)
 		if _, ok := files[e.fileNum]; !ok {
 			return &CorruptError{File: s.file.name, Reason: "segment named in the manifest is missing"}
 		}
 		files[e.fileNum] = true
 		l.segs = append(l.segs, s)
-		if err := l.loadSegment(s, m.clean && i == len(m.entries)-1, done); err != nil {
+		closedCleanly := m.clean && i == len(m.entries)-1
+		if err := l.loadSegment(s, closedCleanly, done); err != nil {
 			return err
 		}
 		l.nextKey = s.lastKey + 1
-		l.syncedKey, l.hasSynced = s.lastKey, true
+		l.syncedKey = s.lastKey
+		l.hasSynced = true
 	}
 	l.report(done)
 	return nil
@@ -236,6 +243,8 @@ func (l *Log) report(p Progress) {
 	}
 }
 
+// loadSegment checks a segment's size and header against the manifest. It then recovers the tail of an active segment,
+// unless the log was closed cleanly and the file has not grown since.
 func (l *Log) loadSegment(s *segment, clean bool, done Progress) error {
 	f, err := l.flusher.files.pin(&s.file, 0)
 	if err != nil {
@@ -266,172 +275,12 @@ func (l *Log) loadSegment(s *segment, clean bool, done Progress) error {
 		return corrupt(0, fmt.Sprintf("this is segment %016x from key %d where the manifest names %016x from key %d", hdr.id, hdr.firstKey, s.id, s.firstKey))
 	}
 
-	s.fileSize, s.staleBytes.end = size, size
+	s.fileSize = size
+	s.staleBytes.end = size
 	if s.sealed || (clean && size == s.end) {
 		return nil
 	}
 	return l.recoverTail(s, f, done)
-}
-
-// recoverTail finds where the records of the last segment end. It scans from the offset up to which the manifest
-// declares the segment durable.
-func (l *Log) recoverTail(s *segment, f vfs.File, progress Progress) error {
-	// The last process may have died, or failed to sync, with bytes in the
-	// system's cache that the disk does not have: make them durable, and read
-	// what the disk has.
-	var dropCacheErr error // why the cache is still there
-	if !l.readOnly {
-		if err := f.Sync(); err != nil {
-			return err
-		}
-		if s.fileSize > s.end { // else all that the file holds was durable
-			dropCacheErr = dropCache(f)
-		}
-	}
-
-	size, err := f.Size()
-	if err != nil {
-		return err
-	}
-	if size < s.end {
-		return &CorruptError{File: s.file.name, Offset: size, Reason: fmt.Sprintf("segment ends here, but its records up to %d were durable", s.end)}
-	}
-
-	buf := scanBufs.Get().(*[]byte)
-	defer scanBufs.Put(buf)
-	w := fileWindow{f: f, end: size, buf: *buf}
-	t := tailScanner{off: s.end, last: s.lastKey, seed: s.crcSeed, index: s.index}
-	t.onProgress = l.tailProgress(progress, size-s.end)
-	if err := t.scan(&w); err != nil {
-		return err
-	}
-
-	// The remaining bytes may be torn, never written, or left from before the file was recycled.
-	mark, validEnd, err := t.searchHeaders(&w)
-	if err != nil {
-		return err
-	}
-	if mark > t.off {
-		return &CorruptError{
-			File: s.file.name, Offset: t.off,
-			Reason: fmt.Sprintf("no valid record here, but a later one says that all up to %d was durable", mark),
-		}
-	}
-
-	if t.off > s.end {
-		if dropCacheErr != nil {
-			l.warnOnce("wal: records were recovered through the system's cache, which could not be dropped; if a sync of them failed before, the disk may lack them",
-				"file", s.file.name, "err", dropCacheErr)
-		}
-		s.lastAppend = max(s.lastAppend, l.now())
-	}
-	s.lastKey = t.last
-	s.end = t.off
-	s.syncedEnd = t.off
-	s.fileSize = size
-	s.index = t.index
-	l.needsCleanClose = true
-	if validEnd > t.off {
-		// Overwriting the tear could make the old records after it valid again, so the segment is sealed.
-		s.sealed = true
-		l.manifestDirty = true
-		l.stats.TornBytes = validEnd - t.off
-		l.log.Info("wal: cut a torn tail, behind all that was known to be synced", "file", s.file.name, "offset", t.off, "bytes", l.stats.TornBytes)
-	}
-	return nil
-}
-
-// dropCache makes later reads come from the disk. After an error they may still come from the page cache.
-func dropCache(f vfs.File) error {
-	d, ok := f.(vfs.CacheDropper)
-	if !ok {
-		return errors.ErrUnsupported
-	}
-	return d.DropCache()
-}
-
-// progressBytes is how much Open reads between two calls of Config.Progress.
-const progressBytes = 64 << 20
-
-// tailProgress returns a function that counts the bytes read from the tail, and reports progress.
-func (l *Log) tailProgress(done Progress, total int64) func(n int64) {
-	if l.progress == nil || total == 0 {
-		return func(int64) {}
-	}
-	done.Segments--
-	done.BytesTotal = total
-	l.report(done)
-	reported := int64(0)
-	return func(n int64) {
-		done.Bytes += n
-		if done.Bytes-reported >= progressBytes {
-			reported = done.Bytes
-			l.report(done)
-		}
-	}
-}
-
-// tailScanner scans the records at the end of a segment, whose extent is unknown.
-type tailScanner struct {
-	off        int64
-	last       uint64
-	seed       uint32
-	index      sparseIndex
-	onProgress func(n int64) // is told of bytes as they are passed
-}
-
-// scan goes on from off as long as there are valid records.
-func (t *tailScanner) scan(w *fileWindow) error {
-	t.index.resumeAt(t.off)
-	for t.off+recHeaderBytes <= w.end {
-		b, err := w.bytesAt(t.off, recHeaderBytes)
-		if err != nil {
-			return err
-		}
-		h, ok := parseRecordHeader(b, t.seed, t.off)
-		inOrder := h.key > t.last && h.key <= KeyMax && h.syncedMark <= t.off
-		if !ok || !inOrder || t.off+h.size() > w.end {
-			return nil
-		}
-		if sum, err := w.checksum(initialCRC(t.seed, t.off), t.off+recHeaderBytes, t.off+h.size()); err != nil || sum != h.payloadCRC {
-			return err
-		}
-		if t.off-t.index.lastOff() >= indexStride {
-			t.index.entries = append(t.index.entries, indexEntry{h.key, t.off})
-		}
-		t.off += h.size()
-		t.onProgress(h.size())
-		t.last, t.index.indexedEnd = h.key, t.off
-	}
-	return nil
-}
-
-// searchHeaders looks for valid record headers at every aligned offset from t.off on. It returns their highest synced
-// mark, and the end of the last such record, or t.off if there is none. It ignores payloads, because a header's mark is
-// true even if its payload is torn.
-func (t *tailScanner) searchHeaders(w *fileWindow) (mark, end int64, err error) {
-	mark, end = 0, t.off
-	off := t.off
-	for off+recHeaderBytes <= w.end {
-		n := int(min(w.end-off, scanBufBytes))
-		b, err := w.bytesAt(off, n)
-		if err != nil {
-			return 0, 0, err
-		}
-		i := 0
-		for ; i+recHeaderBytes <= len(b); i += recAlign {
-			if binary.LittleEndian.Uint64(b[i:]) == 0 {
-				continue
-			}
-			if h, ok := parseRecordHeader(b[i:], t.seed, off+int64(i)); ok {
-				mark = max(mark, h.syncedMark)
-				end = max(end, min(off+int64(i)+h.size(), w.end))
-			}
-		}
-		off += int64(i)
-		t.onProgress(int64(i))
-	}
-	return mark, end, nil
 }
 
 // checkOrphans examines a directory without a manifest. It returns nil if a crash came before the first manifest, and a

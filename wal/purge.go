@@ -47,7 +47,11 @@ func (l *Log) Purge(age time.Duration) (left bool, err error) {
 	if err := l.usableLocked(); err != nil {
 		return false, err
 	}
-	err = l.purgeFilesLocked(l.spareFile != 0 && due(l.spareSince))
+	if l.spareFile != 0 && due(l.spareSince) {
+		l.filesToRemove = append(l.filesToRemove, l.spareFile)
+		l.spareFile = 0
+	}
+	err = l.purgeFilesLocked()
 	for _, s := range slices.Clone(l.segs) {
 		var failed error
 		hasDueBytes := func() bool { return !s.dropped && s.staleBytes.end > s.end && due(s.staleBytes.since) }
@@ -60,15 +64,10 @@ func (l *Log) Purge(age time.Duration) (left bool, err error) {
 	return l.spareFile != 0 || len(l.filesToRemove) > 0 || slices.ContainsFunc(l.segs, hasStaleBytes), err
 }
 
-// purgeFilesLocked removes the files of dropped segments. If spare is set, it also removes the file that is kept for
-// reuse. It releases the lock meanwhile.
-func (l *Log) purgeFilesLocked(spare bool) (err error) {
+// purgeFilesLocked removes l.filesToRemove, releasing the lock meanwhile. Files that it cannot remove stay in the list.
+func (l *Log) purgeFilesLocked() (err error) {
 	files := l.filesToRemove
 	l.filesToRemove = nil
-	if spare {
-		files = append(files, l.spareFile)
-		l.spareFile = 0
-	}
 
 	l.backgroundIO++
 	l.mu.Unlock()
@@ -83,10 +82,7 @@ func (l *Log) purgeFilesLocked(spare bool) (err error) {
 
 	l.mu.Lock()
 	l.filesToRemove = append(l.filesToRemove, files...)
-	l.backgroundIO--
-	if l.closed {
-		l.closeCond.Broadcast()
-	}
+	l.endBackgroundIOLocked()
 	return err
 }
 
@@ -106,11 +102,12 @@ func (l *Log) truncateStaleBytesLocked(s *segment) error {
 	l.mu.Unlock()
 	size, err := l.shorten(s)
 	l.mu.Lock()
-	if err == nil {
-		s.fileSize = size
-		s.staleBytes.end = min(size, s.staleBytes.end)
+	if err != nil {
+		return err
 	}
-	return err
+	s.fileSize = size
+	s.staleBytes.end = min(size, s.staleBytes.end)
+	return nil
 }
 
 // shorten cuts up to purgeStepBytes off a segment's file, behind its records, and returns the new size. The caller has

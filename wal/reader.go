@@ -13,6 +13,9 @@ import (
 // A Reader reads files without holding Log.mu, so a truncation or a replacement may change its segment at any time.
 // Every such change increments Log.generation. The Reader compares that counter before and after each read. If the
 // counter has changed, the Reader discards what it read, checks its position and tries again.
+//
+// The steps of a read therefore have three outcomes: success (true), failure (false and an error), and "the log has
+// changed, try again" (false and a nil error).
 
 // readBufBytes is how much a Reader reads at a time, unless a record is longer.
 const (
@@ -186,7 +189,8 @@ func (r *Reader) moveTo(s *segment, off int64) {
 	r.bufOffset = off
 	r.bufPos = 0
 	r.bufEnd = 0
-	r.visibleEnd, r.generation = s.end, r.l.generation.Load()
+	r.visibleEnd = s.end
+	r.generation = r.l.generation.Load()
 }
 
 // revalidateLocked adjusts the reader to what happened to its segment.
@@ -194,7 +198,7 @@ func (r *Reader) revalidateLocked() {
 	s := r.seg
 	at := r.fileOffset()
 	switch {
-	case s.dropped && s.droppedAtHead && at == s.end:
+	case s.dropped && s.droppedAtHead && at == s.end: // the reader has missed no record
 		r.seg = nil
 		r.fromKey = s.lastKey + 1
 	case s.replaced:
@@ -202,7 +206,8 @@ func (r *Reader) revalidateLocked() {
 	case s.dropped || at > s.end:
 		r.gone = true
 	default:
-		r.visibleEnd, r.generation = s.end, r.l.generation.Load()
+		r.visibleEnd = s.end
+		r.generation = r.l.generation.Load()
 		r.bufEnd = int(min(int64(r.bufEnd), r.visibleEnd-r.bufOffset))
 	}
 }
@@ -274,12 +279,7 @@ func (r *Reader) readAt(p []byte, off int64, need int) (got int, ok bool, err er
 	s.activeReads++
 	l.mu.Unlock()
 
-	f, err := l.flusher.files.pin(&s.file, 0)
-	if err == nil {
-		got, err = f.ReadAt(p, off)
-		r.sendable = sendfile.Of(f) != nil
-		l.flusher.files.unpin(&s.file)
-	}
+	got, err = r.readFile(p, off)
 
 	l.mu.Lock()
 	s.activeReads--
@@ -297,6 +297,18 @@ func (r *Reader) readAt(p []byte, off int64, need int) (got int, ok bool, err er
 		err = r.corrupt(at, errShort.Error())
 	}
 	return 0, false, err
+}
+
+// readFile does the I/O of readAt, and notes whether the file supports sendfile.
+func (r *Reader) readFile(p []byte, off int64) (int, error) {
+	files := &r.l.flusher.files
+	f, err := files.pin(&r.seg.file, 0)
+	if err != nil {
+		return 0, err
+	}
+	defer files.unpin(&r.seg.file)
+	r.sendable = sendfile.Of(f) != nil
+	return f.ReadAt(p, off)
 }
 
 // compact moves the unread bytes to the front of the buffer. It grows the buffer to hold n bytes or the read-ahead,
@@ -328,12 +340,13 @@ func (r *Reader) Wait(ctx context.Context) error {
 	l := r.l
 	for {
 		err := r.advanceToRecord()
-		if err != io.EOF {
-			if err == ErrClosed {
-				return err
-			}
-			return nil
+		if err == ErrClosed {
+			return err
 		}
+		if err != io.EOF {
+			return nil // Next will return the record or the error
+		}
+
 		l.mu.Lock()
 		if l.closed {
 			l.mu.Unlock()

@@ -43,6 +43,8 @@ func (r *Reader) AppendHead(dst []byte, bytesMax int) (out []byte, rest Extent, 
 	return out, rest, key, err
 }
 
+// appendNext implements AppendHead or, if rest is nil, AppendNext. It starts over if a truncation or a replacement
+// changes the log during the read.
 func (r *Reader) appendNext(dst []byte, bytesMax int, rest *Extent) (out []byte, key uint64, err error) {
 	defer r.releaseDrainedBuffer()
 	for {
@@ -52,21 +54,28 @@ func (r *Reader) appendNext(dst []byte, bytesMax int, rest *Extent) (out []byte,
 			}
 		}
 		h, ok, err := r.peekHeader()
-		if ok && h.len > bytesMax {
+		if err != nil {
+			return dst, 0, err
+		}
+		if !ok {
+			continue
+		}
+		if h.len > bytesMax {
 			return dst, 0, io.ErrShortBuffer
 		}
+
 		asExtent := rest != nil && r.sendable && h.len >= extentMin
-		if ok && asExtent {
+		if asExtent {
 			out, ok, err = r.appendPayloadHead(dst, &h, rest)
-		} else if ok {
+		} else {
 			out, ok, err = r.appendPayload(dst, &h)
+		}
+		if err != nil {
+			return dst, 0, err
 		}
 		if ok {
 			r.advancePast(&h)
 			return out, h.key, nil
-		}
-		if err != nil {
-			return dst, 0, err
 		}
 	}
 }

@@ -105,7 +105,7 @@ func (r *Reader) parseBack() (Record, bool, error) {
 		if ok, err := r.loadBack(at); !ok {
 			return Record{}, false, err
 		}
-		i = len(b.bounds) - 2
+		i = len(b.bounds) - 2 // the block's last record
 	}
 
 	off := b.bounds[i]
@@ -114,7 +114,7 @@ func (r *Reader) parseBack() (Record, bool, error) {
 	body := rec[recHeaderBytes:]
 	if !ok || !h.payloadOK(body, r.seg.crcSeed, off) {
 		b.seg = nil
-		return Record{}, false, r.corrupt(off, "record payload checksum mismatch")
+		return Record{}, false, r.corrupt(off, badPayload)
 	}
 	r.bufOffset = off
 	r.bufPos = 0
@@ -149,14 +149,7 @@ func (r *Reader) loadBack(at int64) (bool, error) {
 	l.mu.Unlock()
 
 	b.seg = nil
-	f, err := l.flusher.files.pin(&s.file, 0)
-	if err == nil {
-		if b.start, err = blockBefore(f, s, &x, at); err == nil {
-			b.buf = slices.Grow(b.buf[:0], int(at-b.start))[:at-b.start]
-			_, err = f.ReadAt(b.buf, b.start)
-		}
-		l.flusher.files.unpin(&s.file)
-	}
+	err := b.read(&l.flusher.files, s, &x, at)
 
 	l.mu.Lock()
 	s.activeReads--
@@ -174,18 +167,35 @@ func (r *Reader) loadBack(at int64) (bool, error) {
 	}
 	if off, ok := b.split(s.crcSeed); !ok {
 		l.mu.Lock()
-		again := l.distrustIndexLocked(s)
+		indexDiscarded := l.distrustIndexLocked(s)
 		l.mu.Unlock()
-		if again {
-			return false, nil
+		if indexDiscarded {
+			return false, nil // a wrong index may have misplaced the block, so Prev tries again
 		}
-		return false, r.corrupt(off, "record header checksum mismatch")
+		return false, r.corrupt(off, badHeader)
 	}
 	b.seg = s
 	return true, nil
 }
 
-// blockBefore returns where to begin reading the records that end at a file offset.
+// read fills b.buf with a block of the records that end at a file offset.
+func (b *backBlock) read(files *fileCache, s *segment, x *sparseIndex, at int64) error {
+	f, err := files.pin(&s.file, 0)
+	if err != nil {
+		return err
+	}
+	defer files.unpin(&s.file)
+	b.start, err = blockBefore(f, s, x, at)
+	if err != nil {
+		return err
+	}
+	b.buf = slices.Grow(b.buf[:0], int(at-b.start))[:at-b.start]
+	_, err = f.ReadAt(b.buf, b.start)
+	return err
+}
+
+// blockBefore returns the offset of the earliest indexed record within backBytes before at or, failing that, of the
+// nearest one before at. The segment's first record counts as indexed.
 func (x *sparseIndex) blockBefore(at int64) int64 {
 	i := sort.Search(len(x.entries), func(i int) bool { return x.entries[i].off >= at }) - 1
 	for i > 0 && at-x.entries[i].off < backBytes && at-x.entries[i-1].off <= backBytes {

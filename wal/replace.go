@@ -129,7 +129,8 @@ func (p *Replacement) add(r *Record) error {
 		}
 	}
 
-	s, at := p.segs[len(p.segs)-1], p.pos()
+	s := p.segs[len(p.segs)-1]
+	at := p.pos()
 	if at-s.index.lastOff() >= indexStride {
 		s.index.entries = append(s.index.entries, indexEntry{r.Key, at})
 	}
@@ -138,10 +139,11 @@ func (p *Replacement) add(r *Record) error {
 	putRecordHeader(p.buf[n:], s.crcSeed, at, r.Key, r.Payload, 0)
 	p.buf = append(p.buf, r.Payload...)
 	p.buf = append(p.buf, zeroPad[:padded(len(r.Payload))-len(r.Payload)]...)
-	s.lastKey, s.end = r.Key, p.pos()
+	s.lastKey = r.Key
+	s.end = p.pos()
 	s.index.indexedEnd = s.end
 	if len(p.buf) >= writeBufBytes {
-		return p.flush()
+		return p.writeBuffer()
 	}
 	return nil
 }
@@ -149,14 +151,15 @@ func (p *Replacement) add(r *Record) error {
 // roll ends the segment being written, and begins the next one in a new file. The manifest does not list that file
 // before Commit, so a crash only leaves an unused file.
 func (p *Replacement) roll(first uint64) error {
-	if err := p.flush(); err != nil {
+	if err := p.writeBuffer(); err != nil {
 		return err
 	}
 
 	l := p.l
 	l.mu.Lock()
 	l.lastFileNum++
-	num, hdr := l.lastFileNum, segHeader{id: l.newID(), firstKey: first, flags: segAfterManifest}
+	num := l.lastFileNum
+	hdr := segHeader{id: l.newID(), firstKey: first, flags: segAfterManifest}
 	l.mu.Unlock()
 	if n := len(p.segs); n > 0 {
 		hdr.prevID = p.segs[n-1].id
@@ -174,7 +177,6 @@ func (p *Replacement) roll(first uint64) error {
 		return err
 	}
 
-	s.pinned = true
 	s.sealed = true
 	p.rollNext = false
 	p.segs = append(p.segs, s)
@@ -183,8 +185,8 @@ func (p *Replacement) roll(first uint64) error {
 	return nil
 }
 
-// flush writes what was gathered.
-func (p *Replacement) flush() error {
+// writeBuffer writes the buffered bytes to the file.
+func (p *Replacement) writeBuffer() error {
 	if len(p.buf) == 0 {
 		return nil
 	}
@@ -194,11 +196,12 @@ func (p *Replacement) flush() error {
 			return err
 		})
 	})
-	if err == nil {
-		p.off += int64(len(p.buf))
-		p.buf = p.buf[:0]
+	if err != nil {
+		return err
 	}
-	return err
+	p.off += int64(len(p.buf))
+	p.buf = p.buf[:0]
+	return nil
 }
 
 // runBackgroundIO runs I/O on files that are not yet part of the log. Appends and flushes go on, but Close waits. An
@@ -216,10 +219,7 @@ func (p *Replacement) runBackgroundIO(do func() error) error {
 	l.mu.Unlock()
 	err := do()
 	l.mu.Lock()
-	l.backgroundIO--
-	if l.closed {
-		l.closeCond.Broadcast()
-	}
+	l.endBackgroundIOLocked()
 	if err != nil && !vfs.Exhausted(err) {
 		l.poisonLocked(err)
 		return l.poisonErr
@@ -236,11 +236,7 @@ func (p *Replacement) Commit() error {
 		return ErrClosed
 	}
 
-	err := p.flush()
-	for i := 0; err == nil && i < len(p.segs); i++ {
-		err = p.runBackgroundIO(func() error { return p.segs[i].file.f.Sync() }) // pinned, so it is open
-	}
-	if err != nil {
+	if err := p.syncFiles(); err != nil {
 		p.Abort()
 		return err
 	}
@@ -254,47 +250,74 @@ func (p *Replacement) Commit() error {
 	}
 	defer l.leaveExclusiveLocked()
 
-	// A manifest declares all its segments durable, so flush first.
-	err = l.flushAllLocked()
-	if err == nil {
-		err = p.commitLocked()
-	}
-	if err != nil {
+	if err := p.commitLocked(); err != nil {
 		p.abortLocked()
+		return err
 	}
-	return err
+	return nil
 }
 
+// syncFiles makes the contents of the new segments durable. Their files are pinned, and therefore open.
+func (p *Replacement) syncFiles() error {
+	if err := p.writeBuffer(); err != nil {
+		return err
+	}
+	for _, s := range p.segs {
+		if err := p.runBackgroundIO(s.file.f.Sync); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// findOldLocked returns the index in Log.segs of the first old segment. It returns false if a truncation has changed
+// the old segments, or has left the log's last record in them.
+func (p *Replacement) findOldLocked() (int, bool) {
+	segs := p.l.segs
+	first := slices.Index(segs, p.old[0].seg)
+	end := first + len(p.old)
+	becameTail := end == len(segs) && !p.includesTail
+	if first < 0 || end > len(segs) || becameTail {
+		return 0, false
+	}
+	for i, old := range p.old {
+		if s := segs[first+i]; s != old.seg || s.end != old.info.Bytes || s.dropping {
+			return 0, false
+		}
+	}
+	return first, true
+}
+
+// commitLocked swaps the segments, first in the manifest and then in memory. The caller has exclusive access.
 func (p *Replacement) commitLocked() error {
 	l := p.l
+	// A manifest declares all its segments durable, so flush first.
+	if err := l.flushAllLocked(); err != nil {
+		return err
+	}
 	if err := l.usableLocked(); err != nil {
 		return err
 	}
 
-	i := slices.Index(l.segs, p.old[0].seg)
 	n := len(p.old)
 	if last := p.old[n-1].info.Last; p.includesTail && p.nextKey != last+1 {
 		return fmt.Errorf("%w: the replacement lacks the log's last key, %d", ErrKeyOrder, last)
 	}
-	inRange := i+n < len(l.segs) || (p.includesTail && i+n == len(l.segs))
-	same := i >= 0 && inRange
-	for k := 0; same && k < n; k++ {
-		s := l.segs[i+k]
-		same = s == p.old[k].seg && s.end == p.old[k].info.Bytes && !s.dropping
-	}
-	if !same {
+	i, ok := p.findOldLocked()
+	if !ok {
 		return fmt.Errorf("%w: the segments to be replaced were truncated meanwhile", ErrGone)
 	}
 
 	for _, s := range p.segs {
 		s.syncedEnd = s.end
 		s.fileSize = s.end
-		s.firstAppend, s.lastAppend = p.oldSegmentOf(s.firstKey).FirstAppend, p.oldSegmentOf(s.lastKey).LastAppend
+		s.firstAppend = p.oldSegmentOf(s.firstKey).FirstAppend
+		s.lastAppend = p.oldSegmentOf(s.lastKey).LastAppend
 	}
 	segs := slices.Concat(l.segs[:i], p.segs, l.segs[i+n:])
 	l.needsCleanClose = true
 	l.dirDirty = true
-	if err := l.replaceManifestLocked(l.manifestLocked(segs), 0); err != nil {
+	if err := l.replaceManifestLocked(l.manifestLocked(segs)); err != nil {
 		return err
 	}
 
@@ -305,7 +328,6 @@ func (p *Replacement) commitLocked() error {
 	l.segs = segs
 	l.dropSegmentsLocked(old)
 	for _, s := range p.segs {
-		s.pinned = false
 		l.flusher.files.unpin(&s.file)
 	}
 
@@ -356,8 +378,5 @@ func (p *Replacement) abortLocked() {
 	}
 
 	l.mu.Lock()
-	l.backgroundIO--
-	if l.closed {
-		l.closeCond.Broadcast()
-	}
+	l.endBackgroundIOLocked()
 }

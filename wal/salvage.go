@@ -2,18 +2,13 @@ package wal
 
 import (
 	"cmp"
-	"encoding/binary"
 	"errors"
 	"fmt"
-	"hash/crc32"
 	"io"
-	"io/fs"
 	"os"
 	"path/filepath"
 	"slices"
-	"time"
 
-	"github.com/vivarium-go/vivarium/internal/base/crcfix"
 	"github.com/vivarium-go/vivarium/internal/base/litter"
 	"github.com/vivarium-go/vivarium/internal/base/syserr"
 	"github.com/vivarium-go/vivarium/wal/vfs"
@@ -52,17 +47,25 @@ type Salvaged struct {
 // A record's checksums cover its position and its segment's random id, so no part of a payload is taken for a record.
 // The errors are those of [Check]. A nil fsys means vfs.OS.
 func Salvage(fsys vfs.FS, dir string, whole func(Record) error, lost func(Loss) error) (Salvaged, error) {
-	s, err := openSalvage(fsys, dir, vfs.LockShared)
-	if err == nil {
-		defer s.close()
-		s.onRecord = whole
-		s.onLoss = lost
-		for i := 0; i < len(s.segments) && err == nil; i++ {
-			err = s.scan(&s.segments[i])
-		}
-	}
+	result, err := runSalvage(fsys, dir, whole, lost)
 	if err != nil {
 		return Salvaged{}, fmt.Errorf("wal: salvage %s: %w", dir, err)
+	}
+	return result, nil
+}
+
+func runSalvage(fsys vfs.FS, dir string, whole func(Record) error, lost func(Loss) error) (Salvaged, error) {
+	s, err := openSalvage(fsys, dir, vfs.LockShared)
+	if err != nil {
+		return Salvaged{}, err
+	}
+	defer s.close()
+	s.onRecord = whole
+	s.onLoss = lost
+	for i := range s.segments {
+		if err := s.scan(&s.segments[i]); err != nil {
+			return Salvaged{}, err
+		}
 	}
 	return Salvaged{Next: max(s.manifestNextKey, s.minNextKey), Findings: s.report.Findings, Guessed: s.manifestGuessed}, nil
 }
@@ -119,113 +122,6 @@ func (s *salvage) close() {
 }
 
 func (s *salvage) path(name string) string { return filepath.Join(s.dir, name) }
-
-// findSegments takes the segments from the manifest or, if that is lost, from their own headers.
-func (s *salvage) findSegments() error {
-	b, err := s.readStart(manifestName, manifestBytesMax)
-	if err != nil && !errors.Is(err, fs.ErrNotExist) {
-		return err
-	}
-	missing := err != nil
-
-	m, err := parseManifest(b)
-	if err != nil && len(b) >= manifestHeaderBytes+4 {
-		body := b[:len(b)-4]
-		stored := binary.LittleEndian.Uint32(b[len(b)-4:])
-		sum := crc32.Checksum(body, castagnoli)
-		if sum == stored && binary.LittleEndian.Uint16(b[4:]) != formatVersion {
-			return err // a later release wrote it
-		}
-		if crcfix.Mend(body, sum, stored) {
-			if m, err = parseManifest(binary.LittleEndian.AppendUint32(body, crc32.Checksum(body, castagnoli))); err == nil {
-				s.report.add(Corrupt, manifestName, 0, "one byte is wrong")
-			}
-		}
-	}
-	if err != nil {
-		return s.guessSegments(missing)
-	}
-
-	s.manifestNextKey = m.nextKey
-	for _, e := range m.entries {
-		s.segments = append(s.segments, salvageSegment{manifestEntry: e})
-	}
-	return nil
-}
-
-// guessSegments orders all segment files by their first keys. A file that awaited recycling may overlap the others.
-// That is harmless, because scan skips keys that it has already passed.
-func (s *salvage) guessSegments(manifestMissing bool) error {
-	headers := map[uint32]segHeader{}
-	endByID := map[uint64]int64{} // where each segment ends, as the header of its successor says
-	severity := Corrupt
-	now := time.Now().UnixMilli()
-	if manifestMissing && s.neverHadManifest() {
-		severity = Torn
-	}
-
-	for _, name := range s.fileNames {
-		num, ok := parseSegName(name)
-		if !ok || num == 0 {
-			continue
-		}
-		b, err := s.readStart(name, segHeaderBytes+recHeaderBytes)
-		if err != nil {
-			return err
-		}
-		b = append(b, make([]byte, segHeaderBytes+recHeaderBytes-len(b))...)
-		h, headerIntact := correctSegHeader(b)
-		if first, ok := parseRecordHeader(b[segHeaderBytes:], seedOf(h.id), segHeaderBytes); ok {
-			h.firstKey = first.key
-		} else if !headerIntact {
-			s.report.add(severity, name, 0, "the segment's id is lost with its header and the manifest")
-			continue
-		}
-		if end, known := endByID[h.prevID]; headerIntact && (!known || h.prevEnd < end) { // a truncation only shortens
-			endByID[h.prevID] = h.prevEnd
-		}
-		headers[num] = h
-		s.segments = append(s.segments, salvageSegment{manifestEntry: manifestEntry{fileNum: num, id: h.id, firstKey: h.firstKey, firstAppend: now, lastAppend: now}})
-	}
-
-	s.segments = slices.DeleteFunc(s.segments, func(p salvageSegment) bool { // it followed records that were truncated
-		h := headers[p.fileNum]
-		end, known := endByID[h.prevID]
-		return known && h.prevID != 0 && h.prevEnd > end
-	})
-	slices.SortFunc(s.segments, func(a, b salvageSegment) int {
-		return cmp.Or(cmp.Compare(a.firstKey, b.firstKey), cmp.Compare(b.fileNum, a.fileNum))
-	})
-	for i := range s.segments {
-		p := &s.segments[i]
-		p.end, p.sealed = endByID[p.id]
-		p.gapBefore = i > 0 && headers[p.fileNum].prevID != s.segments[i-1].id
-	}
-
-	if s.manifestGuessed = !manifestMissing || len(s.segments) > 0; s.manifestGuessed {
-		s.report.add(severity, manifestName, 0, "it is lost")
-	}
-	return nil
-}
-
-// neverHadManifest reports whether Open accepts the directory without a manifest. It does so if the log crashed before
-// its first manifest was written.
-func (s *salvage) neverHadManifest() bool {
-	l, err := Open(s.dir, Config{FS: s.fs, NoLock: true, ReadOnly: true})
-	return err == nil && l.Close() == nil
-}
-
-// correctSegHeader decodes a segment's header, and reports whether it is whole or could be corrected. If not, it
-// returns the id that stands there, which the first record may confirm.
-func correctSegHeader(b []byte) (segHeader, bool) {
-	body := slices.Clone(b[:segHeaderBytes-4])
-	if crcfix.Mend(body, crc32.Checksum(body, castagnoli), binary.LittleEndian.Uint32(b[len(body):])) {
-		if h, err := parseSegHeader(binary.LittleEndian.AppendUint32(body, crc32.Checksum(body, castagnoli))); err == nil {
-			return h, true
-		}
-	}
-	return segHeader{id: binary.LittleEndian.Uint64(b[8:])}, false
-}
 
 // open opens a file for reading, and returns its size.
 func (s *salvage) open(name string) (vfs.File, int64, error) {

@@ -60,7 +60,7 @@ func repair(dir string, cfg RepairConfig) error {
 	}
 	defer s.close()
 
-	r := &repairer{salvage: s, cfg: cfg}
+	r := &repairer{salvage: s, cfg: cfg, put: cfg.Put}
 	for _, name := range s.fileNames {
 		if num, ok := parseSegName(name); ok {
 			r.lastFile = max(r.lastFile, num)
@@ -70,20 +70,20 @@ func repair(dir string, cfg RepairConfig) error {
 		r.lastFile = max(r.lastFile, p.fileNum)
 	}
 
-	put := cfg.Put
-	for i := range s.segments {
-		n := len(put)
+	for i, seg := range s.segments {
+		puts := len(r.put) // how many of the added records belong before the next segment
 		if i+1 < len(s.segments) {
-			n = sort.Search(n, func(j int) bool { return put[j].Key >= s.segments[i+1].firstKey })
+			puts = sort.Search(puts, func(j int) bool { return r.put[j].Key >= s.segments[i+1].firstKey })
 		}
-		if put, err = r.repairSegment(s.segments[i], put, n); err != nil {
+		if err := r.repairSegment(seg, puts); err != nil {
 			return err
 		}
 	}
 
-	now := time.Now().UnixMilli()
-	if len(put) > 0 {
-		if _, err := r.rewrite(salvageSegment{manifestEntry: manifestEntry{firstAppend: now, lastAppend: now}}, put, len(put)); err != nil {
+	if len(r.put) > 0 { // the log has no segment that could take them
+		now := time.Now().UnixMilli()
+		empty := salvageSegment{manifestEntry: manifestEntry{firstAppend: now, lastAppend: now}}
+		if err := r.rewrite(empty, len(r.put)); err != nil {
 			return err
 		}
 	}
@@ -94,78 +94,63 @@ func repair(dir string, cfg RepairConfig) error {
 type repairer struct {
 	*salvage
 	cfg      RepairConfig
-	lastFile uint32
+	put      []Record        // the records of cfg.Put that are not written yet
+	lastFile uint32          // the highest file number in use
 	entries  []manifestEntry // of the new manifest
 	replaced []uint32        // file numbers of the segments that were rewritten
 }
 
 func (r *repairer) keeps(key uint64) bool { return r.cfg.Keep == nil || r.cfg.Keep(key) }
 
-// repairSegment keeps a segment's file if nothing in it changes, and else rewrites it with the first n of put. It
-// returns the rest of put.
-func (r *repairer) repairSegment(p salvageSegment, put []Record, n int) ([]Record, error) {
+// repairSegment keeps a segment's file if nothing in it changes, and else rewrites it. puts is how many records of
+// r.put belong in the segment.
+func (r *repairer) repairSegment(seg salvageSegment, puts int) error {
 	minKeyBefore := r.minNextKey
 	findings := len(r.report.Findings)
-	changed := n > 0
+	changed := puts > 0
 	records := 0
-	seen := p
+	scanned := seg // the scan corrects end and lastKey in this copy
 	r.onRecord = func(rec Record) error {
-		firstLost := records == 0 && rec.Key != p.firstKey
-		overlapsPut := len(put) > 0 && put[0].Key <= rec.Key
+		firstLost := records == 0 && rec.Key != seg.firstKey
+		overlapsPut := len(r.put) > 0 && r.put[0].Key <= rec.Key
 		changed = changed || !r.keeps(rec.Key)
 		changed = changed || firstLost || overlapsPut
-		seen.lastKey = rec.Key
+		scanned.lastKey = rec.Key
 		records++
 		return nil
 	}
-	if err := r.scan(&seen); err != nil {
-		return nil, err
+	if err := r.scan(&scanned); err != nil {
+		return err
 	}
 
-	damaged := slices.ContainsFunc(r.report.Findings[findings:], func(f Finding) bool { return f.File == segName(p.fileNum) })
+	damaged := slices.ContainsFunc(r.report.Findings[findings:], func(f Finding) bool { return f.File == segName(seg.fileNum) })
 	if changed || damaged || records == 0 {
 		r.minNextKey = minKeyBefore // rewrite scans the segment again
-		r.replaced = append(r.replaced, p.fileNum)
-		return r.rewrite(p, put, n)
+		r.replaced = append(r.replaced, seg.fileNum)
+		return r.rewrite(seg, puts)
 	}
 
-	seen.sealed = true
-	r.entries = append(r.entries, seen.manifestEntry)
-	if p.sealed && !r.manifestGuessed {
-		return put, nil
+	scanned.sealed = true
+	r.entries = append(r.entries, scanned.manifestEntry)
+	if seg.sealed && !r.manifestGuessed {
+		return nil
 	}
-	return put, syncSegment(r.fs, r.path(segName(p.fileNum))) // the manifest is about to call it durable
+	return syncSegment(r.fs, r.path(segName(seg.fileNum))) // the manifest is about to call it durable
 }
 
-// rewrite writes a new segment with the records of p that stay, and with the first n of put and any others that lie
-// between those records. If p.fileNum is 0, only records of put are written.
-func (r *repairer) rewrite(p salvageSegment, put []Record, n int) ([]Record, error) {
+// rewrite writes what merge yields to a new segment file, and adds that to the new manifest unless it is empty.
+func (r *repairer) rewrite(seg salvageSegment, puts int) error {
 	if r.lastFile >= math.MaxUint32-1 {
-		return nil, errors.New("no file number is left")
+		return errors.New("no file number is left")
 	}
 
 	r.lastFile++
-	w := segmentWriter{entry: manifestEntry{fileNum: r.lastFile, id: randomID(), sealed: true, firstAppend: p.firstAppend, lastAppend: p.lastAppend}}
+	w := segmentWriter{entry: manifestEntry{fileNum: r.lastFile, id: randomID(), sealed: true, firstAppend: seg.firstAppend, lastAppend: seg.lastAppend}}
 	name := r.path(segName(r.lastFile))
-	done := 0
 	err := vfs.ReplaceFile(r.fs, name, func(f vfs.File) error {
 		w.out = bufio.NewWriterSize(io.NewOffsetWriter(f, 0), scanBufBytes)
-		r.onRecord = func(rec Record) error {
-			for ; done < len(put) && put[done].Key <= rec.Key; done++ {
-				w.add(put[done])
-			}
-			if r.keeps(rec.Key) && (done == 0 || put[done-1].Key != rec.Key) {
-				w.add(rec)
-			}
-			return nil
-		}
-		if p.fileNum != 0 {
-			if err := r.scan(&p); err != nil {
-				return err
-			}
-		}
-		for ; done < n; done++ {
-			w.add(put[done])
+		if err := r.merge(&w, seg, puts); err != nil {
+			return err
 		}
 		return w.out.Flush()
 	})
@@ -173,16 +158,42 @@ func (r *repairer) rewrite(p salvageSegment, put []Record, n int) ([]Record, err
 	switch {
 	case err != nil:
 		_ = r.fs.Remove(name + ".tmp") // it may have filled the disk
-		return nil, err
+		return err
 	case w.entry.end == 0:
-		return put[done:], r.fs.Remove(name)
+		return r.fs.Remove(name)
 	}
 	r.entries = append(r.entries, w.entry)
 	r.minNextKey = max(r.minNextKey, w.entry.lastKey+1)
-	return put[done:], nil
+	return nil
 }
 
-// segmentWriter writes a segment from its start. Its out keeps the first error.
+// merge writes the kept records of seg and records of r.put in key order. It consumes at least puts records of r.put,
+// and more if they lie between the records of seg. If seg.fileNum is 0, there is no old file to read.
+func (r *repairer) merge(w *segmentWriter, seg salvageSegment, puts int) error {
+	done := 0
+	r.onRecord = func(rec Record) error {
+		for ; done < len(r.put) && r.put[done].Key <= rec.Key; done++ {
+			w.add(r.put[done])
+		}
+		overwritten := done > 0 && r.put[done-1].Key == rec.Key
+		if r.keeps(rec.Key) && !overwritten {
+			w.add(rec)
+		}
+		return nil
+	}
+	if seg.fileNum != 0 {
+		if err := r.scan(&seg); err != nil {
+			return err
+		}
+	}
+	for ; done < puts; done++ {
+		w.add(r.put[done])
+	}
+	r.put = r.put[done:]
+	return nil
+}
+
+// segmentWriter writes a segment from its start. It ignores write errors, because out.Flush returns the first one.
 type segmentWriter struct {
 	out   *bufio.Writer
 	entry manifestEntry
@@ -201,7 +212,8 @@ func (w *segmentWriter) add(rec Record) {
 	for _, b := range [][]byte{header[:], rec.Payload, zeroPad[:padded(len(rec.Payload))-len(rec.Payload)]} {
 		_, _ = w.out.Write(b)
 	}
-	e.lastKey, e.end = rec.Key, e.end+recordBytes(len(rec.Payload))
+	e.lastKey = rec.Key
+	e.end += recordBytes(len(rec.Payload))
 }
 
 // commit sets the replaced files aside, switches to the new manifest, and removes what that does not name.
@@ -237,19 +249,24 @@ func (r *repairer) commit() error {
 
 // obsolete reports whether a file is a segment that was replaced or left out, or an index that is of no use.
 func (r *repairer) obsolete(name string) bool {
-	num, segment := parseSegName(name)
-	if !segment {
-		var index bool
-		if num, index = parseIndexName(name); !index {
-			return false
-		}
+	if num, ok := parseSegName(name); ok {
+		superseded := r.manifestGuessed || slices.Contains(r.replaced, num)
+		return superseded && r.entryOf(num) == nil
 	}
+	if num, ok := parseIndexName(name); ok {
+		entry := r.entryOf(num)
+		return entry == nil || r.indexDamaged(entry)
+	}
+	return false
+}
+
+// entryOf returns the new manifest's entry for a file number, or nil.
+func (r *repairer) entryOf(num uint32) *manifestEntry {
 	at := slices.IndexFunc(r.entries, func(e manifestEntry) bool { return e.fileNum == num })
-	if segment || at < 0 {
-		superseded := !segment || r.manifestGuessed || slices.Contains(r.replaced, num)
-		return at < 0 && superseded
+	if at < 0 {
+		return nil
 	}
-	return r.indexDamaged(&r.entries[at])
+	return &r.entries[at]
 }
 
 func (r *repairer) setAside(name string) error {

@@ -44,7 +44,7 @@ func (s *salvage) scan(p *salvageSegment) error {
 	}
 	defer f.Close()
 
-	k.w = (fileWindow{f: f, end: size, buf: s.buf})
+	k.w = fileWindow{f: f, end: size, buf: s.buf}
 	if p.sealed {
 		k.w.end = min(size, p.end)
 	}
@@ -68,9 +68,10 @@ func (s *salvage) indexDamaged(e *manifestEntry) bool {
 		return false
 	}
 	b, err := s.readStart(indexName(e.fileNum), indexBytesMax)
-	if err == nil {
-		_, err = decodeIndex(b, e.id)
+	if err != nil {
+		return true
 	}
+	_, err = decodeIndex(b, e.id)
 	return err != nil
 }
 
@@ -81,11 +82,12 @@ func (k *segmentScan) scanRecords() error {
 		if err != nil {
 			return err
 		}
-		if at < 0 {
+		if at == noRecord {
 			break
 		}
 		if at > off {
-			if err := errors.Join(k.addFinding(off, false, "no record begins here"), k.reportLoss(Loss{First: k.minNextKey, Last: k.minNextKey})); err != nil {
+			loss := Loss{First: k.minNextKey, Last: k.minNextKey}
+			if err := errors.Join(k.addFinding(off, Torn, "no record begins here"), k.reportLoss(loss)); err != nil {
 				return err
 			}
 		}
@@ -103,7 +105,10 @@ func (k *segmentScan) scanRecords() error {
 	return nil
 }
 
-// find returns the offset of the first record from off on that has a valid header and fits into the file, or -1. A
+// noRecord is the offset that find returns if no record is left.
+const noRecord = -1
+
+// find returns the offset of the first record from off on that has a valid header and fits into the file. A
 // record is expected at off, so find corrects one wrong byte in the header there. The scan can then skip that record's
 // payload instead of searching it.
 func (k *segmentScan) find(off int64) (int64, recHeader, error) {
@@ -117,19 +122,21 @@ func (k *segmentScan) find(off int64) (int64, recHeader, error) {
 		if mended {
 			h, ok = correctRecordHeader(b, k.seed, at)
 		}
+		if !ok || h.key > KeyMax || h.syncedMark > at {
+			continue
+		}
+
+		fits := at+h.size() <= k.w.end
 		switch {
-		case !ok || h.key > KeyMax || h.syncedMark > at:
-		case at+h.size() > k.w.end:
-			if !mended {
-				return -1, h, nil // the file ends within its payload
-			}
-		case mended:
-			return at, h, k.addFinding(at, true, "one byte of a record's header is wrong")
-		default:
+		case fits && mended:
+			return at, h, k.addFinding(at, Corrupt, "one byte of a record's header is wrong")
+		case fits:
 			return at, h, nil
+		case !mended: // a corrected length may be wrong, but this one shows that the file ends within the payload
+			return noRecord, h, nil
 		}
 	}
-	return -1, recHeader{}, nil
+	return noRecord, recHeader{}, nil
 }
 
 func correctRecordHeader(damaged []byte, seed uint32, off int64) (recHeader, bool) {
@@ -160,18 +167,20 @@ func (k *segmentScan) reportRecord(off int64, h recHeader) error {
 	}
 	loss := Loss{First: h.key, Last: h.key, Payload: b[:h.len:h.len]}
 	likely := slices.Clone(b)
-	flipped := false
+	severity := Torn
 	if crcfix.Mend(likely, sum, h.payloadCRC) {
 		loss.Likely = likely[:h.len]
 		for i := range b { // a zero byte may be a torn write and not corruption
-			flipped = flipped || (b[i] != likely[i] && b[i] != 0)
+			if b[i] != likely[i] && b[i] != 0 {
+				severity = Corrupt
+			}
 		}
 	}
-	return errors.Join(k.addFinding(off, flipped, "record payload checksum mismatch"), k.reportLoss(loss))
+	return errors.Join(k.addFinding(off, severity, badPayload), k.reportLoss(loss))
 }
 
-// addFinding reports damage at off. flipped says that the damage is a single wrong byte.
-func (k *segmentScan) addFinding(off int64, flipped bool, text string) error {
+// addFinding reports damage at off. It raises the severity to Corrupt if the bytes there are known to have been synced.
+func (k *segmentScan) addFinding(off int64, severity Severity, text string) error {
 	if off >= k.durableEnd && !k.marksSearched {
 		w := fileWindow{f: k.w.f, end: k.w.end, buf: make([]byte, scanBufBytes)} // the caller still needs the buffer
 		t := tailScanner{off: off, seed: k.seed, onProgress: func(int64) {}}
@@ -183,8 +192,7 @@ func (k *segmentScan) addFinding(off int64, flipped bool, text string) error {
 		k.marksSearched = true
 	}
 
-	severity := Torn
-	if flipped || off < k.durableEnd {
+	if off < k.durableEnd {
 		severity = Corrupt
 	}
 	k.report.add(severity, segName(k.seg.fileNum), off, "%s", text)

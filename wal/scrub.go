@@ -22,11 +22,12 @@ import (
 func (l *Log) Scrub(from uint64, bytesMax int) (next uint64, verified int64, err error) {
 	r := l.NewReader(from)
 	defer r.Close()
-	if err := r.advanceToRecord(); err == io.EOF {
+	switch err := r.advanceToRecord(); {
+	case err == io.EOF:
 		return from, 0, cmp.Or(l.repairManifest(), io.EOF)
-	} else if errors.Is(err, ErrGone) { // truncated during the search
+	case errors.Is(err, ErrGone): // truncated during the search
 		return from, 0, nil
-	} else if err != nil {
+	case err != nil:
 		return from, 0, err
 	}
 
@@ -56,14 +57,11 @@ func (f uncachedFile) ReadAt(p []byte, off int64) (int, error) { return f.direct
 // where that ends.
 func (r *Reader) scrub(bytesMax int64) (last uint64, end int64, err error) {
 	s := r.seg
-	corrupt := func(off int64, reason string) error {
-		return &CorruptError{File: s.file.name, Offset: off, Reason: reason}
-	}
-
 	f, err := r.l.fs.OpenFile(s.file.name, os.O_RDONLY, 0)
 	if errors.Is(err, fs.ErrNotExist) {
-		return 0, 0, corrupt(0, "segment is missing")
-	} else if err != nil {
+		return 0, 0, s.corruptAt(0, "segment is missing")
+	}
+	if err != nil {
 		return 0, 0, err
 	}
 	defer f.Close()
@@ -75,60 +73,61 @@ func (r *Reader) scrub(bytesMax int64) (last uint64, end int64, err error) {
 		w.f = uncachedFile{f, uncached.Reader(file)}
 	}
 
-	reason, err := segmentHeaderFault(&w, s)
-	if reason == "" && err == nil {
-		w.end, end = r.visibleEnd, r.bufOffset
-	}
-	for reason == "" && err == nil && end < min(r.visibleEnd, r.bufOffset+bytesMax) {
-		var h recHeader
-		if h, reason, err = verifyRecord(&w, s.crcSeed, end); reason == "" && err == nil {
-			last, end = h.key, end+h.size()
-		}
+	if err := verifySegmentHeader(&w, s); err != nil {
+		return 0, 0, err
 	}
 
-	if errors.Is(err, errShort) {
-		reason = err.Error()
+	w.end = r.visibleEnd
+	end = r.bufOffset
+	for end < min(r.visibleEnd, r.bufOffset+bytesMax) {
+		h, err := verifyRecord(&w, s, end)
+		if err != nil {
+			return 0, 0, err
+		}
+		last = h.key
+		end += h.size()
 	}
-	if reason != "" {
-		err = corrupt(end, reason)
-	}
-	return last, end, err
+	return last, end, nil
 }
 
-// segmentHeaderFault says what is wrong with the header of a segment's file.
-func segmentHeaderFault(w *fileWindow, s *segment) (reason string, err error) {
+// verifySegmentHeader checks that a file begins with an intact header of s.
+func verifySegmentHeader(w *fileWindow, s *segment) error {
 	b, err := w.bytesAt(0, segHeaderBytes)
 	if err != nil {
-		return "", err
+		return corruptIfShort(err, s, 0)
 	}
 	h, err := parseSegHeader(b)
 	switch {
 	case err != nil:
-		return err.Error(), nil
+		return s.corruptAt(0, err.Error())
 	case h.id != s.id:
-		return "the file is another segment", nil
+		return s.corruptAt(0, "the file is another segment")
 	}
-	return "", nil
+	return nil
 }
 
-// verifyRecord verifies the record at off; reason says what is wrong with it.
-func verifyRecord(w *fileWindow, seed uint32, off int64) (h recHeader, reason string, err error) {
+// verifyRecord checks both checksums of the record at off, and returns its header.
+func verifyRecord(w *fileWindow, s *segment, off int64) (recHeader, error) {
 	b, err := w.bytesAt(off, recHeaderBytes)
 	if err != nil {
-		return h, "", err
+		return recHeader{}, corruptIfShort(err, s, off)
 	}
-	h, ok := parseRecordHeader(b, seed, off)
+	h, ok := parseRecordHeader(b, s.crcSeed, off)
 	switch {
 	case !ok:
-		return h, badHeader, nil
+		return h, s.corruptAt(off, badHeader)
 	case off+h.size() > w.end:
-		return h, beyondEnd, nil
+		return h, s.corruptAt(off, beyondEnd)
 	}
 
-	if b, err = w.bytesAt(off+recHeaderBytes, int(h.size())-recHeaderBytes); err == nil && !h.payloadOK(b, seed, off) {
-		reason = badPayload
+	payload, err := w.bytesAt(off+recHeaderBytes, padded(h.len))
+	if err != nil {
+		return h, corruptIfShort(err, s, off)
 	}
-	return h, reason, err
+	if !h.payloadOK(payload, s.crcSeed, off) {
+		return h, s.corruptAt(off, badPayload)
+	}
+	return h, nil
 }
 
 // repairManifest writes the manifest anew if it is damaged or missing.
@@ -146,15 +145,10 @@ func (l *Log) repairManifest() error {
 	}
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	for l.exclusive && !l.closed {
-		l.writeCond.Wait()
-	}
-
+	l.waitWhileExclusiveLocked()
 	if err := l.usableLocked(); err != nil {
-		return cmp.Or(err, damage)
+		return err
 	}
 	l.log.Warn("wal: writing a damaged manifest anew", "err", damage)
-	l.manifestDirty = true
-	l.changeCount++
-	return l.waitDurableLocked(l.changeCount)
+	return l.flushManifestLocked()
 }

@@ -98,7 +98,7 @@ func search(f vfs.File, s *segment, x sparseIndex, end int64, key uint64) (p sea
 		hi = min(hi, x.entries[i].off)
 	}
 	if x.denseStart <= lo.off && hi <= x.indexedEnd {
-		hi = lo.off // the index has no gap here: what makes it wide is one long record
+		hi = lo.off // skip bisecting: the index is complete here, so only a long record can make the range wide
 	}
 
 	buf := scanBufs.Get().(*[]byte)
@@ -115,7 +115,7 @@ func search(f vfs.File, s *segment, x sparseIndex, end int64, key uint64) (p sea
 		}
 		h, ok := parseRecordHeader(b, s.crcSeed, off)
 		if !ok {
-			return p, &CorruptError{File: s.file.name, Offset: off, Reason: "record header checksum mismatch"}
+			return p, s.corruptAt(off, badHeader)
 		}
 		if off == lo.off && h.key != lo.key {
 			return p, &CorruptError{File: s.file.name, Offset: off, Reason: fmt.Sprintf("the record here has key %d, not %d", h.key, lo.key)}
@@ -159,9 +159,9 @@ func (w *fileWindow) findRecord(seed uint32, from, to int64) (e indexEntry, ok b
 		if err != nil {
 			return e, false, err
 		}
-		h, n := findHeader(b, seed, off)
+		h, n, found := findHeader(b, seed, off)
 		off += int64(n)
-		if h.len < 0 {
+		if !found {
 			continue
 		}
 		if ok, err := w.isRecord(seed, off+h.size()); ok || err != nil {
@@ -173,15 +173,14 @@ func (w *fileWindow) findRecord(seed uint32, from, to int64) (e indexEntry, ok b
 }
 
 // findHeader returns the first valid header in b, which was read at off, and its index in b. If there is none, the
-// header has length -1, and the index is where the search should resume.
-func findHeader(b []byte, seed uint32, off int64) (recHeader, int) {
-	i := 0
+// index is where the search should resume.
+func findHeader(b []byte, seed uint32, off int64) (h recHeader, i int, found bool) {
 	for ; i+recHeaderBytes <= len(b); i += recAlign {
 		if h, ok := parseRecordHeader(b[i:], seed, off+int64(i)); ok {
-			return h, i
+			return h, i, true
 		}
 	}
-	return recHeader{len: -1}, i
+	return recHeader{}, i, false
 }
 
 // isRecord reports whether a record begins at off, or the segment ends there.
@@ -199,7 +198,7 @@ func (w *fileWindow) isRecord(seed uint32, off int64) (bool, error) {
 
 func corruptIfShort(err error, s *segment, off int64) error {
 	if err == errShort {
-		return &CorruptError{File: s.file.name, Offset: off, Reason: err.Error()}
+		return s.corruptAt(off, err.Error())
 	}
 	return err
 }

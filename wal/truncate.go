@@ -34,49 +34,70 @@ func (l *Log) TruncateAfter(key uint64) error {
 		return err
 	}
 
-	keep := sort.Search(len(l.segs), func(i int) bool { return l.segs[i].firstKey > key })
-	m := l.manifestLocked(l.segs[:keep])
-	m.nextKey = min(l.nextKey, key+1)
-	var cut *segment
-	if keep > 0 {
-		if s := l.segs[keep-1]; s.lastKey > key {
-			cut = s
-			p, err := l.locateLocked(s, key+1)
-			if err != nil {
-				return err
-			}
-			e := &m.entries[keep-1]
-			e.lastKey = p.prevKey
-			e.end = p.off
-		}
-		m.entries[keep-1].sealed = true
-		m.nextKey = m.entries[keep-1].lastKey + 1
-	}
-
-	l.needsCleanClose = true
-	if err := l.replaceManifestLocked(m, 0); err != nil {
+	m, err := l.manifestUpToLocked(key)
+	if err != nil {
 		return err
 	}
+	l.needsCleanClose = true
+	if err := l.replaceManifestLocked(m); err != nil {
+		return err
+	}
+	l.applyTruncationLocked(m)
+	return nil
+}
 
+// manifestUpToLocked returns the manifest of the log without the records above key, and with its last segment sealed.
+// The caller has exclusive access.
+func (l *Log) manifestUpToLocked(key uint64) (*manifest, error) {
+	keep := sort.Search(len(l.segs), func(i int) bool { return l.segs[i].firstKey > key })
+	m := l.manifestLocked(l.segs[:keep])
+	if keep == 0 {
+		m.nextKey = min(l.nextKey, key+1)
+		return m, nil
+	}
+
+	last := &m.entries[keep-1]
+	if last.lastKey > key {
+		firstRemoved, err := l.locateLocked(l.segs[keep-1], key+1)
+		if err != nil {
+			return nil, err
+		}
+		last.lastKey = firstRemoved.prevKey
+		last.end = firstRemoved.off
+	}
+	last.sealed = true
+	m.nextKey = last.lastKey + 1
+	return m, nil
+}
+
+// applyTruncationLocked makes the log's state and files match the manifest that TruncateAfter has written.
+func (l *Log) applyTruncationLocked(m *manifest) {
+	keep := len(m.entries)
 	l.dropSegmentsLocked(l.segs[keep:])
 	l.segs = append([]*segment(nil), l.segs[:keep]...)
 	l.nextKey = m.nextKey
 	l.hasSynced = keep > 0
-	l.syncedKey = 0
-	if keep > 0 {
-		e := m.entries[keep-1]
-		s := l.segs[keep-1]
-		s.noteStaleBytesLocked(l.now())
-		s.lastKey, s.end, s.syncedEnd, s.sealed = e.lastKey, e.end, e.end, true
-		s.index.truncate(s.end)
-		l.syncedKey = s.lastKey
+	if keep == 0 {
+		l.syncedKey = 0
+		l.removeDroppedFilesLocked()
+		return
 	}
 
+	e := m.entries[keep-1]
+	s := l.segs[keep-1]
+	shortened := e.lastKey < s.lastKey
+	s.noteStaleBytesLocked(l.now())
+	s.lastKey = e.lastKey
+	s.end = e.end
+	s.syncedEnd = e.end
+	s.sealed = true
+	s.index.truncate(s.end)
+	l.syncedKey = s.lastKey
+
 	l.removeDroppedFilesLocked()
-	if cut != nil && !cut.sentByKernel {
-		l.trimFileLocked(cut)
+	if shortened && !s.sentByKernel { // after sendfile, a socket may still refer to the file's pages
+		l.trimFileLocked(s)
 	}
-	return nil
 }
 
 // TruncateBefore removes the leading segments whose keys are all below key. It keeps the segment of the last record, so
@@ -84,10 +105,7 @@ func (l *Log) TruncateAfter(key uint64) error {
 func (l *Log) TruncateBefore(key uint64) error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	for l.exclusive && !l.closed {
-		l.writeCond.Wait()
-	}
-
+	l.waitWhileExclusiveLocked()
 	if err := l.usableLocked(); err != nil {
 		return err
 	}
@@ -100,10 +118,8 @@ func (l *Log) TruncateBefore(key uint64) error {
 	if n == 0 {
 		return nil
 	}
-	l.manifestDirty = true
 	l.needsCleanClose = true
-	l.changeCount++
-	return l.waitDurableLocked(l.changeCount)
+	return l.flushManifestLocked()
 }
 
 // Reset removes all records and sets Next. The change is durable on return. After a crash the log is either unchanged
@@ -123,7 +139,7 @@ func (l *Log) Reset(next uint64) error {
 	}
 
 	l.needsCleanClose = true
-	if err := l.replaceManifestLocked(&manifest{nextKey: next}, 0); err != nil {
+	if err := l.replaceManifestLocked(&manifest{nextKey: next}); err != nil {
 		return err
 	}
 

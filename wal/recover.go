@@ -1,0 +1,182 @@
+package wal
+
+import (
+	"encoding/binary"
+	"errors"
+	"fmt"
+
+	"github.com/vivarium-go/vivarium/wal/vfs"
+)
+
+// Recovery must tell a torn tail, which it may drop, from corruption of synced records, which it must report. The
+// manifest says how far the log was durable, and so does each record's synced mark: the file offset that had been
+// synced when the record was written.
+//  1. Open checks each segment's header and size against the manifest.
+//  2. Unless the log was closed cleanly, it scans the last segment from the manifest's end to the first invalid record.
+//  3. It searches the rest of the file for valid headers. If one has a mark beyond that record, the log is corrupt.
+
+// recoverTail finds where the records of the last segment end. It scans from the offset up to which the manifest
+// declares the segment durable.
+func (l *Log) recoverTail(s *segment, f vfs.File, progress Progress) error {
+	// The last process may have died, or failed to sync, with bytes in the
+	// system's cache that the disk does not have: make them durable, and read
+	// what the disk has.
+	var dropCacheErr error // why the cache is still there
+	if !l.readOnly {
+		if err := f.Sync(); err != nil {
+			return err
+		}
+		if s.fileSize > s.end { // else all that the file holds was durable
+			dropCacheErr = dropCache(f)
+		}
+	}
+
+	size, err := f.Size()
+	if err != nil {
+		return err
+	}
+	if size < s.end {
+		return &CorruptError{File: s.file.name, Offset: size, Reason: fmt.Sprintf("segment ends here, but its records up to %d were durable", s.end)}
+	}
+
+	buf := scanBufs.Get().(*[]byte)
+	defer scanBufs.Put(buf)
+	w := fileWindow{f: f, end: size, buf: *buf}
+	t := tailScanner{off: s.end, last: s.lastKey, seed: s.crcSeed, index: s.index}
+	t.onProgress = l.tailProgress(progress, size-s.end)
+	if err := t.scan(&w); err != nil {
+		return err
+	}
+
+	// The remaining bytes may be torn, never written, or left from before the file was recycled.
+	mark, validEnd, err := t.searchHeaders(&w)
+	if err != nil {
+		return err
+	}
+	if mark > t.off {
+		return &CorruptError{
+			File: s.file.name, Offset: t.off,
+			Reason: fmt.Sprintf("no valid record here, but a later one says that all up to %d was durable", mark),
+		}
+	}
+
+	if t.off > s.end {
+		if dropCacheErr != nil {
+			l.warnOnce("wal: records were recovered through the system's cache, which could not be dropped; if a sync of them failed before, the disk may lack them",
+				"file", s.file.name, "err", dropCacheErr)
+		}
+		s.lastAppend = max(s.lastAppend, l.now())
+	}
+	s.lastKey = t.last
+	s.end = t.off
+	s.syncedEnd = t.off
+	s.fileSize = size
+	s.index = t.index
+	l.needsCleanClose = true
+	if validEnd > t.off {
+		// Overwriting the tear could make the old records after it valid again, so the segment is sealed.
+		s.sealed = true
+		l.manifestDirty = true
+		l.stats.TornBytes = validEnd - t.off
+		l.log.Info("wal: cut a torn tail, behind all that was known to be synced", "file", s.file.name, "offset", t.off, "bytes", l.stats.TornBytes)
+	}
+	return nil
+}
+
+// dropCache makes later reads come from the disk. After an error they may still come from the page cache.
+func dropCache(f vfs.File) error {
+	d, ok := f.(vfs.CacheDropper)
+	if !ok {
+		return errors.ErrUnsupported
+	}
+	return d.DropCache()
+}
+
+// progressBytes is how much Open reads between two calls of Config.Progress.
+const progressBytes = 64 << 20
+
+// tailProgress returns a function that counts the bytes read from the tail, and reports progress.
+func (l *Log) tailProgress(done Progress, total int64) func(n int64) {
+	if l.progress == nil || total == 0 {
+		return func(int64) {}
+	}
+	done.Segments--
+	done.BytesTotal = total
+	l.report(done)
+	reported := int64(0)
+	return func(n int64) {
+		done.Bytes += n
+		if done.Bytes-reported >= progressBytes {
+			reported = done.Bytes
+			l.report(done)
+		}
+	}
+}
+
+// tailScanner scans the records at the end of a segment, whose extent is unknown.
+type tailScanner struct {
+	off        int64  // where the valid records found so far end
+	last       uint64 // key of the last of those records
+	seed       uint32
+	index      sparseIndex
+	onProgress func(n int64) // is told of bytes as they are passed
+}
+
+// scan goes on from off as long as there are valid records.
+func (t *tailScanner) scan(w *fileWindow) error {
+	t.index.resumeAt(t.off)
+	for t.off+recHeaderBytes <= w.end {
+		b, err := w.bytesAt(t.off, recHeaderBytes)
+		if err != nil {
+			return err
+		}
+		h, ok := parseRecordHeader(b, t.seed, t.off)
+		inOrder := h.key > t.last && h.key <= KeyMax && h.syncedMark <= t.off
+		if !ok || !inOrder || t.off+h.size() > w.end {
+			return nil
+		}
+		sum, err := w.checksum(initialCRC(t.seed, t.off), t.off+recHeaderBytes, t.off+h.size())
+		if err != nil {
+			return err
+		}
+		if sum != h.payloadCRC {
+			return nil
+		}
+		if t.off-t.index.lastOff() >= indexStride {
+			t.index.entries = append(t.index.entries, indexEntry{h.key, t.off})
+		}
+		t.off += h.size()
+		t.onProgress(h.size())
+		t.last = h.key
+		t.index.indexedEnd = t.off
+	}
+	return nil
+}
+
+// searchHeaders looks for valid record headers at every aligned offset from t.off on. It returns their highest synced
+// mark, and the end of the last such record, or t.off if there is none. It ignores payloads, because a header's mark is
+// true even if its payload is torn.
+func (t *tailScanner) searchHeaders(w *fileWindow) (mark, end int64, err error) {
+	mark, end = 0, t.off
+	off := t.off
+	for off+recHeaderBytes <= w.end {
+		n := int(min(w.end-off, scanBufBytes))
+		b, err := w.bytesAt(off, n)
+		if err != nil {
+			return 0, 0, err
+		}
+		i := 0
+		for ; i+recHeaderBytes <= len(b); i += recAlign {
+			if binary.LittleEndian.Uint64(b[i:]) == 0 {
+				continue
+			}
+			if h, ok := parseRecordHeader(b[i:], t.seed, off+int64(i)); ok {
+				mark = max(mark, h.syncedMark)
+				end = max(end, min(off+int64(i)+h.size(), w.end))
+			}
+		}
+		off += int64(i)
+		t.onProgress(int64(i))
+	}
+	return mark, end, nil
+}

@@ -1,0 +1,122 @@
+package wal
+
+import (
+	"github.com/vivarium-go/vivarium/internal/base/invariant"
+	"github.com/vivarium-go/vivarium/internal/base/syserr"
+	"github.com/vivarium-go/vivarium/wal/vfs"
+)
+
+// Overwriting a file is cheaper than extending it, so appends write zeros ahead of their records. There are two
+// strategies, of which planZerosLocked chooses at most one for each append:
+//
+//   - preallocate makes small, frequent syncs cheaper. It extends the file after the records, by a step that doubles,
+//     so that most syncs need not store a new file size.
+//   - zeroAhead makes writes cheaper in a log that is seldom or never synced. Before a write past the end of the file,
+//     it extends the file to the next multiple of a step. The kernel caches that one large write contiguously, and
+//     writes into the range cost half as much as many small writes that each extend the file.
+
+// Constants of preallocate.
+const (
+	preallocMin     = 64 << 10  // a segment's first step, unless Roll has lowered it
+	preallocPage    = 4 << 10   // the least to which Roll lowers the first step
+	preallocDefault = 4 << 20   // the largest step, unless Config.PreallocateBytes is set
+	preallocUpTo    = 256 << 10 // the sync of a larger append would gain nothing
+	// The disk writes each preallocated byte twice: as a zero, then as a record. That costs more than it saves while
+	// syncs carry more than bulkSyncBytes, averaged over about syncsAveraged syncs.
+	bulkSyncBytes = 96 << 10
+	syncsAveraged = 8
+)
+
+// Constants of zeroAhead. Larger steps would make small writes cost more.
+const (
+	aheadMin      = 64 << 10 // no zeros before this file offset
+	aheadStep     = 64 << 10
+	aheadStepLong = 256 << 10
+	aheadLong     = 32 << 10 // writes of this length or more take the long step
+)
+
+var zeros [aheadStepLong]byte
+
+// zeroPlan says which zeros accompany an append. With the zero value there are none.
+type zeroPlan struct {
+	preallocate bool
+	aheadLimit  int64 // file offset up to which zeroAhead may write
+}
+
+// planZerosLocked chooses the strategy for an append of so many records, with payloadBytes in all.
+func (l *Log) planZerosLocked(payloadBytes, records int) zeroPlan {
+	if l.preallocStepMax <= 0 {
+		return zeroPlan{}
+	}
+	if smallSyncs := l.syncRequested && l.averageSyncBytes <= bulkSyncBytes; smallSyncs {
+		// A larger append would use up the next step at once.
+		payloadMax := min(max(l.writer.pos, preallocMin/2), preallocUpTo)
+		return zeroPlan{preallocate: int64(payloadBytes) <= payloadMax}
+	}
+
+	smallWrites := payloadBytes < aheadLong
+	if !l.syncRequested {
+		smallWrites = payloadBytes/aheadStepLong < records // the average record is shorter than the long step
+	}
+	if !smallWrites {
+		return zeroPlan{}
+	}
+	return zeroPlan{aheadLimit: l.segmentBytes}
+}
+
+// preallocate writes zeros after the records if they have reached the end of the file.
+func (l *Log) preallocate(w *writer) error {
+	s := w.seg
+	if w.pos < s.fileSize || w.pos >= l.segmentBytes || s.noZerosAhead {
+		return nil
+	}
+	invariant.Check(s.fileSize == w.pos, "wal: records end at %d, zeros would begin at %d", w.pos, s.fileSize)
+	step := min(max(w.pos, l.preallocStepMin), l.preallocStepMax)
+	end := min(w.pos+step, l.segmentBytes)
+	if r, ok := w.f.(vfs.Reserver); ok {
+		_ = r.Reserve(end - s.fileSize) // the writes below report a full disk
+	}
+	return w.zero(end, aheadStep)
+}
+
+// zeroAhead extends the file with zeros before a write of n bytes, where that pays.
+func (w *writer) zeroAhead(n int) error {
+	end := w.bufOff + int64(n)
+	pays := end > w.seg.fileSize && end < w.zeros.aheadLimit && w.bufOff >= aheadMin
+	if !pays || w.seg.noZerosAhead {
+		return nil
+	}
+	step := int64(aheadStep)
+	if n >= aheadLong {
+		step = aheadStepLong
+	}
+	return w.zero(min((end+step-1)/step*step, w.zeros.aheadLimit), step)
+}
+
+// zero fills the file with zeros from its current end up to end, in writes that end at multiples of step.
+func (w *writer) zero(end, step int64) error {
+	s := w.seg
+	for s.fileSize < end {
+		n := min(end-s.fileSize, step-s.fileSize%step)
+		if _, err := w.f.WriteAt(zeros[:n], s.fileSize); err != nil {
+			return w.giveUpZeros(err)
+		}
+		s.fileSize += n
+	}
+	return nil
+}
+
+// giveUpZeros releases the preallocated zeros, which are only an optimization, when there is no space for more. The
+// records may still fit.
+func (w *writer) giveUpZeros(cause error) error {
+	if !vfs.Exhausted(cause) && !syserr.TooLarge.Has(cause) {
+		return cause
+	}
+	w.zerosErr = cause
+	w.seg.noZerosAhead = true
+	if err := w.f.Truncate(w.bufOff); err != nil {
+		return nil // the zeros only waste space
+	}
+	w.seg.fileSize = w.bufOff
+	return nil
+}
