@@ -41,6 +41,8 @@ func (l *Log) appendLocked(recs []Record, keys keySource) error {
 		}
 		l.writeCond.Wait()
 	}
+	defer l.writeCond.Signal() // waiting appends wake one at a time, so even a refused append must wake the next
+
 	if err := l.usableLocked(); err != nil {
 		return err
 	}
@@ -89,7 +91,6 @@ func (l *Log) appendLocked(recs []Record, keys keySource) error {
 	}
 	w.end()
 	l.writing = false
-	l.writeCond.Signal()
 	if l.exclusive {
 		l.idleCond.Broadcast()
 	}

@@ -1,7 +1,9 @@
 package wal
 
 import (
+	"errors"
 	"testing"
+	"testing/synctest"
 
 	"github.com/stretchr/testify/require"
 
@@ -40,4 +42,27 @@ func TestMutexIsFreeDuringIO(t *testing.T) {
 	require.NoError(t, err)
 	require.NoError(t, l.Reset(100))
 	require.NoError(t, l.Close())
+}
+
+func TestRefusedAppendWakesTheNext(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		disk := vfs.NewMem()
+		l, err := Open("log", Config{FS: disk})
+		require.NoError(t, err)
+		defer l.Close()
+
+		disk.Hang()
+		var errs [3]error
+		for i, key := range []uint64{1, 1, 2} {
+			errs[i] = errors.New("the append has not returned")
+			go func() { errs[i] = l.Append(Record{Key: key}) }()
+			synctest.Wait()
+		}
+		disk.Resume()
+		synctest.Wait()
+
+		require.NoError(t, errs[0])
+		require.ErrorIs(t, errs[1], ErrKeyOrder)
+		require.NoError(t, errs[2])
+	})
 }
