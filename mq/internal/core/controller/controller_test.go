@@ -12,7 +12,7 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
 )
 
-// reigning returns a controller that acts over topics of 10 partitions with 3 replicas on 3 brokers.
+// acting returns a controller that acts over topics of 10 partitions with 3 replicas on 3 brokers.
 func acting(topics int) *Controller {
 	c := New(Config{Broker: 1, Rand: rand.New(rand.NewPCG(1, 1))})
 	for b := range int32(3) {
@@ -281,4 +281,14 @@ func TestCreationBehindADeletion(t *testing.T) {
 	require.Len(t, replies, 1)
 	require.Equal(t, kerr.None, replies[0].Code)
 	require.True(t, c.topics["topic-0"].exists)
+}
+
+func TestTopicWithoutReplicasCannotGrow(t *testing.T) {
+	c := acting(0)
+	c.Put(Node{Path: zklayout.TopicPath("t"), Data: []byte(`{"version":1,"partitions":{"0":[]}}`), Mzxid: 3})
+	carryOut(c)
+	c.CreatePartitions(1, "t", 2, nil, false)
+	rd, _ := c.Ready()
+	require.Len(t, rd.Replies, 1)
+	require.Equal(t, kerr.InvalidReplicationFactor, rd.Replies[0].Code)
 }

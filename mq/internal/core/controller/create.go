@@ -199,10 +199,13 @@ func (c *Controller) grownAssignment(t *topic, total int, assignment [][]int32) 
 		return slices.Concat(have, assignment), code, text
 	}
 
-	// As in Kafka, the round robin continues from the broker with which partition 0 began.
-	start := max(0, slices.IndexFunc(c.availableBrokers(), func(b int32) bool { return b >= have[0][0] }))
-	more := c.placeReplicas(placement.Spec{Partitions: total - len(have), Replicas: rf, Start: start, First: len(have)})
-	if rf < 1 || more == nil {
+	var more [][]int32
+	if rf > 0 { // a tool may have written a partition without replicas
+		// As in Kafka, the round robin continues from the broker with which partition 0 began.
+		start := max(0, slices.IndexFunc(c.availableBrokers(), func(b int32) bool { return b >= have[0][0] }))
+		more = c.placeReplicas(placement.Spec{Partitions: total - len(have), Replicas: rf, Start: start, First: len(have)})
+	}
+	if more == nil {
 		return nil, kerr.InvalidReplicationFactor, fmt.Sprintf("topic %q has replication factor %d; %d brokers are there", t.name, rf, len(c.availableBrokers()))
 	}
 	return slices.Concat(have, more), kerr.None, ""
