@@ -4,6 +4,7 @@ import (
 	"context"
 	"crypto/tls"
 	"fmt"
+	"log"
 	"os"
 
 	"github.com/vivarium-go/vivarium/internal/testtools/testcert"
@@ -90,4 +91,17 @@ func ExampleStartNode_closed() {
 	_, _, err = session.Get(ctx, "/config/users/shop")
 	fmt.Println(err)
 	// Output: zk: get /config/users/shop: not authorized
+}
+
+func ExampleLoadConfig() {
+	file, err := mq.LoadConfig("testdata/server.properties")
+	if err != nil {
+		log.Fatal(err)
+	}
+	cfg, err := file.BrokerConfig() // for mq.StartBroker
+	if err != nil {
+		log.Fatal(err)
+	}
+	fmt.Println(cfg.BrokerID, cfg.Listeners[0].Advertised, cfg.LogRetention)
+	// Output: 1 kafka1.example.com:9092 168h0m0s
 }

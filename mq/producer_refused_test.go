@@ -2,14 +2,24 @@ package mq
 
 import (
 	"context"
+	"encoding/binary"
 	"fmt"
+	"hash/crc32"
 	"math/rand/v2"
 	"strings"
 	"testing"
 	"time"
 
+	"github.com/klauspost/compress/s2"
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/vivarium-go/vivarium/internal/testtools/testlog"
+	"github.com/vivarium-go/vivarium/mq/internal/client/transport"
+	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/batch"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/codec"
+	"github.com/vivarium-go/vivarium/zk"
 )
 
 // TestProducerDivides has a broker that rejects batches above 1,000 bytes. Batches are split until it accepts them,
@@ -233,4 +243,181 @@ func TestProducerBadRecords(t *testing.T) {
 			require.Zero(t, p.buffered.used.Load())
 		})
 	}
+}
+
+// batchOf returns a batch of one record with that value, whose records section is what compress makes of it.
+func batchOf(c batch.Codec, value []byte, compress func([]byte) []byte) []byte {
+	r := kmsg.Record{Value: value}
+	r.Length = int32(len(r.AppendTo(nil)) - 1)
+	rb := kmsg.RecordBatch{
+		Magic: 2, Attributes: int16(c), FirstTimestamp: -1, MaxTimestamp: -1, ProducerID: -1, ProducerEpoch: -1, FirstSequence: -1,
+		NumRecords: 1, Records: compress(r.AppendTo(nil)),
+	}
+	b := rb.AppendTo(nil)
+	binary.BigEndian.PutUint32(b[8:], uint32(len(b)-12))
+	binary.BigEndian.PutUint32(b[17:], crc32.Checksum(b[21:], crc32.MakeTable(crc32.Castagnoli)))
+	return b
+}
+
+// produceRaw sends one request with the batch for each of the first partitions of topic "t", and counts the responses
+// by their codes.
+func produceRaw(ctx context.Context, t *testing.T, client *Client, b []byte, partitions int32) map[Error]int {
+	req := &kmsg.ProduceRequest{Version: 9, Acks: -1, TimeoutMillis: 5000, Topics: []kmsg.ProduceRequestTopic{{Topic: "t"}}}
+	for i := range partitions {
+		req.Topics[0].Partitions = append(req.Topics[0].Partitions, kmsg.ProduceRequestTopicPartition{Partition: i, Records: b})
+	}
+	resp, err := client.cluster.Request(ctx, 1, transport.QuickClass, req, 0)
+	require.NoError(t, err)
+	codes := make(map[Error]int)
+	for _, p := range resp.(*kmsg.ProduceResponse).Topics[0].Partitions {
+		codes[Error(p.ErrorCode)]++
+	}
+	return codes
+}
+
+func TestOnlyPortableBatchesAreProduced(t *testing.T) {
+	withClient(t, ClusterConfig{Brokers: 1, Servers: 1}, func(ctx context.Context, t *testing.T, _ *Cluster, client *Client) {
+		require.NoError(t, client.CreateTopic(ctx, TopicSpec{Name: "t"}))
+		require.NoError(t, firstSend(ctx, client, "", "t"))
+		value := make([]byte, 10_000)
+		snappy := batchOf(batch.Snappy, value, func(b []byte) []byte { return s2.EncodeSnappy(nil, b) })
+		require.Equal(t, map[Error]int{0: 1}, produceRaw(ctx, t, client, snappy, 1))
+		extended := batchOf(batch.Snappy, value, func(b []byte) []byte { return s2.Encode(nil, b) })
+		require.Equal(t, map[Error]int{ErrInvalidRecord: 1}, produceRaw(ctx, t, client, extended, 1))
+	})
+}
+
+// The batches of a request share a budget, and what lies beyond it is refused with an error that producers retry.
+func TestRequestBudget(t *testing.T) {
+	bomb := batchOf(batch.Zstd, make([]byte, 50<<20), func(b []byte) []byte {
+		z, err := codec.Compress(nil, b, batch.Zstd, 1)
+		require.NoError(t, err)
+		return z
+	})
+	withClient(t, ClusterConfig{Brokers: 1, Servers: 1}, func(ctx context.Context, t *testing.T, _ *Cluster, client *Client) {
+		require.NoError(t, client.CreateTopic(ctx, TopicSpec{Name: "t", Partitions: 100}))
+		require.NoError(t, firstSend(ctx, client, "", "t"))
+		require.Equal(t, map[Error]int{0: 3, ErrRequestTimedOut: 97}, produceRaw(ctx, t, client, bomb, 100))
+		require.True(t, ErrRequestTimedOut.Retriable())
+		require.Equal(t, map[Error]int{0: 1}, produceRaw(ctx, t, client, bomb, 1), "the next request has its own budget")
+	})
+}
+
+func TestProducerOutlivesAClusterInMemory(t *testing.T) {
+	inBubble(t, 10*time.Minute, func(ctx context.Context, t *testing.T) {
+		network := zk.NewMemoryNetwork()
+		var log testlog.Buffer
+		start := func() (*Cluster, *Client, *Producer) {
+			cluster := startTestCluster(ctx, t, ClusterConfig{Brokers: 1, Servers: 1, Network: network})
+			client, err := Connect(ctx, ClientConfig{Seeds: cluster.Addrs(), Network: network, Logger: log.Logger()})
+			require.NoError(t, err)
+			t.Cleanup(func() { _ = client.Close() })
+			require.NoError(t, client.CreateTopic(ctx, TopicSpec{Name: "t", Partitions: 1}))
+			p, err := client.NewProducer(ProducerConfig{})
+			require.NoError(t, err)
+			return cluster, client, p
+		}
+		send := func(p *Producer) int64 {
+			r := &Record{Topic: "t"}
+			require.NoError(t, p.SendSync(ctx, r))
+			return r.Offset
+		}
+		idOf := func(p *Producer) int64 {
+			pp := (*p.topics.Load().Get("t").partitions.Load())[0]
+			pp.mu.Lock()
+			defer pp.mu.Unlock()
+			return pp.pid
+		}
+		first, old, survivor := start()
+		transactional, err := old.NewProducer(ProducerConfig{TransactionalID: "x"})
+		require.NoError(t, err)
+		transact := func() error {
+			return transactional.Transact(ctx, func(tx *Transaction) error { return tx.Send(&Record{Topic: "t"}) })
+		}
+		require.NoError(t, transact())
+		send(survivor)
+		oldID := idOf(survivor)
+		require.NoError(t, first.Close())
+
+		_, client, newcomer := start()
+		send(newcomer)
+		send(newcomer)
+		require.EqualValues(t, 2, send(survivor))
+		require.EqualValues(t, 3, send(survivor))
+		require.NotEqual(t, oldID, idOf(survivor))
+		require.Greater(t, max(idOf(newcomer)-oldID, oldID-idOf(newcomer)), int64(1000), "other clients keep their ids")
+		require.Equal(t, 1, log.Count("another cluster than before"))
+
+		if transact() != nil { // its coordinator does not know it
+			require.NoError(t, transact())
+		}
+		ends, err := client.ListOffsets(ctx, "t", OffsetLatest)
+		require.NoError(t, err)
+		require.Greater(t, ends[0].Offset, int64(4))
+	})
+}
+
+// A repair that cuts ZooKeeper's log, and a restore, take the record of the last block back, or lose it.
+func TestProducerIDsAreNewAfterALossInZooKeeper(t *testing.T) {
+	withClient(t, ClusterConfig{Brokers: 1, Servers: 1}, func(ctx context.Context, t *testing.T, c *Cluster, client *Client) {
+		znodes, err := c.Ensemble().Connect(ctx)
+		require.NoError(t, err)
+		defer znodes.Close()
+		given := map[int64]bool{}
+		takeBlock := func() {
+			for range 1000 {
+				id, err := client.NewProducerID(ctx)
+				require.NoError(t, err)
+				require.False(t, given[id], "id %d is given out twice", id)
+				given[id] = true
+			}
+		}
+		takeBlock()
+		earlier, _, err := znodes.Get(ctx, zklayout.ProducerIDPath)
+		require.NoError(t, err)
+		takeBlock()
+
+		_, err = znodes.Set(ctx, zklayout.ProducerIDPath, earlier, zk.AnyVersion)
+		require.NoError(t, err)
+		takeBlock()
+		require.NoError(t, znodes.Delete(ctx, zklayout.ProducerIDPath, zk.AnyVersion))
+		takeBlock()
+	})
+}
+
+// The caller may reuse its buffers once Send has returned, also if the batch has to be divided later.
+func TestDividedBatchHasWhatWasSent(t *testing.T) {
+	bubble(t, func(t *testing.T) {
+		f := newFakeCluster(t, 1)
+		f.topic("t", 1)
+		f.hook = func(_ int32, req kmsg.Request) fakeAction {
+			if r, ok := req.(*kmsg.ProduceRequest); ok {
+				records, err := DecodeBatch(r.Topics[0].Partitions[0].Records, 1<<20)
+				if err != nil || len(records) > 30 {
+					return fakeAction{code: ErrMessageTooLarge}
+				}
+			}
+			return fakeAction{}
+		}
+		c := f.connect()
+		p, err := c.NewProducer(ProducerConfig{Linger: time.Second, Compression: CompressionGzip})
+		require.NoError(t, err)
+		buffer, headers := make([]byte, 0, 100), make([]Header, 1)
+		for i := range 100 {
+			buffer = fmt.Append(buffer[:0], i)
+			headers[0] = Header{string(buffer), buffer}
+			require.NoError(t, p.Send(t.Context(), &Record{Topic: "t", Key: buffer, Value: buffer, Headers: headers, Timestamp: time.UnixMilli(int64(1000 - i))}, nil))
+		}
+		require.NoError(t, p.Flush(t.Context()))
+		require.Zero(t, p.buffered.used.Load())
+		k, err := c.NewConsumer(ConsumerConfig{Topics: []string{"t"}})
+		require.NoError(t, err)
+		for r, err := range k.Records(t.Context()) {
+			require.NoError(t, err)
+			require.Equal(t, fmt.Sprintf("%d %[1]d [{%[1]d %[1]d}] %[1]d", r.Offset), fmt.Sprintf("%s %s %s %d", r.Key, r.Value, r.Headers, 1000-r.Timestamp.UnixMilli()))
+			if r.Offset == 99 {
+				break
+			}
+		}
+	})
 }

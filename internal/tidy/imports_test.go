@@ -15,7 +15,7 @@ import (
 var floors = []string{
 	"examples",
 	"internal/cli internal/tidy",
-	"mq/mqtest", // with every package of mq whose name ends in "test"
+	"mq/mqtest", // with every package of mq that is for tests
 	"mq/amqp mq/mqtt mq/stomp mq/backup mq/console mq/periodic mq/table",
 	"mq/typed mq/internal/gateway mq/internal/sim",
 	"mq",
@@ -169,5 +169,5 @@ func within(dir, folders string) bool {
 func isPure(dir string) bool { return within(dir, pure) }
 
 func isForTests(dir string) bool {
-	return strings.HasSuffix(dir, "test") || within(dir, "internal/testtools")
+	return strings.HasSuffix(dir, "test") || within(dir, "internal/testtools mq/internal/blackbox")
 }

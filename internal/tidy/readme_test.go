@@ -34,7 +34,8 @@ func TestDocsShowTestedCode(t *testing.T) {
 		example, err := os.ReadFile(filepath.Join(root, pkg, "example_test.go"))
 		require.NoError(t, err)
 		shown := 0
-		for line := range strings.Lines(string(doc)) {
+		packageComment, _, _ := strings.Cut(string(doc), "\npackage ")
+		for line := range strings.Lines(packageComment + "\n") {
 			isTableRow := strings.Count(line, "|") == 2 && !strings.Contains(line, "||")
 			if code, ok := strings.CutPrefix(line, "//\t"); ok && !isTableRow {
 				require.Contains(t, string(example), "\t"+code)

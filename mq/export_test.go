@@ -1,0 +1,137 @@
+package mq
+
+import (
+	"context"
+	"maps"
+	"net"
+	"slices"
+	"testing"
+	"time"
+
+	"github.com/vivarium-go/vivarium/internal/base/clock"
+	"github.com/vivarium-go/vivarium/internal/base/hashtrie"
+	"github.com/vivarium-go/vivarium/mq/internal/client/transport"
+	"github.com/vivarium-go/vivarium/mq/internal/control/zksession"
+)
+
+// This file lets the tests of package mq_test look inside. They cannot be in package mq, because package harness, on
+// which they build, imports mq.
+
+const (
+	CancelPollPeriod     = cancelPollPeriod
+	GuaranteesCheckAfter = guaranteesCheckAfter
+	HandlersWaitMax      = handlersWaitMax
+	MessageBytesMax      = messageBytesMax
+	NonLeaderWait        = nonLeaderWait
+	OthersPauseMax       = othersPauseMax
+	RequestBytesMax      = requestBytesMax
+	ResponderGrace       = responderGrace
+	SessionTick          = sessionTick
+)
+
+var (
+	ErrHandlerTimeout      = errHandlerTimeout
+	NewAlterConfigsRequest = newAlterConfigsRequest
+)
+
+// ConnectToFake returns a client of a broker that has none of vivarium's extensions.
+func ConnectToFake(t *testing.T) *Client { return newFakeCluster(t, 1).connect() }
+
+func (f *FileConfig) Fill(c *Config) { f.parsed.Fill(c, false) }
+
+func (b *Broker) Clock() *clock.Clock   { return b.broker.Clock() }
+func (b *Broker) View() *zksession.View { return b.broker.(brokerAdapter).View() }
+
+func (c *Client) Metadata() *transport.Cluster { return c.cluster }
+func (c *Client) Pool() *transport.Pool        { return c.pool }
+func (c *Client) Missing(topic string) bool    { return c.missing(topic) }
+func (c *Client) UnforwardedBytes() int64      { return c.unforwardedBytes.Bytes() }
+
+func (c *Client) HasWarnedOf(field string) bool {
+	_, logged := c.alerts.loggedMistakes.Load(mistake(field))
+	return logged
+}
+
+func (c *Client) FindCoordinator(ctx context.Context, group string) (broker int32, err error) {
+	k := &groupClient{c: c, group: group}
+	_, err = k.find(ctx)
+	return k.mu.broker, err
+}
+
+func (p *Producer) TopicCount() int { return hashtrie.Len(p.topics.Load().byName) }
+
+func (p *Producer) SendAnySize(ctx context.Context, r *Record) error { return p.sendAnySize(ctx, r) }
+
+// AsJobQueue marks a configuration as JobQueue does, and changes none of its exported fields.
+func (c QueueConfig) AsJobQueue() QueueConfig {
+	c.jobQueue = true
+	return c
+}
+
+func (q *Queue) Producer() *Producer                            { return q.producer }
+func (q *Queue) ActiveSends() int                               { return int(q.activeSends.Load()) }
+func (q *Queue) CountLevels(ctx context.Context, known int) int { return q.countLevels(ctx, known) }
+func (q *Queue) CheckTxnDelaySupport(ctx context.Context) error { return q.checkTxnDelaySupport(ctx) }
+
+func (q *Queue) RecordsOf(ctx context.Context, messages []*Message) ([]*Record, error) {
+	return q.recordsOf(ctx, messages)
+}
+
+func (q *Queue) ProducerID() int64 {
+	id, _, _ := q.producer.identity.cached()
+	return id
+}
+
+// ReadSettings reads the queue's settings from the brokers once.
+func (q *Queue) ReadSettings(ctx context.Context, skipNonLeaders bool) error {
+	_, _, err := q.missingSettings(ctx, 1, skipNonLeaders)
+	return err
+}
+
+func (m *Message) IsRequest() bool { return m.replyTo != "" }
+
+// The following methods reach the session and the receiver that have delivered a message.
+
+func (m *Message) LockDuration() time.Duration { return m.lease.session.lockDuration }
+func (m *Message) SetDeliveriesMax(n int32)    { m.lease.session.r.deliveriesMax.Store(n) }
+func (m *Message) BreakConnection()            { m.lease.session.breakConnection() }
+
+func (m *Message) BreakAllConnections() {
+	r := m.lease.session.r
+	r.mu.Lock()
+	sessions := slices.Collect(maps.Values(m.lease.member.sessions))
+	r.mu.Unlock()
+	for _, s := range sessions {
+		s.breakConnection()
+	}
+}
+
+func (s *shareSession) breakConnection() {
+	s.r.mu.Lock()
+	conn := s.conn
+	s.r.mu.Unlock()
+	conn.Fail(net.ErrClosed)
+}
+
+func (m *Message) PrefetchedBySession() int {
+	s := m.lease.session
+	s.r.mu.Lock()
+	defer s.r.mu.Unlock()
+	return s.awaitingHandler
+}
+
+func (m *Message) PrefetchedByMember() int {
+	member := m.lease.member
+	member.r.mu.Lock()
+	defer member.r.mu.Unlock()
+	return member.awaitingHandler
+}
+
+func (m *Message) SwapSendsNotices(sends bool) (before bool) {
+	s := m.lease.session
+	s.r.mu.Lock()
+	defer s.r.mu.Unlock()
+	before = s.sendsNotices
+	s.sendsNotices = sends
+	return before
+}

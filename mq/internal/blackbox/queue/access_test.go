@@ -1,0 +1,58 @@
+package queue_test
+
+import (
+	"context"
+	"errors"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/vivarium-go/vivarium/internal/base/retry"
+	"github.com/vivarium-go/vivarium/mq"
+	"github.com/vivarium-go/vivarium/mq/internal/blackbox/harness"
+	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
+	"github.com/vivarium-go/vivarium/mq/internal/core/share"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/wire"
+	"github.com/vivarium-go/vivarium/zk"
+)
+
+func TestReceiverConfigsRaiseNoLimitsWithoutTheRight(t *testing.T) {
+	harness.WithSecured(t, 1, mq.SASLConfig{}, func(ctx context.Context, tt *testing.T, s *harness.Secured) {
+		t := &harness.QueueTest{T: tt, Ctx: ctx, Cluster: s.Cluster, Client: s.As("alice")}
+		s.Allow("alice", mq.ACLAlterConfigs, mq.ACLGroup, "mail")
+		for _, user := range []string{"alice", "bob"} {
+			s.Allow(user, mq.ACLRead, mq.ACLGroup, "mail")
+			s.Allow(user, mq.ACLRead, mq.ACLTopic, "orders")
+		}
+		require.NoError(t, t.Queue(mq.QueueConfig{Name: "mail", DeliveriesMax: 3}).Declare(ctx))
+		bob := s.As("bob")
+		join := func(limits share.Limits) mq.Error {
+			req := &kmsg.ShareGroupHeartbeatRequest{Version: 1, GroupID: "mail", MemberID: "bob", SubscribedTopicNames: []string{"orders"}}
+			req.UnknownTags.Set(wire.ReceiverConfigTag, []byte(share.JSON(&share.ReceiverConfig{Topic: "orders", Limits: limits})))
+			resp, err := bob.RoundTrip(ctx, 1, req)
+			require.NoError(t, err)
+			return mq.Error(resp.(*kmsg.ShareGroupHeartbeatResponse).ErrorCode)
+		}
+		for _, limits := range []share.Limits{{DeliveriesMax: 4}, {DeliveriesMax: -1}, {LockDuration: 30_001}} {
+			require.Equal(t, mq.ErrGroupAuthorizationFailed, join(limits), limits)
+		}
+		require.Zero(t, join(share.Limits{DeliveriesMax: 3, LockDuration: 30_000}))
+	})
+}
+
+func TestQueuesWaitForUpgrades(t *testing.T) {
+	harness.WithQueues(t, 1, func(t *harness.QueueTest) {
+		keeper, err := t.Cluster.Ensemble().Connect(t.Ctx)
+		require.NoError(t, err)
+		defer keeper.Close()
+		_, err = keeper.Set(t.Ctx, zklayout.IncarnationPath(1), zklayout.EncodeIncarnation(zklayout.Incarnation{Features: zklayout.Features{Sparse: true}}), zk.AnyVersion)
+		require.NoError(t, errors.Join(err, retry.Sleep(t.Ctx, time.Second)))
+		t.Client, err = t.Cluster.Connect(t.Ctx)
+		require.NoError(t, err)
+		q := t.Queue(mq.QueueConfig{})
+		require.ErrorIs(t, q.Send(t.Ctx, &mq.Message{Delay: 1}), errors.ErrUnsupported)
+		require.ErrorIs(t, q.Receive(t.Ctx, func(context.Context, *mq.Message) error { return nil }), errors.ErrUnsupported)
+	})
+}

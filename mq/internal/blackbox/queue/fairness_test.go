@@ -1,0 +1,98 @@
+package queue_test
+
+import (
+	"context"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/vivarium-go/vivarium/mq"
+	"github.com/vivarium-go/vivarium/mq/internal/blackbox/harness"
+)
+
+// sendTo appends n records with one value to a partition of "orders".
+func sendTo(t *harness.QueueTest, partition int32, value string, n int) {
+	var records []*mq.Record
+	for range n {
+		records = append(records, &mq.Record{Topic: "orders", Partition: partition, Value: []byte(value)})
+	}
+	p, err := t.Client.NewProducer(mq.ProducerConfig{Partitioner: mq.ManualPartitioner})
+	require.NoError(t, err)
+	defer p.Close()
+	require.NoError(t, p.SendSync(t.Ctx, records...))
+}
+
+func TestRetriesAndNewJobsShareTheHandlersTime(t *testing.T) {
+	const slow, quick, failing, period = time.Second, 20 * time.Millisecond, 8, 20 * time.Second
+	for name, c := range map[string]struct {
+		assignment [][]int32
+		fail, work time.Duration
+	}{
+		"one partition":  {[][]int32{{1}}, slow, quick},
+		"two partitions": {[][]int32{{1}, {1}}, slow, quick},
+		"two brokers":    {[][]int32{{1}, {2}}, slow, quick},
+		"slow new jobs":  {[][]int32{{1}, {1}}, quick, slow},
+	} {
+		t.Run(name, func(t *testing.T) {
+			harness.WithQueues(t, 2, func(t *harness.QueueTest) {
+				require.NoError(t, t.Client.CreateTopic(t.Ctx, mq.TopicSpec{Name: "orders", Assignment: c.assignment}))
+				q := t.Queue(mq.QueueConfig{Concurrency: 2, DeliveriesMax: -1})
+				sendTo(t, 0, "fails", failing)
+				t.Receive(q, time.Second, func(context.Context, *mq.Message) error { return mq.RetryAfter(time.Second, nil) })
+				sendTo(t, int32(len(c.assignment)-1), "works", 2000)
+
+				var mu sync.Mutex
+				spent := map[string]time.Duration{}
+				retried := map[int64]bool{}
+				t.Receive(q, period, func(_ context.Context, m *mq.Message) (verdict error) {
+					takes := c.work
+					mu.Lock()
+					if string(m.Value) == "fails" {
+						takes = c.fail
+						retried[m.Offset] = true
+						verdict = mq.RetryAfter(time.Millisecond, nil)
+					}
+					spent[string(m.Value)] += takes
+					mu.Unlock()
+					t.Pass(takes)
+					return verdict
+				})
+				require.Greater(t, spent["works"], period*3/4, spent)
+				require.Greater(t, spent["fails"], period*3/4, spent)
+				require.Len(t, retried, failing)
+			})
+		})
+	}
+}
+
+// The state is larger than a segment of its topic, and than the batches that other topics take.
+func TestNewJobRunsBehindManyWaitingOnes(t *testing.T) {
+	if testing.Short() {
+		t.Skip("sends 200,000 messages")
+	}
+	harness.WithQueues(t, 3, func(t *harness.QueueTest) {
+		const waiting = 200_000
+		q, tp := t.Queue(mq.QueueConfig{}), mq.TopicPartition{Topic: "orders", Partition: 0}
+		require.NoError(t, q.Send(t.Ctx, harness.Numbered(waiting)...))
+		state := mq.ShareState{Detailed: true, Next: waiting, Recall: waiting}
+		due := time.Now().Add(time.Hour).UnixMilli()
+		for offset := range int64(waiting) {
+			state.Unfinished = append(state.Unfinished, mq.ShareRecord{Offset: offset, Deliveries: 200, DueMillis: due + offset, KeyHash: ^uint64(offset)})
+		}
+		_, err := t.Client.SetShareStates(t.Ctx, q.Config().Name, map[mq.TopicPartition]mq.ShareState{tp: state})
+		require.NoError(t, err)
+
+		for id := int32(1); id <= 3; id++ {
+			require.NoError(t, t.Cluster.Kill(id))
+			require.NoError(t, t.Cluster.Restart(t.Ctx, id))
+			t.Pass(3 * time.Second)
+			require.NoError(t, q.Send(t.Ctx, &mq.Message{Value: []byte("new")}))
+			require.Equal(t, []string{"new/1"}, t.Receive(q, 2*time.Second, nil))
+		}
+		states, err := t.Client.ShareStates(t.Ctx, q.Config().Name)
+		require.NoError(t, err)
+		require.Equal(t, waiting, len(states[tp].Unfinished))
+	})
+}

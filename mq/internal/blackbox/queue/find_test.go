@@ -1,0 +1,331 @@
+package queue_test
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"strconv"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/vivarium-go/vivarium/mq"
+	"github.com/vivarium-go/vivarium/mq/internal/blackbox/harness"
+	"github.com/vivarium-go/vivarium/mq/internal/core/share"
+)
+
+func found(t *harness.QueueTest, q *mq.Queue, id string) (all []*mq.ListedMessage) {
+	t.Helper()
+	for m, err := range q.Find(t.Ctx, id) {
+		require.NoError(t, err)
+		require.Equal(t, id, m.ID)
+		all = append(all, m)
+	}
+	return all
+}
+
+// states returns the states of the messages with an ID.
+func states(t *harness.QueueTest, q *mq.Queue, id string) string {
+	t.Helper()
+	var states []string
+	for _, m := range found(t, q, id) {
+		states = append(states, string(m.State))
+	}
+	return strings.Join(states, " ")
+}
+
+// killLeader kills the leader of a topic's first partition.
+func killLeader(t *harness.QueueTest, topic string) {
+	info, err := t.Client.DescribeTopic(t.Ctx, topic)
+	require.NoError(t, err)
+	require.NoError(t, t.Cluster.Kill(info.Partitions[0].Leader))
+}
+
+func keyedJob(id, key string) *mq.Message {
+	return &mq.Message{ID: id, Key: []byte(key), Value: []byte(id)}
+}
+
+func TestFindAndCancelInEachState(t *testing.T) {
+	for _, durable := range []bool{false, true} {
+		for _, kill := range []string{"never", "before", "after"} {
+			t.Run(fmt.Sprintf("durable=%t,kill=%s", durable, kill), func(t *testing.T) {
+				harness.WithQueues(t, 3, func(t *harness.QueueTest) { findAndCancelInEachState(t, durable, kill) })
+			})
+		}
+	}
+}
+
+func findAndCancelInEachState(t *harness.QueueTest, durable bool, kill string) {
+	cfg := mq.QueueConfig{Priorities: 2, OrderByKey: true, DeadLetters: "dead", RetryBackoff: time.Hour, LockDuration: time.Minute, DurableLocks: durable}
+	q := t.Queue(cfg)
+	audit := t.Queue(mq.QueueConfig{Name: "audit"})
+	require.NoError(t, audit.Declare(t.Ctx))
+	require.NoError(t, q.Send(t.Ctx, keyedJob("done", "a"), keyedJob("dead", "b"), keyedJob("retrying", "c")))
+	causes := make(chan error, 2)
+	receiver := t.Start(cfg, func(m *mq.Message) error {
+		if m.ID == "running" {
+			<-m.Context().Done()
+			causes <- context.Cause(m.Context())
+		}
+		return map[string]error{"dead": mq.Reject(errors.New("no address")), "retrying": errors.New("no route"), "running": mq.Reject(nil)}[m.ID]
+	})
+	require.NoError(t, q.Send(t.Ctx, keyedJob("running", "d"), keyedJob("blocked", "d"), keyedJob("kept", "d")))
+	t.Elapse(2 * time.Second)
+	require.NoError(t, q.Send(t.Ctx, &mq.Message{ID: "ready", Value: []byte("ready"), Priority: 1}))
+	require.NoError(t, q.Send(t.Ctx, &mq.Message{ID: "delayed", Value: []byte("delayed"), Priority: 1, Delay: 30 * time.Second}))
+	t.Elapse(2 * time.Second)
+
+	retrying := found(t, q, "retrying")[0]
+	require.Equal(t, []any{1, "no route", "orders:0-2"}, []any{retrying.Deliveries, retrying.Reason, retrying.Ref})
+	require.WithinDuration(t, time.Now().Add(time.Hour), retrying.DeliverAt, 10*time.Second)
+	require.Equal(t, "no address", found(t, t.Queue(mq.QueueConfig{}), "dead")[0].Reason, "the topic of letters is the stored one")
+	require.Zero(t, found(t, q, "ready")[0].DeliverAt)
+
+	if kill == "before" {
+		killLeader(t, "orders")
+	}
+	for _, state := range []string{"delayed", "ready", "blocked", "retrying", "running"} {
+		awaitsReclaim := kill == "before" && (state == "running" || state == "blocked")
+		if awaitsReclaim {
+			require.Contains(t, []string{state, "ready"}, states(t, q, state))
+		} else {
+			require.Equal(t, state, states(t, q, state))
+		}
+		t.Changed(1)(q.Cancel(t.Ctx, state))
+	}
+	if kill == "after" {
+		killLeader(t, "orders")
+	}
+	t.Elapse(5 * time.Second)
+	require.Len(t, causes, 1)
+	require.ErrorIs(t, <-causes, mq.ErrCancelled)
+
+	t.Elapse(30 * time.Second)
+	for _, id := range []string{"delayed", "ready", "blocked", "retrying", "running", "done", "unknown"} {
+		require.Empty(t, states(t, q, id), id)
+		_, err := q.Cancel(t.Ctx, id)
+		require.ErrorIs(t, err, mq.ErrNoMessage)
+	}
+	require.Equal(t, "dead", states(t, q, "dead"))
+	_, err := q.Cancel(t.Ctx, "dead")
+	require.ErrorContains(t, err, "drop its dead letter")
+
+	receiver.Stop()
+	require.Equal(t, strings.Fields("done dead retrying running kept"), receiver.Take())
+	require.Equal(t, "dead=1", t.Counts(q))
+	require.Len(t, t.Receive(audit, 10*time.Second, nil), 8, "another queue gets them all")
+}
+
+func TestCancelledHandlerKeepsItsKeyUntilItReturns(t *testing.T) {
+	harness.WithQueues(t, 3, func(t *harness.QueueTest) {
+		cfg := mq.QueueConfig{OrderByKey: true, Concurrency: 3, LockDuration: 10 * time.Second}
+		q := t.Queue(cfg)
+		require.NoError(t, q.Send(t.Ctx, keyedJob("first", "a"), keyedJob("second", "a"), keyedJob("beside", "b")))
+		held, release := context.WithCancel(t.Ctx)
+		causes := make(chan string, 4)
+		receiver := t.Start(cfg, func(m *mq.Message) error {
+			<-held.Done()
+			causes <- fmt.Sprint(m.ID, " ", context.Cause(m.Context()))
+			return m.Context().Err()
+		})
+		defer receiver.Stop()
+		defer release()
+
+		t.Changed(1)(q.Cancel(t.Ctx, "first"))
+		killLeader(t, "orders")
+		t.Elapse(30 * time.Second)
+		t.Changed(0)(q.Cancel(t.Ctx, "first"))
+		require.Equal(t, []string{"cancelled", "blocked", "running"}, []string{states(t, q, "first"), states(t, q, "second"), states(t, q, "beside")})
+
+		release()
+		t.Elapse(5 * time.Second)
+		require.Len(t, causes, 3)
+		require.ElementsMatch(t, []string{"first " + mq.ErrCancelled.Error(), "second <nil>", "beside <nil>"}, []string{<-causes, <-causes, <-causes})
+	})
+}
+
+func TestCancelledMessageNeedsNoSettle(t *testing.T) {
+	harness.WithQueues(t, 1, func(t *harness.QueueTest) {
+		q := t.Queue(mq.QueueConfig{Credit: 1})
+		require.NoError(t, q.Send(t.Ctx, keyedJob("first", "a"), keyedJob("second", "a")))
+		var first *mq.Message
+		for m, err := range q.Messages(t.Ctx) {
+			require.NoError(t, err)
+			if first != nil {
+				require.Equal(t, "second", m.ID)
+				break
+			}
+			first = m
+			t.Changed(1)(q.Cancel(t.Ctx, "first"))
+		}
+		require.NoError(t, t.Ctx.Err())
+		require.ErrorIs(t, context.Cause(first.Context()), mq.ErrCancelled)
+	})
+}
+
+func TestCancelTakesEveryMessageWithTheID(t *testing.T) {
+	harness.WithQueues(t, 1, func(t *harness.QueueTest) {
+		const id = "\xff <b>"
+		require.NoError(t, t.Client.CreateTopic(t.Ctx, mq.TopicSpec{Name: "orders", Partitions: 3}))
+		q := t.Queue(harness.Only("mine"))
+		messages := []*mq.Message{{ID: id, Subject: "foreign"}, {ID: "other", Subject: "mine"}, {ID: "other", Subject: "mine", Delay: time.Minute}}
+		for i := range 2600 { // several pages of each kind
+			messages = append(messages, &mq.Message{ID: id, Subject: "mine", Key: []byte(strconv.Itoa(i)), Delay: time.Duration(i%2) * time.Minute})
+		}
+		require.NoError(t, q.Send(t.Ctx, messages...))
+
+		require.Len(t, found(t, q, id), 2600)
+		for range q.Find(t.Ctx, id) {
+			break
+		}
+		_, err := q.Cancel(t.Ctx, "")
+		require.ErrorIs(t, err, mq.ErrInvalidRequest)
+		t.Changed(2600)(q.Cancel(t.Ctx, id))
+		t.RestartAll()
+		require.Len(t, t.Receive(q, 70*time.Second, nil), 2)
+	})
+}
+
+func TestCancelFollowsAMessageThatBecomesDue(t *testing.T) {
+	harness.WithQueues(t, 1, func(t *harness.QueueTest) {
+		q := t.Queue(mq.QueueConfig{})
+		for i := range 20 {
+			require.NoError(t, q.Send(t.Ctx, &mq.Message{ID: "x", Delay: 10 * time.Millisecond}))
+			t.Pass(time.Duration(i) * time.Millisecond)
+			t.Changed(1)(q.Cancel(t.Ctx, "x"))
+		}
+		require.Empty(t, t.Receive(q, 5*time.Second, nil))
+	})
+}
+
+func TestFindAndCancelInAThinnedLog(t *testing.T) {
+	withDisk(t, 1, nil, func(t *diskTest) {
+		cfg := mq.JobQueue("mail")
+		cfg.DuplicateWindow = time.Second
+		q := t.thinnedQueue(cfg)
+		t.sendNumbered(q, 300)
+		t.Receive(q, time.Minute, func(_ context.Context, m *mq.Message) error {
+			if m.ID == "5" || m.ID == "177" {
+				return mq.Postpone(month)
+			}
+			return nil
+		})
+		require.Less(t, len(t.Records("mail")), 100)
+
+		require.Empty(t, states(t.QueueTest, q, "176"))
+		require.NoError(t, q.Send(t.Ctx, &mq.Message{ID: "177"}, &mq.Message{ID: "177"}))
+		require.Equal(t, "retrying ready ready", states(t.QueueTest, q, "177"))
+		t.Changed(2)(q.Cancel(t.Ctx, "177")) // the last is a duplicate
+		t.Changed(0)(q.CancelListed(t.Ctx, "mail:0-1", "mail:0-100"))
+		require.Equal(t, "retrying=1", t.Counts(q))
+	})
+}
+
+func TestCancelSaysWhyItCannot(t *testing.T) {
+	refused := func(t *harness.QueueTest, q *mq.Queue, cancelled int, why string) {
+		t.Helper()
+		n, err := q.Cancel(t.Ctx, "x")
+		require.ErrorIs(t, err, mq.ErrInvalidRecordState)
+		require.ErrorContains(t, err, why)
+		require.Equal(t, cancelled, n)
+	}
+	t.Run("transaction", func(t *testing.T) {
+		harness.WithQueues(t, 1, func(t *harness.QueueTest) {
+			q := t.Queue(mq.QueueConfig{})
+			producer := t.Transactional("tx")
+			require.NoError(t, producer.Transact(t.Ctx, func(tx *mq.Transaction) error {
+				require.NoError(t, q.SendIn(tx, &mq.Message{ID: "x"}, &mq.Message{ID: "x", Delay: time.Second}))
+				t.Elapse(time.Second)
+				require.Equal(t, "delayed blocked", states(t, q, "x"))
+				refused(t, q, 1, "open transaction")
+				return nil
+			}))
+			t.Changed(1)(q.Cancel(t.Ctx, "x"))
+			require.Empty(t, t.Receive(q, 5*time.Second, nil))
+		})
+	})
+
+	// Only the first and the last message have the ID.
+	backlog := func(t *harness.QueueTest, cfg mq.QueueConfig, n int) *mq.Queue {
+		messages := harness.Numbered(n)
+		for _, m := range messages {
+			m.Key = []byte("k")
+		}
+		messages[0].ID = "x"
+		messages[n-1].ID = "x"
+		q := t.Queue(cfg)
+		require.NoError(t, q.Send(t.Ctx, messages...))
+		return q
+	}
+	t.Run("busy key", func(t *testing.T) {
+		harness.WithQueues(t, 1, func(t *harness.QueueTest) {
+			q := backlog(t, mq.QueueConfig{OrderByKey: true}, 10_010)
+			refused(t, q, 1, "behind its key")
+			require.Equal(t, "blocked", states(t, q, "x"))
+		})
+	})
+	t.Run("limit", func(t *testing.T) {
+		if testing.Short() {
+			t.Skip("sends 250,000 messages")
+		}
+		harness.WithQueues(t, 1, func(t *harness.QueueTest) {
+			q := backlog(t, mq.QueueConfig{}, share.PendingMax+1)
+			refused(t, q, 1, "first 250000")
+			t.Changed(1)(q.Cancel(t.Ctx, "x")) // it has moved up by one
+			require.EqualValues(t, share.PendingMax-1, t.InfoOf(q).Ready)
+		})
+	})
+}
+
+func TestJobOfADeadReceiverDoesNotStayRunning(t *testing.T) {
+	harness.WithQueues(t, 1, func(t *harness.QueueTest) {
+		cfg := mq.QueueConfig{LockDuration: time.Minute}
+		q := t.Queue(cfg)
+		require.NoError(t, q.Send(t.Ctx, &mq.Message{ID: "x"}))
+		receiver := t.Start(cfg, func(m *mq.Message) error {
+			<-m.Context().Done()
+			return nil
+		})
+		require.NoError(t, t.Cluster.Kill(1))
+		receiver.Stop()
+		require.NoError(t, t.Cluster.Restart(t.Ctx, 1))
+
+		require.Equal(t, "running", states(t, q, "x"), "its lock may still be reclaimed")
+		t.Elapse(10 * time.Second)
+		require.Equal(t, "ready", states(t, q, "x"))
+	})
+}
+
+func TestCancelWhileTheLeaderIsKilled(t *testing.T) {
+	harness.WithQueues(t, 3, func(t *harness.QueueTest) {
+		const jobs, cancellers = 48, 4
+		q := t.Queue(mq.QueueConfig{OrderByKey: true})
+		require.NoError(t, q.Declare(t.Ctx))
+		var kept []string
+		for i := range jobs {
+			m := keyedJob(strconv.Itoa(i), strconv.Itoa(i%5))
+			m.Delay = time.Duration(i%3) * time.Second
+			require.NoError(t, q.Send(t.Ctx, m, keyedJob("kept"+m.ID, string(m.Key))))
+			kept = append(kept, "kept"+m.ID+"/1")
+		}
+
+		results := make(chan error, jobs)
+		for first := range cancellers {
+			go func() {
+				for i := first; i < jobs; i += cancellers {
+					_, err := q.Cancel(t.Ctx, strconv.Itoa(i))
+					results <- err
+				}
+			}()
+		}
+		for i := range jobs {
+			require.NoError(t, <-results)
+			if i == jobs/3 {
+				killLeader(t, "orders")
+			}
+		}
+		require.ElementsMatch(t, kept, t.Receive(q, 20*time.Second, nil))
+	})
+}

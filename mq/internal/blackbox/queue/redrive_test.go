@@ -1,0 +1,119 @@
+package queue_test
+
+import (
+	"context"
+	"log/slog"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/vivarium-go/vivarium/internal/testtools/testlog"
+	"github.com/vivarium-go/vivarium/mq"
+	"github.com/vivarium-go/vivarium/mq/internal/blackbox/harness"
+	"github.com/vivarium-go/vivarium/mq/internal/core/share"
+)
+
+func TestRedrivePassesALetterThatIsRefused(t *testing.T) {
+	harness.WithQueues(t, 1, func(t *harness.QueueTest) {
+		q := t.Queue(mq.QueueConfig{DeadLetters: "dead"})
+		require.NoError(t, q.Send(t.Ctx, &mq.Message{Value: []byte("first")}, &mq.Message{Value: harness.Noise(20000)}, &mq.Message{Value: []byte("last")}))
+		t.Receive(q, time.Second, harness.RejectAll)
+		require.NoError(t, t.Client.AlterTopicConfigs(t.Ctx, "orders", mq.ConfigChange{Name: "max.message.bytes", Value: "1000"}))
+		for _, want := range []int{2, 0} {
+			n, err := q.Redrive(t.Ctx)
+			require.ErrorIs(t, err, mq.ErrMessageTooLarge)
+			require.ErrorContains(t, err, "dead/0 at offset 1")
+			require.Equal(t, want, n)
+		}
+		require.NoError(t, t.Client.AlterTopicConfigs(t.Ctx, "orders", mq.ConfigChange{Name: "max.message.bytes", Delete: true}))
+		t.Redrive(q, 1)
+		t.Redrive(q, 0)
+		require.Len(t, t.Records("orders"), 6)
+	})
+}
+
+// withQueuesUnder is WithQueues on one broker with its own configuration, and with a log of the client's.
+func withQueuesUnder(t *testing.T, broker mq.Config, fn func(t *harness.QueueTest, log *testlog.Buffer)) {
+	harness.InBubble(t, 5*time.Minute, func(ctx context.Context, t *testing.T) {
+		cluster, log := harness.StartCluster(ctx, t, mq.ClusterConfig{Brokers: 1, Servers: 1, Broker: broker}), new(testlog.Buffer)
+		c, err := mq.Connect(ctx, mq.ClientConfig{Seeds: cluster.Addrs(), Network: cluster.Network(), Logger: slog.New(slog.NewTextHandler(log, nil))})
+		require.NoError(t, err)
+		defer c.Close()
+		fn(&harness.QueueTest{T: t, Ctx: ctx, Cluster: cluster, Client: c}, log)
+	})
+}
+
+func TestRedriveProgressDoesNotExpire(t *testing.T) {
+	withQueuesUnder(t, mq.Config{OffsetsRetention: time.Minute, Properties: map[string]string{"offsets.retention.check.interval.ms": "1000"}}, func(t *harness.QueueTest, _ *testlog.Buffer) {
+		q := t.Queue(mq.QueueConfig{DeadLetters: "dead"})
+		t.Redrive(q, 0)
+		require.NoError(t, q.Send(t.Ctx, harness.Numbered(1)...))
+		t.Receive(q, time.Second, harness.RejectAll)
+		t.Redrive(q, 1)
+		for _, group := range []string{"old" + share.RedriveSuffix, "billing"} { // as earlier releases commit
+			require.NoError(t, t.Client.CommitOffsets(t.Ctx, group, map[mq.TopicPartition]mq.CommittedOffset{{Topic: "dead", Partition: 0}: {Offset: 1}}))
+		}
+		t.Pass(65 * time.Second)
+		t.Redrive(q, 0)
+		for group, want := range map[string]int{"old" + share.RedriveSuffix: 1, "billing": 0} {
+			offsets, err := t.Client.CommittedOffsets(t.Ctx, group)
+			require.NoError(t, err)
+			require.Len(t, offsets, want, group)
+		}
+		require.Equal(t, []string{"0/1"}, t.Receive(q, time.Second, nil), "the queue's own progress has stayed too")
+	})
+}
+
+func TestRedriveKeepsThePriority(t *testing.T) {
+	harness.WithQueues(t, 1, func(t *harness.QueueTest) {
+		q := t.Queue(mq.QueueConfig{DeadLetters: "dead", Priorities: 3})
+		require.NoError(t, q.Send(t.Ctx, &mq.Message{Priority: 2}))
+		t.Receive(q, time.Second, harness.RejectAll)
+		t.Redrive(q, 1)
+		var priorities []int
+		t.Receive(q, time.Second, func(_ context.Context, m *mq.Message) error {
+			priorities = append(priorities, m.Priority)
+			return nil
+		})
+		require.Equal(t, []int{2}, priorities)
+	})
+}
+
+func TestQueueDeclaresDeadLettersAgain(t *testing.T) {
+	for _, created := range []bool{false, true} {
+		harness.WithQueues(t, 1, func(t *harness.QueueTest) {
+			q, key := t.Queue(mq.QueueConfig{DeadLetters: "dead", OrderByKey: true}), []byte("k")
+			require.NoError(t, q.Send(t.Ctx, &mq.Message{Key: key, Value: []byte("bad")}, &mq.Message{Key: key, Value: []byte("good")}))
+			got := t.Receive(q, 8*time.Second, func(_ context.Context, m *mq.Message) error {
+				if m.Offset > 0 {
+					return nil
+				}
+				require.NoError(t, t.Client.DeleteTopics(t.Ctx, "dead"))
+				if created {
+					require.NoError(t, t.Client.CreateTopic(t.Ctx, mq.TopicSpec{Name: "dead"}))
+				}
+				return mq.Reject(nil)
+			})
+			require.Equal(t, strings.Fields("bad/1 good/1"), got)
+			require.Len(t, t.Records("dead"), 1)
+		})
+	}
+}
+
+func TestReceiverReportsWhatLasts(t *testing.T) {
+	withQueuesUnder(t, mq.Config{Properties: map[string]string{"group.share.max.share.sessions": "1"}}, func(t *harness.QueueTest, log *testlog.Buffer) {
+		first := t.Queue(mq.QueueConfig{Name: "first"})
+		require.NoError(t, first.Send(t.Ctx, harness.Numbered(1)...))
+		result := t.BeginHandling(first, hang)
+		require.Empty(t, t.Receive(t.Queue(mq.QueueConfig{}), 20*time.Second, nil))
+		require.Equal(t, 1, log.Count("group.share.max.share.sessions"))
+		require.Equal(t, 1, log.Count("WARN"))
+		require.NoError(t, t.Cluster.Kill(1))
+		t.Pass(15 * time.Second)
+		require.Positive(t, log.Count("queue first"))
+		require.NoError(t, first.Close())
+		require.ErrorIs(t, <-result, mq.ErrClosed)
+	})
+}

@@ -1,0 +1,130 @@
+package queue_test
+
+import (
+	"context"
+	"fmt"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/vivarium-go/vivarium/internal/testtools/testwait"
+	"github.com/vivarium-go/vivarium/mq"
+	"github.com/vivarium-go/vivarium/mq/internal/blackbox/harness"
+	"github.com/vivarium-go/vivarium/wal/vfs"
+)
+
+// diskTest is a cluster on a disk that counts the bytes written to it.
+type diskTest struct {
+	*harness.QueueTest
+	disk    *vfs.Mem
+	written atomic.Int64
+}
+
+// opaqueFS hides that a file system is in memory, so that logs preallocate as they do on a disk.
+type opaqueFS struct{ vfs.FS }
+
+func withDisk(t *testing.T, brokers int, properties map[string]string, fn func(t *diskTest)) {
+	harness.InBubble(t, 24*time.Hour, func(ctx context.Context, t *testing.T) {
+		d := &diskTest{disk: vfs.NewMem()}
+		counted := vfs.Inject(d.disk, func(op vfs.Op) error {
+			if op.Kind == vfs.OpWrite {
+				d.written.Add(int64(op.Len))
+			}
+			return nil
+		})
+		cluster := harness.StartCluster(ctx, t, mq.ClusterConfig{
+			Brokers: brokers, Servers: 1, DataDir: "bus", FS: opaqueFS{counted},
+			Broker: mq.Config{OffsetsTopicNumPartitions: 1, Properties: properties},
+		})
+		c, err := cluster.Connect(ctx)
+		require.NoError(t, err)
+		defer c.Close()
+
+		d.QueueTest = &harness.QueueTest{T: t, Ctx: ctx, Cluster: cluster, Client: c}
+		fn(d)
+	})
+}
+
+// requireCheapJobs finishes a job of 1 KB every half minute, which leaves time to erase each one alone. If send is not
+// nil, it is called for each job.
+func (t *diskTest) requireCheapJobs(q *mq.Queue, send func(*mq.Message)) {
+	const warmUp, measured = 4, 25
+	turn := make(chan struct{})
+	go func() {
+		_ = q.Receive(t.Ctx, func(ctx context.Context, _ *mq.Message) error {
+			select {
+			case turn <- struct{}{}:
+			case <-ctx.Done():
+			}
+			return ctx.Err()
+		})
+	}()
+
+	for i, job := range harness.JobsOfSize(warmUp+measured, 1000) {
+		if i == warmUp {
+			t.written.Store(0)
+		}
+		if send != nil {
+			send(job)
+		}
+		<-turn
+		testwait.Sleep(30 * time.Second)
+	}
+	each := t.written.Load() / measured
+	t.Logf("%d bytes for each job", each)
+	require.Less(t, each, int64(30_000))
+}
+
+func TestSlowQueueWritesLittle(t *testing.T) {
+	packs := map[string]string{"log.pack.min.replicas": "0"}
+	run := func(name string, properties map[string]string, fn func(t *diskTest, q *mq.Queue, send func(*mq.Message))) {
+		t.Run(name, func(t *testing.T) {
+			withDisk(t, 1, properties, func(t *diskTest) {
+				q := t.Queue(mq.JobQueue("mail"))
+				require.NoError(t, q.Declare(t.Ctx))
+				fn(t, q, func(m *mq.Message) { require.NoError(t, q.Send(t.Ctx, m)) })
+			})
+		})
+	}
+
+	run("no backlog", nil, func(t *diskTest, q *mq.Queue, send func(*mq.Message)) {
+		t.requireCheapJobs(q, send)
+		require.Empty(t, t.Records("mail"), "a cheap deletion does not wait")
+	})
+	run("a backlog in large batches", nil, func(t *diskTest, q *mq.Queue, _ func(*mq.Message)) {
+		require.NoError(t, q.Send(t.Ctx, harness.JobsOfSize(300, 1000)...))
+		t.requireCheapJobs(q, nil)
+		left := len(t.Records("mail"))
+		require.Less(t, left, 300)
+		require.NoError(t, q.Close())
+
+		require.NoError(t, t.Cluster.Stop(t.Ctx, 1))
+		require.NoError(t, t.Cluster.Restart(t.Ctx, 1))
+		testwait.Sleep(10 * time.Second)
+		require.Less(t, len(t.Records("mail")), left, "a restart ends the wait")
+	})
+	run("a backlog of delayed jobs", nil, func(t *diskTest, q *mq.Queue, _ func(*mq.Message)) {
+		jobs := harness.JobsOfSize(300, 1000)
+		for i, job := range jobs {
+			job.Delay = time.Duration(i+1) * 30 * time.Second
+		}
+		require.NoError(t, q.Send(t.Ctx, jobs...))
+		t.requireCheapJobs(q, nil)
+	})
+	run("many producers", nil, func(t *diskTest, q *mq.Queue, send func(*mq.Message)) {
+		for range 400 {
+			require.NoError(t, t.Queue(q.Config()).Send(t.Ctx, &mq.Message{}))
+		}
+		require.Len(t, t.Receive(q, 5*time.Second, nil), 400)
+		t.requireCheapJobs(q, send)
+	})
+	run("packed with other topics", packs, func(t *diskTest, q *mq.Queue, send func(*mq.Message)) {
+		for i := range 5 {
+			require.NoError(t, t.Queue(mq.JobQueue(fmt.Sprint("other", i))).Send(t.Ctx, harness.JobsOfSize(1, 40_000)...))
+		}
+		t.requireCheapJobs(q, send)
+		require.Empty(t, t.Records("mail"))
+	})
+}

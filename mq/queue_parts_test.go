@@ -1,0 +1,107 @@
+package mq
+
+import (
+	"context"
+	"errors"
+	"math/rand/v2"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/vivarium-go/vivarium/mq/internal/core/share"
+)
+
+func TestGrowingWaits(t *testing.T) {
+	for n, want := range map[int]time.Duration{1: time.Second, 4: 8 * time.Second, 11: 10 * time.Minute, 1000: 10 * time.Minute} {
+		_, wait := retryPolicy(errors.ErrUnsupported, n, 0, 0)
+		require.Equal(t, want, wait)
+	}
+}
+
+func FuzzAttemptRef(f *testing.F) {
+	f.Add("mail:0-17")
+	f.Add("a-1:2147483648-0")
+	f.Fuzz(func(t *testing.T, ref string) {
+		chosen, err := parseAttemptRefs([]string{ref})
+		require.Equal(t, err == nil, len(chosen) == 1, "an empty choice would mean all messages")
+		for topic, partitions := range chosen {
+			for partition, offsets := range partitions {
+				again, err := parseAttemptRefs([]string{topic + ":" + refOf(partition, offsets[0])})
+				require.NoError(t, err)
+				require.Equal(t, chosen, again)
+			}
+		}
+	})
+}
+
+func TestLeaseContextIsWithCancelCause(t *testing.T) {
+	r := rand.New(rand.NewPCG(1, 1))
+	for range 500 {
+		parent, stop := context.WithCancelCause(context.WithValue(t.Context(), t, "kept"))
+		want, cancel := context.WithCancelCause(parent)
+		got := &leaseContext{Context: parent}
+		for range r.IntN(4) {
+			cause := []error{nil, ErrLockLost}[r.IntN(2)]
+			switch r.IntN(3) {
+			case 0:
+				stop(errors.ErrUnsupported)
+			case 1:
+				cancel(cause)
+				got.end(cause)
+			default:
+				got.Done()
+			}
+			require.Equal(t, want.Err(), got.Err())
+		}
+		child, release := context.WithCancel(got)
+		require.Equal(t, []any{context.Cause(want), context.Cause(want), "kept"}, []any{context.Cause(got), context.Cause(child), got.Value(t)})
+		got.end(nil)
+		require.Error(t, child.Err())
+		release()
+		cancel(nil)
+		stop(nil)
+	}
+}
+
+func TestJobQueueRetriesForAboutADay(t *testing.T) {
+	cfg := JobQueue("mail")
+	var total time.Duration
+	for delivery := 1; delivery < cfg.DeliveriesMax; delivery++ {
+		_, wait := retryPolicy(errors.New("down"), delivery, cfg.RetryBackoff, cfg.RetryBackoffMax)
+		require.LessOrEqual(t, wait, 10*time.Minute)
+		total += wait
+	}
+	require.InDelta(t, 24, total.Hours(), 1)
+}
+
+func TestQueueLimitsOnBrokersWithoutOurKeys(t *testing.T) {
+	q := &Queue{cfg: QueueConfig{DeliveriesMax: 40}}
+	kafka := configsByName{share.KeyDeliveriesMax: {Name: share.KeyDeliveriesMax, Value: "5"}}
+	changes, err := kafka.changes(q.limitSettings(kafka))
+	require.NoError(t, err)
+	require.Equal(t, []ConfigChange{{Name: share.KeyDeliveriesMax, Value: "40"}}, changes)
+	err = q.withFieldNames(&OpError{Op: "alter", Detail: "configuration " + share.KeyDeliveriesMax + " is too high", Err: ErrInvalidConfig})
+	require.ErrorIs(t, err, errors.ErrUnsupported)
+	require.ErrorIs(t, err, ErrInvalidConfig)
+	require.ErrorContains(t, err, "(QueueConfig.DeliveriesMax is too high)")
+}
+
+func TestFetchBeyondTheBoundKeepsItsFirstMessages(t *testing.T) {
+	withClient(t, ClusterConfig{Brokers: 1, Servers: 1}, func(_ context.Context, t *testing.T, _ *Cluster, client *Client) {
+		const fetched = 100
+		q, err := client.NewQueue(QueueConfig{Name: "mail", Topic: "orders", Credit: fetched, IgnoreSuspects: true})
+		require.NoError(t, err)
+		client.unforwardedBytes.Add(1 << 30)
+		keptOn := func(vivarium bool) int {
+			s := &shareSession{r: &receiver{q: q, onVivarium: vivarium}}
+			result := &fetchResult{leases: make([]lease, fetched)}
+			s.limitUnforwardedLocked(result)
+			require.Len(t, s.verdicts, fetched-len(result.leases), "the others are released")
+			return len(result.leases)
+		}
+
+		require.Equal(t, smallFetchBytes/(leaseBytes+sizeBound(nil, nil, nil)), keptOn(true))
+		require.Equal(t, fetched, keptOn(false), "Apache Kafka would count a release as a delivery")
+	})
+}
