@@ -162,7 +162,7 @@ func TestWrongSecurity(t *testing.T) {
 	for _, c := range [][2]string{
 		{"ssl.keystore.location=\n$SSL", "needs a certificate"},
 		{"$STORES\n$SSL\nssl.keystore.password=s3cret", "password is wrong"},
-		{"listener.name.ssl.ssl.truststore.location=/nowhere\n$SSL\n$STORES", "/nowhere"},
+		{"listener.name.ssl.ssl.truststore.location=/nowhere\n$SSL\n$STORES", filepath.FromSlash("/nowhere")},
 		{"ssl.client.auth=true\n$SSL\n$STORES", "none, requested or required"},
 		{"ssl.enabled.protocols=TLSv1\n$SSL\n$STORES", "not safe"},
 		{"ssl.principal.mapping.rules=CN\n$SSL\n$STORES", "RULE"},

@@ -10,6 +10,7 @@ import (
 	"math/rand/v2"
 	"os"
 	"path"
+	"path/filepath"
 	"regexp"
 	"slices"
 	"strconv"
@@ -338,7 +339,7 @@ func TestRepairAfterAStartOnDamagedFiles(t *testing.T) {
 				require.NoError(t, consumer.Close())
 				_ = c.Shutdown(t.Context()) // a damaged log may not close cleanly
 			})
-			require.Contains(t, log.String(), "vivarium repair "+brokerDir)
+			require.Contains(t, log.String(), fmt.Sprintf("%q", "vivarium repair "+filepath.FromSlash(brokerDir)))
 			h.requireServes(t, disk, repair(t, disk, true))
 		}
 	}
