@@ -45,7 +45,10 @@ func allUntrusted(s zklayout.PartitionState) bool {
 }
 
 // acceptLoss drops the evidence of a loss, after an unclean election.
-func (r *Replica) acceptLoss() { r.trust.lostHighWatermark, r.leaderHW = 0, 0 }
+func (r *Replica) acceptLoss() {
+	r.trust.lostHighWatermark = 0
+	r.leaderHW = 0
+}
 
 // handleElection begins the epoch of a state that elects this replica.
 func (r *Replica) handleElection() {
@@ -127,24 +130,27 @@ func (r *Replica) expectsFetch(broker int32) bool {
 	return r.now-r.trust.electedAt <= r.cfg.CompareTicks && r.cfg.Live != nil && r.cfg.Live(broker)
 }
 
-// decide ends a comparison.
+// decide ends a comparison. The replica leads at once only if its own log is the best, and the partition's state needs
+// no change. Otherwise it writes the outcome to the state; Reason describes the outcomes.
 func (r *Replica) decide() {
 	all, absent := r.candidates()
 	best := bestOf(all)
-	short := best[0].log.End < r.committed()
+	committedMissing := best[0].log.End < r.committed()
+	notOverruled := func(b int32) bool { return !slices.Contains(r.state.Overruled, b) }
 	switch {
-	case short && len(absent) > 0:
+	case committedMissing && len(absent) > 0:
 		r.setPending(zklayout.PendingRecords, Await)
-	case short:
+	case committedMissing:
 		r.yield(all, best, absent, Abandon)
 	case best[0].member != nil: // another replica has a better log
 		r.yield(all, best, absent, Yield)
-	case slices.ContainsFunc(r.uncompared(absent), func(b int32) bool { return !slices.Contains(r.state.Overruled, b) }):
+	case slices.ContainsFunc(r.uncompared(absent), notOverruled):
 		r.yield(all, best, absent, Overrule) // in a new epoch, so that no follower fetches before it has seen the list
 	case r.state.Pending != "":
 		r.setPending("", Confirm)
 	default:
-		r.lead(len(absent) == 0 && all[0].log == r.Position())
+		unbeatable := len(absent) == 0 && all[0].log == r.Position() // all have reported, and rank has left out nothing
+		r.lead(unbeatable)
 		r.advanceHighWatermark()
 	}
 }
@@ -162,8 +168,8 @@ func (r *Replica) candidates() (all []candidate, absent []int32) {
 	return all, absent
 }
 
-// rank returns the position with which a log takes part in a comparison. It leaves out records that are known not to
-// count.
+// rank returns the position with which a log takes part in a comparison. That is where the log ends, unless the
+// partition's state shows that the end is misleading. mayCommit explains the inherited tail.
 func (r *Replica) rank(broker int32, log Position) Position {
 	tail := r.state.Inherited
 	switch {
@@ -187,7 +193,8 @@ func bestOf(all []candidate) []candidate {
 		}
 	}
 	return slices.DeleteFunc(slices.Clone(all), func(c candidate) bool {
-		return c.log != best && (c.log.Epoch >= 0 || c.log.End != best.End)
+		emptiedAtSameEnd := c.log.Epoch < 0 && c.log.End == best.End
+		return c.log != best && !emptiedAtSameEnd
 	})
 }
 
@@ -199,7 +206,7 @@ func (r *Replica) yield(all, best []candidate, absent []int32, reason Reason) {
 		s.Leader = zklayout.NoLeader
 		s.LeaderIncarnation = zklayout.NoIncarnation
 	}
-	s.LeaderEpoch = s.LeaderEpoch + 1
+	s.LeaderEpoch++
 	s.ISR = nil
 	s.Untrusted = nil
 	for _, c := range best {
@@ -210,9 +217,7 @@ func (r *Replica) yield(all, best []candidate, absent []int32, reason Reason) {
 
 	var joins []Join
 	if len(s.ISR) == 0 {
-		i := slices.IndexFunc(best, func(c candidate) bool {
-			return c.member.refusedIncarnation != c.member.incarnation || r.now-c.member.refusedAt >= joinRetryTicks
-		})
+		i := slices.IndexFunc(best, r.mayJoin)
 		if i < 0 {
 			r.awaitBest(best)
 			return
@@ -228,21 +233,41 @@ func (r *Replica) yield(all, best []candidate, absent []int32, reason Reason) {
 		s.Pending = ""
 	}
 
-	s.Overruled = append(s.Overruled, r.uncompared(absent)...)
+	s.Overruled = r.overruledIn(s, all, best[0], absent)
+	s.LogStart = r.logStartFor(all, best)
+	r.proposeState(s, reason, joins...)
+}
+
+// mayJoin reports whether another replica may be proposed for the ISR: ZooKeeper has not refused that lately.
+func (r *Replica) mayJoin(c candidate) bool {
+	return c.member.refusedIncarnation != c.member.incarnation || r.now-c.member.refusedAt >= joinRetryTicks
+}
+
+// overruledIn returns the list of overruled replicas for next, the state that a comparison is about to write.
+func (r *Replica) overruledIn(next zklayout.PartitionState, all []candidate, best candidate, absent []int32) []int32 {
+	overruled := append(next.Overruled, r.uncompared(absent)...)
 	for _, c := range all {
-		otherEpoch := c.log.Epoch >= 0 && c.log.Epoch != best[0].log.Epoch
-		if otherEpoch || (c.broker == r.cfg.Broker && s.Pending != "") {
-			s.Overruled = append(s.Overruled, c.broker)
-		}
-		deleted := slices.ContainsFunc(best, func(b candidate) bool { return b.start < c.start }) && c.start <= best[0].log.End
-		if deleted && r.sameHistory(c, best[0]) {
-			s.LogStart = max(s.LogStart, c.start)
+		otherEpoch := c.log.Epoch >= 0 && c.log.Epoch != best.log.Epoch
+		electedUncleanly := c.broker == r.cfg.Broker && next.Pending != ""
+		if otherEpoch || electedUncleanly {
+			overruled = append(overruled, c.broker)
 		}
 	}
+	slices.Sort(overruled)
+	return slices.DeleteFunc(slices.Compact(overruled), func(b int32) bool { return slices.Contains(next.ISR, b) })
+}
 
-	slices.Sort(s.Overruled)
-	s.Overruled = slices.DeleteFunc(slices.Compact(s.Overruled), func(b int32) bool { return slices.Contains(s.ISR, b) })
-	r.proposeState(s, reason, joins...)
+// logStartFor returns the offset below which the next leader must delete records. A best log may have been down while
+// other candidates deleted records, and must not bring those back.
+func (r *Replica) logStartFor(all, best []candidate) int64 {
+	start := r.state.LogStart
+	for _, c := range all {
+		deletedMore := slices.ContainsFunc(best, func(b candidate) bool { return b.start < c.start })
+		if deletedMore && c.start <= best[0].log.End && r.sameHistory(c, best[0]) {
+			start = max(start, c.start)
+		}
+	}
+	return start
 }
 
 // sameHistory reports whether the offsets that a candidate has deleted are known to hold the same records in the best
@@ -254,8 +279,9 @@ func (r *Replica) sameHistory(c, best candidate) bool {
 	return r.state.Pending != zklayout.PendingUnclean && !slices.Contains(r.state.Overruled, c.broker)
 }
 
-// awaitBest handles better logs whose brokers have gone again. This replica now has evidence of a loss, and waits for
-// them, unless the election is unclean.
+// awaitBest handles better logs that cannot join the ISR, usually because their brokers are down again. Those logs
+// prove that this replica lacks records, so it waits for them. An unclean election instead discards their reports once
+// no further fetch is expected, and decides without them.
 func (r *Replica) awaitBest(best []candidate) {
 	if r.state.Pending != zklayout.PendingUnclean {
 		r.setPending(zklayout.PendingRecords, Await)

@@ -4,8 +4,8 @@ package replicastate
 // get its work back every few seconds. The zero value is healthy. Times are in ticks.
 type Damper struct {
 	sick    bool
-	changed int // when the fault was last seen while sick, or ended while healthy
-	hold    int // how long the fault must stay away
+	changed int // while sick, when the fault was last seen; while healthy, when the broker became healthy
+	hold    int // how long the fault must stay away before the broker is healthy; doubles with each relapse
 }
 
 // The bounds of Damper.hold, and how long a broker must stay healthy for its next fault to count as a first one.

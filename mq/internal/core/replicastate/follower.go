@@ -35,7 +35,8 @@ func (r *Replica) NextFetch() (FetchRequest, bool) {
 	}, true
 }
 
-// lastEpoch returns the epoch of the last record, or -1. It skips epochs that this replica led without a record (K7).
+// lastEpoch returns the epoch of the last record, or -1. The epoch cache also lists epochs in which this replica led
+// without appending a record (K7), and lastEpoch skips those.
 func (r *Replica) lastEpoch() int32 {
 	if r.start == r.end {
 		return -1
@@ -62,15 +63,8 @@ func (r *Replica) HandleFetch(resp FetchResponse, records bool) Action {
 		return Action{}
 	}
 
-	switch resp.Code {
-	case kerr.None:
-	case kerr.NotLeaderOrFollower, kerr.FencedLeaderEpoch, kerr.UnknownLeaderEpoch:
-		r.requestStateRead()
-		return Action{Kind: Stale}
-	case kerr.OffsetOutOfRange:
-		return r.outOfRange(resp)
-	default:
-		return Action{Kind: Stale}
+	if resp.Code != kerr.None {
+		return r.handleRefusal(resp)
 	}
 	if resp.DivergingEpoch >= 0 {
 		return r.truncate(resp)
@@ -88,6 +82,17 @@ func (r *Replica) HandleFetch(resp FetchResponse, records bool) Action {
 	}
 	r.raiseHighWatermark(min(resp.HighWatermark, r.end))
 	return Action{}
+}
+
+// handleRefusal handles a fetch response with an error code.
+func (r *Replica) handleRefusal(resp FetchResponse) Action {
+	switch resp.Code {
+	case kerr.OffsetOutOfRange:
+		return r.outOfRange(resp)
+	case kerr.NotLeaderOrFollower, kerr.FencedLeaderEpoch, kerr.UnknownLeaderEpoch:
+		r.requestStateRead()
+	}
+	return Action{Kind: Stale}
 }
 
 // outOfRange resets a log that ends below the leader's start, or that is empty and lies beyond the leader's end. Any
@@ -128,8 +133,8 @@ func (r *Replica) truncate(resp FetchResponse) Action {
 	return r.withSetAside(Action{Kind: Truncate, Offset: target}, target)
 }
 
-// withSetAside makes an action set aside the records from an offset on, if they may have been acknowledged. That never
-// happens with a leader that was in sync.
+// withSetAside makes an action save the records from an offset on to a file before it removes them, if they may have
+// been acknowledged. A leader that was in sync never makes a follower remove such records.
 func (r *Replica) withSetAside(action Action, from int64) Action {
 	from = max(from, r.start)
 	if from < r.end && (from < r.hw || slices.Contains(r.state.Overruled, r.cfg.Broker)) {
@@ -152,7 +157,8 @@ func (r *Replica) EndTruncate(end int64) {
 		return
 	}
 	invariant.Check(r.logChange == truncating && end <= r.end, "replica: truncated to %d, log ended at %d, change %d", end, r.end, r.logChange)
-	r.end, r.synced = end, min(r.synced, end)
+	r.end = end
+	r.synced = min(r.synced, end)
 	r.hw = min(r.hw, r.end)
 	r.endChange()
 }
@@ -163,7 +169,10 @@ func (r *Replica) EndReset(start int64) {
 		return
 	}
 	invariant.Check(r.logChange == resetting, "replica: reset to %d, change %d", start, r.logChange)
-	r.start, r.end, r.synced, r.hw = start, start, start, start
+	r.start = start
+	r.end = start
+	r.synced = start
+	r.hw = start
 	r.endChange()
 }
 

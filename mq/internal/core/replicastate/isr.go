@@ -15,19 +15,23 @@ import (
 //     writes the state as it is, which raises the version.
 
 // isrWrite tracks the replica's writes at the current version of the partition's state.
+//
+// proposeState sets inFlight and unsent, and Ready clears unsent when it hands the write to the caller. If the write
+// does not commit, WriteDone replaces inFlight with refused or unknown, and sets wantRead. Ready turns wantRead into
+// reading, which ReadDone clears.
 type isrWrite struct {
-	last     uint64 // id of the newest write
-	inFlight bool
+	last     uint64     // id of the newest write
+	inFlight bool       // the outcome of write has not been reported yet
 	unsent   bool       // write has not been handed out yet
-	write    StateWrite // while inFlight
+	write    StateWrite // the newest write
 	// proposedISR is every broker in an ISR written at the present version whose write may take effect. It counts for
 	// the high watermark until a newer version is seen.
 	proposedISR []int32
 	// unknown says that some write at the current version may still take effect.
 	unknown  bool
 	refused  bool // the last write was refused, and the read that follows is not done yet
-	wantRead bool
-	reading  bool
+	wantRead bool // the next Ready asks the caller to read the state
+	reading  bool // the caller has been asked, and has not called ReadDone yet
 }
 
 // settle forgets the writes at an older version: none can take effect any more.
@@ -93,7 +97,8 @@ func (r *Replica) expandISR(m *member) {
 	if !r.stateWrites.idle() || !candidate || r.Excludes(m.broker) {
 		return
 	}
-	if m.refusedIncarnation == m.incarnation && r.now-m.refusedAt < r.cfg.LagTicks { // ZooKeeper may only have been busy, so it is tried again later
+	refusedLately := m.refusedIncarnation == m.incarnation && r.now-m.refusedAt < r.cfg.LagTicks
+	if refusedLately { // ZooKeeper may only have been busy, so the leader tries again later
 		return
 	}
 	if slices.Contains(r.state.Damaged, m.broker) { // its fetch may describe the log that it has quarantined since
@@ -152,7 +157,8 @@ func (r *Replica) ReadDone(ok bool) {
 		w.wantRead = true
 		return
 	}
-	if r.nextVersion > r.version || (!w.refused && !w.unknown) {
+	failedWrite := w.refused || w.unknown
+	if !failedWrite || r.nextVersion > r.version { // a newer state settles the write when it is adopted
 		r.resume()
 		return
 	}

@@ -66,7 +66,7 @@ func (r *Replica) WaitAll(epoch int32, end int64, token uint64) {
 	case len(r.state.ISR) < r.cfg.MinInsync:
 		r.acks = append(r.acks, Ack{token, kerr.NotEnoughReplicasAfterAppend})
 	default:
-		r.acksAllWaiters.push(end, token, false)
+		r.acksAllWaiters.push(waiter{end: end, token: token})
 	}
 }
 
@@ -75,7 +75,7 @@ func (r *Replica) WaitAll(epoch int32, end int64, token uint64) {
 func (r *Replica) WaitReplicated(epoch int32, end int64, token uint64) {
 	serves := r.role.Kind == Leader && r.role.Epoch == epoch && !r.suspension.active
 	if serves && end > r.hw {
-		r.acksAllWaiters.push(end, token, true)
+		r.acksAllWaiters.push(waiter{end: end, token: token, ignoresMinInsync: true})
 		return
 	}
 	r.WaitAll(epoch, end, token)
@@ -90,7 +90,7 @@ func (r *Replica) WaitSynced(epoch int32, end int64, token uint64) {
 	case end <= r.countedEnd():
 		r.acks = append(r.acks, Ack{token, kerr.None})
 	default:
-		r.acksOneWaiters.push(end, token, false)
+		r.acksOneWaiters.push(waiter{end: end, token: token})
 	}
 }
 
@@ -143,7 +143,8 @@ func (r *Replica) Fetch(req FetchRequest) FetchResponse {
 		return resp
 	}
 
-	resp.LogStart, resp.LogEnd = r.start, r.end
+	resp.LogStart = r.start
+	resp.LogEnd = r.end
 	if epoch, end, differs := r.diverges(req); differs {
 		resp.DivergingEpoch = epoch
 		resp.DivergingEnd = end
@@ -155,7 +156,8 @@ func (r *Replica) Fetch(req FetchRequest) FetchResponse {
 
 	r.fetches++
 	m := r.member(req.Replica)
-	m.fetchedAt, m.fetchNumber = r.now, r.fetches
+	m.fetchedAt = r.now
+	m.fetchNumber = r.fetches
 	r.updateSuspension()
 	resp.HighWatermark = r.hw
 	return resp
@@ -281,20 +283,21 @@ func (r *Replica) releaseSynced() {
 // checkMinInsync fails the producers that wait for an ISR that has become too small; their records stay in the log.
 func (r *Replica) checkMinInsync() {
 	if len(r.state.ISR) < r.cfg.MinInsync {
-		r.release(&r.acksAllWaiters, kerr.NotEnoughReplicasAfterAppend, false)
+		r.release(&r.acksAllWaiters, kerr.NotEnoughReplicasAfterAppend, func(w waiter) bool { return w.ignoresMinInsync })
 	}
 }
 
 func (r *Replica) releaseAll(code kerr.Code) {
-	r.release(&r.acksAllWaiters, code, true)
-	r.release(&r.acksOneWaiters, code, true)
+	none := func(waiter) bool { return false }
+	r.release(&r.acksAllWaiters, code, none)
+	r.release(&r.acksOneWaiters, code, none)
 }
 
-// release completes a queue's waiters with a code. It includes those of WaitReplicated only if ignoresMinInsync is set.
-func (r *Replica) release(q *waiters, code kerr.Code, ignoresMinInsync bool) {
+// release completes a queue's waiters with a code, except those for which keep returns true.
+func (r *Replica) release(q *waiters, code kerr.Code, keep func(waiter) bool) {
 	stay := 0
 	for _, w := range q.list[q.head:] {
-		if w.ignoresMinInsync && !ignoresMinInsync {
+		if keep(w) {
 			q.list[stay] = w
 			stay++
 		} else {
@@ -317,12 +320,12 @@ type waiter struct {
 	ignoresMinInsync bool // it keeps waiting when the ISR becomes too small
 }
 
-func (q *waiters) push(end int64, token uint64, ignoresMinInsync bool) {
+func (q *waiters) push(w waiter) {
 	if q.head > 0 && len(q.list) == cap(q.list) {
 		q.list = q.list[:copy(q.list, q.list[q.head:])]
 		q.head = 0
 	}
-	q.list = append(q.list, waiter{end, token, ignoresMinInsync})
+	q.list = append(q.list, w)
 }
 
 // pop removes the first waiter if its offset is at most reached.

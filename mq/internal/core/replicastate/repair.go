@@ -12,7 +12,8 @@ import (
 //
 //  1. ListDamaged enters the replica in the state's list of damaged ones, and takes it out of the ISR unless it is the
 //     last member. No leader admits a listed replica, so a fetch of the old log that arrives late does no harm.
-//  2. BeginRepair takes the turn. Only then does the broker quarantine the files, and follow with an empty log.
+//  2. BeginRepair takes the turn: a partition's replicas are repaired one at a time. Only then does the broker
+//     quarantine the files, which means moving them out of the log's way, and follow with an empty log.
 //  3. EndRepair removes the entry, once the new log has caught up and was read back. The leader then admits it.
 //
 // The list is the queue of repairs. A broker of an earlier release drops it when it writes the state. The damaged

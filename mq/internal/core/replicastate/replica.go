@@ -36,17 +36,17 @@ type Replica struct {
 	leaderHW               int64 // follower: the leader's high watermark that came with the records being appended
 	truncationOffset       int64 // where the log is being truncated or reset to
 
-	// The state in effect, and a newer one that waits for a change of the log to end.
+	// The state in effect, and a newer one that waits for a change of the log to end. A version of -1 means no state.
 	state       zklayout.PartitionState
 	version     int32
 	nextState   zklayout.PartitionState
 	nextVersion int32
 
 	role      Role
-	roleMoved bool
-	hwMoved   bool
-	retiring  bool
-	now       int
+	roleMoved bool // role has changed since the last Ready
+	hwMoved   bool // hw has risen since the last Ready
+	retiring  bool // see Retire
+	now       int  // in ticks
 
 	members     []member // the other replicas, as a leader sees them
 	stateWrites isrWrite
@@ -57,9 +57,10 @@ type Replica struct {
 
 	acksAllWaiters waiters // acks=all, by high watermark
 	acksOneWaiters waiters // acks=1, by the leader's synced end
-	acks           []Ack
-	given          []Ack // handed out by the last Ready; swapped with acks
+	acks           []Ack   // for the next Ready
+	given          []Ack   // handed out by the last Ready; swapped with acks
 
+	// Ready returns pointers to these copies, so that it does not allocate.
 	readyRole  Role
 	readyWrite StateWrite
 }
@@ -83,14 +84,17 @@ func (r *Replica) Register(incarnation int64) {
 	if incarnation >= 0 && r.trust.registeredAt < 0 {
 		r.trust.registeredAt = r.now
 	}
-	switch {
-	case r.version < 0 || r.nextVersion >= 0: // the role is derived when the next state is adopted
-	case r.logChange != idle:
+	if r.version < 0 || r.nextVersion >= 0 {
+		return // the role is derived when the next state is adopted
+	}
+
+	// Adopting the same state again derives the role for the new incarnation.
+	if r.logChange != idle {
 		r.nextState = r.state.Clone()
 		r.nextVersion = r.version
-	default:
-		r.adopt(r.state, r.version)
+		return
 	}
+	r.adopt(r.state, r.version)
 }
 
 // Configure changes Replicas, MinInsync, Durable and LagTicks, and ignores the other fields.
@@ -164,7 +168,8 @@ func (r *Replica) adopt(s zklayout.PartitionState, version int32) {
 	thisIncarnation := s.LeaderIncarnation == r.cfg.Incarnation && s.LeaderIncarnation >= 0
 	switch {
 	case me && thisIncarnation && slices.Contains(s.ISR, r.cfg.Broker):
-		if (r.role.Kind != Leader && r.role.Kind != Comparing) || r.role.Epoch != s.LeaderEpoch {
+		alreadyElected := (r.role.Kind == Leader || r.role.Kind == Comparing) && r.role.Epoch == s.LeaderEpoch
+		if !alreadyElected {
 			r.handleElection()
 		}
 		r.checkMinInsync()
@@ -284,7 +289,8 @@ func (r *Replica) Ready() (Ready, bool) {
 	}
 
 	if len(r.acks) > 0 {
-		r.acks, r.given = r.given[:0], r.acks
+		r.acks, r.given = r.given, r.acks
+		r.acks = r.acks[:0]
 		rd.Acks = r.given
 	}
 	rd.HighWatermarkMoved = r.hwMoved
@@ -347,7 +353,8 @@ func (r *Replica) Fail() {
 		return
 	}
 	r.releaseAll(kerr.KafkaStorageError)
-	r.role, r.roleMoved = Role{Kind: Failed, Leader: zklayout.NoLeader, Epoch: r.role.Epoch}, true
+	r.role = Role{Kind: Failed, Leader: zklayout.NoLeader, Epoch: r.role.Epoch}
+	r.roleMoved = true
 	r.updateSuspension()
 	r.endChange()
 	r.leaveISR()

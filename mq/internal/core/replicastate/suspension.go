@@ -19,7 +19,7 @@ import (
 
 // suspension is what decides whether a replica serves clients.
 type suspension struct {
-	lapsed           bool
+	lapsed           bool  // the broker's session must have expired
 	stalled          bool  // the replica's disk has stalled too
 	unconfirmedSince int   // the tick since which the session is unconfirmed
 	newestEpoch      int32 // the newest leader epoch that is known to have begun

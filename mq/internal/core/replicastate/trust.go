@@ -24,7 +24,8 @@ type trust struct {
 	// registeredAt and electedAt are the ticks of the broker's first registration (-1 before) and of the last
 	// election after which this replica compared logs.
 	registeredAt, electedAt int
-	// inherited is the tail that the leader has to record in the state before it commits it. Zero: there is none.
+	// inherited describes the uncommitted records of an earlier epoch that a new leader must record in the partition's
+	// state before it commits them; see mayCommit. It is zero if there are none.
 	inherited zklayout.Tail
 	// damaged says that some of the log cannot be read.
 	damaged bool
