@@ -27,40 +27,48 @@ type diskWatch struct {
 type disk struct {
 	dir    *logdir.Dir
 	damper replicastate.Damper
-	fault  zklayout.DiskFault
-	hung   bool
+	fault  zklayout.DiskFault // "" if there is none; outlasts the directory's condition for as long as damper says
+	hung   bool               // Dir.Hung as of the last tick
 }
 
 // check ticks the directories, and reports whether a fault has begun or ended.
 func (w *diskWatch) check(now int) (changed bool) {
-	hung := false
+	anyHung := false
 	for i := range w.all {
 		d := &w.all[i]
-		fault := zklayout.DiskFault("")
 		d.dir = w.dirs.All()[i] // a directory that returns from being offline is a new Dir
 		if d.dir.Tick(w.stallTicks) {
 			w.spawn(d.dir.Test)
 		}
 
-		if d.dir.Failure() == nil { // the replicas of an offline directory have left their ISRs
-			fault = d.dir.Condition()
-		}
-		if d.damper.Observe(now, fault != "") && fault == "" { // the fault has ended too recently, and is still reported
-			fault = d.fault
-		}
+		fault := d.dampedFault(now)
+		changed = changed || fault != d.fault
+		d.fault = fault
 
-		if d.hung && !d.dir.Hung() && w.dirs.Several() {
+		wasHung := d.hung
+		d.hung = d.dir.Hung()
+		if wasHung && !d.hung && w.dirs.Several() {
 			w.resumed()
 		}
-		changed = changed || fault != d.fault
-		d.fault, d.hung = fault, d.dir.Hung()
-		hung = hung || d.hung
+		anyHung = anyHung || d.hung
 	}
 
 	since := int(w.applyingAt.Load())
-	applyStuck := hung && since > 0 && now-since >= stuckTicks
+	applyStuck := anyHung && since > 0 && now-since >= stuckTicks
 	w.blocksAll = w.stalled() && (w.blocksAll || applyStuck)
 	return changed
+}
+
+// dampedFault returns the fault to report at this tick. A fault that has ended only recently is still reported.
+func (d *disk) dampedFault(now int) (fault zklayout.DiskFault) {
+	if d.dir.Failure() == nil { // the replicas of an offline directory have left their ISRs
+		fault = d.dir.Condition()
+	}
+	sick := d.damper.Observe(now, fault != "")
+	if sick && fault == "" {
+		return d.fault
+	}
+	return fault
 }
 
 // fault returns the fault of some directory, or "". A stall takes precedence over other faults.

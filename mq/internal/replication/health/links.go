@@ -75,14 +75,12 @@ type link struct {
 	probe    atomic.Int32 // a probeState
 	probedAt int
 	// probing says that the broker has not responded since the tick silentAt.
-	probing  bool
-	silentAt int
-	unlisted bool // the other broker's metadata lacks this broker
-	damper   replicastate.Damper
-	// unreached says that this broker reports the other one. reportedTicks is for how long the other one has reported
-	// this broker.
-	unreached     bool
-	reportedTicks int
+	probing       bool
+	silentAt      int
+	unlisted      bool // the other broker's metadata lacks this broker
+	damper        replicastate.Damper
+	unreached     bool // this broker's report lists the other broker as unreached
+	reportedTicks int  // for how long the other broker's report has listed this broker as unreached
 }
 
 // check advances the probes, and reports whether a new round of them has begun.
@@ -157,11 +155,13 @@ func (w *linkWatch) advance(now int, img *metadata.Image, l *link, session sessi
 		w.spawn(func() { l.probe.Store(w.probe(img, l.Broker)) })
 	}
 
-	l.unlisted = l.unlisted && session.unconfirmed > 0
+	l.unlisted = l.unlisted && session.unconfirmed > 0 // a confirmed session proves that this broker is registered
 	timedOut := l.probing && now-l.silentAt >= unreachedTicks
+	// A broker that the controller suspects to be dead needs no report. After a lapse that suspicion may be outdated.
 	silent := timedOut && (session.lapsed || !img.Suspected(l.Broker))
 	// Only an acknowledged report is damped. A report about a broker that was merely paused is withdrawn at once.
-	l.unreached = l.damper.Observe(now, silent && img.Diagnosis.Cut(w.self, l.Broker)) || silent
+	cut := l.damper.Observe(now, silent && img.Diagnosis.Cut(w.self, l.Broker))
+	l.unreached = silent || cut
 }
 
 // probe asks a broker, on a new connection, which brokers it knows.

@@ -18,9 +18,9 @@ import (
 
 // sessionStatus is how sure the broker is of its session.
 type sessionStatus struct {
-	unconfirmed  int // ticks since the ensemble may last have heard of the session
-	disconnected int // ticks since the broker was last registered and connected
-	lapsed       bool
+	unconfirmed  int  // ticks since the ensemble may last have heard of the session
+	disconnected int  // ticks since the broker was last registered and connected
+	lapsed       bool // other brokers may have taken over
 }
 
 // sessionWatch keeps the sessionStatus up to date.
@@ -98,9 +98,9 @@ func (w *Watchdog) checkSession(img *metadata.Image, session *zksession.Session,
 // isolatedByStall reports whether a disk stalls, the broker is disconnected from ZooKeeper, and another broker is
 // healthy.
 //
-// On a node, the disk also blocks the broker's own ZooKeeper server, so the broker cannot learn that others take over.
-// That server disconnects its clients if the other servers go on. A server that is only slow proves nothing: all disks
-// may be slow, with the other brokers' reports still on their way.
+// If one process runs both a broker and a ZooKeeper server, the disk blocks both, so the broker cannot learn that other
+// brokers take over. The blocked server disconnects its clients if the other servers go on without it. A server that is
+// only slow proves nothing: all disks may be slow, with the other brokers' reports still on their way.
 func (w *Watchdog) isolatedByStall(img *metadata.Image) bool {
 	return w.session.disconnected >= stuckTicks && w.disks.stalled() &&
 		slices.ContainsFunc(img.BrokerIDs(), func(id int32) bool { return id != w.self && !img.Diagnosis.Sick(id) })

@@ -13,7 +13,7 @@ import (
 type clientView struct {
 	source  *metadata.Image // the image from which this view was derived
 	image   *metadata.Image
-	dismiss bool
+	dismiss bool // see ClientImage
 }
 
 // ClientImage returns the image for responses that tell clients where to go. While the session has lapsed, suspended
@@ -34,8 +34,8 @@ func (w *Watchdog) visit() {
 	img := w.cfg.View.Image()
 	stalled := w.disks.stalled()
 	suspended := map[zklayout.ID][]int32{}
-	led := 0
-	servedHung := 0
+	led := 0        // the partitions that the broker still serves as their leader
+	servedHung := 0 // the replicas on stalled disks that still serve clients
 
 	for _, p := range all {
 		diskStalled := w.disks.faultOf(p.Dir()) == zklayout.DiskStalled
@@ -64,8 +64,10 @@ func (w *Watchdog) visit() {
 
 	w.RepeatFetches()
 	w.publishClientView(img, suspended, led)
+	// If a replica on a stalled disk has just stopped serving, requests may still be blocked in calls of that disk.
+	// They can get no response, so closing the connections is the only way to send their clients elsewhere.
 	if stalled && servedHung < w.servedHung {
-		w.cfg.Disconnect() // a request that is blocked in a call of the disk can get no response
+		w.cfg.Disconnect()
 	}
 	w.servedHung = servedHung
 }

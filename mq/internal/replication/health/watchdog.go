@@ -82,10 +82,10 @@ type Watchdog struct {
 	fetchers      []Fetcher // scratch
 
 	report     zklayout.Report     // the last one sent
-	reportedIn *zksession.Session  // nil before the first report
+	reportedIn *zksession.Session  // the session in which report was sent; nil before the first report
 	diagnosis  *zklayout.Diagnosis // as of the last tick
 	troubled   bool                // something was wrong at the last visit
-	visitedAt  int
+	visitedAt  int                 // the tick of the last visit
 	// servedHung counts the replicas in stalled directories that served clients at the last visit.
 	servedHung int
 
@@ -173,7 +173,8 @@ func (w *Watchdog) checkSharedStall(img *metadata.Image, session *zksession.Sess
 	})
 
 	sharedStall := w.stallDetector.Tick(slow, w.disks.stalled(), others)
-	if changed := w.sharedStall.Swap(sharedStall) != sharedStall; session != nil && (changed || session != w.reportedIn) {
+	changed := w.sharedStall.Swap(sharedStall) != sharedStall
+	if session != nil && (changed || session != w.reportedIn) {
 		session.Controller.TolerateStalls(sharedStall)
 	}
 }
@@ -235,11 +236,10 @@ func (w *Watchdog) noteSickness(img *metadata.Image) {
 	was := w.Sickness()
 	w.sickness.Store(&why)
 	switch {
-	case why == was || (why != "" && was != ""):
-	case why != "":
+	case why != "" && was == "":
 		w.resignations.Add(1)
 		w.logAsync(w.cfg.Broker.Logger.With("reason", why).Warn, "this broker resigns: healthy in-sync replicas take over, where there are any")
-	default:
+	case why == "" && was != "":
 		w.logAsync(w.cfg.Broker.Logger.With("was", was).Info, "this broker is healthy again, and rejoins the in-sync replicas")
 	}
 }

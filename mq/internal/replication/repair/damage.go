@@ -19,7 +19,8 @@ import (
 // out of the ISR until its repair has ended, unless it is the last member.
 //
 //  1. Report enters the replica in the table, and writes partition.DamagedFile.
-//  2. The broker writes the amendment from Due, which lists the replica as damaged in the partition's state.
+//  2. Due returns an amendment, a conditional change of the partition's state that lists the replica as damaged. The
+//     broker writes it to ZooKeeper.
 //  3. After a restart, Resume finds the repair by that file, by the list, or by the quarantined files.
 
 // Report begins a replica's repair if err says that its files are damaged, and returns whether err says so. Every user
@@ -46,10 +47,12 @@ func (r *Repairer) noteDamage(d *damage) bool {
 		return false
 	}
 	r.cfg.AmendSoon()
+	if logdir.InJournal(d.cause) {
+		return true // a damaged journal is logged once, for all its partitions
+	}
 
 	log := r.log.With("topic", d.topic, "partition", d.key.Index, "err", d.cause)
 	switch _, mp := r.assigned(r.cfg.Image(), d.key); {
-	case logdir.InJournal(d.cause): // logged once, for all its partitions
 	case errors.Is(d.cause, partition.ErrSalvaged):
 		log.Warn("a replica was salvaged: it is copied anew as soon as another one is in sync")
 	case mp != nil && r.isLastCopy(mp):
@@ -135,11 +138,13 @@ func (r *Repairer) Due(mp *metadata.Partition, key logdir.Key) zksession.Amendme
 // amendRepair returns an amendment that uses the replica's condition at the time of the write.
 func (r *Repairer) amendRepair(key logdir.Key) zksession.Amendment {
 	return func(s zklayout.PartitionState) (zklayout.PartitionState, bool) {
-		open := r.cfg.Find(key) != nil // read first: an open replica has resumed its repair
-		switch d, c := r.table.of(key); {
-		case d != nil, c != nil && !slices.Contains(s.ISR, r.self):
+		open := r.cfg.Find(key) != nil // read before the table: Resume enters a replica there before it counts as open
+		d, c := r.table.of(key)
+		damaged, copying := d != nil, c != nil
+		switch {
+		case damaged, copying && !slices.Contains(s.ISR, r.self):
 			return replicastate.ListDamaged(s, r.self)
-		case c == nil && open:
+		case !copying && open:
 			return replicastate.EndRepair(s, r.self)
 		}
 		return s, false

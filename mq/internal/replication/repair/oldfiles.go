@@ -11,8 +11,8 @@ type oldFiles struct {
 	reader         *damagedlog.Reader // nil unless the files are open
 	comparedOffset int64              // the batches below this offset have been compared with the new copy
 	missing        damagedlog.Missing // what the new copy lacks of those batches
-	saved          bool               // the missing records are set aside
-	keep           bool               // the files must stay nevertheless
+	saved          bool               // the missing records have been copied to a file for the operator (package setaside)
+	keep           bool               // that file may lack some of them, so the old files must not be deleted
 }
 
 func (c *newCopy) openOldFiles() (err error) {
@@ -29,10 +29,10 @@ func (o *oldFiles) close() {
 	}
 }
 
-// closeFinished closes the old files of the copies that were under way, and no longer are.
-func closeFinished(were, are []*newCopy) {
-	for _, c := range were {
-		if c.old.reader != nil && !slices.Contains(are, c) {
+// closeFinished closes the old files of the copies that were under way in the previous round, but not in this one.
+func closeFinished(previous, current []*newCopy) {
+	for _, c := range previous {
+		if c.old.reader != nil && !slices.Contains(current, c) {
 			c.old.close()
 		}
 	}

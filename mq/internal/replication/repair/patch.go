@@ -27,15 +27,17 @@ const patchBytesMax = 1 << 20
 // patches passes batches from Repairer.Run, which reads them, to the fetcher, which appends them.
 type patches struct {
 	mu sync.Mutex
-	// wanted says that the leader has failed to read on, and refused is where the log ended at that time.
-	refused replicastate.Position
-	wanted  bool
-	// records continue a log that ends at tried. Each position is tried once, because the leader may tell the follower
+	// The fetcher's request (step 1).
+	wanted  bool                  // the leader has responded with a storage error
+	refused replicastate.Position // where the log ended at that time
+
+	// The result of Repairer.Run (step 2). Each position is tried only once, because the leader may tell the follower
 	// to truncate the patch.
-	tried    replicastate.Position
 	hasTried bool
-	records  []byte
-	// appended says that the leader has not yet compared its log with one that ends in a patch.
+	tried    replicastate.Position // valid if hasTried
+	records  []byte                // continue a log that ends at tried; empty if none were found, or after step 3
+
+	// appended says that the log ends in a patch (step 3), which the leader has not compared with its own log yet.
 	appended bool
 }
 
@@ -62,22 +64,26 @@ func (p *Replica) Patch(req replicastate.FetchRequest, rp *kmsg.FetchResponseTop
 	at := replicastate.Position{Epoch: req.LastEpoch, End: req.Offset}
 	ps.mu.Lock()
 	defer ps.mu.Unlock()
-	switch code := kerr.Code(rp.ErrorCode); {
-	case code == kerr.None && rp.DivergingEpoch.Epoch < 0:
+	code := kerr.Code(rp.ErrorCode)
+	if code == kerr.None && rp.DivergingEpoch.Epoch < 0 { // the leader has confirmed the log, and can read on
 		ps.wanted = false
 		ps.appended = false
-	case code != kerr.KafkaStorageError:
-	case ps.tried == at && len(ps.records) > 0:
-		*rp = kmsg.NewFetchResponseTopicPartition()
-		rp.Partition = p.Key.Index
-		rp.RecordBatches = ps.records
-		rp.LastStableOffset = math.MaxInt64
-		ps.records = nil
-		ps.appended = true
-	default:
+	}
+	if code != kerr.KafkaStorageError {
+		return
+	}
+	if ready := ps.tried == at && len(ps.records) > 0; !ready {
 		ps.refused = at
 		ps.wanted = true
+		return
 	}
+
+	*rp = kmsg.NewFetchResponseTopicPartition()
+	rp.Partition = p.Key.Index
+	rp.RecordBatches = ps.records
+	rp.LastStableOffset = math.MaxInt64 // stands for the leader's log end, so the copy does not count as caught up
+	ps.records = nil
+	ps.appended = true
 }
 
 // preparePatch looks in the old files for the batches that the leader cannot read, to fill that gap in this
@@ -97,12 +103,15 @@ func (c *newCopy) preparePatch(erased int64, log *slog.Logger) (more bool) {
 
 	old := c.old.reader
 	found, err := old.Skip(at.End, repairStepBytes)
-	var records []byte
-	if found {
-		records, err = old.Continuation(at.End, at.Epoch, patchBytesMax)
+	if err != nil {
+		return false
 	}
-	if err != nil || !found {
-		return err == nil
+	if !found {
+		return true // the next round skips further
+	}
+	records, err := old.Continuation(at.End, at.Epoch, patchBytesMax)
+	if err != nil {
+		return false
 	}
 
 	ps.mu.Lock()

@@ -50,7 +50,8 @@ type Config struct {
 	Session func() Session
 	// Find returns the open replica of a partition, or nil.
 	Find func(logdir.Key) *Replica
-	// Finished returns the offsets of a partition that thinning may have removed. It may wait for other brokers.
+	// Finished returns the offsets of the messages that all queues have finished. A log may lack those without having
+	// lost anything. Finished may wait for other brokers.
 	Finished func(logdir.Key) (intervals.Set, error)
 	// AmendSoon asks the broker to write the amendments that Due returns.
 	AmendSoon func()
@@ -113,22 +114,23 @@ func (r *Repairer) Run(afterRound func() (waiting bool)) {
 	var reading []*newCopy // the copies whose old files may be open
 	defer func() { closeFinished(reading, nil) }()
 	for wake.Wait(r.ctx, r.table.wake) {
-		for pause := time.Duration(0); pause >= 0 && r.ctx.Err() == nil; {
+		for r.ctx.Err() == nil {
 			damaged, copying := r.table.all()
 			closeFinished(reading, copying)
 			reading = copying
 
 			began := time.Now()
 			busy := r.runRound(damaged, copying)
-			switch waiting := afterRound(); {
-			case busy:
+			waiting := afterRound()
+			if len(damaged)+len(copying) == 0 && !waiting {
+				break
+			}
+
+			pause := repairIdlePause
+			if busy {
 				pause = min(time.Since(began), repairPause) // leaves some of the disk's time to others
-			case len(copying) > 0:
+			} else if len(copying) > 0 {
 				pause = repairPause
-			case len(damaged) > 0 || waiting:
-				pause = repairIdlePause
-			default:
-				pause = -1
 			}
 			if pause > 0 {
 				_ = retry.Sleep(r.ctx, pause)
@@ -189,9 +191,11 @@ func (r *Repairer) endRepair(key logdir.Key, d *damage, c *newCopy) {
 	r.cfg.ApplySoon()
 }
 
-// DiscardJournals deletes each damaged journal once every replica that may be in it has a verified copy. hasUnopened
-// reports whether an assigned replica cannot be opened, in which case it may be in such a journal. done is false if a
-// deletion has failed.
+// DiscardJournals deletes each damaged journal, the file that a directory's small partitions share, once every replica
+// that may be in it has a verified copy.
+//
+// hasUnopened reports whether an assigned replica cannot be opened, in which case it may be in such a journal. done is
+// false if a deletion has failed.
 func (r *Repairer) DiscardJournals(hasUnopened func() bool) (done bool) {
 	done = true
 	for _, dir := range r.cfg.Dirs.Online() {

@@ -18,7 +18,7 @@ const rereadPauseMax = time.Hour
 type reread struct {
 	attempts    int // how many have been scheduled
 	notBefore   time.Time
-	offset, end int64
+	offset, end int64 // the attempt has read up to offset, of a log that ended at end when the attempt began
 }
 
 // later schedules the next attempt, from the beginning.
@@ -47,23 +47,35 @@ func (r *Repairer) reread(img *metadata.Image, d *damage) (more bool) {
 		return false
 	}
 
-	if s.offset == 0 {
-		s.end = p.Log.LEO()
+	done, err := s.step(p)
+	if err == nil && !done {
+		return true
 	}
-	var err error
-	for read, n := int64(0), int64(0); err == nil; read += max(n, 1) {
-		if read >= repairStepBytes {
-			return true
-		}
-		if s.offset >= s.end {
-			s.offset = math.MaxInt64 // skip the newer records, or fast producers would keep this going
-		}
-		s.offset, n, err = p.Log.Integrity.Scrub(s.offset, scrubPieceBytes)
-	}
-
 	s.later()
-	if errors.Is(err, io.EOF) {
+	if done {
 		r.clearDamage(p, d)
 	}
 	return false
+}
+
+// step reads about repairStepBytes more of the log, and reports whether the whole log has been read.
+func (r *reread) step(p *Replica) (done bool, err error) {
+	if r.offset == 0 {
+		r.end = p.Log.LEO()
+	}
+	for read := int64(0); read < repairStepBytes; {
+		if r.offset >= r.end {
+			r.offset = math.MaxInt64 // skip the newer records, or fast producers would keep this going
+		}
+		next, n, err := p.Log.Integrity.Scrub(r.offset, scrubPieceBytes)
+		if errors.Is(err, io.EOF) {
+			return true, nil
+		}
+		if err != nil {
+			return false, err
+		}
+		r.offset = next
+		read += max(n, 1)
+	}
+	return false, nil
 }

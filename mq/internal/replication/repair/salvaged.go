@@ -10,8 +10,9 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/control/zksession"
 )
 
-// A salvaged log can be read without an error, but lacks records. If the partition has other replicas, the log counts
-// as damaged and is copied anew. Otherwise the operator who salvaged it has accepted the loss.
+// The command vivarium repair salvages a damaged log by rewriting it without the unreadable batches. A salvaged log
+// can be read without an error, but lacks records. If the partition has other replicas, the log counts as damaged and
+// is copied anew. Otherwise the operator who salvaged it has accepted the loss.
 
 // AcceptSalvaged lets the salvaged logs of partitions without another replica serve, even if an earlier start has
 // listed them as untrusted. It removes a log's partition.DamagedFile last, so that after a kill the next start repeats
@@ -23,17 +24,22 @@ func (r *Repairer) AcceptSalvaged(ctx context.Context, s Session, img *metadata.
 			continue
 		}
 
-		_, err := s.AmendState(ctx, t, p.Key.Index, ClearUntrusted(r.self))
-		if err == nil {
-			err = p.Log.Integrity.ClearDamage()
-		}
-		if err != nil {
+		if err := r.acceptSalvagedLog(ctx, s, t, p); err != nil {
 			return fmt.Errorf("accepting the salvaged log of %s-%d: %w", p.Topic, p.Key.Index, err)
 		}
-
-		p.salvaged.Store(false)
-		r.log.Warn("a salvaged partition goes on without the records that it has lost", "topic", p.Topic, "partition", p.Key.Index)
 	}
+	return nil
+}
+
+func (r *Repairer) acceptSalvagedLog(ctx context.Context, s Session, t *metadata.Topic, p *Replica) error {
+	if _, err := s.AmendState(ctx, t, p.Key.Index, ClearUntrusted(r.self)); err != nil {
+		return err
+	}
+	if err := p.Log.Integrity.ClearDamage(); err != nil {
+		return err
+	}
+	p.salvaged.Store(false)
+	r.log.Warn("a salvaged partition goes on without the records that it has lost", "topic", p.Topic, "partition", p.Key.Index)
 	return nil
 }
 

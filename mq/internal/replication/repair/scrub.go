@@ -52,31 +52,44 @@ func (r *Repairer) Scrub(ctx context.Context, d *logdir.Dir, replicas func() []*
 func (r *Repairer) scrubReplica(s *scrubber, p *Replica, from int64) {
 	known, copying := r.table.of(p.Key)
 	hasFiles, packed := p.Log.Integrity.HasFiles()
-	// The journal is verified as a whole, and a new copy by its repair.
+	// A packed log lives in the journal that small partitions share, which is verified as a whole. A new copy is
+	// verified by its repair.
 	verifiedElsewhere := (packed && known == nil) || copying != nil
 	if !hasFiles || verifiedElsewhere || p.Condition().Failed {
 		return
 	}
 
-	err := s.Pace(scrubVisitBytes)
-	for offset, end, read := from, p.Log.LEO(), int64(0); err == nil; {
-		s.savePosition(p.Key, offset)
-		if offset >= end {
-			offset = math.MaxInt64 // producers may be faster than the scrub
-		}
-		if offset, read, err = p.Log.Integrity.Scrub(offset, int(min(scrubPieceBytes, s.bytesPerSecond))); err == nil {
-			r.scrubbed.Add(read)
-			err = s.Pace(int(read))
-		}
-	}
-
+	err := r.readPaced(s, p, from)
 	switch {
 	case errors.Is(err, io.EOF):
-		if known != nil && from == 0 {
+		if known != nil && from == 0 { // a log that counts as damaged has been read from start to end
 			r.clearDamage(p, known)
 		}
 	case !r.Report(p, err) && p.Log.Err() == nil:
 		s.warn(err)
+	}
+}
+
+// readPaced verifies a log piece by piece, at the scrub's rate. It returns io.EOF if it reaches the log's end.
+func (r *Repairer) readPaced(s *scrubber, p *Replica, offset int64) error {
+	if err := s.Pace(scrubVisitBytes); err != nil {
+		return err
+	}
+	end := p.Log.LEO()
+	for {
+		s.savePosition(p.Key, offset)
+		if offset >= end {
+			offset = math.MaxInt64 // skip the newer records: producers may be faster than the scrub
+		}
+		next, read, err := p.Log.Integrity.Scrub(offset, int(min(scrubPieceBytes, s.bytesPerSecond)))
+		if err != nil {
+			return err
+		}
+		offset = next
+		r.scrubbed.Add(read)
+		if err := s.Pace(int(read)); err != nil {
+			return err
+		}
 	}
 }
 

@@ -12,6 +12,9 @@ import (
 )
 
 // table holds the replicas that are damaged or being copied anew. Invariant: no replica is in both maps.
+//
+// A replica enters damaged by add. When its turn for a repair has come, grant also queues it in granted. Once its files
+// are quarantined, which means moved out of the log's way, begin moves it to copying. drop ends the repair.
 type table struct {
 	wake chan struct{} // wakes Repairer.Run
 
@@ -63,7 +66,8 @@ type newCopy struct {
 
 func (t *table) init() {
 	t.wake = make(chan struct{}, 1)
-	t.mu.damaged, t.mu.copying = map[logdir.Key]*damage{}, map[logdir.Key]*newCopy{}
+	t.mu.damaged = map[logdir.Key]*damage{}
+	t.mu.copying = map[logdir.Key]*newCopy{}
 }
 
 // of returns a replica's damage or its new copy. Both are nil if the replica is intact.
@@ -139,6 +143,7 @@ func (t *table) takeGranted() (granted []*damage, more bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	n := min(len(t.mu.granted), quarantineMax)
-	granted, t.mu.granted = t.mu.granted[:n], t.mu.granted[n:]
+	granted = t.mu.granted[:n]
+	t.mu.granted = t.mu.granted[n:]
 	return granted, len(t.mu.granted) > 0
 }

@@ -14,8 +14,9 @@ import (
 
 // The damaged replicas of a partition are repaired one at a time, in the order of a list in the partition's state. A
 // repair that makes no progress moves to the end of the list, because the next replica may have the records that it
-// lacks. Invariant: a replica's files are quarantined only after a write to ZooKeeper has confirmed its turn, and only
-// if the disk has space for a second copy.
+// lacks. The first replica in the list has the turn: it quarantines its files, which moves them out of the log's way,
+// and copies the log anew. Invariant: a replica's files are quarantined only after a write to ZooKeeper has confirmed
+// its turn, and only if the disk has space for a second copy.
 
 // progress measures for how long a repair has stood still.
 type progress struct {
@@ -95,11 +96,16 @@ func (r *Repairer) requestTurn(rd *round, d *damage) {
 		d.progress = progress{}
 		return
 	}
-	r.passTurnIfStuck(rd, t, d.key, d.progress.stuckAt(0)) // until the copy begins, its position stays 0
-	if time.Now().Before(d.notBefore) {
-		return
+	if d.progress.stuckAt(0) { // until the copy begins, its position stays 0
+		r.passTurn(rd, t, d.key)
 	}
+	if !time.Now().Before(d.notBefore) {
+		r.takeTurn(rd, t, mp, d)
+	}
+}
 
+// takeTurn claims the disk space for a new copy, and confirms the turn in ZooKeeper.
+func (r *Repairer) takeTurn(rd *round, t *metadata.Topic, mp *metadata.Partition, d *damage) {
 	bytes := d.dir.StoredBytes(d.key)
 	_, free := d.dir.Size()
 	d.noSpace.Store(!rd.space.claim(d.dir, free, bytes))
@@ -114,15 +120,16 @@ func (r *Repairer) requestTurn(rd *round, d *damage) {
 		return replicastate.BeginRepair(s, r.self, repairers(rd.img, mp))
 	}) // the next round tries again
 	if granted != nil {
-		d.claimedBytes, d.notBefore = bytes, time.Now().Add(repairRetry) // in case the files cannot be quarantined
+		d.claimedBytes = bytes
+		d.notBefore = time.Now().Add(repairRetry) // in case the files cannot be quarantined
 		r.table.grant(d)
 		r.cfg.ApplySoon()
 	}
 }
 
-// passTurnIfStuck lets the partition's next repair begin, if this one is stuck.
-func (r *Repairer) passTurnIfStuck(rd *round, t *metadata.Topic, key logdir.Key, stuck bool) {
-	if stuck && len(t.Partitions[key.Index].State.Damaged) > 1 {
+// passTurn lets the partition's next repair begin, if another one waits.
+func (r *Repairer) passTurn(rd *round, t *metadata.Topic, key logdir.Key) {
+	if len(t.Partitions[key.Index].State.Damaged) > 1 {
 		_, _ = rd.session.AmendState(rd.ctx, t, key.Index, func(s zklayout.PartitionState) (zklayout.PartitionState, bool) {
 			return replicastate.PassTurn(s, r.self)
 		}) // tried again after stuckMax

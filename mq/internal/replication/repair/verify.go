@@ -18,8 +18,11 @@ import (
 // have. Invariant: the old files are deleted only after both have been checked.
 //
 //  1. advance waits until the new copy has caught up with the leader.
-//  2. verify reads the copy back from the disk.
-//  3. saveMissing sets aside the records that only the old files have, and verify then deletes those files.
+//  2. readBack reads the copy back from the disk.
+//  3. compareOldFiles finds the records that only the old files have.
+//  4. saveMissing sets those records aside in a file for the operator, and verify then deletes the old files.
+//
+// Steps 2 and 3 read only repairStepBytes at a time, and continue in the next round.
 
 // advance takes the next step of a new copy, and reports whether it has more to read at once.
 func (r *Repairer) advance(rd *round, c *newCopy) (more bool) {
@@ -36,7 +39,9 @@ func (r *Repairer) advance(rd *round, c *newCopy) (more bool) {
 			more = c.preparePatch(p.Log.Erased(), r.log)
 		}
 		c.verifiedOffset = 0 // the log may yet be truncated
-		r.passTurnIfStuck(rd, t, c.key, c.progress.stuckAt(end))
+		if c.progress.stuckAt(end) {
+			r.passTurn(rd, t, c.key)
+		}
 		return more
 	case time.Now().Before(c.notBefore):
 		return false
@@ -76,35 +81,48 @@ func (c *newCopy) hasCaughtUp(p *Replica) bool {
 // verify takes the next step with a copy that has caught up: it reads the copy back from the disk, keeps the records
 // that only the damaged files have, and deletes those files.
 func (r *Repairer) verify(c *newCopy, p *Replica, mp *metadata.Partition) (done bool, err error) {
-	if c.verifiedOffset == 0 {
-		c.caughtUpEnd = p.Log.LEO()
-		err = p.Log.Flush()
-	}
-	for read, n := int64(0), int64(0); c.verifiedOffset < math.MaxInt64 && err == nil; read += max(n, 1) {
-		if read >= repairStepBytes {
-			return false, nil
-		}
-		c.verifiedOffset, n, err = p.Log.Integrity.Scrub(c.verifiedOffset, scrubPieceBytes)
-		if errors.Is(err, io.EOF) || (err == nil && c.verifiedOffset > c.caughtUpEnd) {
-			c.verifiedOffset = math.MaxInt64
-			err = nil
-		}
-	}
-	if err != nil {
+	if done, err := c.readBack(p); !done {
 		return false, err
 	}
-
-	if done, err = r.saveMissing(c, p, mp); !done || err != nil {
+	if done, err := r.compareOldFiles(c, p); !done {
+		return false, err
+	}
+	if err := r.saveMissing(c, p, mp); err != nil {
 		return false, err
 	}
 	c.old.close()
 	return true, c.dir.RemoveDamaged(c.key)
 }
 
-// saveMissing compares the next batches of the old files with the new copy. At the end it sets aside the records that
-// the copy lacks, if they may have been acknowledged, as a follower does before it truncates its log (R17). The old
-// files are kept for good if not all those records could be set aside, or if they fill gaps in the leader's log.
-func (r *Repairer) saveMissing(c *newCopy, p *Replica, mp *metadata.Partition) (done bool, err error) {
+// readBack verifies the next part of the new copy on the disk, and reports whether it has verified all of it.
+func (c *newCopy) readBack(p *Replica) (done bool, err error) {
+	if c.verifiedOffset == 0 {
+		c.caughtUpEnd = p.Log.LEO()
+		if err := p.Log.Flush(); err != nil {
+			return false, err
+		}
+	}
+	for read := int64(0); c.verifiedOffset < math.MaxInt64; {
+		if read >= repairStepBytes {
+			return false, nil
+		}
+		var n int64
+		c.verifiedOffset, n, err = p.Log.Integrity.Scrub(c.verifiedOffset, scrubPieceBytes)
+		atEnd := errors.Is(err, io.EOF)
+		if err != nil && !atEnd {
+			return false, err
+		}
+		if atEnd || c.verifiedOffset > c.caughtUpEnd {
+			c.verifiedOffset = math.MaxInt64
+		}
+		read += max(n, 1)
+	}
+	return true, nil
+}
+
+// compareOldFiles compares the next batches of the old files with the new copy, and notes in c.old.missing what the
+// copy lacks. It reports whether the comparison is complete.
+func (r *Repairer) compareOldFiles(c *newCopy, p *Replica) (done bool, err error) {
 	if err := c.openOldFiles(); err != nil {
 		return false, err
 	}
@@ -116,37 +134,47 @@ func (r *Repairer) saveMissing(c *newCopy, p *Replica, mp *metadata.Partition) (
 		}
 	}
 
+	// Queues remove finished messages from a log, and those gaps are no loss. So a comparison that has found gaps is
+	// repeated once, without the finished offsets.
 	if old.missing.Gaps && !old.saved && len(old.missing.Finished) == 0 {
 		finished, err := r.cfg.Finished(c.key)
 		if err != nil {
 			return false, err
 		}
-		if len(finished) > 0 { // thinning may explain the gaps, so the comparison begins again
+		if len(finished) > 0 {
 			old.missing = damagedlog.Missing{Finished: finished}
 			old.comparedOffset = 0
 			return false, nil
 		}
 	}
+	return true, nil
+}
 
-	// A replica that has joined the ISR may have been overruled before: joining removes it from that list.
+// saveMissing sets aside the records that the new copy lacks, if they may have been acknowledged, as a follower does
+// before it truncates its log (R17). The old files are kept for good if not all those records could be set aside, or if
+// they fill gaps in the leader's log.
+func (r *Repairer) saveMissing(c *newCopy, p *Replica, mp *metadata.Partition) error {
+	old := &c.old
+	// A comparison of logs lists a replica as overruled if it may have records that the leader lacks. Joining the ISR
+	// removes a replica from that list, so a member may have been overruled too.
 	overruled := slices.Contains(mp.State.Overruled, r.self) || slices.Contains(mp.State.ISR, r.self)
 	leaderIncomplete := slices.Contains(mp.State.Damaged, mp.State.Leader) || old.missing.Gaps
 	mayBeAcknowledged := overruled || leaderIncomplete || old.missing.From < c.oldHighWatermark
 	if old.missing.End == 0 || (!mayBeAcknowledged && !old.keep) {
-		return true, nil
+		return nil
 	}
 
 	resume := p.Pause() // so that the file is not written after its topic's files were deleted
 	defer resume()
 	if r.cfg.Find(c.key) != p {
-		return false, partition.ErrClosed
+		return partition.ErrClosed
 	}
 
 	tail := setaside.Tail{Topic: c.key.Topic, Partition: c.key.Index, From: old.missing.From, End: old.missing.End}
 	if !old.saved {
 		end, err := p.SetTailAside(old.reader, tail)
 		if err != nil {
-			return false, err
+			return err
 		}
 		old.saved = true
 		old.keep = old.missing.Gaps || end < tail.End
@@ -154,11 +182,11 @@ func (r *Repairer) saveMissing(c *newCopy, p *Replica, mp *metadata.Partition) (
 	if old.keep {
 		kept, err := c.dir.KeepDamaged(c.key, old.reader, tail)
 		if err != nil {
-			return false, err
+			return err
 		}
 		r.log.Error("the old files of a repaired replica are kept: they may be the last copy of some records",
 			"topic", c.topic, "partition", c.key.Index, "from", tail.From, "end", tail.End, "dir", kept)
 	}
 	old.missing = damagedlog.Missing{}
-	return true, nil
+	return nil
 }

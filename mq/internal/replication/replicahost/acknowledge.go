@@ -32,7 +32,7 @@ func (p *Replica) drainLocked() effects {
 	for rd, ok := p.mu.core.Ready(); ok; rd, ok = p.mu.core.Ready() {
 		if rd.Role != nil {
 			role := *rd.Role
-			p.mu.role = &role
+			p.mu.pendingRole = &role
 			fx.roleChanged = true
 		}
 		if rd.SuspensionMoved {
@@ -54,7 +54,7 @@ func (p *Replica) drainLocked() effects {
 			if w, ok := p.mu.acks[a.Token]; ok {
 				delete(p.mu.acks, a.Token)
 				if a.Code != kerr.None {
-					w.res = backend.AppendResult{Code: a.Code, BaseOffset: -1, LogAppendTime: -1, LogStart: -1}
+					w.res = refused(a.Code)
 				}
 				fx.acks = append(fx.acks, w)
 			}
@@ -62,10 +62,15 @@ func (p *Replica) drainLocked() effects {
 	}
 
 	_, version := p.mu.core.State()
-	all := fx.roleChanged || fx.suspensionChanged || version != p.mu.wokenAtVersion // also wakes followers that have left the ISR
+	stateChanged := fx.roleChanged || fx.suspensionChanged || version != p.mu.wokenAtVersion
 	p.mu.wokenAtVersion = version
-	if fx.watermarkMoved || all {
-		p.wakeLocked(all || p.mu.followersServeReads)
+	switch {
+	case stateChanged: // a follower may have left the ISR, for example
+		p.wakeAllLocked()
+	case fx.watermarkMoved && p.mu.followersServeReads:
+		p.wakeAllLocked()
+	case fx.watermarkMoved:
+		p.wakeConsumersLocked()
 	}
 
 	fx.markDirty = p.mu.core.Role().Kind == replicastate.Follower
@@ -79,14 +84,38 @@ func (p *Replica) drainLocked() effects {
 	return fx
 }
 
-// wakeLocked wakes the consumers that wait for the high watermark. If all is set, it wakes the followers too.
-func (p *Replica) wakeLocked(all bool) {
+// wakeAllLocked wakes the waiting fetches of consumers and followers.
+func (p *Replica) wakeAllLocked() {
 	for _, w := range p.mu.watchers {
-		if all || !w.follower {
-			w.w.Wake()
-		} else {
+		w.w.Wake()
+	}
+}
+
+// wakeConsumersLocked wakes the waiting fetches of consumers. A follower's fetch only notes the change, which is not
+// worth a response of its own.
+func (p *Replica) wakeConsumersLocked() {
+	for _, w := range p.mu.watchers {
+		if w.follower {
 			w.w.Note()
+		} else {
+			w.w.Wake()
 		}
+	}
+}
+
+// queueAckLocked makes w wait until the log is as safe up to end as acks demands, or the leader epoch ends. The core
+// knows the waiter only by a token, which it hands back to drainLocked.
+func (p *Replica) queueAckLocked(epoch int32, end int64, acks int16, w ackWaiter) {
+	p.mu.lastAckToken++
+	token := p.mu.lastAckToken
+	p.mu.acks[token] = w
+	switch acks {
+	case acksOwn:
+		p.mu.core.WaitReplicated(epoch, end, token)
+	case acksAll:
+		p.mu.core.WaitAll(epoch, end, token)
+	default:
+		p.mu.core.WaitSynced(epoch, end, token)
 	}
 }
 
@@ -96,7 +125,7 @@ func (p *Replica) carryOut(fx *effects) {
 		ack.done(ack.res)
 	}
 	if fx.roleChanged {
-		p.shared.wg.Go(func() { // whoever locks the log next applies the role; this makes sure that somebody does
+		p.shared.wg.Go(func() { // locking the log applies the new role to it
 			p.lockLog()
 			p.unlockLog()
 		})

@@ -21,8 +21,17 @@ import (
 //
 // Invariant: the done function of each append is called exactly once.
 
-// acksOwn is acks=all without a timeout, for a coordinator on this broker, which has to learn the outcome of its write.
-const acksOwn = -2
+// Values of a producer's acks.
+const (
+	acksNone = 0
+	acksAll  = -1
+	// acksOwn is acks=all for the broker's own writes, whose outcome a coordinator has to learn. It keeps waiting when
+	// the ISR becomes too small.
+	acksOwn = -2
+)
+
+// anyEpoch lets an append happen in whichever leader epoch is current.
+const anyEpoch = -1
 
 // Cold implements backend.Partition. It reports whether the append would first have to wait for new files.
 func (p *Replica) Cold(size int) bool { return p.log.Cold(size) }
@@ -34,7 +43,7 @@ func (p *Replica) Append(records []byte, budget *codec.Budget, acks int16, done 
 		done(p.failedAppend(err))
 		return
 	}
-	p.appendInspected(-1, in, acks, done)
+	p.appendInspected(anyEpoch, in, acks, done)
 }
 
 // AppendAlone implements backend.Partition. It responds to the waiting followers on the caller's goroutine, instead of
@@ -58,8 +67,8 @@ func (p *Replica) AppendAlone(records []byte, budget *codec.Budget, acks int16, 
 	}
 }
 
-// appendInspected appends in the given leader epoch, or with -1 in the current one. The caller has inspected the
-// records before the log is locked, so that other appends do not wait for that.
+// appendInspected appends in the given leader epoch, which may be anyEpoch. The caller has inspected the records before
+// the log is locked, so that other appends do not wait for that.
 func (p *Replica) appendInspected(epoch int32, in partition.Inspected, acks int16, done func(backend.AppendResult)) {
 	p.appendWith(epoch, acks, func(epoch int32) (partition.Appended, error) { return p.appendToLog(epoch, in) }, done)
 }
@@ -72,11 +81,12 @@ func (p *Replica) appendToLog(epoch int32, in partition.Inspected) (partition.Ap
 
 	end := p.log.LEO()
 	a, err := p.log.AppendAsLeader(epoch, in, p.shared.cfg.Clock.Now())
-	if err == nil && !a.Duplicate {
-		p.traffic.recordsIn.Add(p.log.LEO() - end)
-		p.traffic.bytesIn.Add(int64(in.Len()))
+	if err != nil || a.Duplicate {
+		return a, err
 	}
-	return a, err
+	p.traffic.recordsIn.Add(p.log.LEO() - end)
+	p.traffic.bytesIn.Add(int64(in.Len()))
+	return a, nil
 }
 
 // appendWith calls change between the core's BeginAppend and EndAppend.
@@ -97,8 +107,8 @@ func (p *Replica) appendWith(epoch int32, acks int16, change func(epoch int32) (
 		done(refused(kerr.NotLeaderOrFollower))
 		return
 	}
-	acksAll := acks < 0
-	epoch, code := p.mu.core.BeginAppend(epoch, acksAll)
+	needsMinInsync := acks < 0 // acksAll or acksOwn
+	epoch, code := p.mu.core.BeginAppend(epoch, needsMinInsync)
 	p.mu.Unlock()
 	if code != kerr.None {
 		p.unlockLog()
@@ -126,9 +136,9 @@ func (p *Replica) failedAppend(err error) backend.AppendResult {
 	if res.Code != kerr.KafkaStorageError {
 		res.Message = err.Error()
 	}
-	switch res.Code {
-	case kerr.KafkaStorageError, kerr.NotLeaderOrFollower, kerr.CorruptMessage, kerr.MessageTooLarge:
-	default:
+	unavailable := res.Code == kerr.KafkaStorageError || res.Code == kerr.NotLeaderOrFollower
+	malformed := res.Code == kerr.CorruptMessage || res.Code == kerr.MessageTooLarge
+	if !unavailable && !malformed {
 		res.LogStart = p.log.LogStart()
 	}
 	if records, ok := errors.AsType[*partition.RecordsError](err); ok {
@@ -150,17 +160,8 @@ func (p *Replica) finishAppend(epoch int32, a partition.Appended, err error, ack
 	switch {
 	case err == nil:
 		p.endAppendLocked()
-		if acks != 0 {
-			p.mu.lastAckToken++
-			p.mu.acks[p.mu.lastAckToken] = ackWaiter{done, res}
-			switch acks {
-			case acksOwn:
-				p.mu.core.WaitReplicated(epoch, a.NextOffset, p.mu.lastAckToken)
-			case -1:
-				p.mu.core.WaitAll(epoch, a.NextOffset, p.mu.lastAckToken)
-			default:
-				p.mu.core.WaitSynced(epoch, a.NextOffset, p.mu.lastAckToken)
-			}
+		if acks != acksNone {
+			p.queueAckLocked(epoch, a.NextOffset, acks, ackWaiter{done, res})
 		}
 		for _, w := range p.mu.watchers {
 			if w.follower && p.directAppends.Load() == 0 {
@@ -169,14 +170,14 @@ func (p *Replica) finishAppend(epoch int32, a partition.Appended, err error, ack
 		}
 	case p.log.Err() != nil:
 		p.mu.core.Fail()
-	default:
+	default: // the log has rejected the batch, and still works
 		p.endAppendLocked()
 	}
 	fx := p.drainLocked()
 	p.mu.Unlock()
 	p.unlockLog()
 
-	if err != nil || acks == 0 {
+	if err != nil || acks == acksNone {
 		done(res)
 	}
 	p.carryOut(&fx)

@@ -17,14 +17,16 @@ import (
 // A late batch must not open a transaction that its coordinator has already ended. Invariant: a transaction's first
 // batch in a partition is appended only if the coordinator has confirmed it, and no marker has come since.
 //
-//  1. Join takes a guard from the log, and then asks the coordinator.
+//  1. Join takes a guard from the log, a token that the producer's next marker invalidates. Then it asks the
+//     coordinator.
 //  2. AppendTxn passes the guard with the batch. The log refuses the batch if a marker has invalidated the guard.
 //  3. AppendMarker ends the transaction.
 
 // Join implements backend.Partition.
 func (p *Replica) Join(t *backend.Txn, done func(backend.Joined)) {
 	p.lockInRole() // a new leader epoch begins without guards
-	closed, role := p.mu.closed, p.mu.core.Role()
+	closed := p.mu.closed
+	role := p.mu.core.Role()
 	p.mu.Unlock()
 	if closed || role.Kind != replicastate.Leader {
 		done(backend.Joined{Code: kerr.NotLeaderOrFollower})
@@ -36,12 +38,14 @@ func (p *Replica) Join(t *backend.Txn, done func(backend.Joined)) {
 	}
 
 	first := t.Sequence
-	if t.Add { // each transaction has its own epoch and starts at sequence 0; earlier batches may have gone to the last leader
+	// A producer whose batch adds the partition (KIP-890) begins each transaction with a new epoch, at sequence 0. This
+	// batch may not be its first: earlier ones may have gone to the previous leader.
+	if t.Add {
 		first = min(first, 0)
 	}
 	joined := backend.Joined{LeaderEpoch: role.Epoch, Guard: p.log.Txns.GuardSequence(t.Producer, t.ProducerEpoch, first)}
 	switch {
-	case joined.Guard == 0:
+	case joined.Guard == 0: // the transaction is already open in this partition
 		done(joined)
 	case t.ID == "":
 		done(backend.Joined{Code: kerr.InvalidRequest})
@@ -76,26 +80,9 @@ func (p *Replica) AppendTxn(j backend.Joined, records []byte, budget *codec.Budg
 	})
 }
 
-// appendOwn appends a batch that this broker itself writes, in a leader epoch. guard comes from
-// partition.Transactions.Guard if the batch belongs to a producer's transaction.
-func (l StateLog) appendOwn(epoch int32, records []byte, guard uint64, done func(backend.AppendResult)) {
-	p := l.p
-	in, err := p.log.InspectOwn(records, p.shared.cfg.Clock.Now())
-	if err != nil {
-		done(p.failedAppend(err))
-		return
-	}
-	p.appendWith(epoch, acksOwn, func(epoch int32) (partition.Appended, error) {
-		if l.suspensionChanges != ignoreSuspensions && l.suspensionChanges != p.suspensionChanges.Load() {
-			return partition.Appended{}, partition.ErrFencedEpoch
-		}
-		return p.appendToLog(epoch, in.Guarded(guard))
-	}, done)
-}
-
 // AppendMarker implements backend.Partition.
 func (p *Replica) AppendMarker(producer int64, producerEpoch int16, m batch.Marker, strict bool, done func(kerr.Code)) {
-	p.appendWith(-1, acksOwn, func(epoch int32) (partition.Appended, error) {
+	p.appendWith(anyEpoch, acksOwn, func(epoch int32) (partition.Appended, error) {
 		return p.log.AppendMarker(epoch, producer, producerEpoch, m, strict)
 	}, func(r backend.AppendResult) {
 		if r.Code == kerr.None && p.topic == topicname.Offsets {

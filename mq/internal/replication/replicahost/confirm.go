@@ -15,7 +15,7 @@ import (
 // confirmPause is the time between two checks of the followers' fetches.
 const confirmPause = 20 * time.Millisecond
 
-// Unconfirmed implements backend.Logs.
+// Unconfirmed implements backend.Logs. It returns those of the leaders that cannot prove in time that they still lead.
 //
 // The ZooKeeper client gives up its connection before the session can expire. A leader is suspended only seconds later,
 // once its followers have been silent for long enough, and a successor may acknowledge records in between. So while the

@@ -23,7 +23,7 @@ type deleter struct {
 	env
 	replicas   *registry
 	watermarks *watermarkFiles
-	release    func(p *Replica, clean bool) // closes a replica
+	release    func(p *Replica, clean bool) // closes a replica; with clean, it writes a checkpoint first
 	applySoon  func()                       // wakes Host.run, which calls the deleter again
 
 	toCheck wake.Set[string]      // the topics that may have strays
@@ -39,7 +39,7 @@ type removalRetry struct {
 	timer    *time.Timer
 }
 
-// note takes the outcome of an attempt.
+// note takes the outcome of an attempt. After a failure it schedules wakeUp, later with each failure in a row.
 func (r *removalRetry) note(done bool, wakeUp func()) {
 	r.stop()
 	if done {
@@ -100,7 +100,8 @@ func (del *deleter) mayHaveStrays(topic string) { del.toCheck.Add(topic) }
 // after that read, a new leader epoch begins, in which this broker has fetched nothing.
 func (del *deleter) dropStraysOf(d *logdir.Dir, t *metadata.Topic, session *zksession.Session) error {
 	strays, err := d.PartitionsOf(t.ID)
-	if strays = slices.DeleteFunc(strays, func(key logdir.Key) bool { return del.replicas.byKey(key) != nil }); len(strays) == 0 {
+	strays = slices.DeleteFunc(strays, func(key logdir.Key) bool { return del.replicas.byKey(key) != nil })
+	if len(strays) == 0 {
 		return err
 	}
 

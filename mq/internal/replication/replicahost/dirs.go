@@ -15,9 +15,11 @@ import (
 // ResumeMoves restarts the moves that the last process did not finish.
 func (h *Host) ResumeMoves() { h.moves.resume() }
 
-// MoveReplica implements backend.Dirs.
+// MoveReplica implements backend.Dirs. If the broker has no such replica yet, the request fails, but the broker
+// remembers the directory and creates the replica there.
 func (h *Host) MoveReplica(topic string, partition int32, dir string) kerr.Code {
-	img, dir := h.view.Image(), filepath.Clean(dir)
+	img := h.view.Image()
+	dir = filepath.Clean(dir)
 	i := slices.IndexFunc(h.dirs.All(), func(d *logdir.Dir) bool { return d.Label() == dir })
 	if i < 0 {
 		return kerr.LogDirNotFound
@@ -35,14 +37,13 @@ func (h *Host) MoveReplica(topic string, partition int32, dir string) kerr.Code 
 	}
 
 	key := logdir.Key{Topic: img.Topics.Get(topic).ID, Index: partition}
-	session := h.view.Session()
 	switch p := h.ByKey(key); {
 	case h.replicas.cannotOpen(key):
 		return kerr.KafkaStorageError
 	case p == nil:
 		h.dirs.Prefer(topic, partition, to)
 		return kerr.ReplicaNotAvailable
-	case session == nil || session.Incarnation() < 0:
+	case h.registeredSession() == nil:
 		return kerr.ReplicaNotAvailable
 	case p.failed(), h.repairs.Pending(key), to.Full() && p.dir.Load() != to:
 		return kerr.KafkaStorageError
@@ -67,6 +68,7 @@ func (h *Host) LogDirs(wanted func(string, int32) bool) []kmsg.DescribeLogDirsRe
 		}
 	}
 
+	// add lists a replica under a directory. Replicas must come sorted by topic.
 	add := func(d *logdir.Dir, p *Replica, entry kmsg.DescribeLogDirsResponseDirTopicPartition) {
 		dir := &dirs[slices.IndexFunc(h.dirs.All(), func(o *logdir.Dir) bool { return o.Label() == d.Label() })]
 		if dir.ErrorCode != 0 {

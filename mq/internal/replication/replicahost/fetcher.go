@@ -33,8 +33,8 @@ type fetcher struct {
 	mu struct {
 		sync.Mutex
 		replicas map[*Replica]struct{}
-		// dirty are the replicas whose fetch position may have changed since they were inspected, or that the fetcher
-		// no longer copies.
+		// dirty are the replicas that fetchLoop.inspect must look at: their fetch positions may have changed, or the
+		// fetcher no longer copies them.
 		dirty map[*Replica]struct{}
 		// listening is the connection on which the fetcher waits for a response to begin. wakeUp ends that wait.
 		listening net.Conn
@@ -80,7 +80,9 @@ func (f *fetcher) takeDirty(out []dirtyReplica) []dirtyReplica {
 func (f *fetcher) wakeUp() {
 	f.mu.Lock()
 	if f.mu.listening != nil {
-		_ = f.mu.listening.SetReadDeadline(time.Unix(1, 0)) // under the mutex, or it might interrupt the reading of the response
+		// A deadline in the past ends the wait. It is set under the mutex, or it might interrupt the reading of the
+		// response.
+		_ = f.mu.listening.SetReadDeadline(time.Unix(1, 0))
 		f.mu.listening = nil
 	}
 	f.mu.Unlock()
@@ -107,7 +109,8 @@ func (f *fetcher) awaitResponse(c *peer.Conn, deadline time.Time) error {
 
 // changeFetcher gives a replica that has moved to the fetcher of its new directory.
 func (p *Replica) changeFetcher() {
-	defer p.Pause()()
+	p.lockLog()
+	defer p.unlockLog()
 	p.mu.Lock()
 	role, closed := p.mu.appliedRole, p.mu.closed
 	p.mu.Unlock()

@@ -56,7 +56,8 @@ func (pool *fetcherPool) assign(p *Replica, role replicastate.Role) {
 	if f == nil {
 		ctx, cancel := context.WithCancel(pool.shared.ctx)
 		f = &fetcher{fetcherKey: key, fetchConfig: &pool.shared, cancel: cancel, wake: make(chan struct{}, 1)}
-		f.mu.replicas, f.mu.dirty = map[*Replica]struct{}{}, map[*Replica]struct{}{}
+		f.mu.replicas = map[*Replica]struct{}{}
+		f.mu.dirty = map[*Replica]struct{}{}
 		pool.fetchers[key] = f
 		pool.shared.wg.Go(func() { newFetchLoop(f).run(ctx) })
 	}

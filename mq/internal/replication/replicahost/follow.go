@@ -22,20 +22,8 @@ import (
 // decides. It returns true if the next fetch should come after a pause. With syncNow it waits for the sync.
 func (p *Replica) takeFetched(req replicastate.FetchRequest, rp *kmsg.FetchResponseTopicPartition, syncNow bool) (failed bool) {
 	p.repair.Patch(req, rp)
-	// A leader sends followers its log end in the field LastStableOffset.
-	resp := replicastate.FetchResponse{
-		Code: kerr.Code(rp.ErrorCode), LeaderEpoch: req.LeaderEpoch, Offset: req.Offset, LastEpoch: req.LastEpoch,
-		DivergingEpoch: -1, HighWatermark: rp.HighWatermark, LogStart: rp.LogStartOffset, LogEnd: rp.LastStableOffset,
-	}
-	if rp.DivergingEpoch.Epoch >= 0 {
-		resp.DivergingEpoch, resp.DivergingEnd = rp.DivergingEpoch.Epoch, rp.DivergingEpoch.EndOffset
-	}
-
 	p.lockLog()
-	// Between brokers, SnapshotID carries the offset below which the leader's compaction has removed tombstones.
-	if erased := rp.SnapshotID.EndOffset; erased > p.log.Erased() {
-		resp.Erased = erased
-	}
+	resp := p.responseForCore(req, rp)
 	p.mu.Lock()
 	if p.mu.closed {
 		p.mu.Unlock()
@@ -49,10 +37,7 @@ func (p *Replica) takeFetched(req replicastate.FetchRequest, rp *kmsg.FetchRespo
 	failed = action.Kind == replicastate.Stale || resp.Code != kerr.None
 	if err := p.applyAction(action, req.LeaderEpoch, rp, syncNow); err != nil {
 		failed = true
-		if !errors.Is(err, logdir.ErrFull) && !errors.Is(err, errSetAsideLater) && !p.reportDamage(err) { // these are logged where they arise
-			p.shared.log.Warn("following failed", "topic", p.topic, "partition", p.key.Index, "err", err,
-				"cure", "check the free space and the health of this broker's disk, and the leader's log")
-		}
+		p.logFollowError(err)
 	}
 	if resp.Code == kerr.None && resp.DivergingEpoch < 0 {
 		p.followStart(resp.LogStart)
@@ -63,29 +48,63 @@ func (p *Replica) takeFetched(req replicastate.FetchRequest, rp *kmsg.FetchRespo
 
 	p.mu.Lock()
 	more := p.drainLocked()
-	if p.mu.savedWatermarkMax > p.mu.core.Checkpoint() { // the replica had lost records, and has caught up with a leader that lacks them too
+	// A replica that had lost records may have caught up with a leader that lacks them too. Its saved high watermark is
+	// then too high.
+	if p.mu.savedWatermarkMax > p.mu.core.Checkpoint() {
 		p.shared.watermarks.dirty.Store(true)
 	}
 	p.mu.Unlock()
 	p.applyRole()
 	p.unlockLog()
 
-	fx.roleChanged, more.roleChanged = false, false // applyRole has dealt with any new role
+	// applyRole has dealt with any new role.
+	fx.roleChanged = false
+	more.roleChanged = false
 	p.carryOut(&fx)
 	p.carryOut(&more)
 	return failed
 }
 
+// responseForCore converts a partition's part of a fetch response. The log is locked.
+//
+// Between brokers two fields have other meanings than for consumers. LastStableOffset carries the leader's log end, and
+// SnapshotID the offset below which the leader's compaction has removed tombstones.
+func (p *Replica) responseForCore(req replicastate.FetchRequest, rp *kmsg.FetchResponseTopicPartition) replicastate.FetchResponse {
+	resp := replicastate.FetchResponse{
+		Code: kerr.Code(rp.ErrorCode), LeaderEpoch: req.LeaderEpoch, Offset: req.Offset, LastEpoch: req.LastEpoch,
+		DivergingEpoch: -1, HighWatermark: rp.HighWatermark, LogStart: rp.LogStartOffset, LogEnd: rp.LastStableOffset,
+	}
+	if rp.DivergingEpoch.Epoch >= 0 {
+		resp.DivergingEpoch = rp.DivergingEpoch.Epoch
+		resp.DivergingEnd = rp.DivergingEpoch.EndOffset
+	}
+	if erased := rp.SnapshotID.EndOffset; erased > p.log.Erased() {
+		resp.Erased = erased
+	}
+	return resp
+}
+
+// logFollowError logs why the log could not be changed, or begins a repair if the cause is damage.
+func (p *Replica) logFollowError(err error) {
+	alreadyLogged := errors.Is(err, logdir.ErrFull) || errors.Is(err, errSetAsideLater)
+	if alreadyLogged || p.reportDamage(err) {
+		return
+	}
+	p.shared.log.Warn("following failed", "topic", p.topic, "partition", p.key.Index, "err", err,
+		"cure", "check the free space and the health of this broker's disk, and the leader's log")
+}
+
 // followStart deletes the records that the leader has deleted (KIP-107), which would otherwise come back when this
 // replica leads. The log is locked.
 func (p *Replica) followStart(start int64) {
-	if start = min(start, p.highWatermark()); start <= p.log.LogStart() {
+	start = min(start, p.highWatermark())
+	if start <= p.log.LogStart() {
 		return
 	}
-	if err := p.log.Retention.DeleteRecordsBefore(start); p.reportDamage(err) {
-		return
-	} else if err != nil {
-		p.shared.log.Warn("deleting what the leader deleted failed", "topic", p.topic, "partition", p.key.Index, "before", start, "err", err)
+	if err := p.log.Retention.DeleteRecordsBefore(start); err != nil {
+		if !p.reportDamage(err) {
+			p.shared.log.Warn("deleting what the leader deleted failed", "topic", p.topic, "partition", p.key.Index, "before", start, "err", err)
+		}
 		return
 	}
 	p.mu.Lock()

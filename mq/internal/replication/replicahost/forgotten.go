@@ -17,8 +17,9 @@ import (
 	"github.com/vivarium-go/vivarium/zk"
 )
 
-// An ensemble that has lost part of its log lacks topics, partitions or leader epochs that the broker's disk has. The
-// broker raises such epochs at once. It leaves such topics untouched on the disk until an operator recovers them (R12).
+// A ZooKeeper ensemble that has lost part of its log has forgotten topics, partitions or leader epochs that are on the
+// broker's disk. A starting broker raises such epochs in ZooKeeper. It leaves the files of forgotten topics untouched
+// until an operator recovers them (R12).
 
 const (
 	// epochsSkipped is how far a leader epoch is raised beyond the log's last one. Clients and transaction markers may
@@ -121,7 +122,7 @@ func (h *Host) raiseEpochs(ctx context.Context, s *zksession.Session, img *metad
 			return next, last > state.LeaderEpoch
 		}
 		var err error
-		if mp.Version < 0 {
+		if mp.Version < 0 { // the partition has no state znode
 			first, _ := raise(zklayout.PartitionState{ISR: mp.Replicas})
 			err = h.createState(ctx, s, t.Name, p.key.Index, first)
 		} else {

@@ -64,7 +64,8 @@ func (e *env) registeredSession() *zksession.Session {
 	return nil
 }
 
-// Host opens, configures and closes a broker's replicas as the image says, and ticks them.
+// Host opens, configures and closes a broker's replicas as the image says, and ticks them. The image is the broker's
+// current snapshot of the cluster's metadata in ZooKeeper.
 type Host struct {
 	// Hooks are set before Start.
 	Hooks
@@ -159,42 +160,50 @@ func (h *Host) run() {
 		}
 
 		resume := h.pauseRun()
-		h.pending.Lock()
-		topics, all := h.pending.topics, h.pending.all
-		h.pending.topics = map[string]struct{}{}
-		h.pending.all = false
-		h.pending.Unlock()
 		h.watchdog.BeginApply(h.ticks.Load())
-		h.relaxed.forgetHardened() // before anything is relaxed again
-
-		img := h.view.Image()
-		if all {
-			for name := range img.Topics.Keys() {
-				topics[name] = struct{}{}
-			}
-			for _, name := range h.replicas.topicNames() {
-				topics[name] = struct{}{}
-			}
-		}
-
-		h.repairs.QuarantineGranted(img, topics, func(key logdir.Key) {
-			if p := h.ByKey(key); p != nil {
-				h.closeBroken(p)
-			}
-		})
-		h.closeFailed(topics)
-		h.relaxed.note(img, slices.Collect(maps.Keys(topics)))
-		for name := range topics {
-			h.applyTopic(img, name, session.Incarnation())
-		}
-		h.replicas.progressed()
-
+		img := h.applyChanges(session)
 		deleted := h.deleter.dropAll(img, session)
 		discarded := h.repairs.DiscardJournals(func() bool { return h.replicas.hasBroken(img, h.self) })
 		removals.note(deleted && discarded, h.wakeUp)
 		h.watchdog.EndApply()
 		resume()
 	}
+}
+
+// applyChanges opens, configures and closes the replicas of the topics that have changed. It returns the image that it
+// has applied.
+func (h *Host) applyChanges(session *zksession.Session) *metadata.Image {
+	h.pending.Lock()
+	topics, all := h.pending.topics, h.pending.all
+	h.pending.topics = map[string]struct{}{}
+	h.pending.all = false
+	h.pending.Unlock()
+	h.relaxed.forgetHardened() // before applyTopic can let a topic skip syncs again
+
+	img := h.view.Image()
+	if all {
+		for name := range img.Topics.Keys() {
+			topics[name] = struct{}{}
+		}
+		for _, name := range h.replicas.topicNames() {
+			topics[name] = struct{}{}
+		}
+	}
+
+	// Damaged and failed replicas are closed, and their topics added, so that applyTopic opens them anew.
+	h.repairs.QuarantineGranted(img, topics, func(key logdir.Key) {
+		if p := h.ByKey(key); p != nil {
+			h.closeBroken(p)
+		}
+	})
+	h.closeFailed(topics)
+
+	h.relaxed.note(img, slices.Collect(maps.Keys(topics)))
+	for name := range topics {
+		h.applyTopic(img, name, session.Incarnation())
+	}
+	h.replicas.progressed()
+	return img
 }
 
 // pauseRun waits until no image is being applied. Until resume is called, only the caller may open and close replicas.

@@ -110,7 +110,7 @@ func TestReleasedReplicasAreNotFetched(t *testing.T) {
 	withHost(t, brokercfg.Config{}, func(t *testing.T, h testHost) {
 		p := h.OfTopic("t")[0]
 		p.mu.Lock()
-		p.mu.role = &replicastate.Role{Kind: replicastate.Follower, Leader: 2, Epoch: 7}
+		p.mu.pendingRole = &replicastate.Role{Kind: replicastate.Follower, Leader: 2, Epoch: 7}
 		p.mu.Unlock()
 		h.release(p, true)
 		h.fetchers.mu.Lock()

@@ -7,7 +7,8 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/storage/setaside"
 )
 
-// prepareTruncation does what has to be durable before a follower's log is truncated or reset. The log is locked.
+// prepareTruncation does what has to be durable before a follower's log is truncated or reset: it lowers the saved high
+// watermark, and sets aside in a file the records that may have been acknowledged. The log is locked.
 func (p *Replica) prepareTruncation(action replicastate.Action) error {
 	if p.tail.paused() {
 		return errSetAsideLater
@@ -18,11 +19,14 @@ func (p *Replica) prepareTruncation(action replicastate.Action) error {
 
 	tail := setaside.Tail{Topic: p.key.Topic, Partition: p.key.Index, From: max(action.AsideFrom, p.log.LogStart()), End: p.log.LEO()}
 	end, err := p.tail.save(p.dir.Load(), p.log, tail)
-	if err == nil && end < tail.End {
+	if err != nil {
+		return err
+	}
+	if end < tail.End {
 		p.shared.log.Error("the rest of these records is deleted: it exceeds log.set.aside.bytes",
 			"topic", p.topic, "partition", p.key.Index, "from", tail.From, "end", tail.End, "kept below", end)
 	}
-	return err
+	return nil
 }
 
 // logComparison tells the operator what a comparison of logs has found, if the write is the outcome of one.

@@ -40,8 +40,9 @@ type mover struct {
 	reportSoon func() // wakes offlineReporter
 	applySoon  func() // wakes Host.run
 
-	wake chan struct{}
-	lock chan struct{} // held while a move is requested, committed or cleaned up
+	wake chan struct{} // wakes run
+	// lock is held while a move is requested, committed or cleaned up. It is a channel because it is held across I/O.
+	lock chan struct{}
 
 	mu    sync.Mutex
 	queue []*dirMove
@@ -52,7 +53,7 @@ type dirMove struct {
 	p         *Replica
 	to        *logdir.Dir
 	cancelled atomic.Bool
-	size, end atomic.Int64 // of the copy
+	size, end atomic.Int64 // the bytes copied so far, and the offset at which the copy ends
 }
 
 func (ms *mover) all() []*dirMove {
@@ -83,8 +84,8 @@ func (ms *mover) remove(m *dirMove) {
 	ms.queue = slices.DeleteFunc(ms.queue, func(other *dirMove) bool { return other == m })
 }
 
-// release unlocks the moves and wakes run.
-func (ms *mover) release() {
+// unlockAndWake releases lock, and wakes run, which may have a move to begin or a copy to delete.
+func (ms *mover) unlockAndWake() {
 	<-ms.lock
 	wake.Up(ms.wake)
 }
@@ -93,7 +94,7 @@ func (ms *mover) release() {
 // only cancels.
 func (ms *mover) moveTo(p *Replica, to *logdir.Dir) error {
 	ms.lock <- struct{}{}
-	defer ms.release()
+	defer ms.unlockAndWake()
 	if _, err := ms.dirs.Home(p.key); err != nil {
 		return err
 	}
@@ -126,7 +127,7 @@ func (ms *mover) moveTo(p *Replica, to *logdir.Dir) error {
 // resume restarts the moves that the last process did not finish.
 func (ms *mover) resume() {
 	ms.lock <- struct{}{}
-	defer ms.release()
+	defer ms.unlockAndWake()
 	for _, d := range ms.dirs.Online() {
 		for key, s := range d.Staged() {
 			p := ms.replicas.byKey(key)
@@ -153,7 +154,7 @@ func (ms *mover) run() {
 		}
 		if all := ms.all(); len(all) > 0 && ms.ctx.Err() == nil {
 			ms.move(all[0])
-			wake.Up(ms.wake)
+			wake.Up(ms.wake) // to delete the copy that is left over, and to begin the next move
 		}
 	}
 }
@@ -162,7 +163,7 @@ func (ms *mover) run() {
 // open: such a copy may be the only one.
 func (ms *mover) sweep(d *logdir.Dir) error {
 	ms.lock <- struct{}{}
-	defer func() { <-ms.lock }()
+	defer func() { <-ms.lock }() // without waking run, which would repeat a failed sweep at once
 	needed := map[logdir.Key]bool{}
 	for _, m := range ms.all() {
 		needed[m.p.key] = m.to == d
@@ -185,19 +186,25 @@ func (ms *mover) sweep(d *logdir.Dir) error {
 	return nil
 }
 
+// transfer copies the replica into an empty folder of the target directory, and switches over to the copy.
+func (ms *mover) transfer(m *dirMove) error {
+	if err := ms.abortReason(m); err != nil {
+		return err
+	}
+	if err := m.to.RemovePartition(m.p.key); err != nil {
+		return err
+	}
+	return m.p.log.Move(m.to.LogConfig(m.p.key), moveSteps{
+		copied: func(piece int, size, end int64) error { return ms.copied(m, piece, size, end) },
+		commit: func() error { return ms.commit(m) },
+	})
+}
+
+// move carries out a move, and logs the outcome. A move that fails is not tried again.
 func (ms *mover) move(m *dirMove) {
 	from := m.p.dir.Load()
 	defer ms.remove(m)
-	err := ms.abortReason(m)
-	if err == nil {
-		err = m.to.RemovePartition(m.p.key)
-	}
-	if err == nil {
-		err = m.p.log.Move(m.to.LogConfig(m.p.key), moveSteps{
-			copied: func(piece int, size, end int64) error { return ms.copied(m, piece, size, end) },
-			commit: func() error { return ms.commit(m) },
-		})
-	}
+	err := ms.transfer(m)
 
 	log := ms.log.With("topic", m.p.topic, "partition", m.p.key.Index, "from", from.Label(), "to", m.to.Label())
 	switch {
@@ -236,19 +243,20 @@ func (s moveSteps) Copied(piece int, size, end int64) error { return s.copied(pi
 
 func (s moveSteps) Commit() error { return s.commit() }
 
-// copied records a move's progress, and sleeps as long as the throttle demands.
+// copied records that a move has copied another piece bytes, and sleeps for as long as they take at the throttled rate.
+// It sleeps in steps of moveRatePeriod, and reads the rate again after each.
 func (ms *mover) copied(m *dirMove, piece int, size, end int64) error {
 	m.size.Store(size)
 	m.end.Store(end)
 
-	for debt := float64(piece); debt > 0 && ms.abortReason(m) == nil; {
-		now := ms.cfg.Dynamic(ms.view.Image())
-		rate := now.Rate(brokercfg.MoveThrottle)
-		if rate == 0 {
+	for bytesOwed := float64(piece); bytesOwed > 0 && ms.abortReason(m) == nil; {
+		settings := ms.cfg.Dynamic(ms.view.Image())
+		rate := settings.Rate(brokercfg.MoveThrottle)
+		if rate == 0 { // not throttled
 			break
 		}
-		_ = retry.Sleep(ms.ctx, min(moveRatePeriod, time.Duration(debt/rate*float64(time.Second))))
-		debt -= rate * moveRatePeriod.Seconds()
+		_ = retry.Sleep(ms.ctx, min(moveRatePeriod, time.Duration(bytesOwed/rate*float64(time.Second))))
+		bytesOwed -= rate * moveRatePeriod.Seconds()
 	}
 	return ms.abortReason(m)
 }
@@ -257,7 +265,7 @@ func (ms *mover) copied(m *dirMove, piece int, size, end int64) error {
 func (ms *mover) commit(m *dirMove) error {
 	key := m.p.key
 	ms.lock <- struct{}{}
-	defer ms.release()
+	defer ms.unlockAndWake()
 	if err := errors.Join(ms.abortReason(m), m.to.CheckIdentity()); err != nil {
 		return err
 	}
@@ -267,11 +275,7 @@ func (ms *mover) commit(m *dirMove) error {
 	}
 
 	defer ms.remove(m)
-	err := m.p.dir.Load().SetStage(key, logdir.StageObsolete)
-	if err == nil {
-		err = m.to.SetStage(key, logdir.StageCurrent)
-	}
-	if err != nil {
+	if err := m.swapStages(); err != nil { // it is unknown which copy counts on the disks, so neither may be used
 		err = fmt.Errorf("%w: %w", partition.ErrInDoubt, err)
 		ms.dirs.Refuse(key, err)
 		return err
@@ -281,4 +285,12 @@ func (ms *mover) commit(m *dirMove) error {
 	m.p.dir.Store(m.to)
 	ms.watermarks.dirty.Store(true)
 	return nil
+}
+
+// swapStages marks the old copy as obsolete, and then the new copy as the replica.
+func (m *dirMove) swapStages() error {
+	if err := m.p.dir.Load().SetStage(m.p.key, logdir.StageObsolete); err != nil {
+		return err
+	}
+	return m.to.SetStage(m.p.key, logdir.StageCurrent)
 }

@@ -20,7 +20,7 @@ import (
 // present condition, so a lost write is simply repeated.
 //
 //  1. A failure, a repair or a new state calls updateSoon.
-//  2. run writes an amendment for each partition whose state is out of date.
+//  2. run writes an amendment, a conditional change of the state znode, for each partition whose state is out of date.
 
 // failIfDirOffline fails the replica if its directory is offline.
 func (p *Replica) failIfDirOffline() {
@@ -77,25 +77,40 @@ func (m *offlineReporter) neededAmendment(img *metadata.Image, t *metadata.Topic
 		return amend
 	}
 
-	// A failed replica is also untrusted if it may have lost acknowledged records: its topic acknowledges them before
-	// they are synced, or its directory was unmounted or replaced.
-	untrusted := false
-	switch p := m.replicas.byKey(key); {
-	case p != nil && p.dir.Load().Failure() != nil:
-		d := p.dir.Load()
-		untrusted = d.Relaxes(t.ID) || errors.Is(d.Failure(), logdir.ErrVanished)
-	case p != nil && p.log.Err() != nil && p.dir.Load().Relaxes(t.ID):
-		untrusted = true
-	case p != nil && slices.Contains(mp.State.Offline, m.self):
-		return func(s zklayout.PartitionState) (zklayout.PartitionState, bool) { return replicastate.Online(s, m.self) }
-	case p != nil || !m.replicas.cannotOpen(key):
-		return nil
-	default:
-		if _, err := m.dirs.Home(key); err == nil && len(mp.Replicas) == 1 { // with more replicas, an unclean election may choose another one
+	p := m.replicas.byKey(key)
+	if p == nil {
+		if !m.unopenedIsOffline(mp, key) {
 			return nil
 		}
+		return m.listOffline(img, mp, false)
 	}
 
+	// A failed replica may have lost acknowledged records if its topic relaxes flush, and so acknowledges them before
+	// they are synced, or if its directory was unmounted or replaced.
+	switch d := p.dir.Load(); {
+	case d.Failure() != nil:
+		return m.listOffline(img, mp, d.Relaxes(t.ID) || errors.Is(d.Failure(), logdir.ErrVanished))
+	case p.log.Err() != nil && d.Relaxes(t.ID):
+		return m.listOffline(img, mp, true)
+	case slices.Contains(mp.State.Offline, m.self):
+		return func(s zklayout.PartitionState) (zklayout.PartitionState, bool) { return replicastate.Online(s, m.self) }
+	}
+	return nil
+}
+
+// unopenedIsOffline reports whether a replica that is not open has to be listed as offline. The listing lets an unclean
+// election choose another replica. So a partition's only replica is listed only if it has no usable directory.
+func (m *offlineReporter) unopenedIsOffline(mp *metadata.Partition, key logdir.Key) bool {
+	if !m.replicas.cannotOpen(key) {
+		return false // the broker has yet to try
+	}
+	_, err := m.dirs.Home(key)
+	return err != nil || len(mp.Replicas) > 1
+}
+
+// listOffline returns the amendment that lists this broker's replica as offline, or nil if the state needs no change.
+// untrusted says that the replica may have lost acknowledged records.
+func (m *offlineReporter) listOffline(img *metadata.Image, mp *metadata.Partition, untrusted bool) zksession.Amendment {
 	// A controller of an earlier release would drop the list of offline replicas and elect the replica, again and
 	// again.
 	allKnowOffline := !slices.ContainsFunc(img.BrokerIDs(), func(id int32) bool { return id != m.self && !img.Features[id].OfflineReplicas })

@@ -12,7 +12,8 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/storage/partition"
 )
 
-// ListOffset implements backend.Leader.
+// ListOffset implements backend.Leader. at is a timestamp or one of the backend.Offset constants. follower says that
+// another replica asks, and committed that the client reads only committed transactions.
 func (p *Replica) ListOffset(currentEpoch int32, at int64, follower, committed bool) backend.ListedOffset {
 	out := backend.ListedOffset{Offset: -1, Timestamp: -1, LeaderEpoch: -1}
 	p.mu.Lock()
@@ -45,7 +46,7 @@ func (p *Replica) ListOffset(currentEpoch int32, at int64, follower, committed b
 		return out
 	case at == backend.OffsetLatestTiered, at == backend.OffsetPendingUpload:
 		return out
-	case !known:
+	case !known: // a new leader's high watermark may still be below its predecessor's
 		out.Code = kerr.OffsetNotAvailable
 		return out
 	case at == backend.OffsetLatest:
@@ -93,8 +94,7 @@ func (p *Replica) EpochEnd(currentEpoch, asked int32) (kerr.Code, int32, int64) 
 	if p.mu.closed {
 		return kerr.NotLeaderOrFollower, -1, -1
 	}
-	code, epoch, end := p.mu.core.OffsetForEpoch(currentEpoch, asked)
-	return code, epoch, end
+	return p.mu.core.OffsetForEpoch(currentEpoch, asked)
 }
 
 // Gaps implements backend.Leader.
@@ -103,14 +103,14 @@ func (p *Replica) Gaps() intervals.Set { return p.log.Thinner.Gaps() }
 // DeletionCost implements backend.Leader.
 func (p *Replica) DeletionCost(offset int64) int64 { return p.log.Eraser.Cost(offset) }
 
-// DeleteRecords implements backend.Leader.
+// DeleteRecords implements backend.Leader. An offset of -1 stands for the high watermark.
 func (p *Replica) DeleteRecords(offset int64) (int64, kerr.Code) {
 	p.mu.Lock()
-	closed, leads := p.mu.closed, p.mu.core.Role().Kind == replicastate.Leader
+	leads := !p.mu.closed && p.mu.core.Role().Kind == replicastate.Leader
 	hw, known := p.mu.core.HighWatermark()
 	p.mu.Unlock()
 	switch {
-	case closed || !leads:
+	case !leads:
 		return -1, kerr.NotLeaderOrFollower
 	case offset < -1:
 		return -1, kerr.OffsetOutOfRange
@@ -132,7 +132,7 @@ func (p *Replica) DeleteRecords(offset int64) (int64, kerr.Code) {
 	start := p.log.LogStart()
 	p.withCore(func(c *replicastate.Replica) {
 		c.SetLogStart(start)
-		p.wakeLocked(true) // or followers of an idle partition would never learn the new log start
+		p.wakeAllLocked() // or followers of an idle partition would never learn the new log start
 	})
 	return start, kerr.None
 }

@@ -23,37 +23,21 @@ func (h *Host) live(broker int32) bool {
 	return img.Brokers[broker] != nil && !img.Suspected(broker)
 }
 
-// openLog opens a log that reports to p.
-func (h *Host) openLog(d *logdir.Dir, key logdir.Key, s *brokercfg.TopicSettings, p *Replica) (*partition.Partition, error) {
-	cfg := d.LogConfig(key)
-	cfg.Settings = s.Log
-	cfg.Logger = h.log
-	cfg.Clock = h.cfg.Clock
-	cfg.OnSynced = func(int64) { p.synced() }
-	cfg.OnError = p.Fail
-	cfg.OnDiscard = func() { h.upkeep.EraseLater(&p.upkeep) }
-	return partition.Open(cfg)
-}
-
-// open opens a replica and makes it visible to requests.
+// open opens a replica and makes it visible to requests. incarnation is negative until the broker has registered.
 func (h *Host) open(name string, key logdir.Key, s *brokercfg.TopicSettings, replicas []int32, incarnation int64) (*Replica, error) {
 	p := &Replica{shared: h.services, topic: name, key: key, logLock: make(chan struct{}, 1)}
 	p.tail = tailSaver{topic: name, log: h.log, clock: h.cfg.Clock, total: &h.setAside, reportDamage: p.reportDamage}
 	p.repair = repair.Replica{Control: control{p}, Topic: name, Key: key}
 	p.upkeep = upkeep.Replica{Control: control{p}, Topic: name, Key: key}
+	p.mu.acks = map[uint64]ackWaiter{}
+	p.mu.retains = s.Retains
+	p.mu.flushMillis = s.FlushMillis
+	p.mu.settings = *s
+	p.mu.replicas = replicas
+	p.relaxed.Store(!s.Durable)
 
-	h.dirs.PlacePreferred(name, key)
-	d, err := h.dirs.Home(key)
-	if err == nil {
-		err = cmp.Or(d.Unstage(key), d.CreateBesideJournal(key))
-	}
+	log, err := h.openLog(p, s)
 	if err != nil {
-		return nil, err
-	}
-	p.dir.Store(d)
-	log, err := h.openLog(d, key, s, p)
-	if err != nil {
-		d.ProbeSoon()
 		return nil, err
 	}
 	knownDamage, err := log.Integrity.Damage()
@@ -62,31 +46,10 @@ func (h *Host) open(name string, key logdir.Key, s *brokercfg.TopicSettings, rep
 		return nil, err
 	}
 
-	p.log, p.repair.Log, p.upkeep.Log = log, log, log
-	p.mu.acks = map[uint64]ackWaiter{}
-	p.mu.retains = s.Retains
-	p.mu.flushMillis = s.FlushMillis
-	p.mu.settings = *s
-	p.mu.replicas = replicas
-	p.relaxed.Store(!s.Durable)
-
-	starting := incarnation < 0 || h.replicas.cannotOpen(key)
-	if starting { // otherwise the replica was reassigned here, and the saved high watermark is out of date
-		p.mu.savedWatermarkMax = d.SavedWatermark(key)
-	}
-	found := replicastate.Log{
-		Start: log.LogStart(), End: log.LEO(), Synced: log.SyncedEnd(), HighWatermark: p.mu.savedWatermarkMax, Reopened: starting || d.Found(key),
-	}
-	damaged := h.repairs.Resume(&p.repair, &found, knownDamage)
-	p.mu.core = replicastate.New(h.watchdog.ConfigureCore(key, replicastate.Config{
-		Broker: h.self, Incarnation: incarnation, Replicas: replicas, MinInsync: s.MinInsync, Durable: true, LagTicks: h.lagTicks(),
-		CompareTicks: health.Ticks(h.cfg.ReplicaComparisonTimeout), Live: h.live,
-	}), found, log)
-	p.mu.core.SetDamaged(damaged)
-	if lost := p.mu.core.Lost(); lost > 0 && !h.repairs.Pending(key) {
-		h.logLost(p, lost, len(replicas) == 1)
-	}
-	p.mu.appliedRole = p.mu.core.Role()
+	p.log = log
+	p.repair.Log = log
+	p.upkeep.Log = log
+	h.createCore(p, incarnation, knownDamage)
 
 	if !h.replicas.add(p) {
 		log.Abort()
@@ -103,6 +66,61 @@ func (h *Host) open(name string, key logdir.Key, s *brokercfg.TopicSettings, rep
 		p.register(session.Incarnation())
 	}
 	return p, nil
+}
+
+// openLog chooses the replica's data directory, and opens a log there that reports to p.
+func (h *Host) openLog(p *Replica, s *brokercfg.TopicSettings) (*partition.Partition, error) {
+	h.dirs.PlacePreferred(p.topic, p.key)
+	d, err := h.dirs.Home(p.key)
+	if err != nil {
+		return nil, err
+	}
+	// An unfinished move may have left a copy in the directory, and a damaged journal cannot take a new replica.
+	if err := cmp.Or(d.Unstage(p.key), d.CreateBesideJournal(p.key)); err != nil {
+		return nil, err
+	}
+	p.dir.Store(d)
+
+	cfg := d.LogConfig(p.key)
+	cfg.Settings = s.Log
+	cfg.Logger = h.log
+	cfg.Clock = h.cfg.Clock
+	cfg.OnSynced = func(int64) { p.synced() }
+	cfg.OnError = p.Fail
+	cfg.OnDiscard = func() { h.upkeep.EraseLater(&p.upkeep) }
+	log, err := partition.Open(cfg)
+	if err != nil {
+		d.ProbeSoon()
+		return nil, err
+	}
+	return log, nil
+}
+
+// createCore gives a replica that is not visible yet its state machine. knownDamage is the damage that is recorded
+// beside the log, or nil.
+func (h *Host) createCore(p *Replica, incarnation int64, knownDamage error) {
+	d := p.dir.Load()
+	// A replica that has just been reassigned here must ignore the saved high watermark, which is out of date.
+	restarted := incarnation < 0 || h.replicas.cannotOpen(p.key)
+	if restarted {
+		p.mu.savedWatermarkMax = d.SavedWatermark(p.key)
+	}
+	found := replicastate.Log{
+		Start: p.log.LogStart(), End: p.log.LEO(), Synced: p.log.SyncedEnd(), HighWatermark: p.mu.savedWatermarkMax,
+		Reopened: restarted || d.Found(p.key),
+	}
+	damaged := h.repairs.Resume(&p.repair, &found, knownDamage)
+
+	cfg := h.watchdog.ConfigureCore(p.key, replicastate.Config{
+		Broker: h.self, Incarnation: incarnation, Replicas: p.mu.replicas, MinInsync: p.mu.settings.MinInsync,
+		Durable: true, LagTicks: h.lagTicks(), CompareTicks: health.Ticks(h.cfg.ReplicaComparisonTimeout), Live: h.live,
+	})
+	p.mu.core = replicastate.New(cfg, found, p.log)
+	p.mu.core.SetDamaged(damaged)
+	p.mu.appliedRole = p.mu.core.Role()
+	if lost := p.mu.core.Lost(); lost > 0 && !h.repairs.Pending(p.key) {
+		h.logLost(p, lost, len(p.mu.replicas) == 1)
+	}
 }
 
 // release closes a replica that is no longer assigned to this broker. Its data stays on disk.

@@ -21,7 +21,7 @@ import (
 //  2. Then the host closes them and the directory. Their high watermarks stay in memory, as evidence (R17).
 //  3. When the path leads to the same directory again and takes writes, the host opens it, and leaves the ISRs that a
 //     start would leave (R9).
-//  4. run opens the replicas as after a start, so they compare their logs or catch up before they lead.
+//  4. Host.run opens the replicas as after a start, so they compare their logs or catch up before they lead.
 
 // dirSupervisor takes failed data directories out of use, and brings them back.
 type dirSupervisor struct {
@@ -93,7 +93,7 @@ func (sup *dirSupervisor) watchDisk(d *logdir.Dir) {
 		watch = d.Watch
 	}
 	err := watch(sup.ctx)
-	if err == nil {
+	if err == nil { // the host is ending
 		return
 	}
 
@@ -124,25 +124,33 @@ func (sup *dirSupervisor) awaitReturn(o *outage, notBefore time.Time) *logdir.Di
 		}
 
 		back, err := sup.dirs.Reopen(o.dir, sup.view.ClusterID())
-		if err == nil {
-			if err = sup.admit(o, session, back); err == nil {
-				return back.Dir
-			}
+		if err != nil {
+			sup.logStillOffline(o, err)
+			continue
+		}
+		if err := sup.admit(o, session, back); err != nil {
 			back.Abort()
 			attempts++
 			notBefore = time.Now().Add(reopenBackoff.Delay(attempts))
+			sup.logStillOffline(o, err)
+			continue
 		}
-		if err.Error() != o.lastError && sup.ctx.Err() == nil {
-			o.lastError = err.Error()
-			sup.log.Warn("an offline data directory cannot be used yet", "dir", o.dir.Label(), "err", err,
-				"cure", logdir.OfflineCure)
-		}
+		return back.Dir
 	}
 	return nil
 }
 
-// closeReplicas closes the directory's replicas once their partitions have moved on, and reports whether all are
-// closed.
+// logStillOffline logs why a directory cannot return, unless the reason is the same as last time.
+func (sup *dirSupervisor) logStillOffline(o *outage, err error) {
+	if err.Error() != o.lastError && sup.ctx.Err() == nil {
+		o.lastError = err.Error()
+		sup.log.Warn("an offline data directory cannot be used yet", "dir", o.dir.Label(), "err", err,
+			"cure", logdir.OfflineCure)
+	}
+}
+
+// closeReplicas closes each replica of the directory once its partition's state records the failure and no longer
+// relies on the replica (see mayReopen). It reports whether all are closed.
 func (sup *dirSupervisor) closeReplicas(o *outage, session *zksession.Session) bool {
 	ctx, cancel := context.WithTimeout(session.Context(), zksession.CallTimeout)
 	defer cancel()
@@ -153,24 +161,29 @@ func (sup *dirSupervisor) closeReplicas(o *outage, session *zksession.Session) b
 	var working bulkio.Group
 	for _, p := range open {
 		p.failIfDirOffline()
-		switch t, mp := sup.assigned(img, p.key); {
-		case mp == nil || mp.Version < 0:
-		case sup.offline.neededAmendment(img, t, p.key.Index) != nil:
+		t, mp := sup.assigned(img, p.key)
+		hasState := mp != nil && mp.Version >= 0
+		if hasState && sup.offline.neededAmendment(img, t, p.key.Index) != nil {
 			sup.offline.updateSoon()
 			continue
-		case !p.mayReopen(mp):
+		}
+		if hasState && !p.mayReopen(mp) {
 			working.Go(func() { _, _ = session.AmendState(ctx, t, p.key.Index, p.endEpoch) }) // the next round tries again
 			continue
-		case o.keepsSyncedRecords(t.ID) && p.verified() && !sup.repairs.Pending(p.key):
+		}
+
+		mayReturnComplete := hasState && o.keepsSyncedRecords(t.ID) && p.verified()
+		if mayReturnComplete && !sup.repairs.Pending(p.key) {
 			end := p.log.SyncedEnd()
 			o.ends[p.key] = logEnd{replicastate.Position{Epoch: p.log.EpochAt(end - 1), End: end}, mp.State.LeaderEpoch}
 		}
 		ready = append(ready, p)
-		working.Go(func() { _ = p.close(false) }) // run must not wait for this disk
+		working.Go(func() { _ = p.close(false) }) // before the pause below, since Host.run must not wait for this disk
 	}
 	working.Wait()
 
-	defer sup.loop.pauseRun()()
+	resume := sup.loop.pauseRun()
+	defer resume()
 	for _, p := range ready {
 		if sup.replicas.byKey(p.key) == p {
 			sup.loop.closeBroken(p)
@@ -205,7 +218,7 @@ func (sup *dirSupervisor) admit(o *outage, session *zksession.Session, back *log
 	}
 
 	resume := sup.loop.pauseRun() // run notes the relaxed topics in the directory before it opens a log there
-	deleted, twice := back.Commit()
+	deleted, duplicates := back.Commit()
 	sup.repairs.Forget(o.dir)
 	for name := range sup.view.Image().Topics.Keys() {
 		sup.deleter.mayHaveStrays(name)
@@ -218,8 +231,8 @@ func (sup *dirSupervisor) admit(o *outage, session *zksession.Session, back *log
 	sup.moveSoon()
 
 	sup.log.Info("a data directory is online again", "dir", back.Dir.Label())
-	if twice != nil {
-		sup.log.Error("replicas are in two data directories", "err", twice,
+	if duplicates != nil {
+		sup.log.Error("replicas are in two data directories", "err", duplicates,
 			"cure", "remove the older copies before the next start")
 	}
 	return nil

@@ -79,6 +79,7 @@ func New(ctx context.Context, cfg *brokercfg.Config, dirs *logdir.Set, dialer *p
 	return h
 }
 
+// repairSession returns the registered session, or a nil interface instead of one that holds a nil pointer.
 func (e *env) repairSession() repair.Session {
 	if session := e.registeredSession(); session != nil {
 		return session
@@ -144,7 +145,7 @@ func (p control) Retained(logStart int64, raised bool) {
 	p.withCore(func(c *replicastate.Replica) {
 		c.SetLogStart(logStart)
 		if raised {
-			p.wakeLocked(false) // the queues' sweeper then reports the messages that retention has removed
+			p.wakeConsumersLocked() // the queues' sweeper then reports the messages that retention has removed
 		}
 	})
 }

@@ -23,9 +23,14 @@ func (p *Replica) Read(dst []byte, r *backend.Read) ([]byte, backend.ReadResult)
 	dst, res := p.readConsumer(dst, r)
 	if (res.Code == kerr.OffsetOutOfRange || res.DivergingEpoch >= 0) && !p.leads.Load() {
 		// A follower may lag, so it must not make the consumer give up its position.
-		res = backend.ReadResult{Code: kerr.NotLeaderOrFollower, HighWatermark: -1, LastStable: -1, LogStart: -1, DivergingEpoch: -1}
+		res = emptyRead(kerr.NotLeaderOrFollower)
 	}
 	return dst, res
+}
+
+// emptyRead returns a result with a code, and without offsets.
+func emptyRead(code kerr.Code) backend.ReadResult {
+	return backend.ReadResult{Code: code, HighWatermark: -1, LastStable: -1, LogStart: -1, DivergingEpoch: -1}
 }
 
 // referLocked returns the follower that a consumer should read from, if one is in the consumer's rack and the leader is
@@ -46,63 +51,53 @@ func (p *Replica) referLocked(r *backend.Read) (follower int32, ok bool) {
 	})
 	if ok && !p.mu.followersServeReads {
 		p.mu.followersServeReads = true
-		p.wakeLocked(true)
+		p.wakeAllLocked()
 	}
 	return follower, ok
 }
 
 // readConsumer serves a consumer's fetch: as the leader, or as an in-sync follower if the consumer names a rack.
 func (p *Replica) readConsumer(dst []byte, r *backend.Read) ([]byte, backend.ReadResult) {
-	res := backend.ReadResult{HighWatermark: -1, LastStable: -1, LogStart: -1, DivergingEpoch: -1}
 	p.mu.Lock()
 	if p.mu.closed {
 		p.mu.Unlock()
-		res.Code = kerr.NotLeaderOrFollower
-		return dst, res
+		return dst, emptyRead(kerr.NotLeaderOrFollower)
 	}
 
 	code := p.mu.core.CheckReader(r.CurrentEpoch)
 	follower, referred := int32(0), false
-	switch {
-	case r.Rack == "":
-	case code == kerr.None && !r.Again:
+	switch namesRack := r.Rack != ""; {
+	case namesRack && code == kerr.None && !r.Again:
 		follower, referred = p.referLocked(r)
-	case code == kerr.NotLeaderOrFollower && p.mu.core.FollowsInSync():
+	case namesRack && code == kerr.NotLeaderOrFollower && p.mu.core.FollowsInSync():
 		code = kerr.None
 	}
 	hw, _ := p.mu.core.HighWatermark()
 	end, _ := p.mu.core.LogEnd()
 	p.mu.Unlock()
 	if code != kerr.None {
-		res.Code = code
 		p.rereadIfStale(code)
-		return dst, res
+		return dst, emptyRead(code)
 	}
 
 	start := p.log.LogStart()
 	stable := p.log.Txns.LastStable(hw)
+	res := backend.ReadResult{HighWatermark: hw, LastStable: stable, LogStart: start, DivergingEpoch: -1}
 	if r.LastEpoch >= 0 { // the consumer may have read what another leader has truncated (KIP-595)
-		epoch, ends := p.log.EndOffsetFor(r.LastEpoch)
-		if epoch >= 0 && (epoch < r.LastEpoch || ends < r.Offset) {
-			res.HighWatermark = hw
-			res.LastStable = stable
-			res.LogStart = start
-			res.DivergingEpoch = epoch
-			res.DivergingEnd = ends
-			return dst, res
-		}
+		epoch, epochEnd := p.log.EndOffsetFor(r.LastEpoch)
 		if epoch < 0 { // the log does not know the consumer's epoch, so no offset is in range
-			end = -1
+			return dst, emptyRead(kerr.OffsetOutOfRange)
+		}
+		if epoch < r.LastEpoch || epochEnd < r.Offset {
+			res.DivergingEpoch = epoch
+			res.DivergingEnd = epochEnd
+			return dst, res
 		}
 	}
 	if r.Offset < start || r.Offset > end {
-		res.Code = kerr.OffsetOutOfRange
-		return dst, res
+		return dst, emptyRead(kerr.OffsetOutOfRange)
 	}
 
-	res.HighWatermark = hw
-	res.LastStable = stable
-	res.LogStart = start
 	res.ReadReplica = follower
 	res.Referred = referred
 	if referred || p.shared.repairs.BlocksReads(&p.repair) {
@@ -136,21 +131,8 @@ func (p *Replica) readLog(dst []byte, r *backend.Read, upTo int64, res backend.R
 		out, err = p.log.Read(dst, r.Offset, max(r.MaxBytes, 1), upTo)
 	}
 
-	switch {
-	case err == nil:
-	case errors.Is(err, partition.ErrOffsetOutOfRange):
-		res.Code = kerr.OffsetOutOfRange
-		return dst, res
-	case errors.Is(err, partition.ErrClosed):
-		res.Code = kerr.NotLeaderOrFollower
-		return dst, res
-	case p.reportDamage(err):
-		res.Code = kerr.KafkaStorageError
-		return dst, res
-	default:
-		p.shared.log.Error("reading a partition failed", "topic", p.topic, "partition", p.key.Index, "offset", r.Offset, "err", err,
-			"cure", logdir.DiskCure)
-		res.Code = kerr.KafkaStorageError
+	if err != nil {
+		res.Code = p.failedRead(r.Offset, err)
 		return dst, res
 	}
 
@@ -162,45 +144,61 @@ func (p *Replica) readLog(dst []byte, r *backend.Read, upTo int64, res backend.R
 	return out, res
 }
 
+// failedRead returns the error code of a failed read. It logs a fault of the disk, or begins a repair.
+func (p *Replica) failedRead(offset int64, err error) kerr.Code {
+	switch {
+	case errors.Is(err, partition.ErrOffsetOutOfRange):
+		return kerr.OffsetOutOfRange
+	case errors.Is(err, partition.ErrClosed):
+		return kerr.NotLeaderOrFollower
+	}
+	if !p.reportDamage(err) {
+		p.shared.log.Error("reading a partition failed", "topic", p.topic, "partition", p.key.Index, "offset", offset, "err", err,
+			"cure", logdir.DiskCure)
+	}
+	return kerr.KafkaStorageError
+}
+
+// fetchLocked passes a follower's fetch to the core, and returns the response without records.
+func (p *Replica) fetchLocked(r *backend.Read) replicastate.FetchResponse {
+	if p.tooOldToFollow(r.Follower) {
+		return replicastate.FetchResponse{Code: kerr.ReplicaNotAvailable, DivergingEpoch: -1}
+	}
+	if r.Again { // a waiting fetch was woken. The core has counted it before, so only the offsets are refreshed
+		hw, _ := p.mu.core.HighWatermark()
+		end, _ := p.mu.core.LogEnd()
+		return replicastate.FetchResponse{
+			Code: p.mu.core.CheckFollower(r.CurrentEpoch), DivergingEpoch: -1, HighWatermark: hw, LogStart: p.log.LogStart(), LogEnd: end,
+		}
+	}
+	return p.coreLocked().Fetch(replicastate.FetchRequest{
+		Replica: r.Follower, Incarnation: r.Incarnation, Leader: p.shared.self, LeaderEpoch: r.CurrentEpoch, Offset: r.Offset,
+		LastEpoch: r.LastEpoch, LogStart: r.LogStart,
+	})
+}
+
 // readFollower serves a follower's fetch. The follower's position counts for the high watermark, and it reads up to the
 // log end.
 func (p *Replica) readFollower(dst []byte, r *backend.Read) ([]byte, backend.ReadResult) {
-	res := backend.ReadResult{HighWatermark: -1, LastStable: -1, LogStart: -1, DivergingEpoch: -1}
 	p.lockInRole()
 	if p.mu.closed {
 		p.mu.Unlock()
-		res.Code = kerr.NotLeaderOrFollower
-		return dst, res
+		return dst, emptyRead(kerr.NotLeaderOrFollower)
 	}
 
-	var resp replicastate.FetchResponse
-	if p.tooOldToFollow(r.Follower) {
-		resp = replicastate.FetchResponse{Code: kerr.ReplicaNotAvailable, DivergingEpoch: -1}
-	} else if r.Again { // the core has counted this fetch before, so only the offsets are refreshed
-		hw, _ := p.mu.core.HighWatermark()
-		end, _ := p.mu.core.LogEnd()
-		resp = replicastate.FetchResponse{Code: p.mu.core.CheckFollower(r.CurrentEpoch), DivergingEpoch: -1, HighWatermark: hw, LogStart: p.log.LogStart(), LogEnd: end}
-	} else {
-		resp = p.coreLocked().Fetch(replicastate.FetchRequest{
-			Replica: r.Follower, Incarnation: r.Incarnation, Leader: p.shared.self, LeaderEpoch: r.CurrentEpoch, Offset: r.Offset,
-			LastEpoch: r.LastEpoch, LogStart: r.LogStart,
-		})
-	}
-
+	resp := p.fetchLocked(r)
 	fx := p.drainLocked()
 	state, _ := p.mu.core.State()
 	outsideISR := !slices.Contains(state.ISR, r.Follower)
-	res.Outside, res.Urgent = outsideISR && !p.mu.core.Excludes(r.Follower), p.mu.followersServeReads // a sick follower need not try to join
+	res := backend.ReadResult{
+		Code: resp.Code, HighWatermark: resp.HighWatermark, LogStart: resp.LogStart,
+		DivergingEpoch: resp.DivergingEpoch, DivergingEnd: resp.DivergingEnd,
+		LastStable: resp.LogEnd,                                   // followers need the log end, and no last stable offset
+		Outside:    outsideISR && !p.mu.core.Excludes(r.Follower), // a sick follower need not try to join
+		Urgent:     p.mu.followersServeReads,
+	}
 	p.mu.Unlock()
 	p.carryOut(&fx)
-
-	// Followers get the log end in the field of the last stable offset, which they do not need.
-	res.Code = resp.Code
-	res.HighWatermark = resp.HighWatermark
-	res.LogStart = resp.LogStart
-	res.LastStable = resp.LogEnd
-	res.DivergingEpoch = resp.DivergingEpoch
-	res.DivergingEnd = resp.DivergingEnd
 	if resp.Code != kerr.None {
 		p.rereadIfStale(resp.Code)
 		return dst, res
@@ -209,7 +207,7 @@ func (p *Replica) readFollower(dst []byte, r *backend.Read) ([]byte, backend.Rea
 		return dst, res
 	}
 
-	if outsideISR && r.Offset < resp.LogEnd && p.shared.leaderThrottle.spend(p.key, 0) {
+	if outsideISR && r.Offset < resp.LogEnd && p.shared.leaderThrottle.exhausted(p.key) {
 		res.Code = kerr.ThrottlingQuotaExceeded // the follower retries after a pause
 		return dst, res
 	}
@@ -242,8 +240,9 @@ func (p *Replica) Unwatch(w backend.Watcher) {
 	p.mu.watchers = slices.DeleteFunc(p.mu.watchers, func(x watcher) bool { return x.w == w })
 }
 
-// producersFor returns the producers below the offset at which a response may make a follower restart its log. It
-// returns nil for any other response. See replicastate.Replica.HandleFetch for the cases.
+// producersFor returns the state of idempotent producers if a response may make the follower empty its log, and
+// otherwise nil. The follower cannot rebuild that state from the batches below its new start, which it never gets.
+// See replicastate.Replica.HandleFetch for the cases.
 func (p *Replica) producersFor(r *backend.Read, res *backend.ReadResult) []byte {
 	switch logEnd := res.LastStable; {
 	case res.Code == kerr.OffsetOutOfRange && r.Offset > logEnd:

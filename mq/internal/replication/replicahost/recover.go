@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"slices"
 
+	"github.com/vivarium-go/vivarium/mq/internal/cluster/metadata"
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
 	"github.com/vivarium-go/vivarium/mq/internal/control/zksession"
 	"github.com/vivarium-go/vivarium/mq/internal/storage/logdir"
@@ -38,19 +39,20 @@ func (h *Host) Recover(ctx context.Context, s *zksession.Session, former []zklay
 		h.watermarks.saveTopicNames(d)
 	}
 
-	if err == nil {
-		err = h.dirs.Each((*logdir.Dir).NoteBoot)
+	if err != nil {
+		return err
 	}
-	if err == nil && h.dirs.Several() { // no directory may keep naming a replica that now lives in another
-		err = h.dirs.Each(h.watermarks.save)
+
+	if err := h.dirs.Each((*logdir.Dir).NoteBoot); err != nil {
+		return err
 	}
-	return err
+	if h.dirs.Several() { // no directory may keep naming a replica that now lives in another
+		return h.dirs.Each(h.watermarks.save)
+	}
+	return nil
 }
 
-// openReplicas opens the broker's replicas, and leaves the ISRs of those that cannot be opened. Otherwise such a
-// replica could be elected, and the healthy ones would drop out of the ISR. A replica that is alone in its ISR stays
-// electable, since the cause may pass. It becomes untrusted if its topic relaxes flush, because it may have lost
-// records.
+// openReplicas opens the broker's replicas, and brings their partitions' states in line with what it finds.
 func (h *Host) openReplicas(ctx context.Context, s *zksession.Session) error {
 	img := h.view.Image()
 	h.relaxed.note(img, img.TopicNames())
@@ -74,26 +76,39 @@ func (h *Host) openReplicas(ctx context.Context, s *zksession.Session) error {
 		if len(h.OfTopic(name)) < len(t.Partitions) {
 			h.deleter.mayHaveStrays(name)
 		}
-		for i := range t.Partitions {
-			state := t.Partitions[i].State
-			alone := slices.Equal(state.ISR, []int32{h.self})
-			key := logdir.Key{Topic: t.ID, Index: int32(i)}
-			untrusted := slices.Contains(state.Untrusted, h.self) && !h.dirs.HasConsent(key)
-			if untrusted || (alone && state.Pending == zklayout.PendingRecords) {
-				h.trust.logOffline(name, int32(i), "as an earlier start has said")
-			}
-			if !h.replicas.cannotOpen(key) {
-				continue
-			}
-			const missing = "unknown: the log cannot be opened"
-			if len(state.ISR) < 2 && h.cfg.TopicSettings(img, t).Durable {
-				if alone && len(t.Partitions[i].Replicas) > 1 { // an unclean election can choose another replica
-					h.trust.logOffline(name, int32(i), missing)
-				}
-			} else if err := h.trust.leaveISR(ctx, s, t, int32(i), missing); err != nil {
+		for i := range int32(len(t.Partitions)) {
+			h.remindOfLoss(t, i)
+			if err := h.leaveISRIfUnopened(ctx, s, img, t, i); err != nil {
 				return fmt.Errorf("leaving the in-sync set of %s-%d: %w", name, i, err)
 			}
 		}
+	}
+	return nil
+}
+
+// remindOfLoss logs a partition that is still offline because an earlier start found that it may lack records.
+func (h *Host) remindOfLoss(t *metadata.Topic, index int32) {
+	state := t.Partitions[index].State
+	untrusted := slices.Contains(state.Untrusted, h.self) && !h.dirs.HasConsent(logdir.Key{Topic: t.ID, Index: index})
+	awaitsRecords := slices.Equal(state.ISR, []int32{h.self}) && state.Pending == zklayout.PendingRecords
+	if untrusted || awaitsRecords {
+		h.trust.logOffline(t.Name, index, "as an earlier start has said")
+	}
+}
+
+// leaveISRIfUnopened takes a replica that cannot be opened out of its ISR. Otherwise it could be elected, and the
+// healthy replicas would drop out. A replica that is alone in its ISR stays electable, since the cause may pass, unless
+// its topic acknowledges records before they are synced: then it may have lost records, and is listed as untrusted.
+func (h *Host) leaveISRIfUnopened(ctx context.Context, s *zksession.Session, img *metadata.Image, t *metadata.Topic, index int32) error {
+	if !h.replicas.cannotOpen(logdir.Key{Topic: t.ID, Index: index}) {
+		return nil
+	}
+	mp := &t.Partitions[index]
+	if len(mp.State.ISR) > 1 || !h.cfg.TopicSettings(img, t).Durable {
+		return h.trust.leaveISR(ctx, s, t, index, missingUnknown)
+	}
+	if slices.Equal(mp.State.ISR, []int32{h.self}) && len(mp.Replicas) > 1 { // an unclean election can choose another replica
+		h.trust.logOffline(t.Name, index, missingUnknown)
 	}
 	return nil
 }
@@ -106,7 +121,7 @@ func (h *Host) logRecovered() {
 		offsets := int64(0)
 		unclean := false
 		for _, p := range partitions {
-			offsets = offsets + p.log.LEO() - p.log.LogStart()
+			offsets += p.log.LEO() - p.log.LogStart()
 			unclean = unclean || p.log.Unclean()
 		}
 		if unclean {

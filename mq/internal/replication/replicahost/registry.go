@@ -45,7 +45,9 @@ type hostedTopic struct {
 
 func newRegistry() *registry {
 	r := &registry{}
-	r.mu.byName, r.mu.byID, r.mu.topics = map[partitionName]*Replica{}, map[logdir.Key]*Replica{}, map[string]*hostedTopic{}
+	r.mu.byName = map[partitionName]*Replica{}
+	r.mu.byID = map[logdir.Key]*Replica{}
+	r.mu.topics = map[string]*hostedTopic{}
 	r.mu.broken = map[logdir.Key]struct{}{}
 	r.mu.progress = make(chan struct{})
 	return r
@@ -175,7 +177,8 @@ func (r *registry) setApplied(name string, applied *metadata.Topic, s *brokercfg
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if t := r.mu.topics[name]; t != nil {
-		t.applied, t.settings = applied, *s
+		t.applied = applied
+		t.settings = *s
 	}
 }
 

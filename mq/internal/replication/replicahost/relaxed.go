@@ -59,8 +59,8 @@ func (rt *relaxedTopics) settingsOf(img *metadata.Image, t *metadata.Topic) brok
 	return s
 }
 
-// syncHardened syncs the replicas of topics that are recorded as relaxed but no longer are. Then run removes those
-// topics from the record.
+// syncHardened syncs the replicas of topics that are listed as relaxed but no longer are, and queues those topics for
+// forgetHardened.
 func (rt *relaxedTopics) syncHardened() {
 	noted := rt.dirs.RelaxedTopics()
 	if len(noted) == 0 || rt.registeredSession() == nil {

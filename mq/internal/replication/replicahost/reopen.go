@@ -18,7 +18,7 @@ import (
 )
 
 // A log whose write or sync has failed takes no more appends (K15). Its files are intact up to the failure, so it needs
-// no new copy. Invariant: it is opened again only after its partition has moved on; see mayReopen.
+// no new copy. Invariant: it is opened again only after the partition's state has stopped relying on it; see mayReopen.
 //
 //  1. After a pause, the reopener checks that the directory takes writes again.
 //  2. If the replica is still named as the leader, the reopener ends its epoch.
@@ -40,8 +40,9 @@ type reopener struct {
 	failed     wake.Set[*Replica]
 
 	// Only round uses these fields.
-	attempts     int
-	due, lastTry time.Time // due is zero while no replica has failed
+	attempts int       // how often replicas were opened again lately, for reopenBackoff
+	lastTry  time.Time // when that last happened
+	due      time.Time // of the next attempt; zero if none is scheduled
 
 	mu    sync.Mutex
 	ready []*Replica // these wait for Host.run
@@ -82,10 +83,7 @@ func (r *reopener) add(p *Replica) {
 func (r *reopener) round() (waiting bool) {
 	failed := r.failed.Take()
 	for p := range failed {
-		_, mp := r.assigned(r.view.Image(), p.key)
-		down := r.replicas.byKey(p.key) == p || r.replicas.cannotOpen(p.key) // it is broken after a failed attempt
-		unusable := r.repairs.Damaged(p.key) || p.dir.Load().Failure() != nil || r.dirs.IsRefused(p.key)
-		if mp == nil || !down || unusable {
+		if !r.needsReopening(p) {
 			delete(failed, p)
 		}
 	}
@@ -101,9 +99,9 @@ func (r *reopener) round() (waiting bool) {
 		r.due = time.Now().Add(reopenBackoff.Delay(r.attempts + 1))
 	}
 	if session := r.registeredSession(); session != nil && !time.Now().Before(r.due) {
-		r.due = time.Now().Add(reopenBackoff.First)
+		r.due = time.Now().Add(reopenBackoff.First) // if no replica is ready, the pause does not grow
 		if r.reopenReady(session, failed) {
-			r.attempts = r.attempts + 1
+			r.attempts++
 			r.lastTry = time.Now()
 			r.due = time.Time{}
 		}
@@ -115,27 +113,42 @@ func (r *reopener) round() (waiting bool) {
 	return true
 }
 
+// needsReopening reports whether a failed replica is still the reopener's task. Package repair brings back a damaged
+// replica, and dirSupervisor the replicas of an offline directory.
+func (r *reopener) needsReopening(p *Replica) bool {
+	_, mp := r.assigned(r.view.Image(), p.key)
+	stillDown := r.replicas.byKey(p.key) == p || r.replicas.cannotOpen(p.key) // not closed yet, or an attempt has failed
+	unusable := r.repairs.Damaged(p.key) || p.dir.Load().Failure() != nil || r.dirs.IsRefused(p.key)
+	return mp != nil && stillDown && !unusable
+}
+
 // reopenReady moves the replicas that can be opened again from failed to r.ready, and reports whether there were any.
 func (r *reopener) reopenReady(session *zksession.Session, failed map[*Replica]struct{}) bool {
 	ctx, cancel := context.WithTimeout(session.Context(), zksession.CallTimeout)
 	defer cancel()
 
-	img, works := r.view.Image(), map[*logdir.Dir]bool{}
+	img := r.view.Image()
+	writable := map[*logdir.Dir]bool{}
 	var ready []*Replica
 	var writing bulkio.Group
 	for p := range failed {
 		d := p.dir.Load()
-		if _, asked := works[d]; !asked {
-			works[d] = d.Revive()
+		if _, tested := writable[d]; !tested {
+			writable[d] = d.Revive()
 		}
-		switch t, mp := r.assigned(img, p.key); {
-		case mp == nil || !works[d] || r.offline.neededAmendment(img, t, p.key.Index) != nil:
-		case p.mayReopen(mp):
-			ready = append(ready, p)
-			delete(failed, p)
-		default:
+		t, mp := r.assigned(img, p.key)
+		if mp == nil || !writable[d] {
+			continue
+		}
+		if r.offline.neededAmendment(img, t, p.key.Index) != nil {
+			continue // the partition's state must record the failure first
+		}
+		if !p.mayReopen(mp) {
 			writing.Go(func() { _, _ = session.AmendState(ctx, t, p.key.Index, p.endEpoch) }) // the next round tries again
+			continue
 		}
+		ready = append(ready, p)
+		delete(failed, p)
 	}
 	writing.Wait()
 
@@ -151,7 +164,8 @@ func (r *reopener) reopenReady(session *zksession.Session, failed map[*Replica]s
 // mayReopen reports whether the partition has moved on from the failed replica. The log may come back without its
 // unsynced tail, so it must neither stay in an ISR that others can lead, nor write in its old epoch again.
 func (p *Replica) mayReopen(mp *metadata.Partition) bool {
-	s, self, epoch := mp.State, p.shared.self, p.Role().Epoch
+	s, self := mp.State, p.shared.self
+	epoch := p.Role().Epoch
 	sharesISR := len(s.ISR) > 1 && slices.Contains(s.ISR, self)
 	epochEnded := s.LeaderEpoch > epoch || (s.LeaderEpoch == epoch && s.Leader != self)
 	return epochEnded && !sharesISR

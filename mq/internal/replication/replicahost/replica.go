@@ -15,7 +15,8 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/storage/partition"
 )
 
-// Replica is this broker's replica of one partition: its log, its core, and the requests that wait for either.
+// Replica is this broker's replica of one partition: its log, its core, and the requests that wait for either. The core
+// is the state machine of package replicastate, which decides the role, the high watermark and the ISR.
 //
 // The goroutine that changes the log holds the log's lock from the core's Begin to its End, also across I/O. The mutex
 // guards the core and is never held across I/O. It may be taken while the log is locked, but not the other way round.
@@ -32,7 +33,7 @@ type Replica struct {
 	fetcher       atomic.Pointer[fetcher] // nil unless the replica follows a leader
 	directAppends atomic.Int32            // running calls of AppendAlone, which respond to the followers themselves
 	traffic       trafficCounters
-	// suspensionChanges counts the beginnings and ends of suspensions.
+	// suspensionChanges counts the beginnings and ends of suspensions; see suspend.go.
 	suspensionChanges atomic.Int64
 	announcing        sync.Mutex // keeps the calls of Hooks.RoleChanged in order
 
@@ -43,8 +44,8 @@ type Replica struct {
 	mu struct {
 		sync.Mutex
 		core *replicastate.Replica
-		// role is the role that has yet to be applied to the log, if any.
-		role *replicastate.Role
+		// pendingRole is the role that has yet to be applied to the log, if any.
+		pendingRole *replicastate.Role
 		// appliedRole is the role that the log is in.
 		appliedRole         replicastate.Role
 		wokenAtVersion      int32 // of the partition's state when the watchers were last woken
@@ -110,31 +111,21 @@ func (p *Replica) unlockLog() { <-p.logLock }
 // applyRole applies the newest role to the log. The log is locked.
 func (p *Replica) applyRole() {
 	p.mu.Lock()
-	role := p.mu.role
-	p.mu.role = nil
+	role := p.mu.pendingRole
+	p.mu.pendingRole = nil
 	closed := p.mu.closed
 	p.mu.Unlock()
 	if role == nil || closed {
 		return
 	}
 
-	var err error
-	switch role.Kind {
-	case replicastate.Leader:
-		err = p.beginLeading(role)
-	case replicastate.Follower:
-		err = p.log.Follow(role.Epoch)
-	case replicastate.Waiting, replicastate.Failed, replicastate.Comparing:
-		// The log stays as it is. A waiting replica may yet lead this same epoch: it can be elected as soon as its
-		// broker is registered, before it learns the new incarnation.
-	}
-	if err != nil {
+	if err := p.prepareLogFor(role); err != nil {
 		p.shared.log.Error("a change of role failed", "topic", p.topic, "partition", p.key.Index, "role", role.Kind.String(), "err", err,
 			"cure", logdir.DiskCure)
 	}
 
 	p.mu.Lock()
-	compared := p.mu.appliedRole.Kind == replicastate.Comparing
+	wasComparing := p.mu.appliedRole.Kind == replicastate.Comparing
 	p.mu.appliedRole = *role
 	p.mu.Unlock()
 
@@ -144,9 +135,22 @@ func (p *Replica) applyRole() {
 		p.shared.reopenLater(p)
 	}
 	p.announceRole(true)
-	if compared {
+	if wasComparing { // requests may have waited for the outcome
 		p.shared.wakeRequests()
 	}
+}
+
+// prepareLogFor begins a leader's or a follower's epoch in the log, which is locked. Other roles leave the log as it
+// is. A waiting replica may yet lead this same epoch: it can be elected as soon as its broker is registered, before it
+// learns the new incarnation.
+func (p *Replica) prepareLogFor(role *replicastate.Role) error {
+	switch role.Kind {
+	case replicastate.Leader:
+		return p.beginLeading(role)
+	case replicastate.Follower:
+		return p.log.Follow(role.Epoch)
+	}
+	return nil
 }
 
 // beginLeading prepares the log for a leader's epoch. The log is locked.
@@ -180,21 +184,16 @@ func (p *Replica) withCore(fn func(core *replicastate.Replica)) {
 	p.carryOut(&fx)
 }
 
-// withLogLocked is like withCore, for a caller that has locked the log. It applies a change of role at once.
-func (p *Replica) withLogLocked(fn func(core *replicastate.Replica)) {
+// withRoleApplied is like withCore, for a call that may change the role. The log is in the new role when it returns.
+func (p *Replica) withRoleApplied(fn func(core *replicastate.Replica)) {
+	p.lockLog()
+	defer p.unlockLog()
 	fx := p.callCore(fn)
 	if fx.roleChanged {
 		fx.roleChanged = false
 		p.applyRole()
 	}
 	p.carryOut(&fx)
-}
-
-// withRoleApplied is like withCore, for a call that may change the role. The log is in the new role when it returns.
-func (p *Replica) withRoleApplied(fn func(core *replicastate.Replica)) {
-	p.lockLog()
-	p.withLogLocked(fn)
-	p.unlockLog()
 }
 
 // callCore calls the core under the mutex, unless the replica is closed, and returns the effects.
@@ -265,7 +264,7 @@ func (p *Replica) close(clean bool) error {
 	p.mu.closed = true
 	acks := p.mu.acks
 	p.mu.acks = map[uint64]ackWaiter{}
-	p.wakeLocked(true)
+	p.wakeAllLocked()
 	p.mu.Unlock()
 
 	for _, a := range acks {

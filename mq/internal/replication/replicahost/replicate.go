@@ -36,15 +36,6 @@ const (
 	responseSlack = 4 << 20
 	// syncWaitMax is how long a fetcher waits for its logs to be synced, so that one request covers them all.
 	syncWaitMax = 20 * time.Millisecond
-	// fetchRetryPause is the pause after a fetch has failed, as a whole or for one partition. For a partition that
-	// keeps failing it doubles, up to fetchRetryPauseMax.
-	fetchRetryPause    = 20 * time.Millisecond
-	fetchRetryPauseMax = 16 * fetchRetryPause
-	// A follower often learns of a new topic a moment before its leader does, and the first producer waits for both. So
-	// earlyRetries short pauses come first, unless more than earlyPausedMax partitions are failing.
-	earlyRetryPause = time.Millisecond
-	earlyRetries    = 3
-	earlyPausedMax  = 16
 )
 
 // fetchLoop is the state that only a fetcher's own goroutine uses.
@@ -66,10 +57,8 @@ type fetchLoop struct {
 	unsent    map[logdir.Key]*position // positions for the next request, which may replace sent ones
 	forgotten map[logdir.Key]struct{}  // partitions that the next request removes from the session
 	syncing   map[*Replica]struct{}    // replicas that will fetch once their logs are synced
-	paused    map[*Replica]*fetchPause
-	retry     *time.Timer // runs while retrying
-	retrying  bool
-	retryAt   time.Time // when retry fires
+	pauses    fetchPauses
+	retry     *time.Timer // fires at pauses.retryAt
 	syncWait  *time.Timer
 	dirty     []dirtyReplica    // scratch
 	req       kmsg.FetchRequest // the last one, whose memory the next reuses
@@ -79,25 +68,16 @@ type fetchLoop struct {
 type position struct {
 	p   *Replica
 	req replicastate.FetchRequest
-	// state is the version of the partition's state that the replica knew. A follower that has left the ISR must fetch
-	// again to rejoin it.
-	state int32
-	// outside says that the replica was outside the ISR then.
-	outside bool
-}
-
-// fetchPause holds back a partition's fetches, in the leader epoch in which one failed.
-type fetchPause struct {
-	epoch int32
-	fails int
-	early int // short pauses, which fails does not count
-	until time.Time
+	// stateVersion is the version of the partition's state that the replica knew. A new version causes a new fetch,
+	// because a follower that has left the ISR must fetch again to rejoin it.
+	stateVersion int32
+	outsideISR   bool // in that version; only such replicas are throttled
 }
 
 func newFetchLoop(f *fetcher) *fetchLoop {
 	l := &fetchLoop{
 		fetcher: f, sent: map[logdir.Key]*position{}, unsent: map[logdir.Key]*position{}, forgotten: map[logdir.Key]struct{}{},
-		syncing: map[*Replica]struct{}{}, paused: map[*Replica]*fetchPause{}, retry: time.NewTimer(time.Hour), syncWait: time.NewTimer(time.Hour),
+		syncing: map[*Replica]struct{}{}, pauses: newFetchPauses(), retry: time.NewTimer(time.Hour), syncWait: time.NewTimer(time.Hour),
 	}
 	l.retry.Stop()
 	l.syncWait.Stop()
@@ -109,7 +89,7 @@ func (f *fetchLoop) run(ctx context.Context) {
 	defer f.disconnect()
 	defer f.retry.Stop()
 
-	var streak retry.Lasting
+	var streak retry.Lasting // of failed fetches
 	for ctx.Err() == nil {
 		f.inspectDirty()
 		if len(f.syncing) > 0 {
@@ -122,7 +102,7 @@ func (f *fetchLoop) run(ctx context.Context) {
 			continue
 		}
 
-		f.requestedAt.CompareAndSwap(0, f.ticks.Load()+1)
+		f.requestedAt.CompareAndSwap(0, f.ticks.Load()+1) // a retry keeps the tick of the first attempt
 		if err := f.fetch(ctx); err != nil {
 			if ctx.Err() == nil {
 				f.log.Debug("fetching from a leader failed", "leader", f.leader, "err", err)
@@ -143,13 +123,13 @@ func (f *fetchLoop) run(ctx context.Context) {
 // await waits until a fetch position may have changed. It returns false if ctx has ended or over has fired.
 func (f *fetchLoop) await(ctx context.Context, over <-chan time.Time) bool {
 	var retryDue <-chan time.Time
-	if f.retrying {
-		retryDue = timer.Reset(f.retry, time.Until(f.retryAt))
+	if f.pauses.retrying {
+		retryDue = timer.Reset(f.retry, time.Until(f.pauses.retryAt))
 	}
 	select {
 	case <-f.wake:
 	case <-retryDue:
-		f.resume()
+		f.pauses.resume(f.markDirty)
 	case <-over:
 		return false
 	case <-ctx.Done():
@@ -176,49 +156,56 @@ func (f *fetchLoop) inspectDirty() {
 	clear(f.dirty)
 }
 
-// inspect updates a replica's fetch position.
+// inspect decides what the next request says about a replica: a new fetch position, nothing, or that the replica leaves
+// the session. copied is false if the replica is no longer assigned to this fetcher.
 func (f *fetchLoop) inspect(p *Replica, copied bool) {
 	f.inspections.Add(1)
 	p.mu.Lock()
-	req, ok := p.mu.core.NextFetch()
+	req, wantsFetch := p.mu.core.NextFetch()
 	end, synced := p.mu.core.LogEnd()
-	known, state := p.mu.core.State()
-	outside := !slices.Contains(known.ISR, f.self)
-	inRole, verified := !p.mu.closed && p.mu.role == nil, p.mu.core.Verified() && !p.repair.Patched()
+	state, stateVersion := p.mu.core.State()
+	outsideISR := !slices.Contains(state.ISR, f.self)
+	active := copied && !p.mu.closed && p.mu.pendingRole == nil
+	verified := p.mu.core.Verified() && !p.repair.Patched() // a leader has confirmed the whole log
 	p.mu.Unlock()
 
 	delete(f.syncing, p)
-	if w := f.paused[p]; w != nil {
-		if newEpoch := ok && w.epoch != req.LeaderEpoch; newEpoch || !copied {
-			delete(f.paused, p)
-		}
+	if active && !wantsFetch && synced < end {
+		f.syncing[p] = struct{}{}
 	}
+	if !copied {
+		f.pauses.forget(p)
+	} else if wantsFetch {
+		f.pauses.forgetOtherEpoch(p, req.LeaderEpoch)
+	}
+
 	old := f.unsent[p.key]
 	if old == nil {
 		old = f.sent[p.key]
 	}
-
-	active := copied && inRole
-	unchanged := old != nil && old.p == p && old.req == req
-	switch {
-	case !active || !ok || req.Leader != f.leader:
-		if active && !ok && synced < end {
-			f.syncing[p] = struct{}{}
-		}
-		if old != nil && old.p == p {
+	hasPosition := old != nil && old.p == p // old may belong to a closed replica of the same partition
+	if !active || !wantsFetch || req.Leader != f.leader {
+		if hasPosition {
 			f.drop(p.key)
 		}
-	case f.paused[p] != nil && !f.paused[p].until.IsZero():
-	case old == nil && outside && f.throttle.spend(p.key, 0):
-		f.pauseAt(p, req.LeaderEpoch, false)
-	case !unchanged || old.state != state:
-		f.unsent[p.key] = &position{p, req, state, outside}
-		delete(f.forgotten, p.key)
-		if !verified {
-			// The replica needs a response even if the leader has nothing new. A leader sends one for a partition that
-			// is new to the session, and forgets partitions before it adds any.
-			f.forgotten[p.key] = struct{}{}
-		}
+		return
+	}
+
+	unchanged := hasPosition && old.req == req && old.stateVersion == stateVersion
+	if unchanged || f.pauses.holds(p) {
+		return
+	}
+	if old == nil && outsideISR && f.throttle.exhausted(p.key) {
+		f.pauses.add(p, req.LeaderEpoch, kerr.ThrottlingQuotaExceeded)
+		return
+	}
+
+	f.unsent[p.key] = &position{p, req, stateVersion, outsideISR}
+	delete(f.forgotten, p.key)
+	if !verified {
+		// The replica needs a response even if the leader has nothing new. A leader sends one for a partition that
+		// is new to the session, and forgets partitions before it adds any.
+		f.forgotten[p.key] = struct{}{}
 	}
 }
 
@@ -229,53 +216,6 @@ func (f *fetchLoop) drop(key logdir.Key) {
 	}
 	delete(f.sent, key)
 	delete(f.unsent, key)
-}
-
-// pauseAt holds back the fetches of a partition that has failed. unknown says that the leader does not have it.
-func (f *fetchLoop) pauseAt(p *Replica, epoch int32, unknown bool) {
-	w := f.paused[p]
-	if w == nil || w.epoch != epoch {
-		w = &fetchPause{epoch: epoch}
-		f.paused[p] = w
-	}
-	if unknown && w.early < earlyRetries && len(f.paused) <= earlyPausedMax {
-		pause := earlyRetryPause << w.early
-		w.early++
-		w.until = time.Now().Add(pause)
-		f.retryWithin(pause)
-		return
-	}
-
-	w.fails++
-	w.until = time.Now().Add(retry.Backoff{First: fetchRetryPause, Max: fetchRetryPauseMax}.Delay(w.fails))
-	f.retryWithin(fetchRetryPause)
-}
-
-// retryWithin makes resume run after d at the latest.
-func (f *fetchLoop) retryWithin(d time.Duration) {
-	if at := time.Now().Add(d); !f.retrying || at.Before(f.retryAt) {
-		f.retrying = true
-		f.retryAt = at
-	}
-}
-
-// resume ends the pauses that are over.
-func (f *fetchLoop) resume() {
-	now, left := time.Now(), false
-	f.retrying = false
-	for p, w := range f.paused {
-		switch {
-		case w.until.IsZero():
-		case now.Before(w.until):
-			left = true
-		default:
-			w.until = time.Time{}
-			f.markDirty(p)
-		}
-	}
-	if left {
-		f.retryWithin(fetchRetryPause)
-	}
 }
 
 // connect makes sure that there is a connection.
@@ -292,7 +232,8 @@ func (f *fetchLoop) connect(ctx context.Context) error {
 	}
 	c.Patience = peer.DialTimeout
 	c.Stream()
-	f.conn, f.unwatch = c, context.AfterFunc(ctx, c.Close)
+	f.conn = c
+	f.unwatch = context.AfterFunc(ctx, c.Close)
 	return nil
 }
 
@@ -347,14 +288,20 @@ func (f *fetchLoop) fetch(ctx context.Context) error {
 
 	_ = c.Net.SetReadDeadline(deadline)
 	resp, err := c.Receive(req, corr)
-	if err == nil {
-		f.hearClock(resp.(*kmsg.FetchResponse), began)
-		err = f.take(resp.(*kmsg.FetchResponse))
+	if err != nil {
+		return err
 	}
-	if err == nil && interrupt != nil {
-		_ = c.Net.SetReadDeadline(time.Now().Add(c.Patience))
-		_, err = c.Receive(interrupt, c.LastSent())
+	f.hearClock(resp.(*kmsg.FetchResponse), began)
+	if err := f.take(resp.(*kmsg.FetchResponse)); err != nil {
+		return err
 	}
+	if interrupt == nil {
+		return nil
+	}
+
+	// The response to the second request is of no interest, but must be taken off the connection.
+	_ = c.Net.SetReadDeadline(time.Now().Add(c.Patience))
+	_, err = c.Receive(interrupt, c.LastSent())
 	return err
 }
 
@@ -363,15 +310,17 @@ func (f *fetchLoop) fetch(ctx context.Context) error {
 func (f *fetchLoop) awaitOrInterrupt(deadline time.Time) (interrupt kmsg.Request, err error) {
 	for len(f.unsent) == 0 {
 		until := deadline
-		if f.retrying && f.retryAt.Before(until) {
-			until = f.retryAt
+		if f.pauses.retrying && f.pauses.retryAt.Before(until) {
+			until = f.pauses.retryAt
 		}
 		err := f.awaitResponse(f.conn, until)
-		if e, ok := errors.AsType[net.Error](err); !ok || !e.Timeout() || !time.Now().Before(deadline) {
-			return nil, err
+		netErr, ok := errors.AsType[net.Error](err)
+		wokenEarly := ok && netErr.Timeout() && time.Now().Before(deadline)
+		if !wokenEarly {
+			return nil, err // nil if the response has begun
 		}
-		if f.retrying && !time.Now().Before(f.retryAt) {
-			f.resume()
+		if f.pauses.retrying && !time.Now().Before(f.pauses.retryAt) {
+			f.pauses.resume(f.markDirty)
 		}
 		f.inspectDirty()
 	}
@@ -444,7 +393,7 @@ func (f *fetchLoop) take(resp *kmsg.FetchResponse) error {
 	case resp.SessionID != 0:
 		f.session = resp.SessionID
 		f.epoch++
-	case f.epoch == 0:
+	case f.epoch == 0: // the leader has declined to open a session
 		f.epoch = -1
 	}
 
@@ -457,9 +406,12 @@ func (f *fetchLoop) take(resp *kmsg.FetchResponse) error {
 		for j := range t.Partitions {
 			rp := &t.Partitions[j]
 			key := logdir.Key{Topic: t.TopicID, Index: rp.Partition}
-			remaining -= min(len(rp.RecordBatches), 1)
+			if len(rp.RecordBatches) > 0 {
+				remaining--
+			}
+			syncNow := remaining == 0 && len(f.cfg.ExtraDataDirs) == 0
 			if q := f.sent[key]; q != nil {
-				f.takePartition(q, rp, remaining == 0 && len(f.cfg.ExtraDataDirs) == 0)
+				f.takePartition(q, rp, syncNow)
 			}
 		}
 	}
@@ -480,8 +432,11 @@ func (f *fetchLoop) warm(resp *kmsg.FetchResponse) (withRecords int) {
 		for j := range t.Partitions {
 			index := t.Partitions[j].Partition
 			size := len(t.Partitions[j].RecordBatches)
-			withRecords += min(size, 1)
-			if q := f.sent[logdir.Key{Topic: t.TopicID, Index: index}]; q != nil && size > 0 && q.p.log.Cold(size) {
+			if size == 0 {
+				continue
+			}
+			withRecords++
+			if q := f.sent[logdir.Key{Topic: t.TopicID, Index: index}]; q != nil && q.p.log.Cold(size) {
 				cold.Go(func() { q.p.log.Warm(size) })
 			}
 		}
@@ -495,12 +450,12 @@ func (f *fetchLoop) takePartition(q *position, rp *kmsg.FetchResponseTopicPartit
 		delete(f.sent, q.p.key) // inspect adds the next position
 		f.markDirty(q.p)
 	}
-	if q.outside {
+	if q.outsideISR {
 		f.throttle.spend(q.p.key, len(rp.RecordBatches))
 	}
-	if q.p.takeFetched(q.req, rp, syncNow) {
-		f.pauseAt(q.p, q.req.LeaderEpoch, kerr.Code(rp.ErrorCode) == kerr.UnknownTopicID)
-	} else if f.paused[q.p] != nil && rp.ErrorCode == 0 {
-		delete(f.paused, q.p)
+	if failed := q.p.takeFetched(q.req, rp, syncNow); failed {
+		f.pauses.add(q.p, q.req.LeaderEpoch, kerr.Code(rp.ErrorCode))
+	} else if rp.ErrorCode == 0 {
+		f.pauses.forget(q.p)
 	}
 }

@@ -13,6 +13,7 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/config/brokercfg"
 	"github.com/vivarium-go/vivarium/mq/internal/core/leaderepoch/epochtest"
 	"github.com/vivarium-go/vivarium/mq/internal/core/replicastate"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
 )
 
 // A restarted follower is ready only after a response in the current epoch, and a leader sends none for a quiet
@@ -42,18 +43,18 @@ func TestUnverifiedReplicaAsksAnewInAnOpeningSession(t *testing.T) {
 
 func TestFollowerSoonRetriesATopicThatItsLeaderLacks(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		f, p := newFetchLoop(&fetcher{}), &Replica{}
+		pauses, p := newFetchPauses(), &Replica{}
 		for _, want := range []time.Duration{time.Millisecond, 2 * time.Millisecond, 4 * time.Millisecond, fetchRetryPause} {
 			began := time.Now()
-			f.retrying = false
-			f.retryWithin(fetchRetryPause) // for another partition
-			f.pauseAt(p, 0, true)
-			require.Equal(t, want, f.retryAt.Sub(began))
+			pauses.retrying = false
+			pauses.retryWithin(fetchRetryPause) // for another partition
+			pauses.add(p, 0, kerr.UnknownTopicID)
+			require.Equal(t, want, pauses.retryAt.Sub(began))
 		}
 		for range earlyPausedMax {
 			p = &Replica{}
-			f.pauseAt(p, 0, true)
+			pauses.add(p, 0, kerr.UnknownTopicID)
 		}
-		require.Zero(t, f.paused[p].early, "many partitions fail")
+		require.Zero(t, pauses.failing[p].early, "many partitions fail")
 	})
 }

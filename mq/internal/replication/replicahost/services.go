@@ -18,11 +18,11 @@ type services struct {
 	repairs    *repair.Repairer
 	watermarks *watermarkFiles
 
-	assignFetcher func(*Replica, replicastate.Role)
-	readState     func(*Replica) // has the partition's state read from ZooKeeper
-	reopenLater   func(*Replica)
-	reportOffline func() // has failed replicas recorded in their partitions' states
-	wakeRequests  func() // wakes the requests that wait for a replica to lead
+	assignFetcher func(*Replica, replicastate.Role) // gives a follower to its leader's fetcher, and other roles to none
+	readState     func(*Replica)                    // queues a read of the partition's state from ZooKeeper
+	reopenLater   func(*Replica)                    // queues a failed replica for the reopener
+	reportOffline func()                            // wakes the goroutine that records failed replicas in their partitions' states
+	wakeRequests  func()                            // wakes the requests that wait for a replica to lead
 
 	behind         wake.Set[*Replica] // the replicas that need ticks, such as leaders whose followers lag
 	backupPause    appendHold

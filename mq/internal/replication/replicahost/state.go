@@ -107,24 +107,27 @@ func (r *stateReader) read(stale []*Replica) {
 
 // stateRead passes the result of reading the state to the core.
 func (p *Replica) stateRead(data []byte, version int32, err error) {
-	var state zklayout.PartitionState
-	if err == nil {
-		state, err = zklayout.DecodeState(data)
-	}
-	switch {
-	case err == nil:
-		p.withRoleApplied(func(c *replicastate.Replica) {
-			c.SetState(state, version)
-			c.ReadDone(true)
-		})
-	case errors.Is(err, zk.ErrNoNode):
+	if errors.Is(err, zk.ErrNoNode) {
 		p.withRoleApplied(func(c *replicastate.Replica) {
 			c.StateGone()
 			c.ReadDone(true)
 		})
-	default:
-		p.readLater()
+		return
 	}
+	if err != nil {
+		p.readLater()
+		return
+	}
+
+	state, err := zklayout.DecodeState(data)
+	if err != nil {
+		p.readLater()
+		return
+	}
+	p.withRoleApplied(func(c *replicastate.Replica) {
+		c.SetState(state, version)
+		c.ReadDone(true)
+	})
 }
 
 // readLater reports a failed read after a pause, which makes the core ask again.

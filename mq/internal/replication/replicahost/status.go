@@ -103,6 +103,7 @@ func (h *Host) Faults(img *metadata.Image, inSync bool) (first string) {
 	return first
 }
 
+// faultOf describes what is wrong with this broker's replica of a partition, or returns "". See Faults for inSync.
 func (h *Host) faultOf(img *metadata.Image, t *metadata.Topic, index int32, inSync bool) string {
 	mp := &t.Partitions[index]
 	key := logdir.Key{Topic: t.ID, Index: index}
@@ -128,7 +129,13 @@ func (h *Host) faultOf(img *metadata.Image, t *metadata.Topic, index int32, inSy
 		return "lacks records that an absent replica may have: to go on without them, " + h.howToElect(t.Name, index)
 	case p != nil && p.dir.Load().Refuses(p.topic):
 		return "is on a full disk"
-	case !inSync || mp.Version < 0 || slices.Contains(t.Adding[index], h.self):
+	}
+
+	isNew := mp.Version < 0 || slices.Contains(t.Adding[index], h.self) // just created, or added by a reassignment
+	if !inSync || isNew {
+		return ""
+	}
+	switch {
 	case img.Leader(mp) >= 0 && !slices.Contains(mp.State.ISR, h.self):
 		return "is not in sync"
 	case img.Leader(mp) < 0 && slices.Contains(mp.State.ISR, h.self):
@@ -188,7 +195,10 @@ func (h *Host) Stats(t *metadata.Topic, index int32) ReplicaStats {
 	s.HighWatermark, _ = p.mu.core.HighWatermark()
 	p.mu.Unlock()
 
-	s.LogStart, s.LastStable, s.LogEnd, s.Bytes = p.log.LogStart(), p.log.Txns.LastStable(s.HighWatermark), p.log.LEO(), p.log.Size()
+	s.LogStart = p.log.LogStart()
+	s.LastStable = p.log.Txns.LastStable(s.HighWatermark)
+	s.LogEnd = p.log.LEO()
+	s.Bytes = p.log.Size()
 	if p.dir.Load().Condition() != zklayout.DiskStalled {
 		s.Bytes = p.log.StoredSize() // which may open the log
 	}

@@ -5,13 +5,18 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/core/replicastate"
 )
 
+// A leader that may have been replaced, because its broker has lost ZooKeeper or its disk hangs, is suspended: it keeps
+// its role, but refuses clients (see package replicastate). The group and transaction coordinators that live on such a
+// partition must stop too, and start afresh when the suspension ends.
+
 // announceRole tells the coordinators the role that the log is in; a suspended leader counts as waiting. Only a caller
 // that has locked the log announces a leader, so that no append of an earlier coordinator is under way.
 func (p *Replica) announceRole(logLocked bool) {
 	p.announcing.Lock()
 	defer p.announcing.Unlock()
 	p.mu.Lock()
-	role, closed, leads := p.mu.appliedRole, p.mu.closed, p.leads.Load()
+	role, closed := p.mu.appliedRole, p.mu.closed
+	leads := p.leads.Load()
 	p.mu.Unlock()
 
 	if role.Kind == replicastate.Leader && !leads {
@@ -25,7 +30,8 @@ func (p *Replica) announceRole(logLocked bool) {
 	}
 }
 
-// announceSuspension tells the coordinators that a suspension has begun or ended.
+// announceSuspension tells the coordinators that a suspension has begun or ended. It announces a beginning without
+// locking the log, since a hung disk may hold that lock. It announces an end from a goroutine that can wait for it.
 func (p *Replica) announceSuspension() {
 	if !p.leads.Load() {
 		p.announceRole(false)

@@ -57,6 +57,9 @@ func (t *throttle) rate(key logdir.Key) float64 {
 	return 0
 }
 
+// exhausted reports whether a replica has to wait before it is copied further.
+func (t *throttle) exhausted(key logdir.Key) bool { return t.spend(key, 0) }
+
 // spend counts bytes that are copied for a replica, and reports whether the next ones have to wait.
 func (t *throttle) spend(key logdir.Key, bytes int) (wait bool) {
 	rate := t.rate(key)

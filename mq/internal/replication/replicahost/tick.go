@@ -11,7 +11,8 @@ import (
 // tick ticks the watchdog, and the replicas that wait for followers. It never waits for a disk: one stalled
 // log must not keep other leaders from noticing that a follower lags.
 //
-// While no timeout is running, it ticks only once in a beat.QuietPeriod.
+// While no timeout is running, the broker is quiet: to save wake-ups, tick then runs only once in a beat.QuietPeriod,
+// and adds the ticks that it has skipped to the clock. A signal on h.activity restores the normal pace.
 func (h *Host) tick() {
 	timer := h.pace.New(health.Tick)
 	defer timer.Stop()
@@ -71,6 +72,6 @@ func (h *Host) tickReplicas() {
 		p.mu.Lock()
 		p.mu.behind = false // drainLocked sets it again if a follower still lags
 		p.mu.Unlock()
-		p.withCore(func(*replicastate.Replica) {})
+		p.withCore(func(*replicastate.Replica) {}) // withCore itself sets the core's clock
 	}
 }

@@ -13,7 +13,8 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/storage/logdir"
 )
 
-// AwaitSettings implements backend.Logs.
+// AwaitSettings implements backend.Logs. It waits until a topic's replicas have the settings in the current image. With
+// an empty topic it waits for all topics, after a change of the brokers' configuration.
 func (h *Host) AwaitSettings(ctx context.Context, topic string) {
 	if topic != "" {
 		h.awaitSettingsOf(ctx, []string{topic})
@@ -83,7 +84,9 @@ func (h *Host) openAll(img *metadata.Image, incarnation int64) {
 	}
 }
 
-// applyTopic opens, configures and closes the replicas of one topic as the image says.
+// applyTopic opens, configures and closes the replicas of one topic as the image says. A topic may have thousands of
+// partitions, so it visits only those that differ from applied, the version of the topic that was last applied in full.
+// If applied is nil, it visits all.
 func (h *Host) applyTopic(img *metadata.Image, name string, incarnation int64) {
 	t := img.Topics.Get(name)
 	if t != nil && img.Tombstones[t.ID] != nil {
@@ -109,15 +112,19 @@ func (h *Host) applyTopic(img *metadata.Image, name string, incarnation int64) {
 		applied = nil
 	}
 
-	// A partition is skipped if it is unchanged since applied. The exception is one with another replication factor
-	// than the first partition, since s does not include its min.insync.replicas.
 	allApplied := true
 	for i := range t.Partitions {
-		if applied == nil || !partitionUnchanged(applied, t, i) || t.Factor(int32(i)) != t.Factor(0) {
-			allApplied = h.applyPartition(img, t, int32(i), &s, incarnation) && allApplied
-			if h.offline.neededAmendment(img, t, int32(i)) != nil {
-				h.offline.updateSoon()
-			}
+		// s has the min.insync.replicas for the first partition's replication factor. A partition with another factor
+		// may need new settings although s is unchanged.
+		unchanged := applied != nil && partitionUnchanged(applied, t, i) && t.Factor(int32(i)) == t.Factor(0)
+		if unchanged {
+			continue
+		}
+		if !h.applyPartition(img, t, int32(i), &s, incarnation) {
+			allApplied = false
+		}
+		if h.offline.neededAmendment(img, t, int32(i)) != nil {
+			h.offline.updateSoon()
 		}
 	}
 

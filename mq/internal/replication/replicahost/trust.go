@@ -23,6 +23,9 @@ type trustCheck struct {
 	replicas *registry
 }
 
+// missingUnknown describes for the operator what a log may lack that cannot be examined.
+const missingUnknown = "unknown: the log cannot be opened"
+
 // lastCopy names a partition that no other broker has in sync; "" if there is none.
 func (tc *trustCheck) lastCopy() string {
 	img := tc.view.Image()
@@ -39,6 +42,9 @@ func (tc *trustCheck) lastCopy() string {
 // leaveUntrusted takes the broker out of every ISR for which its data may have changed since it joined (R9): the
 // directory is a different one, or the machine went down while the topic relaxed flush. If the broker has the last copy
 // and an operator has accepted it with vivarium repair, the broker stays, and is no longer untrusted.
+//
+// judge returns the directory with a replica's files, or nil, and describes the records that the replica may have lost
+// with a directory, or returns "".
 func (tc *trustCheck) leaveUntrusted(ctx context.Context, s *zksession.Session, judge func(logdir.Key) (*logdir.Dir, string)) error {
 	img := tc.view.Image()
 	for _, name := range img.TopicNames() {
@@ -79,15 +85,18 @@ func (tc *trustCheck) leaveUntrusted(ctx context.Context, s *zksession.Session, 
 // lostUnsynced describes the unsynced records that a log may have lost with the page cache. It returns "" if it lost
 // none.
 func (tc *trustCheck) lostUnsynced(d *logdir.Dir, key logdir.Key, s *brokercfg.TopicSettings) (missing string) {
-	log := (*partition.Partition)(nil)
-	err := error(nil)
 	if p := tc.replicas.byKey(key); p != nil { // opened by an earlier attempt to start, which lost its session
-		log = p.log
-	} else if log, err = tc.peekLog(d, key, s); err != nil {
-		return "unknown: the log cannot be opened"
-	} else {
-		defer log.Abort()
+		return describeUnsynced(p.log)
 	}
+	log, err := tc.peekLog(d, key, s)
+	if err != nil {
+		return missingUnknown
+	}
+	defer log.Abort()
+	return describeUnsynced(log)
+}
+
+func describeUnsynced(log *partition.Partition) string {
 	if !log.Unclean() {
 		return ""
 	}
@@ -100,11 +109,12 @@ func (tc *trustCheck) leaveISR(ctx context.Context, s *zksession.Session, t *met
 	next, err := s.AmendState(ctx, t, index, func(state zklayout.PartitionState) (zklayout.PartitionState, bool) {
 		return replicastate.Leave(state, tc.self)
 	})
-	switch {
-	case next == nil:
-	case slices.Contains(next.Untrusted, tc.self):
+	if next == nil { // the write has failed, or was not needed
+		return err
+	}
+	if slices.Contains(next.Untrusted, tc.self) {
 		tc.logOffline(t.Name, index, missing)
-	default:
+	} else {
 		tc.log.Info("this replica copies what it lacks from the others", "topic", t.Name, "partition", index, "isr", next.ISR, "missing", missing)
 	}
 	return err
@@ -127,12 +137,7 @@ func (tc *trustCheck) acceptComplete(ctx context.Context, ends map[logdir.Key]lo
 		}
 
 		settings := tc.cfg.TopicSettings(img, t)
-		complete := false
-		if log, err := tc.peekLog(d, key, &settings); err == nil {
-			complete = log.LEO() >= had.End && (had.Epoch < 0 || log.EpochAt(had.End-1) == had.Epoch)
-			log.Abort()
-		}
-		if !complete {
+		if !tc.reaches(d, key, &settings, had.Position) {
 			tc.logOffline(t.Name, key.Index, "what was written while its data directory was unmounted or replaced")
 			continue
 		}
@@ -147,6 +152,16 @@ func (tc *trustCheck) acceptComplete(ctx context.Context, ends map[logdir.Key]lo
 		}
 	}
 	return nil
+}
+
+// reaches reports whether a log can be opened, and has the records up to a position.
+func (tc *trustCheck) reaches(d *logdir.Dir, key logdir.Key, s *brokercfg.TopicSettings, at replicastate.Position) bool {
+	log, err := tc.peekLog(d, key, s)
+	if err != nil {
+		return false
+	}
+	defer log.Abort()
+	return log.LEO() >= at.End && (at.Epoch < 0 || log.EpochAt(at.End-1) == at.Epoch)
 }
 
 // peekLog opens a log that is only examined. The caller aborts it.

@@ -46,11 +46,12 @@ func (p *Replica) lowerWatermark() error {
 	return p.shared.watermarks.save(p.dir.Load())
 }
 
-// save writes the high watermarks of one data directory.
+// save writes the high watermarks of one data directory. Until the write has succeeded, the file may hold a replica's
+// old value or its new one. So savedWatermarkMax is raised before the write, and lowered only after it.
 func (w *watermarkFiles) save(d *logdir.Dir) error {
 	defer w.saveTopicNames(d)
 	written := map[*Replica]int64{}
-	return d.SaveWatermarks(func() []partition.Offset {
+	beforeWrite := func() []partition.Offset {
 		var offsets []partition.Offset
 		for _, p := range w.replicas.all() {
 			if p.dir.Load() != d {
@@ -63,17 +64,19 @@ func (w *watermarkFiles) save(d *logdir.Dir) error {
 			offsets = append(offsets, partition.Offset{TopicID: p.key.Topic, Partition: p.key.Index, Offset: written[p]})
 		}
 		return slices.Concat(offsets, w.replicas.watermarksOfBroken(d), w.watermarksOfForgotten(d))
-	}, func() {
+	}
+	afterWrite := func() {
 		for p, hw := range written {
 			p.mu.Lock()
 			p.mu.savedWatermarkMax = hw
 			p.mu.Unlock()
 		}
-	})
+	}
+	return d.SaveWatermarks(beforeWrite, afterWrite)
 }
 
-// watermarksOfForgotten returns the saved high watermarks of forgotten partitions. They are kept because only they
-// tell how many partitions such a topic has.
+// watermarksOfForgotten returns the saved high watermarks of the partitions that ZooKeeper has lost (forgotten.go).
+// They are kept because only they tell how many partitions such a topic has.
 func (w *watermarkFiles) watermarksOfForgotten(d *logdir.Dir) (offsets []partition.Offset) {
 	for _, f := range w.forgotten.current() {
 		for i := f.Known; i < f.Partitions; i++ {

@@ -25,7 +25,7 @@ func (s *Scheduler) flush() {
 	for wake.Wait(s.ctx, tick.C) {
 		s.flushDue()
 
-		s.flushed.Added.Arm(added)
+		s.flushed.Added.Arm(added) // the next Add signals added
 		if s.flushed.Empty() {
 			wake.Wait(s.ctx, added)
 		}
@@ -67,8 +67,9 @@ func (s *Scheduler) checkpoint() {
 	}
 }
 
-// Once in each SettlePeriod the broker calls Checkpointer.Settle, which costs five syncs, on up to settleMax logs. It
-// skips logs that have grown by less than settleBytes since the last such call.
+// To settle a log is to sync it and write all its checkpoints, so that a start after a kill need not read its batches.
+// That costs five syncs. So the broker settles at most settleMax logs in each SettlePeriod, and skips logs that have
+// grown by less than settleBytes since they were last settled.
 const (
 	SettlePeriod = time.Minute
 	settleMax    = 500

@@ -101,7 +101,7 @@ func (c *compactor) compact(p *Replica, nowMillis int64) {
 		c.progress.with(func(s *CompactionStats) {
 			s.Topic = p.Topic
 			s.Partition = p.Key.Index
-			s.BytesRead = s.BytesRead + int64(bytes)
+			s.BytesRead += int64(bytes)
 		})
 		return pace.read(bytes)
 	})
@@ -113,16 +113,19 @@ func (c *compactor) compact(p *Replica, nowMillis int64) {
 		} else {
 			s.RecordsRemoved += int64(removed)
 		}
-		if failed || s.Topic != "" {
+		hasRead := s.Topic != "" // the callback above has run, so a compaction was due
+		if failed || hasRead {
 			s.Topic = ""
 			s.Partition = 0
-			s.Runs = s.Runs + 1
-			s.Time = s.Time + time.Since(began)
+			s.Runs++
+			s.Time += time.Since(began)
 		}
 	})
 
+	if p.ReportDamage(err) {
+		return
+	}
 	switch {
-	case p.ReportDamage(err):
 	case failed:
 		c.log.Warn("compaction failed", "topic", p.Topic, "partition", p.Key.Index, "err", err, "cure", logdir.DiskCure)
 	case removed > 0:

@@ -29,7 +29,9 @@ const (
 
 const eraseFailed = "deleted records cannot be erased from the files yet"
 
-// eraser takes deleted records out of the logs' files and out of the journals of packed partitions.
+// eraser removes the bytes of deleted records from the disk. Raising a log's start offset only hides records: they stay
+// in its first segment, or in the journal, the file that a directory's small ("packed") partitions share. The eraser
+// rewrites those files within the topic's file.delete.delay.ms.
 type eraser struct {
 	ctx  context.Context
 	log  *slog.Logger
@@ -96,7 +98,8 @@ func (e *eraser) erase(p *Replica, budget *eraseBudget) (left bool) {
 }
 
 func (e *eraser) eraseJournals(budget *eraseBudget) {
-	for _, budget.dir = range e.dirs.Online() {
+	for _, dir := range e.dirs.Online() {
+		budget.dir = dir
 		if err := budget.dir.Journal().Erase(budget); err != nil && e.ctx.Err() == nil {
 			e.log.Warn(eraseFailed, "dir", budget.dir.Path(), "err", err)
 		}
@@ -114,15 +117,17 @@ type eraseBudget struct {
 
 func (b *eraseBudget) Reserve(bytes int64) error { return b.dir.CheckSpace(bytes) }
 
+// Pace counts bytes that were handled. Once an eraseSlice of work has added up, it sleeps for as long as the work took
+// (at most erasePeriod), or longer if the rate demands that.
 func (b *eraseBudget) Pace(bytes int) error {
 	b.bytes += int64(bytes)
 	worked := time.Since(b.since)
-	allowed := time.Duration(b.bytes) * time.Second / eraseBytesPerSecond
-	if max(worked, allowed) < eraseSlice {
+	timeAtRate := time.Duration(b.bytes) * time.Second / eraseBytesPerSecond
+	if max(worked, timeAtRate) < eraseSlice {
 		return nil
 	}
 
-	err := retry.Sleep(b.ctx, max(min(worked, erasePeriod), allowed-worked))
+	err := retry.Sleep(b.ctx, max(min(worked, erasePeriod), timeAtRate-worked))
 	b.since = time.Now()
 	b.bytes = 0
 	return err

@@ -8,8 +8,9 @@ import (
 // catchUpDelay is how long after its start a broker makes up for the checks that earlier processes have missed.
 const catchUpDelay = 5 * time.Second
 
-// expire forgets idle producers. The check intervals begin anew with each process, which may end before they do. So
-// soon after the start, expire also applies retention and expiry to the logs that are older than those intervals.
+// expire forgets idle producers, once in each check interval. A process that is restarted more often than that would
+// never reach a check, and the same holds for retention. So soon after the start, expire applies both to the logs that
+// are older than their check intervals.
 func (s *Scheduler) expire() {
 	catchUp := time.NewTimer(catchUpDelay)
 	check := time.NewTicker(s.cfg.Broker.ProducerIDExpirationCheckInterval)
@@ -48,7 +49,7 @@ func (s *Scheduler) expireProducers(all []*Replica) {
 		if s.ctx.Err() != nil {
 			return
 		}
-		s.warnOfAges(p, p.Log.ProducerExpiry.Expire(s.cfg.Broker.Clock.Read().Safe, s.cfg.Broker.ProducerIDExpiration.Milliseconds()))
+		s.reportAppendTimeError(p, p.Log.ProducerExpiry.Expire(s.cfg.Broker.Clock.Read().Safe, s.cfg.Broker.ProducerIDExpiration.Milliseconds()))
 	}
 }
 
@@ -56,12 +57,12 @@ func (s *Scheduler) expireProducers(all []*Replica) {
 func (s *Scheduler) saveLastAppends() {
 	for _, p := range s.cfg.Replicas() {
 		if s.ctx.Err() == nil && !p.Dir().Full() {
-			s.warnOfAges(p, p.Log.Retention.SaveLastAppend())
+			s.reportAppendTimeError(p, p.Log.Retention.SaveLastAppend())
 		}
 	}
 }
 
-func (s *Scheduler) warnOfAges(p *Replica, err error) {
+func (s *Scheduler) reportAppendTimeError(p *Replica, err error) {
 	if p.isNewError(err) && !p.ReportDamage(err) {
 		s.log.Warn("storing the time of appends failed", "topic", p.Topic, "partition", p.Key.Index, "err", err)
 	}

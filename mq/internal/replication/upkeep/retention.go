@@ -63,7 +63,9 @@ func (s *Scheduler) retainOne(p *Replica) {
 		return
 	}
 
-	p.retentionOwed.Store(true) // before leads is read, so that a replica which is just becoming the leader sees it
+	// A follower owes a check by age, which BeganLeading makes up for. The flag is set before Leads is called, so that
+	// a replica which is just becoming the leader does not miss it.
+	p.retentionOwed.Store(true)
 	leads := p.Leads()
 	if leads {
 		p.retentionOwed.Store(false)

@@ -12,13 +12,15 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/storage/logdir"
 )
 
-// One unfinished message keeps a queue's log from being deleted beyond it. Thinning removes the finished records behind
-// it. Invariant: no replica removes a record that a group has not finished.
+// A queue's log can be deleted only up to its oldest message that some group has not finished. Thinning removes the
+// finished records after that message, which leaves gaps in the offsets. Invariant: no replica removes a record that a
+// group has not finished.
 //
-//  1. The leader asks which offsets nobody needs, and rewrites the segments that consist mostly of those.
-//  2. Each follower asks the leader for the gaps in its log, and removes the same records. So what consumers can no
-//     longer read leaves every disk, whichever segments a follower has, and however long it was away.
-//  3. A salvaged leader has gaps too. So before a follower removes a record, it asks whether that is finished.
+//  1. The leader asks the queues which offsets no group needs, and rewrites the segments that consist mostly of those.
+//  2. Each follower asks the leader for the gaps in the leader's log, and removes the same records. So those records
+//     leave every disk, whichever segments a follower has, and however long it was away.
+//  3. A leader that has lost records to damage has gaps too, and a follower may have the last copy. So before a
+//     follower removes a record, it asks the queues whether the record is finished.
 
 // thinPeriod is how often the logs of queues are checked.
 const thinPeriod = 10 * time.Second
@@ -65,7 +67,8 @@ func (s *Scheduler) toThin() (due []*Replica) {
 // them at the first request, and takes up to a period.
 const gapChecksMax = 3
 
-// gapChecks counts those requests, since the log was last due or the partition's leader or ISR has changed.
+// gapChecks counts a follower's requests for the leader's gaps. The count restarts when the log is due for thinning,
+// and when the partition's leader or ISR changes.
 type gapChecks struct {
 	version int32 // of the partition's state
 	count   int
