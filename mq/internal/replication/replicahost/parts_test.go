@@ -3,6 +3,7 @@ package replicahost
 import (
 	"context"
 	"errors"
+	"log/slog"
 	"math/rand/v2"
 	"sync/atomic"
 	"testing"
@@ -76,8 +77,10 @@ func TestForgottenTopicStaysKnownAfterItsDeletion(t *testing.T) {
 }
 
 // twoDirs returns an env with two data directories and an empty image, and a registry with p in the first directory.
-func twoDirs(t *testing.T, p *Replica) (env, *registry) {
-	cfg := brokercfg.Config{BrokerID: 1, DataDir: "a", ExtraDataDirs: []string{"b"}, FS: vfs.NewMem()}.WithDefaults()
+func twoDirs(t *testing.T, p *Replica) (env, *registry) { return twoDirsOn(t, vfs.NewMem(), p) }
+
+func twoDirsOn(t *testing.T, fsys vfs.FS, p *Replica) (env, *registry) {
+	cfg := brokercfg.Config{BrokerID: 1, DataDir: "a", ExtraDataDirs: []string{"b"}, FS: fsys}.WithDefaults()
 	dirs, err := logdir.Open(cfg.LogDirs(), rand.New(rand.NewPCG(1, 1)))
 	require.NoError(t, err)
 	t.Cleanup(func() { require.NoError(t, dirs.Close(false)) })
@@ -105,6 +108,45 @@ func TestMoveBackCancelsAMove(t *testing.T) {
 
 	moves.resume()
 	require.Empty(t, moves.all())
+}
+
+func TestMoverBacksOffWhileACopyCannotBeDeleted(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var held atomic.Bool
+		p := bareReplica(replicastate.Log{})
+		e, replicas := twoDirsOn(t, vfs.Inject(vfs.NewMem(), func(op vfs.Op) error {
+			if held.Load() && op.Changes() {
+				return errors.New("another process holds the file")
+			}
+			return nil
+		}), p)
+		var warnings writeCounter
+		e.log = slog.New(slog.NewTextHandler(&warnings, nil))
+		files := &watermarkFiles{env: e, replicas: replicas, forgotten: &forgottenTopics{image: e.view.Image}}
+		moves := mover{
+			env: e, replicas: replicas, watermarks: files, applySoon: func() {}, wake: make(chan struct{}, 1), lock: make(chan struct{}, 1),
+		}
+		other := e.dirs.All()[1]
+		require.NoError(t, errors.Join(moves.moveTo(p, other), moves.moveTo(p, p.Dir())))
+
+		held.Store(true)
+		go moves.run()
+		for failures := 1; failures <= 10; failures++ {
+			synctest.Wait()
+			require.EqualValues(t, failures, warnings.Load())
+			held.Store(failures < 10)
+			time.Sleep(removalBackoff.Delay(failures)) // virtual
+		}
+		synctest.Wait()
+		require.Empty(t, other.Staged())
+	})
+}
+
+type writeCounter struct{ atomic.Int64 }
+
+func (c *writeCounter) Write(b []byte) (int, error) {
+	c.Add(1)
+	return len(b), nil
 }
 
 func TestWatermarksAreSavedWhenDirty(t *testing.T) {
