@@ -26,8 +26,8 @@ const (
 	Period = time.Second
 	// silenceMin is the least time without a heartbeat after which a connection is given up.
 	silenceMin = 3 * Period
-	// Watch counts silence in read timeouts of this length, so that a pause of its own process counts as only one.
-	step = silenceMin / 2
+	// Watch counts silence in expired read timeouts, so that a long pause of its own process counts only once.
+	readTimeout = silenceMin / 2
 
 	heartbeatBytes = 8
 	// reportMark announces a report of the clock. No heartbeat has this value.
@@ -40,7 +40,8 @@ func Send(ctx context.Context, conn net.Conn, pace *beat.Pace, wallClock *clock.
 	tick := pace.New(Period)
 	defer tick.Stop()
 	var b []byte
-	for next := budget(); ; next = repeatDuring(conn, b[len(b)-heartbeatBytes:], budget) {
+	next := budget()
+	for {
 		b = b[:0]
 		if wallClock != nil {
 			b = wallClock.Report().AppendTo(binary.BigEndian.AppendUint64(b, reportMark))
@@ -55,6 +56,8 @@ func Send(ctx context.Context, conn net.Conn, pace *beat.Pace, wallClock *clock.
 		case <-ctx.Done():
 			return
 		}
+		lastHeartbeat := b[len(b)-heartbeatBytes:]
+		next = repeatDuring(conn, lastHeartbeat, budget)
 	}
 }
 
@@ -104,24 +107,30 @@ type Watcher struct {
 func (w Watcher) Watch(ctx context.Context, conn net.Conn) error {
 	silence := max(w.Silence, silenceMin)
 	var buf [heartbeatBytes + clock.ReportBytes + heartbeatBytes]byte
-	for buffered, silentFor, peerSends := 0, time.Duration(0), false; silentFor < silence; {
-		if err := conn.SetReadDeadline(time.Now().Add(min(step, silence-silentFor))); err != nil {
+	buffered := 0
+	everHeard := false // a peer of an earlier release is never heard, and never times out
+	for silentFor := time.Duration(0); silentFor < silence; {
+		if err := conn.SetReadDeadline(time.Now().Add(min(readTimeout, silence-silentFor))); err != nil {
 			return err
 		}
 		n, err := conn.Read(buf[buffered:])
 		rest, heard := w.take(buf[:buffered+n])
 		buffered = copy(buf[:], rest)
 		if heard {
-			silentFor, peerSends = 0, true
+			silentFor = 0
+			everHeard = true
 		}
+		if err == nil {
+			continue
+		}
+
 		switch {
-		case err == nil:
 		case !errors.Is(err, os.ErrDeadlineExceeded):
 			return err
 		case ctx.Err() == nil && w.Pace.WaitWhileIdle(ctx):
 			silentFor = 0
-		case peerSends:
-			silentFor += step
+		case everHeard:
+			silentFor += readTimeout
 			if silentFor >= silenceMin && silentFor < silence {
 				w.Overdue()
 			}
@@ -140,7 +149,8 @@ func (w Watcher) take(b []byte) (rest []byte, heard bool) {
 		switch {
 		case value != reportMark:
 			w.Heard(int64(value))
-			b, heard = after, true
+			b = after
+			heard = true
 		case len(after) < clock.ReportBytes:
 			return b, heard
 		default:

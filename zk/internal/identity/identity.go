@@ -56,8 +56,10 @@ type State struct {
 
 // PropertyID returns the identity that a property of the tree gives an ensemble.
 func PropertyID(name string, value []byte) (id EnsembleID, ok bool) {
+	if value == nil {
+		return id, false
+	}
 	switch {
-	case value == nil:
 	case name == EnsembleProperty && len(value) == len(id):
 		return EnsembleID(value), true
 	case name == SecretProperty:
@@ -101,8 +103,9 @@ func (i *State) FindID(entries []zab.Entry) {
 			return // applying the entry reports the error
 		}
 		if i.SetAt != 0 {
-			// A Seq marks a client's entry. DigestZxid is an entry that the leader had applied, and so committed.
-			i.Committed = env.Seq != 0 || env.DigestZxid >= i.SetAt
+			fromClient := env.Seq != 0
+			leaderHadApplied := env.DigestZxid >= i.SetAt
+			i.Committed = fromClient || leaderHadApplied
 			continue
 		}
 		var txn tree.Txn

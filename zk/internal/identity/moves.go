@@ -9,12 +9,13 @@ import (
 	"github.com/vivarium-go/vivarium/zk/internal/zab"
 )
 
-// MovesProperty records the moves of an ensemble (Config.Relocate):
+// MovesProperty records the moves of an ensemble (Config.Relocate). Servers that start at new addresses may be copies
+// of servers that still run at the old ones. So they commit a move, which gives their ensemble a new id. The format is:
 //
 //	root(16) move…     move = from(16) to(16) zxid(8)
 //
-// The value is ignored unless root is the id that the other properties give. A restore or recovery changes that id, and
-// so drops all moves.
+// root is the id before the first move. The value counts only if root is the id that EnsembleProperty or SecretProperty
+// gives. A restore or recovery changes that id, and so drops all moves.
 const (
 	MovesProperty = "moves"
 	MoveBytes     = 2*len(EnsembleID{}) + 8
@@ -70,7 +71,9 @@ func (i *State) WithMove(to EnsembleID, at zab.Zxid) []byte {
 func (i *State) ApplyMoves(value []byte) {
 	root := i.origin()
 	rest, ours := bytes.CutPrefix(value, root[:])
-	if moves := DecodeMoves(rest); ours && len(moves) > 0 && moves[len(moves)-1].At > i.MovedAt() {
+	moves := DecodeMoves(rest)
+	hasNewerMove := len(moves) > 0 && moves[len(moves)-1].At > i.MovedAt()
+	if ours && hasNewerMove {
 		i.root = root
 		i.Moves = moves
 		i.ID = moves[len(moves)-1].To

@@ -55,6 +55,15 @@ func CutEnvelope(b []byte) (e Envelope, txn []byte, err error) {
 	return e, b[EnvelopeBytes:], nil
 }
 
+// DecodeTxn decodes the transaction of an entry into txn, and skips the envelope.
+func DecodeTxn(entry []byte, txn *tree.Txn) error {
+	_, body, err := CutEnvelope(entry)
+	if err != nil {
+		return err
+	}
+	return tree.DecodeTxn(body, txn)
+}
+
 // Time returns when an entry was proposed, in ms since 1970.
 func Time(e *zab.Entry) (ms int64, ok bool) {
 	if len(e.Data) < EnvelopeBytes {
@@ -68,9 +77,11 @@ func Time(e *zab.Entry) (ms int64, ok bool) {
 func CommittedIn(base zab.Zxid, entries []zab.Entry) zab.Zxid {
 	z := base
 	for i := range entries {
-		if env, _, err := CutEnvelope(entries[i].Data); err == nil && env.DigestZxid < entries[i].Zxid {
-			z = max(z, env.DigestZxid)
+		env, _, err := CutEnvelope(entries[i].Data)
+		if err != nil || env.DigestZxid >= entries[i].Zxid {
+			continue // a malformed entry proves nothing
 		}
+		z = max(z, env.DigestZxid)
 	}
 	return z
 }

@@ -14,11 +14,7 @@ import (
 func AppendText(dst []byte, e zab.Entry) []byte {
 	dst = fmt.Appendf(dst, "zxid=%#x", int64(e.Zxid))
 	var txn tree.Txn
-	_, body, err := CutEnvelope(e.Data)
-	if err == nil {
-		err = tree.DecodeTxn(body, &txn)
-	}
-	if err != nil {
+	if err := DecodeTxn(e.Data, &txn); err != nil {
 		return fmt.Appendf(dst, " undecodable %q\n", e.Data)
 	}
 	dst = fmt.Appendf(dst, " time=%s session=%#x", time.UnixMilli(txn.Time).UTC().Format(time.RFC3339Nano), uint64(txn.Session))

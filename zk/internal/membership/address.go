@@ -31,15 +31,15 @@ func IsUnspecified(host string) bool {
 	return host == "" || (err == nil && ip.IsUnspecified())
 }
 
-// FollowPort returns the address to listen at after a configured address has changed from was to is. The port follows
-// the change if listen had the old port. The host stays, because a new host is another machine or another name of this
-// one.
-func FollowPort(listen, was, is string) string {
+// FollowPort returns the address to listen at after a configured address has changed from oldAddress to newAddress. The
+// port follows the change if listen had the old port. The host never changes, because a new host is either another
+// machine or just another name of this machine.
+func FollowPort(listen, oldAddress, newAddress string) string {
 	host, port, _ := net.SplitHostPort(listen)
-	_, before, _ := net.SplitHostPort(was)
-	_, now, err := net.SplitHostPort(is)
-	if err != nil || port != before {
+	_, oldPort, _ := net.SplitHostPort(oldAddress)
+	_, newPort, err := net.SplitHostPort(newAddress)
+	if err != nil || port != oldPort {
 		return listen
 	}
-	return net.JoinHostPort(host, now)
+	return net.JoinHostPort(host, newPort)
 }

@@ -42,21 +42,11 @@ func (m *Membership) Apply(req *jute.ReconfigRequest) (*Membership, error) {
 		if joining == "" {
 			continue
 		}
-		key, value, ok := strings.Cut(joining, "=")
-		key = strings.TrimSpace(key)
-		id, err := strconv.ParseInt(key[strings.LastIndexByte(key, '.')+1:], 10, 64) // Apache accepts "4=" too
-		if !ok || err != nil {
-			return nil, fmt.Errorf("zk: joining server %.100q is not server.N=host:port:port;port", joining)
-		}
-		spec, err := ParseServerSpec(id, value)
-		// The client port has no TLS. If a member does without one, a joining server may too.
-		if err == nil && spec.Client == "" && !slices.ContainsFunc(m.Servers, func(s ServerSpec) bool { return s.Client == "" }) {
-			err = errors.New("no client port")
-		}
+		spec, err := m.parseJoining(joining)
 		if err != nil {
-			return nil, fmt.Errorf("zk: joining server %d: %w", id, err)
+			return nil, err
 		}
-		servers[id] = spec
+		servers[spec.ID] = spec
 	}
 
 	next := &Membership{}
@@ -64,4 +54,25 @@ func (m *Membership) Apply(req *jute.ReconfigRequest) (*Membership, error) {
 		next.Servers = append(next.Servers, servers[id])
 	}
 	return next, nil
+}
+
+// parseJoining parses one joining server of a reconfiguration request.
+func (m *Membership) parseJoining(joining string) (ServerSpec, error) {
+	key, value, ok := strings.Cut(joining, "=")
+	key = strings.TrimSpace(key)
+	id, err := strconv.ParseInt(key[strings.LastIndexByte(key, '.')+1:], 10, 64) // Apache accepts "4=" too
+	if !ok || err != nil {
+		return ServerSpec{}, fmt.Errorf("zk: joining server %.100q is not server.N=host:port:port;port", joining)
+	}
+	spec, err := ParseServerSpec(id, value)
+	if err != nil {
+		return ServerSpec{}, fmt.Errorf("zk: joining server %d: %w", id, err)
+	}
+
+	// The client port is plaintext, so an ensemble that serves only TLS has members without a client port.
+	clientPortOptional := slices.ContainsFunc(m.Servers, func(s ServerSpec) bool { return s.Client == "" })
+	if spec.Client == "" && !clientPortOptional {
+		return ServerSpec{}, fmt.Errorf("zk: joining server %d: no client port", id)
+	}
+	return spec, nil
 }

@@ -34,23 +34,24 @@ func (m *Membership) AssignElectionPorts() {
 		return
 	}
 	listening := make(map[string]bool)
-	named := make(map[string]bool)
+	assigned := make(map[string]bool)
 	for _, s := range m.Servers {
 		listening[s.Client] = true
 		for _, a := range append([]PeerAddress{{s.Peer, s.Election}}, s.More...) {
 			listening[a.Peer] = true
-			named[a.Election] = true
+			assigned[a.Election] = true
 		}
 	}
-	name := func(a PeerAddress) string {
+	electionAddress := func(a PeerAddress) string {
 		if !a.lacksElectionPort() && !listening[a.Election] {
 			return a.Election
 		}
 		host, _, _ := net.SplitHostPort(a.Peer)
 		for port := PortOf(a.Peer) + electionPortDistance; ; port++ {
-			address := net.JoinHostPort(host, strconv.Itoa((port-1)%math.MaxUint16+1))
-			if !listening[address] && !named[address] {
-				named[address] = true
+			wrapped := (port-1)%math.MaxUint16 + 1 // 1 follows 65535
+			address := net.JoinHostPort(host, strconv.Itoa(wrapped))
+			if !listening[address] && !assigned[address] {
+				assigned[address] = true
 				return address
 			}
 		}
@@ -58,10 +59,10 @@ func (m *Membership) AssignElectionPorts() {
 	m.Servers = slices.Clone(m.Servers)
 	for i := range m.Servers {
 		s := &m.Servers[i]
-		s.Election = name(PeerAddress{s.Peer, s.Election})
+		s.Election = electionAddress(PeerAddress{s.Peer, s.Election})
 		s.More = slices.Clone(s.More)
 		for j, a := range s.More {
-			s.More[j].Election = name(a)
+			s.More[j].Election = electionAddress(a)
 		}
 	}
 }

@@ -60,23 +60,24 @@ func ParseServerSpec(id int64, value string) (ServerSpec, error) {
 		return spec, fmt.Errorf("%d addresses, more than %d", len(list), addressesMax)
 	}
 	role := ""
-	for i, one := range list {
-		fields, err := splitColons(one)
+	for i, address := range list {
+		fields, err := splitColons(address)
 		if err != nil {
 			return spec, err
 		}
-		if last := len(fields) - 1; last == 3 {
-			is := strings.ToLower(fields[last])
+		if len(fields) == 4 { // host, two ports and a role
+			given := strings.ToLower(fields[3])
 			switch {
-			case is != "observer" && is != "participant":
-				return spec, fmt.Errorf("role %q is neither participant nor observer", fields[last])
-			case role != "" && role != is:
-				return spec, fmt.Errorf("roles %s and %s", role, is)
+			case given != "observer" && given != "participant":
+				return spec, fmt.Errorf("role %q is neither participant nor observer", fields[3])
+			case role != "" && role != given:
+				return spec, fmt.Errorf("roles %s and %s", role, given)
 			}
-			role, fields = is, fields[:last]
+			role = given
+			fields = fields[:3]
 		}
 		if len(fields) != 3 {
-			return spec, fmt.Errorf("address %q is not host:port:port", one)
+			return spec, fmt.Errorf("address %q is not host:port:port", address)
 		}
 		a, err := peerAddress(fields[0], fields[1], fields[2])
 		if err != nil {
@@ -158,9 +159,7 @@ func (s ServerSpec) String() string {
 		if i > 0 {
 			b.WriteByte('|')
 		}
-		election := a.Election
-		election = cmp.Or(election, a.Peer)
-		_, port, _ := net.SplitHostPort(election)
+		_, port, _ := net.SplitHostPort(cmp.Or(a.Election, a.Peer))
 		b.WriteString(a.Peer + ":" + port)
 	}
 	if s.Observer {

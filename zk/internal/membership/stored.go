@@ -1,8 +1,6 @@
 package membership
 
 import (
-	"bytes"
-
 	"github.com/vivarium-go/vivarium/zk/internal/logentry"
 	"github.com/vivarium-go/vivarium/zk/internal/tree"
 	"github.com/vivarium-go/vivarium/zk/internal/zab"
@@ -13,12 +11,8 @@ func FromEntry(z zab.Zxid, data []byte) *zab.Membership {
 	if len(data) == 0 || data[0] != logentry.VersionConfig {
 		return nil
 	}
-	_, body, err := logentry.CutEnvelope(data)
 	var txn tree.Txn
-	if err == nil {
-		err = tree.DecodeTxn(body, &txn)
-	}
-	if err != nil {
+	if err := logentry.DecodeTxn(data, &txn); err != nil {
 		return nil
 	}
 	m := FromZnode(txn.Op.Data)
@@ -30,7 +24,7 @@ func FromEntry(z zab.Zxid, data []byte) *zab.Membership {
 
 // FromZnode parses the content of /zookeeper/config. It returns nil unless that is a configuration with a version.
 func FromZnode(data []byte) *zab.Membership {
-	m, err := ParseMembership(string(bytes.Clone(data)))
+	m, err := ParseMembership(string(data))
 	if err != nil || m.Version == 0 {
 		return nil
 	}

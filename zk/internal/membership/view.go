@@ -8,15 +8,16 @@ import (
 )
 
 // View is what one server knows of its ensemble's members and their addresses. Only the server's event loop stores
-// values, and it never changes a stored one. Any goroutine may load them.
+// values, and it never modifies a Membership after storing it. Any goroutine may load the values.
 type View struct {
 	Initial        atomic.Pointer[Membership]    // the configuration at the start of the history
 	Active         atomic.Pointer[Membership]    // the configuration in force
 	AddressSources atomic.Pointer[[]*Membership] // the configurations from which Member takes addresses, newest first
 
-	// The other fields matter only with Config.Relocate.
+	// The other fields matter only with Config.Relocate, which lets Config.Servers give the servers other addresses
+	// than their history does. If a majority has new addresses, it commits a move (identity.Move).
 
-	AddressBook  atomic.Pointer[Membership] // Config.Servers; once the server has settled, it follows the history
+	AddressBook  atomic.Pointer[Membership] // Config.Servers at first; the history's addresses after relocation
 	Relocation   atomic.Int32               // InPlace, MayMove or Confined
 	MoveEpochMin atomic.Int64               // the server may join a move that was made in this epoch or later; -1: no move
 }
@@ -47,22 +48,25 @@ func (v *View) Begin(m *Membership) {
 
 // Member returns the addresses of a current or future member. While the newest configuration is uncommitted, the
 // member's addresses in older ones are included.
-func (v *View) Member(id int64) (there ServerSpec, ok bool) {
+func (v *View) Member(id int64) (merged ServerSpec, found bool) {
 	for _, m := range *v.AddressSources.Load() {
-		spec, is := m.Member(id)
-		switch {
-		case is && !ok:
-			there, ok = spec, true
-			there.More = slices.Clone(spec.More)
-		case is:
-			for _, address := range PeerAddresses(spec) {
-				if !slices.Contains(PeerAddresses(there), address) {
-					there.More = append(there.More, PeerAddress{Peer: address})
-				}
+		spec, listed := m.Member(id)
+		if !listed {
+			continue
+		}
+		if !found {
+			found = true
+			merged = spec
+			merged.More = slices.Clone(spec.More)
+			continue
+		}
+		for _, address := range PeerAddresses(spec) {
+			if !slices.Contains(PeerAddresses(merged), address) {
+				merged.More = append(merged.More, PeerAddress{Peer: address})
 			}
 		}
 	}
-	return there, ok
+	return merged, found
 }
 
 // IsAt reports whether this server dials a member at that address.

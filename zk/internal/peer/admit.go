@@ -1,6 +1,7 @@
 package peer
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"net"
@@ -23,8 +24,8 @@ import (
 //  4. Its address fits this server's state of relocation (checkMove).
 //  5. Its history belongs to the same ensemble (checkInfo).
 //
-// These facts can change later, so checkSender repeats steps 2 and 4 whenever new frames arrive. A confined server is
-// one that was started at a new address, and talks only to the addresses that it was given (membership.Confined).
+// These facts can change later, so checkSender repeats steps 2 and 4 whenever new frames arrive. Step 4 matters only
+// with Config.Relocate, and is explained in relocation.go.
 
 // identifyDialer returns the server that the dialer claims to be: a member or, if reconfiguration is enabled, one that
 // wants to join.
@@ -33,30 +34,16 @@ func (t *Transport) identifyDialer(h *hello) (membership.ServerSpec, error) {
 	if h.to != zab.ServerID(t.host.Config.ID) || badSender {
 		return membership.ServerSpec{}, fmt.Errorf("%w: hello from server %d to server %d, this is %d", errPeerRefused, h.from, h.to, t.host.Config.ID)
 	}
-	if h.version == versionOld && string(h.nonce[peerNonceBytes-len(peerDowngrade):]) == peerDowngrade {
+	downgraded := string(h.nonce[peerNonceBytes-len(peerDowngrade):]) == peerDowngrade
+	if h.version == versionOld && downgraded {
 		return membership.ServerSpec{}, fmt.Errorf("%w: server %d can do better than version %d", errPeerRefused, h.from, h.version)
 	}
-	relocation := t.host.Members.Relocation.Load()
-	book := t.host.Members.AddressBook.Load()
-	spec, member := t.host.Members.Member(int64(h.from))
-	// During a move, the addresses that this server was started with (book) go before those in the history.
-	switch confined := h.flags&helloConfined != 0; {
-	case relocation != membership.InPlace && book.HasAddress(int64(h.from), h.address):
-		if (member && !t.host.Members.IsAt(h.from, h.address)) || relocation == membership.Confined {
-			spec, _ = book.Member(int64(h.from))
-			return spec, nil
-		}
-	case confined && member && !t.host.Members.IsAt(h.from, h.address):
-		return spec, fmt.Errorf("%w: server %d has come to %s, and belongs at %s", errPeerRefused, h.from, h.address, spec.Peer)
-	case relocation == membership.Confined:
-		if spec, ok := t.host.Members.Active.Load().Member(int64(h.from)); ok && !confined {
-			return spec, nil // checkMove reports that this server was reached, and then refuses the dialer
-		}
-		return spec, t.checkAddress(h.from, h.address)
+
+	if spec, known, err := t.lookUpDialer(h); known || err != nil {
+		return spec, err
 	}
-	if member {
-		return spec, nil
-	}
+
+	// The dialer is not a member. It may follow as an observer until a reconfiguration adds it.
 	_, _, err := net.SplitHostPort(h.address)
 	if !t.host.Config.ReconfigEnabled || err != nil {
 		return membership.ServerSpec{}, fmt.Errorf("%w: server %d is not in the configuration", errPeerRefused, h.from)
@@ -66,12 +53,12 @@ func (t *Transport) identifyDialer(h *hello) (membership.ServerSpec, error) {
 	return m.Servers[0], nil
 }
 
-// acceptInfo ends a hello with Infos, on either side. A peer's Info counts only once the peer is admitted.
+// acceptInfo runs steps 3 to 5, on either side of a handshake. Only the acceptor checks the other side's address.
 func (t *Transport) acceptInfo(conn net.Conn, h *hello, peer zab.ServerID, theirs *Info) error {
 	if err := t.admitPeer(conn, h, theirs); err != nil {
 		return err
 	}
-	if peer == h.from {
+	if peerIsDialer := peer == h.from; peerIsDialer {
 		if err := t.checkMove(h, theirs); err != nil {
 			return err
 		}
@@ -79,42 +66,8 @@ func (t *Transport) acceptInfo(conn net.Conn, h *hello, peer zab.ServerID, their
 	return t.checkInfo(peer, theirs)
 }
 
-// checkMove tells the loop if an authenticated dialer invites this server to a move, or has reached this server at its
-// new address. It refuses a dialer that a confined server must not talk to.
-func (t *Transport) checkMove(h *hello, theirs *Info) error {
-	mine := t.info.Load()
-	relocation := t.host.Members.Relocation.Load()
-	sameEnsemble := theirs.Has(InfoCommitted) && theirs.Ensemble == mine.Ensemble
-	movedEnsemble := theirs.MovedFrom(mine.Ensemble) != 0 // a move has given the dialer's ensemble a new id
-	moved := t.host.Members.AddressBook.Load().HasAddress(int64(h.from), h.address) && !t.host.Members.IsAt(h.from, h.address)
-	invites := moved && (sameEnsemble || movedEnsemble)
-	peerInPlace := func() bool { return theirs.Has(InfoConfigured) && !theirs.Has(InfoMoving) }
-	switch {
-	case relocation == membership.MayMove && invites:
-		t.deliver(Event{Kind: EventInvited})
-		if h.flags&helloConfined != 0 {
-			return errPeerMustRedial
-		}
-	case relocation == membership.Confined && sameEnsemble && peerInPlace():
-		t.deliver(Event{Kind: EventReached})
-	case relocation != membership.Confined && moved && h.flags&helloConfined != 0:
-		return errPeerMustRedial // identifyDialer took it for an invitation
-	}
-	return t.checkAddress(h.from, h.address)
-}
-
-// checkAddress refuses a peer at an address that a confined server was not given.
-func (t *Transport) checkAddress(id zab.ServerID, address string) error {
-	if t.host.Members.Relocation.Load() == membership.Confined && !t.host.Members.AddressBook.Load().HasAddress(int64(id), address) {
-		return fmt.Errorf("%w: server %d is at %s, and this server was started with another address for it", errPeerRefused, id, address)
-	}
-	return nil
-}
-
-// checkDuplicateID refuses a second process under a member's id. The id belongs to the process that this server's link
-// is connected to. That process may have vanished without closing its connections, so it must show a sign of life: a
-// heartbeat or a frame. Earlier releases may send neither, so after livenessWait the link redials, and a handshake
-// counts too.
+// checkDuplicateID refuses a second process under a member's id. Info.Incarnation tells processes apart. The id belongs
+// to the process that this server's link is connected to, for as long as that process lives.
 func (t *Transport) checkDuplicateID(h *hello, theirs *Info) error {
 	spec, member := t.host.Members.Member(int64(h.from))
 	l := t.Link(h.from)
@@ -126,21 +79,35 @@ func (t *Transport) checkDuplicateID(h *hello, theirs *Info) error {
 	if t.host.Config.Relocate && servesInPlace() && !t.host.Members.IsAt(h.from, h.address) {
 		return refusal
 	}
+	alive, err := l.rivalIsAlive(t.ctx, theirs.Incarnation)
+	if alive {
+		return refusal
+	}
+	return err
+}
+
+// rivalIsAlive reports whether the link is connected to a live process other than the given incarnation. A process may
+// vanish without closing its connections, so the rival must show a sign of life: a heartbeat or a frame. Earlier
+// releases may send neither, so after livenessWait the link redials, and a handshake counts too.
+func (l *Link) rivalIsAlive(ctx context.Context, incarnation uint64) (bool, error) {
 	signs := l.signsOfLife.Load()
 	for waited := time.Duration(0); waited < 2*livenessWait; waited += livenessPoll {
-		switch holder := l.incarnation.Load(); {
-		case holder == theirs.Incarnation, holder == 0 && waited <= livenessWait:
-			return nil
-		case holder != 0 && l.signsOfLife.Load() != signs:
-			return refusal
+		holder := l.incarnation.Load()
+		connected := holder != 0
+		redialed := waited > livenessWait
+		switch {
+		case holder == incarnation, !connected && !redialed:
+			return false, nil
+		case connected && l.signsOfLife.Load() != signs:
+			return true, nil
 		case waited == livenessWait:
 			l.redial()
 		}
-		if err := retry.Sleep(t.ctx, livenessPoll); err != nil {
-			return err
+		if err := retry.Sleep(ctx, livenessPoll); err != nil {
+			return false, err
 		}
 	}
-	return nil
+	return false, nil
 }
 
 // checkSender ends an incoming connection that a handshake would refuse by now. info is nil for a peer of version 2.
@@ -155,33 +122,34 @@ func (t *Transport) checkSender(id zab.ServerID, info *Info) error {
 	if t.host.Members.Relocation.Load() != membership.Confined {
 		return nil
 	}
-	said, _ := t.claimedAddresses.Load(id)
-	address, _ := said.(string)
-	return t.checkAddress(id, address)
+	return t.checkAddress(id, t.claimedAddress(id))
 }
 
-// checkInfo refuses a peer whose history belongs to another ensemble. Both sides report the refusal. If a move has
-// replaced the identity of one side, the side with the former identity decides whether to follow.
+// checkInfo refuses a peer whose history belongs to another ensemble, unless one side may follow the other's move.
 func (t *Transport) checkInfo(from zab.ServerID, theirs *Info) error {
 	mine := t.info.Load()
-	movedAt := theirs.MovedFrom(mine.Ensemble)         // 0 unless the peer's ensemble once had this server's id
-	moveEpochMin := t.host.Members.MoveEpochMin.Load() // negative if this server may join no move
-	peerMayFollow := theirs.Has(InfoMoving) && mine.MovedFrom(theirs.Ensemble) != 0
-	mayFollowPeer := movedAt != 0 && 0 <= moveEpochMin && moveEpochMin <= int64(movedAt.Epoch())
-	switch {
-	case !mine.foreign(theirs), peerMayFollow, mayFollowPeer:
-		t.foreign.Delete(from)
-		return nil
-	case movedAt != 0 && moveEpochMin < 0 && mine.Has(InfoMoving):
-		return errPeerMustRedial // this server follows the move only after an invitation
+	if mine.foreign(theirs) {
+		follows, err := t.checkFollowsMove(mine, theirs)
+		if err != nil {
+			return err
+		}
+		if !follows {
+			return t.refuseForeign(from, mine, theirs)
+		}
 	}
+	t.foreign.Delete(from)
+	return nil
+}
+
+// refuseForeign returns an ErrForeign that names both directories. It also logs the refusal, and keeps it for Foreign.
+func (t *Transport) refuseForeign(from zab.ServerID, mine, theirs *Info) error {
 	address, _ := t.claimedAddresses.Load(from)
 	if spec, ok := t.host.Members.Member(int64(from)); ok {
 		address = spec.Peer
 	}
 	err := fmt.Errorf("%w: server %d at %s has it in %s, this server's is in %s", ErrForeign, from, address, theirs.Directory, mine.Directory)
 	t.foreign.Store(from, err.Error())
-	if movedAt != 0 || mine.MovedFrom(theirs.Ensemble) != 0 {
+	if theirs.MovedFrom(mine.Ensemble) != 0 || mine.MovedFrom(theirs.Ensemble) != 0 {
 		t.foreign.Store(from, err.Error()+" (one side has moved, or is a copy at new addresses: a server that is to follow it needs the new list of servers)")
 	}
 	if t.refusals.due(fmt.Sprintf("server %d", from)) {

@@ -37,6 +37,7 @@ var errPeerFrame = errors.New("zk: malformed frame of a peer")
 // beginPeerFrame appends space for the length, and the kind.
 func beginPeerFrame(dst []byte, kind byte) []byte { return append(dst, 0, 0, 0, 0, kind) }
 
+// endPeerFrame fills in the length of the frame that begins at dst[start].
 func endPeerFrame(dst []byte, start int) []byte {
 	binary.BigEndian.PutUint32(dst[start:], uint32(len(dst)-start-4))
 	return dst
@@ -55,7 +56,7 @@ const (
 	WorkSynced                       // ← leader: Seq is answered once Zxid is applied
 	WorkTouch                        // → leader: the clients of Sessions are alive; Seq is the sender's time
 	WorkReconfig                     // → leader: like WorkWrite, but Data holds a reconfiguration request
-	WorkPoll                         // → anybody: asks for the digest at Zxid; Seq is the sender's own
+	WorkPoll                         // → anybody: asks for the tree's digest at Zxid; Seq is the sender's digest
 	WorkDigest                       // ← anybody: the digest at Zxid is Seq
 	WorkNoDigest                     // ← anybody: the digest at Zxid is forgotten
 	WorkMembers                      // → a looking server with an older configuration: Data is the one in force

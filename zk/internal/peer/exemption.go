@@ -1,6 +1,8 @@
 package peer
 
 import (
+	"slices"
+
 	"github.com/vivarium-go/vivarium/zk/internal/servercfg"
 	"github.com/vivarium-go/vivarium/zk/internal/zab"
 )
@@ -25,50 +27,64 @@ const (
 // A newcomer votes for no candidate that is behind minVote. A server of a new ensemble follows no epoch up to
 // minVote.Epoch, because it may have accepted such an epoch and forgotten that.
 func MayVoteWithoutData(cfg *servercfg.Config, own *Info, peers map[zab.ServerID]*Info) (why VoteExemption, minVote zab.Vote) {
-	var holder *Info // the peer that holds the whole history
-	var namedVoters []zab.ServerID
-	var accepted uint32
 	anyHasData := !own.Has(InfoEmpty)
-
+	var accepted uint32
 	for _, spec := range cfg.Servers {
 		if spec.ID == cfg.ID {
 			continue
 		}
 		info := peers[zab.ServerID(spec.ID)]
 		if info == nil || info.VotersHash != own.VotersHash {
-			return NotExempt, minVote
+			return NotExempt, zab.Vote{}
 		}
 		anyHasData = anyHasData || !info.Has(InfoEmpty)
-		notSoleVoter := info.Has(InfoConfigured) || !info.Has(InfoVoters) || len(info.Voters) > 1
-		switch {
-		case info.Has(InfoEmpty):
-			accepted = max(accepted, info.Accepted)
+		accepted = max(accepted, info.Accepted)
+	}
+	if !anyHasData {
+		return ExemptAsFirst, zab.Vote{Epoch: accepted}
+	}
+
+	holder := findHolder(cfg, peers)
+	if holder == nil {
+		return NotExempt, zab.Vote{}
+	}
+	return ExemptAsNewcomer, holder.vote()
+}
+
+// findHolder returns the Info of a peer that certainly holds every acknowledged write, or nil. That peer is the
+// history's sole voter. If no server has voted yet, as after an import, it is the peer with the oldest history. peers
+// must have the Info of every other configured server.
+func findHolder(cfg *servercfg.Config, peers map[zab.ServerID]*Info) *Info {
+	var holder *Info
+	var namedVoters []zab.ServerID
+	for _, spec := range cfg.Servers {
+		info := peers[zab.ServerID(spec.ID)]
+		if spec.ID == cfg.ID || info.Has(InfoEmpty|InfoPartial) {
 			continue
-		case info.Has(InfoPartial):
-			continue
-		case notSoleVoter, holder != nil && holder.Ensemble != info.Ensemble:
-			return NotExempt, minVote
-		case info.HoldsAll(spec.ID) && (holder == nil || minVote.Compare(info.vote()) > 0):
-			holder, minVote = info, info.vote()
+		}
+		mayHaveSeveralVoters := info.Has(InfoConfigured) || !info.Has(InfoVoters) || len(info.Voters) > 1
+		otherEnsemble := holder != nil && holder.Ensemble != info.Ensemble
+		if mayHaveSeveralVoters || otherEnsemble {
+			return nil
+		}
+		oldestSoFar := holder == nil || info.vote().Compare(holder.vote()) < 0
+		if info.HoldsAll(spec.ID) && oldestSoFar {
+			holder = info
 		}
 		namedVoters = append(namedVoters, info.Voters...)
 	}
-
-	switch {
-	case !anyHasData:
-		return ExemptAsFirst, zab.Vote{Epoch: accepted}
-	case holder == nil:
-		return NotExempt, minVote
+	if holder == nil || len(namedVoters) == 0 {
+		return holder
 	}
 
-	// The peers with data must all name the same sole voter, if any, and that voter must still hold everything.
-	for _, id := range namedVoters {
-		info := peers[id]
-		lacksData := info == nil || info.Has(InfoEmpty) || info.Has(InfoPartial)
-		if id != namedVoters[0] || lacksData || !info.HoldsAll(int64(id)) {
-			return NotExempt, minVote
-		}
-		minVote = info.vote()
+	// The peers with data must all name the same sole voter, and that voter must still hold everything.
+	soleVoter := namedVoters[0]
+	if slices.ContainsFunc(namedVoters, func(id zab.ServerID) bool { return id != soleVoter }) {
+		return nil
 	}
-	return ExemptAsNewcomer, minVote
+	info := peers[soleVoter]
+	if info == nil || info.Has(InfoEmpty|InfoPartial) || !info.HoldsAll(int64(soleVoter)) {
+		return nil
+	}
+	return info
 }

@@ -36,8 +36,8 @@ import (
 // cannot be replayed or reflected. A server reads and allocates only these few bytes before it has identified the other
 // side. Later frames carry no mac: only TLS protects against an attacker on the path.
 //
-// A server at a new address is confined (membership.Confined). Releases that do not know that flag hang up on it, so a
-// copy of a directory cannot disturb them either.
+// The flag confined says that the dialer was started at a new address, and may run on a copy of another server's
+// directory (relocation.go). Releases that do not know the flag hang up, so such a copy cannot disturb them either.
 //
 // Version 2 has no Infos. A server that knows only version 2 hangs up on version 3. The dialer then retries with
 // version 2 and a downgrade mark at the end of the nonce, as in TLS 1.3. A server that knows version 3 hangs up on that
@@ -113,11 +113,11 @@ func readHello(r io.Reader) (h hello, err error) {
 	return h, nil
 }
 
-// mac returns the proof that one side knows PeerSecret. who names that side, and response is the acceptor's nonce.
-func (t *Transport) mac(who string, h *hello, response []byte) []byte {
+// mac returns the proof that one side knows PeerSecret. role is macDialer or macAcceptor.
+func (t *Transport) mac(role string, h *hello, acceptorNonce []byte) []byte {
 	m := hmac.New(sha256.New, t.host.Config.PeerSecret)
-	_, _ = m.Write(h.append([]byte(who))) // never fails
-	_, _ = m.Write(response)
+	_, _ = m.Write(h.append([]byte(role))) // never fails
+	_, _ = m.Write(acceptorNonce)
 	return m.Sum(nil)
 }
 
@@ -131,49 +131,21 @@ func (t *Transport) dialHello(ctx context.Context, conn net.Conn, to zab.ServerI
 		return nil, nil, err
 	}
 	if t.host.Config.PeerTLS != nil {
-		cfg := t.host.Config.PeerTLS.Clone()
-		host, _, err := net.SplitHostPort(address)
+		secure, err := t.dialTLS(ctx, conn, address)
 		if err != nil {
-			return nil, nil, err
-		}
-		cfg.ServerName = host
-		if cfg, err = tlsrenew.Dialing(cfg, conn, address); err != nil {
-			return nil, nil, err
-		}
-		cfg.MinVersion = max(cfg.MinVersion, tls.VersionTLS12)
-		secure := tls.Client(conn, cfg)
-		if err := secure.HandshakeContext(ctx); err != nil {
 			return nil, nil, err
 		}
 		conn = secure
 	}
-	h := hello{version: version, from: zab.ServerID(t.host.Config.ID), to: to, address: t.host.Members.OwnPeerAddress(t.host.Config.ID)}
-	copy(h.nonce[:], identity.RandomBytes(peerNonceBytes))
-	if version == versionOld {
-		copy(h.nonce[peerNonceBytes-len(peerDowngrade):], peerDowngrade)
-	}
-	if len(t.host.Config.PeerSecret) > 0 {
-		h.flags = helloHasSecret
-	}
-	if t.host.Members.Relocation.Load() == membership.Confined {
-		h.flags |= helloConfined
-	}
+
+	h := t.newHello(to, version)
 	if _, err := conn.Write(h.append(nil)); err != nil {
 		return nil, nil, err
 	}
-	if len(t.host.Config.PeerSecret) > 0 {
-		var response [peerNonceBytes + sha256.Size]byte
-		if _, err := io.ReadFull(conn, response[:]); err != nil {
-			return nil, nil, asOldPeer(err)
-		}
-		nonce := response[:peerNonceBytes]
-		if !hmac.Equal(response[peerNonceBytes:], t.mac(macAcceptor, &h, nonce)) {
-			return nil, nil, fmt.Errorf("%w: server %d at %s does not know the secret", errPeerRefused, to, address)
-		}
-		if _, err := conn.Write(t.mac(macDialer, &h, nonce)); err != nil {
-			return nil, nil, err
-		}
+	if err := t.proveSecret(conn, &h, address); err != nil {
+		return nil, nil, err
 	}
+
 	if version == versionOld {
 		if err := t.admitPeer(conn, &h, nil); err != nil {
 			return nil, nil, err
@@ -194,6 +166,58 @@ func (t *Transport) dialHello(ctx context.Context, conn net.Conn, to zab.ServerI
 	}
 	t.deliverInfo(to, theirs)
 	return conn, &helloInfos{mine, theirs}, conn.SetDeadline(time.Time{})
+}
+
+// dialTLS runs the dialer's TLS handshake. The peer's certificate must name the host of address.
+func (t *Transport) dialTLS(ctx context.Context, conn net.Conn, address string) (*tls.Conn, error) {
+	cfg := t.host.Config.PeerTLS.Clone()
+	host, _, err := net.SplitHostPort(address)
+	if err != nil {
+		return nil, err
+	}
+	cfg.ServerName = host
+	if cfg, err = tlsrenew.Dialing(cfg, conn, address); err != nil {
+		return nil, err
+	}
+	cfg.MinVersion = max(cfg.MinVersion, tls.VersionTLS12)
+	secure := tls.Client(conn, cfg)
+	if err := secure.HandshakeContext(ctx); err != nil {
+		return nil, err
+	}
+	return secure, nil
+}
+
+// newHello returns this server's hello to a peer, with a fresh nonce.
+func (t *Transport) newHello(to zab.ServerID, version byte) hello {
+	h := hello{version: version, from: zab.ServerID(t.host.Config.ID), to: to, address: t.host.Members.OwnPeerAddress(t.host.Config.ID)}
+	copy(h.nonce[:], identity.RandomBytes(peerNonceBytes))
+	if version == versionOld {
+		copy(h.nonce[peerNonceBytes-len(peerDowngrade):], peerDowngrade)
+	}
+	if len(t.host.Config.PeerSecret) > 0 {
+		h.flags = helloHasSecret
+	}
+	if t.host.Members.Relocation.Load() == membership.Confined {
+		h.flags |= helloConfined
+	}
+	return h
+}
+
+// proveSecret is the dialer's side of the exchange of macs: it checks the acceptor's mac, and then sends its own.
+func (t *Transport) proveSecret(conn net.Conn, h *hello, address string) error {
+	if len(t.host.Config.PeerSecret) == 0 {
+		return nil
+	}
+	var response [peerNonceBytes + sha256.Size]byte
+	if _, err := io.ReadFull(conn, response[:]); err != nil {
+		return asOldPeer(err)
+	}
+	nonce := response[:peerNonceBytes]
+	if !hmac.Equal(response[peerNonceBytes:], t.mac(macAcceptor, h, nonce)) {
+		return fmt.Errorf("%w: server %d at %s does not know the secret", errPeerRefused, h.to, address)
+	}
+	_, err := conn.Write(t.mac(macDialer, h, nonce))
+	return err
 }
 
 // asOldPeer wraps err to say that the peer may have an older version, unless err is a timeout or a bad frame.
@@ -259,10 +283,10 @@ func (t *Transport) exchangeInfos(conn net.Conn, h *hello) (*Info, error) {
 		return nil, cmp.Or(t.admitPeer(conn, h, nil), t.checkAddress(h.from, h.address))
 	}
 	theirs, err := readInfo(conn)
-	if err == nil {
-		err = t.checkDuplicateID(h, theirs)
-	}
 	if err != nil {
+		return nil, err
+	}
+	if err := t.checkDuplicateID(h, theirs); err != nil {
 		return nil, err
 	}
 	if _, err := conn.Write(t.info.Load().append(nil)); err != nil {
@@ -279,18 +303,18 @@ func checkCertificate(conn *tls.Conn, spec membership.ServerSpec) error {
 	}
 	var err error
 	for _, a := range membership.PeerAddresses(spec) {
-		host, _, splitErr := net.SplitHostPort(a)
-		if err = splitErr; err == nil {
-			err = certs[0].VerifyHostname(host)
+		var host string
+		if host, _, err = net.SplitHostPort(a); err != nil {
+			continue
 		}
-		if err == nil {
+		if err = certs[0].VerifyHostname(host); err == nil {
 			return nil
 		}
 	}
 	return err
 }
 
-// verifySecret proves the secret to the other side, and requires the same of it.
+// verifySecret is the acceptor's side of the exchange of macs: it sends its own mac, and then checks the dialer's.
 func (t *Transport) verifySecret(conn net.Conn, h *hello) error {
 	if has := h.flags&helloHasSecret != 0; has != (len(t.host.Config.PeerSecret) > 0) {
 		return fmt.Errorf("%w: server %d has a secret: %t, this one: %t", errPeerRefused, h.from, has, !has)

@@ -7,21 +7,28 @@ import (
 	"github.com/vivarium-go/vivarium/zk/internal/zab"
 )
 
-// receivers are the incoming connections, at most one from each peer: a newer one takes the place of an older.
+// receivers tracks the incoming connections. A connection is anonymous until its handshake identifies the peer. It then
+// replaces that peer's older connection, so each peer has at most one.
 type receivers struct {
 	mu       sync.Mutex
-	conns    map[zab.ServerID]net.Conn
-	all      map[net.Conn]uint64 // the order of arrival before the handshake; 0 after it
-	arrivals uint64
-	done     bool
+	conns    map[zab.ServerID]net.Conn // the identified connections
+	all      map[net.Conn]uint64       // an anonymous connection's number of arrival, from 1; else identified
+	arrivals uint64                    // counts the accepted connections
+	done     bool                      // the server is stopping
 }
+
+// identified is the value in receivers.all of a connection that has completed the handshake.
+const identified = 0
 
 // add registers a connection before its handshake, and returns false if the server is stopping. At the limit it closes
 // the oldest connection without a handshake, so that unauthenticated connections cannot lock out peers.
 func (r *receivers) add(c net.Conn) bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if r.done || (len(r.all) >= receiversMax && !r.dropOldest()) {
+	if r.done {
+		return false
+	}
+	if len(r.all) >= receiversMax && !r.dropOldest() {
 		return false
 	}
 	r.arrivals++
@@ -32,8 +39,8 @@ func (r *receivers) add(c net.Conn) bool {
 // dropOldest closes the oldest connection that has not completed the handshake.
 func (r *receivers) dropOldest() bool {
 	var oldest net.Conn
-	for c, n := range r.all {
-		if n != 0 && (oldest == nil || n < r.all[oldest]) {
+	for c, arrival := range r.all {
+		if arrival != identified && (oldest == nil || arrival < r.all[oldest]) {
 			oldest = c
 		}
 	}
@@ -54,7 +61,7 @@ func (r *receivers) identify(from zab.ServerID, c net.Conn) (replaced bool) {
 		_ = old.Close()
 	}
 	r.conns[from] = c
-	r.all[c] = 0
+	r.all[c] = identified
 	return old != nil
 }
 

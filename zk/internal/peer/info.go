@@ -111,19 +111,24 @@ func decodeInfo(b []byte) (*Info, error) {
 		Ensemble: identity.EnsembleID(b[13:29]), VotersHash: binary.BigEndian.Uint64(b[29:]),
 		Accepted: binary.BigEndian.Uint32(b[37:]), Current: binary.BigEndian.Uint32(b[41:]), Last: zab.Zxid(binary.BigEndian.Uint64(b[45:])),
 	}
-	n := int(b[infoHead-1])
-	if b = b[infoHead:]; len(b) < n+2 {
+	voterCount := int(b[infoHead-1])
+	b = b[infoHead:]
+	if len(b) < voterCount+2 {
 		return nil, short
 	}
-	for _, id := range b[:n] {
+	for _, id := range b[:voterCount] {
 		info.Voters = append(info.Voters, zab.ServerID(id))
 	}
-	b = b[n:]
-	if n = int(binary.BigEndian.Uint16(b)); len(b) < 2+n {
+	b = b[voterCount:]
+
+	directoryEnd := 2 + int(binary.BigEndian.Uint16(b))
+	if len(b) < directoryEnd {
 		return nil, short
 	}
-	info.Directory = string(b[2 : 2+n])
-	if b = b[2+n:]; len(b) > 0 {
+	info.Directory = string(b[2:directoryEnd])
+	b = b[directoryEnd:]
+
+	if len(b) > 0 { // moves and features are optional
 		end := min(len(b), 1+int(b[0])*identity.MoveBytes)
 		info.Moves = identity.DecodeMoves(b[1:end])
 		if end < len(b) {
@@ -135,8 +140,10 @@ func decodeInfo(b []byte) (*Info, error) {
 
 // SameAs reports whether info has no change from o that peers need to learn.
 func (info *Info) SameAs(o *Info) bool {
-	return info.Flags == o.Flags && info.Ensemble == o.Ensemble && info.VotersHash == o.VotersHash && slices.Equal(info.Voters, o.Voters) &&
-		(!info.Has(InfoEmpty) || info.Accepted == o.Accepted)
+	sameVoters := info.VotersHash == o.VotersHash && slices.Equal(info.Voters, o.Voters)
+	// Peers use the accepted epoch only of a server without data; see MayVoteWithoutData.
+	epochChanged := info.Has(InfoEmpty) && info.Accepted != o.Accepted
+	return info.Flags == o.Flags && info.Ensemble == o.Ensemble && sameVoters && !epochChanged
 }
 
 // foreign reports whether the two servers have committed different ensemble ids.

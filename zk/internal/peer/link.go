@@ -34,23 +34,23 @@ const (
 	peerWriteTimeout  = 30 * time.Second // of one write; a peer that reads nothing for so long is considered dead
 	peerRedialMin     = 5 * time.Millisecond
 	peerRedialMax     = 500 * time.Millisecond
-	peerKeepBytesMax  = 1 << 20 // buffers beyond this are not kept for reuse
-	peerQueueItemsMax = 4       // snapshots that wait in one queue
-	peerEarlyBytesMax = 64 << 10
-	peerWriteBytes    = 1 << 20 // written at a time
-	peerStallMax      = 2 * time.Second
-	peerQueueFactor   = 4 // a peer that keeps reading may have so many times queueMax queued
+	peerKeepBytesMax  = 1 << 20         // buffers beyond this are not kept for reuse
+	peerQueueItemsMax = 4               // snapshots that wait in one queue
+	peerEarlyBytesMax = 64 << 10        // queued while there is no connection
+	peerWriteBytes    = 1 << 20         // written at a time
+	peerStallMax      = 2 * time.Second // a peer that reads nothing for so long may have only queueMax queued
+	peerQueueFactor   = 4               // a peer that keeps reading may have so many times queueMax queued
 )
 
 // Link is the sending side towards one peer: a queue, and the goroutine that dials and drains it. Whatever a broken
 // connection had not delivered is lost; Zab expects loss, and learns of it through onDown. While there is no
-// connection, only a few election messages are queued.
+// connection, the link queues only a few Zab messages, such as votes.
 type Link struct {
 	peer           zab.ServerID
 	hello          func(ctx context.Context, conn net.Conn, address string, version byte) (net.Conn, *helloInfos, error)
-	info           *atomic.Pointer[Info]
-	claimedAddress func() string // the address in the peer's last hello; may be empty
-	nextAddress    int           // index into addresses; owned by run
+	info           *atomic.Pointer[Info] // this server's own
+	claimedAddress func() string         // the address in the peer's last hello; may be empty
+	nextAddress    int                   // index into addresses; owned by run
 	stop           context.CancelFunc
 	network        servercfg.Network
 	queueMax       int
@@ -58,9 +58,11 @@ type Link struct {
 	pace           *beat.Pace
 	wallClock      *clock.Clock
 	silenceMax     time.Duration // SyncLimit: how long the peer may be silent
-	framesArrived  atomic.Bool   // frames of the peer have arrived since watch looked
-	incarnation    atomic.Uint64 // the incarnation of the process that is connected at the peer's address; 0: none is known
-	signsOfLife    atomic.Uint64 // counts the signs of that process's life
+	framesArrived  atomic.Bool   // the peer has sent frames, on its own connection, since watch last checked
+
+	// These two fields let checkDuplicateID find out whether the process behind the link is alive.
+	incarnation atomic.Uint64 // that process's Info.Incarnation; 0 if unknown, or without a connection
+	signsOfLife atomic.Uint64 // counts its handshakes, heartbeats and batches of frames
 
 	lastErr atomic.Pointer[error] // why the last dial or connection failed
 
@@ -70,27 +72,34 @@ type Link struct {
 
 	mu struct {
 		sync.Mutex
-		cond              sync.Cond
-		addresses         []string // of the peer, tried in turn
+		cond      sync.Cond // wakes the link's goroutine
+		addresses []string  // of the peer, tried in turn
+
 		queue             []outgoing
-		bytes             int
-		extraBytesAllowed int       // bytes allowed beyond queueMax until all is sent; see RaiseLimit
-		progressAt        time.Time // when the peer last read something
-		connectedAt       time.Time // when it was connected
-		connected         bool
-		takesInfo         bool // the peer accepts handshake updates
-		mustReconnect     bool // the queue overflowed: start over
-		ended             bool // the peer has closed the connection or fallen silent
-		closed            bool
-		conn              net.Conn
-		dialedAddress     string      // the address that conn was dialled at
-		direct            nowait.Conn // conn; nil: only run's goroutine writes
-		noSyscall         bool        // a write needs no system call, as on an in-memory network
-		writing           bool        // a write is in progress
-		partial           bool        // a direct write was partial: run's goroutine continues it
-		spare             []byte      // a buffer that was sent, for reuse
+		bytes             int    // of the frames in queue
+		extraBytesAllowed int    // bytes allowed beyond queueMax until all is sent; see RaiseLimit
+		spare             []byte // a buffer that was sent, for reuse
+
+		// These fields describe the current connection. dial sets them.
+		connected     bool
+		conn          net.Conn
+		dialedAddress string // the address that conn was dialled at
+		connectedAt   time.Time
+		progressAt    time.Time   // when the peer last read something
+		takesInfo     bool        // the peer's version knows frameInfo
+		direct        nowait.Conn // writes to conn without blocking; nil if conn cannot do that
+		noSyscall     bool        // a write needs no system call, as on an in-memory network
+
+		// Each of these flags makes the link's goroutine give up the connection.
+		mustReconnect bool // this side has broken the connection; nothing is queued until dial succeeds
+		ended         bool // the peer has closed the connection or fallen silent
+		closed        bool // the link is stopped for good
+
+		// flush and the link's goroutine take turns at writing.
+		writing bool // one of the two is writing, without holding the mutex
+		partial bool // flush has written only a part of its frames, and the goroutine must write the rest
 	}
-	deadline limits.WriteDeadline
+	deadline limits.WriteDeadline // of conn; owned by run
 }
 
 // outgoing is a run of frames or, after its frames, a snapshot to stream.
@@ -99,29 +108,26 @@ type outgoing struct {
 	snapshot *snapshot.Handle
 }
 
-func newLink(s *Transport, spec membership.ServerSpec) *Link {
+func newLink(t *Transport, spec membership.ServerSpec) *Link {
 	l := &Link{
-		peer: zab.ServerID(spec.ID), network: s.host.Config.Peers,
+		peer: zab.ServerID(spec.ID), network: t.host.Config.Peers,
 		hello: func(ctx context.Context, conn net.Conn, address string, version byte) (net.Conn, *helloInfos, error) {
-			conn, infos, err := s.dialHello(ctx, conn, zab.ServerID(spec.ID), address, version)
-			err = secret.Explain(s.host.Config.PeerTLS, err)
-			if errors.Is(err, secret.ErrDiffer) && s.refusals.due(address) {
-				s.host.Log.Warn("this server and a peer do not accept each other", "address", address, "err", err,
+			conn, infos, err := t.dialHello(ctx, conn, zab.ServerID(spec.ID), address, version)
+			err = secret.Explain(t.host.Config.PeerTLS, err)
+			if errors.Is(err, secret.ErrDiffer) && t.refusals.due(address) {
+				t.host.Log.Warn("this server and a peer do not accept each other", "address", address, "err", err,
 					"cure", "give all servers the same list of servers and join secret, and certificates that the others trust")
 			}
 			return conn, infos, err
 		},
-		info: &s.info, pace: s.host.Pace,
-		claimedAddress: func() string {
-			address, _ := s.claimedAddresses.Load(zab.ServerID(spec.ID))
-			text, _ := address.(string)
-			return text
-		},
-		queueMax: s.host.Config.PeerQueueBytesMax, log: s.host.Log.With("peer", spec.ID),
-		silenceMax: s.host.Config.TickTime * time.Duration(s.host.Config.SyncLimit), onDown: s.reportDown, onProgress: s.reportProgress,
-		wallClock: s.host.Clock, ledger: s.host.Ledger,
+		info: &t.info, pace: t.host.Pace,
+		claimedAddress: func() string { return t.claimedAddress(zab.ServerID(spec.ID)) },
+		queueMax:       t.host.Config.PeerQueueBytesMax, log: t.host.Log.With("peer", spec.ID),
+		silenceMax: t.host.Config.TickTime * time.Duration(t.host.Config.SyncLimit), onDown: t.reportDown, onProgress: t.reportProgress,
+		wallClock: t.host.Clock, ledger: t.host.Ledger,
 	}
-	l.mu.cond.L, l.mu.addresses = &l.mu.Mutex, membership.PeerAddresses(spec)
+	l.mu.cond.L = &l.mu.Mutex
+	l.mu.addresses = membership.PeerAddresses(spec)
 	return l
 }
 
@@ -169,16 +175,23 @@ func (l *Link) redial() {
 	}
 }
 
-// send queues the frames that add appends, and then snap, which may be nil. While there is no connection, it drops them
-// unless early is set. Only messages that may safely arrive late can be early.
-func (l *Link) send(early bool, snap *snapshot.Handle, add func(dst []byte) []byte) {
+// offlinePolicy says what a link does with a frame while it has no connection.
+type offlinePolicy bool
+
+const (
+	dropOffline  offlinePolicy = false
+	queueOffline offlinePolicy = true // only for frames that may safely arrive late
+)
+
+// send queues the frames that add appends, and then snap, which may be nil.
+func (l *Link) send(offline offlinePolicy, snap *snapshot.Handle, add func(dst []byte) []byte) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.sendLocked(early, snap, add)
+	l.sendLocked(offline, snap, add)
 }
 
-func (l *Link) sendLocked(early bool, snap *snapshot.Handle, add func(dst []byte) []byte) {
-	keep := l.mu.connected || (early && l.mu.bytes < peerEarlyBytesMax)
+func (l *Link) sendLocked(offline offlinePolicy, snap *snapshot.Handle, add func(dst []byte) []byte) {
+	keep := l.mu.connected || (offline == queueOffline && l.mu.bytes < peerEarlyBytesMax)
 	if !keep || l.mu.mustReconnect || l.mu.closed {
 		snap.Release()
 		return
@@ -201,6 +214,7 @@ func (l *Link) sendLocked(early bool, snap *snapshot.Handle, add func(dst []byte
 	}
 }
 
+// breakLocked closes the connection, so that the link's goroutine drops the queue and dials again.
 func (l *Link) breakLocked() {
 	l.mu.mustReconnect = true
 	if l.mu.conn != nil {
@@ -217,7 +231,9 @@ func (l *Link) breakLocked() {
 func (l *Link) redialIfStale() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if l.mu.connected && (time.Since(l.mu.connectedAt) > 2*peerDialTimeout || !membership.HasHost(l.mu.addresses, l.mu.dialedAddress)) {
+	recent := time.Since(l.mu.connectedAt) <= 2*peerDialTimeout
+	keep := recent && membership.HasHost(l.mu.addresses, l.mu.dialedAddress)
+	if l.mu.connected && !keep {
 		l.breakLocked()
 	}
 }
@@ -230,23 +246,27 @@ func (l *Link) flush(smallBatch bool) {
 	if len(l.mu.queue) == 0 || l.mu.writing {
 		return // nothing to write, or the current writer will do it
 	}
-	needsWriter := l.mu.direct == nil || (!smallBatch && !l.mu.noSyscall) || l.mu.partial
+	cheap := smallBatch || l.mu.noSyscall
+	writable := l.mu.direct != nil && !l.mu.partial && !l.mu.mustReconnect
 	hasSnapshot := len(l.mu.queue) > 1 || l.mu.queue[0].snapshot != nil
-	if needsWriter || l.mu.mustReconnect || hasSnapshot {
+	if !cheap || !writable || hasSnapshot {
 		l.mu.cond.Broadcast()
 		return
 	}
+
 	out := l.mu.queue[0].frames
 	l.mu.queue = l.mu.queue[:0]
 	l.mu.bytes = 0
 	l.mu.writing = true
 	direct := l.mu.direct
+
 	l.mu.Unlock()
 	n, err := direct.WriteNow(out)
 	if err != nil {
 		n = 0 // run's goroutine will get the error again
 	}
 	l.mu.Lock()
+
 	if l.mu.direct != direct {
 		return // the connection has ended, and its unsent data is dropped
 	}
@@ -256,7 +276,7 @@ func (l *Link) flush(smallBatch bool) {
 	l.endWriteLocked(out, n)
 }
 
-// endWriteLocked completes a direct write of n bytes.
+// endWriteLocked ends a write of the first n bytes of frames. The unwritten rest returns to the front of the queue.
 func (l *Link) endWriteLocked(frames []byte, n int) {
 	l.mu.writing = false
 	if n < len(frames) {
@@ -298,19 +318,21 @@ func (l *Link) RaiseLimit(bytes int) {
 // SendZab queues a message until the next Transport.Flush. The link takes over the message's snapshot, if any.
 func (l *Link) SendZab(m *zab.Message) {
 	kind := byte(frameZab)
+	offline := queueOffline
 	handle, _ := m.Snapshot.(*snapshot.Handle)
 	if handle != nil {
 		kind = frameSnap
+		offline = dropOffline
 		handle.Sent = true
 	}
-	l.send(handle == nil, handle, func(dst []byte) []byte {
+	l.send(offline, handle, func(dst []byte) []byte {
 		start := len(dst)
 		return endPeerFrame(zab.AppendMessage(beginPeerFrame(dst, kind), m), start)
 	})
 }
 
 func (l *Link) sendInfoLocked(info *Info) {
-	l.sendLocked(true, nil, func(dst []byte) []byte {
+	l.sendLocked(queueOffline, nil, func(dst []byte) []byte {
 		start := len(dst)
 		return endPeerFrame(info.append(beginPeerFrame(dst, frameInfo)), start)
 	})
@@ -318,7 +340,7 @@ func (l *Link) sendInfoLocked(info *Info) {
 
 // SendWork queues w until the next Transport.Flush. It drops w if there is no connection.
 func (l *Link) SendWork(w *Work) {
-	l.send(false, nil, func(dst []byte) []byte {
+	l.send(dropOffline, nil, func(dst []byte) []byte {
 		start := len(dst)
 		return endPeerFrame(appendWork(beginPeerFrame(dst, frameWork), w), start)
 	})

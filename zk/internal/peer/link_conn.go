@@ -22,23 +22,15 @@ import (
 // queue (drain), while a second goroutine reads the peer's heartbeats (watch). When the connection ends, it drops the
 // queue (disconnect), reports the loss, and dials again after a pause.
 
-// run is the sender's goroutine; it ends when ctx does.
+// run is the link's goroutine; it ends when ctx does.
 func (l *Link) run(ctx context.Context) {
 	stop := context.AfterFunc(ctx, l.close)
 	defer stop()
 	for failures := 1; ctx.Err() == nil; failures++ {
-		conn, err := l.dial(ctx)
-		if err == nil {
-			since := time.Now()
-			var watcher sync.WaitGroup
-			watcher.Go(func() { l.watch(ctx, conn) })
-			err = l.drain(conn)
-			_ = conn.Close()
-			watcher.Wait()
-			if time.Since(since) > peerRedialMax { // a short connection may have been rejected
-				failures = 1
-				l.nextAddress-- // this address has worked, so dial it again
-			}
+		lasted, err := l.runConnection(ctx)
+		if lasted > peerRedialMax { // a short connection may have been rejected
+			failures = 1
+			l.nextAddress-- // this address has worked, so dial it again
 		}
 		l.disconnect()
 		if ctx.Err() != nil {
@@ -51,6 +43,21 @@ func (l *Link) run(ctx context.Context) {
 	}
 }
 
+// runConnection dials the peer, and sends until the connection ends. It returns how long the connection lasted.
+func (l *Link) runConnection(ctx context.Context) (lasted time.Duration, err error) {
+	conn, err := l.dial(ctx)
+	if err != nil {
+		return 0, err
+	}
+	since := time.Now()
+	var watcher sync.WaitGroup
+	watcher.Go(func() { l.watch(ctx, conn) })
+	err = l.drain(conn)
+	_ = conn.Close()
+	watcher.Wait()
+	return time.Since(since), err
+}
+
 // LastErr returns why the last dial or connection failed, or nil. l may be nil.
 func (l *Link) LastErr() error {
 	if l == nil || l.lastErr.Load() == nil {
@@ -59,6 +66,8 @@ func (l *Link) LastErr() error {
 	return *l.lastErr.Load()
 }
 
+// dial connects to the peer's next address, in the old version of the handshake if need be, and marks the link as
+// connected.
 func (l *Link) dial(ctx context.Context) (net.Conn, error) {
 	ctx, cancel := context.WithTimeout(ctx, peerDialTimeout)
 	defer cancel()
@@ -90,31 +99,35 @@ func (l *Link) dial(ctx context.Context) (net.Conn, error) {
 	l.mu.direct, l.mu.noSyscall = nowait.New(conn)
 	l.deadline = limits.WriteDeadline{}
 
-	if l.mu.takesInfo = infos != nil; !l.mu.takesInfo {
+	l.mu.takesInfo = infos != nil
+	if !l.mu.takesInfo {
 		return conn, nil
 	}
-	if newest := l.info.Load(); newest != infos.sent {
+	if newest := l.info.Load(); newest != infos.sent { // the Info has changed during the handshake
 		l.sendInfoLocked(newest)
 	}
-	if slices.Contains(l.mu.addresses, address) {
+	if slices.Contains(l.mu.addresses, address) { // else the process at address does not own the id
 		l.incarnation.Store(infos.received.Incarnation)
 		l.signsOfLife.Add(1)
 	}
 	return conn, nil
 }
 
-// connect dials the peer and does the handshake. If the dial fails, it tries the port in the peer's last hello, and
-// updates address.
+// connect dials the peer and does the handshake. A peer that has missed a reconfiguration still listens on its old
+// port, and must be reached there to learn the new one. So if the dial fails, connect tries the port in the peer's last
+// hello, and updates address.
 func (l *Link) connect(ctx context.Context, address *string, version byte) (net.Conn, *helloInfos, error) {
 	raw, err := redial.Dial(ctx, l.network.DialContext, *address)
-	if before := membership.FollowPort(*address, *address, l.claimedAddress()); err != nil && before != *address {
-		*address = before // the peer cannot learn its new port until it is reached at the old one
+	atClaimedPort := membership.FollowPort(*address, *address, l.claimedAddress())
+	if err != nil && atClaimedPort != *address {
+		*address = atClaimedPort
 		raw, err = redial.Dial(ctx, l.network.DialContext, *address)
 	}
 	if err != nil {
 		return nil, nil, err
 	}
-	defer context.AfterFunc(ctx, func() { _ = raw.Close() })() // if it ends during the hello
+	stop := context.AfterFunc(ctx, func() { _ = raw.Close() }) // interrupts the handshake
+	defer stop()
 	conn, infos, err := l.hello(ctx, raw, *address, version)
 	if err != nil {
 		_ = raw.Close()
@@ -130,26 +143,36 @@ func (l *Link) connect(ctx context.Context, address *string, version byte) (net.
 func (l *Link) watch(ctx context.Context, conn net.Conn) {
 	var probe redial.Probe
 	defer probe.Stop()
-	var settled time.Time // what was written before needs no probe
 	l.mu.Lock()
-	at := l.mu.dialedAddress
+	address := l.mu.dialedAddress
 	l.mu.Unlock()
-	startProbe := func() { probe.Start(ctx, l.network.DialContext, at, func() { _ = conn.Close() }) }
-	err := heartbeat.Watcher{Silence: l.silenceMax, Overdue: startProbe, Heard: func(budget int64) {
-		probe.Stop()
-		l.signsOfLife.Add(1)
-		l.ledger.Report(int64(l.peer), budget)
-	}, Reported: func(r clock.Report) {
-		l.wallClock.Hear(int64(l.peer), r)
-	}, Unheard: func() {
+	startProbe := func() { probe.Start(ctx, l.network.DialContext, address, func() { _ = conn.Close() }) }
+
+	var checkedAt time.Time
+	probeIfUnanswered := func() {
 		l.mu.Lock()
-		wrote := l.mu.writing || l.mu.progressAt.After(settled)
+		wrote := l.mu.writing || l.mu.progressAt.After(checkedAt)
 		l.mu.Unlock()
-		settled = time.Now()
+		checkedAt = time.Now()
 		if !l.framesArrived.Swap(false) && wrote {
 			startProbe()
 		}
-	}, Pace: l.pace}.Watch(ctx, conn)
+	}
+
+	watcher := heartbeat.Watcher{
+		Silence:  l.silenceMax,
+		Pace:     l.pace,
+		Overdue:  startProbe,
+		Unheard:  probeIfUnanswered,
+		Reported: func(r clock.Report) { l.wallClock.Hear(int64(l.peer), r) },
+		Heard: func(budget int64) {
+			probe.Stop()
+			l.signsOfLife.Add(1)
+			l.ledger.Report(int64(l.peer), budget)
+		},
+	}
+	err := watcher.Watch(ctx, conn)
+
 	l.log.Debug("connection to peer ended", "err", err)
 	_ = conn.Close() // drain may be blocked in a write
 	l.mu.Lock()
@@ -179,6 +202,8 @@ func (l *Link) drain(conn net.Conn) error {
 	}
 }
 
+// take waits until the queue has data and flush is not writing, and takes the whole queue. It returns false if the
+// connection must be given up.
 func (l *Link) take() (batch []outgoing, ok bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -186,10 +211,10 @@ func (l *Link) take() (batch []outgoing, ok bool) {
 	for usable() && (l.mu.writing || len(l.mu.queue) == 0) {
 		l.mu.cond.Wait()
 		l.mu.Unlock()
-		nowait.Gather()
+		nowait.Gather() // lets the event loop add to the batch
 		l.mu.Lock()
 	}
-	if l.mu.mustReconnect || l.mu.ended || l.mu.closed {
+	if !usable() {
 		return nil, false
 	}
 	batch = l.mu.queue
@@ -200,6 +225,8 @@ func (l *Link) take() (batch []outgoing, ok bool) {
 	return batch, true
 }
 
+// write sends the frames of o, and then its snapshot. It reports the progress of a long transfer, so that Zab does not
+// time the peer out meanwhile.
 func (l *Link) write(conn net.Conn, o *outgoing) error {
 	for rest := o.frames; len(rest) > 0; {
 		n := min(len(rest), peerWriteBytes)
@@ -222,7 +249,7 @@ func (l *Link) write(conn net.Conn, o *outgoing) error {
 			return err
 		}
 		frame = endPeerFrame(frame, 0)
-		if !more {
+		if !more { // an empty chunk ends the snapshot
 			frame = endPeerFrame(beginPeerFrame(frame, frameChunk), len(frame))
 		}
 		if err := l.writeSome(conn, frame); err != nil {

@@ -74,7 +74,7 @@ func TestLinkToAPeerWithoutHeartbeats(t *testing.T) {
 		go l.run(t.Context())
 		sendFor := func(seconds int) {
 			for range 5 * seconds {
-				l.send(true, nil, func(dst []byte) []byte { return append(dst, 0) })
+				l.send(queueOffline, nil, func(dst []byte) []byte { return append(dst, 0) })
 				l.flush(true)
 				testwait.Sleep(200 * time.Millisecond)
 			}

@@ -48,15 +48,16 @@ func (t *Transport) Accept(l net.Listener) {
 // receive is the goroutine of one incoming connection: it reads frames and hands them to the loop.
 func (t *Transport) receive(conn net.Conn, slot *descriptors.Slot) {
 	defer slot.Release()
-	var from zab.ServerID
-	err := t.receiveFrom(conn, slot, &from)
+	from, err := t.receiveFrom(conn, slot)
 	_ = conn.Close()
 
-	refused := func() bool { return from == 0 && t.ctx.Err() == nil && !errors.Is(err, errPeerMustRedial) }
 	if t.receivers.remove(from, conn) {
 		t.host.Log.Debug("connection from peer ended", "peer", from, "err", err)
 		t.reportDown(from)
-	} else if refused() && t.refusals.shouldLog(conn.RemoteAddr(), err) {
+		return
+	}
+	refused := from == 0 && t.ctx.Err() == nil && !errors.Is(err, errPeerMustRedial)
+	if refused && t.refusals.shouldLog(conn.RemoteAddr(), err) {
 		log := t.host.Log
 		if nowait.HungUp(err) { // a port probe, or a peer that stops
 			log = loglimit.IfSet(log)
@@ -66,16 +67,17 @@ func (t *Transport) receive(conn net.Conn, slot *descriptors.Slot) {
 	}
 }
 
-func (t *Transport) receiveFrom(raw net.Conn, slot *descriptors.Slot, from *zab.ServerID) error {
+// receiveFrom does the handshake, and reads frames until the connection ends. It returns the peer's id, or 0 if the
+// peer was not accepted.
+func (t *Transport) receiveFrom(raw net.Conn, slot *descriptors.Slot) (zab.ServerID, error) {
 	conn, id, info, err := t.acceptHello(raw)
 	if err != nil {
-		return &refusedError{id, err}
+		return 0, &refusedError{id, err}
 	}
 	if !slot.Pass(descriptors.Server) {
-		return &refusedError{id, limits.ErrNoDescriptors}
+		return 0, &refusedError{id, limits.ErrNoDescriptors}
 	}
 
-	*from = id
 	if t.receivers.identify(id, raw) {
 		t.reportDown(id) // what the older connection had not delivered is lost
 	}
@@ -87,18 +89,24 @@ func (t *Transport) receiveFrom(raw net.Conn, slot *descriptors.Slot, from *zab.
 	if info != nil { // a peer of version 2 may never read
 		ctx, cancel := context.WithCancel(t.ctx)
 		defer cancel()
-		dates := t.host.Clock
+		wallClock := t.host.Clock
 		if info.Features&FeatureClocks == 0 {
-			dates = nil
+			wallClock = nil
 		}
-		t.host.Go(func() { heartbeat.Send(ctx, conn, t.host.Pace, dates, t.host.DiskBudget) })
+		t.host.Go(func() { heartbeat.Send(ctx, conn, t.host.Pace, wallClock, t.host.DiskBudget) })
 	}
 
 	r := peerReader{Reader: bufio.NewReaderSize(conn, peerReadBytes), transport: t, from: id}
+	return id, r.readFrames(info, linkToSender)
+}
+
+// readFrames handles frames until an error. A batch ends when the next read may block. info is the sender's Info from
+// the handshake. Both arguments may be nil.
+func (r *peerReader) readFrames(info *Info, linkToSender *Link) error {
 	defer r.deliver()
 	for {
-		waits := r.bufferedFrameBytes() == 0
-		if waits {
+		batchEnded := r.bufferedFrameBytes() == 0
+		if batchEnded {
 			r.deliver()
 			if linkToSender != nil {
 				linkToSender.framesArrived.Store(true)
@@ -106,11 +114,13 @@ func (t *Transport) receiveFrom(raw net.Conn, slot *descriptors.Slot, from *zab.
 			}
 		}
 		kind, body, err := r.frame()
-		if err == nil && waits {
-			err = t.checkSender(id, info)
-		}
 		if err != nil {
 			return err
+		}
+		if batchEnded { // the sender may have lost its right to connect during the wait
+			if err := r.transport.checkSender(r.from, info); err != nil {
+				return err
+			}
 		}
 		if err := r.handle(kind, body); err != nil {
 			return err
@@ -125,6 +135,7 @@ type peerReader struct {
 	from      zab.ServerID
 	pending   []Event // not yet passed to the loop
 
+	// The slabs allocate once for all frames of a batch.
 	bodies   slab.Bytes
 	messages slab.Values[zab.Message]
 	works    slab.Values[Work]
@@ -138,7 +149,7 @@ func (r *peerReader) deliver() {
 	}
 }
 
-// bufferedFrameBytes returns how many bytes of complete frames are buffered, or 0 if the next frame is incomplete.
+// bufferedFrameBytes returns how many bytes are buffered, or 0 if they do not include the whole next frame.
 func (r *peerReader) bufferedFrameBytes() int {
 	n := r.Buffered()
 	if n < peerFrameHead {
@@ -153,20 +164,21 @@ func (r *peerReader) bufferedFrameBytes() int {
 
 // frame reads one frame into newly allocated memory, because log entries keep references to it.
 func (r *peerReader) frame() (kind byte, body []byte, err error) {
-	var n uint32
 	head, err := r.Peek(peerFrameHead)
-	if err == nil {
-		n, kind = binary.BigEndian.Uint32(head), head[4]
-		_, err = r.Discard(peerFrameHead)
-	}
 	if err != nil {
+		return 0, nil, err
+	}
+	n := binary.BigEndian.Uint32(head)
+	kind = head[4]
+	if _, err := r.Discard(peerFrameHead); err != nil {
 		return 0, nil, err
 	}
 	if n < 1 || n > peerFrameBytesMax {
 		return 0, nil, fmt.Errorf("%w: length %d", errPeerFrame, n)
 	}
 	if size := int(n) - 1; size <= r.Buffered() {
-		body = r.bodies.Take(size, r.Buffered()/(size+peerFrameHead))[:size]
+		expectedFrames := r.Buffered() / (size + peerFrameHead)
+		body = r.bodies.Take(size, expectedFrames)[:size]
 		_, err = io.ReadFull(r, body)
 	} else {
 		body, err = readGrowing(r, size)
@@ -190,11 +202,12 @@ func readGrowing(r io.Reader, n int) ([]byte, error) {
 	}
 }
 
+// handle decodes one frame, and adds its event to the pending batch.
 func (r *peerReader) handle(kind byte, body []byte) error {
-	more := r.bufferedFrameBytes() / (len(body) + peerFrameHead)
+	expectedFrames := r.bufferedFrameBytes() / (len(body) + peerFrameHead)
 	switch kind {
 	case frameZab, frameSnap:
-		m := r.messages.Take(more)
+		m := r.messages.Take(expectedFrames)
 		var err error
 		if *m, err = zab.DecodeMessage(body); err != nil {
 			return err
@@ -210,22 +223,22 @@ func (r *peerReader) handle(kind byte, body []byte) error {
 		}
 		r.pending = append(r.pending, Event{Kind: EventMessage, Peer: r.from, Message: m})
 	case frameWork:
-		w := r.works.Take(more)
+		w := r.works.Take(expectedFrames)
 		var err error
 		if *w, err = decodeWork(body); err != nil {
 			return err
 		}
 		r.pending = append(r.pending, Event{Kind: EventWork, Peer: r.from, Work: w})
 	case frameInfo:
-		c, err := readInfo(bytes.NewReader(body))
+		info, err := readInfo(bytes.NewReader(body))
 		if err != nil {
 			return err
 		}
-		if err := r.transport.checkInfo(r.from, c); err != nil {
+		if err := r.transport.checkInfo(r.from, info); err != nil {
 			return err
 		}
 		r.deliver() // earlier messages go to the loop first
-		r.transport.deliverInfo(r.from, c)
+		r.transport.deliverInfo(r.from, info)
 	default:
 		return fmt.Errorf("%w: kind %d", errPeerFrame, kind)
 	}

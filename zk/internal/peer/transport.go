@@ -92,6 +92,13 @@ func (t *Transport) Foreign(id zab.ServerID) (explanation string, refused bool) 
 	return explanation, refused
 }
 
+// claimedAddress returns the address that a peer gave in its last hello, or "".
+func (t *Transport) claimedAddress(id zab.ServerID) string {
+	stored, _ := t.claimedAddresses.Load(id)
+	address, _ := stored.(string)
+	return address
+}
+
 // Link returns the link to a server, or nil if there is none.
 func (t *Transport) Link(id zab.ServerID) *Link { return (*t.links.Load())[id] }
 
@@ -121,7 +128,10 @@ func (t *Transport) Connect(spec membership.ServerSpec, member bool) {
 		old.stop()
 		t.reportDown(id) // what it had not delivered is lost
 	}
-	t.host.Go(func() { defer stop(); l.run(ctx) })
+	t.host.Go(func() {
+		defer stop()
+		l.run(ctx)
+	})
 }
 
 // DisconnectExcept closes the links to addresses that m does not list.
@@ -149,7 +159,7 @@ func (t *Transport) SendWork(to zab.ServerID, w *Work) {
 }
 
 // Flush sends what is queued on all links. After a small batch the caller's goroutine writes, which is cheaper than
-// waking another. The link to first goes first, since a client is likely to be waiting at that peer.
+// waking the links' goroutines. Flush begins with the peer named first, where a client is likely to be waiting.
 func (t *Transport) Flush(smallBatch bool, first zab.ServerID) {
 	links := *t.links.Load()
 	if l := links[first]; l != nil {

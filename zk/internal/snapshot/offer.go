@@ -2,11 +2,11 @@ package snapshot
 
 import "sync/atomic"
 
-// Offer passes a snapshot from the loop to a caller that may give up. If the caller gives up first, the loop
-// takes no snapshot.
+// Offer passes a snapshot from the server's event loop to a caller that may give up waiting. A snapshot pins memory, so
+// it must not be left in the channel. If the caller gives up first, the loop takes no snapshot.
 type Offer struct {
 	Taken   chan *Handle
-	decided atomic.Bool
+	decided atomic.Bool // set by Fulfil or Cancel, whichever comes first
 }
 
 // NewOffer returns an offer that is neither fulfilled nor canceled.

@@ -17,17 +17,19 @@ func (s *Store) Roll() (zab.Zxid, error) {
 // saved.
 func (s *Store) Compact(z zab.Zxid) error {
 	zs, err := s.listZxids(snapshotPrefix)
-	if err == nil {
-		err = s.writeBaseMarker(z)
-	}
-	for _, old := range zs {
-		if err == nil && old < z {
-			s.forgetSnapshot(old) // first, or Scrub would report the file as missing
-			err = s.remove(s.snapshotPath(old))
-		}
-	}
 	if err != nil {
 		return err
+	}
+	if err := s.writeBaseMarker(z); err != nil {
+		return err
+	}
+	for _, old := range zs {
+		if old >= z {
+			break
+		}
+		if err := s.removeSnapshot(old); err != nil {
+			return err
+		}
 	}
 	return s.FinishCompact()
 }

@@ -27,9 +27,10 @@ func parseEpochs(t *testing.T, text string) (epochsText, error) {
 func TestEpochsOfAllReleases(t *testing.T) {
 	const released = "accepted=7\ncurrent=6\nvoter=true\nstart=25769803779\n"
 	want := epochsText{zab.Epochs{Accepted: 7, Current: 6, VoterMark: true}, zab.MakeZxid(6, 3), 2}
-	forms := want.forms()
-	require.Equal(t, released, forms[1])
-	require.True(t, strings.HasPrefix(forms[2], released+"server=2\ncrc="), forms[2])
+	epochsOnly, withStart, withChecksum := want.forms()
+	forms := []string{epochsOnly, withStart, withChecksum}
+	require.Equal(t, released, withStart)
+	require.True(t, strings.HasPrefix(withChecksum, released+"server=2\ncrc="), withChecksum)
 	for i, want := range []epochsText{{Epochs: want.Epochs}, {want.Epochs, want.epochStart, 0}, want} {
 		got, err := parseEpochs(t, forms[i])
 		require.NoError(t, err)
@@ -42,14 +43,14 @@ func TestEpochsDamageIsNoticed(t *testing.T) {
 	rng := rand.New(rand.NewPCG(1, 2))
 	for range 5 {
 		e := epochsText{zab.Epochs{Accepted: rng.Uint32(), Current: rng.Uint32N(99), VoterMark: rng.IntN(2) == 0}, zab.Zxid(rng.Int64()), zab.ServerID(1 + rng.IntN(254))}
-		forms := e.forms()
-		for at := range len(forms[2]) {
-			if cut := forms[2][:at]; cut != forms[0] && cut != forms[1] {
+		epochsOnly, withStart, withChecksum := e.forms()
+		for at := range len(withChecksum) {
+			if cut := withChecksum[:at]; cut != epochsOnly && cut != withStart {
 				_, err := parseEpochs(t, cut)
 				require.True(t, IsDamage(err), "%q", cut)
 			}
 			for bit := range 8 {
-				flipped := []byte(forms[2])
+				flipped := []byte(withChecksum)
 				flipped[at] ^= 1 << bit
 				_, err := parseEpochs(t, string(flipped))
 				require.True(t, IsDamage(err), "%q", flipped)
@@ -60,15 +61,17 @@ func TestEpochsDamageIsNoticed(t *testing.T) {
 
 // FuzzSmallFiles checks that the epochs and the voters are either damage, or what a server writes.
 func FuzzSmallFiles(f *testing.F) {
-	for _, form := range (epochsText{zab.Epochs{Accepted: 2, Current: 1}, 5, 3}).forms() {
-		f.Add(form)
-	}
+	epochsOnly, withStart, withChecksum := epochsText{zab.Epochs{Accepted: 2, Current: 1}, 5, 3}.forms()
+	f.Add(epochsOnly)
+	f.Add(withStart)
+	f.Add(withChecksum)
 	f.Add("1 2 3 \n")
 	f.Add("1 ")
 	f.Fuzz(func(t *testing.T, text string) {
 		if e, err := parseEpochs(t, text); !IsDamage(err) {
 			require.NoError(t, err)
-			require.True(t, strings.HasPrefix(text, e.forms()[0]))
+			firstPart, _, _ := e.forms()
+			require.True(t, strings.HasPrefix(text, firstPart))
 		}
 		disk := vfs.NewMem()
 		require.NoError(t, vfs.WriteFile(disk, "voters", []byte(text)))

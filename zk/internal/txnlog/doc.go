@@ -30,7 +30,7 @@
 // appended (log.go), so it never trusts a second sync of the same data.
 //
 // An error that shows missing or wrong bytes is a *Damage. There are three remedies: Abandon if other servers have the
-// history (damage.go), Rewrite if this one has it in memory (scrub.go, rewrite.go), and Salvage if no server has it
+// history (abandon.go), Rewrite if this one has it in memory (scrub.go, rewrite.go), and Salvage if no server has it
 // (salvage.go).
 //
 // A Store belongs to one goroutine. SaveSnapshot, PrepareRewrite, Purge, Roll, Compact, MissingEntries, SetVoters and

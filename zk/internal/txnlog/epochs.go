@@ -29,11 +29,18 @@ type epochsText struct {
 	server     zab.ServerID // 0 if an older release wrote the file
 }
 
-// forms returns the file as each release writes it, oldest first.
-func (e epochsText) forms() [3]string {
-	first := fmt.Sprintf(epochsFormat, e.Accepted, e.Current, e.VoterMark)
-	second := first + fmt.Sprintf(startFormat, int64(e.epochStart))
-	return [...]string{first, second, second + fmt.Sprintf(checksumFormat, e.server, crc32.ChecksumIEEE(fmt.Append(nil, second, e.server)))}
+// forms returns the file's text as the releases write it: with one part, with two, and with all three.
+func (e epochsText) forms() (epochsOnly, withStart, withChecksum string) {
+	epochsOnly = fmt.Sprintf(epochsFormat, e.Accepted, e.Current, e.VoterMark)
+	withStart = epochsOnly + fmt.Sprintf(startFormat, int64(e.epochStart))
+	checksum := crc32.ChecksumIEEE(fmt.Append(nil, withStart, e.server))
+	return epochsOnly, withStart, withStart + fmt.Sprintf(checksumFormat, e.server, checksum)
+}
+
+// encode returns the file as this release writes it.
+func (e epochsText) encode() []byte {
+	_, _, withChecksum := e.forms()
+	return []byte(withChecksum)
 }
 
 // readEpochs reads a file in the format of the epochs file. The error wraps fs.ErrNotExist if there is none.
@@ -43,14 +50,16 @@ func readEpochs(fsys vfs.FS, path string) (e epochsText, err error) {
 		return e, err
 	}
 	text := string(data)
-	// Older files end early; the comparison below validates.
+	// Sscanf fails on older files, which end early. So the values are validated by formatting them again.
 	_, _ = fmt.Sscanf(text, epochsFormat+startFormat+checksumFormat, &e.Accepted, &e.Current, &e.VoterMark, &e.epochStart, &e.server, new(uint32))
-	if forms := e.forms(); text != forms[0] && text != forms[1] && !strings.HasPrefix(text, forms[2]) {
+	epochsOnly, withStart, withChecksum := e.forms()
+	if text != epochsOnly && text != withStart && !strings.HasPrefix(text, withChecksum) {
 		return epochsText{}, damagef(path, "not an epochs file: %q", data)
 	}
 	return e, nil
 }
 
+// recoverEpochs reads the epochs file, which may be missing, and the marker files that decide whether the server votes.
 func (s *Store) recoverEpochs() (rec zab.Recovered, err error) {
 	e, err := readEpochs(s.cfg.FS, s.path(epochsFile))
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
@@ -97,16 +106,17 @@ func (s *Store) SetEpochs(e zab.Epochs) error {
 }
 
 func (s *Store) writeEpochs(e zab.Epochs, start zab.Zxid) error {
-	err := vfs.WriteFile(s.cfg.FS, s.path(epochsFile), []byte(epochsText{e, start, s.cfg.ID}.forms()[2]))
+	err := vfs.WriteFile(s.cfg.FS, s.path(epochsFile), epochsText{e, start, s.cfg.ID}.encode())
 	if errors.Is(err, fs.ErrNotExist) {
 		return damagef(s.cfg.Dir, "the directory is missing")
 	}
-	if err == nil {
-		s.epochs = e
-		s.epochStart = start
-		s.hasEpochs.Store(true)
+	if err != nil {
+		return err
 	}
-	return err
+	s.epochs = e
+	s.epochStart = start
+	s.hasEpochs.Store(true)
+	return nil
 }
 
 // lastZxid returns the zxid at which the history ends.
@@ -123,7 +133,7 @@ func (s *Store) lastZxid() zab.Zxid {
 // Clear removes the whole history and sets the epochs, which may be lower than before. If a crash interrupts it, Open
 // finishes it. Neither SaveSnapshot nor Purge may run concurrently with it.
 func (s *Store) Clear(e zab.Epochs) error {
-	if err := vfs.WriteFile(s.cfg.FS, s.path(clearFile), []byte(epochsText{e, 0, s.cfg.ID}.forms()[2])); err != nil {
+	if err := vfs.WriteFile(s.cfg.FS, s.path(clearFile), epochsText{e, 0, s.cfg.ID}.encode()); err != nil {
 		return err
 	}
 	return s.finishClear()

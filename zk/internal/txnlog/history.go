@@ -1,6 +1,7 @@
 package txnlog
 
 import (
+	"cmp"
 	"errors"
 	"io"
 	"slices"
@@ -44,15 +45,21 @@ func (s *Store) MissingEntries(w *zab.HistoryWanted, bytesMax int) (from zab.Zxi
 func (s *Store) commonPrefix(w *zab.HistoryWanted) (zab.Zxid, bool, error) {
 	for _, t := range slices.Backward(w.Tails) {
 		z, ok, err := s.lastZxidUpTo(t)
-		if err != nil || (ok && z.Epoch() == t.Epoch()) {
-			return z, err == nil, err
+		if err != nil {
+			return 0, false, err
+		}
+		if ok && z.Epoch() == t.Epoch() {
+			return z, true, nil
 		}
 	}
 
 	// The logs share no epoch. This log can still continue the learner's base, if it has that entry or the next one.
 	z, ok, err := s.lastZxidUpTo(w.Base)
-	if err != nil || ok {
-		return w.Base, ok && z == w.Base, err
+	if err != nil {
+		return 0, false, err
+	}
+	if ok {
+		return w.Base, z == w.Base, nil
 	}
 	first, ok := s.log().First()
 	z = zab.Zxid(first)
@@ -64,10 +71,7 @@ func (s *Store) commonPrefix(w *zab.HistoryWanted) (zab.Zxid, bool, error) {
 func (s *Store) lastZxidUpTo(z zab.Zxid) (zab.Zxid, bool, error) {
 	r := s.log().NewReader(uint64(z) + 1)
 	rec, err := r.Prev()
-	cerr := r.Close()
-	if err == nil {
-		err = cerr
-	}
+	err = cmp.Or(err, r.Close())
 	if err == io.EOF || errors.Is(err, wal.ErrGone) {
 		return 0, false, nil
 	}

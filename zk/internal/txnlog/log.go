@@ -54,10 +54,11 @@ func (s *Store) openLog() error {
 		cfg.Logger = s.cfg.Logger
 	}
 	log, err := wal.Open(dir, cfg)
-	if err == nil {
-		s.opened.Store(log)
+	if err != nil {
+		return classify(dir, err)
 	}
-	return classify(dir, err)
+	s.opened.Store(log)
+	return nil
 }
 
 // missingLog returns the error for a log that is not where it should be. A LogDir that was added, changed, dropped or
@@ -69,7 +70,9 @@ func (s *Store) missingLog() error {
 	if _, err := s.cfg.FS.ReadDir(former); err == nil && former != filepath.Clean(s.cfg.LogDir) {
 		return fmt.Errorf("%s: the log is missing, and there is one in %s: move it, or start without a directory for the log", dir, former)
 	}
-	if _, err := fileSize(s.cfg.FS, s.path(elsewhereFile)); len(s.dirs()) > 1 || !errors.Is(err, fs.ErrNotExist) {
+	_, err := fileSize(s.cfg.FS, s.path(elsewhereFile))
+	hadLogDir := !errors.Is(err, fs.ErrNotExist)
+	if s.hasLogDir() || hadLogDir {
 		return fmt.Errorf("%s: the log is missing: name and mount the directory that has it (dataLogDir). If it is lost, move %s away, "+
 			"and the server copies the znodes from the others; for a lone server run vivarium repair", dir, s.cfg.Dir)
 	}
@@ -80,9 +83,9 @@ func (s *Store) missingLog() error {
 func (s *Store) noteLogDir() error {
 	path := s.path(elsewhereFile)
 	switch _, err := fileSize(s.cfg.FS, path); {
-	case len(s.dirs()) > 1 && errors.Is(err, fs.ErrNotExist):
+	case s.hasLogDir() && errors.Is(err, fs.ErrNotExist):
 		return vfs.WriteFile(s.cfg.FS, path, nil)
-	case len(s.dirs()) == 1 && err == nil:
+	case !s.hasLogDir() && err == nil:
 		return vfs.Remove(s.cfg.FS, path)
 	}
 	return nil
@@ -101,7 +104,7 @@ func (s *Store) changeLog(keep zab.Zxid, f func(*wal.Log) error) error {
 	if err == nil {
 		return nil
 	}
-	// A log that has only run out of resources, such as space, stays usable unless it says otherwise.
+	// A log that has only run out of resources, such as space, stays usable unless it reports ErrPoisoned.
 	if errors.Is(err, wal.ErrPoisoned) || !vfs.Exhausted(err) {
 		s.logFailure = &failure{mustReach: min(last, uint64(keep)), truncateAfter: last}
 	}
@@ -156,7 +159,8 @@ func (s *Store) appendTo(log *wal.Log, entries []zab.Entry) error {
 
 // Truncate removes the entries above z (TRUNC).
 func (s *Store) Truncate(z zab.Zxid) error {
-	if z < s.epochStart { // first, or the next start would take the truncation for a loss
+	// Lower epochStart first, or the next start would mistake the shorter log for a loss of entries.
+	if z < s.epochStart {
 		if err := s.writeEpochs(s.epochs, z); err != nil {
 			return err
 		}

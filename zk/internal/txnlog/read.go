@@ -1,7 +1,6 @@
 package txnlog
 
 import (
-	"cmp"
 	"errors"
 	"fmt"
 	"io"
@@ -20,17 +19,17 @@ func Read(cfg Config, apply func(e zab.Entry) error) (rec zab.Recovered, err err
 	if _, err := cfg.FS.ReadDir(cfg.Dir); err != nil {
 		return rec, err
 	}
-	lock, err := vfs.LockShared(cfg.FS, s.path(lockFile))
-	if err == nil {
-		defer func() { err = errors.Join(err, lock.Close()) }()
-	} else if !errors.Is(err, fs.ErrNotExist) { // a copied directory may lack the lock file
+	if err := s.lockShared(); err != nil {
 		return rec, err
 	}
+	defer func() { err = errors.Join(err, s.Close()) }()
 
 	id, ok, err := s.readNumber(s.path(myidFile))
-	foreign := ok && cfg.ID != 0 && id != int64(cfg.ID)
-	if err != nil || foreign {
-		return rec, cmp.Or(err, fmt.Errorf("%s: directory belongs to server %d, not %d", s.path(myidFile), id, cfg.ID))
+	if err != nil {
+		return rec, err
+	}
+	if ok && cfg.ID != 0 && id != int64(cfg.ID) {
+		return rec, fmt.Errorf("%s: directory belongs to server %d, not %d", s.path(myidFile), id, cfg.ID)
 	}
 	if rec, err = s.recoverEpochs(); err != nil {
 		return rec, err
@@ -43,20 +42,32 @@ func Read(cfg Config, apply func(e zab.Entry) error) (rec zab.Recovered, err err
 	if err := s.openLogToRead(len(bases) > 0); err != nil {
 		return rec, err
 	}
-	defer func() { err = errors.Join(err, s.log().Close()) }()
 
 	if rec.Snapshot, err = s.restoreNewestSnapshot(bases); err != nil {
 		return rec, err
 	}
 	for r, err := range s.log().All(uint64(rec.Snapshot) + 1) {
-		if err == nil {
-			err = apply(zab.Entry{Zxid: zab.Zxid(r.Key), Data: r.Payload})
-		}
 		if err != nil {
+			return rec, err
+		}
+		if err := apply(zab.Entry{Zxid: zab.Zxid(r.Key), Data: r.Payload}); err != nil {
 			return rec, err
 		}
 	}
 	return rec, nil
+}
+
+// lockShared fails if a server runs in the directory, and otherwise keeps servers out until Close.
+func (s *Store) lockShared() error {
+	lock, err := vfs.LockShared(s.cfg.FS, s.path(lockFile))
+	if errors.Is(err, fs.ErrNotExist) {
+		return nil // a copied directory may lack the lock file
+	}
+	if err != nil {
+		return err
+	}
+	s.lock = lock
+	return nil
 }
 
 // openLogToRead is openLog for Read. A directory that was made by Seed, and in which no server ran yet, has no log.
@@ -69,7 +80,7 @@ func (s *Store) openLogToRead(mustExist bool) (err error) {
 		log, err = wal.Open(dir, wal.Config{FS: s.cfg.FS, Logger: s.cfg.Logger, NoLock: s.cfg.LogDir == "", ReadOnly: true})
 	case mustExist:
 		err = damagef(dir, "the log is missing")
-	default:
+	default: // an empty log in memory stands in
 		log, err = wal.Open(logDir, wal.Config{FS: vfs.NewMem()})
 	}
 	s.opened.Store(log)
@@ -80,18 +91,18 @@ func (s *Store) openLogToRead(mustExist bool) (err error) {
 // If all are intact, it checks that together they are a history without a gap. It changes nothing, and ignores cfg.ID
 // and cfg.Restore.
 func Check(cfg Config, checked func(path, summary string, err error)) {
-	s, whole := &Store{cfg: cfg}, true
+	s := &Store{cfg: cfg}
+	intact := true
 	report := func(path, summary string, err error) {
-		whole = whole && err == nil
+		intact = intact && err == nil
 		checked(path, summary, err)
 	}
 
-	if lock, err := vfs.LockShared(cfg.FS, s.path(lockFile)); err == nil {
-		defer lock.Close()
-	} else if !errors.Is(err, fs.ErrNotExist) { // a copied directory may lack the lock file
+	if err := s.lockShared(); err != nil {
 		report(cfg.Dir, "", fmt.Errorf("the server must not run: %w", err))
 		return
 	}
+	defer s.Close()
 
 	id, _, err := s.readNumber(s.path(myidFile))
 	report(s.path(myidFile), "", err)
@@ -119,10 +130,11 @@ func Check(cfg Config, checked func(path, summary string, err error)) {
 		report(dir, "", err)
 	}
 
-	if !whole {
+	if !intact {
 		return
 	}
-	cfg.ID, cfg.Restore = zab.ServerID(id), func(zab.Zxid, io.Reader) error { return nil }
+	cfg.ID = zab.ServerID(id)
+	cfg.Restore = func(zab.Zxid, io.Reader) error { return nil }
 	if _, err := Read(cfg, func(zab.Entry) error { return nil }); err != nil {
 		report(dir, "", err)
 	}

@@ -39,12 +39,14 @@ func (s *Store) PrepareRewrite(found []*Damage, z zab.Zxid, snapshot func(io.Wri
 			return err
 		}
 	}
+
+	// The new snapshot must not overwrite a damaged file of the same name.
 	if fresh := s.snapshotPath(z); slices.ContainsFunc(found, func(d *Damage) bool { return d.Path == fresh }) {
 		stamp, err := s.newStamp(now)
-		if err == nil {
-			err = s.moveAside(fresh, stamp)
-		}
 		if err != nil {
+			return err
+		}
+		if err := s.moveAside(fresh, stamp); err != nil {
 			return err
 		}
 	}
@@ -67,17 +69,11 @@ func (s *Store) Rewrite(found []*Damage, m Memory, now time.Time) error {
 
 	var history []string
 	for _, d := range found {
-		name := filepath.Base(d.Path)
 		if d.isHistory() {
 			history = append(history, d.Path)
 			continue
 		}
-		if err = s.moveAside(d.Path, stamp); err == nil && name == myidFile {
-			err = s.writeMyID(filepath.Dir(d.Path))
-		} else if err == nil && name == epochsFile {
-			err = s.writeEpochs(s.epochs, s.epochStart)
-		}
-		if err != nil {
+		if err := s.rewriteSmallFile(d.Path, stamp); err != nil {
 			return err
 		}
 	}
@@ -86,6 +82,20 @@ func (s *Store) Rewrite(found []*Damage, m Memory, now time.Time) error {
 		return nil
 	}
 	return s.rewriteHistory(history, m, stamp)
+}
+
+// rewriteSmallFile sets a damaged file aside, and writes it again if the Store knows its content.
+func (s *Store) rewriteSmallFile(path, stamp string) error {
+	if err := s.moveAside(path, stamp); err != nil {
+		return err
+	}
+	switch filepath.Base(path) {
+	case myidFile:
+		return s.writeMyID(filepath.Dir(path))
+	case epochsFile:
+		return s.writeEpochs(s.epochs, s.epochStart)
+	}
+	return nil // the caller of Rewrite writes the voters
 }
 
 // rewriteHistory sets aside the damaged paths, which the new snapshot has made unnecessary.
@@ -148,14 +158,14 @@ func (s *Store) adoptNewLog() error {
 		return err // keep the old log, since it is unknown whether a new one exists
 	}
 	stamp, err := s.newStamp(time.Now())
-	if err == nil {
-		err = vfs.SyncDir(s.cfg.FS, filepath.Dir(dir))
+	if err != nil {
+		return err
 	}
-	if err == nil {
-		err = s.moveAside(dir, stamp)
+	if err := vfs.SyncDir(s.cfg.FS, filepath.Dir(dir)); err != nil {
+		return err
 	}
-	if err == nil {
-		err = s.cfg.FS.Rename(dir+newLogSuffix, dir)
+	if err := s.moveAside(dir, stamp); err != nil {
+		return err
 	}
-	return err // openLog syncs the directory
+	return s.cfg.FS.Rename(dir+newLogSuffix, dir) // openLog syncs the directory
 }

@@ -12,7 +12,6 @@ import (
 	"strings"
 	"time"
 
-	"github.com/vivarium-go/vivarium/wal"
 	"github.com/vivarium-go/vivarium/wal/vfs"
 	"github.com/vivarium-go/vivarium/zk/internal/zab"
 )
@@ -55,8 +54,8 @@ func Salvage(cfg Config, exclusive bool, to Replay) (_ *Salvaged, err error) {
 	r.Starts = r.starts()
 	if exclusive {
 		s.lock, err = vfs.Lock(cfg.FS, s.path(lockFile))
-	} else if s.lock, err = vfs.LockShared(cfg.FS, s.path(lockFile)); errors.Is(err, fs.ErrNotExist) {
-		err = nil // a copied directory may lack the lock file
+	} else {
+		err = s.lockShared()
 	}
 	if err != nil {
 		return nil, fmt.Errorf("the server must not run: %w", err)
@@ -97,12 +96,17 @@ func (r *Salvaged) findSet() error {
 		return err
 	}
 	moving, err := r.s.listStamps(damagedPrefix)
-	r.s.repairing = true
-	if r.Salvaged = r.s.Salvaged() && len(moving) == 0; !r.Salvaged {
-		r.stamp = markers[0]
-		r.moving = slices.Contains(moving, markers[0])
+	if err != nil {
+		return err
 	}
-	return err
+	r.s.repairing = true
+	r.Salvaged = r.s.Salvaged() && len(moving) == 0
+	if r.Salvaged {
+		return nil // Keep has written the regular files
+	}
+	r.stamp = markers[0]
+	r.moving = slices.Contains(moving, markers[0])
+	return nil
 }
 
 // locate returns the current location of the file that normally lives at path.
@@ -131,6 +135,7 @@ func (r *Salvaged) listZxids(prefix string) (zs []zab.Zxid, err error) {
 	return zs, err
 }
 
+// read examines all files, and records their damage. It returns only errors that are not damage.
 func (r *Salvaged) read(to Replay) error {
 	s := r.s
 	if err := r.findSet(); err != nil {
@@ -164,7 +169,8 @@ func (r *Salvaged) read(to Replay) error {
 		r.Damage = append(r.Damage, damagef(s.path(epochsFile), "epoch %d is below that of the entry %v", epochs.Accepted, last))
 	}
 	r.epoch = max(r.epoch, epochs.Accepted, last.Epoch(), 1)
-	return r.identify(epochs.server, last != 0 && !r.Salvaged)
+	needsMyID := last != 0 && !r.Salvaged // Keep writes no myid if the owner is unknown
+	return r.identify(epochs.server, needsMyID)
 }
 
 // identify determines which server owns the directory. If no file tells, the id stays 0 and the next start writes myid.
@@ -172,126 +178,25 @@ func (r *Salvaged) identify(epochsOwner zab.ServerID, needsMyID bool) error {
 	s := r.s
 	path := s.path(myidFile)
 	id, ok, err := s.readNumber(path)
+	missing := err == nil && !ok
 	switch {
-	case err != nil:
-	case !ok && needsMyID:
+	case missing && needsMyID:
 		err = damagef(path, "the file is missing")
 	case ok && epochsOwner != 0 && zab.ServerID(id) != epochsOwner:
 		err = damagef(path, "it names server %d, and the epochs are those of server %d", id, epochsOwner)
 	}
 	s.cfg.ID = cmp.Or(epochsOwner, zab.ServerID(id))
-	if err := r.collectDamage(err); err != nil || s.cfg.ID == 0 || len(s.dirs()) == 1 {
+	if err := r.collectDamage(err); err != nil {
 		return err
+	}
+
+	if s.cfg.ID == 0 || !s.hasLogDir() {
+		return nil
 	}
 	if err := s.checkID(s.cfg.LogDir); !errors.Is(err, fs.ErrNotExist) {
 		return r.collectDamage(err)
 	}
 	return nil
-}
-
-// readHistory restores the newest intact snapshot, replays the log after it, and returns the last zxid that is left. It
-// reports a gap at the end if that is below durable, up to which the history is known to have reached.
-func (r *Salvaged) readHistory(durable zab.Zxid, to Replay) (zab.Zxid, error) {
-	s, w := r.s, logWalk{to: to}
-	snapshots, err := r.listZxids(snapshotPrefix)
-	bases, berr := r.listZxids(basePrefix)
-	if err = errors.Join(err, berr); err != nil {
-		return 0, err
-	}
-
-	into := s.cfg.Restore
-	for _, z := range slices.Backward(snapshots) {
-		_, err := readSnapshot(s.cfg.FS, r.locate(s.snapshotPath(z)), z, into)
-		if err == nil && w.last == 0 {
-			w.last, into = z, s.cfg.Check // older snapshots are only checked
-		}
-		if err := r.collectDamage(err); err != nil {
-			return 0, err
-		}
-		durable = max(durable, z)
-	}
-	if n := len(bases); n > 0 {
-		base := bases[n-1] // the log may have dropped the entries up to this zxid
-		w.maybeGap = w.last < base
-		durable = max(durable, base)
-	}
-
-	dir := r.locate(s.logPath() + newLogSuffix)
-	if _, err := s.cfg.FS.ReadDir(dir); err != nil {
-		dir = r.locate(s.logPath())
-	}
-	log, err := wal.Salvage(s.cfg.FS, dir, w.whole, w.lost)
-	if errors.Is(err, fs.ErrNotExist) {
-		err = nil
-		if len(bases) > 0 {
-			r.Damage = append(r.Damage, damagef(dir, "the log is missing"))
-			w.maybeGap = true
-		}
-	}
-
-	for _, f := range log.Findings {
-		if f.Severity == wal.Corrupt || (log.Guessed && !opens(s.cfg.FS, dir)) {
-			r.Damage = append(r.Damage, damagef(dir, "%v", f))
-		}
-	}
-	if log.Next > 0 {
-		r.epoch = zab.Zxid(log.Next - 1).Epoch()
-	}
-	if w.last < durable || (w.maybeGap && len(r.Damage) > 0) {
-		w.gap(0)
-	}
-	if w.gaps > 0 && len(r.Damage) == 0 {
-		r.Damage = append(r.Damage, damagef(s.cfg.Dir, "the snapshots and the log leave a hole in the history"))
-	}
-	return w.last, err
-}
-
-// opens reports whether a start could open the log in dir.
-func opens(fsys vfs.FS, dir string) bool {
-	log, err := wal.Open(dir, wal.Config{FS: fsys, NoLock: true, ReadOnly: true})
-	return err == nil && log.Close() == nil
-}
-
-// logWalk passes the records of a damaged log to a Replay.
-type logWalk struct {
-	to       Replay
-	last     zab.Zxid // of the snapshot, or of the last entry passed on
-	maybeGap bool     // records above last may be missing
-	gaps     int
-}
-
-func (w *logWalk) whole(rec wal.Record) error {
-	w.entry(zab.Entry{Zxid: zab.Zxid(rec.Key), Data: rec.Payload}, false)
-	return nil
-}
-
-// lost handles a damaged record. It passes on the likely content if there is one, and skips a record that is not needed
-// any more. Any other loss may be a gap.
-func (w *logWalk) lost(l wal.Loss) error {
-	if l.Likely != nil || (l.Payload != nil && zab.Zxid(l.First) <= w.last) {
-		w.entry(zab.Entry{Zxid: zab.Zxid(l.First), Data: l.Likely}, true)
-	} else {
-		w.maybeGap = true
-	}
-	return nil
-}
-
-func (w *logWalk) entry(e zab.Entry, guessed bool) {
-	if e.Zxid > w.last {
-		// After a loss, even the first entry of an epoch may follow a gap, unless it begins the whole history.
-		beginsEpoch := e.Zxid.Counter() == 1 && (!w.maybeGap || e.Zxid.Epoch() == 1)
-		if e.Zxid != w.last+1 && !beginsEpoch {
-			w.gap(e.Zxid)
-		}
-		w.to.Entry(e, guessed)
-		w.last = e.Zxid
-	}
-	w.maybeGap = false
-}
-
-func (w *logWalk) gap(before zab.Zxid) {
-	w.gaps++
-	w.to.Gap(w.last, before)
 }
 
 // Keep moves all files aside, and replaces them with the snapshot at z that write produces. The server stays under

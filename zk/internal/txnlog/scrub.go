@@ -89,10 +89,13 @@ func (d *Damage) place() string {
 func (s *Store) scrubID(dir string) error {
 	path := filepath.Join(dir, myidFile)
 	id, ok, err := s.readNumber(path)
-	if err == nil && (!ok || id != int64(s.cfg.ID)) {
+	if err != nil {
+		return err
+	}
+	if !ok || id != int64(s.cfg.ID) {
 		return damagef(path, "missing, or names another server than %d", s.cfg.ID)
 	}
-	return err
+	return nil
 }
 
 func (s *Store) scrubEpochs(uncached vfs.FS) error {
@@ -120,12 +123,15 @@ func (s *Store) scrubSnapshot(uncached vfs.FS, z zab.Zxid) error {
 	}
 
 	sum, err := readSnapshot(uncached, path, z, into)
-	switch _, still := s.snapshotChecksum(z); {
-	case still && errors.Is(err, fs.ErrNotExist):
+	_, mustExist := s.snapshotChecksum(z) // Purge forgets a snapshot before it removes the file
+	switch {
+	case mustExist && errors.Is(err, fs.ErrNotExist):
 		return damagef(path, "the file is missing")
-	case err == nil && known && sum != want:
+	case err != nil:
+		return err
+	case known && sum != want:
 		return damagef(path, "checksum %08x, and %08x was written", sum, want)
-	case err == nil && !known:
+	case !known:
 		s.mu.Lock()
 		defer s.mu.Unlock()
 		if s.mu.scrubbed == nil {
@@ -133,7 +139,7 @@ func (s *Store) scrubSnapshot(uncached vfs.FS, z zab.Zxid) error {
 		}
 		s.mu.scrubbed[z] = sum
 	}
-	return err
+	return nil
 }
 
 // scrubLog reads the log as the next start would: through its manifest, and not through open files.

@@ -2,20 +2,18 @@ package txnlog
 
 import (
 	"bufio"
+	"cmp"
 	"errors"
 	"fmt"
 	"hash/crc32"
 	"io"
 	"io/fs"
 	"maps"
-	"os"
 	"slices"
 
 	"github.com/vivarium-go/vivarium/wal/vfs"
 	"github.com/vivarium-go/vivarium/zk/internal/zab"
 )
-
-const readOnly = os.O_RDONLY
 
 func (s *Store) snapshotPath(z zab.Zxid) string { return s.zxidPath(snapshotPrefix, z) }
 
@@ -56,23 +54,31 @@ func readSnapshot(fsys vfs.FS, path string, z zab.Zxid, into func(z zab.Zxid, r 
 	if err != nil {
 		return 0, err
 	}
-	sum := crc32.NewIEEE()
-	size, err := f.Size()
+	checksum, err := readChecksummed(f, z, into)
+	err = cmp.Or(err, f.Close())
 	if err == nil {
-		err = into(z, bufio.NewReaderSize(io.TeeReader(io.NewSectionReader(f, 0, size), sum), 256<<10))
+		return checksum, nil
 	}
-	cerr := f.Close()
-	if err == nil {
-		err = cerr
-	}
-	if err == nil {
-		return sum.Sum32(), nil
-	}
+
 	err = fmt.Errorf("%s: %w", path, err)
 	if _, ofDisk := errors.AsType[*fs.PathError](err); ofDisk || errors.Is(err, errors.ErrUnsupported) {
 		return 0, classify(path, err)
 	}
 	return 0, &Damage{Path: path, Err: err}
+}
+
+func readChecksummed(f vfs.File, z zab.Zxid, into func(z zab.Zxid, r io.Reader) error) (uint32, error) {
+	size, err := f.Size()
+	if err != nil {
+		return 0, err
+	}
+	sum := crc32.NewIEEE()
+	err = into(z, bufio.NewReaderSize(io.TeeReader(io.NewSectionReader(f, 0, size), sum), 256<<10))
+	return sum.Sum32(), err
+}
+
+func (s *Store) readSnapshot(z zab.Zxid, into func(z zab.Zxid, r io.Reader) error) (sum uint32, err error) {
+	return readSnapshot(s.cfg.FS, s.snapshotPath(z), z, into)
 }
 
 // progressWriter calls progress before each write.
@@ -109,23 +115,22 @@ func (s *Store) Purge(keep int) error {
 		return err
 	}
 
-	oldest := len(zs)
-	for n := 0; n < keep && oldest > 0; {
+	oldest := len(zs) // the index of the oldest snapshot that stays
+	for readable := 0; readable < keep && oldest > 0; {
 		oldest--
 		if s.valid(zs[oldest]) {
-			n++
+			readable++
 		}
-		if oldest == 0 {
-			return nil // all are needed, or too few are readable
-		}
+	}
+	if oldest == 0 {
+		return nil // all are needed, or too few are readable
 	}
 
 	if err := s.writeBaseMarker(zs[oldest]); err != nil {
 		return err
 	}
 	for _, z := range zs[:oldest] {
-		s.forgetSnapshot(z) // first, or Scrub would report the file as missing
-		if err := s.remove(s.snapshotPath(z)); err != nil {
+		if err := s.removeSnapshot(z); err != nil {
 			return err
 		}
 	}
@@ -185,10 +190,7 @@ func (s *Store) forgetSnapshot(z zab.Zxid) {
 	delete(s.mu.scrubbed, z)
 }
 
-func (s *Store) remove(name string) error {
-	err := s.cfg.FS.Remove(name)
-	if errors.Is(err, fs.ErrNotExist) {
-		return nil
-	}
-	return err
+func (s *Store) removeSnapshot(z zab.Zxid) error {
+	s.forgetSnapshot(z) // first, or Scrub would report the file as missing
+	return s.remove(s.snapshotPath(z))
 }

@@ -1,7 +1,6 @@
 package txnlog
 
 import (
-	"bufio"
 	"errors"
 	"fmt"
 	"io"
@@ -38,7 +37,8 @@ const (
 	tailBytesMax = 256 << 20
 )
 
-// Gap is a stretch of zxids in which a history has no entry: all above After and below the first of Epoch.
+// Gap is a range of zxids in which a history has no entry, because an election skipped epochs. It covers the zxids
+// above After and below the first zxid of Epoch.
 type Gap struct {
 	After zab.Zxid
 	Epoch uint32
@@ -103,17 +103,23 @@ func (s *Store) SaveTail(t Tail, now time.Time) (saved SavedTail, err error) {
 		saved.Entries, err = s.printEntries(w, saved.After, t.AppendEntry)
 		return err
 	})
-	if err == nil && snapshot > saved.After {
-		saved.Files = append(saved.Files, stem+suffixSnapshot)
-		err = s.writeFile(stem+suffixSnapshot, func(w io.Writer) error {
-			_, err := s.readSnapshot(snapshot, func(_ zab.Zxid, r io.Reader) error { _, err := io.Copy(w, r); return err })
+	if err != nil || snapshot <= saved.After {
+		return saved, err
+	}
+
+	saved.Files = append(saved.Files, stem+suffixSnapshot)
+	err = s.writeFile(stem+suffixSnapshot, func(w io.Writer) error {
+		_, err := s.readSnapshot(snapshot, func(_ zab.Zxid, r io.Reader) error {
+			_, err := io.Copy(w, r)
 			return err
 		})
-	}
+		return err
+	})
 	return saved, err
 }
 
-// forkPoint returns the zxid after which this server's history diverges from the leader's.
+// forkPoint returns the zxid after which this server's history diverges from the leader's. That is t.After, unless this
+// server has entries in an earlier gap of the leader's history.
 func (s *Store) forkPoint(t Tail, snapshot zab.Zxid) (zab.Zxid, error) {
 	for _, g := range t.Gaps {
 		end := zab.MakeZxid(g.Epoch, 0)
@@ -131,31 +137,16 @@ func (s *Store) printEntries(w io.Writer, z zab.Zxid, appendEntry func([]byte, z
 	first, _ := s.log().First()
 	var line []byte
 	for r, err := range s.log().All(max(uint64(z)+1, first)) {
-		if err == nil {
-			line = appendEntry(line[:0], zab.Entry{Zxid: zab.Zxid(r.Key), Data: r.Payload})
-			_, err = w.Write(line)
-		}
 		if err != nil {
+			return n, err
+		}
+		line = appendEntry(line[:0], zab.Entry{Zxid: zab.Zxid(r.Key), Data: r.Payload})
+		if _, err := w.Write(line); err != nil {
 			return n, err
 		}
 		n++
 	}
 	return n, nil
-}
-
-// writeFile replaces a file, durably, with what write produces.
-func (s *Store) writeFile(name string, write func(io.Writer) error) error {
-	err := vfs.ReplaceFile(s.cfg.FS, name, func(f vfs.File) error {
-		w := bufio.NewWriterSize(io.NewOffsetWriter(f, 0), 256<<10)
-		if err := write(w); err != nil {
-			return err
-		}
-		return w.Flush()
-	})
-	if err != nil {
-		return errors.Join(err, s.remove(name+tempSuffix))
-	}
-	return nil
 }
 
 // PruneSaved removes the files of SaveTail that are too old, too many or too large together: the oldest first, and
@@ -165,48 +156,54 @@ func (s *Store) PruneSaved(now time.Time) error {
 	return errors.Join(s.pruneTails(now), s.pruneDamaged(now))
 }
 
-func (s *Store) pruneTails(now time.Time) error {
-	names, err := s.cfg.FS.ReadDir(s.path(tailDir))
-	if errors.Is(err, fs.ErrNotExist) {
-		return nil
-	}
-
-	names = slices.DeleteFunc(names, func(name string) bool { return !tailNames.Get().MatchString(name) })
-	slices.Reverse(names)
-	var files int
-	var bytes int64
-	var newest string // stem of the newest files that may hold acknowledged entries
-	for _, suffixes := range [][]string{{suffixEntries, suffixSnapshot}, {suffixUncommitted, tempSuffix}} {
-		for _, name := range names {
-			stamp, _, _ := strings.Cut(name, ".")
-			written, perr := time.Parse(stampLayout, stamp)
-			suffix := filepath.Ext(name)
-			path := filepath.Join(s.path(tailDir), name)
-			if perr != nil || !slices.Contains(suffixes, suffix) {
-				continue
-			}
-			stem := strings.TrimSuffix(name, suffix)
-			if newest == "" && suffixes[0] == suffixEntries {
-				newest = stem
-			}
-			size, serr := fileSize(s.cfg.FS, path)
-			err = errors.Join(err, serr)
-			fits := stem == newest || (files < tailFilesMax && bytes+size <= tailBytesMax)
-			if fits && suffix != tempSuffix && now.Sub(written) < asideAgeMax {
-				files, bytes = files+1, bytes+size
-			} else {
-				err = errors.Join(err, s.remove(path))
-			}
-		}
-	}
-	return err
+// tailFile is a file that SaveTail has written.
+type tailFile struct {
+	stem, suffix string // of its name; the files of one call share the stem
+	written      time.Time
 }
 
-func fileSize(fsys vfs.FS, path string) (int64, error) {
-	f, err := fsys.OpenFile(path, readOnly, 0)
-	if err != nil {
-		return 0, err
+// listTails returns the files that may hold acknowledged entries, and SaveTail's other files, both newest first.
+func (s *Store) listTails() (acknowledged, others []tailFile, err error) {
+	names, err := s.cfg.FS.ReadDir(s.path(tailDir))
+	if errors.Is(err, fs.ErrNotExist) {
+		return nil, nil, nil
 	}
-	size, err := f.Size()
-	return size, errors.Join(err, f.Close())
+	for _, name := range slices.Backward(names) {
+		stamp, _, _ := strings.Cut(name, ".")
+		written, parseErr := time.Parse(stampLayout, stamp)
+		if parseErr != nil || !tailNames.Get().MatchString(name) {
+			continue
+		}
+		suffix := filepath.Ext(name)
+		file := tailFile{stem: strings.TrimSuffix(name, suffix), suffix: suffix, written: written}
+		if suffix == suffixEntries || suffix == suffixSnapshot {
+			acknowledged = append(acknowledged, file)
+		} else {
+			others = append(others, file)
+		}
+	}
+	return acknowledged, others, err
+}
+
+// pruneTails goes through the files from the most valuable to the least, and keeps each one that fits the bounds.
+func (s *Store) pruneTails(now time.Time) error {
+	acknowledged, others, err := s.listTails()
+	var keptFiles int
+	var keptBytes int64
+	for _, file := range slices.Concat(acknowledged, others) {
+		path := filepath.Join(s.path(tailDir), file.stem+file.suffix)
+		size, sizeErr := fileSize(s.cfg.FS, path)
+		err = errors.Join(err, sizeErr)
+
+		exempt := len(acknowledged) > 0 && file.stem == acknowledged[0].stem
+		fits := exempt || (keptFiles < tailFilesMax && keptBytes+size <= tailBytesMax)
+		unfinished := file.suffix == tempSuffix
+		if !fits || unfinished || now.Sub(file.written) >= asideAgeMax {
+			err = errors.Join(err, s.remove(path))
+			continue
+		}
+		keptFiles++
+		keptBytes += size
+	}
+	return err
 }

@@ -4,19 +4,12 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"io/fs"
 	"log/slog"
-	"os"
-	"path/filepath"
 	"slices"
-	"strconv"
-	"strings"
 	"sync"
 	"sync/atomic"
 
-	"github.com/vivarium-go/vivarium/internal/base/litter"
 	"github.com/vivarium-go/vivarium/internal/storage/clusterdir"
-	"github.com/vivarium-go/vivarium/internal/storage/reserve"
 	"github.com/vivarium-go/vivarium/wal"
 	"github.com/vivarium-go/vivarium/wal/vfs"
 	"github.com/vivarium-go/vivarium/zk/internal/zab"
@@ -81,55 +74,6 @@ type Store struct {
 	}
 }
 
-// Create prepares dir for the first start of a new ensemble by writing the bootstrap mark. It does nothing unless
-// bootstrap is set and dir is Fresh. The directory itself becomes durable with Open.
-func Create(fsys vfs.FS, dir string, bootstrap bool) error {
-	fresh, err := Fresh(fsys, dir)
-	if err != nil || !fresh || !bootstrap {
-		return err
-	}
-	if err := fsys.MkdirAll(dir, 0o700); err != nil {
-		return err
-	}
-	return writeMarker(fsys, filepath.Join(dir, initializeFile))
-}
-
-// writeMarker durably creates an empty file, unless it exists.
-func writeMarker(fsys vfs.FS, path string) error {
-	f, err := fsys.OpenFile(path, os.O_CREATE|os.O_RDWR, 0o600)
-	if err != nil {
-		return err
-	}
-	if err := f.Close(); err != nil {
-		return err
-	}
-	return vfs.SyncName(fsys, path)
-}
-
-// HasBootstrapMark reports whether dir has the bootstrap mark, which lets a server of a new ensemble vote although it
-// is Fresh.
-func HasBootstrapMark(fsys vfs.FS, dir string) (bool, error) {
-	names, err := fsys.ReadDir(dir)
-	if errors.Is(err, fs.ErrNotExist) {
-		return false, nil
-	}
-	return slices.Contains(names, initializeFile), err
-}
-
-// Fresh reports whether dir holds no state. A bootstrap mark is no state, nor is one that a crash has left unfinished.
-func Fresh(fsys vfs.FS, dir string) (bool, error) {
-	names, err := fsys.ReadDir(dir)
-	if errors.Is(err, fs.ErrNotExist) {
-		return true, nil
-	}
-	for _, n := range litter.Without(names) {
-		if n != lockFile && strings.TrimSuffix(n, tempSuffix) != initializeFile && n != reserve.FileName {
-			return false, err
-		}
-	}
-	return true, err
-}
-
 // lockStore makes and locks the directory.
 func lockStore(cfg Config) (s *Store, err error) {
 	if err := vfs.MakeDir(cfg.FS, cfg.Dir); err != nil {
@@ -153,6 +97,7 @@ func Open(cfg Config) (s *Store, rec zab.Recovered, err error) {
 		}
 	}()
 
+	// The finish steps complete operations that a crash has interrupted.
 	for _, step := range []func() error{s.finishAbandon, s.checkOwner, s.openLog, s.noteLogDir, s.finishClear} {
 		if err := step(); err != nil {
 			return s, rec, err
@@ -214,86 +159,24 @@ func (s *Store) writeBaseMarker(z zab.Zxid) error {
 	if err != nil {
 		return err
 	}
-	err = writeMarker(s.cfg.FS, s.zxidPath(basePrefix, z))
+	if err := writeMarker(s.cfg.FS, s.zxidPath(basePrefix, z)); err != nil {
+		return err
+	}
 	for _, old := range olds {
-		if err == nil && old < z {
-			err = s.remove(s.zxidPath(basePrefix, old))
+		if old >= z {
+			break
+		}
+		if err := s.remove(s.zxidPath(basePrefix, old)); err != nil {
+			return err
 		}
 	}
-	return err
+	return nil
 }
-
-func (s *Store) path(name string) string { return filepath.Join(s.cfg.Dir, name) }
 
 func (s *Store) progress() {
 	if s.cfg.Progress != nil {
 		s.cfg.Progress()
 	}
-}
-
-// checkOwner refuses the directories of another server, and writes myid into new ones. If myid is damaged or missing,
-// only the epochs file can say whose history this is.
-func (s *Store) checkOwner() error {
-	path := s.path(myidFile)
-	err := s.checkID(s.cfg.Dir)
-	_, unread := errors.AsType[*fs.PathError](err)
-	switch missing := errors.Is(err, fs.ErrNotExist); {
-	case err == nil:
-	case unread && !IsDamage(err):
-		return err
-	case s.epochsOwner() == s.cfg.ID:
-		s.damageAtOpen = append(s.damageAtOpen, &Damage{Path: path, Err: err})
-	case !missing:
-		return err
-	default:
-		bases, err := s.listZxids(basePrefix)
-		repairing, rerr := Repairing(s.cfg.FS, s.cfg.Dir)
-		if err = errors.Join(err, rerr); err == nil && len(bases) > 0 && !repairing {
-			err = damagef(path, "the file is missing, so it is not known whose history this is")
-		}
-		if err == nil {
-			err = s.writeMyID(s.cfg.Dir)
-		}
-		if err != nil {
-			return err
-		}
-	}
-
-	if len(s.dirs()) == 1 {
-		return nil
-	}
-	if err := vfs.MakeDir(s.cfg.FS, s.cfg.LogDir); err != nil {
-		return err
-	}
-	if err = s.checkID(s.cfg.LogDir); errors.Is(err, fs.ErrNotExist) {
-		return s.writeMyID(s.cfg.LogDir)
-	}
-	return err
-}
-
-// checkID returns an error unless the myid file in dir names this server. The error wraps fs.ErrNotExist if the file is
-// missing.
-func (s *Store) checkID(dir string) error {
-	path := filepath.Join(dir, myidFile)
-	switch id, ok, err := s.readNumber(path); {
-	case err != nil:
-		return err
-	case !ok:
-		return fmt.Errorf("%s: %w", path, fs.ErrNotExist)
-	case id != int64(s.cfg.ID):
-		return fmt.Errorf("%s: directory belongs to server %d, not %d", path, id, s.cfg.ID)
-	}
-	return nil
-}
-
-// epochsOwner returns the server id in the epochs file, or 0 if the file has none or is unreadable.
-func (s *Store) epochsOwner() zab.ServerID {
-	e, _ := readEpochs(s.cfg.FS, s.path(epochsFile)) // an unreadable one names nobody
-	return e.server
-}
-
-func (s *Store) writeMyID(dir string) error {
-	return vfs.WriteFile(s.cfg.FS, filepath.Join(dir, myidFile), fmt.Appendf(nil, "%d\n", s.cfg.ID))
 }
 
 // restoreNewestSnapshot loads the newest readable snapshot, and returns its zxid, or 0 if there is none. It fails
@@ -324,16 +207,16 @@ func (s *Store) restoreNewestSnapshot(bases []zab.Zxid) (zab.Zxid, error) {
 // if the log still has an entry at or below z. failed holds the errors of the newer snapshots that could not be read.
 func (s *Store) checkNoGap(z zab.Zxid, bases []zab.Zxid, failed []error) error {
 	base := zab.Zxid(0)
-	based := len(bases) > 0
-	if based {
+	hasBase := len(bases) > 0
+	if hasBase {
 		base = bases[len(bases)-1]
 	}
 	first, ok := s.log().First()
 	wholeHistory := z == 0 && zab.Zxid(first) == zab.MakeZxid(1, 1)
-	reaches := ok && (zab.Zxid(first) <= z || wholeHistory)
-	fromBase := based && z >= base
-	noSignOfLoss := !based && failed == nil
-	if reaches || fromBase || noSignOfLoss {
+	logOverlaps := ok && (zab.Zxid(first) <= z || wholeHistory)
+	fromBase := hasBase && z >= base
+	noSignOfLoss := !hasBase && failed == nil // a new directory, or one from before base markers
+	if logOverlaps || fromBase || noSignOfLoss {
 		return nil
 	}
 	err := fmt.Errorf("%s: no readable snapshot that the log continues, which begins behind %v", s.cfg.Dir, base)
@@ -343,10 +226,6 @@ func (s *Store) checkNoGap(z zab.Zxid, bases []zab.Zxid, failed []error) error {
 		}
 	}
 	return &Damage{Path: s.cfg.Dir, Err: errors.Join(err, errors.Join(failed...))}
-}
-
-func (s *Store) readSnapshot(z zab.Zxid, into func(z zab.Zxid, r io.Reader) error) (sum uint32, err error) {
-	return readSnapshot(s.cfg.FS, s.snapshotPath(z), z, into)
 }
 
 func (s *Store) entriesAbove(z zab.Zxid) (entries []zab.Entry, err error) {
@@ -375,61 +254,4 @@ func (s *Store) Close() error {
 		s.lock = nil
 	}
 	return err
-}
-
-func (s *Store) readNumber(path string) (n int64, ok bool, err error) {
-	data, err := readSmall(s.cfg.FS, path, smallFileMax)
-	if errors.Is(err, fs.ErrNotExist) {
-		return 0, false, nil
-	}
-	if err != nil {
-		return 0, false, err
-	}
-	n, err = strconv.ParseInt(strings.TrimSpace(string(data)), 10, 64)
-	if err != nil || n < 1 {
-		return 0, false, damagef(path, "not a number of a server: %q", data)
-	}
-	return n, true, nil
-}
-
-// Seed initializes the empty directory cfg.Dir with the snapshot at z that write produces. The server will vote, so the
-// snapshot must hold the complete history. If Seed is interrupted, the server does not vote. The list of voters starts
-// empty, so servers without data may adopt the history.
-func Seed(cfg Config, z zab.Zxid, write func(io.Writer) error) (err error) {
-	s, err := lockStore(cfg)
-	if err != nil {
-		return err
-	}
-	defer func() { err = errors.Join(err, s.Close()) }()
-
-	fresh, err := Fresh(cfg.FS, cfg.Dir)
-	if err == nil && !fresh {
-		err = fmt.Errorf("%s: directory is not empty", cfg.Dir)
-	}
-	if err == nil { // the entries of an old log would be replayed on top of the seed
-		dir := s.logPath()
-		names, derr := cfg.FS.ReadDir(dir)
-		if derr == nil && len(litter.Without(names)) > 0 {
-			err = fmt.Errorf("%s: there is a log", dir)
-		} else if !errors.Is(derr, fs.ErrNotExist) {
-			err = derr
-		}
-	}
-	if err != nil {
-		return err
-	}
-
-	if err := s.writeMyID(cfg.Dir); err != nil {
-		return err
-	}
-	if err := s.SaveSnapshot(z, write); err != nil {
-		return err
-	}
-	if err := s.SetVoters(nil); err != nil {
-		return err
-	}
-	// A log that begins with epoch 1, counter 1 passes for a complete history, so the entries after a seed need a later
-	// epoch.
-	epoch := max(z.Epoch(), 1)
-	return s.SetEpochs(zab.Epochs{Accepted: epoch, Current: epoch, VoterMark: true})
 }

@@ -33,7 +33,7 @@ func readVoters(fsys vfs.FS, path string) (ids []zab.ServerID, known bool, err e
 		id, err := strconv.ParseUint(word, 10, 8)
 		outOfOrder := len(ids) > 0 && zab.ServerID(id) <= ids[len(ids)-1]
 		if err != nil || id == 0 || outOfOrder {
-			break
+			break // the comparison below reports the damage
 		}
 		ids = append(ids, zab.ServerID(id))
 	}

@@ -7,8 +7,8 @@ package zab
 //  3. onAck records how far a learner's log is durable, and advanceCommit commits what a quorum holds.
 //  4. The next PROPOSAL, COMMIT or PING tells the learners.
 //
-// Positions, such as committedPos, count the entries of the history. Pings are numbered, and a ping round is one such
-// number: when a quorum has answered a round, this server still led when it sent that round.
+// Positions, such as committedPos, count the entries of the history. A learner is named by its index in Peer.others,
+// which is also its index in leading.learners.
 
 // Propose appends data to the history of an established leader and returns its zxid. The caller must not modify data
 // afterwards. The next Ready sends all new proposals, and Ready.Committed later delivers them. If this peer stops
@@ -24,7 +24,8 @@ func (p *Peer) Propose(data []byte) (Zxid, error) {
 		return 0, ErrReconfig
 	}
 
-	if p.window.end()-p.committedPos >= uint64(p.cfg.InFlightEntriesMax) || p.leading.inFlightBytes >= p.cfg.InFlightBytesMax {
+	inFlightEntries := p.window.end() - p.committedPos
+	if inFlightEntries >= uint64(p.cfg.InFlightEntriesMax) || p.leading.inFlightBytes >= p.cfg.InFlightBytesMax {
 		return 0, ErrFull
 	}
 
@@ -37,86 +38,14 @@ func (p *Peer) Propose(data []byte) (Zxid, error) {
 	return e.Zxid, nil
 }
 
-// Barrier asks a quorum to confirm that this peer still leads. Unless the leadership ends first, Ready.Barriers then
-// returns the token with a zxid that covers every entry committed before the call. All barriers between two calls of
-// Ready share one round of pings. Barrier returns ErrNotLeader if the peer is not an established leader.
-func (p *Peer) Barrier(token uint64) error {
-	if p.state != Leading || !p.established {
-		return ErrNotLeader
-	}
-	// A follower may already have delivered entries that are durable here but not yet known here to be committed.
-	a := pendingBarrier{token: token, round: p.requestPing(), zxid: p.window.zxid(max(p.committedPos, p.durablePos))}
-	p.leading.pendingBarriers = append(p.leading.pendingBarriers, a)
-	if p.isQuorumAlone {
-		p.countPongs()
-	}
-	return nil
-}
-
-// requestPing schedules a ping for the next Ready, and returns its round.
-func (p *Peer) requestPing() uint64 {
-	p.leading.pingWanted = true
-	return p.leading.pingRound + 1
-}
-
-// ping asks all learners for a sign of life in a fresh round.
-func (p *Peer) ping() {
-	p.leading.pingWanted = false
-	p.leading.pingRound++
-	p.leading.nextPing = p.now + uint64(p.cfg.PingTicks)
-	for i := range p.leading.learners {
-		l := &p.leading.learners[i]
-		if l.phase == learnerGone {
-			continue
-		}
-		m := Message{Type: MsgPing, To: p.others[i].id, Session: l.session, Epoch: p.leading.epoch, Round: p.leading.pingRound}
-		if l.phase >= learnerSyncing {
-			m.Flags, m.Zxid = FlagNewLeader, p.window.zxid(max(l.sentPos, p.window.start))
-		}
-		if l.phase == learnerSynced && p.established {
-			m.Flags |= FlagEstablished
-			m.Commit = p.window.zxid(p.committedPos)
-			l.knownCommitPos = p.committedPos
-		}
-		p.send(m)
-	}
-}
-
-// countPongs answers the barriers and invites the learners that wait for a round which a quorum has now
-// answered.
-func (p *Peer) countPongs() {
-	confirmed := p.quorumValue(func(at int) uint64 {
-		if at == self {
-			return p.leading.pingRound + 1 // the leader confirms every round, even the next, which a lone leader needs
-		}
-		if l := &p.leading.learners[at]; l.phase == learnerSynced {
-			return l.pongRound
-		}
-		return 0
-	})
-
-	n := 0
-	for n < len(p.leading.pendingBarriers) && p.leading.pendingBarriers[n].round <= confirmed {
-		p.barriers = append(p.barriers, Barrier{Token: p.leading.pendingBarriers[n].token, Zxid: p.leading.pendingBarriers[n].zxid})
-		n++
-	}
-	p.leading.pendingBarriers = p.leading.pendingBarriers[:copy(p.leading.pendingBarriers, p.leading.pendingBarriers[n:])]
-	for i := range p.leading.learners {
-		if l := &p.leading.learners[i]; l.phase == learnerWaiting && l.confirmRound != 0 && l.confirmRound <= confirmed {
-			l.phase = learnerInvited
-			p.sendLeaderInfo(i)
-		}
-	}
-}
-
 // onAck records that a learner's log is durable up to m.Zxid. The first ACK of a session acknowledges NEWLEADER.
 func (p *Peer) onAck(i int, m *Message) {
-	l, z := &p.leading.learners[i], m.Zxid
-	if l.phase < learnerSyncing || z > p.window.zxid(max(l.sentPos, p.window.start)) {
+	l := &p.leading.learners[i]
+	if l.phase < learnerSyncing || m.Zxid > p.lastSentZxid(l) {
 		return
 	}
 
-	if pos := p.window.pos(z); pos > l.ackedPos {
+	if pos := p.window.pos(m.Zxid); pos > l.ackedPos {
 		l.noteAck(pos)
 	}
 	if l.phase == learnerSyncing {
@@ -135,11 +64,14 @@ func (p *Peer) onAck(i int, m *Message) {
 		p.advanceCommit()
 	}
 	// A follower that forms a quorum with the leader infers commits itself, and reports them in m.Commit.
-	if m.Type == MsgAck && m.Commit <= z {
+	if m.Type == MsgAck && m.Commit <= m.Zxid {
 		l.knownCommitPos = max(l.knownCommitPos, p.window.pos(m.Commit))
-		l.infersCommits = p.cfg.PersistFirst && m.Commit == z
+		l.infersCommits = p.cfg.PersistFirst && m.Commit == m.Zxid
 	}
 }
+
+// lastSentZxid returns the last entry that was sent to l, or the base of the window if that is later.
+func (p *Peer) lastSentZxid(l *learner) Zxid { return p.window.zxid(max(l.sentPos, p.window.start)) }
 
 // advanceCommit commits what a quorum holds.
 func (p *Peer) advanceCommit() {
@@ -156,14 +88,15 @@ func (p *Peer) advanceCommit() {
 		}
 		return 0
 	}
-	to := p.electorates[0].quorumValue(acked)
+	to := p.electorates[0].quorumValue(acked) // by the active configuration
 	if p.pendingConfigPos != 0 && to >= p.pendingConfigPos && p.electorates[1].quorumValue(acked) < p.pendingConfigPos {
-		to = p.pendingConfigPos - 1 // a configuration needs its own quorum, too
+		to = p.pendingConfigPos - 1 // the entry of a pending configuration also needs a quorum of that configuration
 	}
 	if to <= p.committedPos {
 		return
 	}
 
+	// Entries inherited from earlier epochs were never counted in inFlightBytes.
 	for _, e := range p.window.slice(max(p.committedPos, p.leading.inheritedPos), max(to, p.leading.inheritedPos)) {
 		p.leading.inFlightBytes -= len(e.Data)
 	}
@@ -196,8 +129,11 @@ func (p *Peer) flush() {
 			p.send(Message{Type: MsgReset, To: p.others[i].id, Session: l.session})
 			continue
 		}
-		if lags := l.phase == learnerSynced && l.bytesSent-l.bytesAcked >= lagFactor*p.cfg.InFlightBytesMax; l.sentPos < end && !lags {
-			p.sendProposals(i, min(end, max(l.ackedPos, l.newLeaderPos)+uint64(p.cfg.InFlightEntriesMax)))
+		// Flow control bounds both the bytes and the entries that the learner has not acknowledged.
+		lags := l.phase == learnerSynced && l.bytesSent-l.bytesAcked >= lagFactor*p.cfg.InFlightBytesMax
+		if l.sentPos < end && !lags {
+			limit := max(l.ackedPos, l.newLeaderPos) + uint64(p.cfg.InFlightEntriesMax)
+			p.sendProposals(i, min(end, limit))
 		}
 		owesCommit := l.knownCommitPos < p.committedPos && !l.infersCommits
 		if l.phase == learnerSynced && p.established && owesCommit {

@@ -77,10 +77,14 @@ func AppendMessage(dst []byte, m *Message) []byte {
 		dst = appendZxid(dst, m.Vote.Zxid)
 		dst = binary.AppendUvarint(dst, uint64(m.Vote.Leader))
 	}
-	for bit, z := range m.zxids() {
-		if fields&(hasZxid<<bit) != 0 {
-			dst = appendZxid(dst, z)
-		}
+	if fields&hasZxid != 0 {
+		dst = appendZxid(dst, m.Zxid)
+	}
+	if fields&hasPrev != 0 {
+		dst = appendZxid(dst, m.Prev)
+	}
+	if fields&hasCommit != 0 {
+		dst = appendZxid(dst, m.Commit)
 	}
 	if list == 0 {
 		return dst
@@ -100,8 +104,6 @@ func AppendMessage(dst []byte, m *Message) []byte {
 	}
 	return dst
 }
-
-func (m *Message) zxids() [3]Zxid { return [3]Zxid{m.Zxid, m.Prev, m.Commit} }
 
 func appendZxid(dst []byte, z Zxid) []byte { return binary.BigEndian.AppendUint64(dst, uint64(z)) }
 
@@ -194,6 +196,7 @@ func (r *reader) nonzero(v uint64) uint64 {
 	return v
 }
 
+// list decodes the tails or entries of m. The remaining bytes bound their count, so a false count allocates little.
 func (r *reader) list(m *Message) {
 	size := uint64(9) // the smallest encoding of an entry
 	if m.Type == MsgAckEpoch {

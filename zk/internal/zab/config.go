@@ -90,8 +90,8 @@ type Config struct {
 // Recovered is what a server finds on its disk. The zero value is a server with an empty disk. It must not vote, since
 // it may have lost entries that it acknowledged.
 type Recovered struct {
-	// HasVoterMark is the stored Epochs.VoterMark. For a server that was wiped and is not yet synchronized, pass the
-	// stored epochs but leave HasVoterMark false.
+	// HasVoterMark is the stored Epochs.VoterMark: the server has forgotten nothing that it acknowledged, and may vote.
+	// For a server that was wiped and is not yet synchronized, pass the stored epochs but leave HasVoterMark false.
 	HasVoterMark bool
 	// Bootstrap is the explicit mark that this server is new in a new ensemble and may vote with an empty disk.
 	// It is ignored if HasVoterMark is set.

@@ -12,9 +12,9 @@ package zab
 // election is a looking server's view of the present round.
 type election struct {
 	round      uint64 // logical clock
-	vote       Vote   // the current vote; Leader is 0 if this server must not vote
-	firstVote  Vote   // its first vote in a round; Leader is 0 if it must not lead
-	minVote    Vote   // the oldest history that it may vote for; Leader is 0 if it must not vote
+	vote       Vote   // the best vote of this round; zero while this server has no candidate
+	firstVote  Vote   // the vote for itself, with which this server opens a round; zero if it must not lead
+	minVote    Vote   // the oldest history that it may vote for, normally its own; zero if it must not vote
 	finalizeAt uint64 // tick at which to stop waiting for better votes; 0 while vote has no quorum
 	resendAt   uint64 // tick of the next notification
 	// epochSeen is the highest accepted epoch that any server has reported. The next leader's epoch must exceed it.
@@ -49,7 +49,7 @@ func (p *Peer) startElection() {
 
 	// Replay the notifications that arrived while the election waited for a write.
 	for i := range p.others {
-		if c := &p.others[i]; c.earlyNotification.Type != 0 {
+		if c := &p.others[i]; c.earlyNotification.Type != msgNone {
 			m := c.earlyNotification
 			c.earlyNotification = Message{}
 			p.stepNotification(c, i, m)
@@ -67,7 +67,7 @@ func (p *Peer) beginRound(v Vote) {
 	p.election.finalizeAt = 0
 	for i := range p.others {
 		p.others[i].ballot = ballot{}
-		p.others[i].leaderOffer.Type = 0
+		p.others[i].leaderOffer.Type = msgNone
 	}
 	p.notifyAll(FlagAsk)
 }
@@ -117,11 +117,11 @@ func (p *Peer) stepNotification(c *contact, i int, m Message) {
 			p.notify(m.From, 0)
 			return
 		}
-		c = &p.others[i]
+		c = &p.others[i] // startElection may have grown p.others
 	}
 
 	if m.State == Looking {
-		c.earlyFollowerInfo.Type = 0 // a looking server no longer asks to follow this one
+		c.earlyFollowerInfo.Type = msgNone // a looking server no longer asks to follow this one
 		p.election.epochSeen = max(p.election.epochSeen, min(m.Epoch, epochMax-1))
 	}
 	switch {
@@ -147,6 +147,8 @@ func (p *Peer) stepNotification(c *contact, i int, m Message) {
 // choose safely, because a configuration that it has not received may count its vote.
 func (p *Peer) prefers(v, w Vote) bool { return v.Compare(w) > 0 && !p.election.minVote.ahead(v) }
 
+// onVoteWhileLooking handles the vote of another looking server: it adopts a later round or a better vote, and records
+// the ballot.
 func (p *Peer) onVoteWhileLooking(c *contact, m Message) {
 	if !m.Flags.has(FlagVoter) || !p.mayVote() {
 		c.ballot = ballot{known: true}
@@ -189,8 +191,9 @@ func (p *Peer) onRoleWhileLooking(c *contact, m Message) {
 		c.ballot = ballot{known: true, voted: true, vote: m.Vote}
 	}
 	if m.State != Leading {
-		if m.State == Following && p.contactIndex(m.Vote.Leader) < 0 && p.ensureContact(m.Vote.Leader) >= 0 {
-			p.notify(m.Vote.Leader, FlagAsk) // the leader is not in any configuration that this server knows
+		unknownLeader := m.State == Following && p.contactIndex(m.Vote.Leader) < 0
+		if unknownLeader && p.ensureContact(m.Vote.Leader) >= 0 {
+			p.notify(m.Vote.Leader, FlagAsk) // this server has missed the reconfiguration that added the leader
 		}
 		return
 	}
@@ -215,29 +218,36 @@ func (p *Peer) tally() {
 		return
 	}
 
-	waiting := false
-	for i := range p.others {
-		if c := &p.others[i]; !c.ballot.known && !c.unreachable && p.isVoterAt(i) {
-			waiting = true
-		}
-	}
 	elected := p.isQuorum(func(at int) bool {
 		return at == self || (p.others[at].ballot.voted && p.others[at].ballot.vote == p.election.vote)
 	})
-	switch {
-	case !elected:
+	if !elected {
 		p.election.finalizeAt = 0
 		return
-	case p.election.finalizeAt == 0:
+	}
+	if p.election.finalizeAt == 0 {
 		p.election.finalizeAt = p.now + uint64(p.cfg.FinalizeTicks)
 	}
 
-	if !p.maySupport(p.election.vote) || (waiting && p.now < p.election.finalizeAt) {
+	if !p.maySupport(p.election.vote) {
+		return // a server that has just started waits for all voters; see start.go
+	}
+	if p.awaitsBallot() && p.now < p.election.finalizeAt {
 		return
 	}
 	if p.election.vote.Leader == p.cfg.ID {
 		p.lead()
 	} else {
-		p.follow(p.election.vote.Leader, false)
+		p.follow(p.election.vote.Leader, sessionJoin)
 	}
+}
+
+// awaitsBallot reports whether a reachable voter has not answered in this round, and might still bring a better vote.
+func (p *Peer) awaitsBallot() bool {
+	for i := range p.others {
+		if c := &p.others[i]; !c.ballot.known && !c.unreachable && p.isVoterAt(i) {
+			return true
+		}
+	}
+	return false
 }

@@ -8,7 +8,7 @@ package zab
 //  4. On NEWLEADER it makes that history durable, then stores the current epoch, and then sends ACK.
 //  5. On UPTODATE it begins to deliver committed entries.
 //
-// If a message is missing, resync starts again at step 1.
+// If a message is missing, resync starts again at step 1. follower_write.go has the order of writes and ACKs.
 //
 // Positions, such as durablePos, count the entries of the history. The window is the part of the history in memory.
 
@@ -25,9 +25,20 @@ const (
 	followerActive                         // UPTODATE seen
 )
 
-// following is a follower's session.
+// sessionPurpose says why a server opens a session with a leader.
+type sessionPurpose uint8
+
+const (
+	sessionJoin sessionPurpose = iota
+	// sessionProbe is for a leader whose epoch is below this server's current epoch. The session writes nothing. It
+	// only finds out whether a quorum of others confirms the leader, and where the two histories diverge.
+	sessionProbe
+)
+
+// following is a follower's session with its leader. It has nothing to do with clients' sessions.
 type following struct {
-	session    uint64
+	session    uint64 // a random nonce, never 0, that all messages of the session carry
+	purpose    sessionPurpose
 	phase      followerPhase
 	epoch      uint32
 	heardAt    uint64 // tick of the last message from the leader
@@ -41,32 +52,29 @@ type following struct {
 	leaderDurable    uint64    // position up to which the leader's disk has the history
 	commitAfterWrite uint64    // position that will be committed once the outstanding write is durable
 	deferredMessages []Message // the leader's messages that arrived while the accepted epoch was being written
-
-	// probe means that the leader's epoch is below this server's current one. The session only finds out whether a
-	// quorum of others confirms the leader, and where the two histories diverge.
-	probe bool
 }
 
 // follow joins a leader. No write is outstanding.
-func (p *Peer) follow(leader ServerID, probe bool) {
+func (p *Peer) follow(leader ServerID, purpose sessionPurpose) {
 	p.state = Following
 	p.leader = leader
 	p.established = false
-	p.following = following{progressAt: p.now, heardAt: p.now, probe: probe}
+	p.following = following{progressAt: p.now, heardAt: p.now, purpose: purpose}
 	p.openSession()
 }
 
 // openSession begins the handshake with p.leader under a fresh nonce.
 func (p *Peer) openSession() {
 	p.following = following{
-		session: p.cfg.Rand.Uint64() | 1, phase: followerDiscovery, heardAt: p.now, progressAt: p.following.progressAt, probe: p.following.probe,
+		session: p.cfg.Rand.Uint64() | 1, phase: followerDiscovery, heardAt: p.now, progressAt: p.following.progressAt, purpose: p.following.purpose,
 	}
 	p.sendFollowerInfo()
 }
 
 func (p *Peer) sendFollowerInfo() {
 	m := Message{Type: MsgFollowerInfo, To: p.leader, Session: p.following.session, Round: p.election.round}
-	if !p.following.probe { // without FlagVoter, the leader has a quorum confirm its leadership before it responds
+	// A probe omits FlagVoter, so that the leader has a quorum confirm its leadership before it responds.
+	if p.following.purpose == sessionJoin {
 		m.Epoch = max(p.epochs.Accepted, p.startup.claimedEpoch)
 		if p.mayVote() {
 			m.Flags = FlagVoter
@@ -84,7 +92,7 @@ func (p *Peer) resync() {
 	if p.following.phase == followerActive {
 		progress = p.now
 	}
-	p.following = following{progressAt: progress, heardAt: p.now, probe: p.following.probe}
+	p.following = following{progressAt: progress, heardAt: p.now, purpose: p.following.purpose}
 	p.deferUntilWritten(afterWriteJoin)
 }
 
@@ -97,7 +105,8 @@ func (p *Peer) tickFollowing() {
 
 	if p.following.phase == followerActive {
 		// Just after the caller has skipped ticks, the leader's ping is probably in flight.
-		if min(silent, p.now-p.lastSkippedTick) > uint64(p.cfg.PingTicks) && silent%uint64(p.cfg.ResendTicks) == 0 {
+		pingOverdue := min(silent, p.now-p.lastSkippedTick) > uint64(p.cfg.PingTicks)
+		if pingOverdue && silent%uint64(p.cfg.ResendTicks) == 0 {
 			p.pong(0) // a leader that has lost the session answers with RESET
 		}
 		return
@@ -144,10 +153,11 @@ func (p *Peer) stepFromLeader(m Message) {
 	}
 
 	p.following.heardAt = p.now
-	if m.Type != MsgLeaderInfo && m.Type != MsgReset && m.Epoch != p.following.epoch {
+	needsEpoch := m.Type != MsgLeaderInfo && m.Type != MsgReset
+	if needsEpoch && m.Epoch != p.following.epoch {
 		return
 	}
-	if p.following.phase == followerAccepting && m.Type != MsgReset && m.Type != MsgLeaderInfo {
+	if needsEpoch && p.following.phase == followerAccepting {
 		// The caller has sent ACKEPOCH, but has not yet called Persisted. Keep the leader's response until it does.
 		if len(p.following.deferredMessages) < deferredMessagesMax {
 			p.following.deferredMessages = append(p.following.deferredMessages, m)
@@ -177,12 +187,13 @@ func (p *Peer) stepFromLeader(m Message) {
 	}
 }
 
+// onLeaderInfo accepts the leader's epoch. If the epoch is new, ACKEPOCH leaves only once the epoch is durable.
 func (p *Peer) onLeaderInfo(m Message) {
 	if p.following.phase != followerDiscovery {
 		return
 	}
 	stale := m.Epoch < p.epochs.Accepted
-	if p.following.probe {
+	if p.following.purpose == sessionProbe {
 		stale = m.Epoch >= p.epochs.Current // another leadership than the one that was probed
 	}
 
@@ -193,7 +204,7 @@ func (p *Peer) onLeaderInfo(m Message) {
 	p.following.epoch = m.Epoch
 	p.following.progressAt = p.now
 	p.following.resendAt = p.now + uint64(p.cfg.ResendTicks)
-	if m.Epoch == p.epochs.Accepted || p.following.probe {
+	if m.Epoch == p.epochs.Accepted || p.following.purpose == sessionProbe {
 		p.following.phase = followerSync
 		p.send(p.ackEpoch())
 		return
@@ -209,7 +220,7 @@ func (p *Peer) onLeaderInfo(m Message) {
 // ackEpoch builds an ACKEPOCH, which describes the durable log. No entry is being written, so that is the whole window.
 func (p *Peer) ackEpoch() Message {
 	var flags Flags
-	if p.acceptedFrom == p.leader && !p.following.probe {
+	if p.acceptedFrom == p.leader && p.following.purpose == sessionJoin {
 		flags = FlagPromise
 	}
 	return Message{
@@ -232,7 +243,8 @@ func (p *Peer) onSync(m Message) {
 		p.becomeLooking()
 		return
 	}
-	if p.following.probe || (m.Type != MsgDiff && m.Zxid < committed) {
+	removesCommitted := m.Type != MsgDiff && m.Zxid < committed
+	if removesCommitted || p.following.purpose == sessionProbe {
 		p.failDiverged(&m)
 		return
 	}
@@ -271,6 +283,7 @@ func (p *Peer) onSync(m Message) {
 	p.following.progressAt = p.now
 }
 
+// onProposal appends the new entries of m to the window. The next Ready writes them.
 func (p *Peer) onProposal(m Message) {
 	if p.following.phase < followerHistory || m.Prev > p.window.lastZxid() {
 		p.resync() // an earlier message was lost
@@ -310,7 +323,9 @@ func (p *Peer) onNewLeader(m Message) {
 		p.resync()
 		return
 	}
-	p.following.phase, p.following.newLeaderPos, p.following.progressAt = followerNewLeader, p.window.end(), p.now
+	p.following.phase = followerNewLeader
+	p.following.newLeaderPos = p.window.end()
+	p.following.progressAt = p.now
 }
 
 func (p *Peer) onUpToDate(m Message) {
@@ -325,9 +340,11 @@ func (p *Peer) onUpToDate(m Message) {
 	p.activate()
 }
 
+// activate completes the synchronization. From now on the follower delivers committed entries.
 func (p *Peer) activate() {
 	p.startup = startup{}
-	p.following.phase, p.established = followerActive, true
+	p.following.phase = followerActive
+	p.established = true
 	p.onCommit(p.following.commit)
 }
 
@@ -345,94 +362,30 @@ func (p *Peer) commitTo(pos uint64) {
 	}
 }
 
-// commitsWith returns the position that is committed once this follower's log is durable up to pos. That covers the
-// entries on both its own disk and the leader's, if the two servers form a quorum. Otherwise it returns 0.
-func (p *Peer) commitsWith(pos uint64) uint64 {
-	if p.following.phase != followerActive || p.pendingConfigPos != 0 || !p.epochs.VoterMark {
-		return 0
-	}
-	leader := p.contactIndex(p.leader)
-	if !p.isQuorum(func(at int) bool { return at == self || at == leader }) {
-		return 0
-	}
-	return min(pos, p.following.leaderDurable)
-}
-
+// onPing responds to a ping. The ping says how far the leader has come in this session, which reveals lost messages.
 func (p *Peer) onPing(m Message) {
-	sent := m.Flags.has(FlagNewLeader)
-	seen := p.following.phase >= followerNewLeader
-	switch {
-	case sent != seen, sent && m.Zxid > p.window.lastZxid():
-		// Something was lost, or the leader has begun this session again because a copy of its first message came late.
+	newLeaderSent := m.Flags.has(FlagNewLeader)
+	newLeaderSeen := p.following.phase >= followerNewLeader
+	lacksEntries := newLeaderSent && m.Zxid > p.window.lastZxid()
+	if newLeaderSent != newLeaderSeen || lacksEntries {
+		// A message was lost, or a late duplicate of FOLLOWERINFO has made the leader begin this session again.
 		p.resync()
 		return
-	case m.Flags.has(FlagEstablished):
-		p.onUpToDate(m)
+	}
+	if m.Flags.has(FlagEstablished) {
+		p.onUpToDate(m) // in case UPTODATE was lost
 	}
 	p.onCommit(m.Commit)
 	p.pong(m.Round)
 }
 
+// pong responds to the ping of a round. After NEWLEADER is acknowledged it also repeats the last ACK, in case that was
+// lost.
 func (p *Peer) pong(round uint64) {
 	m := Message{Type: MsgPong, To: p.leader, Session: p.following.session, Epoch: p.following.epoch, Round: round}
 	if p.following.newLeaderAcked && p.epochs.Current == p.following.epoch && p.epochs.VoterMark {
-		m.Flags, m.Zxid = FlagSynced, p.window.zxid(p.durablePos)
+		m.Flags = FlagSynced
+		m.Zxid = p.window.zxid(p.durablePos)
 	}
 	p.send(m)
-}
-
-// followerPersisted continues the session after a write has become durable.
-func (p *Peer) followerPersisted(k WriteKind) {
-	p.following.progressAt = p.now // writing a long history must not count as a timeout
-	switch {
-	case k == WriteAcceptedEpoch && p.following.phase == followerAccepting:
-		p.following.phase = followerSync
-		held := p.following.deferredMessages
-		session := p.following.session
-		p.following.deferredMessages = nil
-		for _, m := range held {
-			if p.state == Following && p.following.session == session {
-				p.stepFromLeader(m)
-			}
-		}
-	case k == WriteEntries:
-		p.commitTo(p.following.commitAfterWrite)
-	case p.following.upToDate && k == WriteCurrentEpoch:
-		p.following.upToDate = false
-		p.activate()
-	}
-}
-
-// issueFollowerWrite issues the next write: history up to NEWLEADER, then the current epoch, then the rest. No entry is
-// acknowledged before the current epoch is durable.
-func (p *Peer) issueFollowerWrite() {
-	ack := Message{Type: MsgAck, To: p.leader, Session: p.following.session, Epoch: p.following.epoch}
-	if p.following.phase == followerNewLeader && !p.following.newLeaderAcked {
-		if p.durablePos < p.following.newLeaderPos {
-			p.issueEntries(p.following.newLeaderPos)
-			return
-		}
-		p.following.newLeaderAcked = true
-		ack.Zxid = p.window.zxid(p.following.newLeaderPos)
-		if p.epochs.Current != p.following.epoch || !p.epochs.VoterMark {
-			p.issueWrite(Write{Kind: WriteCurrentEpoch, Epochs: Epochs{Accepted: p.following.epoch, Current: p.following.epoch, VoterMark: true}}, ack)
-			return
-		}
-		p.send(ack)
-	}
-
-	if p.issuedPos == p.window.end() {
-		return
-	}
-	if !p.following.newLeaderAcked {
-		p.issueEntries(p.window.end())
-		return
-	}
-
-	to := p.window.batchEnd(p.issuedPos, p.window.end(), p.cfg.BatchEntriesMax, p.cfg.BatchBytesMax)
-	ack.Zxid = p.window.zxid(to)
-	if p.following.commitAfterWrite = p.commitsWith(to); p.following.commitAfterWrite > p.committedPos {
-		ack.Commit = p.window.zxid(p.following.commitAfterWrite)
-	}
-	p.issueEntries(to, ack)
 }

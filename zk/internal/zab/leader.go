@@ -9,7 +9,8 @@ import "math"
 //     has a more recent history, the leader steps down.
 //  3. It sends each learner the history and NEWLEADER (sync.go), and collects the ACKs (countSynced).
 //
-// The leader is then established. A learner that comes later takes the same steps alone.
+// The leader is then established. A learner that comes later takes the same steps alone. A learner is named by its
+// index in Peer.others (i, at), which is also its index in leading.learners.
 
 // epochMax is the last epoch there is: zxids are signed.
 const epochMax = math.MaxInt32
@@ -24,62 +25,6 @@ const (
 	leaderSyncing                        // collects ACK of NEWLEADER of a quorum, its own being currentEpoch
 	leaderEstablished                    // broadcasts
 )
-
-// learnerPhase is how far a leader has come with a learner.
-type learnerPhase uint8
-
-const (
-	learnerGone           learnerPhase = iota // no session
-	learnerWaiting                            // FOLLOWERINFO seen
-	learnerInvited                            // LEADERINFO sent
-	learnerEpochAcked                         // ACKEPOCH seen
-	learnerAwaitsLog                          // waits for the caller's reading of the log
-	learnerAwaitsSnapshot                     // waits for the caller's snapshot
-	learnerSyncing                            // NEWLEADER sent
-	learnerSynced                             // NEWLEADER acknowledged: its acknowledgements count
-)
-
-// learner is a leader's view of one session.
-type learner struct {
-	session        uint64
-	phase          learnerPhase
-	voter          bool   // false for a server whose disk was wiped, until it is synchronized (R3)
-	promised       bool   // it has accepted the epoch from this very leader, so its ACKEPOCH counts
-	acceptedEpoch  uint32 // as reported in its FOLLOWERINFO
-	logBase        Zxid   // start of its log
-	epochTails     []Zxid // last zxid of each epoch of its log
-	truncateAfter  Zxid   // learnerAwaitsSnapshot: what MsgSnap removes first
-	confirmRound   uint64 // for a non-voter, the ping round that a quorum must answer first; 0: not asked yet
-	heardAt        uint64 // the tick of its last message
-	pongRound      uint64 // greatest round that it answered
-	sentPos        uint64 // position up to which history was sent
-	ackedPos       uint64 // position up to which it is durable there, once synced
-	newLeaderPos   uint64 // position of its NEWLEADER
-	knownCommitPos uint64 // position of the last commit that it was told of, or told us of
-	infersCommits  bool   // its last ACK shows that it infers commits itself, so it needs no COMMIT
-
-	// bytesSent counts the data sent, and bytesAcked the part known to be durable at the learner. bytesAcked advances
-	// to markBytes when the learner acknowledges position mark.
-	bytesSent, bytesAcked, markBytes int
-	mark                             uint64
-}
-
-// lagFactor bounds a learner's unacknowledged data, as a multiple of InFlightBytesMax. A learner with a stalled disk
-// holds that data in memory, while the others keep committing.
-const lagFactor = 16
-
-// noteAck counts what has become durable at the learner.
-func (l *learner) noteAck(pos uint64) {
-	l.ackedPos = pos
-	if pos >= l.mark {
-		l.bytesAcked = l.markBytes
-		l.mark = l.sentPos
-		l.markBytes = l.bytesSent
-	}
-	if pos >= l.sentPos {
-		l.bytesAcked = l.bytesSent
-	}
-}
 
 // leading is the state of one leadership.
 type leading struct {
@@ -99,13 +44,6 @@ type leading struct {
 	pendingBarriers []pendingBarrier
 }
 
-// pendingBarrier is a call of Barrier that waits until a quorum has answered the ping of its round.
-type pendingBarrier struct {
-	token uint64
-	round uint64
-	zxid  Zxid
-}
-
 func (l *leading) reset() {
 	clear(l.learners)
 	*l = leading{learners: l.learners, lastContact: l.lastContact[:0], pendingBarriers: l.pendingBarriers[:0]}
@@ -117,10 +55,14 @@ func (p *Peer) lead() {
 	p.state = Leading
 	p.leader = p.cfg.ID
 	p.established = false
-	p.leading.vote, p.leading.inheritedPos, p.leading.progressAt = p.election.vote, p.window.end(), p.now
+	p.leading.vote = p.election.vote
+	p.leading.inheritedPos = p.window.end()
+	p.leading.progressAt = p.now
 	p.leading.nextPing = p.now + uint64(p.cfg.PingTicks)
+
+	// Replay the requests of followers that finished the election before this server did.
 	for i := range p.others {
-		if c := &p.others[i]; c.earlyFollowerInfo.Type != 0 {
+		if c := &p.others[i]; c.earlyFollowerInfo.Type != msgNone {
 			m := c.earlyFollowerInfo
 			c.earlyFollowerInfo = Message{}
 			p.stepFollowerInfo(c, i, m)
@@ -132,22 +74,28 @@ func (p *Peer) lead() {
 	p.chooseEpoch()
 }
 
+// onFollowerInfoWhileLooking keeps an early FOLLOWERINFO for lead. Its sender has elected this server, so the message
+// also counts as a vote.
+func (p *Peer) onFollowerInfoWhileLooking(c *contact, m Message) {
+	c.earlyFollowerInfo = m
+	if p.afterWrite != afterWriteNothing {
+		return
+	}
+	mayLead := p.election.firstVote.Leader != 0
+	if mayLead && m.Round == p.election.round && m.Flags.has(FlagVoter) {
+		c.ballot = ballot{known: true, voted: true, vote: p.election.firstVote}
+		p.tally()
+	}
+	if p.state == Looking {
+		p.notify(m.From, 0)
+	}
+}
+
 // stepFollowerInfo handles a learner's request for a session.
 func (p *Peer) stepFollowerInfo(c *contact, i int, m Message) {
 	switch {
 	case p.state == Looking:
-		// The sender has elected this server, which may be about to find out.
-		c.earlyFollowerInfo = m
-		if p.afterWrite != afterWriteNothing {
-			return
-		}
-		if m.Round == p.election.round && m.Flags.has(FlagVoter) && p.election.firstVote.Leader != 0 {
-			c.ballot = ballot{known: true, voted: true, vote: p.election.firstVote}
-			p.tally()
-		}
-		if p.state == Looking {
-			p.notify(m.From, 0)
-		}
+		p.onFollowerInfoWhileLooking(c, m)
 		return
 	case p.state != Leading:
 		p.notify(m.From, 0)
@@ -155,7 +103,7 @@ func (p *Peer) stepFollowerInfo(c *contact, i int, m Message) {
 	}
 
 	l := &p.leading.learners[i]
-	if l.phase != learnerGone && l.session == m.Session {
+	if l.phase != learnerGone && l.session == m.Session { // the learner has repeated its request
 		l.heardAt = p.now
 		if l.phase == learnerInvited {
 			p.sendLeaderInfo(i)
@@ -178,29 +126,29 @@ func (p *Peer) stepFollowerInfo(c *contact, i int, m Message) {
 	}
 }
 
-// chooseEpoch ends discovery once a quorum has said which epochs it accepted.
+// chooseEpoch waits until a quorum has reported its accepted epochs, and then stores an epoch above all of them.
 func (p *Peer) chooseEpoch() {
 	if p.leading.phase != leaderDiscovery {
 		return
 	}
-	e := max(p.epochs.Accepted, p.election.epochSeen, p.startup.claimedEpoch)
+	highest := max(p.epochs.Accepted, p.election.epochSeen, p.startup.claimedEpoch)
 	for i := range p.leading.learners {
 		if l := &p.leading.learners[i]; l.phase == learnerWaiting {
-			e = max(e, l.acceptedEpoch)
+			highest = max(highest, l.acceptedEpoch)
 		}
 	}
 
 	joined := p.isQuorum(func(at int) bool {
 		return at == self || (p.leading.learners[at].phase == learnerWaiting && p.leading.learners[at].voter)
 	})
-	if !joined || e >= epochMax {
+	if !joined || highest >= epochMax {
 		return
 	}
 	p.leading.phase = leaderAccepting
-	p.leading.epoch = e + 1
+	p.leading.epoch = highest + 1
 	p.leading.progressAt = p.now
 	p.acceptedFrom = p.cfg.ID
-	p.issueWrite(Write{Kind: WriteAcceptedEpoch, Epochs: Epochs{Accepted: e + 1, Current: p.epochs.Current, VoterMark: true}})
+	p.issueWrite(Write{Kind: WriteAcceptedEpoch, Epochs: Epochs{Accepted: highest + 1, Current: p.epochs.Current, VoterMark: true}})
 }
 
 // invite sends LEADERINFO to a waiting learner; the new epoch must be durable here. A learner without a vote may have
@@ -220,6 +168,7 @@ func (p *Peer) sendLeaderInfo(i int) {
 	p.send(Message{Type: MsgLeaderInfo, To: p.others[i].id, Session: p.leading.learners[i].session, Epoch: p.leading.epoch})
 }
 
+// leaderPersisted continues the leadership after a write has become durable.
 func (p *Peer) leaderPersisted(k WriteKind) {
 	switch {
 	case k == WriteAcceptedEpoch && p.leading.phase == leaderAccepting:
@@ -275,6 +224,7 @@ func (p *Peer) stepFromLearner(i int, m Message) {
 	}
 }
 
+// onAckEpoch records a learner's promise and the description of its log.
 func (p *Peer) onAckEpoch(i int, m Message) {
 	l := &p.leading.learners[i]
 	if l.phase != learnerInvited {
@@ -299,7 +249,8 @@ func (p *Peer) onAckEpoch(i int, m Message) {
 	}
 }
 
-// countPromises ends discovery for good once a quorum has promised the epoch: this server's history is now the epoch's.
+// countPromises begins the synchronization once a quorum has promised the epoch. This server's history is then the
+// initial history of the epoch.
 func (p *Peer) countPromises() {
 	promised := p.isQuorum(func(at int) bool {
 		return at == self || (p.leading.learners[at].phase == learnerEpochAcked && p.leading.learners[at].promised)
@@ -370,50 +321,4 @@ func (p *Peer) onNotificationAsLeader(i int, m Message) {
 	default:
 		p.notify(m.From, 0)
 	}
-}
-
-func (p *Peer) tickLeading() {
-	established := p.leading.phase == leaderEstablished
-	for i := range p.leading.learners {
-		l := &p.leading.learners[i]
-		limit := p.cfg.InitLimitTicks
-		if l.phase == learnerSynced && established {
-			limit = p.cfg.SyncLimitTicks
-			p.leading.lastContact[i] = max(p.leading.lastContact[i], l.heardAt)
-		}
-		if l.ackedPos < p.committedPos {
-			l.infersCommits = false // a learner with a stalled disk must learn that the others commit
-		}
-		if l.phase != learnerGone && p.now-l.heardAt > uint64(limit) {
-			l.phase = learnerGone
-		}
-	}
-
-	switch {
-	case !established && p.now-p.leading.progressAt > uint64(p.cfg.InitLimitTicks),
-		// Discovery copies no data, so it gets less time. The voters may have joined another leader without notice.
-		p.leading.phase == leaderDiscovery && p.now-p.leading.progressAt > uint64(p.cfg.FinalizeTicks+p.cfg.SyncLimitTicks),
-		established && (p.now-p.quorumContact(false) > uint64(p.cfg.SyncLimitTicks) || p.quorumDisconnected()),
-		p.leading.steppingDown && p.deliveredPos == p.window.end():
-		p.becomeLooking()
-		return
-	case established && p.committedPos > p.durablePos && p.window.bytes >= p.cfg.WindowBytesMax+lagFactor*p.cfg.InFlightBytesMax:
-		p.standAside() // unwritten entries are filling the leader's memory
-		return
-	}
-
-	if p.now >= p.leading.nextPing {
-		p.ping()
-	}
-}
-
-// quorumContact returns the latest tick by which a quorum was heard from. If connected is set, every server whose
-// connection is still open counts as heard now.
-func (p *Peer) quorumContact(connected bool) uint64 {
-	return p.quorumValue(func(at int) uint64 {
-		if at == self || (connected && !p.others[at].unreachable) {
-			return p.now
-		}
-		return p.leading.lastContact[at]
-	})
 }

@@ -10,8 +10,10 @@ import (
 //  1. ProposeMembership appends the new configuration, which is pending and blocks other proposals.
 //  2. Quorums of both configurations commit it, and updateQuorums drops the old one.
 //  3. The caller proposes one more entry (Unproven), which proves the commit to later leaders.
+//
 // Peer.electorates holds the quorum rules of the active configuration, and then those of a pending one. A server is
-// named by its index in Peer.others (at), or by self. "Configurations" in doc.go has the full argument.
+// named by its index in Peer.others (at), or by self. Positions count the entries of the history, and the window is the
+// part of the history in memory. "Configurations" in doc.go has the full argument.
 
 // Errors of ProposeMembership.
 var (
@@ -40,25 +42,6 @@ func (p *Peer) Memberships() Memberships {
 		ms.Pending = p.electorates[1].membership
 	}
 	return ms
-}
-
-// ensureContact returns a server's index in p.others, and adds the server if it is new. It returns -1 for an invalid
-// id, for this server, and for a new server once contactsMax is reached.
-func (p *Peer) ensureContact(id ServerID) int {
-	if id == p.cfg.ID || id <= 0 {
-		return -1
-	}
-	if i := p.contactIndex(id); i >= 0 || len(p.others) >= contactsMax {
-		return i
-	}
-	return p.newContact(id)
-}
-
-func (p *Peer) newContact(id ServerID) int {
-	p.others = append(p.others, contact{id: id})
-	p.leading.learners = append(p.leading.learners, learner{})
-	p.leading.lastContact = append(p.leading.lastContact, 0)
-	return len(p.others) - 1
 }
 
 func (p *Peer) electorateOf(m *Membership) *electorate {
@@ -103,27 +86,32 @@ func (p *Peer) noteConfigs(pos uint64, es []Entry) {
 // truncateAfter removes all entries after pos.
 func (p *Peer) truncateAfter(pos uint64) {
 	p.window.truncateAfter(pos)
+	if len(p.configs) <= 1 {
+		return
+	}
 	n := len(p.configs)
 	for n > 1 && p.configs[n-1].pos > pos {
 		n--
 	}
-	if n < len(p.configs) || len(p.configs) > 1 {
-		p.configs = p.configs[:n]
-		p.updateQuorums()
-	}
+	p.configs = p.configs[:n]
+	p.updateQuorums() // even if all configurations stay, the entry that proved the last one's commit may be gone
 }
 
 // updateQuorums decides which configurations count. The latest counts alone if it is known to be committed: either this
 // peer was told so, or an entry follows it. Otherwise the previous configuration counts too.
 func (p *Peer) updateQuorums() {
+	// Of the configurations before the window, only the latest matters.
 	for len(p.configs) > 1 && p.configs[1].pos <= p.window.start {
 		p.configs = p.configs[:copy(p.configs, p.configs[1:])]
 	}
+
 	n := len(p.configs)
 	last := p.configs[n-1]
 	p.electorates = p.electorates[:0]
 	p.pendingConfigPos = 0
-	unproven := p.committedPos < last.pos && p.window.end() == last.pos && p.provenConfigVersion != last.electorate.membership.Version
+	isLastEntry := p.window.end() == last.pos
+	toldOfCommit := p.committedPos >= last.pos || p.provenConfigVersion == last.electorate.membership.Version
+	unproven := isLastEntry && !toldOfCommit
 	if n > 1 && unproven {
 		p.electorates = append(p.electorates, p.configs[n-2].electorate)
 		p.pendingConfigPos = last.pos
@@ -229,8 +217,7 @@ func (p *Peer) CheckMembership(m *Membership) error {
 // the new one then accepts one more proposal, delivers it and steps down; see Unproven. The errors are those of
 // CheckMembership and Propose.
 func (p *Peer) ProposeMembership(data []byte) (Zxid, error) {
-	z := MakeZxid(p.leading.epoch, p.leading.counter+1)
-	m := p.cfg.Membership(z, data)
+	m := p.cfg.Membership(p.NextZxid(), data)
 	if m == nil {
 		return 0, fmt.Errorf("%w: the data is none", ErrConfig)
 	}
@@ -238,11 +225,12 @@ func (p *Peer) ProposeMembership(data []byte) (Zxid, error) {
 		return 0, err
 	}
 	z, err := p.Propose(data)
-	if err == nil {
-		p.configs = append(p.configs, configAt{pos: p.window.end(), electorate: p.electorateOf(m)})
-		p.updateQuorums()
+	if err != nil {
+		return 0, err
 	}
-	return z, err
+	p.configs = append(p.configs, configAt{pos: p.window.end(), electorate: p.electorateOf(m)})
+	p.updateQuorums()
+	return z, nil
 }
 
 // Unproven reports whether an established leader's history ends in a committed configuration. The caller should then

@@ -96,10 +96,10 @@ type voter struct {
 type electorate struct {
 	membership   *Membership
 	voters       []voter
-	need         int     // the groups that a quorum needs, or the voters if there are no groups
-	groupWeights []int64 // each group's total weight; nil without groups
-	includesSelf bool    // the peer itself is a voter
-	ranks        []ranked
+	need         int      // the groups that a quorum needs, or the voters if there are no groups
+	groupWeights []int64  // each group's total weight; nil without groups
+	includesSelf bool     // the peer itself is a voter
+	ranks        []ranked // scratch space of quorumValue
 }
 
 // newElectorate returns the electorate of m. index maps a member's id to its value of voter.at.
@@ -166,7 +166,8 @@ type ranked struct {
 	voter *voter
 }
 
-// quorumValue returns the greatest value that a quorum has reached. It is not safe for concurrent use.
+// quorumValue returns the greatest value that a quorum has reached. It sorts the voters by descending value, and takes
+// them in that order until they are a quorum. It is not safe for concurrent use.
 func (e *electorate) quorumValue(value func(at int) uint64) uint64 {
 	r := e.ranks[:0]
 	for i := range e.voters {
@@ -184,15 +185,16 @@ func (e *electorate) quorumValue(value func(at int) uint64) uint64 {
 		return r[e.need-1].value
 	}
 	var weights [VotersMax]int64
-	n := 0
+	groupsWon := 0
 	for _, v := range r {
 		g := v.voter.group
 		before := weights[g]
 		weights[g] += v.voter.weight
-		if 2*before <= e.groupWeights[g] && 2*weights[g] > e.groupWeights[g] {
-			n++
+		completesMajority := 2*before <= e.groupWeights[g] && 2*weights[g] > e.groupWeights[g]
+		if completesMajority {
+			groupsWon++
 		}
-		if n >= e.need {
+		if groupsWon >= e.need {
 			return v.value
 		}
 	}

@@ -52,6 +52,9 @@ const (
 	msgTypeEnd
 )
 
+// msgNone is the type of the zero Message. A field that stores a message has this type while the field is empty.
+const msgNone MessageType = 0
+
 var msgNames = [...]string{
 	MsgNotification: "NOTIFICATION", MsgFollowerInfo: "FOLLOWERINFO", MsgLeaderInfo: "LEADERINFO", MsgAckEpoch: "ACKEPOCH",
 	MsgDiff: "DIFF", MsgTrunc: "TRUNC", MsgSnap: "SNAP", MsgNewLeader: "NEWLEADER", MsgUpToDate: "UPTODATE",
@@ -79,16 +82,16 @@ const (
 	FlagNewLeader                     // MsgNewLeader was sent
 	FlagDurable                       // the sender's disk holds what it sends
 
-	// FlagAside marks the notification of a server that takes no part while its disk is stalled. Older releases refuse
-	// unknown bits, and ignore this one in a notification.
+	// FlagAside marks the notification of a server that takes no part while its disk is stalled. It reuses the bit of
+	// FlagSynced, because older releases refuse unknown bits, but ignore FlagSynced in a notification.
 	FlagAside = FlagSynced
 
 	flagsAll = FlagAsk | FlagVoter | FlagEstablished | FlagPromise | FlagSynced | FlagNewLeader | FlagDurable
 )
 
-// Message is what peers send one another. It may be lost; between two peers messages of one connection keep their
-// order. Session, chosen by the learner, fences everything between a leader and a learner against earlier connections.
-// The slices belong to whoever made the message and are never written to again: the sender aliases its history.
+// Message is what peers send one another. It may be lost, but the messages of one connection keep their order. Session
+// is a nonce that a learner picks whenever it joins a leader; both ignore messages of earlier sessions. Nobody may
+// modify the slices, because they alias the sender's history.
 type Message struct {
 	Type     MessageType
 	State    State

@@ -12,20 +12,9 @@ type afterWriteAction uint8
 
 const (
 	afterWriteNothing afterWriteAction = iota
-	afterWriteElect
-	afterWriteJoin
+	afterWriteElect                    // start an election
+	afterWriteJoin                     // open a new session with the same leader
 )
-
-// contact is what a peer knows of another server.
-type contact struct {
-	id                ServerID
-	unreachable       bool // its connection broke or was refused, and nothing was heard since
-	ballot            ballot
-	earlyNotification Message // a notification that arrived before the local election began; Type 0 if none
-	earlyFollowerInfo Message // a FOLLOWERINFO that arrived before this peer led; Type 0 if none
-	leaderOffer       Message // its last notification, if it leads and this peer has not joined it yet; Type 0 if none
-	report            report
-}
 
 // Peer is one server's part in the protocol. It is a value in memory: it does no I/O and starts nothing. All
 // methods must be called from one goroutine at a time.
@@ -46,25 +35,24 @@ type Peer struct {
 	now             uint64 // ticks since New
 	lastSkippedTick uint64 // the last tick that the caller slept through
 	epochs          Epochs // durable
-	// newcomer is set if the server votes although epochs.VoterMark is not set; see Recovered.
+	// newcomer is set if the server may vote before its first synchronization; see Recovered.Newcomer.
 	newcomer        bool
 	newcomerMinVote Vote // Recovered.NewcomerMinVote: the oldest history that a newcomer may vote for
 	// acceptedFrom is the leader from which this incarnation accepted epochs.Accepted, or 0 if an earlier incarnation
 	// accepted it.
 	acceptedFrom ServerID
 
-	window window
-	// Positions in window. Invariants: deliveredPos <= durablePos <= issuedPos <= window.end(), committedPos <=
-	// window.end().
+	window window // the part of the history that is in memory
+	// These positions count the entries of the history. checkInvariants gives their order.
 	issuedPos    uint64 // up to here, entries were handed to a write
 	durablePos   uint64
 	committedPos uint64 // in state Leading and Following: known to be committed
 	deliveredPos uint64 // handed out in Ready.Committed or covered by a snapshot
 
-	write            Write // the outstanding write
-	writeOutstanding bool  // a write is outstanding
-	writeHandedOut   bool  // Ready has returned it
-	afterSync        []Message
+	write            Write     // the outstanding write
+	writeOutstanding bool      // a write is outstanding
+	writeHandedOut   bool      // Ready has returned it
+	afterSync        []Message // to be sent once the write is durable
 	lastWrite        WriteID
 	disk             diskClock
 	afterWrite       afterWriteAction
@@ -82,10 +70,11 @@ type Peer struct {
 	following following
 	leading   leading
 
-	msgs, msgsSpare                       []Message
-	barriers, barriersSpare               []Barrier
-	snapshotsWanted, snapshotsWantedSpare []SnapshotWanted
-	historyWanted, historyWantedSpare     []HistoryWanted
+	// These outboxes collect the work for the next Ready.
+	msgs            outbox[Message]
+	barriers        outbox[Barrier]
+	snapshotsWanted outbox[SnapshotWanted]
+	historyWanted   outbox[HistoryWanted]
 }
 
 // New returns a looking peer with the state recovered from its disk. Its first Ready asks the others for their votes
@@ -123,7 +112,8 @@ func New(cfg Config, rec Recovered) (*Peer, error) {
 		p.ensureContact(m.ID) // even a former member may know the current ones
 	}
 
-	p.issuedPos, p.durablePos = p.window.end(), p.window.end()
+	p.issuedPos = p.window.end()
+	p.durablePos = p.issuedPos
 	p.committedPos = p.window.pos(rec.Committed)
 	p.deliveredPos = p.window.start
 	p.resetConfigs(rec.Membership)
@@ -180,9 +170,9 @@ func (p *Peer) Unreachable(id ServerID) {
 	}
 	c := &p.others[i]
 	c.unreachable = true
-	c.earlyNotification.Type = 0
-	c.earlyFollowerInfo.Type = 0
-	c.leaderOffer.Type = 0
+	c.earlyNotification.Type = msgNone
+	c.earlyFollowerInfo.Type = msgNone
+	c.leaderOffer.Type = msgNone
 	c.report.leader = 0
 
 	switch {
@@ -287,6 +277,7 @@ func (p *Peer) dropRoleState() {
 	p.leading.reset()
 }
 
+// deferUntilWritten runs an action once no write is outstanding, which may be at once.
 func (p *Peer) deferUntilWritten(then afterWriteAction) {
 	p.afterWrite = then
 	if !p.writeOutstanding {
@@ -314,9 +305,9 @@ func (p *Peer) fail(err error) {
 	p.err = err
 	p.afterWrite = afterWriteNothing
 	p.following = following{}
-	p.msgs = p.msgs[:0]
-	p.snapshotsWanted = p.snapshotsWanted[:0]
-	p.historyWanted = p.historyWanted[:0]
+	p.msgs.discard()
+	p.snapshotsWanted.discard()
+	p.historyWanted.discard()
 }
 
 func (p *Peer) roleEpoch() uint32 {
@@ -332,20 +323,10 @@ func (p *Peer) roleEpoch() uint32 {
 // mayVote reports whether this server has forgotten nothing that it acknowledged, so that its votes and ACKs may count.
 func (p *Peer) mayVote() bool { return p.epochs.VoterMark || p.newcomer }
 
-// contactIndex returns the index of id in p.others, or -1.
-func (p *Peer) contactIndex(id ServerID) int {
-	for i := range p.others {
-		if p.others[i].id == id {
-			return i
-		}
-	}
-	return -1
-}
-
 // send queues a message.
 func (p *Peer) send(m Message) {
 	m.From = p.cfg.ID
-	p.msgs = append(p.msgs, m)
+	p.msgs.add(m)
 }
 
 // checkInvariants asserts the invariants that hold between any two calls.
@@ -358,47 +339,4 @@ func (p *Peer) checkInvariants() {
 		invariant.Check(false, "%s", fmt.Sprintf("positions: start %d delivered %d durable %d issued %d end %d committed %d, epochs %+v",
 			p.window.start, p.deliveredPos, p.durablePos, p.issuedPos, p.window.end(), p.committedPos, p.epochs))
 	}
-}
-
-// MaySkipTicks reports whether the next n ticks would bring nothing but pings: the peer is established, has no work
-// under way, and has heard from its leader, or from a quorum and all its learners, within the last n ticks and one
-// ping. No limit runs out in those ticks. The result holds until the peer's next event.
-func (p *Peer) MaySkipTicks(n int) bool {
-	silence := uint64(n + p.cfg.PingTicks)
-	hasWork := p.writeOutstanding || p.pendingConfigPos != 0 || p.deliveredPos != p.window.end()
-	if !p.established || hasWork || silence+uint64(n) > uint64(p.cfg.SyncLimitTicks) {
-		return false
-	}
-	if p.state == Following {
-		return p.now-p.following.heardAt <= silence
-	}
-	for i := range p.leading.learners {
-		l := &p.leading.learners[i]
-		if l.phase != learnerGone && (l.phase != learnerSynced || p.now-l.heardAt > silence) {
-			return false
-		}
-	}
-	return !p.leading.steppingDown && p.isQuorum(func(at int) bool {
-		return at == self || (p.leading.learners[at].phase == learnerSynced && !p.others[at].unreachable)
-	})
-}
-
-// HasPeers reports whether the peer has ever known of another server. If not, it sends no pings and awaits none, so a
-// true result of MaySkipTicks holds for any number of ticks.
-func (p *Peer) HasPeers() bool { return len(p.others) > 0 }
-
-// SkippedTicks tells the peer of n ticks that the caller has slept through, as MaySkipTicks allowed. They count towards
-// every limit. Call it before the event that ends the sleep. A ping that became due leaves with the next Tick.
-func (p *Peer) SkippedTicks(n int) {
-	if n > 0 {
-		p.now += uint64(n)
-		p.lastSkippedTick = p.now
-	}
-}
-
-// quorumDisconnected reports whether a leader has been without connections to a quorum for two pings. After skipped
-// ticks it counts from the last ping that it would have sent, so that followers have the usual time to connect again.
-func (p *Peer) quorumDisconnected() bool {
-	ping := uint64(p.cfg.PingTicks)
-	return p.now-p.quorumContact(true) > 2*ping && p.now-p.lastSkippedTick > ping
 }

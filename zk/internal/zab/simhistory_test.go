@@ -1,6 +1,7 @@
 package zab
 
 import (
+	"cmp"
 	"slices"
 	"time"
 
@@ -31,7 +32,7 @@ func (c *simCluster) historyWanted(nd *simNode, w HistoryWanted) {
 func (d *simDisk) behind(w *HistoryWanted) (Zxid, []Entry) {
 	all := slices.Concat(d.older, d.log)
 	for _, t := range slices.Backward(w.Tails) {
-		i, found := slices.BinarySearchFunc(all, t, func(e Entry, z Zxid) int { return int(cmpZxid(e.Zxid, z)) })
+		i, found := slices.BinarySearchFunc(all, t, func(e Entry, z Zxid) int { return cmp.Compare(e.Zxid, z) })
 		if found {
 			i++
 		}
@@ -39,7 +40,7 @@ func (d *simDisk) behind(w *HistoryWanted) (Zxid, []Entry) {
 			return all[i-1].Zxid, all[i:]
 		}
 	}
-	i, found := slices.BinarySearchFunc(all, w.Base, func(e Entry, z Zxid) int { return int(cmpZxid(e.Zxid, z)) })
+	i, found := slices.BinarySearchFunc(all, w.Base, func(e Entry, z Zxid) int { return cmp.Compare(e.Zxid, z) })
 	switch {
 	case found:
 		return w.Base, all[i+1:]

@@ -9,7 +9,8 @@ package zab
 //
 // A leader that is not yet established commits nothing. It stands aside if the other voters form a quorum.
 
-// stallPatience bounds, in StallTicks, the extra wait of a server whose disk used to be fast, if the others are slow.
+// stallPatience caps the extra wait of step 3 at this many times StallTicks, plus twice the duration of the previous
+// write. So a server whose disk used to be fast does not wait long, even if the quorum is slow.
 const stallPatience = 3
 
 // diskClock times the durable writes in ticks, so a process that was paused does not blame its disk. See "Disks that
@@ -27,7 +28,11 @@ type diskClock struct {
 type arrival struct{ pos, tick uint64 }
 
 // Writing tells the peer that a long write (a snapshot) is making progress.
-func (p *Peer) Writing() { p.disk.since, p.disk.sample, p.disk.standAsideAt = p.now, arrival{}, 0 }
+func (p *Peer) Writing() {
+	p.disk.since = p.now
+	p.disk.sample = arrival{}
+	p.disk.standAsideAt = 0
+}
 
 // Stalled reports whether a write has made no progress for Config.StallTicks.
 func (p *Peer) Stalled() bool {
@@ -55,7 +60,8 @@ func (p *Peer) tickDisk() {
 	overtaken := p.committedPos >= d.sample.pos && p.committedPos > p.durablePos
 	if d.standAsideAt == 0 && p.established && overtaken {
 		quorumTicks := p.now - d.sample.tick
-		d.standAsideAt = p.now + limit + min(2*quorumTicks, stallPatience*limit+2*d.lastWriteTicks)
+		extraTicksMax := stallPatience*limit + 2*d.lastWriteTicks
+		d.standAsideAt = p.now + limit + min(2*quorumTicks, extraTicksMax)
 	}
 
 	switch {
@@ -64,13 +70,14 @@ func (p *Peer) tickDisk() {
 			p.standAside()
 		}
 	case p.state == Leading:
+		// Allowing for the previous write keeps servers whose disks are all slow from yielding to each other forever.
 		if p.now-d.since >= limit+2*d.lastWriteTicks && p.replaceable() {
 			p.standAside()
 		}
 	}
 }
 
-// replaceable reports whether the other voters that are known to be there are a quorum.
+// replaceable reports whether the other reachable voters form a quorum.
 func (p *Peer) replaceable() bool {
 	return p.isQuorum(func(at int) bool {
 		return at != self && p.others[at].report.voter && !p.others[at].unreachable

@@ -1,9 +1,6 @@
 package zab
 
-import (
-	"fmt"
-	"math"
-)
+import "math"
 
 // A server may start from an older copy of its disk, and cannot tell. Its vote could then elect a leader that lacks
 // committed entries. So until its first synchronization, a voter supports a leader only in one of these cases:
@@ -34,27 +31,6 @@ type startup struct {
 	claimedEpoch uint32 // the lowest accepted epoch that FOLLOWERINFO may report
 }
 
-// DivergedError is the error of a peer whose history conflicts with its leader's. Following the leader would remove
-// entries known to be committed, or lower the peer's epochs. It wraps ErrDiverged.
-type DivergedError struct {
-	Leader ServerID
-	Epoch  uint32 // the leader's
-	// After is a zxid above which no entry of this server is in the leader's history. With a Snapshot, the two
-	// histories may diverge earlier.
-	After Zxid
-	// Committed is how far this server knew its own history to be committed.
-	Committed Zxid
-	// Snapshot is the leader's state if the leader sent SNAP, else nil.
-	Snapshot Snapshot
-}
-
-func (e *DivergedError) Error() string {
-	return fmt.Sprintf("%v: server %d of epoch %d has nothing of this log above %v, committed %v", ErrDiverged, e.Leader, e.Epoch, e.After, e.Committed)
-}
-
-// Unwrap returns ErrDiverged.
-func (e *DivergedError) Unwrap() error { return ErrDiverged }
-
 // noteReport records what a notification says about its sender.
 func (c *contact) noteReport(m *Message) {
 	r := report{heard: true, voter: m.Flags.has(FlagVoter), history: m.Vote, accepted: m.Epoch}
@@ -71,7 +47,7 @@ func (c *contact) noteReport(m *Message) {
 		r = report{} // it has not said what its disk holds
 	}
 	c.report = r
-	c.leaderOffer.Type = 0
+	c.leaderOffer.Type = msgNone
 }
 
 // othersFollow reports whether a quorum without this server says that it follows or is the given leader.
@@ -92,17 +68,8 @@ func (p *Peer) maySupport(v Vote) bool {
 	if v.Leader != p.cfg.ID && p.othersFollow(v.Leader) {
 		return true
 	}
-
-	complete, accepted := true, p.epochs.Accepted
-	for i := range p.others {
-		r := &p.others[i].report
-		if p.isVoterAt(i) {
-			aheadOfLeader := r.voter && r.history.ahead(v)
-			complete = complete && r.heard && !aheadOfLeader
-			accepted = max(accepted, r.accepted)
-		}
-	}
-	if complete {
+	accepted, allAgree := p.reviewReports(v)
+	if allAgree {
 		s.claimedEpoch = accepted
 		return true
 	}
@@ -115,14 +82,36 @@ func (p *Peer) maySupport(v Vote) bool {
 	}
 
 	if s.skipTo == 0 {
-		gap := EpochGapMin + p.cfg.Rand.Uint64N(uint64(p.cfg.EpochGapSpread))
-		s.skipTo = accepted
-		if to := uint64(accepted) + gap; to < epochMax/2 { // the upper half stays for ordinary elections
-			s.skipTo = uint32(to)
-		}
+		s.skipTo = p.skipEpochs(accepted)
 	}
 	s.claimedEpoch = max(s.skipTo, accepted)
 	return true
+}
+
+// reviewReports returns the highest epoch that a voter is known to have accepted. allAgree means that every voter has
+// been heard, and none is ahead of the leader's history v.
+func (p *Peer) reviewReports(v Vote) (accepted uint32, allAgree bool) {
+	accepted = p.epochs.Accepted
+	allAgree = true
+	for i := range p.others {
+		r := &p.others[i].report
+		if p.isVoterAt(i) {
+			aheadOfLeader := r.voter && r.history.ahead(v)
+			allAgree = allAgree && r.heard && !aheadOfLeader
+			accepted = max(accepted, r.accepted)
+		}
+	}
+	return accepted, allAgree
+}
+
+// skipEpochs returns a random epoch far above accepted. It never skips into the upper half of the epochs, which is
+// reserved for ordinary elections.
+func (p *Peer) skipEpochs(accepted uint32) uint32 {
+	gap := EpochGapMin + p.cfg.Rand.Uint64N(uint64(p.cfg.EpochGapSpread))
+	if to := uint64(accepted) + gap; to < epochMax/2 {
+		return uint32(to)
+	}
+	return accepted
 }
 
 // takeOffer follows the leader whose notification is in c.leaderOffer, unless this server has to wait for other voters
@@ -132,45 +121,34 @@ func (p *Peer) takeOffer(c *contact) {
 	v := Vote{Epoch: m.Vote.Epoch, Zxid: m.Vote.Zxid, Leader: m.From}
 	established := m.Flags.has(FlagEstablished)
 	if established {
-		v.Epoch, v.Zxid = m.Epoch, math.MaxInt64 // an established leader has every entry of its epoch
+		v.Epoch = m.Epoch
+		v.Zxid = math.MaxInt64 // an established leader has every entry of its epoch
 	}
-	// Either that leader was deposed and does not know it yet, or this server's history was abandoned.
-	probe := established && m.Epoch < p.epochs.Current
-	if (probe && !p.othersFollow(m.From)) || !p.maySupport(v) {
+
+	purpose := sessionJoin
+	if established && m.Epoch < p.epochs.Current {
+		// Either that leader was deposed and does not know it yet, or this server's history was abandoned.
+		if !p.othersFollow(m.From) {
+			return
+		}
+		purpose = sessionProbe
+	}
+	if !p.maySupport(v) {
 		return
 	}
-	c.leaderOffer.Type = 0
+	c.leaderOffer.Type = msgNone
 	p.election.round = m.Round
 	p.election.vote = m.Vote
-	p.follow(m.From, probe)
+	p.follow(m.From, purpose)
 }
 
 // joinOfferedLeader follows the first leader with a pending offer that this server may now accept.
 func (p *Peer) joinOfferedLeader() {
 	for i := 0; i < len(p.others) && p.state == Looking; i++ {
-		if c := &p.others[i]; c.leaderOffer.Type != 0 {
+		if c := &p.others[i]; c.leaderOffer.Type != msgNone {
 			p.takeOffer(c)
 		}
 	}
-}
-
-// mayIgnoreLaterEpoch reports whether an established leader may go on although the server that sent m has a later
-// current epoch. If the leader was deposed, it loses its quorum by SyncLimitTicks. If it keeps the quorum, the later
-// epoch was abandoned, and that server finds this out by its probe.
-func (p *Peer) mayIgnoreLaterEpoch(m *Message) bool {
-	return p.established && m.Prev.Epoch() > p.leading.epoch && p.isQuorum(func(at int) bool {
-		return at == self || (p.leading.learners[at].phase == learnerSynced && !p.others[at].unreachable)
-	})
-}
-
-// failDiverged fails the peer because the leader's DIFF, TRUNC or SNAP conflicts with its history.
-func (p *Peer) failDiverged(m *Message) {
-	err := &DivergedError{Leader: p.leader, Epoch: p.following.epoch, After: m.Zxid, Committed: p.window.zxid(p.committedPos)}
-	if m.Type == MsgSnap {
-		err.After = m.Prev
-		err.Snapshot = m.Snapshot
-	}
-	p.fail(err)
 }
 
 // Awaited returns the voters that a server which has just started is waiting for, or has given up waiting for, because

@@ -17,31 +17,29 @@ const tailsMax = 128
 // harmless.
 const deferredMessagesMax = 1024
 
-// synchronize brings a learner in learnerEpochAcked to this server's history: by DIFF or TRUNC if the end of their
-// common prefix is in the window, else by SNAP.
+// synchronize begins to send this server's history to learner i, which is in learnerEpochAcked.
 func (p *Peer) synchronize(i int) {
 	l := &p.leading.learners[i]
-	z, ok := p.window.commonPrefixEnd(l.logBase, l.epochTails)
+	common, inWindow := p.window.commonPrefixEnd(l.logBase, l.epochTails)
 	switch {
-	case !ok && p.cfg.LogHistory:
+	case inWindow:
+		p.sendDiff(i, common)
+		p.sendHistory(i, p.window.pos(common))
+	case p.cfg.LogHistory:
 		l.phase = learnerAwaitsLog
-		p.historyWanted = append(p.historyWanted, HistoryWanted{
+		p.historyWanted.add(HistoryWanted{
 			To: p.others[i].id, Session: l.session, Base: l.logBase, Tails: l.epochTails, UpTo: p.window.base,
 		})
-		return
-	case !ok:
+	default:
 		p.wantSnapshot(i)
-		return
 	}
-	p.sendDiff(i, z)
-	p.sendHistory(i, p.window.pos(z))
 }
 
 func (p *Peer) wantSnapshot(i int) {
 	l := &p.leading.learners[i]
 	l.phase = learnerAwaitsSnapshot
 	l.truncateAfter = p.window.base
-	p.snapshotsWanted = append(p.snapshotsWanted, SnapshotWanted{To: p.others[i].id, Session: l.session})
+	p.snapshotsWanted.add(SnapshotWanted{To: p.others[i].id, Session: l.session})
 }
 
 // sendDiff tells a learner to keep its log up to z: by DIFF if the log ends there, else by TRUNC.
@@ -71,6 +69,7 @@ func (p *Peer) HistoryRead(to ServerID, session uint64, from Zxid, entries []Ent
 		return
 	}
 
+	// The entries must lead up to the window without a gap. The window supplies the later ones.
 	base := p.window.base
 	last := from
 	n := 0
@@ -118,7 +117,7 @@ func (p *Peer) SnapshotTaken(to ServerID, session uint64, snap Snapshot) {
 	z := snap.Zxid()
 	invariant.Check(z <= p.window.zxid(p.deliveredPos), "snapshot of %v, but only %v was handed out", z, p.window.zxid(p.deliveredPos))
 	if z < p.window.base { // the window has moved on
-		p.snapshotsWanted = append(p.snapshotsWanted, SnapshotWanted{To: to, Session: session})
+		p.snapshotsWanted.add(SnapshotWanted{To: to, Session: session})
 		return
 	}
 

@@ -1,6 +1,7 @@
 package zab
 
 import (
+	"cmp"
 	"math"
 	"slices"
 )
@@ -47,7 +48,7 @@ func (w *window) pos(z Zxid) uint64 {
 			return w.end() - uint64(back)
 		}
 	}
-	i, found := slices.BinarySearchFunc(w.entries, z, func(e Entry, z Zxid) int { return int(cmpZxid(e.Zxid, z)) })
+	i, found := slices.BinarySearchFunc(w.entries, z, func(e Entry, z Zxid) int { return cmp.Compare(e.Zxid, z) })
 	if found {
 		i++
 	}
@@ -130,8 +131,9 @@ func (w *window) epochTails() []Zxid {
 	return ts
 }
 
-// commonPrefixEnd returns the end of the longest prefix that this history shares with a learner's log, which begins
-// after base and whose last zxid in each epoch are tails. It reports false if that end lies below the window.
+// commonPrefixEnd returns the end of the longest prefix that this history shares with a learner's log, and false if
+// that end lies below the window. The learner's log begins after base, and tails has its last zxid in each epoch.
+// Within an epoch one log is a prefix of the other, so the newest epoch that both have decides.
 func (w *window) commonPrefixEnd(base Zxid, tails []Zxid) (Zxid, bool) {
 	for _, t := range slices.Backward(tails) {
 		mine := w.zxid(w.pos(MakeZxid(t.Epoch(), math.MaxUint32)))
@@ -142,14 +144,4 @@ func (w *window) commonPrefixEnd(base Zxid, tails []Zxid) (Zxid, bool) {
 		return z, z >= w.base
 	}
 	return base, base >= w.base && w.has(base)
-}
-
-func cmpZxid(a, b Zxid) int {
-	switch {
-	case a < b:
-		return -1
-	case a > b:
-		return 1
-	}
-	return 0
 }

@@ -88,11 +88,11 @@ func (p *Peer) Ready() (Ready, bool) {
 	p.issueNextWrite()
 	p.checkInvariants()
 
-	var rd Ready
-	if len(p.msgs) > 0 {
-		rd.Messages = p.msgs
-		clear(p.msgsSpare)
-		p.msgs, p.msgsSpare = p.msgsSpare[:0], p.msgs
+	rd := Ready{
+		Messages:        p.msgs.take(),
+		Barriers:        p.barriers.take(),
+		SnapshotsWanted: p.snapshotsWanted.take(),
+		HistoryWanted:   p.historyWanted.take(),
 	}
 	if p.writeOutstanding && !p.writeHandedOut && p.state != Failed {
 		p.writeHandedOut = true
@@ -102,25 +102,15 @@ func (p *Peer) Ready() (Ready, bool) {
 	if p.established {
 		rd.Committed = p.deliver()
 	}
-	if len(p.barriers) > 0 {
-		rd.Barriers = p.barriers
-		p.barriers, p.barriersSpare = p.barriersSpare[:0], p.barriers
-	}
-	if len(p.snapshotsWanted) > 0 {
-		rd.SnapshotsWanted = p.snapshotsWanted
-		p.snapshotsWanted, p.snapshotsWantedSpare = p.snapshotsWantedSpare[:0], p.snapshotsWanted
-	}
-	if len(p.historyWanted) > 0 {
-		rd.HistoryWanted = p.historyWanted
-		p.historyWanted, p.historyWantedSpare = p.historyWantedSpare[:0], p.historyWanted
-	}
-	if r := (Role{State: p.state, Leader: p.leader, Epoch: p.roleEpoch(), Established: p.established, Err: p.err}); r != p.reportedRole {
-		p.reportedRole = r
-		p.role = r
+	role := Role{State: p.state, Leader: p.leader, Epoch: p.roleEpoch(), Established: p.established, Err: p.err}
+	if role != p.reportedRole {
+		p.reportedRole = role
+		p.role = role
 		rd.Role = &p.role
 	}
 	if p.reconfigured {
-		p.reconfigured, p.members = false, p.Memberships()
+		p.reconfigured = false
+		p.members = p.Memberships()
 		p.reportedMemberships = p.members
 		rd.Memberships = &p.members
 	}
@@ -128,9 +118,8 @@ func (p *Peer) Ready() (Ready, bool) {
 	hasIO := rd.Messages != nil || rd.Persist != nil
 	hasResults := rd.Committed != nil || rd.Barriers != nil
 	hasReads := rd.SnapshotsWanted != nil || rd.HistoryWanted != nil
-	hasWork := hasIO || hasResults || hasReads
-	ok := hasWork || rd.Role != nil || rd.Memberships != nil
-	return rd, ok
+	hasChanges := rd.Role != nil || rd.Memberships != nil
+	return rd, hasIO || hasResults || hasReads || hasChanges
 }
 
 // deliver returns the entries that are committed and durable but not yet delivered, and trims the window.
@@ -148,7 +137,8 @@ func (p *Peer) deliver() []Entry {
 	return es
 }
 
-// trim drops the oldest delivered entries until the window is within its bounds.
+// trim drops the oldest delivered entries from the window. It keeps WindowEntriesIdle of them, or up to
+// WindowEntriesMax while a learner needs them. WindowBytesMax overrides both.
 func (p *Peer) trim() {
 	if n := int(p.deliveredPos - p.window.start); n > p.cfg.WindowEntriesIdle {
 		from := min(p.deliveredPos-uint64(p.cfg.WindowEntriesIdle), p.oldestNeeded())

@@ -1,0 +1,88 @@
+package zab
+
+// This file has a leader's timeouts. Times are in ticks, and positions count the entries of the history. In the quorum
+// functions, at is a server's index in Peer.others, or self.
+
+// tickLeading drops silent learners, checks whether the leadership must end, and pings.
+func (p *Peer) tickLeading() {
+	p.tickLearners()
+	drained := p.leading.steppingDown && p.deliveredPos == p.window.end()
+	switch {
+	case drained || p.leadershipTimedOut():
+		p.becomeLooking()
+	case p.unwrittenFillsMemory():
+		p.standAside()
+	case p.now >= p.leading.nextPing:
+		p.ping()
+	}
+}
+
+// tickLearners records when each synchronized learner was last heard, and ends the sessions of silent learners.
+func (p *Peer) tickLearners() {
+	established := p.leading.phase == leaderEstablished
+	for i := range p.leading.learners {
+		l := &p.leading.learners[i]
+		limit := p.cfg.InitLimitTicks
+		if l.phase == learnerSynced && established {
+			limit = p.cfg.SyncLimitTicks
+			p.leading.lastContact[i] = max(p.leading.lastContact[i], l.heardAt)
+		}
+		if l.ackedPos < p.committedPos {
+			l.infersCommits = false // a learner with a stalled disk must learn that the others commit
+		}
+		if l.phase != learnerGone && p.now-l.heardAt > uint64(limit) {
+			l.phase = learnerGone
+		}
+	}
+}
+
+// leadershipTimedOut reports whether the leader has failed to gather a quorum in time, or has lost its quorum.
+func (p *Peer) leadershipTimedOut() bool {
+	if p.leading.phase == leaderEstablished {
+		return p.quorumSilent() || p.quorumDisconnected()
+	}
+	limit := p.cfg.InitLimitTicks
+	if p.leading.phase == leaderDiscovery {
+		// Discovery copies no data, so it gets less time. The voters may have joined another leader without notice.
+		limit = min(limit, p.cfg.FinalizeTicks+p.cfg.SyncLimitTicks)
+	}
+	return p.now-p.leading.progressAt > uint64(limit)
+}
+
+// unwrittenFillsMemory reports whether the followers have committed so far ahead of the leader's own disk that the
+// leader holds too many entries in memory.
+func (p *Peer) unwrittenFillsMemory() bool {
+	overtaken := p.leading.phase == leaderEstablished && p.committedPos > p.durablePos
+	return overtaken && p.window.bytes >= p.cfg.WindowBytesMax+lagFactor*p.cfg.InFlightBytesMax
+}
+
+// quorumSilent reports whether the leader has not heard from a quorum for SyncLimitTicks.
+func (p *Peer) quorumSilent() bool {
+	heardAt := p.quorumValue(func(at int) uint64 {
+		if at == self {
+			return p.now
+		}
+		return p.leading.lastContact[at]
+	})
+	return p.now-heardAt > uint64(p.cfg.SyncLimitTicks)
+}
+
+// quorumDisconnected reports whether a leader has been without connections to a quorum for two pings. After skipped
+// ticks it counts from the last ping that it would have sent, so that followers have the usual time to connect again.
+func (p *Peer) quorumDisconnected() bool {
+	connectedAt := p.quorumValue(func(at int) uint64 {
+		if at == self || !p.others[at].unreachable {
+			return p.now
+		}
+		return p.leading.lastContact[at]
+	})
+	ping := uint64(p.cfg.PingTicks)
+	return p.now-connectedAt > 2*ping && p.now-p.lastSkippedTick > ping
+}
+
+// hasSyncedQuorum reports whether the leader and its synchronized, reachable learners form a quorum.
+func (p *Peer) hasSyncedQuorum() bool {
+	return p.isQuorum(func(at int) bool {
+		return at == self || (p.leading.learners[at].phase == learnerSynced && !p.others[at].unreachable)
+	})
+}
