@@ -31,7 +31,7 @@ type attempt struct {
 	client *mq.Client
 	out    *backupfile.Writer
 	cfg    *Config
-	number int
+	number int // how many attempts came before
 
 	brokers     []*broker // the brokers that have pinned their logs
 	catalog     *restore.Catalog
@@ -54,15 +54,11 @@ func (a *attempt) run(ctx context.Context) error {
 		return err
 	}
 
-	// Each attempt takes the znodes from another broker. A broker whose ensemble runs in other processes must first
-	// copy the tree, which may take several requests.
-	znodeBroker := a.brokers[a.number%len(a.brokers)]
-	for ready := !znodeBroker.beginResponse.Copies; !ready; {
-		if ready, err = requestJSON[bool](znodeBroker, backupwire.Args{Op: backupwire.Copy}); err != nil {
-			return err
-		}
+	znodeBroker := a.brokers[a.number%len(a.brokers)] // each attempt tries another broker
+	if err := znodeBroker.awaitZnodeCopy(); err != nil {
+		return err
 	}
-	if err := errors.Join(onEachBroker(leaders, func(b *broker) error { _, err := b.request(backupwire.Args{Op: backupwire.Hold}); return err })...); err != nil {
+	if err := errors.Join(onEachBroker(leaders, (*broker).holdAppends)...); err != nil {
 		return err
 	}
 
@@ -122,9 +118,10 @@ func (a *attempt) begin(ctx context.Context) (leaders []*broker, _ error) {
 	}
 	args := backupwire.Args{Op: backupwire.Begin, KeepMillis: max(a.cfg.KeepMax.Milliseconds(), 1), KeepBytes: a.cfg.KeepBytesMax}
 	errs := onEachBroker(all, func(b *broker) (err error) {
-		if err = b.connect(ctx, &cfg); err == nil {
-			b.beginResponse, err = requestJSON[backupwire.Begun](b, args)
+		if err := b.connect(ctx, &cfg); err != nil {
+			return err
 		}
+		b.beginResponse, err = requestJSON[backupwire.Begun](b, args)
 		return err
 	})
 
@@ -138,15 +135,22 @@ func (a *attempt) begin(ctx context.Context) (leaders []*broker, _ error) {
 	if len(a.brokers) == 0 {
 		return nil, cmp.Or(errors.Join(errs...), errors.New("the cluster has no brokers"))
 	}
+	return a.findLeaders(errs)
+}
 
+// findLeaders returns the brokers that any response to Begin names as a leader. Each must have pinned its logs.
+// beginErrs are the errors of Begin, which explain a leader's absence.
+func (a *attempt) findLeaders(beginErrs []error) (leaders []*broker, _ error) {
 	for _, b := range a.brokers {
 		if b.beginResponse.Missing != "" {
 			return nil, fmt.Errorf("%s has no leader that serves it", b.beginResponse.Missing)
 		}
 		for _, id := range b.beginResponse.Leaders {
-			if leader := a.broker(id); leader == nil {
-				return nil, errors.Join(append(errs, fmt.Errorf("broker %d leads partitions, and does not take part", id))...)
-			} else if !slices.Contains(leaders, leader) {
+			leader := a.broker(id)
+			if leader == nil {
+				return nil, errors.Join(append(beginErrs, fmt.Errorf("broker %d leads partitions, and does not take part", id))...)
+			}
+			if !slices.Contains(leaders, leader) {
 				leaders = append(leaders, leader)
 			}
 		}
@@ -196,7 +200,9 @@ func (a *attempt) matchSections() ([]section, error) {
 		for i := range int32(len(t.Replicas)) {
 			state, hasState := t.States[i]
 			part := backupwire.Part{Topic: t.ID, Index: i}
-			if !hasState { // unless its znodes were being deleted while they were read, it has never had a leader
+			if !hasState {
+				// Such a partition has never had a leader, and so has no records. If a broker has its log nevertheless,
+				// the state znode was deleted while the znodes were read.
 				if slices.ContainsFunc(a.brokers, func(b *broker) bool { _, listed := b.logs[part]; return listed }) {
 					return nil, fmt.Errorf("%s-%d is being deleted", name, i)
 				}
@@ -207,8 +213,10 @@ func (a *attempt) matchSections() ([]section, error) {
 			if s.leader == nil || s.leader.logs == nil {
 				return nil, fmt.Errorf("%s-%d has no leader that took part in the cut", name, i)
 			}
-			// A partition that its first leader does not list is newer than the pause of appends, and so empty.
-			if s.log = s.leader.logs[part]; s.log.Problem != "" || s.log.Epoch != state.LeaderEpoch {
+			// A partition that was created during the pause is not listed. The zero Log is right for it: it is empty,
+			// and in leader epoch 0.
+			s.log = s.leader.logs[part]
+			if s.log.Problem != "" || s.log.Epoch != state.LeaderEpoch {
 				return nil, fmt.Errorf("%s-%d: %s", name, i, cmp.Or(s.log.Problem, "its leader has changed"))
 			}
 
@@ -248,6 +256,7 @@ func (a *attempt) copySection(s *section, done int64) (err error) {
 			return err
 		}
 
+		// To save a copy, the writer keeps the connection's buffer, and the connection gets a free one in exchange.
 		free, err := a.out.Take(backupfile.KindBatches, batches)
 		s.leader.conn.SwapBuffer(free)
 		if err != nil {
@@ -264,8 +273,9 @@ func (a *attempt) copySection(s *section, done int64) (err error) {
 
 func requestJSON[T any](b *broker, args backupwire.Args) (value T, err error) {
 	body, err := b.request(args)
-	if err == nil {
-		err = json.Unmarshal(body, &value)
+	if err != nil {
+		return value, err
 	}
+	err = json.Unmarshal(body, &value)
 	return value, err
 }

@@ -106,6 +106,26 @@ func (b *broker) request(args backupwire.Args) ([]byte, error) {
 	}
 }
 
+// awaitZnodeCopy waits until a broker whose ensemble runs in other processes has copied the znodes into its memory.
+// Other brokers need no copy.
+func (b *broker) awaitZnodeCopy() error {
+	if !b.beginResponse.Copies {
+		return nil
+	}
+	for {
+		done, err := requestJSON[bool](b, backupwire.Args{Op: backupwire.Copy}) // the broker delays a response of false
+		if err != nil || done {
+			return err
+		}
+	}
+}
+
+// holdAppends makes the broker pause appends until readLogEnds.
+func (b *broker) holdAppends() error {
+	_, err := b.request(backupwire.Args{Op: backupwire.Hold})
+	return err
+}
+
 // readLogEnds asks for the ends of the logs, which lets appends go on.
 func (b *broker) readLogEnds() error {
 	logs, err := requestJSON[[]backupwire.Log](b, backupwire.Args{Op: backupwire.Cut})

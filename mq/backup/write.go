@@ -61,16 +61,18 @@ func Write(ctx context.Context, client *mq.Client, w io.Writer, cfg Config) (Inf
 	out := backupfile.NewWriter(w)
 	defer out.Abort()
 	info, err := tryCuts(ctx, client, out, &cfg)
-	if err == nil {
-		info.StreamBytes, err = out.Close()
+	if err != nil {
+		return Info{}, fmt.Errorf("backup: %w", err)
 	}
+	info.StreamBytes, err = out.Close()
 	if err != nil {
 		return Info{}, fmt.Errorf("backup: %w", err)
 	}
 	return info, nil
 }
 
-// tryCuts makes attempts until one has written everything.
+// tryCuts makes attempts until one has written everything. Attempts that get no cut are repeated for cfg.Timeout. An
+// attempt that fails after its cut counts as a restart, and resets that timeout and the backoff.
 func tryCuts(ctx context.Context, client *mq.Client, out *backupfile.Writer, cfg *Config) (Info, error) {
 	since := time.Now()
 	failures := 0

@@ -34,6 +34,9 @@ const (
 	// These are a ZooKeeper server's limits, so a reader need not allocate for more.
 	pathBytesMax, aclEntriesMax = 65535, 1024
 
+	// The positions of the fields in a frame's header.
+	kindAt, codecAt, storedAt, lengthAt, checksumAt, chainAt = 0, 1, 2, 6, 10, 14
+
 	codecNone, codecSnappy = 0, 1
 	// expansionMax is more than Snappy can reach: 3 bytes stand for 64 at most.
 	expansionMax = 32
@@ -136,7 +139,8 @@ func EachZnode(payload []byte, fn func(*Znode) error) error {
 	var z Znode
 	for f.Len() > 0 {
 		z = Znode{Path: string(f.bytes(pathBytesMax)), Data: f.bytes(math.MaxInt32), ACL: z.ACL[:0]}
-		for range f.within(0, int64(min(f.Len()/3, aclEntriesMax))) {
+		const aclEntryBytesMin = 3
+		for range f.within(0, int64(min(f.Len()/aclEntryBytesMin, aclEntriesMax))) {
 			z.ACL = append(z.ACL, ACL{f.int32(), string(f.bytes(math.MaxInt32)), string(f.bytes(math.MaxInt32))})
 		}
 		for _, n := range [...]*int64{&z.Czxid, &z.Mzxid, &z.Pzxid, &z.Ctime, &z.Mtime} {
@@ -170,6 +174,7 @@ func (f *fields) within(least, most int64) int64 {
 
 func (f *fields) int32() int32 { return int32(f.within(math.MinInt32, math.MaxInt32)) }
 
+// bytes decodes a byte string. The length -1 stands for nil.
 func (f *fields) bytes(most int64) []byte {
 	if n := f.within(-1, most); n >= 0 {
 		return f.Bytes(n)

@@ -61,11 +61,12 @@ func (r *Reader) Next(buf []byte) (kind Kind, payload []byte, err error) {
 			return 0, nil, Damaged("the header at byte %d: %v", at, err)
 		}
 	case kindEnd:
-		if _, err = r.r.ReadByte(); err == nil {
-			err = Damaged("there are bytes after its end, at byte %d", r.offset)
+		if _, err := r.r.ReadByte(); err != nil {
+			return kind, payload, err // io.EOF, if the stream ends here as it should
 		}
+		return kind, payload, Damaged("there are bytes after its end, at byte %d", r.offset)
 	}
-	return kind, payload, err
+	return kind, payload, nil
 }
 
 // follows reports whether a frame of this kind may come after one of the kind last, which is 0 at the start.
@@ -97,8 +98,7 @@ func (r *Reader) readMagic() error {
 	return nil
 }
 
-// readFrame reads and checks one frame. Its header has the kind at byte 0, the codec at 1, the stored length at 2, the
-// payload's length at 6, the stored bytes' checksum at 10, and the chain at 14.
+// readFrame reads and checks one frame, and returns its payload in buf.
 func (r *Reader) readFrame(buf []byte) (Kind, []byte, error) {
 	at := r.offset
 	head, err := r.append(make([]byte, 0, frameHeader), frameHeader)
@@ -107,44 +107,54 @@ func (r *Reader) readFrame(buf []byte) (Kind, []byte, error) {
 	}
 
 	field := func(at int) uint32 { return binary.BigEndian.Uint32(head[at:]) }
-	if r.chain = crc32.Update(r.chain, castagnoli, head[:14]); r.chain != field(14) {
+	r.chain = crc32.Update(r.chain, castagnoli, head[:chainAt])
+	if r.chain != field(chainAt) {
 		return 0, nil, Damaged("the checksum of the frame's header at byte %d is wrong", at)
 	}
 
-	kind := Kind(head[0])
-	codec := head[1]
-	stored := int64(field(2))
-	length := int64(field(6))
-	into := &buf
+	kind := Kind(head[kindAt])
+	codec := head[codecAt]
+	stored := int64(field(storedAt))
+	length := int64(field(lengthAt))
+	plain := codec == codecNone && stored == length
+	compressed := codec == codecSnappy && stored < length && length <= stored*expansionMax
 	switch {
 	case !kind.follows(r.last):
 		return 0, nil, Damaged("the frame at byte %d is of kind %q, after one of kind %q", at, byte(kind), byte(r.last))
 	case length > kind.bytesMax():
 		return 0, nil, Damaged("the frame at byte %d has %d bytes, and one of kind %q has %d at most", at, length, byte(kind), kind.bytesMax())
-	case codec == codecNone && stored == length:
-	case codec == codecSnappy && stored < length && length <= stored*expansionMax:
-		into = &r.stored
-	default:
+	case !plain && !compressed:
 		return 0, nil, Damaged("the frame at byte %d has codec %d, and %d bytes for %d", at, codec, stored, length)
 	}
 
+	into := &buf
+	if compressed {
+		into = &r.stored
+	}
 	if *into, err = r.append((*into)[:0], int(stored)); err != nil {
 		return 0, nil, err
 	}
-	if crc32.Checksum(*into, castagnoli) != field(10) {
+	if crc32.Checksum(*into, castagnoli) != field(checksumAt) {
 		return 0, nil, Damaged("the checksum of the frame at byte %d is wrong", at)
 	}
-
-	if codec == codecSnappy {
-		n, err := s2.DecodedLen(r.stored)
-		if err == nil && int64(n) == length {
-			buf, err = s2.Decode(grow(buf, n)[:n], r.stored)
-		}
-		if err != nil || int64(n) != length {
-			return 0, nil, Damaged("the frame at byte %d cannot be decompressed", at)
-		}
+	if plain {
+		return kind, buf, nil
 	}
-	return kind, buf, nil
+
+	payload, ok := decompress(buf, r.stored, int(length))
+	if !ok {
+		return 0, nil, Damaged("the frame at byte %d cannot be decompressed", at)
+	}
+	return kind, payload, nil
+}
+
+// decompress decodes a Snappy block into buf. It fails, before it allocates, if the block announces another length.
+func decompress(buf, block []byte, length int) (payload []byte, ok bool) {
+	if n, err := s2.DecodedLen(block); err != nil || n != length {
+		return nil, false
+	}
+	payload, err := s2.Decode(grow(buf, length)[:length], block)
+	return payload, err == nil
 }
 
 // append appends n bytes of the stream. Memory grows with what has arrived.

@@ -34,7 +34,8 @@ type Writer struct {
 	err     error
 }
 
-// frame has the buffers of one frame.
+// frame has the buffers of one frame. It goes round: add takes it from Writer.free, fills it and queues it; seal
+// compresses it on a goroutine of its own; run waits for seal, writes the frame, and returns it to Writer.free.
 type frame struct {
 	head              [frameHeader]byte
 	plain, compressed []byte
@@ -54,22 +55,23 @@ func NewWriter(w io.Writer) *Writer {
 // run writes the queued frames. It ends each header with the chain, a running checksum of all headers so far.
 func (w *Writer) run(to io.Writer) {
 	defer close(w.done)
-	next := append([]byte(Magic), version)
-	chain := crc32.Checksum(next, castagnoli)
+	prefix := append([]byte(Magic), version) // precedes the stored bytes; the first frame's includes the magic
+	chain := crc32.Checksum(prefix, castagnoli)
 	for f := range w.queue {
 		stored := <-f.sealed
-		chain = crc32.Update(chain, castagnoli, f.head[:14])
-		next = binary.BigEndian.AppendUint32(append(next, f.head[:14]...), chain)
+		chain = crc32.Update(chain, castagnoli, f.head[:chainAt])
+		prefix = binary.BigEndian.AppendUint32(append(prefix, f.head[:chainAt]...), chain)
 		if len(stored) <= joinBytes {
-			next, stored = append(next, stored...), nil
-		}
-		if w.err = w.write(to, next); w.err == nil && stored != nil {
-			w.err = w.write(to, stored)
+			prefix = append(prefix, stored...)
+			w.err = w.write(to, prefix)
+		} else {
+			w.err = w.write(to, prefix, stored)
 		}
 		if w.err != nil {
 			return
 		}
-		next = next[:0]
+
+		prefix = prefix[:0]
 		if cap(f.plain) > LargeBytes {
 			f.plain = nil
 			f.compressed = nil
@@ -78,13 +80,18 @@ func (w *Writer) run(to io.Writer) {
 	}
 }
 
-func (w *Writer) write(to io.Writer, b []byte) error {
-	n, err := to.Write(b)
-	w.written += int64(n)
-	if err == nil && n < len(b) {
-		return io.ErrShortWrite
+func (w *Writer) write(to io.Writer, pieces ...[]byte) error {
+	for _, piece := range pieces {
+		n, err := to.Write(piece)
+		w.written += int64(n)
+		if err != nil {
+			return err
+		}
+		if n < len(piece) {
+			return io.ErrShortWrite
+		}
 	}
-	return err
+	return nil
 }
 
 // JSON writes a frame with a Header, or with what describes a partition.
@@ -98,7 +105,8 @@ func JSON[T any](w *Writer, kind Kind, value *T) error {
 
 // Znode adds a znode, whose parent has been added before.
 func (w *Writer) Znode(z *Znode) error {
-	if w.znodes = z.appendTo(w.znodes); len(w.znodes) < znodesBytes {
+	w.znodes = z.appendTo(w.znodes)
+	if len(w.znodes) < znodesBytes {
 		return nil
 	}
 	return w.flushZnodes()
@@ -120,7 +128,10 @@ func (w *Writer) Frame(kind Kind, payload []byte) error {
 
 // Take is Frame without a copy. It keeps payload, up to its capacity, and returns a buffer that it no longer needs.
 func (w *Writer) Take(kind Kind, payload []byte) (free []byte, err error) {
-	err = w.add(kind, len(payload), func(f *frame) { free, f.plain = f.plain[:0], payload })
+	err = w.add(kind, len(payload), func(f *frame) {
+		free = f.plain[:0]
+		f.plain = payload
+	})
 	return free, err
 }
 
@@ -164,10 +175,11 @@ func (f *frame) seal(kind Kind) {
 	if worthTrying && f.compress(payload) {
 		b, codec = f.compressed, codecSnappy
 	}
-	f.head[0], f.head[1] = byte(kind), codec
-	binary.BigEndian.PutUint32(f.head[2:], uint32(len(b)))
-	binary.BigEndian.PutUint32(f.head[6:], uint32(len(payload)))
-	binary.BigEndian.PutUint32(f.head[10:], crc32.Checksum(b, castagnoli))
+	f.head[kindAt] = byte(kind)
+	f.head[codecAt] = codec
+	binary.BigEndian.PutUint32(f.head[storedAt:], uint32(len(b)))
+	binary.BigEndian.PutUint32(f.head[lengthAt:], uint32(len(payload)))
+	binary.BigEndian.PutUint32(f.head[checksumAt:], crc32.Checksum(b, castagnoli))
 	f.sealed <- b
 }
 
@@ -181,11 +193,11 @@ func (f *frame) compress(src []byte) bool {
 // Close completes the stream, and returns its length.
 func (w *Writer) Close() (written int64, err error) {
 	err = w.Frame(kindEnd, nil)
-	w.Abort()
-	if err == nil {
-		err = w.err
+	w.Abort() // the end is queued, so this only waits for the writes
+	if err != nil {
+		return w.written, err
 	}
-	return w.written, err
+	return w.written, w.err
 }
 
 // Abort leaves a stream that readers refuse, unless Close has been called. It waits for the writes under way.

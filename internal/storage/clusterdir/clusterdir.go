@@ -48,7 +48,8 @@ func idOf(name, prefix string) int {
 // process. It lets a repair notice that one of them is gone.
 const MembersFile = "members"
 
-// A node merges the servers of a former cluster into one directory.
+// A node has one ZooKeeper server. When a node takes over the directory of a cluster with several, it merges their
+// files into one new directory.
 const (
 	MergingDir = "uniting" // its name while it is written
 	MergedDir  = "united"  // its name when it is complete

@@ -22,7 +22,8 @@ import (
 type Kind int
 
 const (
-	// Closed is a directory that is not world-writable, or is sticky. So is one that is not on a disk of Unix.
+	// Closed is a directory that is not world-writable, or is sticky. Directories in memory, and on systems other than
+	// Unix, count as Closed too.
 	Closed Kind = iota
 	// Open is a world-writable directory on a volume that keeps owners and modes.
 	Open
@@ -36,9 +37,10 @@ func KindOf(fsys vfs.FS, dir string) Kind {
 	return kind
 }
 
-// examine also returns the owner that the volume shows for this process's files. A file server may map users.
+// examine returns the kind of dir. For an Open directory it also returns self, the owner that the volume shows for this
+// process's files. That may differ from the process's user id, since a file server may map users.
 func examine(fsys vfs.FS, dir string) (_ Kind, self int) {
-	onOS := vfs.Abs(fsys, ".") != "."
+	onOS := vfs.Abs(fsys, ".") != "." // only the operating system's disk has a working directory
 	if dir == "" || !onOS {
 		return Closed, 0
 	}
@@ -51,7 +53,7 @@ func examine(fsys vfs.FS, dir string) (_ Kind, self int) {
 	}
 
 	probed, err := probe(dir)
-	if err != nil { // the disk may be full, so assume the kind that is checked
+	if err != nil { // the disk may be full; Open is the safe guess, since Check skips the other kinds
 		return Open, os.Geteuid()
 	}
 	if isOpen(probed) {
@@ -72,7 +74,8 @@ var probe = func(dir string) (fs.FileInfo, error) {
 	return f.Stat()
 }
 
-// Warn logs a warning unless dir is Closed. For a member's directory in a cluster's, only the cluster's gets one.
+// Warn logs a warning unless dir is Closed. A broker's or server's directory gets no warning if the cluster's directory
+// above it gets one.
 func Warn(fsys vfs.FS, dir string, log *slog.Logger) {
 	kind := KindOf(fsys, dir)
 	if kind == Closed {

@@ -28,19 +28,19 @@ func NoSpace(err error) bool { return vfs.Exhausted(err) && !vfs.OutOfFiles(err)
 
 // Reserve is a file that holds space. Its methods are safe for concurrent use.
 type Reserve struct {
-	disk  vfs.FS
-	name  string
-	drawn func(error)
-	size  atomic.Int64
+	disk   vfs.FS
+	name   string
+	onFull func(error)
+	size   atomic.Int64
 
 	lock chan struct{} // held while the file changes
 	file vfs.File      // nil until there is one
 }
 
-// Open opens the reserve with the given name. If that fails, it is empty until Grow creates or opens it. drawn is
+// Open opens the reserve with the given name. If that fails, it is empty until Grow creates or opens it. onFull is
 // called with the error of each operation that finds the disk full; it must not block.
-func Open(disk vfs.FS, name string, drawn func(error)) *Reserve {
-	r := &Reserve{disk: disk, name: name, drawn: drawn, lock: make(chan struct{}, 1)}
+func Open(disk vfs.FS, name string, onFull func(error)) *Reserve {
+	r := &Reserve{disk: disk, name: name, onFull: onFull, lock: make(chan struct{}, 1)}
 	_ = r.open(0)
 	return r
 }
@@ -124,17 +124,17 @@ func (r *Reserve) osFile(size int64) *os.File {
 	return sendfile.Of(file)
 }
 
-// extend is Grow in memory, where a file's length takes space but no memory.
+// extend is Grow for a disk in memory, where a longer file counts against the disk's capacity without using memory.
 func (r *Reserve) extend(size int64) error {
-	err := r.file.Truncate(size)
-	if err == nil {
-		r.size.Store(size)
-		return r.file.Sync()
+	if err := r.file.Truncate(size); err != nil {
+		// Take as much as still fits.
+		for r.Size()+Step < size && r.file.Truncate(r.Size()+Step) == nil {
+			r.size.Add(Step)
+		}
+		return err
 	}
-	for r.Size()+Step < size && r.file.Truncate(r.Size()+Step) == nil {
-		r.size.Add(Step)
-	}
-	return err
+	r.size.Store(size)
+	return r.file.Sync()
 }
 
 // Shrink gives back what the reserve holds beyond size.
@@ -161,9 +161,13 @@ func (r *Reserve) retry(err error, bytes int, keep int64, do func() error) error
 	}
 	r.lock <- struct{}{}
 	defer func() { <-r.lock }()
-	r.drawn(err)
-	for err = do(); NoSpace(err) && r.shrinkLocked(max(r.Size()-max(Step, int64(bytes)), keep)); {
-		err = do()
+	r.onFull(err)
+
+	step := max(Step, int64(bytes))
+	for {
+		err = do() // before shrinking, since another operation may have freed enough meanwhile
+		if !NoSpace(err) || !r.shrinkLocked(max(r.Size()-step, keep)) {
+			return err
+		}
 	}
-	return err
 }

@@ -11,8 +11,9 @@ import (
 	"github.com/vivarium-go/vivarium/wal/vfs"
 )
 
-// Dir removes the litter in dir and the files for whose names own returns true. It then removes dir, unless something
-// is left there. A missing dir is no error. The caller syncs the directory above.
+// Dir removes the files in dir for whose names own returns true, and the litter: files such as .DS_Store, which systems
+// create by themselves. It then removes dir, unless something is left there. A missing dir is no error. The caller
+// syncs the directory above.
 func Dir(fsys vfs.FS, dir string, own func(name string) bool) error {
 	names, err := fsys.ReadDir(dir)
 	if errors.Is(err, fs.ErrNotExist) {

@@ -65,15 +65,17 @@ type backup struct {
 	wg         sync.WaitGroup // the copier and the writer of the znodes
 
 	// lock is held while a request is served or the limits are checked, and guards the rest.
-	lock          chan struct{}
-	nextStep      backupwire.Op // the first of the steps Begin to Cut that may still come
-	limits        backupwire.Args
+	lock chan struct{}
+	// nextStep is the earliest step that may still come. The steps Begin to Cut are numbered in their order. Each comes
+	// at most once, and the client may skip all but Begin.
+	nextStep      backupwire.Op
+	limits        backupwire.Args // the request of Begin
 	began         time.Time
 	logs          map[backupwire.Part]*pinnedLog
-	resumeAppends func() bool // lets appends go on; nil before the step Hold
+	resumeAppends func() bool // returns false if the lease has run out; nil before the step Hold
 	treeCopy      *znodeCopy  // nil before the step Copy
 	znodes        *backupfile.Reader
-	ended         error // why nothing is pinned any more
+	ended         error // why the backup has ended; all further requests get this error
 }
 
 // pinnedLog is a partition that the broker leads.
@@ -99,22 +101,31 @@ func New(ctx context.Context, cfg *brokercfg.Config, view View, replicas Replica
 	}
 }
 
-// Run implements backend.Backup.
+// Run implements backend.Backup. It ends the backup when the connection closes or a limit is exceeded.
 func (b *backup) Run() {
-	for live := true; live; {
-		live = retry.Sleep(b.ctx, checkPeriod) == nil
-		b.lock <- struct{}{}
-		if !live {
-			b.end(kerr.ErrClosed)
-		} else if err := b.checkLimits(); err != nil {
-			b.cfg.Logger.Warn("a backup is given up", "err", err,
-				"cure", "raise the limit or free the disk that the error names, and start the backup again")
-			b.end(finalError{kerr.PolicyViolation, err})
+	defer b.wg.Wait()
+	for retry.Sleep(b.ctx, checkPeriod) == nil {
+		if b.endIfOverLimit() {
+			return
 		}
-		live = b.ended == nil
-		<-b.lock
 	}
-	b.wg.Wait()
+
+	b.lock <- struct{}{}
+	b.end(kerr.ErrClosed)
+	<-b.lock
+}
+
+func (b *backup) endIfOverLimit() (ended bool) {
+	b.lock <- struct{}{}
+	defer func() { <-b.lock }()
+	err := b.checkLimits()
+	if err == nil {
+		return false
+	}
+	b.cfg.Logger.Warn("a backup is given up", "err", err,
+		"cure", "raise the limit or free the disk that the error names, and start the backup again")
+	b.end(finalError{kerr.PolicyViolation, err})
+	return true
 }
 
 // end frees the appends, the logs and the snapshot of the znodes.
@@ -165,7 +176,7 @@ func (b *backup) checkLimits() error {
 func (b *backup) Serve(dst []byte, req *backupwire.Args) []byte {
 	b.lock <- struct{}{}
 	defer func() { <-b.lock }()
-	out, err := b.serve(new(backupwire.Response).AppendTo(dst), req)
+	out, err := b.serve(new(backupwire.Response).AppendTo(dst), req) // the body follows the header of a success
 	if err == nil {
 		return out
 	}
@@ -187,15 +198,18 @@ func (b *backup) serve(dst []byte, req *backupwire.Args) ([]byte, error) {
 	case req.Op == backupwire.Copy:
 		return b.awaitCopy(dst)
 	}
-	b.nextStep = max(b.nextStep, min(req.Op, backupwire.Cut)+1)
+
+	b.nextStep = max(b.nextStep, min(req.Op, backupwire.Cut)+1) // a read rules out all steps up to Cut
 	switch req.Op {
 	case backupwire.Begin:
 		return b.begin(dst, req)
 	case backupwire.Hold:
-		if b.resumeAppends = b.replicas.HoldAppends(backupwire.Lease); b.resumeAppends == nil {
+		b.resumeAppends = b.replicas.HoldAppends(backupwire.Lease)
+		if b.resumeAppends == nil {
 			return nil, errors.New("another backup is taking its cut")
 		}
 		b.pinLeaders()
+		b.listLeaders()
 		return dst, nil
 	case backupwire.Snapshot:
 		return b.snapshot(dst)
@@ -228,33 +242,40 @@ func (b *backup) begin(dst []byte, req *backupwire.Args) ([]byte, error) {
 	if s := b.view.Session(); s == nil || s.ZK.State() != zk.StateConnected {
 		return nil, errors.New("it has no connection to the ensemble")
 	}
-	begun := b.pinLeaders()
+	b.pinLeaders()
+	begun := b.listLeaders()
 	begun.Copies = b.cfg.BackUpZnodes == nil
 	return appendJSON(dst, begun)
 }
 
-// pinLeaders pins the logs that the broker has begun to lead since the last call. It lists those that it ought to lead
-// too, so that a partition which is not listed is known to have had no append here.
-func (b *backup) pinLeaders() (seen backupwire.Begun) {
+// pinLeaders pins the logs that the broker has begun to lead since the last call.
+func (b *backup) pinLeaders() {
 	for _, p := range b.replicas.All() {
 		part := backupwire.Part(p.Key())
-		if epoch, _, leads := p.Leadership(); leads && (b.logs[part] == nil || b.logs[part].pin == nil) {
+		pinned := b.logs[part] != nil && b.logs[part].pin != nil
+		if epoch, _, leads := p.Leadership(); leads && !pinned {
 			pin := p.Log().Pin()
 			b.logs[part] = &pinnedLog{Log: backupwire.Log{Part: part, Epoch: epoch, Start: pin.Start, HasProducers: len(pin.Producers) > 0}, replica: p, pin: pin}
 		}
 	}
+}
 
+// listLeaders returns the cluster's leaders according to the metadata, and a partition that has lost its leader, if
+// any. A partition that this broker should lead but has not pinned is added to b.logs with a Problem, because the
+// client takes a partition that is not listed for empty.
+func (b *backup) listLeaders() (seen backupwire.Begun) {
 	img := b.view.Image()
 	for _, t := range img.Topics.All() {
 		for i := range t.Partitions {
 			p := &t.Partitions[i]
 			part := backupwire.Part{Topic: t.ID, Index: int32(i)}
 			leader := img.Leader(p)
-			if p.Version >= 0 && p.State.Leader == b.cfg.BrokerID && b.logs[part] == nil {
+			hasState := p.Version >= 0 // false until the partition's first election
+			if hasState && p.State.Leader == b.cfg.BrokerID && b.logs[part] == nil {
 				b.logs[part] = &pinnedLog{Log: backupwire.Log{Part: part, Problem: "its leader does not serve it"}}
 				leader = zklayout.NoLeader
 			}
-			if leader == zklayout.NoLeader && p.Version >= 0 {
+			if leader == zklayout.NoLeader && hasState {
 				seen.Missing = fmt.Sprintf("%s-%d", t.Name, i)
 			} else if leader != zklayout.NoLeader && !slices.Contains(seen.Leaders, leader) {
 				seen.Leaders = append(seen.Leaders, leader)
@@ -269,7 +290,8 @@ func (b *backup) cut(dst []byte) ([]byte, error) {
 	var waiting []*pinnedLog
 	for _, l := range b.logs {
 		if l.pin != nil {
-			l.End, waiting = l.replica.Log().LEO(), append(waiting, l)
+			l.End = l.replica.Log().LEO()
+			waiting = append(waiting, l)
 		}
 	}
 	if b.resumeAppends == nil || !b.resumeAppends() {
@@ -278,7 +300,8 @@ func (b *backup) cut(dst []byte) ([]byte, error) {
 
 	ctx, cancel := context.WithTimeout(b.ctx, backupwire.CommitWait)
 	defer cancel()
-	for waiting = slices.DeleteFunc(waiting, isDecided); len(waiting) > 0 && retry.Sleep(ctx, commitPause) == nil; {
+	waiting = slices.DeleteFunc(waiting, isDecided)
+	for len(waiting) > 0 && retry.Sleep(ctx, commitPause) == nil {
 		waiting = slices.DeleteFunc(waiting, isDecided)
 	}
 	for _, l := range waiting {

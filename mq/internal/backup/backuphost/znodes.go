@@ -39,7 +39,7 @@ type znodeCopy struct {
 	err    error
 }
 
-// awaitCopy begins to copy the znodes at its first call, and appends whether that has ended.
+// awaitCopy serves the step Copy, which the client repeats until the response is true. The first call begins the copy.
 func (b *backup) awaitCopy(dst []byte) ([]byte, error) {
 	if b.nextStep != backupwire.Hold {
 		return nil, errors.New("the copy of the znodes comes before the hold")
@@ -97,9 +97,9 @@ func (b *backup) copyZnodes(c *znodeCopy, scope copyScope) (err error) {
 	b.wg.Go(func() {
 		select {
 		case <-b.ctx.Done():
-		case <-c.client.WhileConnected().Done(): // or calls would wait for an ensemble that is away
+		case <-c.client.WhileConnected().Done(): // otherwise the copy's calls would wait for a reconnection
 		}
-		c.client.Abandon() // it has no ephemerals
+		c.client.Abandon() // the session has no ephemerals, so it can be left to expire
 	})
 	c.Mirror = zkmirror.New(c.client, zkmirror.Config{Chroot: brokersRoot, Public: !b.privileged, BytesMax: b.limits.KeepBytes})
 	return c.Walk(b.ctx)
@@ -108,10 +108,10 @@ func (b *backup) copyZnodes(c *znodeCopy, scope copyScope) (err error) {
 // write writes a backup of the frozen copy.
 func (c *znodeCopy) write(out *backupfile.Writer) error {
 	c.client.Abandon()
-	err := c.Each(out.Znode)
-	if err == nil {
-		_, err = out.Close()
+	if err := c.Each(out.Znode); err != nil {
+		return err
 	}
+	_, err := out.Close()
 	return err
 }
 
@@ -126,8 +126,11 @@ func classifyCopyError(err error) error {
 	return err
 }
 
+// snapshotWriter writes one state of the znodes to w, in the format of package backupfile.
+type snapshotWriter func(ctx context.Context, w io.Writer) error
+
 // freezeCopy brings the copy up to date, and returns the function that writes it.
-func (b *backup) freezeCopy(ctx context.Context) (func(context.Context, io.Writer) error, error) {
+func (b *backup) freezeCopy(ctx context.Context) (_ snapshotWriter, err error) {
 	c := b.treeCopy
 	h := backupfile.Header{ID: rand.Text(), Time: time.Now()}
 	select {
@@ -135,15 +138,20 @@ func (b *backup) freezeCopy(ctx context.Context) (func(context.Context, io.Write
 	default:
 		return nil, errors.New("it has not copied the znodes yet")
 	}
-	err := c.err
-	if err == nil {
-		h.Zxid, h.Warning, err = c.Freeze(ctx)
+	if c.err != nil {
+		return nil, classifyCopyError(c.err)
 	}
+	h.Zxid, h.Warning, err = c.Freeze(ctx)
+	if err != nil {
+		return nil, classifyCopyError(err)
+	}
+
+	b.treeCopy = nil // so that the copy's memory is freed once it is written
 	return func(_ context.Context, w io.Writer) error {
 		out := backupfile.NewWriter(w)
 		defer out.Abort()
 		return cmp.Or(backupfile.JSON(out, backupfile.KindHeader, &h), c.write(out))
-	}, classifyCopyError(err)
+	}, nil
 }
 
 // copyForEarlierClient serves a backup client of an earlier release, which sends no Copy and shows no warning. Such a
@@ -164,8 +172,20 @@ func (b *backup) copyForEarlierClient(ctx context.Context, w io.Writer, zxid int
 	return c.write(out)
 }
 
+// chooseSource returns the writer of the backup's znodes, and the path of the brokers' chroot among those znodes.
+func (b *backup) chooseSource(ctx context.Context, syncedZxid int64) (write snapshotWriter, chroot string, err error) {
+	if b.treeCopy != nil {
+		write, err = b.freezeCopy(ctx)
+		return write, b.cfg.Chroot(), err
+	}
+	if b.cfg.BackUpZnodes != nil { // this process has a ZooKeeper server
+		return b.cfg.BackUpZnodes, b.cfg.Chroot(), nil
+	}
+	return func(ctx context.Context, w io.Writer) error { return b.copyForEarlierClient(ctx, w, syncedZxid) }, "", nil
+}
+
 // snapshot syncs with the ensemble, fixes the state of the znodes, and appends the backup's header to dst.
-func (b *backup) snapshot(dst []byte) (_ []byte, err error) {
+func (b *backup) snapshot(dst []byte) ([]byte, error) {
 	session := b.view.Session()
 	if session == nil {
 		return nil, errors.New("it has no session with the ensemble")
@@ -176,15 +196,10 @@ func (b *backup) snapshot(dst []byte) (_ []byte, err error) {
 		return nil, err
 	}
 
-	synced, write, chroot := session.ZK.LastZxid(), b.cfg.BackUpZnodes, b.cfg.Chroot()
-	if b.treeCopy != nil {
-		if write, err = b.freezeCopy(ctx); err != nil {
-			return nil, err
-		}
-		b.treeCopy = nil // the writer has it for as long as it is needed
-	} else if write == nil { // this process has no server, and the client has not asked for a copy
-		write = func(ctx context.Context, w io.Writer) error { return b.copyForEarlierClient(ctx, w, synced) }
-		chroot = ""
+	synced := session.ZK.LastZxid()
+	write, chroot, err := b.chooseSource(ctx, synced)
+	if err != nil {
+		return nil, err
 	}
 
 	r, w := io.Pipe()
@@ -199,7 +214,9 @@ func (b *backup) snapshot(dst []byte) (_ []byte, err error) {
 	if h.Zxid < synced {
 		return nil, errors.New("its ZooKeeper server lags behind")
 	}
-	b.znodes, h.Chroot, h.Brokers = znodes, chroot, countBrokers(b.view.Image())
+	b.znodes = znodes
+	h.Chroot = chroot
+	h.Brokers = countBrokers(b.view.Image())
 	return appendJSON(dst, h)
 }
 

@@ -20,7 +20,8 @@ type committedOffset struct {
 	offset, time int64
 }
 
-// staleCandidates holds the committed offsets that may belong to a deleted topic, by record key.
+// staleCandidates holds the committed offsets that may belong to a deleted topic, by record key. In a set of updates,
+// nil stands for a record that is no candidate, and that cancels the earlier candidate of its key.
 type staleCandidates map[string]*committedOffset
 
 // isDeleted reports whether an offset's partition is deleted.
@@ -33,7 +34,7 @@ func (c *Catalog) isDeleted(p *committedOffset) bool {
 type offsetScan struct {
 	catalog   *Catalog
 	committed staleCandidates
-	// open has the offsets of each producer's open transaction. An offset that is known to be valid is nil.
+	// open has the updates of each open transaction, by producer id.
 	open map[int64]staleCandidates
 }
 
@@ -62,19 +63,13 @@ func (s *offsetScan) scan(batches []byte, start int64) error {
 	return err
 }
 
+// record handles one record. Within a transaction it takes effect only at the commit marker.
 func (s *offsetScan) record(h *batch.Header, key, value []byte) {
 	k, err := classicgroup.ParseKey(key)
 	if err != nil || !k.IsOffset {
 		return
 	}
-	var candidate *committedOffset
-	if o, err := classicgroup.ParseOffsetValue(value); value != nil && err == nil {
-		p := &committedOffset{k.TopicPartition, o.Offset, o.CommitTime}
-		lacksID := o.TopicID == [16]byte{} // by an id, the restored coordinator itself tells two topics of one name apart
-		if s.catalog.isDeleted(p) || (lacksID && p.time < s.catalog.Topics[p.Topic].created) {
-			candidate = p
-		}
-	}
+	candidate := s.candidate(k.TopicPartition, value)
 	if h.IsTransactional() {
 		if s.open[h.ProducerID] == nil {
 			s.open[h.ProducerID] = staleCandidates{}
@@ -88,6 +83,26 @@ func (s *offsetScan) record(h *batch.Header, key, value []byte) {
 	}
 }
 
+// candidate returns the offset in a record's value if that may belong to a deleted topic, and otherwise nil.
+func (s *offsetScan) candidate(partition classicgroup.TopicPartition, value []byte) *committedOffset {
+	stored, err := classicgroup.ParseOffsetValue(value)
+	if value == nil || err != nil {
+		return nil
+	}
+	offset := &committedOffset{partition, stored.Offset, stored.CommitTime}
+	if s.catalog.isDeleted(offset) {
+		return offset
+	}
+
+	// The topic may have been deleted and created again. Given a topic id, the restored coordinator notices that itself.
+	lacksID := stored.TopicID == [16]byte{}
+	if lacksID && offset.time < s.catalog.Topics[offset.Topic].created {
+		return offset
+	}
+	return nil
+}
+
+// commit applies a set of updates to the candidates.
 func (s *offsetScan) commit(offsets staleCandidates) {
 	for key, p := range offsets {
 		s.committed[key] = p
@@ -104,17 +119,17 @@ func (s *offsetScan) staleCandidates() staleCandidates {
 	if s == nil {
 		return nil
 	}
-	newer := map[string]bool{}
+	hasValidOffset := map[string]bool{}
 	for _, offsets := range s.open {
 		for key, p := range offsets {
 			if p == nil {
-				newer[key] = true
+				hasValidOffset[key] = true
 			} else if old := s.committed[key]; old == nil || old.offset < p.offset {
 				s.committed[key] = p
 			}
 		}
 	}
-	maps.DeleteFunc(s.committed, func(key string, _ *committedOffset) bool { return newer[key] })
+	maps.DeleteFunc(s.committed, func(key string, _ *committedOffset) bool { return hasValidOffset[key] })
 	return s.committed
 }
 

@@ -59,14 +59,15 @@ type Dir struct {
 	Path string
 }
 
-// restorer writes the contents of a backup to directories.
+// restorer writes the contents of a backup to directories. scan calls its methods begin, znode, partition and batches
+// as it reads the frames.
 type restorer struct {
 	plan        Plan
 	verifyOnly  bool // it writes no logs, and leaves out the data of the znodes
 	fail        context.CancelCauseFunc
 	defaults    brokercfg.Config
 	dirs        map[int32]*logdir.Restoring
-	freeBuffers chan []byte // buffers
+	freeBuffers chan []byte // buffers of batches that the writers have finished with
 
 	// These fields are reset by each header in the stream.
 	*rewriter
@@ -95,35 +96,43 @@ func Run(ctx context.Context, r io.Reader, plan Plan) (Info, error) {
 	w.writers.SetLimit(partitionsAtOnce)
 
 	info, err := w.write(ctx, r)
-	if err == nil && info.Cluster == "" {
-		err = errors.New("it is the backup of an ensemble, not of a cluster: zk.Restore and vivarium zk -restore take it")
+	if err != nil {
+		return Info{}, w.discard(err)
 	}
-	if err == nil {
-		if err = plan.Ensemble(w.znodes.Bytes()); err != nil && !errors.Is(err, backupfile.ErrDamaged) {
-			return Info{}, err // the marker files stay, since some servers may have their directories
-		}
+	if info.Cluster == "" {
+		return Info{}, w.discard(errors.New("it is the backup of an ensemble, not of a cluster: zk.Restore and vivarium zk -restore take it"))
 	}
 
-	if err != nil {
-		for _, d := range w.dirs {
-			err = errors.Join(err, d.Discard())
-		}
-		return Info{}, err
+	err = plan.Ensemble(w.znodes.Bytes())
+	if errors.Is(err, backupfile.ErrDamaged) {
+		return Info{}, w.discard(err)
 	}
+	if err != nil {
+		return Info{}, err // the marker files stay, since some servers may have their directories
+	}
+
 	for _, d := range w.dirs {
 		err = errors.Join(err, d.Commit())
 	}
 	return info, err
 }
 
+// discard removes the brokers' directories after err, and returns err together with any errors of the removal.
+func (w *restorer) discard(err error) error {
+	for _, d := range w.dirs {
+		err = errors.Join(err, d.Discard())
+	}
+	return err
+}
+
 // Verify is backup.Verify. ensemble is like Plan.Ensemble, but gets the znodes without their data.
 func Verify(ctx context.Context, r io.Reader, ensemble func(znodes []byte) error) (Info, error) {
 	w := &restorer{plan: Plan{Brokers: 1}, verifyOnly: true}
 	info, err := w.write(ctx, r)
-	if err == nil {
-		err = ensemble(w.znodes.Bytes())
+	if err != nil {
+		return info, err
 	}
-	return info, err
+	return info, ensemble(w.znodes.Bytes())
 }
 
 // write writes the brokers' directories, and collects the new cluster's znodes. It leaves the marker files in place.
@@ -142,6 +151,7 @@ func (w *restorer) write(ctx context.Context, r io.Reader) (Info, error) {
 	if w.out != nil {
 		defer w.out.Abort()
 	}
+	// All three arguments are evaluated, so the writers have ended even if the scan has failed.
 	if err := cmp.Or(err, w.awaitWriters(), context.Cause(ctx)); err != nil {
 		return Info{}, err
 	}
@@ -151,7 +161,19 @@ func (w *restorer) write(ctx context.Context, r io.Reader) (Info, error) {
 			return Info{}, err
 		}
 	}
+	if err := w.finishDirs(); err != nil {
+		return Info{}, err
+	}
 
+	if err := w.addMissing(w.emit); err != nil {
+		return Info{}, err
+	}
+	_, err = w.out.Close()
+	return info, err
+}
+
+// finishDirs gives each broker's directory its identity, its high watermarks and the topics' names.
+func (w *restorer) finishDirs() error {
 	names := map[zklayout.ID]string{}
 	for name, t := range w.catalog.Topics {
 		names[t.ID] = name
@@ -162,14 +184,10 @@ func (w *restorer) write(ctx context.Context, r io.Reader) (Info, error) {
 	}
 	for id, d := range w.dirs {
 		if err := d.Finish(id, w.directories[id-1], w.cluster, ends[id], names); err != nil {
-			return Info{}, err
+			return err
 		}
 	}
-
-	if err = w.finish(w.emit); err == nil {
-		_, err = w.out.Close()
-	}
-	return info, err
+	return nil
 }
 
 func (w *restorer) endPartition() {
@@ -198,7 +216,9 @@ func (w *restorer) begin(h *backupfile.Header, c *Catalog) error {
 	}
 	w.znodes.Reset()
 	w.staleCandidates = map[*Section]staleCandidates{}
-	w.rewriter, w.out, w.logEnds = newRewriter(*h, c, &w.plan), backupfile.NewWriter(&w.znodes), map[replicaID]int64{}
+	w.logEnds = map[replicaID]int64{}
+	w.rewriter = newRewriter(*h, c, &w.plan)
+	w.out = backupfile.NewWriter(&w.znodes)
 	return backupfile.JSON(w.out, backupfile.KindHeader, h)
 }
 
@@ -212,6 +232,7 @@ func (w *restorer) emit(z *backupfile.Znode) error {
 	return w.out.Znode(z)
 }
 
+// partition starts the writer of the next partition.
 func (w *restorer) partition(s *Section) {
 	w.endPartition()
 	if w.verifyOnly {
@@ -238,10 +259,11 @@ func (w *restorer) batches(buf []byte) (free []byte) {
 	}
 	w.blocks <- buf
 	if cap(buf) > backupfile.LargeBytes {
+		// The channel holds one element, so the second empty block is accepted only when the writer has finished with buf.
 		w.blocks <- nil
-		w.blocks <- nil // this second send blocks until the writer has finished with buf
+		w.blocks <- nil
 		if len(buf) > backupfile.LargeBytes {
-			return buf
+			return buf // a large buffer is reused only while the frames are large too
 		}
 	}
 	select {

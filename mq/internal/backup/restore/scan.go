@@ -22,7 +22,7 @@ import (
 const (
 	// metadataBytesMax bounds a znode of the brokers before it is decoded, which takes many times its size.
 	metadataBytesMax = 8 << 20
-	// offsetMax leaves room for the records that follow.
+	// offsetMax bounds a log's end, so that the offsets of later appends cannot overflow.
 	offsetMax = 1 << 62
 )
 
@@ -53,7 +53,7 @@ type Catalog struct {
 	Topics map[string]*Topic
 
 	deleting        map[string]bool // topics whose deletion is certain
-	tombstoned      map[string]bool // names of topics that have tombstones
+	tombstoned      map[string]bool // the names in the znodes that record deleted topics
 	isClusterBackup bool            // false for the backup of an ensemble, whose znodes mean nothing here
 }
 
@@ -126,10 +126,13 @@ func (c *Catalog) AddSection(s *Section) {
 func (s *Section) Follow(next int64, batches []byte) (int64, error) {
 	for len(batches) > 0 {
 		h, _, rest, err := batch.Cut(batches)
-		switch {
-		case err != nil:
+		if err != nil {
 			return 0, backupfile.Damaged("%s-%d at offset %d: %v", s.Topic, s.Partition, next, err)
-		case h.BaseOffset < 0, h.NextOffset() <= next, h.NextOffset() > s.End, h.BaseOffset < next && next != s.Start:
+		}
+		// Compaction may have left gaps, and the log's start may lie inside the first batch.
+		inRange := h.BaseOffset >= 0 && next < h.NextOffset() && h.NextOffset() <= s.End
+		overlapsPrevious := h.BaseOffset < next && next != s.Start
+		if !inRange || overlapsPrevious {
 			return 0, backupfile.Damaged("%s-%d at offset %d: a batch from %d to %d, and the end is %d",
 				s.Topic, s.Partition, next, h.BaseOffset, h.NextOffset(), s.End)
 		}
@@ -162,23 +165,28 @@ func scan(ctx context.Context, r io.Reader, to *restorer) (Info, error) {
 	var buf []byte
 	for ctx.Err() == nil {
 		kind, payload, err := in.Next(buf)
-		buf = payload
-		switch {
-		case errors.Is(err, io.EOF):
+		if errors.Is(err, io.EOF) {
 			s.catalog.Info.StreamBytes = in.Offset()
 			return s.catalog.Info, s.checkComplete()
-		case err != nil:
-		case kind == backupfile.KindHeader:
+		}
+		if err != nil {
+			return Info{}, err
+		}
+
+		buf = payload
+		switch kind {
+		case backupfile.KindHeader:
 			s = scanner{to: to, catalog: NewCatalog(&in.Header), seen: map[logID]string{}}
 			err = to.begin(&in.Header, s.catalog)
-		case kind == backupfile.KindZnodes:
+		case backupfile.KindZnodes:
 			err = backupfile.EachZnode(payload, s.znode)
-		case kind == backupfile.KindPartition:
+		case backupfile.KindPartition:
 			err = s.partition(payload)
-		case kind == backupfile.KindBatches:
-			if err = s.batches(payload); err == nil {
-				buf = to.batches(payload)
+		case backupfile.KindBatches:
+			if err := s.checkBatches(payload); err != nil {
+				return Info{}, err
 			}
+			buf = to.batches(payload) // the restorer keeps payload
 		}
 		if err != nil {
 			return Info{}, err
@@ -220,8 +228,8 @@ func (s *scanner) partition(payload []byte) error {
 	return nil
 }
 
-// batches applies the checks that a log would apply before appending the batches.
-func (s *scanner) batches(payload []byte) (err error) {
+// checkBatches applies the checks that a log would apply before appending the batches.
+func (s *scanner) checkBatches(payload []byte) (err error) {
 	p := s.section
 	s.catalog.Info.BatchBytes += int64(len(payload))
 	if s.next, err = p.Follow(s.next, payload); err != nil {
@@ -233,10 +241,13 @@ func (s *scanner) batches(payload []byte) (err error) {
 			return fmt.Errorf("its leader epoch is %d, want %d to %d", h.LeaderEpoch, s.epoch, latest)
 		}
 		s.epoch = h.LeaderEpoch
-		err := h.VerifyCRC(b)
-		if err == nil && h.IsControl() {
-			_, err = batch.ParseMarker(*h, b)
+		if err := h.VerifyCRC(b); err != nil {
+			return err
 		}
+		if !h.IsControl() {
+			return nil
+		}
+		_, err := batch.ParseMarker(*h, b)
 		return err
 	})
 	if err != nil {

@@ -19,7 +19,7 @@ import (
 //
 //  1. newRewriter derives the ids of the cluster and its directories from the backup and the plan.
 //  2. rewrite drops the old brokers' znodes, assigns the partitions to the new brokers, and leaves them leaderless.
-//  3. finish adds the znodes that the backup lacks.
+//  3. addMissing adds the znodes that the backup lacks.
 
 // The original cluster has continued after its backup, and clients may remember leader epochs and producer ids from
 // that time. The restored cluster therefore skips this many of each.
@@ -37,12 +37,12 @@ type rewriter struct {
 	catalog        *Catalog
 	cluster        string
 	keepExpired    bool
-	directories    []zklayout.ID        // by broker, from 1
+	directories    []zklayout.ID        // the id of each broker's data directory; broker 1 is at index 0
 	replicas       map[string][][]int32 // by topic and partition
 	placed         int                  // partitions so far
 	hasProducerIDs bool                 // the backup has a block of producer ids
 	hasSystem      bool                 // the backup has systemPath
-	clusterIDZnode backupfile.Znode     // without its data
+	clusterIDZnode backupfile.Znode     // without its data; the template for the znodes of addMissing
 }
 
 func newRewriter(h backupfile.Header, c *Catalog, plan *Plan) *rewriter {
@@ -108,25 +108,29 @@ func (w *rewriter) rewrite(z *backupfile.Znode, emit func(*backupfile.Znode) err
 	return emit(z)
 }
 
-// register emits the parent of the incarnations, and one for each broker that names its directory. A broker trusts only
-// the logs in a registered directory.
+// register emits the parent of the incarnation znodes, in which brokers register their data directories, and a child
+// for each new broker. A broker trusts only the logs in a registered directory.
 func (w *rewriter) register(parent *backupfile.Znode, emit func(*backupfile.Znode) error) error {
 	parent.Creates += int32(len(w.directories))
-	err := emit(parent)
-	for i := 0; i < len(w.directories) && err == nil; i++ {
+	if err := emit(parent); err != nil {
+		return err
+	}
+	for i := range w.directories {
 		z := *parent
 		z.Path = w.header.Chroot + zklayout.IncarnationPath(int32(i+1))
 		z.Version = 0
 		z.Creates = 0
 		z.Data = zklayout.EncodeIncarnation(zklayout.Incarnation{Directories: []zklayout.Directory{{ID: w.directories[i]}}})
-		err = emit(&z)
+		if err := emit(&z); err != nil {
+			return err
+		}
 	}
-	return err
+	return nil
 }
 
-// finish emits the znode that names the chroot, and a block of producer ids if the original had given out none at the
-// time of the backup.
-func (w *rewriter) finish(emit func(*backupfile.Znode) error) error {
+// addMissing emits the znode that names the chroot, and a block of producer ids if the original had given out none at
+// the time of the backup.
+func (w *rewriter) addMissing(emit func(*backupfile.Znode) error) error {
 	if !w.catalog.isClusterBackup {
 		return nil
 	}
@@ -147,18 +151,22 @@ func (w *rewriter) finish(emit func(*backupfile.Znode) error) error {
 		return nil
 	}
 	z := w.clusterIDZnode
-	z.Path, z.Data = w.header.Chroot+zklayout.ProducerIDPath, zklayout.EncodeProducerIDBlock(zklayout.ProducerIDBlock{End: producerIDsSkipped - 1})
+	z.Path = w.header.Chroot + zklayout.ProducerIDPath
+	z.Data = zklayout.EncodeProducerIDBlock(zklayout.ProducerIDBlock{End: producerIDsSkipped - 1})
 	return emit(&z)
 }
 
 func skipProducerIDs(data []byte) ([]byte, error) {
 	block, err := zklayout.DecodeProducerIDBlock(data)
-	if err == nil && block.End > share.FirstProducerID-2*producerIDsSkipped {
-		err = fmt.Errorf("no producer ids are left above %d", block.End)
+	if err != nil {
+		return nil, err
 	}
-	block.Start = block.Start + producerIDsSkipped
-	block.End = block.End + producerIDsSkipped
-	return zklayout.EncodeProducerIDBlock(block), err
+	if block.End > share.FirstProducerID-2*producerIDsSkipped {
+		return nil, fmt.Errorf("no producer ids are left above %d", block.End)
+	}
+	block.Start += producerIDsSkipped
+	block.End += producerIDsSkipped
+	return zklayout.EncodeProducerIDBlock(block), nil
 }
 
 // place assigns a topic's partitions to the brokers. A partition keeps its number of replicas as far as there are
@@ -168,7 +176,7 @@ func (w *rewriter) place(name string, t *Topic) [][]int32 {
 	brokers := len(w.directories)
 	all := make([][]int32, len(t.Replicas))
 	for i, old := range t.Replicas {
-		factor := max(len(old)-len(t.Adding[int32(i)]), 1)
+		factor := max(len(old)-len(t.Adding[int32(i)]), 1) // without the replicas that a reassignment was adding
 		if factor >= w.header.Brokers || topicname.Internal(name) {
 			factor = max(factor, brokercfg.DefaultReplicas)
 		}

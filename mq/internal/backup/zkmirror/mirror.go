@@ -59,7 +59,7 @@ type Config struct {
 // Mirror is a copy of the znodes that are not ephemeral. Its methods are for one goroutine, in the order Walk, Freeze,
 // Each.
 type Mirror struct {
-	c          *zk.Client
+	client     *zk.Client
 	cfg        Config
 	znodes     map[string]*backupfile.Znode
 	bytes      int64
@@ -74,7 +74,7 @@ type Mirror struct {
 
 // New returns an empty copy. The client should have ClientConfig.ShowKinds, and ends with the copy.
 func New(c *zk.Client, cfg Config) *Mirror {
-	m := &Mirror{c: c, cfg: cfg, znodes: map[string]*backupfile.Znode{}, unreadable: map[string]bool{}}
+	m := &Mirror{client: c, cfg: cfg, znodes: map[string]*backupfile.Znode{}, unreadable: map[string]bool{}}
 	m.mu.changed = map[string]bool{}
 	return m
 }
@@ -90,7 +90,8 @@ func (m *Mirror) event(ev zk.Event) {
 	}
 	switch ev.Type {
 	case zk.EventCreated, zk.EventDeleted:
-		m.mu.changed[ev.Path], m.mu.changed[path.Dir(ev.Path)] = true, true
+		m.mu.changed[ev.Path] = true
+		m.mu.changed[path.Dir(ev.Path)] = true
 	case zk.EventDataChanged:
 		m.mu.changed[ev.Path] = true
 	}
@@ -111,25 +112,22 @@ func (m *Mirror) takeChanged() (map[string]bool, error) {
 // await executes an operation, and waits for the events that came before its response.
 func (m *Mirror) await(ctx context.Context, op zk.Op) error {
 	done := make(chan error, 1)
-	m.c.Go(ctx, op, func(r zk.OpResult) { done <- r.Err })
+	m.client.Go(ctx, op, func(r zk.OpResult) { done <- r.Err })
 	return <-done
 }
 
 // Walk copies the tree.
 func (m *Mirror) Walk(ctx context.Context) error {
-	if err := m.c.AddWatch(ctx, "/", zk.WatchRecursive, m.event); err != nil {
+	if err := m.client.AddWatch(ctx, "/", zk.WatchRecursive, m.event); err != nil {
 		return err
 	}
-	if err := m.c.Sync(ctx, "/"); err != nil { // a stale ACL would go unnoticed, since ACL changes fire no event
+	if err := m.client.Sync(ctx, "/"); err != nil { // a stale ACL would go unnoticed, since ACL changes fire no event
 		return err
 	}
 
 	for todo := []string{"/"}; len(todo) > 0; {
 		rest := max(len(todo)-requestPaths, 0)
-		found, _, err := m.fetch(ctx, todo[rest:])
-		if err == nil {
-			_, err = m.store(ctx, found, true)
-		}
+		found, err := m.copyPaths(ctx, todo[rest:], withChildren)
 		if err != nil {
 			return err
 		}
@@ -145,16 +143,22 @@ func (m *Mirror) Walk(ctx context.Context) error {
 			return err
 		}
 		for paths := range slices.Chunk(slices.Sorted(maps.Keys(changed)), requestPaths) {
-			found, _, err := m.fetch(ctx, paths)
-			if err == nil {
-				_, err = m.store(ctx, found, false)
-			}
-			if err != nil {
+			if _, err := m.copyPaths(ctx, paths, withoutChildren); err != nil {
 				return err
 			}
 		}
 	}
 	return nil
+}
+
+// copyPaths reads znodes into the copy, not necessarily at one moment.
+func (m *Mirror) copyPaths(ctx context.Context, paths []string, depth readDepth) ([]result, error) {
+	found, _, err := m.fetch(ctx, paths)
+	if err != nil {
+		return nil, err
+	}
+	_, err = m.store(ctx, found, depth)
+	return found, err
 }
 
 // Freeze updates the copy to the state at some moment during the call. It returns the highest zxid that the copy may
@@ -166,13 +170,15 @@ func (m *Mirror) Freeze(ctx context.Context) (zxid int64, warning string, _ erro
 	toRead := map[string]bool{}
 	for round, began := 0, time.Now(); ; round++ {
 		missed, err := m.refresh(ctx, toRead)
-		switch {
-		case err != nil:
+		if err != nil {
 			return 0, "", err
-		case len(missed) == 0:
-			return m.c.LastZxid(), m.warning(true), nil
-		case (round >= exactRounds || time.Since(began) > exactTime) && !slices.ContainsFunc(missed, m.belongsToBrokers):
-			return m.c.LastZxid(), m.warning(false), nil
+		}
+
+		exact := len(missed) == 0
+		triedEnough := round >= exactRounds || time.Since(began) > exactTime
+		acceptable := triedEnough && !slices.ContainsFunc(missed, m.belongsToBrokers)
+		if exact || acceptable {
+			return m.client.LastZxid(), m.warning(exact), nil
 		}
 	}
 }
@@ -208,7 +214,7 @@ func (m *Mirror) refresh(ctx context.Context, toRead map[string]bool) (missed []
 			missed = append(missed, p)
 		}
 	}
-	vanished, err := m.store(ctx, found, false)
+	vanished, err := m.store(ctx, found, withoutChildren)
 	return append(missed, vanished...), err
 }
 

@@ -42,47 +42,63 @@ type result struct {
 	children []string // paths
 }
 
+// readDepth says whether a read of znodes also lists their children.
+type readDepth int
+
+const (
+	withoutChildren readDepth = iota
+	withChildren
+)
+
 // fetch reads the data of znodes, and reports whether one request has sufficed.
 func (m *Mirror) fetch(ctx context.Context, paths []string) (found []result, atOnce bool, err error) {
-	ops, size := make([]zk.Op, len(paths)), 0
-	for i, p := range paths {
-		ops[i] = zk.GetOp(p)
-		size = size + len(p)
-	}
-
-	var results []zk.OpResult
-	err = zk.ErrTooLarge
-	if len(paths) <= requestPaths && size <= requestBytes {
-		results, err = m.c.MultiRead(ctx, ops...)
-	}
-	if len(paths) > 1 && (errors.Is(err, zk.ErrTooLarge) || errors.Is(err, zk.ErrBadArguments)) {
-		if found, _, err = m.fetch(ctx, paths[:len(paths)/2]); err != nil {
+	found, err = m.multiRead(ctx, paths)
+	responseTooLarge := errors.Is(err, zk.ErrBadArguments) // the server bounds the response to a multi
+	tooLarge := responseTooLarge || errors.Is(err, zk.ErrTooLarge)
+	if tooLarge && len(paths) > 1 {
+		first, _, err := m.fetch(ctx, paths[:len(paths)/2])
+		if err != nil {
 			return nil, false, err
 		}
-		rest, _, err := m.fetch(ctx, paths[len(paths)/2:])
-		return append(found, rest...), false, err
+		second, _, err := m.fetch(ctx, paths[len(paths)/2:])
+		return append(first, second...), false, err
 	}
-	if errors.Is(err, zk.ErrBadArguments) { // the server bounds the response to a multi
-		var r zk.OpResult
-		r.Data, r.Stat, r.Err = m.c.Get(ctx, paths[0])
-		results, err = []zk.OpResult{r}, nil
-	}
-
-	for i, r := range results {
-		r.Path = paths[i]
-		found = append(found, result{OpResult: r})
+	if responseTooLarge { // a single large znode needs a plain read
+		r := zk.OpResult{Path: paths[0]}
+		r.Data, r.Stat, r.Err = m.client.Get(ctx, r.Path)
+		return []result{{OpResult: r}}, true, nil
 	}
 	return found, true, err
 }
 
+// multiRead reads the data of znodes by one request. It returns zk.ErrTooLarge if the paths do not fit into one.
+func (m *Mirror) multiRead(ctx context.Context, paths []string) (found []result, _ error) {
+	ops := make([]zk.Op, len(paths))
+	size := 0
+	for i, p := range paths {
+		ops[i] = zk.GetOp(p)
+		size += len(p)
+	}
+	if len(paths) > requestPaths || size > requestBytes {
+		return nil, zk.ErrTooLarge
+	}
+
+	results, err := m.client.MultiRead(ctx, ops...)
+	for i, r := range results {
+		r.Path = paths[i]
+		found = append(found, result{OpResult: r})
+	}
+	return found, err
+}
+
 // store completes the results and puts them into the copy. It returns the znodes that were deleted before their ACLs
 // were read.
-func (m *Mirror) store(ctx context.Context, found []result, withChildren bool) (vanished []string, _ error) {
+func (m *Mirror) store(ctx context.Context, found []result, depth readDepth) (vanished []string, _ error) {
 	var reads errgroup.Group
 	reads.SetLimit(readsAtOnce)
 	for i := range found {
 		reads.Go(func() error {
-			found[i].Err = m.complete(ctx, &found[i], withChildren)
+			found[i].Err = m.complete(ctx, &found[i], depth)
 			return nil
 		})
 	}
@@ -90,24 +106,17 @@ func (m *Mirror) store(ctx context.Context, found []result, withChildren bool) (
 
 	for i := range found {
 		r := &found[i]
-		m.put(r.Path, nil)
+		m.remove(r.Path)
 		delete(m.unreadable, r.Path)
 		switch {
 		case r.Err == nil:
-			m.put(r.Path, r.znode())
+			m.add(r.znode())
 		case errors.Is(r.Err, errVanished):
 			vanished = append(vanished, r.Path)
-		case errors.Is(r.Err, zk.ErrNoNode):
-		case !errors.Is(r.Err, zk.ErrNoAuth) || m.inChroot(r.Path):
+		case errors.Is(r.Err, zk.ErrNoAuth) && !m.inChroot(r.Path):
+			m.skipUnreadable(r)
+		case !errors.Is(r.Err, zk.ErrNoNode):
 			return nil, fmt.Errorf("%.1000q: %w", r.Path, r.Err)
-		default:
-			m.unreadable[r.Path] = true
-			r.children = nil
-			// The chroot needs its ancestors, even unreadable ones, so store a placeholder.
-			if next := m.towardsChroot(r.Path); next != "" {
-				m.put(r.Path, &backupfile.Znode{Path: r.Path, ACL: []backupfile.ACL{{Perms: int32(zk.PermRead), Scheme: "world", ID: "anyone"}}})
-				r.children = []string{next}
-			}
 		}
 		if m.bytes > m.cfg.BytesMax {
 			return nil, fmt.Errorf("%w: their copy takes more than %d bytes", ErrTooLarge, m.cfg.BytesMax)
@@ -116,23 +125,35 @@ func (m *Mirror) store(ctx context.Context, found []result, withChildren bool) (
 	return vanished, nil
 }
 
-// put replaces a znode of the copy, or removes it if z is nil.
-func (m *Mirror) put(p string, z *backupfile.Znode) {
+// skipUnreadable leaves a znode and its descendants out of the copy. The chroot needs its ancestors, however. So an
+// ancestor gets a placeholder, and the walk goes on towards the chroot.
+func (m *Mirror) skipUnreadable(r *result) {
+	m.unreadable[r.Path] = true
+	r.children = nil
+	if next := m.towardsChroot(r.Path); next != "" {
+		m.add(&backupfile.Znode{Path: r.Path, ACL: []backupfile.ACL{{Perms: int32(zk.PermRead), Scheme: "world", ID: "anyone"}}})
+		r.children = []string{next}
+	}
+}
+
+// add adds a znode that the copy does not have.
+func (m *Mirror) add(z *backupfile.Znode) {
+	m.bytes += int64(len(z.Path) + len(z.Data) + znodeOverhead)
+	m.znodes[z.Path] = z
+}
+
+func (m *Mirror) remove(p string) {
 	if old := m.znodes[p]; old != nil {
 		m.bytes -= int64(len(p) + len(old.Data) + znodeOverhead)
 		delete(m.znodes, p)
 	}
-	if z != nil {
-		m.bytes += int64(len(p) + len(z.Data) + znodeOverhead)
-		m.znodes[p] = z
-	}
 }
 
-// complete reads a znode's ACL, unless the copy has it, and its children if withChildren is set. It returns
+// complete reads a znode's ACL, unless the copy has it, and its children if depth asks for them. It returns
 // zk.ErrNoNode for znodes that backups omit: ephemerals and the configuration.
-func (m *Mirror) complete(ctx context.Context, r *result, withChildren bool) error {
+func (m *Mirror) complete(ctx context.Context, r *result, depth readDepth) error {
 	if errors.Is(r.Err, zk.ErrNoAuth) {
-		if st, err := m.c.Exists(ctx, r.Path); errors.Is(err, zk.ErrNoNode) || (err == nil && ephemeral(&st)) {
+		if st, err := m.client.Exists(ctx, r.Path); errors.Is(err, zk.ErrNoNode) || (err == nil && ephemeral(&st)) {
 			return zk.ErrNoNode
 		}
 	}
@@ -151,10 +172,10 @@ func (m *Mirror) complete(ctx context.Context, r *result, withChildren bool) err
 		return err
 	}
 
-	if !withChildren || r.Stat.NumChildren == 0 {
+	if depth == withoutChildren || r.Stat.NumChildren == 0 {
 		return nil
 	}
-	names, _, err := m.c.Children(ctx, r.Path)
+	names, _, err := m.client.Children(ctx, r.Path)
 	for _, name := range names {
 		r.children = append(r.children, path.Join(r.Path, name))
 	}
@@ -162,10 +183,14 @@ func (m *Mirror) complete(ctx context.Context, r *result, withChildren bool) err
 }
 
 func (m *Mirror) readACL(ctx context.Context, r *result) error {
-	list, st, err := m.c.ACL(ctx, r.Path)
+	list, st, err := m.client.ACL(ctx, r.Path)
 	if errors.Is(err, zk.ErrNoNode) || (err == nil && st.Czxid != r.Stat.Czxid) {
 		return errVanished
 	}
+	if err != nil {
+		return err
+	}
+
 	for _, a := range list {
 		// The server masks the hash for clients that may not change the ACL.
 		if a.ID.Scheme == "digest" && strings.HasSuffix(a.ID.ID, ":x") {
@@ -174,10 +199,10 @@ func (m *Mirror) readACL(ctx context.Context, r *result) error {
 		r.acl = append(r.acl, backupfile.ACL{Perms: int32(a.Perms), Scheme: a.ID.Scheme, ID: a.ID.ID})
 	}
 	mustBePublic := m.cfg.Public && !m.inChroot(r.Path)
-	if err == nil && mustBePublic && !ReadableByAll(r.acl) {
+	if mustBePublic && !ReadableByAll(r.acl) {
 		return zk.ErrNoAuth
 	}
-	return err
+	return nil
 }
 
 // ReadableByAll reports whether everybody may read a znode with this ACL. An empty one is open.

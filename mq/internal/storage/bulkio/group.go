@@ -51,8 +51,9 @@ func (g *Group) Go(fn func()) {
 	if w.left > 0 {
 		w.left--
 		w.wg.Go(func() {
-			for ok := true; ok; fn, ok = <-w.work {
-				fn()
+			fn()
+			for next := range w.work {
+				next()
 			}
 		})
 		return

@@ -37,8 +37,8 @@ type rounds struct {
 
 	mu struct {
 		sync.Mutex
-		next      *round // has not begun
-		failed    bool
+		next      *round    // has not begun
+		failed    bool      // no more rounds take place: syncVolume is nil, or has failed
 		notBefore time.Time // no round begins before this time
 	}
 }
@@ -50,9 +50,9 @@ type round struct {
 	synced  bool // set before done is closed
 }
 
-func newRounds(all func() error) *rounds {
-	r := &rounds{syncVolume: all, alone: make(chan struct{}, aloneMax), running: make(chan struct{}, 1)}
-	r.mu.failed = all == nil
+func newRounds(syncVolume func() error) *rounds {
+	r := &rounds{syncVolume: syncVolume, alone: make(chan struct{}, aloneMax), running: make(chan struct{}, 1)}
+	r.mu.failed = syncVolume == nil
 	r.noteChange()
 	return r
 }
@@ -65,9 +65,11 @@ func (r *rounds) noteChange() { r.changes.Add(1) }
 // began, as when a start recovers its logs.
 func (r *rounds) sync(syncFile func() error, onVolume func() bool) error {
 	allDurable := r.changes.Load() <= r.durable.Load()
+	if allDurable && onVolume() {
+		return nil
+	}
 	busy := len(r.running) > 0 || len(r.alone) == aloneMax
-	mayShare := (allDurable || busy) && onVolume()
-	if mayShare && (allDurable || r.join(1)) {
+	if busy && onVolume() && r.join(1) {
 		return nil
 	}
 
@@ -112,10 +114,11 @@ func (r *rounds) lead(next *round) {
 
 	begin := time.Now()
 	changes := r.changes.Load()
-	if next.synced = r.syncVolume() == nil; next.synced {
+	next.synced = r.syncVolume() == nil
+	if next.synced {
 		r.durable.Store(changes)
 	} else {
-		r.noteChange() // the failure may be that of an earlier write
+		r.noteChange() // an earlier write may have failed, so sync must not take all files for durable
 	}
 
 	r.mu.Lock()
