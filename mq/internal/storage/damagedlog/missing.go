@@ -12,10 +12,14 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/storage/superseded"
 )
 
-// A new copy may have gaps because its leader has compacted or thinned its log, or because that log stems from a
-// salvaged one. Only the last is a loss. Compaction removes a record if it is aborted, if a later record has its key,
-// or if it is a tombstone below Erased. Thinning removes what all queues have finished. Invariant: a record whose
-// absence none of these explains counts as missing.
+// A repair has replaced a replica's damaged files with a new copy from the leader. Before it deletes the old files, it
+// must know whether they hold records that the new copy lacks. A record may be absent for a harmless reason:
+//
+//   - Retention has deleted it.
+//   - Compaction has removed it: it is aborted, a later record has its key, or it is a tombstone below Partition.Erased.
+//   - Thinning has removed it, because all queues of the topic have finished it.
+//
+// Invariant: a record whose absence none of these explains counts as missing. The comparison has two phases:
 //
 //  1. Compare checks each old batch against the new copy, and remembers the keys of the absent records.
 //  2. search reads the new copy for later records with those keys. The records whose keys it does not find are missing.
@@ -38,8 +42,9 @@ type Missing struct {
 	hasher superseded.Hasher
 	// searched is the offset from which the log has yet to be searched for later records.
 	searched int64
-	// aborted are the producers whose last batch the log counts as aborted.
+	// aborted says, by producer id, whether the new copy counts the producer's last compared batch as aborted.
 	aborted map[int64]bool
+	buf     []byte // for a batch of the new copy
 }
 
 func (m *Missing) add(r partition.Range) {
@@ -65,92 +70,136 @@ func (r *Reader) Compare(log *partition.Partition, missing *Missing, offset, byt
 		missing.hasher = superseded.NewHasher()
 	}
 
-	var has []byte
-	_, err = r.Skip(offset, math.MaxInt64)
-	for next = offset; err == nil && r.raw != nil && bytesMax > 0; err = r.step() {
-		h := &r.head
-		span := partition.Range{From: max(h.BaseOffset, log.LogStart()), End: h.NextOffset()}
-		switch epoch := log.EpochAt(span.From); {
-		case span.From >= span.End:
-		case span.End > log.LEO() || (epoch >= 0 && epoch != h.LeaderEpoch):
-			missing.add(span)
-		case h.Count > 0:
-			if has, err = log.Read(has[:0], span.From, 1, math.MaxInt64); err != nil && !errors.Is(err, partition.ErrOffsetOutOfRange) {
-				return next, err
-			}
-			if !missing.explains(log, h, r.raw, has, compacts) {
-				missing.addGap(span)
-			}
+	if _, err := r.Skip(offset, math.MaxInt64); err != nil {
+		return offset, err
+	}
+	next = offset
+	for !r.atEnd() {
+		if bytesMax <= 0 {
+			return next, nil
 		}
-		next, bytesMax = span.End, bytesMax-int64(len(r.raw))
+		if err := missing.compareBatch(log, storedBatch{r.head, r.raw}, compacts); err != nil {
+			return next, err
+		}
+		next = r.head.NextOffset()
+		bytesMax -= int64(len(r.raw))
+		if err := r.step(); err != nil {
+			return next, err
+		}
 	}
 
-	if err != nil || r.raw != nil {
-		return next, err
-	}
 	if done, err := missing.search(log, bytesMax); !done {
 		return next, err
 	}
 	return math.MaxInt64, nil
 }
 
-// explains reports whether the new copy holds the old batch want, or may have lost its records to compaction or
-// thinning. has is the new copy's first batch from that offset on. Absent records with a key are left to search.
-func (m *Missing) explains(log *partition.Partition, h *batch.Header, want, has []byte, compacts bool) bool {
+// storedBatch is a batch's bytes with its parsed header.
+type storedBatch struct {
+	batch.Header
+	raw []byte
+}
+
+// compareBatch adds an old batch to the missing records, unless log, the new copy, has it or explains its absence.
+func (m *Missing) compareBatch(log *partition.Partition, old storedBatch, compacts bool) (err error) {
+	span := partition.Range{From: max(old.BaseOffset, log.LogStart()), End: old.NextOffset()}
+	if span.From >= span.End { // retention has deleted it
+		return nil
+	}
+	epoch := log.EpochAt(span.From)
+	diverged := epoch >= 0 && epoch != old.LeaderEpoch
+	if diverged || span.End > log.LEO() {
+		m.add(span)
+		return nil
+	}
+	if old.Count <= 0 {
+		return nil
+	}
+
+	m.buf, err = log.Read(m.buf[:0], span.From, 1, math.MaxInt64) // one batch
+	if err != nil && !errors.Is(err, partition.ErrOffsetOutOfRange) {
+		return err
+	}
 	start := log.LogStart()
-	if h.NextOffset() <= start { // retention has deleted it meanwhile
-		return true
+	if old.NextOffset() <= start { // retention has deleted it meanwhile
+		return nil
+	}
+	var copied *storedBatch // the new copy's batch at that offset, or nil if it has a gap there
+	if h, err := batch.ParseHeader(m.buf); err == nil && h.BaseOffset <= max(old.BaseOffset, start) {
+		copied = &storedBatch{h, m.buf}
 	}
 
-	got, err := batch.ParseHeader(has)
-	there := err == nil && got.BaseOffset <= max(h.BaseOffset, start)
-	if h.IsControl() {
-		marker, _ := batch.ParseMarker(*h, want)
-		reversed := marker.Type == batch.Commit && m.aborted[h.ProducerID]
-		delete(m.aborted, h.ProducerID)
-		if reversed || !there {
-			compacted := compacts && h.BaseOffset < log.Erased()
-			return !reversed && (compacted || m.Finished.Contains(h.BaseOffset))
-		}
-		other, err := batch.ParseMarker(got, has)
-		sameProducer := got.IsControl() && got.ProducerID == h.ProducerID
-		return err == nil && sameProducer && other.Type == marker.Type
+	var explained bool
+	if old.IsControl() {
+		explained = m.explainsMarker(log, &old, copied, compacts)
+	} else {
+		explained = m.explainsRecords(log, &old, copied, start, compacts)
 	}
+	if !explained {
+		m.addGap(span)
+	}
+	return nil
+}
 
-	aborted := isAborted(log, h)
-	if h.IsTransactional() {
-		m.aborted[h.ProducerID] = aborted
-	}
-	erased := h.BaseOffset < start // each replica erases the beginning of its first batch at its own time
-	complete := got.CRC == h.CRC || (got.Count >= h.Count && !compacts)
-	switch {
-	case there && got.IsControl():
+// explainsMarker reports whether the new copy has an old transaction marker, or has removed it harmlessly.
+func (m *Missing) explainsMarker(log *partition.Partition, old, copied *storedBatch, compacts bool) bool {
+	marker, _ := batch.ParseMarker(old.Header, old.raw)
+	commitBecameAbort := marker.Type == batch.Commit && m.aborted[old.ProducerID]
+	delete(m.aborted, old.ProducerID)
+	if commitBecameAbort {
 		return false
-	case there && (complete || erased):
-		return true
-	case compacts && aborted:
+	}
+	if copied == nil {
+		compacted := compacts && old.BaseOffset < log.Erased()
+		return compacted || m.Finished.Contains(old.BaseOffset)
+	}
+
+	other, err := batch.ParseMarker(copied.Header, copied.raw)
+	sameProducer := copied.IsControl() && copied.ProducerID == old.ProducerID
+	return err == nil && sameProducer && other.Type == marker.Type
+}
+
+// explainsRecords reports whether the new copy has each record of an old batch, or may have removed it harmlessly. An
+// absent record that a later one may have superseded passes here, and is left to search. start is the log start offset.
+func (m *Missing) explainsRecords(log *partition.Partition, old, copied *storedBatch, start int64, compacts bool) bool {
+	aborted := isAborted(log, &old.Header)
+	if old.IsTransactional() {
+		m.aborted[old.ProducerID] = aborted
+	}
+	if copied != nil {
+		if copied.IsControl() {
+			return false
+		}
+		complete := copied.CRC == old.CRC || (copied.Count >= old.Count && !compacts)
+		straddlesStart := old.BaseOffset < start // each replica erases the deleted part of that batch at its own time
+		if complete || straddlesStart {
+			return true
+		}
+	}
+	if compacts && aborted {
 		return true
 	}
 
 	held := map[int64]bool{}
-	if there {
-		eachRecord(&got, has, func(rec batch.Record) { held[rec.Offset] = true })
+	if copied != nil {
+		eachRecord(&copied.Header, copied.raw, func(rec batch.Record) { held[rec.Offset] = true })
 	}
 	explained := true
-	return eachRecord(h, want, func(rec batch.Record) {
+	readable := eachRecord(&old.Header, old.raw, func(rec batch.Record) {
 		if held[rec.Offset] || rec.Offset < start || m.Finished.Contains(rec.Offset) {
 			return
 		}
 		switch {
 		case !compacts || rec.Key == nil || len(m.absent) >= absentKeysMax:
 			explained = false
-		case rec.Value == nil && rec.Offset < log.Erased():
+		case rec.Value == nil && rec.Offset < log.Erased(): // an expired tombstone also explains its key's earlier records
 			delete(m.absent, m.hasher.Hash(rec.Key))
 		default:
 			m.absent[m.hasher.Hash(rec.Key)] = rec.Offset
 			m.searched = min(m.searched, rec.Offset)
 		}
-	}) && explained
+	})
+	return readable && explained
 }
 
 // search reads about bytesMax of the log for records that supersede the absent ones. It ends at the log's first open
@@ -158,7 +207,8 @@ func (m *Missing) explains(log *partition.Partition, h *batch.Header, want, has 
 // missing.
 func (m *Missing) search(log *partition.Partition, bytesMax int64) (done bool, err error) {
 	end := log.Txns.StableEnd()
-	for buf := []byte(nil); len(m.absent) > 0 && max(m.searched, log.LogStart()) < end; bytesMax -= int64(len(buf)) {
+	var buf []byte
+	for len(m.absent) > 0 && max(m.searched, log.LogStart()) < end {
 		if bytesMax <= 0 {
 			return false, nil
 		}
@@ -168,21 +218,10 @@ func (m *Missing) search(log *partition.Partition, bytesMax int64) (done bool, e
 		if len(buf) == 0 {
 			break
 		}
-		for rest := buf; len(rest) > 0; {
-			h, b, after, err := batch.Cut(rest)
-			if err != nil {
-				return false, err
-			}
-			rest, m.searched = after, h.NextOffset()
-			if h.IsControl() || isAborted(log, &h) {
-				continue
-			}
-			eachRecord(&h, b, func(rec batch.Record) {
-				if key := m.hasher.Hash(rec.Key); rec.Key != nil && m.absent[key] < rec.Offset {
-					delete(m.absent, key)
-				}
-			})
+		if err := m.dropSuperseded(log, buf); err != nil {
+			return false, err
 		}
+		bytesMax -= int64(len(buf))
 	}
 
 	for _, offset := range m.absent {
@@ -192,6 +231,27 @@ func (m *Missing) search(log *partition.Partition, bytesMax int64) (done bool, e
 	}
 	clear(m.absent)
 	return true, nil
+}
+
+// dropSuperseded removes the keys from m.absent that have a later record in these batches of the new copy.
+func (m *Missing) dropSuperseded(log *partition.Partition, batches []byte) error {
+	for len(batches) > 0 {
+		h, b, rest, err := batch.Cut(batches)
+		if err != nil {
+			return err
+		}
+		batches = rest
+		m.searched = h.NextOffset()
+		if h.IsControl() || isAborted(log, &h) {
+			continue
+		}
+		eachRecord(&h, b, func(rec batch.Record) {
+			if key := m.hasher.Hash(rec.Key); rec.Key != nil && m.absent[key] < rec.Offset {
+				delete(m.absent, key)
+			}
+		})
+	}
+	return nil
 }
 
 // isAborted reports whether a log counts a batch of records as aborted.

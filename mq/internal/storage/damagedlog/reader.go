@@ -19,13 +19,14 @@ type Reader struct {
 	fs  vfs.FS
 	dir string
 
-	next func() (wal.Record, error, bool) // nil before the first batch is read
+	// next and stop pull from the iterator records. They are nil before the first batch is read.
+	next func() (wal.Record, error, bool)
 	stop func()
-	// head is the batch at the position, and raw holds its bytes, or is nil at the end. before is the intact batch
-	// before head.
-	head, before batch.Header
-	raw          []byte
-	stepped      bool // before is set
+
+	head        batch.Header // of the batch at the reader's position
+	raw         []byte       // the bytes of that batch; nil at the end
+	previous    batch.Header // of the intact batch before it
+	hasPrevious bool
 }
 
 // Open returns a Reader for a partition's directory. A directory without a log has no batches.
@@ -55,85 +56,100 @@ func (r *Reader) records(yield func(wal.Record, error) bool) {
 	}
 }
 
+func (r *Reader) atEnd() bool { return r.raw == nil }
+
 // step moves to the next intact batch.
 func (r *Reader) step() error {
-	r.before = r.head
-	r.stepped = r.raw != nil
+	r.previous = r.head
+	r.hasPrevious = r.raw != nil
 	r.raw = nil
 	for {
 		rec, err, ok := r.next()
 		if err != nil {
 			r.Close()
-		}
-		if err != nil || !ok {
 			return err
 		}
-		if h, err := partition.RecordHeader(rec); err == nil {
-			r.head = h
-			r.raw = rec.Payload
+		if !ok {
 			return nil
 		}
+		h, err := partition.RecordHeader(rec)
+		if err != nil {
+			continue // the record holds no valid batch
+		}
+		r.head = h
+		r.raw = rec.Payload
+		return nil
 	}
 }
 
 // Skip moves towards the first batch that ends above an offset, or the end, and reports whether it has got there within
 // about bytesMax.
 func (r *Reader) Skip(offset, bytesMax int64) (there bool, err error) {
-	if r.next != nil && r.stepped && r.before.NextOffset() > offset {
-		r.Close()
+	alreadyPassed := r.hasPrevious && r.previous.NextOffset() > offset
+	if alreadyPassed {
+		r.Close() // to begin at the first batch again
 	}
 	if r.next == nil {
 		r.next, r.stop = iter.Pull2(r.records)
-		err = r.step()
+		if err := r.step(); err != nil {
+			return false, err
+		}
 	}
 
-	for err == nil && r.raw != nil && r.head.NextOffset() <= offset {
+	for !r.atEnd() && r.head.NextOffset() <= offset {
 		bytesMax -= int64(len(r.raw))
-		if bytesMax < 0 {
-			return false, r.step()
+		if err := r.step(); err != nil || bytesMax < 0 {
+			return false, err
 		}
-		err = r.step()
 	}
-	return err == nil, err
+	return true, nil
 }
 
 // Read is like Partition.Read, but skips the batches that are lost. It includes a batch that reaches beyond upTo,
 // because a missing range may end inside a batch.
 func (r *Reader) Read(dst []byte, from int64, maxBytes int, upTo int64) ([]byte, error) {
-	_, err := r.Skip(from, math.MaxInt64)
-	for start := len(dst); err == nil && r.raw != nil; err = r.step() {
-		if r.head.BaseOffset >= upTo || len(dst)-start >= maxBytes {
-			break
-		}
-		dst = append(dst, r.raw...)
+	if _, err := r.Skip(from, math.MaxInt64); err != nil {
+		return dst, err
 	}
-	return dst, err
+	start := len(dst)
+	for !r.atEnd() && r.head.BaseOffset < upTo && len(dst)-start < maxBytes {
+		dst = append(dst, r.raw...)
+		if err := r.step(); err != nil {
+			return dst, err
+		}
+	}
+	return dst, nil
 }
 
 // Continuation returns about maxBytes of batches that provably continue another log. That log ends at end, and its last
 // batch has lastEpoch, which is -1 if it is empty. Two logs with a batch of the same epoch at the same offset are equal
 // below it. So the first returned batch, or the one before it, must have lastEpoch.
 //
-// It stops at a gap, and at a batch that compaction has thinned: tombstones may be missing there, whose keys the other
-// log still has.
+// It stops at a gap, and at a batch from which compaction has removed records. Those may have been tombstones for keys
+// that the other log still has.
 func (r *Reader) Continuation(end int64, lastEpoch int32, maxBytes int) (records []byte, err error) {
-	if _, err = r.Skip(end, math.MaxInt64); err != nil || r.raw == nil {
+	if _, err = r.Skip(end, math.MaxInt64); err != nil || r.atEnd() {
 		return nil, err
 	}
 
-	joins := r.stepped && r.before.NextOffset() == end && r.before.LeaderEpoch == lastEpoch
-	if lastEpoch >= 0 && r.head.LeaderEpoch != lastEpoch && !joins {
+	previousMatches := r.hasPrevious && r.previous.NextOffset() == end && r.previous.LeaderEpoch == lastEpoch
+	if lastEpoch >= 0 && r.head.LeaderEpoch != lastEpoch && !previousMatches {
 		return nil, nil
 	}
 	if lastEpoch < 0 { // a log may start inside a batch
 		end = min(end, r.head.BaseOffset)
 	}
 
-	for ; err == nil && r.raw != nil && len(records) < maxBytes; err = r.step() {
-		if r.head.BaseOffset != end || int64(r.head.Count) != r.head.NextOffset()-end {
+	for !r.atEnd() && len(records) < maxBytes {
+		compacted := int64(r.head.Count) != r.head.NextOffset()-r.head.BaseOffset
+		if r.head.BaseOffset != end || compacted {
 			break
 		}
-		records, end = append(records, r.raw...), r.head.NextOffset()
+		records = append(records, r.raw...)
+		end = r.head.NextOffset()
+		if err := r.step(); err != nil {
+			return records, err
+		}
 	}
-	return records, err
+	return records, nil
 }

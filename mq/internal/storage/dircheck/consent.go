@@ -16,7 +16,10 @@ import (
 
 // A broker with intact logs may still be unable to serve, because its identity or the ensemble's znodes disagree with
 // those logs. This file finds such cases. Only a starting broker can write znodes, so the repair leaves it a
-// logdir.Consent.
+// logdir.Consent: a file with the operator's permission to accept the logs as they are.
+//
+// Each finding goes into the report: Damage has what the repair mends, Lost what that costs, and Left what it cannot
+// mend. A repair is applied only if it has found Damage.
 
 // refuseMode returns an error if the process cannot be repaired in this mode.
 func (p process) refuseMode(mode Mode) error {
@@ -34,17 +37,19 @@ func errSeveralBrokers(n int) error {
 func (r *repair) planConsent(stored map[logdir.Key]partition.SalvageConfig) error {
 	owner, damage := logdir.ReadOwner(r.disk, r.root)
 	z := r.process.readZnodes(owner.Cluster)
-	if _, ofSystem := errors.AsType[*fs.PathError](damage); ofSystem && !errors.Is(damage, fs.ErrNotExist) && !partition.IsDamage(damage) {
+	if isAccessError(damage) && !errors.Is(damage, fs.ErrNotExist) {
 		r.Left = append(r.Left, damage.Error())
 		return nil
 	}
 	if damage != nil {
-		r.allow(&r.consent.Trust, r.earlierConsent.Trust, fmt.Sprintf("%v; the next start writes it anew", damage))
+		r.consent.Trust = true
+		r.reportUnless(r.earlierConsent.Trust, fmt.Sprintf("%v; the next start writes it anew", damage))
 	}
 	if z == nil { // the ensemble's files cannot be read here, so there is nothing to compare with
 		if r.mode == RecoverTopics {
-			r.allow(&r.consent.RecoverTopics, r.earlierConsent.RecoverTopics, "ZooKeeper's files are not here: the next start finds the topics that it has forgotten")
+			r.consent.RecoverTopics = true
 			r.consent.Trust = true
+			r.reportUnless(r.earlierConsent.RecoverTopics, "ZooKeeper's files are not here: the next start finds the topics that it has forgotten")
 		}
 		return nil
 	}
@@ -57,7 +62,8 @@ func (r *repair) planConsent(stored map[logdir.Key]partition.SalvageConfig) erro
 				r.root, owner.Cluster, z.clusterID))
 			return nil
 		}
-		r.allow(&r.consent.NewCluster, r.earlierConsent.NewCluster, "ZooKeeper has lost the cluster's id; the next start gives the cluster a new one")
+		r.consent.NewCluster = true
+		r.reportUnless(r.earlierConsent.NewCluster, "ZooKeeper has lost the cluster's id; the next start gives the cluster a new one")
 	}
 	if !r.earlierConsent.Trust {
 		r.planTrust(z, broker, registered, stored)
@@ -65,15 +71,15 @@ func (r *repair) planConsent(stored map[logdir.Key]partition.SalvageConfig) erro
 	return r.planForgotten(z, stored)
 }
 
-// allow sets a field of the consent, and reports the damage that needs it, unless an earlier repair has given it.
-func (r *repair) allow(field *bool, given bool, damage string) {
-	*field = true
-	if !given {
+// reportUnless reports damage that needs a consent, unless an earlier repair has given that consent already.
+func (r *repair) reportUnless(alreadyGiven bool, damage string) {
+	if !alreadyGiven {
 		r.Damage = append(r.Damage, damage)
 	}
 }
 
-// planTrust reports, by topic, the partitions that the broker would not serve although no other one has them in sync.
+// planTrust finds the partitions that would stay without a leader: this broker is their whole ISR, but the cluster does
+// not trust its files. registered says that the ensemble knows the broker's directory.
 func (r *repair) planTrust(z *znodes, broker int32, registered bool, stored map[logdir.Key]partition.SalvageConfig) {
 	for _, name := range slices.Sorted(maps.Keys(z.topics)) {
 		var unserved, absent, untrusted []string
@@ -82,11 +88,13 @@ func (r *repair) planTrust(z *znodes, broker int32, registered bool, stored map[
 			state := z.states[zklayout.StatePath(name, i)]
 			isUntrusted := slices.Contains(state.Untrusted, broker)
 			_, hasFiles := stored[key]
-			_, listed := r.watermarks[key]
+			_, listed := r.watermarks[key] // the high watermarks also list empty replicas, which have no files
+			// The salvage of an only replica reports its own loss, and the next start accepts that log without a consent.
 			salvaged := r.diskSalvages[key] != nil && len(r.diskSalvages[key].Lost) > 0 && len(z.topics[name].Replicas[i]) == 1
 			trusted := registered && !isUntrusted
-			if !slices.Equal(state.ISR, []int32{broker}) || trusted || salvaged {
-				continue // in the last case the salvage reports the loss, and the next start accepts the salvaged log
+			lastInSync := slices.Equal(state.ISR, []int32{broker})
+			if !lastInSync || trusted || salvaged {
+				continue
 			}
 
 			index := strconv.Itoa(int(i))
@@ -100,7 +108,8 @@ func (r *repair) planTrust(z *znodes, broker int32, registered bool, stored map[
 		}
 
 		if len(unserved) > 0 {
-			r.allow(&r.consent.Trust, false, partitionsLabel(name, unserved)+": the cluster does not trust the last replica in sync")
+			r.consent.Trust = true
+			r.Damage = append(r.Damage, partitionsLabel(name, unserved)+": the cluster does not trust the last replica in sync")
 		}
 		if len(absent) > 0 {
 			r.Lost = append(r.Lost, partitionsLabel(name, absent)+": all records, if there were any and no other broker has them")
@@ -139,12 +148,14 @@ func (r *repair) planForgotten(z *znodes, stored map[logdir.Key]partition.Salvag
 			r.Lost = append(r.Lost, found+", in "+r.path(topicsDir, f.ID.String()))
 		case r.mode != RecoverTopics:
 			r.Left = append(r.Left, found+"; to bring it back, run "+logdir.RecoverAdvice(r.root))
-		case f.Known > 0:
-			r.allow(&r.consent.RecoverTopics, false, found+"; the next start brings it back")
+		case f.Known > 0: // only the topic's later partitions are forgotten
+			r.consent.RecoverTopics = true
+			r.Damage = append(r.Damage, found+"; the next start brings it back")
 		default:
 			name := f.RecoveredName(func(name string) bool { return taken[name] })
 			taken[name] = true
-			r.allow(&r.consent.RecoverTopics, false, found+"; the next start brings it back as "+name)
+			r.consent.RecoverTopics = true
+			r.Damage = append(r.Damage, found+"; the next start brings it back as "+name)
 			r.Lost = append(r.Lost, f.String()+": its settings and ACLs; it gets unlimited retention, and an authorizer admits only super users")
 		}
 	}

@@ -54,7 +54,7 @@ type checker struct {
 }
 
 // Check checks a data directory, a path in one down to a partition, or a partition's directory that lies elsewhere.
-// It returns false if path is none of these.
+// It returns false if path is none of these. It calls checked for each file or log, with the damage if there is any.
 func Check(ctx context.Context, path string, checked func(path, summary string, err error)) bool {
 	scope, err := filepath.Abs(path)
 	if err != nil {
@@ -62,12 +62,13 @@ func Check(ctx context.Context, path string, checked func(path, summary string, 
 		return true
 	}
 
+	// The checker works with absolute paths, but reports them in the form that the caller has used.
 	c := &checker{ctx: ctx, root: scope, scope: scope, checked: func(name, summary string, err error) {
 		rel, _ := filepath.Rel(scope, name) // both are absolute
 		given := filepath.Join(path, rel)
 		checked(given, strings.Replace(summary, name, given, 1), err)
 	}}
-	for depth := 0; !exists(filepath.Join(c.root, identityFile)) && !exists(filepath.Join(c.root, topicsDir, packfs.JournalDir)); depth++ {
+	for depth := 0; !isDataDir(c.root); depth++ {
 		if depth == depthMax {
 			return c.checkLonePartition()
 		}
@@ -77,18 +78,36 @@ func Check(ctx context.Context, path string, checked func(path, summary string, 
 		return false
 	}
 
-	if lock, err := vfs.LockShared(vfs.OS, filepath.Join(c.root, lockFile)); err == nil {
-		defer lock.Close()
-	} else if !errors.Is(err, fs.ErrNotExist) { // a copy need not have the file
+	unlock, err := lockIfPresent(vfs.LockShared, vfs.OS, c.root)
+	if err != nil {
 		checked(c.scope, "", fmt.Errorf("the broker must not run: %w", err))
 		return true
 	}
+	defer unlock()
 
-	c.checkJSON(identityFile, true)
-	c.checkJSON(stagesFile, false)
-	c.partitions(c.watermarks())
+	c.checkJSON(identityFile)
+	if exists(filepath.Join(c.root, stagesFile)) {
+		c.checkJSON(stagesFile)
+	}
+	c.checkPartitions(c.watermarks())
 	c.checkSetAside()
 	return true
+}
+
+// lockIfPresent locks a data directory with takeLock. A missing lock file is no error, since a copy may lack it.
+func lockIfPresent(takeLock func(vfs.FS, string) (io.Closer, error), disk vfs.FS, dir string) (unlock func(), _ error) {
+	lock, err := takeLock(disk, filepath.Join(dir, lockFile))
+	if errors.Is(err, fs.ErrNotExist) {
+		return func() {}, nil
+	}
+	if err != nil {
+		return nil, err
+	}
+	return func() { _ = lock.Close() }, nil
+}
+
+func isDataDir(dir string) bool {
+	return exists(filepath.Join(dir, identityFile)) || exists(filepath.Join(dir, topicsDir, packfs.JournalDir))
 }
 
 func exists(path string) bool {
@@ -102,11 +121,14 @@ func within(dir, path string) bool {
 	return err == nil && filepath.IsLocal(rel)
 }
 
-// inScope reports whether a path lies within the scope. overlapsScope also accepts the directories above the scope.
+// inScope reports whether a path is to be checked: it lies within the scope, and the check has not been canceled.
 func (c *checker) inScope(path string) bool { return c.ctx.Err() == nil && within(c.scope, path) }
 
+// overlapsScope is like inScope, but also accepts the directories that lead to the scope.
 func (c *checker) overlapsScope(path string) bool { return c.inScope(path) || within(path, c.scope) }
 
+// checkLonePartition checks a partition that was copied out of its data directory. It returns false if the scope is no
+// partition.
 func (c *checker) checkLonePartition() bool {
 	if !exists(filepath.Join(c.scope, partition.MarkerFile)) || !exists(filepath.Join(c.scope, "log")) {
 		return false
@@ -115,9 +137,9 @@ func (c *checker) checkLonePartition() bool {
 	return true
 }
 
-func (c *checker) checkJSON(base string, needed bool) {
+func (c *checker) checkJSON(base string) {
 	name := filepath.Join(c.root, base)
-	if !c.inScope(name) || (!needed && !exists(name)) {
+	if !c.inScope(name) {
 		return
 	}
 	b, err := vfs.ReadFile(vfs.OS, name, jsonBytesMax)
@@ -141,8 +163,9 @@ func (c *checker) watermarks() map[string]int64 {
 	return all
 }
 
-// journal checks the journal of the packed partitions, and returns the disk with those in their places.
-func (c *checker) journal(topics string) (disk vfs.FS, done func() error) {
+// openJournal checks the journal into which small partitions are packed. If the journal is readable, the returned disk
+// shows those partitions as ordinary directories.
+func (c *checker) openJournal(topics string) (disk vfs.FS, done func() error) {
 	dir := filepath.Join(topics, packfs.JournalDir)
 	if !exists(dir) {
 		return vfs.OS, func() error { return nil }
@@ -161,16 +184,27 @@ func (c *checker) journal(topics string) (disk vfs.FS, done func() error) {
 	return packed, packed.Close
 }
 
-func (c *checker) partitions(watermarks map[string]int64) {
+func isTopicID(name string) bool {
+	_, err := zklayout.ParseID(name)
+	return err == nil
+}
+
+func isPartitionIndex(name string) bool {
+	_, err := strconv.ParseUint(name, 10, 31)
+	return err == nil
+}
+
+// checkPartitions checks the logs, and reports the partitions that have a high watermark but no files.
+func (c *checker) checkPartitions(watermarks map[string]int64) {
 	topics := filepath.Join(c.root, topicsDir)
 	if !c.overlapsScope(topics) {
 		return
 	}
 
-	disk, done := c.journal(topics)
+	disk, done := c.openJournal(topics)
 	defer done()
-	for _, topic := range c.list(disk, topics, func(name string) bool { _, err := zklayout.ParseID(name); return err == nil }) {
-		for _, dir := range c.list(disk, topic, func(name string) bool { _, err := strconv.ParseUint(name, 10, 31); return err == nil }) {
+	for _, topic := range c.list(disk, topics, isTopicID) {
+		for _, dir := range c.list(disk, topic, isPartitionIndex) {
 			if isPartition(disk, dir) {
 				partition.Check(disk, dir, watermarks[dir], c.checked)
 				delete(watermarks, dir)
@@ -235,27 +269,43 @@ func checkBatches(disk vfs.FS, name string) (n int, _ error) {
 		return 0, err
 	}
 
-	r := bufio.NewReaderSize(io.NewSectionReader(f, 0, size), 64<<10)
-	var b []byte
-	for at, next := int64(0), int64(0); at < size; at, n = at+int64(len(b)), n+1 {
-		head, _ := r.Peek(batch.HeaderLen) // ParseHeader refuses a short one
-		h, err := batch.ParseHeader(head)
-		switch {
-		case err != nil:
-		case int64(h.Size()) > min(size-at, wal.RecordBytesMax):
-			err = fmt.Errorf("a batch of %d bytes does not fit", h.Size())
-		case h.BaseOffset < next: // no checksum covers the offset
-			err = fmt.Errorf("a batch of offset %d follows offset %d", h.BaseOffset, next-1)
-		default:
-			b = slices.Grow(b[:0], h.Size())[:h.Size()]
-			next = h.NextOffset()
-			if _, err = io.ReadFull(r, b); err == nil {
-				err = h.VerifyCRC(b)
-			}
-		}
-		if err != nil {
-			return n, fmt.Errorf("position %d: %w", at, err)
+	file := batchFile{r: bufio.NewReaderSize(io.NewSectionReader(f, 0, size), 64<<10), bytesLeft: size}
+	for ; file.bytesLeft > 0; n++ {
+		if err := file.checkNext(); err != nil {
+			return n, fmt.Errorf("position %d: %w", size-file.bytesLeft, err)
 		}
 	}
 	return n, nil
+}
+
+// batchFile reads a file of consecutive record batches.
+type batchFile struct {
+	r          *bufio.Reader
+	buf        []byte
+	bytesLeft  int64 // after the last intact batch
+	nextOffset int64
+}
+
+func (f *batchFile) checkNext() error {
+	head, _ := f.r.Peek(batch.HeaderLen) // ParseHeader refuses a short one
+	h, err := batch.ParseHeader(head)
+	switch {
+	case err != nil:
+		return err
+	case int64(h.Size()) > min(f.bytesLeft, wal.RecordBytesMax):
+		return fmt.Errorf("a batch of %d bytes does not fit", h.Size())
+	case h.BaseOffset < f.nextOffset: // no checksum covers the offset
+		return fmt.Errorf("a batch of offset %d follows offset %d", h.BaseOffset, f.nextOffset-1)
+	}
+
+	f.buf = slices.Grow(f.buf[:0], h.Size())[:h.Size()]
+	if _, err := io.ReadFull(f.r, f.buf); err != nil {
+		return err
+	}
+	if err := h.VerifyCRC(f.buf); err != nil {
+		return err
+	}
+	f.bytesLeft -= int64(h.Size())
+	f.nextOffset = h.NextOffset()
+	return nil
 }

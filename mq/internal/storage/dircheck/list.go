@@ -2,9 +2,7 @@ package dircheck
 
 import (
 	"cmp"
-	"errors"
 	"fmt"
-	"io/fs"
 	"os"
 	"path/filepath"
 	"slices"
@@ -29,15 +27,15 @@ type Replica struct {
 
 // List returns the replicas that have files in a stopped broker's data directory, by topic and partition.
 func List(disk vfs.FS, dir string) (all []Replica, err error) {
-	if lock, err := vfs.LockShared(disk, filepath.Join(dir, lockFile)); err == nil {
-		defer lock.Close()
-	} else if !errors.Is(err, fs.ErrNotExist) { // a copy need not have the file
+	unlock, err := lockIfPresent(vfs.LockShared, disk, dir)
+	if err != nil {
 		return nil, fmt.Errorf("%s: the broker must not run: %w", dir, err)
 	}
+	defer unlock()
 
 	names := logdir.TopicNames(disk, dir)
 	topics := filepath.Join(dir, topicsDir)
-	logs := disk
+	logs := disk // also shows the partitions that are packed into the journal, if there is one
 	if _, err := disk.ReadDir(filepath.Join(topics, packfs.JournalDir)); err == nil {
 		packed := packfs.Open(packfs.Config{Disk: disk, Root: topics, MarkerFile: partition.MarkerFile, ReadOnly: true})
 		defer packed.Close()
@@ -70,7 +68,7 @@ func List(disk vfs.FS, dir string) (all []Replica, err error) {
 				return nil, err
 			}
 			_, err = disk.ReadDir(r.Path)
-			r.Packed = err != nil
+			r.Packed = err != nil // the disk itself has no such directory
 			all = append(all, r)
 		}
 	}

@@ -19,9 +19,9 @@ type Mode int
 
 // The modes. Each includes those before it.
 const (
-	Plan Mode = iota
-	Apply
-	RecoverTopics
+	Plan          Mode = iota // reports, and changes nothing
+	Apply                     // repairs the files
+	RecoverTopics             // lets the next start bring back the topics that the ensemble has forgotten
 )
 
 // The directory of a broker or a server is named by one of these prefixes and its id.

@@ -34,10 +34,10 @@ const reportFile = "report.txt"
 
 // Report says what a repair has found and done. Its fields are documented at mq.DataDirRepair.
 type Report struct {
-	Damage []string
-	Lost   []string
-	Left   []string
-	Aside  string
+	Damage []string // what the repair mends
+	Lost   []string // the records that it gives up
+	Left   []string // what it cannot mend
+	Aside  string   // the directory with the report and the original files
 }
 
 // repair is one call of Repair.
@@ -78,39 +78,30 @@ func repairBroker(ctx context.Context, disk vfs.FS, dir string, mode Mode, p pro
 		return Report{}, err
 	}
 
-	names, err := disk.ReadDir(dir)
-	expected := p.hasMembersFile && slices.ContainsFunc(p.brokers, func(b string) bool { return filepath.Base(b) == filepath.Base(r.root) })
-	used := slices.Contains(names, identityFile) || (slices.Contains(names, topicsDir) && slices.Contains(names, lockFile))
-	switch {
-	case expected && errors.Is(err, fs.ErrNotExist):
-		if mode != Plan {
-			if err := remake(disk, r.root); err != nil {
-				return Report{}, err
-			}
-		}
-	case err != nil:
+	names, err := r.listRoot(dir)
+	if err != nil {
 		return Report{}, err
-	case !used && !expected:
-		return Report{}, fmt.Errorf("%s is no data directory of a broker", dir)
 	}
 
 	apply := mode != Plan
 	takeLock := vfs.LockShared
 	if apply {
-		give := owner.Keep(disk, dir)
-		defer func() { err = errors.Join(err, give()) }()
+		restoreOwner := owner.Keep(disk, dir)
+		defer func() { err = errors.Join(err, restoreOwner()) }()
 		takeLock = vfs.Lock
 	}
 
-	if lock, err := takeLock(disk, r.path(lockFile)); err == nil {
-		defer lock.Close()
-	} else if errors.Is(err, vfs.ErrLocked) {
+	unlock, err := lockIfPresent(takeLock, disk, r.root)
+	if errors.Is(err, vfs.ErrLocked) {
 		return Report{}, fmt.Errorf("%s is in use: stop its broker first: %w", dir, err)
-	} else if !errors.Is(err, fs.ErrNotExist) { // a copy need not have the file
+	}
+	if err != nil {
 		return Report{}, err
 	}
+	defer unlock()
 
-	r.endedCleanly, r.names = slices.Contains(names, cleanFile), logdir.TopicNames(disk, dir)
+	r.endedCleanly = slices.Contains(names, cleanFile)
+	r.names = logdir.TopicNames(disk, dir)
 	r.earlierConsent = logdir.ReadConsent(disk, dir)
 	r.consent = r.earlierConsent
 	r.mayHaveMoved = !r.endedCleanly && slices.Contains(names, stagesFile)
@@ -121,10 +112,33 @@ func repairBroker(ctx context.Context, disk vfs.FS, dir string, mode Mode, p pro
 	return r.Report, err
 }
 
+// listRoot returns the names in dir, and fails if that is no broker's directory. A directory that the cluster lists as
+// a member may be empty or gone. An applied repair creates it again.
+func (r *repair) listRoot(dir string) ([]string, error) {
+	names, err := r.disk.ReadDir(dir)
+	sameName := func(broker string) bool { return filepath.Base(broker) == filepath.Base(r.root) }
+	isMember := r.process.hasMembersFile && slices.ContainsFunc(r.process.brokers, sameName)
+	if isMember && errors.Is(err, fs.ErrNotExist) {
+		if r.mode == Plan {
+			return nil, nil
+		}
+		return nil, remake(r.disk, r.root)
+	}
+	if err != nil {
+		return nil, err
+	}
+
+	used := slices.Contains(names, identityFile) || (slices.Contains(names, topicsDir) && slices.Contains(names, lockFile))
+	if !used && !isMember {
+		return nil, fmt.Errorf("%s is no data directory of a broker", dir)
+	}
+	return names, nil
+}
+
 // remake creates a broker's directory that is gone, for the owner of the directory above it.
 func remake(disk vfs.FS, dir string) error {
-	give := owner.Keep(disk, dir)
-	return errors.Join(vfs.MakeDir(disk, filepath.Join(dir, topicsDir)), give())
+	restoreOwner := owner.Keep(disk, dir)
+	return errors.Join(vfs.MakeDir(disk, filepath.Join(dir, topicsDir)), restoreOwner())
 }
 
 func (r *repair) path(names ...string) string { return filepath.Join(r.root, path.Join(names...)) }
@@ -199,7 +213,7 @@ func (r *repair) planOwnFiles() error {
 	for _, name := range litter.Without(names) {
 		if name := path.Join(setAsideDir, name); strings.HasSuffix(name, ".log") {
 			_, err := checkBatches(r.disk, r.path(name))
-			if _, ofSystem := errors.AsType[*fs.PathError](err); ofSystem && !partition.IsDamage(err) {
+			if isAccessError(err) {
 				r.Left = append(r.Left, err.Error())
 			} else if err != nil {
 				r.discardFile(name, err)
@@ -207,6 +221,12 @@ func (r *repair) planOwnFiles() error {
 		}
 	}
 	return nil
+}
+
+// isAccessError reports whether the system has refused to read a file, whose contents may well be intact.
+func isAccessError(err error) bool {
+	_, fromSystem := errors.AsType[*fs.PathError](err)
+	return fromSystem && !partition.IsDamage(err)
 }
 
 func (r *repair) discardFile(name string, damage error) {
@@ -217,57 +237,79 @@ func (r *repair) discardFile(name string, damage error) {
 // findPartitions returns the partitions on the disk, those in the journal, and those that are missing.
 func (r *repair) findPartitions() (map[logdir.Key]partition.SalvageConfig, error) {
 	found := map[logdir.Key]partition.SalvageConfig{}
-	replaced := map[logdir.Key]bool{}
+	quarantined := map[logdir.Key]bool{} // the broker has moved their damaged files away, and is copying them anew
 	topics, err := r.disk.ReadDir(r.path(topicsDir))
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return nil, err
 	}
 	for _, topic := range topics {
-		if _, err := zklayout.ParseID(topic); err != nil {
+		if !isTopicID(topic) {
 			continue
 		}
-		names, err := r.disk.ReadDir(r.path(topicsDir, topic))
-		if err != nil {
+		if err := r.findOnDisk(topic, found, quarantined); err != nil {
 			return nil, err
 		}
-		for _, name := range litter.Without(names) {
-			index, copying := strings.CutSuffix(name, ".damaged") // the broker is copying it anew
-			if key, ok := parsePartitionName(path.Join(topic, index)); ok && copying {
-				replaced[key] = true
-				r.Left = append(r.Left, fmt.Sprintf("%s: %s has the damaged files of an unfinished repair, and may have records that the replica lacks; "+
-					"the broker goes on with it: start it, and delete nothing", r.label(key), r.path(topicsDir, topic, name)))
-			} else if logdir.IsKept(name) {
-				r.Left = append(r.Left, r.path(topicsDir, topic, name)+" was kept by a repair, and may be the last copy of some records; move it away once you have read it")
-			} else if ok && isPartition(r.disk, r.path(topicsDir, topic, name)) {
-				found[key] = partition.SalvageConfig{FS: r.disk}
-			}
-		}
 	}
-
 	if slices.Contains(topics, packfs.JournalDir) {
-		if r.journal, err = packfs.Salvage(packfs.Config{Disk: r.disk, Root: r.path(topicsDir), MarkerFile: partition.MarkerFile}); err != nil {
+		if err := r.findInJournal(found); err != nil {
 			return nil, err
-		}
-		r.Damage = append(r.Damage, r.journal.Damage...)
-		for _, d := range r.journal.Dirs {
-			if key, ok := parsePartitionName(d.Name); ok && isPartition(r.journal.Files, r.path(topicsDir, d.Name)) {
-				found[key] = partition.SalvageConfig{FS: r.journal.Files, MayLackWrites: d.MayLackWrites, MayLackTail: d.MayLackTail && !r.endedCleanly}
-			}
 		}
 	}
 
-	gaps := r.journal != nil && r.journal.Incomplete
+	// A partition with a high watermark has had records. If it has no files, they are lost or in another directory.
+	journalHasGaps := r.journal != nil && r.journal.Incomplete
+	absenceIsLoss := !r.mayHaveMoved || journalHasGaps
 	for key, watermark := range r.watermarks {
 		_, present := found[key]
-		missing := !present && watermark > 0 && !replaced[key]
-		if missing && (!r.mayHaveMoved || gaps) {
+		missing := !present && watermark > 0 && !quarantined[key]
+		if missing && absenceIsLoss {
 			found[key] = partition.SalvageConfig{FS: r.disk, MayLackTail: !r.endedCleanly}
 		}
 	}
-	if gaps && !r.endedCleanly {
+	if journalHasGaps && !r.endedCleanly {
 		r.Lost = append(r.Lost, "partitions that got their first records within seconds of the broker's end may be lost without a trace")
 	}
 	return found, nil
+}
+
+// findOnDisk adds the partitions in a topic's directory to found and quarantined. It reports the files that the running
+// broker's own repairs have left there.
+func (r *repair) findOnDisk(topic string, found map[logdir.Key]partition.SalvageConfig, quarantined map[logdir.Key]bool) error {
+	names, err := r.disk.ReadDir(r.path(topicsDir, topic))
+	if err != nil {
+		return err
+	}
+	for _, name := range litter.Without(names) {
+		dir := r.path(topicsDir, topic, name)
+		index, isQuarantine := strings.CutSuffix(name, ".damaged")
+		key, ok := parsePartitionName(path.Join(topic, index))
+		switch {
+		case ok && isQuarantine:
+			quarantined[key] = true
+			r.Left = append(r.Left, fmt.Sprintf("%s: %s has the damaged files of an unfinished repair, and may have records that the replica lacks; "+
+				"the broker goes on with it: start it, and delete nothing", r.label(key), dir))
+		case logdir.IsKept(name):
+			r.Left = append(r.Left, dir+" was kept by a repair, and may be the last copy of some records; move it away once you have read it")
+		case ok && isPartition(r.disk, dir):
+			found[key] = partition.SalvageConfig{FS: r.disk}
+		}
+	}
+	return nil
+}
+
+// findInJournal reads what is intact of the journal that small partitions share, and adds those partitions to found.
+func (r *repair) findInJournal(found map[logdir.Key]partition.SalvageConfig) (err error) {
+	r.journal, err = packfs.Salvage(packfs.Config{Disk: r.disk, Root: r.path(topicsDir), MarkerFile: partition.MarkerFile})
+	if err != nil {
+		return err
+	}
+	r.Damage = append(r.Damage, r.journal.Damage...)
+	for _, d := range r.journal.Dirs {
+		if key, ok := parsePartitionName(d.Name); ok && isPartition(r.journal.Files, r.path(topicsDir, d.Name)) {
+			found[key] = partition.SalvageConfig{FS: r.journal.Files, MayLackWrites: d.MayLackWrites, MayLackTail: d.MayLackTail && !r.endedCleanly}
+		}
+	}
+	return nil
 }
 
 // label names a partition for people.

@@ -56,8 +56,9 @@ func (z *znodes) knownPartitions(id zklayout.ID) int {
 	return len(z.topics[z.names[id]].Replicas)
 }
 
-// newestServer returns the server whose history the next start will have, or "" if all are gone. It returns false if
-// the directory does not tell: a server runs, or has its log or some of its peers elsewhere.
+// newestServer returns the directory of the server with the highest zxid, whose history the next start will have, or ""
+// if all are gone. known is false if the files here cannot decide that: a server runs, or has its log or some of its
+// peers elsewhere.
 func (p process) newestServer() (newest string, known bool) {
 	zxid := int64(-1)
 	for _, dir := range p.servers {
@@ -73,8 +74,19 @@ func (p process) newestServer() (newest string, known bool) {
 	return newest, p.hasMembersFile || newest != ""
 }
 
-// readZnodes returns what the ensemble will know of a cluster after its own repair, or nil if the directory does not
-// tell. Of several chroots it takes the one with the cluster's id.
+// splitChroot splits the path of a znode of the brokers into their chroot and the rest. It recognizes only the znodes
+// that a repair needs.
+func splitChroot(path string) (chroot, rest string, ok bool) {
+	if at := strings.Index(path, zklayout.BrokersPath+"/"); at >= 0 {
+		return path[:at], path[at:], true
+	}
+	chroot, ok = strings.CutSuffix(path, zklayout.ClusterIDPath)
+	return chroot, zklayout.ClusterIDPath, ok
+}
+
+// readZnodes returns what the ensemble will know of a cluster after its own repair. The result is empty if the ensemble
+// has lost the cluster, and nil if the files here cannot decide that. Of several chroots it takes the one with the
+// cluster's id.
 func (p process) readZnodes(clusterID string) *znodes {
 	server, known := p.newestServer()
 	switch {
@@ -84,20 +96,18 @@ func (p process) readZnodes(clusterID string) *znodes {
 		return newZnodes()
 	}
 
-	read, chroots := false, map[string]*znodes{}
-	_ = zk.ReadDataDir(server, "", func(path string, data []byte) { // it visits what is left despite damage
-		read = true
-		at := strings.Index(path, zklayout.BrokersPath+"/")
-		if at < 0 && strings.HasSuffix(path, zklayout.ClusterIDPath) {
-			at = len(path) - len(zklayout.ClusterIDPath)
-		}
-		if at < 0 {
+	readAny := false
+	chroots := map[string]*znodes{}
+	_ = zk.ReadDataDir(server, "", func(path string, data []byte) { // despite an error, it visits the intact znodes
+		readAny = true
+		chroot, rest, ok := splitChroot(path)
+		if !ok {
 			return
 		}
-		if chroots[path[:at]] == nil {
-			chroots[path[:at]] = newZnodes()
+		if chroots[chroot] == nil {
+			chroots[chroot] = newZnodes()
 		}
-		chroots[path[:at]].add(path[at:], data)
+		chroots[chroot].add(rest, data)
 	})
 
 	for _, z := range chroots {
@@ -105,7 +115,7 @@ func (p process) readZnodes(clusterID string) *znodes {
 			return z
 		}
 	}
-	if !read || len(chroots) > 1 {
+	if !readAny || len(chroots) > 1 {
 		return nil
 	}
 	return newZnodes()

@@ -9,8 +9,8 @@ import (
 )
 
 // Unsynced records survive the end of a process in the page cache, but not a restart of the machine, a new mount or a
-// failed write. Invariant: the files boot and mount name the present boot and mount only while no such records can have
-// been lost unnoticed.
+// failed write. So the files "boot" and "mount" hold the ids of the boot and the mount under which the logs were last
+// written. Invariant: they match the present ids only while no unsynced records can have been lost unnoticed.
 //
 //  1. A start compares the files with the present boot and mount. Where the system names no boot, they never match.
 //  2. If they differ, the broker leaves the ISRs of its relaxed topics, which acknowledge records before they are
@@ -60,7 +60,8 @@ func (d *Dir) NoteBoot() error {
 	return nil
 }
 
-// writeBoot does not sync. Whatever loses or tears the file has also emptied the page cache, which a wrong file says.
+// writeBoot needs no sync. A crash that loses or tears the file also empties the page cache, and that is just what the
+// next start concludes from such a file.
 func (d *Dir) writeBoot(boot string) error {
 	f, err := d.fs.OpenFile(d.name(bootFile), os.O_RDWR|os.O_CREATE|os.O_TRUNC, 0o600)
 	if err != nil {
@@ -74,10 +75,7 @@ func (d *Dir) noteMount() error {
 	if d.mount != "" {
 		return vfs.WriteFile(d.fs, d.name(mountFile), []byte(d.mount))
 	}
-	if err := d.fs.Remove(d.name(mountFile)); !errors.Is(err, fs.ErrNotExist) {
-		return err
-	}
-	return nil
+	return ignoreNotExist(d.fs.Remove(d.name(mountFile)))
 }
 
 // NoteFailedWrite records that a write or sync has failed. The system may still show the data that it could not write,
@@ -92,8 +90,5 @@ func (d *Dir) NoteFailedWrite() error {
 
 // forgetBoot removes the file boot. The removal need not be durable: after a power failure the boot differs anyway.
 func (d *Dir) forgetBoot() error {
-	if err := d.fs.Remove(d.name(bootFile)); err != nil && !errors.Is(err, fs.ErrNotExist) {
-		return err
-	}
-	return nil
+	return ignoreNotExist(d.fs.Remove(d.name(bootFile)))
 }

@@ -19,7 +19,7 @@ const bulkBytes = 32 << 20
 // watchedDisk wraps a disk, and reports the beginning and the end of each call to one of two stall detectors. The vital
 // detector gets the calls that appends, reads and test writes wait for. The other detector gets the calls that prove no
 // stall by themselves: they concern the directory's own small files, or move or free so many bytes that they may take
-// long on a healthy disk.
+// long on a healthy disk. After Dir.Fence, the calls that open or change a path fail.
 type watchedDisk struct {
 	disk      vfs.FS
 	condition *condition

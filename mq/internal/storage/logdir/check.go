@@ -1,11 +1,8 @@
 package logdir
 
 import (
-	"errors"
 	"fmt"
-	"io/fs"
 	"path"
-	"strings"
 
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
 	"github.com/vivarium-go/vivarium/wal/vfs"
@@ -34,23 +31,20 @@ func ReadOwner(disk vfs.FS, dir string) (Owner, error) {
 // CheckOwnFiles checks a stopped broker's lists of moves and of relaxed topics. Only a starting broker can rewrite
 // those.
 func CheckOwnFiles(disk vfs.FS, dir string) (damage []error) {
-	check := func(name string, bytesMax int64, decode func([]byte) error) {
-		data, err := vfs.ReadFile(disk, path.Join(dir, name), bytesMax)
-		if err == nil {
-			err = decode(data)
-		}
-		if err != nil && !errors.Is(err, fs.ErrNotExist) {
-			damage = append(damage, fmt.Errorf("%s: %w", path.Join(dir, name), err))
-		}
+	if _, err := readStages(disk, path.Join(dir, stagesFile)); err != nil {
+		damage = append(damage, fmt.Errorf("%s: %w", path.Join(dir, stagesFile), err))
 	}
-	check(stagesFile, stagesBytesMax, func(data []byte) error { _, err := decodeStages(data); return err })
-	check(relaxedFile, relaxedBytesMax, func(data []byte) error {
-		for line := range strings.Lines(string(data)) {
-			if _, err := zklayout.ParseID(strings.TrimSuffix(line, "\n")); err != nil {
-				return err
-			}
-		}
-		return nil
-	})
+	if err := checkRelaxed(disk, path.Join(dir, relaxedFile)); err != nil {
+		damage = append(damage, fmt.Errorf("%s: %w", path.Join(dir, relaxedFile), err))
+	}
 	return damage
+}
+
+func checkRelaxed(disk vfs.FS, name string) error {
+	data, err := vfs.ReadFile(disk, name, relaxedBytesMax)
+	if err != nil {
+		return ignoreNotExist(err)
+	}
+	_, err = decodeIDs(data)
+	return err
 }

@@ -61,13 +61,10 @@ func (d *Dir) HasQuarantined(key Key) bool {
 	return d.updates.quarantined[key]
 }
 
-func (d *Dir) noteQuarantined(key Key, has bool) {
+func (d *Dir) noteQuarantined(key Key) {
 	d.updates.Lock()
 	defer d.updates.Unlock()
-	delete(d.updates.quarantined, key)
-	if has {
-		d.updates.quarantined[key] = true
-	}
+	d.updates.quarantined[key] = true
 }
 
 // OpenDamaged returns a reader of a replica's quarantined files. If the replica had no files of its own, it reads them
@@ -122,19 +119,22 @@ func (d *Dir) KeepDamaged(key Key, old *damagedlog.Reader, tail setaside.Tail) (
 // removeKept deletes what KeepDamaged has kept of a topic.
 func (d *Dir) removeKept(topic zklayout.ID) error {
 	names, err := d.disk.ReadDir(d.name(topicsDir, topic.String()))
-	if errors.Is(err, fs.ErrNotExist) {
-		return nil
+	if err != nil {
+		return ignoreNotExist(err)
 	}
 	for _, name := range names {
-		if err == nil && IsKept(name) {
-			err = d.removeQuarantine(d.name(topicsDir, topic.String(), name))
+		if !IsKept(name) {
+			continue
+		}
+		if err := d.removeQuarantine(d.name(topicsDir, topic.String(), name)); err != nil {
+			return err
 		}
 	}
-	return err
+	return nil
 }
 
-// removeQuarantine deletes a directory of damaged files. If foreign files are left in it, it gets another name, since
-// its own would announce a repair.
+// removeQuarantine deletes a directory of damaged files. If other programs' files are left in it, the directory is
+// renamed, because the next start would take its name for an unfinished repair.
 func (d *Dir) removeQuarantine(dir string) error {
 	if err := sweep.Dir(d.disk, path.Join(dir, setaside.DirName), setaside.IsOwnFile); err != nil {
 		return err
@@ -161,11 +161,13 @@ func logBytes(fsys vfs.FS, partitionDir string) (total int64) {
 	dir := path.Join(partitionDir, partition.LogDir)
 	names, _ := fsys.ReadDir(dir) // a file that cannot be found or measured counts as empty
 	for _, name := range names {
-		if f, err := fsys.OpenFile(path.Join(dir, name), os.O_RDONLY, 0); err == nil {
-			size, _ := f.Size()
-			total += size
-			_ = f.Close()
+		f, err := fsys.OpenFile(path.Join(dir, name), os.O_RDONLY, 0)
+		if err != nil {
+			continue
 		}
+		size, _ := f.Size()
+		total += size
+		_ = f.Close()
 	}
 	return total
 }
@@ -204,7 +206,7 @@ func (d *Dir) Quarantine(key Key) error {
 		return err
 	}
 
-	d.noteQuarantined(key, true)
+	d.noteQuarantined(key)
 	return partition.Create(d.LogConfig(key))
 }
 
@@ -227,7 +229,10 @@ func (d *Dir) RemoveDamaged(key Key) error {
 			return err
 		}
 	}
-	d.noteQuarantined(key, false)
+
+	d.updates.Lock()
+	defer d.updates.Unlock()
+	delete(d.updates.quarantined, key)
 	return nil
 }
 
@@ -264,14 +269,6 @@ func (set *Set) DiscardJournal(d *Dir) error {
 		return set.mu.homes[key] == d && InJournal(why)
 	})
 	return nil
-}
-
-// LastHome returns the directory that a replica lives in, or nil. Unlike Home, it also returns a directory that is
-// offline.
-func (set *Set) LastHome(key Key) *Dir {
-	set.mu.Lock()
-	defer set.mu.Unlock()
-	return set.mu.homes[key]
 }
 
 // AllowNewCopy lets Home succeed again for a replica that was refused because of a damaged journal. The replica must

@@ -46,59 +46,73 @@ const (
 )
 
 // Dir is one of a broker's data directories.
+//
+// It reaches its disk through layers of file systems. From the bottom up:
+//
+//  1. bulkFS merges the syncs of many logs that open or close together.
+//  2. condition times the calls, to notice a disk that hangs.
+//  3. reserve frees space that it has held back, when a call finds the disk full.
+//  4. pack keeps small partitions in a shared journal, and shows them as directories.
 type Dir struct {
-	fs    vfs.FS
-	dir   string
-	label string
-	// configuredPath is dir as the configuration has it.
 	configuredPath string
-	lock           io.Closer // nil if it could not be opened
-	id             identity
+	dir            string // where the files are: configuredPath, or its subdirectory privateDir
+	label          string // see Label
 	log            *slog.Logger
+	lock           io.Closer // nil unless the directory is open
+	lockID         string    // see mountid.File; empty unless the disk is the operating system's
+	id             identity
 	// damagedIdentity is set while the identity file is damaged. id is only provisional meanwhile.
 	damagedIdentity atomic.Pointer[lostIdentity]
-	disk            vfs.FS // fs without the packed partitions
-	// endedCleanly says that the broker ended gracefully last time.
-	endedCleanly      bool
+
+	// The layers, and three views of them.
+	bulkFS    *bulkio.FS // nil unless the disk is the operating system's
+	condition condition
+	reserve   *dirReserve
+	pack      *packfs.FS // nil if partitions are never packed
+	fs        vfs.FS     // all layers
+	disk      vfs.FS     // without pack
+	unshared  vfs.FS     // without pack and bulkFS, for syncs that must reach the disk by themselves
+
+	// What the partitions share.
+	flusher       *wal.Flusher
+	aside         *setaside.Store
+	topicsDurable bool        // open has seen to the durability of topicsDir, so logs need not sync its ancestors
+	shouldPack    func() bool // reports whether new partitions are to be packed
+	markedPacked  atomic.Bool // the identity file has packedVersion
+	// salvagedJournal is what is intact in a damaged journal, once a repair has asked for it. salvageLock guards it.
+	salvagedJournal *vfs.Mem
+	salvageLock     chan struct{}
+
+	// Whether unsynced records may have been lost (boot.go, relaxed.go).
+	endedCleanly      bool // the broker ended gracefully last time
 	pageCacheSurvived bool
-	lockID            string // see mountid.File; empty unless the disk is the operating system's
-	mount             string // see mountid.ID
-	topicsDurable     bool   // the start makes topicsDir durable
-	bootRecorded      bool   // the files boot and mount are up to date
-	aside             *setaside.Store
-	flusher           *wal.Flusher
-	unshared          vfs.FS      // fs without the layer that shares syncs, for test writes
-	bulkFS            *bulkio.FS  // the layer below fs, on the operating system's disk
-	pack              *packfs.FS  // the same as fs; nil if partitions are never packed
-	markedPacked      atomic.Bool // the identity file has packedVersion
-	shouldPack        func() bool // reports whether new partitions are to be packed
+	mount             string      // see mountid.ID
+	bootRecorded      bool        // the files boot and mount are up to date
+	writeFailed       atomic.Bool // a write or sync has failed, and the file boot has been removed
 	relaxed           relaxedTopics
-	stages            stages
-	reserve           *dirReserve
-	// As of the start: the saved high watermarks and names, a repair's consent, and the replicas that had files.
+
+	// What open has found.
 	watermarks       map[Key]int64
 	names            map[zklayout.ID]string
-	consent          Consent // only the start uses it
-	foundAtOpen      map[Key]bool
-	unreadableTopics map[zklayout.ID]error // topics whose directories could not be read then
-	saveLock         chan struct{}         // held while high watermarks or the version are saved
-	// updates holds what has changed since the start. Its watermarks override those above.
+	consent          Consent               // only the start uses it
+	foundAtOpen      map[Key]bool          // the replicas that had files
+	unreadableTopics map[zklayout.ID]error // topics whose directories could not be listed
+
+	// updates holds what has changed since then. Its watermarks override those above.
 	updates struct {
 		sync.Mutex
 		watermarks  map[Key]int64
 		quarantined map[Key]bool // the replicas whose damaged files are quarantined
 	}
-	savedNames string // the content of namesFile; guarded by saveLock
-	// salvagedJournal is what is intact in a damaged journal, once a repair has asked for it. salvageLock guards it.
-	salvagedJournal *vfs.Mem
-	salvageLock     chan struct{}
-	// writeFailed says that a write or sync has failed, and the file boot has been removed.
-	writeFailed atomic.Bool
-	// offline is why the directory is no longer used.
-	offline     atomic.Pointer[error]
+	stages     stages        // the moves of replicas between directories
+	saveLock   chan struct{} // held while the high watermarks, the names, the identity or the barrier are written
+	savedNames string        // the content of namesFile; guarded by saveLock
+
+	// Failures (probe.go).
+	offline     atomic.Pointer[error] // why the directory is no longer used
 	probeWanted chan struct{}
 	probing     chan struct{} // held while the file probe is written
-	condition   condition
+
 	// scanned says that the Set knows which replicas live here, and deletedWhileOffline has the topics that were
 	// deleted while the directory was offline. The Set's mutex guards both.
 	scanned             bool
@@ -121,7 +135,8 @@ var errForeign = errors.New("belongs to broker")
 
 func newDir(disk vfs.FS, dir string) *Dir {
 	d := &Dir{fs: disk, dir: dir, label: filepath.Clean(dir), probeWanted: make(chan struct{}, 1), saveLock: make(chan struct{}, 1)}
-	d.probing, d.log = make(chan struct{}, 1), slog.New(slog.DiscardHandler)
+	d.probing = make(chan struct{}, 1)
+	d.log = slog.New(slog.DiscardHandler)
 	d.watermarks = map[Key]int64{}
 	d.foundAtOpen = map[Key]bool{}
 	d.unreadableTopics = map[zklayout.ID]error{}
@@ -144,7 +159,10 @@ func (d *Dir) open(cfg *Config, fresh zklayout.ID) (err error) {
 	}()
 
 	d.log = cfg.Logger
-	if err := cmp.Or(refuseUnfinished(d.fs, d.dir), d.makeDir(cfg)); err != nil {
+	if err := refuseUnfinished(d.fs, d.dir); err != nil {
+		return err
+	}
+	if err := d.makeDir(cfg); err != nil {
 		return err
 	}
 	if d.lock, err = vfs.Lock(d.fs, d.name(lockFile)); err != nil {
@@ -155,13 +173,17 @@ func (d *Dir) open(cfg *Config, fresh zklayout.ID) (err error) {
 		_ = d.release()
 		return err
 	}
-	if err = d.listReplicas(); err == nil && len(cfg.Dirs) > 1 {
-		err = d.probe()
+	if err := d.listReplicas(); err != nil {
+		_ = d.close()
+		return err
 	}
-	if err != nil {
-		_ = d.close(false)
+	if len(cfg.Dirs) > 1 { // a directory that takes no writes goes offline, and the others go on
+		if err := d.probe(); err != nil {
+			_ = d.close()
+			return err
+		}
 	}
-	return err
+	return nil
 }
 
 // prepare reads the locked directory, and sets up the file system layers and the flusher that its partitions share.
@@ -170,7 +192,8 @@ func (d *Dir) prepare(cfg *Config, fresh zklayout.ID) (err error) {
 	d.condition.root = path.Clean(filepath.ToSlash(d.dir)) + "/"
 	d.reserve = openReserve(d.condition.watch(plain), d.name(reserve.FileName), cfg.Logger)
 	if plain == vfs.OS {
-		d.mount, d.lockID = mountid.ID(d.dir), mountid.File(d.name(lockFile))
+		d.mount = mountid.ID(d.dir)
+		d.lockID = mountid.File(d.name(lockFile))
 	}
 
 	d.aside = setaside.New(d.condition.watch(plain), d.dir, cfg.SetAsideBytes, cfg.SetAsideRetention) // on the plain disk: it never draws on the reserve
@@ -214,7 +237,7 @@ func (d *Dir) makeDir(cfg *Config) error {
 	disk := d.fs
 	root := filepath.Dir(d.dir)
 	if cfg.ClusterRoot == root {
-		disk = below{disk, root} // the cluster's ensemble has made the root durable
+		disk = skipAncestorSyncs{disk, root} // the cluster's ensemble has made the root durable
 	}
 	if err := vfs.MakeDir(disk, d.dir); err != nil {
 		return err
@@ -253,6 +276,14 @@ func (d *Dir) name(elem ...string) string {
 	return path.Join(append([]string{d.dir}, elem...)...)
 }
 
+// ignoreNotExist returns nil for the error about a missing file, and any other error as it is.
+func ignoreNotExist(err error) error {
+	if errors.Is(err, fs.ErrNotExist) {
+		return nil
+	}
+	return err
+}
+
 // load reads the directory's own files. It removes the file clean at once, so that only a graceful end leaves one.
 func (d *Dir) load(broker int32, fresh zklayout.ID) error {
 	isNew, err := d.loadIdentity(identity{Version: 1, Broker: broker, Directory: fresh})
@@ -260,16 +291,18 @@ func (d *Dir) load(broker int32, fresh zklayout.ID) error {
 		return err
 	}
 
-	d.names, d.consent = TopicNames(d.fs, d.dir), ReadConsent(d.fs, d.dir)
-	d.endedCleanly = isNew // a new directory has lost nothing
-	if err := vfs.Remove(d.fs, d.name(cleanFile)); err == nil {
-		d.endedCleanly = true
-	} else if !errors.Is(err, fs.ErrNotExist) {
+	d.names = TopicNames(d.fs, d.dir)
+	d.consent = ReadConsent(d.fs, d.dir)
+	err = vfs.Remove(d.fs, d.name(cleanFile))
+	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return err
 	}
+	hadCleanFile := err == nil
+	d.endedCleanly = hadCleanFile || isNew // a new directory has lost nothing
 
 	d.loadBoot()
-	d.relaxed.fs, d.relaxed.name = d.fs, d.name(relaxedFile)
+	d.relaxed.fs = d.fs
+	d.relaxed.name = d.name(relaxedFile)
 	if err := d.relaxed.load(d.endedCleanly); err != nil {
 		return err
 	}
@@ -294,24 +327,28 @@ func (d *Dir) LogConfig(key Key) partition.Config {
 	return partition.Config{Dir: d.PartitionDir(key), FS: d.logs(), Pack: d.pack, Flusher: d.flusher, TopicID: key.Topic}
 }
 
-// close unlocks the directory. clean says that every log is closed and the end is graceful.
-func (d *Dir) close(clean bool) error {
+// close unlocks the directory, and leaves it as a crash would.
+func (d *Dir) close() error {
 	d.flusher.Close()
-	var err error
-	failed := d.pack.Close()
-	if clean {
-		if err = failed; err == nil {
-			err = vfs.WriteFile(d.fs, d.name(cleanFile), nil)
-		}
+	_ = d.pack.Close() // the next start recovers the journal
+	return d.release()
+}
+
+// closeCleanly records a graceful end, and unlocks the directory. Every log must be closed.
+func (d *Dir) closeCleanly() error {
+	d.flusher.Close()
+	if err := d.pack.Close(); err != nil {
+		return errors.Join(err, d.release())
 	}
-	if d.bulkFS != nil {
-		d.bulkFS.Close()
-	}
+	err := vfs.WriteFile(d.fs, d.name(cleanFile), nil)
 	return errors.Join(err, d.release())
 }
 
 // release closes the files that stay open while the directory is in use.
 func (d *Dir) release() (err error) {
+	if d.bulkFS != nil {
+		d.bulkFS.Close()
+	}
 	if d.reserve != nil {
 		err = d.reserve.Close()
 	}

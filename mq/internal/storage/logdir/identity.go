@@ -32,7 +32,7 @@ var ErrIdentityDamaged = errors.New(identityFile + " is damaged")
 
 // identity says which broker and cluster a data directory belongs to. The cluster's id is added once it is known.
 type identity struct {
-	Version   float64     `json:"version"`
+	Version   float64     `json:"version"` // 1, or packedVersion
 	Broker    int32       `json:"broker"`
 	Directory zklayout.ID `json:"directory"`
 	Cluster   string      `json:"cluster,omitempty"`
@@ -47,10 +47,13 @@ func (id identity) checksum() uint32 {
 // decodeIdentity returns ErrIdentityDamaged for anything but a complete identity.
 func decodeIdentity(data []byte) (identity, error) {
 	id, err := decodeOwner(data)
-	if err == nil && id.Directory.IsZero() {
+	if err != nil {
+		return identity{}, err
+	}
+	if id.Directory.IsZero() {
 		return identity{}, fmt.Errorf("%w: it has no directory id", ErrIdentityDamaged)
 	}
-	return id, err
+	return id, nil
 }
 
 // decodeOwner is like decodeIdentity, but accepts a file without a directory id.
@@ -73,13 +76,21 @@ type lostIdentity struct {
 	text  []byte
 }
 
+// readIdentity reads and decodes the identity file. It returns the file's text even if that is damaged.
+func (d *Dir) readIdentity() (id identity, text []byte, err error) {
+	text, err = vfs.ReadFile(d.fs, d.name(identityFile), identityBytesMax)
+	if err != nil {
+		return identity{}, text, err
+	}
+	id, err = decodeIdentity(text)
+	return id, text, err
+}
+
 // loadIdentity reads the identity file. If there is none, it stores fresh as the identity, and reports that the
 // directory is new. If the file is damaged, it uses fresh in memory only, until MendIdentities has asked the cluster.
 func (d *Dir) loadIdentity(fresh identity) (isNew bool, err error) {
-	data, err := vfs.ReadFile(d.fs, d.name(identityFile), identityBytesMax)
-	if err == nil {
-		d.id, err = decodeIdentity(data)
-	}
+	var data []byte
+	d.id, data, err = d.readIdentity()
 	_, journalErr := d.fs.ReadDir(d.name(topicsDir, packfs.JournalDir))
 	if err != nil && journalErr == nil { // a new identity file must still keep out releases that cannot read the journal
 		fresh.Version = packedVersion
@@ -124,10 +135,6 @@ func (d *Dir) writeIdentity() error {
 
 // MendIdentities replaces the identity files that the start found damaged, as far as the cluster can tell that this is
 // safe. former are the directories of the broker's last registration.
-//
-// If the damaged file still contains the id of a registered directory, the directory keeps that id. Otherwise it
-// becomes a new directory, whose contents are not trusted. That needs a Consent if no registered directory is absent,
-// or if lastCopy names a partition that no other broker has in sync.
 func (set *Set) MendIdentities(former []zklayout.Directory, lastCopy func() string) error {
 	for _, d := range set.Online() {
 		lost := d.damagedIdentity.Load()
@@ -138,22 +145,7 @@ func (set *Set) MendIdentities(former []zklayout.Directory, lastCopy func() stri
 			continue
 		}
 
-		absent := slices.DeleteFunc(slices.Clone(former), func(f zklayout.Directory) bool { return set.Among([]zklayout.Directory{f}) })
-		known := slices.IndexFunc(absent, func(f zklayout.Directory) bool { return bytes.Contains(lost.text, []byte(f.ID.String())) })
-		outcome := "the directory counts as a new one, and its replicas catch up"
-		obstacle := ""
-		switch {
-		case known >= 0:
-			d.id.Directory = absent[known].ID
-			outcome = "the cluster knows the directory by its id"
-		case d.consent.Trust:
-			outcome = "a repair has vouched for the directory"
-		case len(absent) == 0:
-			obstacle = "this cluster misses no directory of this broker"
-		case lastCopy() != "":
-			obstacle = "no other broker has " + lastCopy() + " in sync"
-		}
-
+		outcome, obstacle := set.reidentify(d, lost.text, former, lastCopy)
 		if obstacle != "" {
 			err := fmt.Errorf("data directory %s: %w, and %s: restore the file, or run %s", d.dir, lost.cause, obstacle, d.RepairAdvice())
 			if len(set.Online()) == 1 {
@@ -173,6 +165,32 @@ func (set *Set) MendIdentities(former []zklayout.Directory, lastCopy func() stri
 	return nil
 }
 
+// reidentify decides which directory d is, given the text of its damaged identity file. It describes either the outcome
+// or the obstacle that keeps d from being used.
+//
+// If the text still contains the id of a registered directory, d gets that id back. Otherwise d becomes a new
+// directory, whose contents are not trusted. That needs a Consent if no registered directory is absent, since d may
+// then be another broker's. It also needs one if lastCopy names a partition that no other broker has in sync.
+func (set *Set) reidentify(d *Dir, text []byte, former []zklayout.Directory, lastCopy func() string) (outcome, obstacle string) {
+	absent := slices.DeleteFunc(slices.Clone(former), func(f zklayout.Directory) bool { return set.Among([]zklayout.Directory{f}) })
+	for _, registered := range absent {
+		if bytes.Contains(text, []byte(registered.ID.String())) {
+			d.id.Directory = registered.ID
+			return "the cluster knows the directory by its id", ""
+		}
+	}
+
+	switch {
+	case d.consent.Trust:
+		return "a repair has vouched for the directory", ""
+	case len(absent) == 0:
+		return "", "this cluster misses no directory of this broker"
+	case lastCopy() != "":
+		return "", "no other broker has " + lastCopy() + " in sync"
+	}
+	return "the directory counts as a new one, and its replicas catch up", ""
+}
+
 // CheckIdentity returns ErrVanished if the path no longer leads to this directory. Writes to open files would not
 // notice that. If only the identity file is damaged or gone, it writes that anew.
 func (d *Dir) CheckIdentity() error {
@@ -180,24 +198,26 @@ func (d *Dir) CheckIdentity() error {
 		return nil
 	}
 
-	data, err := vfs.ReadFile(d.fs, d.name(identityFile), identityBytesMax)
-	var now identity
-	if err == nil {
-		now, err = decodeIdentity(data)
-	}
+	stored, _, err := d.readIdentity()
 	switch {
-	case err == nil && now.Directory != d.id.Directory:
-		return ErrVanished
-	case !errors.Is(err, fs.ErrNotExist) && !errors.Is(err, ErrIdentityDamaged):
+	case errors.Is(err, fs.ErrNotExist), errors.Is(err, ErrIdentityDamaged):
+		return d.rewriteIdentity(err)
+	case err != nil:
 		return err
+	case stored.Directory != d.id.Directory:
+		return ErrVanished
 	}
+	return nil
+}
 
+// rewriteIdentity replaces an identity file that is damaged or gone, unless the directory's other files are gone too.
+func (d *Dir) rewriteIdentity(damage error) error {
 	if names, _ := d.fs.ReadDir(d.dir); !slices.Contains(names, lockFile) || !slices.Contains(names, topicsDir) {
 		return ErrVanished
 	}
 	d.saveLock <- struct{}{}
 	defer func() { <-d.saveLock }()
-	d.log.Warn(mendedMessage, "file", d.name(identityFile), "err", err)
+	d.log.Warn(mendedMessage, "file", d.name(identityFile), "err", damage)
 	return d.writeIdentity()
 }
 
@@ -246,21 +266,21 @@ func Used(disk vfs.FS, dir string) (bool, error) {
 	return err == nil, err
 }
 
-// BrokerID returns the id of the broker that has used the configured directories, without opening them.
+// BrokerID returns the id of the broker that has used the configured directories, without opening them. If it finds
+// none, unread has the errors of the identity files that it could not read.
 func BrokerID(cfg *Config) (id int32, found bool, unread error) {
-	disk, dirs := cfg.FS, cfg.Dirs
-	for _, dir := range dirs {
-		name, data, err := findIdentity(disk, dir)
-		if err == nil {
-			var owner identity
-			if owner, err = decodeOwner(data); err == nil {
-				return owner.Broker, true, nil
-			}
-			err = fmt.Errorf("%s: %w", name, err)
+	for _, dir := range cfg.Dirs {
+		name, data, err := findIdentity(cfg.FS, dir)
+		if err != nil {
+			unread = errors.Join(unread, ignoreNotExist(err))
+			continue
 		}
-		if !errors.Is(err, fs.ErrNotExist) {
-			unread = errors.Join(unread, err)
+		owner, err := decodeOwner(data)
+		if err != nil {
+			unread = errors.Join(unread, fmt.Errorf("%s: %w", name, err))
+			continue
 		}
+		return owner.Broker, true, nil
 	}
 	return 0, false, unread
 }

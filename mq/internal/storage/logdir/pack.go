@@ -8,6 +8,9 @@ import (
 	"github.com/vivarium-go/vivarium/wal/vfs"
 )
 
+// Thousands of nearly empty partitions would need thousands of files and syncs. So a broker with many replicas packs
+// the small ones into one journal, which package packfs shows as ordinary directories.
+
 // packedVersion is the version of a data directory with packed partitions. Earlier releases would see those partitions
 // as empty, and must not start. They ignore the version's value, but refuse one that is not an integer.
 const packedVersion = 1.1
@@ -64,17 +67,17 @@ func (d *Dir) logs() vfs.FS {
 	if !d.topicsDurable {
 		return d.fs
 	}
-	return below{d.fs, filepath.Clean(d.name(topicsDir))}
+	return skipAncestorSyncs{d.fs, filepath.Clean(d.name(topicsDir))}
 }
 
-// below is a file system for the files in a durable directory. It skips the syncs of that directory's ancestors, which
-// vfs.MakeDir asks for.
-type below struct {
+// skipAncestorSyncs is a file system for the files in a durable directory. It skips the syncs of that directory's
+// ancestors, which vfs.MakeDir asks for.
+type skipAncestorSyncs struct {
 	vfs.FS
 	durable string
 }
 
-func (b below) SyncDir(name string) error {
+func (b skipAncestorSyncs) SyncDir(name string) error {
 	for dir := b.durable; dir != filepath.Dir(dir); dir = filepath.Dir(dir) {
 		if name == filepath.Dir(dir) {
 			return nil

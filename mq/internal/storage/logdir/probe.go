@@ -36,19 +36,21 @@ func (d *Dir) ProbeSoon() {
 // descriptors is temporary, and does not count as a failure.
 func (d *Dir) Watch(ctx context.Context) error {
 	for tick := time.Tick(ProbePeriod); ; {
-		var err error
+		wantsProbe := false
 		select {
 		case <-tick:
-			err = d.CheckIdentity()
 		case <-d.probeWanted:
-			if err = d.CheckIdentity(); err == nil {
-				err = d.probe()
-			}
+			wantsProbe = true
 		case <-ctx.Done():
 			return nil
 		}
 
-		if failure := d.Failure(); failure != nil { // see Vanished
+		err := d.CheckIdentity()
+		rightDirectory := err == nil // a test write must not go to any other
+		if wantsProbe && rightDirectory {
+			err = d.probe()
+		}
+		if failure := d.Failure(); failure != nil { // Vanished has taken the directory offline meanwhile
 			return failure
 		}
 		if err != nil && !vfs.Exhausted(err) {
@@ -92,7 +94,7 @@ func (d *Dir) Revive() bool {
 	return healthy && d.probe() == nil && d.pack.Revive() == nil
 }
 
-// probe tries a durable write.
+// probe tries a durable write. A lack of space or of descriptors does not count as an error.
 func (d *Dir) probe() error {
 	d.probing <- struct{}{}
 	defer func() { <-d.probing }()

@@ -16,20 +16,22 @@ import (
 // relaxedBytesMax bounds the list of relaxed topics when it is read.
 const relaxedBytesMax = 64 << 20
 
-// relaxedTopics is the file relaxed, with one id a line: the topics whose acknowledged records may be only in the page
-// cache. A topic is added before its first unsynced record is acknowledged, and removed once all its records are synced
-// and new ones are synced first. After a power failure this list decides, not the topic's current configuration.
+// relaxedTopics is the file "relaxed", with one topic id a line. A relaxed topic acknowledges records before they are
+// synced, so they may be only in the page cache. A topic is added before its first such acknowledgement. It is removed
+// once it is no longer relaxed and all its records are synced. After a power failure this list says which replicas may
+// have lost records; the topic's configuration cannot, since it may have changed.
 //
-// The goroutine that starts the broker changes it, and later the one that applies images. Others may read it.
+// One goroutine at a time changes the list: the one that starts the broker, and later the one that applies changes of
+// the metadata. Any goroutine may read it.
 type relaxedTopics struct {
-	fs   vfs.FS
-	name string
-	ids  atomic.Pointer[idSet] // replaced with each change
-	lock chan struct{}         // held while the file is written
-	lost error                 // why the start could not read it
+	fs     vfs.FS
+	name   string
+	ids    atomic.Pointer[idSet] // replaced with each change
+	lock   chan struct{}         // held while the file is written
+	damage error                 // why the start could not read it
 }
 
-// idSet is a set of topics in the order of the file. Every new relaxed topic copies and writes it, which must be cheap.
+// idSet is a sorted set of topic ids. It is a slice because every new relaxed topic copies and writes the whole set.
 type idSet []zklayout.ID
 
 func compareIDs(a, b zklayout.ID) int { return bytes.Compare(a[:], b[:]) }
@@ -44,7 +46,8 @@ func (s idSet) with(ids []zklayout.ID) idSet {
 	next := make(idSet, 0, len(s)+len(ids))
 	for _, id := range slices.Compact(slices.SortedFunc(slices.Values(ids), compareIDs)) {
 		at, listed := slices.BinarySearchFunc(s, id, compareIDs)
-		next, s = append(next, s[:at]...), s[at:]
+		next = append(next, s[:at]...)
+		s = s[at:]
 		if !listed {
 			next = append(next, id)
 		}
@@ -60,6 +63,18 @@ func (s idSet) encode() []byte {
 	return text
 }
 
+// decodeIDs is the inverse of encode. With an error, it returns the ids before the damaged line.
+func decodeIDs(text []byte) (ids []zklayout.ID, _ error) {
+	for line := range strings.Lines(string(text)) {
+		id, err := zklayout.ParseID(strings.TrimSuffix(line, "\n"))
+		if err != nil {
+			return ids, err
+		}
+		ids = append(ids, id)
+	}
+	return ids, nil
+}
+
 // load reads the file, which earlier releases do not write. After a clean end nothing is relaxed: every log was synced.
 func (r *relaxedTopics) load(clean bool) error {
 	r.ids.Store(new(idSet))
@@ -73,19 +88,14 @@ func (r *relaxedTopics) load(clean bool) error {
 		return nil
 	}
 	if partition.IsDamage(err) {
-		r.lost = err
+		r.damage = err
 	} else if err != nil {
 		return err
 	}
 
-	var ids []zklayout.ID
-	for line := range strings.Lines(string(data)) {
-		id, err := zklayout.ParseID(strings.TrimSuffix(line, "\n"))
-		if err != nil {
-			r.lost = err
-			break
-		}
-		ids = append(ids, id)
+	ids, err := decodeIDs(data)
+	if err != nil {
+		r.damage = err
 	}
 	r.ids.Store(new(idSet{}.with(ids)))
 	return nil
@@ -93,10 +103,10 @@ func (r *relaxedTopics) load(clean bool) error {
 
 // assumeRelaxed replaces a damaged list by one of all topics that have files here.
 func (d *Dir) assumeRelaxed() error {
-	if d.relaxed.lost == nil {
+	if d.relaxed.damage == nil {
 		return nil
 	}
-	d.log.Warn("the list of topics that relax flush is damaged: any topic may have been in it", "file", d.relaxed.name, "err", d.relaxed.lost)
+	d.log.Warn("the list of topics that relax flush is damaged: any topic may have been in it", "file", d.relaxed.name, "err", d.relaxed.damage)
 	var found []zklayout.ID
 	for key := range d.foundAtOpen {
 		found = append(found, key.Topic)
@@ -116,10 +126,7 @@ func (d *Dir) mendRelaxed() error {
 // remove removes the file. The removal need not be durable: a topic that is listed needlessly only makes its replicas
 // leave their ISRs and catch up.
 func (r *relaxedTopics) remove() error {
-	if err := r.fs.Remove(r.name); err != nil && !errors.Is(err, fs.ErrNotExist) {
-		return err
-	}
-	return nil
+	return ignoreNotExist(r.fs.Remove(r.name))
 }
 
 // add and forget change the list durably, or not at all.

@@ -33,14 +33,14 @@ var ErrFull = errors.New("the disk is full")
 // reserve, until the reserve is whole again.
 type dirReserve struct {
 	*reserve.Reserve
-	log    *slog.Logger
-	full   atomic.Bool
-	filled chan struct{} // capacity 1: full has become true
+	log        *slog.Logger
+	full       atomic.Bool
+	becameFull chan struct{} // wakes WatchSpace
 }
 
 // openReserve creates or refills the reserve's file, as far as there is space.
 func openReserve(disk vfs.FS, name string, log *slog.Logger) *dirReserve {
-	r := &dirReserve{log: log, filled: make(chan struct{}, 1)}
+	r := &dirReserve{log: log, becameFull: make(chan struct{}, 1)}
 	r.Reserve = reserve.Open(disk, name, r.noteFull)
 	if err := r.Grow(ReserveBytes); reserve.NoSpace(err) {
 		r.noteFull(err)
@@ -52,16 +52,17 @@ func (r *dirReserve) noteFull(err error) {
 	if !r.full.Swap(true) {
 		r.log.Error("the disk is full: records are refused until there is free space", "err", err,
 			"cure", "delete topics or records, lower their retention, or enlarge the disk")
-		wake.Up(r.filled)
+		wake.Up(r.becameFull)
 	}
 }
 
 // WatchSpace notices when a full disk has free space again, and calls freeSpace until it has. It returns when ctx
 // ends.
 func (d *Dir) WatchSpace(ctx context.Context, freeSpace func()) {
-	for r := d.reserve; ; {
+	r := d.reserve
+	for {
 		select {
-		case <-r.filled:
+		case <-r.becameFull:
 		case <-ctx.Done():
 			return
 		}
@@ -71,6 +72,7 @@ func (d *Dir) WatchSpace(ctx context.Context, freeSpace func()) {
 			}
 			freeSpace()
 			passed++
+			// Growing the reserve beyond its size tests for the spare bytes, which Shrink gives back.
 			if reserve.NoSpace(r.Grow(ReserveBytes + spareBytes)) {
 				passed = 0
 			}

@@ -37,7 +37,7 @@ func (d *Dir) Fence() { d.condition.fenced.Store(true) }
 // Retire closes a directory whose logs are closed, so that its disk can be unmounted.
 func (d *Dir) Retire() {
 	if d.lock != nil {
-		_ = d.close(false) // the failure is known
+		_ = d.close() // the failure is known
 		d.lock = nil
 	}
 }
@@ -75,17 +75,7 @@ func (set *Set) Reopen(old *Dir, cluster string) (*Return, error) {
 	}
 
 	r := &Return{Dir: d, set: set, old: old}
-	switch {
-	case d.id.Directory != id:
-		err = ErrUnknown
-	case d.stages.fileDamaged:
-		err = errors.New("its list of moves is damaged: restart the broker to use it")
-	case d.pack.Err() != nil && !d.JournalDamaged():
-		err = d.pack.Err()
-	default:
-		err = errors.Join(append(slices.Collect(maps.Values(d.unreadableTopics)), d.joinCluster(cluster))...)
-	}
-	if err != nil {
+	if err := d.checkReopened(id, cluster); err != nil {
 		r.Abort()
 		return nil, err
 	}
@@ -93,16 +83,31 @@ func (set *Set) Reopen(old *Dir, cluster string) (*Return, error) {
 	return r, nil
 }
 
+// checkReopened returns why a directory that was just opened cannot return, or nil. id is the id that it must have.
+func (d *Dir) checkReopened(id zklayout.ID, cluster string) error {
+	switch {
+	case d.id.Directory != id:
+		return ErrUnknown
+	case d.stages.fileDamaged:
+		return errors.New("its list of moves is damaged: restart the broker to use it")
+	case d.pack.Err() != nil && !d.JournalDamaged():
+		return d.pack.Err()
+	}
+	unreadable := slices.Collect(maps.Values(d.unreadableTopics))
+	return errors.Join(append(unreadable, d.joinCluster(cluster))...)
+}
+
 // recognize returns the id of the directory that is now at old's path. It fails unless that is the missing directory
 // and takes a write. It never writes to any other directory.
 func (set *Set) recognize(old *Dir, disk vfs.FS) (zklayout.ID, error) {
 	name, data, err := findIdentity(disk, old.configuredPath)
-	var id identity
-	if err == nil {
-		id, err = decodeIdentity(data)
-	} else if errors.Is(err, fs.ErrNotExist) {
-		err = errors.New("it has no " + identityFile + ": it is empty, or not mounted")
+	if errors.Is(err, fs.ErrNotExist) {
+		return zklayout.ID{}, errors.New("it has no " + identityFile + ": it is empty, or not mounted")
 	}
+	if err != nil {
+		return zklayout.ID{}, err
+	}
+	id, err := decodeIdentity(data)
 	if err != nil {
 		return zklayout.ID{}, err
 	}
@@ -133,7 +138,7 @@ func (r *Return) decideTrust() {
 		return d.is(a) || slices.ContainsFunc(set.All(), func(o *Dir) bool { return o.scanned && o.is(a) })
 	})
 	self := set.mu.registered[slices.IndexFunc(set.mu.registered, d.is)]
-	r.trusted = !slices.ContainsFunc(absent, func(a zklayout.Directory) bool { return lastUsed(a) > lastUsed(self) })
+	r.trusted = !anyUsedLater(absent, self)
 	r.someAbsent = len(absent) > 0
 	r.absentMayReturn = r.someAbsent && slices.ContainsFunc(set.All(), func(o *Dir) bool { return o != r.old && !o.scanned })
 
@@ -160,31 +165,50 @@ func (r *Return) Judge(key Key) (found *Dir, missing string) {
 
 // judgeLocked reports whether the directory becomes a replica's home, and what the replica may have lost.
 func (r *Return) judgeLocked(key Key) (becomesHome bool, missing string) {
-	d, set := r.Dir, r.set
-	livedHere := set.mu.homes[key] == r.old
-	if !livedHere && !errors.Is(set.mu.openErrors[key], ErrOffline) {
-		return false, ""
+	d := r.Dir
+	if r.set.mu.homes[key] == r.old { // the replica lived here when the directory failed
+		mayHaveFiles := d.foundAtOpen[key] || d.JournalDamaged()
+		if !mayHaveFiles && d.SavedWatermark(key) > 0 {
+			return true, lostWithFiles
+		}
+		return true, ""
+	}
+	if errors.Is(r.set.mu.openErrors[key], ErrOffline) {
+		return r.judgeWaitingLocked(key)
+	}
+	return false, ""
+}
+
+// judgeWaitingLocked is judgeLocked for a replica that the start found nowhere, and that has waited for an offline
+// directory since.
+func (r *Return) judgeWaitingLocked(key Key) (becomesHome bool, missing string) {
+	d := r.Dir
+	if d.foundAtOpen[key] {
+		if !r.trusted {
+			return true, lostWhileAbsent + d.dir
+		}
+		return true, ""
 	}
 
-	_, listed := d.watermarks[key]
-	knownEmpty := listed && r.trusted
-	knowsOfRecords := func(o *Dir) bool { return o.scanned && !livedHere && o.watermarks[key] > 0 }
-	hasMovedCopy := func(o *Dir) bool { return o.Staged()[key] == StageReady }
+	online := r.set.Online()
+	hasMovedCopy := func(other *Dir) bool { return other.Staged()[key] == StageReady }
+	if hasMovedCopy(d) || slices.ContainsFunc(online, hasMovedCopy) {
+		return false, "" // only a start adopts the copy of an interrupted move
+	}
+	_, listed := d.watermarks[key] // the high watermarks also list empty replicas, which have no files
+	belongsHere := listed && r.trusted
+	if r.absentMayReturn && !belongsHere {
+		return false, "" // the replica goes on waiting, for the other directory
+	}
+
+	knowsOfRecords := func(other *Dir) bool { return other.scanned && other.watermarks[key] > 0 }
 	switch {
-	case d.foundAtOpen[key] && !livedHere && !r.trusted:
-		return true, "what was written while the broker ran without the data directory " + d.dir
-	case d.foundAtOpen[key]:
-		return true, ""
-	case !livedHere && (hasMovedCopy(d) || slices.ContainsFunc(set.Online(), hasMovedCopy)): // only a start adopts the copy of a move
-		return false, ""
-	case !livedHere && r.absentMayReturn && !knownEmpty:
-		return false, ""
 	case d.JournalDamaged():
-		return true, ""
-	case d.SavedWatermark(key) > 0 || slices.ContainsFunc(set.Online(), knowsOfRecords):
-		return true, "everything: its files are gone from the data directory"
-	case !livedHere && !listed && r.someAbsent:
-		return true, "everything: the data directory is not the one that the broker had"
+		return true, "" // the replica may be in the journal, so Commit leaves it to the repair
+	case d.SavedWatermark(key) > 0 || slices.ContainsFunc(online, knowsOfRecords):
+		return true, lostWithFiles
+	case !listed && r.someAbsent:
+		return true, lostWithDirectory
 	}
 	return true, ""
 }
@@ -198,6 +222,8 @@ func (r *Return) Commit() (deleted []zklayout.ID, duplicates error) {
 	d, set := r.Dir, r.set
 	set.mu.Lock()
 	defer set.mu.Unlock()
+
+	// First the replicas that the Set knows of: those that lived here, or have waited for an offline directory.
 	for _, key := range slices.Concat(slices.Collect(maps.Keys(set.mu.homes)), slices.Collect(maps.Keys(set.mu.openErrors))) {
 		if becomesHome, _ := r.judgeLocked(key); !becomesHome {
 			continue
@@ -211,9 +237,12 @@ func (r *Return) Commit() (deleted []zklayout.ID, duplicates error) {
 		}
 	}
 
+	// Then the files of any other replicas.
 	for key := range d.foundAtOpen {
+		if r.old.deletedWhileOffline[key.Topic] {
+			continue
+		}
 		switch home := set.mu.homes[key]; {
-		case r.old.deletedWhileOffline[key.Topic]:
 		case home == nil:
 			set.setHomeLocked(key, d)
 		case home != d:

@@ -11,9 +11,17 @@ import (
 
 // Directories may be added, removed, replaced or offline between two starts, and a replica may have been copied to
 // another one meanwhile. Invariant: a replica's files are trusted only if no absent directory can hold a newer copy.
+// A directory is absent if the broker's last registration in ZooKeeper lists its id, and no online directory has it.
 //
 //  1. Set.Scan sorts the online directories into trusted, outdated and new ones, and finishes interrupted moves.
 //  2. Judge says for each assigned replica what it may have lost, or that it waits for an offline directory.
+
+// These texts tell an operator what a replica may have lost.
+const (
+	lostWithFiles     = "everything: its files are gone from the data directory"
+	lostWithDirectory = "everything: the data directory is not the one that the broker had"
+	lostWhileAbsent   = "what was written while the broker ran without the data directory " // its path follows
+)
 
 // Scan compares what a starting broker finds in its directories with its last registration (R9).
 //
@@ -24,7 +32,7 @@ type Scan struct {
 	set             *Set
 	online          []*Dir
 	trusted         []*Dir // no absent directory can have a newer copy of what they hold
-	unregistered    []*Dir // not registered
+	unregistered    []*Dir // new or replaced since the last registration
 	someAbsent      bool   // a registered directory is not online, or there was no registration
 	absentMayReturn bool   // the absent one may be among the offline ones, and come back
 }
@@ -32,14 +40,20 @@ type Scan struct {
 // lastUsed orders registered directories by when they were last online.
 func lastUsed(d zklayout.Directory) int64 { return cmp.Or(d.OfflineSince, math.MaxInt64) }
 
-// Scan assigns the replicas that were found to their directories, and decides which directories the broker registers in
-// this incarnation.
+// anyUsedLater reports whether one of the absent directories was online later than d, and so may hold newer copies.
+func anyUsedLater(absent []zklayout.Directory, d zklayout.Directory) bool {
+	return slices.ContainsFunc(absent, func(a zklayout.Directory) bool { return lastUsed(a) > lastUsed(d) })
+}
+
+// Scan assigns the replicas that were found to their directories, and decides which directories the broker registers.
+// former is the last registration, and incarnation numbers this start of the broker.
 func (set *Set) Scan(former []zklayout.Directory, incarnation int64) *Scan {
 	s := &Scan{set: set, online: set.Online()}
-	absent, now := slices.Clone(former), []zklayout.Directory{}
+	absent := slices.Clone(former)
+	registration := []zklayout.Directory{}
 	for _, d := range s.online {
 		absent = slices.DeleteFunc(absent, d.is)
-		now = append(now, zklayout.Directory{ID: d.id.Directory})
+		registration = append(registration, zklayout.Directory{ID: d.id.Directory})
 	}
 
 	s.someAbsent = len(absent) > 0 || len(former) == 0
@@ -47,7 +61,7 @@ func (set *Set) Scan(former []zklayout.Directory, incarnation int64) *Scan {
 	for _, d := range s.online {
 		if i := slices.IndexFunc(former, d.is); i < 0 {
 			s.unregistered = append(s.unregistered, d)
-		} else if !slices.ContainsFunc(absent, func(a zklayout.Directory) bool { return lastUsed(a) > lastUsed(former[i]) }) {
+		} else if !anyUsedLater(absent, former[i]) {
 			s.trusted = append(s.trusted, d)
 		}
 	}
@@ -55,7 +69,7 @@ func (set *Set) Scan(former []zklayout.Directory, incarnation int64) *Scan {
 	s.resolveLostStages()
 	if s.absentMayReturn {
 		for _, a := range absent {
-			now = append(now, zklayout.Directory{ID: a.ID, OfflineSince: cmp.Or(a.OfflineSince, incarnation)})
+			registration = append(registration, zklayout.Directory{ID: a.ID, OfflineSince: cmp.Or(a.OfflineSince, incarnation)})
 		}
 	} else {
 		s.adoptReady()
@@ -63,7 +77,7 @@ func (set *Set) Scan(former []zklayout.Directory, incarnation int64) *Scan {
 
 	set.mu.Lock()
 	defer set.mu.Unlock()
-	set.mu.registered = now
+	set.mu.registered = registration
 	for _, d := range s.online {
 		d.scanned = true
 		for key := range d.foundAtOpen {
@@ -103,7 +117,11 @@ func (s *Scan) resolveLostStages() {
 func (s *Scan) adoptReady() {
 	for _, d := range s.online {
 		for _, key := range d.stages.ready {
-			if !slices.ContainsFunc(s.online, func(o *Dir) bool { return (o.foundAtOpen[key] && !o.adopted(key)) || o.listingError(key) != nil }) {
+			mayHaveSource := func(other *Dir) bool {
+				hasSource := other.foundAtOpen[key] && !other.adopted(key)
+				return hasSource || other.listingError(key) != nil
+			}
+			if !slices.ContainsFunc(s.online, mayHaveSource) {
 				d.foundAtOpen[key] = true
 			}
 		}
@@ -126,9 +144,24 @@ func (s *Scan) Judge(key Key) (found *Dir, missing string) {
 	case home.adopted(key) && s.someAbsent:
 		return nil, "unknown: it was being moved, perhaps from a data directory that is gone"
 	case !slices.Contains(s.trusted, home):
-		return nil, "what was written while the broker ran without the data directory " + home.dir
+		return nil, lostWhileAbsent + home.dir
 	}
 	return home, ""
+}
+
+// refuseLocked keeps a replica from being opened, because it may be in a part of d that could not be listed. If that
+// part is the damaged journal of small partitions, d becomes the home of the copy that a repair will make.
+func (s *Scan) refuseLocked(key Key, d *Dir, listingErr error) {
+	s.set.mu.openErrors[key] = listingErr
+	if !d.JournalDamaged() {
+		return
+	}
+	if _, listed := d.watermarks[key]; s.absentMayReturn && !listed {
+		// The replica may be in the offline directory instead, and a new copy here would make two.
+		s.set.mu.openErrors[key] = ErrOffline
+		return
+	}
+	s.set.setHomeLocked(key, d)
 }
 
 // judgeUnfoundLocked handles a replica that has no files in any online directory. It chooses a home, or refuses the
@@ -137,17 +170,12 @@ func (s *Scan) judgeUnfoundLocked(key Key) (missing string) {
 	set := s.set
 	for _, d := range s.online {
 		if err := d.listingError(key); err != nil {
-			if _, named := d.watermarks[key]; d.JournalDamaged() && s.absentMayReturn && !named {
-				err = ErrOffline // the replica may be in the offline directory, and a new copy here would make two
-			} else if d.JournalDamaged() {
-				set.setHomeLocked(key, d) // where its new copy goes
-			}
-			set.mu.openErrors[key] = err
+			s.refuseLocked(key, d, err)
 			return ""
 		}
 	}
 
-	var empty []*Dir
+	var empty []*Dir // the directories that list the replica as empty
 	hadRecords := false
 	for _, d := range s.trusted {
 		if offset, named := d.watermarks[key]; offset > 0 {
@@ -165,9 +193,9 @@ func (s *Scan) judgeUnfoundLocked(key Key) (missing string) {
 		set.mu.openErrors[key] = ErrOffline
 		return ""
 	case s.someAbsent:
-		missing = "everything: the data directory is not the one that the broker had"
+		missing = lostWithDirectory
 	case hadRecords:
-		missing = "everything: its files are gone from the data directory"
+		missing = lostWithFiles
 	}
 	if set.mu.homes[key] == nil { // otherwise an earlier attempt to start has chosen one
 		set.placeLocked(key, homes)

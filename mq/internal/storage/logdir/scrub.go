@@ -9,7 +9,8 @@ import (
 	"github.com/vivarium-go/vivarium/wal/vfs"
 )
 
-// scrubFile holds the position of a scrub pass that is under way, in the format of the high watermarks.
+// scrubFile holds the position of the scrub, which reads all logs in the background to find damage. The file exists
+// while a pass is under way, and has the format of the high watermarks.
 const scrubFile = "scrub"
 
 const mendedMessage = "a damaged file of a data directory is written anew"
@@ -31,10 +32,7 @@ func (d *Dir) SaveScrubPosition(key Key, offset int64) error {
 
 // EndScrub records that no pass is under way.
 func (d *Dir) EndScrub() error {
-	if err := d.fs.Remove(d.name(scrubFile)); !errors.Is(err, fs.ErrNotExist) {
-		return err
-	}
-	return nil
+	return ignoreNotExist(d.fs.Remove(d.name(scrubFile)))
 }
 
 // MendFiles checks the small files beside the topics, and writes those anew from memory that are damaged. It reports
@@ -44,7 +42,8 @@ func (d *Dir) MendFiles() (saveWatermarks bool, err error) {
 		return false, err
 	}
 	_, damage := partition.LoadOffsets(d.fs, d.name(offsetsFile))
-	if saveWatermarks = partition.IsDamage(damage); saveWatermarks {
+	saveWatermarks = partition.IsDamage(damage)
+	if saveWatermarks {
 		d.log.Warn(mendedMessage, "file", d.name(offsetsFile), "err", damage)
 	}
 	return saveWatermarks, errors.Join(d.mendRelaxed(), d.mendStages())

@@ -39,10 +39,10 @@ type Set struct {
 		// homes also has the replicas that were reassigned to other brokers. If one is assigned here again, it gets its
 		// former directory, whose files may still list it.
 		homes         map[Key]*Dir
-		replicaCounts map[*Dir]int        // the number of replicas in each directory
-		openErrors    map[Key]error       // replicas that get no home while this process runs
-		preferred     map[topicIndex]*Dir // for replicas that the broker does not have yet
-		registered    []zklayout.Directory
+		replicaCounts map[*Dir]int         // the number of replicas in each directory
+		openErrors    map[Key]error        // why Home refuses a replica
+		preferred     map[topicIndex]*Dir  // for replicas that the broker does not have yet
+		registered    []zklayout.Directory // the directories that the broker lists in ZooKeeper; Scan sets them
 	}
 }
 
@@ -50,7 +50,9 @@ type Set struct {
 // locked or belongs to another broker is an error.
 func Open(cfg *Config, rng *rand.Rand) (*Set, error) {
 	set := &Set{cfg: cfg}
-	set.mu.homes, set.mu.replicaCounts, set.mu.openErrors = map[Key]*Dir{}, map[*Dir]int{}, map[Key]error{}
+	set.mu.homes = map[Key]*Dir{}
+	set.mu.replicaCounts = map[*Dir]int{}
+	set.mu.openErrors = map[Key]error{}
 
 	disk, dirs := cfg.FS, cfg.Dirs
 	var all, used, empty []*Dir
@@ -74,7 +76,10 @@ func Open(cfg *Config, rng *rand.Rand) (*Set, error) {
 		if err != nil {
 			d.offline.Store(&err)
 			failures = append(failures, err)
-		} else if i := slices.IndexFunc(used, func(o *Dir) bool { return o != d && o.id.Directory == d.id.Directory }); i >= 0 {
+			continue
+		}
+		sameID := func(other *Dir) bool { return other != d && other.id.Directory == d.id.Directory }
+		if i := slices.IndexFunc(used, sameID); i >= 0 {
 			return nil, errors.Join(fmt.Errorf("data directory %s is a copy of %s: name only one of them", d.dir, used[i].dir), set.Close(false))
 		}
 	}
@@ -133,9 +138,10 @@ func (set *Set) JoinCluster(id string) error {
 	if err := set.changeCluster(id); err != nil {
 		return err
 	}
-	disks := set.Online()
-	slices.SortStableFunc(disks, func(a, b *Dir) int { return strings.Compare(b.id.Cluster, a.id.Cluster) })
-	for _, d := range disks {
+	dirs := set.Online()
+	// The descending order puts the new directories, whose cluster id is empty, last.
+	slices.SortStableFunc(dirs, func(a, b *Dir) int { return strings.Compare(b.id.Cluster, a.id.Cluster) })
+	for _, d := range dirs {
 		if err := d.joinCluster(id); err != nil {
 			return err
 		}
@@ -158,6 +164,14 @@ func (set *Set) Home(key Key) (*Dir, error) {
 		return d, nil
 	}
 	return nil, ErrOffline
+}
+
+// LastHome returns the directory that a replica lives in, or nil. Unlike Home, it also returns a directory that is
+// offline.
+func (set *Set) LastHome(key Key) *Dir {
+	set.mu.Lock()
+	defer set.mu.Unlock()
+	return set.mu.homes[key]
 }
 
 // placeLocked makes the least loaded of these directories a replica's home. It prefers the healthy ones.
@@ -246,16 +260,20 @@ func (set *Set) Registration() []zklayout.Directory {
 	return set.mu.registered
 }
 
-// Close unlocks the directories. An offline directory does not get the file clean, and its errors are dropped, since
-// they are logged already.
+// Close unlocks the directories. clean says that every log is closed, and records a graceful end in the online
+// directories. The errors of an offline directory are dropped, since its failure is logged already.
 func (set *Set) Close(clean bool) (err error) {
 	for _, d := range set.All() {
+		if d.lock == nil { // it is not open
+			continue
+		}
 		switch {
-		case d.lock == nil:
 		case d.Failure() != nil:
-			_ = d.close(false)
+			_ = d.close()
+		case clean:
+			err = errors.Join(err, d.closeCleanly())
 		default:
-			err = errors.Join(err, d.close(clean))
+			err = errors.Join(err, d.close())
 		}
 	}
 	return err
@@ -269,10 +287,10 @@ func (set *Set) SurvivedAmong(registered []zklayout.Directory) bool {
 	return slices.ContainsFunc(set.Online(), func(d *Dir) bool { return d.pageCacheSurvived && d.among(registered) })
 }
 
-// Lock returns a name for the directory locks that the broker holds. An earlier process with the same name must be
-// dead, whereas a process on a copy of the directories has another name. The name covers all directories, since a live
-// broker unlocks one that has failed. It is empty while a directory is offline, and on systems that do not identify
-// files and boots.
+// Lock returns a fingerprint of the directory locks that the broker holds; it takes no lock. An earlier process with
+// the same fingerprint must be dead, whereas a process on a copy of the directories has another. The fingerprint covers
+// all directories, since a live broker unlocks one that has failed. It is empty while a directory is offline, and on
+// systems that do not identify files and boots.
 func (set *Set) Lock() string {
 	var locks []string
 	for _, d := range set.All() {

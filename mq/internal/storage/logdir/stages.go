@@ -2,9 +2,7 @@ package logdir
 
 import (
 	"encoding/json"
-	"errors"
 	"fmt"
-	"io/fs"
 	"maps"
 	"slices"
 	"sync/atomic"
@@ -39,6 +37,7 @@ const (
 	StageObsolete Stage = "obsolete"
 )
 
+// stages is the content of a directory's stagesFile. A partition that it does not list is in StageCurrent.
 type stages struct {
 	lock chan struct{}                 // held while they change
 	all  atomic.Pointer[map[Key]Stage] // replaced with each change
@@ -59,14 +58,11 @@ func (d *Dir) loadStages() error {
 	all := map[Key]Stage{}
 	d.stages.all.Store(&all)
 	d.stages.lock = make(chan struct{}, 1)
-	data, err := vfs.ReadFile(d.fs, d.name(stagesFile), stagesBytesMax)
-	var entries []stageJSON
-	if err == nil {
-		entries, err = decodeStages(data)
-	}
-	if d.stages.fileDamaged = partition.IsDamage(err); d.stages.fileDamaged {
+	entries, err := readStages(d.fs, d.name(stagesFile))
+	d.stages.fileDamaged = partition.IsDamage(err)
+	if d.stages.fileDamaged {
 		d.log.Warn("the list of moves is damaged: the other data directories tell which copies count", "file", d.name(stagesFile), "err", err)
-	} else if err != nil && !errors.Is(err, fs.ErrNotExist) {
+	} else if err != nil {
 		return fmt.Errorf("%s: %w", stagesFile, err)
 	}
 
@@ -80,6 +76,15 @@ func (d *Dir) loadStages() error {
 		delete(d.watermarks, key)
 	}
 	return nil
+}
+
+// readStages reads a stagesFile. A missing file has no entries.
+func readStages(disk vfs.FS, name string) ([]stageJSON, error) {
+	data, err := vfs.ReadFile(disk, name, stagesBytesMax)
+	if err != nil {
+		return nil, ignoreNotExist(err)
+	}
+	return decodeStages(data)
 }
 
 func decodeStages(data []byte) (entries []stageJSON, err error) {
@@ -123,10 +128,10 @@ func (d *Dir) adopted(key Key) bool {
 func (d *Dir) SetStage(key Key, s Stage) error {
 	d.stages.lock <- struct{}{}
 	defer func() { <-d.stages.lock }()
-	return d.writeStage(key, s)
+	return d.setStageLocked(key, s)
 }
 
-func (d *Dir) writeStage(key Key, s Stage) error {
+func (d *Dir) setStageLocked(key Key, s Stage) error {
 	next := maps.Clone(d.Staged())
 	next[key] = s
 	if s == StageCurrent {
@@ -140,7 +145,8 @@ func (d *Dir) writeStage(key Key, s Stage) error {
 	return nil
 }
 
-// Unstage ends a partition's stage. Its files are deleted, unless they were adopted.
+// Unstage removes a partition from the list of moves. It first deletes the partition's files here, unless the start
+// has adopted them as the replica.
 func (d *Dir) Unstage(key Key) error {
 	if d.Staged()[key] == StageCurrent {
 		return nil
@@ -152,5 +158,5 @@ func (d *Dir) Unstage(key Key) error {
 			return err
 		}
 	}
-	return d.writeStage(key, StageCurrent)
+	return d.setStageLocked(key, StageCurrent)
 }

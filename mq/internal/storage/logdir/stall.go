@@ -29,11 +29,19 @@ type condition struct {
 	root         string // the directory's path, with slashes and one at the end
 	vital, other stall.Detector
 
-	slow, hung, stalled, failing atomic.Bool
-	errorSeen, testWanted        atomic.Bool // a test write is due: after an error, or for TestSoon
-	testRequested                wake.Alarm  // rings when errorSeen or testWanted is set
-	testing                      atomic.Bool
-	fenced                       atomic.Bool // see Dir.Fence
+	// Tick derives these from the age of the oldest vital call.
+	slow    atomic.Bool // that call has reached half the limit
+	hung    atomic.Bool // that call has reached the limit
+	stalled atomic.Bool // a call has hung, and no quick test write has followed
+
+	// Any goroutine may ask for a test write. Tick begins it, and Test carries it out.
+	errorSeen     atomic.Bool // ProbeSoon has asked, after an error
+	testWanted    atomic.Bool // TestSoon has asked
+	testRequested wake.Alarm  // rings when errorSeen or testWanted is set
+	testing       atomic.Bool // a test write is under way
+	failing       atomic.Bool // the last test write has failed
+
+	fenced atomic.Bool // see Dir.Fence
 
 	// Tick owns the rest.
 	sinceTest int  // ticks since the last test write began
@@ -71,7 +79,7 @@ func (d *Dir) Tick(limit int) (test bool) {
 		return false
 	}
 
-	if c.allFast {
+	if c.allFast { // the last test write has ended, and was quick
 		c.stalled.Store(false)
 	}
 	faulty := c.stalled.Load() || c.failing.Load()

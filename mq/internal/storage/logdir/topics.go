@@ -37,7 +37,7 @@ func (d *Dir) listReplicas() error {
 			}
 		}
 		for _, key := range damaged {
-			d.noteQuarantined(key, true)
+			d.noteQuarantined(key)
 		}
 	}
 
@@ -66,18 +66,20 @@ func (d *Dir) listTopic(topic zklayout.ID) (keys, damaged []Key, err error) {
 	}
 	for _, name := range names {
 		number, quarantined := strings.CutSuffix(name, damagedSuffix)
-		if i, err := strconv.ParseUint(number, 10, 31); err == nil {
-			key := Key{Topic: topic, Index: int32(i)}
-			keys = append(keys, key)
-			if quarantined {
-				damaged = append(damaged, key)
-			}
+		i, err := strconv.ParseUint(number, 10, 31)
+		if err != nil {
+			continue
+		}
+		key := Key{Topic: topic, Index: int32(i)}
+		keys = append(keys, key)
+		if quarantined {
+			damaged = append(damaged, key)
 		}
 	}
 	return slices.Compact(keys), damaged, nil
 }
 
-// onlyForeign reports whether a replica's directory is there only for the sake of foreign files.
+// onlyForeign reports whether a replica's directory holds only files of other programs, which its deletion has spared.
 func (d *Dir) onlyForeign(key Key) bool { return partition.OnlyForeign(d.fs, d.PartitionDir(key)) }
 
 const foreignMessage = "a directory of deleted data stays, because it has files that are not the broker's: move or delete them"
@@ -88,17 +90,23 @@ func (d *Dir) RemoveTopic(topic zklayout.ID) error {
 		return err
 	}
 	keys, err := d.PartitionsOf(topic)
-	for i := 0; i < len(keys) && err == nil; i++ {
-		err = d.RemovePartition(keys[i])
-	}
 	if err != nil {
 		return err
 	}
-
+	for _, key := range keys {
+		if err := d.RemovePartition(key); err != nil {
+			return err
+		}
+	}
 	if err := d.RemoveTopicIfEmpty(topic); err != nil {
 		return err
 	}
-	keys, err = d.PartitionsOf(topic)
+	return d.checkRemoved(topic)
+}
+
+// checkRemoved returns an error if a removed topic has a partition again, and warns of any other files that are left.
+func (d *Dir) checkRemoved(topic zklayout.ID) error {
+	keys, err := d.PartitionsOf(topic)
 	if err != nil {
 		return err
 	}
@@ -112,7 +120,7 @@ func (d *Dir) RemoveTopic(topic zklayout.ID) error {
 	return nil
 }
 
-// RemoveTopicIfEmpty removes a topic's folder, unless more than litter is left in it.
+// RemoveTopicIfEmpty removes a topic's directory if that is empty, apart from litter such as .DS_Store.
 func (d *Dir) RemoveTopicIfEmpty(topic zklayout.ID) error {
 	return sweep.Dir(d.fs, d.name(topicsDir, topic.String()), func(string) bool { return false })
 }
@@ -153,8 +161,5 @@ func (d *Dir) removeFiles(key Key) error {
 	if d.JournalDamaged() {
 		fsys = d.disk
 	}
-	if err := partition.Remove(fsys, d.PartitionDir(key)); !errors.Is(err, fs.ErrNotExist) {
-		return err
-	}
-	return nil
+	return ignoreNotExist(partition.Remove(fsys, d.PartitionDir(key)))
 }

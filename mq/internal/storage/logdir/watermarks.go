@@ -7,7 +7,8 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/storage/partition"
 )
 
-// SavedWatermark returns the replica's high watermark as the directory had it when it was opened.
+// SavedWatermark returns the high watermark with which a replica is opened: the last one given to KeepWatermark, or
+// else the one that was in the file when the directory was opened.
 func (d *Dir) SavedWatermark(key Key) int64 {
 	d.updates.Lock()
 	defer d.updates.Unlock()

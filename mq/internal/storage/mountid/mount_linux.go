@@ -21,7 +21,9 @@ func ID(dir string) string {
 	}
 
 	dev := uint64(st.Dev)
-	device := fmt.Sprintf("%d:%d", dev>>8&0xfff|dev>>32&0xfffff000, dev&0xff|dev>>12&0xffffff00)
+	major := dev>>8&0xfff | dev>>32&0xfffff000
+	minor := dev&0xff | dev>>12&0xffffff00
+	device := fmt.Sprintf("%d:%d", major, minor)
 	entries := []string{"/sys/class/bdi/" + device}
 	if target, err := os.Readlink("/sys/dev/block/" + device); err == nil {
 		for _, kind := range []string{"ext4", "xfs", "f2fs"} {

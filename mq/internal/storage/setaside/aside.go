@@ -135,9 +135,9 @@ func (s *Store) copy(out vfs.File, log Log, tail Tail, saved *Saved) (size int64
 			if total := size + int64(fits); total > 0 && total+int64(h.Size()) > s.bytesMax {
 				break
 			}
-			fits = fits + h.Size()
+			fits += h.Size()
 			saved.End = h.NextOffset()
-			saved.Records = saved.Records + int64(h.Count)
+			saved.Records += int64(h.Count)
 		}
 
 		if _, err := out.WriteAt(chunk[:fits], size); err != nil {
@@ -151,7 +151,7 @@ func (s *Store) copy(out vfs.File, log Log, tail Tail, saved *Saved) (size int64
 	return size, nil
 }
 
-// excess selects the oldest files, as many as have to go for the limit. The newest stays.
+// excess returns a predicate for the oldest files that must go so that the rest fit the limit. The newest file stays.
 func (s *Store) excess() func(file) bool {
 	total, before := int64(0), int64(0)
 	for i, f := range slices.Backward(s.files) {
@@ -165,7 +165,7 @@ func (s *Store) excess() func(file) bool {
 }
 
 // Expire deletes the files that are too old or beyond the limit, and returns their paths.
-// A file ages from the date that correct returns for its own, which a slow clock may have written.
+// A file's name may have been dated by a clock that was slow, so correct maps that date to the one from which it ages.
 func (s *Store) Expire(now time.Time, correct func(millis int64) int64) (deleted []string, err error) {
 	err = s.locked(func() (err error) {
 		excess := s.excess()
@@ -219,17 +219,19 @@ func (s *Store) list() error {
 	for _, name := range names {
 		whole, partial := strings.CutSuffix(name, ".tmp")
 		f, ok := parseName(whole)
-		switch {
-		case !ok:
-		case partial:
-			err = s.fs.Remove(path.Join(s.dir, name))
-		default:
-			f.bytes, err = s.size(name)
-			files = append(files, f)
+		if !ok {
+			continue
 		}
-		if ok && err != nil {
+		if partial {
+			if err := s.fs.Remove(path.Join(s.dir, name)); err != nil {
+				return err
+			}
+			continue
+		}
+		if f.bytes, err = s.size(name); err != nil {
 			return err
 		}
+		files = append(files, f)
 	}
 
 	slices.SortFunc(files, func(a, b file) int { return cmp.Compare(a.millis, b.millis) })
