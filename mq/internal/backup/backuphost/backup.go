@@ -10,7 +10,6 @@ import (
 	"time"
 
 	"github.com/vivarium-go/vivarium/internal/base/retry"
-	"github.com/vivarium-go/vivarium/internal/storage/backupfile"
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/metadata"
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
 	"github.com/vivarium-go/vivarium/mq/internal/config/brokercfg"
@@ -72,10 +71,10 @@ type backup struct {
 	limits        backupwire.Args // the request of Begin
 	began         time.Time
 	logs          map[backupwire.Part]*pinnedLog
-	resumeAppends func() bool // returns false if the lease has run out; nil before the step Hold
-	treeCopy      *znodeCopy  // nil before the step Copy
-	znodes        *backupfile.Reader
-	ended         error // why the backup has ended; all further requests get this error
+	resumeAppends func() bool  // returns false if the lease has run out; nil before the step Hold
+	treeCopy      *znodeCopy   // nil before the step Copy
+	znodes        *znodeStream // nil before the step Snapshot, and once it is closed
+	ended         error        // why the backup has ended; all further requests get this error
 }
 
 // pinnedLog is a partition that the broker leads.

@@ -1,12 +1,16 @@
 package backuphost
 
 import (
+	"context"
+	"io"
+	"math"
 	"testing"
 	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/vivarium-go/vivarium/internal/storage/backupfile"
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/metadata/metadatatest"
 	"github.com/vivarium-go/vivarium/mq/internal/config/brokercfg"
 	"github.com/vivarium-go/vivarium/mq/internal/contract/backend"
@@ -88,5 +92,44 @@ func TestHungClientLosesItsBackup(t *testing.T) {
 		f.backup.Run()
 		require.False(t, f.held)
 		require.Contains(t, f.serve(backupwire.Cut, kerr.PolicyViolation), "KeepMax")
+	})
+}
+
+// beginWithPrivateZnode begins the backup of a client without privileges. The snapshot has this zxid, and a znode that
+// the client may not read. The returned channel gets an element when the snapshot's writer ends.
+func (f *fixture) beginWithPrivateZnode(zxid int64) <-chan struct{} {
+	ended := make(chan struct{}, 1)
+	cfg := brokercfg.Config{BrokerID: 1}.WithDefaults()
+	cfg.BackUpZnodes = func(_ context.Context, w io.Writer) error {
+		out := backupfile.NewWriter(w)
+		_ = backupfile.JSON(out, backupfile.KindHeader, &backupfile.Header{Zxid: zxid}) // Close reports any error
+		_ = out.Znode(&backupfile.Znode{Path: "/", ACL: []backupfile.ACL{{Scheme: "sasl", ID: "admin"}}})
+		_, err := out.Close()
+		ended <- struct{}{}
+		return err
+	}
+	f.backup = New(f.t.Context(), &cfg, f, f, false)
+	f.serve(backupwire.Begin, kerr.None)
+	return ended
+}
+
+func TestStaleSnapshotIsFreed(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		f := newFixture(t)
+		ended := f.beginWithPrivateZnode(-1)
+		require.Contains(t, f.serve(backupwire.Snapshot, kerr.BrokerNotAvailable), "lags behind")
+		synctest.Wait()
+		require.Len(t, ended, 1)
+	})
+}
+
+func TestRefusedSnapshotIsFreed(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		f := newFixture(t)
+		ended := f.beginWithPrivateZnode(math.MaxInt64)
+		f.serve(backupwire.Snapshot, kerr.None)
+		f.serve(backupwire.Znodes, kerr.ClusterAuthorizationFailed)
+		synctest.Wait()
+		require.Len(t, ended, 1)
 	})
 }

@@ -184,6 +184,26 @@ func (b *backup) chooseSource(ctx context.Context, syncedZxid int64) (write snap
 	return func(ctx context.Context, w io.Writer) error { return b.copyForEarlierClient(ctx, w, syncedZxid) }, "", nil
 }
 
+// znodeStream reads the output of a snapshotWriter through a pipe. The writer keeps its snapshot in memory until the
+// stream has been read to its end, or is canceled.
+type znodeStream struct {
+	*backupfile.Reader
+	cancel context.CancelFunc
+}
+
+func (b *backup) openZnodes(write snapshotWriter) {
+	ctx, cancel := context.WithCancel(b.ctx)
+	r, w := io.Pipe()
+	context.AfterFunc(ctx, func() { _ = r.Close() })
+	b.wg.Go(func() { w.CloseWithError(write(ctx, w)) })
+	b.znodes = &znodeStream{backupfile.NewReader(r), cancel}
+}
+
+func (b *backup) closeZnodes() {
+	b.znodes.cancel()
+	b.znodes = nil
+}
+
 // snapshot syncs with the ensemble, fixes the state of the znodes, and appends the backup's header to dst.
 func (b *backup) snapshot(dst []byte) ([]byte, error) {
 	session := b.view.Session()
@@ -202,19 +222,17 @@ func (b *backup) snapshot(dst []byte) ([]byte, error) {
 		return nil, err
 	}
 
-	r, w := io.Pipe()
-	context.AfterFunc(b.ctx, func() { _ = r.Close() })
-	b.wg.Go(func() { w.CloseWithError(write(b.ctx, w)) })
-	znodes := backupfile.NewReader(r)
-	if _, _, err := znodes.Next(nil); err != nil {
+	b.openZnodes(write)
+	if _, _, err := b.znodes.Next(nil); err != nil { // the header
+		b.closeZnodes()
 		return nil, err
 	}
 
-	h := znodes.Header
+	h := b.znodes.Header
 	if h.Zxid < synced {
+		b.closeZnodes()
 		return nil, errors.New("its ZooKeeper server lags behind")
 	}
-	b.znodes = znodes
 	h.Chroot = chroot
 	h.Brokers = countBrokers(b.view.Image())
 	return appendJSON(dst, h)
@@ -242,23 +260,28 @@ func (b *backup) readZnodes(dst []byte) ([]byte, error) {
 		return nil, errors.New("it has no snapshot of the znodes")
 	}
 	_, payload, err := b.znodes.Next(nil)
-	switch {
-	case errors.Is(err, io.EOF):
-		b.znodes = nil
+	if errors.Is(err, io.EOF) {
+		b.closeZnodes()
 		return dst, nil
-	case err != nil:
-		err = classifyCopyError(err)
-	case !b.privileged:
-		err = backupfile.EachZnode(payload, func(z *backupfile.Znode) error {
-			if zkmirror.ReadableByAll(z.ACL) {
-				return nil
-			}
-			return finalError{kerr.ClusterAuthorizationFailed, errors.New(
-				"some znodes are not readable by everybody, so a backup needs a super user: give the brokers an authorizer, and name this client in super.users")}
-		})
 	}
 	if err != nil {
-		b.znodes = nil
+		b.closeZnodes()
+		return nil, classifyCopyError(err)
 	}
-	return append(dst, payload...), err
+
+	if !b.privileged {
+		if err := backupfile.EachZnode(payload, refusePrivate); err != nil {
+			b.closeZnodes()
+			return nil, err
+		}
+	}
+	return append(dst, payload...), nil
+}
+
+func refusePrivate(z *backupfile.Znode) error {
+	if zkmirror.ReadableByAll(z.ACL) {
+		return nil
+	}
+	return finalError{kerr.ClusterAuthorizationFailed, errors.New(
+		"some znodes are not readable by everybody, so a backup needs a super user: give the brokers an authorizer, and name this client in super.users")}
 }
