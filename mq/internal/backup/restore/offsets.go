@@ -94,7 +94,7 @@ func (s *offsetScan) candidate(partition classicgroup.TopicPartition, value []by
 		return offset
 	}
 
-	// The topic may have been deleted and created again. Given a topic id, the restored coordinator notices that itself.
+	// The topic may have been deleted and created again. Given a topic id, the coordinator notices that itself.
 	lacksID := stored.TopicID == [16]byte{}
 	if lacksID && offset.time < s.catalog.Topics[offset.Topic].created {
 		return offset

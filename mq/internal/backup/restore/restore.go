@@ -259,7 +259,7 @@ func (w *restorer) batches(buf []byte) (free []byte) {
 	}
 	w.blocks <- buf
 	if cap(buf) > backupfile.LargeBytes {
-		// The channel holds one element, so the second empty block is accepted only when the writer has finished with buf.
+		// The channel holds one element, so the second empty block waits until the writer has finished with buf.
 		w.blocks <- nil
 		w.blocks <- nil
 		if len(buf) > backupfile.LargeBytes {

@@ -16,7 +16,7 @@ import (
 // must know whether they hold records that the new copy lacks. A record may be absent for a harmless reason:
 //
 //   - Retention has deleted it.
-//   - Compaction has removed it: it is aborted, a later record has its key, or it is a tombstone below Partition.Erased.
+//   - Compaction removed it: it is aborted, a later record has its key, or it is a tombstone below Partition.Erased.
 //   - Thinning has removed it, because all queues of the topic have finished it.
 //
 // Invariant: a record whose absence none of these explains counts as missing. The comparison has two phases:

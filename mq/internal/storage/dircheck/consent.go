@@ -89,7 +89,7 @@ func (r *repair) planTrust(z *znodes, broker int32, registered bool, stored map[
 			isUntrusted := slices.Contains(state.Untrusted, broker)
 			_, hasFiles := stored[key]
 			_, listed := r.watermarks[key] // the high watermarks also list empty replicas, which have no files
-			// The salvage of an only replica reports its own loss, and the next start accepts that log without a consent.
+			// The salvage of an only replica reports its own loss, and the salvaged log needs no consent.
 			salvaged := r.diskSalvages[key] != nil && len(r.diskSalvages[key].Lost) > 0 && len(z.topics[name].Replicas[i]) == 1
 			trusted := registered && !isUntrusted
 			lastInSync := slices.Equal(state.ISR, []int32{broker})
