@@ -90,9 +90,9 @@ type Client struct {
 	inboxes sync.Map
 	alerts  alerts
 	stopLog func()
-	// isolatingSince is when one of the client's receivers began to run suspects (queue_isolation.go), or nil.
-	isolatingSince atomic.Pointer[time.Time]
-	// handedOut counts the messages that all receivers have given to the program, and that are not settled.
+	// isolationGate is set while one of the client's receivers runs suspects (queue_isolation.go).
+	isolationGate atomic.Pointer[isolationGate]
+	// handedOut counts the unsettled messages that receivers have given to the program, other than to forward them.
 	handedOut atomic.Int64
 	// unforwardedBytes is the size of the messages that forwarding receivers have fetched, and not yet handed out.
 	unforwardedBytes *fetchlimit.Limit
@@ -367,6 +367,7 @@ func (c *Client) close(endCluster func(embeddedCluster)) {
 		for _, child := range children {
 			wg.Go(func() { _ = child.Close() })
 		}
+		c.senderChecks.finish(c.ctx)
 		wg.Wait()
 		c.cancel()
 		c.pool.Close()

@@ -18,12 +18,11 @@ import (
 // which they build, imports mq.
 
 const (
-	CancelPollPeriod     = cancelPollPeriod
 	GuaranteesCheckAfter = guaranteesCheckAfter
 	HandlersWaitMax      = handlersWaitMax
 	MessageBytesMax      = messageBytesMax
 	NonLeaderWait        = nonLeaderWait
-	OthersPauseMax       = othersPauseMax
+	OthersPause       = othersPause
 	RequestBytesMax      = requestBytesMax
 	ResponderGrace       = responderGrace
 	SessionTick          = sessionTick

@@ -19,9 +19,10 @@ var ErrCancelled = errors.New("mq: the message is cancelled")
 // still get them. Cancel searches as [Queue.Find] does. Like [Queue.Purge], whose rights it needs, it first declares
 // a queue that is not set up yet.
 //
-// A receiver that holds such a message learns of the cancellation within about a second, and ends the handler's context
-// with the cause ErrCancelled. Until then the handler may start, or complete its work. Cancel does not wait for the
-// handler, but with OrderByKey the next message of the key does.
+// If a receiver holds such a message, Cancel also waits until that receiver knows: about a second, and 2 s at most if
+// it does not respond. Then the message does not start, or its handler's context has ended with the cause ErrCancelled.
+// Cancel does not wait for the handler to return, but with OrderByKey the next message of the key does. A handler that
+// cancels its own message must not pass its own context, which ends during the call.
 //
 // The number leaves out messages that were cancelled before or have finished during the call, and may be too low after
 // a failure of a broker. The ID of a message that was due still counts for the DuplicateWindow.

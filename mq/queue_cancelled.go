@@ -38,7 +38,7 @@ func (s *shareSession) applyCancellationsLocked(value []byte) {
 	}
 }
 
-// cancelLocked gives a cancelled message back, or ends the context of its handler.
+// cancelLocked gives a cancelled message back, or ends the context of its handler and tells the broker so.
 func (l *lease) cancelLocked() {
 	l.cancelled = true
 	if l.state != leaseHandedOut {
@@ -46,4 +46,7 @@ func (l *lease) cancelLocked() {
 		return
 	}
 	l.ctx.interrupt(ErrCancelled)
+	if !l.renewing { // otherwise the response to that renewal lists the message again
+		l.renewLocked(share.Remark{Cancelled: true})
+	}
 }

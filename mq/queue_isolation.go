@@ -14,8 +14,7 @@ import (
 //  2. One of its sessions fetches a single suspect, and a handler runs it.
 //  3. When the verdict is saved, step 2 repeats, until no broker has a suspect.
 //
-// Only one receiver of a Client isolates at a time. The others pause, or their crashes would count against the suspect.
-// The pause is short, because a suspect's handler may wait for them.
+// Only one receiver of a Client isolates at a time. queue_isolation_gate.go keeps the others from running meanwhile.
 
 // isolation is a receiver's state while it runs suspects.
 type isolation struct {
@@ -28,22 +27,17 @@ type isolation struct {
 	stuck      bool
 	fetcher    *shareSession // its fetch of a suspect is in flight
 	suspect    *lease        // the suspect, until its verdict is saved
+	run        suspectRun
+	gate       *isolationGate
 }
 
 const (
 	// handlersWaitMax is how long suspects wait for running handlers. One that takes hours must not stop the receiver.
 	handlersWaitMax = 30 * time.Second
-	// othersPauseMax is how long an isolation pauses the Client's other receivers. Suspects wait for their running
-	// handlers for half of that time.
-	othersPauseMax = 5 * time.Second
+	// othersPause is how long an isolation pauses the Client's other receivers at first. Suspects wait for their
+	// running handlers for half of that time.
+	othersPause = 5 * time.Second
 )
-
-// pausedForOtherIsolation reports whether the receiver is to start no handler, because another has just begun an
-// isolation.
-func (r *receiver) pausedForOtherIsolation() bool {
-	since := r.q.c.isolatingSince.Load()
-	return since != nil && time.Since(*since) < othersPauseMax
-}
 
 // advanceIsolationLocked begins, continues or ends the isolation. It is called after every event for which the
 // isolation may wait.
@@ -56,7 +50,9 @@ func (r *receiver) advanceIsolationLocked() {
 	l := iso.suspect
 	hasVerdict := l != nil && l.state >= leaseSettled
 	if hasVerdict && len(l.session.verdicts) == 0 && l.session.pendingAck == nil {
-		iso.suspect = nil
+		r.endSuspectRunLocked()
+	} else if l != nil && !hasVerdict {
+		r.superviseSuspectLocked(now)
 	}
 
 	if iso.suspect != nil || iso.fetcher != nil {
@@ -70,15 +66,16 @@ func (r *receiver) advanceIsolationLocked() {
 	case next != nil && iso.active:
 		wake.Up(next.wake)
 		return
-	case next != nil && !r.stopped() && r.q.c.isolatingSince.CompareAndSwap(nil, new(now)):
+	case next != nil && !r.stopped() && r.q.c.isolationGate.CompareAndSwap(nil, &isolationGate{pausedUntil: now.Add(othersPause)}):
 		iso.active = true
+		iso.gate = r.q.c.isolationGate.Load()
 		iso.since = now
 		iso.progressAt = now
 		r.q.c.cfg.Logger.Warn("messages that may have been in flight when a process ended run one at a time", "queue", r.q.cfg.Name,
 			"cure", "this ends by itself; close queues before their process ends, and look for a job that crashes it")
 	case next == nil && iso.active:
 		iso.active = false
-		r.q.c.isolatingSince.Store(nil)
+		r.q.c.isolationGate.Store(nil)
 	default:
 		return
 	}
@@ -119,7 +116,7 @@ func (r *receiver) nextSuspectSessionLocked() (next *shareSession) {
 func (s *shareSession) mayFetchSuspectLocked() bool {
 	r, iso := s.r, &s.r.isolation
 	waited := time.Since(iso.since)
-	otherReceiversBusy := r.q.c.handedOut.Load() > 0 && waited < othersPauseMax/2
+	otherReceiversBusy := r.q.c.handedOut.Load() > 0 && waited < othersPause/2
 	allIdle := r.idleHandlers == r.pace.Handlers && r.handedOut == 0 && !otherReceiversBusy
 	waitedEnough := r.idleHandlers > 0 && waited >= handlersWaitMax
 	mayRunAlone := allIdle || waitedEnough
@@ -151,10 +148,7 @@ func (s *shareSession) isolateAfterFetchLocked(result *fetchResult) {
 		iso.fetcher = nil
 		s.hasSuspects = len(result.leases)+len(result.skipped) > 0
 		if len(result.leases) > 0 {
-			iso.suspect = &result.leases[0]
-		}
-		if l := iso.suspect; l != nil && l.lastChance() {
-			s.r.q.c.alerts.Warn("a message runs alone for the last time, and is given up if the process ends", "queue", s.r.q.cfg.Name, "message", l.String(), "id", l.message.ID)
+			s.r.beginSuspectRunLocked(&result.leases[0])
 		}
 	}
 	if iso.active {
@@ -168,6 +162,6 @@ func (s *shareSession) isolateAfterFetchLocked(result *fetchResult) {
 // lastChance reports whether a message that runs alone is given up after another crash.
 func (l *lease) lastChance() bool {
 	r := l.member.r
-	lastCrash := r.hasLetters && l.crashes+1 == r.q.cfg.crashesMax()
+	lastCrash := r.hasLetters && l.crashes.Alone()+1 == r.q.cfg.crashesMax()
 	return lastCrash || l.deliveries >= int(r.deliveriesMax.Load())
 }

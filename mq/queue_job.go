@@ -19,8 +19,8 @@ import (
 // becomes a dead letter in "dlq." + name, where it waits for [Queue.Redrive] or [Queue.DropLetters]. The queue turns
 // the retention of these topics off, unless a topic has its own setting. So without DeleteFinished it keeps all jobs.
 //
-// A job that keeps ending its process becomes a dead letter after five crashes, during the last three of which it ran
-// alone in its queue. The client's other queues pause only for the first 5 s of such a run.
+// A job that keeps ending its process becomes a dead letter after three crashes during which no other handler of the
+// Client ran. That takes five starts, or up to ten if the job crashes late and the client's other queues are busy.
 //
 // Redriven and dropped letters are deleted up to the oldest one that is still open, unless anything else uses their
 // topic. The topic's setting queue.delete.letters=false keeps them.
@@ -39,12 +39,12 @@ func JobQueue(name string) QueueConfig {
 	}
 }
 
-// crashesMax returns after how many crashes a message becomes a dead letter, or 0 if only DeliveriesMax counts.
+// crashesMax returns after how many crashes alone a message becomes a dead letter, whatever DeliveriesMax allows.
 func (cfg *QueueConfig) crashesMax() uint8 {
 	if !cfg.jobQueue {
-		return 0
+		return share.NoCrashLimit
 	}
-	return share.CrashesToIsolate + 3
+	return 3
 }
 
 // kafkaDeliveriesMax is the highest DeliveriesMax that Apache Kafka allows by default.

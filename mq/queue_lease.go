@@ -53,8 +53,9 @@ type lease struct {
 	orphaned   bool   // session no longer has the lease
 	id         string // Message.ID, for the log
 	deliveries int
-	crashes    uint8 // during which the message may have been in flight
-	size       int32 // its part of Client.unforwardedBytes while in leaseFetched
+	crashes    share.Crashes // during which the message may have been in flight
+	company    share.Company // of a suspect, as the broker has saved it; 0 while that is not known
+	size       int32         // its part of Client.unforwardedBytes while in leaseFetched
 	state      leaseState
 	// lockedAt is roughly when the broker granted or renewed the lock; retryAt is when leaseBackoff ends.
 	lockedAt, retryAt time.Time
@@ -393,7 +394,9 @@ func (l *lease) addToCountsLocked(n int) {
 	case leaseHandedOut:
 		s.member.balance.Running(l.retry, n)
 		s.r.handedOut += n
-		s.r.q.c.handedOut.Add(int64(n))
+		if !s.r.q.cfg.copiesMessages() {
+			s.r.q.c.handedOut.Add(int64(n))
+		}
 	case leaseBackoff:
 		s.backingOff += n
 	}
@@ -412,14 +415,25 @@ func (l *lease) tickLocked(now time.Time) {
 		}
 	case l.state == leaseBackoff && !now.Before(l.retryAt):
 		l.releaseLocked(l.releaseUncounted)
-	case l.state == leaseFetched && l.member.r.onVivarium && now.Sub(l.lockedAt) >= min(l.session.lockDuration/3, fetchedWaitMax):
+	case l.awaitsHandlerLocked() && l.member.r.onVivarium && now.Sub(l.lockedAt) >= min(l.session.lockDuration/3, fetchedWaitMax):
 		// Stuck handlers must not keep the message from other receivers forever.
 		l.member.r.handlersStalled = true
 		l.releaseLocked(true)
 	case !l.renewing && l.renews() && now.Sub(l.lockedAt) >= l.renewPeriod():
-		l.renewing = true
-		l.session.verdicts = append(l.session.verdicts, l.address(verdict{kind: share.Renew, renewedLease: l}))
+		l.renewLocked(share.Remark{})
 	}
+}
+
+// awaitsHandlerLocked reports whether the message would start if a handler were idle.
+func (l *lease) awaitsHandlerLocked() bool {
+	iso := &l.member.r.isolation
+	return l.state == leaseFetched && (l != iso.suspect || iso.run.cleared)
+}
+
+// renewLocked queues a renewal. No other may be under way.
+func (l *lease) renewLocked(remark share.Remark) {
+	l.renewing = true
+	l.session.verdicts = append(l.session.verdicts, l.address(verdict{kind: share.Renew, Remark: remark, renewedLease: l}))
 }
 
 // renews reports whether the lock is renewed. After the loop body of Messages that takes QueueConfig.Credit, and ends
@@ -428,7 +442,7 @@ func (l *lease) renews() bool {
 	return !l.bodyReturned || (l.member.r.q.cfg.Credit > 0 && !l.cancelled)
 }
 
-// renewPeriod returns after how long the lock is renewed. A durable lock is reserved to its end, and costs a write.
+// renewPeriod returns after how long the lock is renewed. A durable lock is reserved to its end anyway.
 func (l *lease) renewPeriod() time.Duration {
 	period := l.session.lockDuration / 3
 	if l.state == leaseHandedOut && l.lock.Reclaimable() && !l.member.r.q.cfg.DurableLocks {

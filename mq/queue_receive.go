@@ -39,7 +39,8 @@ import (
 // Receive returns nil, or Queue.Shutdown.
 //
 // Messages that were in flight twice when a receiver or a broker ended without warning run one at a time afterwards.
-// Only such a delivery counts if the process ends again, so a message that keeps ending it is given up, and no other.
+// If the process ends again, such a delivery counts only if no other handler of the Client was running. So a message
+// that keeps ending the process is given up, and no other.
 //
 // A running handler keeps its message when the partition gets another leader, if the receiver reaches that within 5 s.
 //
@@ -180,6 +181,7 @@ func (q *Queue) receive(ctx context.Context, handlers int) (*receiver, error) {
 
 	q.wg.Add(1)
 	q.mu.Unlock()
+	q.c.senderChecks.hasReceived.Store(true)
 	running := q.c.loops.begin(ctx, "receiving from queue "+q.cfg.Name)
 	r := &receiver{q: q, callerCtx: ctx, stopping: make(chan struct{}), pace: share.Pace{Handlers: handlers}, started: time.Now()}
 	r.wakeHandlers.L = &r.mu
@@ -344,7 +346,7 @@ func (r *receiver) end() error {
 	r.wg.Wait()
 	r.cancelNet()
 	if r.isolation.active {
-		r.q.c.isolatingSince.Store(nil)
+		r.q.c.isolationGate.Store(nil)
 	}
 
 	for _, m := range r.members {
@@ -389,7 +391,7 @@ func (r *receiver) next(done bool) (*lease, error) {
 			r.unsettledErrs = r.unsettledErrs[1:]
 			return nil, err
 		}
-		if r.handlersStalled {
+		if r.handlersStalled && !r.pausedForOtherIsolation() {
 			r.handlersStalled = false
 			r.routeLocked()
 		}
@@ -438,12 +440,12 @@ func (r *receiver) waitLocked() {
 // nextMemberLocked returns the member whose message is next, or nil if none is ready or a higher priority is expected.
 func (r *receiver) nextMemberLocked() *shareMember {
 	if r.isolation.active {
-		if l := r.isolation.suspect; l != nil && l.state == leaseFetched {
+		if l := r.isolation.suspect; l != nil && l.awaitsHandlerLocked() {
 			return l.member
 		}
 		return nil
 	}
-	if r.pausedForOtherIsolation() {
+	if !r.passesIsolationGateLocked() {
 		return nil
 	}
 

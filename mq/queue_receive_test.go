@@ -193,12 +193,12 @@ func TestSuspectRunsWithoutTheOtherQueuesOfItsClient(t *testing.T) {
 			return nil
 		})
 		var company, during, later int32
-		require.Equal(t, []string{"suspect/1"}, t.Receive(q, 2*mq.OthersPauseMax, func(context.Context, *mq.Message) error {
+		require.Equal(t, []string{"suspect/1"}, t.Receive(q, 2*mq.OthersPause, func(context.Context, *mq.Message) error {
 			company, during = running.Load(), -begun.Load()
-			t.Pass(mq.OthersPauseMax / 2)
+			t.Pass(mq.OthersPause / 2)
 			during += begun.Load()
 			later = -begun.Load()
-			t.Pass(mq.OthersPauseMax)
+			t.Pass(mq.OthersPause)
 			later += begun.Load()
 			return nil
 		}))
@@ -310,7 +310,6 @@ func TestCancelReachesMessagesThatReceiversHold(t *testing.T) {
 		_, err := q.CancelListed(t.Ctx, refs["2"], "0-0")
 		require.ErrorIs(t, err, mq.ErrInvalidRequest)
 		t.Changed(2)(q.CancelListed(t.Ctx, refs["0"], refs["1"], refs["1"], "orders:0-9", "orders:7-0", "other:0-2"))
-		t.Elapse(mq.CancelPollPeriod + 2*mq.SessionTick)
 		require.ErrorIs(t, context.Cause(<-contexts), mq.ErrCancelled)
 
 		t.Elapse(20 * time.Second) // the time limit still ends the first delivery

@@ -259,6 +259,7 @@ func (s *shareSession) adoptLocked(o *orphan, lockedAt time.Time) {
 	}
 
 	l.orphaned = false
+	l.company = share.Accompanied
 	l.lock = o.lock
 	l.session = s
 	s.leases[l.leaseKey] = l

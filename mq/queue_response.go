@@ -1,6 +1,7 @@
 package mq
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"time"
@@ -77,9 +78,11 @@ func (s *shareSession) applyAckLocked(call *shareCall, acked *kmsg.ShareAcknowle
 	s.pendingAck = nil
 	if acked.UnknownTags.Len() > 0 {
 		s.applyNoticeLocked(wire.Tagged(&acked.UnknownTags, wire.NoticeTag))
-		s.applyCancellationsLocked(wire.Tagged(&acked.UnknownTags, wire.CancelledTag))
 	}
 	err := s.finishCallLocked(call, refused, acked.AcquisitionLockTimeoutMillis)
+	if acked.UnknownTags.Len() > 0 && len(refused) == 0 { // a refused confirmation is not repeated before the next poll
+		s.applyCancellationsLocked(wire.Tagged(&acked.UnknownTags, wire.CancelledTag))
+	}
 	if s.r.isolation.active {
 		s.r.advanceIsolationLocked()
 	}
@@ -116,6 +119,7 @@ func (s *shareSession) finishCallLocked(call *shareCall, refused partErrors, loc
 			v.finish(nil)
 			if l := v.renewedLease; l != nil && s.leases[l.leaseKey] == l {
 				l.lockedAt = call.sentAt
+				l.company = cmp.Or(v.Company, l.company)
 				l.renewing = false
 			}
 			continue

@@ -3,8 +3,10 @@ package mq
 import (
 	"context"
 	"errors"
+	"maps"
 	"strconv"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/vivarium-go/vivarium/mq/internal/core/share"
@@ -12,7 +14,7 @@ import (
 
 // Send stores none of a queue's configuration, and succeeds whether or not anybody receives. So a sender looks at its
 // queue afterwards, in the background, and warns of guarantees that only it asks for, and of jobs that nobody takes. A
-// sender that may not describe the queue goes without these warnings.
+// sender that may not describe the queue goes without these warnings. A client that closes earlier checks then.
 
 const (
 	// guaranteesCheckAfter is the time from a Send to the first check, in which a receiver that is starting can join.
@@ -21,26 +23,30 @@ const (
 	receiverCheckAfter = time.Minute
 	// senderChecksMax bounds the queues that a client checks at a time.
 	senderChecksMax = 32
+	// closingCheckTimeout bounds the time that the checks add to closing a client.
+	closingCheckTimeout = 500 * time.Millisecond
 )
 
-// senderChecks has the names of the queues that a client is checking. A Queue may be closed long before that is done.
+// senderChecks has the queues that a client is checking, by name. A Queue may be closed long before that is done.
 type senderChecks struct {
+	hasReceived atomic.Bool // the client has had a receiver
+
 	mu      sync.Mutex
-	running map[string]bool
+	running map[string]*Queue
 	denied  bool // the client checks no more, since brokers log each denial
 }
 
 // begin reports whether the caller is to check a queue, and then to call end.
-func (s *senderChecks) begin(queue string) bool {
+func (s *senderChecks) begin(q *Queue) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.denied || s.running[queue] || len(s.running) == senderChecksMax {
+	if s.denied || s.running[q.cfg.Name] != nil || len(s.running) == senderChecksMax {
 		return false
 	}
 	if s.running == nil {
-		s.running = map[string]bool{}
+		s.running = map[string]*Queue{}
 	}
-	s.running[queue] = true
+	s.running[q.cfg.Name] = q
 	return true
 }
 
@@ -64,9 +70,49 @@ func (q *Queue) receives() bool {
 // checkAfterSend starts the checks, unless they are under way. It does not block.
 func (q *Queue) checkAfterSend() {
 	needed := q.cfg.jobQueue || q.cfg.asksForGuarantees()
-	if needed && !q.receives() && q.c.senderChecks.begin(q.cfg.Name) {
-		q.c.pool.Go(func() { q.c.senderChecks.end(q.cfg.Name, q.runSenderChecks(q.c.untilShutdown)) })
+	if !needed || q.receives() || !q.c.senderChecks.begin(q) {
+		return
 	}
+	q.c.pool.Go(func() {
+		err := q.runSenderChecks(q.c.untilShutdown)
+		if !q.c.stopping() { // otherwise finish takes over
+			q.c.senderChecks.end(q.cfg.Name, err)
+		}
+	})
+}
+
+// finish runs the checks that are still to come, for a client that closes.
+func (s *senderChecks) finish(ctx context.Context) {
+	s.mu.Lock()
+	queues := maps.Clone(s.running)
+	s.mu.Unlock()
+
+	ctx, cancel := context.WithTimeout(ctx, closingCheckTimeout)
+	defer cancel()
+	var wg sync.WaitGroup
+	for _, q := range queues {
+		wg.Go(func() { q.checkAtClose(ctx) })
+	}
+	wg.Wait()
+}
+
+// checkAtClose cannot give a receiver time to come. So it warns of new messages only if the queue has never had one.
+func (q *Queue) checkAtClose(ctx context.Context) {
+	configs, err := q.groupSettings(ctx)
+	if err != nil {
+		return
+	}
+	q.warnOfGuarantees(configs)
+	if configs.awaitsFirstReceiver() {
+		_ = q.checkReceivers(ctx, 0) // a failure only costs the warning
+	} else if !q.c.senderChecks.hasReceived.Load() { // the client's own receiver may just have stopped
+		_ = q.checkReceivers(ctx, receiverCheckAfter)
+	}
+}
+
+// awaitsFirstReceiver reports whether a group's configuration shows that nobody has received from it or declared it.
+func (c configsByName) awaitsFirstReceiver() bool {
+	return c.vivarium() && c[share.KeyTopics].Value == ""
 }
 
 func (q *Queue) runSenderChecks(ctx context.Context) error {
@@ -78,7 +124,7 @@ func (q *Queue) runSenderChecks(ctx context.Context) error {
 	if q.c.sleep(ctx, receiverCheckAfter) != nil || q.receives() {
 		return early
 	}
-	return errors.Join(q.checkGuarantees(ctx), q.checkReceivers(ctx))
+	return errors.Join(q.checkGuarantees(ctx), q.checkReceivers(ctx, receiverCheckAfter))
 }
 
 // checkGuarantees warns of the guarantees that the sender has set, and the queue's receivers have not.
@@ -92,8 +138,13 @@ func (q *Queue) checkGuarantees(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	if configs.vivarium() && configs[share.KeyTopics].Value == "" { // the first receiver may still ask for them
-		return nil
+	q.warnOfGuarantees(configs)
+	return nil
+}
+
+func (q *Queue) warnOfGuarantees(configs configsByName) {
+	if configs.awaitsFirstReceiver() { // which may still ask for them
+		return
 	}
 
 	cure := "set it in the receivers' QueueConfig too, or call Queue.Declare"
@@ -108,15 +159,14 @@ func (q *Queue) checkGuarantees(ctx context.Context) error {
 	if q.cfg.OrderByKey && configs[share.KeyOrdered].Value != "true" {
 		q.c.warnOnce(mistake("QueueConfig.OrderByKey of queue "+q.cfg.Name), "does nothing in a sender", "cure", cure)
 	}
-	return nil
 }
 
-// checkReceivers warns if messages have waited since the Send, and nobody can take them.
-func (q *Queue) checkReceivers(ctx context.Context) error {
+// checkReceivers warns if messages have waited for some time, and nobody can take them.
+func (q *Queue) checkReceivers(ctx context.Context, waited time.Duration) error {
 	ctx, cancel := context.WithTimeout(ctx, diagnosisTimeout)
 	defer cancel()
 	infos, err := q.c.Queues(ctx, q.cfg.Name)
-	if len(infos) == 0 || infos[0].Ready == 0 || infos[0].Oldest < receiverCheckAfter {
+	if len(infos) == 0 || infos[0].Ready == 0 || infos[0].Oldest < waited {
 		return err
 	}
 

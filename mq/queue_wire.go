@@ -451,7 +451,7 @@ func (s *shareSession) unpack(result *fetchResult, part share.Part, p *kmsg.Shar
 			skip(locked[0].FirstOffset, rec.Offset-1, share.Gap)
 			locked[0].FirstOffset = rec.Offset + 1
 			m := Message{Topic: s.member.topic, Partition: part.Index, Priority: s.member.priority, Deliveries: int(locked[0].DeliveryCount)}
-			crashes := taggedByte(&locked[0].UnknownTags, wire.SuspectTag)
+			crashes := share.Crashes(taggedByte(&locked[0].UnknownTags, wire.SuspectTag))
 			m.Suspect = crashes > 0
 			if queue := m.read(&rec); queue != nil && string(queue) != s.r.q.cfg.Name {
 				skip(rec.Offset, rec.Offset, share.Accept)

@@ -8,6 +8,7 @@ import (
 
 	"github.com/vivarium-go/vivarium/internal/base/memnet"
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/metadata"
+	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
 	"github.com/vivarium-go/vivarium/mq/internal/config/brokercfg"
 	"github.com/vivarium-go/vivarium/mq/internal/contract/backend"
 	"github.com/vivarium-go/vivarium/mq/internal/contract/queueadmin"
@@ -42,7 +43,7 @@ func (b *Broker) startQueues() *queueHost {
 	q.otherCalls = peer.NewSender(b.ctx, b.dialer, b.view.Image, peer.Pipeline)
 	q.Service = queuehost.Start(b.ctx, queuehost.Config{
 		Self: b.cfg.BrokerID, Cluster: q, Logs: b.replicas, CatchUp: b.admin.AwaitGroupConfig, GroupsMax: b.cfg.GroupsMax,
-		Pace: memnet.Pace(b.cfg.Network), Clock: b.cfg.Clock,
+		Pace: memnet.Pace(b.cfg.Network), Clock: b.cfg.Clock, StillLeads: q.stillLeads,
 		SessionsMax: b.cfg.ShareSessionsMax, CacheBytesMax: b.cfg.QueuedRequestBytesMax, Logger: b.cfg.Logger,
 	})
 	b.admin.GroupRefused = func(group string) { q.Refused(group, queueadmin.LimitGroups) }
@@ -70,6 +71,21 @@ func (q *queueHost) roleChanged(p *replicahost.Replica, role replicastate.Role) 
 	case p.Topic() == topicname.ShareState:
 		q.Stores.Resign(p.Key().Index)
 	}
+}
+
+// stillLeads is queuehost.Config.StillLeads. It asks ZooKeeper, where each election is stored before it takes effect.
+func (q *queueHost) stillLeads(ctx context.Context, topic string, index, epoch int32) bool {
+	session := q.view.Session()
+	path := zklayout.StatePath(topic, index)
+	if session == nil || session.ZK.Sync(ctx, path) != nil {
+		return false
+	}
+	data, _, err := session.ZK.Get(ctx, path)
+	if err != nil {
+		return false
+	}
+	state, err := zklayout.DecodeState(data)
+	return err == nil && state.Leader == q.cfg.BrokerID && state.LeaderEpoch == epoch
 }
 
 // Image implements queuehost.Cluster.

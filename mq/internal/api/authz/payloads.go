@@ -25,7 +25,7 @@ func (a *Access) canTopic(op acl.Operation, name string) bool {
 	case name == delay.Topic && (op == acl.Write || op == acl.Describe): // each message needs Write on its own topic
 		return a.img.ACLs.Judge(a.client, op, acl.Topic, name) != acl.Denied
 	case holdsOtherTopics && op != acl.Describe && op != acl.DescribeConfigs:
-		return a.canEveryTopic(op) // these hold the messages, and the hashes of the keys, of any topic
+		return a.canEveryTopic(op) // these hold the messages, errors and hashes of keys of any topic
 	case op == acl.Read:
 		return a.canReadTopic(name) && a.canReadLetterSources(name)
 	}

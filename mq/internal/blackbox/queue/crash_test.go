@@ -172,3 +172,128 @@ func TestMembersThatDiedWithTheirCoordinatorFreeTheirSlots(t *testing.T) {
 		require.Equal(t, []string{"0/1"}, t.Receive(q, 3*time.Second, nil))
 	})
 }
+
+// slowCrashes is a process with several job queues, whose jobs take as long as their values say. A job whose ID begins
+// with "poison" then ends the process.
+type slowCrashes struct {
+	mu     sync.Mutex
+	disk   *vfs.Mem
+	starts map[string]int
+}
+
+// live sends messages to the queues, and runs until a crash. Without one it returns the IDs of the dead letters.
+func (p *slowCrashes) live(t *harness.QueueTest, sends map[string][]*mq.Message) (dead []string, crashed bool) {
+	disk := p.disk
+	t.Cluster = harness.StartCluster(t.Ctx, t.T, mq.ClusterConfig{Brokers: 1, Servers: 1, DataDir: "/data", FS: disk})
+	defer t.Cluster.Close()
+	var err error
+	t.Client, err = t.Cluster.Connect(t.Ctx)
+	require.NoError(t, err)
+	defer t.Client.Close()
+
+	life, end := context.WithTimeout(t.Ctx, 6*time.Minute)
+	defer end()
+	handle := func(_ context.Context, m *mq.Message) error {
+		p.mu.Lock()
+		p.starts[m.ID]++
+		p.mu.Unlock()
+		takes, _ := time.ParseDuration(string(m.Value))
+		if err := retry.Sleep(life, takes); err != nil || !strings.HasPrefix(m.ID, "poison") {
+			return err
+		}
+
+		p.mu.Lock()
+		defer p.mu.Unlock()
+		if p.disk == disk {
+			p.disk = disk.CrashClone(rand.New(rand.NewPCG(1, 1)))
+			end()
+		}
+		return nil
+	}
+
+	var wg sync.WaitGroup
+	for _, name := range []string{"exports", "mail"} {
+		cfg := mq.JobQueue(name)
+		cfg.DeadLetters = "dead"
+		q := t.Queue(cfg)
+		wg.Go(func() { _ = q.Receive(life, handle) })
+		if len(sends[name]) > 0 {
+			require.NoError(t, q.Send(t.Ctx, sends[name]...))
+		}
+		_ = retry.Sleep(life, 7*time.Second) // so the suspects of exports go first
+	}
+	wg.Wait()
+	if p.disk != disk {
+		return nil, true
+	}
+	for _, r := range t.Records("dead") {
+		dead = append(dead, harness.HeaderText(r, share.HeaderID))
+	}
+	return dead, false
+}
+
+func TestOnlyCrashesAloneCondemnAJob(t *testing.T) {
+	job := func(id, takes string) *mq.Message { return &mq.Message{ID: id, Value: []byte(takes)} }
+	for name, c := range map[string]struct {
+		exports, mail []*mq.Message
+		dead          []string
+	}{
+		"a long job beside poison": {
+			[]*mq.Message{job("innocent", "90s")},
+			[]*mq.Message{job("poison1", "1s"), job("poison2", "1s"), job("poison3", "1s")},
+			[]string{"poison1", "poison2", "poison3"},
+		},
+		"late poison beside a busy queue": {
+			[]*mq.Message{job("poison", "3m")},
+			slices.Repeat([]*mq.Message{job("healthy", "11s")}, 150),
+			[]string{"poison"},
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			harness.InBubble(t, 3*time.Hour, func(ctx context.Context, tt *testing.T) {
+				t := &harness.QueueTest{T: tt, Ctx: ctx}
+				p := &slowCrashes{disk: vfs.NewMem(), starts: map[string]int{}}
+				dead, crashed := p.live(t, map[string][]*mq.Message{"exports": c.exports, "mail": c.mail})
+				for crashed {
+					dead, crashed = p.live(t, nil)
+					for _, id := range c.dead {
+						require.LessOrEqual(t, p.starts[id], 10, id)
+					}
+				}
+				t.Log("starts:", p.starts)
+				require.ElementsMatch(t, c.dead, dead)
+			})
+		})
+	}
+}
+
+
+// Broker 1 is alone in sync, so it goes on leading. But an unclean election could replace it without its knowledge.
+func TestLeaderThatIsCutOffRenewsNoDurableLock(t *testing.T) {
+	network := zk.NewMemoryNetwork()
+	harness.WithQueuesOn(t, 2, network, func(t *harness.QueueTest) {
+		defer network.Heal()
+		require.NoError(t, t.Client.CreateTopic(t.Ctx, mq.TopicSpec{Name: "orders", Assignment: [][]int32{{1}}}))
+		require.NoError(t, t.Client.CreateTopic(t.Ctx, mq.TopicSpec{Name: topicname.ShareState, Assignment: [][]int32{{2}}}))
+		q := t.Queue(mq.QueueConfig{DurableLocks: true})
+		require.NoError(t, q.Send(t.Ctx, harness.Numbered(1)...))
+		causes := make(chan error, 2)
+		t.BeginHandling(q, func(ctx context.Context, _ *mq.Message) error {
+			<-ctx.Done()
+			causes <- context.Cause(ctx)
+			return nil
+		})
+		t.Elapse(3 * testLock)
+
+		network.Partition("mq-1", "zk-1")
+		network.Partition("mq-2", "zk-1")
+		t.Elapse(3 * testLock)
+		require.Empty(t, causes, "without ZooKeeper the store confirms renewals")
+
+		network.Partition("mq-1", "mq-2")
+		t.Elapse(testLock)
+		require.Len(t, causes, 1)
+		require.ErrorIs(t, <-causes, mq.ErrLockLost)
+	})
+}
+

@@ -329,3 +329,41 @@ func TestCancelWhileTheLeaderIsKilled(t *testing.T) {
 		require.ElementsMatch(t, kept, t.Receive(q, 20*time.Second, nil))
 	})
 }
+
+func TestJobThatWasFetchedAheadDoesNotStartAfterCancel(t *testing.T) {
+	harness.WithQueues(t, 1, func(t *harness.QueueTest) {
+		q := t.Queue(mq.QueueConfig{InFlightMax: 3, LockDuration: time.Hour})
+		require.NoError(t, q.Send(t.Ctx, keyedJob("first", "a"), keyedJob("ahead", "a"), keyedJob("last", "a")))
+		got := t.Receive(q, 5*time.Second, func(ctx context.Context, m *mq.Message) error {
+			if m.ID == "first" {
+				require.Equal(t, "running", states(t, q, "ahead"))
+				t.Changed(1)(q.Cancel(ctx, "ahead"))
+			}
+			return nil
+		})
+		require.Equal(t, []string{"first/1", "last/1"}, got)
+	})
+}
+
+func TestFirstReceiversGuaranteesHoldAfterACancel(t *testing.T) {
+	for _, restart := range []bool{false, true} {
+		harness.WithQueues(t, 1, func(t *harness.QueueTest) {
+			sender := t.Queue(mq.QueueConfig{})
+			for id := range strings.FieldsSeq("a b a x c y b d") {
+				require.NoError(t, sender.Send(t.Ctx, keyedJob(id, "key")))
+			}
+			t.Changed(1)(sender.Cancel(t.Ctx, "x"))
+			t.Changed(1)(sender.Cancel(t.Ctx, "y"))
+			if restart {
+				t.RestartBroker()
+			}
+
+			worker := t.Queue(mq.QueueConfig{OrderByKey: true, DuplicateWindow: time.Hour, Concurrency: 8})
+			got := t.Receive(worker, 3*time.Second, func(context.Context, *mq.Message) error { return mq.Postpone(5 * time.Second) })
+			require.Equal(t, []string{"a/1"}, got)
+			t.RestartBroker()
+			require.Equal(t, strings.Fields("a/1 b/1 c/1 d/1"), t.Receive(worker, 20*time.Second, nil))
+		})
+	}
+}
+

@@ -222,11 +222,12 @@ func TestLetterOfAnExpiredJobHasItsLastError(t *testing.T) {
 	}
 }
 
-func TestLastErrorOutlastsTheReceiver(t *testing.T) {
-	harness.WithQueues(t, 1, func(t *harness.QueueTest) {
+func TestLastErrorOutlastsTheReceiverAndTheLeader(t *testing.T) {
+	harness.WithQueues(t, 3, func(t *harness.QueueTest) {
 		q := t.Queue(mq.QueueConfig{DeadLetters: "dead", RetryBackoff: time.Hour})
 		require.NoError(t, q.Send(t.Ctx, &mq.Message{ID: "x", TTL: 30 * time.Second}))
 		t.Receive(q, 2*time.Second, func(context.Context, *mq.Message) error { return errors.New("no route") })
+killLeader(t, "orders")
 		for _, state := range []mq.MessageState{mq.StateRetrying, mq.StateDead} {
 			t.Elapse(20 * time.Second)
 			m := found(t, q, "x")[0]
@@ -244,3 +245,27 @@ func TestStopThatWaitsForAJobIsLogged(t *testing.T) {
 		require.Contains(t, log.Take(), "stop waits for a running job")
 	})
 }
+
+func TestSenderThatExitsAtOnceIsWarned(t *testing.T) {
+	withoutLogger(t, 1, func(t *harness.QueueTest, log *testlog.Buffer) {
+		t.Start(mq.JobQueue("mail"), nil).Stop() // as during a deploy
+		deduplicated := mq.JobQueue("mail")
+		deduplicated.DuplicateWindow = time.Hour
+		for want, cfg := range map[string]mq.QueueConfig{
+			`^$`:                                    mq.JobQueue("mail"),
+			`^.*has no receiver.* queue=mial .*\n$`: mq.JobQueue("mial"),
+			`^.*DuplicateWindow of queue mail does nothing.*\n$`: deduplicated,
+		} {
+			for _, exit := range []func(*mq.Client) error{(*mq.Client).Close, func(c *mq.Client) error { return c.Shutdown(t.Ctx) }} {
+				sender, err := t.Cluster.Connect(t.Ctx)
+				require.NoError(t, err)
+				q, err := sender.NewQueue(cfg)
+				require.NoError(t, err)
+				require.NoError(t, q.Send(t.Ctx, &mq.Message{ID: "1"}))
+				require.NoError(t, exit(sender))
+				require.Regexp(t, want, log.Take())
+			}
+		}
+	})
+}
+

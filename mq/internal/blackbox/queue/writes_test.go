@@ -128,3 +128,51 @@ func TestSlowQueueWritesLittle(t *testing.T) {
 		require.Empty(t, t.Records("mail"))
 	})
 }
+
+func TestLongJobWithADurableLockWritesLittle(t *testing.T) {
+	withDisk(t, 1, nil, func(t *diskTest) {
+		cfg := mq.JobQueue("mail")
+		cfg.DurableLocks = true
+		cfg.LockDuration = 3 * time.Second
+		receiver := t.Start(cfg, func(m *mq.Message) error { return retry.Sleep(m.Context(), 10*time.Minute) })
+		defer receiver.Stop()
+		q := t.Queue(cfg)
+		for range 2 { // the first job pays for the files
+			t.written.Store(0)
+			require.NoError(t, q.Send(t.Ctx, harness.JobsOfSize(1, 1000)...))
+			t.Elapse(11 * time.Minute)
+		}
+		t.Logf("%d bytes", t.written.Load())
+		require.Less(t, t.written.Load(), int64(30_000))
+		require.Len(t, receiver.Take(), 2)
+		require.Zero(t, t.InfoOf(q).Unfinished())
+	})
+}
+
+func TestErrorsOfFinishedJobsLeaveTheDisk(t *testing.T) {
+	withDisk(t, 1, map[string]string{"log.cleaner.max.compaction.lag.ms": "60000"}, func(t *diskTest) {
+		q := t.Queue(mq.JobQueue("mail"))
+		require.NoError(t, q.Send(t.Ctx, harness.Numbered(20)...))
+		t.Receive(q, time.Minute, func(_ context.Context, m *mq.Message) error {
+			t.Pass(time.Second) // each verdict is a change of its own
+			if m.Offset < 12 {
+				return mq.RetryAfter(time.Hour, fmt.Errorf("no route to %d", m.Offset))
+			}
+			if m.Deliveries == 1 {
+				return fmt.Errorf("alice@example.org has no mailbox %d", m.Offset)
+			}
+			return nil
+		})
+		require.NotEmpty(t, harness.FilesWith(t.disk, "bus", "alice@example.org"))
+		t.Elapse(10 * time.Minute)
+		require.Empty(t, harness.FilesWith(t.disk, "bus", "alice@example.org"))
+
+		t.RestartBroker()
+		require.Equal(t, "retrying=12", t.Counts(q))
+		for m, err := range q.Retrying(t.Ctx) {
+			require.NoError(t, err)
+			require.Equal(t, fmt.Sprint("no route to ", m.Offset), m.Reason)
+		}
+	})
+}
+

@@ -16,17 +16,6 @@ import (
 	"github.com/vivarium-go/vivarium/wal/vfs"
 )
 
-// filesWith returns the files below name that contain text.
-func filesWith(disk vfs.FS, name, text string) (found []string) {
-	names, _ := disk.ReadDir(name)
-	for _, base := range names {
-		found = append(found, filesWith(disk, path.Join(name, base), text)...)
-	}
-	if data, _ := vfs.ReadFile(disk, name, 1<<20); bytes.Contains(data, []byte(text)) {
-		found = append(found, name)
-	}
-	return found
-}
 
 // Values that were compacted away, expired, cut off or deleted with their topic leave the files of all replicas,
 // without a later write.
@@ -58,7 +47,7 @@ func testErasure(ctx context.Context, t *testing.T, packFrom, restart string) {
 		require.NoError(t, p.SendSync(ctx, &mq.Record{Topic: topic, Key: []byte("a"), Value: []byte("confidential")}, &mq.Record{Topic: topic, Key: []byte("b"), Value: []byte("public " + topic)}))
 	}
 	require.NoError(t, p.SendSync(ctx, &mq.Record{Topic: "compacted", Key: []byte("a")}))
-	require.NotEmpty(t, filesWith(disk, "data", "confidential"))
+	require.NotEmpty(t, harness.FilesWith(disk, "data", "confidential"))
 	testwait.Sleep(12 * time.Second)
 	require.NoError(t, client.DeleteTopics(ctx, "deleted"))
 	_, err = client.DeleteRecords(ctx, "cut", map[int32]int64{0: 1})
@@ -77,10 +66,10 @@ func testErasure(ctx context.Context, t *testing.T, packFrom, restart string) {
 	}
 	testwait.Sleep(15 * time.Second)
 	for _, gone := range []string{"confidential", "public expired", "public deleted"} {
-		require.Empty(t, filesWith(disk, "data", gone), gone)
+		require.Empty(t, harness.FilesWith(disk, "data", gone), gone)
 	}
 	for _, id := range c.IDs() {
-		require.NotEmpty(t, filesWith(disk, fmt.Sprint("data/mq-", id), "public cut"))
-		require.NotEmpty(t, filesWith(disk, fmt.Sprint("data/mq-", id), "public compacted"))
+		require.NotEmpty(t, harness.FilesWith(disk, fmt.Sprint("data/mq-", id), "public cut"))
+		require.NotEmpty(t, harness.FilesWith(disk, fmt.Sprint("data/mq-", id), "public compacted"))
 	}
 }

@@ -127,6 +127,9 @@ func (c *Config) PartitionSettings(img *metadata.Image, t *metadata.Topic, repli
 		DirtyRatio: ratio, LagMin: integer("min.compaction.lag.ms"), LagMax: zeroIfUnlimited(integer("max.compaction.lag.ms")),
 		DeleteRetention: integer("delete.retention.ms"),
 	}
+	if t.Name == topicname.ShareState { // it holds the errors of jobs, which may quote them
+		s.Log.Compaction.LagMax = cmp.Or(s.Log.Compaction.LagMax, share.ErrorErasureLag)
+	}
 
 	s.Log.SegmentBytes, s.Log.SegmentMillis = max(integer("segment.bytes"), segmentBytesMin), zeroIfUnlimited(integer("segment.ms"))
 	if _, own := t.Config["segment.bytes"]; !own && topicname.Internal(t.Name) {

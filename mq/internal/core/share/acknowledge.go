@@ -38,6 +38,10 @@ type Remark struct {
 	Reason string
 	// Surplus says that no handler has seen the released record, which is also Untouched. A retry then stays one.
 	Surplus bool
+	// Cancelled, on a renewal, confirms that the member knows of the record's cancellation.
+	Cancelled bool
+	// Company, on a renewal, says whether a suspect runs alone from now on.
+	Company Company
 }
 
 // ReasonBytesMax bounds Remark.Reason.
@@ -136,7 +140,11 @@ func (p *Partition) Acknowledge(now int64, h Holder, acks []Ack) (change int64, 
 			switch e := &p.entries[j]; {
 			case !e.heldBy(h):
 			case a.verdict(e.offset) == Renew:
-				change = max(change, p.extendLock(now, e))
+				change = max(change, p.renewLock(now, e))
+				change = max(change, p.noteCompany(e, a.Company))
+				if a.Cancelled {
+					delete(p.cancelledLocks, e.offset)
+				}
 			default:
 				p.applyVerdict(now, e, a)
 				change = p.sentChange + 1
@@ -219,17 +227,6 @@ func (p *Partition) expireUnhandled(e *entry) {
 	p.lockCount--
 	p.setFate(e, Expired, 0)
 	e.brokerFate = Open // the member reports it
-}
-
-// extendLock begins or renews a lock. It returns the change that has to be saved before the member is told, or 0.
-func (p *Partition) extendLock(now int64, e *entry) (change int64) {
-	e.due = now + p.settings.LockDuration
-	p.wakeAt = min(p.wakeAt, e.due)
-	if !p.settings.DurableLocks {
-		return 0
-	}
-	p.alsoToSave = append(p.alsoToSave, e.offset)
-	return p.ForceChange()
 }
 
 // unlock ends a delivery.

@@ -62,7 +62,8 @@ type Fetch struct {
 	// Filter is the member's own. If it is nil, that of the Settings applies.
 	Filter *Filter
 	Mode   Mode
-	// CrashesMax is the crash count at which the fetch gives a record up. 0: none.
+	// CrashesMax is the Crashes.Alone at which the fetch gives a record up, or NoCrashLimit. It is 0 for a member of an
+	// earlier release, which has no limit and reports no Company.
 	CrashesMax uint8
 	// Prefers is given by Preference.Passes. Unless it is InTurn, the pass takes only the preferred kind.
 	Prefers Preference
@@ -102,8 +103,8 @@ type Fetch struct {
 type Delivery struct {
 	*Record
 	Count   int16
-	Crashes uint8 // not set in the mode Plain
-	Retry   bool  // likewise
+	Crashes Crashes // not set in the mode Plain
+	Retry   bool    // likewise
 }
 
 // NextReadOffset returns the offset that the next page of a fetch must include, or false if the fetch is complete.
@@ -289,13 +290,27 @@ func (p *Partition) admits(now int64, r *Record, headers queueHeaders, mine bool
 	return key, ok
 }
 
-// rebuildIDs rebuilds the previous leader's duplicate window from a page.
+// rebuildIDs rebuilds the previous leader's duplicate window from a page, and judges provisional records again.
 func (p *Partition) rebuildIDs(now int64, page *Page) {
 	records := page.Since(p.idsReadTo)
+	rejudges := p.provisional.Under != 0 && p.provisional.Under != p.judgingUnder
 	for i := 0; i < len(records) && records[i].Offset < p.firstUnread; i++ {
-		p.admits(now, &records[i], queueHeadersOf(&records[i], p.Topic), false)
+		r := &records[i]
+		key, admitted := p.admits(now, r, queueHeadersOf(r, p.Topic), false)
+		if rejudges && r.Offset >= p.provisional.From {
+			p.rejudge(r, key, admitted)
+		}
 	}
 	p.idsReadTo = min(page.To, p.firstUnread)
+	if !rejudges {
+		return
+	}
+
+	p.pruneFree()
+	if p.idsReadTo == p.firstUnread {
+		p.provisional.Under = p.judgingUnder
+		p.requeueChange = p.ForceChange() // the window counts the entries that are free in the Store
+	}
 }
 
 // keyOf returns the hash by which a record is ordered, or 0 if it has no key. Two keys with the same hash merely wait
@@ -355,6 +370,8 @@ func (p *Partition) deliver(now int64, f *Fetch, e *entry, r *Record, headers qu
 	f.Reclaimable = e.claimant != 0
 	e.since = now
 	e.mode = f.Mode
+	e.alone = f.Mode == Alone && f.CrashesMax == 0
+	p.provisional = Provisional{}
 	f.Change = max(f.Change, p.extendLock(now, e))
 	p.lockCount++
 	if headers.ttl > 0 || f.Mode == Relaying {

@@ -1,35 +1,19 @@
 package share
 
 import (
-	"maps"
 	"slices"
-	"strings"
 	"unique"
 )
 
 // This file serves administrators: it lists a partition's running and retrying records with their last errors, and ends
-// the wait before a retry on request. The errors are kept only in memory.
-
-// lastErrorBytesMax bounds the error that is kept for each unfinished record.
-const lastErrorBytesMax = 256
+// the wait before a retry on request.
 
 // deliveryStats is what a Partition remembers of past deliveries, for administrators.
 type deliveryStats struct {
 	dropped         int64 // see State.Dropped
 	handled, failed int64 // deliveries since NewPartition
-	lastErrors      LastErrors
-}
-
-// LastErrors is by offset. In an outage thousands of records fail with the same text, which they then share.
-type LastErrors map[int64]unique.Handle[string]
-
-// LastErrors returns a copy of the last errors of the unfinished records.
-func (p *Partition) LastErrors() LastErrors { return maps.Clone(p.stats.lastErrors) }
-
-// InheritLastErrors copies the errors of an earlier Partition into a new one, for the records that it still has.
-func (p *Partition) InheritLastErrors(earlier LastErrors) {
-	p.stats.lastErrors = maps.Clone(earlier)
-	maps.DeleteFunc(p.stats.lastErrors, func(offset int64, _ unique.Handle[string]) bool { return p.findEntry(offset) == nil })
+	// lastErrors is by offset. In an outage thousands of records fail with the same text, which they then share.
+	lastErrors map[int64]unique.Handle[string]
 }
 
 // note records a member's verdict on a record.
@@ -45,20 +29,7 @@ func (o *deliveryStats) note(offset int64, verdict int8, remark *Remark) {
 
 func (o *deliveryStats) noteFailure(offset int64, text string) {
 	o.failed++
-	if o.lastErrors == nil {
-		o.lastErrors = LastErrors{}
-	}
-	if len(text) > lastErrorBytesMax {
-		text = strings.ToValidUTF8(text[:lastErrorBytesMax], "") + "…"
-	}
-	o.lastErrors[offset] = unique.Make(text)
-}
-
-func (o *deliveryStats) lastError(offset int64) string {
-	if text, ok := o.lastErrors[offset]; ok {
-		return text.Value()
-	}
-	return ""
+	o.setLastError(offset, text)
 }
 
 // Attempt is the present or the next delivery of a record.
@@ -68,7 +39,7 @@ type Attempt struct {
 	At int64
 	// Deliveries counts those that have begun.
 	Deliveries int
-	// LastError is "" unless a delivery by this leader has failed.
+	// LastError is "" unless a delivery has failed.
 	LastError string
 }
 

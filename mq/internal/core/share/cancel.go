@@ -3,14 +3,15 @@ package share
 import (
 	"cmp"
 	"fmt"
+	"slices"
 )
 
 // A cancelled record is never delivered again. It may not be finished at once, because that would free the next record
 // of its key while a handler still runs. So its entry gets a mark, which is saved:
 //
 //   - A record that no member can have is finished now, or when its turn within its key comes.
-//   - A locked record keeps its lock, which can be renewed and reclaimed. Responses tell its holder of the mark.
-//     However the delivery ends, the record is then finished.
+//   - A locked record keeps its lock, which can be renewed and reclaimed. Responses tell its holder of the mark,
+//     until a renewal confirms it. However the delivery ends, the record is then finished.
 
 // Capacity returns how many more unfinished records the group can keep track of.
 func (p *Partition) Capacity() int { return p.settings.PendingLimit() - p.tracked() }
@@ -67,6 +68,19 @@ func (p *Partition) noteCancelledLock(e *entry) {
 		p.cancelledLocks = map[int64]int64{}
 	}
 	p.cancelledLocks[e.offset] = p.ForceChange()
+}
+
+// MayStillStart reports whether a member may hold one of some cancelled records, and has yet to learn of that. Other
+// libraries never learn, so they do not count.
+func (p *Partition) MayStillStart(targets []Target) bool {
+	return slices.ContainsFunc(targets, func(t Target) bool {
+		e := p.findEntry(t.Offset)
+		if e == nil || !e.cancelled {
+			return false
+		}
+		_, unconfirmed := p.cancelledLocks[e.offset]
+		return e.reserved() || (unconfirmed && e.mode != Plain)
+	})
 }
 
 // HasCancelledLocks reports whether CancelledLocks may return anything, now or after the next save.

@@ -21,11 +21,12 @@ import (
 //	value   format, leader epoch, owner, number, state, trailer
 //	state   next, next-recall, runs, and for each: distance from the last one, length-1, fate, count, due, key
 //	trailer window, end of the suspects, backlogged, a byte for each run (1 suspect, 2 backlog, 64 claimant, 128 as
-//	        of), dropped, "as of" and claimant of each run with those flags, reclaimable, reserved until, and the number
-//	        and positions of the cancelled runs, counted from 1. From dropped on, zeros at the end are left out
+//	        of), dropped, "as of" and claimant of each run with those flags, reclaimable, reserved until, a column
+//	        each for cancelled, crashes alone and renewal, the number of error texts, the texts, a column of their
+//	        numbers, provisional from and under. From dropped on, zeros at the end are left out
 //
-// The bits 4 to 32 of a suspect's byte hold its crash count. Earlier releases drop them, and run every suspect alone,
-// so 0 stands for CrashesToIsolate.
+// The bits 4 to 32 of a suspect's byte hold its crashes in company. Earlier releases drop them, and run every suspect
+// alone, so 0 stands for CrashesToIsolate.
 //
 // The trailer ends a value, a call or a response, where earlier releases ignore it. It is left out if it is all zeros.
 const format = "v1"
@@ -70,16 +71,16 @@ const (
 const crashesShift = 2
 
 // crashesOf returns the crash count in a run's byte.
-func crashesOf(flags byte) uint8 {
+func crashesOf(flags byte) Crashes {
 	if flags&flagSuspect == 0 {
 		return 0
 	}
-	return cmp.Or(flags>>crashesShift&crashCountMax, CrashesToIsolate)
+	return cmp.Or(Crashes(flags>>crashesShift&crashCountMax), CrashesToIsolate)
 }
 
 func (r Run) flags() (m byte) {
 	if r.Crashes > 0 {
-		m |= flagSuspect | r.Crashes<<crashesShift
+		m |= flagSuspect | r.Crashes.InCompany()<<crashesShift
 	}
 	if r.HasBacklog {
 		m |= flagMore
@@ -94,10 +95,7 @@ func (r Run) flags() (m byte) {
 }
 
 func appendTrailer(b []byte, s *State) []byte {
-	allZero := s.Window|s.SuspectsEnd|s.Backlogged|s.Dropped|s.ReservedUntil == 0 && !s.Reclaimable
-	if allZero && !slices.ContainsFunc(s.Runs, func(r Run) bool { return r.flags() != 0 || r.Cancelled }) {
-		return b
-	}
+	trailerFrom := len(b)
 	b = appendNumbers(b, s.Window, s.SuspectsEnd, s.Backlogged)
 	for _, r := range s.Runs {
 		b = append(b, r.flags())
@@ -113,29 +111,42 @@ func appendTrailer(b []byte, s *State) []byte {
 			b = appendNumbers(b, int64(r.Claimant))
 		}
 	}
-	reclaimable := int64(0)
-	if s.Reclaimable {
-		reclaimable = 1
-	}
-	b = appendNumbers(b, reclaimable, s.ReservedUntil)
-	b = appendCancelled(b, s.Runs)
+	b = appendNumbers(b, numberOf(s.Reclaimable), s.ReservedUntil)
+	b = appendColumn(b, s.Runs, func(r *Run) int64 { return numberOf(r.Cancelled) })
+	b = appendColumn(b, s.Runs, func(r *Run) int64 { return int64(r.Crashes.Alone()) })
+	b = appendColumn(b, s.Runs, func(r *Run) int64 { return r.Renewal })
+	b = appendErrors(b, s.Runs)
+	b = appendNumbers(b, s.Provisional.From, s.Provisional.Under)
 
 	for len(b) > optionalFrom && b[len(b)-1] == 0 { // no other number ends with this byte
 		b = b[:len(b)-1]
 	}
+	if slices.Max(b[trailerFrom:]) == 0 {
+		return b[:trailerFrom]
+	}
 	return b
 }
 
-// appendCancelled appends the number of cancelled runs, and their positions.
-func appendCancelled(b []byte, runs []Run) []byte {
-	var positions []int64
+// appendColumn appends a value that most runs lack: the number of runs for which it is not 0, and for each of those its
+// distance from the last one and the value.
+func appendColumn(b []byte, runs []Run, valueOf func(*Run) int64) []byte {
+	var pairs []int64
+	from := 0
 	for i := range runs {
-		if runs[i].Cancelled {
-			positions = append(positions, int64(i+1))
+		if value := valueOf(&runs[i]); value != 0 {
+			pairs = append(pairs, int64(i-from), value)
+			from = i + 1
 		}
 	}
-	b = appendNumbers(b, int64(len(positions)))
-	return appendNumbers(b, positions...)
+	b = appendNumbers(b, int64(len(pairs)/2))
+	return appendNumbers(b, pairs...)
+}
+
+func numberOf(flag bool) int64 {
+	if flag {
+		return 1
+	}
+	return 0
 }
 
 // reader decodes the formats above.
@@ -185,9 +196,7 @@ func (r *reader) trailer(s *State) {
 		s.Runs[i].Crashes = crashesOf(m)
 		s.Runs[i].HasBacklog = m&flagMore != 0
 	}
-	if r.Len() > 0 {
-		s.Dropped = r.int64()
-	}
+	s.Dropped = r.optional(math.MaxInt64)
 	for i, m := range flags {
 		if m&flagAsOf != 0 {
 			s.Runs[i].AsOf = r.int64()
@@ -196,26 +205,38 @@ func (r *reader) trailer(s *State) {
 			s.Runs[i].Claimant = Claimant(r.UpTo(math.MaxUint32))
 		}
 	}
-	if r.Len() > 0 {
-		s.Reclaimable = r.UpTo(1) == 1
-	}
-	if r.Len() > 0 {
-		s.ReservedUntil = r.int64()
-	}
-	if r.Len() > 0 {
-		r.cancelled(s.Runs)
-	}
+	s.Reclaimable = r.optional(1) == 1
+	s.ReservedUntil = r.optional(math.MaxInt64)
+
+	r.column(s.Runs, 1, func(run *Run, _ int64) { run.Cancelled = true })
+	r.column(s.Runs, crashCountMax, func(run *Run, alone int64) {
+		r.Require(run.Crashes > 0)
+		run.Crashes += Crashes(alone) * crashAlone
+	})
+	r.column(s.Runs, math.MaxInt32, func(run *Run, renewal int64) { run.Renewal = renewal })
+	r.lastErrors(s.Runs)
+	s.Provisional = Provisional{From: r.optional(math.MaxInt64), Under: r.optional(math.MaxInt64)}
 }
 
-// cancelled reads what appendCancelled has written.
-func (r *reader) cancelled(runs []Run) {
-	for range r.UpTo(int64(len(runs))) {
-		position := r.UpTo(int64(len(runs)))
-		r.Require(position > 0)
+// optional reads a number that is 0 if the input has ended.
+func (r *reader) optional(most int64) int64 {
+	if r.Len() == 0 {
+		return 0
+	}
+	return r.UpTo(most)
+}
+
+// column reads what appendColumn has written.
+func (r *reader) column(runs []Run, most int64, set func(*Run, int64)) {
+	for range r.optional(int64(len(runs))) {
+		runs = runs[r.UpTo(int64(len(runs))):]
+		value := r.UpTo(most)
+		r.Require(len(runs) > 0 && value > 0)
 		if r.Err() != nil {
 			return
 		}
-		runs[position-1].Cancelled = true
+		set(&runs[0], value)
+		runs = runs[1:]
 	}
 }
 
@@ -278,13 +299,9 @@ func ParseResponse(b []byte) (Response, error) {
 
 // Encode returns what ParseRemark reads.
 func (m *Remark) Encode() []byte {
-	untouched := int64(0)
-	if m.Untouched {
-		untouched = 1
-	}
-	b := appendText(appendNumbers(newBuffer(), m.Wait, untouched), m.Reason)
-	if m.Surplus { // earlier releases ignore it
-		b = append(b, 1)
+	b := appendText(appendNumbers(newBuffer(), m.Wait, numberOf(m.Untouched)), m.Reason)
+	if m.Surplus || m.Cancelled || m.Company != 0 { // earlier releases ignore these
+		b = appendNumbers(b, numberOf(m.Surplus), numberOf(m.Cancelled), int64(m.Company))
 	}
 	return b
 }
@@ -293,9 +310,9 @@ func (m *Remark) Encode() []byte {
 func ParseRemark(b []byte) (Remark, error) {
 	r := newReader(b)
 	m := Remark{Wait: r.UpTo(waitMax), Untouched: r.UpTo(1) == 1, Reason: r.text(ReasonBytesMax)}
-	if r.Len() > 0 {
-		m.Surplus = r.UpTo(1) == 1
-	}
+	m.Surplus = r.optional(1) == 1
+	m.Cancelled = r.optional(1) == 1
+	m.Company = Company(r.optional(int64(Unaccompanied)))
 	return m, r.Err()
 }
 

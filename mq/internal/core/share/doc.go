@@ -23,14 +23,16 @@
 //	retries.go      the turns of records whose wait is over; balance.go divides a receiver's time
 //	acknowledge.go  verdicts
 //	suspects.go     what a crash may have had in flight, and when it runs alone; suspect_window.go bounds it
-//	reclaim.go      locks that outlive their leader
+//	reclaim.go      locks that outlive their leader; durable_locks.go has those that the next leader waits out
 //	backlog.go      the records of busy keys, which have no entries
 //	letters.go      dead letters; batch_id.go has them written once; sources.go lists whose letters a topic holds
 //	labels.go       the headers that mean something to a queue; filter.go and duplicates.go go by them
 //	clock.go        the times of sending and of the append; steps.go follows steps of the clock
 //	upkeep.go       expiry and losses without a fetch; what groups still need of a log
 //	purge.go        counts and purges
-//	attempts.go     lists of running and retrying records, their last errors, and retries ahead of time
+//	attempts.go     lists of running and retrying records, and retries ahead of time
+//	last_errors.go  how the errors of records are saved and erased
+//	provisional.go  records that were read before a receiver asked for its guarantees
 //	status.go       what has become of one record; cancel.go cancels it
 //	state.go        what is saved; store.go keeps it, with history.go; codec.go has its formats
 //	turns.go        which priority a receiver serves next; pace.go says how much it fetches ahead, and when

@@ -49,16 +49,18 @@ type entry struct {
 	// excludingFilters has a bit for each filter that is known to exclude the record. See selection.
 	excludingFilters uint64
 	firstFetchSize   int32 // how many records were first delivered together with it
+	renewal          int32 // locked: see Run.Renewal
 	deliveries       int16 // deliveries that have ended
 	phase            phase
 	fate             Fate
-	deferredFate     Fate  // the fate that it gets instead of becoming free; not saved
-	mode             Mode  // locked: that of its fetch
-	crashes          uint8 // see suspects.go
-	cancelled        bool  // see cancel.go
-	retry            bool  // locked: it was retryable
-	requeued         bool  // a handler has released it without a wait; not saved
-	expiresQuietly   bool  // the record is known to have HeaderQuiet; not saved
+	deferredFate     Fate // the fate that it gets instead of becoming free; not saved
+	mode             Mode // locked: that of its fetch
+	crashes          Crashes
+	alone            bool // locked: nothing else runs in its member's process
+	cancelled        bool // see cancel.go
+	retry            bool // locked: it was retryable
+	requeued         bool // a handler has released it without a wait; not saved
+	expiresQuietly   bool // the record is known to have HeaderQuiet; not saved
 	// brokerFate is the fate that is being saved, if it gives the record up without a member's verdict.
 	brokerFate Fate
 }
@@ -84,7 +86,7 @@ type Partition struct {
 	dyingWithBatchID     []int64          // offsets of the dying entries with a batch id
 	batchIDChange        int64            // the change that saves the last batch id
 	reasons              map[int64]string // the members' reasons for dying records
-	cancelledLocks       map[int64]int64  // by the offset of a locked entry, the change that saves its cancellation
+	cancelledLocks       map[int64]int64  // by offset, the change that saves a cancellation which its holder lacks
 	lastOfKey            map[uint64]int64
 	backlogs             backlogs
 	retries              retries
@@ -92,7 +94,9 @@ type Partition struct {
 	stats                deliveryStats
 	selection            selection
 	recentIDs            dedupWindow
-	idsReadTo            int64 // ids have been read up to here; below firstUnread only after a start
+	provisional          Provisional
+	judgingUnder         int64 // the Provisional.Under that holds once the ids are read
+	idsReadTo            int64 // ids have been read up to here; below firstUnread only while they are reread
 	wakeAt               int64 // no lock or backoff ends earlier
 	nextScanAt           int64 // backoffs wake Tick no earlier; without clockLevel
 	clockLevel           int64 // the sum of all jumps of the wall clock
@@ -102,6 +106,7 @@ type Partition struct {
 	sentFirstUnread         int64   // firstUnread, as of the last change that was sent
 	requeueChange           int64   // the last change that frees a record at once
 	needsSave               bool    // another change is to be sent
+	needsConfirmation       bool    // likewise, but only to confirm that the broker still leads
 	decided, beingSaved     []int64 // entries being saved: by the next change, and by the change in flight
 	alsoToSave              []int64 // other entries that the next change saves
 }
@@ -120,6 +125,8 @@ func NewPartition(now int64, group string, set *Settings, s State) *Partition {
 		e.cancelled = r.Cancelled
 		e.since = setBackSince(r.AsOf, now)
 		for e.offset = r.First; e.offset <= r.Last; e.offset++ {
+			p.inheritRenewedLock(now, &e, r.Renewal)
+			p.inheritLastError(&e, r.LastError)
 			if _, first := p.addEntry(e); first {
 				heads = append(heads, e.offset)
 			}
@@ -134,11 +141,18 @@ func NewPartition(now int64, group string, set *Settings, s State) *Partition {
 		p.reserveInherited(now, e)
 		p.enterPhase(now, e)
 	}
+
+	p.provisional = s.Provisional
+	p.judgingUnder = s.Provisional.Under
+	p.reviewProvisional()
 	return p
 }
 
 // Configure replaces the settings.
-func (p *Partition) Configure(set *Settings) { p.settings = set }
+func (p *Partition) Configure(set *Settings) {
+	p.settings = set
+	p.reviewProvisional()
+}
 
 // addEntry appends a blocked entry, and reports whether it is the first of its key.
 func (p *Partition) addEntry(e entry) (_ *entry, first bool) {
@@ -236,6 +250,7 @@ func (p *Partition) setFate(e *entry, fate Fate, due int64) {
 	}
 	e.phase = saving
 	e.claimant = 0
+	e.renewal = 0
 	e.fate = fate
 	e.due = due
 	e.since = p.clockLevel
@@ -286,13 +301,22 @@ func (p *Partition) ForceChange() int64 {
 	return p.sentChange + 1
 }
 
+// saveEntry has an entry saved, and returns the number of that change.
+func (p *Partition) saveEntry(e *entry) int64 {
+	p.alsoToSave = append(p.alsoToSave, e.offset)
+	return p.ForceChange()
+}
+
 // Unsaved reports whether Change has something to return.
-func (p *Partition) Unsaved() bool { return p.needsSave && p.sentChange == p.savedChange }
+func (p *Partition) Unsaved() bool {
+	return (p.needsSave || p.needsConfirmation) && p.sentChange == p.savedChange
+}
 
 // Change returns the next change and its number, if Unsaved. The caller retries until it is stored, then calls Saved.
 func (p *Partition) Change() (State, int64) {
 	s := State{Next: p.firstUnread, Recall: p.recentIDs.oldest(p.idsReadTo), Window: p.window.announce(p.firstUnread), Backlogged: p.backlogs.records}
 	s.Dropped = p.stats.dropped
+	s.Provisional = p.provisional
 	s.Reclaimable = p.window.sent.reclaimable
 	s.ReservedUntil = p.window.reservedUntil
 	if p.window.suspectsEnd > p.firstUnread {
@@ -314,6 +338,7 @@ func (p *Partition) Change() (State, int64) {
 	p.beingSaved, p.decided, p.alsoToSave = p.decided, p.beingSaved[:0], p.alsoToSave[:0]
 	p.sentFirstUnread = p.firstUnread
 	p.needsSave = false
+	p.needsConfirmation = false
 	p.sentChange++
 	return s, p.sentChange
 }
@@ -329,6 +354,10 @@ func (p *Partition) savedForm(e *entry) Run {
 	r.Cancelled = e.cancelled
 	r.Crashes = e.crashes
 	r.Claimant = e.claimant
+	r.Renewal = int64(e.renewal)
+	if p.settings.LongJobs {
+		r.LastError = p.stats.lastError(e.offset)
+	}
 	r.HasBacklog = p.backlogAfter(e) != nil
 	if e.phase == locked && (p.settings.DurableLocks || e.mode.isolates()) {
 		r.Count = p.deliveriesIfInterrupted(e)

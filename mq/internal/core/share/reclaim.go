@@ -38,7 +38,7 @@ type Lock struct {
 	LeaderEpoch int32
 	// Count and Crashes are those of the Delivery.
 	Count   int16
-	Crashes uint8
+	Crashes Crashes
 }
 
 // Reclaimable reports whether the lock can outlive its leader.
@@ -132,6 +132,7 @@ func (p *Partition) Reclaim(now int64, h Holder, claimant Claimant, r Reclaim) (
 	}
 	e.holder = h
 	e.claimant = claimant
+	e.alone = false // until the member says so again
 	e.mode = StopAtSuspect
 	if e.runsAlone() {
 		e.mode = Alone
@@ -141,8 +142,7 @@ func (p *Partition) Reclaim(now int64, h Holder, claimant Claimant, r Reclaim) (
 		p.noteCancelledLock(e)
 	}
 	p.extendLock(now, e)
-	p.alsoToSave = append(p.alsoToSave, e.offset)
-	return p.ForceChange(), true
+	return p.saveEntry(e), true
 }
 
 // DetachLocks takes the locks that can be reclaimed from a session, so that Leave does not end them. They last until
@@ -186,7 +186,7 @@ func ParseReclaims(b []byte) (list []Reclaim, err error) {
 	r := newReader(b)
 	for n := r.UpTo(ReclaimsMax); n > 0 && r.Err() == nil; n-- {
 		one := Reclaim{Part: r.part(), Offset: r.int64()}
-		one.Lock = Lock{LeaderEpoch: r.int32(), Count: int16(r.UpTo(math.MaxInt16)), Crashes: uint8(r.UpTo(math.MaxUint8))}
+		one.Lock = Lock{LeaderEpoch: r.int32(), Count: int16(r.UpTo(math.MaxInt16)), Crashes: Crashes(r.UpTo(math.MaxUint8))}
 		list = append(list, one)
 	}
 	return list, r.Err()

@@ -2,6 +2,7 @@ package share
 
 import (
 	"encoding/hex"
+	"fmt"
 	"math"
 	"math/rand/v2"
 	"regexp"
@@ -52,7 +53,7 @@ func TestStoredFormat(t *testing.T) {
 	require.Equal(t, locked, parsed)
 
 	cancelled := recordValue{1, 2, 3, State{Next: 9, Recall: 9, Runs: []Run{{Cancelled: true}}}}
-	require.Equal(t, "7631"+"010203"+"090001"+"000000000000"+"000000"+"00"+"000000"+"0101", hex.EncodeToString(encodeValue(&cancelled)))
+	require.Equal(t, "7631"+"010203"+"090001"+"000000000000"+"000000"+"00"+"000000"+"010001", hex.EncodeToString(encodeValue(&cancelled)))
 	parsed, err = parseValue(encodeValue(&cancelled))
 	require.NoError(t, err)
 	require.Equal(t, cancelled, parsed)
@@ -61,11 +62,43 @@ func TestStoredFormat(t *testing.T) {
 	require.Empty(t, exported.Runs, "a copy of the queue must not run the record")
 }
 
+func TestStoredFormatOfColumns(t *testing.T) {
+	v := recordValue{1, 2, 3, State{Next: 9, Recall: 9, Provisional: Provisional{From: 8, Under: 1}}}
+	v.state.Runs = []Run{{LastError: "no"}, {First: 1, Last: 1, Crashes: 2 + crashAlone, Renewal: 5, LastError: "no"}}
+	const beforeColumns = "7631" + "010203" + "090002" + "000000000000" + "000000000000" + "000000" + "0009" + "000000"
+	require.Equal(t, beforeColumns+"00"+"010101"+"010105"+"01026e6f"+"0200010001"+"0801", hex.EncodeToString(encodeValue(&v)))
+	parsed, err := parseValue(encodeValue(&v))
+	require.NoError(t, err)
+	require.Equal(t, v, parsed)
+}
+
+func TestManyDifferentErrorsAreShortened(t *testing.T) {
+	const text = "Post https://hooks.example.org/customers/%06d/events/invoice-paid: dial tcp: connection refused"
+	for n, want := range map[int64]string{
+		10_000:     fmt.Sprintf(text, 0),
+		PendingMax: "Post https://hooks.example.org/c…id: dial tcp: connection refused",
+	} {
+		s := State{Next: n}
+		for i := range n {
+			s.Runs = append(s.Runs, Run{First: i, Last: i, LastError: fmt.Sprintf(text, i)})
+		}
+		b := encodeValue(&recordValue{state: s})
+		require.Less(t, len(b), errorTableBytesMax+12*int(n))
+		parsed, err := parseValue(b)
+		require.NoError(t, err)
+		require.Equal(t, want, parsed.state.Runs[0].LastError)
+		require.Equal(t, n, parsed.state.errorCount())
+	}
+}
+
 func TestLargestStateFitsABatch(t *testing.T) {
 	s := State{Next: 1 << 54}
 	for i := range int64(PendingMax) {
 		s.Runs = append(s.Runs, Run{First: i << 35, Last: i << 35, Count: math.MaxInt16 - 1, Due: 2 * waitMax, Key: math.MaxUint64, AsOf: waitMax, Claimant: math.MaxUint32})
 		s.Runs[i].Cancelled = true
+		s.Runs[i].Crashes = math.MaxUint8
+		s.Runs[i].Renewal = math.MaxInt32
+		s.Runs[i].LastError = fmt.Sprintf("%050d", i%20_000)
 	}
 	b := encodeValue(&recordValue{state: s})
 	require.Less(t, len(b), StateBytesMax*3/4)
@@ -76,6 +109,7 @@ func TestLargestStateFitsABatch(t *testing.T) {
 func FuzzParse(f *testing.F) {
 	f.Add((&Call{Op: Save, Group: "g", State: sample}).Encode())
 	f.Add((&Response{Code: -1, State: sample, Progress: []Progress{{Start: 1}}}).Encode())
+	f.Add((&Call{State: State{Next: 1, Runs: []Run{{Crashes: 2 + crashAlone, Renewal: 5, LastError: "no"}}}}).Encode())
 	f.Add((&Remark{Wait: 5, Reason: "no"}).Encode())
 	f.Add([]byte(`{"subjects":["a.*.>"],"headers":{"k":"v"}}`))
 	f.Add(EncodeReclaims([]Reclaim{{Offset: 5, Lock: Lock{LeaderEpoch: 2, Count: 1}}}))
@@ -282,7 +316,7 @@ func TestStoreAdministration(t *testing.T) {
 func TestCrashCountsAreStoredBesideTheMarkOfEarlierReleases(t *testing.T) {
 	require.EqualValues(t, CrashesToIsolate, crashesOf(flagSuspect))
 	require.EqualValues(t, 0b1101, Run{Crashes: 3}.flags())
-	for crashes := range uint8(crashCountMax + 1) {
+	for crashes := range Crashes(crashCountMax + 1) {
 		require.Equal(t, crashes, crashesOf(Run{Crashes: crashes, HasBacklog: true}.flags()))
 	}
 }

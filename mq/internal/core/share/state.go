@@ -16,7 +16,7 @@ const (
 	// EarlierPendingMax is that bound while a broker lacks the feature LongJobs. It could not read a larger State.
 	EarlierPendingMax = 20_000
 	// StateBytesMax bounds a batch or a request with the largest State.
-	StateBytesMax = 16 << 20
+	StateBytesMax = 24 << 20
 )
 
 // Part names a partition of a topic.
@@ -47,15 +47,18 @@ type Run struct {
 	First, Last int64
 	Claimant    Claimant // who may reclaim the lock; see reclaim.go
 	Fate        Fate
-	Count       int16  // deliveries that have ended
-	Due         int64  // no delivery before this time, in milliseconds; for a dead letter its BatchID
-	Key         uint64 // hash of the key in a group that keeps order, else 0
-	Crashes     uint8  // during which the record may have been in flight; see suspects.go
-	HasBacklog  bool   // every later record of the key below State.Next is unfinished too, and in no Run
-	Cancelled   bool   // the record is not to be delivered again; see cancel.go
+	Count       int16   // deliveries that have ended
+	Due         int64   // no delivery before this time, in milliseconds; for a dead letter its BatchID
+	Key         uint64  // hash of the key in a group that keeps order, else 0
+	Crashes     Crashes // during which the record may have been in flight; see suspects.go
+	HasBacklog  bool    // every later record of the key below State.Next is unfinished too, and in no Run
+	Cancelled   bool    // the record is not to be delivered again; see cancel.go
 	// AsOf is 0 unless the clock that chose Due may be wrong. Then it is a date of that clock at which the wait had
 	// begun.
 	AsOf int64
+	// Renewal is 0, or the duration of a durable lock that may have been renewed beyond Due. See durable_locks.go.
+	Renewal   int64
+	LastError string // see last_errors.go
 }
 
 // State is a group's progress in a partition: every record below Next is finished, except those in Runs. A change is a
@@ -77,6 +80,8 @@ type State struct {
 	// Dropped counts the records that were given up without a dead letter, or left the log unfinished. A purge
 	// resets it.
 	Dropped int64
+	// Provisional describes the records that were read without a fetch.
+	Provisional Provisional
 }
 
 // Start is the offset of the first unfinished record.

@@ -77,6 +77,9 @@ type storedState struct {
 	snapshotRuns, changedRuns int      // the sizes of the last snapshot, and of all changes since
 	absent                    bool     // there is no snapshot, or its tombstone is in flight
 	orphan                    bool     // the next sweep deletes it unless the topic exists
+
+	errorsInSlot  map[int]int64 // see last_errors.go
+	eraseErrorsAt int64         // from then on, outdated errors are erased at any cost
 }
 
 // replaceOwner makes owner the only writer, and fences the previous owner if that is a different one.
@@ -93,6 +96,7 @@ func (k *storedState) replaceOwner(owner uint64) {
 
 // noteRecord notes a snapshot or a change that is written or loaded.
 func (k *storedState) noteRecord(slot int, state *State) {
+	k.noteErrors(slot, state.errorCount())
 	k.slot = slot
 	k.highestSlot = max(k.highestSlot, slot)
 	k.changedRuns += len(state.Runs)
@@ -373,6 +377,7 @@ func (s *Store) delete(now int64, token fsm.Token, group string, selected func(P
 
 // sweep deletes the states of missing topics. A state that was created in this leadership must be missing twice in a
 // row: its topic may just be new, and a broker that is cut off from ZooKeeper does not stay a leader for two periods.
+// sweep also erases outdated errors.
 func (s *Store) sweep(now int64) {
 	for _, group := range slices.Sorted(maps.Keys(s.groups)) {
 		s.delete(now, 0, group, func(p Part) bool {
@@ -381,5 +386,10 @@ func (s *Store) sweep(now int64) {
 			stored.orphan = !s.TopicExists(p.Topic)
 			return was && stored.orphan
 		})
+		for _, part := range s.parts(group) {
+			if stored := s.groups[group][part]; stored.erasureDue(now) {
+				s.eraseErrors(now, group, part, stored)
+			}
+		}
 	}
 }

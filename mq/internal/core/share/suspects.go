@@ -9,13 +9,15 @@ import "slices"
 //	crashes  the next delivery                        if a crash cuts that delivery short
 //	0        needs no write                           it does not count as a delivery
 //	1        is saved first, and runs beside others   likewise
-//	more     is saved first, and runs alone           it counts
+//	more     is saved first, and runs alone           it counts, unless the record had company
 //
 // To run a suspect alone, a receiver takes these steps:
 //
 //  1. Its fetch in the mode StopAtSuspect stops at the suspect, and reports it.
 //  2. It lets its handlers finish.
 //  3. It fetches the suspect in the mode Alone.
+//  4. It reports that the suspect is Unaccompanied, and starts it when that is saved.
+//  5. If other work can wait no longer, it reports that the suspect is Accompanied, and starts that work afterwards.
 //
 // suspect_window.go explains how a new leader learns which records were in flight.
 
@@ -24,7 +26,51 @@ const (
 	CrashesToIsolate = 2
 	// crashCountMax is where crash counts stop.
 	crashCountMax = 15
+	// NoCrashLimit is a Fetch.CrashesMax that no record reaches.
+	NoCrashLimit = crashCountMax + 1
 )
+
+// Crashes has a record's two crash counts, in four bits each. Either kind of crash raises the value.
+type Crashes uint8
+
+// crashAlone is what a crash adds to the Crashes of a record that ran alone.
+const crashAlone Crashes = crashCountMax + 1
+
+// InCompany counts the crashes that another record may have caused.
+func (c Crashes) InCompany() uint8 { return uint8(c % crashAlone) }
+
+// Alone counts the crashes while the record ran alone.
+func (c Crashes) Alone() uint8 { return uint8(c / crashAlone) }
+
+// next returns the counts after another crash.
+func (c Crashes) next(alone bool) Crashes {
+	if alone && c.Alone() < crashCountMax {
+		return c + crashAlone
+	}
+	if !alone && c.InCompany() < crashCountMax {
+		return c + 1
+	}
+	return c
+}
+
+// Company is a member's report on a record that it has fetched in the mode Alone. 0 is no report. The numbers are part
+// of the protocol.
+type Company uint8
+
+// A record counts as Accompanied when it is delivered, and when its lock is reclaimed.
+const (
+	Accompanied Company = iota + 1
+	Unaccompanied
+)
+
+// noteCompany applies a report on a locked entry, and returns the change that saves it, or 0.
+func (p *Partition) noteCompany(e *entry, company Company) (change int64) {
+	if company == 0 || e.mode != Alone {
+		return 0
+	}
+	e.alone = company == Unaccompanied
+	return p.saveEntry(e)
+}
 
 // Mode says how a fetch treats the suspects that must run alone. The numbers are part of the protocol.
 type Mode uint8
@@ -56,8 +102,8 @@ func (e *entry) runsAlone() bool { return e.crashes >= CrashesToIsolate }
 // crashedTooOften reports whether a fetch gives a record up instead of running it again. Without dead letters that
 // would drop the record, which therefore keeps all its deliveries.
 func (p *Partition) crashedTooOften(f *Fetch, e *entry) bool {
-	limited := f.CrashesMax > CrashesToIsolate && p.settings.DeadLetters != ""
-	return limited && e.crashes >= f.CrashesMax
+	limited := f.CrashesMax > 0 && p.settings.DeadLetters != ""
+	return limited && e.crashes.Alone() >= f.CrashesMax
 }
 
 // modeSkips reports whether a fetch leaves a free entry to others because of its mode.
@@ -75,8 +121,7 @@ func (p *Partition) Retire() (change int64) {
 	change = p.CloseWindow()
 	for i := range p.entries {
 		if e := &p.entries[i]; e.phase == locked && e.mode != Plain {
-			p.alsoToSave = append(p.alsoToSave, e.offset)
-			change = p.ForceChange()
+			change = p.saveEntry(e)
 		}
 	}
 	return change
@@ -86,17 +131,17 @@ func (p *Partition) Retire() (change int64) {
 func (p *Partition) blames(e *entry) bool { return e.mode.isolates() && !p.window.retired }
 
 // crashesIfInterrupted returns the crash count that a locked entry would then have.
-func (p *Partition) crashesIfInterrupted(e *entry) uint8 {
+func (p *Partition) crashesIfInterrupted(e *entry) Crashes {
 	if !p.blames(e) {
 		return e.crashes
 	}
-	return min(e.crashes+1, crashCountMax)
+	return e.crashes.next(e.alone)
 }
 
 // deliveriesIfInterrupted returns the delivery count that a locked entry would then have.
 func (p *Partition) deliveriesIfInterrupted(e *entry) int16 {
 	counted := min(e.deliveries, countMax-1) + 1
-	crashedAlone := e.mode == Alone && p.blames(e)
+	crashedAlone := e.alone && p.blames(e)
 	if crashedAlone || !e.mode.isolates() {
 		return counted
 	}

@@ -56,6 +56,8 @@ func (p *Partition) ReadAhead(now int64, page *Page, end int64) {
 		p.rebuildIDs(now, page)
 		return
 	}
+
+	p.beginProvisional(end)
 	next, records := min(page.To, end), page.Since(p.firstUnread)
 	for i := 0; i < len(records) && records[i].Offset < next; i++ {
 		r := &records[i]

@@ -95,7 +95,7 @@ const (
 	// ModeTag has the share.Mode of this fetch and of the session's later ones in its first byte. A second byte is
 	// their share.Fetch.CrashesMax.
 	ModeTag = 10_050
-	// SuspectTag holds a byte with the crash count of acquired records, if they are suspects. Earlier releases always
+	// SuspectTag holds a byte with the share.Crashes of acquired records, if they are suspects. Earlier releases always
 	// send 1.
 	SuspectTag = 10_051
 	// WaitedTag is in a ShareFetch response on a shared connection, or after a quota's pause. It says for how many

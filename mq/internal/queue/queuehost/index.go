@@ -46,13 +46,6 @@ func (c *indexCache[K, V]) take(key K) *V {
 	return e.index
 }
 
-// peek returns an entry that nobody modifies, or nil, and leaves it in the cache.
-func (c *indexCache[K, V]) peek(key K) *V {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	return c.entries[key].index
-}
-
 func (c *indexCache[K, V]) put(key K, index *V) {
 	c.mu.Lock()
 	defer c.mu.Unlock()

@@ -257,7 +257,6 @@ func (t *task) readState(ctx context.Context, read func(core *share.Partition, n
 	}
 	date := dateOf(t.s.cfg.Clock.Read())
 	core := share.NewPartition(date.Now, t.q.name, t.settings, resp.State.Corrected(date))
-	t.addLastErrors(core)
 	read(core, date.Now)
 	return true
 }

@@ -15,7 +15,10 @@ import (
 
 // This file cancels a queue's messages in one partition (share/cancel.go), and tells the members that hold them.
 
-// cancel cancels the chosen messages, and waits until that is saved.
+// holderWaitMax is how long a cancellation waits for the members that hold its messages. They ask every second.
+const holderWaitMax = 2 * time.Second
+
+// cancel cancels the chosen messages, and waits until that is saved and their holders know.
 func (t *task) cancel(ctx context.Context, rights backend.Rights) {
 	offsets := slices.Sorted(slices.Values(t.q.Chosen[t.topic][t.Index]))
 	t.awaitTransactions(ctx, offsets)
@@ -86,8 +89,12 @@ func (t *task) cancelIn(ctx context.Context, p *partition, targets []share.Targe
 	if !p.await(ctx, func(core *share.Partition) bool { return core.IsSaved(change) }) {
 		return
 	}
-	t.part.Unfinished = false
 	t.part.Changed = cancelled
+
+	ctx, stop := context.WithTimeout(ctx, holderWaitMax)
+	defer stop()
+	holdersKnow := p.await(ctx, func(core *share.Partition) bool { return !core.MayStillStart(targets) })
+	t.part.Unfinished = !holdersKnow && p.ended.Load() // the next leader tells them
 	if refusal != nil {
 		t.refuseCancel(refusal)
 	}

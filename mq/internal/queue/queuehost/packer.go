@@ -72,7 +72,7 @@ func (k *packer) addToRanges(d share.Delivery, firstOfBatch bool) {
 	k.last = d
 	tags := &k.acquired[len(k.acquired)-1].UnknownTags
 	if d.Crashes > 0 {
-		tags.Set(wire.SuspectTag, []byte{d.Crashes})
+		tags.Set(wire.SuspectTag, []byte{byte(d.Crashes)})
 	}
 	if d.Retry {
 		tags.Set(wire.RetryTag, []byte{1})

@@ -2,6 +2,7 @@ package queuehost
 
 import (
 	"cmp"
+	"context"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -72,6 +73,7 @@ type partition struct {
 		change         share.Call        // the latest change
 		changeSentAt   time.Time         // when change was made
 		saveTook       time.Duration     // of the last change that was saved
+		onlyConfirms   bool              // change has nothing to store
 		mustResend     bool              // change must be sent again
 		saveWaiters    []*backend.Waiter // requests that wait for the change in flight, or the next
 		wakeAt         int64             // when run wakes by itself
@@ -188,7 +190,7 @@ func (p *partition) acknowledge(h share.Holder, acks []share.Ack, direct bool) (
 		p.waitQueue.Wake()
 	}
 	change, code, why = p.mu.core.Acknowledge(now, h, acks)
-	if shard == nil || !p.mu.core.Unsaved() {
+	if shard == nil || !p.mu.core.Unsaved() || p.mu.core.OnlyConfirms() {
 		p.unlock()
 		return change, code, why
 	}
@@ -204,7 +206,9 @@ func (p *partition) acknowledge(h share.Holder, acks []share.Ack, direct bool) (
 // changeLocked returns the next change. The caller owns it until it calls storeResponded.
 func (p *partition) changeLocked() *share.Call {
 	c := &p.mu.change
-	c.State, c.Number = p.mu.core.Change()
+	p.mu.onlyConfirms = p.mu.core.OnlyConfirms()
+	c.State, _ = p.mu.core.Change()
+	c.Number++
 	p.mu.changeSentAt = time.Now()
 	return c
 }
@@ -215,8 +219,9 @@ func (p *partition) storeResponded(resp share.Response) {
 	p.mu.Lock()
 	if p.mu.mustResend = resp.Code != kerr.None; !p.mu.mustResend {
 		p.mu.saveTook = time.Since(p.mu.changeSentAt)
+		heldBack := !p.mu.core.IsSaved(p.mu.awaitedChange)
 		givenUp = p.mu.core.Saved(p.nowLocked())
-		p.wakeLocked(p.mu.change.Number == p.mu.awaitedChange)
+		p.wakeLocked(heldBack && p.mu.core.IsSaved(p.mu.awaitedChange))
 	}
 	p.unlock()
 	p.notifySweeper()
@@ -327,7 +332,7 @@ func (p *partition) serve() (owns bool) {
 	for ok && p.alive() {
 		c, wakeAt := p.step()
 		if c != nil {
-			ok = p.save(c)
+			ok = p.confirm(c) || p.save(c)
 			continue
 		}
 		select {
@@ -378,7 +383,6 @@ func (p *partition) claim() bool {
 				p.mu.clockLevel = now.Level
 				p.mu.paused = paused
 				p.mu.core.Topic = topic
-				p.inheritLastErrorsLocked()
 				p.mu.core.Recover(now.Now, resp.State, inherited)
 				if p.s.retired.Load() {
 					p.mu.core.Retire()
@@ -453,11 +457,32 @@ func (p *partition) step() (*share.Call, int64) {
 		return p.changeLocked(), 0
 	}
 	if len(p.mu.sessions) == 0 && c.Idle() {
-		p.keepLastErrorsLocked()
 		p.ended.Store(true)
 		p.work.Wake()
 	}
 	return nil, p.mu.wakeAt
+}
+
+// confirmTimeout bounds how long a renewal, and the verdicts behind it, wait for Config.StillLeads.
+const confirmTimeout = 200 * time.Millisecond
+
+// confirm completes a change that only renews durable locks, without a write. It reports whether it has.
+func (p *partition) confirm(c *share.Call) bool {
+	p.mu.Lock()
+	onlyConfirms := p.mu.onlyConfirms
+	p.mu.Unlock()
+	if !onlyConfirms || p.s.cfg.StillLeads == nil {
+		return false
+	}
+
+	ctx, cancel := context.WithTimeout(p.s.ctx, confirmTimeout)
+	defer cancel()
+	if !p.s.cfg.StillLeads(ctx, p.topicName(), p.Index, p.epoch) || !p.alive() {
+		return false
+	}
+	c.Number-- // the store never sees this change
+	p.storeResponded(share.Response{})
+	return true
 }
 
 // save sends a change until the store accepts it. It returns false if the partition is to end.

@@ -63,7 +63,10 @@ type Config struct {
 	Cluster   Cluster
 	Logs      backend.Logs
 	// CatchUp waits until the image has the group's configuration as set through any broker, or until ctx ends.
-	CatchUp     func(ctx context.Context, group string)
+	CatchUp func(ctx context.Context, group string)
+	// StillLeads reports whether a partition is sure to have had no later leader epoch when the call began. If it is nil,
+	// each renewal of a durable lock is saved.
+	StillLeads  func(ctx context.Context, topic string, index, epoch int32) bool
 	SessionsMax int
 	// CacheBytesMax bounds the pages that are kept between fetches.
 	CacheBytesMax int64
@@ -87,7 +90,6 @@ type Service struct {
 	// The indexes by which queues are counted: of their records and dead letters, and of delayed messages.
 	recordIndexes indexCache[partitionKey, recordIndex]
 	delayIndexes  indexCache[share.Part, delayIndex]
-	lastErrors    indexCache[lastErrorsKey, share.LastErrors]
 	idNeeds       idNeedsTable
 	limits        limitTable
 	// Stores runs the partitions of topicname.ShareState. The broker tells it which of them it leads.

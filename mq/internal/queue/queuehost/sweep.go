@@ -297,9 +297,8 @@ func (k *sweeper) check(logs []*sweptLog, now int64) {
 func (k *sweeper) endSweep(logs []*sweptLog, now int64) (wakeAt int64) {
 	records := k.s.recordIndexes.prune()
 	delays := k.s.delayIndexes.prune()
-	lastErrors := k.s.lastErrors.prune()
 	wakeAt = share.Never
-	if records || delays || lastErrors {
+	if records || delays {
 		wakeAt = now + indexIdleMillis
 	}
 	for _, l := range logs {

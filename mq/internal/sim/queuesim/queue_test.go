@@ -67,6 +67,7 @@ type leader struct {
 	batchID    share.BatchID
 	partition  *share.Partition
 	change     *share.Call
+	unwritten  int64 // the changes that were only confirmed
 	nextCallAt int64
 	locks      map[int64]*recordLock
 	onSaved    map[int64][]func()
@@ -74,7 +75,7 @@ type leader struct {
 	requeuedIn int64
 	// inFlightAtRetirement has the crash counts of the records that were in flight when the leader retired. It is nil
 	// until then.
-	inFlightAtRetirement map[int64]uint8
+	inFlightAtRetirement map[int64]share.Crashes
 }
 
 type recordLock struct {
@@ -84,7 +85,7 @@ type recordLock struct {
 	count       int16
 	epoch       int32
 	mode        share.Mode
-	crashes     uint8
+	crashes     share.Crashes
 	interrupted bool // it has ended without a verdict, and count says how that counts
 }
 
@@ -95,6 +96,7 @@ func newQueue(w *world, receive func(func())) *queue {
 		Ordered: sim.Chance(w.rng, 0.5), DuplicateWindow: w.rng.Int64N(2) * 800, Filter: share.Filter{Subjects: []string{"orders.*.eu"}},
 	}
 	q.settings.FixedWindow = q.settings.DuplicateWindow > 0 && sim.Chance(w.rng, 0.5)
+	q.settings.LongJobs = q.settings.DurableLocks && q.settings.LocksMax%4 > 0
 	q.isolatesSuspects = sim.Chance(w.rng, 0.6)
 	if sim.Chance(w.rng, 0.6) {
 		q.settings.Backlogs, q.settings.EntriesMax = true, 20+w.rng.IntN(60)
@@ -182,9 +184,15 @@ func (q *queue) tickLeader(l *leader) {
 		l.partition.Tick(q.now())
 		q.writeLetters(l)
 		if l.partition.Unsaved() {
+			onlyConfirms := l.partition.OnlyConfirms()
 			change, number := l.partition.Change()
 			q.checkChange(l, &change)
-			l.change, l.nextCallAt = &share.Call{Op: share.Save, Owner: l.owner, Number: number, State: change}, 0
+			l.change, l.nextCallAt = &share.Call{Op: share.Save, Owner: l.owner, Number: number - l.unwritten, State: change}, 0
+			if onlyConfirms && l.epoch == q.epoch && !q.drawFault(0.2) {
+				q.engine.Mark("confirmed")
+				l.unwritten++
+				l.saved(q.now(), number)
+			}
 		}
 	}
 	if q.now() < l.nextCallAt {
@@ -201,13 +209,18 @@ func (q *queue) tickLeader(l *leader) {
 				q.engine.Mark("fenced")
 				*l = leader{epoch: l.epoch}
 			case a.Code == kerr.None:
-				l.change = nil
-				l.partition.Saved(q.now())
-				for _, tell := range l.onSaved[c.Number] {
-					tell()
-				}
+				l.saved(q.now(), c.Number+l.unwritten)
 			}
 		})
+	}
+}
+
+// saved completes a change, and tells the members that wait for it.
+func (l *leader) saved(now, change int64) {
+	l.change = nil
+	l.partition.Saved(now)
+	for _, tell := range l.onSaved[change] {
+		tell()
 	}
 }
 

@@ -64,6 +64,34 @@ func (b *bench) accept(offsets ...int64) share.State {
 	return change
 }
 
+func (b *bench) renew(offset int64, remark share.Remark) (change int64) {
+	change, _, _ = b.p.Acknowledge(b.now, 1, []share.Ack{{First: offset, Last: offset, Verdicts: []int8{share.Renew}, Remark: remark}})
+	return change
+}
+
+func TestRuleTheNextLeaderWaitsOutUnsavedRenewals(t *testing.T) {
+	for _, upgraded := range []bool{false, true} {
+		set := share.Settings{DurableLocks: true, Renew: true, LongJobs: upgraded}
+		b := newBench(set, share.State{})
+		b.add(1, "")
+		b.fetch(share.StopAtSuspect, 1)
+		stored := b.accept()
+		for i := range 10 {
+			b.now += lockMillis / 3
+			require.False(t, b.p.IsSaved(b.renew(0, share.Remark{})), "a former leader would grant this renewal")
+			unwritten := b.p.OnlyConfirms()
+			require.Equal(t, upgraded && i > 0, unwritten)
+			if change := b.accept(); !unwritten {
+				stored = change
+			}
+		}
+
+		set.LockDuration = 1 // the member counts with the former one
+		next := share.NewPartition(b.now, group, &set, stored)
+		require.Equal(t, b.now+lockMillis, next.WakeAt())
+	}
+}
+
 func TestRuleHealthyFetchesWaitForNoChange(t *testing.T) {
 	b := newBench(share.Settings{}, share.State{})
 	b.add(400, "")
@@ -221,22 +249,26 @@ func TestRuleLateCopiesOfAClaimAndAChangeRewindNothing(t *testing.T) {
 }
 
 func TestRuleOnlyTheRecordThatKeepsCrashingIsGivenUp(t *testing.T) {
-	b := newBench(share.Settings{DeadLetters: "dead"}, share.State{})
+	b := newBench(share.Settings{DeadLetters: "dead", Renew: true}, share.State{})
 	b.add(4, "")
 	var running []int
 	for !b.p.HasLetters() {
 		require.Less(t, len(running), 10, "the record is never given up")
-		got := b.take(&share.Fetch{Mode: share.StopAtSuspect, Records: 4, CrashesMax: 5})
+		got := b.take(&share.Fetch{Mode: share.StopAtSuspect, Records: 4, CrashesMax: 3})
 		if len(got) == 0 {
-			got = b.take(&share.Fetch{Mode: share.Alone, Records: 4, CrashesMax: 5})
+			got = b.take(&share.Fetch{Mode: share.Alone, Records: 4, CrashesMax: 3})
 		}
 		if got[0].Offset == 0 {
 			running = append(running, len(got))
+			b.renew(0, share.Remark{Company: share.Unaccompanied})
+			if len(running) == 4 { // this crash does not count
+				b.renew(0, share.Remark{Company: share.Accompanied})
+			}
 			b.p.Leave(1, false)
 		}
 		b.accept()
 	}
-	require.Equal(t, []int{4, 4, 1, 1, 1}, running)
+	require.Equal(t, []int{4, 4, 1, 1, 1, 1}, running)
 	letters, _ := b.p.Letters(4)
 	require.Equal(t, []share.Letter{{Fate: share.Exhausted, Count: 3, Reason: share.ReasonCrashed}}, letters)
 }

@@ -29,6 +29,7 @@ func TestSim(t *testing.T) {
 		Required: []string{
 			"fenced", "write failed", "compacted", "change in a slot", "lock ran out", "renewed", "refused", "waited", "letter 2", "letter 3", "letter 4",
 			"duplicate", "filtered", "behind its key", "round resumed", "moved", "clock set back", "batch id fenced", "batch id repeated", "lock inherited",
+			"confirmed",
 			"requeued", "adopted", "staged aborted", "turn left", "waited for urgent", "answered", "unheard", "dropped", "late answer",
 			"thinned", "purged", "purge spared", "cancelled", "hidden",
 			"alone", "alone after a leader", "retired", "backlog",

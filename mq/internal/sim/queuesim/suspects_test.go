@@ -84,7 +84,7 @@ func (q *queue) retire(l *leader) {
 	if l.partition == nil {
 		return
 	}
-	l.inFlightAtRetirement = map[int64]uint8{}
+	l.inFlightAtRetirement = map[int64]share.Crashes{}
 	for _, offset := range slices.Sorted(maps.Keys(l.locks)) {
 		if k := l.locks[offset]; k.holder != 0 && !k.interrupted {
 			l.inFlightAtRetirement[offset] = k.crashes

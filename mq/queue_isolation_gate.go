@@ -1,0 +1,170 @@
+package mq
+
+import (
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/vivarium-go/vivarium/internal/base/wake"
+	"github.com/vivarium-go/vivarium/mq/internal/core/share"
+)
+
+// A crash counts against a suspect only while no other handler of the Client runs. But the other receivers cannot pause
+// without limit: the suspect may be a long and innocent job, or may be waiting for them. So their pause is short at
+// first, and grows with each crash that the suspect has had in company.
+//
+// Invariant: while the broker may take the suspect for unaccompanied, no other receiver starts a handler.
+
+const (
+	// pauseGrowth is the factor by which a crash in company lengthens the pause. The tenth start of a job can thus be its
+	// third with a pause of over four hours.
+	pauseGrowth = 5
+	// pauseGrowthsMax ends that growth at four and a half days.
+	pauseGrowthsMax = 7
+)
+
+// isolationGate holds a Client's other receivers back during an isolation.
+type isolationGate struct {
+	mu          sync.Mutex
+	pausedUntil time.Time
+	shut        bool // the broker may take the suspect for unaccompanied
+	awaited     bool // the pause is over, and another receiver has had a message to start
+}
+
+// suspectRun is the progress of one suspect's delivery.
+type suspectRun struct {
+	cleared     bool // a handler may take the suspect
+	accompanied bool // the receiver no longer tries to run it alone
+}
+
+// pauseFor returns how long other receivers pause for one suspect: once for their handlers to return, and once more for
+// the suspect's. It is 0 at first, so that many innocent suspects share the pause at the start of the isolation.
+func pauseFor(crashes share.Crashes) time.Duration {
+	growths := min(int(crashes.InCompany())-share.CrashesToIsolate, pauseGrowthsMax)
+	if growths <= 0 {
+		return 0
+	}
+	pause := othersPause
+	for range growths {
+		pause *= pauseGrowth
+	}
+	return pause
+}
+
+// gateOfOtherIsolation returns the gate that applies to the receiver, or nil. Forwarding a message crashes nothing.
+func (r *receiver) gateOfOtherIsolation() *isolationGate {
+	if r.isolation.active || r.q.cfg.copiesMessages() {
+		return nil
+	}
+	return r.q.c.isolationGate.Load()
+}
+
+// pausedForOtherIsolation reports whether the receiver has no use for more messages yet.
+func (r *receiver) pausedForOtherIsolation() bool {
+	gate := r.gateOfOtherIsolation()
+	if gate == nil {
+		return false
+	}
+	gate.mu.Lock()
+	defer gate.mu.Unlock()
+	return time.Now().Before(gate.pausedUntil)
+}
+
+// passesIsolationGateLocked reports whether the receiver may start a handler. After the pause, a receiver that has a
+// message asks for the gate to be opened.
+func (r *receiver) passesIsolationGateLocked() bool {
+	gate := r.gateOfOtherIsolation()
+	if gate == nil {
+		return true
+	}
+	gate.mu.Lock()
+	defer gate.mu.Unlock()
+	if time.Now().Before(gate.pausedUntil) {
+		return false
+	}
+	if slices.ContainsFunc(r.members, func(m *shareMember) bool { return m.awaitingHandler > 0 }) {
+		gate.awaited = true
+	}
+	return !gate.shut
+}
+
+// beginSuspectRunLocked takes a suspect that has just been fetched.
+func (r *receiver) beginSuspectRunLocked(l *lease) {
+	r.isolation.suspect = l
+	r.isolation.run = suspectRun{}
+	l.company = share.Accompanied
+	pause := pauseFor(l.crashes)
+	if pause == 0 {
+		return
+	}
+
+	r.q.c.cfg.Logger.Warn("the client's queues pause, so that a message that keeps being in flight during crashes runs alone",
+		"queue", r.q.cfg.Name, "message", l.String(), "id", l.message.ID, "for at most", 2*pause, "cure", "wait, or cancel the message")
+	gate := r.isolation.gate
+	gate.mu.Lock()
+	defer gate.mu.Unlock()
+	gate.pausedUntil = time.Now().Add(pause)
+	gate.awaited = false
+}
+
+// superviseSuspectLocked tells the broker whether the suspect has company. When the broker has saved that, it lets the
+// suspect or the other receivers start.
+func (r *receiver) superviseSuspectLocked(now time.Time) {
+	l := r.isolation.suspect
+	run := &r.isolation.run
+	gate := r.isolation.gate
+	gate.mu.Lock()
+	defer gate.mu.Unlock()
+
+	othersRun := r.q.c.handedOut.Load() > int64(btoi(l.state == leaseHandedOut))
+	if othersRun && !gate.shut && now.Before(gate.pausedUntil) {
+		return
+	}
+	run.accompanied = run.accompanied || othersRun || gate.awaited
+	company := share.Accompanied
+	if !run.accompanied {
+		company = share.Unaccompanied
+		gate.shut = true
+	}
+	if l.company != company {
+		l.reportCompanyLocked(company)
+		return
+	}
+
+	gate.shut = !run.accompanied
+	if run.cleared {
+		return
+	}
+	run.cleared = true
+	r.wakeHandlers.Broadcast()
+	if run.accompanied {
+		return
+	}
+	if pause := pauseFor(l.crashes); pause > 0 {
+		gate.pausedUntil = now.Add(pause)
+	}
+	if l.lastChance() {
+		r.q.c.alerts.Warn("a message runs alone for the last time, and is given up if the process ends",
+			"queue", r.q.cfg.Name, "message", l.String(), "id", l.message.ID)
+	}
+}
+
+// reportCompanyLocked sends a report, unless that has to wait for a renewal or a reclaim.
+func (l *lease) reportCompanyLocked(company share.Company) {
+	if l.renewing || l.orphaned {
+		return
+	}
+	l.company = 0
+	l.renewLocked(share.Remark{Company: company})
+	wake.Up(l.session.wake)
+}
+
+// endSuspectRunLocked ends the suspect's own pause, when its verdict is saved or its lock is lost.
+func (r *receiver) endSuspectRunLocked() {
+	r.isolation.suspect = nil
+	gate := r.isolation.gate
+	gate.mu.Lock()
+	defer gate.mu.Unlock()
+	gate.pausedUntil = r.isolation.since.Add(othersPause)
+	gate.shut = false
+}
