@@ -173,6 +173,7 @@ type receiver struct {
 
 // receive starts a receiver for the given number of handler goroutines. It returns nil, nil if ctx has ended.
 func (q *Queue) receive(ctx context.Context, handlers int) (*receiver, error) {
+	q.c.senderChecks.receiversBegun.Add(1)
 	q.mu.Lock()
 	if q.untilDrain.Err() != nil {
 		q.mu.Unlock()
@@ -181,7 +182,6 @@ func (q *Queue) receive(ctx context.Context, handlers int) (*receiver, error) {
 
 	q.wg.Add(1)
 	q.mu.Unlock()
-	q.c.senderChecks.hasReceived.Store(true)
 	running := q.c.loops.begin(ctx, "receiving from queue "+q.cfg.Name)
 	r := &receiver{q: q, callerCtx: ctx, stopping: make(chan struct{}), pace: share.Pace{Handlers: handlers}, started: time.Now()}
 	r.wakeHandlers.L = &r.mu
@@ -211,6 +211,7 @@ func (q *Queue) receive(ctx context.Context, handlers int) (*receiver, error) {
 		return nil, r.stop()
 	}
 
+	q.c.senderChecks.receiversEnrolled.Add(1)
 	if configs[share.KeyPaused].Value == "true" {
 		q.warnOfPause()
 	}

@@ -29,7 +29,8 @@ const (
 
 // senderChecks has the queues that a client is checking, by name. A Queue may be closed long before that is done.
 type senderChecks struct {
-	hasReceived atomic.Bool // the client has had a receiver
+	// These count the client's receivers so far, and those of them that have stored their queue's settings.
+	receiversBegun, receiversEnrolled atomic.Int64
 
 	mu      sync.Mutex
 	running map[string]*Queue
@@ -98,14 +99,18 @@ func (s *senderChecks) finish(ctx context.Context) {
 
 // checkAtClose cannot give a receiver time to come. So it warns of new messages only if the queue has never had one.
 func (q *Queue) checkAtClose(ctx context.Context) {
+	enrolled := q.c.senderChecks.receiversEnrolled.Load() // before the settings are read
 	configs, err := q.groupSettings(ctx)
 	if err != nil {
 		return
 	}
 	q.warnOfGuarantees(configs)
-	if configs.awaitsFirstReceiver() {
+
+	begun := q.c.senderChecks.receiversBegun.Load()
+	startCutShort := begun > enrolled
+	if configs.awaitsFirstReceiver() && !startCutShort {
 		_ = q.checkReceivers(ctx, 0) // a failure only costs the warning
-	} else if !q.c.senderChecks.hasReceived.Load() { // the client's own receiver may just have stopped
+	} else if begun == 0 { // the client's own receiver may just have stopped
 		_ = q.checkReceivers(ctx, receiverCheckAfter)
 	}
 }
