@@ -22,7 +22,7 @@ const (
 	HandlersWaitMax      = handlersWaitMax
 	MessageBytesMax      = messageBytesMax
 	NonLeaderWait        = nonLeaderWait
-	OthersPause       = othersPause
+	OthersPause          = othersPause
 	RequestBytesMax      = requestBytesMax
 	ResponderGrace       = responderGrace
 	SessionTick          = sessionTick

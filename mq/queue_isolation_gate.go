@@ -16,8 +16,8 @@ import (
 // Invariant: while the broker may take the suspect for unaccompanied, no other receiver starts a handler.
 
 const (
-	// pauseGrowth is the factor by which a crash in company lengthens the pause. The tenth start of a job can thus be its
-	// third with a pause of over four hours.
+	// pauseGrowth is the factor by which a crash in company lengthens the pause. The tenth start of a job can thus be
+	// its third with a pause of over four hours.
 	pauseGrowth = 5
 	// pauseGrowthsMax ends that growth at four and a half days.
 	pauseGrowthsMax = 7

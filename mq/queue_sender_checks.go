@@ -3,10 +3,7 @@ package mq
 import (
 	"context"
 	"errors"
-	"maps"
 	"strconv"
-	"sync"
-	"sync/atomic"
 	"time"
 
 	"github.com/vivarium-go/vivarium/mq/internal/core/share"
@@ -21,44 +18,7 @@ const (
 	guaranteesCheckAfter = 2 * time.Second
 	// receiverCheckAfter is the time from there to the second check. A deploy may leave a queue that long alone.
 	receiverCheckAfter = time.Minute
-	// senderChecksMax bounds the queues that a client checks at a time.
-	senderChecksMax = 32
-	// closingCheckTimeout bounds the time that the checks add to closing a client.
-	closingCheckTimeout = 500 * time.Millisecond
 )
-
-// senderChecks has the queues that a client is checking, by name. A Queue may be closed long before that is done.
-type senderChecks struct {
-	// These count the client's receivers so far, and those of them that have stored their queue's settings.
-	receiversBegun, receiversEnrolled atomic.Int64
-
-	mu      sync.Mutex
-	running map[string]*Queue
-	denied  bool // the client checks no more, since brokers log each denial
-}
-
-// begin reports whether the caller is to check a queue, and then to call end.
-func (s *senderChecks) begin(q *Queue) bool {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	if s.denied || s.running[q.cfg.Name] != nil || len(s.running) == senderChecksMax {
-		return false
-	}
-	if s.running == nil {
-		s.running = map[string]*Queue{}
-	}
-	s.running[q.cfg.Name] = q
-	return true
-}
-
-func (s *senderChecks) end(queue string, err error) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	delete(s.running, queue)
-	if errors.Is(err, ErrGroupAuthorizationFailed) || errors.Is(err, ErrTopicAuthorizationFailed) {
-		s.denied = true
-	}
-}
 
 func (cfg *QueueConfig) asksForGuarantees() bool { return cfg.DuplicateWindow > 0 || cfg.OrderByKey }
 
@@ -71,7 +31,7 @@ func (q *Queue) receives() bool {
 // checkAfterSend starts the checks, unless they are under way. It does not block.
 func (q *Queue) checkAfterSend() {
 	needed := q.cfg.jobQueue || q.cfg.asksForGuarantees()
-	if !needed || q.receives() || !q.c.senderChecks.begin(q) {
+	if !needed || q.receives() || !q.c.senderChecks.begin(q.cfg.Name, q.checkAtClose) {
 		return
 	}
 	q.c.pool.Go(func() {
@@ -80,21 +40,6 @@ func (q *Queue) checkAfterSend() {
 			q.c.senderChecks.end(q.cfg.Name, err)
 		}
 	})
-}
-
-// finish runs the checks that are still to come, for a client that closes.
-func (s *senderChecks) finish(ctx context.Context) {
-	s.mu.Lock()
-	queues := maps.Clone(s.running)
-	s.mu.Unlock()
-
-	ctx, cancel := context.WithTimeout(ctx, closingCheckTimeout)
-	defer cancel()
-	var wg sync.WaitGroup
-	for _, q := range queues {
-		wg.Go(func() { q.checkAtClose(ctx) })
-	}
-	wg.Wait()
 }
 
 // checkAtClose cannot give a receiver time to come. So it warns of new messages only if the queue has never had one.

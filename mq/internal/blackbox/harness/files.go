@@ -1,7 +1,10 @@
 package harness
 
 import (
-"bytes"
+	"bytes"
+	"path"
+
+	"github.com/vivarium-go/vivarium/wal/vfs"
 )
 
 // FilesWith returns the files below name that contain text.

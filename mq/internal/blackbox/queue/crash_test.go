@@ -2,6 +2,10 @@ package queue_test
 
 import (
 	"context"
+	"math/rand/v2"
+	"slices"
+	"strings"
+	"sync"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -9,11 +13,13 @@ import (
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/vivarium-go/vivarium/internal/base/retry"
 	"github.com/vivarium-go/vivarium/internal/testtools/testlog"
 	"github.com/vivarium-go/vivarium/mq"
 	"github.com/vivarium-go/vivarium/mq/internal/blackbox/harness"
 	"github.com/vivarium-go/vivarium/mq/internal/core/share"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/topicname"
+	"github.com/vivarium-go/vivarium/wal/vfs"
 	"github.com/vivarium-go/vivarium/zk"
 )
 
@@ -267,15 +273,15 @@ func TestOnlyCrashesAloneCondemnAJob(t *testing.T) {
 	}
 }
 
-
 // Broker 1 is alone in sync, so it goes on leading. But an unclean election could replace it without its knowledge.
 func TestLeaderThatIsCutOffRenewsNoDurableLock(t *testing.T) {
+	const lock = 3 * time.Second
 	network := zk.NewMemoryNetwork()
 	harness.WithQueuesOn(t, 2, network, func(t *harness.QueueTest) {
 		defer network.Heal()
 		require.NoError(t, t.Client.CreateTopic(t.Ctx, mq.TopicSpec{Name: "orders", Assignment: [][]int32{{1}}}))
 		require.NoError(t, t.Client.CreateTopic(t.Ctx, mq.TopicSpec{Name: topicname.ShareState, Assignment: [][]int32{{2}}}))
-		q := t.Queue(mq.QueueConfig{DurableLocks: true})
+		q := t.Queue(mq.QueueConfig{DurableLocks: true, LockDuration: lock})
 		require.NoError(t, q.Send(t.Ctx, harness.Numbered(1)...))
 		causes := make(chan error, 2)
 		t.BeginHandling(q, func(ctx context.Context, _ *mq.Message) error {
@@ -283,17 +289,16 @@ func TestLeaderThatIsCutOffRenewsNoDurableLock(t *testing.T) {
 			causes <- context.Cause(ctx)
 			return nil
 		})
-		t.Elapse(3 * testLock)
+		t.Elapse(3 * lock)
 
 		network.Partition("mq-1", "zk-1")
 		network.Partition("mq-2", "zk-1")
-		t.Elapse(3 * testLock)
+		t.Elapse(3 * lock)
 		require.Empty(t, causes, "without ZooKeeper the store confirms renewals")
 
 		network.Partition("mq-1", "mq-2")
-		t.Elapse(testLock)
+		t.Elapse(lock)
 		require.Len(t, causes, 1)
 		require.ErrorIs(t, <-causes, mq.ErrLockLost)
 	})
 }
-

@@ -366,4 +366,3 @@ func TestFirstReceiversGuaranteesHoldAfterACancel(t *testing.T) {
 		})
 	}
 }
-

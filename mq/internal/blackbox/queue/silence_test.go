@@ -227,7 +227,7 @@ func TestLastErrorOutlastsTheReceiverAndTheLeader(t *testing.T) {
 		q := t.Queue(mq.QueueConfig{DeadLetters: "dead", RetryBackoff: time.Hour})
 		require.NoError(t, q.Send(t.Ctx, &mq.Message{ID: "x", TTL: 30 * time.Second}))
 		t.Receive(q, 2*time.Second, func(context.Context, *mq.Message) error { return errors.New("no route") })
-killLeader(t, "orders")
+		killLeader(t, "orders")
 		for _, state := range []mq.MessageState{mq.StateRetrying, mq.StateDead} {
 			t.Elapse(20 * time.Second)
 			m := found(t, q, "x")[0]
@@ -268,4 +268,3 @@ func TestSenderThatExitsAtOnceIsWarned(t *testing.T) {
 		}
 	})
 }
-

@@ -1,10 +1,8 @@
 package server_test
 
 import (
-	"bytes"
 	"context"
 	"fmt"
-	"path"
 	"testing"
 	"time"
 
@@ -15,7 +13,6 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/blackbox/harness"
 	"github.com/vivarium-go/vivarium/wal/vfs"
 )
-
 
 // Values that were compacted away, expired, cut off or deleted with their topic leave the files of all replicas,
 // without a later write.

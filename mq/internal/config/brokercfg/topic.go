@@ -122,14 +122,7 @@ func (c *Config) PartitionSettings(img *metadata.Image, t *metadata.Topic, repli
 	s.Log.MaxMessageBytes = batchBytesMax(t.Name, int(integer("max.message.bytes")))
 	s.Log.Topic = t.Name
 	s.Log.Compacts = slices.ContainsFunc(strings.Split(value("cleanup.policy"), ","), func(v string) bool { return strings.TrimSpace(v) == "compact" })
-	ratio, _ := strconv.ParseFloat(value("min.cleanable.dirty.ratio"), 64)
-	s.Log.Compaction = partition.Compaction{
-		DirtyRatio: ratio, LagMin: integer("min.compaction.lag.ms"), LagMax: zeroIfUnlimited(integer("max.compaction.lag.ms")),
-		DeleteRetention: integer("delete.retention.ms"),
-	}
-	if t.Name == topicname.ShareState { // it holds the errors of jobs, which may quote them
-		s.Log.Compaction.LagMax = cmp.Or(s.Log.Compaction.LagMax, share.ErrorErasureLag)
-	}
+	s.Log.Compaction = compactionOf(t.Name, value)
 
 	s.Log.SegmentBytes, s.Log.SegmentMillis = max(integer("segment.bytes"), segmentBytesMin), zeroIfUnlimited(integer("segment.ms"))
 	if _, own := t.Config["segment.bytes"]; !own && topicname.Internal(t.Name) {
@@ -184,4 +177,17 @@ func batchBytesMax(topic string, configured int) int {
 		return max(configured, share.StateBytesMax)
 	}
 	return max(configured, 1)
+}
+
+// compactionOf returns the rules of compaction, given the values of a topic's keys.
+func compactionOf(topic string, value func(key string) string) partition.Compaction {
+	ratio, _ := strconv.ParseFloat(value("min.cleanable.dirty.ratio"), 64)
+	rules := partition.Compaction{
+		DirtyRatio: ratio, LagMin: number(value("min.compaction.lag.ms")), LagMax: zeroIfUnlimited(number(value("max.compaction.lag.ms"))),
+		DeleteRetention: number(value("delete.retention.ms")),
+	}
+	if topic == topicname.ShareState { // it holds the errors of jobs, which may quote them
+		rules.LagMax = cmp.Or(rules.LagMax, share.ErrorErasureLag)
+	}
+	return rules
 }

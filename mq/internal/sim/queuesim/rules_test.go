@@ -81,7 +81,8 @@ func TestRuleTheNextLeaderWaitsOutUnsavedRenewals(t *testing.T) {
 			require.False(t, b.p.IsSaved(b.renew(0, share.Remark{})), "a former leader would grant this renewal")
 			unwritten := b.p.OnlyConfirms()
 			require.Equal(t, upgraded && i > 0, unwritten)
-			if change := b.accept(); !unwritten {
+			change := b.accept()
+			if !unwritten {
 				stored = change
 			}
 		}
