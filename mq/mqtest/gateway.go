@@ -57,7 +57,9 @@ func (c *Cluster) AMQPURL(config ...amqp.Config) string {
 	if atMostOne(c, "AMQPURL", config).TLS != nil {
 		scheme = "amqps"
 	}
-	return scheme + "://guest:guest@" + c.AMQP(config...).Addr() + "/%2F"
+	g := c.AMQP(config...)
+	c.owner.OnClose(func() { _ = g.Close() }) // the test has no other way to close it
+	return scheme + "://guest:guest@" + g.Addr() + "/%2F"
 }
 
 // AMQP starts a gateway for AMQP 0-9-1, as [Cluster.MQTT] does for MQTT. The Nth listens on the host amqp-N.
@@ -122,7 +124,7 @@ func startGateway[Config any, G gateway](c *Cluster, start func(context.Context,
 	if err != nil {
 		c.t.Fatalf("mqtest: %v", err)
 	}
-	c.closeWithTest(g)
+	c.t.Cleanup(func() { _ = g.Close() }) // its brokers may be gone
 	for err := g.Health(); err != nil; err = g.Health() {
 		if retry.Sleep(ctx, 2*time.Millisecond) != nil {
 			c.t.Fatalf("mqtest: waited %v for the gateway: %v", c.patience(), err)

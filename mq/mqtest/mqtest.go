@@ -72,7 +72,9 @@ func (c *Cluster) Connect() *mq.Client {
 	if err != nil {
 		c.t.Fatalf("mqtest: connect: %v", err)
 	}
-	c.closeWithTest(client)
+	end := sync.OnceFunc(func() { _ = client.Close() }) // its brokers may be gone
+	c.t.Cleanup(end)
+	c.owner.OnClose(end)
 	return client
 }
 

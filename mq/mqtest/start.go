@@ -5,8 +5,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"io"
-	"sync"
 	"testing"
 
 	"github.com/vivarium-go/vivarium/internal/base/memnet"
@@ -117,23 +115,12 @@ func (c *Cluster) For(t testing.TB) *Cluster {
 	return &Cluster{Cluster: c.Cluster, Network: c.Network, Patience: c.Patience, t: t, undo: undo, common: c.common}
 }
 
-// Close and Shutdown have value receivers, like the promoted methods that they hide.
+// Close has a value receiver, like the promoted method that it hides.
 
-// Close ends the cluster abruptly, with its clients, gateways and ports, so that no goroutine is left. The end of the
-// test that has called Start does the same. It may be called again.
+// Close ends the cluster abruptly, with its clients, its ports and all of its goroutines. The gateways that MQTT, AMQP
+// and STOMP return belong to the test: they see an outage until the test closes them, or ends. The end of the test that
+// has called Start calls Close. It may be called again. Shutdown keeps the ports, for Restart.
 func (c Cluster) Close() error { return errors.Join(c.Cluster.Close(), c.owner.Close()) }
-
-// Shutdown is Close, but ends the brokers gracefully.
-func (c Cluster) Shutdown(ctx context.Context) error {
-	return errors.Join(c.Cluster.Shutdown(ctx), c.owner.Close())
-}
-
-// closeWithTest closes a client or a gateway when the test or the cluster ends.
-func (c *Cluster) closeWithTest(closer io.Closer) {
-	end := sync.OnceFunc(func() { _ = closer.Close() }) // its brokers may be gone
-	c.t.Cleanup(end)
-	c.owner.OnClose(end)
-}
 
 // CheckClosed fails the test if it starts a cluster, node or broker itself and leaves it running. The error names the
 // line that started it, and it is then closed so that a synctest bubble can end. Call CheckClosed first; it covers the

@@ -110,6 +110,32 @@ func TestHealSparesTheFaultsOfOtherTests(t *testing.T) {
 	})
 }
 
+func TestCloseIsAnOutageForTheTestsGateways(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := mqtest.Start(t, single)
+		g := c.MQTT()
+		require.NoError(t, c.Close())
+		testwait.Sleep(time.Minute)
+
+		require.Error(t, g.Health())
+		conn, err := c.Dial("tcp", g.Addr())
+		require.NoError(t, err)
+		require.NoError(t, conn.Close())
+	})
+}
+
+func TestShutdownKeepsThePortsForARestart(t *testing.T) {
+	c := mqtest.Start(t, single, mqtest.RealPorts())
+	address := c.Addrs()[0]
+	require.NoError(t, c.Shutdown(t.Context()))
+	require.NoError(t, c.Ensemble().Restart(t.Context(), 1))
+	c.Restart(1)
+
+	client, err := mq.Connect(t.Context(), mq.ClientConfig{Seeds: []string{address}})
+	require.NoError(t, err)
+	require.NoError(t, client.Close())
+}
+
 func TestCloseLeavesNoGoroutine(t *testing.T) {
 	before := map[uint64]bool{}
 	for _, g := range stacks.All() {
@@ -119,14 +145,14 @@ func TestCloseLeavesNoGoroutine(t *testing.T) {
 	c := mqtest.Start(t, single, mqtest.RealPorts())
 	c.Produce("orders", "tea")
 	c.Connect()
-	c.MQTT()
-	c.AMQP()
-	c.STOMP()
+	c.AMQPURL()
+	require.NoError(t, c.MQTT().Close())
+	require.NoError(t, c.STOMP().Close())
 	require.NoError(t, c.Close())
 
 	e := zktest.Start(t, zktest.RealPorts())
 	e.Put("/a", "b")
-	e.Connect()
+	require.NoError(t, e.Connect().Close())
 	require.NoError(t, e.Close())
 
 	var left []stacks.Goroutine

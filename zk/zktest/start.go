@@ -132,9 +132,9 @@ func (e *Ensemble) awaitRecovery() error {
 
 // Close and Stop have value receivers, like the promoted methods that they hide.
 
-// Close ends the ensemble abruptly, with its ports and the clients of Connect, so that no goroutine is left. The end of
-// the test that has called Start does the same. It may be called again. Shutdown ends only the servers, which Restart
-// can start again.
+// Close ends the ensemble abruptly, with its ports and all of its goroutines. The clients of Connect belong to the
+// test: they see an outage until the test closes them, or ends. The end of the test that has called Start calls Close.
+// It may be called again. Shutdown ends only the servers, which Restart can start again.
 func (e Ensemble) Close() error { return errors.Join(e.Ensemble.Close(), e.owner.Close()) }
 
 // Stop shuts a server down gracefully.

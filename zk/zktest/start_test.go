@@ -37,6 +37,18 @@ func TestSharedEnsembleIsWholeForTheNextTest(t *testing.T) {
 	})
 }
 
+func TestCloseIsAnOutageForTheTestsClients(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		e := zktest.Start(t)
+		client := e.Connect()
+		require.NoError(t, e.Close())
+		testwait.Sleep(time.Minute)
+
+		require.Equal(t, zk.StateConnecting, client.State())
+		require.NoError(t, client.Err())
+	})
+}
+
 // Held requests stand for a server that gets no processor.
 func TestGraceExcusesSilenceUntilAFault(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {

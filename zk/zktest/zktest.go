@@ -138,7 +138,6 @@ func (e *Ensemble) ConnectConfig(cfg zk.ClientConfig) *zk.Client {
 		e.t.Fatalf("zktest: connect to %v: %v", cfg.Servers, err)
 	}
 	e.t.Cleanup(func() { _ = c.Close() }) // its servers may be gone
-	e.owner.OnClose(c.Abandon)
 	return c
 }
 
