@@ -127,6 +127,9 @@ type Client struct {
 	// closeCalled gets a value when the program calls Close, also on a client that has ended. A Connector reads it.
 	closeCalled chan struct{}
 
+	// handshakeExpired says that a handshake has timed out. Only the session goroutine uses it.
+	handshakeExpired bool
+
 	requests sync.Pool // of *request; not global, because their channels belong to a synctest bubble
 
 	features     atomic.Int32 // the servers' featureLevel

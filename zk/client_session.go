@@ -243,6 +243,10 @@ func (c *Client) connect(ctx context.Context, server string, wait *time.Duration
 // connectAs is connect with one SASL login, which may be nil.
 func (c *Client) connectAs(ctx context.Context, server string, login *SASLLogin, wait *time.Duration) (*clientConn, error) {
 	timeout := max(c.SessionTimeout()/time.Duration(len(c.cfg.Servers)), 10*time.Millisecond)
+	if c.handshakeExpired && c.SessionID() == 0 {
+		// A new session needs a sync, which may outlast one server's share of a short timeout at every attempt.
+		timeout = max(timeout, min(c.SessionTimeout(), handshakeWait))
+	}
 	timeout = memnet.GraceOf(c.cfg.Network).Extend(timeout)
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
@@ -262,6 +266,7 @@ func (c *Client) connectAs(ctx context.Context, server string, login *SASLLogin,
 	}
 
 	if !stop() {
+		c.handshakeExpired = true
 		*wait = min(2**wait, max(timeout, handshakeWait))
 		err = cmp.Or(err, ctx.Err())
 	}

@@ -190,3 +190,9 @@ func TestConnectorEndsWithItsServer(t *testing.T) {
 		require.ErrorIs(t, err, zk.ErrServerClosed)
 	})
 }
+
+func TestUnusedNetworkIsLogged(t *testing.T) {
+	var log testlog.Buffer
+	openAll(t, zk.ClientConfig{Network: zk.NewMemoryNetwork(), Logger: log.Logger()}, "mem:")
+	require.Equal(t, 1, log.Count("Network and TLS are not used"))
+}

@@ -76,6 +76,9 @@ func (e *Ensemble) configure(ctx context.Context, cfg *Config) error {
 	for id, m := range e.members {
 		m.cfg.ID, m.cfg.Servers, m.cfg.Peers, m.cfg.Logger = id, specs, networks[id], e.log
 		m.cfg.Bootstrap = bootstrap
+		if e.hasDataDir && m.cfg.TickTime == 0 {
+			m.cfg.InitLimit = cmp.Or(m.cfg.InitLimit, diskInitLimit)
+		}
 		m.cfg.TickTime = cmp.Or(m.cfg.TickTime, TickTime)
 		m.cfg.SyncLimit = cmp.Or(m.cfg.SyncLimit, SyncLimit)
 		if cfg.Clients != nil {

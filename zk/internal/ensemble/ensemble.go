@@ -68,6 +68,9 @@ const (
 	SyncLimit  = 10 // ticks until a silent peer counts as down; a crash is noticed at once
 	clientPort = 2181
 	peerPort   = 2888
+
+	// diskInitLimit is the InitLimit with a DataDir, where one step of a synchronization takes several syncs.
+	diskInitLimit = 100
 )
 
 // Start starts an ensemble and returns when every server serves clients. The context bounds only the start.

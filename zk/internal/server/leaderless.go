@@ -37,15 +37,25 @@ func (s *loop) logAwaitedVoters() {
 	s.awaited = awaited
 }
 
+// synchronizationLogDelay is how long the log waits for a leader that is elected but not established. Healthy servers
+// need about twenty syncs in a row for that at their first start.
+const synchronizationLogDelay = 3 * retry.LastingAfter
+
 // reportNoLeader reports why there is no leader, in the log and to Health.
 func (s *loop) reportNoLeader(now time.Duration) {
-	if s.role.Established || s.front.steppedAside.isOpen() || now-s.leaderLostAt < noLeaderLogTicks*s.cfg.TickTime {
+	firstTick := s.lookingSince == 0 // until now the server has been opening its directory
+	if firstTick || s.role.State != zab.Looking {
+		s.lookingSince = now
+	}
+
+	if s.hasLeader() || s.front.steppedAside.isOpen() || now-s.leaderLostAt < noLeaderLogTicks*s.cfg.TickTime {
 		s.noLeaderReason.Store(nil)
 		return
 	}
 	why := s.whyNoLeader()
 	old := s.noLeaderReason.Swap(&why)
-	if now-s.leaderLostAt < retry.LastingAfter {
+	electionLasts := now-max(s.leaderLostAt, s.lookingSince) >= retry.LastingAfter
+	if !electionLasts && now-s.leaderLostAt < synchronizationLogDelay {
 		return
 	}
 
@@ -58,7 +68,8 @@ func (s *loop) reportNoLeader(now time.Duration) {
 			log = log.With("err", err)
 		}
 		log.Warn("no leader yet: "+why, "directory", s.cfg.DataDir,
-			"cure", "start the servers that are down, give all the same list of servers, and let them reach each other's peer ports")
+			"cure", "start the servers that are down, give all the same list of servers, and let them reach each other's peer ports; "+
+				"on a slow disk raise InitLimit and SyncLimit")
 		s.noLeaderLoggedAt = now
 	}
 }
@@ -117,6 +128,10 @@ func (s *loop) classifyPeers() (found peerFindings) {
 
 // whyNoLeader describes what is missing and, where only an operator can decide, the remedies.
 func (s *loop) whyNoLeader() string {
+	if s.role.Established {
+		return fmt.Sprintf("server %d is elected but commits nothing, so a disk of its quorum may hang", s.role.Leader)
+	}
+
 	var why []string
 	say := func(format string, args ...any) { why = append(why, fmt.Sprintf(format, args...)) }
 	own := s.peers.Info()

@@ -65,6 +65,7 @@ type loop struct {
 	housekeepingAt   time.Duration // when housekeep last ran
 	leaderLostAt     time.Duration
 	shortSleepsUntil time.Duration // see shortSleepTime
+	lookingSince     time.Duration // when the current election began
 	noLeaderLoggedAt time.Duration
 	quotaWarnedAt    time.Duration // when an exceeded quota was last logged
 	stallLogAt       time.Duration // when a stalled disk may next be logged

@@ -32,7 +32,7 @@ func (s *loop) onRole(r *zab.Role) {
 	}
 
 	s.stats.OnRole(&was, r, time.Since(s.started))
-	if was.Established && !r.Established {
+	if was.Established {
 		s.leaderLostAt = time.Since(s.started)
 	}
 	s.lead = nil
