@@ -46,7 +46,7 @@ func (cfg *ClientConfig) cure(err error) string {
 func cureOfCode(code Error) string {
 	switch code {
 	case ErrUnknownTopicOrPartition, ErrUnknownTopicID:
-		return "create the topic, or correct its name"
+		return "create the topic or the partition, or correct its name or number"
 	case ErrNotEnoughReplicas, ErrNotEnoughReplicasAfterAppend:
 		return "start the brokers that are down, or lower the topic's min.insync.replicas"
 	case ErrKafkaStorageError:

@@ -47,7 +47,7 @@ func TestChangesOfServiceAreLogged(t *testing.T) {
 				fmt.Sprintf(`"a broker left" broker=\d id=%d`, victim),
 				fmt.Sprintf(`"the ISR shrank" broker=\d topic=many partitions=60 which=0-59 left=%d`, victim),
 				fmt.Sprintf(`"the leader moved" broker=\d topic=many partitions=20 which=\S+ from=%d to=\S+`, victim),
-				fmt.Sprintf(`"partitions lost their leader" broker=\d topic=single partitions=1 which=\d from=%d`, victim))
+				fmt.Sprintf(`"partitions lost their leader" broker=\d topic=single partitions=1 which=\d from=%d cure=.+`, victim))
 			require.Equal(t, controller, strings.Contains(text, "the controller moved"))
 			if controller {
 				requireOnce(t, text, fmt.Sprintf(`"the controller moved" broker=\d from=%d to=%d`, victim, c.Controller()))

@@ -116,7 +116,8 @@ func (s *Server) accept(l net.Listener, how *Listener) {
 			return
 		default:
 			failures++
-			s.connLog.log(slog.LevelWarn, "accepting a connection failed", "listener", how.Name, "err", err, "retry", backoff.Delay(failures))
+			s.connLog.log(slog.LevelWarn, "accepting a connection failed", "listener", how.Name, "err", err, "retry", backoff.Delay(failures),
+				"cure", "if the process is out of file descriptors, raise ulimit -n")
 			_ = retry.Sleep(s.ctx, backoff.Delay(failures))
 		}
 	}
@@ -216,6 +217,7 @@ func (s *Server) serveIfBroker(c *conn, slot *descriptors.Slot, brokers bool, li
 			return
 		}
 	}
+	limits = append(limits, "cure", "close clients that are not needed, or raise the limit that this line names")
 	s.connLog.log(slog.LevelWarn, "connection refused: too many are open", append([]any{"remote", c.remote}, limits...)...)
 	refuse(br, c.nc)
 	_ = c.nc.Close()

@@ -9,6 +9,8 @@ import (
 
 	"github.com/vivarium-go/vivarium/mq"
 	"github.com/vivarium-go/vivarium/mq/internal/blackbox/harness"
+	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
+	"github.com/vivarium-go/vivarium/zk"
 )
 
 const slowDay = 24 * time.Hour
@@ -283,5 +285,20 @@ func TestRecordsOfATiedVoteSurviveTheSoundBroker(t *testing.T) {
 		t.Clocks[1].Set(7 * slowDay)
 		t.Elapse(11 * time.Minute)
 		require.EqualValues(t, 1, t.LogStart("meanwhile"))
+	})
+}
+
+func TestTroubleWithTheSavedDatesIsLogged(t *testing.T) {
+	harness.WithClocks(t, harness.Processes(1), func(t *harness.ClockTest) {
+		session := harness.Must(t.Cluster.Ensemble().Connect(t.Ctx))
+		defer session.Close()
+		require.NoError(t, session.EnsurePath(t.Ctx, zklayout.ClocksPath))
+		harness.Must(session.Set(t.Ctx, zklayout.ClocksPath, []byte("damaged"), zk.AnyVersion))
+		t.Elapse(3 * time.Second)
+		require.Positive(t, t.Logs.Count("the saved dates of the brokers' clocks are ignored"))
+
+		harness.Must(session.SetACL(t.Ctx, zklayout.ClocksPath, zk.AnyVersion, zk.WorldACL(zk.PermRead)))
+		reboot(t, to1970())
+		require.Regexp(t, "cannot save that its clock may be slow.*cure=", t.Logs.String())
 	})
 }

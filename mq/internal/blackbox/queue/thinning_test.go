@@ -8,6 +8,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/vivarium-go/vivarium/internal/testtools/testlog"
 	"github.com/vivarium-go/vivarium/internal/testtools/testwait"
 	"github.com/vivarium-go/vivarium/mq"
 	"github.com/vivarium-go/vivarium/mq/internal/blackbox/harness"
@@ -128,5 +129,21 @@ func TestThinningFreesAFullDisk(t *testing.T) {
 		require.Len(t, t.Receive(q, time.Minute, nil), 100)
 		require.Less(t, len(t.Records("mail")), 10)
 		require.NoError(t, q.Send(t.Ctx, harness.JobsOfSize(1, 200_000)...))
+	})
+}
+
+func TestThinningThatFailsIsLogged(t *testing.T) {
+	log := testlog.Default(t)
+	withDisk(t, 1, nil, func(t *diskTest) {
+		q := t.thinnedQueue(mq.JobQueue("mail"))
+		require.NoError(t, q.Send(t.Ctx, &mq.Message{}))
+		require.Len(t, t.Receive(q, time.Second, func(context.Context, *mq.Message) error { return mq.Postpone(month) }), 1)
+		t.sendNumbered(q, 300)
+		require.Len(t, t.Receive(q, 100*time.Millisecond, nil), 300)
+
+		t.readsFail.Store(true)
+		defer t.readsFail.Store(false)
+		testwait.Sleep(2 * time.Minute)
+		require.Regexp(t, "finished messages cannot be removed.*topic=mail.*cure=", log.String())
 	})
 }

@@ -3,6 +3,7 @@ package queue_test
 import (
 	"context"
 	"fmt"
+	"io/fs"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -19,8 +20,9 @@ import (
 // diskTest is a cluster on a disk that counts the bytes written to it.
 type diskTest struct {
 	*harness.QueueTest
-	disk    *vfs.Mem
-	written atomic.Int64
+	disk      *vfs.Mem
+	written   atomic.Int64
+	readsFail atomic.Bool
 }
 
 // opaqueFS hides that a file system is in memory, so that logs preallocate as they do on a disk.
@@ -32,6 +34,9 @@ func withDisk(t *testing.T, brokers int, properties map[string]string, fn func(t
 		counted := vfs.Inject(d.disk, func(op vfs.Op) error {
 			if op.Kind == vfs.OpWrite {
 				d.written.Add(int64(op.Len))
+			}
+			if op.Kind == vfs.OpRead && d.readsFail.Load() {
+				return fs.ErrPermission
 			}
 			return nil
 		})

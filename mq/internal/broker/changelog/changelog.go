@@ -232,7 +232,11 @@ func (c *Log) write(ctx context.Context) {
 				continue
 			}
 		}
-		c.log.LogAttrs(ctx, ch.kind.level(), string(ch.kind), ch.attrs()...)
+		attrs := ch.attrs()
+		if ch.kind == leaderLost {
+			attrs = append(attrs, slog.String("cure", "start the brokers that are down; if all run, their log or Health has the reason"))
+		}
+		c.log.LogAttrs(ctx, ch.kind.level(), string(ch.kind), attrs...)
 	}
 	for _, kind := range slices.Sorted(maps.Keys(morePartitions)) {
 		c.log.LogAttrs(ctx, kind.level(), string(kind), slog.Int("more topics", topics[kind]-changedTopicsMax), slog.Int("partitions", morePartitions[kind]))

@@ -6,9 +6,11 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"os"
 	"path"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/vivarium-go/vivarium/internal/base/retry"
@@ -259,7 +261,13 @@ func (n *Node) registeredBefore(ctx context.Context, zxid int64) (bool, error) {
 // becomeMember makes the node a member at its current address. A new member is an observer, on which no quorum depends,
 // until grow gives it a vote.
 func (n *Node) becomeMember(ctx context.Context, fresh bool) error {
-	var streak retry.Lasting
+	var lastErr atomic.Pointer[error]
+	lastErr.Store(new(os.ErrDeadlineExceeded)) // the first attempt may block
+	defer retry.WhileWaiting(func(waited time.Duration) {
+		n.log.Warn("the node waits to become a member", "for", waited, "err", *lastErr.Load(),
+			"cure", "check that the other nodes run, that their disks work, and that they reach this one")
+	})()
+
 	for ; ; _ = retry.Sleep(ctx, zksession.RetryPause) {
 		err := n.asSuperUser(ctx, func(ctx context.Context, members zk.Membership) error {
 			if found, err := n.findChroot(ctx, n.superClient); err != nil || found {
@@ -292,10 +300,7 @@ func (n *Node) becomeMember(ctx context.Context, fresh bool) error {
 		if err = cmp.Or(n.Server.Err(), ctx.Err(), err); !isRetriable(err) || n.Server.Err() != nil || ctx.Err() != nil {
 			return fmt.Errorf("joining the ensemble: %w", err)
 		}
-		if lasted, report := streak.Failed(time.Now()); report {
-			n.log.Warn("the node waits to become a member", "for", lasted, "err", err,
-				"cure", "check that the other nodes run, and that they reach this one")
-		}
+		lastErr.Store(&err)
 	}
 }
 

@@ -7,6 +7,7 @@ import (
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/vivarium-go/vivarium/internal/testtools/testlog"
 	"github.com/vivarium-go/vivarium/mq"
 	"github.com/vivarium-go/vivarium/mq/internal/gateway/exchange"
 	"github.com/vivarium-go/vivarium/mq/internal/gateway/exchange/topology"
@@ -53,7 +54,8 @@ func TestSweeperFinishesAQueueWithItsMarkedTopic(t *testing.T) {
 
 func TestExpiryLeavesATopicThatReplacedTheQueues(t *testing.T) {
 	withStage(t, 1, func(s *stage) {
-		c := s.start().connect()
+		var log testlog.Buffer
+		c := s.startWith(exchange.Config{Logger: log.Logger()}).connect()
 		c.declare("q", "x-expires", 30_000)
 		require.NoError(s, s.kafka.DeleteTopics(s.ctx, "amqp.q"))
 		s.cluster.CreateTopic("amqp.q", 1)
@@ -61,6 +63,7 @@ func TestExpiryLeavesATopicThatReplacedTheQueues(t *testing.T) {
 
 		s.awaitZnodes(0, "queues")
 		require.True(s, s.hasTopic("amqp.q"))
+		require.Regexp(s, "keeps a topic of a deleted queue.*amqp.q", log.String())
 	})
 }
 

@@ -88,7 +88,8 @@ func (w *Watchdog) checkSession(img *metadata.Image, session *zksession.Session,
 	unlisted, _ := w.links.isolation()
 	changed = s.update(unlisted, w.isolatedByStall(img))
 	if changed && s.lapsed {
-		w.logAsync(w.cfg.Broker.Logger.Warn, "the ensemble does not respond: this broker leads only where all in-sync replicas keep fetching")
+		w.logAsync(w.cfg.Broker.Logger.Warn, "the ensemble does not respond: this broker leads only where all in-sync replicas keep fetching",
+			"cure", "check that a majority of the ZooKeeper servers runs, and that this broker reaches them")
 	} else if changed {
 		w.logAsync(w.cfg.Broker.Logger.Info, "the ensemble responds again")
 	}

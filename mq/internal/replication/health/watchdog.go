@@ -238,15 +238,16 @@ func (w *Watchdog) noteSickness(img *metadata.Image) {
 	switch {
 	case why != "" && was == "":
 		w.resignations.Add(1)
-		w.logAsync(w.cfg.Broker.Logger.With("reason", why).Warn, "this broker resigns: healthy in-sync replicas take over, where there are any")
+		w.logAsync(w.cfg.Broker.Logger.Warn, "this broker resigns: healthy in-sync replicas take over, where there are any",
+			"reason", why, "cure", "mend the disk or the network that the reason names; the broker then returns by itself")
 	case why == "" && was != "":
 		w.logAsync(w.cfg.Broker.Logger.With("was", was).Info, "this broker is healthy again, and rejoins the in-sync replicas")
 	}
 }
 
 // logAsync logs on another goroutine, since the log may be on the disk that hangs.
-func (w *Watchdog) logAsync(log func(string, ...any), message string) {
-	w.cfg.Go(func() { log(message) })
+func (w *Watchdog) logAsync(log func(string, ...any), message string, args ...any) {
+	w.cfg.Go(func() { log(message, args...) })
 }
 
 // Sickness returns why the broker leaves leadership to others, or "" if it is healthy.
