@@ -76,11 +76,7 @@ func (e *Ensemble) configure(ctx context.Context, cfg *Config) error {
 	for id, m := range e.members {
 		m.cfg.ID, m.cfg.Servers, m.cfg.Peers, m.cfg.Logger = id, specs, networks[id], e.log
 		m.cfg.Bootstrap = bootstrap
-		if e.hasDataDir && m.cfg.TickTime == 0 {
-			m.cfg.InitLimit = cmp.Or(m.cfg.InitLimit, diskInitLimit)
-		}
-		m.cfg.TickTime = cmp.Or(m.cfg.TickTime, TickTime)
-		m.cfg.SyncLimit = cmp.Or(m.cfg.SyncLimit, SyncLimit)
+		e.setTimeouts(&m.cfg)
 		if cfg.Clients != nil {
 			m.cfg.Clients = cfg.Clients(id)
 			continue
@@ -93,6 +89,15 @@ func (e *Ensemble) configure(ctx context.Context, cfg *Config) error {
 	}
 	e.setPublished(specs, cfg.Clients == nil)
 	return nil
+}
+
+// setTimeouts gives a server the default timeouts of an ensemble in one process.
+func (e *Ensemble) setTimeouts(cfg *servercfg.Config) {
+	if e.hasDataDir && cfg.TickTime == 0 {
+		cfg.InitLimit = cmp.Or(cfg.InitLimit, diskInitLimit)
+	}
+	cfg.TickTime = cmp.Or(cfg.TickTime, TickTime)
+	cfg.SyncLimit = cmp.Or(cfg.SyncLimit, SyncLimit)
 }
 
 // setPublished decides what /zookeeper/config says. If other processes can reach a server, the text names that endpoint
