@@ -31,7 +31,7 @@ type Config[M fsm.Machine] struct {
 	Ticked func()
 	// Clock may be nil.
 	Clock *clock.Clock
-	// Pace stretches the ticks of an idle test, but not beyond a machine's deadline. It may be nil.
+	// Pace makes ticks rarer while a test on virtual time is idle, but never skips a machine's deadline. It may be nil.
 	Pace   *beat.Pace
 	Logger *slog.Logger
 }
@@ -40,12 +40,12 @@ type Config[M fsm.Machine] struct {
 type Coordinator[M fsm.Machine] struct {
 	cfg   Config[M]
 	wg    sync.WaitGroup
-	wake  chan struct{}
+	wake  chan struct{} // tells followRoles that roles has entries
 	ended chan struct{} // closed by Close
 
 	alarm           wake.Alarm    // brings the next tick forward, at most once between two ticks
 	tickRequested   chan struct{} // the alarm signals it
-	tickRequestedAt time.Time     // belongs to tick
+	tickRequestedAt time.Time     // of the last signal; only the goroutine of tick uses it
 
 	mu struct {
 		sync.RWMutex

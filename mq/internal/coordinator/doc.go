@@ -6,10 +6,8 @@
 //	shard.go        one machine: requests and replies; writes queue here
 //	load.go         reads the partition at first
 //	log.go          appends what is queued, many writes as one batch
+//	tick.go         advances the machines' time, more often while a request waits
 //
-// A request reaches its machine through Shard.Do, or Shard.Ask if the reply comes later. Writes are appended only in
+// A request reaches its machine through Shard.Do, or through Ask if the reply comes later. Writes are appended only in
 // the shard's leader epoch, so a deposed leader changes nothing.
-//
-// A coordinator ticks every 20 ms while a request waits, otherwise every 100 ms and at its deadlines, and not at all
-// without shards.
 package coordinator

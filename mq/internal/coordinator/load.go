@@ -31,9 +31,18 @@ func (s *Shard[M]) awaitReplicated() bool {
 	}
 }
 
-// load replays the partition into a new machine, without the mutex since nobody else calls it yet, and opens the shard.
+// load builds a new machine from the partition's log, and opens the shard for requests.
 func (s *Shard[M]) load() error {
 	m := s.cfg.New()
+	if err := s.replay(m); err != nil {
+		return err
+	}
+	s.open(m)
+	return nil
+}
+
+// replay passes the partition's records to a new machine. It needs no mutex, since no other goroutine has the machine.
+func (s *Shard[M]) replay(m M) error {
 	loadBatch := s.batchLoader(m)
 	start, end := s.log.Bounds()
 	var buf []byte
@@ -43,22 +52,23 @@ func (s *Shard[M]) load() error {
 			return err
 		}
 		after, err := codec.EachBatch(buf, next, func(h *batch.Header, b []byte) error { return loadBatch(h, b, next) })
-		if after == next {
-			if err != nil {
-				return err
-			}
-			break // a gap up to the end
+		if after == next { // no progress: the batch is unreadable or, without an error, no batch is left before end
+			return err
 		}
 		if err != nil { // only a batch that no coordinator wrote can be undecodable
 			s.cfg.Logger.Error("a batch of a coordinator's state is passed over", "partition", s.partition, "before", after, "err", err)
 		}
 		next = after
 	}
+	return nil
+}
 
+// open gives a replayed machine its first tick and the reports that came during loading, and lets requests reach it.
+func (s *Shard[M]) open(m M) {
 	s.mu.Lock()
 	if s.mu.closed {
 		s.mu.Unlock()
-		return nil
+		return
 	}
 
 	now := s.readClock(m)
@@ -75,7 +85,6 @@ func (s *Shard[M]) load() error {
 	s.mu.deferredReports = nil
 	close(s.loaded)
 	s.unlockAndDeliver()
-	return nil
 }
 
 // batchLoader returns a function that loads a batch's records from an offset on. Only an fsm.Transactional gets
@@ -104,9 +113,10 @@ func (s *Shard[M]) batchLoader(m M) func(h *batch.Header, b []byte, from int64) 
 			})
 		}
 		marker, err := batch.ParseMarker(*h, b)
-		if err == nil {
-			txns.LoadMarker(h.BaseOffset, h.ProducerID, marker.Type == batch.Commit)
+		if err != nil {
+			return err
 		}
-		return err
+		txns.LoadMarker(h.BaseOffset, h.ProducerID, marker.Type == batch.Commit)
+		return nil
 	}
 }

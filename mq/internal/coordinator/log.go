@@ -62,22 +62,12 @@ func (s *Shard[M]) run() {
 	}
 }
 
-// appendQueued appends the oldest writes as one batch, and leaves the rest to run. A transactional write gets its own
-// batch. The caller has set appending.
+// appendQueued appends the oldest writes as one batch, and wakes run for the rest. The caller has set s.mu.appending.
 func (s *Shard[M]) appendQueued() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if len(s.mu.queuedWrites) > 0 {
-		n := 1
-		bytes := size(s.mu.queuedWrites[0])
-		for n < len(s.mu.queuedWrites) {
-			transactional := s.mu.queuedWrites[0].Txn != nil || s.mu.queuedWrites[n].Txn != nil
-			if transactional || bytes+size(s.mu.queuedWrites[n]) > batchBytes {
-				break
-			}
-			bytes += size(s.mu.queuedWrites[n])
-			n++
-		}
+		n := writesInBatch(s.mu.queuedWrites)
 		writes := s.mu.queuedWrites[:n:n]
 		s.mu.queuedWrites = s.mu.queuedWrites[n:]
 		s.mu.Unlock()
@@ -86,6 +76,20 @@ func (s *Shard[M]) appendQueued() {
 	}
 	s.mu.appending = false
 	s.wakeLocked()
+}
+
+// writesInBatch returns how many of the oldest writes go into one batch: at least one. A transactional write gets its
+// own batch, because the batch's header names the producer.
+func writesInBatch(queued []fsm.Write) int {
+	bytes := size(queued[0])
+	for n := 1; n < len(queued); n++ {
+		bytes += size(queued[n])
+		transactional := queued[0].Txn != nil || queued[n].Txn != nil
+		if transactional || bytes > batchBytes {
+			return n
+		}
+	}
+	return len(queued)
 }
 
 // size returns the bytes of a write's keys and values.
@@ -114,7 +118,7 @@ func (s *Shard[M]) appendBatch(writes []fsm.Write) {
 	}()
 
 	now := s.cfg.Clock.Now()
-	a := &appended{writes, -1}
+	a := &appended{writes: writes, offset: -1}
 	for _, w := range writes {
 		for _, r := range w.Records {
 			if err := b.Append(now, r.Key, r.Value, nil); err != nil {

@@ -17,12 +17,12 @@ import (
 type Shard[M fsm.Machine] struct {
 	role
 	cfg       *Config[M]
-	alarm     *wake.Alarm
+	alarm     *wake.Alarm // brings the coordinator's next tick forward
 	partition int32
-	wake      chan struct{}
+	wake      chan struct{} // tells run to append the queued writes
 	done      chan struct{} // closed by Close
 	loaded    chan struct{} // closed when the machine is loaded
-	paused    int64         // the sum of the pauses at the last readClock, in milliseconds
+	paused    int64         // how long the process had been paused in all at the last readClock, in milliseconds
 	builder   batch.Builder // belongs to the goroutine that is appending
 
 	mu struct {
@@ -30,7 +30,7 @@ type Shard[M fsm.Machine] struct {
 		machine M
 		loaded  bool
 		closed  bool
-		token   fsm.Token
+		token   fsm.Token // of the latest request
 		// waiting holds the callbacks of requests that await their replies.
 		waiting map[fsm.Token]func(any)
 		// queuedWrites holds the writes to append, oldest first.
@@ -99,7 +99,8 @@ func (s *Shard[M]) Do(fn func(m M, now int64)) kerr.Code {
 	return kerr.None
 }
 
-// readClock sets a machine's calendar, tells the machine of a pause, and returns its time. The caller holds mu.
+// readClock returns the machine's time: monotonic milliseconds, less the pauses of the process (see fsm.Pausable). It
+// also tells the machine of a new pause, and how to convert its time to wall-clock dates. The caller holds mu.
 func (s *Shard[M]) readClock(m M) (now int64) {
 	r, paused := s.cfg.Clock.ReadPaused()
 	if pausable, ok := any(m).(fsm.Pausable); ok && paused != s.paused {
@@ -112,8 +113,9 @@ func (s *Shard[M]) readClock(m M) (now int64) {
 	return now
 }
 
-// Report is like Do for news about the partition's records, which must not be lost. During loading fn is deferred, and
-// may repeat what the machine has just read. A closed shard drops fn: the next machine reads the log itself.
+// Report is like Do for an event in the partition's log that the machine must not miss, such as a transaction's marker.
+// During loading fn is deferred, and may repeat what the machine has just read. A closed shard drops fn: the next
+// machine reads the log itself.
 func (s *Shard[M]) Report(fn func(m M, now int64)) {
 	s.mu.Lock()
 	if !s.mu.closed && !s.mu.loaded {
@@ -145,6 +147,7 @@ func AskNow[R any, M fsm.Machine](s *Shard[M], request func(m M, now int64, toke
 	return code
 }
 
+// expectLocked returns the token for a new request, and registers done to receive its reply.
 func expectLocked[R any, M fsm.Machine](s *Shard[M], done func(R)) fsm.Token {
 	s.mu.token++
 	s.mu.waiting[s.mu.token] = func(reply any) { done(reply.(R)) }

@@ -20,34 +20,50 @@ const (
 // TickSoon brings the next tick forward, for a change that the machines notice only at a tick. It does not block.
 func (c *Coordinator[M]) TickSoon() { c.alarm.Ring() }
 
-// tick advances the machines' time.
+// tick is the goroutine that advances the machines' time, until the coordinator ends.
 func (c *Coordinator[M]) tick() {
 	// The timer is never already due when the receive begins. Package timer explains why that matters.
 	t := time.NewTimer(beat.IdlePeriod)
 	defer t.Stop()
-	for more := true; more; more = c.awaitTick(t) {
-		c.alarm.Arm(c.tickRequested) // before visiting the shards: one with a waiting request fires the alarm when ticked
+	for {
+		c.alarm.Arm(c.tickRequested) // first, because ticking a shard with a waiting request rings the alarm
 		shards := c.Shards()
-		due := int64(math.MaxInt64)
-		for _, s := range shards {
-			s.Do(func(m M, now int64) {
-				m.Tick(now)
-				if timed, ok := any(m).(fsm.Timed); ok {
-					due = min(due, timed.Due())
-				}
-			})
-		}
-		if c.cfg.Ticked != nil {
-			c.cfg.Ticked()
-		}
+		due := c.tickShards(shards)
 		if len(shards) > 0 {
-			now := c.cfg.Clock.Steady() - c.cfg.Clock.Running().Paused().Milliseconds()
-			untilDeadline := time.Duration(min(due, now+beat.RoundMax.Milliseconds())-now) * time.Millisecond
-			c.cfg.Pace.ResetWithin(t, c.untilTick(untilDeadline), untilDeadline)
+			c.scheduleTick(t, due)
 		} else {
 			t.Stop()
 		}
+		if !c.awaitTick(t) {
+			return
+		}
 	}
+}
+
+// tickShards ticks each machine once. It returns their earliest deadline, or math.MaxInt64 if they have none.
+func (c *Coordinator[M]) tickShards(shards []*Shard[M]) (due int64) {
+	due = math.MaxInt64
+	for _, s := range shards {
+		s.Do(func(m M, now int64) {
+			m.Tick(now)
+			if timed, ok := any(m).(fsm.Timed); ok {
+				due = min(due, timed.Due())
+			}
+		})
+	}
+	if c.cfg.Ticked != nil {
+		c.cfg.Ticked()
+	}
+	return due
+}
+
+// scheduleTick sets the timer for the next tick. due is the earliest deadline in the machines' time, which counts
+// monotonic milliseconds and leaves out the pauses of the process.
+func (c *Coordinator[M]) scheduleTick(t *time.Timer, due int64) {
+	now := c.cfg.Clock.Steady() - c.cfg.Clock.Running().Paused().Milliseconds()
+	due = min(due, now+beat.RoundMax.Milliseconds()) // math.MaxInt64 would overflow a Duration
+	untilDeadline := time.Duration(due-now) * time.Millisecond
+	c.cfg.Pace.ResetWithin(t, c.untilTick(untilDeadline), untilDeadline)
 }
 
 // awaitTick waits for the timer, which the alarm brings forward. It returns false if the coordinator has ended.
@@ -76,5 +92,7 @@ func (c *Coordinator[M]) untilTick(untilDeadline time.Duration) time.Duration {
 
 	const waitMin = TickPeriod / 8
 	untilDeadline = min(untilDeadline, period) - time.Millisecond // the machines' time is rounded down
-	return min(beat.Next(waitMin, period), beat.Next(max(untilDeadline, waitMin), TickPeriod))
+	untilPeriodicTick := beat.Next(waitMin, period)
+	untilDeadlineTick := beat.Next(max(untilDeadline, waitMin), TickPeriod)
+	return min(untilPeriodicTick, untilDeadlineTick)
 }

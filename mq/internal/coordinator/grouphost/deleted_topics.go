@@ -14,8 +14,9 @@ import (
 // remove the offsets at once. The host also remembers each deletion for a while, for the shards that it loads later.
 // A coordinator may still miss a deletion. The offsets then stay until they expire, but their topic id hides them.
 
-// topicIsGone implements classicgroup.Config.TopicIsGone. A coordinator whose metadata is behind gives a commit by name
-// the id of the deleted topic. Such an offset belongs to the new topic if it was committed after that one's creation.
+// topicIsGone implements classicgroup.Config.TopicIsGone. Usually the topic's id decides. But if a client commits by
+// name, the coordinator looks the id up, and stale metadata may give it the id of a deleted predecessor. Such an offset
+// belongs to the current topic if it was committed after that topic's creation.
 func (g *Host) topicIsGone(topic string, o classicgroup.Offset) bool {
 	current := g.cfg.Image().Topics.Get(topic)
 	if current == nil {
@@ -25,7 +26,8 @@ func (g *Host) topicIsGone(topic string, o classicgroup.Offset) bool {
 		return false
 	}
 
-	// A slow clock may have dated the topic. While that clock runs, older commits lie in the future.
+	// If the clock has been set back, a commit from before that step would seem newer than a topic created since. Such
+	// a commit is recognized by its date, which lies in the future.
 	now := g.cfg.Broker.Clock.Read()
 	precedesSlowClock := now.History.Suspect() && o.CommitTime > now.Now
 	meantForCurrent := o.ByName && !precedesSlowClock && now.Correct(o.CommitTime) > now.Correct(current.Created)
@@ -50,24 +52,27 @@ func (g *Host) ImageChanged(before, after *metadata.Image, changed []string) {
 
 // forgetIfDeleted removes the offsets of a topic, unless the image has it.
 func (g *Host) forgetIfDeleted(img *metadata.Image, name string, id zklayout.ID) {
-	at := g.cfg.Broker.Clock.Now()
-	oldest := at - deletedKept.Milliseconds()
+	deletedAt := g.cfg.Broker.Clock.Now()
+	oldestKept := deletedAt - deletedKept.Milliseconds()
 	if current := img.Topics.Get(name); current != nil {
 		if current.ID == id {
 			return
 		}
-		at = min(at, current.Created-1) // this broker may learn late, and later commits belong to the new topic
+		// This broker may learn of the deletion late. Commits since the new topic's creation belong to the new topic.
+		deletedAt = min(deletedAt, current.Created-1)
 	}
+
 	g.mu.Lock()
 	if len(g.mu.topicDeletedAt) > 2*g.mu.sizeAfterPruning {
-		maps.DeleteFunc(g.mu.topicDeletedAt, func(_ string, t int64) bool { return t < oldest })
+		maps.DeleteFunc(g.mu.topicDeletedAt, func(_ string, t int64) bool { return t < oldestKept })
 		g.mu.sizeAfterPruning = len(g.mu.topicDeletedAt)
 	}
-	g.mu.topicDeletedAt[name] = at
+	g.mu.topicDeletedAt[name] = deletedAt
 	g.mu.Unlock()
+
 	g.offsetRemovers.Go(func() {
 		for _, s := range g.Shards() {
-			s.Do(func(groups *consumergroup.Groups, now int64) { groups.ForgetTopic(now, name, at) })
+			s.Do(func(groups *consumergroup.Groups, now int64) { groups.ForgetTopic(now, name, deletedAt) })
 		}
 	})
 }

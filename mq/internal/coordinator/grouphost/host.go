@@ -9,14 +9,11 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/twmb/franz-go/pkg/kmsg"
-
 	"github.com/vivarium-go/vivarium/internal/base/memnet"
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/metadata"
 	"github.com/vivarium-go/vivarium/mq/internal/config/brokercfg"
 	"github.com/vivarium-go/vivarium/mq/internal/contract/backend"
 	"github.com/vivarium-go/vivarium/mq/internal/contract/queueadmin"
-	"github.com/vivarium-go/vivarium/mq/internal/control/zksession"
 	"github.com/vivarium-go/vivarium/mq/internal/coordinator"
 	"github.com/vivarium-go/vivarium/mq/internal/coordinator/locate"
 	"github.com/vivarium-go/vivarium/mq/internal/core/classicgroup"
@@ -27,7 +24,8 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/topicname"
 )
 
-// offsetsGraceMax is how long after a coordinator's start the groups that were stopped with it have to come back.
+// offsetsGraceMax is how long a new coordinator keeps offsets that are past their retention. Their consumers may have
+// been switched off together with the broker, and need time to come back.
 const offsetsGraceMax = 24 * time.Hour
 
 // Config is what a Host needs from its broker.
@@ -89,12 +87,17 @@ func New(cfg Config) *Host {
 	g := &Host{cfg: cfg, groupLocks: newGroupLocks()}
 	g.mu.topicDeletedAt = map[string]int64{}
 	classic := classicgroup.Config{
-		MembersMax: g.cfg.Broker.GroupMaxSize, SessionTimeoutMin: g.cfg.Broker.GroupMinSessionTimeout.Milliseconds(),
-		SessionTimeoutMax: g.cfg.Broker.GroupMaxSessionTimeout.Milliseconds(), InitialRebalanceDelay: g.cfg.Broker.GroupInitialRebalanceDelay.Milliseconds(),
-		KeptSuffix:       share.RedriveSuffix,
-		OffsetsRetention: g.cfg.Broker.OffsetsRetention.Milliseconds(), ExpiryCheckInterval: g.cfg.Broker.OffsetsRetentionCheckInterval.Milliseconds(),
-		GroupsMax: g.cfg.Broker.GroupsMax, HasEnded: g.hasEnded, TopicIsGone: g.topicIsGone,
-		OffsetsGrace: min(offsetsGraceMax, g.cfg.Broker.OffsetsRetention).Milliseconds(),
+		MembersMax:            cfg.Broker.GroupMaxSize,
+		GroupsMax:             cfg.Broker.GroupsMax,
+		SessionTimeoutMin:     cfg.Broker.GroupMinSessionTimeout.Milliseconds(),
+		SessionTimeoutMax:     cfg.Broker.GroupMaxSessionTimeout.Milliseconds(),
+		InitialRebalanceDelay: cfg.Broker.GroupInitialRebalanceDelay.Milliseconds(),
+		OffsetsRetention:      cfg.Broker.OffsetsRetention.Milliseconds(),
+		OffsetsGrace:          min(offsetsGraceMax, cfg.Broker.OffsetsRetention).Milliseconds(),
+		ExpiryCheckInterval:   cfg.Broker.OffsetsRetentionCheckInterval.Milliseconds(),
+		KeptSuffix:            share.RedriveSuffix,
+		HasEnded:              g.hasEnded,
+		TopicIsGone:           g.topicIsGone,
 	}
 
 	g.shards = coordinator.New(coordinator.Config[*consumergroup.Groups]{
@@ -105,15 +108,16 @@ func New(cfg Config) *Host {
 				groups.ForgetTopic(now, topic, at)
 			}
 		},
-		Ticked: g.countMetadata, Pace: memnet.Pace(g.cfg.Broker.Network),
+		Ticked: g.afterTick,
+		Pace:   memnet.Pace(g.cfg.Broker.Network),
 		Clock:  g.cfg.Broker.Clock,
 		Logger: g.cfg.Broker.Logger.With("topic", topicname.Offsets),
 	})
 	return g
 }
 
-// countMetadata recounts the members' metadata, and gives the groups the newest topics.
-func (g *Host) countMetadata() {
+// afterTick recounts the members' metadata, and gives the groups the newest topics.
+func (g *Host) afterTick() {
 	metadata := int64(0)
 	for _, s := range g.Shards() {
 		s.Do(func(groups *consumergroup.Groups, _ int64) {
@@ -290,32 +294,5 @@ func (g *Host) DescribeShare(name string) (d consumergroup.Description, code ker
 func (g *Host) VacantShare(ctx context.Context, name string, create bool) kerr.Code {
 	return g.await(ctx, name, func(groups *consumergroup.Groups, now int64, token fsm.Token) {
 		groups.VacantShare(now, token, name, create)
-	})
-}
-
-// deleteShare deletes a share group's progress, and then the group. After a failure in between, the group still exists
-// and can be deleted again.
-func (g *Host) deleteShare(ctx context.Context, name string) kerr.Code {
-	ctx, cancel := context.WithTimeout(ctx, zksession.CallTimeout)
-	defer cancel()
-	if code := g.VacantShare(ctx, name, false); code != kerr.None {
-		return code
-	}
-	if g.cfg.Image().GroupConfig(name)[share.KeyReceivers] != "" { // the queue is no longer declared
-		undeclared := map[string]*string{share.KeyReceivers: nil, share.KeyTopics: nil}
-		if out := g.cfg.Configs.AlterConfig(ctx, backend.Resource{Type: kmsg.ConfigResourceTypeGroupConfig, Name: name}, undeclared, false, false); out.Code != kerr.None {
-			return kerr.CoordinatorNotAvailable
-		}
-	}
-	return g.deleteUndeclared(ctx, name)
-}
-
-// deleteUndeclared is the rest of deleteShare. A leader would store new progress for a queue that is still declared.
-func (g *Host) deleteUndeclared(ctx context.Context, name string) kerr.Code {
-	if code := g.cfg.Queues.Call(ctx, &share.Call{Op: share.Delete, Group: name}).Code; code != kerr.None {
-		return code
-	}
-	return g.await(ctx, name, func(groups *consumergroup.Groups, now int64, token fsm.Token) {
-		groups.DeleteShare(now, token, name)
 	})
 }

@@ -2,6 +2,7 @@ package grouphost
 
 import (
 	"cmp"
+	"encoding/binary"
 	"encoding/hex"
 	"fmt"
 	"time"
@@ -20,20 +21,26 @@ import (
 func (g *Host) NewMemberID(name string) string {
 	var b [16]byte
 	g.rngMu.Lock()
-	hi := g.cfg.Rand.Uint64()
-	lo := g.cfg.Rand.Uint64()
+	binary.LittleEndian.PutUint64(b[:8], g.cfg.Rand.Uint64())
+	binary.LittleEndian.PutUint64(b[8:], g.cfg.Rand.Uint64())
 	g.rngMu.Unlock()
-	for i := range 8 {
-		b[i], b[8+i] = byte(hi>>(8*i)), byte(lo>>(8*i))
-	}
 	return name[:min(len(name), 255)] + "-" + hex.EncodeToString(b[:])
+}
+
+// reserveMetadata counts a request's metadata against the budget, and returns false if it does not fit. Nothing
+// releases the bytes: the next tick recounts all members.
+func (g *Host) reserveMetadata(bytes int64) bool {
+	if g.metadataBytes.Add(bytes) > g.cfg.Broker.QueuedRequestBytesMax {
+		g.metadataBytes.Add(-bytes)
+		return false
+	}
+	return true
 }
 
 // Join implements backend.Members.
 func (g *Host) Join(name string, j classicgroup.Join, done func(classicgroup.JoinReply)) {
 	_, code := g.Shard(name)
-	if size := j.MetadataBytes(); code == kerr.None && g.metadataBytes.Add(size) > g.cfg.Broker.QueuedRequestBytesMax {
-		g.metadataBytes.Add(-size)
+	if code == kerr.None && !g.reserveMetadata(j.MetadataBytes()) {
 		code = kerr.CoordinatorNotAvailable
 	}
 	if code == kerr.None {
@@ -79,7 +86,8 @@ func (g *Host) ConsumerHeartbeat(name string, hb consumergroup.Heartbeat, done f
 	g.heartbeat(name, hb, done, (*consumergroup.Groups).ConsumerHeartbeat)
 }
 
-// ShareHeartbeat implements backend.ShareMembers.
+// ShareHeartbeat implements backend.ShareMembers. If a limit refuses the member, it records which one, so that the
+// queue's description can name it.
 func (g *Host) ShareHeartbeat(name string, hb consumergroup.Heartbeat, done func(consumergroup.HeartbeatReply)) {
 	reportLimits := func(reply consumergroup.HeartbeatReply) {
 		switch {
@@ -95,18 +103,20 @@ func (g *Host) ShareHeartbeat(name string, hb consumergroup.Heartbeat, done func
 	g.heartbeat(name, hb, reportLimits, (*consumergroup.Groups).ShareHeartbeat)
 }
 
-// heartbeat passes a heartbeat to take, if the budget for members' metadata allows it.
-func (g *Host) heartbeat(name string, hb consumergroup.Heartbeat, done func(consumergroup.HeartbeatReply), take func(*consumergroup.Groups, int64, string, consumergroup.Heartbeat)) {
+// heartbeatHandler is the method of consumergroup.Groups for one kind of heartbeat.
+type heartbeatHandler func(groups *consumergroup.Groups, now int64, name string, hb consumergroup.Heartbeat)
+
+// heartbeat passes a heartbeat to its handler, if the budget for members' metadata allows it.
+func (g *Host) heartbeat(name string, hb consumergroup.Heartbeat, done func(consumergroup.HeartbeatReply), handle heartbeatHandler) {
 	_, code := g.Shard(name)
-	if size := hb.Bytes(); code == kerr.None && size > 0 && g.metadataBytes.Add(size) > g.cfg.Broker.QueuedRequestBytesMax {
-		g.metadataBytes.Add(-size)
+	if size := hb.Bytes(); code == kerr.None && size > 0 && !g.reserveMetadata(size) {
 		code = kerr.CoordinatorNotAvailable
 	}
 	if code == kerr.None {
 		code = askGroups(g, name, func(groups *consumergroup.Groups, now int64, token fsm.Token) {
 			hb.Token = token
 			groups.SetTopics(g.cfg.Image())
-			take(groups, now, name, hb)
+			handle(groups, now, name, hb)
 		}, done)
 	}
 	if code != kerr.None {
@@ -117,10 +127,10 @@ func (g *Host) heartbeat(name string, hb consumergroup.Heartbeat, done func(cons
 // ValidateFetch implements backend.Consumers.
 func (g *Host) ValidateFetch(name, member string, epoch int32) kerr.Code {
 	var response kerr.Code
-	if code := g.withGroups(name, func(groups *consumergroup.Groups, _ int64) { response = groups.ValidateFetch(name, member, epoch) }); code != kerr.None {
-		return code
-	}
-	return response
+	code := g.withGroups(name, func(groups *consumergroup.Groups, _ int64) {
+		response = groups.ValidateFetch(name, member, epoch)
+	})
+	return cmp.Or(code, response)
 }
 
 // warnOfOverdue logs a member of the consumer protocol that is probably dead.

@@ -15,9 +15,10 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/topicname"
 )
 
-// MetadataBytesMax implements backend.Offsets.
+// MetadataBytesMax implements backend.Offsets. The offsets that track a queue's dead letters (redriven.go) have longer
+// metadata than others, and a client that copies the cluster must be able to commit them.
 func (g *Host) MetadataBytesMax(name string) int {
-	if strings.HasSuffix(name, share.RedriveSuffix) { // a copy of the cluster commits what commitRedriven has stored
+	if strings.HasSuffix(name, share.RedriveSuffix) {
 		return share.RedrivenBytesMax
 	}
 	return g.cfg.Broker.OffsetMetadataBytesMax
@@ -34,31 +35,34 @@ func (g *Host) Commit(c classicgroup.Commit, done func(kerr.Code)) {
 	}
 }
 
-// CommitTxn implements backend.Offsets. It first has the group's partition join the transaction, or verifies that it
-// has.
+// CommitTxn implements backend.Offsets. The group's partition of __consumer_offsets must first join the transaction,
+// so that it gets the transaction's marker.
 func (g *Host) CommitTxn(t backend.Txn, c classicgroup.Commit, done func(kerr.Code)) {
 	s, code := g.Shard(c.Group)
-	var p backend.Partition
-	if code == kerr.None {
-		p, code = g.cfg.FindPartition(topicname.Offsets, s.Partition())
+	if code != kerr.None {
+		done(code)
+		return
 	}
+	p, code := g.cfg.FindPartition(topicname.Offsets, s.Partition())
 	if code != kerr.None {
 		done(joinCode(code))
 		return
 	}
 
 	p.Join(&t, func(j backend.Joined) {
-		code := joinCode(j.Code)
-		if code == kerr.None {
-			code = coordinator.Ask(s, func(groups *consumergroup.Groups, now int64, token fsm.Token) {
-				groups.CommitTxn(now, token, t.Producer, t.ProducerEpoch, j.Guard, c)
-			}, func(code kerr.Code) {
-				if code == kerr.InvalidTxnState && t.Abortable { // the transaction has ended meanwhile
-					code = kerr.TransactionAbortable
-				}
-				done(code)
-			})
+		if j.Code != kerr.None {
+			done(joinCode(j.Code))
+			return
 		}
+		respond := func(code kerr.Code) {
+			if code == kerr.InvalidTxnState && t.Abortable { // the transaction has ended meanwhile
+				code = kerr.TransactionAbortable
+			}
+			done(code)
+		}
+		code := coordinator.Ask(s, func(groups *consumergroup.Groups, now int64, token fsm.Token) {
+			groups.CommitTxn(now, token, t.Producer, t.ProducerEpoch, j.Guard, c)
+		}, respond)
 		if code != kerr.None {
 			done(code)
 		}
@@ -101,9 +105,10 @@ func (g *Host) Delete(ctx context.Context, name string, partitions []classicgrou
 	return codes, code
 }
 
-// Positions calls keep with the offsets from which consumer groups still need some topics, whose partition counts are
-// given. If except names a queue, the offsets that record its redriven dead letters are left out. Positions returns the
-// partitions of __consumer_offsets whose groups it has reported.
+// Positions calls keep with each consumer group's position in the given topics, so that the caller does not delete
+// unread records. topics maps names to partition counts. If except names a queue, that queue's positions in its dead
+// letters (redriven.go) are left out, and the result shows only whether another group has a position, not where.
+// covered lists the partitions of __consumer_offsets whose groups were reported.
 func (g *Host) Positions(topics map[string]int32, except string, keep func(topic string, index int32, offset int64)) (covered []int32) {
 	for _, s := range g.Shards() {
 		code := s.Do(func(groups *consumergroup.Groups, _ int64) {

@@ -10,10 +10,14 @@ import (
 )
 
 // An embedded broker dies together with the consumers in its process. After a restart their groups would stall until
-// the dead members' sessions expired. So a group stores the name of a member's process before the member's host, if
-// that process is also the broker's. The restarted broker has another name, and drops those members at once.
+// the dead members' sessions expired. So the stored host of a member in the broker's own process is "PROCESS/HOST",
+// where PROCESS is a fixed prefix and a random token. The restarted broker has the same prefix and another token, by
+// which it recognizes those members and drops them at once.
+//
+// There are two tokens. Owner.Token is for clients that are closed with the broker's owner, the object that embeds the
+// broker. transport.ProcessToken is for the other clients in the process, which may outlive the owner.
 
-// processPrefix begins the names that this broker, and its predecessors on the same data, give to their processes.
+// processPrefix returns the part of a process name that stays the same when this broker restarts.
 func (g *Host) processPrefix() string {
 	if g.cfg.Broker.Owner.Cluster {
 		return "cluster-"
@@ -21,18 +25,22 @@ func (g *Host) processPrefix() string {
 	return "broker" + strconv.Itoa(int(g.cfg.Broker.BrokerID)) + "-"
 }
 
-// ProcessOf returns the name of this process for a client that runs in it, and "" for any other client.
+// ProcessOf returns the name of this process for a client that runs in it, and "" for any other client. token is the
+// one that the client has sent, if any.
 func (g *Host) ProcessOf(token string, remote net.Addr) string {
-	switch _, inMemory := remote.(memnet.Addr); {
-	case token != "" && token == g.cfg.Broker.Owner.Token, inMemory && g.cfg.Broker.Owner.OwnNetwork:
+	_, inMemory := remote.(memnet.Addr)
+	hasOwnerToken := token != "" && token == g.cfg.Broker.Owner.Token
+	onOwnerNetwork := inMemory && g.cfg.Broker.Owner.OwnNetwork
+	switch {
+	case hasOwnerToken || onOwnerNetwork:
 		return g.processPrefix() + g.cfg.Broker.Owner.Token
-	case token == transport.ProcessToken, inMemory:
+	case token == transport.ProcessToken || inMemory:
 		return g.processPrefix() + transport.ProcessToken
 	}
 	return ""
 }
 
-// hasEnded reports whether a member with this stored host has ended with a predecessor of this broker.
+// hasEnded reports whether a member with this stored host has ended together with an earlier run of this broker.
 func (g *Host) hasEnded(host string) bool {
 	name, _, _ := strings.Cut(host, "/")
 	token, ours := strings.CutPrefix(name, g.processPrefix())

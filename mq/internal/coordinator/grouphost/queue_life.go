@@ -14,7 +14,9 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/contract/queueadmin"
 	"github.com/vivarium-go/vivarium/mq/internal/control/zksession"
 	"github.com/vivarium-go/vivarium/mq/internal/core/classicgroup"
+	"github.com/vivarium-go/vivarium/mq/internal/core/consumergroup"
 	"github.com/vivarium-go/vivarium/mq/internal/core/delay"
+	"github.com/vivarium-go/vivarium/mq/internal/core/fsm"
 	"github.com/vivarium-go/vivarium/mq/internal/core/relay"
 	"github.com/vivarium-go/vivarium/mq/internal/core/share"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
@@ -22,19 +24,19 @@ import (
 
 // This file has the coordinator's part in the creation and the deletion of a queue. In general a client takes a dozen
 // requests for either. createQueue and deleteOrphan do the simplest cases in one, and refuse all others.
+//
+// Of a queue, the coordinator creates and deletes the share group, the group's progress, and the group's configuration.
+// A queue is "declared" while that configuration names its topics and its receivers' settings.
 
-// createQueue serves queueadmin.Create.
+// createQueue serves queueadmin.Create: it declares a new queue whose topics exist already.
 func (g *Host) createQueue(ctx context.Context, q *queueadmin.Queue) *queueadmin.Error {
 	ctx, cancel := context.WithTimeout(ctx, zksession.CallTimeout)
 	defer cancel()
 	name := string(q.Name)
-	lock := g.groupLocks[classicgroup.PartitionFor(name, int32(len(g.groupLocks)))]
-	select {
-	case lock <- struct{}{}:
-		defer func() { <-lock }()
-	case <-ctx.Done():
+	if !g.groupLocks.lock(ctx, name) {
 		return queueadmin.Refusal(kerr.CoordinatorNotAvailable, "the coordinator is busy")
 	}
+	defer g.groupLocks.unlock(name)
 
 	img := g.cfg.Image()
 	_, described := g.DescribeShare(name)
@@ -53,7 +55,7 @@ func (g *Host) createQueue(ctx context.Context, q *queueadmin.Queue) *queueadmin
 	if err := cmp.Or(g.cfg.Broker.CheckGroup(config), g.cfg.Broker.AdmitGroup(img)); err != nil {
 		return queueadmin.Refusal(kerr.InvalidConfig, "%v", err)
 	}
-	if code := g.VacantShare(ctx, name, true); code != kerr.None {
+	if code := g.ensureEmptyShare(ctx, name); code != kerr.None {
 		return queueadmin.Refusal(code, "creating the group")
 	}
 	if err := g.cfg.Configs.CreateGroupConfig(ctx, name, config); err != nil {
@@ -62,20 +64,30 @@ func (g *Host) createQueue(ctx context.Context, q *queueadmin.Queue) *queueadmin
 	return nil
 }
 
-// firstConfig returns the configuration that a new group has after a declaration without filter and guarantees.
+// ensureEmptyShare creates a share group unless it exists, and returns None if the group has no members.
+func (g *Host) ensureEmptyShare(ctx context.Context, name string) kerr.Code {
+	return g.VacantShare(ctx, name, true)
+}
+
+// firstConfig returns the group configuration that declares a new queue. own has only a topic and limits.
 func (g *Host) firstConfig(img *metadata.Image, own *share.ReceiverConfig) map[string]string {
 	registry := &share.Registry{Cluster: img.ClusterID, ReceiverConfigs: []share.Listed{{ReceiverConfig: *own}}, Keys: new(share.ReceiverConfig).ID()}
 	config := map[string]string{
-		share.KeyIsolation: "read_committed", share.KeyReset: "earliest", share.KeyReceivers: share.JSON(registry), share.KeyTopics: own.Topic,
+		share.KeyIsolation: "read_committed",
+		share.KeyReset:     "earliest",
+		share.KeyReceivers: share.JSON(registry),
+		share.KeyTopics:    own.Topic,
 	}
 
-	// A limit has Kafka's key, which other clients and tools know, unless it is beyond that key's bounds.
+	// A limit is stored under Kafka's key, which other tools know. If it is beyond that key's bounds, our own is used.
 	setLimit := func(kafkaKey, wideKey string, limit int64) {
-		switch value := strconv.FormatInt(limit, 10); {
-		case limit == 0:
-		case g.cfg.Broker.CheckGroup(map[string]string{kafkaKey: value}) == nil:
+		if limit == 0 {
+			return
+		}
+		value := strconv.FormatInt(limit, 10)
+		if g.cfg.Broker.CheckGroup(map[string]string{kafkaKey: value}) == nil {
 			config[kafkaKey] = value
-		default:
+		} else {
 			config[wideKey] = value
 		}
 	}
@@ -88,7 +100,30 @@ func (g *Host) firstConfig(img *metadata.Image, own *share.ReceiverConfig) map[s
 	return config
 }
 
-// deleteOrphan serves queueadmin.DeleteOrphan.
+// checkDeletable returns why a queue cannot be deleted, or nil. It checks only if the request prepares a deletion.
+func (g *Host) checkDeletable(q *queueadmin.Queue) *queueadmin.Error {
+	if !q.Deleting {
+		return nil
+	}
+	name := string(q.Name)
+	d, code := g.DescribeShare(name)
+	if len(d.Members) > 0 {
+		return queueadmin.Refusal(kerr.NonEmptyGroup, "the queue has receivers")
+	}
+	if code != kerr.GroupIDNotFound {
+		return queueadmin.Refusal(code, "looking for receivers") // nil for kerr.None
+	}
+
+	// There is no such share group, but a consumer group may have the name.
+	other, code := g.DescribeAsClassic(name)
+	if code == kerr.None && other.State != classicgroup.Dead {
+		code = kerr.GroupIDNotFound
+	}
+	return queueadmin.Refusal(code, "the name is not that of a queue")
+}
+
+// deleteOrphan serves queueadmin.DeleteOrphan. An orphan is a queue whose topics are gone, and that can have neither
+// dead letters nor delayed messages.
 func (g *Host) deleteOrphan(ctx context.Context, q *queueadmin.Queue) *queueadmin.Error {
 	name := string(q.Name)
 	img := g.cfg.Image()
@@ -107,7 +142,7 @@ func (g *Host) deleteOrphan(ctx context.Context, q *queueadmin.Queue) *queueadmi
 
 	ctx, cancel := context.WithTimeout(ctx, zksession.CallTimeout)
 	defer cancel()
-	if code := g.VacantShare(ctx, name, true); code != kerr.None {
+	if code := g.ensureEmptyShare(ctx, name); code != kerr.None {
 		return queueadmin.Refusal(code, "deleting the group")
 	}
 	// Deleting the configuration first saves a write. Without topics there is no message that it could still apply to.
@@ -120,19 +155,56 @@ func (g *Host) deleteOrphan(ctx context.Context, q *queueadmin.Queue) *queueadmi
 // deleteQueue deletes a share group with its progress and its configuration. It first creates a missing group, since a
 // queue can have the rest without it. The configuration goes last, so a queue that survives a failure still has it.
 func (g *Host) deleteQueue(ctx context.Context, name string) *queueadmin.Error {
-	code := g.VacantShare(ctx, name, true)
-	if code == kerr.None {
-		code = g.deleteShare(ctx, name)
+	if code := g.ensureEmptyShare(ctx, name); code != kerr.None {
+		return queueadmin.Refusal(code, "deleting the group")
 	}
-	if code != kerr.None {
+	if code := g.deleteShare(ctx, name); code != kerr.None {
 		return queueadmin.Refusal(code, "deleting the group")
 	}
 	return g.deleteQueueConfig(ctx, name)
 }
 
+// deleteShare deletes a share group's declaration, its progress, and then the group. After a failure in between, the
+// group still exists and can be deleted again.
+func (g *Host) deleteShare(ctx context.Context, name string) kerr.Code {
+	ctx, cancel := context.WithTimeout(ctx, zksession.CallTimeout)
+	defer cancel()
+	if code := g.VacantShare(ctx, name, false); code != kerr.None {
+		return code
+	}
+	if declared := g.cfg.Image().GroupConfig(name)[share.KeyReceivers] != ""; declared {
+		out := g.changeConfig(ctx, name, map[string]*string{share.KeyReceivers: nil, share.KeyTopics: nil})
+		if out.Code != kerr.None {
+			return kerr.CoordinatorNotAvailable
+		}
+	}
+	return g.deleteUndeclared(ctx, name)
+}
+
+// deleteUndeclared deletes a share group's progress and then the group. The declaration must be gone by now, or a
+// partition's leader would store new progress for the queue.
+func (g *Host) deleteUndeclared(ctx context.Context, name string) kerr.Code {
+	if code := g.cfg.Queues.Call(ctx, &share.Call{Op: share.Delete, Group: name}).Code; code != kerr.None {
+		return code
+	}
+	return g.await(ctx, name, func(groups *consumergroup.Groups, now int64, token fsm.Token) {
+		groups.DeleteShare(now, token, name)
+	})
+}
+
+// changeConfig sets keys of a group's configuration, and deletes the keys whose value is nil.
+func (g *Host) changeConfig(ctx context.Context, name string, changes map[string]*string) backend.Outcome {
+	const replace, validateOnly = false, false
+	group := backend.Resource{Type: kmsg.ConfigResourceTypeGroupConfig, Name: name}
+	return g.cfg.Configs.AlterConfig(ctx, group, changes, replace, validateOnly)
+}
+
+// deleteQueueConfig deletes a group's whole configuration.
 func (g *Host) deleteQueueConfig(ctx context.Context, name string) *queueadmin.Error {
-	out := g.cfg.Configs.AlterConfig(ctx, backend.Resource{Type: kmsg.ConfigResourceTypeGroupConfig, Name: name}, nil, true, false)
-	if out.Code == kerr.NotController { // the broker has no session
+	const replace, validateOnly = true, false
+	group := backend.Resource{Type: kmsg.ConfigResourceTypeGroupConfig, Name: name}
+	out := g.cfg.Configs.AlterConfig(ctx, group, nil, replace, validateOnly)
+	if out.Code == kerr.NotController { // the broker has no ZooKeeper session
 		out.Code = kerr.CoordinatorNotAvailable
 	}
 	return queueadmin.Refusal(out.Code, "%s", strings.TrimSpace("deleting the group's configuration "+out.Text))

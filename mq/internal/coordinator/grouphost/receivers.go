@@ -5,12 +5,9 @@ import (
 	"hash/maphash"
 	"time"
 
-	"github.com/twmb/franz-go/pkg/kmsg"
-
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/metadata"
 	"github.com/vivarium-go/vivarium/mq/internal/contract/backend"
 	"github.com/vivarium-go/vivarium/mq/internal/coordinator/locate"
-	"github.com/vivarium-go/vivarium/mq/internal/core/classicgroup"
 	"github.com/vivarium-go/vivarium/mq/internal/core/consumergroup"
 	"github.com/vivarium-go/vivarium/mq/internal/core/share"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
@@ -23,70 +20,66 @@ import (
 //  2. If the registry has changed, Agree waits for the newest configuration, computes it again, and writes it.
 //  3. Agree returns the combined settings. If the group is stable it adds a stamp, a hash of what they depend on.
 //  4. While the stamp stays valid, the receiver needs only Renew, which is cheaper than a heartbeat.
-
-// groupLocks lets one update of a group's registry, or of its redriven offsets, run at a time. Groups share the locks
-// by the hash of their names. A lock is a channel, so that a request can give up waiting.
-type groupLocks [64]chan struct{}
-
-func newGroupLocks() (t groupLocks) {
-	for i := range t {
-		t[i] = make(chan struct{}, 1)
-	}
-	return t
-}
+//
+// A "plain" member, such as a Kafka share consumer, sends no configuration. The ordinary keys of the group's
+// configuration hold its settings.
 
 // ShareSettings implements backend.ShareMembers.
 func (g *Host) ShareSettings(name string) *share.Settings {
 	return g.cfg.Broker.ShareSettings(g.cfg.Image(), name)
 }
 
-// Agree implements backend.ShareMembers.
-func (g *Host) Agree(ctx context.Context, name, member string, own *share.ReceiverConfig) (a share.Agreement, out backend.Outcome) {
+// Agree implements backend.ShareMembers. own is the member's configuration, or nil if the member is plain or leaves.
+func (g *Host) Agree(ctx context.Context, name, member string, own *share.ReceiverConfig) (share.Agreement, backend.Outcome) {
 	ctx, cancel := context.WithTimeout(ctx, locate.WaitMax)
 	defer cancel()
-	lock := g.groupLocks[classicgroup.PartitionFor(name, int32(len(g.groupLocks)))]
-	select {
-	case lock <- struct{}{}:
-		out = g.updateRegistry(ctx, name, member, own)
-		<-lock
-	case <-ctx.Done():
-		out.Code = kerr.CoordinatorNotAvailable
+	out := g.updateRegistry(ctx, name, member, own)
+	if own == nil { // this member does not depend on the update, and the next heartbeat repeats a failed one
+		return share.Agreement{}, backend.Outcome{}
 	}
 
 	img := g.cfg.Image()
-	set := g.cfg.Broker.ShareSettings(img, name)
-	if own == nil || (!own.Declares && set.Honors(own)) { // the rest of the update can wait for the next heartbeat
+	settings := g.cfg.Broker.ShareSettings(img, name)
+	if !own.Declares && settings.Honors(own) { // nor does a receiver whose configuration is in the registry already
 		out = backend.Outcome{}
 	}
-	if own == nil {
-		return a, out
-	}
 
-	a.Limits = own.Limits
-	if set.Registry != nil {
-		a = set.Registry.Agreement(own.Topic, set.PlainConfig(), set.DeadLetters)
-	}
-	a.Levels, a.KeepsFinished = levelsOf(img, own.Topic)
-	a.Now, a.Unset = g.cfg.Broker.Clock.Now(), img.GroupConfig(name)[share.KeyReset] == "" || (a.Plain && set.BelowLimits(a.Limits))
+	agreement := g.combinedSettings(img, name, settings, own)
 	g.withGroups(name, func(groups *consumergroup.Groups, now int64) {
 		epoch, steady := groups.SteadyShare(name, member, img)
-		if steady && set.RegistrySettled(share.Membership(groups.ShareMembership(now, name, member))) {
-			a.Stamp = stampOf(img, name, own.Topic, epoch)
+		if steady && settings.RegistrySettled(share.Membership(groups.ShareMembership(now, name, member))) {
+			agreement.Stamp = stampOf(img, name, own.Topic, epoch)
 		}
 	})
-	return a, out
+	return agreement, out
+}
+
+// combinedSettings returns the response to a receiver, without the stamp.
+func (g *Host) combinedSettings(img *metadata.Image, name string, settings *share.Settings, own *share.ReceiverConfig) share.Agreement {
+	a := share.Agreement{Limits: own.Limits}
+	if settings.Registry != nil {
+		a = settings.Registry.Agreement(own.Topic, settings.PlainConfig(), settings.DeadLetters)
+	}
+	a.Levels, a.KeepsFinished = levelsOf(img, own.Topic)
+	a.Now = g.cfg.Broker.Clock.Now()
+
+	settingsDeleted := img.GroupConfig(name)[share.KeyReset] == "" // every receiver sets this key at its start
+	loweredByPlainMember := a.Plain && settings.BelowLimits(a.Limits)
+	a.Unset = settingsDeleted || loweredByPlainMember
+	return a
 }
 
 // levelsOf returns how many priorities of a queue have a topic, and whether any of those topics keeps finished
 // messages.
 func levelsOf(img *metadata.Image, topic string) (levels int, keepsFinished bool) {
-	name := append(make([]byte, 0, 300), topic...)
+	name := append(make([]byte, 0, 300), topic...) // fits any topic's name, and so stays on the stack
 	for level := range share.PrioritiesMax {
 		if level > 0 {
 			name = share.AppendLevel(name[:len(topic)], level)
 		}
 		if t := img.Topics.Get(string(name)); t != nil {
-			levels, keepsFinished = level+1, keepsFinished || !share.DeletesFinished(t.Config)
+			levels = level + 1
+			keepsFinished = keepsFinished || !share.DeletesFinished(t.Config)
 		}
 	}
 	return levels, keepsFinished
@@ -103,7 +96,7 @@ func stampOf(img *metadata.Image, group, topic string, epoch int32) uint64 {
 		keepsFinished, receiverConfigs bool
 	}{config: img.GroupVersion(group), epoch: epoch, receiverConfigs: img.ReceiverConfigs()}
 	stamp.levels, stamp.keepsFinished = levelsOf(img, topic)
-	return maphash.Comparable(stampSeed, stamp) | 1
+	return maphash.Comparable(stampSeed, stamp) | 1 // 0 would mean no stamp
 }
 
 // Renew implements backend.ShareMembers.
@@ -119,7 +112,7 @@ func (g *Host) Renew(n share.Renewal) (granted bool) {
 type registryChange struct {
 	before   *share.Settings
 	registry *share.Registry
-	keys     share.ReceiverConfig   // the filter and guarantees for members that send no configuration
+	plain    share.ReceiverConfig   // the new filter and guarantees for plain members
 	lapsed   []share.ReceiverConfig // the configurations whose messages no longer wait for a receiver
 	changes  map[string]*string     // empty if there is nothing to write
 }
@@ -128,20 +121,28 @@ type registryChange struct {
 // the member's receiver configuration, or nil if the member sends none or leaves.
 func (g *Host) planRegistry(name, member string, own *share.ReceiverConfig) (c registryChange, code kerr.Code) {
 	img := g.cfg.Image()
-	if c.before = g.cfg.Broker.ShareSettings(img, name); !img.ReceiverConfigs() || (own == nil && c.before.Registry == nil) {
+	c.before = g.cfg.Broker.ShareSettings(img, name)
+	needsRegistry := own != nil || c.before.Registry != nil
+	if !needsRegistry || !img.ReceiverConfigs() { // all brokers must support registries
 		return c, kerr.None
 	}
 	code = g.withGroups(name, func(groups *consumergroup.Groups, now int64) {
-		a := groups.ShareMembership(now, name, member)
-		a.Since = groups.Date(a.Since) // other coordinators read the registry, so its times are dates
-		c.registry, c.keys, c.lapsed = c.before.UpdateRegistry(groups.Date(now), own, share.Membership(a))
+		members := groups.ShareMembership(now, name, member)
+		members.Since = groups.Date(members.Since) // other coordinators read the registry, so it has wall-clock times
+		c.registry, c.plain, c.lapsed = c.before.UpdateRegistry(groups.Date(now), own, share.Membership(members))
 	})
 	if code != kerr.None {
 		return c, code
 	}
-
 	c.registry.Cluster = img.ClusterID
-	want := c.keys.GroupSettings()
+	c.collectChanges(img, name, own)
+	return c, kerr.None
+}
+
+// collectChanges fills c.changes with the keys that differ from the group's configuration in img: the settings of plain
+// members, the registry, and the list of the queue's topics.
+func (c *registryChange) collectChanges(img *metadata.Image, name string, own *share.ReceiverConfig) {
+	want := c.plain.GroupSettings()
 	has := c.before.PlainConfig()
 	c.changes = map[string]*string{}
 	for key, value := range has.GroupSettings() {
@@ -151,7 +152,7 @@ func (g *Host) planRegistry(name, member string, own *share.ReceiverConfig) (c r
 	}
 
 	declared := share.DeclaredTopics(img.GroupConfig(name), img.ClusterID)
-	if own != nil { // a full registry does not list it
+	if own != nil { // a full registry does not list this receiver's topic
 		declared += "," + own.Topic
 	}
 	topics := c.registry.TopicsWith(declared, func(topic string) bool { return img.Topics.Get(topic) != nil })
@@ -160,11 +161,15 @@ func (g *Host) planRegistry(name, member string, own *share.ReceiverConfig) (c r
 			c.changes[key] = &value
 		}
 	}
-	return c, kerr.None
 }
 
-// updateRegistry brings a group's registry up to date with its members. The caller holds the group's lock.
+// updateRegistry brings a group's registry up to date with its members.
 func (g *Host) updateRegistry(ctx context.Context, name, member string, own *share.ReceiverConfig) backend.Outcome {
+	if !g.groupLocks.lock(ctx, name) {
+		return backend.Outcome{Code: kerr.CoordinatorNotAvailable}
+	}
+	defer g.groupLocks.unlock(name)
+
 	c, code := g.planRegistry(name, member, own)
 	if len(c.changes) > 0 { // the image may lack what another broker has written
 		g.cfg.Configs.AwaitGroupConfig(ctx, name)
@@ -173,17 +178,19 @@ func (g *Host) updateRegistry(ctx context.Context, name, member string, own *sha
 	if len(c.changes) == 0 {
 		return backend.Outcome{Code: code}
 	}
-	out := g.cfg.Configs.AlterConfig(ctx, backend.Resource{Type: kmsg.ConfigResourceTypeGroupConfig, Name: name}, c.changes, false, false)
-	switch out.Code {
-	case kerr.None:
+
+	out := g.changeConfig(ctx, name, c.changes)
+	if out.Code == kerr.None {
 		g.logRegistry(name, &c)
-	case kerr.PolicyViolation, kerr.InvalidConfig:
-	default:
+		return out
+	}
+	if retriable := out.Code != kerr.PolicyViolation && out.Code != kerr.InvalidConfig; retriable {
 		out.Code = kerr.CoordinatorNotAvailable
 	}
 	return out
 }
 
+// logRegistry logs the consequences of a stored change that an operator should know of.
 func (g *Host) logRegistry(name string, c *registryChange) {
 	log := g.cfg.Broker.Logger.With("queue", name)
 	before := c.before.Registry
@@ -191,11 +198,14 @@ func (g *Host) logRegistry(name string, c *registryChange) {
 		before = &share.Registry{}
 	}
 	for _, topic := range c.registry.Topics() {
-		switch was, is := before.Agreement(topic, c.before.PlainConfig(), "").Differences, c.registry.Agreement(topic, c.keys, "").Differences; {
-		case is == was:
-		case is == "":
+		was := before.Agreement(topic, c.before.PlainConfig(), "").Differences
+		is := c.registry.Agreement(topic, c.plain, "").Differences
+		if is == was {
+			continue
+		}
+		if is == "" {
 			log.Info("the receivers of a queue agree again", "topic", topic)
-		default:
+		} else {
 			log.Warn("the receivers of a queue disagree, and the queue satisfies all of them", "topic", topic, "about", is)
 		}
 	}
@@ -211,7 +221,7 @@ func (g *Host) logRegistry(name string, c *registryChange) {
 		filter, _ := w.Filter.Text()
 		log.Warn("the filter of a queue narrows: messages that only this filter matches are passed over from now on", "topic", w.Topic, "filter", filter)
 	}
-	if keys := c.before.PlainConfig(); before.Plain && !c.keys.SameSelection(&keys) {
+	if keys := c.before.PlainConfig(); before.Plain && !c.plain.SameSelection(&keys) {
 		log.Warn("settings of a queue that no running member has asked for are replaced by those of its receivers", "were", keys.GroupSettings())
 	}
 }

@@ -27,13 +27,17 @@ type Finder struct {
 	View View
 	// EnsureTopic creates an internal topic unless it exists.
 	EnsureTopic func(ctx context.Context, topic string, partitions int32, replicas int16) kerr.Code
-	// ClientImage returns the metadata that clients are told. It is not the newest while the broker has no session.
+	// ClientImage returns the metadata that clients are told. It differs from the View's newest image while the broker
+	// has no ZooKeeper session. A Finder ignores dismiss.
 	ClientImage func() (img *metadata.Image, dismiss bool)
 }
 
 // View is the part of zksession.View that a Finder waits on.
 type View interface {
+	// AwaitFailover waits briefly if a broker has just died, so that clients are not sent to it. working says that the
+	// client has produced or fetched on its connection.
 	AwaitFailover(working bool)
+	// Await waits until fits returns true for the newest image.
 	Await(ctx context.Context, fits func(*metadata.Image) bool) error
 }
 
@@ -52,7 +56,8 @@ func (f Finder) Coordinator(ctx context.Context, name, topic string, partitions 
 		if ok {
 			leader = img.Leader(&img.Topics.Get(topic).Partitions[index])
 		}
-		return leader >= 0 || img != newest // without a session no election will show
+		sessionLost := img != newest // this broker would not hear of an election, so waiting is useless
+		return leader >= 0 || sessionLost
 	})
 	if err != nil || leader < 0 {
 		return -1, kerr.CoordinatorNotAvailable

@@ -24,16 +24,18 @@ type confirmRequest struct {
 	done func(kerr.Code)
 }
 
+// Fail is called if the coordinator cannot be reached. The code makes the producer retry.
 func (p *confirmRequest) Fail(error) { p.done(kerr.NotEnoughReplicas) }
 
 // Confirm implements replicahost.Hooks.ConfirmTxn. The code is None, INVALID_TXN_STATE, INVALID_PRODUCER_EPOCH,
 // INVALID_PRODUCER_ID_MAPPING, CONCURRENT_TRANSACTIONS (only with add), or NOT_ENOUGH_REPLICAS, which makes producers
 // retry. The coordinator's epoch is the one in this broker's image.
-func (t *Host) Confirm(txnID string, producer int64, epoch int16, topic string, partition int32, add bool, done func(code kerr.Code, coordinator int32)) {
-	coordinator := int32(-1)
+func (t *Host) Confirm(txnID string, producer int64, epoch int16, topic string, partition int32, add bool, done func(code kerr.Code, coordinatorEpoch int32)) {
+	coordinatorEpoch := int32(-1) // until the coordinator's partition is found
 	p := &confirmRequest{
 		join: txn.Join{ID: txnID, Producer: producer, Epoch: epoch, Partitions: []txn.Partition{{Topic: topic, Index: partition}}, Bumps: add},
-		add:  add, done: func(code kerr.Code) { done(partitionCode(code, add), coordinator) },
+		add:  add,
+		done: func(code kerr.Code) { done(partitionCode(code, add), coordinatorEpoch) },
 	}
 	img := t.cfg.View.Image()
 	index, ok := locate.Partition(img, topicname.Transactions, txnID)
@@ -43,7 +45,7 @@ func (t *Host) Confirm(txnID string, producer int64, epoch int16, topic string, 
 	}
 
 	state := &img.Topics.Get(topicname.Transactions).Partitions[index]
-	coordinator = state.State.LeaderEpoch
+	coordinatorEpoch = state.State.LeaderEpoch
 	switch leader := img.Leader(state); {
 	case leader < 0:
 		p.done(kerr.CoordinatorNotAvailable)

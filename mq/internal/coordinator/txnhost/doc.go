@@ -19,7 +19,7 @@
 //     not been replaced.
 //   - A new coordinator serves nothing until its whole log is replicated. The log may hold a decision that the next
 //     leader lacks, and markers cannot be taken back.
-//   - Records are Kafka's, plus the tagged field 10000: the producer's last epoch, by which the next coordinator
+//   - Records are Kafka's, plus the tagged field 10000: the producer's previous epoch, by which the next coordinator
 //     recognizes a repeated InitProducerId.
 //   - There is no coordinator until every live broker has registered the feature "transactions", since an earlier
 //     release would show uncommitted records to read_committed consumers. If such a broker returns later, leaders

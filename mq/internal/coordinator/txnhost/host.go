@@ -116,15 +116,17 @@ func (t *Host) shard(id string) (*txnShard, kerr.Code) {
 // askTxns passes a request to the shard of a transactional id. failed turns an error code into a reply.
 func askTxns[R kerr.Code | txn.Granted](t *Host, id string, request func(m *txn.Transactions, now int64, token fsm.Token), done func(R), failed func(kerr.Code) R) {
 	s, code := t.shard(id)
-	if code == kerr.None {
-		code = coordinator.Ask(s, request, func(reply R) {
-			if fatalRefusal(reply) {
-				t.ifCurrent(s, func() { done(reply) }, func(code kerr.Code) { done(failed(code)) })
-			} else {
-				done(reply)
-			}
-		})
+	if code != kerr.None {
+		done(failed(code))
+		return
 	}
+	code = coordinator.Ask(s, request, func(reply R) {
+		if fatalRefusal(reply) {
+			t.refuseIfStillLeader(s, func() { done(reply) }, func(code kerr.Code) { done(failed(code)) })
+			return
+		}
+		done(reply)
+	})
 	if code != kerr.None {
 		done(failed(code))
 	}
@@ -143,10 +145,10 @@ func fatalRefusal[R kerr.Code | txn.Granted](reply R) bool {
 	return false
 }
 
-// ifCurrent calls refuse once the ensemble has confirmed that this broker still leads the shard, and otherwise calls
-// failed. A replaced coordinator usually finds out when a write fails. A refusal writes nothing, and could fence a
-// producer whose transaction has gone on at the new coordinator.
-func (t *Host) ifCurrent(s *txnShard, refuse func(), failed func(kerr.Code)) {
+// refuseIfStillLeader calls refuse once ZooKeeper has confirmed that this broker still leads the shard, and otherwise
+// calls failed. A replaced coordinator usually finds out when a write fails. But a refusal writes nothing, and could
+// fence a producer whose transaction has gone on at the new coordinator.
+func (t *Host) refuseIfStillLeader(s *txnShard, refuse func(), failed func(kerr.Code)) {
 	session := t.cfg.View.Session()
 	p := t.cfg.View.Image().Partition(topicname.Transactions, s.Partition())
 	if session == nil || p == nil || p.State.LeaderEpoch != s.Epoch() {
@@ -195,7 +197,7 @@ func (t *Host) VerifyTxn(r txn.Join, done func([]kerr.Code)) {
 	case code != kerr.None:
 		failed(code)
 	case slices.ContainsFunc(codes, fatalRefusal):
-		t.ifCurrent(s, func() { done(codes) }, failed)
+		t.refuseIfStillLeader(s, func() { done(codes) }, failed)
 	default:
 		done(codes)
 	}

@@ -53,7 +53,8 @@ func (t *Host) complete(s *txnShard, m txn.Markers) {
 		left := m.Partitions
 		for failures := 1; ; failures++ {
 			var fenced bool
-			if left, fenced = t.writeMarkers(s.Epoch(), &m, left); fenced || s.Available() != kerr.None {
+			left, fenced = t.writeMarkers(s.Epoch(), &m, left)
+			if fenced || s.Available() != kerr.None {
 				return // the next coordinator writes them
 			}
 			if len(left) == 0 {
@@ -105,16 +106,14 @@ func (t *Host) writeMarkers(epoch int32, m *txn.Markers, to []txn.Partition) (le
 	}
 
 	for range to {
-		switch a := <-results; a.code {
-		case kerr.None, kerr.InvalidProducerEpoch: // a newer producer epoch means that the marker was written long ago
-		case kerr.TransactionCoordinatorFenced:
+		r := <-results
+		// A partition that knows a newer producer epoch has got this marker long ago.
+		written := r.code == kerr.None || r.code == kerr.InvalidProducerEpoch
+		deleted := r.code == kerr.UnknownTopicOrPartition && t.isDeleted(r.part)
+		if r.code == kerr.TransactionCoordinatorFenced {
 			fenced = true
-		case kerr.UnknownTopicOrPartition:
-			if !t.isDeleted(a.part) {
-				left = append(left, a.part)
-			}
-		default:
-			left = append(left, a.part)
+		} else if !written && !deleted {
+			left = append(left, r.part)
 		}
 	}
 	return left, fenced

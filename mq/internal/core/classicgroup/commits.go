@@ -91,7 +91,7 @@ func (g *Groups) writeOffsets(token fsm.Token, c Commit, txn *fsm.Txn) {
 	g.write(w, records...)
 }
 
-// renewable returns those of some offsets that a group has, and that no write in flight changes.
+// renewable filters a renewal's offsets. It keeps those that equal the stored ones and that no write in flight changes.
 func (g *Groups) renewable(name string, offsets []OffsetCommit) []OffsetCommit {
 	e := g.byName[name]
 	if e == nil {
@@ -111,10 +111,14 @@ func (g *Groups) validateCommit(now int64, c *Commit, inTxn bool) kerr.Code {
 		g.now = now
 		return k.ValidateCommit(c, inTxn)
 	}
-	if c.Generation < 0 && g.exceedsGroupLimit(c.Group) {
+	standalone := c.Generation < 0 // the consumer is no member, and may create the group
+	if standalone && g.exceedsGroupLimit(c.Group) {
 		return kerr.PolicyViolation
 	}
-	e := g.find(now, c.Group, c.Generation < 0)
+	e := g.find(now, c.Group)
+	if e == nil && standalone {
+		e = g.findOrAdd(c.Group)
+	}
 	switch {
 	case e == nil && c.KnowsMemberEpochs:
 		return kerr.GroupIDNotFound
@@ -127,7 +131,8 @@ func (g *Groups) validateCommit(now int64, c *Commit, inTxn bool) kerr.Code {
 	return e.group.ValidateCommit(c.Member, c.Instance, c.Generation)
 }
 
-// applyCommit applies the outcome of a commit's write at offset.
+// applyCommit applies the outcome of a commit's write, whose first record is at offset. in is the commit's transaction,
+// or nil.
 func (g *Groups) applyCommit(c Commit, in *fsm.Txn, offset int64, code kerr.Code) {
 	if code == kerr.None {
 		e := g.findOrAdd(c.Group) // an earlier record may have deleted the group
@@ -225,7 +230,7 @@ func (g *Groups) commitsInFlight() map[groupPartition]bool {
 
 // Delete deletes an empty group and its offsets.
 func (g *Groups) Delete(now int64, token fsm.Token, name string) {
-	e := g.find(now, name, false)
+	e := g.find(now, name)
 	if code := g.deletable(e); code != kerr.None {
 		g.reply(token, code)
 		return
@@ -239,35 +244,39 @@ func (g *Groups) Delete(now int64, token fsm.Token, name string) {
 		}
 	}
 	slices.SortFunc(old, TopicPartition.compare)
-	g.writeTombstones(token, name, slices.Compact(old), true)
+	g.writeTombstones(token, name, slices.Compact(old), offsetsAndGroup)
 }
 
 // DeleteOffsets deletes offsets, except in subscribed topics. It returns a code for each; the reply is the group's
 // code.
 func (g *Groups) DeleteOffsets(now int64, token fsm.Token, name string, partitions []TopicPartition) []kerr.Code {
 	codes := make([]kerr.Code, len(partitions))
-	e := g.find(now, name, false)
+	e := g.find(now, name)
 	code := g.deletable(e)
-	var old []TopicPartition
-	if code == kerr.None {
-		old = partitions
-	} else if code == kerr.NonEmptyGroup {
-		if topics, ok := g.subscribed(e); ok {
+	var subscribed map[string]bool
+	if code == kerr.NonEmptyGroup {
+		if topics, known := g.subscribed(e); known {
+			subscribed = topics
 			code = kerr.None
-			for i, tp := range partitions {
-				if topics[tp.Topic] {
-					codes[i] = kerr.GroupSubscribedToTopic
-				} else {
-					old = append(old, tp)
-				}
-			}
 		}
 	}
-
-	if len(old) == 0 {
+	if code != kerr.None {
 		g.reply(token, code)
+		return codes
+	}
+
+	var unused []TopicPartition
+	for i, tp := range partitions {
+		if subscribed[tp.Topic] {
+			codes[i] = kerr.GroupSubscribedToTopic
+		} else {
+			unused = append(unused, tp)
+		}
+	}
+	if len(unused) == 0 {
+		g.reply(token, kerr.None)
 	} else {
-		g.writeTombstones(token, name, old, false)
+		g.writeTombstones(token, name, unused, offsetsOnly)
 	}
 	return codes
 }
@@ -288,16 +297,24 @@ func (g *Groups) deletable(e *entry) kerr.Code {
 	return kerr.None
 }
 
-// writeTombstones writes tombstones for a group's offsets and, if whole is set, for the group. Later commits and joins
-// survive.
-func (g *Groups) writeTombstones(token fsm.Token, name string, partitions []TopicPartition, whole bool) {
+// deletionScope says whether writeTombstones deletes the group's own record too.
+type deletionScope uint8
+
+const (
+	offsetsOnly deletionScope = iota
+	offsetsAndGroup
+)
+
+// writeTombstones deletes a group's offsets in the given partitions. Commits and joins that arrive while the tombstones
+// are being replicated survive.
+func (g *Groups) writeTombstones(token fsm.Token, name string, partitions []TopicPartition, scope deletionScope) {
 	records := make([]fsm.Record, len(partitions))
 	erases := make([]groupPartition, len(partitions))
 	for i, tp := range partitions {
 		records[i].Key = AppendOffsetKey(nil, name, tp)
 		erases[i] = groupPartition{name, tp}
 	}
-	if whole {
+	if scope == offsetsAndGroup {
 		records = append(records, fsm.Record{Key: AppendGroupKey(nil, name)})
 	}
 	g.write(&write{token: token, erases: erases, onDone: func(offset int64, code kerr.Code) {
@@ -308,7 +325,7 @@ func (g *Groups) writeTombstones(token fsm.Token, name string, partitions []Topi
 		for i, tp := range partitions {
 			e.erase(tp, offset+int64(i))
 		}
-		if whole && e.hasNoOffsets() && e.hasNoMembers() {
+		if scope == offsetsAndGroup && e.hasNoOffsets() && e.hasNoMembers() {
 			g.forget(e)
 		}
 	}}, records...)

@@ -6,6 +6,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/vivarium-go/vivarium/mq/internal/core/fsm"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/wire"
 )
 
@@ -27,17 +28,16 @@ const consumerProtocol = "consumer"
 // An offset's ExpireTime, if set, replaces the retention. Nothing expires during a rebalance, or if the members'
 // subscriptions cannot be decoded.
 func (g *Group) ExpiredOffsets(o *Offsets, now, retention int64) []TopicPartition {
-	since := int64(0)
-	switch {
-	case g.state == Empty && g.Idle():
-		if g.protocolType != "" {
-			since = g.stateChangedAt
-		}
-	case g.state != Stable:
+	empty := g.state == Empty && g.Idle()
+	if !empty && g.state != Stable {
 		return nil
 	}
-	old := o.expired(now, since, retention, g.cfg.corrected)
-	if g.state == Empty || len(old) == 0 {
+	emptySince := int64(0)
+	if hadMembers := g.protocolType != ""; empty && hadMembers {
+		emptySince = g.stateChangedAt
+	}
+	old := o.expired(now, emptySince, retention, g.cfg.corrected)
+	if empty || len(old) == 0 {
 		return old
 	}
 	subscribed, ok := g.subscribed()
@@ -48,7 +48,7 @@ func (g *Group) ExpiredOffsets(o *Offsets, now, retention int64) []TopicPartitio
 }
 
 // expired returns the partitions whose offsets are older than the retention, counted from since at the earliest.
-// corrected is Config.corrected.
+// corrected moves a stored date forward if a slow clock wrote it, so that the offset does not expire early.
 func (o *Offsets) expired(now, since, retention int64, corrected func(stored int64) int64) []TopicPartition {
 	return slices.DeleteFunc(o.Partitions(), func(tp TopicPartition) bool {
 		c := o.byPartition[tp]
@@ -78,8 +78,8 @@ func (g *Group) subscribed() (map[string]bool, bool) {
 	return topics, true
 }
 
-// ForgetTopic deletes the offsets of a deleted topic. Of the offsets without a topic id, those are the ones that were
-// committed up to the date of the deletion.
+// ForgetTopic deletes the offsets of a topic that was deleted at the given date. An offset without a topic id counts as
+// that topic's if it was committed no later than that date.
 func (g *Groups) ForgetTopic(now int64, topic string, deleted int64) {
 	g.now = now
 	g.deletedTopics[topic] = max(g.deletedTopics[topic], deleted)
@@ -94,15 +94,19 @@ func (g *Groups) forgetTopics() {
 	inFlight := g.commitsInFlight()
 	postponed := map[string]bool{}
 	for _, e := range g.sortedGroups {
-		old := slices.DeleteFunc(g.outdated(e), func(tp TopicPartition) bool {
-			wait := inFlight[groupPartition{e.name, tp}] || slices.ContainsFunc(e.txnOffsets[tp], func(p pendingOffset) bool {
+		var old []TopicPartition
+		for _, tp := range g.outdated(e) {
+			newerInTxn := slices.ContainsFunc(e.txnOffsets[tp], func(p pendingOffset) bool {
 				return !g.ofDeletedTopic(tp.Topic, p.Offset)
 			})
-			postponed[tp.Topic] = postponed[tp.Topic] || wait
-			return wait
-		})
+			if newerInTxn || inFlight[groupPartition{e.name, tp}] {
+				postponed[tp.Topic] = true
+			} else {
+				old = append(old, tp)
+			}
+		}
 		if len(old) > 0 {
-			g.writeTombstones(0, e.name, old, false)
+			g.writeTombstones(fsm.NoToken, e.name, old, offsetsOnly)
 		}
 	}
 	maps.DeleteFunc(g.deletedTopics, func(topic string, _ int64) bool { return !postponed[topic] })
@@ -160,14 +164,17 @@ func (g *Groups) expireAfterLoad() {
 	}
 }
 
-// expire checks one group. changing is the result of changesInFlight.
+// expire deletes one group's expired offsets, except those in a grace period (grace.go), and the group if nothing is
+// left of it. changing is the result of changesInFlight.
 func (g *Groups) expire(e *entry, changing map[groupPartition]bool) {
 	busy := func(tp TopicPartition) bool { return changing[groupPartition{e.name, tp}] || len(e.txnOffsets[tp]) > 0 }
 	g.grantGrace(e, busy)
 
 	old := slices.DeleteFunc(g.expired(e, g.SafeDate(g.now)), func(tp TopicPartition) bool { return busy(tp) || g.inGrace(e, tp) })
 	deletesGroup := len(old) == e.offsets.Len() && len(e.txnOffsets) == 0 && e.hasNoMembers()
-	if len(old) > 0 || deletesGroup {
-		g.writeTombstones(0, e.name, old, deletesGroup)
+	if deletesGroup {
+		g.writeTombstones(fsm.NoToken, e.name, old, offsetsAndGroup)
+	} else if len(old) > 0 {
+		g.writeTombstones(fsm.NoToken, e.name, old, offsetsOnly)
 	}
 }

@@ -1,6 +1,10 @@
 package classicgroup
 
-import "slices"
+import (
+	"slices"
+
+	"github.com/vivarium-go/vivarium/mq/internal/core/fsm"
+)
 
 // An embedded broker is switched off together with its consumers, whose offsets may pass their retention meanwhile. So
 // a coordinator keeps such offsets for a grace period after its start (Config.OffsetsGrace). If every start began a new
@@ -8,15 +12,15 @@ import "slices"
 // needs it, and later coordinators go by that date.
 
 const (
-	// graceRepeatsAfter is how long after the start of one grace period a coordinator's start begins another, in
-	// milliseconds. An offset that still exists by then shows that no coordinator has run for days.
+	// graceRepeatsAfter is the age, in milliseconds, at which a stored grace period no longer rules out a new one. A
+	// running coordinator would have deleted the offset by then, so the service must have been switched off again.
 	graceRepeatsAfter = 4 * 24 * 60 * 60 * 1000
 	// graceBatch is how many offsets get their grace period in one write, which must fit into a record batch.
 	graceBatch = 100
 )
 
-// grantGrace stores this coordinator's start with a group's offsets that would expire within its grace period. It
-// leaves out the busy ones, where the record would undo a commit or a deletion.
+// grantGrace rewrites the offsets that would expire within this coordinator's grace period, with GraceStart set. It
+// skips an offset that is busy with a commit or a deletion, which the rewritten record would undo.
 func (g *Groups) grantGrace(e *entry, busy func(TopicPartition) bool) {
 	if !g.startedRecently() {
 		return
@@ -33,11 +37,11 @@ func (g *Groups) grantGrace(e *entry, busy func(TopicPartition) bool) {
 	}
 
 	for offsets := range slices.Chunk(granted, graceBatch) {
-		g.writeOffsets(0, Commit{Group: e.name, Offsets: offsets}, nil)
+		g.writeOffsets(fsm.NoToken, Commit{Group: e.name, Offsets: offsets}, nil)
 	}
 }
 
-// inGrace reports whether a grace period keeps an offset, be it stored or not yet.
+// inGrace reports whether an offset is within a grace period, including one that grantGrace has yet to store.
 func (g *Groups) inGrace(e *entry, tp TopicPartition) bool {
 	if g.startedRecently() && g.isOwedGrace(e, tp) {
 		return true
@@ -55,9 +59,10 @@ func (g *Groups) isOwedGrace(e *entry, tp TopicPartition) bool {
 		return false
 	}
 
-	cameBack := g.emptySince(e) > o.GraceStart
+	neverGranted := o.GraceStart == 0
+	hadMembersSince := g.emptySince(e) > o.GraceStart
 	switchedOffAgain := g.SafeDate(g.loadedAt)-o.GraceStart >= graceRepeatsAfter
-	return o.GraceStart == 0 || cameBack || switchedOffAgain
+	return neverGranted || hadMembersSince || switchedOffAgain
 }
 
 // emptySince returns the date at which a group's last member left, or 0 if it has members or never had any.

@@ -48,6 +48,7 @@ type Group struct {
 type persistPurpose uint8
 
 const (
+	// persistNothing is for a write that no rebalance waits for.
 	persistNothing persistPurpose = iota
 	// persistAssignment makes the group Stable and responds to the members' syncs.
 	persistAssignment
@@ -224,7 +225,8 @@ func (g *Group) failWaiting(m *member, code kerr.Code) {
 
 func (g *Group) setState(s State) {
 	if g.state != s {
-		g.state, g.stateChangedAt = s, g.cfg.date(g.now)
+		g.state = s
+		g.stateChangedAt = g.cfg.date(g.now)
 	}
 }
 

@@ -38,7 +38,8 @@ type Groups struct {
 	writes    []*write
 	lastWrite uint64
 	// txns holds the producers with offsets that are pending or in flight.
-	txns     map[int64]*txn
+	txns map[int64]*txn
+	// expireAt is the time of the next check for expired offsets and groups.
 	expireAt int64
 	// checkedAfterLoad is set by the first check for expiry.
 	checkedAfterLoad bool
@@ -278,13 +279,10 @@ func (g *Groups) exceedsGroupLimit(name string) bool {
 	return g.cfg.Full(len(g.byName)) && g.byName[name] == nil
 }
 
-// find returns a group for a request at now, nil if there is none.
-func (g *Groups) find(now int64, name string, create bool) *entry {
+// find advances the time to that of a request, and returns the request's group, or nil.
+func (g *Groups) find(now int64, name string) *entry {
 	g.now = now
 	e := g.byName[name]
-	if e == nil && create {
-		e = g.findOrAdd(name)
-	}
 	if e != nil && e.group.Idle() {
 		e.group.Tick(now) // idle groups are not ticked, so a new session would otherwise start in the past
 	}
@@ -300,22 +298,28 @@ func (g *Groups) forwardOutput(e *entry) {
 		for _, r := range rd.Syncs {
 			g.reply(r.Token, r)
 		}
-		if p := rd.Persist; p != nil {
-			id, writer := p.ID, e.group
-			then := func(_ int64, code kerr.Code) {
-				if e.group != writer { // the group has switched to the consumer protocol meanwhile
-					return
-				}
-				if code == kerr.None && e.onFirstRecord != nil {
-					e.onFirstRecord()
-					e.onFirstRecord = nil
-				}
-				e.group.Persisted(id, code)
-				g.forwardOutput(e)
-			}
-			g.write(&write{onDone: then}, fsm.Record{Key: AppendGroupKey(nil, p.Snapshot.Group), Value: AppendGroupValue(nil, p.Snapshot)})
+		if rd.Persist != nil {
+			g.writeGroup(e, rd.Persist)
 		}
 	}
+}
+
+// writeGroup writes a group's metadata, and tells the group the outcome.
+func (g *Groups) writeGroup(e *entry, p *Persist) {
+	id, writer := p.ID, e.group
+	onDone := func(_ int64, code kerr.Code) {
+		if e.group != writer { // the group has switched to the consumer protocol meanwhile
+			return
+		}
+		if code == kerr.None && e.onFirstRecord != nil {
+			e.onFirstRecord()
+			e.onFirstRecord = nil
+		}
+		e.group.Persisted(id, code)
+		g.forwardOutput(e)
+	}
+	record := fsm.Record{Key: AppendGroupKey(nil, p.Snapshot.Group), Value: AppendGroupValue(nil, p.Snapshot)}
+	g.write(&write{onDone: onDone}, record)
 }
 
 // MetadataBytes returns the size of the metadata of all members, as of the last tick.
@@ -328,7 +332,10 @@ func (g *Groups) Join(now int64, name string, j Join) {
 		g.reply(j.Token, JoinReply{Code: kerr.PolicyViolation, Generation: -1})
 		return
 	}
-	e := g.find(now, name, j.MemberID == "")
+	e := g.find(now, name)
+	if e == nil && j.MemberID == "" {
+		e = g.findOrAdd(name)
+	}
 	if e == nil {
 		g.reply(j.Token, JoinReply{Code: kerr.UnknownMemberID, Generation: -1, MemberID: j.MemberID})
 		return
@@ -342,7 +349,7 @@ func (g *Groups) Join(now int64, name string, j Join) {
 
 // Sync passes a sync to its group.
 func (g *Groups) Sync(now int64, name string, s Sync) {
-	e := g.find(now, name, false)
+	e := g.find(now, name)
 	if e == nil {
 		g.reply(s.Token, SyncReply{Code: kerr.UnknownMemberID})
 		return
@@ -353,7 +360,7 @@ func (g *Groups) Sync(now int64, name string, s Sync) {
 
 // Heartbeat keeps a member alive.
 func (g *Groups) Heartbeat(now int64, name, member, instance string, generation int32) kerr.Code {
-	e := g.find(now, name, false)
+	e := g.find(now, name)
 	if e == nil {
 		return kerr.UnknownMemberID
 	}
@@ -363,7 +370,7 @@ func (g *Groups) Heartbeat(now int64, name, member, instance string, generation 
 
 // Leave removes members, and returns a code for each.
 func (g *Groups) Leave(now int64, name string, leavers []Leaver) []kerr.Code {
-	e := g.find(now, name, false)
+	e := g.find(now, name)
 	if e == nil {
 		return slices.Repeat([]kerr.Code{kerr.UnknownMemberID}, len(leavers))
 	}

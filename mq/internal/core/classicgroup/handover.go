@@ -39,7 +39,7 @@ func (g *Groups) Handover(name string) Handover {
 // Yield drops a classic group's members, because a Keeper takes them over. The Keeper must delete the group's record.
 // Members that wait for a response are told to join again. The offsets stay.
 func (g *Groups) Yield(now int64, name string) {
-	e := g.find(now, name, false)
+	e := g.find(now, name)
 	if e == nil {
 		return
 	}
@@ -59,7 +59,8 @@ func (g *Groups) Adopt(now int64, name string, h Handover, recorded func()) {
 	for i := range h.Members {
 		s.Members = append(s.Members, h.Members[i].MemberSnapshot)
 	}
-	e := g.find(now, name, true)
+	g.now = now
+	e := g.findOrAdd(name)
 	e.group = Restore(g.cfg, s, now)
 	e.onFirstRecord = recorded
 	for i, m := range e.group.members {

@@ -62,7 +62,8 @@ func (g *Group) fitsSizeLimit(j *Join) bool {
 	if g.find(j.MemberID) != nil || g.findStatic(j.InstanceID) != nil {
 		return true
 	}
-	return slices.ContainsFunc(g.pendingMembers, func(p pendingMember) bool { return p.id == j.MemberID }) && len(g.members) < g.cfg.MembersMax
+	isPending := slices.ContainsFunc(g.pendingMembers, func(p pendingMember) bool { return p.id == j.MemberID })
+	return isPending && len(g.members) < g.cfg.MembersMax
 }
 
 // sharesProtocol reports whether the joiner shares a protocol with all members.
@@ -76,9 +77,12 @@ func (g *Group) sharesProtocol(j *Join) bool {
 	if j.ProtocolType != g.protocolType {
 		return false
 	}
-	return slices.ContainsFunc(j.Protocols, func(p Protocol) bool {
-		return !slices.ContainsFunc(g.members, func(m *member) bool { return !m.supportsProtocol(p.Name) })
-	})
+	return slices.ContainsFunc(j.Protocols, func(p Protocol) bool { return g.allSupport(p.Name) })
+}
+
+// allSupport reports whether every member supports a protocol.
+func (g *Group) allSupport(protocol string) bool {
+	return !slices.ContainsFunc(g.members, func(m *member) bool { return !m.supportsProtocol(protocol) })
 }
 
 // joinNewcomer handles a join without a member id: a static member, known or not, or a dynamic one.
@@ -137,7 +141,8 @@ func (m *member) update(j *Join) {
 	m.protocols = j.Protocols
 }
 
-// rejoin handles a join of an existing member.
+// rejoin handles a join of an existing member. If its protocols are unchanged, the member has probably missed the last
+// response, and gets it again. But the leader of a stable group rejoins in order to start a rebalance.
 func (g *Group) rejoin(m *member, j *Join) {
 	switch g.state {
 	case CompletingRebalance:
@@ -197,8 +202,9 @@ func (g *Group) prepareRebalance() {
 	}
 
 	for _, m := range g.members {
-		if g.state == CompletingRebalance {
-			m.assignment, m.pendingAssignment = nil, nil // the outcome of its write is unknown
+		if g.state == CompletingRebalance { // it is unknown which of the two assignments the log will have
+			m.assignment = nil
+			m.pendingAssignment = nil
 		}
 		if m.awaitsSyncReply {
 			m.awaitsSyncReply = false
@@ -240,7 +246,7 @@ func (g *Group) maybeCompleteJoin() {
 	g.completeJoin()
 }
 
-// onJoinDeadline handles the join deadline.
+// onJoinDeadline stops waiting for members, at the end of the initial delay or of the rebalance timeout.
 func (g *Group) onJoinDeadline() {
 	g.inInitialDelay = false
 	g.completeJoin()
@@ -303,7 +309,7 @@ func (g *Group) chooseProtocol() string {
 	votes := make(map[string]int)
 	for _, m := range g.members {
 		for _, p := range m.protocols {
-			if slices.ContainsFunc(g.members, func(o *member) bool { return !o.supportsProtocol(p.Name) }) {
+			if !g.allSupport(p.Name) {
 				continue
 			}
 			if votes[p.Name] == 0 {

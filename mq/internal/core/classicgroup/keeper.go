@@ -1,6 +1,7 @@
 package classicgroup
 
 import (
+	"slices"
 	"strings"
 
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
@@ -56,11 +57,5 @@ func (g *Groups) expired(e *entry, date int64) []TopicPartition {
 		since = 0
 	}
 	old := e.offsets.expired(date, since, g.cfg.OffsetsRetention, g.cfg.corrected)
-	left := old[:0]
-	for _, tp := range old {
-		if !topics[tp.Topic] {
-			left = append(left, tp)
-		}
-	}
-	return left
+	return slices.DeleteFunc(old, func(tp TopicPartition) bool { return topics[tp.Topic] })
 }

@@ -58,10 +58,11 @@ func (g *Groups) LoadTxn(offset, producer int64, key, value []byte) error {
 		return errors.New("group: a record of a transaction that commits no offset")
 	}
 	o, err := ParseOffsetValue(value)
-	if err == nil {
-		g.addPending(producer, groupPartition{k.Group, k.TopicPartition}, committed{o, offset})
+	if err != nil {
+		return err
 	}
-	return err
+	g.addPending(producer, groupPartition{k.Group, k.TopicPartition}, committed{o, offset})
+	return nil
 }
 
 // LoadMarker implements fsm.Transactional.
@@ -103,11 +104,9 @@ func (g *Groups) addPending(producer int64, k groupPartition, c committed) {
 		}
 	}
 
-	for i := range e.txnOffsets[k.TopicPartition] {
-		if p := &e.txnOffsets[k.TopicPartition][i]; p.producer == producer {
-			p.committed = c
-			return
-		}
+	if p := e.pendingOf(k.TopicPartition, producer); p != nil {
+		p.committed = c
+		return
 	}
 
 	if e.txnOffsets == nil {
@@ -130,23 +129,41 @@ func (g *Groups) endTxn(producer int64, m marker) {
 		}
 	}
 
-	t.pending = slices.DeleteFunc(t.pending, func(k groupPartition) bool {
-		e, open := g.byName[k.group], false
+	stillPending := t.pending[:0]
+	for _, k := range t.pending {
+		e := g.byName[k.group]
 		if e == nil {
-			return true
+			continue
 		}
-		e.removePending(k.TopicPartition, func(p *pendingOffset) bool {
-			if p.producer != producer {
-				return false
-			}
-			if open = p.recordOffset > m.offset; !open && m.commit {
-				e.offsets.Set(k.TopicPartition, p.Offset, p.recordOffset)
-			}
-			return !open
-		})
-		return !open
-	})
+		e.applyMarker(k.TopicPartition, producer, m)
+		if e.pendingOf(k.TopicPartition, producer) != nil {
+			stillPending = append(stillPending, k)
+		}
+	}
+	t.pending = stillPending
 	g.forgetTxn(producer, t)
+}
+
+// applyMarker commits or drops a producer's pending offset in one partition. An offset whose record follows the marker
+// belongs to the next transaction, and stays pending.
+func (e *entry) applyMarker(tp TopicPartition, producer int64, m marker) {
+	p := e.pendingOf(tp, producer)
+	if p == nil || p.recordOffset > m.offset {
+		return
+	}
+	if m.commit {
+		e.offsets.Set(tp, p.Offset, p.recordOffset)
+	}
+	e.removePending(tp, func(p *pendingOffset) bool { return p.producer == producer })
+}
+
+// pendingOf returns a producer's pending offset in a partition, or nil.
+func (e *entry) pendingOf(tp TopicPartition, producer int64) *pendingOffset {
+	i := slices.IndexFunc(e.txnOffsets[tp], func(p pendingOffset) bool { return p.producer == producer })
+	if i < 0 {
+		return nil
+	}
+	return &e.txnOffsets[tp][i]
 }
 
 // removePending removes the pending offsets of a partition for which done returns true.

@@ -62,12 +62,20 @@ type Config struct {
 	calendar *fsm.Calendar // of the Groups; nil for a Group by itself
 }
 
-// date returns the date to store for a time.
+// date converts the group's monotonic time to the wall-clock time that records store.
 func (c *Config) date(now int64) int64 {
 	if c.calendar == nil {
 		return now
 	}
 	return c.calendar.Date(now)
+}
+
+// corrected moves a stored date forward if a slow clock wrote it. See fsm.Calendar.Corrected.
+func (c *Config) corrected(stored int64) int64 {
+	if c.calendar == nil {
+		return stored
+	}
+	return c.calendar.Corrected(stored)
 }
 
 // DiedWithProcess reports whether a member loaded from the log should expire at once, because its process has ended. A
@@ -218,12 +226,4 @@ type Snapshot struct {
 	// StateTimestamp is when the group last changed its state, in milliseconds.
 	StateTimestamp int64
 	Members        []MemberSnapshot
-}
-
-// corrected is fsm.Calendar.Corrected.
-func (c *Config) corrected(stored int64) int64 {
-	if c.calendar == nil {
-		return stored
-	}
-	return c.calendar.Corrected(stored)
 }

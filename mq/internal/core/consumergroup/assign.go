@@ -2,9 +2,9 @@ package consumergroup
 
 import (
 	"cmp"
+	"encoding/binary"
 	"maps"
 	"slices"
-	"strings"
 
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/wire"
@@ -84,7 +84,7 @@ func (g *Group) targetIncomplete() bool {
 	for i, next := range assignorNamed(g.assignor())(g.assignorInput()) {
 		m := g.sortedMembers[i]
 		slices.SortFunc(next, Partition.compare)
-		reconciled := m.state == settled && m.epoch == g.targetEpoch
+		reconciled := m.state == stable && m.epoch == g.targetEpoch
 		if !slices.Equal(next, m.target) || (reconciled && !slices.Equal(next, partitions(m.assigned))) {
 			return true
 		}
@@ -122,45 +122,50 @@ type subscribedTopic struct {
 // subscription is resolved only once.
 func (g *Group) assignorInput() *assignorInput {
 	p := &assignorInput{members: g.sortedMembers, topics: map[zklayout.ID]*subscribedTopic{}}
-	classes := map[string]int{}
-	classOf := [][]int(nil)
+	classByKey := map[string]int{}
+	var classMembers [][]int // for each class, indexes into p.members
 	for i, m := range g.sortedMembers {
 		key := m.subscriptionKey()
-		class, seen := classes[key]
+		class, seen := classByKey[key]
 		if !seen {
-			class = len(classOf)
-			classes[key] = class
-			classOf = append(classOf, nil)
+			class = len(classMembers)
+			classByKey[key] = class
+			classMembers = append(classMembers, nil)
 			g.eachSubscribedTopic(&m.profile, func(name string) { p.subscribe(g.topics, name, class) })
 		}
-		classOf[class] = append(classOf[class], i)
+		classMembers[class] = append(classMembers[class], i)
 	}
+	p.buildPools(classMembers)
+	return p
+}
 
+// buildPools groups the topics by the classes that subscribe to them. Pools with fewer members come first, because
+// their partitions leave an assignor the least choice.
+func (p *assignorInput) buildPools(classMembers [][]int) {
 	topics := slices.SortedFunc(maps.Values(p.topics), func(a, b *subscribedTopic) int {
 		return Partition{Topic: a.id}.compare(Partition{Topic: b.id})
 	})
-	pools := map[string]*pool{}
-	var key strings.Builder
+	poolByClasses := map[string]*pool{}
+	var key []byte
 	for _, t := range topics {
-		key.Reset()
+		key = key[:0]
 		for _, class := range t.subscribers {
-			key.Write([]byte{byte(class >> 24), byte(class >> 16), byte(class >> 8), byte(class)})
+			key = binary.BigEndian.AppendUint32(key, uint32(class))
 		}
-		t.pool = pools[key.String()]
+		t.pool = poolByClasses[string(key)]
 		if t.pool == nil {
 			t.pool = &pool{}
 			for _, class := range t.subscribers {
-				t.pool.members = append(t.pool.members, classOf[class]...)
+				t.pool.members = append(t.pool.members, classMembers[class]...)
 			}
 			slices.Sort(t.pool.members)
-			pools[key.String()] = t.pool
+			poolByClasses[string(key)] = t.pool
 			p.pools = append(p.pools, t.pool)
 		}
 		t.pool.topics = append(t.pool.topics, t)
 	}
 
 	slices.SortStableFunc(p.pools, func(a, b *pool) int { return cmp.Compare(len(a.members), len(b.members)) })
-	return p
 }
 
 // subscribe records that a class subscribes to a topic.

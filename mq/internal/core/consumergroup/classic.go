@@ -63,8 +63,9 @@ func (g *Groups) Leave(now int64, name string, leavers []classicgroup.Leaver) []
 		if static := e.byInstanceID[l.InstanceID]; static != nil && l.MemberID == "" {
 			l.MemberID = static.id
 		}
-		var m *member
-		if m, codes[i] = e.findMember(l.MemberID, l.InstanceID); codes[i] == kerr.None {
+		m, code := e.findMember(l.MemberID, l.InstanceID)
+		codes[i] = code
+		if code == kerr.None {
 			e.remove(m)
 		}
 	}
@@ -92,25 +93,26 @@ func (g *Group) findMember(id, instance string) (*member, kerr.Code) {
 
 // classicJoin handles a JoinGroup.
 func (g *Group) classicJoin(j *classicgroup.Join) classicgroup.JoinReply {
-	r := classicgroup.JoinReply{Generation: -1, MemberID: j.MemberID}
-	if r.Code = g.checkJoin(j); r.Code != kerr.None {
-		return r
+	refuse := func(code kerr.Code, memberID string) classicgroup.JoinReply {
+		return classicgroup.JoinReply{Code: code, Generation: -1, MemberID: memberID}
+	}
+	if code := g.checkJoin(j); code != kerr.None {
+		return refuse(code, j.MemberID)
 	}
 	next, owned, ok := classicProfile(g.topics, &classicgroup.HandedMember{Protocols: j.Protocols, MemberSnapshot: classicgroup.MemberSnapshot{
 		InstanceID: j.InstanceID, ClientID: j.ClientID, ClientHost: j.ClientHost,
 		SessionTimeout: j.SessionTimeout, RebalanceTimeout: cmp.Or(max(j.RebalanceTimeout, 0), j.SessionTimeout),
 	}})
 	if !ok {
-		r.Code = kerr.InconsistentGroupProtocol
-		return r
+		return refuse(kerr.InconsistentGroupProtocol, j.MemberID)
 	}
 
-	var m *member
-	if m, r.Code = g.identifyClassic(j); r.Code != kerr.None {
-		if r.Code == kerr.MemberIDRequired {
-			r.MemberID = j.NewMemberID
-		}
-		return r
+	m, code := g.identifyClassic(j)
+	if code == kerr.MemberIDRequired {
+		return refuse(code, j.NewMemberID)
+	}
+	if code != kerr.None {
+		return refuse(code, j.MemberID)
 	}
 
 	next.instance = cmp.Or(next.instance, m.instance)
@@ -157,11 +159,15 @@ func (g *Group) identifyClassic(j *classicgroup.Join) (*member, kerr.Code) {
 	m, code := g.findMember(j.MemberID, j.InstanceID)
 	_, isPending := g.pendingIDs[j.MemberID]
 	maps.DeleteFunc(g.pendingIDs, func(id string, until int64) bool { return id == j.MemberID || until <= g.now })
+	// A new member has no id, or is dynamic and returns with the id that MEMBER_ID_REQUIRED has given it.
+	isNew := j.MemberID == "" || (j.InstanceID == "" && isPending)
 	switch {
 	case m != nil && !m.classic():
 		return nil, kerr.UnknownMemberID
-	case m != nil, j.MemberID != "" && (j.InstanceID != "" || !isPending):
-		return m, code
+	case m != nil:
+		return m, kerr.None
+	case !isNew:
+		return nil, code
 	case g.cfg.full(len(g.sortedMembers) + len(g.pendingIDs)):
 		return nil, kerr.GroupMaxSizeReached
 	case j.MemberID == "" && j.InstanceID == "" && j.RequireKnownMemberID:
@@ -189,12 +195,17 @@ func (g *Group) renewClassic(id, instance string, generation int32) (*member, ke
 // classicSync handles a SyncGroup.
 func (g *Group) classicSync(s *classicgroup.Sync) classicgroup.SyncReply {
 	m, code := g.renewClassic(s.MemberID, s.InstanceID, s.Generation)
-	switch {
-	case code != kerr.None:
+	if code != kerr.None {
 		return classicgroup.SyncReply{Code: code}
-	case s.ProtocolType != "" && s.ProtocolType != protocolType, s.Protocol != "" && !m.accepts(s.Protocol):
+	}
+	wrongType := s.ProtocolType != "" && s.ProtocolType != protocolType
+	wrongProtocol := s.Protocol != "" && !m.accepts(s.Protocol)
+	if wrongType || wrongProtocol {
 		return classicgroup.SyncReply{Code: kerr.InconsistentGroupProtocol}
-	case g.topics == nil, m.epoch < g.targetEpoch && m.state != revoking:
+	}
+	// A revoking member is behind the target too, but needs this response to learn which partitions it must revoke.
+	mustRejoin := m.epoch < g.targetEpoch && m.state != revoking
+	if mustRejoin || g.topics == nil {
 		return classicgroup.SyncReply{Code: kerr.RebalanceInProgress}
 	}
 	m.joinOrSyncDeadline = 0
@@ -209,7 +220,7 @@ func (g *Group) classicHeartbeat(id, instance string, generation int32) kerr.Cod
 		return code
 	}
 	blocked := m.epoch == g.targetEpoch && m.state == awaiting && g.blockingOwner(m) != nil
-	reconciled := m.epoch == g.targetEpoch && m.state == settled
+	reconciled := m.epoch == g.targetEpoch && m.state == stable
 	if reconciled || blocked {
 		return kerr.None
 	}

@@ -13,6 +13,15 @@ import (
 // lengths are varints, one more than the length where null is possible, and structures end with tagged fields. Their
 // keys are not.
 
+// noTags is the count of tagged fields that ends a structure without any.
+const noTags = 0
+
+// assignedEpochsTag is the tagged field of a topic that has the epochs in which its partitions were assigned.
+const assignedEpochsTag = 0
+
+// newValue begins a record's value with its version, which is always 0.
+func newValue() []byte { return []byte{0, 0} }
+
 func appendLen(b []byte, n int) []byte { return binary.AppendUvarint(b, uint64(n)+1) }
 
 func appendText(b []byte, s string) []byte { return append(appendLen(b, len(s)), s...) }
@@ -42,9 +51,9 @@ func appendTag(b []byte, tag uint64, value []byte) []byte {
 	return append(binary.AppendUvarint(b, uint64(len(value))), value...)
 }
 
-// appendOwned writes partitions grouped by topic. If epochs is set, each topic gets a tagged field with the epochs in
-// which its partitions were assigned.
-func appendOwned(b []byte, list []ownedPartition, epochs bool) []byte {
+// appendOwned writes sorted partitions grouped by topic. appendTags writes the tagged fields that end each topic; it is
+// withEpochs or withoutEpochs.
+func appendOwned(b []byte, list []ownedPartition, appendTags func([]byte, []ownedPartition) []byte) []byte {
 	topics := 0
 	for i := range list {
 		if i == 0 || list[i].Topic != list[i-1].Topic {
@@ -62,19 +71,22 @@ func appendOwned(b []byte, list []ownedPartition, epochs bool) []byte {
 		for _, h := range list[:n] {
 			b = appendInt32(b, h.Index)
 		}
-		if epochs {
-			since := appendLen(nil, n)
-			for _, h := range list[:n] {
-				since = appendInt32(since, h.assignedEpoch)
-			}
-			b = appendTag(append(b, 1), 0, since)
-		} else {
-			b = append(b, 0)
-		}
+		b = appendTags(b, list[:n])
 		list = list[n:]
 	}
 	return b
 }
+
+func withEpochs(b []byte, ofTopic []ownedPartition) []byte {
+	epochs := appendLen(nil, len(ofTopic))
+	for _, p := range ofTopic {
+		epochs = appendInt32(epochs, p.assignedEpoch)
+	}
+	b = append(b, 1) // the count of tagged fields
+	return appendTag(b, assignedEpochsTag, epochs)
+}
+
+func withoutEpochs(b []byte, _ []ownedPartition) []byte { return append(b, noTags) }
 
 // errTruncated is returned for a record that is truncated or contains an impossible length.
 var errTruncated = errors.New("consumergroup: a record is cut, or damaged")
@@ -99,6 +111,9 @@ func (r *reader) length(size int) int64 {
 }
 
 func (r *reader) text() string { return string(r.Bytes(r.length(1))) }
+
+// keyText reads a string of a key, whose length has 16 bits.
+func (r *reader) keyText() string { return string(r.Bytes(int64(r.int16()))) }
 
 func (r *reader) texts() []string {
 	var out []string
@@ -137,17 +152,17 @@ func (r *reader) owned() []ownedPartition {
 	for range r.length(18) { // a topic has at least its id of 16 bytes, a length and a count of tags
 		var id zklayout.ID
 		copy(id[:], r.Bytes(int64(len(id))))
-		var since []int32
+		var epochs []int32
 		indexes := r.int32s()
 		r.tags(func(tag uint64, value *reader) {
-			if tag == 0 {
-				since = value.int32s()
+			if tag == assignedEpochsTag {
+				epochs = value.int32s()
 			}
 		})
 		for i, index := range indexes {
 			h := ownedPartition{Partition: Partition{id, index}}
-			if i < len(since) {
-				h.assignedEpoch = since[i]
+			if i < len(epochs) {
+				h.assignedEpoch = epochs[i]
 			}
 			if index >= 0 {
 				out = append(out, h)

@@ -6,13 +6,13 @@
 // A group's epoch grows whenever members, subscriptions or topics change, and a target assignment is computed for it.
 // Each member reconciles with that target independently, through its heartbeats (reconcile.go):
 //
-//	         has something to give back            has given it back
-//	settled ────────────────────────────► revoking ─────────────────┐
+//	         must revoke partitions               has revoked them
+//	stable ─────────────────────────────► revoking ─────────────────┐
 //	   ▲ │                                                          │
-//	   │ │ nothing to give back                                     ▼
-//	   │ └────────────────────────────────────► in the target's epoch, with what is free
+//	   │ │ nothing to revoke                                        ▼
+//	   │ └────────────────────────────────────► enters the target's epoch, takes the free partitions
 //	   │                                                            │
-//	   │             all is free                                    │ others have some of it
+//	   │       owns its whole target                                │ other members still own the rest
 //	   └────────────────────────────────────── awaiting ◄───────────┘
 //
 // A partition is free once its owner has confirmed the revocation, left or timed out, so it has at most one owner.

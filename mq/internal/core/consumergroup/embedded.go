@@ -68,7 +68,10 @@ func decodeAssignment(topics Topics, m *classicgroup.HandedMember) (list []Parti
 		return nil, true
 	}
 	a := kmsg.NewConsumerMemberAssignment()
-	if wire.Decode(&a, m.Assignment) != nil || (len(a.UserData) > 0 && !slices.Contains(commonAssignors, m.Protocols[0].Name)) {
+	if wire.Decode(&a, m.Assignment) != nil {
+		return nil, false
+	}
+	if len(a.UserData) > 0 && !slices.Contains(commonAssignors, m.Protocols[0].Name) {
 		return nil, false
 	}
 	for _, t := range a.Topics {
@@ -85,8 +88,12 @@ func (g *Group) encodeAssignment(m *member, list []ownedPartition) []byte {
 	a := kmsg.NewConsumerMemberAssignment()
 	for _, name := range slices.Compact(names) {
 		id, _, ok := g.topics.Topic(name)
+		if !ok {
+			continue
+		}
 		t := kmsg.ConsumerMemberAssignmentTopic{Topic: name}
-		for i, _ := find(list, Partition{Topic: id}); ok && i < len(list) && list[i].Topic == id; i++ {
+		first, _ := find(list, Partition{Topic: id})
+		for i := first; i < len(list) && list[i].Topic == id; i++ {
 			t.Partitions = append(t.Partitions, list[i].Index)
 		}
 		if len(t.Partitions) > 0 {

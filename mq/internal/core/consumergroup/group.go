@@ -89,6 +89,11 @@ func (g *Group) add(m *member) {
 		g.byInstanceID[m.instance] = m
 	}
 	g.countSubscription(&m.profile, 1)
+	g.claimPartitions(m)
+}
+
+// claimPartitions records a member as the owner of its partitions, including those that it is revoking.
+func (g *Group) claimPartitions(m *member) {
 	for _, list := range [][]ownedPartition{m.assigned, m.toRevoke} {
 		for _, h := range list {
 			g.owners[h.Partition] = m
@@ -96,10 +101,13 @@ func (g *Group) add(m *member) {
 	}
 }
 
+// noProfileYet is the rebalance timeout of a member between admit and its first updateProfile.
+const noProfileYet = -1
+
 // admit adds a new member without a profile. The caller must then call updateProfile.
 func (g *Group) admit(id string) *member {
 	m := &member{id: id}
-	m.rebalanceTimeout = -1 // updateProfile recognizes a new member by this value
+	m.rebalanceTimeout = noProfileYet
 	g.add(m)
 	return m
 }
@@ -207,18 +215,27 @@ const handoverTime = 10
 // learn of changes sooner. The result lies between a fifth of Config.HeartbeatInterval and all of it. A member that
 // awaits partitions or a new target sends ten times as often, and just after the owner that it waits for.
 func (g *Group) heartbeatInterval(m *member) int64 {
+	const millisPerMember = 1000 / 200
 	longest := g.cfg.HeartbeatInterval
-	n := cmp.Or(g.settings().HeartbeatInterval, min(longest, max(longest/5, 5*int64(len(g.sortedMembers)), g.cfg.HeartbeatIntervalMin)))
-	if m.sessionTimeout > 0 {
-		n = min(n, g.sessionTimeout(m)/3)
+	shortest := max(longest/5, g.cfg.HeartbeatIntervalMin)
+	bySize := min(longest, max(shortest, millisPerMember*int64(len(g.sortedMembers))))
+	interval := cmp.Or(g.settings().HeartbeatInterval, bySize)
+	if m.sessionTimeout > 0 { // the member has chosen its own, which may be short
+		interval = min(interval, g.sessionTimeout(m)/3)
 	}
-	if m.state == awaiting || (m.epoch < g.epoch && m.state != revoking) {
-		n /= 10
+
+	awaitsTarget := m.epoch < g.epoch && m.state != revoking
+	if m.state == awaiting || awaitsTarget {
+		interval /= 10
 		if owner := g.blockingOwner(m); owner != nil {
-			n = min(n, max(owner.nextHeartbeatAt-g.now, g.now-owner.nextHeartbeatAt)+handoverTime) // back off while the owner is late
+			untilOwner := owner.nextHeartbeatAt - g.now
+			if untilOwner < 0 { // the later the owner is, the further the member backs off
+				untilOwner = -untilOwner
+			}
+			interval = min(interval, untilOwner+handoverTime)
 		}
 	}
-	return max(n, 1)
+	return max(interval, 1)
 }
 
 // state is the group's state, by Kafka's names.
@@ -228,7 +245,7 @@ func (g *Group) state() string {
 		return "Empty"
 	case g.epoch > g.targetEpoch:
 		return "Assigning"
-	case slices.ContainsFunc(g.sortedMembers, func(m *member) bool { return m.state != settled || m.epoch != g.targetEpoch }):
+	case slices.ContainsFunc(g.sortedMembers, func(m *member) bool { return m.state != stable || m.epoch != g.targetEpoch }):
 		return "Reconciling"
 	}
 	return "Stable"

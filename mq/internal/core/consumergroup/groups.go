@@ -27,7 +27,7 @@ type Groups struct {
 	// writes are in flight, oldest first; lastWrite is the newest one's id.
 	writes    []*write
 	lastWrite uint64
-	expireAt  int64
+	expireAt  int64 // the time of the next deleteUnused
 	ready     fsm.Ready
 	shares    shareGroups
 }
@@ -61,7 +61,8 @@ func NewGroups(cfg Config, classic classicgroup.Config) *Groups {
 	return g
 }
 
-// Load implements fsm.Machine.
+// Load implements fsm.Machine. The log may have a classic group and a consumer protocol group of one name, and the one
+// whose own record comes later counts.
 func (g *Groups) Load(offset int64, key, value []byte) error {
 	if isShareKey(key) {
 		return g.shares.load(key, value)
@@ -84,13 +85,14 @@ func (g *Groups) Load(offset int64, key, value []byte) error {
 		if value == nil {
 			return nil
 		}
-		e = &entry{Group: newGroup(&g.cfg, name, nil, 0), deleted: true}
+		e = &entry{Group: newGroup(&g.cfg, name, nil, 0), deleted: true} // until its keyGroup record is read
 		g.byName[name] = e
 	}
 
 	if k.kind == keyGroup {
-		if e.deleted, e.hasGroupRecord = value == nil, value != nil; !e.deleted {
-			// This record supersedes any classic group of the same name.
+		e.hasGroupRecord = value != nil
+		e.deleted = !e.hasGroupRecord
+		if e.hasGroupRecord { // drop any classic group of this name, as a tombstone would
 			if err := g.Groups.Load(offset, classicgroup.AppendGroupKey(nil, name), nil); err != nil {
 				return err
 			}
@@ -123,7 +125,10 @@ func (g *Groups) finishLoading() {
 
 // SetTopics sets the cluster's topics. Heartbeats are refused until the first call.
 func (g *Groups) SetTopics(topics Topics) {
-	g.topics, g.topicsCurrent = topics, g.topicsCurrent && g.topics == topics
+	if g.topics != topics {
+		g.topics = topics
+		g.topicsCurrent = false
+	}
 }
 
 // refreshTopics updates one group's topics at once: a joining member may have just created its topic.
@@ -133,6 +138,7 @@ func (g *Groups) refreshTopics(e *entry) {
 	}
 }
 
+// updateTopics gives all groups the current topics. It lists their names at most once, if a group has a pattern.
 func (g *Groups) updateTopics() {
 	var names []string
 	for _, e := range g.sortedGroups {
@@ -173,41 +179,58 @@ func (g *Groups) Tick(now int64) {
 
 	if g.now >= g.expireAt {
 		g.expireAt = g.now + g.cfg.classic.ExpiryPeriod()
-		for _, e := range slices.Clone(g.sortedGroups) {
-			if len(e.sortedMembers) == 0 && !g.Has(e.name) && g.SafeDate(g.now)-e.emptySince >= emptyKept {
-				g.delete(e)
-			}
+		g.deleteUnused()
+	}
+}
+
+// deleteUnused deletes the groups that have no offsets, and have had no members for emptyKept.
+func (g *Groups) deleteUnused() {
+	for _, e := range slices.Clone(g.sortedGroups) {
+		hasOffsets := g.Has(e.name)
+		if len(e.sortedMembers) == 0 && !hasOffsets && g.SafeDate(g.now)-e.emptySince >= emptyKept {
+			g.delete(e)
 		}
 	}
 }
 
 // ConsumerHeartbeat handles a ConsumerGroupHeartbeat. The reply is a HeartbeatReply.
 func (g *Groups) ConsumerHeartbeat(now int64, name string, hb Heartbeat) {
-	e := g.consumerAt(now, name)
-	refusal := refused(hb.check(&g.cfg))
-	switch {
-	case refusal.Code != kerr.None:
-	case g.topics == nil:
-		refusal.Code = kerr.CoordinatorLoadInProgress
-	case hb.Epoch == JoinEpoch && g.exceedsLimit(name):
-		refusal = g.tooManyGroups()
-	case e == nil && hb.Epoch == JoinEpoch && g.shares.byName[name] == nil:
-		e, refusal = g.createOrUpgrade(name, &hb)
-	case e == nil && len(g.Handover(name).Members) > 0:
-		// The group became classic when this member's session ended. Clients rejoin after this code, but give up after
-		// the one below.
-		refusal = refused(kerr.UnknownMemberID, fmt.Sprintf("Group %.100s has only classic members.", name))
-	case e == nil:
-		refusal = refused(kerr.GroupIDNotFound, fmt.Sprintf("Group %.100s is not a consumer group.", name))
-	case hb.isFull() || e.topics == nil:
-		g.refreshTopics(e)
-	}
-
-	if refusal.Code != kerr.None {
+	e, refusal := g.groupForHeartbeat(now, name, &hb)
+	if e == nil {
 		g.reply(hb.Token, refusal)
 		return
 	}
 	g.respondWhenSaved(e, hb.Token, e.heartbeat(&hb))
+}
+
+// groupForHeartbeat returns a valid heartbeat's group, which a joining member may create. Otherwise it returns nil and
+// the refusal.
+func (g *Groups) groupForHeartbeat(now int64, name string, hb *Heartbeat) (*entry, HeartbeatReply) {
+	e := g.consumerAt(now, name)
+	if code, message := hb.check(&g.cfg); code != kerr.None {
+		return nil, refused(code, message)
+	}
+	if g.topics == nil {
+		return nil, refused(kerr.CoordinatorLoadInProgress, "")
+	}
+	if e != nil {
+		if hb.isFull() || e.topics == nil {
+			g.refreshTopics(e)
+		}
+		return e, HeartbeatReply{}
+	}
+
+	switch {
+	case hb.Epoch == JoinEpoch && g.exceedsLimit(name):
+		return nil, g.tooManyGroups()
+	case hb.Epoch == JoinEpoch && g.shares.byName[name] == nil:
+		return g.createOrUpgrade(name, hb)
+	case len(g.Handover(name).Members) > 0:
+		// The group became classic when this member's session ended. Clients rejoin after this code, but give up after
+		// GROUP_ID_NOT_FOUND.
+		return nil, refused(kerr.UnknownMemberID, fmt.Sprintf("Group %.100s has only classic members.", name))
+	}
+	return nil, refused(kerr.GroupIDNotFound, fmt.Sprintf("Group %.100s is not a consumer group.", name))
 }
 
 // exceedsLimit reports whether no group has this name and the limit on groups has been reached.
@@ -248,17 +271,16 @@ func (g *Groups) Delete(now int64, token fsm.Token, name string) {
 	e := g.consumerAt(now, name)
 	switch {
 	case e == nil:
+		g.Groups.Delete(now, token, name)
 	case len(e.sortedMembers) > 0:
 		g.reply(token, kerr.NonEmptyGroup)
-		return
-	case g.Has(name):
+	case g.Has(name): // the group has offsets, and the reply waits for their tombstones
 		g.delete(e)
+		g.Groups.Delete(now, token, name)
 	default:
 		e.markDeleted()
 		g.respondWhenSaved(e, token, kerr.None)
-		return
 	}
-	g.Groups.Delete(now, token, name)
 }
 
 // DeleteOffsets extends the classic method to consumer protocol groups, which may have no offsets.
@@ -306,7 +328,7 @@ func (g *Groups) Describe(name string) classicgroup.Snapshot {
 // Listed is a group in a ListGroups response.
 type Listed struct {
 	Group string
-	// Type is classic or consumer.
+	// Type is classic, consumer or share.
 	Type, ProtocolType, State string
 }
 

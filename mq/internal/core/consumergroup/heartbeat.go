@@ -3,7 +3,6 @@ package consumergroup
 import (
 	"cmp"
 	"fmt"
-	"slices"
 
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/wire"
@@ -60,7 +59,7 @@ func supportedAssignor(name string) bool {
 
 // heartbeat handles a heartbeat that has passed check.
 func (g *Group) heartbeat(hb *Heartbeat) HeartbeatReply {
-	if hb.Epoch < JoinEpoch {
+	if hb.Epoch == LeaveEpoch || hb.Epoch == PauseEpoch {
 		return g.leave(hb)
 	}
 	if hb.Epoch == JoinEpoch && hb.classicRange() {
@@ -80,7 +79,8 @@ func (g *Group) heartbeat(hb *Heartbeat) HeartbeatReply {
 	}
 
 	if hb.Epoch == JoinEpoch {
-		g.autoUpgraded = hb.classicRange() || (g.autoUpgraded && len(g.sortedMembers) > 1)
+		hasOtherMembers := len(g.sortedMembers) > 1
+		g.autoUpgraded = hb.classicRange() || (g.autoUpgraded && hasOtherMembers)
 	}
 	m.joinOrSyncDeadline = 0
 	g.updateProfile(m, m.profile.updated(hb))
@@ -116,30 +116,41 @@ func (g *Group) delayFirstTarget() {
 	}
 }
 
-// identify returns the sender of a heartbeat, and adds it to the group if it is joining.
+// identify returns the sender of a heartbeat, and adds it to the group if it is joining. An error code comes with a
+// message for the client.
 func (g *Group) identify(hb *Heartbeat) (*member, kerr.Code, string) {
-	id := hb.MemberID
-	id = cmp.Or(id, hb.NewMemberID)
+	id := cmp.Or(hb.MemberID, hb.NewMemberID)
+	if hb.Epoch == JoinEpoch {
+		return g.identifyJoiner(hb, id)
+	}
+
 	m, static := g.members[id], g.byInstanceID[hb.InstanceID]
-	ownsInstance := hb.Epoch != JoinEpoch && static != nil && static.id == id
-	unknownMember := hb.InstanceID == "" && m == nil && hb.Epoch != JoinEpoch
-	classicMember := m != nil && m.classic() && hb.Epoch != JoinEpoch
+	isStatic := hb.InstanceID != ""
 	switch {
-	case unknownMember, classicMember:
+	case m == nil && !isStatic, m != nil && m.classic():
 		return nil, kerr.UnknownMemberID, fmt.Sprintf("Member %.100s is not a member of group %.100s.", id, g.name)
-	case hb.InstanceID == "" && m != nil, ownsInstance:
-		return m, m.checkEpoch(hb), "The member must abandon all its partitions and rejoin."
-	case hb.Epoch != JoinEpoch && static == nil:
+	case isStatic && static == nil:
 		return nil, kerr.UnknownMemberID, fmt.Sprintf("Instance id %.100s is unknown.", hb.InstanceID)
-	case hb.Epoch != JoinEpoch:
+	case isStatic && static.id != id:
 		return nil, kerr.FencedInstanceID, fmt.Sprintf("Static member %.100s with instance id %.100s was fenced by member %.100s.", id, hb.InstanceID, static.id)
+	case !m.acceptsEpoch(hb):
+		return nil, kerr.FencedMemberEpoch, "The member must abandon all its partitions and rejoin."
+	}
+	return m, kerr.None, ""
+}
+
+// identifyJoiner is identify for a joining member, which is new, rejoins, or replaces the static member with its
+// instance id.
+func (g *Group) identifyJoiner(hb *Heartbeat, id string) (*member, kerr.Code, string) {
+	m, static := g.members[id], g.byInstanceID[hb.InstanceID]
+	switch {
 	case static != nil && static.id != id && !g.replaceable(static):
 		return nil, kerr.UnreleasedInstanceID, fmt.Sprintf("Instance id %.100s is owned by member %.100s.", hb.InstanceID, static.id)
 	case static != nil && m != nil && m != static:
 		return nil, kerr.InvalidRequest, fmt.Sprintf("Member id %.100s and instance id %.100s belong to two members.", id, hb.InstanceID)
 	case static != nil:
 		return g.replaceStatic(static, id), kerr.None, ""
-	case m != nil: // it was a dynamic member, and becomes a static one
+	case m != nil: // the member rejoins, perhaps with a new instance id
 		return m, kerr.None, ""
 	case g.cfg.full(len(g.sortedMembers)):
 		return nil, kerr.GroupMaxSizeReached, g.cfg.fullMessage()
@@ -153,21 +164,22 @@ func (g *Group) replaceable(m *member) bool {
 	return m.epoch == PauseEpoch || m.classic() || g.cfg.classic.DiedWithProcess("", m.clientHost)
 }
 
-// checkEpoch returns FencedMemberEpoch if a heartbeat has the wrong epoch. A member whose last response was lost may
-// use its previous epoch, provided that it owns only partitions which are still assigned to it.
-func (m *member) checkEpoch(hb *Heartbeat) kerr.Code {
-	switch {
-	case hb.Epoch == JoinEpoch || hb.Epoch == m.epoch:
-		return kerr.None
-	case hb.Epoch > m.epoch || hb.Epoch != m.previousEpoch:
-		return kerr.FencedMemberEpoch
-	case hb.Owned != nil && !slices.ContainsFunc(hb.Owned, func(p Partition) bool {
-		_, ok := find(m.assigned, p)
-		return !ok
-	}):
-		return kerr.None
+// acceptsEpoch reports whether a heartbeat has the member's epoch. A member whose last response was lost may use its
+// previous epoch, provided that it reports only partitions which are still assigned to it.
+func (m *member) acceptsEpoch(hb *Heartbeat) bool {
+	if hb.Epoch == m.epoch {
+		return true
 	}
-	return kerr.FencedMemberEpoch
+	missedResponse := hb.Epoch == m.previousEpoch && hb.Epoch < m.epoch
+	if !missedResponse || hb.Owned == nil {
+		return false
+	}
+	for _, p := range hb.Owned {
+		if _, assigned := find(m.assigned, p); !assigned {
+			return false
+		}
+	}
+	return true
 }
 
 // replaceStatic gives a static member a new member id. The member keeps its partitions.
@@ -200,7 +212,7 @@ func (g *Group) updateProfile(m *member, next profile) {
 	g.countSubscription(&m.profile, 1)
 	g.countSubscription(&old, -1)
 	g.markUnsaved(keyMember, m.id)
-	joined := old.rebalanceTimeout < 0
+	joined := old.rebalanceTimeout == noProfileYet
 	if old.sameSubscription(&next) && old.assignor == next.assignor && !joined {
 		return
 	}
@@ -220,17 +232,22 @@ func (g *Group) leave(hb *Heartbeat) HeartbeatReply {
 	case m.id != hb.MemberID:
 		return refused(kerr.FencedInstanceID, fmt.Sprintf("Instance id %.100s is owned by member %.100s.", hb.InstanceID, m.id))
 	case hb.Epoch == PauseEpoch:
-		g.releasePartitions(m)
-		m.epoch = PauseEpoch
-		m.toRevoke = nil
-		for i := range m.assigned {
-			m.assigned[i].assignedEpoch = 0
-			g.owners[m.assigned[i].Partition] = m
-		}
-		g.markUnsaved(keyCurrent, m.id)
+		g.pauseStatic(m)
 	default:
 		g.remove(m)
 		g.bumpEpoch()
 	}
 	return HeartbeatReply{MemberID: m.id, Epoch: hb.Epoch}
+}
+
+// pauseStatic keeps a static member's assignment for its successor, and frees the partitions that it was revoking.
+func (g *Group) pauseStatic(m *member) {
+	g.releasePartitions(m)
+	m.epoch = PauseEpoch
+	m.toRevoke = nil
+	for i := range m.assigned {
+		m.assigned[i].assignedEpoch = 0 // the successor starts in epoch 0
+	}
+	g.claimPartitions(m)
+	g.markUnsaved(keyCurrent, m.id)
 }

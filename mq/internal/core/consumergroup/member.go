@@ -13,8 +13,8 @@ import (
 type memberState int8
 
 const (
-	// settled members own their whole target assignment for their epoch.
-	settled memberState = 0
+	// stable members own their whole target assignment for their epoch.
+	stable memberState = 0
 	// revoking members have to give partitions back before they enter the next epoch.
 	revoking memberState = 1
 	// awaiting members wait for partitions that other members have not revoked yet.

@@ -46,6 +46,7 @@ func (g *Groups) createOrUpgrade(name string, hb *Heartbeat) (*entry, HeartbeatR
 		g.sortedGroups = slices.Insert(g.sortedGroups, i, e)
 	}
 
+	// The entry may be left from a deletion or a downgrade whose tombstones are not replicated yet.
 	e.deleted = false
 	e.downgrading = false
 	e.upgrading = len(migrants) > 0
@@ -57,7 +58,8 @@ func (g *Groups) createOrUpgrade(name string, hb *Heartbeat) (*entry, HeartbeatR
 	e.markUnsaved(keyGroup, "")
 	if e.upgrading {
 		e.takeOver(h.Generation, migrants)
-		if e.byInstanceID[hb.InstanceID] != nil || e.members[hb.MemberID] != nil {
+		joinerIsMigrant := e.byInstanceID[hb.InstanceID] != nil || e.members[hb.MemberID] != nil
+		if joinerIsMigrant {
 			e.bumpEpoch() // no new member will bump the epoch, and the classic assignment may have left partitions out
 		}
 	}
@@ -66,7 +68,7 @@ func (g *Groups) createOrUpgrade(name string, hb *Heartbeat) (*entry, HeartbeatR
 
 // migrants converts the members of a classic group, or returns the reason why the sender of hb cannot join them.
 func (g *Groups) migrants(name string, h *classicgroup.Handover, hb *Heartbeat) (out []migrant, refusal HeartbeatReply) {
-	others := 0
+	others := 0 // the members that the joiner does not replace
 	for i := range h.Members {
 		m := &h.Members[i]
 		p, owned, subscribes := classicProfile(g.topics, m)
@@ -81,7 +83,8 @@ func (g *Groups) migrants(name string, h *classicgroup.Handover, hb *Heartbeat) 
 		case m.InstanceID == "" || m.InstanceID != hb.InstanceID:
 			others++
 		}
-		out = append(out, migrant{&member{id: m.MemberID, profile: p, epoch: m.Generation, previousEpoch: m.Generation}, given, owned})
+		converted := &member{id: m.MemberID, profile: p, epoch: m.Generation, previousEpoch: m.Generation}
+		out = append(out, migrant{member: converted, leaderAssigned: given, owned: owned})
 	}
 	if g.cfg.full(others) {
 		return nil, refused(kerr.GroupMaxSizeReached, g.cfg.fullMessage())
@@ -91,6 +94,7 @@ func (g *Groups) migrants(name string, h *classicgroup.Handover, hb *Heartbeat) 
 
 // takeOver adds the members of a classic group to g, which must be empty.
 func (g *Group) takeOver(generation int32, migrants []migrant) {
+	// claim gives a member those of the listed partitions that have no owner yet. The leader's assignments go first.
 	claim := func(m *member, list []Partition) (out []ownedPartition) {
 		slices.SortFunc(list, Partition.compare)
 		for _, p := range list {
@@ -107,7 +111,8 @@ func (g *Group) takeOver(generation int32, migrants []migrant) {
 		m.target = partitions(m.assigned)
 	}
 	for _, m := range migrants {
-		if m.toRevoke = claim(m.member, m.owned); len(m.toRevoke) > 0 {
+		m.toRevoke = claim(m.member, m.owned)
+		if len(m.toRevoke) > 0 {
 			m.state = revoking
 			m.revokeDeadline = g.now + m.rebalanceTimeout
 		}
@@ -117,7 +122,8 @@ func (g *Group) takeOver(generation int32, migrants []migrant) {
 	}
 
 	g.epoch = max(g.epoch, generation)
-	g.targetEpoch, g.topicsHash = g.epoch, g.hashTopics()
+	g.targetEpoch = g.epoch
+	g.topicsHash = g.hashTopics()
 }
 
 // downgrade converts a group that has only classic members left into a classic group. It waits until the group's

@@ -11,40 +11,48 @@ import (
 // ValidateCommit implements classicgroup.Keeper. A member may commit in its current epoch. It may also commit in an
 // older epoch, but only for partitions that it has owned since that epoch (KIP-1251).
 func (g *Group) ValidateCommit(c *classicgroup.Commit, inTxn bool) kerr.Code {
-	stale := kerr.StaleMemberEpoch
 	standalone := c.Generation < 0 && len(g.sortedMembers) == 0
-	namesNoMember := c.Generation == -1 && c.Member == "" && c.Instance == ""
-	switch m := g.members[c.Member]; {
-	case standalone, inTxn && namesNoMember:
+	namesNoMember := c.Generation == -1 && c.Member == "" && c.Instance == "" // as producers before KIP-447 do
+	if standalone || (inTxn && namesNoMember) {
 		return kerr.None
-	case inTxn && !c.KnowsMemberEpochs, m != nil && m.classic():
-		stale = kerr.IllegalGeneration // the code that producers before Kafka 4.4 and classic members know
-	case !c.KnowsMemberEpochs && m != nil:
+	}
+
+	m := g.members[c.Member]
+	if m == nil {
+		return kerr.UnknownMemberID
+	}
+	oldProducer := inTxn && !c.KnowsMemberEpochs // before Kafka 4.4
+	expectsClassicCodes := oldProducer || m.classic()
+	switch {
+	case !c.KnowsMemberEpochs && !expectsClassicCodes:
 		return kerr.UnsupportedVersion
+	case c.Generation == m.epoch || g.ownedSince(m, c.Generation, c.Offsets):
+		return kerr.None
+	case expectsClassicCodes:
+		return kerr.IllegalGeneration
 	}
+	return kerr.StaleMemberEpoch
+}
 
-	m, code := g.checkEpoch(c.Member, c.Generation)
-	if code != kerr.StaleMemberEpoch {
-		return code
+// ownedSince reports whether a member has owned the partitions of all offsets since an earlier epoch.
+func (g *Group) ownedSince(m *member, epoch int32, offsets []classicgroup.OffsetCommit) bool {
+	if epoch > m.epoch || g.topics == nil {
+		return false
 	}
-
-	if c.Generation > m.epoch || g.topics == nil {
-		return stale
-	}
-	for i := range c.Offsets {
-		id, _, _ := g.topics.Topic(c.Offsets[i].Topic)
+	for i := range offsets {
+		id, _, _ := g.topics.Topic(offsets[i].Topic)
+		p := Partition{id, offsets[i].Partition}
 		list := m.assigned
-		p := Partition{id, c.Offsets[i].Partition}
 		at, ok := find(list, p)
 		if !ok {
 			list = m.toRevoke
 			at, ok = find(list, p)
 		}
-		if !ok || c.Generation < list[at].assignedEpoch {
-			return stale
+		if !ok || epoch < list[at].assignedEpoch {
+			return false
 		}
 	}
-	return kerr.None
+	return true
 }
 
 // Subscribed implements classicgroup.Keeper.

@@ -1,7 +1,7 @@
 package consumergroup
 
-// A dead member keeps its partitions until its session ends. The other members cannot tell that from a group in which
-// all is well, so the coordinator reports it.
+// A dead member keeps its partitions until its session ends, and nobody consumes them meanwhile. The other members see
+// no sign of that, so the coordinator reports a member whose heartbeat is overdue.
 
 // overdueAfter is how late a heartbeat may be before that is reported, in milliseconds.
 const overdueAfter = 5000
@@ -14,7 +14,8 @@ type Overdue struct {
 	SessionLeft int64
 }
 
-// expectHeartbeat records that a member's next heartbeat is due after interval. A classic member chooses its own.
+// expectHeartbeat records that a member's next heartbeat is due after interval. Classic members are not watched,
+// because the coordinator does not know their intervals.
 func (g *Group) expectHeartbeat(m *member, interval int64) {
 	if g.cfg.OnOverdue == nil || m.classic() {
 		return

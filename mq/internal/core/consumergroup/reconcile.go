@@ -11,29 +11,36 @@ import "slices"
 // reconcile moves a member one step towards its target. owned lists the partitions that the member reports, and is nil
 // if its heartbeat omits them.
 func (g *Group) reconcile(m *member, owned []Partition) {
-	reconciled := m.state == settled && m.epoch == g.targetEpoch && !m.targetTrimmed
+	reconciled := m.state == stable && m.epoch == g.targetEpoch && !m.targetTrimmed
 	if reconciled || g.topics == nil {
 		return
 	}
 
 	keep, drop := splitByTarget(m.assigned, m.target)
+	unsubscribed := m.targetTrimmed
+	m.targetTrimmed = false
+
+	// A member finishes one revocation before it gets the next, unless it has unsubscribed from a topic meanwhile.
 	if m.state == revoking && mayOwnAny(owned, m.toRevoke) {
-		if m.targetTrimmed && len(drop) > 0 {
+		if unsubscribed && len(drop) > 0 {
 			g.setAssignment(m, revoking, m.epoch, keep, mergePartitions(m.toRevoke, drop))
 		}
-		m.targetTrimmed = false
 		return
 	}
-	m.targetTrimmed = false
 	if mayOwnAny(owned, drop) {
 		m.revokeDeadline = g.now + m.rebalanceTimeout
 		g.scheduleTick(m.revokeDeadline)
 		g.setAssignment(m, revoking, m.epoch, keep, drop)
 		return
 	}
+	g.enterTargetEpoch(m, keep)
+}
 
+// enterTargetEpoch assigns a member with nothing to revoke the free partitions of its target. keep is the part of the
+// target that the member owns already; both lists are sorted.
+func (g *Group) enterTargetEpoch(m *member, keep []ownedPartition) {
 	next := make([]ownedPartition, 0, len(m.target))
-	state := settled
+	state := stable
 	for _, p := range m.target {
 		if len(keep) > 0 && keep[0].Partition == p {
 			next = append(next, keep[0])
@@ -59,10 +66,6 @@ func (g *Group) setAssignment(m *member, state memberState, epoch int32, assigne
 	m.epoch = epoch
 	m.assigned = assigned
 	m.toRevoke = toRevoke
-	for _, list := range [][]ownedPartition{assigned, toRevoke} {
-		for _, h := range list {
-			g.owners[h.Partition] = m
-		}
-	}
+	g.claimPartitions(m)
 	g.markUnsaved(keyCurrent, m.id)
 }

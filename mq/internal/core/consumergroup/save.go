@@ -78,50 +78,63 @@ func (g *Groups) save(e *entry) {
 		return
 	}
 	keys := e.takeUnsaved()
-	// During an upgrade keys[0] is the keyGroup record, which waits until all other records are replicated.
-	if e.upgrading = e.upgrading && (len(keys) > 1 || e.writesInFlight > 0); e.upgrading {
-		keys = keys[1:]
-		e.markUnsaved(keyGroup, "")
+	if e.upgrading {
+		keys = e.withholdGroupRecord(keys)
 	}
 
 	var records []fsm.Record
 	w := &write{entry: e}
-	size := 0
 	if e.classicRecordLeft && !e.upgrading {
 		w.deletesClassicRecord = true
 		e.classicRecordLeft = false
 		records = append(records, fsm.Record{Key: classicgroup.AppendGroupKey(nil, e.name)})
+		// This write switches the protocol, so the replies from during the upgrade must wait for it too.
 		for i := range e.pendingReplies {
-			e.pendingReplies[i].awaitedWrite = (g.lastWrite + 1) | consumerWriteBit
+			e.pendingReplies[i].awaitedWrite = g.nextWriteID()
 		}
 	}
 
-	queue := func() {
-		if len(records) == 0 {
-			return
-		}
-		g.lastWrite++
-		w.id = g.lastWrite | consumerWriteBit
-		e.lastWriteID = w.id
-		e.writesInFlight++
-		g.writes = append(g.writes, w)
-		g.ready.Writes = append(g.ready.Writes, fsm.Write{ID: w.id, Records: records})
-		w = &write{entry: e}
-		records = nil
-		size = 0
-	}
-
+	bytes := 0
 	for _, k := range keys {
 		r := e.record(k, e.deleted)
-		n := len(r.Key) + len(r.Value)
-		if size+n > writeBytes {
-			queue()
+		recordBytes := len(r.Key) + len(r.Value)
+		if len(records) > 0 && bytes+recordBytes > writeBytes {
+			g.queueWrite(w, records)
+			w = &write{entry: e}
+			records = nil
+			bytes = 0
 		}
-		size += n
+		bytes += recordBytes
 		w.keys = append(w.keys, k)
 		records = append(records, r)
 	}
-	queue()
+	if len(records) > 0 {
+		g.queueWrite(w, records)
+	}
+}
+
+// withholdGroupRecord returns the keys that may be written during an upgrade. keys[0] is the keyGroup record, which
+// stays unsaved until all other records are replicated. Releasing it ends the upgrade.
+func (e *entry) withholdGroupRecord(keys []recordKey) []recordKey {
+	othersReplicated := len(keys) == 1 && e.writesInFlight == 0
+	if othersReplicated {
+		e.upgrading = false
+		return keys
+	}
+	e.markUnsaved(keyGroup, "")
+	return keys[1:]
+}
+
+func (g *Groups) nextWriteID() uint64 { return (g.lastWrite + 1) | consumerWriteBit }
+
+// queueWrite hands records to Ready, and tracks the write until Written reports its outcome.
+func (g *Groups) queueWrite(w *write, records []fsm.Record) {
+	w.id = g.nextWriteID()
+	g.lastWrite++
+	w.entry.lastWriteID = w.id
+	w.entry.writesInFlight++
+	g.writes = append(g.writes, w)
+	g.ready.Writes = append(g.ready.Writes, fsm.Write{ID: w.id, Records: records})
 }
 
 // respondWhenSaved replies once the group's current state is replicated.
@@ -167,7 +180,7 @@ func (g *Groups) Ready() (fsm.Ready, bool) {
 	return rd, len(rd.Writes)+len(rd.Replies)+len(rd.Effects) > 0
 }
 
-// Written implements fsm.Machine.
+// Written implements fsm.Machine. The id's high bits tell which of the three kinds of groups made the write.
 func (g *Groups) Written(id uint64, offset int64, code kerr.Code) {
 	if id&shareWriteBit != 0 {
 		g.shares.Written(id&^shareWriteBit, offset, code)
@@ -191,12 +204,14 @@ func (g *Groups) Written(id uint64, offset int64, code kerr.Code) {
 		for _, k := range w.keys {
 			e.unsaved[k] = true
 		}
-		e.classicRecordLeft = e.classicRecordLeft || (w.deletesClassicRecord && !e.deleted) // otherwise the record may be a new classic group's
+		if w.deletesClassicRecord && !e.deleted { // after a deletion the record may be a new classic group's
+			e.classicRecordLeft = true
+		}
 		e.retryAt = g.now + retryPause
 		g.failPendingReplies(e, code)
 		return
 	}
-	if e.upgrading {
+	if e.upgrading { // the keyGroup record may be due now, and the replies wait for it
 		g.save(e)
 		return
 	}

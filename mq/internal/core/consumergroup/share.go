@@ -29,10 +29,11 @@ type shareMember struct {
 	topics                     []string // ascending
 	epoch                      int32    // 0: loaded from the log, with no heartbeat since
 	assigned                   []Partition
-	deadline, timeout          int64 // timeout is that of the last heartbeat
-	saved                      bool
-	renewed                    renewal // the last renewal granted
-	receiverConfig             uint64  // Heartbeat.ReceiverConfig
+	deadline                   int64   // the end of the session; 0 from loading until the first tick
+	timeout                    int64   // the session timeout at the last heartbeat
+	saved                      bool    // the member's state is replicated, so a heartbeat needs no write
+	renewed                    renewal // the last renewal granted; see share_receivers.go
+	receiverConfig             uint64  // identifies the settings that the member asks of its queue; 0: none
 	firstSeenAt                int64   // when this coordinator first heard of the member
 }
 
@@ -81,41 +82,50 @@ func (g *Groups) ShareHeartbeat(now int64, name string, hb Heartbeat) {
 		return
 	}
 
-	r := HeartbeatReply{MemberID: hb.MemberID, Epoch: hb.Epoch}
 	m := s.members[hb.MemberID]
 	if hb.Epoch == LeaveEpoch {
 		delete(s.members, hb.MemberID)
 		s.epoch++
-	} else {
-		if m.epoch == 0 {
-			m.firstSeenAt = now
-		}
-		m.update(&hb)
-		m.receiverConfig = hb.ReceiverConfig
-		s.hadPlainMember = s.hadPlainMember || hb.ReceiverConfig == 0
-		m.deadline = now + limits.SessionTimeout
-		m.timeout = limits.SessionTimeout
-		r.Interval = limits.HeartbeatInterval
-		g.shares.noteDeadline(m.deadline)
-		if !s.assign(m, g.topics) {
-			r.Interval = min(r.Interval, missingTopicInterval)
-		}
-		r.Epoch = m.epoch
-		if hb.Epoch != m.epoch || hb.Topics != nil {
-			r.Assignment = m.assigned
-		}
-		if m.saved {
-			g.shares.Respond(hb.Token, r)
-			return
-		}
+		g.saveShareMember(now, name, m, hb.Token, HeartbeatReply{MemberID: hb.MemberID, Epoch: LeaveEpoch})
+		return
 	}
 
-	g.shares.write(now, name, &fsm.PendingWrite{Token: hb.Token, Reply: func(code kerr.Code) any {
-		if m.saved = code == kerr.None; !m.saved {
+	if m.epoch == 0 {
+		m.firstSeenAt = now
+	}
+	m.update(&hb)
+	m.receiverConfig = hb.ReceiverConfig
+	s.hadPlainMember = s.hadPlainMember || hb.ReceiverConfig == 0
+	m.deadline = now + limits.SessionTimeout
+	m.timeout = limits.SessionTimeout
+	g.shares.noteDeadline(m.deadline)
+	allTopicsExist := s.assign(m, g.topics)
+
+	r := HeartbeatReply{MemberID: hb.MemberID, Epoch: m.epoch, Interval: limits.HeartbeatInterval}
+	if !allTopicsExist {
+		r.Interval = min(r.Interval, missingTopicInterval)
+	}
+	if hb.Epoch != m.epoch || hb.Topics != nil {
+		r.Assignment = m.assigned
+	}
+	if m.saved {
+		g.shares.Respond(hb.Token, r)
+		return
+	}
+	g.saveShareMember(now, name, m, hb.Token, r)
+}
+
+// saveShareMember writes the group's epoch and a member's record or tombstone, and sends r once they are replicated.
+func (g *Groups) saveShareMember(now int64, name string, m *shareMember, token fsm.Token, r HeartbeatReply) {
+	reply := func(code kerr.Code) any {
+		m.saved = code == kerr.None
+		if !m.saved {
 			return refused(code, "")
 		}
 		return r
-	}}, s.record(name), s.memberRecord(name, hb.MemberID))
+	}
+	s := g.shares.byName[name]
+	g.shares.write(now, name, &fsm.PendingWrite{Token: token, Reply: reply}, s.record(name), s.memberRecord(name, r.MemberID))
 }
 
 // evictLoadedMembers lets a new member of a full group replace a member that was loaded from the log and has sent no
@@ -156,13 +166,13 @@ func (g *Groups) admitShare(name string, hb *Heartbeat, membersMax int) (*shareG
 	case m != nil && m.epoch > 0 && hb.Epoch > m.epoch:
 		return nil, refused(kerr.FencedMemberEpoch, fmt.Sprintf("the member epoch is %d, want %d", hb.Epoch, m.epoch))
 	case m != nil:
+		return s, HeartbeatReply{}
 	case hb.Epoch != JoinEpoch:
 		return nil, refused(kerr.UnknownMemberID, "")
 	case len(s.members) >= membersMax:
 		return nil, refused(kerr.GroupMaxSizeReached, fmt.Sprintf("group.share.max.size is %d", membersMax))
-	default:
-		s.members[hb.MemberID] = &shareMember{clientID: hb.ClientID, clientHost: hb.ClientHost}
 	}
+	s.members[hb.MemberID] = &shareMember{clientID: hb.ClientID, clientHost: hb.ClientHost}
 	return s, HeartbeatReply{}
 }
 
@@ -197,52 +207,6 @@ func (s *shareGroup) assign(m *shareMember, topics Topics) (complete bool) {
 	return complete
 }
 
-// SteadyShare returns a share group's epoch, and whether a member is saved and has all partitions of its topics.
-func (g *Groups) SteadyShare(name, member string, topics Topics) (epoch int32, steady bool) {
-	s := g.shares.byName[name]
-	if s == nil || s.members[member] == nil {
-		return 0, false
-	}
-	m := s.members[member]
-	rest := m.assigned
-	for _, name := range m.topics {
-		id, n, _ := topics.Topic(name)
-		if n == 0 || n > len(rest) || rest[n-1] != (Partition{id, int32(n - 1)}) {
-			return 0, false
-		}
-		rest = rest[n:]
-	}
-	return s.epoch, m.epoch > 0 && m.saved && len(rest) == 0
-}
-
-// RenewShare extends a member's session without a full heartbeat, and reports whether it did. The member must be steady
-// (see SteadyShare), and stamp must equal stampOf(group epoch). The result of stampOf must change only with the epoch
-// and the topics.
-func (g *Groups) RenewShare(now int64, name, member string, topics Topics, stamp uint64, stampOf func(epoch int32) uint64) bool {
-	s := g.shares.byName[name]
-	if s == nil || s.members[member] == nil {
-		return false
-	}
-	m := s.members[member]
-	requested := renewal{topics, s.epoch, stamp}
-	if m.renewed != requested {
-		if _, steady := g.SteadyShare(name, member, topics); !steady || stampOf(s.epoch) != stamp {
-			m.renewed = renewal{}
-			return false
-		}
-	}
-	m.deadline = now + m.timeout
-	m.renewed = requested
-	return true
-}
-
-// renewal holds the inputs of a successful RenewShare. While they are unchanged, its checks are skipped.
-type renewal struct {
-	topics Topics
-	epoch  int32
-	stamp  uint64
-}
-
 // DescribeShare describes a share group; false if there is none with this name.
 func (g *Groups) DescribeShare(name string) (Description, bool) {
 	s := g.shares.byName[name]
@@ -259,46 +223,14 @@ func (g *Groups) DescribeShare(name string) (Description, bool) {
 	return d, true
 }
 
-// Membership says which receiver configurations the members of a share group have.
-type Membership struct {
-	ReceiverConfigs []uint64
-	Plain           bool  // some member has sent no configuration
-	Unknown         bool  // some member was loaded from the log, and has sent no heartbeat since
-	Used            bool  // the group predates this coordinator, or has had a member without a configuration
-	Since           int64 // when this coordinator first heard of the member that asks
-}
-
-// ShareMembership returns the membership of a group, for a heartbeat of one of its members.
-func (g *Groups) ShareMembership(now int64, name, member string) Membership {
-	a := Membership{Since: now}
-	s := g.shares.byName[name]
-	if s == nil {
-		return a
-	}
-	for id, m := range s.members {
-		switch {
-		case m.epoch == 0:
-			a.Unknown = true
-			continue
-		case m.receiverConfig == 0:
-			a.Plain = true
-		default:
-			a.ReceiverConfigs = append(a.ReceiverConfigs, m.receiverConfig)
-		}
-		if id == member {
-			a.Since = m.firstSeenAt
-		}
-	}
-	slices.Sort(a.ReceiverConfigs)
-	a.Used = s.hasGroupRecord || s.hadPlainMember
-	return a
-}
-
 // VacantShare replies None if the name is an empty share group, which it creates if create is set.
 func (g *Groups) VacantShare(now int64, token fsm.Token, name string, create bool) {
 	if create && g.refusesNewShare(name) {
 		g.shares.Respond(token, kerr.PolicyViolation)
-	} else if s := g.shareGroup(name, create); g.shares.requireEmpty(token, s) {
+		return
+	}
+	s := g.shareGroup(name, create)
+	if g.shares.requireEmpty(token, s) {
 		g.shares.write(now, name, &fsm.PendingWrite{Token: token, Reply: codeReply}, s.record(name))
 	}
 }
@@ -310,11 +242,14 @@ func (g *Groups) DeleteShare(now int64, token fsm.Token, name string) {
 		return
 	}
 	deletionNumber := s.writeCount + 1
-	g.shares.write(now, name, &fsm.PendingWrite{Token: token, Reply: codeReply, Then: func(_ int64, code kerr.Code) {
-		if code == kerr.None && s.writeCount == deletionNumber {
+	forget := func(_ int64, code kerr.Code) {
+		recreated := s.writeCount != deletionNumber // for example, a member has joined meanwhile
+		if code == kerr.None && !recreated {
 			delete(g.shares.byName, name)
 		}
-	}}, fsm.Record{Key: s.record(name).Key})
+	}
+	tombstone := fsm.Record{Key: s.record(name).Key}
+	g.shares.write(now, name, &fsm.PendingWrite{Token: token, Reply: codeReply, Then: forget}, tombstone)
 }
 
 func codeReply(code kerr.Code) any { return code }

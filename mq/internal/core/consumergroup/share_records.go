@@ -1,6 +1,7 @@
 package consumergroup
 
 import (
+	"cmp"
 	"maps"
 	"slices"
 
@@ -33,6 +34,7 @@ type shareGroups struct {
 	changedSinceCheck bool // a group has changed since the last check
 }
 
+// noteDeadline lowers firstDeadline to a member's deadline, but not to 0, which means none.
 func (g *shareGroups) noteDeadline(at int64) {
 	if g.firstDeadline == 0 || at < g.firstDeadline {
 		g.firstDeadline = max(at, 1)
@@ -85,40 +87,48 @@ func (g *shareGroups) tick(now int64, cfg *Config) {
 	if now < g.nextCheck {
 		return
 	}
-	if g.nextCheck == 0 {
+	justLoaded := g.nextCheck == 0
+	g.nextCheck = now + sharePeriod
+	if justLoaded { // drop the members whose group was deleted
 		maps.DeleteFunc(g.byName, func(_ string, s *shareGroup) bool { return !s.hasGroupRecord })
-	} else if !g.changedSinceCheck && (g.firstDeadline == 0 || g.firstDeadline >= now) {
-		g.nextCheck = now + sharePeriod
+	}
+	deadlinePassed := g.firstDeadline != 0 && g.firstDeadline < now
+	if !justLoaded && !deadlinePassed && !g.changedSinceCheck {
 		return
 	}
 
-	g.nextCheck = now + sharePeriod
+	for _, expired := range g.checkSessions(now, cfg) {
+		s := g.byName[expired.group]
+		delete(s.members, expired.id)
+		s.epoch++
+		g.write(now, expired.group, &fsm.PendingWrite{}, s.record(expired.group), s.memberRecord(expired.group, expired.id))
+	}
+}
+
+type shareMemberKey struct{ group, id string }
+
+// checkSessions visits all members, and recomputes firstDeadline and metadataBytes. It returns the expired members,
+// sorted so that no map order reaches the log.
+func (g *shareGroups) checkSessions(now int64, cfg *Config) (expired []shareMemberKey) {
 	g.metadataBytes = 0
 	g.firstDeadline = 0
 	g.changedSinceCheck = false
-	var expired [][2]string
 	for name, s := range g.byName {
 		for id, m := range s.members {
 			// A member that was just loaded has no deadline. It gets a full session, unless its process has ended.
 			if m.deadline == 0 && !cfg.classic.DiedWithProcess("", m.clientHost) {
 				m.deadline = now + cfg.Share(name).SessionTimeout
 			} else if m.deadline < now {
-				expired = append(expired, [2]string{name, id})
+				expired = append(expired, shareMemberKey{name, id})
 			}
 			g.noteDeadline(m.deadline)
 			g.metadataBytes += (&Heartbeat{Topics: m.topics}).Bytes()
 		}
 	}
-
-	slices.SortFunc(expired, func(a, b [2]string) int { return slices.Compare(a[:], b[:]) })
-	for _, m := range expired {
-		name := m[0]
-		id := m[1]
-		s := g.byName[m[0]]
-		delete(s.members, id)
-		s.epoch++
-		g.write(now, name, &fsm.PendingWrite{}, s.record(name), s.memberRecord(name, id))
-	}
+	slices.SortFunc(expired, func(a, b shareMemberKey) int {
+		return cmp.Or(cmp.Compare(a.group, b.group), cmp.Compare(a.id, b.id))
+	})
+	return expired
 }
 
 // list lists the groups, in any order.
@@ -129,15 +139,22 @@ func (g *shareGroups) list() (out []Listed) {
 	return out
 }
 
+// record returns the group's own record. Like every key, its key begins with the record's type in two bytes.
 func (s *shareGroup) record(name string) fsm.Record {
-	return fsm.Record{Key: appendKeyText([]byte{0, keyShareGroup}, name), Value: append(appendInt64(appendInt32([]byte{0, 0}, s.epoch), 0), 0)}
+	v := appendInt32(newValue(), s.epoch)
+	v = appendInt64(v, 0) // Kafka's hash of the subscribed topics, which is not used here
+	return fsm.Record{Key: appendKeyText([]byte{0, keyShareGroup}, name), Value: append(v, noTags)}
 }
 
 // memberRecord returns a member's record, or a tombstone if the member has left.
 func (s *shareGroup) memberRecord(name, id string) fsm.Record {
 	r := fsm.Record{Key: appendKeyText(appendKeyText([]byte{0, keyShareMember}, name), id)}
 	if m := s.members[id]; m != nil {
-		r.Value = append(appendTexts(appendText(appendText(appendOptional([]byte{0, 0}, m.rack), m.clientID), m.clientHost), m.topics), 0)
+		v := appendOptional(newValue(), m.rack)
+		v = appendText(v, m.clientID)
+		v = appendText(v, m.clientHost)
+		v = appendTexts(v, m.topics)
+		r.Value = append(v, noTags)
 	}
 	return r
 }
@@ -154,10 +171,10 @@ func (g *shareGroups) load(key, value []byte) error {
 	k := newReader(key)
 	v := newReader(value)
 	kind := k.int16()
-	name := string(k.Bytes(int64(k.int16())))
+	name := k.keyText()
 	id := ""
 	if kind == keyShareMember {
-		id = string(k.Bytes(int64(k.int16())))
+		id = k.keyText()
 	}
 
 	if k.Err() != nil {

@@ -20,7 +20,7 @@ import (
 type pattern struct {
 	re      *regexp.Regexp
 	members int
-	// topics holds the matching topic names, sorted. changedAt is the time when that list last changed.
+	// topics holds the matching topic names, sorted. changedAt is when that list last changed; 0: not resolved yet.
 	topics    []string
 	changedAt int64
 }

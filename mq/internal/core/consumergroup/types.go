@@ -46,7 +46,7 @@ type Config struct {
 	Share func(group string) ShareLimits
 }
 
-// date returns the date to store for a time.
+// date converts the group's monotonic time to the wall-clock time that records store.
 func (c *Config) date(now int64) int64 {
 	if c.calendar == nil {
 		return now

@@ -8,7 +8,8 @@ import "github.com/vivarium-go/vivarium/internal/base/slowclock"
 type Calendar struct {
 	// DateLead is the date minus the time, and SafeLead the same for SafeDate, in milliseconds.
 	DateLead, SafeLead int64
-	// History tells which stored dates may come from a slow clock, as of the date ReadAt.
+	// History knows the periods in which the wall clock was behind, for example after a boot without a battery. ReadAt
+	// is the date at which the clock and History were read.
 	History *slowclock.History
 	ReadAt  int64
 }
@@ -19,8 +20,10 @@ func (c *Calendar) SetCalendar(to Calendar) { *c = to }
 // Date returns the date to store for a time.
 func (c *Calendar) Date(now int64) int64 { return now + c.DateLead }
 
-// SafeDate returns the date by which stored data expires. It lags while the clock is suspected of being wrong.
+// SafeDate returns the date against which expiry is checked. It lags behind Date while the wall clock is suspected of
+// being wrong, so that a jump forward deletes no data.
 func (c *Calendar) SafeDate(now int64) int64 { return now + c.SafeLead }
 
-// Corrected returns the date from which a stored date ages. It is later than the stored one if a slow clock wrote that.
+// Corrected returns the date from which to count the age of stored data. If the clock was behind when the data was
+// stored, the result is later than the stored date, so that the data does not expire early.
 func (c *Calendar) Corrected(stored int64) int64 { return c.History.Correct(stored, c.ReadAt) }

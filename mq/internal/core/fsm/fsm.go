@@ -28,8 +28,9 @@ type Timed interface {
 	Due() int64
 }
 
-// Pausable is a Machine that times clients out. A machine's time leaves out the pauses of a process that holds the
-// whole cluster, but towards clients in other processes they count in full (R29).
+// Pausable is a Machine that times clients out. If one process holds the whole cluster and is paused, for example by a
+// debugger, the machine's time stands still, so that the clients in that process do not time out. Clients in other
+// processes keep running and go by their own clocks, so the pause must count for them (R29).
 type Pausable interface {
 	// Paused brings the deadlines of those clients forward by the length of a pause.
 	Paused(millis int64)
@@ -51,8 +52,11 @@ type Transactional interface {
 	LoadMarker(offset int64, producer int64, commit bool)
 }
 
-// Token identifies a request whose reply comes later. It is never 0.
+// Token identifies a request whose reply comes later.
 type Token uint64
+
+// NoToken stands for no request, in a write that the machine makes of its own accord.
+const NoToken Token = 0
 
 // Ready is a machine's output, in order.
 type Ready struct {
@@ -76,7 +80,8 @@ type Write struct {
 type Txn struct {
 	Producer int64
 	Epoch    int16
-	// Guard is partition.Partition.Guard's result if this write starts the transaction in the log, and otherwise 0.
+	// Guard lets the log refuse the write if the transaction has ended since its coordinator confirmed it. It comes
+	// from partition.Partition.Guard if this write starts the transaction in the log, and is otherwise 0.
 	Guard uint64
 }
 

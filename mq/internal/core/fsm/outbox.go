@@ -88,8 +88,8 @@ func (o *Outbox) Fail(code kerr.Code) {
 
 // replyOnce replies to the request that waits for a write, unless it already has a reply.
 func (o *Outbox) replyOnce(w *PendingWrite, code kerr.Code) {
-	if w.Token != 0 {
+	if w.Token != NoToken {
 		o.Respond(w.Token, w.Reply(code))
-		w.Token = 0
+		w.Token = NoToken
 	}
 }

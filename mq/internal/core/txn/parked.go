@@ -15,31 +15,38 @@ import (
 // backoff is much longer than the markers take.
 const parkedWaitMax = 500
 
-// parked is a request that waits for a transaction to settle.
+// parked is a waiting request. It is in two lists: its transactional id's, from which it is resumed, and that of all
+// ids, from which it expires. Whichever comes first clears the token, and the other list drops the request later.
 type parked struct {
-	token    fsm.Token // 0 once the request was resumed or refused
+	token    fsm.Token
 	deadline int64
 	retry    func()              // handles the request again
 	refuse   func(kerr.Code) any // builds the reply for an error code
 }
 
+// done reports whether the request was resumed or refused.
+func (p *parked) done() bool { return p.token == fsm.NoToken }
+
 // park holds a request until nothing is in progress for its transactional id, or for parkedWaitMax.
-func (m *Transactions) park(e *entry, token fsm.Token, again func(), refuse func(kerr.Code) any) {
-	p := &parked{token, m.now + parkedWaitMax, again, refuse}
-	e.parked = slices.DeleteFunc(e.parked, func(p *parked) bool { return p.token == 0 }) // markers may be held up for days
-	e.parked, m.parked = append(e.parked, p), append(m.parked, p)
+func (m *Transactions) park(e *entry, token fsm.Token, retry func(), refuse func(kerr.Code) any) {
+	// Markers may be held up for days, and the expired requests must not pile up meanwhile.
+	e.parked = slices.DeleteFunc(e.parked, (*parked).done)
+
+	p := &parked{token: token, deadline: m.now + parkedWaitMax, retry: retry, refuse: refuse}
+	e.parked = append(e.parked, p)
+	m.parked = append(m.parked, p)
 }
 
-// unpark resumes the requests parked on a settled transaction; the first may park the others again. If the pending
-// write failed, they get its error.
+// unpark resumes a transactional id's requests after its record or markers are written, or fails them with the write's
+// error code. If the first request starts another write, the others are parked again.
 func (m *Transactions) unpark(e *entry, code kerr.Code) {
 	waiting := e.parked
 	e.parked = nil
 	for _, p := range waiting {
 		if code != kerr.None {
 			m.refuseParked(p, code)
-		} else if p.token != 0 {
-			p.token = 0
+		} else if !p.done() {
+			p.token = fsm.NoToken
 			p.retry()
 		}
 	}
@@ -47,7 +54,7 @@ func (m *Transactions) unpark(e *entry, code kerr.Code) {
 
 // expireParked fails the requests that have waited too long.
 func (m *Transactions) expireParked() {
-	for len(m.parked) > 0 && (m.parked[0].token == 0 || m.now > m.parked[0].deadline) {
+	for len(m.parked) > 0 && (m.parked[0].done() || m.now > m.parked[0].deadline) {
 		m.refuseParked(m.parked[0], kerr.ConcurrentTransactions)
 		m.parked[0] = nil
 		m.parked = m.parked[1:]
@@ -55,9 +62,9 @@ func (m *Transactions) expireParked() {
 }
 
 func (m *Transactions) refuseParked(p *parked, code kerr.Code) {
-	if p.token != 0 {
+	if !p.done() {
 		m.Respond(p.token, p.refuse(code))
-		p.token = 0
+		p.token = fsm.NoToken
 	}
 }
 

@@ -8,11 +8,12 @@ import (
 )
 
 // This file handles a transactional producer's requests: Init gives it a producer id and epoch, Join adds partitions,
-// and End commits or aborts. Three rules explain most of the cases:
+// and End commits or aborts. Four rules explain most of the cases:
 //
 //   - A request with an outdated id or epoch comes from a replaced producer (a zombie), and is fenced.
 //   - The retry of a request that has itself raised the epoch, and whose response was lost, is not fenced.
 //   - Epochs have 16 bits. After LastEpoch the producer gets a new id, with epoch 0.
+//   - A producer that "bumps" (KIP-890) gets a new epoch at the end of each transaction. Older producers keep theirs.
 //
 // While a record or the markers of the transactional id are being written, Init and Join are parked: they wait, and are
 // handled again.
@@ -48,17 +49,10 @@ func (m *Transactions) Init(now int64, token fsm.Token, r Init) {
 		return
 	}
 
-	e := m.byID[r.ID]
-	switch {
-	case e != nil:
-	case len(r.ID) > idBytesMax:
-		m.Respond(token, refused(kerr.InvalidRequest))
+	e, code := m.findOrAdd(r)
+	if code != kerr.None {
+		m.Respond(token, refused(code))
 		return
-	case len(m.all) >= m.cfg.IDsMax:
-		m.Respond(token, refused(kerr.PolicyViolation))
-		return
-	default:
-		e = m.add(Transaction{ID: r.ID, Producer: r.Fresh, Epoch: None, PreviousProducer: None, NextProducer: None, PreviousEpoch: None, Start: None, Updated: m.Date(now)})
 	}
 
 	again := func() { m.Init(m.now, token, r) }
@@ -86,9 +80,27 @@ func (m *Transactions) Init(now int64, token fsm.Token, r Init) {
 			return
 		}
 		e.inOtherProcess = !r.InProcess
-		next.Timeout, next.Updated = r.Timeout, m.Date(now)
+		next.Timeout = r.Timeout
+		next.Updated = m.Date(now)
 		m.grant(e, next, token, Granted{kerr.None, next.Producer, next.Epoch})
 	}
+}
+
+// findOrAdd returns the entry of a request's transactional id. A new entry has a producer id, but no epoch yet.
+func (m *Transactions) findOrAdd(r Init) (*entry, kerr.Code) {
+	if e := m.byID[r.ID]; e != nil {
+		return e, kerr.None
+	}
+	if len(r.ID) > idBytesMax {
+		return nil, kerr.InvalidRequest
+	}
+	if len(m.all) >= m.cfg.IDsMax {
+		return nil, kerr.PolicyViolation
+	}
+	return m.add(Transaction{
+		ID: r.ID, Producer: r.Fresh, Updated: m.Date(m.now),
+		Epoch: None, PreviousProducer: None, NextProducer: None, PreviousEpoch: None, Start: None,
+	}), kerr.None
 }
 
 // mayBeOwner reports whether a producer's id and epoch may be those of the current owner. A new producer has neither.
@@ -98,13 +110,13 @@ func (t *Transaction) mayBeOwner(producer int64, epoch int16) bool {
 	return unassigned || producer == t.Producer || overflowed || t.resumedAfterExpiry(producer, epoch)
 }
 
-// resumedAfterExpiry reports whether the transactional id had expired, and the last change was that the producer with
-// this id and epoch got a new id.
+// resumedAfterExpiry recognizes the retry of an Init that found its transactional id expired. The first attempt created
+// the id again with a new producer id, and stored the request's id and epoch as the previous ones.
 func (t *Transaction) resumedAfterExpiry(producer int64, epoch int16) bool {
 	return t.Epoch == 0 && epoch != None && producer == t.PreviousProducer && epoch == t.PreviousEpoch
 }
 
-// successor returns the transaction for the next producer, or for a resuming one; false if another has taken over.
+// successor returns the state after an Init, with the id and epoch to grant. It returns false for a zombie.
 func (t *Transaction) successor(r Init) (Transaction, bool) {
 	next := *t
 	next.State = Empty
@@ -115,19 +127,21 @@ func (t *Transaction) successor(r Init) (Transaction, bool) {
 		return next, true
 	}
 
+	newOrCurrent := r.Epoch == None || r.Epoch == t.Epoch
+	outOfEpochs := newOrCurrent && t.Epoch >= LastEpoch
 	switch {
-	case t.Epoch == None:
+	case t.Epoch == None: // the transactional id is new
 		next.PreviousProducer = r.Producer
 		next.Epoch = 0
-	case t.Epoch >= LastEpoch && (r.Epoch == None || r.Epoch == t.Epoch), t.awaitsNewID(r.Epoch):
+	case outOfEpochs || t.awaitsNewID(r.Epoch):
 		next.PreviousProducer = t.Producer
 		next.Producer = r.Fresh
 		next.Epoch = 0
-	case r.Epoch == None || r.Epoch == t.Epoch:
+	case newOrCurrent:
 		next.Epoch = t.Epoch + 1
-	case r.Epoch == t.PreviousEpoch: // the response to the first attempt was lost
 	default:
-		return next, false
+		isRetry := r.Epoch == t.PreviousEpoch // the first attempt raised the epoch, and its response was lost
+		return next, isRetry
 	}
 	return next, true
 }
@@ -153,23 +167,33 @@ type Join struct {
 func (m *Transactions) Join(now int64, token fsm.Token, r Join) {
 	m.now = now
 	e := m.byID[r.ID]
-	code := kerr.InvalidProducerIDMapping
-	if e != nil {
-		code = e.admits(r.Producer, r.Epoch)
+	if e == nil {
+		m.Respond(token, kerr.InvalidProducerIDMapping)
+		return
 	}
 
-	if e != nil && (e.stateInFlight != nil || code == kerr.ConcurrentTransactions) { // the next state decides, and the producer may already know it
+	// A record in flight postpones even a refusal: the producer may already use the id and epoch in that record.
+	code := e.admits(r.Producer, r.Epoch)
+	if e.stateInFlight != nil || code == kerr.ConcurrentTransactions {
 		m.park(e, token, func() { m.Join(m.now, token, r) }, func(code kerr.Code) any { return code })
 		return
 	}
-	if code != kerr.None || (e.State == Ongoing && !slices.ContainsFunc(r.Partitions, func(p Partition) bool { return !e.hasPartition(p) })) {
+	if code != kerr.None {
 		m.Respond(token, code)
+		return
+	}
+	addsPartition := slices.ContainsFunc(r.Partitions, func(p Partition) bool { return !e.hasPartition(p) })
+	if e.State == Ongoing && !addsPartition {
+		m.Respond(token, kerr.None)
 		return
 	}
 
 	next := e.Transaction
 	if next.State != Ongoing {
-		next.State, next.Start, next.Partitions, next.PreviousEpoch = Ongoing, m.Date(now), nil, None
+		next.State = Ongoing
+		next.Start = m.Date(now)
+		next.Partitions = nil
+		next.PreviousEpoch = None
 		e.began = now
 	}
 	next = next.withPartitions(r.Partitions)
@@ -240,32 +264,59 @@ func (m *Transactions) End(now int64, token fsm.Token, r End) {
 		m.Respond(token, refused(kerr.InvalidProducerIDMapping))
 		return
 	}
-	code, alreadyEnded := e.mayEnd(r)
-	if code != kerr.None {
+	if code := e.checkEndSender(r); code != kerr.None {
 		m.Respond(token, refused(code))
 		return
 	}
 
-	next := e.Transaction
+	isRetry := e.Bumps && e.precedesBump(r)
+	sameOutcome := r.Commit == (e.State == PrepareCommit || e.State == CompleteCommit)
+	completed := e.State == CompleteCommit || e.State == CompleteAbort
+	mayBeRetry := isRetry || !r.Bumps // without bumps, a retry looks like a first attempt
 	switch {
-	case alreadyEnded && e.awaitsNewID(r.Epoch):
-		next.PreviousProducer, next.Producer, next.Epoch, next.Updated = e.Producer, r.Fresh, 0, m.Date(now)
-		m.grant(e, next, token, Granted{kerr.None, r.Fresh, 0})
-		return
-	case alreadyEnded:
+	case e.State == Ongoing:
+		m.decide(e, token, r)
+	case e.State.awaitsMarkers() && sameOutcome:
+		m.Respond(token, refused(kerr.ConcurrentTransactions))
+	case e.State.awaitsMarkers():
+		m.Respond(token, refused(kerr.InvalidTxnState))
+	case completed && sameOutcome && mayBeRetry:
+		m.confirmEnded(e, token, r)
+	case r.Bumps && !r.Commit && !isRetry: // aborting a transaction without partitions still bumps the epoch
+		m.decide(e, token, r)
+	default:
+		m.Respond(token, refused(kerr.InvalidTxnState))
+	}
+}
+
+// confirmEnded responds to an End whose transaction has already ended as requested.
+func (m *Transactions) confirmEnded(e *entry, token fsm.Token, r End) {
+	if !e.awaitsNewID(r.Epoch) {
 		m.Respond(token, Granted{kerr.None, e.Producer, e.Epoch})
 		return
 	}
+	next := e.Transaction
+	next.PreviousProducer = e.Producer
+	next.Producer = r.Fresh
+	next.Epoch = 0
+	next.Updated = m.Date(m.now)
+	m.grant(e, next, token, Granted{kerr.None, next.Producer, next.Epoch})
+}
 
-	// Take Bumps from this request, not from the earlier Join: partitions refuse a marker that claims an epoch bump
-	// which did not happen.
-	next.State, next.Updated, next.Bumps = PrepareAbort, m.Date(now), r.Bumps
+// decide writes a transaction's outcome, and grants the id and epoch for the producer's next transaction.
+func (m *Transactions) decide(e *entry, token fsm.Token, r End) {
+	next := e.Transaction
+	next.State = PrepareAbort
 	if r.Commit {
 		next.State = PrepareCommit
 	}
+	next.Updated = m.Date(m.now)
 	if len(next.Partitions) == 0 {
-		next.Start = m.Date(now)
+		next.Start = next.Updated
 	}
+	// Take Bumps from this request, not from the earlier Join: partitions refuse a marker that claims an epoch bump
+	// which did not happen.
+	next.Bumps = r.Bumps
 
 	after := Granted{kerr.None, next.Producer, next.Epoch}
 	if r.Bumps {
@@ -291,41 +342,38 @@ func (m *Transactions) grant(e *entry, next Transaction, token fsm.Token, after 
 	})
 }
 
-// mayEnd checks whether a transaction can end as requested, or already has, in which case the request is a retry.
-func (e *entry) mayEnd(r End) (code kerr.Code, alreadyEnded bool) {
-	// A retry carries the id and epoch from before its first attempt, which bumped the epoch or replaced the id.
-	oneEpochBehind := e.Producer == r.Producer && e.Epoch == r.Epoch+1
-	mayContinue := r.Epoch < LastEpoch || e.NextProducer != None || e.awaitsNewID(r.Epoch)
-	bumped := r.Bumps && oneEpochBehind && mayContinue
-	oneIDBehind := e.PreviousProducer == r.Producer && r.Epoch == LastEpoch && e.Epoch == 0
-	overflowed := r.Bumps && oneIDBehind
-	repeated := e.Bumps && (bumped || overflowed)
+// checkEndSender returns None if an End comes from the transactional id's producer, and can be handled now.
+func (e *entry) checkEndSender(r End) kerr.Code {
+	writing := e.stateInFlight != nil
+	// This comes first, because a bumping producer may already use the id and epoch of the next state.
+	if r.Bumps && (writing || e.isForNextTxn(r.Producer, r.Epoch)) {
+		return kerr.ConcurrentTransactions
+	}
+
 	decided := e.State != Empty && e.State != Ongoing
-
+	retriesDecision := decided && e.Bumps && e.precedesBump(r)
 	switch {
-	case r.Bumps && (e.stateInFlight != nil || e.isForNextTxn(r.Producer, r.Epoch)): // checked first: the producer may already know the next state
-		return kerr.ConcurrentTransactions, false
-	case e.Producer != r.Producer && !overflowed:
-		return kerr.InvalidProducerIDMapping, false
-	case !isGrantable(r.Epoch), e.Epoch != r.Epoch && !(decided && repeated):
-		return kerr.ProducerFenced, false
-	case e.stateInFlight != nil:
-		return kerr.ConcurrentTransactions, false
+	case e.Producer != r.Producer && !e.precedesBump(r):
+		return kerr.InvalidProducerIDMapping
+	case !isGrantable(r.Epoch), e.Epoch != r.Epoch && !retriesDecision:
+		return kerr.ProducerFenced
+	case writing:
+		return kerr.ConcurrentTransactions
 	}
+	return kerr.None
+}
 
-	sameOutcome := r.Commit == (e.State == PrepareCommit || e.State == CompleteCommit)
-	sameDecision := decided && sameOutcome
-	switch {
-	case e.State == Ongoing:
-		return kerr.None, false
-	case e.State.awaitsMarkers() && sameOutcome:
-		return kerr.ConcurrentTransactions, false
-	case e.State.awaitsMarkers():
-		return kerr.InvalidTxnState, false
-	case sameDecision && (repeated || !r.Bumps):
-		return kerr.None, true
-	case r.Bumps && !r.Commit && !repeated: // an empty transaction still ends its epoch
-		return kerr.None, false
+// precedesBump reports whether an End of a bumping producer has the id and epoch from just before the current ones. A
+// retry does, because its first attempt bumped the epoch or, after LastEpoch, replaced the id.
+func (t *Transaction) precedesBump(r End) bool {
+	if !r.Bumps {
+		return false
 	}
-	return kerr.InvalidTxnState, false
+	if oneIDBehind := t.PreviousProducer == r.Producer && r.Epoch == LastEpoch && t.Epoch == 0; oneIDBehind {
+		return true
+	}
+	oneEpochBehind := t.Producer == r.Producer && t.Epoch == r.Epoch+1
+	// The epoch above LastEpoch fences the producer, unless a new id is in store for it.
+	fenced := r.Epoch >= LastEpoch && t.NextProducer == None && !t.awaitsNewID(r.Epoch)
+	return oneEpochBehind && !fenced
 }

@@ -55,8 +55,8 @@ type Transactions struct {
 	all       []*entry  // the same entries, in a deterministic order
 	parked    []*parked // of all transactions, oldest first
 	loaded    bool
-	nextCheck int64
-	noneOpen  bool // the last look found no open transaction
+	nextCheck int64 // the time of the next checkTimeouts
+	noneOpen  bool  // the last checkTimeouts found no open transaction and no record in flight
 }
 
 // entry is a transaction as of its latest replicated record.
@@ -117,35 +117,54 @@ func (m *Transactions) Tick(now int64) {
 	m.Expire(now)
 	m.expireParked()
 	if !m.loaded {
-		m.loaded = true
-		for _, e := range m.all {
-			e.began = now - max(m.Date(now)-m.Corrected(e.Start), 0) // the clock may have been ahead
-			m.requestMarkers(e)
-		}
+		m.finishLoading()
 	}
+	if now >= m.nextCheck {
+		m.nextCheck = now + checkPeriod
+		m.checkTimeouts()
+	}
+}
 
-	if now < m.nextCheck {
-		return
+// finishLoading resumes the previous coordinator's work: the timeouts of open transactions, and the markers of decided
+// ones.
+func (m *Transactions) finishLoading() {
+	m.loaded = true
+	for _, e := range m.all {
+		age := max(m.Date(m.now)-m.Corrected(e.Start), 0) // the previous coordinator's clock may have been ahead
+		e.began = m.now - age
+		m.requestMarkers(e)
 	}
-	m.nextCheck = now + checkPeriod
+}
+
+// checkTimeouts aborts the transactions that have been open for too long, and deletes idle transactional ids.
+func (m *Transactions) checkTimeouts() {
 	m.noneOpen = true
 	for _, e := range m.all {
-		m.noneOpen = m.noneOpen && e.stateInFlight == nil && e.State != Ongoing
 		switch {
 		case e.stateInFlight != nil:
-		case e.State == Ongoing && now-e.began > e.Timeout:
-			m.timeOut(e)
-		case !e.State.awaitsMarkers() && e.State != Ongoing && m.SafeDate(now)-m.Corrected(e.Updated) > m.cfg.Expiration:
-			e.stateInFlight = &e.Transaction
-			m.Send(&fsm.PendingWrite{Deadline: now + writeTimeout, Then: func(_ int64, code kerr.Code) {
-				e.stateInFlight = nil
-				if code == kerr.None {
-					m.forget(e)
-				}
-				m.unpark(e, code)
-			}}, fsm.Record{Key: appendKey(nil, e.ID)})
+			m.noneOpen = false
+		case e.State == Ongoing:
+			m.noneOpen = false
+			if m.now-e.began > e.Timeout {
+				m.timeOut(e)
+			}
+		case !e.State.awaitsMarkers() && m.SafeDate(m.now)-m.Corrected(e.Updated) > m.cfg.Expiration:
+			m.deleteID(e)
 		}
 	}
+}
+
+// deleteID writes a transactional id's tombstone, and forgets the id once that is replicated.
+func (m *Transactions) deleteID(e *entry) {
+	e.stateInFlight = &e.Transaction // makes requests wait for the outcome
+	written := func(_ int64, code kerr.Code) {
+		e.stateInFlight = nil
+		if code == kerr.None {
+			m.forget(e)
+		}
+		m.unpark(e, code)
+	}
+	m.Send(&fsm.PendingWrite{Deadline: m.now + writeTimeout, Then: written}, fsm.Record{Key: appendKey(nil, e.ID)})
 }
 
 // Marked records that each partition of a transaction has its marker or no longer exists.
@@ -201,20 +220,21 @@ func (t *Transaction) record() fsm.Record {
 // requestMarkers asks for the markers of a transaction whose outcome is decided. One without partitions is completed at
 // once.
 func (m *Transactions) requestMarkers(e *entry) {
-	switch {
-	case !e.State.awaitsMarkers():
-	case len(e.Partitions) == 0:
-		m.complete(e)
-	default:
-		m.AddEffect(Markers{
-			ID: e.ID, Producer: e.Producer, Epoch: e.Epoch, Commit: e.State == PrepareCommit, Bumps: e.Bumps,
-			Partitions: slices.Clone(e.Partitions),
-		})
+	if !e.State.awaitsMarkers() {
+		return
 	}
+	if len(e.Partitions) == 0 {
+		m.complete(e)
+		return
+	}
+	m.AddEffect(Markers{
+		ID: e.ID, Producer: e.Producer, Epoch: e.Epoch, Commit: e.State == PrepareCommit, Bumps: e.Bumps,
+		Partitions: slices.Clone(e.Partitions),
+	})
 }
 
 // fence aborts a transaction and fences its producer with a higher epoch.
-func (m *Transactions) fence(e *entry) { m.transition(e, e.fenced(m.Date(m.now)), 0, nil) }
+func (m *Transactions) fence(e *entry) { m.transition(e, e.fenced(m.Date(m.now)), fsm.NoToken, nil) }
 
 // fenced returns the state in which an open transaction is being aborted, and its producer is fenced.
 func (t *Transaction) fenced(now int64) Transaction {
@@ -255,8 +275,11 @@ func (m *Transactions) timeOut(e *entry) {
 // new id.
 func (m *Transactions) abortForProducer(e *entry) {
 	next := e.Transaction
-	next.State, next.Updated, next.PreviousEpoch, next.Epoch = PrepareAbort, m.Date(m.now), e.Epoch, e.Epoch+1
-	m.transition(e, next, 0, nil)
+	next.State = PrepareAbort
+	next.Updated = m.Date(m.now)
+	next.PreviousEpoch = e.Epoch
+	next.Epoch++
+	m.transition(e, next, fsm.NoToken, nil)
 }
 
 // complete ends a transaction whose markers are written. Nothing waits for its record, which may share a batch with the

@@ -1,0 +1,82 @@
+package grouphost
+
+import (
+	"cmp"
+	"context"
+
+	"github.com/vivarium-go/vivarium/mq/internal/contract/queueadmin"
+	"github.com/vivarium-go/vivarium/mq/internal/core/classicgroup"
+	"github.com/vivarium-go/vivarium/mq/internal/core/consumergroup"
+	"github.com/vivarium-go/vivarium/mq/internal/core/fsm"
+	"github.com/vivarium-go/vivarium/mq/internal/core/share"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
+)
+
+// A dead letter stays in its topic after an operator has redriven it (sent it back to the queue) or dropped it. So the
+// set of those letters must be stored. For each partition of the dead-letter topic it is encoded as a committed offset
+// with metadata (share.ParseRedriven), in a consumer group whose name is the queue's plus share.RedriveSuffix.
+
+// redriven returns a queue's stored sets by partition. It fails if another broker coordinates their group.
+func (g *Host) redriven(q *queueadmin.Queue) (map[int32]queueadmin.Position, kerr.Code) {
+	const requireStable = false
+	offsets, code := g.Fetch(string(q.Name)+share.RedriveSuffix, nil, requireStable)
+	cannotExist := code == kerr.InvalidGroupID || !hasGroups(g.cfg.Image()) // the suffix may make the name too long
+	if code != kerr.None && !cannotExist {
+		return nil, code
+	}
+	positions := map[int32]queueadmin.Position{}
+	for _, o := range offsets {
+		if o.Topic == q.DeadLetters {
+			positions[o.Partition] = queueadmin.Position{Offset: o.Offset.Offset, Metadata: o.Metadata}
+		}
+	}
+	return positions, kerr.None
+}
+
+// commitRedriven adds the dead letters that a request lists to the stored sets. It holds the group's lock, so that
+// concurrent requests do not overwrite each other.
+func (g *Host) commitRedriven(ctx context.Context, q *queueadmin.Queue) *queueadmin.Error {
+	name := string(q.Name) + share.RedriveSuffix
+	if !g.groupLocks.lock(ctx, name) {
+		return queueadmin.Refusal(kerr.CoordinatorNotAvailable, "the coordinator is busy")
+	}
+	defer g.groupLocks.unlock(name)
+
+	topicID := g.cfg.Image().OffsetTopicID(q.DeadLetters)
+	stored, code := g.redriven(q)
+	if code != kerr.None {
+		return queueadmin.Refusal(code, "reading the offsets of group %s", name)
+	}
+
+	commit := classicgroup.Commit{Group: name, Generation: -1, Retention: share.RedrivenKeptMillis}
+	for index, added := range q.Redriven {
+		union, refusal := mergeRedriven(index, stored[index], added)
+		if refusal != nil {
+			return refusal
+		}
+		if g.cfg.Image().Partition(q.DeadLetters, index) == nil {
+			return queueadmin.Refusal(kerr.UnknownTopicOrPartition, "partition %d of %s", index, q.DeadLetters)
+		}
+		commit.Offsets = append(commit.Offsets, classicgroup.OffsetCommit{
+			TopicPartition: classicgroup.TopicPartition{Topic: q.DeadLetters, Partition: index},
+			Offset:         classicgroup.Offset{Offset: union.Offset, Metadata: union.Metadata, LeaderEpoch: -1, TopicID: topicID, ByName: true},
+		})
+	}
+	code = g.await(ctx, name, func(groups *consumergroup.Groups, now int64, token fsm.Token) { groups.Commit(now, token, commit) })
+	return queueadmin.Refusal(code, "committing the offsets of group %s", name) // nil for kerr.None
+}
+
+// mergeRedriven returns the union of two encoded sets of one partition's dead letters.
+func mergeRedriven(index int32, stored, added queueadmin.Position) (union queueadmin.Position, refusal *queueadmin.Error) {
+	letters, errStored := share.ParseRedriven(stored.Offset, stored.Metadata)
+	more, errAdded := share.ParseRedriven(added.Offset, added.Metadata)
+	if err := cmp.Or(errStored, errAdded); err != nil || len(added.Metadata) > share.RedrivenBytesMax {
+		return union, queueadmin.Refusal(kerr.InvalidRequest, "the progress in partition %d is malformed or too long (%v)", index, err)
+	}
+	letters.Join(&more)
+	union.Offset, union.Metadata = letters.Encode()
+	if len(union.Metadata) > share.RedrivenBytesMax {
+		return union, queueadmin.Refusal(kerr.OffsetMetadataTooLarge, "the progress in partition %d", index)
+	}
+	return union, nil
+}
