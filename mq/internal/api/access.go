@@ -10,7 +10,7 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/topicname"
 )
 
-// accessOf returns the access of a call's client. The server must have an authorizer.
+// accessOf returns the rights of a call's client, or nil if it may do everything. The server must have an authorizer.
 func (s *Server) accessOf(cl *call) *authz.Access {
 	client := cl.conn.client
 	if cl.forwarded != nil {
@@ -54,3 +54,21 @@ func (cl *call) NeedWrite(topic string) kerr.Code {
 	}
 	return cl.access.Need(acl.Write, acl.Topic, topic)
 }
+
+// The bits of authorized operations (KIP-430). Without an authorizer a client has all of them.
+const (
+	mayRead              = 1 << 3
+	mayWrite             = 1 << 4
+	mayCreate            = 1 << 5
+	mayDelete            = 1 << 6
+	mayAlter             = 1 << 7
+	mayDescribe          = 1 << 8
+	mayActAsBroker       = 1 << 9
+	mayDescribeConfigs   = 1 << 10
+	mayAlterConfigs      = 1 << 11
+	mayWriteIdempotently = 1 << 12
+
+	topicOperations   = mayRead | mayWrite | mayCreate | mayDelete | mayAlter | mayDescribe | mayDescribeConfigs | mayAlterConfigs
+	clusterOperations = mayCreate | mayAlter | mayDescribe | mayActAsBroker | mayDescribeConfigs | mayAlterConfigs | mayWriteIdempotently
+	groupOperations   = mayRead | mayDelete | mayDescribe | mayDescribeConfigs | mayAlterConfigs
+)

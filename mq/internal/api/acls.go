@@ -20,7 +20,7 @@ func invalid(err error) backend.Outcome {
 	return backend.Outcome{Code: kerr.InvalidRequest, Text: err.Error()}
 }
 
-// checkACLs checks one of a request's n ACLs or filters. err is the result of its validation.
+// checkACLs checks one ACL or filter of a request that has n of them. err is the result of validating that entry.
 func (s *Server) checkACLs(n int, err error) backend.Outcome {
 	switch {
 	case s.cfg.Authorizer == nil:
@@ -66,9 +66,10 @@ func (s *Server) createACLs(cl *call, req *kmsg.CreateACLsRequest) {
 		resp := response[*kmsg.CreateACLsResponse](cl)
 		resp.Results = make([]kmsg.CreateACLsResponseResult, len(req.Creations))
 		result := func(at int, out backend.Outcome) {
-			resp.Results[at].ErrorCode, resp.Results[at].ErrorMessage = int16(out.Code), apimsg.Optional(out.Text)
+			resp.Results[at].ErrorCode = int16(out.Code)
+			resp.Results[at].ErrorMessage = apimsg.Optional(out.Text)
 		}
-		places := map[acl.Resource][]int{}
+		places := map[acl.Resource][]int{} // indexes in req.Creations
 		added := map[acl.Resource][]acl.Entry{}
 		for i := range req.Creations {
 			b, err := acl.Created(&req.Creations[i])
@@ -128,7 +129,8 @@ func (s *Server) selectedResources(f *acl.Filter) []acl.Resource {
 func (s *Server) deleteEntries(r acl.Resource, f *acl.Filter, result *kmsg.DeleteACLsResponseResult) {
 	gone, out := s.backend.Security.UpdateACLs(s.ctx, r, acl.Change{Remove: f})
 	if out.Code != kerr.None && len(gone) == 0 {
-		result.ErrorCode, result.ErrorMessage = int16(out.Code), apimsg.Optional(out.Text)
+		result.ErrorCode = int16(out.Code)
+		result.ErrorMessage = apimsg.Optional(out.Text)
 	}
 	for _, e := range apimsg.Distinct(gone) {
 		result.MatchingACLs = append(result.MatchingACLs, kmsg.DeleteACLsResponseResultMatchingACL{

@@ -3,6 +3,7 @@ package api
 import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/vivarium-go/vivarium/mq/internal/api/apimsg"
 	"github.com/vivarium-go/vivarium/mq/internal/core/txn"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/topicname"
@@ -12,7 +13,7 @@ import (
 // later ones, for many transactions, and may only ask for verification.
 func (s *Server) addPartitionsToTxn(cl *call, req *kmsg.AddPartitionsToTxnRequest) {
 	requested := req.Transactions
-	if cl.version < 4 {
+	if cl.version < apimsg.BrokersJoinVersion {
 		one := kmsg.AddPartitionsToTxnRequestTransaction{TransactionalID: req.TransactionalID, ProducerID: req.ProducerID, ProducerEpoch: req.ProducerEpoch}
 		for _, t := range req.Topics {
 			one.Topics = append(one.Topics, kmsg.AddPartitionsToTxnRequestTransactionTopic{Topic: t.Topic, Partitions: t.Partitions})
@@ -27,8 +28,8 @@ func (s *Server) addPartitionsToTxn(cl *call, req *kmsg.AddPartitionsToTxnReques
 		}
 		resp := response[*kmsg.AddPartitionsToTxnResponse](cl)
 		for i := range requested {
-			topics := joined(cl, &requested[i], <-responses[i])
-			if cl.version >= 4 {
+			topics := codesByTopic(cl, &requested[i], <-responses[i])
+			if cl.version >= apimsg.BrokersJoinVersion {
 				resp.Transactions = append(resp.Transactions, kmsg.AddPartitionsToTxnResponseTransaction{TransactionalID: requested[i].TransactionalID, Topics: topics})
 				continue
 			}
@@ -44,7 +45,8 @@ func (s *Server) addPartitionsToTxn(cl *call, req *kmsg.AddPartitionsToTxnReques
 	})
 }
 
-// joinTxn adds partitions to a transaction, or verifies them. The codes are in the order of the request.
+// joinTxn adds partitions to a transaction, or verifies them. The channel delivers a code for each partition, in the
+// order of the request. bumps means that the producer gets a new epoch with each transaction (KIP-890).
 func (s *Server) joinTxn(requested *kmsg.AddPartitionsToTxnRequestTransaction, bumps bool) <-chan []kerr.Code {
 	result := make(chan []kerr.Code, 1)
 	r := txn.Join{ID: requested.TransactionalID, Producer: requested.ProducerID, Epoch: requested.ProducerEpoch, Bumps: bumps}
@@ -56,7 +58,8 @@ func (s *Server) joinTxn(requested *kmsg.AddPartitionsToTxnRequestTransaction, b
 			r.Partitions = append(r.Partitions, txn.Partition{Topic: t.Topic, Index: p})
 			code := kerr.OperationNotAttempted
 			if img.Partition(t.Topic, p) == nil {
-				code, unknown = kerr.UnknownTopicOrPartition, true
+				code = kerr.UnknownTopicOrPartition
+				unknown = true
 			}
 			codes = append(codes, code)
 		}
@@ -81,8 +84,8 @@ func (s *Server) joinTxn(requested *kmsg.AddPartitionsToTxnRequestTransaction, b
 	return result
 }
 
-// joined groups the codes by topic.
-func joined(cl *call, requested *kmsg.AddPartitionsToTxnRequestTransaction, codes []kerr.Code) []kmsg.AddPartitionsToTxnResponseTransactionTopic {
+// codesByTopic turns the result of joinTxn into the topics of a response.
+func codesByTopic(cl *call, requested *kmsg.AddPartitionsToTxnRequestTransaction, codes []kerr.Code) []kmsg.AddPartitionsToTxnResponseTransactionTopic {
 	out := make([]kmsg.AddPartitionsToTxnResponseTransactionTopic, len(requested.Topics))
 	next := 0
 	for i, t := range requested.Topics {
@@ -114,7 +117,8 @@ func (s *Server) addOffsetsToTxn(cl *call, req *kmsg.AddOffsetsToTxnRequest) {
 	}
 
 	cl.background(func() {
-		if s.backend.Metadata.Image().Topics.Get(topicname.Offsets) == nil { // the partition depends on the topic's size
+		// The group's partition depends on the size of the offsets topic. Looking for the coordinator creates the topic.
+		if s.backend.Metadata.Image().Topics.Get(topicname.Offsets) == nil {
 			if _, code := s.backend.Groups.Coordinator(s.ctx, req.Group); code != kerr.None {
 				reply(code)
 				return

@@ -22,7 +22,8 @@ func (s *Server) alterConfigs(cl *call, req *kmsg.AlterConfigsRequest) {
 		for i := range req.Resources {
 			rr := &req.Resources[i]
 			changes := map[string]*string{}
-			out := namedOnce(again[backend.Resource{Type: rr.ResourceType, Name: rr.ResourceName}], rr.Configs, func(c *kmsg.AlterConfigsRequestResourceConfig) string { return c.Name })
+			resource := backend.Resource{Type: rr.ResourceType, Name: rr.ResourceName}
+			out := namedOnce(again[resource], rr.Configs, func(c *kmsg.AlterConfigsRequestResourceConfig) string { return c.Name })
 			for j := range rr.Configs {
 				c := &rr.Configs[j]
 				changes[c.Name] = c.Value
@@ -31,7 +32,7 @@ func (s *Server) alterConfigs(cl *call, req *kmsg.AlterConfigsRequest) {
 				}
 			}
 			if out.Code == kerr.None {
-				out = s.alterConfig(backend.Resource{Type: rr.ResourceType, Name: rr.ResourceName}, changes, true, req.ValidateOnly)
+				out = s.alterConfig(resource, changes, replaceAllKeys, req.ValidateOnly)
 			}
 			r := kmsg.AlterConfigsResponseResource{ResourceType: rr.ResourceType, ResourceName: rr.ResourceName, ErrorCode: int16(out.Code), ErrorMessage: apimsg.Optional(out.Text)}
 			resp.Resources = append(resp.Resources, r)
@@ -69,7 +70,13 @@ func withoutValue(config string) backend.Outcome {
 	return backend.Outcome{Code: kerr.InvalidRequest, Text: fmt.Sprintf("configuration %q has no value", config)}
 }
 
-// alterConfig changes the configuration of one resource.
+// The values of alterConfig's parameter replace.
+const (
+	replaceAllKeys = true
+	keepOtherKeys  = false
+)
+
+// alterConfig changes the configuration of one resource. A nil value in changes removes its key.
 func (s *Server) alterConfig(of backend.Resource, changes map[string]*string, replace, validateOnly bool) backend.Outcome {
 	if out := s.checkResource(of); out.Code != kerr.None {
 		return out

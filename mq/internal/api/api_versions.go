@@ -3,11 +3,9 @@ package api
 import (
 	"encoding/binary"
 	"slices"
-	"strings"
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/vivarium-go/vivarium/internal/base/pause"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/wire"
 )
@@ -27,25 +25,31 @@ func (cl *call) apiVersions(body []byte) error {
 		return err
 	}
 
-	if code := cl.conn.server.checkExpected(cl.req.(*kmsg.ApiVersionsRequest)); code != kerr.None {
+	req := cl.req.(*kmsg.ApiVersionsRequest)
+	if code := cl.conn.server.checkExpected(req); code != kerr.None {
 		resp.ErrorCode = int16(code)
 		resp.ApiKeys = nil
-	} else if cl.version >= 3 {
+	} else if cl.version >= 3 { // the first version with tagged fields and the name of the client's software
 		cl.conn.server.addFeatures(resp)
-		cl.conn.librdkafka = isLibrdkafka(cl.req.(*kmsg.ApiVersionsRequest).ClientSoftwareName)
-		offerRemoval(cl.req.(*kmsg.ApiVersionsRequest), resp)
-		offerRelay(cl.req.(*kmsg.ApiVersionsRequest), resp)
-		cl.conn.server.offerBackup(cl.req.(*kmsg.ApiVersionsRequest), resp)
-		cl.conn.offerSharing(cl.req.(*kmsg.ApiVersionsRequest), resp)
-		cl.conn.server.reportClock(cl.req.(*kmsg.ApiVersionsRequest), resp)
-		cl.conn.noteProcess(cl.req.(*kmsg.ApiVersionsRequest))
-		cl.conn.offerRunning(cl.req.(*kmsg.ApiVersionsRequest), resp)
+		cl.conn.negotiateExtensions(req, resp)
 	}
 	if cl.version < 4 { // Java clients before Kafka 3.9 fail on a feature that may be switched off (KAFKA-17011)
 		resp.SupportedFeatures = slices.DeleteFunc(resp.SupportedFeatures, func(f kmsg.ApiVersionsResponseSupportedFeature) bool { return f.MinVersion == 0 })
 	}
 	cl.reply(resp)
 	return nil
+}
+
+// negotiateExtensions notes what kind of client has connected, and offers it this module's additions to the protocol.
+func (c *conn) negotiateExtensions(req *kmsg.ApiVersionsRequest, resp *kmsg.ApiVersionsResponse) {
+	c.librdkafka = isLibrdkafka(req.ClientSoftwareName)
+	offerRemoval(req, resp)
+	offerRelay(req, resp)
+	c.server.offerBackup(req, resp)
+	c.offerSharing(req, resp)
+	c.server.reportClock(req, resp)
+	c.noteProcess(req)
+	c.offerTimeoutClock(req, resp)
 }
 
 // checkExpected refuses a client that expects another broker at this address (KIP-1242). A client names both cluster
@@ -71,6 +75,7 @@ func (s *Server) addFeatures(resp *kmsg.ApiVersionsResponse) {
 	addFeature(resp, "share.version", 2, img.Queues())
 }
 
+// addFeature lists a feature as supported by this broker, and also as finalized if all brokers have agreed on it.
 func addFeature(resp *kmsg.ApiVersionsResponse, name string, newest int16, agreed bool) {
 	supported := kmsg.ApiVersionsResponseSupportedFeature{Name: name, MaxVersion: newest}
 	resp.SupportedFeatures = append(resp.SupportedFeatures, supported)
@@ -92,50 +97,3 @@ func (s *Server) reportClock(req *kmsg.ApiVersionsRequest, resp *kmsg.ApiVersion
 		resp.UnknownTags.Set(wire.ClockOffsetTag, binary.BigEndian.AppendUint64(nil, uint64(ahead)))
 	}
 }
-
-// noteProcess records whether the client runs in this broker's process. See wire.LifeTag.
-func (c *conn) noteProcess(req *kmsg.ApiVersionsRequest) {
-	if c.server.cfg.ProcessOf == nil || c.process.Load() != nil {
-		return
-	}
-	var token string
-	req.UnknownTags.Each(func(tag uint32, value []byte) {
-		if tag == wire.LifeTag {
-			token = string(value)
-		}
-	})
-	c.process.Store(new(c.server.cfg.ProcessOf(token, c.nc.RemoteAddr())))
-}
-
-// inProcess reports whether the client runs in this broker's process.
-func (c *conn) inProcess() bool {
-	process := c.process.Load()
-	return process != nil && *process != ""
-}
-
-// running returns the time for the client's timeouts. Towards another process a pause counts in full (R29).
-func (c *conn) running() *pause.Clock {
-	if !c.inProcess() {
-		return nil
-	}
-	return c.server.cfg.Clock.Running()
-}
-
-// offerRunning shares that time with our own client.
-func (c *conn) offerRunning(req *kmsg.ApiVersionsRequest, resp *kmsg.ApiVersionsResponse) {
-	if running := c.running(); running != nil && wire.Tagged(&req.UnknownTags, wire.LifeTag) != nil {
-		resp.UnknownTags.Set(wire.RunningTag, []byte(running.Name()))
-	}
-}
-
-// memberHost is the client's host as the records of groups have it: Java's form NAME/ADDRESS, where the name is what
-// Config.ProcessOf has returned.
-func (c *conn) memberHost() string {
-	if process := c.process.Load(); process != nil {
-		return *process + "/" + c.host
-	}
-	return "/" + c.host
-}
-
-// shownHost returns a memberHost without its name.
-func shownHost(host string) string { return host[max(strings.IndexByte(host, '/'), 0):] }

@@ -17,19 +17,20 @@ const (
 	backupsMax = 8
 )
 
-// backupLink is the backup that reads over a connection.
+// backupLink is the broker's side of a running backup. It lasts as long as the backup tool's connection.
 type backupLink struct {
 	backend.Backup
 	cancel context.CancelFunc
 }
 
-// offerBackup advertises the API to backups only, and only once every broker has it.
+// offerBackup advertises the backup API to the backup tool only, and only once every broker supports the API.
 func (s *Server) offerBackup(req *kmsg.ApiVersionsRequest, resp *kmsg.ApiVersionsResponse) {
 	if req.ClientSoftwareName == backupwire.Software && s.backend.Backups != nil && s.backend.Metadata.Image().Backups() {
 		resp.ApiKeys = append(resp.ApiKeys, kmsg.ApiVersionsResponseApiKey{ApiKey: keyBackup})
 	}
 }
 
+// backup handles a request of the backup API. A connection's first such request starts the backup.
 func (s *Server) backup(cl *call, req *backupwire.Request) {
 	c := cl.conn
 	if c.backup.Load() == nil {

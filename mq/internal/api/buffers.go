@@ -17,11 +17,8 @@ const (
 	bufferKeepBytes = 16 << 20
 )
 
-func getBuffer(large bool) *[]byte {
-	pool := &smallBuffers
-	if large {
-		pool = &largeBuffers
-	}
+// getBuffer takes an empty buffer from smallBuffers or largeBuffers.
+func getBuffer(pool *sync.Pool) *[]byte {
 	b := pool.Get().(*[]byte)
 	*b = (*b)[:0]
 	return b

@@ -26,7 +26,7 @@ type call struct {
 	version       int16
 	correlationID int32
 	clientID      string
-	flexible      bool
+	flexible      bool // the version has tagged fields and compact lengths (KIP-482)
 	// fastDecoded reports that req lives in the reader's memory, which the next request overwrites.
 	fastDecoded bool
 	req         kmsg.Request
@@ -45,7 +45,8 @@ type call struct {
 	nextRequestArrived bool
 	// waiting is set by the handler of a request that waits for data.
 	waiting longPoll
-	// session is set if the response may overtake those of other sessions.
+	// session is the call's share session, on a connection that carries many (shared.go). The response may then
+	// overtake those of other sessions.
 	session *sessionCalls
 	// access and metered are nil unless ACLs and quotas apply. forwarded is the client of a request in an Envelope.
 	access    *authz.Access
@@ -55,7 +56,7 @@ type call struct {
 	// buf is the response with its frame size, or empty if there is none. The connection's mutex guards done.
 	buf     *[]byte
 	done    bool
-	regions []backend.FileRegion // in buf
+	regions []backend.FileRegion // the parts of buf that are only reserved, and are sent from log files
 	// responseBytes is how many bytes a fetch response has taken from the budget Server.responseBudget.
 	responseBytes int64
 	// relayedBytes is how many bytes a relay response has taken from the budget relays.buffered.
@@ -93,7 +94,9 @@ func (cl *call) parseHeader(frame []byte, memory *wire.FastDecoder) ([]byte, err
 	if n > len(rest) || n < -1 {
 		return nil, fmt.Errorf("%w: api key %d: client id of %d bytes", errMalformed, cl.key, n)
 	}
-	if n = max(n, 0); cl.clientID != string(rest[:n]) {
+	n = max(n, 0) // -1 is a null id
+	// The reader has preset the previous request's id. Comparing with it saves an allocation.
+	if cl.clientID != string(rest[:n]) {
 		cl.clientID = string(rest[:n])
 	}
 
@@ -136,7 +139,7 @@ func (cl *call) decode(body []byte) error {
 	return nil
 }
 
-// keepString returns a string of the request that outlasts the frame.
+// keepString returns a string of the request that outlasts the frame. The fast decoder's strings need no copy.
 func (cl *call) keepString(s string) string {
 	if cl.fastDecoded {
 		return s
@@ -146,11 +149,15 @@ func (cl *call) keepString(s string) string {
 
 // beginResponse starts the response frame with a placeholder for its size, and the response header.
 func (cl *call) beginResponse() []byte {
-	cl.buf = getBuffer(cl.key == kmsg.Fetch || cl.key == keyBackup)
+	pool := &smallBuffers
+	if cl.key == kmsg.Fetch || cl.key == keyBackup {
+		pool = &largeBuffers
+	}
+	cl.buf = getBuffer(pool)
 	b := append(*cl.buf, 0, 0, 0, 0)
 	b = binary.BigEndian.AppendUint32(b, uint32(cl.correlationID))
 	if cl.flexible && cl.key != kmsg.ApiVersions {
-		b = append(b, 0)
+		b = append(b, 0) // the header has no tagged fields
 	}
 	return b
 }
@@ -162,7 +169,13 @@ func (cl *call) endResponse(b []byte) {
 		cl.metered.chargeResponse(cl, b)
 	}
 	*cl.buf = b
-	cl.conn.finish(cl, cl.inline)
+	cl.conn.finish(cl)
+}
+
+// discardResponse drops a frame that beginResponse started. The call can begin another response later.
+func (cl *call) discardResponse(b []byte) {
+	*cl.buf = b // the pool gets the buffer as it has grown
+	cl.release()
 }
 
 // release returns the response's buffer and budget.
@@ -211,8 +224,8 @@ func (cl *call) replyNothing() {
 	if cl.access != nil && cl.access.HasAmendments() {
 		cl.conn.close() // a part was refused, and there is no other way to tell the client
 	}
-	cl.buf = getBuffer(false)
-	cl.conn.finish(cl, cl.inline)
+	cl.buf = getBuffer(&smallBuffers)
+	cl.conn.finish(cl)
 }
 
 // response returns the empty response of the call's request, with its defaults set.
@@ -239,7 +252,7 @@ func (cl *call) background(fn func()) {
 // backgroundFor is background with a context that ends after timeout, or with the server.
 func (cl *call) backgroundFor(timeout time.Duration, fn func(context.Context)) {
 	cl.background(func() {
-		ctx, cancel := cl.conn.running().WithTimeout(cl.conn.server.ctx, timeout)
+		ctx, cancel := cl.conn.timeoutClock().WithTimeout(cl.conn.server.ctx, timeout)
 		defer cancel()
 		fn(ctx)
 	})
@@ -248,14 +261,14 @@ func (cl *call) backgroundFor(timeout time.Duration, fn func(context.Context)) {
 // writeTo writes the call's response. After an error the connection is unusable.
 func (cl *call) writeTo(w io.Writer) error {
 	b, at := *cl.buf, 0
-	for _, h := range cl.regions {
-		if _, err := w.Write(b[at:h.At]); err != nil {
+	for _, region := range cl.regions {
+		if _, err := w.Write(b[at:region.At]); err != nil {
 			return err
 		}
-		if _, err := h.From.WriteTo(w); err != nil {
+		if _, err := region.From.WriteTo(w); err != nil {
 			return err
 		}
-		at = h.At + h.Len
+		at = region.At + region.Len
 	}
 	if at == len(b) {
 		return nil

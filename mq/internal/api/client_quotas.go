@@ -65,8 +65,10 @@ func (s *Server) quotaCandidates(req *kmsg.DescribeClientQuotasRequest) iter.Seq
 func checkQuotaFilter(req *kmsg.DescribeClientQuotasRequest) backend.Outcome {
 	var named quota.Entity
 	for _, c := range req.Components {
+		unknownMatchType := c.MatchType < 0 || c.MatchType > kmsg.QuotasMatchTypeAny
+		lacksName := c.MatchType == kmsg.QuotasMatchTypeExact && c.Match == nil
 		switch part := named.Part(c.EntityType); {
-		case c.EntityType == "", c.MatchType < 0, c.MatchType > kmsg.QuotasMatchTypeAny, c.MatchType == kmsg.QuotasMatchTypeExact && c.Match == nil:
+		case c.EntityType == "", unknownMatchType, lacksName:
 			return invalid(errors.New("a component of the filter lacks its type or its name, or has an unknown way to match"))
 		case part == nil:
 			return backend.Outcome{Code: kerr.UnsupportedVersion, Text: fmt.Sprintf("%.60q is no type of entities", c.EntityType)}
@@ -86,14 +88,15 @@ func checkQuotaFilter(req *kmsg.DescribeClientQuotasRequest) backend.Outcome {
 func selectsEntity(req *kmsg.DescribeClientQuotasRequest, e quota.Entity) bool {
 	for _, c := range req.Components {
 		part := e.Part(c.EntityType)
-		notDefault := func() bool { return c.MatchType == kmsg.QuotasMatchTypeDefault && !part.Default }
-		otherName := func() bool { return c.MatchType == kmsg.QuotasMatchTypeExact && *part != quota.Named(*c.Match) }
-		if !part.Given || notDefault() || otherName() {
+		notDefault := c.MatchType == kmsg.QuotasMatchTypeDefault && !part.Default
+		otherName := c.MatchType == kmsg.QuotasMatchTypeExact && *part != quota.Named(*c.Match)
+		if !part.Given || notDefault || otherName {
 			return false
 		}
-		*part = quota.Part{}
+		*part = quota.Part{} // e keeps only the parts that the filter does not mention
 	}
-	return !req.Strict || e == quota.Entity{}
+	allPartsMatched := e == quota.Entity{}
+	return !req.Strict || allPartsMatched
 }
 
 func (s *Server) alterClientQuotas(cl *call, req *kmsg.AlterClientQuotasRequest) {
@@ -114,14 +117,18 @@ func (s *Server) alterQuota(entry *kmsg.AlterClientQuotasRequestEntry, validateO
 	}
 	changes := map[string]string{} // an empty value removes the key
 	for _, op := range entry.Ops {
-		kind, err := quota.KindOf(e, op.Key) // checked for removals too: a user's passwords are in the same configuration
 		if _, twice := changes[op.Key]; twice {
-			err = fmt.Errorf("%s is named twice", op.Key)
+			return invalid(fmt.Errorf("%s is named twice", op.Key))
 		}
-		changes[op.Key] = ""
-		if err == nil && !op.Remove {
-			changes[op.Key], err = kind.Format(op.Value)
+		kind, err := quota.KindOf(e, op.Key) // checked for removals too: a user's passwords are in the same configuration
+		if err != nil {
+			return invalid(err)
 		}
+		if op.Remove {
+			changes[op.Key] = ""
+			continue
+		}
+		changes[op.Key], err = kind.Format(op.Value)
 		if err != nil {
 			return invalid(err)
 		}

@@ -3,7 +3,6 @@ package api
 import (
 	"container/list"
 	"net"
-	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -14,31 +13,12 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/tlsconn"
 )
 
-// Handlers finish in any order and on any goroutine, but Kafka's clients expect responses in the order of their
-// requests. So a connection has a queue of calls in that order, and only one goroutine at a time writes the finished
-// calls at its head.
-//  1. The reader appends a call to the queue before it calls the handler.
-//  2. finish sets the call's done flag when the response is encoded.
-//  3. If the head of the queue is done and no goroutine is writing, an inline call writes at once. An eager call writes
-//     as much as the socket takes without blocking. Any other call wakes the connection's writer.
-
-const (
-	// coalesceBytes is the size up to which responses are written together.
-	coalesceBytes = 16 << 10
-	// unsentBytesMax is how many response bytes may wait to be written before the server stops reading the connection.
-	unsentBytesMax = 8 << 20
-)
-
-// conn is one client's connection.
+// conn is one client's connection. Two goroutines serve it: the reader (reader.go) reads requests and calls their
+// handlers, and the writer (conn_write.go) sends the responses.
+//
+// A connection is open, draining or closed. drain stops the reading, and the writer closes the connection after the
+// last response. close ends the connection at once, and drops the unsent responses.
 type conn struct {
-	// hasMovedRecords reports that the client has produced or fetched on this connection. The reader owns it.
-	hasMovedRecords bool
-	// librdkafka reports that the client is that library; the reader owns the field. owesOffsets is set from such a
-	// client's AddOffsetsToTxn to the end of its transaction.
-	librdkafka  bool
-	owesOffsets atomic.Bool
-	process     atomic.Pointer[string] // the result of Config.ProcessOf; nil before the first ApiVersions
-
 	server         *Server
 	nc             net.Conn
 	nonblocking    nowait.Conn // writes to nc without blocking; nil if nc cannot
@@ -56,13 +36,21 @@ type conn struct {
 	// it.
 	overLimit bool
 
+	// hasMovedRecords reports that the client has produced or fetched on this connection. The reader owns it.
+	hasMovedRecords bool
+	// librdkafka reports that the client is that library; the reader owns the field. owesOffsets is set from such a
+	// client's AddOffsetsToTxn to the end of its transaction (librdkafka.go).
+	librdkafka  bool
+	owesOffsets atomic.Bool
+	process     atomic.Pointer[string] // the result of Config.ProcessOf; nil before the first ApiVersions
+
 	// The fetch sessions of a follower and of a consumer, and the state of other fetches. The reader owns them.
 	followerSession *fetchSession
 	consumerSession *consumerSession
 	fetch           *fetchOp
 	// shares is set if share sessions may depend on the connection. The reader owns it.
 	shares *shareWaits
-	// brokerFailed is set if the server closes all its connections, which says nothing about their clients.
+	// brokerFailed is set if the server closes all its connections. Queues then do not take the client for crashed.
 	brokerFailed atomic.Bool
 	// shared is set if the connection carries many share sessions (shared.go). The reader owns it. On such a
 	// connection, lastRequestAt is the arrival time of the latest request.
@@ -77,10 +65,12 @@ type conn struct {
 	// polls passes fetches to the goroutine of startPolls. The reader creates it, and closes it when no fetch waits.
 	polls chan func()
 
-	// These are ticks of the janitor: when the last request began to arrive, and since when a read and a write have
-	// been in progress. The latter two are 0 if none is.
-	lastFrame, frameSince, writeSince atomic.Int64
-	writerUntil                       atomic.Int64 // see HasWriters
+	// These times are ticks of the janitor, which closes idle and stalled connections.
+	lastFrame   atomic.Int64 // when the last request began to arrive
+	frameSince  atomic.Int64 // since when a request is being read; 0 if none is
+	writeSince  atomic.Int64 // since when a response is being written; 0 if none is
+	writerUntil atomic.Int64 // until when the connection counts for Server.HasWriters
+
 	// passwordWithdrawn reports whether the password of the latest login has been deleted or replaced. Once it is set,
 	// the principal is final.
 	passwordWithdrawn atomic.Pointer[func() bool]
@@ -90,7 +80,7 @@ type conn struct {
 		queue      []*call // in order; the head is the next to be written
 		due        []*call // scratch space of the goroutine that writes
 		unsent     int     // bytes of done calls in queue
-		writing    bool
+		writing    bool    // a goroutine is writing to nc, without the mutex
 		closed     bool
 		draining   bool      // no more requests are read
 		mutedUntil time.Time // a quota suspends reading until then
@@ -118,7 +108,8 @@ func newConn(s *Server, nc net.Conn, l *Listener) *conn {
 		c.host = host
 	}
 	c.client = acl.Client{Principal: acl.Anonymous, Host: acl.CanonicalHost(c.host)}
-	c.ready, c.queueShrunk = sync.NewCond(&c.mu), sync.NewCond(&c.mu)
+	c.ready = sync.NewCond(&c.mu)
+	c.queueShrunk = sync.NewCond(&c.mu)
 	c.lastFrame.Store(s.ticks.Load())
 	return c
 }
@@ -154,7 +145,7 @@ func (c *conn) drain() {
 	c.mu.draining = true
 	c.interruptLocked()
 	c.mu.Unlock()
-	_ = c.nc.SetReadDeadline(time.Unix(1, 0))
+	_ = c.nc.SetReadDeadline(time.Unix(1, 0)) // a deadline in the past interrupts the reader
 	c.queueShrunk.Broadcast()
 	c.ready.Broadcast()
 }
@@ -180,135 +171,4 @@ func (c *conn) runOnPoller(fn func()) {
 	default:
 		c.server.wg.Go(fn)
 	}
-}
-
-// finish queues a call's response. With inline, the calling goroutine writes it if no earlier response is pending.
-func (c *conn) finish(cl *call, inline bool) {
-	if cl.captured != nil {
-		cl.capture()
-		return
-	}
-
-	c.server.times.add(cl.statsIndex, time.Since(c.server.meter.began)-cl.arrived)
-	c.mu.Lock()
-	cl.done = true
-	if c.mu.closed {
-		cl.release()
-		c.mu.Unlock()
-		return
-	}
-	c.mu.unsent += len(*cl.buf)
-	if cl.session != nil {
-		c.advanceLocked(cl.session)
-	}
-
-	if c.mu.writing || len(c.mu.queue) == 0 || !c.mu.queue[0].done {
-		c.mu.Unlock()
-		return
-	}
-	if !inline {
-		onlyCall := len(c.mu.queue) == 1 && c.mu.queue[0] == cl
-		mayWriteNow := cl.eager && c.nonblocking != nil && onlyCall
-		if mayWriteNow && len(*cl.buf) <= coalesceBytes {
-			c.writeNowLocked(cl)
-		}
-		more := (len(c.mu.queue) > 0 && c.mu.queue[0].done) || c.mu.draining
-		c.mu.Unlock()
-		if more {
-			c.ready.Signal()
-		}
-		return
-	}
-	c.flushLocked()
-	c.mu.Unlock()
-}
-
-// writeNowLocked writes as much of the only queued response as the connection takes without blocking. It leaves the
-// rest, and any error, to the writer. It releases the mutex while writing.
-func (c *conn) writeNowLocked(cl *call) {
-	c.mu.writing = true
-	c.mu.queue = c.mu.queue[:0]
-	c.mu.Unlock()
-	n, _ := c.nonblocking.WriteNow(*cl.buf)
-	c.mu.Lock()
-	c.mu.writing = false
-	c.mu.unsent -= n
-	if n < len(*cl.buf) && !c.mu.closed {
-		*cl.buf = slices.Delete(*cl.buf, 0, n)
-		c.mu.queue = slices.Insert(c.mu.queue, 0, cl)
-		return
-	}
-	cl.release()
-	c.queueShrunk.Broadcast()
-}
-
-// write writes the responses that other goroutines completed, until the connection is closed or drained.
-func (c *conn) write() {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	for {
-		mustWait := func() bool { return c.mu.writing || len(c.mu.queue) == 0 || !c.mu.queue[0].done }
-		for !c.mu.closed && mustWait() {
-			if c.mu.draining && len(c.mu.queue)+c.mu.sessionCalls == 0 && !c.mu.writing {
-				c.mu.closed = true
-				_ = c.nc.Close()
-				c.queueShrunk.Broadcast()
-				return
-			}
-			c.ready.Wait()
-		}
-		if c.mu.closed {
-			return
-		}
-		c.flushLocked()
-	}
-}
-
-// flushLocked writes every response that is ready. It releases the mutex while writing.
-func (c *conn) flushLocked() {
-	c.mu.writing = true
-	for !c.mu.closed && len(c.mu.queue) > 0 && c.mu.queue[0].done {
-		n := 1
-		for n < len(c.mu.queue) && c.mu.queue[n].done {
-			n++
-		}
-		due := append(c.mu.due[:0], c.mu.queue[:n]...)
-		c.mu.queue = append(c.mu.queue[:0], c.mu.queue[n:]...)
-		for _, cl := range due {
-			c.mu.unsent -= len(*cl.buf)
-		}
-		c.mu.Unlock()
-		err := c.send(due)
-		clear(due)
-		c.mu.Lock()
-		c.mu.due = due
-		c.queueShrunk.Broadcast()
-		if err != nil && !c.mu.closed {
-			c.closeLocked()
-		}
-	}
-	c.mu.writing = false
-	if c.mu.draining || c.mu.closed {
-		c.ready.Broadcast()
-	}
-}
-
-// send writes responses, small ones together, and releases their buffers.
-func (c *conn) send(due []*call) error {
-	c.writeSince.Store(max(c.server.ticks.Load(), 1))
-	defer c.writeSince.Store(0)
-	var err error
-	for i := 0; i < len(due); i++ {
-		first := due[i]
-		for len(*first.buf) < coalesceBytes && i+1 < len(due) && len(due[i+1].regions) == 0 {
-			*first.buf = append(*first.buf, *due[i+1].buf...)
-			due[i+1].release()
-			i++
-		}
-		if err == nil {
-			err = first.writeTo(c.nc)
-		}
-		first.release()
-	}
-	return err
 }

@@ -14,11 +14,14 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/wire"
 )
 
+// consumerGroupHeartbeat handles ConsumerGroupHeartbeat (KIP-848). This module's client may ask for a session timeout
+// in a tagged field, and the response then has the timeout that applies.
 func (s *Server) consumerGroupHeartbeat(cl *call, req *kmsg.ConsumerGroupHeartbeatRequest) {
 	session, tagged := wire.SessionTimeout(&req.UnknownTags)
 	reply := func(r consumergroup.HeartbeatReply) {
 		resp := response[*kmsg.ConsumerGroupHeartbeatResponse](cl)
-		resp.ErrorCode, resp.ErrorMessage = int16(r.Code), apimsg.Optional(r.Message)
+		resp.ErrorCode = int16(r.Code)
+		resp.ErrorMessage = apimsg.Optional(r.Message)
 		resp.MemberID = apimsg.Optional(r.MemberID)
 		resp.MemberEpoch = r.Epoch
 		resp.HeartbeatIntervalMillis = int32(r.Interval)
@@ -58,7 +61,7 @@ func (s *Server) consumerGroupHeartbeat(cl *call, req *kmsg.ConsumerGroupHeartbe
 		RebalanceTimeout: int64(req.RebalanceTimeoutMillis), Rack: req.RackID, Topics: req.SubscribedTopicNames,
 		Regex: req.SubscribedTopicRegex, Assignor: req.ServerAssignor, SessionTimeout: int64(session),
 	}
-	if req.Topics != nil {
+	if req.Topics != nil { // null means unchanged, and an empty list that the member owns nothing
 		hb.Owned = []consumergroup.Partition{}
 	}
 	for i := range req.Topics {
@@ -93,6 +96,12 @@ func byTopic(list []consumergroup.Partition) func(yield func(zklayout.ID, []int3
 	}
 }
 
+// The member types of ConsumerGroupDescribe, which say what protocol a member uses.
+const (
+	memberTypeClassic  = 0
+	memberTypeConsumer = 1
+)
+
 func (s *Server) consumerGroupDescribe(cl *call, req *kmsg.ConsumerGroupDescribeRequest) {
 	resp := response[*kmsg.ConsumerGroupDescribeResponse](cl)
 	if millis, tagged := wire.SessionTimeout(&req.UnknownTags); tagged {
@@ -125,12 +134,19 @@ func (s *Server) consumerGroupDescribe(cl *call, req *kmsg.ConsumerGroupDescribe
 		for i := range d.Members {
 			m := &d.Members[i]
 			r := kmsg.NewConsumerGroupDescribeResponseGroupMember()
-			r.MemberID, r.InstanceID, r.RackID, r.MemberEpoch = m.MemberID, apimsg.Optional(m.InstanceID), apimsg.Optional(m.Rack), m.Epoch
-			r.ClientID, r.ClientHost, r.SubscribedTopics, r.SubscribedTopicRegex = m.ClientID, shownHost(m.ClientHost), m.Topics, &m.Regex
-			r.Assignment.TopicPartitions, r.TargetAssignment.TopicPartitions = s.named(m.Assigned), s.named(m.Target)
-			r.MemberType = 1
+			r.MemberID = m.MemberID
+			r.InstanceID = apimsg.Optional(m.InstanceID)
+			r.RackID = apimsg.Optional(m.Rack)
+			r.MemberEpoch = m.Epoch
+			r.ClientID = m.ClientID
+			r.ClientHost = shownHost(m.ClientHost)
+			r.SubscribedTopics = m.Topics
+			r.SubscribedTopicRegex = &m.Regex
+			r.Assignment.TopicPartitions = s.named(m.Assigned)
+			r.TargetAssignment.TopicPartitions = s.named(m.Target)
+			r.MemberType = memberTypeConsumer
 			if m.Classic {
-				r.MemberType = 0
+				r.MemberType = memberTypeClassic
 			}
 			g.Members = append(g.Members, r)
 		}

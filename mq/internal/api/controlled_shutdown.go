@@ -17,7 +17,7 @@ func (s *Server) controlledShutdown(cl *call, req *kmsg.ControlledShutdownReques
 		}
 		remaining, code := s.backend.Admin.ControlledShutdown(s.ctx, req.BrokerID, req.BrokerEpoch)
 		resp.ErrorCode = int16(code)
-		for range remaining {
+		for range remaining { // the entries are empty: only their number is reported
 			resp.PartitionsRemaining = append(resp.PartitionsRemaining, kmsg.NewControlledShutdownResponsePartitionsRemaining())
 		}
 		cl.reply(resp)

@@ -13,13 +13,13 @@ import (
 func (s *Server) createPartitions(cl *call, req *kmsg.CreatePartitionsRequest) {
 	cl.backgroundFor(adminTimeout(req.TimeoutMillis), func(ctx context.Context) {
 		resp := response[*kmsg.CreatePartitionsResponse](cl)
-		one := func(topic string, out backend.Outcome) {
+		addResult := func(topic string, out backend.Outcome) {
 			r := kmsg.CreatePartitionsResponseTopic{Topic: topic, ErrorCode: int16(out.Code), ErrorMessage: apimsg.Optional(out.Text)}
 			resp.Topics = append(resp.Topics, r)
 		}
 		fail := func(code kerr.Code) {
 			for i := range req.Topics {
-				one(req.Topics[i].Topic, backend.Outcome{Code: code})
+				addResult(req.Topics[i].Topic, backend.Outcome{Code: code})
 			}
 			cl.reply(resp)
 		}
@@ -29,14 +29,14 @@ func (s *Server) createPartitions(cl *call, req *kmsg.CreatePartitionsRequest) {
 		for i := range req.Topics {
 			t := &req.Topics[i]
 			if out := s.checkTopicChange(t.Topic, addPartitionsTo); out.Code != kerr.None {
-				one(t.Topic, out)
+				addResult(t.Topic, out)
 				continue
 			}
 			var assignment [][]int32
 			for j := range t.Assignment {
 				assignment = append(assignment, t.Assignment[j].Replicas)
 			}
-			one(t.Topic, s.backend.Admin.CreatePartitions(ctx, t.Topic, int(t.Count), assignment, req.ValidateOnly))
+			addResult(t.Topic, s.backend.Admin.CreatePartitions(ctx, t.Topic, int(t.Count), assignment, req.ValidateOnly))
 		}
 		s.replyToChange(cl, resp)
 	})

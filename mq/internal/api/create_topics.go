@@ -58,28 +58,29 @@ func (s *Server) createTopics(cl *call, req *kmsg.CreateTopicsRequest) {
 			return
 		}
 		resp := response[*kmsg.CreateTopicsResponse](cl)
-		names := map[string]int{}
-		for i := range req.Topics {
-			names[req.Topics[i].Topic]++
-		}
-		resp.Topics = make([]kmsg.CreateTopicsResponseTopic, len(names))
-		var creating bulkio.Group
-		for i, n := 0, 0; n < len(resp.Topics); i++ {
-			t, result := &req.Topics[i], &resp.Topics[n]
-			switch names[t.Topic] {
-			case 0:
-				continue // a repeat, which has its result already
-			case 1:
-				creating.Go(func() { *result = s.createdTopic(t, s.createTopic(ctx, t, req.ValidateOnly)) })
-			default:
-				*result = s.createdTopic(t, backend.Outcome{Code: kerr.InvalidRequest, Text: "the topic is named twice in the request"})
-			}
-			names[t.Topic] = 0
-			n++
-		}
-		creating.Wait()
+		resp.Topics = s.createEach(ctx, req)
 		s.replyToChange(cl, resp)
 	})
+}
+
+// createEach creates a request's topics concurrently, and returns one result for each distinct name.
+func (s *Server) createEach(ctx context.Context, req *kmsg.CreateTopicsRequest) []kmsg.CreateTopicsResponseTopic {
+	nameOf := func(t *kmsg.CreateTopicsRequestTopic) string { return t.Topic }
+	namedTwice := repeated(req.Topics, nameOf)
+	req.Topics = apimsg.DistinctBy(req.Topics, nameOf)
+
+	results := make([]kmsg.CreateTopicsResponseTopic, len(req.Topics))
+	var creating bulkio.Group
+	for i := range req.Topics {
+		t := &req.Topics[i]
+		if namedTwice[t.Topic] {
+			results[i] = s.createdTopic(t, backend.Outcome{Code: kerr.InvalidRequest, Text: "the topic is named twice in the request"})
+			continue
+		}
+		creating.Go(func() { results[i] = s.createdTopic(t, s.createTopic(ctx, t, req.ValidateOnly)) })
+	}
+	creating.Wait()
+	return results
 }
 
 func (s *Server) createTopic(ctx context.Context, t *kmsg.CreateTopicsRequestTopic, validateOnly bool) backend.Outcome {
@@ -122,7 +123,9 @@ func (s *Server) createTopic(ctx context.Context, t *kmsg.CreateTopicsRequestTop
 // createdTopic describes a created topic. From version 5 on that includes its configuration, which Java's client needs.
 func (s *Server) createdTopic(t *kmsg.CreateTopicsRequestTopic, out backend.Outcome) kmsg.CreateTopicsResponseTopic {
 	r := kmsg.NewCreateTopicsResponseTopic()
-	r.Topic, r.ErrorCode, r.ErrorMessage = t.Topic, int16(out.Code), apimsg.Optional(out.Text)
+	r.Topic = t.Topic
+	r.ErrorCode = int16(out.Code)
+	r.ErrorMessage = apimsg.Optional(out.Text)
 	if out.Code != kerr.None {
 		return r
 	}
@@ -139,7 +142,9 @@ func (s *Server) createdTopic(t *kmsg.CreateTopicsRequestTopic, out backend.Outc
 	backend.GuardConfig(t.Topic, own)
 	for _, d := range s.backend.Metadata.TopicDefaults(int(r.ReplicationFactor)) {
 		c := kmsg.NewCreateTopicsResponseTopicConfig()
-		c.Name, c.Value, c.Source = d.Name, &d.Value, int8(sourceOf(d.Given))
+		c.Name = d.Name
+		c.Value = &d.Value
+		c.Source = int8(sourceOf(d.Given))
 		if v, ok := own[d.Name]; ok {
 			c.Value = &v
 			c.Source = int8(kmsg.ConfigSourceDynamicTopicConfig)

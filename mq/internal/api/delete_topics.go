@@ -22,13 +22,13 @@ func (s *Server) deleteTopics(cl *call, req *kmsg.DeleteTopicsRequest) {
 			}
 		}
 		resp := response[*kmsg.DeleteTopicsResponse](cl)
-		one := func(t *kmsg.DeleteTopicsRequestTopic, out backend.Outcome) {
+		addResult := func(t *kmsg.DeleteTopicsRequestTopic, out backend.Outcome) {
 			r := kmsg.DeleteTopicsResponseTopic{Topic: t.Topic, TopicID: t.TopicID, ErrorCode: int16(out.Code), ErrorMessage: apimsg.Optional(out.Text)}
 			resp.Topics = append(resp.Topics, r)
 		}
 		fail := func(code kerr.Code) {
 			for i := range topics {
-				one(&topics[i], backend.Outcome{Code: code})
+				addResult(&topics[i], backend.Outcome{Code: code})
 			}
 			cl.reply(resp)
 		}
@@ -42,7 +42,7 @@ func (s *Server) deleteTopics(cl *call, req *kmsg.DeleteTopicsRequest) {
 		}
 		deleting.Wait()
 		for i := range topics {
-			one(&topics[i], outcomes[i])
+			addResult(&topics[i], outcomes[i])
 		}
 		s.replyToChange(cl, resp)
 	})

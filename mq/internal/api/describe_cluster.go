@@ -25,6 +25,7 @@ const catchUpTimeout = 5 * time.Second
 // describeCluster handles DescribeCluster. It lists no fenced brokers, since a registration ends with its session.
 func (s *Server) describeCluster(cl *call, req *kmsg.DescribeClusterRequest) {
 	resp := response[*kmsg.DescribeClusterResponse](cl)
+	// A broker that has changed the metadata sends this tag, to wait until this broker's image has the change.
 	if wire.Tagged(&req.UnknownTags, wire.CatchUpTag) != nil && cl.access.CanCluster(acl.ClusterAction) {
 		cl.backgroundFor(catchUpTimeout, func(ctx context.Context) {
 			s.backend.Admin.CatchUp(ctx)

@@ -37,49 +37,49 @@ func (s *Server) describeResources(ctx context.Context, req *kmsg.DescribeConfig
 	topicDefaults := map[int][]backend.ConfigValue{} // by the number of replicas
 	for i := range req.Resources {
 		rr := &req.Resources[i]
-		out := kmsg.DescribeConfigsResponseResource{ResourceType: rr.ResourceType, ResourceName: rr.ResourceName}
-		var own map[string]string
-		var values []backend.ConfigValue
-		code, why := kerr.None, ""
-		switch rr.ResourceType {
-		case kmsg.ConfigResourceTypeTopic:
-			img := s.backend.Metadata.Image()
-			if why = topicname.Check(rr.ResourceName); why != "" {
-				code = kerr.InvalidTopicException
-			} else if t := img.Topics.Get(rr.ResourceName); t == nil {
-				code = kerr.UnknownTopicOrPartition
-			} else {
-				replicas := 0
-				if len(t.Partitions) > 0 {
-					replicas = len(t.Partitions[0].Replicas)
-				}
-				if topicDefaults[replicas] == nil {
-					topicDefaults[replicas] = s.backend.Metadata.TopicDefaults(replicas)
-				}
-				own, values = t.Config, topicDefaults[replicas]
-			}
-		case kmsg.ConfigResourceTypeBroker:
-			if why = s.checkBrokerName(rr.ResourceName); why != "" {
-				code = kerr.InvalidRequest
-			} else {
-				values = s.backend.Metadata.BrokerConfigs(rr.ResourceName == "")
-			}
-		case kmsg.ConfigResourceTypeGroupConfig:
-			refused := s.checkResource(backend.Resource{Type: rr.ResourceType, Name: rr.ResourceName})
-			if code, why = refused.Code, refused.Text; code == kerr.None {
-				values = s.backend.Consumers.GroupConfigs(rr.ResourceName)
-			}
-		default:
-			code = kerr.InvalidRequest
-			why = "only topics, groups and brokers have configurations here"
+		resource := backend.Resource{Type: rr.ResourceType, Name: rr.ResourceName}
+		values, own, out := s.lookUpConfigs(resource, topicDefaults)
+		if out.Code == kerr.None {
+			s.awaitSettings(ctx, resource)
 		}
-		if code == kerr.None {
-			s.awaitSettings(ctx, backend.Resource{Type: rr.ResourceType, Name: rr.ResourceName})
-		}
-		out.ErrorCode, out.ErrorMessage = int16(code), apimsg.Optional(why)
-		out.Configs = describedConfigs(req, rr, values, own)
-		resp.Resources = append(resp.Resources, out)
+		resp.Resources = append(resp.Resources, kmsg.DescribeConfigsResponseResource{
+			ResourceType: rr.ResourceType, ResourceName: rr.ResourceName,
+			ErrorCode: int16(out.Code), ErrorMessage: apimsg.Optional(out.Text),
+			Configs: describedConfigs(req, rr, values, own),
+		})
 	}
+}
+
+// lookUpConfigs returns all keys of a resource with their values. For a topic these are the defaults, which it caches
+// in topicDefaults, and own has the topic's overrides.
+func (s *Server) lookUpConfigs(
+	of backend.Resource, topicDefaults map[int][]backend.ConfigValue,
+) (values []backend.ConfigValue, own map[string]string, out backend.Outcome) {
+	if of.Type != kmsg.ConfigResourceTypeTopic {
+		if refusal := s.checkResource(of); refusal.Code != kerr.None {
+			return nil, nil, refusal
+		}
+		if of.Type == kmsg.ConfigResourceTypeBroker {
+			return s.backend.Metadata.BrokerConfigs(of.Name == ""), nil, backend.Outcome{}
+		}
+		return s.backend.Consumers.GroupConfigs(of.Name), nil, backend.Outcome{}
+	}
+
+	if why := topicname.Check(of.Name); why != "" {
+		return nil, nil, backend.Outcome{Code: kerr.InvalidTopicException, Text: why}
+	}
+	t := s.backend.Metadata.Image().Topics.Get(of.Name)
+	if t == nil {
+		return nil, nil, backend.Outcome{Code: kerr.UnknownTopicOrPartition}
+	}
+	replicas := 0
+	if len(t.Partitions) > 0 {
+		replicas = len(t.Partitions[0].Replicas)
+	}
+	if topicDefaults[replicas] == nil {
+		topicDefaults[replicas] = s.backend.Metadata.TopicDefaults(replicas)
+	}
+	return topicDefaults[replicas], t.Config, backend.Outcome{}
 }
 
 // settingsWait is how long a response waits for the replicas to take new settings.
@@ -92,7 +92,7 @@ func (s *Server) awaitSettings(ctx context.Context, of backend.Resource) {
 	case kmsg.ConfigResourceTypeTopic:
 		s.backend.Logs.AwaitSettings(ctx, of.Name)
 	case kmsg.ConfigResourceTypeBroker:
-		s.backend.Logs.AwaitSettings(ctx, "")
+		s.backend.Logs.AwaitSettings(ctx, "") // all topics
 	}
 }
 
@@ -122,19 +122,23 @@ func describedConfigs(req *kmsg.DescribeConfigsRequest, rr *kmsg.DescribeConfigs
 			return &value
 		}
 		c := kmsg.NewDescribeConfigsResponseResourceConfig()
-		c.Name, c.Value, c.ReadOnly, c.IsSensitive, c.ConfigType = v.Name, shown(v.Value), v.ReadOnly, v.Sensitive, v.Type
+		c.Name = v.Name
+		c.Value = shown(v.Value)
+		c.ReadOnly = v.ReadOnly
+		c.IsSensitive = v.Sensitive
+		c.ConfigType = v.Type
 		if req.IncludeDocumentation {
 			c.Documentation = apimsg.Optional(v.Doc)
 		}
-		given := v.Given
+		given := v.Given // the key's values from all sources, in order of precedence
 		if o, ok := own[v.Name]; ok {
 			c.Value = &o
 			given = slices.Insert(slices.Clone(given), 0, backend.GivenConfig{Name: v.Name, Value: o, Source: kmsg.ConfigSourceDynamicTopicConfig})
 		}
 		c.Source = sourceOf(given)
 		c.IsDefault = c.Source == kmsg.ConfigSourceDefaultConfig
-		for _, g := range given {
-			if req.IncludeSynonyms {
+		if req.IncludeSynonyms {
+			for _, g := range given {
 				s := kmsg.DescribeConfigsResponseResourceConfigConfigSynonym{Name: g.Name, Value: shown(g.Value), Source: g.Source}
 				c.ConfigSynonyms = append(c.ConfigSynonyms, s)
 			}

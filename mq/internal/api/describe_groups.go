@@ -13,7 +13,8 @@ import (
 // describeErrorVersion is the first version in which a group that does not exist is an error.
 const describeErrorVersion = 6
 
-// describeGroups handles DescribeGroups. Like Kafka, it describes a missing or non-classic group as Dead.
+// describeGroups handles DescribeGroups. Like Kafka, it describes a missing group as Dead. Clients of older versions
+// see a group of the consumer protocol as if it were a classic one.
 func (s *Server) describeGroups(cl *call, req *kmsg.DescribeGroupsRequest) {
 	resp := response[*kmsg.DescribeGroupsResponse](cl)
 	for _, name := range apimsg.Distinct(req.Groups) {
@@ -33,7 +34,8 @@ func (s *Server) describeGroups(cl *call, req *kmsg.DescribeGroupsRequest) {
 			g.Members = describedMembers(snap)
 		}
 		if code == kerr.None && snap.State == classicgroup.Dead && cl.version >= describeErrorVersion {
-			g.ErrorCode, g.ErrorMessage = int16(kerr.GroupIDNotFound), apimsg.Optional(fmt.Sprintf("Group %.1024s not found.", name))
+			g.ErrorCode = int16(kerr.GroupIDNotFound)
+			g.ErrorMessage = apimsg.Optional(fmt.Sprintf("Group %.1024s not found.", name))
 		}
 		if req.IncludeAuthorizedOperations && g.ErrorCode == 0 {
 			g.AuthorizedOperations = groupOperations

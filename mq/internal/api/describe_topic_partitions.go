@@ -26,7 +26,9 @@ func (s *Server) describeTopicPartitions(cl *call, req *kmsg.DescribeTopicPartit
 	names = slices.Compact(names)
 	var from kmsg.DescribeTopicPartitionsRequestCursor
 	if req.Cursor != nil {
-		if from = *req.Cursor; from.Partition < 0 || (len(names) > 0 && !slices.Contains(names, from.Topic)) {
+		from = *req.Cursor
+		topicNotRequested := len(names) > 0 && !slices.Contains(names, from.Topic)
+		if from.Partition < 0 || topicNotRequested {
 			for i := range names {
 				resp.Topics = append(resp.Topics, apimsg.DescribedPage(new(apimsg.UnknownTopic(&names[i], [16]byte{}, kerr.InvalidRequest))))
 			}
@@ -37,6 +39,7 @@ func (s *Server) describeTopicPartitions(cl *call, req *kmsg.DescribeTopicPartit
 		names = img.TopicNames()
 	}
 
+	const autoCreate = false
 	free := min(max(int(req.ResponsePartitionLimit), 1), describedPartitionsMax)
 	first, _ := slices.BinarySearch(names, from.Topic)
 	for _, name := range names[first:] {
@@ -44,7 +47,7 @@ func (s *Server) describeTopicPartitions(cl *call, req *kmsg.DescribeTopicPartit
 			resp.NextCursor = &kmsg.DescribeTopicPartitionsResponseNextCursor{Topic: name}
 			return
 		}
-		t := s.requestedTopic(img, &kmsg.MetadataRequestTopic{Topic: &name}, false, cl.conn.listener)
+		t := s.requestedTopic(img, &kmsg.MetadataRequestTopic{Topic: &name}, autoCreate, cl.conn.listener)
 		t.AuthorizedOperations = topicOperations
 		if name == from.Topic {
 			t.Partitions = t.Partitions[min(int(from.Partition), len(t.Partitions)):]

@@ -66,15 +66,18 @@ func (s *Server) listTransactions(cl *call, req *kmsg.ListTransactionsRequest) {
 	resp.ErrorCode = int16(code)
 	now := s.cfg.Clock.Now()
 	for _, t := range all {
-		switch {
-		case len(req.StateFilters) > 0 && !slices.Contains(states, t.State):
-		case len(req.ProducerIDFilters) > 0 && !slices.Contains(req.ProducerIDFilters, t.Producer):
-		case cl.version >= 1 && req.DurationFilterMillis >= 0 && now-t.Start <= req.DurationFilterMillis: // as in Kafka, an id without a transaction passes
-		case pattern != nil && !pattern.MatchString(t.ID):
-		default:
-			out := kmsg.ListTransactionsResponseTransactionState{TransactionalID: t.ID, ProducerID: t.Producer, TransactionState: t.State.String()}
-			resp.TransactionStates = append(resp.TransactionStates, out)
+		otherState := len(req.StateFilters) > 0 && !slices.Contains(states, t.State)
+		otherProducer := len(req.ProducerIDFilters) > 0 && !slices.Contains(req.ProducerIDFilters, t.Producer)
+		// As in Kafka, an id without a transaction passes the duration filter.
+		tooRecent := cl.version >= 1 && req.DurationFilterMillis >= 0 && now-t.Start <= req.DurationFilterMillis
+		if otherState || otherProducer || tooRecent {
+			continue
 		}
+		if pattern != nil && !pattern.MatchString(t.ID) {
+			continue
+		}
+		out := kmsg.ListTransactionsResponseTransactionState{TransactionalID: t.ID, ProducerID: t.Producer, TransactionState: t.State.String()}
+		resp.TransactionStates = append(resp.TransactionStates, out)
 	}
 	cl.reply(resp)
 }

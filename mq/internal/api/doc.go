@@ -30,17 +30,18 @@
 //
 // # Fetches
 //
-// Waking a goroutine costs more than a small write, so a fetch waits without one. While the broker has just one small
-// Produce, and no request follows it in the read buffer, that connection's reader responds to the followers, and the
-// goroutine that moves the high watermark responds to the producer; the writer gets what the socket does not take at
-// once. Up to 16 of a consumer's partitions stay watched between its fetches.
+// A fetch that waits for records holds no goroutine. It watches its partitions, and an append resumes it. Up to 16 of a
+// consumer's partitions stay watched between its fetches.
 //
-// A fetch session (KIP-227) lasts as long as its connection. A follower lists only the partitions whose position
-// changed, and its idle ones cost nothing; a consumer's session only saves bytes. A follower that is outside the ISR
-// but has everything has no reason to fetch again, so the leader repeats that fetch itself after 50 ms, by when a
-// follower that is about to stop has withdrawn it.
+// Waking a goroutine costs more than a small write. So a broker that has only one small Produce in progress wakes none:
+// the reader of the producer's connection responds to the followers' fetches, and the goroutine that advances the high
+// watermark responds to the producer. These writes never block, and leave any remainder to the connection's writer.
 //
-// Long batches go to consumers by sendfile. A socket refers to the file's pages until the peer has them, so such a
-// segment is neither recycled nor cut. A response that waits holds no file, or slow consumers could use up the
-// descriptors: if its segment has gone meanwhile, the broker closes the connection.
+// A fetch session (KIP-227) lasts as long as its connection. In a follower's session the broker reads only the
+// partitions that have changed, so idle partitions cost nothing (fetch_session.go). A consumer's session only shortens
+// the requests and responses (fetch_consumer_session.go).
+//
+// Long batches go to consumers by sendfile. A socket refers to the file's pages until the peer has them, so the log
+// neither recycles nor truncates such a segment's file. An unsent response keeps no file open, because slow consumers
+// could then use up the descriptors. If its segment is deleted before the write, the broker closes the connection.
 package api

@@ -19,7 +19,8 @@ const (
 	uncleanElection = 1
 )
 
-// electLeaders responds to ElectLeaders (KIP-183, KIP-460) after the elections. Null topics mean all that need one.
+// electLeaders responds to ElectLeaders (KIP-183, KIP-460) after the elections. A null list of topics selects every
+// partition that needs an election.
 func (s *Server) electLeaders(cl *call, req *kmsg.ElectLeadersRequest) {
 	cl.backgroundFor(adminTimeout(req.TimeoutMillis), func(ctx context.Context) {
 		fail := func(code kerr.Code) {
@@ -89,7 +90,9 @@ func (s *Server) elect(ctx context.Context, topics []kmsg.ElectLeadersRequestTop
 				o := s.backend.Admin.ElectLeader(ctx, t.Topic, partition, unclean)
 				rp := &rt.Partitions[j]
 				*rp = kmsg.NewElectLeadersResponseTopicPartition()
-				rp.Partition, rp.ErrorCode, rp.ErrorMessage = partition, int16(o.Code), apimsg.Optional(o.Text)
+				rp.Partition = partition
+				rp.ErrorCode = int16(o.Code)
+				rp.ErrorMessage = apimsg.Optional(o.Text)
 				return nil
 			})
 		}

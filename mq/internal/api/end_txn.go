@@ -22,7 +22,7 @@ func (s *Server) endTxn(cl *call, req *kmsg.EndTxnRequest) {
 		return
 	}
 	cl.background(func() {
-		if r.Bumps && r.Epoch >= txn.LastEpoch {
+		if r.Bumps && r.Epoch >= txn.LastEpoch { // the producer's epochs are used up, so it needs a new id
 			id, err := s.backend.Admin.ProducerID(s.ctx)
 			if err != nil {
 				reply(txn.Granted{Code: kerr.CoordinatorNotAvailable, Producer: txn.None, Epoch: txn.None})

@@ -19,24 +19,24 @@ import (
 //  2. Otherwise it drops the response, watches the partitions, and parks the request (wait).
 //  3. An append, the timeout or the connection's next request resumes it. run reads again, and responds or parks again.
 
-// The versions of Fetch that change how a request is handled.
-const fetchHintsVersion = 16 // an error names the current leader
+// fetchHintsVersion is the first version of Fetch in which an error names the current leader.
+const fetchHintsVersion = 16
 
 // fetchOp serves a connection's Fetch requests one at a time, except those of a follower's session. It keeps watching
 // their partitions between requests, because a consumer fetches the same ones again.
 //
 // A request holds lock from its arrival until its response, and meanwhile owns the fields below parking.
 type fetchOp struct {
-	lock     chan struct{}
-	again    func()      // the method value of run, allocated once
-	cutShort atomic.Bool // another request has arrived behind this one
+	lock     chan struct{} // a semaphore of one: beginFetch acquires it, and finish releases it on any goroutine
+	runFunc  func()        // the method value of run, allocated once
+	cutShort atomic.Bool   // another request has arrived behind this one
 	parking  parking
 
 	fetchRequest
-	follower bool
+	follower bool // the sender is another replica
 	watched  []backend.Partition
 	named    []*fetchPart // the partitions that the request names; they point into store
-	store    []fetchPart
+	store    []fetchPart  // reused by the next request
 	w        fetchWriter
 }
 
@@ -44,8 +44,8 @@ type fetchOp struct {
 type fetchRequest struct {
 	cl                 *call
 	bytesMin, bytesMax int
-	until              time.Time
-	parked             int64            // what it holds of Server.parkingBudget while it waits
+	until              time.Time        // the end of the wait for records
+	parked             int64            // the bytes that the request holds of Server.parkingBudget while it waits
 	parts              []*fetchPart     // in the order of the response
 	session            *consumerSession // nil if there is none
 }
@@ -82,17 +82,21 @@ func (s *Server) fetch(cl *call, req *kmsg.FetchRequest) {
 		cl.statsIndex = followerFetch
 	}
 
-	who := backend.Read{Follower: req.ReplicaID, Incarnation: -1, Committed: req.IsolationLevel == readCommitted, Rack: cl.keepString(req.Rack), Listener: cl.conn.listener}
+	sender := backend.Read{ // the fields that are the same for all partitions
+		Follower: req.ReplicaID, Incarnation: -1, Committed: req.IsolationLevel == readCommitted,
+		Rack: cl.keepString(req.Rack), Listener: cl.conn.listener,
+	}
 	if cl.version >= apimsg.FetchReplicaStateVersion {
-		who.Follower = req.ReplicaState.ID
-		who.Incarnation = req.ReplicaState.Epoch
-		if who.Follower >= 0 && req.SessionEpoch >= 0 && s.fetchInSession(cl, req) {
+		sender.Follower = req.ReplicaState.ID
+		sender.Incarnation = req.ReplicaState.Epoch
+		wantsFollowerSession := sender.Follower >= 0 && req.SessionEpoch >= epochNewSession
+		if wantsFollowerSession && s.fetchInSession(cl, req) {
 			return
 		}
 	}
 
 	op := cl.conn.beginFetch()
-	if follower := who.Follower >= 0; follower != op.follower {
+	if follower := sender.Follower >= 0; follower != op.follower {
 		op.unwatch()
 		op.follower = follower
 	}
@@ -105,7 +109,7 @@ func (s *Server) fetch(cl *call, req *kmsg.FetchRequest) {
 		refuseFetch(cl, code)
 		return
 	}
-	op.find(s, &who)
+	op.find(s, &sender)
 
 	body, total, mustRespond := op.build(cl.beginResponse())
 	ready := mustRespond || total >= op.bytesMin
@@ -114,8 +118,7 @@ func (s *Server) fetch(cl *call, req *kmsg.FetchRequest) {
 		return
 	}
 
-	*cl.buf = body
-	cl.release()
+	cl.discardResponse(body)
 	op.wait(min(time.Duration(req.MaxWaitMillis)*time.Millisecond, fetchWaitMax))
 }
 
@@ -151,18 +154,19 @@ func (op *fetchOp) partsOf(req *kmsg.FetchRequest) []*fetchPart {
 	return parts
 }
 
-// find authorizes and looks up the partitions, and copies the sender's fields into each read.
-func (op *fetchOp) find(s *Server, who *backend.Read) {
+// find authorizes and looks up the partitions, and copies the sender's fields into each read. It also lowers bytesMax
+// to the sum of the partitions' limits, so that build reserves no more than it can use.
+func (op *fetchOp) find(s *Server, sender *backend.Read) {
 	requested := 0
 	_, plain := op.cl.conn.nc.(*net.TCPConn) // only such a socket can take records straight from their files
 	for _, part := range op.parts {
 		r := &part.read
 		r.Regions = plain && !op.follower
-		r.Follower = who.Follower
-		r.Incarnation = who.Incarnation
-		r.Committed = who.Committed
-		r.Rack = who.Rack
-		r.Listener = who.Listener
+		r.Follower = sender.Follower
+		r.Incarnation = sender.Incarnation
+		r.Committed = sender.Committed
+		r.Rack = sender.Rack
+		r.Listener = sender.Listener
 		r.Again = false
 		part.p = nil
 		part.code = op.cl.access.NeedFetch(part.name, part.id, op.follower)
@@ -177,6 +181,7 @@ func (op *fetchOp) find(s *Server, who *backend.Read) {
 // build appends the response, and returns the size of its records. mustRespond means that a partition has an error, a
 // divergence or a preferred replica, on which the client must act at once.
 func (op *fetchOp) build(dst []byte) (body []byte, total int, mustRespond bool) {
+	// Reserve the budget for the largest possible response, and return the unused part afterwards.
 	responses := &op.cl.conn.server.responseBudget
 	free := responses.takeUpTo(int64(op.bytesMax))
 	defer func() {
@@ -202,11 +207,12 @@ func (op *fetchOp) build(dst []byte) (body []byte, total int, mustRespond bool) 
 			part.bytes = n
 			part.outcome = w.res.Code
 			part.lastRead = fetchOffsets{w.res.Code == kerr.None, w.res.HighWatermark, w.res.LastStable, w.res.LogStart}
-			if n == 0 && !needsAction && part.lastRead == part.lastSent { // a session leaves out partitions without news
+			if n == 0 && !needsAction && part.lastRead == part.lastSent { // a session leaves out unchanged partitions
 				w.b = w.b[:at]
 				continue
 			}
-			total, mustRespond = total+n, mustRespond || needsAction
+			total += n
+			mustRespond = mustRespond || needsAction
 			op.cl.regions = append(op.cl.regions, w.res.Regions...)
 			partitions++
 		}
@@ -255,7 +261,8 @@ func (c *conn) beginFetch() *fetchOp {
 	op := c.fetch
 	if op == nil {
 		op = &fetchOp{lock: make(chan struct{}, 1)}
-		op.again, c.fetch = op.run, op
+		op.runFunc = op.run
+		c.fetch = op
 	}
 	op.lock <- struct{}{}
 	op.cutShort.Store(false)
@@ -294,7 +301,8 @@ func (op *fetchOp) wait(d time.Duration) {
 	op.cl.waiting = op
 	op.until = time.Now().Add(d)
 	op.cl.conn.startPolls()
-	if op.watch() || !op.parking.park(op, d) {
+	mayHaveMissedAppend := op.watch()
+	if mayHaveMissedAppend || !op.parking.park(op, d) {
 		op.resume()
 	}
 }
@@ -335,7 +343,8 @@ func (op *fetchOp) endWait() {
 	op.parking.wake()
 }
 
-func (op *fetchOp) resume() { op.cl.conn.runOnPoller(op.again) }
+// resume implements resumable.
+func (op *fetchOp) resume() { op.cl.conn.runOnPoller(op.runFunc) }
 
 // reauthorize fails the partitions for which the client has lost its rights while the request waited.
 func (op *fetchOp) reauthorize() {
@@ -362,8 +371,7 @@ func (op *fetchOp) run() {
 			op.respond(body)
 			return
 		}
-		*op.cl.buf = body
-		op.cl.release()
+		op.cl.discardResponse(body)
 		if total > 0 {
 			<-time.After(rereadPause)
 			left -= rereadPause

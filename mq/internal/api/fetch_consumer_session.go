@@ -19,7 +19,7 @@ import (
 type consumerSession struct {
 	id, epoch int32        // epoch is the next request's
 	byID      bool         // topics are named by id
-	held      int64        // of Server.parkingBudget
+	held      int64        // bytes taken from Server.parkingBudget
 	parts     []*fetchPart // least recently served first
 	byKey     map[partitionRef]*fetchPart
 }
@@ -33,8 +33,8 @@ const (
 // enterSession starts, continues or ends the connection's session. In a session it sets op.parts to the session's.
 func (op *fetchOp) enterSession(req *kmsg.FetchRequest) kerr.Code {
 	c, byID := op.cl.conn, req.Version >= apimsg.FetchIDsVersion
-	f, forgotten := c.consumerSession, req.ForgottenTopics
-	known := f != nil && f.id == req.SessionID
+	session, forgotten := c.consumerSession, req.ForgottenTopics
+	known := session != nil && session.id == req.SessionID
 	begins := req.SessionEpoch == epochNewSession
 	switch {
 	case req.SessionEpoch == epochNoSession, begins && op.follower:
@@ -44,26 +44,28 @@ func (op *fetchOp) enterSession(req *kmsg.FetchRequest) kerr.Code {
 		return kerr.None
 	case begins:
 		c.endConsumerSession()
-		f = &consumerSession{id: newSessionID(), byID: byID, byKey: map[partitionRef]*fetchPart{}}
+		session = &consumerSession{id: newSessionID(), byID: byID, byKey: map[partitionRef]*fetchPart{}}
 		forgotten = nil
-		c.consumerSession = f
+		c.consumerSession = session
 	case !known:
 		return kerr.FetchSessionIDNotFound
-	case req.SessionEpoch != f.epoch:
+	case req.SessionEpoch != session.epoch:
 		return kerr.InvalidFetchSessionEpoch
-	case byID != f.byID:
+	case byID != session.byID:
 		return kerr.FetchSessionTopicIDError
 	}
 
-	fits := f.add(op.parts, &c.server.parkingBudget)
-	f.forget(forgotten, &c.server.parkingBudget)
-	if fits && (begins || len(f.parts) > 0) {
-		f.epoch = f.epoch%math.MaxInt32 + 1
-		op.session = f
-		op.parts = f.parts
+	fits := session.add(op.parts, &c.server.parkingBudget)
+	session.forget(forgotten, &c.server.parkingBudget)
+	if fits && (begins || len(session.parts) > 0) {
+		session.epoch = session.epoch%math.MaxInt32 + 1 // wraps around to 1
+		op.session = session
+		op.parts = session.parts
 		return kerr.None
 	}
 
+	// The session is empty, or over the budget. A first request names all its partitions, and is served without a
+	// session. A later request does not, so the error makes the consumer start over.
 	c.endConsumerSession()
 	if !fits && !begins {
 		return kerr.FetchSessionIDNotFound
@@ -75,45 +77,45 @@ func (op *fetchOp) enterSession(req *kmsg.FetchRequest) kerr.Code {
 func (k *partitionRef) cost() int64 { return sessionPartBytes + int64(len(k.name)) }
 
 // add adds or updates the partitions of a request. It returns false if the budget is used up.
-func (f *consumerSession) add(parts []*fetchPart, parked *budget) bool {
+func (session *consumerSession) add(parts []*fetchPart, parked *budget) bool {
 	for _, part := range parts {
-		if old := f.byKey[part.partitionRef]; old != nil {
+		if old := session.byKey[part.partitionRef]; old != nil {
 			old.read = part.read
 			continue
 		}
 		if !parked.tryTake(part.cost()) {
 			return false
 		}
-		f.held += part.cost()
+		session.held += part.cost()
 		own := *part // a copy, so that the session does not keep all the request's parts in memory
-		f.parts = append(f.parts, &own)
-		f.byKey[own.partitionRef] = &own
+		session.parts = append(session.parts, &own)
+		session.byKey[own.partitionRef] = &own
 	}
 	return true
 }
 
 // forget removes a request's forgotten partitions.
-func (f *consumerSession) forget(topics []kmsg.FetchRequestForgottenTopic, parked *budget) {
+func (session *consumerSession) forget(topics []kmsg.FetchRequestForgottenTopic, parked *budget) {
 	for i := range topics {
 		for _, index := range topics[i].Partitions {
-			if key := (partitionRef{topicRef{topics[i].Topic, topics[i].TopicID}, index}); f.byKey[key] != nil {
-				delete(f.byKey, key)
-				f.held -= key.cost()
+			if key := (partitionRef{topicRef{topics[i].Topic, topics[i].TopicID}, index}); session.byKey[key] != nil {
+				delete(session.byKey, key)
+				session.held -= key.cost()
 				parked.put(key.cost())
 			}
 		}
 	}
-	if len(f.byKey) < len(f.parts) {
-		f.parts = slices.DeleteFunc(f.parts, func(part *fetchPart) bool { return f.byKey[part.partitionRef] == nil })
+	if len(session.byKey) < len(session.parts) {
+		session.parts = slices.DeleteFunc(session.parts, func(part *fetchPart) bool { return session.byKey[part.partitionRef] == nil })
 	}
 }
 
 // responded records what the consumer was sent. It moves partitions with records to the end, so that one which fills
 // every response does not starve the others.
-func (f *consumerSession) responded() {
+func (session *consumerSession) responded() {
 	var served []*fetchPart
-	others := f.parts[:0]
-	for _, part := range f.parts {
+	others := session.parts[:0]
+	for _, part := range session.parts {
 		part.lastSent = part.lastRead
 		part.p = nil
 		if part.bytes > 0 {
@@ -122,7 +124,7 @@ func (f *consumerSession) responded() {
 			others = append(others, part)
 		}
 	}
-	f.parts = append(others, served...)
+	session.parts = append(others, served...)
 }
 
 // endConsumerSession ends the connection's consumer session, if it has one. Only the reader calls it.

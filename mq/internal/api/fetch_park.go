@@ -8,6 +8,9 @@ import (
 )
 
 // parking holds a Fetch request that waits, without a goroutine. The goroutine that unparks the request owns it.
+//
+// An append may come after the owner has read the partitions and before it parks the request. parking remembers that
+// wake-up, and makes the next park fail, so that the owner reads again.
 type parking struct {
 	mu    sync.Mutex
 	op    resumable
@@ -46,12 +49,13 @@ func (p *parking) park(op resumable, d time.Duration) bool {
 	return true
 }
 
-// unpark removes and returns the parked request, or nil.
+// unpark removes and returns the parked request. If there is none, it remembers the wake-up and returns nil.
 func (p *parking) unpark() resumable {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	op := p.op
-	p.op, p.woken = nil, op == nil
+	p.op = nil
+	p.woken = op == nil
 	return op
 }
 

@@ -34,14 +34,26 @@ type fetchWriter struct {
 	version int16
 	read    backend.Read       // a field, so that it is not allocated for each partition
 	res     backend.ReadResult // of the last partition
-	hints   leaderHints        // the zero value gives none
-	// producerBytes is the size of the ReadResult.Producers in the response.
+	hints   leaderHints        // with the zero value, errors name no leaders
+	// producerBytes is how much producer state the response has. A follower needs that state to start its log anew.
 	producerBytes int
 }
 
-// producerBytesMax is the size from which a response takes no more ReadResult.Producers, so that it stays within what a
-// follower reads.
+// producerBytesMax is the size from which a response takes no more producer state, so that the response stays within
+// the follower's size limit.
 const producerBytesMax = 1 << 20
+
+// Kafka's tagged fields of a partition, and of the whole response.
+const (
+	divergingEpochTag = 0
+	currentLeaderTag  = 1
+	snapshotTag       = 2
+
+	nodeEndpointsTag = 0
+)
+
+// minusOne is the int32 -1 on the wire, which stands for a null array or for no broker.
+const minusOne = 1<<32 - 1
 
 func (w *fetchWriter) flexible() bool { return w.version >= 12 }
 
@@ -91,7 +103,7 @@ func (w *fetchWriter) text(s string) {
 
 // header begins the response, and returns the position of its topic count.
 func (w *fetchWriter) header(session int32) (countAt int) {
-	w.b = binary.BigEndian.AppendUint32(w.b, 0)
+	w.b = binary.BigEndian.AppendUint32(w.b, 0) // the throttle time, which chargeResponse fills in
 	w.producerBytes = 0
 	if w.version >= 7 {
 		w.b = append(w.b, 0, 0) // no error
@@ -113,21 +125,26 @@ func (w *fetchWriter) trailer() {
 		list.text(b.Host)
 		list.b = binary.BigEndian.AppendUint32(list.b, uint32(b.Port))
 		if b.Rack == nil {
-			list.b = append(list.b, 0)
+			list.b = append(list.b, 0) // a null string
 		} else {
 			list.text(*b.Rack)
 		}
 		list.tags()
 	}
-	w.b = binary.AppendUvarint(append(w.b, 1, 0), uint64(len(list.b)))
+	w.beginOnlyTag(nodeEndpointsTag, len(list.b))
 	w.b = append(w.b, list.b...)
+}
+
+// beginOnlyTag writes a count of one tagged field, and that field's header. The caller appends size bytes.
+func (w *fetchWriter) beginOnlyTag(tag uint64, size int) {
+	w.b = append(w.b, 1)
+	w.b = binary.AppendUvarint(w.b, tag)
+	w.b = binary.AppendUvarint(w.b, uint64(size))
 }
 
 // clockTag ends a response to a follower with a report of the clock.
 func (w *fetchWriter) clockTag(r clock.Report) {
-	w.b = append(w.b, 1) // the number of tagged fields
-	w.b = binary.AppendUvarint(w.b, wire.ClockTag)
-	w.b = append(w.b, clock.ReportBytes)
+	w.beginOnlyTag(wire.ClockTag, clock.ReportBytes)
 	w.b = r.AppendTo(w.b)
 }
 
@@ -150,7 +167,7 @@ func (w *fetchWriter) partition(part *fetchPart, free int, first bool) (n int, n
 	w.b = append(w.b, make([]byte, w.fixedBytes())...)
 	start := len(w.b)
 
-	res := backend.ReadResult{Code: part.code, HighWatermark: -1, LastStable: -1, LogStart: -1, DivergingEpoch: -1}
+	res := failedRead(part.code)
 	if part.p != nil {
 		w.read = part.read
 		r := &w.read
@@ -163,7 +180,7 @@ func (w *fetchWriter) partition(part *fetchPart, free int, first bool) (n int, n
 	}
 	if len(res.Producers) > 0 && w.producerBytes >= producerBytesMax { // the follower retries after a pause
 		w.b = w.b[:start]
-		res = backend.ReadResult{Code: kerr.ThrottlingQuotaExceeded, HighWatermark: -1, LastStable: -1, LogStart: -1, DivergingEpoch: -1}
+		res = failedRead(kerr.ThrottlingQuotaExceeded)
 	}
 
 	n = len(w.b) - start
@@ -177,38 +194,47 @@ func (w *fetchWriter) partition(part *fetchPart, free int, first bool) (n int, n
 	if !w.flexible() {
 		return n, needsAction
 	}
+	w.partitionTags(part, &res)
+	return n, needsAction || res.DivergingEpoch >= 0
+}
 
-	// At most one of Kafka's tags: its number, its size, then the structure with no tags of its own.
-	tagsAt := len(w.b)
+// failedRead returns a result with an error code and unknown offsets.
+func failedRead(code kerr.Code) backend.ReadResult {
+	return backend.ReadResult{Code: code, HighWatermark: -1, LastStable: -1, LogStart: -1, DivergingEpoch: -1}
+}
+
+// partitionTags ends a partition with at most one of Kafka's tagged fields, and then the producer state, if any.
+func (w *fetchWriter) partitionTags(part *fetchPart, res *backend.ReadResult) {
+	countAt := len(w.b)
 	leaderMoved := res.Code == kerr.NotLeaderOrFollower || res.Code == kerr.FencedLeaderEpoch
 	switch {
 	case res.DivergingEpoch >= 0:
-		w.b = append(w.b, 1, 0, 4+8+1)
+		w.beginOnlyTag(divergingEpochTag, 4+8+1)
 		w.b = binary.BigEndian.AppendUint32(w.b, uint32(res.DivergingEpoch))
 		w.b = binary.BigEndian.AppendUint64(w.b, uint64(res.DivergingEnd))
-		w.b = append(w.b, 0)
-		needsAction = true
-	case res.Erased > 0:
-		w.b = append(w.b, 1, 2, 8+4+1)
+		w.tags()
+	case res.Erased > 0: // the follower may have missed tombstones below this offset
+		w.beginOnlyTag(snapshotTag, 8+4+1)
 		w.b = binary.BigEndian.AppendUint64(w.b, uint64(res.Erased))
 		w.b = binary.BigEndian.AppendUint32(w.b, 0)
-		w.b = append(w.b, 0)
+		w.tags()
 	case w.version >= fetchHintsVersion && w.hints.c != nil && leaderMoved:
 		leader, epoch := w.hints.leader(part.topicRef, part.index, res.Code)
-		w.b = append(w.b, 1, 1, 4+4+1)
+		w.beginOnlyTag(currentLeaderTag, 4+4+1)
 		w.b = binary.BigEndian.AppendUint32(w.b, uint32(leader))
 		w.b = binary.BigEndian.AppendUint32(w.b, uint32(epoch))
-		w.b = append(w.b, 0)
+		w.tags()
 	default:
-		w.b = append(w.b, 0)
+		w.tags()
 	}
+
 	if size := len(res.Producers); size > 0 {
-		w.b[tagsAt]++
-		w.b = binary.AppendUvarint(binary.AppendUvarint(w.b, wire.ProducersTag), uint64(size))
+		w.b[countAt]++
+		w.b = binary.AppendUvarint(w.b, wire.ProducersTag)
+		w.b = binary.AppendUvarint(w.b, uint64(size))
 		w.b = append(w.b, res.Producers...)
-		w.producerBytes = w.producerBytes + size
+		w.producerBytes += size
 	}
-	return n, needsAction
 }
 
 // lengthBytes is the width of a compact length that is reserved before it is known: a padded varint.
@@ -216,33 +242,27 @@ const lengthBytes = 5
 
 // fixedBytes returns the size of a partition's fields before its records.
 func (w *fetchWriter) fixedBytes() int {
-	n := 4 + 2 + 8 + 8
+	n := 4 + 2 + 8 + 8 // index, error, high watermark, last stable offset
 	if w.version >= 5 {
-		n += 8
+		n += 8 // log start offset
 	}
-	if w.version >= 11 {
-		n += 4
-	}
-	if w.flexible() {
-		return n + 1 + lengthBytes
-	}
-	return n + 4 + 4
+	return n + w.abortedAt()
 }
 
 // abortedAt returns how many bytes before the records the list of aborted transactions begins.
 func (w *fetchWriter) abortedAt() int {
-	n := 4 + 4
+	n := 4 + 4 // the null list, and the length of the records
 	if w.flexible() {
 		n = 1 + lengthBytes
 	}
 	if w.version >= 11 {
-		n += 4
+		n += 4 // preferred read replica
 	}
 	return n
 }
 
-// aborted replaces the null list before the records, which begin at start. That moves the records, but it is rare, and
-// cheaper than a second read of the log.
+// aborted writes the aborted transactions over the null list that fixed has written. That moves the records, which
+// begin at start, but it is rare, and cheaper than a second read of the log.
 func (w *fetchWriter) aborted(start int, all []batch.AbortedTxn) {
 	at := start - w.abortedAt()
 	list := fetchWriter{version: w.version}
@@ -275,11 +295,11 @@ func (w *fetchWriter) fixed(b []byte, index int32, res *backend.ReadResult, n in
 		b[0] = 0
 		b = b[1:]
 	} else {
-		be.PutUint32(b, 1<<32-1)
+		be.PutUint32(b, minusOne)
 		b = b[4:]
 	}
-	if w.version >= 11 {
-		be.PutUint32(b, 1<<32-1)
+	if w.version >= 11 { // preferred read replica
+		be.PutUint32(b, minusOne)
 		if res.Referred {
 			be.PutUint32(b, uint32(res.ReadReplica))
 		}

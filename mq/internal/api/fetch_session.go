@@ -14,10 +14,14 @@ import (
 )
 
 // fetchSession is a follower's fetch session (KIP-227). A request lists only the partitions whose fetch position
-// changed, and a response only those with news. So both cost in proportion to the changes, not to the partitions.
+// changed, and a response only those that changed on the leader. So idle partitions cost nothing.
 //
-// A partition's fetch stays open until a response has records, an error or a divergence for it (backend.EndsFetch). The
-// follower then names the partition again. Other news, such as a high watermark, goes with the next response.
+// A request that names a partition opens a fetch of it. The fetch stays open, across requests, until a response has
+// records, an error or a divergence for the partition (ReadResult.EndsFetch). The follower then names it again.
+//
+// The session watches its partitions, and lists those that change. An urgent change, such as an append, resumes the
+// waiting request (fetch_session_request.go). A minor change, such as a new high watermark, waits for a response that
+// is sent anyway.
 //
 // A session lasts as long as its connection. A request holds lock until its response, and owns all fields but changed.
 type fetchSession struct {
@@ -30,17 +34,25 @@ type fetchSession struct {
 	// to stop withdraw its fetches when it learns that it has left the ISR.
 	joining  map[*followerPart]struct{}
 	joinAt   time.Time
-	held     int64 // of Server.parkingBudget
+	held     int64 // bytes taken from Server.parkingBudget
 	round    int64 // the last result of Config.FollowerFetched
 	parking  parking
-	reportAt time.Time // when the follower is next told the time
+	reportAt time.Time // when the next report of this broker's clock is due
 
 	changed struct {
 		sync.Mutex
-		urgent []*followerPart // these may need a response
-		news   []*followerPart // these may have news for the next response
+		parts [changeKinds][]*followerPart // the partitions to read again
 	}
 }
+
+// changeKind says how soon a follower must learn of a change to a partition.
+type changeKind uint8
+
+const (
+	urgentChange changeKind = iota // may need a response now
+	minorChange                    // can wait for the next response
+	changeKinds                    // the number of kinds
+)
 
 type partitionKey struct {
 	topic zklayout.ID
@@ -53,11 +65,11 @@ type followerPart struct {
 	key     partitionKey
 	p       backend.Partition // nil if the broker has no replica
 	read    backend.Read      // Again is set once the replica knows the follower's position
-	open    bool
-	// The offsets last sent to the follower.
+	open    bool              // the follower waits for records from read.Offset on
+	// The offsets last sent to the follower; -1 before the first response.
 	highWatermark, logStart int64
-	// Guarded by changed.
-	urgent, news bool
+	// listed says which lists of fetchSession.changed have this partition. The mutex of those lists guards it.
+	listed [changeKinds]bool
 }
 
 // joinPause is how long a follower that is out of the ISR has to withdraw its fetch.
@@ -72,57 +84,58 @@ var sessions atomic.Int32
 func newSessionID() int32 { return max(sessions.Add(1)&(1<<31-1), 1) }
 
 // Wake implements backend.Watcher.
-func (q *followerPart) Wake() {
-	q.session.note(q, true)
-	q.session.parking.wake()
+func (part *followerPart) Wake() {
+	part.session.markChanged(part, urgentChange)
+	part.session.parking.wake()
 }
 
 // Note implements backend.Watcher.
-func (q *followerPart) Note() { q.session.note(q, false) }
+func (part *followerPart) Note() { part.session.markChanged(part, minorChange) }
 
-// note adds a partition to one of the two lists of changed partitions, unless it is listed already.
-func (f *fetchSession) note(part *followerPart, urgent bool) {
-	f.changed.Lock()
-	defer f.changed.Unlock()
-	switch {
-	case urgent && !part.urgent:
-		part.urgent = true
-		f.changed.urgent = append(f.changed.urgent, part)
-	case !urgent && !part.news:
-		part.news = true
-		f.changed.news = append(f.changed.news, part)
+var _ backend.InlineWatcher = (*followerPart)(nil)
+
+// Serve implements backend.InlineWatcher. It runs the waiting request on the goroutine that has appended, which must
+// not block on the follower's socket.
+func (part *followerPart) Serve() {
+	part.session.markChanged(part, urgentChange)
+	if op, ok := part.session.parking.unpark().(*sessionFetch); ok {
+		op.cl.inline = false
+		op.cl.eager = true
+		op.run()
 	}
 }
 
-// takeChanged removes and returns one of the two lists of changed partitions.
-func (f *fetchSession) takeChanged(urgent bool) []*followerPart {
+// markChanged adds a partition to a list of changed partitions, unless it is listed already.
+func (f *fetchSession) markChanged(part *followerPart, kind changeKind) {
 	f.changed.Lock()
 	defer f.changed.Unlock()
-	var list []*followerPart
-	if urgent {
-		list = f.changed.urgent
-		f.changed.urgent = nil
-		for _, part := range list {
-			part.urgent = false
-		}
-		return list
+	if !part.listed[kind] {
+		part.listed[kind] = true
+		f.changed.parts[kind] = append(f.changed.parts[kind], part)
 	}
-	list = f.changed.news
-	f.changed.news = nil
-	for _, part := range list {
-		part.news = false
+}
+
+// takeChanged empties a list of changed partitions, and returns its entries.
+func (f *fetchSession) takeChanged(kind changeKind) []*followerPart {
+	f.changed.Lock()
+	defer f.changed.Unlock()
+	parts := f.changed.parts[kind]
+	f.changed.parts[kind] = nil
+	for _, part := range parts {
+		part.listed[kind] = false
 	}
-	return list
+	return parts
 }
 
 // fetchInSession handles a follower's fetch in a session. It returns false if there is no budget for a new session.
 func (s *Server) fetchInSession(cl *call, req *kmsg.FetchRequest) bool {
 	c := cl.conn
 	f := c.followerSession
-	if req.SessionEpoch == 0 {
+	if req.SessionEpoch == epochNewSession {
 		c.endFollowerSession()
 		f = &fetchSession{s: s, id: newSessionID(), lock: make(chan struct{}, 1)}
-		f.parts, f.joining = map[partitionKey]*followerPart{}, map[*followerPart]struct{}{}
+		f.parts = map[partitionKey]*followerPart{}
+		f.joining = map[*followerPart]struct{}{}
 	} else if f == nil || req.SessionID != f.id || req.SessionEpoch != f.epoch {
 		refuseFetch(cl, kerr.FetchSessionIDNotFound)
 		return true
@@ -132,7 +145,7 @@ func (s *Server) fetchInSession(cl *call, req *kmsg.FetchRequest) bool {
 	if !f.reserve(req) {
 		<-f.lock
 		c.endFollowerSession()
-		if req.SessionEpoch == 0 {
+		if req.SessionEpoch == epochNewSession {
 			return false
 		}
 		refuseFetch(cl, kerr.FetchSessionIDNotFound)
@@ -173,6 +186,7 @@ func (f *fetchSession) reserve(req *kmsg.FetchRequest) bool {
 
 // applyRequest adds or updates the request's partitions, and removes the forgotten ones.
 func (f *fetchSession) applyRequest(req *kmsg.FetchRequest) {
+	const asFollower = true
 	for i := range req.ForgottenTopics {
 		t := &req.ForgottenTopics[i]
 		for _, index := range t.Partitions {
@@ -192,7 +206,7 @@ func (f *fetchSession) applyRequest(req *kmsg.FetchRequest) {
 				part = &followerPart{session: f, key: key, p: p, highWatermark: -1, logStart: -1}
 				f.parts[key] = part
 				if p != nil {
-					p.Watch(part, true)
+					p.Watch(part, asFollower)
 				}
 			}
 			part.open = true
@@ -200,7 +214,7 @@ func (f *fetchSession) applyRequest(req *kmsg.FetchRequest) {
 				Follower: req.ReplicaState.ID, Incarnation: req.ReplicaState.Epoch, Offset: rp.FetchOffset, MaxBytes: int(max(rp.PartitionMaxBytes, 0)),
 				CurrentEpoch: rp.CurrentLeaderEpoch, LastEpoch: rp.LastFetchedEpoch, LogStart: rp.LogStartOffset,
 			}
-			f.note(part, true)
+			f.markChanged(part, urgentChange)
 		}
 	}
 }
@@ -215,10 +229,34 @@ func (f *fetchSession) rereadOpen() {
 		f.round = round
 		for _, part := range f.parts {
 			if part.open {
-				part.read.Again = false
-				f.note(part, true)
+				f.repeatFetch(part)
 			}
 		}
+	}
+}
+
+// repeatFetch schedules a read that the replica counts as a new fetch by the follower.
+func (f *fetchSession) repeatFetch(part *followerPart) {
+	part.read.Again = false
+	f.markChanged(part, urgentChange)
+}
+
+// addJoining schedules the repetition of a fetch whose follower is out of the ISR.
+func (f *fetchSession) addJoining(part *followerPart) {
+	if len(f.joining) == 0 {
+		f.joinAt = time.Now().Add(joinPause)
+	}
+	f.joining[part] = struct{}{}
+}
+
+// repeatJoining repeats the fetches in joining if they are due, so that the leader can add the follower to the ISR.
+func (f *fetchSession) repeatJoining() {
+	if len(f.joining) == 0 || time.Now().Before(f.joinAt) {
+		return
+	}
+	f.joinAt = time.Now().Add(joinPause)
+	for part := range f.joining {
+		f.repeatFetch(part)
 	}
 }
 
@@ -249,193 +287,4 @@ func (c *conn) endFollowerSession() {
 	f.parking.close()
 	f.s.parkingBudget.put(f.held)
 	<-f.lock
-}
-
-// sessionFetch is one request of a session.
-type sessionFetch struct {
-	*fetchSession
-	cl       *call
-	bytesMax int
-	until    time.Time
-	cutShort atomic.Bool
-	w        fetchWriter
-	sent     int // partitions in the response
-	total    int // bytes of records in it
-	free     int
-}
-
-// tryRespond reads the changed partitions. If there is something to send, or force is set, it responds, unlocks the
-// session and returns true.
-func (op *sessionFetch) tryRespond(force bool) bool {
-	force = force || op.cutShort.Load()
-	if len(op.joining) > 0 && !time.Now().Before(op.joinAt) {
-		op.joinAt = time.Now().Add(joinPause)
-		for part := range op.joining {
-			part.read.Again = false
-			op.note(part, true)
-		}
-	}
-	urgent := op.takeChanged(true)
-	if !force && len(urgent) == 0 {
-		return false
-	}
-
-	responses := &op.s.responseBudget
-	wanted := 0
-	for _, part := range urgent {
-		wanted = min(wanted+part.read.MaxBytes, op.bytesMax)
-	}
-	free := responses.takeUpTo(int64(wanted))
-
-	op.w = fetchWriter{b: op.cl.beginResponse(), version: op.cl.version}
-	op.sent = 0
-	op.total = 0
-	op.free = int(free)
-	count := op.w.header(op.id) // the response has one topic entry for each partition
-	op.readParts(urgent, false)
-	if op.sent > 0 || force {
-		force = true
-		op.readParts(op.takeChanged(false), true)
-	}
-
-	op.cl.responseBytes = min(int64(op.total), free)
-	responses.put(free - op.cl.responseBytes)
-	if !force {
-		*op.cl.buf = op.w.b
-		op.cl.release()
-		return false
-	}
-
-	op.endWithClock()
-	op.w.setCount(count, op.sent)
-	body := op.w.b
-	op.w.b = nil
-	<-op.lock
-	op.cl.endResponse(body)
-	return true
-}
-
-// clockReportPeriod is the least time between two reports of the clock to a follower.
-const clockReportPeriod = time.Second
-
-// endWithClock writes the response's tagged fields: a report of this broker's clock if one is due, or none.
-func (op *sessionFetch) endWithClock() {
-	if op.s.cfg.Clock == nil || time.Until(op.reportAt) > 0 {
-		op.w.tags()
-		return
-	}
-	op.reportAt = time.Now().Add(clockReportPeriod)
-	op.w.clockTag(op.s.cfg.Clock.Report())
-}
-
-// readParts writes the partitions of a list that need a response. With news it also writes those with minor changes.
-func (op *sessionFetch) readParts(list []*followerPart, news bool) {
-	for i, part := range list {
-		if !part.open {
-			continue
-		}
-		if op.total > 0 && op.total >= op.free {
-			for _, part := range list[i:] {
-				op.note(part, !news)
-			}
-			return
-		}
-		op.readPart(part, news)
-	}
-}
-
-// readPart reads one partition into the response. If the follower need not hear of it now, readPart takes it out again.
-func (op *sessionFetch) readPart(part *followerPart, news bool) {
-	at := len(op.w.b)
-	op.w.setCount(op.w.topic(topicRef{id: part.key.topic}), 1)
-	n, _ := op.w.partition(&fetchPart{partitionRef: partitionRef{index: part.key.index}, p: part.p, code: kerr.UnknownTopicID, read: part.read}, op.free-op.total, op.total == 0)
-	op.w.tags()
-	res := &op.w.res
-	switch {
-	case op.awaitsLeadership(part, res.Code):
-		part.read.Again = false
-		op.w.b = op.w.b[:at]
-		return
-	case res.EndsFetch(n):
-		part.open = false
-		delete(op.joining, part)
-	default:
-		part.read.Again = true
-		if !res.Outside {
-			delete(op.joining, part)
-		} else {
-			if len(op.joining) == 0 {
-				op.joinAt = time.Now().Add(joinPause)
-			}
-			op.joining[part] = struct{}{}
-		}
-		logEnd := res.LastStable       // followers get the log end in this field
-		if logEnd > part.read.Offset { // the next batch does not fit into the rest of the response
-			op.note(part, true)
-		}
-		if res.HighWatermark == part.highWatermark && res.LogStart == part.logStart {
-			op.w.b = op.w.b[:at]
-			return
-		}
-		// A follower that has started again counts as complete only after its first response.
-		first := part.logStart < 0
-		deleted := res.LogStart > part.logStart
-		urgent := res.Urgent || first || deleted
-		if !news && !urgent {
-			op.note(part, false)
-			op.w.b = op.w.b[:at]
-			return
-		}
-	}
-	part.highWatermark = res.HighWatermark
-	part.logStart = res.LogStart
-	op.sent++
-	op.total += n
-}
-
-// awaitsLeadership reports whether the local replica has yet to learn what the follower knows: that it is the leader.
-// The fetch then waits for the new role. Refused followers would retry again and again, for every partition of a
-// starting broker.
-func (op *sessionFetch) awaitsLeadership(part *followerPart, code kerr.Code) bool {
-	notLeader := code == kerr.UnknownLeaderEpoch || code == kerr.NotLeaderOrFollower
-	return notLeader && part.p != nil && op.s.backend.Logs.Replica(part.key.topic, part.key.index) == part.p
-}
-
-var _ backend.InlineWatcher = (*followerPart)(nil)
-
-// Serve implements backend.InlineWatcher.
-func (q *followerPart) Serve() {
-	q.session.note(q, true)
-	if op, ok := q.session.parking.unpark().(*sessionFetch); ok {
-		op.cl.inline = false
-		op.cl.eager = true
-		op.run()
-	}
-}
-
-func (op *sessionFetch) resume() {
-	op.cl.inline = true
-	op.cl.conn.runOnPoller(op.run)
-}
-
-// run responds if there is something to send or the wait is over. Otherwise it parks the request.
-func (op *sessionFetch) run() {
-	for {
-		left := time.Until(op.until)
-		if op.tryRespond(left <= 0) {
-			return
-		}
-		if len(op.joining) > 0 {
-			left = min(left, time.Until(op.joinAt))
-		}
-		if op.parking.park(op, left) {
-			return
-		}
-	}
-}
-
-// endWait implements longPoll.
-func (op *sessionFetch) endWait() {
-	op.cutShort.Store(true)
-	op.parking.wake()
 }

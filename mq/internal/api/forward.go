@@ -36,6 +36,7 @@ func (r *reader) openEnvelope(cl *call) error {
 		return err
 	}
 	r.server.decodeBudget.put(cl.decodedBytes)
+	// The response is an Envelope too, so it keeps the outer header. The inner request is budgeted and authorized anew.
 	cl.correlationID = corr
 	cl.flexible = true
 	cl.decodedBytes = 0
@@ -49,10 +50,11 @@ func adminTimeout(millis int32) time.Duration {
 	return min(max(time.Duration(millis)*time.Millisecond, time.Second), 5*time.Minute)
 }
 
-// forward passes a request to the controller and responds. It returns false if this broker is the controller.
+// forward passes a request to the controller, and responds with the controller's response or through fail. It returns
+// false if this broker is the controller, and the caller must serve the request.
 func (s *Server) forward(ctx context.Context, cl *call, fail func(kerr.Code)) bool {
 	if s.cfg.ClientImage != nil {
-		if _, cutOff := s.cfg.ClientImage(); cutOff { // its idea of the controller is old, even if that is itself
+		if _, cutOff := s.cfg.ClientImage(); cutOff { // an isolated broker may have missed the election of a controller
 			fail(kerr.NotController)
 			return true
 		}
@@ -60,7 +62,7 @@ func (s *Server) forward(ctx context.Context, cl *call, fail func(kerr.Code)) bo
 	if s.backend.Admin.Controls() {
 		return false
 	}
-	if cl.forwarded != nil {
+	if cl.forwarded != nil { // a second hop could lead in a circle
 		fail(kerr.NotController)
 		return true
 	}

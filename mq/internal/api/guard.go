@@ -21,7 +21,8 @@ const (
 // changes of configurations go through backend.GuardConfig. Apache Kafka refuses Produce and DeleteRecords with the
 // same codes, but lets authorized clients delete or extend an internal topic.
 func (s *Server) checkTopicChange(topic string, what change) backend.Outcome {
-	if topicname.Internal(topic) && (topic != delay.Topic || what != appendTo) { // Queues.CheckDelayed guards that
+	sendsDelayed := topic == delay.Topic && what == appendTo // Queues.CheckDelayed checks each such message
+	if topicname.Internal(topic) && !sendsDelayed {
 		switch what {
 		case appendTo:
 			return backend.Outcome{Code: kerr.InvalidTopicException, Text: "the topic is internal: whoever writes there can change the offsets of any group"}

@@ -13,59 +13,50 @@ import (
 	"github.com/vivarium-go/vivarium/internal/base/retry"
 	"github.com/vivarium-go/vivarium/mq/internal/api/apimsg"
 	"github.com/vivarium-go/vivarium/mq/internal/api/intercept"
-	"github.com/vivarium-go/vivarium/mq/internal/core/relay"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/wire"
 )
 
-// isIdleTraffic reports whether a request is one that idle brokers and clients keep sending, and that needs no timer.
-func isIdleTraffic(req kmsg.Request) bool {
-	switch req := req.(type) {
-	case *kmsg.FetchRequest, *kmsg.MetadataRequest, *kmsg.ListOffsetsRequest, *kmsg.HeartbeatRequest:
-		return true
-	case *kmsg.WriteShareGroupStateRequest: // sweepers read with it; a write ends idle mode by its append
-		return true
-	case *kmsg.ConsumerGroupHeartbeatRequest:
-		unchanged := req.SubscribedTopicNames == nil && req.SubscribedTopicRegex == nil && req.Topics == nil
-		return req.MemberEpoch > 0 && unchanged
-	case *kmsg.ShareGroupHeartbeatRequest:
-		return req.MemberEpoch > 0 // our receivers repeat their subscription in each
-	case *kmsg.ShareFetchRequest:
-		return req.ShareSessionEpoch > 0 && len(req.Topics) == 0
-	case *relay.Request:
-		return len(req.Ops) == 0
-	}
-	return false
-}
+// Package mqtest injects faults through Config.Hook, which sees each request of a client. The hook either leaves the
+// request alone, or takes it over and makes the response. To do that it may have the broker serve any request of the
+// same API, whose response is then captured instead of sent.
+//
+// A fetch that already waits would miss a new fault. So each connection tracks its current fetch, and the hook can end
+// all waits through endFetches. The clients then fetch again.
 
-// startHooked is start for a server with a test's hook.
+// startHooked replaces reader.start on a server with a hook.
 func (r *reader) startHooked(cl *call, body []byte) error {
-	r.noteFetch(nil, nil)
+	r.untrackFetch()
 	fromBroker := func() bool { return r.host != "localhost" && isBrokerID(cl.clientID) }
 	if cl.key == keyBackup || !cl.api.serves(cl.version) || fromBroker() {
 		return r.start(cl, body)
 	}
 	fetches := cl.key == kmsg.Fetch || cl.key == kmsg.ShareFetch
 	if fetches {
-		r.noteFetch(cl, nil) // first, so that a fault which comes now either sees the request or ends its wait
+		r.trackFetch(cl, nil) // before intercept, so that a new fault either sees the request or ends its wait
 	}
 	if taken, err := r.intercept(cl, body); taken {
 		return err
 	}
-	err := r.start(cl, body)
-	if fetches && err == nil {
-		r.noteFetch(cl, r.waiting)
+	if err := r.start(cl, body); err != nil {
+		return err
 	}
-	return err
+	if fetches {
+		r.trackFetch(cl, r.waiting)
+	}
+	return nil
 }
 
-func (c *conn) noteFetch(cl *call, waiting longPoll) {
+func (c *conn) untrackFetch() { c.trackFetch(nil, nil) }
+
+// trackFetch records the connection's current fetch for endFetches. waiting is nil until the fetch begins to wait.
+func (c *conn) trackFetch(cl *call, waiting longPoll) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.mu.hookedFetch = cl
 	c.mu.hookedWait = waiting
 }
 
-// endFetches makes the clients' fetches respond with what there is. It returns when they have, or when ctx ends.
+// endFetches makes the clients' waiting fetches respond now. It returns when they have responded, or when ctx ends.
 func (s *Server) endFetches(ctx context.Context) {
 	s.mu.Lock()
 	conns := slices.Collect(maps.Keys(s.mu.conns))
@@ -74,7 +65,10 @@ func (s *Server) endFetches(ctx context.Context) {
 		c.mu.Lock()
 		cl := c.mu.hookedFetch
 		c.mu.Unlock()
-		for cl != nil && c.cutFetch(cl) && retry.Sleep(ctx, time.Millisecond) == nil {
+		for cl != nil && c.cutFetch(cl) {
+			if retry.Sleep(ctx, time.Millisecond) != nil {
+				break
+			}
 		}
 	}
 }
@@ -90,7 +84,7 @@ func (c *conn) cutFetch(cl *call) (pending bool) {
 	return pending
 }
 
-// intercept shows a client's request to the test's hook, and reports whether that has dealt with it.
+// intercept shows a copy of a client's request to the hook, and reports whether the hook has taken the request over.
 func (r *reader) intercept(cl *call, body []byte) (taken bool, err error) {
 	hook := r.server.cfg.Hook
 	if !hook.Watching() {
@@ -124,30 +118,36 @@ func (r *reader) intercept(cl *call, body []byte) (taken bool, err error) {
 	if respond == nil {
 		return false, nil
 	}
+	return true, r.respondByHook(cl, req, respond)
+}
 
-	r.noteFetch(nil, nil)
+// respondByHook sends the response that the hook makes for req. After an error the connection must end.
+func (r *reader) respondByHook(cl *call, req kmsg.Request, respond func(context.Context, intercept.Serve) kmsg.Response) error {
+	r.untrackFetch()
 	ctx, cancel := context.WithCancel(r.server.ctx)
 	defer cancel()
 	if !r.awaitSent(cancel) {
-		return true, net.ErrClosed
+		return net.ErrClosed
 	}
-	resp := respond(ctx, func(req kmsg.Request) kmsg.Response {
-		var resp kmsg.Response
-		if err == nil {
-			resp, err = r.serveCaptured(ctx, cl, req)
+
+	var serveErr error
+	resp := respond(ctx, func(req kmsg.Request) (served kmsg.Response) {
+		if serveErr != nil {
+			return nil
 		}
-		return resp
+		served, serveErr = r.serveCaptured(ctx, cl, req)
+		return served
 	})
 
 	if resp == nil || r.enqueue(cl) != nil {
-		return true, net.ErrClosed
+		return net.ErrClosed
 	}
 	if intercept.Unanswered(req) {
 		cl.replyNothing()
 	} else {
 		cl.reply(resp)
 	}
-	return true, err
+	return serveErr
 }
 
 // awaitSent waits until the responses to all earlier requests are written. It returns false if the connection ends
@@ -186,7 +186,7 @@ func (r *reader) serveCaptured(ctx context.Context, outer *call, req kmsg.Reques
 	} else {
 		err = r.serve(cl, req.AppendTo(nil))
 	}
-	if cl.key == keyRelay { // it doubles as a poll, which the client's next request cannot cut short now
+	if cl.key == keyRelay { // a relay request is also a long poll, and no next request is read that could end it
 		r.endLongPoll()
 	}
 	if err != nil && len(captured) == 0 {
@@ -197,12 +197,12 @@ func (r *reader) serveCaptured(ctx context.Context, outer *call, req kmsg.Reques
 	case <-ctx.Done():
 		return nil, net.ErrClosed
 	case frame := <-captured:
-		if len(frame) == 0 {
+		if len(frame) == 0 { // a Produce with acks=0
 			return resp, err
 		}
-		header := 8
+		header := 4 + 4 // the size and the correlation id
 		if outer.flexible && outer.key != kmsg.ApiVersions {
-			header++
+			header++ // the count of tagged fields
 		}
 		if err := wire.Decode(resp, frame[header:]); err != nil {
 			return nil, err
@@ -215,21 +215,23 @@ func (r *reader) serveCaptured(ctx context.Context, outer *call, req kmsg.Reques
 func (cl *call) capture() {
 	var frame bytes.Buffer
 	if cl.writeTo(&frame) != nil {
-		cl.conn.close() // a segment has gone, as it may before any write
+		cl.conn.close() // the segment of a file region has been deleted
 	}
 	cl.release()
 	cl.captured <- frame.Bytes()
 }
 
-// addSessionPartitions adds to an incremental fetch the partitions that it asks for without naming them. The request
-// means the same afterwards.
+// addSessionPartitions adds the other partitions of the fetch session to an incremental fetch, so that the hook sees
+// all that the client reads. The request means the same afterwards.
 func (r *reader) addSessionPartitions(req *kmsg.FetchRequest) {
 	f := r.consumerSession
 	if f == nil || f.id != req.SessionID || req.SessionEpoch <= epochNewSession {
 		return
 	}
-	defer r.beginFetch().finish() // the lock protects f.parts
-	named, topics := map[partitionRef]bool{}, map[topicRef]int{}
+	op := r.beginFetch() // its lock protects f.parts
+	defer op.finish()
+	named := map[partitionRef]bool{}
+	topics := map[topicRef]int{} // each topic's first index in req.Topics
 	for i, t := range slices.Backward(req.Topics) {
 		topics[topicRef{t.Topic, t.TopicID}] = i
 		for _, p := range t.Partitions {

@@ -24,12 +24,13 @@ func (s *Server) incrementalAlterConfigs(cl *call, req *kmsg.IncrementalAlterCon
 		for i := range req.Resources {
 			rr := &req.Resources[i]
 			var changes map[string]*string
-			out := namedOnce(again[backend.Resource{Type: rr.ResourceType, Name: rr.ResourceName}], rr.Configs, func(c *kmsg.IncrementalAlterConfigsRequestResourceConfig) string { return c.Name })
+			resource := backend.Resource{Type: rr.ResourceType, Name: rr.ResourceName}
+			out := namedOnce(again[resource], rr.Configs, func(c *kmsg.IncrementalAlterConfigsRequestResourceConfig) string { return c.Name })
 			if out.Code == kerr.None {
 				changes, out = s.increments(rr)
 			}
 			if out.Code == kerr.None {
-				out = s.alterConfig(backend.Resource{Type: rr.ResourceType, Name: rr.ResourceName}, changes, false, req.ValidateOnly)
+				out = s.alterConfig(resource, changes, keepOtherKeys, req.ValidateOnly)
 			}
 			r := kmsg.IncrementalAlterConfigsResponseResource{ResourceType: rr.ResourceType, ResourceName: rr.ResourceName, ErrorCode: int16(out.Code), ErrorMessage: apimsg.Optional(out.Text)}
 			resp.Resources = append(resp.Resources, r)
@@ -38,16 +39,21 @@ func (s *Server) incrementalAlterConfigs(cl *call, req *kmsg.IncrementalAlterCon
 	})
 }
 
-// increments turns operations into values; APPEND and SUBTRACT change a list.
+// increments returns the new value of each key that the operations change, or nil for a key that they delete. APPEND
+// and SUBTRACT start from the key's present list.
 func (s *Server) increments(rr *kmsg.IncrementalAlterConfigsRequestResource) (map[string]*string, backend.Outcome) {
-	changes := map[string]*string{}
-	present, lists := map[string]string{}, map[string]bool{}
-	// As in Kafka, an invalid operation takes precedence over an invalid topic name, which is checked later.
-	if out := s.checkResource(backend.Resource{Type: rr.ResourceType, Name: rr.ResourceName}); out.Code == kerr.InvalidRequest && rr.ResourceType != kmsg.ConfigResourceTypeTopic {
-		return nil, out
+	resource := backend.Resource{Type: rr.ResourceType, Name: rr.ResourceName}
+	// As in Kafka, an invalid operation takes precedence over an invalid topic name, which alterConfig checks later.
+	if resource.Type != kmsg.ConfigResourceTypeTopic {
+		if out := s.checkResource(resource); out.Code != kerr.None {
+			return nil, out
+		}
 	}
 
-	known, own := s.configsOf(backend.Resource{Type: rr.ResourceType, Name: rr.ResourceName})
+	changes := map[string]*string{}
+	present := map[string]string{}
+	lists := map[string]bool{} // whether a key's value is a list
+	known, own := s.configsOf(resource)
 	for _, d := range known {
 		present[d.Name] = d.Default
 		lists[d.Name] = d.Type == kmsg.ConfigTypeList

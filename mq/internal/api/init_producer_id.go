@@ -30,7 +30,9 @@ func (s *Server) initProducerID(cl *call, req *kmsg.InitProducerIDRequest) {
 		}
 		cl.reply(resp)
 	}
-	if (req.TransactionalID != nil && r.ID == "") || (r.Producer == txn.None) != (r.Epoch == txn.None) {
+	emptyID := req.TransactionalID != nil && r.ID == ""
+	onlyProducerOrEpoch := (r.Producer == txn.None) != (r.Epoch == txn.None)
+	if emptyID || onlyProducerOrEpoch {
 		reply(txn.Granted{Code: kerr.InvalidRequest, Producer: txn.None, Epoch: txn.None})
 		return
 	}

@@ -15,8 +15,6 @@ const janitorPeriod = time.Second
 func (s *Server) janitor() {
 	t := s.cfg.Pace.New(janitorPeriod)
 	defer t.Stop()
-	idle := int64(s.cfg.IdleMax/janitorPeriod) + 1
-	stall := int64(s.cfg.StallMax/janitorPeriod) + 1
 	for {
 		began := time.Now()
 		idleMode := s.cfg.Pace.Idle()
@@ -28,26 +26,46 @@ func (s *Server) janitor() {
 		}
 		now := s.ticks.Add(1)
 		s.meter.sweep()
-		s.mu.Lock()
-		for s.evictLocked(now-int64(loginTimeMax/janitorPeriod), "the client did not authenticate in time") {
-		}
-		for c := range s.mu.conns {
-			if idleMode && c.lastFrame.Load() < now-1 { // a test's idle cluster skips ticks, which count as idle time too
-				c.lastFrame.Add(min(0, 1-int64(time.Since(began)/janitorPeriod)))
-			}
-			if why, level := c.overdue(now, idle, stall); why != "" {
-				if idleMode && level == slog.LevelInfo { // a test that skips a week would log thousands of these
-					level = slog.LevelDebug
-				}
-				s.connLog.log(level, "connection closed", "remote", c.remote, "reason", why)
-				c.close()
-			}
-		}
-		s.mu.Unlock()
+		s.evictSlowLogins(now)
+		s.closeOverdue(now, idleMode, time.Since(began))
 	}
 }
 
-// overdue returns why the connection should be closed, or "", and the level at which to log that.
+// evictSlowLogins closes the connections that have not authenticated within loginTimeMax.
+func (s *Server) evictSlowLogins(now int64) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	openedBefore := now - int64(loginTimeMax/janitorPeriod)
+	for s.evictLocked(openedBefore, "the client did not authenticate in time") {
+	}
+}
+
+// closeOverdue closes the idle and the stalled connections. In idleMode, a test cluster has slowed down its timers, and
+// the last tick has lasted tickLength instead of janitorPeriod.
+func (s *Server) closeOverdue(now int64, idleMode bool, tickLength time.Duration) {
+	idle := int64(s.cfg.IdleMax/janitorPeriod) + 1
+	stall := int64(s.cfg.StallMax/janitorPeriod) + 1
+	skippedTicks := max(int64(tickLength/janitorPeriod)-1, 0)
+
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for c := range s.mu.conns {
+		if idleMode && c.lastFrame.Load() < now-1 { // the connection was idle during the skipped ticks too
+			c.lastFrame.Add(-skippedTicks)
+		}
+		why, level := c.overdue(now, idle, stall)
+		if why == "" {
+			continue
+		}
+		if idleMode && level == slog.LevelInfo { // a test that skips a week would log thousands of these
+			level = slog.LevelDebug
+		}
+		s.connLog.log(level, "connection closed", "remote", c.remote, "reason", why)
+		c.close()
+	}
+}
+
+// overdue returns why the connection should be closed, or "", and the level at which to log that. Times are in ticks.
 func (c *conn) overdue(now, idle, stall int64) (why string, level slog.Level) {
 	if t := c.writeSince.Load(); t != 0 && now-t > stall {
 		return "an answer was not taken in time", slog.LevelWarn
@@ -57,10 +75,12 @@ func (c *conn) overdue(now, idle, stall int64) (why string, level slog.Level) {
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if len(c.mu.queue)+c.mu.sessionCalls == 0 && now-c.lastFrame.Load() > idle && c.backup.Load() == nil { // a backup may be reading from another broker
+	silentTicks := now - c.lastFrame.Load()
+	inBackup := c.backup.Load() != nil // a backup is silent here while it reads from another broker
+	if !c.hasCallsLocked() && silentTicks > idle && !inBackup {
 		return "idle", slog.LevelInfo
 	}
-	if len(c.mu.queue) == 0 && c.owesOffsets.Load() && now-c.lastFrame.Load() > offsetsTicks {
+	if len(c.mu.queue) == 0 && c.owesOffsets.Load() && silentTicks > offsetsTicks {
 		return "librdkafka may be waiting for a group's former coordinator", slog.LevelInfo
 	}
 	return "", 0

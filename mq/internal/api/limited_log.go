@@ -29,6 +29,7 @@ func (l *limitedLog) log(level slog.Level, message string, args ...any) {
 		return
 	}
 	l.mu.Lock()
+	// The bucket gains one token a second, and a line costs logSeconds tokens.
 	if !l.bucket.Take(l.clock(), logSeconds, 1, logBurst*logSeconds) {
 		l.omitted++
 		l.mu.Unlock()

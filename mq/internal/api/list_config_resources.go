@@ -27,12 +27,14 @@ func (s *Server) listConfigResources(cl *call, req *kmsg.ListConfigResourcesRequ
 	for _, kind := range req.ResourceTypes {
 		if _, known := all[kmsg.ConfigResourceType(kind)]; !known {
 			resp.ErrorCode = int16(kerr.UnsupportedVersion)
-			all = nil
+			cl.reply(resp)
+			return
 		}
 	}
 
+	wantsAll := req.Version > 0 && len(req.ResourceTypes) == 0
 	for _, kind := range slices.Sorted(maps.Keys(all)) {
-		if (req.Version > 0 && len(req.ResourceTypes) == 0) || slices.Contains(req.ResourceTypes, int8(kind)) {
+		if wantsAll || slices.Contains(req.ResourceTypes, int8(kind)) {
 			for _, name := range all[kind] {
 				resp.ConfigResources = append(resp.ConfigResources, kmsg.ListConfigResourcesResponseConfigResource{Name: name, Type: int8(kind)})
 			}

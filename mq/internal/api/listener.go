@@ -3,29 +3,18 @@ package api
 import (
 	"bufio"
 	"crypto/tls"
-	"encoding/binary"
 	"errors"
-	"io"
 	"log/slog"
 	"math"
 	"net"
-	"strings"
 	"time"
-
-	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/vivarium-go/vivarium/internal/base/descriptors"
 	"github.com/vivarium-go/vivarium/internal/base/retry"
 	"github.com/vivarium-go/vivarium/internal/security/tlsrenew"
-	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/sasl"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/tlsconn"
-	"github.com/vivarium-go/vivarium/mq/internal/protocol/wire"
 )
-
-// Clients can use up the server's connections and the process's descriptors, and replication must go on even then. So
-// the server does not close a connection beyond a limit at once. It holds the connection as provisional, peeks at the
-// first request, and serves the connection only if another broker has sent that request.
 
 // Listener configures how the clients of one address are served.
 type Listener struct {
@@ -65,8 +54,8 @@ func (s *Server) unlistUnauthenticatedLocked(c *conn) {
 // evicted.
 const brokerLoginTicks = int64(3 * time.Second / janitorPeriod)
 
-// evictLocked closes the oldest unauthenticated connection if it predates the tick before, and reports whether it did.
-// It spares a broker's login, which each attempt of a refused client would end otherwise.
+// evictLocked closes the oldest unauthenticated connection if its openedAtTick is less than before, and reports whether
+// it did. It spares brokers that are logging in: otherwise each new attempt of a refused client would evict one.
 func (s *Server) evictLocked(before int64, why string) bool {
 	spared := func(c *conn) bool { return c.overLimit && s.ticks.Load()-c.openedAtTick <= brokerLoginTicks }
 	oldest := s.mu.unauthenticated.Front()
@@ -84,7 +73,7 @@ func (s *Server) evictLocked(before int64, why string) bool {
 }
 
 // Serve accepts connections from l in the background, until the server closes l.
-func (s *Server) Serve(l net.Listener, how Listener) {
+func (s *Server) Serve(l net.Listener, config Listener) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.mu.closed || s.mu.draining {
@@ -92,38 +81,38 @@ func (s *Server) Serve(l net.Listener, how Listener) {
 		return
 	}
 	s.mu.listeners = append(s.mu.listeners, l)
-	how.TLS = tlsrenew.Serving(how.TLS)
-	s.wg.Go(func() { s.accept(l, &how) })
-	if how.SASL != nil {
-		s.wg.Go(func() { s.watchPasswords(&how) })
+	config.TLS = tlsrenew.Serving(config.TLS)
+	s.wg.Go(func() { s.accept(l, &config) })
+	if config.SASL != nil {
+		s.wg.Go(func() { s.watchPasswords(&config) })
 	}
 }
 
 // accept accepts connections until the listener is closed. It backs off after errors, such as a lack of descriptors.
-func (s *Server) accept(l net.Listener, how *Listener) {
+func (s *Server) accept(l net.Listener, config *Listener) {
 	backoff := retry.Backoff{First: 5 * time.Millisecond, Max: time.Second}
 	s.mu.Lock()
-	gate := s.gateLocked(how)
+	gate := s.gateLocked(config)
 	s.mu.Unlock()
 	defer gate.Close()
 	for failures := 0; s.ctx.Err() == nil; {
 		switch nc, err := l.Accept(); {
 		case err == nil:
 			failures = 0
-			s.meterAccept(how)
-			s.admit(nc, how)
+			s.meterAccept(config)
+			s.admit(nc, config)
 		case errors.Is(err, net.ErrClosed) || s.ctx.Err() != nil:
 			return
 		default:
 			failures++
-			s.connLog.log(slog.LevelWarn, "accepting a connection failed", "listener", how.Name, "err", err, "retry", backoff.Delay(failures),
+			s.connLog.log(slog.LevelWarn, "accepting a connection failed", "listener", config.Name, "err", err, "retry", backoff.Delay(failures),
 				"cure", "if the process is out of file descriptors, raise ulimit -n")
 			_ = retry.Sleep(s.ctx, backoff.Delay(failures))
 		}
 	}
 }
 
-// gateLocked returns a listener's gate to the process's descriptors.
+// gateLocked returns a listener's gate, which hands each connection a slot in the process's budget of file descriptors.
 func (s *Server) gateLocked(l *Listener) *descriptors.Gate {
 	if s.mu.gates[l] == nil {
 		s.mu.gates[l] = new(descriptors.Gate)
@@ -132,13 +121,14 @@ func (s *Server) gateLocked(l *Listener) *descriptors.Gate {
 }
 
 // admit starts serving a connection. If too many are open, it first evicts an unauthenticated one, so that those cannot
-// keep clients out. Failing that, or beyond the process's budget of descriptors, the connection is provisional.
+// keep clients out. Failing that, or beyond the budget of descriptors, only a broker is served (provisional.go).
 func (s *Server) admit(nc net.Conn, l *Listener) {
+	const anyAge = math.MaxInt64
 	const evicted = "too many are open, and this one has not authenticated"
 	c := newConn(s, nc, l)
-	all, each := s.cfg.ConnectionsMax()
-	if own, ok := s.cfg.HostConnectionsMax[c.host]; ok {
-		each = own
+	totalMax, hostMax := s.cfg.ConnectionsMax()
+	if override, ok := s.cfg.HostConnectionsMax[c.host]; ok {
+		hostMax = override
 	}
 
 	s.mu.Lock()
@@ -148,16 +138,21 @@ func (s *Server) admit(nc net.Conn, l *Listener) {
 		return
 	}
 	gate := s.gateLocked(l)
-	hostFull := s.mu.hosts[c.host] >= each
-	if hostFull || (len(s.mu.conns) >= all && !s.evictLocked(math.MaxInt64, evicted)) {
+	hostFull := s.mu.hosts[c.host] >= hostMax
+	serverFull := len(s.mu.conns) >= totalMax
+	if serverFull && !hostFull {
+		serverFull = !s.evictLocked(anyAge, evicted)
+	}
+	if hostFull || serverFull {
 		slot := gate.Try(nc)
-		s.wg.Go(func() { s.serveIfBroker(c, slot, l.InterBroker && !hostFull, "limit", all, "limit of one host", each) })
+		admitsBrokers := l.InterBroker && !hostFull
+		s.wg.Go(func() { s.serveIfBroker(c, slot, admitsBrokers, "limit", totalMax, "limit of one host", hostMax) })
 		return
 	}
 
 	slot := gate.Enter(nc)
 	if slot.Provisional() {
-		s.evictLocked(math.MaxInt64, evicted) // the client finds a free slot when it tries again
+		s.evictLocked(anyAge, evicted) // the client finds a free slot when it tries again
 		s.wg.Go(func() {
 			s.serveIfBroker(c, slot, l.InterBroker, "limit of descriptors (ulimit -n)", descriptors.Limit())
 		})
@@ -191,86 +186,4 @@ func (s *Server) serveLocked(c *conn, slot *descriptors.Slot, br *bufio.Reader) 
 		}
 		s.mu.Unlock()
 	})
-}
-
-// A provisional connection has helloWait to begin its first request, of which the server reads helloBytesMax.
-const (
-	helloWait     = 750 * time.Millisecond
-	helloBytesMax = 1 << 10
-)
-
-// serveIfBroker decides about a connection that exceeds a limit. It serves the connection if brokers is set and the
-// peer is a broker. Otherwise it refuses the connection, and logs the limits.
-func (s *Server) serveIfBroker(c *conn, slot *descriptors.Slot, brokers bool, limits ...any) {
-	_ = c.nc.SetDeadline(time.Now().Add(helloWait))
-	br := bufio.NewReaderSize(c.nc, readBufferBytes)
-	admitted := brokers && s.fromBroker(br) && slot.Pass(descriptors.Broker)
-	if admitted && c.nc.SetDeadline(time.Time{}) == nil {
-		s.mu.Lock()
-		open := !s.mu.closed && !s.mu.draining
-		if open {
-			c.overLimit = true
-			s.serveLocked(c, slot, br)
-		}
-		s.mu.Unlock()
-		if open {
-			return
-		}
-	}
-	limits = append(limits, "cure", "close clients that are not needed, or raise the limit that this line names")
-	s.connLog.log(slog.LevelWarn, "connection refused: too many are open", append([]any{"remote", c.remote}, limits...)...)
-	refuse(br, c.nc)
-	_ = c.nc.Close()
-	slot.Release()
-}
-
-// fromBroker peeks at a connection's first request, and reports whether it has the correlation id and a client id that
-// brokers use. Such a connection may exceed the limits, but must log in like any other.
-func (s *Server) fromBroker(br *bufio.Reader) bool {
-	const idAt = 4 + 2 + 2 + 4 + 2 // the size, key, version and correlation id, and the id's length
-	head, err := br.Peek(idAt)
-	if err != nil || (s.cfg.IsBrokerPass != nil && !s.cfg.IsBrokerPass(int32(binary.BigEndian.Uint32(head[idAt-6:])))) {
-		return false
-	}
-	head, err = br.Peek(idAt + min(int(binary.BigEndian.Uint16(head[idAt-2:])), helloBytesMax))
-	if err != nil {
-		return false
-	}
-	return isBrokerID(string(head[idAt:]))
-}
-
-// isBrokerID reports whether brokers call one another with a client id.
-func isBrokerID(id string) bool {
-	switch id {
-	case "vivarium-replica", "vivarium-watch", "vivarium-probe", "vivarium-forward":
-		return true
-	default:
-		number, named := strings.CutPrefix(id, "broker-")
-		return named && number != "" && strings.Trim(number, "0123456789") == ""
-	}
-}
-
-// refuse responds to the first request of a connection that exceeds a limit. The protocol has no error for that, so
-// only this module's client is told, by a code that Kafka never returns for ApiVersions.
-func refuse(r io.Reader, w io.Writer) {
-	var size uint32
-	if binary.Read(r, binary.BigEndian, &size) != nil || size < 8 || size > helloBytesMax {
-		return
-	}
-	frame := make([]byte, size)
-	if _, err := io.ReadFull(r, frame); err != nil || kmsg.Key(binary.BigEndian.Uint16(frame)) != kmsg.ApiVersions {
-		return
-	}
-	cl := call{api: apis.Get()[kmsg.ApiVersions]}
-	body, err := cl.parseHeader(frame, new(wire.FastDecoder))
-	unreadable := err != nil || !cl.api.serves(cl.version) || wire.Decode(cl.req, body) != nil
-	if unreadable || cl.req.(*kmsg.ApiVersionsRequest).ClientSoftwareName != "vivarium" {
-		return
-	}
-	resp := kmsg.NewApiVersionsResponse()
-	resp.Version = cl.version
-	resp.ErrorCode = int16(kerr.ThrottlingQuotaExceeded)
-	out := resp.AppendTo(binary.BigEndian.AppendUint32(make([]byte, 4), uint32(cl.correlationID)))
-	binary.BigEndian.PutUint32(out, uint32(len(out)-4))
-	_, _ = w.Write(out) // the connection ends either way
 }

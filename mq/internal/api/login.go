@@ -103,15 +103,16 @@ func (l *login) pending() bool { return l != nil && (!l.succeeded || l.exchange 
 
 // admit returns an error if the state of the login does not allow a request.
 func (l *login) admit(key kmsg.Key, size int64) error {
-	expected := key == kmsg.SASLHandshake || key == kmsg.ApiVersions
-	if l.exchange != nil {
-		expected = key == kmsg.SASLAuthenticate
-	}
 	if !l.pending() {
 		if key != kmsg.SASLHandshake && !l.expiry.IsZero() && time.Now().After(l.expiry) {
 			return errors.New("the session has ended, and the client has not logged in again")
 		}
 		return nil
+	}
+
+	expected := key == kmsg.SASLHandshake || key == kmsg.ApiVersions
+	if l.exchange != nil {
+		expected = key == kmsg.SASLAuthenticate
 	}
 	l.requests++
 	switch {
@@ -181,7 +182,7 @@ func (r *reader) saslHandshake(cl *call) error {
 	l.raw = cl.version == 0
 	if !l.succeeded {
 		l.mechanism = mechanism
-	} else if mechanism != l.mechanism {
+	} else if mechanism != l.mechanism { // the handshake succeeds, and the next SaslAuthenticate fails
 		l.exchange = func(context.Context, []byte) (sasl.Result, error) {
 			return sasl.Result{}, errors.New("the client logs in again by another mechanism")
 		}
@@ -220,7 +221,7 @@ func (r *reader) readRaw(size int64) error {
 	if err := r.readBody(nil, int(size)); err != nil {
 		return r.readEnd(err)
 	}
-	r.frameSince.Store(0)
+	r.stopStallTimer()
 	challenge, err := r.loginStep(r.frame)
 	if err != nil {
 		return err
@@ -229,30 +230,42 @@ func (r *reader) readRaw(size int64) error {
 	if err := r.enqueue(cl); err != nil {
 		return err
 	}
-	cl.buf = getBuffer(false)
+	cl.buf = getBuffer(&smallBuffers)
 	cl.endResponse(append(binary.BigEndian.AppendUint32(*cl.buf, 0), challenge...))
 	return nil
 }
 
-// loginStep passes a message to the mechanism. A connection's principal never changes, since running calls read it.
+// loginStep passes a client's message to the mechanism, and returns the mechanism's response.
 func (r *reader) loginStep(message []byte) ([]byte, error) {
 	ctx, cancel := context.WithTimeout(r.server.ctx, loginTimeMax)
 	defer cancel()
 	l := r.login
 	res, err := l.exchange(ctx, message)
-	if err == nil && res.User == "" {
+	if err != nil {
+		return nil, r.failLogin(err)
+	}
+	if res.User == "" { // the mechanism needs more messages
 		return res.Response, nil
 	}
-	if err == nil && l.succeeded && acl.UserPrefix+res.User != r.client.Principal {
-		err = errors.New("the client logs in again as another user")
+	if l.succeeded && acl.UserPrefix+res.User != r.client.Principal { // running calls read the principal
+		return nil, r.failLogin(errors.New("the client logs in again as another user"))
 	}
-	if err != nil {
-		_ = retry.Sleep(r.server.ctx, loginFailurePause)
-		if r.server.lastRefusal.note(r.client.Host, l.mechanism, err.Error()) {
-			return nil, errRefusedAgain
-		}
-		return nil, r.server.refuseLogin("login by %s: %v", l.mechanism, err)
+	r.completeLogin(res)
+	return res.Response, nil
+}
+
+// failLogin waits for loginFailurePause, and returns the error that ends the connection.
+func (r *reader) failLogin(cause error) error {
+	_ = retry.Sleep(r.server.ctx, loginFailurePause)
+	if r.server.lastRefusal.note(r.client.Host, r.login.mechanism, cause.Error()) {
+		return errRefusedAgain
 	}
+	return r.server.refuseLogin("login by %s: %v", r.login.mechanism, cause)
+}
+
+// completeLogin records a successful login. It expires with its credentials or after SessionMax, whichever is first.
+func (r *reader) completeLogin(res sasl.Result) {
+	l := r.login
 	if !l.succeeded {
 		r.client.Principal = acl.UserPrefix + res.User
 		r.server.authenticated(r.conn)
@@ -265,5 +278,4 @@ func (r *reader) loginStep(message []byte) ([]byte, error) {
 	if most := r.listenerConfig.SASL.SessionMax; most > 0 && (l.expiry.IsZero() || most < time.Until(l.expiry)) {
 		l.expiry = time.Now().Add(most)
 	}
-	return res.Response, nil
 }

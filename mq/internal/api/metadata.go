@@ -10,13 +10,14 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/acl"
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/metadata"
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
-	"github.com/vivarium-go/vivarium/mq/internal/contract/backend"
 	"github.com/vivarium-go/vivarium/mq/internal/core/delay"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/topicname"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/wire"
 )
 
+// metadata handles Metadata. This module's clients and gateways can ask for more in tagged fields: a digest by which to
+// compare brokers' metadata, the standing of a gateway's login, and the rights of another principal.
 func (s *Server) metadata(cl *call, req *kmsg.MetadataRequest) {
 	resp := response[*kmsg.MetadataResponse](cl)
 	if s.cfg.AwaitFailover != nil {
@@ -59,7 +60,9 @@ func (s *Server) metadata(cl *call, req *kmsg.MetadataRequest) {
 		return subject{name: apimsg.Text(t.Topic)}
 	})
 	for i := range req.Topics {
-		resp.Topics = append(resp.Topics, s.requestedTopic(img, &req.Topics[i], create && cl.access.CanAutoCreate(apimsg.Text(req.Topics[i].Topic)), cl.conn.listener))
+		t := &req.Topics[i]
+		autoCreate := create && cl.access.CanAutoCreate(apimsg.Text(t.Topic))
+		resp.Topics = append(resp.Topics, s.requestedTopic(img, t, autoCreate, cl.conn.listener))
 	}
 	if cl.version == 0 {
 		withoutOffline(resp.Topics)
@@ -84,8 +87,8 @@ func (s *Server) metadata(cl *call, req *kmsg.MetadataRequest) {
 	cl.reply(resp)
 }
 
-// describeGatewayLogin tells a gateway which principal it has logged in as, whether it reaches its private topics only
-// by wildcards, and whether those topics are already closed to it.
+// describeGatewayLogin tells a gateway, such as AMQP's, what it must know before it closes its own topics to wildcard
+// ACLs (authz/private.go): its principal, whether it relies on wildcards itself, and whether it is locked out already.
 func (s *Server) describeGatewayLogin(gateway string, cl *call, resp *kmsg.MetadataResponse) {
 	if s.cfg.Authorizer == nil || !s.backend.Metadata.Image().PrivateTopics() {
 		return
@@ -150,17 +153,8 @@ func withoutOffline(topics []kmsg.MetadataResponseTopic) {
 	}
 }
 
-// The bits of authorized operations (KIP-430). Without an authorizer a client has all of them.
-const (
-	mayRead, mayWrite, mayCreate, mayDelete, mayAlter, mayDescribe            = 1 << 3, 1 << 4, 1 << 5, 1 << 6, 1 << 7, 1 << 8
-	mayActAsBroker, mayDescribeConfigs, mayAlterConfigs, mayWriteIdempotently = 1 << 9, 1 << 10, 1 << 11, 1 << 12
-
-	topicOperations   = mayRead | mayWrite | mayCreate | mayDelete | mayAlter | mayDescribe | mayDescribeConfigs | mayAlterConfigs
-	clusterOperations = mayCreate | mayAlter | mayDescribe | mayActAsBroker | mayDescribeConfigs | mayAlterConfigs | mayWriteIdempotently
-	groupOperations   = mayRead | mayDelete | mayDescribe | mayDescribeConfigs | mayAlterConfigs
-)
-
-// requestedTopic describes one topic asked for by name or id.
+// requestedTopic describes one topic asked for by name or id. With create, it starts the creation of a missing topic.
+// The internal topic of delayed messages is created for any client that asks.
 func (s *Server) requestedTopic(img *metadata.Image, req *kmsg.MetadataRequestTopic, create bool, listener string) kmsg.MetadataResponseTopic {
 	if id := zklayout.ID(req.TopicID); !id.IsZero() {
 		if t := img.TopicByID(id); t != nil {
@@ -192,7 +186,9 @@ func brokerFor(b *metadata.Broker, listener string) (kmsg.MetadataResponseBroker
 
 func topicFor(img *metadata.Image, t *metadata.Topic, listener string) kmsg.MetadataResponseTopic {
 	r := kmsg.NewMetadataResponseTopic()
-	r.Topic, r.TopicID, r.IsInternal = &t.Name, t.ID, topicname.Internal(t.Name)
+	r.Topic = &t.Name
+	r.TopicID = t.ID
+	r.IsInternal = topicname.Internal(t.Name)
 	r.Partitions = make([]kmsg.MetadataResponseTopicPartition, len(t.Partitions))
 	for i := range t.Partitions {
 		p, out := &t.Partitions[i], &r.Partitions[i]
@@ -202,7 +198,7 @@ func topicFor(img *metadata.Image, t *metadata.Topic, listener string) kmsg.Meta
 		out.ISR = p.State.ISR
 		out.Leader = img.Leader(p)
 		out.LeaderEpoch = p.State.LeaderEpoch
-		if p.Version < 0 {
+		if p.Version < 0 { // the partition has never had a leader
 			out.LeaderEpoch = -1
 		}
 		for _, id := range p.Replicas {
@@ -218,55 +214,4 @@ func topicFor(img *metadata.Image, t *metadata.Topic, listener string) kmsg.Meta
 		}
 	}
 	return r
-}
-
-// topicRef is a topic as a request names it: by name or by id, according to its version.
-type topicRef struct {
-	name string
-	id   zklayout.ID
-}
-
-// partitionRef is a partition as a request names it.
-type partitionRef struct {
-	topicRef
-	index int32
-}
-
-// findPartition returns the broker's replica of a partition, or nil and an error code.
-func (s *Server) findPartition(p partitionRef, byID bool) (backend.Partition, kerr.Code) {
-	if byID {
-		return s.backend.Logs.FindByID(p.id, p.index)
-	}
-	return s.backend.Logs.Find(p.name, p.index)
-}
-
-// leaderHints adds the current leader to a partition's error, which saves the client a Metadata request (KIP-951).
-type leaderHints struct {
-	c       *conn
-	brokers []kmsg.MetadataResponseBroker // the leaders named so far
-}
-
-// leader returns a partition's leader and leader epoch. Each is -1 if the broker does not know it.
-func (h *leaderHints) leader(topic topicRef, index int32, refusal kerr.Code) (id, epoch int32) {
-	m := h.c.server.backend.Metadata
-	img := m.Image()
-	if topic.name == "" {
-		topic.name = apimsg.TopicName(img, topic.id)
-	}
-	p := img.Partition(topic.name, index)
-	if p == nil || p.Version < 0 {
-		return -1, -1
-	}
-	id = img.Leader(p)
-	if id == m.Self() && refusal == kerr.NotLeaderOrFollower { // the image lags, and the client would retry here without a pause
-		return -1, -1
-	}
-	if img.Brokers[id] == nil {
-		return -1, p.State.LeaderEpoch
-	}
-	b, ok := brokerFor(img.Brokers[id], h.c.listener)
-	if ok && !slices.ContainsFunc(h.brokers, func(b kmsg.MetadataResponseBroker) bool { return b.NodeID == id }) {
-		h.brokers = append(h.brokers, b)
-	}
-	return id, p.State.LeaderEpoch
 }

@@ -47,7 +47,7 @@ func (s *Server) offsetCommit(cl *call, req *kmsg.OffsetCommitRequest) {
 	switch {
 	case !c.anyExists:
 		reply(kerr.None)
-	case cl.version == 0:
+	case cl.version == 0: // as in Kafka, this version keeps offsets in ZooKeeper
 		cl.background(func() { reply(s.backend.ZnodeOffsets.CommitToZnodes(s.ctx, c.Group, c.Offsets)) })
 	default:
 		cl.inline = false
@@ -93,7 +93,8 @@ func (c *commit) add(topic string, id zklayout.ID, partition int32, o classicgro
 	c.codes = append(c.codes, code)
 }
 
-// nextCode returns the error code for the request's next partition. The coordinator's error applies to all that exist.
+// nextCode returns the error code for the request's next partition, in the order of add. An error of the coordinator
+// applies to every partition that exists.
 func (c *commit) nextCode(coordinator kerr.Code) int16 {
 	code := c.codes[0]
 	c.codes = c.codes[1:]

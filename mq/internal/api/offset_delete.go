@@ -19,7 +19,8 @@ func (s *Server) offsetDelete(cl *call, req *kmsg.OffsetDeleteRequest) {
 		var requested []classicgroup.TopicPartition
 		for i := range req.Topics {
 			for j := range req.Topics[i].Partitions {
-				if tp := (classicgroup.TopicPartition{Topic: req.Topics[i].Topic, Partition: req.Topics[i].Partitions[j].Partition}); img.Partition(tp.Topic, tp.Partition) != nil {
+				tp := classicgroup.TopicPartition{Topic: req.Topics[i].Topic, Partition: req.Topics[i].Partitions[j].Partition}
+				if img.Partition(tp.Topic, tp.Partition) != nil {
 					requested = append(requested, tp)
 				}
 			}
@@ -30,6 +31,8 @@ func (s *Server) offsetDelete(cl *call, req *kmsg.OffsetDeleteRequest) {
 			cl.reply(resp)
 			return
 		}
+
+		// requested and codes follow the order of the request, but lack the partitions that do not exist.
 		for i := range req.Topics {
 			t := kmsg.OffsetDeleteResponseTopic{Topic: req.Topics[i].Topic}
 			for j := range req.Topics[i].Partitions {

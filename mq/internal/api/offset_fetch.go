@@ -26,7 +26,7 @@ func (s *Server) offsetFetch(cl *call, req *kmsg.OffsetFetchRequest) {
 		return
 	}
 
-	var requested []classicgroup.TopicPartition
+	var requested []classicgroup.TopicPartition // nil selects all offsets, and an empty list none
 	if req.Topics != nil {
 		requested = []classicgroup.TopicPartition{}
 	}
@@ -37,7 +37,7 @@ func (s *Server) offsetFetch(cl *call, req *kmsg.OffsetFetchRequest) {
 	}
 
 	requested = apimsg.Distinct(requested)
-	if cl.version == 0 {
+	if cl.version == 0 { // as in Kafka, this version keeps offsets in ZooKeeper
 		cl.background(func() {
 			offsets, code := s.backend.ZnodeOffsets.FetchFromZnodes(s.ctx, req.Group, requested)
 			replyOffsets(cl, requested, offsets, code)
@@ -79,7 +79,7 @@ func replyOffsets(cl *call, requested []classicgroup.TopicPartition, offsets []c
 // offsetFetchGroup returns the result for one of many groups. From version 9 on a member identifies itself.
 func (s *Server) offsetFetchGroup(cl *call, g *kmsg.OffsetFetchRequestGroup, stable bool) kmsg.OffsetFetchResponseGroup {
 	resp := kmsg.OffsetFetchResponseGroup{Group: g.Group}
-	var requested []classicgroup.TopicPartition
+	var requested []classicgroup.TopicPartition // nil selects all offsets, and an empty list none
 	if g.Topics != nil {
 		requested = []classicgroup.TopicPartition{}
 	}

@@ -13,24 +13,29 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/api/apimsg"
 	"github.com/vivarium-go/vivarium/mq/internal/contract/backend"
 	"github.com/vivarium-go/vivarium/mq/internal/core/delay"
-	"github.com/vivarium-go/vivarium/mq/internal/protocol/batch"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/codec"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
 	"github.com/vivarium-go/vivarium/mq/internal/storage/bulkio"
 )
 
-// produceOp is a Produce request whose partitions complete one by one.
+// produceOp is a Produce request whose partitions complete one by one, on any goroutine.
+//
+// left counts the pending partitions, plus one for the handler while it starts the appends. The goroutine that lowers
+// left to zero responds. If the timeout comes first, expire responds, and later results are ignored.
 type produceOp struct {
 	cl     *call
 	resp   kmsg.ProduceResponse
-	cold   bulkio.Group // appends that wait for the disk; the handler owns it
+	cold   bulkio.Group // runs the appends that must create files concurrently; the handler owns it
 	budget codec.Budget // bounds what the request's batches decompress to
 
 	mu      sync.Mutex
-	left    int  // pending partitions, plus one for the handler itself
+	left    int
 	replied bool // the timeout has sent the response
 	timer   *pause.Timer
 }
+
+// acksAll asks for a response when all in-sync replicas have the batch.
+const acksAll = -1
 
 // pendingCode marks a partition whose append has not completed. It is not a code of the protocol.
 const pendingCode = 1<<15 - 1
@@ -49,8 +54,10 @@ func (s *Server) produce(cl *call, req *kmsg.ProduceRequest) {
 	op := &produceOp{cl: cl, left: 1}
 	cl.inline = false
 	onePartition := len(req.Topics) == 1 && len(req.Topics[0].Partitions) == 1
-	// Waking a goroutine takes longer than a small write. It pays only under load, when the goroutine finds more to do.
-	cl.eager = s.producing.Add(1) == 1 && !cl.nextRequestArrived && req.Acks == -1 && onePartition
+	onlyProduce := s.producing.Add(1) == 1
+	// Waking a goroutine takes longer than a small write. So an otherwise idle broker writes to the followers and to
+	// the producer directly, instead of waking the writers of their connections.
+	cl.eager = onlyProduce && !cl.nextRequestArrived && req.Acks == acksAll && onePartition
 
 	refuse := kerr.None
 	switch {
@@ -62,25 +69,14 @@ func (s *Server) produce(cl *call, req *kmsg.ProduceRequest) {
 		refuse = kerr.InvalidProducerIDMapping
 	}
 
-	op.resp.Topics = make([]kmsg.ProduceResponseTopic, len(req.Topics))
-	at := 0 // the partition's index in joined
-	for i := range req.Topics {
-		rt, out := &req.Topics[i], &op.resp.Topics[i]
-		*out = kmsg.NewProduceResponseTopic()
-		out.Topic = cl.keepString(rt.Topic)
-		if cl.version >= apimsg.ProduceIDsVersion {
-			out.Topic = apimsg.TopicName(s.backend.Metadata.Image(), rt.TopicID)
-			out.TopicID = rt.TopicID
-		}
-		out.Partitions = make([]kmsg.ProduceResponseTopicPartition, len(rt.Partitions))
-		op.left += len(rt.Partitions)
-	}
+	op.prepareResponse(s, req)
 	op.cold.Expect(op.left - 1)
 
-	var joined []*backend.Joined
+	var joined []*backend.Joined // for each partition, the result of adding it to the transaction
 	if req.TransactionID != nil && refuse == kerr.None && transactional(req) {
 		joined = op.join(s, req)
 	}
+	at := 0 // the partition's index in joined
 	for i := range req.Topics {
 		rt, out := &req.Topics[i], &op.resp.Topics[i]
 		for j := range rt.Partitions {
@@ -103,61 +99,63 @@ func (s *Server) produce(cl *call, req *kmsg.ProduceRequest) {
 		return
 	}
 	timeout := min(time.Duration(req.TimeoutMillis)*time.Millisecond, produceTimeoutMax)
-	op.timer = cl.conn.running().AfterFunc(max(timeout, timer.Soonest), op.expire)
+	op.timer = cl.conn.timeoutClock().AfterFunc(max(timeout, timer.Soonest), op.expire)
 	op.mu.Unlock()
 }
 
-// transactional reports whether a batch of the request belongs to a transaction.
-func transactional(req *kmsg.ProduceRequest) bool {
-	const lengthAt, lengthEnd, attributesAt, flag = 8, 12, 21, 1 << 4
+// prepareResponse allocates a result for each partition, and counts the partitions as pending.
+func (op *produceOp) prepareResponse(s *Server, req *kmsg.ProduceRequest) {
+	op.resp.Topics = make([]kmsg.ProduceResponseTopic, len(req.Topics))
 	for i := range req.Topics {
-		for j := range req.Topics[i].Partitions {
-			b := req.Topics[i].Partitions[j].Records
-			if len(b) > attributesAt+1 && int64(int32(binary.BigEndian.Uint32(b[lengthAt:]))) <= int64(len(b)-lengthEnd) && b[attributesAt+1]&flag != 0 {
-				return true
-			}
+		rt, out := &req.Topics[i], &op.resp.Topics[i]
+		*out = kmsg.NewProduceResponseTopic()
+		out.Topic = op.cl.keepString(rt.Topic)
+		if op.cl.version >= apimsg.ProduceIDsVersion {
+			out.Topic = apimsg.TopicName(s.backend.Metadata.Image(), rt.TopicID)
+			out.TopicID = rt.TopicID
 		}
+		out.Partitions = make([]kmsg.ProduceResponseTopicPartition, len(rt.Partitions))
+		op.left += len(rt.Partitions)
 	}
-	return false
 }
 
-// append appends one partition's batch. join is nil for a batch outside of transactions.
-func (op *produceOp) append(s *Server, topic *kmsg.ProduceResponseTopic, rp *kmsg.ProduceRequestTopicPartition, out *kmsg.ProduceResponseTopicPartition, acks int16, refuse kerr.Code, join *backend.Joined) {
+// append appends one partition's batch, and has its result stored in out. refuse is an error of the whole request, or
+// None. join is nil for a batch outside of transactions.
+func (op *produceOp) append(
+	s *Server, topic *kmsg.ProduceResponseTopic, rp *kmsg.ProduceRequestTopicPartition,
+	out *kmsg.ProduceResponseTopicPartition, acks int16, refuse kerr.Code, join *backend.Joined,
+) {
 	*out = kmsg.NewProduceResponseTopicPartition()
 	out.Partition = rp.Partition
 	out.ErrorCode = pendingCode
 	done := func(r backend.AppendResult) { op.done(out, r, acks) }
+	fail := func(r backend.AppendResult) {
+		r.BaseOffset = -1
+		r.LogAppendTime = -1
+		r.LogStart = -1
+		done(r)
+	}
 
 	if refuse == kerr.None && join != nil {
 		refuse = join.Code
 	}
-	var p backend.Partition
-	if refuse == kerr.None {
-		p, refuse = op.target(s, topic, rp, acks)
+	if refuse != kerr.None {
+		fail(backend.AppendResult{Code: refuse})
+		return
 	}
-	if refuse == kerr.None && topic.Topic == delay.Topic {
-		if r := s.backend.Queues.CheckDelayed(rp.Records, op.cl); r.Code != kerr.None {
-			r.BaseOffset = -1
-			r.LogAppendTime = -1
-			r.LogStart = -1
-			done(r)
-			return
-		}
+	p, code := op.target(s, topic, rp, acks)
+	if code != kerr.None {
+		fail(backend.AppendResult{Code: code})
+		return
 	}
-	if refuse == kerr.None && s.cfg.MemoryFull != nil {
-		// Brokers go on moving delayed messages and dead letters: their queues could not be emptied otherwise.
-		if why := s.cfg.MemoryFull(len(rp.Records)); why != "" && !op.cl.fromQueues() {
-			done(backend.AppendResult{Code: kerr.PolicyViolation, Message: why, BaseOffset: -1, LogAppendTime: -1, LogStart: -1})
-			return
-		}
+	if refusal := op.checkPolicies(s, topic.Topic, rp.Records); refusal.Code != kerr.None {
+		fail(refusal)
+		return
 	}
 
 	switch {
-	case refuse != kerr.None:
-		done(backend.AppendResult{Code: refuse, BaseOffset: -1, LogAppendTime: -1, LogStart: -1})
 	case p.Cold(len(rp.Records)):
-		cold := p // capturing p, which is assigned twice, would move it to the heap on every append
-		op.cold.Go(func() { appendJoined(cold, join, rp.Records, &op.budget, acks, done) })
+		op.cold.Go(func() { appendJoined(p, join, rp.Records, &op.budget, acks, done) })
 	case op.cl.eager && join == nil && len(rp.Records) < coalesceBytes:
 		p.AppendAlone(rp.Records, &op.budget, acks, done)
 	default:
@@ -165,6 +163,23 @@ func (op *produceOp) append(s *Server, topic *kmsg.ProduceResponseTopic, rp *kms
 	}
 }
 
+// checkPolicies refuses delayed messages that the queues do not accept, and batches for which the broker has no memory.
+func (op *produceOp) checkPolicies(s *Server, topic string, records []byte) backend.AppendResult {
+	if topic == delay.Topic {
+		if r := s.backend.Queues.CheckDelayed(records, op.cl); r.Code != kerr.None {
+			return r
+		}
+	}
+	if s.cfg.MemoryFull != nil {
+		// Brokers go on moving delayed messages and dead letters: their queues could not be emptied otherwise.
+		if why := s.cfg.MemoryFull(len(records)); why != "" && !op.cl.fromQueues() {
+			return backend.AppendResult{Code: kerr.PolicyViolation, Message: why}
+		}
+	}
+	return backend.AppendResult{}
+}
+
+// appendJoined appends a batch, as part of a transaction unless join is nil.
 func appendJoined(p backend.Partition, join *backend.Joined, records []byte, budget *codec.Budget, acks int16, done func(backend.AppendResult)) {
 	if join != nil {
 		p.AppendTxn(*join, records, budget, acks, done)
@@ -186,11 +201,11 @@ func (op *produceOp) target(s *Server, topic *kmsg.ProduceResponseTopic, rp *kms
 	if p == nil {
 		return nil, code
 	}
-	if code = checkProduced(rp.Records, op.cl.version); code == kerr.None && (acks < -1 || acks > 1) {
-		code = kerr.InvalidRequiredAcks
-	}
-	if code != kerr.None {
+	if code := checkProduced(rp.Records, op.cl.version); code != kerr.None {
 		return nil, code
+	}
+	if acks < acksAll || acks > 1 {
+		return nil, kerr.InvalidRequiredAcks
 	}
 	return p, kerr.None
 }
@@ -198,13 +213,27 @@ func (op *produceOp) target(s *Server, topic *kmsg.ProduceResponseTopic, rp *kms
 // produceZstdVersion is the first version whose clients know zstd (KIP-110).
 const produceZstdVersion = 7
 
+// The fields of a record batch's header that are read before the batch is validated.
+const (
+	batchLengthAt = 8  // an int32: the number of bytes that follow it
+	batchFlagsAt  = 22 // the low byte of the attributes
+
+	codecMask         = 0b111
+	zstdCodec         = 4
+	transactionalFlag = 1 << 4
+)
+
+// declaredBatchBytes returns the size of the first batch in records, according to its header.
+func declaredBatchBytes(records []byte) int64 {
+	return batchLengthAt + 4 + int64(int32(binary.BigEndian.Uint32(records[batchLengthAt:])))
+}
+
 // checkProduced checks that records are exactly one batch, in a codec that the version allows. The log checks the rest.
 func checkProduced(records []byte, version int16) kerr.Code {
-	const lengthAt, lengthEnd, codecAt, codecMask, zstd = 8, 12, 22, 7, 4
 	switch {
-	case len(records) <= codecAt, int64(int32(binary.BigEndian.Uint32(records[lengthAt:]))) != int64(len(records)-lengthEnd):
+	case len(records) <= batchFlagsAt, declaredBatchBytes(records) != int64(len(records)):
 		return kerr.InvalidRecord
-	case records[codecAt]&codecMask == zstd && version < produceZstdVersion:
+	case records[batchFlagsAt]&codecMask == zstdCodec && version < produceZstdVersion:
 		return kerr.UnsupportedCompressionType
 	}
 	return kerr.None
@@ -260,10 +289,10 @@ func (op *produceOp) expire() {
 		}
 	}
 	op.mu.Unlock()
-	op.respond(-1)
+	op.respond(acksAll)
 }
 
-// respond sends the response. No other goroutine uses it any more.
+// respond sends the response. The caller must be the last goroutine that uses op.resp.
 func (op *produceOp) respond(acks int16) {
 	op.cl.conn.server.producing.Add(-1)
 	if acks != 0 {
@@ -297,87 +326,6 @@ func (op *produceOp) hintLeaders() {
 	for _, b := range hints.brokers {
 		op.resp.Brokers = append(op.resp.Brokers, kmsg.ProduceResponseBroker(b))
 	}
-}
-
-const (
-	// produceAbortableVersion is the first version whose clients know TRANSACTION_ABORTABLE.
-	produceAbortableVersion = 11
-	// produceJoinsVersion is the first version in which a partition's first batch adds it to the transaction.
-	produceJoinsVersion = 12
-)
-
-// txnOf returns the header of a partition's batch, if that belongs to a transaction.
-func txnOf(records []byte) (batch.Header, bool) {
-	h, err := batch.ParseHeader(records)
-	return h, err == nil && h.IsTransactional() && h.IsIdempotent()
-}
-
-// severalProducers reports whether a request has transactional batches of more than one producer.
-func severalProducers(req *kmsg.ProduceRequest) bool {
-	var one *batch.Header
-	for i := range req.Topics {
-		for j := range req.Topics[i].Partitions {
-			h, ok := txnOf(req.Topics[i].Partitions[j].Records)
-			otherProducer := one != nil && (one.ProducerID != h.ProducerID || one.ProducerEpoch != h.ProducerEpoch)
-			if ok && otherProducer {
-				return true
-			}
-			if ok {
-				one = &h
-			}
-		}
-	}
-	return false
-}
-
-// join adds the request's partitions to the producer's transaction, concurrently. It waits for the results, because
-// batches must be appended in request order. It returns one for each partition, nil if the batch is not transactional.
-func (op *produceOp) join(s *Server, req *kmsg.ProduceRequest) []*backend.Joined {
-	type result struct {
-		at     int
-		joined backend.Joined
-	}
-	joined := make([]*backend.Joined, op.left)
-	responses := make(chan result, op.left)
-	txn := backend.Txn{
-		ID: strings.Clone(*req.TransactionID), Add: op.cl.version >= produceJoinsVersion, Abortable: op.cl.version >= produceAbortableVersion,
-	}
-	at, requested := 0, 0
-
-	for i := range req.Topics {
-		for j := range req.Topics[i].Partitions {
-			rp, here := &req.Topics[i].Partitions[j], at
-			at++
-			h, ok := txnOf(rp.Records)
-			if !ok {
-				continue
-			}
-			p, code := op.target(s, &op.resp.Topics[i], rp, req.Acks)
-			if p == nil {
-				joined[here] = &backend.Joined{Code: code}
-				continue
-			}
-			one := txn
-			one.Producer = h.ProducerID
-			one.ProducerEpoch = h.ProducerEpoch
-			one.Sequence = h.BaseSequence
-			requested++
-			p.Join(&one, func(j backend.Joined) { responses <- result{here, j} })
-		}
-	}
-
-	for range requested {
-		select {
-		case a := <-responses:
-			joined[a.at] = &a.joined
-		case <-s.ctx.Done():
-			for i := range joined {
-				joined[i] = &backend.Joined{Code: kerr.NotLeaderOrFollower}
-			}
-			return joined
-		}
-	}
-	return joined
 }
 
 // fromQueues reports whether a Produce request has the client id with which a broker writes for its queues.

@@ -43,9 +43,9 @@ var errDraining = errors.New("draining")
 type reader struct {
 	*conn
 	br          *bufio.Reader
-	head        [8]byte
-	frame       []byte
-	fastDecoder wire.FastDecoder
+	head        [8]byte          // the size, API key and version of the current request
+	frame       []byte           // the current request without its size
+	fastDecoder wire.FastDecoder // decodes frequent requests into reused memory
 	// clientID is the client id of the latest request. The next one usually has the same, and reuses the string.
 	clientID string
 	// waiting is the fetch that waits for data, to be cut short by the next request.
@@ -68,6 +68,20 @@ func (r *reader) read() {
 	for err == nil {
 		err = r.readOne()
 	}
+	r.releaseSessions()
+	if errors.Is(err, errDraining) {
+		return // the writer closes when the queue is empty
+	}
+	if _, refused := errors.AsType[refusedLogin](err); refused {
+		r.server.connLog.log(slog.LevelWarn, "login refused", "remote", r.remote, "err", fmt.Sprintf("%.500s", err))
+	} else if !quietEnd(err) && !errors.Is(err, errRefusedAgain) {
+		r.server.connLog.log(slog.LevelWarn, "connection closed", "remote", r.remote, "err", fmt.Sprintf("%.500s", err))
+	}
+	r.close()
+}
+
+// releaseSessions ends the waiting requests, sessions and goroutines that last only while the connection is read.
+func (r *reader) releaseSessions() {
 	r.endLongPoll()
 	r.endSessionPolls()
 	r.endFollowerSession()
@@ -83,16 +97,13 @@ func (r *reader) read() {
 	r.endConsumerSession()
 	r.relay.leave()
 	r.backup.Load().end()
-	if errors.Is(err, errDraining) {
-		return // the writer closes when the queue is empty
-	}
-	if _, refused := errors.AsType[refusedLogin](err); refused {
-		r.server.connLog.log(slog.LevelWarn, "login refused", "remote", r.remote, "err", fmt.Sprintf("%.500s", err))
-	} else if !quietEnd(err) && !errors.Is(err, errRefusedAgain) {
-		r.server.connLog.log(slog.LevelWarn, "connection closed", "remote", r.remote, "err", fmt.Sprintf("%.500s", err))
-	}
-	r.close()
 }
+
+// startStallTimer gives the client Config.StallMax from now to send the bytes that the reader waits for.
+func (r *reader) startStallTimer() { r.frameSince.Store(max(r.server.ticks.Load(), 1)) }
+
+// stopStallTimer tells the janitor that the reader does not wait for the rest of a request.
+func (r *reader) stopStallTimer() { r.frameSince.Store(0) }
 
 // quietEnd reports whether the error that ended a connection is not worth logging.
 func quietEnd(err error) bool {
@@ -108,7 +119,7 @@ func (r *reader) readOne() error {
 	}
 	now := r.server.ticks.Load()
 	r.lastFrame.Store(now)
-	r.frameSince.Store(max(now, 1))
+	r.startStallTimer()
 	size := int64(int32(binary.BigEndian.Uint32(head[:4])))
 	if r.login != nil && r.login.raw {
 		return r.readRaw(size)
@@ -121,23 +132,15 @@ func (r *reader) readOne() error {
 	}
 
 	key := kmsg.Key(binary.BigEndian.Uint16(head[4:]))
-	a := apis.Get()[key]
-	if a == nil {
-		return fmt.Errorf("request of unknown api key %d", key)
-	}
-	if r.login != nil {
-		if err := r.login.admit(key, size); err != nil {
-			return err
-		}
-	}
-	if limit := cmp.Or(a.requestBytesMax, apiRequestBytesMax); limit >= 0 && size > int64(limit) {
-		return fmt.Errorf("request of api key %d has %d bytes, limit is %d", key, size, limit)
+	a, err := r.checkRequest(key, size)
+	if err != nil {
+		return err
 	}
 	r.noteWriter(key, now)
 	r.noteOffsets(key)
 
 	// The connection holds no shared budget while it waits for its own responses.
-	r.frameSince.Store(0)
+	r.stopStallTimer()
 	r.endLongPoll()
 	if err := r.awaitCapacity(key); err != nil {
 		return err
@@ -149,13 +152,36 @@ func (r *reader) readOne() error {
 		defer r.server.frameBudget.put(size)
 	}
 
-	r.frameSince.Store(max(r.server.ticks.Load(), 1))
+	r.startStallTimer()
 	if err := r.readBody(head[4:], int(size)); err != nil {
 		return r.readEnd(err)
 	}
-	r.frameSince.Store(0)
+	r.stopStallTimer()
 
-	err := r.handle(a)
+	err = r.handle(a)
+	r.resizeBuffers(key, size)
+	return err
+}
+
+// checkRequest returns a request's API, or an error if the client may not send a request of that key and size.
+func (r *reader) checkRequest(key kmsg.Key, size int64) (*api, error) {
+	a := apis.Get()[key]
+	if a == nil {
+		return nil, fmt.Errorf("request of unknown api key %d", key)
+	}
+	if r.login != nil {
+		if err := r.login.admit(key, size); err != nil {
+			return nil, err
+		}
+	}
+	if limit := cmp.Or(a.requestBytesMax, apiRequestBytesMax); limit != noAPILimit && size > int64(limit) {
+		return nil, fmt.Errorf("request of api key %d has %d bytes, limit is %d", key, size, limit)
+	}
+	return a, nil
+}
+
+// resizeBuffers runs after each request. It enlarges a producer's read buffer, and drops an oversized frame buffer.
+func (r *reader) resizeBuffers(key kmsg.Key, size int64) {
 	largeProduce := key == kmsg.Produce && size > readBufferBytes
 	if largeProduce && r.br.Size() < produceBufferBytes && r.br.Buffered() == 0 {
 		r.br = bufio.NewReaderSize(r.nc, produceBufferBytes)
@@ -164,7 +190,6 @@ func (r *reader) readOne() error {
 		r.frame = nil
 		r.fastDecoder = wire.FastDecoder{}
 	}
-	return err
 }
 
 // readEnd turns a read error into errDraining while the server drains. A partly received request then gets no response,
@@ -173,13 +198,14 @@ func (r *reader) readEnd(err error) error {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if r.mu.draining && !r.mu.closed {
-		r.frameSince.Store(0)
+		r.stopStallTimer()
 		return errDraining
 	}
 	return err
 }
 
-// readBody reads a frame of n bytes, whose first four have been read, into r.frame. Memory grows with what has arrived.
+// readBody reads a frame of n bytes into r.frame; first is the part that has been read already. The buffer grows only
+// as bytes arrive, so that announcing a large frame costs the broker nothing.
 func (r *reader) readBody(first []byte, n int) error {
 	if cap(r.frame) < n {
 		step := frameStepBytes
@@ -195,7 +221,7 @@ func (r *reader) readBody(first []byte, n int) error {
 			grown := make([]byte, len(r.frame), min(n, 2*cap(r.frame)))
 			copy(grown, r.frame)
 			r.frame = grown
-			r.frameSince.Store(max(r.server.ticks.Load(), 1)) // a large frame on a slow link is making progress
+			r.startStallTimer() // a large frame on a slow link is making progress
 		}
 		step := r.frame[len(r.frame):min(n, cap(r.frame))]
 		if _, err := io.ReadFull(r.br, step); err != nil {
@@ -270,7 +296,7 @@ func (r *reader) handle(a *api) error {
 
 // start gives a call its place among the responses, and serves it.
 func (r *reader) start(cl *call, body []byte) error {
-	if r.mayOvertake(cl) { // its place depends on its body
+	if r.mayOvertake(cl) { // its place depends on the share session that its body names
 		return r.serve(cl, body)
 	}
 	if err := r.enqueue(cl); err != nil {

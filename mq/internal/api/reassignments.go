@@ -3,14 +3,11 @@ package api
 import (
 	"context"
 	"slices"
-	"time"
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/vivarium-go/vivarium/mq/internal/api/apimsg"
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/metadata"
-	"github.com/vivarium-go/vivarium/mq/internal/contract/backend"
-	"github.com/vivarium-go/vivarium/mq/internal/core/relay"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
 	"github.com/vivarium-go/vivarium/mq/internal/storage/bulkio"
 )
@@ -20,7 +17,11 @@ func (s *Server) alterReassignments(cl *call, req *kmsg.AlterPartitionAssignment
 	cl.backgroundFor(adminTimeout(req.TimeoutMillis), func(ctx context.Context) {
 		resp := response[*kmsg.AlterPartitionAssignmentsResponse](cl)
 		resp.AllowReplicationFactorChange = req.AllowReplicationFactorChange
-		if s.forward(ctx, cl, func(code kerr.Code) { resp.ErrorCode = int16(code); cl.reply(resp) }) {
+		fail := func(code kerr.Code) {
+			resp.ErrorCode = int16(code)
+			cl.reply(resp)
+		}
+		if s.forward(ctx, cl, fail) {
 			return
 		}
 		var moving bulkio.Group
@@ -30,7 +31,9 @@ func (s *Server) alterReassignments(cl *call, req *kmsg.AlterPartitionAssignment
 			for i, p := range t.Partitions {
 				moving.Go(func() {
 					out := s.backend.Placement.Reassign(ctx, t.Topic, p.Partition, p.Replicas, !req.AllowReplicationFactorChange)
-					responses[i].Partition, responses[i].ErrorCode, responses[i].ErrorMessage = p.Partition, int16(out.Code), apimsg.Optional(out.Text)
+					responses[i].Partition = p.Partition
+					responses[i].ErrorCode = int16(out.Code)
+					responses[i].ErrorMessage = apimsg.Optional(out.Text)
 				})
 			}
 		}
@@ -43,7 +46,11 @@ func (s *Server) alterReassignments(cl *call, req *kmsg.AlterPartitionAssignment
 func (s *Server) listReassignments(cl *call, req *kmsg.ListPartitionReassignmentsRequest) {
 	cl.backgroundFor(adminTimeout(req.TimeoutMillis), func(ctx context.Context) {
 		resp := response[*kmsg.ListPartitionReassignmentsResponse](cl)
-		if s.forward(ctx, cl, func(code kerr.Code) { resp.ErrorCode = int16(code); cl.reply(resp) }) {
+		fail := func(code kerr.Code) {
+			resp.ErrorCode = int16(code)
+			cl.reply(resp)
+		}
+		if s.forward(ctx, cl, fail) {
 			return
 		}
 		wanted := selection(req.Topics, func(t kmsg.ListPartitionReassignmentsRequestTopic) (string, []int32) { return t.Topic, t.Partitions })
@@ -68,15 +75,6 @@ func reassignmentsOf(t *metadata.Topic, wanted func(string, int32) bool) (moving
 	return moving
 }
 
-// describeLogDirs handles DescribeLogDirs (KIP-113).
-func (s *Server) describeLogDirs(cl *call, req *kmsg.DescribeLogDirsRequest) {
-	cl.background(func() {
-		resp := response[*kmsg.DescribeLogDirsResponse](cl)
-		resp.Dirs = s.backend.Dirs.LogDirs(selection(req.Topics, func(t kmsg.DescribeLogDirsRequestTopic) (string, []int32) { return t.Topic, t.Partitions }))
-		cl.reply(resp)
-	})
-}
-
 // selection returns a predicate for the partitions that a request names. A null list selects all.
 func selection[T any](topics []T, of func(T) (string, []int32)) func(topic string, partition int32) bool {
 	named := map[string][]int32{}
@@ -91,28 +89,4 @@ func selection[T any](topics []T, of func(T) (string, []int32)) func(topic strin
 		_, found := slices.BinarySearch(named[topic], partition)
 		return found || topics == nil
 	}
-}
-
-// removalTimeout bounds one request about a removal, which names no timeout itself.
-const removalTimeout = 5 * time.Second
-
-// offerRemoval advertises RemoveRaftVoter to our own clients only. Kafka's tools mean something else by it.
-func offerRemoval(req *kmsg.ApiVersionsRequest, resp *kmsg.ApiVersionsResponse) {
-	if req.ClientSoftwareName == relay.Software {
-		resp.ApiKeys = append(resp.ApiKeys, kmsg.ApiVersionsResponseApiKey{ApiKey: kmsg.RemoveRaftVoter.Int16()})
-	}
-}
-
-// removeNode begins the removal of a node, or reports its progress. The client repeats the request while the response
-// is REASSIGNMENT_IN_PROGRESS.
-func (s *Server) removeNode(cl *call, req *kmsg.RemoveRaftVoterRequest) {
-	cl.backgroundFor(removalTimeout, func(ctx context.Context) {
-		out := backend.Outcome{Code: kerr.InvalidRequest, Text: "this broker is not part of a node, and has no vote to remove: drain it and stop it"}
-		if s.cfg.RemoveNode != nil {
-			out = s.cfg.RemoveNode(ctx, req.VoterID)
-		}
-		resp := response[*kmsg.RemoveRaftVoterResponse](cl)
-		resp.ErrorCode, resp.ErrorMessage = int16(out.Code), apimsg.Optional(out.Text)
-		cl.reply(resp)
-	})
 }

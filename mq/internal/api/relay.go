@@ -15,7 +15,6 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/acl"
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/metadata"
 	"github.com/vivarium-go/vivarium/mq/internal/contract/backend"
-	"github.com/vivarium-go/vivarium/mq/internal/contract/backupwire"
 	"github.com/vivarium-go/vivarium/mq/internal/core/relay"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/topicname"
@@ -30,8 +29,8 @@ import (
 const (
 	keyRelay  = relay.Key
 	relayPoll = relay.PollMillis * time.Millisecond
-	// relaySilenceMax is how long a client may go without a poll. Until then its groups give it messages, even if it is
-	// gone.
+	// relaySilenceMax is how long a client may go without a poll before its connection is closed. Until then, a client
+	// that has vanished still gets its share of its groups' messages.
 	relaySilenceMax = 10 * time.Second
 	// See relay.Limits.
 	relayBytesFree, relayBytesMax = 64 << 10, 32 << 20
@@ -45,7 +44,7 @@ type relays struct {
 	hubs     map[backend.Partition]*relayHub
 }
 
-// relayHub lasts while it has links.
+// relayHub connects the clients of one topic. The first link creates it, and the last link to leave removes it.
 type relayHub struct {
 	mu    sync.Mutex
 	core  *relay.Hub
@@ -56,28 +55,17 @@ type relayHub struct {
 type relayLink struct {
 	c      *conn
 	topic  string
-	log    backend.Partition
+	log    backend.Partition // partition 0, watched only for a change of leader
 	hub    *relayHub
 	member *relay.Member
-	timer  *time.Timer
-	cheap  bool // writing to the connection costs less than waking its writer
+	timer  *time.Timer // calls expire
+	eager  bool        // the connection can be written without blocking, which costs less than waking its writer
 
 	// The hub's mutex guards the rest.
 	rights       relay.Rights
 	authorizedBy *metadata.Image // the image that rights were computed from
-	poll         *call
-	responded    time.Time
-}
-
-// requestFor returns an empty request of a supported API.
-func requestFor(key kmsg.Key) kmsg.Request {
-	switch key {
-	case keyRelay:
-		return new(relay.Request)
-	case keyBackup:
-		return new(backupwire.Request)
-	}
-	return key.Request()
+	poll         *call           // the request that waits for messages, or nil
+	responded    time.Time       // when the last poll ended; zero before the first response
 }
 
 // offerRelay advertises the relay API to our own clients only. Kafka's tools would show it as unknown.
@@ -87,6 +75,8 @@ func offerRelay(req *kmsg.ApiVersionsRequest, resp *kmsg.ApiVersionsResponse) {
 	}
 }
 
+// relay applies a request's operations, and responds to the polls of the members that get messages by them. The request
+// then waits as the connection's poll, unless it is the first or messages are ready.
 func (s *Server) relay(cl *call, req *relay.Request) {
 	l, code := s.relayLink(cl.conn, req.Topic)
 	if code != kerr.None {
@@ -99,7 +89,8 @@ func (s *Server) relay(cl *call, req *relay.Request) {
 	for _, m := range h.core.Apply(l.member, req.Ops, &l.rights) {
 		h.links[m].respondLocked()
 	}
-	l.poll, *req = cl, relay.Request{} // a poll does not keep the frame
+	*req = relay.Request{} // a poll does not keep the frame
+	l.poll = cl
 	if l.member.HasMail() || l.responded.IsZero() {
 		l.respondAndUnlock()
 		return
@@ -109,7 +100,8 @@ func (s *Server) relay(cl *call, req *relay.Request) {
 	h.mu.Unlock()
 }
 
-// relayLink returns a connection's link. It fails unless the broker leads the topic's partition 0.
+// relayLink returns a connection's link, which the first request creates. It fails unless the broker leads the topic's
+// partition 0.
 func (s *Server) relayLink(c *conn, topic []byte) (*relayLink, kerr.Code) {
 	if c.relay == nil {
 		name := string(topic)
@@ -121,20 +113,23 @@ func (s *Server) relayLink(c *conn, topic []byte) (*relayLink, kerr.Code) {
 			return nil, code
 		}
 		c.relay = &relayLink{c: c, topic: name, log: log}
-		_, c.relay.cheap = nowait.New(c.nc)
+		_, c.relay.eager = nowait.New(c.nc)
 		c.relay.join()
 	}
 	if c.relay.topic != string(topic) {
 		return nil, kerr.InvalidRequest
 	}
 	// ListOffset is called only for its error code, which tells whether this broker still leads.
-	return c.relay, c.relay.log.ListOffset(-1, backend.OffsetLatest, true, false).Code
+	const anyEpoch, asFollower, onlyCommitted = -1, true, false
+	return c.relay, c.relay.log.ListOffset(anyEpoch, backend.OffsetLatest, asFollower, onlyCommitted).Code
 }
 
+// join adds the link to its topic's hub, as a member with a random address.
 func (l *relayLink) join() {
 	var address [8]byte
 	_, _ = rand.Read(address[:])
-	defer l.log.Watch(l, false)
+	const asFollower = false
+	defer l.log.Watch(l, asFollower) // last, because Wake needs the timer
 	all := &l.c.server.relays
 	all.mu.Lock()
 	defer all.mu.Unlock()
@@ -169,9 +164,10 @@ func (l *relayLink) leave() {
 	}
 }
 
-// authorizeLocked computes the client's rights, once for each image.
+// authorizeLocked computes the client's rights, once for each version of the metadata. A nil a allows everything.
 func (l *relayLink) authorizeLocked(a *authz.Access) {
-	if l.rights.Subscribe != nil && (a == nil || a.Image() == l.authorizedBy) {
+	computed := l.rights.Subscribe != nil
+	if computed && (a == nil || a.Image() == l.authorizedBy) {
 		return
 	}
 	writes := func(topic string) kerr.Code {
@@ -203,7 +199,8 @@ func (l *relayLink) takeLocked() (*call, []byte) {
 	cl := l.poll
 	resp := relay.Response{Refusals: l.rights.Refusals}
 	resp.Ops, cl.relayedBytes = l.hub.core.Take(l.member)
-	l.poll, l.responded = nil, l.c.running().Now()
+	l.poll = nil
+	l.responded = l.c.timeoutClock().Now()
 	return cl, resp.AppendTo(cl.beginResponse())
 }
 
@@ -212,7 +209,7 @@ func (l *relayLink) respondLocked() {
 	if l.poll != nil {
 		cl, frame := l.takeLocked()
 		cl.inline = false
-		cl.eager = l.cheap
+		cl.eager = l.eager
 		cl.endResponse(frame)
 	}
 }
@@ -250,10 +247,10 @@ func (l *relayLink) expire() {
 	l.respondLocked()
 	l.c.mu.Lock()
 	if time.Now().Before(l.c.mu.mutedUntil) { // a quota keeps the client's polls from being read
-		l.responded = l.c.running().Now()
+		l.responded = l.c.timeoutClock().Now()
 	}
 	l.c.mu.Unlock()
-	silent := !l.responded.IsZero() && l.c.running().Since(l.responded) > relaySilenceMax
+	silent := !l.responded.IsZero() && l.c.timeoutClock().Since(l.responded) > relaySilenceMax
 	l.timer.Reset(relayPoll)
 	l.hub.mu.Unlock()
 	if silent {

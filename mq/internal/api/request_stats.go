@@ -10,7 +10,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
-// RequestStats is mq.RequestStats.
+// RequestStats has the number and total time of one kind of request, and its recent latencies. See mq.RequestStats.
 type RequestStats struct {
 	Count               int64
 	Time                time.Duration
@@ -33,13 +33,17 @@ type requestTimes [backupKind + 1]atomic.Pointer[latencies]
 
 // kindOf returns the index of a supported API.
 func kindOf(key kmsg.Key) int16 {
-	if key == keyBackup {
+	switch key {
+	case keyBackup:
 		return backupKind
+	case keyRelay:
+		return relayKind
 	}
-	return min(key.Int16(), relayKind)
+	return key.Int16()
 }
 
-// latencies is a histogram. Writers only add. Readers keep earlier copies, and subtract one to get the recent counts.
+// latencies is a histogram whose counts only grow, so that requests need no lock. To get recent quantiles, stats copies
+// the counts at most once in a latencyWindow, and subtracts the older of its last two copies.
 type latencies struct {
 	micros  atomic.Int64
 	buckets [latencyBuckets]atomic.Int64
@@ -51,7 +55,8 @@ type latencies struct {
 	}
 }
 
-// bucketOf keeps the three leading bits of a number of microseconds.
+// bucketOf returns the bucket of a latency. Like a floating-point number, the index has an exponent (shift) and the
+// three leading bits of micros.
 func bucketOf(micros int64) int {
 	shift := max(bits.Len64(uint64(micros))-3, 0)
 	return min(4*shift+int(micros>>shift), latencyBuckets-1)
@@ -89,13 +94,14 @@ func (l *latencies) stats() RequestStats {
 	}
 
 	recent := int64(0)
+	var recentUpTo [latencyBuckets]int64 // cumulative
 	for i := range now {
 		recent += now[i] - l.mu.older[i]
-		now[i] = recent
+		recentUpTo[i] = recent
 	}
 	quantile := func(thousandths int64) time.Duration {
 		i := 0
-		for now[i]*1000 < recent*thousandths {
+		for recentUpTo[i]*1000 < recent*thousandths {
 			i++
 		}
 		return bucketMax(i)
@@ -111,19 +117,23 @@ func (l *latencies) stats() RequestStats {
 func (s *Server) Requests() map[string]RequestStats {
 	out := map[string]RequestStats{}
 	for kind := range s.times {
-		switch l := s.times[kind].Load(); {
-		case l == nil:
-		case kind == followerFetch:
-			out["FetchFollower"] = l.stats()
-		case kind == backupKind:
-			out["Backup"] = l.stats()
-		case kind == relayKind:
-			out["Relay"] = l.stats()
-		case kind == int(kmsg.Fetch):
-			out["FetchConsumer"] = l.stats()
-		default:
-			out[kmsg.NameForKey(int16(kind))] = l.stats()
+		if l := s.times[kind].Load(); l != nil {
+			out[kindName(int16(kind))] = l.stats()
 		}
 	}
 	return out
+}
+
+func kindName(kind int16) string {
+	switch kind {
+	case followerFetch:
+		return "FetchFollower"
+	case backupKind:
+		return "Backup"
+	case relayKind:
+		return "Relay"
+	case kmsg.Fetch.Int16():
+		return "FetchConsumer"
+	}
+	return kmsg.NameForKey(kind)
 }

@@ -23,7 +23,7 @@ func (s *Server) describeUserSCRAMCredentials(cl *call, req *kmsg.DescribeUserSC
 	for _, u := range req.Users {
 		requested[u.Name]++
 	}
-	if len(req.Users) == 0 {
+	if len(req.Users) == 0 { // all users; those without a password are skipped below
 		for e := range hashtrie.All(configs) {
 			requested[e.User.Name] = 0
 		}
@@ -109,7 +109,8 @@ func (p *passwordChanges) apply() func(map[string]string) backend.Outcome {
 }
 
 func (s *Server) alterUserSCRAMCredentials(cl *call, req *kmsg.AlterUserSCRAMCredentialsRequest) {
-	users, changes := apimsg.AlteredUsers(req), map[string]*passwordChanges{}
+	users := apimsg.AlteredUsers(req)
+	changes := map[string]*passwordChanges{}
 	for _, user := range users {
 		changes[user] = &passwordChanges{credentials: map[string]string{}}
 	}

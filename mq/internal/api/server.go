@@ -227,7 +227,8 @@ func (s *Server) Connections() int {
 // writerTicks is for how many ticks of the janitor a connection counts for HasWriters.
 const writerTicks = 5
 
-// noteWriter records a request that clients send to a cached leader or coordinator, and whose failure users would see.
+// noteWriter makes a connection count for HasWriters if the request produces or commits. Clients send such requests to
+// a cached leader or coordinator, and their users would notice a failure.
 func (c *conn) noteWriter(key kmsg.Key, now int64) {
 	switch key {
 	case kmsg.Produce, kmsg.OffsetCommit, kmsg.TxnOffsetCommit, kmsg.EndTxn:

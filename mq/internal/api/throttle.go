@@ -24,8 +24,11 @@ import (
 // A client over its quota gets its response at once, with a throttle time during which the server does not read its
 // connection (KIP-219).
 //
-// A share session is paused instead of its connection: it gets no records for that time. Its acknowledgements are still
-// read, or locks would run out under running handlers, also those of the other sessions on a shared connection.
+// A share session is paused instead of its connection: it gets no records for that time. The server goes on reading its
+// acknowledgements, because otherwise the acquisition locks would expire while the client works on the records.
+//
+// The reader charges a call in this order: startMeter counts the request, admit counts what the ACLs have left of it,
+// and chargeHandlerTime counts the handler's time. chargeResponse counts fetched bytes when the response is complete.
 
 const (
 	// bucketsMax bounds the quota buckets, since clients choose their own ids. Further clients share a bucket.
@@ -38,7 +41,7 @@ const (
 	sharedRequestRate = 256
 )
 
-// meter has a bucket for each quota that is in use.
+// meter has a token bucket for each quota that is in use. A bucket can go into debt, which a pause pays off.
 type meter struct {
 	began  time.Time
 	seed   maphash.Seed
@@ -50,13 +53,14 @@ type meter struct {
 
 type bucketKey struct {
 	kind    quota.Kind
-	sharers uint64 // hashed, because a client id may have 32 KiB
+	sharers uint64 // a hash of the user, client id or address that has the quota; a client id may have 32 KiB
 }
 
 // now returns the buckets' clock, in seconds.
 func (m *meter) now() float64 { return time.Since(m.began).Seconds() }
 
-// use counts an amount and returns the pause that is due.
+// use charges an amount to the bucket of sharers, which refills by limit a second, and returns the pause that is due.
+// An amount of 0 only asks for the pause.
 func (m *meter) use(kind quota.Kind, sharers quota.Entity, amount, limit float64) time.Duration {
 	key := bucketKey{kind, maphash.Comparable(m.seed, sharers)}
 	now := m.now()
@@ -64,7 +68,7 @@ func (m *meter) use(kind quota.Kind, sharers quota.Entity, amount, limit float64
 	defer m.mu.Unlock()
 	b, known := m.buckets[key]
 	if !known && len(m.buckets) >= bucketsMax {
-		key.sharers = math.Float64bits(limit)
+		key.sharers = math.Float64bits(limit) // all further clients with this limit share one bucket
 		b = m.buckets[key]
 	}
 	seconds := b.Use(now, amount, limit, m.window.Seconds())
@@ -108,7 +112,7 @@ func (s *Server) meterConnection(host string) error {
 			_ = retry.Sleep(s.ctx, pause)
 			return nil
 		}
-		s.meter.use(quota.Connections, address, -1, limit)
+		s.meter.use(quota.Connections, address, -1, limit) // a refused connection does not count
 	}
 	return errConnectionRate
 }
@@ -128,14 +132,15 @@ type metered struct {
 	user, client string
 	began        time.Time
 	pause        time.Duration // as of the request's arrival
-	// sessionPausedUntil is the backend.ShareRequest.Paused that the response sets, as a time of the meter; nil if it
-	// sets none.
+	// sessionPausedUntil is where chargeResponse stores the end of a share session's pause, in nanoseconds since
+	// meter.began. It is nil if the response pauses no session.
 	sessionPausedUntil *atomic.Int64
 }
 
 // startMeter counts a request and its bytes. It returns nil for brokers' requests: throttling those harms every client.
 func (cl *call) startMeter(table *quota.Table, bytes int) *metered {
-	if cl.forwarded != nil || (amongBrokers(cl.req) && cl.access.Can(acl.ClusterAction, acl.Cluster, acl.ClusterName)) {
+	fromBroker := amongBrokers(cl.req) && cl.access.CanCluster(acl.ClusterAction)
+	if cl.forwarded != nil || fromBroker {
 		return nil
 	}
 	m := &metered{c: cl.conn, table: table, user: strings.TrimPrefix(cl.conn.client.Principal, acl.UserPrefix), client: cl.clientID, began: time.Now()}
@@ -144,8 +149,9 @@ func (cl *call) startMeter(table *quota.Table, bytes int) *metered {
 		m.pause = max(m.pause, m.use(quota.Produce, float64(bytes)))
 	}
 	c := cl.conn
-	if cl.session != nil && m.pause > 0 {
-		c.mute(min(m.pause, time.Duration(c.overQuota.Use(c.server.meter.now(), 1, sharedRequestRate, 1)*float64(time.Second))))
+	if cl.session != nil && m.pause > 0 { // the connection carries many share sessions, and is only slowed down
+		seconds := c.overQuota.Use(c.server.meter.now(), 1, sharedRequestRate, 1)
+		c.mute(min(m.pause, time.Duration(seconds*float64(time.Second))))
 	} else {
 		c.mute(m.pause)
 	}
@@ -187,20 +193,21 @@ func (m *metered) admit(cl *call) bool {
 		return true
 	}
 
-	// A response gets one second's quota, so that pauses are short. A new connection or session cannot evade a pause.
-	second := int32(min(max(limit, 1), math.MaxInt32))
+	// A response gets at most one second's quota, so that pauses are short. A client in debt gets no records in a new
+	// session, or it could evade its pause by reconnecting.
+	bytesMax := int32(min(max(limit, 1), math.MaxInt32))
 	switch req := cl.req.(type) {
 	case *kmsg.FetchRequest:
 		if req.SessionEpoch <= 0 && m.use(quota.Fetch, 0) > briefPause {
 			cl.reply(response[*kmsg.FetchResponse](cl))
 			return false
 		}
-		if req.MaxBytes <= 0 || req.MaxBytes > second {
-			req.MaxBytes = second
-			req.MinBytes = min(req.MinBytes, second/2+1)
+		if req.MaxBytes <= 0 || req.MaxBytes > bytesMax {
+			req.MaxBytes = bytesMax
+			req.MinBytes = min(req.MinBytes, bytesMax/2+1)
 		}
 	case *kmsg.ShareFetchRequest:
-		req.MaxBytes = min(req.MaxBytes, second)
+		req.MaxBytes = min(req.MaxBytes, bytesMax)
 		if req.ShareSessionEpoch == backend.ShareOpen && m.use(quota.Fetch, 0) > briefPause {
 			req.MaxRecords = 0
 		}
@@ -210,29 +217,29 @@ func (m *metered) admit(cl *call) bool {
 
 // mutations returns how many partitions a request would create or delete. A topic of the default size counts as one.
 func mutations(cl *call) (n int) {
-	has := func(name string) int {
+	partitionsOf := func(name string) int {
 		_, partitions, _ := cl.conn.server.backend.Metadata.Image().Topic(name)
 		return partitions
 	}
 	switch req := cl.req.(type) {
 	case *kmsg.CreateTopicsRequest:
 		for _, t := range req.Topics {
-			if !req.ValidateOnly && has(t.Topic) == 0 && t.NumPartitions <= createPartitionsMax {
+			if !req.ValidateOnly && partitionsOf(t.Topic) == 0 && t.NumPartitions <= createPartitionsMax {
 				n += max(int(t.NumPartitions), len(t.ReplicaAssignment), 1)
 			}
 		}
 	case *kmsg.CreatePartitionsRequest:
 		for _, t := range req.Topics {
-			if !req.ValidateOnly && has(t.Topic) > 0 && t.Count <= createPartitionsMax {
-				n += max(int(t.Count)-has(t.Topic), 0)
+			if !req.ValidateOnly && partitionsOf(t.Topic) > 0 && t.Count <= createPartitionsMax {
+				n += max(int(t.Count)-partitionsOf(t.Topic), 0)
 			}
 		}
 	case *kmsg.DeleteTopicsRequest:
 		for _, name := range req.TopicNames {
-			n += has(name)
+			n += partitionsOf(name)
 		}
 		for _, t := range req.Topics {
-			n += max(has(apimsg.Text(t.Topic)), has(apimsg.TopicName(cl.conn.server.backend.Metadata.Image(), t.TopicID)))
+			n += max(partitionsOf(apimsg.Text(t.Topic)), partitionsOf(apimsg.TopicName(cl.conn.server.backend.Metadata.Image(), t.TopicID)))
 		}
 	}
 	return n
@@ -252,9 +259,9 @@ func (m *metered) chargeResponse(cl *call, frame []byte) {
 		return
 	}
 	pause := m.use(quota.Fetch, float64(len(frame)))
-	at := 8
+	at := 4 + 4 // after the size and the correlation id
 	if cl.flexible {
-		at++
+		at++ // and the header's count of tagged fields
 	}
 	if cl.key != kmsg.ShareFetch {
 		m.c.mute(pause)

@@ -5,6 +5,8 @@ import (
 
 	"github.com/vivarium-go/vivarium/internal/base/lazy"
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/metadata"
+	"github.com/vivarium-go/vivarium/mq/internal/contract/backupwire"
+	"github.com/vivarium-go/vivarium/mq/internal/core/relay"
 	"github.com/vivarium-go/vivarium/mq/internal/core/share"
 )
 
@@ -15,7 +17,7 @@ type api struct {
 	hidden bool
 	// needs, if set, reports whether the API is advertised in a cluster.
 	needs func(img *metadata.Image) bool
-	// requestBytesMax replaces apiRequestBytesMax unless it is 0. Negative: only Config.RequestBytesMax applies.
+	// requestBytesMax replaces apiRequestBytesMax unless it is 0.
 	requestBytesMax int
 	handle          func(*Server, *call)
 }
@@ -24,11 +26,14 @@ type api struct {
 // Config.RequestBytesMax allows. An assignment of 50,000 partitions fits.
 const apiRequestBytesMax = 4 << 20
 
+// noAPILimit is the requestBytesMax of an API that only Config.RequestBytesMax bounds.
+const noAPILimit = -1
+
 // apis lists the supported APIs, up to the versions of Kafka 4.4. Like Apache Kafka 4 it lists Produce from version 0,
 // since librdkafka does not compress for brokers that do not; see produceVersionMin.
 var apis = lazy.Value[map[kmsg.Key]*api]{New: func() map[kmsg.Key]*api {
 	return map[kmsg.Key]*api{
-		kmsg.Produce:                    {max: 13, requestBytesMax: -1, handle: handler((*Server).produce)},
+		kmsg.Produce:                    {max: 13, requestBytesMax: noAPILimit, handle: handler((*Server).produce)},
 		kmsg.Fetch:                      {min: 4, max: 18, handle: handler((*Server).fetch)},
 		kmsg.ListOffsets:                {max: 11, handle: handler((*Server).listOffsets)},
 		kmsg.Metadata:                   {max: 13, handle: handler((*Server).metadata)},
@@ -121,4 +126,15 @@ func apiVersionsKeys(img *metadata.Image) []kmsg.ApiVersionsResponseApiKey {
 		keys = append(keys, kmsg.ApiVersionsResponseApiKey{ApiKey: key.Int16(), MinVersion: a.min, MaxVersion: a.max})
 	}
 	return keys
+}
+
+// requestFor returns an empty request of a supported API.
+func requestFor(key kmsg.Key) kmsg.Request {
+	switch key {
+	case keyRelay:
+		return new(relay.Request)
+	case keyBackup:
+		return new(backupwire.Request)
+	}
+	return key.Request()
 }

@@ -1,0 +1,164 @@
+package api
+
+import (
+	"slices"
+	"time"
+)
+
+// Handlers finish in any order and on any goroutine, but Kafka's clients expect responses in the order of their
+// requests. So a connection has a queue of calls in that order, and only one goroutine at a time writes the finished
+// calls at its head.
+//  1. The reader appends a call to the queue before it calls the handler.
+//  2. finish sets the call's done flag when the response is encoded.
+//  3. If the head of the queue is done and no goroutine is writing, an inline call writes at once. An eager call writes
+//     as much as the socket takes without blocking. Any other call wakes the connection's writer.
+
+const (
+	// coalesceBytes is the size up to which responses are written together.
+	coalesceBytes = 16 << 10
+	// unsentBytesMax is how many response bytes may wait to be written before the server stops reading the connection.
+	unsentBytesMax = 8 << 20
+)
+
+// finish marks a call's response as complete. Unless an earlier response is pending, finish writes the response or
+// wakes the writer.
+func (c *conn) finish(cl *call) {
+	if cl.captured != nil {
+		cl.capture()
+		return
+	}
+
+	c.server.times.add(cl.statsIndex, time.Since(c.server.meter.began)-cl.arrived)
+	c.mu.Lock()
+	cl.done = true
+	if c.mu.closed {
+		cl.release()
+		c.mu.Unlock()
+		return
+	}
+	c.mu.unsent += len(*cl.buf)
+	if cl.session != nil {
+		c.advanceLocked(cl.session)
+	}
+
+	if !c.canWriteLocked() {
+		c.mu.Unlock()
+		return
+	}
+	if cl.inline {
+		c.flushLocked()
+		c.mu.Unlock()
+		return
+	}
+
+	onlyCall := len(c.mu.queue) == 1 && c.mu.queue[0] == cl
+	mayWriteNow := cl.eager && c.nonblocking != nil && onlyCall
+	if mayWriteNow && len(*cl.buf) <= coalesceBytes {
+		c.writeNowLocked(cl)
+	}
+	writerHasWork := c.headDoneLocked() || c.mu.draining
+	c.mu.Unlock()
+	if writerHasWork {
+		c.ready.Signal()
+	}
+}
+
+// headDoneLocked reports whether the oldest call has its response.
+func (c *conn) headDoneLocked() bool { return len(c.mu.queue) > 0 && c.mu.queue[0].done }
+
+// canWriteLocked reports whether a response is ready, and no other goroutine is writing.
+func (c *conn) canWriteLocked() bool { return !c.mu.writing && c.headDoneLocked() }
+
+// hasCallsLocked reports whether a request has yet to get its response.
+func (c *conn) hasCallsLocked() bool { return len(c.mu.queue)+c.mu.sessionCalls > 0 }
+
+// writeNowLocked writes as much of the only queued response as the connection takes without blocking. It leaves the
+// rest, and any error, to the writer. It releases the mutex while writing.
+func (c *conn) writeNowLocked(cl *call) {
+	c.mu.writing = true
+	c.mu.queue = c.mu.queue[:0]
+	c.mu.Unlock()
+	n, _ := c.nonblocking.WriteNow(*cl.buf)
+	c.mu.Lock()
+	c.mu.writing = false
+	c.mu.unsent -= n
+	if n < len(*cl.buf) && !c.mu.closed {
+		*cl.buf = slices.Delete(*cl.buf, 0, n)
+		c.mu.queue = slices.Insert(c.mu.queue, 0, cl)
+		return
+	}
+	cl.release()
+	c.queueShrunk.Broadcast()
+}
+
+// write writes the responses that other goroutines completed, until the connection is closed or drained.
+func (c *conn) write() {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	for !c.mu.closed {
+		drained := c.mu.draining && !c.hasCallsLocked() && !c.mu.writing
+		switch {
+		case c.canWriteLocked():
+			c.flushLocked()
+		case drained:
+			c.mu.closed = true
+			_ = c.nc.Close()
+			c.queueShrunk.Broadcast()
+		default:
+			c.ready.Wait()
+		}
+	}
+}
+
+// flushLocked writes every response that is ready. It releases the mutex while writing.
+func (c *conn) flushLocked() {
+	c.mu.writing = true
+	for !c.mu.closed && c.headDoneLocked() {
+		n := 1
+		for n < len(c.mu.queue) && c.mu.queue[n].done {
+			n++
+		}
+		due := append(c.mu.due[:0], c.mu.queue[:n]...)
+		c.mu.queue = append(c.mu.queue[:0], c.mu.queue[n:]...)
+		for _, cl := range due {
+			c.mu.unsent -= len(*cl.buf)
+		}
+		c.mu.Unlock()
+		err := c.send(due)
+		clear(due)
+		c.mu.Lock()
+		c.mu.due = due
+		c.queueShrunk.Broadcast()
+		if err != nil && !c.mu.closed {
+			c.closeLocked()
+		}
+	}
+	c.mu.writing = false
+	if c.mu.draining || c.mu.closed {
+		c.ready.Broadcast()
+	}
+}
+
+// send writes responses, small ones together, and releases their buffers.
+func (c *conn) send(due []*call) error {
+	c.writeSince.Store(max(c.server.ticks.Load(), 1))
+	defer c.writeSince.Store(0)
+	for len(due) > 0 {
+		first := due[0]
+		due = due[1:]
+		for len(*first.buf) < coalesceBytes && len(due) > 0 && len(due[0].regions) == 0 {
+			*first.buf = append(*first.buf, *due[0].buf...)
+			due[0].release()
+			due = due[1:]
+		}
+		err := first.writeTo(c.nc)
+		first.release()
+		if err != nil {
+			for _, unsent := range due {
+				unsent.release()
+			}
+			return err
+		}
+	}
+	return nil
+}

@@ -1,0 +1,111 @@
+package api
+
+import (
+	"strings"
+
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/vivarium-go/vivarium/mq/internal/contract/backend"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/batch"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
+)
+
+// A transactional batch may be appended only if the transaction coordinator knows of its partition, or else no marker
+// would ever end the transaction there (KIP-890). So Produce first joins each partition: it adds the partition to the
+// transaction or, for older clients, verifies that the client has added it.
+
+const (
+	// produceAbortableVersion is the first version whose clients know TRANSACTION_ABORTABLE.
+	produceAbortableVersion = 11
+	// produceJoinsVersion is the first version in which a partition's first batch adds it to the transaction.
+	produceJoinsVersion = 12
+)
+
+// txnOf returns the header of a partition's batch, if that belongs to a transaction.
+func txnOf(records []byte) (batch.Header, bool) {
+	h, err := batch.ParseHeader(records)
+	return h, err == nil && h.IsTransactional() && h.IsIdempotent()
+}
+
+// severalProducers reports whether a request has transactional batches of more than one producer.
+func severalProducers(req *kmsg.ProduceRequest) bool {
+	var previous *batch.Header
+	for i := range req.Topics {
+		for j := range req.Topics[i].Partitions {
+			h, ok := txnOf(req.Topics[i].Partitions[j].Records)
+			if !ok {
+				continue
+			}
+			if previous != nil && (previous.ProducerID != h.ProducerID || previous.ProducerEpoch != h.ProducerEpoch) {
+				return true
+			}
+			previous = &h
+		}
+	}
+	return false
+}
+
+// join adds the request's partitions to the producer's transaction, concurrently. It waits for the results, because
+// batches must be appended in request order. The results are indexed by the partition's position in the whole request,
+// and are nil for batches that are not transactional.
+func (op *produceOp) join(s *Server, req *kmsg.ProduceRequest) []*backend.Joined {
+	type result struct {
+		at     int
+		joined backend.Joined
+	}
+	joined := make([]*backend.Joined, op.left)
+	responses := make(chan result, op.left)
+	txn := backend.Txn{
+		ID: strings.Clone(*req.TransactionID), Add: op.cl.version >= produceJoinsVersion, Abortable: op.cl.version >= produceAbortableVersion,
+	}
+	at, requested := 0, 0
+
+	for i := range req.Topics {
+		for j := range req.Topics[i].Partitions {
+			rp, here := &req.Topics[i].Partitions[j], at
+			at++
+			h, ok := txnOf(rp.Records)
+			if !ok {
+				continue
+			}
+			p, code := op.target(s, &op.resp.Topics[i], rp, req.Acks)
+			if p == nil {
+				joined[here] = &backend.Joined{Code: code}
+				continue
+			}
+			one := txn
+			one.Producer = h.ProducerID
+			one.ProducerEpoch = h.ProducerEpoch
+			one.Sequence = h.BaseSequence
+			requested++
+			p.Join(&one, func(j backend.Joined) { responses <- result{here, j} })
+		}
+	}
+
+	for range requested {
+		select {
+		case a := <-responses:
+			joined[a.at] = &a.joined
+		case <-s.ctx.Done():
+			for i := range joined {
+				joined[i] = &backend.Joined{Code: kerr.NotLeaderOrFollower}
+			}
+			return joined
+		}
+	}
+	return joined
+}
+
+// transactional reports whether a batch of the request belongs to a transaction.
+func transactional(req *kmsg.ProduceRequest) bool {
+	for i := range req.Topics {
+		for j := range req.Topics[i].Partitions {
+			b := req.Topics[i].Partitions[j].Records
+			complete := len(b) > batchFlagsAt && declaredBatchBytes(b) <= int64(len(b))
+			if complete && b[batchFlagsAt]&transactionalFlag != 0 {
+				return true
+			}
+		}
+	}
+	return false
+}
