@@ -117,7 +117,7 @@ func (s *Server) addOffsetsToTxn(cl *call, req *kmsg.AddOffsetsToTxnRequest) {
 	}
 
 	cl.background(func() {
-		// The group's partition depends on the size of the offsets topic. Looking for the coordinator creates the topic.
+		// The group's partition depends on the size of the offsets topic. Coordinator creates that topic.
 		if s.backend.Metadata.Image().Topics.Get(topicname.Offsets) == nil {
 			if _, code := s.backend.Groups.Coordinator(s.ctx, req.Group); code != kerr.None {
 				reply(code)

@@ -50,7 +50,8 @@ type conn struct {
 	fetch           *fetchOp
 	// shares is set if share sessions may depend on the connection. The reader owns it.
 	shares *shareWaits
-	// brokerFailed is set if the server closes all its connections. Queues then do not take the client for crashed.
+	// brokerFailed is set if the server closes all its connections. The queues then keep the acquisition locks that
+	// the client can reclaim.
 	brokerFailed atomic.Bool
 	// shared is set if the connection carries many share sessions (shared.go). The reader owns it. On such a
 	// connection, lastRequestAt is the arrival time of the latest request.

@@ -63,7 +63,8 @@ func AlteredUsers(req *kmsg.AlterUserSCRAMCredentialsRequest) (users []string) {
 	return Distinct(users)
 }
 
-// ReceiverConfigOf returns the receiver config in a request, or nil, and why it is malformed, or "".
+// ReceiverConfigOf returns the configuration that a queue's receiver has put into a request's tags, or nil if there is
+// none. The second result is an error text if the configuration is malformed.
 func ReceiverConfigOf(tags *kmsg.Tags) (*share.ReceiverConfig, string) {
 	b := wire.Tagged(tags, wire.ReceiverConfigTag)
 	if b == nil {

@@ -24,7 +24,8 @@ func UnknownTopic(name *string, id [16]byte, code kerr.Code) kmsg.MetadataRespon
 	return t
 }
 
-// DescribedPage converts a topic of Metadata. These brokers have no eligible leaders outside the ISR.
+// DescribedPage converts a topic of Metadata for DescribeTopicPartitions. These brokers have no eligible leaders
+// outside the ISR.
 func DescribedPage(t *kmsg.MetadataResponseTopic) kmsg.DescribeTopicPartitionsResponseTopic {
 	out := kmsg.DescribeTopicPartitionsResponseTopic{
 		ErrorCode: t.ErrorCode, Topic: t.Topic, TopicID: t.TopicID, IsInternal: t.IsInternal, AuthorizedOperations: t.AuthorizedOperations,
@@ -41,7 +42,8 @@ func DescribedPage(t *kmsg.MetadataResponseTopic) kmsg.DescribeTopicPartitionsRe
 	return out
 }
 
-// RespondMoves adds one result for each partition. If a request names several directories for it, the last counts.
+// RespondMoves calls move for each partition of the request, and adds the result to resp. If the request names several
+// directories for a partition, the last directory counts.
 func RespondMoves(req *kmsg.AlterReplicaLogDirsRequest, resp *kmsg.AlterReplicaLogDirsResponse, move func(topic string, partition int32, dir string) kerr.Code) {
 	targets := map[string]map[int32]string{}
 	for _, d := range req.Dirs {

@@ -14,7 +14,7 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
 )
 
-// Authorizer has what the decisions of one broker depend on.
+// Authorizer is a broker's configuration for access decisions. It makes an Access for each request.
 type Authorizer struct {
 	Policy acl.Authorizer
 	// AutoCreates reports whether Metadata requests create topics.
@@ -55,7 +55,7 @@ func (z *Authorizer) Access(client acl.Client, key kmsg.Key, version int16) *Acc
 func (a *Access) Image() *metadata.Image { return a.img }
 
 // Renew switches to the newest image, and reports whether that differs. A request that has waited for records calls it
-// before it reads: an ACL may have changed, or the records may be the first dead letters of a source.
+// before it reads: an ACL may have changed, or the topic may now hold dead letters that the client must not see.
 func (a *Access) Renew() bool {
 	if a == nil {
 		return false
@@ -78,7 +78,8 @@ func (a *Access) Can(op acl.Operation, t acl.Type, name string) bool {
 	return a.grants(a.img.ACLs.Judge(a.client, op, t, name))
 }
 
-// grants reports whether a verdict of the ACLs lets the client go on. None does while the broker cannot read all ACLs.
+// grants reports whether a verdict of the ACLs lets the client go on. It is false while the broker cannot read all
+// ACLs.
 func (a *Access) grants(v acl.Verdict) bool {
 	openByDefault := v == acl.NoACL && a.cfg.Policy.AllowEveryoneIfNoACLFound
 	return !a.img.ACLsHidden && (v == acl.Allowed || openByDefault)
@@ -118,8 +119,11 @@ func (a *Access) NeedTopicID(op acl.Operation, id [16]byte) kerr.Code {
 	if a == nil {
 		return kerr.None
 	}
-	return a.needTopic(op, "", id, 0)
+	return a.needTopic(op, "", id, alwaysByID)
 }
+
+// alwaysByID is needTopic's idsFrom for a topic that is named by id in any version.
+const alwaysByID = 0
 
 // needTopic is Need for a topic that requests name by id from version idsFrom on. It refuses an unknown id itself,
 // because the handler might know the id by the time it runs.

@@ -6,6 +6,9 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
 )
 
+// Most rules have the same two steps. removeDenied takes the denied items out of a list in the request, and makes a
+// response entry with an error for each. mergeDenied has those entries appended to the handler's response.
+
 // Amend adds the denied parts of the request to the handler's response, and removes what the client may not see.
 func (a *Access) Amend(resp kmsg.Response) {
 	for _, change := range a.amendments {

@@ -12,7 +12,8 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
 )
 
-// The rules for configurations and for the cluster itself.
+// The rules for configurations and for the cluster itself. Each rule takes a request, writes the errors for its denied
+// parts into denied, and reports whether the handler is to run. See rule.check.
 
 // narrowCluster is Narrow for the cluster. A client that may not describe the cluster gets no operations.
 func (a *Access) narrowCluster(operations *int32) {

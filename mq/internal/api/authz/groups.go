@@ -11,7 +11,8 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
 )
 
-// The rules for groups and their offsets.
+// The rules for groups and their offsets. Each rule takes a request, moves its denied parts as errors into denied, and
+// reports whether the handler is to run. A function passed to amend edits the handler's response. See rule.check.
 
 func (a *Access) findCoordinator(req *kmsg.FindCoordinatorRequest, denied *kmsg.FindCoordinatorResponse) bool {
 	check := func(key *string) kerr.Code {
@@ -55,11 +56,15 @@ func (a *Access) leaveGroup(req *kmsg.LeaveGroupRequest, denied *kmsg.LeaveGroup
 
 // needSubscription checks that the client may be a member of a group with these topics.
 func (a *Access) needSubscription(group string, topics []string) kerr.Code {
-	code := a.Need(acl.Read, acl.Group, group)
-	for i := 0; code == kerr.None && i < len(topics); i++ {
-		code = a.Need(acl.Describe, acl.Topic, topics[i])
+	if code := a.Need(acl.Read, acl.Group, group); code != kerr.None {
+		return code
 	}
-	return code
+	for _, topic := range topics {
+		if code := a.Need(acl.Describe, acl.Topic, topic); code != kerr.None {
+			return code
+		}
+	}
+	return kerr.None
 }
 
 // consumerGroupHeartbeat also hides assigned topics that the member may not describe, which a regex can match.
@@ -90,13 +95,14 @@ func (a *Access) consumerGroupDescribe(req *kmsg.ConsumerGroupDescribeRequest, d
 	req.Groups = apimsg.Distinct(req.Groups)
 	denied.Groups = removeDenied(&req.Groups, a.needDescribeGroup, refusal)
 	hidden := func(t kmsg.AssignmentTopicPartition) bool { return !a.canDescribe(t.Topic) }
+	hasHiddenTopic := func(m kmsg.ConsumerGroupDescribeResponseGroupMember) bool {
+		return slices.ContainsFunc(m.Assignment.TopicPartitions, hidden) || slices.ContainsFunc(m.TargetAssignment.TopicPartitions, hidden)
+	}
 	amend(a, func(resp *kmsg.ConsumerGroupDescribeResponse) {
 		for i := range resp.Groups {
 			g := &resp.Groups[i]
 			a.Narrow(&g.AuthorizedOperations, acl.Group, g.Group)
-			if slices.ContainsFunc(g.Members, func(m kmsg.ConsumerGroupDescribeResponseGroupMember) bool {
-				return slices.ContainsFunc(m.Assignment.TopicPartitions, hidden) || slices.ContainsFunc(m.TargetAssignment.TopicPartitions, hidden)
-			}) {
+			if slices.ContainsFunc(g.Members, hasHiddenTopic) {
 				*g = refusal(&g.Group, int16(kerr.TopicAuthorizationFailed))
 			}
 		}
@@ -161,9 +167,12 @@ func (a *Access) offsetFetch(req *kmsg.OffsetFetchRequest, denied *kmsg.OffsetFe
 		return a.offsetFetchGroups(req, denied)
 	}
 	if !permits(&denied.ErrorCode, a.needDescribeGroup(&req.Group)) {
-		for i := 0; req.Version < 2 && i < len(req.Topics); i++ { // these versions have no top-level error code
-			out := kmsg.OffsetFetchResponseTopic{Topic: req.Topics[i].Topic}
-			for _, p := range req.Topics[i].Partitions {
+		if req.Version >= 2 {
+			return false
+		}
+		for _, t := range req.Topics { // earlier versions have no top-level error code
+			out := kmsg.OffsetFetchResponseTopic{Topic: t.Topic}
+			for _, p := range t.Partitions {
 				out.Partitions = append(out.Partitions, kmsg.OffsetFetchResponseTopicPartition(apimsg.NoOffset(p, kerr.GroupAuthorizationFailed)))
 			}
 			denied.Topics = append(denied.Topics, out)
@@ -175,7 +184,10 @@ func (a *Access) offsetFetch(req *kmsg.OffsetFetchRequest, denied *kmsg.OffsetFe
 		resp.Topics = slices.DeleteFunc(resp.Topics, func(t kmsg.OffsetFetchResponseTopic) bool { return req.Topics == nil && !a.canDescribe(t.Topic) })
 		for _, t := range resp.Topics {
 			code := a.Need(acl.Describe, acl.Topic, t.Topic)
-			for i := 0; code != kerr.None && i < len(t.Partitions); i++ {
+			if code == kerr.None {
+				continue
+			}
+			for i := range t.Partitions {
 				t.Partitions[i] = kmsg.OffsetFetchResponseTopicPartition(apimsg.NoOffset(t.Partitions[i].Partition, code))
 			}
 		}
@@ -192,13 +204,17 @@ func (a *Access) offsetFetchGroups(req *kmsg.OffsetFetchRequest, denied *kmsg.Of
 	})
 	amend(a, func(resp *kmsg.OffsetFetchResponse) {
 		for i := range resp.Groups {
-			g, all := &resp.Groups[i], req.Groups[i].Topics == nil
+			g := &resp.Groups[i]
+			all := req.Groups[i].Topics == nil // the response has the groups in the order of the request
 			g.Topics = slices.DeleteFunc(g.Topics, func(t kmsg.OffsetFetchResponseGroupTopic) bool {
 				return all && !a.canDescribe(cmp.Or(t.Topic, apimsg.TopicName(a.img, t.TopicID)))
 			})
 			for _, t := range g.Topics {
 				code := a.needTopic(acl.Describe, t.Topic, t.TopicID, apimsg.OffsetIDsVersion)
-				for j := 0; code != kerr.None && j < len(t.Partitions); j++ {
+				if code == kerr.None {
+					continue
+				}
+				for j := range t.Partitions {
 					t.Partitions[j] = apimsg.NoOffset(t.Partitions[j].Partition, code)
 				}
 			}

@@ -16,7 +16,11 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/topicname"
 )
 
-// The rules for topics that hold payloads of other topics. A client that may not read the source may not read these.
+// Some topics hold payloads that belong to other topics, their sources. Such a topic must not give a client a way
+// around the ACLs of a source. There are three kinds:
+//   - The internal topics for delayed messages and for share groups' state hold data of any topic.
+//   - A queue's reply and priority topics belong to the queue's own topic.
+//   - A dead-letter topic holds failed messages ("letters"). Its setting share.KeyLetterSources lists their sources.
 
 // canTopic is Can for a topic.
 func (a *Access) canTopic(op acl.Operation, name string) bool {
@@ -67,12 +71,16 @@ func queueTopicOf(topic string) (queue string, replies bool) {
 	if topic[dot:] == relay.RepliesSuffix {
 		return topic[:dot], true
 	}
-	if level, ok := strings.CutPrefix(topic[dot:], share.PriorityInfix); ok {
-		if _, err := strconv.ParseUint(level, 10, 31); err == nil || share.BaseTopic(topic) != topic {
-			return topic[:dot], false
-		}
+	level, hasInfix := strings.CutPrefix(topic[dot:], share.PriorityInfix)
+	if !hasInfix {
+		return "", false
 	}
-	return "", false
+	_, err := strconv.ParseUint(level, 10, 31)
+	isPriority := err == nil || share.BaseTopic(topic) != topic
+	if !isPriority {
+		return "", false
+	}
+	return topic[:dot], false
 }
 
 // canReadLetterSources reports whether the client may read every source of the dead letters in a topic.
@@ -92,12 +100,15 @@ func (a *Access) canReadLetterSources(topic string) bool {
 	return true
 }
 
-// needAlterConfigs authorizes changes to the configuration of a resource. A nil value removes a key.
+// needAlterConfigs authorizes changes to the configuration of a resource. A nil value removes a key. AlterConfigs alone
+// is not enough for settings that expose dead letters, or that make brokers read or write a topic for a group.
 func (a *Access) needAlterConfigs(of backend.Resource, changes map[string]*string) kerr.Code {
 	if code := a.needConfigs(acl.AlterConfigs, of.Type, of.Name); code != kerr.None {
 		return code
 	}
-	if v, named := changes[share.KeyLetterSources]; named && v == nil && !a.canEveryTopic(acl.Read) {
+	sources, named := changes[share.KeyLetterSources]
+	removesSources := named && sources == nil
+	if removesSources && !a.canEveryTopic(acl.Read) {
 		// Checking the listed sources would not do: a broker may add one before the removal takes effect.
 		return kerr.TopicAuthorizationFailed
 	}
@@ -105,6 +116,7 @@ func (a *Access) needAlterConfigs(of backend.Resource, changes map[string]*strin
 		return kerr.None
 	}
 
+	// A group's topics are listed in one setting, and in the stored configurations of its receivers.
 	topics := apimsg.Text(changes[share.KeyTopics])
 	if registry, _ := share.ParseRegistry(apimsg.Text(changes[share.KeyReceivers])); registry != nil {
 		topics = strings.Join(append(registry.Topics(), topics), ",")
@@ -122,14 +134,18 @@ func (a *Access) needAlterConfigs(of backend.Resource, changes map[string]*strin
 }
 
 // affectedLetterTopics returns the dead-letter topics to which changes of a group's configuration can send more data.
+// These are the topics that the changes name, and the present ones if the changes may add sources or payloads.
 func affectedLetterTopics(config map[string]string, changes map[string]*string) []string {
-	_, relisted := changes[share.KeyLettersFrom]
-	copies := strings.EqualFold(strings.TrimSpace(apimsg.Text(changes[share.KeyLetterCopy])), "true")
+	_, changesSources := changes[share.KeyLettersFrom]
+	enablesPayloads := strings.EqualFold(strings.TrimSpace(apimsg.Text(changes[share.KeyLetterCopy])), "true")
 	return share.LetterTopics(func(key string) string {
-		copyTarget := copies && key == share.KeyLetterTopic
-		if v, named := changes[key]; named || (!relisted && !copyTarget) {
+		if v, named := changes[key]; named {
 			return apimsg.Text(v)
 		}
-		return config[key]
+		getsPayloads := enablesPayloads && key == share.KeyLetterTopic
+		if changesSources || getsPayloads {
+			return config[key]
+		}
+		return ""
 	})
 }

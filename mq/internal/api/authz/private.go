@@ -5,7 +5,9 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/core/share"
 )
 
-// The rules for the topics and groups that gateways keep for themselves: see acl.KeyPrivate.
+// A gateway, such as the one for AMQP, keeps the messages of all its users in a few topics and groups of its own. A
+// wildcard ACL must not open these private resources. The gateway closes them by the setting acl.KeyPrivate on its
+// relay topic. A client then needs an ACL with the resource's literal name, unless the setting lists it as exempt.
 
 // IsBarred reports whether a resource is private to gateways, and closed to the client whatever wildcards grant.
 func (a *Access) IsBarred(op acl.Operation, t acl.Type, name string) bool {

@@ -12,9 +12,11 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
 )
 
-// The rules for the management of queues.
+// The rules for the management of queues (package queueadmin). A queue is a share group with the topics that it reads,
+// so an operation needs rights on both. The handler calls NeedQueue before the operation, and ScreenQueue on the
+// result.
 
-// needEach is need for several resources, with an error that names the first that is denied.
+// needEach is Need for several resources. Its error names the first denied resource.
 func (a *Access) needEach(op acl.Operation, t acl.Type, names ...string) *queueadmin.Error {
 	for _, name := range names {
 		if code := a.Need(op, t, name); code != kerr.None {
@@ -24,7 +26,8 @@ func (a *Access) needEach(op acl.Operation, t acl.Type, names ...string) *queuea
 	return nil
 }
 
-// NeedQueue authorizes an operation on a queue. Where a lesser right will do with less effect, it changes q instead.
+// NeedQueue authorizes an operation on a queue. Some topics in q are optional for the operation: NeedQueue removes
+// those from q if the client lacks the right to them.
 func (a *Access) NeedQueue(img *metadata.Image, op queueadmin.Op, q *queueadmin.Queue) *queueadmin.Error {
 	name := string(q.Name)
 	if len(name) > backend.GroupNameMax {
@@ -37,7 +40,7 @@ func (a *Access) NeedQueue(img *metadata.Image, op queueadmin.Op, q *queueadmin.
 	group := func(op acl.Operation) *queueadmin.Error { return a.needEach(op, acl.Group, name) }
 	topics := func(op acl.Operation) *queueadmin.Error { return a.needEach(op, acl.Topic, q.Topics...) }
 
-	var needs []*queueadmin.Error
+	var needs []*queueadmin.Error // nil for each right that the client has
 	switch op {
 	case queueadmin.CountDelayed, queueadmin.CountMessages:
 		needs = append(needs, topics(countRight(img, q)))
@@ -48,11 +51,11 @@ func (a *Access) NeedQueue(img *metadata.Image, op queueadmin.Op, q *queueadmin.
 	case queueadmin.CancelDelayed:
 		needs = append(needs, group(acl.Read), topics(acl.Read), topics(acl.Delete))
 	case queueadmin.PurgeDelayed, queueadmin.Purge, queueadmin.PurgeChosenDelayed, queueadmin.Cancel:
-		// Any member could accept these messages unhandled.
+		// Read is enough, since any member could discard these messages by acknowledging them.
 		needs = append(needs, group(acl.Read), topics(acl.Read))
 		q.Unused = slices.DeleteFunc(q.Unused, func(topic string) bool { return !a.Can(acl.Delete, acl.Topic, topic) })
 	case queueadmin.ListRunning, queueadmin.ListRetrying, queueadmin.RetryNow, queueadmin.FindDelayed, queueadmin.Find:
-		// The lists have the errors of its members.
+		// Describe is not enough, since the results have the error texts of the queue's members.
 		needs = append(needs, group(acl.Read), topics(acl.Read))
 	case queueadmin.Create:
 		needs = append(needs, group(acl.Read), group(acl.DescribeConfigs), group(acl.AlterConfigs), topics(acl.Read))
@@ -77,33 +80,39 @@ func (a *Access) NeedQueue(img *metadata.Image, op queueadmin.Op, q *queueadmin.
 // these topics has declared.
 func countRight(img *metadata.Image, q *queueadmin.Queue) acl.Operation {
 	config := img.GroupConfig(string(q.Name))
-	if q.Assumed != nil && config[share.KeyReset] == "" && len(q.Assumed.Subjects)+len(q.Assumed.Headers) > 0 {
+	undeclared := config[share.KeyReset] == ""
+	bringsFilter := q.Assumed != nil && len(q.Assumed.Subjects)+len(q.Assumed.Headers) > 0
+	if undeclared && bringsFilter {
 		return acl.Read
 	}
 	declared := slices.Collect(share.Sources(config[share.KeyTopics]))
 	foreign := func(topic string) bool {
 		return !slices.Contains(declared, topic) && !slices.Contains(declared, share.BaseTopic(topic))
 	}
-	if config[share.KeyFilter]+config[share.KeyReceivers] != "" && slices.ContainsFunc(q.Topics, foreign) {
+	mayHaveFilter := config[share.KeyFilter] != "" || config[share.KeyReceivers] != ""
+	if mayHaveFilter && slices.ContainsFunc(q.Topics, foreign) {
 		return acl.Read
 	}
 	return acl.Describe
 }
 
-// HidesQueueTopic reports whether a queue is known only by topics that the client may not describe. d may be nil.
+// HidesQueueTopic reports whether a queue has no group yet, and consists of a topic that the client may not describe.
+// Such a queue must look as if it did not exist. d may be nil.
 func (a *Access) HidesQueueTopic(d *queueadmin.Definition) bool {
 	return d != nil && d.OnlyTopic && slices.ContainsFunc(d.Topics, func(topic string) bool { return !a.canDescribe(topic) })
 }
 
-// ScreenQueue applies the rights that depend on a result. q is the first queue of the request.
+// ScreenQueue checks the rights to the topics that only an operation's result names, and edits or fails that result. q
+// is the first queue of the request.
 func (a *Access) ScreenQueue(img *metadata.Image, q *queueadmin.Queue, r *queueadmin.Result) {
 	if a.HidesQueueTopic(r.Definition) {
 		r.Definition = new(queueadmin.Definition)
 	}
 	if d := r.Definition; d != nil && slices.ContainsFunc(d.Topics, func(topic string) bool { return !a.canDescribe(topic) }) {
-		r.Definition, r.Error = nil, queueadmin.Refusal(kerr.TopicAuthorizationFailed, "Describe on the queue's topics")
+		r.Definition = nil
+		r.Error = queueadmin.Refusal(kerr.TopicAuthorizationFailed, "Describe on the queue's topics")
 	}
-	if q.Deleting && r.Error == nil { // the deletion must not fail halfway
+	if q.Deleting && r.Error == nil { // the client will delete the topics that no other group uses, and must not fail halfway
 		r.Unused = slices.DeleteFunc(r.Unused, func(topic string) bool { return img.Topics.Get(topic) == nil && !a.Can(acl.Delete, acl.Topic, topic) })
 		r.Error = a.needEach(acl.Delete, acl.Topic, r.Unused...)
 	}

@@ -12,7 +12,8 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
 )
 
-// The rules for the records of partitions.
+// The rules for the records of partitions. Each rule takes a request, moves its denied parts as errors into denied, and
+// reports whether the handler is to run. See rule.check.
 
 func (a *Access) produce(req *kmsg.ProduceRequest, denied *kmsg.ProduceResponse) bool {
 	whole := kerr.None
@@ -41,7 +42,7 @@ func (a *Access) fetch(req *kmsg.FetchRequest, denied *kmsg.FetchResponse) bool 
 	if !apimsg.IsFollower(req) || a.needCluster(acl.ClusterAction) == kerr.None {
 		return true
 	}
-	if req.SessionEpoch > 0 {
+	if req.SessionEpoch > 0 { // the follower then sends a full request, whose partitions can carry the error
 		return permits(&denied.ErrorCode, kerr.FetchSessionIDNotFound)
 	}
 	for _, t := range req.Topics {
@@ -128,7 +129,7 @@ func (a *Access) describeProducers(req *kmsg.DescribeProducersRequest, denied *k
 	return mergeDenied(a, len(req.Topics), denied, func(r *kmsg.DescribeProducersResponse) *[]kmsg.DescribeProducersResponseTopic { return &r.Topics })
 }
 
-// relay leaves the individual operations to authorizeLocked.
+// relay needs only Describe. The handler checks each publication and subscription (relayLink.authorizeLocked).
 func (a *Access) relay(req *relay.Request, denied *relay.Response) bool {
 	denied.Code = a.Need(acl.Describe, acl.Topic, string(req.Topic))
 	return denied.Code == kerr.None

@@ -12,6 +12,9 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/wire"
 )
 
+// The rules for share groups, on which queues are built. Each rule takes a request, moves its denied parts as errors
+// into denied, and reports whether the handler is to run. See rule.check.
+
 func (a *Access) shareGroupHeartbeat(req *kmsg.ShareGroupHeartbeatRequest, denied *kmsg.ShareGroupHeartbeatResponse) bool {
 	if wire.Tagged(&req.UnknownTags, wire.MemberRenewalTag) != nil { // renewMembers checks each member
 		return true
@@ -23,9 +26,9 @@ func (a *Access) shareGroupHeartbeat(req *kmsg.ShareGroupHeartbeatRequest, denie
 	return permits(&denied.ErrorCode, code)
 }
 
-// needReceiverConfig authorizes a receiver's configuration. The client needs AlterConfigs if it declares the queue, or
-// if the group does not know that configuration yet and would store it. While a broker of an earlier release runs, none
-// is stored.
+// needReceiverConfig authorizes the configuration that a receiver, a queue's consumer, sends in its heartbeat. The
+// client needs AlterConfigs if it declares the queue, or if the group would store the configuration as a new one.
+// Groups store none while a broker of an earlier release runs.
 func (a *Access) needReceiverConfig(group string, receiverConfig *share.ReceiverConfig) kerr.Code {
 	if receiverConfig.Declares || (a.img.ReceiverConfigs() && !a.cfg.Shares.ShareSettings(group).Knows(receiverConfig)) {
 		if code := a.Need(acl.AlterConfigs, acl.Group, group); code != kerr.None {
@@ -35,7 +38,8 @@ func (a *Access) needReceiverConfig(group string, receiverConfig *share.Receiver
 	return a.needQueueTopics(group, receiverConfig.Topic)
 }
 
-// needQueueTopics authorizes a group as a declared queue of a list of topics. Brokers read those on its behalf.
+// needQueueTopics checks that the client may read each topic in a comma-separated list that the group's queue does not
+// have yet. Brokers will read those topics on the queue's behalf.
 func (a *Access) needQueueTopics(group, list string) kerr.Code {
 	declared := slices.Collect(share.Sources(a.img.GroupConfig(group)[share.KeyTopics]))
 	for topic := range share.Sources(list) {
@@ -88,7 +92,7 @@ func (a *Access) writeShareGroupState(_ *kmsg.WriteShareGroupStateRequest, denie
 	return refusal.Code == kerr.None
 }
 
-// describeShareGroupOffsets refuses a hidden topic that the request names, and leaves out one that it does not.
+// describeShareGroupOffsets gives a denied topic an error if the request names the topic, and omits it otherwise.
 func (a *Access) describeShareGroupOffsets(req *kmsg.DescribeShareGroupOffsetsRequest, denied *kmsg.DescribeShareGroupOffsetsResponse) bool {
 	type (
 		requested = kmsg.DescribeShareGroupOffsetsRequestGroup

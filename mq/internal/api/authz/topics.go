@@ -11,7 +11,9 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
 )
 
-// The rules for topics as a whole. A client that may not describe a topic does not learn whether it exists.
+// The rules for topics as a whole. A client that may not describe a topic does not learn whether it exists. Each rule
+// takes a request, moves its denied parts as errors into denied, and reports whether the handler is to run. A function
+// passed to amend edits the handler's response. See rule.check.
 
 // needCreate checks that the client may create a topic.
 func (a *Access) needCreate(topic string) kerr.Code {
@@ -56,26 +58,30 @@ func (a *Access) metadata(req *kmsg.MetadataRequest, _ *kmsg.MetadataResponse) b
 
 // describeTopicPartitions rewrites a request for all topics to name the visible ones: a cursor would reveal others.
 func (a *Access) describeTopicPartitions(req *kmsg.DescribeTopicPartitionsRequest, denied *kmsg.DescribeTopicPartitionsResponse) bool {
+	requests := func(topic string) bool {
+		return slices.ContainsFunc(req.Topics, func(t kmsg.DescribeTopicPartitionsRequestTopic) bool { return t.Topic == topic })
+	}
 	if len(req.Topics) == 0 {
 		for _, name := range a.img.TopicNames() {
 			if a.canDescribe(name) {
 				req.Topics = append(req.Topics, kmsg.DescribeTopicPartitionsRequestTopic{Topic: name})
 			}
 		}
-	} else if req.Cursor != nil && !slices.ContainsFunc(req.Topics, func(t kmsg.DescribeTopicPartitionsRequestTopic) bool { return t.Topic == req.Cursor.Topic }) {
-		req.Cursor.Partition = -1 // the handler refuses it
+	} else if req.Cursor != nil && !requests(req.Cursor.Topic) {
+		req.Cursor.Partition = -1 // keeps the cursor invalid after the changes below, so that the handler refuses it
 	}
 
 	from := cmp.Or(req.Cursor, &kmsg.DescribeTopicPartitionsRequestCursor{})
+	validCursor := from.Partition >= 0
 	req.Topics = slices.DeleteFunc(req.Topics, func(t kmsg.DescribeTopicPartitionsRequestTopic) bool {
-		return from.Partition >= 0 && t.Topic < from.Topic
+		return validCursor && t.Topic < from.Topic // an earlier page had the topic
 	})
 	denied.Topics = removeDenied(&req.Topics, func(t *kmsg.DescribeTopicPartitionsRequestTopic) kerr.Code {
 		return a.Need(acl.Describe, acl.Topic, t.Topic)
 	}, func(t *kmsg.DescribeTopicPartitionsRequestTopic, code int16) kmsg.DescribeTopicPartitionsResponseTopic {
 		return apimsg.DescribedPage(new(apimsg.UnknownTopic(new(t.Topic), [16]byte{}, kerr.Code(code))))
 	})
-	if from.Partition >= 0 && !slices.ContainsFunc(req.Topics, func(t kmsg.DescribeTopicPartitionsRequestTopic) bool { return t.Topic == from.Topic }) {
+	if validCursor && !requests(from.Topic) { // the page begins with the first topic that is left
 		req.Cursor = nil
 	}
 
@@ -119,7 +125,7 @@ func (a *Access) deleteTopics(req *kmsg.DeleteTopicsRequest, denied *kmsg.Delete
 	denied.Topics = append(byName, removeDenied(&req.Topics, func(t *kmsg.DeleteTopicsRequestTopic) kerr.Code {
 		switch {
 		case t.Topic == nil:
-			return cmp.Or(a.needTopic(acl.Describe, "", t.TopicID, 0), a.needTopic(acl.Delete, "", t.TopicID, 0))
+			return cmp.Or(a.NeedTopicID(acl.Describe, t.TopicID), a.NeedTopicID(acl.Delete, t.TopicID))
 		case t.TopicID != [16]byte{}:
 			return kerr.InvalidRequest // name and id might refer to two topics
 		}

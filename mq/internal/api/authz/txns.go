@@ -12,15 +12,16 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/topicname"
 )
 
-// The rules for producers' ids and transactions.
+// The rules for producers' ids and transactions. Each rule takes a request, moves its denied parts as errors into
+// denied, and reports whether the handler is to run. See rule.check.
 
 func (a *Access) initProducerID(req *kmsg.InitProducerIDRequest, denied *kmsg.InitProducerIDResponse) bool {
 	denied.ProducerEpoch = -1
 	if req.TransactionalID != nil {
 		return permits(&denied.ErrorCode, a.Need(acl.Write, acl.Txn, *req.TransactionalID))
 	}
-	some := a.img.ACLs.JudgeSome(a.client, acl.Write, acl.Topic)
-	return a.grants(some) || permits(&denied.ErrorCode, a.needCluster(acl.IdempotentWrite))
+	writesSomeTopic := a.grants(a.img.ACLs.JudgeSome(a.client, acl.Write, acl.Topic))
+	return writesSomeTopic || permits(&denied.ErrorCode, a.needCluster(acl.IdempotentWrite))
 }
 
 // addPartitionsToTxn adds no partition if one is refused.

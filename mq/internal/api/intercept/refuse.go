@@ -12,27 +12,13 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/wire"
 )
 
+// A test can fail some entries of a request, such as one partition, while the broker serves the others:
+//  1. errorResponse builds a response that has only the picked entries, each with the error code (mirror.go).
+//  2. prune removes those entries from a copy of the request, and the broker serves the copy.
+//  3. overwrite merges the failed entries into the broker's response.
+
 // ErrNoPlace is returned with the broker's own response if that has no field for an error code.
 var ErrNoPlace = errors.New("its response has no place for an error code")
-
-// sources names the lists of requests that a response's list repeats under another name.
-var sources = map[string][]string{
-	"Topics":            {"TopicNames", "Dirs"},
-	"Groups":            {"GroupIDs"},
-	"Coordinators":      {"CoordinatorKeys"},
-	"TransactionStates": {"TransactionalIDs"},
-	"Results":           {"Creations", "Filters", "Users", "Deletions", "Upsertions"},
-}
-
-var (
-	// identities are the fields by which a client finds its entry in a response. If the request's entry is just a name,
-	// the first of these fields that fits gets it.
-	identities = []string{
-		"Group", "GroupID", "Key", "TransactionalID", "Topic", "Partition", "TopicID", "ResourceType", "ResourceName", "MemberID", "InstanceID", "User",
-	}
-	// unknowns are the fields that are -1 beside an error.
-	unknowns = []string{"BaseOffset", "Offset", "EndOffset", "HighWatermark", "LowWatermark", "Leader", "NodeID", "Port"}
-)
 
 // Refusal is an error code for the entries that a selector picks.
 type Refusal struct {
@@ -65,8 +51,8 @@ func (r Refusal) isTopLevel(req kmsg.Request) bool {
 	return true
 }
 
-// Refuse returns the response in which the picked entries of a request have failed. The broker serves the others. It
-// returns nil if the connection has ended or has to: that is how a broker refuses a Produce without acknowledgement.
+// Refuse returns the response in which the picked entries of a request have failed. The broker serves the others. A nil
+// response means that the connection has ended or must be closed, which is how a broker refuses a Produce with acks=0.
 func (r Refusal) Refuse(req kmsg.Request, serve Serve) (kmsg.Response, error) {
 	if req.Key() == relay.Key {
 		if r.Applied && serve(req) == nil {
@@ -75,7 +61,7 @@ func (r Refusal) Refuse(req kmsg.Request, serve Serve) (kmsg.Response, error) {
 		return &relay.Response{Code: r.Code}, nil
 	}
 
-	rest := kmsg.Key(req.Key()).Request()
+	rest := kmsg.Key(req.Key()).Request() // a copy of req, for the broker to serve
 	rest.SetVersion(req.GetVersion())
 	if err := wire.Decode(rest, req.AppendTo(nil)); err != nil {
 		return nil, err
@@ -84,7 +70,7 @@ func (r Refusal) Refuse(req kmsg.Request, serve Serve) (kmsg.Response, error) {
 		r.Selector = Selector{} // their results are known only by position, so all fail
 	}
 
-	failed := r.repeat(req, req)
+	failed := r.errorResponse(req, req)
 	if !r.isTopLevel(req) { // the broker keeps the fetch session going, and lists the brokers
 		if fetch, ok := rest.(*kmsg.FetchRequest); ok {
 			fetch.MaxWaitMillis = 0
@@ -92,16 +78,21 @@ func (r Refusal) Refuse(req kmsg.Request, serve Serve) (kmsg.Response, error) {
 		return r.overwrite(req, serve(rest), failed)
 	}
 
-	v := reflect.ValueOf(rest).Elem()
-	whole := r.picks(subject{}.with(v, "")) || req.Key() == kmsg.Fetch.Int16() || !r.carries(failed)
-	if code := field(reflect.ValueOf(failed).Elem(), "ErrorCode"); whole && code.IsValid() {
+	restValue := reflect.ValueOf(rest).Elem()
+	failsWhole := r.picks(subjectOf(restValue)) || req.Key() == kmsg.Fetch.Int16() || !r.carries(failed)
+	if code := field(reflect.ValueOf(failed).Elem(), "ErrorCode"); failsWhole && code.IsValid() {
 		code.SetInt(int64(r.Code))
 	}
-	if !r.carries(failed) { // the request names nothing, as one for all directories
+	if !r.carries(failed) { // the request has no entries, like a DescribeLogDirs for all directories
 		return r.overwrite(req, serve(rest), nil)
 	}
-	if others := !whole && (r.Applied || r.prune(v, subject{}.with(v, ""))); others {
-		failed, _ = r.overwrite(req, serve(rest), failed)
+
+	needsOtherResults := !failsWhole
+	if needsOtherResults && !r.Applied {
+		needsOtherResults = r.prune(restValue, subjectOf(restValue))
+	}
+	if needsOtherResults {
+		failed, _ = r.overwrite(req, serve(rest), failed) // failed carries the code, so there is no ErrNoPlace
 	} else if r.Applied && serve(rest) == nil {
 		return nil, nil
 	}
@@ -117,139 +108,16 @@ func (r Refusal) overwrite(req kmsg.Request, resp, failed kmsg.Response) (kmsg.R
 		return nil, nil
 	}
 	if failed == nil || !r.carries(failed) {
-		failed = r.repeat(req, resp)
+		failed = r.errorResponse(req, resp)
 	}
 	if !r.carries(failed) {
 		return resp, ErrNoPlace
 	}
-	r.graft(reflect.ValueOf(resp).Elem(), reflect.ValueOf(failed).Elem(), subject{}.with(reflect.ValueOf(req).Elem(), ""))
+	r.graft(reflect.ValueOf(resp).Elem(), reflect.ValueOf(failed).Elem(), subjectOf(reflect.ValueOf(req).Elem()))
 	return resp, nil
 }
 
-// repeat returns a response to req that has the picked entries of from, which is req or a response to it.
-func (r Refusal) repeat(req kmsg.Request, from wire.Message) kmsg.Response {
-	resp := req.ResponseKind()
-	v := reflect.ValueOf(resp).Elem()
-	resp.(interface{ Default() }).Default()
-	r.mirror(v, reflect.ValueOf(from).Elem(), subject{}.with(reflect.ValueOf(req).Elem(), ""))
-	if code := field(v, "ErrorCode"); code.IsValid() && !r.isTopLevel(req) {
-		code.SetInt(0)
-	}
-	return resp
-}
-
-// mirror fills the entry to with the identity of the entry from, and with the error. It reports whether the selector
-// picks anything in it.
-func (r Refusal) mirror(to, from reflect.Value, sub subject) bool {
-	identify(to, from)
-	picked := r.picks(sub)
-	if picked {
-		for _, name := range []string{"ErrorCode", "AcknowledgeErrorCode"} {
-			if code := field(to, name); code.IsValid() && (name == "ErrorCode" || acknowledges(from)) {
-				code.SetInt(int64(r.Code))
-			}
-		}
-		for _, name := range unknowns {
-			if f := field(to, name); f.IsValid() && f.CanInt() {
-				f.SetInt(-1)
-			}
-		}
-	}
-
-	lists(to, func(name string, list reflect.Value) {
-		if !hasCode(list.Type().Elem()) {
-			return
-		}
-		for _, source := range append([]string{name}, sources[name]...) {
-			for _, entry := range entries(from, source, name) {
-				failed := reflect.New(list.Type().Elem())
-				failed.Interface().(interface{ Default() }).Default()
-				if r.mirror(failed.Elem(), entry, sub.with(entry, source)) {
-					list.Set(reflect.Append(list, failed.Elem()))
-					picked = true
-				}
-			}
-		}
-	})
-	return picked
-}
-
-// acknowledges reports whether a partition of a ShareFetch has acknowledgements.
-func acknowledges(partition reflect.Value) bool {
-	batches := field(partition, "AcknowledgementBatches")
-	return batches.IsValid() && batches.Len() > 0
-}
-
-// entries returns the entries of the list source that the response's list name repeats.
-func entries(v reflect.Value, source, name string) (all []reflect.Value) {
-	if list := field(v, source); list.Kind() == reflect.Slice {
-		for _, entry := range list.Seq2() {
-			if source == "Dirs" && name == "Topics" { // AlterReplicaLogDirs has its topics under their directories
-				all = append(all, entries(entry, name, name)...)
-			} else {
-				all = append(all, entry)
-			}
-		}
-	}
-	return all
-}
-
-// hasCode reports whether entries of a type, or entries within them, have an ErrorCode.
-func hasCode(t reflect.Type) bool {
-	if t.Kind() != reflect.Struct {
-		return false
-	}
-	for f := range t.Fields() {
-		if f.Name == "ErrorCode" || (f.Type.Kind() == reflect.Slice && hasCode(f.Type.Elem())) {
-			return true
-		}
-	}
-	return false
-}
-
-// identify copies what identifies an entry.
-func identify(to, from reflect.Value) {
-	for _, name := range identities {
-		value := field(from, name)
-		if from.Kind() != reflect.Struct {
-			value = from
-		} else if name == "User" && !value.IsValid() {
-			value = field(from, "Name")
-		}
-		if assign(field(to, name), value) && from.Kind() != reflect.Struct {
-			return
-		}
-	}
-	if field(from, "TransactionalID").Kind() == reflect.Invalid { // a marker is known by its producer
-		assign(field(to, "ProducerID"), field(from, "ProducerID"))
-	}
-	if entity := field(to, "Entity"); entity.Kind() == reflect.Slice { // so is a quota by its entity
-		for _, part := range entries(from, "Entity", "Entity") {
-			entity.Set(reflect.Append(entity, part.Convert(entity.Type().Elem())))
-		}
-	}
-}
-
-// assign sets to if both exist and have the same type, apart from being optional.
-func assign(to, from reflect.Value) bool {
-	if from = reflect.Indirect(from); !to.IsValid() || !from.IsValid() {
-		return false
-	}
-	switch from.Type() {
-	case to.Type():
-		to.Set(from)
-	case reflect.TypeFor[string]():
-		if to.Type() != reflect.TypeFor[*string]() {
-			return false
-		}
-		to.Set(reflect.ValueOf(new(from.String())))
-	default:
-		return false
-	}
-	return true
-}
-
-// prune removes the picked entries from v, and reports whether v is still worth serving.
+// prune removes the picked entries from v. It returns false if v itself is picked, or has lost all its entries.
 func (r Refusal) prune(v reflect.Value, sub subject) bool {
 	if r.picks(sub) {
 		return false
@@ -289,14 +157,6 @@ func (r Refusal) graft(resp, failed reflect.Value, sub subject) {
 			}
 		}
 	})
-}
-
-// same reports whether two entries have the same topic, group and partition. An entry may lack its topic's name or
-// id.
-func (s subject) same(o subject) bool {
-	byID := s.topicID != [16]byte{} && o.topicID != [16]byte{}
-	sameTopic := (byID && s.topicID == o.topicID) || (!byID && s.topic == o.topic)
-	return sameTopic && s.group == o.group && s.partition == o.partition
 }
 
 // carries reports whether a client would find the code in a response, which depends on its version.
