@@ -39,7 +39,13 @@ func (c *Config) consumerHeartbeatBounds() (least, most int64) {
 func boundsOr(least, most time.Duration, defaultLeast, defaultMost int64) (int64, int64) {
 	low := least.Milliseconds()
 	high := most.Milliseconds()
-	return cmp.Or(low, min(defaultLeast, cmp.Or(high, math.MaxInt64))), cmp.Or(high, max(defaultMost, low))
+	if low == 0 {
+		low = min(defaultLeast, cmp.Or(high, math.MaxInt64))
+	}
+	if high == 0 {
+		high = max(defaultMost, least.Milliseconds())
+	}
+	return low, high
 }
 
 // validateConsumerBounds checks that the broker's own values lie within the bounds that are set. c must have its

@@ -17,7 +17,7 @@
 // table is in a package of its own because the client reads its TLS and SASL keys and must not depend on zk or wal.
 //
 // Topic configs are rows of the same table, which [Config.PartitionSettings] reads. Group configs are listed in
-// group.go.
+// group_keys.go.
 //
 // # Precedence
 //

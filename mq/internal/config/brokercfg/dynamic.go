@@ -121,11 +121,14 @@ func (c *Dynamic) Rate(t Throttle) float64 {
 // as Kafka lists a config's synonyms. static is the value that the broker was started with and def is the default.
 func (c *Dynamic) sources(k *configkeys.Key, static, def string) (value string, out []backend.GivenConfig) {
 	addDynamic := func(values map[string]string, source kmsg.ConfigSource) {
-		if v, set := values[k.Name]; set && k.Dynamic {
-			if _, err := k.ParseDynamic(v); err == nil {
-				out = append(out, backend.GivenConfig{Name: k.Name, Value: v, Source: source})
-			}
+		v, set := values[k.Name]
+		if !set || !k.Dynamic {
+			return
 		}
+		if _, err := k.ParseDynamic(v); err != nil {
+			return
+		}
+		out = append(out, backend.GivenConfig{Name: k.Name, Value: v, Source: source})
 	}
 	addDynamic(c.own, kmsg.ConfigSourceDynamicBrokerConfig)
 	addDynamic(c.clusterWide, kmsg.ConfigSourceDynamicDefaultBrokerConfig)
@@ -133,8 +136,12 @@ func (c *Dynamic) sources(k *configkeys.Key, static, def string) (value string, 
 	if len(out) > 0 {
 		value, _ = c.value(k.Name)
 	}
-	if out = append(out, atStart...); len(out) == 1 && out[0].Name != k.Name {
-		return value, nil // Kafka names the default in another unit only behind a value that was set
+	out = append(out, atStart...)
+
+	// Kafka lists a default that has another name, such as log.retention.hours, only after a value that was set.
+	onlySynonymDefault := len(out) == 1 && out[0].Name != k.Name
+	if onlySynonymDefault {
+		return value, nil
 	}
 	return value, out
 }

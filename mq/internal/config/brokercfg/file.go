@@ -15,7 +15,7 @@ import (
 type File struct {
 	written map[string]string // the result of configkeys.File.Written
 	// loaded has each key's value right after the file was read. A program may change the Config before it starts the
-	// broker, and the file does not speak for a key whose value has changed since.
+	// broker. The file counts as the source of a key only if the key still has this value.
 	loaded        map[string]string
 	kafkaDefaults bool // omitted keys have Kafka's defaults, not those of Config
 }
@@ -32,10 +32,12 @@ func NewFile(written map[string]string, c Config, kafkaDefaults bool) File {
 	return f
 }
 
-// NoteDerived records that a node has derived the values of these keys from given, its user's configuration. Such a key
-// keeps the source that it had in given.
+// NoteDerived records that a node has computed the values of these keys from given, its user's configuration. Without
+// this call, DescribeConfigs would take the computed values for changes by the program. With it, a key that came from
+// the file or from a default is still shown as such.
 func (c *Config) NoteDerived(given Config, names ...string) {
-	given, now := given.WithDefaults(), c.WithDefaults()
+	given = given.WithDefaults()
+	now := c.WithDefaults()
 	loaded := make(map[string]string, len(c.File.loaded))
 	maps.Copy(loaded, c.File.loaded)
 	for _, name := range names {
@@ -63,20 +65,24 @@ func (c *Config) startSources(k *configkeys.Key, value, def string) (shown strin
 		out = append(out, backend.GivenConfig{Name: name, Value: value, Source: source})
 	}
 	written, inFile := c.File.written[k.Name]
-	loaded, known := c.File.loaded[k.Name]
+	loaded, wasLoaded := c.File.loaded[k.Name]
 	_, inProperties := c.Properties[k.Name]
-	switch unchanged := known && loaded == c.startValue(k); {
+	unchanged := wasLoaded && loaded == c.startValue(k)
+	changedByProgram := wasLoaded && !unchanged
+	setByFile := inFile && k.Use != configkeys.DynamicOnly
+	switch {
 	case unchanged && inFile:
 		value = written
 		add(k.Name, value, kmsg.ConfigSourceStaticBrokerConfig)
-	case unchanged:
+	case unchanged: // neither the file nor the program has set the key
 		def = value
-	case known, inFile && k.Use != configkeys.DynamicOnly, inProperties, value != def:
+	case changedByProgram || setByFile || inProperties || value != def:
 		add(k.Name, value, kmsg.ConfigSourceStaticBrokerConfig)
 	}
 
-	if kafkas, ok := k.FileDefault(); ok && c.File.kafkaDefaults && len(out) > 0 {
-		def = kafkas
+	isSet := len(out) > 0
+	if kafkaDefault, ok := k.FileDefault(); ok && c.File.kafkaDefaults && isSet {
+		def = kafkaDefault
 	}
 	if k.Topic == "" || len(k.Synonyms) == 0 {
 		add(k.Name, def, kmsg.ConfigSourceDefaultConfig)
@@ -107,7 +113,10 @@ func (f *File) unlisted(listed []backend.ConfigValue) (out []backend.ConfigValue
 		v := backend.ConfigValue{Name: name, Value: value, ReadOnly: true, Sensitive: true, Doc: "not known; no effect"}
 		v.Given = []backend.GivenConfig{{Name: name, Value: value, Source: kmsg.ConfigSourceStaticBrokerConfig}}
 		if k := configkeys.FindInFile(name); k != nil {
-			v.Type, v.Doc, v.Default, v.Sensitive = k.Type, k.Doc, k.Default, k.Secret()
+			v.Type = k.Type
+			v.Doc = k.Doc
+			v.Default = k.Default
+			v.Sensitive = k.Secret()
 			if k.Default != "" {
 				v.Given = append(v.Given, backend.GivenConfig{Name: k.Name, Value: k.Default, Source: kmsg.ConfigSourceDefaultConfig})
 			}

@@ -114,6 +114,9 @@ func (g Group) value(key string) string {
 // number is like value for an integer key.
 func (g Group) number(key string) int64 { return number(g.value(key)) }
 
+// enabled is like value for a boolean key.
+func (g Group) enabled(key string) bool { return strings.EqualFold(g.value(key), "true") }
+
 // Check returns an error if two values conflict, such as a heartbeat interval that is not below the session timeout.
 func (g Group) Check() error {
 	for i := range groupKeys.Get() {
@@ -156,46 +159,64 @@ func (c *Config) ShareLimits(img *metadata.Image, group string) consumergroup.Sh
 // ShareSettings returns the settings that control how a share group's records are delivered.
 func (c *Config) ShareSettings(img *metadata.Image, group string) *share.Settings {
 	g := c.Group(img, group)
-	changed := c.Dynamic(img)
-	on := func(key string) bool { return strings.EqualFold(g.value(key), "true") }
-	ofBroker := func(key string) (value string, set bool) {
-		if value, set = changed.value(key); set {
-			return value, true
-		}
-		_, set = c.Properties[key]
-		return c.property(configkeys.Find(key)), set
-	}
-
-	creates, _ := ofBroker(deadLetterAutoCreate)
-	prefix, prefixSet := ofBroker(share.KeyLetterPrefix)
 	s := &share.Settings{
-		Committed: g.value(share.KeyIsolation) == "read_committed", DeliveriesMax: int16(cmp.Or(g.number(share.KeyQueueDeliveries), g.number(share.KeyDeliveriesMax))),
-		LockDuration: cmp.Or(g.number(share.KeyQueueLock), g.number(share.KeyLockDuration)),
-		LocksMax:     int(cmp.Or(g.number(share.KeyQueueLocks), g.number(shareLocksMax))), Renew: on(share.KeyRenew),
-		DeadLetters: g.value(share.KeyLetterTopic), LetterCopies: on(share.KeyLetterCopy), LetterPrefix: prefix, LetterCreates: creates == "true",
-		DurableLocks: on(share.KeyDurableLocks), Ordered: on(share.KeyOrdered), DuplicateWindow: g.number(share.KeyDuplicateWindow),
-	}
+		// A queue's own limits, unless they are 0, replace Kafka's keys.
+		DeliveriesMax: int16(cmp.Or(g.number(share.KeyQueueDeliveries), g.number(share.KeyDeliveriesMax))),
+		LockDuration:  cmp.Or(g.number(share.KeyQueueLock), g.number(share.KeyLockDuration)),
+		LocksMax:      int(cmp.Or(g.number(share.KeyQueueLocks), g.number(shareLocksMax))),
 
-	s.FixedWindow, s.Paused, s.Grace = s.DuplicateWindow > 0 && on(share.KeyFixedWindow), on(share.KeyPaused), g.number(share.KeyGrace)
+		Committed:       g.value(share.KeyIsolation) == "read_committed",
+		Renew:           g.enabled(share.KeyRenew),
+		DurableLocks:    g.enabled(share.KeyDurableLocks),
+		Ordered:         g.enabled(share.KeyOrdered),
+		Paused:          g.enabled(share.KeyPaused),
+		DuplicateWindow: g.number(share.KeyDuplicateWindow),
+		Grace:           g.number(share.KeyGrace),
+		KeyPattern:      share.KeyPattern(g.value(share.KeyKeyPattern)),
+
+		// These depend on the features that the cluster's brokers support.
+		Backlogs: img.KeyBacklogs(),
+		LongJobs: img.LongJobs(topicname.ShareState),
+	}
+	s.FixedWindow = s.DuplicateWindow > 0 && g.enabled(share.KeyFixedWindow)
+	s.Start, _ = share.ParseStart(g.value(share.KeyReset)) // g.value returns only valid values
+	s.Filter, _ = share.ParseFilter(g.value(share.KeyFilter))
 	if registry, err := share.ParseRegistry(g.own[share.KeyReceivers]); err == nil && img.ReceiverConfigs() {
 		s.Registry = registry
 	}
-
-	s.Backlogs = img.KeyBacklogs()
-	s.LongJobs = img.LongJobs(topicname.ShareState)
-	s.Start, _ = share.ParseStart(g.value(share.KeyReset)) // g.value returns only valid values
-	s.KeyPattern = share.KeyPattern(g.value(share.KeyKeyPattern))
-	s.Filter, _ = share.ParseFilter(g.value(share.KeyFilter))
-	if topic := g.value(share.KeyDeadLetters); topic != "" {
-		s.LetterTopicGrows = true
-		s.DeadLetters = topic
-		s.LetterCopies = true
-		// Only a prefix that the operator has set restricts the name. A topic outside the default prefix must exist.
-		if !prefixSet && !strings.HasPrefix(topic, prefix) {
-			s.LetterPrefix = ""
-			s.LetterCreates = false
-		}
-	}
-	s.LettersFrom, s.LetterTopics = g.value(share.KeyLettersFrom), share.LetterTopics(g.value)
+	g.setDeadLetters(s, c.Dynamic(img))
 	return s
+}
+
+// setDeadLetters fills in the settings for dead letters. Two keys can name their topic: Kafka's, share.KeyLetterTopic,
+// and that of queues, share.KeyDeadLetters, which takes precedence.
+func (g Group) setDeadLetters(s *share.Settings, broker Dynamic) {
+	ofBroker := func(key string) (value string, set bool) {
+		if value, set = broker.value(key); set {
+			return value, true
+		}
+		_, set = broker.Properties[key]
+		return broker.property(configkeys.Find(key)), set
+	}
+	creates, _ := ofBroker(deadLetterAutoCreate)
+	prefix, prefixSet := ofBroker(share.KeyLetterPrefix)
+	s.LetterCreates = creates == "true"
+	s.LetterPrefix = prefix
+	s.LettersFrom = g.value(share.KeyLettersFrom)
+	s.LetterTopics = share.LetterTopics(g.value)
+
+	queueTopic := g.value(share.KeyDeadLetters)
+	if queueTopic == "" {
+		s.DeadLetters = g.value(share.KeyLetterTopic)
+		s.LetterCopies = g.enabled(share.KeyLetterCopy)
+		return
+	}
+	s.DeadLetters = queueTopic
+	s.LetterCopies = true
+	s.LetterTopicGrows = true
+	// Only a prefix that the operator has set restricts the name. A topic outside the default prefix must exist.
+	if !prefixSet && !strings.HasPrefix(queueTopic, prefix) {
+		s.LetterPrefix = ""
+		s.LetterCreates = false
+	}
 }

@@ -29,7 +29,7 @@ type groupKey struct {
 	bounds func(c *Config) (least, most int64)
 	// optional keys with bounds also take 0, which means that the key is not set.
 	optional bool
-	// validate validates the value of any other key, as violation does.
+	// validate checks the value of a key without bounds. It returns "", or a description of the valid values.
 	validate func(value string) string
 	// below names a key whose value must be greater than this key's.
 	below string
@@ -126,8 +126,8 @@ func boundedKey(name, below, doc string) groupKey {
 	}
 }
 
-// wideKey describes a key that overrides a boundedKey of share groups. It has the broker's bounds only where the
-// broker's configuration sets them, and otherwise least and most.
+// wideKey describes a key with which a queue overrides a boundedKey of share groups, because Kafka's default bounds are
+// too narrow for jobs. Its bounds are least and most, unless the broker's configuration sets bounds explicitly.
 func wideKey(name, overrides string, least, most int64) groupKey {
 	bound := func(c *Config, which string, otherwise int64) int64 {
 		key := configkeys.Find("group.share." + which + strings.TrimPrefix(overrides, "share"))
@@ -150,7 +150,9 @@ func KeepLaterLimits(config map[string]string, changes map[string]*string) error
 	for _, pair := range [][2]string{{share.KeyQueueDeliveries, share.KeyDeliveriesMax}, {share.KeyQueueLock, share.KeyLockDuration}, {share.KeyQueueLocks, shareLocksMax}} {
 		wide, narrow := pair[0], pair[1]
 		value := func(key string) int64 { return number(strings.TrimSpace(config[key])) }
-		switch setsWide, setsNarrow := changes[wide] != nil && value(wide) != 0, changes[narrow] != nil; {
+		setsWide := changes[wide] != nil && value(wide) != 0
+		setsNarrow := changes[narrow] != nil
+		switch {
 		case setsWide && setsNarrow && value(wide) != value(narrow):
 			return fmt.Errorf("configuration %s is %d and %s is %d, want only one of them", wide, value(wide), narrow, value(narrow))
 		case setsNarrow:

@@ -10,11 +10,13 @@ import (
 // Owner holds the settings that a cluster or a node gives to the brokers that it starts. It is zero for a standalone
 // broker.
 type Owner struct {
-	// Token is a random value. The clients that end with the owner send it to the broker. See wire.LifeTag.
+	// Token is a random value. A client sends it to show that the client ends together with the owner. See
+	// wire.LifeTag.
 	Token string
 	// Cluster says that all brokers are in this process.
 	Cluster bool
-	// Running leaves out the pauses of the process. It is nil unless the owner has a ZooKeeper server in this process.
+	// Running is a clock that stands still while the process is paused, as in a debugger. It is nil unless the owner
+	// has a ZooKeeper server in this process.
 	Running *pause.Clock
 	// Holds reports whether a broker is one of those that the owner runs. It is set with Running.
 	Holds func(id int32) bool
@@ -24,7 +26,8 @@ type Owner struct {
 	OwnNetwork bool
 	// IsNode reports whether a broker, alive or not, belongs to a node that is not being removed. It may be nil.
 	IsNode func(id int32) bool
-	// RemoveNode and MemoryFull are those of api.Config, and may be nil.
+	// RemoveNode handles a request to remove a node from the cluster. It is nil unless the owner is a node.
 	RemoveNode func(ctx context.Context, id int32) backend.Outcome
+	// MemoryFull returns why a batch of this size does not fit into a cluster in memory, or "". It may be nil.
 	MemoryFull func(bytes int) string
 }

@@ -25,8 +25,8 @@ func (l *Listener) Protocol() string {
 
 // IsSecure reports whether a listener is safe to expose: it encrypts, and an unauthenticated client can do nothing.
 func (c *Config) IsSecure(l *Listener) bool {
-	closed := c.Authorizer != nil && !c.Authorizer.AllowEveryoneIfNoACLFound && !slices.Contains(c.Authorizer.SuperUsers, acl.Anonymous)
-	return l.TLS != nil && (l.SASL != nil || l.TLS.ClientAuth == tls.RequireAndVerifyClientCert || closed)
+	deniesAnonymous := c.Authorizer != nil && !c.Authorizer.AllowEveryoneIfNoACLFound && !slices.Contains(c.Authorizer.SuperUsers, acl.Anonymous)
+	return l.TLS != nil && (l.SASL != nil || l.TLS.ClientAuth == tls.RequireAndVerifyClientCert || deniesAnonymous)
 }
 
 // Credentials returns the TLS configuration and SASL login with which this broker connects to the named listener of
@@ -89,10 +89,13 @@ func (c *Config) validateInterBroker(v *violations, l *Listener) {
 	if c.InterBrokerTLS != nil && l.TLS == nil {
 		v.addf("InterBrokerTLS is set, but the listener between brokers, %s, has no TLS", l.Name)
 	}
-	switch login := c.InterBrokerSASL; {
-	case login == nil && l.SASL != nil:
-		v.addf("InterBrokerSASL is missing: the listener between brokers, %s, asks for a login", l.Name)
+	login := c.InterBrokerSASL
+	if login == nil && l.SASL == nil {
+		return
+	}
+	switch {
 	case login == nil:
+		v.addf("InterBrokerSASL is missing: the listener between brokers, %s, asks for a login", l.Name)
 	case l.SASL == nil:
 		v.addf("InterBrokerSASL is set, but the listener between brokers, %s, has no SASL", l.Name)
 	case login.Validate() != nil:

@@ -20,8 +20,8 @@ import (
 
 // TopicSettings are the typed values of a topic's configs, with the broker's defaults applied.
 type TopicSettings struct {
-	// Thins says that finished messages are removed from the middle of the log too. A compacted log must keep its
-	// tombstones.
+	// Thins says that records which all queues have finished are removed from the middle of the log too. It is false
+	// for a compacted log, which must keep its tombstones.
 	Thins bool
 
 	Log       partition.Settings
@@ -33,7 +33,11 @@ type TopicSettings struct {
 }
 
 // Harden overrides the topic's flush settings so that records are synced before they are acknowledged.
-func (s *TopicSettings) Harden() { s.Log.FlushMessages, s.FlushMillis, s.Durable = 1, 0, true }
+func (s *TopicSettings) Harden() {
+	s.Log.FlushMessages = 1
+	s.FlushMillis = 0
+	s.Durable = true
+}
 
 // CheckTopic returns an error if a key is not a topic config, a value is invalid, or two values conflict.
 func CheckTopic(config map[string]string) error {
@@ -67,8 +71,8 @@ const (
 	// StateSegmentBytes is the default segment size of internal topics. It is small because only full segments are
 	// compacted, and a new coordinator has to replay every record of the active segment.
 	StateSegmentBytes = 4 << 20
-	// finishedSegmentBytes is the default segment size under share.KeyDeleteFinished. A segment that is finished in
-	// part has to be rewritten to free its space.
+	// finishedSegmentBytes is the default segment size of a topic that deletes the records which its queues have
+	// finished. It is small because a segment that is finished only in part has to be rewritten to free its space.
 	finishedSegmentBytes = 16 << 20
 )
 
@@ -101,93 +105,114 @@ func (c *Config) TopicSettings(img *metadata.Image, t *metadata.Topic) TopicSett
 }
 
 // PartitionSettings is like TopicSettings for a partition with the given replication factor.
-func (c *Config) PartitionSettings(img *metadata.Image, t *metadata.Topic, replicas int) TopicSettings {
-	now := c.Dynamic(img)
-	value := func(name string) string {
-		k := configkeys.FindTopic(name)
-		if own, ok := t.Config[name]; ok {
-			if v, err := k.ParseTopic(own); err == nil {
-				return v
-			}
-		}
-		return now.current(k, replicas)
-	}
-
-	integer := func(name string) int64 { return number(value(name)) }
-	s := TopicSettings{MinInsync: int(integer("min.insync.replicas"))}
+func (c *Config) PartitionSettings(img *metadata.Image, topic *metadata.Topic, replicas int) TopicSettings {
+	t := topicConfig{Topic: topic, broker: c.Dynamic(img), replicas: replicas}
+	s := TopicSettings{MinInsync: int(t.number("min.insync.replicas"))}
 	if replicas > 0 {
 		s.MinInsync = min(s.MinInsync, replicas) // a higher minimum would refuse every write
 	}
 
-	s.Log.MaxMessageBytes = batchBytesMax(t.Name, int(integer("max.message.bytes")))
 	s.Log.Topic = t.Name
-	s.Log.Compacts = slices.ContainsFunc(strings.Split(value("cleanup.policy"), ","), func(v string) bool { return strings.TrimSpace(v) == "compact" })
-	s.Log.Compaction = compactionOf(t.Name, value)
+	s.Log.LogAppendTime = t.value("message.timestamp.type") == "LogAppendTime"
+	s.Log.SegmentBytes = t.segmentBytes()
+	s.Log.SegmentMillis = zeroIfUnlimited(t.number("segment.ms"))
+	t.setBatchLimits(&s.Log)
+	t.setCleanup(&s)
 
-	s.Log.SegmentBytes, s.Log.SegmentMillis = max(integer("segment.bytes"), segmentBytesMin), zeroIfUnlimited(integer("segment.ms"))
-	if _, own := t.Config["segment.bytes"]; !own && topicname.Internal(t.Name) {
-		s.Log.SegmentBytes = min(s.Log.SegmentBytes, StateSegmentBytes)
-	}
-
-	if _, own := t.Config["segment.bytes"]; !own && strings.EqualFold(value(share.KeyDeleteFinished), "true") {
-		s.Log.SegmentBytes = min(s.Log.SegmentBytes, finishedSegmentBytes)
-	}
-	if own := value("internal.segment.bytes"); own != "" {
-		s.Log.SegmentBytes = max(number(own), segmentBytesMin)
-	}
-
-	if n := integer("max.decompressed.message.bytes"); n < decompressedRecordBytesMax && !topicname.Internal(t.Name) {
-		s.Log.DecompressedRecordBytesMax = int(n)
-	}
-	s.Log.LogAppendTime = value("message.timestamp.type") == "LogAppendTime"
-	difference := integer("message.timestamp.difference.max.ms")
-	s.Log.TooOld = timestampLimit(integer("message.timestamp.before.max.ms"), difference)
-	s.Log.TooNew = timestampLimit(integer("message.timestamp.after.max.ms"), difference)
-	if topicname.Internal(t.Name) { // these limits are for clients; a coordinator writes many groups' commits as one batch
-		s.Log.MaxMessageBytes = max(s.Log.MaxMessageBytes, int(defaults.Get().MessageBytesMax))
-		s.Log.TooOld = 0
-		s.Log.TooNew = 0
-	}
-
-	s.Log.FlushMessages = max(integer("flush.messages"), 1)
-	// A retention of 0 keeps nothing in Kafka but means no limit to the log, so 0 becomes 1.
-	s.Log.RetentionBytes = max(cmp.Or(integer("retention.bytes"), 1), -1)
-	s.Log.RetentionMillis = cmp.Or(integer("retention.ms"), 1)
-	s.Log.DeleteDelay = integer("file.delete.delay.ms")
-	s.Durable = s.Log.FlushMessages <= 1
-	if ms := integer("flush.ms"); !s.Durable && ms != math.MaxInt64 {
+	s.Log.FlushMessages = max(t.number("flush.messages"), 1)
+	s.Durable = s.Log.FlushMessages == 1
+	if ms := t.number("flush.ms"); !s.Durable && ms != math.MaxInt64 {
 		s.FlushMillis = max(ms, 1)
 	}
+	return s
+}
 
-	s.Retains = backend.DeletesRecords(t, value("cleanup.policy"))
+// topicConfig looks up the configs of one topic.
+type topicConfig struct {
+	*metadata.Topic
+	broker   Dynamic
+	replicas int
+}
+
+// value returns the topic's own value if that is valid, and otherwise the broker's.
+func (t *topicConfig) value(name string) string {
+	k := configkeys.FindTopic(name)
+	if own, ok := t.Config[name]; ok {
+		if v, err := k.ParseTopic(own); err == nil {
+			return v
+		}
+	}
+	return t.broker.current(k, t.replicas)
+}
+
+func (t *topicConfig) number(name string) int64 { return number(t.value(name)) }
+
+func (t *topicConfig) segmentBytes() int64 {
+	if override := t.value("internal.segment.bytes"); override != "" {
+		return max(number(override), segmentBytesMin)
+	}
+	size := max(t.number("segment.bytes"), segmentBytesMin)
+	switch _, setByTopic := t.Config["segment.bytes"]; {
+	case setByTopic:
+		return size
+	case topicname.Internal(t.Name):
+		return min(size, StateSegmentBytes)
+	case strings.EqualFold(t.value(share.KeyDeleteFinished), "true"):
+		return min(size, finishedSegmentBytes)
+	}
+	return size
+}
+
+// setBatchLimits sets the sizes and timestamps that the log accepts.
+func (t *topicConfig) setBatchLimits(log *partition.Settings) {
+	log.MaxMessageBytes = batchBytesMax(t.Name, int(t.number("max.message.bytes")))
+	if topicname.Internal(t.Name) { // the limits are for clients; a coordinator writes many groups' commits as one batch
+		log.MaxMessageBytes = max(log.MaxMessageBytes, int(defaults.Get().MessageBytesMax))
+		return
+	}
+
+	if n := t.number("max.decompressed.message.bytes"); n < decompressedRecordBytesMax {
+		log.DecompressedRecordBytesMax = int(n)
+	}
+	difference := t.number("message.timestamp.difference.max.ms")
+	log.TooOld = timestampLimit(t.number("message.timestamp.before.max.ms"), difference)
+	log.TooNew = timestampLimit(t.number("message.timestamp.after.max.ms"), difference)
+}
+
+// setCleanup sets retention and compaction. s.Log.SegmentMillis must be set.
+func (t *topicConfig) setCleanup(s *TopicSettings) {
+	policy := t.value("cleanup.policy")
+	s.Retains = backend.DeletesRecords(t.Topic, policy)
 	s.Log.NoRetention = !s.Retains
+	s.Log.Compacts = slices.ContainsFunc(strings.Split(policy, ","), func(v string) bool { return strings.TrimSpace(v) == "compact" })
 	s.Thins = s.Retains && !s.Log.Compacts && share.DeletesFinished(t.Config)
+
+	// A retention of 0 keeps nothing in Kafka but means no limit to the log, so 0 becomes 1.
+	s.Log.RetentionBytes = max(cmp.Or(t.number("retention.bytes"), 1), -1)
+	s.Log.RetentionMillis = cmp.Or(t.number("retention.ms"), 1)
+	s.Log.DeleteDelay = t.number("file.delete.delay.ms")
+
+	ratio, _ := strconv.ParseFloat(t.value("min.cleanable.dirty.ratio"), 64)
+	s.Log.Compaction = partition.Compaction{
+		DirtyRatio: ratio, LagMin: t.number("min.compaction.lag.ms"), LagMax: zeroIfUnlimited(t.number("max.compaction.lag.ms")),
+		DeleteRetention: t.number("delete.retention.ms"),
+	}
+	if t.Name == topicname.ShareState { // this topic holds the errors of jobs, and an error may quote its job
+		s.Log.Compaction.LagMax = cmp.Or(s.Log.Compaction.LagMax, share.ErrorErasureLag)
+	}
+	// A segment that compaction kept merging with newer ones would never be old enough for retention.
 	if retention := s.Log.RetentionMillis; s.Retains && s.Log.Compacts && retention > 0 {
 		s.Log.Compaction.MergeSpan = min(retention, cmp.Or(s.Log.SegmentMillis, retention))
 	}
-	return s
 }
 
 // batchBytesMax returns the limit on a topic's batches, given its max.message.bytes.
 func batchBytesMax(topic string, configured int) int {
 	switch topic {
-	case delay.Topic: // its stored value is the one that brokers of earlier releases insist on
+	case delay.Topic: // its stored config cannot be raised, because brokers of earlier releases insist on the old value
 		return 2 * delay.LargeMessageBytesMax
 	case topicname.ShareState:
 		return max(configured, share.StateBytesMax)
 	}
 	return max(configured, 1)
-}
-
-// compactionOf returns the rules of compaction, given the values of a topic's keys.
-func compactionOf(topic string, value func(key string) string) partition.Compaction {
-	ratio, _ := strconv.ParseFloat(value("min.cleanable.dirty.ratio"), 64)
-	rules := partition.Compaction{
-		DirtyRatio: ratio, LagMin: number(value("min.compaction.lag.ms")), LagMax: zeroIfUnlimited(number(value("max.compaction.lag.ms"))),
-		DeleteRetention: number(value("delete.retention.ms")),
-	}
-	if topic == topicname.ShareState { // it holds the errors of jobs, which may quote them
-		rules.LagMax = cmp.Or(rules.LagMax, share.ErrorErasureLag)
-	}
-	return rules
 }

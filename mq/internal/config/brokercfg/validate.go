@@ -6,6 +6,7 @@ import (
 	"net"
 	"path/filepath"
 	"reflect"
+	"slices"
 	"strconv"
 
 	"github.com/vivarium-go/vivarium/internal/base/loopback"
@@ -40,14 +41,13 @@ func (c Config) Violations() []error {
 		v.addf("BrokerID is %d, want 0 or more, or -1 for any", c.BrokerID)
 	}
 
+	exempt := []string{
+		"BrokerID", "LogRetention", "LogRetentionBytes", "LogScrubBytesPerSecond", // a negative value has a meaning
+		"MaxConnectionCreationRate", "QuotaWindow", // reported by validateSecurity
+	}
 	for field, value := range reflect.ValueOf(c).Fields() {
-		switch field.Name {
-		case "BrokerID", "LogRetention", "LogRetentionBytes", "LogScrubBytesPerSecond": // a negative value has a meaning
-		case "MaxConnectionCreationRate", "QuotaWindow": // reported by validateSecurity
-		default:
-			if value.CanInt() {
-				v.notNegative(field.Name, value)
-			}
+		if value.CanInt() && !slices.Contains(exempt, field.Name) {
+			v.notNegative(field.Name, value)
 		}
 	}
 

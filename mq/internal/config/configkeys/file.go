@@ -7,7 +7,6 @@ import (
 	"io"
 	"log/slog"
 	"maps"
-	"path/filepath"
 	"slices"
 	"strconv"
 	"strings"
@@ -50,12 +49,7 @@ type File struct {
 // accepts, to apply further checks.
 func Parse(name string, r io.Reader, check func(key, value string) error, settings ...Setting) *File {
 	f := &File{Name: name, values: map[string]string{}, lines: map[string]int{}, sources: map[string]string{}}
-	content, err := properties.ReadText(r, fileBytesMax)
-	var all []properties.Property
-	if err == nil {
-		all, err = properties.Parse(content)
-	}
-
+	all, err := readProperties(r)
 	if at, ok := errors.AsType[*properties.Error](err); ok {
 		f.Errors = append(f.Errors, &Error{name, at.Line, at.Key, at.Err})
 	} else if err != nil {
@@ -65,10 +59,11 @@ func Parse(name string, r io.Reader, check func(key, value string) error, settin
 	all = slices.DeleteFunc(all, func(p properties.Property) bool {
 		return slices.ContainsFunc(settings, func(s Setting) bool { return s.property.Key == strings.TrimSpace(p.Key) })
 	})
-	for _, p := range properties.Last(all, func(earlier, p *properties.Property) {
+	warnOfRepeat := func(earlier, p *properties.Property) {
 		f.lines[p.Key] = p.Line
 		f.warn(p.Key, "is in line %d too, with another value: the last one counts", earlier.Line)
-	}) {
+	}
+	for _, p := range properties.Last(all, warnOfRepeat) {
 		f.lines[p.Key] = p.Line
 		if err := f.take(p, check); err != nil {
 			f.Fail(p.Key, "%w", err)
@@ -77,6 +72,14 @@ func Parse(name string, r io.Reader, check func(key, value string) error, settin
 	f.apply(settings, check)
 	f.warnOfSurprises()
 	return f
+}
+
+func readProperties(r io.Reader) ([]properties.Property, error) {
+	content, err := properties.ReadText(r, fileBytesMax)
+	if err != nil {
+		return nil, err
+	}
+	return properties.Parse(content)
 }
 
 // FindInFile is like Find, but also accepts the per-listener forms listener.name.NAME.KEY and
@@ -98,29 +101,41 @@ func FindInFile(name string) *Key {
 // take validates one property and stores its value.
 func (f *File) take(p *properties.Property, check func(key, value string) error) error {
 	k := FindInFile(p.Key)
-	suspicious := p.Suspect(func(key string) bool { return FindInFile(key) != nil })
-	switch {
-	case k == nil:
+	if k == nil {
 		f.warnOfUnknown(p.Key)
 		return nil
-	case suspicious == nil, strings.HasSuffix(k.Name, ".rules"), k.Name == "sasl.jaas.config", k.Name == "super.users": // these use quotes and semicolons
-	case k.Secret():
-		f.warn(p.Key, "%v, unless the password is so", suspicious)
-	default:
-		return suspicious
 	}
-
+	if err := f.checkSyntax(p, k); err != nil {
+		return err
+	}
 	if p.Key != k.Name {
 		f.checkPrefix(p.Key, k)
 	}
+
 	value, err := k.Parse(p.Value)
-	if err == nil {
-		err = check(k.Name, value)
+	if err != nil {
+		return err
 	}
-	if err == nil {
-		f.values[p.Key] = value
+	if err := check(k.Name, value); err != nil {
+		return err
 	}
-	return err
+	f.values[p.Key] = value
+	return nil
+}
+
+// checkSyntax refuses a value that looks like a mistake in the file's syntax, such as a value in quotes. A password may
+// really look like that, so it only gets a warning.
+func (f *File) checkSyntax(p *properties.Property, k *Key) error {
+	usesQuotesOrSemicolons := strings.HasSuffix(k.Name, ".rules") || k.Name == "sasl.jaas.config" || k.Name == "super.users"
+	if usesQuotesOrSemicolons {
+		return nil
+	}
+	mistake := p.Suspect(func(key string) bool { return FindInFile(key) != nil })
+	if mistake != nil && k.Secret() {
+		f.warn(p.Key, "%v, unless the password is so", mistake)
+		return nil
+	}
+	return mistake
 }
 
 // checkPrefix warns if a per-listener key has no effect.
@@ -269,6 +284,7 @@ func (f *File) Fill(config any, defaults bool) map[string]string {
 				f.Fail(from, "%w", err)
 			}
 		case InProperties, stored:
+			// The key may fall back on a synonym that has a field, as ZooKeeper's connection timeout does.
 			defaultsToField := defaults && Find(from).Use == InField
 			if (f.has(from) && !k.Secret()) || defaultsToField {
 				rest[k.Name] = value
@@ -295,38 +311,6 @@ func (f *File) Written() map[string]string {
 		}
 	}
 	return all
-}
-
-// DataDirs returns the directories of log.dirs without duplicates. used reports whether this broker has used a
-// directory before. A directory with Apache Kafka's logs is an error, unless the broker has used one of the others;
-// then it is skipped with a warning.
-func (f *File) DataDirs(used func(dir string) bool) (first string, others []string) {
-	key := f.firstSet("log.dirs", "log.dir")
-	named := split(f.Value(key), ",")
-	if len(named) == 0 {
-		f.Fail(key, "names no directory")
-	}
-
-	seen := map[string]bool{}
-	for _, dir := range named {
-		switch apache := hasApacheData(dir) && !used(dir); {
-		case seen[filepath.Clean(dir)]:
-			f.warn(key, "names %s twice", dir)
-		case apache && slices.ContainsFunc(named, used):
-			f.warn(key, "%s is not used: it has the logs of an Apache Kafka", dir)
-		case apache:
-			f.refuseApacheData(key, dir)
-		case first == "":
-			first = dir
-		default:
-			others = append(others, dir)
-		}
-		if !f.KRaft() && hasServerDir(dir) {
-			f.warn(key, "%s has the data of a node, which a broker with zookeeper.connect does not read", dir)
-		}
-		seen[filepath.Clean(dir)] = true
-	}
-	return first, others
 }
 
 // ID returns the broker's id, which is broker.id or node.id, or -1 if the file sets neither. stored is the id in the

@@ -17,6 +17,9 @@ import (
 // Kafka takes users and passwords from Java's JAAS configuration: lists of login modules, each a class name with
 // options. They stand in the value of a sasl.jaas.config key, or in a named section of a separate file. This file finds
 // the modules and reads their options.
+//
+// Passwords may change while the broker runs. So some results come with a function from jaas.Follow, which rereads the
+// file, and returns a user's present password and whether that has changed.
 
 // jaasKey is the key that names the JAAS file. In Apache Kafka it is a Java system property.
 const jaasKey = "java.security.auth.login.config"
@@ -83,6 +86,7 @@ func (f *File) login(key string, sections ...string) *login {
 	return l
 }
 
+// inline parses the modules in the value of a key.
 func (f *File) inline(key string) *login {
 	modules, err := jaas.ParseModules(f.values[key])
 	if err != nil { // not reported, because its text may quote a misplaced password
@@ -91,6 +95,7 @@ func (f *File) inline(key string) *login {
 	return &login{modules: modules, place: f.placeOf(key)}
 }
 
+// section returns the first of the named sections that the JAAS file has, or nil.
 func (f *File) section(names []string) *login {
 	path := cmp.Or(f.JAASFile, f.Value(jaasKey))
 	if path == "" {
@@ -134,7 +139,7 @@ func readJAAS(path string) (jaas.File, error) {
 }
 
 // ZookeeperLogin returns the broker's credentials for ZooKeeper from the JAAS section Client, or empty strings.
-// newSecret, which may be nil, tells the password that the section has for the same user later.
+// newSecret, which may be nil, returns that user's password after a change of the file.
 func (f *File) ZookeeperLogin() (user, secret string, newSecret func() string) {
 	l := f.login("", "Client")
 	if l == nil {
@@ -203,7 +208,7 @@ func (l *login) reread(path string) (*login, error) {
 		if err != nil {
 			return nil, err
 		}
-		// Only the values are taken, so that a mistake in another line does not delay a withdrawal.
+		// Parse's errors are dropped, so that a mistake in another line does not keep a revoked password valid.
 		again.values = Parse(path, bytes.NewReader(data), func(_, _ string) error { return nil }).values
 		present = again.login(name)
 	}

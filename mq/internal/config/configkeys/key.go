@@ -30,15 +30,15 @@ const (
 // Use says where a key can be set and how it takes effect.
 type Use int
 
-// Each Use has a section in table.go, whose comment explains it.
+// Each Use has a section in table.go.
 const (
-	InField Use = iota
-	InFile
-	InProperties
-	refused
-	stored
-	DynamicOnly
-	topicOnly
+	InField      Use = iota // sets a field of mq.Config
+	InFile                  // valid in files only, and combined with other keys
+	InProperties            // set through mq.Config.Properties
+	refused                 // asks for a missing feature, so only its default is valid
+	stored                  // validated and shown, without effect
+	DynamicOnly             // can be set only while the broker runs
+	topicOnly               // a topic config without a broker-wide default
 )
 
 // NoEffect is the documentation of a key that is accepted only because tools and other clusters' topics set it.
@@ -193,6 +193,7 @@ func (k *Key) ParseTopic(value string) (string, error) {
 	return k.parseAtRunTime(k.Topic, value, k.topicMin)
 }
 
+// parseAtRunTime validates a value as AlterConfigs does. name is for the error, and least is a number's lower bound.
 func (k *Key) parseAtRunTime(name, value string, least float64) (string, error) {
 	value = strings.TrimSpace(value)
 	wrong := func(want string) (string, error) {
@@ -231,9 +232,11 @@ func (k *Key) parseAtRunTime(name, value string, least float64) (string, error) 
 		}
 	case list:
 		for v := range strings.SplitSeq(value, ",") {
-			if v = strings.TrimSpace(v); k.choices != nil && value != "" && !slices.Contains(k.choices, v) {
+			v = strings.TrimSpace(v)
+			if k.choices != nil && value != "" && !slices.Contains(k.choices, v) {
 				return wrong("a list of " + strings.Join(k.choices, " and "))
 			}
+			// The only lists without choices are those of throttled replicas.
 			if k.choices == nil && value != "*" && !throttledReplica.Get().MatchString(v) {
 				return wrong("*, or a list of PARTITION:BROKER")
 			}

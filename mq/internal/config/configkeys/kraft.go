@@ -1,13 +1,10 @@
 package configkeys
 
 import (
-	"cmp"
 	"crypto/tls"
 	"fmt"
 	"net"
 	"net/netip"
-	"os"
-	"path/filepath"
 	"slices"
 	"strconv"
 	"strings"
@@ -135,10 +132,16 @@ func (f *File) Quorum() (q Quorum) {
 		return q
 	}
 
-	q.Listen, q.TLS = net.JoinHostPort(own.host, own.port), f.controllerTLS(own.name)
+	q.Listen = net.JoinHostPort(own.host, own.port)
+	q.TLS = f.controllerTLS(own.name)
 	key := votersKey
-	if q.Voters = split(f.Value(key), ","); len(q.Voters) == 0 {
-		key, q.Voters = bootstrapKey, f.soleVoter(q.ID, own)
+	q.Voters = split(f.Value(key), ",")
+	if len(q.Voters) == 0 {
+		key = bootstrapKey
+		q.Voters = f.soleVoter(q.ID, own)
+	}
+	if len(q.Voters) == 0 {
+		return q // soleVoter has recorded the error
 	}
 
 	voters, err := ParseVoters(q.Voters)
@@ -146,7 +149,6 @@ func (f *File) Quorum() (q Quorum) {
 	switch {
 	case err != nil:
 		f.Fail(key, "%w", err)
-	case len(voters) == 0: // soleVoter has said why
 	case i < 0:
 		f.Fail(key, "lacks this node, whose node.id is %d", q.ID)
 	case int64(voters[i].Port) != number(own.port) && loopback.IsHost(voters[i].Host):
@@ -196,6 +198,7 @@ func (f *File) controllerTLS(name string) *tls.Config {
 	l := Listener{Name: name, Protocol: f.protocolMap()[name]}
 	switch l.Protocol {
 	case "PLAINTEXT":
+		return nil
 	case "":
 		// Kafka assumes PLAINTEXT, unless the file has a map of its own or a secured listener.
 		_, bound := f.boundEndpoints()
@@ -223,7 +226,7 @@ func (f *File) controllerTLS(name string) *tls.Config {
 }
 
 // soleVoter returns the voters of a dynamic quorum (KIP-853). Its file lists addresses without ids, so only a quorum of
-// this node alone can be translated. Another node's address must not pass: this one would begin a second cluster.
+// this node alone can be translated. If the address were another node's, this node would begin a second cluster.
 func (f *File) soleVoter(id int32, own endpoint) []string {
 	servers := split(f.Value(bootstrapKey), ",")
 	if len(servers) == 0 {
@@ -259,62 +262,4 @@ func (f *File) SessionTimeout() time.Duration {
 		f.Fail(key, "is not positive")
 	}
 	return Find(key).Duration(number(f.values[key]))
-}
-
-// NodeDirs returns the directories of log.dirs without duplicates, and the directory for the ensemble's data. The
-// latter is metadata.log.dir, or else the log directory that has such data, or else the first log directory. It is an
-// error if Apache Kafka or a standalone broker has used a directory. used reports whether a broker has used one.
-func (f *File) NodeDirs(used func(dir string) bool) (logs []string, metadata string) {
-	const metadataKey = "metadata.log.dir"
-	if metadata = f.Value(metadataKey); metadata != "" && hasApacheData(metadata) {
-		f.refuseApacheData(metadataKey, metadata)
-	}
-	first, others := f.DataDirs(func(string) bool { return false })
-	logs = append([]string{first}, others...)
-	for _, dir := range logs {
-		if dir != "" && used(dir) {
-			f.Fail(f.firstSet("log.dirs", "log.dir"), "%s has the data of a broker with zookeeper.connect, whose metadata a node would lack: "+
-				"name an empty directory, and move the topics with vivarium copy", dir)
-		}
-		if hasServerDir(dir) {
-			metadata = cmp.Or(metadata, dir)
-		}
-	}
-	return logs, cmp.Or(metadata, first)
-}
-
-var serverDirName = lazy.Regexp{Expr: `^zk-[0-9]+$`}
-
-// hasServerDir reports whether a node keeps its ensemble's data in dir.
-func hasServerDir(dir string) bool {
-	entries, _ := os.ReadDir(dir)
-	return slices.ContainsFunc(entries, func(e os.DirEntry) bool { return serverDirName.Get().MatchString(e.Name()) })
-}
-
-// kraftFiles are the entries that only KRaft puts into a data directory.
-var kraftFiles = []string{"__cluster_metadata-0", "bootstrap.checkpoint"}
-
-// IsApacheData reports whether an entry of a data directory shows that Apache Kafka has formatted or used it.
-func IsApacheData(name string) bool {
-	return name == "meta.properties" || slices.Contains(kraftFiles, name)
-}
-
-func hasEntry(dir string, names ...string) bool {
-	return slices.ContainsFunc(names, func(name string) bool {
-		_, err := os.Stat(filepath.Join(dir, name))
-		return err == nil
-	})
-}
-
-func hasApacheData(dir string) bool {
-	return hasEntry(dir, "meta.properties") || hasEntry(dir, kraftFiles...)
-}
-
-func (f *File) refuseApacheData(key, dir string) {
-	if f.KRaft() || hasEntry(dir, kraftFiles...) {
-		f.Fail(key, "%s is a data directory of Apache Kafka (KRaft), which this broker cannot read: "+
-			"name an empty directory, which needs no kafka-storage.sh format, and move the topics with vivarium copy", dir)
-		return
-	}
-	f.Fail(key, "%s has the logs of an Apache Kafka, which this broker cannot read: name another directory, and move the topics with vivarium copy", dir)
 }

@@ -60,15 +60,18 @@ func (f *File) ListenerSASL(l *Listener) *sasl.Config {
 		if most := s.duration("connections.max.reauth.ms"); most > 0 { // the shortest applies to all mechanisms
 			c.SessionMax = min(most, cmp.Or(c.SessionMax, most))
 		}
-		switch {
-		case modules == nil:
-		case mechanism == "PLAIN":
+		if modules == nil {
+			continue
+		}
+		switch mechanism {
+		case "PLAIN":
 			c.PlainUsers, c.PlainPassword = f.users(modules, moduleOf[mechanism])
 			if len(c.PlainUsers) == 0 {
 				f.failAt(modules.place, errors.New(`there is no PlainLoginModule with user_NAME="PASSWORD"`))
 			}
-		case mechanism == "OAUTHBEARER":
-			if c.OAuth = s.oauth(modules); c.OAuth.Unsigned {
+		case "OAUTHBEARER":
+			c.OAuth = s.oauth(modules)
+			if c.OAuth.Unsigned {
 				f.warn(key, "without sasl.oauthbearer.jwks.endpoint.url tokens need no signature: any client can be any user")
 			}
 		}
@@ -118,16 +121,21 @@ func (s scope) credentials(mechanism string, modules *login) *sasl.Login {
 		return nil
 	}
 	option := func(name string) string { return modules.option(moduleOf[mechanism], name) }
-	l := &sasl.Login{Mechanism: mechanism, User: option("username"), Password: option("password")}
+	l := &sasl.Login{Mechanism: mechanism}
 	switch url := s.value("sasl.oauthbearer.token.endpoint.url"); {
 	case mechanism != "OAUTHBEARER":
-	case url == "":
-		l.User, l.Password, l.Extensions = option("unsecuredLoginStringClaim_sub"), "", modules.prefixed(moduleOf[mechanism], "unsecuredLoginExtension_")
+		l.User = option("username")
+		l.Password = option("password")
+	case url == "": // the client makes an unsigned token itself
+		l.User = option("unsecuredLoginStringClaim_sub")
+		l.Extensions = modules.prefixed(moduleOf[mechanism], "unsecuredLoginExtension_")
 	default:
 		l.User = cmp.Or(s.value("sasl.oauthbearer.client.credentials.client.id"), option("clientId"))
 		l.Password = cmp.Or(s.value("sasl.oauthbearer.client.credentials.client.secret"), option("clientSecret"))
 		l.TokenTLS = s.providerTLS(modules, url)
-		l.TokenURL, l.Scope, l.Extensions = url, cmp.Or(s.value("sasl.oauthbearer.scope"), option("scope")), modules.prefixed(moduleOf[mechanism], "extension_")
+		l.TokenURL = url
+		l.Scope = cmp.Or(s.value("sasl.oauthbearer.scope"), option("scope"))
+		l.Extensions = modules.prefixed(moduleOf[mechanism], "extension_")
 	}
 
 	if option("tokenauth") == "true" {

@@ -27,11 +27,7 @@ const overrideSource = "--override"
 // password.
 func newSetting(source, key, text string) Setting {
 	s := Setting{source: source}
-	var all []properties.Property
-	line, err := properties.ReadText(strings.NewReader("key="+text), fileBytesMax)
-	if err == nil {
-		all, err = properties.Parse(line)
-	}
+	all, err := readProperties(strings.NewReader("key=" + text))
 	switch at, ok := errors.AsType[*properties.Error](err); {
 	case ok:
 		s.err = at.Err
@@ -123,17 +119,21 @@ func FromEnvironment(environ []string, secretsDir string) (all []Setting) {
 	return append(all, derived...)
 }
 
+// secretSetting returns the setting for one of the secretVariables, which names the file at path.
 func secretSetting(variable, key, path string) Setting {
 	if !Find(key).Secret() {
 		return newSetting(variable, key, escaper.Replace(path))
 	}
-	content, err := tlskeys.ReadFile(path)
-	text := ""
-	if err == nil {
-		text, err = properties.Decode(content)
-	}
-	if err != nil {
+	failed := func(err error) Setting {
 		return Setting{source: variable, property: properties.Property{Key: key}, err: err}
+	}
+	content, err := tlskeys.ReadFile(path)
+	if err != nil {
+		return failed(err)
+	}
+	text, err := properties.Decode(content)
+	if err != nil {
+		return failed(err)
 	}
 	return newSetting(variable, key, text)
 }
@@ -158,11 +158,12 @@ func (f *File) apply(settings []Setting, check func(key, value string) error) {
 			f.sources[key] = s.source
 			f.lines[key] = 0
 		}
-		if s.err == nil {
-			s.err = f.take(&s.property, check)
-		}
 		if s.err != nil {
 			f.Fail(key, "%w", s.err)
+			continue
+		}
+		if err := f.take(&s.property, check); err != nil {
+			f.Fail(key, "%w", err)
 		}
 	}
 }

@@ -10,6 +10,9 @@ import (
 // This file is the table of keys, in one section for each Use. It has every broker and topic config of Apache Kafka 2.8
 // with Kafka's type and default, every topic config of Kafka 4.4 with its broker-wide default, and the other keys of
 // later releases and of this broker that have an effect here.
+//
+// Default is Kafka's default, and ours is this broker's where the two differ. A broker's file gets Kafka's default,
+// unless the row is marked safer. Key, in key.go, explains all columns.
 
 // Reasons to refuse a key.
 const (
