@@ -2,7 +2,6 @@ package broker
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"sync"
 	"sync/atomic"
@@ -12,7 +11,6 @@ import (
 	"github.com/vivarium-go/vivarium/internal/base/clock"
 	"github.com/vivarium-go/vivarium/internal/base/loglimit"
 	"github.com/vivarium-go/vivarium/internal/base/memnet"
-	"github.com/vivarium-go/vivarium/internal/base/retry"
 	"github.com/vivarium-go/vivarium/internal/base/wake"
 	"github.com/vivarium-go/vivarium/mq/internal/api"
 	"github.com/vivarium-go/vivarium/mq/internal/broker/changelog"
@@ -27,7 +25,6 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/coordinator/locate"
 	"github.com/vivarium-go/vivarium/mq/internal/coordinator/txnhost"
 	"github.com/vivarium-go/vivarium/mq/internal/core/replicastate"
-	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/topicname"
 	"github.com/vivarium-go/vivarium/mq/internal/replication/replicahost"
 	"github.com/vivarium-go/vivarium/mq/internal/storage/logdir"
@@ -106,7 +103,7 @@ func StartWith(ctx context.Context, cfg brokercfg.Config, registered func()) (*B
 	b.ctx, b.cancel = context.WithCancel(context.Background())
 	b.began = time.Now()
 	if err := b.start(ctx); err != nil {
-		_ = b.end(err, false)
+		_ = b.end(err, abruptly)
 		return nil, fmt.Errorf("mq: starting broker %d: %w", cfg.BrokerID, zksession.ExplainNoAuth(err))
 	}
 	return b, nil
@@ -118,7 +115,8 @@ func (b *Broker) start(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	b.dirs, b.dialer = dirs, peer.NewDialer(&b.cfg)
+	b.dirs = dirs
+	b.dialer = peer.NewDialer(&b.cfg)
 	b.view = zksession.NewView(b.ctx, zksession.Config{
 		Broker: &b.cfg, Dialer: b.dialer, Random: b.random.source, JoinCluster: dirs.JoinCluster, Changed: b.imageChanged,
 	})
@@ -156,18 +154,21 @@ func (b *Broker) start(ctx context.Context) error {
 
 	b.wg.Go(func() { b.keepAlive(session) })
 	b.wg.Go(func() { b.admin.KeepFoldingACLs(b.ctx) })
-	err = b.view.Await(ctx, func(img *metadata.Image) bool {
-		self, now := img.Brokers[b.cfg.BrokerID], b.view.Session() // perhaps no longer the first session
-		return self != nil && now != nil && self.Owner == now.ZK.SessionID()
-	})
-	if err != nil {
+	if err := b.view.Await(ctx, b.IsRegisteredIn); err != nil {
 		return err
 	}
 
-	if !b.cfg.Clock.Compared() { // a step back would go unnoticed
+	if !b.cfg.Clock.Compared() { // before the first comparison, a backward jump of the clock would go unnoticed
 		b.clockWatch.AwaitComparison(ctx)
 	}
 	return nil
+}
+
+// IsRegisteredIn reports whether img has the registration of the broker's current session.
+func (b *Broker) IsRegisteredIn(img *metadata.Image) bool {
+	registration := img.Brokers[b.cfg.BrokerID]
+	session := b.view.Session()
+	return registration != nil && session != nil && registration.Owner == session.ZK.SessionID()
 }
 
 // wireCoordinators makes the hosts of transactions, queues and groups.
@@ -215,7 +216,8 @@ func (b *Broker) imageChanged(before, img *metadata.Image, changed []string) {
 	}
 }
 
-// ownerHoldsCluster reports whether the whole cluster stands still when this process does.
+// ownerHoldsCluster reports whether the Cluster or Node that started this broker runs all brokers. A pause of this
+// process, as at a debugger's breakpoint, then pauses the whole cluster.
 func (b *Broker) ownerHoldsCluster(img *metadata.Image) bool {
 	owner := &b.cfg.Owner
 	for id := range img.Brokers {
@@ -224,7 +226,7 @@ func (b *Broker) ownerHoldsCluster(img *metadata.Image) bool {
 		}
 	}
 
-	// The server of another node may run without its broker.
+	// Features also lists the brokers that are down. The ZooKeeper server of such a broker's node may still run.
 	for id := range img.Features {
 		if !owner.Cluster && !owner.Holds(id) {
 			return false
@@ -261,128 +263,5 @@ func (b *Broker) Err() error {
 		return b.err
 	default:
 		return nil
-	}
-}
-
-// Shutdown ends the broker gracefully: it hands leadership over, lets requests finish, closes its logs cleanly and
-// leaves the ensemble. If ctx ends first, Shutdown continues as Close and returns ctx's error.
-func (b *Broker) Shutdown(ctx context.Context) error {
-	if b.ctx.Err() != nil {
-		<-b.ended
-		return nil
-	}
-	b.stopping.Store(true)
-	if b.cfg.ControlledShutdownEnable && len(b.view.Image().BrokerIDs()) > 1 {
-		b.queues.Drain(ctx)
-	} else {
-		b.queues.Retire(ctx)
-	}
-	if b.cfg.ControlledShutdownEnable {
-		b.handOver(ctx)
-		b.linger(ctx)
-	}
-	b.groups.Retire() // or Drain would wait for joins, which last as long as members like
-	b.txns.Retire()
-	err := b.server.Drain(ctx)
-	b.clockWatch.Leave(ctx)
-	b.admin.FoldACLs(ctx) // an earlier release may be the next to start
-	return errors.Join(err, b.end(kerr.ErrClosed, err == nil))
-}
-
-// RetireQueues is the first step of Shutdown, for a cluster that is about to stop all its brokers.
-func (b *Broker) RetireQueues(ctx context.Context) { b.queues.Retire(ctx) }
-
-// Close ends the broker abruptly, as a kill would: connections break, nothing is handed over, the cluster learns of it
-// when its port refuses or its session times out. It returns when no goroutine and no file of the broker is left.
-func (b *Broker) Close() error { return b.end(kerr.ErrClosed, false) }
-
-// Drop breaks every connection at once without ending the broker, so that nothing it does reaches anybody. Close must
-// follow.
-func (b *Broker) Drop() {
-	if b.server != nil {
-		b.server.Drop()
-	}
-	b.cancel() // first, so that keepAlive begins no new session
-	if session := b.view.Session(); session != nil {
-		session.ZK.Abandon()
-	}
-}
-
-// end stops the parts in order. Connections go first, so that nothing is acknowledged that the disk will not have.
-func (b *Broker) end(why error, clean bool) error {
-	var err error
-	b.endOnce.Do(func() {
-		if b.server != nil {
-			b.server.Drop()
-		} else if b.listeners != nil {
-			b.listeners.Close()
-		}
-		b.cancel()
-		b.wg.Wait()
-		if b.view != nil {
-			b.view.End(clean)
-		}
-		if b.groups != nil {
-			b.groups.Close()
-			b.txns.Close()
-			b.queues.close()
-		}
-		if b.replicas != nil {
-			err = b.replicas.Close(clean)
-			b.txns.Wait() // closing the replicas has failed the markers that were being written
-		}
-		if b.server != nil {
-			b.server.Close()
-			b.admin.Wait()
-		}
-		if b.dirs != nil {
-			err = errors.Join(err, b.dirs.Close(clean && err == nil))
-		}
-		b.stopLog()
-		b.err = why
-		close(b.ended)
-	})
-	<-b.ended
-	return err
-}
-
-// handOver asks the controller to move this broker's leaderships and take it out of the ISRs. Partitions that no other
-// broker can lead stay.
-func (b *Broker) handOver(ctx context.Context) {
-	ctx, cancel := context.WithTimeout(ctx, handOverMax)
-	defer cancel()
-	b.replicas.Retire()
-	for try := 0; try < handOverTries && ctx.Err() == nil; try++ {
-		session := b.view.Session()
-		if session == nil || len(b.view.Image().Brokers) <= 1 {
-			return
-		}
-		remaining, code := b.admin.AskShutdown(ctx, session)
-		if code == kerr.None && remaining == 0 {
-			return
-		}
-		_ = retry.Sleep(ctx, zksession.RetryPause)
-	}
-}
-
-const (
-	// handOverMax bounds how long leadership is handed over when a broker shuts down, handOverTries how often it is
-	// tried.
-	handOverMax   = 5 * time.Second
-	handOverTries = 3
-)
-
-// linger keeps serving after the handover, so that busy clients learn their new leaders and coordinators. A client that
-// finds the broker gone backs off for seconds.
-func (b *Broker) linger(ctx context.Context) {
-	most := b.cfg.ControlledShutdownLinger
-	if deadline, ok := ctx.Deadline(); ok {
-		most = min(most, time.Until(deadline)/4) // the rest is for closing the logs
-	}
-	ctx, cancel := context.WithTimeout(ctx, most)
-	defer cancel()
-	writersCanMove := func() bool { return len(b.view.Image().Brokers) > 1 && b.server.HasWriters() }
-	for ctx.Err() == nil && b.ctx.Err() == nil && writersCanMove() {
-		_ = retry.Sleep(ctx, zksession.RetryPause)
 	}
 }

@@ -21,6 +21,7 @@
 // # Start
 //
 // A broker locks and identifies its directories, connects to ZooKeeper, checks that they belong to this cluster, and
-// reads the metadata. It raises its incarnation, so that no leader counts on the former registration, leaves the ISRs
-// for which its data cannot be trusted, opens the replicas, records the machine's boot, and registers (join.go).
+// reads the metadata. It raises its incarnation, a counter in ZooKeeper, so that no leader admits its former
+// registration to an ISR. It then leaves the ISRs for which its data cannot be trusted, opens the replicas, records the
+// machine's boot, and registers (join.go). shutdown.go has the ways to end.
 package broker

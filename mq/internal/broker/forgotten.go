@@ -16,7 +16,7 @@ import (
 // recoverTopics creates the znodes of forgotten topics, if a repair has asked for that. It runs before the replicas are
 // opened, which gives the partitions their states. After a crash the next start goes on.
 //
-// One broker of several must not do it: the others would delete their copies, as replicas that are not assigned.
+// Only a cluster's sole broker recovers topics. Other brokers would find their copies unassigned, and delete them.
 func (b *Broker) recoverTopics(ctx context.Context, s *zksession.Session) error {
 	if !b.dirs.RecoversTopics() || !b.replicas.IsOnlyBroker() {
 		return nil

@@ -22,7 +22,7 @@ func (b *Broker) Health() error {
 	for _, d := range b.dirs.All() {
 		d.TestSoon()
 	}
-	return b.checkServing(false)
+	return b.checkServing(allowLag)
 }
 
 // HealthDetails returns what an operator should mend although the broker may serve in full.
@@ -69,7 +69,7 @@ func (b *Broker) Ready(ctx context.Context) error {
 }
 
 // CaughtUp is nil while the broker is healthy, its replicas are in sync and the cluster has a controller.
-func (b *Broker) CaughtUp() error { return b.checkServing(true) }
+func (b *Broker) CaughtUp() error { return b.checkServing(requireInSync) }
 
 // AwaitServing repeats a check while it returns an ErrNotServing. It checks once even if ctx has ended.
 func AwaitServing(ctx context.Context, log *slog.Logger, check func() error) error {
@@ -89,32 +89,42 @@ func AwaitServing(ctx context.Context, log *slog.Logger, check func() error) err
 	}
 }
 
-// checkServing returns what is wrong with the broker. With inSync, a replica that lags counts too.
+// These are the values of checkServing's argument.
+const requireInSync, allowLag = true, false
+
+// checkServing returns what is wrong with the broker. With inSync, a lagging replica or a missing controller counts
+// too.
 func (b *Broker) checkServing(inSync bool) error {
 	if b.ctx.Err() != nil {
 		return kerr.ErrClosed
 	}
+	if why := b.whyNotServing(inSync); why != "" {
+		return fmt.Errorf("%w: broker %d: %s", ErrNotServing, b.cfg.BrokerID, why)
+	}
+	return nil
+}
+
+// whyNotServing describes the first fault of a broker that has not ended, or returns "".
+func (b *Broker) whyNotServing(inSync bool) string {
 	img := b.view.Image()
 	session := b.view.Session()
-	self, why := img.Brokers[b.cfg.BrokerID], b.replicas.Sickness()
+	sickness := b.replicas.Sickness()
+	dirFault := b.dirs.Fault()
 	switch {
 	case b.stopping.Load():
-		why = "it is shutting down"
-	case why != "":
+		return "it is shutting down"
+	case sickness != "":
+		return sickness
 	case session == nil || session.ZK.State() != zk.StateConnected:
-		why = "it has no connection to the ensemble"
-	case self == nil || self.Owner != session.ZK.SessionID():
-		why = "it is not registered"
-	case b.dirs.Fault() != "":
-		why = b.dirs.Fault()
+		return "it has no connection to the ensemble"
+	case !b.IsRegisteredIn(img):
+		return "it is not registered"
+	case dirFault != "":
+		return dirFault
 	case inSync && img.Brokers[img.Controller] == nil:
-		why = "the cluster has no controller"
-	default:
-		if why = cmp.Or(b.replicas.Faults(img, inSync), b.forgottenFault()); why == "" {
-			return nil
-		}
+		return "the cluster has no controller"
 	}
-	return fmt.Errorf("%w: broker %d: %s", ErrNotServing, b.cfg.BrokerID, why)
+	return cmp.Or(b.replicas.Faults(img, inSync), b.forgottenFault())
 }
 
 // ClockOffset is mq.BrokerStats.ClockOffset.

@@ -46,6 +46,6 @@ func findID(ctx context.Context, cfg brokercfg.Config) (int32, error) {
 		if !lostEnsemble(err) || retry.Sleep(ctx, zksession.RetryPause) != nil {
 			return id, err
 		}
-		cfg.ZookeeperConnectionTimeout = 0 // the ensemble has responded
+		cfg.ZookeeperConnectionTimeout = 0 // no limit from now on, since the ensemble has responded once
 	}
 }

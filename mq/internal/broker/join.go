@@ -18,9 +18,12 @@ import (
 
 // A broker's registration ends with its ZooKeeper session, so the broker must register in every session before it
 // starts that session's work.
-//  1. firstSession begins a session, starts serving, and registers (join).
+//  1. firstSession begins a session, starts serving, opens the replicas, and registers.
 //  2. keepAlive waits for the session to end.
 //  3. rejoin begins a new session and registers again. Steps 2 and 3 repeat until the broker stops.
+//
+// Each registration is a new incarnation of the broker. Before it registers, the broker fences its former incarnation:
+// it raises a counter in ZooKeeper, so that no leader admits the former registration to an ISR.
 
 // firstSession connects to the ensemble and registers. If the session or the connection is lost meanwhile, as happens
 // on a machine that is busy starting, it tries again until ctx ends. zookeeper.connection.timeout.ms ends the start
@@ -28,26 +31,18 @@ import (
 // start.
 func (b *Broker) firstSession(ctx context.Context) (*zksession.Session, error) {
 	var streak retry.Lasting
-	for reached := slices.Contains(b.cfg.Zookeeper.Servers, brokercfg.OwnServer); ; reached = true {
-		session, err := b.view.Begin(ctx)
+	reached := slices.Contains(b.cfg.Zookeeper.Servers, brokercfg.OwnServer)
+	for {
+		session, err := b.tryFirstSession(ctx)
 		if err == nil {
-			if b.server == nil {
-				if err = b.listeners.ShareSaltSecret(ctx, session.ZK, b.view.ClusterID()); err == nil {
-					b.serve() // only now is there metadata to serve
-				}
-			}
-			if err == nil {
-				err = b.join(ctx, session, true)
-			}
-			if err == nil {
-				return session, nil
-			}
-			b.view.End(true)
+			return session, nil
 		}
 		retriable := lostEnsemble(err) || (reached && errors.Is(err, zksession.ErrConnectTimeout))
 		if !retriable || ctx.Err() != nil {
 			return nil, err
 		}
+		reached = true
+
 		b.cfg.Logger.Info("starting again", "err", err)
 		if lasted, report := streak.Failed(time.Now()); report {
 			b.cfg.Logger.Warn("the start keeps losing its ZooKeeper session", "for", lasted, "err", err,
@@ -55,6 +50,43 @@ func (b *Broker) firstSession(ctx context.Context) (*zksession.Session, error) {
 		}
 		_ = retry.Sleep(ctx, zksession.RetryPause)
 	}
+}
+
+// tryFirstSession is one attempt of firstSession. After an error no session is left.
+func (b *Broker) tryFirstSession(ctx context.Context) (*zksession.Session, error) {
+	session, err := b.view.Begin(ctx)
+	if err != nil {
+		return nil, err
+	}
+	if err := b.joinFirst(ctx, session); err != nil {
+		b.view.End(cleanly)
+		return nil, err
+	}
+	return session, nil
+}
+
+// joinFirst starts serving, registers a starting broker, and starts the session's work.
+func (b *Broker) joinFirst(ctx context.Context, s *zksession.Session) error {
+	if b.server == nil { // an earlier attempt may have started the server
+		if err := b.listeners.ShareSaltSecret(ctx, s.ZK, b.view.ClusterID()); err != nil {
+			return err
+		}
+		b.serve() // only now is there metadata to serve
+	}
+	if err := b.registerFirst(ctx, s); err != nil {
+		return fmt.Errorf("registering: %w", err)
+	}
+
+	// An operator's repair leaves a consent in the directories, such as to recover topics. It holds for one start only.
+	if err := b.dirs.Each((*logdir.Dir).EndConsent); err != nil {
+		return err
+	}
+	b.replicas.ResumeMoves()
+	b.onRegistered()
+	s.AwaitRegistrations(ctx)
+	b.clockWatch.AwaitComparison(ctx) // with the brokers that start at the same time
+	s.Start()
+	return nil
 }
 
 // lostEnsemble reports whether err says that a call lost its connection, its session or the quorum.
@@ -78,7 +110,7 @@ func (b *Broker) keepAlive(session *zksession.Session) {
 		b.events.sessionsExpired.Add(1)
 		b.cfg.Logger.Warn("the ZooKeeper session has ended", "err", session.ZK.Err(),
 			"cure", "the broker rejoins by itself; if this repeats on a slow machine or network, raise ZookeeperSessionTimeout")
-		b.view.End(false)
+		b.view.End(abruptly)
 		next := b.rejoin()
 		if next == nil {
 			return
@@ -90,16 +122,10 @@ func (b *Broker) keepAlive(session *zksession.Session) {
 // rejoin begins a new session and registers, retrying until that works. It returns nil if the broker ends first.
 func (b *Broker) rejoin() *zksession.Session {
 	for b.ctx.Err() == nil {
-		ctx, cancel := context.WithTimeout(b.ctx, zksession.CallTimeout)
-		session, err := b.view.Begin(ctx)
+		session, err := b.tryRejoin()
 		if err == nil {
-			if err = b.join(ctx, session, false); err == nil {
-				cancel()
-				return session
-			}
-			b.view.End(false)
+			return session
 		}
-		cancel()
 		if b.ctx.Err() == nil {
 			b.cfg.Logger.Warn("rejoining failed", "err", err,
 				"cure", "check that a majority of the ZooKeeper servers runs, and that this broker reaches them")
@@ -109,80 +135,105 @@ func (b *Broker) rejoin() *zksession.Session {
 	return nil
 }
 
-// join registers the broker in a session. Before the first registration, replicas that cannot be trusted leave their
-// ISRs.
-func (b *Broker) join(ctx context.Context, s *zksession.Session, first bool) error {
-	if err := b.register(ctx, s, first); err != nil {
-		return fmt.Errorf("registering: %w", err)
+// tryRejoin is one attempt of rejoin. After an error no session is left.
+func (b *Broker) tryRejoin() (*zksession.Session, error) {
+	ctx, cancel := context.WithTimeout(b.ctx, zksession.CallTimeout)
+	defer cancel()
+	session, err := b.view.Begin(ctx)
+	if err != nil {
+		return nil, err
 	}
-	b.replicas.Register(s.Incarnation())
-	if first {
-		// What an operator's repair has allowed holds for one start only.
-		if err := b.dirs.Each((*logdir.Dir).EndConsent); err != nil {
-			return err
-		}
-		b.replicas.ResumeMoves()
+	if err := b.registerAgain(ctx, session); err != nil {
+		b.view.End(abruptly)
+		return nil, fmt.Errorf("registering: %w", err)
 	}
 	b.onRegistered()
-	if first {
-		s.AwaitRegistrations(ctx)
-		b.clockWatch.AwaitComparison(ctx) // with the brokers that start at the same time
-	}
-	s.Start()
-	return nil
+	session.Start()
+	return session, nil
 }
 
-// register fences the broker's former registration, and creates the new one. In the first session it opens the replicas
-// in between.
-func (b *Broker) register(ctx context.Context, s *zksession.Session, first bool) error {
-	endpoints := b.listeners.Endpoints()
-	lock := b.dirs.Lock()
-	if first {
-		if err := s.CheckCluster(ctx, &zksession.Registration{Endpoints: endpoints, Lock: lock}, b.dirs.Among); err != nil {
-			return err
-		}
-	}
-
-	lastStart, err := s.ZK.Exists(ctx, zklayout.IncarnationPath(b.cfg.BrokerID))
-	if err != nil && !errors.Is(err, zk.ErrNoNode) {
+// registerFirst registers a starting broker. Between the fencing and the registration it opens the replicas, and the
+// replicas whose data cannot be trusted leave their ISRs.
+func (b *Broker) registerFirst(ctx context.Context, s *zksession.Session) error {
+	own := zksession.Registration{Endpoints: b.listeners.Endpoints(), Lock: b.dirs.Lock()}
+	if err := s.CheckCluster(ctx, &own, b.dirs.Among); err != nil {
 		return err
 	}
-	former, version, err := s.Fence(ctx)
+	former, err := b.fence(ctx, s)
 	if err != nil {
 		return err
 	}
 
 	// The replicas date their appends, so the broker first finds out whether its clock is slow.
-	if first {
-		b.clockWatch.AwaitComparison(ctx)
-	}
-	if err := b.clockWatch.Join(ctx, s.ZK, lastStart.Mtime); err != nil {
+	b.clockWatch.AwaitComparison(ctx)
+	if err := b.clockWatch.Join(ctx, s.ZK, former.beganAt); err != nil {
 		return err
 	}
 
-	if first {
-		if err := b.recoverTopics(ctx, s); err != nil {
-			return err
-		}
-		if err := b.replicas.Recover(ctx, s, former.Directories, int64(version)+1); err != nil {
-			return err
-		}
+	if err := b.recoverTopics(ctx, s); err != nil {
+		return err
 	}
+	if err := b.replicas.Recover(ctx, s, former.directories, int64(former.fenceVersion)+1); err != nil {
+		return err
+	}
+	return b.register(ctx, s, own, former)
+}
 
+// registerAgain registers a running broker, whose replicas are open, in a new session.
+func (b *Broker) registerAgain(ctx context.Context, s *zksession.Session) error {
+	own := zksession.Registration{Endpoints: b.listeners.Endpoints(), Lock: b.dirs.Lock()}
+	former, err := b.fence(ctx, s)
+	if err != nil {
+		return err
+	}
+	if err := b.clockWatch.Join(ctx, s.ZK, former.beganAt); err != nil {
+		return err
+	}
+	return b.register(ctx, s, own, former)
+}
+
+// fencedIncarnation describes the broker's former incarnation.
+type fencedIncarnation struct {
+	directories  []zklayout.Directory
+	beganAt      int64 // in Unix milliseconds; 0 for a new broker
+	fenceVersion int32 // of the incarnation's znode, after the fencing
+}
+
+func (b *Broker) fence(ctx context.Context, s *zksession.Session) (fencedIncarnation, error) {
+	stat, err := s.ZK.Exists(ctx, zklayout.IncarnationPath(b.cfg.BrokerID))
+	if err != nil && !errors.Is(err, zk.ErrNoNode) {
+		return fencedIncarnation{}, err
+	}
+	former, version, err := s.Fence(ctx)
+	return fencedIncarnation{directories: former.Directories, beganAt: stat.Mtime, fenceVersion: version}, err
+}
+
+// register completes the registration own, writes it, and tells the replicas their new incarnation.
+func (b *Broker) register(ctx context.Context, s *zksession.Session, own zksession.Registration, former fencedIncarnation) error {
 	// Clients come as soon as the broker is registered, so the replicas first forget the former incarnation, in which
 	// they led: their partitions may have other leaders by now, or be deleted.
 	b.replicas.Register(zklayout.NoIncarnation)
-	return s.Register(ctx, zksession.Registration{
-		Endpoints: endpoints, Lock: lock, Version: version, FormerDead: b.dirs.SurvivedAmong(former.Directories),
-		Incarnation: zklayout.Incarnation{Directories: b.dirs.Registration(), Features: zklayout.Features{
-			Sparse: true, Thinning: true, Packs: true, OfflineReplicas: true, Reassignments: true, Envelopes: true, Transactions: true,
-			Resignations: true, FollowerReads: true, Queues: true, ReceiverConfigs: true, Comparisons: true, Repairs: true,
-			Management: true, Passes: true, Removals: true, LargeQueues: true, PrivateTopics: true, GatewayQueues: true,
-			OffsetTopicIDs: true,
-			ConsumerGroups: b.offersConsumerGroups(), Failover: b.cfg.FastFailoverEnable,
-			StagedDelays: true, KeyBacklogs: true, LongJobs: true, Backups: true, ACLJournals: true,
-		}},
-	})
+
+	own.Version = former.fenceVersion
+	own.FormerDead = b.dirs.SurvivedAmong(former.directories)
+	own.Incarnation = zklayout.Incarnation{Directories: b.dirs.Registration(), Features: b.features()}
+	if err := s.Register(ctx, own); err != nil {
+		return err
+	}
+	b.replicas.Register(s.Incarnation())
+	return nil
+}
+
+// features returns the formats and requests that this broker supports. The cluster uses a feature only once all its
+// brokers support it.
+func (b *Broker) features() zklayout.Features {
+	return zklayout.Features{
+		Sparse: true, Thinning: true, Packs: true, OfflineReplicas: true, Reassignments: true, Envelopes: true, Transactions: true,
+		Resignations: true, FollowerReads: true, Queues: true, ReceiverConfigs: true, Comparisons: true, Repairs: true,
+		Management: true, Passes: true, Removals: true, LargeQueues: true, PrivateTopics: true, GatewayQueues: true,
+		OffsetTopicIDs: true, StagedDelays: true, KeyBacklogs: true, LongJobs: true, Backups: true, ACLJournals: true,
+		ConsumerGroups: b.offersConsumerGroups(), Failover: b.cfg.FastFailoverEnable,
+	}
 }
 
 // offersConsumerGroups reports whether the consumer protocol is enabled here. The cluster offers it while every live

@@ -25,7 +25,9 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/replication/replicahost"
 )
 
-// queueHost runs the service of package queuehost, and implements its Cluster.
+// queueHost connects the service of package queuehost, which delivers the records of share groups, to the broker's
+// other parts. As a queuehost.Cluster it gives the service metadata, settings, new topics and requests to other
+// brokers.
 type queueHost struct {
 	*queuehost.Service
 	cfg   *brokercfg.Config
@@ -107,7 +109,7 @@ func (q *queueHost) Positions(topics map[string]int32, except string, keep func(
 	return q.groups.Positions(topics, except, keep)
 }
 
-// Create implements queuehost.Cluster.
+// Create implements queuehost.Cluster. The topic is the share-state topic, or a topic for dead letters.
 func (q *queueHost) Create(ctx context.Context, topic string) kerr.Code {
 	ctx, cancel := context.WithTimeout(ctx, zksession.CallTimeout)
 	defer cancel()
@@ -118,19 +120,24 @@ func (q *queueHost) Create(ctx context.Context, topic string) kerr.Code {
 	if q.view.Image().Management() { // the controller knows the key
 		config[share.KeyOwned] = "true"
 	}
-	return q.admin.EnsureTopic(ctx, topic, -1, -1, config)
+	const brokerDefault = -1 // for the numbers of partitions and replicas
+	return q.admin.EnsureTopic(ctx, topic, brokerDefault, brokerDefault, config)
 }
 
 // AddLetterSources implements queuehost.Cluster.
 func (q *queueHost) AddLetterSources(ctx context.Context, topic, sources string) kerr.Code {
-	of := backend.Resource{Type: kmsg.ConfigResourceTypeTopic, Name: topic}
-	return q.admin.AlterConfig(ctx, of, map[string]*string{share.KeyLetterSources: &sources}, false, false).Code
+	return q.setTopicConfig(ctx, topic, share.KeyLetterSources, sources) // a new value of this key is added to the old one
 }
 
 // RaiseBatchBytesMax implements queuehost.Cluster.
 func (q *queueHost) RaiseBatchBytesMax(ctx context.Context, topic string, bytes int) kerr.Code {
-	of := backend.Resource{Type: kmsg.ConfigResourceTypeTopic, Name: topic}
-	return q.admin.AlterConfig(ctx, of, map[string]*string{"max.message.bytes": new(strconv.Itoa(bytes))}, false, false).Code
+	return q.setTopicConfig(ctx, topic, "max.message.bytes", strconv.Itoa(bytes))
+}
+
+func (q *queueHost) setTopicConfig(ctx context.Context, topic, key, value string) kerr.Code {
+	const replaceAll, validateOnly = false, false
+	resource := backend.Resource{Type: kmsg.ConfigResourceTypeTopic, Name: topic}
+	return q.admin.AlterConfig(ctx, resource, map[string]*string{key: &value}, replaceAll, validateOnly).Code
 }
 
 // Ask implements queuehost.Cluster.

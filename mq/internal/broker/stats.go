@@ -68,19 +68,21 @@ func (e *events) count(self int32, before, after *metadata.Image, changed []stri
 			continue
 		}
 		for i := range min(len(old.Partitions), len(now.Partitions)) {
-			p, q := &old.Partitions[i], &now.Partitions[i]
-			if p.Version < 0 || q.Version <= p.Version || q.State.Leader != self {
+			was, is := &old.Partitions[i], &now.Partitions[i]
+			stateChanged := was.Version >= 0 && is.Version > was.Version
+			if !stateChanged || is.State.Leader != self {
 				continue
 			}
 			// A leader that was no trusted member of the ISR was elected uncleanly, unless it may have joined the ISR
-			// in a state between the two images.
-			trusted := slices.Contains(p.State.ISR, self) && !slices.Contains(p.State.Untrusted, self)
-			switch was, is := len(p.State.ISR), len(q.State.ISR); {
-			case !trusted && (q.Version == p.Version+1 || before.Leader(p) < 0):
+			// in a state between the two images. An untrusted member may have lost records.
+			trusted := slices.Contains(was.State.ISR, self) && !slices.Contains(was.State.Untrusted, self)
+			mayHaveJoined := is.Version > was.Version+1 && before.Leader(was) >= 0
+			switch {
+			case !trusted && !mayHaveJoined:
 				e.unclean.Add(1)
-			case is < was:
+			case len(is.State.ISR) < len(was.State.ISR):
 				e.shrinks.Add(1)
-			case is > was:
+			case len(is.State.ISR) > len(was.State.ISR):
 				e.expands.Add(1)
 			}
 		}

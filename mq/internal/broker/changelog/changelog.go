@@ -18,8 +18,8 @@ import (
 )
 
 const (
-	// The changes of one event come in many images. They are written once none has come for changesPause, and after
-	// changesPausesMax such pauses at the latest.
+	// The changes of one event come in many images. Run writes the changes once no image has come for changesPause, and
+	// after changesPausesMax such pauses at the latest.
 	changesPause     = 200 * time.Millisecond
 	changesPausesMax = 10
 	// changedTopicsMax is how many topics get a line of their own for one kind of change; the others share one.
@@ -89,9 +89,11 @@ func (c *Log) ImageChanged(before, img *metadata.Image, topics []string) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	old := c.reported
-	// A controller that resigns moves its leaders first. It may see both in one image, and its successor in two.
+	// A controller that resigns moves its leaderships first, and may see the moves and its resignation in one image.
+	// Its successor may see the moves before it is the controller, so the resigning broker reports them.
 	resigned := old != nil && old.Controller == c.self && img.Controller != c.self && sameIncarnation(old, img, c.self)
-	if old != nil && img.Brokers[img.Controller] == nil && !resigned {
+	noController := img.Brokers[img.Controller] == nil
+	if old != nil && noController && !resigned {
 		return
 	}
 
@@ -100,7 +102,7 @@ func (c *Log) ImageChanged(before, img *metadata.Image, topics []string) {
 	if old == nil || anotherReports || !c.log.Enabled(context.Background(), slog.LevelWarn) {
 		return
 	}
-	if old != before {
+	if old != before { // images were skipped, so any topic may have changed
 		topics = img.TopicNames()
 	}
 	if !resigned {
@@ -108,22 +110,27 @@ func (c *Log) ImageChanged(before, img *metadata.Image, topics []string) {
 	}
 
 	for _, name := range topics {
-		was := old.Topics.Get(name)
-		now := img.Topics.Get(name)
-		if was == nil || now == nil || was.ID != now.ID {
-			continue
-		}
-		if now.ConfigMissing && !was.ConfigMissing {
-			c.lostSettings = append(c.lostSettings, was)
-		}
-		for i := range min(len(was.Partitions), len(now.Partitions)) {
-			if p, q := &was.Partitions[i], &now.Partitions[i]; p.Version >= 0 && q.Version > p.Version {
-				c.compareStatesLocked(name, int32(i), &p.State, &q.State)
-			}
-		}
+		c.compareTopicsLocked(old.Topics.Get(name), img.Topics.Get(name))
 	}
 	if len(c.pending)+len(c.lostSettings) > 0 {
 		wake.Up(c.wake)
+	}
+}
+
+// compareTopicsLocked notes the changes between two versions of a topic. It ignores creations and deletions.
+func (c *Log) compareTopicsLocked(was, now *metadata.Topic) {
+	if was == nil || now == nil || was.ID != now.ID {
+		return
+	}
+	if now.ConfigMissing && !was.ConfigMissing {
+		c.lostSettings = append(c.lostSettings, was)
+	}
+	for i := range min(len(was.Partitions), len(now.Partitions)) {
+		before, after := &was.Partitions[i], &now.Partitions[i]
+		hadState := before.Version >= 0
+		if hadState && after.Version > before.Version {
+			c.compareStatesLocked(now.Name, int32(i), &before.State, &after.State)
+		}
 	}
 }
 
@@ -178,16 +185,16 @@ func (c *Log) compareStatesLocked(topic string, index int32, was, now *zklayout.
 			c.pending = append(c.pending, ch)
 		}
 		ch.partitions[index] = true
-		ch.from, ch.to = append(ch.from, without(from, ch.from)...), append(ch.to, without(to, ch.to)...)
+		ch.from = append(ch.from, without(from, ch.from)...)
+		ch.to = append(ch.to, without(to, ch.to)...)
 	}
 
 	switch from, to := serving(was), serving(now); {
-	case slices.Equal(from, to):
-	case to == nil:
+	case from != nil && to == nil:
 		note(leaderLost, from, nil)
-	case from == nil:
+	case from == nil && to != nil:
 		note(leaderRegained, nil, to)
-	default:
+	case !slices.Equal(from, to):
 		note(leaderMoved, from, to)
 	}
 
@@ -207,10 +214,22 @@ func (c *Log) Run(ctx context.Context) {
 		case <-c.wake:
 		case <-ctx.Done():
 		}
-		for pauses := 1; retry.Sleep(ctx, changesPause) == nil && pauses < changesPausesMax && len(c.wake) > 0; pauses++ {
-			<-c.wake
-		}
+		c.awaitPause(ctx)
 		c.write(loglimit.Exempt(ctx))
+	}
+}
+
+// awaitPause waits until no change has come for changesPause, but for changesPausesMax such periods at most.
+func (c *Log) awaitPause(ctx context.Context) {
+	for range changesPausesMax {
+		if err := retry.Sleep(ctx, changesPause); err != nil {
+			return
+		}
+		select {
+		case <-c.wake:
+		default:
+			return
+		}
 	}
 }
 
@@ -220,8 +239,10 @@ func (c *Log) write(ctx context.Context) {
 
 	c.mu.Lock()
 	pending := c.pending
-	c.pending, c.byTopic = nil, map[changeKey]*change{}
+	c.pending = nil
+	c.byTopic = map[changeKey]*change{}
 	c.mu.Unlock()
+
 	topics := map[changeKind]int{}
 	morePartitions := map[changeKind]int{}
 	for _, ch := range pending {

@@ -2,8 +2,8 @@ package changelog
 
 import "github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
 
-// Brokers delete the znode with a topic's settings only together with the topic. A program that shares their root can
-// delete it alone, by clearing what it takes for its own /config.
+// Brokers delete the znode with a topic's settings only together with the topic. But a program that uses the same
+// ZooKeeper root may mistake /config for its own znode, and clear it. The topics then silently have default settings.
 
 // writeLostSettings logs the topics of lostSettings that still exist. That check comes this late because a broker may
 // see the deletions of a topic's znodes in any order.

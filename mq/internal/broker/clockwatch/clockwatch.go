@@ -55,11 +55,11 @@ type Watch struct {
 	compared atomic.Pointer[metadata.Image]
 	finished chan struct{}
 
-	// These fields belong to store.go. client is that of the newest session, and nil before Join.
-	client         atomic.Pointer[zk.Client]
-	saved          atomic.Pointer[savedRecord]
-	mustReread     atomic.Bool
-	recordsChanged chan struct{}
+	// These fields keep the clock's record in ZooKeeper up to date (store.go).
+	client         atomic.Pointer[zk.Client]   // of the newest session; nil before Join
+	saved          atomic.Pointer[savedRecord] // nil before the first save
+	mustReread     atomic.Bool                 // the znode or the registered brokers have changed since the last read
+	recordsChanged chan struct{}               // wakes Run for that read
 }
 
 // New returns a watch, which compares nothing until Run is called. ctx ends with the broker.
@@ -113,7 +113,7 @@ func (w *Watch) Run() {
 	tick := w.cfg.Pace.New(clockPeriod)
 	defer tick.Stop()
 	for {
-		var ageMax time.Duration // after an event every broker is asked
+		var ageMax time.Duration // 0, unless this is a periodic round: after an event, no earlier report is recent enough
 		select {
 		case <-tick.C:
 			tick.Again()
@@ -140,9 +140,10 @@ func (w *Watch) Run() {
 
 // clockResponse is the outcome of asking one registration of a broker.
 type clockResponse struct {
-	broker         int32
-	session        int64
-	heard, witness bool
+	broker  int32
+	session int64
+	heard   bool // the broker responded in time
+	witness bool // the response had an independent report
 }
 
 // compare asks all witnesses at once, except those with a report that is younger than ageMax.
@@ -150,7 +151,8 @@ func (w *Watch) compare(sender *peer.Sender[*peer.Call], img *metadata.Image, ag
 	var asked []*clockResponse
 	var wg sync.WaitGroup
 	for id, b := range img.Brokers {
-		if id != w.cfg.BrokerID && w.nonWitnesses[id] != b.Owner && !w.cfg.Clock.HeardWithin(int64(id), ageMax) {
+		mayBeWitness := id != w.cfg.BrokerID && w.nonWitnesses[id] != b.Owner
+		if mayBeWitness && !w.cfg.Clock.HeardWithin(int64(id), ageMax) {
 			r := &clockResponse{broker: id, session: b.Owner}
 			asked = append(asked, r)
 			wg.Go(func() { r.heard, r.witness = w.ask(sender, id) })
@@ -158,7 +160,7 @@ func (w *Watch) compare(sender *peer.Sender[*peer.Call], img *metadata.Image, ag
 	}
 	wg.Wait()
 
-	absent := 0
+	absent := 0 // possible witnesses that are silent or down
 	for _, r := range asked {
 		switch {
 		case !r.heard:
@@ -177,7 +179,7 @@ func (w *Watch) compare(sender *peer.Sender[*peer.Call], img *metadata.Image, ag
 	w.cfg.Clock.Asked(absent)
 }
 
-// ask passes a broker's report to the clock.
+// ask requests a broker's report in a tagged field of ApiVersions, and passes the report to the clock.
 func (w *Watch) ask(sender *peer.Sender[*peer.Call], broker int32) (heard, witness bool) {
 	ctx, cancel := context.WithTimeout(w.ctx, clock.ReportAgeMax)
 	defer cancel()

@@ -15,9 +15,13 @@ import (
 	"github.com/vivarium-go/vivarium/zk"
 )
 
-// The znode zklayout.ClocksPath has a slowclock.Record for each broker. From its own record, a broker learns at a start
-// that its clock is slow. From the others it learns which stored dates to distrust when it takes over their partitions.
-// Each broker changes only its own record, by a conditional write.
+// A clock is suspect while it may be slow, for example because it shows an earlier date than it has shown before. Data
+// that gets its timestamps from such a clock would expire too early once the clock is corrected.
+//
+// To remember such periods across restarts, the znode zklayout.ClocksPath has a slowclock.Record for each broker. From
+// its own record, a starting broker learns that its clock has gone back. From the other records it learns which
+// timestamps to distrust when it takes over partitions. Each broker changes only its own record, by a conditional
+// write.
 
 const (
 	// savePeriod is how often a broker saves its date, and suspectSavePeriod how often while its clock is suspect.
@@ -80,7 +84,7 @@ func (w *Watch) Join(ctx context.Context, client *zk.Client, lastStart int64) er
 	w.cfg.Clock.Resume(own)
 	w.learn(all)
 
-	// A suspicion is saved before the first date that it concerns. On a full disk the broker starts all the same.
+	// Save the suspicion before the clock stamps any data. If that fails, as on a full disk, the broker still starts.
 	if w.cfg.Clock.History().Suspect() {
 		w.warnOfSave(w.save(ctx, client))
 	}
@@ -144,7 +148,7 @@ func (w *Watch) saveDue() bool {
 	}
 }
 
-// warnOfSave logs a failed save if a suspicion depends on it.
+// warnOfSave logs a failed save if the clock is suspect, since a restart would then forget the suspicion.
 func (w *Watch) warnOfSave(err error) {
 	if err != nil && w.ctx.Err() == nil && w.cfg.Clock.History().Suspect() {
 		w.cfg.Logger.Warn("the broker cannot save that its clock may be slow; after a restart, new waits may end early", "err", err,
@@ -177,7 +181,7 @@ func (w *Watch) learn(all records) slowclock.Record {
 	var peers []slowclock.Record
 	for id, r := range all {
 		if w.cfg.Image().Brokers[id] == nil {
-			r.Open = nil
+			r.Open = nil // a suspicion that still goes on counts only while its broker is registered
 		}
 		if id != w.cfg.BrokerID {
 			peers = append(peers, r)

@@ -67,7 +67,7 @@ func RefuseOneNode(disk vfs.FS, dir string) error {
 	}
 
 	id := int32(clusterdir.SizeOf(names).Servers)
-	hasJoined := id > 1 && len(members) == 0 // it may have no vote yet
+	hasJoined := id > 1 && len(members) == 0 // a later node, which may have no vote yet
 	if hasJoined || hasOtherVoters(disk, dir, id) {
 		return oneNodeError(dir)
 	}

@@ -59,7 +59,8 @@ func (h *host) DialContext(ctx context.Context, network, address string) (net.Co
 	}
 	outer, err := h.network.DialContext(ctx, network, address)
 	if err != nil {
-		_, _ = near.Close(), far.Close()
+		_ = near.Close()
+		_ = far.Close()
 		return nil, err
 	}
 	return splice(near, far, outer), nil

@@ -88,48 +88,64 @@ func (s *Set) bind(ctx context.Context) error {
 	}
 
 	s.cfg.Listeners = slices.Clone(s.cfg.Listeners)
-	for i, l := range s.cfg.Listeners {
-		tlsrenew.LogTo(l.TLS, s.cfg.Logger)
-		if l.SASL != nil && l.SASL.OAuth != nil {
-			tlsrenew.LogTo(l.SASL.OAuth.JWKSTLS, s.cfg.Logger)
-		}
-		security, err := s.secure(ctx, &l)
-		if err != nil {
+	for i := range s.cfg.Listeners {
+		l := &s.cfg.Listeners[i]
+		if err := s.bindListener(ctx, l); err != nil {
 			return fmt.Errorf("listener %s: %w", l.Name, err)
-		}
-		nl, err := l.Network.Listen(ctx, "tcp", l.Address)
-		if err != nil {
-			return fmt.Errorf("listener %s: %w", l.Name, err)
-		}
-		s.logExposure(&l, security.SASL, nl.Addr())
-		bl := boundListener{cfg: l, security: security, nl: nl}
-		s.bound = append(s.bound, bl)
-		host, port, err := net.SplitHostPort(nl.Addr().String())
-		if err != nil {
-			return fmt.Errorf("listener %s: bound address: %w", l.Name, err)
-		}
-		if l.Advertised != "" {
-			advertised := ""
-			if host, advertised, err = net.SplitHostPort(l.Advertised); err == nil && advertised != "0" {
-				port = advertised
-			}
-		}
-		n, err := strconv.ParseInt(port, 10, 32)
-		if err != nil {
-			return fmt.Errorf("listener %s: port %q: %w", l.Name, port, err)
-		}
-		last := &s.bound[len(s.bound)-1]
-		last.host = host
-		last.port = int32(n)
-		if strings.HasSuffix(cmp.Or(l.Advertised, l.Address), ":0") { // DescribeConfigs tells the port that the system chose
-			s.cfg.Listeners[i].Advertised = net.JoinHostPort(host, port)
 		}
 	}
 	return nil
 }
 
-// logExposure reports an unprotected listener that other machines reach. Validation refuses one on the default network.
-// On a program's own network only the bound address tells, and the broker keeps serving. logins may be nil.
+// bindListener binds one listener, and adds it to the set.
+func (s *Set) bindListener(ctx context.Context, l *brokercfg.Listener) error {
+	tlsrenew.LogTo(l.TLS, s.cfg.Logger)
+	if l.SASL != nil && l.SASL.OAuth != nil {
+		tlsrenew.LogTo(l.SASL.OAuth.JWKSTLS, s.cfg.Logger)
+	}
+	security, err := s.secure(ctx, l)
+	if err != nil {
+		return err
+	}
+	nl, err := l.Network.Listen(ctx, "tcp", l.Address)
+	if err != nil {
+		return err
+	}
+	s.logExposure(l, security.SASL, nl.Addr())
+
+	host, port, err := advertisedAddress(l.Advertised, nl.Addr())
+	if err != nil {
+		_ = nl.Close()
+		return err
+	}
+	s.bound = append(s.bound, boundListener{cfg: *l, security: security, nl: nl, host: host, port: port})
+	if strings.HasSuffix(cmp.Or(l.Advertised, l.Address), ":0") { // DescribeConfigs tells the port that the system chose
+		l.Advertised = peer.HostPort(host, port)
+	}
+	return nil
+}
+
+// advertisedAddress returns the host and port that clients are told: the configured address, or else the bound one. A
+// configured port of 0 stands for the bound port.
+func advertisedAddress(configured string, bound net.Addr) (string, int32, error) {
+	_, boundPort, err := net.SplitHostPort(bound.String())
+	if err != nil {
+		return "", 0, fmt.Errorf("bound address: %w", err)
+	}
+	host, port, _ := net.SplitHostPort(cmp.Or(configured, bound.String())) // Validate has checked the configured address
+	if port == "0" {
+		port = boundPort
+	}
+	n, err := strconv.ParseInt(port, 10, 32)
+	if err != nil {
+		return "", 0, fmt.Errorf("port %q: %w", port, err)
+	}
+	return host, int32(n), nil
+}
+
+// logExposure reports an unprotected listener that other machines reach. Validation refuses such a listener on the
+// default network, but cannot judge the addresses of a Network that the program supplies. There the broker logs, and
+// keeps serving. logins may be nil.
 func (s *Set) logExposure(l *brokercfg.Listener, logins *sasl.Server, at net.Addr) {
 	if !loopback.IsExposed(at) {
 		return
@@ -149,14 +165,17 @@ func (s *Set) logExposure(l *brokercfg.Listener, logins *sasl.Server, at net.Add
 func (s *Set) secure(ctx context.Context, l *brokercfg.Listener) (security api.Listener, err error) {
 	security = api.Listener{Name: l.Name, TLS: l.TLS, InterBroker: l.Name == s.cfg.InterBrokerListenerName}
 	security.Unmetered = security.InterBroker && len(s.cfg.Listeners) > 1
-	if security.Rules, err = tlsconn.ParseRules(l.PrincipalMappingRules); err == nil && l.SASL != nil {
-		if own := s.cfg.InterBrokerSASL; own != nil && security.InterBroker {
-			security.BrokerUser = own.User
-		}
-		security.SASL, err = sasl.NewServer(ctx, *l.SASL, func(user string) map[string]string {
-			return hashtrie.Get(s.image().ClientConfigs, quota.Entity{User: quota.Named(user)})
-		})
+	security.Rules, err = tlsconn.ParseRules(l.PrincipalMappingRules)
+	if err != nil || l.SASL == nil {
+		return security, err
 	}
+
+	if own := s.cfg.InterBrokerSASL; own != nil && security.InterBroker {
+		security.BrokerUser = own.User
+	}
+	security.SASL, err = sasl.NewServer(ctx, *l.SASL, func(user string) map[string]string {
+		return hashtrie.Get(s.image().ClientConfigs, quota.Entity{User: quota.Named(user)})
+	})
 	return security, err
 }
 
@@ -199,7 +218,8 @@ func (s *Set) LogListening(began time.Time) {
 	}
 }
 
-// ShareSaltSecret gives the listeners with SCRAM the cluster's secret for salts, before they serve.
+// ShareSaltSecret gives the listeners with SCRAM the cluster's secret for salts, before they serve. A listener makes up
+// a salt for an unknown user. All brokers must make up the same salt, or a client could tell which users exist.
 func (s *Set) ShareSaltSecret(ctx context.Context, c *zk.Client, clusterID string) error {
 	listeners := slices.DeleteFunc(slices.Clone(s.bound), func(l boundListener) bool { return l.security.SASL == nil || !l.security.SASL.HasSCRAM() })
 	if len(listeners) == 0 {

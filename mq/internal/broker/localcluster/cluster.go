@@ -19,13 +19,12 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/broker/datadir"
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/metadata"
 	"github.com/vivarium-go/vivarium/mq/internal/config/brokercfg"
-	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/sasl"
 	"github.com/vivarium-go/vivarium/wal/vfs"
 	"github.com/vivarium-go/vivarium/zk"
 )
 
-// Cluster implements mq.Cluster, except for its clients.
+// Cluster implements mq.Cluster, except for its clients. brokers.go starts and stops single brokers.
 type Cluster struct {
 	cfg           Config
 	network       brokercfg.Network
@@ -45,17 +44,6 @@ type Cluster struct {
 	}
 	lastID atomic.Int32
 	ending atomic.Bool
-}
-
-// clusterBroker is one broker of a cluster, running or not.
-type clusterBroker struct {
-	id int32
-	// startStopLock is held while the broker is started or stopped.
-	startStopLock chan struct{}
-	disk          *vfs.Mem // nil: not in memory; changed under startStopLock and the cluster's mutex
-	listeners     []brokercfg.Listener
-	hasRun        bool           // changed under startStopLock
-	running       *broker.Broker // nil: not running; guarded by the cluster's mutex
 }
 
 // Start starts a cluster and returns when every broker is registered, knows the others and serves clients. ctx
@@ -93,6 +81,7 @@ func (c *Cluster) start(ctx context.Context) error {
 	c.detectPauses()
 	c.saveMembers()
 	c.resumeEnsemble(ctx)
+
 	errs := make(chan error, c.cfg.Brokers)
 	// No broker stands for controller until all have registered. An early controller would give the first broker every
 	// partition, and take the others out of sync.
@@ -233,11 +222,7 @@ func (c *Cluster) Settle(ctx context.Context) error {
 			if img.Brokers[img.Controller] == nil || len(img.Brokers) < len(running) {
 				return false
 			}
-			return !slices.ContainsFunc(running, func(o *broker.Broker) bool {
-				reg := img.Brokers[o.ID()]
-				session := o.View().Session()
-				return reg == nil || session == nil || reg.Owner != session.ZK.SessionID()
-			})
+			return !slices.ContainsFunc(running, func(other *broker.Broker) bool { return !other.IsRegisteredIn(img) })
 		})
 		if err != nil {
 			return fmt.Errorf("mq: broker %d does not see the whole cluster: %w", b.ID(), err)
@@ -246,8 +231,8 @@ func (c *Cluster) Settle(ctx context.Context) error {
 	return nil
 }
 
-// Partition returns the newest state of a partition in the metadata of the running brokers, with its image. A broker
-// may not know yet that the topic was created anew, which restarts its versions.
+// Partition returns the newest state of a partition in the metadata of the running brokers, with its image. A topic
+// that is created anew restarts its versions, so the topic's creation zxid counts before the partition's version.
 func (c *Cluster) Partition(topic string, partition int32) (*metadata.Partition, *metadata.Image) {
 	var best *metadata.Partition
 	var img *metadata.Image
@@ -286,8 +271,8 @@ func (c *Cluster) InSync(topic string, partition int32) []int32 {
 	return slices.Sorted(slices.Values(p.State.ISR))
 }
 
-// Controller is the broker that is the cluster's controller, as a running broker that has a connection to the ensemble
-// has it; -1 if none is.
+// Controller returns the controller's id according to the first running broker that is connected to the ensemble, or
+// -1.
 func (c *Cluster) Controller() int32 {
 	for _, id := range c.IDs() {
 		b := c.Broker(id)
@@ -299,188 +284,6 @@ func (c *Cluster) Controller() int32 {
 		}
 	}
 	return -1
-}
-
-// lockBroker locks a broker against other starts and stops.
-func (c *Cluster) lockBroker(id int32) (*clusterBroker, error) {
-	c.mu.Lock()
-	m := c.mu.brokers[id]
-	c.mu.Unlock()
-	if m == nil {
-		return nil, fmt.Errorf("mq: the cluster has no broker %d", id)
-	}
-	m.startStopLock <- struct{}{}
-	return m, nil
-}
-
-// detach takes the running broker out of m; nil if it does not run.
-func (c *Cluster) detach(m *clusterBroker) *broker.Broker {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	b := m.running
-	m.running = nil
-	return b
-}
-
-// Kill ends a broker without warning: connections break and its session is left to expire. On disk it leaves what kill
-// -9 leaves, in memory what a power failure does. Killing a broker that does not run does nothing.
-func (c *Cluster) Kill(id int32) error {
-	m, err := c.lockBroker(id)
-	if err != nil {
-		return err
-	}
-	defer func() { <-m.startStopLock }()
-	b := c.detach(m)
-	if b == nil {
-		return nil
-	}
-	b.Drop()
-	if old := m.disk; old != nil {
-		c.mu.Lock()
-		m.disk = old.CrashClone(c.mu.rng)
-		c.mu.Unlock()
-		old.SetCapacity(-1) // nobody reads what the broker writes from now on
-		old.Resume()
-	}
-	return b.Close()
-}
-
-// Stop ends a broker gracefully.
-func (c *Cluster) Stop(ctx context.Context, id int32) error {
-	m, err := c.lockBroker(id)
-	if err != nil {
-		return err
-	}
-	defer func() { <-m.startStopLock }()
-	if b := c.detach(m); b != nil {
-		c.resumeDisk(id)
-		return b.Shutdown(ctx)
-	}
-	return nil
-}
-
-// Restart starts a broker that was killed or stopped, on its old disk and address. It returns when the broker is
-// registered again, which may take as long as its former session has left. Restarting a running broker does nothing.
-func (c *Cluster) Restart(ctx context.Context, id int32) error { return c.restart(ctx, id, func() {}) }
-
-func (c *Cluster) restart(ctx context.Context, id int32, registered func()) error {
-	m, err := c.lockBroker(id)
-	if err != nil {
-		return err
-	}
-	defer func() { <-m.startStopLock }()
-	if c.Broker(id) != nil {
-		return nil
-	}
-	if !slices.Contains(c.IDs(), id) { // it was removed meanwhile
-		return kerr.ErrClosed
-	}
-
-	c.resumeDisk(id)
-	if m.hasRun && c.hasLoneSession(id) {
-		c.dropRegistration(ctx, id)
-	}
-	b, err := broker.StartWith(ctx, c.config(m), registered)
-	if err != nil {
-		return err
-	}
-	for i := range m.listeners {
-		m.listeners[i].Address = b.BoundAddr(i)
-	}
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	m.running = b
-	m.hasRun = true
-	return nil
-}
-
-// AddStopped adds a broker that does not run yet.
-func (c *Cluster) AddStopped() int32 {
-	m := &clusterBroker{id: c.lastID.Add(1), startStopLock: make(chan struct{}, 1)}
-	if c.cfg.DataDir == "" {
-		m.disk = vfs.NewMem()
-	}
-	m.listeners = c.listeners(m.id)
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	c.mu.brokers[m.id] = m
-	return m.id
-}
-
-// forget forgets a broker, and ends it if it runs.
-func (c *Cluster) forget(id int32) error {
-	m, err := c.lockBroker(id)
-	if err != nil {
-		return err
-	}
-	defer func() { <-m.startStopLock }()
-	if b := c.detach(m); b != nil {
-		c.resumeDisk(id)
-		err = b.Close()
-	}
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	delete(c.mu.brokers, id)
-	return err
-}
-
-// Add starts one more broker.
-func (c *Cluster) Add(ctx context.Context) (int32, error) {
-	id := c.AddStopped()
-	err := kerr.ErrClosed
-	if !c.ending.Load() {
-		err = c.Restart(ctx, id)
-	}
-	if c.ending.Load() { // Close may have missed it
-		err = kerr.ErrClosed
-	}
-	if err != nil {
-		return -1, errors.Join(err, c.forget(id))
-	}
-	c.saveMembers()
-	return id, c.Settle(ctx)
-}
-
-// Remove drains a broker, stops it and forgets it. It starts over if a new topic has got a replica there meanwhile.
-func (c *Cluster) Remove(ctx context.Context, id int32, drain func() error) error {
-	if !slices.Contains(c.IDs(), id) {
-		return fmt.Errorf("mq: the cluster has no broker %d", id)
-	}
-	if !slices.ContainsFunc(c.IDs(), func(other int32) bool { return other != id && c.Broker(other) != nil }) {
-		return fmt.Errorf("mq: broker %d is the last one that runs", id)
-	}
-	for ran := c.Broker(id) != nil; ; {
-		if err := drain(); err != nil {
-			return err
-		}
-		if err := c.Stop(ctx, id); err != nil {
-			return err
-		}
-		if !ran || !c.mayHaveReplicas(ctx, id) {
-			defer c.saveMembers()
-			return c.forget(id)
-		}
-		if err := c.Restart(ctx, id); err != nil {
-			return err
-		}
-	}
-}
-
-// mayHaveReplicas reports whether a stopped broker may still have replicas, going by metadata from after its end.
-func (c *Cluster) mayHaveReplicas(ctx context.Context, id int32) bool {
-	for _, other := range c.IDs() {
-		b := c.Broker(other)
-		if b == nil || b.View().Await(ctx, func(img *metadata.Image) bool { return img.Brokers[id] == nil }) != nil {
-			continue
-		}
-		for _, t := range b.View().Image().Topics.All() {
-			if slices.ContainsFunc(t.Partitions, func(p metadata.Partition) bool { return slices.Contains(p.Replicas, id) }) {
-				return true
-			}
-		}
-		return false
-	}
-	return true
 }
 
 // Shutdown ends every broker gracefully, then the cluster's own ensemble. If ctx ends first the rest is ended abruptly.
@@ -510,7 +313,8 @@ func (c *Cluster) Shutdown(ctx context.Context) error {
 // Close ends every broker and the cluster's own ensemble abruptly. It may be called again, and after Shutdown.
 func (c *Cluster) Close() error {
 	defer c.runningTime.Close()
-	for _, id := range c.IDs() { // or the last broker would take over from the others, and lead everything after a restart
+	// Stop all controllers first. Otherwise the last broker would take over, and lead everything after a restart.
+	for _, id := range c.IDs() {
 		c.resumeDisk(id)
 		if b := c.Broker(id); b != nil {
 			if session := b.View().Session(); session != nil {

@@ -95,7 +95,8 @@ func (c *Cluster) config(m *clusterBroker) brokercfg.Config {
 	cfg.Logger = c.cfg.Logger
 	cfg.Properties = map[string]string{"controlled.shutdown.linger.ms": "0"} // tests stop brokers often
 	maps.Copy(cfg.Properties, c.cfg.Broker.Properties)
-	cfg.Network, cfg.Owner = c.network, c.owner()
+	cfg.Network = c.network
+	cfg.Owner = c.owner()
 	if c.hasLoneSession(m.id) {
 		cfg.ZookeeperSessionTimeout = loneSessionTimeout
 	}
@@ -106,6 +107,8 @@ func (c *Cluster) config(m *clusterBroker) brokercfg.Config {
 		cfg.BackUpZnodes = c.backUpEnsemble
 		cfg.Zookeeper.Chroot = c.chroot
 	}
+
+	// Each broker is a host of its own on the network, so that a test can cut off a single broker.
 	if c.memoryNetwork != nil {
 		cfg.Network = c.memoryNetwork.Host(datadir.BrokerName(m.id))
 		if cfg.Zookeeper.Network == zk.Network(c.memoryNetwork) {

@@ -67,11 +67,15 @@ func (c *Cluster) warnOfOtherBrokers() {
 }
 
 // resumeEnsemble prepares an ensemble in this process for brokers that have run before, while none of them runs. It
-// finds the chroot of a restored cluster, and deletes the registrations that the brokers have left. In a copy of the
-// directories those name the original's brokers, which the copy must not dial. After an error a broker waits for its
-// former session, or reports the error itself.
+// finds the chroot of a restored cluster, and deletes the brokers' old registrations. If the directories are a copy,
+// those registrations name the original's brokers, which the copy must not dial.
+//
+// It ignores errors: a starting broker then waits for its former session to expire, or reports the error itself.
 func (c *Cluster) resumeEnsemble(ctx context.Context) {
-	if used, _ := logdir.Used(cmp.Or(c.cfg.FS, vfs.OS), datadir.BrokerDir(c.brokerRoot, 1)); c.ensemble == nil || c.cfg.DataDir == "" || !used {
+	if c.ensemble == nil || c.cfg.DataDir == "" {
+		return
+	}
+	if used, _ := logdir.Used(cmp.Or(c.cfg.FS, vfs.OS), datadir.BrokerDir(c.brokerRoot, 1)); !used {
 		return
 	}
 	ctx, cancel := context.WithTimeout(ctx, zksession.CallTimeout)

@@ -8,9 +8,9 @@ import (
 	"github.com/vivarium-go/vivarium/zk"
 )
 
-// loneSessionTimeout is the session timeout of a cluster's only broker on a private network. The usual second takes
-// three pings a second, and would detect nothing: this broker shares the fate of its server, and no fault can come
-// between them. Brokers that are added later notice its end by its closed port.
+// loneSessionTimeout is the ZooKeeper session timeout of a cluster's only broker on a private network. The default of
+// one second costs three pings a second, and would detect nothing: the broker and its server end together, and no
+// network fault can part them. Brokers that are added later notice this broker's end by its closed port.
 const loneSessionTimeout = 6 * time.Second
 
 // hasLoneSession reports whether loneSessionTimeout applies to a broker.

@@ -9,8 +9,9 @@ import (
 	"github.com/vivarium-go/vivarium/internal/base/pause"
 )
 
-// detectPauses starts the clock that the brokers and their clients share (R29), if the ensemble is in this process. A
-// test kit finds that clock on the network.
+// detectPauses starts a clock that stands still while the process is paused, as at a debugger's breakpoint. The brokers
+// and their clients measure timeouts by that clock, so a pause expires nothing (R29). An ensemble in another process
+// would run on, so such a cluster gets no clock. The clock is attached to the network, where a test kit finds it.
 func (c *Cluster) detectPauses() {
 	if c.ensemble == nil {
 		return

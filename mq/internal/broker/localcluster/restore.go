@@ -25,12 +25,17 @@ func (c *Cluster) prepare(ctx context.Context) (err error) {
 		c.warnOfOtherBrokers()
 		err = c.useEnsemble(ctx, nil)
 	}
-	for i := 0; i < c.cfg.Brokers && err == nil; i++ {
-		if id := c.AddStopped(); restored[id] != nil {
-			c.mu.brokers[id].disk = restored[id] // nobody else has the cluster yet
+	if err != nil {
+		return err
+	}
+
+	for range c.cfg.Brokers {
+		id := c.AddStopped()
+		if disk := restored[id]; disk != nil {
+			c.ReplaceDisk(id, disk)
 		}
 	}
-	return err
+	return nil
 }
 
 // restore is useEnsemble for a cluster that starts from a backup. It returns the brokers' disks if they are in memory.

@@ -115,6 +115,7 @@ func writeCounts(p *page, name, help string, rows []row[int]) {
 	writeTable(p, rows, []column[int]{{name, help, func(n int) int64 { return int64(n) }}})
 }
 
+// brokers writes the series of each broker. If labelled is set, every series has the broker's id as a label.
 func (p *page) brokers(all []*broker.Broker, labelled bool) {
 	var (
 		states      []row[*brokerState]

@@ -102,20 +102,23 @@ func (p *page) groups(s clusterScrape, newest offsets) {
 	var each, sums []row[progress]
 	for _, g := range appendRows(nil, noLabels, "consumergroup", committed) {
 		for _, t := range g.of {
-			sum, whole := progress{}, true
+			sum := progress{}
+			allLagsKnown := true
 			for _, part := range t.Partitions {
-				if part.Offset < 0 {
+				if part.Offset < 0 { // nothing is committed
 					continue
 				}
-				at := progress{part.Offset, unknown}
+				at := progress{offset: part.Offset, lag: unknown}
 				if end := newest.of(t.Topic, part.Partition); end != unknown {
 					at.lag = max(end-at.offset, 0) // the two offsets were read at different times
+					sum.lag += at.lag
+				} else {
+					allLagsKnown = false
 				}
-				sum = progress{sum.offset + at.offset, sum.lag + at.lag}
-				whole = whole && at.lag != unknown
+				sum.offset += at.offset
 				each = append(each, row[progress]{withPartition(g.labels, t.Topic, part.Partition), at})
 			}
-			if !whole {
+			if !allLagsKnown {
 				sum.lag = unknown
 			}
 			sums = append(sums, row[progress]{g.labels.With("topic", t.Topic), sum})

@@ -14,8 +14,8 @@ import (
 )
 
 const (
-	// scrapeMax is how long a scrape waits for other brokers: well within Prometheus' usual 10 s.
-	scrapeMax = 3 * time.Second
+	// scrapeTimeout is how long a scrape waits for other brokers: well within Prometheus' usual 10 s.
+	scrapeTimeout = 3 * time.Second
 	// scrapesMax is the number of scrapes served concurrently; further ones wait.
 	scrapesMax = 4
 )
@@ -75,7 +75,7 @@ func (h *handler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	controller := slices.IndexFunc(running, func(b *broker.Broker) bool { return b.Admin().Controls() })
 	exportsCluster := controller >= 0 || h.labelsBrokers
 	if scope == "cluster" || (scope == "" && exportsCluster) {
-		ctx, cancel := context.WithTimeout(r.Context(), scrapeMax)
+		ctx, cancel := context.WithTimeout(r.Context(), scrapeTimeout)
 		defer cancel()
 		b := running[max(controller, 0)]
 		p.cluster(scrapeCluster(ctx, b.Dialer(), b.View().Image, b.Config().Listeners[0].Name))

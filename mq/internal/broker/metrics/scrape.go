@@ -62,7 +62,8 @@ func scrapeCluster(ctx context.Context, dialer *peer.Dialer, image func() *metad
 			}
 			defer q.conn.Close()
 			defer context.AfterFunc(ctx, q.conn.Close)()
-			q.Oldest, q.Newest = q.offsets(s.Image, backend.OffsetEarliest), q.offsets(s.Image, backend.OffsetLatest)
+			q.Oldest = q.offsets(s.Image, backend.OffsetEarliest)
+			q.Newest = q.offsets(s.Image, backend.OffsetLatest)
 			q.groups()
 		})
 	}
@@ -94,7 +95,8 @@ func scrapeAsk[R kmsg.Response](q *scraper, req kmsg.Request) R {
 	resp, err := q.conn.Ask(req)
 	if err != nil {
 		q.conn.Close()
-		q.Err, resp = errors.Join(q.Err, err), req.ResponseKind()
+		q.Err = errors.Join(q.Err, err)
+		resp = req.ResponseKind()
 	}
 	return resp.(R)
 }
@@ -107,6 +109,7 @@ func (q *scraper) ok(code int16) bool {
 	return code == 0
 }
 
+// offsets lists the earliest or the latest offset of each partition that the broker leads.
 func (q *scraper) offsets(img *metadata.Image, at int64) map[classicgroup.TopicPartition]int64 {
 	var topics []kmsg.ListOffsetsRequestTopic
 	for _, t := range img.Topics.All() {
@@ -134,6 +137,7 @@ func (q *scraper) offsets(img *metadata.Image, at int64) map[classicgroup.TopicP
 	return found
 }
 
+// groups collects the member counts and the offsets of the groups that the broker coordinates.
 func (q *scraper) groups() {
 	list := scrapeAsk[*kmsg.ListGroupsResponse](q, &kmsg.ListGroupsRequest{Version: 5})
 	byType := map[string][]string{}

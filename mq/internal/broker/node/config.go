@@ -11,13 +11,10 @@ import (
 	"path/filepath"
 	"reflect"
 	"slices"
-	"strconv"
 	"strings"
 	"time"
 
-	"github.com/vivarium-go/vivarium/internal/base/lazy"
 	"github.com/vivarium-go/vivarium/internal/base/loglimit"
-	"github.com/vivarium-go/vivarium/internal/base/loopback"
 	"github.com/vivarium-go/vivarium/mq/internal/broker/datadir"
 	"github.com/vivarium-go/vivarium/mq/internal/config/brokercfg"
 	"github.com/vivarium-go/vivarium/mq/internal/config/configkeys"
@@ -54,84 +51,38 @@ const (
 
 	kafkaPort, zookeeperPort, quorumPort = 9092, 2181, 2888
 
-	// Times for machines in one region: a server is given up after 2 s, a broker after 6 s, and a copy of the znodes
-	// may take a minute.
-	nodeTick, nodeSyncLimit, nodeInitLimit = 200 * time.Millisecond, 10, 300
-	nodeSession                            = 6 * time.Second
+	// These defaults suit machines in one region.
+	nodeTick      = 200 * time.Millisecond
+	nodeSyncLimit = 10              // ticks: a silent server is given up after 2 s
+	nodeInitLimit = 300             // ticks: a copy of the znodes may take a minute
+	nodeSession   = 6 * time.Second // after which a silent broker is given up
 )
-
-// nodeHost is an entry of Config.Hosts, or of Voters, which has no ports for clients.
-type nodeHost struct {
-	name                     string
-	kafka, zookeeper, quorum int32
-	id                       int32 // of the node and its broker
-}
-
-// removedHost keeps the place of a removed node in Hosts, so that the nodes behind it keep their ids.
-const removedHost = "-"
-
-var hostPattern = lazy.Regexp{Expr: `^(?:\[([^\]]+)\]|(\w[\w.-]*))(?::(\d{1,5})(?::(\d{1,5}):(\d{1,5}))?)?$`}
-
-// parseHost reads HOST, HOST:KAFKA or HOST:KAFKA:ZOOKEEPER:QUORUM.
-func parseHost(text string) (nodeHost, error) {
-	text = strings.TrimSpace(text)
-	if ip, err := netip.ParseAddr(text); err == nil && ip.Is6() {
-		text = "[" + text + "]"
-	}
-	m := hostPattern.Get().FindStringSubmatch(text)
-	if m == nil {
-		return nodeHost{}, errors.New("want HOST, HOST:PORT or HOST:PORT:PORT:PORT")
-	}
-
-	port := func(given string, usual int32) int32 {
-		if n, err := strconv.ParseInt(given, 10, 32); err == nil {
-			return int32(n)
-		}
-		return usual
-	}
-	h := nodeHost{name: m[1] + m[2], kafka: port(m[3], kafkaPort)}
-	h.zookeeper, h.quorum = port(m[4], zookeeperPort+h.kafka-kafkaPort), port(m[5], quorumPort+h.kafka-kafkaPort)
-	switch ip, err := netip.ParseAddr(h.name); {
-	case m[1] != "" && (err != nil || ip.Zone() != ""):
-		return h, errors.New("want an IPv6 address without a zone")
-	case ip.IsUnspecified():
-		return h, errors.New("want the address at which the others reach this node")
-	case min(h.kafka, h.zookeeper, h.quorum) < 1 || max(h.kafka, h.zookeeper, h.quorum) > 65535:
-		return h, fmt.Errorf("its ports would be %d, %d and %d: give three from 1 to 65535, as HOST:KAFKA:ZOOKEEPER:QUORUM", h.kafka, h.zookeeper, h.quorum)
-	}
-	return h, nil
-}
-
-// spec is the host's line in the ensemble's configuration.
-func (h nodeHost) spec() zk.ServerSpec {
-	s := zk.ServerSpec{ID: configkeys.ServerID(h.id), Peer: peer.HostPort(h.name, h.quorum)}
-	if h.zookeeper != 0 {
-		s.Client = peer.HostPort(h.name, h.zookeeper)
-	}
-	return s
-}
-
-func (c *Config) isOwn(h nodeHost) bool { return h.id == c.ID }
 
 // complete validates the configuration, fills in Server and Broker, and returns all nodes. The node's server accepts a
 // super user with this password.
 func (c *Config) complete(password string) ([]nodeHost, error) {
 	hosts, err := c.hosts()
-	given := c.Broker
-	if err == nil {
-		err = c.fillIn(hosts, password)
-		c.Broker.NoteDerived(given, "zookeeper.session.timeout.ms")
-		if len(c.Voters) > 0 { // with Hosts, the addresses do not come from the file
-			c.Broker.NoteDerived(given, "listeners", "advertised.listeners")
-		}
-	}
-	if err == nil {
-		err = c.requireBrokerLogin()
-	}
 	if err != nil {
-		return nil, fmt.Errorf("mq: invalid configuration of node %d: %w", c.ID, err)
+		return nil, c.invalid(err)
+	}
+
+	given := c.Broker
+	if err := c.fillIn(hosts, password); err != nil {
+		return nil, c.invalid(err)
+	}
+	c.Broker.NoteDerived(given, "zookeeper.session.timeout.ms")
+	if len(c.Voters) > 0 { // with Hosts, the addresses do not come from the file
+		c.Broker.NoteDerived(given, "listeners", "advertised.listeners")
+	}
+
+	if err := c.requireBrokerLogin(); err != nil {
+		return nil, c.invalid(err)
 	}
 	return hosts, c.Broker.Validate()
+}
+
+func (c *Config) invalid(err error) error {
+	return fmt.Errorf("mq: invalid configuration of node %d: %w", c.ID, err)
 }
 
 // Validate is mq.NodeConfig.Validate.
@@ -141,63 +92,9 @@ func (c Config) Validate() error {
 	}
 	_, err := c.isFresh()
 	if err = errors.Join(err, c.Server.Validate()); err != nil {
-		return fmt.Errorf("mq: invalid configuration of node %d: %w", c.ID, err)
+		return c.invalid(err)
 	}
 	return nil
-}
-
-// hosts parses Hosts or Voters. The error lists every violation.
-func (c *Config) hosts() (hosts []nodeHost, err error) {
-	if len(c.Voters) > 0 {
-		hosts, err = c.voters()
-	} else {
-		hosts, err = c.parseHosts()
-	}
-	errs := []error{err}
-	if c.TLS != nil && c.TLS.ClientAuth != tls.RequireAndVerifyClientCert {
-		errs = append(errs, fmt.Errorf("TLS does not require and verify client certificates, by which nodes know each other"))
-	}
-	if s := &c.Server; s.SuperDigest != "" || s.DisableDigest || s.DigestAlgorithm != "" {
-		errs = append(errs, fmt.Errorf("Server.SuperDigest, DisableDigest and DigestAlgorithm are the node's: name a super user by SASL or by certificate"))
-	}
-	return hosts, errors.Join(errs...)
-}
-
-func (c *Config) parseHosts() (hosts []nodeHost, err error) {
-	var errs []error
-	if len(c.Hosts) == 0 || len(c.Hosts) > nodesMax {
-		return nil, fmt.Errorf("there are %d hosts, want 1 to %d", len(c.Hosts), nodesMax)
-	}
-	if c.ID < 1 || int(c.ID) > len(c.Hosts) {
-		errs = append(errs, fmt.Errorf("the id is %d, want this node's place among the hosts, 1 to %d", c.ID, len(c.Hosts)))
-	}
-
-	taken := map[string]int{}
-	for i, text := range c.Hosts {
-		if strings.TrimSpace(text) == removedHost && i+1 != int(c.ID) {
-			continue
-		}
-		h, err := parseHost(text)
-		h.id = int32(i + 1)
-		hosts = append(hosts, h)
-		if err != nil {
-			errs = append(errs, fmt.Errorf("host %d, %q: %w", i+1, text, err))
-			continue
-		}
-		for _, port := range []int32{h.kafka, h.zookeeper, h.quorum} {
-			at := strings.ToLower(peer.HostPort(h.name, port))
-			if taken[at] > 0 {
-				errs = append(errs, fmt.Errorf("host %d, %q: %s is taken by host %d", i+1, text, at, taken[at]))
-				break
-			}
-			taken[at] = i + 1
-		}
-		loopbackOnly := c.Network == nil && c.TLS == nil && !c.AllowInsecure
-		if at := cmp.Or(c.ListenHost, h.name); i+1 == int(c.ID) && loopbackOnly && !loopback.IsHost(at) {
-			errs = append(errs, fmt.Errorf("other machines reach %s: give the node TLS, or set AllowInsecure (-allow-insecure) on a network that you trust", at))
-		}
-	}
-	return hosts, errors.Join(errs...)
 }
 
 // fillIn completes Server and Broker.
@@ -243,7 +140,8 @@ func (c *Config) fillIn(hosts []nodeHost, password string) error {
 	b.Zookeeper.TLS = nil
 	b.SkipsACLs = s.SkipACL
 	b.ZookeeperSessionTimeout = cmp.Or(b.ZookeeperSessionTimeout, nodeSession)
-	if b.Listeners = slices.Clone(b.Listeners); len(b.Listeners) == 0 {
+	b.Listeners = slices.Clone(b.Listeners)
+	if len(b.Listeners) == 0 {
 		b.Listeners = []brokercfg.Listener{{}}
 	}
 	if len(c.Voters) > 0 {
@@ -261,7 +159,10 @@ func (c *Config) setHostAddresses(own nodeHost) {
 	s.Clients = slices.Insert(s.Clients, 0, zk.Endpoint{Network: c.Network, Address: peer.HostPort(listen, own.zookeeper), TLS: c.TLS})
 	s.PeerListen = peer.HostPort(listen, own.quorum)
 	l := &b.Listeners[0]
-	l.Network, l.Address, l.Advertised, l.TLS = nil, peer.HostPort(listen, own.kafka), peer.HostPort(own.name, own.kafka), cmp.Or(l.TLS, c.TLS)
+	l.Network = nil
+	l.Address = peer.HostPort(listen, own.kafka)
+	l.Advertised = peer.HostPort(own.name, own.kafka)
+	l.TLS = cmp.Or(l.TLS, c.TLS)
 	for i := range b.Listeners[1:] {
 		completeListener(&b.Listeners[1+i], listen, own.name)
 	}
@@ -275,7 +176,9 @@ func completeListener(l *brokercfg.Listener, listen, name string) {
 		return
 	}
 	advertisedHost, advertisedPort, err := net.SplitHostPort(cmp.Or(l.Advertised, l.Address))
-	if ip, _ := netip.ParseAddr(advertisedHost); err != nil || (advertisedHost != "" && !ip.IsUnspecified()) {
+	ip, _ := netip.ParseAddr(advertisedHost)
+	namesHost := advertisedHost != "" && !ip.IsUnspecified()
+	if err != nil || namesHost {
 		return
 	}
 	l.Address = net.JoinHostPort(cmp.Or(host, listen), port)
@@ -286,12 +189,19 @@ func completeListener(l *brokercfg.Listener, listen, name string) {
 // the node has none, refuses one that conflicts, and warns of the other fields that the node overrides. It leaves the
 // node with a DataDir and an FS.
 func (c *Config) reconcileNested() error {
-	b := &c.Broker
-	s := &c.Server
-	byHosts := len(c.Voters) == 0
-	if dir := cmp.Or(b.DataDir, s.DataDir); c.DataDir == "" && c.FS == nil && dir != "" {
-		c.DataDir, c.FS, b.DataDir = dir, cmp.Or(b.FS, s.FS), ""
+	nestedDir := cmp.Or(c.Broker.DataDir, c.Server.DataDir)
+	if c.DataDir == "" && c.FS == nil && nestedDir != "" {
+		c.DataDir = nestedDir
+		c.FS = cmp.Or(c.Broker.FS, c.Server.FS)
+		c.Broker.DataDir = ""
 	}
+	c.warnOfOverridden()
+	return c.setDirs()
+}
+
+func (c *Config) warnOfOverridden() {
+	b, s := &c.Broker, &c.Server
+	byHosts := len(c.Voters) == 0
 
 	var o nestedcfg.Overridden
 	o.Note("Broker.BrokerID", b.BrokerID > 0 && b.BrokerID != c.ID)
@@ -316,7 +226,12 @@ func (c *Config) reconcileNested() error {
 	o.Note("Server.FS", nestedcfg.Differs(s.FS, c.FS))
 	o.Note("Server.Logger", nestedcfg.Differs(s.Logger, c.Logger))
 	o.Warn("NodeConfig", c.Logger, b.Logger, s.Logger)
+}
 
+// setDirs puts the server's and the broker's directories below the node's. Only a node with Voters may keep its
+// broker's directory elsewhere, as log.dirs does in a KRaft file.
+func (c *Config) setDirs() error {
+	b, s := &c.Broker, &c.Server
 	if c.FS == nil && c.DataDir == "" {
 		c.FS = vfs.NewMem()
 	}
@@ -326,11 +241,13 @@ func (c *Config) reconcileNested() error {
 	serverDir := filepath.Join(servers, datadir.ServerName(c.ID))
 	brokerDir := datadir.BrokerDir(brokers, c.ID)
 	err := nestedcfg.CheckDir("Server.DataDir", s.DataDir, c.DataDir, serverDir)
-	if byHosts || b.DataDir == "" {
+	if len(c.Voters) == 0 || b.DataDir == "" {
 		err = errors.Join(err, nestedcfg.CheckDir("Broker.DataDir", b.DataDir, c.DataDir, brokerDir))
 		b.DataDir = brokerDir
 	}
-	s.DataDir, s.FS, b.FS = serverDir, c.FS, c.FS
+	s.DataDir = serverDir
+	s.FS = c.FS
+	b.FS = c.FS
 	s.DataLogDir = vfs.Abs(c.FS, s.DataLogDir)
 	b.ResolveDirs(c.FS)
 	return err

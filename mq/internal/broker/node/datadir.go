@@ -39,12 +39,13 @@ func (c *Config) isFresh() (bool, error) {
 			return false, err
 		}
 		for _, name := range names {
-			mergesServers := c.ID == 1 && used && dir == servers
-			switch path := filepath.Join(dir, name); {
+			path := filepath.Join(dir, name)
+			isForeign := dataPattern.Get().MatchString(name) && !slices.Contains(own, path)
+			willBeMerged := c.ID == 1 && used && dir == servers && strings.HasPrefix(name, "zk-") // see mergeServers
+			switch {
 			case configkeys.IsApacheData(name):
 				return false, fmt.Errorf("%s is the data of an Apache Kafka (KRaft or ZooKeeper mode), which a node cannot read: name an empty directory, and move the topics with vivarium copy", path)
-			case mergesServers && strings.HasPrefix(name, "zk-"): // a former cluster's servers, which the start merges into one
-			case dataPattern.Get().MatchString(name) && !slices.Contains(own, path):
+			case isForeign && !willBeMerged:
 				return false, fmt.Errorf("%s is not the data of node %d: each node needs a directory of its own, and only a cluster of one broker becomes a node", path, c.ID)
 			}
 		}
@@ -52,29 +53,31 @@ func (c *Config) isFresh() (bool, error) {
 	return !used, nil
 }
 
-// mergeServers turns the ensemble of a cluster with one broker into the single server of node 1. None of its servers
-// need hold all that was acknowledged, so the ensemble runs once more and its leader's state is kept. The former
-// directories stay as former-zk-ID. After a crash the next call continues.
+// mergeServers lets node 1 take over the directory of a Cluster with one broker and several ZooKeeper servers. Any
+// single server may lack acknowledged writes, so the ensemble runs once more and its leader's state is kept.
+//
+// That state goes to clusterdir.MergedDir, the servers' directories are renamed to former-zk-ID, and MergedDir then
+// becomes the directory of the node's server. After a crash, MergedDir tells the next call to continue with the
+// renaming.
 func (c *Config) mergeServers(ctx context.Context) error {
 	root := filepath.Dir(c.Server.DataDir)
-	names, _ := c.FS.ReadDir(root) // isFresh has read it
-	names = slices.DeleteFunc(names, func(name string) bool {
-		return name != clusterdir.MergedDir && !(strings.HasPrefix(name, "zk-") && dataPattern.Get().MatchString(name))
+	names, _ := c.FS.ReadDir(root) // isFresh has reported any error
+	hasMergedState := slices.Contains(names, clusterdir.MergedDir)
+	servers := slices.DeleteFunc(names, func(name string) bool {
+		return !strings.HasPrefix(name, "zk-") || !dataPattern.Get().MatchString(name)
 	})
-	if !slices.Contains(names, clusterdir.MergedDir) {
-		if len(names) < 2 {
+	if !hasMergedState {
+		if len(servers) < 2 {
 			return nil
 		}
-		if err := c.snapshotServers(ctx, root, len(names)); err != nil {
-			return fmt.Errorf("making one server of the %d in %s: %w", len(names), root, err)
+		if err := c.snapshotServers(ctx, root, len(servers)); err != nil {
+			return fmt.Errorf("making one server of the %d in %s: %w", len(servers), root, err)
 		}
 	}
 
-	for _, name := range names {
-		if name != clusterdir.MergedDir {
-			if err := c.FS.Rename(filepath.Join(root, name), filepath.Join(root, "former-"+name)); err != nil {
-				return err
-			}
+	for _, name := range servers {
+		if err := c.FS.Rename(filepath.Join(root, name), filepath.Join(root, "former-"+name)); err != nil {
+			return err
 		}
 	}
 	if err := vfs.SyncDir(c.FS, root); err != nil {

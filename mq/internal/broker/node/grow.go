@@ -6,9 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"maps"
-	"path"
 	"slices"
-	"strconv"
 	"sync"
 	"time"
 
@@ -16,7 +14,6 @@ import (
 	"github.com/vivarium-go/vivarium/internal/base/retry"
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/metadata"
 	"github.com/vivarium-go/vivarium/mq/internal/config/brokercfg"
-	"github.com/vivarium-go/vivarium/mq/internal/config/configkeys"
 	"github.com/vivarium-go/vivarium/mq/internal/core/controller"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/topicname"
@@ -28,98 +25,44 @@ import (
 // that in steps, and may die after any of them. The cluster counts as grown only when all steps are done.
 //
 // Each call of grow takes the first step that is missing. It makes live observers voters, once that gives at least
-// votersMin voters. It then copies partitions to the new nodes. Last, it writes the number of nodes to nodesPath.
+// votersMin voters. It then copies partitions to the new nodes. Last, it writes the number of nodes to nodesPath. That
+// number is called the settled size.
 
 const (
-	// maintainPeriod is how often a node checks a cluster that is not growing.
-	maintainPeriod = time.Second
 	// votersMin is the smallest useful number of voters above one: two would both have to run.
 	votersMin = 3
 	// movesMax is how many partitions are copied to new nodes at a time.
 	movesMax = 128
 )
 
-// maintain follows the cluster's growth and the removal of nodes, and drives both while this node's broker is the
-// controller. Each round starts from what the ensemble holds, so the next controller continues where one has died.
-func (n *Node) maintain() {
-	listed, lastWarning := len(n.hosts), ""
-	for n.ctx.Err() == nil {
-		period := maintainPeriod
-		err := n.asSuperUser(n.ctx, func(ctx context.Context, members zk.Membership) error {
-			if len(members.Servers) > listed {
-				listed = len(members.Servers)
-				n.saveMembers(listed)
-				n.log.Info("the cluster has more nodes than this one lists: list all hosts at its next start", "nodes", listed)
-			}
-			st, err := n.readNodesZnode(ctx, members)
-			gone := n.departures.Load()
-			if int(n.settledSize.Load()) < len(members.Servers) || len(gone.leaving) > 0 {
-				period = nodeTick // a change is under way, so check more often
-			}
-			if _, member := memberOf(members, n.ownServerSpec().ID); !member && gone.has(n.cfg.ID) {
-				return n.leave(ctx)
-			}
-			if err != nil || !n.Broker.Admin().Controls() {
-				return err
-			}
-			return errors.Join(n.grow(ctx, members, st.Version), n.readdress(ctx, members), n.advanceRemovals(ctx, members, st.Version))
-		})
-		newFailure := err != nil && n.ctx.Err() == nil && err.Error() != lastWarning
-		if newFailure && (!isRetriable(err) || errors.Is(err, errMoveRefused)) {
-			lastWarning = err.Error()
-			n.log.Warn("a change of the cluster's nodes failed, and is tried again", "err", err,
-				"cure", "check that all nodes run with the same list of hosts, and that they reach each other")
-		}
-		_ = retry.Sleep(n.ctx, period)
-	}
-}
-
-// readdress changes the address of a member that is down, if a new node with its id has asked for that.
-func (n *Node) readdress(ctx context.Context, members zk.Membership) error {
-	if len(n.cfg.Voters) > 0 {
-		return n.readdressFromVoters(ctx, members)
-	}
-	names, _, err := n.superClient.Children(ctx, nodesPath)
-	for _, name := range names {
-		id, _ := strconv.ParseInt(name, 10, 32)
-		was, member := memberOf(members, id)
-		if !member {
-			continue
-		}
-		data, _, _ := n.superClient.Get(ctx, path.Join(nodesPath, name))
-		now, err := zk.ParseServerSpec(id, string(data))
-		if err != nil || sameAddresses(was, now) || n.Broker.View().Image().Brokers[int32(id)] != nil {
-			continue
-		}
-		now.Observer = was.Observer
-		return n.reconfigure(ctx, members, now)
-	}
-	return err
-}
-
 // isNode implements brokercfg.Owner.IsNode.
 func (n *Node) isNode(id int32) bool {
-	_, member := memberOf(n.Server.Membership(), configkeys.ServerID(id))
-	return member && !n.departures.Load().has(id)
+	return hasServerOf(n.Server.Membership(), id) && !n.departures.Load().has(id)
 }
 
-// liveNodes are the members whose brokers run, without those that are being removed.
+// hasBroker reports whether a broker runs beside one of the members.
+func (n *Node) hasBroker(members zk.Membership, id int32) bool {
+	return slices.ContainsFunc(members.Servers, func(s zk.ServerSpec) bool { return n.brokerOf(s) == id })
+}
+
+// liveNodes returns the members whose brokers run, are not suspected of a failure, and are not being removed.
 func (n *Node) liveNodes(members zk.Membership, img *metadata.Image) []int32 {
 	leaving := n.departures.Load().leaving
 	return slices.DeleteFunc(img.BrokerIDs(), func(id int32) bool {
-		return img.Suspected(id) || slices.Contains(leaving, id) || !slices.ContainsFunc(members.Servers, func(s zk.ServerSpec) bool { return n.brokerOf(s) == id })
+		return img.Suspected(id) || slices.Contains(leaving, id) || !n.hasBroker(members, id)
 	})
 }
 
-// grow takes the next step: votes for new nodes, then replicas on them, then the record that both are done.
-func (n *Node) grow(ctx context.Context, members zk.Membership, version int32) error {
+// grow takes the next step: votes for new nodes, then replicas on them, then the new settled size. nodesVersion is the
+// version of nodesPath that this round has read.
+func (n *Node) grow(ctx context.Context, members zk.Membership, nodesVersion int32) error {
 	img := n.Broker.View().Image()
 	live := n.liveNodes(members, img)
-	voters := 0
 	if len(live) > 1 && n.secondBrokerSeenAt.IsZero() {
 		n.secondBrokerSeenAt = time.Now()
 	}
 
+	voters := 0
 	var promoted []zk.ServerSpec
 	for _, s := range members.Servers {
 		voters += oneIf(!s.Observer)
@@ -138,11 +81,13 @@ func (n *Node) grow(ctx context.Context, members zk.Membership, version int32) e
 		n.log.Info("copying partitions to more nodes", "starting", len(moves), "left", lacking)
 		return n.reassign(ctx, moves)
 	}
-	if lacking > 0 || settledSize >= len(members.Servers) || len(live) < len(members.Servers) {
+	hasNewNodes := settledSize < len(members.Servers)
+	allLive := len(live) >= len(members.Servers)
+	if lacking > 0 || !hasNewNodes || !allLive {
 		return nil
 	}
 	if settledSize == 1 && time.Since(n.secondBrokerSeenAt) < 2*wire.BrokerDiscoveryMillis*time.Millisecond {
-		return nil // the first node must not fail before its clients know another
+		return nil // clients survive the first node's failure only after they have discovered another broker
 	}
 
 	// A topic may just have been placed on fewer brokers, and not be in the image yet.
@@ -150,15 +95,16 @@ func (n *Node) grow(ctx context.Context, members zk.Membership, version int32) e
 	if _, lacking = planMoreReplicas(n.Broker.Config(), n.Broker.View().Image(), settledSize, live); lacking > 0 {
 		return nil
 	}
-	_, err := n.superClient.Set(ctx, nodesPath, fmt.Append(nil, len(live)), version)
-	if err == nil {
-		n.log.Info("the cluster has grown", "nodes", len(live), "voters", voters)
-		n.warnOfSingleReplicas(n.Broker.View().Image())
+	if _, err := n.superClient.Set(ctx, nodesPath, fmt.Append(nil, len(live)), nodesVersion); err != nil {
+		return err
 	}
-	return err
+	n.log.Info("the cluster has grown", "nodes", len(live), "voters", voters)
+	n.warnOfSingleReplicas(n.Broker.View().Image())
+	return nil
 }
 
-// warnOfSingleReplicas logs the topics that growth has left with one replica, as the factors in Kafka's sample file do.
+// warnOfSingleReplicas logs the topics that still have one replica after the cluster has grown. The usual cause is the
+// replication factor of 1 in Kafka's sample configuration.
 func (n *Node) warnOfSingleReplicas(img *metadata.Image) {
 	var single []string
 	for name := range img.Topics.Keys() {
@@ -185,9 +131,10 @@ func (n *Node) reassign(ctx context.Context, moves []controller.Move) error {
 	var wg sync.WaitGroup
 	for i, m := range moves {
 		wg.Go(func() {
-			switch out := n.Broker.Admin().Reassign(ctx, m.Topic, m.Partition, m.Replicas, false); out.Code {
-			case kerr.None, kerr.NotController, kerr.UnknownTopicOrPartition:
-			default:
+			const keepFactor = false
+			out := n.Broker.Admin().Reassign(ctx, m.Topic, m.Partition, m.Replicas, keepFactor)
+			outdated := out.Code == kerr.NotController || out.Code == kerr.UnknownTopicOrPartition
+			if out.Code != kerr.None && !outdated {
 				errs[i] = fmt.Errorf("%w: %s-%d: %v: %s", errMoveRefused, m.Topic, m.Partition, out.Code, out.Text)
 			}
 		})
@@ -221,17 +168,19 @@ func planMoreReplicas(c *brokercfg.Config, img *metadata.Image, formerSize int, 
 		}
 	}
 
+	// Find the partitions that can get replicas now, and count the load that all other partitions put on each node.
 	replicaCount := map[int32]int{}
-	leads := map[int32]int{}
+	leads := map[int32]int{} // as the preferred leader
 	copying := 0
 	for _, name := range slices.Sorted(maps.Keys(factors)) {
 		t := img.Topics.Get(name)
 		for i := range int32(len(t.Partitions)) {
 			p := &t.Partitions[i]
-			lacks := t.Factor(i) < factors[name] && (t.Factor(i) >= formerSize || topicname.Internal(name))
+			wasOnAllNodes := t.Factor(i) >= formerSize
+			lacks := t.Factor(i) < factors[name] && (wasOnAllNodes || topicname.Internal(name))
 			moving := len(t.Adding[i])+len(t.Removing[i]) > 0
-			lacking = lacking + oneIf(lacks)
-			copying = copying + oneIf(lacks && moving)
+			lacking += oneIf(lacks)
+			copying += oneIf(lacks && moving)
 			if lacks && !moving && img.Leader(p) >= 0 {
 				moves = append(moves, controller.Move{TopicPartition: controller.TopicPartition{Topic: name, Partition: i}, Replicas: p.Replicas})
 				continue
@@ -243,6 +192,7 @@ func planMoreReplicas(c *brokercfg.Config, img *metadata.Image, formerSize int, 
 		}
 	}
 
+	// Add the least loaded nodes, and prefer as leader the replica that leads the fewest partitions.
 	moves = moves[:min(len(moves), max(movesMax-copying, 0))]
 	for i := range moves {
 		m := &moves[i]

@@ -5,7 +5,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"log/slog"
 	"os"
 	"path"
 	"slices"
@@ -16,6 +15,7 @@ import (
 	"github.com/vivarium-go/vivarium/internal/base/retry"
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
 	"github.com/vivarium-go/vivarium/mq/internal/config/brokercfg"
+	"github.com/vivarium-go/vivarium/mq/internal/config/configkeys"
 	"github.com/vivarium-go/vivarium/mq/internal/control/zksession"
 	"github.com/vivarium-go/vivarium/zk"
 )
@@ -43,13 +43,16 @@ func memberOf(m zk.Membership, id int64) (zk.ServerSpec, bool) {
 	return zk.ServerSpec{}, false
 }
 
+// hasServerOf reports whether the ensemble's configuration has the server of a node.
+func hasServerOf(m zk.Membership, nodeID int32) bool {
+	_, member := memberOf(m, configkeys.ServerID(nodeID))
+	return member
+}
+
 func sameAddresses(a, b zk.ServerSpec) bool { return a.Peer == b.Peer && a.Client == b.Client }
 
 // checkStart finds what would make an empty node's start fail or do harm, before the node becomes a member of anything.
-func (n *Node) checkStart(ctx context.Context, fresh bool) error {
-	if !fresh {
-		return nil
-	}
+func (n *Node) checkStart(ctx context.Context) error {
 	network := cmp.Or[brokercfg.Network](n.cfg.Network, &brokercfg.TCPNetwork{})
 	l, err := network.Listen(ctx, "tcp", n.cfg.Broker.Listeners[0].Address)
 	if err != nil {
@@ -57,7 +60,7 @@ func (n *Node) checkStart(ctx context.Context, fresh bool) error {
 	}
 	_ = l.Close()
 	if len(n.hosts) > 1 {
-		return n.requestAddress(ctx, true)
+		return n.requestAddress(ctx)
 	}
 	return n.checkAlone(ctx, network)
 }
@@ -69,7 +72,8 @@ func (n *Node) checkAlone(ctx context.Context, network brokercfg.Network) error 
 	if err != nil {
 		return err
 	}
-	// Accept fails before Close has freed the address, which the server needs next. So a second call must wait.
+	// Accept fails before Close has freed the address, which the server needs next. OnceFunc makes the deferred call
+	// wait for a Close that the timeout has begun.
 	closeListener := sync.OnceFunc(func() { _ = l.Close() })
 	defer closeListener()
 	bounded, cancel := context.WithTimeout(ctx, peerWaitMax)
@@ -90,7 +94,7 @@ func (n *Node) checkAlone(ctx context.Context, network brokercfg.Network) error 
 }
 
 // awaitEnsemble waits until the server has a leader.
-func (n *Node) awaitEnsemble(ctx context.Context, fresh bool) error {
+func (n *Node) awaitEnsemble(ctx context.Context) error {
 	for {
 		bounded, cancel := context.WithTimeout(ctx, peerWaitMax)
 		err := n.Server.Ready(bounded)
@@ -104,93 +108,10 @@ func (n *Node) awaitEnsemble(ctx context.Context, fresh bool) error {
 		if len(n.hosts) == 1 {
 			continue
 		}
-		if err := n.requestAddress(ctx, fresh); err != nil {
+		if err := n.requestAddress(ctx); err != nil {
 			return err
 		}
 	}
-}
-
-// requestAddress asks the other nodes, if they serve, to look for this node at its current address. Servers reach a
-// member only at its configured address, so the node has to ask as a client. It fails if another node runs under the
-// same id, or if a fresh node lacks the brokers' login.
-func (n *Node) requestAddress(ctx context.Context, fresh bool) error {
-	if len(n.cfg.Voters) > 0 {
-		return nil // such nodes have no port for clients; the controller's node takes the address from its own list
-	}
-
-	own := n.ownServerSpec()
-	cfg := n.cfg.Broker.Zookeeper
-	cfg.Network = n.cfg.Network
-	cfg.TLS = n.cfg.TLS
-	cfg.Logger = slog.New(slog.DiscardHandler) // the other nodes need not be running
-	cfg.OnState = nil
-	cfg.Servers = nil
-	for _, s := range n.cfg.Server.Servers {
-		if s.ID != own.ID {
-			cfg.Servers = append(cfg.Servers, s.Client)
-		}
-	}
-
-	connecting, cancel := context.WithTimeout(ctx, 2*nodeTick)
-	defer cancel()
-	c, err := zk.Connect(connecting, cfg)
-	if errors.Is(err, zk.ErrAuthFailed) && fresh && n.cfg.Broker.ZookeeperSetACL {
-		return fmt.Errorf("the other nodes refuse this broker's login to the ensemble: %w", err)
-	}
-	if err != nil {
-		return nil
-	}
-	defer c.Close()
-
-	expiry := zksession.NewExpiry(c, n.cfg.Broker.ZookeeperSessionTimeout)
-	asking, cancel := context.WithTimeout(ctx, expiry.Limit()+2*peerWaitMax)
-	defer cancel()
-	if found, _ := n.findChroot(asking, c); found { // after an error the next call fails too
-		return n.requestAddress(ctx, fresh)
-	}
-	// If the others have ZookeeperSetACL and this node lacks their login, their quorum ports would refuse this one
-	// without saying why.
-	if _, _, err := c.Children(asking, zklayout.BrokerIDsPath); errors.Is(err, zk.ErrNoAuth) && fresh {
-		return zksession.ExplainNoAuth(err)
-	}
-	if n.cfg.Broker.Znodes.Probe(asking, c) != nil {
-		return nil
-	}
-
-	for ; ; _ = retry.Sleep(asking, nodeTick) {
-		members, _, err := c.Config(asking)
-		was, ok := memberOf(members, own.ID)
-		if err != nil || !ok || was.Peer == own.Peer {
-			return nil
-		}
-		if !fresh && n.movesMajority(members) {
-			n.log.Warn("a cluster serves at addresses that this node does not list: it stays out, and waits for a majority with its own list", "held at", was.Peer,
-				"cure", "give this node the cluster's list of hosts, or restart a majority with the new list")
-			return nil
-		}
-		overdue := expiry.Overdue(asking)
-		if _, _, err := c.Get(asking, zklayout.BrokerPath(n.cfg.ID)); err == nil && overdue {
-			return fmt.Errorf("another node runs under this id, at %s", was.Peer)
-		}
-		_, err = c.Create(asking, path.Join(nodesPath, fmt.Sprint(own.ID)), []byte(own.String()), zk.Ephemeral, n.cfg.Broker.Znodes.ACL(nodesPath)...)
-		if err == nil {
-			n.log.Info("asking the cluster to take this node's new address", "from", was.Peer, "to", own.Peer)
-		} else if errors.Is(err, zk.ErrNoAuth) {
-			return zksession.ExplainNoAuth(err)
-		}
-	}
-}
-
-// movesMajority reports whether this node lists so many voters at other addresses that the rest are no majority. Then
-// it is part of a move, or of a copy, and must not take a place in the cluster that it has left.
-func (n *Node) movesMajority(members zk.Membership) bool {
-	voters, moved := 0, 0
-	for _, s := range members.Servers {
-		given, listed := memberOf(zk.Membership{Servers: n.cfg.Server.Servers}, s.ID)
-		voters = voters + oneIf(!s.Observer)
-		moved = moved + oneIf(!s.Observer && listed && given.Peer != s.Peer)
-	}
-	return 2*(voters-moved) <= voters
 }
 
 // warnOfUnlisted warns of the voters that the configuration does not list, except those in warned. It returns all
@@ -209,58 +130,81 @@ func (n *Node) warnOfUnlisted(warned []int64) (unlisted []int64) {
 	return unlisted
 }
 
-// awaitFormerBrokers waits for the end of the registrations from before the ensemble's last move. In a copy they name
-// the original's brokers, from which this node's broker would fetch, and to which it would send its clients.
+// awaitFormerBrokers waits for the end of the brokers' registrations from before the ensemble moved to new addresses.
+// If the data is a copy, those registrations name the original's brokers. This node's broker would fetch from those
+// brokers, and send its clients there.
 func (n *Node) awaitFormerBrokers(ctx context.Context) error {
-	movedAt := n.Server.Status().MovedAt
+	movedAt := n.Server.Status().MovedAt // a zxid
+	if movedAt == 0 {
+		return nil
+	}
 	defer zksession.WarnOfFormerSession(n.log)()
+	logWait := sync.OnceFunc(func() { n.log.Info("waiting for the sessions of the brokers at the former addresses to end") })
 
 	var expiry *zksession.Expiry
-	for logged := false; movedAt != 0; _ = retry.Sleep(ctx, nodeTick) {
-		former := false
+	for {
+		mustWait := false
 		err := n.asSuperUser(ctx, func(ctx context.Context, _ zk.Membership) (err error) {
 			if expiry == nil {
 				expiry = zksession.NewExpiry(n.superClient, n.cfg.Broker.ZookeeperSessionTimeout)
 			}
-			if !expiry.Overdue(ctx) { // a registration that lasts longer belongs to a broker that has moved too
-				former, err = n.registeredBefore(ctx, movedAt)
+			if expiry.Overdue(ctx) {
+				return nil // a registration that outlasts its session timeout belongs to a broker that has moved too
 			}
+			mustWait, err = n.registeredBefore(ctx, movedAt)
 			return err
 		})
-		stopped := func() bool { return n.Server.Err() != nil || ctx.Err() != nil }
-		switch err = cmp.Or(n.Server.Err(), ctx.Err(), err); {
-		case err == nil && !former:
-			return nil
-		case err == nil && !logged:
-			logged = true
-			n.log.Info("waiting for the sessions of the brokers at the former addresses to end")
-		case err != nil && (!isRetriable(err) || stopped()):
-			return fmt.Errorf("waiting for the sessions of the brokers at the former addresses to end: %w", err)
-		case err != nil:
-			expiry = nil // its session may be gone
+		if fatal := n.fatalError(ctx, err); fatal != nil {
+			return fmt.Errorf("waiting for the sessions of the brokers at the former addresses to end: %w", fatal)
 		}
+
+		switch {
+		case err != nil:
+			expiry = nil // it uses the super user's session, which may be gone
+		case mustWait:
+			logWait()
+		default:
+			return nil
+		}
+		_ = retry.Sleep(ctx, nodeTick)
 	}
-	return nil
 }
 
-// registeredBefore reports whether a broker's registration is older than a zxid.
+// fatalError returns why the start must end after an attempt that returned err, or nil if the start can go on.
+func (n *Node) fatalError(ctx context.Context, err error) error {
+	if stopped := cmp.Or(n.Server.Err(), ctx.Err()); stopped != nil {
+		return stopped
+	}
+	if err == nil || isRetriable(err) {
+		return nil
+	}
+	return err
+}
+
+// registeredBefore reports whether any broker's registration is older than a zxid.
 func (n *Node) registeredBefore(ctx context.Context, zxid int64) (bool, error) {
 	names, _, err := n.superClient.Children(ctx, zklayout.BrokerIDsPath)
+	if err != nil && !errors.Is(err, zk.ErrNoNode) {
+		return false, err
+	}
 	for _, name := range names {
-		_, st, err := n.superClient.Get(ctx, path.Join(zklayout.BrokerIDsPath, name))
-		if !errors.Is(err, zk.ErrNoNode) && (err != nil || st.Czxid < zxid) {
-			return true, err
+		_, stat, err := n.superClient.Get(ctx, path.Join(zklayout.BrokerIDsPath, name))
+		if errors.Is(err, zk.ErrNoNode) {
+			continue
+		}
+		if err != nil {
+			return false, err
+		}
+		if stat.Czxid < zxid {
+			return true, nil
 		}
 	}
-	if errors.Is(err, zk.ErrNoNode) {
-		err = nil
-	}
-	return false, err
+	return false, nil
 }
 
 // becomeMember makes the node a member at its current address. A new member is an observer, on which no quorum depends,
 // until grow gives it a vote.
-func (n *Node) becomeMember(ctx context.Context, fresh bool) error {
+func (n *Node) becomeMember(ctx context.Context) error {
 	var lastErr atomic.Pointer[error]
 	lastErr.Store(new(os.ErrDeadlineExceeded)) // the first attempt may block
 	defer retry.WhileWaiting(func(waited time.Duration) {
@@ -268,40 +212,48 @@ func (n *Node) becomeMember(ctx context.Context, fresh bool) error {
 			"cure", "check that the other nodes run, that their disks work, and that they reach this one")
 	})()
 
-	for ; ; _ = retry.Sleep(ctx, zksession.RetryPause) {
-		err := n.asSuperUser(ctx, func(ctx context.Context, members zk.Membership) error {
-			if found, err := n.findChroot(ctx, n.superClient); err != nil || found {
-				n.superClient.Abandon()
-				return cmp.Or[error](err, zk.ErrSessionMoved) // the next session has the chroot
-			}
-			if err := n.cfg.Broker.Znodes.Probe(ctx, n.superClient); err != nil {
-				return err
-			}
-			if _, err := n.readNodesZnode(ctx, members); err != nil {
-				return err
-			}
-			own := n.ownServerSpec()
-			was, member := memberOf(members, own.ID)
-			if err := n.refuseIfRemoved(ctx, member, fresh); err != nil {
-				return err
-			}
-			if member && !fresh && len(members.Servers) == 1 { // the ensemble has ended with the former broker
-				zksession.DropRegistration(ctx, n.superClient, "", n.cfg.ID, func(zk.Stat) bool { return true })
-			}
-			if member && sameAddresses(was, own) {
-				return nil
-			}
-			own.Observer = !member || was.Observer
-			return n.reconfigure(ctx, members, own)
-		})
+	for {
+		err := n.asSuperUser(ctx, n.tryBecomeMember)
 		if err == nil {
 			return nil
 		}
-		if err = cmp.Or(n.Server.Err(), ctx.Err(), err); !isRetriable(err) || n.Server.Err() != nil || ctx.Err() != nil {
-			return fmt.Errorf("joining the ensemble: %w", err)
+		if fatal := n.fatalError(ctx, err); fatal != nil {
+			return fmt.Errorf("joining the ensemble: %w", fatal)
 		}
 		lastErr.Store(&err)
+		_ = retry.Sleep(ctx, zksession.RetryPause)
 	}
+}
+
+// tryBecomeMember is one attempt of becomeMember.
+func (n *Node) tryBecomeMember(ctx context.Context, members zk.Membership) error {
+	if found, err := n.findChroot(ctx, n.superClient); err != nil || found {
+		n.superClient.Abandon()
+		return cmp.Or[error](err, zk.ErrSessionMoved) // causes a retry, whose session has the chroot
+	}
+	if err := n.cfg.Broker.Znodes.Probe(ctx, n.superClient); err != nil {
+		return err
+	}
+	if _, err := n.readNodesZnode(ctx, members); err != nil {
+		return err
+	}
+
+	own := n.ownServerSpec()
+	was, member := memberOf(members, own.ID)
+	if err := n.refuseIfRemoved(ctx, member); err != nil {
+		return err
+	}
+	// The former broker of a sole node has ended together with its server, so the start need not wait for its session.
+	restartsAlone := member && !n.fresh && len(members.Servers) == 1
+	if restartsAlone {
+		zksession.DropRegistration(ctx, n.superClient, "", n.cfg.ID, func(zk.Stat) bool { return true })
+	}
+
+	if member && sameAddresses(was, own) {
+		return nil
+	}
+	own.Observer = !member || was.Observer
+	return n.reconfigure(ctx, members, own)
 }
 
 // findChroot adopts the chroot of a restored cluster if the node has none configured. If it returns true, the caller

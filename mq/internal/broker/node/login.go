@@ -13,16 +13,19 @@ import (
 	"github.com/vivarium-go/vivarium/zk"
 )
 
-// requireBrokerLogin carries out ZookeeperSetACL: the server learns the broker's login, keeps the broker's znodes for
-// that login, and asks servers that it does not know to prove it.
+// requireBrokerLogin carries out ZookeeperSetACL, so that other clients of the ensemble cannot change the cluster's
+// metadata. It configures the node's ZooKeeper server in three ways:
+//   - The server accepts the broker's login.
+//   - Only that login may write the broker's znodes.
+//   - An unknown server must prove the same credentials before it joins the ensemble.
 func (c *Config) requireBrokerLogin() error {
 	s, client := &c.Server, &c.Broker.Zookeeper
 	if !c.Broker.ZookeeperSetACL {
 		return nil
 	}
 
-	var owners []zk.ID
-	var secret []byte
+	var owners []zk.ID // the identities of the broker's sessions
+	var secret []byte  // the broker's first credential
 	if login := client.SASL; login != nil {
 		if password, listed := s.SASLUsers[login.User]; listed && password != login.Password {
 			return fmt.Errorf("the broker logs in as %.60q (Broker.Zookeeper.SASL, or the JAAS section Client), "+
@@ -31,7 +34,9 @@ func (c *Config) requireBrokerLogin() error {
 		users := map[string]string{login.User: login.Password}
 		maps.Copy(users, s.SASLUsers)
 		s.SASLPassword = jaas.Except(s.SASLPassword, login.User)
-		s.SASLUsers, owners, secret = users, []zk.ID{zk.SASLACL(0, login.User).ID}, []byte(login.User+":"+login.Password)
+		s.SASLUsers = users
+		owners = []zk.ID{zk.SASLACL(0, login.User).ID}
+		secret = []byte(login.User + ":" + login.Password)
 	}
 	for _, auth := range client.Auth {
 		ids, err := identitiesOf(auth, s)
@@ -48,10 +53,10 @@ func (c *Config) requireBrokerLogin() error {
 	}
 
 	policy := znodeacl.New(client.Chroot, owners...)
-	own := s.MayWrite
+	programAllows := s.MayWrite
 	c.Broker.Znodes = policy
 	s.MayWrite = func(who []zk.ID, perm zk.Perm, path string) bool {
-		return policy.MayWrite(who, perm, path) && (own == nil || own(who, perm, path))
+		return policy.MayWrite(who, perm, path) && (programAllows == nil || programAllows(who, perm, path))
 	}
 	if len(s.PeerJoinSecret) == 0 {
 		s.PeerJoinSecret = secret

@@ -33,11 +33,11 @@ import (
 	"github.com/vivarium-go/vivarium/zk"
 )
 
-// A node starts in these steps. It is "fresh" if its broker has never run on its directory.
+// A node starts in these steps:
 //
 //  1. It starts its ZooKeeper server, and waits until the ensemble has a leader.
 //  2. It becomes a member of the ensemble at its current address (join.go).
-//  3. It starts its broker, and then maintain, which adds and removes nodes (grow.go, remove.go).
+//  3. It starts its broker, and then the loop that adds and removes nodes (maintain.go).
 
 // Node implements mq.Node, except for its clients: a server of an ensemble, and a broker on it.
 //
@@ -49,6 +49,8 @@ type Node struct {
 	cfg   Config
 	hosts []nodeHost
 	log   *slog.Logger
+	// fresh says that the node's broker had never run on its directory before this start.
+	fresh bool
 	// superClient is a session that may reconfigure the ensemble. Only start uses it, and after that only maintain. Its
 	// password never leaves the process.
 	superClient *zk.Client
@@ -57,7 +59,7 @@ type Node struct {
 	settledSize atomic.Int64
 	// departures has the nodes that are being removed or were removed, as last read.
 	departures atomic.Pointer[departures]
-	// serving is set once Server and Broker are.
+	// serving is set once the fields Server and Broker may be read. Requests can arrive earlier.
 	serving atomic.Bool
 	// secondBrokerSeenAt is when this node first saw a second broker. Only maintain uses it.
 	secondBrokerSeenAt time.Time
@@ -84,7 +86,7 @@ func Start(ctx context.Context, cfg Config) (*Node, error) {
 	n.departures.Store(new(departures))
 	n.log, n.stopLog = loglimit.Wrap(n.cfg.Logger.With("node", cfg.ID))
 	n.ctx, n.cancel = context.WithCancelCause(context.Background())
-	if len(n.hosts) == 1 {
+	if len(n.hosts) == 1 { // a pause of this process, as in a debugger, pauses the whole cluster and must expire nothing
 		n.cfg.Broker.Owner.Running = pause.Start(rand.Text(), memnet.Pace(n.cfg.Network), n.log)
 		n.cfg.Broker.Owner.Holds = func(id int32) bool { return id == n.cfg.Broker.BrokerID }
 	}
@@ -108,25 +110,28 @@ func (n *Node) start(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	if err := n.checkStart(ctx, fresh); err != nil {
-		return err
+	n.fresh = fresh
+	if fresh {
+		if err := n.checkStart(ctx); err != nil {
+			return err
+		}
 	}
 	if err := n.cfg.mergeServers(ctx); err != nil {
 		return err
 	}
 
-	if err := n.startServer(ctx, fresh); err != nil {
+	if err := n.startServer(ctx); err != nil {
 		return err
 	}
 	n.warnOfMovedVoters()
 	warned := n.warnOfUnlisted(nil)
-	if err := n.awaitEnsemble(ctx, fresh); err != nil {
+	if err := n.awaitEnsemble(ctx); err != nil {
 		return err
 	}
-	if err := n.becomeMember(ctx, fresh); err != nil {
+	if err := n.becomeMember(ctx); err != nil {
 		return err
 	}
-	n.warnOfUnlisted(warned)
+	n.warnOfUnlisted(warned) // the leader may have brought a newer configuration
 	if err := n.awaitFormerBrokers(ctx); err != nil {
 		return err
 	}
@@ -141,25 +146,31 @@ func (n *Node) start(ctx context.Context) error {
 
 	// Wait for the other brokers: the caller is about to create topics, which get replicas only on registered brokers.
 	if fresh && !n.cfg.Server.Bootstrap {
-		n.awaitBrokers(ctx, zksession.CallTimeout, func(img *metadata.Image, id int32) bool { return img.Features[id].Reassignments }) // it has registered once
+		n.awaitBrokers(ctx, zksession.CallTimeout, hasEverRegistered)
 	}
-	n.awaitBrokers(ctx, peerWaitMax, func(img *metadata.Image, id int32) bool { return img.Brokers[id] != nil })
+	n.awaitBrokers(ctx, peerWaitMax, isRegistered)
 	return ctx.Err()
 }
 
+// hasEverRegistered goes by a feature that the broker of every node has. Features outlast a registration.
+func hasEverRegistered(img *metadata.Image, id int32) bool { return img.Features[id].Reassignments }
+
+func isRegistered(img *metadata.Image, id int32) bool { return img.Brokers[id] != nil }
+
 // startServer starts the node's server. A node that is alone begins a new ensemble if it is fresh, or if a repair has
 // found its server's files gone.
-func (n *Node) startServer(ctx context.Context, fresh bool) (err error) {
-	c, alone := &n.cfg, len(n.hosts) == 1
-	lostServerFiles := alone && !fresh && logdir.ReadConsent(c.FS, c.Broker.DataDir).NewCluster
+func (n *Node) startServer(ctx context.Context) (err error) {
+	c := &n.cfg
+	alone := len(n.hosts) == 1
+	lostServerFiles := alone && !n.fresh && logdir.ReadConsent(c.FS, c.Broker.DataDir).NewCluster
 	if lostServerFiles {
-		if err := n.checkStart(ctx, true); err != nil {
+		if err := n.checkStart(ctx); err != nil {
 			return err
 		}
 	}
 
 	mayBootstrap := alone || c.Server.Bootstrap
-	c.Server.Bootstrap = lostServerFiles || (fresh && mayBootstrap)
+	c.Server.Bootstrap = lostServerFiles || (n.fresh && mayBootstrap)
 	n.Server, err = zk.StartServer(ctx, c.Server)
 	if errors.Is(err, zk.ErrNoState) && len(logdir.Members(c.FS, c.DataDir)) > 0 {
 		return fmt.Errorf("%w: restore that directory, or run vivarium repair %s", err, c.DataDir)
@@ -190,7 +201,7 @@ func (n *Node) stopOnFailure() {
 	} else if context.Cause(n.ctx) == ErrRemoved {
 		ctx, cancel := context.WithTimeout(context.Background(), zksession.CallTimeout)
 		defer cancel()
-		_ = n.Shutdown(ctx) // it has nothing left to lose
+		_ = n.Shutdown(ctx) // a removed node has no replicas, so an error loses nothing
 	}
 }
 
@@ -204,7 +215,8 @@ func (n *Node) brokerOf(s zk.ServerSpec) int32 {
 			return h.id
 		}
 	}
-	// An unlisted node has joined since this one started, or was retired. Its id may have wrapped around.
+	// The node is not in this node's list. Its broker has the server's id, unless ServerID has wrapped that id around
+	// to fit ZooKeeper's range. Features has every broker that has ever registered.
 	known := n.Broker.View().Image().Features
 	if _, ok := known[int32(s.ID)]; !ok {
 		for _, id := range slices.Sorted(maps.Keys(known)) {
@@ -272,7 +284,8 @@ func (n *Node) Ready(ctx context.Context) error {
 			return fmt.Errorf("%w: the cluster is growing to %d nodes, of which %d have joined", broker.ErrNotServing, want, len(members.Servers))
 		}
 		// No cluster grows beyond nodesMax, so with that as its former size only internal topics count.
-		if _, lacking := planMoreReplicas(n.Broker.Config(), n.Broker.View().Image(), nodesMax, n.liveNodes(members, n.Broker.View().Image())); lacking > 0 {
+		img := n.Broker.View().Image()
+		if _, lacking := planMoreReplicas(n.Broker.Config(), img, nodesMax, n.liveNodes(members, img)); lacking > 0 {
 			return fmt.Errorf("%w: %d partitions of internal topics are being copied", broker.ErrNotServing, lacking)
 		}
 		return n.Broker.CaughtUp()
@@ -283,8 +296,7 @@ func (n *Node) Ready(ctx context.Context) error {
 func (n *Node) countUnjoined(members zk.Membership) (count int) {
 	gone := n.departures.Load()
 	for _, h := range n.hosts {
-		_, member := memberOf(members, h.spec().ID)
-		count += oneIf(!member && !gone.has(h.id))
+		count += oneIf(!hasServerOf(members, h.id) && !gone.has(h.id))
 	}
 	return count
 }

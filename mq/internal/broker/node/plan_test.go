@@ -51,6 +51,6 @@ func TestRemovalReplacesReplicasButKeepsALastCopy(t *testing.T) {
 }
 
 func TestRemovalKeepsTheQuorum(t *testing.T) {
-	require.Empty(t, planWithoutThird(metadatatest.New(t, 1, 2)).lacksQuorum())
-	require.Contains(t, planWithoutThird(metadatatest.New(t, 1, 3)).lacksQuorum(), "[2] are down")
+	require.Empty(t, planWithoutThird(metadatatest.New(t, 1, 2)).whyNoQuorum())
+	require.Contains(t, planWithoutThird(metadatatest.New(t, 1, 3)).whyNoQuorum(), "[2] are down")
 }

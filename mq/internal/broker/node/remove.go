@@ -7,13 +7,11 @@ import (
 	"fmt"
 	"slices"
 
-	"github.com/vivarium-go/vivarium/internal/base/placement"
 	"github.com/vivarium-go/vivarium/internal/base/retry"
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/metadata"
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
 	"github.com/vivarium-go/vivarium/mq/internal/config/configkeys"
 	"github.com/vivarium-go/vivarium/mq/internal/contract/backend"
-	"github.com/vivarium-go/vivarium/mq/internal/core/controller"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
 	"github.com/vivarium-go/vivarium/zk"
 )
@@ -21,18 +19,18 @@ import (
 // A node is removed in four steps. Any node takes the first, and the controller's node the others.
 //
 //  1. The znode zklayout.LeavingPath is created, unless the removal would lose the quorum or a last copy.
-//  2. The node's replicas move to the others.
-//  3. A reconfiguration takes its server out of the ensemble. A node that sees this stops.
-//  4. Once its broker's registration has ended, the cluster forgets the broker, and the znode becomes
-//     zklayout.RemovedPath. That one keeps the node from joining again with its old directory.
+//  2. The node's replicas move to the other nodes (removal_plan.go).
+//  3. A reconfiguration takes the node's server out of the ensemble. The node stops when it sees that.
+//  4. Once its broker's registration has ended, the cluster forgets the broker. The znode zklayout.RemovedPath replaces
+//     LeavingPath, and keeps the node from joining again with its old directory.
 
 // ErrRemoved is mq.ErrNodeRemoved.
 var ErrRemoved = errors.New("the node was removed from its cluster")
 
 // refuseIfRemoved refuses the start of a node that was removed. An empty node may take a removed one's id.
-func (n *Node) refuseIfRemoved(ctx context.Context, member, fresh bool) error {
+func (n *Node) refuseIfRemoved(ctx context.Context, member bool) error {
 	switch gone := n.departures.Load(); {
-	case slices.Contains(gone.removed, n.cfg.ID) && (fresh || member):
+	case slices.Contains(gone.removed, n.cfg.ID) && (n.fresh || member):
 		return n.superClient.Delete(ctx, zklayout.RemovedPath(n.cfg.ID), zk.AnyVersion)
 	case gone.has(n.cfg.ID) && !member:
 		return fmt.Errorf("%w: to add it again, start it with an empty directory", ErrRemoved)
@@ -40,8 +38,8 @@ func (n *Node) refuseIfRemoved(ctx context.Context, member, fresh bool) error {
 	return nil
 }
 
-// leave ends a node that is no longer a member. After a power failure the others need its vote until they have stored
-// an entry that follows the reconfiguration, so it makes a write first.
+// leave stops this node, which is no longer a member. It first makes an empty write: until the other servers have
+// stored an entry after the reconfiguration, they would still need this node's vote to recover from a power failure.
 func (n *Node) leave(ctx context.Context) error {
 	if _, err := n.superClient.Set(ctx, zklayout.LeavingPath(n.cfg.ID), nil, zk.AnyVersion); err != nil && !errors.Is(err, zk.ErrNoNode) {
 		return err
@@ -53,13 +51,7 @@ func (n *Node) leave(ctx context.Context) error {
 
 // remove handles a request to remove a node. It begins the removal unless that has begun, and reports the progress.
 func (n *Node) remove(ctx context.Context, id int32) backend.Outcome {
-	var out backend.Outcome
-	err := errors.New("the node is starting, or has no session")
-	if n.serving.Load() {
-		if session := n.Broker.View().Session(); session != nil {
-			out, err = n.askRemoval(ctx, session.ZK, id)
-		}
-	}
+	out, err := n.askRemoval(ctx, id)
 	switch {
 	case errors.Is(err, zk.ErrNoAuth), errors.Is(err, zk.ErrQuotaExceeded):
 		return backend.Outcome{Code: kerr.UnknownServerError, Text: err.Error()}
@@ -69,8 +61,19 @@ func (n *Node) remove(ctx context.Context, id int32) backend.Outcome {
 	return out
 }
 
+var errNoSession = errors.New("the node is starting, or has no session")
+
 // askRemoval takes step 1 unless that is done, and returns the progress. The zero Outcome means that the node is gone.
-func (n *Node) askRemoval(ctx context.Context, c *zk.Client, id int32) (out backend.Outcome, err error) {
+func (n *Node) askRemoval(ctx context.Context, id int32) (out backend.Outcome, err error) {
+	if !n.serving.Load() {
+		return out, errNoSession
+	}
+	session := n.Broker.View().Session()
+	if session == nil {
+		return out, errNoSession
+	}
+
+	c := session.ZK
 	if err := c.Sync(ctx, nodesPath); err != nil {
 		return out, err
 	}
@@ -83,45 +86,53 @@ func (n *Node) askRemoval(ctx context.Context, c *zk.Client, id int32) (out back
 		return out, err
 	}
 	members, _, err := c.Config(ctx)
-	_, member := memberOf(members, configkeys.ServerID(id))
-	wasRemoved := slices.Contains(gone.removed, id)
-	if err != nil || (wasRemoved && !member) {
+	if err != nil {
 		return out, err
 	}
-
-	if session := n.Broker.View().Session(); session != nil { // a node that has just started must count as running
-		session.AwaitRegistrations(ctx)
+	wasRemoved := slices.Contains(gone.removed, id)
+	if wasRemoved && !hasServerOf(members, id) {
+		return backend.Outcome{}, nil
 	}
+
+	session.AwaitRegistrations(ctx) // a node that has just started must count as running
 	plan := n.planRemoval(members, n.Broker.View().Image(), append(slices.Clone(gone.leaving), id))
-	if !slices.Contains(gone.leaving, id) {
-		if out = n.refuseRemoval(members, plan, id); out.Code != kerr.None {
-			return out, nil
-		}
-		// The check of the version fails one of two concurrent removals, each of which expects the other's node to
-		// stay.
-		ops := []zk.Op{zk.SetOp(nodesPath, settledSize, st.Version), zk.CreateOp(zklayout.LeavingPath(id), nil, zk.Persistent, n.cfg.Broker.Znodes.ACL(nodesPath)...)}
-		if wasRemoved { // it has joined again with an earlier release
-			ops = append(ops, zk.DeleteOp(zklayout.RemovedPath(id), zk.AnyVersion))
-		}
-		if _, err := c.Multi(ctx, ops...); err != nil {
-			return out, err
-		}
-		n.log.Info("a node is being removed", "removing", id, "partitions", plan.replicasLeft[id])
+	if slices.Contains(gone.leaving, id) {
+		return removalProgress(plan, id), nil
+	}
+	if refusal := n.refuseRemoval(members, plan, id); refusal.Code != kerr.None {
+		return refusal, nil
 	}
 
+	// The check of the version fails one of two concurrent removals, each of which expects the other's node to stay.
+	ops := []zk.Op{
+		zk.SetOp(nodesPath, settledSize, st.Version),
+		zk.CreateOp(zklayout.LeavingPath(id), nil, zk.Persistent, n.cfg.Broker.Znodes.ACL(nodesPath)...),
+	}
+	if wasRemoved { // the node has joined again with an earlier release, which leaves this znode
+		ops = append(ops, zk.DeleteOp(zklayout.RemovedPath(id), zk.AnyVersion))
+	}
+	if _, err := c.Multi(ctx, ops...); err != nil {
+		return out, err
+	}
+	n.log.Info("a node is being removed", "removing", id, "partitions", plan.replicasLeft[id])
+	return removalProgress(plan, id), nil
+}
+
+// removalProgress tells the client what the removal of a node still waits for.
+func removalProgress(plan *removal, id int32) backend.Outcome {
 	text := fmt.Sprintf("%d partitions have yet to leave it", plan.replicasLeft[id])
 	if plan.replicasLeft[id] == 0 {
 		text = "its vote and its registration have yet to end"
 	}
-	if why := cmp.Or(plan.blocked, plan.lacksQuorum()); why != "" {
+	if why := cmp.Or(plan.blocked, plan.whyNoQuorum()); why != "" {
 		text += ", and " + why
 	}
-	return backend.Outcome{Code: kerr.ReassignmentInProgress, Text: text}, nil
+	return backend.Outcome{Code: kerr.ReassignmentInProgress, Text: text}
 }
 
 // refuseRemoval returns why a removal must not begin, or the zero Outcome.
 func (n *Node) refuseRemoval(members zk.Membership, plan *removal, id int32) backend.Outcome {
-	if !slices.ContainsFunc(members.Servers, func(s zk.ServerSpec) bool { return n.brokerOf(s) == id }) {
+	if !n.hasBroker(members, id) {
 		return backend.Outcome{Code: kerr.BrokerIDNotRegistered, Text: fmt.Sprintf("the cluster has no node %d", id)}
 	}
 	for _, other := range plan.img.BrokerIDs() {
@@ -129,14 +140,14 @@ func (n *Node) refuseRemoval(members zk.Membership, plan *removal, id int32) bac
 			return backend.Outcome{Code: kerr.UnsupportedVersion, Text: fmt.Sprintf("broker %d runs a release that cannot remove nodes", other)}
 		}
 	}
-	if why := cmp.Or(plan.lacksQuorum(), plan.blocked); why != "" {
+	if why := cmp.Or(plan.whyNoQuorum(), plan.blocked); why != "" {
 		return backend.Outcome{Code: kerr.PolicyViolation, Text: why}
 	}
 	return backend.Outcome{}
 }
 
-// advanceRemovals takes the next step of the removals.
-func (n *Node) advanceRemovals(ctx context.Context, members zk.Membership, version int32) error {
+// advanceRemovals takes step 2, 3 or 4, whichever is next. nodesVersion is the version of nodesPath as last read.
+func (n *Node) advanceRemovals(ctx context.Context, members zk.Membership, nodesVersion int32) error {
 	leaving := n.departures.Load().leaving
 	if len(leaving) == 0 {
 		return nil
@@ -149,8 +160,7 @@ func (n *Node) advanceRemovals(ctx context.Context, members zk.Membership, versi
 	}
 	// Find a node without replicas that is ready for step 3 (it is still a member) or step 4 (its broker is gone).
 	at := slices.IndexFunc(leaving, func(id int32) bool {
-		_, member := memberOf(members, configkeys.ServerID(id))
-		return plan.replicasLeft[id] == 0 && (member || plan.img.Brokers[id] == nil)
+		return plan.replicasLeft[id] == 0 && (hasServerOf(members, id) || !isRegistered(plan.img, id))
 	})
 	if at < 0 {
 		return nil
@@ -159,13 +169,20 @@ func (n *Node) advanceRemovals(ctx context.Context, members zk.Membership, versi
 
 	// A topic may just have been placed there, and not be in the image yet.
 	_ = retry.Sleep(ctx, nodeTick)
-	if plan = n.planRemoval(members, n.Broker.View().Image(), leaving); plan.replicasLeft[id] > 0 {
+	plan = n.planRemoval(members, n.Broker.View().Image(), leaving)
+	if plan.replicasLeft[id] > 0 {
 		return nil
 	}
-	if _, member := memberOf(members, configkeys.ServerID(id)); !member {
-		return n.forgetBroker(ctx, plan.img, id, len(members.Servers), version)
+	if hasServerOf(members, id) {
+		return n.removeServer(ctx, members, plan, id)
 	}
-	if plan.lacksQuorum() != "" {
+	return n.forgetBroker(ctx, plan.img, id, len(members.Servers), nodesVersion)
+}
+
+// removeServer takes step 3, unless the remaining voters would have no quorum now. If the last voter leaves, the same
+// reconfiguration gives an observer the vote.
+func (n *Node) removeServer(ctx context.Context, members zk.Membership, plan *removal, id int32) error {
+	if plan.whyNoQuorum() != "" {
 		return nil
 	}
 
@@ -180,16 +197,20 @@ func (n *Node) advanceRemovals(ctx context.Context, members zk.Membership, versi
 	return err
 }
 
-// forgetBroker deletes what the cluster knows of a removed node's broker, which then no longer counts as one that is
-// down.
-func (n *Node) forgetBroker(ctx context.Context, img *metadata.Image, id int32, members int, version int32) error {
+// forgetBroker takes step 4. It deletes the znodes about a removed node's broker, so that the cluster no longer waits
+// for that broker to return.
+func (n *Node) forgetBroker(ctx context.Context, img *metadata.Image, id int32, members int, nodesVersion int32) error {
 	acl := n.cfg.Broker.Znodes.ACL
+	// A deleted topic's tombstone waits for each of the topic's brokers to confirm. Confirm on the removed broker's
+	// behalf.
 	for topic, t := range img.Tombstones {
+		if t.Confirmed[id] || !slices.Contains(t.Brokers(), id) {
+			continue
+		}
 		confirm := zklayout.TombstoneConfirmPath(topic, id)
-		if !t.Confirmed[id] && slices.Contains(t.Brokers(), id) {
-			if _, err := n.superClient.Create(ctx, confirm, nil, zk.Persistent, acl(confirm)...); err != nil && !errors.Is(err, zk.ErrNodeExists) && !errors.Is(err, zk.ErrNoNode) {
-				return err
-			}
+		_, err := n.superClient.Create(ctx, confirm, nil, zk.Persistent, acl(confirm)...)
+		if err != nil && !errors.Is(err, zk.ErrNodeExists) && !errors.Is(err, zk.ErrNoNode) {
+			return err
 		}
 	}
 	for _, znode := range []string{zklayout.SuspicionPath(id), zklayout.ReportPath(id), zklayout.IncarnationPath(id)} {
@@ -197,125 +218,15 @@ func (n *Node) forgetBroker(ctx context.Context, img *metadata.Image, id int32, 
 			return err
 		}
 	}
-	_, err := n.superClient.Multi(ctx, zk.SetOp(nodesPath, fmt.Append(nil, min(int(n.settledSize.Load()), members)), version),
-		zk.DeleteOp(zklayout.LeavingPath(id), zk.AnyVersion), zk.CreateOp(zklayout.RemovedPath(id), nil, zk.Persistent, acl(nodesPath)...))
-	if err == nil {
-		n.log.Info("a node has been removed", "removed", id, "nodes", members)
+
+	settledSize := min(int(n.settledSize.Load()), members)
+	_, err := n.superClient.Multi(ctx,
+		zk.SetOp(nodesPath, fmt.Append(nil, settledSize), nodesVersion),
+		zk.DeleteOp(zklayout.LeavingPath(id), zk.AnyVersion),
+		zk.CreateOp(zklayout.RemovedPath(id), nil, zk.Persistent, acl(nodesPath)...))
+	if err != nil {
+		return err
 	}
-	return err
-}
-
-// removal is the plan for removing some nodes.
-type removal struct {
-	img          *metadata.Image
-	leaving      []int32
-	staying      []int32 // the other members
-	live         []int32 // those of them that run
-	voters       []int32 // those of them that will have votes
-	racks        map[int32]string
-	replicaCount map[int32]int // replicas, by broker
-
-	moves        []controller.Move // the reassignments to begin now
-	replicasLeft map[int32]int     // partitions that still have a replica there, by broker
-	blocked      string            // why one of them cannot move now; may be empty
-}
-
-func (r *removal) runs(id int32) bool { return r.img.Brokers[id] != nil && !r.img.Suspected(id) }
-
-func (r *removal) leaves(id int32) bool { return slices.Contains(r.leaving, id) }
-
-// lacksQuorum says why the nodes that stay could not go on by themselves, or nothing.
-func (r *removal) lacksQuorum() string {
-	down := slices.DeleteFunc(slices.Clone(r.voters), r.runs)
-	switch {
-	case len(r.staying) == 0:
-		return "no other node would be left"
-	case len(r.voters) == 0:
-		return fmt.Sprintf("none of the nodes %v that would be left is running", r.staying)
-	case 2*len(down) >= len(r.voters):
-		return fmt.Sprintf("the voters %v would be left without a quorum, since %v are down: start or remove those first", r.voters, down)
-	}
-	return ""
-}
-
-func (n *Node) planRemoval(members zk.Membership, img *metadata.Image, leaving []int32) *removal {
-	r := &removal{img: img, leaving: leaving, racks: map[int32]string{}, replicaCount: map[int32]int{}, replicasLeft: map[int32]int{}}
-	for _, s := range members.Servers {
-		id := n.brokerOf(s)
-		if r.leaves(id) {
-			continue
-		}
-		r.staying = append(r.staying, id)
-		if !s.Observer {
-			r.voters = append(r.voters, id)
-		}
-		if r.runs(id) {
-			r.live = append(r.live, id)
-			r.racks[id] = img.Brokers[id].Rack
-		}
-	}
-	if len(r.voters) == 0 && len(r.live) > 0 {
-		r.voters = r.live[:1] // an observer takes over
-	}
-	r.planMoves()
-	return r
-}
-
-// planMoves finds new replicas for the partitions of the leaving nodes, movesMax at a time.
-func (r *removal) planMoves() {
-	var affected []controller.TopicPartition
-	for _, name := range r.img.TopicNames() {
-		for i, p := range r.img.Topics.Get(name).Partitions {
-			for _, id := range p.Replicas {
-				r.replicaCount[id]++
-				r.replicasLeft[id] += oneIf(r.leaves(id))
-			}
-			if !r.img.Deleting[name] && slices.ContainsFunc(p.Replicas, r.leaves) {
-				affected = append(affected, controller.TopicPartition{Topic: name, Partition: int32(i)})
-			}
-		}
-	}
-
-	copying := 0
-	for _, tp := range affected {
-		t := r.img.Topics.Get(tp.Topic)
-		p := &t.Partitions[tp.Partition]
-		removing := t.Removing[tp.Partition]
-		now := slices.DeleteFunc(slices.Clone(p.Replicas), func(id int32) bool { return slices.Contains(removing, id) })
-		next, blocked := r.replace(now)
-		if p.Version >= 0 && !slices.ContainsFunc(p.State.ISR, r.runs) {
-			blocked = fmt.Sprintf("has its last copy on the nodes %v, which are down: start one of them, elect an unclean leader, or delete the topic", p.State.ISR)
-		}
-		switch {
-		case blocked != "":
-			r.blocked = cmp.Or(r.blocked, fmt.Sprintf("partition %s-%d %s", tp.Topic, tp.Partition, blocked))
-		case slices.Equal(next, now):
-			copying++
-		default:
-			r.moves = append(r.moves, controller.Move{TopicPartition: tp, Replicas: next})
-		}
-	}
-	r.moves = r.moves[:min(len(r.moves), max(movesMax-copying, 0))]
-}
-
-// replace returns a partition's replicas without the leaving nodes. A reassignment ends only when all its replicas are
-// in sync, so those that are down are replaced too. The partition gets fewer replicas only if too few nodes stay, or if
-// it keeps three.
-func (r *removal) replace(replicas []int32) (next []int32, blocked string) {
-	next = slices.Clone(replicas)
-	for i, id := range replicas {
-		if !r.leaves(id) && r.runs(id) {
-			continue
-		}
-		next[i] = -1
-		if other, ok := placement.LeastLoaded(r.live, next, r.racks, r.replicaCount); ok {
-			next[i] = other
-			r.replicaCount[other]++
-		}
-	}
-	next = slices.DeleteFunc(next, func(id int32) bool { return id < 0 })
-	if len(next) < max(min(len(replicas), len(r.staying), votersMin), 1) {
-		return nil, fmt.Sprintf("needs a replica on the nodes %v, which are down: start or remove those first", slices.DeleteFunc(slices.Clone(r.staying), r.runs))
-	}
-	return next, ""
+	n.log.Info("a node has been removed", "removed", id, "nodes", members)
+	return nil
 }

@@ -39,48 +39,63 @@ func (c *Config) voters() (hosts []nodeHost, err error) {
 // setVoterAddresses completes the addresses of the quorum and of the broker's listeners. The error names each one that
 // other machines would reach unsecured.
 func (c *Config) setVoterAddresses(own nodeHost) error {
-	var errs []error
-	s, b := &c.Server, &c.Broker
-	// place returns the address to listen at. An address without a host means all interfaces. If those are not allowed
-	// and it is announced at loopback only, as in Kafka's sample file, then loopback is enough.
-	place := func(what, address, announced string, secure bool, advice string) string {
-		host, port, err := net.SplitHostPort(address)
-		if err != nil {
-			return address // validation reports it
-		}
-		listen := strings.Trim(c.ListenHost, "[]")
-		if host = cmp.Or(host, listen); listen != "" && host != listen {
-			c.Logger.Warn("ListenHost (-listen) has no effect on a listener that names its host", "for", what, "address", address)
-		}
-		anyHostAllowed := secure || c.AllowInsecure || c.Network != nil
-		switch {
-		case anyHostAllowed || loopback.IsHost(host):
-		case host == "" && loopback.IsHost(announced):
-			host = announced
-			c.Logger.Warn("listening on loopback only: all interfaces, which a container's published port needs, take TLS or AllowInsecure (-allow-insecure)",
-				"for", what, "address", net.JoinHostPort(host, port))
-		default:
-			errs = append(errs, fmt.Errorf("other machines reach %s at %s: %s, or set AllowInsecure (-allow-insecure) on a network that you trust", what, address, advice))
-		}
-		return net.JoinHostPort(host, port)
-	}
-
+	s := &c.Server
 	quorum := cmp.Or(s.PeerListen, peer.HostPort(cmp.Or(strings.Trim(c.ListenHost, "[]"), own.name), own.quorum))
-	s.PeerListen = place("the controller listener", quorum, own.name, s.PeerTLS != nil, "give it TLS")
-	for i := range b.Listeners {
-		l := &b.Listeners[i]
+	var err error
+	s.PeerListen, err = c.listenAddress(endpoint{
+		what: "the controller listener", address: quorum, advertisedHost: own.name, secure: s.PeerTLS != nil, advice: "give it TLS",
+	})
+	errs := []error{err}
+
+	for i := range c.Broker.Listeners {
+		l := &c.Broker.Listeners[i]
 		l.TLS = cmp.Or(l.TLS, c.TLS)
-		if l.Address == "" {
-			l.Address = peer.HostPort("", kafkaPort)
-		}
+		l.Address = cmp.Or(l.Address, peer.HostPort("", kafkaPort))
 		if _, port, err := net.SplitHostPort(l.Address); err == nil && l.Advertised == "" {
 			l.Advertised = net.JoinHostPort(own.name, port)
 		}
-		announced, _, _ := net.SplitHostPort(l.Advertised)
-		l.Address = place("the listener "+cmp.Or(l.Name, l.Protocol()), l.Address, announced, l.Network != nil || b.IsSecure(l),
-			"give it TLS with SASL or with required client certificates")
+		advertisedHost, _, _ := net.SplitHostPort(l.Advertised)
+		l.Address, err = c.listenAddress(endpoint{
+			what: "the listener " + cmp.Or(l.Name, l.Protocol()), address: l.Address, advertisedHost: advertisedHost,
+			secure: l.Network != nil || c.Broker.IsSecure(l), advice: "give it TLS with SASL or with required client certificates",
+		})
+		errs = append(errs, err)
 	}
 	return errors.Join(errs...)
+}
+
+// endpoint is a port of the server or the broker, as configured.
+type endpoint struct {
+	address        string // without a host, it means all interfaces
+	advertisedHost string
+	secure         bool   // other machines may reach it
+	what, advice   string // for messages: its name, and how to secure it
+}
+
+// listenAddress returns the address at which to listen, and an error if other machines would reach it unsecured. An
+// unsecured endpoint for all interfaces that is advertised at loopback, as in Kafka's sample file, gets loopback only.
+func (c *Config) listenAddress(e endpoint) (string, error) {
+	host, port, err := net.SplitHostPort(e.address)
+	if err != nil {
+		return e.address, nil // validation reports it
+	}
+	listenHost := strings.Trim(c.ListenHost, "[]")
+	host = cmp.Or(host, listenHost)
+	if listenHost != "" && host != listenHost {
+		c.Logger.Warn("ListenHost (-listen) has no effect on a listener that names its host", "for", e.what, "address", e.address)
+	}
+
+	anyHostAllowed := e.secure || c.AllowInsecure || c.Network != nil
+	if anyHostAllowed || loopback.IsHost(host) {
+		return net.JoinHostPort(host, port), nil
+	}
+	if host != "" || !loopback.IsHost(e.advertisedHost) {
+		return "", fmt.Errorf("other machines reach %s at %s: %s, or set AllowInsecure (-allow-insecure) on a network that you trust", e.what, e.address, e.advice)
+	}
+	address := net.JoinHostPort(e.advertisedHost, port)
+	c.Logger.Warn("listening on loopback only: all interfaces, which a container's published port needs, take TLS or AllowInsecure (-allow-insecure)",
+		"for", e.what, "address", address)
+	return address, nil
 }
 
 // readdressFromVoters gives a member that is down the address that this node's Voters have for it. Its replacement

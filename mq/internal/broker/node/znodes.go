@@ -21,19 +21,11 @@ import (
 // record removals, see departures.
 const nodesPath = zklayout.NodesPath
 
-// readNodesZnode reads nodesPath and its children. The first node creates that znode, before any node can have joined
-// the initial ones.
+// readNodesZnode updates settledSize and departures from nodesPath. It creates that znode if it is missing. Every node
+// calls it before it adds itself to the ensemble, so a new znode counts only the initial members.
 func (n *Node) readNodesZnode(ctx context.Context, members zk.Membership) (zk.Stat, error) {
 	for {
-		data, st, err := n.superClient.Get(ctx, nodesPath)
-		if err == nil {
-			settledSize, _ := strconv.Atoi(string(data)) // an unreadable value makes the cluster grow again
-			var gone *departures
-			if gone, err = readDepartures(ctx, n.superClient, st); err == nil {
-				n.departures.Store(gone)
-				n.settledSize.Store(int64(settledSize))
-			}
-		}
+		st, err := n.readExistingNodesZnode(ctx)
 		if !errors.Is(err, zk.ErrNoNode) {
 			return st, err
 		}
@@ -41,6 +33,21 @@ func (n *Node) readNodesZnode(ctx context.Context, members zk.Membership) (zk.St
 			return st, err
 		}
 	}
+}
+
+func (n *Node) readExistingNodesZnode(ctx context.Context) (zk.Stat, error) {
+	data, st, err := n.superClient.Get(ctx, nodesPath)
+	if err != nil {
+		return st, err
+	}
+	gone, err := readDepartures(ctx, n.superClient, st)
+	if err != nil {
+		return st, err
+	}
+	settledSize, _ := strconv.Atoi(string(data)) // an unreadable value makes the cluster grow again
+	n.departures.Store(gone)
+	n.settledSize.Store(int64(settledSize))
+	return st, nil
 }
 
 // createNodesZnode creates nodesPath. No node has started its broker yet, so any brokers on record are those of a
@@ -69,21 +76,26 @@ func (d *departures) has(id int32) bool {
 
 // readDepartures reads the children of nodesPath, whose Stat is given.
 func readDepartures(ctx context.Context, c *zk.Client, nodes zk.Stat) (*departures, error) {
-	d := new(departures)
 	if nodes.NumChildren == 0 {
-		return d, nil
+		return new(departures), nil
 	}
 	names, _, err := c.Children(ctx, nodesPath)
-	for _, name := range names {
-		for prefix, ids := range map[string]*[]int32{zklayout.LeavingPrefix: &d.leaving, zklayout.RemovedPrefix: &d.removed} {
-			text, is := strings.CutPrefix(path.Join(nodesPath, name), prefix)
-			if id, err := strconv.ParseInt(text, 10, 32); is && err == nil {
-				*ids = append(*ids, int32(id))
-			}
+	if err != nil {
+		return nil, err
+	}
+	return &departures{leaving: idsAfter(zklayout.LeavingPrefix, names), removed: idsAfter(zklayout.RemovedPrefix, names)}, nil
+}
+
+// idsAfter returns the sorted ids of those children of nodesPath whose path is prefix followed by an id.
+func idsAfter(prefix string, children []string) (ids []int32) {
+	for _, name := range children {
+		text, hasPrefix := strings.CutPrefix(path.Join(nodesPath, name), prefix)
+		if id, err := strconv.ParseInt(text, 10, 32); hasPrefix && err == nil {
+			ids = append(ids, int32(id))
 		}
 	}
-	slices.Sort(d.leaving)
-	return d, err
+	slices.Sort(ids)
+	return ids
 }
 
 // asSuperUser calls fn with the node's super user session, which it begins if needed, and the ensemble's configuration.
@@ -107,11 +119,11 @@ func (n *Node) asSuperUser(ctx context.Context, fn func(context.Context, zk.Memb
 	}
 
 	members, _, err := n.superClient.Config(ctx)
-	if err == nil && members.Version == 0 {
-		err = zk.ErrReconfigInProgress // the first leader is writing it
-	}
 	if err != nil {
 		return err
+	}
+	if members.Version == 0 {
+		return zk.ErrReconfigInProgress // the first leader has yet to store the configuration
 	}
 	return fn(ctx, members)
 }

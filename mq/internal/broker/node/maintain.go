@@ -1,0 +1,61 @@
+package node
+
+import (
+	"context"
+	"errors"
+	"time"
+
+	"github.com/vivarium-go/vivarium/internal/base/retry"
+	"github.com/vivarium-go/vivarium/zk"
+)
+
+// maintainPeriod is how often a node checks a cluster whose nodes are not changing.
+const maintainPeriod = time.Second
+
+// maintain follows the cluster's growth and the removal of nodes, and drives both while this node's broker is the
+// controller. Each round starts from what the ensemble holds, so the next controller continues where one has died.
+func (n *Node) maintain() {
+	largestSize := len(n.hosts)
+	lastWarning := ""
+	for n.ctx.Err() == nil {
+		period := maintainPeriod
+		err := n.asSuperUser(n.ctx, func(ctx context.Context, members zk.Membership) error {
+			if len(members.Servers) > largestSize {
+				largestSize = len(members.Servers)
+				n.saveMembers(largestSize)
+				n.log.Info("the cluster has more nodes than this one lists: list all hosts at its next start", "nodes", largestSize)
+			}
+			err := n.advanceChanges(ctx, members)
+			if n.isChanging(members) {
+				period = nodeTick
+			}
+			return err
+		})
+
+		newFailure := err != nil && n.ctx.Err() == nil && err.Error() != lastWarning
+		if newFailure && (!isRetriable(err) || errors.Is(err, errMoveRefused)) {
+			lastWarning = err.Error()
+			n.log.Warn("a change of the cluster's nodes failed, and is tried again", "err", err,
+				"cure", "check that all nodes run with the same list of hosts, and that they reach each other")
+		}
+		_ = retry.Sleep(n.ctx, period)
+	}
+}
+
+// isChanging reports whether the cluster is growing, or is removing a node.
+func (n *Node) isChanging(members zk.Membership) bool {
+	return int(n.settledSize.Load()) < len(members.Servers) || len(n.departures.Load().leaving) > 0
+}
+
+// advanceChanges is one round of maintain. Every node rereads nodesPath, and stops if it was removed. The controller's
+// node also takes the next step of each change.
+func (n *Node) advanceChanges(ctx context.Context, members zk.Membership) error {
+	stat, err := n.readNodesZnode(ctx, members)
+	if !hasServerOf(members, n.cfg.ID) && n.departures.Load().has(n.cfg.ID) {
+		return n.leave(ctx)
+	}
+	if err != nil || !n.Broker.Admin().Controls() {
+		return err
+	}
+	return errors.Join(n.grow(ctx, members, stat.Version), n.readdress(ctx, members), n.advanceRemovals(ctx, members, stat.Version))
+}
