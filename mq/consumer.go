@@ -157,10 +157,11 @@ type Consumer struct {
 	untilClose context.Context
 	stop       context.CancelFunc
 
-	// handleCalls counts the calls of Handle for a Group that are running, or have left their last commit to Shutdown.
+	// handleCalls counts the calls of Handle for a Group that still owe their last commit. While it is positive, the
+	// consumer commits before it gives up partitions, as with AutoCommitInterval.
 	handleCalls atomic.Int32
 
-	iterating           atomic.Bool
+	iterating           atomic.Bool                       // a loop over the records is running
 	warnedOfUncommitted atomic.Bool                       // the log has said that a transaction reads uncommitted records
 	yieldingPartition   atomic.Pointer[consumerPartition] // whose records are being yielded
 	yieldingTopicID     [16]byte                          // of those records; only the iterating goroutine uses it
@@ -194,15 +195,6 @@ type Consumer struct {
 	closing        closeState
 }
 
-// consumerTxn is a consumer's state for the transaction that it is enlisted in.
-type consumerTxn struct {
-	enlisted        bool
-	hasRecords      bool         // records were yielded to it
-	lostPartitions  bool         // some of their partitions were revoked since
-	holdsCommitLock bool         // it holds Consumer.commitLock
-	items           []commitItem // the offsets that it commits
-}
-
 // NewConsumer returns a consumer, which starts to join and fetch at once. It fails if cfg is invalid, or with
 // ErrClosed.
 func (c *Client) NewConsumer(cfg ConsumerConfig) (*Consumer, error) {
@@ -223,7 +215,7 @@ func (c *Client) NewConsumer(cfg ConsumerConfig) (*Consumer, error) {
 	consumer.mu.partitions = make(map[TopicPartition]*consumerPartition)
 	consumer.mu.revokedWithReset = make(map[TopicPartition]*consumerPartition)
 	consumer.mu.firstSeenTopics = make(map[string]firstSeenTopic)
-	consumer.noteTopicsLocked(c.cluster.View(), true)
+	consumer.noteExistingTopicsLocked(c.cluster.View())
 	consumer.mu.fetchers = make(map[int32]*consumerFetcher)
 	consumer.commitLock <- struct{}{}
 	consumer.commitReminder = commitReminder{log: c.alerts.Logger, group: cfg.Group, armed: cfg.Group != "" && cfg.AutoCommitInterval == 0}
@@ -286,44 +278,6 @@ func (c *Consumer) Seek(tp TopicPartition, offset int64) error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return c.seekToLocked(tp, offset)
-}
-
-// seekToLocked implements Seek. A partition that is being revoked still moves back, although the result is
-// ErrNotAssigned: its last commit must not cover a record that the caller wants again.
-func (c *Consumer) seekToLocked(tp TopicPartition, offset int64) error {
-	pp := c.mu.partitions[tp]
-	if pp != nil && !pp.revoked.Load() {
-		c.moveLocked(pp, offset)
-		return nil
-	}
-	if pp != nil && 0 <= offset && offset < pp.position.Load() {
-		c.moveLocked(pp, offset)
-	}
-	return &OpError{Op: "seek", Subject: tp.String(), Err: ErrNotAssigned}
-}
-
-// seekBackLocked is seekToLocked for the offset of a record that was yielded. A partition that has meanwhile moved
-// further back stays there, as after its topic was created again.
-func (c *Consumer) seekBackLocked(tp TopicPartition, offset int64) error {
-	if pp := c.mu.partitions[tp]; pp != nil && !pp.revoked.Load() {
-		position := pp.position.Load()
-		if position == OffsetEarliest || (0 <= position && position < offset) {
-			return nil
-		}
-	}
-	return c.seekToLocked(tp, offset)
-}
-
-// moveLocked makes a partition continue at an offset, and counts exactly the records before it as consumed.
-func (c *Consumer) moveLocked(pp *consumerPartition, offset int64) {
-	// An abort must yield the transaction's records again. So its rewind offset follows a seek only if no such record
-	// was yielded, or if the seek goes further back.
-	if pp.position.Load() <= max(pp.txnRewindOffset, 0) || (offset >= 0 && offset < pp.txnRewindOffset) {
-		pp.txnRewindOffset = offset
-	}
-	c.seekLocked(pp, offset, -1)
-	c.setConsumedLocked(pp, offset)
-	c.wakeFetcherLocked(pp)
 }
 
 // Rewind seeks back to a record that could not be processed, so that it does not count as consumed and is yielded
@@ -427,4 +381,26 @@ func (cfg *ConsumerConfig) checkNames() error {
 		return fmt.Errorf("mq: ConsumerConfig: %w", err)
 	}
 	return nil
+}
+
+// awaitHandler lets a running handler of Handle finish, so that the commit of Shutdown covers its record. It leaves
+// half of ctx's time for that commit.
+func (c *Consumer) awaitHandler(ctx context.Context) {
+	if !c.commitsForHandle() {
+		return
+	}
+	if c.client.stopping() { // Client.Shutdown has already waited for the handler
+		return
+	}
+	if c.client.loops.hasCaller() { // the caller may be the handler, which would wait for itself
+		return
+	}
+
+	limit := closeTimeout
+	if deadline, ok := ctx.Deadline(); ok {
+		limit = time.Until(deadline)
+	}
+	ctx, cancel := c.client.running().WithTimeout(ctx, limit/2)
+	defer cancel()
+	c.awaitBody(ctx)
 }

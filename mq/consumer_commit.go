@@ -26,13 +26,6 @@ import (
 //  3. Send the offsets, and record those that the coordinator has accepted.
 
 const (
-	// renewalsPerRetention is how many times a consumer renews its offsets within the coordinator's retention. The
-	// period stays between renewalMin and renewalMax.
-	renewalsPerRetention   = 4
-	renewalMin, renewalMax = 100 * time.Millisecond, time.Hour
-	// retentionAssumed stands in for a retention that the coordinator does not report. Apache Kafka keeps offsets no
-	// shorter.
-	retentionAssumed = time.Minute
 	// commitBytesMax bounds one request's records in __consumer_offsets, which form one batch; brokers limit that to 1
 	// MB.
 	commitBytesMax = 1_000_000
@@ -54,7 +47,7 @@ type commitItem struct {
 	pp               *consumerPartition
 	tp               TopicPartition
 	topicID          [16]byte // of the topic that the offset belongs to, if known
-	o                CommittedOffset
+	offset           CommittedOffset
 	uncommittedReset CommittedOffset // pp.uncommittedReset when the commit began
 	// renews is set if the commit only repeats the group's stored offset, to keep it from expiring. The field is the
 	// same for all items of a request.
@@ -62,7 +55,7 @@ type commitItem struct {
 }
 
 func (pp *consumerPartition) commitItemLocked(o CommittedOffset) commitItem {
-	return commitItem{pp: pp, tp: pp.tp, topicID: pp.topicID, o: o, uncommittedReset: pp.uncommittedReset}
+	return commitItem{pp: pp, tp: pp.tp, topicID: pp.topicID, offset: o, uncommittedReset: pp.uncommittedReset}
 }
 
 // Commit commits, for every assigned partition, the offset after the last record whose loop body has ended. In the
@@ -88,14 +81,29 @@ func (c *Consumer) Commit(ctx context.Context) error {
 	return c.commit(ctx, commitAll)
 }
 
-// commit commits the offsets in scope that are not committed yet.
-func (c *Consumer) commit(ctx context.Context, scope commitScope) error {
+// lockCommits waits until no other commit is in progress, or until ctx ends.
+func (c *Consumer) lockCommits(ctx context.Context) error {
 	select {
-	case <-c.commitLock: // one at a time, so that no older commit overtakes a newer one
+	case <-c.commitLock:
+		return nil
 	case <-ctx.Done():
 		return ctx.Err()
 	}
-	defer func() { c.commitLock <- struct{}{} }()
+}
+
+func (c *Consumer) unlockCommits() { c.commitLock <- struct{}{} }
+
+// mayCommitAs reports whether a commit with this generation can succeed. A consumer with fixed partitions needs none.
+func (c *Consumer) mayCommitAs(generation int32) bool {
+	return generation >= 0 || len(c.cfg.Partitions) > 0
+}
+
+// commit commits the offsets in scope that are not committed yet.
+func (c *Consumer) commit(ctx context.Context, scope commitScope) error {
+	if err := c.lockCommits(ctx); err != nil {
+		return err
+	}
+	defer c.unlockCommits()
 
 	generation, member := c.group.membership() // before the offsets, which must not be committed in a later generation
 	c.mu.Lock()
@@ -118,7 +126,7 @@ func (c *Consumer) sendCommits(ctx context.Context, generation int32, member str
 	for len(items) > 0 {
 		n := c.countFittingItems(items)
 		err := error(ErrIllegalGeneration)
-		if generation >= 0 || len(c.cfg.Partitions) > 0 { // a consumer with fixed partitions commits without a generation
+		if c.mayCommitAs(generation) {
 			err = c.group.commit(ctx, generation, member, items[:n])
 		}
 		if errors.Is(err, ErrUnknownTopicOrPartition) { // the request's other partitions are committed
@@ -162,7 +170,7 @@ func (c *Consumer) commitItemsLocked(scope commitScope) []commitItem {
 func (c *Consumer) countFittingItems(items []commitItem) int {
 	size := 0
 	for i, it := range items {
-		size += commitItemBytes + len(c.cfg.Group) + len(it.tp.Topic) + len(it.o.Metadata)
+		size += commitItemBytes + len(c.cfg.Group) + len(it.tp.Topic) + len(it.offset.Metadata)
 		if i > 0 && size > commitBytesMax {
 			return i
 		}
@@ -175,7 +183,7 @@ func (c *Consumer) forgetProgress() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	for _, pp := range c.mu.partitions {
-		c.setConsumedLocked(pp, -1)
+		c.setConsumedLocked(pp, nothingConsumed)
 	}
 }
 
@@ -200,39 +208,37 @@ func (c *Consumer) commitLast(ctx context.Context) error {
 	return nil
 }
 
-// commitInBackground commits in the background until the consumer is closed: consumed offsets every AutoCommitInterval,
-// start offsets as soon as a reset has found them, and the offsets that would expire. It renews the latter as soon as
-// it has the partitions, since the consumer may not live for a whole interval.
+// commitInBackground makes the automatic commits until the consumer is closed: of consumed offsets every
+// AutoCommitInterval, of start offsets as soon as a reset has found them, and of offsets that would expire.
 func (c *Consumer) commitInBackground() {
-	auto := timer.NewInterval(c.cfg.AutoCommitInterval)
-	r := offsetRenewal{succeeded: time.Now()}
+	autoCommit := timer.NewInterval(c.cfg.AutoCommitInterval)
+	renewal := offsetRenewal{succeeded: time.Now()}
 	for {
-		scope := commitResets
 		select {
-		case <-auto.Due():
-			auto.Advance()
-			scope = commitConsumed
+		case <-autoCommit.Due():
+			autoCommit.Advance()
+			err := c.commitWithTimeout(commitConsumed)
+			if err != nil && c.ctx.Err() == nil && !isRebalanceError(err) {
+				c.queueError(err)
+			}
 		case <-c.resetResolved:
-		case <-c.partitionsAdded:
-			r.seen = nil
-			c.renew(&r)
-			continue
-		case <-r.due:
-			c.renew(&r)
-			continue
+			c.handleResetCommitError(c.commitWithTimeout(commitResets))
+		case <-c.partitionsAdded: // renew at once, since the consumer may not live for a whole period
+			renewal.seen = nil
+			c.renew(&renewal)
+		case <-renewal.due:
+			c.renew(&renewal)
 		case <-c.ctx.Done():
 			return
 		}
-
-		ctx, cancel := c.client.running().WithTimeout(c.ctx, max(c.cfg.AutoCommitInterval, c.client.cfg.RequestTimeout))
-		err := c.ignoreTopicGone(c.commit(ctx, scope))
-		cancel()
-		if scope != commitConsumed {
-			c.handleResetCommitError(err)
-		} else if err != nil && c.ctx.Err() == nil && !isRebalanceError(err) {
-			c.queueError(err)
-		}
 	}
+}
+
+// commitWithTimeout makes one background commit.
+func (c *Consumer) commitWithTimeout(scope commitScope) error {
+	ctx, cancel := c.client.running().WithTimeout(c.ctx, max(c.cfg.AutoCommitInterval, c.client.cfg.RequestTimeout))
+	defer cancel()
+	return c.ignoreTopicGone(c.commit(ctx, scope))
 }
 
 // handleResetCommitError logs the failure of a commit that the caller did not ask for, and retries it if that may help.
@@ -248,136 +254,6 @@ func (c *Consumer) handleResetCommitError(err error) {
 	}
 }
 
-// offsetRenewal is the state of commitInBackground for offsets that expire although the consumer runs. That happens if
-// the consumer is not a member of its group, and always before Kafka 2.1.
-type offsetRenewal struct {
-	due      <-chan time.Time
-	seen     map[TopicPartition]CommittedOffset // what the group had last time; nil: unknown
-	failures int                                // in a row
-	// succeeded is the start of the last successful renewal, or else of the consumer.
-	succeeded time.Time
-}
-
-// renewalPeriod returns the time between two renewals of offsets that the coordinator keeps for retention.
-func renewalPeriod(retention time.Duration) time.Duration {
-	return min(max(retention/renewalsPerRetention, renewalMin), renewalMax)
-}
-
-// keepsFor returns for how long the coordinator keeps an offset or a TransactionalID that is not renewed.
-func (k *groupClient) keepsFor() time.Duration {
-	return cmp.Or(time.Duration(k.retention.Load()), retentionAssumed)
-}
-
-// lapsed reports whether renewals have stopped for so long that an offset may have expired. It allows for one more
-// period, because the last renewal skipped recently committed offsets. Round(0) selects the wall clock, by which
-// offsets expire also while this machine sleeps.
-func (r *offsetRenewal) lapsed(retention time.Duration) bool {
-	return time.Since(r.succeeded.Round(0)) >= retention-renewalPeriod(retention)
-}
-
-// renew keeps the offsets of the consumer's partitions from expiring, and sets when to do so again.
-func (c *Consumer) renew(r *offsetRenewal) {
-	coordinator := &c.group.coordinator
-	r.due = nil
-	if len(c.cfg.Partitions) == 0 && !coordinator.expiresOffsets.Load() {
-		return
-	}
-
-	ctx, cancel := c.client.running().WithTimeout(c.ctx, c.client.cfg.RequestTimeout)
-	defer cancel()
-	began := time.Now()
-	seen, err := c.recommit(ctx, r)
-	if err == nil {
-		r.succeeded = began
-	}
-
-	wait := renewalPeriod(coordinator.keepsFor())
-	r.seen = seen
-	if err == nil || isRebalanceError(err) || c.untilClose.Err() != nil {
-		r.failures = 0
-		r.due = time.After(wait)
-		return
-	}
-
-	r.failures++
-	if r.failures == 1 {
-		c.client.cfg.Logger.LogAttrs(c.ctx, slog.LevelWarn, "mq consumer: the group's offsets could not be renewed, and may expire", slog.Any("err", err),
-			slog.String("cure", c.client.cfg.cure(err)))
-	}
-	if transport.Temporary(err) && !errors.Is(err, ErrUnknownTopicOrPartition) {
-		wait = min(wait, c.client.longBackoff(r.failures))
-	}
-	r.due = time.After(wait)
-}
-
-// recommit commits the group's stored offsets again, and returns them. It takes the offsets from the coordinator so as
-// not to undo a commit that the consumer knows nothing of: a successor's, an administrator's, or its own with an
-// unknown outcome. It skips offsets that differ from r.seen, which are recent. It restores a missing offset only if the
-// offset may have expired; otherwise somebody has deleted it.
-func (c *Consumer) recommit(ctx context.Context, r *offsetRenewal) (map[TopicPartition]CommittedOffset, error) {
-	select {
-	case <-c.commitLock:
-	case <-ctx.Done():
-		return nil, ctx.Err()
-	}
-	defer func() { c.commitLock <- struct{}{} }()
-
-	generation, member := c.group.membership() // before the offsets, as in commit
-	partitions := c.committedPartitions()
-	if len(partitions) == 0 {
-		return nil, nil
-	}
-
-	// Close ends the fetch, which waits for open transactions, but not the commit, which could then arrive late.
-	fetching, cancel := c.client.running().WithTimeout(c.untilClose, c.client.cfg.RequestTimeout)
-	defer cancel()
-	stored, ids, err := c.fetchCommitted(fetching, partitions)
-	if err != nil {
-		return nil, err
-	}
-
-	var renewed, restored []commitItem
-	lapsed := r.lapsed(c.group.coordinator.keepsFor())
-	c.mu.Lock()
-	for _, tp := range partitions {
-		pp := c.mu.partitions[tp]
-		if pp == nil || !ids.match(pp) {
-			continue
-		}
-		o, ok := stored[tp]
-		pp.commitDeleted = !ok && (pp.commitDeleted || !lapsed)
-		switch {
-		case ok && (r.seen == nil || o == r.seen[tp]):
-			item := pp.commitItemLocked(o)
-			item.renews = true
-			renewed = append(renewed, item)
-		case !ok && !pp.commitDeleted && pp.committed.Offset >= 0:
-			restored = append(restored, pp.commitItemLocked(pp.committed))
-		}
-	}
-	c.mu.Unlock()
-
-	for _, items := range [][]commitItem{renewed, restored} {
-		if err := c.sendCommits(ctx, generation, member, items, func(commitItem) {}); err != nil {
-			return nil, err
-		}
-	}
-	return stored, nil
-}
-
-// committedPartitions returns the partitions that began at a committed offset or have committed one, sorted.
-func (c *Consumer) committedPartitions() (partitions []TopicPartition) {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	for tp, pp := range c.mu.partitions {
-		if pp.committed.Offset >= 0 {
-			partitions = append(partitions, tp)
-		}
-	}
-	slices.SortFunc(partitions, compareTopicPartitions)
-	return partitions
-}
-
 // isRebalanceError reports whether a commit failed because of a rebalance, which is not worth reporting.
 func isRebalanceError(err error) bool {
 	return errors.Is(err, ErrIllegalGeneration) || errors.Is(err, ErrUnknownMemberID) || errors.Is(err, ErrRebalanceInProgress)
@@ -389,17 +265,21 @@ func (g *consumerGroup) commit(ctx context.Context, generation int32, member str
 		return g.commitRequest(generation, member, items, byID)
 	}
 	for failures := 1; ; failures++ {
-		err := g.coordinator.retry(ctx, func() error { return g.coordinator.commitOnce(ctx, items, true, build) })
-		if errors.Is(err, ErrStaleMemberEpoch) { // the heartbeat response with the next epoch has come, or soon will
-			if err := g.consumer.client.sleep(ctx, g.consumer.client.backoff(failures)); err != nil {
-				return err
-			}
-			generation, _ = g.membership()
-			if generation >= 0 && g.consumer.stillHas(items) {
-				continue
-			}
+		const mayUseIDs = true
+		err := g.coordinator.retry(ctx, func() error { return g.coordinator.commitOnce(ctx, items, mayUseIDs, build) })
+		if !errors.Is(err, ErrStaleMemberEpoch) {
+			return asRebalanceError(err)
 		}
-		return asRebalanceError(err)
+
+		// A heartbeat response with the next epoch has come, or soon will. The offsets are valid in that epoch too if the
+		// member has kept their partitions.
+		if err := g.consumer.client.sleep(ctx, g.consumer.client.backoff(failures)); err != nil {
+			return err
+		}
+		generation, _ = g.membership()
+		if generation < 0 || !g.consumer.stillHas(items) {
+			return asRebalanceError(err)
+		}
 	}
 }
 
@@ -426,9 +306,9 @@ func (g *consumerGroup) commitRequest(generation int32, member string, items []c
 		}
 		part := kmsg.NewOffsetCommitRequestTopicPartition()
 		part.Partition = it.tp.Partition
-		part.Offset = it.o.Offset
-		part.LeaderEpoch = it.o.LeaderEpoch
-		part.Metadata = &it.o.Metadata
+		part.Offset = it.offset.Offset
+		part.LeaderEpoch = it.offset.LeaderEpoch
+		part.Metadata = &it.offset.Metadata
 		t := &req.Topics[len(req.Topics)-1]
 		t.Partitions = append(t.Partitions, part)
 	}
@@ -452,4 +332,26 @@ func (c *Consumer) stillHas(items []commitItem) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return c.ctx.Err() == nil && !slices.ContainsFunc(items, func(it commitItem) bool { return c.mu.partitions[it.tp] != it.pp })
+}
+
+// commitsForHandle reports whether the consumer must commit for Handle before it gives up partitions. It must not
+// during Client.Close: that drops unsent records, so a commit could cover input whose output is lost.
+func (c *Consumer) commitsForHandle() bool {
+	c.client.mu.Lock()
+	defer c.client.mu.Unlock()
+	return c.handleCalls.Load() > 0 && !c.client.mu.closed
+}
+
+// markCommittedLocked records that the offset is committed.
+func (it commitItem) markCommittedLocked() {
+	if it.outdatedLocked() {
+		return
+	}
+	it.pp.committed = it.offset
+	if it.pp.uncommittedReset == it.uncommittedReset {
+		it.pp.uncommittedReset = noOffset
+	}
+	if it.offset.Offset <= it.pp.position.Load() { // else a Seek came between
+		it.pp.txnRewindOffset = max(it.pp.txnRewindOffset, it.offset.Offset)
+	}
 }

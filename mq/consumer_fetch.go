@@ -10,7 +10,6 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/vivarium-go/vivarium/internal/base/retry"
 	"github.com/vivarium-go/vivarium/internal/base/wake"
 	"github.com/vivarium-go/vivarium/mq/internal/client/transport"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/batch"
@@ -31,8 +30,6 @@ const (
 	// bufferFullWait is the longest pause after a fetch that omitted partitions whose prefetch buffer is full. Such a
 	// fetch does not long-poll, because idle partitions would then delay the omitted ones once those have space again.
 	bufferFullWait = 20 * time.Millisecond
-	// consumerErrorsMax bounds the errors that wait to be yielded; the oldest go first.
-	consumerErrorsMax = 64
 )
 
 // consumerFetcher fetches from one broker, one request at a time, for all its partitions that have buffer space. Its
@@ -54,7 +51,7 @@ type consumerFetcher struct {
 	conn   *transport.Conn // of the last request
 }
 
-// fetchItem is a partition in a fetch.
+// fetchItem is a partition in a request, with its seekCount and fetchOffset at the time of the request.
 type fetchItem struct {
 	pp        *consumerPartition
 	seekCount int
@@ -84,131 +81,6 @@ func (c *Consumer) refetchLocked(pp *consumerPartition) {
 	}
 }
 
-// seekLocked makes the partition continue at offset, after a record of the given leader epoch.
-func (c *Consumer) seekLocked(pp *consumerPartition, offset int64, epoch int32) {
-	pp.seekCount++
-	pp.repositioned.Store(true)
-	pp.fetchOffset = offset
-	pp.fetchedEpoch = epoch
-	pp.needsTruncationCheck = false
-	pp.needsSeek = false
-	pp.commitNextReset = false
-	pp.position.Store(offset)
-	pp.yieldedEpoch.Store(epoch)
-	if offset < pp.uncommittedReset.Offset { // the automatic commit must not skip records that are still to come
-		pp.uncommittedReset = CommittedOffset{Offset: offset, LeaderEpoch: epoch}
-	}
-	c.dropChunksLocked(pp)
-	if offset < 0 { // only the leader finds offsets
-		c.leaveFollowerLocked(pp, false)
-	}
-	c.refetchLocked(pp)
-}
-
-// dropChunksLocked drops the partition's waiting chunks.
-func (c *Consumer) dropChunksLocked(pp *consumerPartition) {
-	c.mu.chunks = slices.DeleteFunc(c.mu.chunks, func(chunk *consumerChunk) bool {
-		if chunk.pp != pp {
-			return false
-		}
-		c.mu.bufferedBytes -= chunk.size
-		pp.bufferedChunks--
-		return true
-	})
-}
-
-// backOffLocked delays the partition's next fetch.
-func (c *Consumer) backOffLocked(pp *consumerPartition) {
-	pp.failures++
-	pp.backoffUntil = time.Now().Add(c.client.backoff(pp.failures))
-}
-
-// backOffAndLogLocked delays the partition's next fetch after an error that the caller does not see. It logs the error
-// if the error persists.
-func (c *Consumer) backOffAndLogLocked(pp *consumerPartition, err error) {
-	if pp.failures == 0 {
-		pp.failureStreak = retry.Lasting{}
-	}
-	c.client.logIfPersistent(&pp.failureStreak, "mq consumer: a partition is held up", pp.tp.String(), err)
-	c.backOffLocked(pp)
-}
-
-// queueError queues an error for Records to yield.
-func (c *Consumer) queueError(err error) {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	c.queueErrorLocked(err)
-}
-
-func (c *Consumer) queueErrorLocked(err error) {
-	if len(c.mu.errs) >= consumerErrorsMax {
-		c.mu.errs = slices.Delete(c.mu.errs, 0, 1)
-	}
-	c.mu.errs = append(c.mu.errs, err)
-	wake.Up(c.readyToYield)
-}
-
-// metadataChanged gives each partition its leader's fetcher.
-func (c *Consumer) metadataChanged() {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	if c.mu.closed {
-		return
-	}
-	v := c.client.cluster.View()
-	c.noteTopicsLocked(v, false)
-	c.reportDeniedTopicsLocked(v)
-
-	var leaderless *consumerPartition
-	for _, pp := range c.mu.partitions {
-		if !c.updateLeaderLocked(v, pp) {
-			leaderless = pp
-			c.client.cluster.RefreshSoon(pp.tp.Topic)
-		}
-	}
-	c.noteLeaderlessLocked(v, leaderless)
-	wake.Up(c.metadataUpdated)
-}
-
-// updateLeaderLocked points the partition to its leader. It returns false if there is none.
-func (c *Consumer) updateLeaderLocked(v *transport.View, pp *consumerPartition) bool {
-	if tv := v.Topics.Get(pp.tp.Topic); tv != nil && !c.followTopicIDLocked(pp, tv.ID) {
-		pp.leader = -1
-		pp.follower = readReplica{}
-		return false
-	}
-	id, epoch, ok := v.Leader(pp.tp.Topic, pp.tp.Partition)
-	if !ok {
-		pp.leader = -1
-		return false
-	}
-
-	if epoch != pp.leaderEpoch && pp.fetchedEpoch >= 0 && pp.fetchOffset >= 0 {
-		pp.needsTruncationCheck = true
-	}
-	if pp.leader != id || pp.leaderEpoch != epoch {
-		pp.failures = 0
-		pp.backoffUntil = time.Time{}
-	}
-
-	brokerChanged := pp.leader != id
-	newLeader := brokerChanged || pp.leaderEpoch != epoch
-	if pp.follower.chosen && (newLeader || !slices.Contains(v.Topics.Get(pp.tp.Topic).Partitions[pp.tp.Partition].ISR, pp.follower.broker)) {
-		pp.follower = readReplica{}
-		brokerChanged = true
-	}
-
-	pp.leader = id
-	pp.leaderEpoch = epoch
-	c.startFetcherLocked(id)
-	if brokerChanged {
-		c.refetchLocked(pp)
-	} else {
-		c.wakeFetcherLocked(pp)
-	}
-	return true
-}
-
 // startFetcherLocked gives a broker a fetcher, unless it has one.
 func (c *Consumer) startFetcherLocked(id int32) {
 	if c.mu.fetchers[id] == nil && !c.mu.closed {
@@ -229,37 +101,44 @@ func (f *consumerFetcher) run() {
 			continue
 		}
 
-		req, items, pause, bufferFull := f.plan()
-		if len(items) == 0 {
-			f.idle(pause)
+		plan := f.plan()
+		if len(plan.items) == 0 {
+			f.idle(plan.retryAfter)
 			continue
 		}
 
-		err := f.fetch(req, items)
-		if err == nil && bufferFull {
+		err := f.fetch(&f.req, plan.items)
+		switch {
+		case err != nil:
+			f.handleFetchError(plan.items, err)
+		case plan.bufferFull:
 			f.idle(bufferFullWait)
+		case plan.retryAfter == 0:
+			f.awaitActivity(plan.items)
 		}
-		if err == nil && !bufferFull && pause == 0 {
-			f.awaitActivity(items)
-		}
-		if err == nil || f.ctx.Err() != nil {
-			continue
-		}
-
-		c.mu.Lock()
-		if transport.AuthenticationFailed(err) {
-			c.queueDenialLocked(err)
-		}
-		for _, it := range items {
-			c.backOffAndLogLocked(it.pp, err)
-			if it.pp.fetchBroker() == f.broker {
-				c.leaveFollowerLocked(it.pp, true)
-			}
-		}
-		c.mu.Unlock()
-		c.client.cfg.Logger.LogAttrs(c.ctx, slog.LevelDebug, "mq consumer: fetch failed", slog.Int("broker", int(f.broker)), slog.Any("err", err))
-		c.client.cluster.RefreshSoon()
 	}
+}
+
+// handleFetchError makes the partitions of a failed request back off, unless the consumer itself cancelled the request.
+func (f *consumerFetcher) handleFetchError(items []fetchItem, err error) {
+	if f.ctx.Err() != nil {
+		return
+	}
+
+	c := f.consumer
+	c.mu.Lock()
+	if transport.AuthenticationFailed(err) {
+		c.queueDenialLocked(err)
+	}
+	for _, it := range items {
+		c.backOffAndLogLocked(it.pp, err)
+		if it.pp.fetchBroker() == f.broker {
+			c.avoidFollowerLocked(it.pp)
+		}
+	}
+	c.mu.Unlock()
+	c.client.cfg.Logger.LogAttrs(c.ctx, slog.LevelDebug, "mq consumer: fetch failed", slog.Int("broker", int(f.broker)), slog.Any("err", err))
+	c.client.cluster.RefreshSoon()
 }
 
 // idle waits until the fetcher is woken, or for pause if that is positive.
@@ -293,52 +172,76 @@ func (f *consumerFetcher) awaitActivity(items []fetchItem) {
 	}
 }
 
-// plan builds the next fetch. pause is the time until the first backoff ends; bufferFull reports a partition with a
-// full buffer.
-func (f *consumerFetcher) plan() (req *kmsg.FetchRequest, items []fetchItem, pause time.Duration, bufferFull bool) {
+// fetchPlan has the partitions of the next fetch, and says why others of the same broker were left out.
+type fetchPlan struct {
+	items      []fetchItem
+	retryAfter time.Duration // until the first backoff ends; 0: no partition is in a backoff
+	bufferFull bool          // a partition has no buffer space
+}
+
+// plan selects the partitions of the next fetch, and builds its request in f.req.
+func (f *consumerFetcher) plan() fetchPlan {
 	c := f.consumer
 	now := time.Now()
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	req, items = &f.req, f.items[:0]
+
+	plan := fetchPlan{items: f.items[:0]}
+	for _, pp := range c.mu.partitions {
+		if pp.fetchBroker() != f.broker || pp.suspendedLocked() {
+			continue
+		}
+		switch {
+		case now.Before(pp.backoffUntil):
+			if d := pp.backoffUntil.Sub(now); plan.retryAfter == 0 || d < plan.retryAfter {
+				plan.retryAfter = d
+			}
+		case pp.fetchOffset < 0 || pp.needsTruncationCheck: // resolveOffsets comes first
+			plan.retryAfter = time.Millisecond
+		case pp.bufferedChunks >= partitionChunksMax || c.mu.bufferedBytes >= c.cfg.PrefetchBytesMax:
+			plan.bufferFull = true
+		default:
+			plan.items = append(plan.items, fetchItem{pp, pp.seekCount, pp.fetchOffset})
+		}
+	}
+
+	// A broker fills its response in the order of the request, so the partitions with less buffered go first.
+	slices.SortFunc(plan.items, func(a, b fetchItem) int {
+		return cmp.Or(cmp.Compare(a.pp.bufferedChunks, b.pp.bufferedChunks), compareTopicPartitions(a.pp.tp, b.pp.tp))
+	})
+	f.buildRequestLocked(plan, now)
+	sortByPartition(plan.items)
+	f.items = plan.items
+	f.fetching = len(plan.items) > 0
+	return plan
+}
+
+// suspendedLocked reports whether fetchers must leave the partition alone.
+func (pp *consumerPartition) suspendedLocked() bool {
+	return pp.paused || pp.needsSeek || pp.revoked.Load()
+}
+
+// buildRequestLocked fills f.req. It shortens the long poll for the sake of the partitions that the plan has left out.
+func (f *consumerFetcher) buildRequestLocked(plan fetchPlan, now time.Time) {
+	c := f.consumer
+	req := &f.req
 	*req = kmsg.FetchRequest{Topics: req.Topics[:0]}
 	req.Default()
-	req.MaxWaitMillis = int32(c.cfg.FetchWaitMax / time.Millisecond)
 	req.MinBytes = int32(c.cfg.FetchBytesMin)
 	req.MaxBytes = int32(c.cfg.FetchBytesMax)
 	req.IsolationLevel = int8(c.cfg.Isolation)
 	req.SessionEpoch = -1 // no fetch session
-	for _, pp := range c.mu.partitions {
-		suspended := pp.paused || pp.needsSeek
-		switch {
-		case pp.fetchBroker() != f.broker || suspended || pp.revoked.Load():
-			continue
-		case now.Before(pp.backoffUntil):
-			if d := pp.backoffUntil.Sub(now); pause == 0 || d < pause {
-				pause = d
-			}
-			continue
-		case pp.fetchOffset < 0 || pp.needsTruncationCheck: // resolveOffsets comes first
-			pause = time.Millisecond
-			continue
-		case pp.bufferedChunks >= partitionChunksMax || c.mu.bufferedBytes >= c.cfg.PrefetchBytesMax:
-			req.MaxWaitMillis = 0
-			bufferFull = true
-			continue
-		}
-		items = append(items, fetchItem{pp, pp.seekCount, pp.fetchOffset})
-	}
+	req.Rack = c.rackLocked(plan.items, now)
 
-	if pause > 0 {
-		req.MaxWaitMillis = min(req.MaxWaitMillis, int32(max(pause/time.Millisecond, 1)))
+	req.MaxWaitMillis = int32(c.cfg.FetchWaitMax / time.Millisecond)
+	if plan.bufferFull {
+		req.MaxWaitMillis = 0
+	} else if plan.retryAfter > 0 {
+		req.MaxWaitMillis = min(req.MaxWaitMillis, int32(max(plan.retryAfter/time.Millisecond, 1)))
 	}
-	req.Rack = c.rackLocked(items, now)
-	slices.SortFunc(items, func(a, b fetchItem) int { // those with less buffered first
-		return cmp.Or(cmp.Compare(a.pp.bufferedChunks, b.pp.bufferedChunks), compareTopicPartitions(a.pp.tp, b.pp.tp))
-	})
 
 	topics := make(map[topicRef]int) // the index in req.Topics
-	for _, it := range items {
+	for _, it := range plan.items {
 		rp := kmsg.NewFetchRequestTopicPartition()
 		rp.Partition = it.pp.tp.Partition
 		rp.FetchOffset = it.offset
@@ -356,9 +259,6 @@ func (f *consumerFetcher) plan() (req *kmsg.FetchRequest, items []fetchItem, pau
 		}
 		req.Topics[i].Partitions = append(req.Topics[i].Partitions, rp)
 	}
-	sortByPartition(items)
-	f.items, f.fetching = items, len(items) > 0
-	return req, items, pause, bufferFull
 }
 
 // request sends req over the consumer's own connection. The response is valid until the next request.
@@ -421,7 +321,11 @@ func (f *consumerFetcher) fetch(req *kmsg.FetchRequest, items []fetchItem) error
 		}
 		for pi := range t.Partitions {
 			part := &t.Partitions[pi]
-			if pp := f.unchangedPartitionLocked(items, topic, part.Partition); pp != nil && f.storeLocked(pp, part) {
+			pp := f.unchangedPartitionLocked(items, topic, part.Partition)
+			if pp == nil {
+				continue
+			}
+			if staleMetadata := f.handlePartitionLocked(pp, part); staleMetadata {
 				stale = append(stale, pp.tp.Topic)
 			}
 		}
@@ -452,20 +356,36 @@ func (f *consumerFetcher) unchangedPartitionLocked(items []fetchItem, topic stri
 	return nil
 }
 
-// storeLocked processes one partition of a fetch response. It returns true if the metadata seems stale.
-func (f *consumerFetcher) storeLocked(pp *consumerPartition, part *kmsg.FetchResponseTopicPartition) (stale bool) {
+// handlePartitionLocked processes one partition of a fetch response.
+func (f *consumerFetcher) handlePartitionLocked(pp *consumerPartition, part *kmsg.FetchResponseTopicPartition) (staleMetadata bool) {
 	c := f.consumer
-	code := Error(part.ErrorCode)
+	if part.ErrorCode != 0 {
+		return c.handlePartitionErrorLocked(pp, Error(part.ErrorCode))
+	}
 	redirected := c.cfg.Rack != "" && part.PreferredReadReplica >= 0 && part.PreferredReadReplica != f.broker
+	if redirected && !pp.follower.chosen {
+		brokerKnown := c.useFollowerLocked(pp, part.PreferredReadReplica)
+		return !brokerKnown
+	}
+
+	c.renewFollowerLeaseLocked(pp, len(part.RecordBatches) > 0)
+	if part.DivergingEpoch.EndOffset >= 0 {
+		c.handleTruncationLocked(pp, part.DivergingEpoch.EndOffset)
+		return false
+	}
+	c.noteOpenTransactionLocked(pp, part)
+	f.queueChunkLocked(pp, part)
+	return false
+}
+
+// handlePartitionErrorLocked acts on a partition's error code in a fetch response.
+func (c *Consumer) handlePartitionErrorLocked(pp *consumerPartition, code Error) (staleMetadata bool) {
+	hasPrefetched := pp.bufferedChunks > 0 && pp.position.Load() < pp.fetchOffset
 	switch {
-	case code == 0 && redirected && !pp.follower.chosen:
-		return !c.useFollowerLocked(pp, part.PreferredReadReplica)
-	case code == 0:
-		c.renewFollowerLeaseLocked(pp, len(part.RecordBatches) > 0)
-	case pp.follower.chosen: // also an offset out of range: the leader decides
-		c.leaveFollowerLocked(pp, true)
+	case pp.follower.chosen: // also for an offset out of range, which only the leader can judge
+		c.avoidFollowerLocked(pp)
 		return true
-	case code == ErrOffsetOutOfRange && pp.bufferedChunks > 0 && pp.position.Load() < pp.fetchOffset: // yield the buffered ones first
+	case code == ErrOffsetOutOfRange && hasPrefetched: // a reset now would drop the prefetched records
 		c.backOffLocked(pp)
 		return false
 	case code == ErrOffsetOutOfRange:
@@ -479,21 +399,28 @@ func (f *consumerFetcher) storeLocked(pp *consumerPartition, part *kmsg.FetchRes
 		c.queueErrorLocked(&OpError{Op: "fetch", Subject: pp.tp.String(), Err: code})
 		return true
 	}
+}
 
-	if part.DivergingEpoch.EndOffset >= 0 {
-		c.handleTruncationLocked(pp, part.DivergingEpoch.EndOffset)
-		return false
+// queueChunkLocked queues a partition's whole batches for Records, and moves the fetch offset past them. A broker may
+// cut off the last batch, which the next fetch then brings again. Only an unreadable first batch is an error.
+func (f *consumerFetcher) queueChunkLocked(pp *consumerPartition, part *kmsg.FetchResponseTopicPartition) {
+	c := f.consumer
+	fetched := part.RecordBatches
+	if len(fetched) == 0 {
+		pp.failures = 0
+		return
 	}
-	c.noteOpenTransactionLocked(pp, part)
-	chunk := &consumerChunk{pp: pp, seekCount: pp.seekCount, bytes: part.RecordBatches}
-	next, rest := pp.fetchOffset, part.RecordBatches
-	for {
+
+	next := pp.fetchOffset
+	rest := fetched
+	for len(rest) > 0 {
 		h, _, after, err := batch.Cut(rest)
-		if err != nil { // a batch that was cut off, or bytes that yieldChunk will report
-			if len(rest) == len(part.RecordBatches) && len(rest) > 0 {
-				c.backOffLocked(pp)
-				c.queueErrorLocked(unreadable(pp.tp, pp.fetchOffset, min(offsetIn(rest)+1, part.HighWatermark), err))
-			}
+		if err != nil && len(rest) == len(fetched) {
+			c.backOffLocked(pp)
+			c.queueErrorLocked(unreadable(pp.tp, pp.fetchOffset, min(offsetIn(rest)+1, part.HighWatermark), err))
+			return
+		}
+		if err != nil {
 			break
 		}
 		next = max(next, h.NextOffset())
@@ -501,14 +428,7 @@ func (f *consumerFetcher) storeLocked(pp *consumerPartition, part *kmsg.FetchRes
 		rest = after
 	}
 
-	chunk.bytes = chunk.bytes[:len(chunk.bytes)-len(rest)]
-	if len(chunk.bytes) == 0 {
-		if len(rest) == 0 {
-			pp.failures = 0
-		}
-		return false
-	}
-
+	chunk := &consumerChunk{pp: pp, seekCount: pp.seekCount, bytes: fetched[:len(fetched)-len(rest)]}
 	for _, a := range part.AbortedTransactions {
 		chunk.aborted = append(chunk.aborted, abortedTxn{a.ProducerID, a.FirstOffset})
 	}
@@ -521,7 +441,6 @@ func (f *consumerFetcher) storeLocked(pp *consumerPartition, part *kmsg.FetchRes
 	c.mu.chunks = append(c.mu.chunks, chunk)
 	wake.Up(f.wake) // there may be more
 	wake.Up(c.readyToYield)
-	return false
 }
 
 // offsetIn returns the offset that every message format begins with. In formats 0 and 1 it is a wrapper's last offset.
@@ -530,53 +449,4 @@ func offsetIn(b []byte) int64 {
 		return -1
 	}
 	return int64(binary.BigEndian.Uint64(b))
-}
-
-// resetLocked handles an offset that is out of range.
-func (c *Consumer) resetLocked(pp *consumerPartition) {
-	c.client.cfg.Logger.LogAttrs(c.ctx, slog.LevelWarn, "mq consumer: offset out of range",
-		slog.String("partition", pp.tp.String()), slog.Int64("offset", pp.fetchOffset),
-		slog.String("cure", "if retention has removed unread records, raise the topic's retention.ms or retention.bytes"))
-	startOffset := pp.committed.Offset
-	if pp.uncommittedReset.Offset >= 0 {
-		startOffset = pp.uncommittedReset.Offset
-	}
-
-	nothingUncommitted := pp.position.Load() == startOffset // only then may the new position be committed automatically
-	if pp.position.Load() <= pp.txnRewindOffset {
-		pp.txnRewindOffset = -1
-	}
-	switch c.cfg.AutoOffsetReset {
-	case ResetEarliest:
-		c.seekLocked(pp, OffsetEarliest, -1)
-		c.setConsumedLocked(pp, -1)
-		pp.commitNextReset = nothingUncommitted
-	case ResetLatest:
-		c.seekLocked(pp, OffsetLatest, -1)
-		c.setConsumedLocked(pp, -1)
-		pp.commitNextReset = nothingUncommitted
-	default:
-		c.queueErrorLocked(&OpError{Op: "fetch", Subject: pp.tp.String(), Err: ErrNoOffset})
-		c.seekLocked(pp, pp.fetchOffset, -1)
-		pp.needsSeek = true
-	}
-}
-
-// handleTruncationLocked handles a leader whose log ends or diverges below the fetch offset: an unclean election lost
-// records.
-func (c *Consumer) handleTruncationLocked(pp *consumerPartition, end int64) {
-	pp.needsTruncationCheck = false
-	if end >= pp.fetchOffset {
-		return
-	}
-	c.client.cfg.Logger.LogAttrs(c.ctx, slog.LevelWarn, "mq consumer: the log was truncated below what was fetched",
-		slog.String("partition", pp.tp.String()), slog.Int64("offset", pp.fetchOffset), slog.Int64("end", end))
-	if position := pp.position.Load(); position >= 0 && position < end {
-		end = position
-	}
-	pp.txnRewindOffset = min(pp.txnRewindOffset, end)
-	c.seekLocked(pp, end, -1)
-	if pp.consumedOffset.Load() > end || (c.mu.loopExitPartition == pp && c.mu.loopExitOffset > end) {
-		c.setConsumedLocked(pp, end) // the new records at these offsets have not been consumed
-	}
 }

@@ -41,25 +41,30 @@ func (c *Consumer) useFollowerLocked(pp *consumerPartition, follower int32) bool
 }
 
 // leaveFollowerLocked switches the partition back to its leader, if a follower serves it.
-func (c *Consumer) leaveFollowerLocked(pp *consumerPartition, failed bool) {
-	if !pp.follower.chosen {
-		return
+func (c *Consumer) leaveFollowerLocked(pp *consumerPartition) {
+	if pp.follower.chosen {
+		pp.follower = readReplica{}
+		c.refetchLocked(pp)
 	}
-	pp.follower = readReplica{}
-	if failed {
+}
+
+// avoidFollowerLocked is leaveFollowerLocked after an error: the partition stays with its leader for followerLease.
+func (c *Consumer) avoidFollowerLocked(pp *consumerPartition) {
+	if pp.follower.chosen {
+		c.leaveFollowerLocked(pp)
 		pp.follower.until = time.Now().Add(followerLease)
 	}
-	c.refetchLocked(pp)
 }
 
 // renewFollowerLeaseLocked extends the lease of a follower that returned records, and ends a lease that has expired.
-func (c *Consumer) renewFollowerLeaseLocked(pp *consumerPartition, records bool) {
-	switch {
-	case !pp.follower.chosen:
-	case records:
+func (c *Consumer) renewFollowerLeaseLocked(pp *consumerPartition, gotRecords bool) {
+	if !pp.follower.chosen {
+		return
+	}
+	if gotRecords {
 		pp.follower.until = time.Now().Add(followerLease)
-	case time.Now().After(pp.follower.until):
-		c.leaveFollowerLocked(pp, false)
+	} else if time.Now().After(pp.follower.until) {
+		c.leaveFollowerLocked(pp)
 	}
 }
 

@@ -5,26 +5,19 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
-	"maps"
-	"slices"
 	"sync"
 	"sync/atomic"
-	"time"
-
-	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/vivarium-go/vivarium/internal/base/retry"
 	"github.com/vivarium-go/vivarium/mq/internal/client/transport"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/wire"
 )
 
-// The members of a group must divide its partitions so that no two consume the same one. In the classic protocol a
-// member therefore owns no partition while it joins.
-//
-//  1. The member sends JoinGroup. The member that the coordinator names as leader computes the assignment.
-//  2. SyncGroup returns the member's partitions, which the consumer starts to fetch.
-//  3. The member sends heartbeats until the group rebalances or removes it.
-//  4. It revokes all its partitions, and joins again.
+// This file chooses a group's rebalance protocol, and has the state that both protocols share. The protocols themselves
+// are in consumer_classic.go and, for KIP-848, in consumer_incremental.go.
+
+// noGeneration is the generation of a consumer that is not a member of its group.
+const noGeneration = -1
 
 // consumerGroup is the consumer's membership in its group. With ConsumerConfig.Partitions the consumer never joins and
 // only commits.
@@ -35,7 +28,7 @@ type consumerGroup struct {
 	consumer    *Consumer
 	coordinator groupClient
 
-	// These three belong to the consumer's run goroutine.
+	// The classic protocol's state, which belongs to the consumer's run goroutine.
 	assignedCounts map[string]int32 // as leader: the partition counts that the assignment was made for
 	resumedTopics  []string         // the group's topics, if this is a restarted static member that may be the leader
 	reason         string           // of the next join, for the coordinator's log (KIP-800)
@@ -46,14 +39,14 @@ type consumerGroup struct {
 	mu struct {
 		sync.Mutex
 		member     string // empty: none
-		generation int32  // -1: none
+		generation int32
 	}
 }
 
 func newConsumerGroup(c *Consumer) *consumerGroup {
 	g := &consumerGroup{consumer: c}
 	g.coordinator = groupClient{c: c.client, group: c.cfg.Group, class: c.client.pool.NewClass()}
-	g.mu.generation = -1
+	g.mu.generation = noGeneration
 	return g
 }
 
@@ -66,361 +59,8 @@ func (g *consumerGroup) membership() (generation int32, member string) {
 func (g *consumerGroup) setMembership(generation int32, member string) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	g.mu.generation, g.mu.member = generation, member
-}
-
-// Both errors ask for another join: errRejoin with the member id if that is still valid, errMemberID with a new one.
-var (
-	errRejoin   = errors.New("mq: the group rebalances")
-	errMemberID = errors.New("mq: the group wants the member id it has given out")
-)
-
-// runClassic takes part in the group by the classic protocol until ctx ends.
-func (g *consumerGroup) runClassic(ctx context.Context) {
-	for failures := 0; ctx.Err() == nil; {
-		partitions, err := g.join(ctx)
-		if err != nil {
-			err = &OpError{Op: "join", Subject: "group " + g.consumer.cfg.Group, Detail: g.refusalDetail(ctx, err), Err: err}
-		} else {
-			g.withHeartbeats(ctx, func() {
-				if err = g.consumer.assign(ctx, partitions, nil, nil); err == nil && g.resumedTopics != nil {
-					g.resumeLead(ctx)
-				}
-			})
-		}
-		if err != nil {
-			failures++
-			g.report(ctx, err)
-			_ = retry.Sleep(ctx, g.consumer.client.longBackoff(failures))
-			continue
-		}
-
-		failures = 0
-		lost := g.keepSession(ctx)
-		if ctx.Err() != nil {
-			return
-		}
-		g.revokeAll(ctx, lost)
-	}
-}
-
-// revokeAll gives up all partitions before the next join.
-func (g *consumerGroup) revokeAll(ctx context.Context, lost bool) {
-	limit, cancel := g.consumer.client.running().WithTimeout(ctx, g.consumer.cfg.RebalanceTimeout/2)
-	defer cancel()
-	if lost {
-		g.consumer.unassign(limit, g.consumer.Assignment(), false)
-		return
-	}
-	g.withHeartbeats(limit, func() { g.consumer.unassign(limit, g.consumer.Assignment(), true) })
-}
-
-// withHeartbeats calls fn and sends heartbeats meanwhile, so that the session survives a long loop body or callback. It
-// ignores their errors, which keepSession or the next join will see.
-func (g *consumerGroup) withHeartbeats(ctx context.Context, fn func()) {
-	ctx, cancel := context.WithCancel(ctx)
-	var wg sync.WaitGroup
-	defer wg.Wait()
-	defer cancel()
-	wg.Go(func() {
-		for g.consumer.client.sleep(ctx, g.consumer.cfg.HeartbeatInterval) == nil {
-			_ = g.heartbeat(ctx)
-		}
-	})
-	fn()
-}
-
-// join joins and synchronizes, and returns this member's partitions.
-func (g *consumerGroup) join(ctx context.Context) ([]TopicPartition, error) {
-	partitions, err := g.joinOnce(ctx)
-	if errors.Is(err, errMemberID) {
-		return g.joinOnce(ctx)
-	}
-	return partitions, err
-}
-
-// joinOnce sends JoinGroup and then SyncGroup. In between, the group's leader computes the assignment.
-func (g *consumerGroup) joinOnce(ctx context.Context) ([]TopicPartition, error) {
-	cfg := &g.consumer.cfg
-	_, member := g.membership()
-	req := kmsg.NewPtrJoinGroupRequest()
-	req.Group, req.MemberID, req.ProtocolType = cfg.Group, member, "consumer"
-	req.SessionTimeoutMillis = int32(cfg.SessionTimeout / time.Millisecond)
-	req.RebalanceTimeoutMillis = int32(cfg.RebalanceTimeout / time.Millisecond)
-	if cfg.InstanceID != "" {
-		req.InstanceID = &cfg.InstanceID
-	}
-
-	if g.reason != "" {
-		req.Reason = &g.reason
-	}
-	for _, a := range cfg.assignors() {
-		p := kmsg.NewJoinGroupRequestProtocol()
-		p.Name, p.Metadata = a.Name(), encodeSubscription(cfg.Topics, nil)
-		req.Protocols = append(req.Protocols, p)
-	}
-
-	var joined *kmsg.JoinGroupResponse
-	stopWarning := g.consumer.warnWhileJoining()
-	err := g.coordinator.once(ctx, cfg.RebalanceTimeout, req, func(resp kmsg.Response) error {
-		joined = resp.(*kmsg.JoinGroupResponse)
-		if Error(joined.ErrorCode) == ErrMemberIDRequired { // KIP-394
-			g.setMembership(-1, joined.MemberID)
-			return errMemberID
-		}
-		return codeError(joined.ErrorCode)
-	})
-	stopWarning()
-	if err != nil {
-		return nil, g.rejoinOn(err)
-	}
-	g.setMembership(joined.Generation, joined.MemberID)
-
-	sync := kmsg.NewPtrSyncGroupRequest()
-	sync.Group = cfg.Group
-	sync.Generation = joined.Generation
-	sync.MemberID = joined.MemberID
-	sync.InstanceID = req.InstanceID
-	sync.ProtocolType = new("consumer")
-	sync.Protocol = joined.Protocol
-	g.assignedCounts, g.resumedTopics = nil, nil
-	restartedStatic := member == "" && cfg.InstanceID != ""
-	switch leads := joined.LeaderID == joined.MemberID; {
-	case joined.SkipAssignment: // a restarted static leader, whose earlier assignment still applies
-		_, g.resumedTopics = g.members(ctx, joined)
-	case !leads && req.Version < joinGroupVersionKIP814 && restartedStatic:
-		g.resumedTopics = cfg.Topics
-	case leads:
-		if sync.GroupAssignment, err = g.assignAll(ctx, joined); err != nil {
-			return nil, err
-		}
-	}
-
-	var partitions []TopicPartition
-	err = g.coordinator.once(ctx, cfg.RebalanceTimeout, sync, func(resp kmsg.Response) error {
-		r := resp.(*kmsg.SyncGroupResponse)
-		if err := codeError(r.ErrorCode); err != nil {
-			return err
-		}
-		var err error
-		if partitions, err = decodeAssignment(r.MemberAssignment); err != nil {
-			return fmt.Errorf("%w: assignment: %w", ErrProtocol, err)
-		}
-		return nil
-	})
-	return partitions, g.rejoinOn(err)
-}
-
-// rejoinOn maps errors that only call for another join to errRejoin, and drops the member id if it is invalid.
-func (g *consumerGroup) rejoinOn(err error) error {
-	switch {
-	case err == nil:
-		return nil
-	case errors.Is(err, ErrUnknownMemberID):
-		g.setMembership(-1, "")
-		return errRejoin
-	case errors.Is(err, ErrIllegalGeneration), errors.Is(err, ErrRebalanceInProgress):
-		return errRejoin
-	}
-	return err
-}
-
-// assignAll computes the assignment of the whole group, as its leader.
-func (g *consumerGroup) assignAll(ctx context.Context, joined *kmsg.JoinGroupResponse) ([]kmsg.SyncGroupRequestGroupAssignment, error) {
-	members, topics := g.members(ctx, joined)
-	g.track(topics)
-	attempt, cancel := g.consumer.client.running().WithTimeout(ctx, g.consumer.client.cfg.RequestTimeout)
-	defer cancel()
-	if err := g.consumer.client.cluster.Refresh(attempt, topics...); err != nil {
-		return nil, err
-	}
-
-	name := deref(joined.Protocol)
-	i := slices.IndexFunc(g.consumer.cfg.assignors(), func(a Assignor) bool { return a.Name() == name })
-	if i < 0 {
-		return nil, fmt.Errorf("%w: the group chose assignor %q", ErrProtocol, name)
-	}
-
-	g.assignedCounts = g.partitionCounts(topics)
-	var assigned map[string][]TopicPartition
-	g.consumer.callback.run(func() { assigned = g.consumer.cfg.assignors()[i].Assign(members, existing(g.assignedCounts)) })
-	parts := make([]kmsg.SyncGroupRequestGroupAssignment, 0, len(members))
-	for _, m := range members {
-		part := kmsg.NewSyncGroupRequestGroupAssignment()
-		part.MemberID, part.MemberAssignment = m.ID, encodeAssignment(assigned[m.ID])
-		parts = append(parts, part)
-	}
-	return parts, nil
-}
-
-// members returns the sorted members of a leader's JoinGroup response, and the topics that they subscribe to.
-func (g *consumerGroup) members(ctx context.Context, joined *kmsg.JoinGroupResponse) (members []GroupMember, topics []string) {
-	for i := range joined.Members {
-		m, err := decodeMember(&joined.Members[i])
-		if err != nil { // the others still get their partitions
-			g.consumer.client.cfg.Logger.LogAttrs(ctx, slog.LevelWarn, "mq consumer: a member gets no partitions, since its subscription cannot be read",
-				slog.String("group", g.consumer.cfg.Group), slog.String("member", m.ID), slog.Any("err", err),
-				slog.String("cure", "give that member a group of its own, or a client that speaks the consumer protocol"))
-		}
-		members = append(members, m)
-		topics = append(topics, m.Topics...)
-	}
-	slices.SortFunc(members, compareMembers)
-	slices.Sort(topics)
-	return members, slices.Compact(topics)
-}
-
-// joinGroupVersionKIP814 is the first JoinGroup version that tells a restarted static member that it is the leader
-// (KIP-814).
-const joinGroupVersionKIP814 = 9
-
-// resumeLead makes a restarted static member watch the partition counts, as a leader does. The member may be the leader
-// without knowing it, because older coordinators hide that fact to keep it from assigning. When the topics have
-// unassigned partitions the member joins again, which starts a rebalance if it is the leader.
-func (g *consumerGroup) resumeLead(ctx context.Context) {
-	ctx, cancel := g.consumer.client.running().WithTimeout(ctx, g.consumer.client.cfg.RequestTimeout)
-	defer cancel()
-	info, err := g.consumer.client.DescribeGroup(ctx, g.consumer.cfg.Group)
-	if err != nil { // assume that nothing has changed
-		g.assignedCounts = g.partitionCounts(g.resumedTopics)
-		return
-	}
-
-	g.assignedCounts = make(map[string]int32)
-	for _, t := range g.resumedTopics {
-		g.assignedCounts[t] = 0
-	}
-	for _, m := range info.Members {
-		for _, tp := range m.Assigned {
-			g.assignedCounts[tp.Topic]++
-		}
-	}
-	topics := slices.Collect(maps.Keys(g.assignedCounts))
-	g.track(topics)
-	_ = g.consumer.client.cluster.Refresh(ctx, topics...) // keepSession then compares the counts
-}
-
-// track makes the client follow the metadata of all members' topics, instead of the topics of the previous call.
-func (g *consumerGroup) track(topics []string) {
-	if g.untrack != nil {
-		defer g.untrack()
-	}
-	var ctx context.Context
-	ctx, g.untrack = context.WithCancel(g.consumer.ctx)
-	g.consumer.client.cluster.Track(ctx, false, g.consumer.metadataChanged, topics...)
-}
-
-// partitionCounts returns how many partitions each topic has, 0 for those that are not there.
-func (g *consumerGroup) partitionCounts(topics []string) map[string]int32 {
-	v := g.consumer.client.cluster.View()
-	counts := make(map[string]int32, len(topics))
-	for _, t := range topics {
-		counts[t] = 0
-		if tv := v.Topics.Get(t); tv != nil {
-			counts[t] = int32(len(tv.Partitions))
-		}
-	}
-	return counts
-}
-
-// existing returns the partition counts without the topics that do not exist.
-func existing(counts map[string]int32) map[string]int32 {
-	m := maps.Clone(counts)
-	maps.DeleteFunc(m, func(_ string, n int32) bool { return n == 0 })
-	return m
-}
-
-// keepSession sends heartbeats until the group rebalances, the group removes this member (lost), or ctx ends.
-func (g *consumerGroup) keepSession(ctx context.Context) (lost bool) {
-	cfg := &g.consumer.cfg
-	lastHeartbeatAt := g.consumer.client.running().Now()
-	timer := time.NewTimer(cfg.HeartbeatInterval)
-	defer timer.Stop()
-	for failures := 0; ; {
-		select {
-		case <-ctx.Done():
-			return false
-		case <-g.consumer.metadataUpdated:
-			if g.topicsChanged() {
-				g.reason = "the topics' partitions have changed"
-				return false
-			}
-			continue
-		case <-timer.C:
-		}
-
-		if g.missingTopics() {
-			g.consumer.client.cluster.RefreshSoon(slices.Collect(maps.Keys(g.assignedCounts))...)
-		}
-		err := g.heartbeat(ctx)
-		wait := cfg.HeartbeatInterval
-		switch {
-		case err == nil:
-			lastHeartbeatAt = g.consumer.client.running().Now()
-			failures = 0
-		case errors.Is(err, ErrRebalanceInProgress):
-			g.reason = "the group rebalances"
-			return false
-		case errors.Is(err, ErrUnknownMemberID), errors.Is(err, ErrFencedInstanceID), errors.Is(err, ErrIllegalGeneration):
-			g.reason = "the group gave this member up: " + err.Error()
-			_ = g.rejoinOn(err)
-			return true
-		case g.consumer.client.running().Since(lastHeartbeatAt) > cfg.SessionTimeout:
-			g.reason = "the coordinator could not be reached for a session"
-			return true // the session has expired, or will before a heartbeat arrives
-		default:
-			failures++
-			wait = min(wait, g.consumer.client.backoff(failures))
-		}
-		timer.Reset(wait)
-	}
-}
-
-func (g *consumerGroup) heartbeat(ctx context.Context) error {
-	ctx, cancel := g.consumer.client.running().WithTimeout(ctx, min(g.consumer.client.cfg.RequestTimeout, g.consumer.cfg.SessionTimeout/2))
-	defer cancel()
-	req := kmsg.NewPtrHeartbeatRequest()
-	req.Group = g.consumer.cfg.Group
-	req.Generation, req.MemberID = g.membership()
-	if id := g.consumer.cfg.InstanceID; id != "" {
-		req.InstanceID = &id
-	}
-	return g.coordinator.once(ctx, 0, req, func(resp kmsg.Response) error {
-		return codeError(resp.(*kmsg.HeartbeatResponse).ErrorCode)
-	})
-}
-
-// topicsChanged reports whether this is the leader and its assignment no longer covers the topics' partitions.
-func (g *consumerGroup) topicsChanged() bool {
-	return g.assignedCounts != nil && !maps.Equal(g.assignedCounts, g.partitionCounts(slices.Collect(maps.Keys(g.assignedCounts))))
-}
-
-// missingTopics reports whether the leader's assignment lacks topics that may yet be created.
-func (g *consumerGroup) missingTopics() bool {
-	for _, n := range g.assignedCounts {
-		if n == 0 {
-			return true
-		}
-	}
-	return false
-}
-
-// leaveClassic tells the group that this member will not be back. Static members stay members until their session ends
-// (KIP-345).
-func (g *consumerGroup) leaveClassic(ctx context.Context) {
-	_, member := g.membership()
-	if member == "" || g.consumer.cfg.InstanceID != "" {
-		return
-	}
-	req := kmsg.NewPtrLeaveGroupRequest()
-	req.Group, req.MemberID = g.consumer.cfg.Group, member
-	m := kmsg.NewLeaveGroupRequestMember()
-	m.MemberID = member
-	m.Reason = new("the consumer was closed")
-	req.Members = append(req.Members, m)
-	g.consumer.client.pool.Interrupt(g.coordinator.class) // a join may be waiting for other members
-	_ = g.coordinator.once(ctx, 0, req, func(kmsg.Response) error { return nil })
-	g.setMembership(-1, "")
+	g.mu.generation = generation
+	g.mu.member = member
 }
 
 // GroupProtocol selects a group's rebalance protocol. Members of both protocols can share a group, so a rolling restart
@@ -507,13 +147,17 @@ func (g *consumerGroup) leave(ctx context.Context) {
 
 // report queues a membership error for Records to yield, unless it is temporary.
 func (g *consumerGroup) report(ctx context.Context, err error) {
-	if ctx.Err() == nil && !transport.Temporary(err) {
-		g.consumer.queueError(err)
-	} else if ctx.Err() == nil {
-		g.consumer.mu.Lock()
-		defer g.consumer.mu.Unlock()
-		g.consumer.client.logIfPersistent(&g.failureStreak, "mq consumer: the group is held up", g.consumer.name(), err)
+	if ctx.Err() != nil {
+		return
 	}
+	if !transport.Temporary(err) {
+		g.consumer.queueError(err)
+		return
+	}
+
+	g.consumer.mu.Lock()
+	defer g.consumer.mu.Unlock()
+	g.consumer.client.logIfPersistent(&g.failureStreak, "mq consumer: the group is held up", g.consumer.name(), err)
 }
 
 // refusalDetail returns why a group has refused a consumer with err, if the code alone does not tell, or else "".
@@ -535,4 +179,11 @@ func (g *consumerGroup) refusalDetail(ctx context.Context, err error) string {
 		return fmt.Sprintf("the members use the assignor %q, and ConsumerConfig.Assignors must have one in common with them", info.Protocol)
 	}
 	return ""
+}
+
+// loseAll drops all partitions without a commit, after the group has removed this member.
+func (g *consumerGroup) loseAll(ctx context.Context) {
+	ctx, cancel := g.consumer.client.running().WithTimeout(ctx, g.consumer.cfg.RebalanceTimeout/2)
+	defer cancel()
+	g.consumer.unassign(ctx, g.consumer.Assignment(), partitionsLost)
 }

@@ -11,14 +11,20 @@ import (
 	"time"
 
 	"github.com/vivarium-go/vivarium/internal/base/retry"
-	"github.com/vivarium-go/vivarium/mq/internal/core/share"
 )
 
-// Handle retries a failed record without blocking other partitions:
+// Consumer.Handle is a loop over the consumer's records that adds retries, dead letters and commits.
 //
-//  1. handleRecord calls the handler. After a failure it seeks back to the record, and pauses the partition.
-//  2. The consumer fetches the record again after the pause. recordHandler.failing counts its deliveries.
-//  3. After the last delivery or a Reject, the record becomes a dead letter, or Handle returns its error.
+// A failed record must be retried in order, but sleeping in the loop would block all other partitions. So Handle does
+// not keep the record:
+//
+//  1. After a failure, it seeks back to the record and pauses only that partition.
+//  2. After the pause, the consumer fetches the record again. Handle recognizes it by its offset, and so can count its
+//     deliveries (the calls of the handler).
+//  3. After the last delivery or a Reject, Handle copies the record to the dead-letter topic and moves on. Without such
+//     a topic it returns the record's error.
+//
+// The seek also makes the record count as not consumed, so no commit passes a record that waits for a retry.
 
 // HandleConfig says what Consumer.Handle does about records that fail.
 type HandleConfig struct {
@@ -32,8 +38,10 @@ type HandleConfig struct {
 	RetryBackoff, RetryBackoffMax time.Duration
 }
 
-// handleCommitPeriod is how often Handle commits.
-const handleCommitPeriod = time.Second
+const (
+	handleCommitPeriod      = time.Second // how often Handle commits
+	handleDeliveriesDefault = 5           // for a HandleConfig.DeliveriesMax of 0
+)
 
 // Handle calls handle for one record at a time until ctx ends or Client.Shutdown begins, and then returns nil. The
 // handler's result has the same meaning as in Queue.Receive, but order is kept: while a record waits for a retry, its
@@ -54,60 +62,55 @@ func (c *Consumer) Handle(ctx context.Context, cfg HandleConfig, handle func(ctx
 	c.client.warnOfUnits(reflect.ValueOf(cfg))
 	c.commitReminder.dismiss()
 
-	running := c.client.loops.begin(ctx, "the handler of "+c.name())
+	running := c.client.loops.begin(ctx, "the handler of "+c.name()) // Client.Shutdown stops and awaits registered loops
 	defer c.client.loops.end(running)
 	return c.client.ignoreClosedInShutdown(c.handleAndCommit(running, cfg, handle))
 }
 
-// withHandleHook returns a loop's body with OnHandle around it.
-func (c *Consumer) withHandleHook(ctx context.Context, yield func(*Record, error) bool) func(*Record, error) bool {
-	if !c.hasHook() {
-		return yield
-	}
-	return func(r *Record, err error) (more bool) {
-		if err != nil {
-			return yield(r, err)
-		}
-		_ = c.withinHandleHook(ctx, r, 0, func(context.Context) error {
-			more = yield(r, nil)
-			return nil
-		})
-		return more
-	}
-}
-
+// handleAndCommit runs the loop of Handle and, with a Group, the commits beside and after it.
 func (c *Consumer) handleAndCommit(running *loop, cfg HandleConfig, handle func(context.Context, *Record) error) error {
-	ctx := running.handlerCtx
 	producer, err := c.client.NewProducer(ProducerConfig{DisableHooks: true})
 	if err != nil {
 		return err
 	}
 	defer producer.Close()
 
-	h := &recordHandler{consumer: c, cfg: cfg, handle: handle, letters: producer, failing: map[TopicPartition]failingRecord{}}
+	h := &recordHandler{
+		consumer: c, cfg: cfg, handle: handle,
+		deadLetters: &deadLetterWriter{producer: producer, topic: cfg.DeadLetters, group: c.cfg.Group},
+		retries:     map[TopicPartition]retryState{},
+	}
 	if c.cfg.Group == "" {
-		return h.run(ctx, running.intakeCtx)
+		return h.run(running)
 	}
 
-	c.handleCalls.Add(1)
-	committing, stop := context.WithCancel(ctx)
-	var wg sync.WaitGroup
-	wg.Go(func() { c.keepCommitting(committing) })
+	c.handleCalls.Add(1) // from now on, a rebalance and Shutdown commit too
+	commitCtx, stopCommitting := context.WithCancel(running.handlerCtx)
+	var committer sync.WaitGroup
+	committer.Go(func() { c.keepCommitting(commitCtx) })
 
-	err = h.run(ctx, running.intakeCtx)
-	stop()
-	wg.Wait()
-	if c.client.stopping() { // the client commits after it has flushed what the handler has sent
-		return err
-	}
-
-	last, cancel := c.client.running().WithTimeout(context.WithoutCancel(ctx), closeTimeout)
-	defer cancel()
-	commitErr := c.ignoreTopicGone(c.Commit(last))
-	if !errors.Is(commitErr, ErrClosed) { // else Consumer.Shutdown commits
-		c.handleCalls.Add(-1)
-	}
+	err = h.run(running)
+	stopCommitting()
+	committer.Wait()
+	commitErr := c.commitAfterHandle(running.handlerCtx)
 	return cmp.Or(err, commitErr)
+}
+
+// commitAfterHandle makes the last commit of a call of Handle, even if ctx has ended. During a shutdown it leaves the
+// call counted in handleCalls instead, which tells Consumer.Shutdown to make that commit.
+func (c *Consumer) commitAfterHandle(ctx context.Context) error {
+	if c.client.stopping() {
+		return nil // Client.Shutdown must first flush the records that the handler has produced
+	}
+
+	ctx, cancel := c.client.running().WithTimeout(context.WithoutCancel(ctx), closeTimeout)
+	defer cancel()
+	err := c.ignoreTopicGone(c.Commit(ctx))
+	if errors.Is(err, ErrClosed) {
+		return err // Consumer.Shutdown has begun
+	}
+	c.handleCalls.Add(-1)
+	return err
 }
 
 // keepCommitting commits periodically until ctx ends. After a failure, the next commit covers the same records.
@@ -123,185 +126,150 @@ func (c *Consumer) keepCommitting(ctx context.Context) {
 	}
 }
 
-// commitsForHandle reports whether the consumer must commit for Handle before it gives up partitions. It must not
-// during Client.Close, which drops the records that the handler has left with producers.
-func (c *Consumer) commitsForHandle() bool {
-	c.client.mu.Lock()
-	defer c.client.mu.Unlock()
-	return c.handleCalls.Load() > 0 && !c.client.mu.closed
-}
-
-// awaitHandler lets a running handler finish, so that the last commit covers its record. It leaves half of
-// ctx's time for that commit.
-func (c *Consumer) awaitHandler(ctx context.Context) {
-	hadItsTime := c.client.stopping()
-	if !c.commitsForHandle() || hadItsTime || c.client.loops.hasCaller() {
-		return
-	}
-
-	limit := closeTimeout
-	if deadline, ok := ctx.Deadline(); ok {
-		limit = time.Until(deadline)
-	}
-	ctx, cancel := c.client.running().WithTimeout(ctx, limit/2)
-	defer cancel()
-	c.awaitBody(ctx)
-}
-
-// recordHandler is one call of Handle.
+// recordHandler is the state of one call of Handle. Only the calling goroutine uses it.
 type recordHandler struct {
-	consumer *Consumer
-	cfg      HandleConfig
-	handle   func(context.Context, *Record) error
-	letters  *Producer
-	created  onceOK
-	failing  map[TopicPartition]failingRecord
+	consumer    *Consumer
+	cfg         HandleConfig
+	handle      func(context.Context, *Record) error
+	deadLetters *deadLetterWriter
+	retries     map[TopicPartition]retryState // of the record that holds up each partition
 }
 
-// failingRecord is the last record of a partition that has failed.
-type failingRecord struct {
-	topicID    [16]byte
-	offset     int64
-	deliveries int
-	due        time.Time
-	logAt      time.Time // a failure is logged if the next try is due then or later
+// retryState is what Handle remembers of a record between its deliveries.
+type retryState struct {
+	tp      TopicPartition
+	topicID [16]byte // a topic that was created again has other records at the same offsets
+	offset  int64
+
+	deliveries int       // failed so far
+	retryAt    time.Time // zero before the first failure
+	warnAt     time.Time // a retry that is due then or later is logged
 }
 
-// run handles records until intake ends. ctx is for the handler.
-func (h *recordHandler) run(ctx, intake context.Context) (failure error) {
-	h.consumer.records(intake, false, func(r *Record, err error) bool {
-		if err == nil {
+func (s retryState) recordName() string { return fmt.Sprintf("%s at offset %d", s.tp, s.offset) }
+
+// run handles records until the first error, or until the loop's intakeCtx ends. The handler gets handlerCtx, which
+// lasts longer in a graceful shutdown, so that the current record can finish.
+func (h *recordHandler) run(running *loop) error {
+	ctx := running.handlerCtx
+	var failure error
+	h.consumer.records(running.intakeCtx, untilStopped, func(r *Record, err error) (more bool) {
+		if r != nil {
 			err = h.handleRecord(ctx, r)
 		}
-		if ctx.Err() == nil {
+		if err != nil && ctx.Err() == nil { // Handle returns nil when ctx has ended
 			failure = err
+			return false
 		}
-		return failure == nil
+		return true
 	})
 	return failure
 }
 
+// handleRecord delivers a record once. It returns an error only if Handle must stop at the record.
 func (h *recordHandler) handleRecord(ctx context.Context, r *Record) error {
+	state := h.takeRetryState(r)
+	tooEarly := !state.retryAt.IsZero() && time.Now().Before(state.retryAt)
+	if tooEarly { // a new leader or a rebalance has cut the partition's pause short
+		h.scheduleRetry(state)
+		return nil
+	}
+
+	if failure := h.callHandler(ctx, r, state.deliveries+1); failure != nil {
+		return h.retryOrGiveUp(ctx, r, state, failure)
+	}
+	return nil
+}
+
+// takeRetryState removes and returns the state of a record that has failed before. Any other record gets a new state.
+func (h *recordHandler) takeRetryState(r *Record) retryState {
 	tp := TopicPartition{r.Topic, r.Partition}
-	f, failedBefore := h.failing[tp]
-	delete(h.failing, tp)
 	topicID := h.consumer.yieldingTopicID
-	if !failedBefore || f.offset != r.Offset || f.topicID != topicID {
-		f = failingRecord{topicID: topicID, offset: r.Offset}
-	} else if time.Now().Before(f.due) { // a new leader or a rebalance has ended the pause
-		h.retry(tp, f)
-		return nil
+	state, found := h.retries[tp]
+	delete(h.retries, tp)
+	if found && state.offset == r.Offset && state.topicID == topicID {
+		return state
 	}
-
-	failure := callRecovering(ctx, h.consumer.client, func(ctx context.Context, r *Record) error { // the hook may panic too
-		return h.consumer.withinHandleHook(ctx, r, f.deliveries+1, func(ctx context.Context) error { return callRecovering(ctx, h.consumer.client, h.handle, r) })
-	}, r)
-	if failure == nil {
-		return nil
-	}
-
-	uncounted := postponed(failure) || ctx.Err() != nil
-	f.deliveries += btoi(!uncounted)
-	reject, wait := retryPolicy(failure, f.deliveries, h.cfg.RetryBackoff, h.cfg.RetryBackoffMax)
-	deliveriesLeft := h.cfg.DeliveriesMax < 0 || f.deliveries < cmp.Or(h.cfg.DeliveriesMax, 5)
-	if uncounted || (!reject && deliveriesLeft) {
-		f.due = time.Now().Add(wait)
-		if !uncounted {
-			h.logIfPersistent(tp, &f, failure)
-		}
-		h.retry(tp, f)
-		return nil
-	}
-
-	if h.cfg.DeadLetters != "" {
-		err := h.writeDeadLetter(ctx, r, f.deliveries, reject, failure)
-		if err == nil {
-			h.consumer.client.alerts.Warn("a record is given up", "group", h.consumer.cfg.Group, "record", fmt.Sprintf("%s at offset %d", tp, f.offset),
-				"deliveries", f.deliveries, "err", failure)
-			return nil
-		}
-		failure = oneLine(failure, err)
-	}
-	h.retry(tp, f)
-	return &OpError{Op: "handle", Subject: fmt.Sprintf("%s at offset %d", tp, f.offset), Err: failure}
+	return retryState{tp: tp, topicID: topicID, offset: r.Offset}
 }
 
-// logIfPersistent logs a record whose failures hold up its partition for long, at most once a minute.
-func (h *recordHandler) logIfPersistent(tp TopicPartition, f *failingRecord, failure error) {
-	if f.logAt.IsZero() {
-		f.logAt = time.Now().Add(retry.LastingAfter)
+// callHandler calls the handler inside the OnHandle hook. It turns panics into errors twice: inside the hook, so that
+// the hook sees the handler's panic as a failure, and outside, because the hook itself may panic.
+func (h *recordHandler) callHandler(ctx context.Context, r *Record, delivery int) error {
+	client := h.consumer.client
+	handler := func(ctx context.Context) error { return callRecovering(ctx, client, h.handle, r) }
+	hooked := func(ctx context.Context, r *Record) error {
+		return h.consumer.withinHandleHook(ctx, r, delivery, handler)
 	}
-	if f.due.Before(f.logAt) {
+	return callRecovering(ctx, client, hooked, r)
+}
+
+// retryOrGiveUp acts on a handler's failure. Postpone, or a failure after ctx has ended, does not use up a delivery.
+func (h *recordHandler) retryOrGiveUp(ctx context.Context, r *Record, state retryState, failure error) error {
+	usesDelivery := !postponed(failure) && ctx.Err() == nil
+	if usesDelivery {
+		state.deliveries++
+	}
+
+	rejected, wait := retryPolicy(failure, state.deliveries, h.cfg.RetryBackoff, h.cfg.RetryBackoffMax)
+	exhausted := h.cfg.DeliveriesMax >= 0 && state.deliveries >= cmp.Or(h.cfg.DeliveriesMax, handleDeliveriesDefault)
+	if usesDelivery && (rejected || exhausted) {
+		return h.giveUp(ctx, r, state, failure)
+	}
+
+	state.retryAt = time.Now().Add(wait)
+	if usesDelivery {
+		h.logIfPersistent(&state, failure)
+	}
+	h.scheduleRetry(state)
+	return nil
+}
+
+// giveUp writes the record's dead letter, so that the partition can move on. If it cannot, Handle stops at the record.
+func (h *recordHandler) giveUp(ctx context.Context, r *Record, state retryState, failure error) error {
+	if h.cfg.DeadLetters == "" {
+		return h.stopAt(state, failure)
+	}
+	if err := h.deadLetters.write(ctx, r, state.deliveries, failure); err != nil {
+		return h.stopAt(state, oneLine(failure, err))
+	}
+	h.consumer.client.alerts.Warn("a record is given up", "group", h.consumer.cfg.Group, "record", state.recordName(),
+		"deliveries", state.deliveries, "err", failure)
+	return nil
+}
+
+// stopAt leaves the record for the next call of Handle, and returns the error that ends this call.
+func (h *recordHandler) stopAt(state retryState, cause error) error {
+	h.scheduleRetry(state)
+	return &OpError{Op: "handle", Subject: state.recordName(), Err: cause}
+}
+
+// scheduleRetry seeks back to the record, and pauses its partition until state.retryAt.
+func (h *recordHandler) scheduleRetry(state retryState) {
+	h.retries[state.tp] = state
+
+	c := h.consumer
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if err := c.seekBackLocked(state.tp, state.offset); err != nil {
+		return // the partition is being revoked, and its next owner gets the record
+	}
+	c.mu.partitions[state.tp].backoffUntil = state.retryAt
+}
+
+// logIfPersistent logs a record whose failures hold up its partition for long, at most once a minute. It goes by the
+// time of the next retry, so that a long pause is logged when it begins.
+func (h *recordHandler) logIfPersistent(state *retryState, failure error) {
+	if state.warnAt.IsZero() {
+		state.warnAt = time.Now().Add(retry.LastingAfter)
+	}
+	if state.retryAt.Before(state.warnAt) {
 		return
 	}
 
-	f.logAt = f.due.Add(time.Minute)
+	state.warnAt = state.retryAt.Add(time.Minute)
 	h.consumer.client.cfg.Logger.Warn("mq consumer: a record fails, and holds up its partition",
-		"group", h.consumer.cfg.Group, "partition", tp.String(), "offset", f.offset, "deliveries", f.deliveries, "next try", f.due, "err", failure,
+		"group", h.consumer.cfg.Group, "partition", state.tp.String(), "offset", state.offset,
+		"deliveries", state.deliveries, "next try", state.retryAt, "err", failure,
 		"cure", "mend the cause, or set HandleConfig.DeadLetters and return mq.Reject")
-}
-
-// retry pauses the partition and seeks back to the record. If the partition is being revoked, its next owner gets the
-// record.
-func (h *recordHandler) retry(tp TopicPartition, f failingRecord) {
-	h.failing[tp] = f
-	h.consumer.mu.Lock()
-	defer h.consumer.mu.Unlock()
-	if h.consumer.seekBackLocked(tp, f.offset) == nil {
-		h.consumer.mu.partitions[tp].backoffUntil = f.due
-	}
-}
-
-func (h *recordHandler) writeDeadLetter(ctx context.Context, r *Record, deliveries int, rejected bool, failure error) error {
-	declare := func() error {
-		client := h.consumer.client
-		err := client.ensureTopic(ctx, h.cfg.DeadLetters, client.letterConfigs(ctx, r.Topic))
-		if err == nil {
-			client.disownTopic(ctx, h.cfg.DeadLetters) // a queue may have created it, and would delete these letters
-		}
-		return err
-	}
-
-	if err := h.created.do(declare); err != nil {
-		return err
-	}
-	h.consumer.client.warnOfUnprotectedLetters(ctx, h.cfg.DeadLetters, r.Topic)
-
-	fate := share.Exhausted
-	if rejected {
-		fate = share.Rejected
-	}
-
-	letter := &Record{Topic: h.cfg.DeadLetters, Key: r.Key, Value: r.Value, Headers: ownHeaders(r)}
-	about := share.Letter{Offset: r.Offset, Fate: fate, Count: deliveries, Reason: reasonOf(failure)}
-	about.Headers(h.consumer.cfg.Group, r.Topic, r.Partition, func(key, value string) { letter.Headers = append(letter.Headers, Header{key, []byte(value)}) })
-	err := h.letters.sendAnySize(ctx, letter)
-	if errors.Is(err, ErrUnknownTopicOrPartition) { // the topic was deleted
-		if err = declare(); err == nil {
-			err = h.letters.sendAnySize(ctx, letter)
-		}
-	}
-	return err
-}
-
-// warnOfUnprotectedLetters logs once that the ACLs of the consumed topic (source) do not protect the dead letters that
-// Consumer.Handle writes. Handle does not turn that protection on, since it would lock out present readers of the
-// letters.
-func (c *Client) warnOfUnprotectedLetters(ctx context.Context, letters, source string) {
-	if _, checked := c.alerts.loggedMistakes.LoadOrStore(mistake("letters of "+source+" in "+letters), true); checked {
-		return
-	}
-
-	entries, _ := c.DescribeTopicConfigs(ctx, letters)
-	sources, known := byName(entries)[share.KeyLetterSources]
-	if !known || share.HasSource(sources.Value, source) {
-		return
-	}
-
-	_, err := c.DescribeACLs(ctx, ACLFilter{Name: source})
-	hasAuthorizer := err == nil || errors.Is(err, ErrClusterAuthorizationFailed)
-	if hasAuthorizer {
-		c.alerts.Warn("clients that may not read a topic can read its dead letters; add the source to the setting "+
-			share.KeyLetterSources+" of their topic", "source", source, "topic", letters)
-	}
 }

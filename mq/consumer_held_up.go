@@ -121,9 +121,9 @@ func (c *Consumer) warnOfMissingTopics(topics []string) {
 	if retry.Sleep(c.ctx, missingTopicGrace) != nil {
 		return
 	}
-	needed := map[string]int32{} // the highest partition
+	needed := map[string]int32{} // the highest partition number that each topic must have
 	for _, topic := range c.cfg.Topics {
-		if c.client.alerts.usesDefaultLogger { // a Logger hears of the topic at once, from noteTopicsLocked
+		if c.client.alerts.usesDefaultLogger { // else noteMissingTopicsLocked has already logged the topic
 			needed[topic] = 0
 		}
 	}
@@ -141,8 +141,11 @@ func (c *Consumer) warnOfMissingTopics(topics []string) {
 
 	maps.DeleteFunc(needed, present)
 	for topic, partition := range needed {
-		switch tv := c.client.cluster.View().Topics.Get(topic); {
-		case tv == nil:
+		tv := c.client.cluster.View().Topics.Get(topic)
+		if tv == nil {
+			continue
+		}
+		switch {
 		case Error(tv.ErrorCode) == ErrUnknownTopicOrPartition:
 			c.client.alerts.Warn(unknownTopicText, "topic", topic, "cure", cureOfCode(ErrUnknownTopicOrPartition))
 		case tv.ErrorCode == 0:

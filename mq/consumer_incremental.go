@@ -33,15 +33,17 @@ type incrementalMember struct {
 	id       string
 	assignor *string
 	epoch    int32
-	// mayHaveJoined is set if the coordinator may know the member. fullStateSent is set if the coordinator has the
-	// current subscription and owned partitions.
-	mayHaveJoined, fullStateSent bool
-	// sessionTimeout and interval may come from the coordinator. lastHeartbeatAt is when the last successful heartbeat
-	// was sent.
-	sessionTimeout, interval time.Duration
-	lastHeartbeatAt          time.Time
-	target                   []kmsg.ConsumerGroupHeartbeatResponseAssignmentTopic
-	// owned has the id of each partition's topic.
+
+	mayHaveJoined bool // the coordinator may know the member, so the member must leave when it closes
+	fullStateSent bool // the coordinator has the current subscription and owned partitions
+
+	sessionTimeout  time.Duration // the coordinator may override the configured one
+	interval        time.Duration // between heartbeats; the coordinator may shorten it
+	lastHeartbeatAt time.Time     // when the last successful heartbeat was sent
+
+	// target is the coordinator's latest assignment.
+	target []kmsg.ConsumerGroupHeartbeatResponseAssignmentTopic
+	// owned has the partitions that the member reports as its own, each with its topic's id.
 	owned map[TopicPartition][16]byte
 	// targetReached is set when owned equals target.
 	targetReached bool
@@ -102,23 +104,26 @@ func (m *incrementalMember) probe(ctx context.Context) error {
 		_, tagged = wire.SessionTimeout(&resp.(*kmsg.ConsumerGroupDescribeResponse).UnknownTags)
 		return nil
 	})
-	if err == nil && !tagged {
+	if err != nil {
+		return err
+	}
+	if !tagged {
 		return final(errors.New("mq: the broker would ignore the session timeout"))
 	}
-	return err
+	return nil
 }
 
 // handleError acts on the error of a heartbeat, and returns when to send the next one.
 func (m *incrementalMember) handleError(ctx context.Context, err error, failures int) time.Duration {
 	client := m.consumer.client
 	code, _ := errors.AsType[Error](err)
-	joinRefused := func() bool {
-		return code == ErrGroupIDNotFound || code == ErrUnsupportedAssignor || (m.consumer.cfg.GroupProtocol == GroupProtocolAuto && !transport.Temporary(err))
-	}
+	joining := m.epoch == joinEpoch
+	brokerTooOld := errors.Is(err, ErrVersion) || code == ErrUnsupportedVersion
+	groupRefuses := code == ErrGroupIDNotFound || code == ErrUnsupportedAssignor
+	autoGivesUp := m.consumer.cfg.GroupProtocol == GroupProtocolAuto && !transport.Temporary(err)
 
-	switch joining := m.epoch == joinEpoch; {
-	case errors.Is(err, ErrVersion), code == ErrUnsupportedVersion,
-		joining && joinRefused():
+	switch {
+	case brokerTooOld, joining && groupRefuses, joining && autoGivesUp:
 		m.fallbackCause = err
 		m.losePartitions(ctx)
 	case code == ErrInconsistentGroupProtocol: // the member still owns its partitions, and can commit before it falls back
@@ -201,7 +206,8 @@ func (m *incrementalMember) sendHeartbeat(ctx context.Context) error {
 	mayHaveJoined := err == nil || (transport.WasSent(err) && transport.Temporary(err))
 	m.fullStateSent = err == nil
 	m.mayHaveJoined = m.mayHaveJoined || mayHaveJoined
-	if err == nil || errors.Is(err, ErrInconsistentGroupProtocol) {
+	sessionExtended := err == nil || errors.Is(err, ErrInconsistentGroupProtocol)
+	if sessionExtended {
 		m.lastHeartbeatAt = sent
 	}
 	if err != nil {
@@ -253,8 +259,8 @@ func (m *incrementalMember) wanted() (want map[TopicPartition][16]byte, all bool
 	return want, all
 }
 
-// without returns the partitions of a that b lacks, sorted. A partition with another topic id counts as different.
-func without(a, b map[TopicPartition][16]byte) []TopicPartition {
+// partitionsMinus returns the partitions of a that b lacks or has with another topic id, sorted.
+func partitionsMinus(a, b map[TopicPartition][16]byte) []TopicPartition {
 	return slices.DeleteFunc(slices.SortedFunc(maps.Keys(a), compareTopicPartitions), func(tp TopicPartition) bool { return a[tp] == b[tp] })
 }
 
@@ -269,12 +275,14 @@ func (m *incrementalMember) step(ctx context.Context) {
 		c.client.cluster.RefreshSoon(c.cfg.Topics...)
 	}
 
-	switch revoked, added := without(m.owned, want), without(want, m.owned); {
+	revoked := partitionsMinus(m.owned, want)
+	added := partitionsMinus(want, m.owned)
+	switch {
 	case len(revoked) > 0:
 		m.startStep(ctx, func(ctx context.Context) []TopicPartition {
 			ctx, cancel := m.consumer.client.running().WithTimeout(ctx, c.cfg.RebalanceTimeout/2)
 			defer cancel()
-			c.unassign(ctx, revoked, true)
+			c.unassign(ctx, revoked, partitionsRevoked)
 			return revoked
 		})
 	case len(added) > 0:
@@ -292,7 +300,7 @@ func (m *incrementalMember) step(ctx context.Context) {
 	}
 }
 
-// startStep runs a step on its own goroutine.
+// startStep runs a step on its own goroutine. The step returns the partitions to remove from owned.
 func (m *incrementalMember) startStep(ctx context.Context, step func(context.Context) []TopicPartition) {
 	stepped := make(chan []TopicPartition, 1)
 	ctx, m.stopStep = context.WithCancel(ctx)
@@ -320,10 +328,10 @@ func (m *incrementalMember) interrupt() {
 
 // losePartitions drops all partitions, which other members may have by now. The next heartbeat joins again.
 func (m *incrementalMember) losePartitions(ctx context.Context) {
-	m.setMembership(-1, "")
+	m.setMembership(noGeneration, "")
 	m.consumer.stopYielding(m.consumer.Assignment()) // at once: the step may be in a callback
 	m.interrupt()
-	m.revokeAll(ctx, true)
+	m.loseAll(ctx)
 	clear(m.owned)
 	m.epoch = joinEpoch
 	m.target = nil
@@ -335,5 +343,5 @@ func (m *incrementalMember) leave(ctx context.Context, epoch int32) {
 	if m.mayHaveJoined {
 		_ = m.coordinator.once(ctx, 0, m.request(epoch), func(kmsg.Response) error { return nil })
 	}
-	m.setMembership(-1, "")
+	m.setMembership(noGeneration, "")
 }

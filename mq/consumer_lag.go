@@ -111,8 +111,12 @@ func (c *Consumer) awaitedPartitions(ctx context.Context) ([]TopicPartition, err
 	}
 	group, err := c.client.DescribeGroup(ctx, c.cfg.Group)
 	_, self := c.group.membership()
-	if err != nil || group.State != "Stable" || !slices.ContainsFunc(group.Members, func(m MemberInfo) bool { return m.ID == self }) {
+	if err != nil {
 		return partitions, err
+	}
+	isMember := slices.ContainsFunc(group.Members, func(m MemberInfo) bool { return m.ID == self })
+	if group.State != "Stable" || !isMember {
+		return partitions, nil
 	}
 
 	taken := map[TopicPartition]bool{}

@@ -3,6 +3,7 @@ package mq
 import (
 	"cmp"
 	"errors"
+	"log/slog"
 	"slices"
 	"time"
 
@@ -20,42 +21,49 @@ import (
 // The offset that a reset finds is committed at once, before any other offset. Otherwise a restart or a rebalance would
 // resolve "latest" again and skip the records written meanwhile.
 
-var noOffset = CommittedOffset{Offset: -1, LeaderEpoch: -1}
+var noOffset = CommittedOffset{Offset: -1, LeaderEpoch: unknownEpoch}
 
-// firstSeenTopic is a topic's state when the consumer first saw it.
+// firstSeenTopic is a topic's state when the consumer first saw it. A partition that is created later is read from its
+// start even under ResetLatest, since all its records are newer than the consumer.
 type firstSeenTopic struct {
 	id         [16]byte // if known
 	partitions int      // partitions from this number on were created later; 0: all were
 }
 
-// noteTopicsLocked records which partitions the topics began with. All partitions of a missing or recreated topic count
-// as new. If viewIsOld is set, the view predates the consumer and may lack an existing topic, so missing topics are not
-// recorded.
-func (c *Consumer) noteTopicsLocked(v *transport.View, viewIsOld bool) {
+// noteMissingTopicsLocked records the topics that do not exist yet, so that all their partitions will count as new. The
+// view must be newer than the consumer: an older one may lack a topic that existed when the consumer was created.
+func (c *Consumer) noteMissingTopicsLocked(v *transport.View) {
 	for _, topic := range c.cfg.Topics {
 		tv := v.Topics.Get(topic)
-		if tv == nil {
+		if tv == nil || Error(tv.ErrorCode) != ErrUnknownTopicOrPartition {
 			continue
 		}
-		knownMissing := !viewIsOld && Error(tv.ErrorCode) == ErrUnknownTopicOrPartition
-		if tv.ErrorCode != 0 && !knownMissing {
-			continue
+		if _, known := c.mu.firstSeenTopics[topic]; !known {
+			loglimit.IfSet(c.client.cfg.Logger).Warn(unknownTopicText, "topic", topic, "cure", cureOfCode(ErrUnknownTopicOrPartition))
 		}
+		c.noteTopicLocked(topic, tv)
+	}
+}
 
-		firstSeen, known := c.mu.firstSeenTopics[topic]
-		switch {
-		case !known:
-			if tv.ErrorCode != 0 {
-				loglimit.IfSet(c.client.cfg.Logger).Warn(unknownTopicText, "topic", topic,
-					"cure", cureOfCode(ErrUnknownTopicOrPartition))
-			}
-			c.mu.firstSeenTopics[topic] = firstSeenTopic{tv.ID, len(tv.Partitions)}
-		case len(tv.Partitions) == 0 || tv.ID == firstSeen.id:
-		case firstSeen.id == [16]byte{}: // the topic exists by now, or the cluster has begun to report ids
-			c.mu.firstSeenTopics[topic] = firstSeenTopic{tv.ID, firstSeen.partitions}
-		default:
-			c.mu.firstSeenTopics[topic] = firstSeenTopic{id: tv.ID}
+// noteExistingTopicsLocked records which partitions the existing topics began with.
+func (c *Consumer) noteExistingTopicsLocked(v *transport.View) {
+	for _, topic := range c.cfg.Topics {
+		if tv := v.Topics.Get(topic); tv != nil && tv.ErrorCode == 0 {
+			c.noteTopicLocked(topic, tv)
 		}
+	}
+}
+
+func (c *Consumer) noteTopicLocked(topic string, tv *transport.Topic) {
+	firstSeen, known := c.mu.firstSeenTopics[topic]
+	idChanged := len(tv.Partitions) > 0 && tv.ID != firstSeen.id
+	switch {
+	case !known:
+		c.mu.firstSeenTopics[topic] = firstSeenTopic{tv.ID, len(tv.Partitions)}
+	case idChanged && firstSeen.id == noTopicID: // the topic exists by now, or the cluster has begun to report ids
+		c.mu.firstSeenTopics[topic] = firstSeenTopic{tv.ID, firstSeen.partitions}
+	case idChanged: // the topic was created again, so all its partitions are new
+		c.mu.firstSeenTopics[topic] = firstSeenTopic{id: tv.ID}
 	}
 }
 
@@ -70,23 +78,24 @@ func (c *Consumer) resetOffsetLocked(tp TopicPartition) int64 {
 
 // setStartOffsetLocked sets where a new partition starts.
 func (c *Consumer) setStartOffsetLocked(pp *consumerPartition, offsets map[TopicPartition]int64, committed map[TopicPartition]CommittedOffset) {
-	pp.consumedOffset.Store(-1)
-	pp.yieldedEpoch.Store(-1)
+	pp.consumedOffset.Store(nothingConsumed)
+	pp.yieldedEpoch.Store(unknownEpoch)
 	former := c.mu.revokedWithReset[pp.tp]
 	delete(c.mu.revokedWithReset, pp.tp)
-	o, ok := committed[pp.tp]
+	o, hasCommitted := committed[pp.tp]
 	given, explicit := offsets[pp.tp]
 	switch {
 	case explicit && given != OffsetCommitted:
 		pp.fetchOffset = given
 		pp.consumedOffset.Store(given)
-	case ok:
+	case hasCommitted:
 		pp.committed = o
 		pp.fetchOffset = o.Offset
 		pp.fetchedEpoch = o.LeaderEpoch
 		pp.consumedOffset.Store(o.Offset)
 		pp.yieldedEpoch.Store(o.LeaderEpoch)
-	case former != nil && !differentTopics(former.topicID, pp.topicID): // its start was never committed
+	case former != nil && !differentTopics(former.topicID, pp.topicID):
+		// The consumer had the partition before, and lost it before it could commit the result of a reset.
 		pp.topicID = cmp.Or(pp.topicID, former.topicID)
 		pp.commitNextReset = true
 		c.setResolvedOffsetLocked(pp, former.uncommittedReset)
@@ -125,52 +134,54 @@ func (c *Consumer) setResolvedOffsetLocked(pp *consumerPartition, o CommittedOff
 // that the new leader has the records fetched so far. It returns false if there was nothing to do.
 func (f *consumerFetcher) resolveOffsets() bool {
 	c := f.consumer
-	var unresolved, validate []fetchItem
+	var unresolved, unchecked []fetchItem
 	epochs := make(map[*consumerPartition]int32)
 	now := time.Now()
 	c.mu.Lock()
 	for _, pp := range c.mu.partitions {
-		suspended := pp.paused || pp.needsSeek || pp.revoked.Load()
-		if pp.leader != f.broker || suspended || now.Before(pp.backoffUntil) {
+		if pp.leader != f.broker || pp.suspendedLocked() || now.Before(pp.backoffUntil) {
 			continue
 		}
 		switch {
 		case pp.fetchOffset == OffsetEarliest || pp.fetchOffset == OffsetLatest:
 			unresolved = append(unresolved, fetchItem{pp, pp.seekCount, pp.fetchOffset})
 		case pp.needsTruncationCheck && pp.fetchOffset >= 0 && pp.fetchedEpoch >= 0:
-			validate = append(validate, fetchItem{pp, pp.seekCount, pp.fetchOffset})
+			unchecked = append(unchecked, fetchItem{pp, pp.seekCount, pp.fetchOffset})
 			epochs[pp] = pp.fetchedEpoch
 		case pp.needsTruncationCheck:
 			pp.needsTruncationCheck = false
 		}
 	}
 	c.mu.Unlock()
-	if len(unresolved)+len(validate) == 0 {
+	if len(unresolved)+len(unchecked) == 0 {
 		return false
 	}
 
-	sortByPartition(unresolved)
-	sortByPartition(validate)
-	var err error
-	if len(unresolved) > 0 {
-		err = f.listOffsets(unresolved)
-	}
-	if err == nil && len(validate) > 0 {
-		err = f.validate(validate, epochs)
-	}
-	if err != nil {
-		c.mu.Lock()
-		for _, it := range slices.Concat(unresolved, validate) {
-			c.backOffAndLogLocked(it.pp, err)
-		}
-		c.mu.Unlock()
-		c.client.cluster.RefreshSoon()
+	if err := f.listOffsets(unresolved); err != nil {
+		c.backOffAll(slices.Concat(unresolved, unchecked), err)
+	} else if err := f.checkTruncation(unchecked, epochs); err != nil {
+		c.backOffAll(slices.Concat(unresolved, unchecked), err)
 	}
 	return true
 }
 
+// backOffAll delays partitions after a request to their leader has failed, and asks for new metadata.
+func (c *Consumer) backOffAll(items []fetchItem, err error) {
+	c.mu.Lock()
+	for _, it := range items {
+		c.backOffAndLogLocked(it.pp, err)
+	}
+	c.mu.Unlock()
+	c.client.cluster.RefreshSoon()
+}
+
 // listOffsets asks for the earliest or latest offsets.
 func (f *consumerFetcher) listOffsets(items []fetchItem) error {
+	if len(items) == 0 {
+		return nil
+	}
+	sortByPartition(items)
+
 	c := f.consumer
 	req := kmsg.NewPtrListOffsetsRequest()
 	req.IsolationLevel = int8(c.cfg.Isolation)
@@ -181,7 +192,8 @@ func (f *consumerFetcher) listOffsets(items []fetchItem) error {
 			i++
 		}
 		rp := kmsg.NewListOffsetsRequestTopicPartition()
-		rp.Partition, rp.Timestamp = it.pp.tp.Partition, it.offset // the protocol also uses -1 and -2
+		rp.Partition = it.pp.tp.Partition
+		rp.Timestamp = it.offset // OffsetLatest and OffsetEarliest equal the protocol's special timestamps
 		req.Topics[i].Partitions = append(req.Topics[i].Partitions, rp)
 	}
 
@@ -202,8 +214,13 @@ func (f *consumerFetcher) listOffsets(items []fetchItem) error {
 	return nil
 }
 
-// validate asks where the leader's log ends for the epoch of the last record before the position (KIP-320).
-func (f *consumerFetcher) validate(items []fetchItem, epochs map[*consumerPartition]int32) error {
+// checkTruncation asks where the leader's log ends for the epoch of each partition's last fetched record (KIP-320).
+func (f *consumerFetcher) checkTruncation(items []fetchItem, epochs map[*consumerPartition]int32) error {
+	if len(items) == 0 {
+		return nil
+	}
+	sortByPartition(items)
+
 	c := f.consumer
 	req := kmsg.NewPtrOffsetForLeaderEpochRequest()
 	req.ReplicaID = -1
@@ -263,4 +280,53 @@ func (f *consumerFetcher) partitionOfLocked(items []fetchItem, topic string, par
 	}
 	pp.failures = 0
 	return pp
+}
+
+// resetLocked handles an offset that is out of range.
+func (c *Consumer) resetLocked(pp *consumerPartition) {
+	c.client.cfg.Logger.LogAttrs(c.ctx, slog.LevelWarn, "mq consumer: offset out of range",
+		slog.String("partition", pp.tp.String()), slog.Int64("offset", pp.fetchOffset),
+		slog.String("cure", "if retention has removed unread records, raise the topic's retention.ms or retention.bytes"))
+	startOffset := pp.committed.Offset
+	if pp.uncommittedReset.Offset >= 0 {
+		startOffset = pp.uncommittedReset.Offset
+	}
+
+	nothingUncommitted := pp.position.Load() == startOffset // only then may the new position be committed automatically
+	if pp.position.Load() <= pp.txnRewindOffset {
+		pp.txnRewindOffset = -1
+	}
+	switch c.cfg.AutoOffsetReset {
+	case ResetEarliest:
+		c.seekLocked(pp, OffsetEarliest, unknownEpoch)
+		c.setConsumedLocked(pp, nothingConsumed)
+		pp.commitNextReset = nothingUncommitted
+	case ResetLatest:
+		c.seekLocked(pp, OffsetLatest, unknownEpoch)
+		c.setConsumedLocked(pp, nothingConsumed)
+		pp.commitNextReset = nothingUncommitted
+	default:
+		c.queueErrorLocked(&OpError{Op: "fetch", Subject: pp.tp.String(), Err: ErrNoOffset})
+		c.seekLocked(pp, pp.fetchOffset, unknownEpoch)
+		pp.needsSeek = true
+	}
+}
+
+// handleTruncationLocked handles a leader whose log ends or diverges below the fetch offset: an unclean election lost
+// records.
+func (c *Consumer) handleTruncationLocked(pp *consumerPartition, end int64) {
+	pp.needsTruncationCheck = false
+	if end >= pp.fetchOffset {
+		return
+	}
+	c.client.cfg.Logger.LogAttrs(c.ctx, slog.LevelWarn, "mq consumer: the log was truncated below what was fetched",
+		slog.String("partition", pp.tp.String()), slog.Int64("offset", pp.fetchOffset), slog.Int64("end", end))
+	if position := pp.position.Load(); position >= 0 && position < end {
+		end = position
+	}
+	pp.txnRewindOffset = min(pp.txnRewindOffset, end)
+	c.seekLocked(pp, end, unknownEpoch)
+	if pp.consumedOffset.Load() > end || (c.mu.loopExitPartition == pp && c.mu.loopExitOffset > end) {
+		c.setConsumedLocked(pp, end) // the new records at these offsets have not been consumed
+	}
 }

@@ -7,10 +7,8 @@ import (
 	"fmt"
 	"iter"
 	"slices"
-	"sync/atomic"
 	"time"
 
-	"github.com/vivarium-go/vivarium/internal/base/retry"
 	"github.com/vivarium-go/vivarium/internal/base/wake"
 	"github.com/vivarium-go/vivarium/mq/internal/client/transport"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/batch"
@@ -18,11 +16,8 @@ import (
 )
 
 // This file is the loop of Consumer.Records. Fetchers queue chunks of raw batches (consumer_fetch.go), and the loop
-// decodes and yields them without holding the mutex. Each partition has three offsets:
-//
-//   - fetchOffset, where the next fetch begins;
-//   - position, the next record to yield;
-//   - consumedOffset, what a commit stores: the offset after the last record whose loop body has ended.
+// decodes and yields them without holding the mutex. Before a record's loop body, the partition's position moves past
+// the record. After the body, so does its consumedOffset, which is what a commit stores.
 //
 // Another goroutine may seek or revoke at any time. So the loop checks for that before each record, and advances
 // position and consumedOffset only by compare-and-swap.
@@ -30,49 +25,26 @@ import (
 // recordSlab is how many records are allocated at a time.
 const recordSlab = 64
 
-// consumerPartition is an assigned partition. Its atomics are written by the iterating goroutine. Other goroutines
-// write them to seek or to revoke. Consumer.mu guards the other fields.
-type consumerPartition struct {
-	tp             TopicPartition
-	revoked        atomic.Bool  // no more of its records are yielded
-	repositioned   atomic.Bool  // a seek or truncation happened: what is being yielded is out of date
-	position       atomic.Int64 // of the next record to yield
-	consumedOffset atomic.Int64 // what Commit commits; negative: nothing
-	yieldedEpoch   atomic.Int32 // leader epoch of the last record that was yielded; -1: unknown, as after a seek
+// loopEnd says when a loop over the records ends.
+type loopEnd int8
 
-	txnRewindOffset      int64           // where an aborted transaction rewinds to; negative until fetchOffset is resolved
-	committed            CommittedOffset // the last offset that this consumer has committed or fetched; negative: none
-	commitDeleted        bool            // a renewal found that somebody has deleted the committed offset
-	uncommittedReset     CommittedOffset // found by a reset, and to be committed automatically; negative: nothing
-	txnOutcomeUnknown    bool            // a transaction with an unknown outcome may have committed beyond uncommittedReset
-	commitNextReset      bool            // the offset that fetchOffset resolves to becomes uncommittedReset
-	seekCount            int             // counts seeks; responses to earlier fetches are dropped
-	fetchOffset          int64           // offset to fetch, or OffsetEarliest or OffsetLatest until resolved
-	fetchedEpoch         int32           // leader epoch of the record before fetchOffset; -1: unknown
-	topicID              [16]byte        // of the topic that the offsets belong to, if known
-	assignedByID         bool            // the group has assigned the partition of just that topic
-	leader               int32           // -1: none known
-	leaderEpoch          int32
-	follower             readReplica
-	needsTruncationCheck bool // the leader changed: check for truncation (KIP-320)
-	paused               bool // not to be fetched yet, as while OnAssigned runs
-	failureStreak        retry.Lasting
-	behindTransaction    retry.Lasting
-	needsSeek            bool // it has no valid offset: not to be fetched before a Seek
-	bufferedChunks       int  // fetched and not yet yielded
-	failures             int
-	backoffUntil         time.Time // the end of a backoff
-	lastRewindOffset     int64     // the offset of the last Rewind
-	rewinds              int       // consecutive calls of Rewind for that offset
-}
+const (
+	untilStopped loopEnd = iota // when its body leaves, its context ends or the consumer closes
+	untilDrained                // for a transaction: also when the loop has had records, and no more are buffered
+)
 
 // consumerChunk is one partition's batches from one fetch.
 type consumerChunk struct {
 	pp        *consumerPartition
-	seekCount int
+	seekCount int    // of the partition when the chunk was fetched
 	bytes     []byte // whole batches
 	size      int    // as counted in Consumer.mu.bufferedBytes
 	aborted   []abortedTxn
+}
+
+// outOfDateLocked reports whether the partition has been sought or revoked since the chunk was fetched.
+func (chunk *consumerChunk) outOfDateLocked() bool {
+	return chunk.seekCount != chunk.pp.seekCount || chunk.pp.revoked.Load()
 }
 
 // abortedTxn is a transaction whose records are skipped under ReadCommitted.
@@ -92,7 +64,9 @@ type abortedTxn struct{ producer, first int64 }
 func (c *Consumer) Records(ctx context.Context) iter.Seq2[*Record, error] {
 	return func(yield func(*Record, error) bool) {
 		intake := ctx
-		if c.group != nil { // other consumers may serve handlers during Client.Shutdown
+		// Client.Shutdown stops only the loops of groups. A consumer without a group may feed a cache that running handlers
+		// still need.
+		if c.group != nil {
 			if c.client.stopping() {
 				yield(nil, cmp.Or(c.client.Err(), ErrClosed))
 				return
@@ -101,12 +75,12 @@ func (c *Consumer) Records(ctx context.Context) iter.Seq2[*Record, error] {
 			defer c.client.loops.end(running)
 			intake = running.intakeCtx
 		}
-		c.records(intake, false, c.withHandleHook(ctx, yield))
+		c.records(intake, untilStopped, c.withHandleHook(ctx, yield))
 	}
 }
 
-// records implements Records, and Transaction.Records, which ends once it has yielded records and no more are buffered.
-func (c *Consumer) records(ctx context.Context, transaction bool, yield func(*Record, error) bool) {
+// records is the loop behind Records, Handle and Transaction.Records. yield gets either a record or an error.
+func (c *Consumer) records(ctx context.Context, end loopEnd, yield func(*Record, error) bool) {
 	if !c.iterating.CompareAndSwap(false, true) {
 		yield(nil, errors.New("mq: Records is in use by another loop"))
 		return
@@ -117,7 +91,7 @@ func (c *Consumer) records(ctx context.Context, transaction bool, yield func(*Re
 	c.consumeLoopExitLocked()
 	c.mu.Unlock()
 	for {
-		chunk, err := c.nextChunk(ctx, transaction)
+		chunk, err := c.nextChunk(ctx, end)
 		switch {
 		case err != nil && errors.Is(err, ctx.Err()):
 			return
@@ -150,8 +124,8 @@ func (c *Consumer) consumeLoopExitLocked() {
 	}
 }
 
-// nextChunk waits for the next chunk to yield. It returns nil if a transaction has had records and none are buffered.
-func (c *Consumer) nextChunk(ctx context.Context, transaction bool) (*consumerChunk, error) {
+// nextChunk waits for the next chunk or error to yield. It returns neither when a loop of untilDrained must end.
+func (c *Consumer) nextChunk(ctx context.Context, end loopEnd) (*consumerChunk, error) {
 	for {
 		if err := ctx.Err(); err != nil {
 			return nil, err
@@ -169,28 +143,11 @@ func (c *Consumer) nextChunk(ctx context.Context, transaction bool) (*consumerCh
 			return nil, err
 		}
 
-		// During a revocation a transaction gets no more records, because the revocation waits for its end.
-		for len(c.mu.chunks) > 0 && (!c.txn.enlisted || !c.mu.revoking) {
-			chunk := c.mu.chunks[0]
-			c.mu.chunks[0] = nil
-			c.mu.chunks = c.mu.chunks[1:]
-			if chunk.seekCount != chunk.pp.seekCount || chunk.pp.revoked.Load() {
-				c.releaseLocked(chunk)
-				continue
-			}
-			chunk.pp.repositioned.Store(false)
-			c.yieldingPartition.Store(chunk.pp)
-			c.watchBodyLocked()
-			c.yieldingTopicID = chunk.pp.topicID
-			c.txn.hasRecords = c.txn.enlisted
-			c.mu.Unlock()
-			return chunk, nil
-		}
-
-		txnHasRecords := c.txn.hasRecords
+		chunk := c.takeChunkLocked()
+		mayWait := end == untilStopped || !c.txn.hasRecords
 		c.mu.Unlock()
-		if transaction && txnHasRecords {
-			return nil, nil
+		if chunk != nil || !mayWait {
+			return chunk, nil
 		}
 
 		select {
@@ -198,6 +155,31 @@ func (c *Consumer) nextChunk(ctx context.Context, transaction bool) (*consumerCh
 		case <-ctx.Done():
 		}
 	}
+}
+
+// takeChunkLocked removes the oldest valid chunk from the queue, and marks its partition as being yielded. It returns
+// nil if there is none.
+func (c *Consumer) takeChunkLocked() *consumerChunk {
+	if c.txn.enlisted && c.mu.revoking { // the revocation waits for the transaction's end, which more records would delay
+		return nil
+	}
+
+	for len(c.mu.chunks) > 0 {
+		chunk := c.mu.chunks[0]
+		c.mu.chunks[0] = nil
+		c.mu.chunks = c.mu.chunks[1:]
+		if chunk.outOfDateLocked() {
+			c.releaseLocked(chunk)
+			continue
+		}
+		chunk.pp.repositioned.Store(false)
+		c.yieldingPartition.Store(chunk.pp)
+		c.watchBodyLocked()
+		c.yieldingTopicID = chunk.pp.topicID
+		c.txn.hasRecords = c.txn.enlisted
+		return chunk
+	}
+	return nil
 }
 
 // releaseLocked frees a chunk's buffer space, and lets its partition be fetched again.
@@ -219,7 +201,7 @@ func (c *Consumer) yieldChunk(ctx context.Context, chunk *consumerChunk, yield f
 		if finished {
 			chunk.pp.failures = 0 // only now, since a successful fetch may bring corrupt bytes again
 		}
-		if finished || chunk.seekCount != chunk.pp.seekCount || chunk.pp.revoked.Load() {
+		if finished || chunk.outOfDateLocked() {
 			c.releaseLocked(chunk)
 		} else {
 			c.mu.chunks = slices.Insert(c.mu.chunks, 0, chunk) // the rest of it is for the next loop
@@ -232,14 +214,16 @@ func (c *Consumer) yieldChunk(ctx context.Context, chunk *consumerChunk, yield f
 	filter := abortFilter{aborted: chunk.aborted}
 	for len(rest) > 0 {
 		h, b, after, err := batch.Cut(rest)
-		rest = after
-		if err == nil {
-			err = y.yieldBatch(h, b, &filter)
+		if err != nil {
+			return c.yieldCorrupt(chunk.pp, h.NextOffset(), err, yield)
 		}
+		rest = after
+
+		err = y.yieldBatch(h, b, &filter)
 		switch {
-		case err == errLoopLeft: //nolint:errorlint // y's own
+		case errors.Is(err, errLoopLeft):
 			return false
-		case err == errOutOfDate: //nolint:errorlint // y's own
+		case errors.Is(err, errOutOfDate):
 			return ctx.Err() == nil
 		case err != nil:
 			return c.yieldCorrupt(chunk.pp, h.NextOffset(), err, yield)
@@ -287,30 +271,28 @@ type chunkYielder struct {
 // yieldBatch yields the records of one batch from the position on.
 func (y *chunkYielder) yieldBatch(h batch.Header, b []byte, filter *abortFilter) error {
 	if h.LastOffset() < y.pp.position.Load() { // already consumed, perhaps by an earlier loop
-		_, err := filter.skips(&h, b)
-		return err
+		filter.advance(&h, b)
+		return nil
 	}
 	if err := h.VerifyCRC(b); err != nil {
 		return err
 	}
 
-	skip, err := filter.skips(&h, b)
-	if err != nil {
-		return err
-	}
-	if !skip {
+	filter.advance(&h, b)
+	if !filter.hides(&h) {
 		if h.IsTransactional() && y.consumer.cfg.Isolation != ReadCommitted {
 			y.consumer.warnOfUncommitted(y.pp.tp.Topic)
 		}
 		section := batch.Section(b)
 		if h.Codec() != batch.None {
+			var err error
 			if section, err = codec.Decompress(nil, section, h.Codec(), y.consumer.cfg.BatchBytesMax); err != nil {
 				return err
 			}
 		}
 		y.pp.yieldedEpoch.Store(h.LeaderEpoch)
 		if y.pp.repositioned.Load() {
-			y.pp.yieldedEpoch.Store(-1) // another goroutine's Seek may have come between
+			y.pp.yieldedEpoch.Store(unknownEpoch) // another goroutine's Seek may have come between
 			return errOutOfDate
 		}
 		y.consumer.commitReminder.noteRecords()
@@ -393,7 +375,8 @@ func (y *chunkYielder) yieldRecords(h batch.Header, section []byte) error {
 	return r.Err()
 }
 
-// yieldRecord yields a record.
+// yieldRecord runs the loop body for a record, and moves the partition's offsets past it. A body that leaves the loop
+// may have failed, so its record is only noted as the "loop exit", for consumeLoopExitLocked.
 func (y *chunkYielder) yieldRecord(rec *Record) error {
 	pp := y.pp
 	position := pp.position.Load()
@@ -445,8 +428,8 @@ type abortFilter struct {
 	open    map[int64]bool // producers in an aborted transaction at this point
 }
 
-// skips reports whether the batch holds no records for the consumer.
-func (f *abortFilter) skips(h *batch.Header, b []byte) (bool, error) {
+// advance notes the aborted transactions that begin or end at a batch. It must see all batches of the chunk, in order.
+func (f *abortFilter) advance(h *batch.Header, b []byte) {
 	for len(f.aborted) > 0 && f.aborted[0].first <= h.LastOffset() {
 		if f.open == nil {
 			f.open = make(map[int64]bool)
@@ -454,13 +437,19 @@ func (f *abortFilter) skips(h *batch.Header, b []byte) (bool, error) {
 		f.open[f.aborted[0].producer] = true
 		f.aborted = f.aborted[1:]
 	}
-	if h.IsControl() {
-		if m, err := batch.ParseMarker(*h, b); err == nil && m.Type == batch.Abort {
-			delete(f.open, h.ProducerID)
-		}
-		return true, nil
+	if !h.IsControl() {
+		return
 	}
-	return h.IsTransactional() && f.open[h.ProducerID], nil
+	marker, err := batch.ParseMarker(*h, b)
+	isAbort := err == nil && marker.Type == batch.Abort
+	if isAbort {
+		delete(f.open, h.ProducerID)
+	}
+}
+
+// hides reports whether the current batch is a transaction marker, or belongs to an aborted transaction.
+func (f *abortFilter) hides(h *batch.Header) bool {
+	return h.IsControl() || (h.IsTransactional() && f.open[h.ProducerID])
 }
 
 // denialInterval is how often a consumer yields a lasting authorization error. It keeps trying, since ACLs may change.
@@ -486,5 +475,40 @@ func (c *Consumer) reportDeniedTopicsLocked(v *transport.View) {
 	}
 	for tp := range c.cfg.Partitions {
 		note(tp.Topic)
+	}
+}
+
+// consumerErrorsMax bounds the errors that wait to be yielded; the oldest are dropped first.
+const consumerErrorsMax = 64
+
+// queueError queues an error for Records to yield.
+func (c *Consumer) queueError(err error) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.queueErrorLocked(err)
+}
+
+func (c *Consumer) queueErrorLocked(err error) {
+	if len(c.mu.errs) >= consumerErrorsMax {
+		c.mu.errs = slices.Delete(c.mu.errs, 0, 1)
+	}
+	c.mu.errs = append(c.mu.errs, err)
+	wake.Up(c.readyToYield)
+}
+
+// withHandleHook returns a loop's body with OnHandle around it.
+func (c *Consumer) withHandleHook(ctx context.Context, yield func(*Record, error) bool) func(*Record, error) bool {
+	if !c.hasHook() {
+		return yield
+	}
+	return func(r *Record, err error) (more bool) {
+		if err != nil {
+			return yield(r, err)
+		}
+		_ = c.withinHandleHook(ctx, r, 0, func(context.Context) error {
+			more = yield(r, nil)
+			return nil
+		})
+		return more
 	}
 }

@@ -108,9 +108,9 @@ func (c *Consumer) assign(ctx context.Context, partitions []TopicPartition, offs
 	}
 
 	v := c.client.cluster.View()
-	c.noteTopicsLocked(v, true) // metadataChanged may not have seen this view yet
+	c.noteExistingTopicsLocked(v) // metadataChanged may not have seen this view yet
 	for _, tp := range partitions {
-		pp := &consumerPartition{tp: tp, committed: noOffset, uncommittedReset: noOffset, leader: -1, leaderEpoch: -1, fetchedEpoch: -1, paused: true}
+		pp := &consumerPartition{tp: tp, committed: noOffset, uncommittedReset: noOffset, leader: -1, leaderEpoch: -1, fetchedEpoch: unknownEpoch, paused: true}
 		pp.topicID = cmp.Or(assignedIDs[tp], ids[tp.Topic])
 		pp.assignedByID = assignedIDs != nil
 		c.setStartOffsetLocked(pp, offsets, committed)
@@ -171,14 +171,21 @@ func (c *Consumer) committedFor(ctx context.Context, partitions []TopicPartition
 	return committed, ids, nil
 }
 
-// unassign revokes partitions: it stops yielding their records, waits for the running loop body, and calls the
-// callback. mayCommit says whether the group still accepts commits.
-func (c *Consumer) unassign(ctx context.Context, partitions []TopicPartition, mayCommit bool) {
+// unassignReason says why a consumer gives up partitions.
+type unassignReason int8
+
+const (
+	partitionsRevoked unassignReason = iota // the group waits for the member, and still accepts its commits
+	partitionsLost                          // the group has removed the member, so waiting and committing are pointless
+)
+
+// unassign stops yielding the partitions' records, commits if it can, calls OnRevoked or OnLost, and removes them.
+func (c *Consumer) unassign(ctx context.Context, partitions []TopicPartition, reason unassignReason) {
 	if len(partitions) == 0 {
 		return
 	}
 	c.stopYielding(partitions)
-	if mayCommit {
+	if reason == partitionsRevoked {
 		stopWarning := c.client.warnWhileWaiting("mq consumer: a rebalance waits for the running handler or loop body", c.name(),
 			"run long work from a job queue")
 		c.awaitBody(ctx)
@@ -189,9 +196,9 @@ func (c *Consumer) unassign(ctx context.Context, partitions []TopicPartition, ma
 		}
 	}
 
-	c.client.cfg.Logger.LogAttrs(ctx, slog.LevelDebug, "mq consumer: partitions revoked", slog.Any("partitions", partitions), slog.Bool("lost", !mayCommit))
+	c.client.cfg.Logger.LogAttrs(ctx, slog.LevelDebug, "mq consumer: partitions revoked", slog.Any("partitions", partitions), slog.Bool("lost", reason == partitionsLost))
 	callback := c.cfg.OnRevoked
-	if !mayCommit {
+	if reason == partitionsLost {
 		callback = c.cfg.OnLost
 	}
 
@@ -202,7 +209,9 @@ func (c *Consumer) unassign(ctx context.Context, partitions []TopicPartition, ma
 			if c.mu.loopExitPartition == pp {
 				c.mu.loopExitPartition = nil
 			}
-			c.txn.lostPartitions = c.txn.lostPartitions || (c.txn.enlisted && pp.yieldedSinceCommit())
+			if c.txn.enlisted && pp.yieldedSinceCommit() {
+				c.txn.lostPartitions = true
+			}
 			if pp.uncommittedReset.Offset >= 0 {
 				c.mu.revokedWithReset[tp] = pp
 			}
@@ -215,8 +224,8 @@ func (c *Consumer) unassign(ctx context.Context, partitions []TopicPartition, ma
 }
 
 // stopYielding stops yielding records of the partitions; unassign must follow. Until then a transaction gets no records
-// of other partitions either: back-to-back transactions would keep unassign waiting, and one would commit the positions
-// that an aborted one left in these partitions.
+// of other partitions either, for two reasons. Back-to-back transactions would keep unassign waiting. And an abort does
+// not rewind revoked partitions, so the next transaction would commit their positions past the aborted records.
 func (c *Consumer) stopYielding(partitions []TopicPartition) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -235,7 +244,9 @@ func (c *Consumer) awaitBody(ctx context.Context) {
 		c.mu.Lock()
 		txnHasRecords := c.txn.hasRecords
 		c.mu.Unlock()
-		if pp := c.yieldingPartition.Load(); !txnHasRecords && (pp == nil || !pp.revoked.Load()) {
+		pp := c.yieldingPartition.Load()
+		bodyRuns := pp != nil && pp.revoked.Load()
+		if !bodyRuns && !txnHasRecords {
 			wake.Up(c.bodyEnded) // a rebalance and Shutdown may both wait
 			return
 		}

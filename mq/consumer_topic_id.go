@@ -14,7 +14,7 @@ import (
 )
 
 // A topic may be deleted and created again while a consumer reads it. A position in the old topic would skip records of
-// the new one, so every position belongs to a topic's id (R28).
+// the new one, so every position belongs to a topic's id.
 //
 //  1. A partition gets its id together with its start offset.
 //  2. Fetches and commits name that id. A broker refuses it once the topic is gone, and the client asks for metadata.
@@ -35,8 +35,8 @@ var noTopicID [16]byte
 // errTopicGone is the error of a commit for a topic that the coordinator does not know.
 var errTopicGone = fmt.Errorf("the consumed topic is gone: %w", ErrUnknownTopicOrPartition)
 
-// ignoreTopicGone filters the error of an automatic commit. A deleted topic needs no offsets, and must not end the loop
-// that waits for its successor.
+// ignoreTopicGone filters the error of an automatic commit. A deleted topic needs no offsets, and the caller's loop
+// must keep running in case the topic is created again.
 func (c *Consumer) ignoreTopicGone(err error) error {
 	if errors.Is(err, errTopicGone) {
 		c.client.cfg.Logger.Warn("mq consumer: an offset is not committed, because the coordinator does not know its topic", "group", c.cfg.Group, "err", err,
@@ -157,8 +157,8 @@ func (c *Consumer) followTopicIDLocked(pp *consumerPartition, id [16]byte) bool 
 	c.client.cfg.Logger.LogAttrs(c.ctx, slog.LevelInfo, "mq consumer: the topic was created again, and is read from its start",
 		slog.String("partition", pp.tp.String()))
 	pp.topicID = id
-	c.seekLocked(pp, OffsetEarliest, -1)
-	c.setConsumedLocked(pp, -1)
+	c.seekLocked(pp, OffsetEarliest, unknownEpoch)
+	c.setConsumedLocked(pp, nothingConsumed)
 	pp.committed = noOffset
 	pp.commitNextReset = true
 	pp.txnRewindOffset = -1
@@ -184,12 +184,19 @@ type commitBuilder func(items []commitItem, byID bool) kmsg.Request
 func (k *groupClient) commitOnce(ctx context.Context, items []commitItem, mayUseIDs bool, build commitBuilder) error {
 	check := func(resp kmsg.Response) error { return k.checkCommit(resp, items) }
 	if mayUseIDs && !slices.ContainsFunc(items, func(it commitItem) bool { return it.topicID == noTopicID }) {
-		if err := k.once(ctx, 0, build(items, true), check); !errors.Is(err, ErrVersion) {
+		const byID = true
+		if err := k.once(ctx, 0, build(items, byID), check); !errors.Is(err, ErrVersion) {
 			return err
 		}
 	}
+	return k.commitByName(ctx, items, build)
+}
 
-	// The coordinator cannot check the ids, so the client does it just before and after the commit.
+// commitByName commits to a coordinator that cannot check topic ids. The client checks them instead: before the commit
+// to leave out the offsets of deleted topics, and after it to repair an offset that has reached a new topic.
+func (k *groupClient) commitByName(ctx context.Context, items []commitItem, build commitBuilder) error {
+	const byID = false
+	check := func(resp kmsg.Response) error { return k.checkCommit(resp, items) }
 	current, err := k.currentTopics(ctx, items)
 	if err != nil {
 		return transport.NotSent(err)
@@ -208,12 +215,12 @@ func (k *groupClient) commitOnce(ctx context.Context, items []commitItem, mayUse
 	if len(valid) == 0 {
 		return goneErr
 	}
-	if err := k.once(ctx, 0, build(valid, false), check); err != nil {
+	if err := k.once(ctx, 0, build(valid, byID), check); err != nil {
 		return err
 	}
 
 	if resets := k.resetsOfReplaced(ctx, valid); len(resets) > 0 {
-		err = k.once(ctx, 0, build(resets, false), check)
+		err = k.once(ctx, 0, build(resets, byID), check)
 	}
 	return cmp.Or(err, goneErr)
 }
@@ -228,7 +235,7 @@ func (k *groupClient) resetsOfReplaced(ctx context.Context, committed []commitIt
 
 	for _, it := range committed {
 		if differentTopics(current[it.tp.Topic].TopicID, it.topicID) {
-			it.o = CommittedOffset{LeaderEpoch: -1}
+			it.offset = CommittedOffset{LeaderEpoch: unknownEpoch}
 			resets = append(resets, it)
 		}
 	}
@@ -262,7 +269,8 @@ func (k *groupClient) currentTopics(ctx context.Context, items []commitItem) (ma
 }
 
 // topicGoneError returns the error for an offset whose topic the coordinator does not know. It is nil if the client
-// knows the topic's successor, so that the offset is void. Otherwise the coordinator's metadata may just be behind.
+// knows that the topic was created again, which makes the offset meaningless. Otherwise the caller must hear of the
+// failure, since the topic may exist and the coordinator's metadata be behind.
 func (k *groupClient) topicGoneError(it commitItem) error {
 	if tv := k.c.cluster.View().Topics.Get(it.tp.Topic); tv != nil && differentTopics(tv.ID, it.topicID) {
 		return nil

@@ -24,20 +24,6 @@ func (pp *consumerPartition) yieldedSinceCommit() bool {
 	return pp.txnRewindOffset >= 0 && pp.position.Load() > pp.txnRewindOffset
 }
 
-// markCommittedLocked records that the offset is committed.
-func (it commitItem) markCommittedLocked() {
-	if it.outdatedLocked() {
-		return
-	}
-	it.pp.committed = it.o
-	if it.pp.uncommittedReset == it.uncommittedReset {
-		it.pp.uncommittedReset = noOffset
-	}
-	if it.o.Offset <= it.pp.position.Load() { // else a Seek came between
-		it.pp.txnRewindOffset = max(it.pp.txnRewindOffset, it.o.Offset)
-	}
-}
-
 // enlist ties the consumer to a transaction, which commits the yielded records, until leaveTransaction is called.
 func (c *Consumer) enlist() error {
 	c.mu.Lock()
@@ -59,16 +45,14 @@ func (c *Consumer) enlist() error {
 
 // commitIn adds the offsets of the yielded records to the transaction. Other commits wait until it has ended.
 func (c *Consumer) commitIn(ctx context.Context, tx *Transaction) error {
-	select {
-	case <-c.commitLock:
-	case <-ctx.Done():
-		return ctx.Err()
+	if err := c.lockCommits(ctx); err != nil { // leaveTransaction unlocks
+		return err
 	}
 
 	generation, member := c.group.membership() // before the offsets, as in commit
 	c.mu.Lock()
 	c.txn.holdsCommitLock = true
-	if c.txn.lostPartitions || (generation < 0 && len(c.cfg.Partitions) == 0) {
+	if c.txn.lostPartitions || !c.mayCommitAs(generation) {
 		c.mu.Unlock()
 		return &OpError{Op: "commit", Subject: "group " + c.cfg.Group, Err: ErrIllegalGeneration}
 	}
@@ -161,9 +145,9 @@ func (g *consumerGroup) txnCommitRequest(tx *Transaction, generation int32, memb
 		}
 		part := kmsg.NewTxnOffsetCommitRequestTopicPartition()
 		part.Partition = it.tp.Partition
-		part.Offset = it.o.Offset
-		part.LeaderEpoch = it.o.LeaderEpoch
-		part.Metadata = &it.o.Metadata
+		part.Offset = it.offset.Offset
+		part.LeaderEpoch = it.offset.LeaderEpoch
+		part.Metadata = &it.offset.Metadata
 		t := &req.Topics[len(req.Topics)-1]
 		t.Partitions = append(t.Partitions, part)
 	}
@@ -179,16 +163,16 @@ func (c *Consumer) leaveTransaction(outcome txnOutcome) {
 	case txnCommitted:
 		for _, it := range c.txn.items {
 			it.markCommittedLocked()
-			if !it.outdatedLocked() && it.pp.consumedOffset.Load() < it.o.Offset {
-				c.setConsumedLocked(it.pp, it.o.Offset)
+			if !it.outdatedLocked() && it.pp.consumedOffset.Load() < it.offset.Offset {
+				c.setConsumedLocked(it.pp, it.offset.Offset)
 			}
 		}
 	case txnAborted:
 		for _, pp := range c.mu.partitions {
 			if pp.yieldedSinceCommit() && !pp.revoked.Load() {
-				c.rewindLocked(pp, CommittedOffset{Offset: pp.txnRewindOffset, LeaderEpoch: -1})
+				c.rewindLocked(pp, CommittedOffset{Offset: pp.txnRewindOffset, LeaderEpoch: unknownEpoch})
 			} else if pp.yieldedSinceCommit() {
-				c.setConsumedLocked(pp, -1) // OnRevoked may call Commit
+				c.setConsumedLocked(pp, nothingConsumed) // OnRevoked may call Commit
 			}
 		}
 	case txnUnknown:
@@ -196,7 +180,7 @@ func (c *Consumer) leaveTransaction(outcome txnOutcome) {
 	}
 
 	if c.txn.holdsCommitLock {
-		c.commitLock <- struct{}{}
+		c.unlockCommits()
 	}
 	c.txn = consumerTxn{}
 	wake.Up(c.bodyEnded)
@@ -213,54 +197,76 @@ func (c *Consumer) rewindLocked(pp *consumerPartition, o CommittedOffset) {
 // stable, and then continue from those. Meanwhile they commit nothing: their positions would skip the records of an
 // aborted transaction, and their start offsets would undo the offsets of a committed one.
 func (c *Consumer) reloadOffsetsLocked() {
-	versions := make(map[*consumerPartition]int)
-	var partitions []TopicPartition
-	for tp, pp := range c.mu.partitions {
+	seekCounts := make(map[*consumerPartition]int)
+	for _, pp := range c.mu.partitions {
 		if !pp.yieldedSinceCommit() {
 			continue
 		}
-		c.setConsumedLocked(pp, -1)
+		c.setConsumedLocked(pp, nothingConsumed)
 		pp.txnOutcomeUnknown = true
 		if !pp.revoked.Load() && !c.mu.closed {
-			c.seekLocked(pp, pp.txnRewindOffset, -1)
+			c.seekLocked(pp, pp.txnRewindOffset, unknownEpoch)
 			pp.paused = true
-			versions[pp] = pp.seekCount
-			partitions = append(partitions, tp)
+			seekCounts[pp] = pp.seekCount
 		}
 	}
 
-	if len(partitions) == 0 {
+	if len(seekCounts) > 0 {
+		c.wg.Go(func() { c.resumeAtStableOffsets(seekCounts) })
+	}
+}
+
+// resumeAtStableOffsets fetches the group's offsets, which the coordinator withholds until the transaction has ended,
+// and resumes the paused partitions there. seekCounts has each partition's seekCount at the time of the pause.
+func (c *Consumer) resumeAtStableOffsets(seekCounts map[*consumerPartition]int) {
+	var partitions []TopicPartition
+	for pp := range seekCounts {
+		partitions = append(partitions, pp.tp)
+	}
+
+	var streak retry.Lasting
+	for failures := 1; c.ctx.Err() == nil; failures++ {
+		committed, ids, err := c.fetchCommitted(c.ctx, partitions)
+		if err != nil {
+			c.client.logIfPersistent(&streak, "mq consumer: partitions wait for their committed offsets", c.name(), err)
+			_ = retry.Sleep(c.ctx, c.client.longBackoff(failures))
+			continue
+		}
+		c.resumeAt(committed, ids, seekCounts)
 		return
 	}
-	c.wg.Go(func() {
-		var streak retry.Lasting
-		for failures := 1; c.ctx.Err() == nil; failures++ {
-			committed, ids, err := c.fetchCommitted(c.ctx, partitions)
-			if err != nil {
-				c.client.logIfPersistent(&streak, "mq consumer: partitions wait for their committed offsets", c.name(), err)
-				_ = retry.Sleep(c.ctx, c.client.longBackoff(failures))
-				continue
-			}
-			c.mu.Lock()
-			defer c.mu.Unlock()
-			for pp, version := range versions {
-				pp.paused = false
-				pp.txnOutcomeUnknown = false
-				o, ok := committed[pp.tp]
-				// Ignore the stored offset if it is still the out-of-range one that made the consumer reset.
-				if ok && ids.match(pp) && (pp.uncommittedReset.Offset < 0 || o.Offset != pp.committed.Offset) {
-					pp.committed = o
-					pp.uncommittedReset = noOffset
-				} else {
-					o = CommittedOffset{Offset: pp.txnRewindOffset, LeaderEpoch: -1}
-					wake.Up(c.resetResolved)
-				}
-				if pp.seekCount == version { // else a Seek came between
-					c.rewindLocked(pp, o)
-				}
-				c.refetchLocked(pp)
-			}
-			return
+}
+
+// resumeAt resumes each paused partition at its committed offset, or without one where the transaction began.
+func (c *Consumer) resumeAt(committed map[TopicPartition]CommittedOffset, ids topicIDs, seekCounts map[*consumerPartition]int) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	for pp, seekCount := range seekCounts {
+		pp.paused = false
+		pp.txnOutcomeUnknown = false
+
+		start, found := committed[pp.tp]
+		stillOutOfRange := pp.uncommittedReset.Offset >= 0 && start.Offset == pp.committed.Offset // it made the consumer reset
+		if found && ids.match(pp) && !stillOutOfRange {
+			pp.committed = start
+			pp.uncommittedReset = noOffset
+		} else {
+			start = CommittedOffset{Offset: pp.txnRewindOffset, LeaderEpoch: unknownEpoch}
+			wake.Up(c.resetResolved)
 		}
-	})
+
+		if pp.seekCount == seekCount { // else the caller's Seek takes precedence
+			c.rewindLocked(pp, start)
+		}
+		c.refetchLocked(pp)
+	}
+}
+
+// consumerTxn is a consumer's state for the transaction that it is enlisted in.
+type consumerTxn struct {
+	enlisted        bool
+	hasRecords      bool         // records were yielded to the transaction
+	lostPartitions  bool         // a partition of those records was revoked since, so the transaction must abort
+	holdsCommitLock bool         // the transaction holds Consumer.commitLock
+	items           []commitItem // the offsets that the transaction commits
 }

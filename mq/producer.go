@@ -21,9 +21,9 @@ import (
 // A record takes this way through a Producer:
 //
 //  1. Send reserves buffer space, chooses a partition, and appends the record to that partition's open batch.
-//  2. The sink of the partition's leader puts the batch into a produce request (producer_sink.go).
+//  2. The sink (the sender) for the partition's leader puts the batch into a produce request (producer_sink.go).
 //  3. The response finishes the batch, or has it sent again (producer_recovery.go).
-//  4. The finisher runs the record's callback (producer_wait.go).
+//  4. One goroutine, the finisher, runs the record's callback (producer_wait.go).
 
 // ProducerConfig configures a Producer. The zero value is idempotent, waits for every in-sync replica and does not
 // linger.
@@ -131,7 +131,7 @@ type Producer struct {
 	identity         producerIdentity
 	spareIDs         *spareIDs   // nil unless the producer belongs to a Queue
 	transactor       *transactor // nil without a TransactionalID
-	compressionLevel int         // of the compression; 0: the codec's default
+	compressionLevel int         // 0: the codec's default
 	syncWaitPool     sync.Pool   // of *syncWait; per producer, since channels belong to a synctest bubble
 
 	partitionsByKey bool // the partitioner is DefaultPartitioner
@@ -229,6 +229,7 @@ func (p *Producer) SendSync(ctx context.Context, records ...*Record) error {
 	return p.sendSync(ctx, records, calls)
 }
 
+// sendSync implements SendSync. calls has each record's begun call of the OnSend hook, or is nil without that hook.
 func (p *Producer) sendSync(ctx context.Context, records []*Record, calls hookCalls) error {
 	p.syncSenders.Add(1)
 	defer p.syncSenders.Add(-1)
@@ -270,7 +271,7 @@ func (p *Producer) sendHooked(ctx context.Context, r *Record, done func(*Record,
 func (p *Producer) sendSyncHooked(ctx context.Context, records []*Record, calls hookCalls) error {
 	waits := make([]*syncWait, len(records))
 	for i, r := range records {
-		headers := r.Headers // a message's record already has the hook's headers
+		headers := r.Headers // a Queue has already copied the hook's headers into its record
 		if op := &calls[i].op; op.Kind == OperationRecord {
 			headers = op.Headers
 		}
@@ -327,15 +328,17 @@ func (p *Producer) sendBy(ctx context.Context, partitioner Partitioner, r *Recor
 	partitions := *t.partitions.Load()
 	n := int32(len(partitions))
 	number := partitioner(r, n, t.sticky.Load()%n)
-	if number < 0 || number >= n {
-		partitions, err = p.awaitPartition(ctx, t, number)
-	}
-	if err == nil {
-		err = partitions[number].add(r, headers, entry, size)
-	}
-	if err != nil {
+	refuse := func(err error) error {
 		p.buffered.release(int64(size))
 		return &OpError{Op: "send to", Subject: TopicPartition{r.Topic, number}.String(), Err: err}
+	}
+	if number < 0 || number >= n {
+		if partitions, err = p.awaitPartition(ctx, t, number); err != nil {
+			return refuse(err)
+		}
+	}
+	if err := partitions[number].add(r, headers, entry, size); err != nil {
+		return refuse(err)
 	}
 	return nil
 }
@@ -344,9 +347,10 @@ func (p *Producer) sendBy(ctx context.Context, partitioner Partitioner, r *Recor
 func recordSizeBound(r *Record) int { return sizeBound(r.Key, r.Value, r.Headers) }
 
 func sizeBound(key, value []byte, headers []Header) int {
+	const headerLengthsBytes = 10 // two varints
 	n := batch.SizeOf(key, value, nil)
 	for i := range headers {
-		n += 10 + len(headers[i].Key) + len(headers[i].Value)
+		n += headerLengthsBytes + len(headers[i].Key) + len(headers[i].Value)
 	}
 	return n
 }
@@ -431,10 +435,8 @@ func (p *Producer) Close() error {
 	for _, s := range sinks {
 		s.close()
 	}
-	for _, t := range p.topics.Load().All() {
-		for _, pp := range *t.partitions.Load() {
-			pp.close(ErrClosed)
-		}
+	for pp := range p.allPartitions {
+		pp.close(ErrClosed)
 	}
 
 	p.expiry.timer.Stop()
@@ -463,3 +465,6 @@ func (p *Producer) isClosed() bool {
 func (p *Producer) warn(msg, partition string, err error) {
 	p.c.cfg.Logger.LogAttrs(p.ctx, slog.LevelWarn, msg, slog.String("partition", partition), slog.Any("err", err))
 }
+
+// errOutsideTransaction is returned by a transactional producer's Send and SendSync.
+var errOutsideTransaction = errors.New("mq: a producer with a TransactionalID sends within Transact or Process")

@@ -34,19 +34,19 @@ type producerBatch struct {
 	entries []producerEntry
 
 	created       time.Time
-	waitsSince    time.Time     // created, in the running time; DeliveryTimeout counts from it
+	waitsSince    time.Time     // like created, but by a clock that omits pauses of the process; for DeliveryTimeout
 	stamp         time.Time     // the cached result of now
 	stampUntil    time.Duration // how long after created the cache is valid
 	size          int64         // accounted in the producer's buffer
 	callbacks     int           // how many entries have a callback
 	state         batchState
-	sealed        bool // accepts no more records
-	encoding      bool // a sink is reading the batch
-	unsafeToReuse bool // it finished while a sink was reading it, so it must not be reused
-	sequenced     bool // seq and epoch are assigned, and a retry keeps them
-	maybeWritten  bool // by an earlier attempt
-	attempt       int  // unique in the partition, so that late responses are recognized
-	pid           int64
+	sealed        bool  // accepts no more records
+	encoding      bool  // a sink is reading the batch
+	unsafeToReuse bool  // it finished while a sink was reading it, so it must not be reused
+	sequenced     bool  // seq and epoch are assigned, and a retry keeps them
+	maybeWritten  bool  // by an earlier attempt
+	attempt       int   // unique in the partition, so that late responses are recognized
+	pid           int64 // the producer id; -1 without idempotence
 	epoch         int16
 	seq           int32
 	leaderEpoch   int32
@@ -140,12 +140,8 @@ func (b *producerBatch) encode(c Compression) error {
 	return err
 }
 
-// setResult copies the response's results to the records. base is -1 if the broker sent no offset.
-func (b *producerBatch) setResult(base int64, appendTime int64, err error) {
-	b.err = err
-	if err != nil {
-		return
-	}
+// setResult copies a successful response's base offset and append time to the records. Each is -1 if it is unknown.
+func (b *producerBatch) setResult(base, appendTime int64) {
 	for i := range b.entries {
 		r := b.entries[i].record
 		r.LeaderEpoch = b.leaderEpoch

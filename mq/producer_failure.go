@@ -1,17 +1,34 @@
 package mq
 
 import (
+	"context"
 	"slices"
 	"time"
 
 	"github.com/vivarium-go/vivarium/internal/base/retry"
 )
 
-// This file fails a partition's batches without a response from the broker: after DeliveryTimeout, when the producer
-// closes, or when no request can be built. A batch that may have reached the log also gets ErrUnknownOutcome.
+// This file fails a partition's batches, mostly without a response from the broker: after DeliveryTimeout, when the
+// producer closes, when a transaction aborts, or when no request can be built. Outside an abort, a batch that may have
+// reached the log also gets ErrUnknownOutcome.
 //
 // A failed batch that had a sequence number leaves a gap, after which the broker would refuse every later batch. The
 // partition then bumps its producer epoch, which starts a new sequence.
+
+// failSentLocked removes sent[i] and fails it.
+func (pp *producerPartition) failSentLocked(i int, err error) {
+	pp.failBatchLocked(pp.removeSentLocked(i), err)
+}
+
+// failBatchLocked fails a batch that the caller removes from the partition's lists.
+func (pp *producerPartition) failBatchLocked(b *producerBatch, err error) {
+	if pp.p.transactor != nil {
+		pp.p.transactor.noteBatchFailed(b.sequenced, err)
+	}
+	pp.p.lastFailure.Store(new(err))
+	b.err = err
+	pp.finishBatchLocked(b)
+}
 
 // fail fails all queued batches.
 func (pp *producerPartition) fail(err error) {
@@ -34,7 +51,7 @@ func (pp *producerPartition) failQueueLocked(cause func(*producerBatch) error) {
 			err = unknownOutcome(err)
 		}
 		pp.needsEpochBump = pp.needsEpochBump || b.sequenced
-		pp.completeBatchLocked(b, -1, -1, err)
+		pp.failBatchLocked(b, err)
 	}
 
 	clear(pp.queue[len(kept):])
@@ -65,26 +82,29 @@ func (pp *producerPartition) expire(now time.Time) {
 	defer pp.mu.Unlock()
 	limit := now.Add(-pp.p.cfg.DeliveryTimeout)
 	late := func(b *producerBatch) bool { return b.waitsSince.Before(limit) }
-	var sentExpired bool
-	if slices.ContainsFunc(pp.sent, late) {
-		sentExpired = true
+	sentExpired := slices.ContainsFunc(pp.sent, late)
+	if sentExpired {
 		for len(pp.sent) > 0 {
 			b := pp.sent[0]
 			err := pp.timeoutError()
 			if b.maybeWritten || b.state == batchInFlight {
 				err = unknownOutcome(err)
 			}
-			pp.finishSentLocked(0, -1, -1, err)
+			pp.failSentLocked(0, err)
 		}
 		pp.inFlight = 0
 		pp.recovering = false
 	}
 
-	if (len(pp.queue) > 0 && late(pp.queue[0])) || sentExpired {
-		sequencedLate := sentExpired
+	queueExpired := len(pp.queue) > 0 && late(pp.queue[0])
+	if sentExpired || queueExpired {
+		afterGap := sentExpired // a batch with a sequence number has expired
 		pp.failQueueLocked(func(b *producerBatch) error {
-			sequencedLate = sequencedLate || (b.sequenced && late(b))
-			if late(b) || (sequencedLate && b.sequenced) {
+			if late(b) {
+				afterGap = afterGap || b.sequenced
+				return pp.timeoutError()
+			}
+			if afterGap && b.sequenced {
 				return pp.timeoutError()
 			}
 			return nil
@@ -111,7 +131,7 @@ func (pp *producerPartition) close(cause error) {
 		if b.maybeWritten || b.state == batchInFlight {
 			err = unknownOutcome(err)
 		}
-		pp.completeBatchLocked(b, -1, -1, err)
+		pp.failBatchLocked(b, err)
 	}
 	pp.sent = nil
 	pp.queue = nil
@@ -149,4 +169,43 @@ func (p *Producer) expire() {
 	for _, s := range p.mu.sinks {
 		s.stopIfIdle()
 	}
+}
+
+// abortBatches fails the transaction's unsent batches and waits for the outcome of the others, because no request may
+// reach a broker after the transaction's end. Batches that are still open when ctx ends fail as well.
+func (p *Producer) abortBatches(ctx context.Context) {
+	for pp := range p.allPartitions {
+		pp.abortUnsent()
+	}
+	if p.awaitWritten(ctx) == nil {
+		return
+	}
+
+	for pp := range p.allPartitions {
+		pp.abortAll()
+	}
+}
+
+// abortUnsent fails the batches that were never sent.
+func (pp *producerPartition) abortUnsent() {
+	pp.mu.Lock()
+	defer pp.mu.Unlock()
+	pp.failQueueLocked(func(b *producerBatch) error {
+		if b.attempt == 0 {
+			return ErrTransactionAbortable
+		}
+		return nil
+	})
+}
+
+// abortAll fails all batches, including those in flight.
+func (pp *producerPartition) abortAll() {
+	pp.mu.Lock()
+	defer pp.mu.Unlock()
+	for len(pp.sent) > 0 {
+		pp.failSentLocked(0, ErrTransactionAbortable)
+	}
+	pp.inFlight = 0
+	pp.recovering = false
+	pp.failQueueLocked(func(*producerBatch) error { return ErrTransactionAbortable })
 }

@@ -26,8 +26,8 @@ func (p *partitionProgress) noteAttempt(err error) {
 	p.written = p.written || err == nil
 }
 
-// heldUp returns for how long and why the partition has written none of its records. The cause is nil unless that has
-// lasted.
+// heldUp returns for how long and why the partition has written none of its records. The cause is nil if that time is
+// shorter than retry.LastingAfter.
 func (pp *producerPartition) heldUp(now time.Time) (waited time.Duration, cause error) {
 	pp.mu.Lock()
 	defer pp.mu.Unlock()

@@ -30,29 +30,35 @@ type producerPartition struct {
 	topic  *producerTopic
 	number int32
 
-	mu                sync.Mutex
-	closeErr          error         // why it accepts no more records
-	bytesMax          int           // of a batch; lowered when the broker rejects one as too large
-	sink              *producerSink // of the leader; nil: none is known
-	leaderEpoch       int32
-	queue             []*producerBatch // to be sent, in order; only the last one may be unsealed
-	sent              []*producerBatch // sent, in order; batchInFlight or batchFailed
-	inFlight          int              // how many of sent are batchInFlight
-	scheduled         bool             // in sink's ready list
-	recovering        bool             // something failed: nothing is sent until nothing is in flight
-	needsEpochBump    bool             // bump the epoch after the recovery, once no queued batch can be in the log
-	recoversFromSplit bool             // the recovery is only for a split batch: no backoff
-	backingOff        bool             // a backoff is running
-	resumeTimer       *time.Timer      // ends the backoff, or the linger of the first batch
-	failures          int              // in a row
-	lastCode          Error            // of the leader's last response
-	progress          partitionProgress
-	unknownSince      time.Time // since when the leader reports the partition as unknown
-	attempts          int
-	lastRequest       int64                // number of the last request with a batch of this partition
-	headers           []batch.RecordHeader // reused by headersOf
+	mu       sync.Mutex           // guards all fields below
+	closeErr error                // why the partition accepts no more records
+	bytesMax int                  // of a batch; lowered when the broker rejects one as too large
+	headers  []batch.RecordHeader // reused by headersOf
 
-	pid           int64 // -1: none yet
+	// Sending.
+	sink        *producerSink // of the leader; nil: none is known
+	leaderEpoch int32
+	queue       []*producerBatch // to be sent, in order; only the last one may be unsealed
+	sent        []*producerBatch // sent, in order; batchInFlight or batchFailed
+	inFlight    int              // how many of sent are batchInFlight
+	scheduled   bool             // the partition is in the sink's ready list
+	attempts    int              // numbers each sending of a batch
+	lastRequest int64            // number of the last request with a batch of this partition
+
+	// After a failure the partition is recovering until nothing is in flight, and then backingOff until resumeTimer
+	// fires. It sends nothing in either state.
+	recovering        bool
+	backingOff        bool
+	resumeTimer       *time.Timer // also ends the linger of the first batch
+	needsEpochBump    bool        // bump the epoch after the recovery, once no queued batch can be in the log
+	recoversFromSplit bool        // the recovery is for a split batch, and does not count as a failure
+	failures          int         // in a row; they lengthen the backoff
+	lastCode          Error       // of the leader's last response
+	unknownSince      time.Time   // since when the leader reports the partition as unknown
+	progress          partitionProgress
+
+	// Idempotence.
+	pid           int64 // the producer id; -1: none yet
 	epoch         int16
 	nextSequence  int32 // the next sequence number
 	knownToBroker bool  // a batch of this pid and epoch was acknowledged
@@ -189,8 +195,11 @@ func (pp *producerPartition) resumeLocked() {
 func (pp *producerPartition) take(s *producerSink, request, pid int64, epoch int16) *producerBatch {
 	pp.mu.Lock()
 	defer pp.mu.Unlock()
-	if pp.sink != s || pp.lastRequest == request {
-		return nil // the leader changed meanwhile; metadataChanged cleared scheduled
+	if pp.sink != s { // the leader has changed, and setLeader has scheduled the partition anew
+		return nil
+	}
+	if pp.lastRequest == request { // the partition was in the ready list twice
+		return nil
 	}
 
 	pp.scheduled = false
@@ -281,30 +290,21 @@ func (pp *producerPartition) headersOf(headers []Header) []batch.RecordHeader {
 	return pp.headers
 }
 
-// finishSentLocked removes sent[i], which is not in flight, and completes it. base is the offset of its first record,
-// and appendTime the broker's timestamp; each is -1 if it is unknown.
-func (pp *producerPartition) finishSentLocked(i int, base, appendTime int64, err error) {
+// removeSentLocked removes and returns sent[i]. The caller adjusts inFlight.
+func (pp *producerPartition) removeSentLocked(i int) *producerBatch {
 	b := pp.sent[i]
 	pp.sent = slices.Delete(pp.sent, i, i+1)
-	pp.completeBatchLocked(b, base, appendTime, err)
+	return b
 }
 
-// completeBatchLocked completes a batch that is in neither list: it frees its buffer space and notifies its waiters.
-func (pp *producerPartition) completeBatchLocked(b *producerBatch, base, appendTime int64, err error) {
+// finishBatchLocked frees the buffer space of a batch that has its outcome, and notifies its waiters and callbacks.
+func (pp *producerPartition) finishBatchLocked(b *producerBatch) {
 	b.state = batchDone
 	b.unsafeToReuse = b.encoding
-	if err != nil && pp.p.transactor != nil {
-		pp.p.transactor.noteBatchFailed(b.sequenced, err)
-	}
-	if err != nil {
-		pp.p.lastFailure.Store(new(err))
-	}
-
-	b.setResult(base, appendTime, err)
 	pp.p.buffered.release(b.size)
 	for i := range b.entries {
 		if w := b.entries[i].wait; w != nil {
-			w.finish(err)
+			w.finish(b.err)
 		}
 	}
 
@@ -340,4 +340,14 @@ func (pp *producerPartition) flush(w *flushWait) {
 		pp.resumeLocked()
 	}
 	pp.scheduleLocked()
+}
+
+// unschedule lets the partition be put on the sink's list again.
+func (pp *producerPartition) unschedule(s *producerSink) {
+	pp.mu.Lock()
+	defer pp.mu.Unlock()
+	if pp.sink == s {
+		pp.scheduled = false
+		pp.scheduleLocked()
+	}
 }

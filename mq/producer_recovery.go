@@ -41,17 +41,28 @@ func (pp *producerPartition) handleResult(b *producerBatch, attempt int, r produ
 	pp.inFlight--
 	b.state = batchFailed // until found otherwise
 	if r.transportErr != nil {
-		b.maybeWritten = b.maybeWritten || r.sent
-		if r.sent && pp.p.cfg.Acks == AcksNone { // no response will ever tell
-			pp.finishSentLocked(i, -1, -1, unknownOutcome(r.transportErr))
-		}
-		pp.recovering = true
-		pp.suspectLeaderLocked()
-		pp.endRecoveryLocked()
-		pp.scheduleLocked()
-		return
+		pp.handleNoResponseLocked(i, r)
+	} else {
+		pp.handleResponseLocked(i, r)
 	}
+	pp.endRecoveryLocked()
+	pp.scheduleLocked()
+}
 
+// handleNoResponseLocked starts a recovery after the request with sent[i] has got no response.
+func (pp *producerPartition) handleNoResponseLocked(i int, r producerResult) {
+	b := pp.sent[i]
+	b.maybeWritten = b.maybeWritten || r.sent
+	if r.sent && pp.p.cfg.Acks == AcksNone { // no response will ever tell whether the batch was written
+		pp.failSentLocked(i, unknownOutcome(r.transportErr))
+	}
+	pp.recovering = true
+	pp.suspectLeaderLocked()
+}
+
+// handleResponseLocked finishes sent[i], or leaves it in sent to be sent again after a recovery.
+func (pp *producerPartition) handleResponseLocked(i int, r producerResult) {
+	b := pp.sent[i]
 	pp.lastCode = r.code
 	if r.code != ErrUnknownTopicOrPartition {
 		pp.unknownSince = time.Time{}
@@ -63,9 +74,12 @@ func (pp *producerPartition) handleResult(b *producerBatch, attempt int, r produ
 	switch {
 	case r.code == 0, r.code == ErrDuplicateSequenceNumber:
 		pp.failures = 0
-		pp.knownToBroker = pp.knownToBroker || (pp.sent[i].epoch == pp.epoch && pp.sent[i].pid == pp.pid)
-		pp.finishSentLocked(i, r.baseOffset, r.appendTime, nil)
-	case sequenceError(r.code) && !pp.p.cfg.DisableIdempotence:
+		if b.pid == pp.pid && b.epoch == pp.epoch {
+			pp.knownToBroker = true
+		}
+		b.setResult(r.baseOffset, r.appendTime)
+		pp.finishBatchLocked(pp.removeSentLocked(i))
+	case isSequenceError(r.code) && !pp.p.cfg.DisableIdempotence:
 		pp.outOfSequenceLocked(i, r)
 	case r.code.Retriable() && !pp.unknownForLongLocked(r):
 		b.maybeWritten = b.maybeWritten || !notWritten(r.code)
@@ -85,8 +99,6 @@ func (pp *producerPartition) handleResult(b *producerBatch, attempt int, r produ
 	}
 	// An epoch bump may have waited for this batch. Bumps happen at the end of a recovery, so begin one.
 	pp.recovering = pp.recovering || pp.needsEpochBump
-	pp.endRecoveryLocked()
-	pp.scheduleLocked()
 }
 
 // endRecoveryLocked ends a recovery once nothing is in flight: the failed batches return to the front of the queue.
@@ -126,7 +138,7 @@ func (pp *producerPartition) bumpEpochLocked() {
 		queue := pp.queue
 		pp.queue = nil
 		for _, b := range queue {
-			pp.completeBatchLocked(b, -1, -1, ErrTransactionAbortable)
+			pp.failBatchLocked(b, ErrTransactionAbortable)
 		}
 		return
 	}
@@ -181,7 +193,7 @@ func (pp *producerPartition) setLeader(s *producerSink, leaderEpoch int32) {
 	pp.scheduleLocked()
 }
 
-// retireID makes the partition continue under a new producer id, once no batch of the old one is in doubt.
+// retireID makes the partition continue under a new producer id, once no queued batch can be in the log under the old.
 func (pp *producerPartition) retireID() {
 	pp.mu.Lock()
 	defer pp.mu.Unlock()

@@ -32,7 +32,8 @@ func (pp *producerPartition) unknownForLongLocked(r producerResult) bool {
 	}
 	tv := pp.p.c.cluster.View().Topics.Get(pp.topic.name)
 	exists := tv != nil && tv.ErrorCode == 0 && int(pp.number) < len(tv.Partitions)
-	aboutTarget := pp.topic.name == delay.Topic && r.message != "" // the broker names a delayed message's own topic
+	// Delayed messages wait in delay.Topic. There, an error with a text means that a message's destination is missing.
+	aboutTarget := pp.topic.name == delay.Topic && r.message != ""
 	if pp.unknownSince.IsZero() || (exists && !aboutTarget) {
 		pp.unknownSince = pp.p.c.running().Now()
 	}
@@ -53,7 +54,7 @@ func (pp *producerPartition) outOfSequenceLocked(i int, r producerResult) {
 	}
 	if pp.p.transactor != nil { // only the coordinator may bump the epoch
 		pp.needsEpochBump = true
-		pp.finishSentLocked(i, -1, -1, pp.errorOf(r))
+		pp.failSentLocked(i, pp.errorOf(r))
 		return
 	}
 
@@ -69,7 +70,7 @@ func (pp *producerPartition) outOfSequenceLocked(i int, r producerResult) {
 		pp.p.warn("mq producer: the broker no longer knows this producer's sequence", pp.name(), r.code)
 	}
 	if b.maybeWritten {
-		pp.finishSentLocked(i, -1, -1, unknownOutcome(pp.errorOf(r)))
+		pp.failSentLocked(i, unknownOutcome(pp.errorOf(r)))
 	}
 }
 
@@ -89,26 +90,15 @@ func (pp *producerPartition) splitLocked(i, limit int, bad map[int]string) (firs
 		}
 		r := decodedRecord(encoded.Record())
 		size := batch.HeaderLen + recordSizeBound(&r)
-		var last *producerBatch
 		_, isBad := bad[k]
-		_, wasBad := bad[k-1]
-		bothValid := !isBad && !wasBad
-		if n := len(parts); n > 0 && bothValid && parts[n-1].builder.Size()+size-batch.HeaderLen <= limit {
-			last = parts[n-1]
-		} else {
-			last = newProducerBatch(pp)
-			last.created = b.created
-			last.waitsSince = b.waitsSince
-			last.state = batchFailed
-			last.sealed = true
-			last.sequenced = b.sequenced
-			last.pid = b.pid
-			last.epoch = b.epoch
-			last.seq = seq
-			parts = append(parts, last)
+		_, followsBad := bad[k-1]
+		fits := len(parts) > 0 && parts[len(parts)-1].builder.Size()+size-batch.HeaderLen <= limit
+		if !fits || isBad || followsBad {
+			parts = append(parts, b.newPart(seq))
 			first = append(first, k)
 		}
 
+		last := parts[len(parts)-1]
 		if err := last.append(&r, e, size, pp.headersOf(r.Headers)); err != nil {
 			panic(err) // unreachable: the record was in a batch before
 		}
@@ -132,6 +122,20 @@ func (pp *producerPartition) splitLocked(i, limit int, bad map[int]string) (firs
 	pp.recovering = true
 	pp.recoversFromSplit = true
 	return first
+}
+
+// newPart returns an empty batch that takes over b's records from the sequence number seq on, and waits to be resent.
+func (b *producerBatch) newPart(seq int32) *producerBatch {
+	part := newProducerBatch(b.pp)
+	part.created = b.created
+	part.waitsSince = b.waitsSince
+	part.state = batchFailed
+	part.sealed = true
+	part.sequenced = b.sequenced
+	part.pid = b.pid
+	part.epoch = b.epoch
+	part.seq = seq
+	return part
 }
 
 // rejectRecordsLocked fails the records of sent[i] that the broker named as invalid (KIP-467), and resends the others.
@@ -163,15 +167,15 @@ func (pp *producerPartition) rejectLocked(i int, r producerResult) {
 		pp.recovering = true
 		pp.needsEpochBump = true
 	}
-	pp.finishSentLocked(i, -1, -1, err)
+	pp.failSentLocked(i, err)
 }
 
 func (pp *producerPartition) errorOf(r producerResult) error {
 	return &OpError{Op: "produce to", Subject: pp.name(), Detail: r.message, Err: r.code}
 }
 
-// sequenceError reports whether the code is about the producer's sequence or epoch.
-func sequenceError(code Error) bool {
+// isSequenceError reports whether the code is about the producer's sequence or epoch.
+func isSequenceError(code Error) bool {
 	switch code {
 	case ErrOutOfOrderSequenceNumber, ErrUnknownProducerID, ErrInvalidProducerEpoch, ErrInvalidProducerIDMapping:
 		return true

@@ -38,21 +38,23 @@ func (c *Client) SendSequenced(ctx context.Context, r *Record, producerID int64,
 	}
 	tp := TopicPartition{r.Topic, r.Partition}
 	records, err := sequencedBatch(r, producerID, sequence)
+	if err != nil {
+		return &OpError{Op: "send to", Subject: tp.String(), Err: err}
+	}
+
 	var unknownSince time.Time
 	maybeWritten := false
-	if err == nil {
-		err = c.retry(ctx, func() error {
-			sent, err := c.produceBatch(ctx, tp, records)
-			maybeWritten = maybeWritten || sent
-			if errors.Is(err, ErrUnknownTopicOrPartition) && c.lastsFor(&unknownSince, newTopicWaitMax) {
-				return final(err)
-			}
-			if err != nil && transport.Temporary(err) {
-				_ = c.cluster.Refresh(ctx, tp.Topic) // the next attempt reports any error
-			}
-			return err
-		})
-	}
+	err = c.retry(ctx, func() error {
+		sent, err := c.produceBatch(ctx, tp, records)
+		maybeWritten = maybeWritten || sent
+		if errors.Is(err, ErrUnknownTopicOrPartition) && c.lastsFor(&unknownSince, newTopicWaitMax) {
+			return final(err)
+		}
+		if err != nil && transport.Temporary(err) {
+			_ = c.cluster.Refresh(ctx, tp.Topic) // the next attempt reports any error
+		}
+		return err
+	})
 	if err == nil {
 		return nil
 	}

@@ -31,7 +31,7 @@ type producerSink struct {
 		sync.Mutex
 		ready    []*producerPartition // partitions with something to send; one is listed twice if its leader left and returned
 		more     chan struct{}        // capacity 1: draining has become true; nil: there is no goroutine
-		draining bool
+		draining bool                 // the goroutine is in drain, or has been woken for it
 		closed   bool
 		inFlight int // requests
 	}
@@ -56,6 +56,7 @@ func (s *producerSink) push(pp *producerPartition) {
 	s.startLocked()
 }
 
+// startLocked wakes or starts the goroutine if a request can be sent.
 func (s *producerSink) startLocked() {
 	windowFull := s.mu.inFlight >= s.p.cfg.InFlightMax
 	cannotSend := s.mu.closed || windowFull
@@ -67,18 +68,21 @@ func (s *producerSink) startLocked() {
 	if s.mu.more == nil {
 		more := make(chan struct{}, 1)
 		s.mu.more = more
-		s.p.wg.Go(func() {
-			var spare []*producerPartition
-			for range more {
-				// Records that are sent in reaction to the last response may join the batch.
-				if s.p.cfg.AwaitCallbacks || s.p.syncSenders.Load() > 1 {
-					nowait.Gather()
-				}
-				spare = s.drain(spare)
-			}
-		})
+		s.p.wg.Go(func() { s.run(more) })
 	}
 	wake.Up(s.mu.more)
+}
+
+// run drains the ready list after each wake-up, until more is closed.
+func (s *producerSink) run(more <-chan struct{}) {
+	var spare []*producerPartition
+	for range more {
+		// Let the goroutines that the last response has woken run first, so that their next records share a batch.
+		if s.p.cfg.AwaitCallbacks || s.p.syncSenders.Load() > 1 {
+			nowait.Gather()
+		}
+		spare = s.drain(spare)
+	}
 }
 
 // freeSlot frees an in-flight slot.
@@ -146,21 +150,23 @@ func (s *producerSink) drain(ready []*producerPartition) []*producerPartition {
 	}
 }
 
-// sendRequest sends one request with a batch of each partition, and returns the partitions that did not fit.
+// sendRequest sends one request with a batch of each partition, and returns the partitions that did not fit. The caller
+// has taken an in-flight slot, which is freed at once if nothing is sent.
 func (s *producerSink) sendRequest(ready []*producerPartition) (rest []*producerPartition) {
 	p := s.p
-	var conn *transport.Conn
-	addr, ok := p.c.cluster.View().Brokers[s.broker]
-	err := error(ErrBrokerNotAvailable)
-	if ok {
-		conn, err = p.c.pool.Get(p.ctx, addr, transport.ProduceClass)
+	conn, err := s.connect()
+	if err != nil {
+		s.backOff(ready, err)
+		s.freeSlot()
+		return nil
 	}
 
 	req := &s.req
 	*req = kmsg.ProduceRequest{Topics: req.Topics[:0]}
 	var tx *Transaction
-	if p.transactor != nil && err == nil {
-		if tx = p.transactor.acquireForSink(); tx == nil { // the transaction has ended, and its batches have failed
+	if p.transactor != nil {
+		tx = p.transactor.acquireForSink()
+		if tx == nil { // the transaction has ended, and its batches have failed
 			for _, pp := range ready {
 				pp.unschedule(s)
 			}
@@ -174,34 +180,22 @@ func (s *producerSink) sendRequest(ready []*producerPartition) (rest []*producer
 		}
 	}
 
-	if err == nil {
-		err = conn.SetVersion(req)
-	}
-	if err != nil {
-		p.c.cluster.RefreshSoon()
-		for _, pp := range ready {
-			pp.backOffAfterDialError(s, err)
-		}
+	if err := conn.SetVersion(req); err != nil {
+		s.backOff(ready, err)
 		s.freeSlot()
 		return nil
 	}
 
-	pid := int64(-1)
-	epoch := int16(-1)
-	switch {
-	case tx != nil:
-		if pid, epoch, err = tx.join(ready); err == nil {
-			ready = tx.joinedOf(s, ready)
-		}
-	case !p.cfg.DisableIdempotence:
-		pid, epoch, err = p.identity.obtain(p.ctx, p.c)
-	}
+	pid, epoch, err := s.identityFor(tx, ready)
 	if err != nil {
 		for _, pp := range ready {
 			pp.fail(err)
 		}
 		s.freeSlot()
 		return nil
+	}
+	if tx != nil {
+		ready = tx.joinedOf(s, ready)
 	}
 
 	items, rest := s.fill(req, ready, pid, epoch)
@@ -211,6 +205,34 @@ func (s *producerSink) sendRequest(ready []*producerPartition) (rest []*producer
 	}
 	s.send(conn, req, items)
 	return rest
+}
+
+func (s *producerSink) connect() (*transport.Conn, error) {
+	addr, ok := s.p.c.cluster.View().Brokers[s.broker]
+	if !ok {
+		return nil, ErrBrokerNotAvailable
+	}
+	return s.p.c.pool.Get(s.p.ctx, addr, transport.ProduceClass)
+}
+
+// backOff delays the partitions because there is no usable connection to the broker, and asks for new metadata.
+func (s *producerSink) backOff(ready []*producerPartition, err error) {
+	s.p.c.cluster.RefreshSoon()
+	for _, pp := range ready {
+		pp.backOffAfterDialError(s, err)
+	}
+}
+
+// identityFor returns the producer id and epoch for a request, or -1 for both without idempotence. If tx is not nil, it
+// first adds the partitions to that transaction.
+func (s *producerSink) identityFor(tx *Transaction, ready []*producerPartition) (pid int64, epoch int16, err error) {
+	switch {
+	case tx != nil:
+		return tx.join(ready)
+	case s.p.cfg.DisableIdempotence:
+		return -1, -1, nil
+	}
+	return s.p.identity.obtain(s.p.ctx, s.p.c)
 }
 
 // fill takes a batch from each partition and adds it to the request.
@@ -238,8 +260,7 @@ func (s *producerSink) fill(req *kmsg.ProduceRequest, ready []*producerPartition
 			continue
 		}
 		if err := b.encode(cfg.Compression); err != nil {
-			attempt := b.attempt
-			pp.handleResult(b, attempt, producerResult{code: ErrUnknownServerError, message: err.Error()})
+			pp.handleResult(b, b.attempt, producerResult{code: ErrUnknownServerError, message: err.Error()})
 			continue
 		}
 		total += len(b.bytes)
@@ -299,18 +320,18 @@ func (s *producerSink) finishAll(items []sinkItem, r producerResult) {
 
 // handleResponse passes each batch its part of the response. It runs on the connection's reading goroutine.
 func (s *producerSink) handleResponse(conn *transport.Conn, version int16, items []sinkItem, body []byte, err error) {
-	var resp *kmsg.ProduceResponse
-	if err == nil {
-		var r kmsg.Response
-		if r, err = conn.Decode(int16(kmsg.Produce), version, body); err == nil {
-			resp = r.(*kmsg.ProduceResponse)
-		}
-	}
 	if err != nil {
 		s.finishAll(items, producerResult{transportErr: err, sent: true})
 		return
 	}
+	decoded, err := conn.Decode(int16(kmsg.Produce), version, body)
+	if err != nil {
+		s.finishAll(items, producerResult{transportErr: err, sent: true})
+		return
+	}
+	resp := decoded.(*kmsg.ProduceResponse)
 
+	// An item's batch is set to nil once it has its result.
 	slices.SortStableFunc(items, func(a, b sinkItem) int { return a.compare(TopicPartition{b.pp.topic.name, b.pp.number}) })
 	for ti := range resp.Topics {
 		t := &resp.Topics[ti]

@@ -16,7 +16,8 @@ import (
 // metadata. From then on, metadataChanged points each partition to the sink (the sender) for its leader, and follows a
 // topic that grows, is deleted or is created again.
 
-// producerTopics has the topics of a producer by name. Adding one to thousands copies only a few.
+// producerTopics is an immutable map of a producer's topics, which Send reads without a lock. It is a trie, so that
+// adding a topic does not copy the whole map.
 type producerTopics struct {
 	byName hashtrie.Map[string, *producerTopic]
 }
@@ -76,7 +77,7 @@ func (p *Producer) topic(ctx context.Context, name string) (*producerTopic, erro
 	ctx, cancel := p.c.running().WithTimeoutCause(ctx, p.cfg.UnknownTopicTimeout, ErrUnknownTopicOrPartition)
 	defer cancel()
 	defer context.AfterFunc(p.ctx, cancel)()
-	tracked, untrack := context.WithCancel(p.ctx) // not ctx: after a timeout the view still tells its cause
+	tracked, untrack := context.WithCancel(p.ctx) // outlives ctx, so that the topic's error is still cached after a timeout
 	defer untrack()
 	p.c.cluster.Track(tracked, p.cfg.AutoCreateTopics, nil, name)
 
@@ -265,9 +266,18 @@ func (p *Producer) noteClusterLocked(id string) {
 		return
 	}
 	p.identity.forget()
+	for pp := range p.allPartitions {
+		pp.retireID()
+	}
+}
+
+// allPartitions yields the partitions of all the producer's topics.
+func (p *Producer) allPartitions(yield func(*producerPartition) bool) {
 	for _, t := range p.topics.Load().All() {
 		for _, pp := range *t.partitions.Load() {
-			pp.retireID()
+			if !yield(pp) {
+				return
+			}
 		}
 	}
 }

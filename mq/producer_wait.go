@@ -168,7 +168,8 @@ func (f *producerFinisher) init(p *Producer) {
 	f.more = make(chan struct{}, 1)
 }
 
-// push queues an item. The caller holds a lock that Producer.Close takes before it waits, or cannot overlap with Close.
+// push queues an item. It may start a goroutine, which must not race with the wait in Producer.Close. So the caller
+// holds the mutex of a partition or a sink, which Close takes before it waits.
 func (f *producerFinisher) push(item finisherItem) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -199,44 +200,59 @@ func (f *producerFinisher) run() {
 	}()
 
 	for {
-		f.mu.Lock()
-		clear(taken)
-		taken, f.mu.queue = f.mu.queue, taken[:0]
-		queue = taken
-		if len(queue) == 0 {
-			taken = nil
-			f.mu.queue = nil
-			f.mu.busy = false
-			f.mu.running = f.p.ctx.Err() == nil
-			running := f.mu.running
-			f.mu.Unlock()
-			if !running {
-				return
-			}
-			select {
-			case <-f.more:
-			case <-f.p.ctx.Done():
-			}
-			continue
+		taken = f.awaitItems(taken)
+		if len(taken) == 0 {
+			return
 		}
-		f.mu.Unlock()
-
-		for ; len(queue) > 0; queue = queue[1:] {
-			item := &queue[0]
-			if item.barrier != nil {
-				item.barrier()
-				continue
-			}
-			for item.next < len(item.b.entries) {
-				e := &item.b.entries[item.next]
-				item.next++
-				if e.done != nil {
-					e.done(e.record, item.b.err)
-				}
-			}
-			item.b.recycle()
+		for queue = taken; len(queue) > 0; queue = queue[1:] {
+			queue[0].call()
 		}
 	}
+}
+
+// awaitItems waits for items and takes them all, leaving spare as the queue's memory. It returns none once the producer
+// is closed and the queue is empty; the goroutine must then end.
+func (f *producerFinisher) awaitItems(spare []finisherItem) []finisherItem {
+	clear(spare)
+	for {
+		f.mu.Lock()
+		if items := f.mu.queue; len(items) > 0 {
+			f.mu.queue = spare[:0]
+			f.mu.Unlock()
+			return items
+		}
+
+		spare = nil // an idle producer keeps no memory
+		f.mu.queue = nil
+		f.mu.busy = false
+		closed := f.p.ctx.Err() != nil
+		f.mu.running = !closed
+		f.mu.Unlock()
+		if closed {
+			return nil
+		}
+
+		select {
+		case <-f.more:
+		case <-f.p.ctx.Done():
+		}
+	}
+}
+
+// call runs the item's barrier, or its remaining callbacks.
+func (item *finisherItem) call() {
+	if item.barrier != nil {
+		item.barrier()
+		return
+	}
+	for item.next < len(item.b.entries) {
+		e := &item.b.entries[item.next]
+		item.next++ // first, so that a callback that exits the goroutine is not called again
+		if e.done != nil {
+			e.done(e.record, item.b.err)
+		}
+	}
+	item.b.recycle()
 }
 
 // barrier returns when the callbacks of everything pushed before have run.

@@ -27,19 +27,19 @@ type Transaction struct {
 	transactor *transactor
 	ctx        context.Context // ends with the transaction or the producer
 	cancel     context.CancelFunc
-	unlink     func() bool // detaches ctx from the producer's context
+	detachCtx  func() bool // detaches ctx from the producer's context
 	// joinsImplicitly is set if partitions join by being written to (KIP-890), not by AddPartitionsToTxn.
 	joinsImplicitly bool
 	joinLock        chan struct{}  // a lock: holds a value while no AddPartitionsToTxn or renewID is in progress
 	idChecked       atomic.Bool    // renewID has succeeded
 	sending         sync.WaitGroup // calls of Send
-	activeSinks     sync.WaitGroup // sinks that are building a request for it
+	activeSinks     sync.WaitGroup // sinks (the senders, one for each broker) that are building a request
 
 	mu struct {
 		sync.Mutex
-		ended              bool                        // it accepts nothing more
-		err                error                       // why it cannot be committed
-		mayBeAtCoordinator bool                        // the coordinator may know of it
+		ended              bool                        // the caller's function has returned, so Send and Records fail
+		err                error                       // the first failure, which rules out the commit
+		mayBeAtCoordinator bool                        // the coordinator may know of the transaction, which then needs an EndTxn
 		joined             map[*producerPartition]bool // the partitions with records; true once the coordinator has added them
 		consumers          []*Consumer                 // whose records it consumes
 		handling           *Record                     // the record that is being processed, if OnHandle has seen it
@@ -100,16 +100,18 @@ func (p *Producer) beginLoop(ctx context.Context) *loop {
 	return p.c.loops.begin(ctx, "a transaction of "+p.cfg.TransactionalID)
 }
 
+// process runs one transaction after another, and backs off after a transient failure.
 func (p *Producer) process(ctx context.Context, c *Consumer, fn func(*Transaction, *Record) error) error {
 	var streak retry.Lasting
 	for failures := 0; ; {
 		transient, err := p.transact(ctx, func(tx *Transaction) error {
 			var failure error
 			tx.records(c, func(r *Record, err error) bool {
-				failure = err
-				if err == nil {
-					failure = tx.handle(c, r, func() error { return fn(tx, r) })
+				if err != nil {
+					failure = err
+					return false
 				}
+				failure = tx.handle(c, r, func() error { return fn(tx, r) })
 				return failure == nil
 			})
 			return cmp.Or(failure, ctx.Err())
@@ -255,7 +257,7 @@ func (tx *Transaction) records(c *Consumer, yield func(*Record, error) bool) {
 	defer cancel()
 	defer context.AfterFunc(c.client.untilShutdown, cancel)()
 	var until time.Time
-	c.records(intake, true, func(r *Record, err error) bool {
+	c.records(intake, untilDrained, func(r *Record, err error) bool {
 		if until.IsZero() {
 			until = time.Now().Add(transactionSpan)
 		}
@@ -303,8 +305,8 @@ func (tx *Transaction) failure() error {
 	return tx.mu.err
 }
 
-// end makes the transaction reject further calls, and waits for running calls of Send.
-func (tx *Transaction) end() {
+// stopIntake makes the transaction reject further calls, and waits for running calls of Send.
+func (tx *Transaction) stopIntake() {
 	tx.mu.Lock()
 	tx.mu.ended = true
 	tx.mu.Unlock()
@@ -325,7 +327,7 @@ func (p *Producer) transact(ctx context.Context, fn func(*Transaction) error) (t
 	returned := false
 	defer func() {
 		if !returned { // fn panicked or called runtime.Goexit
-			tx.end()
+			tx.stopIntake()
 			tx.abort(ctx)
 			err = errNoReturn
 		}
@@ -336,8 +338,11 @@ func (p *Producer) transact(ctx context.Context, fn func(*Transaction) error) (t
 
 	err = fn(tx)
 	returned = true
-	tx.end()
-	if txnErr := tx.failure(); err != nil && (txnErr == nil || !errors.Is(err, txnErr)) { // fn has failed for a reason of its own
+	tx.stopIntake()
+
+	// If fn only passes on the transaction's failure, commit aborts and reports it, and Process may try again.
+	failedByItself := err != nil && !errors.Is(err, tx.failure())
+	if failedByItself {
 		tx.abort(ctx)
 		if p.transactor.fenced {
 			return false, oneLine(err, ErrProducerFenced)
@@ -345,9 +350,14 @@ func (p *Producer) transact(ctx context.Context, fn func(*Transaction) error) (t
 		return false, err
 	}
 
-	if err = tx.commit(ctx); err == nil {
-		return false, nil
+	if err := tx.commit(ctx); err != nil {
+		return p.explainFailedCommit(ctx, err)
 	}
+	return false, nil
+}
+
+// explainFailedCommit adds to a commit's error that the producer is fenced or that ctx has ended, if that is so.
+func (p *Producer) explainFailedCommit(ctx context.Context, err error) (transient bool, _ error) {
 	if p.transactor.fenced && !errors.Is(err, ErrProducerFenced) {
 		err = oneLine(ErrProducerFenced, err)
 	}
@@ -362,7 +372,7 @@ func (p *Producer) transact(ctx context.Context, fn func(*Transaction) error) (t
 func transientTxnError(err error) bool {
 	code, ok := errors.AsType[Error](err)
 	abortable := code == ErrTransactionAbortable || code == ErrInvalidTxnState
-	return ok && (isRebalanceError(err) || sequenceError(code) || abortable || errors.Is(err, errTopicGone))
+	return ok && (isRebalanceError(err) || isSequenceError(code) || abortable || errors.Is(err, errTopicGone))
 }
 
 // commit writes all records and offsets, then commits. After any error but ErrUnknownOutcome the transaction is
@@ -386,14 +396,15 @@ func (tx *Transaction) commit(ctx context.Context) error {
 		return nil
 	}
 
-	maybeDone, err := tx.transactor.endTxn(ctx, true)
+	maybeEnded, err := tx.transactor.endTxn(ctx, txnCommitted)
 	if err == nil {
 		tx.releaseConsumers(txnCommitted)
 		return nil
 	}
 
-	tx.transactor.maybeCommitted = maybeDone && !errors.Is(err, ErrInvalidTxnState) // that code means "not committed"
-	switch tx.abort(ctx) {                                                          // the response to an abort tells whether the commit took effect
+	// The commit may have taken effect, unless the coordinator said ErrInvalidTxnState. The response to an abort tells.
+	tx.transactor.maybeCommitted = maybeEnded && !errors.Is(err, ErrInvalidTxnState)
+	switch tx.abort(ctx) {
 	case txnCommitted:
 		return nil
 	case txnUnknown:

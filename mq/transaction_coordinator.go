@@ -27,7 +27,7 @@ import (
 type txnOutcome int8
 
 const (
-	txnAborted txnOutcome = iota // or certain to be
+	txnAborted txnOutcome = iota // also if the abort is still to come, since no commit can follow
 	txnCommitted
 	txnUnknown
 )
@@ -51,11 +51,12 @@ type transactor struct {
 	busy        atomic.Bool // a transaction is in progress
 	renewable   atomic.Bool // the coordinator can tell this producer's InitProducerID from a new producer's
 
-	// Owned by the goroutine that set busy, and by renewID, for which the end of its transaction waits:
-	fenced          bool // permanent
+	// These fields need no lock. They belong to the goroutine that set busy. renewID may use them from another goroutine,
+	// but the transaction waits for renewID before it ends.
+	fenced          bool // a newer producer has taken over the TransactionalID, for good
 	endUnconfirmed  bool // the coordinator has not confirmed the end of the last transaction
 	maybeCommitted  bool // a commit of that transaction may have been executed
-	joinsImplicitly bool // its partitions joined implicitly
+	joinsImplicitly bool // as in Transaction; kept for an abort that is repeated later
 
 	mu struct {
 		sync.Mutex
@@ -89,7 +90,7 @@ func (t *transactor) begin(ctx context.Context) (*Transaction, error) {
 	tx := &Transaction{transactor: t, joinsImplicitly: implicit, joinLock: make(chan struct{}, 1)}
 	tx.joinLock <- struct{}{}
 	tx.ctx, tx.cancel = context.WithCancel(ctx)
-	tx.unlink = context.AfterFunc(t.p.ctx, tx.cancel)
+	tx.detachCtx = context.AfterFunc(t.p.ctx, tx.cancel)
 	tx.mu.joined = make(map[*producerPartition]bool)
 	t.joinsImplicitly = implicit
 	t.mu.Lock()
@@ -100,7 +101,7 @@ func (t *transactor) begin(ctx context.Context) (*Transaction, error) {
 
 // cleanUp cleans up after a transaction, so that the next can begin.
 func (t *transactor) cleanUp(tx *Transaction) {
-	tx.unlink()
+	tx.detachCtx()
 	tx.cancel()
 	t.detachSinks(tx)
 	t.busy.Store(false)
@@ -124,7 +125,8 @@ func (t *transactor) close() {
 	}
 }
 
-// prepare ends the previous transaction and obtains an id and an epoch, where necessary.
+// prepare ends the previous transaction and obtains an id and an epoch, where necessary. implicit reports that the
+// cluster lets partitions join a transaction implicitly.
 func (t *transactor) prepare(ctx context.Context) (implicit bool, err error) {
 	if t.p.isClosed() {
 		return false, ErrClosed
@@ -144,7 +146,8 @@ func (t *transactor) prepare(ctx context.Context) (implicit bool, err error) {
 	}
 
 	t.mu.Lock()
-	ready, renewal := t.mu.ready, t.mu.id >= 0
+	ready := t.mu.ready
+	renewal := t.mu.id >= 0
 	t.mu.Unlock()
 	if ready {
 		return conn.TransactionsV2(), nil
@@ -245,11 +248,11 @@ func (t *transactor) noteFenced(err error) error {
 	return err
 }
 
-// endTxn asks the coordinator to commit or abort. After an error, maybeDone reports that it may have done so anyway.
-func (t *transactor) endTxn(ctx context.Context, commit bool) (maybeDone bool, err error) {
+// endTxn asks the coordinator to commit or abort. After an error, maybeEnded reports that it may have done so anyway.
+func (t *transactor) endTxn(ctx context.Context, want txnOutcome) (maybeEnded bool, err error) {
 	req := kmsg.NewPtrEndTxnRequest()
 	req.TransactionalID = t.p.cfg.TransactionalID
-	req.Commit = commit
+	req.Commit = want == txnCommitted
 	req.ProducerID, req.ProducerEpoch = t.identity()
 	if t.joinsImplicitly {
 		req.SetVersion(endTxnVersionV2)
@@ -259,7 +262,7 @@ func (t *transactor) endTxn(ctx context.Context, commit bool) (maybeDone bool, e
 	lost, err := t.coordinator.doReportingLoss(ctx, req, func(resp kmsg.Response) error {
 		r := resp.(*kmsg.EndTxnResponse)
 		if err := codeError(r.ErrorCode); err != nil {
-			maybeDone = maybeDone || transport.Temporary(err) || r.ErrorCode == ErrUnknownServerError.Code() // the coordinator may have logged the decision
+			maybeEnded = maybeEnded || transport.Temporary(err) || r.ErrorCode == ErrUnknownServerError.Code() // the coordinator may have logged the decision
 			return err
 		}
 		if r.Version >= endTxnVersionV2 && r.ProducerID >= 0 {
@@ -267,39 +270,43 @@ func (t *transactor) endTxn(ctx context.Context, commit bool) (maybeDone bool, e
 		}
 		return nil
 	})
-	if err == nil {
-		t.endUnconfirmed = false
-		t.maybeCommitted = false
+	if err != nil {
+		return maybeEnded || lost, t.noteFenced(err)
 	}
-	if err == nil && commit { // an abort may only confirm a timeout that happened long ago
+
+	t.endUnconfirmed = false
+	t.maybeCommitted = false
+	if want == txnCommitted { // an abort may only confirm a timeout that happened long ago
 		t.noteUse(began)
 	}
-	return maybeDone || lost, t.noteFenced(err)
+	return false, nil
 }
 
 // abortOpen aborts the open transaction. If the coordinator has none to abort, it was committed or never began. An
 // error means that the coordinator could not be asked, and the next transaction must call abortOpen again.
 func (t *transactor) abortOpen(ctx context.Context) (txnOutcome, error) {
-	_, err := t.endTxn(ctx, false)
+	_, err := t.endTxn(ctx, txnAborted)
+	if err == nil {
+		return txnAborted, nil
+	}
+
+	nothingToAbort := errors.Is(err, ErrInvalidTxnState)
+	producerForgotten := errors.Is(err, ErrInvalidProducerIDMapping)
 	outcome := txnAborted
-	if t.maybeCommitted {
+	if t.maybeCommitted && nothingToAbort {
+		outcome = txnCommitted
+	} else if t.maybeCommitted {
 		outcome = txnUnknown
 	}
-	switch {
-	case err == nil:
-		return txnAborted, nil
-	case errors.Is(err, ErrInvalidTxnState):
-		if t.maybeCommitted {
-			outcome = txnCommitted
-		}
-		fallthrough
-	case errors.Is(err, ErrInvalidProducerIDMapping): // the coordinator no longer knows this producer
-		t.endUnconfirmed = false
-		t.maybeCommitted = false
-		t.needNewEpoch()
-		return outcome, nil
+	if !nothingToAbort && !producerForgotten {
+		return outcome, err
 	}
-	return outcome, err
+
+	// The coordinator has no open transaction of this producer.
+	t.endUnconfirmed = false
+	t.maybeCommitted = false
+	t.needNewEpoch()
+	return outcome, nil
 }
 
 // join adds partitions to the transaction before their records are sent, and returns the identity for those records.
@@ -343,8 +350,8 @@ func (tx *Transaction) join(ready []*producerPartition) (id int64, epoch int16, 
 	return id, epoch, nil
 }
 
-// joinedOf returns those of ready that have joined. The others, which got their first record after join or have none,
-// are scheduled again.
+// joinedOf returns the ready partitions that have joined the transaction. The others got their first record after join,
+// or have none, and are scheduled again.
 func (tx *Transaction) joinedOf(s *producerSink, ready []*producerPartition) []*producerPartition {
 	if tx.joinsImplicitly {
 		return ready
@@ -365,7 +372,8 @@ func (tx *Transaction) joinedOf(s *producerSink, ready []*producerPartition) []*
 	return joined
 }
 
-// haveJoined reports whether no partition of ready needs adding. From then on the coordinator may know the transaction.
+// haveJoined reports whether all ready partitions are part of the transaction. It also sets mayBeAtCoordinator, because
+// the caller is about to send AddPartitionsToTxn or Produce.
 func (tx *Transaction) haveJoined(ready []*producerPartition) bool {
 	tx.mu.Lock()
 	defer tx.mu.Unlock()
@@ -429,23 +437,10 @@ func (tx *Transaction) retry(ctx context.Context, k *groupClient, attempt func(c
 	return err
 }
 
-// errOutsideTransaction is returned by a transactional producer's Send and SendSync.
-var errOutsideTransaction = errors.New("mq: a producer with a TransactionalID sends within Transact or Process")
-
 // notePartition notes that a partition has records for the transaction. The partition's mutex is held.
 func (t *transactor) notePartition(pp *producerPartition) {
 	if tx := t.current(); tx != nil {
 		tx.notePartition(pp)
-	}
-}
-
-// unschedule lets the partition be put on the sink's list again.
-func (pp *producerPartition) unschedule(s *producerSink) {
-	pp.mu.Lock()
-	defer pp.mu.Unlock()
-	if pp.sink == s {
-		pp.scheduled = false
-		pp.scheduleLocked()
 	}
 }
 
@@ -458,38 +453,4 @@ func (t *transactor) noteBatchFailed(sequenced bool, err error) {
 	if tx := t.current(); tx != nil {
 		tx.fail(err)
 	}
-}
-
-// abortBatches fails the transaction's unsent batches and waits for the outcome of the others, because no request may
-// reach a broker after the transaction's end. Batches that are still open when ctx ends fail as well.
-func (p *Producer) abortBatches(ctx context.Context) {
-	for _, all := range []bool{false, true} {
-		for _, t := range p.topics.Load().All() {
-			for _, pp := range *t.partitions.Load() {
-				pp.abortBatches(all)
-			}
-		}
-		if p.awaitWritten(ctx) == nil {
-			return
-		}
-	}
-}
-
-// abortBatches fails the batches that were never sent, or all of them.
-func (pp *producerPartition) abortBatches(all bool) {
-	pp.mu.Lock()
-	defer pp.mu.Unlock()
-	if all {
-		for len(pp.sent) > 0 {
-			pp.finishSentLocked(0, -1, -1, ErrTransactionAbortable)
-		}
-		pp.inFlight = 0
-		pp.recovering = false
-	}
-	pp.failQueueLocked(func(b *producerBatch) error {
-		if all || b.attempt == 0 {
-			return ErrTransactionAbortable
-		}
-		return nil
-	})
 }

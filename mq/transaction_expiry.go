@@ -36,7 +36,7 @@ func (t *transactor) mayHaveExpired() bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	idle := max(time.Since(t.mu.usedAt), time.Since(t.mu.usedAt.Round(0)))
-	return idle >= t.coordinator.keepsFor()/2
+	return idle >= t.coordinator.retentionOrAssumed()/2
 }
 
 func (t *transactor) noteUse(at time.Time) {

@@ -1,0 +1,224 @@
+package mq
+
+import (
+	"slices"
+	"sync/atomic"
+	"time"
+
+	"github.com/vivarium-go/vivarium/internal/base/retry"
+	"github.com/vivarium-go/vivarium/internal/base/wake"
+	"github.com/vivarium-go/vivarium/mq/internal/client/transport"
+)
+
+// This file has the state of an assigned partition, and the two ways in which it moves: to another offset by a seek,
+// and to another broker by a change of leader. A partition has three offsets, from the most advanced to the least:
+//
+//   - fetchOffset, where the next fetch begins;
+//   - position, the next record to yield to the caller's loop;
+//   - consumedOffset, what a commit stores: the offset after the last record whose loop body has ended.
+//
+// The records between position and fetchOffset wait in chunks, each of which holds the batches of one fetch.
+
+const (
+	unknownEpoch    = -1 // in place of a leader epoch
+	nothingConsumed = -1 // in place of a consumedOffset: commits leave the partition out
+)
+
+// consumerPartition is an assigned partition. The goroutine of the caller's loop writes the atomics without a lock, and
+// other goroutines write them to seek or to revoke. Consumer.mu guards the other fields.
+type consumerPartition struct {
+	tp           TopicPartition
+	topicID      [16]byte // of the topic that the offsets belong to, if known
+	assignedByID bool     // the group assigned it by topic id, so a new topic of the same name is not included
+
+	// Yielding (consumer_records.go).
+	revoked        atomic.Bool // no more records are yielded
+	repositioned   atomic.Bool // a seek or truncation has made the chunk that is being yielded out of date
+	position       atomic.Int64
+	consumedOffset atomic.Int64 // negative: nothing to commit
+	yieldedEpoch   atomic.Int32 // leader epoch of the last record that was yielded; unknownEpoch after a seek
+
+	// Fetching (consumer_fetch.go).
+	fetchOffset    int64 // OffsetEarliest or OffsetLatest until the leader has resolved it
+	fetchedEpoch   int32 // leader epoch of the record before fetchOffset, or unknownEpoch
+	seekCount      int   // a response is dropped if this count has changed since its request
+	bufferedChunks int   // fetched and not yet yielded
+	leader         int32 // -1: none known
+	leaderEpoch    int32
+	follower       readReplica
+
+	// Reasons not to fetch.
+	paused               bool // OnAssigned runs, or a transaction's outcome is being looked up
+	needsSeek            bool // there is no valid offset, and ResetNone leaves the choice to the caller
+	needsTruncationCheck bool // a new leader may lack records that were fetched (KIP-320)
+	backoffUntil         time.Time
+
+	// Committing (consumer_commit.go). When AutoOffsetReset applies, commitNextReset is set until the leader has resolved
+	// the offset. The offset then waits in uncommittedReset until a commit succeeds.
+	committed        CommittedOffset // the last offset that this consumer has committed or fetched, or noOffset
+	commitDeleted    bool            // a renewal found that another client has deleted the committed offset
+	commitNextReset  bool
+	uncommittedReset CommittedOffset // negative: none
+
+	// Transactions (consumer_transaction.go).
+	txnRewindOffset   int64 // where an abort rewinds to; negative until fetchOffset is resolved
+	txnOutcomeUnknown bool  // a transaction may have committed beyond uncommittedReset
+
+	// The lengths of backoffs, and the times of warnings.
+	failures          int           // consecutive failed requests
+	lastRewindOffset  int64         // the offset of the last Rewind
+	rewinds           int           // consecutive calls of Rewind for that offset
+	failureStreak     retry.Lasting // for how long requests have failed
+	behindTransaction retry.Lasting // for how long an open transaction has hidden records
+}
+
+// seekToLocked implements Seek. A partition that is being revoked still moves back, although the result is
+// ErrNotAssigned: its last commit must not cover a record that the caller wants again.
+func (c *Consumer) seekToLocked(tp TopicPartition, offset int64) error {
+	pp := c.mu.partitions[tp]
+	if pp != nil && !pp.revoked.Load() {
+		c.moveLocked(pp, offset)
+		return nil
+	}
+	if pp != nil && 0 <= offset && offset < pp.position.Load() {
+		c.moveLocked(pp, offset)
+	}
+	return &OpError{Op: "seek", Subject: tp.String(), Err: ErrNotAssigned}
+}
+
+// seekBackLocked is seekToLocked for the offset of a record that was yielded. A partition that has meanwhile moved
+// further back stays there, as after its topic was created again.
+func (c *Consumer) seekBackLocked(tp TopicPartition, offset int64) error {
+	if pp := c.mu.partitions[tp]; pp != nil && !pp.revoked.Load() {
+		position := pp.position.Load()
+		if position == OffsetEarliest || (0 <= position && position < offset) {
+			return nil
+		}
+	}
+	return c.seekToLocked(tp, offset)
+}
+
+// moveLocked makes a partition continue at an offset, and counts exactly the records before it as consumed.
+func (c *Consumer) moveLocked(pp *consumerPartition, offset int64) {
+	// An abort must yield the transaction's records again. So its rewind offset follows a seek only if no such record
+	// was yielded, or if the seek goes further back.
+	noneYielded := pp.position.Load() <= max(pp.txnRewindOffset, 0)
+	furtherBack := offset >= 0 && offset < pp.txnRewindOffset
+	if noneYielded || furtherBack {
+		pp.txnRewindOffset = offset
+	}
+	c.seekLocked(pp, offset, unknownEpoch)
+	c.setConsumedLocked(pp, offset)
+	c.wakeFetcherLocked(pp)
+}
+
+// seekLocked drops what was prefetched, and makes the partition continue at offset. epoch is the leader epoch of the
+// record before offset. Unlike moveLocked, it leaves consumedOffset and txnRewindOffset alone.
+func (c *Consumer) seekLocked(pp *consumerPartition, offset int64, epoch int32) {
+	pp.seekCount++
+	pp.repositioned.Store(true)
+	pp.fetchOffset = offset
+	pp.fetchedEpoch = epoch
+	pp.needsTruncationCheck = false
+	pp.needsSeek = false
+	pp.commitNextReset = false
+	pp.position.Store(offset)
+	pp.yieldedEpoch.Store(epoch)
+	if offset < pp.uncommittedReset.Offset { // the automatic commit must not skip records that are still to come
+		pp.uncommittedReset = CommittedOffset{Offset: offset, LeaderEpoch: epoch}
+	}
+	c.dropChunksLocked(pp)
+	if offset < 0 { // only the leader finds offsets
+		c.leaveFollowerLocked(pp)
+	}
+	c.refetchLocked(pp)
+}
+
+// dropChunksLocked drops the partition's waiting chunks.
+func (c *Consumer) dropChunksLocked(pp *consumerPartition) {
+	c.mu.chunks = slices.DeleteFunc(c.mu.chunks, func(chunk *consumerChunk) bool {
+		if chunk.pp != pp {
+			return false
+		}
+		c.mu.bufferedBytes -= chunk.size
+		pp.bufferedChunks--
+		return true
+	})
+}
+
+// backOffLocked delays the partition's next fetch.
+func (c *Consumer) backOffLocked(pp *consumerPartition) {
+	pp.failures++
+	pp.backoffUntil = time.Now().Add(c.client.backoff(pp.failures))
+}
+
+// backOffAndLogLocked delays the partition's next fetch after an error that the caller does not see. It logs the error
+// if the error persists.
+func (c *Consumer) backOffAndLogLocked(pp *consumerPartition, err error) {
+	if pp.failures == 0 {
+		pp.failureStreak = retry.Lasting{}
+	}
+	c.client.logIfPersistent(&pp.failureStreak, "mq consumer: a partition is held up", pp.tp.String(), err)
+	c.backOffLocked(pp)
+}
+
+// metadataChanged gives each partition its leader's fetcher.
+func (c *Consumer) metadataChanged() {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.mu.closed {
+		return
+	}
+	v := c.client.cluster.View()
+	c.noteMissingTopicsLocked(v)
+	c.noteExistingTopicsLocked(v)
+	c.reportDeniedTopicsLocked(v)
+
+	var leaderless *consumerPartition
+	for _, pp := range c.mu.partitions {
+		if !c.updateLeaderLocked(v, pp) {
+			leaderless = pp
+			c.client.cluster.RefreshSoon(pp.tp.Topic)
+		}
+	}
+	c.noteLeaderlessLocked(v, leaderless)
+	wake.Up(c.metadataUpdated)
+}
+
+// updateLeaderLocked points the partition to its leader. It returns false if there is none.
+func (c *Consumer) updateLeaderLocked(v *transport.View, pp *consumerPartition) bool {
+	if tv := v.Topics.Get(pp.tp.Topic); tv != nil && !c.followTopicIDLocked(pp, tv.ID) {
+		pp.leader = -1
+		pp.follower = readReplica{}
+		return false
+	}
+	id, epoch, ok := v.Leader(pp.tp.Topic, pp.tp.Partition)
+	if !ok {
+		pp.leader = -1
+		return false
+	}
+
+	if epoch != pp.leaderEpoch && pp.fetchedEpoch >= 0 && pp.fetchOffset >= 0 {
+		pp.needsTruncationCheck = true
+	}
+	brokerChanged := pp.leader != id
+	newLeader := brokerChanged || pp.leaderEpoch != epoch
+	if newLeader {
+		pp.failures = 0
+		pp.backoffUntil = time.Time{}
+	}
+	if pp.follower.chosen && (newLeader || !slices.Contains(v.Topics.Get(pp.tp.Topic).Partitions[pp.tp.Partition].ISR, pp.follower.broker)) {
+		pp.follower = readReplica{}
+		brokerChanged = true
+	}
+
+	pp.leader = id
+	pp.leaderEpoch = epoch
+	c.startFetcherLocked(id)
+	if brokerChanged {
+		c.refetchLocked(pp)
+	} else {
+		c.wakeFetcherLocked(pp)
+	}
+	return true
+}

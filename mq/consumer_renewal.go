@@ -1,0 +1,153 @@
+package mq
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"log/slog"
+	"slices"
+	"time"
+
+	"github.com/vivarium-go/vivarium/mq/internal/client/transport"
+)
+
+// A coordinator deletes committed offsets after a retention time, unless the group has members. So on a quiet topic the
+// offsets of a running consumer can expire: if the consumer has fixed partitions and never joins its group, and always
+// before Kafka 2.1. Such a consumer renews its offsets: it periodically fetches them and commits them again unchanged.
+
+const (
+	// renewalsPerRetention is how many times a consumer renews its offsets within the coordinator's retention. The
+	// period stays between renewalMin and renewalMax.
+	renewalsPerRetention   = 4
+	renewalMin, renewalMax = 100 * time.Millisecond, time.Hour
+	// retentionAssumed stands in for a retention that the coordinator does not report. It is Apache Kafka's minimum.
+	retentionAssumed = time.Minute
+)
+
+// offsetRenewal is what commitInBackground remembers from one renewal to the next.
+type offsetRenewal struct {
+	due      <-chan time.Time                   // nil: no renewal is needed
+	seen     map[TopicPartition]CommittedOffset // the group's offsets at the last renewal; nil: unknown
+	failures int                                // in a row
+	// succeeded is the start of the last successful renewal, or else of the consumer.
+	succeeded time.Time
+}
+
+// renewalPeriod returns the time between two renewals of offsets that the coordinator keeps for retention.
+func renewalPeriod(retention time.Duration) time.Duration {
+	return min(max(retention/renewalsPerRetention, renewalMin), renewalMax)
+}
+
+// retentionOrAssumed returns for how long the coordinator keeps an offset or a TransactionalID that is not renewed.
+func (k *groupClient) retentionOrAssumed() time.Duration {
+	return cmp.Or(time.Duration(k.retention.Load()), retentionAssumed)
+}
+
+// lapsed reports whether renewals have stopped for so long that an offset may have expired. It allows for one more
+// period, because the last renewal skipped recently committed offsets. Round(0) selects the wall clock, by which
+// offsets expire also while this machine sleeps.
+func (r *offsetRenewal) lapsed(retention time.Duration) bool {
+	return time.Since(r.succeeded.Round(0)) >= retention-renewalPeriod(retention)
+}
+
+// renew keeps the offsets of the consumer's partitions from expiring, and sets when to do so again.
+func (c *Consumer) renew(r *offsetRenewal) {
+	coordinator := &c.group.coordinator
+	r.due = nil
+	if len(c.cfg.Partitions) == 0 && !coordinator.expiresOffsets.Load() {
+		return
+	}
+
+	ctx, cancel := c.client.running().WithTimeout(c.ctx, c.client.cfg.RequestTimeout)
+	defer cancel()
+	began := time.Now()
+	seen, err := c.recommit(ctx, r)
+	if err == nil {
+		r.succeeded = began
+	}
+
+	wait := renewalPeriod(coordinator.retentionOrAssumed())
+	r.seen = seen
+	if err == nil || isRebalanceError(err) || c.untilClose.Err() != nil {
+		r.failures = 0
+		r.due = time.After(wait)
+		return
+	}
+
+	r.failures++
+	if r.failures == 1 {
+		c.client.cfg.Logger.LogAttrs(c.ctx, slog.LevelWarn, "mq consumer: the group's offsets could not be renewed, and may expire", slog.Any("err", err),
+			slog.String("cure", c.client.cfg.cure(err)))
+	}
+	if transport.Temporary(err) && !errors.Is(err, ErrUnknownTopicOrPartition) {
+		wait = min(wait, c.client.longBackoff(r.failures))
+	}
+	r.due = time.After(wait)
+}
+
+// recommit commits the group's stored offsets again, and returns them. It takes the offsets from the coordinator so as
+// not to undo a commit that the consumer knows nothing of: a successor's, an administrator's, or its own with an
+// unknown outcome.
+func (c *Consumer) recommit(ctx context.Context, r *offsetRenewal) (map[TopicPartition]CommittedOffset, error) {
+	if err := c.lockCommits(ctx); err != nil {
+		return nil, err
+	}
+	defer c.unlockCommits()
+
+	generation, member := c.group.membership() // before the offsets, as in commit
+	partitions := c.committedPartitions()
+	if len(partitions) == 0 {
+		return nil, nil
+	}
+
+	// Close ends the fetch, which waits for open transactions, but not the commit, which could then arrive late.
+	fetching, cancel := c.client.running().WithTimeout(c.untilClose, c.client.cfg.RequestTimeout)
+	defer cancel()
+	stored, ids, err := c.fetchCommitted(fetching, partitions)
+	if err != nil {
+		return nil, err
+	}
+
+	var renewed, restored []commitItem
+	lapsed := r.lapsed(c.group.coordinator.retentionOrAssumed())
+	c.mu.Lock()
+	for _, tp := range partitions {
+		pp := c.mu.partitions[tp]
+		if pp == nil || !ids.match(pp) {
+			continue
+		}
+		offset, exists := stored[tp]
+		// An offset that is missing although it cannot have expired was deleted on purpose, and must stay deleted.
+		pp.commitDeleted = !exists && (pp.commitDeleted || !lapsed)
+		recentlyCommitted := r.seen != nil && offset != r.seen[tp]
+		switch {
+		case exists && !recentlyCommitted:
+			item := pp.commitItemLocked(offset)
+			item.renews = true
+			renewed = append(renewed, item)
+		case !exists && !pp.commitDeleted && pp.committed.Offset >= 0:
+			restored = append(restored, pp.commitItemLocked(pp.committed))
+		}
+	}
+	c.mu.Unlock()
+
+	for _, items := range [][]commitItem{renewed, restored} {
+		if err := c.sendCommits(ctx, generation, member, items, func(commitItem) {}); err != nil {
+			return nil, err
+		}
+	}
+	return stored, nil
+}
+
+// committedPartitions returns the partitions that began at a committed offset or have committed one, sorted.
+func (c *Consumer) committedPartitions() (partitions []TopicPartition) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	for tp, pp := range c.mu.partitions {
+		if pp.committed.Offset >= 0 {
+			partitions = append(partitions, tp)
+		}
+	}
+	slices.SortFunc(partitions, compareTopicPartitions)
+	return partitions
+}
