@@ -198,7 +198,7 @@ func (f *consumerFetcher) plan() fetchPlan {
 			}
 		case pp.fetchOffset < 0 || pp.needsTruncationCheck: // resolveOffsets comes first
 			plan.retryAfter = time.Millisecond
-		case pp.bufferedChunks >= partitionChunksMax || c.mu.bufferedBytes >= c.cfg.PrefetchBytesMax:
+		case pp.bufferedChunks >= partitionChunksMax || c.prefetchFullLocked():
 			plan.bufferFull = true
 		default:
 			plan.items = append(plan.items, fetchItem{pp, pp.seekCount, pp.fetchOffset})

@@ -140,8 +140,7 @@ func (c *Consumer) dropChunksLocked(pp *consumerPartition) {
 		if chunk.pp != pp {
 			return false
 		}
-		c.mu.bufferedBytes -= chunk.size
-		pp.bufferedChunks--
+		c.releaseLocked(chunk)
 		return true
 	})
 }

@@ -184,12 +184,21 @@ func (c *Consumer) takeChunkLocked() *consumerChunk {
 
 // releaseLocked frees a chunk's buffer space, and lets its partition be fetched again.
 func (c *Consumer) releaseLocked(chunk *consumerChunk) {
+	wasFull := c.prefetchFullLocked()
 	c.mu.bufferedBytes -= chunk.size
 	chunk.pp.bufferedChunks--
 	if !chunk.pp.revoked.Load() {
 		c.wakeFetcherLocked(chunk.pp)
 	}
+
+	if wasFull && !c.prefetchFullLocked() { // all fetchers share the buffer, so any of them may be waiting
+		for _, f := range c.mu.fetchers {
+			wake.Up(f.wake)
+		}
+	}
 }
+
+func (c *Consumer) prefetchFullLocked() bool { return c.mu.bufferedBytes >= c.cfg.PrefetchBytesMax }
 
 // yieldChunk yields the chunk's records. It returns false if the loop was left or ctx has ended.
 func (c *Consumer) yieldChunk(ctx context.Context, chunk *consumerChunk, yield func(*Record, error) bool) (more bool) {

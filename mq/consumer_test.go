@@ -693,3 +693,25 @@ func TestTopicsInAnyOrder(t *testing.T) {
 		f.with(func() { require.Equal(t, []int{3, 3, 3}, []int{inProduce, inOffsets, inFetch}) })
 	})
 }
+
+// TestConsumerResumesEveryBroker fills the prefetch buffer with one broker's records, which also stops the other
+// broker's fetcher. Both must resume when the buffer has space, without a metadata refresh to wake them.
+func TestConsumerResumesEveryBroker(t *testing.T) {
+	bubble(t, func(t *testing.T) {
+		f := newFakeCluster(t, 2)
+		f.topic("t", 1, 2)
+		f.fill("t", 0, 10)
+		f.fill("t", 1, 10)
+		c, err := f.connect().NewConsumer(ConsumerConfig{Topics: []string{"t"}, PartitionBytesMax: 100, PrefetchBytesMax: 1})
+		require.NoError(t, err)
+
+		values := take(t, c, 1)
+		refreshes := f.requests("Metadata")
+		for len(values) < 20 {
+			synctest.Wait() // the fetchers find the buffer full
+			values = append(values, take(t, c, 1)...)
+		}
+		require.ElementsMatch(t, slices.Concat(wantValues(10), wantValues(10)), values)
+		require.Equal(t, refreshes, f.requests("Metadata"))
+	})
+}
