@@ -271,8 +271,8 @@ func (g *consumerGroup) commit(ctx context.Context, generation int32, member str
 			return asRebalanceError(err)
 		}
 
-		// A heartbeat response with the next epoch has come, or soon will. The offsets are valid in that epoch too if the
-		// member has kept their partitions.
+		// A heartbeat response with the next epoch has come, or soon will. The offsets are valid in that epoch too if
+		// the member has kept their partitions.
 		if err := g.consumer.client.sleep(ctx, g.consumer.client.backoff(failures)); err != nil {
 			return err
 		}

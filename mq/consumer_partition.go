@@ -53,8 +53,8 @@ type consumerPartition struct {
 	needsTruncationCheck bool // a new leader may lack records that were fetched (KIP-320)
 	backoffUntil         time.Time
 
-	// Committing (consumer_commit.go). When AutoOffsetReset applies, commitNextReset is set until the leader has resolved
-	// the offset. The offset then waits in uncommittedReset until a commit succeeds.
+	// Committing (consumer_commit.go). When AutoOffsetReset applies, commitNextReset is set until the leader has
+	// resolved the offset. The offset then waits in uncommittedReset until a commit succeeds.
 	committed        CommittedOffset // the last offset that this consumer has committed or fetched, or noOffset
 	commitDeleted    bool            // a renewal found that another client has deleted the committed offset
 	commitNextReset  bool

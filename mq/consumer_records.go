@@ -64,8 +64,8 @@ type abortedTxn struct{ producer, first int64 }
 func (c *Consumer) Records(ctx context.Context) iter.Seq2[*Record, error] {
 	return func(yield func(*Record, error) bool) {
 		intake := ctx
-		// Client.Shutdown stops only the loops of groups. A consumer without a group may feed a cache that running handlers
-		// still need.
+		// Client.Shutdown stops only the loops of groups. A consumer without a group may feed a cache that running
+		// handlers still need.
 		if c.group != nil {
 			if c.client.stopping() {
 				yield(nil, cmp.Or(c.client.Err(), ErrClosed))

@@ -51,8 +51,8 @@ type transactor struct {
 	busy        atomic.Bool // a transaction is in progress
 	renewable   atomic.Bool // the coordinator can tell this producer's InitProducerID from a new producer's
 
-	// These fields need no lock. They belong to the goroutine that set busy. renewID may use them from another goroutine,
-	// but the transaction waits for renewID before it ends.
+	// These fields need no lock. They belong to the goroutine that set busy. renewID may use them from another
+	// goroutine, but the transaction waits for renewID before it ends.
 	fenced          bool // a newer producer has taken over the TransactionalID, for good
 	endUnconfirmed  bool // the coordinator has not confirmed the end of the last transaction
 	maybeCommitted  bool // a commit of that transaction may have been executed
