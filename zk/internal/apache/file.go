@@ -2,7 +2,6 @@ package apache
 
 import (
 	"bufio"
-	"bytes"
 	"encoding/binary"
 	"errors"
 	"fmt"
@@ -13,7 +12,8 @@ import (
 	"github.com/vivarium-go/vivarium/zk/internal/jute"
 )
 
-// This file decodes Apache ZooKeeper's snapshots and transaction logs. The package documentation draws both formats.
+// This file decodes Apache ZooKeeper's snapshots, with a reader that log.go uses too. The package documentation draws
+// the formats.
 
 const (
 	snapshotMagic = 0x5a4b534e // ZKSN
@@ -25,16 +25,10 @@ const (
 	// longer than what a server took from a client, with jute.maxbuffer at its widest.
 	fieldBytesMax = 1 << 30
 	growStep      = 1 << 20
-
-	headerBytes         = 4 + 4 + 8
-	transactionBytesMin = 8 + 4 + 32 + 1 // checksum, length, header and end marker, with an empty body
 )
 
 // ErrCorrupt is wrapped by the errors for an undecodable file.
 var ErrCorrupt = errors.New("corrupt file")
-
-// errTornTail is wrapped by the error for a log with a torn tail.
-var errTornTail = errors.New("nothing follows it")
 
 // reader decodes values from a file and computes their checksum. After the first error it returns zeros.
 type reader struct {
@@ -53,6 +47,12 @@ func (r *reader) fail(format string, args ...any) {
 	if r.err == nil {
 		r.err = fmt.Errorf("%w: at byte %d: %s", ErrCorrupt, r.at, fmt.Sprintf(format, args...))
 	}
+}
+
+// failAt is fail for a fault that begins at an earlier offset.
+func (r *reader) failAt(offset int64, format string, args ...any) {
+	r.at = offset
+	r.fail(format, args...)
 }
 
 func (r *reader) read(b []byte) bool {
@@ -125,8 +125,7 @@ func (r *reader) count() int32 { return max(0, r.int32()) }
 
 func (r *reader) header(magic int32) {
 	if got := r.int32(); r.err == nil && got != magic {
-		r.at = 0
-		r.fail("it begins with %08x, not %08x", uint32(got), uint32(magic))
+		r.failAt(0, "it begins with %08x, not %08x", uint32(got), uint32(magic))
 	}
 	if got := r.int32(); r.err == nil && got != fileVersion {
 		r.fail("version %d, want %d", got, fileVersion)
@@ -158,10 +157,10 @@ func ReadSnapshot(in io.Reader, zxid int64) (*Image, error) {
 		r.node(im, path, lists)
 	}
 
-	at, sum := r.at, r.sum.Sum32()
+	at := r.at
+	sum := r.sum.Sum32()
 	if got := r.int64(); r.err == nil && got != int64(sum) {
-		r.at = at
-		r.fail("checksum %x, its contents have %x", got, sum)
+		r.failAt(at, "checksum %x, its contents have %x", got, sum)
 	}
 	if r.err == nil && im.Nodes["/"] == nil {
 		r.fail("no root")
@@ -170,7 +169,7 @@ func ReadSnapshot(in io.Reader, zxid int64) (*Image, error) {
 }
 
 func (r *reader) readACLs() map[int64][]jute.ACL {
-	lists := map[int64][]jute.ACL{-1: jute.OpenACL()}
+	lists := map[int64][]jute.ACL{openList: jute.OpenACL()}
 	for range r.count() {
 		index := r.int64()
 		var acl []jute.ACL
@@ -212,82 +211,4 @@ func (r *reader) node(im *Image, path string, lists map[int64][]jute.ACL) {
 		return
 	}
 	im.add(path, n)
-}
-
-// ReadLog applies a log to an image. last means that no other log follows, in which case a torn tail is allowed.
-func ReadLog(in io.ReaderAt, size int64, im *Image, last bool) error {
-	if torn, err := hasTornHeader(in, size); err != nil || torn {
-		if err == nil && !last {
-			err = fmt.Errorf("%w: a header that was not written whole: %w", ErrCorrupt, errTornTail)
-		}
-		return err
-	}
-
-	r := newReader(io.NewSectionReader(in, 0, size))
-	r.header(logMagic)
-	for r.err == nil && r.at < size {
-		at := r.at
-		sum := r.int64()
-		txn := r.buffer()
-		if r.err == nil && len(txn) == 0 {
-			return nil // the rest is preallocated space
-		}
-		if r.int8() != endOfRecord {
-			r.at = at
-			r.fail("a transaction without its end")
-			if errors.Is(r.err, ErrCorrupt) && !holdsTransaction(in, at+1, size) {
-				if last {
-					return nil
-				}
-				return fmt.Errorf("%w: %w", r.err, errTornTail)
-			}
-		}
-		if r.err == nil && sum != int64(adler32.Checksum(txn)) {
-			r.at = at
-			r.fail("checksum of a transaction")
-		}
-		if r.err == nil {
-			if err := im.Apply(txn); err != nil {
-				r.at = at
-				r.fail("%v", err)
-			}
-		}
-	}
-	return r.err
-}
-
-// hasTornHeader reports whether a log holds at most part of its header, followed by zeros. That happens if the server
-// was killed, or its disk filled up, before the first transaction.
-func hasTornHeader(in io.ReaderAt, size int64) (bool, error) {
-	header := binary.BigEndian.AppendUint32(nil, logMagic)
-	header = binary.BigEndian.AppendUint32(header, fileVersion)
-	first := make([]byte, min(size, headerBytes))
-	if _, err := in.ReadAt(first, 0); err != nil && !errors.Is(err, io.EOF) {
-		return false, err
-	}
-	if (size >= headerBytes && bytes.HasPrefix(first, header)) || !bytes.HasPrefix(header, bytes.TrimRight(first, "\x00")) {
-		return false, nil
-	}
-	rest, err := io.ReadAll(io.NewSectionReader(in, 0, size))
-	return len(bytes.TrimRight(rest, "\x00")) <= len(header), err
-}
-
-// holdsTransaction reports whether an intact transaction begins between two offsets of a log. If so, a bad record
-// before it is corruption and not a torn tail.
-func holdsTransaction(in io.ReaderAt, from, to int64) bool {
-	rest, err := io.ReadAll(io.NewSectionReader(in, from, to-from))
-	if err != nil {
-		return true
-	}
-	rest = bytes.TrimRight(rest, "\x00")
-	for ; len(rest) > transactionBytesMin; rest = rest[1:] {
-		n := int64(binary.BigEndian.Uint32(rest[8:]))
-		if n == 0 || 12+n >= int64(len(rest)) || rest[12+n] != endOfRecord {
-			continue
-		}
-		if int64(binary.BigEndian.Uint64(rest)) == int64(adler32.Checksum(rest[12:12+n])) {
-			return true
-		}
-	}
-	return false
 }

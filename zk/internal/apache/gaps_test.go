@@ -69,3 +69,29 @@ func TestTornThenNextLog(t *testing.T) {
 	require.EqualValues(t, 0x1f, im.Zxid)
 	require.NotNil(t, im.Nodes["/late"])
 }
+
+// A bad record that an intact transaction follows is not the end of the log, however the record looks.
+func TestDamageBeforeIntactTransactions(t *testing.T) {
+	damages := map[string]func(record []byte){
+		"zeroed":          func(record []byte) { clear(record) },
+		"negative length": func(record []byte) { record[8] |= 0x80 },
+		"no end marker":   func(record []byte) { record[len(record)-1] = 0 },
+	}
+	followers := map[string][]byte{
+		"create":       txn(0x20, jute.OpCreate, create("/late")),
+		"closeSession": txn(0x20, jute.OpCloseSession, nil), // the shortest transaction
+	}
+	first := txn(0x1f, jute.OpCreate, create("/damaged"))
+	for damageName, damage := range damages {
+		for followerName, follower := range followers {
+			t.Run(damageName+"/"+followerName, func(t *testing.T) {
+				log := append(logFile(first, follower), make([]byte, 4096)...)
+				damage(log[headerBytes:len(logFile(first))])
+				dir := version2(t)
+				dir["log.1f"] = &fstest.MapFile{Data: log}
+				_, err := Load(dir, dir)
+				require.ErrorContains(t, err, "log.1f: corrupt file: at byte 16")
+			})
+		}
+	}
+}
