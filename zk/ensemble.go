@@ -155,8 +155,8 @@ func (e *Ensemble) Connect(ctx context.Context) (*Client, error) {
 	return Connect(ctx, e.ClientConfig())
 }
 
-// Kill stops a server abruptly. On a memory disk unsynced writes are lost, as in a power loss; a real disk is left as
-// it is.
+// Kill stops a server abruptly. Without a DataDir unsynced writes are lost, as in a power loss; the disk of a DataDir
+// is left as it is.
 func (e *Ensemble) Kill(id int64) error { return e.ensemble.Kill(id) }
 
 // Stop shuts a server down gracefully.

@@ -186,7 +186,7 @@ func (e *Ensemble) ClientHost(c *zk.Client) string {
 	return host
 }
 
-// Kill stops a server without warning: what it had not synced is lost.
+// Kill stops a server without warning. Unless the ensemble has a DataDir, what the server had not synced is lost.
 func (e *Ensemble) Kill(id int64) {
 	e.t.Helper()
 	e.restartAfterTest(id)

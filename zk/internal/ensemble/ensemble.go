@@ -350,8 +350,8 @@ func (e *Ensemble) Err() error {
 	return nil
 }
 
-// Kill stops a server abruptly. On a memory disk its unsynced data is lost as in a power failure; on a real disk it
-// stays.
+// Kill stops a server abruptly. Without a DataDir its unsynced data is lost, as in a power failure. The disk of a
+// DataDir is left as it is: the caller holds that disk, and would never see the writes to a crash clone.
 func (e *Ensemble) Kill(id int64) error {
 	e.mu.Lock()
 	m := e.members[id]
@@ -362,7 +362,9 @@ func (e *Ensemble) Kill(id int64) error {
 	server := m.server
 	m.killed.Store(true)
 	if disk, ok := m.fs.(*vfs.Mem); ok {
-		m.fs = disk.CrashClone(e.rng)
+		if !e.hasDataDir {
+			m.fs = disk.CrashClone(e.rng)
+		}
 		disk.Resume()
 	}
 	e.mu.Unlock()

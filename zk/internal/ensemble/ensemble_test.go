@@ -8,6 +8,7 @@ import (
 	"strings"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 
 	"github.com/stretchr/testify/require"
 
@@ -37,6 +38,24 @@ func TestStartGivenUpCanBeTriedAgain(t *testing.T) {
 	require.Zero(t, network.open.Load())
 	require.ErrorIs(t, e.Restart(t.Context(), 1), server.ErrServerClosed)
 	require.Zero(t, network.open.Load())
+}
+
+// A server that restarts after Kill must go on writing to the caller's file system.
+func TestKillKeepsTheCallersDisk(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		disk := vfs.NewMem()
+		e, err := Start(t.Context(), Config{Servers: 1, DataDir: "d", FS: disk})
+		require.NoError(t, err)
+		defer e.Close()
+
+		require.NoError(t, e.Kill(1))
+		before, err := vfs.ReadFile(disk, "d/zk-1/epochs", 1<<20)
+		require.NoError(t, err)
+		require.NoError(t, e.Restart(t.Context(), 1))
+		after, err := vfs.ReadFile(disk, "d/zk-1/epochs", 1<<20)
+		require.NoError(t, err)
+		require.NotEqual(t, before, after, "the election has stored a new epoch")
+	})
 }
 
 // countingNetwork is TCP that counts its open listeners.
