@@ -31,7 +31,8 @@ type EnsembleConfig struct {
 	Clients func(id int64) []Endpoint
 	// Server is the template of every server's configuration: limits and timeouts. Its TickTime defaults to 50 ms, its
 	// SyncLimit to 10, and with that tick on a disk its InitLimit to 100. Its DataDir and FS take the place of an empty
-	// DataDir above; a DataDir that differs from that one is ignored with a warning.
+	// DataDir above; a DataDir that differs from that one is ignored with a warning. Its DataLogDir holds the log of
+	// server 1, and a directory zk-N for each other server.
 	Server Config
 	// Backup is a backup to start from, of Server.WriteBackup or of a whole cluster; see Restore. DataDir must be
 	// empty, or not set. Nil: the ensemble starts from what DataDir holds.

@@ -37,15 +37,7 @@ func (e *Ensemble) configure(ctx context.Context, cfg *Config) error {
 		}
 		networks[id] = n
 		specs = append(specs, membership.ServerSpec{ID: id, Peer: address})
-		m := &member{cfg: cfg.Server, killed: new(atomic.Bool)}
-		m.cfg.DataDir = "zk-" + strconv.FormatInt(id, 10)
-		m.fs = vfs.NewMem()
-		if cfg.DataDir != "" {
-			m.cfg.DataDir = filepath.Join(cfg.DataDir, m.cfg.DataDir)
-			if m.fs = cfg.FS; m.fs == nil {
-				m.fs = vfs.OS
-			}
-		}
+		m := newMember(cfg, id)
 		if err := restore(&servercfg.Config{ID: id, FS: m.fs, DataDir: m.cfg.DataDir, DataLogDir: m.cfg.DataLogDir, Logger: e.log}); err != nil {
 			return err
 		}
@@ -98,6 +90,26 @@ func (e *Ensemble) setTimeouts(cfg *servercfg.Config) {
 	}
 	cfg.TickTime = cmp.Or(cfg.TickTime, TickTime)
 	cfg.SyncLimit = cmp.Or(cfg.SyncLimit, SyncLimit)
+}
+
+// newMember returns a member with its disk and directories chosen.
+func newMember(cfg *Config, id int64) *member {
+	name := "zk-" + strconv.FormatInt(id, 10)
+	m := &member{cfg: cfg.Server, fs: cfg.FS, killed: new(atomic.Bool)}
+	m.cfg.DataDir = filepath.Join(cfg.DataDir, name)
+	if cfg.DataDir == "" {
+		m.fs = vfs.NewMem()
+		return m
+	}
+
+	if m.fs == nil {
+		m.fs = vfs.OS
+	}
+	// Server 1 uses DataLogDir itself, because existing ensembles of one server have their log there.
+	if m.cfg.DataLogDir != "" && id > 1 {
+		m.cfg.DataLogDir = filepath.Join(m.cfg.DataLogDir, name)
+	}
+	return m
 }
 
 // setPublished decides what /zookeeper/config says. If other processes can reach a server, the text names that endpoint

@@ -92,14 +92,16 @@ func Start(ctx context.Context, cfg Config) (*Ensemble, error) {
 	if cfg.DataDir != "" {
 		cfg.DataDir = vfs.Abs(cfg.FS, cfg.DataDir)
 		cfg.Server.DataLogDir = vfs.Abs(cfg.FS, cfg.Server.DataLogDir)
+		for _, dir := range []string{cfg.DataDir, cfg.Server.DataLogDir} {
+			if err := opendir.Check(cfg.FS, dir, clusterdir.IsOwnName); err != nil {
+				return nil, fmt.Errorf("zk: %w", err)
+			}
+		}
 	}
 
 	e := &Ensemble{
 		network: cfg.Network, log: cfg.Logger, diskHook: cfg.DiskHook, hasDataDir: cfg.DataDir != "",
 		members: make(map[int64]*member), rng: rand.New(rand.NewPCG(cfg.Seed, 0)),
-	}
-	if err := opendir.Check(cfg.FS, cfg.DataDir, clusterdir.IsOwnName); err != nil {
-		return nil, errors.Join(fmt.Errorf("zk: %w", err), e.Close())
 	}
 	opendir.Warn(cfg.FS, cfg.DataDir, e.log)
 

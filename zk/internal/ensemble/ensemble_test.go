@@ -14,6 +14,7 @@ import (
 
 	"github.com/vivarium-go/vivarium/wal/vfs"
 	"github.com/vivarium-go/vivarium/zk/internal/server"
+	"github.com/vivarium-go/vivarium/zk/internal/servercfg"
 )
 
 // A start that is given up leaves neither listeners nor a directory in which a
@@ -55,6 +56,23 @@ func TestKillKeepsTheCallersDisk(t *testing.T) {
 		after, err := vfs.ReadFile(disk, "d/zk-1/epochs", 1<<20)
 		require.NoError(t, err)
 		require.NotEqual(t, before, after, "the election has stored a new epoch")
+	})
+}
+
+// An ensemble with a DataLogDir can grow from one server, whose log stays in place, and can start again.
+func TestEachServerHasItsOwnLogDir(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		disk := vfs.NewMem()
+		for _, servers := range []int{1, 3, 3} {
+			e, err := Start(t.Context(), Config{Servers: servers, DataDir: "d", FS: disk, Server: servercfg.Config{DataLogDir: "logs"}})
+			require.NoError(t, err)
+			require.NoError(t, e.Close())
+		}
+		for _, dir := range []string{"logs/log", "logs/zk-2/log", "logs/zk-3/log"} {
+			names, err := disk.ReadDir(dir)
+			require.NoError(t, err)
+			require.NotEmpty(t, names, dir)
+		}
 	})
 }
 
