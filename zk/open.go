@@ -217,7 +217,9 @@ func memberConfig(addr address.Address, log *slog.Logger) (Config, error) {
 	}
 	// Among several, an empty member must wait for the one that may have the data.
 	if len(cfg.Servers) == 1 {
-		cfg.Bootstrap, _, _, err = datadir.Inspect(vfs.OS, cfg.DataDir)
+		var dir datadir.State
+		dir, err = datadir.Inspect(vfs.OS, cfg.DataDir)
+		cfg.Bootstrap = dir.Empty
 	}
 	return cfg, err
 }

@@ -2,6 +2,7 @@ package apache
 
 import (
 	"bufio"
+	"cmp"
 	"compress/gzip"
 	"errors"
 	"fmt"
@@ -35,11 +36,12 @@ func list(dir fs.FS, prefix string) (files, error) {
 			continue
 		}
 		z, err := strconv.ParseInt(strings.TrimSuffix(strings.TrimSuffix(rest, ".gz"), ".snappy"), 16, 64)
-		if err == nil && z >= 0 { // other files are not ZooKeeper's
-			found = append(found, file{z, e.Name()})
+		if err != nil || z < 0 {
+			continue // not a file of ZooKeeper's
 		}
+		found = append(found, file{z, e.Name()})
 	}
-	slices.SortFunc(found, func(a, b file) int { return int(min(1, max(-1, a.zxid-b.zxid))) })
+	slices.SortFunc(found, func(a, b file) int { return cmp.Compare(a.zxid, b.zxid) })
 	return found, nil
 }
 
@@ -54,41 +56,41 @@ func Load(snapshots, logs fs.FS) (*Image, error) {
 	if err != nil {
 		return nil, err
 	}
-	txns, err := list(logs, "log.")
+	logFiles, err := list(logs, "log.")
 	if err != nil {
 		return nil, err
 	}
 
-	var failed error
-	var missed []int64
+	var snapshotErrs error
+	var unreadable []int64
 	for _, s := range slices.Backward(snaps) {
 		im, err := readSnapshot(snapshots, s)
 		if err != nil {
-			failed = errors.Join(failed, err)
-			missed = append(missed, s.zxid)
+			snapshotErrs = errors.Join(snapshotErrs, err)
+			unreadable = append(unreadable, s.zxid)
 			continue
 		}
-		im.unreadableSnapshots = missed
-		from, covered := txns.from(s.zxid)
-		if failed != nil && !covered {
-			return nil, errors.Join(failed, fmt.Errorf("%s: no log continues it", s.name))
+		im.unreadableSnapshots = unreadable
+		from, covered := logFiles.from(s.zxid)
+		if snapshotErrs != nil && !covered {
+			return nil, errors.Join(snapshotErrs, fmt.Errorf("%s: no log continues it", s.name))
 		}
-		return replay(logs, from, im, failed)
+		return replay(logs, from, im, snapshotErrs)
 	}
 
 	switch {
-	case len(txns) == 0 && failed == nil:
+	case len(logFiles) == 0 && snapshotErrs == nil:
 		return nil, errors.New("no snapshot and no log")
-	case len(txns) == 0 || (txns[0].zxid != 1 && txns[0].zxid != firstOfEnsemble):
-		return nil, errors.Join(failed, errors.New("no snapshot from which the logs go on, and they do not begin with the first transaction"))
+	case len(logFiles) == 0 || (logFiles[0].zxid != 1 && logFiles[0].zxid != firstOfEnsemble):
+		return nil, errors.Join(snapshotErrs, errors.New("no snapshot from which the logs go on, and they do not begin with the first transaction"))
 	}
 	im := newTree()
-	im.unreadableSnapshots = missed
-	return replay(logs, txns, im, failed)
+	im.unreadableSnapshots = unreadable
+	return replay(logs, logFiles, im, snapshotErrs)
 }
 
-// replay applies the logs to im. Its error includes failed, the errors of the unreadable snapshots.
-func replay(dir fs.FS, logs files, im *Image, failed error) (*Image, error) {
+// replay applies the logs to im. Its error includes snapshotErrs, the errors of the unreadable snapshots.
+func replay(dir fs.FS, logs files, im *Image, snapshotErrs error) (*Image, error) {
 	for i, t := range logs {
 		last := i == len(logs)-1
 		err := readLog(dir, t, im, last)
@@ -96,12 +98,12 @@ func replay(dir fs.FS, logs files, im *Image, failed error) (*Image, error) {
 			err = nil // the server was killed, started again, and went on in the next file
 		}
 		if err != nil {
-			return nil, errors.Join(err, failed)
+			return nil, errors.Join(err, snapshotErrs)
 		}
 	}
 
 	if err := im.checkNoGapBefore(math.MaxInt64); err != nil {
-		return nil, errors.Join(err, failed)
+		return nil, errors.Join(err, snapshotErrs)
 	}
 	if err := im.finishReplay(); err != nil {
 		return nil, err
@@ -112,25 +114,26 @@ func replay(dir fs.FS, logs files, im *Image, failed error) (*Image, error) {
 // Sides determines which of a server's two directories holds the snapshots and which the logs. The caller may have
 // swapped them, or one may hold both.
 func Sides(data, logs fs.FS) (snapshotsIn, logsIn fs.FS, err error) {
-	var has [2][2]bool
-	for i, dir := range []fs.FS{data, logs} {
-		for j, prefix := range []string{"snapshot.", "log."} {
-			found, err := list(dir, prefix)
-			if err != nil {
-				return nil, nil, err
-			}
-			has[i][j] = len(found) > 0
+	snapshotsIn, err = dirWith("snapshot.", data, logs)
+	if err != nil {
+		return nil, nil, err
+	}
+	logsIn, err = dirWith("log.", logs, data)
+	return snapshotsIn, logsIn, err
+}
+
+// dirWith returns the expected directory, unless only the other one has files with the prefix.
+func dirWith(prefix string, expected, other fs.FS) (fs.FS, error) {
+	for _, dir := range []fs.FS{expected, other} {
+		found, err := list(dir, prefix)
+		if err != nil {
+			return nil, err
+		}
+		if len(found) > 0 {
+			return dir, nil
 		}
 	}
-
-	snapshotsIn, logsIn = data, logs
-	if !has[0][0] && has[1][0] {
-		snapshotsIn = logs
-	}
-	if !has[1][1] && has[0][1] {
-		logsIn = data
-	}
-	return snapshotsIn, logsIn, nil
+	return expected, nil
 }
 
 // Beyond returns the name of a snapshot or log in dir that is newer than the image, or "".
@@ -157,19 +160,20 @@ func (im *Image) Beyond(dir fs.FS) (string, error) {
 
 // continues reports whether a transaction may come directly after another.
 func continues(z, next int64) bool {
-	return next == z+1 || (next>>32 > z>>32 && next&0xffffffff == 1)
+	beginsLaterEpoch := next>>32 > z>>32 && next&0xffffffff == 1
+	return next == z+1 || beginsLaterEpoch
 }
 
 // from returns the logs that may hold transactions above z, and whether they
 // begin at or below z+1.
-func (fs files) from(z int64) (rest files, covered bool) {
+func (logs files) from(z int64) (rest files, covered bool) {
 	at := 0
-	for i, f := range fs {
+	for i, f := range logs {
 		if f.zxid <= z+1 {
 			at, covered = i, true
 		}
 	}
-	return fs[at:], covered
+	return logs[at:], covered
 }
 
 func readSnapshot(dir fs.FS, s file) (*Image, error) {

@@ -61,6 +61,7 @@ const (
 	TTL
 )
 
+// The ephemeral owner of a TTL znode is the byte ownerExtended, 16 zero bits, and 40 bits of milliseconds.
 const (
 	ownerContainer = -1 << 63
 	ownerExtended  = 0xff // the uppermost byte
@@ -153,7 +154,9 @@ func (im *Image) Apply(txn []byte) error {
 	r := jute.NewReader(txn)
 	h := header{session: r.Int64()}
 	_ = r.Int32() // cxid
-	h.zxid, h.time, h.op = r.Int64(), r.Int64(), jute.OpCode(r.Int32())
+	h.zxid = r.Int64()
+	h.time = r.Int64()
+	h.op = jute.OpCode(r.Int32())
 	if r.Err() != nil {
 		return fmt.Errorf("transaction header: %w", r.Err())
 	}
@@ -165,14 +168,21 @@ func (im *Image) Apply(txn []byte) error {
 		return err
 	}
 
-	err := im.apply(&h, &r)
-	if err == nil && im.missingZnode != "" {
-		err = fmt.Errorf("what made %.200q is in none of the logs, and there is no snapshot", im.missingZnode)
-	}
-	if err != nil {
+	if err := im.applyChecked(&h, &r); err != nil {
 		return fmt.Errorf("transaction 0x%x of type %d: %w", h.zxid, h.op, err)
 	}
 	im.Zxid = h.zxid
+	return nil
+}
+
+// applyChecked is apply, and also fails if the operation shows that the logs lack an earlier transaction.
+func (im *Image) applyChecked(h *header, r *jute.Reader) error {
+	if err := im.apply(h, r); err != nil {
+		return err
+	}
+	if im.missingZnode != "" {
+		return fmt.Errorf("what made %.200q is in none of the logs, and there is no snapshot", im.missingZnode)
+	}
 	return nil
 }
 
@@ -217,7 +227,8 @@ func (im *Image) apply(h *header, r *jute.Reader) error {
 	return r.Err()
 }
 
-// find returns the znode that a transaction is about, nil if it has gone since.
+// find returns the znode that a transaction is about, or nil. A fuzzy snapshot may lack a znode that was deleted
+// later. Without a snapshot the absence means a gap in the logs, which find records in missingZnode.
 func (im *Image) find(path string) *Node {
 	n := im.Nodes[path]
 	if n == nil && im.logsOnly {
@@ -226,9 +237,10 @@ func (im *Image) find(path string) *Node {
 	return n
 }
 
-func (im *Image) create(h *header, r *jute.Reader) {
-	path := r.String()
-	n := &Node{Data: r.Buffer(), ACL: r.ACLs(), Czxid: h.zxid, Mzxid: h.zxid, Pzxid: h.zxid, Ctime: h.time, Mtime: h.time}
+// decodeCreate decodes a create. cversion is the parent's new one, or -1 in logs from before release 3.4.
+func decodeCreate(h *header, r *jute.Reader) (path string, n *Node, cversion int32) {
+	path = r.String()
+	n = &Node{Data: r.Buffer(), ACL: r.ACLs(), Czxid: h.zxid, Mzxid: h.zxid, Pzxid: h.zxid, Ctime: h.time, Mtime: h.time}
 	if h.op == jute.OpCreate || h.op == jute.OpCreate2 {
 		if r.Bool() {
 			n.Owner = h.session
@@ -236,20 +248,29 @@ func (im *Image) create(h *header, r *jute.Reader) {
 	} else if h.op == jute.OpCreateContainer {
 		n.Owner = ownerContainer
 	}
-	cversion := int32(-1) // before 3.4 it was not there
+	cversion = -1
 	if r.Len() >= 4 {
 		cversion = r.Int32()
 	}
 	if h.op == jute.OpCreateTTL {
-		n.Owner = -1<<56 | r.Int64()
+		n.Owner = TTL.Owner(r.Int64())
+	}
+	return path, n, cversion
+}
+
+// create adds a znode and advances its parent's cversion, as far as the fuzzy snapshot has not done so already.
+func (im *Image) create(h *header, r *jute.Reader) {
+	path, n, cversion := decodeCreate(h, r)
+	if r.Err() != nil {
+		return
 	}
 
-	p := im.Nodes[parent(max(path, "/"))]
+	p := im.Nodes[parent(max(path, "/"))] // max keeps a malformed, empty path from panicking
 	missesEarlierCreate := p == nil || cversion > p.Cversion+1
-	if r.Err() == nil && im.logsOnly && missesEarlierCreate {
+	if im.logsOnly && missesEarlierCreate {
 		im.missingZnode = path // the logs lack the creation of its parent or of a sibling
 	}
-	if r.Err() != nil || p == nil {
+	if p == nil {
 		return
 	}
 

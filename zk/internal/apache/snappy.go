@@ -15,13 +15,13 @@ import (
 //	{ length int32 | snappy block }
 type snappyReader struct {
 	in         *bufio.Reader
-	headerRead bool   // has been read
-	rest       []byte // of the block
+	headerRead bool
+	rest       []byte // the unread part of the decoded block
 }
 
 const (
 	snappyMagic    = "\x82SNAPPY\x00"
-	snappyBlockMax = 1 << 20 // 32 KiB are written
+	snappyBlockMax = 1 << 20 // snappy-java writes blocks of 32 KiB
 )
 
 func (r *snappyReader) Read(p []byte) (int, error) {
@@ -35,7 +35,7 @@ func (r *snappyReader) Read(p []byte) (int, error) {
 	return n, nil
 }
 
-// fill reads a block. It is io.EOF if there is no more.
+// fill reads a block. It returns io.EOF after the last one.
 func (r *snappyReader) fill() error {
 	if !r.headerRead {
 		var b [len(snappyMagic) + 8]byte
@@ -62,12 +62,13 @@ func (r *snappyReader) fill() error {
 	}
 
 	size, err := s2.DecodedLen(block)
-	if err == nil && size > snappyBlockMax {
+	if err != nil {
+		return fmt.Errorf("%w: %w", ErrCorrupt, err)
+	}
+	if size > snappyBlockMax {
 		return fmt.Errorf("%w: a block of %d bytes", ErrCorrupt, size)
 	}
-	if err == nil {
-		r.rest, err = s2.Decode(nil, block)
-	}
+	r.rest, err = s2.Decode(nil, block)
 	if err != nil {
 		return fmt.Errorf("%w: %w", ErrCorrupt, err)
 	}

@@ -15,8 +15,8 @@ import (
 )
 
 const (
-	dbID          = -1 // what servers write, and nobody looks at
-	openList      = -1 // the list that is world:anyone with all permissions
+	dbID          = -1 // Apache's servers write this value, and ignore it when reading
+	openList      = -1 // the index of the ACL world:anyone with all permissions
 	digestVersion = 2
 
 	// undigestedPrefix is what the digest leaves out: quotas' znodes change without a transaction.
@@ -33,7 +33,6 @@ func (k Kind) Owner(value int64) int64 {
 		return ownerContainer
 	case TTL:
 		return -1<<56 | value
-	case Persistent:
 	}
 	return 0
 }
@@ -93,7 +92,7 @@ type writer struct {
 	out     *bufio.Writer // to the file and to sum
 	sum     hash.Hash32
 	buf     []byte // not yet written
-	scratch []byte // scratch
+	scratch []byte
 }
 
 func (w *writer) flush() error {

@@ -10,13 +10,18 @@ import (
 	"github.com/vivarium-go/vivarium/internal/base/owner"
 	"github.com/vivarium-go/vivarium/internal/storage/backupfile"
 	"github.com/vivarium-go/vivarium/zk/internal/identity"
-	"github.com/vivarium-go/vivarium/zk/internal/logentry"
 	"github.com/vivarium-go/vivarium/zk/internal/migrate"
 	"github.com/vivarium-go/vivarium/zk/internal/servercfg"
 	"github.com/vivarium-go/vivarium/zk/internal/snapshot"
 	"github.com/vivarium-go/vivarium/zk/internal/tree"
 	"github.com/vivarium-go/vivarium/zk/internal/txnlog"
 	"github.com/vivarium-go/vivarium/zk/internal/zab"
+)
+
+// These errors refuse a data directory as the source of a recovery or an export.
+var (
+	errNeverSynced = errors.New("it never held all that was acknowledged: its server had not been synchronized")
+	errNoData      = errors.New("it holds no data")
 )
 
 // Import is zk.Import. It creates cfg.DataDir from the directories of a stopped Apache ZooKeeper server.
@@ -73,39 +78,40 @@ func Recover(cfg servercfg.Config) (Imported, error) {
 	restoreOwner := owner.Keep(cfg.FS, cfg.DataDir, cfg.DataLogDir)
 	t := tree.New(cfg.TreeConfig())
 	store, rec, err := txnlog.Open(StoreConfig(&cfg, func(loaded *tree.Tree) { t = loaded }))
-	if err == nil && rec.Repairing && !store.Salvaged() {
-		err = errors.Join(&txnlog.Damage{Path: cfg.DataDir, Err: errors.New("it has set damaged files aside")}, store.Close())
-	}
 	if err != nil {
 		return Imported{}, ExplainDamage(&cfg, err)
 	}
-	got, err := foundEnsemble(t, store, &rec)
+	if rec.Repairing && !store.Salvaged() {
+		damage := &txnlog.Damage{Path: cfg.DataDir, Err: errors.New("it has set damaged files aside")}
+		return Imported{}, ExplainDamage(&cfg, errors.Join(damage, store.Close()))
+	}
+
+	got, err := beginEnsemble(t, store, &rec)
 	if err = errors.Join(err, store.Close(), restoreOwner()); err != nil {
 		return Imported{}, fmt.Errorf("zk: recovery from %s: %w", cfg.DataDir, err)
 	}
 	return got, nil
 }
 
-// foundEnsemble applies the log to t, and stores the result as a snapshot with a new ensemble id and no voters.
-func foundEnsemble(t *tree.Tree, store *txnlog.Store, rec *zab.Recovered) (Imported, error) {
+// beginEnsemble applies the log to t, and stores the result as a snapshot with a new ensemble id and no voters.
+//
+// The voter mark records that a server has been synchronized with a leader, and so may vote. A directory without the
+// mark is accepted only if an operator has salvaged it with RepairDataDir, and then gets the mark.
+func beginEnsemble(t *tree.Tree, store *txnlog.Store, rec *zab.Recovered) (Imported, error) {
 	if !rec.HasVoterMark && !store.Salvaged() {
-		return Imported{}, errors.New("it never held all that was acknowledged: its server had not been synchronized")
+		return Imported{}, errNeverSynced
 	}
 	if t.Applied() == 0 && len(rec.Entries) == 0 {
-		return Imported{}, errors.New("it holds no data")
+		return Imported{}, errNoData
 	}
 
 	var txn tree.Txn
 	var res tree.Result
-	for i := range rec.Entries {
-		_, body, err := logentry.CutEnvelope(rec.Entries[i].Data)
-		if err == nil {
-			err = tree.DecodeTxn(body, &txn)
+	for _, e := range rec.Entries {
+		if _, err := decodeEntry(e.Data, &txn); err != nil {
+			return Imported{}, fmt.Errorf("entry %v: %w", e.Zxid, err)
 		}
-		if err != nil {
-			return Imported{}, fmt.Errorf("entry %v: %w", rec.Entries[i].Zxid, err)
-		}
-		t.Apply(int64(rec.Entries[i].Zxid), &txn, &res)
+		t.Apply(int64(e.Zxid), &txn, &res)
 	}
 	if len(rec.Entries) > 0 {
 		t.Publish(t.Applied())
@@ -117,15 +123,18 @@ func foundEnsemble(t *tree.Tree, store *txnlog.Store, rec *zab.Recovered) (Impor
 	if err := store.InstallSnapshot(z, z, snap.Stream); err != nil {
 		return Imported{}, err
 	}
-	if err := store.SetVoters(nil); err != nil || rec.HasVoterMark {
-		return imported(t), err
+	if err := store.SetVoters(nil); err != nil {
+		return Imported{}, err
+	}
+	if rec.HasVoterMark {
+		return imported(t), nil
 	}
 	return imported(t), store.SetEpochs(zab.Epochs{Accepted: rec.AcceptedEpoch, Current: rec.CurrentEpoch, VoterMark: true})
 }
 
 // seed makes cfg.DataDir a data directory with the state of t.
 func seed(cfg servercfg.Config, t *tree.Tree) (Imported, error) {
-	identify(t)
+	setEnsembleID(t)
 	if err := writeSeed(&cfg, t); err != nil {
 		return Imported{}, err
 	}
@@ -133,8 +142,9 @@ func seed(cfg servercfg.Config, t *tree.Tree) (Imported, error) {
 	return imported(t), nil
 }
 
-// identify gives a tree that came from elsewhere the identity of a new ensemble.
-func identify(t *tree.Tree) {
+// setEnsembleID gives an imported or restored tree an ensemble id. The id is a hash of the tree, so servers that start
+// from the same data get the same id.
+func setEnsembleID(t *tree.Tree) {
 	id := identity.HashTree(t)
 	t.GiveProperty(identity.EnsembleProperty, id[:])
 }
@@ -161,7 +171,7 @@ func Restorer(backup io.Reader) func(cfg *servercfg.Config) error {
 			if t, err = migrate.ReadBackup(backup, tree.Config{}); err != nil {
 				return fmt.Errorf("zk: restore: %w", err)
 			}
-			identify(t)
+			setEnsembleID(t)
 		}
 		return writeSeed(cfg, t)
 	}
@@ -173,19 +183,19 @@ func warnOfOptions(cfg *servercfg.Config, t *tree.Tree) {
 	const setDataBytes = 24 // the size of a setData request without its path and data
 	snap := t.Snapshot()
 	defer snap.Close()
-	timed := ""
+	withTTL := ""
 	largest := ""
 	size := 0
 	for z := range snap.Znodes() {
-		if z.TTL != 0 && timed == "" {
-			timed = z.Path
+		if z.TTL != 0 && withTTL == "" {
+			withTTL = z.Path
 		}
 		if n := len(z.Data) + len(z.Path) + setDataBytes; n > size {
 			largest, size = z.Path, n
 		}
 	}
-	if timed != "" && !cfg.ExtendedTypes {
-		cfg.Logger.Warn("there are znodes with a time to live, and clients cannot create such: set ExtendedTypes (extendedTypesEnabled=true)", "znode", timed)
+	if withTTL != "" && !cfg.ExtendedTypes {
+		cfg.Logger.Warn("there are znodes with a time to live, and clients cannot create such: set ExtendedTypes (extendedTypesEnabled=true)", "znode", withTTL)
 	}
 	if size > cfg.FrameBytesMax {
 		cfg.Logger.Warn(fmt.Sprintf("there is a znode with more data than clients may send: set FrameBytesMax (jute.maxbuffer=%d)", 1<<bits.Len(uint(size))), "znode", largest, "max", cfg.FrameBytesMax)

@@ -6,7 +6,6 @@ import (
 	"io"
 
 	"github.com/vivarium-go/vivarium/wal/vfs"
-	"github.com/vivarium-go/vivarium/zk/internal/logentry"
 	"github.com/vivarium-go/vivarium/zk/internal/migrate"
 	"github.com/vivarium-go/vivarium/zk/internal/servercfg"
 	"github.com/vivarium-go/vivarium/zk/internal/tree"
@@ -33,10 +32,7 @@ func Export(cfg servercfg.Config, dir string) (Exported, error) {
 	if err := migrate.CheckEmpty(dir); err != nil {
 		return Exported{}, err
 	}
-	t, epochs, err := readState(&cfg)
-	if err == nil {
-		err = migrate.Write(dir, t, epochs)
-	}
+	t, err := exportState(&cfg, dir)
 	if errors.Is(err, vfs.ErrLocked) {
 		err = fmt.Errorf("%w: stop the server, or export a snapshot of it", err)
 	}
@@ -46,16 +42,24 @@ func Export(cfg servercfg.Config, dir string) (Exported, error) {
 	return exported(t), nil
 }
 
+func exportState(cfg *servercfg.Config, dir string) (*tree.Tree, error) {
+	t, epochs, err := readState(cfg)
+	if err != nil {
+		return nil, err
+	}
+	return t, migrate.Write(dir, t, epochs)
+}
+
 // ExportSnapshot is like Export for the output of Server.WriteSnapshot, so the server need not stop.
 func ExportSnapshot(r io.Reader, dir string) (Exported, error) {
 	if err := migrate.CheckEmpty(dir); err != nil {
 		return Exported{}, err
 	}
 	t, err := readTree(r, tree.Config{})
-	if err == nil {
-		err = migrate.Write(dir, t, zab.Epochs{})
-	}
 	if err != nil {
+		return Exported{}, fmt.Errorf("zk: export of a snapshot: %w", err)
+	}
+	if err := migrate.Write(dir, t, zab.Epochs{}); err != nil {
 		return Exported{}, fmt.Errorf("zk: export of a snapshot: %w", err)
 	}
 	return exported(t), nil
@@ -66,24 +70,18 @@ func readState(cfg *servercfg.Config) (t *tree.Tree, epochs zab.Epochs, err erro
 	schemes := tree.Config{Schemes: cfg.Schemes()}
 	t = tree.New(schemes)
 	restore := func(z zab.Zxid, r io.Reader) error {
-		read, err := readTree(r, schemes)
-		if err == nil && read.Applied() != int64(z) {
-			err = fmt.Errorf("snapshot is at %v", zab.Zxid(read.Applied()))
+		read, err := readTreeAt(z, r, schemes)
+		if err != nil {
+			return err
 		}
-		if err == nil {
-			t = read
-		}
-		return err
+		t = read
+		return nil
 	}
 
 	var txn tree.Txn
 	var res tree.Result
 	apply := func(e zab.Entry) error {
-		_, body, err := logentry.CutEnvelope(e.Data)
-		if err == nil {
-			err = tree.DecodeTxn(body, &txn)
-		}
-		if err != nil {
+		if _, err := decodeEntry(e.Data, &txn); err != nil {
 			return fmt.Errorf("entry %v: %w", e.Zxid, err)
 		}
 		t.Apply(int64(e.Zxid), &txn, &res)
@@ -95,14 +93,14 @@ func readState(cfg *servercfg.Config) (t *tree.Tree, epochs zab.Epochs, err erro
 	}, apply)
 	switch {
 	case err != nil:
+		return nil, epochs, err
 	case !rec.HasVoterMark:
-		err = errors.New("it never held all that was acknowledged: its server had not been synchronized")
+		return nil, epochs, errNeverSynced
 	case t.Applied() == 0:
-		err = errors.New("it holds no data")
-	default:
-		t.Publish(t.Applied())
+		return nil, epochs, errNoData
 	}
-	return t, zab.Epochs{Accepted: rec.AcceptedEpoch, Current: rec.CurrentEpoch}, err
+	t.Publish(t.Applied())
+	return t, zab.Epochs{Accepted: rec.AcceptedEpoch, Current: rec.CurrentEpoch}, nil
 }
 
 func exported(t *tree.Tree) Exported {

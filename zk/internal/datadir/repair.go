@@ -22,13 +22,12 @@ import (
 
 // CheckDataDir verifies the files of a data directory, and calls checked with each result.
 func CheckDataDir(dataDir, dataLogDir string, checked func(path, summary string, err error)) {
-	txnlog.Check(txnlog.Config{FS: vfs.OS, Dir: dataDir, LogDir: dataLogDir, Logger: slog.New(slog.DiscardHandler), Check: func(z zab.Zxid, r io.Reader) error {
-		t, err := readTree(r, tree.Config{})
-		if err == nil && t.Applied() != int64(z) {
-			err = fmt.Errorf("snapshot is at %v", zab.Zxid(t.Applied()))
-		}
+	checkSnapshot := func(z zab.Zxid, r io.Reader) error {
+		_, err := readTreeAt(z, r, tree.Config{})
 		return err
-	}}, checked)
+	}
+	cfg := txnlog.Config{FS: vfs.OS, Dir: dataDir, LogDir: dataLogDir, Logger: slog.New(slog.DiscardHandler), Check: checkSnapshot}
+	txnlog.Check(cfg, checked)
 }
 
 // ReadDataDir calls visit for each znode. If the directory is damaged, it visits the znodes that it can salvage, and
@@ -38,8 +37,8 @@ func ReadDataDir(dataDir, dataLogDir string, visit func(path string, data []byte
 	if err != nil {
 		err = fmt.Errorf("zk: reading %s: %w", dataDir, err)
 		replay := newSalvage(vfs.OS, dataDir, dataLogDir)
-		remains, unread := txnlog.Salvage(replay.store, false, replay)
-		if unread != nil || remains.Close() != nil {
+		salvaged, salvageErr := txnlog.Salvage(replay.store, false, replay)
+		if salvageErr != nil || salvaged.Close() != nil {
 			return err
 		}
 		t = replay.published()
@@ -71,26 +70,26 @@ func RepairDataDir(fsys vfs.FS, dataDir, dataLogDir string, apply bool) (out Dat
 		}
 	}()
 	replay := newSalvage(fsys, dataDir, dataLogDir)
-	remains, err := txnlog.Salvage(replay.store, apply, replay)
+	salvaged, err := txnlog.Salvage(replay.store, apply, replay)
 	if err != nil {
 		return out, err
 	}
-	defer func() { err = errors.Join(err, remains.Close()) }()
+	defer func() { err = errors.Join(err, salvaged.Close()) }()
 
 	t := replay.published()
-	out = DataDirRepair{Zxid: t.Applied(), Lost: replay.report(), Voters: len(remains.Voters)}
-	for _, d := range remains.Damage {
+	out = DataDirRepair{Zxid: t.Applied(), Lost: replay.report(), Voters: len(salvaged.Voters)}
+	for _, d := range salvaged.Damage {
 		out.Damage = append(out.Damage, d.Error())
 	}
-	member := len(remains.Voters) > 1
+	hasPeers := len(salvaged.Voters) > 1
 	switch {
-	case len(out.Damage) == 0 && !remains.Salvaged:
+	case len(out.Damage) == 0 && !salvaged.Salvaged:
 		return out, nil
-	case member && remains.Starts:
+	case hasPeers && salvaged.Starts:
 		out.Lost = nil
 		out.Advice = "Start the server: it mends this by itself. Nothing was changed."
 		return out, nil
-	case member:
+	case hasPeers:
 		out.Advice = "Start the server: it copies the znodes from the others, and nothing is lost. " + MajorityRemedy + "."
 	default:
 		out.Advice = "After the repair a lone server starts with what is kept. One that has others copies the znodes from them."
@@ -101,24 +100,27 @@ func RepairDataDir(fsys vfs.FS, dataDir, dataLogDir string, apply bool) (out Dat
 	}
 	snap := snapshot.Take(t, nil, nil)
 	defer snap.Release()
-	return out, errors.Join(remains.Keep(snap.Zxid(), snap.Stream, time.Now()), restoreOwner())
+	return out, errors.Join(salvaged.Keep(snap.Zxid(), snap.Stream, time.Now()), restoreOwner())
 }
 
 // lostLinesMax bounds the lines that name lost transactions.
 const lostLinesMax = 1000
 
 // salvage applies what is left of a history to a tree, and lists what is lost. It also applies the entries after a gap:
-// any entry can be applied to any tree (R6), and most do not depend on the missing ones.
+// any entry can be applied to any tree, and most do not depend on the missing ones.
+//
+// txnlog may guess a damaged entry, by changing one byte so that its checksum fits. The guess is confirmed if a later
+// entry carries the digest that this tree had after the guessed entry. The report lists the unconfirmed guesses.
 type salvage struct {
-	store   txnlog.Config
-	tree    *tree.Tree
-	txn     tree.Txn
-	res     tree.Result
-	digests map[zab.Zxid]uint64 // the tree's digests since the last guessed entry
-	guessed []string            // lines about entries that no digest has confirmed yet
-	altered bool                // the tree may differ from the one that the entries were applied to
-	lost    []string
-	more    int // lines beyond lostLinesMax
+	store       txnlog.Config
+	tree        *tree.Tree
+	txn         tree.Txn
+	res         tree.Result
+	digests     map[zab.Zxid]uint64 // the tree's digests since the last guessed entry
+	unconfirmed []string            // lines about entries that no digest has confirmed yet
+	altered     bool                // the tree may differ from the one that the entries were applied to
+	lost        []string
+	omitted     int // lines beyond lostLinesMax
 }
 
 func newSalvage(fsys vfs.FS, dataDir, dataLogDir string) *salvage {
@@ -141,11 +143,11 @@ func (v *salvage) addLine(format string, args ...any) {
 	if len(v.lost) < lostLinesMax {
 		v.lost = append(v.lost, strings.TrimSpace(fmt.Sprintf(format, args...)))
 	} else {
-		v.more++
+		v.omitted++
 	}
 }
 
-// Gap implements txnlog.Replay.
+// Gap implements txnlog.Replay. before is 0 if the gap reaches the end of the log.
 func (v *salvage) Gap(after, before zab.Zxid) {
 	v.altered = true
 	if before == 0 {
@@ -155,29 +157,28 @@ func (v *salvage) Gap(after, before zab.Zxid) {
 	}
 }
 
-// Entry implements txnlog.Replay. A guessed entry is one in which txnlog has corrected a byte. The guess is confirmed
-// if a later entry carries the digest that this tree had after the guessed one.
+// Entry implements txnlog.Replay.
 func (v *salvage) Entry(e zab.Entry, guessed bool) {
 	t := v.tree
-	env, body, err := logentry.CutEnvelope(bytes.Clone(e.Data))
-	if err == nil {
-		err = tree.DecodeTxn(body, &v.txn)
-	}
+	env, err := decodeEntry(bytes.Clone(e.Data), &v.txn)
 	if err != nil {
 		v.altered = true
 		v.addLine("%s", logentry.AppendText(nil, e))
 		return
 	}
-	if digest, ok := v.digests[env.DigestZxid]; ok && digest == env.Digest && !guessed {
-		v.guessed = nil
+
+	digest, known := v.digests[env.DigestZxid]
+	confirmsGuesses := known && digest == env.Digest && !guessed
+	if confirmsGuesses {
+		v.unconfirmed = nil
 		clear(v.digests)
 	}
 	t.Apply(int64(e.Zxid), &v.txn, &v.res)
 	if guessed {
 		clear(v.digests)
-		v.guessed = append(v.guessed, "kept with one byte corrected, which only its checksum confirms: "+string(logentry.AppendText(nil, e)))
+		v.unconfirmed = append(v.unconfirmed, "kept with one byte corrected, which only its checksum confirms: "+string(logentry.AppendText(nil, e)))
 	}
-	if len(v.guessed) > 0 {
+	if len(v.unconfirmed) > 0 {
 		v.digests[e.Zxid] = t.Digest()
 	}
 	if v.altered && v.res.Err != jute.CodeOK {
@@ -186,11 +187,11 @@ func (v *salvage) Entry(e zab.Entry, guessed bool) {
 }
 
 func (v *salvage) report() []string {
-	for _, line := range v.guessed {
+	for _, line := range v.unconfirmed {
 		v.addLine("%s", line)
 	}
-	if v.more > 0 {
-		return append(v.lost, fmt.Sprintf("and %d more", v.more))
+	if v.omitted > 0 {
+		return append(v.lost, fmt.Sprintf("and %d more", v.omitted))
 	}
 	return v.lost
 }

@@ -7,6 +7,7 @@ import (
 	"slices"
 
 	"github.com/vivarium-go/vivarium/wal/vfs"
+	"github.com/vivarium-go/vivarium/zk/internal/logentry"
 	"github.com/vivarium-go/vivarium/zk/internal/servercfg"
 	"github.com/vivarium-go/vivarium/zk/internal/snapshot"
 	"github.com/vivarium-go/vivarium/zk/internal/tree"
@@ -19,10 +20,11 @@ func StoreConfig(cfg *servercfg.Config, loaded func(*tree.Tree)) txnlog.Config {
 	out := txnlog.Config{FS: cfg.FS, Dir: cfg.DataDir, LogDir: cfg.DataLogDir, ID: zab.ServerID(cfg.ID), Logger: cfg.Logger}
 	out.Restore = func(z zab.Zxid, r io.Reader) error {
 		t, err := loadTree(cfg, z, r)
-		if err == nil {
-			loaded(t)
+		if err != nil {
+			return err
 		}
-		return err
+		loaded(t)
+		return nil
 	}
 	out.Check = func(z zab.Zxid, r io.Reader) error {
 		_, err := loadTree(cfg, z, r)
@@ -41,10 +43,13 @@ func loadTree(cfg *servercfg.Config, z zab.Zxid, r io.Reader) (*tree.Tree, error
 		return nil, err
 	}
 	t, err := loader.Finish()
-	if err == nil && t.Applied() != int64(z) {
-		err = fmt.Errorf("zk: snapshot is at %v", zab.Zxid(t.Applied()))
+	if err != nil {
+		return nil, err
 	}
-	return t, err
+	if t.Applied() != int64(z) {
+		return nil, fmt.Errorf("zk: snapshot is at %v", zab.Zxid(t.Applied()))
+	}
+	return t, nil
 }
 
 func readTree(r io.Reader, cfg tree.Config) (*tree.Tree, error) {
@@ -55,21 +60,50 @@ func readTree(r io.Reader, cfg tree.Config) (*tree.Tree, error) {
 	return loader.Finish()
 }
 
-// Inspect examines a server's directory. empty means that it holds no history. lacksVote means that it is empty, and
-// was not marked as part of a new ensemble either. soleVoter means that at most one server has voted on its history.
-func Inspect(fsys vfs.FS, dir string) (empty, lacksVote, soleVoter bool, err error) {
-	if empty, err = txnlog.Fresh(fsys, dir); err != nil {
-		return empty, false, false, err
+// readTreeAt is readTree for a snapshot that must be at z.
+func readTreeAt(z zab.Zxid, r io.Reader, cfg tree.Config) (*tree.Tree, error) {
+	t, err := readTree(r, cfg)
+	if err != nil {
+		return nil, err
+	}
+	if t.Applied() != int64(z) {
+		return nil, fmt.Errorf("snapshot is at %v", zab.Zxid(t.Applied()))
+	}
+	return t, nil
+}
+
+// decodeEntry decodes a log entry's transaction into txn, which then aliases data, and returns the entry's envelope.
+func decodeEntry(data []byte, txn *tree.Txn) (logentry.Envelope, error) {
+	env, body, err := logentry.CutEnvelope(data)
+	if err != nil {
+		return env, err
+	}
+	return env, tree.DecodeTxn(body, txn)
+}
+
+// State is what Inspect finds in a server's directory.
+type State struct {
+	Empty     bool // the directory holds no history
+	LacksVote bool // the directory is empty and not marked as part of a new ensemble, so it may replace a lost disk
+	SoleVoter bool // at most one server has voted on the history
+}
+
+// Inspect examines a server's directory.
+func Inspect(fsys vfs.FS, dir string) (State, error) {
+	empty, err := txnlog.Fresh(fsys, dir)
+	if err != nil {
+		return State{}, err
 	}
 	if empty {
-		begun, err := txnlog.HasBootstrapMark(fsys, dir)
-		return true, !begun, true, err
+		markedNew, err := txnlog.HasBootstrapMark(fsys, dir)
+		return State{Empty: true, LacksVote: !markedNew, SoleVoter: true}, err
 	}
+
 	voters, known, err := txnlog.Voters(fsys, dir)
 	if txnlog.IsDamage(err) {
-		err = nil // the server rewrites that file when it starts
+		err = nil // the server rewrites the file of voters when it starts
 	}
-	return false, false, known && len(voters) <= 1, err
+	return State{SoleVoter: known && len(voters) <= 1}, err
 }
 
 // IsOnlyCopy reports whether no other server can have a copy of this one's history.

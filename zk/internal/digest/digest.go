@@ -156,11 +156,11 @@ func (c *Checker) openPoll(own digestAt, disputed bool) {
 
 func (c *Checker) sendPoll() {
 	ms := c.host.Voters().Memberships()
-	for _, z := range []*zab.Membership{ms.Active, ms.Pending} {
-		if z == nil {
+	for _, config := range []*zab.Membership{ms.Active, ms.Pending} {
+		if config == nil {
 			continue
 		}
-		for _, m := range z.Members {
+		for _, m := range config.Members {
 			if m.ID != c.host.ID && !m.Observer {
 				c.host.Send(m.ID, &peer.Work{Kind: peer.WorkPoll, Zxid: c.poll.own.zxid, Seq: c.poll.own.digest})
 			}
@@ -281,8 +281,10 @@ func (c *Checker) WantSnapshots(ws []zab.SnapshotWanted) {
 // OfferSnapshots arranges for the waiting learners to get their snapshots: after a poll, or after
 // unelectedSnapshotWait if this leader is not established.
 func (c *Checker) OfferSnapshots() {
+	if len(c.wanted) == 0 || c.poll.open {
+		return
+	}
 	switch {
-	case len(c.wanted) == 0 || c.poll.open:
 	case c.host.Leads():
 		own, _ := c.digestOf(c.applied)
 		c.openPoll(own, false)

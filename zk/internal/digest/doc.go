@@ -1,6 +1,6 @@
 // Package digest detects a tree that a bug or bad memory has changed.
 //
-// Servers with the same history must hold the same tree (P10). Two servers whose trees differ cannot tell which one is
+// Servers with the same history must hold the same tree. Two servers whose trees differ cannot tell which one is
 // wrong, so a quorum decides:
 //
 //  1. Each server records its tree's digest after every entry (Record).

@@ -37,7 +37,7 @@ func (c *Condition) SetFailure(err error) (changed bool) {
 	return c.failure.Swap(new(err)) == nil
 }
 
-// SetStalled records whether a write is overdue, and reports whether that is news.
+// SetStalled records whether a write is overdue, and reports whether the state has changed.
 func (c *Condition) SetStalled(stalled bool) (changed bool) {
 	return c.stalled.Load() != stalled && c.stalled.Swap(stalled) != stalled
 }
@@ -66,7 +66,7 @@ type Watchdog struct {
 
 	detector stall.Detector
 	call     stall.Call
-	ticking  atomic.Bool // whoever sets it may tick the detector
+	ticking  atomic.Bool // a chain of ticks runs; only the goroutine that sets the flag starts one
 }
 
 // NewWatchdog returns a Watchdog that calls stuck, once and on a goroutine of its own, for each operation that takes
@@ -86,10 +86,12 @@ func (w *Watchdog) Enter() {
 // Leave ends the operation.
 func (w *Watchdog) Leave() { w.call.End() }
 
+// tick ages the operation in progress, and schedules the next tick. The chain of ticks ends when the disk is idle.
 func (w *Watchdog) tick() {
 	if w.detector.Idle() {
 		w.ticking.Store(false)
-		if w.detector.Idle() || w.ticking.Swap(true) { // an Enter may have come between
+		// An Enter just before the Store saw the flag set and started no chain, so this chain must go on for it.
+		if w.detector.Idle() || w.ticking.Swap(true) {
 			return
 		}
 	}
@@ -141,10 +143,16 @@ func (s *Space) ask(fsys vfs.FS, dirs []string) {
 		if dir == "" {
 			continue
 		}
-		if _, free, err := vfs.Space(fsys, dir); err == nil && (!known || free < least) {
-			least, known = free, true
+		_, free, err := vfs.Space(fsys, dir)
+		if err != nil {
+			continue
+		}
+		if !known || free < least {
+			least = free
+			known = true
 		}
 	}
+
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	close(s.asking)

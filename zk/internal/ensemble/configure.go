@@ -21,14 +21,10 @@ import (
 	"github.com/vivarium-go/vivarium/zk/internal/txnlog"
 )
 
-// configure chooses each member's addresses and disk, and prepares its directory. It fails if the directories show that
-// this number of servers could lose data.
+// configure chooses each member's addresses and disk, and prepares its directory.
 func (e *Ensemble) configure(ctx context.Context, cfg *Config) error {
 	specs := make([]membership.ServerSpec, 0, cfg.Servers)
 	networks := make(map[int64]servercfg.Network)
-	bootstrap, restore := true, datadir.Restorer(cfg.Backup)
-	var blank []int64 // servers that lost their disk or never had one
-	whole := true     // at most one server has voted, so that server holds the whole history
 	for i := range cfg.Servers {
 		id := int64(i + 1)
 		n, address, err := e.reserveAddress(ctx, id, peerPort)
@@ -37,37 +33,20 @@ func (e *Ensemble) configure(ctx context.Context, cfg *Config) error {
 		}
 		networks[id] = n
 		specs = append(specs, membership.ServerSpec{ID: id, Peer: address})
-		m := newMember(cfg, id)
-		if err := restore(&servercfg.Config{ID: id, FS: m.fs, DataDir: m.cfg.DataDir, DataLogDir: m.cfg.DataLogDir, Logger: e.log}); err != nil {
-			return err
-		}
-		empty, lacksVote, soleVoter, err := datadir.Inspect(m.fs, m.cfg.DataDir)
-		if err != nil {
-			return err
-		}
-		bootstrap, whole = bootstrap && empty, whole && soleVoter
-		if lacksVote {
-			blank = append(blank, id)
-		}
-		e.members[id] = m
+		e.members[id] = newMember(cfg, id)
 	}
 
-	if err := checkNoOtherServers(cfg); err != nil {
+	isNew, err := e.prepareDirs(cfg)
+	if err != nil {
 		return err
 	}
-	lacksMajority := !bootstrap && 2*len(blank) >= cfg.Servers
-	if lacksMajority && !cfg.Server.ReconfigEnabled && !whole {
-		return fmt.Errorf("zk: the directories of the servers %v are empty, and those of the others are no majority of %d: an ensemble grows by Client.Reconfig", blank, cfg.Servers)
-	}
 
-	if bootstrap && cfg.Servers > 1 {
-		if err := e.markNew(); err != nil {
-			return err
-		}
-	}
 	for id, m := range e.members {
-		m.cfg.ID, m.cfg.Servers, m.cfg.Peers, m.cfg.Logger = id, specs, networks[id], e.log
-		m.cfg.Bootstrap = bootstrap
+		m.cfg.ID = id
+		m.cfg.Servers = specs
+		m.cfg.Peers = networks[id]
+		m.cfg.Logger = e.log
+		m.cfg.Bootstrap = isNew
 		e.setTimeouts(&m.cfg)
 		if cfg.Clients != nil {
 			m.cfg.Clients = cfg.Clients(id)
@@ -112,15 +91,54 @@ func newMember(cfg *Config, id int64) *member {
 	return m
 }
 
+// prepareDirs restores cfg.Backup, if there is one, and reports whether all data directories are empty. It fails if
+// the directories show that this number of servers could lose acknowledged writes.
+func (e *Ensemble) prepareDirs(cfg *Config) (isNew bool, err error) {
+	restore := datadir.Restorer(cfg.Backup)
+	isNew = true
+	soleVoter := true // at most one server has voted, so that server holds the whole history
+	var blank []int64 // servers that lost their disk or never had one
+	for _, id := range e.IDs() {
+		m := e.members[id]
+		target := servercfg.Config{ID: id, FS: m.fs, DataDir: m.cfg.DataDir, DataLogDir: m.cfg.DataLogDir, Logger: e.log}
+		if err := restore(&target); err != nil {
+			return false, err
+		}
+		dir, err := datadir.Inspect(m.fs, m.cfg.DataDir)
+		if err != nil {
+			return false, err
+		}
+		isNew = isNew && dir.Empty
+		soleVoter = soleVoter && dir.SoleVoter
+		if dir.LacksVote {
+			blank = append(blank, id)
+		}
+	}
+
+	if err := checkNoOtherServers(cfg); err != nil {
+		return false, err
+	}
+	lacksMajority := !isNew && 2*len(blank) >= cfg.Servers
+	if lacksMajority && !cfg.Server.ReconfigEnabled && !soleVoter {
+		return false, fmt.Errorf("zk: the directories of the servers %v are empty, and those of the others are no majority of %d: an ensemble grows by Client.Reconfig", blank, cfg.Servers)
+	}
+
+	if isNew && cfg.Servers > 1 {
+		return true, e.markNew()
+	}
+	return isNew, nil
+}
+
 // setPublished decides what /zookeeper/config says. If other processes can reach a server, the text names that endpoint
-// instead of a host that exists only in memory. placed means that reserveAddress has chosen the client endpoints.
-func (e *Ensemble) setPublished(specs []membership.ServerSpec, placed bool) {
+// instead of a host that exists only in memory. reserved means that reserveAddress has chosen the client endpoints.
+func (e *Ensemble) setPublished(specs []membership.ServerSpec, reserved bool) {
 	_, inMemory := e.network.(*memnet.Network)
+	reachable := func(c servercfg.Endpoint) bool { return c.Network == nil || (reserved && !inMemory) }
 	specs = slices.Clone(specs)
 	for i := range specs {
 		spec := &specs[i]
 		clients := e.members[spec.ID].cfg.Clients
-		at := slices.IndexFunc(clients, func(c servercfg.Endpoint) bool { return c.Network == nil || (placed && !inMemory) })
+		at := slices.IndexFunc(clients, reachable)
 		if at < 0 {
 			continue
 		}
@@ -140,7 +158,8 @@ func (e *Ensemble) setPublished(specs []membership.ServerSpec, placed bool) {
 	}
 }
 
-// markNew durably marks all directories as new before any server starts, in case of a crash.
+// markNew durably marks all directories as new before any server starts. Otherwise a crash during the start would
+// leave empty directories that look like lost disks.
 func (e *Ensemble) markNew() error {
 	for _, id := range e.IDs() {
 		m := e.members[id]

@@ -179,7 +179,7 @@ func (e *Ensemble) start(ctx context.Context, id int64) error {
 		e.mu.Unlock()
 		return fmt.Errorf("zk: no server %d in the ensemble", id)
 	}
-	before := m.server
+	previous := m.server
 	cfg := m.cfg
 	fs := m.fs
 	closed := e.closed
@@ -187,16 +187,8 @@ func (e *Ensemble) start(ctx context.Context, id int64) error {
 	if closed { // its ports may belong to others by now
 		return server.ErrServerClosed
 	}
-	if before != nil {
-		if before.Err() == nil {
-			return fmt.Errorf("zk: server %d runs already", id)
-		}
-		e.resumeDisks(id)
-		select {
-		case <-before.Done(): // it has released its disk and addresses
-		case <-ctx.Done():
-			return fmt.Errorf("zk: server %d has not stopped yet: %w", id, ctx.Err())
-		}
+	if err := e.awaitStop(ctx, id, previous); err != nil {
+		return err
 	}
 
 	killed := new(atomic.Bool)
@@ -224,6 +216,24 @@ func (e *Ensemble) start(ctx context.Context, id int64) error {
 		return errors.Join(server.ErrServerClosed, s.Close())
 	}
 	return nil
+}
+
+// awaitStop waits until a server's previous instance, if there is one, has released its disk and addresses.
+func (e *Ensemble) awaitStop(ctx context.Context, id int64, previous *server.Server) error {
+	if previous == nil {
+		return nil
+	}
+	if previous.Err() == nil {
+		return fmt.Errorf("zk: server %d runs already", id)
+	}
+
+	e.resumeDisks(id)
+	select {
+	case <-previous.Done():
+		return nil
+	case <-ctx.Done():
+		return fmt.Errorf("zk: server %d has not stopped yet: %w", id, ctx.Err())
+	}
 }
 
 // adopt records a started server in its member. It returns false if the ensemble has closed.
@@ -361,7 +371,7 @@ func (e *Ensemble) Kill(id int64) error {
 		e.mu.Unlock()
 		return fmt.Errorf("zk: no server %d to kill", id)
 	}
-	server := m.server
+	s := m.server
 	m.killed.Store(true)
 	if disk, ok := m.fs.(*vfs.Mem); ok {
 		if !e.hasDataDir {
@@ -370,7 +380,7 @@ func (e *Ensemble) Kill(id int64) error {
 		disk.Resume()
 	}
 	e.mu.Unlock()
-	_ = server.Close() // errors are expected: its disk is gone
+	_ = s.Close() // errors are expected: its disk is gone
 	return nil
 }
 
@@ -398,9 +408,10 @@ func (e *Ensemble) Shutdown(ctx context.Context) error {
 	leader := e.Leader()
 	ids := e.IDs()
 	e.resumeDisks(ids...)
-	slices.SortStableFunc(ids, func(a, b int64) int {
-		return boolInt(a == leader) - boolInt(b == leader)
-	})
+	if i := slices.Index(ids, leader); i >= 0 {
+		ids = append(slices.Delete(ids, i, i+1), leader)
+	}
+
 	var quiet sync.WaitGroup // quiesce all before any stops: replies need a quorum
 	for _, id := range ids {
 		if s := e.Server(id); s != nil && s.Err() == nil {
@@ -417,13 +428,6 @@ func (e *Ensemble) Shutdown(ctx context.Context) error {
 	return errors.Join(errs...)
 }
 
-func boolInt(b bool) int {
-	if b {
-		return 1
-	}
-	return 0
-}
-
 // Close stops every server at once, and waits for those that are already stopping. It is idempotent.
 func (e *Ensemble) Close() error {
 	e.mu.Lock()
@@ -437,13 +441,14 @@ func (e *Ensemble) Close() error {
 	var errs []error
 	for _, id := range e.IDs() {
 		s := e.Server(id)
-		switch {
-		case s == nil:
-		case s.Err() == nil:
-			errs = append(errs, s.Close())
-		default:
-			<-s.Done()
+		if s == nil {
+			continue
 		}
+		if s.Err() != nil {
+			<-s.Done()
+			continue
+		}
+		errs = append(errs, s.Close())
 	}
 	return errors.Join(errs...)
 }

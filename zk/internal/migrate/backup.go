@@ -49,7 +49,7 @@ func WriteBackup(w io.Writer, snap *tree.Snapshot, now time.Time) error {
 // ReadBackup reads a backup to its end, and returns the tree of its znodes. It skips the records of a cluster.
 func ReadBackup(r io.Reader, cfg tree.Config) (*tree.Tree, error) {
 	in := backupfile.NewReader(r)
-	var b *tree.Builder
+	var b *tree.Builder // set at the header, which the reader returns first
 	var buf []byte
 	for {
 		kind, payload, err := in.Next(buf)
@@ -62,6 +62,7 @@ func ReadBackup(r io.Reader, cfg tree.Config) (*tree.Tree, error) {
 			}
 			return t, nil
 		case err != nil:
+			return nil, err
 		case kind == backupfile.KindHeader:
 			epoch := in.Header.Zxid>>32 + epochsSkipped
 			if in.Header.Zxid < 0 || epoch >= math.MaxInt32 {
@@ -70,9 +71,9 @@ func ReadBackup(r io.Reader, cfg tree.Config) (*tree.Tree, error) {
 			b = tree.NewBuilder(cfg, epoch<<32)
 		case kind == backupfile.KindZnodes:
 			err = backupfile.EachZnode(payload, func(z *backupfile.Znode) error { return addZnode(b, z) })
-		}
-		if err != nil {
-			return nil, err
+			if err != nil {
+				return nil, err
+			}
 		}
 	}
 }

@@ -39,7 +39,8 @@ func Read(dataDir, dataLogDir string) (*apache.Image, error) {
 		return image, nil
 	}
 
-	// At some time the server may have kept all its files in one of them.
+	// At some time the server may have kept all its files in one directory, so the files that were not read may be
+	// the newer ones.
 	for dir, files := range map[string]fs.FS{dataDir: data, dataLogDir: logs} {
 		name, err := image.Beyond(files)
 		if err != nil {
@@ -93,7 +94,6 @@ func BuildTree(im *apache.Image, cfg tree.Config) (*tree.Tree, error) {
 			z.Container = true
 		case apache.TTL:
 			z.TTL = value
-		case apache.Persistent:
 		}
 		if err := b.Znode(&z); err != nil {
 			return nil, err

@@ -19,8 +19,10 @@ import (
 )
 
 const (
-	apacheVersion2 = "version-2"
-	apacheMyID     = "myid"
+	apacheVersion2      = "version-2"
+	apacheMyID          = "myid"
+	apacheCurrentEpoch  = "currentEpoch"
+	apacheAcceptedEpoch = "acceptedEpoch"
 
 	// apacheFieldBytesMax is the default of Apache ZooKeeper's jute.maxbuffer, which limits a znode's data.
 	apacheFieldBytesMax = 0xfffff
@@ -52,35 +54,45 @@ func Write(dir string, t *tree.Tree, epochs zab.Epochs) error {
 		return err
 	}
 
-	name := fmt.Sprintf("snapshot.%x", uint64(t.Applied()))
-	err := vfs.ReplaceFile(vfs.OS, filepath.Join(unfinished, name), func(f vfs.File) error {
-		snap := t.Snapshot()
-		defer snap.Close()
-		sessions := make(map[int64]int32)
-		for _, s := range t.Sessions(nil) {
-			sessions[s.ID] = s.Timeout
-		}
-		return apache.WriteSnapshot(io.NewOffsetWriter(f, 0), t.Applied(), sessions, apacheNodes(snap))
-	})
-
-	current := max(epochs.Current, zab.Zxid(t.Applied()).Epoch())
-	for name, epoch := range map[string]uint32{"currentEpoch": current, "acceptedEpoch": max(epochs.Accepted, current)} {
-		if err == nil {
-			err = vfs.WriteFile(vfs.OS, filepath.Join(unfinished, name), fmt.Append(nil, epoch))
-		}
+	snapshotName := fmt.Sprintf("snapshot.%x", uint64(t.Applied()))
+	isWritten := func(file string) bool {
+		file = sweep.WithoutTemp(file)
+		return file == snapshotName || file == apacheCurrentEpoch || file == apacheAcceptedEpoch
 	}
+	abort := func(err error) error { return errors.Join(err, sweep.Dir(vfs.OS, unfinished, isWritten)) }
 
-	if err == nil {
-		err = vfs.OS.Rename(unfinished, made)
+	if err := writeSnapshot(filepath.Join(unfinished, snapshotName), t); err != nil {
+		return abort(err)
 	}
-	if err != nil {
-		written := func(file string) bool {
-			file = sweep.WithoutTemp(file)
-			return file == name || file == "currentEpoch" || file == "acceptedEpoch"
-		}
-		return errors.Join(err, sweep.Dir(vfs.OS, unfinished, written))
+	if err := writeEpochs(unfinished, epochs, zab.Zxid(t.Applied())); err != nil {
+		return abort(err)
+	}
+	if err := vfs.OS.Rename(unfinished, made); err != nil {
+		return abort(err)
 	}
 	return vfs.SyncDir(vfs.OS, dir)
+}
+
+func writeSnapshot(path string, t *tree.Tree) error {
+	snap := t.Snapshot()
+	defer snap.Close()
+	sessions := make(map[int64]int32)
+	for _, s := range t.Sessions(nil) {
+		sessions[s.ID] = s.Timeout
+	}
+	return vfs.ReplaceFile(vfs.OS, path, func(f vfs.File) error {
+		return apache.WriteSnapshot(io.NewOffsetWriter(f, 0), t.Applied(), sessions, apacheNodes(snap))
+	})
+}
+
+// writeEpochs writes the two epoch files. Apache's server refuses to start if an epoch is below that of the last zxid.
+func writeEpochs(dir string, epochs zab.Epochs, last zab.Zxid) error {
+	current := max(epochs.Current, last.Epoch())
+	accepted := max(epochs.Accepted, current)
+	if err := vfs.WriteFile(vfs.OS, filepath.Join(dir, apacheCurrentEpoch), fmt.Append(nil, current)); err != nil {
+		return err
+	}
+	return vfs.WriteFile(vfs.OS, filepath.Join(dir, apacheAcceptedEpoch), fmt.Append(nil, accepted))
 }
 
 // apacheNodes iterates over a snapshot's znodes as Apache ZooKeeper stores them.

@@ -9,9 +9,12 @@ import (
 	"github.com/vivarium-go/vivarium/zk/internal/tree"
 )
 
-// A znode that was written under a slow clock seems old after the correction. The tree itself shows that to every later
-// leader: the znode's mtime lies before the date of a write with a lower zxid. Such a znode ages from the next write
-// whose date is in order again. It also goes once a leader has seen it unchanged for its whole time to live.
+// A TTL counts from a znode's mtime, which comes from the leader's wall clock. If that clock was behind and is then
+// corrected, the znode looks older than it is, and would be deleted too early.
+//
+// Every later leader can detect this from the tree alone. Timestamps ("dates") should rise with zxids, so a write is
+// misdated if a write with a lower zxid has a later date. A misdated znode ages from the next write whose date is in
+// order again. If there is no such write, Reaper.findOverdue times the znode by the leader's uptime.
 
 const (
 	// disorderMax is by how many milliseconds the dates of leaders with sound clocks may be out of order.
@@ -20,7 +23,8 @@ const (
 	sampleMax = 5000
 )
 
-// misdated maps the zxids whose dates are out of order to a date by which they had been written, or to math.MaxInt64.
+// misdated maps the zxid of each misdated write to the latest date at which it can have happened. That is
+// math.MaxInt64 if no write in order has followed.
 type misdated map[int64]int64
 
 // findMisdated sorts the writes, and returns those whose dates are out of order. now is the present date.
@@ -28,9 +32,9 @@ func findMisdated(writes []tree.DatedWrite, now int64) misdated {
 	slices.SortFunc(writes, func(a, b tree.DatedWrite) int { return cmp.Compare(a.Zxid, b.Zxid) })
 
 	found := misdated{}
-	latest := int64(0)
-	anyAhead := false
-	var uncorrected []int64
+	latest := int64(0)      // the highest date among the writes in order
+	anyAhead := false       // an earlier write is dated in the future
+	var uncorrected []int64 // the misdated zxids since the last write in order
 	for _, w := range writes {
 		// A clock that was ahead may have dated this write, and then no later date would ever be in order.
 		if w.Date > now+disorderMax {
@@ -38,6 +42,8 @@ func findMisdated(writes []tree.DatedWrite, now int64) misdated {
 			continue
 		}
 
+		// Or the skipped dates were right, and the clock is still behind. latest then lacks them, so judge this date by
+		// whether it looks like that of a clock that was reset.
 		partlyCorrected := anyAhead && slowclock.LooksReset(w.Date, now)
 		if w.Date < latest-disorderMax || partlyCorrected {
 			found[w.Zxid] = math.MaxInt64

@@ -22,22 +22,24 @@ type Host struct {
 	Propose func(*tree.Txn)
 }
 
-// Reaper holds what the last scan has found. It is not safe for concurrent use.
+// Reaper scans the leader's tree, and proposes the deletions at a limited rate. It is not safe for concurrent use.
+//
+// The wall clock can jump, so a znode can expire in two ways:
+//   - It is due if it has expired by the wall clock, unless its mtime is known to be too early; see misdated.go. A
+//     container that has lost its last child is due as well.
+//   - It is overdue if this leader has seen it unchanged for its whole time to live, measured in uptime.
 type Reaper struct {
 	host Host
 
-	scanAt time.Duration // the uptime at which the next scan is due
-	due    []string      // found by the last scan, and not proposed yet
-	// overdue holds the results of findOverdue. seen maps an mzxid to the uptime at which a scan first found it.
-	overdue []tree.ExpiringNode
-	seen    map[int64]time.Duration
-	tokens  float64 // how many deletions may be proposed now
+	scanAt  time.Duration           // the uptime of the next scan; 0 before the first Tick
+	due     []string                // found by the last scan, and not proposed yet
+	overdue []tree.ExpiringNode     // likewise
+	seen    map[int64]time.Duration // by mzxid: the uptime at which a scan first found the znode
+	tokens  float64                 // how many deletions may be proposed now
 
-	// misdated is nil until a scan needs it, and again after a step of the clock. clockLevel is the date minus the
-	// uptime.
-	misdated    misdated
-	clockLevel  int64
-	checkedZxid int64 // the last zxid that misdated knows of
+	misdated    misdated // nil until a scan needs it, and again after a jump of the wall clock
+	checkedZxid int64    // the last zxid that misdated covers
+	clockOffset int64    // wall clock minus uptime, in ms; a change reveals a jump
 }
 
 // New returns a Reaper, whose Tick the server must call once in each Config.TimerTick.
@@ -70,6 +72,12 @@ func (r *Reaper) Tick(now time.Duration, leads bool) {
 		r.scanAt = now + min(cfg.ContainerCheckInterval, math.MaxInt64-now)
 		r.scan(now, neverUsed)
 	}
+	r.proposeDeletions(neverUsed)
+}
+
+// proposeDeletions adds one tick's tokens to the bucket, and spends a token on each deletion.
+func (r *Reaper) proposeDeletions(neverUsed int64) {
+	cfg := r.host.Config
 	r.tokens = min(r.tokens, 1) + float64(cfg.ContainersPerMinute)*float64(cfg.TimerTick())/float64(time.Minute)
 	for ; r.tokens >= 1 && len(r.due) > 0; r.tokens-- {
 		op := jute.Op{Type: jute.OpDeleteContainer, Path: r.due[0], TTL: neverUsed}
@@ -83,11 +91,13 @@ func (r *Reaper) Tick(now time.Duration, leads bool) {
 	}
 }
 
-// scan finds the znodes to delete.
+// scan fills due and overdue. neverUsed is the age in ms at which a container that never had a child expires.
 func (r *Reaper) scan(now time.Duration, neverUsed int64) {
 	date := r.host.Date()
-	if level := date - now.Milliseconds(); max(level-r.clockLevel, r.clockLevel-level) > disorderMax {
-		r.clockLevel = level
+	offset := date - now.Milliseconds()
+	clockJumped := max(offset-r.clockOffset, r.clockOffset-offset) > disorderMax
+	if clockJumped {
+		r.clockOffset = offset
 		r.misdated = nil
 	}
 
@@ -96,7 +106,7 @@ func (r *Reaper) scan(now time.Duration, neverUsed int64) {
 	spared := map[string]bool{}
 	for _, n := range t.ExpiringNodes(date, neverUsed) {
 		_, seenBefore := r.seen[n.Mzxid]
-		// The clock may have stepped back and forth since the last scan.
+		// The clock may have jumped back and forth between two scans, so a new write needs a new check.
 		unchecked := !seenBefore && n.Mzxid > r.checkedZxid
 		if n.Due && (r.misdated == nil || unchecked) {
 			r.misdated = findMisdated(t.DatedWrites(sampleMax), date)

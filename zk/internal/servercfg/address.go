@@ -27,23 +27,27 @@ func (c *Config) ClientAddress() string {
 // The ports come from s. A server that was started on all interfaces stays on them. If s replaces one of the server's
 // hosts by an unknown one, the server takes that for another name of the old host, and keeps listening on the old one.
 func (c *Config) PeerListenAddresses(s membership.ServerSpec) []string {
-	own := membership.PeerAddresses(c.Self())
-	is := membership.PeerAddresses(s)
+	configured := membership.PeerAddresses(c.Self())
+	announced := membership.PeerAddresses(s)
 	if c.PeerListen != "" {
-		return []string{membership.FollowPort(c.PeerListen, own[0], is[0])}
+		return []string{membership.FollowPort(c.PeerListen, configured[0], announced[0])}
 	}
-	var at []string
-	for i, address := range is {
-		if membership.IsUnspecified(membership.HostOf(own[0])) {
-			address = membership.FollowPort(own[0], own[0], address)
-		} else if i < len(own) && !membership.HasHost(own, address) && !membership.HasHost(is, own[i]) {
-			address = membership.FollowPort(own[i], own[i], address)
+
+	withPortOf := func(old, address string) string { return membership.FollowPort(old, old, address) }
+	var listen []string
+	for i, address := range announced {
+		onAllInterfaces := membership.IsUnspecified(membership.HostOf(configured[0]))
+		hostRenamed := i < len(configured) && !membership.HasHost(configured, address) && !membership.HasHost(announced, configured[i])
+		if onAllInterfaces {
+			address = withPortOf(configured[0], address)
+		} else if hostRenamed {
+			address = withPortOf(configured[i], address)
 		}
-		if !slices.Contains(at, address) {
-			at = append(at, address)
+		if !slices.Contains(listen, address) {
+			listen = append(listen, address)
 		}
 	}
-	return at
+	return listen
 }
 
 // ErrExposed is returned for an unprotected address that other machines can reach.

@@ -148,6 +148,7 @@ func ValidateSASL(user, password string) error {
 func validateTLS(t *tls.Config) error {
 	switch {
 	case t == nil:
+		return nil
 	case !tlsrenew.CanServe(t):
 		return errors.New("TLS without a certificate")
 	case t.MinVersion != 0 && t.MinVersion < tls.VersionTLS12:

@@ -190,13 +190,17 @@ func (c *Config) validate() (errs []error) {
 		fail("ID %d is not one of Servers", c.ID)
 	} else {
 		for _, address := range c.PeerListenAddresses(c.Self()) {
-			if err := c.checkAddress(c.Peers, address); err != nil && !(errors.Is(err, ErrExposed) && c.PeerTLS != nil) {
+			err := c.checkAddress(c.Peers, address)
+			protectedByTLS := errors.Is(err, ErrExposed) && c.PeerTLS != nil
+			if err != nil && !protectedByTLS {
 				fail("server %d: peer address %q: %w", c.ID, address, err)
 			}
 		}
 	}
 	for _, e := range c.Clients {
-		if err := c.checkAddress(e.Network, e.Address); err != nil && !(errors.Is(err, ErrExposed) && AuthenticatesClients(e.TLS)) {
+		err := c.checkAddress(e.Network, e.Address)
+		protectedByTLS := errors.Is(err, ErrExposed) && AuthenticatesClients(e.TLS)
+		if err != nil && !protectedByTLS {
 			fail("client address %q: %w", e.Address, err)
 		}
 	}

@@ -18,7 +18,7 @@ func (c *Config) Schemes() map[string]tree.Scheme {
 	return schemes
 }
 
-// Features returns the flags that this server, as leader, sets in every entry (R5), so that an entry's effect does not
+// Features returns the flags that this server, as leader, sets in every entry, so that an entry's effect does not
 // depend on any server's configuration.
 func (c *Config) Features() tree.Features {
 	var f tree.Features

@@ -63,7 +63,7 @@ func (t *Table) Has(id int64) bool { return t.sessions[id] != nil }
 func (t *Table) Add(id int64, timeout int32, now int64) {
 	s := t.sessions[id]
 	if s == nil {
-		s = &timer{expired: true}
+		s = &timer{expired: true} // in no bucket yet
 		t.sessions[id] = s
 	}
 	s.timeout = int64(max(timeout, 1))

@@ -14,7 +14,8 @@ func (s *Values[T]) Take(more int) *T {
 		s.free = make([]T, min(1+more, slabValuesMax))
 	}
 	v := &s.free[0]
-	if s.free = s.free[1:]; len(s.free) == 0 {
+	s.free = s.free[1:]
+	if len(s.free) == 0 {
 		s.free = nil // an empty slice would keep the array alive
 	}
 	return v
@@ -36,7 +37,8 @@ func (s *Bytes) Take(n, more int) []byte {
 		s.free = make([]byte, n*(1+more))
 	}
 	b := s.free[:0:n]
-	if s.free = s.free[n:]; len(s.free) == 0 {
+	s.free = s.free[n:]
+	if len(s.free) == 0 {
 		s.free = nil
 	}
 	return b

@@ -26,11 +26,12 @@ const (
 
 // Keeper holds the reserves of one server. Its methods are safe for concurrent use.
 type Keeper struct {
-	disk, guarded vfs.FS
+	disk          vfs.FS
+	guarded       vfs.FS         // wraps disk: a write that finds the disk full shrinks a reserve
 	dirs          []*reservedDir // the data directory, and the log's if that is another
 	snapshotBytes func() int64
-	short         atomic.Bool // a reserve is below its target size
-	exhausted     atomic.Bool
+	short         atomic.Bool                     // a reserve is below its target size
+	exhausted     atomic.Bool                     // see Exhausted
 	compacting    atomic.Pointer[compactionSpace] // nil unless Compact runs
 }
 
@@ -88,7 +89,7 @@ func (k *Keeper) FS() vfs.FS { return k.guarded }
 // before any method but FS and Close.
 func (k *Keeper) Begin() {
 	for _, d := range k.dirs {
-		d.base = baseMax / 2
+		d.base = baseMax / 2 // for a volume of unknown size
 		if total, _, err := vfs.Space(k.disk, d.path); err == nil {
 			d.base = min(max(total/10, baseMin), baseMax)
 		}
@@ -124,14 +125,8 @@ func (k *Keeper) target(d *reservedDir) int64 {
 func (k *Keeper) Refill() (tight bool) {
 	k.short.Store(false)
 	for _, d := range k.dirs {
-		target := k.target(d)
-		refused := false
-		switch {
-		case d.Size() > target+d.base/8:
-			d.Shrink(target)
-		case d.Size() >= target-d.base/16: // close enough to the target
-		case reserve.NoSpace(d.Grow(target)): // the server's own writes report other errors
-			refused = true
+		refused := d.resize(k.target(d))
+		if refused {
 			k.short.Store(true)
 		}
 		_, free, err := vfs.Space(k.disk, d.path)
@@ -140,6 +135,19 @@ func (k *Keeper) Refill() (tight bool) {
 	}
 	k.exhausted.Store(k.ReserveShort() && k.Budget() < reserve.Step)
 	return tight || k.ReserveShort()
+}
+
+// resize brings the reserve close to target, and reports whether the disk was too full for that. It tolerates a small
+// difference, so that the file does not change with every write to the tree.
+func (d *reservedDir) resize(target int64) (refused bool) {
+	if d.Size() > target+d.base/8 {
+		d.Shrink(target)
+		return false
+	}
+	if d.Size() >= target-d.base/16 {
+		return false
+	}
+	return reserve.NoSpace(d.Grow(target)) // the server's own writes report other errors
 }
 
 // Exhausted reports whether the last Refill found almost no budget left. It does not wait for the disk.
@@ -152,14 +160,16 @@ func (k *Keeper) Budget() int64 {
 	for _, d := range k.dirs {
 		_, free, err := vfs.Space(k.disk, d.path)
 		if err != nil && !k.ReserveShort() {
-			continue
+			continue // the free space is unknown, and no write has found the disk full
 		}
 		if d.overstated.Load() {
 			free = 0
 		}
-		budget = min(budget, max(free, 0)/freeShare+d.Size()-k.target(d)+d.base/2)
+		mustKeep := k.target(d) - d.base/2
+		budget = min(budget, max(free, 0)/freeShare+d.Size()-mustKeep)
 	}
 
+	// A compaction will free the space that its snapshot takes now, but must not raise the budget before it ends.
 	if compacting != nil {
 		return min(budget+compacting.bytes, compacting.budgetBefore)
 	}

@@ -47,7 +47,10 @@ func (l *Ledger) Forget(server int64) {
 }
 
 // BeginLeadership forgets the proposals and the verified budget of an earlier leadership.
-func (l *Ledger) BeginLeadership() { l.pendingCost, l.verifiedCost = 0, 0 }
+func (l *Ledger) BeginLeadership() {
+	l.pendingCost = 0
+	l.verifiedCost = 0
+}
 
 // Proposed counts an entry of this leader.
 func (l *Ledger) Proposed(entryBytes int) { l.pendingCost += Cost(entryBytes) }
@@ -67,7 +70,7 @@ func (l *Ledger) FitsVerifiedBudget(entryBytes int) bool {
 	return l.appliedCost.Load()+l.pendingCost+Cost(entryBytes) <= l.verifiedCost
 }
 
-// HasReported reports whether a server has sent its budget. One of an earlier release does not.
+// HasReported reports whether a server has sent its budget. A server of an earlier release does not.
 func (l *Ledger) HasReported(server int64) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -80,23 +83,24 @@ func (l *Ledger) HasReported(server int64) bool {
 // connected voters; disconnected ones store nothing. A voter that has not reported is assumed to have this server's
 // budget.
 func (l *Ledger) Admits(entryBytes int, overdraft, own int64, voters int, others []int64) bool {
-	own += l.appliedCost.Load()
-	limits := []int64{own}
+	ownLimit := l.appliedCost.Load() + own
+	limits := []int64{ownLimit}
 	l.mu.Lock()
 	for _, id := range others {
 		limit, known := l.limits[id]
 		if !known {
-			limit = own
+			limit = ownLimit
 		}
 		limits = append(limits, limit)
 	}
 	l.mu.Unlock()
+
 	slices.Sort(limits)
 	limit := limits[max(len(limits)-voters/2-1, 0)] // the highest limit that a majority reaches
 	spent := l.appliedCost.Load() + l.pendingCost
 	l.verifiedCost = min(limit, spent+measureBytes)
 	if overdraft > 0 { // reports may be a heartbeat old, and brokers do not expect a refusal
-		limit = max(limit, own)
+		limit = max(limit, ownLimit)
 	}
 	return spent+Cost(entryBytes) <= limit+overdraft
 }

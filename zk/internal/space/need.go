@@ -27,21 +27,23 @@ const (
 // Overdraft returns how far an entry may exceed a server's budget, given the sizes of the reserve's base and of a
 // snapshot. If the server purges, entries that store no data are unlimited, since compaction frees them. Otherwise
 // every entry stays for good. The log may then use the space reserved for a snapshot, but clients never get the last
-// eighth of the base.
+// eighth of the base: a budget ends at half of the base, and an overdraft adds at most three eighths.
 func (n Need) Overdraft(base, snapshot int64, purges bool) int64 {
 	switch {
 	case n == Ordinary:
 		return 0
-	case n == Always, purges && n != Essential:
+	case n == Always:
 		return Unlimited
-	case purges:
+	case purges && n == Essential:
 		return base / 4
+	case purges:
+		return Unlimited
 	case n == Futile:
 		return snapshot + base/8
 	case n == Freeing:
 		return snapshot + base*3/8
 	}
-	return snapshot + base/4
+	return snapshot + base/4 // Essential and Session
 }
 
 // essentialBytesMax is the most data that an essential operation has.
@@ -75,29 +77,39 @@ func NeedOf(txn *tree.Txn, exists func(path string) bool) Need {
 	}
 
 	if need == Always {
-		return Futile
+		return Futile // the multi has only checks
 	}
 	return need
 }
 
 func needOfOp(op *jute.Op, exists func(path string) bool) Need {
 	switch op.Type {
-	case jute.OpDelete, jute.OpDeleteContainer, jute.OpCheck:
-		if op.Type == jute.OpCheck || !exists(op.Path) {
+	case jute.OpCheck:
+		return Futile
+	case jute.OpDelete, jute.OpDeleteContainer:
+		if !exists(op.Path) {
 			return Futile
 		}
 		return Freeing
 	case jute.OpSetData, jute.OpSetACL:
-	default:
-		if op.Flags == 0 && len(op.Data) == 0 && exists(op.Path) {
-			return Futile // it will fail with NodeExists, which a client that ensures a path relies on
-		}
-		if _, topic, ok := strings.Cut(op.Path, "/brokers/topics/"); ok && !strings.Contains(topic, "/") && !strings.HasPrefix(topic, "__") {
-			return Ordinary // a new topic, other than the brokers' own
-		}
+		return needOfWrite(op)
 	}
 
-	// A tombstone lists all partitions, so it may be large.
+	// The operation is a create.
+	if op.Flags == jute.FlagPersistent && len(op.Data) == 0 && exists(op.Path) {
+		return Futile // it will fail with NodeExists, which a client that ensures a path relies on
+	}
+	_, topic, belowTopics := strings.Cut(op.Path, "/brokers/topics/")
+	createsUserTopic := belowTopics && !strings.Contains(topic, "/") && !strings.HasPrefix(topic, "__")
+	if createsUserTopic {
+		return Ordinary
+	}
+	return needOfWrite(op)
+}
+
+// needOfWrite returns Essential for a small write to the brokers' state, and Ordinary for any other write.
+func needOfWrite(op *jute.Op) Need {
+	// A deleted topic's tombstone lists all partitions, so it may be large.
 	small := len(op.Data) <= essentialBytesMax || strings.Contains(op.Path, "/brokers/tombstones/")
 	for _, part := range kafkaPaths {
 		if small && strings.Contains(op.Path, part) {

@@ -23,8 +23,10 @@ func (t *Tree) Apply(zxid int64, txn *Txn, res *Result) {
 	*res = Result{Ops: res.Ops[:0], Events: res.Events[:0]}
 	switch txn.Kind {
 	case KindNone:
+		res.Err = jute.CodeOK
 	case KindError:
-		if res.Err = txn.Code; res.Err == jute.CodeOK {
+		res.Err = txn.Code
+		if res.Err == jute.CodeOK {
 			res.Err = jute.CodeSystemError
 		}
 	case KindCreateSession:
@@ -75,7 +77,7 @@ func (t *Tree) applyMulti(txn *Txn, res *Result) {
 	// Frozen versions are copied and not changed in place, so each change makes a version that rollBack can remove.
 	t.frozenZxid = max(t.frozenZxid, t.zxid-1)
 
-	failed := -1
+	failed := -1 // the index of the failed operation, if any
 	for i := range txn.Ops {
 		op := &txn.Ops[i]
 		res.Path = ""
@@ -97,19 +99,24 @@ func (t *Tree) applyMulti(txn *Txn, res *Result) {
 		t.rollBack()
 		t.digest = digest
 		t.stats = stats
-		res.Failed = true
-		res.Events = res.Events[:0]
-		res.OverQuota = ""
-		for i := range failed {
-			res.Ops[i] = jute.OpResult{Type: jute.OpError}
-		}
-		for range txn.Ops[failed+1:] {
-			res.Ops = append(res.Ops, jute.OpResult{Type: jute.OpError, Err: jute.CodeRuntimeInconsistency})
-		}
+		res.failMulti(failed, len(txn.Ops))
 	}
 
 	clear(t.changedByMulti)
 	t.changedByMulti = t.changedByMulti[:0]
+}
+
+// failMulti rewrites the result of a multi of total operations, in which the one with the index failed has failed.
+func (res *Result) failMulti(failed, total int) {
+	res.Failed = true
+	res.Events = res.Events[:0]
+	res.OverQuota = ""
+	for i := range failed {
+		res.Ops[i] = jute.OpResult{Type: jute.OpError}
+	}
+	for range total - failed - 1 {
+		res.Ops = append(res.Ops, jute.OpResult{Type: jute.OpError, Err: jute.CodeRuntimeInconsistency})
+	}
 }
 
 // rollBack removes the versions that the current multi created.
@@ -125,7 +132,8 @@ func (t *Tree) rollBack() {
 
 // checkSession reports whether the caller's session may write.
 func (t *Tree) checkSession(txn *Txn) jute.Code {
-	if txn.Features&(FeatureInternal|FeatureLocalSession) != 0 || txn.Session == 0 || txn.Session == t.lastOpenSession {
+	needsNoSession := txn.Features&(FeatureInternal|FeatureLocalSession) != 0 || txn.Session == 0
+	if needsNoSession || txn.Session == t.lastOpenSession {
 		return jute.CodeOK
 	}
 	if t.session(txn.Session) == nil {
@@ -149,7 +157,7 @@ func nextVersion(current, want int32) (int32, jute.Code) {
 	if want != -1 && want != current {
 		return 0, jute.CodeBadVersion
 	}
-	if current == -2 {
+	if current == -2 { // the counter has wrapped around
 		return 0, jute.CodeOK
 	}
 	return current + 1, jute.CodeOK

@@ -33,7 +33,8 @@ type Builder struct{ l *Loader }
 // NewBuilder returns a Builder of a tree at a zxid.
 func NewBuilder(cfg Config, zxid int64) *Builder {
 	b := &Builder{l: NewLoader(cfg)}
-	b.l.t.zxid, b.l.t.applied = zxid, zxid
+	b.l.t.zxid = zxid
+	b.l.t.applied = zxid
 	return b
 }
 

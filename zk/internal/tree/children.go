@@ -87,6 +87,7 @@ func (c *childSet) remove(e *entry) {
 func (c *childSet) each(f func(*entry) bool) {
 	switch {
 	case c == nil:
+		return
 	case c.many != nil:
 		c.many.Ascend(f)
 	default:
@@ -110,13 +111,17 @@ func (c *childSet) appendAfter(dst []*entry, last *entry, n int) []*entry {
 
 	switch {
 	case c == nil:
-	case c.many != nil && last != nil:
-		c.many.AscendGreaterOrEqual(last, take)
+		return dst
 	case last == nil:
 		c.each(take)
+	case c.many != nil:
+		c.many.AscendGreaterOrEqual(last, take)
 	default:
 		i, _ := slices.BinarySearchFunc(c.few, last.path, compareEntry)
-		for ; i < len(c.few) && take(c.few[i]); i++ {
+		for _, e := range c.few[i:] {
+			if !take(e) {
+				break
+			}
 		}
 	}
 	return dst

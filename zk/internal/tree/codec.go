@@ -59,18 +59,24 @@ func AppendTxn(dst []byte, t *Txn) []byte {
 	return dst
 }
 
+// The offsets of two fixed fields in an encoded transaction.
+const (
+	featuresOffset = 2
+	timeOffset     = 11
+)
+
 // StampTxn changes the features and the time of a transaction's bytes, which DecodeTxn has accepted.
 func StampTxn(b []byte, f Features, time int64) {
-	b[2] = byte(f)
-	binary.BigEndian.PutUint64(b[11:], uint64(time))
+	b[featuresOffset] = byte(f)
+	binary.BigEndian.PutUint64(b[timeOffset:], uint64(time))
 }
 
 // TxnTime returns the time of a transaction's bytes without decoding the rest; false if they are too few.
 func TxnTime(b []byte) (ms int64, ok bool) {
-	if len(b) < 19 {
+	if len(b) < timeOffset+8 {
 		return 0, false
 	}
-	return int64(binary.BigEndian.Uint64(b[11:])), true
+	return int64(binary.BigEndian.Uint64(b[timeOffset:])), true
 }
 
 func appendText(dst []byte, s string) []byte {
@@ -134,7 +140,8 @@ func DecodeTxn(b []byte, t *Txn) error {
 		return fmt.Errorf("%w: %d, this server knows up to %d", ErrUnknownVersion, t.Version, ApplyVersion)
 	}
 	t.Kind = Kind(d.byte())
-	if t.Features = Features(d.byte()); t.Features >= 1<<7 {
+	t.Features = Features(d.byte())
+	if t.Features >= 1<<7 {
 		d.fail("features that do not exist")
 	}
 	t.Session = d.fixed64()
@@ -144,34 +151,7 @@ func DecodeTxn(b []byte, t *Txn) error {
 		t.Auth = append(t.Auth, jute.ID{Scheme: d.text(), ID: d.text()})
 	}
 
-	switch t.Kind {
-	case KindNone, KindCloseSession:
-	case KindError:
-		t.Code = jute.Code(d.int32())
-	case KindCreateSession, KindAttachSession:
-		t.Timeout = d.int32()
-		t.Owner = d.byte()
-	case KindOp:
-		d.op(&t.Op)
-	case KindMulti:
-		n := d.count(2)
-		if n > jute.OpsMax {
-			d.fail("more operations than a multi may have")
-		}
-		for i := 0; i < n && d.err == nil; i++ {
-			if i < cap(t.Ops) {
-				t.Ops = t.Ops[:i+1]
-			} else {
-				t.Ops = append(t.Ops, jute.Op{})
-			}
-			d.op(&t.Ops[i])
-		}
-	case KindSetProperty:
-		t.Name = d.text()
-		t.Value = d.blob()
-	default:
-		d.fail("unknown kind")
-	}
+	d.body(t)
 
 	if d.err == nil && len(d.buf) > 0 {
 		d.fail("bytes left over")
@@ -280,7 +260,7 @@ func (d *decoder) bytes(n uint64) []byte {
 }
 
 func (d *decoder) text() string {
-	if b := d.buf; len(b) > 1 && b[0] < 0x80 && int(b[0]) < len(b) {
+	if b := d.buf; len(b) > 1 && b[0] < 0x80 && int(b[0]) < len(b) { // fast path: the length is one byte
 		d.buf = d.buf[1+int(b[0]):]
 		return unsafe.String(&b[1], b[0])
 	}
@@ -310,6 +290,39 @@ func (d *decoder) acl(list []jute.ACL) []jute.ACL {
 	return list
 }
 
+// body decodes the part of a transaction that depends on its kind.
+func (d *decoder) body(t *Txn) {
+	switch t.Kind {
+	case KindNone, KindCloseSession:
+		return
+	case KindError:
+		t.Code = jute.Code(d.int32())
+	case KindCreateSession, KindAttachSession:
+		t.Timeout = d.int32()
+		t.Owner = d.byte()
+	case KindOp:
+		d.op(&t.Op)
+	case KindMulti:
+		n := d.count(2)
+		if n > jute.OpsMax {
+			d.fail("more operations than a multi may have")
+		}
+		for i := 0; i < n && d.err == nil; i++ {
+			if i < cap(t.Ops) {
+				t.Ops = t.Ops[:i+1] // keeps the old operation's ACL slice for reuse
+			} else {
+				t.Ops = append(t.Ops, jute.Op{})
+			}
+			d.op(&t.Ops[i])
+		}
+	case KindSetProperty:
+		t.Name = d.text()
+		t.Value = d.blob()
+	default:
+		d.fail("unknown kind")
+	}
+}
+
 func (d *decoder) op(o *jute.Op) {
 	acl := o.ACL[:0]
 	*o = jute.Op{}
@@ -318,7 +331,9 @@ func (d *decoder) op(o *jute.Op) {
 	o.Path = d.text()
 	switch o.Type {
 	case jute.OpCreate, jute.OpCreate2, jute.OpCreateContainer, jute.OpCreateTTL:
-		o.Data, o.ACL, o.Flags = d.blob(), d.acl(o.ACL), d.int32()
+		o.Data = d.blob()
+		o.ACL = d.acl(o.ACL)
+		o.Flags = d.int32()
 		if o.Type == jute.OpCreateTTL {
 			o.TTL = d.varint()
 		}

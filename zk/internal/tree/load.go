@@ -22,13 +22,13 @@ type Loader struct {
 	t       *Tree
 	buf     []byte // received and not yet decoded
 	offset  int64  // of buf in the snapshot
-	started bool
-	ended   bool
+	started bool   // the header has been decoded
+	ended   bool   // the end record has been decoded
 	err     error
-	digest  uint64
+	digest  uint64 // as the header announces it
 	chunks  uint32
 	path    []byte // of the last znode
-	acl     *ACL
+	acl     *ACL   // the last list that was spelled out
 	aclBuf  []jute.ACL
 
 	sessions, properties, znodes uint64
@@ -70,6 +70,7 @@ func (l *Loader) Finish() (*Tree, error) {
 	t := l.t
 	switch {
 	case l.err != nil:
+		return nil, l.err
 	case !l.ended:
 		l.fail("it ends too early")
 	case len(l.buf) > 0:
@@ -155,21 +156,22 @@ func (l *Loader) header(b []byte) {
 	l.started = true
 	n := len(snapshotMagic)
 	zxid := int64(binary.BigEndian.Uint64(b[n:]))
-	whole := binary.BigEndian.Uint32(b[headerSize-4:]) == crc32.Checksum(b[:headerSize-4], castagnoli)
+	checksumOK := binary.BigEndian.Uint32(b[headerSize-4:]) == crc32.Checksum(b[:headerSize-4], castagnoli)
 	switch {
 	case string(b[:n-1]) != snapshotMagic[:n-1]:
 		l.fail("not a snapshot")
 	case b[n-1] != snapshotMagic[n-1]:
 		l.fail(fmt.Sprintf("format %d, this server knows %d", b[n-1], snapshotMagic[n-1]))
-		if whole {
+		if checksumOK {
 			l.err = fmt.Errorf("%w: %w", l.err, errors.ErrUnsupported) // another release wrote it
 		}
-	case !whole:
+	case !checksumOK:
 		l.fail("checksum of the header")
 	case zxid < 0:
 		l.fail("negative zxid")
 	default:
-		l.t.zxid, l.t.applied = zxid, zxid
+		l.t.zxid = zxid
+		l.t.applied = zxid
 		l.digest = binary.BigEndian.Uint64(b[n+8:])
 	}
 }
@@ -219,6 +221,7 @@ func (l *Loader) property(d *decoder) {
 func (l *Loader) insertDecoded(d *decoder, e *entry, v *version) {
 	switch {
 	case d.err != nil:
+		return
 	case l.t.table.find(e.path) != nil:
 		d.fail("entry twice")
 	default:
@@ -287,10 +290,9 @@ func (l *Loader) invalidReason(path string, v *version) string {
 	return ""
 }
 
-// znodeACL decodes a znode's ACL. A first byte of 0 stands for the open ACL, and 1 for the last list that was spelled
-// out.
+// znodeACL decodes a znode's ACL.
 func (l *Loader) znodeACL(d *decoder) *ACL {
-	if len(d.buf) > 0 && d.buf[0] == 1 {
+	if len(d.buf) > 0 && d.buf[0] == aclRepeated {
 		d.byte()
 		if l.acl == nil {
 			d.fail("no access control list to repeat")
@@ -298,7 +300,7 @@ func (l *Loader) znodeACL(d *decoder) *ACL {
 		return l.acl
 	}
 
-	open := len(d.buf) > 0 && d.buf[0] == 0
+	open := len(d.buf) > 0 && d.buf[0] == aclOpen
 	l.aclBuf = d.acl(l.aclBuf[:0])
 	switch {
 	case open:

@@ -15,29 +15,28 @@ const ttlMax = 0xffffffffff
 
 // createKind reads the flags of a create operation.
 func createKind(txn *Txn, op *jute.Op) (kind nodeKind, sequential bool, code jute.Code) {
-	ttl := false
 	switch op.Flags {
-	case jute.FlagPersistent, jute.FlagContainer:
-	case jute.FlagPersistentSequential:
-		sequential = true
+	case jute.FlagPersistent, jute.FlagPersistentSequential, jute.FlagContainer:
+		kind = kindPersistent // only the operation's type makes a container
+		sequential = op.Flags == jute.FlagPersistentSequential
 	case jute.FlagEphemeral, jute.FlagEphemeralSequential:
 		kind = kindEphemeral
 		sequential = op.Flags == jute.FlagEphemeralSequential
 	case jute.FlagTTL, jute.FlagPersistentSequentialTTL:
-		ttl = true
+		kind = kindTTL
 		sequential = op.Flags == jute.FlagPersistentSequentialTTL
 	default:
 		return 0, false, jute.CodeBadArguments
 	}
 
-	if ttl && txn.Features&FeatureExtendedTypes == 0 {
+	hasTTL := kind == kindTTL
+	if hasTTL && txn.Features&FeatureExtendedTypes == 0 {
 		return 0, false, jute.CodeUnimplemented
 	}
-	switch {
-	case ttl != (op.Type == jute.OpCreateTTL), ttl && (op.TTL <= 0 || op.TTL > ttlMax):
+	flagsFitType := hasTTL == (op.Type == jute.OpCreateTTL)
+	ttlOutOfRange := hasTTL && (op.TTL <= 0 || op.TTL > ttlMax)
+	if !flagsFitType || ttlOutOfRange {
 		return 0, false, jute.CodeBadArguments
-	case ttl:
-		kind = kindTTL
 	}
 	return kind, sequential, jute.CodeOK
 }
@@ -120,7 +119,8 @@ func (t *Tree) addCreated(e *entry, v *version, res *Result) {
 	parent.childrenCreated++
 	parent.pzxid = t.zxid
 	t.updateDigest(e.parent, parent)
-	res.Path, res.Stat = e.path, v.stat()
+	res.Path = e.path
+	res.Stat = v.stat()
 	t.recountQuota(e.path)
 	t.addQuotaUsage(e.path, size, 1, res)
 	res.Events = append(res.Events,
@@ -263,7 +263,7 @@ func (t *Tree) setData(txn *Txn, op *jute.Op, res *Result) jute.Code {
 		return code
 	}
 	e, v := t.lookup(op.Path)
-	if !t.validTarget(op.Path, v) {
+	if !validTarget(op.Path, v) {
 		return jute.CodeBadArguments
 	}
 	if v == nil {
@@ -290,19 +290,21 @@ func (t *Tree) setData(txn *Txn, op *jute.Op, res *Result) jute.Code {
 
 	v = t.writable(e)
 	t.stats.DataBytes += diff
-	v.data, v.dataSum = cloneData(op.Data), hashData(op.Data)
+	v.data = cloneData(op.Data)
+	v.dataSum = hashData(op.Data)
 	v.version = next
 	v.mzxid = t.zxid
 	v.mtime = txn.Time
 	t.updateDigest(e, v)
-	res.Path, res.Stat = e.path, v.stat()
+	res.Path = e.path
+	res.Stat = v.stat()
 	t.addQuotaUsage(e.path, diff, 0, res)
 	res.Events = append(res.Events, Event{jute.EventDataChanged, t.zxid, e.path, v.acl})
 	return jute.CodeOK
 }
 
 // validTarget checks the path of an operation. If the znode exists (v is not nil), the path needs no scan.
-func (t *Tree) validTarget(path string, v *version) bool {
+func validTarget(path string, v *version) bool {
 	return path != "" && (v != nil || ValidPath(path))
 }
 
@@ -311,7 +313,7 @@ func (t *Tree) setACL(txn *Txn, op *jute.Op, res *Result) jute.Code {
 		return code
 	}
 	e, v := t.lookup(op.Path)
-	if !t.validTarget(op.Path, v) {
+	if !validTarget(op.Path, v) {
 		return jute.CodeBadArguments
 	}
 	acl, code := t.resolveACL(op.ACL, txn.Auth)
@@ -334,7 +336,8 @@ func (t *Tree) setACL(txn *Txn, op *jute.Op, res *Result) jute.Code {
 	v.acl = acl
 	v.aversion = next
 	t.updateDigest(e, v)
-	res.Path, res.Stat = e.path, v.stat()
+	res.Path = e.path
+	res.Stat = v.stat()
 	return jute.CodeOK
 }
 
@@ -343,7 +346,7 @@ func (t *Tree) check(txn *Txn, op *jute.Op) jute.Code {
 		return code
 	}
 	_, v := t.lookup(op.Path)
-	if !t.validTarget(op.Path, v) {
+	if !validTarget(op.Path, v) {
 		return jute.CodeBadArguments
 	}
 

@@ -45,8 +45,7 @@ func ValidPath(p string) bool {
 	start := 1 // of the current name
 	for i, c := range p {
 		switch {
-		case i == 0:
-		case c == '/':
+		case c == '/' && i > 0:
 			if !validName(p[start:i]) {
 				return false
 			}

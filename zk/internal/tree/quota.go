@@ -70,7 +70,7 @@ func (t *Tree) endMultiForQuotas(failed bool) {
 	t.quotasUndo = nil
 }
 
-// quotaUndo is what a multi has changed about a quota.
+// quotaUndo is the state of Tree.quotas[on] before a multi changed it.
 type quotaUndo struct {
 	on  string
 	was quota
@@ -164,7 +164,7 @@ func (t *Tree) storeQuotaUsage(path string, track quotaTrack) {
 	t.updateDigest(e, v)
 }
 
-// quotaTrack is the data of a quota's znode: names and numbers.
+// quotaTrack is the parsed data of a limits or stats znode, like ZooKeeper's StatsTrack: a list of named numbers.
 type quotaTrack []quotaNumber
 
 type quotaNumber struct {

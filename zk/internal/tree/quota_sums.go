@@ -18,34 +18,46 @@ type QuotaSum struct {
 // It is safe for concurrent use and never blocks the writer. It may read different znodes at different zxids.
 func (t *Tree) QuotaSums(namespacesMax, visitsLeft int) []QuotaSum {
 	var sums []QuotaSum
-	var paths []string // still to be visited
 	_, top, _ := t.readPublished(quotaPath)
-	top.children.each(func(e *entry) bool {
-		sum := QuotaSum{Namespace: baseName(e.path)}
-		visitsLeft--
-		for paths = append(paths[:0], e.path); len(paths) > 0 && visitsLeft >= 0; {
-			path := paths[len(paths)-1]
-			paths = paths[:len(paths)-1]
-			_, v, _ := t.readPublished(path)
-			if v == nil {
-				continue
-			}
-			if on, ok := quotaTarget(path, quotaLimitsName); ok && on != "" {
-				_, stats, _ := t.readPublished(quotaPath + on + quotaStatsName)
-				sum.add(v.quotaTrack(), stats)
-			}
-			v.children.each(func(child *entry) bool {
-				paths = append(paths, child.path)
-				visitsLeft--
-				return visitsLeft >= 0
-			})
+	top.children.each(func(namespace *entry) bool {
+		sum, visits := t.sumNamespace(namespace.path, visitsLeft)
+		visitsLeft -= visits
+		if visitsLeft < 0 {
+			return false
 		}
-		if visitsLeft >= 0 && sum.Quotas > 0 {
+		if sum.Quotas > 0 {
 			sums = append(sums, sum)
 		}
-		return visitsLeft >= 0 && len(sums) < namespacesMax
+		return len(sums) < namespacesMax
 	})
 	return sums
+}
+
+// sumNamespace totals the quotas below root, a child of /zookeeper/quota, and counts the znodes that it finds. It gives
+// up as soon as visits exceeds visitsMax; the sum is then incomplete.
+func (t *Tree) sumNamespace(root string, visitsMax int) (sum QuotaSum, visits int) {
+	sum.Namespace = baseName(root)
+	stack := []string{root}
+	visits = 1
+	for len(stack) > 0 && visits <= visitsMax {
+		path := stack[len(stack)-1]
+		stack = stack[:len(stack)-1]
+		_, v, _ := t.readPublished(path)
+		if v == nil {
+			continue // deleted since its parent was read
+		}
+
+		if target, isLimits := quotaTarget(path, quotaLimitsName); isLimits && target != "" {
+			_, stats, _ := t.readPublished(quotaPath + target + quotaStatsName)
+			sum.add(v.quotaTrack(), stats)
+		}
+		v.children.each(func(child *entry) bool {
+			stack = append(stack, child.path)
+			visits++
+			return visits <= visitsMax
+		})
+	}
+	return sum, visits
 }
 
 // add adds a quota to the totals. A quota without a stats znode has no usage.
@@ -62,7 +74,8 @@ func (s *QuotaSum) add(limits quotaTrack, counts *version) {
 
 // addNumber adds a client-written number to a sum. It treats numbers below -1 as -1, and saturates at math.MaxInt64.
 func addNumber(sum, n int64) int64 {
-	if n = max(n, -1); n > 0 && sum > math.MaxInt64-n {
+	n = max(n, -1)
+	if n > 0 && sum > math.MaxInt64-n {
 		return math.MaxInt64
 	}
 	return sum + n

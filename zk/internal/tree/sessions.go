@@ -48,7 +48,10 @@ func (t *Tree) closeSession(id int64, res *Result) {
 		return
 	}
 	t.lastOpenSession = 0
-	toDelete := e.head.Load().children.appendAfter(t.toDelete[:0], nil, e.head.Load().children.len()+1)
+
+	// Copy the set first, because deleteNode removes from it.
+	ephemerals := e.head.Load().children
+	toDelete := ephemerals.appendAfter(t.toDelete[:0], nil, ephemerals.len())
 	for _, d := range toDelete {
 		t.deleteNode(d, d.head.Load(), res)
 	}
@@ -66,9 +69,10 @@ func (t *Tree) setProperty(txn *Txn) jute.Code {
 	e := t.table.find(key)
 	v := e.live()
 	switch {
-	case txn.Value == nil && v != nil:
-		t.remove(e)
 	case txn.Value == nil:
+		if v != nil {
+			t.remove(e)
+		}
 	case v == nil:
 		if e == nil {
 			e = t.newEntry(key)

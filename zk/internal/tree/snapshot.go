@@ -37,6 +37,8 @@ const (
 	recordProperty = 'P'
 	recordZnode    = 'N'
 	recordEnd      = 'E'
+	aclOpen        = 0
+	aclRepeated    = 1
 )
 
 // ErrDamaged is what Snapshot.Err wraps.
@@ -64,7 +66,8 @@ type Snapshot struct {
 	znodes     uint64
 }
 
-// walkFrame is a child set being walked: a window of entries, refilled from after its last one.
+// walkFrame is one level of the depth-first walk. The walk pauses between chunks, which an iteration over a B-tree
+// cannot do. So the frame copies up to walkWindow entries at a time, and resumes after the last of them.
 type walkFrame struct {
 	set    *childSet
 	window []*entry
@@ -199,7 +202,7 @@ func (s *Snapshot) appendNext(dst []byte) []byte {
 	case kindSession:
 		s.sessions++
 		dst = append(append(dst, recordSession), e.path[len(sessionsRoot):]...)
-		dst = append(binary.AppendVarint(dst, v.owner), byte(v.aversion))
+		dst = append(binary.AppendVarint(dst, v.owner), byte(v.aversion)) // a session's timeout and server
 		dst = binary.AppendVarint(dst, v.czxid)
 		return binary.AppendVarint(dst, v.ctime)
 	case kindProperty:
@@ -224,9 +227,9 @@ func (s *Snapshot) appendZnode(dst []byte, path string, v *version) []byte {
 	dst = appendBlob(appendText(dst, path[shared:]), v.data)
 	switch {
 	case v.acl == openACL:
-		dst = append(dst, 0)
+		dst = append(dst, aclOpen)
 	case v.acl.same(s.acl):
-		dst = append(dst, 1)
+		dst = append(dst, aclRepeated)
 	default:
 		s.acl = v.acl
 		s.sum += newACL(v.acl.entries).sum - v.acl.sum // adds 0 unless the list is damaged in memory

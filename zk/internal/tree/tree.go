@@ -33,7 +33,7 @@ type Tree struct {
 	frozenZxid int64 // versions up to here may be visible: the newest of published and snapshots
 	digest     uint64
 	stats      Stats
-	acls       map[string]*ACL
+	acls       map[string]*ACL // lists that znodes share, by their encoding
 	aclBuf     []jute.ACL
 	keyBuf     []byte
 	pathBuf    []byte
@@ -49,9 +49,9 @@ type Tree struct {
 
 	openSnapshots    []*Snapshot // open ones, oldest first
 	sweepPending     []*entry    // entries with old versions, to be swept after the next publication
-	sweepPendingZxid int64
-	sweepReady       []*entry
-	heldBySnapshots  []*entry
+	sweepPendingZxid int64       // the zxid at which the first of sweepPending was queued
+	sweepReady       []*entry    // entries whose old versions Sweep may unlink now
+	heldBySnapshots  []*entry    // entries to sweep again when a snapshot closes
 }
 
 // Stats counts what a tree holds.
@@ -68,7 +68,7 @@ type atomicStats struct{ znodes, ephemerals, sessions, dataBytes, aclBytes atomi
 // New returns a tree at zxid 0 with the special znodes: /, /zookeeper, /zookeeper/quota and /zookeeper/config.
 func New(cfg Config) *Tree {
 	t := newEmpty(cfg)
-	t.frozenZxid = -1
+	t.frozenZxid = -1 // no reader sees the tree yet, so versions may change in place
 	t.insertSpecial()
 	t.frozenZxid = 0
 	t.storePublished()
@@ -97,15 +97,18 @@ func newEmpty(cfg Config) *Tree {
 		t.schemes = DefaultSchemes()
 	}
 	t.table.seed = maphash.MakeSeed()
-	for _, r := range []struct {
-		path string
-		e    **entry
-	}{{sessionsRoot, &t.sessions}, {propertiesRoot, &t.props}, {reapRoot, &t.reap}} {
-		*r.e = t.newEntry(r.path)
-		(*r.e).head.Store(&version{znode: znode{kind: kindRoot}})
-		t.table.insert(*r.e)
-	}
+	t.sessions = t.newHiddenRoot(sessionsRoot)
+	t.props = t.newHiddenRoot(propertiesRoot)
+	t.reap = t.newHiddenRoot(reapRoot)
 	return t
+}
+
+// newHiddenRoot adds an entry that only holds a set of other entries, under a path that no client can name.
+func (t *Tree) newHiddenRoot(path string) *entry {
+	e := t.newEntry(path)
+	e.head.Store(&version{znode: znode{kind: kindRoot}})
+	t.table.insert(e)
+	return e
 }
 
 func (t *Tree) newEntry(path string) *entry { return &entry{path: path, pathSum: hashBytes(path)} }
@@ -115,19 +118,7 @@ func (t *Tree) newEntry(path string) *entry { return &entry{path: path, pathSum:
 func (t *Tree) insert(e *entry, v *version) {
 	v.zxid = t.zxid
 	v.dataSum = hashData(v.data)
-	switch old := e.head.Load(); {
-	case old != nil && old.zxid > t.frozenZxid: // a tombstone that no reader has seen
-		v.prev.Store(old.prev.Load())
-		e.head.Store(v)
-	case old != nil:
-		t.pushVersion(e, v)
-	default:
-		e.head.Store(v)
-		t.table.insert(e)
-		if t.inMulti {
-			t.changedByMulti = append(t.changedByMulti, e)
-		}
-	}
+	t.linkCreated(e, v)
 	t.updateDigest(e, v)
 
 	switch v.kind {
@@ -162,6 +153,23 @@ func (t *Tree) insert(e *entry, v *version) {
 	}
 }
 
+// linkCreated makes v the newest version of e, which is either a new entry or that of a deleted znode.
+func (t *Tree) linkCreated(e *entry, v *version) {
+	switch old := e.head.Load(); {
+	case old != nil && old.zxid > t.frozenZxid: // a tombstone that no reader has seen
+		v.prev.Store(old.prev.Load())
+		e.head.Store(v)
+	case old != nil:
+		t.pushVersion(e, v)
+	default:
+		e.head.Store(v)
+		t.table.insert(e)
+		if t.inMulti {
+			t.changedByMulti = append(t.changedByMulti, e)
+		}
+	}
+}
+
 // remove turns the newest version of e into a tombstone, and takes e out of the sets that it belongs to.
 func (t *Tree) remove(e *entry) {
 	v := t.writable(e)
@@ -169,8 +177,7 @@ func (t *Tree) remove(e *entry) {
 	switch v.kind {
 	case kindSession:
 		t.stats.Sessions--
-	case kindProperty:
-	default:
+	case kindPersistent, kindEphemeral, kindContainer, kindTTL:
 		t.stats.Znodes--
 		t.stats.DataBytes -= int64(len(e.path) + len(v.data))
 		t.stats.ACLBytes -= v.acl.heapBytes()
@@ -251,5 +258,9 @@ func (t *Tree) storePublished() {
 
 // Stats returns the counts at the last publication. It is safe for concurrent use.
 func (t *Tree) Stats() Stats {
-	return Stats{t.publishedStats.znodes.Load(), t.publishedStats.ephemerals.Load(), t.publishedStats.sessions.Load(), t.publishedStats.dataBytes.Load(), t.publishedStats.aclBytes.Load()}
+	s := &t.publishedStats
+	return Stats{
+		Znodes: s.znodes.Load(), Ephemerals: s.ephemerals.Load(), Sessions: s.sessions.Load(),
+		DataBytes: s.dataBytes.Load(), ACLBytes: s.aclBytes.Load(),
+	}
 }

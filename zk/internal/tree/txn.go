@@ -79,5 +79,5 @@ type Event struct {
 	Type jute.EventType
 	Zxid int64
 	Path string
-	ACL  *ACL // of the znode, for deleted ones as it was; whoever may not read it is not told (CVE-2024-23944)
+	ACL  *ACL // the znode's last ACL; a watcher that may not read the znode gets no event (CVE-2024-23944)
 }

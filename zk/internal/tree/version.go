@@ -59,7 +59,7 @@ type znode struct {
 // version is a znode between two zxids: its own and the next newer version's. Versions up to the frozen zxid are
 // immutable but for prev, which sweeping shortens.
 type version struct {
-	zxid int64 // of the first transaction of its batch that made it
+	zxid int64 // of the transaction that made the version; later ones change it in place until it is frozen
 	prev atomic.Pointer[version]
 	znode
 }
@@ -203,11 +203,11 @@ func (t *Tree) sweep(e *entry) {
 	keep.prev.Store(nil)
 
 	switch {
-	case head.zxid > published:
+	case head.zxid > published: // sweep again after the next publication
 		if head.deleted || head.prev.Load() != nil {
 			t.scheduleSweep(e)
 		}
-	case head.prev.Load() != nil:
+	case head.prev.Load() != nil: // a snapshot pins an older version
 		if !e.held {
 			e.held = true
 			t.heldBySnapshots = append(t.heldBySnapshots, e)

@@ -67,7 +67,8 @@ type Watcher[V any] struct {
 	lastEventSeq uint64           // Table.eventSeq of the last event that it heard of
 }
 
-// registration is a watcher's watches of one path.
+// registration is a watcher's watches of one path. It is in two lists: the path's, for events, and the watcher's, for
+// removing the watches of a closed connection.
 type registration[V any] struct {
 	watcher    *Watcher[V]
 	modes      modes
@@ -81,6 +82,7 @@ type watchedPath[V any] struct {
 	list []slot[V] // ordered by id
 }
 
+// slot repeats the watcher's id, so that a search follows no pointers.
 type slot[V any] struct {
 	id  uint64
 	reg *registration[V]
@@ -108,21 +110,21 @@ func (t *Table[V]) Add(path string, kind Kind, w *Watcher[V]) bool {
 	}
 	i, found := p.find(w.ID)
 	if !found {
-		a := &registration[V]{watcher: w, watched: p}
-		p.list = slices.Insert(p.list, i, slot[V]{w.ID, a})
-		t.link(a)
+		reg := &registration[V]{watcher: w, watched: p}
+		p.list = slices.Insert(p.list, i, slot[V]{w.ID, reg})
+		t.link(reg)
 	}
 
-	a := p.list[i].reg
-	if a.modes&m != 0 {
+	reg := p.list[i].reg
+	if reg.modes&m != 0 {
 		return false
 	}
-	was := a.modes
-	a.modes |= m
+	was := reg.modes
+	reg.modes |= m
 	if m == recursive {
 		t.recursive++
 	}
-	t.updateCounts(was, a.modes)
+	t.updateCounts(was, reg.modes)
 	return true
 }
 
@@ -139,30 +141,34 @@ func (m modes) countIfAny(set modes) int {
 	return 0
 }
 
-func (t *Table[V]) link(a *registration[V]) {
-	w := a.watcher
-	if a.next = w.first; a.next != nil {
-		a.next.prev = a
+func (t *Table[V]) link(reg *registration[V]) {
+	w := reg.watcher
+	reg.next = w.first
+	if reg.next != nil {
+		reg.next.prev = reg
 	} else {
 		t.watchers++
 	}
-	w.first = a
-	w.bytes += Cost(a.watched.path)
-	t.bytes += Cost(a.watched.path)
+	w.first = reg
+	w.bytes += Cost(reg.watched.path)
+	t.bytes += Cost(reg.watched.path)
 }
 
-func (t *Table[V]) unlink(a *registration[V]) {
-	w := a.watcher
-	if a.prev != nil {
-		a.prev.next = a.next
-	} else if w.first = a.next; w.first == nil {
+func (t *Table[V]) unlink(reg *registration[V]) {
+	w := reg.watcher
+	if reg.prev != nil {
+		reg.prev.next = reg.next
+	} else {
+		w.first = reg.next
+	}
+	if w.first == nil {
 		t.watchers--
 	}
-	if a.next != nil {
-		a.next.prev = a.prev
+	if reg.next != nil {
+		reg.next.prev = reg.prev
 	}
-	w.bytes -= Cost(a.watched.path)
-	t.bytes -= Cost(a.watched.path)
+	w.bytes -= Cost(reg.watched.path)
+	t.bytes -= Cost(reg.watched.path)
 }
 
 // Trigger appends to dst the watchers that hear of an event, in the order of their ids, each once, and disarms the
@@ -175,12 +181,14 @@ func (t *Table[V]) Trigger(dst []*Watcher[V], typ jute.EventType, path string) [
 	var notified, consumed modes
 	switch typ {
 	case jute.EventCreated, jute.EventDataChanged:
-		notified, consumed = onData|persistent|recursive, onData
+		notified = onData | persistent | recursive
+		consumed = onData
 	case jute.EventDeleted:
 		notified = onData | onChild | persistent | recursive
 		consumed = onData | onChild
 	case jute.EventChildrenChanged:
-		notified, consumed = onChild|persistent, onChild
+		notified = onChild | persistent
+		consumed = onChild
 	default:
 		return dst
 	}
@@ -301,15 +309,15 @@ func (t *Table[V]) Remove(path string, watcherType int32, w *Watcher[V]) bool {
 		return false
 	}
 
-	a := p.list[i].reg
-	if a.modes&m&recursive != 0 {
+	reg := p.list[i].reg
+	if reg.modes&m&recursive != 0 {
 		t.recursive--
 	}
-	was := a.modes
-	a.modes &^= m
-	t.updateCounts(was, a.modes)
-	if a.modes == 0 {
-		t.unlink(a)
+	was := reg.modes
+	reg.modes &^= m
+	t.updateCounts(was, reg.modes)
+	if reg.modes == 0 {
+		t.unlink(reg)
 		copy(p.list[i:], p.list[i+1:])
 		t.shrink(p, len(p.list)-1)
 	}

@@ -5,10 +5,8 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"maps"
 	"net"
 	"os"
-	"path/filepath"
 	"slices"
 	"strconv"
 	"strings"
@@ -18,9 +16,6 @@ import (
 	"github.com/vivarium-go/vivarium/zk/internal/membership"
 	"github.com/vivarium-go/vivarium/zk/internal/servercfg"
 )
-
-// serverIDOfZero is the id of server.0. Some files count from 0, which is not a valid id here.
-const serverIDOfZero = membership.ServerIDMax
 
 // configBytesMax bounds a configuration file.
 const configBytesMax = 1 << 20
@@ -66,9 +61,9 @@ type FileConfig struct {
 	}
 	hasServerZero bool              // a line server.0
 	myIDIsZero    bool              // myid is 0
-	lines         map[string]int    // of each key
-	files         map[string]string // of each key that is not in File
-	groups        map[string]string
+	lines         map[string]int    // the line of each key; 0: the key is not set
+	files         map[string]string // the file of each key that is not in File
+	groups        map[string]string // the keys group.N and weight.N, kept until all members are known
 	errs          []error
 }
 
@@ -92,7 +87,7 @@ type MetricsConfig struct {
 // zk.ParseConfig.
 func Parse(file string, r io.Reader) (*FileConfig, error) {
 	f := newFileConfig(file)
-	if err := f.read(file, r, false); err != nil {
+	if err := f.read(file, r, staticFile); err != nil {
 		return nil, err
 	}
 	f.checkDynamic()
@@ -113,7 +108,7 @@ func readFile(path string) (*FileConfig, error) {
 	}
 	defer file.Close()
 	f := newFileConfig(path)
-	return f, f.read(path, file, false)
+	return f, f.read(path, file, staticFile)
 }
 
 // Load reads and checks a zoo.cfg, with its dynamic configuration file and myid. It implements zk.LoadConfig.
@@ -163,8 +158,16 @@ func (f *FileConfig) fail(key, format string, args ...any) {
 	f.errs = append(f.errs, f.keyError(key, format, args...))
 }
 
+// fileKind tells a zoo.cfg from its dynamic configuration file, which holds only the members and their version.
+type fileKind int
+
+const (
+	staticFile fileKind = iota
+	dynamicFile
+)
+
 // read reads every key of a file. It collects the errors of values in errs.
-func (f *FileConfig) read(file string, r io.Reader, dynamic bool) error {
+func (f *FileConfig) read(file string, r io.Reader, kind fileKind) error {
 	text, err := properties.ReadText(r, configBytesMax)
 	if err != nil {
 		return readErrorOf(file, err)
@@ -175,19 +178,16 @@ func (f *FileConfig) read(file string, r io.Reader, dynamic bool) error {
 		return readErrorOf(file, err)
 	}
 
-	for _, p := range properties.Last(props, func(old, p *properties.Property) {
+	warnOfRepeat := func(old, p *properties.Property) {
 		f.warn("%s:%d: %s is in line %d, too, with another value: the last one counts, as there", file, p.Line, p.Key, old.Line)
-	}) {
+	}
+	for _, p := range properties.Last(props, warnOfRepeat) {
 		f.lines[p.Key] = p.Line
-		if dynamic {
+		if kind == dynamicFile {
 			f.files[p.Key] = file
 		}
 		firstWarning := len(f.Warnings)
-		err := f.checkMisread(p)
-		if err == nil {
-			err = f.applyKey(p.Key, strings.TrimSpace(p.Value), dynamic)
-		}
-		if err != nil {
+		if err := f.applyProperty(p, kind); err != nil {
 			f.errs = append(f.errs, &Error{File: file, Line: p.Line, Key: p.Key, Err: err})
 		}
 		f.prefixWarnings(firstWarning, file, p.Line)
@@ -202,36 +202,32 @@ func (f *FileConfig) prefixWarnings(from int, file string, line int) {
 	}
 }
 
-// applyKey applies one key.
-func (f *FileConfig) applyKey(key, value string, dynamic bool) error {
-	switch kind, number, dotted := strings.Cut(key, "."); {
-	case dotted && kind == "server":
-		id, err := strconv.ParseInt(number, 10, 64)
-		if err != nil {
-			return fmt.Errorf("server id %q is not a number", number)
-		}
-		if id == 0 {
-			id = serverIDOfZero
-			f.hasServerZero = true
-			f.warn("server.0 is known as server.%d here", id)
-		}
-		spec, err := membership.ParseServerSpec(id, value)
-		if err != nil {
-			return err
-		}
-		f.Members = append(f.Members, spec)
-		return nil
-	case dotted && (kind == "group" || kind == "weight"):
+// applyProperty checks and applies one line of a file.
+func (f *FileConfig) applyProperty(p *properties.Property, kind fileKind) error {
+	if err := f.checkMisread(p); err != nil {
+		return err
+	}
+
+	key, value := p.Key, strings.TrimSpace(p.Value)
+	switch prefix, number, dotted := strings.Cut(key, "."); {
+	case dotted && prefix == "server":
+		return f.addMember(number, value)
+	case dotted && (prefix == "group" || prefix == "weight"):
 		f.groups[key] = value
 		return nil
-	case dynamic && key == "version":
+	case kind == staticFile:
+		return f.applySetting(key, value)
+	case key == "version":
 		v, err := strconv.ParseUint(value, 16, 64)
 		f.Version = int64(v)
 		return numberError(value, err)
-	case dynamic:
-		return errors.New("not a key of the dynamic configuration")
 	}
+	return errors.New("not a key of the dynamic configuration")
+}
 
+// applySetting applies a key that is not about the members. Apache ZooKeeper reads some keys from zoo.cfg itself, and
+// turns all others into Java system properties. Only such a property may be written with the prefix "zookeeper.".
+func (f *FileConfig) applySetting(key, value string) error {
 	name := strings.TrimPrefix(key, "zookeeper.")
 	if strings.HasPrefix(name, "ssl.") {
 		f.Properties["zookeeper."+name] = value
@@ -290,55 +286,6 @@ func numberError(value string, err error) error {
 	return nil
 }
 
-// applyGroups sets the members' groups and weights from the keys group.N=a:b:c and weight.N=w.
-func (f *FileConfig) applyGroups() {
-	index := make(map[string]int)
-	for i := range f.Members {
-		index[strconv.FormatInt(f.Members[i].ID, 10)] = i
-		if f.hasServerZero && f.Members[i].ID == serverIDOfZero {
-			index["0"] = i
-		}
-	}
-
-	keys := slices.Sorted(maps.Keys(f.groups)) // group before weight
-	for _, key := range keys {
-		kind, number, _ := strings.Cut(key, ".")
-		n, err := strconv.ParseInt(number, 10, 32)
-		groupZero := n == 0 && kind == "group"
-		if err != nil || n < 0 || groupZero {
-			f.fail(key, "%q is not a number from 1", number)
-			continue
-		}
-		if kind == "weight" {
-			i, known := index[number]
-			w, err := strconv.ParseInt(f.groups[key], 10, 32)
-			switch {
-			case err != nil || w < 0:
-				f.fail(key, "%q is not a weight", f.groups[key])
-			case !known:
-				f.fail(key, "there is no server.%s", number)
-			case f.Members[i].Group == 0:
-				f.fail(key, "server.%s is in no group", number)
-			default:
-				f.Members[i].Weight = w
-			}
-			continue
-		}
-		for member := range strings.SplitSeq(f.groups[key], ":") {
-			i, known := index[strings.TrimSpace(member)]
-			switch {
-			case !known:
-				f.fail(key, "there is no server.%s", member)
-			case f.Members[i].Group != 0:
-				f.fail(key, "server.%s is in another group, too", member)
-			default:
-				f.Members[i].Group = n
-				f.Members[i].Weight = 1
-			}
-		}
-	}
-}
-
 // check finds the errors that involve more than one key.
 func (f *FileConfig) check() {
 	if f.lines["clientPort"] == 0 && f.ClientAddress != "" {
@@ -374,73 +321,6 @@ func (f *FileConfig) check() {
 
 func (f *FileConfig) warn(format string, args ...any) {
 	f.Warnings = append(f.Warnings, fmt.Sprintf(format, args...))
-}
-
-// checkDynamic refuses the keys server.N, group.N and weight.N in a zoo.cfg that names a dynamic configuration file.
-func (f *FileConfig) checkDynamic() {
-	for _, key := range slices.Sorted(maps.Keys(f.lines)) {
-		kind, _, dotted := strings.Cut(key, ".")
-		isMembershipKey := kind == "server" || kind == "group" || kind == "weight"
-		if f.DynamicConfigFile != "" && dotted && isMembershipKey {
-			f.fail(key, "must be in the dynamic configuration file %s", f.DynamicConfigFile)
-		}
-	}
-}
-
-// readDynamic reads the members from the file that dynamicConfigFile names. If that file has no key version, the
-// version is the suffix of its name.
-func (f *FileConfig) readDynamic() error {
-	path := f.DynamicConfigFile
-	if v, err := strconv.ParseUint(strings.TrimPrefix(filepath.Ext(path), "."), 16, 64); err == nil {
-		f.Version = int64(v)
-	}
-	file, err := os.Open(path)
-	if err != nil {
-		return f.keyError("dynamicConfigFile", "%w", err)
-	}
-	defer file.Close()
-	return f.read(path, file, true)
-}
-
-// isStandalone reports whether the file describes a standalone server, which may still have a line server.N. Its myid
-// is ignored.
-func (f *FileConfig) isStandalone() bool {
-	_, isSet := f.lines["standaloneEnabled"]
-	enabled := f.Server.Standalone || !isSet
-	return len(f.Members) == 0 || (len(f.Members) == 1 && enabled)
-}
-
-// readMyID reads the first line of the file myid, which an ensemble must have.
-func (f *FileConfig) readMyID() error {
-	if f.DataDir == "" {
-		return nil
-	}
-	path := filepath.Join(f.DataDir, "myid")
-	file, err := os.Open(path)
-	if errors.Is(err, os.ErrNotExist) && f.isStandalone() {
-		return nil
-	}
-	if err != nil {
-		return fmt.Errorf("zk: myid: %w", err)
-	}
-	defer file.Close()
-	text, err := properties.ReadText(file, configBytesMax)
-	if err != nil {
-		return readErrorOf(path, err)
-	}
-
-	text, _, _ = strings.Cut(strings.TrimSpace(text), "\n")
-	text = strings.Trim(strings.TrimSpace(text), `"'`) // Windows' echo writes the quotes
-	id, err := strconv.ParseInt(text, 10, 64)
-	if err == nil && id == 0 {
-		id = serverIDOfZero
-		f.myIDIsZero = true
-	}
-	if err != nil || id < 1 || id > membership.ServerIDMax {
-		return &Error{File: path, Line: 1, Err: fmt.Errorf("%.40q is not a number between 1 and %d", text, membership.ServerIDMax)}
-	}
-	f.MyID = id
-	return nil
 }
 
 // address joins a host, empty for all interfaces, and a port.

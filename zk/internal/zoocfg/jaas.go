@@ -29,11 +29,11 @@ type jaasFile struct {
 // Login returns the user name and password in a client's section of a JAAS file. It implements zk.SASLLoginFromJAAS.
 func Login(path, section string) (user, password string, err error) {
 	j, err := loadJAAS(path)
-	if _, located := errors.AsType[*Error](err); err != nil && !located {
-		err = fmt.Errorf("zk: %w", err)
+	if _, located := errors.AsType[*Error](err); located {
+		return "", "", err
 	}
 	if err != nil {
-		return "", "", err
+		return "", "", fmt.Errorf("zk: %w", err)
 	}
 
 	modules, found := j.sections[section]

@@ -184,7 +184,7 @@ func boolKey(field func(*FileConfig) *bool) configKey {
 
 func textKey(field func(*FileConfig) *string) configKey {
 	return func(f *FileConfig, v string) error {
-		if strings.ContainsFunc(v, unicode.IsControl) { // of an escape: a path of Windows, perhaps
+		if strings.ContainsFunc(v, unicode.IsControl) { // Java reads the \t in a path like C:\tmp as a tab
 			return errors.New(`has a tab or another control character in it: write \\ for a backslash, or / in a path`)
 		}
 		*field(f) = v
@@ -192,13 +192,14 @@ func textKey(field func(*FileConfig) *string) configKey {
 	}
 }
 
-// hostKey is an address without a port; one of IPv6 may have brackets.
+// hostKey returns a configKey for a host without a port. An IPv6 address may have brackets.
 func hostKey(field func(*FileConfig) *string) configKey {
 	return func(f *FileConfig, v string) error {
 		if strings.HasPrefix(v, "[") && strings.HasSuffix(v, "]") {
 			v = v[1 : len(v)-1]
 		}
-		if _, err := netip.ParseAddr(v); err != nil && v != "" && strings.Trim(v, "0123456789.") == "" { // no name ends in a number
+		looksLikeIPv4 := v != "" && strings.Trim(v, "0123456789.") == ""
+		if _, err := netip.ParseAddr(v); err != nil && looksLikeIPv4 {
 			return fmt.Errorf("%.60q is not an address", v)
 		}
 		return textKey(field)(f, v)
@@ -271,10 +272,13 @@ func peerTypeKey(f *FileConfig, v string) error {
 
 func electionKey(_ *FileConfig, v string) error {
 	n, err := parseInt(v, 0, math.MaxInt32)
-	if err == nil && n != 3 {
-		err = fmt.Errorf("%d is not supported: there is only 3", n)
+	if err != nil {
+		return err
 	}
-	return err
+	if n != 3 {
+		return fmt.Errorf("%d is not supported: there is only 3", n)
+	}
+	return nil
 }
 
 func cnxnsKey(f *FileConfig, v string) error {
@@ -298,11 +302,14 @@ func juteKey(f *FileConfig, v string) error {
 
 func snapCountKey(f *FileConfig, v string) error {
 	n, err := parseInt(v, math.MinInt32, math.MaxInt32)
-	if err == nil && n < 2 {
+	if err != nil {
+		return err
+	}
+	if n < 2 {
 		f.warn("snapCount %d is taken as 2", n)
 	}
 	f.Server.SnapCount = int(max(n, 2)) // as in Apache ZooKeeper
-	return err
+	return nil
 }
 
 func metricsKey(f *FileConfig, v string) error {
@@ -310,6 +317,7 @@ func metricsKey(f *FileConfig, v string) error {
 	case "PrometheusMetricsProvider":
 		f.Metrics.Enabled = true
 	case "DefaultMetricsProvider", "NullMetricsProvider", "":
+		return nil
 	default:
 		f.warn("metricsProvider.className: there is no %.100s here; no metrics are served", v)
 	}
@@ -318,18 +326,21 @@ func metricsKey(f *FileConfig, v string) error {
 
 func retainKey(f *FileConfig, v string) error {
 	n, err := parseInt(v, math.MinInt32, math.MaxInt32)
+	if err != nil {
+		return err
+	}
 	f.Server.SnapRetainCount = int(max(n, 3)) // as in Apache ZooKeeper
-	if err == nil && n < 3 {
+	if n < 3 {
 		f.warn("autopurge.snapRetainCount %d is taken as 3", n)
 	}
-	return err
+	return nil
 }
 
 func purgeKey(f *FileConfig, v string) error {
 	n, err := parseInt(v, math.MinInt32, math.MaxInt32)
 	f.Server.PurgeInterval = time.Duration(n) * time.Hour
 	if n <= 0 {
-		f.Server.PurgeInterval = -1
+		f.Server.PurgeInterval = -1 // never purge
 	}
 	return err
 }
@@ -350,6 +361,7 @@ func wordsKey(f *FileConfig, v string) error {
 		word = strings.TrimSpace(word)
 		switch {
 		case word == "":
+			continue
 		case word == "*" || slices.Contains(servercfg.FourLetterNames, word):
 			f.Server.FourLetterWords = append(f.Server.FourLetterWords, word)
 		default:

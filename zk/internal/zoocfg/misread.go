@@ -41,14 +41,14 @@ func (f *FileConfig) checkMisread(p *properties.Property) error {
 	err := p.Suspect(isConfigKey)
 	switch {
 	case err == nil || !isConfigKey(p.Key):
+		return nil
 	case strings.HasSuffix(strings.ToLower(p.Key), "password"):
 		f.warn("%s: %v, unless the password is so", p.Key, err)
+		return nil
 	case locationKeys[p.Key]:
 		return fmt.Errorf("%w. Apache ZooKeeper takes it as %.200q: move what it keeps there", err, strings.TrimSpace(p.Value))
-	default:
-		return err
 	}
-	return nil
+	return err
 }
 
 // locationKeys locate the data and the members: with a wrong value the server would start empty.
@@ -92,11 +92,13 @@ func isConfigKey(key string) bool {
 	})
 }
 
+// isMember reports whether server.number=value is a valid line.
 func isMember(number, value string) bool {
 	id, err := strconv.ParseInt(number, 10, 64)
-	if err == nil {
-		_, err = membership.ParseServerSpec(max(id, 1), value)
+	if err != nil {
+		return false
 	}
+	_, err = membership.ParseServerSpec(max(id, 1), value)
 	return err == nil
 }
 

@@ -85,7 +85,7 @@ func (f *FileConfig) setJoinSecret(c *servercfg.Config) error {
 // setIdentity fills in the server's id and the ensemble's members.
 func (f *FileConfig) setIdentity(c *servercfg.Config) error {
 	if len(f.Members) == 0 {
-		if !c.Standalone { // others could join it, at an address that nobody has said
+		if !c.Standalone { // other servers could join, and would need this one's peer address
 			return f.keyError("standaloneEnabled", "is false, which needs a line server.N for this server, as there")
 		}
 		c.ID = max(f.MyID, 1)
@@ -158,37 +158,36 @@ func within(dir, path string) bool {
 	return err == nil && filepath.IsLocal(inner)
 }
 
-// keyOfAddress is the key that an address comes from.
+// keyOfAddress returns the key that has set the address on which the server failed to listen.
 func (f *FileConfig) keyOfAddress(at *listen.AddressError) string {
-	own := "server." + strconv.FormatInt(f.MyID, 10)
-	if f.hasServerZero && f.MyID == serverIDOfZero {
-		own = "server.0"
-	}
-
-	if f.isStandalone() && len(f.Members) == 1 {
-		own = "server." + strconv.FormatInt(f.Members[0].ID, 10)
-	}
-	for _, c := range []struct{ host, port, address string }{
+	for _, c := range []struct{ hostKey, portKey, address string }{
 		{"clientPortAddress", "clientPort", address(f.ClientAddress, f.ClientPort)},
 		{"secureClientPortAddress", "secureClientPort", address(f.SecureAddress, f.SecureClientPort)},
 	} {
-		switch {
-		case at.Whose != "client" || at.Address != c.address || f.lines[c.port] == 0:
-		case f.lines[c.host] != 0:
-			return c.host
-		default:
-			return c.port
+		matches := at.Whose == "client" && at.Address == c.address && f.lines[c.portKey] != 0
+		if !matches {
+			continue
 		}
+		if f.lines[c.hostKey] != 0 {
+			return c.hostKey
+		}
+		return c.portKey
 	}
-	return own
+
+	switch {
+	case f.isStandalone() && len(f.Members) == 1:
+		return "server." + strconv.FormatInt(f.Members[0].ID, 10)
+	case f.hasServerZero && f.MyID == serverIDOfZero:
+		return "server.0"
+	}
+	return "server." + strconv.FormatInt(f.MyID, 10)
 }
 
 // setClientEndpoints sets the addresses on which the server listens for clients. They come from clientPort,
 // secureClientPort and the server's own line server.N.
 func (f *FileConfig) setClientEndpoints(c *servercfg.Config) error {
 	var errs []error
-	fail := func(key, format string, args ...any) { errs = append(errs, f.keyError(key, format, args...)) }
-	plain := ""
+	plain := "" // the address for clients without TLS
 	if f.ClientPort != 0 || f.lines["clientPort"] != 0 {
 		plain = address(f.ClientAddress, f.ClientPort)
 	}
@@ -197,26 +196,9 @@ func (f *FileConfig) setClientEndpoints(c *servercfg.Config) error {
 		if m.ID != c.ID || m.Client == "" {
 			continue
 		}
-		host, port, err := net.SplitHostPort(m.Client)
+		var err error
+		plain, err = f.plainAddress(plain, m)
 		errs = append(errs, err)
-		static, staticPort, _ := net.SplitHostPort(plain)
-		isSecurePort := f.SecureClientPort != 0 && port == strconv.Itoa(f.SecureClientPort)
-		switch {
-		case plain == "" && isSecurePort && f.isSecureHost(host):
-			continue // the line names the secure port
-		case plain != "" && f.DynamicConfigFile != "": // a reconfiguration replaces that file, and not this one
-			if staticPort != port {
-				f.warn("clientPort %s is out of date: server.%d says %s, which counts", staticPort, m.ID, port)
-			}
-			if !membership.IsUnspecified(static) {
-				m.Client = membership.FollowPort(plain, plain, m.Client)
-			}
-		case plain != "" && staticPort != port:
-			fail("clientPort", "is %s, and server.%d says %s", staticPort, m.ID, port)
-		case plain != "" && !membership.IsUnspecified(static) && differ(static, host):
-			fail("clientPortAddress", "is %s, and server.%d says %s", static, m.ID, host)
-		}
-		plain = m.Client
 	}
 
 	if plain != "" {
@@ -228,10 +210,11 @@ func (f *FileConfig) setClientEndpoints(c *servercfg.Config) error {
 
 	if f.SecureClientPort != 0 || f.lines["secureClientPort"] != 0 {
 		t, err := f.ClientTLS()
-		if err == nil && t == nil {
-			fail("secureClientPort", "is set, but no key ssl.*")
+		if err != nil {
+			errs = append(errs, err)
+		} else if t == nil {
+			errs = append(errs, f.keyError("secureClientPort", "is set, but no key ssl.*"))
 		}
-		errs = append(errs, err)
 		c.Clients = append(c.Clients, servercfg.Endpoint{Address: address(f.SecureAddress, f.SecureClientPort), TLS: t})
 	}
 
@@ -239,6 +222,39 @@ func (f *FileConfig) setClientEndpoints(c *servercfg.Config) error {
 		f.warn("neither clientPort nor secureClientPort is set: no client will get in")
 	}
 	return errors.Join(errs...)
+}
+
+// plainAddress reconciles two sources of the address for clients without TLS: the server's own line server.N, and
+// static, which comes from clientPort and may be empty. It returns "" if the server has only a secure port.
+func (f *FileConfig) plainAddress(static string, self membership.ServerSpec) (string, error) {
+	host, port, err := net.SplitHostPort(self.Client)
+	if err != nil {
+		return self.Client, err
+	}
+	if static == "" {
+		namesSecurePort := f.SecureClientPort != 0 && port == strconv.Itoa(f.SecureClientPort) && f.isSecureHost(host)
+		if namesSecurePort {
+			return "", nil
+		}
+		return self.Client, nil
+	}
+
+	staticHost, staticPort, _ := net.SplitHostPort(static)
+	hasStaticHost := !membership.IsUnspecified(staticHost)
+	switch {
+	case f.DynamicConfigFile != "": // a reconfiguration replaces only the dynamic file, so the two may disagree
+		if staticPort != port {
+			f.warn("clientPort %s is out of date: server.%d says %s, which counts", staticPort, self.ID, port)
+		}
+		if hasStaticHost {
+			return membership.FollowPort(static, static, self.Client), nil
+		}
+	case staticPort != port:
+		return self.Client, f.keyError("clientPort", "is %s, and server.%d says %s", staticPort, self.ID, port)
+	case hasStaticHost && differ(staticHost, host):
+		return self.Client, f.keyError("clientPortAddress", "is %s, and server.%d says %s", staticHost, self.ID, host)
+	}
+	return self.Client, nil
 }
 
 // isSecureHost reports whether a listener on host would collide with that of secureClientPort.

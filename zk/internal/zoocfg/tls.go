@@ -13,7 +13,8 @@ import (
 func (f *FileConfig) applyTLSKey(key, value string) error {
 	side := &f.tls
 	if quorum, ok := strings.CutPrefix(key, "quorum."); ok {
-		side, key = &f.peerTLS, quorum
+		side = &f.peerTLS
+		key = quorum
 	}
 
 	if *side == nil {
@@ -43,6 +44,9 @@ func (f *FileConfig) applyTLSKey(key, value string) error {
 // ClientTLS returns the TLS configuration of secureClientPort from the keys ssl.*, or nil if there are none. It reads
 // the stores that they name: JKS, PKCS12 or PEM, whatever the file extension.
 func (f *FileConfig) ClientTLS() (*tls.Config, error) {
+	if f.tls == nil {
+		return nil, nil
+	}
 	return f.buildTLS(f.tls, "ssl.", f.reloadClientTLS)
 }
 
@@ -56,9 +60,6 @@ func (f *FileConfig) PeerTLS() (*tls.Config, error) {
 }
 
 func (f *FileConfig) buildTLS(keys tlskeys.Keys, prefix string, reload bool) (*tls.Config, error) {
-	if keys == nil && prefix == "ssl." {
-		return nil, nil
-	}
 	c, err := keys.Server(reload)
 	return c, f.tlsKeyError(prefix, err)
 }
@@ -98,7 +99,7 @@ func ClientTLS(path string) (*tls.Config, error) {
 }
 
 // kafkaTLSNames maps the keys below zookeeper.ssl. that Kafka's scripts use to ZooKeeper's own.
-var kafkaTLSNames = [][2]string{
+var kafkaTLSNames = []struct{ kafka, zookeeper string }{
 	{"keystore.location", "keyStore.location"},
 	{"keystore.password", "keyStore.password"},
 	{"keystore.type", "keyStore.type"},
@@ -115,15 +116,15 @@ var kafkaTLSNames = [][2]string{
 // applyKafkaTLS takes the settings of a file that was written for --zk-tls-config-file of Kafka's scripts.
 func (f *FileConfig) applyKafkaTLS(path string) {
 	for _, names := range kafkaTLSNames {
-		key := "zookeeper.ssl." + names[0]
+		key := "zookeeper.ssl." + names.kafka
 		value, given := f.Properties[key]
 		if !given {
 			continue
 		}
-		if names[1] == "hostnameVerification" {
+		if names.zookeeper == "hostnameVerification" {
 			value = strconv.FormatBool(value != "")
 		}
-		if err := f.applyTLSKey(names[1], value); err != nil {
+		if err := f.applyTLSKey(names.zookeeper, value); err != nil {
 			f.errs = append(f.errs, &Error{File: path, Line: f.lines[key], Key: key, Err: err})
 		}
 	}

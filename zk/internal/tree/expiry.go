@@ -1,0 +1,65 @@
+package tree
+
+// This file has the reads with which package reaper finds the containers and TTL znodes to delete. The hidden entry
+// reapRoot lists all such znodes, so finding them takes no walk of the tree.
+
+// ExpiringNode is a znode without children that is deleted once it has been unchanged for longer than Span, in ms.
+type ExpiringNode struct {
+	Path        string
+	Mzxid, Span int64
+	Version     int32
+	Due         bool // the znode has expired already
+}
+
+// ExpiringNodes returns the znodes that expire by age, at now or later. The parameters are those of Reapable.
+func (t *Tree) ExpiringNodes(now, neverUsed int64) (all []ExpiringNode) {
+	t.eachInSet(reapRoot, func() { all = all[:0] }, func(e *entry, v *version) {
+		span := neverUsed
+		if v.kind == kindTTL {
+			span = v.owner // the TTL
+		}
+		goesByAge := span > 0 && (v.kind == kindTTL || v.childrenCreated == 0)
+		if goesByAge && v.children.len() == 0 {
+			all = append(all, ExpiringNode{Path: e.path, Mzxid: v.mzxid, Span: span, Version: v.version, Due: reapable(v, now, neverUsed)})
+		}
+	})
+	return all
+}
+
+// Reapable appends the paths of the containers and TTL znodes that a deleteContainer may delete at now, in ms since
+// 1970: TTL znodes without children unchanged for longer than their TTL, containers that have lost their last child,
+// and, if neverUsed is not 0, those that never had one and are older than neverUsed ms.
+func (t *Tree) Reapable(dst []string, now, neverUsed int64) []string {
+	n := len(dst)
+	t.eachInSet(reapRoot, func() { dst = dst[:n] }, func(e *entry, v *version) {
+		if v.children.len() == 0 && reapable(v, now, neverUsed) {
+			dst = append(dst, e.path)
+		}
+	})
+	return dst
+}
+
+// DatedWrite is the zxid of a znode's creation or last change, with its date in ms since 1970.
+type DatedWrite struct{ Zxid, Date int64 }
+
+// DatedWrites returns the writes of all containers and TTL znodes, and of up to othersMax znodes near the root. Only
+// the goroutine that applies transactions may call it. The reaper compares the dates to detect a wrong clock.
+func (t *Tree) DatedWrites(othersMax int) (all []DatedWrite) {
+	add := func(_ *entry, v *version) {
+		all = append(all, DatedWrite{v.czxid, v.ctime}, DatedWrite{v.mzxid, v.mtime})
+	}
+	t.eachInSet(reapRoot, func() { all = all[:0] }, add)
+
+	_, root, z := t.readPublished("/")
+	found := []*version{root} // the queue of a breadth-first walk
+	for i := 0; i < len(found) && len(found) <= othersMax; i++ {
+		found[i].children.each(func(e *entry) bool {
+			if v, _ := e.at(z); v != nil {
+				add(e, v)
+				found = append(found, v)
+			}
+			return len(found) <= othersMax
+		})
+	}
+	return all
+}
