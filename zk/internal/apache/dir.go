@@ -92,6 +92,11 @@ func Load(snapshots, logs fs.FS) (*Image, error) {
 // replay applies the logs to im. Its error includes snapshotErrs, the errors of the unreadable snapshots.
 func replay(dir fs.FS, logs files, im *Image, snapshotErrs error) (*Image, error) {
 	for i, t := range logs {
+		if t.zxid > im.Zxid && !continues(im.Zxid, t.zxid) {
+			gap := fmt.Errorf("%s: the transactions between 0x%x and this log are missing", t.name, im.Zxid)
+			return nil, errors.Join(gap, snapshotErrs)
+		}
+
 		last := i == len(logs)-1
 		err := readLog(dir, t, im, last)
 		if errors.Is(err, errTornTail) && !last && continues(im.Zxid, logs[i+1].zxid) {

@@ -95,3 +95,20 @@ func TestDamageBeforeIntactTransactions(t *testing.T) {
 		}
 	}
 }
+
+// The name of a later log shows that transactions are missing before it, although every snapshot is readable.
+func TestMissingLog(t *testing.T) {
+	for name, lose := range map[string]func(fstest.MapFS){
+		"after the snapshot": func(d fstest.MapFS) { delete(d, "log.1"); delete(d, "log.12") },
+		"between two logs":   func(d fstest.MapFS) { delete(d, "log.12") },
+		"zeroed records":     func(d fstest.MapFS) { clear(d["log.12"].Data[headerBytes:]) },
+	} {
+		t.Run(name, func(t *testing.T) {
+			dir := version2(t)
+			dir["log.1f"] = &fstest.MapFile{Data: logFile(txn(0x1f, jute.OpCreate, create("/late")))}
+			lose(dir)
+			_, err := Load(dir, dir)
+			require.ErrorContains(t, err, "log.1f: the transactions between 0x11 and this log are missing")
+		})
+	}
+}
