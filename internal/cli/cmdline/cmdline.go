@@ -47,10 +47,12 @@ func Arguments(command, synopsis string, args []string, stderr io.Writer) ([]str
 	err := set.Parse(args)
 	if errors.Is(err, flag.ErrHelp) {
 		fmt.Fprintf(stderr, "usage: vivarium %s %s\n", command, synopsis)
-	} else if err != nil {
-		err = fmt.Errorf("%w: %w", ErrUsage, err)
+		return nil, err
 	}
-	return set.Args(), err
+	if err != nil {
+		return nil, fmt.Errorf("%w: %w", ErrUsage, err)
+	}
+	return set.Args(), nil
 }
 
 // Parse parses args, all of which must be flags. For -h it lists the flags on stderr and returns [flag.ErrHelp].

@@ -14,8 +14,9 @@ import (
 // NoticeDelay is how long a command waits or retries before it says so.
 const NoticeDelay = time.Second
 
-// ConnectKafka connects to the brokers. While the client lives, it passes warn one line when a broker has been
-// unreachable for longer than [NoticeDelay], and one when the first response takes longer. Any goroutine may call warn.
+// ConnectKafka connects to the brokers, and explains delays through warn: when connecting takes longer than
+// [NoticeDelay], and, as long as the client lives, once for each outage of a broker that lasts longer than that. Any
+// goroutine may call warn.
 func ConnectKafka(ctx context.Context, cfg mq.ClientConfig, warn func(line string)) (*mq.Client, error) {
 	if cfg.Network == nil {
 		cfg.Network = &struct {
@@ -25,7 +26,8 @@ func ConnectKafka(ctx context.Context, cfg mq.ClientConfig, warn func(line strin
 	}
 	network := &watchedNetwork{Network: cfg.Network, warn: warn, outages: map[string]*outage{}}
 	cfg.Network = network
-	defer AfterNoticeDelay(func() { network.reportWait(cfg.Seeds) })()
+	stopNotice := AfterNoticeDelay(func() { network.reportWait(cfg.Seeds) })
+	defer stopNotice()
 	return mq.Connect(ctx, cfg)
 }
 
@@ -59,6 +61,7 @@ type outage struct {
 	reported bool
 }
 
+// report marks the outage as reported, and returns the line to print.
 func (o *outage) report() string {
 	o.reported = true
 	return fmt.Sprintf("%v; still trying", o.err)

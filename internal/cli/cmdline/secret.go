@@ -12,7 +12,7 @@ import (
 // SecretFlag defines -secret-file, which sets file.
 func SecretFlag(set *flag.FlagSet, file *string) {
 	set.Func("secret-file", "the `file` with the cluster's secret", func(name string) error {
-		if name == "" { // as from a variable that is not set, which must not turn TLS off
+		if name == "" { // an unset shell variable must not turn TLS off
 			return errors.New("the name is empty")
 		}
 		*file = name
@@ -20,8 +20,8 @@ func SecretFlag(set *flag.FlagSet, file *string) {
 	})
 }
 
-// SecretTLS returns a client's TLS configuration: that of the secret's file or, if the name is empty, the one from its
-// properties, which may be nil.
+// SecretTLS returns the TLS configuration that is derived from the cluster's secret in file. If file is "", it returns
+// fromProperties, the configuration from the client's properties, which may be nil.
 func SecretTLS(file string, fromProperties *tls.Config) (*tls.Config, error) {
 	if file == "" {
 		return fromProperties, nil

@@ -38,9 +38,10 @@ func Main() {
 	if name := filepath.Base(os.Args[0]); kafkacli.Find(name) != nil { // started through a link such as kafka-topics.sh
 		args = append([]string{name}, args...)
 	}
-	name := append(args, "")[0] // empty without arguments
-	if _, serves := find(name); serves {
-		signal.Ignore(syscall.SIGHUP) // sent by a terminal that closes, and by tools that rotate logs
+	if len(args) > 0 {
+		if _, serves := find(args[0]); serves {
+			signal.Ignore(syscall.SIGHUP) // sent by a terminal that closes, and by tools that rotate logs
+		}
 	}
 	os.Exit(Run(ctx, args, os.Stdout, daemon.ToJournal(os.Stderr)))
 }
@@ -53,7 +54,7 @@ func dispatch(ctx context.Context, args []string, stdout, stderr io.Writer) erro
 		fmt.Fprint(stderr, overview())
 		return cmdline.ExitCode(2)
 	}
-	if slices.ContainsFunc(args, secret.AppearsIn) { // errors quote arguments
+	if slices.ContainsFunc(args, secret.AppearsIn) { // a later error could quote the argument into a log
 		return fmt.Errorf("%w: an argument has a secret in it: save that in a file, and write -secret-file FILE", cmdline.ErrUsage)
 	}
 

@@ -6,7 +6,9 @@
 //   - zkcli: cli and status, the clients of ZooKeeper
 //   - kafkacli: the equivalents of Kafka's scripts, and copy, elect and links
 //   - queuecli: queues
-//   - walcli: wal, which reads the files of a stopped process
+//   - nodecli: secret, remove-node and spread
+//   - mqttcli: mqtt-sessions and mqtt-user
+//   - walcli: wal, repair and dirs, which work on the files of a stopped process
 //
 // The package owns the process's signal handlers and GOMAXPROCS, and starts no goroutine.
 package command

@@ -62,11 +62,12 @@ func (c subcommand) usage(ctx context.Context) string {
 // like a typo.
 func unknownCommand(name string) error {
 	hint := "vivarium help lists them"
-	nearest := 1 + min(2, len(name)/3)
+	nearest := 1 + min(2, len(name)/3) // allows one edit for every three letters, and two at most
 	for _, s := range sections() {
 		for _, c := range s.commands {
 			if d := editDistance(name, c.name); d < nearest {
-				hint, nearest = "did you mean "+c.name+"?", d
+				hint = "did you mean " + c.name + "?"
+				nearest = d
 			}
 		}
 	}
@@ -86,7 +87,9 @@ func editDistance(a, b string) int {
 			if a[i] != b[j] {
 				diagonal++
 			}
-			diagonal, row[j+1] = row[j+1], min(diagonal, row[j]+1, row[j+1]+1)
+			above := row[j+1]
+			row[j+1] = min(diagonal, row[j]+1, above+1)
+			diagonal = above
 		}
 	}
 	return row[len(b)]

@@ -66,13 +66,15 @@ const (
 	aclJournalMark = "Vivarium:journal"
 )
 
-// replay applies to v the journal of the znode at path, if there is one, and returns the operation that deletes it.
+// replay brings v, the value of the znode at path, up to date with the znode's journal, if it has one. It returns the
+// operation that deletes the journal, which a caller that writes v back must include in the same multi.
 func (z aclZnodes) replay(path string, v *aclZnode) ([]zk.Op, error) {
 	if !slices.ContainsFunc(v.ACLs, func(e aclEntry) bool { return e.Principal == aclJournalMark }) {
 		return nil, nil
 	}
 	journal := aclJournals + url.PathEscape(path)
-	found, err := z.c.zookeeper.MultiRead(z.c.stepContext(), zk.GetOp(path), zk.GetOp(journal)) // from one state of the tree
+	// A broker may have folded the journal into the list since v was read, so read both in one atomic request.
+	found, err := z.c.zookeeper.MultiRead(z.c.stepContext(), zk.GetOp(path), zk.GetOp(journal))
 	if err != nil {
 		return nil, err
 	}
@@ -102,15 +104,16 @@ func (z aclZnodes) replay(path string, v *aclZnode) ([]zk.Op, error) {
 // replayed applies a journal to a list of ACLs. Each line is + or -, followed by the entry to add or remove as JSON.
 // The first line must name the list's journal mark. The result is false if the journal is empty or damaged, or belongs
 // to another list.
-func replayed(list []aclEntry, journal []byte) (_ []aclEntry, marked bool) {
+func replayed(list []aclEntry, journal []byte) (_ []aclEntry, ok bool) {
 	list = slices.Clone(list)
-	for line := range bytes.Lines(journal) {
+	for i, line := range slices.Collect(bytes.Lines(journal)) {
 		var e aclEntry
 		lacksSign := line[0] != '+' && line[0] != '-'
 		if json.Unmarshal(line[1:], &e) != nil || lacksSign || line[len(line)-1] != '\n' {
 			return nil, false
 		}
-		if marked = marked || (e.Principal == aclJournalMark && slices.Contains(list, e)); !marked {
+		namesMark := e.Principal == aclJournalMark && slices.Contains(list, e)
+		if i == 0 && !namesMark {
 			return nil, false
 		}
 		list = slices.DeleteFunc(list, func(other aclEntry) bool { return other == e })
@@ -118,31 +121,34 @@ func replayed(list []aclEntry, journal []byte) (_ []aclEntry, marked bool) {
 			list = append(list, e)
 		}
 	}
-	return list, marked
+	return list, len(journal) > 0
 }
 
-// put adds or removes one ACL.
-func (z aclZnodes) put(a mq.ACL, present bool) error {
+// replace removes a from its resource's znode, adds the given entries there, and notifies the brokers.
+func (z aclZnodes) replace(a mq.ACL, with ...aclEntry) error {
 	notification := changeNotification{"/kafka-acl-changes/acl_changes_", []byte(string(a.Resource) + ":" + a.Name)}
 	if a.Pattern == mq.ACLPrefixed {
 		notification = changeNotification{"/kafka-acl-extended-changes/acl_changes_", jsonOf(map[string]any{"version": 1, "resourceType": a.Resource, "name": a.Name, "patternType": a.Pattern})}
 	}
 
 	path := aclRoots[a.Pattern] + "/" + camelCase(a.Resource) + "/" + a.Name
-	return updateZnode(z.c, path, notification, func(v *aclZnode) (bool, []zk.Op, error) {
+	return updateZnode(z.c, path, notification, func(v *aclZnode) (znodeEdit, error) {
 		deleteJournal, err := z.replay(path, v)
+		if err != nil {
+			return znodeEdit{}, err
+		}
 		v.Version = 1
 		v.ACLs = slices.DeleteFunc(v.ACLs, func(e aclEntry) bool { return e.toACL(a) == a })
-		if present {
-			v.ACLs = append(v.ACLs, aclEntry{a.Principal, camelCase(a.Permission), camelCase(a.Operation), a.Host})
-		}
-		return len(v.ACLs) > 0, deleteJournal, err
+		v.ACLs = append(v.ACLs, with...)
+		return znodeEdit{delete: len(v.ACLs) == 0, extraOps: deleteJournal}, nil
 	})
 }
 
 func (z aclZnodes) CreateACLs(_ context.Context, all ...mq.ACL) error {
-	for _, a := range slices.Backward(all) { // denials first, so that no intermediate state allows more than the final one
-		if err := z.put(a, true); err != nil {
+	// The caller lists denials last. Write them first, so that no intermediate state allows more than the final one.
+	for _, a := range slices.Backward(all) {
+		entry := aclEntry{a.Principal, camelCase(a.Permission), camelCase(a.Operation), a.Host}
+		if err := z.replace(a, entry); err != nil {
 			return err
 		}
 	}
@@ -155,38 +161,47 @@ func (z aclZnodes) DescribeACLs(_ context.Context, filter mq.ACLFilter) ([]mq.AC
 
 func (z aclZnodes) DeleteACLs(_ context.Context, filters ...mq.ACLFilter) ([]mq.ACL, error) {
 	found, err := z.find(filters...)
-	slices.SortFunc(found, func(a, b mq.ACL) int { return strings.Compare(string(a.Permission), string(b.Permission)) }) // denials last
+	if err != nil {
+		return nil, err
+	}
+	// Remove denials last, so that no intermediate state allows too much. ALLOW sorts before DENY.
+	slices.SortFunc(found, func(a, b mq.ACL) int { return cmp.Compare(a.Permission, b.Permission) })
 	for i, a := range found {
-		if err := z.put(a, false); err != nil {
+		if err := z.replace(a); err != nil {
 			return found[:i], err
 		}
 	}
-	return found, err
+	return found, nil
 }
 
+// find returns the ACLs that match any of the filters. A resource's znode is ROOT/TYPE/NAME, and a name may contain
+// slashes, so find walks the whole tree below each root.
 func (z aclZnodes) find(filters ...mq.ACLFilter) (found []mq.ACL, _ error) {
 	for pattern, root := range aclRoots {
-		for paths := []string{root}; len(paths) > 0; paths = paths[1:] { // a name with slashes lies deeper
+		for queue := []string{root}; len(queue) > 0; queue = queue[1:] {
+			path := queue[0]
 			var v aclZnode
-			if _, err := z.c.readZnode(paths[0], &v); err != nil {
+			if _, err := z.c.readZnode(path, &v); err != nil {
 				return nil, err
 			}
-			if _, err := z.replay(paths[0], &v); err != nil {
+			if _, err := z.replay(path, &v); err != nil {
 				return nil, err
 			}
-			kind, name, _ := strings.Cut(strings.TrimPrefix(paths[0], root+"/"), "/")
+
+			kind, name, _ := strings.Cut(strings.TrimPrefix(path, root+"/"), "/")
 			for _, e := range v.ACLs {
 				a := e.toACL(mq.ACL{Resource: mq.ACLResource(upperCase(kind)), Name: name, Pattern: pattern})
 				if slices.ContainsFunc(filters, func(f mq.ACLFilter) bool { return filterMatches(f, a) }) {
 					found = append(found, a)
 				}
 			}
-			below, err := z.c.znodeChildren(paths[0])
+
+			children, err := z.c.znodeChildren(path)
 			if err != nil {
 				return nil, err
 			}
-			for _, child := range below {
-				paths = append(paths, paths[0]+"/"+child)
+			for _, child := range children {
+				queue = append(queue, path+"/"+child)
 			}
 		}
 	}

@@ -67,25 +67,29 @@ func backUp(c *call) error {
 			Logger:  slog.New(slog.NewTextHandler(warnings{c.screen}, nil)),
 			KeepMax: milliseconds(c.flagNumber("keep-ms", 0)), KeepBytesMax: c.flagNumber("keep-bytes", 0), Timeout: c.timeout, Progress: c.showProgress("offsets"),
 		})
-		return cmp.Or(errors.Unwrap(err), err) // without the name of the operation, which the command adds
+		return withoutOperation(err)
 	}
 
-	report := c.printf
-	err := error(nil)
 	if name == standardStream {
-		report, err = c.warnf, write(c.env.stdout) // not through c.Write, which would let a closed pipe pass as success
-	} else {
-		err = replaceFile(name, write)
+		if err := write(c.env.stdout); err != nil { // not through c.Write, which would let a closed pipe pass as success
+			return err
+		}
+		c.warnf("backed up %s\n", describeBackup(info))
+		return nil
 	}
-	if err == nil {
-		report("backed up %s\n", describeBackup(info))
+	if err := replaceFile(name, write); err != nil {
+		return err
 	}
-	return err
+	c.printf("backed up %s\n", describeBackup(info))
+	return nil
 }
+
+// withoutOperation strips the operation's name from an error of package backup, since the command prints its own name.
+func withoutOperation(err error) error { return cmp.Or(errors.Unwrap(err), err) }
 
 // replaceFile gives a file the content that write produces, durably, or leaves it as it is. Only its owner can read it.
 // A pipe or a device is written in place.
-func replaceFile(name string, write func(io.Writer) error) error {
+func replaceFile(name string, write func(io.Writer) error) (err error) {
 	if target, err := filepath.EvalSymlinks(name); err == nil {
 		name = target
 	}
@@ -101,26 +105,32 @@ func replaceFile(name string, write func(io.Writer) error) error {
 	if err != nil {
 		return err
 	}
+	defer func() {
+		if err != nil {
+			_ = os.Remove(f.Name()) // if the partial file stays, readers refuse it
+		}
+	}()
 
+	if err := cmp.Or(writeSynced(f, write), f.Close()); err != nil {
+		return err
+	}
+	return vfs.Rename(vfs.OS, f.Name(), name)
+}
+
+// writeSynced lets write fill f, and syncs f.
+func writeSynced(f *os.File, write func(io.Writer) error) error {
 	w := &syncingWriter{file: f}
 	w.syncs.SetLimit(1)
-	if err = cmp.Or(write(w), w.syncs.Wait()); err == nil {
-		err = f.Sync()
+	if err := cmp.Or(write(w), w.syncs.Wait()); err != nil {
+		return err
 	}
-
-	if err = cmp.Or(err, f.Close()); err == nil {
-		err = vfs.Rename(vfs.OS, f.Name(), name)
-	}
-	if err != nil {
-		_ = os.Remove(f.Name()) // if the partial file stays, readers refuse it
-	}
-	return err
+	return f.Sync()
 }
 
 // syncBytes is how much is written before the next sync may begin.
 const syncBytes = 16 << 20
 
-// syncingWriter keeps the disk busy while a file is written, so that little is left for the last sync.
+// syncingWriter syncs a file in the background while the file is written, so that little is left for the last sync.
 type syncingWriter struct {
 	file     *os.File
 	syncs    errgroup.Group
@@ -152,10 +162,11 @@ func verifyBackup(c *call) error {
 		return err
 	}
 	info, err := c.readBackup(name, func(r io.Reader) (backup.Info, error) { return backup.Verify(c.ctx, r) })
-	if err == nil {
-		c.printf("verified %s\n", describeBackup(info))
+	if err != nil {
+		return err
 	}
-	return err
+	c.printf("verified %s\n", describeBackup(info))
+	return nil
 }
 
 // oldBackup is the age from which a restore warns of retention.
@@ -200,7 +211,7 @@ func (c *call) readBackup(name string, read func(io.Reader) (backup.Info, error)
 	if info.Warning != "" {
 		c.warnf("warning: %s\n", info.Warning)
 	}
-	return info, cmp.Or(errors.Unwrap(err), err) // without the name of the operation
+	return info, withoutOperation(err)
 }
 
 type progressReader struct {

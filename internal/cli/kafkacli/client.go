@@ -24,12 +24,15 @@ func (c *call) clientSettings() (*settings, error) {
 	s.secretFile = c.flagText("secret-file")
 	for _, d := range c.tool.flags {
 		// A flag whose help text is "sets KEY" sets the property KEY.
-		if key, sets := strings.CutPrefix(d.help, "sets "); sets && c.hasFlag(d.name()) {
-			if key == "group.id" && s.text(key, c.flagText(d.name())) != c.flagText(d.name()) {
-				s.refuse(key, "contradicts "+c.flagAsTyped(d.name()))
-			}
-			s.set(key, c.flagText(d.name()), c.flagAsTyped(d.name()))
+		key, sets := strings.CutPrefix(d.help, "sets ")
+		if !sets || !c.hasFlag(d.name()) {
+			continue
 		}
+		value := c.flagText(d.name())
+		if key == "group.id" && s.text(key, value) != value {
+			s.refuse(key, "contradicts "+c.flagAsTyped(d.name()))
+		}
+		s.set(key, value, c.flagAsTyped(d.name()))
 	}
 	c.timeout = cmp.Or(s.millis("default.api.timeout.ms"), s.millis("max.block.ms"), c.timeout)
 	return s, s.err
@@ -57,11 +60,14 @@ func (c *call) connect(clientID string) error {
 		c.clientProps.set(cmdline.JAASOption, c.javaOption(cmdline.JAASOption), "KAFKA_OPTS")
 	}
 	cfg, err := clientConfig(c.clientProps, clientID)
-	if err == nil && c.zookeeper != nil {
-		cfg.Seeds, err = c.registeredAddrs()
-	}
 	if err != nil {
 		return err
+	}
+	if c.zookeeper != nil {
+		cfg.Seeds, err = c.registeredAddrs()
+		if err != nil {
+			return err
+		}
 	}
 	if len(cfg.Seeds) == 0 {
 		return usagef("--bootstrap-server is missing")
@@ -103,19 +109,25 @@ func producerConfig(s *settings) (mq.ProducerConfig, error) {
 	if cfg.TransactionalID != "" {
 		cfg.TransactionTimeout = s.millis("transaction.timeout.ms")
 	}
+	cfg.Partitioner = partitioner(s)
+	return cfg, s.err
+}
+
+// partitioner returns the equivalent of the Java class in partitioner.class, or nil for the producer's default.
+func partitioner(s *settings) func(*mq.Record, int32, int32) int32 {
 	switch className(s.text("partitioner.class", "")) {
 	case "", "DefaultPartitioner":
+		return nil
 	case "RoundRobinPartitioner":
 		var turn int32 // a command sends from one goroutine
-		cfg.Partitioner = func(_ *mq.Record, partitions, _ int32) int32 {
+		return func(_ *mq.Record, partitions, _ int32) int32 {
 			chosen := turn % partitions
 			turn = chosen + 1
 			return chosen
 		}
-	default:
-		s.refuse("partitioner.class", unsupportedJavaClass)
 	}
-	return cfg, s.err
+	s.refuse("partitioner.class", unsupportedJavaClass)
+	return nil
 }
 
 // recordBytesMax is the most that mq.ProducerConfig.BatchBytesMax may be.

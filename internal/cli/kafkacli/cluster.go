@@ -40,16 +40,17 @@ func cluster(c *call) error {
 		return usagef("--include-fenced-brokers: this program lists only live brokers")
 	}
 	err := cmp.Or(c.refuseController(), c.needsAnyOf("unregister", "id"), c.needsAnyOf("id", "unregister"), c.atMostOneOf("unregister", "json"))
-	if err == nil {
-		err = c.connect(adminClientID)
+	if err != nil {
+		return err
 	}
-	if err == nil {
-		err = c.loadCluster(c.stepContext())
+	if err := c.connect(adminClientID); err != nil {
+		return err
+	}
+	if err := c.loadCluster(c.stepContext()); err != nil {
+		return err
 	}
 
 	switch {
-	case err != nil:
-		return err
 	case c.hasFlag("unregister"):
 		return unregister(c)
 	case c.hasFlag("cluster-id"):
@@ -66,7 +67,15 @@ func cluster(c *call) error {
 		rackWidth = max(rackWidth, len(b.Rack))
 		rows = append(rows, []string{fmt.Sprint(b.ID), b.Host, fmt.Sprint(b.Port), cmp.Or(b.Rack, "null"), "unfenced", "broker"})
 	}
-	c.printf("%s", table(rows, col("ID", 10), col("HOST", hostWidth), col("PORT", 10), col("RACK", cmp.Or(rackWidth, 10)), col("STATE", 10), col("ENDPOINT_TYPE", 15)))
+	c.printf("%s", table(
+		rows,
+		col("ID", 10),
+		col("HOST", hostWidth),
+		col("PORT", 10),
+		col("RACK", cmp.Or(rackWidth, 10)),
+		col("STATE", 10),
+		col("ENDPOINT_TYPE", 15),
+	))
 	return nil
 }
 
@@ -75,12 +84,13 @@ func unregister(c *call) error {
 	err := request(c, c.toAnyBroker, req, func(r *kmsg.UnregisterBrokerResponse) error {
 		return responseError("broker "+c.flagText("id"), r.ErrorCode, r.ErrorMessage)
 	})
-	switch {
-	case err == nil:
-		c.printf("Broker %d is no longer registered.\n", req.BrokerID)
-	case isUnsupported(err): // as in any cluster on ZooKeeper, where a registration ends with its session
+	if isUnsupported(err) { // as in any cluster on ZooKeeper, where a registration ends with its session
 		c.printf("The target cluster does not support the broker unregistration API.\n")
 		return nil
 	}
-	return err
+	if err != nil {
+		return err
+	}
+	c.printf("Broker %d is no longer registered.\n", req.BrokerID)
+	return nil
 }

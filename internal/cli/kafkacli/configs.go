@@ -5,10 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"maps"
-	"net/netip"
-	"regexp"
 	"slices"
-	"strconv"
 	"strings"
 
 	"github.com/twmb/franz-go/pkg/kmsg"
@@ -50,145 +47,20 @@ var configsTool = &tool{
 	},
 }
 
-// entityType is a value of --entity-type.
-type entityType struct {
-	name, flag   string
-	resourceType kmsg.ConfigResourceType // 0: it has quotas instead
-	label        string                  // in descriptions of quotas and znodes
-	hasDefault   bool
-}
-
-var entityTypes = []entityType{
-	{"clients", "client", 0, "client-id", true},
-	{"users", "user", 0, "user-principal", true},
-	{"ips", "ip", 0, "ip", true},
-	{"topics", "topic", kmsg.ConfigResourceTypeTopic, "topic", false},
-	{"brokers", "broker", kmsg.ConfigResourceTypeBroker, "brokers", true},
-	{"groups", "group", kmsg.ConfigResourceTypeGroupConfig, "", false},
-	{"broker-loggers", "broker-logger", kmsg.ConfigResourceTypeBrokerLogger, "", false},
-	{"client-metrics", "client-metrics", kmsg.ConfigResourceTypeClientMetrics, "", false},
-}
-
-func (t entityType) singular() string { return strings.TrimSuffix(t.name, "s") }
-
-// entity is one named entity of a type, the type's default entity, or (if not named) all entities of the type.
-type entity struct {
-	kind  entityType
-	named bool
-	name  string // empty: the default
-}
-
-// parseEntities returns one entity, or a user and a client id in the order of the flags.
-func parseEntities(f *flags) (all []entity, _ error) {
-	names := f.flagValues("entity-name", "entity-default")
-	for i, name := range f.flagValues("entity-type") {
-		j := slices.IndexFunc(entityTypes, func(t entityType) bool { return t.name == name })
-		if j < 0 {
-			return nil, usagef("--entity-type %q is not known", name)
-		}
-		all = append(all, entity{kind: entityTypes[j]})
-		if i < len(names) {
-			all[i].named = true
-			all[i].name = names[i]
-		}
-	}
-
-	if len(names) > len(all) {
-		return nil, usagef("each --entity-name and --entity-default needs its --entity-type")
-	}
-	for _, suffix := range []string{"", "-defaults"} {
-		for _, t := range entityTypes {
-			if err := f.excludes("entity-type", t.flag+suffix); err != nil {
-				return nil, err
-			}
-			if f.hasFlag(t.flag + suffix) {
-				all = append(all, entity{t, true, f.flagText(t.flag + suffix)})
-			}
-		}
-	}
-
-	var kinds []string
-	for _, e := range all {
-		if err := e.check(f); err != nil {
-			return nil, err
-		}
-		kinds = append(kinds, e.kind.name)
-	}
-
-	slices.Sort(kinds)
-	if len(all) != 1 && !slices.Equal(kinds, []string{"clients", "users"}) {
-		return nil, usagef("one --entity-type is needed, or users with clients")
-	}
-	return all, nil
-}
-
-func (e entity) check(f *flags) error {
-	_, idErr := strconv.ParseUint(e.name, 10, 31)
-	_, addrErr := netip.ParseAddr(e.name)
-	invalidIP := e.name != "" && e.kind.name == "ips" && addrErr != nil
-	switch {
-	case !e.named && (f.hasFlag("alter") || e.kind.name == "broker-loggers"):
-		return usagef("--entity-type %s needs --entity-name", e.kind.name)
-	case e.named && e.name == "" && !e.kind.hasDefault:
-		return usagef("%s need a name: they have no --entity-default", e.kind.name)
-	case e.name != "" && strings.HasPrefix(e.kind.name, "broker") && idErr != nil:
-		return usagef("%q is not the id of a broker", e.name)
-	case invalidIP && f.hasFlag("zookeeper"): // without --zookeeper the broker validates it
-		return usagef("%q is not an IP address", e.name)
-	case e.kind.label == "" && f.hasFlag("zookeeper"):
-		return usagef("%s need --bootstrap-server", e.kind.name)
-	}
-	return nil
-}
-
-var configPair = regexp.MustCompile(`(?s)^\s*([$\w.-]+)\s*=\s*(?:\[(.*?)\]\s*|([^\[,][^,]*|))(?:,|$)`)
-
-// parseConfigList reads a=1,b=[x,y]. Its error shows no value, which may be a password.
-func parseConfigList(text string, into map[string]string) error {
-	for n := 1; text != ""; n++ {
-		m := configPair.FindStringSubmatch(text)
-		if m == nil {
-			return usagef("--add-config: item %d is neither KEY=VALUE nor KEY=[VALUE,VALUE]", n)
-		}
-		into[m[1]] = strings.TrimSpace(m[2] + m[3])
-		text = text[len(m[0]):]
-	}
-	return nil
-}
-
-func parseChange(f *flags) (configChange, error) {
-	s, err := f.readSettings("add-config-file", "")
-	if err != nil {
-		return configChange{}, err
-	}
-	change := configChange{make(map[string]string), commaList(strings.Join(f.flagValues("delete-config"), ","))}
-	for key := range s.values {
-		change.set[key] = s.text(key, "")
-	}
-	return change, parseConfigList(f.flagText("add-config"), change.set)
-}
-
-func (change configChange) keys() []string {
-	return append(slices.Sorted(maps.Keys(change.set)), change.remove...)
-}
-
-// checkRemovals refuses to remove what is not set.
-func (change configChange) checkRemovals(values map[string]string) error {
-	for _, key := range change.remove {
-		if _, set := values[key]; !set {
-			return fmt.Errorf("--delete-config: %s is not set", key)
-		}
-	}
-	return nil
-}
-
 func configs(c *call) error {
 	entities, errEntities := parseEntities(c.flags)
 	change, errChange := parseChange(c.flags)
 	err := cmp.Or(
-		c.exactlyOneOf("describe", "alter"), c.refuseController(), c.exactlyOneOf("bootstrap-server", "zookeeper"), errEntities,
-		c.needsAnyOf("alter", "add-config", "add-config-file", "delete-config"), c.needsAnyOf("add-config add-config-file delete-config", "alter"),
-		c.atMostOneOf("add-config", "add-config-file"), c.excludes("zookeeper", "all"), c.needsAnyOf("json", "describe"), errChange,
+		c.exactlyOneOf("describe", "alter"),
+		c.refuseController(),
+		c.exactlyOneOf("bootstrap-server", "zookeeper"),
+		errEntities,
+		c.needsAnyOf("alter", "add-config", "add-config-file", "delete-config"),
+		c.needsAnyOf("add-config add-config-file delete-config", "alter"),
+		c.atMostOneOf("add-config", "add-config-file"),
+		c.excludes("zookeeper", "all"),
+		c.needsAnyOf("json", "describe"),
+		errChange,
 	)
 	if err != nil {
 		return err
@@ -202,24 +74,25 @@ func configs(c *call) error {
 
 	e := entities[0]
 	switch {
-	case c.hasFlag("describe") && e.kind.resourceType != 0:
-		return describeConfigs(c, e)
-	case c.hasFlag("describe"):
+	case c.hasFlag("describe") && e.kind.hasQuotas():
 		return describeUsers(c, userFirst(entities))
-	case e.kind.resourceType != 0:
-		err = alterConfigs(c, resource{e.kind.resourceType, e.name}, change)
-	default:
+	case c.hasFlag("describe"):
+		return describeConfigs(c, e)
+	case e.kind.hasQuotas():
 		err = alterUsers(c, userFirst(entities), change)
+	default:
+		err = alterConfigs(c, resource{e.kind.resourceType, e.name}, change)
+	}
+	if err != nil {
+		return err
 	}
 
-	switch {
-	case err != nil:
-	case e.name == "":
+	if e.isDefault() {
 		c.printf("Completed updating default config for %s in the cluster.\n", e.kind.name)
-	default:
+	} else {
 		c.printf("Completed updating config for %s %s.\n", e.kind.singular(), e.name)
 	}
-	return err
+	return nil
 }
 
 // userFirst returns the entities with the user before the client id, which is their order in znode paths and in output.
@@ -231,7 +104,10 @@ func alterConfigs(c *call, res resource, change configChange) error {
 	// The scripts before Kafka 4 refuse to remove a key that is not set.
 	if len(change.remove) > 0 && c.outputRelease < kafka4 {
 		entries, err := describeResource(c, res)
-		if err = cmp.Or(err, change.checkRemovals(res.overrides(entries, nil))); err != nil {
+		if err != nil {
+			return err
+		}
+		if err := change.checkRemovals(res.overrides(entries, nil)); err != nil {
 			return err
 		}
 	}

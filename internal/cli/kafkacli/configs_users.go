@@ -58,21 +58,31 @@ func checkUserChange(entities []entity, change configChange) error {
 	}
 
 	for _, key := range change.keys() {
-		value, set := change.set[key]
-		rate, err := strconv.ParseFloat(value, 64)
-		switch {
-		case !slices.Contains(valid, key):
+		if !slices.Contains(valid, key) {
 			return usagef("%s has no %s, only %s", entitiesText(entities, "the "), key, strings.Join(valid, ", "))
-		case !set:
-		case slices.Contains(change.remove, key):
-			return usagef("%s is to be both set and removed", key)
-		case isSCRAM(key):
-			if _, _, err := parsePassword(key, value); err != nil {
-				return err
-			}
-		case err != nil || !isValidRate(rate):
-			return usagef("%s=%q is not a number from 0 up", key, value)
 		}
+		value, set := change.set[key]
+		if !set {
+			continue
+		}
+		if slices.Contains(change.remove, key) {
+			return usagef("%s is to be both set and removed", key)
+		}
+		if err := checkUserValue(key, value); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// checkUserValue validates a password or a quota.
+func checkUserValue(key, value string) error {
+	if isSCRAM(key) {
+		_, _, err := parsePassword(key, value)
+		return err
+	}
+	if rate, err := strconv.ParseFloat(value, 64); err != nil || !isValidRate(rate) {
+		return usagef("%s=%q is not a number from 0 up", key, value)
 	}
 	return nil
 }
@@ -129,20 +139,26 @@ func describeUsers(c *call, entities []entity) error {
 		emitConfigs(c, found, limits)
 		c.printf("Quota configs for %s are %s\n", entitiesText(found, "the "), joinPairs(limits, ", "))
 	})
-
-	e := entities[len(entities)-1]
-	isDefaultEntity := e.named && e.name == ""
-	if err != nil || e.kind.name != "users" || isDefaultEntity {
+	if err != nil {
 		return err
 	}
 
+	e := entities[len(entities)-1]
+	if e.kind.name != "users" || e.isDefault() {
+		return nil
+	}
+	return describeCredentials(c, e)
+}
+
+// describeCredentials prints the SCRAM mechanisms of one user or of all users.
+func describeCredentials(c *call, e entity) error {
 	req := new(kmsg.DescribeUserSCRAMCredentialsRequest)
 	if e.named { // in the list of all users, Kafka 2.7 returns the escaped names of the znodes
 		req.Users = []kmsg.DescribeUserSCRAMCredentialsRequestUser{{Name: e.name}}
 	}
 
 	mechanisms := make(map[string][]string)
-	err = request(c, c.toController, req, func(r *kmsg.DescribeUserSCRAMCredentialsResponse) error {
+	err := request(c, c.toController, req, func(r *kmsg.DescribeUserSCRAMCredentialsResponse) error {
 		for _, u := range r.Results {
 			for _, info := range u.CredentialInfos {
 				name := cmp.Or(map[int8]string{1: "SCRAM-SHA-256", 2: "SCRAM-SHA-512"}[info.Mechanism], "UNKNOWN")
@@ -178,8 +194,9 @@ func alterUsers(c *call, entities []entity, change configChange) error {
 		var err error
 		user := mq.SCRAMUser{Name: entities[0].name, Mechanism: key}
 		if value, set := change.set[key]; set {
-			value, user.Iterations, _ = parsePassword(key, value)
-			err = c.client.SetSCRAMPassword(c.stepContext(), user, value)
+			password, iterations, _ := parsePassword(key, value) // checkUserChange has validated it
+			user.Iterations = iterations
+			err = c.client.SetSCRAMPassword(c.stepContext(), user, password)
 		} else {
 			err = c.client.DeleteSCRAMPassword(c.stepContext(), user)
 		}
@@ -201,10 +218,11 @@ func alterQuotas(c *call, entities []entity, change configChange) error {
 	for _, key := range change.keys() {
 		all = append(all, mq.ConfigChange{Name: key, Value: change.set[key], Delete: slices.Contains(change.remove, key)})
 	}
-	if err = c.client.AlterQuotas(c.stepContext(), quotaEntity(entities), all...); err == nil {
-		c.awaitPropagation()
+	if err := c.client.AlterQuotas(c.stepContext(), quotaEntity(entities), all...); err != nil {
+		return err
 	}
-	return err
+	c.awaitPropagation()
+	return nil
 }
 
 func isValidRate(rate float64) bool { return rate >= 0 && !math.IsInf(rate, 0) } // NaN fails the comparison

@@ -10,8 +10,6 @@ import (
 	"net/url"
 	"slices"
 	"strings"
-
-	"github.com/vivarium-go/vivarium/zk"
 )
 
 // defaultZnode is the name of the default entity in ZooKeeper.
@@ -22,7 +20,7 @@ func entityPath(entities []entity) string {
 	var parts []string
 	for _, e := range entities {
 		name := e.name
-		if e.kind.name != "ips" {
+		if e.kind.name != "ips" { // escaped as by Kafka's Sanitizer
 			name = strings.NewReplacer("+", "%20", "~", "%7E").Replace(url.QueryEscape(name))
 		}
 		parts = append(parts, e.kind.name, cmp.Or(name, defaultZnode))
@@ -36,72 +34,98 @@ func entityPath(entities []entity) string {
 func configsInZookeeper(c *call, entities []entity, change configChange) error {
 	c.outputRelease = kafka2
 	entities = userFirst(entities)
-	err := c.connectZookeeper(c.flagText("zookeeper"))
-	switch e := entities[0]; {
-	case err != nil:
-	case c.hasFlag("describe"):
-		allUsers := len(entities) == 1 && e.kind.name == "users" && !e.named
-		return describeConfigZnodes(c, entities, allUsers) // a user's znode may exist only as the parent of client ids
-	case e.kind.resourceType == 0: // users, clients and ips
-		err = alterConfigZnode(c, entities, change)
-	default:
-		if err = c.connect(adminClientID); err == nil {
-			err = alterConfigs(c, resource{e.kind.resourceType, e.name}, change)
-		}
-	}
-	if err == nil {
-		c.printf("Completed updating config for entity: %s.\n", entitiesText(entities, ""))
-	}
-	return err
-}
-
-// describeConfigZnodes prints the stored configuration of entities. An entity without a name stands for all of its
-// type.
-func describeConfigZnodes(c *call, entities []entity, skipEmpty bool) error {
-	i := slices.IndexFunc(entities, func(e entity) bool { return !e.named })
-	if i < 0 {
-		var v configZnode
-		_, err := c.readZnode("/config/"+entityPath(entities), &v)
-		if err == nil && (len(v.Config) > 0 || !skipEmpty) {
-			emitConfigs(c, entities, v.Config)
-			c.printf("Configs for %s are %s\n", entitiesText(entities, ""), joinPairs(v.Config, ","))
-		}
+	if err := c.connectZookeeper(c.flagText("zookeeper")); err != nil {
 		return err
 	}
 
-	names, err := c.znodeChildren(strings.TrimSuffix("/config/"+entityPath(entities[:i+1]), "/"+defaultZnode))
-	for _, name := range names {
-		one := slices.Clone(entities)
-		one[i].named = true
-		if name != defaultZnode {
-			if one[i].name, err = url.QueryUnescape(name); err != nil {
-				return fmt.Errorf("znode %s: %w", name, err)
-			}
+	e := entities[0]
+	if c.hasFlag("describe") {
+		// A user's znode may exist only as the parent of client ids. The list of all users leaves those out.
+		skipEmpty := len(entities) == 1 && e.kind.name == "users" && !e.named
+		return describeConfigZnodes(c, entities, skipEmpty)
+	}
+
+	if e.kind.hasQuotas() {
+		if err := alterConfigZnode(c, entities, change); err != nil {
+			return err
 		}
-		if err := describeConfigZnodes(c, one, skipEmpty); err != nil {
+	} else {
+		if err := c.connect(adminClientID); err != nil {
+			return err
+		}
+		if err := alterConfigs(c, resource{e.kind.resourceType, e.name}, change); err != nil {
 			return err
 		}
 	}
-	return err
+	c.printf("Completed updating config for entity: %s.\n", entitiesText(entities, ""))
+	return nil
+}
+
+// describeConfigZnodes prints the stored configuration of entities. An entity that is not named stands for all of its
+// type, so the function calls itself with each name that ZooKeeper has in that place.
+func describeConfigZnodes(c *call, entities []entity, skipEmpty bool) error {
+	wildcard := slices.IndexFunc(entities, func(e entity) bool { return !e.named })
+	if wildcard < 0 {
+		return printConfigZnode(c, entities, skipEmpty)
+	}
+
+	parent := strings.TrimSuffix("/config/"+entityPath(entities[:wildcard+1]), "/"+defaultZnode)
+	names, err := c.znodeChildren(parent)
+	if err != nil {
+		return err
+	}
+	for _, name := range names {
+		expanded := slices.Clone(entities)
+		expanded[wildcard].named = true
+		if name != defaultZnode {
+			if expanded[wildcard].name, err = url.QueryUnescape(name); err != nil {
+				return fmt.Errorf("znode %s: %w", name, err)
+			}
+		}
+		if err := describeConfigZnodes(c, expanded, skipEmpty); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func printConfigZnode(c *call, entities []entity, skipEmpty bool) error {
+	var v configZnode
+	if _, err := c.readZnode("/config/"+entityPath(entities), &v); err != nil {
+		return err
+	}
+	if skipEmpty && len(v.Config) == 0 {
+		return nil
+	}
+	emitConfigs(c, entities, v.Config)
+	c.printf("Configs for %s are %s\n", entitiesText(entities, ""), joinPairs(v.Config, ","))
+	return nil
 }
 
 func alterConfigZnode(c *call, entities []entity, change configChange) error {
-	err := checkUserChange(entities, change)
-	for key, value := range change.set {
-		if err == nil && isSCRAM(key) {
-			change.set[key], err = storedCredential(key, value)
-		}
-	}
-	if err != nil {
+	if err := checkUserChange(entities, change); err != nil {
 		return err
+	}
+	for key, value := range change.set {
+		if !isSCRAM(key) {
+			continue
+		}
+		credential, err := storedCredential(key, value)
+		if err != nil {
+			return err
+		}
+		change.set[key] = credential
 	}
 
 	path := entityPath(entities)
 	notification := changeNotification{"/config/changes/config_change_", jsonOf(map[string]any{"version": 2, "entity_path": path})}
-	return updateZnode(c, "/config/"+path, notification, func(v *configZnode) (bool, []zk.Op, error) {
-		err := change.checkRemovals(v.Config)
-		v.Version, v.Config = 1, change.applyTo(v.Config)
-		return true, nil, err
+	return updateZnode(c, "/config/"+path, notification, func(v *configZnode) (znodeEdit, error) {
+		if err := change.checkRemovals(v.Config); err != nil {
+			return znodeEdit{}, err
+		}
+		v.Version = 1
+		v.Config = change.applyTo(v.Config)
+		return znodeEdit{}, nil
 	})
 }
 

@@ -43,7 +43,8 @@ var printFlags = []flag{
 func consoleConsumerConfig(c *call) (mq.ConsumerConfig, error) {
 	reset := "latest"
 	if c.hasFlag("from-beginning") {
-		if reset = "earliest"; c.clientProps.text("auto.offset.reset", reset) != reset {
+		reset = "earliest"
+		if c.clientProps.text("auto.offset.reset", reset) != reset {
 			c.clientProps.refuse("auto.offset.reset", "contradicts --from-beginning")
 		}
 	}
@@ -52,7 +53,14 @@ func consoleConsumerConfig(c *call) (mq.ConsumerConfig, error) {
 		c.clientProps.refuse("group.id", "cannot be used with --partition")
 	}
 	cfg, err := consumerConfig(c.clientProps, reset)
-	err = cmp.Or(c.exactlyOneOf("topic", "include"), c.needsAnyOf("partition", "topic"), c.needsAnyOf("offset", "partition"), c.atMostOneOf("from-beginning", "offset"), c.atLeast(0, "partition"), err)
+	err = cmp.Or(
+		c.exactlyOneOf("topic", "include"),
+		c.needsAnyOf("partition", "topic"),
+		c.needsAnyOf("offset", "partition"),
+		c.atMostOneOf("from-beginning", "offset"),
+		c.atLeast(0, "partition"),
+		err,
+	)
 	if err != nil || !c.hasFlag("partition") {
 		return cfg, err
 	}
@@ -104,10 +112,12 @@ func newPrinter(c *call, format formatter) *printer {
 
 // print writes a record to standard output. A record that cannot be formatted is an error, unless mayOmit is set.
 func (p *printer) print(r *mq.Record, mayOmit bool) (omitted bool, err error) {
-	if p.line, err = p.format(p.line[:0], r); err == nil {
+	p.line, err = p.format(p.line[:0], r)
+	if err == nil {
 		_, err = p.c.Write(p.line) // unbuffered: the record may be committed as soon as this returns
 		return false, err
 	}
+
 	err = fmt.Errorf("%s-%d at offset %d: %w", r.Topic, r.Partition, r.Offset, err)
 	if mayOmit {
 		p.c.printError(err)
@@ -129,8 +139,11 @@ func (p *printer) consume(run func() error) error {
 		c.setProgressLine(func() string { return fmt.Sprintf("%d records", p.recordsDone.Load()) })
 	}
 
-	// The scripts end with status 0 after an error of the consumer.
-	if err := run(); err != nil && p.formatErr == nil && c.outputError() == nil {
+	// Kafka's scripts print an error of the consumer, and still exit with 0. Errors of formatting and of standard
+	// output are left to tool.exec.
+	err := run()
+	consumerFailed := err != nil && p.formatErr == nil && c.outputError() == nil
+	if consumerFailed {
 		if errors.Is(err, errIdle) {
 			err = fmt.Errorf("TimeoutException: %w", err)
 		}

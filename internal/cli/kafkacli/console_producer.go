@@ -40,10 +40,10 @@ var consoleProducerTool = &tool{
 // newProducer connects, and returns a producer as the client's properties describe it.
 func (c *call) newProducer(clientID string) (*mq.Producer, error) {
 	cfg, err := producerConfig(c.clientProps)
-	if err == nil {
-		err = c.connect(clientID)
-	}
 	if err != nil {
+		return nil, err
+	}
+	if err := c.connect(clientID); err != nil {
 		return nil, err
 	}
 	return c.client.NewProducer(cfg)
@@ -72,9 +72,11 @@ func consoleProducer(c *call) error {
 		return err
 	}
 
-	sender := &lineSender{c: c, p: p, records: sync.Pool{New: func() any { return new(mq.Record) }}}
+	sender := &lineSender{c: c, p: p, synchronous: c.hasFlag("sync")}
+	sender.records.New = func() any { return new(mq.Record) }
 	err = sender.sendLines(parser)
-	// The lines before a bad one are written, and so are those before a signal: a second signal ends the process.
+
+	// Flush the lines that were read, even after a bad line or a signal. A second signal kills the process.
 	c.setProgressLine(sender.status)
 	err = cmp.Or(err, p.Flush(context.WithoutCancel(c.ctx)))
 	if n := sender.failed.Load(); n > 0 {
@@ -87,7 +89,8 @@ func consoleProducer(c *call) error {
 type lineSender struct {
 	c                     *call
 	p                     *mq.Producer
-	records               sync.Pool
+	synchronous           bool      // wait for each record before reading the next line
+	records               sync.Pool // of *mq.Record
 	read, written, failed atomic.Int64
 }
 
@@ -110,8 +113,7 @@ func (s *lineSender) done(r *mq.Record, err error) {
 func (s *lineSender) sendLines(parser *lineParser) error {
 	c := s.c
 	name := c.flagText("topic")
-	oneByOne := c.hasFlag("sync")
-	done := s.done
+	done := s.done // allocates the method value once, not for each line
 	prompt := c.outputRelease == kafka2 || (isTerminal(c.env.stdin) && isTerminal(c.env.stdout))
 	c.setProgressLine(nil)
 	if !isTerminal(c.env.stdin) {
@@ -131,20 +133,10 @@ func (s *lineSender) sendLines(parser *lineParser) error {
 		number := s.read.Add(1)
 		r := s.records.Get().(*mq.Record)
 		*r = mq.Record{Topic: name, Headers: r.Headers[:0]}
-		err := parser.parse(lines.Bytes(), r)
-		switch {
-		case err != nil:
-		case oneByOne:
-			if err = s.p.SendSync(c.ctx, r); err == nil {
-				done(r, nil)
-			}
-		default:
-			if err = s.p.Send(c.ctx, r, done); errors.Is(err, mq.ErrMessageTooLarge) {
-				done(r, fmt.Errorf("line %d is longer than max.request.size allows", number))
-				continue
-			}
+		if err := parser.parse(lines.Bytes(), r); err != nil {
+			return fmt.Errorf("line %d: %w", number, err)
 		}
-		if err != nil {
+		if err := s.send(r, number, done); err != nil {
 			return fmt.Errorf("line %d: %w", number, err)
 		}
 	}
@@ -153,4 +145,22 @@ func (s *lineSender) sendLines(parser *lineParser) error {
 		return fmt.Errorf("line %d: %w", s.read.Load()+1, err)
 	}
 	return nil
+}
+
+// send sends the record of one line. It returns an error that ends the command, or else has done get the outcome.
+func (s *lineSender) send(r *mq.Record, lineNumber int64, done func(*mq.Record, error)) error {
+	if s.synchronous {
+		if err := s.p.SendSync(s.c.ctx, r); err != nil {
+			return err
+		}
+		done(r, nil)
+		return nil
+	}
+
+	err := s.p.Send(s.c.ctx, r, done)
+	if errors.Is(err, mq.ErrMessageTooLarge) {
+		done(r, fmt.Errorf("line %d is longer than max.request.size allows", lineNumber))
+		return nil
+	}
+	return err
 }

@@ -37,17 +37,19 @@ const matchEvery = 5 * time.Second
 type consumption struct {
 	c           *call
 	cfg         mq.ConsumerConfig
-	recordsMax  int64         // of records; negative: none
+	recordsMax  int64         // how many records to read; negative: no limit
 	idleTimeout time.Duration // the longest wait for a record; negative: no limit
 	onRecord    func(*mq.Record) error
 
-	pattern                   *regexp.Regexp
-	matchInternal             bool    // --include matches internal topics too
-	positions                 offsets // where the previous consumer stopped
+	pattern                   *regexp.Regexp // of --include; nil with --topic
+	matchInternal             bool           // --include matches internal topics too
+	positions                 offsets        // where the previous consumer stopped
 	matched                   []mq.TopicPartition
 	recordsBegun, recordsDone atomic.Int64 // calls of onRecord that have begun and ended
 	endedAt                   time.Time    // when the last consumer stopped reading, before it left its group
 }
+
+func (k *consumption) reachedLimit() bool { return k.recordsMax == k.recordsDone.Load() }
 
 // connect connects to the brokers, and finds the topics to read. A broker may create the topic of --topic in response
 // to the metadata request.
@@ -104,7 +106,7 @@ func (k *consumption) run() error {
 	if k.recordsMax == 0 {
 		return nil
 	}
-	for ; ; k.cfg.AutoOffsetReset = mq.ResetEarliest { // what appears later is read from its start
+	for {
 		if k.pattern != nil {
 			k.subscribe()
 		}
@@ -115,6 +117,7 @@ func (k *consumption) run() error {
 		if !errors.Is(err, errTopicsChanged) {
 			return err
 		}
+		k.cfg.AutoOffsetReset = mq.ResetEarliest // a partition that appears later is read from its start
 	}
 }
 
@@ -179,20 +182,14 @@ func (k *consumption) runConsumer() error {
 		if failed = k.handle(r, err); failed != nil {
 			break // the record is not committed
 		}
-		if k.recordsDone.Load() == k.recordsMax {
+		if k.reachedLimit() {
 			failed = errRecordsMax
 			end(failed)
 		}
 	}
 
 	k.endedAt = time.Now()
-	k.positions = make(offsets)
-	maps.Copy(k.positions, k.cfg.Partitions)
-	for _, tp := range consumer.Assignment() {
-		if position, _ := consumer.Position(tp); position >= 0 {
-			k.positions[tp] = position
-		}
-	}
+	k.savePositions(consumer)
 
 	shutdownCtx, cancel := context.WithTimeout(context.WithoutCancel(ctx), k.c.timeout/2)
 	defer cancel()
@@ -206,6 +203,18 @@ func (k *consumption) runConsumer() error {
 	return context.Cause(ctx)
 }
 
+// savePositions records where the next consumer has to resume.
+func (k *consumption) savePositions(consumer *mq.Consumer) {
+	k.positions = make(offsets)
+	maps.Copy(k.positions, k.cfg.Partitions)
+	for _, tp := range consumer.Assignment() {
+		if position, _ := consumer.Position(tp); position >= 0 {
+			k.positions[tp] = position
+		}
+	}
+}
+
+// handle processes a record or an error that the consumer has yielded. A retriable error is only a warning.
 func (k *consumption) handle(r *mq.Record, err error) error {
 	if code, ok := errors.AsType[mq.Error](err); ok && code.Retriable() {
 		k.c.warnf("WARN %v\n", err)
@@ -224,7 +233,7 @@ func (k *consumption) watchIdle(ctx context.Context, end func(error)) {
 	seen := k.recordsDone.Load()
 	since := time.Now()
 	for k.idleTimeout >= 0 && retry.Sleep(ctx, retryPause) == nil {
-		if k.recordsBegun.Load() != seen {
+		if k.recordsBegun.Load() != seen { // a record has come since the last check, or onRecord is still running
 			seen = k.recordsDone.Load()
 			since = time.Now()
 		} else if time.Since(since) >= k.idleTimeout {

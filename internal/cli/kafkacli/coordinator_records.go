@@ -22,15 +22,22 @@ type recordType struct {
 type recordTypes map[int64]recordType
 
 var (
-	commitRecord = recordType{func(r *wireReader) jsonObject {
-		return jsonObject{"group", r.text(), "topic", r.text(), "partition", r.number(4)}
-	}, commitValue, 4}
-	classicGroupRecord = recordType{func(r *wireReader) jsonObject { return jsonObject{"group", r.text()} }, classicGroupValue, 4}
+	commitRecord       = recordType{key: commitKey, value: commitValue, flexibleSince: 4}
+	classicGroupRecord = recordType{key: classicGroupKey, value: classicGroupValue, flexibleSince: 4}
+	transactionRecord  = recordType{key: transactionKey, value: transactionValue, flexibleSince: 1}
 
 	commitRecords      = recordTypes{0: commitRecord, 1: commitRecord}
 	groupRecords       = recordTypes{0: commitRecord, 1: commitRecord, 2: classicGroupRecord}
-	transactionRecords = recordTypes{0: {func(r *wireReader) jsonObject { return jsonObject{"transactionalId", r.text()} }, transactionValue, 1}}
+	transactionRecords = recordTypes{0: transactionRecord}
 )
+
+func commitKey(r *wireReader) jsonObject {
+	return jsonObject{"group", r.text(), "topic", r.text(), "partition", r.number(4)}
+}
+
+func classicGroupKey(r *wireReader) jsonObject { return jsonObject{"group", r.text()} }
+
+func transactionKey(r *wireReader) jsonObject { return jsonObject{"transactionalId", r.text()} }
 
 func commitValue(r *wireReader, version int64) jsonObject {
 	o := jsonObject{"offset", r.number(8)}
@@ -53,7 +60,7 @@ func classicGroupValue(r *wireReader, version int64) jsonObject {
 		o = append(o, "currentStateTimestamp", r.number(8))
 	}
 	return append(o, "members", r.array(func() any {
-		defer r.tags()
+		defer r.tags() // skips the tagged fields at the member's end
 		m := jsonObject{"memberId", r.text()}
 		if version >= 3 {
 			m = append(m, "groupInstanceId", r.text())
@@ -74,6 +81,7 @@ func transactionValue(r *wireReader, _ int64) jsonObject {
 		return jsonObject{"topic", r.text(), "partitionIds", r.array(func() any { return r.number(4) })}
 	}), "transactionLastUpdateTimestampMs", r.number(8), "transactionStartTimestampMs", r.number(8)}
 
+	// Tagged fields come last on the wire, but Kafka prints them among the others, in the order of its schema.
 	tags := r.tags()
 	tagged := func(name string, tag, size int64) jsonObject {
 		if tags[tag] == nil {

@@ -6,7 +6,6 @@ import (
 	"log/slog"
 	"regexp"
 	"slices"
-	"time"
 
 	"github.com/vivarium-go/vivarium/internal/cli/transfer"
 	"github.com/vivarium-go/vivarium/mq"
@@ -32,9 +31,6 @@ var copyTool = &tool{
 		{"timeout-ms", "INT", "give up when nothing has advanced for so long; 120000"},
 	},
 }
-
-// logProgressEvery is how often a long command logs its progress if standard error is not a terminal.
-const logProgressEvery = 10 * time.Second
 
 func copyTopics(c *call) error {
 	cfg, err := c.copyConfig()
@@ -67,22 +63,24 @@ func copyTopics(c *call) error {
 
 	if c.hasFlag("verify") {
 		sum, err := transfer.Verify(c.ctx, cfg)
-		if err == nil {
-			c.printf("verified %s removed=%d behind=%d\n", counts(sum), sum.Removed, sum.Behind)
-			c.printLeftBehind(sum)
+		if err != nil {
+			return err
 		}
-		return err
+		c.printf("verified %s removed=%d behind=%d\n", counts(sum), sum.Removed, sum.Behind)
+		c.printLeftBehind(sum)
+		return nil
 	}
 
 	sum, err := transfer.Copy(c.ctx, cfg)
-	switch {
-	case err == nil:
-		c.printf("copied %s\n", counts(sum))
-		c.printLeftBehind(sum)
-	case c.ctx.Err() != nil: // tool.exec does not print the error of an interrupted command
-		c.printError(err)
+	if err != nil {
+		if c.ctx.Err() != nil { // tool.exec does not print the error of an interrupted command
+			c.printError(err)
+		}
+		return err
 	}
-	return err
+	c.printf("copied %s\n", counts(sum))
+	c.printLeftBehind(sum)
+	return nil
 }
 
 func counts(s transfer.Summary) string {
@@ -166,31 +164,4 @@ func (c *call) connectSide(s *settings) (*mq.Client, error) {
 	c.clientProps = s
 	err := c.connect("vivarium-copy")
 	return c.client, err
-}
-
-// showProgress returns a function that shows how many of a unit are done. A total of 0 is unknown.
-func (c *call) showProgress(unit string) func(done, total int64) {
-	began := time.Now()
-	terminal := isTerminal(c.env.stderr)
-	lastLogged := began
-	return func(done, total int64) {
-		text := fmt.Sprintf("%d of %d %s (%d%%)", done, total, unit, 100*done/max(total, 1))
-		if done > total {
-			text = fmt.Sprintf("%d %s", done, unit)
-		}
-		text += fmt.Sprintf(", %.0f a second", float64(done)/time.Since(began).Seconds())
-		c.setProgressLine(func() string { return text })
-		if !terminal && time.Since(lastLogged) >= logProgressEvery {
-			lastLogged = time.Now()
-			c.warnf("vivarium %s: %s\n", c.tool.name, text)
-		}
-	}
-}
-
-// warnings is an io.Writer for a screen's standard error.
-type warnings struct{ screen *screen }
-
-func (w warnings) Write(b []byte) (int, error) {
-	w.screen.warnf("%s", b)
-	return len(b), nil
 }

@@ -7,7 +7,6 @@ import (
 	"errors"
 	"fmt"
 	"hash/crc32"
-	"io"
 	"math"
 	"os"
 	"path/filepath"
@@ -47,9 +46,6 @@ var dumpLogTool = &tool{
 	},
 }
 
-// batchBytesMax bounds a batch in a file, and what it decompresses to.
-const batchBytesMax = 128 << 20
-
 // dump is a run of dump-log.
 type dump struct {
 	c               *call
@@ -65,7 +61,7 @@ func dumpLog(c *call) error {
 		return err
 	}
 	d := &dump{c: c, out: bufio.NewWriterSize(c, 64<<10), formatContents: contents, segmentBytesMax: c.flagNumber("max-bytes", math.MaxInt64)}
-	defer d.out.Flush() // the screen keeps the error
+	defer d.out.Flush() // c records a write error, which tool.exec reports
 	for _, path := range commaList(c.flagText("files")) {
 		if err := d.printFile(filepath.Clean(path)); err != nil {
 			return fmt.Errorf("%s: %w", path, err)
@@ -114,7 +110,7 @@ func (d *dump) beginSegment(name string, start, size int64) {
 	d.c.setProgressLine(func() string { return name + ": " + progressLine(d.position.Load(), size, "bytes") })
 }
 
-// printSegments prints one segment of a log of ours, or all.
+// printSegments prints the segments of the wal.Log in dir: the file named only, or all if only is empty.
 func (d *dump) printSegments(dir, only string) error {
 	l, err := wal.Open(dir, wal.Config{ReadOnly: true})
 	if err != nil {
@@ -164,61 +160,17 @@ func openApacheFile(path string) (*apacheFile, error) {
 	return &apacheFile{f, base, info.Size()}, err
 }
 
-// batchPrefixLen is the length of a batch's first two fields: its offset, and the length of the rest.
-const batchPrefixLen = 12
-
-// eachBatch calls f with the whole batches among the first size bytes.
-func eachBatch(in io.Reader, size int64, f func([]byte) error) error {
-	r := bufio.NewReaderSize(in, 64<<10)
-	var b []byte
-	for left := size; left >= batchPrefixLen; left -= int64(len(b)) {
-		prefix, err := r.Peek(batchPrefixLen)
-		if err != nil {
-			return err
-		}
-
-		n := batchPrefixLen + int64(binary.BigEndian.Uint32(prefix[8:]))
-		if n > left {
-			break
-		}
-		if n > batchBytesMax {
-			return fmt.Errorf("position %d: a batch of %d bytes, more than %d", size-left, n, batchBytesMax)
-		}
-
-		b = slices.Grow(b[:0], int(n))[:n]
-		if _, err := io.ReadFull(r, b); err != nil {
-			return err
-		}
-		if err := f(b); err != nil {
-			return err
-		}
-	}
-	return nil
-}
-
 func (d *dump) printApacheLog(f *apacheFile) error {
 	name := filepath.Base(f.Name())
 	d.beginSegment(name, f.base, f.size)
-	err := eachBatch(f, min(f.size, d.segmentBytesMax), d.printBatch)
-	if rest := f.size - d.position.Load(); err == nil && rest > 0 && !d.c.hasFlag("max-bytes") {
+	if err := eachBatch(f, min(f.size, d.segmentBytesMax), d.printBatch); err != nil {
+		return err
+	}
+	if rest := f.size - d.position.Load(); rest > 0 && !d.c.hasFlag("max-bytes") {
 		d.printf("Found %d invalid bytes at the end of %s\n", rest, name)
 	}
-	return err
+	return nil
 }
-
-// The attributes of a batch.
-const (
-	codecBits        = 7
-	logAppendTimeBit = 1 << 3
-	transactionalBit = 1 << 4
-	controlBit       = 1 << 5
-	deleteHorizonBit = 1 << 6
-)
-
-// checksumStart is the first byte of a batch that its checksum covers.
-const checksumStart = 21
-
-var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 
 // dumpContents returns the formatter that appends " key: … payload: …", or nil if the flags do not ask for contents.
 func dumpContents(f *flags) (formatter, error) {
@@ -236,37 +188,32 @@ func dumpContents(f *flags) (formatter, error) {
 		return nil, nil
 	}
 
-	var decode [2]deserializer
-	for i, name := range []string{"key-decoder-class", "value-decoder-class"} {
-		if decode[i] = deserializers[cmp.Or(strings.TrimSuffix(className(f.flagText(name)), "Decoder"), "String")+"Deserializer"]; decode[i] == nil {
-			return nil, usagef("--%s %s %s", name, f.flagText(name), unsupportedJavaClass)
-		}
+	decodeKey, errKey := decoderOf(f, "key-decoder-class")
+	decodeValue, errValue := decoderOf(f, "value-decoder-class")
+	if err := cmp.Or(errKey, errValue); err != nil {
+		return nil, err
 	}
 	return func(dst []byte, r *mq.Record) (_ []byte, err error) {
 		if r.Key != nil {
-			dst, err = decode[0](append(dst, " key: "...), r.Key)
+			if dst, err = decodeKey(append(dst, " key: "...), r.Key); err != nil {
+				return nil, err
+			}
 		}
-		if r.Value != nil && err == nil {
-			dst, err = decode[1](append(dst, " payload: "...), r.Value)
+		if r.Value == nil {
+			return dst, nil
 		}
-		return dst, err
+		return decodeValue(append(dst, " payload: "...), r.Value)
 	}, nil
 }
 
-// sequenceAt returns the producer's sequence number of the record at offset, or -1 if the batch has none. Sequence
-// numbers wrap around at 31 bits.
-func sequenceAt(h *kmsg.RecordBatch, offset int64) int64 {
-	if h.FirstSequence < 0 {
-		return -1
+// decoderOf returns the deserializer for the Java class that a flag names: LongDeserializer for LongDecoder, and so on.
+func decoderOf(f *flags, name string) (deserializer, error) {
+	javaType := cmp.Or(strings.TrimSuffix(className(f.flagText(name)), "Decoder"), "String")
+	decode := deserializers[javaType+"Deserializer"]
+	if decode == nil {
+		return nil, usagef("--%s %s %s", name, f.flagText(name), unsupportedJavaClass)
 	}
-	return (int64(h.FirstSequence) + offset - h.FirstOffset) & math.MaxInt32
-}
-
-func readBatchHeader(b []byte, position int64) (h kmsg.RecordBatch, last int64, _ error) {
-	if err := h.ReadFrom(b); err != nil || h.Magic != 2 {
-		return h, 0, fmt.Errorf("position %d: no record batch of format 2, which brokers write since Kafka 0.11", position)
-	}
-	return h, h.FirstOffset + int64(h.LastOffsetDelta), nil
+	return decode, nil
 }
 
 // printBatch prints a batch, and its records if the flags say so.
@@ -280,7 +227,8 @@ func (d *dump) printBatch(b []byte) error {
 	codec := mq.Compression(h.Attributes & codecBits).String()
 	horizon := " deleteHorizonMs: OptionalLong.empty"
 	if d.c.outputRelease == kafka2 {
-		codec, horizon = strings.ToUpper(codec), ""
+		codec = strings.ToUpper(codec)
+		horizon = ""
 	} else if h.Attributes&deleteHorizonBit != 0 {
 		horizon = fmt.Sprintf(" deleteHorizonMs: OptionalLong[%d]", h.FirstTimestamp)
 	}
@@ -292,19 +240,25 @@ func (d *dump) printBatch(b []byte) error {
 	if d.formatContents == nil && !d.c.hasFlag("deep-iteration") {
 		return nil
 	}
+	return d.printRecords(b, &h, position)
+}
 
+// printRecords prints a line for each record of batch b, whose header is h. Of a damaged batch it prints the records
+// that can be decoded, and then returns an error.
+func (d *dump) printRecords(b []byte, h *kmsg.RecordBatch, position int64) (err error) {
 	records, damage := mq.DecodeBatch(b, batchBytesMax)
 	bare := d.c.hasFlag("skip-record-metadata")
 	for i := range records {
 		line := append(d.out.AvailableBuffer(), '|')
 		if !bare {
-			line = d.appendMetadata(line, &h, &records[i])
+			line = d.appendMetadata(line, h, &records[i])
 		}
 		if d.formatContents != nil && h.Attributes&controlBit == 0 {
 			if line, err = d.formatContents(line, &records[i]); err != nil {
 				return fmt.Errorf("offset %d: %w", records[i].Offset, err)
 			}
 		}
+		// Kafka prints no leading bar on an empty line, nor before release 4 on a line that has only a value.
 		omitsBar := bare && d.c.outputRelease < kafka4 && records[i].Key == nil
 		if len(line) == 1 || omitsBar {
 			line = line[1:]
@@ -344,135 +298,4 @@ func (d *dump) appendMetadata(dst []byte, h *kmsg.RecordBatch, r *mq.Record) []b
 		return fmt.Appendf(dst, " controlType: UNKNOWN(%d)", kind)
 	}
 	return fmt.Appendf(dst, " endTxnMarker: %s coordinatorEpoch: %d", []string{"ABORT", "COMMIT"}[kind], int32(binary.BigEndian.Uint32(r.Value[2:])))
-}
-
-// The rest of this file prints the index and snapshot files that Apache Kafka keeps beside a segment. Our brokers have
-// none.
-
-// readEntries reads a file of fixed-size entries after a header.
-func (f *apacheFile) readEntries(header, entry int64) (*wireReader, error) {
-	if f.size > fileBytesMax || f.size < header || (f.size-header)%entry != 0 {
-		return nil, fmt.Errorf("%d bytes are not the length of such a file", f.size)
-	}
-	b := make([]byte, f.size)
-	_, err := io.ReadFull(f, b)
-	return newWireReader(b), err
-}
-
-// indexEntry maps the last offset of a batch to its position or its maximum timestamp.
-type indexEntry struct{ offset, value int64 }
-
-func (d *dump) printOffsetIndex(f *apacheFile) error {
-	if f.size == 0 {
-		d.printf("%s is empty.\n", f.Name())
-		return nil
-	}
-	return d.printIndex(f, 8, "offset: %d position: %d\n",
-		func(r *wireReader) indexEntry { return indexEntry{offset: r.number(4), value: r.number(4)} },
-		func(position, _ int64) int64 { return position })
-}
-
-func (d *dump) printTimeIndex(f *apacheFile) error {
-	return d.printIndex(f, 12, "timestamp: %[2]d offset: %[1]d\n",
-		func(r *wireReader) indexEntry { return indexEntry{value: r.number(8), offset: r.number(4)} },
-		func(_, timestamp int64) int64 { return timestamp })
-}
-
-// printIndex prints an index file with entries of the given size, and warns of entries that match no batch of the log.
-// read decodes an entry, and value returns what a batch's entry should hold.
-func (d *dump) printIndex(f *apacheFile, size int64, format string, read func(*wireReader) indexEntry, value func(position, timestamp int64) int64) error {
-	r, err := f.readEntries(0, size)
-	if err != nil {
-		return err
-	}
-
-	var entries []indexEntry
-	for r.Len() > 0 {
-		e := read(r)
-		if e.offset == 0 && len(entries) > 0 {
-			break // preallocated space
-		}
-		entries = append(entries, indexEntry{f.base + e.offset, e.value})
-	}
-
-	if d.c.hasFlag("index-sanity-check") {
-		if !slices.IsSortedFunc(entries, func(a, b indexEntry) int { return min(cmp.Compare(a.offset, b.offset), cmp.Compare(a.value, b.value)) }) {
-			return errors.New("the entries are out of order")
-		}
-		d.printf("%s passed sanity check.\n", f.Name())
-		return nil
-	}
-
-	log, err := openApacheFile(strings.TrimSuffix(f.Name(), filepath.Ext(f.Name())) + ".log")
-	if err != nil {
-		return err
-	}
-	defer log.Close()
-	var position int64
-	unseen := make(map[indexEntry]bool)
-	for _, e := range entries {
-		unseen[e] = e.value != 0 // an entry of zeros may be preallocated space
-	}
-
-	err = eachBatch(log, log.size, func(b []byte) error {
-		h, last, err := readBatchHeader(b, position)
-		delete(unseen, indexEntry{last, value(position, h.MaxTimestamp)})
-		position += int64(len(b))
-		return cmp.Or(err, d.c.ctx.Err())
-	})
-
-	for _, e := range entries {
-		if !d.c.hasFlag("verify-index-only") {
-			d.printf(format, e.offset, e.value)
-		}
-		if unseen[e] && err == nil {
-			d.c.warnf("Mismatch in %s: the log has no batch with %s", f.Name(), fmt.Sprintf(format, e.offset, e.value))
-		}
-	}
-	return err
-}
-
-func (d *dump) printTxnIndex(f *apacheFile) error {
-	const entryBytes = 34
-	r, err := f.readEntries(0, entryBytes)
-	for err == nil && r.Len() > 0 {
-		d.printf("version: %d producerId: %d firstOffset: %d lastOffset: %d lastStableOffset: %d\n", r.number(2), r.number(8), r.number(8), r.number(8), r.number(8))
-	}
-	return err
-}
-
-func (d *dump) printProducerSnapshot(f *apacheFile) error {
-	const headerBytes, entryBytes = 10, 46
-	r, err := f.readEntries(headerBytes, entryBytes)
-	if err != nil {
-		return err
-	}
-	if version, sum := r.number(2), uint32(r.number(4)); version != 1 || sum != crc32.Checksum(r.Rest(), castagnoli) {
-		return errors.New("the snapshot is damaged, or not of version 1")
-	}
-
-	r.Bytes(4) // skips the number of entries
-	for r.Len() > 0 {
-		id := r.number(8)
-		epoch := r.number(2)
-		sequence := r.number(4)
-		offset := r.number(8)
-		delta := r.number(4)
-		timestamp := r.number(8)
-		coordinator := r.number(4)
-		txnFirstOffset := r.number(8)
-		first := ifReleaseAtLeast(d.c, kafka3, "OptionalLong.empty", "None")
-		if txnFirstOffset >= 0 {
-			first = fmt.Sprintf(ifReleaseAtLeast(d.c, kafka3, "OptionalLong[%d]", "Some(%d)"), txnFirstOffset)
-		}
-		d.printf("producerId: %d producerEpoch: %d coordinatorEpoch: %d currentTxnFirstOffset: %s", id, epoch, coordinator, first)
-		if d.c.outputRelease > kafka2 {
-			d.printf(" lastTimestamp: %d", timestamp)
-		}
-		if offset >= 0 {
-			d.printf(" firstSequence: %d lastSequence: %d lastOffset: %d offsetDelta: %d timestamp: %d", (sequence-delta)&(1<<31-1), sequence, offset, delta, timestamp)
-		}
-		d.printf("\n")
-	}
-	return nil
 }

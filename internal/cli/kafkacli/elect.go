@@ -77,6 +77,7 @@ func Elect(ctx context.Context, args []string, stdout, stderr io.Writer) error {
 // printLeaders prints the leaders after an election. The broker that responds may not know them all yet, so it asks
 // again, for two seconds at most.
 func printLeaders(ctx context.Context, c *mq.Client, partitions []mq.TopicPartition, stdout io.Writer) error {
+	const attemptsMax, pause = 40, 50 * time.Millisecond
 	for attempt := 1; ; attempt++ {
 		var lines strings.Builder
 		known := true
@@ -84,8 +85,8 @@ func printLeaders(ctx context.Context, c *mq.Client, partitions []mq.TopicPartit
 			known = known && p.Leader >= 0
 			fmt.Fprintf(&lines, "%s %d leader=%d\n", tp.Topic, p.Partition, p.Leader)
 		})
-		lastAttempt := err != nil || known || attempt == 40
-		if lastAttempt || retry.Sleep(ctx, 50*time.Millisecond) != nil {
+		lastAttempt := err != nil || known || attempt == attemptsMax
+		if lastAttempt || retry.Sleep(ctx, pause) != nil {
 			fmt.Fprint(stdout, lines.String())
 			return err
 		}

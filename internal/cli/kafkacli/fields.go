@@ -1,8 +1,6 @@
 package kafkacli
 
 import (
-	"bytes"
-	"encoding/json"
 	"io"
 
 	"github.com/vivarium-go/vivarium/internal/base/binread"
@@ -73,33 +71,4 @@ func (r *wireReader) tags() map[int64][]byte {
 		all[tag] = r.Bytes(r.varint())
 	}
 	return all
-}
-
-// jsonObject is a JSON object with ordered members. Its elements alternate between names and values.
-type jsonObject []any
-
-func (o jsonObject) MarshalJSON() ([]byte, error) {
-	var members [][]byte
-	for i := 0; i < len(o); i += 2 {
-		members = append(members, append(append(jsonOf(o[i]), ':'), jsonOf(o[i+1])...))
-	}
-	return []byte("{" + string(bytes.Join(members, []byte(","))) + "}"), nil
-}
-
-func (o jsonObject) get(name string) any {
-	for i := 0; i < len(o); i += 2 {
-		if o[i] == name {
-			return o[i+1]
-		}
-	}
-	return nil
-}
-
-// jsonOf encodes v, which consists only of strings, integers and containers of them, so encoding cannot fail.
-func jsonOf(v any) []byte {
-	var b bytes.Buffer
-	e := json.NewEncoder(&b)
-	e.SetEscapeHTML(false)
-	_ = e.Encode(v)
-	return bytes.TrimSpace(b.Bytes())
 }

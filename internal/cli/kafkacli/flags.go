@@ -2,8 +2,6 @@ package kafkacli
 
 import (
 	"fmt"
-	"maps"
-	"regexp"
 	"slices"
 	"strconv"
 	"strings"
@@ -38,6 +36,11 @@ var (
 // noEffect is the help of flags that tune something that only the Java tools have.
 const noEffect = "accepted, without effect"
 
+func (f flag) hasName(name string) bool { return slices.Contains(strings.Split(f.names, "|"), name) }
+func (f flag) valueIsOptional() bool    { return strings.HasPrefix(f.arg, "[") }
+func (f flag) takesManyWords() bool     { return strings.HasSuffix(f.arg, "+") }
+func (f flag) mayRepeat() bool          { return strings.ContainsAny(f.arg, "…+") }
+
 func (f flag) name() string {
 	name, _, _ := strings.Cut(f.names, "|")
 	return name
@@ -59,50 +62,65 @@ type flags struct {
 // givenFlag is a flag on the command line: its name in the table, its spelling as typed, and its value.
 type givenFlag struct{ name, typed, value string }
 
+// argQueue holds the words of a command line that are not parsed yet.
+type argQueue []string
+
+// atValue reports whether there is a next word, and it is not a flag.
+func (q *argQueue) atValue() bool { return len(*q) > 0 && !strings.HasPrefix((*q)[0], "-") }
+
+func (q *argQueue) pop() string {
+	word := (*q)[0]
+	*q = (*q)[1:]
+	return word
+}
+
+// popValue returns the value of flag d, which the command line has as word. The value follows an = in word, or else is
+// the queue's next word.
+func (q *argQueue) popValue(d flag, word string) (string, error) {
+	typed, value, inline := strings.Cut(word, "=")
+	switch {
+	case d.arg == "" && inline && value != "true": // --execute=false must not execute
+		return "", usagef("%s takes no value", typed)
+	case d.arg == "":
+		return "", nil
+	case inline:
+		return value, nil
+	case d.valueIsOptional() && !q.atValue():
+		return "", nil
+	case len(*q) == 0:
+		return "", usagef("%s needs a value", typed)
+	}
+	return q.pop(), nil
+}
+
 // parseFlags reads --name value, --name=value and the same with one dash.
-func parseFlags(table []flag, args []string) (*flags, error) {
+func parseFlags(table []flag, args argQueue) (*flags, error) {
 	table = slices.Concat(table, commonFlags)
 	f := new(flags)
-	isValue := func() bool { return len(args) > 0 && !strings.HasPrefix(args[0], "-") }
-	next := func() (word string) {
-		word, args = args[0], args[1:]
-		return word
-	}
-
 	for len(args) > 0 {
-		if isValue() {
-			f.strayWords = append(f.strayWords, next())
+		if args.atValue() {
+			f.strayWords = append(f.strayWords, args.pop())
 			continue
 		}
 
-		typed, value, inline := strings.Cut(next(), "=")
+		word := args.pop()
+		typed, _, _ := strings.Cut(word, "=")
 		name := strings.TrimPrefix(typed[1:], "-")
-		i := slices.IndexFunc(table, func(d flag) bool { return slices.Contains(strings.Split(d.names, "|"), name) })
+		i := slices.IndexFunc(table, func(d flag) bool { return d.hasName(name) })
 		if i < 0 {
 			return nil, usagef("%s is not a recognized option", typed)
 		}
 
 		d := table[i]
-		switch optional := strings.HasPrefix(d.arg, "["); {
-		case d.arg == "" && inline && value != "true": // --execute=false must not execute
-			return nil, usagef("%s takes no value", typed)
-		case d.arg == "":
-			value = ""
-		case inline, optional && !isValue():
-		case len(args) == 0:
-			return nil, usagef("%s needs a value", typed)
-		default:
-			value = next()
-		}
-
-		if value == "" && strings.HasSuffix(name, "secret-file") { // a variable that is not set must not turn TLS off
-			return nil, usagef("%s needs a value", typed)
+		value, err := args.popValue(d, word)
+		if err != nil {
+			return nil, err
 		}
 		if err := f.add(d, typed, value); err != nil {
 			return nil, err
 		}
-		for strings.HasSuffix(d.arg, "+") && isValue() {
-			f.given = append(f.given, givenFlag{d.name(), typed, next()})
+		for d.takesManyWords() && args.atValue() {
+			f.given = append(f.given, givenFlag{d.name(), typed, args.pop()})
 		}
 	}
 	return f, nil
@@ -127,13 +145,17 @@ func (f *flags) takeVerb(verbs []verb) error {
 	return nil
 }
 
+// add validates a value of flag d, and records it.
 func (f *flags) add(d flag, typed, value string) error {
+	if value == "" && strings.HasSuffix(d.name(), "secret-file") { // an unset shell variable must not turn TLS off
+		return usagef("%s needs a value", typed)
+	}
 	if bits := map[string]int{"INT": 32, "LONG": 64}[d.arg]; bits > 0 {
 		if _, err := strconv.ParseInt(value, 10, bits); err != nil {
 			return usagef("%s %q is not a whole number of %d bits", typed, value, bits)
 		}
 	}
-	if f.hasFlag(d.name()) && f.flagText(d.name()) != value && !strings.ContainsAny(d.arg, "…+") {
+	if f.hasFlag(d.name()) && f.flagText(d.name()) != value && !d.mayRepeat() {
 		return usagef("%s %q contradicts %s %q", typed, value, f.flagAsTyped(d.name()), f.flagText(d.name()))
 	}
 	f.given = append(f.given, givenFlag{d.name(), typed, value})
@@ -251,52 +273,4 @@ func (t *tool) help() string {
 	}
 	_ = w.Flush()
 	return text.String()
-}
-
-// commaList returns the items between commas, without blanks around them and without empty ones.
-func commaList(text string) (items []string) {
-	for item := range strings.SplitSeq(text, ",") {
-		if item = strings.TrimSpace(item); item != "" {
-			items = append(items, item)
-		}
-	}
-	return items
-}
-
-// parseIDs reads ids of brokers or numbers of partitions.
-func parseIDs(text, separator string) (ids []int32, _ error) {
-	for item := range strings.SplitSeq(text, separator) {
-		n, err := strconv.ParseUint(strings.TrimSpace(item), 10, 31)
-		if err != nil {
-			return nil, fmt.Errorf("%q is not a whole number from 0 up", item)
-		}
-		ids = append(ids, int32(n))
-	}
-	return ids, nil
-}
-
-func joinIDs(ids []int32) string {
-	return strings.ReplaceAll(strings.Trim(fmt.Sprint(ids), "[]"), " ", ",")
-}
-
-// joinPairs writes KEY=VALUE in the order of the keys.
-func joinPairs(values map[string]string, separator string) string {
-	var pairs []string
-	for _, key := range slices.Sorted(maps.Keys(values)) {
-		pairs = append(pairs, key+"="+values[key])
-	}
-	return strings.Join(pairs, separator)
-}
-
-// wholeMatch compiles a regular expression that has to match all of a name.
-func wholeMatch(expr string) (*regexp.Regexp, error) {
-	if _, err := regexp.Compile(expr); err != nil { // a)|(b must not get out of the parentheses
-		return nil, scriptErrorf("%s is an invalid regex.", expr)
-	}
-	return regexp.Compile("^(?:" + expr + ")$")
-}
-
-// topicPattern is wholeMatch for a list of expressions with commas, which may be in quotes.
-func topicPattern(list string) (*regexp.Regexp, error) {
-	return wholeMatch(strings.Trim(strings.NewReplacer(",", "|", " ", "").Replace(strings.TrimSpace(list)), `"'`))
 }

@@ -40,7 +40,7 @@ func newFormatter(c *call, delivery formatter) (formatter, error) {
 		format := defaultFormatter(s, delivery)
 		return format, s.err
 	case "OffsetsMessageFormatter":
-		if strings.HasPrefix(c.flagText("formatter"), "kafka.") {
+		if strings.HasPrefix(c.flagText("formatter"), "kafka.") { // the older class of this name, which prints no JSON
 			return commitLine, nil
 		}
 		return stateFormatter(c, commitRecords), nil

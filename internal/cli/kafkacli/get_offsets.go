@@ -38,6 +38,8 @@ type partitionRule struct {
 	first, last int32
 }
 
+// parseRule parses a pattern of topics, and a partition (2) or a range that excludes its end (1-3, 1-, -3 or -). An
+// empty argument selects all topics, or all partitions.
 func parseRule(topics, partitions string) (partitionRule, error) {
 	pattern, err := topicPattern(cmp.Or(topics, ".*"))
 	if err != nil {
@@ -54,6 +56,7 @@ func parseRule(topics, partitions string) (partitionRule, error) {
 	return partitionRule{pattern, bounds[0], bounds[0]}, nil
 }
 
+// partitionRules returns a rule for each item of --topic-partitions, or else for each item of --partitions.
 func partitionRules(f *flags) (rules []partitionRule, _ error) {
 	items := commaList(cmp.Or(f.flagText("topic-partitions"), f.flagText("partitions"), "-"))
 	for _, partitions := range items {

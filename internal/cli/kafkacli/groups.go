@@ -12,8 +12,8 @@ import (
 	"github.com/vivarium-go/vivarium/mq"
 )
 
-// This file has two commands: "vivarium consumer-groups", whose --describe and --reset-offsets have files of their own,
-// and "vivarium groups", which lists the groups of all types.
+// This file implements "vivarium consumer-groups", whose --describe and --reset-offsets have files of their own. The
+// command share-groups reuses its flags, listGroups and deleteGroups.
 
 var groupsTool = &tool{
 	name: "consumer-groups", script: "kafka-consumer-groups", about: "lists, describes and deletes groups and sets their offsets", run: groups,
@@ -134,16 +134,6 @@ var (
 	groupTypes  = []string{"Classic", "Consumer"}
 )
 
-// findIgnoringCase returns the element of list that equals word when case is ignored, or "" if there is none.
-func findIgnoringCase(list []string, word string) string {
-	for _, w := range list {
-		if strings.EqualFold(w, word) {
-			return w
-		}
-	}
-	return ""
-}
-
 func listGroups(c *call, all []mq.GroupListing) error {
 	for name, valid := range map[string][]string{"state": groupStates, "type": groupTypes} {
 		for _, word := range commaList(c.flagText(name)) {
@@ -171,10 +161,16 @@ func listGroups(c *call, all []mq.GroupListing) error {
 		}
 	}
 
-	if c.tool.name == "share-groups" && c.hasFlag("state") {
-		c.printf("%s", table(rows, col("GROUP", width), col("TYPE", 0).shownIf(false), col("STATE", 0)))
-	} else if c.hasFlag("state", "type") {
-		c.printf("%s", table(rows, col("GROUP", width+ifReleaseAtLeast(c, kafka3, 10, 0)), col("TYPE", 20).shownIf(c.hasFlag("type")), col("STATE", ifReleaseAtLeast(c, kafka3, 20, 0)).shownIf(c.hasFlag("state"))))
+	switch {
+	case c.tool.name == "share-groups" && c.hasFlag("state"):
+		c.printf("%s", table(rows, col("GROUP", width), column{hidden: true}, col("STATE", 0)))
+	case c.hasFlag("state", "type"):
+		c.printf("%s", table(
+			rows,
+			col("GROUP", width+ifReleaseAtLeast(c, kafka3, 10, 0)),
+			col("TYPE", 20).shownIf(c.hasFlag("type")),
+			col("STATE", ifReleaseAtLeast(c, kafka3, 20, 0)).shownIf(c.hasFlag("state")),
+		))
 	}
 	return nil
 }
@@ -222,7 +218,7 @@ func deleteOffsets(c *call, name string) error {
 	for _, text := range c.flagValues("topic") {
 		partitions, err := namedPartitions(c, text)
 		if _, refused := errors.AsType[mq.Error](err); refused {
-			results[mq.TopicPartition{Topic: text, Partition: -1}] = err
+			results[mq.TopicPartition{Topic: text, Partition: -1}] = err // one row for the whole topic
 		} else if err != nil {
 			return err
 		}
@@ -282,66 +278,10 @@ func printDeletedOffsets(c *call, results map[mq.TopicPartition]error) {
 		}
 		rows = append(rows, []string{tp.Topic, partition, status})
 	}
-	c.printf("\n%s", table(rows, ifReleaseAtLeast(c, kafka4, autoCol("TOPIC", 15), col("TOPIC", 30)), col("PARTITION", ifReleaseAtLeast(c, kafka4, 10, 15)), col("STATUS", 15)))
-}
-
-var allGroupsTool = &tool{
-	name: "groups", script: "kafka-groups", about: "lists the groups of all types", run: listAllGroups,
-	flags: []flag{
-		bootstrapFlag, secretFlag, configFileFlag, jsonFlag,
-		{"list", "", "print each group with its type and protocol"},
-		{"group-type", "TYPE", "only groups of this type: classic, consumer, share or streams"},
-		{"protocol", "NAME", "only groups with this protocol type"},
-		{"consumer", "", "only groups of consumers, under either protocol"},
-		{"share", "", "only share groups"},
-		{"streams", "", "only streams groups"},
-	},
-}
-
-var allGroupTypes = []string{"Classic", "Consumer", "Share", "Streams"}
-
-type groupTypeRow struct {
-	Group    string `json:"group"`
-	Type     string `json:"type"`
-	Protocol string `json:"protocol"`
-}
-
-func listAllGroups(c *call) error {
-	kind := findIgnoringCase(allGroupTypes, c.flagText("group-type"))
-	if c.hasFlag("group-type") && kind == "" {
-		return usagef("--group-type %q is none of %s", c.flagText("group-type"), strings.Join(allGroupTypes, ", "))
-	}
-
-	err := cmp.Or(c.exactlyOneOf("list"), c.atMostOneOf("consumer", "share", "streams", "group-type"), c.atMostOneOf("consumer", "share", "streams", "protocol"))
-	if err == nil {
-		err = c.connect(adminClientID)
-	}
-	if err != nil {
-		return err
-	}
-
-	all, err := c.client.ListGroups(c.stepContext())
-	if err != nil {
-		return err
-	}
-
-	var rows [][]string
-	width := 20
-	for _, g := range all {
-		otherProtocol := g.ProtocolType != "consumer" && g.ProtocolType != ""
-		switch name := findIgnoringCase(allGroupTypes, g.Type); {
-		case kind != "" && name != kind, c.hasFlag("protocol") && g.ProtocolType != c.flagText("protocol"):
-		case c.hasFlag("share") && name != "Share", c.hasFlag("streams") && name != "Streams":
-		case c.hasFlag("consumer") && name != "Consumer" && otherProtocol:
-		default:
-			addJSONRow(c, groupTypeRow{g.Group, g.Type, g.ProtocolType})
-			rows = append(rows, []string{g.Group, name, g.ProtocolType})
-			width = max(width, len([]rune(g.Group)), len([]rune(g.ProtocolType)))
-		}
-	}
-
-	text := table(rows, col("GROUP", width), col("TYPE", width), col("PROTOCOL", width))
-	titles, body, _ := strings.Cut(string(text), "\n")
-	c.printf("%s\n%s", titles, escapedText(strings.ReplaceAll(body, "\n", " \n"))) // the script ends each row with a blank
-	return nil
+	c.printf("\n%s", table(
+		rows,
+		ifReleaseAtLeast(c, kafka4, autoCol("TOPIC", 15), col("TOPIC", 30)),
+		col("PARTITION", ifReleaseAtLeast(c, kafka4, 10, 15)),
+		col("STATUS", 15),
+	))
 }

@@ -24,12 +24,18 @@ type group struct {
 
 func readGroup(c *call, name string) (*group, error) {
 	info, err := c.client.DescribeGroup(c.stepContext(), name)
-	if err == nil && info.ProtocolType != "" && info.ProtocolType != "consumer" {
-		err = fmt.Errorf("%s is a group of the protocol %q, not one of consumers", name, info.ProtocolType)
+	if err != nil {
+		return nil, err
 	}
-	info.Group, info.State = name, cmp.Or(findIgnoringCase(groupStates, info.State), info.State)
+	if info.ProtocolType != "" && info.ProtocolType != "consumer" {
+		return nil, fmt.Errorf("%s is a group of the protocol %q, not one of consumers", name, info.ProtocolType)
+	}
+
+	info.Group = name
+	info.State = cmp.Or(findIgnoringCase(groupStates, info.State), info.State)
+	// The members with the most partitions come first.
 	slices.SortFunc(info.Members, func(a, b mq.MemberInfo) int { return cmp.Or(len(b.Assigned)-len(a.Assigned), cmp.Compare(a.ID, b.ID)) })
-	return &group{info, c, groupCoordinator(c, name)}, err
+	return &group{info, c, groupCoordinator(c, name)}, nil
 }
 
 // committed returns the group's offsets. Unlike mq.Client.CommittedOffsets it does not wait for open transactions.
@@ -116,33 +122,34 @@ func printLag(c *call, g *group) error {
 	ends, failed := listOffsets(c, all, mq.OffsetLatest)
 	var rows [][]string
 	// A last, made-up member holds the partitions that have an offset but are not assigned.
-	for _, m := range append(g.Members, mq.MemberInfo{ID: missingCell, Host: missingCell, ClientID: missingCell, Assigned: sortedPartitions(unassigned)}) {
+	nobody := mq.MemberInfo{ID: missingCell, Host: missingCell, ClientID: missingCell, Assigned: sortedPartitions(unassigned)}
+	for _, m := range append(g.Members, nobody) {
 		for _, tp := range slices.SortedFunc(slices.Values(m.Assigned), comparePartitions) {
-			commit, hasCommit := committed[tp]
-			lag := fmt.Sprint(ends[tp] - commit.Offset)
 			row := lagRow{Group: g.Group, partitionName: partitionName(tp)}
-			if m.ID != missingCell {
+			if m.ID != nobody.ID {
 				row.Member = m.ID
 			}
-			if hasCommit && failed[tp] == nil {
-				row.Lag = new(ends[tp] - commit.Offset)
-			}
+
+			epoch, offset := missingCell, missingCell
+			commit, hasCommit := committed[tp]
 			if hasCommit {
 				row.Offset = new(commit.Offset)
+				epoch = numberCell(commit.LeaderEpoch)
+				offset = numberCell(commit.Offset)
+			}
+			end, lag := missingCell, missingCell
+			hasEnd := failed[tp] == nil
+			if hasEnd {
+				end = numberCell(ends[tp])
+			} else {
+				c.printError(fmt.Errorf("the end of %s is unknown: %w", partitionText(tp), failed[tp]))
+			}
+			if hasCommit && hasEnd {
+				row.Lag = new(ends[tp] - commit.Offset)
+				lag = fmt.Sprint(*row.Lag)
 			}
 			addJSONRow(c, row)
-
-			if !hasCommit {
-				commit.Offset = -1
-				commit.LeaderEpoch = -1
-				lag = missingCell
-			}
-			if failed[tp] != nil {
-				c.printError(fmt.Errorf("the end of %s is unknown: %w", partitionText(tp), failed[tp]))
-				ends[tp] = -1
-				lag = missingCell
-			}
-			rows = append(rows, []string{g.Group, tp.Topic, numberCell(tp.Partition), numberCell(commit.LeaderEpoch), numberCell(commit.Offset), numberCell(ends[tp]), lag, m.ID, m.Host, m.ClientID})
+			rows = append(rows, []string{g.Group, tp.Topic, numberCell(tp.Partition), epoch, offset, end, lag, m.ID, m.Host, m.ClientID})
 		}
 	}
 
@@ -158,10 +165,13 @@ func printLag(c *call, g *group) error {
 	return nil
 }
 
+// assignmentFormats are each release's format for a topic and its assigned partitions. Kafka 3 omits the topic.
+var assignmentFormats = []string{kafka2: "%s(%s)", kafka3: "(%[2]s)", kafka4: "%s:%s"}
+
 func assignmentText(c *call, partitions []mq.TopicPartition) string {
 	var topics []string
 	for name, numbers := range byTopic(partitions) {
-		topics = append(topics, fmt.Sprintf([]string{kafka2: "%s(%s)", kafka3: "(%[2]s)", kafka4: "%s:%s"}[c.outputRelease], name, joinIDs(numbers)))
+		topics = append(topics, fmt.Sprintf(assignmentFormats[c.outputRelease], name, joinIDs(numbers)))
 	}
 	return cmp.Or(strings.Join(topics, ifReleaseAtLeast(c, kafka4, ";", ", ")), missingCell)
 }
@@ -186,6 +196,7 @@ func printMembers(c *call, g *group) error {
 			target = append(target, topicPartitions(t.Topic, t.Partitions)...)
 		}
 		assigned := assignmentText(c, m.Assigned)
+		// A member is upgraded if it uses the protocol of KIP-848. Only a group with both kinds shows the column.
 		upgraded := cmp.Or(map[int8]string{0: "false", 1: "true"}[details.MemberType], missingCell)
 		addJSONRow(c, memberRow{g.Group, m.ID, m.Host, m.ClientID, partitionNames(m.Assigned)})
 		anyStatic = anyStatic || m.InstanceID != ""
@@ -198,10 +209,22 @@ func printMembers(c *call, g *group) error {
 
 	verbose := c.hasFlag("verbose")
 	epochs := verbose && c.outputRelease >= kafka4
-	c.printf("\n%s", table(rows, autoCol("GROUP", 15), autoCol("CONSUMER-ID", 15), autoCol("GROUP-INSTANCE-ID", 17).shownIf(anyStatic), autoCol("HOST", 15), autoCol("CLIENT-ID", 15),
-		col("#PARTITIONS", 15), col("", 0).shownIf(!verbose), col("ASSIGNMENT", 0).shownIf(verbose && !epochs),
-		col("CURRENT-EPOCH", 15).shownIf(epochs), autoCol("CURRENT-ASSIGNMENT", 20).shownIf(epochs), col("TARGET-EPOCH", 15).shownIf(epochs), autoCol("TARGET-ASSIGNMENT", 20).shownIf(epochs),
-		col("UPGRADED", 0).shownIf(epochs && seenUpgraded["true"] && seenUpgraded["false"])))
+	c.printf("\n%s", table(
+		rows,
+		autoCol("GROUP", 15),
+		autoCol("CONSUMER-ID", 15),
+		autoCol("GROUP-INSTANCE-ID", 17).shownIf(anyStatic),
+		autoCol("HOST", 15),
+		autoCol("CLIENT-ID", 15),
+		col("#PARTITIONS", 15),
+		col("", 0).shownIf(!verbose),
+		col("ASSIGNMENT", 0).shownIf(verbose && !epochs),
+		col("CURRENT-EPOCH", 15).shownIf(epochs),
+		autoCol("CURRENT-ASSIGNMENT", 20).shownIf(epochs),
+		col("TARGET-EPOCH", 15).shownIf(epochs),
+		autoCol("TARGET-ASSIGNMENT", 20).shownIf(epochs),
+		col("UPGRADED", 0).shownIf(epochs && seenUpgraded["true"] && seenUpgraded["false"]),
+	))
 	return nil
 }
 
@@ -214,10 +237,11 @@ func topicPartitions(topic string, numbers []int32) (all []mq.TopicPartition) {
 
 func printState(c *call, g *group) error {
 	d, err := g.epochs()
-	if err == nil {
-		_, err = g.committed() // finds the coordinator, however many attempts that takes
-	}
 	if err != nil {
+		return err
+	}
+	// Only the side effect is needed: the request finds the coordinator, with retries.
+	if _, err := g.committed(); err != nil {
 		return err
 	}
 
@@ -226,7 +250,17 @@ func printState(c *call, g *group) error {
 	where := fmt.Sprintf(ifReleaseAtLeast(c, kafka3, "%s:%d  (%d)", "%s:%d (%d)"), at.Host, at.Port, at.NodeID)
 	row := []string{g.Group, where, cmp.Or(g.Protocol, ifReleaseAtLeast(c, kafka4, missingCell, "")), g.State, numberCell(d.Epoch), numberCell(d.AssignmentEpoch), fmt.Sprint(len(g.Members))}
 	epochs := c.hasFlag("verbose") && c.outputRelease >= kafka4
-	c.printf("\n%s", table([][]string{row}, ifReleaseAtLeast(c, kafka4, autoCol("GROUP", 15), col("GROUP", max(25, len(where)))), ifReleaseAtLeast(c, kafka4, autoCol, col)("COORDINATOR (ID)", 25),
-		col("ASSIGNMENT-STRATEGY", 20), col("STATE", ifReleaseAtLeast(c, kafka4, 20, 15)), col("GROUP-EPOCH", 15).shownIf(epochs), col("TARGET-ASSIGNMENT-EPOCH", 25).shownIf(epochs), col("#MEMBERS", 0)))
+	groupColumn := ifReleaseAtLeast(c, kafka4, autoCol("GROUP", 15), col("GROUP", max(25, len(where))))
+	coordinatorColumn := column{title: "COORDINATOR (ID)", width: 25, grows: c.outputRelease >= kafka4}
+	c.printf("\n%s", table(
+		[][]string{row},
+		groupColumn,
+		coordinatorColumn,
+		col("ASSIGNMENT-STRATEGY", 20),
+		col("STATE", ifReleaseAtLeast(c, kafka4, 20, 15)),
+		col("GROUP-EPOCH", 15).shownIf(epochs),
+		col("TARGET-ASSIGNMENT-EPOCH", 25).shownIf(epochs),
+		col("#MEMBERS", 0),
+	))
 	return nil
 }

@@ -147,25 +147,26 @@ func resetOffsets(c *call, names []string, store offsetStore) error {
 	var rows [][]string
 	for i, name := range names {
 		if c.hasFlag("execute") && len(targets[i]) > 0 {
-			if err = store.write(c, name, targets[i]); err != nil {
-				break
+			if err := store.write(c, name, targets[i]); err != nil {
+				if len(rows) > 0 {
+					printReset(c, rows) // the earlier groups have been reset
+				}
+				return err
 			}
 		}
 		for _, tp := range sortedPartitions(targets[i]) {
 			rows = append(rows, []string{name, tp.Topic, numberCell(tp.Partition), numberCell(targets[i][tp])})
 		}
 	}
-	if err == nil || len(rows) > 0 {
-		printReset(c, rows)
-	}
-	return err
+	printReset(c, rows)
+	return nil
 }
 
 func printReset(c *call, rows [][]string) {
 	switch {
 	case c.hasFlag("export"):
-		for i := range rows {
-			if len(c.flagValues("group")) == 1 {
+		if len(c.flagValues("group")) == 1 { // the export of a single group has no column for the group
+			for i := range rows {
 				rows[i] = rows[i][1:]
 			}
 		}
@@ -231,8 +232,8 @@ func (r *reset) choose(name string, partitions []mq.TopicPartition, committed of
 		}
 
 		current, hasCommit := committed[tp]
-		hasCommit = hasCommit && current >= 0 // a share group that has not fetched has -1
-		want := c.flagNumber("to-offset", ends[tp])
+		hasCommit = hasCommit && current >= 0       // a share group that has not fetched has -1
+		want := c.flagNumber("to-offset", ends[tp]) // the end serves --to-latest, and is the fallback of the other flags
 		switch {
 		case c.hasFlag("to-current") && hasCommit:
 			chosen[tp] = current
@@ -251,7 +252,8 @@ func (r *reset) choose(name string, partitions []mq.TopicPartition, committed of
 			c.printf("\nWarn: Partition %d from topic %s is empty. Falling back to latest known offset.\n", tp.Partition, tp.Topic)
 		}
 
-		if chosen[tp] = max(starts[tp], min(want, ends[tp])); chosen[tp] != want {
+		chosen[tp] = max(starts[tp], min(want, ends[tp]))
+		if chosen[tp] != want {
 			c.warnf("WARN: %s has no offset %d; the nearest is %d\n", partitionText(tp), want, chosen[tp])
 		}
 	}

@@ -71,8 +71,10 @@ func javaFloat(f float64, bits int) string {
 	switch size := math.Abs(f); {
 	case math.IsNaN(f):
 		return "NaN"
-	case math.IsInf(f, 0):
-		return strings.TrimPrefix(fmt.Sprint(f), "+") + "inity"
+	case math.IsInf(f, 1):
+		return "Infinity"
+	case math.IsInf(f, -1):
+		return "-Infinity"
 	case size == 0 || (size >= 1e-3 && size < 1e7):
 		format = 'f'
 	}
@@ -130,17 +132,21 @@ func formatDate(pattern string, t time.Time) (string, error) {
 
 	var text strings.Builder
 	for quoted := false; pattern != ""; {
+		// A field is a run of one character, such as yyyy.
 		letter, n := pattern[0], 1
 		for n < len(pattern) && pattern[n] == letter {
 			n++
 		}
 		field := pattern[:n]
 		pattern = pattern[n:]
+		isLetter := ('a' <= letter && letter <= 'z') || ('A' <= letter && letter <= 'Z')
 		switch number, numeric := numbers[letter]; {
 		case letter == '\'': // two quotes stand for one; a single quote begins or ends literal text
 			text.WriteString(field[:n/2])
-			quoted = quoted != (n%2 == 1)
-		case quoted || letter|0x20 < 'a' || letter|0x20 > 'z': // only unquoted ASCII letters are fields
+			if n%2 == 1 {
+				quoted = !quoted
+			}
+		case quoted || !isLetter:
 			text.WriteString(field)
 		case dateFields[field] != "":
 			text.WriteString(t.Format(dateFields[field]))

@@ -1,6 +1,7 @@
 package kafkacli
 
 import (
+	"bytes"
 	"encoding/json"
 	"fmt"
 
@@ -132,4 +133,33 @@ type aclRow struct {
 	Host       string           `json:"host"`
 	Operation  mq.ACLOperation  `json:"operation"`
 	Permission mq.ACLPermission `json:"permission"`
+}
+
+// jsonObject is a JSON object with ordered members. Its elements alternate between names and values.
+type jsonObject []any
+
+func (o jsonObject) MarshalJSON() ([]byte, error) {
+	var members [][]byte
+	for i := 0; i < len(o); i += 2 {
+		members = append(members, append(append(jsonOf(o[i]), ':'), jsonOf(o[i+1])...))
+	}
+	return []byte("{" + string(bytes.Join(members, []byte(","))) + "}"), nil
+}
+
+func (o jsonObject) get(name string) any {
+	for i := 0; i < len(o); i += 2 {
+		if o[i] == name {
+			return o[i+1]
+		}
+	}
+	return nil
+}
+
+// jsonOf encodes v, which consists only of strings, integers and containers of them, so encoding cannot fail.
+func jsonOf(v any) []byte {
+	var b bytes.Buffer
+	e := json.NewEncoder(&b)
+	e.SetEscapeHTML(false)
+	_ = e.Encode(v)
+	return bytes.TrimSpace(b.Bytes())
 }

@@ -3,12 +3,14 @@ package kafkacli
 import (
 	"bufio"
 	"bytes"
+	"cmp"
 	"context"
 	"encoding/binary"
 	"errors"
 	"fmt"
 	"io"
 	"regexp"
+	"strings"
 	"unicode/utf16"
 
 	"github.com/vivarium-go/vivarium/mq"
@@ -65,40 +67,55 @@ func copyText(w io.Writer, r *bufio.Reader) error {
 	}
 
 	switch {
-	case skipMark("\xef\xbb\xbf"):
 	case skipMark("\xff\xfe"):
 		return copyUTF16(w, r, binary.LittleEndian)
 	case skipMark("\xfe\xff"):
 		return copyUTF16(w, r, binary.BigEndian)
 	}
+	skipMark("\xef\xbb\xbf") // UTF-8
 	_, err = r.WriteTo(w)
 	return err
 }
 
+// copyUTF16 converts UTF-16 to UTF-8. At the end of the input it returns io.EOF.
 func copyUTF16(w io.Writer, r *bufio.Reader, order binary.ByteOrder) error {
 	var units []uint16
-	for b := make([]byte, 2); ; {
-		_, err := io.ReadFull(r, b)
-		if err == nil {
-			units = append(units, order.Uint16(b))
-			firstOfPair := order.Uint16(b)&0xfc00 == 0xd800
-			moreBuffered := len(units) < 1024 && r.Buffered() > 0
-			splitsPair := len(units) < 2048 && firstOfPair
-			if moreBuffered || splitsPair {
-				continue
-			}
-		}
-		if _, writeErr := io.WriteString(w, string(utf16.Decode(units))); err != nil || writeErr != nil {
+	for {
+		var readErr error
+		units, readErr = readUTF16(units[:0], r, order)
+		_, writeErr := io.WriteString(w, string(utf16.Decode(units)))
+		if err := cmp.Or(readErr, writeErr); err != nil {
 			return err
 		}
-		units = units[:0]
+	}
+}
+
+// readUTF16 appends a chunk of code units. The chunk ends when r has no more buffered, so that a typed line is passed
+// on at once, but it does not end inside a surrogate pair.
+func readUTF16(units []uint16, r *bufio.Reader, order binary.ByteOrder) ([]uint16, error) {
+	const chunkUnits = 1024
+	b := make([]byte, 2)
+	for {
+		if _, err := io.ReadFull(r, b); err != nil {
+			return units, err
+		}
+		unit := order.Uint16(b)
+		units = append(units, unit)
+
+		isHighSurrogate := unit&0xfc00 == 0xd800
+		moreBuffered := len(units) < chunkUnits && r.Buffered() > 0
+		splitsPair := len(units) < 2*chunkUnits && isHighSurrogate // bounded, since bad input may never end the pair
+		if !moreBuffered && !splitsPair {
+			return units, nil
+		}
 	}
 }
 
 // lineParser parses a line into headers, key and value. The properties say whether a line has headers and a key.
 type lineParser struct {
-	keys, headers, lenient                 bool
-	afterKey, afterHeaders, afterHeaderKey []byte
+	keys, headers                          bool
+	lenient                                bool   // a missing separator is no error
+	afterKey, afterHeaders, afterHeaderKey []byte // separators
 	betweenHeaders                         *regexp.Regexp
 	null                                   []byte // the text that means null; nil if there is none
 }
@@ -119,9 +136,11 @@ func newLineParser(s *settings) (*lineParser, error) {
 		p.null = []byte(marks["null.marker"])
 	}
 
+	// All marks must differ, except that key.separator may equal a separator of the headers.
 	for a := range marks {
 		for b := range marks {
-			if a < b && b != "key.separator" && marks[a] == marks[b] { // key.separator may equal any separator of the headers
+			mayBeEqual := strings.HasPrefix(a, "headers.") && b == "key.separator"
+			if a < b && !mayBeEqual && marks[a] == marks[b] {
 				return nil, usagef("%s and %s are both %q", a, b, marks[a])
 			}
 		}
@@ -162,7 +181,7 @@ func (p *lineParser) parse(line []byte, r *mq.Record) (err error) {
 	}
 
 	pairs := p.betweenHeaders.Split(string(headers), -1)
-	for len(pairs) > 1 && pairs[len(pairs)-1] == "" {
+	for len(pairs) > 1 && pairs[len(pairs)-1] == "" { // Java's String.split drops trailing empty items
 		pairs = pairs[:len(pairs)-1]
 	}
 

@@ -67,25 +67,27 @@ func listOffsets(c *call, partitions []mq.TopicPartition, at int64) (found offse
 		for name, numbers := range byTopic(partitions) {
 			listOffsetsOfTopic(c, name, numbers, at, func(n int32, offset int64, err error) {
 				tp := mq.TopicPartition{Topic: name, Partition: n}
-				failed[tp] = err
-				if err == nil {
-					delete(failed, tp)
-					found[tp] = offset
+				if err != nil {
+					failed[tp] = err
+					return
 				}
+				delete(failed, tp)
+				found[tp] = offset
 			})
 		}
-		// Only the partitions whose error may be temporary are asked again.
-		partitions = slices.DeleteFunc(sortedPartitions(failed), func(tp mq.TopicPartition) bool {
-			code, refused := errors.AsType[mq.Error](failed[tp])
-			if !refused || code == mq.ErrBrokerNotAvailable {
-				return false
-			}
-			return !code.Retriable() || code == mq.ErrUnknownTopicOrPartition
-		})
+		partitions = slices.DeleteFunc(sortedPartitions(failed), func(tp mq.TopicPartition) bool { return !mayRetryListOffsets(failed[tp]) })
 		if len(partitions) == 0 || time.Since(began) > electionTime || retry.Sleep(c.ctx, retryPause) != nil {
 			return found, failed
 		}
 	}
+}
+
+func mayRetryListOffsets(err error) bool {
+	code, refused := errors.AsType[mq.Error](err)
+	if !refused || code == mq.ErrBrokerNotAvailable {
+		return true
+	}
+	return code.Retriable() && code != mq.ErrUnknownTopicOrPartition
 }
 
 // listOffsetsOfTopic sends one request to each leader, and passes the results to report. A later call of report for a

@@ -6,10 +6,8 @@ import (
 	"io"
 	"os"
 	"slices"
-	"strings"
 	"sync"
 	"time"
-	"unicode/utf8"
 
 	"golang.org/x/term"
 
@@ -32,10 +30,10 @@ type screen struct {
 	stopProgress   func()
 
 	mutex    chan struct{} // a mutex for the writers and the fields below
-	status   func() string
-	activity string // the text of setActivity, until it has been reported
-	shown    bool   // the progress line is on the terminal
-	writeErr error  // of the first write to standard output that failed
+	status   func() string // returns the progress line; nil if there is none
+	activity string        // the text of setActivity, until a slow step has printed it as "still …"
+	shown    bool          // the progress line is on the terminal
+	writeErr error         // of the first write to standard output that failed
 }
 
 func newScreen(stdout, stderr io.Writer) *screen {
@@ -172,54 +170,32 @@ func (s *screen) outputError() error {
 	return s.writeErr
 }
 
-// column is a column of a table. A longer cell pushes the rest of its line to the right, unless the column grows.
-type column struct {
-	title         string
-	width         int
-	grows, hidden bool
-}
+// logProgressEvery is how often a long command logs its progress if standard error is not a terminal.
+const logProgressEvery = 10 * time.Second
 
-func col(title string, width int) column     { return column{title: title, width: width} }
-func autoCol(title string, width int) column { return column{title: title, width: width, grows: true} }
-
-func (col column) shownIf(shown bool) column {
-	col.hidden = !shown
-	return col
-}
-
-// missingCell is a cell without a value.
-const missingCell = "-"
-
-// numberCell formats n for a cell. A negative n is unknown.
-func numberCell[N int32 | int64](n N) string {
-	if n < 0 {
-		return missingCell
-	}
-	return fmt.Sprint(n)
-}
-
-// table formats the titles and rows. Each row has a cell for every column, hidden ones included.
-func table(rows [][]string, columns ...column) escapedText {
-	titles := make([]string, len(columns))
-	for i := range columns {
-		titles[i] = columns[i].title
-		for _, row := range rows {
-			if columns[i].grows {
-				columns[i].width = max(columns[i].width, utf8.RuneCountInString(escape.Name(row[i])))
-			}
+// showProgress returns a function that shows how many of a unit are done. A total of 0 is unknown.
+func (c *call) showProgress(unit string) func(done, total int64) {
+	began := time.Now()
+	terminal := isTerminal(c.env.stderr)
+	lastLogged := began
+	return func(done, total int64) {
+		text := fmt.Sprintf("%d of %d %s (%d%%)", done, total, unit, 100*done/max(total, 1))
+		if done > total {
+			text = fmt.Sprintf("%d %s", done, unit)
+		}
+		text += fmt.Sprintf(", %.0f a second", float64(done)/time.Since(began).Seconds())
+		c.setProgressLine(func() string { return text })
+		if !terminal && time.Since(lastLogged) >= logProgressEvery {
+			lastLogged = time.Now()
+			c.warnf("vivarium %s: %s\n", c.tool.name, text)
 		}
 	}
+}
 
-	var text strings.Builder
-	for _, row := range append([][]string{titles}, rows...) {
-		gap := ""
-		for i, col := range columns {
-			if !col.hidden {
-				fmt.Fprintf(&text, "%s%-*s", gap, col.width, escape.Name(row[i]))
-				gap = " "
-			}
-		}
-		text.WriteByte('\n')
-	}
-	return escapedText(text.String())
+// warnings is an io.Writer for a screen's standard error.
+type warnings struct{ screen *screen }
+
+func (w warnings) Write(b []byte) (int, error) {
+	w.screen.warnf("%s", b)
+	return len(b), nil
 }

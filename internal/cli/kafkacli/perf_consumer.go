@@ -178,7 +178,8 @@ func perfConsumer(c *call) error {
 
 	titles := "start.time, end.time"
 	if c.hasFlag("show-detailed-stats") {
-		titles, m.reportEvery = "time, threadId", m.interval()
+		titles = "time, threadId"
+		m.reportEvery = m.interval()
 	}
 
 	m.begin(k, titles+", data.consumed.in.MB, MB.sec, data.consumed.in.nMsg, nMsg.sec, rebalance.time.ms, fetch.time.ms, fetch.MB.sec, fetch.nMsg.sec")

@@ -77,7 +77,8 @@ type sendMeter struct {
 
 func newSendMeter(c *call) *sendMeter {
 	m := &sendMeter{c: c, began: time.Now(), reportEvery: milliseconds(c.flagNumber("reporting-interval", 5000)), warmup: c.flagNumber("warmup-records", 0)}
-	m.all.since, m.window.since = m.began, m.began
+	m.all.since = m.began
+	m.window.since = m.began
 	if m.warmup > 0 {
 		c.printf("Warmup first %d records. Steady state results will print after the complete test summary.\n", m.warmup)
 	}
@@ -91,6 +92,7 @@ func (m *sendMeter) add(number int64, sent time.Time, size int) {
 		if m.steady.records == 0 {
 			m.window = recordStats{since: sent}
 		}
+		// Records of different partitions complete out of order, so the first to complete sets a provisional start.
 		if number == m.warmup || m.steady.records == 0 {
 			m.steady.since = sent
 		}
@@ -100,15 +102,22 @@ func (m *sendMeter) add(number int64, sent time.Time, size int) {
 	m.written.Add(1)
 	m.all.add(fractionalMillis(took), size)
 	m.window.add(fractionalMillis(took), size)
-	if w, d := &m.window, sent.Sub(m.window.since)+took; d >= m.reportEvery {
-		if m.steady.records > 0 && !m.saidSteady {
-			m.c.printf("In steady state.\n")
-			m.saidSteady = true
-		}
-		m.c.printf("%d records sent, %.1f records/sec (%.2f MB/sec), %.1f ms avg latency, %.1f ms max latency.\n",
-			w.records, perSecond(w.records, d), perSecond(w.bytes, d)/mebibyte, w.mean(), w.latencyMax)
-		m.window = recordStats{since: sent.Add(took)}
+	if now := sent.Add(took); now.Sub(m.window.since) >= m.reportEvery {
+		m.reportWindow(now)
 	}
+}
+
+// reportWindow prints the current interval, and begins the next one.
+func (m *sendMeter) reportWindow(now time.Time) {
+	if m.steady.records > 0 && !m.saidSteady {
+		m.c.printf("In steady state.\n")
+		m.saidSteady = true
+	}
+	w := &m.window
+	d := now.Sub(w.since)
+	m.c.printf("%d records sent, %.1f records/sec (%.2f MB/sec), %.1f ms avg latency, %.1f ms max latency.\n",
+		w.records, perSecond(w.records, d), perSecond(w.bytes, d)/mebibyte, w.mean(), w.latencyMax)
+	m.window = recordStats{since: now}
 }
 
 func (m *sendMeter) printSummary(failed int64) {

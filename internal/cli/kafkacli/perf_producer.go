@@ -86,7 +86,11 @@ func valueSource(c *call, rng *rand.Rand) (bytesGenerator, error) {
 			return value
 		}, nil
 	}
+	return payloadFileSource(c, rng)
+}
 
+// payloadFileSource returns a generator that draws values from --payload-file at random.
+func payloadFileSource(c *call, rng *rand.Rand) (bytesGenerator, error) {
 	delimiter, err := regexp.Compile(cmp.Or(c.flagText("payload-delimiter"), `\n`))
 	if err != nil {
 		return nil, usagef("--payload-delimiter: %v", err)
@@ -95,6 +99,9 @@ func valueSource(c *call, rng *rand.Rand) (bytesGenerator, error) {
 	path, _ := filepath.Abs(c.flagText("payload-file"))
 	c.printf("Reading payloads from: %s\n", path)
 	text, err := c.readFlagFile("payload-file")
+	if err != nil {
+		return nil, err
+	}
 	var values [][]byte
 	for _, value := range delimiter.Split(text, -1) {
 		if value != "" {
@@ -103,7 +110,7 @@ func valueSource(c *call, rng *rand.Rand) (bytesGenerator, error) {
 	}
 
 	if len(values) == 0 {
-		return nil, cmp.Or(err, usagef("--payload-file %s is empty", path))
+		return nil, usagef("--payload-file %s is empty", path)
 	}
 	c.printf("Number of %s read: %d\n", ifReleaseAtLeast(c, kafka4, "records", "messages"), len(values))
 	return func(int64) []byte { return values[rng.IntN(len(values))] }, nil
@@ -131,8 +138,13 @@ type timedRecord struct {
 }
 
 func newLoad(c *call) (l *producerLoad, err error) {
-	err = cmp.Or(c.exactlyOneOf("topic"), c.exactlyOneOf("num-records"), c.exactlyOneOf("throughput"), c.exactlyOneOf("record-size", "payload-file", "payload-monotonic"),
-		c.atLeast(1, "num-records", "record-size", "record-key-range", "reporting-interval", "transaction-duration-ms"))
+	err = cmp.Or(
+		c.exactlyOneOf("topic"),
+		c.exactlyOneOf("num-records"),
+		c.exactlyOneOf("throughput"),
+		c.exactlyOneOf("record-size", "payload-file", "payload-monotonic"),
+		c.atLeast(1, "num-records", "record-size", "record-key-range", "reporting-interval", "transaction-duration-ms"),
+	)
 	if err != nil {
 		return nil, err
 	}
@@ -152,9 +164,10 @@ func newLoad(c *call) (l *producerLoad, err error) {
 	}
 
 	rng := rand.New(rand.NewPCG(uint64(c.flagNumber("random-seed", 0)), 0))
-	if l.key, err = keySource(c.flags, rng); err == nil {
-		l.value, err = valueSource(c, rng)
+	if l.key, err = keySource(c.flags, rng); err != nil {
+		return nil, err
 	}
+	l.value, err = valueSource(c, rng)
 	return l, err
 }
 
@@ -175,21 +188,31 @@ func perfProducer(c *call) error {
 
 	l.meter = newSendMeter(c)
 	c.setProgressLine(func() string { return progressLine(l.meter.written.Load(), l.total, "records") })
-	for transactional := c.clientProps.has("transactional.id"); l.sent < l.total && err == nil; err = cmp.Or(err, c.ctx.Err()) {
-		if transactional {
-			err = l.p.Transact(c.ctx, l.fillTransaction)
-		} else {
-			r := l.next()
-			err = l.p.Send(c.ctx, &r.Record, r.done)
-		}
-	}
-
-	if err = cmp.Or(err, l.p.Flush(c.ctx)); err != nil {
+	if err := cmp.Or(l.sendAll(), l.p.Flush(c.ctx)); err != nil {
 		return err
 	}
 	l.meter.printSummary(l.failed.Load())
 	if n := l.failed.Load(); n > 0 {
 		c.printError(fmt.Errorf("%d of %d records failed", n, l.total)) // the script's status is 0 all the same
+	}
+	return nil
+}
+
+// sendAll sends the run's records, until an error or an interrupt.
+func (l *producerLoad) sendAll() error {
+	ctx := l.c.ctx
+	transactional := l.c.clientProps.has("transactional.id")
+	for l.sent < l.total {
+		var err error
+		if transactional {
+			err = l.p.Transact(ctx, l.fillTransaction)
+		} else {
+			r := l.next()
+			err = l.p.Send(ctx, &r.Record, r.done)
+		}
+		if err := cmp.Or(err, ctx.Err()); err != nil {
+			return err
+		}
 	}
 	return nil
 }
@@ -244,7 +267,7 @@ func (l *producerLoad) fillTransaction(tx *mq.Transaction) error {
 				return err
 			}
 			for _, r := range waiting {
-				l.finish(r, nil) // if one has failed, so does the commit
+				l.finish(r, nil) // a record that has failed makes the commit fail
 			}
 			waiting = waiting[:0]
 		}

@@ -4,13 +4,11 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
-	"maps"
 	"slices"
 	"strings"
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/vivarium-go/vivarium/internal/base/placement"
 	"github.com/vivarium-go/vivarium/mq"
 )
 
@@ -49,26 +47,34 @@ var reassignTool = &tool{
 // mover is a run of reassign-partitions.
 type mover struct {
 	c             *call
-	liveBrokers   []int32
-	moving        map[mq.TopicPartition]reassignment
+	liveBrokers   []int32                            // with --generate, only those of --broker-list
+	moving        map[mq.TopicPartition]reassignment // the reassignments under way, of any plan
 	current, plan assignment
 	dirs          dirMoves
 }
 
 func reassign(c *call) error {
-	err := cmp.Or(c.refuseController(), c.exactlyOneOf("generate", "execute", "verify", "cancel", "list"),
-		c.needsAnyOf("generate", "topics-to-move-json-file"), c.needsAnyOf("generate", "broker-list"), c.needsAnyOf("topics-to-move-json-file broker-list disable-rack-aware", "generate"),
-		c.needsAnyOf("execute verify cancel", "reassignment-json-file"), c.needsAnyOf("reassignment-json-file", "execute", "verify", "cancel"),
-		c.needsAnyOf("throttle additional disallow-replication-factor-change", "execute"), c.needsAnyOf("preserve-throttles", "verify", "cancel"),
-		c.needsAnyOf("json", "list"))
+	err := cmp.Or(
+		c.refuseController(),
+		c.exactlyOneOf("generate", "execute", "verify", "cancel", "list"),
+		c.needsAnyOf("generate", "topics-to-move-json-file"),
+		c.needsAnyOf("generate", "broker-list"),
+		c.needsAnyOf("topics-to-move-json-file broker-list disable-rack-aware", "generate"),
+		c.needsAnyOf("execute verify cancel", "reassignment-json-file"),
+		c.needsAnyOf("reassignment-json-file", "execute", "verify", "cancel"),
+		c.needsAnyOf("throttle additional disallow-replication-factor-change", "execute"),
+		c.needsAnyOf("preserve-throttles", "verify", "cancel"),
+		c.needsAnyOf("json", "list"),
+	)
+	if err != nil {
+		return err
+	}
 	m := &mover{c: c}
-	if err == nil {
-		err = m.read()
+	if err := m.read(); err != nil {
+		return err
 	}
 
 	switch {
-	case err != nil:
-		return err
 	case c.hasFlag("generate"):
 		return m.generate()
 	case c.hasFlag("execute"):
@@ -102,13 +108,13 @@ func (m *mover) read() (err error) {
 		return err
 	}
 
-	if m.moving, err = reassignments(c); err == nil {
-		m.current, err = currentAssignment(c)
+	if m.moving, err = reassignments(c); err != nil {
+		return err
 	}
-	if err == nil {
-		err = m.readDirs()
+	if m.current, err = currentAssignment(c); err != nil {
+		return err
 	}
-	return err
+	return m.readDirs()
 }
 
 func (m *mover) list() {
@@ -149,11 +155,13 @@ func (m *mover) execute() error {
 	}
 
 	for _, tp := range sortedPartitions(m.plan) {
-		switch before[tp] = m.current[tp]; {
+		before[tp] = m.current[tp]
+		unknownBrokers := without(m.plan[tp], m.liveBrokers)
+		switch {
 		case before[tp] == nil:
 			return fmt.Errorf("there is no partition %s", partitionText(tp))
-		case len(without(m.plan[tp], m.liveBrokers)) > 0:
-			return scriptErrorf("Unknown broker id %d", without(m.plan[tp], m.liveBrokers)[0])
+		case len(unknownBrokers) > 0:
+			return scriptErrorf("Unknown broker id %d", unknownBrokers[0])
 		case c.hasFlag("disallow-replication-factor-change") && len(m.plan[tp]) != len(m.originalReplicas(tp)):
 			return fmt.Errorf("%s would have %d replicas instead of %d", partitionText(tp), len(m.plan[tp]), len(m.originalReplicas(tp)))
 		}
@@ -209,11 +217,12 @@ func (m *mover) alter(p assignment, success string) error {
 		}
 		return errors.Join(errs...)
 	})
-	if err == nil {
-		m.c.awaitPropagation()
-		m.c.printf(success, plural(len(names)), strings.Join(names, ","))
+	if err != nil {
+		return err
 	}
-	return err
+	m.c.awaitPropagation()
+	m.c.printf(success, plural(len(names)), strings.Join(names, ","))
+	return nil
 }
 
 func (m *mover) verify() error {
@@ -229,7 +238,8 @@ func (m *mover) verify() error {
 			c.printf("There is no active reassignment of partition %s, but replica set is %s rather than %s.\n", partitionText(tp), joinIDs(m.current[tp]), joinIDs(m.plan[tp]))
 		}
 	}
-	if m.verifyDirs() || len(m.moving) > 0 {
+	dirsMoving := m.verifyDirs()
+	if dirsMoving || len(m.moving) > 0 {
 		return nil
 	}
 	return m.unthrottle()
@@ -260,35 +270,48 @@ const (
 	leaderReplicas, followerReplicas = "leader.replication.throttled.replicas", "follower.replication.throttled.replicas"
 )
 
-// throttle limits the moves of the plan, and those that are under way.
+// addedReplicas returns the replicas that a partition gains by the plan, or else by the move that is under way.
+func (m *mover) addedReplicas(tp mq.TopicPartition) []int32 {
+	if m.plan[tp] == nil {
+		return m.moving[tp].adding
+	}
+	return without(m.plan[tp], m.originalReplicas(tp))
+}
+
+// throttledReplicas returns the value of a topic's list of throttled replicas: PARTITION:BROKER,….
+func throttledReplicas(partitions []mq.TopicPartition, replicas func(mq.TopicPartition) []int32) string {
+	var items []string
+	for _, tp := range partitions {
+		for _, id := range replicas(tp) {
+			items = append(items, fmt.Sprint(tp.Partition, ":", id))
+		}
+	}
+	slices.Sort(items)
+	return strings.Join(items, ",")
+}
+
+// throttle limits the moves of the plan, and those that are under way. Each topic lists the replicas that send and
+// receive, and the live brokers of those replicas get the rate.
 func (m *mover) throttle(rate string) error {
-	var involved []int32
+	involved := make(map[int32]bool)
 	for name, numbers := range byTopic(append(sortedPartitions(m.plan), sortedPartitions(m.moving)...)) {
-		list := func(replicas func(mq.TopicPartition) []int32) string {
-			var items []string
-			for _, tp := range topicPartitions(name, numbers) {
-				for _, id := range replicas(tp) {
-					items = append(items, fmt.Sprint(tp.Partition, ":", id))
-					involved = append(involved, id)
-				}
-			}
-			slices.Sort(items)
-			return strings.Join(items, ",")
-		}
-		targets := func(tp mq.TopicPartition) []int32 {
-			if m.plan[tp] == nil {
-				return m.moving[tp].adding
-			}
-			return without(m.plan[tp], m.originalReplicas(tp))
-		}
-		change := configChange{set: map[string]string{leaderReplicas: list(m.originalReplicas), followerReplicas: list(targets)}}
+		partitions := topicPartitions(name, numbers)
+		change := configChange{set: map[string]string{
+			leaderReplicas:   throttledReplicas(partitions, m.originalReplicas),
+			followerReplicas: throttledReplicas(partitions, m.addedReplicas),
+		}}
 		if err := alterResource(m.c, resource{kmsg.ConfigResourceTypeTopic, name}, change); err != nil {
 			return err
 		}
+		for _, tp := range partitions {
+			for _, id := range slices.Concat(m.originalReplicas(tp), m.addedReplicas(tp)) {
+				involved[id] = true
+			}
+		}
 	}
 
-	alive := without(m.liveBrokers, without(m.liveBrokers, involved)) // the intersection of the live and the involved brokers
-	return m.alterBrokers(alive, configChange{set: map[string]string{leaderRate: rate, followerRate: rate}})
+	brokers := slices.DeleteFunc(slices.Clone(m.liveBrokers), func(id int32) bool { return !involved[id] })
+	return m.alterBrokers(brokers, configChange{set: map[string]string{leaderRate: rate, followerRate: rate}})
 }
 
 func (m *mover) alterBrokers(ids []int32, change configChange) error {
@@ -313,136 +336,4 @@ func (m *mover) unthrottle() error {
 	}
 	m.c.printf("Clearing topic-level throttles on topic%s %s\n", plural(len(names)), strings.Join(names, ","))
 	return err
-}
-
-// assignment maps partitions to their replicas.
-type assignment map[mq.TopicPartition][]int32
-
-func (p assignment) json(known replicaDirs) []byte {
-	all := []jsonObject{}
-	for _, tp := range sortedPartitions(p) {
-		var dirs []string
-		for _, id := range p[tp] {
-			dirs = append(dirs, cmp.Or(known[replicaName{tp, id}], "any"))
-		}
-		all = append(all, jsonObject{"topic", tp.Topic, "partition", tp.Partition, "replicas", p[tp], "log_dirs", dirs})
-	}
-	return jsonOf(jsonObject{"version", 1, "partitions", all})
-}
-
-// parseReassignment parses a reassignment file into its replicas and its log directories.
-func parseReassignment(text string) (assignment, replicaDirs, error) {
-	var file struct {
-		Partitions []struct {
-			Topic     string
-			Partition *int32
-			Replicas  []int32
-			Dirs      []string `json:"log_dirs"`
-		}
-	}
-
-	if err := parseJSON(text, &file); err != nil {
-		return nil, nil, err
-	}
-	all, dirs := assignment{}, replicaDirs{}
-	for i, p := range file.Partitions {
-		if p.Topic == "" || p.Partition == nil || len(p.Replicas) == 0 {
-			return nil, nil, fmt.Errorf(`entry %d needs "topic", "partition" and "replicas"`, i+1)
-		}
-		tp := mq.TopicPartition{Topic: p.Topic, Partition: *p.Partition}
-		if all[tp] != nil || len(slices.Compact(slices.Sorted(slices.Values(p.Replicas)))) < len(p.Replicas) {
-			return nil, nil, fmt.Errorf("entry %d names %s, or one of its brokers, again", i+1, partitionText(tp))
-		}
-		if len(p.Dirs) != len(p.Replicas) && slices.ContainsFunc(p.Dirs, func(d string) bool { return d != "any" }) {
-			return nil, nil, fmt.Errorf(`entry %d has %d "replicas" and %d "log_dirs"`, i+1, len(p.Replicas), len(p.Dirs))
-		}
-		all[tp] = p.Replicas
-		for j, dir := range p.Dirs {
-			if dir != "any" {
-				dirs[replicaName{tp, p.Replicas[j]}] = dir
-			}
-		}
-	}
-
-	if len(all) == 0 {
-		return nil, nil, errors.New(`"partitions" is missing or empty`)
-	}
-	return all, dirs, nil
-}
-
-func currentAssignment(c *call) (assignment, error) {
-	infos, err := c.client.Topics(c.stepContext())
-	all := make(assignment)
-	for _, t := range infos {
-		for _, p := range t.Partitions {
-			all[mq.TopicPartition{Topic: t.Name, Partition: p.Partition}] = p.Replicas
-		}
-	}
-	return all, err
-}
-
-func (m *mover) generate() error {
-	c := m.c
-	text, err := c.readFlagFile("topics-to-move-json-file")
-	if err != nil {
-		return err
-	}
-
-	var file struct{ Topics []struct{ Topic string } }
-	if err := parseJSON(text, &file); err != nil {
-		return fmt.Errorf("%s: %w", c.flagText("topics-to-move-json-file"), err)
-	}
-
-	wanted := make(map[string]bool)
-	for _, t := range file.Topics {
-		wanted[t.Topic] = true
-		if m.current[mq.TopicPartition{Topic: t.Topic}] == nil {
-			return fmt.Errorf("there is no topic %q", t.Topic)
-		}
-	}
-
-	maps.DeleteFunc(m.current, func(tp mq.TopicPartition, _ []int32) bool { return !wanted[tp.Topic] })
-	racks := make(map[int32]string)
-	for _, b := range c.cluster.Brokers {
-		if b.Rack != "" && slices.Contains(m.liveBrokers, b.ID) && !c.hasFlag("disable-rack-aware") {
-			racks[b.ID] = b.Rack
-		}
-	}
-
-	if len(racks) > 0 && len(racks) < len(m.liveBrokers) {
-		return errors.New("only some of the brokers have a rack; --disable-rack-aware ignores racks")
-	}
-	proposed, err := spread(m.current, m.liveBrokers, racks)
-	if err == nil {
-		c.printf("Current partition replica assignment\n%s\n\nProposed partition reassignment configuration\n%s\n", m.current.json(nil), proposed.json(nil))
-	}
-	return err
-}
-
-// spread lets the brokers lead in turn, and places the followers with [placement.LeastLoaded].
-func spread(current assignment, brokers []int32, racks map[int32]string) (assignment, error) {
-	proposed := make(assignment)
-	held := make(map[int32]int) // replicas by broker
-	partitions := sortedPartitions(current)
-	for i, tp := range partitions {
-		if len(current[tp]) > len(brokers) {
-			return nil, fmt.Errorf("%s has %d replicas, and --broker-list has %d brokers", partitionText(tp), len(current[tp]), len(brokers))
-		}
-		proposed[tp] = []int32{brokers[i%len(brokers)]}
-		held[proposed[tp][0]]++
-	}
-
-	for i, tp := range partitions {
-		first := (i + i/len(brokers)) % len(brokers) // ties go to each broker in turn, so that a leader has many followers
-		for len(proposed[tp]) < len(current[tp]) {
-			id, _ := placement.LeastLoaded(slices.Concat(brokers[first:], brokers[:first]), proposed[tp], racks, held)
-			proposed[tp] = append(proposed[tp], id)
-			held[id]++
-		}
-	}
-	return proposed, nil
-}
-
-func without(ids, others []int32) []int32 {
-	return slices.DeleteFunc(slices.Clone(ids), func(id int32) bool { return slices.Contains(others, id) })
 }

@@ -101,29 +101,42 @@ var retriableCodes = []mq.Error{
 
 const retryPause = 50 * time.Millisecond
 
-// request sends a request and passes the response to read, which returns the error in it. It retries until the
-// command's timeout, as long as that is safe and may help.
+// request sends a request and passes the response to read, which returns the error that the response reports. It
+// retries until the command's timeout, as long as that is safe and may help.
 func request[R kmsg.Response](c *call, to route, req kmsg.Request, read func(R) error) error {
 	ctx := c.stepContext()
-	for failures := 0; ; failures++ {
-		var resp kmsg.Response
+	attempt := func(failures int) (responded bool, _ error) {
 		broker, err := to(ctx, failures)
-		if err == nil {
-			resp, err = c.client.RoundTrip(ctx, broker, req)
+		if err != nil {
+			return false, err
 		}
-		if err == nil {
-			err = read(resp.(R))
+		resp, err := c.client.RoundTrip(ctx, broker, req)
+		if err != nil {
+			return resp != nil, err
 		}
+		return true, read(resp.(R))
+	}
 
-		again := resp == nil && !errors.Is(err, mq.ErrVersion) && !errors.Is(err, mq.ErrProtocol)
-		if code, refused := errors.AsType[mq.Error](err); refused {
-			again = slices.Contains(retriableCodes, code)
+	for failures := 0; ; failures++ {
+		responded, err := attempt(failures)
+		if err == nil {
+			return nil
 		}
-		unsafeToRepeat := errors.Is(err, mq.ErrUnknownOutcome) && slices.Contains(nonIdempotent, kmsg.Key(req.Key()))
-		if !again || unsafeToRepeat || retry.Sleep(ctx, retryPause) != nil {
+		if !mayRetry(req, responded, err) || retry.Sleep(ctx, retryPause) != nil {
 			return err
 		}
 	}
+}
+
+// mayRetry reports whether it is safe and may help to send req again after err.
+func mayRetry(req kmsg.Request, responded bool, err error) bool {
+	if errors.Is(err, mq.ErrUnknownOutcome) && slices.Contains(nonIdempotent, kmsg.Key(req.Key())) {
+		return false
+	}
+	if code, refused := errors.AsType[mq.Error](err); refused {
+		return slices.Contains(retriableCodes, code)
+	}
+	return !responded && !errors.Is(err, mq.ErrVersion) && !errors.Is(err, mq.ErrProtocol)
 }
 
 // propagationTimeout is how long a command waits for a change to reach all brokers.

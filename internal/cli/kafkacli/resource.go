@@ -2,6 +2,7 @@ package kafkacli
 
 import (
 	"cmp"
+	"fmt"
 	"maps"
 	"slices"
 	"strconv"
@@ -27,10 +28,11 @@ type configChange struct {
 // resources it returns fallback.
 func (r resource) route(fallback route) route {
 	id, err := strconv.ParseInt(r.name, 10, 32)
-	if err == nil && (r.kind == kmsg.ConfigResourceTypeBroker || r.kind == kmsg.ConfigResourceTypeBrokerLogger) {
-		return toBroker(int32(id))
+	ofBroker := r.kind == kmsg.ConfigResourceTypeBroker || r.kind == kmsg.ConfigResourceTypeBrokerLogger
+	if err != nil || !ofBroker {
+		return fallback
 	}
-	return fallback
+	return toBroker(int32(id))
 }
 
 func (r resource) describeRequest() kmsg.Request {
@@ -50,7 +52,8 @@ func (r resource) isOverride(e configEntry) bool {
 	return true
 }
 
-// overrides returns the values of the entries that were set for r. The values of sensitive entries come from hidden.
+// overrides returns the values of the entries that were set for r. Brokers withhold sensitive values, so the caller may
+// pass the values to assume for those in hidden.
 func (r resource) overrides(entries []configEntry, hidden map[string]string) map[string]string {
 	values := make(map[string]string)
 	for _, e := range entries {
@@ -65,7 +68,8 @@ func (r resource) overrides(entries []configEntry, hidden map[string]string) map
 func describeResource(c *call, res resource) (entries []configEntry, _ error) {
 	err := request(c, res.route(c.toAnyBroker), res.describeRequest(), func(r *kmsg.DescribeConfigsResponse) (err error) {
 		for _, r := range r.Resources {
-			entries, err = r.Configs, responseError(res.name, r.ErrorCode, r.ErrorMessage)
+			entries = r.Configs
+			err = responseError(res.name, r.ErrorCode, r.ErrorMessage)
 		}
 		return err
 	})
@@ -115,4 +119,18 @@ func (change configChange) applyTo(values map[string]string) map[string]string {
 
 func (change configChange) isAppliedTo(values map[string]string) bool {
 	return maps.Equal(values, change.applyTo(values))
+}
+
+func (change configChange) keys() []string {
+	return append(slices.Sorted(maps.Keys(change.set)), change.remove...)
+}
+
+// checkRemovals refuses to remove what is not set.
+func (change configChange) checkRemovals(values map[string]string) error {
+	for _, key := range change.remove {
+		if _, set := values[key]; !set {
+			return fmt.Errorf("--delete-config: %s is not set", key)
+		}
+	}
+	return nil
 }

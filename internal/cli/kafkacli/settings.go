@@ -63,7 +63,10 @@ func (f *flags) readSettings(fileFlag, pairFlag string) (*settings, error) {
 	return s, nil
 }
 
-func (s *settings) set(key, value, place string) { s.values[key], s.givenAt[key] = value, place }
+func (s *settings) set(key, value, place string) {
+	s.values[key] = value
+	s.givenAt[key] = place
+}
 
 func (s *settings) has(key string) bool { return s.givenAt[key] != "" }
 

@@ -133,8 +133,15 @@ func describeShareGroups(c *call, names []string) error {
 			addJSONRow(c, groupRow{name, g.GroupState, "share", &owner.lastResponse.NodeID, new(len(g.Members))})
 			where := fmt.Sprintf("%s:%d  (%d)", owner.lastResponse.Host, owner.lastResponse.Port, owner.lastResponse.NodeID)
 			row := []string{name, where, g.GroupState, numberCell(g.GroupEpoch), numberCell(g.AssignmentEpoch), fmt.Sprint(len(g.Members))}
-			c.printf("\n%s", table([][]string{row}, autoCol("GROUP", 15), autoCol("COORDINATOR (ID)", 25), col("STATE", 15),
-				col("GROUP-EPOCH", 12).shownIf(c.hasFlag("verbose")), col("ASSIGNMENT-EPOCH", 17).shownIf(c.hasFlag("verbose")), col("#MEMBERS", 0)))
+			c.printf("\n%s", table(
+				[][]string{row},
+				autoCol("GROUP", 15),
+				autoCol("COORDINATOR (ID)", 25),
+				col("STATE", 15),
+				col("GROUP-EPOCH", 12).shownIf(c.hasFlag("verbose")),
+				col("ASSIGNMENT-EPOCH", 17).shownIf(c.hasFlag("verbose")),
+				col("#MEMBERS", 0),
+			))
 		default:
 			if err := printShareLag(c, name); err != nil {
 				return err
@@ -156,8 +163,16 @@ func printShareMembers(c *call, g kmsg.ShareGroupDescribeResponseGroup) {
 		rows = append(rows, []string{g.GroupID, m.MemberID, m.ClientHost, m.ClientID, fmt.Sprint(len(assigned)), numberCell(m.MemberEpoch), assignmentText(c, assigned)})
 	}
 	if len(rows) > 0 {
-		c.printf("\n%s", table(rows, autoCol("GROUP", 15), autoCol("CONSUMER-ID", 15), autoCol("HOST", 15), autoCol("CLIENT-ID", 15),
-			col("#PARTITIONS", 12), col("MEMBER-EPOCH", 13).shownIf(c.hasFlag("verbose")), col("ASSIGNMENT", 0)))
+		c.printf("\n%s", table(
+			rows,
+			autoCol("GROUP", 15),
+			autoCol("CONSUMER-ID", 15),
+			autoCol("HOST", 15),
+			autoCol("CLIENT-ID", 15),
+			col("#PARTITIONS", 12),
+			col("MEMBER-EPOCH", 13).shownIf(c.hasFlag("verbose")),
+			col("ASSIGNMENT", 0),
+		))
 	}
 }
 
@@ -176,8 +191,15 @@ func printShareLag(c *call, name string) error {
 		c.printf("\nShare group '%s' has no offset information.\n", name)
 		return nil
 	}
-	c.printf("\n%s", table(rows, autoCol("GROUP", 15), autoCol("TOPIC", 15), col("PARTITION", 10),
-		col("LEADER-EPOCH", 13).shownIf(c.hasFlag("verbose")), col("START-OFFSET", 13), col("LAG", 0)))
+	c.printf("\n%s", table(
+		rows,
+		autoCol("GROUP", 15),
+		autoCol("TOPIC", 15),
+		col("PARTITION", 10),
+		col("LEADER-EPOCH", 13).shownIf(c.hasFlag("verbose")),
+		col("START-OFFSET", 13),
+		col("LAG", 0),
+	))
 	return nil
 }
 

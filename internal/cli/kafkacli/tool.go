@@ -115,11 +115,14 @@ type call struct {
 func (t *tool) exec(ctx context.Context, args []string, env environment) int {
 	c := &call{ctx: ctx, tool: t, env: env, screen: newScreen(env.stdout, env.stderr), outputRelease: kafka4, timeout: time.Minute, endStep: func() {}}
 	defer c.close()
-	err := c.start(args)
+	return c.reportOutcome(c.start(args))
+}
 
+// reportOutcome prints the error with which the command has ended, if any, and returns the exit status.
+func (c *call) reportOutcome(err error) int {
 	_, misused := errors.AsType[usageError](err)
 	switch writeErr := c.outputError(); {
-	case ctx.Err() != nil:
+	case c.ctx.Err() != nil:
 		return interrupted
 	case syserr.HungUp.Has(writeErr): // the reader has seen enough, as head does
 		return 0
@@ -128,15 +131,15 @@ func (t *tool) exec(ctx context.Context, args []string, env environment) int {
 	case err == nil:
 		return 0
 	case errors.Is(err, errHelp):
-		c.warnf("%s", escapedText(t.help()))
-		if c.hasFlag("help") && !env.asScript {
+		c.warnf("%s", escapedText(c.tool.help()))
+		if c.hasFlag("help") && !c.env.asScript {
 			return 0
 		}
 		return 1 // Kafka's scripts exit with 1 after their help
 	case misused:
 		err = fmt.Errorf("%w; --help lists the flags", err)
-	case t.reportFailure != nil && !c.muted:
-		return t.reportFailure(c, err)
+	case c.tool.reportFailure != nil && !c.muted: // with --json, standard output is muted
+		return c.tool.reportFailure(c, err)
 	}
 	c.printError(err)
 	return 1
@@ -144,6 +147,7 @@ func (t *tool) exec(ctx context.Context, args []string, env environment) int {
 
 var errHelp = errors.New("help is wanted")
 
+// start parses the command line, handles the flags that all tools share, and runs the tool.
 func (c *call) start(args []string) (err error) {
 	if c.flags, err = parseFlags(c.tool.flags, args); err != nil {
 		return err
@@ -221,6 +225,7 @@ func Find(name string) cmdline.Command {
 	return func(ctx context.Context, args []string, stdout, stderr io.Writer) error {
 		signal.Ignore(syscall.SIGPIPE) // a consumer whose pipe was closed still commits and leaves its group
 		code := t.exec(ctx, args, environment{stdin: os.Stdin, stdout: stdout, stderr: stderr, getenv: os.Getenv, asScript: name != t.name})
+		// The cause that signal.NotifyContext gives a context begins with the signal's name.
 		if code == interrupted && strings.HasPrefix(context.Cause(ctx).Error(), syscall.SIGTERM.String()) {
 			code = 128 + int(syscall.SIGTERM)
 		}

@@ -79,16 +79,20 @@ func checkTopicsFlags(f *flags) error {
 // topics reads from ZooKeeper if it is given, which works while brokers are down. Changes are always made by brokers,
 // which check them.
 func topics(c *call) error {
-	err := checkTopicsFlags(c.flags)
-	if err == nil && c.hasFlag("zookeeper") {
-		c.outputRelease = kafka2
-		err = c.connectZookeeper(c.flagText("zookeeper"))
-	}
-	if err == nil && (c.zookeeper == nil || !c.hasFlag("list", "describe")) {
-		err = c.connect(adminClientID)
-	}
-	if err != nil {
+	if err := checkTopicsFlags(c.flags); err != nil {
 		return err
+	}
+	if c.hasFlag("zookeeper") {
+		c.outputRelease = kafka2
+		if err := c.connectZookeeper(c.flagText("zookeeper")); err != nil {
+			return err
+		}
+	}
+	needsBrokers := c.zookeeper == nil || !c.hasFlag("list", "describe")
+	if needsBrokers {
+		if err := c.connect(adminClientID); err != nil {
+			return err
+		}
 	}
 	if c.hasFlag("create") {
 		return createTopic(c)
@@ -101,21 +105,29 @@ func topics(c *call) error {
 	case c.hasFlag("list"):
 		listTopics(c, chosen)
 		return nil
-	case len(chosen) == 0 && !c.hasFlag("if-exists") && byTopicID(c):
-		return scriptErrorf("TopicId '%s' does not exist as expected", c.flagText("topic-id"))
-	case len(chosen) == 0 && !c.hasFlag("if-exists") && c.flagText("topic") != "":
-		if c.outputRelease == kafka3 {
-			return scriptErrorf("Topic 'Optional[%s]' does not exist as expected", c.flagText("topic"))
-		}
-		return scriptErrorf("Topic '%s' does not exist as expected", c.flagText("topic"))
 	case len(chosen) == 0:
-		return nil
+		return missingTopicError(c)
 	case c.hasFlag("describe"):
 		return describeTopics(c, chosen)
 	case c.hasFlag("alter"):
 		return alterTopics(c, chosen)
 	}
 	return deleteTopics(c, chosen)
+}
+
+// missingTopicError returns the error for flags that match no topic, or nil if the flags allow that.
+func missingTopicError(c *call) error {
+	switch {
+	case c.hasFlag("if-exists"):
+		return nil
+	case byTopicID(c):
+		return scriptErrorf("TopicId '%s' does not exist as expected", c.flagText("topic-id"))
+	case c.flagText("topic") == "":
+		return nil
+	case c.outputRelease == kafka3:
+		return scriptErrorf("Topic 'Optional[%s]' does not exist as expected", c.flagText("topic"))
+	}
+	return scriptErrorf("Topic '%s' does not exist as expected", c.flagText("topic"))
 }
 
 // topic is what is printed of a topic.
@@ -198,7 +210,8 @@ func parseAssignment(text string) (all [][]int32, _ error) {
 				return nil, scriptErrorf("Partition replica lists may not contain duplicate entries: %d", id)
 			}
 		}
-		if all = append(all, ids); len(ids) != len(all[0]) {
+		all = append(all, ids)
+		if len(ids) != len(all[0]) {
 			return nil, scriptErrorf("Partition %d has different replication factor: [%s]", i, strings.ReplaceAll(joinIDs(ids), ",", ", "))
 		}
 	}
@@ -261,11 +274,12 @@ func createTopic(c *call) error {
 	if errors.Is(err, mq.ErrTopicAlreadyExists) && c.hasFlag("if-not-exists") {
 		return nil
 	}
-	if err == nil {
-		awaitTopicLeaders(c, name, func(withLeader int) bool { return withLeader >= max(int(t.NumPartitions), len(assignment), 1) })
-		c.printf("Created topic %s.\n", name)
+	if err != nil {
+		return err
 	}
-	return err
+	awaitTopicLeaders(c, name, func(withLeader int) bool { return withLeader >= max(int(t.NumPartitions), len(assignment), 1) })
+	c.printf("Created topic %s.\n", name)
+	return nil
 }
 
 func metadataRequest(name string) *kmsg.MetadataRequest {

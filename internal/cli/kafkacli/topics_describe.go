@@ -34,10 +34,10 @@ func describeTopics(c *call, chosen []*topic) error {
 		if errors.Is(err, mq.ErrUnknownTopicOrPartition) || (err == nil && len(t.Partitions) == 0) {
 			continue // deleted meanwhile
 		}
-		if err == nil {
-			err = printTopic(c, t, moving)
-		}
 		if err != nil {
+			return err
+		}
+		if err := printTopic(c, t, moving); err != nil {
 			return err
 		}
 	}
@@ -123,20 +123,25 @@ func eligibleLeaders(c *call, t *topic) (map[int32]escapedText, error) {
 	for _, p := range t.Partitions {
 		columns[p.Partition] = "\tElr: N/A\tLastKnownElr: N/A"
 	}
+	if byTopicID(c) {
+		return columns, nil
+	}
 
 	req := &kmsg.DescribeTopicPartitionsRequest{
 		Topics:                 []kmsg.DescribeTopicPartitionsRequestTopic{{Topic: t.Name}},
 		ResponsePartitionLimit: int32(c.flagNumber("partition-size-limit-per-response", 2000)),
 	}
 
-	for more := !byTopicID(c); more; {
+	for more := true; more; {
 		err := request(c, c.toAnyBroker, req, func(r *kmsg.DescribeTopicPartitionsResponse) error {
 			for _, t := range r.Topics {
 				for _, p := range t.Partitions {
 					columns[p.Partition] = sprintf("\tElr: %s\tLastKnownElr: %s", joinIDs(p.EligibleLeaderReplicas), joinIDs(p.LastKnownELR))
 				}
 			}
-			if more = r.NextCursor != nil && (req.Cursor == nil || r.NextCursor.Partition > req.Cursor.Partition); more {
+			// Ask for another page only if the cursor advances.
+			more = r.NextCursor != nil && (req.Cursor == nil || r.NextCursor.Partition > req.Cursor.Partition)
+			if more {
 				req.Cursor = &kmsg.DescribeTopicPartitionsRequestCursor{Topic: t.Name, Partition: r.NextCursor.Partition}
 			}
 			return nil
@@ -148,7 +153,21 @@ func eligibleLeaders(c *call, t *topic) (map[int32]escapedText, error) {
 	return columns, nil
 }
 
+// matchesHealthFilters reports whether one of the given healthFilterFlags selects p, or none is given.
+func matchesHealthFilters(f *flags, p mq.PartitionInfo, replicationFactor, minISR int) bool {
+	underReplicated := f.hasFlag("under-replicated-partitions") && len(p.ISR) < replicationFactor
+	unavailable := f.hasFlag("unavailable-partitions") && (p.Leader < 0 || slices.Contains(p.Offline, p.Leader))
+	underMinISR := f.hasFlag("under-min-isr-partitions") && (p.Leader < 0 || len(p.ISR) < minISR)
+	atMinISR := f.hasFlag("at-min-isr-partitions") && len(p.ISR) == minISR
+	return !f.hasFlag(healthFilterFlags...) || underReplicated || unavailable || underMinISR || atMinISR
+}
+
 func printTopic(c *call, t *topic, moving map[mq.TopicPartition]reassignment) error {
+	if c.hasFlag("topics-with-overrides") && len(t.configs) == 0 {
+		return nil
+	}
+
+	// The replication factor does not count the replicas that a reassignment is adding.
 	factor := func(p mq.PartitionInfo) int {
 		return len(p.Replicas) - len(moving[mq.TopicPartition{Topic: t.Name, Partition: p.Partition}].adding)
 	}
@@ -162,14 +181,12 @@ func printTopic(c *call, t *topic, moving map[mq.TopicPartition]reassignment) er
 	if t.markedForDeletion {
 		deletionMark = "\tMarkedForDeletion: true"
 	}
-	if !c.hasFlag(healthFilterFlags...) && (len(t.configs) > 0 || !c.hasFlag("topics-with-overrides")) {
+	if !c.hasFlag(healthFilterFlags...) {
 		c.printf("Topic: %s%s\tPartitionCount: %d\tReplicationFactor: %d\tConfigs: %s%s\n", t.Name, id, len(t.Partitions), factor(t.Partitions[0]), joinPairs(t.configs, ","), deletionMark)
 	}
 
 	if c.hasFlag("topics-with-overrides") {
-		if len(t.configs) > 0 {
-			addJSONRow(c, row)
-		}
+		addJSONRow(c, row)
 		return nil
 	}
 
@@ -179,12 +196,7 @@ func printTopic(c *call, t *topic, moving map[mq.TopicPartition]reassignment) er
 	}
 
 	for _, p := range t.Partitions {
-		underReplicated := c.hasFlag("under-replicated-partitions") && len(p.ISR) < factor(p)
-		unavailable := c.hasFlag("unavailable-partitions") && (p.Leader < 0 || slices.Contains(p.Offline, p.Leader))
-		underMinISR := c.hasFlag("under-min-isr-partitions") && (p.Leader < 0 || len(p.ISR) < t.minISR)
-		atMinISR := c.hasFlag("at-min-isr-partitions") && len(p.ISR) == t.minISR
-		wanted := !c.hasFlag(healthFilterFlags...) || underReplicated || unavailable || underMinISR || atMinISR
-		if !wanted {
+		if !matchesHealthFilters(c.flags, p, factor(p), t.minISR) {
 			continue
 		}
 		row.Partitions = append(row.Partitions, partitionRow{p.Partition, orNull(p.Leader), orEmpty(p.Replicas), orEmpty(p.ISR)})

@@ -41,28 +41,45 @@ var transactionsTool = &tool{
 	},
 }
 
-func transactions(c *call) error {
+func checkTransactionsFlags(c *call) error {
 	err := cmp.Or(
-		c.needsAnyOf("duration-filter transactional-id-pattern", "list"), c.needsAnyOf("max-transaction-timeout", "find-hanging"),
-		c.needsAnyOf("describe forceTerminateTransaction", "transactional-id"), c.needsAnyOf("transactional-id", "describe", "forceTerminateTransaction"),
-		c.needsAnyOf("describe-producers abort partition", "topic"), c.needsAnyOf("describe-producers abort", "partition"),
-		c.needsAnyOf("topic", "describe-producers", "abort", "find-hanging"), c.needsAnyOf("broker-id", "describe-producers", "find-hanging"),
-		c.needsAnyOf("find-hanging", "topic", "broker-id"), c.excludes("json", "abort", "forceTerminateTransaction"),
-		c.needsAnyOf("abort", "start-offset", "producer-id"), c.needsAnyOf("start-offset producer-id", "abort"), c.atMostOneOf("start-offset", "producer-id"),
-		c.needsAnyOf("producer-id", "producer-epoch"), c.needsAnyOf("producer-id", "coordinator-epoch"), c.needsAnyOf("producer-epoch coordinator-epoch", "producer-id"),
+		c.needsAnyOf("duration-filter transactional-id-pattern", "list"),
+		c.needsAnyOf("max-transaction-timeout", "find-hanging"),
+		c.needsAnyOf("describe forceTerminateTransaction", "transactional-id"),
+		c.needsAnyOf("transactional-id", "describe", "forceTerminateTransaction"),
+		c.needsAnyOf("describe-producers abort partition", "topic"),
+		c.needsAnyOf("describe-producers abort", "partition"),
+		c.needsAnyOf("topic", "describe-producers", "abort", "find-hanging"),
+		c.needsAnyOf("broker-id", "describe-producers", "find-hanging"),
+		c.needsAnyOf("find-hanging", "topic", "broker-id"),
+		c.excludes("json", "abort", "forceTerminateTransaction"),
+		c.needsAnyOf("abort", "start-offset", "producer-id"),
+		c.needsAnyOf("start-offset producer-id", "abort"),
+		c.atMostOneOf("start-offset", "producer-id"),
+		c.needsAnyOf("producer-id", "producer-epoch"),
+		c.needsAnyOf("producer-id", "coordinator-epoch"),
+		c.needsAnyOf("producer-epoch coordinator-epoch", "producer-id"),
 		c.atLeast(0, "partition", "producer-epoch", "max-transaction-timeout"),
 	)
-	if err == nil && c.flagNumber("producer-epoch", 0) > math.MaxInt16 {
-		err = usagef("--producer-epoch %s is more than %d", c.flagText("producer-epoch"), math.MaxInt16)
+	if err != nil {
+		return err
 	}
-	if err == nil {
-		err = c.connect(adminClientID)
+	if c.flagNumber("producer-epoch", 0) > math.MaxInt16 {
+		return usagef("--producer-epoch %s is more than %d", c.flagText("producer-epoch"), math.MaxInt16)
+	}
+	return nil
+}
+
+func transactions(c *call) error {
+	if err := checkTransactionsFlags(c); err != nil {
+		return err
+	}
+	if err := c.connect(adminClientID); err != nil {
+		return err
 	}
 
 	tp := mq.TopicPartition{Topic: c.flagText("topic"), Partition: int32(c.flagNumber("partition", 0))}
 	switch {
-	case err != nil:
-		return err
 	case c.hasFlag("list"):
 		return listTransactions(c)
 	case c.hasFlag("describe"):
@@ -188,7 +205,8 @@ func printTransaction(c *call) error {
 	addJSONRow(c, t)
 	start, duration := int64(-1), int64(-1)
 	if t.StartMillis != nil {
-		start, duration = *t.StartMillis, max(0, time.Now().UnixMilli()-*t.StartMillis)
+		start = *t.StartMillis
+		duration = max(0, time.Now().UnixMilli()-start)
 	}
 
 	var partitions []string
@@ -256,18 +274,22 @@ func printProducers(c *call, tp mq.TopicPartition) error {
 // searchedPartitions returns the partitions that --topic, --partition and --broker-id select.
 func searchedPartitions(c *call) (all []mq.TopicPartition, _ error) {
 	topics, err := c.client.Topics(c.stepContext(), c.flagValues("topic")...)
+	if err != nil {
+		return nil, err
+	}
 	for _, t := range topics {
 		for _, p := range t.Partitions {
 			hosted := !c.hasFlag("broker-id") || slices.Contains(p.Replicas, int32(c.flagNumber("broker-id", -1)))
-			if hosted && c.flagNumber("partition", int64(p.Partition)) == int64(p.Partition) {
+			chosen := !c.hasFlag("partition") || c.flagNumber("partition", 0) == int64(p.Partition)
+			if hosted && chosen {
 				all = append(all, mq.TopicPartition{Topic: t.Name, Partition: p.Partition})
 			}
 		}
 	}
-	if err == nil && len(all) == 0 && c.hasFlag("partition") {
-		err = responseError(c.flagText("topic")+"-"+c.flagText("partition"), mq.ErrUnknownTopicOrPartition.Code(), nil)
+	if len(all) == 0 && c.hasFlag("partition") {
+		return nil, responseError(c.flagText("topic")+"-"+c.flagText("partition"), mq.ErrUnknownTopicOrPartition.Code(), nil)
 	}
-	return all, err
+	return all, nil
 }
 
 // hangs reports whether no coordinator will end a producer's open transaction in its partition.

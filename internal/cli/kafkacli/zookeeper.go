@@ -30,7 +30,9 @@ func (c *call) connectZookeeper(servers string) (err error) {
 	}
 
 	hasCertificate := cfg.TLS != nil && (len(cfg.TLS.Certificates) > 0 || cfg.TLS.GetClientCertificate != nil)
-	c.zkAuthenticated = cfg.SASL != nil || hasCertificate // not with a secret: its nodes' brokers have no login
+	// The certificate from --secret-file does not count as a login: the brokers of such a cluster do not log in, so
+	// new znodes must not be restricted to this client's identity.
+	c.zkAuthenticated = cfg.SASL != nil || hasCertificate
 	if cfg.TLS, err = cmdline.SecretTLS(c.clientProps.secretFile, cfg.TLS); err != nil {
 		return err
 	}
@@ -43,9 +45,10 @@ func (c *call) connectZookeeper(servers string) (err error) {
 		return err
 	}
 
+	// Ignore an error here: if it matters, it recurs when the command reads its own znodes.
 	list, _, err := c.zookeeper.ACL(c.stepContext(), "/brokers")
 	c.znodesHidden = err == nil && !slices.ContainsFunc(list, func(a zk.ACL) bool { return a.ID.Scheme == "world" })
-	return nil // an error that matters recurs at the command's own znodes
+	return nil
 }
 
 func (c *call) javaOption(name string) string { return cmdline.JavaOption(c.env.getenv, name) }
@@ -69,12 +72,13 @@ func (c *call) readZnode(path string, v any) (int32, error) {
 	if errors.Is(err, zk.ErrNoNode) {
 		return absentVersion, nil
 	}
-	if err == nil && len(data) > 0 {
-		if err = json.Unmarshal(data, v); err != nil {
-			err = fmt.Errorf("znode %s: %w", path, err)
-		}
+	if err != nil || len(data) == 0 {
+		return stat.Version, err
 	}
-	return stat.Version, err
+	if err := json.Unmarshal(data, v); err != nil {
+		return 0, fmt.Errorf("znode %s: %w", path, err)
+	}
+	return stat.Version, nil
 }
 
 // configZnode is the value of znodes below /config.
@@ -125,10 +129,15 @@ type changeNotification struct {
 	data   []byte
 }
 
-// updateZnode reads a znode's JSON value, changes it with edit, and writes it back. If edit returns keep as false, a
-// znode without children is deleted. The write, the notification and edit's further operations form one multi.
-// updateZnode starts over after a conflict with another writer.
-func updateZnode[V any](c *call, path string, notification changeNotification, edit func(*V) (keep bool, also []zk.Op, _ error)) error {
+// znodeEdit tells updateZnode what to do with an edited value. The zero value only writes it back.
+type znodeEdit struct {
+	delete   bool    // delete the znode instead, unless it has children
+	extraOps []zk.Op // run in the same multi
+}
+
+// updateZnode reads a znode's JSON value, changes it with edit, and writes it back in one multi with the notification.
+// It starts over after a conflict with another writer.
+func updateZnode[V any](c *call, path string, notification changeNotification, edit func(*V) (znodeEdit, error)) error {
 	for {
 		var v V
 		version, err := c.readZnode(path, &v)
@@ -136,9 +145,12 @@ func updateZnode[V any](c *call, path string, notification changeNotification, e
 			return err
 		}
 
-		keep, also, err := edit(&v)
-		if err != nil || (!keep && version == absentVersion) {
+		edited, err := edit(&v)
+		if err != nil {
 			return err
+		}
+		if edited.delete && version == absentVersion {
+			return nil
 		}
 		if err := cmp.Or(c.makeParents(path), c.makeParents(notification.prefix)); err != nil {
 			return err
@@ -147,13 +159,14 @@ func updateZnode[V any](c *call, path string, notification changeNotification, e
 		op := zk.SetOp(path, jsonOf(v), version)
 		if version == absentVersion {
 			op = zk.CreateOp(path, jsonOf(v), zk.Persistent, c.znodeACL(path)...)
-		} else if below, _ := c.znodeChildren(path); !keep && len(below) == 0 {
+		} else if children, _ := c.znodeChildren(path); edited.delete && len(children) == 0 {
 			op = zk.DeleteOp(path, version)
 		}
 
 		notify := zk.CreateOp(notification.prefix, notification.data, zk.PersistentSequential, c.znodeACL(notification.prefix)...)
-		_, err = c.zookeeper.Multi(c.stepContext(), append(also, op, notify)...)
-		if !errors.Is(err, zk.ErrBadVersion) && !errors.Is(err, zk.ErrNodeExists) && !errors.Is(err, zk.ErrNoNode) {
+		_, err = c.zookeeper.Multi(c.stepContext(), append(edited.extraOps, op, notify)...)
+		conflict := errors.Is(err, zk.ErrBadVersion) || errors.Is(err, zk.ErrNodeExists) || errors.Is(err, zk.ErrNoNode)
+		if !conflict {
 			return err
 		}
 	}

@@ -1,2 +1,2 @@
-// Package nodecli has the commands that change the size of a running cluster: remove-node and spread.
+// Package nodecli has the commands for setting up and resizing a cluster of nodes: secret, remove-node and spread.
 package nodecli

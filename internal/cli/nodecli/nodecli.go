@@ -62,6 +62,8 @@ func Remove(ctx context.Context, args []string, stdout, stderr io.Writer) error 
 	}
 	defer c.Close()
 
+	// RemoveNode may be repeated, and its error after a timeout says what it is waiting for. So short attempts give the
+	// user a line of progress each.
 	for {
 		attemptCtx, cancel := context.WithTimeout(ctx, progressPeriod)
 		err := c.RemoveNode(attemptCtx, int32(*id))
@@ -114,8 +116,9 @@ func Spread(ctx context.Context, args []string, stdout, stderr io.Writer) error 
 	moved, err := c.SpreadPartitions(ctx)
 	stop()
 	watcher.Wait()
-	if err == nil {
-		fmt.Fprintf(stdout, "%d partitions were reassigned\n", moved)
+	if err != nil {
+		return err
 	}
-	return err
+	fmt.Fprintf(stdout, "%d partitions were reassigned\n", moved)
+	return nil
 }

@@ -167,10 +167,14 @@ func parseMixed(set *flag.FlagSet, args []string) (words []string, _ error) {
 			return nil, err
 		}
 		rest := set.Args()
-		if parsed := len(args) - len(rest); len(rest) == 0 || (parsed > 0 && args[parsed-1] == "--") {
+		parsed := len(args) - len(rest)
+		afterTerminator := parsed > 0 && args[parsed-1] == "--"
+		if len(rest) == 0 || afterTerminator {
 			return append(words, rest...), nil
 		}
-		words, args = append(words, rest[0]), rest[1:]
+		// Parse has stopped at a word that is not a flag. Take that word, and parse on.
+		words = append(words, rest[0])
+		args = rest[1:]
 	}
 	return words, nil
 }
@@ -186,7 +190,8 @@ func (c *call) parse(args []string, stderr io.Writer) error {
 		set.SetOutput(stderr)
 		set.PrintDefaults()
 		return err
-	} else if err != nil {
+	}
+	if err != nil {
 		return usagef("%v", err)
 	}
 
@@ -200,21 +205,15 @@ func (c *call) parse(args []string, stderr io.Writer) error {
 
 	c.verb = verbs[i]
 	c.operands = words[1:]
-	set.Visit(func(f *flag.Flag) {
-		if !slices.Contains(commonFlags, f.Name) && !slices.Contains(c.verb.flags, f.Name) {
-			err = usagef("queues %s takes no -%s", c.verb.name, f.Name)
-		} else if slices.Contains(topicFlags, f.Name) && c.queueConfig.Topic == "" {
-			err = usagef("-%s needs a -topic", f.Name)
-		} else if f.Name == "id" && c.id == "" {
-			err = usagef("-id is empty")
-		}
-	})
-	if err != nil || c.verb.name == "list" {
+	if err := c.checkFlags(set); err != nil {
 		return err
+	}
+	if c.verb.name == "list" {
+		return nil
 	}
 
 	lacksTopic := c.verb.name == "declare" && c.queueConfig.Topic == ""
-	if len(c.operands) == 0 || lacksTopic || !c.choosesAsNeeded() {
+	if len(c.operands) == 0 || lacksTopic || !c.hasValidSelection() {
 		return usagef("queues %s %s", c.verb.name, c.verb.synopsis)
 	}
 	c.queueConfig.Name = c.operands[0]
@@ -222,9 +221,25 @@ func (c *call) parse(args []string, stderr io.Writer) error {
 	return nil
 }
 
-// choosesAsNeeded reports whether messages are chosen in exactly one way, or in none if the verb takes no choice.
-func (c *call) choosesAsNeeded() bool {
-	hasRefs := len(c.operands) > 1
+// checkFlags returns an error if a given flag does not fit the verb or the other flags.
+func (c *call) checkFlags(set *flag.FlagSet) (err error) {
+	set.Visit(func(f *flag.Flag) {
+		switch {
+		case !slices.Contains(commonFlags, f.Name) && !slices.Contains(c.verb.flags, f.Name):
+			err = usagef("queues %s takes no -%s", c.verb.name, f.Name)
+		case slices.Contains(topicFlags, f.Name) && c.queueConfig.Topic == "":
+			err = usagef("-%s needs a -topic", f.Name)
+		case f.Name == "id" && c.id == "":
+			err = usagef("-id is empty")
+		}
+	})
+	return err
+}
+
+// hasValidSelection reports whether the command line selects messages as the verb requires: by exactly one of -id, -all
+// and references (the column REF of a listing), or not at all if the verb acts on the whole queue.
+func (c *call) hasValidSelection() bool {
+	hasRefs := len(c.operands) > 1 // the first operand is still the queue's name
 	switch {
 	case c.id != "":
 		return !hasRefs && !c.all

@@ -2,23 +2,15 @@ package queuecli
 
 import (
 	"cmp"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"iter"
-	"strconv"
 	"strings"
-	"text/tabwriter"
-	"time"
-	"unicode"
-	"unicode/utf8"
 
-	"github.com/vivarium-go/vivarium/internal/base/escape"
 	"github.com/vivarium-go/vivarium/mq"
 )
 
-// This file implements the verbs of "vivarium queues", one method of call for each, and their output as a table or
-// JSON.
+// This file implements the verbs of "vivarium queues" that change a queue or its messages.
 
 // printDone prints what was done to the queue, unless that has failed.
 func (c *call) printDone(failure error, done string) error {
@@ -69,10 +61,14 @@ func (c *call) purge(q *mq.Queue) error {
 
 func (c *call) delete(q *mq.Queue) error {
 	kept, err := q.Delete(c.ctx)
-	if err = c.printDone(err, "deleted"); err == nil && len(kept) > 0 {
-		_, err = fmt.Fprintf(c.stdout, "kept, because other groups use them or no queue has created them: %s\n"+
-			"a new queue of this name would find their records again\n", strings.Join(kept, ", "))
+	if err := c.printDone(err, "deleted"); err != nil {
+		return err
 	}
+	if len(kept) == 0 {
+		return nil
+	}
+	_, err = fmt.Fprintf(c.stdout, "kept, because other groups use them or no queue has created them: %s\n"+
+		"a new queue of this name would find their records again\n", strings.Join(kept, ", "))
 	return err
 }
 
@@ -154,262 +150,4 @@ func (c *call) drop(q *mq.Queue) error {
 	}
 	n, err := q.DropLetters(c.ctx, refs...)
 	return c.printChanged("dropped", n, err)
-}
-
-// queueJSON is a queue in the output of list -json.
-type queueJSON struct {
-	Name         string   `json:"name"`
-	Topics       []string `json:"topics"`
-	Priorities   int      `json:"priorities"`
-	DeadLetters  string   `json:"deadLetters,omitempty"`
-	Paused       bool     `json:"paused"`
-	Receivers    int      `json:"receivers"`
-	Ready        int64    `json:"ready"`
-	Locked       int64    `json:"locked"`
-	Retrying     int64    `json:"retrying"`
-	Blocked      int64    `json:"blocked"`
-	Delayed      int64    `json:"delayed"`
-	Dying        int64    `json:"dying"`
-	Dead         int64    `json:"dead"`
-	Dropped      int64    `json:"dropped"`
-	OldestLockMs int64    `json:"oldestLockMs"`
-	OldestMs     int64    `json:"oldestMs"`
-	Estimated    bool     `json:"estimated"`
-	Error        string   `json:"error,omitempty"`
-}
-
-func (c *call) list() error {
-	infos, failure := c.client.Queues(c.ctx, c.operands...)
-	if failure != nil && len(infos) == 0 {
-		return failure
-	}
-
-	if c.json {
-		out := []queueJSON{}
-		for _, i := range infos {
-			out = append(out, queueJSON{
-				i.Name, append([]string{}, i.Topics...), i.Priorities, i.DeadLetters, i.Paused, i.Receivers,
-				i.Ready, i.Locked, i.Retrying, i.Blocked, i.Delayed, i.Dying, i.Dead, i.Dropped,
-				i.OldestLock.Milliseconds(), i.Oldest.Milliseconds(), i.Estimated, "",
-			})
-			if i.Err != nil {
-				out[len(out)-1].Error = i.Err.Error()
-			}
-		}
-		text, _ := json.Marshal(out) // no field can fail
-		_, err := fmt.Fprintln(c.stdout, escape.Lines(string(text)))
-		return cmp.Or(failure, err)
-	}
-
-	table := tabwriter.NewWriter(c.stdout, 0, 0, 2, ' ', 0)
-	fmt.Fprintln(table, "QUEUE\tTOPIC\tREADY\tLOCKED\tRETRYING\tBLOCKED\tDELAYED\tDEAD\tOLDEST\tRECEIVERS\tSTATE")
-	for _, i := range infos {
-		if !errors.Is(i.Err, mq.ErrGroupIDNotFound) {
-			fmt.Fprintf(table, "%s\t%s\t%d\t%d\t%d\t%d\t%d\t%d\t%v\t%d\t%s\n", quoteIfNeeded(i.Name), quoteIfNeeded(strings.Join(i.Topics, ",")),
-				i.Ready, i.Locked, i.Retrying, i.Blocked, i.Delayed, i.Dead, i.Oldest.Truncate(time.Second), i.Receivers, stateOf(&i))
-		}
-	}
-	return cmp.Or(failure, table.Flush())
-}
-
-func stateOf(i *mq.QueueInfo) string {
-	state := "open"
-	if i.Paused {
-		state = "paused"
-	}
-	if i.Receivers == 0 && i.Ready+i.Retrying+i.Blocked > 0 {
-		state += ", no receiver"
-	}
-	if i.Dropped > 0 {
-		state += fmt.Sprintf(", %d dropped", i.Dropped)
-	}
-	if i.Dying > 0 {
-		state += fmt.Sprintf(", %d dead letters not written yet", i.Dying)
-	}
-	switch {
-	case i.Err != nil:
-		state += ", counts incomplete"
-	case i.Estimated:
-		state += ", counts estimated"
-	}
-	return state
-}
-
-// shownBytesMax bounds a key, a value or a reason in a table.
-const shownBytesMax = 80
-
-// quoteIfNeeded quotes a text unless it is one printable word, so that it can neither break a table nor steer a
-// terminal.
-func quoteIfNeeded(text string) string {
-	if text == "" {
-		return "-"
-	}
-	needsQuotes := func(r rune) bool { return r == ' ' || r == '"' || !unicode.IsPrint(r) }
-	if !utf8.ValidString(text) || strings.ContainsFunc(text, needsQuotes) {
-		return strconv.Quote(text)
-	}
-	return text
-}
-
-func truncated(text string) string {
-	if len(text) <= shownBytesMax {
-		return quoteIfNeeded(text)
-	}
-	end := shownBytesMax
-	for end > shownBytesMax-utf8.UTFMax && !utf8.RuneStart(text[end]) {
-		end--
-	}
-	return quoteIfNeeded(text[:end]) + "…"
-}
-
-// bytesJSON is a key or a value: text if it is UTF-8, and otherwise in base64. A nil one is null.
-type bytesJSON struct {
-	Text   *string `json:"text,omitempty"`
-	Base64 []byte  `json:"base64,omitempty"`
-}
-
-func bytesOf(b []byte) *bytesJSON {
-	switch {
-	case b == nil:
-		return nil
-	case utf8.Valid(b):
-		return &bytesJSON{Text: new(string(b))}
-	}
-	return &bytesJSON{Base64: b}
-}
-
-type headerJSON struct {
-	Key   string     `json:"key"`
-	Value *bytesJSON `json:"value"`
-}
-
-// messageJSON is a message in the output of -json. For a message that a receiver holds, Due is when its delivery began.
-type messageJSON struct {
-	Ref        string          `json:"ref"`
-	State      mq.MessageState `json:"state"`
-	Topic      string          `json:"topic"`
-	Priority   int             `json:"priority"`
-	Due        time.Time       `json:"due,omitzero"`
-	GivenUp    time.Time       `json:"givenUp,omitzero"`
-	Deliveries int             `json:"deliveries,omitempty"`
-	Cause      string          `json:"cause,omitempty"`
-	Reason     string          `json:"reason,omitempty"`
-	ID         string          `json:"id,omitempty"`
-	Subject    string          `json:"subject,omitempty"`
-	Key        *bytesJSON      `json:"key"`
-	Value      *bytesJSON      `json:"value"`
-	Headers    []headerJSON    `json:"headers,omitempty"`
-}
-
-// clampedUTC returns a time in UTC. It limits the year to what JSON takes.
-func clampedUTC(t time.Time) time.Time {
-	if t.Year() > 9999 {
-		return time.Date(9999, 12, 31, 0, 0, 0, 0, time.UTC)
-	}
-	return t.UTC()
-}
-
-func messageOf(m *mq.ListedMessage) messageJSON {
-	out := messageJSON{
-		m.Ref, m.State, m.Topic, m.Priority, clampedUTC(m.DeliverAt), clampedUTC(m.Timestamp), m.Deliveries, m.Cause, m.Reason, m.ID, m.Subject,
-		bytesOf(m.Key), bytesOf(m.Value), nil,
-	}
-	for _, h := range m.Headers {
-		out.Headers = append(out.Headers, headerJSON{h.Key, bytesOf(h.Value)})
-	}
-	return out
-}
-
-// find prints the messages with an ID, and fails if there is none.
-func (c *call) find(q *mq.Queue) error {
-	found := false
-	list := func(yield func(*mq.ListedMessage, error) bool) {
-		for m, err := range q.Find(c.ctx, c.id) {
-			found = true
-			if !yield(m, err) {
-				return
-			}
-		}
-	}
-	if err := c.printMessages(list, "STATE\tTIME\tDELIVERIES\tLAST-ERROR", foundCells); err != nil || found {
-		return err
-	}
-	return fmt.Errorf("the message with ID %q has finished, was cancelled, or was never sent", c.id)
-}
-
-func foundCells(m *mq.ListedMessage) string {
-	when := "-"
-	if at := cmp.Or(m.DeliverAt, m.Timestamp); !at.IsZero() {
-		when = clampedUTC(at).Format(time.RFC3339)
-	}
-	return fmt.Sprintf("%s\t%s\t%d\t%s", m.State, when, m.Deliveries, truncated(cmp.Or(m.Reason, m.Cause)))
-}
-
-func (c *call) running(q *mq.Queue) error {
-	return c.printMessages(q.Running(c.ctx), "SINCE\tDELIVERIES\tLAST-ERROR", attemptCells)
-}
-
-func (c *call) retrying(q *mq.Queue) error {
-	return c.printMessages(q.Retrying(c.ctx), "NEXT-TRY\tDELIVERIES\tLAST-ERROR", attemptCells)
-}
-
-func attemptCells(m *mq.ListedMessage) string {
-	return fmt.Sprintf("%s\t%d\t%s", clampedUTC(m.DeliverAt).Format(time.RFC3339), m.Deliveries, truncated(m.Reason))
-}
-
-func (c *call) delayed(q *mq.Queue) error {
-	return c.printMessages(q.Delayed(c.ctx), "DUE\tPRIORITY", func(m *mq.ListedMessage) string {
-		return fmt.Sprintf("%s\t%d", clampedUTC(m.DeliverAt).Format(time.RFC3339), m.Priority)
-	})
-}
-
-func (c *call) dead(q *mq.Queue) error {
-	if c.queueConfig.DeadLetters == "" {
-		return errNoDeadLetters
-	}
-	return c.printMessages(q.DeadLetters(c.ctx), "GIVEN-UP\tDELIVERIES\tREASON", func(m *mq.ListedMessage) string {
-		return fmt.Sprintf("%s\t%d\t%s", clampedUTC(m.Timestamp).Format(time.RFC3339), m.Deliveries, truncated(cmp.Or(m.Reason, m.Cause)))
-	})
-}
-
-// tableRowsMax bounds the rows that are held in memory to align their columns.
-const tableRowsMax = 1000
-
-// printMessages prints a list as it arrives. In a table, cells gives the columns under titles.
-func (c *call) printMessages(list iter.Seq2[*mq.ListedMessage, error], titles string, cells func(*mq.ListedMessage) string) (err error) {
-	table := tabwriter.NewWriter(c.stdout, 0, 0, 2, ' ', 0)
-	var n uint
-	if !c.json {
-		fmt.Fprintf(table, "REF\t%s\tID\tKEY\tVALUE\n", titles)
-	}
-
-	separator := "["
-	for m, failure := range list {
-		if failure != nil && n == 0 {
-			return failure
-		} else if err = failure; err != nil {
-			break
-		}
-		n++
-		if c.json {
-			text, _ := json.Marshal(messageOf(m)) // cannot fail: the times are clamped
-			_, err = fmt.Fprintf(c.stdout, "%s\n%s", separator, escape.Lines(string(text)))
-			separator = ","
-		} else {
-			fmt.Fprintf(table, "%s\t%s\t%s\t%s\t%s\n", m.Ref, cells(m), truncated(m.ID), truncated(string(m.Key)), truncated(string(m.Value)))
-			if n%tableRowsMax == 0 {
-				err = table.Flush()
-			}
-		}
-		if err != nil || n == c.limit {
-			break
-		}
-	}
-
-	if !c.json {
-		return cmp.Or(err, table.Flush())
-	}
-	// If the list was empty, the opening bracket is still to be printed.
-	_, closing := fmt.Fprintln(c.stdout, strings.TrimPrefix(separator, ",")+"]")
-	return cmp.Or(err, closing)
 }
