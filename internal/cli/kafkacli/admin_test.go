@@ -135,3 +135,13 @@ func TestDumpLog(t *testing.T) {
 		sh.fails("dump-log --files "+filepath.Join(dir, "log", "00000002.seg"), "00000002.seg: no segment")
 	})
 }
+
+func TestEmptyNameChangesNoDefault(t *testing.T) {
+	withShell(t, oneBroker, func(t *testing.T, sh *shell) {
+		sh.fails("configs $B --alter --user= --add-config producer_byte_rate=1", "--user is empty")
+		sh.fails("configs $B --alter --entity-type brokers --entity-name= --add-config log.retention.ms=1", "--entity-name is empty")
+		require.Empty(t, sh.ok("configs $B --describe --user-defaults"))
+		sh.ok("configs $B --alter --entity-type users --entity-default --add-config producer_byte_rate=1")
+		require.Contains(t, sh.ok("configs $B --describe --user-defaults"), "producer_byte_rate")
+	})
+}

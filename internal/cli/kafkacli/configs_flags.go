@@ -49,6 +49,10 @@ func (e entity) isDefault() bool { return e.named && e.name == "" }
 
 // parseEntities returns one entity, or a user and a client id in the order of the flags.
 func parseEntities(f *flags) (all []entity, _ error) {
+	if err := refuseEmptyNames(f); err != nil {
+		return nil, err
+	}
+
 	// The n-th --entity-name or --entity-default belongs to the n-th --entity-type.
 	names := f.flagValues("entity-name", "entity-default")
 	for i, name := range f.flagValues("entity-type") {
@@ -92,6 +96,18 @@ func parseEntities(f *flags) (all []entity, _ error) {
 		return nil, usagef("one --entity-type is needed, or users with clients")
 	}
 	return all, nil
+}
+
+// refuseEmptyNames returns an error if --alter has an empty name, as from an unset shell variable. That name would
+// select the default entity, and so change all users or brokers.
+func refuseEmptyNames(f *flags) error {
+	for _, g := range f.given {
+		namesEntity := g.name == "entity-name" || slices.ContainsFunc(entityTypes, func(t entityType) bool { return t.flag == g.name })
+		if namesEntity && g.value == "" && f.hasFlag("alter") {
+			return usagef("%s is empty; to change a default, use --entity-default", g.typed)
+		}
+	}
+	return nil
 }
 
 func (e entity) check(f *flags) error {
