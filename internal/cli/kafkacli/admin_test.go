@@ -48,7 +48,10 @@ func TestMistakesAreNamed(t *testing.T) {
 			sh.fails(tool.script+" --help", "--"+tool.flags[0].name())
 			sh.ok(tool.name + " --help")
 		}
-		for _, value := range []string{"[password=hunter2", "[pasword=hunter2]", "password=a,hunter2", "[iterations=1,password=hunter2]"} {
+		for _, value := range []string{
+			"[password=hunter2", "[pasword=hunter2]", "password=a,hunter2", "[iterations=1,password=hunter2]",
+			"[password=hunter2] --add-config SCRAM-SHA-512=[password=hunter2]",
+		} {
 			r := sh.run("configs $B --alter --user u --add-config SCRAM-SHA-256=" + value)
 			require.Equal(t, 1, r.status)
 			require.NotContains(t, r.stdout+r.stderr, "hunter2")

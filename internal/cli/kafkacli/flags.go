@@ -156,6 +156,9 @@ func (f *flags) add(d flag, typed, value string) error {
 		}
 	}
 	if f.hasFlag(d.name()) && f.flagText(d.name()) != value && !d.mayRepeat() {
+		if d.name() == "add-config" { // the error must not quote the values, which may be passwords
+			return usagef("%s is given twice; join its items with commas", typed)
+		}
 		return usagef("%s %q contradicts %s %q", typed, value, f.flagAsTyped(d.name()), f.flagText(d.name()))
 	}
 	f.given = append(f.given, givenFlag{d.name(), typed, value})
