@@ -23,6 +23,7 @@ func TestBackupAndRestore(t *testing.T) {
 		sh.fails("backup $B --verify "+file, "takes no --bootstrap-server")
 
 		piped := sh.ok("backup $B --file -")
+		require.Contains(t, sh.ok("backup --verify -", piped), "verified ")
 		sh.ok("backup --verify --file " + sh.file(piped))
 		sh.fails("restore --data "+data+" --file "+sh.file(piped[:len(piped)-1]), "cut off")
 		sh.fails("restore --data "+data+" --file "+file+" --nodes 3 --id 2", "--name")

@@ -78,6 +78,7 @@ func (q *argQueue) pop() string {
 // the queue's next word.
 func (q *argQueue) popValue(d flag, word string) (string, error) {
 	typed, value, inline := strings.Cut(word, "=")
+	readsStdin := d.arg == "[FILE]" && len(*q) > 0 && (*q)[0] == standardStream
 	switch {
 	case d.arg == "" && inline && value != "true": // --execute=false must not execute
 		return "", usagef("%s takes no value", typed)
@@ -85,7 +86,7 @@ func (q *argQueue) popValue(d flag, word string) (string, error) {
 		return "", nil
 	case inline:
 		return value, nil
-	case d.valueIsOptional() && !q.atValue():
+	case d.valueIsOptional() && !q.atValue() && !readsStdin:
 		return "", nil
 	case len(*q) == 0:
 		return "", usagef("%s needs a value", typed)
