@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"fmt"
 	"log/slog"
-	"regexp"
 	"slices"
 
 	"github.com/vivarium-go/vivarium/internal/cli/transfer"
@@ -136,7 +135,7 @@ func (c *call) chooser(name string) (func(string) bool, error) {
 	if !c.hasFlag(name) {
 		return func(string) bool { return true }, nil
 	}
-	pattern, err := regexp.Compile("^(?:" + c.flagText(name) + ")$")
+	pattern, err := wholeMatch(c.flagText(name))
 	if err != nil {
 		return nil, usagef("%s: %v", c.flagAsTyped(name), err)
 	}

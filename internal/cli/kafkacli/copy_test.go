@@ -27,6 +27,7 @@ func TestCopy(t *testing.T) {
 		sh.fails(line+" --to nobody:9092 --timeout-ms 1000", "target: ")
 		line += " --to-config " + sh.file("bootstrap.servers=other:9092\r\n")
 		sh.fails(line+" a", "chosen by --topics")
+		sh.fails(line+" --topics a)|(b", "invalid regex")
 		sh.fails(line+" --topics (", "--topics: ")
 		require.Equal(t, "copied topics=1 partitions=1 records=2 positions=0\n", sh.ok(line+" --topics a --groups="))
 		sh.fails(line+" --verify", "topic ab: target: ")
