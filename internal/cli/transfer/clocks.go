@@ -18,7 +18,7 @@ import (
 const (
 	headerAppended = "vivarium.appended"   // "APPENDED@TIMESTAMP", both in Unix milliseconds
 	headerDelayed  = "vivarium.delayed.ms" // how long a delayed message has waited since it was sent
-	// skewMax is how old a timestamp may be before a broker notes the time of the append.
+	// skewMax is the age of a timestamp above which a broker adds headerAppended to the record.
 	skewMax = 250 * time.Millisecond
 )
 
@@ -52,7 +52,9 @@ func (c *copier) keepAppendTime(r *mq.Record) {
 	}
 
 	millis := r.Timestamp.UnixMilli()
-	if value, _ := r.Header(headerAppended); !bytes.HasSuffix(value, fmt.Appendf(nil, "@%d", millis)) {
+	value, _ := r.Header(headerAppended)
+	stampedBySource := bytes.HasSuffix(value, fmt.Appendf(nil, "@%d", millis))
+	if !stampedBySource {
 		r.Headers = append(slices.Clip(r.Headers), mq.Header{Key: headerAppended, Value: fmt.Appendf(nil, "%d@%d", millis, millis)})
 	}
 }
@@ -64,7 +66,8 @@ func (c *copier) withSendTime(m *mq.DelayedMessage, headers []mq.Header) []mq.He
 	}
 
 	value, _ := m.Header(headerDelayed)
-	before, _ := strconv.ParseInt(string(value), 10, 50)
+	const bits = 50 // few enough that the sum cannot overflow
+	before, _ := strconv.ParseInt(string(value), 10, bits)
 	waited := before + time.Since(m.Timestamp).Milliseconds()
 	return append(withoutClockHeaders(headers), mq.Header{Key: headerDelayed, Value: strconv.AppendInt(nil, waited, 10)})
 }

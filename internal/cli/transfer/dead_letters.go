@@ -49,7 +49,9 @@ func (c *copier) syncDeadLetterSources(ctx context.Context, records []*mq.Record
 		if err != nil {
 			return inSource(err)
 		}
-		if want := settings[keyDeadLetterSources].Value; !settingSatisfies(keyDeadLetterSources, t.targetSettings[keyDeadLetterSources].Value, want) {
+		want := settings[keyDeadLetterSources].Value
+		actual := t.targetSettings[keyDeadLetterSources].Value
+		if !settingSatisfies(keyDeadLetterSources, actual, want) {
 			if err := c.alterSetting(ctx, t, mq.ConfigChange{Name: keyDeadLetterSources, Value: want}); err != nil {
 				return inTarget(err)
 			}

@@ -5,7 +5,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"maps"
 	"slices"
 	"strconv"
 	"strings"
@@ -21,7 +20,7 @@ import (
 //
 // The invariant is that the journal has a handover before the target has its message. handOver journals the handovers,
 // sends the messages, and then journals which ones the target has acknowledged. After a crash between these steps,
-// recoverHandovers resolves the unacknowledged handovers against the target.
+// the next run finds out which of the unacknowledged messages have arrived (delayed_recovery.go).
 
 const (
 	// followHorizon is the time within which Config.Follow leaves a due message to the source. The message then arrives
@@ -43,6 +42,7 @@ type delays struct {
 	nextDelayScan      time.Time       // when Config.Follow next reads the source's delayed messages
 }
 
+// idOfMessage identifies a waiting message by its partition and offset in the internal topic.
 func idOfMessage(m *mq.DelayedMessage) string { return fmt.Sprintf("%d/%d", m.WaitsIn, m.Offset) }
 
 // isPrepared reports whether this run has set the topic up for copying or verifying.
@@ -60,7 +60,8 @@ func (c *copier) handoverOf(m *mq.DelayedMessage, id string) handover {
 func (c *copier) waitingInTarget(ctx context.Context, topics func(string) bool) (map[string]*mq.DelayedMessage, error) {
 	c.beginStep("reading the target's delayed messages")
 	all, err := c.Target.DelayedMessages(ctx, topics)
-	if c.targetLacksDelays = errors.Is(err, errors.ErrUnsupported); err != nil && !c.targetLacksDelays {
+	c.targetLacksDelays = errors.Is(err, errors.ErrUnsupported)
+	if err != nil && !c.targetLacksDelays {
 		return nil, inTarget(err)
 	}
 
@@ -74,79 +75,6 @@ func (c *copier) waitingInTarget(ctx context.Context, topics func(string) bool) 
 	return waiting, nil
 }
 
-// recoverHandovers reconciles the handover table with the messages that wait in the target, once for each topic: an
-// earlier run may have ended during a handover, or have used another state directory.
-func (c *copier) recoverHandovers(ctx context.Context) error {
-	handovers := &c.journal.handovers
-	needsRecovery := func(topic string) bool { return c.isPrepared(topic) && !c.handoversRecovered[topic] }
-	if len(c.handoversRecovered) == len(c.topics) {
-		return nil
-	}
-
-	unconfirmed := func(h *handover) bool { return !h.Confirmed && needsRecovery(h.Topic) }
-	anyUnconfirmed := len(handovers.matching(unconfirmed)) > 0
-	if anyUnconfirmed {
-		if err := c.awaitLateHandovers(ctx); err != nil {
-			return inTarget(err)
-		}
-		if err := c.noteDeliveries(ctx, unconfirmed); err != nil {
-			return err
-		}
-	}
-
-	waiting, err := c.waitingInTarget(ctx, needsRecovery)
-	if err != nil && (anyUnconfirmed || !errors.Is(err, mq.ErrTopicAuthorizationFailed)) {
-		return err
-	}
-
-	for id, m := range waiting {
-		if h := handovers.byID[id]; h == nil { // a run with another state directory has sent the message
-			adopted := c.handoverOf(m, id)
-			adopted.Confirmed = true
-			adopted.Due -= clockSlackMillis // the source's due time is a little earlier
-			handovers.put(adopted)
-		} else if !h.Confirmed {
-			handovers.change(h, func(h *handover) { h.Confirmed = true })
-		}
-	}
-
-	handovers.rematchDeliveries(waiting)
-	if err := c.noteDeliveries(ctx, unconfirmed); err != nil { // what does not wait has been delivered, or has never arrived
-		return err
-	}
-
-	for _, h := range handovers.matching(unconfirmed) {
-		handovers.drop(h)
-	}
-	for name := range c.topics {
-		c.handoversRecovered[name] = true
-	}
-	return c.journal.write(nil)
-}
-
-// awaitLateHandovers waits until no write of an earlier run can still arrive.
-func (c *copier) awaitLateHandovers(ctx context.Context) error {
-	c.beginStep("waiting for the delayed messages of an earlier run")
-	for complete := false; !complete; {
-		if err := retry.Sleep(ctx, settleTime); err != nil {
-			return err
-		}
-		info, err := retryUnknownTopic(ctx, func() (mq.TopicInfo, error) { return c.Target.DescribeTopic(ctx, delayTopic) })
-		var held []offsetRange
-		if err == nil {
-			held, err = offsetRanges(ctx, c.Target, info)
-		}
-		if err != nil {
-			return err
-		}
-		complete = true
-		for i, has := range held {
-			complete = complete && c.logEndsAt(ctx, mq.TopicPartition{Topic: delayTopic, Partition: int32(i)}, has.to)
-		}
-	}
-	return nil
-}
-
 // notHandedOver returns the source's waiting messages that the handover table lacks, the earliest due first.
 func (c *copier) notHandedOver(ctx context.Context) ([]*mq.DelayedMessage, error) {
 	c.beginStep("reading the source's delayed messages")
@@ -155,7 +83,7 @@ func (c *copier) notHandedOver(ctx context.Context) ([]*mq.DelayedMessage, error
 	all, err := c.Source.DelayedMessages(ctx, c.isPrepared)
 	switch {
 	case errors.Is(err, mq.ErrTopicAuthorizationFailed):
-		c.leftBehind.add(Delayed, 0, "the source's delayed messages", "reading "+delayTopic+" takes Read on every topic")
+		c.leftBehind.add(Delayed, unknownCount, "the source's delayed messages", "reading "+delayTopic+" takes Read on every topic")
 	case err != nil && !errors.Is(err, errors.ErrUnsupported):
 		return nil, inSource(err)
 	}
@@ -173,9 +101,10 @@ func (c *copier) notHandedOver(ctx context.Context) ([]*mq.DelayedMessage, error
 	return c.withoutMoved(others, inPlace), nil
 }
 
-// withoutMoved removes the messages that were already handed over, and that the source has since moved to other
-// offsets. Such a message equals a handover that has left its offset in the same partition, and is not due before that
-// handover.
+// withoutMoved removes the messages that were already handed over under another ID. A broker may move a waiting message
+// to a later offset of the internal topic, which changes its ID. A moved message is taken for an earlier handover if
+// that handover has the same contents and partitions, is due no later, and has vanished from its offset without a
+// delivery. inPlace has the IDs of the handovers that have not vanished.
 func (c *copier) withoutMoved(messages []*mq.DelayedMessage, inPlace map[string]bool) []*mq.DelayedMessage {
 	type messageKey struct {
 		mq.TopicPartition
@@ -224,24 +153,31 @@ func (c *copier) copyDelayed(ctx context.Context) error {
 
 	messages, err := c.notHandedOver(ctx)
 	c.nextDelayScan = began.Add(scanShare * time.Since(began))
-	messages = slices.DeleteFunc(messages, func(m *mq.DelayedMessage) bool {
+	if err != nil {
+		return err
+	}
+
+	var toSend []*mq.DelayedMessage
+	for _, m := range messages {
 		switch {
 		case c.targetLacksDelays:
 			c.reportDelayedLeft(m, whyNoDelays)
 		case c.Follow && time.Until(m.Due) < followHorizon:
 			c.reportDelayedLeft(m, "they were about to be due; the next copy takes them")
 		default:
-			return false
-		}
-		return true
-	})
-
-	for chunk := range slices.Chunk(messages, handoverChunk) {
-		if err = cmp.Or(err, ctx.Err()); err == nil {
-			err = c.handOver(chunk)
+			toSend = append(toSend, m)
 		}
 	}
-	return err
+
+	for chunk := range slices.Chunk(toSend, handoverChunk) {
+		if err := ctx.Err(); err != nil {
+			return err
+		}
+		if err := c.handOver(chunk); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 // handOver writes messages to the handover table, and then to the target.
@@ -274,7 +210,8 @@ func (c *copier) handOver(messages []*mq.DelayedMessage) error {
 	}
 
 	for i, m := range messages {
-		switch h, outcome := handovers.byID[idOfMessage(m)], outcomes[i]; {
+		h := handovers.byID[idOfMessage(m)]
+		switch outcome := outcomes[i]; {
 		case outcome == nil:
 			handovers.change(h, func(h *handover) { h.Confirmed = true })
 			c.summary.Delayed++
@@ -314,8 +251,9 @@ func (c *copier) recordOf(m *mq.DelayedMessage) *mq.Record {
 	)}
 }
 
-// awaitDeliveries notes what the target has delivered. Unless the copy follows, it waits for the messages that the
-// source has delivered, since a group may have passed them.
+// awaitDeliveries notes what the target has delivered. Without Config.Follow it waits until the target has delivered
+// every message that the source has: a group may have read such a message, and its position cannot be translated until
+// the message has an offset in the target.
 func (c *copier) awaitDeliveries(ctx context.Context) error {
 	c.beginStep("waiting for the target to deliver delayed messages that are due")
 	late := func(h *handover) bool {
@@ -331,48 +269,4 @@ func (c *copier) awaitDeliveries(ctx context.Context) error {
 			return err
 		}
 	}
-}
-
-// verifyDelayed counts the source's messages that were not handed over, and returns those that wait in the target.
-func (c *copier) verifyDelayed(ctx context.Context) (waiting map[string]*mq.DelayedMessage, _ error) {
-	waiting, refused := c.waitingInTarget(ctx, c.isPrepared)
-	if refused != nil && !errors.Is(refused, mq.ErrTopicAuthorizationFailed) {
-		return nil, refused
-	}
-	messages, err := c.notHandedOver(ctx)
-	why := "they were not copied"
-	if c.targetLacksDelays {
-		why = whyNoDelays
-	}
-	for _, m := range messages {
-		c.reportDelayedLeft(m, why)
-	}
-	return waiting, err
-}
-
-// dueSlack is how much later than in the source a message may be due in the target.
-const dueSlack = time.Minute
-
-// verifyHandovers checks that the target has each message that was handed over: either it was waiting before the
-// target's records were read, or it is among them. waiting is nil if the target denies reading delayed messages.
-func (c *copier) verifyHandovers(waiting map[string]*mq.DelayedMessage) (errs []error) {
-	c.journal.handovers.rematchDeliveries(waiting)
-	wrong := map[string]int{}
-	for _, h := range c.journal.handovers.matching(func(h *handover) bool { return h.Target == undelivered && c.isPrepared(h.Topic) }) {
-		m, due := waiting[h.ID], time.UnixMilli(h.Due)
-		switch {
-		case waiting == nil:
-			c.leftBehind.add(Delayed, 1, "delayed messages for topic "+h.Topic, "they cannot be verified: reading the target's "+delayTopic+" takes Read on every topic")
-		case m == nil || c.handoverOf(m, h.ID).Digest != h.Digest:
-			wrong[fmt.Sprintf("topic %s: delayed messages that the target lacks", h.Topic)]++
-		case m.Due.Before(due.Add(-clockSlackMillis*time.Millisecond)) || (m.Due.After(due.Add(dueSlack)) && m.Due.After(time.Now().Add(dueSlack))):
-			wrong[fmt.Sprintf("topic %s: delayed messages with another due time in the target", h.Topic)]++
-		default:
-			c.summary.Delayed++
-		}
-	}
-	for _, what := range slices.Sorted(maps.Keys(wrong)) {
-		errs = append(errs, fmt.Errorf("%s: %d", what, wrong[what]))
-	}
-	return errs
 }

@@ -307,7 +307,7 @@ func TestDeliveryIsNotTakenForACopy(t *testing.T) {
 		p.copy()
 		record := &mq.Record{Topic: "t", Value: []byte("same"), Timestamp: p.waiting(p.Target)[0].Due}
 		p.send(p.Source, record)
-		_, err := withCopier(t.Context(), p.Config, false, func(_ context.Context, c *copier) error { return c.plan([]*mq.Record{record}) })
+		_, err := withCopier(t.Context(), p.Config, copying, func(_ context.Context, c *copier) error { return c.plan([]*mq.Record{record}) })
 		require.NoError(t, err)
 		testwait.Sleep(21 * time.Second)
 		require.Equal(t, record.Timestamp, p.records(p.Target, "")[0].Timestamp)

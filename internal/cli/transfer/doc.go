@@ -5,7 +5,7 @@
 // compaction or a transaction. The copier is the target's only writer, so it can predict each offset. It writes the
 // pair of offsets to its journal before it sends the record (journal.go, offsets.go). This offset map has three uses:
 //
-//   - After a restart, the target's last offset says which record is next (topics.go). No record is written twice, and
+//   - After a restart, the target's last offset says which record is next (resume.go). No record is written twice, and
 //     none needs a mark.
 //   - A group's position becomes the offset of the same next record (positions.go).
 //   - Verification pairs records, also after either side has removed some (verify.go).

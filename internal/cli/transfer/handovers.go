@@ -14,6 +14,10 @@ import (
 
 // A handover is a delayed message that the copier has sent to the target cluster while it still waited in the source.
 // Each cluster later delivers the message, that is, appends it to its topic. This file tracks at which offsets they do.
+//
+// A handover begins unconfirmed, and is confirmed when the target acknowledges the message or is seen to have it. Its
+// two offsets begin as undelivered, and the match methods set them when the copier reads a delivery. A delivery carries
+// no ID, so it is matched by a digest of its contents, which several messages may share.
 
 // The topic and the headers of delayed messages. A broker removes all headers with the prefix when it delivers one.
 const (
@@ -51,6 +55,12 @@ func (h *handover) partition() mq.TopicPartition {
 	return mq.TopicPartition{Topic: h.Topic, Partition: h.Partition}
 }
 
+// setTargetDelivery notes the offset at which the target has delivered the message, which also proves its arrival.
+func (h *handover) setTargetDelivery(offset int64) {
+	h.Target = offset
+	h.Confirmed = true
+}
+
 // digestOf hashes what a delayed message and its delivery have in common.
 func digestOf(r *mq.Record) string {
 	hash := sha256.New()
@@ -82,7 +92,9 @@ type deliveries struct {
 
 func (d *deliveries) add(h *handover, offset int64) {
 	if d.deliveredAt == nil {
-		d.awaitedByDigest, d.deliveredAt, d.deliveredMax = map[string][]*handover{}, map[int64]*handover{}, undelivered
+		d.awaitedByDigest = map[string][]*handover{}
+		d.deliveredAt = map[int64]*handover{}
+		d.deliveredMax = undelivered
 	}
 	if offset != undelivered {
 		d.deliveredAt[offset] = h
@@ -90,7 +102,8 @@ func (d *deliveries) add(h *handover, offset int64) {
 		return
 	}
 	identical := d.awaitedByDigest[h.Digest]
-	d.awaitedByDigest[h.Digest] = slices.Insert(identical, sort.Search(len(identical), func(i int) bool { return identical[i].Due > h.Due }), h)
+	firstLater := sort.Search(len(identical), func(i int) bool { return identical[i].Due > h.Due })
+	d.awaitedByDigest[h.Digest] = slices.Insert(identical, firstLater, h)
 }
 
 func (d *deliveries) remove(h *handover, offset int64) {
@@ -132,7 +145,8 @@ func (t *handoverTable) inPartition(tp mq.TopicPartition) *partitionHandovers {
 // load adds a handover, or replaces or drops the one with its ID.
 func (t *handoverTable) load(h handover) {
 	if t.byID == nil {
-		t.byID, t.byPartition = map[string]*handover{}, map[mq.TopicPartition]*partitionHandovers{}
+		t.byID = map[string]*handover{}
+		t.byPartition = map[mq.TopicPartition]*partitionHandovers{}
 	}
 	if old := t.byID[h.ID]; old != nil {
 		p := t.byPartition[old.partition()]
@@ -144,7 +158,8 @@ func (t *handoverTable) load(h handover) {
 		return
 	}
 	p := t.inPartition(h.partition())
-	t.byID[h.ID], t.byPartition[h.partition()] = &h, p
+	t.byID[h.ID] = &h
+	t.byPartition[h.partition()] = p
 	p.source.add(&h, h.Source)
 	p.target.add(&h, h.Target)
 }
@@ -155,7 +170,7 @@ func (t *handoverTable) put(h handover) {
 	t.unwritten = append(t.unwritten, h)
 }
 
-// change replaces a handover by an edited copy.
+// change replaces a handover by an edited copy. h itself keeps its old values.
 func (t *handoverTable) change(h *handover, edit func(*handover)) {
 	next := *h
 	edit(&next)
@@ -177,8 +192,13 @@ func (t *handoverTable) matching(matches func(*handover) bool) (found []*handove
 // matchSourceDelivery reports whether a record of the source is the delivery of a handover, and notes that.
 func (t *handoverTable) matchSourceDelivery(r *mq.Record) bool {
 	p := t.byPartition[partitionOf(r)]
-	if p == nil || p.source.deliveredAt[r.Offset] != nil || len(p.source.awaitedByDigest) == 0 {
-		return p != nil && p.source.deliveredAt[r.Offset] != nil
+	switch {
+	case p == nil:
+		return false
+	case p.source.deliveredAt[r.Offset] != nil: // matched before
+		return true
+	case len(p.source.awaitedByDigest) == 0: // saves computing the digest
+		return false
 	}
 
 	// A record cannot be the delivery of a message that was due after the record's timestamp.
@@ -199,10 +219,11 @@ func (t *handoverTable) matchSourceDelivery(r *mq.Record) bool {
 // caller has established that r is not a copied record.
 func (t *handoverTable) matchTargetDelivery(r *mq.Record) bool {
 	identical := t.inPartition(partitionOf(r)).target.awaitedByDigest[digestOf(r)]
-	if len(identical) > 0 {
-		t.change(bestMatch(identical), func(h *handover) { h.Target, h.Confirmed = r.Offset, true })
+	if len(identical) == 0 {
+		return false
 	}
-	return len(identical) > 0
+	t.change(bestMatch(identical), func(h *handover) { h.setTargetDelivery(r.Offset) })
+	return true
 }
 
 // bestMatch picks which of several identical delayed messages, sorted by due time, a delivery matches. It prefers a
@@ -229,28 +250,32 @@ func (t *handoverTable) matchRemovedDelivery(tp mq.TopicPartition, offset int64)
 			first = identical[0]
 		}
 	}
-	if first != nil {
-		t.change(first, func(h *handover) { h.Target, h.Confirmed = offset, true })
+	if first == nil {
+		return false
 	}
-	return first != nil
+	t.change(first, func(h *handover) { h.setTargetDelivery(offset) })
+	return true
 }
 
-// rematchDeliveries corrects which of several equal messages count as delivered by the target, given those that wait
-// there. Their records cannot be told apart, and the target need not deliver them in the order of the source's due
-// times.
+// rematchDeliveries corrects wrong guesses of bestMatch, since the target may deliver identical messages in any order.
+// If a handover counts as delivered although its message still waits in the target, the delivery passes to an identical
+// handover whose message does not wait.
 func (t *handoverTable) rematchDeliveries(waiting map[string]*mq.DelayedMessage) {
-	for _, h := range t.matching(func(h *handover) bool { return h.Target != undelivered && waiting[h.ID] != nil }) {
-		identical := slices.Clone(t.inPartition(h.partition()).target.awaitedByDigest[h.Digest])
-		if identical = slices.DeleteFunc(identical, func(other *handover) bool { return waiting[other.ID] != nil }); len(identical) > 0 {
-			other := bestMatch(identical)
-			t.change(h, func(h *handover) { h.Target = undelivered })
-			t.change(other, func(other *handover) { other.Target, other.Confirmed = h.Target, true })
+	stillWaits := func(h *handover) bool { return waiting[h.ID] != nil }
+	for _, wrong := range t.matching(func(h *handover) bool { return h.Target != undelivered && stillWaits(h) }) {
+		identical := t.inPartition(wrong.partition()).target.awaitedByDigest[wrong.Digest]
+		candidates := slices.DeleteFunc(slices.Clone(identical), stillWaits)
+		if len(candidates) == 0 {
+			continue
 		}
+		offset := wrong.Target
+		t.change(wrong, func(h *handover) { h.Target = undelivered })
+		t.change(bestMatch(candidates), func(h *handover) { h.setTargetDelivery(offset) })
 	}
 }
 
-// mayInterleave reports whether the target may have delivered delayed messages into the partition at or after
-// p.confirmedEnd.
+// mayInterleave reports whether the target may have delivered delayed messages into the partition after the last
+// acknowledged copy. Such a delivery shifts the offsets of the copies that follow it.
 func (t *handoverTable) mayInterleave(p *partition) bool {
 	target := &t.inPartition(p.TopicPartition).target
 	return len(target.awaitedByDigest) > 0 || (len(target.deliveredAt) > 0 && target.deliveredMax >= p.confirmedEnd)

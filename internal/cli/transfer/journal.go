@@ -44,7 +44,7 @@ type entry struct {
 type partition struct {
 	mq.TopicPartition
 	offsetMap
-	sourceID, targetID string
+	sourceID, targetID string // the topic's ids in the two clusters, which show whether it was recreated
 	// confirmedEnd is the target's offset below which records were acknowledged. Those from there to targetEnd may not
 	// have arrived.
 	confirmedEnd int64
@@ -84,10 +84,13 @@ func openJournal(dir string, cfg wal.Config, source, target string) (*journal, e
 		return nil, err
 	}
 	j := &journal{log: log, clusters: entry{Version: journalVersion, Source: source, Target: target}, partitions: map[mq.TopicPartition]*partition{}}
-	if err = j.replay(); err == nil && !cfg.ReadOnly {
-		err = j.rewrite()
+	if err := j.replay(); err != nil {
+		return nil, errors.Join(err, log.Close())
 	}
-	if err != nil {
+	if cfg.ReadOnly {
+		return j, nil
+	}
+	if err := j.rewrite(); err != nil {
 		return nil, errors.Join(err, log.Close())
 	}
 	return j, nil
@@ -96,10 +99,10 @@ func openJournal(dir string, cfg wal.Config, source, target string) (*journal, e
 func (j *journal) replay() error {
 	first, _ := j.log.First()
 	for r, err := range j.log.All(first) {
-		if err == nil {
-			err = j.apply(r.Payload)
-		}
 		if err != nil {
+			return err
+		}
+		if err := j.apply(r.Payload); err != nil {
 			return err
 		}
 	}
@@ -112,26 +115,39 @@ func (j *journal) apply(payload []byte) error {
 		return fmt.Errorf("it is not that of a copy: %w", err)
 	}
 
-	tp := mq.TopicPartition{Topic: e.Topic, Partition: e.Partition}
 	switch {
 	case e.Version == handoverVersion && len(e.Handovers) > 0:
 		for _, h := range e.Handovers {
 			j.handovers.load(h)
 		}
 		return nil
-	case e.Topic == "" && e.Version != journalVersion:
-		return fmt.Errorf("its version is %d, and this release reads %d", e.Version, journalVersion)
-	case e.Topic == "" && (e.Source != j.clusters.Source || e.Target != j.clusters.Target):
-		return fmt.Errorf("it is that of a copy from cluster %s to cluster %s: name another directory", e.Source, e.Target)
 	case e.Topic == "":
-		return nil
-	case e.Whole:
+		return j.checkClusters(e)
+	default:
+		return j.applyPartition(e)
+	}
+}
+
+// checkClusters refuses a journal of another format, or of another pair of clusters.
+func (j *journal) checkClusters(e entry) error {
+	if e.Version != journalVersion {
+		return fmt.Errorf("its version is %d, and this release reads %d", e.Version, journalVersion)
+	}
+	if e.Source != j.clusters.Source || e.Target != j.clusters.Target {
+		return fmt.Errorf("it is that of a copy from cluster %s to cluster %s: name another directory", e.Source, e.Target)
+	}
+	return nil
+}
+
+func (j *journal) applyPartition(e entry) error {
+	tp := mq.TopicPartition{Topic: e.Topic, Partition: e.Partition}
+	if e.Whole {
 		j.beginPartition(tp, e.Source, e.Target, e.From)
-	case j.partitions[tp] == nil:
+	}
+	p := j.partitions[tp]
+	if p == nil {
 		return fmt.Errorf("%s: %w", tp, errRuns)
 	}
-
-	p := j.partitions[tp]
 	if err := p.decode(e.From, e.Runs); err != nil {
 		return fmt.Errorf("%s: %w", tp, err)
 	}
@@ -167,10 +183,10 @@ func (j *journal) takeChanges() (entries []entry) {
 func (j *journal) append(entries []entry) error {
 	for _, e := range entries {
 		payload, err := json.Marshal(e)
-		if err == nil {
-			err = j.log.Append(wal.Record{Key: j.log.Next(), Payload: payload})
-		}
 		if err != nil {
+			return err
+		}
+		if err := j.log.Append(wal.Record{Key: j.log.Next(), Payload: payload}); err != nil {
 			return err
 		}
 	}
@@ -184,7 +200,9 @@ func (j *journal) rewrite() error {
 		return err
 	}
 
-	for _, h := range j.handovers.byID { // after the changes, which may drop some
+	// The unwritten changes stay in front: they may drop handovers that the older entries would bring back after a
+	// crash.
+	for _, h := range j.handovers.byID {
 		j.handovers.unwritten = append(j.handovers.unwritten, *h)
 	}
 	first := j.log.Next()

@@ -34,6 +34,9 @@ type Left struct {
 	Count int64
 }
 
+// unknownCount is the count of data that is left behind in an amount that cannot be known.
+const unknownCount = 0
+
 // String returns a line for people.
 func (l Left) String() string {
 	count := "unknown"

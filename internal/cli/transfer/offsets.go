@@ -19,8 +19,10 @@ type offsetMap struct {
 
 // addCopies appends count records that begin at an offset of the source, which is sourceEnd or later.
 func (m *offsetMap) addCopies(source, count int64) {
-	if n := len(m.runs); n > 0 && source == m.sourceEnd() && m.runs[n-1].target+m.runs[n-1].count == m.targetEnd {
-		m.runs[len(m.runs)-1].count += count
+	last := len(m.runs) - 1
+	continuesLastRun := last >= 0 && source == m.sourceEnd() && m.runs[last].target+m.runs[last].count == m.targetEnd
+	if continuesLastRun {
+		m.runs[last].count += count
 	} else {
 		m.runs = append(m.runs, run{source, m.targetEnd, count})
 	}
@@ -103,7 +105,8 @@ func (m *offsetMap) encode(target int64) (b []byte) {
 		skip := max(target-r.target, 0)
 		b = binary.AppendUvarint(b, uint64(r.source+skip-previousEnd))
 		b = binary.AppendUvarint(b, uint64(r.count-skip))
-		previousEnd, target = r.source+r.count, r.target+r.count
+		previousEnd = r.source + r.count
+		target = r.target + r.count
 	}
 	gapUpTo(m.targetEnd)
 	return b
@@ -125,7 +128,8 @@ func (m *offsetMap) decode(target int64, b []byte) error {
 		gap, gapLen := binary.Uvarint(b)
 		count, countLen := binary.Uvarint(b[max(gapLen, 0):])
 		malformed := gapLen <= 0 || countLen <= 0 || max(gap, count, uint64(previousEnd), uint64(m.targetEnd)) > offsetMax
-		if malformed || (count > 0 && previousEnd+int64(gap) < m.sourceEnd()) {
+		overlaps := count > 0 && previousEnd+int64(gap) < m.sourceEnd()
+		if malformed || overlaps {
 			return errRuns
 		}
 		b = b[gapLen+countLen:]

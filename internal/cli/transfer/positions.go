@@ -40,9 +40,11 @@ func (c *copier) readGroups(ctx context.Context) (all []group, queues []*queue, 
 			continue
 		}
 		if g.Type == "share" {
-			if q, err := c.readQueue(ctx, g.Group); err != nil {
+			q, err := c.readQueue(ctx, g.Group)
+			if err != nil {
 				return nil, nil, err
-			} else if q != nil {
+			}
+			if q != nil {
 				queues = append(queues, q)
 			}
 			continue
@@ -105,7 +107,9 @@ func (c *copier) commit(ctx context.Context, group string, want offsets) error {
 	}
 
 	for tp, o := range want {
-		if targetOffset := current[tp].Offset; targetOffset > o.Offset && targetOffset != c.committedByCopy[position{group, tp}] {
+		targetOffset := current[tp].Offset
+		setByThisRun := targetOffset == c.committedByCopy[position{group, tp}]
+		if targetOffset > o.Offset && !setByThisRun {
 			c.warn("a group is further in the target than in the source, and is not moved back", "group", group, "topic", tp.Topic)
 			delete(want, tp)
 		}

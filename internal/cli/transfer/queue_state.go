@@ -8,10 +8,13 @@ import (
 	"github.com/vivarium-go/vivarium/mq"
 )
 
-// This file translates a queue's state in one partition from the source cluster's offsets to the target's. The state
-// has the first unfinished offset (Start) and, if it is Detailed, the next offset to read (Next) and the unfinished
-// records below Next. The two clusters may have delivered a delayed message at different places in the log, so the
-// records that the queue has read in the source need not be a prefix of the target's log.
+// This file translates the state of a queue (a share group) in one partition from the source cluster's offsets to the
+// target's. The state has the first unfinished offset (Start) and, if it is Detailed, the next offset to read (Next)
+// and the unfinished records below Next.
+//
+// Delayed messages make this more than a lookup. Each cluster appends ("delivers") such a message itself, and a
+// handover holds the two offsets. If the source's log is A D B and the target's is A B D, a queue that has read A and D
+// has not read a prefix of the target's log. Its Next is then set after D, and B is listed as unfinished.
 
 // unfinishedMax bounds mq.ShareState.Unfinished.
 const unfinishedMax = 250_000
@@ -50,30 +53,20 @@ func (c *copier) translateState(q *queue, p *partition, s mq.ShareState) mq.Shar
 	}
 
 	handovers := c.journal.handovers.inPartition(p.TopicPartition)
-	out := mq.ShareState{Detailed: true}
-	for _, r := range s.Unfinished {
-		at, ok := p.toTarget(r.Offset)
-		if h := handovers.source.deliveredAt[r.Offset]; h != nil {
-			at, ok = h.Target, h.Target != undelivered
-		}
-		r.Offset = at
-		if ok {
-			out.Unfinished = append(out.Unfinished, r)
-		}
-	}
+	out := mq.ShareState{Detailed: true, Unfinished: translateUnfinished(p, handovers, s.Unfinished)}
 
 	next, unread := readUpTo(p, handovers, s.Next)
-	selects := slices.ContainsFunc(selectingKeys, func(key string) bool { return !isOff(q.settings[key].Value) })
-	mustReadItself := selects || q.settings == nil || len(unread)+len(out.Unfinished) > unfinishedMax
-	if len(unread) > 0 && mustReadItself {
-		// An unfinished record is delivered regardless of selectingKeys, so rewind the queue to the first unread
-		// record.
+	// A record that is listed as unfinished bypasses selectingKeys. If that matters, or the list would be too long, the
+	// queue is rewound to the first unread record instead.
+	mustRewind := q.maySelect() || len(unread)+len(out.Unfinished) > unfinishedMax
+	if len(unread) > 0 && mustRewind {
 		out.Unfinished = slices.DeleteFunc(out.Unfinished, func(r mq.ShareRecord) bool { return r.Offset > unread[0] })
 		if again := next - unread[0] - int64(len(unread)); again > 0 {
 			c.leftBehind.add(Queues, again, fmt.Sprintf("what queue %q knows of messages that it reads again", q.name),
 				"the target has delivered a delayed message in another order than the source")
 		}
-		next, unread = unread[0], nil
+		next = unread[0]
+		unread = nil
 	}
 
 	for _, offset := range unread {
@@ -87,36 +80,61 @@ func (c *copier) translateState(q *queue, p *partition, s mq.ShareState) mq.Shar
 		out.Start = out.Unfinished[0].Offset
 	}
 
+	// Recall is the first offset in the queue's deduplication window.
 	if s.Recall < s.Next {
 		out.Recall = min(c.resumeOffset(p, s.Recall), next)
 	}
 	return out
 }
 
+// maySelect reports whether one of selectingKeys is on, or the queue's settings are unknown.
+func (q *queue) maySelect() bool {
+	return q.settings == nil || slices.ContainsFunc(selectingKeys, func(key string) bool { return !isOff(q.settings[key].Value) })
+}
+
+// translateUnfinished gives records their offsets in the target, and leaves out the records that have none.
+func translateUnfinished(p *partition, handovers *partitionHandovers, records []mq.ShareRecord) (translated []mq.ShareRecord) {
+	for _, r := range records {
+		at, ok := p.toTarget(r.Offset)
+		if h := handovers.source.deliveredAt[r.Offset]; h != nil {
+			at, ok = h.Target, h.Target != undelivered
+		}
+		if ok {
+			r.Offset = at
+			translated = append(translated, r)
+		}
+	}
+	return translated
+}
+
 // readUpTo translates the position of a reader that has read the source up to an offset. next is the target's offset
 // after the last record that was read. unread lists, ascending, the offsets below next that were not read. It is empty
 // unless the two clusters have delivered a delayed message at different positions.
 func readUpTo(p *partition, handovers *partitionHandovers, source int64) (next int64, unread []int64) {
-	first, _ := p.toTarget(source)
-	next = first
-	read := func(h *handover) bool { return h.Source != undelivered && h.Source < source }
+	firstUnreadCopy, _ := p.toTarget(source)
+	wasRead := func(h *handover) bool { return h.Source != undelivered && h.Source < source }
+
+	// A delayed message that was read may lie after that copy, and a message that was not read may lie before it.
+	next = firstUnreadCopy
 	for offset, h := range handovers.target.deliveredAt {
-		if read(h) {
+		if wasRead(h) {
 			next = max(next, offset+1)
-		} else if offset < first {
+		} else if offset < firstUnreadCopy {
 			unread = append(unread, offset)
 		}
 	}
 
-	for offset := first; offset < next; offset++ {
-		if h := handovers.target.deliveredAt[offset]; h == nil || !read(h) {
+	for offset := firstUnreadCopy; offset < next; offset++ {
+		if h := handovers.target.deliveredAt[offset]; h == nil || !wasRead(h) {
 			unread = append(unread, offset)
 		}
 	}
 
+	// Unread offsets directly below next need no listing: the reader can resume before them.
 	slices.Sort(unread)
 	for len(unread) > 0 && unread[len(unread)-1] == next-1 {
-		next, unread = next-1, unread[:len(unread)-1]
+		next--
+		unread = unread[:len(unread)-1]
 	}
 	return next, unread
 }

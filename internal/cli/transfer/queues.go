@@ -1,6 +1,7 @@
 package transfer
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -11,9 +12,9 @@ import (
 	"github.com/vivarium-go/vivarium/mq"
 )
 
-// This file copies and verifies queues, which are share groups: their progress in each partition, and their settings. A
-// part that a cluster refuses does not fail the copy, but is reported as left behind. A topic is "chosen" if
-// Config.Topics selects it.
+// This file copies and verifies queues, which are share groups: their progress in each partition, and their settings
+// (queue_settings.go). A part that a cluster refuses does not fail the copy, but is reported as left behind. A topic is
+// "chosen" if Config.Topics selects it.
 
 type (
 	shareStates  = map[mq.TopicPartition]mq.ShareState
@@ -29,22 +30,11 @@ type queue struct {
 	priorities shareStates
 }
 
-// vitalQueueSettings decide which messages a queue dead-letters. The target gets them even if the source has them as
-// broker defaults.
-var vitalQueueSettings = []string{"share.delivery.count.limit"}
-
-// deadLetterKeys are the settings that name a queue's topic of dead letters.
-var deadLetterKeys = []string{"queue.dead.letters", "errors.deadletterqueue.topic.name"}
-
 // priorityTopic matches the name of a topic for messages of a higher priority, and captures the base topic's name.
 var priorityTopic = regexp.MustCompile(`^(.+)\.priority\d+(?:--plus\d)?$`)
 
-func isGroupOverride(e mq.ConfigEntry) bool { return e.Source == "DYNAMIC_GROUP" }
-
-// isOff reports whether value turns one of our own settings off, so that a target without the setting loses nothing.
-func isOff(value string) bool { return value == "" || value == "0" || sameValue(value, "false") }
-
-// reportQueueRefusal notes a part of a queue as left behind if a cluster has refused it, and returns any other error.
+// reportQueueRefusal filters the error of a request to side, "source" or "target". If that cluster refuses the request
+// for good, it reports count items of a part of the queue as left behind, and returns nil. Other errors are returned.
 func (c *copier) reportQueueRefusal(q *queue, count int, part, side string, err error) error {
 	why := permanentRejection(err)
 	switch {
@@ -70,7 +60,7 @@ func (c *copier) readQueue(ctx context.Context, name string) (q *queue, err erro
 	c.beginStep("asking the source for the state of queue %q", name)
 	q = &queue{name: name, priorities: shareStates{}}
 	q.states, err = c.Source.ShareStates(ctx, name)
-	if err := c.reportQueueRefusal(q, 0, partStates, "source", err); err != nil {
+	if err := c.reportQueueRefusal(q, unknownCount, partStates, "source", err); err != nil {
 		return nil, err
 	}
 
@@ -88,83 +78,56 @@ func (c *copier) readQueue(ctx context.Context, name string) (q *queue, err erro
 	}
 
 	q.settings, err = byName(c.Source.DescribeGroupConfigs(ctx, name))
-	return q, c.reportQueueRefusal(q, 0, partSettings, "source", err)
+	return q, c.reportQueueRefusal(q, unknownCount, partSettings, "source", err)
 }
 
-// countDeadLetters notes the dead letters of a queue whose topic is not chosen.
+// countDeadLetters reports a queue's dead letters as left behind if their topic is not chosen.
 func (c *copier) countDeadLetters(ctx context.Context, q *queue) error {
-	for _, key := range deadLetterKeys {
-		name := q.settings[key].Value
-		if name == "" {
-			continue
-		}
-		if c.Topics(name) {
-			return nil
-		}
-
-		all, err := c.Source.Topics(ctx)
-		i := slices.IndexFunc(all, func(t mq.TopicInfo) bool { return t.Name == name })
-		if err != nil || i < 0 {
-			return c.reportQueueRefusal(q, 0, "dead letters", "source", err)
-		}
-		available, err := offsetRanges(ctx, c.Source, all[i])
-		for _, offsets := range available {
-			if offsets.to > offsets.from {
-				c.leftBehind.add(Queues, offsets.to-offsets.from, fmt.Sprintf("dead letters of queue %q", q.name), "their topic "+name+" is not chosen")
-			}
-		}
-		return c.reportQueueRefusal(q, 0, "dead letters", "source", err)
+	name := cmp.Or(q.settings["queue.dead.letters"].Value, q.settings["errors.deadletterqueue.topic.name"].Value)
+	if name == "" || c.Topics(name) {
+		return nil
 	}
-	return nil
+
+	all, err := c.Source.Topics(ctx)
+	i := slices.IndexFunc(all, func(t mq.TopicInfo) bool { return t.Name == name })
+	if err != nil || i < 0 {
+		return c.reportQueueRefusal(q, unknownCount, "dead letters", "source", err)
+	}
+	available, err := offsetRanges(ctx, c.Source, all[i])
+	for _, offsets := range available {
+		if offsets.to > offsets.from {
+			c.leftBehind.add(Queues, offsets.to-offsets.from, fmt.Sprintf("dead letters of queue %q", q.name), "their topic "+name+" is not chosen")
+		}
+	}
+	return c.reportQueueRefusal(q, unknownCount, "dead letters", "source", err)
 }
 
-// countPriorities notes the unfinished messages of a queue whose priority's topic is not chosen.
+// countPriorities reports a queue's unfinished messages in the priority topics that are not chosen as left behind.
 func (c *copier) countPriorities(ctx context.Context, q *queue) error {
 	const part = "unfinished messages"
 	available := map[string][]offsetRange{}
 	for tp, s := range q.priorities {
 		if available[tp.Topic] == nil {
 			info, err := c.Source.DescribeTopic(ctx, tp.Topic)
-			if err == nil {
-				available[tp.Topic], err = offsetRanges(ctx, c.Source, info)
-			}
 			if err != nil {
-				return c.reportQueueRefusal(q, 0, part, "source", err)
+				return c.reportQueueRefusal(q, unknownCount, part, "source", err)
+			}
+			available[tp.Topic], err = offsetRanges(ctx, c.Source, info)
+			if err != nil {
+				return c.reportQueueRefusal(q, unknownCount, part, "source", err)
 			}
 		}
-		if spans := available[tp.Topic]; int(tp.Partition) < len(spans) {
-			if n := spans[tp.Partition].to - max(spans[tp.Partition].from, finishedCount(s)); n > 0 {
-				c.leftBehind.add(Queues, n, fmt.Sprintf("%s of queue %q", part, q.name), "their topic "+tp.Topic+" is not chosen")
-			}
+
+		ranges := available[tp.Topic]
+		if int(tp.Partition) >= len(ranges) {
+			continue
+		}
+		held := ranges[tp.Partition]
+		if n := held.to - max(held.from, finishedCount(s)); n > 0 {
+			c.leftBehind.add(Queues, n, fmt.Sprintf("%s of queue %q", part, q.name), "their topic "+tp.Topic+" is not chosen")
 		}
 	}
 	return nil
-}
-
-// settingChanges returns the changes that make a queue's settings in the target equal to its settings in the source.
-func (c *copier) settingChanges(ctx context.Context, q *queue) (changes []mq.ConfigChange, _ error) {
-	if q.settings == nil {
-		return nil, nil
-	}
-	current, err := byName(c.Target.DescribeGroupConfigs(ctx, q.name))
-	for _, name := range slices.Sorted(maps.Keys(q.settings)) {
-		e := q.settings[name]
-		switch actual, known := current[name]; {
-		case known && e.Value == actual.Value:
-		case !known && (name == "queue.receivers" || name == "queue.topics"): // the other settings show what these ask for
-		case known && (isGroupOverride(e) || slices.Contains(vitalQueueSettings, name)):
-			changes = append(changes, mq.ConfigChange{Name: name, Value: e.Value})
-		case isGroupOverride(actual):
-			changes = append(changes, mq.ConfigChange{Name: name, Delete: true})
-		case err != nil && isGroupOverride(e):
-			if err := c.reportQueueRefusal(q, 1, partSettings, "target", err); err != nil {
-				return nil, err
-			}
-		case isGroupOverride(e) && !isOff(e.Value):
-			c.leftBehind.add(Queues, 1, fmt.Sprintf("setting %s of queue %q", name, q.name), "the target does not know it")
-		}
-	}
-	return changes, nil
 }
 
 // stateChanges compares a queue's progress in the two clusters. want has the translated states of the partitions that
@@ -221,10 +184,7 @@ func (c *copier) copyQueue(ctx context.Context, q *queue) error {
 	c.summary.Queues += equal
 	usedInTarget := false
 	for tp, s := range want {
-		actual, ok := current[tp]
-		// Progress that this run has set itself may be moved back. Progress that receivers have made there may not.
-		advancedInTarget := ok && finishedCount(actual) > finishedCount(s) && finishedCount(actual) != c.finishedCountsSet[position{q.name, tp}]
-		if advancedInTarget && (actual.Detailed == s.Detailed || actual.Start > s.Start) {
+		if actual, ok := current[tp]; ok && c.advancedInTarget(position{q.name, tp}, actual, s) {
 			c.leftBehind.add(Queues, 1, fmt.Sprintf("%s of queue %q", partStates, q.name), "it is further in the target, and is not moved back")
 			delete(want, tp)
 			usedInTarget = true
@@ -245,24 +205,18 @@ func (c *copier) copyQueue(ctx context.Context, q *queue) error {
 	}
 
 	c.summary.Queues += len(want)
-	changes, err := c.settingChanges(ctx, q)
-	if usedInTarget && len(changes) > 0 {
-		c.leftBehind.add(Queues, int64(len(changes)), fmt.Sprintf("%s of queue %q", partSettings, q.name), "it is in use in the target")
-	} else if len(changes) > 0 && c.alterQueue(ctx, q, changes...) != nil { // tried together first, since some settings bound others
-		for _, change := range changes {
-			err = errors.Join(err, c.reportQueueRefusal(q, 1, "setting "+change.Name, "target", c.alterQueue(ctx, q, change)))
-		}
-	}
-	return errors.Join(err, c.countDeadLetters(ctx, q), c.countPriorities(ctx, q))
+	return errors.Join(c.copyQueueSettings(ctx, q, usedInTarget), c.countDeadLetters(ctx, q), c.countPriorities(ctx, q))
 }
 
-// alterQueue changes settings of a queue in the target.
-func (c *copier) alterQueue(ctx context.Context, q *queue, changes ...mq.ConfigChange) error {
-	if err := c.Target.AlterGroupConfigs(ctx, q.name, changes...); err != nil {
-		return err
+// advancedInTarget reports whether consumers in the target have moved a queue beyond the wanted state. Their progress
+// must not be undone, whereas progress that this run has set itself may be.
+func (c *copier) advancedInTarget(at position, actual, want mq.ShareState) bool {
+	finished := finishedCount(actual)
+	if finished <= finishedCount(want) || finished == c.finishedCountsSet[at] {
+		return false
 	}
-	c.settingsAltered = true
-	return nil
+	countsComparable := actual.Detailed == want.Detailed
+	return countsComparable || actual.Start > want.Start
 }
 
 // verifyQueue notes a queue's differences as left behind.

@@ -236,7 +236,7 @@ func TestFinishedJobsAreRemovedDuringACopy(t *testing.T) {
 					p.send(p.Source, new(job))
 					p.send(p.Target, new(job))
 				}
-				_, err := withCopier(t.Context(), p.Config, false, func(_ context.Context, c *copier) error { return c.plan(p.records(p.Source, "")) })
+				_, err := withCopier(t.Context(), p.Config, copying, func(_ context.Context, c *copier) error { return c.plan(p.records(p.Source, "")) })
 				require.NoError(t, err)
 
 				thinned := map[string]*mq.Client{"source": p.Source, "target": p.Target}[side]

@@ -25,14 +25,14 @@ type reader struct {
 	chunk     []*mq.Record
 }
 
-// newReader returns a reader that owns the map spans, and changes it.
-func newReader(cluster *mq.Client, spans map[mq.TopicPartition]offsetRange) (*reader, error) {
+// newReader returns a reader that owns the map ranges, and changes it.
+func newReader(cluster *mq.Client, ranges map[mq.TopicPartition]offsetRange) (*reader, error) {
 	starts := map[mq.TopicPartition]int64{}
-	for tp, s := range spans {
+	for tp, s := range ranges {
 		starts[tp] = s.from
 	}
 	c, err := cluster.NewConsumer(mq.ConsumerConfig{Partitions: starts, Isolation: mq.ReadCommitted, AutoOffsetReset: mq.ResetNone, FetchWaitMax: fetchWait})
-	return &reader{Consumer: c, remaining: spans}, err
+	return &reader{Consumer: c, remaining: ranges}, err
 }
 
 func partitionOf(r *mq.Record) mq.TopicPartition {

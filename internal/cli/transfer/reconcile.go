@@ -11,12 +11,14 @@ import (
 	"github.com/vivarium-go/vivarium/mq"
 )
 
-// The target delivers delayed messages into partitions that the copier also writes, so a copied record may get a later
-// offset than the journal has planned.
+// Before the copier sends a record, it plans the record's offset in the target cluster, and adds that to the
+// partition's offset map. But the target also appends records itself: a delivery is a delayed message that has become
+// due there. A delivery shifts all later copies away from their planned offsets. The journal's handovers say which
+// deliveries to expect.
 //
 // The invariant is that the offset map is correct below partition.confirmedEnd. To restore the rest, reconcile
-// truncates the map there and reads the target. It maps each copy to the next planned record, and skips each delivery.
-// Any other record is an error, unless the run only verifies.
+// truncates the map there and reads the target. Each record must be the next planned copy or an expected delivery. Any
+// other record is an error, unless the run only verifies.
 
 // noteDeliveries looks for new deliveries in the target. It reconciles each partition that still awaits a handed-over
 // delayed message for which test returns true.
@@ -46,8 +48,8 @@ func (c *copier) reconcileAll(ctx context.Context, partitions []*partition) (err
 			}
 		}
 		targetRange := targetRanges[t.Name][p.Partition]
-		from, sourceEnd := p.confirmedEnd, p.sourceEnd()
-		if targetRange.to == p.confirmedEnd && p.confirmedEnd == p.targetEnd {
+		nothingNew := targetRange.to == p.confirmedEnd && p.confirmedEnd == p.targetEnd
+		if nothingNew {
 			continue
 		}
 
@@ -60,13 +62,15 @@ func (c *copier) reconcileAll(ctx context.Context, partitions []*partition) (err
 			sourceRange = all[p.Partition]
 		}
 
+		changedFrom := p.confirmedEnd
+		plannedSourceEnd := p.sourceEnd()
 		if err := c.reconcile(ctx, p, sourceRange, targetRange); err != nil {
 			return fmt.Errorf("topic %s: %w: %s", t.Name, err, startOverAdvice)
 		}
-		if p.sourceEnd() != sourceEnd {
+		if p.sourceEnd() != plannedSourceEnd {
 			return fmt.Errorf("%s: the target lacks records that it has acknowledged", p)
 		}
-		entries = append(entries, p.entryFrom(from))
+		entries = append(entries, p.entryFrom(changedFrom))
 	}
 
 	if len(entries) == 0 {
@@ -79,14 +83,7 @@ func (c *copier) reconcileAll(ctx context.Context, partitions []*partition) (err
 // delayed messages may be interleaved, and corrects the offset map. It removes planned records that never arrived from
 // the map.
 func (c *copier) reconcile(ctx context.Context, p *partition, sourceRange, targetRange offsetRange) error {
-	handovers := &c.journal.handovers
-	var planned []int64 // offsets of the source
-	for _, r := range p.runs[p.runIndex(p.confirmedEnd):] {
-		for i := max(p.confirmedEnd-r.target, 0); i < r.count; i++ {
-			planned = append(planned, r.source+i)
-		}
-	}
-
+	planned := p.unconfirmedSourceOffsets()
 	var originals offsetRange
 	if len(planned) > 0 {
 		originals = offsetRange{max(planned[0], sourceRange.from), min(p.sourceEnd(), sourceRange.to)}
@@ -98,34 +95,24 @@ func (c *copier) reconcile(ctx context.Context, p *partition, sourceRange, targe
 	defer source.close()
 	defer target.close()
 
-	for p.targetEnd < targetRange.to {
-		copied := target.at(ctx, p.targetEnd)
-		var original *mq.Record
-		if len(planned) > 0 {
-			original = source.at(ctx, planned[0])
+	for p.targetEnd < targetRange.to { // each round adds one target offset to the map
+		next := unmappedOffset{found: target.at(ctx, p.targetEnd), copyPlanned: len(planned) > 0}
+		if next.copyPlanned {
+			next.original = source.at(ctx, planned[0])
 		}
 		if err := cmp.Or(source.err, target.err); err != nil {
 			return err
 		}
 
-		bothExist := copied != nil && original != nil // else a side has removed the record
-		equal := bothExist && difference(original, copied) == ""
-		if equal && len(handovers.inPartition(p.TopicPartition).target.awaitedByDigest[digestOf(copied)]) > 0 { // a delivery may have the same timestamp
-			delivery, err := c.writtenByBroker(ctx, copied)
-			if err != nil {
-				return inTarget(err)
-			}
-			equal = !delivery
-		}
-
+		kind, err := c.identify(ctx, p, next)
 		switch {
-		case handovers.inPartition(p.TopicPartition).target.deliveredAt[p.targetEnd] != nil, !equal && copied != nil && handovers.matchTargetDelivery(copied):
-			p.skipTarget(1) // the target has delivered a delayed message here
-		case equal, !bothExist && len(planned) > 0:
-			p.addCopies(planned[0], 1) // the next planned copy; if a side has removed the record, that is assumed
+		case err != nil:
+			return inTarget(err)
+		case kind == copiedRecord:
+			p.addCopies(planned[0], 1)
 			planned = planned[1:]
-		case copied == nil && handovers.matchRemovedDelivery(p.TopicPartition, p.targetEnd):
-			p.skipTarget(1) // no copy is planned, so the removed record was a delivery
+		case kind == deliveredRecord:
+			p.skipTarget(1)
 		case c.verifyOnly: // applications may have begun to write to the target
 			p.skipTarget(1)
 		default:
@@ -136,6 +123,64 @@ func (c *copier) reconcile(ctx context.Context, p *partition, sourceRange, targe
 	return nil
 }
 
+// unconfirmedSourceOffsets returns the source offsets of the copies that are planned from p.confirmedEnd on.
+func (p *partition) unconfirmedSourceOffsets() (planned []int64) {
+	for _, r := range p.runs[p.runIndex(p.confirmedEnd):] {
+		for i := max(p.confirmedEnd-r.target, 0); i < r.count; i++ {
+			planned = append(planned, r.source+i)
+		}
+	}
+	return planned
+}
+
+// unmappedOffset is what reconcile has read for the first target offset that the offset map lacks.
+type unmappedOffset struct {
+	found       *mq.Record // the target's record there; nil if the target has removed it
+	copyPlanned bool       // a planned copy has not been found yet
+	original    *mq.Record // the source's record for that copy; nil if the source has removed it
+}
+
+// recordKind says who has written a record of the target.
+type recordKind int
+
+const (
+	foreignRecord   recordKind = iota // another producer
+	copiedRecord                      // the copier
+	deliveredRecord                   // a broker, for a delayed message
+)
+
+// identify decides who has written the target's offset p.targetEnd. It notes a delivery in its handover.
+func (c *copier) identify(ctx context.Context, p *partition, next unmappedOffset) (recordKind, error) {
+	handovers := &c.journal.handovers
+	deliveries := &handovers.inPartition(p.TopicPartition).target
+	if deliveries.deliveredAt[p.targetEnd] != nil {
+		return deliveredRecord, nil
+	}
+
+	bothExist := next.found != nil && next.original != nil
+	isCopy := bothExist && difference(next.original, next.found) == ""
+	if isCopy && len(deliveries.awaitedByDigest[digestOf(next.found)]) > 0 {
+		// An expected delivery has the same contents, and may have the same timestamp. Only the producer id differs.
+		byBroker, err := c.writtenByBroker(ctx, next.found)
+		if err != nil {
+			return foreignRecord, err
+		}
+		isCopy = !byBroker
+	}
+
+	switch {
+	case isCopy:
+		return copiedRecord, nil
+	case next.found != nil && handovers.matchTargetDelivery(next.found):
+		return deliveredRecord, nil
+	case !bothExist && next.copyPlanned: // nothing is left to compare, so trust the plan
+		return copiedRecord, nil
+	case next.found == nil && handovers.matchRemovedDelivery(p.TopicPartition, p.targetEnd):
+		return deliveredRecord, nil
+	}
+	return foreignRecord, nil
+}
+
 // firstBrokerProducerID is the lowest producer id under which brokers write batches.
 const firstBrokerProducerID = 1 << 62
 
@@ -143,24 +188,41 @@ const firstBrokerProducerID = 1 << 62
 func (c *copier) writtenByBroker(ctx context.Context, r *mq.Record) (bool, error) {
 	for {
 		t, err := c.Target.DescribeTopic(ctx, r.Topic)
-		if err != nil || int(r.Partition) >= len(t.Partitions) {
-			return false, cmp.Or(err, error(mq.ErrUnknownTopicOrPartition))
+		if err != nil {
+			return false, err
 		}
-
-		part := kmsg.NewFetchRequestTopicPartition()
-		part.Partition, part.FetchOffset, part.PartitionMaxBytes = r.Partition, r.Offset, 1 // the first batch comes whole
-		req := kmsg.NewPtrFetchRequest()
-		req.Version = 11
-		req.Topics = []kmsg.FetchRequestTopic{{Topic: r.Topic, Partitions: []kmsg.FetchRequestTopicPartition{part}}}
-		if resp, err := c.Target.RoundTrip(ctx, t.Partitions[r.Partition].Leader, req); err == nil {
-			var b kmsg.RecordBatch
-			topics := resp.(*kmsg.FetchResponse).Topics
-			if len(topics) == 1 && len(topics[0].Partitions) == 1 && b.ReadFrom(topics[0].Partitions[0].RecordBatches) == nil {
-				return b.ProducerID >= firstBrokerProducerID, nil
-			}
+		if int(r.Partition) >= len(t.Partitions) {
+			return false, mq.ErrUnknownTopicOrPartition
+		}
+		if id, ok := c.fetchProducerID(ctx, t.Partitions[r.Partition].Leader, r); ok {
+			return id >= firstBrokerProducerID, nil
 		}
 		if err := retry.Sleep(ctx, retryPause); err != nil {
 			return false, err
 		}
 	}
+}
+
+// fetchProducerID fetches the batch of a record from the target, and returns its producer id. ok is false after any
+// failure.
+func (c *copier) fetchProducerID(ctx context.Context, leader int32, r *mq.Record) (id int64, ok bool) {
+	part := kmsg.NewFetchRequestTopicPartition()
+	part.Partition = r.Partition
+	part.FetchOffset = r.Offset
+	part.PartitionMaxBytes = 1 // a broker returns the first batch whatever its size
+	req := kmsg.NewPtrFetchRequest()
+	req.Version = 11
+	req.Topics = []kmsg.FetchRequestTopic{{Topic: r.Topic, Partitions: []kmsg.FetchRequestTopicPartition{part}}}
+	resp, err := c.Target.RoundTrip(ctx, leader, req)
+	if err != nil {
+		return 0, false
+	}
+
+	topics := resp.(*kmsg.FetchResponse).Topics
+	if len(topics) != 1 || len(topics[0].Partitions) != 1 {
+		return 0, false
+	}
+	var batch kmsg.RecordBatch
+	err = batch.ReadFrom(topics[0].Partitions[0].RecordBatches)
+	return batch.ProducerID, err == nil
 }

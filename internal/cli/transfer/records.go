@@ -17,8 +17,11 @@ import (
 // The invariant is that the journal has a record's planned offset before the target has the record. For each chunk:
 //
 //  1. plan writes the expected offsets to the journal.
-//  2. write sends the records, and waits for their acknowledgements.
-//  3. write compares the offsets with the plan, and reconciles partitions in which the target has delivered messages.
+//  2. sendAll sends the records, and waits for their acknowledgements.
+//  3. confirm compares the acknowledged offsets with the plan.
+//
+// A partition's targetEnd is the end of the planned offsets, and its confirmedEnd is the end of the confirmed offsets.
+// Between chunks the two are equal.
 
 const (
 	// largeBytes is the batch limit for a record that fits its topic only when it is compressed.
@@ -27,16 +30,16 @@ const (
 	neverExpire = 365 * 24 * time.Hour
 )
 
-// copyRecords copies the spans, a chunk at a time. The consumer fetches ahead while a chunk is written.
-func (c *copier) copyRecords(ctx context.Context, spans map[mq.TopicPartition]offsetRange) error {
-	if len(spans) == 0 {
+// copyRecords copies the ranges, a chunk at a time. The consumer fetches ahead while a chunk is written.
+func (c *copier) copyRecords(ctx context.Context, ranges map[mq.TopicPartition]offsetRange) error {
+	if len(ranges) == 0 {
 		return nil
 	}
-	for _, s := range spans {
+	for _, s := range ranges {
 		c.offsetsTotal += s.to - s.from
 	}
 
-	r, err := newReader(c.Source, maps.Clone(spans))
+	r, err := newReader(c.Source, maps.Clone(ranges))
 	if err != nil {
 		return inSource(err)
 	}
@@ -44,6 +47,7 @@ func (c *copier) copyRecords(ctx context.Context, spans map[mq.TopicPartition]of
 
 	for len(r.remaining) > 0 {
 		tp, offset := r.nextUnread()
+		// Unlike beginStep, this does not reset the timeout, so a read that never advances ends the copy.
 		c.step.Store(fmt.Sprintf("reading %s at offset %d of the source, where a transaction may be open", tp, offset))
 		records, advanced, err := r.read(ctx)
 		if err != nil {
@@ -64,7 +68,7 @@ func (c *copier) copyRecords(ctx context.Context, spans map[mq.TopicPartition]of
 	}
 
 	var entries []entry
-	for tp, s := range spans {
+	for tp, s := range ranges {
 		p := c.journal.partitions[tp]
 		p.nextSourceOffset = max(s.to, p.sourceEnd())
 		entries = append(entries, p.entryFrom(p.targetEnd)) // so that the next run has nothing to check
@@ -112,42 +116,64 @@ func (c *copier) write(records []*mq.Record) error {
 	if err := c.plan(records); err != nil {
 		return err
 	}
+	if err := c.sendAll(records); err != nil {
+		return inTarget(err)
+	}
+	return c.confirm(records)
+}
 
+// sendAll sends records until the first failure, and waits for their acknowledgements. The producers overwrite each
+// record's Offset with its offset in the target.
+func (c *copier) sendAll(records []*mq.Record) error {
 	ctx, fail := context.WithCancelCause(c.workCtx)
 	defer fail(nil)
-	done := func(r *mq.Record, err error) {
+	done := func(_ *mq.Record, err error) {
 		if err != nil {
 			fail(err)
 		}
 	}
 
 	for _, r := range records {
-		if ctx.Err() == nil {
-			done(r, c.send(ctx, r, done))
+		if ctx.Err() != nil {
+			break
+		}
+		if err := c.send(ctx, r, done); err != nil {
+			fail(err)
 		}
 	}
 
 	for _, p := range c.producers {
-		done(nil, p.Flush(ctx))
+		if err := p.Flush(ctx); err != nil {
+			fail(err)
+		}
 	}
-	if ctx.Err() != nil {
-		return inTarget(context.Cause(ctx))
-	}
+	return context.Cause(ctx)
+}
 
-	var mixed []*partition // partitions in which the target has delivered delayed messages between the copies
+// confirm checks that acknowledged records have their planned offsets. Where the target has appended delayed messages
+// between the copies, it corrects the plan by reading the partition.
+func (c *copier) confirm(records []*mq.Record) error {
+	var shifted []*partition
 	for _, r := range records {
-		switch p := c.journal.partitions[partitionOf(r)]; {
-		case slices.Contains(mixed, p):
-		case r.Offset != p.confirmedEnd && c.journal.handovers.mayInterleave(p):
-			mixed = append(mixed, p)
-		case r.Offset != p.confirmedEnd && r.Offset >= 0: // a broker need not tell the offset of a batch that it was sent twice
+		p := c.journal.partitions[partitionOf(r)]
+		if slices.Contains(shifted, p) {
+			c.summary.Records++
+			continue
+		}
+
+		asPlanned := r.Offset == p.confirmedEnd
+		offsetKnown := r.Offset >= 0 // a broker need not tell the offset of a batch that it was sent twice
+		switch {
+		case !asPlanned && c.journal.handovers.mayInterleave(p):
+			shifted = append(shifted, p)
+		case !asPlanned && offsetKnown:
 			return fmt.Errorf("%s: a record got offset %d in the target, not %d, so something else writes there: %s", p, r.Offset, p.confirmedEnd, startOverAdvice)
 		default:
 			p.confirmedEnd++
 		}
 		c.summary.Records++
 	}
-	return c.reconcileAll(ctx, mixed)
+	return c.reconcileAll(c.workCtx, shifted)
 }
 
 // send hands a record to the producer whose batches fit the topic. A record that is too large for that producer is sent
@@ -183,8 +209,9 @@ func (c *copier) producer(batchBytes int, codec mq.Compression) (*mq.Producer, e
 	p, err := c.Target.NewProducer(mq.ProducerConfig{
 		Partitioner: mq.ManualPartitioner, Compression: codec, BatchBytesMax: batchBytes, DeliveryTimeout: neverExpire, Linger: time.Millisecond,
 	})
-	if err == nil {
-		c.producers[batchBytes] = p
+	if err != nil {
+		return nil, err
 	}
-	return p, err
+	c.producers[batchBytes] = p
+	return p, nil
 }

@@ -27,7 +27,7 @@ func (c *copier) countSecurity(ctx context.Context) error {
 	users := func(client *mq.Client) ([]mq.SCRAMUser, error) {
 		all, err := client.SCRAMUsers(ctx)
 		for i := range all {
-			all[i].Iterations = 0
+			all[i].Iterations = 0 // a user counts as present with any number of iterations
 		}
 		return all, err
 	}

@@ -84,13 +84,16 @@ func (c *copier) readSettings(ctx context.Context, target mq.TopicInfo) (s setti
 	s.compacted = strings.Contains(source["cleanup.policy"].Value, "compact")
 	s.deletesFinished = sameValue(source["queue.delete.finished"].Value, "true")
 	for name, e := range source {
+		if e.IsNull || slices.Contains(localSettings, name) {
+			continue
+		}
 		actual, known := s.targetSettings[name]
-		needsOverride := isTopicOverride(actual) || actual.Value != e.Value
+		vital := known && slices.Contains(vitalSettings, name)
+		sameByDefault := !isTopicOverride(actual) && actual.Value == e.Value
 		switch {
-		case e.IsNull || slices.Contains(localSettings, name):
 		case isTopicOverride(e) && !known:
 			c.reportSettingLeft(target.Name, name, "the target does not know it")
-		case isTopicOverride(e), known && slices.Contains(vitalSettings, name) && needsOverride:
+		case isTopicOverride(e), vital && !sameByDefault:
 			s.wantedSettings[name] = e.Value
 		}
 	}
@@ -107,20 +110,32 @@ func (c *copier) reportSettingLeft(topic, name, why string) {
 	c.leftBehind[Left{Kind: Settings, What: fmt.Sprintf("setting %s of topic %s", name, topic), Why: why}] = 1
 }
 
+// restoringChange returns the change that ends a lenient setting after the copy. needed is false if the setting does
+// not have to be relaxed: its final value is the lenient value, or the target does not know it.
+func (s *settings) restoringChange(name, lenient string) (change mq.ConfigChange, needed bool) {
+	if final, ok := s.wantedSettings[name]; ok {
+		return mq.ConfigChange{Name: name, Value: final}, final != lenient
+	}
+
+	actual, known := s.targetSettings[name]
+	backToDefault := mq.ConfigChange{Name: name, Delete: true}
+	switch {
+	case !isTopicOverride(actual):
+		return backToDefault, known && actual.Value != lenient
+	case actual.Value == lenient: // left from a run that was killed
+		return backToDefault, true
+	default: // the target's own override
+		return mq.ConfigChange{Name: name, Value: actual.Value}, true
+	}
+}
+
 // applySettings gives the target's topic the settings that hold while records are copied.
 func (c *copier) applySettings(ctx context.Context, t *topic) error {
 	whileCopying := maps.Clone(t.wantedSettings)
 	for name, value := range lenientSettings {
-		actual, known := t.targetSettings[name]
-		finalValue, wanted := t.wantedSettings[name]
-		if !wanted && isTopicOverride(actual) && actual.Value != value {
-			finalValue, wanted = actual.Value, true
-		}
-		// An override that equals the lenient value is left from a run that was killed.
-		resetAfter := !wanted && known && (actual.Value != value || isTopicOverride(actual))
-		if (wanted && finalValue != value) || resetAfter {
+		if change, needed := t.restoringChange(name, value); needed {
 			whileCopying[name] = value
-			t.restoreAfterCopy = append(t.restoreAfterCopy, mq.ConfigChange{Name: name, Value: finalValue, Delete: !wanted})
+			t.restoreAfterCopy = append(t.restoreAfterCopy, change)
 		}
 	}
 
@@ -150,21 +165,26 @@ func (c *copier) alterSetting(ctx context.Context, t *topic, change mq.ConfigCha
 	c.beginStep("changing %s of topic %s in the target", change.Name, t.Name)
 	before := t.targetSettings[change.Name]
 	c.settingsAltered = true
-	err := c.Target.AlterTopicConfigs(ctx, t.Name, change)
-	for err == nil {
+	if err := c.Target.AlterTopicConfigs(ctx, t.Name, change); err != nil {
+		return err
+	}
+
+	for {
+		var err error
 		t.targetSettings, err = describeSettings(ctx, c.Target, t.Name)
-		now := t.targetSettings[change.Name]
 		if err != nil {
-			break
+			return err
 		}
+		now := t.targetSettings[change.Name]
 		deleted := change.Delete && !isTopicOverride(now)
 		updated := !change.Delete && (now != before || settingSatisfies(change.Name, now.Value, change.Value))
 		if deleted || updated {
-			break
+			return nil
 		}
-		err = retry.Sleep(ctx, retryPause)
+		if err := retry.Sleep(ctx, retryPause); err != nil {
+			return err
+		}
 	}
-	return err
 }
 
 // awaitSettings gives all brokers of the target time to apply the settings that have changed since the last call.

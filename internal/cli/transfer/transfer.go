@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
-	"slices"
 	"sync/atomic"
 	"time"
 
@@ -75,7 +74,7 @@ type copier struct {
 	verifyOnly        bool // set by Verify
 	delays
 	warned            map[string]bool
-	targetBrokerCount int  // of the target
+	targetBrokerCount int
 	settingsAltered   bool // a setting has changed that the target's leaders may not apply yet
 	// These counts are for Config.Progress.
 	offsetsDone, offsetsTotal int64
@@ -92,21 +91,13 @@ type copier struct {
 // may write to the target's topics until the last call has returned. When ctx ends, Copy completes what it has sent and
 // returns no error.
 func Copy(ctx context.Context, cfg Config) (Summary, error) {
-	return withCopier(ctx, cfg, false, func(ctx context.Context, c *copier) error {
-		err := c.countSecurity(ctx)
-		if err == nil {
-			err = c.copyPass(ctx)
-		}
-		for err == nil && cfg.Follow {
-			if err = retry.Sleep(ctx, followPause); err == nil {
-				err = c.copyPass(ctx)
-			}
-		}
-
+	return withCopier(ctx, cfg, copying, func(ctx context.Context, c *copier) error {
+		err := c.copyPasses(ctx)
 		for _, p := range c.producers {
 			_ = p.Close()
 		}
-		if ctx.Err() != nil && c.workCtx.Err() == nil && errors.Is(err, ctx.Err()) {
+		stoppedByCaller := ctx.Err() != nil && c.workCtx.Err() == nil
+		if stoppedByCaller && errors.Is(err, ctx.Err()) {
 			err = nil
 		}
 		err = errors.Join(err, c.restoreSettings(c.workCtx))
@@ -115,11 +106,41 @@ func Copy(ctx context.Context, cfg Config) (Summary, error) {
 	})
 }
 
+// copyPasses runs one pass or, with Config.Follow, passes until an error or the end of ctx.
+func (c *copier) copyPasses(ctx context.Context) error {
+	if err := c.countSecurity(ctx); err != nil {
+		return err
+	}
+	for {
+		if err := c.copyPass(ctx); err != nil || !c.Follow {
+			return err
+		}
+		if err := retry.Sleep(ctx, followPause); err != nil {
+			return err
+		}
+	}
+}
+
+// runMode says whether a copier works for Copy or for Verify.
+type runMode int
+
+const (
+	copying runMode = iota
+	verifying
+)
+
 // withCopier runs fn with a new copier, and with a context that also ends after Timeout without progress.
-func withCopier(ctx context.Context, cfg Config, readOnly bool, fn func(context.Context, *copier) error) (Summary, error) {
+func withCopier(ctx context.Context, cfg Config, mode runMode, fn func(context.Context, *copier) error) (Summary, error) {
 	c := &copier{
-		Config: cfg, topics: map[string]*topic{}, producers: map[int]*mq.Producer{}, committedByCopy: map[position]int64{}, finishedCountsSet: map[position]int64{},
-		leftBehind: leftBehindCounts{}, verifyOnly: readOnly, delays: delays{handoversRecovered: map[string]bool{}}, warned: map[string]bool{},
+		Config:            cfg,
+		topics:            map[string]*topic{},
+		producers:         map[int]*mq.Producer{},
+		committedByCopy:   map[position]int64{},
+		finishedCountsSet: map[position]int64{},
+		leftBehind:        leftBehindCounts{},
+		verifyOnly:        mode == verifying,
+		delays:            delays{handoversRecovered: map[string]bool{}},
+		warned:            map[string]bool{},
 	}
 
 	workCtx, giveUp := context.WithCancelCause(context.WithoutCancel(ctx))
@@ -135,15 +156,21 @@ func withCopier(ctx context.Context, cfg Config, readOnly bool, fn func(context.
 	})
 	defer c.watchdog.Stop()
 
-	err := c.open(ctx)
-	if err == nil {
-		err = errors.Join(fn(ctx, c), c.journal.log.Close())
-	}
+	err := c.withJournal(ctx, fn)
 	if err != nil && workCtx.Err() != nil {
 		err = context.Cause(workCtx)
 	}
 	c.summary.Left = c.leftBehind.list()
 	return c.summary, err
+}
+
+// withJournal runs fn while the journal is open.
+func (c *copier) withJournal(ctx context.Context, fn func(context.Context, *copier) error) error {
+	if err := c.open(ctx); err != nil {
+		return err
+	}
+	err := fn(ctx, c)
+	return errors.Join(err, c.journal.log.Close())
 }
 
 // beginStep names the next step, and resets the timeout.
@@ -216,26 +243,35 @@ func (c *copier) copyPass(ctx context.Context) error {
 
 // copyMessages copies the records and the delayed messages of prepared topics.
 func (c *copier) copyMessages(ctx context.Context, topics []mq.TopicInfo) error {
-	records := func(ctx context.Context) error {
-		spans := map[mq.TopicPartition]offsetRange{}
-		for _, info := range topics {
-			if err := c.addRangesToCopy(ctx, info.Name, spans); err != nil {
-				return fmt.Errorf("topic %s: %w", info.Name, err)
-			}
-		}
-		return c.copyRecords(ctx, spans)
+	if err := c.recoverHandovers(ctx); err != nil {
+		return err
+	}
+	if err := c.copyNewRecords(ctx, topics); err != nil {
+		return err
+	}
+	if err := c.copyDelayed(ctx); err != nil {
+		return err
 	}
 
-	steps := []func(context.Context) error{c.recoverHandovers, records, c.copyDelayed, records, c.awaitDeliveries}
-	if c.Follow { // the next pass does the second copying of records
-		steps = slices.Delete(steps, 3, 4)
-	}
-	for _, step := range steps {
-		if err := step(ctx); err != nil {
+	// A delayed message that became due between the last two steps is a record by now, and both steps have missed it.
+	// With Follow, the next pass copies that record.
+	if !c.Follow {
+		if err := c.copyNewRecords(ctx, topics); err != nil {
 			return err
 		}
 	}
-	return nil
+	return c.awaitDeliveries(ctx)
+}
+
+// copyNewRecords copies the records of topics up to the source's present end offsets.
+func (c *copier) copyNewRecords(ctx context.Context, topics []mq.TopicInfo) error {
+	ranges := map[mq.TopicPartition]offsetRange{}
+	for _, info := range topics {
+		if err := c.addRangesToCopy(ctx, info.Name, ranges); err != nil {
+			return fmt.Errorf("topic %s: %w", info.Name, err)
+		}
+	}
+	return c.copyRecords(ctx, ranges)
 }
 
 // warn logs something once.

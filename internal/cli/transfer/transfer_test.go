@@ -317,7 +317,7 @@ func TestDifferencesAreFound(t *testing.T) {
 			p.copy()
 			record := &mq.Record{Topic: "t"}
 			p.send(p.Source, record)
-			_, err := withCopier(t.Context(), p.Config, false, func(_ context.Context, c *copier) error { return c.plan([]*mq.Record{record}) })
+			_, err := withCopier(t.Context(), p.Config, copying, func(_ context.Context, c *copier) error { return c.plan([]*mq.Record{record}) })
 			require.NoError(t, err)
 			change(record)
 			p.send(p.Target, record)

@@ -1,7 +1,6 @@
 package transfer
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -11,16 +10,24 @@ import (
 	"github.com/vivarium-go/vivarium/mq"
 )
 
+// Verification checks the target cluster against the source. A record's offset may differ between the two, so it relies
+// on the journal that Copy has written, which maps each copied record's source offset to its target offset.
+//
+// There are two kinds of findings. A difference in data that was copied is an error, and the functions here return all
+// such errors instead of stopping at the first. Data that Copy could not take along is "left behind": it is counted in
+// copier.leftBehind, and the user may accept it.
+
 // Verify reads both clusters, and changes nothing. It compares each record that was copied, and the settings,
 // positions, delayed messages and queues as they are now. The error lists the differences, with only the first
 // differing record of each partition. It also lists the data left behind, except the kinds in Config.Accept.
 func Verify(ctx context.Context, cfg Config) (Summary, error) {
-	return withCopier(ctx, cfg, true, func(ctx context.Context, c *copier) error {
+	return withCopier(ctx, cfg, verifying, func(ctx context.Context, c *copier) error {
 		chosen, err := c.chosenTopics(ctx)
 		if err != nil {
 			return err
 		}
 
+		// The total is for progress reports.
 		for _, p := range c.journal.partitions {
 			if c.Topics(p.Topic) {
 				c.offsetsTotal += p.targetEnd - p.targetStart
@@ -30,7 +37,8 @@ func Verify(ctx context.Context, cfg Config) (Summary, error) {
 			c.topics[info.Name] = &topic{TopicInfo: info}
 		}
 
-		// Delayed messages are read before records, so that a message that is delivered in between is not missed.
+		// A delayed message turns into a record when it is due. Reading the waiting messages before the records ensures
+		// that each message is seen in at least one of its two forms.
 		waiting, err := c.verifyDelayed(ctx)
 		if err != nil {
 			return err
@@ -46,7 +54,9 @@ func Verify(ctx context.Context, cfg Config) (Summary, error) {
 			}
 		}
 
-		errs = slices.Concat(errs, c.verifyHandovers(waiting), c.verifyPositions(ctx), []error{c.countSecurity(ctx)})
+		errs = append(errs, c.verifyHandovers(waiting)...)
+		errs = append(errs, c.verifyPositions(ctx)...)
+		errs = append(errs, c.countSecurity(ctx))
 		for _, left := range c.leftBehind.list() {
 			if !slices.Contains(c.Accept, left.Kind) {
 				errs = append(errs, fmt.Errorf("%s; --accept %s allows that", left, left.Kind))
@@ -72,21 +82,32 @@ func (c *copier) verifyTopic(ctx context.Context, source mq.TopicInfo) (errs []e
 		return []error{err}
 	}
 
-	for _, name := range slices.Sorted(maps.Keys(s.wantedSettings)) {
-		switch {
-		case settingSatisfies(name, s.targetSettings[name].Value, s.wantedSettings[name]):
-		case slices.Contains(vitalSettings, name):
-			errs = append(errs, fmt.Errorf("%s is %q in the source and %q in the target", name, s.wantedSettings[name], s.targetSettings[name].Value))
-		default:
-			c.reportSettingLeft(source.Name, name, fmt.Sprintf("it is %q in the source and %q in the target", s.wantedSettings[name], s.targetSettings[name].Value))
-		}
-	}
 	c.topics[source.Name].settings = s
 	c.summary.Topics++
-	return append(errs, c.verifyRecords(ctx, source, target, &s)...)
+	return append(c.verifySettings(source.Name, &s), c.verifyRecords(ctx, source, target, &s)...)
 }
 
-// verifyRecords compares the copied records of each partition, and adds their numbers to the summary.
+// verifySettings returns an error for each differing setting that decides which records the topic keeps. Other
+// differing settings are only left behind.
+func (c *copier) verifySettings(topic string, s *settings) (errs []error) {
+	for _, name := range slices.Sorted(maps.Keys(s.wantedSettings)) {
+		want := s.wantedSettings[name]
+		actual := s.targetSettings[name].Value
+		if settingSatisfies(name, actual, want) {
+			continue
+		}
+
+		values := fmt.Sprintf("%q in the source and %q in the target", want, actual)
+		if slices.Contains(vitalSettings, name) {
+			errs = append(errs, fmt.Errorf("%s is %s", name, values))
+		} else {
+			c.reportSettingLeft(topic, name, "it is "+values)
+		}
+	}
+	return errs
+}
+
+// verifyRecords returns at most one error for each partition of a topic.
 func (c *copier) verifyRecords(ctx context.Context, source, target mq.TopicInfo, s *settings) (errs []error) {
 	sourceRanges, err := offsetRanges(ctx, c.Source, source)
 	if err != nil {
@@ -100,42 +121,58 @@ func (c *copier) verifyRecords(ctx context.Context, source, target mq.TopicInfo,
 
 	for i, targetRange := range targetRanges {
 		p := c.journal.partitions[mq.TopicPartition{Topic: source.Name, Partition: int32(i)}]
-		switch {
-		case p == nil || wasRecreated(p.sourceID, source) || wasRecreated(p.targetID, target):
+		if p == nil || wasRecreated(p.sourceID, source) || wasRecreated(p.targetID, target) {
 			errs = append(errs, fmt.Errorf("partition %d was not copied with the state in %s", i, c.Dir))
 			continue
-		case targetRange.to < p.confirmedEnd:
-			errs = append(errs, fmt.Errorf("partition %d ends at offset %d in the target, and was copied up to %d", i, targetRange.to, p.confirmedEnd))
-			continue
 		}
-
-		if !c.journal.handovers.mayInterleave(p) {
-			p.truncate(min(targetRange.to, p.targetEnd))
-		} else if err := c.reconcile(ctx, p, sourceRanges[i], targetRange); err != nil {
-			errs = append(errs, err)
-			continue
-		}
-
-		equal, err := c.compare(ctx, comparison{p, p.targetStart, sourceRanges[i], targetRange, s})
-		if err == nil {
-			err = c.countBehind(ctx, p, sourceRanges[i])
-		}
-		if err == nil && s.compacted {
-			err = c.countOvertaken(ctx, p, sourceRanges[i], targetRange)
-		}
-		if err != nil {
+		allCopies := comparison{partition: p, from: p.targetStart, sourceRange: sourceRanges[i], targetRange: targetRange, settings: s}
+		if err := c.verifyPartition(ctx, allCopies); err != nil {
 			errs = append(errs, err)
 		}
-
-		p.mapChecked = true
-		c.summary.Partitions++
-		c.summary.Records += equal
-		c.summary.Removed += p.count() - equal
 	}
 	return errs
 }
 
-// countBehind counts the source's offsets from the first record that has not been copied.
+// verifyPartition compares the copied records of a partition, and adds their numbers to the summary.
+func (c *copier) verifyPartition(ctx context.Context, p comparison) error {
+	if err := c.fitMapToTarget(ctx, p); err != nil {
+		return err
+	}
+	p.mapChecked = true // lets verifyPositions translate offsets of this partition
+
+	equal, err := c.compare(ctx, p)
+	c.summary.Partitions++
+	c.summary.Records += equal
+	c.summary.Removed += p.count() - equal
+	if err != nil {
+		return err
+	}
+
+	if err := c.countBehind(ctx, p.partition, p.sourceRange); err != nil {
+		return err
+	}
+	if p.compacted {
+		return c.countReorderedKeys(ctx, p)
+	}
+	return nil
+}
+
+// fitMapToTarget corrects the end of a partition's offset map, in memory only. Copy maps records before it sends them,
+// so the offsets from confirmedEnd on are predictions that the target has not acknowledged.
+func (c *copier) fitMapToTarget(ctx context.Context, p comparison) error {
+	actualEnd := p.targetRange.to
+	if actualEnd < p.confirmedEnd {
+		return fmt.Errorf("partition %d ends at offset %d in the target, and was copied up to %d", p.Partition, actualEnd, p.confirmedEnd)
+	}
+	if c.journal.handovers.mayInterleave(p.partition) {
+		// The target may have appended delayed messages at the predicted offsets. Only its records can tell.
+		return c.reconcile(ctx, p.partition, p.sourceRange, p.targetRange)
+	}
+	p.truncate(min(actualEnd, p.targetEnd)) // forget the records that never arrived
+	return nil
+}
+
+// countBehind adds a partition's lag to the summary: the source's offsets from the next record that Copy would take.
 func (c *copier) countBehind(ctx context.Context, p *partition, sourceRange offsetRange) error {
 	rest := c.newCursor(c.Source, p, offsetRange{max(sourceRange.from, p.sourceEnd()), sourceRange.to})
 	defer rest.close()
@@ -144,53 +181,6 @@ func (c *copier) countBehind(ctx context.Context, p *partition, sourceRange offs
 		c.summary.Behind += sourceRange.to - r.Offset
 	}
 	return rest.err
-}
-
-// countOvertaken counts the keys of a compacted partition whose newest records differ, because the target has delivered
-// a delayed message in another place than the source. It looks at the records that both sides have been given.
-func (c *copier) countOvertaken(ctx context.Context, p *partition, sourceRange, targetRange offsetRange) error {
-	handovers := c.journal.handovers.inPartition(p.TopicPartition)
-	inBoth := func(h *handover) bool { return h != nil && h.Source != undelivered && h.Target != undelivered }
-	sourceFrom, targetFrom := sourceRange.to, p.targetEnd
-	for _, h := range handovers.source.deliveredAt {
-		if inBoth(h) {
-			place, _ := p.toTarget(h.Source)
-			sourceFrom = min(sourceFrom, h.Source)
-			targetFrom = min(targetFrom, h.Target, place)
-		}
-	}
-
-	if sourceFrom == sourceRange.to {
-		return nil
-	}
-	source := c.newCursor(c.Source, p, offsetRange{max(sourceFrom, sourceRange.from), sourceRange.to})
-	defer source.close()
-	newest := map[string]string{} // the source's digests, by the keys of delayed messages
-	for r := source.next(ctx); r != nil; r = source.next(ctx) {
-		if _, copied := p.toTarget(r.Offset); inBoth(handovers.source.deliveredAt[r.Offset]) || (copied && newest[string(r.Key)] != "") {
-			newest[string(r.Key)] = digestOf(r)
-		}
-	}
-
-	target := c.newCursor(c.Target, p, offsetRange{max(targetFrom, targetRange.from), p.targetEnd})
-	defer target.close()
-	differing := map[string]bool{}
-	for r := target.next(ctx); r != nil; r = target.next(ctx) {
-		want := newest[string(r.Key)]
-		switch {
-		case want == "" || (!p.isCopy(r.Offset) && !inBoth(handovers.target.deliveredAt[r.Offset])):
-		case want == digestOf(r):
-			delete(differing, string(r.Key))
-		default:
-			differing[string(r.Key)] = true
-		}
-	}
-
-	if len(differing) > 0 {
-		c.leftBehind.add(Records, int64(len(differing)), "the newest values of keys in topic "+p.Topic,
-			"the target has delivered a delayed message in another order than the source; "+startOverAdvice)
-	}
-	return cmp.Or(source.err, target.err)
 }
 
 // verifyPositions compares the progress of queues and consumer groups in the two clusters.
@@ -212,17 +202,17 @@ func (c *copier) verifyPositions(ctx context.Context) (errs []error) {
 			continue
 		}
 		c.beginStep("asking the target for the positions of group %q", g.name)
-		has, err := c.Target.CommittedOffsets(ctx, g.name)
+		committed, err := c.Target.CommittedOffsets(ctx, g.name)
 		if err != nil {
 			return append(errs, inTarget(err))
 		}
 		for tp, o := range want {
-			switch there, ok := has[tp]; {
+			switch actual, ok := committed[tp]; {
 			case !ok:
 				errs = append(errs, fmt.Errorf("group %q has no position in %s in the target", g.name, tp))
-			case there.Offset != o.Offset:
-				errs = append(errs, fmt.Errorf("group %q is at offset %d of %s in the target; its place in the source is offset %d there", g.name, there.Offset, tp, o.Offset))
-			case there.Metadata != o.Metadata:
+			case actual.Offset != o.Offset:
+				errs = append(errs, fmt.Errorf("group %q is at offset %d of %s in the target; its place in the source is offset %d there", g.name, actual.Offset, tp, o.Offset))
+			case actual.Metadata != o.Metadata:
 				errs = append(errs, fmt.Errorf("group %q has other metadata with its position in %s in the target", g.name, tp))
 			default:
 				c.summary.Positions++

@@ -1,0 +1,94 @@
+package transfer
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+
+	"github.com/vivarium-go/vivarium/mq"
+)
+
+// This file copies the settings of a queue, which are the group configuration of a share group. An override is a value
+// that is set for the group, as opposed to a broker's default. A setting that the target cluster refuses does not fail
+// the copy, but is reported as left behind.
+
+// vitalQueueSettings decide which messages a queue dead-letters. The target gets them even if the source has them as
+// broker defaults.
+var vitalQueueSettings = []string{"share.delivery.count.limit"}
+
+// requestSettings hold what a queue's receivers have asked for. The other settings show the outcome, so a target that
+// does not know these two loses nothing.
+var requestSettings = []string{"queue.receivers", "queue.topics"}
+
+func isGroupOverride(e mq.ConfigEntry) bool { return e.Source == "DYNAMIC_GROUP" }
+
+// isOff reports whether value turns one of our own settings off, so that a target without the setting loses nothing.
+func isOff(value string) bool { return value == "" || value == "0" || sameValue(value, "false") }
+
+// settingChanges returns the changes that make a queue's settings in the target equal to its settings in the source.
+func (c *copier) settingChanges(ctx context.Context, q *queue) (changes []mq.ConfigChange, _ error) {
+	if q.settings == nil {
+		return nil, nil
+	}
+
+	// After an error the target counts as knowing no setting. The error matters only if there is an override to copy.
+	current, describeErr := byName(c.Target.DescribeGroupConfigs(ctx, q.name))
+	for _, name := range slices.Sorted(maps.Keys(q.settings)) {
+		source := q.settings[name]
+		target, known := current[name]
+		equal := known && source.Value == target.Value
+		dispensable := !known && slices.Contains(requestSettings, name)
+		if equal || dispensable {
+			continue
+		}
+
+		mustCopy := isGroupOverride(source) || slices.Contains(vitalQueueSettings, name)
+		switch {
+		case known && mustCopy:
+			changes = append(changes, mq.ConfigChange{Name: name, Value: source.Value})
+		case isGroupOverride(target):
+			changes = append(changes, mq.ConfigChange{Name: name, Delete: true})
+		case isGroupOverride(source) && describeErr != nil:
+			if err := c.reportQueueRefusal(q, 1, partSettings, "target", describeErr); err != nil {
+				return nil, err
+			}
+		case isGroupOverride(source) && !isOff(source.Value):
+			c.leftBehind.add(Queues, 1, fmt.Sprintf("setting %s of queue %q", name, q.name), "the target does not know it")
+		}
+	}
+	return changes, nil
+}
+
+// copyQueueSettings gives the target's queue the source's settings, unless consumers have used the queue there.
+func (c *copier) copyQueueSettings(ctx context.Context, q *queue, usedInTarget bool) error {
+	changes, err := c.settingChanges(ctx, q)
+	if err != nil || len(changes) == 0 {
+		return err
+	}
+	if usedInTarget {
+		c.leftBehind.add(Queues, int64(len(changes)), fmt.Sprintf("%s of queue %q", partSettings, q.name), "it is in use in the target")
+		return nil
+	}
+
+	// Some settings bound others, so try all changes together first. If that fails, apply as many as possible singly.
+	if err := c.alterQueue(ctx, q, changes...); err == nil {
+		return nil
+	}
+	var errs []error
+	for _, change := range changes {
+		err := c.alterQueue(ctx, q, change)
+		errs = append(errs, c.reportQueueRefusal(q, 1, "setting "+change.Name, "target", err))
+	}
+	return errors.Join(errs...)
+}
+
+// alterQueue changes settings of a queue in the target.
+func (c *copier) alterQueue(ctx context.Context, q *queue, changes ...mq.ConfigChange) error {
+	if err := c.Target.AlterGroupConfigs(ctx, q.name, changes...); err != nil {
+		return err
+	}
+	c.settingsAltered = true
+	return nil
+}
