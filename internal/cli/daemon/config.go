@@ -70,6 +70,9 @@ func warnOfTemporaryDir(dir string, log *slog.Logger) {
 // zookeeperOptionVariables hold the Java options of zookeeper-server-start.sh and of zkServer.sh. A later one wins.
 var zookeeperOptionVariables = []string{"SERVER_JVMFLAGS", "JVMFLAGS", "KAFKA_OPTS"}
 
+// zookeeperClientOptions are read only by ZooKeeper's clients, with which a server shares KAFKA_OPTS.
+var zookeeperClientOptions = []string{"sasl.client", "sasl.clientconfig", "sasl.client.username"}
+
 // takeJavaOptions takes the JAAS file from the environment's Java options, if zoo.cfg names none. It adds a warning for
 // each other option that Apache ZooKeeper's server would read, because some of those options protect the server.
 func takeJavaOptions(file *zk.FileConfig) {
@@ -77,11 +80,11 @@ func takeJavaOptions(file *zk.FileConfig) {
 	for _, variable := range zookeeperOptionVariables {
 		for option := range strings.FieldsSeq(os.Getenv(variable)) {
 			name, value, _ := strings.Cut(option, "=")
-			key, ofServer := strings.CutPrefix(name, "-Dzookeeper.")
+			key, ofZookeeper := strings.CutPrefix(name, "-Dzookeeper.")
+			ofServer := ofZookeeper && !slices.Contains(zookeeperClientOptions, key)
 			switch {
 			case name == "-D"+cmdline.JAASOption:
 				jaas, from = value, variable
-			case slices.Contains([]string{"sasl.client", "sasl.clientconfig", "sasl.client.username"}, key):
 			case ofServer || name == "-Djute.maxbuffer":
 				file.Warnings = append(file.Warnings, fmt.Sprintf("%s: %s has no effect: set %s in the zoo.cfg", variable, name, name[len("-D"):]))
 			}
@@ -102,8 +105,9 @@ func addCheckFlag(set *flag.FlagSet) *bool {
 
 // reportCheck ends a command that was run with -check. err is the result of the validation.
 func reportCheck(stdout io.Writer, err error) error {
-	if err == nil {
-		_, err = fmt.Fprintln(stdout, "the configuration is valid")
+	if err != nil {
+		return err
 	}
+	_, err = fmt.Fprintln(stdout, "the configuration is valid")
 	return err
 }

@@ -134,7 +134,8 @@ func (c *upConsole) serve(cluster *mq.Cluster, log *slog.Logger) string {
 	page, _ := console.New(c.cfg) // cannot fail with a cluster
 	server := serveHTTP(c.listener, "console", page, log)
 	c.stop = func() {
-		_, _ = server.Close(), page.Close()
+		_ = server.Close()
+		_ = page.Close()
 		if c.cfg.AllowFaults && cluster.Ensemble().Leader() == 0 {
 			_ = cluster.Close() // injected faults have left no quorum, which a controlled shutdown needs
 		}

@@ -19,7 +19,8 @@ func addLogFlags(set *flag.FlagSet, level slog.Level) *logFlags {
 	f := new(logFlags)
 	set.TextVar(&f.level, "log-level", level, "log from this `level` on: debug, info, warn or error")
 	set.Func("log-format", "the `format` of the log: text (the default) or json", func(name string) error {
-		if f.json = name == "json"; !f.json && name != "text" {
+		f.json = name == "json"
+		if !f.json && name != "text" {
 			return errors.New("neither text nor json")
 		}
 		return nil

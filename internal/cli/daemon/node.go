@@ -89,14 +89,19 @@ func Node(ctx context.Context, args []string, stdout, stderr io.Writer) error {
 		return err
 	}
 
+	// The cluster is described either by -hosts, or by the properties of a KRaft server.
 	sources := &f.sources
-	lacksIDOrData := *id < 1 || *id > math.MaxInt32 || *data == ""
-	switch byHosts := *hosts != ""; {
-	case byHosts && lacksIDOrData, !byHosts && !sources.given():
-		return errNodeUsage
-	case byHosts && sources.given(): // -hosts describes the cluster, so a file's KRaft roles do not count
-		sources.Overrides = append(sources.Overrides, "process.roles=")
-	case !byHosts:
+	if *hosts != "" {
+		if *id < 1 || *id > math.MaxInt32 || *data == "" {
+			return errNodeUsage
+		}
+		if sources.given() { // a file's KRaft roles do not count
+			sources.Overrides = append(sources.Overrides, "process.roles=")
+		}
+	} else {
+		if !sources.given() {
+			return errNodeUsage
+		}
 		if *id != -1 {
 			sources.Overrides = append(sources.Overrides, fmt.Sprint("node.id=", *id))
 		}
@@ -120,7 +125,9 @@ func Node(ctx context.Context, args []string, stdout, stderr io.Writer) error {
 	}
 
 	if *hosts != "" {
-		cfg.ID, cfg.Hosts, cfg.DataDir = int32(*id), strings.Split(*hosts, ","), *data
+		cfg.ID = int32(*id)
+		cfg.Hosts = strings.Split(*hosts, ",")
+		cfg.DataDir = *data
 	}
 	return f.run(ctx, cfg, stdout, log)
 }
@@ -134,7 +141,7 @@ func (f *nodeFlags) run(ctx context.Context, cfg mq.NodeConfig, stdout io.Writer
 	if err != nil {
 		return err
 	}
-	if err := f.closeWithSecret(&cfg, gateways); err != nil {
+	if err := f.applySecret(&cfg, gateways); err != nil {
 		return err
 	}
 
@@ -147,7 +154,11 @@ func (f *nodeFlags) run(ctx context.Context, cfg mq.NodeConfig, stdout io.Writer
 	case f.nodeOnly.survivor:
 		return recoverNode(&cfg, stdout)
 	}
+	return f.serveNode(ctx, cfg, gateways, stdout, log)
+}
 
+// serveNode starts a node and its gateways, and serves until ctx ends, or the node fails or is removed.
+func (f *nodeFlags) serveNode(ctx context.Context, cfg mq.NodeConfig, gateways gateways, stdout io.Writer, log *slog.Logger) error {
 	stop, err := f.monitor.listen(log)
 	if err != nil {
 		return err
@@ -171,7 +182,8 @@ func (f *nodeFlags) run(ctx context.Context, cfg mq.NodeConfig, stdout io.Writer
 		return errors.Join(ignoreIfInterrupted(ctx, err, log), n.Shutdown(stopCtx))
 	}
 
-	gateways.attachMonitor(f.monitor, n, n.Broker().MetricsHandler()).Handle("/metrics/zookeeper", n.Server().MetricsHandler())
+	routes := gateways.attachMonitor(f.monitor, n, n.Broker().MetricsHandler())
+	routes.Handle("/metrics/zookeeper", n.Server().MetricsHandler())
 	addrs := "kafka=" + strings.Join(n.Broker().Addrs(), ",") + gateways.addrs()
 	if len(cfg.Hosts) > 0 {
 		addrs = fmt.Sprintf("zookeeper=%s %s", n.Server().Addrs()[0], addrs)
@@ -192,10 +204,11 @@ func (f *nodeFlags) run(ctx context.Context, cfg mq.NodeConfig, stdout io.Writer
 // node, so the flag cannot be left in a service's command line by mistake.
 func recoverNode(cfg *mq.NodeConfig, stdout io.Writer) error {
 	const serverIDMax = 254
-	id := (int64(cfg.ID)+serverIDMax-1)%serverIDMax + 1 // see mq.NodeConfig.Voters
-	_, err := zk.Recover(zk.Config{ID: id, Servers: []zk.ServerSpec{{ID: id, Peer: "localhost:0"}}, DataDir: filepath.Join(dataRoot(cfg.DataDir, "zk"), fmt.Sprint("zk-", cfg.ID))})
-	if err == nil {
-		fmt.Fprintln(stdout, "recovered: start this node without -survivor, and the others with empty directories")
+	id := (int64(cfg.ID)+serverIDMax-1)%serverIDMax + 1 // node ids wrap into 1 to 254; see mq.NodeConfig.Voters
+	dir := filepath.Join(dataRoot(cfg.DataDir, "zk"), fmt.Sprint("zk-", cfg.ID))
+	if _, err := zk.Recover(zk.Config{ID: id, Servers: []zk.ServerSpec{{ID: id, Peer: "localhost:0"}}, DataDir: dir}); err != nil {
+		return err
 	}
-	return err
+	fmt.Fprintln(stdout, "recovered: start this node without -survivor, and the others with empty directories")
+	return nil
 }

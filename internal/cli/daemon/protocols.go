@@ -63,7 +63,7 @@ func (c mqttConfig) withEnv(s gatewayEnv) mqtt.Config {
 	c.Cluster = s.cluster
 	c.Node = s.node
 	c.Zookeeper = s.zookeeper
-	c.TLS = s.plainTLS(c.TLS)
+	c.TLS = s.nativePortTLS(c.TLS)
 	return c.Config
 }
 
@@ -220,7 +220,7 @@ func (c stompConfig) withEnv(s gatewayEnv) stomp.Config {
 	c.Cluster = s.cluster
 	c.Node = s.node
 	c.Zookeeper = s.zookeeper
-	c.TLS = s.plainTLS(c.TLS)
+	c.TLS = s.nativePortTLS(c.TLS)
 	return stomp.Config(c)
 }
 

@@ -10,12 +10,13 @@ import (
 	"github.com/vivarium-go/vivarium/mq"
 )
 
-// With -secret-file, no port of a node gives anything to an unknown client, on loopback either (R30). The secret closes
-// the node's own three ports. Devices, probes and Kafka's other clients cannot have it, so a further port needs logins
-// of its own, or a flag that opens it by name.
+// With -secret-file, every port of a node must authenticate its clients, on loopback too. The node's own three ports
+// (Kafka, ZooKeeper and quorum) use mutual TLS that is derived from the secret. Devices, probes and other Kafka clients
+// do not have the secret, so each further port needs logins of its own, or an explicit flag such as
+// -mqtt-allow-insecure.
 
-// closeWithSecret gives the node its secret, and refuses the settings that would leave a port open.
-func (f *nodeFlags) closeWithSecret(cfg *mq.NodeConfig, all gateways) (err error) {
+// applySecret gives the node its secret, and refuses settings that would leave a port without authentication.
+func (f *nodeFlags) applySecret(cfg *mq.NodeConfig, all gateways) (err error) {
 	n := &f.nodeOnly
 	switch {
 	case n.secretFile == "" && n.openMetrics:
@@ -28,11 +29,11 @@ func (f *nodeFlags) closeWithSecret(cfg *mq.NodeConfig, all gateways) (err error
 		return fmt.Errorf("%w: -secret-file does not go with -tls-* or -allow-insecure", cmdline.ErrUsage)
 	}
 
-	if err := checkListenersClosed(cfg.Broker.Listeners); err != nil {
+	if err := checkListenersAuthenticate(cfg.Broker.Listeners); err != nil {
 		return fmt.Errorf("-secret-file: %w", err)
 	}
 	for _, g := range all {
-		if !g.gatewayEnv.allowInsecure && !g.isClosed(cfg.Broker.Listeners) {
+		if !g.gatewayEnv.allowInsecure && !g.authenticatesClients(cfg.Broker.Listeners) {
 			return fmt.Errorf("-%s: the secret does not close this port, so it needs %s, or -%[1]s-allow-insecure", g.name, g.securityNeeded)
 		}
 	}
@@ -42,7 +43,7 @@ func (f *nodeFlags) closeWithSecret(cfg *mq.NodeConfig, all gateways) (err error
 	return err
 }
 
-func checkListenersClosed(listeners []mq.Listener) error {
+func checkListenersAuthenticate(listeners []mq.Listener) error {
 	if len(listeners) == 0 {
 		return nil
 	}
@@ -58,10 +59,11 @@ func checkListenersClosed(listeners []mq.Listener) error {
 	return nil
 }
 
-// isClosed reports whether the gateway has what it would need to serve other machines.
-func (g *gateway) isClosed(brokerListeners []mq.Listener) bool {
+// authenticatesClients reports whether the gateway has TLS and logins. MQTT has users of its own, and the other
+// gateways check passwords at a listener of the broker.
+func (g *gateway) authenticatesClients(brokerListeners []mq.Listener) bool {
 	exposed := g.gatewayEnv
-	exposed.address = ":0"
+	exposed.address = anyPublicAddress
 	_, hasOwnUsers := g.config.(mqttConfig)
 	return g.config.validate(exposed) == nil && (hasOwnUsers || slices.ContainsFunc(brokerListeners, takesPasswords))
 }

@@ -8,7 +8,6 @@ import (
 	"fmt"
 	"io"
 	"log/slog"
-	"maps"
 	"net"
 	"os"
 	"path/filepath"
@@ -18,7 +17,6 @@ import (
 	"time"
 
 	"github.com/vivarium-go/vivarium/internal/cli/cmdline"
-	"github.com/vivarium-go/vivarium/internal/security/jaas"
 	"github.com/vivarium-go/vivarium/internal/storage/clusterdir"
 	"github.com/vivarium-go/vivarium/mq"
 	"github.com/vivarium-go/vivarium/wal/vfs"
@@ -133,7 +131,8 @@ func Up(ctx context.Context, args []string, stdout, stderr io.Writer) error {
 		return err
 	}
 	defer f.console.close()
-	stopMonitor, err := f.monitor.listen(logFlags{json: f.log.json}.newLog(stderr)) // at level info, because only the log names the port
+	monitorLog := logFlags{level: slog.LevelInfo, json: f.log.json}.newLog(stderr) // only its info line names the port
+	stopMonitor, err := f.monitor.listen(monitorLog)
 	if err != nil {
 		return err
 	}
@@ -197,53 +196,6 @@ Ctrl-C stops the cluster. -console-port 8080 serves a web page, and -log-level i
 `, kafka, zookeeper, data)
 }
 
-// upSettings are what all servers and all brokers of up share.
-type upSettings struct {
-	server zk.Config
-	broker mq.Config
-	login  *zk.SASLLogin // of the brokers at the ensemble
-}
-
-// settings reads the files and variables that the flags name.
-func (f *upFlags) settings(log *slog.Logger) (s upSettings, err error) {
-	if s.server, s.login, err = serverSettings(f.zkConfig, log); err != nil {
-		return s, err
-	}
-	file, err := f.kafka.load(log)
-	if err != nil {
-		return s, err
-	}
-	if s.broker, err = buildConfig(file, log, (*mq.FileConfig).SharedConfig); err != nil {
-		return s, err
-	}
-
-	if own := s.broker.Zookeeper.SASL; s.login == nil && own != nil { // the login that zookeeper.set.acl needs
-		users := map[string]string{own.User: own.Password}
-		maps.Copy(users, s.server.SASLUsers)
-		s.login = own
-		s.server.SASLUsers = users
-	}
-
-	if s.login != nil {
-		s.server.SASLPassword = jaas.Except(s.server.SASLPassword, s.login.User)
-	}
-	if s.broker.ZookeeperSetACL && s.login == nil {
-		return s, fmt.Errorf("%s: zookeeper.set.acl needs a login: the section Client of a JAAS file", cmp.Or(f.kafka.File, "the brokers' properties"))
-	}
-	return s, nil
-}
-
-// validate checks the ZooKeeper settings by applying them to an ensemble of one server. SharedConfig has already
-// checked the brokers' settings.
-func (s upSettings) validate() error {
-	const ensembleTickTime = 50 * time.Millisecond // the default of StartEnsemble
-	c := s.server
-	c.ID = 1
-	c.Servers = []zk.ServerSpec{{ID: 1, Peer: loopbackAddress(0, 1)}}
-	c.TickTime = cmp.Or(c.TickTime, ensembleTickTime)
-	return c.Validate()
-}
-
 // startEnsembleAndCluster starts the ensemble and the cluster on it, or neither.
 func startEnsembleAndCluster(ctx context.Context, f *upFlags, s upSettings, log *slog.Logger) (*zk.Ensemble, *mq.Cluster, error) {
 	f.console.cfg.Zookeeper.SASL = s.login
@@ -280,38 +232,6 @@ func startEnsembleAndCluster(ctx context.Context, f *upFlags, s upSettings, log 
 		return nil, nil, errors.Join(err, ensemble.Close())
 	}
 	return ensemble, cluster, nil
-}
-
-// serverSettings reads the settings of a zoo.cfg that apply to every server. If clients must use SASL, it also returns
-// the brokers' login, which is the section Client of the JAAS file.
-func serverSettings(path string, log *slog.Logger) (cfg zk.Config, brokers *zk.SASLLogin, err error) {
-	if path == "" {
-		return zk.Config{}, nil, nil
-	}
-	file, err := os.Open(path)
-	if err != nil {
-		return zk.Config{}, nil, err
-	}
-	defer file.Close()
-
-	f, err := zk.ParseConfig(path, file)
-	if err != nil {
-		return zk.Config{}, nil, err
-	}
-
-	f.Server.Logger = log
-	takeJavaOptions(f)
-	if f.Server.SASLUsers, err = f.SASLUsers(); err != nil {
-		return zk.Config{}, nil, err
-	}
-
-	if slices.Contains(f.Server.RequireAuth, "sasl") && f.JAASFile != "" {
-		brokers, err = zk.SASLLoginFromJAAS(f.JAASFile, "Client")
-	}
-	for _, w := range f.Warnings {
-		log.Warn(path, "warning", w)
-	}
-	return f.Server, brokers, err
 }
 
 // dataRoot returns the parent of the members' directories zk-ID or mq-ID; kind is "zk" or "mq". The parent is dir, or

@@ -12,6 +12,10 @@ import (
 	"github.com/vivarium-go/vivarium/internal/cli/wsport"
 )
 
+// anyPublicAddress stands for an address that other machines reach. A gateway's configuration is valid with it only if
+// the gateway is secured, or insecure use is allowed.
+const anyPublicAddress = ":0"
+
 // webFlags are the flags of a gateway's WebSocket port.
 type webFlags struct {
 	address string // empty: no port
@@ -49,7 +53,7 @@ func (f webFlags) check(p protocol, config gatewayConfig, env gatewayEnv) error 
 		return fmt.Errorf("-%s-ws %s: other machines reach this address, %s", p.name, f.address, needs)
 	}
 
-	env.address = ":0" // stands for any address that other machines reach
+	env.address = anyPublicAddress
 	for origin := range strings.FieldsSeq(f.origins) {
 		if !wsport.IsLocalOrigin(origin) && config.validate(env) != nil {
 			return fmt.Errorf("-%s-ws-origin %s: this site's pages count as other machines, %s", p.name, origin, needs)
@@ -66,8 +70,9 @@ type webConfig interface {
 func (c mqttConfig) web() wsport.Config  { return wsport.Config{Protocol: wsport.MQTT, TLS: c.TLS} }
 func (c stompConfig) web() wsport.Config { return wsport.Config{Protocol: wsport.STOMP, TLS: c.TLS} }
 
-// plainTLS returns the TLS configuration of a gateway's native port, or nil if the gateway has only a WebSocket port.
-func (s gatewayEnv) plainTLS(ofFile *tls.Config) *tls.Config {
+// nativePortTLS returns the TLS configuration of a gateway's native port, or nil if the gateway has only a WebSocket
+// port.
+func (s gatewayEnv) nativePortTLS(ofFile *tls.Config) *tls.Config {
 	if s.address == "" {
 		return nil
 	}

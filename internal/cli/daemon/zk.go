@@ -32,12 +32,9 @@ func Zookeeper(ctx context.Context, args []string, stdout, stderr io.Writer) err
 	logging := addLogFlags(set, slog.LevelInfo)
 	isNew := set.Bool("new", false, "have a majority begin a new ensemble while other servers are missing: for the first start of each of its servers, and never again (the file initialize in dataDir says the same, and is removed). A new ensemble whose servers are all there needs no flag")
 	var imports importFlags
-	set.StringVar(&imports.apache, "import", "", "make the data directory of this dataDir of a stopped Apache ZooKeeper, and end")
-	set.StringVar(&imports.apacheLogs, "import-logs", "", "the dataLogDir that goes with -import, if it is another; without it the other directory of the zoo.cfg if -import names one of its two")
-	set.StringVar(&imports.snapshot, "restore", "", "make the data directory of this file, a snapshot of the admin server, and end")
-	set.BoolVar(&imports.survivor, "survivor", false, "make what this stopped server holds the whole truth, and end: for when a majority of the servers has lost its disks for good, or for a copy of a data directory that is to be another ensemble's. The others then start without data")
+	imports.addFlags(set)
 	var exports exportFlags
-	exports.flags(set)
+	exports.addFlags(set)
 
 	if err := cmdline.Parse(set, args, stderr); err != nil {
 		return err
@@ -45,16 +42,13 @@ func Zookeeper(ctx context.Context, args []string, stdout, stderr io.Writer) err
 	if *path == "" {
 		return fmt.Errorf("%w: zk needs -config", cmdline.ErrUsage)
 	}
-	if err := exports.check(*isNew || imports != (importFlags{})); err != nil {
+	if err := exports.check(*isNew || imports.given()); err != nil {
 		return err
 	}
-
-	bothImports := imports.apache != "" && imports.snapshot != ""
-	anyImport := imports.apache != "" || imports.snapshot != ""
-	if bothImports || (imports.survivor && anyImport) {
-		return fmt.Errorf("%w: one of -import, -restore and -survivor", cmdline.ErrUsage)
+	if err := imports.check(); err != nil {
+		return err
 	}
-	if *check && (exports.dir != "" || imports != (importFlags{})) {
+	if *check && (exports.dir != "" || imports.given()) {
 		return fmt.Errorf("%w: -check does not go with -export, -import, -restore or -survivor", cmdline.ErrUsage)
 	}
 
@@ -82,7 +76,7 @@ func Zookeeper(ctx context.Context, args []string, stdout, stderr io.Writer) err
 	if exports.dir != "" {
 		return exports.write(cfg, stdout)
 	}
-	if imports != (importFlags{}) {
+	if imports.given() {
 		return imports.createDataDir(file, cfg, stdout)
 	}
 	return ignoreIfInterrupted(ctx, runServer(ctx, file, cfg, *isNew, stdout), log)
@@ -96,12 +90,8 @@ func runServer(ctx context.Context, file *zk.FileConfig, cfg zk.Config, isNew bo
 		return err
 	}
 
-	if opendir.KindOf(vfs.OS, file.DataDir) == opendir.Open { // the server reports a volume without modes
-		isOwn := func(name string) bool { return name == filepath.Base(cfg.DataDir) }
-		if err := opendir.Check(vfs.OS, file.DataDir, isOwn); err != nil {
-			return err
-		}
-		log.Warn("everybody may replace what is in dataDir", "dir", file.DataDir, "cure", "chmod o-w "+file.DataDir)
+	if err := checkWorldWritable(file, cfg); err != nil {
+		return err
 	}
 
 	keeper := newMemberKeeper(file, log)
@@ -122,7 +112,8 @@ func runServer(ctx context.Context, file *zk.FileConfig, cfg zk.Config, isNew bo
 		}
 	}
 
-	stop, err := serveAdmin(ctx, s, file, !cfg.Standalone || len(cfg.Servers) > 1, log)
+	inEnsemble := !cfg.Standalone || len(cfg.Servers) > 1
+	stop, err := serveAdmin(ctx, s, file, inEnsemble, log)
 	if err != nil {
 		return errors.Join(err, s.Close())
 	}
@@ -136,6 +127,20 @@ func runServer(ctx context.Context, file *zk.FileConfig, cfg zk.Config, isNew bo
 		},
 		state: func() string { return statusLine(s.Health(), s.Status().State+", serves clients at "+clientAddrs(s)) },
 	}, stdout, log)
+}
+
+// checkWorldWritable warns of a dataDir to which every user may write. It returns an error if the server's subdirectory
+// there is a link, or belongs to another user. The server itself reports a volume that has no file modes.
+func checkWorldWritable(file *zk.FileConfig, cfg zk.Config) error {
+	if opendir.KindOf(vfs.OS, file.DataDir) != opendir.Open {
+		return nil
+	}
+	isOwn := func(name string) bool { return name == filepath.Base(cfg.DataDir) }
+	if err := opendir.Check(vfs.OS, file.DataDir, isOwn); err != nil {
+		return err
+	}
+	cfg.Logger.Warn("everybody may replace what is in dataDir", "dir", file.DataDir, "cure", "chmod o-w "+file.DataDir)
+	return nil
 }
 
 // noStateHint returns advice for a server that has no data and knows no other server to get it from.
@@ -181,59 +186,6 @@ func hasApacheData(dir string) bool {
 	return false
 }
 
-// importFlags say what a new data directory is made from.
-type importFlags struct {
-	apache, apacheLogs, snapshot string
-	survivor                     bool
-}
-
-// createDataDir creates the data directory and prints a summary of its contents.
-func (src importFlags) createDataDir(file *zk.FileConfig, cfg zk.Config, stdout io.Writer) (err error) {
-	if src.survivor {
-		got, err := zk.Recover(cfg)
-		if err != nil {
-			return err
-		}
-		fmt.Fprintf(stdout, "recovered zxid=0x%x znodes=%d sessions=%d in %s\n", got.Zxid, got.Znodes, got.Sessions, cfg.DataDir)
-		return nil
-	}
-
-	if src.apacheLogs == "" {
-		src.apacheLogs = otherDir(src.apache, file)
-	}
-	if !isEmpty(cfg.DataDir) {
-		return fmt.Errorf("%s: directory is not empty: the server starts from what is there, without -import or -restore; to have other data in its place, stop the server, move that directory away%s, and do this again",
-			cfg.DataDir, map[bool]string{true: " (and " + cfg.DataLogDir + ")"}[cfg.DataLogDir != ""])
-	}
-
-	var got zk.Imported
-	if src.snapshot != "" {
-		f, err := os.Open(src.snapshot)
-		if err != nil {
-			return err
-		}
-		defer f.Close()
-		if got, err = zk.Restore(cfg, f); err != nil {
-			return fmt.Errorf("%s: %w", src.snapshot, err)
-		}
-	} else if got, err = zk.Import(cfg, src.apache, src.apacheLogs); err != nil {
-		return err
-	}
-	fmt.Fprintf(stdout, "imported zxid=0x%x znodes=%d sessions=%d into %s\n", got.Zxid, got.Znodes, got.Sessions, cfg.DataDir)
-	return nil
-}
-
-// otherDir returns dataLogDir if dir is dataDir, and the reverse, provided that both exist. Otherwise it returns "".
-func otherDir(dir string, file *zk.FileConfig) string {
-	for _, pair := range [][2]string{{file.DataDir, file.DataLogDir}, {file.DataLogDir, file.DataDir}} {
-		otherExists := sameDir(pair[1], pair[1])
-		if otherExists && (sameDir(dir, pair[0]) || sameDir(dir, filepath.Join(pair[0], "version-2"))) {
-			return pair[1]
-		}
-	}
-	return ""
-}
-
 // clientAddrs returns the server's client addresses, separated by commas.
 func clientAddrs(s *zk.Server) string {
 	var addrs []string
@@ -241,12 +193,6 @@ func clientAddrs(s *zk.Server) string {
 		addrs = append(addrs, a.String())
 	}
 	return strings.Join(addrs, ",")
-}
-
-func sameDir(a, b string) bool {
-	x, errX := os.Stat(a)
-	y, errY := os.Stat(b)
-	return errX == nil && errY == nil && os.SameFile(x, y)
 }
 
 func isEmpty(dir string) bool {

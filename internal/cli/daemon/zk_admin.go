@@ -3,24 +3,16 @@ package daemon
 import (
 	"cmp"
 	"context"
-	"flag"
 	"fmt"
-	"io"
 	"log/slog"
 	"net"
 	"net/http"
-	"os"
-	"path/filepath"
 	"strconv"
-	"strings"
 	"time"
 
 	"github.com/vivarium-go/vivarium/internal/base/descriptors"
-	"github.com/vivarium-go/vivarium/internal/cli/cmdline"
 	"github.com/vivarium-go/vivarium/zk"
 )
-
-// This file has two parts of "vivarium zk": its HTTP servers, and the flag -export.
 
 const (
 	adminPort    = 8080 // as Apache ZooKeeper's
@@ -89,50 +81,4 @@ func serveHTTP(l net.Listener, what string, handler http.Handler, log *slog.Logg
 	go func() { _ = h.Serve(descriptors.Listener(l)) }()
 	log.Info("serving", "what", what, "address", l.Addr().String())
 	return h
-}
-
-// exportFlags are the flags for exporting a server's data in the format of Apache ZooKeeper.
-type exportFlags struct{ dir, snapshot string }
-
-func (e *exportFlags) flags(set *flag.FlagSet) {
-	set.StringVar(&e.dir, "export", "", "make this directory the dataDir of an Apache ZooKeeper with what this stopped server holds, and end. Nothing is changed here. Of several servers take the one with the highest zxid, which is printed, and give each new one a copy")
-	set.StringVar(&e.snapshot, "export-snapshot", "", "what -export takes instead: this file, a snapshot of the admin server, while the server goes on")
-}
-
-// check rejects flags that conflict. other is set if -new, -import, -restore or -survivor was given.
-func (e *exportFlags) check(other bool) error {
-	snapshotWithoutDir := e.dir == "" && e.snapshot != ""
-	if (e.dir != "" && other) || snapshotWithoutDir {
-		return fmt.Errorf("%w: -export goes with -config, -jaas and -export-snapshot only", cmdline.ErrUsage)
-	}
-	return nil
-}
-
-// write exports the data and prints a summary.
-func (e *exportFlags) write(cfg zk.Config, stdout io.Writer) error {
-	got, err := e.export(cfg)
-	if err != nil {
-		return err
-	}
-	fmt.Fprintf(stdout, "exported zxid=0x%x znodes=%d sessions=%d into %s\n", got.Zxid, got.Znodes, got.Sessions, filepath.Join(e.dir, "version-2"))
-	if len(got.Options) > 0 {
-		fmt.Fprintf(stdout, "start Apache ZooKeeper with %s\n", strings.Join(got.Options, " "))
-	}
-	return nil
-}
-
-func (e *exportFlags) export(cfg zk.Config) (zk.Exported, error) {
-	if e.snapshot == "" {
-		return zk.Export(cfg, e.dir)
-	}
-	f, err := os.Open(e.snapshot)
-	if err != nil {
-		return zk.Exported{}, err
-	}
-	defer f.Close()
-	got, err := zk.ExportSnapshot(f, e.dir)
-	if err != nil {
-		return got, fmt.Errorf("%s: %w", e.snapshot, err)
-	}
-	return got, nil
 }

@@ -64,18 +64,23 @@ func (k *memberKeeper) keep() {
 		}
 
 		known = now
-		if path := k.file.DynamicConfigFile; path != "" {
-			if err := replaceFile(path, known); err != nil {
-				k.log.Error("the new configuration is not in its file. "+lostDiskHint, "file", path, "err", err, "servers", oneLine(known))
-			} else {
-				k.log.Info("configuration written", "file", path)
-			}
+		if k.file.DynamicConfigFile != "" {
+			k.writeDynamicFile(known)
 		} else if !warned {
 			warned = true
 			k.log.Warn("zoo.cfg is out of date: put the servers of the ensemble into it, or into a file that its key dynamicConfigFile names, which is then kept up to date. "+lostDiskHint,
 				"file", k.file.File, "servers", oneLine(known))
 		}
 	}
+}
+
+func (k *memberKeeper) writeDynamicFile(members string) {
+	path := k.file.DynamicConfigFile
+	if err := replaceFile(path, members); err != nil {
+		k.log.Error("the new configuration is not in its file. "+lostDiskHint, "file", path, "err", err, "servers", oneLine(members))
+		return
+	}
+	k.log.Info("configuration written", "file", path)
 }
 
 const lostDiskHint = "If this server lost its disk, it would ask only the servers that the file names for its state, and with -new it would begin an ensemble of its own"
@@ -97,7 +102,8 @@ func (k *memberKeeper) keepWildcardHost(servers []zk.ServerSpec) []zk.ServerSpec
 		}
 		host, _, _ := net.SplitHostPort(k.file.Members[at].Peer)
 		if ip, err := netip.ParseAddr(host); err == nil && ip.IsUnspecified() {
-			s.Peer, s.Election = withHost(host, s.Peer), withHost(host, s.Election)
+			s.Peer = withHost(host, s.Peer)
+			s.Election = withHost(host, s.Election)
 		}
 	}
 	return servers
@@ -136,14 +142,11 @@ func replaceFile(path, text string) error {
 	if err != nil {
 		return err
 	}
+	defer os.Remove(f.Name()) // fails harmlessly after the rename
 
 	_, err = f.WriteString(text)
-	err = errors.Join(err, f.Chmod(info.Mode().Perm()), f.Sync(), f.Close())
-	if err == nil {
-		err = vfs.Rename(vfs.OS, f.Name(), path)
+	if err := errors.Join(err, f.Chmod(info.Mode().Perm()), f.Sync(), f.Close()); err != nil {
+		return err
 	}
-	if err != nil {
-		_ = os.Remove(f.Name()) // the file is gone if only the sync after the rename failed
-	}
-	return err
+	return vfs.Rename(vfs.OS, f.Name(), path)
 }

@@ -56,22 +56,33 @@ func limit[T int | time.Duration](field *T, validate func() error, argument, exa
 
 // Load hands a file's text to parse, which calls Parse, and then reads the certificates that the file names. Their
 // paths are relative to its directory. The result is nil for a file without TLS. An error names the line.
-func (f *File) Load(path string, log *slog.Logger, parse func(text string) error) (secure *tls.Config, err error) {
-	f.dir = filepath.Dir(path)
-	text, err := Read(path)
-	if err == nil {
-		err = parse(text)
-	}
-	if err == nil && f.stores.KeyStore != "" {
-		if secure, err = f.loadTLS(filepath.Dir(path), log); err != nil {
-			err = &properties.Error{Line: f.lines["tls-cert"], Err: err}
-		}
-	}
-
+func (f *File) Load(path string, log *slog.Logger, parse func(text string) error) (*tls.Config, error) {
+	secure, err := f.load(path, log, parse)
 	if at, ok := errors.AsType[*properties.Error](err); ok {
 		return nil, fmt.Errorf("%s%w", properties.Place(path, at.Line, at.Key), at.Err)
 	}
 	return secure, err
+}
+
+// load is Load without the file's name and line in the text of its errors.
+func (f *File) load(path string, log *slog.Logger, parse func(text string) error) (*tls.Config, error) {
+	f.dir = filepath.Dir(path)
+	text, err := Read(path)
+	if err != nil {
+		return nil, err
+	}
+	if err := parse(text); err != nil {
+		return nil, err
+	}
+	if f.stores.KeyStore == "" {
+		return nil, nil
+	}
+
+	secure, err := f.loadTLS(f.dir, log)
+	if err != nil {
+		return nil, &properties.Error{Line: f.lines["tls-cert"], Err: err}
+	}
+	return secure, nil
 }
 
 // ReadNamed returns the text of another file that a line names. The path is relative to this file's directory.

@@ -50,9 +50,12 @@ func trimBlanks(text string) string { return strings.TrimLeftFunc(text, unicode.
 func nextWord(line string) (w word, rest string, err error) {
 	switch first, _ := utf8.DecodeRuneInString(line); {
 	case first == '"' || first == '\'':
-		if w.text, rest, w.quoted = strings.Cut(line[1:], line[:1]); !w.quoted {
+		text, after, closed := strings.Cut(line[1:], string(first))
+		if !closed {
 			return w, "", errors.New("a quote is not closed")
 		}
+		w = word{text: text, quoted: true}
+		rest = after
 		if rest != "" && trimBlanks(rest) == rest {
 			return w, "", errors.New("a blank is missing behind a closing quote")
 		}

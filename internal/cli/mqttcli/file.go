@@ -43,7 +43,9 @@ func (f *file) parseLines(text string) error {
 	f.text = text
 	valid := func() error {
 		cfg := f.cfg
-		cfg.MemoryBytesMax, cfg.UserMemoryBytesMax = 0, 0 // their bounds depend on lines that may follow
+		// The bounds of the memory limits depend on lines that may follow, so check validates those limits.
+		cfg.MemoryBytesMax = 0
+		cfg.UserMemoryBytesMax = 0
 		return cfg.Validate()
 	}
 	return f.Parse(text, map[string]gatewayfile.Keyword{

@@ -56,10 +56,13 @@ func (l *logins) authenticate(ctx context.Context, c *mqtt.Login) (err error) {
 	} else {
 		err = l.checkPassword(ctx, c.Address, c.User, string(c.Password))
 	}
-	if err == nil && l.limitsIDs && !l.rules.allow(subject{c.User, c.ClientID}, mayConnect, c.ClientID) {
+	if err != nil {
+		return err
+	}
+	if l.limitsIDs && !l.rules.allow(subject{c.User, c.ClientID}, mayConnect, c.ClientID) {
 		return errClientID
 	}
-	return err
+	return nil
 }
 
 // enter returns the semaphore of an address's host. The caller must call leave when its login is done.

@@ -101,9 +101,10 @@ func User(ctx context.Context, args []string, stdout, stderr io.Writer) error {
 	}
 
 	h, err := newHash(password, iterationsDefault)
-	if err == nil {
-		_, err = fmt.Fprintf(stdout, "%suser %s %s\n", separator(stdout), name, h)
+	if err != nil {
+		return err
 	}
+	_, err = fmt.Fprintf(stdout, "%suser %s %s\n", separator(stdout), name, h)
 	return err
 }
 
@@ -145,14 +146,14 @@ func awaitPassword(ctx context.Context, in *os.File, prompts io.Writer) (passwor
 	done := make(chan result, 1)
 	go func() {
 		password, err := read()
-		if err == nil && password == "" {
-			err = errors.New("the password is empty")
-		}
 		done <- result{password, err}
 	}()
 
 	select {
 	case r := <-done:
+		if r.err == nil && r.password == "" {
+			return "", errors.New("the password is empty")
+		}
 		return r.password, r.err
 	case <-ctx.Done():
 		return "", ctx.Err()

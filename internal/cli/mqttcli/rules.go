@@ -45,8 +45,10 @@ func parseRule(rights, text string) (rule, error) {
 	}
 
 	for _, level := range r.levels {
+		if level == userLevel || level == clientLevel {
+			continue
+		}
 		switch {
-		case level == userLevel, level == clientLevel:
 		case strings.ContainsAny(level, "{}"), level == "%u", level == "%c":
 			return r, fmt.Errorf("%q: the placeholders are %s and %s, each as a whole level", level, userLevel, clientLevel)
 		case level == "*", level == ">":
@@ -69,8 +71,8 @@ type subject struct{ user, client string }
 // A placeholder matches exactly one level, which must equal the user name or client id. So a value that is empty, is a
 // wildcard or contains a slash matches nothing, and neither does a first level that begins with $.
 func (r rule) covers(asked string, who subject) bool {
-	reserved := strings.HasPrefix(asked, "$")
-	more := true
+	reserved := strings.HasPrefix(asked, "$") // in MQTT, a leading wildcard does not match such a name
+	more := true                              // asked has levels left
 	for i, want := range r.levels {
 		if i == 0 && reserved && !strings.HasPrefix(want, "$") {
 			return false

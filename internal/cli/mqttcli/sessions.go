@@ -59,15 +59,17 @@ func parseSessionFlags(args []string, stderr io.Writer) (f sessionFlags, err err
 			err = fmt.Errorf("%w: -%s is empty", cmdline.ErrUsage, given.Name)
 		}
 	})
+	if err != nil {
+		return f, err
+	}
 
 	switch narrowed := f.selection != (sessionadmin.Selection{}); {
-	case err != nil:
 	case narrowed && f.all:
-		err = fmt.Errorf("%w: -all excludes -id, -prefix, -user and -absent-for", cmdline.ErrUsage)
+		return f, fmt.Errorf("%w: -all excludes -id, -prefix, -user and -absent-for", cmdline.ErrUsage)
 	case f.delete && !narrowed && !f.all:
-		err = fmt.Errorf("%w: -delete needs -id, -prefix, -user, -absent-for or -all", cmdline.ErrUsage)
+		return f, fmt.Errorf("%w: -delete needs -id, -prefix, -user, -absent-for or -all", cmdline.ErrUsage)
 	}
-	return f, err
+	return f, nil
 }
 
 // Sessions lists or deletes the stored sessions of a cluster's gateways.

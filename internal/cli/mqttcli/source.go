@@ -31,7 +31,8 @@ type Source struct {
 // access is the users and rules of one version of the file.
 type access struct {
 	*logins
-	removed map[string]bool // the users that earlier versions had; their wills may still be due
+	// removed has the users that only earlier versions had. Their will messages may still be due, and must be refused.
+	removed map[string]bool
 }
 
 // Load reads a file and the certificates that it names, which are relative to its directory. An error names the line.
@@ -81,22 +82,12 @@ func (s *Source) Watch(ctx context.Context, disconnect func(match func(mqtt.Clie
 		return
 	}
 
-	var lastSeen, lastRead os.FileInfo
-	appliedText, loggedError := s.first.text, ""
+	poller := filePoller{path: s.path, lastText: s.first.text}
+	loggedError := "" // a lasting error is logged only once
 	for retry.Sleep(ctx, watchPeriod) == nil {
-		info, err := os.Stat(s.path)
-		settled := sameVersion(info, lastSeen) // otherwise an editor may be writing it
-		lastSeen = info
-		if err == nil && (!settled || sameVersion(info, lastRead)) {
-			continue
-		}
-
-		text, err := gatewayfile.Read(s.path)
-		if err == nil {
-			lastRead = info
-		}
-		if err == nil && text != appliedText {
-			appliedText, loggedError = text, ""
+		text, changed, err := poller.poll()
+		if changed {
+			loggedError = ""
 			err = s.apply(text, disconnect)
 		}
 		if err != nil && err.Error() != loggedError {
@@ -104,6 +95,35 @@ func (s *Source) Watch(ctx context.Context, disconnect func(match func(mqtt.Clie
 			s.log.Error("the MQTT gateway cannot read its file again, and keeps its former users and rules", "err", err)
 		}
 	}
+}
+
+// filePoller notices changes of a file's text.
+type filePoller struct {
+	path     string
+	lastSeen os.FileInfo // at the previous poll
+	lastRead os.FileInfo // at the last successful read
+	lastText string
+}
+
+// poll returns the file's text if that has changed. It reads the file only once two polls in a row have seen the same
+// size and time, because an editor may still be writing it.
+func (p *filePoller) poll() (text string, changed bool, _ error) {
+	info, err := os.Stat(p.path)
+	stable := sameVersion(info, p.lastSeen)
+	p.lastSeen = info
+	needsRead := stable && !sameVersion(info, p.lastRead)
+	if !needsRead && err == nil { // after an error, Read says what is wrong
+		return "", false, nil
+	}
+
+	text, err = gatewayfile.Read(p.path)
+	if err != nil {
+		return "", false, err
+	}
+	changed = text != p.lastText
+	p.lastRead = info
+	p.lastText = text
+	return text, changed, nil
 }
 
 func sameVersion(a, b os.FileInfo) bool {
@@ -140,6 +160,7 @@ func (s *Source) apply(text string, disconnect func(match func(mqtt.ClientInfo) 
 	}
 	s.current.Store(next)
 
+	// Clients that may have lost a right are disconnected, so that they log in again under the new rules.
 	allAffected := old.losesRule(next, everybody) || (next.limitsIDs && !old.limitsIDs)
 	disconnect(func(c mqtt.ClientInfo) bool {
 		samePassword := bytes.Equal(old.users[c.User].key, next.users[c.User].key)

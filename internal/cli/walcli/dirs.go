@@ -23,7 +23,7 @@ type dirRow struct {
 	Topic      string `json:"topic"`
 	Partition  *int32 `json:"partition,omitempty"`
 	Partitions int    `json:"partitions"`
-	Packed     int    `json:"packed"`
+	Packed     int    `json:"packed"` // how many of the partitions are in the broker's journal of small partitions
 	Bytes      int64  `json:"bytes"`
 	Directory  string `json:"directory"`
 }

@@ -7,17 +7,17 @@ import (
 	"flag"
 	"fmt"
 	"io"
-	"os"
 	"path/filepath"
-	"regexp"
 	"slices"
 	"strings"
 
-	"github.com/vivarium-go/vivarium/internal/base/litter"
 	"github.com/vivarium-go/vivarium/internal/cli/cmdline"
 	"github.com/vivarium-go/vivarium/mq"
 	"github.com/vivarium-go/vivarium/zk"
 )
+
+// checkOnly is the value of RepairDataDir's argument apply that changes nothing.
+const checkOnly = false
 
 // Repair runs "vivarium repair". It finds the data directories of stopped brokers and ZooKeeper servers at and below
 // the given paths, and lists their damage. With -apply it keeps the intact data and sets the damaged files aside.
@@ -53,19 +53,21 @@ func Repair(ctx context.Context, args []string, stdout, stderr io.Writer) error 
 	if r.recoverTopics && !slices.ContainsFunc(r.dataDirs, belongsToBroker) {
 		return fmt.Errorf("-recover-topics needs the directory of a broker, and %s has none", strings.Join(paths, " "))
 	}
-	for _, dir := range r.dataDirs {
-		if err = errors.Join(r.repair(dir), ctx.Err()); err != nil {
-			break
-		}
-	}
-	if err == nil {
-		err = r.verdict(paths)
-	}
-
+	err = r.repairAll(paths)
 	if *asJSON { // also after an error: earlier directories may have been repaired
 		err = errors.Join(err, json.NewEncoder(stdout).Encode(r.rows))
 	}
 	return err
+}
+
+// repairAll checks or repairs the data directories, up to the first failure.
+func (r *dataRepair) repairAll(paths []string) error {
+	for _, dir := range r.dataDirs {
+		if err := errors.Join(r.repair(dir), r.ctx.Err()); err != nil {
+			return err
+		}
+	}
+	return r.verdict(paths)
 }
 
 // verdict returns nil if no damage remains, and otherwise an error that tells the user what to do next.
@@ -77,49 +79,17 @@ func (r *dataRepair) verdict(paths []string) error {
 		return errors.New("there is damage that this command cannot repair; the report says what leads on")
 	}
 	for _, root := range r.enclosingDirs() {
-		report, err := mq.RepairDataDir(r.ctx, root, false)
-		if err == nil && len(report.Damage)+len(report.Left) > 0 { // an error means that the other members run, or are not brokers
+		report, err := mq.RepairDataDir(r.ctx, root, checkOnly)
+		if err != nil {
+			continue // the other members run, or are not brokers
+		}
+		if len(report.Damage)+len(report.Left) > 0 {
 			r.apply = false // this directory was only checked, and must not be printed as repaired
 			r.print(root, report, nil)
 			return fmt.Errorf("other directories of the same process are damaged: run vivarium repair -apply %s", root)
 		}
 	}
 	return r.ctx.Err()
-}
-
-// membersFile lists the directories that a cluster's directory should have.
-const membersFile = "members"
-
-// memberName matches the name of a broker's or a server's directory inside the directory of a cluster or a node.
-var memberName = regexp.MustCompile(`^(mq|zk)-\d+$`)
-
-// enclosingDirs returns the directories of the clusters and nodes of which only some members were named.
-func (r *dataRepair) enclosingDirs() (roots []string) {
-	for _, dir := range r.dataDirs {
-		root := filepath.Dir(dir)
-		real, _ := filepath.EvalSymlinks(root) // after an error here, RepairDataDir fails too
-		if memberName.MatchString(filepath.Base(dir)) && !r.visited[real] && !slices.Contains(roots, root) {
-			roots = append(roots, root)
-		}
-	}
-	return roots
-}
-
-// belongsToBroker reports whether a directory is a broker's. It may be empty or gone, if its cluster lists it as a
-// member.
-func belongsToBroker(dir string) bool {
-	return isBrokerDir(dir) || slices.Contains(listedBrokers(filepath.Dir(dir)), dir)
-}
-
-// listedBrokers returns the directories of the brokers that a cluster's directory should have.
-func listedBrokers(root string) (dirs []string) {
-	data, _ := os.ReadFile(filepath.Join(root, membersFile)) // only a cluster has the file
-	for name := range strings.FieldsSeq(string(data)) {
-		if memberName.MatchString(name) && strings.HasPrefix(name, "mq-") {
-			dirs = append(dirs, filepath.Join(root, name))
-		}
-	}
-	return dirs
 }
 
 // parsePaths returns the arguments that are not flags, wherever they stand.
@@ -162,105 +132,60 @@ type repairRow struct {
 	Advice    string   `json:"advice,omitempty"`
 }
 
-func isBrokerDir(dir string) bool {
-	_, topicsErr := os.Stat(filepath.Join(dir, "topics"))
-	return hasFile(dir, func(name string) bool { return name == "broker.json" || (name == "lock" && topicsErr == nil) })
-}
-
-// looksLikeServerDir reports whether dir is a ZooKeeper server's dataDir, even if some of its files are lost.
-func looksLikeServerDir(dir string) bool {
-	return hasFile(dir, func(name string) bool {
-		return slices.ContainsFunc([]string{"epochs", "base.", "snapshot.", "damaged-", "repairing-"}, func(prefix string) bool {
-			return strings.HasPrefix(name, prefix)
-		})
-	}) && (isWALDir(filepath.Join(dir, "log")) || hasFile(dir, func(name string) bool { return name == "myid" }))
-}
-
-// isDataLogDir reports whether a path is a candidate for a server's dataLogDir.
-func (r *dataRepair) isDataLogDir(path string) bool {
-	return slices.Contains(r.logDirs[serverID(path)], path) && len(r.logDirs[serverID(path)]) == 1
-}
-
-// findDataDirs collects the data directories at and below dir.
-func (r *dataRepair) findDataDirs(dir string) error {
-	real, err := filepath.EvalSymlinks(dir)
-	if err != nil || r.visited[real] {
-		return err
-	}
-
-	r.visited[real] = true
-	entries, err := os.ReadDir(dir)
-	if err != nil {
-		return err
-	}
-
-	isDataDir := isBrokerDir(dir) || looksLikeServerDir(dir)
-	if isDataDir {
-		r.dataDirs = append(r.dataDirs, dir)
-	}
-
-	// The search below would miss a listed broker whose directory is empty or gone.
-	r.dataDirs = append(r.dataDirs, slices.DeleteFunc(listedBrokers(dir), isBrokerDir)...)
-	for _, e := range entries {
-		path := filepath.Join(dir, e.Name())
-		isDataContent := isDataDir && (e.Name() == "topics" || e.Name() == "set-aside" || strings.HasPrefix(e.Name(), "aside-"))
-		searchable := !isDataContent && !litter.Is(e.Name())
-		if info, err := os.Stat(path); err == nil && info.IsDir() && searchable {
-			if err := r.findDataDirs(path); err != nil {
-				return err
-			}
-		}
-	}
-	return r.ctx.Err()
-}
-
-// noDataDir returns the error for a path that contains no data directory. The path may itself be inside a data
-// directory.
-func noDataDir(path string) error {
-	abs, _ := filepath.Abs(path) // "" has no parents
-	for dir := filepath.Dir(abs); dir != filepath.Dir(dir); dir = filepath.Dir(dir) {
-		if isBrokerDir(dir) || looksLikeServerDir(dir) {
-			return fmt.Errorf("%s is a part of the data directory %s: name that one", path, dir)
-		}
-	}
-	return fmt.Errorf("%s holds no data directory of a broker or a ZooKeeper server", path)
-}
-
-func (r *dataRepair) repairBroker(dir string) (mq.DataDirRepair, error) {
-	if r.recoverTopics {
-		return mq.RecoverTopics(r.ctx, dir)
-	}
-	return mq.RepairDataDir(r.ctx, dir, r.apply)
-}
-
 // repair checks or repairs one data directory, which may belong to a broker, a ZooKeeper server or both.
 func (r *dataRepair) repair(dir string) error {
 	if belongsToBroker(dir) {
-		report, err := r.repairBroker(dir)
-		r.print(dir, report, err)
-		if err == nil && report.Aside != "" {
-			fmt.Fprintf(r.out, "  the original files and this report are in %s\n", report.Aside)
-		}
-		if err != nil || !looksLikeServerDir(dir) {
+		if err := r.repairBroker(dir); err != nil {
 			return err
 		}
+		if !looksLikeServerDir(dir) {
+			return nil
+		}
+	}
+	return r.repairServer(dir)
+}
+
+func (r *dataRepair) repairBroker(dir string) (err error) {
+	var report mq.DataDirRepair
+	if r.recoverTopics {
+		report, err = mq.RecoverTopics(r.ctx, dir)
+	} else {
+		report, err = mq.RepairDataDir(r.ctx, dir, r.apply)
 	}
 
+	r.print(dir, report, err)
+	if err != nil {
+		return err
+	}
+	if report.Aside != "" {
+		fmt.Fprintf(r.out, "  the original files and this report are in %s\n", report.Aside)
+	}
+	return nil
+}
+
+func (r *dataRepair) repairServer(dir string) error {
 	report, err := zk.RepairDataDir(dir, r.dataLogDirOf(dir), r.apply)
-	lines := mq.DataDirRepair{Damage: report.Damage, Lost: report.Lost}
-	if err == nil && r.apply && len(report.Damage) > 0 { // some damage is left to the server
+	lines := mq.DataDirRepair{Damage: report.Damage, Lost: report.Lost} // the form that print takes
+
+	// Some damage is left for the server to handle. A second look shows it, so that it is not printed as repaired.
+	attempted := err == nil && r.apply && len(report.Damage) > 0
+	if attempted {
 		var after zk.DataDirRepair
-		if after, err = zk.RepairDataDir(dir, r.dataLogDirOf(dir), false); len(after.Damage) > 0 {
+		after, err = zk.RepairDataDir(dir, r.dataLogDirOf(dir), checkOnly)
+		if len(after.Damage) > 0 {
 			lines = mq.DataDirRepair{Left: after.Damage}
 		}
 	}
 
 	r.print(dir, lines, err)
-	if err == nil && report.Advice != "" {
+	if err != nil {
+		return err
+	}
+	if report.Advice != "" {
 		r.rows[len(r.rows)-1].Advice = report.Advice
 		fmt.Fprintf(r.out, "  %s\n", report.Advice)
 	}
-	return err
+	return nil
 }
 
 // print adds a directory's report to the output and to the totals.

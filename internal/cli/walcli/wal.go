@@ -8,7 +8,6 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
-	"slices"
 	"strconv"
 	"strings"
 
@@ -27,24 +26,32 @@ const dumpBytesMax = 64
 func Run(ctx context.Context, args []string, stdout, stderr io.Writer) error {
 	const synopsis = "check DIR… | dump DIR\n  check\tread all data below each DIR, with its checksums\n  dump\tprint the records of the log in DIR"
 	args, err := cmdline.Arguments("wal", synopsis, args, stderr)
-	wantsHelp := len(args) == 2 && (args[1] == "-h" || args[1] == "--help")
-	if err == nil && wantsHelp {
-		_, err = cmdline.Arguments("wal", synopsis, args[1:], stderr)
-	}
 	if err != nil {
 		return err
 	}
+	wantsHelp := len(args) == 2 && (args[1] == "-h" || args[1] == "--help")
+	if wantsHelp {
+		if _, err := cmdline.Arguments("wal", synopsis, args[1:], stderr); err != nil {
+			return err
+		}
+	}
+
 	if len(args) >= 2 && args[0] == "check" {
 		return checkData(ctx, args[1:], stdout)
 	}
 	if len(args) != 2 || args[0] != "dump" {
 		return fmt.Errorf("%w: wal check DIR… | wal dump DIR", cmdline.ErrUsage)
 	}
-	if _, err := os.Stat(args[1]); err == nil && !isWALDir(args[1]) {
-		return fmt.Errorf("%s is no log; wal check lists the logs below it", args[1])
+	return dumpLog(ctx, args[1], stdout)
+}
+
+// dumpLog prints the key, the size and the start of the payload of each record in a log.
+func dumpLog(ctx context.Context, dir string, stdout io.Writer) error {
+	if _, err := os.Stat(dir); err == nil && !isWALDir(dir) {
+		return fmt.Errorf("%s is no log; wal check lists the logs below it", dir)
 	}
 
-	l, err := wal.Open(args[1], wal.Config{ReadOnly: true})
+	l, err := wal.Open(dir, wal.Config{ReadOnly: true})
 	if err != nil {
 		return err
 	}
@@ -121,7 +128,8 @@ func (c *dataCheck) checkPath(path string) {
 		c.descend(filepath.Dir(path), false) // a segment cannot be checked without its manifest
 		return
 	default:
-		mq.CheckDataDir(c.ctx, path, c.recordResult) // a packed partition, or a file that was set aside
+		// Package mq can also check a file that it has set aside, and a packed partition, which has no directory.
+		mq.CheckDataDir(c.ctx, path, c.recordResult)
 		if err != nil && !c.hasRead(path) {
 			c.recordResult(path, "", err)
 		}
@@ -159,20 +167,27 @@ func (c *dataCheck) descend(dir string, inBrokerDir bool) {
 	}
 
 	isWAL := isWALDir(dir)
+	if !c.checked[dir] { // the check of a data directory covers its logs
+		inBrokerDir = c.checkDir(dir, inBrokerDir, isWAL)
+	}
+	if !c.checked[dir] || isWAL { // otherwise dir was unreadable, which has been reported
+		c.visitEntries(dir, entries, inBrokerDir, isWAL)
+	}
+}
+
+// checkDir runs the check that fits the kind of dir, if any. It reports whether dir is, or is in, a broker's directory.
+func (c *dataCheck) checkDir(dir string, inBrokerDir, isWAL bool) bool {
 	switch {
-	case c.checked[dir]:
 	case isWAL && filepath.Base(dir) != "packed": // package mq checks a broker's journal of packed partitions
 		c.checkLog(dir)
-	case !inBrokerDir && mq.CheckDataDir(c.ctx, dir, c.recordResult):
-		inBrokerDir = true
+	case !inBrokerDir && mq.CheckDataDir(c.ctx, dir, c.recordResult): // true if mq has recognized and checked dir
+		return true
 	case isWAL:
 		c.checkLog(dir)
 	case isServerDir(dir):
 		zk.CheckDataDir(dir, c.dataLogDirOf(dir), c.recordResult)
 	}
-	if !c.checked[dir] || isWAL { // otherwise dir was unreadable, which has been reported
-		c.visitEntries(dir, entries, inBrokerDir, isWAL)
-	}
+	return inBrokerDir
 }
 
 // visitEntries descends into the subdirectories of dir, and lists the files that were not read. In a log's directory
@@ -207,30 +222,6 @@ func (c *dataCheck) checkLog(dir string) {
 	} else {
 		c.recordResult(dir, report.String(), report.Err())
 	}
-}
-
-func hasFile(dir string, named func(name string) bool) bool {
-	entries, _ := os.ReadDir(dir) // whoever reads the files reports an error
-	return slices.ContainsFunc(entries, func(e fs.DirEntry) bool { return !e.IsDir() && !litter.Is(e.Name()) && named(e.Name()) })
-}
-
-// isWALDir reports whether dir has files of package wal. Other stores have a LOCK too, so LOCK counts only if it is the
-// only file.
-func isWALDir(dir string) bool {
-	return hasFile(dir, func(name string) bool { return name == "MANIFEST" || filepath.Ext(name) == ".seg" }) ||
-		(hasFile(dir, func(name string) bool { return name == "LOCK" }) &&
-			!hasFile(dir, func(name string) bool { return name != "LOCK" && name != "MANIFEST.tmp" }))
-}
-
-// isServerDir reports whether dir is the dataDir of one of our ZooKeeper servers.
-func isServerDir(dir string) bool {
-	return hasFile(dir, func(name string) bool { return name == "myid" }) &&
-		hasFile(dir, func(name string) bool { return name == "epochs" || strings.HasPrefix(name, "base.") })
-}
-
-func serverID(dir string) string {
-	id, _ := os.ReadFile(filepath.Join(dir, "myid")) // zk.CheckDataDir reports an error
-	return strings.TrimSpace(string(id))
 }
 
 // findLogDirs records the directories at and below path that have a server's myid and log, but not its other files.

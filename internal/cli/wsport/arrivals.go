@@ -25,9 +25,9 @@ type arrivals chan *arrival
 type arrival struct {
 	conn  net.Conn
 	since time.Time
-	// pending is cancelled by handOver, once the gateway has read the client's first message.
-	pending  context.Context
-	handOver context.CancelFunc
+	// silent is cancelled by markSpoken, once the gateway has read the client's first message.
+	silent     context.Context
+	markSpoken context.CancelFunc
 }
 
 type arrivalKey struct{}
@@ -38,8 +38,9 @@ func newArrivals() arrivals { return make(arrivals, min(max(descriptors.Limit()/
 func (all arrivals) add(ctx context.Context, conn net.Conn) context.Context {
 	if len(all) == cap(all) {
 		oldest := <-all
-		_ = retry.Sleep(oldest.pending, silenceMax-time.Since(oldest.since))
-		if oldest.pending.Err() == nil {
+		// The sleep ends early if the connection has spoken, or speaks meanwhile.
+		_ = retry.Sleep(oldest.silent, silenceMax-time.Since(oldest.since))
+		if oldest.silent.Err() == nil {
 			oldest.hangUp()
 		}
 	}
@@ -48,7 +49,7 @@ func (all arrivals) add(ctx context.Context, conn net.Conn) context.Context {
 		conn = secure.NetConn()
 	}
 	a := &arrival{conn: conn, since: time.Now()}
-	a.pending, a.handOver = context.WithCancel(context.Background())
+	a.silent, a.markSpoken = context.WithCancel(context.Background())
 	all <- a
 	return context.WithValue(ctx, arrivalKey{}, a)
 }

@@ -133,7 +133,7 @@ func (p *Port) relay(socket *websocket.Conn, r *http.Request) {
 	var copying sync.WaitGroup
 	copying.Go(func() {
 		defer ownEnd.Close()
-		receive(ctx, socket, ownEnd, arrival.handOver)
+		receive(ctx, socket, ownEnd, arrival.markSpoken)
 	})
 	copying.Go(func() {
 		out := bufio.NewReaderSize(ownEnd, bufferBytes)

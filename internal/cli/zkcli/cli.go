@@ -16,7 +16,6 @@ import (
 	"golang.org/x/term"
 
 	"github.com/vivarium-go/vivarium/internal/cli/cmdline"
-	"github.com/vivarium-go/vivarium/zk"
 )
 
 // The errors of a command that has already printed why it failed.
@@ -94,7 +93,8 @@ func runCLI(ctx context.Context, args []string, stdin io.Reader, stdout, stderr 
 func takeJSON(command []string, asJSON *bool) ([]string, error) {
 	lists := len(command) > 0 && (command[0] == "ls" || command[0] == "getEphemerals")
 	if i := slices.IndexFunc(command, func(word string) bool { return word == "-json" || word == "--json" }); lists && i >= 0 {
-		command, *asJSON = slices.Concat(command[:i], command[i+1:]), true
+		command = slices.Concat(command[:i], command[i+1:])
+		*asJSON = true
 	}
 	if *asJSON && (!lists || slices.Contains(command, "-s")) {
 		return nil, fmt.Errorf("%w: -json needs the command getEphemerals, or ls without -s", cmdline.ErrUsage)
@@ -112,11 +112,14 @@ func (m *millis) Set(text string) error {
 		text = strconv.FormatInt(n, 10) + "ms"
 	}
 	d, err := time.ParseDuration(text)
-	if err == nil && d <= 0 {
-		err = errors.New("not positive")
+	if err != nil {
+		return err
+	}
+	if d <= 0 {
+		return errors.New("not positive")
 	}
 	*m = millis(d)
-	return err
+	return nil
 }
 
 // firstCommand returns where the flags of cli end and a command begins.
@@ -125,7 +128,7 @@ func firstCommand(args []string) int {
 	for i < len(args) && len(args[i]) > 1 && args[i][0] == '-' {
 		switch strings.TrimLeft(args[i], "-") {
 		case "server", "bootstrap-server", "zookeeper", "timeout", "jaas", "client-configuration", "secret-file":
-			i++
+			i++ // skip the flag's value
 		}
 		i++
 	}
@@ -158,9 +161,8 @@ func (sh *shell) runLines(in io.Reader) error {
 			err := sh.runLine(text)
 			if sh.quit {
 				return last
-			} else {
-				last = err
 			}
+			last = err
 		case err := <-ended:
 			return cmp.Or(err, last)
 		case <-sh.ctx.Done():
@@ -174,52 +176,5 @@ func (sh *shell) greet(single bool) {
 	sh.stdout.println("Connecting to " + sh.server)
 	if !single {
 		sh.stdout.println("Welcome to ZooKeeper!")
-	}
-}
-
-// onState prints the states of the session as zkCli's watcher does.
-func (sh *shell) onState(s zk.State) {
-	if s == zk.StateClosed && sh.ctx.Err() != nil {
-		return // the shell itself was cancelled
-	}
-	text := map[zk.State]string{
-		zk.StateConnecting: "Disconnected", zk.StateConnected: "SyncConnected", zk.StateReadOnly: "ConnectedReadOnly",
-		zk.StateExpired: "Expired", zk.StateAuthFailed: "AuthFailed", zk.StateClosed: "Closed",
-	}[s]
-	sh.printEvent(text, "None", "null", -1)
-	if sh.login != nil && (s == zk.StateConnected || s == zk.StateReadOnly) {
-		sh.printEvent("SaslAuthenticated", "None", "null", -1)
-	}
-}
-
-func (sh *shell) printEvent(state, typ, path string, zxid int64) {
-	if !sh.eventsMuted.Load() {
-		sh.stdout.println(fmt.Sprintf("\nWATCHER::\n\nWatchedEvent state:%s type:%s path:%s zxid: %d", state, typ, path, zxid))
-	}
-}
-
-// The event types that zkCli prints when a watch is removed.
-const (
-	dataWatchRemoved       = "DataWatchRemoved"
-	childWatchRemoved      = "ChildWatchRemoved"
-	persistentWatchRemoved = "PersistentWatchRemoved"
-)
-
-// watcher returns a callback that prints watch events. A change that triggers several watches is printed once, because
-// zkCli has one watcher for all. removed is the type to print when the watch is removed.
-func (sh *shell) watcher(removed string) func(zk.Event) {
-	return func(e zk.Event) {
-		typ := map[zk.EventType]string{
-			zk.EventCreated: "NodeCreated", zk.EventDeleted: "NodeDeleted", zk.EventDataChanged: "NodeDataChanged",
-			zk.EventChildrenChanged: "NodeChildrenChanged",
-		}[e.Type]
-		switch {
-		case e.Type == zk.EventWatchRemoved:
-			sh.printEvent("SyncConnected", removed, e.Path, -1)
-		case typ == "", e == sh.lastEvent: // onState prints the session's events
-		default:
-			sh.lastEvent = e
-			sh.printEvent("SyncConnected", typ, e.Path, e.Zxid)
-		}
 	}
 }

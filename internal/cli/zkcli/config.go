@@ -94,7 +94,7 @@ func (c *call) parseMembers(change *zk.Reconfiguration) error {
 		return cliError("Error processing " + name + err.Error())
 	}
 	if err != nil {
-		return withPath("", fmt.Errorf("%w: %w", zk.ErrBadArguments, err))
+		return badArguments(err)
 	}
 	change.Members = m.Servers
 	return nil
@@ -106,12 +106,12 @@ func (c *call) parseIncremental(change *zk.Reconfiguration) error {
 		for one := range strings.SplitSeq(strings.ToLower(c.opts["add"]), ",") {
 			key, value, _ := strings.Cut(one, "=")
 			id, err := strconv.ParseInt(key[strings.LastIndexByte(key, '.')+1:], 10, 64)
-			var spec zk.ServerSpec
-			if err == nil {
-				spec, err = zk.ParseServerSpec(id, value)
-			}
 			if err != nil {
-				return withPath("", fmt.Errorf("%w: %w", zk.ErrBadArguments, err))
+				return badArguments(err)
+			}
+			spec, err := zk.ParseServerSpec(id, value)
+			if err != nil {
+				return badArguments(err)
 			}
 			change.Joining = append(change.Joining, spec)
 		}
@@ -121,10 +121,15 @@ func (c *call) parseIncremental(change *zk.Reconfiguration) error {
 		for one := range strings.SplitSeq(c.opts["remove"], ",") {
 			id, err := strconv.ParseInt(strings.TrimSpace(one), 10, 64)
 			if err != nil {
-				return withPath("", fmt.Errorf("%w: %w", zk.ErrBadArguments, err))
+				return badArguments(err)
 			}
 			change.Leaving = append(change.Leaving, id)
 		}
 	}
 	return nil
+}
+
+// badArguments makes a parse error print as zkCli's message for invalid arguments.
+func badArguments(err error) error {
+	return withPath("", fmt.Errorf("%w: %w", zk.ErrBadArguments, err))
 }

@@ -17,6 +17,10 @@ import (
 // Like zkCli.sh, the shell connects in the background and accepts commands meanwhile. The client retries forever, but a
 // command must fail when no server is reachable. So the shell counts the connections that have ended, and cancels a
 // command once every server has been tried and a grace period has passed.
+//
+// The shell is in one of three states. It is closed if shell.session is nil. connect makes it connecting, with
+// shell.pending set. Once the handshake has succeeded, the next command or prompt makes it open: adoptPendingClient
+// clears shell.pending and sets shell.client. The client then reconnects by itself.
 
 const (
 	connectGrace      = time.Second             // how long a command waits while no server accepts the client
@@ -142,7 +146,9 @@ func (sh *shell) awaitSession(ctx context.Context) error {
 			sh.stderr.println(fmt.Sprintf("still connecting to %s: %v", sh.server, sh.pending.failure.load()))
 		case <-ctx.Done():
 			err := sh.pending.failure.load()
-			if op, ok := errors.AsType[*net.OpError](err); err != errNoResponse && (!ok || op.Op != "dial") {
+			op, isNetError := errors.AsType[*net.OpError](err)
+			dialFailed := isNetError && op.Op == "dial"
+			if err != errNoResponse && !dialFailed { // a server was reached, and has rejected the client
 				sh.stderr.println(fmt.Sprintf("cannot connect to %s: %v", sh.server, err))
 			}
 			return context.Cause(ctx)
@@ -159,11 +165,12 @@ func (sh *shell) adoptPendingClient() error {
 	}
 	select {
 	case <-p.ready:
-		if p.err == nil {
-			sh.pending = nil
-			sh.client = p.client
+		if p.err != nil {
+			return p.err
 		}
-		return p.err
+		sh.pending = nil
+		sh.client = p.client
+		return nil
 	default:
 		return nil
 	}
@@ -183,11 +190,12 @@ func (p *connection) connected() bool {
 // which would otherwise retry forever, and with errInterrupted on Ctrl-C. A recursive command has no deadline, and
 // survives a lost connection that comes back within -timeout.
 func (sh *shell) commandContext(recursive bool) (context.Context, context.CancelFunc) {
-	timed, cancel := context.WithTimeout(sh.ctx, sh.timeout)
-	reconnectGrace := connectGrace
-	if recursive {
-		cancel()
-		timed, reconnectGrace = sh.ctx, sh.timeout
+	timed := sh.ctx
+	cancel := func() {}
+	reconnectGrace := sh.timeout
+	if !recursive {
+		timed, cancel = context.WithTimeout(sh.ctx, sh.timeout)
+		reconnectGrace = connectGrace
 	}
 
 	ctx, end := context.WithCancelCause(timed)
@@ -229,12 +237,13 @@ func (p *connection) watchForLoss(ctx context.Context, isNew bool, reconnectGrac
 			return
 		case <-ticker.C:
 		}
+		allTried := p.net.ended.Load()-endedBefore >= int64(p.servers)
 		switch {
 		case p.connected():
 			endedBefore = p.net.ended.Load()
 			began = time.Now()
 			grace = reconnectGrace
-		case p.net.ended.Load()-endedBefore >= int64(p.servers) && time.Since(began) >= grace:
+		case allTried && time.Since(began) >= grace:
 			lost()
 			return
 		}

@@ -40,27 +40,3 @@ func checkPath(path string) error {
 	}
 	return nil
 }
-
-// hexDump formats data as get -x prints it, sixteen bytes a line.
-func hexDump(data []byte) string {
-	if len(data) == 0 {
-		return ""
-	}
-	var b strings.Builder
-	b.WriteString("         +-------------------------------------------------+\n" +
-		"         |  0  1  2  3  4  5  6  7  8  9  a  b  c  d  e  f |\n" +
-		"+--------+-------------------------------------------------+----------------+")
-	for at := 0; at < len(data); at += 16 {
-		line := data[at:min(at+16, len(data))]
-		text := make([]byte, len(line))
-		for i, c := range line {
-			text[i] = c
-			if c <= 0x1f || c >= 0x7f {
-				text[i] = '.'
-			}
-		}
-		fmt.Fprintf(&b, "\n|%08x|%-49s|%-16s|", at, fmt.Sprintf(" % x", line), text)
-	}
-	b.WriteString("\n+--------+-------------------------------------------------+----------------+")
-	return b.String()
-}

@@ -20,8 +20,10 @@ const (
 	quotaStats  = "/zookeeper_stats"
 )
 
-// quotaValues is the contents of a quota's limits or stats znode, as in ZooKeeper's StatsTrack. -1 means no limit.
+// quotaValues is the contents of a quota's limits or stats znode, as in ZooKeeper's StatsTrack.
 type quotaValues map[string]int64
+
+const noLimit = -1
 
 const (
 	keyCount     = "count"
@@ -51,7 +53,7 @@ func (t quotaValues) of(name string) int64 {
 	if n, ok := t[name]; ok {
 		return n
 	}
-	return -1
+	return noLimit
 }
 
 // String returns the data of a quota's znode. Old releases of ZooKeeper need the extra "=".
@@ -70,7 +72,7 @@ func (t quotaValues) String() string {
 
 // setQuota limits a znode and what is below it, or changes its limits.
 func setQuota(c *call) error {
-	limits := quotaValues{keyCount: -1, keyBytes: -1, keyCountHard: -1, keyBytesHard: -1}
+	limits := quotaValues{keyCount: noLimit, keyBytes: noLimit, keyCountHard: noLimit, keyBytesHard: noLimit}
 	if len(c.opts) != 1 {
 		return usageOf("setquota")
 	}
@@ -171,7 +173,7 @@ func (c *call) writeQuota(target string, limits quotaValues) error {
 	}
 
 	for name, n := range limits {
-		if n > -1 {
+		if n > noLimit {
 			stored[name] = n
 		}
 	}
@@ -193,8 +195,8 @@ func (c *call) warnOfQuota(limits quotaValues, statsPath string) error {
 		have := stats.of(w.name)
 		soft := limits.of(w.name)
 		hard := limits.of(w.hard)
-		overSoft := soft > -1 && soft < have
-		overHard := hard > -1 && hard < have
+		overSoft := soft > noLimit && soft < have
+		overHard := hard > noLimit && hard < have
 		if overSoft || overHard {
 			c.stdout.println(fmt.Sprintf("[Warning]: the %s quota you create is less than the existing %s:%d", w.name, w.name, have))
 		}
@@ -252,7 +254,7 @@ func delQuota(c *call) error {
 	if len(c.opts) > 0 {
 		for _, o := range quotaOptions {
 			if c.hasOption(o.option) {
-				limits[o.name] = -1
+				limits[o.name] = noLimit
 			}
 		}
 		_, err := c.client.Set(c.ctx, limitsPath, []byte(limits.String()), zk.AnyVersion)

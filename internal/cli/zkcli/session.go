@@ -24,9 +24,10 @@ func addAuth(c *call) error {
 }
 
 func addWatch(c *call) error {
-	mode := zk.WatchRecursive
+	var mode zk.AddWatchMode
 	switch strings.ToUpper(c.opts["m"]) {
 	case "", "PERSISTENT_RECURSIVE":
+		mode = zk.WatchRecursive
 	case "PERSISTENT":
 		mode = zk.WatchPersistent
 	default:
@@ -60,10 +61,11 @@ func syncPath(c *call) error {
 
 func countAll(c *call) error {
 	n, err := c.client.CountDescendants(c.ctx, c.args[0])
-	if err == nil {
-		c.stdout.println(strconv.Itoa(n))
+	if err != nil {
+		return withPath(c.args[0], err)
 	}
-	return withPath(c.args[0], err)
+	c.stdout.println(strconv.Itoa(n))
+	return nil
 }
 
 func ephemerals(c *call) error {
@@ -72,10 +74,11 @@ func ephemerals(c *call) error {
 		prefix = c.args[0]
 	}
 	paths, err := c.client.Ephemerals(c.ctx, prefix)
-	if err == nil {
-		c.printList(paths)
+	if err != nil {
+		return withPath(prefix, err)
 	}
-	return withPath(prefix, err)
+	c.printList(paths)
+	return nil
 }
 
 func whoAmI(c *call) error {
@@ -105,8 +108,10 @@ func connectTo(c *call) error {
 
 func printWatches(c *call) error {
 	switch {
+	case len(c.args) == 0 && c.eventsMuted.Load():
+		c.stdout.println("printwatches is off")
 	case len(c.args) == 0:
-		c.stdout.println("printwatches is " + map[bool]string{true: "off", false: "on"}[c.eventsMuted.Load()])
+		c.stdout.println("printwatches is on")
 	case c.args[0] == "on" || c.args[0] == "off":
 		c.eventsMuted.Store(c.args[0] == "off")
 	default:

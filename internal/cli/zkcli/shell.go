@@ -58,79 +58,6 @@ type shell struct {
 	quit        bool
 }
 
-// usageError is the error of a command with wrong arguments. Its text is the command's usage.
-type usageError struct{ usage string }
-
-func (e usageError) Error() string { return e.usage }
-
-// cliError is an error with zkCli's exact text.
-type cliError string
-
-func (c cliError) Error() string { return string(c) }
-
-// pathError is the error of a request for a path.
-type pathError struct {
-	path string
-	err  error
-}
-
-// Error returns the text that zkCli prints.
-func (e pathError) Error() string {
-	switch {
-	case errors.Is(e.err, zk.ErrReconfigInProgress):
-		return "Another reconfiguration is in progress -- concurrent reconfigs not supported (yet)"
-	case errors.Is(e.err, zk.ErrNewConfigNoQuorum):
-		return "No quorum of new config is connected and up-to-date with the leader of last commmitted config - " +
-			"try invoking reconfiguration after new servers are connected and synced"
-	}
-
-	for _, known := range []struct {
-		err  error
-		text string
-	}{
-		{zk.ErrNoNode, "Node does not exist: "},
-		{zk.ErrNodeExists, "Node already exists: "},
-		{zk.ErrNotEmpty, "Node not empty: "},
-		{zk.ErrEphemeralParent, "Ephemerals cannot have children: "},
-		{zk.ErrInvalidACL, "Acl is not valid : "},
-		{zk.ErrNoAuth, "Insufficient permission : "},
-		{zk.ErrBadVersion, "version No is not valid : "},
-		{zk.ErrQuotaExceeded, "Quota has exceeded : "},
-		{zk.ErrBadArguments, "Arguments are not valid : "},
-		{zk.ErrNotReadOnly, "Not a read-only call: "},
-	} {
-		if errors.Is(e.err, known.err) {
-			return known.text + e.path
-		}
-	}
-
-	for code, text := range codeText {
-		if errors.Is(e.err, code) {
-			if e.path != "" {
-				text += " for " + e.path
-			}
-			return "KeeperErrorCode = " + text
-		}
-	}
-	return e.err.Error()
-}
-
-// codeText has zkCli's texts for the remaining error codes.
-var codeText = map[zk.Error]string{
-	zk.ErrNoWatcher: "No such watcher", zk.ErrReconfigDisabled: "Reconfig is disabled", zk.ErrUnimplemented: "Unimplemented",
-	zk.ErrConnectionLoss: "ConnectionLoss", zk.ErrSessionExpired: "Session expired", zk.ErrAuthFailed: "AuthFailed",
-}
-
-func (e pathError) Unwrap() error { return e.err }
-
-// withPath attaches a path to err. It returns nil if err is nil.
-func withPath(path string, err error) error {
-	if err == nil {
-		return nil
-	}
-	return pathError{path, err}
-}
-
 // runLine runs one line and keeps it in the history. The error is errCommand or
 // errUnknown.
 func (sh *shell) runLine(text string) error {
@@ -149,25 +76,17 @@ func (sh *shell) runLine(text string) error {
 // run runs one command and prints its error. It returns nil, errCommand or errUnknown.
 func (sh *shell) run(words []string) error {
 	err := sh.command(words)
-	switch u := (usageError{}); {
-	case err == nil:
+	if err == nil {
 		return nil
-	case errors.As(err, &u):
-		sh.stderr.println(u.usage)
-	default:
-		sh.stderr.println(err.Error())
 	}
+	sh.stderr.println(err.Error())
 	if errors.As(err, new(unknownCommand)) {
 		return errUnknown
 	}
 	return errCommand
 }
 
-// unknownCommand is the error for a command name that does not exist.
-type unknownCommand string
-
-func (u unknownCommand) Error() string { return "Command not found: Command not found " + string(u) }
-
+// command parses and runs one command.
 func (sh *shell) command(words []string) error {
 	v, known := verbs[words[0]]
 	if !known {
@@ -184,7 +103,7 @@ func (sh *shell) command(words []string) error {
 	}
 
 	opts, rest, ok := parseOptions(words[1:], v.options)
-	tooMany := v.argsMax >= 0 && len(rest) > v.argsMax
+	tooMany := v.argsMax != unlimited && len(rest) > v.argsMax
 	if !ok || len(rest) < v.argsMin || tooMany {
 		return usageOf(words[0])
 	}
@@ -202,18 +121,23 @@ func (sh *shell) command(words []string) error {
 
 	ctx, cancel := sh.commandContext(isRecursive(words[0], opts))
 	defer cancel()
-	var err error
 	if v.kind != offline {
-		err = withPath(path, sh.awaitSession(ctx))
+		if err := sh.awaitSession(ctx); err != nil {
+			return preferCause(ctx, path, withPath(path, err))
+		}
 	}
-	if err == nil {
-		err = v.run(&call{shell: sh, name: words[0], ctx: ctx, opts: opts, args: rest})
+	if err := v.run(&call{shell: sh, name: words[0], ctx: ctx, opts: opts, args: rest}); err != nil {
+		return preferCause(ctx, path, err)
 	}
+	return nil
+}
 
+// preferCause replaces the error of a command that Ctrl-C or a lost connection has cancelled by that cause.
+func preferCause(ctx context.Context, path string, err error) error {
 	switch cause := context.Cause(ctx); {
-	case err != nil && errors.Is(cause, errInterrupted):
+	case errors.Is(cause, errInterrupted):
 		return cause
-	case err != nil && errors.Is(cause, zk.ErrConnectionLoss):
+	case errors.Is(cause, zk.ErrConnectionLoss):
 		return withPath(path, cause)
 	}
 	return err
@@ -233,14 +157,16 @@ func splitWords(line string) (words []string, err error) {
 			if end < 0 {
 				return nil, fmt.Errorf("quote %c is not closed", quote)
 			}
-			words, line = append(words, line[1:end+1]), line[end+2:]
+			words = append(words, line[1:end+1])
+			line = line[end+2:]
 			continue
 		}
 		end := strings.IndexAny(line, blanks)
 		if end < 0 {
 			end = len(line)
 		}
-		words, line = append(words, line[:end]), line[end:]
+		words = append(words, line[:end])
+		line = line[end:]
 	}
 }
 
@@ -266,11 +192,11 @@ func parseOptions(words []string, known string) (opts map[string]string, rest []
 			}
 			opts[name] = words[0]
 			words = words[1:]
-		case isNumber(w):
+		case isNumber(w): // a negative number is an argument
 			rest = append(rest, w)
-		case slices.Contains(names, name[:1]+":"):
+		case slices.Contains(names, name[:1]+":"): // -v3 or -v=3
 			opts[name[:1]] = strings.TrimPrefix(name[1:], "=")
-		default:
+		default: // -se
 			for _, letter := range name {
 				if !slices.Contains(names, string(letter)) {
 					return nil, nil, false

@@ -1,7 +1,6 @@
 package zkcli
 
 import (
-	"bytes"
 	"cmp"
 	"context"
 	"errors"
@@ -11,12 +10,9 @@ import (
 	"os"
 	"slices"
 	"strings"
-	"sync"
 	"time"
 
 	"golang.org/x/term"
-
-	"github.com/vivarium-go/vivarium/internal/base/wake"
 )
 
 // completeTimeout bounds how long tab completion waits for a server.
@@ -44,7 +40,8 @@ func (sh *shell) interact(in *os.File, stdout io.Writer) error {
 
 // promptLoop runs the prompt loop on a raw terminal. All output goes through t, which redraws the line being edited.
 func (sh *shell) promptLoop(t *term.Terminal) error {
-	sh.stdout.w, sh.stderr.w = t, t
+	sh.stdout.w = t
+	sh.stderr.w = t
 	t.AutoCompleteCallback = func(line string, pos int, key rune) (string, int, bool) {
 		if key != '\t' {
 			return "", 0, false
@@ -149,79 +146,4 @@ func (sh *shell) completePath(word string) (found []string) {
 		}
 	}
 	return found
-}
-
-// ctrlC is the byte that a raw terminal delivers instead of SIGINT.
-const ctrlC = 3
-
-// keys reads a terminal continuously, so that Ctrl-C is noticed while a command runs. Other input is buffered.
-type keys struct {
-	ctx  context.Context // ends every Read
-	more chan struct{}   // signals new input
-
-	mu        sync.Mutex
-	typed     []byte
-	err       error  // returned once typed is empty
-	interrupt func() // nil: Ctrl-C is a key like others
-}
-
-func newKeys(ctx context.Context, in io.Reader) *keys {
-	k := &keys{ctx: ctx, more: make(chan struct{}, 1)}
-	go k.pump(in)
-	return k
-}
-
-// pump reads in until it fails or ends.
-func (k *keys) pump(in io.Reader) {
-	b := make([]byte, 4096)
-	for {
-		n, err := in.Read(b)
-		k.take(b[:n], err)
-		wake.Up(k.more)
-		if err != nil {
-			return
-		}
-	}
-}
-
-func (k *keys) take(b []byte, err error) {
-	k.mu.Lock()
-	defer k.mu.Unlock()
-	if at := bytes.LastIndexByte(b, ctrlC); at >= 0 && k.interrupt != nil {
-		k.interrupt()
-		k.typed, b = nil, b[at+1:] // Ctrl-C discards what was typed before it
-	}
-	k.typed = append(k.typed, b...)
-	k.err = err
-}
-
-// setInterrupt makes Ctrl-C call interrupt from now on.
-func (k *keys) setInterrupt(interrupt func()) {
-	k.mu.Lock()
-	defer k.mu.Unlock()
-	k.interrupt = interrupt
-}
-
-func (k *keys) Read(p []byte) (int, error) {
-	for {
-		if n, err := k.read(p); n > 0 || err != nil {
-			return n, err
-		}
-		select {
-		case <-k.more:
-		case <-k.ctx.Done():
-			return 0, context.Cause(k.ctx)
-		}
-	}
-}
-
-func (k *keys) read(p []byte) (int, error) {
-	k.mu.Lock()
-	defer k.mu.Unlock()
-	if len(k.typed) == 0 {
-		return 0, k.err
-	}
-	n := copy(p, k.typed)
-	k.typed = k.typed[n:]
-	return n, nil
 }

@@ -46,7 +46,11 @@ func (c *call) version() (int32, error) {
 // event type to print when the watch is removed.
 func (c *call) watchOption(removed string) []zk.ReadOption {
 	if len(c.args) > 1 {
-		c.stderr.println(fmt.Sprintf("'%s path [watch]' has been deprecated. Please use '%s path' instead.", c.name, c.name+map[string]string{"get": " [-s]"}[c.name]+" [-w]"))
+		options := "[-w]"
+		if c.name == "get" {
+			options = "[-s] [-w]"
+		}
+		c.stderr.println(fmt.Sprintf("'%s path [watch]' has been deprecated. Please use '%[1]s %s path' instead.", c.name, options))
 	} else if !c.hasOption("w") {
 		return nil
 	}
@@ -57,10 +61,13 @@ func (c *call) watchOption(removed string) []zk.ReadOption {
 type verb struct {
 	usage            string
 	options          string // see parseOptions
-	argsMin, argsMax int    // a negative argsMax ignores extra arguments
+	argsMin, argsMax int
 	kind             verbKind
 	run              func(*call) error
 }
+
+// unlimited is the argsMax of a command that ignores extra arguments, as most of zkCli's do.
+const unlimited = -1
 
 type verbKind int
 
@@ -75,36 +82,36 @@ var verbs map[string]verb
 func init() { // breaks an initialization cycle: redo runs the other verbs
 	verbs = map[string]verb{
 		"addWatch":             {"[-m mode] path # optional mode is one of [PERSISTENT, PERSISTENT_RECURSIVE] - default is PERSISTENT_RECURSIVE", "m:", 1, 1, onPath, addWatch},
-		"addauth":              {"scheme auth", "", 1, -1, online, addAuth},
-		"close":                {"", "", 0, -1, online, func(c *call) error { c.close(); return nil }},
-		"config":               {"[-c] [-w] [-s]", "c w s", 0, -1, online, showConfig},
-		"connect":              {"host:port", "", 0, -1, offline, connectTo},
-		"create":               {"[-s] [-e] [-c] [-t ttl] path [data] [acl]", "s e c t:", 1, -1, online, create},
-		"delete":               {"[-v version] path", "v:", 1, -1, onPath, remove},
-		"deleteall":            {"path [-b batch size]", "b:", 1, -1, onPath, removeAll},
-		"delquota":             {"[-n|-b|-N|-B] path", "n b N B", 1, -1, online, delQuota},
-		"get":                  {"[-s] [-w] [-b] [-x] path", "s w b x", 1, -1, onPath, get},
-		"getAcl":               {"[-s] path", "s", 1, -1, onPath, getACL},
-		"getAllChildrenNumber": {"path", "", 1, -1, onPath, countAll},
-		"getEphemerals":        {"path", "", 0, -1, online, ephemerals},
-		"history":              {"", "", 0, -1, offline, showHistory},
-		"listquota":            {"path", "", 1, -1, online, listQuota},
-		"ls":                   {"[-s] [-w] [-R] path", "s w R", 1, -1, onPath, list},
-		"printwatches":         {"on|off", "", 0, -1, offline, printWatches},
-		"quit":                 {"", "", 0, -1, offline, func(c *call) error { c.close(); c.quit = true; return nil }},
+		"addauth":              {"scheme auth", "", 1, unlimited, online, addAuth},
+		"close":                {"", "", 0, unlimited, online, func(c *call) error { c.close(); return nil }},
+		"config":               {"[-c] [-w] [-s]", "c w s", 0, unlimited, online, showConfig},
+		"connect":              {"host:port", "", 0, unlimited, offline, connectTo},
+		"create":               {"[-s] [-e] [-c] [-t ttl] path [data] [acl]", "s e c t:", 1, unlimited, online, create},
+		"delete":               {"[-v version] path", "v:", 1, unlimited, onPath, remove},
+		"deleteall":            {"path [-b batch size]", "b:", 1, unlimited, onPath, removeAll},
+		"delquota":             {"[-n|-b|-N|-B] path", "n b N B", 1, unlimited, online, delQuota},
+		"get":                  {"[-s] [-w] [-b] [-x] path", "s w b x", 1, unlimited, onPath, get},
+		"getAcl":               {"[-s] path", "s", 1, unlimited, onPath, getACL},
+		"getAllChildrenNumber": {"path", "", 1, unlimited, onPath, countAll},
+		"getEphemerals":        {"path", "", 0, unlimited, online, ephemerals},
+		"history":              {"", "", 0, unlimited, offline, showHistory},
+		"listquota":            {"path", "", 1, unlimited, online, listQuota},
+		"ls":                   {"[-s] [-w] [-R] path", "s w R", 1, unlimited, onPath, list},
+		"printwatches":         {"on|off", "", 0, unlimited, offline, printWatches},
+		"quit":                 {"", "", 0, unlimited, offline, func(c *call) error { c.close(); c.quit = true; return nil }},
 		"reconfig": {
 			"[-s] [-v version] [[-file path] | [-members serverID=host:port1:port2;port3[,...]*]] | [-add serverId=host:port1:port2;port3[,...]]* [-remove serverId[,...]*]",
-			"s v: file: members: add: remove:", 0, -1, online, reconfig,
+			"s v: file: members: add: remove:", 0, unlimited, online, reconfig,
 		},
-		"redo":          {"cmdno", "", 1, -1, offline, redo},
-		"removewatches": {"path [-c|-d|-a] [-l]", "c d p r a l", 1, -1, onPath, removeWatches},
-		"set":           {"path data [-s] [-v version] [-b]", "s v: b", 2, -1, onPath, setData},
-		"setAcl":        {"[-s] [-v version] [-R] path acl", "s v: R", 2, -1, onPath, setACL},
-		"setquota":      {"-n|-b|-N|-B val path", "n: b: N: B:", 1, -1, online, setQuota},
-		"stat":          {"[-w] path", "w", 1, -1, onPath, stat},
-		"sync":          {"path", "", 1, -1, onPath, syncPath},
+		"redo":          {"cmdno", "", 1, unlimited, offline, redo},
+		"removewatches": {"path [-c|-d|-a] [-l]", "c d p r a l", 1, unlimited, onPath, removeWatches},
+		"set":           {"path data [-s] [-v version] [-b]", "s v: b", 2, unlimited, onPath, setData},
+		"setAcl":        {"[-s] [-v version] [-R] path acl", "s v: R", 2, unlimited, onPath, setACL},
+		"setquota":      {"-n|-b|-N|-B val path", "n: b: N: B:", 1, unlimited, online, setQuota},
+		"stat":          {"[-w] path", "w", 1, unlimited, onPath, stat},
+		"sync":          {"path", "", 1, unlimited, onPath, syncPath},
 		"version":       {"", "", 0, 0, offline, showVersion},
-		"whoami":        {"", "", 0, -1, online, whoAmI},
+		"whoami":        {"", "", 0, unlimited, online, whoAmI},
 	}
 }
 
@@ -135,6 +142,43 @@ func help() string {
 
 const ttlMax = 1<<40 - 1 // milliseconds; ZooKeeper's limit
 
+// createMode returns the mode that the options of create ask for.
+func (c *call) createMode() (mode zk.CreateMode, _ error) {
+	sequential := c.hasOption("s")
+	ephemeral := c.hasOption("e")
+	container := c.hasOption("c")
+	ttl, hasTTL := c.opts["t"]
+	switch {
+	case container && (sequential || ephemeral):
+		return mode, cliError("-c cannot be combined with -s or -e. Containers cannot be ephemeral or sequential.")
+	case hasTTL && ephemeral:
+		return mode, cliError("TTLs cannot be used with Ephemeral znodes")
+	case hasTTL && container:
+		return mode, cliError("TTLs cannot be used with Container znodes")
+	case hasTTL:
+		ms, err := strconv.ParseInt(ttl, 10, 64)
+		if err != nil {
+			return mode, cliError("-t argument must be a long value")
+		}
+		if ms <= 0 || ms > ttlMax {
+			return mode, cliError(fmt.Sprintf("ttl must be positive and cannot be larger than: %d", int64(ttlMax)))
+		}
+		mode = zk.PersistentTTL(time.Duration(ms) * time.Millisecond)
+		if sequential {
+			mode = zk.PersistentSequentialTTL(time.Duration(ms) * time.Millisecond)
+		}
+	case container:
+		mode = zk.Container
+	case sequential && ephemeral:
+		mode = zk.EphemeralSequential
+	case sequential:
+		mode = zk.PersistentSequential
+	case ephemeral:
+		mode = zk.Ephemeral
+	}
+	return mode, nil
+}
+
 func create(c *call) error {
 	checked := c.args[0]
 	if c.hasOption("s") {
@@ -144,35 +188,9 @@ func create(c *call) error {
 	if err := checkPath(checked); err != nil {
 		return err
 	}
-	var mode zk.CreateMode
-	ttl, hasTTL := c.opts["t"]
-	switch {
-	case c.hasOption("c") && (c.hasOption("s") || c.hasOption("e")):
-		return cliError("-c cannot be combined with -s or -e. Containers cannot be ephemeral or sequential.")
-	case hasTTL && c.hasOption("e"):
-		return cliError("TTLs cannot be used with Ephemeral znodes")
-	case hasTTL && c.hasOption("c"):
-		return cliError("TTLs cannot be used with Container znodes")
-	case hasTTL:
-		ms, err := strconv.ParseInt(ttl, 10, 64)
-		if err != nil {
-			return cliError("-t argument must be a long value")
-		}
-		if ms <= 0 || ms > ttlMax {
-			return cliError(fmt.Sprintf("ttl must be positive and cannot be larger than: %d", int64(ttlMax)))
-		}
-		mode = zk.PersistentTTL(time.Duration(ms) * time.Millisecond)
-		if c.hasOption("s") {
-			mode = zk.PersistentSequentialTTL(time.Duration(ms) * time.Millisecond)
-		}
-	case c.hasOption("c"):
-		mode = zk.Container
-	case c.hasOption("s") && c.hasOption("e"):
-		mode = zk.EphemeralSequential
-	case c.hasOption("s"):
-		mode = zk.PersistentSequential
-	case c.hasOption("e"):
-		mode = zk.Ephemeral
+	mode, err := c.createMode()
+	if err != nil {
+		return err
 	}
 
 	var data []byte
@@ -182,17 +200,17 @@ func create(c *call) error {
 	}
 
 	if len(c.args) > 2 {
-		var err error
 		if acl, err = parseACL(c.args[2]); err != nil {
 			return err
 		}
 	}
 
 	made, err := c.client.Create(c.ctx, c.args[0], data, mode, acl...)
-	if err == nil {
-		c.stderr.println("Created " + made)
+	if err != nil {
+		return withPath(c.args[0], err)
 	}
-	return withPath(c.args[0], err)
+	c.stderr.println("Created " + made)
+	return nil
 }
 
 func get(c *call) error {
@@ -227,10 +245,11 @@ func setData(c *call) error {
 		}
 	}
 	st, err := c.client.Set(c.ctx, c.args[0], data, version)
-	if err == nil {
-		c.printStatIfAsked(st)
+	if err != nil {
+		return withPath(c.args[0], err)
 	}
-	return withPath(c.args[0], err)
+	c.printStatIfAsked(st)
+	return nil
 }
 
 func remove(c *call) error {
@@ -286,14 +305,6 @@ func (c *call) printStatIfAsked(st zk.Stat) {
 	}
 }
 
-// statText formats a Stat as zkCli prints it.
-func statText(s zk.Stat) string {
-	const javaDate = "Mon Jan 02 15:04:05 MST 2006"
-	return fmt.Sprintf("cZxid = 0x%x\nctime = %s\nmZxid = 0x%x\nmtime = %s\npZxid = 0x%x\ncversion = %d\ndataVersion = %d\naclVersion = %d\nephemeralOwner = 0x%x\ndataLength = %d\nnumChildren = %d",
-		uint64(s.Czxid), s.CreatedAt().Format(javaDate), uint64(s.Mzxid), s.ModifiedAt().Format(javaDate), uint64(s.Pzxid),
-		s.Cversion, s.Version, s.Aversion, uint64(s.EphemeralOwner), s.DataLength, s.NumChildren)
-}
-
 func getACL(c *call) error {
 	acl, st, err := c.client.ACL(c.ctx, c.args[0])
 	if err != nil {
@@ -319,10 +330,11 @@ func setACL(c *call) error {
 		return c.setAllACL(version, acl)
 	}
 	st, err := c.client.SetACL(c.ctx, c.args[0], version, acl...)
-	if err == nil {
-		c.printStatIfAsked(st)
+	if err != nil {
+		return withPath(c.args[0], err)
 	}
-	return withPath(c.args[0], err)
+	c.printStatIfAsked(st)
+	return nil
 }
 
 // parseACL reads scheme:id:perms[,scheme:id:perms…].

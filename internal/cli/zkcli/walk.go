@@ -27,30 +27,41 @@ func isRecursive(name string, opts map[string]string) bool {
 	return recursive || name == "deleteall"
 }
 
-// removeAll deletes a tree. It goes on as long as there is progress.
+// removeAll implements deleteall.
 func removeAll(c *call) error {
 	if text, ok := c.opts["b"]; ok && !isNumber(text) {
 		return cliError("-b argument must be an int value")
 	}
 	root := c.args[0]
-	err := c.inParallel(1, func(ctx context.Context, _ int) error { _, err := c.client.Exists(ctx, root); return err })
-	for err == nil {
-		before := c.client.LastZxid()
-		ctx, cancel := context.WithTimeout(c.ctx, c.timeout)
-		err = c.client.DeleteAll(ctx, root)
-		cancel()
-		if err == nil {
-			return nil
-		}
-		if errors.Is(err, context.DeadlineExceeded) && c.client.LastZxid() > before {
-			err = nil
-		}
-	}
-
+	err := c.deleteTree(root)
 	if e, ok := errors.AsType[*zk.OpError](err); ok {
-		root = e.Path
+		return withPath(e.Path, err)
 	}
 	return withPath(root, err)
+}
+
+// deleteTree deletes a tree, which must exist. After a timeout it tries again, as long as there is progress.
+func (c *call) deleteTree(root string) error {
+	if err := c.checkExists(root); err != nil {
+		return err
+	}
+	for {
+		before := c.client.LastZxid()
+		ctx, cancel := context.WithTimeout(c.ctx, c.timeout)
+		err := c.client.DeleteAll(ctx, root)
+		cancel()
+		madeProgress := c.client.LastZxid() > before
+		if !errors.Is(err, context.DeadlineExceeded) || !madeProgress {
+			return err
+		}
+	}
+}
+
+func (c *call) checkExists(znode string) error {
+	ctx, cancel := context.WithTimeout(c.ctx, c.timeout)
+	defer cancel()
+	_, err := c.client.Exists(ctx, znode)
+	return err
 }
 
 // listAll prints a subtree.
@@ -64,10 +75,13 @@ func (c *call) listAll() error {
 		}
 		return nil
 	})
-	if err == nil && c.json {
+	if err != nil {
+		return err
+	}
+	if c.json {
 		c.printList(all)
 	}
-	return err
+	return nil
 }
 
 // setAllACL sets the ACL of a znode and of all below it.
@@ -89,8 +103,7 @@ func (c *call) setAllACL(version int32, acl []zk.ACL) error {
 // walk calls f for root and its descendants: for all children of a znode, then for theirs. It holds the children of one
 // znode for each level in memory.
 func (c *call) walk(root string, f func(paths []string) error) error {
-	err := c.inParallel(1, func(ctx context.Context, _ int) error { _, err := c.client.Exists(ctx, root); return err })
-	if err != nil {
+	if err := c.checkExists(root); err != nil {
 		return withPath(root, err)
 	}
 	if err := f([]string{root}); err != nil {
@@ -100,11 +113,9 @@ func (c *call) walk(root string, f func(paths []string) error) error {
 }
 
 func (c *call) walkBelow(parent string, f func(paths []string) error) error {
-	var paths []string
-	err := c.inParallel(1, func(ctx context.Context, _ int) (err error) {
-		paths, _, err = c.client.Children(ctx, parent)
-		return err
-	})
+	ctx, cancel := context.WithTimeout(c.ctx, c.timeout)
+	paths, _, err := c.client.Children(ctx, parent)
+	cancel()
 	if errors.Is(err, zk.ErrNoNode) {
 		return nil // deleted meanwhile
 	}
@@ -135,7 +146,8 @@ func (c *call) walkBelow(parent string, f func(paths []string) error) error {
 	return nil
 }
 
-// withChildren returns those of the znodes that have children, or may have.
+// withChildren returns the paths of the znodes that have children, or whose Stat the client may not read. These
+// requests run in parallel, and spare the walk a round trip for each leaf.
 func (c *call) withChildren(paths []string) (below []string, err error) {
 	hasChildren := make([]bool, len(paths))
 	err = c.inParallel(len(paths), func(ctx context.Context, i int) error {

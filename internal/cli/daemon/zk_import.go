@@ -1,0 +1,102 @@
+package daemon
+
+import (
+	"cmp"
+	"flag"
+	"fmt"
+	"io"
+	"os"
+	"path/filepath"
+
+	"github.com/vivarium-go/vivarium/internal/cli/cmdline"
+	"github.com/vivarium-go/vivarium/zk"
+)
+
+// importFlags are the flags of "vivarium zk" that prepare a data directory instead of running a server.
+type importFlags struct {
+	apache, apacheLogs, snapshot string
+	survivor                     bool
+}
+
+func (imports *importFlags) addFlags(set *flag.FlagSet) {
+	set.StringVar(&imports.apache, "import", "", "make the data directory of this dataDir of a stopped Apache ZooKeeper, and end")
+	set.StringVar(&imports.apacheLogs, "import-logs", "", "the dataLogDir that goes with -import, if it is another; without it the other directory of the zoo.cfg if -import names one of its two")
+	set.StringVar(&imports.snapshot, "restore", "", "make the data directory of this file, a snapshot of the admin server, and end")
+	set.BoolVar(&imports.survivor, "survivor", false, "make what this stopped server holds the whole truth, and end: for when a majority of the servers has lost its disks for good, or for a copy of a data directory that is to be another ensemble's. The others then start without data")
+}
+
+func (imports *importFlags) given() bool { return *imports != importFlags{} }
+
+// check rejects flags that conflict.
+func (imports *importFlags) check() error {
+	bothImports := imports.apache != "" && imports.snapshot != ""
+	anyImport := imports.apache != "" || imports.snapshot != ""
+	if bothImports || (imports.survivor && anyImport) {
+		return fmt.Errorf("%w: one of -import, -restore and -survivor", cmdline.ErrUsage)
+	}
+	return nil
+}
+
+// createDataDir creates the data directory and prints a summary of its contents.
+func (imports *importFlags) createDataDir(file *zk.FileConfig, cfg zk.Config, stdout io.Writer) error {
+	if imports.survivor {
+		got, err := zk.Recover(cfg)
+		if err != nil {
+			return err
+		}
+		fmt.Fprintf(stdout, "recovered zxid=0x%x znodes=%d sessions=%d in %s\n", got.Zxid, got.Znodes, got.Sessions, cfg.DataDir)
+		return nil
+	}
+
+	if !isEmpty(cfg.DataDir) {
+		alsoLogDir := ""
+		if cfg.DataLogDir != "" {
+			alsoLogDir = " (and " + cfg.DataLogDir + ")"
+		}
+		return fmt.Errorf("%s: directory is not empty: the server starts from what is there, without -import or -restore; to have other data in its place, stop the server, move that directory away%s, and do this again",
+			cfg.DataDir, alsoLogDir)
+	}
+
+	got, err := imports.importData(file, cfg)
+	if err != nil {
+		return err
+	}
+	fmt.Fprintf(stdout, "imported zxid=0x%x znodes=%d sessions=%d into %s\n", got.Zxid, got.Znodes, got.Sessions, cfg.DataDir)
+	return nil
+}
+
+// importData implements -import and -restore.
+func (imports *importFlags) importData(file *zk.FileConfig, cfg zk.Config) (zk.Imported, error) {
+	if imports.snapshot == "" {
+		return zk.Import(cfg, imports.apache, cmp.Or(imports.apacheLogs, otherDir(imports.apache, file)))
+	}
+
+	f, err := os.Open(imports.snapshot)
+	if err != nil {
+		return zk.Imported{}, err
+	}
+	defer f.Close()
+	got, err := zk.Restore(cfg, f)
+	if err != nil {
+		return got, fmt.Errorf("%s: %w", imports.snapshot, err)
+	}
+	return got, nil
+}
+
+// otherDir returns dataLogDir if dir is dataDir, and the reverse, provided that both exist. Otherwise it returns "".
+func otherDir(dir string, file *zk.FileConfig) string {
+	for _, pair := range [][2]string{{file.DataDir, file.DataLogDir}, {file.DataLogDir, file.DataDir}} {
+		otherExists := sameDir(pair[1], pair[1])
+		if otherExists && (sameDir(dir, pair[0]) || sameDir(dir, filepath.Join(pair[0], "version-2"))) {
+			return pair[1]
+		}
+	}
+	return ""
+}
+
+// sameDir reports whether two paths exist and name the same directory.
+func sameDir(a, b string) bool {
+	x, errX := os.Stat(a)
+	y, errY := os.Stat(b)
+	return errX == nil && errY == nil && os.SameFile(x, y)
+}

@@ -1,0 +1,75 @@
+package walcli
+
+import (
+	"fmt"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+
+	"github.com/vivarium-go/vivarium/internal/base/litter"
+)
+
+// This file finds the data directories of brokers and ZooKeeper servers below the paths that the user names.
+
+// findDataDirs collects the data directories at and below dir.
+func (r *dataRepair) findDataDirs(dir string) error {
+	real, err := filepath.EvalSymlinks(dir)
+	if err != nil || r.visited[real] {
+		return err
+	}
+
+	r.visited[real] = true
+	entries, err := os.ReadDir(dir)
+	if err != nil {
+		return err
+	}
+
+	isDataDir := isBrokerDir(dir) || looksLikeServerDir(dir)
+	if isDataDir {
+		r.dataDirs = append(r.dataDirs, dir)
+	}
+
+	// The search below would miss a listed broker whose directory is empty or gone.
+	r.dataDirs = append(r.dataDirs, slices.DeleteFunc(listedBrokers(dir), isBrokerDir)...)
+	for _, e := range entries {
+		path := filepath.Join(dir, e.Name())
+		isDataContent := isDataDir && (e.Name() == "topics" || e.Name() == "set-aside" || strings.HasPrefix(e.Name(), "aside-"))
+		searchable := !isDataContent && !litter.Is(e.Name())
+		if info, err := os.Stat(path); err == nil && info.IsDir() && searchable {
+			if err := r.findDataDirs(path); err != nil {
+				return err
+			}
+		}
+	}
+	return r.ctx.Err()
+}
+
+// noDataDir returns the error for a path that contains no data directory. The path may itself be inside a data
+// directory.
+func noDataDir(path string) error {
+	abs, _ := filepath.Abs(path) // "" has no parents
+	for dir := filepath.Dir(abs); dir != filepath.Dir(dir); dir = filepath.Dir(dir) {
+		if isBrokerDir(dir) || looksLikeServerDir(dir) {
+			return fmt.Errorf("%s is a part of the data directory %s: name that one", path, dir)
+		}
+	}
+	return fmt.Errorf("%s holds no data directory of a broker or a ZooKeeper server", path)
+}
+
+// enclosingDirs returns the directories of the clusters and nodes of which only some members were named.
+func (r *dataRepair) enclosingDirs() (roots []string) {
+	for _, dir := range r.dataDirs {
+		root := filepath.Dir(dir)
+		real, _ := filepath.EvalSymlinks(root) // after an error here, RepairDataDir fails too
+		if memberName.MatchString(filepath.Base(dir)) && !r.visited[real] && !slices.Contains(roots, root) {
+			roots = append(roots, root)
+		}
+	}
+	return roots
+}
+
+// isDataLogDir reports whether a path is a candidate for a server's dataLogDir.
+func (r *dataRepair) isDataLogDir(path string) bool {
+	return slices.Equal(r.logDirs[serverID(path)], []string{path})
+}
