@@ -17,9 +17,8 @@ func (q *Queue) Running(ctx context.Context) iter.Seq2[*ListedMessage, error] {
 }
 
 // Retrying yields the messages that have failed or were postponed, in no particular order. DeliverAt is the time of the
-// next try, and Reason the last error. A partition's leader has that error only in memory, and for about ten minutes
-// after the last receiver has left. An error is the last value. Errors: ErrClosed; errors.ErrUnsupported as for
-// Client.Queues.
+// next try, and Reason the last error, which may be shortened. An error is the last value. Errors: ErrClosed;
+// errors.ErrUnsupported as for Client.Queues.
 func (q *Queue) Retrying(ctx context.Context) iter.Seq2[*ListedMessage, error] {
 	return q.listAll(ctx, queueadmin.ListRetrying)
 }

@@ -17,12 +17,13 @@ var ErrCancelled = errors.New("mq: the message is cancelled")
 // Cancel cancels the queue's unfinished messages with this Message.ID, and returns their number when that is
 // replicated. They are not delivered again, and leave no dead letters. Other queues and consumer groups on the topic
 // still get them. Cancel searches as [Queue.Find] does. Like [Queue.Purge], whose rights it needs, it first declares
-// a queue that is not set up yet.
+// a queue that is not set up yet, but not one with a Filter, which would discard the messages of other receivers.
 //
 // If a receiver holds such a message, Cancel also waits until that receiver knows: about a second, and 2 s at most if
 // it does not respond. Then the message does not start, or its handler's context has ended with the cause ErrCancelled.
-// Cancel does not wait for the handler to return, but with OrderByKey the next message of the key does. A handler that
-// cancels its own message must not pass its own context, which ends during the call.
+// Cancel does not wait for the handler to return, but with OrderByKey the next message of the key does. A handler may
+// cancel its own message: if ctx ends with ErrCancelled during the call, the call gets ClientConfig.RequestTimeout to
+// finish.
 //
 // The number leaves out messages that were cancelled before or have finished during the call, and may be too low after
 // a failure of a broker. The ID of a message that was due still counts for the DuplicateWindow.
@@ -31,9 +32,12 @@ var ErrCancelled = errors.New("mq: the message is cancelled")
 //
 //   - ErrNoMessage if no unfinished message has the ID.
 //   - ErrInvalidRecordState if one cannot be cancelled now: it waits for an open transaction, behind 250,000 unfinished
-//     messages of its partition, or behind its key among more than 10,000. The others are cancelled.
+//     messages of its partition, or behind its key among more than 10,000; or this Queue has a Filter, and neither a
+//     receiver nor Declare has set the queue up. The others are cancelled.
 //   - Those of Find.
 func (q *Queue) Cancel(ctx context.Context, id string) (int, error) {
+	ctx, stop := q.outlastCancellation(ctx)
+	defer stop()
 	c := &canceller{q: q}
 	err := c.cancelID(ctx, id)
 	return c.cancelled, q.failed("cancel a message of", err)
@@ -43,9 +47,49 @@ func (q *Queue) Cancel(ctx context.Context, id string) (int, error) {
 // those that have finished. Errors: those of Cancel but ErrNoMessage; ErrInvalidRequest for a malformed Ref, and for
 // that of a delayed message or a dead letter, which take CancelDelayed and DropLetters.
 func (q *Queue) CancelListed(ctx context.Context, refs ...string) (int, error) {
+	ctx, stop := q.outlastCancellation(ctx)
+	defer stop()
 	c := &canceller{q: q}
 	err := c.cancelRefs(ctx, refs)
 	return c.cancelled, q.failed("cancel messages of", err)
+}
+
+// outlastCancellation returns a context that ends with parent, but a request timeout later if the cause is
+// ErrCancelled. A handler that cancels its own message loses its context before the broker responds.
+func (q *Queue) outlastCancellation(parent context.Context) (_ context.Context, stop func()) {
+	if parent.Err() != nil {
+		return parent, func() {}
+	}
+
+	ctx := &lateContext{Context: parent, done: make(chan struct{})}
+	call, endCall := context.WithCancel(q.ctx)
+	unhook := context.AfterFunc(parent, func() {
+		if errors.Is(context.Cause(parent), ErrCancelled) {
+			_ = q.c.sleep(call, q.c.cfg.RequestTimeout)
+		}
+		close(ctx.done)
+	})
+	return ctx, func() {
+		unhook()
+		endCall()
+	}
+}
+
+// lateContext hides the end of its parent until done is closed, and then reports the parent's error.
+type lateContext struct {
+	context.Context
+	done chan struct{}
+}
+
+func (c *lateContext) Done() <-chan struct{} { return c.done }
+
+func (c *lateContext) Err() error {
+	select {
+	case <-c.done:
+		return c.Context.Err()
+	default:
+		return nil
+	}
 }
 
 // cancelling names the feature in errors.
@@ -155,11 +199,8 @@ func (c *canceller) cancelDue(ctx context.Context, refs []string) (err error) {
 	if err != nil {
 		return err
 	}
-	if !c.declared {
-		if err := c.q.Declare(ctx); err != nil {
-			return err
-		}
-		c.declared = true
+	if err := c.ensureDeclared(ctx); err != nil {
+		return err
 	}
 
 	result, n, err := c.q.atAllBrokers(ctx, cancelling, queueadmin.Cancel, queue)
@@ -170,6 +211,25 @@ func (c *canceller) cancelDue(ctx context.Context, refs []string) (err error) {
 	for i := range result.Parts {
 		c.refusal = cmp.Or(c.refusal, manageError(cancelling, result.Parts[i].Refusal))
 	}
+	return nil
+}
+
+// ensureDeclared declares a new queue, since its leaders must read up to a message in order to cancel it.
+//
+// Under a Filter that reading would pass over, for good, messages that a later receiver may want. Declaring the queue
+// without its Filter is no safer: another queue's message with the same ID could make a wanted message a duplicate.
+func (c *canceller) ensureDeclared(ctx context.Context) error {
+	if c.declared {
+		return nil
+	}
+	if c.q.filter != "" {
+		const why = "the queue is not set up, and this Filter would discard other messages; start its receivers or call Queue.Declare first"
+		return &renamedError{why, ErrInvalidRecordState}
+	}
+	if err := c.q.Declare(ctx); err != nil {
+		return err
+	}
+	c.declared = true
 	return nil
 }
 

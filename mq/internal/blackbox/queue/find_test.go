@@ -182,6 +182,7 @@ func TestCancelTakesEveryMessageWithTheID(t *testing.T) {
 		}
 		_, err := q.Cancel(t.Ctx, "")
 		require.ErrorIs(t, err, mq.ErrInvalidRequest)
+		require.NoError(t, q.Declare(t.Ctx))
 		t.Changed(2600)(q.Cancel(t.Ctx, id))
 		t.RestartAll()
 		require.Len(t, t.Receive(q, 70*time.Second, nil), 2)
@@ -365,4 +366,38 @@ func TestFirstReceiversGuaranteesHoldAfterACancel(t *testing.T) {
 			require.Equal(t, strings.Fields("a/1 b/1 c/1 d/1"), t.Receive(worker, 20*time.Second, nil))
 		})
 	}
+}
+
+func TestHandlerCancelsItsOwnJob(t *testing.T) {
+	harness.WithQueues(t, 1, func(t *harness.QueueTest) {
+		q := t.Queue(mq.QueueConfig{})
+		require.NoError(t, q.Send(t.Ctx, keyedJob("ref", "a"), keyedJob("id", "a")))
+		got := t.Receive(q, 10*time.Second, func(ctx context.Context, m *mq.Message) error {
+			if m.ID == "ref" {
+				t.Changed(1)(q.CancelListed(ctx, "orders:0-0"))
+			} else {
+				t.Changed(1)(q.Cancel(ctx, m.ID))
+			}
+			require.ErrorIs(t, context.Cause(ctx), mq.ErrCancelled)
+			return ctx.Err()
+		})
+		require.Equal(t, []string{"ref/1", "id/1"}, got)
+
+		require.NoError(t, t.Cluster.Kill(1))
+		ctx, cancel := context.WithTimeout(t.Ctx, time.Second)
+		defer cancel()
+		_, err := q.Cancel(ctx, "id")
+		require.ErrorIs(t, err, context.DeadlineExceeded, "any other end of the context ends the call")
+	})
+}
+
+func TestCancelWithAFilterLosesNoOtherJob(t *testing.T) {
+	harness.WithQueues(t, 1, func(t *harness.QueueTest) {
+		mail := t.Queue(harness.Only("mail"))
+		require.NoError(t, mail.Send(t.Ctx, &mq.Message{Subject: "sms", Value: []byte("sms")}, &mq.Message{Subject: "mail", ID: "x"}))
+		_, err := mail.Cancel(t.Ctx, "x")
+		require.Equal(t, []string{"sms/1"}, t.Receive(t.Queue(harness.Only("sms")), 5*time.Second, nil))
+		require.ErrorIs(t, err, mq.ErrInvalidRecordState)
+		require.ErrorContains(t, err, "Queue.Declare")
+	})
 }
