@@ -176,6 +176,9 @@ func (cfg QueueConfig) withDefaults() (QueueConfig, error) {
 	return cfg, cfg.checkNames()
 }
 
+// onlyForwards reports whether the receiver is a gateway's, which passes messages on to peers and runs no jobs.
+func (cfg *QueueConfig) onlyForwards() bool { return cfg.Credit > 0 && cfg.IgnoreSuspects }
+
 // topics returns the topic of each priority.
 func (cfg QueueConfig) topics() []string {
 	topics := []string{cfg.Topic}

@@ -18,7 +18,7 @@ func (s *shareSession) cancelPollDueLocked() bool {
 	if len(s.leases) == 0 || s.pendingFetch != nil || s.pendingAck != nil {
 		return false
 	}
-	polls := s.sendsNotices && !s.r.q.cfg.copiesMessages()
+	polls := s.sendsNotices && !s.r.q.cfg.onlyForwards()
 	return polls && s.r.q.c.running().Since(s.lastSentAt) >= cancelPollPeriod
 }
 
@@ -42,7 +42,7 @@ func (s *shareSession) applyCancellationsLocked(value []byte) {
 func (l *lease) cancelLocked() {
 	l.cancelled = true
 	if l.state != leaseHandedOut {
-		l.releaseLocked(true)
+		l.giveBackLocked()
 		return
 	}
 	l.ctx.interrupt(ErrCancelled)

@@ -31,3 +31,25 @@ func (c *brokerClock) age(m *Message) time.Duration {
 	appended, _ := share.AppendedAt(m.appendedHeader, m.Timestamp.UnixMilli())
 	return time.UnixMilli(c.brokerMillis + time.Since(c.local).Milliseconds()).Sub(time.UnixMilli(appended))
 }
+
+// clockLocked returns the clock of the leader that has timestamped the session's messages. If the leader has not
+// reported its time, clockLocked returns the coordinator's clock.
+func (s *shareSession) clockLocked() *brokerClock {
+	if s.clock.brokerMillis != 0 {
+		return &s.clock
+	}
+	return &s.r.clock
+}
+
+// Age returns how long ago a message from a queue reached its topic, by the brokers' clocks. A message without a TTL
+// or an ID counts from its Timestamp, which is the sender's unless the topic has message.timestamp.type=LogAppendTime.
+// On Apache Kafka the receiver's clock applies. Age is 0 for a message that was not received from a queue.
+func (m *Message) Age() time.Duration {
+	if m.lease == nil {
+		return 0
+	}
+	r := m.lease.member.r
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return max(m.lease.session.clockLocked().age(m), 0)
+}

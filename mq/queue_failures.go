@@ -33,7 +33,7 @@ func (l *lease) logFailureLocked(v *verdict) {
 	waitsLong := v.waitDuration() >= retry.LastingAfter
 	keepsFailing := l.deliveries >= failuresToWarn || (l.deliveries > 1 && waitsLong)
 	warns := keepsFailing && time.Since(r.failureWarnedAt) >= failureWarningPeriod
-	informs := log.Enabled(context.Background(), slog.LevelInfo) && !r.q.cfg.copiesMessages() // a gateway has no error to tell
+	informs := log.Enabled(context.Background(), slog.LevelInfo) && !r.q.cfg.onlyForwards() // a gateway has no error to tell
 	if !warns && !informs {
 		return
 	}

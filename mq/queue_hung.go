@@ -21,7 +21,7 @@ const (
 
 // watchHandlersLocked looks for slow handlers, if that is due. Sessions call it at each tick.
 func (r *receiver) watchHandlersLocked(now time.Time) {
-	exempt := r.q.cfg.HandlerTimeout > 0 || r.q.cfg.copiesMessages()
+	exempt := r.q.cfg.HandlerTimeout > 0 || r.q.cfg.onlyForwards()
 	if exempt || r.handedOut == 0 || now.Before(r.watchHandlersAt) {
 		return
 	}

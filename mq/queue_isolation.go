@@ -94,7 +94,7 @@ func (r *receiver) advanceIsolationLocked() {
 func (m *shareMember) releaseFetchedLocked() {
 	for _, l := range m.ready {
 		if l.state == leaseFetched && l != m.r.isolation.suspect {
-			l.releaseLocked(true)
+			l.giveBackLocked()
 		}
 	}
 }

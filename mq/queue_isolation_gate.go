@@ -53,7 +53,7 @@ func pauseFor(crashes share.Crashes) time.Duration {
 
 // gateOfOtherIsolation returns the gate that applies to the receiver, or nil. Forwarding a message crashes nothing.
 func (r *receiver) gateOfOtherIsolation() *isolationGate {
-	if r.isolation.active || r.q.cfg.copiesMessages() {
+	if r.isolation.active || r.q.cfg.onlyForwards() {
 		return nil
 	}
 	return r.q.c.isolationGate.Load()

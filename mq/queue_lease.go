@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"math"
-	"slices"
 	"sync"
 	"time"
 
@@ -24,9 +23,7 @@ import (
 //  3. leaseBackoff: the client waits out a retry's delay, for a broker that cannot do so itself.
 //  4. leaseSettled or leaseLost: a verdict is queued for the broker, or the lock is gone.
 //
-// A verdict is the acknowledgement of a message: accept, release, reject, or renew the lock. For vivarium's brokers it
-// may carry a share.Remark, with the wait before a retry, the failure's text, or Untouched: the delivery does not
-// count.
+// A verdict is the acknowledgement of a message: accept, release, reject, or renew the lock (queue_verdict.go).
 
 type leaseState uint8
 
@@ -49,118 +46,65 @@ type lease struct {
 	leaseKey
 	member     *shareMember
 	session    *shareSession // changes when the lock is reclaimed
-	lock       share.Lock
-	orphaned   bool   // session no longer has the lease
-	id         string // Message.ID, for the log
+	lock       share.Lock    // identifies the delivery to a new leader
+	orphaned   bool          // the lease has left its session, and waits for a new leader to grant the lock again
+	id         string        // Message.ID, for the log
 	deliveries int
 	crashes    share.Crashes // during which the message may have been in flight
-	company    share.Company // of a suspect, as the broker has saved it; 0 while that is not known
+	company    share.Company // whether the broker has saved that the message runs alone; 0: not known
 	size       int32         // its part of Client.unforwardedBytes while in leaseFetched
 	state      leaseState
 	// lockedAt is roughly when the broker granted or renewed the lock; retryAt is when leaseBackoff ends.
 	lockedAt, retryAt time.Time
 	handedOutAt       time.Time
-	renewing          bool
+	renewing          bool // a renewal is queued or in flight
 	retry             bool // the message comes after a wait
 	bodyReturned      bool // the loop body of Messages has returned
 	cancelled         bool // the broker finishes the message, whatever its verdict
 	releaseUncounted  bool // the release after leaseBackoff uses up no delivery
-	acceptMayWait     bool // see holdsAcceptsLocked
+	acceptMayWait     bool // the broker allows the accept to be held back; see verdictBatching
 	waitedAtLastTick  bool // it was waiting for a handler at the last tick
 	ctx               leaseContext
-}
-
-// verdict is a pending acknowledgement of the offsets from offset to lastOffset.
-type verdict struct {
-	leaseKey
-	lastOffset int64
-	kind       int8
-	mayWait    bool // see holdsAcceptsLocked
-	lock       share.Lock
-	share.Remark
-	renewedLease *lease // set if the verdict only renews this lease's lock
-	// failedLease and failure are set for a failure that uses up a delivery.
-	failedLease *lease
-	failure     error
-	// result is set if Settle waits. ctx then ends only after the result is sent, because Settle may be waiting on it.
-	result chan<- error
-	ctx    *leaseContext
-}
-
-// canMerge reports whether next can be merged into v: both accept adjacent offsets, and nobody waits for next.
-func (v *verdict) canMerge(next *verdict) bool {
-	bothAccept := v.kind == share.Accept && next.kind == share.Accept
-	adjacent := v.lastOffset+1 == next.offset && v.Part == next.Part
-	alike := bothAccept && v.lock == next.lock && v.mayWait == next.mayWait
-	return alike && next.result == nil && adjacent
-}
-
-// waitDuration returns the wait before the retry.
-func (v *verdict) waitDuration() time.Duration {
-	return time.Duration(min(v.Wait, math.MaxInt64/int64(time.Millisecond))) * time.Millisecond
-}
-
-// finish passes the outcome to the call of Settle that waits for it, if there is one.
-func (v *verdict) finish(err error) {
-	if v.result != nil {
-		v.result <- err
-		v.ctx.end(err)
-	}
-}
-
-// expiredLocked reports whether a fetched message's time to live is over.
-func (s *shareSession) expiredLocked(m *Message) bool { return s.clockLocked().expired(m) }
-
-// clockLocked returns the clock of the leader that has timestamped the session's messages. If the leader has not
-// reported its time, clockLocked returns the coordinator's clock.
-func (s *shareSession) clockLocked() *brokerClock {
-	if s.clock.brokerMillis != 0 {
-		return &s.clock
-	}
-	return &s.r.clock
-}
-
-// Age returns how long ago a message from a queue reached its topic, by the brokers' clocks. A message without a TTL
-// or an ID counts from its Timestamp, which is the sender's unless the topic has message.timestamp.type=LogAppendTime.
-// On Apache Kafka the receiver's clock applies. Age is 0 for a message that was not received from a queue.
-func (m *Message) Age() time.Duration {
-	if m.lease == nil {
-		return 0
-	}
-	r := m.lease.member.r
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	return max(m.lease.session.clockLocked().age(m), 0)
 }
 
 // handOutLocked prepares a fetched message for its handler, or reports false if it must no longer be handed
 // out.
 func (l *lease) handOutLocked() bool {
-	m := &l.message
-	l.id = m.ID
-	now := l.member.r.q.c.running().Now()
-	switch {
-	case l.state != leaseFetched:
-	case l.aboutToExpire(now):
-		l.loseLocked()
-	case l.session.expiredLocked(m):
-		v := verdict{kind: share.Reject, Remark: share.Remark{Reason: share.Expired.Message()}}
-		if !m.expiresQuietly {
-			v.failedLease = l
-			v.failure = errExpired
-		}
-		l.queueVerdictLocked(v)
-	default:
-		l.setStateLocked(leaseHandedOut)
-		l.handedOutAt = now
-		l.ctx.Context = l.member.r.ctx
-		if l.member.r.q.cfg.HandlerTimeout > 0 {
-			l.limitTime()
-		}
-		return true
+	r := l.member.r
+	l.id = l.message.ID
+	now := r.q.c.running().Now()
+	if l.state == leaseFetched {
+		l.endIfExpiredLocked(now)
 	}
-	wake.Up(l.session.wake)
-	return false
+	if l.state != leaseFetched {
+		wake.Up(l.session.wake)
+		return false
+	}
+
+	l.setStateLocked(leaseHandedOut)
+	l.handedOutAt = now
+	l.ctx.Context = r.ctx
+	if r.q.cfg.HandlerTimeout > 0 {
+		l.limitTime()
+	}
+	return true
+}
+
+// endIfExpiredLocked ends the lease of a fetched message if its lock or its time to live has run out.
+func (l *lease) endIfExpiredLocked(now time.Time) {
+	if l.aboutToExpire(now) {
+		l.loseLocked()
+		return
+	}
+	if !l.session.clockLocked().expired(&l.message) {
+		return
+	}
+	v := verdict{kind: share.Reject, Remark: share.Remark{Reason: share.Expired.Message()}}
+	if !l.message.expiresQuietly {
+		v.failedLease = l
+		v.failure = errExpired
+	}
+	l.queueVerdictLocked(v)
 }
 
 var (
@@ -196,156 +140,12 @@ func (l *lease) limitTime() {
 
 // aboutToExpire reports whether the lock is about to expire. The margin lets the handler know before any redelivery.
 func (l *lease) aboutToExpire(now time.Time) bool {
-	return now.Sub(l.lockedAt) > l.session.lockDuration-l.session.lockDuration/20-sessionTick
-}
-
-// settle records a handler's result, and sends the outcome to result unless that is nil.
-func (l *lease) settle(failure error, result chan<- error) {
-	r := l.member.r
-	v := l.verdictOf(failure)
-	v.result = result
-	v.ctx = &l.ctx
-	if failure != nil && l.message.replyTo != "" && l.givenUp(&v) {
-		l.sendRejection(&v)
-	}
-
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	switch {
-	case l.state == leaseLost:
-		r.loseVerdict(&v, nil)
-	case l.state != leaseHandedOut:
-		if result != nil {
-			result <- errors.New("mq: the message has its verdict already")
-		}
-	case failure != nil:
-		l.failLocked(v, postponed(failure))
-	default:
-		v.mayWait = l.acceptMayWait && result == nil
-		l.queueVerdictLocked(v)
-	}
-
-	if result != nil || failure != nil {
-		l.session.endLingerLocked()
-	}
-	if result != nil {
-		l.session.sendLocked()
-	} else if l.session.lingerTimer == nil && !l.session.holdsAcceptsLocked() {
-		wake.Up(l.session.wake) // the handler moves on to the next message, whose verdict may share the request
-	}
-}
-
-// verdictOf turns a handler's result into a verdict.
-func (l *lease) verdictOf(failure error) verdict {
-	r, q := l.member.r, l.member.r.q
-	if failure == nil {
-		return verdict{kind: share.Accept}
-	}
-	reject, wait := retryPolicy(failure, l.deliveries, q.cfg.RetryBackoff, q.cfg.RetryBackoffMax)
-	_, handlerChoseWait := errors.AsType[*verdictError](failure)
-	if !handlerChoseWait {
-		wait = q.jitter(wait)
-	}
-
-	// A stop of the receiver may have caused the failure, whatever its type, so the failure uses up no delivery. A
-	// Reject still counts, unless it wraps the error of the stop.
-	failedInStop := !reject && (r.interrupted() || r.stopped())
-	causedByStop := failedInStop || (r.interrupted() && r.wrapsStopError(failure))
-	if postponed(failure) || causedByStop {
-		if !handlerChoseWait {
-			wait = 0
-		}
-		return verdict{kind: share.Release, Remark: share.Remark{Untouched: true, Wait: millisUp(wait)}}
-	}
-	if errors.Is(context.Cause(l.ctx.Context), errHandlerTimeout) && !errors.Is(failure, errHandlerTimeout) {
-		failure = fmt.Errorf("QueueConfig.HandlerTimeout has passed: %w", failure)
-	}
-
-	v := verdict{kind: share.Release, Remark: share.Remark{Wait: millisUp(wait), Reason: reasonOf(failure)}, failedLease: l, failure: failure}
-	if reject {
-		v.kind = share.Reject
-	}
-	return v
-}
-
-// wrapsStopError reports whether a failure wraps the error with which a stop ends contexts or calls.
-func (r *receiver) wrapsStopError(failure error) bool {
-	return slices.ContainsFunc([]error{context.Canceled, ErrClosed, r.callerCtx.Err(), context.Cause(r.callerCtx)}, func(stop error) bool { return errors.Is(failure, stop) })
-}
-
-// givenUp reports whether the verdict ends the message's deliveries: it rejects the message, or fails the last
-// delivery.
-func (l *lease) givenUp(v *verdict) bool {
-	most := int(l.member.r.deliveriesMax.Load())
-	lastDelivery := most > 0 && l.deliveries >= most
-	return v.kind == share.Reject || (!v.Untouched && lastDelivery)
-}
-
-// failLocked applies a verdict other than an acceptance, and makes up for what the broker cannot do.
-func (l *lease) failLocked(v verdict, postponed bool) {
-	r := l.member.r
-	if postponed && l == r.isolation.suspect { // a wait tells the broker that the handler has returned
-		v.Wait = max(v.Wait, 1)
-	}
-	// Apache Kafka cannot delay a redelivery. Earlier releases, which send no notices, cannot delay an uncounted one.
-	clientMustWait := !r.onVivarium || (v.Untouched && !l.session.sendsNotices && !l.orphaned)
-	switch {
-	case postponed && !r.onVivarium:
-		v.finish(unsupported("Postpone"))
-		r.failLocked(unsupported("Postpone"))
-		l.queueVerdictLocked(verdict{kind: share.Release})
-	case l.givenUp(&v):
-		l.queueVerdictLocked(v)
-		if !l.session.sendsNotices { // this broker does not report a missing dead-letter topic
-			r.declareLettersAgain()
-		}
-	case v.Wait > 0 && clientMustWait:
-		if v.failedLease != nil {
-			l.logFailureLocked(&v)
-		}
-		l.setStateLocked(leaseBackoff)
-		l.retryAt = l.member.r.q.c.running().Now().Add(v.waitDuration())
-		l.bodyReturned = false
-		l.releaseUncounted = v.Untouched
-		v.finish(nil)
-		l.ctx.end(nil)
-	default:
-		l.queueVerdictLocked(v)
-	}
-}
-
-// releaseLocked gives the message back for redelivery at once. If uncounted is set, that uses up no delivery.
-func (l *lease) releaseLocked(uncounted bool) {
-	l.queueVerdictLocked(verdict{kind: share.Release, Remark: share.Remark{Untouched: uncounted, Surplus: l.state == leaseFetched}})
+	margin := l.session.lockDuration/20 + sessionTick
+	return now.Sub(l.lockedAt) > l.session.lockDuration-margin
 }
 
 func (l *lease) String() string {
 	return fmt.Sprintf("%s at offset %d", TopicPartition{l.member.topic, l.Index}, l.offset)
-}
-
-// address makes a verdict one on this lease.
-func (l *lease) address(v verdict) verdict {
-	v.leaseKey = l.leaseKey
-	v.lastOffset = l.offset
-	v.lock = l.lock
-	return v
-}
-
-func (l *lease) queueVerdictLocked(v verdict) {
-	v = l.address(v)
-	if l.orphaned {
-		o := l.member.orphans[l.leaseKey]
-		o.lease = nil
-		o.verdict = v
-	} else if n := len(l.session.verdicts); n > 0 && l.session.verdicts[n-1].canMerge(&v) {
-		l.session.verdicts[n-1].lastOffset = v.lastOffset
-	} else {
-		l.session.verdicts = append(l.session.verdicts, v)
-	}
-	l.endLocked(leaseSettled)
-	if v.result == nil {
-		l.ctx.end(nil)
-	}
 }
 
 // loseLocked records that the lock is gone, and ends the handler's context with ErrLockLost.
@@ -359,6 +159,7 @@ func (l *lease) loseLocked() {
 	l.ctx.end(ErrLockLost)
 }
 
+// endLocked moves the lease to leaseSettled or leaseLost, and removes it from its session.
 func (l *lease) endLocked(state leaseState) {
 	l.setStateLocked(state)
 	if l.orphaned {
@@ -394,7 +195,7 @@ func (l *lease) addToCountsLocked(n int) {
 	case leaseHandedOut:
 		s.member.balance.Running(l.retry, n)
 		s.r.handedOut += n
-		if !s.r.q.cfg.copiesMessages() {
+		if !s.r.q.cfg.onlyForwards() {
 			s.r.q.c.handedOut.Add(int64(n))
 		}
 	case leaseBackoff:
@@ -406,21 +207,28 @@ func (l *lease) addToCountsLocked(n int) {
 func (l *lease) tickLocked(now time.Time) {
 	switch {
 	case l.aboutToExpire(now):
-		neverSettled := l.state == leaseHandedOut && !l.renews()
-		lockTimeLeft := l.session.lockDuration - now.Sub(l.lockedAt)
-		l.loseLocked()
-		if neverSettled && l.session.sendsNotices && lockTimeLeft > 0 { // the broker would take an expired lock for a crash, and not count the delivery
-			remark := share.Remark{Wait: millisUp(lockTimeLeft), Reason: errUnsettled.Error()}
-			l.session.verdicts = append(l.session.verdicts, l.address(verdict{kind: share.Release, Remark: remark, failedLease: l, failure: errUnsettled}))
-		}
+		l.expireLocked(now)
 	case l.state == leaseBackoff && !now.Before(l.retryAt):
-		l.releaseLocked(l.releaseUncounted)
+		l.queueVerdictLocked(verdict{kind: share.Release, Remark: share.Remark{Untouched: l.releaseUncounted}})
 	case l.awaitsHandlerLocked() && l.member.r.onVivarium && now.Sub(l.lockedAt) >= min(l.session.lockDuration/3, fetchedWaitMax):
 		// Stuck handlers must not keep the message from other receivers forever.
 		l.member.r.handlersStalled = true
-		l.releaseLocked(true)
+		l.giveBackLocked()
 	case !l.renewing && l.renews() && now.Sub(l.lockedAt) >= l.renewPeriod():
 		l.renewLocked(share.Remark{})
+	}
+}
+
+// expireLocked ends a lease whose lock is about to expire. If the application has failed to call Settle, it also
+// reports a failure: the broker would take the expiry for a crash, and not count the delivery.
+func (l *lease) expireLocked(now time.Time) {
+	neverSettled := l.state == leaseHandedOut && !l.renews()
+	lockTimeLeft := l.session.lockDuration - now.Sub(l.lockedAt)
+	l.loseLocked()
+	if neverSettled && l.session.sendsNotices && lockTimeLeft > 0 {
+		remark := share.Remark{Wait: millisUp(lockTimeLeft), Reason: errUnsettled.Error()}
+		release := verdict{kind: share.Release, Remark: remark, failedLease: l, failure: errUnsettled}
+		l.session.verdicts = append(l.session.verdicts, l.address(release))
 	}
 }
 
@@ -436,13 +244,15 @@ func (l *lease) renewLocked(remark share.Remark) {
 	l.session.verdicts = append(l.session.verdicts, l.address(verdict{kind: share.Renew, Remark: remark, renewedLease: l}))
 }
 
-// renews reports whether the lock is renewed. After the loop body of Messages that takes QueueConfig.Credit, and ends
-// with a cancellation: a program need not settle a message whose context has ended.
+// renews reports whether the session keeps the lock alive. Once the loop body of Messages has returned, it does so only
+// with QueueConfig.Credit. A cancellation ends that too, since a program need not settle a message whose context has
+// ended.
 func (l *lease) renews() bool {
 	return !l.bodyReturned || (l.member.r.q.cfg.Credit > 0 && !l.cancelled)
 }
 
-// renewPeriod returns after how long the lock is renewed. A durable lock is reserved to its end anyway.
+// renewPeriod returns after how long the lock is renewed. A running job renews often, to learn of a new leader in time
+// to reclaim its lock. A durable lock needs no such haste, since the new leader reserves it until it expires.
 func (l *lease) renewPeriod() time.Duration {
 	period := l.session.lockDuration / 3
 	if l.state == leaseHandedOut && l.lock.Reclaimable() && !l.member.r.q.cfg.DurableLocks {
@@ -457,8 +267,8 @@ type leaseContext struct {
 	release         func() // frees the timers of a time limit; may be nil
 
 	mu     sync.Mutex
-	cause  error // set by end, unless the parent ended first
-	made   context.Context
+	cause  error           // set by end, unless the parent ended first
+	made   context.Context // the real context; nil until materialize
 	cancel context.CancelCauseFunc
 }
 
@@ -483,14 +293,16 @@ func (c *leaseContext) interrupt(cause error) {
 func (c *leaseContext) materialize() context.Context {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	switch {
-	case c.made != nil:
-	case c.cause == nil:
-		c.made, c.cancel = context.WithCancelCause(c.Context)
-	default:
-		c.made, c.cancel = context.WithCancelCause(context.WithoutCancel(c.Context))
-		c.cancel(c.cause)
+	if c.made != nil {
+		return c.made
 	}
+	if c.cause == nil {
+		c.made, c.cancel = context.WithCancelCause(c.Context)
+		return c.made
+	}
+	// The lease ended first, so a later end of the parent must not replace its cause.
+	c.made, c.cancel = context.WithCancelCause(context.WithoutCancel(c.Context))
+	c.cancel(c.cause)
 	return c.made
 }
 

@@ -27,6 +27,26 @@ const fetchedWaitMax = 20 * time.Second
 // turnWait is how long Apache Kafka holds a fetch while other sessions wait for their turns.
 const turnWait = 10 * time.Millisecond
 
+// fetchPacing is the state by which a session decides when to fetch.
+type fetchPacing struct {
+	lastFetch         int       // the number of the session's last fetch, from receiver.fetchCount
+	lastEmptyFetch    int       // the number of its last fetch that found nothing
+	backlogExpectedAt time.Time // since when the broker is expected to have messages; zero if it is not
+	pausedUntilTick   bool      // a partition has failed, or the client buffers too much: no fetch until the next tick
+	// pausedForBusyHandlers is set when the broker is drained and every handler is busy: no fetch until one is idle, or
+	// the next tick. Meanwhile new messages go to idle receivers, and the next verdict has no long poll to interrupt.
+	pausedForBusyHandlers bool
+}
+
+func (s *shareSession) fetchingPausedLocked() bool {
+	return s.pausedUntilTick || s.pausedForBusyHandlers || s.r.handlersStalled
+}
+
+// hasBacklogLocked reports whether a fetch without a wait is likely to return messages.
+func (s *shareSession) hasBacklogLocked() bool {
+	return s.r.onVivarium && !s.backlogExpectedAt.IsZero()
+}
+
 // reportBusyLocked tells r.pace, which estimates the time per message, how many handlers are busy.
 func (r *receiver) reportBusyLocked() {
 	r.pace.Busy(time.Since(r.started).Microseconds(), r.pace.Handlers-r.idleHandlers)
@@ -120,36 +140,49 @@ func (s *shareSession) budgetLocked() int {
 	if r.isolation.active {
 		return btoi(s.mayFetchSuspectLocked())
 	}
-	suspended := s.pausedUntilTick || s.pausedForBusyHandlers || r.handlersStalled
-	cannotSend := s.conn == nil || s.pendingFetch != nil
-	nothingToFetch := len(s.assigned)+len(s.partitionsAtBroker) == 0
-	blocked := cannotSend || suspended || s.runsRetriesFirstLocked()
-	if blocked || nothingToFetch || r.stopped() {
+	if !s.mayFetchLocked() {
 		return 0
 	}
 
-	usesGrant := r.q.grantedTotal.Load() < math.MaxInt64
-	if r.q.cfg.WaitMax < 0 && usesGrant && !s.emptyCheckPendingLocked() {
-		return 0 // a fetch that outlasted the check for an empty queue (queue_poll.go) could take a message that nobody wants
-	}
+	demand := s.member.demandLocked()
 	prefetchLimit := r.prefetchLimitLocked()
-	inFlightMax := r.q.cfg.InFlightMax
-	budget := inFlightMax - s.inFlightLocked()
-	capacity := inFlightMax
+	slowHandlers := prefetchLimit == 0
+	var capacity, free int
 	switch {
-	case inFlightMax == 0 && prefetchLimit == 0:
-		return s.member.demandLocked()
-	case inFlightMax == 0:
-		budget = max(s.member.demandLocked(), 0) + prefetchLimit - s.awaitingHandler
+	case r.q.cfg.InFlightMax > 0:
+		capacity = r.q.cfg.InFlightMax
+		free = capacity - s.inFlightLocked()
+	case slowHandlers:
+		return demand
+	default:
 		capacity = prefetchLimit
+		free = max(demand, 0) + capacity - s.awaitingHandler
 	}
-	switch {
-	case 2*budget < capacity && s.member.awaitingHandler > 0:
+
+	if 2*free < capacity && s.member.awaitingHandler > 0 {
 		return 0
-	case prefetchLimit == 0:
-		return min(budget, s.member.demandLocked())
 	}
-	return budget
+	if slowHandlers {
+		return min(free, demand)
+	}
+	return free
+}
+
+// mayFetchLocked reports whether the session may send an ordinary fetch, of whatever size.
+func (s *shareSession) mayFetchLocked() bool {
+	cannotSend := s.conn == nil || s.pendingFetch != nil
+	if cannotSend || s.fetchingPausedLocked() || s.runsRetriesFirstLocked() {
+		return false
+	}
+	if len(s.assigned)+len(s.partitionsAtBroker) == 0 || s.r.stopped() {
+		return false
+	}
+
+	// A receiver that polls for a peer fetches only during its check for an empty queue (queue_poll.go). A fetch that
+	// outlasted the check could take a message that nobody wants.
+	usesGrant := s.r.q.grantedTotal.Load() < math.MaxInt64
+	pollsForPeer := s.r.q.cfg.WaitMax < 0 && usesGrant
+	return !pollsForPeer || s.emptyCheckPendingLocked()
 }
 
 // fetchSizeLocked returns how many messages the session is to fetch now: its budget, or 0 if another session goes
@@ -168,81 +201,18 @@ func (s *shareSession) fetchSizeLocked() int {
 
 	// The brokers that may have messages are asked one at a time, or the nearest would win every time.
 	for _, other := range s.member.sessions {
+		if other == s || other.backlogExpectedAt.IsZero() {
+			continue
+		}
 		switch {
-		case other == s || other.backlogExpectedAt.IsZero():
-		case other.pendingFetch != nil && s.r.q.c.running().Since(other.pendingFetch.sentAt) < sessionTick:
+		case other.pendingFetch != nil && s.r.q.c.running().Since(other.pendingFetch.sentAt) < sessionTick: // other has the turn
 			return 0
-		case other.lastFetch < s.lastFetch && other.budgetLocked() > 0:
+		case other.lastFetch < s.lastFetch && other.budgetLocked() > 0: // other has waited longer
 			wake.Up(other.wake)
 			return 0
 		}
 	}
 	return budget
-}
-
-// lingerLocked runs after a full fetch. If the handlers are quicker than that fetch was, the session sends nothing
-// until they have finished its messages, and then one fetch with all verdicts. The broker saves each request's verdicts
-// before it responds to the next, so an earlier request for a few of them would cost the fetch a second sync.
-//
-// The wait lasts no longer than the fetch did, which is how long a verdict would have waited behind that request.
-func (s *shareSession) lingerLocked(took time.Duration) {
-	wait := s.r.pace.Gather(took.Microseconds())
-	neverLingers := s.r.q.cfg.InFlightMax > 0 || !s.r.onVivarium || s.r.isolation.active
-	if wait == 0 || neverLingers || settleWaitsFor(s.verdicts) {
-		return
-	}
-	var timer *time.Timer
-	timer = time.AfterFunc(time.Duration(wait)*time.Microsecond, func() {
-		s.r.mu.Lock()
-		defer s.r.mu.Unlock()
-		if s.lingerTimer == timer {
-			s.lingerTimer = nil
-			wake.Up(s.wake)
-		}
-	})
-	s.lingerTimer = timer
-}
-
-// endLingerLocked lets the session send again.
-func (s *shareSession) endLingerLocked() {
-	if s.lingerTimer != nil {
-		s.lingerTimer.Stop()
-		s.lingerTimer = nil
-	}
-}
-
-// heldVerdictsMax bounds the verdicts that holdsAcceptsLocked holds back, since it looks at all of them each time.
-const heldVerdictsMax = 64
-
-// holdsAcceptsLocked reports whether the session has verdicts, and holds them back while it goes on fetching. When
-// quick handlers keep up with the senders, each accept would otherwise cost a sync, which competes with the senders'
-// syncs. Only the broker knows whether other messages could wait for an accept, so it grants the delay with each fetch
-// (share.Partition.AcceptDelay). Any verdict that may not wait takes the others along.
-func (s *shareSession) holdsAcceptsLocked() bool {
-	if !s.delaysAccepts || len(s.verdicts) == 0 || len(s.verdicts) > heldVerdictsMax {
-		return false
-	}
-	r := s.r
-	keepsUp := s.backlogExpectedAt.IsZero() && r.prefetchLimitLocked() > 0
-	limitsRepeats := r.q.cfg.InFlightMax > 0 || r.q.cfg.IgnoreSuspects || r.isolation.active
-	if !keepsUp || limitsRepeats || r.stopped() {
-		return false
-	}
-	return !slices.ContainsFunc(s.verdicts, func(v verdict) bool { return !v.mayWait })
-}
-
-// delayAcceptsLocked runs when verdicts are sent. The delay counts from then, so a lone message is accepted at once.
-func (s *shareSession) delayAcceptsLocked() {
-	if s.delaysAccepts || s.acceptDelay == 0 {
-		return
-	}
-	s.delaysAccepts = true
-	time.AfterFunc(s.acceptDelay, func() {
-		s.r.mu.Lock()
-		defer s.r.mu.Unlock()
-		s.delaysAccepts = false
-		wake.Up(s.wake)
-	})
 }
 
 // passTurnLocked wakes the sessions that may have waited for this one's response.
@@ -261,7 +231,9 @@ func (m *shareMember) awaitsResponseLocked() bool {
 		return false
 	}
 	for _, s := range m.sessions {
-		if limit := m.r.q.cfg.InFlightMax; time.Since(s.backlogExpectedAt) < backlogWaitMax && (limit == 0 || s.inFlightLocked() < limit) {
+		limit := m.r.q.cfg.InFlightMax
+		mayFetch := limit == 0 || s.inFlightLocked() < limit
+		if mayFetch && time.Since(s.backlogExpectedAt) < backlogWaitMax {
 			return true
 		}
 	}
@@ -274,8 +246,8 @@ func (s *shareSession) unwantedFetchLocked() bool {
 	if s.pendingFetch.interrupted || !s.r.onVivarium || s.r.isolation.fetcher == s {
 		return false
 	}
-	predatesPoll := s.lastFetch < s.r.emptyCheck.firstFetch
-	if s.r.stopped() || s.r.isolation.active || predatesPoll {
+	predatesEmptyCheck := s.lastFetch < s.r.emptyCheck.firstFetch
+	if s.r.stopped() || s.r.isolation.active || predatesEmptyCheck {
 		return true
 	}
 	return s.r.prefetchLimitLocked() == 0 && s.member.demandLocked() <= 0
@@ -284,25 +256,31 @@ func (s *shareSession) unwantedFetchLocked() bool {
 // releaseSurplusLocked runs at each tick. It releases the newest messages that no handler will take soon, once they
 // have waited for a whole tick.
 func (s *shareSession) releaseSurplusLocked() {
-	r, surplus := s.r, 0
-	switch ahead := r.prefetchLimitLocked(); {
-	case r.stopped():
-		surplus = s.awaitingHandler
-	case !r.onVivarium: // Apache Kafka would count each release as a delivery
-	case ahead == 0:
-		surplus = -s.member.demandLocked()
-	case r.q.cfg.InFlightMax == 0:
-		surplus = s.awaitingHandler - 2*ahead - r.idleHandlers
-	}
-
+	surplus := s.surplusLocked()
 	for _, l := range slices.Backward(s.member.ready) {
 		if l.session != s || l.state != leaseFetched {
 			continue
 		}
-		if surplus > 0 && (l.waitedAtLastTick || r.stopped()) {
-			l.releaseLocked(true)
+		if surplus > 0 && (l.waitedAtLastTick || s.r.stopped()) {
+			l.giveBackLocked()
 			surplus--
 		}
 		l.waitedAtLastTick = true
 	}
+}
+
+// surplusLocked returns how many fetched messages the session should give back. A negative number means none.
+func (s *shareSession) surplusLocked() int {
+	r := s.r
+	switch prefetchLimit := r.prefetchLimitLocked(); {
+	case r.stopped():
+		return s.awaitingHandler
+	case !r.onVivarium: // Apache Kafka would count each release as a delivery
+		return 0
+	case prefetchLimit == 0:
+		return -s.member.demandLocked()
+	case r.q.cfg.InFlightMax == 0:
+		return s.awaitingHandler - 2*prefetchLimit - r.idleHandlers
+	}
+	return 0
 }

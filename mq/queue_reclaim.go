@@ -78,7 +78,7 @@ func (s *shareSession) followLeadersLocked() {
 
 func (s *shareSession) orphanLeaseLocked(l *lease) {
 	if l.lock.Reclaimable() && l.state == leaseFetched {
-		l.releaseLocked(true) // the verdict becomes the orphan
+		l.giveBackLocked() // the verdict becomes the orphan
 		return
 	}
 
@@ -206,6 +206,21 @@ func (m *shareMember) expireOrphanLocked(o *orphan, now time.Time) {
 	}
 }
 
+// nextReclaimLocked builds a reclaim if one is due, or first the acknowledgement that ends the fetch in flight.
+// Otherwise it returns nil.
+func (s *shareSession) nextReclaimLocked() *shareCall {
+	reclaims := s.reclaimsDueLocked()
+	switch {
+	case len(reclaims) == 0:
+		return nil
+	case s.pendingFetch == nil:
+		return s.buildReclaimLocked(reclaims)
+	case s.pendingAck == nil && !s.pendingFetch.interrupted:
+		return s.buildAckLocked(s.nextEpoch())
+	}
+	return nil
+}
+
 // reclaimsDueLocked returns the orphans that the session is to ask its broker for now.
 func (s *shareSession) reclaimsDueLocked() (list []share.Reclaim) {
 	if s.reclaimedInTick || len(s.member.orphans) == 0 {
@@ -244,7 +259,7 @@ func (s *shareSession) applyReclaimLocked(call *shareCall, result *fetchResult, 
 		}
 
 		delete(s.member.orphans, key)
-		o.lock.LeaderEpoch = outcome
+		o.lock.LeaderEpoch = outcome // any other outcome is the epoch of the leader that grants the lock
 		s.adoptLocked(o, call.sentAt)
 	}
 	return s.finishCallLocked(call, nil, lockMillis)

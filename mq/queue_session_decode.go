@@ -1,0 +1,192 @@
+package mq
+
+import (
+	"encoding/binary"
+	"fmt"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/vivarium-go/vivarium/mq/internal/core/share"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/batch"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/codec"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/wire"
+)
+
+// This file decodes the ShareFetch responses of a receiver's share session (queue_session.go), without the receiver's
+// mutex. Each acquired record becomes a lease: a message with its lock, which waits for a handler. Any other acquired
+// offset gets its verdict (its acknowledgement) at once.
+
+// fetchResult is a decoded fetch: messages, and verdicts for locked offsets that hold no message for this queue.
+type fetchResult struct {
+	leases  []lease
+	retries int // how many of the leases are retries
+	skipped []verdict
+	// verdictErrs holds the errors of piggybacked verdicts, and fetchErrs those of the fetch itself.
+	verdictErrs, fetchErrs partErrors
+	notice                 []byte        // the queue's state, for share.ParseNotice
+	outcomes               []byte        // which reclaimed locks are granted, for share.ParseOutcomes
+	cancelled              []byte        // which of the session's messages are cancelled
+	waited                 time.Duration // how long the fetch waited at the broker before it locked anything
+	clock                  brokerClock   // the leader's time
+	// throttledAtOpen reports that the broker may not have looked for messages, since the session began over its quota.
+	throttledAtOpen bool
+}
+
+// suggestsMore reports whether the broker probably has more messages: the fetch was full, or it took only retries or
+// only new messages while the other kind may be waiting.
+func (result *fetchResult) suggestsMore(call *shareCall) bool {
+	leftRetries := len(result.leases) > 0 && share.ParseNotice(result.notice).Retries
+	return len(result.leases)+len(result.skipped) >= call.recordsMax || result.retries > 0 || leftRetries
+}
+
+// unpackAll decodes a response into result. It returns only an error about the whole session.
+func (s *shareSession) unpackAll(result *fetchResult, resp *kmsg.ShareFetchResponse) error {
+	if err := codeErrorWithText(resp.ErrorCode, resp.ErrorMessage); err != nil {
+		return err
+	}
+	if resp.UnknownTags.Len() > 0 {
+		result.notice = wire.Tagged(&resp.UnknownTags, wire.NoticeTag)
+		result.outcomes = wire.Tagged(&resp.UnknownTags, wire.ReclaimTag)
+		result.cancelled = wire.Tagged(&resp.UnknownTags, wire.CancelledTag)
+		if now := wire.Tagged(&resp.UnknownTags, wire.LeaderTimeTag); len(now) == 8 {
+			result.clock = brokerClock{brokerMillis: int64(binary.BigEndian.Uint64(now)), local: time.Now()}
+		}
+		if waited := wire.Tagged(&resp.UnknownTags, wire.WaitedTag); len(waited) == 4 {
+			result.waited = time.Duration(binary.BigEndian.Uint32(waited)) * time.Millisecond
+		}
+	}
+
+	result.leases = make([]lease, 0, countAcquired(resp))
+	for _, t := range resp.Topics {
+		for i := range t.Partitions {
+			p := &t.Partitions[i]
+			part := share.Part{Topic: t.TopicID, Index: p.Partition}
+			result.verdictErrs.note(part, codeErrorWithText(p.AcknowledgeErrorCode, p.AcknowledgeErrorMessage))
+			if p.ErrorCode != 0 {
+				result.fetchErrs.note(part, codeErrorWithText(p.ErrorCode, p.ErrorMessage))
+			} else if err := s.unpack(result, part, p); err != nil {
+				result.fetchErrs.note(part, fmt.Errorf("%w: %w", ErrCorruptMessage, err))
+			}
+		}
+	}
+	return nil
+}
+
+// leasesPresizedMax bounds the leases that are allocated from a response's counts, before its records confirm those
+// counts.
+const leasesPresizedMax = 4096
+
+// countAcquired returns how many offsets a response has locked, up to leasesPresizedMax.
+func countAcquired(resp *kmsg.ShareFetchResponse) (n uint64) {
+	for _, t := range resp.Topics {
+		for i := range t.Partitions {
+			for _, a := range t.Partitions[i].AcquiredRecords {
+				n += min(uint64(a.LastOffset-a.FirstOffset), leasesPresizedMax) + 1
+			}
+		}
+	}
+	return min(n, leasesPresizedMax)
+}
+
+// unpack reads the locked records of one partition into result.
+func (s *shareSession) unpack(result *fetchResult, part share.Part, p *kmsg.ShareFetchResponseTopicPartition) error {
+	d := partitionDecoder{s: s, result: result, part: part, locked: p.AcquiredRecords, leaderEpoch: p.CurrentLeader.LeaderEpoch}
+	d.reclaimable = s.r.onVivarium && p.CurrentLeader.LeaderID == s.broker && d.leaderEpoch >= 0
+	if _, err := codec.EachBatch(p.Records, 0, d.readBatch); err != nil {
+		return err
+	}
+	for _, rest := range d.locked {
+		d.skip(rest.FirstOffset, rest.LastOffset, share.Gap)
+	}
+	return nil
+}
+
+// partitionDecoder walks through a partition's records and its locked ranges of offsets, which both ascend. Batches may
+// hold records that are not locked, and a locked offset may have no record, as after compaction.
+type partitionDecoder struct {
+	s           *shareSession
+	result      *fetchResult
+	part        share.Part
+	locked      []kmsg.ShareFetchResponseTopicPartitionAcquiredRecord // the offsets that are still to come
+	reclaimable bool                                                  // a later leader can grant these locks again (queue_reclaim.go)
+	leaderEpoch int32
+}
+
+func (d *partitionDecoder) readBatch(header *batch.Header, b []byte) (err error) {
+	if err := header.VerifyCRC(b); err != nil || header.IsControl() {
+		return err
+	}
+	section := batch.Section(b)
+	if header.Codec() != batch.None {
+		if section, err = codec.Decompress(nil, section, header.Codec(), 0); err != nil {
+			return err
+		}
+	}
+
+	reader := batch.NewReader(*header, section)
+	for len(d.locked) > 0 && reader.Next() {
+		record := reader.Record()
+		if !d.advanceTo(record.Offset) {
+			continue
+		}
+		if d.s.r.q.cfg.onlyForwards() { // a peer may hold the message for long, which must not pin the whole response
+			record = record.Clone()
+		}
+		d.addLease(&record)
+	}
+	return reader.Err()
+}
+
+// advanceTo skips the locked offsets below a record as gaps. It reports whether the record is locked, by d.locked[0].
+func (d *partitionDecoder) advanceTo(offset int64) bool {
+	for len(d.locked) > 0 && d.locked[0].LastOffset < offset {
+		d.skip(d.locked[0].FirstOffset, d.locked[0].LastOffset, share.Gap)
+		d.locked = d.locked[1:]
+	}
+	if len(d.locked) == 0 || offset < d.locked[0].FirstOffset {
+		return false
+	}
+	d.skip(d.locked[0].FirstOffset, offset-1, share.Gap)
+	d.locked[0].FirstOffset = offset + 1
+	return true
+}
+
+// addLease makes a lease for a locked record. A record that is addressed to another queue is accepted unhandled.
+func (d *partitionDecoder) addLease(record *batch.Record) {
+	member := d.s.member
+	acquired := &d.locked[0]
+	crashes := share.Crashes(taggedByte(&acquired.UnknownTags, wire.SuspectTag))
+	m := Message{Topic: member.topic, Partition: d.part.Index, Priority: member.priority, Deliveries: int(acquired.DeliveryCount), Suspect: crashes > 0}
+	addressee := m.read(record)
+	if addressee != nil && string(addressee) != d.s.r.q.cfg.Name {
+		d.skip(record.Offset, record.Offset, share.Accept)
+		return
+	}
+
+	retry := taggedByte(&acquired.UnknownTags, wire.RetryTag) != 0
+	d.result.retries += btoi(retry)
+	var lock share.Lock
+	if d.reclaimable {
+		lock = share.Lock{LeaderEpoch: d.leaderEpoch, Count: acquired.DeliveryCount, Crashes: crashes}
+	}
+	d.result.leases = append(d.result.leases, lease{
+		message: m, leaseKey: leaseKey{d.part, record.Offset}, member: member, session: d.s,
+		deliveries: m.Deliveries, retry: retry, crashes: crashes, lock: lock,
+	})
+}
+
+// skip adds a verdict on offsets that no handler gets, unless their range is empty.
+func (d *partitionDecoder) skip(first, last int64, kind int8) {
+	if first <= last {
+		d.result.skipped = append(d.result.skipped, verdict{leaseKey: leaseKey{d.part, first}, lastOffset: last, kind: kind})
+	}
+}
+
+// taggedByte returns the first byte of a tagged field, or 0.
+func taggedByte(tags *kmsg.Tags, tag uint32) byte {
+	if value := wire.Tagged(tags, tag); len(value) > 0 {
+		return value[0]
+	}
+	return 0
+}

@@ -1,0 +1,368 @@
+package mq
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/vivarium-go/vivarium/internal/base/retry"
+	"github.com/vivarium-go/vivarium/mq/internal/core/share"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/wire"
+)
+
+// This file handles the responses of a receiver's share session (queue_session.go), on the connection's reading
+// goroutine. A response confirms or refuses the verdicts that its request carried. An error about one partition pauses
+// fetching until the next tick. An error about the session ends the link, and the session starts again without locks.
+
+// handleResponse handles the call's response. It decodes the records before it takes the mutex.
+func (call *shareCall) handleResponse(body []byte, readErr error) {
+	var result fetchResult
+	resp, decodeErr := call.decode(&result, body, readErr)
+
+	s := call.s
+	s.r.mu.Lock()
+	defer s.r.mu.Unlock()
+	if s.conn != call.conn { // the session has given up that link
+		return
+	}
+	if decodeErr != nil {
+		s.disconnectLocked(decodeErr)
+		return
+	}
+
+	err := s.applyResponseLocked(call, resp, &result)
+	s.applyCancellationsLocked(result.cancelled)
+	if err != nil {
+		s.disconnectLocked(err)
+		return
+	}
+	s.sendLocked()
+}
+
+// decode decodes the call's response, unless reading it has failed. For a fetch it also fills result.
+func (call *shareCall) decode(result *fetchResult, body []byte, readErr error) (kmsg.Response, error) {
+	if readErr != nil {
+		return nil, readErr
+	}
+	resp, err := call.conn.Decode(call.key, call.version, body)
+	if err != nil {
+		return nil, err
+	}
+	fetched, isFetch := resp.(*kmsg.ShareFetchResponse)
+	if !isFetch {
+		return resp, nil
+	}
+	result.throttledAtOpen = call.opensSession && fetched.ThrottleMillis > 0
+	return resp, call.s.unpackAll(result, fetched)
+}
+
+func (s *shareSession) applyResponseLocked(call *shareCall, resp kmsg.Response, result *fetchResult) error {
+	fetched, isFetch := resp.(*kmsg.ShareFetchResponse)
+	if !isFetch {
+		return s.applyAckLocked(call, resp.(*kmsg.ShareAcknowledgeResponse))
+	}
+	if call.reclaims != nil {
+		return s.applyReclaimLocked(call, result, fetched.AcquisitionLockTimeoutMillis)
+	}
+	// Locks count from sentAt, and the broker locked nothing while the fetch was waiting.
+	call.sentAt = call.sentAt.Add(min(result.waited, s.r.q.c.running().Since(call.sentAt)))
+	return s.applyFetchLocked(call, result, fetched.AcquisitionLockTimeoutMillis)
+}
+
+// partErrors holds errors by partition. It is usually nil.
+type partErrors map[share.Part]error
+
+func (e *partErrors) note(part share.Part, err error) {
+	if err == nil {
+		return
+	}
+	if *e == nil {
+		*e = partErrors{}
+	}
+	(*e)[part] = err
+}
+
+func (s *shareSession) applyAckLocked(call *shareCall, acked *kmsg.ShareAcknowledgeResponse) error {
+	if err := codeErrorWithText(acked.ErrorCode, acked.ErrorMessage); err != nil {
+		return err
+	}
+	var refused partErrors
+	for _, t := range acked.Topics {
+		for _, p := range t.Partitions {
+			refused.note(share.Part{Topic: t.TopicID, Index: p.Partition}, codeErrorWithText(p.ErrorCode, p.ErrorMessage))
+		}
+	}
+	s.pendingAck = nil
+	if acked.UnknownTags.Len() > 0 {
+		s.applyNoticeLocked(wire.Tagged(&acked.UnknownTags, wire.NoticeTag))
+	}
+	err := s.finishCallLocked(call, refused, acked.AcquisitionLockTimeoutMillis)
+	// A renewal confirms each cancellation. After a refusal that waits for the next poll, or it could loop.
+	if acked.UnknownTags.Len() > 0 && len(refused) == 0 {
+		s.applyCancellationsLocked(wire.Tagged(&acked.UnknownTags, wire.CancelledTag))
+	}
+	if s.r.isolation.active {
+		s.r.advanceIsolationLocked()
+	}
+	return err
+}
+
+// applyNoticeLocked acts on a notice, in which a vivarium broker reports the delivery limit, a missing dead-letter
+// topic, and suspects (messages that may have caused a crash). value is empty if the response has no notice.
+func (s *shareSession) applyNoticeLocked(value []byte) {
+	if len(value) == 0 {
+		return
+	}
+	n := share.ParseNotice(value)
+	s.sendsNotices = true
+	s.hasSuspects = s.hasSuspects || (n.Suspects && !s.r.q.cfg.IgnoreSuspects)
+	s.r.noteDeliveriesMax(int(n.DeliveriesMax))
+	if n.NoLetterTopic {
+		s.r.declareLettersAgain()
+	}
+}
+
+// finishCallLocked completes a call's verdicts. On an error, broker and session disagree about locks and must restart.
+func (s *shareSession) finishCallLocked(call *shareCall, refused partErrors, lockMillis int32) (err error) {
+	if lockMillis > 0 {
+		s.lockDuration = time.Duration(lockMillis) * time.Millisecond
+	}
+	for i := range call.verdicts {
+		v := &call.verdicts[i]
+		cause := refused[v.Part]
+		if cause == nil {
+			s.confirmVerdictLocked(v, call.sentAt)
+			continue
+		}
+
+		firstOfPartition := i == 0 || call.verdicts[i-1].Part != v.Part
+		if firstOfPartition {
+			s.partitionFailedLocked(v.Part, cause)
+		}
+		if l := v.renewedLease; l != nil && l.session == s {
+			l.renewing = false
+		}
+		if locksInDoubt(cause) {
+			s.orphanVerdictLocked(*v, cause)
+		} else {
+			s.r.loseVerdict(v, cause)
+		}
+		// The verdicts sent with the bad one were refused too. Unless they are reclaimed, their locks would stay.
+		if errors.Is(cause, ErrInvalidRecordState) && !v.lock.Reclaimable() {
+			err = fmt.Errorf("%w: %s", ErrLockLost, cause.Error())
+		}
+	}
+
+	clear(call.verdicts)
+	if cap(s.verdicts) == 0 { // the next verdicts reuse the array
+		s.verdicts = call.verdicts[:0]
+	}
+	return err
+}
+
+// confirmVerdictLocked completes a verdict that the broker has applied.
+func (s *shareSession) confirmVerdictLocked(v *verdict, sentAt time.Time) {
+	if v.failedLease != nil {
+		v.failedLease.logFailureLocked(v)
+	}
+	v.finish(nil)
+	if l := v.renewedLease; l != nil && s.leases[l.leaseKey] == l {
+		l.lockedAt = sentAt
+		l.company = cmp.Or(v.Company, l.company)
+		l.renewing = false
+	}
+}
+
+// partitionFailedLocked pauses fetching and refreshes the metadata. The session gives up the partition's locks if they
+// are in doubt.
+func (s *shareSession) partitionFailedLocked(part share.Part, cause error) {
+	s.pausedUntilTick = true
+	s.r.logIfPersistent(&s.partitionFailures, fmt.Errorf("%s: %w", TopicPartition{s.member.topic, part.Index}, cause))
+	s.r.q.c.cluster.RefreshSoon(s.member.topic)
+	if errors.Is(cause, ErrTopicAuthorizationFailed) || errors.Is(cause, ErrCorruptMessage) {
+		s.member.failLocked(fmt.Errorf("%s: %w", TopicPartition{s.member.topic, part.Index}, cause))
+	}
+	if locksInDoubt(cause) {
+		s.orphanLocked(func(other share.Part, _ share.Lock) bool { return other == part }, cause)
+	}
+}
+
+// locksInDoubt reports whether an error says that the broker may not have the session's locks in a partition.
+func locksInDoubt(cause error) bool {
+	switch code, _ := errors.AsType[Error](cause); code {
+	case ErrNotLeaderOrFollower, ErrFencedLeaderEpoch, ErrUnknownTopicID, ErrUnknownTopicOrPartition, ErrInvalidRecordState:
+		return true
+	}
+	return false
+}
+
+// applyFetchLocked applies the result of a fetch:
+//
+//  1. It completes the verdicts that the fetch carried, and handles the errors of partitions.
+//  2. It records whether the broker is empty, or probably has more messages.
+//  3. It makes the new leases ready for the handlers.
+//  4. It decides whether the session pauses, lets another session fetch, or collects verdicts before its next fetch.
+func (s *shareSession) applyFetchLocked(call *shareCall, result *fetchResult, lockMillis int32) error {
+	expectedAt := s.backlogExpectedAt
+	hadBacklog := !expectedAt.IsZero() // then the fetch's duration includes no wait for new messages
+	s.pendingFetch = nil
+	s.backlogExpectedAt = time.Time{}
+	if result.suggestsMore(call) {
+		s.backlogExpectedAt = time.Now()
+	}
+	s.balanceAfterFetchLocked(call, result)
+
+	s.applyNoticeLocked(result.notice)
+	if result.clock.brokerMillis != 0 {
+		s.clock = result.clock
+	}
+	if err := s.finishCallLocked(call, result.verdictErrs, lockMillis); err != nil {
+		return err
+	}
+
+	s.failures = retry.Lasting{}
+	if len(result.fetchErrs)+len(result.verdictErrs) == 0 && s.backlogExpectedAt.IsZero() { // the broker has tried every partition
+		s.partitionFailures = retry.Lasting{}
+	}
+	for part, cause := range result.fetchErrs {
+		s.partitionFailedLocked(part, cause)
+	}
+
+	if len(result.leases)+len(result.skipped) > 0 {
+		call.conn.NoteRecordsFetched()
+	} else {
+		s.applyEmptyFetchLocked(call, result, expectedAt)
+	}
+
+	s.verdicts = append(s.verdicts, result.skipped...)
+	s.limitUnforwardedLocked(result)
+	if len(result.leases) > 0 {
+		s.acceptDelay = time.Duration(share.ParseNotice(result.notice).AcceptDelay) * time.Millisecond
+	}
+	for i := range result.leases {
+		s.addLeaseLocked(&result.leases[i], call)
+	}
+	s.isolateAfterFetchLocked(result)
+	s.paceAfterFetchLocked(call, len(result.leases), hadBacklog)
+	return nil
+}
+
+// applyEmptyFetchLocked records whether a fetch without records shows that the broker is empty. expectedAt is
+// backlogExpectedAt from before the fetch.
+func (s *shareSession) applyEmptyFetchLocked(call *shareCall, result *fetchResult, expectedAt time.Time) {
+	if s.emptyCheckPendingLocked() && share.ParseNotice(result.notice).Reserved {
+		// A new leader reserves messages for their earlier holders. They may become free, so the session asks again.
+		s.pausedUntilTick = true
+		return
+	}
+	if s.provesEmptyLocked(call, result) {
+		s.lastEmptyFetch = s.lastFetch
+		if s.r.emptyCheck.firstFetch > 0 {
+			s.r.wakeHandlers.Broadcast()
+		}
+		return
+	}
+	if !s.r.q.cfg.StrictPriorities || s.member.priority == 0 {
+		return
+	}
+
+	// This priority is not known to be empty, so lower priorities go on waiting.
+	if call.interrupted {
+		s.backlogExpectedAt = time.Now()
+	} else if time.Since(expectedAt) < backlogWaitMax {
+		s.backlogExpectedAt = expectedAt
+	}
+}
+
+// paceAfterFetchLocked is step 4 of applyFetchLocked. fetched is the number of new leases.
+func (s *shareSession) paceAfterFetchLocked(call *shareCall, fetched int, hadBacklog bool) {
+	drained := s.backlogExpectedAt.IsZero()
+	handlersBusy := fetched > 0 && s.r.idleHandlers <= len(s.member.ready)
+	s.pausedForBusyHandlers = s.member.priority == 0 && drained && handlersBusy
+	if len(s.r.members) > 1 && drained { // handlers no longer need to wait for this priority
+		s.r.wakeHandlers.Broadcast()
+	}
+
+	s.r.updatePaceLocked()
+	if s.r.prefetchLimitLocked() == 0 {
+		s.passTurnLocked()
+	} else if hadBacklog && fetched >= call.recordsMax {
+		s.lingerLocked(s.r.q.c.running().Since(call.sentAt))
+	}
+}
+
+// addLeaseLocked makes a fetched message ready for the handlers.
+func (s *shareSession) addLeaseLocked(l *lease, call *shareCall) {
+	if s.r.q.cfg.onlyForwards() { // the copy does not keep the array of all fetched leases alive
+		l = &lease{message: l.message, leaseKey: l.leaseKey, member: s.member, session: s, deliveries: l.deliveries, size: l.size, retry: l.retry, crashes: l.crashes}
+	}
+	if old := s.leases[l.leaseKey]; old != nil {
+		old.loseLocked()
+	}
+	s.member.loseOrphanLocked(l.leaseKey)
+
+	l.lockedAt = call.sentAt                              // not now: the response may have waited for verdicts to be saved
+	l.acceptMayWait = s.acceptDelay > 0 && l.crashes == 0 // a second crash must not be charged to a finished suspect
+	l.message.lease = l
+	s.leases[l.leaseKey] = l
+	l.addToCountsLocked(1)
+	s.member.ready = append(s.member.ready, l)
+	s.r.wakeHandlers.Signal()
+}
+
+const (
+	// smallFetchBytes is how much of a fetch passes although Client.unforwardedBytes is full, so that small messages
+	// keep moving.
+	smallFetchBytes = 8 << 10
+	// leaseBytes is roughly the memory of a lease with an empty message.
+	leaseBytes = 512
+)
+
+// limitUnforwardedLocked bounds the memory of messages that a gateway has fetched and not yet forwarded. If the client
+// holds too much already, the session releases the new leases beyond smallFetchBytes, and pauses. Apache Kafka would
+// count each release as a delivery, so there the session keeps all leases.
+func (s *shareSession) limitUnforwardedLocked(result *fetchResult) {
+	if !s.r.q.cfg.onlyForwards() {
+		return
+	}
+
+	var total, keptBytes int64
+	kept := 0
+	for i := range result.leases {
+		l := &result.leases[i]
+		l.size = int32(leaseBytes + sizeBound(l.message.Key, l.message.Value, l.message.Headers))
+		total += int64(l.size)
+		if total <= smallFetchBytes || !s.r.onVivarium {
+			kept++
+			keptBytes = total
+		}
+	}
+	limit := s.r.q.c.unforwardedBytes
+	limit.Add(keptBytes)
+	if kept == len(result.leases) || limit.Admit(total-keptBytes) {
+		return
+	}
+
+	for i := kept; i < len(result.leases); i++ {
+		key := result.leases[i].leaseKey
+		if old := s.leases[key]; old != nil {
+			old.loseLocked()
+		}
+		s.verdicts = append(s.verdicts, verdict{leaseKey: key, lastOffset: key.offset, kind: share.Release, Remark: share.Remark{Untouched: true, Surplus: true}})
+	}
+	result.leases = result.leases[:kept]
+	s.pausedUntilTick = true
+	s.backlogExpectedAt = time.Now() // lower priorities must not overtake
+}
+
+// provesEmptyLocked reports whether a fetch without records shows that the broker has no message for the session.
+func (s *shareSession) provesEmptyLocked(call *shareCall, result *fetchResult) bool {
+	searchedAll := len(result.fetchErrs) == 0 && !result.throttledAtOpen && !s.partitionsChangedLocked()
+	noSuspects := !share.ParseNotice(result.notice).Suspects && s.r.isolation.fetcher != s
+	ranToEnd := !call.interrupted || !s.r.onVivarium
+	tookAnyKind := noSuspects && call.prefers != share.NewOnly
+	return searchedAll && tookAnyKind && ranToEnd
+}

@@ -1,0 +1,289 @@
+package mq
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"math"
+	"slices"
+	"time"
+
+	"github.com/vivarium-go/vivarium/internal/base/wake"
+	"github.com/vivarium-go/vivarium/mq/internal/core/share"
+)
+
+// This file turns a handler's result into a verdict, and decides when the share session sends it.
+//
+// A verdict is the acknowledgement of a leased (locked) message: accept, release, reject, or renew the lock. For
+// vivarium's brokers it may carry a share.Remark, with the wait before a retry, the failure's text, or Untouched: the
+// delivery does not count.
+
+// verdict is a pending acknowledgement of the offsets from offset to lastOffset.
+type verdict struct {
+	leaseKey
+	lastOffset int64
+	kind       int8 // share.Accept, Release, Reject, Renew or Gap
+	mayWait    bool // see holdsAcceptsLocked
+	lock       share.Lock
+	share.Remark
+	renewedLease *lease // set if the verdict only renews this lease's lock
+	// failedLease and failure are set for a failure that uses up a delivery.
+	failedLease *lease
+	failure     error
+	// result is set if Settle waits. ctx then ends only after the result is sent, because Settle may be waiting on it.
+	result chan<- error
+	ctx    *leaseContext
+}
+
+// canMerge reports whether next can be merged into v: both accept adjacent offsets, and nobody waits for next.
+func (v *verdict) canMerge(next *verdict) bool {
+	bothAccept := v.kind == share.Accept && next.kind == share.Accept
+	adjacent := v.lastOffset+1 == next.offset && v.Part == next.Part
+	alike := bothAccept && v.lock == next.lock && v.mayWait == next.mayWait
+	return alike && next.result == nil && adjacent
+}
+
+// waitDuration returns the wait before the retry.
+func (v *verdict) waitDuration() time.Duration {
+	return time.Duration(min(v.Wait, math.MaxInt64/int64(time.Millisecond))) * time.Millisecond
+}
+
+// finish passes the outcome to the call of Settle that waits for it, if there is one.
+func (v *verdict) finish(err error) {
+	if v.result != nil {
+		v.result <- err
+		v.ctx.end(err)
+	}
+}
+
+// settleWaitsFor reports whether Settle waits for one of the verdicts.
+func settleWaitsFor(verdicts []verdict) bool {
+	return slices.ContainsFunc(verdicts, func(v verdict) bool { return v.result != nil })
+}
+
+func hasRenewal(verdicts []verdict) bool {
+	return slices.ContainsFunc(verdicts, func(v verdict) bool { return v.renewedLease != nil })
+}
+
+// settle records a handler's result, and sends the outcome to result unless that is nil.
+func (l *lease) settle(failure error, result chan<- error) {
+	r := l.member.r
+	v := l.verdictOf(failure)
+	v.result = result
+	v.ctx = &l.ctx
+	if failure != nil && l.message.replyTo != "" && l.givenUp(&v) {
+		l.sendRejection(&v)
+	}
+
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	switch {
+	case l.state == leaseLost:
+		r.loseVerdict(&v, nil)
+	case l.state != leaseHandedOut:
+		if result != nil {
+			result <- errors.New("mq: the message has its verdict already")
+		}
+	case failure != nil:
+		l.failLocked(v, postponed(failure))
+	default:
+		v.mayWait = l.acceptMayWait && result == nil
+		l.queueVerdictLocked(v)
+	}
+
+	if result != nil || failure != nil {
+		l.session.endLingerLocked()
+	}
+	if result != nil {
+		l.session.sendLocked()
+	} else if l.session.lingerTimer == nil && !l.session.holdsAcceptsLocked() {
+		wake.Up(l.session.wake) // the handler moves on to the next message, whose verdict may share the request
+	}
+}
+
+// verdictOf turns a handler's result into a verdict.
+func (l *lease) verdictOf(failure error) verdict {
+	r, q := l.member.r, l.member.r.q
+	if failure == nil {
+		return verdict{kind: share.Accept}
+	}
+	reject, wait := retryPolicy(failure, l.deliveries, q.cfg.RetryBackoff, q.cfg.RetryBackoffMax)
+	_, handlerChoseWait := errors.AsType[*verdictError](failure)
+	if !handlerChoseWait {
+		wait = q.jitter(wait)
+	}
+
+	// A stop of the receiver may have caused the failure, whatever its type, so the failure uses up no delivery. A
+	// Reject still counts, unless it wraps the error of the stop.
+	failedInStop := !reject && (r.interrupted() || r.stopped())
+	causedByStop := failedInStop || (r.interrupted() && r.wrapsStopError(failure))
+	if postponed(failure) || causedByStop {
+		if !handlerChoseWait {
+			wait = 0
+		}
+		return verdict{kind: share.Release, Remark: share.Remark{Untouched: true, Wait: millisUp(wait)}}
+	}
+	if errors.Is(context.Cause(l.ctx.Context), errHandlerTimeout) && !errors.Is(failure, errHandlerTimeout) {
+		failure = fmt.Errorf("QueueConfig.HandlerTimeout has passed: %w", failure)
+	}
+
+	v := verdict{kind: share.Release, Remark: share.Remark{Wait: millisUp(wait), Reason: reasonOf(failure)}, failedLease: l, failure: failure}
+	if reject {
+		v.kind = share.Reject
+	}
+	return v
+}
+
+// wrapsStopError reports whether a failure wraps the error with which a stop ends contexts or calls.
+func (r *receiver) wrapsStopError(failure error) bool {
+	return slices.ContainsFunc([]error{context.Canceled, ErrClosed, r.callerCtx.Err(), context.Cause(r.callerCtx)}, func(stop error) bool { return errors.Is(failure, stop) })
+}
+
+// givenUp reports whether the verdict ends the message's deliveries: it rejects the message, or fails the last
+// delivery.
+func (l *lease) givenUp(v *verdict) bool {
+	most := int(l.member.r.deliveriesMax.Load())
+	lastDelivery := most > 0 && l.deliveries >= most
+	return v.kind == share.Reject || (!v.Untouched && lastDelivery)
+}
+
+// failLocked applies a verdict other than an acceptance, and makes up for what the broker cannot do.
+func (l *lease) failLocked(v verdict, postponed bool) {
+	r := l.member.r
+	if postponed && l == r.isolation.suspect { // a wait tells the broker that the handler has returned
+		v.Wait = max(v.Wait, 1)
+	}
+	// Apache Kafka cannot delay a redelivery. Earlier releases, which send no notices, cannot delay an uncounted one.
+	clientMustWait := !r.onVivarium || (v.Untouched && !l.session.sendsNotices && !l.orphaned)
+	switch {
+	case postponed && !r.onVivarium:
+		v.finish(unsupported("Postpone"))
+		r.failLocked(unsupported("Postpone"))
+		l.queueVerdictLocked(verdict{kind: share.Release})
+	case l.givenUp(&v):
+		l.queueVerdictLocked(v)
+		if !l.session.sendsNotices { // this broker does not report a missing dead-letter topic
+			r.declareLettersAgain()
+		}
+	case v.Wait > 0 && clientMustWait:
+		if v.failedLease != nil {
+			l.logFailureLocked(&v)
+		}
+		l.setStateLocked(leaseBackoff)
+		l.retryAt = l.member.r.q.c.running().Now().Add(v.waitDuration())
+		l.bodyReturned = false
+		l.releaseUncounted = v.Untouched
+		v.finish(nil)
+		l.ctx.end(nil)
+	default:
+		l.queueVerdictLocked(v)
+	}
+}
+
+// giveBackLocked releases a message that no handler has, for redelivery at once. That uses up no delivery.
+func (l *lease) giveBackLocked() {
+	l.queueVerdictLocked(verdict{kind: share.Release, Remark: share.Remark{Untouched: true, Surplus: l.state == leaseFetched}})
+}
+
+// address returns v with the lease's partition, offset and lock filled in.
+func (l *lease) address(v verdict) verdict {
+	v.leaseKey = l.leaseKey
+	v.lastOffset = l.offset
+	v.lock = l.lock
+	return v
+}
+
+// queueVerdictLocked ends the lease with a verdict. The session sends it, or for an orphaned lease the session that
+// reclaims the lock.
+func (l *lease) queueVerdictLocked(v verdict) {
+	v = l.address(v)
+	if l.orphaned {
+		o := l.member.orphans[l.leaseKey]
+		o.lease = nil
+		o.verdict = v
+	} else if n := len(l.session.verdicts); n > 0 && l.session.verdicts[n-1].canMerge(&v) {
+		l.session.verdicts[n-1].lastOffset = v.lastOffset
+	} else {
+		l.session.verdicts = append(l.session.verdicts, v)
+	}
+	l.endLocked(leaseSettled)
+	if v.result == nil {
+		l.ctx.end(nil)
+	}
+}
+
+// verdictBatching lets a session send the verdicts of quick handlers together, since each request with verdicts costs
+// the broker a disk sync. During a backlog the session lingers: it briefly sends nothing (lingerLocked). Without a
+// backlog it goes on fetching, and holds back only accepts (holdsAcceptsLocked).
+type verdictBatching struct {
+	lingerTimer   *time.Timer   // nil unless the session lingers
+	acceptDelay   time.Duration // how long accepts may be held, as the broker said with the last messages
+	delaysAccepts bool          // verdicts were sent less than acceptDelay ago
+}
+
+// lingerLocked runs after a full fetch. If the handlers are quicker than that fetch was, the session sends nothing
+// until they have finished its messages, and then one fetch with all verdicts. The broker saves each request's verdicts
+// before it responds to the next, so an earlier request for a few of them would cost the fetch a second sync.
+//
+// The wait lasts no longer than the fetch did, which is how long a verdict would have waited behind that request.
+func (s *shareSession) lingerLocked(took time.Duration) {
+	wait := s.r.pace.Gather(took.Microseconds())
+	neverLingers := s.r.q.cfg.InFlightMax > 0 || !s.r.onVivarium || s.r.isolation.active
+	if wait == 0 || neverLingers || settleWaitsFor(s.verdicts) {
+		return
+	}
+	var timer *time.Timer
+	timer = time.AfterFunc(time.Duration(wait)*time.Microsecond, func() {
+		s.r.mu.Lock()
+		defer s.r.mu.Unlock()
+		if s.lingerTimer == timer {
+			s.lingerTimer = nil
+			wake.Up(s.wake)
+		}
+	})
+	s.lingerTimer = timer
+}
+
+// endLingerLocked lets the session send again.
+func (s *shareSession) endLingerLocked() {
+	if s.lingerTimer != nil {
+		s.lingerTimer.Stop()
+		s.lingerTimer = nil
+	}
+}
+
+// heldVerdictsMax bounds the verdicts that holdsAcceptsLocked holds back, since it looks at all of them each time.
+const heldVerdictsMax = 64
+
+// holdsAcceptsLocked reports whether the session has verdicts, and holds them back while it goes on fetching. When
+// quick handlers keep up with the senders, each accept would otherwise cost a sync, which competes with the senders'
+// syncs. Only the broker knows whether other messages could wait for an accept, so it grants the delay with each fetch
+// (share.Partition.AcceptDelay). Any verdict that may not wait takes the others along.
+func (s *shareSession) holdsAcceptsLocked() bool {
+	if !s.delaysAccepts || len(s.verdicts) == 0 || len(s.verdicts) > heldVerdictsMax {
+		return false
+	}
+	r := s.r
+	keepsUp := s.backlogExpectedAt.IsZero() && r.prefetchLimitLocked() > 0
+	// A crash repeats the messages whose accepts were held, and these receivers must keep such repeats few.
+	limitsRepeats := r.q.cfg.InFlightMax > 0 || r.q.cfg.IgnoreSuspects || r.isolation.active
+	if !keepsUp || limitsRepeats || r.stopped() {
+		return false
+	}
+	return !slices.ContainsFunc(s.verdicts, func(v verdict) bool { return !v.mayWait })
+}
+
+// delayAcceptsLocked starts the period in which accepts are held back. It runs when verdicts are sent, so the first
+// accept after a quiet time is sent at once.
+func (s *shareSession) delayAcceptsLocked() {
+	if s.delaysAccepts || s.acceptDelay == 0 {
+		return
+	}
+	s.delaysAccepts = true
+	time.AfterFunc(s.acceptDelay, func() {
+		s.r.mu.Lock()
+		defer s.r.mu.Unlock()
+		s.delaysAccepts = false
+		wake.Up(s.wake)
+	})
+}
