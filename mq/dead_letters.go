@@ -43,16 +43,13 @@ func ownHeaders(r *Record) []Header {
 // sendEach sends records in order, and returns the outcome of each. A record larger than bytesMax goes through
 // sendAnySize.
 func (p *Producer) sendEach(ctx context.Context, records []*Record, bytesMax int) []error {
+	isLarge := func(r *Record) bool { return batch.HeaderLen+recordSizeBound(r) > bytesMax }
 	outcomes := make([]chan error, len(records))
 	errs := make([]error, len(records))
 	for i, r := range records {
 		outcomes[i] = make(chan error, 1)
-		if batch.HeaderLen+recordSizeBound(r) > bytesMax {
-			err := p.awaitWritten(ctx)
-			if err == nil {
-				err = p.sendAnySize(ctx, r)
-			}
-			outcomes[i] <- err
+		if isLarge(r) {
+			outcomes[i] <- p.sendLargeInOrder(ctx, r)
 		} else if err := p.Send(ctx, r, func(_ *Record, err error) { outcomes[i] <- err }); err != nil {
 			outcomes[i] <- err
 		}
@@ -65,11 +62,19 @@ func (p *Producer) sendEach(ctx context.Context, records []*Record, bytesMax int
 		default:
 			errs[i] = unknownOutcome(ctx.Err())
 		}
-		if errors.Is(errs[i], ErrMessageTooLarge) && batch.HeaderLen+recordSizeBound(r) <= bytesMax { // its topic has a lower limit
+		if errors.Is(errs[i], ErrMessageTooLarge) && !isLarge(r) { // its topic has a lower limit
 			errs[i] = p.sendAnySize(ctx, r)
 		}
 	}
 	return errs
+}
+
+// sendLargeInOrder first waits for the earlier records, which the second producer of sendAnySize could overtake.
+func (p *Producer) sendLargeInOrder(ctx context.Context, r *Record) error {
+	if err := p.awaitWritten(ctx); err != nil {
+		return err
+	}
+	return p.sendAnySize(ctx, r)
 }
 
 // sendAnySize sends a record that a topic has accepted before, perhaps from a producer with larger batches or with
@@ -99,8 +104,11 @@ func (p *Producer) sendAnySize(ctx context.Context, r *Record) error {
 // newLargeProducer returns a producer without a bound on the size of a record.
 func (c *Client) newLargeProducer(cfg ProducerConfig, level int) (*Producer, error) {
 	p, err := c.NewProducer(cfg)
-	if err == nil {
-		p.cfg.BatchBytesMax, p.compressionLevel = math.MaxInt32, level // only Send and what it starts read them
+	if err != nil {
+		return nil, err
 	}
-	return p, err
+	// Nothing reads these fields before the first Send.
+	p.cfg.BatchBytesMax = math.MaxInt32
+	p.compressionLevel = level
+	return p, nil
 }

@@ -62,7 +62,8 @@ func (q *Queue) retryChosen(ctx context.Context, chosen queueadmin.ByPartition[[
 
 	queue.Chosen = chosen
 	queue.From = queueadmin.ByPartition[int64]{}
-	err = q.c.manage(ctx, what, false, func(ctx context.Context, cluster *queueadmin.Cluster) error {
+	const readOnly = false
+	err = q.c.manage(ctx, what, readOnly, func(ctx context.Context, cluster *queueadmin.Cluster) error {
 		results, err := cluster.Do(ctx, queueadmin.RetryNow, queue)
 		if err != nil {
 			return manageError(what, err)

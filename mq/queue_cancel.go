@@ -99,10 +99,10 @@ const cancelling = "cancelling a message"
 type canceller struct {
 	q        *Queue
 	queue    queueadmin.Queue
-	declared bool
+	declared bool // the cluster has the queue's configuration
 
 	found     bool // an unfinished message has the ID
-	givenUp   bool // a message with the ID is dying
+	givenUp   bool // a message with the ID is about to become a dead letter
 	cancelled int
 	refusal   error // about the first message that cannot be cancelled now
 }

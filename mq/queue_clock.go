@@ -11,9 +11,9 @@ import (
 
 // brokerClock estimates the brokers' time. The estimate is never ahead of their clocks.
 type brokerClock struct {
-	reported     bool  // the brokers tell their time
-	brokerMillis int64 // milliseconds, at the moment local; 0 until the first heartbeat
-	local        time.Time
+	reported     bool      // the brokers tell their time
+	brokerMillis int64     // their last report, in Unix milliseconds; 0 before the first
+	local        time.Time // when that report arrived
 }
 
 // expired reports whether a fetched message's time to live is over.

@@ -39,10 +39,14 @@ func (q *Queue) Declare(ctx context.Context) error {
 	if q.declareNew(ctx) {
 		return nil
 	}
+	return q.failed("declare", q.withFieldNames(q.declareInSteps(ctx)))
+}
 
+// declareInSteps takes the three steps of a starting receiver, for a queue that declareNew cannot declare.
+func (q *Queue) declareInSteps(ctx context.Context) error {
 	configs, _, err := q.enroll(ctx)
 	if err != nil || !configs.hasRegistry() {
-		return q.failed("declare", q.withFieldNames(err))
+		return err
 	}
 
 	receiverConfig := q.cfg.receiverConfig()
@@ -61,10 +65,11 @@ func (q *Queue) Declare(ctx context.Context) error {
 
 	leave := &kmsg.ShareGroupHeartbeatRequest{GroupID: req.GroupID, MemberID: req.MemberID, MemberEpoch: -1}
 	_ = coordinator.once(ctx, 0, leave, func(kmsg.Response) error { return nil }) // on failure the member's session runs out
-	if err == nil {
-		_, err = q.declareAs(ctx, q.cfg.raisedTo(agreed.Limits, agreed.Levels), nil)
+	if err != nil {
+		return err
 	}
-	return q.failed("declare", q.withFieldNames(err))
+	_, err = q.declareAs(ctx, q.cfg.raisedTo(agreed.Limits, agreed.Levels), nil)
+	return err
 }
 
 // declareNew declares a queue in one request, if the queue is new, has its topics, and asks for nothing but limits. It
@@ -82,7 +87,8 @@ func (q *Queue) declareNew(ctx context.Context) bool {
 		return true
 	}
 
-	_, missing, err := q.missingSettings(ctx, settingsAsksMax, true)
+	const skipNonLeaders = true
+	_, missing, err := q.missingSettings(ctx, settingsAsksMax, skipNonLeaders)
 	return err == nil && len(missing) == 0
 }
 
@@ -94,6 +100,7 @@ func (q *Queue) Pause(ctx context.Context) error { return q.failed("pause", q.se
 // Resume ends a Pause. Receivers continue within a second. Errors: those of Pause.
 func (q *Queue) Resume(ctx context.Context) error { return q.failed("resume", q.setPaused(ctx, false)) }
 
+// setPaused changes share.KeyPaused, and repeats that until the brokers report the new value.
 func (q *Queue) setPaused(ctx context.Context, paused bool) error {
 	if q.producer.isClosed() {
 		return ErrClosed
@@ -168,14 +175,20 @@ func (q *Queue) declareAs(ctx context.Context, cfg QueueConfig, current configsB
 	cfg, missing := cfg.supportedBy(current)
 	q.warnOfMissingFeatures(missing)
 
-	configs, err := (&Queue{c: q.c, cfg: cfg, topics: cfg.topics(), filter: q.filter}).declare(ctx, current)
-	for level := 0; err == nil && cfg.DeleteFinished && level < cfg.Priorities; level++ {
-		err = q.c.deleteFinished(ctx, share.LevelTopic(cfg.Topic, level))
+	variant := &Queue{c: q.c, cfg: cfg, topics: cfg.topics(), filter: q.filter}
+	configs, err := variant.declare(ctx, current)
+	if err != nil {
+		return nil, err
 	}
-	if err == nil {
-		q.deletesFinished.Store(cfg.DeleteFinished)
+	if cfg.DeleteFinished {
+		for _, topic := range variant.topics {
+			if err := q.c.deleteFinished(ctx, topic); err != nil {
+				return nil, err
+			}
+		}
 	}
-	return configs, err
+	q.deletesFinished.Store(cfg.DeleteFinished)
+	return configs, nil
 }
 
 // deleteFinished turns share.KeyDeleteFinished on for a topic. If the setting is already on, the client needs no
@@ -209,24 +222,6 @@ func (q *Queue) enroll(ctx context.Context) (configsByName, share.Limits, error)
 	return configs, cfg.receiverConfig().Limits, err
 }
 
-// selectionSettings returns the filter and the guarantees as settings, for brokers that do not combine receiver
-// configs.
-func (q *Queue) selectionSettings(configs configsByName) []queueSetting {
-	if configs.hasRegistry() {
-		return nil
-	}
-	cfg := &q.cfg
-	asked := func(yes bool, field string) string { return [...]string{"", "QueueConfig." + field}[btoi(yes)] }
-	return []queueSetting{
-		{share.KeyFilter, q.filter, asked(q.filter != "", "Filter")},
-		{share.KeyOrdered, strconv.FormatBool(cfg.OrderByKey), asked(cfg.OrderByKey, "OrderByKey")},
-		{share.KeyDurableLocks, strconv.FormatBool(cfg.DurableLocks), asked(cfg.DurableLocks, "DurableLocks")},
-		{share.KeyDuplicateWindow, strconv.FormatInt(millisUp(cfg.DuplicateWindow), 10), asked(cfg.DuplicateWindow > 0, "DuplicateWindow")},
-		{share.KeyFixedWindow, "", asked(cfg.DuplicateWindowFixed, "DuplicateWindowFixed")}, // these brokers have neither key
-		{share.KeyReceivers, "", asked(cfg.DeleteFinished, "DeleteFinished")},
-	}
-}
-
 // addReceiverConfig adds the queue's receiver config to a request. Brokers that do not know the field ignore it.
 func (r *receiver) addReceiverConfig(tags *kmsg.Tags) {
 	if r.onVivarium {
@@ -251,7 +246,6 @@ func (r *receiver) applyAgreement(a share.Agreement, hasAgreement bool) (complet
 	q := r.q
 	last := r.lastAgreement
 	receivedAt := time.Now()
-	complete = true
 	if !hasAgreement { // the coordinator combines nothing, so the receiver looks for changes itself
 		a = last
 		a.Levels = q.countLevels(ctx, max(last.Levels, len(q.topics)))
@@ -264,23 +258,10 @@ func (r *receiver) applyAgreement(a share.Agreement, hasAgreement bool) (complet
 		q.c.cfg.Logger.Warn("other receivers of the queue have another QueueConfig", "queue", q.cfg.Name, "about", a.Differences)
 	}
 	r.lastAgreement = a
-	// The settings are stored again if somebody has deleted them (Unset) or turned DeleteFinished off (KeepsFinished).
-	// A member that sends no receiver config (Plain) may have overwritten them too.
-	settingsUndone := (a.Unset && !last.Unset) || (q.cfg.DeleteFinished && a.KeepsFinished && !last.KeepsFinished)
-	changed := hasAgreement && (a.Limits != last.Limits || a.Plain != last.Plain || settingsUndone)
 	moreLevels := a.Levels > max(last.Levels, len(q.topics))
-	if changed || moreLevels {
-		switch _, err := q.declareAs(ctx, q.cfg.raisedTo(a.Limits, a.Levels), nil); {
-		case err == nil:
-			r.lastAgreement.Unset = false // the next receiver of an earlier release may undo it before the next heartbeat
-		case ctx.Err() != nil:
-			r.lastAgreement, r.lastAgreement.Differences, complete = last, a.Differences, false // the next heartbeat tries again
-		case errors.Is(err, ErrInvalidConfig) && last.Now == 0: // this is the receiver's first agreement
-			r.fail(q.withFieldNames(err))
-		default:
-			q.c.cfg.Logger.Warn("the queue's settings cannot be brought in line with its receivers", "queue", q.cfg.Name, "err", err,
-				"cure", q.c.cfg.cure(err))
-		}
+	complete = true
+	if moreLevels || (hasAgreement && q.settingsOutdated(a, last)) {
+		complete = r.storeAgreement(ctx, a, last)
 	}
 
 	r.mu.Lock()
@@ -289,8 +270,45 @@ func (r *receiver) applyAgreement(a share.Agreement, hasAgreement bool) (complet
 		r.clock.brokerMillis = a.Now
 		r.clock.local = receivedAt
 	}
+	r.addMembersLocked(a.Levels)
+	return complete
+}
 
-	for level := len(r.members); level < a.Levels && r.ctx.Err() == nil; level++ {
+// settingsOutdated reports whether the change from the last agreement to a calls for storing the settings again.
+func (q *Queue) settingsOutdated(a, last share.Agreement) bool {
+	deleted := a.Unset && !last.Unset
+	deleteFinishedUndone := q.cfg.DeleteFinished && a.KeepsFinished && !last.KeepsFinished
+	mayBeOverwritten := a.Plain != last.Plain // by a member that sends no receiver config
+	undone := deleted || deleteFinishedUndone || mayBeOverwritten
+	return undone || a.Limits != last.Limits
+}
+
+// storeAgreement stores the settings that follow from a. If ctx ends first, it returns false and restores the last
+// agreement, so that the next heartbeat sees the change again.
+func (r *receiver) storeAgreement(ctx context.Context, a, last share.Agreement) (complete bool) {
+	q := r.q
+	_, err := q.declareAs(ctx, q.cfg.raisedTo(a.Limits, a.Levels), nil)
+	firstAgreement := last.Now == 0
+	switch {
+	case err == nil:
+		r.lastAgreement.Unset = false // a receiver of an earlier release may delete them again before the next heartbeat
+	case ctx.Err() != nil:
+		r.lastAgreement = last
+		r.lastAgreement.Differences = a.Differences // they are logged already
+		return false
+	case errors.Is(err, ErrInvalidConfig) && firstAgreement:
+		r.fail(q.withFieldNames(err))
+	default:
+		q.c.cfg.Logger.Warn("the queue's settings cannot be brought in line with its receivers", "queue", q.cfg.Name, "err", err,
+			"cure", q.c.cfg.cure(err))
+	}
+	return true
+}
+
+// addMembersLocked starts a group member for each priority below levels that the receiver does not read yet.
+func (r *receiver) addMembersLocked(levels int) {
+	q := r.q
+	for level := len(r.members); level < levels && r.ctx.Err() == nil; level++ {
 		m := newShareMember(r, level)
 		q.c.cfg.Logger.Warn("the queue has more priorities than QueueConfig.Priorities, and the receiver reads them too", "queue", q.cfg.Name, "topic", m.topic)
 		r.members = append(r.members, m)
@@ -298,7 +316,6 @@ func (r *receiver) applyAgreement(a share.Agreement, hasAgreement bool) (complet
 		q.c.cluster.RefreshSoon(m.topic)
 		r.wg.Go(m.run)
 	}
-	return complete
 }
 
 // countLevels looks for the topics of further priorities, for brokers that do not count them.
@@ -310,18 +327,4 @@ func (q *Queue) countLevels(ctx context.Context, known int) int {
 		}
 	}
 	return known
-}
-
-// failLocked ends the receiver because of an error about the member's topic. If that is a priority which the receiver
-// has not asked for and may not read, only the member stops fetching.
-func (m *shareMember) failLocked(err error) {
-	q := m.r.q
-	if m.priority < len(q.topics) || (!errors.Is(err, ErrTopicAuthorizationFailed) && !errors.Is(err, ErrGroupMaxSizeReached)) {
-		m.r.failLocked(err)
-	} else if !m.topicRefused {
-		q.c.alerts.Error("a priority of the queue cannot be read, and its messages wait", "queue", q.cfg.Name, "topic", m.topic, "err", err,
-			"cure", "let this client's user read the topic by an ACL; if the group is full, raise group.share.max.size")
-		m.topicRefused = true
-		m.routeLocked()
-	}
 }

@@ -40,11 +40,16 @@ const (
 // Errors: errors.ErrUnsupported from brokers without delays, such as Apache Kafka's; ErrTopicAuthorizationFailed.
 func (c *Client) DelayedMessages(ctx context.Context, wanted func(topic string) bool) (all []DelayedMessage, err error) {
 	partitions, err := c.delayPartitions(ctx)
-	for i := int32(0); i < partitions && err == nil; i++ {
+	if err != nil {
+		return nil, &OpError{Op: "read", Subject: delay.Topic, Err: err}
+	}
+	for partition := range partitions {
 		backlog := delay.Backlog{Wanted: wanted}
-		err = c.readBacklog(ctx, i, &backlog)
+		if err := c.readBacklog(ctx, partition, &backlog); err != nil {
+			return nil, &OpError{Op: "read", Subject: delay.Topic, Err: err}
+		}
 		for _, w := range backlog.Messages() {
-			m := DelayedMessage{Record: decodedRecord(w.Record), WaitsIn: i, Due: time.UnixMilli(w.Due), Moved: w.Moved}
+			m := DelayedMessage{Record: decodedRecord(w.Record), WaitsIn: partition, Due: time.UnixMilli(w.Due), Moved: w.Moved}
 			if deadline := delay.KeptDeadline(&w.Record); deadline != share.Never {
 				m.Due = time.UnixMilli(deadline)
 			}
@@ -56,9 +61,6 @@ func (c *Client) DelayedMessages(ctx context.Context, wanted func(topic string) 
 			}
 			all = append(all, m)
 		}
-	}
-	if err != nil {
-		return nil, &OpError{Op: "read", Subject: delay.Topic, Err: err}
 	}
 	return all, nil
 }
@@ -105,20 +107,34 @@ func (c *Client) readBacklog(ctx context.Context, partition int32, b *delay.Back
 			if err := c.listOffsets(ctx, leader, delay.Topic, only, OffsetEarliest, ReadUncommitted, starts); err != nil {
 				return err
 			}
-			err := c.listOffsets(ctx, leader, delay.Topic, only, OffsetLatest, ReadUncommitted, ends)
-			b.Skip(starts[partition].Offset)
-			for end := ends[partition].Offset; err == nil && !b.Complete(end); {
-				var batches []byte
-				if batches, err = c.fetchDelayed(ctx, leader, partition, b.Next); err == nil {
-					err = final(b.Read(batches, end))
-				}
+			if err := c.listOffsets(ctx, leader, delay.Topic, only, OffsetLatest, ReadUncommitted, ends); err != nil {
+				return err
 			}
+
+			b.Skip(starts[partition].Offset)
+			err := c.readBacklogTo(ctx, leader, partition, b, ends[partition].Offset)
 			// The log start offset moves past messages that were copied, and the copies may lie beyond the listed end.
-			if !errors.Is(err, ErrOffsetOutOfRange) || b.Next > ends[partition].Offset {
+			// So the loop lists both offsets again.
+			startMoved := errors.Is(err, ErrOffsetOutOfRange) && b.Next <= ends[partition].Offset
+			if !startMoved {
 				return err
 			}
 		}
 	})
+}
+
+// readBacklogTo fetches into b until b has the waiting messages below end.
+func (c *Client) readBacklogTo(ctx context.Context, leader, partition int32, b *delay.Backlog, end int64) error {
+	for !b.Complete(end) {
+		batches, err := c.fetchDelayed(ctx, leader, partition, b.Next)
+		if err != nil {
+			return err
+		}
+		if err := b.Read(batches, end); err != nil {
+			return final(err)
+		}
+	}
+	return nil
 }
 
 func (c *Client) fetchDelayed(ctx context.Context, leader, partition int32, offset int64) ([]byte, error) {
@@ -127,7 +143,8 @@ func (c *Client) fetchDelayed(ctx context.Context, leader, partition int32, offs
 	asked.FetchOffset = offset
 	asked.PartitionMaxBytes = delayedFetchBytes
 	req := kmsg.NewPtrFetchRequest()
-	req.MinBytes, req.MaxWaitMillis = 1, int32(delayedFetchWait.Milliseconds())
+	req.MinBytes = 1
+	req.MaxWaitMillis = int32(delayedFetchWait.Milliseconds())
 	req.Topics = []kmsg.FetchRequestTopic{{Topic: delay.Topic, Partitions: []kmsg.FetchRequestTopicPartition{asked}}}
 	resp, err := c.cluster.Request(ctx, leader, transport.QuickClass, req, delayedFetchWait)
 	if err != nil {

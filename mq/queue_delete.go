@@ -70,7 +70,7 @@ func (q *Queue) Delete(ctx context.Context) (kept []string, _ error) {
 func (q *Queue) delete(ctx context.Context) (kept []string, _ error) {
 	const what = "deleting a queue"
 
-	// One request deletes a queue whose topics are gone. After most refusals the single steps follow.
+	// One request deletes a queue whose topics are gone. If the coordinator declines, the steps below do it.
 	if q.cfg.DeadLetters == "" {
 		err := q.tryAtCoordinator(ctx, queueadmin.DeleteOrphan, queueadmin.Queue{Topics: q.topics[:1]})
 		if errors.Is(err, ErrNonEmptyGroup) {
@@ -159,11 +159,14 @@ func (q *Queue) deleteRedriven(ctx context.Context) error {
 		return nil
 	}
 	info, err := q.c.DescribeGroup(ctx, name)
-	if err == nil && info.Type != "share" {
-		err = q.c.DeleteGroups(ctx, name)
-	}
 	if errors.Is(err, ErrGroupIDNotFound) {
 		return nil
 	}
-	return err
+	if err != nil || info.Type == "share" {
+		return err
+	}
+	if err := q.c.DeleteGroups(ctx, name); !errors.Is(err, ErrGroupIDNotFound) {
+		return err
+	}
+	return nil
 }

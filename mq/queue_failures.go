@@ -11,7 +11,7 @@ import (
 // A single failure is an ordinary event, which only a Logger hears of. A message that keeps failing gets a warning.
 
 const (
-	// failuresToWarn is after how many failures a message keeps failing, however short its waits are.
+	// failuresToWarn is the number of failures from which a message gets the warning, however short its waits are.
 	failuresToWarn = 10
 	// failureWarningPeriod spaces a receiver's warnings, since thousands of messages fail in an outage.
 	failureWarningPeriod = time.Minute

@@ -10,8 +10,8 @@ import (
 // had less, and each fetch asks its broker for that kind first. A broker knows only its own partitions, so this file
 // also keeps one broker's retries from taking the turn of another broker's new messages.
 
-// supply is what a session knows of its broker's messages. A kind is lacking from when a fetch has preferred it in
-// vain until a fetch brings it.
+// supply is what a session knows of its broker's two kinds of messages: new ones and retries. The broker lacks a kind
+// if a fetch that preferred that kind has brought none, and no later fetch has brought any.
 type supply struct {
 	lacksNew, lacksRetries bool
 	fetchedRetries         int // how many retries wait for a handler
@@ -27,7 +27,8 @@ func (s *shareSession) preferenceLocked() (_ share.Preference, waitMax time.Dura
 	newHaveTurn := prefers == share.NewFirst
 	waitMax = idleLongPollWait
 
-	// A level that leaves its retries looks empty, and lower levels would overtake it.
+	// While another broker has new messages, this broker's retries stay where they are. Not so in a higher strict
+	// priority: it would look empty, and lower priorities would overtake it.
 	mayLeaveRetries := !s.r.q.cfg.StrictPriorities || s.member.priority == 0
 	if newHaveTurn && mayLeaveRetries && s.otherMayHaveNewLocked() {
 		prefers = share.NewOnly
@@ -39,8 +40,9 @@ func (s *shareSession) preferenceLocked() (_ share.Preference, waitMax time.Dura
 	return prefers, waitMax
 }
 
-// runsRetriesFirstLocked reports whether the session is to fetch nothing until handlers have taken its retries. Further
-// retries could be of the next round, and new messages would take the turn of those.
+// runsRetriesFirstLocked reports whether the session is to fetch nothing until handlers have taken its fetched retries.
+// Another fetch could bring the next attempts of messages that have just failed, or new messages that would take the
+// retries' turn.
 func (s *shareSession) runsRetriesFirstLocked() bool {
 	return s.supply.fetchedRetries > 0 && s.member.demandLocked() <= 0
 }
@@ -79,6 +81,7 @@ func (s *shareSession) balanceAfterFetchLocked(call *shareCall, result *fetchRes
 		s.member.balance.Lacking(call.prefers)
 	}
 	if gotRetries || gotNew {
+		// The time that idle handlers have spent on this fetch is charged to the kind that it has brought.
 		took := min(s.r.q.c.running().Since(call.sentAt), sessionTick) // beyond that, the fetch has waited for messages
 		s.member.balance.Waited(gotRetries, int64(s.r.idleHandlers)*took.Microseconds())
 	}
@@ -99,12 +102,4 @@ func (m *shareMember) allLackLocked(preferred share.Preference) bool {
 		}
 	}
 	return true
-}
-
-// jitter shortens the backoff of a job by up to a fifth, so that jobs that have failed together come back apart.
-func (q *Queue) jitter(backoff time.Duration) time.Duration {
-	if !q.cfg.jobQueue {
-		return backoff
-	}
-	return backoff - time.Duration(q.c.random.int64N(int64(backoff/5)+1))
 }

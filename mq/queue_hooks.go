@@ -17,7 +17,8 @@ func (c *Client) beginSendMessage(ctx context.Context, kind OperationKind, topic
 	if c.cfg.OnSend == nil || m == nil {
 		return m, nil
 	}
-	h, out := c.beginSend(ctx, m.operation(kind, topic)), *m
+	h := c.beginSend(ctx, m.operation(kind, topic))
+	out := *m
 	out.Headers = h.op.Headers
 	return &out, h
 }

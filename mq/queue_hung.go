@@ -26,8 +26,25 @@ func (r *receiver) watchHandlersLocked(now time.Time) {
 		return
 	}
 
-	var oldest *lease
-	allSlow := true
+	oldest, allSlow := r.oldestRunningLocked(now)
+	r.watchHandlersAt = now.Add(slowHandlerAge)
+	if oldest == nil {
+		return
+	}
+	age := now.Sub(oldest.handedOutAt)
+	if age < slowHandlerAge {
+		r.watchHandlersAt = oldest.handedOutAt.Add(slowHandlerAge)
+		return
+	}
+
+	takesNoMore := allSlow && (r.idleHandlers == 0 || r.isolation.active)
+	r.wg.Go(func() { r.warnOfSlowHandler(oldest, age, takesNoMore) }) // safe beside Wait: the session is in wg
+}
+
+// oldestRunningLocked returns the message whose handler has run longest, or nil, and whether all running handlers are
+// slow.
+func (r *receiver) oldestRunningLocked(now time.Time) (oldest *lease, allSlow bool) {
+	allSlow = true
 	for _, m := range r.members {
 		for _, s := range m.sessions {
 			for _, l := range s.leases {
@@ -41,19 +58,7 @@ func (r *receiver) watchHandlersLocked(now time.Time) {
 			}
 		}
 	}
-
-	r.watchHandlersAt = now.Add(slowHandlerAge)
-	if oldest == nil {
-		return
-	}
-	age := now.Sub(oldest.handedOutAt)
-	if age < slowHandlerAge {
-		r.watchHandlersAt = oldest.handedOutAt.Add(slowHandlerAge)
-		return
-	}
-
-	takesNoMore := allSlow && (r.idleHandlers == 0 || r.isolation.active)
-	r.wg.Go(func() { r.warnOfSlowHandler(oldest, age, takesNoMore) }) // the session's goroutine keeps the count above zero
+	return oldest, allSlow
 }
 
 // warnOfSlowHandler logs a handler if it holds up other messages. takesNoMore says that the receiver stands still.

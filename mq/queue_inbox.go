@@ -21,31 +21,6 @@ import (
 // inbox, which reads one partition of that reply topic. Other clients may use the same partition, so each request id
 // begins with the inbox's random name, and the inbox ignores the other replies.
 
-// request sends a record with the inbox's reply address, and yields the replies. It releases the inbox, which
-// Client.inbox has acquired for this call.
-func (in *inbox) request(ctx context.Context, producer *Producer, r *Record, w *requester, yield func(*Message, error) bool) error {
-	defer in.release()
-	id := in.register(w)
-	defer in.unregister(w)
-	if in.closed.Load() {
-		return ErrClosed
-	}
-
-	r.Headers = append(r.Headers, Header{headerReplyTo, strconv.AppendUint([]byte(in.address+in.name), id, 10)})
-	if err := checkMessageSize(r); err != nil {
-		return err
-	}
-	err := producer.Send(ctx, r, func(_ *Record, err error) {
-		if err != nil {
-			in.deliver(id, nil, err)
-		}
-	})
-	if err != nil {
-		return err
-	}
-	return in.await(ctx, w, yield)
-}
-
 // inbox sends a client's requests to one topic, and reads one partition of the reply topic.
 type inbox struct {
 	topic      string
@@ -78,7 +53,7 @@ func (c *Client) inbox(ctx context.Context, topic string) (*inbox, error) {
 			return nil, err
 		}
 		if c.inboxes.CompareAndDelete(topic, in) {
-			_, _ = in.consumer.Close(), in.producer.Close()
+			in.closeClients()
 		}
 	}
 
@@ -95,7 +70,7 @@ func (c *Client) inbox(ctx context.Context, topic string) (*inbox, error) {
 		return nil, errors.Join(err, producer.Close())
 	}
 	if _, otherCallWon := c.inboxes.LoadOrStore(topic, in); otherCallWon {
-		_, _ = producer.Close(), in.consumer.Close()
+		in.closeClients()
 		return c.inbox(ctx, topic)
 	}
 
@@ -105,24 +80,49 @@ func (c *Client) inbox(ctx context.Context, topic string) (*inbox, error) {
 	return in, nil
 }
 
+// request sends a record with the inbox's reply address, and yields the replies. It releases the inbox, which
+// Client.inbox has acquired for this call.
+func (in *inbox) request(ctx context.Context, producer *Producer, r *Record, w *requester, yield func(*Message, error) bool) error {
+	defer in.release()
+	id := in.register(w)
+	defer in.unregister(w)
+	if in.closed.Load() {
+		return ErrClosed
+	}
+
+	r.Headers = append(r.Headers, Header{headerReplyTo, strconv.AppendUint([]byte(in.address+in.name), id, 10)})
+	if err := checkMessageSize(r); err != nil {
+		return err
+	}
+	err := producer.Send(ctx, r, func(_ *Record, err error) {
+		if err != nil {
+			in.deliver(id, nil, err)
+		}
+	})
+	if err != nil {
+		return err
+	}
+	return in.await(ctx, w, yield)
+}
+
 // checkRequestTopic returns an error if the brokers say for responderGrace that a topic does not exist. It leaves other
 // failures to the producer. It also returns nil if a queue of this client may be about to create the topic.
 func (c *Client) checkRequestTopic(ctx context.Context, topic string) error {
 	if err := checkTopicNames(topic); err != nil {
 		return err
 	}
-	var since time.Time
+	var missingSince time.Time
 	for {
 		resp, err := c.cluster.Metadata(ctx, []string{topic}, false)
 		missing := err == nil && len(resp.Topics) == 1 && Error(resp.Topics[0].ErrorCode) == ErrUnknownTopicOrPartition
 		switch {
-		case ctx.Err() != nil && !since.IsZero():
+		case ctx.Err() != nil && !missingSince.IsZero():
 			return oneLine(ErrUnknownTopicOrPartition, ctx.Err())
 		case !missing || c.hasQueueOn(topic):
 			return nil
-		case since.IsZero():
-			since = c.running().Now()
-		case c.running().Since(since) >= responderGrace:
+		case missingSince.IsZero():
+			missingSince = c.running().Now()
+		case c.running().Since(missingSince) >= responderGrace:
 			return ErrUnknownTopicOrPartition
 		}
 		_ = c.sleep(ctx, responderGrace/15) // the next iteration sees the end of ctx
@@ -166,12 +166,16 @@ func (in *inbox) declare(ctx context.Context) error {
 func (in *inbox) checkReplyTopic(ctx context.Context) (usable bool, err error) {
 	c := in.producer.c
 	if c.missing(in.replies.Topic) {
-		if err = in.declare(ctx); err == nil {
-			err = c.cluster.Refresh(ctx, in.replies.Topic)
+		if err := in.declare(ctx); err != nil {
+			return false, err
+		}
+		if err := c.cluster.Refresh(ctx, in.replies.Topic); err != nil {
+			return false, err
 		}
 	}
 	t := c.cluster.View().Topics.Get(in.replies.Topic)
-	return t == nil || len(t.Partitions) == 0 || int(in.replies.Partition) < len(t.Partitions), err
+	partitionsUnknown := t == nil || len(t.Partitions) == 0
+	return partitionsUnknown || int(in.replies.Partition) < len(t.Partitions), nil
 }
 
 // metadataChanged creates a deleted reply topic for the requests that wait.
@@ -204,7 +208,7 @@ func (in *inbox) retireLocked() {
 	if c := in.producer.c; in.uses == 0 && !in.retired && c.missing(in.topic, in.replies.Topic) {
 		in.retired = true
 		c.inboxes.CompareAndDelete(in.topic, in)
-		c.pool.Go(func() { _, _ = in.consumer.Close(), in.producer.Close() })
+		c.pool.Go(in.closeClients)
 	}
 }
 
@@ -213,28 +217,55 @@ func (in *inbox) run() {
 	defer in.close()
 	in.producer.c.cluster.Track(in.producer.ctx, false, in.metadataChanged, in.topic, in.replies.Topic)
 	for r, err := range in.consumer.Records(context.Background()) {
-		if bad, ok := errors.AsType[*UnreadableError](err); ok {
+		bad, unreadable := errors.AsType[*UnreadableError](err)
+		switch {
+		case err == nil:
+			in.dispatch(r)
+		case unreadable:
 			_ = in.consumer.Seek(bad.TopicPartition, bad.Next) // cannot fail: the partition is assigned
-		} else if err != nil {
-			if !transport.Temporary(err) {
-				in.fail(err)
-			}
-		} else if id, _ := r.Header(headerReplyID); strings.HasPrefix(string(id), in.name) {
-			m := &Message{Key: r.Key, Value: r.Value, Topic: r.Topic, Partition: r.Partition, Offset: r.Offset, Timestamp: r.Timestamp}
-			for _, h := range r.Headers {
-				m.readHeader(h.Key, h.Value)
-			}
-			number, _ := strconv.ParseUint(string(id[len(in.name):]), 10, 64)
-			in.deliver(number, m, nil)
-		} else if id, _ := r.Header(headerRejected); strings.HasPrefix(string(id), in.name) {
-			number, _ := strconv.ParseUint(string(id[len(in.name):]), 10, 64)
-			if in.noteRejection(number, string(r.Key), string(r.Value)) {
-				in.producer.c.pool.Go(func() { in.failIfAllRejected(number) })
-			}
+		case !transport.Temporary(err):
+			in.fail(err)
 		}
 	}
 }
 
+// dispatch passes a reply or a rejection to its request. It ignores the records for other inboxes.
+func (in *inbox) dispatch(r *Record) {
+	if id, isReply := in.requestID(r, headerReplyID); isReply {
+		m := &Message{Key: r.Key, Value: r.Value, Topic: r.Topic, Partition: r.Partition, Offset: r.Offset, Timestamp: r.Timestamp}
+		for _, h := range r.Headers {
+			m.readHeader(h.Key, h.Value)
+		}
+		in.deliver(id, m, nil)
+		return
+	}
+
+	id, isRejection := in.requestID(r, headerRejected)
+	if !isRejection {
+		return
+	}
+	if isNew := in.noteRejection(id, string(r.Key), string(r.Value)); isNew {
+		in.producer.c.pool.Go(func() { in.failIfAllRejected(id) })
+	}
+}
+
+// requestID returns the request that a record's header names. ok is false unless the header names this inbox.
+func (in *inbox) requestID(r *Record, header string) (id uint64, ok bool) {
+	value, _ := r.Header(header)
+	if !strings.HasPrefix(string(value), in.name) {
+		return 0, false
+	}
+	id, _ = strconv.ParseUint(string(value[len(in.name):]), 10, 64)
+	return id, true
+}
+
+// closeClients closes the inbox's consumer and producer, which ends run.
+func (in *inbox) closeClients() {
+	_ = in.consumer.Close()
+	_ = in.producer.Close()
+}
+
+// close fails the waiting requests, and all later ones.
 func (in *inbox) close() {
 	in.closed.Store(true)
 	in.fail(ErrClosed)

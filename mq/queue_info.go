@@ -104,8 +104,9 @@ func (q *Queue) asConfigured() queueadmin.Queue {
 
 func (c *Client) countQueues(ctx context.Context, asked ...queueadmin.Queue) (infos []QueueInfo, _ error) {
 	const what = "counting the messages of queues"
-	var since time.Time
-	err := c.manage(ctx, what, true, func(ctx context.Context, cluster *queueadmin.Cluster) error {
+	const readOnly = true
+	var failingSince time.Time
+	err := c.manage(ctx, what, readOnly, func(ctx context.Context, cluster *queueadmin.Cluster) error {
 		counted, err := cluster.Count(ctx, asked...)
 		err = manageError(what, err)
 
@@ -121,7 +122,7 @@ func (c *Client) countQueues(ctx context.Context, asked ...queueadmin.Queue) (in
 			}
 		}
 
-		if err != nil && c.lastsFor(&since, c.cfg.RequestTimeout) {
+		if err != nil && c.lastsFor(&failingSince, c.cfg.RequestTimeout) {
 			return final(err)
 		}
 		return err

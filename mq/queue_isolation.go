@@ -47,40 +47,64 @@ func (r *receiver) advanceIsolationLocked() {
 	if iso.suspect != nil || r.idleHandlers > 0 {
 		iso.progressAt = now
 	}
-	l := iso.suspect
-	hasVerdict := l != nil && l.state >= leaseSettled
-	if hasVerdict && len(l.session.verdicts) == 0 && l.session.pendingAck == nil {
-		r.endSuspectRunLocked()
-	} else if l != nil && !hasVerdict {
-		r.superviseSuspectLocked(now)
+	if iso.suspect != nil {
+		r.advanceSuspectLocked(now)
 	}
-
 	if iso.suspect != nil || iso.fetcher != nil {
 		return
 	}
-	next := r.nextSuspectSessionLocked()
-	if iso.stuck = iso.stuck || (iso.active && now.Sub(iso.progressAt) >= handlersWaitMax); iso.stuck {
-		next = nil
-	}
-	switch {
-	case next != nil && iso.active:
-		wake.Up(next.wake)
-		return
-	case next != nil && !r.stopped() && r.q.c.isolationGate.CompareAndSwap(nil, &isolationGate{pausedUntil: now.Add(othersPause)}):
-		iso.active = true
-		iso.gate = r.q.c.isolationGate.Load()
-		iso.since = now
-		iso.progressAt = now
-		r.q.c.cfg.Logger.Warn("messages that may have been in flight when a process ended run one at a time", "queue", r.q.cfg.Name,
-			"cure", "this ends by itself; close queues before their process ends, and look for a job that crashes it")
-	case next == nil && iso.active:
-		iso.active = false
-		r.q.c.isolationGate.Store(nil)
-	default:
-		return
-	}
 
-	// The isolation has just begun or ended, so all sessions fetch anew in their new mode.
+	if iso.active && now.Sub(iso.progressAt) >= handlersWaitMax {
+		iso.stuck = true
+	}
+	next := r.nextSuspectSessionLocked()
+	wanted := next != nil && !iso.stuck
+	switch {
+	case iso.active && wanted:
+		wake.Up(next.wake)
+	case iso.active:
+		r.endIsolationLocked()
+	case wanted && !r.stopped():
+		r.beginIsolationLocked(now)
+	}
+}
+
+// advanceSuspectLocked supervises the current suspect until it has a verdict, and lets it go when that is saved.
+func (r *receiver) advanceSuspectLocked(now time.Time) {
+	l := r.isolation.suspect
+	if l.state < leaseSettled {
+		r.superviseSuspectLocked(now)
+		return
+	}
+	verdictSaved := len(l.session.verdicts) == 0 && l.session.pendingAck == nil
+	if verdictSaved {
+		r.endSuspectRunLocked()
+	}
+}
+
+// beginIsolationLocked begins the isolation, unless another receiver of the Client is in one.
+func (r *receiver) beginIsolationLocked(now time.Time) {
+	gate := &isolationGate{pausedUntil: now.Add(othersPause)}
+	if !r.q.c.isolationGate.CompareAndSwap(nil, gate) {
+		return
+	}
+	r.isolation.active = true
+	r.isolation.gate = gate
+	r.isolation.since = now
+	r.isolation.progressAt = now
+	r.q.c.cfg.Logger.Warn("messages that may have been in flight when a process ended run one at a time", "queue", r.q.cfg.Name,
+		"cure", "this ends by itself; close queues before their process ends, and look for a job that crashes it")
+	r.refetchLocked()
+}
+
+func (r *receiver) endIsolationLocked() {
+	r.isolation.active = false
+	r.q.c.isolationGate.Store(nil)
+	r.refetchLocked()
+}
+
+// refetchLocked releases the fetched messages, and has all sessions fetch anew in their new mode.
+func (r *receiver) refetchLocked() {
 	for _, m := range r.members {
 		m.releaseFetchedLocked()
 		for _, s := range m.sessions {

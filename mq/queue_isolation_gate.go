@@ -9,21 +9,28 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/core/share"
 )
 
-// A crash counts against a suspect only while no other handler of the Client runs. But the other receivers cannot pause
-// without limit: the suspect may be a long and innocent job, or may be waiting for them. So their pause is short at
-// first, and grows with each crash that the suspect has had in company.
+// A suspect is a message that may have crashed the process. One receiver of a Client runs suspects one at a time, in an
+// isolation (queue_isolation.go). This file holds the Client's other receivers back meanwhile.
+//
+// A suspect is accompanied, or has company, while another handler of the Client runs. A crash counts against it only if
+// it is unaccompanied. The receiver reports the company to the broker in a renewal of the suspect's lock.
+//
+// The other receivers cannot pause without limit: the suspect may be a long and innocent job, or may be waiting for
+// them. So their pause is short at first, and grows with each crash that the suspect has had in company.
 //
 // Invariant: while the broker may take the suspect for unaccompanied, no other receiver starts a handler.
 
 const (
-	// pauseGrowth is the factor by which a crash in company lengthens the pause. The tenth start of a job can thus be
-	// its third with a pause of over four hours.
+	// pauseGrowth is the factor by which a crash in company lengthens the pause. With 5, even a job that crashes only
+	// after four hours has had its three crashes alone by its tenth start.
 	pauseGrowth = 5
 	// pauseGrowthsMax ends that growth at four and a half days.
 	pauseGrowthsMax = 7
 )
 
-// isolationGate holds a Client's other receivers back during an isolation.
+// isolationGate holds a Client's other receivers back during an isolation. Until pausedUntil they start no handler.
+// After that they start none while the gate is shut, but a receiver with a message sets awaited. The isolating receiver
+// then reports the suspect as accompanied, and opens the gate when the broker has saved that.
 type isolationGate struct {
 	mu          sync.Mutex
 	pausedUntil time.Time
@@ -33,7 +40,7 @@ type isolationGate struct {
 
 // suspectRun is the progress of one suspect's delivery.
 type suspectRun struct {
-	cleared     bool // a handler may take the suspect
+	mayStart    bool // a handler may take the suspect
 	accompanied bool // the receiver no longer tries to run it alone
 }
 
@@ -51,7 +58,8 @@ func pauseFor(crashes share.Crashes) time.Duration {
 	return pause
 }
 
-// gateOfOtherIsolation returns the gate that applies to the receiver, or nil. Forwarding a message crashes nothing.
+// gateOfOtherIsolation returns the gate that applies to the receiver, or nil. A gateway's receiver is exempt, since it
+// runs no job that could crash.
 func (r *receiver) gateOfOtherIsolation() *isolationGate {
 	if r.isolation.active || r.q.cfg.onlyForwards() {
 		return nil
@@ -59,7 +67,7 @@ func (r *receiver) gateOfOtherIsolation() *isolationGate {
 	return r.q.c.isolationGate.Load()
 }
 
-// pausedForOtherIsolation reports whether the receiver has no use for more messages yet.
+// pausedForOtherIsolation reports whether the pause for another receiver's isolation still lasts.
 func (r *receiver) pausedForOtherIsolation() bool {
 	gate := r.gateOfOtherIsolation()
 	if gate == nil {
@@ -116,10 +124,13 @@ func (r *receiver) superviseSuspectLocked(now time.Time) {
 	gate.mu.Lock()
 	defer gate.mu.Unlock()
 
-	othersRun := r.q.c.handedOut.Load() > int64(btoi(l.state == leaseHandedOut))
+	ownHandlers := int64(btoi(l.state == leaseHandedOut))
+	othersRun := r.q.c.handedOut.Load() > ownHandlers
 	if othersRun && !gate.shut && now.Before(gate.pausedUntil) {
-		return
+		return // the other handlers still have time to finish
 	}
+
+	// The gate shuts before "unaccompanied" is sent, and opens only after "accompanied" is saved.
 	run.accompanied = run.accompanied || othersRun || gate.awaited
 	company := share.Accompanied
 	if !run.accompanied {
@@ -132,16 +143,24 @@ func (r *receiver) superviseSuspectLocked(now time.Time) {
 	}
 
 	gate.shut = !run.accompanied
-	if run.cleared {
-		return
+	if !run.mayStart {
+		r.startSuspectLocked(now)
 	}
-	run.cleared = true
+}
+
+// startSuspectLocked lets a handler take the suspect. If the suspect runs alone, the other receivers' pause begins
+// anew. The caller holds the gate's mutex too.
+func (r *receiver) startSuspectLocked(now time.Time) {
+	iso := &r.isolation
+	iso.run.mayStart = true
 	r.wakeHandlers.Broadcast()
-	if run.accompanied {
+	if iso.run.accompanied {
 		return
 	}
+
+	l := iso.suspect
 	if pause := pauseFor(l.crashes); pause > 0 {
-		gate.pausedUntil = now.Add(pause)
+		iso.gate.pausedUntil = now.Add(pause)
 	}
 	if l.lastChance() {
 		r.q.c.alerts.Warn("a message runs alone for the last time, and is given up if the process ends",
@@ -149,12 +168,13 @@ func (r *receiver) superviseSuspectLocked(now time.Time) {
 	}
 }
 
-// reportCompanyLocked sends a report, unless that has to wait for a renewal or a reclaim.
+// reportCompanyLocked sends the suspect's company in a renewal. While another renewal or a reclaim of the lock is under
+// way it does nothing, and the next call of superviseSuspectLocked tries again.
 func (l *lease) reportCompanyLocked(company share.Company) {
 	if l.renewing || l.orphaned {
 		return
 	}
-	l.company = 0
+	l.company = 0 // not known until the broker responds
 	l.renewLocked(share.Remark{Company: company})
 	wake.Up(l.session.wake)
 }

@@ -123,13 +123,15 @@ func (c *Client) turnRetentionOff(ctx context.Context, topic string) error {
 
 	var changes []ConfigChange
 	for _, key := range retentionKeys {
-		switch entry := configs[key]; {
-		case entry.Value == unlimitedRetention:
-		case entry.Source != configSource(kmsg.ConfigSourceDynamicTopicConfig):
-			changes = append(changes, ConfigChange{Name: key, Value: unlimitedRetention})
-		default:
-			c.warnOnce(mistake("topic "+topic), "may lose jobs: it has a retention of its own", key, entry.Value)
+		entry := configs[key]
+		if entry.Value == unlimitedRetention {
+			continue
 		}
+		if entry.Source == configSource(kmsg.ConfigSourceDynamicTopicConfig) {
+			c.warnOnce(mistake("topic "+topic), "may lose jobs: it has a retention of its own", key, entry.Value)
+			continue
+		}
+		changes = append(changes, ConfigChange{Name: key, Value: unlimitedRetention})
 	}
 
 	if len(changes) == 0 {

@@ -235,7 +235,7 @@ func (l *lease) expireLocked(now time.Time) {
 // awaitsHandlerLocked reports whether the message would start if a handler were idle.
 func (l *lease) awaitsHandlerLocked() bool {
 	iso := &l.member.r.isolation
-	return l.state == leaseFetched && (l != iso.suspect || iso.run.cleared)
+	return l.state == leaseFetched && (l != iso.suspect || iso.run.mayStart)
 }
 
 // renewLocked queues a renewal. No other may be under way.

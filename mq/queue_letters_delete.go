@@ -30,13 +30,18 @@ func (q *Queue) deleteLetters(ctx context.Context, tp TopicPartition, end int64)
 		return
 	}
 
-	end, err := q.deletableEnd(ctx, tp, end)
-	if err == nil && end > 0 {
-		_, err = q.c.DeleteRecords(ctx, tp.Topic, map[int32]int64{tp.Partition: end})
-	}
-	if err != nil {
+	if err := q.deleteOwnLetters(ctx, tp, end); err != nil {
 		q.c.alerts.Warn("dead letters that were redriven or dropped keep their disk space", "topic", tp.Topic, "err", err)
 	}
+}
+
+func (q *Queue) deleteOwnLetters(ctx context.Context, tp TopicPartition, end int64) error {
+	end, err := q.deletableEnd(ctx, tp, end)
+	if err != nil || end == 0 {
+		return err
+	}
+	_, err = q.c.DeleteRecords(ctx, tp.Topic, map[int32]int64{tp.Partition: end})
+	return err
 }
 
 // deletableEnd lowers end to the first record that is not a letter of this queue. It returns 0 if another group uses

@@ -18,9 +18,12 @@ import (
 // This file sends those operations, and repeats them until every partition's leader has responded.
 
 // manage calls attempt with the current brokers until it succeeds or fails permanently. what names the feature in
-// errors. readOnly shortens the first attempt's timeout: a broker that is cut off has
-// resigned, so its response is not needed.
+// errors.
+//
+// readOnly shortens the first attempt's timeout. A broker that is cut off soon leads no partition, so waiting long for
+// its response would gain nothing.
 func (c *Client) manage(ctx context.Context, what string, readOnly bool, attempt func(context.Context, *queueadmin.Cluster) error) error {
+	shortTimeout := readOnly
 	return c.retry(ctx, func() error {
 		conn, err := c.cluster.AnyConn(ctx)
 		if err != nil {
@@ -30,9 +33,9 @@ func (c *Client) manage(ctx context.Context, what string, readOnly bool, attempt
 			return unsupported(what)
 		}
 		timeout := c.cfg.RequestTimeout
-		if readOnly && len(c.cluster.View().Brokers) > 1 {
+		if shortTimeout && len(c.cluster.View().Brokers) > 1 {
 			timeout = min(timeout, 2*nonLeaderWait)
-			readOnly = false
+			shortTimeout = false
 		}
 		ctx, cancel := c.running().WithTimeout(ctx, timeout)
 		defer cancel()

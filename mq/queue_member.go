@@ -41,15 +41,16 @@ type shareMember struct {
 	// unless the member has applied that response fully. It belongs to run.
 	agreementStamp uint64
 
+	// receiver.mu guards the remaining fields.
 	assigned        []share.Part
-	sessions        map[int32]*shareSession
-	orphans         map[leaseKey]*orphan // not nil while tendOrphans runs
-	ready           []*lease             // fetched, oldest first
-	awaitingHandler int                  // leases in leaseFetched; ready also has some that have ended
+	sessions        map[int32]*shareSession // by broker
+	orphans         map[leaseKey]*orphan    // locks to reclaim from a new leader; not nil while tendOrphans runs
+	ready           []*lease                // fetched, oldest first
+	awaitingHandler int                     // leases in leaseFetched; ready also has some that have ended
 	started         time.Time
-	balance         share.Balance
-	topicRefused    bool  // the brokers refuse this priority, which the receiver has not asked for, so it is not fetched
-	routeErr        error // why an assigned partition has no session
+	balance         share.Balance // shares the handlers between retries and new messages
+	topicRefused    bool          // the brokers refuse this priority, which the receiver has not asked for, so it is not fetched
+	routeErr        error         // why an assigned partition has no session
 }
 
 // backlogWaitMax is how long lower priorities wait for a broker's response about a higher priority.
@@ -74,12 +75,13 @@ func (m *shareMember) run() {
 	for failures := 0; ; {
 		m.agreementStamp = 0
 		interval, err := m.heartbeat(r.netCtx)
+		groupDeleted := errors.Is(err, ErrGroupIDNotFound) && m.epoch > 0
 		switch {
 		case err == nil:
 			failures = 0
-		case errors.Is(err, ErrUnknownMemberID), errors.Is(err, ErrFencedMemberEpoch), errors.Is(err, ErrGroupIDNotFound) && m.epoch > 0:
+		case errors.Is(err, ErrUnknownMemberID), errors.Is(err, ErrFencedMemberEpoch), groupDeleted:
 			m.epoch = 0 // the next heartbeat joins again
-		case errors.Is(err, ErrGroupIDNotFound):
+		case errors.Is(err, ErrGroupIDNotFound): // at a join: the name belongs to a group of another type
 			r.fail(fmt.Errorf("QueueConfig.Name: %w", err))
 			return
 		case !transport.Temporary(err):
@@ -112,8 +114,26 @@ func (m *shareMember) run() {
 }
 
 func (m *shareMember) leave() {
-	m.epoch = -1
+	m.epoch = -1                   // the protocol's epoch for leaving
 	_, _ = m.heartbeat(m.r.netCtx) // on failure the group notices after the session timeout
+}
+
+// failLocked ends the receiver because of an error about the member's topic. If that is a priority which the receiver
+// has not asked for and may not read, only the member stops fetching.
+func (m *shareMember) failLocked(err error) {
+	q := m.r.q
+	configured := m.priority < len(q.topics)
+	refused := errors.Is(err, ErrTopicAuthorizationFailed) || errors.Is(err, ErrGroupMaxSizeReached)
+	if configured || !refused {
+		m.r.failLocked(err)
+		return
+	}
+	if !m.topicRefused {
+		q.c.alerts.Error("a priority of the queue cannot be read, and its messages wait", "queue", q.cfg.Name, "topic", m.topic, "err", err,
+			"cure", "let this client's user read the topic by an ACL; if the group is full, raise group.share.max.size")
+		m.topicRefused = true
+		m.routeLocked()
+	}
 }
 
 // assignmentError returns why the member cannot fetch from all of its topic, or nil.
@@ -146,9 +166,12 @@ func (m *shareMember) heartbeat(ctx context.Context) (interval time.Duration, er
 		interval = max(time.Duration(resp.HeartbeatIntervalMillis)*time.Millisecond, sessionTick)
 		a, hasAgreement := agreementOf(resp)
 		m.agreementStamp = a.Stamp
-		if m.priority == 0 && m.epoch > 0 && !m.r.applyAgreement(a, hasAgreement) {
-			m.agreementStamp = 0
+		if m.priority == 0 && m.epoch > 0 { // one member applies the receivers' combined configuration
+			if complete := m.r.applyAgreement(a, hasAgreement); !complete {
+				m.agreementStamp = 0
+			}
 		}
+
 		m.r.mu.Lock()
 		defer m.r.mu.Unlock()
 		if resp.Assignment != nil {
@@ -229,7 +252,8 @@ type renewalKey struct {
 
 // add takes over from a member's run, unless the receiver has stopped.
 func (n *renewals) add(m *shareMember, interval time.Duration) bool {
-	c, key := m.r.q.c, renewalKey{m.coordinator.addr(), interval}
+	c := m.r.q.c
+	key := renewalKey{m.coordinator.addr(), interval}
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	if m.r.ctx.Err() != nil {

@@ -28,7 +28,8 @@ type emptyCheck struct {
 // emptyLocked starts or continues the check for a loop that finds no message, and reports whether the queue is empty.
 func (r *receiver) emptyLocked() bool {
 	switch wait := r.q.cfg.WaitMax; {
-	case wait == 0:
+	case wait == 0: // the loop waits without limit
+		return false
 	case r.emptyCheck.firstFetch > 0 && r.isolation.active:
 		// A suspect is fetched only after the loop has settled its other messages, so the loop must not wait for it.
 		return r.handedOut > 0

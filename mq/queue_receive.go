@@ -20,7 +20,7 @@ import (
 //  1. Queue.receive stores the queue's settings, and starts a group member for each priority.
 //  2. The members' sessions fetch messages in the background. Each message comes as a lease, which tracks its lock.
 //  3. Handlers call next, which chooses a priority and hands out its oldest message.
-//  4. When the queue begins to drain, watch ends the receiver as soon as the handed-out messages are settled.
+//  4. When Shutdown or Close begins, drain ends the receiver as soon as the handed-out messages are settled.
 //  5. end waits for the last verdicts to be sent, and for the members to leave the group.
 
 // Receive calls handle for messages, on QueueConfig.Concurrency goroutines, until ctx ends. The result of handle is the
@@ -88,28 +88,35 @@ func (q *Queue) Receive(ctx context.Context, handle func(ctx context.Context, m 
 func (q *Queue) Messages(ctx context.Context) iter.Seq2[*Message, error] {
 	return func(yield func(*Message, error) bool) {
 		r, err := q.receive(ctx, 1)
-		if r != nil {
-			defer r.stop()
-			defer context.AfterFunc(q.untilDrain, func() { // Close and Shutdown do not wait for the loop's body
-				<-r.ctx.Done()
-				_ = r.stop()
-			})()
-			if !r.yield(yield) {
-				return
-			}
-			err = r.stop()
-		}
 		if err != nil {
+			yield(nil, err)
+			return
+		}
+		if r == nil { // ctx has ended
+			return
+		}
+		defer r.stop()
+		unhook := context.AfterFunc(q.untilDrain, func() { // Close and Shutdown do not wait for the loop's body
+			<-r.ctx.Done()
+			_ = r.stop()
+		})
+		defer unhook()
+
+		if !r.yieldMessages(yield) {
+			return
+		}
+		if err := r.stop(); err != nil {
 			yield(nil, err)
 		}
 	}
 }
 
-// yield runs the loop of Messages until the receiver stops. It returns false if the caller has left the loop.
-func (r *receiver) yield(yield func(*Message, error) bool) bool {
-	for done := false; ; {
-		l, err := r.next(done)
-		done = l != nil
+// yieldMessages runs the loop of Messages until the receiver stops. It returns false if the caller has left the loop.
+func (r *receiver) yieldMessages(yield func(*Message, error) bool) bool {
+	var previous *lease
+	for {
+		l, err := r.next(previous)
+		previous = l
 		switch {
 		case err != nil:
 			if !yield(nil, err) {
@@ -143,7 +150,7 @@ type receiver struct {
 	cancel, cancelNet context.CancelFunc
 	wg                sync.WaitGroup
 	stopping          chan struct{} // closed when no more verdicts come
-	stop              func() error
+	stop              func() error  // calls end once, and returns its result to every caller
 	// These fields are set before stopping is closed. wasStopped is false if the caller merely left the loop of
 	// Messages. handlersAbandoned is true if handlers are still running.
 	wasStopped, handlersAbandoned     bool
@@ -182,12 +189,33 @@ func (q *Queue) receive(ctx context.Context, handlers int) (*receiver, error) {
 
 	q.wg.Add(1)
 	q.mu.Unlock()
+	r := newReceiver(ctx, q, handlers)
+
+	unhookDrain := context.AfterFunc(q.untilDrain, func() { r.fail(ErrClosed) }) // no handler runs yet
+	configs, limits, err := q.enroll(r.ctx)
+	unhookDrain()
+	if err != nil {
+		r.fail(q.withFieldNames(err))
+		return nil, r.stop()
+	}
+
+	q.c.senderChecks.receiversEnrolled.Add(1)
+	if configs[share.KeyPaused].Value == "true" {
+		q.warnOfPause()
+	}
+	r.start(configs, limits)
+	return r, nil
+}
+
+// newReceiver returns a receiver that has no members yet. The caller has added it to q.wg, and must call its stop.
+func newReceiver(ctx context.Context, q *Queue, handlers int) *receiver {
 	running := q.c.loops.begin(ctx, "receiving from queue "+q.cfg.Name)
 	r := &receiver{q: q, callerCtx: ctx, stopping: make(chan struct{}), pace: share.Pace{Handlers: handlers}, started: time.Now()}
 	r.wakeHandlers.L = &r.mu
 	r.ctx, r.cancel = context.WithCancel(running.handlerCtx)
 	r.netCtx, r.cancelNet = context.WithCancel(q.c.ctx)
 	unhook := context.AfterFunc(q.ctx, func() { r.fail(ErrClosed) })
+
 	var once wake.Once // a second caller that waited in sync.Once would stop the clock of a synctest bubble
 	var ended error
 	r.stop = func() error {
@@ -202,24 +230,19 @@ func (q *Queue) receive(ctx context.Context, handlers int) (*receiver, error) {
 		})
 		return ended
 	}
+	return r
+}
 
-	unhookDrain := context.AfterFunc(q.untilDrain, func() { r.fail(ErrClosed) }) // no handler runs yet
-	configs, limits, err := q.enroll(r.ctx)
-	unhookDrain()
-	if err != nil {
-		r.fail(q.withFieldNames(err))
-		return nil, r.stop()
-	}
-
-	q.c.senderChecks.receiversEnrolled.Add(1)
-	if configs[share.KeyPaused].Value == "true" {
-		q.warnOfPause()
-	}
-	r.onVivarium, r.lastAgreement.Limits, r.clock.reported = configs.vivarium(), limits, configs.hasRegistry()
+// start joins the share group, whose stored settings and limits it is given.
+func (r *receiver) start(configs configsByName, limits share.Limits) {
+	q := r.q
+	r.onVivarium = configs.vivarium()
+	r.lastAgreement.Limits = limits
+	r.clock.reported = configs.hasRegistry()
 	supported, _ := q.cfg.supportedBy(configs)
 	r.hasLetters = supported.DeadLetters != ""
 	r.noteDeliveriesMax(configs.deliveriesMax())
-	r.reportBusyLocked() // not shared yet
+	r.reportBusyLocked() // needs no lock, since no other goroutine uses the pace yet
 	for level := range q.topics {
 		r.members = append(r.members, newShareMember(r, level))
 	}
@@ -235,27 +258,26 @@ func (q *Queue) receive(ctx context.Context, handlers int) (*receiver, error) {
 	for _, m := range r.members {
 		r.wg.Go(m.run)
 	}
-	r.watchAfterStop()
-	return r, nil
+	r.scheduleDrain()
 }
 
-// watchAfterStop arranges for one call of watch, when the queue begins to drain or the receiver ends.
-func (r *receiver) watchAfterStop() {
+// scheduleDrain arranges for one call of drain, when the queue begins to drain or the receiver ends.
+func (r *receiver) scheduleDrain() {
 	r.wg.Add(1)
-	watch := sync.OnceFunc(func() {
+	drain := sync.OnceFunc(func() {
 		defer r.wg.Done()
-		r.watch()
+		r.drain()
 	})
-	unhookWatch := context.AfterFunc(r.q.untilDrain, watch)
+	unhook := context.AfterFunc(r.q.untilDrain, drain)
 	context.AfterFunc(r.ctx, func() {
-		unhookWatch()
-		watch()
+		unhook()
+		drain()
 	})
 }
 
-// watch runs when the receiver stops, and wakes the goroutines that wait for messages. After Shutdown has begun, it
+// drain runs when the receiver stops, and wakes the goroutines that wait for messages. After Shutdown has begun, it
 // ends the receiver once the messages that were handed out are settled.
-func (r *receiver) watch() {
+func (r *receiver) drain() {
 	for {
 		r.mu.Lock()
 		r.wakeIdleLocked()
@@ -380,12 +402,12 @@ func (r *receiver) routeLocked() {
 }
 
 // next waits for a message, for ErrNoMessage, or for the error about one that was left unsettled. It returns nil, nil
-// after a stop. done says that the caller has finished with a message.
-func (r *receiver) next(done bool) (*lease, error) {
+// after a stop. previous is the message that the caller has just finished, or nil.
+func (r *receiver) next(previous *lease) (*lease, error) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	defer r.endEmptyCheckLocked()
-	r.pace.Done += btoi(done)
+	r.pace.Done += btoi(previous != nil)
 	for !r.stopped() {
 		if len(r.unsettledErrs) > 0 {
 			err := r.unsettledErrs[0]
@@ -412,7 +434,8 @@ func (r *receiver) next(done bool) (*lease, error) {
 		}
 
 		l := m.ready[0]
-		m.ready[0], m.ready = nil, m.ready[1:]
+		m.ready[0] = nil
+		m.ready = m.ready[1:]
 		if l.handOutLocked() {
 			r.handedOutTotal++
 			return l, nil

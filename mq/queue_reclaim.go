@@ -11,7 +11,8 @@ import (
 )
 
 // A running job outlives the leader that has delivered it, because the receiver reclaims its lock at the next leader
-// (share/reclaim.go). Until then the delivery is an orphan, which belongs to the member and to no session.
+// (share/reclaim.go). Until then the delivery is an orphan, which belongs to the member and to no session. An orphan
+// holds the lease of a running handler, or a verdict (an acknowledgement) that no broker has confirmed.
 //
 //  1. A session fails, has a verdict refused, or sees a later leader epoch. Its deliveries become orphans, and their
 //     handlers go on.
@@ -76,9 +77,10 @@ func (s *shareSession) followLeadersLocked() {
 	}, ErrNotLeaderOrFollower)
 }
 
+// orphanLeaseLocked takes a lease from the session. Only a lease whose handler runs is worth keeping as an orphan.
 func (s *shareSession) orphanLeaseLocked(l *lease) {
 	if l.lock.Reclaimable() && l.state == leaseFetched {
-		l.giveBackLocked() // the verdict becomes the orphan
+		l.giveBackLocked() // orphanLocked then makes an orphan of this release
 		return
 	}
 
@@ -112,11 +114,12 @@ func (s *shareSession) orphanVerdictLocked(v verdict, cause error) {
 		if !s.addOrphanLocked(v.leaseKey, &orphan{lock: v.lock, verdict: v}) {
 			s.r.loseVerdict(&v, cause)
 		}
-		v.result = nil // only the first of merged verdicts has one
+		v.result = nil // Settle can wait only for the first offset of a merged verdict
 	}
 }
 
-// addOrphanLocked reports false if the lock cannot be reclaimed, or the member has got the message again.
+// addOrphanLocked gives the member an orphan. It returns false instead if the lock cannot be reclaimed, the receiver
+// has ended, or the member holds the same message again.
 func (s *shareSession) addOrphanLocked(key leaseKey, o *orphan) bool {
 	m := s.member
 	if !o.lock.Reclaimable() || s.r.ctx.Err() != nil || m.orphans[key] != nil {
@@ -130,7 +133,7 @@ func (s *shareSession) addOrphanLocked(key leaseKey, o *orphan) bool {
 
 	if m.orphans == nil {
 		m.orphans = map[leaseKey]*orphan{}
-		s.r.wg.Go(m.tendOrphans) // the session's goroutine keeps the count above zero
+		s.r.wg.Go(m.tendOrphans) // safe beside Wait: the session is in wg
 	}
 	o.waitUntil = m.r.q.c.running().Now().Add(s.lockDuration)
 	m.orphans[key] = o
@@ -265,6 +268,7 @@ func (s *shareSession) applyReclaimLocked(call *shareCall, result *fetchResult, 
 	return s.finishCallLocked(call, nil, lockMillis)
 }
 
+// adoptLocked makes a granted orphan's lease or verdict the session's own.
 func (s *shareSession) adoptLocked(o *orphan, lockedAt time.Time) {
 	l := o.lease
 	if l == nil {
@@ -274,7 +278,7 @@ func (s *shareSession) adoptLocked(o *orphan, lockedAt time.Time) {
 	}
 
 	l.orphaned = false
-	l.company = share.Accompanied
+	l.company = share.Accompanied // the new leader has not been told that the message runs alone
 	l.lock = o.lock
 	l.session = s
 	s.leases[l.leaseKey] = l
@@ -302,7 +306,8 @@ func (r *receiver) awaitsConfirmationLocked() bool {
 	return false
 }
 
-// awaitConfirmations lets the last verdicts of a Shutdown reach their leaders. A receiver that has ended follows none.
+// awaitConfirmations waits up to closeTimeout for the last verdicts of a Shutdown to reach their leaders. It runs
+// before the receiver ends, since afterwards no session with a new leader is opened.
 func (r *receiver) awaitConfirmations() {
 	const pause = 5 * time.Millisecond
 	for range closeTimeout / pause {

@@ -41,6 +41,15 @@ const (
 	spareBytes = 596
 )
 
+// letterAction is what a call does with the dead letters that it reads.
+type letterAction int
+
+const (
+	listLetters letterAction = iota
+	resendLetters
+	dropLetters
+)
+
 // Redrive resends the queue's dead letters that exist at the call and were neither resent nor dropped, and returns
 // their number. Each is appended to its topic as a new message with a fresh delivery count and TTL. Other queues on
 // that topic skip it; ordinary consumers see it. The group Name + ".redrive" stores the progress, which does not
@@ -49,14 +58,14 @@ const (
 // A letter that its topic refuses holds up no others: Redrive names it in its error, and the next call tries it again.
 // A call that is interrupted, or two concurrent calls, may resend a letter twice.
 func (q *Queue) Redrive(ctx context.Context) (int, error) {
-	n, err := q.eachLetterPartition(ctx, true, func(d *redriver) error { return d.run(ctx) })
+	n, err := q.eachLetterPartition(ctx, resendLetters, func(d *redriver) error { return d.run(ctx) })
 	return n, q.failed("redrive", err)
 }
 
 // RedriveLetters is Redrive for the dead letters with these values of ListedMessage.Ref. It passes over those that are
 // gone, dealt with, or of another queue. Errors: those of DropLetters.
 func (q *Queue) RedriveLetters(ctx context.Context, refs ...string) (int, error) {
-	n, err := q.chooseLetters(ctx, refs, true)
+	n, err := q.chooseLetters(ctx, refs, resendLetters)
 	return n, q.failed("redrive", err)
 }
 
@@ -67,16 +76,16 @@ func (q *Queue) RedriveLetters(ctx context.Context, refs ...string) (int, error)
 // Errors: ErrInvalidRequest for a malformed Ref; ErrOffsetMetadataTooLarge if the open letters of a partition would
 // be split into more than about 8,000 runs, or 800 on Apache Kafka.
 func (q *Queue) DropLetters(ctx context.Context, refs ...string) (int, error) {
-	n, err := q.chooseLetters(ctx, refs, false)
+	n, err := q.chooseLetters(ctx, refs, dropLetters)
 	return n, q.failed("drop dead letters of", err)
 }
 
-func (q *Queue) chooseLetters(ctx context.Context, refs []string, sends bool) (int, error) {
+func (q *Queue) chooseLetters(ctx context.Context, refs []string, action letterAction) (int, error) {
 	chosen, err := parseRefs(refs)
 	if err != nil {
 		return 0, err
 	}
-	return q.eachLetterPartition(ctx, sends, func(d *redriver) error { return d.runChosen(ctx, chosen[d.tp.Partition]) })
+	return q.eachLetterPartition(ctx, action, func(d *redriver) error { return d.runChosen(ctx, chosen[d.tp.Partition]) })
 }
 
 // DeadLetters yields the queue's dead letters that were neither redriven nor dropped, partition by partition and the
@@ -84,7 +93,7 @@ func (q *Queue) chooseLetters(ctx context.Context, refs []string, sends bool) (i
 func (q *Queue) DeadLetters(ctx context.Context) iter.Seq2[*ListedMessage, error] {
 	return func(yield func(*ListedMessage, error) bool) {
 		more := true
-		_, err := q.eachLetterPartition(ctx, false, func(d *redriver) error {
+		_, err := q.eachLetterPartition(ctx, listLetters, func(d *redriver) error {
 			if !more {
 				return nil
 			}
@@ -104,7 +113,7 @@ func (q *Queue) DeadLetters(ctx context.Context) iter.Seq2[*ListedMessage, error
 func listedLetter(r *Record) *ListedMessage {
 	m := &ListedMessage{Ref: refOf(r.Partition, r.Offset), Cause: headerText(r, share.LetterMessage), Reason: headerText(r, share.LetterReason)}
 	partition, _ := strconv.ParseUint(headerText(r, share.LetterPartition), 10, 31)
-	m.Key, m.Value, m.Timestamp, m.Topic, m.Partition = r.Key, r.Value, r.Timestamp, headerText(r, share.LetterTopic), int32(partition)
+	m.Message = Message{Key: r.Key, Value: r.Value, Timestamp: r.Timestamp, Topic: headerText(r, share.LetterTopic), Partition: int32(partition)}
 	m.Offset, _ = strconv.ParseInt(headerText(r, share.LetterOffset), 10, 64)
 	m.Deliveries, _ = strconv.Atoi(headerText(r, share.LetterCount))
 	m.Priority = levelOf(m.Topic)
@@ -116,7 +125,7 @@ func listedLetter(r *Record) *ListedMessage {
 }
 
 // eachLetterPartition calls do for each partition of dead letters, and returns how many letters were sent or dropped.
-func (q *Queue) eachLetterPartition(ctx context.Context, sends bool, do func(*redriver) error) (n int, err error) {
+func (q *Queue) eachLetterPartition(ctx context.Context, action letterAction, do func(*redriver) error) (n int, err error) {
 	switch {
 	case q.producer.isClosed():
 		return 0, ErrClosed
@@ -136,7 +145,8 @@ func (q *Queue) eachLetterPartition(ctx context.Context, sends bool, do func(*re
 	}
 
 	bytesMax := 0
-	if sends {
+	resends := action == resendLetters
+	if resends {
 		q.activeSends.Add(1)
 		defer q.activeSends.Add(-1)
 		if err := q.createTopics(ctx); err != nil {
@@ -150,7 +160,7 @@ func (q *Queue) eachLetterPartition(ctx context.Context, sends bool, do func(*re
 		return 0, nil
 	}
 	for _, index := range slices.Sorted(maps.Keys(ends)) {
-		d := &redriver{q: q, tp: TopicPartition{q.cfg.DeadLetters, index}, end: ends[index].Offset, resends: sends, vivarium: configs.vivarium(), bytesMax: bytesMax}
+		d := &redriver{q: q, tp: TopicPartition{q.cfg.DeadLetters, index}, end: ends[index].Offset, resends: resends, vivarium: configs.vivarium(), bytesMax: bytesMax}
 		d.marks = states[d.tp]
 		err = oneLine(err, do(d), d.refusal)
 		n += d.handledCount
@@ -174,6 +184,22 @@ func (q *Queue) redriven(ctx context.Context) (map[TopicPartition]share.Redriven
 		}
 	}
 	return states, nil
+}
+
+// redriver resends or drops the letters below end in one partition of dead letters.
+type redriver struct {
+	q        *Queue
+	tp       TopicPartition
+	end      int64
+	resends  bool
+	vivarium bool // letters carry their messages' headers
+	bytesMax int  // a larger message is sent alone
+
+	marks        share.Redriven
+	handledCount int   // letters that were resent or dropped
+	refusal      error // about the first letter that its topic has refused
+	// marksBytesMax limits the encoded size of marks. It is 0 until the first save.
+	marksBytesMax int
 }
 
 // commitWithRetention is an OffsetCommit of the last version that carries a retention, which Apache Kafka honors too.
@@ -221,22 +247,6 @@ func (d *redriver) freeBytes(ctx context.Context, marks *share.Redriven) (_ int,
 		err = d.save(ctx)
 	}
 	return cmp.Or(d.marksBytesMax, metadataBytesMax) - len(metadata), err
-}
-
-// redriver resends or drops the letters below end in one partition of dead letters.
-type redriver struct {
-	q        *Queue
-	tp       TopicPartition
-	end      int64
-	resends  bool
-	vivarium bool // letters carry their messages' headers
-	bytesMax int  // a larger message is sent alone
-
-	marks        share.Redriven
-	handledCount int   // letters that were resent or dropped
-	refusal      error // about the first letter that its topic has refused
-	// marksBytesMax limits the encoded size of marks. It is 0 until the first save.
-	marksBytesMax int
 }
 
 // run resends all letters.
@@ -326,13 +336,15 @@ func (d *redriver) scan(ctx context.Context, take func(letters []*Record, from, 
 		}
 
 		next, _ := c.Position(d.tp)
-		if next = min(next, d.end); next <= at {
+		next = min(next, d.end)
+		if next <= at {
 			continue
 		}
 		if more, err := take(letters, at, next); err != nil || !more {
 			return err
 		}
-		if at = d.marks.Next(next); at > next && at < d.end {
+		at = d.marks.Next(next)
+		if at > next && at < d.end { // the letters in between are dealt with
 			if err := c.Seek(d.tp, at); err != nil {
 				return err
 			}

@@ -23,7 +23,8 @@ import (
 // sendRejection sends the rejection of a request that the verdict gives up. If that fails the requester waits until its
 // context ends. Only Reject discloses the handler's error.
 func (l *lease) sendRejection(v *verdict) {
-	r, reason := l.member.r, "its last delivery has failed"
+	r := l.member.r
+	reason := "its last delivery has failed"
 	if v.kind == share.Reject {
 		reason = v.Reason
 	}

@@ -101,10 +101,10 @@ func (m *Message) Reply(ctx context.Context, reply *Message) (err error) {
 	reply, call := q.c.beginSendMessage(ctx, OperationReply, m.Topic, reply)
 	defer func() { call.end(err) }()
 	r, err := m.replyRecord(m.lease.member.topic, reply)
-	if err == nil {
-		err = checkMessageSize(r)
-	}
 	if err != nil {
+		return q.failed("reply in", err)
+	}
+	if err := checkMessageSize(r); err != nil {
 		return q.failed("reply in", err)
 	}
 	return q.producer.SendSync(ctx, r)
@@ -119,11 +119,12 @@ func (m *Message) replyRecord(topic string, reply *Message) (*Record, error) {
 		return nil, errNotRequest
 	}
 	r, err := reply.plainRecord(topic + relay.RepliesSuffix)
-	if err == nil {
-		r.Partition = int32(partition)
-		r.Headers = append(r.Headers, Header{headerReplyID, []byte(id)})
+	if err != nil {
+		return nil, err
 	}
-	return r, err
+	r.Partition = int32(partition)
+	r.Headers = append(r.Headers, Header{headerReplyID, []byte(id)})
+	return r, nil
 }
 
 // plainRecord is like record, for a request or a reply.
@@ -154,5 +155,8 @@ func (c *Client) request(ctx context.Context, topic string, request *Message, w 
 		r.Headers = append(r.Headers, numberHeader(share.HeaderTTL, max(millisUp(time.Until(deadline)), 1)))
 	}
 	w.headers = r.Headers
-	return in.request(ctx, in.producer, r, w, func(m *Message, _ error) bool { h.replied = true; return yield(m, nil) })
+	return in.request(ctx, in.producer, r, w, func(m *Message, _ error) bool {
+		h.replied = true
+		return yield(m, nil)
+	})
 }

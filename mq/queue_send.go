@@ -51,25 +51,31 @@ func (q *Queue) SendIn(tx *Transaction, messages ...*Message) error {
 		messages, calls = q.beginSends(tx.hookContext(), messages)
 	}
 
-	err := ErrClosed
-	var records []*Record
-	if !q.producer.isClosed() {
-		q.activeSends.Add(1)
-		context.AfterFunc(tx.ctx, func() { q.activeSends.Add(-1) }) // the records may be written as late as the commit
-		records, err = q.recordsOf(tx.ctx, messages)
-	}
-	if err == nil && slices.ContainsFunc(messages, (*Message).delayed) {
-		err = q.txnDelaySupport.do(func() error { return q.checkTxnDelaySupport(tx.ctx) })
-	}
-
-	if err = q.failed("send to", err); err == nil {
-		err = tx.send(records, true, calls)
-	}
+	err := q.sendIn(tx, messages, calls)
 	if err != nil {
 		tx.fail(err)
 		calls.end(err)
 	}
 	return err
+}
+
+func (q *Queue) sendIn(tx *Transaction, messages []*Message, calls hookCalls) error {
+	if q.producer.isClosed() {
+		return q.failed("send to", ErrClosed)
+	}
+	q.activeSends.Add(1)
+	context.AfterFunc(tx.ctx, func() { q.activeSends.Add(-1) }) // the records may be written as late as the commit
+	records, err := q.recordsOf(tx.ctx, messages)
+	if err != nil {
+		return q.failed("send to", err)
+	}
+	if slices.ContainsFunc(messages, (*Message).delayed) {
+		if err := q.txnDelaySupport.do(func() error { return q.checkTxnDelaySupport(tx.ctx) }); err != nil {
+			return q.failed("send to", err)
+		}
+	}
+	const ofMessages = true
+	return tx.send(records, ofMessages, calls)
 }
 
 // txnDelayCheckTimeout is how long checkTxnDelaySupport waits for a broker.

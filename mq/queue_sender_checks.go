@@ -11,7 +11,8 @@ import (
 
 // Send stores none of a queue's configuration, and succeeds whether or not anybody receives. So a sender looks at its
 // queue afterwards, in the background, and warns of guarantees that only it asks for, and of jobs that nobody takes. A
-// sender that may not describe the queue goes without these warnings. A client that closes earlier checks then.
+// sender that may not describe the queue goes without these warnings. If the client closes before the checks are
+// due, it runs them while it closes.
 
 const (
 	// guaranteesCheckAfter is the time from a Send to the first check, in which a receiver that is starting can join.
@@ -36,15 +37,16 @@ func (q *Queue) checkAfterSend() {
 	}
 	q.c.pool.Go(func() {
 		err := q.runSenderChecks(q.c.untilShutdown)
-		if !q.c.stopping() { // otherwise finish takes over
+		if !q.c.stopping() { // otherwise the closing client calls checkAtClose
 			q.c.senderChecks.end(q.cfg.Name, err)
 		}
 	})
 }
 
-// checkAtClose cannot give a receiver time to come. So it warns of new messages only if the queue has never had one.
+// checkAtClose replaces the checks that were still due when the client closed. It cannot wait for a receiver to start,
+// so it warns of recent messages only if the queue has never had a receiver.
 func (q *Queue) checkAtClose(ctx context.Context) {
-	enrolled := q.c.senderChecks.receiversEnrolled.Load() // before the settings are read
+	enrolled := q.c.senderChecks.receiversEnrolled.Load() // read first, so that the settings include these receivers
 	configs, err := q.groupSettings(ctx)
 	if err != nil {
 		return
@@ -52,10 +54,10 @@ func (q *Queue) checkAtClose(ctx context.Context) {
 	q.warnOfGuarantees(configs)
 
 	begun := q.c.senderChecks.receiversBegun.Load()
-	startCutShort := begun > enrolled
+	startCutShort := begun > enrolled // a receiver of this client has not got as far as storing its settings
 	if configs.awaitsFirstReceiver() && !startCutShort {
 		_ = q.checkReceivers(ctx, 0) // a failure only costs the warning
-	} else if begun == 0 { // the client's own receiver may just have stopped
+	} else if begun == 0 { // otherwise the client's own receiver may just have stopped
 		_ = q.checkReceivers(ctx, receiverCheckAfter)
 	}
 }
@@ -93,7 +95,7 @@ func (q *Queue) checkGuarantees(ctx context.Context) error {
 }
 
 func (q *Queue) warnOfGuarantees(configs configsByName) {
-	if configs.awaitsFirstReceiver() { // which may still ask for them
+	if configs.awaitsFirstReceiver() { // the first receiver may still ask for the guarantees
 		return
 	}
 

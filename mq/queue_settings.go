@@ -45,30 +45,61 @@ type queueSetting struct{ key, value, field string }
 
 // settings returns the wanted configuration of the group, given its current one.
 func (q *Queue) settings(configs configsByName) []queueSetting {
-	cfg := &q.cfg
 	out := append(q.selectionSettings(configs), queueSetting{share.KeyIsolation, "read_committed", "queues"}, queueSetting{share.KeyRenew, "true", ""})
 	if configs[share.KeyReset].Default { // otherwise an administrator has set it
 		out = append(out, queueSetting{share.KeyReset, "earliest", "queues"})
 	}
 
 	out = append(out, q.limitSettings(configs)...)
-	switch {
-	case cfg.DeadLetters == "": // a receiver that names no dead-letter topic must not switch it off
-	case configs.vivarium():
-		out = append(out, queueSetting{share.KeyDeadLetters, cfg.DeadLetters, ""})
-		// The receiver that names the dead-letter topic lists its own topics, and later ones add theirs. A group that
-		// has no list does not get one afterwards: its receivers may lack the right to set it.
-		own := strings.Join(q.topics, ",")
-		list := configs[share.KeyLettersFrom].Value
-		if configs[share.KeyDeadLetters].Value != cfg.DeadLetters {
-			out = append(out, queueSetting{share.KeyLettersFrom, own, ""})
-		} else if joined := share.JoinSources(list, own); list != "" && joined != share.JoinSources(list) {
-			out = append(out, queueSetting{share.KeyLettersFrom, joined, ""})
-		}
-	default:
-		out = append(out, queueSetting{share.KeyLetterTopic, cfg.DeadLetters, "QueueConfig.DeadLetters"}, queueSetting{share.KeyLetterCopy, "true", ""})
+	return append(out, q.letterSettings(configs)...)
+}
+
+// letterSettings returns the wanted settings for dead letters.
+func (q *Queue) letterSettings(configs configsByName) []queueSetting {
+	topic := q.cfg.DeadLetters
+	if topic == "" { // a receiver that names no dead-letter topic must not switch it off
+		return nil
+	}
+	if !configs.vivarium() {
+		return []queueSetting{{share.KeyLetterTopic, topic, "QueueConfig.DeadLetters"}, {share.KeyLetterCopy, "true", ""}}
+	}
+
+	// share.KeyLettersFrom lists the topics that the letters come from. The receiver that names the dead-letter topic
+	// lists its own topics, and later receivers add theirs. A group that has no list does not get one afterwards: its
+	// receivers may lack the right to set it.
+	out := []queueSetting{{share.KeyDeadLetters, topic, ""}}
+	own := strings.Join(q.topics, ",")
+	if configs[share.KeyDeadLetters].Value != topic {
+		return append(out, queueSetting{share.KeyLettersFrom, own, ""})
+	}
+	listed := configs[share.KeyLettersFrom].Value
+	if joined := share.JoinSources(listed, own); listed != "" && joined != share.JoinSources(listed) {
+		return append(out, queueSetting{share.KeyLettersFrom, joined, ""})
 	}
 	return out
+}
+
+// selectionSettings returns the filter and the guarantees as settings, for brokers that do not combine receiver
+// configs.
+func (q *Queue) selectionSettings(configs configsByName) []queueSetting {
+	if configs.hasRegistry() {
+		return nil
+	}
+	cfg := &q.cfg
+	requiredIf := func(isSet bool, field string) string {
+		if !isSet {
+			return ""
+		}
+		return "QueueConfig." + field
+	}
+	return []queueSetting{
+		{share.KeyFilter, q.filter, requiredIf(q.filter != "", "Filter")},
+		{share.KeyOrdered, strconv.FormatBool(cfg.OrderByKey), requiredIf(cfg.OrderByKey, "OrderByKey")},
+		{share.KeyDurableLocks, strconv.FormatBool(cfg.DurableLocks), requiredIf(cfg.DurableLocks, "DurableLocks")},
+		{share.KeyDuplicateWindow, strconv.FormatInt(millisUp(cfg.DuplicateWindow), 10), requiredIf(cfg.DuplicateWindow > 0, "DuplicateWindow")},
+		{share.KeyFixedWindow, "", requiredIf(cfg.DuplicateWindowFixed, "DuplicateWindowFixed")}, // these brokers have neither key
+		{share.KeyReceivers, "", requiredIf(cfg.DeleteFinished, "DeleteFinished")},
+	}
 }
 
 // changes returns the changes that produce the wanted settings.
@@ -100,7 +131,7 @@ func (q *Queue) declare(ctx context.Context, configs configsByName) (_ configsBy
 	if err := q.declareLetters(ctx, configs.vivarium()); err != nil {
 		return nil, err
 	}
-	if len(missing) == 0 && len(q.c.cluster.View().Brokers) == 1 { // the only broker has described configs
+	if len(missing) == 0 && len(q.c.cluster.View().Brokers) == 1 { // configs came from the only broker
 		return configs, nil
 	}
 	if !configs.hasRegistry() || slices.ContainsFunc(missing, func(c ConfigChange) bool { return !everyQueueSets(c.Name) }) {
@@ -110,21 +141,31 @@ func (q *Queue) declare(ctx context.Context, configs configsByName) (_ configsBy
 	skipNonLeaders := configs.hasRegistry() // otherwise every broker must respond, however slow it is
 	// Every broker must have the settings before the first fetch, or it would start at the topic's end or not filter.
 	err = q.c.retry(ctx, func() (err error) {
-		defer func() { missing = nil }()
-		if len(missing) == 0 {
-			if configs, missing, err = q.missingSettings(ctx, 1, skipNonLeaders); err != nil || len(missing) == 0 {
-				return err
-			}
-		}
-		if err := q.c.AlterGroupConfigs(ctx, q.cfg.Name, missing...); err != nil {
-			return err
-		}
-		if configs, missing, err = q.missingSettings(ctx, settingsAsksMax, skipNonLeaders); err != nil || len(missing) == 0 {
-			return err
-		}
-		return fmt.Errorf("a broker does not have %s yet", missing[0].Name)
+		configs, err = q.storeSettings(ctx, missing, skipNonLeaders)
+		missing = nil // a further attempt asks the brokers what is still missing
+		return err
 	})
 	return configs, err
+}
+
+// storeSettings sends the missing settings to the controller, and fails unless the brokers then report them. If missing
+// is empty, it first asks the brokers what they lack. It returns the group's configuration.
+func (q *Queue) storeSettings(ctx context.Context, missing []ConfigChange, skipNonLeaders bool) (configs configsByName, err error) {
+	if len(missing) == 0 {
+		configs, missing, err = q.missingSettings(ctx, 1, skipNonLeaders)
+		if err != nil || len(missing) == 0 {
+			return configs, err
+		}
+	}
+	if err := q.c.AlterGroupConfigs(ctx, q.cfg.Name, missing...); err != nil {
+		return nil, err
+	}
+
+	configs, missing, err = q.missingSettings(ctx, settingsAsksMax, skipNonLeaders)
+	if err != nil || len(missing) == 0 {
+		return configs, err
+	}
+	return nil, fmt.Errorf("a broker does not have %s yet", missing[0].Name)
 }
 
 // everyQueueSets reports whether a key is one of the three that a new queue needs whatever its configuration.
@@ -154,20 +195,9 @@ func (q *Queue) missingSettings(ctx context.Context, asks int, skipNonLeaders bo
 	for i, id := range brokers {
 		asking.Go(func() (err error) {
 			ctx, end := skipper.ask(ctx, id)
-			defer func() { err = end(err, all[i] != nil) }()
-			for n := range asks {
-				if n > 0 {
-					_ = q.c.sleep(ctx, settingsPause<<(n-1)) // the request reports the error
-				}
-				if all[i], err = q.configsAt(ctx, id, kmsg.ConfigResourceTypeGroupConfig, q.cfg.Name); err != nil {
-					all[i] = nil
-					return err
-				}
-				if lacks[i], err = all[i].changes(q.settings(all[i])); len(lacks[i]) == 0 {
-					return final(err) // an error means that this broker runs an earlier release
-				}
-			}
-			return nil
+			all[i], lacks[i], err = q.missingSettingsAt(ctx, id, asks)
+			responded := all[i] != nil
+			return end(err, responded)
 		})
 	}
 
@@ -190,6 +220,27 @@ func (q *Queue) missingSettings(ctx context.Context, asks int, skipNonLeaders bo
 		return nil, nil, *skippedErr
 	}
 	return configs, slices.DeleteFunc(missing, func(c ConfigChange) bool { return c.Name == share.KeyLettersFrom && !allKnowLettersFrom }), nil
+}
+
+// missingSettingsAt is missingSettings for one broker. configs is nil if a request has failed.
+func (q *Queue) missingSettingsAt(ctx context.Context, broker int32, asks int) (configs configsByName, missing []ConfigChange, err error) {
+	for n := range asks {
+		if n > 0 {
+			_ = q.c.sleep(ctx, settingsPause<<(n-1)) // the request reports the error
+		}
+		configs, err = q.configsAt(ctx, broker, kmsg.ConfigResourceTypeGroupConfig, q.cfg.Name)
+		if err != nil {
+			return nil, nil, err
+		}
+		missing, err = configs.changes(q.settings(configs))
+		if err != nil { // the broker runs an earlier release
+			return configs, nil, final(err)
+		}
+		if len(missing) == 0 {
+			break
+		}
+	}
+	return configs, missing, nil
 }
 
 // configsAt is describeConfigs at one broker, without retries.
@@ -228,7 +279,9 @@ func (q *Queue) limits() []queueLimit {
 // limitSettings returns the wanted limits. It prefers Kafka's keys, which other clients and tools know.
 func (q *Queue) limitSettings(configs configsByName) (out []queueSetting) {
 	for _, l := range q.limits() {
-		if value := strconv.FormatInt(l.value, 10); l.wide() && configs[l.wideKey].Name != "" && configs[l.kafkaKey].Value != value {
+		value := strconv.FormatInt(l.value, 10)
+		hasWideKey := configs[l.wideKey].Name != ""
+		if l.wide() && hasWideKey && configs[l.kafkaKey].Value != value {
 			out = append(out, queueSetting{l.wideKey, value, l.field})
 		} else {
 			out = append(out, queueSetting{l.kafkaKey, value, l.field}, queueSetting{l.wideKey, "0", ""})

@@ -39,10 +39,10 @@ func (cfg QueueConfig) checkNames() error {
 
 	topics := cfg.topics()
 	err := cmp.Or(check("Topic", topics[0]), check("Topic with Priorities", topics[len(topics)-1]))
-	if err == nil && cfg.DeadLetters != "" {
-		return check("DeadLetters", cfg.DeadLetters)
+	if err != nil || cfg.DeadLetters == "" {
+		return err
 	}
-	return err
+	return check("DeadLetters", cfg.DeadLetters)
 }
 
 // createTopics creates the queue's missing topics, at first use and whenever the client has seen one deleted.
@@ -125,7 +125,9 @@ func (q *Queue) declareLetters(ctx context.Context, vivarium bool) error {
 		asking, end := skipper.ask(ctx, id)
 		configs, _ := q.configsAt(asking, id, kmsg.ConfigResourceTypeBroker, strconv.Itoa(int(id)), share.KeyLetterPrefix) // most clients lack the permission
 		_ = end(nil, configs != nil)
-		if prefix := configs[share.KeyLetterPrefix]; !(vivarium && prefix.Default) && !strings.HasPrefix(name, prefix.Value) {
+		prefix := configs[share.KeyLetterPrefix]
+		enforced := !vivarium || !prefix.Default // vivarium's brokers insist only on a prefix that was configured
+		if enforced && !strings.HasPrefix(name, prefix.Value) {
 			return fmt.Errorf("QueueConfig.DeadLetters is %q, and the brokers' %s is %q: %w", name, prefix.Name, prefix.Value, ErrInvalidConfig)
 		}
 	}

@@ -134,6 +134,14 @@ func (l *lease) verdictOf(failure error) verdict {
 	return v
 }
 
+// jitter shortens the backoff of a job by up to a fifth, so that jobs that have failed together come back apart.
+func (q *Queue) jitter(backoff time.Duration) time.Duration {
+	if !q.cfg.jobQueue {
+		return backoff
+	}
+	return backoff - time.Duration(q.c.random.int64N(int64(backoff/5)+1))
+}
+
 // wrapsStopError reports whether a failure wraps the error with which a stop ends contexts or calls.
 func (r *receiver) wrapsStopError(failure error) bool {
 	return slices.ContainsFunc([]error{context.Canceled, ErrClosed, r.callerCtx.Err(), context.Cause(r.callerCtx)}, func(stop error) bool { return errors.Is(failure, stop) })

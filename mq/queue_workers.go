@@ -27,17 +27,21 @@ type workers struct {
 
 // run handles messages until the receiver stops, or until another goroutine has taken this one's place.
 func (w *workers) run() {
-	r, replaced := w.r, false
+	r := w.r
+	replaced := false
 	defer func() {
 		if !replaced && w.running.Add(-1) == 0 {
 			close(w.done)
 		}
 	}()
 	r.q.handlers.run(func() {
-		for l, _ := r.next(false); l != nil; l, _ = r.next(true) {
+		for l, _ := r.next(nil); l != nil; l, _ = r.next(l) {
 			if r.q.cfg.HandlerTimeout == 0 {
 				l.settle(w.call(l), nil)
-			} else if replaced = w.handleOrLeave(l); replaced {
+				continue
+			}
+			replaced = w.handleTimed(l)
+			if replaced {
 				return
 			}
 		}
@@ -61,25 +65,38 @@ func (w *workers) call(l *lease) error {
 	return err
 }
 
-// handleOrLeave handles a message under a time limit, and reports whether the handler overran it and was replaced.
-func (w *workers) handleOrLeave(l *lease) bool {
+// handleTimed handles a message under a time limit, and reports whether the handler overran it and was replaced.
+func (w *workers) handleTimed(l *lease) bool {
 	r := w.r
-	returned := false
-	replaced := false
-	defer r.q.c.running().AfterFunc(r.q.abandonAfter(), func() {
+	var returned, replaced bool // guarded by r.mu
+	overrun := r.q.c.running().AfterFunc(r.q.abandonAfter(), func() {
 		r.mu.Lock()
 		defer r.mu.Unlock()
-		if replaced = !returned && w.abandoned < max(abandonedMax, r.q.cfg.Concurrency); replaced {
-			w.abandoned++
-			go w.run()
-		} else if !returned {
-			r.q.c.cfg.Logger.Error("too many handlers hang to replace another, so the queue slows down or stops", "queue", r.q.cfg.Name,
-				"hanging", w.abandoned, "cure", cureIgnoredContext)
+		if !returned {
+			replaced = w.startReplacementLocked()
 		}
-	}).Stop()
+	})
+	defer overrun.Stop()
 	l.settle(w.call(l), nil)
+
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	returned, w.abandoned = true, w.abandoned-btoi(replaced)
+	returned = true
+	if replaced {
+		w.abandoned--
+	}
 	return replaced
+}
+
+// startReplacementLocked starts a worker in place of one that hangs. It returns false if too many hang already.
+func (w *workers) startReplacementLocked() bool {
+	q := w.r.q
+	if w.abandoned >= max(abandonedMax, q.cfg.Concurrency) {
+		q.c.cfg.Logger.Error("too many handlers hang to replace another, so the queue slows down or stops", "queue", q.cfg.Name,
+			"hanging", w.abandoned, "cure", cureIgnoredContext)
+		return false
+	}
+	w.abandoned++
+	go w.run()
+	return true
 }

@@ -73,11 +73,11 @@ func (c *Client) OpenRelay(ctx context.Context, topic string) (*Relay, error) {
 	}
 	r.ctx, r.cancel = context.WithCancel(c.ctx)
 	r.wg.Go(r.run)
-	err := c.addChild(r)
-	if err == nil {
-		err = r.lockConnected(ctx)
+	if err := c.addChild(r); err != nil {
+		_ = r.Close()
+		return nil, r.failed("open", err)
 	}
-	if err != nil {
+	if err := r.lockConnected(ctx); err != nil {
 		_ = r.Close()
 		return nil, r.failed("open", err)
 	}
@@ -114,7 +114,10 @@ func (r *Relay) Flush(ctx context.Context) error {
 		defer r.requesters.unregister(w)
 		r.mu.link.addLocked(relay.Op{Kind: relay.Flush, ID: r.requesters.register(w)})
 		r.mu.Unlock()
-		err = r.requesters.await(ctx, w, func(*Message, error) bool { confirmed = true; return false })
+		err = r.requesters.await(ctx, w, func(*Message, error) bool {
+			confirmed = true
+			return false
+		})
 		if !confirmed {
 			err = cmp.Or(err, ctx.Err())
 		}
@@ -131,7 +134,10 @@ func (r *Relay) Flush(ctx context.Context) error {
 // deadline: a responder that fails does not reply. Errors: ErrNoResponders, ErrMessagesLost if the relay's connection
 // breaks meanwhile, and those of Publish.
 func (r *Relay) Request(ctx context.Context, request *Message) (reply *Message, err error) {
-	err = r.request(ctx, request, func(m *Message, _ error) bool { reply = m; return false })
+	err = r.request(ctx, request, func(m *Message, _ error) bool {
+		reply = m
+		return false
+	})
 	if reply == nil {
 		err = cmp.Or(err, ctx.Err())
 	}
@@ -152,7 +158,10 @@ func (r *Relay) request(ctx context.Context, request *Message, yield func(*Messa
 	var h hookedRequest
 	request, h.call = r.c.beginSendMessage(ctx, OperationRequest, r.topic, request)
 	defer func() { h.end(ctx, err) }()
-	reply := func(m *Message, _ error) bool { h.replied = true; return yield(m, nil) }
+	reply := func(m *Message, _ error) bool {
+		h.replied = true
+		return yield(m, nil)
+	}
 	w := newRequester()
 	defer r.requesters.unregister(w)
 	switch fallback, err := r.send(ctx, relay.Op{Kind: relay.Publish}, request, w); {
@@ -173,10 +182,7 @@ func (from *relayed) reply(ctx context.Context, request, reply *Message) error {
 	// If the leader has changed since the request arrived, the reply finds no requester and is dropped.
 	fallback, err := r.send(ctx, relay.Op{Kind: relay.Reply, ID: from.requestID, Peer: from.peer}, reply, nil)
 	if fallback != nil && request.replyTo != "" {
-		var record *Record
-		if record, err = request.replyRecord(r.topic, reply); err == nil {
-			err = r.storeError(fallback.SendSync(ctx, record))
-		}
+		err = r.replyStored(ctx, fallback, request, reply)
 	}
 	call.end(err)
 	return r.failed("reply in", err)
@@ -237,7 +243,8 @@ func (r *Relay) lockConnected(ctx context.Context) error {
 		}
 
 		r.mu.Lock()
-		if r.mu.fallbackProducer != nil || (r.mu.link != nil && len(r.mu.link.nextRequest.Ops) < relayUnsentBytes) {
+		linkHasSpace := r.mu.link != nil && len(r.mu.link.nextRequest.Ops) < relayUnsentBytes
+		if linkHasSpace || r.mu.fallbackProducer != nil {
 			return nil
 		}
 		if r.mu.changed == nil {

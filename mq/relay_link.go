@@ -54,7 +54,7 @@ func (r *Relay) run() {
 		r.wakeSendersLocked()
 		r.mu.Unlock()
 		c.cluster.RefreshSoon(r.topic)
-		if time.Since(began) > relayPoll {
+		if time.Since(began) > relayPoll { // the connection has worked for a while
 			failures = 1
 			streak = retry.Lasting{}
 		}
@@ -102,7 +102,8 @@ func (r *Relay) connect() error {
 	l.done = l.handleResponse
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	for l.sendLocked(); l.err == nil; {
+	l.sendLocked()
+	for l.err == nil {
 		r.mu.Unlock()
 		select {
 		case <-r.wake:
@@ -113,7 +114,7 @@ func (r *Relay) connect() error {
 		r.mu.Lock()
 		if r.ctx.Err() != nil {
 			l.failLocked(ErrClosed)
-		} else if now := r.leader(); now != addr && now != "" {
+		} else if leader := r.leader(); leader != addr && leader != "" {
 			l.failLocked(ErrNotLeaderOrFollower)
 		}
 	}
@@ -127,7 +128,7 @@ type relayLink struct {
 	conn        *transport.Conn
 	done        func([]byte, error) // handleResponse, bound once
 	nextRequest relay.Request
-	refusals    relay.Refusals
+	refusals    relay.Refusals // what the ACLs forbid this client, as of the last response
 	// Requests are numbered from 1. lastWithMessage is the last one that carries a message, and may be the request that
 	// is still being built in nextRequest.
 	sent, responded, lastWithMessage int64
@@ -158,6 +159,8 @@ func (l *relayLink) sendLocked() {
 	l.r.wakeSendersLocked()
 }
 
+// failLocked ends the link, and tells the waiting requests and the next Flush that messages may be lost. Only the first
+// call has an effect.
 func (l *relayLink) failLocked(err error) {
 	if l.err != nil {
 		return
@@ -175,16 +178,20 @@ func (l *relayLink) failLocked(err error) {
 	wake.Up(r.wake)
 }
 
-func (l *relayLink) handleResponse(body []byte, err error) {
-	var resp relay.Response
-	if err == nil {
-		if err = wire.Decode(&resp, body); err != nil {
-			err = fmt.Errorf("%w: %w", ErrProtocol, err)
-		} else {
-			err = codeError(int16(resp.Code))
-		}
+// decodeRelayResponse decodes a response, unless reading it has failed, and returns its error.
+func decodeRelayResponse(resp *relay.Response, body []byte, readErr error) error {
+	if readErr != nil {
+		return readErr
 	}
+	if err := wire.Decode(resp, body); err != nil {
+		return fmt.Errorf("%w: %w", ErrProtocol, err)
+	}
+	return codeError(int16(resp.Code))
+}
 
+func (l *relayLink) handleResponse(body []byte, readErr error) {
+	var resp relay.Response
+	err := decodeRelayResponse(&resp, body, readErr)
 	if resp.ThrottleMillis > 0 {
 		l.conn.Throttle(time.Duration(resp.ThrottleMillis) * time.Millisecond)
 	}
@@ -249,7 +256,7 @@ func (r *Relay) receiveLocked(op relay.Op) {
 
 // decodeMessage decodes an operation's message, which keeps a reference to op.Body.
 func (r *Relay) decodeMessage(op relay.Op) *Message {
-	both := &struct {
+	both := &struct { // one allocation for the message and its origin
 		Message
 		from relayed
 	}{from: relayed{r, op.Peer, op.ID}}

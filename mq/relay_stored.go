@@ -37,7 +37,9 @@ func (r *Relay) runStored() error {
 	ticker := time.NewTicker(relayPoll) // a leader that was upgraded in place looks the same in the metadata
 	defer ticker.Stop()
 	for reading := false; !r.leaderRelays(); {
-		if r.confirmStored(reading) {
+		// The consumer starts with the first subscription, so a relay that only publishes reads nothing.
+		needsConsumer := r.confirmStored(reading)
+		if needsConsumer {
 			consumer, err := r.consumeFromEnd()
 			if err != nil {
 				return err
@@ -79,8 +81,10 @@ func (r *Relay) confirmStored(reading bool) (waiting bool) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	for _, s := range r.mu.subs {
+		if s.confirmedFor == r.mu.fallbackProducer { // this call of runStored has already dealt with the subscription
+			continue
+		}
 		switch {
-		case s.confirmedFor == r.mu.fallbackProducer: // this call of runStored has already dealt with the subscription
 		case s.cfg.Group != "" && s.resultSent: // it resumes under the next leader that relays
 			s.push(arrival{err: oneLine(ErrMessagesLost, unsupported("SubscriptionConfig.Group"))})
 		case s.cfg.Group != "":
@@ -117,6 +121,7 @@ func (r *Relay) readStored(ctx context.Context, consumer *Consumer) error {
 		case unreadable: // the next consumer starts after it
 			return ErrMessagesLost
 		case errors.Is(err, ErrClosed): // the client is closing, and the producer still has to flush
+			continue
 		case !transport.Temporary(err):
 			return err
 		}
@@ -154,6 +159,16 @@ func (r *Relay) publishStored(ctx context.Context, producer *Producer, m *Messag
 	}))
 }
 
+func (r *Relay) replyStored(ctx context.Context, producer *Producer, request, reply *Message) error {
+	record, err := request.replyRecord(r.topic, reply)
+	if err != nil {
+		return err
+	}
+	return r.storeError(producer.SendSync(ctx, record))
+}
+
+// requestStored sends a request as a record, and yields the replies. If the fallback ends first, which closes producer,
+// the request fails.
 func (r *Relay) requestStored(ctx context.Context, producer *Producer, request *Message, yield func(*Message, error) bool) error {
 	record, err := request.record(r.topic)
 	if err != nil {
@@ -163,12 +178,21 @@ func (r *Relay) requestStored(ctx context.Context, producer *Producer, request *
 	asking, cancel := context.WithCancel(ctx)
 	defer cancel()
 	defer context.AfterFunc(producer.ctx, cancel)()
-	more := true
+
 	in, err := r.c.inbox(asking, r.topic)
-	if err == nil {
-		err = in.request(asking, producer, record, newRequester(), func(m *Message, _ error) bool { more = yield(m, nil); return more })
+	if err != nil {
+		if producer.ctx.Err() != nil {
+			err = ErrClosed
+		}
+		return r.storeError(err)
 	}
-	if more && producer.ctx.Err() != nil {
+
+	wantsMore := true
+	err = in.request(asking, producer, record, newRequester(), func(m *Message, _ error) bool {
+		wantsMore = yield(m, nil)
+		return wantsMore
+	})
+	if wantsMore && producer.ctx.Err() != nil {
 		err = ErrClosed
 	}
 	return r.storeError(err)

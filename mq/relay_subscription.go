@@ -217,25 +217,37 @@ func (s *Subscription) run(handle func(context.Context, *Message) error) {
 
 	handlerCtx := loglimit.NewContext(s.ctx, r.c.cfg.Logger)
 	for a, ok := s.next(); ok; a, ok = s.next() {
-		switch {
-		case a.err == nil:
-			if err := callRecovering(handlerCtx, r.c, handle, new(*a.message)); err != nil && s.ctx.Err() == nil {
-				if _, reported := errors.AsType[panicError](err); !reported {
-					r.c.alerts.Warn("a subscription's handler has failed", "relay", r.topic, "err", err)
-				}
-			}
+		if a.message != nil {
+			s.callHandler(handlerCtx, handle, a.message)
 			continue
-		case errors.Is(a.err, errDrained):
-			return
-		case s.cfg.OnError != nil:
-			s.cfg.OnError(r.failed("receive from", a.err))
-		default:
-			r.c.cfg.Logger.Warn("a subscription misses messages", "relay", r.topic, "err", a.err)
 		}
+		if errors.Is(a.err, errDrained) {
+			return
+		}
+		s.reportError(a.err)
 		if !errors.Is(a.err, ErrMessagesLost) {
 			return
 		}
 	}
+}
+
+// callHandler gives the handler its own copy of a message that subscriptions share, and logs a failure.
+func (s *Subscription) callHandler(ctx context.Context, handle func(context.Context, *Message) error, m *Message) {
+	err := callRecovering(ctx, s.r.c, handle, new(*m))
+	if err == nil || s.ctx.Err() != nil {
+		return
+	}
+	if _, alreadyLogged := errors.AsType[panicError](err); !alreadyLogged {
+		s.r.c.alerts.Warn("a subscription's handler has failed", "relay", s.r.topic, "err", err)
+	}
+}
+
+func (s *Subscription) reportError(err error) {
+	if s.cfg.OnError == nil {
+		s.r.c.cfg.Logger.Warn("a subscription misses messages", "relay", s.r.topic, "err", err)
+		return
+	}
+	s.cfg.OnError(s.r.failed("receive from", err))
 }
 
 func (s *Subscription) stop() {
