@@ -339,7 +339,8 @@ func TestRepairAfterAStartOnDamagedFiles(t *testing.T) {
 				require.NoError(t, consumer.Close())
 				_ = c.Shutdown(t.Context()) // a damaged log may not close cleanly
 			})
-			require.Contains(t, log.String(), fmt.Sprintf("%q", "vivarium repair "+filepath.FromSlash(brokerDir)))
+			unescaped := strings.ReplaceAll(log.String(), `\\`, `\`)
+			require.Contains(t, unescaped, "vivarium repair "+filepath.FromSlash(brokerDir))
 			h.requireServes(t, disk, repair(t, disk, true))
 		}
 	}
