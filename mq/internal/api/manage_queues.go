@@ -17,8 +17,9 @@ import (
 // manageQueues authorizes and handles the value of wire.QueueAdminTag.
 func (s *Server) manageQueues(ctx context.Context, cl *call, img *metadata.Image, text []byte) *queueadmin.Response {
 	r, err := queueadmin.ParseRequest(text)
+	lacksLongJobs := err == nil && r.Op.NeedsLongJobs() && !img.LongJobs(topicname.ShareState)
 	switch {
-	case !img.Management(), err == nil && r.Op.NeedsLongJobs() && !img.LongJobs(topicname.ShareState):
+	case !img.Management() || lacksLongJobs:
 		return &queueadmin.Response{Error: queueadmin.Refusal(kerr.UnsupportedVersion, "some brokers are of an earlier release")}
 	case errors.Is(err, errors.ErrUnsupported):
 		return &queueadmin.Response{Error: queueadmin.Refusal(kerr.UnsupportedVersion, "%v", err)}
@@ -44,6 +45,8 @@ func (s *Server) manageQueues(ctx context.Context, cl *call, img *metadata.Image
 	if r.Op == queueadmin.Create || r.Op == queueadmin.Delete || r.Op == queueadmin.DeleteOrphan {
 		s.backend.Admin.Announce(ctx) // the group's configuration has changed
 	}
+
+	// A request without a name lists all queues, so the results need a check of rights too.
 	results = slices.DeleteFunc(results, func(r queueadmin.Result) bool {
 		if r.Name == "" || r.Definition == nil {
 			return false
@@ -60,8 +63,8 @@ func (s *Server) manageQueues(ctx context.Context, cl *call, img *metadata.Image
 	return &queueadmin.Response{Results: append(results, refused...)}
 }
 
-// addCounts adds the result of CountMessages to a queue's description, if that is all there is to count. Otherwise the
-// client sends its further requests.
+// addCounts adds the result of CountMessages to a queue's description, which saves the client a request. It does so
+// only on a lone broker without dead letters and delayed messages, since those take requests of their own.
 func (s *Server) addCounts(ctx context.Context, cl *call, q queueadmin.Queue, described *queueadmin.Result) {
 	img := s.backend.Metadata.Image()
 	d := described.Definition

@@ -46,7 +46,8 @@ func (s *Server) shareGroupHeartbeat(cl *call, req *kmsg.ShareGroupHeartbeatRequ
 		if agreement != nil {
 			resp.UnknownTags.Set(wire.ReceiverConfigTag, []byte(share.JSON(agreement)))
 		}
-		resp.ErrorCode, resp.ErrorMessage = int16(r.Code), apimsg.Optional(r.Message)
+		resp.ErrorCode = int16(r.Code)
+		resp.ErrorMessage = apimsg.Optional(r.Message)
 		resp.MemberID = apimsg.Optional(r.MemberID)
 		resp.MemberEpoch = r.Epoch
 		resp.HeartbeatIntervalMillis = int32(r.Interval)
@@ -82,8 +83,9 @@ func (s *Server) shareGroupHeartbeat(cl *call, req *kmsg.ShareGroupHeartbeatRequ
 	}
 }
 
-// heartbeatAndAgree handles a heartbeat in a group with a registry. A member gets no assignment until its receiver
-// config is stored.
+// heartbeatAndAgree handles a heartbeat in a group whose members send receiver configs: the filters and guarantees that
+// our client asks for. The coordinator combines them into the group's settings, and returns the result as an Agreement.
+// A member gets no assignment until its receiver config is stored.
 func (s *Server) heartbeatAndAgree(group string, hb consumergroup.Heartbeat, receiverConfig *share.ReceiverConfig) (consumergroup.HeartbeatReply, *share.Agreement) {
 	if hb.Epoch == consumergroup.LeaveEpoch {
 		receiverConfig = nil
@@ -115,12 +117,14 @@ func (s *Server) heartbeatAndAgree(group string, hb consumergroup.Heartbeat, rec
 	return r, &agreement
 }
 
-// renewMembers handles wire.MemberRenewalTag. A member that is refused learns the reason from its own next heartbeat.
+// renewMembers handles wire.MemberRenewalTag, by which one request replaces the heartbeats of many idle members.
+// A member that is refused learns the reason from its own next heartbeat.
 func (s *Server) renewMembers(cl *call, encoded []byte) {
 	resp := response[*kmsg.ShareGroupHeartbeatResponse](cl)
 	renewals, err := share.ParseRenewals(encoded)
 	if err != nil {
-		resp.ErrorCode, resp.ErrorMessage = int16(kerr.InvalidRequest), apimsg.Optional("the list of members is malformed")
+		resp.ErrorCode = int16(kerr.InvalidRequest)
+		resp.ErrorMessage = apimsg.Optional("the list of members is malformed")
 		cl.reply(resp)
 		return
 	}
@@ -137,7 +141,9 @@ func (s *Server) shareGroupDescribe(cl *call, req *kmsg.ShareGroupDescribeReques
 	for _, name := range apimsg.Distinct(req.GroupIDs) {
 		d, code := s.backend.ShareMembers.DescribeShare(name)
 		g := kmsg.NewShareGroupDescribeResponseGroup()
-		g.GroupID, g.ErrorCode, g.ErrorMessage = name, int16(code), shareMessage(name, code)
+		g.GroupID = name
+		g.ErrorCode = int16(code)
+		g.ErrorMessage = shareMessage(name, code)
 		g.GroupState = d.State
 		g.GroupEpoch = d.Epoch
 		g.AssignmentEpoch = d.AssignmentEpoch

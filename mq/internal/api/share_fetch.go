@@ -257,7 +257,8 @@ func (w *shareWaits) next() func() {
 	return <-w.work
 }
 
-// advance reports whether the response is complete. over means that the client's wait time has passed.
+// advance tries to acquire records, within the memory that is free for responses, and reports whether the response is
+// complete. over means that the client's wait time has passed.
 func (op *shareOp) advance(over bool) bool {
 	if op.cutShort.Load() {
 		op.fetching = false
@@ -268,7 +269,8 @@ func (op *shareOp) advance(over bool) bool {
 		bytes, due, unsure := op.Fetch(max(int(free), 1))
 		op.cl.responseBytes = min(int64(bytes), free)
 		responses.put(free - op.cl.responseBytes)
-		op.fetching = !due && (!over || unsure)
+		mayWait := !over || unsure // a partition that is still loading may have records
+		op.fetching = !due && mayWait
 	}
 	return !op.fetching && op.Settled()
 }

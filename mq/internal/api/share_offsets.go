@@ -29,6 +29,7 @@ func (s *Server) shareAdmin(cl *call, build func(ctx context.Context, img *metad
 }
 
 // describeShareGroupOffsets handles DescribeShareGroupOffsets. A missing group has no offsets, which is not an error.
+// Our client adds tags to the request, to manage queues or to get counts or whole states.
 func (s *Server) describeShareGroupOffsets(cl *call, req *kmsg.DescribeShareGroupOffsetsRequest) {
 	s.shareAdmin(cl, func(ctx context.Context, img *metadata.Image) kmsg.Response {
 		resp := response[*kmsg.DescribeShareGroupOffsetsResponse](cl)
@@ -133,7 +134,8 @@ func (s *Server) alterShareGroupOffsets(cl *call, req *kmsg.AlterShareGroupOffse
 	s.shareAdmin(cl, func(ctx context.Context, img *metadata.Image) kmsg.Response {
 		resp := response[*kmsg.AlterShareGroupOffsetsResponse](cl)
 		if code := s.vacantShare(ctx, img, req.GroupID, true); code != kerr.None {
-			resp.ErrorCode, resp.ErrorMessage = int16(code), shareMessage(req.GroupID, code)
+			resp.ErrorCode = int16(code)
+			resp.ErrorMessage = shareMessage(req.GroupID, code)
 			return resp
 		}
 		for _, rt := range req.Topics {
@@ -161,8 +163,10 @@ func (s *Server) resetShare(ctx context.Context, group string, topic zklayout.ID
 	state := share.State{Next: rp.StartOffset, Recall: rp.StartOffset}
 	if tag := wire.Tagged(&rp.UnknownTags, wire.ShareStateTag); tag != nil {
 		var err error
-		if state, err = share.ParseState(tag); err != nil || state.Start() != rp.StartOffset {
-			p.ErrorCode, p.ErrorMessage = int16(kerr.InvalidRequest), apimsg.Optional("the state is malformed, or has another start offset")
+		state, err = share.ParseState(tag)
+		if err != nil || state.Start() != rp.StartOffset {
+			p.ErrorCode = int16(kerr.InvalidRequest)
+			p.ErrorMessage = apimsg.Optional("the state is malformed, or has another start offset")
 			return p
 		}
 		if state.Pending() > share.EarlierPendingMax && !s.backend.Metadata.Image().LongJobs(topicname.ShareState) {
@@ -170,10 +174,11 @@ func (s *Server) resetShare(ctx context.Context, group string, topic zklayout.ID
 			p.ErrorMessage = apimsg.Optional("the state has more unfinished records than a broker of an earlier release reads")
 			return p
 		}
-		p.UnknownTags.Set(wire.ShareStateTag, []byte{1})
+		p.UnknownTags.Set(wire.ShareStateTag, []byte{1}) // tells the client that the broker has understood the tag
 	}
 	if rp.StartOffset < 0 {
-		p.ErrorCode, p.ErrorMessage = int16(kerr.InvalidRequest), apimsg.Optional("the start offset is negative")
+		p.ErrorCode = int16(kerr.InvalidRequest)
+		p.ErrorMessage = apimsg.Optional("the start offset is negative")
 		return p
 	}
 	p.ErrorCode = int16(s.backend.ShareStates.Call(ctx, &share.Call{Op: share.Reset, Group: group, Part: share.Part{Topic: topic, Index: rp.Partition}, State: state}).Code)
@@ -184,7 +189,8 @@ func (s *Server) deleteShareGroupOffsets(cl *call, req *kmsg.DeleteShareGroupOff
 	s.shareAdmin(cl, func(ctx context.Context, img *metadata.Image) kmsg.Response {
 		resp := response[*kmsg.DeleteShareGroupOffsetsResponse](cl)
 		if code := s.vacantShare(ctx, img, req.GroupID, false); code != kerr.None {
-			resp.ErrorCode, resp.ErrorMessage = int16(code), shareMessage(req.GroupID, code)
+			resp.ErrorCode = int16(code)
+			resp.ErrorMessage = shareMessage(req.GroupID, code)
 			return resp
 		}
 		for _, rt := range req.Topics {

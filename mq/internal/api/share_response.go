@@ -18,19 +18,20 @@ import (
 
 // respond ends the exchange, sends its results, and keeps the op for the connection's next request.
 func (op *shareOp) respond() {
-	results, lock := op.End()
-	// An empty response starts no pause, or a session could wait forever for what others have fetched.
+	results, lockMillis := op.End()
+	// A quota pauses the session. An empty response starts no pause, or a session could wait forever for the bytes
+	// that other sessions have fetched.
 	acquired := func(r backend.ShareResult) bool { return len(r.Acquired) > 0 }
 	if m := op.cl.metered; m != nil && (op.Epoch == backend.ShareOpen || slices.ContainsFunc(results, acquired)) {
 		m.sessionPausedUntil = op.Paused
 	}
 	if op.Adds {
-		op.cl.reply(op.fetchResponse(results, lock))
+		op.cl.reply(op.fetchResponse(results, lockMillis))
 		for i := range op.fetched.Topics {
 			clear(op.fetched.Topics[i].Partitions)
 		}
 	} else {
-		op.cl.reply(op.acknowledgeResponse(results, lock))
+		op.cl.reply(op.acknowledgeResponse(results, lockMillis))
 	}
 	clear(results)
 	if op.cl.fastDecoded && len(results) <= keptPartsMax {
@@ -41,9 +42,9 @@ func (op *shareOp) respond() {
 	}
 }
 
-func (op *shareOp) fetchResponse(results []backend.ShareResult, lock int32) *kmsg.ShareFetchResponse {
+func (op *shareOp) fetchResponse(results []backend.ShareResult, lockMillis int32) *kmsg.ShareFetchResponse {
 	resp := &op.fetched
-	*resp = kmsg.ShareFetchResponse{AcquisitionLockTimeoutMillis: lock, Topics: resp.Topics[:0]}
+	*resp = kmsg.ShareFetchResponse{AcquisitionLockTimeoutMillis: lockMillis, Topics: resp.Topics[:0]}
 	if op.waited >= wire.WaitedMinMillis*time.Millisecond && len(results) > 0 {
 		resp.UnknownTags.Set(wire.WaitedTag, binary.BigEndian.AppendUint32(nil, uint32(op.waited.Milliseconds())))
 	}
@@ -86,9 +87,9 @@ func (op *shareOp) fetchResponse(results []backend.ShareResult, lock int32) *kms
 	return resp
 }
 
-func (op *shareOp) acknowledgeResponse(results []backend.ShareResult, lock int32) *kmsg.ShareAcknowledgeResponse {
+func (op *shareOp) acknowledgeResponse(results []backend.ShareResult, lockMillis int32) *kmsg.ShareAcknowledgeResponse {
 	resp := &op.acked
-	*resp = kmsg.ShareAcknowledgeResponse{AcquisitionLockTimeoutMillis: lock, Topics: resp.Topics[:0]}
+	*resp = kmsg.ShareAcknowledgeResponse{AcquisitionLockTimeoutMillis: lockMillis, Topics: resp.Topics[:0]}
 	if op.Notice != (share.Notice{}) {
 		resp.UnknownTags.Set(wire.NoticeTag, op.Notice.Encode())
 	}

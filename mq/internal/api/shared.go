@@ -64,7 +64,7 @@ func (r *reader) dispatchShared(cl *call) error {
 		return nil
 	}
 	err := r.dispatch(cl)
-	r.waiting = nil // the requests of other sessions leave it alone
+	r.waiting = nil // so that another session's request does not end this long poll
 	return err
 }
 
@@ -84,7 +84,9 @@ func (r *reader) enqueueShared(cl *call, name sessionName) error {
 		r.mu.sessions = map[sessionName]*sessionCalls{}
 	}
 	s.endWait()
-	s.calls, cl.session, r.mu.sessions[name] = append(s.calls, cl), s, s
+	s.calls = append(s.calls, cl)
+	cl.session = s
+	r.mu.sessions[name] = s
 	r.mu.sessionCalls++
 	return nil
 }
@@ -116,7 +118,8 @@ func (c *conn) advanceLocked(s *sessionCalls) {
 		c.mu.queue = append(c.mu.queue, s.calls[n])
 	}
 	c.mu.sessionCalls -= n
-	if s.calls = slices.Delete(s.calls, 0, n); len(s.calls) == 0 {
+	s.calls = slices.Delete(s.calls, 0, n)
+	if len(s.calls) == 0 {
 		delete(c.mu.sessions, s.sessionName)
 	}
 }

@@ -103,7 +103,8 @@ func (s *Service) newExpiry(r *share.Record, date int64) expiry {
 	return expiry{offset: r.Offset, date: date, ttl: r.TTL(), steadyEnd: now.Now - now.Level + min(r.TTL(), share.Never/4), quiet: r.Quiet()}
 }
 
-// deadline returns the last moment at which the message may be delivered.
+// deadline returns the last moment at which the message may be delivered. It is the earlier of two ends of the time to
+// live: counted from the timestamp, corrected for steps of the clock, and counted from when the sweeper first saw it.
 func (e *expiry) deadline(now clock.Reading) int64 {
 	lag := now.Now - now.Expiry // while the brokers' clocks disagree, messages expire by an earlier date
 	appended := e.date - e.ttl

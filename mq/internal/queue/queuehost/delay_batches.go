@@ -1,12 +1,12 @@
 package queuehost
 
 import (
-	"errors"
 	"fmt"
 	"slices"
 	"strconv"
 	"sync"
 
+	"github.com/vivarium-go/vivarium/internal/base/clock"
 	"github.com/vivarium-go/vivarium/mq/internal/core/delay"
 	"github.com/vivarium-go/vivarium/mq/internal/core/share"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/batch"
@@ -15,7 +15,8 @@ import (
 
 // This file is the sending half of a mover, which delivers the delayed messages of one partition of delay.Topic. Before
 // it sends any batch, it saves a plan with the batch's id and offsets in its own log. The next leader can then resend
-// the same batch, and the target drops the copy. A batch without a topic goes back into the mover's own log.
+// the same batch, and the target drops the copy. A batch without a topic goes back into the mover's own log:
+// that is how a waiting message moves to the log's end, so that the log's start can be deleted.
 
 // send appends due messages to their target partitions, or back to this log.
 func (m *mover) send(out []delay.Leaving) error {
@@ -36,21 +37,8 @@ func (m *mover) send(out []delay.Leaving) error {
 // flush sends the outbox's pending batches, except those of unknown outcome. read holds the records already in memory.
 func (m *mover) flush(read map[int64]*share.Record) error {
 	for {
-		if m.outbox.Unsaved {
-			var b batch.Builder
-			key, value := m.outbox.Plan(m.Progress).Encode()
-			if err := b.Append(m.s.now(), key, value, nil); err != nil {
-				return err
-			}
-			if key, value, ok := m.staging.Save(); ok {
-				if err := b.Append(m.s.now(), key, value, nil); err != nil {
-					return err
-				}
-			}
-			if err := m.appendOwn(b.Build(batch.NewSpec())); err != nil {
-				return err
-			}
-			m.outbox.Unsaved = false
+		if err := m.savePlan(); err != nil {
+			return err
 		}
 
 		queues := m.outbox.SendQueues(m.s.now())
@@ -83,6 +71,28 @@ func (m *mover) flush(read map[int64]*share.Record) error {
 	}
 }
 
+// savePlan appends the plan to this log if it has changed, together with the progress through transactions.
+func (m *mover) savePlan() error {
+	if !m.outbox.Unsaved {
+		return nil
+	}
+	var b batch.Builder
+	key, value := m.outbox.Plan(m.Progress).Encode()
+	if err := b.Append(m.s.now(), key, value, nil); err != nil {
+		return err
+	}
+	if key, value, ok := m.staging.Save(); ok {
+		if err := b.Append(m.s.now(), key, value, nil); err != nil {
+			return err
+		}
+	}
+	if err := m.appendOwn(b.Build(batch.NewSpec())); err != nil {
+		return err
+	}
+	m.outbox.Unsaved = false
+	return nil
+}
+
 // appendOwn appends to this log while the mover's epoch lasts.
 func (m *mover) appendOwn(records []byte) error {
 	result := make(chan kerr.Code, 1)
@@ -110,38 +120,13 @@ func (m *mover) appendBatch(pending *delay.PendingBatch, inMemory map[int64]*sha
 
 	var b batch.Builder
 	reading := m.s.cfg.Clock.Read()
-	now := reading.Now
 	for _, offset := range pending.Offsets {
-		var next message
-		if r := inMemory[offset]; r == nil { // an administrator has deleted it
+		r := inMemory[offset]
+		if r == nil { // an administrator has deleted it
 			continue
-		} else if pending.Topic != "" {
-			next = messageOf(r, delay.HeaderPrefix)
-		} else {
-			next = messageOf(r, delay.HeaderWait)
-			next.headers = slices.DeleteFunc(next.headers, func(h batch.RecordHeader) bool {
-				return h.Key == delay.HeaderStaged || h.Key == delay.HeaderDue
-			})
-			wait, due := m.clockLevels.Remaining(&r.Record, dateOf(reading), reading.Level)
-			next.add(delay.HeaderWait, strconv.FormatInt(max(wait, pending.MinWait(now)), 10))
-			if due != share.Never {
-				next.add(delay.HeaderDue, strconv.FormatInt(due, 10))
-			}
-			if first, moved := delay.FirstOf(&r.Record); !moved {
-				next.add(delay.HeaderFirst, strconv.FormatInt(first, 10))
-			}
 		}
-
-		next.headers = append(next.headers, m.skipHeaders(inMemory[offset])...)
-		if sent, hasID := share.DelayedSince(inMemory[offset]); hasID { // duplicates go by the time of sending
-			next.headers = slices.DeleteFunc(next.headers, func(h batch.RecordHeader) bool { return h.Key == share.HeaderDelayed })
-			waited := now - reading.Correct(sent)
-			if pending.Topic != "" {
-				waited = max(waited, 1)
-			}
-			next.add(share.HeaderDelayed, strconv.FormatInt(waited, 10))
-		}
-		if err := b.Append(now, next.key, next.value, next.headers); err != nil {
+		next := m.outgoing(r, pending, reading)
+		if err := b.Append(reading.Now, next.key, next.value, next.headers); err != nil {
 			return err
 		}
 	}
@@ -159,7 +144,47 @@ func (m *mover) appendBatch(pending *delay.PendingBatch, inMemory map[int64]*sha
 	}
 }
 
-// skipHeaders returns the headers that cancellations add to a message.
+// outgoing returns a record as it is written in a pending batch. A delivered message loses the headers of its delay.
+func (m *mover) outgoing(r *share.Record, pending *delay.PendingBatch, now clock.Reading) (next message) {
+	delivers := pending.Topic != ""
+	if delivers {
+		next = messageOf(r, delay.HeaderPrefix)
+	} else {
+		next = m.withRemainingWait(r, pending.MinWait(now.Now), now)
+	}
+	next.headers = append(next.headers, m.skipHeaders(r)...)
+
+	// Queues detect duplicates by the time of sending, which the new timestamp would hide.
+	if sent, hasID := share.DelayedSince(r); hasID {
+		waited := now.Now - now.Correct(sent)
+		if delivers {
+			waited = max(waited, 1)
+		}
+		next.remove(share.HeaderDelayed)
+		next.add(share.HeaderDelayed, strconv.FormatInt(waited, 10))
+	}
+	return next
+}
+
+// withRemainingWait returns a record for the end of this log, where it waits for the rest of its time. It keeps its
+// first offset in a header, since administrators name the message by that offset.
+func (m *mover) withRemainingWait(r *share.Record, waitMin int64, now clock.Reading) message {
+	next := messageOf(r, delay.HeaderWait)
+	next.remove(delay.HeaderStaged)
+	next.remove(delay.HeaderDue)
+
+	wait, due := m.clockLevels.Remaining(&r.Record, dateOf(now), now.Level)
+	next.add(delay.HeaderWait, strconv.FormatInt(max(wait, waitMin), 10))
+	if due != share.Never {
+		next.add(delay.HeaderDue, strconv.FormatInt(due, 10))
+	}
+	if first, moved := delay.FirstOf(&r.Record); !moved {
+		next.add(delay.HeaderFirst, strconv.FormatInt(first, 10))
+	}
+	return next
+}
+
+// skipHeaders returns the headers that hide a message from the queues that have cancelled it.
 func (m *mover) skipHeaders(r *share.Record) []batch.RecordHeader {
 	a, _ := delay.AddressOf(&r.Record)
 	return m.Cancellations.Headers(r.Offset, a.Topic)
@@ -183,19 +208,4 @@ func (m *mover) reread(offsets []int64) (map[int64]*share.Record, error) {
 		}
 	}
 	return read, nil
-}
-
-// outcomeOf classifies the error of an append, which may be nil.
-func outcomeOf(err error) delay.Outcome {
-	switch code, responded := errors.AsType[codeError](err); {
-	case err == nil:
-		return delay.Arrived
-	case errors.Is(err, errNoLeader), code.Code == kerr.NotEnoughReplicas:
-		return delay.Away
-	case code.Code == kerr.InvalidProducerEpoch:
-		return delay.Fenced
-	case responded && !code.Retriable():
-		return delay.Refused
-	}
-	return delay.Unknown
 }

@@ -11,7 +11,6 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/coordinator"
 	"github.com/vivarium-go/vivarium/mq/internal/core/delay"
 	"github.com/vivarium-go/vivarium/mq/internal/core/share"
-	"github.com/vivarium-go/vivarium/mq/internal/protocol/batch"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
 )
 
@@ -91,8 +90,29 @@ func (s *Service) leadershipEnded(l leadership) bool {
 	return !s.mu.movers[l]
 }
 
+// run delivers messages until an error, which includes the end of the epoch. New records in the log wake grown.
 func (m *mover) run(grown *backend.Waiter) error {
-	// A new leader does not know at first how much of its log is replicated, and would miss the last plan.
+	if err := m.awaitReplicated(); err != nil {
+		return err
+	}
+	if err := m.load(); err != nil {
+		return err
+	}
+	unregister := m.register(grown)
+	defer unregister()
+
+	alarm := time.NewTimer(time.Hour)
+	defer alarm.Stop()
+	for {
+		if err := m.step(grown, alarm); err != nil {
+			return err
+		}
+	}
+}
+
+// awaitReplicated waits until the whole log is readable. A new leader does not know at first how much of its log is
+// replicated, and would miss the last plan.
+func (m *mover) awaitReplicated() error {
 	replicated := make(chan bool, 1)
 	_, end := m.appender.Bounds()
 	m.appender.Replicated(m.epoch, end, func(ok bool) { replicated <- ok })
@@ -101,10 +121,14 @@ func (m *mover) run(grown *backend.Waiter) error {
 		if !ok {
 			return errorOf(kerr.NotLeaderOrFollower)
 		}
+		return nil
 	case <-m.s.ctx.Done():
 		return m.s.ctx.Err()
 	}
+}
 
+// load restores the last plan and the cancellations from the log.
+func (m *mover) load() error {
 	var last delay.Plan
 	var cancellations delay.Cancellations
 	err := m.scan(0, func(pg *share.Page) {
@@ -117,46 +141,47 @@ func (m *mover) run(grown *backend.Waiter) error {
 			}
 		}
 	})
+	if err != nil {
+		return err
+	}
 
 	m.Schedule = delay.New(delayLimits, last.Progress)
 	m.outbox = delay.NewOutbox(m.s.cfg.Clock.Steady(), share.FirstBatchID(random()), last.Pending)
 	m.Cancellations = cancellations
-	defer m.register(grown)()
-	alarm := time.NewTimer(time.Hour)
-	defer alarm.Stop()
+	return nil
+}
 
-	for err == nil {
-		if err = m.flush(nil); err != nil {
-			break
-		}
-		began := m.s.now()
-		indexed := m.Indexed()
-		if err = m.scan(indexed, m.index); err != nil {
-			break
-		}
-
-		if err = m.serveCancel(); err != nil {
-			break
-		}
-		m.publishStatus(began)
-		if err = m.unstageCommitted(grown); err != nil {
-			break
-		}
-
-		now := m.followClock(indexed)
-		wakeAt := min(m.trim(), m.WakeAt(now), m.outbox.WakeAt(now))
-		if m.BeginRound(now) {
-			err = m.deliverDue()
-			continue
-		}
-
-		select {
-		case <-grown.Woken():
-		case <-timer.Reset(alarm, m.s.until(wakeAt)):
-		case <-m.s.ctx.Done():
-		}
+// step runs steps 2 to 4 of the list above once.
+func (m *mover) step(grown *backend.Waiter, alarm *time.Timer) error {
+	if err := m.flush(nil); err != nil {
+		return err
 	}
-	return err
+	began := m.s.now()
+	indexed := m.Indexed()
+	if err := m.scan(indexed, m.index); err != nil {
+		return err
+	}
+
+	if err := m.serveCancel(); err != nil {
+		return err
+	}
+	m.publishStatus(began)
+	if err := m.unstageCommitted(grown); err != nil {
+		return err
+	}
+
+	now := m.followClock(indexed)
+	trimAt := m.trim()
+	wakeAt := min(trimAt, m.WakeAt(now), m.outbox.WakeAt(now))
+	if m.BeginRound(now) {
+		return m.deliverDue()
+	}
+	select {
+	case <-grown.Woken():
+	case <-timer.Reset(alarm, m.s.until(wakeAt)):
+	case <-m.s.ctx.Done(): // the next scan returns the error
+	}
+	return nil
 }
 
 // followClock schedules new timestamps for the waiting messages if the clock was set back or corrected, and returns the
@@ -199,14 +224,16 @@ func (m *mover) unstageCommitted(again *backend.Waiter) error {
 		pg, code := readPage(m.log, m.epoch, from, pageBytes, true)
 		if code != kerr.None {
 			return fmt.Errorf("offset %d cannot be read: %v", from, code)
-		} else if pg == nil { // a transaction is open
+		}
+		if pg == nil { // a transaction is open
 			break
 		}
 		out = m.staging.Adopt(out, &pg.Page)
 		buffered += pg.bytes
 	}
 
-	if out = m.Cancellations.Uncancelled(out); len(out) == 0 {
+	out = m.Cancellations.Uncancelled(out)
+	if len(out) == 0 {
 		return nil
 	}
 	return m.send(out)
@@ -258,8 +285,9 @@ func (m *mover) deliverDue() error {
 				}
 				out, buffered = nil, 0
 			}
-			read, code := readPage(m.log, m.epoch, from, smallPageBytes, false)
-			if pg = read; pg == nil {
+			var code kerr.Code
+			pg, code = readPage(m.log, m.epoch, from, smallPageBytes, false)
+			if pg == nil {
 				return fmt.Errorf("offset %d cannot be read: %v", from, code)
 			}
 			buffered += pg.bytes
@@ -267,71 +295,4 @@ func (m *mover) deliverDue() error {
 		out = m.Read(out, &pg.Page)
 	}
 	return m.send(out)
-}
-
-// CheckDelayed implements backend.Queues. It refuses now what the target topic would refuse later, turns times to
-// deliver at into waits, and stages the messages of transactions.
-func (s *Service) CheckDelayed(records []byte, rights backend.Rights) (res backend.AppendResult) {
-	h, err := batch.Check(records)
-	if err != nil {
-		return backend.AppendResult{Code: kerr.CorruptMessage}
-	}
-	if h.Codec() != batch.None {
-		return backend.AppendResult{Code: kerr.InvalidRecord, Message: "delayed messages cannot be compressed"}
-	}
-	if h.IsTransactional() && !s.cfg.Cluster.Image().StagedDelays() {
-		return backend.AppendResult{Code: kerr.InvalidRecord, Message: "delayed messages cannot be part of a transaction while a broker of an earlier release runs"}
-	}
-
-	if h.ProducerID >= share.FirstProducerID { // the log would take a broker's own batch for a duplicate of this one
-		return backend.AppendResult{Code: kerr.InvalidRecord, Message: "the producer id is reserved for brokers"}
-	}
-	img := s.cfg.Cluster.Image()
-	topic := ""
-	rules := Rules{}
-	bytesMax := delay.MessageBytesMax
-	if img.LargeQueues() {
-		bytesMax = delay.LargeMessageBytesMax
-	}
-
-	r := batch.NewReader(h, batch.Section(records))
-	changed := false
-	for i, rest := int32(0), r.Rest(); r.Next(); i, rest = i+1, r.Rest() {
-		rec := r.Record()
-		changed = delay.SetWait(s.now(), &rec) || changed
-		a, ok := delay.AddressOf(&rec)
-		if ok && h.IsTransactional() {
-			ok = delay.Stage(&rec)
-			changed = true
-		}
-		if ok && string(a.Topic) != topic {
-			topic = string(a.Topic)
-			if code := rights.NeedWrite(topic); code != kerr.None || img.Topics.Get(topic) == nil {
-				return backend.AppendResult{Code: cmp.Or(code, kerr.UnknownTopicOrPartition), Message: fmt.Sprintf("a delayed message is for topic %.250q", topic)}
-			}
-			rules = s.cfg.Cluster.Rules(img, img.Topics.Get(topic))
-		}
-
-		_, moved := delay.FirstOf(&rec)
-		switch size, most := batch.HeaderLen+len(rest)-len(r.Rest()), min(rules.BatchBytesMax, bytesMax); {
-		case !ok:
-			res.Message = "a delayed message needs the headers " + delay.HeaderTopic + ", " + delay.HeaderPartition + " and " + delay.HeaderWait
-		case moved:
-			res.Message = "the header " + delay.HeaderFirst + " is reserved for brokers"
-		case size > most:
-			res.Message = fmt.Sprintf("a delayed message has %d bytes, and %s takes %d", size, topic, most)
-		case rules.NeedsKeys && rec.Key == nil:
-			res.Message = "a delayed message has no key, and " + topic + " is compacted"
-		default:
-			continue
-		}
-		res.Code = kerr.InvalidRecord
-		res.Records = []int32{i}
-		break
-	}
-
-	if changed {
-		batch.SetProducer(records, h.ProducerID, h.ProducerEpoch, h.BaseSequence) // for the checksum
-	}
-	return res
 }

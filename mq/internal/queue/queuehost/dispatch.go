@@ -94,7 +94,8 @@ func (d *dispatcher) read(now, from int64, committed bool) (*page, kerr.Code) {
 	return pg, code
 }
 
-// sleep puts a partition to sleep, if that is worthwhile. Its fetch has found nothing below the offset from.
+// sleep makes the dispatcher watch the log in place of a partition, if that is worthwhile. The partition's fetch has
+// found nothing below the offset from.
 func (d *dispatcher) sleep(p *partition, f *share.Fetch, from int64) {
 	// A group with a key pattern shares its log with all other MQTT topics, so it wants few of the records.
 	worthwhile := d.users.Load() >= dispatchGroupsMin || p.settings.get(d.s.cfg.Cluster, p.group).KeyPattern != ""
@@ -258,6 +259,7 @@ func (d *dispatcher) dispatch(pg *page) {
 	d.mu.next = pg.To
 }
 
+// dispatchLocked wakes the sleepers that may want a record: the group that it is addressed to, or else all that match.
 func (d *dispatcher) dispatchLocked(r *share.Record) {
 	offer := func(sl *sleeper) {
 		if sl != nil && r.Offset >= sl.from {
@@ -332,6 +334,7 @@ func (p *partition) endSleep() {
 	}
 }
 
+// skip moves the group past a range of unwanted records. r may be nil.
 func (p *partition) skip(r *skippedRange) {
 	p.mu.Lock()
 	defer p.unlock()

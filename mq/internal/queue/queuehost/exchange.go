@@ -17,6 +17,9 @@ import (
 //  2. Fetch acquires records. The caller repeats it while the request waits for some.
 //  3. Settled reports whether the outcomes of the request's changes are known.
 //  4. End withdraws the records whose locks are still unsaved, and returns the results.
+//
+// A verdict is the type of an acknowledgement, such as accept or release. The Notice holds hints that only our client
+// reads; other clients have the mode share.Plain.
 
 // exchange implements backend.ShareExchange.
 type exchange struct {
@@ -85,7 +88,8 @@ func (s *Service) Begin(r *backend.ShareRequest) (backend.ShareExchange, kerr.Co
 	slices.SortStableFunc(r.Parts, func(a, b backend.ShareAcks) int { return a.Compare(b.Part) })
 	for i, named := range r.Parts {
 		if i+1 < len(r.Parts) && r.Parts[i+1].Part == named.Part { // named twice
-			r.Parts[i].Acks, r.Parts[i+1].Acks = nil, append(named.Acks, r.Parts[i+1].Acks...)
+			r.Parts[i+1].Acks = append(named.Acks, r.Parts[i+1].Acks...)
+			r.Parts[i].Acks = nil
 			continue
 		}
 		result := backend.ShareResult{Part: named.Part}
@@ -121,7 +125,8 @@ func (x *exchange) acknowledge(named backend.ShareAcks) (kerr.Code, string) {
 	if code != kerr.None {
 		return code, ""
 	}
-	change, code, why := p.acknowledge(x.session.holder, named.Acks, len(x.Parts) == 1) // the changes of several partitions are better appended together
+	direct := len(x.Parts) == 1 // the changes of several partitions are better appended together
+	change, code, why := p.acknowledge(x.session.holder, named.Acks, direct)
 	if change > 0 {
 		x.unsaved = append(x.unsaved, pendingChange{p, change, len(x.results), savesVerdicts})
 	}
@@ -273,8 +278,11 @@ func (x *exchange) End() ([]backend.ShareResult, int32) {
 	}
 	slices.SortFunc(x.results, func(a, b backend.ShareResult) int { return a.Compare(b.Part) })
 	set := x.session.settings.get(x.s.cfg.Cluster, x.Group)
-	if x.Mode != share.Plain && (x.session.sentDeliveriesMax.Swap(int32(set.DeliveriesMax)) != int32(set.DeliveriesMax) || x.released) {
-		x.Notice.DeliveriesMax = set.DeliveriesMax
+	if x.Mode != share.Plain {
+		lastSent := x.session.sentDeliveriesMax.Swap(int32(set.DeliveriesMax))
+		if lastSent != int32(set.DeliveriesMax) || x.released {
+			x.Notice.DeliveriesMax = set.DeliveriesMax
+		}
 	}
 	if x.Mode != share.Plain || x.session.claimant.Load() != 0 { // the member is our client
 		x.Cancelled = x.session.cancelledLocks()

@@ -16,7 +16,8 @@ func cureUnavailable(topic string) string {
 // transactionWait is how long an open transaction holds up a queue before that is logged.
 const transactionWait = 10 * time.Second
 
-// noteEndOfScan logs if the same open transaction has long kept the scan, and so the queue, from the end of the log.
+// noteEndOfScan is called when the sweeper can read no further. It logs if the last stable offset has long stood still
+// below the high watermark: an open transaction then hides all later messages from the queue.
 func (w *watch) noteEndOfScan() {
 	high := w.log.ListOffset(w.epoch, int64(share.Latest), false, false).Offset
 	stable := w.log.ListOffset(w.epoch, int64(share.Latest), false, true).Offset

@@ -113,13 +113,13 @@ func (x *recordIndex) update(l *ledPartition, selection string, from int64, dead
 	if outdated || from < x.from || from >= x.next {
 		*x = recordIndex{epoch: l.epoch, selection: selection, from: from, next: from}
 	}
-	x.words = x.words[min(int(from/64-x.from/64), len(x.words)):]
+	x.words = x.words[min(x.wordOf(from), len(x.words)):]
 	x.from = from
 	return l.scan(x.next, deadline, func(pg *share.Page) bool {
 		to := min(pg.To, x.from+indexedOffsetsMax)
 		for i := range pg.Records {
 			if r := &pg.Records[i]; r.Offset < to && selects(r) {
-				word := int(r.Offset/64 - x.from/64)
+				word := x.wordOf(r.Offset)
 				x.words = append(x.words, make([]uint64, max(word+1-len(x.words), 0))...)
 				x.words[word] |= 1 << (r.Offset % 64)
 			}
@@ -129,14 +129,18 @@ func (x *recordIndex) update(l *ledPartition, selection string, from int64, dead
 	})
 }
 
+// wordOf returns the index in words of the bit for an offset.
+func (x *recordIndex) wordOf(offset int64) int { return int(offset/64 - x.from/64) }
+
 func (x *recordIndex) full() bool { return x.next-x.from >= indexedOffsetsMax }
 
 // count returns how many records in [from, to) are marked, and the first such offset or -1. Offsets that are not
 // indexed count as marked.
 func (x *recordIndex) count(from, to int64) (n, first int64) {
-	from, first = max(from, x.from), -1
-	for at := from; at < min(to, x.next) && int(at/64-x.from/64) < len(x.words); at = at | 63 + 1 {
-		word := x.words[at/64-x.from/64] >> (at % 64)
+	from = max(from, x.from)
+	first = -1
+	for at := from; at < min(to, x.next) && x.wordOf(at) < len(x.words); at += 64 - at%64 {
+		word := x.words[x.wordOf(at)] >> (at % 64)
 		if to-at < 64 {
 			word &= 1<<(to-at) - 1
 		}
@@ -157,8 +161,8 @@ func (x *recordIndex) count(from, to int64) (n, first int64) {
 // delayIndex lists, for each queue that was asked about, the messages that wait in a partition of delay.Topic.
 type delayIndex struct {
 	epoch  int32
-	next   int64 // ledger has the records below it
-	ledger delay.Ledger
+	next   int64        // the first offset that ledger has not seen
+	ledger delay.Ledger // tells which messages were delivered, moved or cancelled
 	queues map[string]*delayList
 }
 

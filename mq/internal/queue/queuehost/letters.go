@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
+	"math"
 	"slices"
 	"strings"
 	"time"
@@ -14,6 +15,7 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/core/share"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/batch"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/codec"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
 )
 
 // A dead letter and its record's state are in different partitions, and a leader may fail between the two writes. A
@@ -49,35 +51,44 @@ func (p *partition) writeLetters() {
 		}
 
 		n, err := p.writeLetterBatch(set, letters, batchID)
-		p.lock()
-		switch c, outcome := p.mu.core, outcomeOf(err); {
-		case err == nil && batchID == 0:
-			c.AssignBatchID(n, p.batchID)
-			p.batchID++
-		case err == nil:
-			c.LettersWritten()
-			p.letterFailures = 0
-		case batchID == 0 || outcome == delay.Refused || outcome == delay.Fenced:
-			c.PostponeLetters()
-			p.batchID = p.batchID.Skip() // a new producer id, in case the topic has fenced this one
-		}
-
-		p.mu.core.ForceChange() // also after a failure: the group may have been deleted
-		p.unlock()
-		if err == nil {
-			continue
-		}
-
-		p.letterFailures++
-		wait := writeBackoff.Delay(p.letterFailures + 1)
-		if wait > time.Second {
-			p.s.cfg.Logger.Warn("dead letters cannot be written, and are tried again", "group", p.group, "topic", set.DeadLetters, "err", err,
-				"cure", "correct the setting or right that the error names, or "+cureUnavailable(set.DeadLetters))
-		}
-		if retry.Sleep(p.s.ctx, wait) != nil {
+		p.noteLetterOutcome(n, batchID, err)
+		if err != nil && !p.pauseAfterLetterFailure(set, err) {
 			return
 		}
 	}
+}
+
+// noBatchID is the batch id of letters that are still in step 1.
+const noBatchID share.BatchID = 0
+
+// noteLetterOutcome passes the result of writeLetterBatch to the core. A batch that may have arrived keeps its id.
+func (p *partition) noteLetterOutcome(letters int, batchID share.BatchID, err error) {
+	p.lock()
+	defer p.unlock()
+	core := p.mu.core
+	switch outcome := outcomeOf(err); {
+	case err == nil && batchID == noBatchID:
+		core.AssignBatchID(letters, p.batchID)
+		p.batchID++
+	case err == nil:
+		core.LettersWritten()
+		p.letterFailures = 0
+	case batchID == noBatchID || outcome == delay.Refused || outcome == delay.Fenced:
+		core.PostponeLetters()
+		p.batchID = p.batchID.Skip() // a new producer id, in case the topic has fenced this one
+	}
+	core.ForceChange() // also after a failure: the group may have been deleted
+}
+
+// pauseAfterLetterFailure backs off, and logs a failure that lasts. It returns false if the service ends.
+func (p *partition) pauseAfterLetterFailure(set *share.Settings, err error) bool {
+	p.letterFailures++
+	wait := writeBackoff.Delay(p.letterFailures + 1)
+	if wait > time.Second {
+		p.s.cfg.Logger.Warn("dead letters cannot be written, and are tried again", "group", p.group, "topic", set.DeadLetters, "err", err,
+			"cure", "correct the setting or right that the error names, or "+cureUnavailable(set.DeadLetters))
+	}
+	return retry.Sleep(p.s.ctx, wait) == nil
 }
 
 // writeLetterBatch writes letters as one batch. Without a batch id it only returns how many fit into one.
@@ -90,7 +101,8 @@ func (p *partition) writeLetterBatch(set *share.Settings, letters []share.Letter
 	}
 
 	to, err := p.s.letterTopic(set)
-	if was := p.noLetterTopic.Swap(err != nil); err != nil && !was {
+	wasMissing := p.noLetterTopic.Swap(err != nil)
+	if err != nil && !wasMissing { // the responses ask the members to declare the topic
 		p.waitQueue.wakeAll()
 	}
 	img := p.s.cfg.Cluster.Image()
@@ -105,18 +117,34 @@ func (p *partition) writeLetterBatch(set *share.Settings, letters []share.Letter
 		}
 	}
 
+	if batchID == noBatchID {
+		b, err := p.buildLetters(set, letters, from.Name, min(p.s.cfg.Cluster.Rules(img, to).BatchBytesMax, bufferedBytesMax))
+		if err != nil {
+			return 0, err
+		}
+		return b.Count(), nil
+	}
+	b, err := p.buildLetters(set, letters, from.Name, math.MaxInt) // the saved batch id stands for all these letters
+	if err != nil {
+		return 0, err
+	}
+	return b.Count(), p.sendLetters(set, b, batchID, from, to)
+}
+
+// buildLetters builds a batch of as many letters as fit into bytesMax, and at least one.
+func (p *partition) buildLetters(set *share.Settings, letters []share.Letter, source string, bytesMax int) (*batch.Builder, error) {
 	var b batch.Builder
 	var pg *page
 	now := p.s.now()
-	bytesMax := min(p.s.cfg.Cluster.Rules(img, to).BatchBytesMax, bufferedBytesMax)
 	for _, l := range letters {
-		var m message
 		if set.LetterCopies && !pg.includes(l.Offset) {
-			read, code := readPage(p.log, p.epoch, l.Offset, pageBytes, false)
-			if pg = read; pg == nil {
-				return 0, fmt.Errorf("offset %d cannot be read yet: %v", l.Offset, code)
+			var code kerr.Code
+			pg, code = readPage(p.log, p.epoch, l.Offset, pageBytes, false)
+			if pg == nil {
+				return nil, fmt.Errorf("offset %d cannot be read yet: %v", l.Offset, code)
 			}
 		}
+		var m message
 		if set.LetterCopies {
 			if r := pg.At(l.Offset); r != nil {
 				m = messageOf(r, share.LetterPrefix)
@@ -125,19 +153,15 @@ func (p *partition) writeLetterBatch(set *share.Settings, letters []share.Letter
 			}
 		}
 
-		l.Headers(p.group, from.Name, p.Index, m.add)
-		if batchID == 0 && b.Count() > 0 && b.Size()+batch.SizeOf(m.key, m.value, m.headers) > bytesMax {
+		l.Headers(p.group, source, p.Index, m.add)
+		if b.Count() > 0 && b.Size()+batch.SizeOf(m.key, m.value, m.headers) > bytesMax {
 			break
 		}
 		if err := b.Append(now, m.key, m.value, m.headers); err != nil {
-			return 0, err
+			return nil, err
 		}
 	}
-
-	if batchID != 0 {
-		err = p.sendLetters(set, &b, batchID, from, to)
-	}
-	return b.Count(), err
+	return &b, nil
 }
 
 // sendLetters appends a batch of dead letters. A letter that is too large for its topic is compressed, as its record

@@ -3,22 +3,17 @@ package queuehost
 import (
 	"cmp"
 	"context"
-	"iter"
-	"slices"
 	"strings"
 	"sync/atomic"
 	"time"
 
 	"golang.org/x/sync/errgroup"
 
-	"github.com/vivarium-go/vivarium/internal/base/hashtrie"
-	"github.com/vivarium-go/vivarium/internal/base/retry"
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/metadata"
 	"github.com/vivarium-go/vivarium/mq/internal/contract/backend"
 	"github.com/vivarium-go/vivarium/mq/internal/contract/queueadmin"
 	"github.com/vivarium-go/vivarium/mq/internal/core/share"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
-	"github.com/vivarium-go/vivarium/mq/internal/protocol/topicname"
 )
 
 // This file serves the requests that count, list and purge queues (package queueadmin). The client sends each request
@@ -57,7 +52,9 @@ func (s *Service) newManagedQueue(img *metadata.Image, q *queueadmin.Queue, resu
 	config := img.GroupConfig(string(q.Name))
 	set := s.cfg.Cluster.Settings(img, string(q.Name))
 	if q.Assumed != nil && config[share.KeyReset] == "" { // as the first receiver will set them
-		set.Start, set.Committed, set.Filter = share.Earliest, true, *q.Assumed
+		set.Start = share.Earliest
+		set.Committed = true
+		set.Filter = *q.Assumed
 	}
 	*result = queueadmin.Result{Name: q.Name, Sizes: map[string]int32{}}
 	m := &managedQueue{Queue: q, name: string(q.Name), cacheable: len(config) > 0, result: result}
@@ -117,7 +114,7 @@ func (s *Service) ledPartitions(img *metadata.Image, topic string, committed boo
 		if code != kerr.None {
 			continue
 		}
-		epoch := logEnd(log, -1)
+		epoch := logEnd(log, anyEpoch)
 		offset := func(at share.Start, committed bool) backend.ListedOffset {
 			return log.ListOffset(epoch.LeaderEpoch, int64(at), false, committed)
 		}
@@ -126,7 +123,10 @@ func (s *Service) ledPartitions(img *metadata.Image, topic string, committed boo
 		high := offset(share.Latest, false)
 		end := offset(share.Latest, committed)
 		if cmp.Or(epoch.Code, start.Code, high.Code, end.Code) == kerr.None {
-			out = append(out, &ledPartition{share.Part{Topic: t.ID, Index: int32(i)}, topic, log, epoch.LeaderEpoch, start.Offset, end.Offset, high.Offset, committed})
+			out = append(out, &ledPartition{
+				Part: share.Part{Topic: t.ID, Index: int32(i)}, topic: topic, log: log, epoch: epoch.LeaderEpoch,
+				start: start.Offset, end: end.Offset, highWatermark: high.Offset, committed: committed,
+			})
 		}
 	}
 	return out, int32(len(t.Partitions))
@@ -184,8 +184,9 @@ func (t *task) withIndex(selection string, from int64, selects func(*share.Recor
 	if x.update(t.ledPartition, selection, from, t.deadline, selects) == kerr.None {
 		use(x)
 	}
+	// Compaction removes marked records, so the index of a compacted log is kept only until it is complete.
 	reusable := !t.compacts || x.next < t.end
-	if t.q.cacheable && x.next > x.from && reusable { // compaction removes marked records
+	if t.q.cacheable && x.next > x.from && reusable {
 		t.s.recordIndexes.put(key, x)
 	}
 }
@@ -207,7 +208,8 @@ func (t *task) count(ctx context.Context, op queueadmin.Op) {
 		if tally.First >= 0 {
 			first = tally.First
 		}
-		t.part.Unfinished, t.part.Counts = false, queueadmin.Counts{
+		t.part.Unfinished = false
+		t.part.Counts = queueadmin.Counts{
 			Ready: tally.Ready + unread, Locked: tally.Locked, Retrying: tally.Retrying, Blocked: tally.Blocked + t.countUnstable(), Dying: tally.Dying,
 			OldestMillis: t.ageOf(first), Estimated: x.next < t.end,
 			Dropped: tally.Dropped, Handled: tally.Handled, Failed: tally.Failed, LockMillis: tally.LockMillis, AtLimit: tally.AtLimit,
@@ -315,7 +317,7 @@ func (t *task) asGuest(ctx context.Context, rights backend.Rights, change func(*
 	guest := t.s.newGuest(t.q.name)
 	defer guest.end(true)
 	p, code := t.s.partitionFor(guest, t.Part, rights)
-	if code == kerr.None && p.epoch == t.epoch && p.await(ctx, func(c *share.Partition) bool { return c.IsSaved(p.mu.awaitedChange) }) {
+	if code == kerr.None && p.epoch == t.epoch && p.awaitState(ctx) {
 		change(p)
 	} else if code == kerr.TopicAuthorizationFailed || (p != nil && p.letterSourceDenied.Load()) {
 		t.refusal = queueadmin.Refusal(kerr.TopicAuthorizationFailed, "%s is not among the queue's own topics", t.topic)
@@ -330,7 +332,8 @@ func (t *task) purgeIn(ctx context.Context, p *partition) {
 	purged := false
 	// The index comes first, since the purge may let the topic delete the records.
 	t.withIndex(t.settings.Selection(), next, t.takes, func(x *recordIndex) {
-		if purged = x.next >= t.end || x.full(); purged {
+		purged = x.next >= t.end || x.full()
+		if purged {
 			p.lock()
 			read, from := p.mu.core.Purge(t.end)
 			p.unlock()
@@ -344,74 +347,7 @@ func (t *task) purgeIn(ctx context.Context, p *partition) {
 		p.lock()
 		change := p.mu.core.ForceChange()
 		p.unlock()
-		purged = purged && p.await(ctx, func(c *share.Partition) bool { return c.IsSaved(change) })
+		purged = purged && p.awaitSaved(ctx, change)
 	}
 	t.part.Unfinished = !purged
-}
-
-// await polls until the partition has its state and ready returns true. It calls ready under the mutex. It gives up
-// after requestTimeout, and when the partition ends.
-func (p *partition) await(ctx context.Context, ready func(*share.Partition) bool) bool {
-	backoff := retry.Backoff{First: time.Millisecond, Max: retryPause}
-	deadline := time.Now().Add(requestTimeout)
-	for attempt := 1; ; attempt++ {
-		p.mu.Lock()
-		ok := p.mu.core != nil && ready(p.mu.core)
-		p.mu.Unlock()
-		over := ok || p.ended.Load()
-		if over || !time.Now().Before(deadline) || retry.Sleep(ctx, backoff.Delay(attempt)) != nil {
-			return ok
-		}
-	}
-}
-
-// findUsers asks the cluster which of a queue's topics other groups use. A topic without share.KeyOwned counts as used:
-// whoever created it may read it without a group.
-func (s *Service) findUsers(img *metadata.Image, q *managedQueue) {
-	query := &share.NeedsQuery{Positions: q.Topics, Except: []byte(q.name)}
-	needs := s.queryCluster(s.ctx, img, query)
-	s.addConfigNeeds(img, query, needs)
-	if len(q.Topics) > 0 && !allResponded(img, needs, topicname.Offsets, topicname.ShareState) {
-		q.result.Error = queueadmin.Refusal(kerr.CoordinatorNotAvailable, "some coordinator has not said which topics its groups use")
-		return
-	}
-	for _, topic := range q.Topics {
-		t := img.Topics.Get(topic)
-		foreign := t != nil && !share.Owned(t.Config)
-		if len(needs.Offsets[topic]) > 0 || topicname.Internal(topic) || foreign {
-			q.result.Used = append(q.result.Used, topic)
-		} else {
-			q.result.Unused = append(q.result.Unused, topic)
-		}
-	}
-}
-
-// addConfigNeeds adds the topics that other groups are configured to read, or to put dead letters in.
-func (s *Service) addConfigNeeds(img *metadata.Image, q *share.NeedsQuery, n *share.Needs) {
-	users := s.configuredUsers(img)
-	isOther := func(group string) bool { return group != string(q.Except) }
-	for _, topic := range q.Positions {
-		if slices.ContainsFunc(users.readers.of(topic), isOther) || slices.ContainsFunc(hashtrie.Get(users.writers.queues, topic), isOther) {
-			n.Keep(topic, 0, 0)
-		}
-	}
-}
-
-// topicUsers has the groups that are configured to read each topic, and those that put dead letters in it. Unlike
-// Service.declared it includes the groups that were copied from another cluster.
-type topicUsers struct{ readers, writers *declarations }
-
-// configuredUsers returns the topicUsers of an image. It derives them from the last ones.
-func (s *Service) configuredUsers(img *metadata.Image) *topicUsers {
-	last := cmp.Or(s.users.Load(), &topicUsers{})
-	next := &topicUsers{
-		readers: last.readers.advance(img, func(img *metadata.Image, group string) iter.Seq[string] {
-			return share.Sources(img.GroupConfig(group)[share.KeyTopics])
-		}),
-		writers: last.writers.advance(img, func(img *metadata.Image, group string) iter.Seq[string] {
-			return slices.Values(share.LetterTopics(func(key string) string { return img.GroupConfig(group)[key] }))
-		}),
-	}
-	s.users.Store(next)
-	return next
 }

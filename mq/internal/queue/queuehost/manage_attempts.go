@@ -12,7 +12,10 @@ import (
 )
 
 // This file lists the running or retrying messages of a queue in one partition, and retries them on request. An attempt
-// is the current or next delivery of a message. Lists come in pages: the cursor is the next offset, or -1 at the end.
+// is the current or next delivery of a message. Lists come in pages: the cursor is the next offset.
+
+// endOfList is the cursor after the last page.
+const endOfList = -1
 
 // The bounds of a response that lists running or retrying messages.
 const (
@@ -64,7 +67,7 @@ func (t *task) readAttempts(attempts []share.Attempt, size *atomic.Int64) bool {
 	}
 
 	if len(attempts) < attemptsMax {
-		t.part.Cursor = -1
+		t.part.Cursor = endOfList
 	}
 	return true
 }
@@ -107,6 +110,6 @@ func (t *task) retryNow(ctx context.Context, rights backend.Rights) {
 		p.unlock()
 
 		t.part.Changed = retried
-		t.part.Unfinished = !p.await(ctx, func(core *share.Partition) bool { return core.IsSaved(change) })
+		t.part.Unfinished = !p.awaitSaved(ctx, change)
 	})
 }

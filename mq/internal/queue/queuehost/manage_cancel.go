@@ -14,6 +14,13 @@ import (
 )
 
 // This file cancels a queue's messages in one partition (share/cancel.go), and tells the members that hold them.
+//
+//  1. readTargets reads the chosen records, the targets, from the log.
+//  2. cancelIn has the queue read up to the targets, since its state can only mark records that it has read.
+//  3. cancelIn marks the targets, and waits for the save and for the members that hold a target.
+//  4. Each response to such a member lists its cancelledLocks, until the member confirms or releases them.
+//
+// A task that returns early leaves its part Unfinished, and the client repeats the request.
 
 // holderWaitMax is how long a cancellation waits for the members that hold its messages. They ask every second.
 const holderWaitMax = 2 * time.Second
@@ -86,7 +93,7 @@ func (t *task) cancelIn(ctx context.Context, p *partition, targets []share.Targe
 	cancelled, change, refusal := p.mu.core.Cancel(p.nowLocked(), targets)
 	p.unlock()
 
-	if !p.await(ctx, func(core *share.Partition) bool { return core.IsSaved(change) }) {
+	if !p.awaitSaved(ctx, change) {
 		return
 	}
 	t.part.Changed = cancelled

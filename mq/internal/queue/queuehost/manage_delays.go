@@ -63,7 +63,7 @@ func (s *Service) countDelayed(img *metadata.Image, queues []*managedQueue, dead
 func (s *Service) changeDelayed(ctx context.Context, img *metadata.Image, op queueadmin.Op, q *managedQueue, deadline time.Time) {
 	q.cacheable = true // a long log takes several requests
 	s.eachDelayIndex(img, []*managedQueue{q}, func(l *ledPartition, x *delayIndex) {
-		part := queueadmin.Part{Place: queueadmin.Place{Topic: delay.Topic, Index: l.Index}, Epoch: l.epoch, Cursor: -1}
+		part := queueadmin.Part{Place: queueadmin.Place{Topic: delay.Topic, Index: l.Index}, Epoch: l.epoch, Cursor: endOfList}
 		lists := op == queueadmin.ListDelayed || op == queueadmin.FindDelayed
 		cancelsChosen := op == queueadmin.CancelDelayed || op == queueadmin.PurgeChosenDelayed
 		switch {
@@ -88,7 +88,8 @@ func (x *delayIndex) catchUp(l *ledPartition, q *managedQueue, deadline time.Tim
 func listDelayed(l *ledPartition, entries []delayEntry, q *managedQueue, part *queueadmin.Part, deadline time.Time) bool {
 	var pg *page
 	size := 0
-	for _, e := range entries[sort.Search(len(entries), func(i int) bool { return entries[i].Offset >= q.Cursor[l.Index] }):] {
+	first := sort.Search(len(entries), func(i int) bool { return entries[i].Offset >= q.Cursor[l.Index] })
+	for _, e := range entries[first:] {
 		if !e.wanted {
 			continue
 		}
@@ -148,7 +149,7 @@ func (s *Service) cancelAll(ctx context.Context, l *ledPartition, x *delayIndex,
 		chosen := map[string][]delay.Entry{}
 		for _, e := range x.queues[q.name].entries {
 			if affected, forAll := choose(&e); affected && forAll {
-				chosen[""] = append(chosen[""], e.Entry)
+				chosen[allReaders] = append(chosen[allReaders], e.Entry)
 			} else if affected {
 				chosen[q.name] = append(chosen[q.name], e.Entry)
 			}
@@ -166,6 +167,9 @@ func (s *Service) cancelAll(ctx context.Context, l *ledPartition, x *delayIndex,
 	}
 	return cancelled, true
 }
+
+// allReaders as the queue of a cancelCall drops the messages, instead of hiding them from one queue.
+const allReaders = ""
 
 // cancelCall asks a mover to cancel messages. The mover replies how many it has cancelled.
 type cancelCall struct {
@@ -215,13 +219,13 @@ func (m *mover) serveCancel() error {
 	}
 	var b batch.Builder
 	key, value := cancellation.Encode()
-	err := b.Append(m.s.now(), key, value, nil)
-	if err == nil {
-		err = m.appendOwn(b.Build(batch.NewSpec()))
+	if err := b.Append(m.s.now(), key, value, nil); err != nil {
+		return err
 	}
-	if err == nil {
-		m.Cancel(cancellation)
-		call.reply <- len(cancellation.Offsets)
+	if err := m.appendOwn(b.Build(batch.NewSpec())); err != nil {
+		return err
 	}
-	return err
+	m.Cancel(cancellation)
+	call.reply <- len(cancellation.Offsets)
+	return nil
 }

@@ -59,12 +59,12 @@ func (t *task) search(candidates *share.State, size *atomic.Int64) (matches []ma
 	for more := true; more; more = time.Now().Before(t.deadline) {
 		from := candidates.NextUnfinished(max(t.part.Cursor, t.start))
 		if from >= t.highWatermark {
-			t.part.Cursor = -1
+			t.part.Cursor = endOfList
 			break
 		}
 		pg, code := readPage(t.log, t.epoch, from, pageBytes, t.committed && from < t.end)
 		if pg == nil {
-			t.part.Cursor = -1
+			t.part.Cursor = endOfList
 			return matches, code == kerr.None
 		}
 

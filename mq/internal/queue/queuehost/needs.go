@@ -9,7 +9,6 @@ import (
 
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/metadata"
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
-	"github.com/vivarium-go/vivarium/mq/internal/contract/backend"
 	"github.com/vivarium-go/vivarium/mq/internal/core/delay"
 	"github.com/vivarium-go/vivarium/mq/internal/core/share"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
@@ -23,64 +22,6 @@ import (
 
 // transitMillis is how long a message may take from its timestamp until it can be read.
 const transitMillis = 2000
-
-// moverStatus is the part of a mover's state that QueryNeeds and Manage use.
-type moverStatus struct {
-	epoch         int32
-	cancellations chan *cancelCall // the sender then wakes work
-	work          *backend.Waiter
-
-	mu sync.Mutex
-	delay.SendTimes
-	// The mover had read its log up to the offset indexed at the time indexedAt, which is 0 before its first pass.
-	indexed, indexedAt int64
-	// All messages that were due before the time delivered have been delivered. publishStatus next drops their send
-	// times at pruneAt.
-	delivered, pruneAt int64
-}
-
-// register makes the mover visible to QueryNeeds, until unregister is called.
-func (m *mover) register(work *backend.Waiter) (unregister func()) {
-	s := m.s
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	m.status = &moverStatus{epoch: m.epoch, cancellations: make(chan *cancelCall, 1), work: work, SendTimes: delay.SendTimes{}}
-	if last := s.mu.moverStatuses[m.log]; last == nil || last.epoch <= m.epoch {
-		s.mu.moverStatuses[m.log] = m.status
-	}
-	return func() {
-		s.mu.Lock()
-		defer s.mu.Unlock()
-		if s.mu.moverStatuses[m.log] == m.status {
-			delete(s.mu.moverStatuses, m.log)
-		}
-	}
-}
-
-// index passes a page of new messages to the schedule, the staging and the send times.
-func (m *mover) index(page *share.Page) {
-	m.Index(page)
-	m.staging.Index(page)
-	m.status.mu.Lock()
-	defer m.status.mu.Unlock()
-	m.status.Index(page)
-	m.status.delivered = 0 // until the next publishStatus
-}
-
-// publishStatus tells QueryNeeds that the mover has indexed what its log had at a time.
-func (m *mover) publishStatus(at int64) {
-	status := m.status
-	status.mu.Lock()
-	defer status.mu.Unlock()
-	status.indexed, status.indexedAt, status.delivered = m.Indexed(), at, delay.DeliveredBefore(m.Schedule, m.outbox)
-	if staged, ok := m.staging.NextReadOffset(); ok { // the send times lack staged messages
-		status.indexed, status.indexedAt = min(status.indexed, staged), min(at, m.staging.Since())
-	}
-	if at >= status.pruneAt { // a busy mover passes here for every message
-		status.Delivered(status.delivered)
-		status.pruneAt = at + trimPeriod
-	}
-}
 
 // QueryNeeds implements backend.ShareStates.
 func (s *Service) QueryNeeds(q *share.NeedsQuery) *share.Needs {
@@ -116,6 +57,7 @@ func (s *Service) QueryNeeds(q *share.NeedsQuery) *share.Needs {
 	return n
 }
 
+// addStoreNeeds adds the offsets that share groups need in the named topics, from the stores that this broker leads.
 func (s *Service) addStoreNeeds(names map[zklayout.ID]string, q *share.NeedsQuery, n *share.Needs) {
 	selected := func(group string, part share.Part) bool { return names[part.Topic] != "" && group != string(q.Except) }
 	for _, shard := range s.Stores.Shards() {
@@ -130,33 +72,6 @@ func (s *Service) addStoreNeeds(names map[zklayout.ID]string, q *share.NeedsQuer
 			n.Covered[topicname.ShareState] = append(n.Covered[topicname.ShareState], shard.Partition())
 		}
 	}
-}
-
-func (s *Service) addDelayNeeds(index int32, topics []string, n *share.Needs) {
-	log, code := s.cfg.Logs.Find(delay.Topic, index)
-	s.mu.Lock()
-	status := s.mu.moverStatuses[log]
-	s.mu.Unlock()
-	if code != kerr.None || status == nil {
-		return
-	}
-
-	now := s.now()
-	end := logEnd(log, status.epoch)
-	status.mu.Lock()
-	defer status.mu.Unlock()
-	if end.Code != kerr.None || status.indexedAt == 0 {
-		return
-	}
-	if status.indexed < end.Offset {
-		now = status.indexedAt
-	}
-
-	status.Delivered(status.delivered)
-	for _, topic := range topics {
-		n.NoteWaiting(topic, status.Of(topic, now))
-	}
-	n.Covered[delay.Topic] = append(n.Covered[delay.Topic], index)
 }
 
 // queryCluster asks the leaders of the internal topics that a query concerns. Those that do not respond leave it

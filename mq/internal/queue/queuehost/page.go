@@ -48,19 +48,18 @@ func readPage(log backend.Partition, epoch int32, from int64, bytes int, committ
 	return readPageOf(log, epoch, from, bytes, committed, nil)
 }
 
-// readPageOf is readPage with a share.Page.Only.
+// readPageOf is readPage that decodes only the records at some ascending offsets, unless only is nil.
 func readPageOf(log backend.Partition, epoch int32, from int64, bytes int, committed bool, only []int64) (*page, kerr.Code) {
 	buf, res := log.Read(nil, &backend.Read{Follower: -1, Offset: from, MaxBytes: bytes, Whole: true, CurrentEpoch: epoch, LastEpoch: -1, Committed: committed})
 	log.Fetched(len(buf), res.Code)
-	switch res.Code {
-	case kerr.None:
-	case kerr.OffsetOutOfRange:
+	switch {
+	case res.Code == kerr.OffsetOutOfRange:
 		if start := log.ListOffset(epoch, int64(share.Earliest), false, false).Offset; start > from {
 			return &page{Page: share.Page{From: from, To: start}, committed: committed, belowLogStart: true}, kerr.None
 		}
-	case kerr.KafkaStorageError:
+	case res.Code == kerr.KafkaStorageError:
 		return nil, res.Code
-	default:
+	case res.Code != kerr.None:
 		return nil, kerr.NotLeaderOrFollower
 	}
 
@@ -71,20 +70,27 @@ func readPageOf(log backend.Partition, epoch int32, from int64, bytes int, commi
 	if only == nil {
 		pg.presize(buf)
 	}
-	for most := pg.bytes + bytes; len(buf) > 0 && !pg.endsMidBatch && pg.bytes < most; {
-		h, b, rest, err := batch.Cut(buf)
-		if err == nil {
-			err = pg.add(h, b, &res.Aborted)
-		}
-		if err != nil && pg.To == from {
-			return nil, kerr.CorruptMessage
-		} else if err != nil {
-			break
-		}
-		buf = rest
+	err := pg.addBatches(buf, pg.bytes+bytes, &res.Aborted)
+	if err != nil && pg.To == from { // otherwise the page ends before the damaged batch, and the next read reports it
+		return nil, kerr.CorruptMessage
 	}
 	pg.bytes += cap(pg.Records) * recordBytes
 	return pg, kerr.None
+}
+
+// addBatches decodes the batches in buf, until the page takes bytesMax or has pageRecordsMax records.
+func (g *page) addBatches(buf []byte, bytesMax int, aborted *[]batch.AbortedTxn) error {
+	for len(buf) > 0 && !g.endsMidBatch && g.bytes < bytesMax {
+		h, whole, rest, err := batch.Cut(buf)
+		if err != nil {
+			return err
+		}
+		if err := g.add(h, whole, aborted); err != nil {
+			return err
+		}
+		buf = rest
+	}
+	return nil
 }
 
 // presize allocates for the uncompressed batches at the start of buf, which are many if each message was sent alone.
@@ -134,7 +140,8 @@ func (g *page) add(h batch.Header, b []byte, aborted *[]batch.AbortedTxn) (err e
 	r := batch.NewReader(h, section)
 	for ; r.Next(); section = r.Rest() {
 		rec := r.Record()
-		if g.endsMidBatch = len(records) == pageRecordsMax; g.endsMidBatch {
+		if len(records) == pageRecordsMax {
+			g.endsMidBatch = true
 			to = rec.Offset
 			break
 		}
@@ -143,12 +150,13 @@ func (g *page) add(h batch.Header, b []byte, aborted *[]batch.AbortedTxn) (err e
 		}
 	}
 
-	if r.Err() == nil {
-		g.Records = records
-		g.To = to
-		g.batches = append(g.batches, pageBatch{h, b})
+	if r.Err() != nil {
+		return r.Err()
 	}
-	return r.Err()
+	g.Records = records
+	g.To = to
+	g.batches = append(g.batches, pageBatch{h, b})
+	return nil
 }
 
 // listedIn returns the offsets of Only that lie in a batch.

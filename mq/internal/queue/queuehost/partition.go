@@ -1,22 +1,16 @@
 package queuehost
 
 import (
-	"cmp"
-	"context"
 	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
 
-	"github.com/vivarium-go/vivarium/internal/base/retry"
-	"github.com/vivarium-go/vivarium/internal/base/timer"
 	"github.com/vivarium-go/vivarium/mq/internal/contract/backend"
-	"github.com/vivarium-go/vivarium/mq/internal/contract/queueadmin"
 	"github.com/vivarium-go/vivarium/mq/internal/coordinator"
 	"github.com/vivarium-go/vivarium/mq/internal/core/fsm"
 	"github.com/vivarium-go/vivarium/mq/internal/core/share"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
-	"github.com/vivarium-go/vivarium/mq/internal/protocol/topicname"
 )
 
 // A group's locks live on the leader of the topic partition, but its progress is stored in __share_group_state,
@@ -26,6 +20,8 @@ import (
 //  2. Fetches and acknowledgements change the core under the mutex.
 //  3. serve saves each change, and wakes the requests that wait for it.
 //  4. When the leader epoch ends, handOver tries to save that the records in flight are not suspects.
+//
+// Steps 1 and 3 are in partition_run.go.
 //
 // The core is the pure state machine, a share.Partition. A suspect is a record that may have caused a crash.
 
@@ -77,9 +73,9 @@ type partition struct {
 		mustResend     bool              // change must be sent again
 		saveWaiters    []*backend.Waiter // requests that wait for the change in flight, or the next
 		wakeAt         int64             // when run wakes by itself
-		forgetAt       int64             // the sweeper leaves the ids alone until then
-		clockLevel     int64             // of the clock, as the core knows it
-		paused         int64             // the sum of the pauses of the process, likewise
+		forgetAt       int64             // when the sweeper may next drop old message ids
+		clockLevel     int64             // the sum of the clock's steps that the core knows of
+		paused         int64             // the sum of the process's pauses that the core knows of
 		checkLocksAt   int64             // by the steady clock; see atLimitLocked
 		writingLetters bool
 		pages          []*page // least recently used first
@@ -96,7 +92,10 @@ func newPartition(s *Service, key partitionKey, log backend.Partition, epoch int
 	return p
 }
 
-// logEnd returns the log end offset and the leader epoch. It fails unless the broker leads in epoch (-1: in any).
+// anyEpoch as a leader epoch only requires that the broker leads.
+const anyEpoch = -1
+
+// logEnd returns the log end offset and the leader epoch. It fails unless the broker leads in epoch.
 func logEnd(log backend.Partition, epoch int32) backend.ListedOffset {
 	return log.ListOffset(epoch, int64(share.Latest), true, false)
 }
@@ -197,38 +196,11 @@ func (p *partition) acknowledge(h share.Holder, acks []share.Ack, direct bool) (
 
 	c := p.changeLocked()
 	p.unlock()
-	if unavailable := coordinator.AskNow(shard, func(m *share.Store, now int64, token fsm.Token) { m.Serve(now, token, c) }, p.storeResponded); unavailable != kerr.None {
+	save := func(m *share.Store, now int64, token fsm.Token) { m.Serve(now, token, c) }
+	if unavailable := coordinator.AskNow(shard, save, p.storeResponded); unavailable != kerr.None {
 		p.storeResponded(share.Response{Code: unavailable})
 	}
 	return change, code, why
-}
-
-// changeLocked returns the next change. The caller owns it until it calls storeResponded.
-func (p *partition) changeLocked() *share.Call {
-	c := &p.mu.change
-	p.mu.onlyConfirms = p.mu.core.OnlyConfirms()
-	c.State, _ = p.mu.core.Change()
-	c.Number++
-	p.mu.changeSentAt = time.Now()
-	return c
-}
-
-// storeResponded handles the store's response to a change. After a failure, run sends the change again.
-func (p *partition) storeResponded(resp share.Response) {
-	var givenUp []share.GivenUp
-	p.mu.Lock()
-	if p.mu.mustResend = resp.Code != kerr.None; !p.mu.mustResend {
-		p.mu.saveTook = time.Since(p.mu.changeSentAt)
-		heldBack := !p.mu.core.IsSaved(p.mu.awaitedChange)
-		givenUp = p.mu.core.Saved(p.nowLocked())
-		p.wakeLocked(heldBack && p.mu.core.IsSaved(p.mu.awaitedChange))
-	}
-	p.unlock()
-	p.notifySweeper()
-	for _, g := range givenUp {
-		p.s.cfg.Logger.Warn("the broker gives up messages", "queue", p.group, "topic", p.topicName(), "partition", p.Index,
-			"messages", g.Records, "first offset", g.First, "reason", g.Reason)
-	}
 }
 
 // saveOutcome returns the result of a change. If that is not known yet, it arranges for w to be woken later.
@@ -247,6 +219,9 @@ func (p *partition) saveOutcome(change int64, w *backend.Waiter) (code kerr.Code
 }
 
 // fetch acquires records and packs them. If sure is false there may be more, and w will be woken.
+//
+// The log is never read under the mutex. So each turn of the loop asks the core which offset it needs, and either
+// acquires records from a page in memory, or reads that page for the next turn.
 func (p *partition) fetch(f *share.Fetch, out *packer, w *backend.Waiter) (sure bool, code kerr.Code) {
 	if p.sleepsThrough(f) {
 		return true, kerr.None
@@ -267,16 +242,7 @@ func (p *partition) fetch(f *share.Fetch, out *packer, w *backend.Waiter) (sure 
 
 		offset, wants := p.mu.core.NextReadOffset(f)
 		if !wants {
-			requeuing := p.mu.core.Requeuing()
-			if requeuing && !slices.Contains(p.mu.saveWaiters, w) {
-				p.mu.saveWaiters = append(p.mu.saveWaiters, w)
-			}
-			atLimit := p.atLimitLocked()
-			p.mu.Unlock()
-			if atLimit {
-				p.reportLimits()
-			}
-			return !requeuing, kerr.None
+			return p.endFetchAndUnlock(w), kerr.None
 		}
 
 		retries := p.mu.core.RetriesToRead(f, offset)
@@ -295,17 +261,23 @@ func (p *partition) fetch(f *share.Fetch, out *packer, w *backend.Waiter) (sure 
 			if pg.endsMidBatch && len(f.Got) > 0 { // a response must not contain a batch twice
 				return true, kerr.None
 			}
-		} else if end := logEnd(p.log, p.epoch); end.Code == kerr.None && end.Offset == offset {
+			continue
+		}
+
+		if end := logEnd(p.log, p.epoch); end.Code == kerr.None && end.Offset == offset {
 			if len(out.acquired) == 0 {
 				p.dispatcher.sleep(p, f, offset)
 			}
 			return true, kerr.None
-		} else if read, code = p.readForFetch(offset, set.Committed, retries); read == nil {
+		}
+		read, code = p.readForFetch(offset, set.Committed, retries)
+		if read == nil {
 			if len(out.acquired) > 0 { // the next fetch reports the error
 				code = kerr.None
 			}
 			return true, code
-		} else if read.belowLogStart {
+		}
+		if read.belowLogStart {
 			p.finishRemoved(read.To)
 		}
 	}
@@ -313,94 +285,20 @@ func (p *partition) fetch(f *share.Fetch, out *packer, w *backend.Waiter) (sure 
 	return false, kerr.None
 }
 
-// run is the partition's goroutine.
-func (p *partition) run() {
-	if p.serve() {
-		p.handOver()
+// endFetchAndUnlock ends a fetch for which the core has no more records. It returns false if the next save makes
+// released records available again; that save then wakes w.
+func (p *partition) endFetchAndUnlock(w *backend.Waiter) (sure bool) {
+	requeuing := p.mu.core.Requeuing()
+	if requeuing && !slices.Contains(p.mu.saveWaiters, w) {
+		p.mu.saveWaiters = append(p.mu.saveWaiters, w)
 	}
-}
+	atLimit := p.atLimitLocked()
+	p.mu.Unlock()
 
-// serve claims the state, and then saves changes and runs the timers until the partition ends. It reports whether the
-// store may still take its changes.
-func (p *partition) serve() (owns bool) {
-	p.log.Watch(&p.waitQueue, false)
-	defer p.end()
-	ok := p.claim()
-	alarm := time.NewTimer(time.Hour)
-	defer alarm.Stop()
-
-	for ok && p.alive() {
-		c, wakeAt := p.step()
-		if c != nil {
-			ok = p.confirm(c) || p.save(c)
-			continue
-		}
-		select {
-		case <-p.work.Woken():
-		case <-timer.Reset(alarm, p.s.until(wakeAt)):
-		case <-p.s.ctx.Done():
-			return false
-		}
+	if atLimit {
+		p.reportLimits()
 	}
-	return ok
-}
-
-// claim retries until the store has given the partition its state. It returns false if the partition is to end.
-func (p *partition) claim() bool {
-	// Clients set share.auto.offset.reset and subscribe at once. A leader that had not seen the setting would start at
-	// the end of the log, and skip records for good.
-	p.s.awaitGroupConfig(p.s.ctx, p.group)
-	p.awaitHandOver()
-	p.s.awaitClock()
-	set := p.settings.get(p.s.cfg.Cluster, p.group)
-	start := int64(-1)
-	var failures retry.Lasting
-	for p.alive() {
-		admitted := kerr.None
-		topic := p.topicName()
-		if !p.letterSourceAuthorized(set) {
-			admitted = p.s.admitIfGroupHasState(p.s.ctx, set, p.group, p.Topic)
-		}
-		if admitted == kerr.TopicAuthorizationFailed {
-			p.letterSourceDenied.Store(true)
-			break
-		}
-
-		if start < 0 {
-			start = p.s.startOf(p.log, p.epoch, set)
-		}
-		ready := admitted == kerr.None && topic != "" && start >= 0
-		if end := logEnd(p.log, p.epoch); ready && end.Code == kerr.None {
-			owner := random() | 1 // 0 would mean no owner
-			resp := p.s.callStoreOnce(p.s.ctx, &share.Call{
-				Op: share.Claim, Group: p.group, Part: p.Part, LeaderEpoch: p.epoch, Owner: owner, End: end.Offset, State: share.State{Next: start, Recall: start},
-			})
-			if resp.Code == kerr.None {
-				inherited := p.inheritedEnd(end.Offset)
-				p.mu.Lock()
-				now, paused := p.s.cfg.Clock.ReadPaused()
-				p.mu.core = share.NewPartition(now.Now, p.group, set, resp.State.Corrected(dateOf(now)))
-				p.mu.clockLevel = now.Level
-				p.mu.paused = paused
-				p.mu.core.Topic = topic
-				p.mu.core.Recover(now.Now, resp.State, inherited)
-				if p.s.retired.Load() {
-					p.mu.core.Retire()
-				}
-				p.mu.change = share.Call{Op: share.Save, Group: p.group, Part: p.Part, Owner: owner}
-				p.mu.Unlock()
-				p.waitQueue.wakeAll()
-				return true
-			}
-			p.storeFailed(&failures, resp.Code)
-		} else {
-			p.storeFailed(&failures, cmp.Or(admitted, end.Code, kerr.OffsetNotAvailable))
-		}
-		if retry.Sleep(p.s.ctx, retryPause) != nil {
-			break
-		}
-	}
-	return false
+	return !requeuing
 }
 
 // topicName returns the name of the partition's topic, or "" if the image does not have it.
@@ -409,124 +307,4 @@ func (p *partition) topicName() string {
 		return t.Name
 	}
 	return ""
-}
-
-// storeFailed logs a store that keeps failing. Members only see fetches without records meanwhile.
-func (p *partition) storeFailed(failures *retry.Lasting, code kerr.Code) {
-	if code == kerr.PolicyViolation {
-		p.s.Refused(p.group, queueadmin.LimitGroups)
-	}
-	if lasted, report := failures.Failed(time.Now()); report {
-		p.s.cfg.Logger.Warn("a queue is held up, because its progress cannot be read or saved",
-			"group", p.group, "topic", p.topicName(), "partition", p.Index, "for", lasted, "err", code.String(), "cure", cureUnavailable(topicname.ShareState))
-	}
-}
-
-// startOf returns the first offset of a group without a state, or -1 while the leader cannot tell.
-func (s *Service) startOf(log backend.Partition, epoch int32, set *share.Settings) int64 {
-	latest := log.ListOffset(epoch, int64(share.Latest), false, set.Committed).Offset
-	at := int64(set.Start)
-	if at >= 0 { // an age in milliseconds; negative values stand for the earliest or the latest offset
-		at = max(s.now()-at, 0)
-	}
-	if found := log.ListOffset(epoch, at, false, set.Committed); found.Code != kerr.None || found.Offset >= 0 {
-		return found.Offset
-	}
-	return latest
-}
-
-// step advances the core's clock. It returns a change to save, or else when to call it again.
-func (p *partition) step() (*share.Call, int64) {
-	p.lock()
-	defer p.mu.Unlock()
-	c := p.mu.core
-	if now := p.nowLocked(); now >= c.WakeAt() {
-		c.Tick(now)
-		p.waitQueue.Wake()
-	}
-	if !p.mu.writingLetters && c.HasLetters() {
-		p.mu.writingLetters = true
-		p.s.wg.Go(p.writeLetters)
-	}
-
-	p.mu.wakeAt = c.WakeAt()
-	if p.mu.mustResend {
-		p.mu.mustResend = false
-		return &p.mu.change, 0
-	} else if c.Unsaved() {
-		return p.changeLocked(), 0
-	}
-	if len(p.mu.sessions) == 0 && c.Idle() {
-		p.ended.Store(true)
-		p.work.Wake()
-	}
-	return nil, p.mu.wakeAt
-}
-
-// confirmTimeout bounds how long a renewal, and the verdicts behind it, wait for Config.StillLeads.
-const confirmTimeout = 200 * time.Millisecond
-
-// confirm completes a change that only renews durable locks, without a write. It reports whether it has.
-func (p *partition) confirm(c *share.Call) bool {
-	p.mu.Lock()
-	onlyConfirms := p.mu.onlyConfirms
-	p.mu.Unlock()
-	if !onlyConfirms || p.s.cfg.StillLeads == nil {
-		return false
-	}
-
-	ctx, cancel := context.WithTimeout(p.s.ctx, confirmTimeout)
-	defer cancel()
-	if !p.s.cfg.StillLeads(ctx, p.topicName(), p.Index, p.epoch) || !p.alive() {
-		return false
-	}
-	c.Number-- // the store never sees this change
-	p.storeResponded(share.Response{})
-	return true
-}
-
-// save sends a change until the store accepts it. It returns false if the partition is to end.
-func (p *partition) save(c *share.Call) bool {
-	var failures retry.Lasting
-	for code := p.s.callStoreOnce(p.s.ctx, c).Code; code != kerr.None; code = p.s.callStoreOnce(p.s.ctx, c).Code {
-		p.storeFailed(&failures, code)
-		if !retriable(code) || !p.alive() || retry.Sleep(p.s.ctx, retryPause) != nil {
-			return false
-		}
-	}
-	p.storeResponded(share.Response{})
-	return true
-}
-
-// wakeLocked wakes the requests that wait for a change, and the first or all of those that wait for records.
-func (p *partition) wakeLocked(all bool) {
-	for _, w := range p.mu.saveWaiters {
-		w.Wake()
-	}
-	p.mu.saveWaiters = p.mu.saveWaiters[:0]
-	if all {
-		p.waitQueue.wakeAll()
-	} else {
-		p.waitQueue.Wake()
-	}
-}
-
-func (p *partition) end() {
-	p.ended.Store(true)
-	p.s.limits.forget(p)
-	p.dispatcher.wake(p)
-	p.log.Unwatch(&p.waitQueue)
-	p.s.mu.Lock()
-	defer p.s.mu.Unlock()
-	if p.dispatcher.users.Add(-1) == 0 {
-		delete(p.s.mu.dispatchers, p.dispatcher.dispatcherKey)
-	}
-	if p.s.mu.partitions[p.partitionKey] == p {
-		delete(p.s.mu.partitions, p.partitionKey)
-	}
-	p.notifySweeper()
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	p.keepPagesLocked(0)
-	p.wakeLocked(true)
 }

@@ -30,7 +30,10 @@ func (s *Service) Retire(ctx context.Context) {
 
 	w := backend.NewWaiter()
 	for _, u := range changes {
-		for _, known := u.p.saveOutcome(u.change, w); !known; _, known = u.p.saveOutcome(u.change, w) {
+		for {
+			if _, known := u.p.saveOutcome(u.change, w); known {
+				break
+			}
 			select {
 			case <-w.Woken():
 			case <-ctx.Done():
@@ -91,7 +94,8 @@ func awaitVerdicts(ctx context.Context, partitions []*partition) {
 	}
 }
 
-// isBoundJob reports whether a lock is that of a job which cannot go on under another leader.
+// isBoundJob reports whether a lock is that of a job which cannot go on under another leader: its member
+// cannot reclaim the lock, or no other replica is in sync. A message that a gateway relays does not count as a job.
 func (p *partition) isBoundJob(l share.HeldLock) bool {
 	if !l.Reclaimable {
 		return !l.Relayed
@@ -155,16 +159,19 @@ func (p *partition) awaitHandOver() {
 func (p *partition) handOver() {
 	ctx, cancel := context.WithTimeout(p.s.ctx, requestTimeout)
 	defer cancel()
-	for change := p.retire(); change > 0 && !p.isSaved(change); {
-		if c, _ := p.step(); c == nil { // an acknowledgement's change is in flight
+	change := p.retire()
+	for change > 0 && !p.isSaved(change) {
+		c, _ := p.step()
+		if c == nil { // an acknowledgement's change is in flight
 			if retry.Sleep(ctx, retryPause) != nil {
 				return
 			}
-		} else if p.s.callStoreOnce(ctx, c).Code == kerr.None {
-			p.storeResponded(share.Response{})
-		} else {
+			continue
+		}
+		if p.s.callStoreOnce(ctx, c).Code != kerr.None {
 			return
 		}
+		p.storeResponded(share.Response{})
 	}
 }
 
@@ -172,12 +179,4 @@ func (p *partition) isSaved(change int64) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	return p.mu.core.IsSaved(change)
-}
-
-// inheritedEnd returns the first offset that was appended under this leader, or end if that is unknown.
-func (p *partition) inheritedEnd(end int64) int64 {
-	if code, _, offset := p.log.EpochEnd(p.epoch, p.epoch-1); code == kerr.None && offset >= 0 {
-		return offset
-	}
-	return end
 }

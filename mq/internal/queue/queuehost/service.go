@@ -21,7 +21,6 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/contract/backend"
 	"github.com/vivarium-go/vivarium/mq/internal/coordinator"
 	"github.com/vivarium-go/vivarium/mq/internal/core/share"
-	"github.com/vivarium-go/vivarium/mq/internal/protocol/batch"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/topicname"
 )
@@ -207,57 +206,13 @@ func (s *Service) End(ctx context.Context, part share.Part) int64 {
 	resp, err := s.requestLeader(ctx, t.Name, part.Index, &kmsg.ListOffsetsRequest{
 		Version: 1, ReplicaID: -1, Topics: []kmsg.ListOffsetsRequestTopic{{Topic: t.Name, Partitions: []kmsg.ListOffsetsRequestTopicPartition{requested}}},
 	})
-	if r, _ := resp.(*kmsg.ListOffsetsResponse); err == nil && len(r.Topics) == 1 && len(r.Topics[0].Partitions) == 1 {
+	if err != nil {
+		return -1
+	}
+	if r := resp.(*kmsg.ListOffsetsResponse); len(r.Topics) == 1 && len(r.Topics[0].Partitions) == 1 {
 		return r.Topics[0].Partitions[0].Offset
 	}
 	return -1
-}
-
-// message is a record to be written.
-type message struct {
-	key, value []byte
-	headers    []batch.RecordHeader
-}
-
-// messageOf copies a record's key and value, and its headers except those with the given prefix.
-func messageOf(r *share.Record, without string) message {
-	m := message{key: r.Key, value: r.Value}
-	for k, v, rest, ok := r.Headers.Next(); ok; k, v, rest, ok = rest.Next() {
-		if len(k) < len(without) || string(k[:len(without)]) != without {
-			m.headers = append(m.headers, batch.RecordHeader{Key: string(k), Value: v})
-		}
-	}
-	return m
-}
-
-func (m *message) add(key, value string) {
-	m.headers = append(m.headers, batch.RecordHeader{Key: key, Value: []byte(value)})
-}
-
-// produce appends a batch to a partition on whichever broker leads it, and returns when the batch is replicated.
-func (s *Service) produce(topic string, index int32, records []byte) error {
-	resp, err := s.requestLeader(s.ctx, topic, index, &kmsg.ProduceRequest{
-		Version: 9, Acks: -1, TimeoutMillis: int32(requestTimeout.Milliseconds()),
-		Topics: []kmsg.ProduceRequestTopic{{Topic: topic, Partitions: []kmsg.ProduceRequestTopicPartition{{Partition: index, Records: records}}}},
-	})
-	if err != nil {
-		return err
-	}
-	if r := resp.(*kmsg.ProduceResponse); len(r.Topics) == 1 && len(r.Topics[0].Partitions) == 1 {
-		return errorOf(kerr.Code(r.Topics[0].Partitions[0].ErrorCode))
-	}
-	return errors.New("the leader's answer does not name the partition")
-}
-
-type codeError struct{ kerr.Code }
-
-func (e codeError) Error() string { return e.String() }
-
-func errorOf(code kerr.Code) error {
-	if code == kerr.None {
-		return nil
-	}
-	return codeError{code}
 }
 
 // Counts implements backend.ShareStates.

@@ -76,7 +76,8 @@ func (s *Service) sessionFor(r *backend.ShareRequest) (*session, kerr.Code) {
 		if r.InProcess {
 			sess.holder |= share.InProcess
 		}
-		sess.mu.joined, s.mu.sessions[key] = map[share.Part]*partition{}, sess
+		sess.mu.joined = map[share.Part]*partition{}
+		s.mu.sessions[key] = sess
 	case r.Epoch == backend.ShareClose:
 		delete(s.mu.sessions, key)
 	case r.Epoch != backend.ShareOpen && r.Epoch != sess.epoch:
@@ -205,7 +206,7 @@ func (s *Service) joinPartition(sess *session, part share.Part) (*partition, ker
 	if code != kerr.None {
 		return nil, code
 	}
-	end := logEnd(log, -1)
+	end := logEnd(log, anyEpoch)
 	if end.Code != kerr.None {
 		return nil, kerr.NotLeaderOrFollower
 	}
@@ -223,7 +224,8 @@ func (s *Service) joinPartition(sess *session, part share.Part) (*partition, ker
 	if p == nil || p.epoch < end.LeaderEpoch || !p.join(sess.holder) {
 		p = newPartition(s, key, log, end.LeaderEpoch)
 		p.join(sess.holder)
-		s.mu.partitions[key], p.dispatcher = p, s.dispatcherLocked(p)
+		p.dispatcher = s.dispatcherLocked(p)
+		s.mu.partitions[key] = p
 		s.wg.Go(p.run)
 		p.notifySweeper()
 	}

@@ -55,8 +55,12 @@ func (k *sweeper) forgetOldIDs(img *metadata.Image, due []*sweptLog) (wakeAt int
 // idNeedsPeriod is how often a queue's ids are searched for those that delayed messages may repeat, in milliseconds.
 const idNeedsPeriod = 20_000
 
-// publishIDNeeds tells thinning which ids the queue needs. A queue forgets its ids in order, so one that a delayed
-// message may repeat keeps all later ones. sent has the send times of the messages that are not in the log yet.
+// publishIDNeeds tells thinning.go which records the queue still needs for their ids. A queue forgets its ids in order,
+// so an id that a delayed message may repeat would otherwise keep all later records on disk. sent has the send times of
+// the messages that are not in the log yet.
+//
+// A share.Horizon pairs those times with the end of the log, and the queue can use it only after reading to that end.
+// A busy queue may never reach the latest end, so the watch keeps an earlier horizon to fall back on.
 func (w *watch) publishIDNeeds(p *partition, sent intervals.Set) {
 	steady := w.s.cfg.Clock.Steady()
 	end := logEnd(w.log, w.epoch)

@@ -34,7 +34,8 @@ func (q *waitQueue) leave(w *backend.Waiter) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	i := slices.Index(q.waiters, w)
-	if q.waiters = slices.Delete(q.waiters, i, i+1); i == 0 && len(q.waiters) > 0 {
+	q.waiters = slices.Delete(q.waiters, i, i+1)
+	if i == 0 && len(q.waiters) > 0 {
 		q.waiters[0].Wake()
 	}
 }

@@ -81,14 +81,17 @@ func (w *watch) workAt() int64 {
 	if w.hasState && w.nextExpiryAt < at {
 		at = w.nextExpiryAt + 1
 	}
-	if w.state.Recall < w.state.Next {
+	if w.remembersIDs() {
 		at = min(at, w.rereadIDsAt)
 	}
 	return max(at, w.retryAt)
 }
 
 // resetBackoff ends the backoff, because the log, the group's progress or its settings may have changed.
-func (w *watch) resetBackoff() { w.idleChecks, w.backoffUntil = 0, 0 }
+func (w *watch) resetBackoff() {
+	w.idleChecks = 0
+	w.backoffUntil = 0
+}
 
 // checkAndBackOff checks the watch, and doubles its backoff if nothing has changed.
 func (w *watch) checkAndBackOff() {
@@ -109,18 +112,18 @@ func (w *watch) checkAndBackOff() {
 }
 
 // skipUnwanted moves the scan past the records that a sleeping group does not want, and reports whether that leaves
-// nothing to do.
+// nothing to do. A group sleeps while the dispatcher filters new records for it (dispatch.go).
 func (w *watch) skipUnwanted(now int64) bool {
 	p := w.runningPartition()
 	if p == nil || !p.asleep.Load() {
 		return false
 	}
 	r := p.dispatcher.skippedSoFar(p)
-	if w.deletesFinished || w.start > w.checkedStart { // then its progress matters
+	if w.deletesFinished || w.start > w.checkedStart { // deletions and reports of losses go by the group's progress
 		p.skip(&r)
 	} else if w.hasState && max(w.scannedTo, w.state.NextUnfinished(w.scannedTo)) >= r.from {
 		w.scannedTo = max(w.scannedTo, r.to)
-		return w.nextExpiryAt > now && w.state.Recall >= w.state.Next
+		return w.nextExpiryAt > now && !w.remembersIDs()
 	}
 	return false
 }
@@ -134,23 +137,18 @@ func (w *watch) runningPartition() *partition {
 
 // check looks at the group's progress, and visits its partition if there is something to do in it.
 func (w *watch) check() {
-	cache := &w.settings
 	before := w.state
-	if p := w.runningPartition(); p != nil {
-		cache = &p.settings
-	}
-	set := cache.get(w.s.cfg.Cluster, w.group)
+	set := w.currentSettings()
 	isRunning, code := w.readProgress()
-	// Only a receiver can add a source of dead letters, so a guest would be refused at every attempt.
-	unlisted := set.DeadLetters != "" && set.LettersFrom != "" && !w.s.isListedLetterSource(set, w.Topic)
-	needsState := code == kerr.UnknownTopicOrPartition && set.Start == share.Earliest
-	if needsState && !unlisted && w.stillDeclared() { // only a stored state reveals later losses
+	if code == kerr.UnknownTopicOrPartition && w.mayCreateState(set) { // only a stored state reveals later losses
 		w.visit(func(*partition) {})
 		isRunning, code = w.readProgress()
 	}
 
-	if w.hasState = code == kerr.None; !w.hasState {
-		w.state, w.retryAt = (share.State{}), w.s.now()+retryMillis
+	w.hasState = code == kerr.None
+	if !w.hasState {
+		w.state = share.State{}
+		w.retryAt = w.s.now() + retryMillis
 		if code != kerr.UnknownTopicOrPartition {
 			w.resetBackoff() // the store may be back soon
 		}
@@ -168,7 +166,7 @@ func (w *watch) check() {
 	now := reading.Now
 	due, newlyExpired := w.expired(reading)
 	lost := w.start > w.checkedStart && w.state.Start() < w.start
-	rereadsIDs := !isRunning && w.state.Recall < w.state.Next && now >= w.rereadIDsAt
+	rereadsIDs := !isRunning && w.remembersIDs() && now >= w.rereadIDsAt
 	if isRunning {
 		w.rereadIDsAt = now + retryMillis
 	}
@@ -186,17 +184,35 @@ func (w *watch) check() {
 	}
 }
 
-// stillDeclared rules out that the group has no state because it has just been deleted.
-func (w *watch) stillDeclared() bool {
-	w.s.awaitGroupConfig(w.s.ctx, w.group)
+// currentSettings returns the group's settings, from the cache of its partition if that is running.
+func (w *watch) currentSettings() *share.Settings {
+	if p := w.runningPartition(); p != nil {
+		return p.settings.get(w.s.cfg.Cluster, w.group)
+	}
+	return w.settings.get(w.s.cfg.Cluster, w.group)
+}
+
+// mayCreateState reports whether the sweeper may store the first state of a group that has none in this log.
+func (w *watch) mayCreateState(set *share.Settings) bool {
+	// Only a receiver can add a source of dead letters, so a guest would be refused at every attempt.
+	unlisted := set.DeadLetters != "" && set.LettersFrom != "" && !w.s.isListedLetterSource(set, w.Topic)
+	if set.Start != share.Earliest || unlisted {
+		return false
+	}
+
+	w.s.awaitGroupConfig(w.s.ctx, w.group) // the group may lack a state because it has just been deleted
 	return w.s.cfg.Cluster.Image().GroupConfig(w.group)[share.KeyTopics] != ""
 }
+
+// remembersIDs reports whether the group still remembers message ids to detect duplicates.
+func (w *watch) remembersIDs() bool { return w.state.Recall < w.state.Next }
 
 // readProgress reads the group's progress, from memory if its partition is running.
 func (w *watch) readProgress() (live bool, _ kerr.Code) {
 	if p := w.runningPartition(); p != nil {
 		p.mu.Lock()
-		if live = p.mu.core != nil && !p.ended.Load(); live {
+		live = p.mu.core != nil && !p.ended.Load()
+		if live {
 			w.state = p.mu.core.State()
 		}
 		p.mu.Unlock()
@@ -216,7 +232,8 @@ func (w *watch) scan(set *share.Settings) {
 		unwanted = p.dispatcher.skippedSoFar(p)
 	}
 	for range pagesPerFetch {
-		if w.scannedTo = w.state.NextUnfinished(max(w.scannedTo, w.start)); w.scannedTo >= unwanted.from {
+		w.scannedTo = w.state.NextUnfinished(max(w.scannedTo, w.start))
+		if w.scannedTo >= unwanted.from {
 			w.scannedTo = max(w.scannedTo, unwanted.to)
 		}
 		if w.scannedTo >= w.end || len(w.expiring) >= share.PendingMax {
@@ -277,19 +294,27 @@ func (w *watch) expireAndReport(p *partition, due []int64) {
 
 	c.Expire(due)
 	now := w.s.now()
-	if w.state, w.checkedStart = c.State(), w.start; w.state.Next < end { // the group tracks no more records until some are finished
+	w.state = c.State()
+	w.checkedStart = w.start
+	if w.state.Next < end { // the group tracks no more records until some are finished
 		w.nextExpiryAt = 0
 		if w.state.Next == before {
 			w.retryAt = now + retryMillis
 		}
 	}
+	w.scheduleRereadOfIDs(now, c.ForgetIDsAt())
+}
 
-	w.rereadIDsAt = max(c.ForgetIDsAt(), now) + transitMillis
-	if c.ForgetIDsAt() <= now-transitMillis {
-		w.rereadIDsPause = min(max(2*w.rereadIDsPause, rereadIDsMillis), rereadIDsMillisMax)
-		w.rereadIDsAt = now + w.rereadIDsPause // if the sweep cannot forget them now, a delayed message may still repeat them
-	} else if c.ForgetIDsAt() == share.Never {
+// scheduleRereadOfIDs sets the next visit for the group's ids, the oldest of which leaves its window at forgetAt.
+func (w *watch) scheduleRereadOfIDs(now, forgetAt int64) {
+	switch {
+	case forgetAt == share.Never:
 		w.rereadIDsAt = 0
+	case forgetAt <= now-transitMillis: // if this sweep cannot forget the ids, a delayed message may still repeat them
+		w.rereadIDsPause = min(max(2*w.rereadIDsPause, rereadIDsMillis), rereadIDsMillisMax)
+		w.rereadIDsAt = now + w.rereadIDsPause
+	default:
+		w.rereadIDsAt = max(forgetAt, now) + transitMillis
 	}
 }
 
@@ -299,20 +324,11 @@ func (w *watch) visit(fn func(*partition)) (ok bool) {
 		w.guest = w.s.newGuest(w.group)
 	}
 	p, code := w.s.joinPartition(w.guest, w.Part)
-	if ok = code == kerr.None && p.await(w.s.ctx, func(c *share.Partition) bool { return c.IsSaved(p.mu.awaitedChange) }); ok {
-		fn(p)
+	if code != kerr.None || !p.awaitState(w.s.ctx) {
+		return false
 	}
-	return ok
-}
-
-// newGuest returns the session of a member that takes no records.
-func (s *Service) newGuest(group string) *session {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	s.mu.lastHolder++
-	guest := &session{sessionKey: sessionKey{group: group}, holder: s.mu.lastHolder}
-	guest.mu.joined = map[share.Part]*partition{}
-	return guest
+	fn(p)
+	return true
 }
 
 // endVisit makes the guest leave the group's partition, which then stops unless members use it.
@@ -320,43 +336,5 @@ func (w *watch) endVisit() {
 	if w.guest != nil {
 		w.guest.end(true)
 		w.guest = nil
-	}
-}
-
-// readAhead has the group read the log below an offset, without delivering.
-func (p *partition) readAhead(end int64) {
-	var pg *page
-	for p.s.ctx.Err() == nil {
-		set := p.lock()
-		offset, behind := p.mu.core.ReadAheadOffset(end)
-		if behind && pg.includes(offset) {
-			p.mu.core.ReadAhead(p.nowLocked(), &pg.Page, end)
-			p.unlock()
-			continue
-		}
-		p.unlock()
-		if !behind {
-			break
-		}
-		if pg, _ = readPage(p.log, p.epoch, offset, pageBytes, set.Committed); pg == nil {
-			break
-		} else if pg.belowLogStart {
-			p.finishRemoved(pg.To)
-		}
-	}
-	p.waitQueue.Wake()
-}
-
-// finishRemoved finishes what the group has left unfinished below the start of the log, and reports it.
-func (p *partition) finishRemoved(logStart int64) {
-	p.skip(new(p.dispatcher.skippedSoFar(p)))
-	p.skip(p.skipped.Swap(nil))
-	p.lock()
-	lost := p.mu.core.FinishRemoved(logStart)
-	p.unlock()
-	if t := p.s.cfg.Cluster.Image().TopicByID(p.Topic); lost > 0 && t != nil {
-		p.s.lost.Add(lost)
-		p.s.cfg.Logger.Error("retention or DeleteRecords has removed messages that a queue had not handled",
-			"queue", p.group, "topic", t.Name, "partition", p.Index, "messages", lost, "below offset", logStart)
 	}
 }

@@ -1,0 +1,78 @@
+package queuehost
+
+import (
+	"iter"
+	"slices"
+
+	"github.com/vivarium-go/vivarium/internal/base/hashtrie"
+	"github.com/vivarium-go/vivarium/mq/internal/cluster/metadata"
+	"github.com/vivarium-go/vivarium/mq/internal/core/share"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/topicname"
+)
+
+// A queue is declared if its group's configuration lists its topics. The sweeper needs the reverse, the queues of each
+// topic, for every new metadata image. A broker may have 100,000 groups, so that index is updated from the groups that
+// have changed. A queue has a topic for each priority, and its configuration names only the topic of priority 0.
+
+// declarations lists the declared queues of each topic of priority 0, sorted, as of an image.
+type declarations struct {
+	img    *metadata.Image
+	queues hashtrie.Map[string, []string]
+}
+
+// declared returns the declarations of an image. It derives them from the last ones.
+func (s *Service) declared(img *metadata.Image) *declarations {
+	next := s.declarations.Load().advance(img, declaredTopics)
+	s.declarations.Store(next)
+	return next
+}
+
+// advance returns the declarations of another image, in which topicsOf finds the topics of a group. d may be nil.
+func (d *declarations) advance(img *metadata.Image, topicsOf func(img *metadata.Image, group string) iter.Seq[string]) *declarations {
+	last := d
+	if last == nil || last.img.ClusterID != img.ClusterID {
+		last = &declarations{img: &metadata.Image{}}
+	}
+	if last.img == img {
+		return last
+	}
+
+	groups := img.ChangedGroups(last.img)
+	added := map[string][]string{}
+	for _, group := range groups {
+		for topic := range topicsOf(last.img, group) {
+			added[topic] = slices.Clip(added[topic]) // creates the key, so that the topic's list is rebuilt
+		}
+		for topic := range topicsOf(img, group) {
+			added[topic] = append(added[topic], group)
+		}
+	}
+
+	queues := last.queues
+	for topic, list := range added {
+		for _, group := range hashtrie.Get(last.queues, topic) {
+			if _, changed := slices.BinarySearch(groups, group); !changed {
+				list = append(list, group)
+			}
+		}
+		slices.Sort(list)
+		if len(list) == 0 || topicname.Internal(topic) {
+			queues = hashtrie.Without(queues, topic)
+		} else if !slices.Equal(list, hashtrie.Get(last.queues, topic)) {
+			queues = hashtrie.With(queues, topic, list)
+		}
+	}
+	return &declarations{img, queues}
+}
+
+func declaredTopics(img *metadata.Image, group string) iter.Seq[string] {
+	return share.Sources(share.DeclaredTopics(img.GroupConfig(group), img.ClusterID))
+}
+
+// of returns the declared queues that read a topic.
+func (d *declarations) of(topic string) []string {
+	if base := share.BaseTopic(topic); base != topic {
+		return slices.Concat(hashtrie.Get(d.queues, base), hashtrie.Get(d.queues, topic))
+	}
+	return hashtrie.Get(d.queues, topic)
+}

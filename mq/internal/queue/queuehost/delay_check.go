@@ -1,0 +1,96 @@
+package queuehost
+
+import (
+	"cmp"
+	"fmt"
+
+	"github.com/vivarium-go/vivarium/mq/internal/contract/backend"
+	"github.com/vivarium-go/vivarium/mq/internal/core/delay"
+	"github.com/vivarium-go/vivarium/mq/internal/core/share"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/batch"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
+)
+
+// A client sends a delayed message to delay.Topic, with headers that name its target topic and its wait. The broker
+// later appends it to the target under its own principal, when no client is left to hear of an error. So the client's
+// rights and the target's limits are checked before the message is stored.
+//
+// A message of a transaction is marked as "staged", so that it is not scheduled before the commit.
+
+// CheckDelayed implements backend.Queues. It refuses now what the target topic would refuse later, turns times to
+// deliver at into waits, and stages the messages of transactions.
+func (s *Service) CheckDelayed(records []byte, rights backend.Rights) (res backend.AppendResult) {
+	h, err := batch.Check(records)
+	if err != nil {
+		return backend.AppendResult{Code: kerr.CorruptMessage}
+	}
+	if h.Codec() != batch.None {
+		return backend.AppendResult{Code: kerr.InvalidRecord, Message: "delayed messages cannot be compressed"}
+	}
+	if h.IsTransactional() && !s.cfg.Cluster.Image().StagedDelays() {
+		return backend.AppendResult{Code: kerr.InvalidRecord, Message: "delayed messages cannot be part of a transaction while a broker of an earlier release runs"}
+	}
+
+	if h.ProducerID >= share.FirstProducerID { // the log would take a broker's own batch for a duplicate of this one
+		return backend.AppendResult{Code: kerr.InvalidRecord, Message: "the producer id is reserved for brokers"}
+	}
+	img := s.cfg.Cluster.Image()
+	topic := "" // of the previous record, which has passed the check of rights
+	rules := Rules{}
+	bytesMax := delay.MessageBytesMax
+	if img.LargeQueues() {
+		bytesMax = delay.LargeMessageBytesMax
+	}
+
+	r := batch.NewReader(h, batch.Section(records))
+	changed := false
+	for i, rest := int32(0), r.Rest(); r.Next(); i, rest = i+1, r.Rest() {
+		rec := r.Record()
+		changed = delay.SetWait(s.now(), &rec) || changed
+		a, ok := delay.AddressOf(&rec)
+		if ok && h.IsTransactional() {
+			ok = delay.Stage(&rec)
+			changed = true
+		}
+		if ok && string(a.Topic) != topic {
+			topic = string(a.Topic)
+			if code := rights.NeedWrite(topic); code != kerr.None || img.Topics.Get(topic) == nil {
+				return backend.AppendResult{Code: cmp.Or(code, kerr.UnknownTopicOrPartition), Message: fmt.Sprintf("a delayed message is for topic %.250q", topic)}
+			}
+			rules = s.cfg.Cluster.Rules(img, img.Topics.Get(topic))
+			rules.BatchBytesMax = min(rules.BatchBytesMax, bytesMax)
+		}
+
+		res.Message = lacksAddress
+		if ok {
+			size := batch.HeaderLen + len(rest) - len(r.Rest()) // in a batch of its own
+			res.Message = whyUndeliverable(&rec, size, topic, rules)
+		}
+		if res.Message != "" {
+			res.Code = kerr.InvalidRecord
+			res.Records = []int32{i}
+			break
+		}
+	}
+
+	if changed {
+		batch.SetProducer(records, h.ProducerID, h.ProducerEpoch, h.BaseSequence) // for the checksum
+	}
+	return res
+}
+
+const lacksAddress = "a delayed message needs the headers " + delay.HeaderTopic + ", " + delay.HeaderPartition + " and " + delay.HeaderWait
+
+// whyUndeliverable returns why a record of size bytes cannot be delivered to a topic, or "".
+func whyUndeliverable(rec *batch.Record, size int, topic string, rules Rules) string {
+	_, moved := delay.FirstOf(rec)
+	switch {
+	case moved:
+		return "the header " + delay.HeaderFirst + " is reserved for brokers"
+	case size > rules.BatchBytesMax:
+		return fmt.Sprintf("a delayed message has %d bytes, and %s takes %d", size, topic, rules.BatchBytesMax)
+	case rules.NeedsKeys && rec.Key == nil:
+		return "a delayed message has no key, and " + topic + " is compacted"
+	}
+	return ""
+}

@@ -1,0 +1,284 @@
+package queuehost
+
+import (
+	"cmp"
+	"context"
+	"time"
+
+	"github.com/vivarium-go/vivarium/internal/base/retry"
+	"github.com/vivarium-go/vivarium/internal/base/timer"
+	"github.com/vivarium-go/vivarium/mq/internal/contract/backend"
+	"github.com/vivarium-go/vivarium/mq/internal/contract/queueadmin"
+	"github.com/vivarium-go/vivarium/mq/internal/core/share"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/topicname"
+)
+
+// This file is a partition's goroutine. It claims the group's state from the store (the share coordinator), which
+// fences the previous owner. Then it runs the timers of the core, a share.Partition, and saves the core's changes one
+// at a time. Requests change the core meanwhile (partition.go), and wait until their change is saved.
+
+// run is the partition's goroutine.
+func (p *partition) run() {
+	if p.serve() {
+		p.handOver()
+	}
+}
+
+// serve claims the state, and then saves changes and runs the timers until the partition ends. It reports whether the
+// store may still take its changes.
+func (p *partition) serve() (owns bool) {
+	p.log.Watch(&p.waitQueue, false)
+	defer p.end()
+	ok := p.claim()
+	alarm := time.NewTimer(time.Hour)
+	defer alarm.Stop()
+
+	for ok && p.alive() {
+		c, wakeAt := p.step()
+		if c != nil {
+			ok = p.confirm(c) || p.save(c)
+			continue
+		}
+		select {
+		case <-p.work.Woken():
+		case <-timer.Reset(alarm, p.s.until(wakeAt)):
+		case <-p.s.ctx.Done():
+			return false
+		}
+	}
+	return ok
+}
+
+// claim retries until the store has given the partition its state. It returns false if the partition is to end.
+func (p *partition) claim() bool {
+	// Clients set share.auto.offset.reset and subscribe at once. A leader that had not seen the setting would start at
+	// the end of the log, and skip records for good.
+	p.s.awaitGroupConfig(p.s.ctx, p.group)
+	p.awaitHandOver()
+	p.s.awaitClock()
+
+	set := p.settings.get(p.s.cfg.Cluster, p.group)
+	start := int64(-1) // found only once, so that a retry does not skip the records appended meanwhile
+	var failures retry.Lasting
+	for p.alive() {
+		code := kerr.None
+		if !p.letterSourceAuthorized(set) {
+			code = p.s.admitIfGroupHasState(p.s.ctx, set, p.group, p.Topic)
+		}
+		if code == kerr.TopicAuthorizationFailed {
+			p.letterSourceDenied.Store(true)
+			return false
+		}
+
+		if start < 0 {
+			start = p.s.startOf(p.log, p.epoch, set)
+		}
+		if code == kerr.None {
+			code = p.claimOnce(set, start)
+		}
+		if code == kerr.None {
+			p.waitQueue.wakeAll()
+			return true
+		}
+		p.storeFailed(&failures, code)
+		if retry.Sleep(p.s.ctx, retryPause) != nil {
+			return false
+		}
+	}
+	return false
+}
+
+// claimOnce asks the store for the state, and builds the core from it. A group without a state begins at start.
+func (p *partition) claimOnce(set *share.Settings, start int64) kerr.Code {
+	topic := p.topicName()
+	end := logEnd(p.log, p.epoch)
+	if end.Code != kerr.None || topic == "" || start < 0 {
+		return cmp.Or(end.Code, kerr.OffsetNotAvailable)
+	}
+	owner := random() | 1 // 0 would mean no owner
+	resp := p.s.callStoreOnce(p.s.ctx, &share.Call{
+		Op: share.Claim, Group: p.group, Part: p.Part, LeaderEpoch: p.epoch, Owner: owner,
+		End: end.Offset, State: share.State{Next: start, Recall: start},
+	})
+	if resp.Code != kerr.None {
+		return resp.Code
+	}
+	inherited := p.inheritedEnd(end.Offset)
+
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	now, paused := p.s.cfg.Clock.ReadPaused()
+	p.mu.clockLevel = now.Level
+	p.mu.paused = paused
+	p.mu.core = share.NewPartition(now.Now, p.group, set, resp.State.Corrected(dateOf(now)))
+	p.mu.core.Topic = topic
+	p.mu.core.Recover(now.Now, resp.State, inherited)
+	if p.s.retired.Load() {
+		p.mu.core.Retire()
+	}
+	p.mu.change = share.Call{Op: share.Save, Group: p.group, Part: p.Part, Owner: owner}
+	return kerr.None
+}
+
+// startOf returns the first offset of a group without a state, or -1 while the leader cannot tell.
+func (s *Service) startOf(log backend.Partition, epoch int32, set *share.Settings) int64 {
+	latest := log.ListOffset(epoch, int64(share.Latest), false, set.Committed).Offset
+	at := int64(set.Start)
+	if at >= 0 { // an age in milliseconds; negative values stand for the earliest or the latest offset
+		at = max(s.now()-at, 0)
+	}
+	if found := log.ListOffset(epoch, at, false, set.Committed); found.Code != kerr.None || found.Offset >= 0 {
+		return found.Offset
+	}
+	return latest
+}
+
+// step advances the core's clock. It returns a change to save, or else when to call it again.
+func (p *partition) step() (*share.Call, int64) {
+	p.lock()
+	defer p.mu.Unlock()
+	c := p.mu.core
+	if now := p.nowLocked(); now >= c.WakeAt() {
+		c.Tick(now)
+		p.waitQueue.Wake()
+	}
+	if !p.mu.writingLetters && c.HasLetters() {
+		p.mu.writingLetters = true
+		p.s.wg.Go(p.writeLetters)
+	}
+
+	p.mu.wakeAt = c.WakeAt()
+	if p.mu.mustResend {
+		p.mu.mustResend = false
+		return &p.mu.change, 0
+	}
+	if c.Unsaved() {
+		return p.changeLocked(), 0
+	}
+	if len(p.mu.sessions) == 0 && c.Idle() {
+		p.ended.Store(true)
+		p.work.Wake()
+	}
+	return nil, p.mu.wakeAt
+}
+
+// changeLocked returns the next change. The caller owns it until it calls storeResponded.
+func (p *partition) changeLocked() *share.Call {
+	c := &p.mu.change
+	p.mu.onlyConfirms = p.mu.core.OnlyConfirms()
+	c.State, _ = p.mu.core.Change()
+	c.Number++
+	p.mu.changeSentAt = time.Now()
+	return c
+}
+
+// confirmTimeout bounds how long a renewal, and the verdicts behind it, wait for Config.StillLeads.
+const confirmTimeout = 200 * time.Millisecond
+
+// confirm completes a change that only renews durable locks, without a write. It reports whether it has.
+func (p *partition) confirm(c *share.Call) bool {
+	p.mu.Lock()
+	onlyConfirms := p.mu.onlyConfirms
+	p.mu.Unlock()
+	if !onlyConfirms || p.s.cfg.StillLeads == nil {
+		return false
+	}
+
+	ctx, cancel := context.WithTimeout(p.s.ctx, confirmTimeout)
+	defer cancel()
+	if !p.s.cfg.StillLeads(ctx, p.topicName(), p.Index, p.epoch) || !p.alive() {
+		return false
+	}
+	c.Number-- // the store never sees this change
+	p.storeResponded(share.Response{})
+	return true
+}
+
+// save sends a change until the store accepts it. It returns false if the partition is to end.
+func (p *partition) save(c *share.Call) bool {
+	var failures retry.Lasting
+	for {
+		code := p.s.callStoreOnce(p.s.ctx, c).Code
+		if code == kerr.None {
+			p.storeResponded(share.Response{})
+			return true
+		}
+		p.storeFailed(&failures, code)
+		if !retriable(code) || !p.alive() || retry.Sleep(p.s.ctx, retryPause) != nil {
+			return false
+		}
+	}
+}
+
+// storeResponded handles the store's response to a change. After a failure, run sends the change again.
+func (p *partition) storeResponded(resp share.Response) {
+	var givenUp []share.GivenUp
+	p.mu.Lock()
+	p.mu.mustResend = resp.Code != kerr.None
+	if resp.Code == kerr.None {
+		p.mu.saveTook = time.Since(p.mu.changeSentAt)
+		heldBack := !p.mu.core.IsSaved(p.mu.awaitedChange)
+		givenUp = p.mu.core.Saved(p.nowLocked())
+		p.wakeLocked(heldBack && p.mu.core.IsSaved(p.mu.awaitedChange))
+	}
+	p.unlock()
+	p.notifySweeper()
+	for _, g := range givenUp {
+		p.s.cfg.Logger.Warn("the broker gives up messages", "queue", p.group, "topic", p.topicName(), "partition", p.Index,
+			"messages", g.Records, "first offset", g.First, "reason", g.Reason)
+	}
+}
+
+// storeFailed logs a store that keeps failing. Members only see fetches without records meanwhile.
+func (p *partition) storeFailed(failures *retry.Lasting, code kerr.Code) {
+	if code == kerr.PolicyViolation {
+		p.s.Refused(p.group, queueadmin.LimitGroups)
+	}
+	if lasted, report := failures.Failed(time.Now()); report {
+		p.s.cfg.Logger.Warn("a queue is held up, because its progress cannot be read or saved",
+			"group", p.group, "topic", p.topicName(), "partition", p.Index, "for", lasted, "err", code.String(), "cure", cureUnavailable(topicname.ShareState))
+	}
+}
+
+// wakeLocked wakes the requests that wait for a change, and the first or all of those that wait for records.
+func (p *partition) wakeLocked(all bool) {
+	for _, w := range p.mu.saveWaiters {
+		w.Wake()
+	}
+	p.mu.saveWaiters = p.mu.saveWaiters[:0]
+	if all {
+		p.waitQueue.wakeAll()
+	} else {
+		p.waitQueue.Wake()
+	}
+}
+
+// end removes the partition from the service, and wakes all requests that wait for it.
+func (p *partition) end() {
+	p.ended.Store(true)
+	p.s.limits.forget(p)
+	p.dispatcher.wake(p)
+	p.log.Unwatch(&p.waitQueue)
+	p.s.mu.Lock()
+	defer p.s.mu.Unlock()
+	if p.dispatcher.users.Add(-1) == 0 {
+		delete(p.s.mu.dispatchers, p.dispatcher.dispatcherKey)
+	}
+	if p.s.mu.partitions[p.partitionKey] == p {
+		delete(p.s.mu.partitions, p.partitionKey)
+	}
+	p.notifySweeper()
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.keepPagesLocked(0)
+	p.wakeLocked(true)
+}
+
+// inheritedEnd returns the first offset that was appended under this leader, or end if that is unknown.
+func (p *partition) inheritedEnd(end int64) int64 {
+	if code, _, offset := p.log.EpochEnd(p.epoch, p.epoch-1); code == kerr.None && offset >= 0 {
+		return offset
+	}
+	return end
+}

@@ -1,0 +1,173 @@
+package queuehost
+
+import (
+	"maps"
+	"slices"
+	"sync/atomic"
+
+	"github.com/vivarium-go/vivarium/mq/internal/cluster/metadata"
+	"github.com/vivarium-go/vivarium/mq/internal/contract/backend"
+	"github.com/vivarium-go/vivarium/mq/internal/core/share"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
+)
+
+// This file keeps the sweeper's list of logs in step with the metadata image. The list has each partition that this
+// broker leads and that declared queues read. Each log has a watch for each of those queues (watch.go).
+
+// sweptLog is a partition of a topic with declared queues, for one leader epoch.
+type sweptLog struct {
+	share.Part
+	topic           *metadata.Topic
+	log             backend.Partition
+	epoch           int32
+	start, end      int64
+	watches         map[string]*watch // by group
+	deletesFinished bool              // deletesFinished(topic)
+	workAt          int64             // when the sweeper looks at the log even if it has not changed
+	deleteAt        int64             // no deletion is tried before this time
+	budget          writeBudget       // for deletions
+	changed         atomic.Bool       // start and end may be out of date
+	work            *backend.Waiter   // wakes the sweeper
+}
+
+// Wake implements backend.Watcher.
+func (l *sweptLog) Wake() {
+	if !l.changed.Load() {
+		l.changed.Store(true)
+		l.work.Wake()
+	}
+}
+
+// Note implements backend.Watcher.
+func (l *sweptLog) Note() {}
+
+// findLogs brings the list of logs and their watches up to date. Unless all is set, it visits only the topics that have
+// changed, or whose queues have.
+func (k *sweeper) findLogs(img *metadata.Image, all bool) {
+	before := k.img
+	topics := k.unready // the topics to look at
+	k.img = img
+	k.unready = map[string]bool{}
+	for _, name := range img.ChangedTopics(before) {
+		topics[name] = true
+	}
+	if all || img.BrokersRevision() != before.BrokersRevision() || img.ClusterID != before.ClusterID {
+		k.findLogsAt = k.s.now() + backoffMillisMax
+		for name := range img.Topics.Keys() {
+			topics[name] = true
+		}
+	}
+
+	bases := map[string]bool{}
+	for _, group := range img.ChangedGroups(before) {
+		for _, base := range slices.AppendSeq(slices.Collect(declaredTopics(before, group)), declaredTopics(img, group)) {
+			bases[base] = true
+		}
+	}
+
+	reconfigured := map[string]bool{} // the topics with a queue whose configuration has changed
+	for base := range bases {
+		for level := range share.PrioritiesMax {
+			if name := share.LevelTopic(base, level); img.Topics.Get(name) != nil {
+				topics[name] = true
+				reconfigured[name] = true
+			}
+		}
+	}
+
+	declared := k.s.declared(img)
+	for name := range topics {
+		k.findLogsOf(before.Topics.Get(name), img.Topics.Get(name), declared.of(name), reconfigured[name])
+	}
+	k.findLogsAt = min(k.findLogsAt, k.s.now()+backoffMillisMax)
+	if len(k.logs) == 0 {
+		k.findLogsAt = share.Never
+	}
+}
+
+// findLogsOf is findLogs for one topic, as it was and as it is. Either may be nil.
+func (k *sweeper) findLogsOf(before, t *metadata.Topic, groups []string, reconfigured bool) {
+	for i := 0; before != nil && i < len(before.Partitions); i++ {
+		if t == nil || t.ID != before.ID || i >= len(t.Partitions) {
+			k.setLog(share.Part{Topic: before.ID, Index: int32(i)}, nil)
+		}
+	}
+	for i := 0; t != nil && i < len(t.Partitions); i++ {
+		var l *sweptLog
+		part := share.Part{Topic: t.ID, Index: int32(i)}
+		if len(groups) > 0 && k.img.Leader(&t.Partitions[i]) == k.s.cfg.Self && k.img.ReceiverConfigs() {
+			l = k.logOf(part)
+			if l == nil {
+				k.unready[t.Name] = true
+			} else {
+				l.setQueues(k.s, t, groups, reconfigured)
+			}
+		}
+		k.setLog(part, l)
+	}
+}
+
+// setLog sets the log of a partition, or removes it if l is nil, and stops watching the one that it replaces.
+func (k *sweeper) setLog(part share.Part, l *sweptLog) {
+	if old := k.logs[part]; old != nil && old != l {
+		old.log.Unwatch(old)
+		k.s.idNeeds.drop(part)
+	}
+	k.logs[part] = l
+	if l == nil {
+		delete(k.logs, part)
+	}
+}
+
+// logOf returns the log of a partition in its present epoch, or nil.
+func (k *sweeper) logOf(part share.Part) *sweptLog {
+	log := k.s.cfg.Logs.Replica(part.Topic, part.Index)
+	if log == nil {
+		return nil
+	}
+	end := logEnd(log, anyEpoch)
+	l := k.logs[part]
+	if end.Code != kerr.None {
+		return nil
+	}
+	if l == nil || l.log != log || l.epoch != end.LeaderEpoch {
+		l = &sweptLog{Part: part, log: log, epoch: end.LeaderEpoch, watches: map[string]*watch{}, work: k.s.sweepWork}
+		l.budget = newWriteBudget(l.epoch)
+		log.Watch(l, false)
+	}
+	l.changed.Store(true)
+	return l
+}
+
+// setQueues gives the log a watch for each of the groups, and drops its other watches.
+func (l *sweptLog) setQueues(s *Service, t *metadata.Topic, groups []string, reconfigured bool) {
+	for _, group := range groups {
+		if l.watches[group] == nil {
+			l.watches[group] = &watch{s: s, sweptLog: l, group: group, settings: settingsCache{topic: l.Topic}}
+		} else if reconfigured || l.topic != t {
+			l.watches[group].resetBackoff()
+		}
+	}
+	l.topic = t
+	l.deletesFinished = deletesFinished(t)
+	if len(l.watches) > len(groups) {
+		maps.DeleteFunc(l.watches, func(group string, _ *watch) bool { return !slices.Contains(groups, group) })
+	}
+}
+
+// readBounds reads the log's bounds. It returns false if the epoch is over.
+func (l *sweptLog) readBounds() bool {
+	start := l.log.ListOffset(l.epoch, int64(share.Earliest), false, false)
+	end := logEnd(l.log, l.epoch)
+	if start.Code != kerr.None || end.Code != kerr.None {
+		return false
+	}
+	if start.Offset != l.start || end.Offset != l.end {
+		for _, w := range l.watches {
+			w.resetBackoff()
+		}
+	}
+	l.start = start.Offset
+	l.end = end.Offset
+	return true
+}
