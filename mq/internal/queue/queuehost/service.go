@@ -64,7 +64,7 @@ type Config struct {
 	// CatchUp waits until the image has the group's configuration as set through any broker, or until ctx ends.
 	CatchUp func(ctx context.Context, group string)
 	// StillLeads reports whether a partition is sure to have had no later leader epoch when the call began. If it is
-	// nil, each renewal of a durable lock is saved.
+	// nil or returns false, the renewal of a durable lock is saved instead.
 	StillLeads  func(ctx context.Context, topic string, index, epoch int32) bool
 	SessionsMax int
 	// CacheBytesMax bounds the pages that are kept between fetches.

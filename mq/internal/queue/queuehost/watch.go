@@ -15,8 +15,8 @@ import (
 //
 //  1. readProgress gets the queue's state, from memory or from the store.
 //  2. scan searches the unfinished records for times to live.
-//  3. If messages have expired or were removed, or old ids may be forgotten, visit joins the partition as a guest: a
-//     member that takes no records. expireAndReport then updates the state.
+//  3. If messages have expired or were removed, old ids may be forgotten, or a former leader has left a renewed lock,
+//     visit joins the partition as a guest: a member that takes no records. expireAndReport then updates the state.
 //
 // The state's Next is the first offset that the queue has not read. If its Recall is below Next, the queue still
 // remembers message ids to detect duplicates, and the log is kept from Recall on.
@@ -167,6 +167,8 @@ func (w *watch) check() {
 	due, newlyExpired := w.expired(reading)
 	lost := w.start > w.checkedStart && w.state.Start() < w.start
 	rereadsIDs := !isRunning && w.remembersIDs() && now >= w.rereadIDsAt
+	// The wait for a former leader's renewed lock counts from the partition's start, which must not need a receiver.
+	inheritsLock := !isRunning && slices.ContainsFunc(w.state.Runs, func(r share.Run) bool { return r.Renewal != 0 })
 	if isRunning {
 		w.rereadIDsAt = now + retryMillis
 	}
@@ -174,7 +176,8 @@ func (w *watch) check() {
 	if w.state.Recall != before.Recall || w.state.Next != before.Next {
 		w.rereadIDsPause = 0
 	}
-	if !newlyExpired && !lost && !rereadsIDs {
+	needsVisit := newlyExpired || lost || rereadsIDs || inheritsLock
+	if !needsVisit {
 		w.checkedStart = w.start
 		return
 	}

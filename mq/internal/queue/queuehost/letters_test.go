@@ -1,0 +1,88 @@
+package queuehost
+
+import (
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/vivarium-go/vivarium/mq/internal/contract/queueadmin"
+	"github.com/vivarium-go/vivarium/mq/internal/core/share"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
+)
+
+func withLetters(set *share.Settings) {
+	set.DeadLetters = "dead"
+	set.LetterTopics = []string{"dead"}
+	set.LettersFrom = "jobs"
+	set.LetterCopies = true
+}
+
+func TestLetterOfUnknownOutcomeKeepsItsBatchID(t *testing.T) {
+	withCluster(t, self, func(t *fakeCluster) {
+		t.declare("q", withLetters)
+		m := t.startJob()
+		t.produceCode.Store(int32(kerr.RequestTimedOut))
+		m.ack(share.Reject, 0)
+		elapse(time.Minute)
+		require.EqualValues(t, 1, t.counts(queueadmin.CountMessages).Dying)
+		require.Equal(t, "jobs", t.topicConfig("dead")[share.KeyLetterSources], "the topic is protected before its first letter")
+
+		t.reelect("jobs")
+		t.produceCode.Store(0)
+		require.Empty(t, m.fetch(1))
+		require.Equal(t, "a", t.valuesIn("dead"))
+		t.requireOneBatchID()
+		require.Empty(t, t.counts(queueadmin.CountMessages).Dying)
+		require.EqualValues(t, 1, t.counts(queueadmin.CountDead).Dead)
+	})
+}
+
+func TestLetterWaitsForATopicThatTakesLetters(t *testing.T) {
+	withCluster(t, self, func(t *fakeCluster) {
+		t.declare("q", withLetters)
+		t.configureTopic("dead", share.KeyTakesLetters, "false")
+		m := t.startJob()
+		m.ack(share.Reject, 0)
+		require.Empty(t, m.fetch(1))
+		require.True(t, m.last.Notice.NoLetterTopic)
+		elapse(time.Minute)
+		require.Contains(t, t.logged(), "the topic lacks")
+		require.Empty(t, t.valuesIn("dead"))
+
+		t.configureTopic("dead", share.KeyTakesLetters, "true")
+		elapse(time.Minute)
+		require.Equal(t, "a", t.valuesIn("dead"))
+	})
+}
+
+func TestLargeLetterRaisesItsTopicsLimit(t *testing.T) {
+	withCluster(t, self, func(t *fakeCluster) {
+		t.declare("q", withLetters)
+		t.declare("q", func(set *share.Settings) { set.LetterTopicGrows = true })
+		t.configureTopic("dead", "max.message.bytes", "70")
+		m := t.startJob()
+		m.ack(share.Reject, 0)
+		elapse(time.Second)
+		require.Equal(t, "4096", t.topicConfig("dead")["max.message.bytes"])
+		require.Equal(t, "a", t.valuesIn("dead"))
+	})
+}
+
+func TestNewSourceOfLettersNeedsWrite(t *testing.T) {
+	withCluster(t, self, func(t *fakeCluster) {
+		t.declare("q", withLetters)
+		t.declare("q", func(set *share.Settings) { set.LettersFrom = "" })
+		reader := t.member("q", "reader")
+		reader.rights.write = kerr.TopicAuthorizationFailed
+		admit := func() kerr.Code { return t.s.AdmitSource(t.Context(), "q", t.part().Topic, reader.rights) }
+		require.Equal(t, kerr.TopicAuthorizationFailed, admit())
+		require.Equal(t, kerr.TopicAuthorizationFailed, reader.fetchResult(1).Code)
+
+		t.startJob()
+		require.Equal(t, kerr.None, admit(), "the group has a state in the topic")
+		t.declare("q", func(set *share.Settings) { set.LettersFrom = "others" })
+		require.Equal(t, kerr.TopicAuthorizationFailed, admit())
+		require.Equal(t, kerr.TopicAuthorizationFailed, reader.fetchResult(1).Code)
+	})
+}
