@@ -133,6 +133,7 @@ type Client struct {
 	requests sync.Pool // of *request; not global, because their channels belong to a synctest bubble
 
 	features     atomic.Int32 // the servers' featureLevel
+	ownServers   atomic.Bool  // the last server has granted a lease, so the ensemble is not Apache ZooKeeper
 	probeHangUps int          // connections closed during detectFeatures; owned by the session goroutine
 	probeRefused bool         // the last server has wanted authentication before the probe; owned by the session goroutine
 

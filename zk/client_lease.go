@@ -51,6 +51,7 @@ func (cn *clientConn) leaseAge(now, floor int64) time.Duration {
 func (cn *clientConn) startLeases(asked int64, body *jute.Reader) error {
 	cn.lease.origin = asked
 	cn.lease.enabled = cn.extendLease(body)
+	cn.c.ownServers.Store(cn.lease.enabled)
 	timeout := memnet.GraceOf(cn.c.cfg.Network).Extend(cn.timeout)
 	if cn.leaseAge(cn.age(), 0) >= timeout/2 {
 		if err := cn.awaitLease(); err != nil {

@@ -9,6 +9,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/vivarium-go/vivarium/internal/base/quorumsync"
 	"github.com/vivarium-go/vivarium/zk/internal/jute"
 )
 
@@ -179,5 +180,23 @@ func TestLeasesAfterServerWithout(t *testing.T) {
 				s.replyTo(ping, 0)
 			}
 		}
+	})
+}
+
+func TestQuorumSyncNeedsOurServers(t *testing.T) {
+	inBubble(t, func(t *testing.T, f *fakeServers) {
+		c, s := f.connect(ClientConfig{})
+		defer c.Abandon()
+		ctx := quorumsync.Require(t.Context())
+		require.ErrorIs(t, c.Sync(ctx, "/"), ErrUnimplemented)
+
+		f.asked = true
+		require.NoError(t, s.Close())
+		s = f.accept()
+		probe, _ := s.raw()
+		s.replyTo(probe, 0, &jute.LeaseTime{})
+		synctest.Wait()
+		go func() { _ = c.Sync(ctx, "/") }()
+		require.Equal(t, "/", s.expect(jute.OpSync).path())
 	})
 }

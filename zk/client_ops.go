@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 
+	"github.com/vivarium-go/vivarium/internal/base/quorumsync"
 	"github.com/vivarium-go/vivarium/zk/internal/jute"
 )
 
@@ -54,6 +55,9 @@ func (c *Client) Delete(ctx context.Context, path string, version int32) error {
 // Sync waits until the client's server has what was committed before the call: a read after it is not stale. path names
 // what the reads are about; it need not exist.
 func (c *Client) Sync(ctx context.Context, path string) error {
+	if !c.ownServers.Load() && quorumsync.Required(ctx) {
+		return ErrUnimplemented
+	}
 	_, err := c.Do(ctx, SyncOp(path))
 	return err
 }

@@ -7,6 +7,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/vivarium-go/vivarium/internal/base/memnet"
+	"github.com/vivarium-go/vivarium/internal/base/quorumsync"
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/metadata"
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
 	"github.com/vivarium-go/vivarium/mq/internal/config/brokercfg"
@@ -76,10 +77,11 @@ func (q *queueHost) roleChanged(p *replicahost.Replica, role replicastate.Role) 
 }
 
 // stillLeads is queuehost.Config.StillLeads. It asks ZooKeeper, where each election is stored before it takes effect.
+// It returns false on Apache ZooKeeper, where even a synced read may miss an election.
 func (q *queueHost) stillLeads(ctx context.Context, topic string, index, epoch int32) bool {
 	session := q.view.Session()
 	path := zklayout.StatePath(topic, index)
-	if session == nil || session.ZK.Sync(ctx, path) != nil {
+	if session == nil || session.ZK.Sync(quorumsync.Require(ctx), path) != nil {
 		return false
 	}
 	data, _, err := session.ZK.Get(ctx, path)
