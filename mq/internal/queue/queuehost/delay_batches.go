@@ -197,7 +197,7 @@ func (m *mover) reread(offsets []int64) (map[int64]*share.Record, error) {
 	for _, offset := range slices.Sorted(slices.Values(offsets)) {
 		if !pg.includes(offset) {
 			var code kerr.Code
-			if pg, code = readPage(m.log, m.epoch, offset, smallPageBytes, false); pg == nil {
+			if pg, code = readPage(m.log, m.epoch, offset, smallPageBytes, readUncommitted); pg == nil {
 				return nil, fmt.Errorf("offset %d cannot be read: %v", offset, code)
 			}
 		}

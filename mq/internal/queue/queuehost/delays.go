@@ -201,7 +201,7 @@ func (m *mover) followClock(indexed int64) int64 {
 func (m *mover) scan(from int64, take func(*share.Page)) error {
 	end := logEnd(m.log, m.epoch)
 	for from < end.Offset && m.s.ctx.Err() == nil {
-		pg, code := readPage(m.log, m.epoch, from, pageBytes, false)
+		pg, code := readPage(m.log, m.epoch, from, pageBytes, readUncommitted)
 		if pg == nil {
 			return errorOf(code)
 		}
@@ -221,7 +221,7 @@ func (m *mover) unstageCommitted(again *backend.Waiter) error {
 			again.Wake()
 			break
 		}
-		pg, code := readPage(m.log, m.epoch, from, pageBytes, true)
+		pg, code := readPage(m.log, m.epoch, from, pageBytes, readCommitted)
 		if code != kerr.None {
 			return fmt.Errorf("offset %d cannot be read: %v", from, code)
 		}
@@ -286,7 +286,7 @@ func (m *mover) deliverDue() error {
 				out, buffered = nil, 0
 			}
 			var code kerr.Code
-			pg, code = readPage(m.log, m.epoch, from, smallPageBytes, false)
+			pg, code = readPage(m.log, m.epoch, from, smallPageBytes, readUncommitted)
 			if pg == nil {
 				return fmt.Errorf("offset %d cannot be read: %v", from, code)
 			}

@@ -217,7 +217,7 @@ func (d *dispatcher) run() {
 		}
 		d.mu.Unlock()
 		if end := logEnd(d.log, d.epoch); end.Code != kerr.None || end.Offset != from {
-			if pg, code := readPage(d.log, d.epoch, from, pageBytes, true); pg != nil || code != kerr.None {
+			if pg, code := readPage(d.log, d.epoch, from, pageBytes, readCommitted); pg != nil || code != kerr.None {
 				d.dispatch(pg)
 				continue
 			}

@@ -75,15 +75,15 @@ func (p *partition) readAhead(end int64) {
 }
 
 // finishRemoved finishes what the group has left unfinished below the start of the log, and reports it.
-func (p *partition) finishRemoved(logStart int64) {
+func (p *partition) finishRemoved(start int64) {
 	p.skip(new(p.dispatcher.skippedSoFar(p)))
 	p.skip(p.skipped.Swap(nil))
 	p.lock()
-	lost := p.mu.core.FinishRemoved(logStart)
+	lost := p.mu.core.FinishRemoved(start)
 	p.unlock()
 	if t := p.s.cfg.Cluster.Image().TopicByID(p.Topic); lost > 0 && t != nil {
 		p.s.lost.Add(lost)
 		p.s.cfg.Logger.Error("retention or DeleteRecords has removed messages that a queue had not handled",
-			"queue", p.group, "topic", t.Name, "partition", p.Index, "messages", lost, "below offset", logStart)
+			"queue", p.group, "topic", t.Name, "partition", p.Index, "messages", lost, "below offset", start)
 	}
 }

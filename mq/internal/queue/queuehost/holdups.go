@@ -2,8 +2,6 @@ package queuehost
 
 import (
 	"time"
-
-	"github.com/vivarium-go/vivarium/mq/internal/core/share"
 )
 
 // This file logs what holds up messages without an error to any client.
@@ -19,8 +17,8 @@ const transactionWait = 10 * time.Second
 // noteEndOfScan is called when the sweeper can read no further. It logs if the last stable offset has long stood still
 // below the high watermark: an open transaction then hides all later messages from the queue.
 func (w *watch) noteEndOfScan() {
-	high := w.log.ListOffset(w.epoch, int64(share.Latest), false, false).Offset
-	stable := w.log.ListOffset(w.epoch, int64(share.Latest), false, true).Offset
+	high := readableEnd(w.log, w.epoch, readUncommitted).Offset
+	stable := readableEnd(w.log, w.epoch, readCommitted).Offset
 	now := w.s.cfg.Clock.Running().Now()
 	if stable < 0 || stable >= high {
 		return

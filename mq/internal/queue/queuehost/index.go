@@ -89,11 +89,11 @@ func (l *ledPartition) scan(from int64, deadline time.Time, take func(*share.Pag
 
 // abortChecker returns a function that reports whether the record at an offset is known to be aborted.
 func (l *ledPartition) abortChecker() func(offset int64) bool {
-	stable := l.log.ListOffset(l.epoch, int64(share.Latest), false, true).Offset
+	stable := readableEnd(l.log, l.epoch, readCommitted).Offset
 	var pg *page
 	return func(offset int64) bool {
 		if offset < stable && !pg.includes(offset) {
-			pg, _ = readPage(l.log, l.epoch, offset, smallPageBytes, true)
+			pg, _ = readPage(l.log, l.epoch, offset, smallPageBytes, readCommitted)
 		}
 		return pg.includes(offset) && pg.At(offset) == nil
 	}

@@ -139,7 +139,7 @@ func (p *partition) buildLetters(set *share.Settings, letters []share.Letter, so
 	for _, l := range letters {
 		if set.LetterCopies && !pg.includes(l.Offset) {
 			var code kerr.Code
-			pg, code = readPage(p.log, p.epoch, l.Offset, pageBytes, false)
+			pg, code = readPage(p.log, p.epoch, l.Offset, pageBytes, readUncommitted)
 			if pg == nil {
 				return nil, fmt.Errorf("offset %d cannot be read yet: %v", l.Offset, code)
 			}

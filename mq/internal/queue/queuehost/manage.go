@@ -115,13 +115,10 @@ func (s *Service) ledPartitions(img *metadata.Image, topic string, committed boo
 			continue
 		}
 		epoch := logEnd(log, anyEpoch)
-		offset := func(at share.Start, committed bool) backend.ListedOffset {
-			return log.ListOffset(epoch.LeaderEpoch, int64(at), false, committed)
-		}
 		// high is read before end, so a record between end and high is in an open transaction, or behind one.
-		start := offset(share.Earliest, false)
-		high := offset(share.Latest, false)
-		end := offset(share.Latest, committed)
+		start := logStart(log, epoch.LeaderEpoch)
+		high := readableEnd(log, epoch.LeaderEpoch, readUncommitted)
+		end := readableEnd(log, epoch.LeaderEpoch, committed)
 		if cmp.Or(epoch.Code, start.Code, high.Code, end.Code) == kerr.None {
 			out = append(out, &ledPartition{
 				Part: share.Part{Topic: t.ID, Index: int32(i)}, topic: topic, log: log, epoch: epoch.LeaderEpoch,

@@ -50,7 +50,7 @@ func (t *task) readAttempts(attempts []share.Attempt, size *atomic.Int64) bool {
 	var pg *page
 	for _, a := range attempts {
 		if !pg.includes(a.Offset) {
-			pg, _ = readPage(t.log, t.epoch, a.Offset, smallPageBytes, false)
+			pg, _ = readPage(t.log, t.epoch, a.Offset, smallPageBytes, readUncommitted)
 		}
 		if pg == nil {
 			return false

@@ -45,7 +45,7 @@ func (t *task) awaitTransactions(ctx context.Context, offsets []int64) {
 		if retry.Sleep(ctx, retryPause) != nil {
 			return
 		}
-		t.end = max(t.end, t.log.ListOffset(t.epoch, int64(share.Latest), false, t.committed).Offset)
+		t.end = max(t.end, readableEnd(t.log, t.epoch, t.committed).Offset)
 	}
 }
 

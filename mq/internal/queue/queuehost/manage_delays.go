@@ -11,7 +11,6 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/metadata"
 	"github.com/vivarium-go/vivarium/mq/internal/contract/queueadmin"
 	"github.com/vivarium-go/vivarium/mq/internal/core/delay"
-	"github.com/vivarium-go/vivarium/mq/internal/core/share"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/batch"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
 )
@@ -25,7 +24,7 @@ const listedMax, listedBytesMax = 500, 1 << 20
 
 // eachDelayIndex calls use for each partition of delay.Topic that the broker leads.
 func (s *Service) eachDelayIndex(img *metadata.Image, queues []*managedQueue, use func(*ledPartition, *delayIndex)) {
-	logs, size := s.ledPartitions(img, delay.Topic, false)
+	logs, size := s.ledPartitions(img, delay.Topic, readUncommitted)
 	for _, q := range queues {
 		q.result.Sizes[delay.Topic] = size
 	}
@@ -78,7 +77,7 @@ func (s *Service) changeDelayed(ctx context.Context, img *metadata.Image, op que
 
 // catchUp reports whether a queue's list has reached the present end of the log.
 func (x *delayIndex) catchUp(l *ledPartition, q *managedQueue, deadline time.Time) bool {
-	end := l.log.ListOffset(l.epoch, int64(share.Latest), false, false)
+	end := readableEnd(l.log, l.epoch, readUncommitted)
 	l.end = end.Offset
 	return end.Code == kerr.None && x.update(l, []*managedQueue{q}, deadline) == kerr.None && x.queues[q.name].next >= l.end
 }
@@ -99,7 +98,7 @@ func listDelayed(l *ledPartition, entries []delayEntry, q *managedQueue, part *q
 			break
 		}
 		if !pg.includes(e.Offset) {
-			if pg, _ = readPage(l.log, l.epoch, e.Offset, smallPageBytes, false); pg == nil {
+			if pg, _ = readPage(l.log, l.epoch, e.Offset, smallPageBytes, readUncommitted); pg == nil {
 				return false
 			}
 		}

@@ -54,7 +54,7 @@ func readPageOf(log backend.Partition, epoch int32, from int64, bytes int, commi
 	log.Fetched(len(buf), res.Code)
 	switch {
 	case res.Code == kerr.OffsetOutOfRange:
-		if start := log.ListOffset(epoch, int64(share.Earliest), false, false).Offset; start > from {
+		if start := logStart(log, epoch).Offset; start > from {
 			return &page{Page: share.Page{From: from, To: start}, committed: committed, belowLogStart: true}, kerr.None
 		}
 	case res.Code == kerr.KafkaStorageError:

@@ -92,14 +92,6 @@ func newPartition(s *Service, key partitionKey, log backend.Partition, epoch int
 	return p
 }
 
-// anyEpoch as a leader epoch only requires that the broker leads.
-const anyEpoch = -1
-
-// logEnd returns the log end offset and the leader epoch. It fails unless the broker leads in epoch.
-func logEnd(log backend.Partition, epoch int32) backend.ListedOffset {
-	return log.ListOffset(epoch, int64(share.Latest), true, false)
-}
-
 // alive reports whether the partition is still running, and ends it if its epoch is over.
 func (p *partition) alive() bool {
 	if !p.ended.Load() && logEnd(p.log, p.epoch).Code != kerr.None {

@@ -123,7 +123,7 @@ func (p *partition) claimOnce(set *share.Settings, start int64) kerr.Code {
 
 // startOf returns the first offset of a group without a state, or -1 while the leader cannot tell.
 func (s *Service) startOf(log backend.Partition, epoch int32, set *share.Settings) int64 {
-	latest := log.ListOffset(epoch, int64(share.Latest), false, set.Committed).Offset
+	latest := readableEnd(log, epoch, set.Committed).Offset
 	at := int64(set.Start)
 	if at >= 0 { // an age in milliseconds; negative values stand for the earliest or the latest offset
 		at = max(s.now()-at, 0)

@@ -157,7 +157,7 @@ func (l *sweptLog) setQueues(s *Service, t *metadata.Topic, groups []string, rec
 
 // readBounds reads the log's bounds. It returns false if the epoch is over.
 func (l *sweptLog) readBounds() bool {
-	start := l.log.ListOffset(l.epoch, int64(share.Earliest), false, false)
+	start := logStart(l.log, l.epoch)
 	end := logEnd(l.log, l.epoch)
 	if start.Code != kerr.None || end.Code != kerr.None {
 		return false
