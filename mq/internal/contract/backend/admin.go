@@ -31,7 +31,7 @@ type Admin interface {
 
 // Changes makes the changes of the metadata visible at every broker.
 type Changes interface {
-	// Announce waits until the other brokers have caught up. It gives up on a sick broker after a second.
+	// Announce waits until the other brokers have caught up. It gives up on a silent broker after a second.
 	Announce(ctx context.Context)
 	// CatchUp waits until this broker's image has every change from before the call.
 	CatchUp(ctx context.Context)

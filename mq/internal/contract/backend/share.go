@@ -85,7 +85,7 @@ const (
 type ShareRequest struct {
 	Group, Member string
 	Epoch         int32
-	Conn          any
+	Conn          any  // identifies the connection, for Disconnected
 	InProcess     bool // the member runs in the broker's process
 	// ReceiverConfig is nil unless the request opens a session and has a wire.ReceiverConfigTag.
 	ReceiverConfig *share.ReceiverConfig
@@ -93,10 +93,10 @@ type ShareRequest struct {
 	Parts     []ShareAcks
 	Adds      bool
 	Forgotten []share.Part
-	Renews    bool
+	Renews    bool // the acknowledgements may include renewals of locks
 	// Records is how many records to acquire, possibly 0. The response lists them in ranges of about Batch records.
 	Records, Batch int
-	Strict         bool
+	Strict         bool // Records may not be exceeded to finish a batch (KIP-1206)
 	// Rights are checked for each partition, because a session remembers topics that the request does not name.
 	Rights Rights
 	// Waiter is woken when the exchange may be able to proceed.
@@ -109,11 +109,12 @@ type ShareRequest struct {
 	CrashesMax uint8
 	// Prefers chooses between retries and new records, for this request.
 	Prefers share.Preference
-	// Claimant counts in a request that opens a session. The exchange sets Outcomes, one for each of Reclaims.
+	// Reclaims asks for locks that the member had from an earlier leader, and the exchange sets one of Outcomes for each.
+	// Claimant identifies the member across leaders, and is read only from a request that opens a session.
 	Claimant share.Claimant
 	Reclaims []share.Reclaim
 	Outcomes []int32
-	// Notice and Cancelled are set by the exchange. See wire.CancelledTag.
+	// The exchange sets these for the response. Cancelled lists the member's locked records that were cancelled.
 	Notice    share.Notice
 	Cancelled []share.Reclaim
 	// Paused points to the time until which a quota withholds records from the session. Begin sets the pointer, and
@@ -143,9 +144,9 @@ type ShareResult struct {
 	share.Part
 	Code, AckCode kerr.Code
 	AckMessage    string
-	Expiring      bool  // see share.Fetch
+	Expiring      bool  // a record may have a time to live; see share.Fetch
 	ClockLag      int64 // see share.Fetch
-	Reclaimable   bool  // likewise
+	Reclaimable   bool  // the locks can outlive this leader
 	LeaderEpoch   int32 // in which the records were acquired
 	Records       []byte
 	Acquired      []kmsg.ShareFetchResponseTopicPartitionAcquiredRecord

@@ -19,22 +19,22 @@ const (
 )
 
 // DeletesRecords reports whether retention deletes a topic's old records. It never does in an internal topic, whatever
-// its configuration. standard is the policy of topics that set none.
-func DeletesRecords(t *metadata.Topic, standard string) bool {
-	return !topicname.Internal(t.Name) && slices.Contains(policyOf(t, standard), "delete")
+// its configuration. defaultPolicy is the policy of topics that set none.
+func DeletesRecords(t *metadata.Topic, defaultPolicy string) bool {
+	return !topicname.Internal(t.Name) && slices.Contains(policyOf(t, defaultPolicy), "delete")
 }
 
 // OnlyCompacted reports whether a topic refuses DeleteRecords. A topic with neither policy accepts that request,
 // because nothing else would ever remove its records.
-func OnlyCompacted(t *metadata.Topic, standard string) bool {
-	policy := policyOf(t, standard)
+func OnlyCompacted(t *metadata.Topic, defaultPolicy string) bool {
+	policy := policyOf(t, defaultPolicy)
 	return slices.Contains(policy, compact) && !slices.Contains(policy, "delete")
 }
 
-func policyOf(t *metadata.Topic, standard string) []string {
-	policy, says := t.Config[CleanupPolicy]
-	if !says {
-		policy = standard
+func policyOf(t *metadata.Topic, defaultPolicy string) []string {
+	policy, isSet := t.Config[CleanupPolicy]
+	if !isSet {
+		policy = defaultPolicy
 	}
 	return SplitList(policy)
 }
@@ -60,7 +60,7 @@ func GuardConfig(topic string, config map[string]string) Outcome {
 	if topic == delay.Topic {
 		return guardDelayConfig(config)
 	}
-	if policy, says := config[CleanupPolicy]; says && !slices.Equal(slices.Compact(SplitList(policy)), []string{compact}) {
+	if policy, isSet := config[CleanupPolicy]; isSet && !slices.Equal(slices.Compact(SplitList(policy)), []string{compact}) {
 		return Outcome{Code: kerr.InvalidConfig, Text: fmt.Sprintf("configuration %s of the internal topic %s is %.40q, want %s", CleanupPolicy, topic, policy, compact)}
 	}
 	config[CleanupPolicy] = compact
@@ -69,17 +69,17 @@ func GuardConfig(topic string, config map[string]string) Outcome {
 
 // guardDelayConfig is GuardConfig for delay.Topic, which must keep each message until the broker's clock makes it due.
 func guardDelayConfig(config map[string]string) Outcome {
-	for _, must := range [][2]string{
+	for _, required := range []struct{ key, value string }{
 		{CleanupPolicy, "delete"},
 		{"retention.ms", "-1"},
 		{"retention.bytes", "-1"},
 		{"message.timestamp.type", "LogAppendTime"},
 		{"max.message.bytes", strconv.Itoa(2 * delay.MessageBytesMax)},
 	} {
-		if value, says := config[must[0]]; says && strings.TrimSpace(value) != must[1] {
-			return Outcome{Code: kerr.InvalidConfig, Text: fmt.Sprintf("configuration %s of the internal topic %s is %.40q, want %s", must[0], delay.Topic, value, must[1])}
+		if value, isSet := config[required.key]; isSet && strings.TrimSpace(value) != required.value {
+			return Outcome{Code: kerr.InvalidConfig, Text: fmt.Sprintf("configuration %s of the internal topic %s is %.40q, want %s", required.key, delay.Topic, value, required.value)}
 		}
-		config[must[0]] = must[1]
+		config[required.key] = required.value
 	}
 	return Outcome{}
 }

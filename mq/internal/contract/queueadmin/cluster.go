@@ -13,7 +13,6 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/vivarium-go/vivarium/mq/internal/core/share"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/wire"
 )
@@ -98,25 +97,32 @@ func (c *Cluster) broadcast(ctx context.Context, r *Request) ([]Result, error) {
 	var wg sync.WaitGroup
 	for i, id := range c.Brokers {
 		wg.Go(func() {
-			var resp kmsg.Response
-			if resp, errs[i] = c.Send(ctx, id, r.Message()); errs[i] == nil {
-				results[i], errs[i] = Results(resp)
-			}
+			results[i], errs[i] = c.ask(ctx, id, r)
 		})
 	}
 	wg.Wait()
-	var answering []int32
+
+	var responding []int32
 	for i, err := range errs {
 		if _, refused := errors.AsType[*Error](err); refused {
 			return nil, err
-		} else if err == nil {
-			answering = append(answering, c.Brokers[i])
-		} else if c.failure == nil {
-			c.failure = fmt.Errorf("broker %d: %w", c.Brokers[i], err)
 		}
+		if err != nil {
+			c.failure = cmp.Or(c.failure, fmt.Errorf("broker %d: %w", c.Brokers[i], err))
+			continue
+		}
+		responding = append(responding, c.Brokers[i])
 	}
-	c.Brokers = answering
+	c.Brokers = responding
 	return slices.Concat(results...), nil
+}
+
+func (c *Cluster) ask(ctx context.Context, broker int32, r *Request) ([]Result, error) {
+	resp, err := c.Send(ctx, broker, r.Message())
+	if err != nil {
+		return nil, err
+	}
+	return Results(resp)
 }
 
 // incompleteError returns the error for an incomplete result. It names the first broker that has failed, if any has.
@@ -159,119 +165,10 @@ func (c *Cluster) finish(r *Result) {
 			if ok {
 				r.Parts = append(r.Parts, p)
 			}
-			if (!ok || p.Unfinished) && r.Error == nil {
+			missing := !ok || p.Unfinished
+			if missing && r.Error == nil {
 				r.Error = c.incompleteError(kerr.LeaderNotAvailable, fmt.Sprintf("no leader has done its part in partition %d of %s", index, topic))
 			}
 		}
 	}
-}
-
-// Info is a queue with its counts. If Error is set, the counts are incomplete.
-type Info struct {
-	Name string
-	Definition
-	Counts
-	Error *Error
-}
-
-func (info *Info) addParts(r *Result) {
-	for i := range r.Parts {
-		info.add(&r.Parts[i].Counts)
-	}
-}
-
-// Bases returns the queue's topics of priority 0, and the number of priorities that have a topic.
-func (d *Definition) Bases() (bases []string, priorities int) {
-	for _, topic := range d.Topics {
-		if base, level := share.SplitLevel(topic); level == 0 || !slices.Contains(d.Topics, base) {
-			bases = append(bases, topic)
-			priorities = max(priorities, 1)
-		} else {
-			priorities = max(priorities, level+1)
-		}
-	}
-	return bases, priorities
-}
-
-// Count counts the messages of some queues, or of all if none is given, and returns them sorted by name. With an
-// error about the list of all queues it returns those that it has found.
-func (c *Cluster) Count(ctx context.Context, asked ...Queue) (infos []*Info, err error) {
-	asked = slices.Clone(asked)
-	if len(asked) == 1 && len(c.Brokers) == 1 {
-		asked[0].WithCounts = true
-	}
-	if len(asked) == 0 {
-		asked = []Queue{{}}
-	}
-	for i := range asked {
-		asked[i].OrTopic = len(asked[i].Topics) == 0
-	}
-	described, err := c.Do(ctx, Describe, asked...)
-	if err != nil {
-		return nil, err
-	}
-
-	var queues []Queue
-	var counted []*Info
-	for _, name := range slices.Sorted(maps.Keys(described)) {
-		r := described[name]
-		if name == "" {
-			continue
-		}
-		info := &Info{Name: string(name), Error: r.Error}
-		infos = append(infos, info)
-		if r.Definition != nil && r.Definition.Counted {
-			info.Definition = *r.Definition
-			info.addParts(r)
-			continue
-		}
-		if r.Error != nil || r.Definition == nil {
-			continue
-		}
-		info.Definition = *r.Definition
-		q := Queue{Name: name, Topics: info.Topics, DeadLetters: info.DeadLetters}
-		if i := slices.IndexFunc(asked, func(q Queue) bool { return q.Name == name }); i >= 0 {
-			q.Assumed = asked[i].Assumed
-		}
-		if info.OnlyTopic {
-			q.Assumed = new(share.Filter)
-		}
-		queues = append(queues, q)
-		counted = append(counted, info)
-	}
-
-	if err := c.count(ctx, queues, counted); err != nil {
-		return nil, err
-	}
-	if all := described[""]; all != nil && all.Error != nil {
-		return infos, all.Error
-	}
-	return infos, nil
-}
-
-// count adds the counts of each queue to the Info of the same index. It counts in the order in which messages move, so
-// that none is missed. The first operation also tells which dead letters were resent or dropped (Redriven), and the
-// last needs that to leave them out.
-func (c *Cluster) count(ctx context.Context, queues []Queue, infos []*Info) error {
-	for _, op := range []Op{CountDelayed, CountMessages, CountDead} {
-		results, err := c.Do(ctx, op, slices.DeleteFunc(slices.Clone(queues), func(q Queue) bool { return op == CountDead && q.Redriven == nil })...)
-		if err != nil {
-			return err
-		}
-		for i, info := range infos {
-			r := results[queues[i].Name]
-			if r == nil {
-				continue
-			}
-			info.addParts(r)
-			info.Error = cmp.Or(info.Error, r.Error)
-			if op == CountDelayed && info.DeadLetters != "" {
-				queues[i].Redriven = r.Redriven
-				if r.Redriven == nil {
-					info.Error = cmp.Or(info.Error, c.incompleteError(kerr.CoordinatorNotAvailable, "no broker knows which dead letters were dealt with"))
-				}
-			}
-		}
-	}
-	return nil
 }

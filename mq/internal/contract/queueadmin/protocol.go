@@ -74,6 +74,21 @@ func (op Op) NeedsLongJobs() bool {
 	return slices.Contains([]Op{FindDelayed, Find, PurgeChosenDelayed, Cancel}, op)
 }
 
+// queueLimit returns how many queues a request for the operation may name.
+func (op Op) queueLimit() (most int, known bool) {
+	switch op {
+	case Describe, CountDelayed, CountMessages, CountDead:
+		return queuesMax, true
+	case Users, ListDelayed, CancelDelayed, PurgeDelayed, Purge, ListRunning, ListRetrying, RetryNow,
+		FindDelayed, Find, PurgeChosenDelayed, Cancel, MarkLetters, Delete, Create, DeleteOrphan:
+		return 1, true
+	}
+	return 0, false
+}
+
+// allQueues is the name with which Describe lists all queues.
+const allQueues Name = ""
+
 // Name is a text that need not be UTF-8, which JSON would alter.
 type Name string
 
@@ -106,7 +121,7 @@ type Queue struct {
 	Redriven map[int32]Position `json:"redriven,omitempty"`
 	// Cursor has the offsets from which ListDelayed and FindDelayed go on, by partition. Negative: the end.
 	Cursor map[int32]int64 `json:"cursor,omitempty"`
-	// Cancel has delay.Entry.First of messages, by partition.
+	// Cancel names delayed messages by their first offsets (delay.Entry.First), by partition of delay.Topic.
 	Cancel map[int32][]int64 `json:"cancel,omitempty"`
 	// Unused lists the topics that no other group uses, as the operation Users has reported them.
 	Unused []string `json:"unused,omitempty"`
@@ -148,7 +163,7 @@ func ParseRequest(b []byte) (*Request, error) {
 	if len(b) > requestBytesMax {
 		return nil, fmt.Errorf("%d bytes, want %d at most", len(b), requestBytesMax)
 	}
-	// Each queue has a name, and JSON would decode any number of empty ones.
+	// An empty object takes three bytes of JSON but a whole Queue in memory, so objects are bounded before decoding.
 	if n := strings.Count(string(b), "{"); n > requestBytesMax/32 {
 		return nil, fmt.Errorf("%d objects", n)
 	}
@@ -157,13 +172,8 @@ func ParseRequest(b []byte) (*Request, error) {
 	if err := json.Unmarshal(b, r); err != nil {
 		return nil, err
 	}
-	most := 1
-	switch r.Op {
-	case Describe, CountDelayed, CountMessages, CountDead:
-		most = queuesMax
-	case Users, ListDelayed, CancelDelayed, PurgeDelayed, Purge, ListRunning, ListRetrying, RetryNow, MarkLetters, Delete, Create, DeleteOrphan,
-		FindDelayed, Find, PurgeChosenDelayed, Cancel:
-	default:
+	most, known := r.Op.queueLimit()
+	if !known {
 		return nil, fmt.Errorf("operation %.40q: %w", r.Op, errors.ErrUnsupported)
 	}
 
@@ -192,7 +202,7 @@ func (q *Queue) countChosen() (n int) {
 
 func (q *Queue) check(mayBeAll bool) (err error) {
 	switch {
-	case q.Name == "" && !mayBeAll:
+	case q.Name == allQueues && !mayBeAll:
 		return errors.New("a queue has no name")
 	case len(q.Topics)+len(q.Unused) > topicsMax:
 		return fmt.Errorf("%d topics, want %d at most", len(q.Topics)+len(q.Unused), topicsMax)

@@ -42,15 +42,10 @@ func (b *Backlog) Read(batches []byte, end int64) error {
 		if errors.Is(err, batch.ErrPartial) {
 			return nil
 		}
-		if err == nil {
-			err = h.VerifyCRC(whole)
-		}
-		if err == nil && h.IsControl() {
-			err = b.readMarker(h, whole)
-		} else if err == nil {
-			err = b.readBatch(h, slices.Clone(batch.Section(whole))) // never compressed
-		}
 		if err != nil {
+			return err
+		}
+		if err := b.readBatch(h, whole); err != nil {
 			return err
 		}
 		batches = rest
@@ -58,28 +53,42 @@ func (b *Backlog) Read(batches []byte, end int64) error {
 	return nil
 }
 
-func (b *Backlog) readBatch(h batch.Header, section []byte) error {
-	r := batch.NewReader(h, section)
+func (b *Backlog) readBatch(h batch.Header, whole []byte) error {
+	if err := h.VerifyCRC(whole); err != nil {
+		return err
+	}
+	if h.IsControl() {
+		return b.readMarker(h, whole)
+	}
+
+	r := batch.NewReader(h, slices.Clone(batch.Section(whole))) // never compressed
 	for r.Next() {
-		record := r.Record()
-		if record.Offset < b.Next {
-			continue
-		}
-		switch e, a, ok := EntryOf(&record); {
-		case !ok:
-			b.ledger.Note(&record)
-		case !b.Wanted(string(a.Topic)):
-		case e.Staged:
-			if b.uncommitted == nil {
-				b.uncommitted = map[int64][]Waiting{}
-			}
-			b.uncommitted[h.ProducerID] = append(b.uncommitted[h.ProducerID], Waiting{Record: record, Address: a, staged: true})
-		default:
-			b.messages = append(b.messages, Waiting{Record: record, Address: a, Moved: h.ProducerID >= share.FirstProducerID})
+		if record := r.Record(); record.Offset >= b.Next {
+			b.readRecord(h.ProducerID, record)
 		}
 	}
 	b.Next = max(b.Next, h.NextOffset())
 	return r.Err()
+}
+
+func (b *Backlog) readRecord(producer int64, record batch.Record) {
+	e, a, isMessage := EntryOf(&record)
+	if !isMessage {
+		b.ledger.Note(&record)
+		return
+	}
+	if !b.Wanted(string(a.Topic)) {
+		return
+	}
+	if !e.Staged {
+		b.messages = append(b.messages, Waiting{Record: record, Address: a, Moved: producer >= share.FirstProducerID})
+		return
+	}
+
+	if b.uncommitted == nil {
+		b.uncommitted = map[int64][]Waiting{}
+	}
+	b.uncommitted[producer] = append(b.uncommitted[producer], Waiting{Record: record, Address: a, staged: true})
 }
 
 func (b *Backlog) readMarker(h batch.Header, whole []byte) error {

@@ -63,7 +63,8 @@ func CancellationOf(r *batch.Record) (c Cancellation, ok bool) {
 	next := int64(0)
 	for b := r.Value[nameEnd:]; len(b) > 0; b = b[n:] {
 		var distance uint64
-		if distance, n = binary.Uvarint(b); n <= 0 || distance >= uint64(math.MaxInt64-next) {
+		distance, n = binary.Uvarint(b)
+		if n <= 0 || distance >= uint64(math.MaxInt64-next) {
 			return Cancellation{}, false
 		}
 		next += int64(distance) + 1

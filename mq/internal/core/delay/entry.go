@@ -20,7 +20,8 @@ type Entry struct {
 
 // EntryOf returns a record as a message, staged or not. It returns false for any other record.
 func EntryOf(r *batch.Record) (e Entry, a Address, ok bool) {
-	if a, ok = AddressOf(r); !ok {
+	a, ok = AddressOf(r)
+	if !ok {
 		a, ok = addressOf(r, HeaderStaged)
 		e.Staged = true
 	}

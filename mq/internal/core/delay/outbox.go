@@ -17,7 +17,8 @@ import (
 //  4. Report drops the batches that have arrived, keeps those in doubt, and returns the others to the log.
 //
 // A batch is "in doubt" if an attempt to append it may have succeeded, as after a timeout. The time in doubt is
-// measured on the steady clock: a step of the wall clock would end it early, and messages could then arrive twice.
+// measured on the steady (monotonic) clock: a step of the wall clock would end it early, and messages could then
+// arrive twice.
 
 // Times are in milliseconds.
 const (
@@ -47,6 +48,8 @@ type Target struct {
 	Partition int32
 }
 
+func (t Target) isOwnLog() bool { return t.Topic == "" }
+
 // PendingBatch is one batch of messages that were taken from the log for delivery.
 type PendingBatch struct {
 	BatchID share.BatchID
@@ -57,7 +60,7 @@ type PendingBatch struct {
 
 	inDoubtSince int64 // the steady time since which the batch may have arrived; 0: it certainly has not
 	inherited    bool  // from an earlier leader
-	ended        bool
+	ended        bool  // Report is about to remove it
 }
 
 // Outcome is the result of an attempt to append a pending batch.
@@ -85,7 +88,8 @@ type Outbox struct {
 // NewOutbox continues with the pending batches of a log's last Plan.
 func NewOutbox(steady int64, first share.BatchID, pending []*PendingBatch) *Outbox {
 	for _, p := range pending {
-		p.inDoubtSince, p.inherited = steady, true
+		p.inDoubtSince = steady
+		p.inherited = true
 	}
 	return &Outbox{pending: pending, nextID: first}
 }
@@ -120,23 +124,23 @@ func (o *Outbox) Add(now int64, out []Leaving, bytesMax func(topic string) int) 
 	}
 	slices.SortStableFunc(out, func(a, b Leaving) int { return cmp.Compare(a.Due, b.Due) })
 	for _, l := range out {
-		w := destination{Target: Target{string(l.Topic), l.Partition}}
+		to := destination{Target: Target{string(l.Topic), l.Partition}}
 		size := len(l.Raw) + l.AddedBytes + growthMax
-		if l.IsDue && hasPending[w.Target] {
-			w = destination{notBefore: now + refusedWait}
+		if l.IsDue && hasPending[to.Target] {
+			to = destination{notBefore: now + refusedWait}
 		} else if !l.IsDue || len(o.pending) >= pendingMax {
-			w = destination{}
+			to = destination{}
 		}
-		f := open[w]
-		if f.free < size {
-			f = openBatch{o.newBatch(w.Target, w.notBefore), MessageBytesMax}
-			if w.Topic != "" {
-				f.free = min(f.free, bytesMax(w.Topic)-batch.HeaderLen)
+		current := open[to]
+		if current.free < size {
+			current = openBatch{o.newBatch(to.Target, to.notBefore), MessageBytesMax}
+			if !to.isOwnLog() {
+				current.free = min(current.free, bytesMax(to.Topic)-batch.HeaderLen)
 			}
 		}
-		f.Offsets = append(f.Offsets, l.Offset)
-		f.free -= size
-		open[w] = f
+		current.Offsets = append(current.Offsets, l.Offset)
+		current.free -= size
+		open[to] = current
 	}
 	o.Unsaved = true
 }
@@ -155,19 +159,20 @@ func (o *Outbox) WakeAt(now int64) int64 {
 // SendQueue holds the pending batches for one target. Different queues may be sent concurrently.
 type SendQueue struct {
 	pending []*PendingBatch
-	arrived int
+	arrived int     // how many of the first batches have arrived
 	outcome Outcome // of the first batch that did not arrive
 }
 
 // SendQueues returns what is to be sent now.
 func (o *Outbox) SendQueues(now int64) (queues []*SendQueue) {
-	byTarget, again := map[Target]*SendQueue{}, now >= o.WakeAt(now)
+	byTarget := map[Target]*SendQueue{}
+	retryDue := now >= o.WakeAt(now)
 	for _, p := range o.pending {
 		q := byTarget[p.Target]
 		if q == nil {
 			q = new(SendQueue)
 			byTarget[p.Target] = q
-			if again || p.inDoubtSince == 0 {
+			if retryDue || p.inDoubtSince == 0 {
 				queues = append(queues, q)
 			}
 		}
@@ -180,7 +185,9 @@ func (o *Outbox) SendQueues(now int64) (queues []*SendQueue) {
 // batch is fenced by a later batch id, the batch has already arrived.
 func (q *SendQueue) Send(attempt func(*PendingBatch) Outcome) {
 	for _, p := range q.pending {
-		if q.outcome = attempt(p); q.outcome != Arrived && (q.outcome != Fenced || !p.inherited) {
+		q.outcome = attempt(p)
+		arrivedEarlier := q.outcome == Fenced && p.inherited
+		if q.outcome != Arrived && !arrivedEarlier {
 			return
 		}
 		q.arrived++
@@ -190,37 +197,52 @@ func (q *SendQueue) Send(attempt func(*PendingBatch) Outcome) {
 // Report applies the outcomes of sent queues. Messages that certainly did not arrive go back into the log, so that an
 // unavailable partition blocks no other.
 func (o *Outbox) Report(now, steady int64, queues []*SendQueue) {
-	inDoubt := 0
+	inDoubt := 0 // the messages of the batches that are kept
 	for _, q := range queues {
-		for i, p := range q.pending {
-			failed := i == q.arrived
-			mustResend := q.outcome == Unknown || p.Topic == ""
-			if failed && q.outcome == Fenced {
-				o.nextID = o.nextID.Skip()
-			} else if failed && p.inDoubtSince == 0 && mustResend {
-				p.inDoubtSince = steady
+		for _, p := range q.pending[:q.arrived] {
+			o.end(p)
+		}
+		for i, p := range q.pending[q.arrived:] {
+			attempted := i == 0 // Send has stopped at this batch
+			if attempted {
+				o.noteFailure(steady, p, q.outcome)
 			}
-			forOwnLog := p.Topic == "" && q.outcome != Fenced
+			forOwnLog := p.isOwnLog() && q.outcome != Fenced
 			keepInDoubt := p.inDoubtSince != 0 && steady-p.inDoubtSince < inDoubtWaitMax && inDoubt < inDoubtMax
-			switch {
-			case i < q.arrived:
-			case forOwnLog || keepInDoubt:
+			if forOwnLog || keepInDoubt {
 				o.failedAt = now
 				inDoubt += len(p.Offsets)
 				continue
-			default:
-				o.requeue(now, p.Offsets, failed && q.outcome == Refused)
 			}
-			p.ended, o.Unsaved = true, true
+			o.requeue(now, p.Offsets, attempted && q.outcome == Refused)
+			o.end(p)
 		}
 	}
 	o.pending = slices.DeleteFunc(o.pending, func(p *PendingBatch) bool { return p.ended })
 }
 
+// noteFailure applies the outcome of a failed attempt to append a batch.
+func (o *Outbox) noteFailure(steady int64, p *PendingBatch, outcome Outcome) {
+	if outcome == Fenced { // further batches need another producer id
+		o.nextID = o.nextID.Skip()
+		return
+	}
+	mustResend := outcome == Unknown || p.isOwnLog()
+	if mustResend && p.inDoubtSince == 0 {
+		p.inDoubtSince = steady
+	}
+}
+
+func (o *Outbox) end(p *PendingBatch) {
+	p.ended = true
+	o.Unsaved = true
+}
+
 // requeue queues messages to be appended to the delay log again, with a short delay.
 func (o *Outbox) requeue(now int64, offsets []int64, refused bool) {
 	if refused { // the first message may be the cause, and must not block the others forever
-		o.newBatch(Target{}, now+firstRefusedWait).Offsets, offsets = offsets[:1], offsets[1:]
+		o.newBatch(Target{}, now+firstRefusedWait).Offsets = offsets[:1]
+		offsets = offsets[1:]
 	}
 	if len(offsets) > 0 {
 		o.newBatch(Target{}, now+refusedWait).Offsets = offsets

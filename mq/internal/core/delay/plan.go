@@ -31,8 +31,8 @@ type Plan struct {
 // Start returns the first offset of the log that is still needed.
 func (p *Plan) Start() int64 {
 	start := p.Floor
-	for _, s := range p.Pending {
-		start = min(start, slices.Min(s.Offsets))
+	for _, pending := range p.Pending {
+		start = min(start, slices.Min(pending.Offsets))
 	}
 	return start
 }
@@ -43,16 +43,16 @@ func (p *Plan) Encode() (key, value []byte) {
 	if len(p.Pending) == 0 {
 		return []byte(progressKey), b
 	}
-	for _, s := range p.Pending {
-		for _, n := range []int64{int64(s.BatchID), int64(s.Partition), s.NotBefore, int64(len(s.Topic)), int64(len(s.Offsets))} {
+	for _, pending := range p.Pending {
+		for _, n := range []int64{int64(pending.BatchID), int64(pending.Partition), pending.NotBefore, int64(len(pending.Topic)), int64(len(pending.Offsets))} {
 			b = binary.AppendVarint(b, n)
 		}
 		last := int64(0)
-		for _, offset := range s.Offsets {
+		for _, offset := range pending.Offsets {
 			b = binary.AppendVarint(b, offset-last)
 			last = offset
 		}
-		b = append(b, s.Topic...)
+		b = append(b, pending.Topic...)
 	}
 	return []byte(planKey), b
 }
@@ -66,6 +66,7 @@ func PlanOf(r *batch.Record) (_ Plan, ok bool) {
 	n, err := binary.Decode(r.Value, binary.BigEndian, &p.Progress)
 	b := r.Value[n:]
 	ok = err == nil
+	// After a failure ok stays false, and all further numbers read as 0.
 	readInRange := func(least, most int64) int64 {
 		v, n := binary.Varint(b)
 		ok = ok && n > 0
@@ -78,19 +79,20 @@ func PlanOf(r *batch.Record) (_ Plan, ok bool) {
 	}
 
 	for ok && len(b) > 0 {
-		s := &PendingBatch{BatchID: share.BatchID(readInRange(1, math.MaxInt64))}
-		s.Partition = int32(readInRange(0, math.MaxInt32))
-		s.NotBefore = readInRange(0, math.MaxInt64)
+		pending := &PendingBatch{BatchID: share.BatchID(readInRange(1, math.MaxInt64))}
+		pending.Partition = int32(readInRange(0, math.MaxInt32))
+		pending.NotBefore = readInRange(0, math.MaxInt64)
 		length := readInRange(0, math.MaxInt16)
 		last := int64(0)
 		for count := readInRange(1, math.MaxInt32); count > 0 && ok; count-- {
 			last += readInRange(-last, math.MaxInt64-last)
-			s.Offsets = append(s.Offsets, last)
+			pending.Offsets = append(pending.Offsets, last)
 		}
-		if ok = ok && length <= int64(len(b)); ok {
-			s.Topic = string(b[:length])
+		ok = ok && length <= int64(len(b))
+		if ok {
+			pending.Topic = string(b[:length])
 			b = b[length:]
-			p.Pending = append(p.Pending, s)
+			p.Pending = append(p.Pending, pending)
 		}
 	}
 	return p, ok

@@ -37,6 +37,9 @@ const (
 	HeaderDue = HeaderPrefix + "due"
 )
 
+// millisMax bounds the waits and times in headers, so that their sums cannot overflow.
+const millisMax = math.MaxInt64 / 1024
+
 // Address says where a message goes, and when.
 type Address struct {
 	Topic     []byte
@@ -52,14 +55,15 @@ func addressOf(r *batch.Record, waitHeader string) (a Address, ok bool) {
 	for k, v, rest, ok := r.Headers.Next(); ok; k, v, rest, ok = rest.Next() {
 		switch string(k) {
 		case waitHeader:
-			wait = parseNumber(v, math.MaxInt64/1024)
+			wait = parseNumber(v, millisMax)
 		case HeaderTopic:
 			a.Topic = v
 		case HeaderPartition:
 			partition = parseNumber(v, math.MaxInt32)
 		}
 	}
-	a.Partition, a.Due = int32(partition), r.Timestamp+wait+1 // the timestamp is rounded down
+	a.Partition = int32(partition)
+	a.Due = r.Timestamp + wait + 1 // the timestamp is rounded down
 	return a, wait >= 0 && partition >= 0 && len(a.Topic) > 0
 }
 
@@ -76,7 +80,7 @@ func SetWait(now int64, r *batch.Record) bool {
 		case HeaderWait:
 			wait = v
 		case HeaderAt:
-			at = parseNumber(v, math.MaxInt64/1024)
+			at = parseNumber(v, millisMax)
 		}
 	}
 	if at < 0 || len(wait) != WaitDigits {
@@ -88,7 +92,7 @@ func SetWait(now int64, r *batch.Record) bool {
 
 // WaitText returns a wait as WaitDigits digits.
 func WaitText(millis int64) []byte {
-	return fmt.Appendf(nil, "%0*d", WaitDigits, min(max(millis, 0), math.MaxInt64/1024))
+	return fmt.Appendf(nil, "%0*d", WaitDigits, min(max(millis, 0), millisMax))
 }
 
 // parseNumber parses a decimal number. The result is negative if the text is malformed or exceeds most.

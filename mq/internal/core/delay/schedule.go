@@ -69,7 +69,7 @@ type Schedule struct {
 	indexedBytes  int64          // the size of all records that were indexed
 	waitingBytes  int64          // the sum over the spans, between rounds
 	wakeAt        int64          // the earliest due of the spans, between rounds
-	timestamps    timestampRange // of the messages that were indexed since CheckDates last found fault
+	timestamps    timestampRange // of the messages that were indexed since CheckDates last called Redate
 	mustRedate    bool           // the clock was set back or corrected, so the next round gives all messages new timestamps
 
 	// The state of the current round. It is at offset cursor in spans[spanIndex], and remainder collects the messages
@@ -93,7 +93,7 @@ func (s *Schedule) Indexed() int64 { return s.indexedTo }
 func (s *Schedule) Index(page *share.Page) {
 	for i := range page.Records {
 		r := &page.Records[i]
-		if a, ok := AddressOf(&r.Record); ok && !s.wasTaken(r.Offset, a.Due) && !s.Cancellations.cancelled[r.Offset] {
+		if a, ok := AddressOf(&r.Record); ok && s.stillWaits(r.Offset, a.Due) {
 			if len(s.spans) == s.limits.Spans {
 				s.coarsen()
 			}
@@ -105,6 +105,11 @@ func (s *Schedule) Index(page *share.Page) {
 		s.indexedBytes += sizeOf(r)
 	}
 	s.indexedTo = page.To
+}
+
+// stillWaits reports whether a message was neither taken by a round nor cancelled.
+func (s *Schedule) stillWaits(offset, due int64) bool {
+	return !s.wasTaken(offset, due) && !s.Cancellations.cancelled[offset]
 }
 
 // coarsen joins neighbours until half of the spans are left, keeping them about equally wide, because a round reads a
@@ -147,16 +152,18 @@ func (s *Schedule) BeginRound(now int64) bool {
 	s.spanIndex = 0
 	s.cursor = 0
 	s.movesAll = false
-	switch {
-	case s.At > 0: // the previous leader's round continues
-	case now < s.Done.Time || s.mustRedate: // the due times mean nothing by this clock
+	if s.At > 0 { // the previous leader's round continues
+		return true
+	}
+
+	if now < s.Done.Time || s.mustRedate { // the due times mean nothing by this clock, so the round delivers nothing
 		s.Round = s.Done
 		s.movesAll = true
-	default:
-		s.Round = Cut{s.indexedTo, now}
-		s.movesAll = s.mostlyDelivered()
+		s.mustRedate = false
+		return true
 	}
-	s.mustRedate = s.mustRedate && !s.movesAll
+	s.Round = Cut{s.indexedTo, now}
+	s.movesAll = s.mostlyDelivered()
 	return true
 }
 
@@ -169,6 +176,12 @@ func (s *Schedule) NextReadOffset() (int64, bool) {
 			return s.cursor, true
 		}
 	}
+	s.endRound()
+	return 0, false
+}
+
+// endRound drops the empty spans, and computes the Progress and the totals from the remaining ones.
+func (s *Schedule) endRound() {
 	s.spans = slices.DeleteFunc(s.spans, func(t span) bool { return t.bytes == 0 })
 	s.Progress = Progress{Floor: s.indexedTo, Done: s.Round}
 	s.wakeAt = share.Never
@@ -182,7 +195,6 @@ func (s *Schedule) NextReadOffset() (int64, bool) {
 	if s.Floor >= s.Done.End {
 		s.Done = Cut{}
 	}
-	return 0, false
 }
 
 // Leaving is a message that a round has taken from the log, and that the Outbox is to send. It goes to its topic if
@@ -202,14 +214,19 @@ func (s *Schedule) Read(out []Leaving, page *share.Page) []Leaving {
 	for i := 0; i < len(records) && records[i].Offset < t.end; i++ {
 		r := &records[i]
 		a, ok := AddressOf(&r.Record)
-		switch isDue := s.Round.includes(r.Offset, a.Due); {
-		case !ok || s.wasTaken(r.Offset, a.Due) || s.Cancellations.cancelled[r.Offset]:
-		case isDue || s.movesAll:
-			isDue = isDue && !clockSkippedSpan(&r.Record, a.Due, s.Round.Time)
-			out = append(out, Leaving{r, a, isDue, batch.SizeOf(nil, nil, s.Cancellations.Headers(r.Offset, a.Topic)) - batch.SizeOf(nil, nil, nil)})
-		default:
-			s.remainder.add(spanOf(r, a.Due, t.position))
+		if !ok || !s.stillWaits(r.Offset, a.Due) {
+			continue
 		}
+		isDue := s.Round.includes(r.Offset, a.Due)
+		if !isDue && !s.movesAll {
+			s.remainder.add(spanOf(r, a.Due, t.position))
+			continue
+		}
+
+		isDue = isDue && !clockSkippedWait(&r.Record, a.Due, s.Round.Time)
+		addedHeaders := s.Cancellations.Headers(r.Offset, a.Topic)
+		addedBytes := batch.SizeOf(nil, nil, addedHeaders) - batch.SizeOf(nil, nil, nil)
+		out = append(out, Leaving{Record: r, Address: a, IsDue: isDue, AddedBytes: addedBytes})
 	}
 
 	s.cursor = min(page.To, t.end)
@@ -218,7 +235,8 @@ func (s *Schedule) Read(out []Leaving, page *share.Page) []Leaving {
 		s.Floor = s.cursor
 	}
 	if s.cursor == t.end {
-		*t, s.remainder = s.remainder, span{}
+		*t = s.remainder
+		s.remainder = span{}
 		s.spanIndex++
 	}
 	return out

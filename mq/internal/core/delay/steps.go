@@ -11,9 +11,10 @@ import (
 // the wait. The due time of a record cannot be changed, because the saved Progress depends on it. So after a step back
 // the leader "moves" all waiting messages: it appends them again, with new timestamps and their remaining waits.
 //
-// The new date may be the wrong one, so a moved message keeps its deadline in a HeaderDue. When a slow clock is
-// corrected, the leader moves the messages once more before it delivers any. Each then waits for the rest of its span,
-// or until its HeaderDue if that comes first. A message that was sent under the slow clock has only its span.
+// The new date may be the wrong one: a "slow" clock shows a date in the past. So a moved message keeps its original due
+// date, its deadline, in a HeaderDue. When a slow clock is corrected, the leader moves the messages once more before it
+// delivers any. Each message then waits for the rest of its duration, or until its deadline if that comes first. A
+// message that was sent under the slow clock has no deadline.
 
 // Levels remembers the clock's level at the time when messages were appended. The level is the sum of the clock's
 // steps. The zero value is empty.
@@ -49,13 +50,13 @@ func (l *Levels) Remaining(r *batch.Record, date share.Date, level int64) (wait,
 	}
 
 	deadline = KeptDeadline(r)
-	if deadline == share.Never && !date.History.Covers(r.Timestamp, date.Now) {
+	if deadline == share.Never && !date.History.Covers(r.Timestamp, date.Now) { // no slow clock has dated the message
 		deadline = due
 	}
-	spanEnd := l.appendedAt(r, date, level) + due - r.Timestamp
-	wait = max(min(spanEnd, deadline)-date.Now, 0)
+	waitEnd := l.appendedAt(r, date, level) + due - r.Timestamp
+	wait = max(min(waitEnd, deadline)-date.Now, 0)
 
-	endsAtDeadline := deadline <= spanEnd && !date.History.Suspect()
+	endsAtDeadline := deadline <= waitEnd && !date.History.Suspect()
 	if wait == 0 || endsAtDeadline {
 		return wait, share.Never
 	}
@@ -67,7 +68,7 @@ func (l *Levels) appendedAt(r *batch.Record, date share.Date, level int64) int64
 	if corrected := date.Correct(r.Timestamp); corrected != r.Timestamp {
 		return min(corrected, date.Now)
 	}
-	if clockSkippedSpan(r, DueOf(r), date.Now) {
+	if clockSkippedWait(r, DueOf(r), date.Now) {
 		return date.Now
 	}
 
@@ -81,9 +82,9 @@ func (l *Levels) appendedAt(r *batch.Record, date share.Date, level int64) int64
 // overdueMax is by how many milliseconds a round may be late without a jump of the clock as the likely cause.
 const overdueMax = 10 * 60_000
 
-// clockSkippedSpan reports whether a message is long overdue by its timestamp, but not due by its HeaderDue. It guards
-// the deadline against a correction of which no record was saved.
-func clockSkippedSpan(r *batch.Record, due, now int64) bool {
+// clockSkippedWait reports whether a message is long overdue by its timestamp, but not due by its HeaderDue. That happens
+// when a slow clock was corrected without a trace in its saved history. The message must then go on waiting.
+func clockSkippedWait(r *batch.Record, due, now int64) bool {
 	if now-due <= overdueMax {
 		return false
 	}

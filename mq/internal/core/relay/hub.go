@@ -124,25 +124,42 @@ func (h *Hub) Apply(m *Member, ops Ops, rights *Rights) []*Member {
 	clear(h.woken)
 	h.woken = h.woken[:0]
 	for op, ok := ops.Next(); ok; op, ok = ops.Next() {
-		switch {
-		case op.Kind == Publish && op.ID != 0 && rights.Ask != kerr.None:
-			m.queueResult(op.ID, rights.Ask)
-		case op.Kind == Publish && rights.Publish == kerr.None:
-			h.publish(m, op)
-		case op.Kind == Publish && op.ID != 0:
-			m.queueResult(op.ID, rights.Publish)
-		case op.Kind == Reply && rights.Reply == kerr.None && h.members[op.Peer] != nil:
-			h.enqueue(h.members[op.Peer], Op{Kind: Reply, ID: op.ID, Body: op.Body})
-		case op.Kind == Subscribe:
-			m.queueResult(op.ID, h.subscribe(m, op, rights))
-		case op.Kind == Unsubscribe && m.subs[op.ID] != nil:
-			h.end(m.subs[op.ID])
-			h.removeEnded()
-		case op.Kind == Flush:
-			m.queueResult(op.ID, kerr.None)
-		}
+		h.applyOne(m, op, rights)
 	}
 	return h.woken
+}
+
+func (h *Hub) applyOne(m *Member, op Op, rights *Rights) {
+	switch op.Kind {
+	case Publish:
+		h.publishIfAllowed(m, op, rights)
+	case Reply:
+		if requester := h.members[op.Peer]; requester != nil && rights.Reply == kerr.None {
+			h.enqueue(requester, Op{Kind: Reply, ID: op.ID, Body: op.Body})
+		}
+	case Subscribe:
+		m.queueResult(op.ID, h.subscribe(m, op, rights))
+	case Unsubscribe:
+		if s := m.subs[op.ID]; s != nil {
+			h.end(s)
+			h.removeEnded()
+		}
+	case Flush:
+		m.queueResult(op.ID, kerr.None)
+	}
+}
+
+// publishIfAllowed reports a refusal only for a message that expects a reply. Others have no id to report it under.
+func (h *Hub) publishIfAllowed(m *Member, op Op, rights *Rights) {
+	expectsReply := op.ID != 0
+	switch {
+	case expectsReply && rights.Ask != kerr.None:
+		m.queueResult(op.ID, rights.Ask)
+	case rights.Publish == kerr.None:
+		h.publish(m, op)
+	case expectsReply:
+		m.queueResult(op.ID, rights.Publish)
+	}
 }
 
 func (h *Hub) subscribe(m *Member, op Op, rights *Rights) kerr.Code {
@@ -167,7 +184,9 @@ func (h *Hub) subscribe(m *Member, op Op, rights *Rights) kerr.Code {
 		s.group = h.groups[name]
 		s.group.size++
 	}
-	h.subs, m.subs[s.id], m.subBytes = append(h.subs, s), s, m.subBytes+bytes
+	h.subs = append(h.subs, s)
+	m.subs[s.id] = s
+	m.subBytes += bytes
 	return kerr.None
 }
 
@@ -194,8 +213,10 @@ func (h *Hub) publish(from *Member, op Op) {
 	subject := share.SubjectOf(record.Headers)
 	h.turn++
 	for _, s := range h.subs {
+		if !s.filter.Matches(subject, record.Headers) {
+			continue
+		}
 		switch g := s.group; {
-		case !s.filter.Matches(subject, record.Headers):
 		case g == nil:
 			h.addRecipient(s)
 		case g.next == nil:
@@ -246,9 +267,12 @@ func (h *Hub) enqueue(m *Member, op Op) {
 	if !m.HasMail() {
 		h.woken = append(h.woken, m)
 	}
+	if m.dropping {
+		return
+	}
+
 	bytes := opBytes + len(op.Meta) + len(op.Body)
 	switch total := len(m.outbox) + bytes; {
-	case m.dropping:
 	case total <= h.limits.BytesFree:
 		m.outbox.Add(op)
 	case total <= h.limits.BytesMax && h.limits.Reserve(int64(bytes)):

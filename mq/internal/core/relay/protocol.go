@@ -10,6 +10,9 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
 )
 
+// This file encodes the request by which clients publish and subscribe through a broker, without storage. A request and
+// its response each carry a list of operations. The package documentation has the layout.
+
 const (
 	// Key is the request's API key, far above Kafka's.
 	Key = 22_000
@@ -74,7 +77,7 @@ func (o *Ops) Add(op Op) {
 
 // Next removes the first operation. It returns false at the end, and at one that is cut short.
 func (o *Ops) Next() (Op, bool) {
-	var head [5]uint64
+	var head [5]uint64 // kind, id, peer, length of meta, length of body
 	b := *o
 	for i := range head {
 		v, n := binary.Uvarint(b)
@@ -168,7 +171,7 @@ func (r *Request) ReadFrom(b []byte) error {
 	return r.Ops.check(Subscribe, Reply)
 }
 
-// Refusals say why a client may not publish, and why it may not answer. Neither operation is confirmed, so the client
+// Refusals say why a client may not publish, and why it may not reply. Neither operation is confirmed, so the client
 // is told beforehand.
 type Refusals struct{ Publish, Reply kerr.Code }
 
@@ -199,6 +202,9 @@ func (r *Response) ReadFrom(b []byte) error {
 		return errShort
 	}
 	code := func(at int) kerr.Code { return kerr.Code(binary.BigEndian.Uint16(b[at:])) }
-	r.ThrottleMillis, r.Code, r.Refusals, r.Ops = int32(binary.BigEndian.Uint32(b)), code(4), Refusals{code(6), code(8)}, b[10:]
+	r.ThrottleMillis = int32(binary.BigEndian.Uint32(b))
+	r.Code = code(4)
+	r.Refusals = Refusals{Publish: code(6), Reply: code(8)}
+	r.Ops = b[10:]
 	return r.Ops.check(Reply, Lost)
 }

@@ -36,64 +36,17 @@ type Remark struct {
 	// Reason is for the dead letter, and for Attempt.LastError. A member rejects a record that has expired before a
 	// handler took it with Expired.Message.
 	Reason string
-	// Surplus says that no handler has seen the released record, which is also Untouched. A retry then stays one.
+	// Surplus says that no handler has seen the released record, which is also Untouched. A retry then keeps
+	// its place in the current round of retries.
 	Surplus bool
 	// Cancelled, on a renewal, confirms that the member knows of the record's cancellation.
 	Cancelled bool
-	// Company, on a renewal, says whether a suspect runs alone from now on.
+	// Company, on a renewal, says whether a record that may have crashed its receiver runs alone from now on.
 	Company Company
 }
 
 // ReasonBytesMax bounds Remark.Reason.
 const ReasonBytesMax = 1024
-
-// Notice is what a broker tells a Queue beside its records.
-type Notice struct {
-	// NoLetterTopic reports dead letters that wait because their topic is missing or takes none.
-	NoLetterTopic bool
-	// Suspects reports that a suspect waits for a fetch in the mode Alone.
-	Suspects bool
-	// DeliveriesMax is the group's limit if the session has not been told it yet, or the request reports a failed
-	// delivery. Otherwise it is 0.
-	DeliveriesMax int16
-	// Retries reports that the fetch has left retries.
-	Retries bool
-	// Reserved is Fetch.Reserved: the queue is not known to be empty.
-	Reserved bool
-	// AcceptDelay is how long the member may hold back its accepts of the response's records, in milliseconds.
-	AcceptDelay uint8
-}
-
-// Encode returns a byte of flags and two of DeliveriesMax, and then AcceptDelay unless that is 0.
-func (n Notice) Encode() []byte {
-	b := []byte{0, byte(n.DeliveriesMax >> 8), byte(n.DeliveriesMax)}
-	if n.NoLetterTopic {
-		b[0] |= 1
-	}
-	if n.Suspects {
-		b[0] |= 2
-	}
-	if n.Retries {
-		b[0] |= 4
-	}
-	if n.Reserved {
-		b[0] |= 8
-	}
-	if n.AcceptDelay > 0 {
-		b = append(b, n.AcceptDelay)
-	}
-	return b
-}
-
-// ParseNotice reads the value of wire.NoticeTag. Missing bytes count as zeros.
-func ParseNotice(value []byte) Notice {
-	var b [4]byte
-	copy(b[:], value)
-	return Notice{
-		NoLetterTopic: b[0]&1 != 0, Suspects: b[0]&2 != 0, Retries: b[0]&4 != 0, Reserved: b[0]&8 != 0,
-		DeliveriesMax: int16(b[1]&0x7f)<<8 | int16(b[2]), AcceptDelay: b[3],
-	}
-}
 
 func (a *Ack) verdict(offset int64) int8 {
 	if len(a.Verdicts) == 1 {
@@ -137,21 +90,28 @@ func (p *Partition) Acknowledge(now int64, h Holder, acks []Ack) (change int64, 
 	for i := range acks {
 		a := &acks[i]
 		for j := p.entryIndex(a.First); j < len(p.entries) && p.entries[j].offset <= a.Last; j++ {
-			switch e := &p.entries[j]; {
-			case !e.heldBy(h):
-			case a.verdict(e.offset) == Renew:
-				change = max(change, p.renewLock(now, e))
-				change = max(change, p.noteCompany(e, a.Company))
-				if a.Cancelled {
-					delete(p.cancelledLocks, e.offset)
-				}
-			default:
-				p.applyVerdict(now, e, a)
-				change = p.sentChange + 1
+			e := &p.entries[j]
+			if !e.heldBy(h) { // the member has reported a gap
+				continue
 			}
+			if a.verdict(e.offset) == Renew {
+				change = max(change, p.applyRenewal(now, e, &a.Remark))
+				continue
+			}
+			p.applyVerdict(now, e, a)
+			change = p.sentChange + 1
 		}
 	}
 	return change, kerr.None, ""
+}
+
+// applyRenewal extends a lock, and applies the member's reports. It returns the change to wait for, or 0.
+func (p *Partition) applyRenewal(now int64, e *entry, remark *Remark) (change int64) {
+	if remark.Cancelled {
+		delete(p.cancelledLocks, e.offset)
+	}
+	change = p.renewLock(now, e)
+	return max(change, p.noteCompany(e, remark.Company))
 }
 
 func (e *entry) heldBy(h Holder) bool { return e.phase == locked && e.holder == h }
@@ -195,31 +155,36 @@ func (p *Partition) applyVerdict(now int64, e *entry, a *Ack) {
 	if !unhandled { // its handler has returned
 		e.crashes = 0
 	}
-	switch {
-	case v == Reject:
+	switch v {
+	case Reject:
 		p.unlock(e, Rejected, 0)
-	case v != Release:
-		p.unlock(e, Done, 0)
+	case Release:
+		p.release(now, e, a)
 	default:
-		due := int64(0)
-		if a.Wait > 0 {
-			due = now + a.Wait + 1 // now is rounded down
-		} else if a.Surplus && e.retry {
-			due = dueInThisRound
-		}
-		if !a.Surplus {
-			e.requeued = due == 0
-		}
-		if a.Untouched {
-			e.deliveries--
-		}
-		p.unlock(e, Open, due)
+		p.unlock(e, Done, 0)
 	}
 
 	e.brokerFate = Open // the member knows of this fate, so the broker need not report it
 	if e.fate > Done && a.Reason != "" {
 		p.reasons[e.offset] = a.Reason
 	}
+}
+
+// release ends a delivery so that the record comes again: at once, or after the wait that the member has asked for.
+func (p *Partition) release(now int64, e *entry, a *Ack) {
+	due := int64(0)
+	if a.Wait > 0 {
+		due = now + a.Wait + 1 // now is rounded down
+	} else if a.Surplus && e.retry {
+		due = dueInThisRound
+	}
+	if !a.Surplus {
+		e.requeued = due == 0
+	}
+	if a.Untouched {
+		e.deliveries-- // unlock counts the delivery
+	}
+	p.unlock(e, Open, due)
 }
 
 // expireUnhandled gives up a record whose time to live has passed while its member had no handler for it.
@@ -229,7 +194,7 @@ func (p *Partition) expireUnhandled(e *entry) {
 	e.brokerFate = Open // the member reports it
 }
 
-// unlock ends a delivery.
+// unlock ends a delivery, and counts it.
 func (p *Partition) unlock(e *entry, fate Fate, due int64) {
 	p.lockCount--
 	e.deliveries = min(e.deliveries, countMax-1) + 1
@@ -248,9 +213,10 @@ func (p *Partition) Leave(h Holder, closed bool) {
 		if !e.heldBy(h) {
 			continue
 		}
+		awaitsReclaim := e.claimant != 0 && p.window.retired
 		if closed {
 			p.unlock(e, Open, 0)
-		} else if e.claimant == 0 || !p.window.retired {
+		} else if !awaitsReclaim {
 			p.endWithoutVerdict(e)
 		}
 	}

@@ -1,12 +1,6 @@
 package share
 
-import (
-	"hash/fnv"
-	"slices"
-	"sort"
-
-	"github.com/vivarium-go/vivarium/mq/internal/protocol/batch"
-)
+import "slices"
 
 // A Partition does no I/O, so a fetch alternates between it and the caller. A record is locked by at most one member,
 // and in an ordered group only the first unfinished record of a key can be locked.
@@ -19,41 +13,6 @@ import (
 // An entry is the in-memory state of an unfinished record. It is "free" while any member may lock it.
 //
 // A "suspect" is a record that may have crashed its receiver. A fetch in the mode Alone takes one suspect only.
-
-// Page is the log from offset From to before To. An offset without a record has none to deliver: it is a marker's, or
-// was aborted, compacted or deleted.
-type Page struct {
-	From, To int64
-	Records  []Record
-	// Only, unless it is nil, is from Partition.RetriesToRead. The page then says nothing about other offsets.
-	Only []int64
-}
-
-// Covers reports whether the page tells if an offset in its range has a record.
-func (g *Page) Covers(offset int64) bool {
-	_, listed := slices.BinarySearch(g.Only, offset)
-	return listed || g.Only == nil
-}
-
-// Record is a record of a Page.
-type Record struct {
-	batch.Record
-	Raw   []byte // its encoding
-	Batch int    // the same for records of one batch
-}
-
-// Since returns the records from an offset on.
-func (g *Page) Since(offset int64) []Record {
-	return g.Records[sort.Search(len(g.Records), func(i int) bool { return g.Records[i].Offset >= offset }):]
-}
-
-// At returns the record at an offset, or nil.
-func (g *Page) At(offset int64) *Record {
-	if rest := g.Since(offset); len(rest) > 0 && rest[0].Offset == offset {
-		return &rest[0]
-	}
-	return nil
-}
 
 // Fetch is one pass of a member over a partition, by ascending offsets.
 type Fetch struct {
@@ -79,7 +38,7 @@ type Fetch struct {
 	Suspects bool
 	// Reclaimable reports that the member can reclaim the locks that it has got.
 	Reclaimable bool
-	// Reserved reports that records which no member has may be reserved, after a leader's crash.
+	// Reserved reports that the last leader has crashed, and that records may still be kept for their holders.
 	Reserved bool
 	// RetriesLeft reports that the partition may have retries which the pass has not taken.
 	RetriesLeft bool
@@ -96,7 +55,7 @@ type Fetch struct {
 	takesRetries     bool  // the last page was asked for because of a retry
 	taken            int   // how many records it has locked
 	limit            int   // bounds taken, see throttle; 0: no limit
-	complete         bool
+	complete         bool  // the pass takes nothing more
 }
 
 // Delivery is a record that a member has locked, for the Count-th time.
@@ -133,7 +92,8 @@ func (p *Partition) NextReadOffset(f *Fetch) (int64, bool) {
 	if offset, ok := p.firstFree(f); ok {
 		return offset, true
 	}
-	return p.firstUnread, !p.AtLimit() && (f.Mode != Alone || p.firstUnread < p.window.suspectsEnd)
+	wantsUnread := f.Mode != Alone || p.firstUnread < p.window.suspectsEnd
+	return p.firstUnread, wantsUnread && !p.AtLimit()
 }
 
 // Requeuing reports whether a release without a wait is being saved. Nothing is handed out meanwhile, so that the
@@ -168,13 +128,16 @@ func (p *Partition) Acquire(now int64, f *Fetch, page *Page) {
 	}
 
 	p.freeOffsets = p.acquireListed(now, f, page, p.freeOffsets, f.freeScannedTo)
-	switch next := p.firstUnread; {
-	case f.complete || next >= page.To:
-	case next < p.window.suspectsEnd: // the fetch meets these records again, as free entries
+	unread := p.firstUnread
+	readsOn := !f.complete && unread < page.To
+	if readsOn && unread < p.window.suspectsEnd {
+		// The unread records are suspects. They first get entries, which the fetch finds among the free ones.
 		p.ReadAhead(now, page, p.window.suspectsEnd)
-		f.freeScannedTo, f.complete = next, len(f.Got) > 0 // a response must not contain a batch twice
+		f.freeScannedTo = unread
+		f.complete = len(f.Got) > 0 // a response must not contain a batch twice
 		return
-	case f.Mode != Alone:
+	}
+	if readsOn && f.Mode != Alone {
 		p.acquireNew(now, f, page)
 	}
 	f.freeScannedTo = page.To
@@ -185,24 +148,30 @@ func (p *Partition) Acquire(now int64, f *Fetch, page *Page) {
 func (p *Partition) acquireListed(now int64, f *Fetch, page *Page, offsets []int64, from int64) []int64 {
 	first, _ := slices.BinarySearch(offsets, max(from, page.From)) // entries before the page are for other members
 	i, kept := first, first
+	keep := func() { // the list is filtered in place
+		offsets[kept] = offsets[i]
+		kept++
+	}
 	for ; i < len(offsets) && offsets[i] < page.To; i++ {
 		if !page.Covers(offsets[i]) {
-			offsets[kept] = offsets[i]
-			kept++
+			keep()
 			continue
 		}
 
 		e := p.entryAt(offsets[i])
 		r := page.At(offsets[i])
-		if r == nil {
+		if r == nil { // the log no longer has the record
 			p.setFate(e, Done, 0)
 			continue
 		}
+		if f.modeSkips(e) {
+			keep()
+			continue
+		}
 		headers := queueHeadersOf(r, p.Topic)
-		if f.modeSkips(e) || !p.memberWants(f, r, headers) {
-			if f.modeSkips(e) || p.leaveOrDrop(f, e, r, headers) {
-				offsets[kept] = e.offset
-				kept++
+		if !p.memberWants(f, r, headers) {
+			if p.leaveOrDrop(f, e, r, headers) {
+				keep()
 			}
 			continue
 		}
@@ -232,7 +201,8 @@ func (p *Partition) acquireNew(now int64, f *Fetch, page *Page) {
 	records := page.Since(p.firstUnread)
 	for i := range records {
 		r := &records[i]
-		if f.complete = p.AtLimit() || !p.fits(f, r); f.complete {
+		f.complete = p.AtLimit() || !p.fits(f, r)
+		if f.complete {
 			next = r.Offset
 			break
 		}
@@ -242,8 +212,11 @@ func (p *Partition) acquireNew(now int64, f *Fetch, page *Page) {
 		if !ok || p.addToBacklog(r, key) {
 			continue
 		}
-		switch e, first := p.addEntry(entry{offset: r.Offset, key: key}); {
-		case !first:
+		e, firstOfKey := p.addEntry(entry{offset: r.Offset, key: key})
+		if !firstOfKey {
+			continue
+		}
+		switch {
 		case mine || (headers.onlyForGroup != nil && p.memberWants(f, r, headers)):
 			p.deliver(now, f, e, r, headers, 0)
 		case p.leaveOrDrop(f, e, r, headers):
@@ -261,67 +234,6 @@ func (p *Partition) acquireNew(now int64, f *Fetch, page *Page) {
 	}
 	p.firstUnread = next
 	p.idsReadTo = next
-}
-
-// admits reports whether a record is for this group, notes its id, and returns the key that orders it. mine says that
-// the record matches the filter of the fetching member.
-func (p *Partition) admits(now int64, r *Record, headers queueHeaders, mine bool) (key uint64, ok bool) {
-	if headers.onlyForGroup == nil && !p.settings.KeyPattern.matches(r) {
-		return 0, false
-	}
-
-	g := p.settings.guarantees()
-	if !mine {
-		g, mine = p.settings.anyReceiverWants(r, headers)
-	}
-	if headers.onlyForGroup != nil {
-		ok = string(headers.onlyForGroup) == p.group
-	} else if !headers.hasSkipHeader || !Skips(r, p.group, p.Topic) {
-		ok = mine
-		checksID := mine && g.DuplicateWindow > 0 && len(headers.id) > 0
-		if checksID && p.recentIDs.addAndCheck(Date{now, p.Date.History}, r, headers, g) {
-			p.backlogs.noteDuplicate(r)
-			return 0, false
-		}
-	}
-	if ok && g.Ordered {
-		key = keyOf(r)
-	}
-	return key, ok
-}
-
-// rebuildIDs rebuilds the previous leader's duplicate window from a page, and judges provisional records again.
-func (p *Partition) rebuildIDs(now int64, page *Page) {
-	records := page.Since(p.idsReadTo)
-	rejudges := p.provisional.Under != 0 && p.provisional.Under != p.judgingUnder
-	for i := 0; i < len(records) && records[i].Offset < p.firstUnread; i++ {
-		r := &records[i]
-		key, admitted := p.admits(now, r, queueHeadersOf(r, p.Topic), false)
-		if rejudges && r.Offset >= p.provisional.From {
-			p.rejudge(r, key, admitted)
-		}
-	}
-	p.idsReadTo = min(page.To, p.firstUnread)
-	if !rejudges {
-		return
-	}
-
-	p.pruneFree()
-	if p.idsReadTo == p.firstUnread {
-		p.provisional.Under = p.judgingUnder
-		p.requeueChange = p.ForceChange() // the window counts the entries that are free in the Store
-	}
-}
-
-// keyOf returns the hash by which a record is ordered, or 0 if it has no key. Two keys with the same hash merely wait
-// for each other.
-func keyOf(r *Record) uint64 {
-	if r.Key == nil {
-		return 0
-	}
-	h := fnv.New64a()
-	_, _ = h.Write(r.Key)
-	return max(h.Sum64(), 1)
 }
 
 // fits says whether the fetch takes one more record.
@@ -370,7 +282,7 @@ func (p *Partition) deliver(now int64, f *Fetch, e *entry, r *Record, headers qu
 	f.Reclaimable = e.claimant != 0
 	e.since = now
 	e.mode = f.Mode
-	e.alone = f.Mode == Alone && f.CrashesMax == 0
+	e.alone = f.Mode == Alone && f.CrashesMax == 0 // a member of an earlier release never reports its Company
 	p.provisional = Provisional{}
 	f.Change = max(f.Change, p.extendLock(now, e))
 	p.lockCount++

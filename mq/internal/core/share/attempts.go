@@ -37,7 +37,7 @@ type Attempt struct {
 	Offset int64
 	// At is when the delivery began, or is due.
 	At int64
-	// Deliveries counts those that have begun.
+	// Deliveries counts the deliveries that have begun.
 	Deliveries int
 	// LastError is "" unless a delivery has failed.
 	LastError string
@@ -79,7 +79,8 @@ func (p *Partition) RetryNow(now int64, chosen func(offset int64) bool) (retried
 	return retried, p.ForceChange()
 }
 
-// mayHaveDurableLock reports whether an entry's wait may be an earlier leader's durable lock, which is saved as one.
+// mayHaveDurableLock reports whether an entry's wait may be an earlier leader's durable lock, because the saved
+// state does not tell such a lock from the wait before a retry.
 func (p *Partition) mayHaveDurableLock(now int64, e *entry) bool {
 	return p.settings.DurableLocks && e.holder == 0 && p.dueOf(e) <= now+p.settings.LockDuration
 }

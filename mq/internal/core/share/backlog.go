@@ -23,6 +23,10 @@ type backlog struct {
 	stopped  bool  // refillBacklogs has left a record of the current page in the backlog
 }
 
+// refillsFrom reports whether the backlog takes further records from a page. A backlog that begins before the page
+// takes none, since that would skip its earlier records.
+func (b *backlog) refillsFrom(page *Page) bool { return !b.stopped && b.from >= page.From }
+
 // backlogs has a Partition's backlogs.
 type backlogs struct {
 	byKey         map[uint64]*backlog
@@ -110,7 +114,9 @@ func (s *backlogs) isDuplicate(offset int64) bool {
 // record is ordered, or 0 if the record is not to begin a backlog.
 func (p *Partition) addToBacklog(r *Record, key uint64) bool {
 	s := &p.backlogs
-	if len(s.byKey) > 0 { // also if the group keeps no order any more, or refillBacklogs would find the record again
+	// An existing backlog takes the record even if the group no longer keeps order. If the record got an entry now,
+	// refillBacklogs could later give it a second one.
+	if len(s.byKey) > 0 {
 		if b := s.byKey[keyOf(r)]; b != nil {
 			b.to = r.Offset + 1
 			s.records++
@@ -150,30 +156,35 @@ func (s *backlogs) starvedAt() int64 {
 // backlogs begin in the page, so that busy keys share the reading.
 func (p *Partition) refillBacklogs(page *Page) {
 	s := &p.backlogs
-	quota := p.settings.backlogThreshold() / 2 / len(s.byKey)
+	quota := p.settings.backlogThreshold() / 2 / len(s.byKey) // the entries that each key may have
 	var found []entry
 	for i := range page.Records {
 		r := &page.Records[i]
 		key := keyOf(r)
 		b := s.byKey[key]
-		served := b != nil && !b.stopped && b.from >= page.From
-		switch {
-		case !served || r.Offset < b.from || r.Offset >= b.to:
-		case !p.settings.Takes(p.group, p.Topic, r) || s.isDuplicate(r.Offset):
-		case !b.starving && (b.entries >= quota || p.tracked()+len(found) >= p.settings.PendingLimit()):
+		inBacklog := b != nil && b.from <= r.Offset && r.Offset < b.to
+		if !inBacklog || !b.refillsFrom(page) {
+			continue
+		}
+		if !p.settings.Takes(p.group, p.Topic, r) || s.isDuplicate(r.Offset) {
+			continue
+		}
+		hasEnough := b.entries >= quota || p.tracked()+len(found) >= p.settings.PendingLimit()
+		if hasEnough && !b.starving {
 			b.from = r.Offset
 			b.stopped = true
-		default:
-			found = append(found, entry{offset: r.Offset, key: key, firstFetchSize: 1})
-			b.entries++
-			s.setStarving(b, false)
+			continue
 		}
+
+		found = append(found, entry{offset: r.Offset, key: key, firstFetchSize: 1})
+		b.entries++
+		s.setStarving(b, false)
 	}
 
 	p.insert(found)
 	s.records = max(s.records-int64(len(found)), 0)
 	for _, b := range s.byKey {
-		if !b.stopped && b.from >= page.From {
+		if b.refillsFrom(page) {
 			b.from = max(b.from, page.To)
 		}
 		b.stopped = false
@@ -185,7 +196,7 @@ func (p *Partition) refillBacklogs(page *Page) {
 func (p *Partition) insert(found []entry) {
 	old := len(p.entries) - 1
 	p.entries = append(p.entries, found...)
-	for i, e := range slices.Backward(found) {
+	for i, e := range slices.Backward(found) { // merges the two sorted lists in place, from the end
 		for ; old >= 0 && p.entries[old].offset > e.offset; old-- {
 			p.entries[old+i+1] = p.entries[old]
 		}
@@ -233,7 +244,8 @@ func (p *Partition) endBacklogs() {
 // trimBacklogs drops the records below an offset from the backlogs. It returns their number if no backlog is left, and
 // otherwise one for each backlog that has lost some.
 func (p *Partition) trimBacklogs(offset int64) (dropped int64) {
-	s, records := &p.backlogs, p.backlogs.records
+	s := &p.backlogs
+	records := s.records
 	if len(s.byKey) == 0 {
 		return 0
 	}

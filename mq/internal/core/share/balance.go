@@ -1,5 +1,7 @@
 package share
 
+// Retries and new messages compete for a receiver's handlers, and neither kind may starve the other.
+//
 // Taking turns is not fair enough: it would let one quick job through for each retry that fails slowly. So a receiver
 // measures its handlers' time, over all partitions and brokers, and prefers the kind of message that has had less.
 

@@ -16,8 +16,8 @@ import (
 // Capacity returns how many more unfinished records the group can keep track of.
 func (p *Partition) Capacity() int { return p.settings.PendingLimit() - p.tracked() }
 
-// Cancel cancels records, and returns their number and the change that saves this. It passes over those that are
-// finished or cancelled. refusal says why the first of the others was not cancelled. Only a record with an entry can
+// Cancel cancels records, and returns their number and the change that saves this. It ignores records that are already
+// finished or cancelled. refusal is about the first record that cannot be cancelled. Only a record with an entry can
 // be cancelled, so the caller first calls ReadAhead, as far as Capacity allows.
 func (p *Partition) Cancel(now int64, targets []Target) (cancelled, change int64, refusal error) {
 	change = p.ForceChange()
@@ -62,7 +62,7 @@ func (p *Partition) mayBeRunning(now int64, e *entry) bool {
 	return p.dueOf(e) > now && (e.claimant != 0 || p.mayHaveDurableLock(now, e))
 }
 
-// noteCancelledLock has the holder of a cancelled entry told once the next change is saved.
+// noteCancelledLock makes CancelledLocks report a locked entry, once the next change is saved.
 func (p *Partition) noteCancelledLock(e *entry) {
 	if p.cancelledLocks == nil {
 		p.cancelledLocks = map[int64]int64{}
@@ -70,8 +70,8 @@ func (p *Partition) noteCancelledLock(e *entry) {
 	p.cancelledLocks[e.offset] = p.ForceChange()
 }
 
-// MayStillStart reports whether a member may hold one of some cancelled records, and has yet to learn of that. Other
-// libraries never learn, so they do not count.
+// MayStillStart reports whether a member may hold one of some cancelled records, and has yet to learn of that. Members
+// of other client libraries (the mode Plain) are never told, so they do not count.
 func (p *Partition) MayStillStart(targets []Target) bool {
 	return slices.ContainsFunc(targets, func(t Target) bool {
 		e := p.findEntry(t.Offset)

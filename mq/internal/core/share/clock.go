@@ -74,6 +74,12 @@ func DelayedSince(r *Record) (at int64, hasID bool) {
 	return SentAt(r)
 }
 
+// appendedHeader returns the header that AppendedAt reads.
+func appendedHeader(now, timestamp int64) batch.RecordHeader {
+	value := append(strconv.AppendInt(nil, now, 10), '@')
+	return batch.RecordHeader{Key: HeaderAppended, Value: strconv.AppendInt(value, timestamp, 10)}
+}
+
 // Stamp returns a batch's records with a HeaderAppended on each that needs one, or nil if nothing changes. section is
 // decompressed and valid. Stamp trusts a header that the sender provides, as in a copied record, but removes one that
 // only repeats the timestamp.
@@ -93,12 +99,14 @@ func Stamp(now int64, h *batch.Header, section []byte) (*batch.Builder, error) {
 		parsed := queueHeadersOf(&rec, "")
 		at, given := AppendedAt(parsed.appended, rec.Timestamp)
 		timed := parsed.ttl > 0 || len(parsed.id) > 0
-		needs := !given && timed && Skewed(rec.Timestamp, now)
-		if needs || (given && at == rec.Timestamp) {
-			changed, headers = true, slices.DeleteFunc(headers, func(h batch.RecordHeader) bool { return h.Key == HeaderAppended })
-			if needs {
-				headers = append(headers, batch.RecordHeader{Key: HeaderAppended, Value: strconv.AppendInt(append(strconv.AppendInt(nil, now, 10), '@'), rec.Timestamp, 10)})
-			}
+		needsStamp := !given && timed && Skewed(rec.Timestamp, now)
+		redundant := given && at == rec.Timestamp
+		if needsStamp || redundant {
+			changed = true
+			headers = slices.DeleteFunc(headers, func(h batch.RecordHeader) bool { return h.Key == HeaderAppended })
+		}
+		if needsStamp {
+			headers = append(headers, appendedHeader(now, rec.Timestamp))
 		}
 		if err := b.Append(rec.Timestamp, rec.Key, rec.Value, headers); err != nil {
 			return nil, err
@@ -109,4 +117,21 @@ func Stamp(now int64, h *batch.Header, section []byte) (*batch.Builder, error) {
 		return nil, nil
 	}
 	return &b, nil
+}
+
+// ArrivedAt returns when a record was appended, by its HeaderAppended or else its timestamp.
+func ArrivedAt(r *Record) int64 { return queueHeadersOf(r, "").appendedAt(&r.Record) }
+
+// TTL returns the record's time to live in milliseconds, or 0.
+func (r *Record) TTL() int64 { return queueHeadersOf(r, "").ttl }
+
+// expired reports whether a record's time to live is over.
+func (p *Partition) expired(now int64, r *Record, headers queueHeaders) bool {
+	return headers.ttl > 0 && now-p.ExpiryLag-p.ttlLag(r, headers) > headers.expiresAt(&r.Record)
+}
+
+// ttlLag returns how many milliseconds too early a record's append is dated, because the broker's clock was slow then.
+func (p *Partition) ttlLag(r *Record, headers queueHeaders) int64 {
+	at := headers.appendedAt(&r.Record)
+	return p.Date.Correct(at) - at
 }

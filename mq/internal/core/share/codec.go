@@ -20,15 +20,20 @@ import (
 //	key     format, group, topic id, partition, slot
 //	value   format, leader epoch, owner, number, state, trailer
 //	state   next, next-recall, runs, and for each: distance from the last one, length-1, fate, count, due, key
-//	trailer window, end of the suspects, backlogged, a byte for each run (1 suspect, 2 backlog, 64 claimant, 128 as
-//	        of), dropped, "as of" and claimant of each run with those flags, reclaimable, reserved until, a column
-//	        each for cancelled, crashes alone and renewal, the number of error texts, the texts, a column of their
-//	        numbers, provisional from and under. From dropped on, zeros at the end are left out
 //
-// The bits 4 to 32 of a suspect's byte hold its crashes in company. Earlier releases drop them, and run every suspect
-// alone, so 0 stands for CrashesToIsolate.
+// The trailer has the fields that were added later. It ends a value, a call or a response, where earlier releases
+// ignore as much of it as they do not know. So a new field goes at its end. In order, it has:
 //
-// The trailer ends a value, a call or a response, where earlier releases ignore it. It is left out if it is all zeros.
+//  1. State.Window, SuspectsEnd and Backlogged
+//  2. a byte of flags for each run
+//  3. State.Dropped; release 9cc9fad reads no further
+//  4. Run.AsOf and Run.Claimant, for each run whose flags announce them
+//  5. State.Reclaimable and ReservedUntil
+//  6. a column (see appendColumn) each for Run.Cancelled, Crashes.Alone and Run.Renewal
+//  7. the number of error texts, the texts, and a column that gives runs the number of their text
+//  8. Provisional.From and Under
+//
+// From item 3 on, zeros at the end are left out. A trailer of only zeros is left out altogether.
 const format = "v1"
 
 var errFormat = errors.New("share: damaged, or of a later release")
@@ -61,16 +66,18 @@ func appendState(b []byte, s *State) []byte {
 	return b
 }
 
+// The flags of a run. The four bits from crashesShift on hold its Crashes.InCompany.
 const (
-	flagSuspect = 1 << iota
-	flagMore
+	flagSuspect  = 1
+	flagBacklog  = 2
 	flagClaimant = 64
 	flagAsOf     = 128
+
+	crashesShift = 2
 )
 
-const crashesShift = 2
-
-// crashesOf returns the crash count in a run's byte.
+// crashesOf returns the crash count in a run's flags. Earlier releases write no count and run every suspect alone, so
+// a count of 0 stands for CrashesToIsolate.
 func crashesOf(flags byte) Crashes {
 	if flags&flagSuspect == 0 {
 		return 0
@@ -83,7 +90,7 @@ func (r Run) flags() (m byte) {
 		m |= flagSuspect | r.Crashes.InCompany()<<crashesShift
 	}
 	if r.HasBacklog {
-		m |= flagMore
+		m |= flagBacklog
 	}
 	if r.Claimant != 0 {
 		m |= flagClaimant
@@ -118,7 +125,7 @@ func appendTrailer(b []byte, s *State) []byte {
 	b = appendErrors(b, s.Runs)
 	b = appendNumbers(b, s.Provisional.From, s.Provisional.Under)
 
-	for len(b) > optionalFrom && b[len(b)-1] == 0 { // no other number ends with this byte
+	for len(b) > optionalFrom && b[len(b)-1] == 0 { // only the varint 0 ends with a zero byte
 		b = b[:len(b)-1]
 	}
 	if slices.Max(b[trailerFrom:]) == 0 {
@@ -171,7 +178,8 @@ func (r *reader) part() (p Part) {
 func (r *reader) state() (s State) {
 	s.Next = r.int64()
 	s.Recall = s.Next - r.UpTo(s.Next)
-	from, space := int64(0), int64(PendingMax)
+	from := int64(0)           // the offset after the last run
+	space := int64(PendingMax) // how many more records the runs may have
 	for n := r.UpTo(space); n > 0 && r.Err() == nil; n-- {
 		first := from + r.UpTo(s.Next-from-1)
 		from = first + r.UpTo(min(s.Next-first, space)-1) + 1
@@ -194,7 +202,7 @@ func (r *reader) trailer(s *State) {
 	flags := r.Bytes(int64(len(s.Runs)))
 	for i, m := range flags {
 		s.Runs[i].Crashes = crashesOf(m)
-		s.Runs[i].HasBacklog = m&flagMore != 0
+		s.Runs[i].HasBacklog = m&flagBacklog != 0
 	}
 	s.Dropped = r.optional(math.MaxInt64)
 	for i, m := range flags {
@@ -253,33 +261,44 @@ func parseKey(b []byte) (group string, p Part, slot int, err error) {
 }
 
 func encodeValue(v *recordValue) []byte {
-	return appendTrailer(appendState(appendNumbers(newBuffer(), int64(v.leaderEpoch), int64(v.owner), v.number), &v.state), &v.state)
+	b := appendNumbers(newBuffer(), int64(v.leaderEpoch), int64(v.owner), v.number)
+	b = appendState(b, &v.state)
+	return appendTrailer(b, &v.state)
 }
 
 func parseValue(b []byte) (recordValue, error) {
 	r := newReader(b)
-	v := recordValue{r.int32(), r.Uvarint(), r.int64(), r.state()}
+	v := recordValue{leaderEpoch: r.int32(), owner: r.Uvarint(), number: r.int64(), state: r.state()}
 	r.trailer(&v.state)
 	return v, r.Err()
 }
 
 // Encode returns what ParseCall reads.
 func (c *Call) Encode() []byte {
-	b := appendPart(appendText(appendNumbers(newBuffer(), int64(c.Op)), c.Group), c.Part)
-	return appendTrailer(appendState(appendNumbers(b, int64(c.LeaderEpoch), int64(c.Owner), c.Number, c.End), &c.State), &c.State)
+	b := appendNumbers(newBuffer(), int64(c.Op))
+	b = appendText(b, c.Group)
+	b = appendPart(b, c.Part)
+	b = appendNumbers(b, int64(c.LeaderEpoch), int64(c.Owner), c.Number, c.End)
+	b = appendState(b, &c.State)
+	return appendTrailer(b, &c.State)
 }
 
 // ParseCall reads another broker's call.
 func ParseCall(b []byte) (Call, error) {
 	r := newReader(b)
-	c := Call{Op(r.UpTo(int64(Read))), r.text(math.MaxInt16), r.part(), r.int32(), r.Uvarint(), r.int64(), r.int64(), r.state()}
+	c := Call{
+		Op: Op(r.UpTo(int64(Read))), Group: r.text(math.MaxInt16), Part: r.part(),
+		LeaderEpoch: r.int32(), Owner: r.Uvarint(), Number: r.int64(), End: r.int64(), State: r.state(),
+	}
 	r.trailer(&c.State)
 	return c, r.Err()
 }
 
 // Encode returns what ParseResponse reads.
 func (a *Response) Encode() []byte {
-	b := appendNumbers(appendState(appendNumbers(newBuffer(), int64(uint16(a.Code))), &a.State), int64(len(a.Progress)))
+	b := appendNumbers(newBuffer(), int64(uint16(a.Code)))
+	b = appendState(b, &a.State)
+	b = appendNumbers(b, int64(len(a.Progress)))
 	for _, p := range a.Progress {
 		b = appendNumbers(appendPart(b, p.Part), int64(p.LeaderEpoch), p.Start, p.Finished)
 	}

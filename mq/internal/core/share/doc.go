@@ -18,25 +18,27 @@
 // The Store keeps what Partitions save, as the state machine of __share_group_state (package coordinator). A Partition
 // begins by claiming its State, which fences the one before it.
 //
-//	partition.go    entries, time, saving
-//	acquire.go      fetches
+//	partition.go    entries, their phases and timers; changes.go saves them
+//	acquire.go      fetches; admission.go decides which records are for the group
 //	retries.go      the turns of records whose wait is over; balance.go divides a receiver's time
 //	acknowledge.go  verdicts
 //	suspects.go     what a crash may have had in flight, and when it runs alone; suspect_window.go bounds it
 //	reclaim.go      locks that outlive their leader; durable_locks.go has those that the next leader waits out
 //	backlog.go      the records of busy keys, which have no entries
 //	letters.go      dead letters; batch_id.go has them written once; sources.go lists whose letters a topic holds
-//	labels.go       the headers that mean something to a queue; filter.go and duplicates.go go by them
+//	headers.go      the headers that mean something to a queue; filter.go and duplicates.go go by them
 //	clock.go        the times of sending and of the append; steps.go follows steps of the clock
-//	upkeep.go       expiry and losses without a fetch; what groups still need of a log
-//	purge.go        counts and purges
+//	upkeep.go       expiry and losses without a fetch
+//	needs.go        what groups still need of a log; needs_offsets.go has that for thinning
+//	counts.go       counts; purge.go purges
 //	attempts.go     lists of running and retrying records, and retries ahead of time
-//	last_errors.go  how the errors of records are saved and erased
+//	last_errors.go  how the errors of records are saved; store_erasure.go erases them
 //	provisional.go  records that were read before a receiver asked for its guarantees
 //	status.go       what has become of one record; cancel.go cancels it
 //	state.go        what is saved; store.go keeps it, with history.go; codec.go has its formats
 //	turns.go        which priority a receiver serves next; pace.go says how much it fetches ahead, and when
 //	redriven.go     which dead letters were sent back
 //	settings.go     the settings of a group
-//	receiver_config.go         what one receiver asks for; registry.go combines these, selection.go applies their filters
+//	registry.go     what the receivers ask for (receiver_config.go); registry_update.go maintains that list
+//	selection.go    members with different filters
 package share

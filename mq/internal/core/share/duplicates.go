@@ -30,13 +30,16 @@ type dedupEntry struct {
 	id                     [16]byte
 	offset, sent, appended int64
 	previous               int64 // the number of the last entry with this id that opens a window, or -1
-	// lastDuplicate is the number of the last duplicate that fell into this entry's fixed window, or -1 in such a
-	// duplicate. Both must be dropped together: a leader that reread the duplicate without this entry would take it for
-	// the first copy.
+	// lastDuplicate is the number of the last duplicate that fell into this entry's fixed window, or 0 if none did. In
+	// such a duplicate it is opensNoWindow. Both entries must be dropped together: a leader that reread the duplicate
+	// without this entry would take it for the first copy.
 	lastDuplicate int64
 	// clockSetBack is how far the clock was set back since it dated the record, as far as that is known.
 	clockSetBack int64
 }
+
+// opensNoWindow is the lastDuplicate of an entry that is itself a duplicate within a fixed window.
+const opensNoWindow = -1
 
 // sentByPresentClock returns the time of sending, as if the clock had not been set back since.
 func (e *dedupEntry) sentByPresentClock() int64 { return e.sent - max(e.clockSetBack, 0) }
@@ -67,21 +70,24 @@ func (e *dedupEntry) correct(date Date) {
 	e.appended = date.Correct(e.appended)
 }
 
-// oldest returns the offset of the first entry, or none if the window is empty.
-func (s *dedupWindow) oldest(none int64) int64 {
+// oldest returns the offset of the first entry, or fallback if the window is empty.
+func (s *dedupWindow) oldest(fallback int64) int64 {
 	if len(s.list) == 0 {
-		return none
+		return fallback
 	}
 	return s.list[0].offset
 }
 
+// drop removes the first n entries.
 func (s *dedupWindow) drop(n int) {
 	for i := range s.list[:n] {
 		if id := s.list[i].id; s.newest[id] == s.first+int64(i) {
 			delete(s.newest, id)
 		}
 	}
-	if s.list, s.first = s.list[n:], s.first+int64(n); len(s.list) == 0 {
+	s.list = s.list[n:]
+	s.first += int64(n)
+	if len(s.list) == 0 {
 		s.list = nil
 		s.newest = nil
 	}
@@ -90,8 +96,14 @@ func (s *dedupWindow) drop(n int) {
 // forget drops the first entries that were sent up to a time, as far as no later entry depends on them.
 func (s *dedupWindow) forget(upTo int64) (dropped int) {
 	lastDependent := int64(0)
-	for i := 0; i < len(s.list) && (s.list[i].sentByPresentClock() <= upTo || s.list[i].lastDuplicate < 0); i++ {
-		if lastDependent = max(lastDependent, s.list[i].lastDuplicate); lastDependent <= s.first+int64(i) {
+	for i := range s.list {
+		e := &s.list[i]
+		windowIsOpen := e.lastDuplicate != opensNoWindow && e.sentByPresentClock() > upTo
+		if windowIsOpen {
+			break
+		}
+		lastDependent = max(lastDependent, e.lastDuplicate)
+		if lastDependent <= s.first+int64(i) {
 			dropped = i + 1
 		}
 	}
@@ -114,25 +126,37 @@ func (s *dedupWindow) addAndCheck(date Date, r *Record, headers queueHeaders, g 
 	if at, seen := s.newest[e.id]; seen {
 		e.previous = at
 	}
-	for n, at := 0, e.previous; at >= s.first && n < copiesMax && !duplicate; n++ {
-		other := &s.list[at-s.first]
-		if other.appended+2*SkewMax <= e.sent-g.DuplicateWindow { // and so were all before it
-			break
-		}
-		if duplicate = other.gapTo(&e) < g.DuplicateWindow; duplicate && g.FixedWindow {
-			other.lastDuplicate, e.lastDuplicate = number, -1
-		}
-		at = other.previous
+	original := s.earlierCopy(&e, g.DuplicateWindow)
+	duplicate = original != nil
+	if duplicate && g.FixedWindow {
+		original.lastDuplicate = number
+		e.lastDuplicate = opensNoWindow
 	}
 
 	if s.newest == nil {
 		s.newest = map[[16]byte]int64{}
 	}
-	if e.lastDuplicate == 0 {
+	if e.lastDuplicate != opensNoWindow {
 		s.newest[e.id] = number
 	}
 	s.list = append(s.list, e)
 	return duplicate
+}
+
+// earlierCopy returns the newest entry with the id of e that was sent less than window before or after e, or nil.
+func (s *dedupWindow) earlierCopy(e *dedupEntry, window int64) *dedupEntry {
+	number := e.previous
+	for compared := 0; number >= s.first && compared < copiesMax; compared++ {
+		other := &s.list[number-s.first]
+		if other.appended+2*SkewMax <= e.sent-window { // this copy is too old, and the remaining ones are older
+			return nil
+		}
+		if other.gapTo(e) < window {
+			return other
+		}
+		number = other.previous
+	}
+	return nil
 }
 
 // ForgetIDsAt returns when the window of the oldest id ends, or Never. It returns 0 while ids are still to be reread.
@@ -154,12 +178,16 @@ func (p *Partition) ForgetIDs(end, sent int64) {
 	if len(p.backlogs.byKey) > 0 { // the next leader needs these ids to find the duplicates in the backlogs
 		return
 	}
-	if s.horizon.end == 0 || end <= p.firstUnread { // a group that lags must reach one end before it is given the next
+
+	// A horizon applies once the group has read up to its end. A lagging group keeps its old horizon until then,
+	// because it would never reach an end that kept moving.
+	if s.horizon.end == 0 || end <= p.firstUnread {
 		s.horizon.end = end
 		s.horizon.sent = sent
 	}
 	if s.horizon.end <= p.firstUnread && p.idsReadTo == p.firstUnread {
-		p.needsSave = s.forget(s.horizon.sent-p.settings.longestWindow()) > 0 || p.needsSave
+		dropped := s.forget(s.horizon.sent - p.settings.longestWindow())
+		p.needsSave = p.needsSave || dropped > 0
 		s.horizon.end = 0
 	}
 }

@@ -8,6 +8,8 @@ import "math"
 //  1. The first renewal is saved, with the lock's duration in Run.Renewal.
 //  2. A later one is granted when the caller has confirmed that no other leader was elected before the request arrived.
 //  3. The next leader waits for that whole duration from its own start, which is after all those requests.
+//
+// Earlier releases lack step 3, so every renewal is saved until all brokers have the feature LongJobs.
 
 // extendLock gives a lock its full time. It returns the change that has to be saved before the member is told, or 0.
 func (p *Partition) extendLock(now int64, e *entry) (change int64) {
@@ -16,7 +18,8 @@ func (p *Partition) extendLock(now int64, e *entry) (change int64) {
 	if !p.settings.DurableLocks {
 		return 0
 	}
-	if p.settings.LongJobs && int64(e.renewal) == p.settings.LockDuration {
+	renewalIsSaved := p.settings.LongJobs && int64(e.renewal) == p.settings.LockDuration
+	if renewalIsSaved {
 		p.needsConfirmation = true
 		return p.sentChange + 1
 	}
@@ -35,8 +38,9 @@ func (p *Partition) renewLock(now int64, e *entry) (change int64) {
 // OnlyConfirms reports whether the next change has nothing to store. If the caller confirms after Change that the
 // broker still leads, it may call Saved without the Store. The Store's numbers then leave that change out.
 func (p *Partition) OnlyConfirms() bool {
-	unchanged := len(p.alsoToSave) == 0 && p.firstUnread == p.sentFirstUnread && p.window.size+p.window.demand == 0
-	return unchanged && !p.needsSave
+	entriesUnchanged := len(p.alsoToSave) == 0 && p.firstUnread == p.sentFirstUnread
+	announcesWindow := p.window.size+p.window.demand > 0 // see suspect_window.go
+	return entriesUnchanged && !announcesWindow && !p.needsSave
 }
 
 // inheritRenewedLock makes an entry wait out the renewals that the last leader has not saved. The end is saved, so that

@@ -5,6 +5,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"maps"
 	"slices"
 	"strings"
 	"unicode/utf8"
@@ -27,7 +28,8 @@ func ParseFilter(text string) (f Filter, err error) {
 	if len(text) > filterBytesMax {
 		return f, fmt.Errorf("%d bytes, want %d at most", len(text), filterBytesMax)
 	}
-	if text = strings.TrimSpace(text); text == "" {
+	text = strings.TrimSpace(text)
+	if text == "" {
 		return f, nil
 	}
 	d := json.NewDecoder(strings.NewReader(text))
@@ -47,8 +49,8 @@ func (f *Filter) Text() (string, error) {
 	for _, pattern := range f.Subjects {
 		words := strings.Split(pattern, ".")
 		for i, w := range words {
-			notWildcard := w != "*" && (w != ">" || i < len(words)-1)
-			strayWildcard := strings.ContainsAny(w, "*>") && notWildcard
+			isWildcard := w == "*" || (w == ">" && i == len(words)-1)
+			strayWildcard := strings.ContainsAny(w, "*>") && !isWildcard
 			if w == "" || !utf8.ValidString(w) || strayWildcard {
 				return "", fmt.Errorf("subject pattern %.100q: want words between dots, * for one word, > at the end for the rest", pattern)
 			}
@@ -82,6 +84,7 @@ func (f *Filter) Matches(subject []byte, headers batch.Headers) bool {
 	if len(f.Headers) == 0 {
 		return true
 	}
+	// With AnyHeader the first match decides, and without it the first mismatch.
 	for key, value := range f.Headers {
 		if hasHeader(headers, key, value) == f.AnyHeader {
 			return f.AnyHeader
@@ -106,9 +109,38 @@ func subjectMatches(pattern string, subject []byte) bool {
 			return more
 		}
 		var word []byte
-		if word, subject, more = bytes.Cut(subject, []byte(".")); want != "*" && want != string(word) {
+		word, subject, more = bytes.Cut(subject, []byte("."))
+		if want != "*" && want != string(word) {
 			return false
 		}
 	}
 	return !more
+}
+
+func (f *Filter) equal(g *Filter) bool { return f.includes(g) && g.includes(f) }
+
+// includes reports whether f is sure to match whatever g matches.
+func (f *Filter) includes(g *Filter) bool {
+	missing := func(pattern string) bool { return !slices.Contains(f.Subjects, pattern) }
+	coversSubjects := len(f.Subjects) == 0 || (len(g.Subjects) > 0 && !slices.ContainsFunc(g.Subjects, missing))
+	if !coversSubjects {
+		return false
+	}
+	return len(f.Headers) == 0 || (maps.Equal(f.Headers, g.Headers) && f.AnyHeader == g.AnyHeader)
+}
+
+// widened returns a filter that matches at least what f or g matches.
+func (f *Filter) widened(g *Filter) (out Filter) {
+	switch {
+	case f.includes(g):
+		return *f
+	case g.includes(f):
+		return *g
+	case len(f.Subjects) > 0 && len(g.Subjects) > 0:
+		out.Subjects = slices.Compact(slices.Sorted(slices.Values(slices.Concat(f.Subjects, g.Subjects))))
+	}
+	if _, err := out.Text(); err != nil { // too long
+		return Filter{}
+	}
+	return out
 }

@@ -24,7 +24,9 @@ func (h *history) add(change State) {
 		next = h.changes[n-1].Next
 	}
 	h.runs += len(change.Runs) + 1
-	if len(h.base.Runs) <= eagerRuns+h.runs || change.Next < next { // merged changes would forget a lower Next
+	worthApplying := len(h.base.Runs) <= eagerRuns+h.runs
+	truncates := change.Next < next // merging with later changes would lose the truncation
+	if worthApplying || truncates {
 		*h = history{base: h.current().withChange(&change)}
 		return
 	}

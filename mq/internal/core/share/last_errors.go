@@ -1,31 +1,19 @@
 package share
 
 import (
-	"maps"
-	"slices"
 	"strings"
 	"unique"
-
-	"github.com/vivarium-go/vivarium/mq/internal/core/fsm"
-	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
 )
 
-// The last error of each unfinished record is saved with its verdict. An encoded State has each text once, and shortens
-// them all if they are too many.
-//
-// An error may quote its record, so it must not outlast the record for ever. But compaction keeps the last value of
-// each slot, which a quiet queue may never write again. So the Store overwrites the slots that have outdated errors.
+// The last error of each unfinished record is saved with its verdict, for administrators and for the dead letter. An
+// encoded State has each distinct text once, and shortens all texts if together they are too large. store_erasure.go
+// removes the errors of finished records from the log.
 
 const (
 	// lastErrorBytesMax bounds the error that is kept for each unfinished record, without its ellipsis.
 	lastErrorBytesMax = 256
 	// errorTableBytesMax bounds the texts of an encoded State.
 	errorTableBytesMax = 1 << 20
-	// ErrorErasureLag is how long outdated errors stay in their slots at most, and then how long they wait for
-	// compaction, in milliseconds.
-	ErrorErasureLag = 24 * 60 * 60 * 1000
-	// runsPerErasedError is how many runs the Store writes again for each outdated error without waiting that long.
-	runsPerErasedError = 16
 
 	ellipsis = "…"
 )
@@ -73,7 +61,8 @@ type errorTable struct {
 	numbers map[string]int64 // positions in texts, counted from 1
 }
 
-// newErrorTable returns the table with the longest texts that fit. At the length 0 it leaves out those that do not.
+// newErrorTable halves the length of the texts until they fit into errorTableBytesMax. If even the length 0 is not
+// enough, the last runs lose their errors.
 func newErrorTable(runs []Run) errorTable {
 	for length := lastErrorBytesMax; ; length /= 2 {
 		t := errorTable{length: length}
@@ -121,70 +110,4 @@ func (r *reader) lastErrors(runs []Run) {
 		texts = append(texts, r.text(int64(lastErrorBytesMax+len(ellipsis))))
 	}
 	r.column(runs, int64(len(texts)), func(run *Run, number int64) { run.LastError = texts[number-1] })
-}
-
-// errorCount returns the number of records that have an error.
-func (s *State) errorCount() (n int64) {
-	for i := range s.Runs {
-		if r := &s.Runs[i]; r.LastError != "" {
-			n += r.Last - r.First + 1
-		}
-	}
-	return n
-}
-
-// noteErrors notes how many errors the last value of a slot has.
-func (k *storedState) noteErrors(slot int, n int64) {
-	if n == 0 {
-		delete(k.errorsInSlot, slot)
-		return
-	}
-	if k.errorsInSlot == nil {
-		k.errorsInSlot = map[int]int64{}
-	}
-	k.errorsInSlot[slot] = n
-}
-
-// erasureDue reports whether the slots have outdated errors, and these are many enough or have waited long enough.
-func (k *storedState) erasureDue(now int64) bool {
-	if k.absent || len(k.errorsInSlot) == 0 {
-		return false
-	}
-	state := k.state.current()
-	outdated := -state.errorCount()
-	for _, n := range k.errorsInSlot {
-		outdated += n
-	}
-	cheap := outdated*runsPerErasedError >= int64(len(state.Runs))
-	return outdated > 0 && (cheap || now >= k.eraseErrorsAt)
-}
-
-// eraseErrors overwrites the changes that have errors by empty ones, in one batch with a snapshot that follows them. A
-// tombstone would delete the whole state.
-func (s *Store) eraseErrors(now int64, group string, part Part, stored *storedState) {
-	snapshot := recordValue{stored.leaderEpoch, stored.owner, stored.changeNumber, *stored.state.current()}
-	empty := snapshot
-	empty.state.Runs = nil
-	erased := stored.errorsInSlot
-	var records []fsm.Record
-	for _, slot := range slices.Sorted(maps.Keys(erased)) {
-		if slot > 0 {
-			records = append(records, fsm.Record{Key: encodeKey(group, part, slot), Value: encodeValue(&empty)})
-		}
-	}
-	records = append(records, fsm.Record{Key: encodeKey(group, part, 0), Value: encodeValue(&snapshot)})
-
-	stored.errorsInSlot = nil
-	stored.noteRecord(0, &snapshot.state)
-	stored.slot = slotsMax // this write may fail, so no change may build on it
-	stored.eraseErrorsAt = now + ErrorErasureLag
-	s.Send(&fsm.PendingWrite{Deadline: now + responseWaitMax, Then: func(_ int64, code kerr.Code) {
-		if code == kerr.None {
-			return
-		}
-		stored.eraseErrorsAt = 0
-		for slot, n := range erased {
-			stored.noteErrors(slot, n+stored.errorsInSlot[slot])
-		}
-	}}, records...)
 }

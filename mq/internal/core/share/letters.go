@@ -79,7 +79,8 @@ func (p *Partition) AssignBatchID(n int, id BatchID) {
 		e := p.entryAt(offset)
 		p.setFate(e, e.fate, int64(id))
 	}
-	p.dying, p.batchIDChange = p.dying[n:], p.ForceChange()
+	p.dying = p.dying[n:]
+	p.batchIDChange = p.ForceChange()
 }
 
 // LettersWritten records that the Letters with a batch id are written.

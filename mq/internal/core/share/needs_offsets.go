@@ -9,8 +9,9 @@ import (
 // Thinning removes finished records from the middle of a log. A queue takes a missing record for a finished one, so a
 // mistake here loses a message without a trace. This file computes the offsets that must stay.
 //
-//  1. Each Store reports the GroupNeeds of its groups. Stale ones are safe, since a finished record stays finished.
-//  2. The partition's leader adds the IDNeeds of the groups whose ids wait for a delayed message.
+//  1. Each Store reports the GroupNeeds of its groups. Stale reports are safe, since a finished record stays finished.
+//  2. A finished record must also stay while a later message may repeat its id, because a new leader rebuilds the
+//     duplicate window from the log. The partition's leader narrows these records down to each group's IDNeeds.
 //  3. Needs.Unfinished and Needs.Remembered unite them.
 
 // GroupNeeds is what the stored state of a share group needs of one partition.
@@ -18,7 +19,7 @@ type GroupNeeds struct {
 	Group []byte `json:"group"`
 	// Unfinished includes all that the group has not read, and all from the start of a key's backlog on.
 	Unfinished intervals.Set `json:"unfinished"`
-	// Recall is State.Recall.
+	// Recall is the first offset whose message id still counts for the detection of duplicates.
 	Recall int64 `json:"recall"`
 	// JudgedBelow is an offset below which the group never decides again whether a record is a duplicate.
 	JudgedBelow int64 `json:"judgedBelow"`
@@ -65,12 +66,14 @@ func (n *Needs) Unfinished(topic string, index int32, declared []string) interva
 	return unfinished
 }
 
-// Remembered returns the offsets that a new leader must read again for their ids. ids is by group, and may lack any.
+// Remembered returns the offsets that a new leader must read again for their ids. ids is by group. A group that
+// is missing there keeps everything from its Recall on.
 func (n *Needs) Remembered(ids map[string]IDNeeds) (remembered intervals.Set) {
 	for _, g := range n.Groups {
 		offsets := intervals.From(g.Recall)
 		if known := ids[string(g.Group)]; known.Below <= g.JudgedBelow {
-			offsets = offsets.Without(intervals.Of(0, known.Below).Without(known.Offsets))
+			unneeded := intervals.Of(0, known.Below).Without(known.Offsets)
+			offsets = offsets.Without(unneeded)
 		}
 		remembered = remembered.Union(offsets)
 	}

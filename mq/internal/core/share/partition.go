@@ -10,7 +10,7 @@ import (
 // effect only when the Store has it. The package documentation has the diagram of an entry's phases.
 //
 //  1. setFate gives an entry its fate, and the phase saving.
-//  2. Change collects the decided entries into the next numbered change. At most one change is in flight.
+//  2. Change (changes.go) collects the decided entries into the next numbered change.
 //  3. Saved calls enterPhase for each of them, which frees, delays, dead-letters or removes the entry.
 //
 // A fate is Open (to be delivered), Done, or one of the reasons for giving a record up, which are all above Done.
@@ -39,11 +39,11 @@ const (
 // entry is a record that is not finished.
 type entry struct {
 	offset    int64
-	due       int64 // locked: when the lock ends; given up: the letter's batch id; else the time of the retry
-	since     int64 // locked: when the lock began; else Partition.clockLevel when due was set
-	asOf      int64 // see Run.AsOf
-	key       uint64
-	nextOfKey int64 // the next entry of the same key, 0 if there is none
+	due       int64  // locked: when the lock ends; given up: the letter's batch id; else the time of the retry
+	since     int64  // locked: when the lock began; else Partition.clockLevel when due was set
+	asOf      int64  // see Run.AsOf
+	key       uint64 // the hash by which the record is ordered, or 0
+	nextOfKey int64  // the next entry of the same key, 0 if there is none
 	holder    Holder
 	claimant  Claimant // of the last delivery, until that has ended
 	// excludingFilters has a bit for each filter that is known to exclude the record. See selection.
@@ -86,8 +86,8 @@ type Partition struct {
 	dyingWithBatchID     []int64          // offsets of the dying entries with a batch id
 	batchIDChange        int64            // the change that saves the last batch id
 	reasons              map[int64]string // the members' reasons for dying records
-	cancelledLocks       map[int64]int64  // by offset, the change that saves a cancellation which its holder lacks
-	lastOfKey            map[uint64]int64
+	cancelledLocks       map[int64]int64  // by offset, the change that saves a cancellation, until its holder confirms
+	lastOfKey            map[uint64]int64 // by key, the offset of its last entry
 	backlogs             backlogs
 	retries              retries
 	window               suspectWindow
@@ -118,20 +118,7 @@ func NewPartition(now int64, group string, set *Settings, s State) *Partition {
 		reasons: map[int64]string{}, lastOfKey: map[uint64]int64{},
 	}
 	p.stats.dropped = s.Dropped
-	var heads []int64
-	for _, r := range s.Runs {
-		e := entry{due: r.Due, key: r.Key, deliveries: r.Count, fate: r.Fate, crashes: r.Crashes, claimant: r.Claimant, firstFetchSize: int32(r.Last - r.First + 1)}
-		e.asOf = r.AsOf
-		e.cancelled = r.Cancelled
-		e.since = setBackSince(r.AsOf, now)
-		for e.offset = r.First; e.offset <= r.Last; e.offset++ {
-			p.inheritRenewedLock(now, &e, r.Renewal)
-			p.inheritLastError(&e, r.LastError)
-			if _, first := p.addEntry(e); first {
-				heads = append(heads, e.offset)
-			}
-		}
-	}
+	heads := p.loadEntries(now, s.Runs)
 
 	p.window = suspectWindow{saved: announcement{next: s.Next}, sent: announcement{next: s.Next}, suspectsEnd: s.SuspectsEnd}
 	p.backlogs.load(&s)
@@ -146,6 +133,26 @@ func NewPartition(now int64, group string, set *Settings, s State) *Partition {
 	p.judgingUnder = s.Provisional.Under
 	p.reviewProvisional()
 	return p
+}
+
+// loadEntries adds a blocked entry for each record of the saved runs. It returns the offsets of the entries that wait
+// behind no other record of their key.
+func (p *Partition) loadEntries(now int64, runs []Run) (heads []int64) {
+	for _, r := range runs {
+		e := entry{
+			fate: r.Fate, key: r.Key, cancelled: r.Cancelled, claimant: r.Claimant,
+			due: r.Due, asOf: r.AsOf, since: setBackSince(r.AsOf, now),
+			deliveries: r.Count, crashes: r.Crashes, firstFetchSize: int32(r.Last - r.First + 1),
+		}
+		for e.offset = r.First; e.offset <= r.Last; e.offset++ {
+			p.inheritRenewedLock(now, &e, r.Renewal)
+			p.inheritLastError(&e, r.LastError)
+			if _, first := p.addEntry(e); first {
+				heads = append(heads, e.offset)
+			}
+		}
+	}
+	return heads
 }
 
 // Configure replaces the settings.
@@ -176,32 +183,59 @@ func (p *Partition) entryIndex(offset int64) int {
 // entryAt returns an entry that exists.
 func (p *Partition) entryAt(offset int64) *entry { return &p.entries[p.entryIndex(offset)] }
 
+// findEntry returns the entry of an offset, or nil.
+func (p *Partition) findEntry(offset int64) *entry {
+	if i := p.entryIndex(offset); i < len(p.entries) && p.entries[i].offset == offset {
+		return &p.entries[i]
+	}
+	return nil
+}
+
 // enterPhase moves an entry to the phase that its fate calls for. The caller sorts freeOffsets afterwards.
 func (p *Partition) enterPhase(now int64, e *entry) {
-	switch b := p.backlogAfter(e); {
-	case b != nil:
+	if b := p.backlogAfter(e); b != nil {
 		e.phase = starved
 		p.backlogs.setStarving(b, true)
+		return
+	}
+
+	switch {
+	case e.fate == Open:
+		p.enterOpenPhase(now, e)
 	case e.fate == Done:
-		if b = p.backlogs.byKey[e.key]; b != nil {
-			b.entries = max(b.entries-1, 0)
-		}
-		e.phase = gone
-		p.goneCount++
-		delete(p.reasons, e.offset)
-		delete(p.stats.lastErrors, e.offset)
-		if e.nextOfKey != 0 {
-			p.enterPhase(now, p.entryAt(e.nextOfKey))
-		} else if e.key != 0 {
-			delete(p.lastOfKey, e.key)
-		}
-	case e.fate != Open && e.due != 0:
+		p.removeEntry(now, e)
+	case e.due != 0: // it holds the batch id of the dead letter
 		e.phase = dying
 		p.dyingWithBatchID = append(p.dyingWithBatchID, e.offset)
-	case e.fate != Open:
+	default:
 		e.phase = dying
 		p.dying = append(p.dying, e.offset)
-	case e.claimant != 0 && p.dueOf(e) > now: // reserved; its time to live does not end a running job
+	}
+}
+
+// removeEntry marks a finished entry as gone, and unblocks the next record of its key.
+func (p *Partition) removeEntry(now int64, e *entry) {
+	if b := p.backlogs.byKey[e.key]; b != nil {
+		b.entries = max(b.entries-1, 0)
+	}
+	e.phase = gone
+	p.goneCount++
+	delete(p.reasons, e.offset)
+	delete(p.stats.lastErrors, e.offset)
+
+	if e.nextOfKey != 0 {
+		p.enterPhase(now, p.entryAt(e.nextOfKey))
+	} else if e.key != 0 {
+		delete(p.lastOfKey, e.key)
+	}
+}
+
+// enterOpenPhase is enterPhase for a record that is still to be delivered.
+func (p *Partition) enterOpenPhase(now int64, e *entry) {
+	// Such a delivery is counted in the saved state when it begins, so an earlier leader may have used up the last one.
+	countedInAdvance := p.settings.DurableLocks || e.suspect()
+	switch {
+	case e.claimant != 0 && p.dueOf(e) > now: // reserved for a member that may still be running it
 		e.phase = waiting
 		p.wakeForRetry(e)
 	case e.cancelled && !p.mayBeRunning(now, e):
@@ -211,7 +245,7 @@ func (p *Partition) enterPhase(now int64, e *entry) {
 	case p.dueOf(e) > now:
 		e.phase = waiting
 		p.wakeForRetry(e)
-	case (p.settings.DurableLocks || e.suspect()) && e.deliveries >= p.settings.DeliveriesMax: // an earlier leader has begun its last delivery
+	case countedInAdvance && e.deliveries >= p.settings.DeliveriesMax:
 		p.setFate(e, Exhausted, 0)
 	case e.due != 0 && !e.suspect() && e.claimant == 0:
 		e.phase = retryable
@@ -222,14 +256,16 @@ func (p *Partition) enterPhase(now int64, e *entry) {
 	}
 }
 
-// setFate gives an entry a fate, which takes effect once it is saved.
+// setFate gives an entry a fate, which takes effect once it is saved. due is the time of the retry for the fate
+// Open, or the batch id for a dead letter; 0 means none.
 func (p *Partition) setFate(e *entry, fate Fate, due int64) {
 	if e.cancelled {
 		fate = Done
 		delete(p.cancelledLocks, e.offset)
 	}
 	if fate == Open && e.deliveries >= p.settings.DeliveriesMax {
-		fate, due = Exhausted, 0
+		fate = Exhausted
+		due = 0
 	}
 	givenUp := fate > Done && (fate != Expired || !e.expiresQuietly)
 	if givenUp && e.fate == Open {
@@ -292,165 +328,4 @@ func (p *Partition) Tick(now int64) {
 		}
 	}
 	slices.Sort(p.freeOffsets)
-}
-
-// ForceChange makes sure that another change is sent, even an empty one, and returns its number. The Store's response
-// shows whether this Partition still owns the state.
-func (p *Partition) ForceChange() int64 {
-	p.needsSave = true
-	return p.sentChange + 1
-}
-
-// saveEntry has an entry saved, and returns the number of that change.
-func (p *Partition) saveEntry(e *entry) int64 {
-	p.alsoToSave = append(p.alsoToSave, e.offset)
-	return p.ForceChange()
-}
-
-// Unsaved reports whether Change has something to return.
-func (p *Partition) Unsaved() bool {
-	return (p.needsSave || p.needsConfirmation) && p.sentChange == p.savedChange
-}
-
-// Change returns the next change and its number, if Unsaved. The caller retries until it is stored, then calls Saved.
-func (p *Partition) Change() (State, int64) {
-	s := State{Next: p.firstUnread, Recall: p.recentIDs.oldest(p.idsReadTo), Window: p.window.announce(p.firstUnread), Backlogged: p.backlogs.records}
-	s.Dropped = p.stats.dropped
-	s.Provisional = p.provisional
-	s.Reclaimable = p.window.sent.reclaimable
-	s.ReservedUntil = p.window.reservedUntil
-	if p.window.suspectsEnd > p.firstUnread {
-		s.SuspectsEnd = p.window.suspectsEnd
-	}
-
-	slices.Sort(p.decided)
-	p.alsoToSave = append(p.alsoToSave, p.decided...)
-	slices.Sort(p.alsoToSave)
-	for _, offset := range slices.Compact(p.alsoToSave) {
-		if offset < p.sentFirstUnread {
-			s.add(p.savedForm(p.entryAt(offset)))
-		}
-	}
-
-	for i := p.entryIndex(p.sentFirstUnread); i < len(p.entries); i++ {
-		s.add(p.savedForm(&p.entries[i]))
-	}
-	p.beingSaved, p.decided, p.alsoToSave = p.decided, p.beingSaved[:0], p.alsoToSave[:0]
-	p.sentFirstUnread = p.firstUnread
-	p.needsSave = false
-	p.needsConfirmation = false
-	p.sentChange++
-	return s, p.sentChange
-}
-
-// savedForm returns the saved form of an entry. A locked entry is saved as if its delivery had been cut short. A
-// durable lock also saves its end, before which the next leader does not redeliver.
-func (p *Partition) savedForm(e *entry) Run {
-	r := Run{First: e.offset, Last: e.offset, Fate: e.fate}
-	if e.fate == Done {
-		return r
-	}
-	r.Count, r.Key = e.deliveries, e.key
-	r.Cancelled = e.cancelled
-	r.Crashes = e.crashes
-	r.Claimant = e.claimant
-	r.Renewal = int64(e.renewal)
-	if p.settings.LongJobs {
-		r.LastError = p.stats.lastError(e.offset)
-	}
-	r.HasBacklog = p.backlogAfter(e) != nil
-	if e.phase == locked && (p.settings.DurableLocks || e.mode.isolates()) {
-		r.Count = p.deliveriesIfInterrupted(e)
-		r.Crashes = p.crashesIfInterrupted(e)
-	} else if e.phase == locked && e.mode == Relaying {
-		r.Crashes = max(e.crashes, 1)
-	}
-	if e.phase != locked || p.settings.DurableLocks {
-		r.Due = e.due
-	}
-	if r.Fate == Open && r.Due != 0 {
-		r.AsOf = e.asOf
-		if e.phase == locked {
-			r.AsOf = p.Date.asOf()
-		}
-	}
-	return r
-}
-
-// Saved records that the Store has the last change. It returns what that change has given up without a member's
-// verdict, which no member can therefore report.
-func (p *Partition) Saved(now int64) (unjudged []GivenUp) {
-	p.savedChange = p.sentChange
-	p.window.saved = p.window.sent
-	before := len(p.freeOffsets)
-	for _, offset := range p.beingSaved {
-		e := p.entryAt(offset)
-		if e.brokerFate != Open {
-			unjudged = countGivenUp(unjudged, e)
-			e.brokerFate = Open
-		}
-		p.enterPhase(now, e)
-	}
-	if len(p.freeOffsets) > before {
-		slices.Sort(p.freeOffsets)
-	}
-	if p.goneCount > len(p.entries)/2 {
-		p.entries = slices.DeleteFunc(p.entries, func(e entry) bool { return e.phase == gone })
-		p.goneCount = 0
-	}
-	return unjudged
-}
-
-// IsSaved reports whether the change with this number is saved.
-func (p *Partition) IsSaved(change int64) bool { return change <= p.savedChange }
-
-// Idle reports whether the Partition can be dropped without losing state or an unwritten dead letter.
-func (p *Partition) Idle() bool { return p.lockCount == 0 && p.AllWritten() }
-
-// AllWritten reports whether every change is saved, and every dead letter written.
-func (p *Partition) AllWritten() bool {
-	allSaved := !p.needsSave && p.sentChange == p.savedChange
-	return allSaved && len(p.dying)+len(p.dyingWithBatchID) == 0
-}
-
-// Counts tallies the unfinished records that a group has read in a partition.
-type Counts struct {
-	Locked   int `json:"locked"`
-	Retrying int `json:"retrying"` // wait for their next delivery
-	Blocked  int `json:"blocked"`  // wait behind a record of the same key
-	Dying    int `json:"dying"`    // their dead letter is not written yet
-	// RetryMillis is the time until the first retrying record is due.
-	RetryMillis int64 `json:"retryMillis"`
-	// The oldest lock, if there is any: its record, its age and its member.
-	LockOffset int64  `json:"lockOffset,string"`
-	LockMillis int64  `json:"lockMillis"`
-	LockMember string `json:"lockMember"`
-}
-
-// Counts tallies the records, and returns the holder of the oldest lock, from which the caller sets LockMember.
-func (p *Partition) Counts(now int64) (c Counts, oldest Holder) {
-	c.Blocked = int(p.backlogs.records)
-	for i := range p.entries {
-		switch e := &p.entries[i]; e.phase {
-		case locked:
-			c.Locked++
-			if c.Locked == 1 || now-e.since > c.LockMillis {
-				c.LockOffset = e.offset
-				c.LockMillis = now - e.since
-				oldest = e.holder
-			}
-		case waiting:
-			c.Retrying++
-			if c.Retrying == 1 || p.dueOf(e)-now < c.RetryMillis {
-				c.RetryMillis = p.dueOf(e) - now
-			}
-		case blocked:
-			if !e.cancelled {
-				c.Blocked++
-			}
-		case dying:
-			c.Dying++
-		}
-	}
-	return c, oldest
 }

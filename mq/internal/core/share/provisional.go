@@ -10,16 +10,14 @@ type Provisional struct {
 	Under int64 // the readingRules by which they were judged
 }
 
-// readingRules returns a positive number that stands for the guarantees which apply when a record is read.
+// readingRules returns a positive number that changes with the order by key and with the duplicate window. The number
+// is stored, and only ever compared for equality.
 func (s *Settings) readingRules() int64 {
-	if s.Ordered {
-		return 2*s.longestWindow() + 2
-	}
-	return 2*s.longestWindow() + 1
+	return 1 + 2*s.longestWindow() + numberOf(s.Ordered)
 }
 
-// beginProvisional notes that the records below end are about to be read. Suspects may have been delivered, so they are
-// never provisional.
+// beginProvisional notes that the records below end are about to be read. Records that a crashed leader may have
+// delivered (those below suspectsEnd) are never provisional.
 func (p *Partition) beginProvisional(end int64) {
 	from := max(p.firstUnread, p.window.suspectsEnd)
 	if p.provisional.Under == 0 && from < end {
@@ -39,14 +37,15 @@ func (p *Partition) reviewProvisional() {
 	p.backlogs.duplicates = nil
 }
 
-// rejudge applies the results of admits to a provisional record. The caller calls pruneFree afterwards.
+// rejudge applies the new guarantees to a provisional record: it cancels a duplicate, and queues any other record
+// behind the last one of its key. key and admitted are the results of admits. The caller calls pruneFree afterwards.
 func (p *Partition) rejudge(r *Record, key uint64, admitted bool) {
 	e := p.findEntry(r.Offset)
 	if e == nil || !e.awaitsDelivery() || e.suspect() {
 		return
 	}
 	if duplicate := !admitted && p.settings.Takes(p.group, p.Topic, r); duplicate {
-		e.cancelled = true // unlike a deferred fate, the mark is saved
+		e.cancelled = true // a blocked entry is finished later, and only this mark tells the next leader
 		p.setFateWhenFree(e, Done)
 		p.saveEntry(e)
 		return

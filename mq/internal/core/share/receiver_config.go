@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"hash/fnv"
-	"maps"
 	"slices"
 	"strconv"
 	"strings"
@@ -114,89 +113,67 @@ func ParseReceiverConfig(b []byte) (*ReceiverConfig, error) {
 	return config, config.check()
 }
 
-func (w *ReceiverConfig) check() error {
-	if w.Topic == "" || len(w.Topic) > 249 || strings.ContainsAny(w.Topic, ", *") {
-		return fmt.Errorf("%.100q is not the name of a topic", w.Topic)
+func (c *ReceiverConfig) check() error {
+	if c.Topic == "" || len(c.Topic) > 249 || strings.ContainsAny(c.Topic, ", *") {
+		return fmt.Errorf("%.100q is not the name of a topic", c.Topic)
 	}
-	if w.DuplicateWindow < 0 || w.DuplicateWindow > waitMax || w.LockDuration < 0 {
+	if c.DuplicateWindow < 0 || c.DuplicateWindow > waitMax || c.LockDuration < 0 {
 		return errors.New("a duration is negative or too long")
 	}
-	_, err := w.Filter.Text()
+	_, err := c.Filter.Text()
 	return err
 }
 
 // ID identifies a receiver config. It is never 0.
-func (w ReceiverConfig) ID() uint64 {
-	w.Declares = false
+func (c ReceiverConfig) ID() uint64 {
+	c.Declares = false
 	h := fnv.New64a()
-	_, _ = h.Write([]byte(JSON(&w)))
+	_, _ = h.Write([]byte(JSON(&c)))
 	return max(h.Sum64(), 1)
 }
 
 // SameSelection reports whether two receiver configs have the same filter and guarantees.
-func (w *ReceiverConfig) SameSelection(as *ReceiverConfig) bool {
-	return w.Guarantees == as.Guarantees && w.Filter.equal(&as.Filter)
+func (c *ReceiverConfig) SameSelection(as *ReceiverConfig) bool {
+	return c.Guarantees == as.Guarantees && c.Filter.equal(&as.Filter)
 }
 
 // reads reports whether a topic is that of one of the receiver config's priorities.
-func (w *ReceiverConfig) reads(topic string) bool {
-	return w.Topic == topic || w.Topic == BaseTopic(topic)
+func (c *ReceiverConfig) reads(topic string) bool {
+	return c.Topic == topic || c.Topic == BaseTopic(topic)
 }
 
 // GroupSettings returns the group settings that express the receiver config's filter and guarantees.
-func (w *ReceiverConfig) GroupSettings() map[string]string {
-	filter, _ := w.Filter.Text() // a receiver config is checked when it is parsed
+func (c *ReceiverConfig) GroupSettings() map[string]string {
+	filter, _ := c.Filter.Text() // a receiver config is checked when it is parsed
 	return map[string]string{
-		KeyFilter: filter, KeyOrdered: strconv.FormatBool(w.Ordered), KeyDurableLocks: strconv.FormatBool(w.DurableLocks),
-		KeyDuplicateWindow: strconv.FormatInt(w.DuplicateWindow, 10), KeyFixedWindow: strconv.FormatBool(w.FixedWindow),
+		KeyFilter: filter, KeyOrdered: strconv.FormatBool(c.Ordered), KeyDurableLocks: strconv.FormatBool(c.DurableLocks),
+		KeyDuplicateWindow: strconv.FormatInt(c.DuplicateWindow, 10), KeyFixedWindow: strconv.FormatBool(c.FixedWindow),
 	}
-}
-
-func (f *Filter) equal(g *Filter) bool { return f.includes(g) && g.includes(f) }
-
-// includes reports whether f is sure to match whatever g matches.
-func (f *Filter) includes(g *Filter) bool {
-	missing := func(pattern string) bool { return !slices.Contains(f.Subjects, pattern) }
-	coversSubjects := len(f.Subjects) == 0 || (len(g.Subjects) > 0 && !slices.ContainsFunc(g.Subjects, missing))
-	if !coversSubjects {
-		return false
-	}
-	return len(f.Headers) == 0 || (maps.Equal(f.Headers, g.Headers) && f.AnyHeader == g.AnyHeader)
-}
-
-// widened returns a filter that matches at least what f or g matches.
-func (f *Filter) widened(g *Filter) (out Filter) {
-	switch {
-	case f.includes(g):
-		return *f
-	case g.includes(f):
-		return *g
-	case len(f.Subjects) > 0 && len(g.Subjects) > 0:
-		out.Subjects = slices.Compact(slices.Sorted(slices.Values(slices.Concat(f.Subjects, g.Subjects))))
-	}
-	if _, err := out.Text(); err != nil { // too long
-		return Filter{}
-	}
-	return out
 }
 
 // differences names the fields of QueueConfig in which receiver configs differ.
 func differences(receiverConfigs []ReceiverConfig) string {
 	var names []string
-	var set Limits // the first value that any receiver config has for each
-	for i := range receiverConfigs {
-		a, b := &receiverConfigs[0], &receiverConfigs[i]
-		set = Limits{cmp.Or(set.DeliveriesMax, b.DeliveriesMax), cmp.Or(set.LockDuration, b.LockDuration), cmp.Or(set.DeadLetters, b.DeadLetters)}
-		for name, differs := range map[string]bool{
-			"Filter": !a.Filter.equal(&b.Filter), "OrderByKey": a.Ordered != b.Ordered, "DurableLocks": a.DurableLocks != b.DurableLocks,
-			"DuplicateWindow": a.DuplicateWindow != b.DuplicateWindow || a.FixedWindow != b.FixedWindow,
-			"DeliveriesMax":   b.DeliveriesMax != 0 && b.DeliveriesMax != set.DeliveriesMax, "LockDuration": b.LockDuration != 0 && b.LockDuration != set.LockDuration,
-			"DeadLetters": b.DeadLetters != "" && b.DeadLetters != set.DeadLetters,
-		} {
-			if differs && !slices.Contains(names, name) {
-				names = append(names, name)
-			}
+	note := func(name string, differs bool) {
+		if differs && !slices.Contains(names, name) {
+			names = append(names, name)
 		}
+	}
+
+	var asked Limits // of each limit, the first value that any receiver asks for
+	for i := range receiverConfigs {
+		first, config := &receiverConfigs[0], &receiverConfigs[i]
+		note("Filter", !first.Filter.equal(&config.Filter))
+		note("OrderByKey", first.Ordered != config.Ordered)
+		note("DurableLocks", first.DurableLocks != config.DurableLocks)
+		note("DuplicateWindow", first.DuplicateWindow != config.DuplicateWindow || first.FixedWindow != config.FixedWindow)
+
+		asked.DeliveriesMax = cmp.Or(asked.DeliveriesMax, config.DeliveriesMax)
+		asked.LockDuration = cmp.Or(asked.LockDuration, config.LockDuration)
+		asked.DeadLetters = cmp.Or(asked.DeadLetters, config.DeadLetters)
+		note("DeliveriesMax", config.DeliveriesMax != 0 && config.DeliveriesMax != asked.DeliveriesMax)
+		note("LockDuration", config.LockDuration != 0 && config.LockDuration != asked.LockDuration)
+		note("DeadLetters", config.DeadLetters != "" && config.DeadLetters != asked.DeadLetters)
 	}
 	slices.Sort(names)
 	return strings.Join(names, ", ")

@@ -8,8 +8,8 @@ import (
 
 // Locks are in the leader's memory, but a job should outlive that leader. So its receiver reclaims the lock:
 //
-//  1. A locked record is saved with its Claimant. Who has a record within the window (suspect_window.go) is not
-//     known, so any receiver may reclaim that.
+//  1. A locked record is saved with its Claimant, which names the member. But a leader may hand out a window of
+//     further records before it saves (suspect_window.go). Their holders are unknown, so any member may reclaim them.
 //  2. The next leader reserves these records: they wait for ReclaimWait, or to the end of a durable lock.
 //  3. Reclaim locks a record again, and undoes the counts that were saved for the case of a crash. That also works
 //     after the wait, until the record is delivered again.
@@ -70,8 +70,7 @@ func (p *Partition) reservationEnd(now int64) int64 {
 func (p *Partition) reserveInherited(now int64, e *entry) {
 	if e.claimant != 0 && e.due == 0 && e.fate == Open {
 		e.due = p.reservationEnd(now)
-		p.alsoToSave = append(p.alsoToSave, e.offset)
-		p.needsSave = true
+		p.saveEntry(e)
 	}
 }
 
@@ -102,14 +101,6 @@ func (p *Partition) ReadForReclaim(now, offset int64, page *Page) {
 		return
 	}
 	p.ReadAhead(now, page, p.window.suspectsEnd)
-}
-
-// findEntry returns the entry of an offset, or nil.
-func (p *Partition) findEntry(offset int64) *entry {
-	if i := p.entryIndex(offset); i < len(p.entries) && p.entries[i].offset == offset {
-		return &p.entries[i]
-	}
-	return nil
 }
 
 // Reclaim gives a member's session the lock that the member had from an earlier leader or session. It returns the

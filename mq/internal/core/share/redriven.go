@@ -85,11 +85,13 @@ func (r *Redriven) Has(offset int64) bool { return r.Next(offset) != offset }
 
 // Add adds the offsets in [from, to).
 func (r *Redriven) Add(from, to int64) {
-	if from = max(from, r.start); from >= to {
+	from = max(from, r.start)
+	if from >= to {
 		return
 	}
 	i, _ := slices.BinarySearch(r.bounds, from)
 	j, _ := slices.BinarySearch(r.bounds, to+1)
+	// An even position lies between two ranges, and needs a new bound. An odd one extends an existing range.
 	var added []int64
 	if i%2 == 0 {
 		added = append(added, from)
@@ -97,7 +99,8 @@ func (r *Redriven) Add(from, to int64) {
 	if j%2 == 0 {
 		added = append(added, to)
 	}
-	if r.bounds = slices.Replace(r.bounds, i, j, added...); r.bounds[0] == r.start {
+	r.bounds = slices.Replace(r.bounds, i, j, added...)
+	if r.bounds[0] == r.start {
 		r.start = r.bounds[1]
 		r.bounds = r.bounds[2:]
 	}

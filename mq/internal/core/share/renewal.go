@@ -44,10 +44,7 @@ func ParseRenewals(b []byte) (list []Renewal, err error) {
 func EncodeRenewed(now int64, granted []bool) []byte {
 	b := appendNumbers(make([]byte, 0, binary.MaxVarintLen64+len(granted)), now)
 	for _, yes := range granted {
-		b = append(b, 0)
-		if yes {
-			b[len(b)-1] = 1
-		}
+		b = append(b, byte(numberOf(yes)))
 	}
 	return b
 }
@@ -61,33 +58,4 @@ func ParseRenewed(b []byte, n int) (now int64, granted []bool) {
 		granted[i] = mark == 1
 	}
 	return now, granted
-}
-
-// RegistrySettled reports whether UpdateRegistry has nothing to do, however much time passes, while the membership
-// stays as it is.
-func (s *Settings) RegistrySettled(members Membership) bool {
-	r, keys := s.Registry, s.PlainConfig()
-	if r == nil || members.Plain || members.Unknown {
-		return false
-	}
-	if r.Plain || r.Keys != keys.ID() || r.overflow() != nil {
-		return false
-	}
-
-	listed := map[uint64]bool{}
-	for _, l := range r.ReceiverConfigs {
-		listed[l.ID()] = true
-		if l.Away > 0 || l.Revoked {
-			return false
-		}
-	}
-
-	hasMember := map[uint64]bool{}
-	for _, id := range members.ReceiverConfigs {
-		hasMember[id] = true
-		if !listed[id] {
-			return false
-		}
-	}
-	return len(hasMember) == len(listed)
 }

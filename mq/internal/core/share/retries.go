@@ -36,7 +36,8 @@ func (prefers Preference) Passes(pass func(Preference) (got, retriesLeft bool)) 
 	}
 }
 
-// dueInThisRound is the due time of a retry that a member has fetched, and given back unhandled.
+// dueInThisRound is the due time of a retry that a member has fetched, and given back unhandled. It is long past,
+// and puts the retry back into the current round.
 const dueInThisRound = 1
 
 // retries lists the offsets of a Partition's entries in the phase retryable.
@@ -63,7 +64,7 @@ func (p *Partition) nextRetry(f *Fetch) (offset int64, ok bool) {
 	if !f.RetriesLeft {
 		return 0, false
 	}
-	if f.taken > 0 && !f.takesRetries {
+	if f.taken > 0 && !f.takesRetries { // a pass stays with the kind of its first record
 		return 0, false
 	}
 	if f.taken > 0 {
@@ -103,7 +104,7 @@ func (p *Partition) firstOfRound(f *Fetch) (offset int64, ok bool) {
 // beginRound begins the next round for the retries that a fetch may want. Members with other filters go on with theirs.
 func (p *Partition) beginRound(f *Fetch) {
 	r := &p.retries
-	bit := p.excludedBy(f)
+	bit := p.excludedBy(f) // marks the entries that the fetch's filter is known to exclude
 	left := r.nextRound[:0]
 	for _, offset := range r.nextRound {
 		if bit != 0 && p.entryAt(offset).excludingFilters&bit != 0 {

@@ -13,7 +13,7 @@ const ReasonUnwanted = "no receiver's filter matches the message any more"
 type selection struct {
 	settingsHash uint64    // Settings.configsHash when filters was last emptied
 	filters      []*Filter // bit i of entry.excludingFilters stands for filters[i]
-	used         bool
+	used         bool      // a bit has been set since then
 }
 
 func (s *Settings) guarantees() Guarantees {
@@ -37,14 +37,15 @@ func (s *Settings) anyReceiverWants(r *Record, headers queueHeaders) (g Guarante
 		return g, s.Filter.Matches(headers.subject, r.Headers)
 	}
 	for i := range s.receiverConfigs {
-		switch w := &s.receiverConfigs[i]; {
-		case !w.Filter.Matches(headers.subject, r.Headers):
-		case w.Away == 0:
-			return s.guarantees(), true
-		default:
-			g = g.with(w.Guarantees)
-			wanted = true
+		config := &s.receiverConfigs[i]
+		if !config.Filter.Matches(headers.subject, r.Headers) {
+			continue
 		}
+		if config.Away == 0 {
+			return s.guarantees(), true
+		}
+		g = g.with(config.Guarantees)
+		wanted = true
 	}
 	return g, wanted
 }
@@ -57,29 +58,35 @@ func (p *Partition) filterOf(f *Fetch) *Filter {
 	return &p.settings.Filter
 }
 
-// memberWants reports whether a fetch may have a record that has an entry. A group without receiver configs judges a
-// record only once.
+// memberWants reports whether a fetch may have a record that has an entry. A group without receiver configs has only one
+// filter, which the record has passed when it got its entry.
 func (p *Partition) memberWants(f *Fetch, r *Record, headers queueHeaders) bool {
 	return (f.Filter == nil && p.settings.receiverConfigs == nil) || p.filterOf(f).Matches(headers.subject, r.Headers)
 }
 
-// bitOf returns the bit of entry.excludingFilters for a fetch's filter.
+// bitOf returns the bit of entry.excludingFilters for a fetch's filter, and assigns a bit to a new filter.
 func (p *Partition) bitOf(f *Fetch) uint64 {
 	s := &p.selection
 	i := slices.IndexFunc(s.filters, p.filterOf(f).equal)
-	if s.settingsHash != p.settings.configsHash || (i < 0 && len(s.filters) == 64) { // every entry has to be judged again
-		s.settingsHash = p.settings.configsHash
-		s.filters = nil
-		s.used = false
-		i = -1
-		for j := range p.entries {
-			p.entries[j].excludingFilters = 0
-		}
+	upToDate := s.settingsHash == p.settings.configsHash
+	if upToDate && i >= 0 {
+		return 1 << i
 	}
-	if i < 0 {
-		i, s.filters = len(s.filters), append(s.filters, p.filterOf(f))
+
+	const bits = 64
+	if !upToDate || len(s.filters) == bits {
+		p.forgetExclusions()
 	}
-	return 1 << i
+	s.filters = append(s.filters, p.filterOf(f))
+	return 1 << (len(s.filters) - 1)
+}
+
+// forgetExclusions frees all bits, so that fetches match every entry against their filters again.
+func (p *Partition) forgetExclusions() {
+	p.selection = selection{settingsHash: p.settings.configsHash}
+	for i := range p.entries {
+		p.entries[i].excludingFilters = 0
+	}
 }
 
 // exclude notes that a fetch's filter excludes a free entry.
@@ -89,7 +96,7 @@ func (p *Partition) exclude(f *Fetch, e *entry) {
 	p.selection.used = true
 }
 
-// excludedBy returns the bit of the entries that a fetch passes by, or 0.
+// excludedBy returns the bit that marks the entries which a fetch's filter excludes, or 0 if no entry is marked.
 func (p *Partition) excludedBy(f *Fetch) uint64 {
 	if !p.selection.used {
 		return 0
@@ -103,7 +110,8 @@ func (p *Partition) firstFree(f *Fetch) (offset int64, ok bool) {
 	return p.firstWanted(f, p.freeOffsets[i:])
 }
 
-// firstWanted returns the first of some entries, given by ascending offsets, that a fetch does not pass by.
+// firstWanted returns the first of some entries, given by ascending offsets, that neither the fetch's mode nor a known
+// exclusion rules out.
 func (p *Partition) firstWanted(f *Fetch, offsets []int64) (offset int64, ok bool) {
 	if len(offsets) == 0 {
 		return 0, false

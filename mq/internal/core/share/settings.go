@@ -67,11 +67,11 @@ const KeyLetterPrefix = "errors.deadletterqueue.topic.name.prefix"
 // Settings is a group's parsed configuration. Times are in milliseconds.
 type Settings struct {
 	Start           Start
-	Committed       bool
+	Committed       bool // read_committed
 	DeliveriesMax   int16
 	LockDuration    int64
 	LocksMax        int
-	Renew           bool
+	Renew           bool // members may renew their locks
 	DurableLocks    bool
 	DeadLetters     string   // the topic; empty: records are given up without a letter
 	LetterCopies    bool     // a letter has the record's key, value and headers
@@ -95,7 +95,8 @@ type Settings struct {
 	// Backlogs reports that every broker knows Run.HasBacklog. EntriesMax replaces PendingMax in tests, unless it is 0.
 	Backlogs   bool
 	EntriesMax int
-	// LongJobs reports that the brokers have the feature of that name.
+	// LongJobs reports that every broker has that feature: large states, reclaimed locks, cancellations, saved errors
+	// and unwritten renewals.
 	LongJobs bool
 
 	// For sets these: the receiver configs for one topic, and their hash.

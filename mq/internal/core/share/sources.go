@@ -30,7 +30,8 @@ func Sources(list string) iter.Seq[string] {
 		for list != "" {
 			var name string
 			name, list, _ = strings.Cut(list, ",")
-			if name = strings.TrimSpace(name); name != "" && !yield(name) {
+			name = strings.TrimSpace(name)
+			if name != "" && !yield(name) {
 				return
 			}
 		}

@@ -72,7 +72,7 @@ type State struct {
 	// SuspectsEnd) may have been in flight during an earlier crash. See suspect_window.go.
 	Window, SuspectsEnd int64
 	// Reclaimable says that the records of the Window may have gone to members that reclaim their locks. ReservedUntil
-	// is until when the records in [Next, SuspectsEnd) wait for those, or 0.
+	// is until when the records in [Next, SuspectsEnd) wait for those members, or 0.
 	Reclaimable   bool
 	ReservedUntil int64
 	// Backlogged is about how many records Run.HasBacklog stands for.
@@ -131,7 +131,8 @@ func (r Run) attributes() Run {
 
 // add appends the part of r that is below Next, joined with the last run if their attributes are equal.
 func (s *State) add(r Run) {
-	if r.Last = min(r.Last, s.Next-1); r.Last < r.First {
+	r.Last = min(r.Last, s.Next-1)
+	if r.Last < r.First {
 		return
 	}
 	if n := len(s.Runs); n > 0 {
@@ -152,6 +153,7 @@ func (s *State) overlaid(change *State, keepDone bool) State {
 	out.Runs = make([]Run, 0, len(s.Runs))
 	old := s.Runs
 	from := int64(0)
+	// keepBelow copies the parts of the old runs that lie in [from, end), between two runs of the change.
 	keepBelow := func(end int64) {
 		for ; len(old) > 0 && old[0].First < end; old = old[1:] {
 			r := old[0]

@@ -38,7 +38,8 @@ func (r *Record) HasID(id string) (has bool) {
 	return has
 }
 
-// Candidates returns a state whose NextUnfinished passes over no record that has a status but StatusFinished.
+// Candidates returns the offsets that a search has to read, as a state: the records that its NextUnfinished skips are
+// certain to be finished.
 func (p *Partition) Candidates() State {
 	s := State{Next: p.firstUnread}
 	if len(p.backlogs.byKey) > 0 {

@@ -10,9 +10,14 @@ import (
 // A Partition uses the wall clock (the date), since its times are stored and compared with timestamps. When the date
 // steps (jumps), locks keep their remaining duration.
 //
-// A retry's wait ends at its stored date, or when its span has passed. So a forward step shortens it, since the machine
-// may have been suspended. A backward step moves its end in memory only, since the new date may be the wrong one. A
-// wait that began under a slow clock moves with the correction. Run.AsOf carries both cases to the next leader.
+// A retry's wait ends at its stored date, or when its duration has passed, whichever comes first:
+//
+//   - A forward step shortens the wait, since the machine may have been suspended for that time.
+//   - A backward step moves the end of the wait in memory only, since the new date may be the wrong one.
+//   - A slow clock is one that shows a date in the past, as after a boot without a battery (package slowclock). When
+//     it is corrected, the waits that began under it move forward by the correction.
+//
+// For the last two cases, Run.AsOf tells the next leader what the clock showed during the wait.
 
 // AheadMax is by how many milliseconds a stored date may lie in the future before the clock counts as set back.
 const AheadMax = 2000
@@ -46,7 +51,7 @@ func (d Date) correctWait(due, asOf int64) (newDue, newAsOf int64) {
 // Step tells the partition that the date has stepped by the given number of milliseconds. The caller sets Date, and
 // calls Step before it passes the new date to any other method.
 func (p *Partition) Step(by int64) {
-	p.clockLevel += by
+	p.clockLevel += by // the sum of all steps; an unlocked entry has in since the sum at the start of its wait
 	p.stepWindow(by)
 	p.recentIDs.step(by, p.Date)
 	for i := range p.entries {
@@ -62,16 +67,15 @@ func (p *Partition) Step(by int64) {
 			p.stepWait(e)
 		}
 		p.wakeAt = min(p.wakeAt, p.dueOf(e))
-		p.alsoToSave = append(p.alsoToSave, e.offset)
-		p.needsSave = true
+		p.saveEntry(e)
 	}
 }
 
 // InProcess is the bit of a Holder whose member runs in the broker's process.
 const InProcess Holder = 1 << 63
 
-// Paused extends the locks of the members that have stood still together with the broker for so many milliseconds
-// (R29).
+// Paused extends the locks of in-process members after the whole process was frozen for so many milliseconds. Those
+// members had no chance to renew.
 func (p *Partition) Paused(millis int64) {
 	for i := range p.entries {
 		e := &p.entries[i]
@@ -82,8 +86,7 @@ func (p *Partition) Paused(millis int64) {
 		e.due += millis
 		e.since += millis
 		if p.settings.DurableLocks {
-			p.alsoToSave = append(p.alsoToSave, e.offset)
-			p.needsSave = true
+			p.saveEntry(e)
 		}
 	}
 }
@@ -138,17 +141,3 @@ func (s *State) withWaits(change func(*Run)) State {
 	}
 	return out
 }
-
-// ttlLag returns by how many milliseconds the clock was slow that dated a record's append.
-func (p *Partition) ttlLag(r *Record, headers queueHeaders) int64 {
-	at := headers.appendedAt(&r.Record)
-	return p.Date.Correct(at) - at
-}
-
-// expired reports whether a record's time to live is over.
-func (p *Partition) expired(now int64, r *Record, headers queueHeaders) bool {
-	return headers.ttl > 0 && now-p.ExpiryLag-p.ttlLag(r, headers) > headers.expiresAt(&r.Record)
-}
-
-// TTL returns the record's time to live in milliseconds, or 0.
-func (r *Record) TTL() int64 { return queueHeadersOf(r, "").ttl }

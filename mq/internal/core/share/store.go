@@ -78,7 +78,7 @@ type storedState struct {
 	absent                    bool     // there is no snapshot, or its tombstone is in flight
 	orphan                    bool     // the next sweep deletes it unless the topic exists
 
-	errorsInSlot  map[int]int64 // see last_errors.go
+	errorsInSlot  map[int]int64 // see store_erasure.go
 	eraseErrorsAt int64         // from then on, outdated errors are erased at any cost
 }
 
@@ -100,14 +100,15 @@ func (k *storedState) noteRecord(slot int, state *State) {
 	k.slot = slot
 	k.highestSlot = max(k.highestSlot, slot)
 	k.changedRuns += len(state.Runs)
-	if slot == 0 {
+	if slot == snapshotSlot {
 		k.snapshotRuns = len(state.Runs)
 		k.changedRuns = 0
 	}
 }
 
 // snapshotDue reports whether the slots are used up. A large state has more of them, or its snapshots would cost each
-// change many kilobytes. Only brokers that read such a state have to read its slots.
+// change many kilobytes. Earlier releases cannot read the further slots, but a state grows that large only once all
+// brokers have the feature LongJobs.
 func (k *storedState) snapshotDue() bool {
 	if k.snapshotRuns > EarlierPendingMax {
 		return k.slot >= slotsMax || k.changedRuns >= k.snapshotRuns
@@ -124,6 +125,8 @@ type recordValue struct {
 }
 
 const (
+	// snapshotSlot holds a whole state, and the higher slots hold changes.
+	snapshotSlot = 0
 	// slotsMax is how many changes follow a snapshot at most; a state of smallRuns runs is always written whole.
 	slotsMax  = 4095
 	smallRuns = 4
@@ -198,9 +201,9 @@ func (s *Store) Load(_ int64, key, value []byte) error {
 	}
 	stored := s.findOrAdd(group, part)
 	stored.noteRecord(slot, &v.state)
-	stored.orphan = true // its topic is older than this leadership
+	stored.orphan = true // its topic cannot be new, so one sweep without it is proof of deletion
 	stored.savedAt = s.loadDate
-	if slot == 0 {
+	if slot == snapshotSlot {
 		stored.replaceOwner(v.owner)
 		stored.leaderEpoch = v.leaderEpoch
 		stored.changeNumber = v.number
@@ -227,41 +230,57 @@ func (s *Store) Tick(now int64) {
 
 // Serve handles a call. The reply is a Response.
 func (s *Store) Serve(now int64, token fsm.Token, c *Call) {
+	if s.PendingWrites() >= inFlightMax {
+		s.Respond(token, Response{Code: kerr.CoordinatorNotAvailable})
+		return
+	}
 	creates := c.Op == Claim || c.Op == Reset
 	full := s.GroupsMax > 0 && len(s.groups) >= s.GroupsMax
-	switch {
-	case s.PendingWrites() >= inFlightMax:
-		s.Respond(token, Response{Code: kerr.CoordinatorNotAvailable})
-	case creates && full && s.groups[c.Group] == nil:
+	if creates && full && s.groups[c.Group] == nil {
 		s.Respond(token, Response{Code: kerr.PolicyViolation})
-	case c.Op == Claim:
-		s.claim(now, token, c)
-	case c.Op == Save:
-		s.save(now, token, c)
-	case c.Op == Reset:
-		stored := s.findOrAdd(c.Group, c.Part)
-		stored.replaceOwner(0)
-		stored.absent = false
-		stored.state = history{base: c.State}
-		s.write(now, token, c, stored, 0, *stored.state.current())
-	case c.Op == Delete:
-		s.delete(now, token, c.Group, func(p Part) bool { return c.Part.Topic.IsZero() || p.Topic == c.Part.Topic })
-	case c.Op == Read:
-		if stored := s.groups[c.Group][c.Part]; stored != nil && !stored.absent {
-			s.Respond(token, Response{State: *stored.state.current()})
-		} else {
-			s.Respond(token, Response{Code: kerr.UnknownTopicOrPartition})
-		}
-	default:
-		var resp Response
-		for _, part := range s.parts(c.Group) {
-			if stored := s.groups[c.Group][part]; !stored.absent {
-				state := stored.state.current()
-				resp.Progress = append(resp.Progress, Progress{part, stored.leaderEpoch, state.Start(), state.Next - state.Pending()})
-			}
-		}
-		s.Respond(token, resp)
+		return
 	}
+
+	switch c.Op {
+	case Claim:
+		s.claim(now, token, c)
+	case Save:
+		s.save(now, token, c)
+	case Reset:
+		s.reset(now, token, c)
+	case Delete:
+		s.delete(now, token, c.Group, func(p Part) bool { return c.Part.Topic.IsZero() || p.Topic == c.Part.Topic })
+	case Read:
+		s.Respond(token, s.read(c))
+	default:
+		s.Respond(token, s.list(c.Group))
+	}
+}
+
+func (s *Store) reset(now int64, token fsm.Token, c *Call) {
+	stored := s.findOrAdd(c.Group, c.Part)
+	stored.replaceOwner(0)
+	stored.absent = false
+	stored.state = history{base: c.State}
+	s.write(now, token, c, stored, snapshotSlot, *stored.state.current())
+}
+
+func (s *Store) read(c *Call) Response {
+	stored := s.groups[c.Group][c.Part]
+	if stored == nil || stored.absent {
+		return Response{Code: kerr.UnknownTopicOrPartition}
+	}
+	return Response{State: *stored.state.current()}
+}
+
+func (s *Store) list(group string) (resp Response) {
+	for _, part := range s.parts(group) {
+		if stored := s.groups[group][part]; !stored.absent {
+			state := stored.state.current()
+			resp.Progress = append(resp.Progress, Progress{part, stored.leaderEpoch, state.Start(), state.Next - state.Pending()})
+		}
+	}
+	return resp
 }
 
 func (s *Store) parts(group string) []Part {
@@ -296,7 +315,7 @@ func (s *Store) claim(now int64, token fsm.Token, c *Call) {
 	stored.state = history{base: stored.state.current().Corrected(Date{s.Date(now), s.History})}
 	stored.replaceOwner(c.Owner)
 	stored.leaderEpoch = c.LeaderEpoch
-	s.write(now, token, c, stored, 0, *stored.state.current())
+	s.write(now, token, c, stored, snapshotSlot, *stored.state.current())
 }
 
 func (s *Store) save(now int64, token fsm.Token, c *Call) {
@@ -310,7 +329,7 @@ func (s *Store) save(now int64, token fsm.Token, c *Call) {
 	stored.changeNumber = c.Number
 	stored.state.add(c.State)
 	if again || stored.snapshotDue() || stored.state.hasAtMost(smallRuns+len(c.State.Runs)) {
-		s.write(now, token, c, stored, 0, *stored.state.current())
+		s.write(now, token, c, stored, snapshotSlot, *stored.state.current())
 	} else {
 		s.write(now, token, c, stored, stored.slot+1, c.State)
 	}
@@ -325,9 +344,9 @@ func (s *Store) write(now int64, token fsm.Token, c *Call, stored *storedState, 
 		reply = func(code kerr.Code) any { return Response{Code: code, State: state} }
 	}
 	key := stored.key
-	if key == nil || slot > 0 {
+	if key == nil || slot != snapshotSlot {
 		key = encodeKey(c.Group, c.Part, slot)
-		if slot == 0 {
+		if slot == snapshotSlot {
 			stored.key = key
 		}
 	}
@@ -342,9 +361,11 @@ func codeResponse(code kerr.Code) any {
 	return Response{Code: code}
 }
 
+// success is boxed once, which spares each save an allocation.
 var success any = Response{}
 
-// delete writes the tombstones of states, one write each, since one batch may not hold them all.
+// delete writes the tombstones of states, one write each, since one batch may not hold them all. The last write
+// responds for all, unless token is 0.
 func (s *Store) delete(now int64, token fsm.Token, group string, selected func(Part) bool) {
 	var last *fsm.PendingWrite
 	failed := kerr.None
@@ -369,7 +390,8 @@ func (s *Store) delete(now int64, token fsm.Token, group string, selected func(P
 	}
 
 	if last != nil {
-		last.Token, last.Reply = token, func(code kerr.Code) any { return Response{Code: cmp.Or(code, failed)} }
+		last.Token = token
+		last.Reply = func(code kerr.Code) any { return Response{Code: cmp.Or(code, failed)} }
 	} else if token != 0 {
 		s.Respond(token, Response{})
 	}

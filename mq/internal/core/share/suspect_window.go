@@ -9,7 +9,8 @@ package share
 //  1. announce chooses the window of each change, from the size of recent fetches.
 //  2. prepareForCrash checks each delivery against the window. One beyond it waits until a new change is saved.
 //     So does a retry, which does not go by the order of offsets, and a suspect, whose count must be exact.
-//  3. Recover, on the next leader, makes suspects of the records within the stored window.
+//  3. Recover, on the next leader, makes suspects of the records within the stored window. It also reserves them: for
+//     a few seconds they go to no member but one that still runs them and reclaims their locks (reclaim.go).
 
 // windowMax bounds State.Window.
 const windowMax = 4096
@@ -87,7 +88,7 @@ func (p *Partition) reserveWindow(now, until int64) {
 	p.wakeAt = min(p.wakeAt, p.window.reservedUntil)
 }
 
-// stepWindow lets that reservation keep its remaining time when the clock steps.
+// stepWindow lets the window's reservation keep its remaining time when the clock steps.
 func (p *Partition) stepWindow(by int64) {
 	if p.window.reservedUntil != 0 {
 		p.window.reservedUntil += by
@@ -113,30 +114,38 @@ func (p *Partition) prepareForCrash(f *Fetch, e *entry, left int) (change int64)
 	w := &p.window
 	w.reclaimable = w.reclaimable || p.claimantOf(f) != 0
 	w.demand = max(w.demand, int64(min(f.taken+f.Records, p.settings.LocksMax)))
-	// New records count by their distance from the announced offset, and earlier ones by how many were taken since.
 	for _, announced := range [...]announcement{w.saved, w.sent} {
-		need := e.offset - announced.next + 1
-		lower := 0
-		if e.offset < announced.next {
-			need = w.entriesTaken - announced.taken + 1
-			lower = left
-			if p.sentChange > p.savedChange {
-				need += int64(len(p.beingSaved)) // they may be free in the store already
-			}
-		}
-		w.demand = max(w.demand, need)
-		if need+int64(lower) > announced.window || (w.reclaimable && !announced.reclaimable) {
+		position, skipped := p.positionInWindow(announced, e, left)
+		w.demand = max(w.demand, position)
+		beyondWindow := position+skipped > announced.window
+		wouldNotBeReserved := w.reclaimable && !announced.reclaimable
+		if beyondWindow || wouldNotBeReserved {
 			change = p.ForceChange()
 		}
 	}
 	return change
 }
 
+// positionInWindow returns an entry's position, counted from 1, among the records that were handed out since an
+// announcement. skipped is the number of other entries that Recover would count before it reaches this entry.
+func (p *Partition) positionInWindow(announced announcement, e *entry, left int) (position, skipped int64) {
+	if e.offset >= announced.next { // the record was unread then, so Recover goes by its offset
+		return e.offset - announced.next + 1, 0
+	}
+	position = p.window.entriesTaken - announced.taken + 1
+	if p.sentChange > p.savedChange {
+		position += int64(len(p.beingSaved)) // these entries may be free in the store already
+	}
+	return position, int64(left)
+}
+
 // announce returns the window for a change that is being sent. It follows a growing demand at once, and a falling one
 // slowly, so that few deliveries wait for a change.
 func (w *suspectWindow) announce(next int64) int64 {
 	if demand := min(w.demand, windowMax); demand > 0 {
-		w.size = min(max(demand+demand/4+1, w.size-(w.size+31)/32), windowMax)
+		withHeadroom := demand + demand/4 + 1
+		decayed := w.size - (w.size+31)/32
+		w.size = min(max(withHeadroom, decayed), windowMax)
 	}
 	w.sent = announcement{next, w.size, w.entriesTaken, w.reclaimable}
 	w.demand = 0

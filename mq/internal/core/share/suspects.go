@@ -9,7 +9,7 @@ import "slices"
 //	crashes  the next delivery                        if a crash cuts that delivery short
 //	0        needs no write                           it does not count as a delivery
 //	1        is saved first, and runs beside others   likewise
-//	more     is saved first, and runs alone           it counts, unless the record had company
+//	more     is saved first, and runs alone           it counts, unless another handler ran after all
 //
 // To run a suspect alone, a receiver takes these steps:
 //
@@ -130,7 +130,7 @@ func (p *Partition) Retire() (change int64) {
 // blames reports whether a locked entry would be charged with a crash if its delivery ended now without a verdict.
 func (p *Partition) blames(e *entry) bool { return e.mode.isolates() && !p.window.retired }
 
-// crashesIfInterrupted returns the crash count that a locked entry would then have.
+// crashesIfInterrupted returns the crash count of a locked entry after its delivery has ended without a verdict.
 func (p *Partition) crashesIfInterrupted(e *entry) Crashes {
 	if !p.blames(e) {
 		return e.crashes
@@ -138,7 +138,7 @@ func (p *Partition) crashesIfInterrupted(e *entry) Crashes {
 	return e.crashes.next(e.alone)
 }
 
-// deliveriesIfInterrupted returns the delivery count that a locked entry would then have.
+// deliveriesIfInterrupted returns the delivery count of a locked entry after its delivery has ended without a verdict.
 func (p *Partition) deliveriesIfInterrupted(e *entry) int16 {
 	counted := min(e.deliveries, countMax-1) + 1
 	crashedAlone := e.alone && p.blames(e)

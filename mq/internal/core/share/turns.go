@@ -19,21 +19,28 @@ type Turns [PrioritiesMax]int
 func (t *Turns) Next(ready, expected uint) (level int, ok bool) {
 	for level := len(t) - 1; level >= 0; level-- {
 		bit := uint(1) << level
-		switch below := ready&(bit-1) != 0; {
-		case below && t[level] >= turnsMax:
-		case ready&bit != 0:
-			t[level]++
-			// Reset the higher levels only now that a lower one has really had its turn. If the turn were lost to a
-			// wait, the lower level would get its next one only after turnsMax more messages.
-			for above := level + 1; above < len(t); above++ {
-				if t[above] >= turnsMax {
-					t[above] = 0
-				}
-			}
+		lowerIsReady := ready&(bit-1) != 0
+		if lowerIsReady && t[level] >= turnsMax {
+			continue
+		}
+		if ready&bit != 0 {
+			t.take(level)
 			return level, true
-		case !below || expected&bit != 0:
+		}
+		if !lowerIsReady || expected&bit != 0 {
 			return 0, false
 		}
 	}
 	return 0, false
+}
+
+// take counts a level's turn, and restarts the counts of the higher levels that have yielded to it. Restarting them
+// when they yield would be too early: if Next then waited, the lower level would have lost its turn.
+func (t *Turns) take(level int) {
+	t[level]++
+	for above := level + 1; above < len(t); above++ {
+		if t[above] >= turnsMax {
+			t[above] = 0
+		}
+	}
 }

@@ -58,7 +58,8 @@ func (p *Partition) ReadAhead(now int64, page *Page, end int64) {
 	}
 
 	p.beginProvisional(end)
-	next, records := min(page.To, end), page.Since(p.firstUnread)
+	next := min(page.To, end)
+	records := page.Since(p.firstUnread)
 	for i := 0; i < len(records) && records[i].Offset < next; i++ {
 		r := &records[i]
 		if p.AtLimit() {
@@ -69,7 +70,8 @@ func (p *Partition) ReadAhead(now int64, page *Page, end int64) {
 		key, ok := p.admits(now, r, headers, false)
 		e := entry{offset: r.Offset, key: key, firstFetchSize: 1, expiresQuietly: headers.quiet}
 		if p.expired(now, r, headers) {
-			e.deferredFate, key = Expired, 0 // in a backlog it would wait for a fetch
+			e.deferredFate = Expired
+			key = 0 // the record begins no backlog, where it would expire only at a fetch
 		}
 		if !ok || p.addToBacklog(r, key) {
 			continue
@@ -81,22 +83,24 @@ func (p *Partition) ReadAhead(now int64, page *Page, end int64) {
 			p.enterPhase(now, e)
 		}
 	}
-	p.firstUnread, p.idsReadTo, p.needsSave = next, next, true
+	p.firstUnread = next
+	p.idsReadTo = next
+	p.needsSave = true
 }
 
 // NoteQuiet notes that a record has HeaderQuiet, which an entry from the Store does not know.
 func (p *Partition) NoteQuiet(offset int64) {
-	if i := p.entryIndex(offset); i < len(p.entries) && p.entries[i].offset == offset {
-		p.entries[i].expiresQuietly = true
+	if e := p.findEntry(offset); e != nil {
+		e.expiresQuietly = true
 	}
 }
 
-// Expire gives up records whose time to live is over. One that is locked or behind its key is given up when it would
-// next be free.
+// Expire gives up records whose time to live is over. A record that is locked or behind its key is given up when it
+// would next be free.
 func (p *Partition) Expire(offsets []int64) {
 	for _, offset := range offsets {
-		if i := p.entryIndex(offset); i < len(p.entries) && p.entries[i].offset == offset {
-			p.setFateWhenFree(&p.entries[i], Expired)
+		if e := p.findEntry(offset); e != nil {
+			p.setFateWhenFree(e, Expired)
 		}
 	}
 	p.pruneFree()
@@ -114,7 +118,9 @@ func (p *Partition) FinishRemoved(logStart int64) (lost int64) {
 	p.pruneFree()
 	lost += p.trimBacklogs(logStart)
 	if p.firstUnread < logStart {
-		lost, p.firstUnread, p.needsSave = lost+logStart-p.firstUnread, logStart, true
+		lost += logStart - p.firstUnread
+		p.firstUnread = logStart
+		p.needsSave = true
 	}
 	p.idsReadTo = max(p.idsReadTo, logStart)
 	p.stats.dropped += lost

@@ -1,0 +1,128 @@
+package queueadmin
+
+import (
+	"cmp"
+	"context"
+	"maps"
+	"slices"
+
+	"github.com/vivarium-go/vivarium/mq/internal/core/share"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
+)
+
+// A caller counts a queue's messages in two steps. The queue's coordinator describes which topics the queue has. Then
+// the leaders of those topics count their partitions, and the caller adds up the results.
+
+// Info is a queue with its counts. If Error is set, the counts are incomplete.
+type Info struct {
+	Name string
+	Definition
+	Counts
+	Error *Error
+}
+
+func (info *Info) addParts(r *Result) {
+	for i := range r.Parts {
+		info.add(&r.Parts[i].Counts)
+	}
+}
+
+// Bases returns the queue's topics of priority 0, and the number of priorities that have a topic.
+func (d *Definition) Bases() (bases []string, priorities int) {
+	for _, topic := range d.Topics {
+		if base, level := share.SplitLevel(topic); level == 0 || !slices.Contains(d.Topics, base) {
+			bases = append(bases, topic)
+			priorities = max(priorities, 1)
+		} else {
+			priorities = max(priorities, level+1)
+		}
+	}
+	return bases, priorities
+}
+
+// Count counts the messages of some queues, or of all if none is given, and returns them sorted by name. If the
+// list of all queues is incomplete, it returns the queues that it has found together with an error.
+func (c *Cluster) Count(ctx context.Context, asked ...Queue) (infos []*Info, err error) {
+	asked = slices.Clone(asked)
+	if len(asked) == 1 && len(c.Brokers) == 1 {
+		asked[0].WithCounts = true // the only broker may count at once, which spares three requests
+	}
+	if len(asked) == 0 {
+		asked = []Queue{{Name: allQueues}}
+	}
+	for i := range asked {
+		asked[i].OrTopic = len(asked[i].Topics) == 0
+	}
+	described, err := c.Do(ctx, Describe, asked...)
+	if err != nil {
+		return nil, err
+	}
+
+	var queues []Queue
+	var counted []*Info
+	for _, name := range slices.Sorted(maps.Keys(described)) {
+		r := described[name]
+		if name == allQueues {
+			continue
+		}
+		info := &Info{Name: string(name), Error: r.Error}
+		infos = append(infos, info)
+		if r.Definition != nil && r.Definition.Counted {
+			info.Definition = *r.Definition
+			info.addParts(r)
+			continue
+		}
+		if r.Error != nil || r.Definition == nil {
+			continue
+		}
+		info.Definition = *r.Definition
+		q := Queue{Name: name, Topics: info.Topics, DeadLetters: info.DeadLetters}
+		if i := slices.IndexFunc(asked, func(q Queue) bool { return q.Name == name }); i >= 0 {
+			q.Assumed = asked[i].Assumed
+		}
+		if info.OnlyTopic {
+			q.Assumed = new(share.Filter)
+		}
+		queues = append(queues, q)
+		counted = append(counted, info)
+	}
+
+	if err := c.count(ctx, queues, counted); err != nil {
+		return nil, err
+	}
+	if all := described[allQueues]; all != nil && all.Error != nil {
+		return infos, all.Error
+	}
+	return infos, nil
+}
+
+// count adds the counts of each queue to the Info of the same index. It counts in the order in which messages move, so
+// that none is missed. The first operation also tells which dead letters were resent or dropped (Redriven), and the
+// last needs that to leave them out.
+func (c *Cluster) count(ctx context.Context, queues []Queue, infos []*Info) error {
+	for _, op := range []Op{CountDelayed, CountMessages, CountDead} {
+		countable := queues
+		if op == CountDead {
+			countable = slices.DeleteFunc(slices.Clone(queues), func(q Queue) bool { return q.Redriven == nil })
+		}
+		results, err := c.Do(ctx, op, countable...)
+		if err != nil {
+			return err
+		}
+		for i, info := range infos {
+			r := results[queues[i].Name]
+			if r == nil {
+				continue
+			}
+			info.addParts(r)
+			info.Error = cmp.Or(info.Error, r.Error)
+			if op == CountDelayed && info.DeadLetters != "" {
+				queues[i].Redriven = r.Redriven
+				if r.Redriven == nil {
+					info.Error = cmp.Or(info.Error, c.incompleteError(kerr.CoordinatorNotAvailable, "no broker knows which dead letters were dealt with"))
+				}
+			}
+		}
+	}
+	return nil
+}

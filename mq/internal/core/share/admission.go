@@ -1,0 +1,119 @@
+package share
+
+import (
+	"hash/fnv"
+	"strconv"
+)
+
+// Several queues may read one topic, and each takes only some of its records. When a group first reads a record, it
+// admits the record or passes over it for good:
+//
+//   - A record with a HeaderQueue, such as a redriven dead letter, is admitted by the named group only.
+//   - Any other record must match the group's KeyPattern and some receiver's filter, must have no HeaderSkip for the
+//     group, and must not be a duplicate.
+
+// admits reports whether a record is for this group, and adds its id to the duplicate window. key is the hash that
+// orders the record, or 0. wanted says that the record is already known to match a running receiver's filter.
+func (p *Partition) admits(now int64, r *Record, headers queueHeaders, wanted bool) (key uint64, ok bool) {
+	if headers.onlyForGroup == nil && !p.settings.KeyPattern.matches(r) {
+		return 0, false
+	}
+
+	g := p.settings.guarantees()
+	if !wanted {
+		g, wanted = p.settings.anyReceiverWants(r, headers)
+	}
+	if headers.onlyForGroup != nil {
+		if string(headers.onlyForGroup) != p.group {
+			return 0, false
+		}
+		return g.orderingKey(r), true
+	}
+
+	hidden := headers.hasSkipHeader && Skips(r, p.group, p.Topic)
+	if hidden || !wanted {
+		return 0, false
+	}
+	checksID := g.DuplicateWindow > 0 && len(headers.id) > 0
+	if checksID && p.recentIDs.addAndCheck(Date{now, p.Date.History}, r, headers, g) {
+		p.backlogs.noteDuplicate(r)
+		return 0, false
+	}
+	return g.orderingKey(r), true
+}
+
+// orderingKey returns keyOf a record, or 0 if the guarantees include no order.
+func (g Guarantees) orderingKey(r *Record) uint64 {
+	if !g.Ordered {
+		return 0
+	}
+	return keyOf(r)
+}
+
+// keyOf returns the hash by which a record is ordered, or 0 if it has no key. Two keys with the same hash merely wait
+// for each other.
+func keyOf(r *Record) uint64 {
+	if r.Key == nil {
+		return 0
+	}
+	h := fnv.New64a()
+	_, _ = h.Write(r.Key)
+	return max(h.Sum64(), 1)
+}
+
+// rebuildIDs rebuilds the previous leader's duplicate window from a page, by admitting its records again.
+// If the guarantees have changed, it also applies them to the records that were read without a fetch (provisional.go).
+func (p *Partition) rebuildIDs(now int64, page *Page) {
+	records := page.Since(p.idsReadTo)
+	rejudges := p.provisional.Under != 0 && p.provisional.Under != p.judgingUnder
+	for i := 0; i < len(records) && records[i].Offset < p.firstUnread; i++ {
+		r := &records[i]
+		key, admitted := p.admits(now, r, queueHeadersOf(r, p.Topic), false)
+		if rejudges && r.Offset >= p.provisional.From {
+			p.rejudge(r, key, admitted)
+		}
+	}
+	p.idsReadTo = min(page.To, p.firstUnread)
+	if !rejudges {
+		return
+	}
+
+	p.pruneFree()
+	if p.idsReadTo == p.firstUnread {
+		p.provisional.Under = p.judgingUnder
+		// Deliveries wait for this change: after a crash, the next leader must agree on which entries were free.
+		p.requeueChange = p.ForceChange()
+	}
+}
+
+// Takes reports whether a record of a topic is for the group, unless it is a duplicate.
+func (s *Settings) Takes(group, topic string, r *Record) bool {
+	headers := queueHeadersOf(r, topic)
+	if headers.onlyForGroup != nil {
+		return string(headers.onlyForGroup) == group
+	}
+	if !s.KeyPattern.matches(r) {
+		return false
+	}
+	_, wanted := s.anyReceiverWants(r, headers)
+	return wanted && !(headers.hasSkipHeader && Skips(r, group, topic))
+}
+
+// Selection returns a text that differs for settings under which Takes may differ.
+func (s *Settings) Selection() string {
+	filter, _ := s.Filter.Text() // it was checked when it was parsed
+	return strconv.FormatUint(s.configsHash, 36) + strconv.FormatBool(s.Committed) + filter + string(s.KeyPattern)
+}
+
+// Skips reports whether a record of a topic has a HeaderSkip that counts for the group.
+func Skips(r *Record, group, topic string) (skips bool) {
+	for k, v, rest, ok := r.Headers.Next(); ok; k, v, rest, ok = rest.Next() {
+		switch key := string(k); {
+		case key == HeaderSkip && string(v) == group:
+			skips = true
+		case key == LetterGroup, key == HeaderQueueTopic && string(v) != topic: // the record is a copy
+			skips = false
+		}
+	}
+	return skips
+}

@@ -1,0 +1,133 @@
+package share
+
+import "slices"
+
+// A Partition keeps an entry in memory for each unfinished record, and saves what has happened to these entries in the
+// Store, as numbered changes. At most one change is in flight, and all that happens meanwhile goes into the next one.
+// The caller loops: while Unsaved, it takes the Change, has the Store write it, and calls Saved. A request that depends
+// on a change remembers its number, and waits until IsSaved.
+
+// ForceChange makes sure that another change is sent, even an empty one, and returns its number. The Store's response
+// shows whether this Partition still owns the state.
+func (p *Partition) ForceChange() int64 {
+	p.needsSave = true
+	return p.sentChange + 1
+}
+
+// saveEntry includes an entry in the next change, and returns the number of that change.
+func (p *Partition) saveEntry(e *entry) int64 {
+	p.alsoToSave = append(p.alsoToSave, e.offset)
+	return p.ForceChange()
+}
+
+// Unsaved reports whether Change has something to return.
+func (p *Partition) Unsaved() bool {
+	return (p.needsSave || p.needsConfirmation) && p.sentChange == p.savedChange
+}
+
+// Change returns the next change and its number, if Unsaved. The caller retries until it is stored, then calls Saved.
+func (p *Partition) Change() (State, int64) {
+	s := State{Next: p.firstUnread, Recall: p.recentIDs.oldest(p.idsReadTo), Window: p.window.announce(p.firstUnread), Backlogged: p.backlogs.records}
+	s.Dropped = p.stats.dropped
+	s.Provisional = p.provisional
+	s.Reclaimable = p.window.sent.reclaimable
+	s.ReservedUntil = p.window.reservedUntil
+	if p.window.suspectsEnd > p.firstUnread {
+		s.SuspectsEnd = p.window.suspectsEnd
+	}
+
+	slices.Sort(p.decided)
+	p.alsoToSave = append(p.alsoToSave, p.decided...)
+	slices.Sort(p.alsoToSave)
+	for _, offset := range slices.Compact(p.alsoToSave) {
+		if offset < p.sentFirstUnread {
+			s.add(p.savedForm(p.entryAt(offset)))
+		}
+	}
+
+	// The Store takes a record below Next for finished unless it is listed, so all new entries are saved.
+	for i := p.entryIndex(p.sentFirstUnread); i < len(p.entries); i++ {
+		s.add(p.savedForm(&p.entries[i]))
+	}
+
+	spare := p.beingSaved[:0]
+	p.beingSaved = p.decided
+	p.decided = spare
+	p.alsoToSave = p.alsoToSave[:0]
+	p.sentFirstUnread = p.firstUnread
+	p.needsSave = false
+	p.needsConfirmation = false
+	p.sentChange++
+	return s, p.sentChange
+}
+
+// savedForm returns the saved form of an entry. A locked entry is saved as if its delivery had been cut short. A
+// durable lock also saves its end, before which the next leader does not redeliver.
+func (p *Partition) savedForm(e *entry) Run {
+	r := Run{First: e.offset, Last: e.offset, Fate: e.fate}
+	if e.fate == Done {
+		return r
+	}
+	r.Count = e.deliveries
+	r.Key = e.key
+	r.Cancelled = e.cancelled
+	r.Crashes = e.crashes
+	r.Claimant = e.claimant
+	r.Renewal = int64(e.renewal)
+	if p.settings.LongJobs {
+		r.LastError = p.stats.lastError(e.offset)
+	}
+	r.HasBacklog = p.backlogAfter(e) != nil
+	if e.phase == locked && (p.settings.DurableLocks || e.mode.isolates()) {
+		r.Count = p.deliveriesIfInterrupted(e)
+		r.Crashes = p.crashesIfInterrupted(e)
+	} else if e.phase == locked && e.mode == Relaying {
+		r.Crashes = max(e.crashes, 1)
+	}
+	if e.phase != locked || p.settings.DurableLocks {
+		r.Due = e.due
+	}
+	if r.Fate == Open && r.Due != 0 {
+		r.AsOf = e.asOf
+		if e.phase == locked {
+			r.AsOf = p.Date.asOf()
+		}
+	}
+	return r
+}
+
+// Saved records that the Store has the last change. It returns what that change has given up without a member's
+// verdict, which no member can therefore report.
+func (p *Partition) Saved(now int64) (unjudged []GivenUp) {
+	p.savedChange = p.sentChange
+	p.window.saved = p.window.sent
+	before := len(p.freeOffsets)
+	for _, offset := range p.beingSaved {
+		e := p.entryAt(offset)
+		if e.brokerFate != Open {
+			unjudged = countGivenUp(unjudged, e)
+			e.brokerFate = Open
+		}
+		p.enterPhase(now, e)
+	}
+	if len(p.freeOffsets) > before {
+		slices.Sort(p.freeOffsets)
+	}
+	if p.goneCount > len(p.entries)/2 {
+		p.entries = slices.DeleteFunc(p.entries, func(e entry) bool { return e.phase == gone })
+		p.goneCount = 0
+	}
+	return unjudged
+}
+
+// IsSaved reports whether the change with this number is saved.
+func (p *Partition) IsSaved(change int64) bool { return change <= p.savedChange }
+
+// Idle reports whether the Partition can be dropped without losing state or an unwritten dead letter.
+func (p *Partition) Idle() bool { return p.lockCount == 0 && p.AllWritten() }
+
+// AllWritten reports whether every change is saved, and every dead letter written.
+func (p *Partition) AllWritten() bool {
+	allSaved := !p.needsSave && p.sentChange == p.savedChange
+	return allSaved && len(p.dying)+len(p.dyingWithBatchID) == 0
+}

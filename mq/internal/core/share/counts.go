@@ -1,0 +1,98 @@
+package share
+
+// This file counts a group's unfinished records in one partition: Tally for the management of queues, and Counts for
+// the description of a share group. A Partition has entries only for the unfinished records that it has read. The
+// caller counts the rest from the log, with Settings.Takes.
+
+// Tally counts the unfinished records that a group has read in a partition.
+type Tally struct {
+	Ready, Locked, Retrying, Blocked, Dying int64 // see Counts
+	// First is the offset of the first of them that is not given up, or -1. The group has not read from Next on.
+	First, Next int64
+	// LockMillis is the age of the oldest lock.
+	LockMillis int64
+	// Handled and Failed count the deliveries since NewPartition. Dropped is State.Dropped.
+	Handled, Failed, Dropped int64
+	AtLimit                  bool
+}
+
+// Tally counts the records. It leaves out those below the start of the log that no member holds. A record whose
+// verdict is not saved yet, or which a new leader reserves for its former holder, counts as locked.
+func (p *Partition) Tally(now, logStart int64) Tally {
+	t := Tally{Blocked: p.backlogs.records, First: -1, Next: max(p.firstUnread, logStart), AtLimit: p.AtLimit()}
+	t.Handled = p.stats.handled
+	t.Failed = p.stats.failed
+	t.Dropped = p.stats.dropped
+	for i := range p.entries {
+		e := &p.entries[i]
+		switch {
+		case e.phase == gone, e.cancelled && e.phase != locked:
+			continue
+		case e.fate > Done:
+			t.Dying++
+			continue
+		case e.phase == locked:
+			t.Locked++
+			t.LockMillis = max(t.LockMillis, now-e.since)
+		case e.phase == saving || e.reserved():
+			t.Locked++
+		case e.offset < logStart:
+			continue
+		case e.phase == blocked:
+			t.Blocked++
+		case e.phase == waiting && p.dueOf(e) > now:
+			t.Retrying++
+		default:
+			t.Ready++
+		}
+		if t.First < 0 && e.offset >= logStart {
+			t.First = e.offset
+		}
+	}
+	return t
+}
+
+// AtLockLimit reports whether the group's members hold as many locks as they may.
+func (p *Partition) AtLockLimit() bool { return p.lockCount >= p.settings.LocksMax }
+
+// Counts tallies the unfinished records that a group has read in a partition.
+type Counts struct {
+	Locked   int `json:"locked"`
+	Retrying int `json:"retrying"` // wait for their next delivery
+	Blocked  int `json:"blocked"`  // wait behind a record of the same key
+	Dying    int `json:"dying"`    // their dead letter is not written yet
+	// RetryMillis is the time until the first retrying record is due.
+	RetryMillis int64 `json:"retryMillis"`
+	// The oldest lock, if there is any: its record, its age and its member.
+	LockOffset int64  `json:"lockOffset,string"`
+	LockMillis int64  `json:"lockMillis"`
+	LockMember string `json:"lockMember"`
+}
+
+// Counts tallies the records, and returns the holder of the oldest lock, from which the caller sets LockMember.
+func (p *Partition) Counts(now int64) (c Counts, oldest Holder) {
+	c.Blocked = int(p.backlogs.records)
+	for i := range p.entries {
+		switch e := &p.entries[i]; e.phase {
+		case locked:
+			c.Locked++
+			if c.Locked == 1 || now-e.since > c.LockMillis {
+				c.LockOffset = e.offset
+				c.LockMillis = now - e.since
+				oldest = e.holder
+			}
+		case waiting:
+			c.Retrying++
+			if c.Retrying == 1 || p.dueOf(e)-now < c.RetryMillis {
+				c.RetryMillis = p.dueOf(e) - now
+			}
+		case blocked:
+			if !e.cancelled {
+				c.Blocked++
+			}
+		case dying:
+			c.Dying++
+		}
+	}
+	return c, oldest
+}
