@@ -106,6 +106,14 @@ func (k *storedState) noteRecord(slot int, state *State) {
 	}
 }
 
+// noteClockSetBack keeps a clock that was set back from lengthening locks and retry waits. The only sign of that is a
+// last write in the future, so its date is copied into the waits before another write replaces it.
+func (k *storedState) noteClockSetBack(date int64) {
+	if setBackSince(k.savedAt, date) > 0 {
+		k.state = history{base: k.state.current().savedAt(k.savedAt)}
+	}
+}
+
 // snapshotDue reports whether the slots are used up. A large state has more of them, or its snapshots would cost each
 // change many kilobytes. Earlier releases cannot read the further slots, but a state grows that large only once all
 // brokers have the feature LongJobs.
@@ -308,10 +316,7 @@ func (s *Store) claim(now int64, token fsm.Token, c *Call) {
 	if c.End < stored.state.current().Next && (c.LeaderEpoch > stored.leaderEpoch || stored.owner == 0) {
 		stored.state = history{base: stored.state.current().truncated(c.End)}
 	}
-	// A last write in the future means that the clock was set back, which must not lengthen locks and retry waits.
-	if setBackSince(stored.savedAt, s.Date(now)) > 0 {
-		stored.state = history{base: stored.state.current().savedAt(stored.savedAt)}
-	}
+	stored.noteClockSetBack(s.Date(now))
 	stored.state = history{base: stored.state.current().Corrected(Date{s.Date(now), s.History})}
 	stored.replaceOwner(c.Owner)
 	stored.leaderEpoch = c.LeaderEpoch

@@ -63,6 +63,7 @@ func (k *storedState) erasureDue(now int64) bool {
 // eraseErrors overwrites the changes that have errors by empty ones, in one batch with a snapshot that follows them. A
 // tombstone would delete the whole state.
 func (s *Store) eraseErrors(now int64, group string, part Part, stored *storedState) {
+	stored.noteClockSetBack(s.Date(now))
 	snapshot := recordValue{stored.leaderEpoch, stored.owner, stored.changeNumber, *stored.state.current()}
 	empty := snapshot
 	empty.state.Runs = nil
