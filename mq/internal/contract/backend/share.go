@@ -109,8 +109,8 @@ type ShareRequest struct {
 	CrashesMax uint8
 	// Prefers chooses between retries and new records, for this request.
 	Prefers share.Preference
-	// Reclaims asks for locks that the member had from an earlier leader, and the exchange sets one of Outcomes for each.
-	// Claimant identifies the member across leaders, and is read only from a request that opens a session.
+	// Reclaims asks for locks that the member had from an earlier leader, and the exchange sets one of Outcomes for
+	// each. Claimant identifies the member across leaders, and is read only from a request that opens a session.
 	Claimant share.Claimant
 	Reclaims []share.Reclaim
 	Outcomes []int32

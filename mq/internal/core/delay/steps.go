@@ -82,8 +82,8 @@ func (l *Levels) appendedAt(r *batch.Record, date share.Date, level int64) int64
 // overdueMax is by how many milliseconds a round may be late without a jump of the clock as the likely cause.
 const overdueMax = 10 * 60_000
 
-// clockSkippedWait reports whether a message is long overdue by its timestamp, but not due by its HeaderDue. That happens
-// when a slow clock was corrected without a trace in its saved history. The message must then go on waiting.
+// clockSkippedWait reports whether a message is long overdue by its timestamp, but not due by its HeaderDue. That
+// happens when a slow clock was corrected without a trace in its saved history. The message must then go on waiting.
 func clockSkippedWait(r *batch.Record, due, now int64) bool {
 	if now-due <= overdueMax {
 		return false

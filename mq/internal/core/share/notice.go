@@ -12,7 +12,8 @@ type Notice struct {
 	DeliveriesMax int16
 	// Retries reports that retries are due which the fetch has not taken.
 	Retries bool
-	// Reserved reports that a new leader may be keeping records for their former holders, so the queue may not be empty.
+	// Reserved reports that a new leader may be keeping records for their former holders, so the queue may not be
+	// empty.
 	Reserved bool
 	// AcceptDelay is how long the member may hold back its accepts of the response's records, in milliseconds.
 	AcceptDelay uint8

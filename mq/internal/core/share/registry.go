@@ -18,9 +18,9 @@ const overflowTopic = "(others)"
 // Registry lists what the receivers of a queue ask for. The group's coordinator keeps it in KeyReceivers, and each
 // leader combines it into its Settings.
 //
-// A plain member is one that sends no ReceiverConfig: a receiver of an earlier release, or another client. It goes by the
-// plain config: the group settings KeyFilter, KeyOrdered and the like. While there is no such member, the coordinator
-// writes the combined receiver configs into those settings.
+// A plain member is one that sends no ReceiverConfig: a receiver of an earlier release, or another client. It goes by
+// the plain config: the group settings KeyFilter, KeyOrdered and the like. While there is no such member, the
+// coordinator writes the combined receiver configs into those settings.
 type Registry struct {
 	// Cluster is the id of the cluster that wrote the registry. See DeclaredTopics.
 	Cluster         string   `json:"cluster"`

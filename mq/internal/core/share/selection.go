@@ -58,8 +58,8 @@ func (p *Partition) filterOf(f *Fetch) *Filter {
 	return &p.settings.Filter
 }
 
-// memberWants reports whether a fetch may have a record that has an entry. A group without receiver configs has only one
-// filter, which the record has passed when it got its entry.
+// memberWants reports whether a fetch may have a record that has an entry. A group without receiver configs has only
+// one filter, which the record has passed when it got its entry.
 func (p *Partition) memberWants(f *Fetch, r *Record, headers queueHeaders) bool {
 	return (f.Filter == nil && p.settings.receiverConfigs == nil) || p.filterOf(f).Matches(headers.subject, r.Headers)
 }
