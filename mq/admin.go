@@ -16,11 +16,7 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/core/share"
 )
 
-// This file has the Client's methods that create, delete and describe topics, and the request helpers that all
-// administrative methods share.
-
-// adminTimeoutMillis is how long a broker may work on a change before it responds.
-func (c *Client) adminTimeoutMillis() int32 { return int32(c.cfg.RequestTimeout / time.Millisecond) }
+// This file has the Client's methods that create, delete and describe topics.
 
 // CreateTopic creates a topic and returns when the cluster shows all its partitions with leaders. Errors:
 // ErrTopicAlreadyExists, ErrInvalidTopicException, ErrInvalidPartitions, ErrInvalidReplicationFactor, ErrInvalidConfig,
@@ -34,49 +30,49 @@ func (c *Client) CreateTopic(ctx context.Context, spec TopicSpec) error {
 func (c *Client) CreateTopics(ctx context.Context, specs ...TopicSpec) error {
 	req := kmsg.NewPtrCreateTopicsRequest()
 	req.TimeoutMillis = c.adminTimeoutMillis()
-	var names []string
-	for _, s := range specs {
-		t := kmsg.NewCreateTopicsRequestTopic()
-		t.Topic = s.Name
-		t.NumPartitions = -1
-		t.ReplicationFactor = -1
-		if s.Partitions != 0 {
-			t.NumPartitions = int32(s.Partitions)
-		}
-		if s.Replicas != 0 {
-			t.ReplicationFactor = int16(s.Replicas)
-		}
-
-		for i, replicas := range s.Assignment {
-			a := kmsg.NewCreateTopicsRequestTopicReplicaAssignment()
-			a.Partition = int32(i)
-			a.Replicas = replicas
-			t.ReplicaAssignment = append(t.ReplicaAssignment, a)
-			t.NumPartitions = -1
-			t.ReplicationFactor = -1
-		}
-
-		for _, name := range slices.Sorted(maps.Keys(s.Configs)) {
-			conf := kmsg.NewCreateTopicsRequestTopicConfig()
-			conf.Name = name
-			conf.Value = new(s.Configs[name])
-			t.Configs = append(t.Configs, conf)
-		}
-		req.Topics = append(req.Topics, t)
+	for _, spec := range specs {
+		req.Topics = append(req.Topics, spec.requestTopic())
 	}
 
-	results := func(resp kmsg.Response) (errs []error) {
+	var created []string
+	err := c.controllerChange(ctx, "create topics", req, func(resp kmsg.Response) (errs []error) {
 		for _, t := range resp.(*kmsg.CreateTopicsResponse).Topics {
-			if err := changeError(t.ErrorCode); err != nil {
-				errs = append(errs, &OpError{Op: "create topic", Subject: t.Topic, Detail: deref(t.ErrorMessage), Err: err})
-			} else {
-				names = append(names, t.Topic)
+			errs = appendChangeError(errs, "create topic", t.Topic, t.ErrorCode, t.ErrorMessage)
+			if t.ErrorCode == 0 {
+				created = append(created, t.Topic)
 			}
 		}
 		return errs
+	})
+	return errors.Join(err, c.awaitTopics(ctx, created))
+}
+
+// requestTopic returns the topic as an entry of a CreateTopics request.
+func (s TopicSpec) requestTopic() kmsg.CreateTopicsRequestTopic {
+	const unset = -1 // the broker takes the number from the assignment, or else uses its default
+	t := kmsg.NewCreateTopicsRequestTopic()
+	t.Topic = s.Name
+	t.NumPartitions = unset
+	t.ReplicationFactor = unset
+	if len(s.Assignment) == 0 {
+		t.NumPartitions = int32(cmp.Or(s.Partitions, unset))
+		t.ReplicationFactor = int16(cmp.Or(s.Replicas, unset))
 	}
-	err := c.controllerChange(ctx, "create topics", req, results)
-	return errors.Join(err, c.awaitTopics(ctx, names))
+
+	for i, replicas := range s.Assignment {
+		a := kmsg.NewCreateTopicsRequestTopicReplicaAssignment()
+		a.Partition = int32(i)
+		a.Replicas = replicas
+		t.ReplicaAssignment = append(t.ReplicaAssignment, a)
+	}
+
+	for _, name := range slices.Sorted(maps.Keys(s.Configs)) {
+		conf := kmsg.NewCreateTopicsRequestTopicConfig()
+		conf.Name = name
+		conf.Value = new(s.Configs[name])
+		t.Configs = append(t.Configs, conf)
+	}
+	return t
 }
 
 // ensureTopic creates a topic if it is missing. It checks first, so an existing topic needs no Create permission.
@@ -93,14 +89,15 @@ func (c *Client) ensureTopic(ctx context.Context, name string, configs map[strin
 		case errors.Is(err, ErrTopicAlreadyExists):
 			return nil
 		case errors.Is(err, ErrUnknownOutcome):
-			return err
+			return err // the next attempt finds out whether the topic exists
 		default:
 			return final(err)
 		}
 	})
 }
 
-// ensureOwnedTopic is ensureTopic for a topic that Queue.Delete may delete, if this call creates it.
+// ensureOwnedTopic creates a topic if it is missing, with a configuration that marks the topic as owned by a queue.
+// Queue.Delete may delete topics with that mark. On brokers that do not know the mark, the topic is created without it.
 func (c *Client) ensureOwnedTopic(ctx context.Context, name string, configs map[string]string) error {
 	owned := map[string]string{share.KeyOwned: "true"}
 	maps.Copy(owned, configs)
@@ -118,7 +115,8 @@ func (c *Client) ensureOwnedTopic(ctx context.Context, name string, configs map[
 	})
 }
 
-// disownTopic keeps Queue.Delete from deleting a topic, if the client has the rights for that.
+// disownTopic removes the mark of ensureOwnedTopic, so that Queue.Delete keeps the topic. It ignores errors, since the
+// client may lack the permission.
 func (c *Client) disownTopic(ctx context.Context, name string) {
 	if entries, _ := c.DescribeTopicConfigs(ctx, name); byName(entries)[share.KeyOwned].Value != "" {
 		_ = c.AlterTopicConfigs(ctx, name, ConfigChange{Name: share.KeyOwned, Delete: true})
@@ -144,8 +142,9 @@ func (c *Client) DeleteTopics(ctx context.Context, names ...string) error {
 
 	c.awaitDeletion(ctx, deleted)
 	view := c.cluster.View()
-	if used := slices.DeleteFunc(deleted, func(name string) bool { return view.Topics.Get(name) == nil }); len(used) > 0 {
-		c.cluster.RefreshSoon(used...) // so that idle producers let go of them
+	inUse := slices.DeleteFunc(deleted, func(name string) bool { return view.Topics.Get(name) == nil })
+	if len(inUse) > 0 {
+		c.cluster.RefreshSoon(inUse...) // so that idle producers drop the deleted topics
 	}
 	return err
 }
@@ -170,27 +169,34 @@ func (c *Client) awaitDeletion(ctx context.Context, deleted []string) {
 	}
 	ctx, cancel := c.running().WithTimeout(ctx, deletionWaitMax)
 	defer cancel()
-	if c.hasLoneVivariumBroker(ctx) { // it has waited for its own metadata before it responded
+	if c.hasLoneVivariumBroker(ctx) { // that broker responds only when its own metadata shows the deletion
 		return
 	}
 
-	shown := func(t kmsg.MetadataResponseTopic) bool { return len(t.Partitions) > 0 }
 	var wg sync.WaitGroup
 	for broker := range c.cluster.View().Brokers {
-		wg.Go(func() {
-			req := kmsg.NewPtrMetadataRequest()
-			for _, name := range deleted {
-				req.Topics = append(req.Topics, kmsg.MetadataRequestTopic{Topic: &name})
-			}
-			for attempt := 1; ; attempt++ {
-				resp, err := c.cluster.Request(ctx, broker, transport.QuickClass, req, 0)
-				if err != nil || !slices.ContainsFunc(resp.(*kmsg.MetadataResponse).Topics, shown) || c.sleep(ctx, c.backoff(attempt)) != nil {
-					return
-				}
-			}
-		})
+		wg.Go(func() { c.awaitDeletionAt(ctx, broker, deleted) })
 	}
 	wg.Wait()
+}
+
+// awaitDeletionAt polls one broker until it shows none of the topics, a request fails, or ctx ends.
+func (c *Client) awaitDeletionAt(ctx context.Context, broker int32, deleted []string) {
+	req := kmsg.NewPtrMetadataRequest()
+	for _, name := range deleted {
+		req.Topics = append(req.Topics, kmsg.MetadataRequestTopic{Topic: &name})
+	}
+
+	shown := func(t kmsg.MetadataResponseTopic) bool { return len(t.Partitions) > 0 }
+	for attempt := 1; ; attempt++ {
+		resp, err := c.cluster.Request(ctx, broker, transport.QuickClass, req, 0)
+		if err != nil || !slices.ContainsFunc(resp.(*kmsg.MetadataResponse).Topics, shown) {
+			return
+		}
+		if c.sleep(ctx, c.backoff(attempt)) != nil {
+			return
+		}
+	}
 }
 
 // CreatePartitions raises a topic's number of partitions to count. It returns when the cluster shows the new partitions
@@ -239,95 +245,6 @@ func (c *Client) awaitPartitions(ctx context.Context, topic string, count int) e
 	})
 }
 
-// controllerChange sends a change to the controller. results extracts a response's errors, each an *OpError. If all are
-// NOT_CONTROLLER, nothing was done and the request is retried. Topics refused by a quota (KIP-599) are retried after
-// the throttle time.
-func (c *Client) controllerChange(ctx context.Context, op string, req kmsg.Request, results func(kmsg.Response) []error) error {
-	var finalErrs []error
-	err := c.retry(ctx, func() error {
-		c.cluster.Confirm(ctx)
-		v := c.cluster.View()
-		if _, ok := v.Brokers[v.Controller]; !ok {
-			if err := c.cluster.Refresh(ctx); err != nil {
-				return err
-			}
-			v = c.cluster.View()
-		}
-		resp, err := c.cluster.Request(ctx, v.Controller, transport.ProduceClass, req, c.cfg.RequestTimeout)
-		if err != nil {
-			c.cluster.RefreshSoon()
-			if transport.WasSent(err) {
-				return final(unknownOutcome(err))
-			}
-			return err
-		}
-
-		errs := results(resp)
-		if len(errs) > 0 && !slices.ContainsFunc(errs, func(err error) bool { return !errors.Is(err, ErrNotController) }) {
-			if err := c.cluster.Refresh(ctx); err != nil {
-				return err
-			}
-			return ErrNotController
-		}
-
-		var throttled []string
-		for _, err := range errs {
-			if e, ok := errors.AsType[*OpError](err); ok && errors.Is(err, ErrThrottlingQuotaExceeded) {
-				throttled = append(throttled, e.Subject)
-			} else {
-				finalErrs = append(finalErrs, err)
-			}
-		}
-		if len(throttled) == 0 {
-			return nil
-		}
-		onlyTopics(req, throttled)
-		if err := c.sleep(ctx, throttleOf(resp)); err != nil {
-			return final(fmt.Errorf("topics %v: %w; %w", throttled, ErrThrottlingQuotaExceeded, err))
-		}
-		return ErrThrottlingQuotaExceeded
-	})
-	if _, ok := errors.AsType[*OpError](err); err != nil && !ok {
-		err = &OpError{Op: op, Err: err}
-	}
-
-	if len(finalErrs) == 0 {
-		return err
-	}
-	return errors.Join(append(finalErrs, err)...)
-}
-
-func throttleOf(resp kmsg.Response) time.Duration {
-	if t, ok := resp.(kmsg.ThrottleResponse); ok {
-		millis, _ := t.Throttle()
-		return time.Duration(millis) * time.Millisecond
-	}
-	return 0
-}
-
-// onlyTopics removes all but the named topics from a request.
-func onlyTopics(req kmsg.Request, names []string) {
-	other := func(name string) bool { return !slices.Contains(names, name) }
-	switch r := req.(type) {
-	case *kmsg.CreateTopicsRequest:
-		r.Topics = slices.DeleteFunc(r.Topics, func(t kmsg.CreateTopicsRequestTopic) bool { return other(t.Topic) })
-	case *kmsg.CreatePartitionsRequest:
-		r.Topics = slices.DeleteFunc(r.Topics, func(t kmsg.CreatePartitionsRequestTopic) bool { return other(t.Topic) })
-	case *kmsg.DeleteTopicsRequest:
-		r.TopicNames = slices.DeleteFunc(slices.Clone(r.TopicNames), other) // the slice is the caller's
-	}
-}
-
-// changeError returns the error for the code of a change, or nil. A timeout also wraps ErrUnknownOutcome, because the
-// change may still take effect.
-func changeError(code int16) error {
-	err := codeError(code)
-	if errors.Is(err, ErrRequestTimedOut) {
-		return unknownOutcome(err)
-	}
-	return err
-}
-
 // awaitTopics waits until the cluster shows all partitions of the topics with leaders.
 func (c *Client) awaitTopics(ctx context.Context, names []string) error {
 	return c.awaitLeaders(ctx, names, func(TopicPartition) bool { return true })
@@ -360,7 +277,7 @@ func (c *Client) awaitLeaders(ctx context.Context, names []string, matters func(
 
 // Topics describes the named topics, or all without names, sorted by name. Error: ErrUnknownTopicOrPartition.
 func (c *Client) Topics(ctx context.Context, names ...string) ([]TopicInfo, error) {
-	resp, err := c.metadataNow(ctx, names, len(names) == 0)
+	resp, err := c.fetchMetadata(ctx, names, len(names) == 0)
 	if err != nil {
 		return nil, &OpError{Op: "list topics", Err: err}
 	}
@@ -394,7 +311,7 @@ func (c *Client) DescribeTopic(ctx context.Context, name string) (TopicInfo, err
 
 // Cluster describes the cluster as one of its brokers currently sees it.
 func (c *Client) Cluster(ctx context.Context) (ClusterInfo, error) {
-	resp, err := c.metadataNow(ctx, nil, false)
+	resp, err := c.fetchMetadata(ctx, nil, false)
 	if err != nil {
 		return ClusterInfo{}, &OpError{Op: "describe cluster", Err: err}
 	}
@@ -407,8 +324,8 @@ func (c *Client) Cluster(ctx context.Context) (ClusterInfo, error) {
 	return info, nil
 }
 
-// metadataNow fetches metadata from any broker. It retries temporary topic errors and leaves others to the caller.
-func (c *Client) metadataNow(ctx context.Context, topics []string, all bool) (*kmsg.MetadataResponse, error) {
+// fetchMetadata fetches metadata from any broker. It retries temporary topic errors and leaves others to the caller.
+func (c *Client) fetchMetadata(ctx context.Context, topics []string, all bool) (*kmsg.MetadataResponse, error) {
 	var resp *kmsg.MetadataResponse
 	err := c.retry(ctx, func() error {
 		c.cluster.Confirm(ctx)
@@ -424,53 +341,5 @@ func (c *Client) metadataNow(ctx context.Context, topics []string, all bool) (*k
 		}
 		return nil
 	})
-	return resp, err
-}
-
-// RoundTrip sends an administrative request that has no method here to the given broker, once, and returns the
-// response. The caller handles error codes and retries. Set req's version to the highest that it is filled in for:
-// RoundTrip lowers it to the broker's highest, and the response has the version used. The connection is shared with
-// producers, so a request that the broker holds delays them.
-//
-// Errors: ErrVersion if the broker has no such version; ErrUnknownOutcome if the request was sent and no response came,
-// with ErrProtocol if this client cannot decode the response. After any other error the request was not sent.
-func (c *Client) RoundTrip(ctx context.Context, broker int32, req kmsg.Request) (kmsg.Response, error) {
-	resp, err := c.requestAtCommonVersion(ctx, broker, req)
-	if err != nil {
-		if !errors.Is(err, ErrVersion) {
-			c.cluster.RefreshSoon()
-		}
-		return nil, &OpError{Op: "send " + kmsg.NameForKey(req.Key()) + " to", Subject: fmt.Sprint("broker ", broker), Err: err}
-	}
-	return resp, nil
-}
-
-// requestAtCommonVersion sends req once, in the highest version that the broker supports and that is not above req's
-// own.
-func (c *Client) requestAtCommonVersion(ctx context.Context, broker int32, req kmsg.Request) (kmsg.Response, error) {
-	switch kmsg.Key(req.Key()) {
-	case kmsg.Produce, kmsg.SASLHandshake, kmsg.SASLAuthenticate: // they would disturb the connection's other users
-		return nil, errors.ErrUnsupported
-	}
-	addr, known := c.cluster.View().Brokers[broker]
-	if !known {
-		return nil, ErrBrokerNotAvailable
-	}
-
-	conn, err := c.pool.Get(ctx, addr, transport.ProduceClass)
-	if err != nil {
-		return nil, err
-	}
-	theirs, known := conn.Versions(req.Key())
-	version := min(req.GetVersion(), req.MaxVersion(), theirs.Max)
-	if !known || version < theirs.Min {
-		return nil, ErrVersion
-	}
-
-	req.SetVersion(version)
-	resp, err := conn.RoundTripAsIs(ctx, req, c.cfg.RequestTimeout)
-	if transport.WasSent(err) {
-		err = unknownOutcome(err)
-	}
 	return resp, err
 }

@@ -49,8 +49,8 @@ func byName(entries []ConfigEntry) configsByName {
 	return out
 }
 
-// vivarium reports whether a group's configuration comes from vivarium's brokers. Only those can delay messages and
-// retries.
+// vivarium reports whether a group's configuration comes from vivarium's brokers, which list a key that Apache Kafka
+// lacks. Only vivarium's brokers can delay messages and retries.
 func (c configsByName) vivarium() bool { return c[share.KeyFilter].Name != "" }
 
 // topicConfigs describes only some keys of a topic, which is much cheaper than all.

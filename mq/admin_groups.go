@@ -45,9 +45,18 @@ func (c *Client) ListGroups(ctx context.Context) ([]GroupListing, error) {
 // DescribeGroup describes a group. As with Kafka, a group that does not exist has State "Dead" and no members. Members
 // are listed only for the types classic and consumer.
 func (c *Client) DescribeGroup(ctx context.Context, group string) (GroupInfo, error) {
-	req := kmsg.NewPtrDescribeGroupsRequest()
-	req.Groups = []string{group}
 	k := &groupClient{c: c, group: group, class: transport.QuickClass}
+	info, err := k.describe(ctx)
+	if err != nil {
+		return GroupInfo{}, &OpError{Op: "describe", Subject: "group " + group, Err: err}
+	}
+	return info, nil
+}
+
+// describe describes a group of any type. It begins with DescribeGroups, which knows only classic groups.
+func (k *groupClient) describe(ctx context.Context) (GroupInfo, error) {
+	req := kmsg.NewPtrDescribeGroupsRequest()
+	req.Groups = []string{k.group}
 	var info GroupInfo
 	err := k.do(ctx, req, func(resp kmsg.Response) error {
 		for _, g := range resp.(*kmsg.DescribeGroupsResponse).Groups {
@@ -72,13 +81,11 @@ func (c *Client) DescribeGroup(ctx context.Context, group string) (GroupInfo, er
 		}
 		return nil
 	})
-	if err == nil && info.State == "Dead" {
-		err = k.describeNonClassic(ctx, &info)
+	if err != nil || info.State != "Dead" {
+		return info, err
 	}
-	if err != nil {
-		return GroupInfo{}, &OpError{Op: "describe", Subject: "group " + group, Err: err}
-	}
-	return info, nil
+	err = k.describeNonClassic(ctx, &info)
+	return info, err
 }
 
 // DescribeGroups describes several groups; see DescribeGroup.
@@ -111,7 +118,7 @@ func (c *Client) DeleteGroups(ctx context.Context, groups ...string) error {
 func (k *groupClient) delete(ctx context.Context) error {
 	req := kmsg.NewPtrDeleteGroupsRequest()
 	req.Groups = []string{k.group}
-	var lost error
+	var lost error // the error of the last attempt that may have deleted the group
 	err := k.c.retry(ctx, func() error {
 		if lost != nil {
 			if offsets, err := k.fetchCommitted(ctx, nil); err != nil || len(offsets) > 0 {
@@ -160,7 +167,7 @@ func (c *Client) CommitOffsets(ctx context.Context, group string, offsets map[To
 
 	req := kmsg.NewPtrOffsetCommitRequest()
 	req.Group = group
-	req.Generation = -1
+	req.Generation = -1 // a commit from outside the group
 	for topic, numbers := range byTopic(slices.SortedFunc(maps.Keys(offsets), compareTopicPartitions)) {
 		t := kmsg.NewOffsetCommitRequestTopic()
 		t.Topic = topic

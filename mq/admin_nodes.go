@@ -1,11 +1,13 @@
 package mq
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"maps"
 	"slices"
+	"time"
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
@@ -13,6 +15,11 @@ import (
 	"github.com/vivarium-go/vivarium/internal/base/retry"
 	"github.com/vivarium-go/vivarium/mq/internal/client/transport"
 )
+
+// This file has the calls that move many replicas when a cluster shrinks or grows, and wait until the moves are done.
+
+// reassignmentPollPeriod is how often those calls check their progress.
+const reassignmentPollPeriod = 250 * time.Millisecond
 
 // RemoveNode takes a node, alive or dead, out of a cluster of nodes, and returns when that is done: its partitions move
 // to the others, then it loses its vote, and the node stops with ErrNodeRemoved. A partition gets fewer replicas if too
@@ -27,38 +34,166 @@ import (
 func (c *Client) RemoveNode(ctx context.Context, id int32) error {
 	failure := &OpError{Op: "remove", Subject: fmt.Sprint("node ", id)}
 	var streak retry.Lasting
-	for turn := 0; failure.Err == nil; {
-		view := c.cluster.View()
-		others := slices.DeleteFunc(slices.Sorted(maps.Keys(view.Brokers)), func(b int32) bool { return b == id })
-		if len(others) == 0 {
-			others = []int32{id}
-		}
-
-		req := &kmsg.RemoveRaftVoterRequest{VoterID: id}
-		resp, err := c.cluster.Request(ctx, others[turn%len(others)], transport.ProduceClass, req, c.cfg.RequestTimeout)
-		r, _ := resp.(*kmsg.RemoveRaftVoterResponse)
-		if err == nil {
-			failure.Detail, err = deref(r.ErrorMessage), changeError(r.ErrorCode)
-		} else {
+	for attempt := 0; ; attempt++ {
+		resp, err := c.requestRemoval(ctx, id, attempt)
+		if err != nil {
 			c.cluster.RefreshSoon()
+		} else {
+			failure.Detail = deref(resp.ErrorMessage)
+			err = changeError(resp.ErrorCode)
 		}
 
-		turn++
 		switch {
 		case err == nil:
 			_ = c.cluster.Refresh(ctx) // to forget the node now, if that works
 			return nil
 		case errors.Is(err, ErrReassignmentInProgress), transport.Temporary(err), ctx.Err() != nil:
 			c.logIfPersistent(&streak, "RemoveNode waits", failure.Detail, err)
-			failure.Err = c.sleep(ctx, drainPeriod)
+			failure.Err = c.sleep(ctx, reassignmentPollPeriod)
 		case errors.Is(err, transport.ErrVersion):
 			failure.Err = ErrUnsupportedVersion
 			failure.Detail = "a broker runs an earlier release, or is not vivarium's"
 		default:
 			failure.Err = err
 		}
+		if failure.Err != nil {
+			return failure
+		}
+	}
+}
+
+// requestRemoval begins a node's removal, or polls its progress. Successive attempts go to the other brokers in turn.
+func (c *Client) requestRemoval(ctx context.Context, id int32, attempt int) (*kmsg.RemoveRaftVoterResponse, error) {
+	view := c.cluster.View()
+	others := slices.DeleteFunc(slices.Sorted(maps.Keys(view.Brokers)), func(b int32) bool { return b == id })
+	if len(others) == 0 {
+		others = []int32{id}
+	}
+
+	req := &kmsg.RemoveRaftVoterRequest{VoterID: id}
+	resp, err := c.cluster.Request(ctx, others[attempt%len(others)], transport.ProduceClass, req, c.cfg.RequestTimeout)
+	if err != nil {
+		return nil, err
+	}
+	return resp.(*kmsg.RemoveRaftVoterResponse), nil
+}
+
+// DrainBroker reassigns every replica of a broker, alive or not, to the other live brokers, and returns when it has
+// none left. A replica goes to the rack with the fewest replicas of its partition, and there to the broker with the
+// fewest replicas. It waits for partitions that are being reassigned or have no leader. If ctx ends first, the
+// reassignments continue. Until the broker is stopped it gets replicas of new topics.
+//
+// Errors: ErrInvalidReplicationFactor if the other brokers are too few for some partition; those of Reassign.
+func (c *Client) DrainBroker(ctx context.Context, broker int32) error {
+	targets := map[TopicPartition][]int32{}
+	var streak retry.Lasting
+	for {
+		remaining, err := c.drainOnce(ctx, broker, targets)
+		if err == nil && len(remaining) == 0 {
+			return nil
+		}
+
+		// After a deleted topic or a lost response, the next round sees what is left to do.
+		keepWaiting := err == nil || errors.Is(err, ErrUnknownTopicOrPartition) || errors.Is(err, ErrUnknownOutcome)
+		if !keepWaiting {
+			return drainError(broker, remaining, err)
+		}
+		c.logIfPersistent(&streak, "DrainBroker waits", fmt.Sprint(len(remaining), " partitions"), cmp.Or[error](err, ErrReassignmentInProgress))
+		if err := c.sleep(ctx, reassignmentPollPeriod); err != nil {
+			return drainError(broker, remaining, err)
+		}
+	}
+}
+
+func drainError(broker int32, remaining []TopicPartition, err error) error {
+	failure := &OpError{Op: "drain", Subject: fmt.Sprint("broker ", broker), Err: err}
+	if len(remaining) > 0 {
+		failure.Detail = fmt.Sprintf("it still has %v, the first of %d", remaining[0], len(remaining))
 	}
 	return failure
+}
+
+// drainOnce starts the reassignments that it can, and returns the broker's remaining partitions. Stale metadata may
+// show both the old and the new replicas of a finished reassignment, so targets remembers the replicas that each
+// partition is to get.
+func (c *Client) drainOnce(ctx context.Context, broker int32, targets map[TopicPartition][]int32) (remaining []TopicPartition, err error) {
+	moving, err := c.Reassignments(ctx)
+	if err != nil {
+		return nil, err
+	}
+	topics, racks, err := c.topicsAndRacks(ctx)
+	if err != nil {
+		return nil, err
+	}
+
+	delete(racks, broker)
+	others := slices.Sorted(maps.Keys(racks))
+	replicaCounts := countReplicas(topics)
+	plan := map[TopicPartition][]int32{}
+	for _, t := range topics {
+		for _, p := range t.Partitions {
+			tp := TopicPartition{t.Name, p.Partition}
+			if !slices.Contains(p.Replicas, broker) {
+				continue
+			}
+			remaining = append(remaining, tp)
+			if r, ok := moving[tp]; ok {
+				targets[tp] = slices.DeleteFunc(r.Replicas, func(id int32) bool { return slices.Contains(r.Removing, id) })
+				continue
+			}
+
+			if targets[tp] == nil {
+				targets[tp] = slices.Clone(p.Replicas)
+			}
+			plan[tp] = targets[tp]
+			at := slices.Index(plan[tp], broker)
+			if at < 0 { // an earlier round has chosen the replacement
+				continue
+			}
+
+			id, ok := placement.LeastLoaded(others, plan[tp], racks, replicaCounts)
+			if !ok {
+				return nil, fmt.Errorf("%w: %v has %d replicas, and no other live broker is without one", ErrInvalidReplicationFactor, tp, len(plan[tp]))
+			}
+			plan[tp][at] = id
+			replicaCounts[id]++
+		}
+	}
+
+	if len(plan) == 0 {
+		return remaining, nil
+	}
+	return remaining, c.Reassign(ctx, plan)
+}
+
+// countReplicas returns how many replicas each broker has.
+func countReplicas(topics []TopicInfo) map[int32]int {
+	replicaCounts := map[int32]int{}
+	for _, t := range topics {
+		for _, p := range t.Partitions {
+			for _, id := range p.Replicas {
+				replicaCounts[id]++
+			}
+		}
+	}
+	return replicaCounts
+}
+
+// topicsAndRacks returns what a plan of reassignments starts from: all topics, and the rack of each live broker.
+func (c *Client) topicsAndRacks(ctx context.Context) ([]TopicInfo, map[int32]string, error) {
+	topics, err := c.Topics(ctx)
+	if err != nil {
+		return nil, nil, err
+	}
+	cluster, err := c.Cluster(ctx)
+	if err != nil {
+		return nil, nil, err
+	}
+	racks := map[int32]string{}
+	for _, b := range cluster.Brokers {
+		racks[b.ID] = b.Rack
+	}
+	return topics, racks, nil
 }
 
 // spreadBatch is how many partitions SpreadPartitions moves at a time.
@@ -84,13 +219,7 @@ func (c *Client) SpreadPartitions(ctx context.Context) (moved int, err error) {
 		for _, tp := range batch {
 			moves[tp] = plan[tp]
 		}
-		err := c.Reassign(ctx, moves)
-		for ; errors.Is(err, ErrUnknownOutcome) || errors.Is(err, ErrNotController); err = c.Reassign(ctx, moves) { // Reassign is safe to repeat
-			if err := c.sleep(ctx, drainPeriod); err != nil {
-				return moved, &OpError{Op: "spread partitions", Err: err}
-			}
-		}
-		if err != nil {
+		if err := c.startSpreadMoves(ctx, moves); err != nil {
 			return moved, err
 		}
 
@@ -105,13 +234,26 @@ func (c *Client) SpreadPartitions(ctx context.Context) (moved int, err error) {
 	return moved, nil
 }
 
+// startSpreadMoves calls Reassign, which is idempotent, again after a lost response or a change of controller.
+func (c *Client) startSpreadMoves(ctx context.Context, moves map[TopicPartition][]int32) error {
+	for {
+		err := c.Reassign(ctx, moves)
+		if !errors.Is(err, ErrUnknownOutcome) && !errors.Is(err, ErrNotController) {
+			return err
+		}
+		if err := c.sleep(ctx, reassignmentPollPeriod); err != nil {
+			return &OpError{Op: "spread partitions", Err: err}
+		}
+	}
+}
+
 // planSpread returns the new replicas of the partitions that are to move.
 func (c *Client) planSpread(ctx context.Context) (map[TopicPartition][]int32, error) {
 	topics, racks, err := c.topicsAndRacks(ctx)
 	if err != nil {
 		return nil, err
 	}
-	next := make([][][]int32, len(topics))
+	next := make([][][]int32, len(topics)) // the replicas by topic and partition; Spread changes them in place
 	for i, t := range topics {
 		for _, p := range t.Partitions {
 			next[i] = append(next[i], slices.Clone(p.Replicas))
@@ -139,7 +281,7 @@ func (c *Client) awaitReassignments(ctx context.Context) error {
 			return err
 		}
 		c.logIfPersistent(&streak, "SpreadPartitions waits", fmt.Sprint(len(moving), " partitions"), ErrReassignmentInProgress)
-		if err := c.sleep(ctx, drainPeriod); err != nil {
+		if err := c.sleep(ctx, reassignmentPollPeriod); err != nil {
 			return &OpError{Op: "spread partitions", Detail: fmt.Sprintf("%d partitions are still moving", len(moving)), Err: err}
 		}
 	}

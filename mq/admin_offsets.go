@@ -92,29 +92,39 @@ func (c *Client) DeleteRecords(ctx context.Context, topic string, before map[int
 	return d.earliest, nil
 }
 
-// recordDeletion is a call of DeleteRecords.
+// recordDeletion is the state that a call of DeleteRecords keeps across its retries. The maps are keyed by partition.
 type recordDeletion struct {
 	c            *Client
 	topic        string
 	before       map[int32]int64 // the caller's argument
-	ends         map[int32]int64 // what -1 resolved to: a retry must not delete records written meanwhile
-	earliest     map[int32]int64
+	ends         map[int32]int64 // what OffsetLatest in before stands for; see resolveEnds
+	earliest     map[int32]int64 // the result: the new log start offsets
 	responseLost bool
+}
+
+// resolveEnds looks up the high watermark of each partition that is to lose all its records. An end never rises, so
+// that a retry does not delete records which were written after the call began.
+func (d *recordDeletion) resolveEnds(ctx context.Context, leader int32, partitions []int32) error {
+	toEmpty := slices.DeleteFunc(slices.Clone(partitions), func(p int32) bool { return d.before[p] != OffsetLatest })
+	if len(toEmpty) == 0 {
+		return nil
+	}
+	latest := make(map[int32]ListedOffset)
+	if err := d.c.listOffsets(ctx, leader, d.topic, toEmpty, OffsetLatest, ReadUncommitted, latest); err != nil {
+		return err
+	}
+	for p, o := range latest {
+		if end, known := d.ends[p]; !known || o.Offset < end { // a new leader may have a lower high watermark
+			d.ends[p] = o.Offset
+		}
+	}
+	return nil
 }
 
 // request asks a leader to delete records of its partitions. It is safe to repeat.
 func (d *recordDeletion) request(ctx context.Context, leader int32, partitions []int32) error {
-	all := slices.DeleteFunc(slices.Clone(partitions), func(p int32) bool { return d.before[p] != -1 })
-	if len(all) > 0 {
-		latest := make(map[int32]ListedOffset)
-		if err := d.c.listOffsets(ctx, leader, d.topic, all, OffsetLatest, ReadUncommitted, latest); err != nil {
-			return err
-		}
-		for p, o := range latest {
-			if end, known := d.ends[p]; !known || o.Offset < end { // a new leader may have a lower high watermark
-				d.ends[p] = o.Offset
-			}
-		}
+	if err := d.resolveEnds(ctx, leader, partitions); err != nil {
+		return err
 	}
 
 	req := kmsg.NewPtrDeleteRecordsRequest()
@@ -125,7 +135,7 @@ func (d *recordDeletion) request(ctx context.Context, leader int32, partitions [
 		rp := kmsg.NewDeleteRecordsRequestTopicPartition()
 		rp.Partition = p
 		rp.Offset = d.before[p]
-		if end, all := d.ends[p]; all {
+		if end, resolved := d.ends[p]; resolved {
 			rp.Offset = end
 		}
 		t.Partitions = append(t.Partitions, rp)
@@ -158,14 +168,7 @@ func (c *Client) eachLeader(ctx context.Context, topic string, only []int32, ask
 	var unknownSince, leaderlessSince time.Time
 	var topicID [16]byte
 	return c.retry(ctx, func() error {
-		info, err := c.DescribeTopic(ctx, topic)
-		var leaders map[int32][]int32
-		var leaderlessErr error
-		if err == nil {
-			leaders, leaderlessErr, err = leadersOf(&info, only)
-		} else if errors.Is(err, ErrUnknownTopicOrPartition) {
-			err = ErrUnknownTopicOrPartition // the caller names the topic
-		}
+		info, err := c.describePartitions(ctx, topic, only)
 		if errors.Is(err, ErrUnknownTopicOrPartition) && c.lastsFor(&unknownSince, newTopicWaitMax) {
 			return final(err)
 		}
@@ -177,6 +180,7 @@ func (c *Client) eachLeader(ctx context.Context, topic string, only []int32, ask
 		}
 		topicID = info.ID
 
+		leaders, leaderlessErr := groupByLeader(info.Partitions)
 		errs := []error{leaderlessErr}
 		for _, leader := range slices.Sorted(maps.Keys(leaders)) {
 			if _, known := c.cluster.View().Brokers[leader]; !known {
@@ -204,25 +208,35 @@ func joinPermanentFirst(errs []error) error {
 	return oneLine(errs...)
 }
 
-// leadersOf groups a topic's partitions by leader. If only is not nil, it limits the partitions. missing names those
-// without a leader.
-func leadersOf(info *TopicInfo, only []int32) (leaders map[int32][]int32, missing, err error) {
-	leaders = make(map[int32][]int32)
-	unknown := slices.Clone(only)
-	var errs []error
-	for _, p := range info.Partitions {
-		if only != nil && !slices.Contains(only, p.Partition) {
-			continue
+// describePartitions describes a topic. If only is not nil, the result has just those partitions, which must exist.
+func (c *Client) describePartitions(ctx context.Context, topic string, only []int32) (TopicInfo, error) {
+	info, err := c.DescribeTopic(ctx, topic)
+	if errors.Is(err, ErrUnknownTopicOrPartition) {
+		return TopicInfo{}, ErrUnknownTopicOrPartition // unwrapped, since the caller's error names the topic
+	}
+	if err != nil || only == nil {
+		return info, err
+	}
+
+	for _, partition := range only {
+		if partition < 0 || int(partition) >= len(info.Partitions) {
+			return TopicInfo{}, fmt.Errorf("partition %d: %w", partition, ErrUnknownTopicOrPartition)
 		}
-		unknown = slices.DeleteFunc(unknown, func(n int32) bool { return n == p.Partition })
+	}
+	info.Partitions = slices.DeleteFunc(info.Partitions, func(p PartitionInfo) bool { return !slices.Contains(only, p.Partition) })
+	return info, nil
+}
+
+// groupByLeader returns the partitions of each leader, and an error that names the partitions without a leader.
+func groupByLeader(partitions []PartitionInfo) (leaders map[int32][]int32, leaderlessErr error) {
+	leaders = make(map[int32][]int32)
+	var errs []error
+	for _, p := range partitions {
 		if p.Leader < 0 {
 			errs = append(errs, fmt.Errorf("%w: %s", ErrLeaderNotAvailable, p.noLeaderReason()))
 			continue
 		}
 		leaders[p.Leader] = append(leaders[p.Leader], p.Partition)
 	}
-	if len(unknown) > 0 {
-		return nil, nil, fmt.Errorf("partition %d: %w", unknown[0], ErrUnknownTopicOrPartition)
-	}
-	return leaders, oneLine(errs...), nil
+	return leaders, oneLine(errs...)
 }

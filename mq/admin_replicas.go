@@ -1,130 +1,16 @@
 package mq
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"maps"
 	"slices"
-	"time"
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/vivarium-go/vivarium/internal/base/placement"
-	"github.com/vivarium-go/vivarium/internal/base/retry"
 	"github.com/vivarium-go/vivarium/mq/internal/client/transport"
 )
-
-// drainPeriod is how often DrainBroker checks its progress.
-const drainPeriod = 250 * time.Millisecond
-
-// DrainBroker reassigns every replica of a broker, alive or not, to the other live brokers, and returns when it has
-// none left. A replica goes to the rack with the fewest replicas of its partition, and there to the broker with the
-// fewest replicas. It waits for partitions that are being reassigned or have no leader. If ctx ends first, the
-// reassignments continue. Until the broker is stopped it gets replicas of new topics.
-//
-// Errors: ErrInvalidReplicationFactor if the other brokers are too few for some partition; those of Reassign.
-func (c *Client) DrainBroker(ctx context.Context, broker int32) error {
-	targets := map[TopicPartition][]int32{}
-	var streak retry.Lasting
-	for {
-		remaining, err := c.drainOnce(ctx, broker, targets)
-		if err == nil && len(remaining) == 0 {
-			return nil
-		}
-		failure := &OpError{Op: "drain", Subject: fmt.Sprint("broker ", broker), Err: err}
-		if err == nil || errors.Is(err, ErrUnknownTopicOrPartition) || errors.Is(err, ErrUnknownOutcome) { // the next attempt sees the outcome
-			c.logIfPersistent(&streak, "DrainBroker waits", fmt.Sprint(len(remaining), " partitions"), cmp.Or[error](err, ErrReassignmentInProgress))
-			failure.Err = c.sleep(ctx, drainPeriod)
-		}
-		if failure.Err == nil {
-			continue
-		}
-		if len(remaining) > 0 {
-			failure.Detail = fmt.Sprintf("it still has %v, the first of %d", remaining[0], len(remaining))
-		}
-		return failure
-	}
-}
-
-// drainOnce starts the reassignments that it can, and returns the broker's remaining partitions. Stale metadata may
-// show both the old and the new replicas of a finished reassignment, so targets remembers the replicas that each
-// partition is to get.
-func (c *Client) drainOnce(ctx context.Context, broker int32, targets map[TopicPartition][]int32) (remaining []TopicPartition, err error) {
-	moving, err := c.Reassignments(ctx)
-	if err != nil {
-		return nil, err
-	}
-	topics, racks, err := c.topicsAndRacks(ctx)
-	if err != nil {
-		return nil, err
-	}
-
-	delete(racks, broker)
-	others := slices.Sorted(maps.Keys(racks))
-	replicaCounts := map[int32]int{}
-	plan := map[TopicPartition][]int32{}
-	for _, t := range topics {
-		for _, p := range t.Partitions {
-			for _, id := range p.Replicas {
-				replicaCounts[id]++
-			}
-		}
-	}
-
-	for _, t := range topics {
-		for _, p := range t.Partitions {
-			tp := TopicPartition{t.Name, p.Partition}
-			if !slices.Contains(p.Replicas, broker) {
-				continue
-			}
-			remaining = append(remaining, tp)
-			if r, ok := moving[tp]; ok {
-				targets[tp] = slices.DeleteFunc(r.Replicas, func(id int32) bool { return slices.Contains(r.Removing, id) })
-				continue
-			}
-
-			if targets[tp] == nil {
-				targets[tp] = slices.Clone(p.Replicas)
-			}
-			plan[tp] = targets[tp]
-			at := slices.Index(plan[tp], broker)
-			if at < 0 {
-				continue
-			}
-
-			id, ok := placement.LeastLoaded(others, plan[tp], racks, replicaCounts)
-			if !ok {
-				return nil, fmt.Errorf("%w: %v has %d replicas, and no other live broker is without one", ErrInvalidReplicationFactor, tp, len(plan[tp]))
-			}
-			plan[tp][at] = id
-			replicaCounts[id]++
-		}
-	}
-
-	if len(plan) == 0 {
-		return remaining, nil
-	}
-	return remaining, c.Reassign(ctx, plan)
-}
-
-// topicsAndRacks returns what a plan of reassignments starts from: all topics, and the rack of each live broker.
-func (c *Client) topicsAndRacks(ctx context.Context) ([]TopicInfo, map[int32]string, error) {
-	topics, err := c.Topics(ctx)
-	if err != nil {
-		return nil, nil, err
-	}
-	cluster, err := c.Cluster(ctx)
-	if err != nil {
-		return nil, nil, err
-	}
-	racks := map[int32]string{}
-	for _, b := range cluster.Brokers {
-		racks[b.ID] = b.Rack
-	}
-	return topics, racks, nil
-}
 
 // Reassignment describes a partition that is being moved to other brokers.
 type Reassignment struct {
@@ -223,7 +109,8 @@ func (c *Client) ElectLeaders(ctx context.Context, how Election, partitions ...T
 		return nil // in the protocol a null list means all partitions
 	}
 	req := kmsg.NewPtrElectLeadersRequest()
-	req.ElectionType, req.TimeoutMillis = int8(how), c.adminTimeoutMillis()
+	req.ElectionType = int8(how)
+	req.TimeoutMillis = c.adminTimeoutMillis()
 	for topic, numbers := range byTopic(slices.SortedFunc(slices.Values(partitions), compareTopicPartitions)) {
 		t := kmsg.NewElectLeadersRequestTopic()
 		t.Topic = topic
@@ -274,17 +161,19 @@ type LogDirReplica struct {
 
 // LogDirs describes the data directories of a broker. Errors: ErrBrokerNotAvailable, ErrClusterAuthorizationFailed.
 func (c *Client) LogDirs(ctx context.Context, broker int32) ([]LogDir, error) {
-	resp, err := c.requestLiveBroker(ctx, broker, &kmsg.DescribeLogDirsRequest{Version: 4})
-	r, _ := resp.(*kmsg.DescribeLogDirsResponse)
-	switch {
-	case err != nil:
-	case r.ErrorCode != 0:
-		err = Error(r.ErrorCode)
-	case len(r.Dirs) == 0: // versions without an error code refuse this way
-		err = ErrClusterAuthorizationFailed
-	}
-	if err != nil {
+	fail := func(err error) ([]LogDir, error) {
 		return nil, &OpError{Op: "describe the directories of", Subject: fmt.Sprint("broker ", broker), Err: err}
+	}
+	resp, err := c.requestLiveBroker(ctx, broker, &kmsg.DescribeLogDirsRequest{Version: 4})
+	if err != nil {
+		return fail(err)
+	}
+	r := resp.(*kmsg.DescribeLogDirsResponse)
+	if err := codeError(r.ErrorCode); err != nil {
+		return fail(err)
+	}
+	if len(r.Dirs) == 0 { // versions without an error code refuse this way
+		return fail(ErrClusterAuthorizationFailed)
 	}
 
 	dirs := make([]LogDir, len(r.Dirs))
@@ -307,31 +196,22 @@ func (c *Client) LogDirs(ctx context.Context, broker int32) ([]LogDir, error) {
 // ErrBrokerNotAvailable, ErrLogDirNotFound, ErrUnknownTopicOrPartition; ErrKafkaStorageError if either directory is
 // offline or the new one is full; ErrReplicaNotAvailable if the broker has no such replica yet.
 func (c *Client) MoveToLogDir(ctx context.Context, broker int32, p TopicPartition, path string) error {
+	fail := func(err error) error {
+		return &OpError{Op: "move", Subject: fmt.Sprintf("%v to %s of broker %d", p, path, broker), Err: err}
+	}
 	resp, err := c.requestLiveBroker(ctx, broker, &kmsg.AlterReplicaLogDirsRequest{Version: 2, Dirs: []kmsg.AlterReplicaLogDirsRequestDir{
 		{Dir: path, Topics: []kmsg.AlterReplicaLogDirsRequestDirTopic{{Topic: p.Topic, Partitions: []int32{p.Partition}}}},
 	}})
-	switch r, _ := resp.(*kmsg.AlterReplicaLogDirsResponse); {
-	case err != nil:
-	case len(r.Topics) != 1 || len(r.Topics[0].Partitions) != 1:
-		err = ErrProtocol
-	case r.Topics[0].Partitions[0].ErrorCode != 0:
-		err = Error(r.Topics[0].Partitions[0].ErrorCode)
-	default:
-		return nil
+	if err != nil {
+		return fail(err)
 	}
-	return &OpError{Op: "move", Subject: fmt.Sprintf("%v to %s of broker %d", p, path, broker), Err: err}
-}
 
-// requestLiveBroker retries a request until the broker responds or the cluster no longer lists it.
-func (c *Client) requestLiveBroker(ctx context.Context, broker int32, req kmsg.Request) (resp kmsg.Response, err error) {
-	err = c.retry(ctx, func() (err error) {
-		if resp, err = c.requestAtCommonVersion(ctx, broker, req); err == nil || c.cluster.Refresh(ctx) != nil {
-			return err
-		}
-		if _, known := c.cluster.View().Brokers[broker]; !known {
-			return &finalError{ErrBrokerNotAvailable}
-		}
-		return err
-	})
-	return resp, err
+	r := resp.(*kmsg.AlterReplicaLogDirsResponse)
+	if len(r.Topics) != 1 || len(r.Topics[0].Partitions) != 1 {
+		return fail(ErrProtocol)
+	}
+	if err := codeError(r.Topics[0].Partitions[0].ErrorCode); err != nil {
+		return fail(err)
+	}
+	return nil
 }

@@ -8,7 +8,6 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/vivarium-go/vivarium/mq/internal/client/transport"
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/acl"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/wire"
 )
@@ -232,32 +231,6 @@ func (c *Client) DeleteACLs(ctx context.Context, filters ...ACLFilter) ([]ACL, e
 	return sortedACLs(deleted), err
 }
 
-// appendChangeError appends an *OpError unless code means success.
-func appendChangeError(errs []error, op, subject string, code int16, detail *string) []error {
-	if err := changeError(code); err != nil {
-		return append(errs, &OpError{Op: op, Subject: subject, Detail: deref(detail), Err: err})
-	}
-	return errs
-}
-
-// queryController sends a read to the controller, which also takes the writes, so that a client sees its own changes.
-func queryController[T kmsg.Response](ctx context.Context, c *Client, op string, req kmsg.Request) (result T, err error) {
-	err = c.retry(ctx, func() error {
-		c.cluster.Confirm(ctx)
-		resp, err := c.cluster.Request(ctx, c.cluster.View().Controller, transport.QuickClass, req, 0)
-		if err != nil {
-			c.cluster.RefreshSoon()
-			return err
-		}
-		result = resp.(T)
-		return nil
-	})
-	if err != nil {
-		return result, &OpError{Op: op, Err: err}
-	}
-	return result, nil
-}
-
 // AuthorizedOperations returns which of ACLRead, ACLWrite, ACLCreate, ACLDelete and ACLDescribe the ACLs allow on a
 // topic (KIP-430), which need not exist. An empty principal is the client's own. For another, such as
 // "User:ann", it returns what both that principal on the client's host and the client may do.
@@ -277,14 +250,15 @@ func (c *Client) AuthorizedOperations(ctx context.Context, principal, topic stri
 	switch {
 	case err != nil:
 		return nil, err
-	case string(wire.Tagged(&resp.UnknownTags, wire.PrincipalTag)) != principal:
+	case string(wire.Tagged(&resp.UnknownTags, wire.PrincipalTag)) != principal: // a broker that knows the tag echoes it
 		return nil, &OpError{Op: op, Subject: topic, Err: unsupported("the rights of another principal")}
 	case len(resp.Topics) != 1:
 		return nil, &OpError{Op: op, Subject: topic, Err: ErrClusterAuthorizationFailed}
 	}
 
+	allowedBits := max(resp.Topics[0].AuthorizedOperations, 0) // the field is negative if the broker has omitted it
 	for _, o := range []kmsg.ACLOperation{kmsg.ACLOperationRead, kmsg.ACLOperationWrite, kmsg.ACLOperationCreate, kmsg.ACLOperationDelete, kmsg.ACLOperationDescribe} {
-		if max(resp.Topics[0].AuthorizedOperations, 0)&(1<<o) != 0 {
+		if allowedBits&(1<<o) != 0 {
 			allowed = append(allowed, ACLOperation(o.String()))
 		}
 	}

@@ -1,7 +1,6 @@
 package mq
 
 import (
-	"cmp"
 	"context"
 	"fmt"
 	"maps"
@@ -13,6 +12,9 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/core/share"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/wire"
 )
+
+// Kafka's requests for a share group's offsets carry only the start offset. Vivarium's brokers add the state of each
+// unfinished record in a tagged field, wire.ShareStateTag, which other brokers ignore.
 
 // ShareState is the saved progress of a share group, such as a Queue, in one partition.
 type ShareState struct {
@@ -47,18 +49,13 @@ func (c *Client) ShareStates(ctx context.Context, group string) (map[TopicPartit
 	req.UnknownTags.Set(wire.ShareStateTag, []byte{share.WantsLargeStates})
 	all := map[TopicPartition]ShareState{}
 	k := &groupClient{c: c, group: group, class: transport.QuickClass}
-	err := k.do(ctx, req, func(resp kmsg.Response) (err error) {
+	err := k.do(ctx, req, func(resp kmsg.Response) error {
 		for _, g := range resp.(*kmsg.DescribeShareGroupOffsetsResponse).Groups {
-			err = cmp.Or(err, codeError(g.ErrorCode))
-			for _, t := range g.Topics {
-				for _, p := range t.Partitions {
-					if err = cmp.Or(err, codeError(p.ErrorCode)); err == nil && p.StartOffset >= 0 {
-						all[TopicPartition{t.Topic, p.Partition}], err = shareStateOf(p.StartOffset, wire.Tagged(&p.UnknownTags, wire.ShareStateTag))
-					}
-				}
+			if err := addShareStates(all, g); err != nil {
+				return err
 			}
 		}
-		return err
+		return nil
 	})
 	if err != nil {
 		return nil, &OpError{Op: "describe the offsets of", Subject: "share group " + group, Err: err}
@@ -66,6 +63,30 @@ func (c *Client) ShareStates(ctx context.Context, group string) (map[TopicPartit
 	return all, nil
 }
 
+// addShareStates adds the partitions that a group has started to states. It stops at the first error.
+func addShareStates(states map[TopicPartition]ShareState, group kmsg.DescribeShareGroupOffsetsResponseGroup) error {
+	if err := codeError(group.ErrorCode); err != nil {
+		return err
+	}
+	for _, t := range group.Topics {
+		for _, p := range t.Partitions {
+			if err := codeError(p.ErrorCode); err != nil {
+				return err
+			}
+			if p.StartOffset < 0 {
+				continue
+			}
+			state, err := shareStateOf(p.StartOffset, wire.Tagged(&p.UnknownTags, wire.ShareStateTag))
+			if err != nil {
+				return err
+			}
+			states[TopicPartition{t.Topic, p.Partition}] = state
+		}
+	}
+	return nil
+}
+
+// shareStateOf decodes a partition's tagged field, which is nil if the broker sent only the start offset.
 func shareStateOf(start int64, tag []byte) (ShareState, error) {
 	if tag == nil {
 		return ShareState{Start: start}, nil
@@ -100,15 +121,19 @@ func (c *Client) SetShareStates(ctx context.Context, group string, states map[To
 		}}}
 		err := k.do(ctx, req, func(resp kmsg.Response) error {
 			r := resp.(*kmsg.AlterShareGroupOffsetsResponse)
-			err := codeError(r.ErrorCode)
+			if err := codeError(r.ErrorCode); err != nil {
+				return err
+			}
 			for _, t := range r.Topics {
 				for _, p := range t.Partitions {
-					if err = cmp.Or(err, codeError(p.ErrorCode)); err == nil && wire.Tagged(&p.UnknownTags, wire.ShareStateTag) == nil {
-						detailed = false
+					if err := codeError(p.ErrorCode); err != nil {
+						return err
 					}
+					storedDetails := wire.Tagged(&p.UnknownTags, wire.ShareStateTag) != nil
+					detailed = detailed && storedDetails
 				}
 			}
-			return err
+			return nil
 		})
 		if err != nil {
 			return false, &OpError{Op: "set the offsets of", Subject: fmt.Sprintf("share group %s in %s", group, tp), Err: err}

@@ -201,15 +201,21 @@ func (c *Cluster) Ready(ctx context.Context) error {
 		return c.node.Ready(ctx)
 	}
 
-	err := ErrClosed
+	anyRuns := false
 	for _, id := range c.IDs() {
-		if b := c.Broker(id); b != nil {
-			if err = b.Ready(ctx); err != nil {
-				break
-			}
+		b := c.Broker(id)
+		if b == nil {
+			continue
+		}
+		anyRuns = true
+		if err := b.Ready(ctx); err != nil {
+			return err
 		}
 	}
-	return err
+	if !anyRuns {
+		return ErrClosed
+	}
+	return nil
 }
 
 // MetricsHandler serves the broker's metrics in Prometheus' text format, under the names that the JMX exporter gives to

@@ -16,13 +16,13 @@ import (
 // calls Close, that Close must not wait for:
 //
 //   - the same callback: its producer or consumer finishes closing after it has returned;
-//   - another callback that is in a Close, which might be waiting for this one. The last Close to join such a cycle
-//     finds the other's closing count above zero.
+//   - another callback that is itself inside a Close, because the two might wait for each other. Each Close raises
+//     its callback's closing count before it checks the other counts, so at least one of the two sees the other.
 type callback struct {
 	closing atomic.Int32 // calls of Close that the callback is inside
 }
 
-// callbacks holds the *callback of each goroutine that runs some, by the goroutine's id.
+// callbacks maps the id of each goroutine that is running callbacks to its *callback.
 var callbacks sync.Map
 
 // run calls fn, and registers this goroutine as running cb meanwhile.
@@ -48,7 +48,7 @@ func (cb *callback) mayAwait(others []*callback) bool {
 
 // closeState tracks the closing of a client, producer or consumer.
 type closeState struct {
-	background atomic.Bool   // the first Close returned without waiting
+	background atomic.Bool   // the closing may outlast the call that began it, so a repeated Close waits for done
 	done       chan struct{} // closed when the closing is complete
 }
 

@@ -86,26 +86,33 @@ type Client struct {
 	ctx     context.Context // ends when the client can no longer talk to brokers
 	cancel  context.CancelFunc
 	closing closeState
-	// inboxes has an *inbox for each topic that Request was called with.
-	inboxes sync.Map
 	alerts  alerts
-	stopLog func()
-	// isolationGate is set while one of the client's receivers runs suspects (queue_isolation.go).
+	stopLog func() // stops the limiter of repeated log lines
+
+	// Shared by the client's producers.
+	timestampClock *clock.Clock // gives records their timestamps: a node's clock, or nil for the machine's
+	spareIDs       spareIDs     // the producer ids of closed producers, for reuse
+
+	// The following fields are shared by the client's queues.
+
+	// inboxes has an *inbox, which receives the replies, for each topic that Request was called with.
+	inboxes sync.Map
+	// isolationGate is set while a receiver handles messages that are suspected of crashing the program, and so must
+	// run alone (queue_isolation.go).
 	isolationGate atomic.Pointer[isolationGate]
-	// handedOut counts the unsettled messages that receivers have given to the program, other than to forward them.
+	// handedOut counts the messages that receivers have given to the program, and that are not yet acknowledged or
+	// released. It leaves out forwarding receivers, which pass messages on to the peers of a gateway.
 	handedOut atomic.Int64
 	// unforwardedBytes is the size of the messages that forwarding receivers have fetched, and not yet handed out.
 	unforwardedBytes *fetchlimit.Limit
-	timestampClock   *clock.Clock // gives records their timestamps: a node's clock, or nil for the machine's
-	renewals         renewals
-	spareIDs         spareIDs
 	senderChecks     senderChecks
+	renewals         renewals // batches the heartbeats of receivers
 	// lastCoordinator is the coordinator that was last found for any queue, or nil after a request to one has failed.
 	lastCoordinator atomic.Pointer[coordinatorAddr]
 
-	untilShutdown context.Context // ends when Shutdown begins
-	stopAccepting context.CancelFunc
-	loops         loopSet
+	untilShutdown context.Context       // ends when Shutdown begins
+	stopAccepting context.CancelFunc    // ends untilShutdown
+	loops         loopSet               // the running calls that Shutdown waits for
 	embedded      embeddedCluster       // nil unless Open has started a cluster
 	nodeErr       atomic.Pointer[error] // see Err
 
@@ -140,7 +147,8 @@ type embeddedCluster interface {
 // ErrUnsupportedSASLMechanism and a rejected certificate are not retried.
 func Connect(ctx context.Context, cfg ClientConfig) (*Client, error) { return connect(ctx, cfg, "") }
 
-// connect implements Connect. If lifeToken is not empty, it identifies the cluster or node with which the client ends.
+// connect implements Connect. lifeToken is empty, or identifies the cluster or node in this process that the client
+// will be closed with; see newLifetimeContext.
 func connect(ctx context.Context, cfg ClientConfig, lifeToken string) (*Client, error) {
 	cfg, err := cfg.withDefaults()
 	if err != nil {
@@ -197,7 +205,8 @@ func (c *Client) Err() error {
 	return nil
 }
 
-// running returns the time on which the client's own timeouts, sessions and locks count (R29).
+// running returns the clock for the client's timeouts, sessions and locks. If a broker runs in the same process, the
+// clock stands still while the process is suspended, as that broker's does.
 func (c *Client) running() *pause.Clock { return c.pool.Running() }
 
 // beginSend calls OnSend, which must be set.
@@ -212,7 +221,8 @@ func (c *Client) beginSend(ctx context.Context, op Operation) *hookCall {
 // beginHandle calls OnHandle, which must be set.
 func (c *Client) beginHandle(ctx context.Context, op Operation) *hookCall {
 	h := &hookCall{op: op}
-	if h.ctx, h.done = c.cfg.OnHandle(ctx, &h.op); h.ctx == nil {
+	h.ctx, h.done = c.cfg.OnHandle(ctx, &h.op)
+	if h.ctx == nil {
 		h.ctx = ctx
 	}
 	return h

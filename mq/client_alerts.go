@@ -5,14 +5,63 @@ import (
 	"fmt"
 	"hash/maphash"
 	"log/slog"
+	"reflect"
 	"runtime"
 	"runtime/debug"
+	"strings"
 	"sync"
+	"time"
 )
 
-// A handler's panic fails only its own message.
+// This file logs two kinds of faults in the calling program, without repeating itself: settings that are valid but
+// seldom intended, and panics of handlers. Such settings are not errors, because existing programs must keep running.
 
-// panicError is a handler's panic as its result.
+// panicsKept bounds the different panics that a client remembers.
+const panicsKept = 1024
+
+// alerts is the client's logger, with a memory of the mistakes and panics that it logs only once.
+type alerts struct {
+	*slog.Logger
+	usesDefaultLogger bool     // the logger is slog's default
+	loggedMistakes    sync.Map // the set of mistakes that were logged
+
+	mu     sync.Mutex
+	seed   maphash.Seed
+	panics map[uint64]bool // the hashes of the logged panics; emptied when it reaches panicsKept
+}
+
+// mistake names a field whose value is doubtful, such as "QueueConfig.HandlerTimeout".
+type mistake string
+
+// warnOnce logs a mistake, unless the client has logged it before.
+func (c *Client) warnOnce(m mistake, text string, args ...any) {
+	if _, logged := c.alerts.loggedMistakes.LoadOrStore(m, true); !logged {
+		c.alerts.Warn(string(m)+" "+text, args...)
+	}
+}
+
+// warnOfUnits logs each time.Duration of a configuration that looks like a number without its unit.
+func (c *Client) warnOfUnits(cfg reflect.Value) {
+	for field, v := range cfg.Fields() {
+		if field.Type != reflect.TypeFor[time.Duration]() {
+			continue
+		}
+		d := time.Duration(v.Int())
+		mayBeBrief := field.Name == "Linger" || strings.HasPrefix(field.Name, "RetryBackoff")
+		if !mayBeBrief || d < 10*time.Microsecond {
+			c.warnOfUnit(mistake(cfg.Type().Name()+"."+field.Name), d)
+		}
+	}
+}
+
+// warnOfUnit logs a duration under a millisecond, which is the resolution of the brokers.
+func (c *Client) warnOfUnit(m mistake, d time.Duration) {
+	if d > 0 && d < time.Millisecond {
+		c.warnOnce(m, fmt.Sprintf("is %v: a time.Duration counts nanoseconds, so write a unit, as in %d*time.Second", d, d))
+	}
+}
+
+// panicError is the error that stands for a handler's panic.
 type panicError string
 
 func (e panicError) Error() string { return "panic: " + string(e) }
@@ -31,20 +80,6 @@ func callRecovering[T any](ctx context.Context, c *Client, handle func(context.C
 	return handle(ctx, v)
 }
 
-// panicsKept bounds the different panics that a client remembers.
-const panicsKept = 1024
-
-// alerts is the client's logger, with a memory of the mistakes and panics that it logs only once.
-type alerts struct {
-	*slog.Logger
-	usesDefaultLogger bool     // the logger is slog's default
-	loggedMistakes    sync.Map // has each mistake that was logged
-
-	mu     sync.Mutex
-	seed   maphash.Seed
-	panics map[uint64]bool
-}
-
 // shouldLogPanic reports whether to log the panic that the calling goroutine is recovering from. Without a Logger, a
 // panic with the same text and stack is logged only once, not at each redelivery.
 func (a *alerts) shouldLogPanic(err error) bool {
@@ -55,7 +90,9 @@ func (a *alerts) shouldLogPanic(err error) bool {
 		text    string
 		callers [8]uintptr
 	}{text: err.Error()}
-	runtime.Callers(3, place.callers[:])
+	const ownFrames = 3 // runtime.Callers, this method, and the deferred function of callRecovering
+	runtime.Callers(ownFrames, place.callers[:])
+
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	if a.panics == nil || len(a.panics) == panicsKept {

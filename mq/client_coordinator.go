@@ -33,10 +33,10 @@ type groupClient struct {
 	retention atomic.Int64
 	mu        struct {
 		sync.Mutex
-		known  bool
+		known  bool // broker and addr are believed to be current; otherwise they are the former coordinator's
 		broker int32
 		addr   string
-		view   *transport.View // at the last call of find
+		view   *transport.View // the metadata at the last call of find; nil before the first call
 	}
 }
 
@@ -47,39 +47,51 @@ const coordinatorCheckPeriod = 2 * time.Second
 var errCoordinatorMoved = errors.New("mq: the coordinator has moved while it held the request")
 
 // find returns the coordinator's address. If that is not cached, or its broker has left the cluster since, it makes one
-// attempt to look it up. After the first attempt it asks other brokers than the former coordinator.
+// attempt to look it up. Lookups after the first avoid the former coordinator, which may have stale metadata.
 func (k *groupClient) find(ctx context.Context) (string, error) {
 	view := k.c.cluster.View()
 	k.mu.Lock()
 	_, listed := view.Brokers[k.mu.broker]
 	known := k.mu.known && (listed || view == k.mu.view) // only newer metadata can show that the broker has left
 	addr := k.mu.addr
-	askOtherBroker := k.mu.view != nil
+	firstCall := k.mu.view == nil
 	k.mu.view = view
 	k.mu.Unlock()
 	if known {
 		return addr, nil
 	}
 
-	found := k.c.lastCoordinator.Load()
-	if !k.queue || askOtherBroker || !found.isOnlyBroker(view) {
-		k.forget()
-		broker, addr, err := k.lookUp(ctx, askOtherBroker, addr)
-		if err != nil {
-			return "", err
-		}
-		found = &coordinatorAddr{broker, addr}
-		if k.queue {
-			k.c.lastCoordinator.Store(found)
-		}
+	// In a cluster of one broker, a queue saves the request by reusing the coordinator that another queue has found.
+	if last := k.c.lastCoordinator.Load(); k.queue && firstCall && last.isOnlyBroker(view) {
+		k.remember(last)
+		return last.addr, nil
 	}
 
+	k.forget()
+	var found *coordinatorAddr
+	var err error
+	if firstCall {
+		found, err = k.lookUp(ctx)
+	} else {
+		found, err = k.lookUpAvoiding(ctx, addr)
+	}
+	if err != nil {
+		return "", err
+	}
+	if k.queue {
+		k.c.lastCoordinator.Store(found)
+	}
+	k.remember(found)
+	return found.addr, nil
+}
+
+// remember caches the coordinator.
+func (k *groupClient) remember(found *coordinatorAddr) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	k.mu.known = true
 	k.mu.broker = found.broker
 	k.mu.addr = found.addr
-	return found.addr, nil
 }
 
 // coordinatorAddr is the result of looking up a coordinator.
@@ -97,32 +109,54 @@ func (a *coordinatorAddr) isOnlyBroker(view *transport.View) bool {
 	return listed && len(view.Brokers) == 1
 }
 
-// lookUp asks a broker for the coordinator. If other is set, it avoids the broker at the address former.
-func (k *groupClient) lookUp(ctx context.Context, other bool, former string) (broker int32, addr string, err error) {
-	build := func() kmsg.Request {
-		req := kmsg.NewPtrFindCoordinatorRequest()
-		req.CoordinatorKey = k.group
-		if k.transactions {
-			req.CoordinatorType = 1
-		}
-		return req
-	}
-
-	var resp kmsg.Response
-	if other {
-		resp, err = k.c.cluster.RequestOther(ctx, former, build)
-	} else {
-		resp, err = k.c.cluster.RequestAny(ctx, build)
-	}
+// lookUp asks any broker for the coordinator.
+func (k *groupClient) lookUp(ctx context.Context) (*coordinatorAddr, error) {
+	resp, err := k.c.cluster.RequestAny(ctx, k.newFindRequest)
 	if err != nil {
-		return 0, "", err
+		return nil, err
 	}
+	return k.coordinatorOf(resp)
+}
 
+// lookUpAvoiding asks for the coordinator, and turns to the broker at addr only if no other broker responds.
+func (k *groupClient) lookUpAvoiding(ctx context.Context, addr string) (*coordinatorAddr, error) {
+	resp, err := k.c.cluster.RequestOther(ctx, addr, k.newFindRequest)
+	if err != nil {
+		return nil, err
+	}
+	return k.coordinatorOf(resp)
+}
+
+func (k *groupClient) newFindRequest() kmsg.Request {
+	const transactionCoordinator = 1
+	req := kmsg.NewPtrFindCoordinatorRequest()
+	req.CoordinatorKey = k.group
+	if k.transactions {
+		req.CoordinatorType = transactionCoordinator
+	}
+	return req
+}
+
+func (k *groupClient) coordinatorOf(resp kmsg.Response) (*coordinatorAddr, error) {
 	r := resp.(*kmsg.FindCoordinatorResponse)
 	if err := codeError(r.ErrorCode); err != nil {
-		return 0, "", nameCoordinatorLimit(err, k.group, k.transactions)
+		return nil, nameCoordinatorLimit(err, k.group, k.transactions)
 	}
-	return r.NodeID, transport.Addr(r.Host, r.Port), nil
+	return &coordinatorAddr{r.NodeID, transport.Addr(r.Host, r.Port)}, nil
+}
+
+// awaitMove polls other brokers, and returns true when one names another coordinator than the one at addr. It returns
+// false when ctx ends, or if there is no other broker.
+func (k *groupClient) awaitMove(ctx context.Context, addr string) bool {
+	for len(k.c.cluster.View().Brokers) > 1 {
+		if current, err := k.lookUpAvoiding(ctx, addr); err == nil && current.addr != addr {
+			return true
+		}
+		if k.c.sleep(ctx, coordinatorCheckPeriod/2) != nil {
+			return false
+		}
+	}
+	return false
 }
 
 // whileCoordinator calls request with a context that ends when other brokers name another coordinator than the one at
@@ -132,13 +166,8 @@ func (k *groupClient) whileCoordinator(ctx context.Context, addr string, request
 	defer cancel(nil)
 	check := time.AfterFunc(coordinatorCheckPeriod, func() {
 		k.c.pool.Go(func() {
-			for len(k.c.cluster.View().Brokers) > 1 {
-				if _, now, err := k.lookUp(ctx, true, addr); err == nil && now != addr {
-					cancel(errCoordinatorMoved)
-				}
-				if k.c.sleep(ctx, coordinatorCheckPeriod/2) != nil {
-					return
-				}
+			if k.awaitMove(ctx, addr) {
+				cancel(errCoordinatorMoved)
 			}
 		})
 	})
@@ -168,8 +197,8 @@ func (k *groupClient) forget() {
 	k.mu.known = false
 }
 
-// once makes one attempt to send req to the coordinator. wait is how long req asks it to delay the response. After a
-// failure that suggests that the coordinator has moved, the next call looks it up again.
+// once makes one attempt to send req to the coordinator. wait is how long req asks the coordinator to delay the
+// response. check reads the response, and returns the error in it.
 func (k *groupClient) once(ctx context.Context, wait time.Duration, req kmsg.Request, check func(kmsg.Response) error) error {
 	addr, err := k.find(ctx)
 	if err != nil {
@@ -180,28 +209,37 @@ func (k *groupClient) once(ctx context.Context, wait time.Duration, req kmsg.Req
 		resp, err = k.c.pool.Request(ctx, addr, k.class, req, wait)
 		return err
 	})
-	if err == nil {
-		err = nameCoordinatorLimit(check(resp), k.group, k.transactions)
+	if err != nil {
+		k.forgetIfMoved(err)
+		return err
 	}
-	if err != nil && lostCoordinator(err) {
+	if err := check(resp); err != nil {
+		k.forgetIfMoved(err)
+		return nameCoordinatorLimit(err, k.group, k.transactions)
+	}
+	return nil
+}
+
+// forgetIfMoved makes the next request look the coordinator up again, if err suggests that the coordinator has moved.
+func (k *groupClient) forgetIfMoved(err error) {
+	if lostCoordinator(err) {
 		k.forget()
 		k.c.lastCoordinator.Store(nil)
 	}
-	return err
 }
 
-// do sends req, and retries temporary errors until ctx ends or retryLimit is reached.
+// do sends req to the coordinator, with the retries and errors of groupClient.retry.
 func (k *groupClient) do(ctx context.Context, req kmsg.Request, check func(kmsg.Response) error) error {
 	return k.retry(ctx, func() error { return k.once(ctx, 0, req, check) })
 }
 
-// doReportingLoss sends and retries as do does, but adds no ErrUnknownOutcome. Instead, lost reports that an attempt
-// got no response.
+// doReportingLoss sends req to the coordinator, with the retries and results of retryReportingLoss.
 func (k *groupClient) doReportingLoss(ctx context.Context, req kmsg.Request, check func(kmsg.Response) error) (lost bool, err error) {
 	return k.retryReportingLoss(ctx, func() error { return k.once(ctx, 0, req, check) })
 }
 
-// retry is do for a request that each attempt builds anew.
+// retry calls attempt as retryReportingLoss does. If ctx ends after a response was lost, the error also wraps
+// ErrUnknownOutcome.
 func (k *groupClient) retry(ctx context.Context, attempt func() error) error {
 	lost, err := k.retryReportingLoss(ctx, attempt)
 	if err != nil && lost && ctx.Err() != nil {
@@ -210,15 +248,21 @@ func (k *groupClient) retry(ctx context.Context, attempt func() error) error {
 	return err
 }
 
-// retryReportingLoss is doReportingLoss for a request that each attempt builds anew.
+// retryReportingLoss calls attempt until it succeeds, its error is permanent, ctx ends, or one error code has lasted
+// for its retryLimit. With an error, lost reports that some attempt got no response, and so may have taken effect.
 func (k *groupClient) retryReportingLoss(ctx context.Context, attempt func() error) (lost bool, err error) {
 	var lastCode Error
 	var lastCodeSince time.Time
 	err = k.c.retry(ctx, func() error {
 		err := attempt()
+		if err == nil {
+			lost = false
+			return nil
+		}
 		code, responded := errors.AsType[Error](err)
-		unanswered := err != nil && !responded && transport.WasSent(err)
-		lost = err != nil && (lost || unanswered)
+		if !responded && transport.WasSent(err) {
+			lost = true
+		}
 		if code != lastCode {
 			lastCode = code
 			lastCodeSince = k.c.running().Now()

@@ -7,9 +7,12 @@ import (
 	"github.com/vivarium-go/vivarium/internal/base/retry"
 )
 
+// When the client logs that it waits or keeps retrying, the line has an attribute "cure": advice on what the operator
+// can do. This file chooses that advice.
+
 const cureOfOpenTransaction = "end the open transaction, or wait for its TransactionTimeout"
 
-// warnWhileWaiting logs a wait that lasts, until stop is called.
+// warnWhileWaiting logs the warning what if a wait takes long. The caller calls stop when the wait is over.
 func (c *Client) warnWhileWaiting(what, subject, cure string) (stop func()) {
 	return retry.WhileWaiting(func(waited time.Duration) {
 		c.cfg.Logger.Warn(what, "subject", subject, "for", waited, "cure", cure)
@@ -33,14 +36,14 @@ func (cfg *ClientConfig) cure(err error) string {
 	}
 
 	// A listener with another security protocol just hangs up.
-	doubt := "the listener may need TLS (secret-file=FILE or tls=true in the address, or ClientConfig.TLS)"
+	hint := "the listener may need TLS (secret-file=FILE or tls=true in the address, or ClientConfig.TLS)"
 	if cfg.TLS != nil {
-		doubt = "the listener may have no TLS, or need a certificate (cert=FILE in the address)"
+		hint = "the listener may have no TLS, or need a certificate (cert=FILE in the address)"
 	}
 	if cfg.SASL == nil {
-		doubt += " or a login (user:password@ in the address, or ClientConfig.SASL)"
+		hint += " or a login (user:password@ in the address, or ClientConfig.SASL)"
 	}
-	return doubt + "; otherwise " + reach
+	return hint + "; otherwise " + reach
 }
 
 func cureOfCode(code Error) string {

@@ -37,7 +37,7 @@ func (k *groupClient) fetchByName(ctx context.Context, partitions []TopicPartiti
 	}
 
 	found := fetchedOffsets{}
-	return found, k.fetchOnce(ctx, req, func(r *kmsg.OffsetFetchResponse) error {
+	err := k.fetchOnce(ctx, req, func(r *kmsg.OffsetFetchResponse) error {
 		if err := codeError(r.ErrorCode); err != nil {
 			return err
 		}
@@ -50,13 +50,15 @@ func (k *groupClient) fetchByName(ctx context.Context, partitions []TopicPartiti
 		}
 		return nil
 	})
+	return found, err
 }
 
 // offsetFetchVersionKIP211 is the first OffsetFetch version of brokers that keep subscribed offsets (KIP-211, Kafka
 // 2.1).
 const offsetFetchVersionKIP211 = 5
 
-// fetchOnce asks for stable offsets, and learns from the response when they expire.
+// fetchOnce sends req once, asking for stable offsets (KIP-447), and passes the response to read. It also records
+// whether and when the coordinator lets the group's offsets expire.
 func (k *groupClient) fetchOnce(ctx context.Context, req *kmsg.OffsetFetchRequest, read func(*kmsg.OffsetFetchResponse) error) error {
 	req.RequireStable = true
 	req.UnknownTags.Set(wire.RetentionTag, []byte{1})
@@ -86,7 +88,8 @@ func (f fetchedOffsets) add(topic string, part kmsg.OffsetFetchResponseTopicPart
 	return nil
 }
 
-// commitError returns the first error in the response. An unknown partition ranks last, since the others are committed.
+// commitError returns the first error in the response. It prefers any other error to an unknown partition, which tells
+// the caller that the remaining partitions were committed.
 func commitError(resp *kmsg.OffsetCommitResponse) error {
 	var unknown error
 	for _, t := range resp.Topics {

@@ -16,7 +16,7 @@ import (
 // Client.Shutdown waits for it.
 type loop struct {
 	name      string // for the error of Shutdown
-	goroutine uint64 // the caller's
+	goroutine uint64 // the id of the calling goroutine; a Shutdown from there would wait for itself
 
 	// intakeCtx ends when the loop must take no more work, and handlerCtx when its running handlers must give up. Both
 	// end with the caller's context.
@@ -109,7 +109,7 @@ func (c *Client) Stopping() <-chan struct{} { return c.untilShutdown.Done() }
 func (c *Client) stopping() bool { return c.untilShutdown.Err() != nil }
 
 // ignoreClosedInShutdown returns a loop's error, or nil if the error only says that Shutdown has closed something.
-// The error of a node that has ended by itself goes before both.
+// If the client's embedded node has failed, it returns the node's error in either case.
 func (c *Client) ignoreClosedInShutdown(err error) error {
 	if nodeErr := c.Err(); nodeErr != nil {
 		return nodeErr

@@ -16,18 +16,21 @@ const (
 	closingCheckTimeout = 500 * time.Millisecond
 )
 
-// senderChecks has the queues that a client is checking (queue_sender_checks.go), each with what to do if the client
-// closes first. A Queue may be closed long before that.
+// senderChecks tracks a client's background checks of the queues that it sends to. Some time after a Send, a check
+// warns if the queue has no receiver or lacks a setting that the sender expects (queue_sender_checks.go). A short-lived
+// program would exit before that, so closing the client runs the pending checks at once. The client holds them because
+// the Queue may have been closed long before.
 type senderChecks struct {
-	// These count the client's receivers so far, and those of them that have stored their queue's settings.
+	// receiversBegun counts the receivers that the client has ever started, and receiversEnrolled those that went on to
+	// store their queue's settings. The check at Close uses them to avoid false warnings about the client's receivers.
 	receiversBegun, receiversEnrolled atomic.Int64
 
 	mu      sync.Mutex
-	running map[string]func(context.Context)
-	denied  bool // the client checks no more, since brokers log each denial
+	running map[string]func(context.Context) // by queue: the check to run if the client closes first
+	denied  bool                             // an ACL has refused a check; no more begin, since brokers log each denial
 }
 
-// begin reports whether the caller is to check a queue, and then to call end.
+// begin registers a check of a queue. If it returns true, the caller runs the check and then calls end.
 func (s *senderChecks) begin(queue string, atClose func(context.Context)) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -41,6 +44,7 @@ func (s *senderChecks) begin(queue string, atClose func(context.Context)) bool {
 	return true
 }
 
+// end unregisters the check of a queue, whose result was err.
 func (s *senderChecks) end(queue string, err error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -50,7 +54,7 @@ func (s *senderChecks) end(queue string, err error) {
 	}
 }
 
-// finish runs the checks that are still to come, for a client that closes.
+// finish runs all pending checks now, because the client is closing.
 func (s *senderChecks) finish(ctx context.Context) {
 	s.mu.Lock()
 	checks := maps.Clone(s.running)

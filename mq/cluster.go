@@ -134,18 +134,18 @@ func newLifetimeContext(token string) (context.Context, context.CancelFunc) {
 	return context.WithCancel(context.WithValue(context.Background(), lifeKey{}, token))
 }
 
-// connectForLifetime returns a client that is closed when life ends. own has the defaults for cfg.
-func connectForLifetime(ctx, life context.Context, cfg, own ClientConfig) (*Client, error) {
-	if len(cfg.Seeds) == 0 {
-		cfg.Seeds = own.Seeds
-		setDefault(&cfg.TLS, own.TLS)
-		setDefault(&cfg.SASL, own.SASL)
+// connectForLifetime returns a client that is closed when life, a context from newLifetimeContext, ends.
+func connectForLifetime(ctx, life context.Context, cfg, defaults ClientConfig) (*Client, error) {
+	if len(cfg.Seeds) == 0 { // the brokers' credentials must not go to seeds that the caller names
+		cfg.Seeds = defaults.Seeds
+		setDefault(&cfg.TLS, defaults.TLS)
+		setDefault(&cfg.SASL, defaults.SASL)
 	}
 	if cfg.Network == nil {
-		cfg.Network = own.Network
+		cfg.Network = defaults.Network
 	}
+	setDefault(&cfg.Logger, defaults.Logger)
 
-	setDefault(&cfg.Logger, own.Logger)
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	defer context.AfterFunc(life, cancel)()

@@ -25,6 +25,12 @@ import (
 //     errors: they record each error in the copy, with its line.
 //  3. validateFile checks the resulting Config, and returns all recorded errors together.
 
+// The two choices for the keys that a file does not set.
+const (
+	withKafkaDefaults  = true  // they get Apache Kafka's defaults
+	withConfigDefaults = false // their fields stay zero, and so get the defaults of Config
+)
+
 // FileConfig holds the contents of a server.properties. LoadConfig and ParseConfig create it; BrokerConfig turns it
 // into the Config of one broker. The zero value is an empty file. [The page on settings] describes the effect of each
 // key.
@@ -98,7 +104,7 @@ func (s ConfigSources) Load() (*FileConfig, error) {
 }
 
 func fileConfigOf(parsed *configkeys.File) (*FileConfig, error) {
-	parsed.Fill(new(Config), false) // only to record the errors of the values
+	parsed.Fill(new(Config), withConfigDefaults) // only to record the errors of the values
 	if err := configErrors(parsed); err != nil {
 		return nil, err
 	}
@@ -128,7 +134,7 @@ func (f *FileConfig) BrokerConfig() (Config, error) {
 
 	c := Config{Logger: f.Logger, AllowInsecureNonLoopback: true}
 	c.DataDir, c.ExtraDataDirs = parsed.DataDirs(broker.IsDataDir)
-	c.Properties = parsed.Fill(&c, true)
+	c.Properties = parsed.Fill(&c, withKafkaDefaults)
 	c.BrokerID = parsed.ID(broker.StoredID(c.internal()))
 	c.setAccess(&parsed)
 	c.setListeners(&parsed, configkeys.Hostname)
@@ -137,7 +143,7 @@ func (f *FileConfig) BrokerConfig() (Config, error) {
 	if err := c.validateFile(&parsed); err != nil {
 		return Config{}, err
 	}
-	c.file = brokercfg.NewFile(parsed.Written(), c.internal(), true)
+	c.file = brokercfg.NewFile(parsed.Written(), c.internal(), withKafkaDefaults)
 	return c, nil
 }
 
@@ -176,19 +182,7 @@ func (f *FileConfig) NodeConfig() (NodeConfig, error) {
 	}
 
 	node := NodeConfig{Logger: f.Logger}
-	first, further := &c.Listeners[0], c.Listeners[1:]
-	// The first listener's name must not change when a running cluster gets a second listener, because brokers find one
-	// another by that name.
-	hasDefaultName := func(l Listener) bool {
-		return l.Name == sasl.Protocol(true, first.SASL != nil) || l.Name == sasl.Protocol(first.TLS != nil, first.SASL != nil)
-	}
-	if !slices.ContainsFunc(further, hasDefaultName) {
-		if c.InterBrokerListenerName == first.Name {
-			c.InterBrokerListenerName = ""
-		}
-		first.Name = ""
-	}
-
+	c.clearFirstListenerName()
 	node.Broker = c
 	parsed := f.parsedCopy()
 	node.setUsers(&parsed)
@@ -198,7 +192,23 @@ func (f *FileConfig) NodeConfig() (NodeConfig, error) {
 	return node, nil
 }
 
-// setUsers gives the server the users of the JAAS file, if zookeeper.set.acl closes the ensemble.
+// clearFirstListenerName gives the first listener its default name, that of its protocol, unless another listener has
+// that name. Brokers find one another by the first listener's name, so the name must not change when a running cluster
+// gets a second listener.
+func (c *Config) clearFirstListenerName() {
+	first, further := &c.Listeners[0], c.Listeners[1:]
+	defaultName := sasl.Protocol(first.TLS != nil, first.SASL != nil)
+	nameWithTLS := sasl.Protocol(true, first.SASL != nil) // NodeConfig.TLS may still add TLS
+	if slices.ContainsFunc(further, func(l Listener) bool { return l.Name == defaultName || l.Name == nameWithTLS }) {
+		return
+	}
+	if c.InterBrokerListenerName == first.Name {
+		c.InterBrokerListenerName = ""
+	}
+	first.Name = ""
+}
+
+// setUsers lets the users of the JAAS file log in to the node's ZooKeeper server, if zookeeper.set.acl is set.
 func (c *NodeConfig) setUsers(f *configkeys.File) {
 	if !c.Broker.ZookeeperSetACL {
 		return
@@ -222,8 +232,9 @@ func (f *FileConfig) kraftNode() (NodeConfig, error) {
 	node.Server.PeerListen = quorum.Listen
 	node.Server.PeerTLS = quorum.TLS
 	c := &node.Broker
-	c.Properties = parsed.Fill(c, true)
-	c.BrokerID, c.ZookeeperSessionTimeout = quorum.ID, parsed.SessionTimeout()
+	c.Properties = parsed.Fill(c, withKafkaDefaults)
+	c.BrokerID = quorum.ID
+	c.ZookeeperSessionTimeout = parsed.SessionTimeout()
 	node.setDirs(&parsed)
 	c.setAccess(&parsed)
 	c.setListeners(&parsed, configkeys.Hostname)
@@ -238,7 +249,7 @@ func (f *FileConfig) kraftNode() (NodeConfig, error) {
 	}
 	started := c.internal() // with the directory that StartNode derives, so that log.dirs is shown as it was written
 	started.DataDir = cmp.Or(started.DataDir, datadir.BrokerDir(node.DataDir, node.ID))
-	c.file = brokercfg.NewFile(parsed.Written(), started, true)
+	c.file = brokercfg.NewFile(parsed.Written(), started, withKafkaDefaults)
 	return node, nil
 }
 
@@ -246,25 +257,27 @@ func (f *FileConfig) kraftNode() (NodeConfig, error) {
 func (c *NodeConfig) setDirs(f *configkeys.File) {
 	logs, metadata := f.NodeDirs(broker.IsDataDir)
 	c.DataDir = metadata
-	own := slices.IndexFunc(logs, func(dir string) bool { return filepath.Clean(dir) == filepath.Clean(metadata) })
-	if own < 0 {
-		own, c.Broker.DataDir = 0, datadir.BrokerDir(logs[0], c.ID)
+	// The broker's main directory lies in the node's DataDir if that is one of log.dirs, and else in the first of them.
+	mainDir := slices.IndexFunc(logs, func(dir string) bool { return filepath.Clean(dir) == filepath.Clean(metadata) })
+	if mainDir < 0 {
+		mainDir = 0
+		c.Broker.DataDir = datadir.BrokerDir(logs[0], c.ID)
 	}
-	for _, dir := range slices.Delete(logs, own, own+1) {
+	for _, dir := range slices.Delete(logs, mainDir, mainDir+1) {
 		c.Broker.ExtraDataDirs = append(c.Broker.ExtraDataDirs, datadir.BrokerDir(dir, c.ID))
 	}
 }
 
-// shared is like SharedConfig but keeps the listeners' addresses, whose hosts may be empty. placed names the
-// listeners whose addresses the caller replaces.
-func (f *FileConfig) shared(placed string) (Config, error) {
+// shared is like SharedConfig but keeps the listeners' addresses, whose hosts may be empty. replacedListeners is text
+// for a warning: it names the listeners whose addresses the caller will replace.
+func (f *FileConfig) shared(replacedListeners string) (Config, error) {
 	parsed := f.parsedCopy()
 	defer func() { f.Warnings = parsed.Warnings }()
 	c := Config{Logger: f.Logger, AutoCreateTopicsEnable: true}
-	c.Properties = parsed.Fill(&c, false)
+	c.Properties = parsed.Fill(&c, withConfigDefaults)
 	c.BrokerID = 0
 	parsed.WarnOfUnshared()
-	parsed.WarnOfAddresses(placed)
+	parsed.WarnOfAddresses(replacedListeners)
 	c.setAccess(&parsed)
 	c.setListeners(&parsed, func() string { return "" })
 	if c.ZookeeperSetACL {
@@ -273,7 +286,7 @@ func (f *FileConfig) shared(placed string) (Config, error) {
 	if err := c.validatePart(&parsed); err != nil {
 		return Config{}, err
 	}
-	c.file = brokercfg.NewFile(parsed.Written(), c.internal(), false)
+	c.file = brokercfg.NewFile(parsed.Written(), c.internal(), withConfigDefaults)
 	return c, nil
 }
 
@@ -334,11 +347,15 @@ func (c *Config) setZookeeper(f *configkeys.File) {
 	if c.ZookeeperSetACL && c.Zookeeper.SASL == nil && c.Zookeeper.TLS == nil {
 		f.Fail("zookeeper.set.acl", "needs a login: the section Client of a JAAS file, or a certificate by zookeeper.ssl.*")
 	}
+
 	const key = "zookeeper.connect"
-	var err error
 	if f.Value(key) == "" {
 		f.Fail(key, "is missing: the ensemble's servers, as host:port,host:port[/chroot]")
-	} else if c.Zookeeper.Servers, c.Zookeeper.Chroot, err = zk.ParseConnectString(f.Value(key)); err != nil {
+		return
+	}
+	var err error
+	c.Zookeeper.Servers, c.Zookeeper.Chroot, err = zk.ParseConnectString(f.Value(key))
+	if err != nil {
 		f.Fail(key, "%w", err)
 	}
 }

@@ -16,13 +16,23 @@ import (
 	"github.com/vivarium-go/vivarium/zk"
 )
 
-// Broker, Cluster and Node hold their implementations by the interfaces of this file, to keep importers quick to
-// compile. For each package, the compiler compiles again every method of each generic type that the package can reach,
-// also through unexported fields and the signatures of methods. A pointer to a server would cost every importer
-// seconds, at every edit. So these interfaces name only plain data. Even a field of type sync.Map costs each
-// importer half a megabyte. The part "size" of .ci/full watches the result.
+// Broker, Cluster and Node hold their implementations behind the interfaces of this file, so that programs which
+// import this package compile quickly.
+//
+// In each importing package, the compiler instantiates the methods of every generic type that it can reach from the
+// types in use, also through unexported fields and method signatures. A field of type *broker.Broker would expose the
+// whole server, and cost each importer seconds at every edit. Even a sync.Map field adds half a megabyte of output. So
+// the methods below should mention only plain data types. The check "size" in .ci/full measures the result.
+//
+// The small interfaces only group the methods of brokerImpl, clusterImpl and nodeImpl by topic.
 
-// stoppable is a server, or several.
+// The choices of metrics.Handler: the metrics of one broker, or those of a cluster, whose series have a broker label.
+const (
+	brokerMetrics  = false
+	clusterMetrics = true
+)
+
+// stoppable is a broker, cluster or node that can be stopped.
 type stoppable interface {
 	Shutdown(ctx context.Context) error
 	Close() error
@@ -36,7 +46,7 @@ type monitored interface {
 	Err() error
 }
 
-// brokerImpl is a brokerAdapter.
+// brokerImpl is what a Broker delegates to. brokerAdapter implements it.
 type brokerImpl interface {
 	stoppable
 	monitored
@@ -63,10 +73,10 @@ type brokerReports interface {
 type brokerAdapter struct{ *broker.Broker }
 
 func (b brokerAdapter) metricsHandler() http.Handler {
-	return metrics.Handler(func() []*broker.Broker { return []*broker.Broker{b.Broker} }, false)
+	return metrics.Handler(func() []*broker.Broker { return []*broker.Broker{b.Broker} }, brokerMetrics)
 }
 
-// clusterImpl is a clusterAdapter or a nodeAsCluster.
+// clusterImpl is what a Cluster delegates to. clusterAdapter and nodeAsCluster implement it.
 type clusterImpl interface {
 	stoppable
 	clusterAccess
@@ -121,10 +131,10 @@ func (c clusterAdapter) metricsHandler() http.Handler {
 			all = append(all, c.Broker(id))
 		}
 		return all
-	}, true)
+	}, clusterMetrics)
 }
 
-// nodeImpl is a *node.Node.
+// nodeImpl is what a Node delegates to. *node.Node implements it.
 type nodeImpl interface {
 	stoppable
 	monitored

@@ -75,7 +75,7 @@ func (r *Record) operation() Operation {
 	return Operation{Kind: OperationRecord, Topic: r.Topic, Key: r.Key, Value: r.Value, Headers: slices.Clone(r.Headers)}
 }
 
-// hookCall is an operation that a hook has seen begin. Nil stands for no hook.
+// hookCall is one call of OnSend or OnHandle whose outcome is still to be reported. It is nil if no hook is set.
 type hookCall struct {
 	op    Operation
 	ctx   context.Context // the result of OnHandle
@@ -90,7 +90,7 @@ func (h *hookCall) end(err error) {
 	}
 }
 
-// endSend is end for a record that the producer has finished with.
+// endSend tells the hook the outcome of sending r, with r's partition and offset if r was written to its topic.
 func (h *hookCall) endSend(r *Record, err error) {
 	if err == nil && r.Topic == h.op.Topic { // a delayed message waits in another topic
 		h.op.Partition = r.Partition

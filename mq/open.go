@@ -91,7 +91,7 @@ func (c *Client) Embedded() *Cluster {
 func (c *Client) ConnectZookeeper(ctx context.Context) (*zk.Client, error) {
 	owned, ok := c.embedded.(ownedCluster)
 	if !ok {
-		err := fmt.Errorf("%w: %w", errors.ErrUnsupported, zk.ErrUnimplemented) // the recipes do not retry the second
+		err := fmt.Errorf("%w: %w", errors.ErrUnsupported, zk.ErrUnimplemented) // ErrUnimplemented stops the recipes' retries
 		return nil, &OpError{Op: "connect to ZooKeeper", Detail: "the bus is not in this process, so use zk.Open", Err: err}
 	}
 
@@ -112,7 +112,8 @@ func openRemote(ctx context.Context, addr address.Address, cfg ClientConfig) (_ 
 		cfg.SASL = &SASLLogin{Mechanism: addr.Mechanism, User: addr.User, Password: addr.Password}
 	}
 
-	if cfg.TLS != nil && (addr.CA != "" || addr.Cert != "" || addr.SecretFile != "") {
+	namesTLSFiles := addr.CA != "" || addr.Cert != "" || addr.SecretFile != ""
+	if cfg.TLS != nil && namesTLSFiles {
 		return nil, errors.New("mq: open: the address names certificates or a secret, and ClientConfig.TLS is set too")
 	}
 	if addr.SecretFile != "" {
@@ -149,7 +150,7 @@ func openEmbedded(ctx context.Context, dir string, cfg ClientConfig) (*Client, e
 	return connectAsOwner(ctx, cluster, cfg)
 }
 
-// connectAsOwner returns a client with which the cluster ends. After an error it closes the cluster.
+// connectAsOwner returns a client whose Close or Shutdown also stops the cluster. After an error it closes the cluster.
 func connectAsOwner(ctx context.Context, cluster *Cluster, cfg ClientConfig) (*Client, error) {
 	ensemble := cluster.ZookeeperConfig()
 	sessions, err := zk.OpenWith(ctx, "zk://"+strings.Join(ensemble.Servers, ",")+applicationRoot,

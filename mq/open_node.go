@@ -126,19 +126,19 @@ func (n nodeAsCluster) Controller() int32 {
 }
 
 func (n nodeAsCluster) metricsHandler() http.Handler {
-	return metrics.Handler(func() []*broker.Broker { return []*broker.Broker{n.Broker} }, true)
+	return metrics.Handler(func() []*broker.Broker { return []*broker.Broker{n.Broker} }, clusterMetrics)
 }
 
-func errOfNodeChange() error {
+func errUnsupportedOnNode() error {
 	return fmt.Errorf("mq: %w: a node starts and stops with its client, and Client.RemoveNode removes one", errors.ErrUnsupported)
 }
 
-func (nodeAsCluster) Kill(int32) error { return errOfNodeChange() }
+func (nodeAsCluster) Kill(int32) error { return errUnsupportedOnNode() }
 
-func (nodeAsCluster) Stop(context.Context, int32) error { return errOfNodeChange() }
+func (nodeAsCluster) Stop(context.Context, int32) error { return errUnsupportedOnNode() }
 
-func (nodeAsCluster) Restart(context.Context, int32) error { return errOfNodeChange() }
+func (nodeAsCluster) Restart(context.Context, int32) error { return errUnsupportedOnNode() }
 
-func (nodeAsCluster) Add(context.Context) (int32, error) { return 0, errOfNodeChange() }
+func (nodeAsCluster) Add(context.Context) (int32, error) { return 0, errUnsupportedOnNode() }
 
-func (nodeAsCluster) Remove(context.Context, int32, func() error) error { return errOfNodeChange() }
+func (nodeAsCluster) Remove(context.Context, int32, func() error) error { return errUnsupportedOnNode() }

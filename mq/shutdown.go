@@ -108,7 +108,7 @@ func (s *shutdown) noteCutShort(name string, cause error) {
 	s.errs = append(s.errs, fmt.Errorf("%s was cut short: %w", name, cause))
 }
 
-// await is awaitClosed that logs a long wait.
+// await waits until done is closed or ctx ends, and reports whether done is closed. It logs a long wait.
 func (s *shutdown) await(ctx context.Context, name string, done <-chan struct{}) bool {
 	defer s.client.warnWhileWaiting("Shutdown waits for unfinished work", name, "a deadline in Shutdown's context bounds the wait")()
 	return awaitClosed(ctx, done)
@@ -137,8 +137,10 @@ func (s *shutdown) run(ctx context.Context, tasks ...shutdownTask) bool {
 	return len(s.errs) == earlierErrs
 }
 
-// finishHandlers waits for the loops, and then for the subscriptions, which may serve the loops' requests. It keeps
-// some of ctx's time for the later steps, and gives half of that to the handlers that it has to cancel.
+// finishHandlers waits for the loops, and then for the relays' subscriptions, which may serve the loops' requests.
+//
+// If ctx has a deadline, the last part of its time, closingTime, is reserved for the later steps of Shutdown. Handlers
+// that still run when that part begins are cancelled, and get half of closingTime as a grace period to return.
 func (s *shutdown) finishHandlers(ctx context.Context, loops []*loop, relays []*Relay) {
 	finishing := ctx
 	closingTime := time.Duration(0)
@@ -158,7 +160,7 @@ func (s *shutdown) finishHandlers(ctx context.Context, loops []*loop, relays []*
 
 	grace, cancel := context.WithTimeout(ctx, closingTime/2)
 	defer cancel()
-	if finishing.Err() != nil {
+	if finishing.Err() != nil { // the loops have used up the time, so the relays get only the grace period
 		finishing = grace
 	}
 	var tasks []shutdownTask

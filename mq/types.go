@@ -299,7 +299,8 @@ func DecodeBatch(b []byte, bytesMax int) (records []Record, _ error) {
 			in.Timestamp = h.MaxTimestamp
 		}
 		rec := decodedRecord(in)
-		rec.LeaderEpoch, rec.LogAppendTime = h.LeaderEpoch, h.IsLogAppendTime()
+		rec.LeaderEpoch = h.LeaderEpoch
+		rec.LogAppendTime = h.IsLogAppendTime()
 		records = append(records, rec)
 	}
 	return records, r.Err()
