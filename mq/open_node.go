@@ -141,4 +141,6 @@ func (nodeAsCluster) Restart(context.Context, int32) error { return errUnsupport
 
 func (nodeAsCluster) Add(context.Context) (int32, error) { return 0, errUnsupportedOnNode() }
 
-func (nodeAsCluster) Remove(context.Context, int32, func() error) error { return errUnsupportedOnNode() }
+func (nodeAsCluster) Remove(context.Context, int32, func() error) error {
+	return errUnsupportedOnNode()
+}

@@ -1,22 +1,17 @@
 package transport
 
 import (
-	"cmp"
 	"context"
 	"encoding/binary"
 	"errors"
 	"fmt"
-	"log/slog"
 	"maps"
-	"os"
 	"sync"
 	"sync/atomic"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/vivarium-go/vivarium/internal/base/retry"
-	"github.com/vivarium-go/vivarium/internal/base/timer"
 	"github.com/vivarium-go/vivarium/internal/base/wake"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/wire"
@@ -25,29 +20,29 @@ import (
 // Many producers and consumers may ask for fresh metadata at once, and any broker may answer with stale data. One
 // goroutine therefore does all refreshes, and merges each response into the previous view (View.merge).
 //  1. Callers add their topics to mu.wanted, and wake run.
-//  2. run backs off if refreshes come in quick succession, and then fetches all wanted topics in one attempt.
+//  2. run (refresh_loop.go) backs off if refreshes come in quick succession, and then fetches all wanted topics in one
+//     attempt.
 //  3. The attempt publishes the new view, notifies the topics' users, and then releases the callers of Refresh.
 
-const (
-	// refreshPauseMax is the longest pause between refreshes while callers keep asking for them.
-	refreshPauseMax = 2 * time.Second
-	// refreshQuietTime without a refresh resets the back-off.
-	refreshQuietTime = time.Second
-	// confirmedTime is how long Confirm trusts the view's brokers and controller.
-	confirmedTime = time.Second
-)
+// confirmedTime is how long Confirm trusts the view's brokers and controller.
+const confirmedTime = time.Second
 
 // Cluster keeps the cluster's metadata fresh, and routes requests by it. It refreshes when the view is older than
 // Config.MetadataMaxAge and when a caller asks, and backs off while callers keep asking. It is safe for concurrent use.
 type Cluster struct {
-	pool            *Pool
-	view            atomic.Pointer[View]
+	pool *Pool
+	view atomic.Pointer[View]
+
+	// Signals to the goroutine of run.
 	wake            chan struct{} // capacity 1: a refresh is wanted
 	shortenPause    chan struct{} // capacity 1: the refresh should not wait for a long pause
 	skipPause       chan struct{} // capacity 1: the refresh should not wait at all, because it is a topic's first
 	connectionBroke atomic.Bool   // a connection has broken since the last pause began
 	rotateNext      atomic.Bool   // the next refresh goes to the broker whose turn it is
-	digest          atomic.Uint64 // the brokers' hash of the metadata that all topics of the view come from; 0 if there is none
+
+	// digest identifies the state of the cluster that the whole view reflects. Vivarium's brokers send this hash of all
+	// their metadata, so that crossCheck can compare brokers cheaply. It is 0 if no single state is known.
+	digest atomic.Uint64
 
 	// lastResponder is the address that last responded to RequestAny. The view may lack it: a broker that has not yet
 	// registered lists neither itself nor, after a restart of the whole cluster, any running broker.
@@ -55,18 +50,22 @@ type Cluster struct {
 
 	mu struct {
 		sync.Mutex
-		topics           map[string]*trackedTopic
-		wanted           refreshScope         // of the next refresh
-		suspectedAt      map[string]time.Time // by address
-		everListed       map[string]bool      // the addresses that any view has had
-		lastTurn         map[string]uint64    // by address: the value of turn when the broker was last asked
-		turn             uint64               // counts the turns of the rotation among brokers (route.go)
-		updated          chan struct{}        // closed and replaced when an attempt succeeds or fails permanently
-		startedAttempt   uint64               // the number of the newest attempt
-		succeededAttempt uint64               // the number of the last attempt that succeeded
-		rejectedAttempt  uint64               // the number of the last attempt that failed permanently
-		confirmedAt      time.Time            // when a response last had the view's brokers and controller
-		lastErr          error                // why the last attempt failed; nil if it succeeded
+		topics      map[string]*trackedTopic
+		wanted      refreshScope // of the next refresh
+		confirmedAt time.Time    // when a response last had the view's brokers and controller
+
+		// For choosing a broker (route.go).
+		suspectedAt map[string]time.Time // by address: when the broker was last slow or had stale metadata
+		everListed  map[string]bool      // the addresses that any view has had
+		lastTurn    map[string]uint64    // by address: the value of turn when the broker was last asked
+		turn        uint64               // counts the turns of the rotation among brokers
+
+		// Attempts are numbered from 1, so that Refresh can tell which of them began after its call.
+		updated          chan struct{} // closed and replaced when an attempt succeeds or fails permanently
+		startedAttempt   uint64        // the number of the newest attempt
+		succeededAttempt uint64        // the number of the last attempt that succeeded
+		rejectedAttempt  uint64        // the number of the last attempt that failed permanently
+		lastErr          error         // why the last attempt failed; nil if it succeeded
 	}
 }
 
@@ -99,13 +98,6 @@ func (c *Cluster) refreshPeriodically() {
 	wake.Up(c.wake)
 }
 
-// connectionLost makes the pauses short again. A broker may have died, and the client must learn that quickly however
-// long another problem has lasted.
-func (c *Cluster) connectionLost() {
-	c.connectionBroke.Store(true)
-	wake.Up(c.shortenPause)
-}
-
 // Refresh is RefreshSoon that waits until a refresh which began after the call has succeeded. It returns early if an
 // attempt fails permanently. If ctx ends first, the error wraps both ctx's error and that of the last attempt.
 func (c *Cluster) Refresh(ctx context.Context, topics ...string) error {
@@ -117,7 +109,8 @@ func (c *Cluster) Refresh(ctx context.Context, topics ...string) error {
 			return err
 		}
 		updated := c.mu.updated
-		if c.mu.startedAttempt == after { // otherwise an attempt already includes the topics, and a failed one asks for all
+		// An attempt that has begun since the call already includes the topics. If it fails, run asks for all topics.
+		if c.mu.startedAttempt == after {
 			c.wantLocked(topics)
 		}
 		c.mu.Unlock()
@@ -125,13 +118,7 @@ func (c *Cluster) Refresh(ctx context.Context, topics ...string) error {
 		select {
 		case <-updated:
 		case <-ctx.Done():
-			c.mu.Lock()
-			err := c.mu.lastErr
-			c.mu.Unlock()
-			if err == nil {
-				return ctx.Err()
-			}
-			return fmt.Errorf("%w; last error: %w", ctx.Err(), err)
+			return c.withLastError(ctx.Err())
 		case <-c.pool.ctx.Done():
 			return kerr.ErrClosed
 		}
@@ -139,6 +126,16 @@ func (c *Cluster) Refresh(ctx context.Context, topics ...string) error {
 	}
 	c.mu.Unlock()
 	return nil
+}
+
+// withLastError adds the error of the last attempt to err, if that attempt failed.
+func (c *Cluster) withLastError(err error) error {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.mu.lastErr == nil {
+		return err
+	}
+	return fmt.Errorf("%w; last error: %w", err, c.mu.lastErr)
 }
 
 // Confirm checks the view's brokers and controller with any broker, unless that was done a moment ago, and refreshes
@@ -165,149 +162,16 @@ func (c *Cluster) Confirm(ctx context.Context) {
 	c.mu.confirmedAt = time.Now()
 }
 
-// run refreshes until the pool's context ends.
-func (c *Cluster) run() {
-	ctx := c.pool.ctx
-	stopWarning := func() {}
-	defer func() { stopWarning() }()
-
-	failing := false
-	streak := 0 // refreshes in quick succession, failed ones included
-	for lastRefresh, streakBegan, lastFullRefresh := time.Now(), time.Now(), time.Now(); ; {
-		c.awaitDue(ctx, lastFullRefresh)
-		if time.Since(lastRefresh) > refreshQuietTime {
-			streak = 0
-		}
-		if c.connectionBroke.Swap(false) || streak == 0 {
-			streakBegan = time.Now()
-		}
-		if streak > 0 {
-			c.pause(ctx, streak, time.Since(streakBegan))
-		}
-		if ctx.Err() != nil {
-			return
-		}
-		if !failing {
-			stopWarning = retry.WhileWaiting(c.warnOfOutage)
-		}
-		// If refreshes have not helped for a while, their responder may have old metadata.
-		wanted, err := c.attempt(ctx, c.rotateNext.Swap(false) || time.Since(streakBegan) > refreshQuietTime)
-		failing = err != nil
-		if failing {
-			if ctx.Err() != nil {
-				return
-			}
-			c.pool.cfg.Logger.LogAttrs(ctx, slog.LevelDebug, "mq client: metadata refresh failed", slog.Any("err", err))
-			c.RefreshSoon()
-		} else {
-			stopWarning()
-		}
-		if wanted.all || wanted.periodic {
-			lastFullRefresh = time.Now()
-		}
-		lastRefresh, streak = time.Now(), streak+1
-		if err == nil && wanted.hasNewTopic && !wanted.all {
-			streak = 0 // a new topic may take a moment to reach all brokers, whatever went before
-		}
-	}
-}
-
-// warnOfOutage logs that no broker has given the metadata for a while.
-func (c *Cluster) warnOfOutage(waited time.Duration) {
-	c.mu.Lock()
-	err := cmp.Or(c.mu.lastErr, os.ErrDeadlineExceeded) // the first attempt may still be running
-	c.mu.Unlock()
-
-	cfg := &c.pool.cfg
-	cfg.Logger.Warn("mq client: waiting for a broker to respond", "seeds", cfg.Seeds, "for", waited, "err", err, "cure", cfg.Cure(err))
-}
-
-// awaitDue returns when a refresh is due or ctx has ended. lastFullRefresh is when all topics were last refreshed.
-//
-// While the client knows only one broker, it polls for more. No error would tell it that the cluster has grown, and if
-// that broker died there would be no other to ask.
-func (c *Cluster) awaitDue(ctx context.Context, lastFullRefresh time.Time) {
-	left := c.pool.cfg.MetadataMaxAge - time.Since(lastFullRefresh)
-	if left <= 0 { // frequent refreshes of single topics must not postpone the full one
-		c.refreshPeriodically()
-		return
-	}
-	age := time.After(left)
-
-	const period = wire.BrokerDiscoveryMillis * time.Millisecond
-	pollTimer := c.pool.cfg.Pace.New(period)
-	defer pollTimer.Stop()
-	if len(c.View().Brokers) != 1 {
-		pollTimer.Stop()
-	}
-
-	for {
-		select {
-		case <-pollTimer.C:
-			c.pollBrokers()
-			pollTimer.Again()
-			continue
-		case <-c.wake:
-		case <-age:
-			c.refreshPeriodically()
-		case <-ctx.Done():
-		}
-		return
-	}
-}
-
-// pollBrokers requests just the list of brokers over an open connection, and asks for a refresh if the list has more
-// than one. It does not poll Apache's brokers, which do not grow into a cluster by themselves.
-func (c *Cluster) pollBrokers() {
-	for _, conn := range c.pool.conns() {
-		if !conn.IsVivarium() || conn.key.class != QuickClass {
-			continue
-		}
-		c.pool.Go(func() {
-			resp, err := conn.RoundTrip(c.pool.ctx, metadataRequest(nil), 0)
-			if err == nil && len(resp.(*kmsg.MetadataResponse).Brokers) > 1 {
-				c.RefreshSoon()
-			}
-		})
-		return
-	}
-}
-
-// pause waits between two refreshes of a streak. A problem that has lasted long, such as a missing topic, may last
-// forever, so the pause grows with the streak's age. A caller of Refresh cuts it down to Config.RefreshBackoff.
-func (c *Cluster) pause(ctx context.Context, streak int, age time.Duration) {
-	least := c.pool.cfg.RefreshBackoff(streak)
-	select {
-	case <-time.After(max(least, 1)):
-	case <-c.skipPause:
-		return
-	case <-ctx.Done():
-	}
-	select {
-	case <-timer.After(min(age/20, refreshPauseMax) - least):
-	case <-c.shortenPause:
-	case <-c.skipPause:
-	case <-ctx.Done():
-	}
-}
-
 // attempt makes one attempt to fetch the metadata of the wanted topics, and publishes the new view. With rotate it
 // asks the broker whose turn it is.
 func (c *Cluster) attempt(ctx context.Context, rotate bool) (refreshScope, error) {
 	c.mu.Lock()
 	c.mu.startedAttempt++
-	number := c.mu.startedAttempt
 	wanted, topics, create := c.takeWantedLocked()
 	c.mu.Unlock()
 
-	if len(create) > 0 {
-		if _, err := c.RequestAny(ctx, func() kmsg.Request {
-			req := metadataRequest(create)
-			req.AllowAutoTopicCreation = true
-			return req
-		}); err != nil {
-			return wanted, c.failed(err)
-		}
+	if err := c.autoCreate(ctx, create); err != nil {
+		return wanted, c.failed(err)
 	}
 	candidates := c.candidates
 	if rotate {
@@ -317,6 +181,7 @@ func (c *Cluster) attempt(ctx context.Context, rotate bool) (refreshScope, error
 	if err != nil {
 		return wanted, c.failed(err)
 	}
+
 	was := c.View().ClusterID
 	c.mu.Lock()
 	users, stale := c.publishLocked(wanted, topics, resp)
@@ -324,12 +189,13 @@ func (c *Cluster) attempt(ctx context.Context, rotate bool) (refreshScope, error
 	if stale {
 		c.mu.suspectedAt[from] = time.Now()
 	}
-	partial := !wanted.all && !wanted.periodic
-	if stale || (partial && digest != c.digest.Load()) { // the view may now mix different states of the cluster
+	otherTopicsDiffer := !wanted.includesAllTopics() && digest != c.digest.Load()
+	if stale || otherTopicsDiffer { // the view may now mix different states of the cluster
 		digest = 0
 	}
 	c.digest.Store(digest)
 	c.mu.Unlock()
+
 	if now := c.View().ClusterID; was != "" && now != was {
 		c.pool.cfg.Logger.Warn("the brokers belong to another cluster than before, which may lack the earlier records and offsets",
 			"was", was, "now", now)
@@ -339,14 +205,21 @@ func (c *Cluster) attempt(ctx context.Context, rotate bool) (refreshScope, error
 			user.changed()
 		}
 	}
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	c.mu.succeededAttempt = number
-	c.mu.lastErr = nil
-	c.mu.confirmedAt = time.Now()
-	close(c.mu.updated)
-	c.mu.updated = make(chan struct{})
+	c.succeeded()
 	return wanted, nil
+}
+
+// autoCreate asks a broker to create the topics, by a Metadata request that allows that.
+func (c *Cluster) autoCreate(ctx context.Context, topics []string) error {
+	if len(topics) == 0 {
+		return nil
+	}
+	_, err := c.RequestAny(ctx, func() kmsg.Request {
+		req := metadataRequest(topics)
+		req.AllowAutoTopicCreation = true
+		return req
+	})
+	return err
 }
 
 // requestMetadata asks the brokers at addrs for metadata, and returns the first response with its sender. digest is
@@ -365,6 +238,17 @@ func (c *Cluster) requestMetadata(ctx context.Context, addrs, topics []string) (
 		digest = binary.BigEndian.Uint64(b)
 	}
 	return resp, from, digest, nil
+}
+
+// succeeded records the success of the current attempt, and wakes the callers of Refresh.
+func (c *Cluster) succeeded() {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.mu.succeededAttempt = c.mu.startedAttempt
+	c.mu.lastErr = nil
+	c.mu.confirmedAt = time.Now()
+	close(c.mu.updated)
+	c.mu.updated = make(chan struct{})
 }
 
 // failed records the error of an attempt and returns it. If it is permanent, failed wakes the callers of Refresh.

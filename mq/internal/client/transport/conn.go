@@ -42,6 +42,7 @@ type Conn struct {
 	nonblocking  nowait.Conn      // writes to conn without blocking; nil if conn cannot do that
 	decodeMemory wire.FastDecoder // for Decode, which runs on the reading goroutine
 
+	// For detecting a dead or cut-off broker (silence.go).
 	gotBytes   atomic.Bool  // bytes have arrived since Pool.watch looked
 	silence    atomic.Int64 // a time.Duration: for how long a response was awaited and nothing arrived
 	gotRecords atomic.Bool  // a fetch has brought records since Pool.watch looked
@@ -55,15 +56,15 @@ type Conn struct {
 
 	mu struct {
 		sync.Mutex
-		err         error
-		correlation int32
-		out         []*Frame // not yet written, in order
-		flushing    bool
+		err         error         // why the connection has failed; nil while it works
+		correlation int32         // the last correlation id that was assigned
+		out         []*Frame      // not yet written, in order
+		flushing    bool          // some goroutine is writing to conn; no other may
 		sentFetch   bool          // a fetch was in flight since the last call of fetchedNothing
 		pending     []pendingCall // queued or written, in order
 		head        int           // pending[:head] have had their responses
-		// unordered are the calls whose responses may overtake others, by correlation id. One that has timed out is
-		// zero.
+		// unordered has the calls whose responses may overtake others, by correlation id. A call that has timed out
+		// stays as a zero value, so that its late response is dropped and does not count as a protocol error.
 		unordered      map[int32]pendingCall
 		throttledUntil time.Time  // until then the broker throttles the connection and reads nothing
 		reauthAt       time.Time  // from then on requests wait for a new login; zero: never
@@ -77,6 +78,7 @@ type outgoing struct {
 	slow    time.Duration       // without a response by then, the client asks other brokers for metadata
 	timeout time.Duration       // without a response by then, the connection fails
 	done    func([]byte, error) // nil if the request has no response
+	urgent  bool                // the sender tries to write the request itself, even while others are in flight
 }
 
 // pendingCall is a request that awaits its response, with the times of outgoing made absolute.
@@ -92,20 +94,20 @@ type pendingCall struct {
 //
 // done owns body and must not block. It runs on the reading goroutine, or on the goroutine that fails the connection.
 func (c *Conn) Send(f *Frame, timeout time.Duration, done func(body []byte, err error)) error {
-	return c.submit(outgoing{f, slowAfter, timeout, done}, false)
+	return c.submit(outgoing{f: f, slow: slowAfter, timeout: timeout, done: done})
 }
 
 // SendOneWay is Send for a request without a response. It calls written when the frame has been written or never will
 // be, and timeout limits the write.
 func (c *Conn) SendOneWay(f *Frame, timeout time.Duration, written func(error)) error {
 	f.written = written
-	return c.submit(outgoing{f: f, timeout: timeout}, false)
+	return c.submit(outgoing{f: f, timeout: timeout})
 }
 
 // SendNow is Send for a connection whose only user sends few requests and waits for them: the calling goroutine tries
 // to write req even while other requests are in flight. wait is as in RoundTrip.
 func (c *Conn) SendNow(req kmsg.Request, wait time.Duration, done func(body []byte, err error)) error {
-	return c.submit(outgoing{c.Encode(req), wait + slowAfter, wait + c.pool.cfg.RequestTimeout, done}, true)
+	return c.submit(outgoing{f: c.Encode(req), slow: wait + slowAfter, timeout: wait + c.pool.cfg.RequestTimeout, done: done, urgent: true})
 }
 
 // Throttle extends the timeouts of all requests by d, for which the broker reads nothing from this connection
@@ -123,7 +125,8 @@ func (c *Conn) Throttle(d time.Duration) {
 	}
 	for i := range c.mu.pending[c.mu.head:] {
 		call := &c.mu.pending[c.mu.head+i]
-		call.slow, call.deadline = call.slow.Add(d), call.deadline.Add(d)
+		call.slow = call.slow.Add(d)
+		call.deadline = call.deadline.Add(d)
 	}
 }
 
@@ -137,8 +140,8 @@ func (c *Conn) start() {
 }
 
 // submit writes or queues a request, or holds it back during a login. The calling goroutine writes a small request
-// itself if writeNow is set or no other request is in flight.
-func (c *Conn) submit(req outgoing, writeNow bool) error {
+// itself if the request is urgent or no other is in flight.
+func (c *Conn) submit(req outgoing) error {
 	f := req.f
 	if f.err != nil {
 		return f.err
@@ -147,29 +150,30 @@ func (c *Conn) submit(req outgoing, writeNow bool) error {
 	now := c.pool.Running().Now()
 
 	c.mu.Lock()
+	defer c.mu.Unlock()
 	if c.mu.err != nil {
-		err := c.mu.err
-		c.mu.Unlock()
 		f.release()
-		return err
+		return c.mu.err
 	}
-	if c.mu.reauthAt.IsZero() || !c.queueForLoginLocked(req, now) {
-		mayWrite := c.nonblocking != nil && req.done != nil && !c.mu.flushing
-		urgent := writeNow || len(c.mu.pending) == 0
-		if mayWrite && urgent && len(f.b) <= coalesceBytes {
-			c.writeNowLocked(req, now)
-		} else {
-			c.enqueueLocked(req, now)
-		}
+	if c.needsLoginLocked(f) {
+		c.holdForLoginLocked(req, now)
+		return nil
 	}
-	c.mu.Unlock()
+
+	canWriteNow := c.nonblocking != nil && req.done != nil && !c.mu.flushing && len(f.b) <= coalesceBytes
+	shouldWriteNow := req.urgent || len(c.mu.pending) == 0
+	if canWriteNow && shouldWriteNow {
+		c.writeNowLocked(req, now)
+	} else {
+		c.enqueueLocked(req, now)
+	}
 	return nil
 }
 
 // writeNowLocked avoids starting a flush goroutine for a single frame. It writes as much as the connection accepts
 // without blocking, and leaves the rest, and any error, to flush. It releases the mutex during the write.
 func (c *Conn) writeNowLocked(req outgoing, now time.Time) {
-	c.mu.flushing = true
+	c.mu.flushing = true // keeps enqueueLocked and other senders from starting a flush
 	c.enqueueLocked(req, now)
 	c.mu.out = slices.Delete(c.mu.out, 0, 1) // the queue has only this frame, since no flush was running
 	c.mu.Unlock()
@@ -235,6 +239,7 @@ func (c *Conn) flush() {
 		c.mu.out = spare[:0]
 		c.mu.Unlock()
 
+		// A request without a response has no pending call that could time out, so its write gets a deadline.
 		oneWay := slices.IndexFunc(frames, func(f *Frame) bool { return f.timeout > 0 })
 		if oneWay >= 0 {
 			_ = c.conn.SetWriteDeadline(time.Now().Add(frames[oneWay].timeout))
@@ -263,25 +268,25 @@ func (c *Conn) writeFrames(frames []*Frame, buf []byte) ([]byte, error) {
 	}
 
 	buf = buf[:0]
-	var err error
-	write := func(b []byte) {
-		if err == nil && len(b) > 0 {
-			_, err = c.conn.Write(b)
-		}
-	}
-
 	for _, f := range frames {
-		if len(buf)+len(f.b) > coalesceBytes {
-			write(buf)
+		if len(buf) > 0 && len(buf)+len(f.b) > coalesceBytes {
+			if _, err := c.conn.Write(buf); err != nil {
+				return buf, err
+			}
 			buf = buf[:0]
 		}
-		if len(f.b) > coalesceBytes {
-			write(f.b)
-		} else {
+		if len(f.b) <= coalesceBytes {
 			buf = append(buf, f.b...)
+			continue
+		}
+		if _, err := c.conn.Write(f.b); err != nil {
+			return buf, err
 		}
 	}
-	write(buf)
+	if len(buf) == 0 {
+		return buf, nil
+	}
+	_, err := c.conn.Write(buf)
 	return buf, err
 }
 
@@ -289,7 +294,8 @@ func (c *Conn) writeFrames(frames []*Frame, buf []byte) ([]byte, error) {
 func (c *Conn) read() {
 	r := bufio.NewReaderSize(socketReader{c}, 16<<10) // the rest of a larger response bypasses this buffer
 	var head [frameHeaderBytes]byte
-	trusted, limit := responseChunk, c.pool.cfg.ResponseBytesMax
+	limit := c.pool.cfg.ResponseBytesMax
+	trusted := responseChunk // see readBody; it grows with the responses that have really arrived
 	for {
 		if _, err := io.ReadFull(r, head[:]); err != nil {
 			c.Fail(fmt.Errorf("mq: connection to %s: %w", c.key.addr, err))
@@ -357,7 +363,7 @@ func (c *Conn) takeCall(correlation int32) (pendingCall, bool) {
 	if c.mu.head == len(c.mu.pending) {
 		c.mu.pending = c.mu.pending[:0]
 		c.mu.head = 0
-	} else if c.mu.head >= 64 && c.mu.head*2 >= len(c.mu.pending) {
+	} else if c.mu.head >= 64 && c.mu.head*2 >= len(c.mu.pending) { // a busy connection never empties the slice
 		n := copy(c.mu.pending, c.mu.pending[c.mu.head:])
 		clear(c.mu.pending[n:])
 		c.mu.pending = c.mu.pending[:n]

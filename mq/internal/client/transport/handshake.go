@@ -41,30 +41,35 @@ type brokerIdentity struct {
 // dial connects, negotiates versions and logs in. version is the version of ApiVersions to try first.
 func (p *Pool) dial(ctx context.Context, key connKey, version int16) (*Conn, error) {
 	nc, err := redial.Dial(ctx, p.cfg.Dial, key.addr)
-	if err == nil && p.cfg.TLS != nil {
-		nc, err = tlsconn.Client(ctx, nc, key.addr, p.cfg.TLS)
-	}
 	if err != nil {
 		return nil, err
+	}
+	if p.cfg.TLS != nil {
+		nc, err = tlsconn.Client(ctx, nc, key.addr, p.cfg.TLS)
+		if err != nil {
+			return nil, err
+		}
 	}
 
 	c := &Conn{pool: p, key: key, conn: nc}
 	c.start()
 	mayRetryOlder, err := c.negotiate(ctx, version, p.cluster.expectedBroker(key))
-	if err == nil && p.login != nil {
-		err = c.logIn(ctx)
+	if err != nil {
+		c.Fail(err)
+		tryOlder := mayRetryOlder && version > 0
+		if tryOlder && ctx.Err() == nil && !AuthenticationFailed(err) {
+			return p.dial(ctx, key, 0) // a broker from before KIP-511 closes the connection on an unknown version
+		}
+		return nil, secret.Explain(p.cfg.TLS, err) // in TLS 1.3 a refusal arrives after the handshake
 	}
-
-	if err == nil {
-		p.cfg.Logger.LogAttrs(ctx, slog.LevelDebug, "mq client: connected", slog.String("broker", key.addr))
-		return c, nil
+	if p.login != nil {
+		if err := c.logIn(ctx); err != nil {
+			c.Fail(err)
+			return nil, secret.Explain(p.cfg.TLS, err)
+		}
 	}
-	c.Fail(err)
-	tryOlder := mayRetryOlder && version > 0
-	if tryOlder && ctx.Err() == nil && !AuthenticationFailed(err) {
-		return p.dial(ctx, key, 0) // a broker from before KIP-511 closes the connection on an unknown version
-	}
-	return nil, secret.Explain(p.cfg.TLS, err) // in TLS 1.3 a refusal arrives after the handshake
+	p.cfg.Logger.LogAttrs(ctx, slog.LevelDebug, "mq client: connected", slog.String("broker", key.addr))
+	return c, nil
 }
 
 // ProcessToken is a random name for this process. A client sends it in ApiVersions, so that a broker in the same
@@ -73,16 +78,12 @@ var ProcessToken = rand.Text()
 
 // negotiate learns the broker's versions. mayRetryOlder reports that an older ApiVersions on a new connection may
 // succeed.
+//
+// If the broker refuses the version of ApiVersions, negotiate steps down on the same connection: from
+// apiVersionsTargeted to apiVersionsDefault, and from there to 0 unless the refusal itself lists the broker's versions.
 func (c *Conn) negotiate(ctx context.Context, version int16, want brokerIdentity) (mayRetryOlder bool, err error) {
-	cfg, addr := &c.pool.cfg, c.key.addr
-	req := kmsg.NewPtrApiVersionsRequest()
-	req.ClientSoftwareName = "vivarium"
-	req.ClientSoftwareVersion = "0"
-	req.UnknownTags.Set(wire.LifeTag, []byte(cmp.Or(cfg.LifeToken, ProcessToken)))
-	req.UnknownTags.Set(wire.SharedTag, []byte{wire.SharedAsk})
-	if c.key.class.isShared() {
-		req.UnknownTags.Set(wire.SharedTag, []byte{wire.SharedBegin})
-	}
+	timeout := c.pool.cfg.RequestTimeout
+	req := c.newAPIVersionsRequest()
 	if want.cluster != "" && version >= apiVersionsDefault {
 		req.ClusterID = &want.cluster
 		req.NodeID = want.id
@@ -91,46 +92,77 @@ func (c *Conn) negotiate(ctx context.Context, version int16, want brokerIdentity
 
 	for {
 		req.SetVersion(version)
-		body, err := newResponseSlot().exchange(ctx, c, req, cfg.RequestTimeout, cfg.RequestTimeout)
+		body, err := newResponseSlot().exchange(ctx, c, req, timeout, timeout)
 		if err != nil {
 			return true, err
 		}
-		resp := kmsg.NewPtrApiVersionsResponse()
-		resp.SetVersion(version)
+		// The error code comes first in every version, and decides how the rest is encoded.
 		unsupported := len(body) >= 2 && kerr.Code(binary.BigEndian.Uint16(body)) == kerr.UnsupportedVersion
 		if unsupported && version > apiVersionsDefault {
 			version = apiVersionsDefault
 			continue
 		}
+
+		resp := kmsg.NewPtrApiVersionsResponse()
+		resp.SetVersion(version)
 		if unsupported {
 			resp.SetVersion(0) // KIP-511: this response has version 0, whatever the request had
 		}
-		if err := wire.Decode(resp, body); err != nil && (!unsupported || version == 0) {
-			return false, fmt.Errorf("%w: ApiVersions response of %s: %w", ErrProtocol, addr, err)
+		canStepDown := unsupported && version > 0
+		if err := wire.Decode(resp, body); err != nil && !canStepDown {
+			return false, fmt.Errorf("%w: ApiVersions response of %s: %w", ErrProtocol, c.key.addr, err)
 		}
-		switch code := kerr.Code(resp.ErrorCode); {
-		case len(resp.ApiKeys) == 0 && unsupported && version > 0:
+		if canStepDown && len(resp.ApiKeys) == 0 {
 			version = 0
 			continue
-		case code == kerr.RebootstrapRequired: // as if the broker were down: callers refresh the metadata and retry
-			return false, fmt.Errorf("mq: %s is not broker %d of cluster %s any more: %w",
-				addr, want.id, want.cluster, cfg.CodeError(kerr.BrokerNotAvailable))
-		case code == kerr.ThrottlingQuotaExceeded:
-			return false, fmt.Errorf("mq: %s: %w", addr, errBrokerFull)
-		case code != kerr.None && !unsupported:
-			return false, cfg.OpError("negotiate versions", addr, "", cfg.CodeError(code))
 		}
-		c.versions = make(map[int16]VersionRange, len(resp.ApiKeys))
-		for _, k := range resp.ApiKeys {
-			c.versions[k.ApiKey] = VersionRange{k.MinVersion, k.MaxVersion}
+
+		if code := kerr.Code(resp.ErrorCode); code != kerr.None && !unsupported {
+			return false, c.negotiationError(code, want)
 		}
-		c.pool.running.CompareAndSwap(nil, pause.Find(string(wire.Tagged(&resp.UnknownTags, wire.RunningTag))))
-		c.brokerCanShare = wire.Tagged(&resp.UnknownTags, wire.SharedTag) != nil
-		c.transactionsV2 = slices.ContainsFunc(resp.FinalizedFeatures, func(f kmsg.ApiVersionsResponseFinalizedFeature) bool {
-			return f.Name == "transaction.version" && f.MaxVersionLevel >= 2
-		})
+		c.storeFeatures(resp)
 		return false, nil
 	}
+}
+
+// newAPIVersionsRequest returns a request with vivarium's tagged fields, which other brokers ignore. They name the
+// client's process, and ask about sharing the connection or begin to share it (shared.go).
+func (c *Conn) newAPIVersionsRequest() *kmsg.ApiVersionsRequest {
+	req := kmsg.NewPtrApiVersionsRequest()
+	req.ClientSoftwareName = "vivarium"
+	req.ClientSoftwareVersion = "0"
+	req.UnknownTags.Set(wire.LifeTag, []byte(cmp.Or(c.pool.cfg.LifeToken, ProcessToken)))
+	req.UnknownTags.Set(wire.SharedTag, []byte{wire.SharedAsk})
+	if c.key.class.isShared() {
+		req.UnknownTags.Set(wire.SharedTag, []byte{wire.SharedBegin})
+	}
+	return req
+}
+
+// negotiationError returns the error for the code with which a broker has refused ApiVersions.
+func (c *Conn) negotiationError(code kerr.Code, want brokerIdentity) error {
+	cfg, addr := &c.pool.cfg, c.key.addr
+	switch code {
+	case kerr.RebootstrapRequired: // as if the broker were down: callers refresh the metadata and retry
+		return fmt.Errorf("mq: %s is not broker %d of cluster %s any more: %w",
+			addr, want.id, want.cluster, cfg.CodeError(kerr.BrokerNotAvailable))
+	case kerr.ThrottlingQuotaExceeded:
+		return fmt.Errorf("mq: %s: %w", addr, errBrokerFull)
+	}
+	return cfg.OpError("negotiate versions", addr, "", cfg.CodeError(code))
+}
+
+// storeFeatures records what the broker supports and, if it runs in this process, its clock (see Pool.Running).
+func (c *Conn) storeFeatures(resp *kmsg.ApiVersionsResponse) {
+	c.versions = make(map[int16]VersionRange, len(resp.ApiKeys))
+	for _, k := range resp.ApiKeys {
+		c.versions[k.ApiKey] = VersionRange{k.MinVersion, k.MaxVersion}
+	}
+	c.pool.running.CompareAndSwap(nil, pause.Find(string(wire.Tagged(&resp.UnknownTags, wire.RunningTag))))
+	c.brokerCanShare = wire.Tagged(&resp.UnknownTags, wire.SharedTag) != nil
+	c.transactionsV2 = slices.ContainsFunc(resp.FinalizedFeatures, func(f kmsg.ApiVersionsResponseFinalizedFeature) bool {
+		return f.Name == "transaction.version" && f.MaxVersionLevel >= 2
+	})
 }
 
 // logIn authenticates with SASL, for the first time or again, and then sends the requests that were held back.
@@ -159,7 +191,8 @@ func (c *Conn) logIn(ctx context.Context) error {
 // until lastDeadline.
 func (c *Conn) reauthenticate(lastDeadline time.Time) {
 	running := c.pool.Running()
-	ctx, cancel := running.WithTimeout(c.pool.ctx, c.pool.cfg.RequestTimeout-running.Since(lastDeadline))
+	untilLastDeadline := -running.Since(lastDeadline)
+	ctx, cancel := running.WithTimeout(c.pool.ctx, untilLastDeadline+c.pool.cfg.RequestTimeout)
 	defer cancel()
 	if err := c.logIn(ctx); err != nil {
 		// Only the text is kept, so that requests in flight see an ordinary broken connection and are retried. The
@@ -168,23 +201,29 @@ func (c *Conn) reauthenticate(lastDeadline time.Time) {
 	}
 }
 
-// queueForLoginLocked holds a request back, and returns true, if the SASL session is about to expire. The first such
-// request starts the new login.
-func (c *Conn) queueForLoginLocked(req outgoing, now time.Time) bool {
-	if key := req.f.key(); time.Now().Before(c.mu.reauthAt) || key == kmsg.SASLHandshake || key == kmsg.SASLAuthenticate {
+// needsLoginLocked reports whether a request must wait for a new login, because the SASL session is about to expire.
+func (c *Conn) needsLoginLocked(f *Frame) bool {
+	if c.mu.reauthAt.IsZero() || time.Now().Before(c.mu.reauthAt) {
 		return false
 	}
-	if c.mu.awaitingLogin = append(c.mu.awaitingLogin, req); len(c.mu.awaitingLogin) == 1 {
-		lastDeadline := now
-		for _, call := range c.mu.pending[c.mu.head:] {
-			if call.deadline.After(lastDeadline) {
-				lastDeadline = call.deadline
-			}
-		}
-		if c.mu.throttledUntil.After(lastDeadline) {
-			lastDeadline = c.mu.throttledUntil
-		}
-		c.pool.wg.Go(func() { c.reauthenticate(lastDeadline) })
+	return f.key() != kmsg.SASLHandshake && f.key() != kmsg.SASLAuthenticate
+}
+
+// holdForLoginLocked holds a request back until logIn sends it. The first such request starts the new login.
+func (c *Conn) holdForLoginLocked(req outgoing, now time.Time) {
+	c.mu.awaitingLogin = append(c.mu.awaitingLogin, req)
+	if len(c.mu.awaitingLogin) > 1 {
+		return
 	}
-	return true
+
+	lastDeadline := now
+	for _, call := range c.mu.pending[c.mu.head:] {
+		if call.deadline.After(lastDeadline) {
+			lastDeadline = call.deadline
+		}
+	}
+	if c.mu.throttledUntil.After(lastDeadline) {
+		lastDeadline = c.mu.throttledUntil
+	}
+	c.pool.wg.Go(func() { c.reauthenticate(lastDeadline) })
 }

@@ -115,8 +115,9 @@ func Open(ctx context.Context, cfg Config) (*Pool, *Cluster) {
 // Pace returns Config.Pace.
 func (p *Pool) Pace() *beat.Pace { return p.cfg.Pace }
 
-// Running returns the time for the client's timeouts and locks. It is that of the first broker which the client has met
-// in its own process, so both leave out the same pauses (R29). Without such a broker it is nil, and leaves out none.
+// Running returns the clock for the client's timeouts and locks. If the client has connected to a broker in its own
+// process, this is that broker's clock, which stands still while the process is suspended. Client and broker then agree
+// on what has expired. Otherwise Running returns nil, which is a valid clock that never stands still.
 func (p *Pool) Running() *pause.Clock { return p.running.Load() }
 
 // Request is Get followed by Conn.RoundTrip.
@@ -177,22 +178,25 @@ func (p *Pool) connect(key connKey, slot *connSlot, dialing chan struct{}) {
 	conn, err := p.dial(ctx, key, apiVersionsDefault)
 	slow.Stop()
 	cancel()
+
 	p.mu.Lock()
 	defer p.mu.Unlock()
+	defer close(dialing)
 	slot.dialing = nil
 	slot.err = err
-	if err == nil {
-		slot.conn = conn
-		if ferr := conn.Err(); ferr != nil {
-			slot.conn = nil
-			slot.err = ferr
-		} else if p.mu.closed || p.mu.slots[key] != slot { // the pool or the class was closed during the dial
-			slot.conn = nil
-			slot.err = kerr.ErrClosed
-			p.wg.Go(func() { conn.Fail(kerr.ErrClosed) })
-		}
+	if err != nil {
+		return
 	}
-	close(dialing)
+	if err := conn.Err(); err != nil { // it has failed before onFail could find it in the slot
+		slot.err = err
+		return
+	}
+	if p.mu.closed || p.mu.slots[key] != slot { // the pool or the class was closed during the dial
+		slot.err = kerr.ErrClosed
+		p.wg.Go(func() { conn.Fail(kerr.ErrClosed) })
+		return
+	}
+	slot.conn = conn
 }
 
 // onFail empties the slot of a failed connection.
@@ -214,15 +218,16 @@ func (p *Pool) onFail(c *Conn, err error) {
 // watch checks all connections periodically. It fails those whose oldest request has timed out, and starts a probe for
 // silent ones. If a response is late or fetches bring no records, it has the metadata checked with another broker.
 //
-// A client that knows only one broker has no other to turn to. It checks once in a beat.QuietPeriod until a response is
-// late, which it notices before that request times out.
+// A client that knows only one broker cannot fail over, so frequent checks would only cost processor time. Until a
+// response is late it checks once in the longer beat.QuietPeriod, provided that no request can time out that soon.
 func (p *Pool) watch() {
 	period := max(min(p.cfg.RequestTimeout/20, slowAfter/5), 10*time.Millisecond)
 	mayBeQuiet := p.cfg.RequestTimeout > slowAfter+beat.QuietPeriod
 	tick := p.cfg.Pace.New(period)
 	defer tick.Stop()
 
-	crossChecked, waited := time.Now(), period
+	crossChecked := time.Now()
+	waited := period // the length of the current tick
 	for wake.Wait(p.ctx, tick.C) {
 		now := time.Now()
 		if now.Sub(crossChecked) >= crossCheckPeriod {

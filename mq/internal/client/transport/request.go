@@ -76,14 +76,14 @@ var framePool = sync.Pool{New: func() any { return new(Frame) }}
 // filled in when it is sent.
 func (c *Conn) Encode(req kmsg.Request) *Frame {
 	f := framePool.Get().(*Frame)
-	b := append(slices.Grow(f.b[:0], batchBytes(req)), 0, 0, 0, 0)
+	b := append(slices.Grow(f.b[:0], batchBytes(req)), 0, 0, 0, 0) // the length
 	b = binary.BigEndian.AppendUint16(b, uint16(req.Key()))
 	b = binary.BigEndian.AppendUint16(b, uint16(req.GetVersion()))
-	b = append(b, 0, 0, 0, 0)
+	b = append(b, 0, 0, 0, 0) // the correlation id
 	b = binary.BigEndian.AppendUint16(b, uint16(len(c.pool.cfg.ClientID)))
 	b = append(b, c.pool.cfg.ClientID...)
 	if req.IsFlexible() {
-		b = append(b, 0)
+		b = append(b, 0) // the header has no tagged fields
 	}
 
 	f.b = req.AppendTo(b)
@@ -144,7 +144,7 @@ func (c *Conn) RoundTripAsIs(ctx context.Context, req kmsg.Request, wait time.Du
 	if err != nil {
 		return nil, err
 	}
-	return c.decode(req, body, false)
+	return c.decode(req, body, copyStrings)
 }
 
 // Poller makes one round trip after another, and reuses its memory for them. The zero value is ready to use. It is not
@@ -176,7 +176,7 @@ func (p *Poller) RoundTrip(ctx context.Context, c *Conn, req kmsg.Request, wait 
 	if resp := c.decodeInto(&p.memory, req.Key(), req.GetVersion(), body); resp != nil {
 		return resp, nil
 	}
-	return c.decode(req, body, true)
+	return c.decode(req, body, aliasStrings)
 }
 
 // responseSlot passes responses, one at a time, from a connection's reader to a waiting caller. It must not be reused
@@ -200,7 +200,7 @@ func newResponseSlot() responseSlot {
 func (s responseSlot) exchange(ctx context.Context, c *Conn, req kmsg.Request, slow, timeout time.Duration) ([]byte, error) {
 	f := c.Encode(req)
 	size := len(f.b) - frameHeaderBytes
-	if err := c.submit(outgoing{f, slow, timeout, s.put}, false); err != nil {
+	if err := c.submit(outgoing{f: f, slow: slow, timeout: timeout, done: s.put}); err != nil {
 		return nil, NotSent(err)
 	}
 	select {
@@ -229,11 +229,11 @@ func (c *Conn) Decode(key, version int16, body []byte) (kmsg.Response, error) {
 		return nil, fmt.Errorf("%w: no decoder for %s", errors.ErrUnsupported, kmsg.NameForKey(key))
 	}
 	req.SetVersion(version)
-	return c.decode(req, body, true)
+	return c.decode(req, body, aliasStrings)
 }
 
-// decodeInto returns a response that aliases body and is valid until memory is used again, or nil if memory cannot
-// decode it.
+// decodeInto is the fast path for frequent responses, which reuses memory. The response aliases body, and is valid
+// until memory is used again. decodeInto returns nil if the caller must fall back to decode.
 func (c *Conn) decodeInto(memory *wire.FastDecoder, key, version int16, body []byte) kmsg.Response {
 	resp := memory.Response(key, version, body)
 	if resp != nil {
@@ -242,7 +242,14 @@ func (c *Conn) decodeInto(memory *wire.FastDecoder, key, version int16, body []b
 	return resp
 }
 
-// decode decodes the response to req and notes its throttle time. With alias, its strings and bytes point into body.
+// The values of decode's parameter alias.
+const (
+	copyStrings  = false
+	aliasStrings = true
+)
+
+// decode decodes the response to req and notes its throttle time. Its byte slices point into body, and with alias its
+// strings do too.
 func (c *Conn) decode(req kmsg.Request, body []byte, alias bool) (kmsg.Response, error) {
 	resp := req.ResponseKind()
 	resp.SetVersion(req.GetVersion())

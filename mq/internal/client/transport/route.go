@@ -45,8 +45,9 @@ func (c *Cluster) RequestAny(ctx context.Context, build func() kmsg.Request) (km
 	return resp, err
 }
 
-// RequestOther is RequestAny for a request about the broker at addr, which it asks last. It begins with a random one of
-// the others, connected or not: one that is cut off from its cluster responds promptly, but with stale metadata.
+// RequestOther is RequestAny for a request about the broker at addr, which it asks last. It begins with a random other
+// broker of the rotation. Always preferring a connected broker would not do: if that broker is cut off from its
+// cluster, it keeps responding promptly with stale metadata.
 func (c *Cluster) RequestOther(ctx context.Context, addr string, build func() kmsg.Request) (kmsg.Response, error) {
 	addrs := c.candidates()
 	choices := c.rotationSize(addrs)
@@ -80,6 +81,7 @@ func (c *Cluster) rotatedCandidates() []string {
 	return addrs
 }
 
+// takeTurnLocked moves a broker to the end of the rotation.
 func (c *Cluster) takeTurnLocked(addr string) {
 	c.mu.turn++
 	c.mu.lastTurn[addr] = c.mu.turn
@@ -114,6 +116,7 @@ func (c *Cluster) requestFirst(ctx context.Context, addrs []string, build func()
 	hedge := time.NewTicker(hedgeAfter)
 	defer hedge.Stop()
 	var lastErr error = c.pool.cfg.CodeError(kerr.BrokerNotAvailable)
+	// Each round asks one more broker, and then waits for a result or for the next hedge.
 	for asked, failed := 0, 0; failed < len(addrs); {
 		if asked < len(addrs) {
 			if !ask(addrs[asked]) {
@@ -156,33 +159,38 @@ func (c *Cluster) RefreshAvoiding(addr string, topics ...string) {
 	c.RefreshSoon(topics...)
 }
 
-// crossCheck asks for a refresh soon, from the broker whose turn it is. A single broker has nobody to contradict it.
+// crossCheck checks the view against the broker whose turn it is, in case the view came from a cut-off broker.
 //
 // If the view has a digest (a hash of the cluster's metadata), crossCheck first compares only that, which costs the
 // same however many topics there are.
 func (c *Cluster) crossCheck() {
+	if len(c.View().Brokers) <= 1 {
+		return
+	}
 	refresh := func() {
 		c.rotateNext.Store(true)
 		c.refreshPeriodically()
 	}
-	switch known := c.digest.Load(); {
-	case len(c.View().Brokers) <= 1:
-	case known == 0:
+	known := c.digest.Load()
+	if known == 0 {
 		refresh()
-	default:
-		c.pool.Go(func() {
-			if _, from, digest, _ := c.requestMetadata(c.pool.ctx, c.rotatedCandidates(), nil); digest != known {
-				c.mu.Lock()
-				delete(c.mu.lastTurn, from) // so that the refresh goes to the same broker
-				c.mu.Unlock()
-				refresh()
-			}
-		})
+		return
 	}
+
+	c.pool.Go(func() {
+		_, from, digest, _ := c.requestMetadata(c.pool.ctx, c.rotatedCandidates(), nil) // after an error digest is 0
+		if digest == known {
+			return
+		}
+		c.mu.Lock()
+		delete(c.mu.lastTurn, from) // so that the refresh goes to the same broker
+		c.mu.Unlock()
+		refresh()
+	})
 }
 
-// hasLeft reports whether an address that the metadata does not list is that of a former or a suspected broker. Any
-// other may be another name of a live one.
+// hasLeft is for an address that the view does not list, such as a seed. It reports whether the address was listed
+// earlier or is suspected. If neither holds, the address may just be an alias of a live broker.
 func (c *Cluster) hasLeft(addr string) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -196,8 +204,9 @@ const (
 	rankLeft
 )
 
-// candidates returns the addresses to ask: connected ones first, then suspected ones, and last those of brokers that
-// have left, which may be running but cut off. Among brokers of equal rank the first is random.
+// candidates returns the addresses of the view's brokers, the seeds and the last responder, in the order in which to
+// ask them: unsuspected brokers, then suspected ones, then those that have left the cluster and may be running but cut
+// off. Within each of these ranks connected addresses come first. Among equal brokers the first is random.
 func (c *Cluster) candidates() []string {
 	brokers := c.View().Brokers
 	var addrs []string

@@ -25,7 +25,7 @@ import (
 // several, busy queues use several processors.
 const sharedClasses = 4
 
-// shared returns the class of shared connections that stands in for a private one. Those classes are negative.
+// shared maps a private class, which is positive, to one of the classes of shared connections: -1 to -sharedClasses.
 func (c Class) shared() Class { return -1 - c%sharedClasses }
 
 func (c Class) isShared() bool { return c < 0 }
@@ -44,14 +44,17 @@ func (p *Pool) Link(ctx context.Context, addr string, class Class) (*Link, error
 		return nil, err
 	}
 	if conn.brokerCanShare {
-		l := &Link{slot: p.addLink(connKey{addr, class.shared()})}
-		if l.Conn, err = p.Get(ctx, addr, class.shared()); err == nil && l.brokerCanShare {
-			return l, nil
-		}
-		p.removeLink(connKey{addr, class.shared()}, l.slot)
-		if err != nil { // without an error, the address now has an older broker that cannot share
+		key := connKey{addr, class.shared()}
+		slot := p.addLink(key) // before Get, so that closing another link does not close the connection meanwhile
+		shared, err := p.Get(ctx, addr, key.class)
+		if err != nil {
+			p.removeLink(key, slot)
 			return nil, err
 		}
+		if shared.brokerCanShare {
+			return &Link{Conn: shared, slot: slot}, nil
+		}
+		p.removeLink(key, slot) // the address now has an older broker, which cannot share
 	}
 	if conn, err = p.Get(ctx, addr, class); err != nil {
 		return nil, err
@@ -85,11 +88,12 @@ func (p *Pool) removeLink(key connKey, slot *connSlot) {
 	}
 }
 
-// Shared reports whether the link is part of a shared connection. Then a long poll costs nothing while it waits, ends
-// at the session's next request, and may last long.
+// Shared reports whether the link uses a shared connection. A long poll there delays no other request, and the broker
+// ends it at the session's next request, so the caller may ask for a long wait.
 func (l *Link) Shared() bool { return l.slot != nil }
 
-// Close ends the link. The broker then ends the member's session, if that is still open, as after a lost connection.
+// Close ends the link. open says whether the member's share session is still open at the broker. A broker drops that
+// session when its connection closes; since a shared connection stays open, Close sends a request to the same effect.
 func (l *Link) Close(group, member string, open bool) {
 	if !l.Shared() {
 		l.Fail(kerr.ErrClosed)
@@ -112,25 +116,18 @@ func (c *Conn) mayRespondOutOfOrder(key kmsg.Key) bool {
 // show the broker that the client is alive, and time out like any request if the broker is not. An overdue share
 // request fails without closing the connection.
 func (c *Conn) keepAlive(now time.Time) {
-	// All connections ping at the tick that begins a second, which may come a little early by the wall clock.
-	second := now.Add(c.pool.Running().Paused() + beat.IdlePeriod).Truncate(wire.PingMillis * time.Millisecond)
-	if !c.key.class.isShared() || second.Equal(c.lastPingAt) {
+	// Act once in each ping period. The periods are aligned to the wall clock, so that all connections ping at the same
+	// tick. That tick may come a little early, which adding beat.IdlePeriod makes up for.
+	wallTime := now.Add(c.pool.Running().Paused())
+	periodStart := wallTime.Add(beat.IdlePeriod).Truncate(wire.PingMillis * time.Millisecond)
+	if !c.key.class.isShared() || periodStart.Equal(c.lastPingAt) {
 		return
 	}
-	c.lastPingAt = second
+	c.lastPingAt = periodStart
 
-	var overdue []pendingCall
-	slow := false
 	c.mu.Lock()
-	ping := len(c.mu.unordered) > 0 && c.mu.head == len(c.mu.pending)
-	for id, call := range c.mu.unordered {
-		late := call.done != nil && now.After(call.slow) && now.After(c.mu.throttledUntil.Add(slowAfter))
-		slow = slow || late
-		if call.done != nil && now.After(call.deadline) && now.After(c.mu.throttledUntil.Add(c.pool.cfg.RequestTimeout)) {
-			overdue = append(overdue, call)
-			c.mu.unordered[id] = pendingCall{}
-		}
-	}
+	ping := len(c.mu.unordered) > 0 && c.mu.head == len(c.mu.pending) // an ordered request in flight serves as a ping
+	overdue, slow := c.expireUnorderedLocked(now)
 	c.mu.Unlock()
 
 	if slow {
@@ -142,6 +139,24 @@ func (c *Conn) keepAlive(now time.Time) {
 	if ping {
 		_ = c.SendNow(kmsg.NewPtrApiVersionsRequest(), 0, func([]byte, error) {}) // if it fails, so has the connection
 	}
+}
+
+// expireUnorderedLocked marks the share requests that have passed their deadlines as timed out, and returns them for
+// the caller to fail. slow reports whether any request is late. Throttling by the broker postpones both limits.
+func (c *Conn) expireUnorderedLocked(now time.Time) (overdue []pendingCall, slow bool) {
+	for id, call := range c.mu.unordered {
+		if call.done == nil { // it has timed out earlier
+			continue
+		}
+		if now.After(call.slow) && now.After(c.mu.throttledUntil.Add(slowAfter)) {
+			slow = true
+		}
+		if now.After(call.deadline) && now.After(c.mu.throttledUntil.Add(c.pool.cfg.RequestTimeout)) {
+			overdue = append(overdue, call)
+			c.mu.unordered[id] = pendingCall{}
+		}
+	}
+	return overdue, slow
 }
 
 // skipOversized skips a response that is too long, and fails its request alone with err. It returns false if the

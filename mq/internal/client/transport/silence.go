@@ -38,8 +38,10 @@ func (c *Conn) fetchedNothing() bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	fetched := c.mu.sentFetch
-	c.mu.sentFetch = fetched && (c.mu.head < len(c.mu.pending) || len(c.mu.unordered) > 0)
-	return !c.gotRecords.Swap(false) && fetched
+	stillInFlight := c.mu.head < len(c.mu.pending) || len(c.mu.unordered) > 0
+	c.mu.sentFetch = fetched && stillInFlight // a long poll counts for the next call too
+	gotRecords := c.gotRecords.Swap(false)
+	return fetched && !gotRecords
 }
 
 // socketReader is what a connection reads its responses from.
@@ -91,16 +93,22 @@ func (p *Pool) startProbe(addr string) {
 func (p *Pool) probe(addr string) {
 	var network redial.Probe
 	defer network.Stop()
-	for ; len(p.silent(addr)) > 0 && p.ctx.Err() == nil; _ = retry.Sleep(p.ctx, redial.Period) {
-		if p.responds(addr) {
-			continue
+	for len(p.silent(addr)) > 0 && p.ctx.Err() == nil {
+		if !p.responds(addr) {
+			p.cluster.RefreshAvoiding(addr)
+			if p.isUnlisted(addr) {
+				p.failSilent(addr, "is silent, and is not one of the cluster's brokers")
+			}
+			network.Start(p.ctx, p.cfg.Dial, addr, func() { p.failSilent(addr, "is silent although the network has returned") })
 		}
-		p.cluster.RefreshAvoiding(addr)
-		if brokers := p.cluster.View().Brokers; len(brokers) > 0 && !slices.Contains(slices.Collect(maps.Values(brokers)), addr) {
-			p.failSilent(addr, "is silent, and is not one of the cluster's brokers")
-		}
-		network.Start(p.ctx, p.cfg.Dial, addr, func() { p.failSilent(addr, "is silent although the network has returned") })
+		_ = retry.Sleep(p.ctx, redial.Period)
 	}
+}
+
+// isUnlisted reports whether the metadata lists brokers, and none of them is at addr.
+func (p *Pool) isUnlisted(addr string) bool {
+	brokers := p.cluster.View().Brokers
+	return len(brokers) > 0 && !slices.Contains(slices.Collect(maps.Values(brokers)), addr)
 }
 
 // responds reports whether the broker at addr shows a sign of life within slowAfter.

@@ -27,13 +27,15 @@ type topicUser struct {
 
 // refreshScope says which topics a refresh is wanted for.
 type refreshScope struct {
-	all    bool
-	topics map[string]struct{}
+	all    bool                // a caller has asked for all tracked topics, so all users are notified
+	topics map[string]struct{} // the topics that callers have named; their users are notified
 	// hasNewTopic reports that one of topics has never been requested. Such a refresh is no retry, and needs no pause.
 	hasNewTopic bool
-	// periodic makes the refresh include all topics, although no user waits for them.
+	// periodic also makes the refresh include all topics, but notifies the users of a topic only if it has changed.
 	periodic bool
 }
+
+func (s refreshScope) includesAllTopics() bool { return s.all || s.periodic }
 
 // Track keeps topics in the view until shortly after ctx has ended. The caller must ask for the first refresh. With
 // create, refreshes ask brokers to create the topics that are missing.
@@ -41,7 +43,8 @@ type refreshScope struct {
 // changed, which may be nil, is called after each refresh that was asked for one of the topics, or has changed one of
 // them, the list of brokers or the cluster's id. It runs before Refresh returns to its callers. changed must not block.
 func (c *Cluster) Track(ctx context.Context, create bool, changed func(), topics ...string) {
-	user, topics := &topicUser{create, changed}, slices.Clone(topics)
+	user := &topicUser{create, changed}
+	topics = slices.Clone(topics)
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	for _, name := range topics {
@@ -99,7 +102,8 @@ func (c *Cluster) wantLocked(topics []string) {
 
 // takeWantedLocked returns the scope of the next refresh, its topics, and those of them that brokers are to create.
 func (c *Cluster) takeWantedLocked() (wanted refreshScope, topics, create []string) {
-	wanted, c.mu.wanted = c.mu.wanted, refreshScope{}
+	wanted = c.mu.wanted
+	c.mu.wanted = refreshScope{}
 	for _, signal := range []chan struct{}{c.wake, c.skipPause} { // this refresh serves all who have asked so far
 		select {
 		case <-signal:
@@ -109,7 +113,7 @@ func (c *Cluster) takeWantedLocked() (wanted refreshScope, topics, create []stri
 
 	names := maps.Keys(wanted.topics)
 	view := c.View()
-	if wanted.all || wanted.periodic {
+	if wanted.includesAllTopics() {
 		names = maps.Keys(c.mu.topics)
 	}
 	for name := range names {
@@ -119,7 +123,9 @@ func (c *Cluster) takeWantedLocked() (wanted refreshScope, topics, create []stri
 		}
 		t.requested = true
 		topics = append(topics, name)
-		if seen := view.Topics.Get(name); (seen == nil || seen.ErrorCode != 0) && t.creates() {
+		seen := view.Topics.Get(name)
+		missing := seen == nil || seen.ErrorCode != 0
+		if missing && t.creates() {
 			create = append(create, name)
 		}
 	}
@@ -129,6 +135,7 @@ func (c *Cluster) takeWantedLocked() (wanted refreshScope, topics, create []stri
 	return wanted, topics, create
 }
 
+// creates reports whether any user wants brokers to create the topic.
 func (t *trackedTopic) creates() bool {
 	for user := range t.users {
 		if user.create {
@@ -149,8 +156,9 @@ func (c *Cluster) publishLocked(wanted refreshScope, requested []string, resp *k
 		c.mu.everListed[addr] = true
 	}
 
+	// A change of the brokers concerns the users of all topics.
 	if !maps.Equal(before.Brokers, v.Brokers) || before.ClusterID != v.ClusterID {
-		if len(requested) < len(c.mu.topics) && !wanted.all && !wanted.periodic { // the other topics may have new leaders too
+		if len(requested) < len(c.mu.topics) && !wanted.includesAllTopics() { // the other topics may have new leaders too
 			c.wantLocked(nil)
 		}
 		wanted.all = true

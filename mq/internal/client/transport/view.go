@@ -11,8 +11,12 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
 )
 
-// epochRewindsMax is how many times in a row an older leader epoch is ignored before it is accepted. In a cluster
-// without topic ids, the topic may have been deleted and created again.
+// Successive Metadata responses may come from different brokers, so a later response may be older than the view. This
+// file merges responses so that the view does not go back in time. A rewind is a response that would take a partition
+// back to an older leader epoch, or a recreated topic back to its former id.
+
+// epochRewindsMax is how many rewinds in a row are ignored before the client believes them. In a cluster without topic
+// ids, a lower epoch may mean that the topic was deleted and created again.
 const epochRewindsMax = 5
 
 // View is the cluster's metadata at one moment. It is shared, and nothing in it may be modified.
@@ -28,7 +32,7 @@ type Topic struct {
 	ID         [16]byte
 	ErrorCode  int16
 	Partitions []Partition
-	rewinds    []int    // by partition: how many older leader epochs were ignored in a row
+	rewinds    []int    // by partition: how many rewinds were ignored in a row; 0 if the last response was accepted
 	formerID   [16]byte // of the last topic that had this name before, if the client has seen one
 }
 
@@ -76,17 +80,22 @@ func (v *View) merge(resp *kmsg.MetadataResponse) (next *View, stale bool) {
 	}
 
 	for i := range resp.Topics {
-		if t := &resp.Topics[i]; t.Topic != nil {
-			merged := mergeTopic(v.Topics.Get(*t.Topic), t)
-			if !merged.equal(v.Topics.Get(*t.Topic)) {
-				next.Topics = next.Topics.With(*t.Topic, merged)
-			}
-			for n, rewinds := range merged.rewinds {
-				leader := merged.Partitions[n].Leader
-				if rewinds > 0 && len(t.Partitions) > 0 {
-					stale = true
-					next.keepBroker(v, leader)
-				}
+		t := &resp.Topics[i]
+		if t.Topic == nil {
+			continue
+		}
+		old := v.Topics.Get(*t.Topic)
+		merged := mergeTopic(old, t)
+		if !merged.equal(old) {
+			next.Topics = next.Topics.With(*t.Topic, merged)
+		}
+		if len(t.Partitions) == 0 { // a response without partitions has no epochs that could be stale
+			continue
+		}
+		for partition, rewinds := range merged.rewinds {
+			if rewinds > 0 {
+				stale = true
+				next.keepBroker(v, merged.Partitions[partition].Leader)
 			}
 		}
 	}
@@ -128,10 +137,14 @@ func mergeTopic(old *Topic, t *kmsg.MetadataResponseTopic) *Topic {
 	}
 
 	next.formerID = old.formerID
+	hasID := next.ID != [16]byte{} // then the topic is certainly the same, and its epochs never fall
 	for i := range min(len(old.Partitions), len(next.Partitions)) {
 		epoch := next.Partitions[i].LeaderEpoch
 		rewound := epoch >= 0 && epoch < old.Partitions[i].LeaderEpoch
-		if rewound && (old.rewinds[i] < epochRewindsMax || next.ID != [16]byte{}) {
+		if !rewound {
+			continue
+		}
+		if hasID || old.rewinds[i] < epochRewindsMax {
 			next.Partitions[i] = old.Partitions[i]
 			next.rewinds[i] = old.rewinds[i] + 1
 		}
@@ -139,11 +152,13 @@ func mergeTopic(old *Topic, t *kmsg.MetadataResponseTopic) *Topic {
 	return next
 }
 
-// replaceTopic returns a topic's state after a response with another id. The id of the topic's predecessor comes from a
-// broker with stale metadata, and would make consumers start over. So it is ignored as an older leader epoch is.
+// replaceTopic returns a topic's state after a response with another topic id. Usually the topic was deleted or
+// recreated. But a return to the former id suggests a broker with stale metadata, and would make consumers start over.
+// Such a response is ignored, and counted as a rewind of every partition.
 func replaceTopic(old, next *Topic) *Topic {
 	wentBack := next.ID == old.formerID && next.ID != [16]byte{}
-	if !wentBack || len(old.rewinds) == 0 || old.rewinds[0] >= epochRewindsMax {
+	ignore := wentBack && len(old.rewinds) > 0 && old.rewinds[0] < epochRewindsMax
+	if !ignore {
 		next.formerID = cmp.Or(old.ID, old.formerID)
 		return next
 	}
