@@ -83,27 +83,43 @@ func (be *backend) serveSetting(w http.ResponseWriter, r *http.Request) error {
 	ctx, cancel := context.WithTimeout(r.Context(), writeTimeout)
 	defer cancel()
 	if in.Group != "" {
-		var g *group
-		if g, err = be.findGroup(ctx, in.Group); err == nil {
-			err = client.AlterGroupConfigs(ctx, g.id, change)
-		}
-	} else if _, err = writableTopic(ctx, client, in.Topic, -1); err == nil {
-		err = client.AlterTopicConfigs(ctx, in.Topic, change)
+		err = be.alterGroup(ctx, client, in.Group, change)
+	} else {
+		err = alterTopic(ctx, client, in.Topic, change)
 	}
-	if err == nil {
-		be.settingsChanged.Add(1)
-		replyJSON(w, struct{}{})
+	if err != nil {
+		return err
 	}
-	return err
+	be.settingsChanged.Add(1)
+	replyJSON(w, struct{}{})
+	return nil
 }
 
-// writableTopic describes a topic, and refuses one that viewers may not change.
+func (be *backend) alterGroup(ctx context.Context, client *mq.Client, name string, change mq.ConfigChange) error {
+	g, err := be.findGroup(ctx, name)
+	if err != nil {
+		return err
+	}
+	return client.AlterGroupConfigs(ctx, g.id, change)
+}
+
+func alterTopic(ctx context.Context, client *mq.Client, name string, change mq.ConfigChange) error {
+	if _, err := writableTopic(ctx, client, name, allPartitions); err != nil {
+		return err
+	}
+	return client.AlterTopicConfigs(ctx, name, change)
+}
+
+// writableTopic is describeTopic, but it refuses internal topics, which viewers may not change.
 func writableTopic(ctx context.Context, client *mq.Client, name string, index int64) (*topic, error) {
 	t, err := describeTopic(ctx, client, name, index)
-	if err == nil && t.Internal {
+	if err != nil {
+		return nil, err
+	}
+	if t.Internal {
 		return nil, badRequest("%s belongs to the brokers", t.Name)
 	}
-	return t, err
+	return t, nil
 }
 
 func (be *backend) findGroup(ctx context.Context, name string) (*group, error) {
@@ -132,7 +148,8 @@ func (be *backend) serveReset(w http.ResponseWriter, r *http.Request) error {
 		return err
 	}
 
-	ctx, cancel := context.WithTimeout(be.ctx, writeTimeout) // cut short, it would move only some partitions
+	// The reset outlives the HTTP request. If a viewer's leaving cancelled it, only some partitions would move.
+	ctx, cancel := context.WithTimeout(be.ctx, writeTimeout)
 	defer cancel()
 	g, err := be.findGroup(ctx, in.Group)
 	if err != nil {
@@ -159,22 +176,27 @@ func (be *backend) serveReset(w http.ResponseWriter, r *http.Request) error {
 
 	if errors.Is(err, mq.ErrNonEmptyGroup) || errors.Is(err, mq.ErrUnknownMemberID) {
 		return statusError(http.StatusConflict, "the group has members: stop them first")
-	} else if err == nil {
-		replyJSON(w, map[string]int{"partitions": len(offsets)})
 	}
-	return err
+	if err != nil {
+		return err
+	}
+	replyJSON(w, map[string]int{"partitions": len(offsets)})
+	return nil
 }
 
 // offsets returns the offsets that the group will have after the reset.
 func (in *resetRequest) offsets(ctx context.Context, client *mq.Client) (map[mq.TopicPartition]int64, error) {
-	index, badIndex := parseNumber("partition", in.Partition, -1)
-	at, badAt := parseNumber(in.To, in.At, -1)
-	switch err := errors.Join(badIndex, badAt); {
-	case !slices.Contains([]string{"earliest", "latest", "time", "offset"}, in.To):
+	if !slices.Contains([]string{"earliest", "latest", "time", "offset"}, in.To) {
 		return nil, badRequest("a group is reset to earliest, latest, a time or an offset, not to %.40q", in.To)
-	case err != nil:
+	}
+	index, badIndex := parseNumber("partition", in.Partition, allPartitions)
+	at, badAt := parseNumber(in.To, in.At, -1)
+	if err := errors.Join(badIndex, badAt); err != nil {
 		return nil, err
-	case (at >= 0) != (in.To == "time" || in.To == "offset"):
+	}
+	hasAt := at >= 0
+	needsAt := in.To == "time" || in.To == "offset"
+	if hasAt != needsAt {
 		return nil, badRequest("a reset to a time or an offset needs one, and the others take none")
 	}
 
@@ -191,7 +213,6 @@ func (in *resetRequest) offsets(ctx context.Context, client *mq.Client) (map[mq.
 	readOffsetRanges(ctx, client, t.partitionList, since)
 	offsets := map[mq.TopicPartition]int64{}
 	for _, p := range t.partitionList {
-		offsets[p.topicPartition()] = int64(p.Start)
 		switch {
 		case !p.hasFreshOffsets():
 			return nil, errNoLeader(p)
@@ -201,6 +222,8 @@ func (in *resetRequest) offsets(ctx context.Context, client *mq.Client) (map[mq.
 			return nil, badRequest("partition %d has the offsets %d to %d, not %d", p.Partition, p.Start, p.End, at)
 		case in.To == "offset":
 			offsets[p.topicPartition()] = at
+		default: // for a reset to a time, Start is the first offset at or after that time
+			offsets[p.topicPartition()] = int64(p.Start)
 		}
 	}
 	return offsets, nil

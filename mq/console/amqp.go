@@ -102,7 +102,8 @@ func (be *backend) amqpPage(ctx context.Context, query url.Values) (any, error) 
 	if client.Err() != nil {
 		be.zookeeper.discard()
 		return nil, client.Err()
-	} else if err != nil {
+	}
+	if err != nil {
 		return nil, err
 	}
 
@@ -131,7 +132,8 @@ func (p *amqpPage) read(ctx context.Context, client *zk.Client, filter string) e
 	return nil
 }
 
-// amqpRoots returns the top znodes that have the directories of gateways.
+// amqpRoots finds the gateways' roots: the children of "/" that have znodes for exchanges and for bindings. It always
+// tries the default name, since an ACL may forbid listing "/".
 func amqpRoots(ctx context.Context, client *zk.Client) (roots []string, _ error) {
 	names, _, err := client.Children(ctx, "/")
 	if err != nil && !errors.Is(err, zk.ErrNoAuth) {
@@ -139,7 +141,10 @@ func amqpRoots(ctx context.Context, client *zk.Client) (roots []string, _ error)
 	}
 
 	slices.Sort(names)
-	names = slices.Compact(slices.Sorted(slices.Values(append(firstN(names, listMax), "amqp"))))
+	names = append(firstN(names, listMax), "amqp")
+	slices.Sort(names)
+	names = slices.Compact(names)
+
 	var reads []zk.Op
 	for _, name := range names {
 		reads = append(reads, zk.GetOp("/"+name+"/"+topology.ExchangesDir), zk.GetOp("/"+name+"/"+topology.BindingsDir))
@@ -151,7 +156,8 @@ func amqpRoots(ctx context.Context, client *zk.Client) (roots []string, _ error)
 	}
 
 	for i, name := range names {
-		if !errors.Is(results[2*i].Err, zk.ErrNoNode) && !errors.Is(results[2*i+1].Err, zk.ErrNoNode) {
+		exchanges, bindings := results[2*i], results[2*i+1]
+		if !errors.Is(exchanges.Err, zk.ErrNoNode) && !errors.Is(bindings.Err, zk.ErrNoNode) {
 			roots = append(roots, name)
 		}
 	}
@@ -190,8 +196,8 @@ func (p *amqpPage) readRoot(ctx context.Context, client *zk.Client, root string)
 // add adds what the znodes of one root describe, and the built-in exchanges of the virtual hosts in use.
 func (p *amqpPage) add(root string, znodes []topology.Znode, filter string) {
 	hosts := map[string]bool{"/": true}
-	exists := map[string]bool{}
-	consumers := map[string]int{}
+	exists := map[string]bool{}   // the ids of exchanges and ready queues; a binding is shown only if both its ends exist
+	consumers := map[string]int{} // by queue id
 	var exchanges []*topology.Exchange
 	for _, z := range znodes {
 		switch {
@@ -218,17 +224,12 @@ func (p *amqpPage) add(root string, znodes []topology.Znode, filter string) {
 
 	for _, e := range exchanges {
 		exists[e.ID] = true
-		row := amqpExchange{amqpPlace{root, e.VirtualHost}, e.Name, e.Type, amqpFeatures(e.Durable, e.AutoDelete, e.Internal, "internal"), argumentText(e.Arguments)}
-		p.Exchanges.add(row, filter, e.VirtualHost, e.Name)
+		p.Exchanges.add(newAMQPExchange(root, e), filter, e.VirtualHost, e.Name)
 	}
 
 	for _, z := range znodes {
 		if q := z.Queue; q != nil && exists[q.ID] {
-			row := amqpQueue{amqpPlace{root, q.VirtualHost}, q.Name, q.Topic, amqpFeatures(q.Durable, q.AutoDelete, q.Topic == "", "exclusive"), argumentText(q.Arguments), -1, -1, -1}
-			if q.Topic != "" {
-				row.Consumers = consumers[q.ID]
-			}
-			p.Queues.add(row, filter, q.VirtualHost, q.Name, q.Topic)
+			p.Queues.add(newAMQPQueue(root, q, consumers[q.ID]), filter, q.VirtualHost, q.Name, q.Topic)
 		} else if b := z.Binding; b != nil && exists[b.SourceID] && exists[b.DestinationID] {
 			row := amqpBinding{amqpPlace{root, b.VirtualHost}, b.Source, b.Destination, b.ToExchange, b.Key, argumentText(b.Arguments)}
 			p.Bindings.add(row, filter, b.VirtualHost, b.Source, b.Destination, b.Key)
@@ -236,12 +237,39 @@ func (p *amqpPage) add(root string, znodes []topology.Znode, filter string) {
 	}
 }
 
-// amqpFeatures names the flags of a declaration. The third is internal for an exchange, and exclusive for a queue.
-func amqpFeatures(durable, autoDelete, third bool, thirdName string) (names []string) {
-	for i, set := range []bool{durable, autoDelete, third} {
-		if set {
-			names = append(names, []string{"durable", "auto-delete", thirdName}[i])
-		}
+func newAMQPExchange(root string, e *topology.Exchange) amqpExchange {
+	row := amqpExchange{
+		amqpPlace: amqpPlace{root, e.VirtualHost}, Name: e.Name, Type: e.Type,
+		Features: amqpFeatures(e.Durable, e.AutoDelete), Arguments: argumentText(e.Arguments),
+	}
+	if e.Internal {
+		row.Features = append(row.Features, "internal")
+	}
+	return row
+}
+
+// newAMQPQueue returns a queue's row without the message counts, which countAMQPQueues fills in.
+func newAMQPQueue(root string, q *topology.Queue, consumers int) amqpQueue {
+	const uncounted = -1
+	row := amqpQueue{
+		amqpPlace: amqpPlace{root, q.VirtualHost}, Name: q.Name, Topic: q.Topic,
+		Features: amqpFeatures(q.Durable, q.AutoDelete), Arguments: argumentText(q.Arguments),
+		Consumers: consumers, Ready: uncounted, Unacknowledged: uncounted,
+	}
+	if q.Topic == "" {
+		row.Features = append(row.Features, "exclusive")
+		row.Consumers = uncounted
+	}
+	return row
+}
+
+// amqpFeatures names the flags that exchanges and queues have in common.
+func amqpFeatures(durable, autoDelete bool) (names []string) {
+	if durable {
+		names = append(names, "durable")
+	}
+	if autoDelete {
+		names = append(names, "auto-delete")
 	}
 	return names
 }

@@ -25,18 +25,20 @@ const (
 	readersMax = 4
 )
 
-// backend holds the resources that exist only while the console has viewers: clients, and two feeds that all viewers
-// share.
+// backend holds the resources that exist only while the console has viewers: the clients, and the latest results of
+// two polling goroutines, which all viewers share.
 type backend struct {
 	*Handler
-	// A broker answers a connection's requests in order. So samples have a client apart from viewers' reads and writes,
-	// and another for the offsets of share groups, which a broker holds back while their store is offline.
-	kafka, sampleClient, shareClient *onDemand[*mq.Client]
+	// A broker serves a connection's requests in order, so a slow request delays those behind it. Each kind of work
+	// therefore has its own client.
+	kafka        *onDemand[*mq.Client] // for viewers' reads and writes
+	sampleClient *onDemand[*mq.Client] // for the periodic poll
+	shareClient  *onDemand[*mq.Client] // for the offsets of share groups, which block while their store is offline
 
 	zookeeper *onDemand[*zk.Client]
-	samples   *feed[*sample]
-	machines  *feed[pageRows]
-	scanSlots chan struct{}
+	samples   *feed[*sample]  // snapshots of the topics and groups
+	machines  *feed[pageRows] // the status of servers and brokers
+	scanSlots chan struct{}   // a semaphore of size readersMax
 	// settingsChanged counts the viewers' changes, after which the cached settings of queues are read again.
 	settingsChanged atomic.Int64
 	cancelBackend   context.CancelFunc
@@ -140,12 +142,15 @@ type closable interface {
 // onDemand is a client that connects when it is first needed, and again after it was discarded.
 type onDemand[C closable] struct {
 	connect func(context.Context) (C, error)
-	slot    chan C // holds the client or nil; empty while a caller connects, and closed in the end
+	// slot is both the variable and a lock for which a caller can stop waiting. It holds the client, or nil if there is
+	// none. A caller takes the value out while it connects, and then puts a value back. close closes the channel.
+	slot chan C
 }
 
 func newOnDemand[C closable](connect func(context.Context) (C, error)) *onDemand[C] {
 	d := &onDemand[C]{connect, make(chan C, 1)}
-	d.slot <- *new(C)
+	var none C
+	d.slot <- none
 	return d
 }
 
@@ -167,17 +172,23 @@ func (d *onDemand[C]) get(ctx context.Context) (none C, err error) {
 	}
 }
 
+// discard closes the current client, so that the next get connects again.
 func (d *onDemand[C]) discard() {
-	if client, open := <-d.slot; open {
-		d.slot <- *new(C)
-		if client != *new(C) {
-			_ = client.Close()
-		}
+	client, open := <-d.slot
+	if !open {
+		return
+	}
+	var none C
+	d.slot <- none
+	if client != none {
+		_ = client.Close()
 	}
 }
 
+// close closes the current client, and makes every later get fail.
 func (d *onDemand[C]) close() {
-	if client := <-d.slot; client != *new(C) {
+	var none C
+	if client := <-d.slot; client != none {
 		_ = client.Close()
 	}
 	close(d.slot)

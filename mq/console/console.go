@@ -150,22 +150,26 @@ var routes = map[string]struct {
 // ServeHTTP routes by the last two elements of the path, so any prefix may come before them, stripped or not.
 func (h *Handler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	setSecurityHeaders(w.Header())
-	dir, name := path.Split(r.URL.Path)
-	err := checkHost(r, h.cfg.Hosts)
-	switch {
-	case err != nil:
-	case name == "":
-		err = servePage(w, r)
-	case path.Base(dir) == "assets":
-		err = serveAsset(w, r, name)
-	case path.Base(dir) == "api":
-		err = h.serveAPI(w, r, name)
-	default:
-		err = errNotFound
-	}
-	if err != nil {
+	if err := h.route(w, r); err != nil {
 		http.Error(w, err.Error(), statusOf(err))
 	}
+}
+
+func (h *Handler) route(w http.ResponseWriter, r *http.Request) error {
+	if err := checkHost(r, h.cfg.Hosts); err != nil {
+		return err
+	}
+
+	dir, name := path.Split(r.URL.Path)
+	switch {
+	case name == "":
+		return servePage(w, r)
+	case path.Base(dir) == "assets":
+		return serveAsset(w, r, name)
+	case path.Base(dir) == "api":
+		return h.serveAPI(w, r, name)
+	}
+	return errNotFound
 }
 
 func (h *Handler) serveAPI(w http.ResponseWriter, r *http.Request, name string) error {
@@ -199,8 +203,8 @@ var contentTypes = map[string]string{
 	".html": "text/html; charset=utf-8", ".css": "text/css; charset=utf-8", ".js": "text/javascript; charset=utf-8", ".svg": "image/svg+xml",
 }
 
-// servePage first adds the slash that the page's relative links need, if http.StripPrefix has hidden that it is
-// missing.
+// servePage serves index.html. The page's relative links need a URL that ends in a slash, so servePage redirects any
+// other URL. It looks at RequestURI, because http.StripPrefix may have changed the path.
 func servePage(w http.ResponseWriter, r *http.Request) error {
 	if asked, _, _ := strings.Cut(r.RequestURI, "?"); strings.HasPrefix(asked, "/") && !strings.HasSuffix(asked, "/") {
 		w.Header().Set("Location", "./"+path.Base(asked)+"/")

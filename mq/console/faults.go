@@ -23,6 +23,13 @@ func NewFaultNetwork() mq.Network { return &faultproxy.Network{Links: zk.NewMemo
 // slowLinkDelay is the one-way delay of a slowed machine. Sessions of one second survive it.
 const slowLinkDelay = 100 * time.Millisecond
 
+// These are the states of a machine's network link, as the browser shows them.
+const (
+	linkWhole = "whole"
+	linkCut   = "cut"
+	linkSlow  = "slow"
+)
+
 // machine names a broker or a server in this process.
 type machine struct {
 	Kind string `json:"kind"` // broker or server
@@ -42,7 +49,7 @@ type faults struct {
 	cluster *mq.Cluster
 	mu      struct {
 		sync.Mutex
-		links map[machine]string // cut or slow; nil once closed
+		links map[machine]string // the link states that viewers have set; nil after close
 	}
 }
 
@@ -79,14 +86,14 @@ func (f *faults) network(m machine) *zk.MemoryNetwork {
 	return memory
 }
 
-// linkState returns whole, cut or slow; empty if the link cannot be changed.
+// linkState returns the state of a machine's link, or "" if its network does not support faults.
 func (f *faults) linkState(m machine) string {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	if link := f.mu.links[m]; link != "" || f.network(m) == nil {
 		return link
 	}
-	return "whole"
+	return linkWhole
 }
 
 func (f *faults) setLink(m machine, link string) error {
@@ -103,9 +110,11 @@ func (f *faults) setLink(m machine, link string) error {
 	return nil
 }
 
-// applyLinksLocked gives each path to a machine the worse state of its two ends.
+// applyLinksLocked updates the network between m and every other host. A pair of hosts is cut if the link of either
+// host is cut, and slow if the link of either is slow.
 func (f *faults) applyLinksLocked(m machine) {
-	others := map[string]string{"": "", faultproxy.Outside: ""} // the first is the host of this program's clients
+	const ownClients = "" // the host of this program's clients
+	others := map[string]string{ownClients: linkWhole, faultproxy.Outside: linkWhole}
 	for _, o := range f.machines() {
 		if o != m {
 			others[o.host()] = f.mu.links[o]
@@ -115,8 +124,13 @@ func (f *faults) applyLinksLocked(m machine) {
 	network := f.network(m)
 	own := f.mu.links[m]
 	for host, link := range others {
-		network.Delay(m.host(), host, slowLinkDelay*time.Duration(boolToInt(own == "slow" || link == "slow")))
-		if own == "cut" || link == "cut" {
+		var delay time.Duration
+		if own == linkSlow || link == linkSlow {
+			delay = slowLinkDelay
+		}
+		network.Delay(m.host(), host, delay)
+
+		if own == linkCut || link == linkCut {
 			network.Partition(m.host(), host)
 		} else {
 			network.Join(m.host(), host)
@@ -124,6 +138,7 @@ func (f *faults) applyLinksLocked(m machine) {
 	}
 }
 
+// close heals every link that viewers have changed, and makes setLink fail from then on.
 func (f *faults) close() {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -139,17 +154,17 @@ func (f *faults) apply(ctx context.Context, m machine, action string) error {
 		return statusError(http.StatusNotFound, "there is no %.20s %d", m.Kind, m.ID)
 	}
 	switch action {
-	case "cut", "slow":
+	case linkCut, linkSlow:
 		return f.setLink(m, action)
 	case "heal":
-		return f.setLink(m, "")
+		return f.setLink(m, linkWhole)
 	case "kill":
 		if m.Kind == "server" {
 			return f.cluster.Ensemble().Kill(m.ID)
 		}
 		return f.cluster.Kill(int32(m.ID))
 	case "restart":
-		_ = f.setLink(m, "") // it could not start while cut off
+		_ = f.setLink(m, linkWhole) // a machine cannot start while it is cut off
 		if m.Kind == "broker" {
 			return f.cluster.Restart(ctx, int32(m.ID))
 		}

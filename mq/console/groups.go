@@ -35,12 +35,12 @@ type group struct {
 	Topics      []string `json:"topics,omitempty"`
 	Queue       *queue   `json:"queue,omitempty"`
 
-	id          string // as the brokers have it
+	id          string // the group id; Name is its displayName
 	members     []*member
 	positions   map[mq.TopicPartition]*position
 	byTopic     map[string]*groupProgress
 	progressing map[*member]bool // members with recent progress in some partition; nil stands for standalone consumers
-	readErr     error            // members and positions are those of an earlier sample
+	readErr     error            // why this sample could not read the group; members and positions may then be from an earlier one
 }
 
 type member struct {
@@ -142,9 +142,14 @@ func (s *sample) readGroups(ctx context.Context, client *mq.Client, shares *onDe
 	if t := s.topics["__consumer_offsets"]; t != nil && slices.ContainsFunc(t.partitionList, func(p *partition) bool { return p.Leader < 0 }) {
 		s.listGroupsErr = mq.ErrCoordinatorNotAvailable
 	}
+	s.keepUnreadGroups(before)
+}
 
+// keepUnreadGroups copies from the previous sample the groups that this sample could not list or read.
+func (s *sample) keepUnreadGroups(before *sample) {
 	for name, old := range before.groups {
-		if g := s.groups[name]; g == nil && s.listGroupsErr != nil {
+		g := s.groups[name]
+		if g == nil && s.listGroupsErr != nil {
 			s.groups[name] = old.staleCopy(s.listGroupsErr)
 		} else if g != nil && g.readErr != nil {
 			s.groups[name] = old.staleCopy(g.readErr)
@@ -152,24 +157,30 @@ func (s *sample) readGroups(ctx context.Context, client *mq.Client, shares *onDe
 	}
 }
 
-func (g *group) read(ctx context.Context, client *mq.Client, shares *onDemand[*mq.Client]) (err error) {
-	switch {
-	case g.State == "Empty":
-	case g.Type == "classic":
-		err = g.readClassicMembers(ctx, client)
-	case g.Type == "consumer":
-		err = g.readConsumerMembers(ctx, client)
-	case g.isShareGroup():
-		err = g.readShareMembers(ctx, client)
-	}
-	if err != nil {
+// read asks the coordinator for the group's members and offsets.
+func (g *group) read(ctx context.Context, client *mq.Client, shares *onDemand[*mq.Client]) error {
+	if err := g.readMembers(ctx, client); err != nil {
 		return err
 	}
-
 	if g.isShareGroup() {
 		return g.readShareOffsets(ctx, shares)
 	}
 	return g.readCommits(ctx, client)
+}
+
+func (g *group) readMembers(ctx context.Context, client *mq.Client) error {
+	if g.State == "Empty" {
+		return nil
+	}
+	switch g.Type {
+	case "classic":
+		return g.readClassicMembers(ctx, client)
+	case "consumer":
+		return g.readConsumerMembers(ctx, client)
+	case "share":
+		return g.readShareMembers(ctx, client)
+	}
+	return nil
 }
 
 func (g *group) readClassicMembers(ctx context.Context, client *mq.Client) error {
@@ -178,7 +189,8 @@ func (g *group) readClassicMembers(ctx context.Context, client *mq.Client) error
 		return err
 	}
 	for _, described := range resp.Groups {
-		g.State, err = described.State, codeError(described.ErrorCode)
+		g.State = described.State
+		err = codeError(described.ErrorCode)
 		for _, in := range described.Members {
 			m := g.addMember(in.MemberID, in.ClientID, in.ClientHost)
 			assignment := kmsg.NewConsumerMemberAssignment()
@@ -198,7 +210,8 @@ func (g *group) readConsumerMembers(ctx context.Context, client *mq.Client) erro
 		return err
 	}
 	for _, described := range resp.Groups {
-		g.State, err = described.State, codeError(described.ErrorCode)
+		g.State = described.State
+		err = codeError(described.ErrorCode)
 		for _, in := range described.Members {
 			m := g.addMember(in.MemberID, in.ClientID, in.ClientHost)
 			for _, t := range in.Assignment.TopicPartitions {

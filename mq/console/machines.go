@@ -41,23 +41,33 @@ func (be *backend) pollMachines(ctx context.Context) pageRows {
 		all = append(all, be.localStatus(m))
 	}
 	out := pageRows{}
-	for _, p := range all {
-		out[fmt.Sprint(p.Kind, "/", p.ID)] = encodeJSON(p)
+	for _, status := range all {
+		out[fmt.Sprint(status.Kind, "/", status.ID)] = encodeJSON(status)
 	}
 	return out
 }
 
+// localStatus returns the status of a broker or a server in this process.
 func (be *backend) localStatus(m machine) machineStatus {
-	p := machineStatus{machine: m, Link: be.faults.linkState(m), Down: true}
+	status := machineStatus{machine: m, Link: be.faults.linkState(m), Down: true}
 	if m.Kind == "broker" {
 		if b := be.cfg.Cluster.Broker(int32(m.ID)); b != nil {
-			p.Down, p.Problem = false, errorText(b.Health())
+			status.Down = false
+			status.Problem = errorText(b.Health())
 		}
-	} else if s := be.cfg.ensemble().Server(m.ID); s != nil && !errors.Is(s.Err(), zk.ErrServerClosed) {
-		stats := s.Stats()
-		p.Down, p.Problem, p.Role, p.Zxid = s.Err() != nil, errorText(s.Err()), stats.Status.State, hexID(stats.Status.Zxid)
-		p.Znodes = strconv.FormatInt(stats.Znodes, 10)
-		p.Connections = strconv.Itoa(stats.Connections)
+		return status
 	}
-	return p
+
+	server := be.cfg.ensemble().Server(m.ID)
+	if server == nil || errors.Is(server.Err(), zk.ErrServerClosed) {
+		return status
+	}
+	stats := server.Stats()
+	status.Down = server.Err() != nil
+	status.Problem = errorText(server.Err())
+	status.Role = stats.Status.State
+	status.Zxid = hexID(stats.Status.Zxid)
+	status.Znodes = strconv.FormatInt(stats.Znodes, 10)
+	status.Connections = strconv.Itoa(stats.Connections)
+	return status
 }

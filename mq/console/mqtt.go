@@ -24,7 +24,7 @@ type mqttClient struct {
 	ID      string    `json:"id"`
 	User    string    `json:"user"`
 	Address string    `json:"address"`
-	Version int       `json:"version"` // 0: a lock, and no client
+	Version int       `json:"version"` // of the protocol; 0 if the znode only locks the id, and no client is connected
 	Gateway string    `json:"gateway"`
 	Since   time.Time `json:"since"`
 }
@@ -56,12 +56,15 @@ func (be *backend) mqttClients(ctx context.Context, query url.Values) (any, erro
 	return out, nil
 }
 
-// mqttNames returns the names of gateways: the default name, and each name whose two topics exist.
+// mqttNames guesses the values of Config.Name under which gateways have run: the default, and each NAME for which the
+// topics NAME.retained and NAME.messages exist.
 func (be *backend) mqttNames() []string {
 	names := []string{"mqtt"}
 	if s, _ := be.samples.latest(); s != nil {
 		for topic := range s.topics {
-			if name, ok := strings.CutSuffix(topic, ".retained"); ok && s.topics[name+".messages"] != nil && strings.Trim(name, ".") != "" {
+			name, hasSuffix := strings.CutSuffix(topic, ".retained")
+			onlyDots := strings.Trim(name, ".") == "" // "", "." and ".." cannot name a znode
+			if hasSuffix && !onlyDots && s.topics[name+".messages"] != nil {
 				names = append(names, name)
 			}
 		}
@@ -79,7 +82,9 @@ func (out *mqttClients) read(ctx context.Context, client *zk.Client, name, filte
 	}
 
 	passes := func(id string) bool { return strings.Contains(strings.ToLower(id), filter) }
-	var named, hashed []string // the znode of a long id has a checksum in its name, so only its data tells the id
+	// A znode's name is usually the escaped id, so the filter can be applied before the znode is read. The name for a
+	// long id has "=" and a checksum, and only the data has the whole id.
+	var named, hashed []string
 	for _, child := range slices.Sorted(slices.Values(children)) {
 		id, _ := url.QueryUnescape(child)
 		if strings.Contains(child, "=") {
@@ -99,7 +104,8 @@ func (out *mqttClients) read(ctx context.Context, client *zk.Client, name, filte
 
 	for _, result := range results {
 		var c mqttClient
-		if json.Unmarshal(result.Data, &c) != nil || c.Version == 0 || !passes(c.ID) { // a client that has just left has no data
+		connected := json.Unmarshal(result.Data, &c) == nil && c.Version != 0 // a client that has just left has no data
+		if !connected || !passes(c.ID) {
 			out.Count--
 			continue
 		}

@@ -15,12 +15,15 @@ import (
 
 // This file parses the parameters of the requests that read records: search, tail and single record.
 
+// allPartitions takes the place of a partition's index if the viewer has not chosen one.
+const allPartitions = -1
+
 // query says which records a viewer wants.
 type query struct {
 	topic     string
-	partition int64  // -1: all
-	offset    int64  // the first; -1: any
-	since     int64  // milliseconds, or mq.OffsetEarliest
+	partition int64  // an index, or allPartitions
+	offset    int64  // the first offset to read; -1 if none is given
+	since     int64  // the earliest timestamp in Unix milliseconds, or mq.OffsetEarliest
 	key       []byte // the whole key; nil: any
 	text      []byte // part of the key, the value or a header
 	cursor    cursor // nil: the first page
@@ -32,7 +35,7 @@ func parseQuery(in url.Values) (*query, error) {
 		return nil, badRequest("the topic is missing")
 	}
 	var errs [4]error
-	q.partition, errs[0] = parseNumber("partition", in.Get("partition"), -1)
+	q.partition, errs[0] = parseNumber("partition", in.Get("partition"), allPartitions)
 	q.offset, errs[1] = parseNumber("offset", in.Get("offset"), -1)
 	q.since, errs[2] = parseNumber("time", in.Get("time"), mq.OffsetEarliest)
 	if in.Has("key") || in.Has("keyHex") {

@@ -17,7 +17,7 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/contract/queueadmin"
 )
 
-// This file serves the list of queues, the page of one queue with its messages, and a viewer's actions on a queue.
+// This file serves the list of queues, and the page of one queue with its messages.
 
 const (
 	// listedMax bounds each list of messages on a queue's page, and listedBytesMax their keys and values.
@@ -44,10 +44,11 @@ type queueRow struct {
 
 // parseDisplayName returns the name behind a displayed one, which is quoted if the name is not valid UTF-8.
 func parseDisplayName(shown string) string {
-	if name, err := strconv.Unquote(shown); err == nil && !utf8.ValidString(name) {
-		return name
+	name, err := strconv.Unquote(shown)
+	if err != nil || utf8.ValidString(name) {
+		return shown
 	}
-	return shown
+	return name
 }
 
 // queueCluster returns the Kafka client, and a queueadmin.Cluster of the brokers that have responded to the last poll.
@@ -141,6 +142,7 @@ type messageList struct {
 	Problem  string      `json:"problem,omitempty"`
 }
 
+// listOf collects a list of messages within listingWait. It sends no request if the queue's count for that list is 0.
 func listOf(ctx context.Context, count int64, list func(context.Context) iter.Seq2[*mq.ListedMessage, error]) (out messageList) {
 	if count == 0 {
 		return out
@@ -162,8 +164,13 @@ func collect(list iter.Seq2[*mq.ListedMessage, error]) (out messageList) {
 			reason = newBlob([]byte(text), 4*listedBytesMax)
 		}
 		out.Messages = append(out.Messages, listedRow{
-			m.Ref, jsonInt64(cmp.Or(m.DeliverAt, m.Timestamp).UnixMilli()), m.Deliveries, reason,
-			newBlob(m.Key, listedBytesMax), newBlob(m.Value, listedBytesMax), m.State,
+			Ref:        m.Ref,
+			Time:       jsonInt64(cmp.Or(m.DeliverAt, m.Timestamp).UnixMilli()),
+			Deliveries: m.Deliveries,
+			Reason:     reason,
+			Key:        newBlob(m.Key, listedBytesMax),
+			Value:      newBlob(m.Value, listedBytesMax),
+			State:      m.State,
 		})
 	}
 	return out
@@ -178,7 +185,8 @@ type queuePage struct {
 	Dead     messageList `json:"dead"`
 }
 
-// openQueue counts a queue, and opens it unless it has no topic. The row is nil if there is no such queue.
+// openQueue returns the counts of the queue with the display name shown, and a Queue that the caller must close. Both
+// are nil if there is no such queue. Only the Queue is nil if the brokers do not know the queue's topic.
 func (be *backend) openQueue(ctx context.Context, shown string) (*queueRow, *mq.Queue, error) {
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
@@ -188,9 +196,13 @@ func (be *backend) openQueue(ctx context.Context, shown string) (*queueRow, *mq.
 	}
 
 	infos, err := cluster.Count(ctx, queueadmin.Queue{Name: queueadmin.Name(parseDisplayName(shown))})
-	if err != nil || (infos[0].Error == nil && !infos[0].Exists) {
+	if err != nil {
 		return nil, nil, explainCountError(err)
 	}
+	if infos[0].Error == nil && !infos[0].Exists {
+		return nil, nil, nil
+	}
+
 	row := rowOf(infos[0])
 	if len(row.Topics) == 0 {
 		return row, nil, nil
@@ -212,136 +224,4 @@ func (be *backend) oneQueue(ctx context.Context, query url.Values) (any, error) 
 		listing.Wait()
 	}
 	return page, err
-}
-
-// queueOutcome is the response to an action on a queue.
-type queueOutcome struct {
-	Count int64    `json:"count"`
-	Kept  []string `json:"kept,omitempty"`
-}
-
-// queueAction is a viewer's request for an action on a queue.
-type queueAction struct {
-	Queue, Action, ID string
-	Refs              []string
-}
-
-// requireQueue is openQueue that returns an error unless it has opened the queue.
-func (be *backend) requireQueue(ctx context.Context, shown string) (*queueRow, *mq.Queue, error) {
-	row, q, err := be.openQueue(ctx, shown)
-	switch {
-	case err != nil:
-		return nil, nil, err
-	case row == nil:
-		return nil, nil, statusError(http.StatusNotFound, "there is no queue %q", shown)
-	case q == nil:
-		return nil, nil, statusError(http.StatusConflict, "the queue's topic is not known: %s", cmp.Or(row.Problem, "it has read nothing yet"))
-	}
-	return row, q, nil
-}
-
-func (be *backend) serveQueue(w http.ResponseWriter, r *http.Request) error {
-	var in queueAction
-	if _, err := be.beginWrite(w, r, &in); err != nil {
-		return err
-	}
-	ctx, cancel := context.WithTimeout(be.ctx, actionTimeout) // it goes on if the viewer leaves
-	defer cancel()
-	row, q, err := be.requireQueue(ctx, in.Queue)
-	if err != nil {
-		return err
-	}
-	defer q.Close()
-	if in.Action == "redrive" {
-		if len(row.Topics) > 1 {
-			return statusError(http.StatusConflict, "%s reads both %s and %s, and a redrive sends letters back to one topic", row.Name, row.Topics[0], row.Topics[1])
-		}
-		if err := be.beginRedrive(); err != nil {
-			return err
-		}
-		defer be.endRedrive()
-	}
-
-	out, err := applyQueueAction(ctx, q, in)
-	be.settingsChanged.Add(1) // a pause is a setting
-	if err != nil && out.Count > 0 {
-		return statusError(http.StatusBadGateway, "after %d messages: %s", out.Count, errorText(err))
-	} else if err == nil {
-		replyJSON(w, out)
-	}
-	return err
-}
-
-func applyQueueAction(ctx context.Context, q *mq.Queue, in queueAction) (out queueOutcome, err error) {
-	n := 0
-	switch in.Action {
-	case "pause":
-		err = q.Pause(ctx)
-	case "resume":
-		err = q.Resume(ctx)
-	case "purge":
-		out.Count, err = q.Purge(ctx)
-	case "delete":
-		out.Kept, err = q.Delete(ctx)
-	case "retry":
-		n, err = q.RetryNow(ctx, in.Refs...)
-	case "retryAll":
-		n, err = q.RetryAllNow(ctx)
-	case "cancel":
-		n, err = q.CancelDelayed(ctx, in.Refs...)
-	case "cancelListed":
-		n, err = q.CancelListed(ctx, in.Refs...)
-	case "cancelID":
-		n, err = q.Cancel(ctx, in.ID)
-	case "redrive":
-		n, err = q.RedriveLetters(ctx, in.Refs...)
-	case "drop":
-		n, err = q.DropLetters(ctx, in.Refs...)
-	default:
-		err = badRequest("there is no action %.40q", in.Action)
-	}
-	out.Count += int64(n)
-	return out, err
-}
-
-// serveDeclare declares a new queue. It refuses an existing one, whose declaration has more fields than the form.
-func (be *backend) serveDeclare(w http.ResponseWriter, r *http.Request) error {
-	var in struct {
-		Name, Topic, DeadLetters, Priorities, DeliveriesMax string
-		Subjects                                            []string
-		OrderByKey                                          bool
-	}
-
-	client, err := be.beginWrite(w, r, &in)
-	if err != nil {
-		return err
-	}
-
-	priorities, badPriorities := parseCount("number of priorities", in.Priorities)
-	deliveries, badDeliveries := parseCount("number of deliveries", in.DeliveriesMax)
-	if err := errors.Join(badPriorities, badDeliveries); err != nil {
-		return err
-	}
-
-	q, err := client.NewQueue(mq.QueueConfig{
-		Name: in.Name, Topic: in.Topic, DeadLetters: in.DeadLetters, Priorities: priorities, DeliveriesMax: deliveries,
-		Filter: mq.Filter{Subjects: in.Subjects}, OrderByKey: in.OrderByKey,
-	})
-	if err != nil {
-		return badRequest("%v", err)
-	}
-	defer q.Close()
-	ctx, cancel := context.WithTimeout(be.ctx, writeTimeout)
-	defer cancel()
-	switch info, err := client.DescribeGroup(ctx, in.Name); {
-	case err != nil:
-		return err
-	case info.State != "Dead":
-		return statusError(http.StatusConflict, "a queue or a group named %q exists", in.Name)
-	}
-	if err := q.Declare(ctx); err != nil {
-		return err
-	}
-	replyJSON(w, struct{}{})
-	return nil
 }

@@ -36,9 +36,12 @@ type record struct {
 
 // toRecord copies up to limit bytes each of key, value and headers.
 func (f *fetchedRecord) toRecord(limit int) *record {
-	const perHeader = 64 // so that empty ones count too
+	const perHeader = 64 // added to each header's size, so that the limit also bounds the number of empty headers
 	r := &record{Partition: f.partition, Offset: jsonInt64(f.Offset), Time: jsonInt64(f.Timestamp), Transaction: f.transaction}
-	r.Key, r.Value, r.Clipped = newBlob(f.Key, limit), newBlob(f.Value, limit), max(len(f.Key), len(f.Value)) > limit
+	r.Key = newBlob(f.Key, limit)
+	r.Value = newBlob(f.Value, limit)
+	r.Clipped = max(len(f.Key), len(f.Value)) > limit
+
 	for k, v, rest, ok := f.Headers.Next(); ok; k, v, rest, ok = rest.Next() {
 		r.Headers = append(r.Headers, [2]*blob{newBlob(k, limit), newBlob(v, limit)})
 		limit -= perHeader + len(k) + len(v)
@@ -55,9 +58,11 @@ func mergeByTime(a, b []*record) []*record {
 	out := make([]*record, 0, len(a)+len(b))
 	for len(a) > 0 && len(b) > 0 {
 		if b[0].Time < a[0].Time {
-			out, b = append(out, b[0]), b[1:]
+			out = append(out, b[0])
+			b = b[1:]
 		} else {
-			out, a = append(out, a[0]), a[1:]
+			out = append(out, a[0])
+			a = a[1:]
 		}
 	}
 	return append(append(out, a...), b...)
@@ -89,7 +94,7 @@ func (be *backend) scan(ctx context.Context, q *query, budget int, read func(con
 	return nil
 }
 
-// describeTopic returns a topic with one of its partitions, or with all if index is negative.
+// describeTopic returns a topic whose partitionList has only the partition index, unless index is allPartitions.
 func describeTopic(ctx context.Context, client *mq.Client, name string, index int64) (*topic, error) {
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
@@ -121,28 +126,38 @@ func (be *backend) serveRecord(w http.ResponseWriter, r *http.Request) error {
 		return badRequest("a record needs a partition and an offset")
 	}
 
-	failed := statusError(http.StatusNotFound, "partition %d of %s has no record at offset %d", q.partition, q.topic, q.offset)
+	download := r.URL.Query().Has("download")
+	var readErr error
 	err = be.scan(r.Context(), q, batchBytesMax, func(ctx context.Context, s *scanner, t *topic) {
-		p := t.partitionList[0]
-		if !p.hasFreshOffsets() {
-			failed = errNoLeader(p)
-			return
-		}
-		_, err := s.read(ctx, p, max(q.offset, int64(p.Start)), func(f *fetchedRecord) bool {
-			if f.Offset == q.offset {
-				failed = nil
-				sendRecord(w, f, r.URL.Query().Has("download"))
-			}
-			return false
-		})
-		if err != nil {
-			failed = err
-		}
+		readErr = readRecord(ctx, s, t.partitionList[0], q.offset, func(f *fetchedRecord) { sendRecord(w, f, download) })
 	})
 	if err != nil {
 		return err
 	}
-	return failed
+	return readErr
+}
+
+// readRecord calls use for the record at an offset. It returns an error if the partition has no such record.
+func readRecord(ctx context.Context, s *scanner, p *partition, offset int64, use func(*fetchedRecord)) error {
+	if !p.hasFreshOffsets() {
+		return errNoLeader(p)
+	}
+
+	found := false
+	_, err := s.read(ctx, p, max(offset, int64(p.Start)), func(first *fetchedRecord) bool {
+		found = first.Offset == offset
+		if found {
+			use(first)
+		}
+		return false
+	})
+	if err != nil {
+		return err
+	}
+	if !found {
+		return statusError(http.StatusNotFound, "partition %d of %s has no record at offset %d", p.Partition, p.Topic, offset)
+	}
+	return nil
 }
 
 func sendRecord(w http.ResponseWriter, f *fetchedRecord, download bool) {

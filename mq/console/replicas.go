@@ -53,18 +53,23 @@ type storage struct {
 	sizes map[mq.TopicPartition]jsonInt64
 }
 
-func (st *storage) read(ctx context.Context, client *mq.Client, id int32) {
+func describeLogDirs(ctx context.Context, client *mq.Client, id int32) ([]kmsg.DescribeLogDirsResponseDir, error) {
 	resp, err := requestOnce[*kmsg.DescribeLogDirsResponse](ctx, client, id, &kmsg.DescribeLogDirsRequest{Version: 4})
-	if err == nil {
-		err = codeError(resp.ErrorCode)
+	if err != nil {
+		return nil, err
 	}
+	return resp.Dirs, codeError(resp.ErrorCode)
+}
+
+func (st *storage) read(ctx context.Context, client *mq.Client, id int32) {
+	described, err := describeLogDirs(ctx, client, id)
 	if err != nil {
 		st.dirs = []logDir{{Broker: id, Bytes: unknown, Free: unknown, Problem: errorText(err)}}
 		return
 	}
 
 	st.sizes = map[mq.TopicPartition]jsonInt64{}
-	for _, in := range resp.Dirs {
+	for _, in := range described {
 		dir := logDir{Broker: id, Path: in.Dir, Free: jsonInt64(in.UsableBytes), Problem: errorText(codeError(in.ErrorCode))}
 		for _, t := range in.Topics {
 			for _, p := range t.Partitions {
@@ -106,10 +111,16 @@ func (be *backend) replicaDetails(ctx context.Context, _ url.Values) (any, error
 
 	for _, t := range s.topics {
 		for _, p := range t.partitionList {
+			tp := p.topicPartition()
 			for _, id := range p.Replicas {
-				if from, to, tp := stored[p.Leader], stored[id], p.topicPartition(); from != nil && to != nil && !slices.Contains(p.ISR, id) {
-					copies = append(copies, replicaProgress{p.Topic, p.Partition, p.Leader, id, to.sizes[tp], from.sizes[tp], slices.Contains(moves[tp].Adding, id)})
+				leader, follower := stored[p.Leader], stored[id]
+				if leader == nil || follower == nil || slices.Contains(p.ISR, id) {
+					continue
 				}
+				copies = append(copies, replicaProgress{
+					Topic: p.Topic, Partition: p.Partition, From: p.Leader, To: id,
+					Bytes: follower.sizes[tp], Total: leader.sizes[tp], Reassigned: slices.Contains(moves[tp].Adding, id),
+				})
 			}
 		}
 	}

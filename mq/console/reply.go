@@ -56,7 +56,7 @@ func statusOf(err error) int {
 	return http.StatusBadGateway
 }
 
-// readBody decodes a request's JSON. No form of another site can send that content type.
+// readBody decodes a request's JSON. It insists on the content type, which an HTML form of another site cannot send.
 func readBody(w http.ResponseWriter, r *http.Request, into any) error {
 	if kind, _, _ := mime.ParseMediaType(r.Header.Get("Content-Type")); kind != "application/json" {
 		return statusError(http.StatusUnsupportedMediaType, "the body is %q, not application/json", kind)
@@ -67,12 +67,12 @@ func readBody(w http.ResponseWriter, r *http.Request, into any) error {
 	if _, large := errors.AsType[*http.MaxBytesError](err); large {
 		return statusError(http.StatusRequestEntityTooLarge, "the request is larger than %d bytes", bodyBytesMax)
 	}
-
-	if err == nil {
-		_ = control.SetReadDeadline(time.Time{})
-		err = json.Unmarshal(body, into)
-	}
 	if err != nil {
+		return badRequest("the request's body: %v", err)
+	}
+
+	_ = control.SetReadDeadline(time.Time{})
+	if err := json.Unmarshal(body, into); err != nil {
 		return badRequest("the request's body: %v", err)
 	}
 	return nil
@@ -93,8 +93,8 @@ func replyJSON(w http.ResponseWriter, response any) {
 	writeAndFlush(w, "application/json", encodeJSON(response))
 }
 
-// sendEvent sends a server-sent event. Behind a middleware that cannot flush it ends the stream, so that the event
-// arrives, and the page asks again.
+// sendEvent sends a server-sent event, and reports whether the stream may go on. Behind a middleware that cannot flush
+// it returns false: ending the response then delivers the event, and the browser reconnects.
 func sendEvent(w http.ResponseWriter, event any) bool {
 	w.Header().Set("X-Accel-Buffering", "no")
 	return writeAndFlush(w, "text/event-stream", fmt.Appendf(nil, "data: %s\n\n", encodeJSON(event)))

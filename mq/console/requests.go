@@ -40,8 +40,8 @@ func inParallel[T any](ctx context.Context, items []T, do func(ctx context.Conte
 	_ = running.Wait()
 }
 
-// listOffsets asks a leader for the offsets at a time, mq.OffsetEarliest or mq.OffsetLatest. The partitions of one
-// topic follow one another. Those that the leader refuses are left out.
+// listOffsets asks a leader for the offsets at a timestamp, which may be mq.OffsetEarliest or mq.OffsetLatest. parts
+// must be grouped by topic. The result leaves out the partitions for which the leader returns an error.
 func listOffsets(ctx context.Context, client *mq.Client, leader int32, parts []*partition, at int64) (iter.Seq2[*partition, jsonInt64], error) {
 	req := &kmsg.ListOffsetsRequest{Version: 2, ReplicaID: -1}
 	asked := make(map[mq.TopicPartition]*partition, len(parts))
@@ -89,7 +89,7 @@ func readOffsetRanges(ctx context.Context, client *mq.Client, parts []*partition
 		}
 		for p, end := range ends {
 			p.End = end
-			p.offsetsRead++
+			p.endIsFresh = true
 		}
 		starts, err := listOffsets(ctx, client, leader, led[leader], since)
 		if err != nil {
@@ -100,7 +100,7 @@ func readOffsetRanges(ctx context.Context, client *mq.Client, parts []*partition
 				start = p.End
 			}
 			p.Start = start
-			p.offsetsRead++
+			p.startIsFresh = true
 		}
 	})
 }

@@ -84,8 +84,8 @@ type partition struct {
 	Start     jsonInt64 `json:"start"`
 	End       jsonInt64 `json:"end"`
 
-	offsetsRead int       // how many of Start and End were read for this sample
-	endBefore   jsonInt64 // End in the previous sample, for the rate
+	startIsFresh, endIsFresh bool      // the offset was read for this sample, and not copied from the previous one
+	endBefore                jsonInt64 // End in the previous sample, for the rate
 }
 
 func (p *partition) topicPartition() mq.TopicPartition {
@@ -93,12 +93,12 @@ func (p *partition) topicPartition() mq.TopicPartition {
 }
 
 // hasFreshOffsets reports whether Start and End were read for this sample.
-func (p *partition) hasFreshOffsets() bool { return p.offsetsRead == 2 }
+func (p *partition) hasFreshOffsets() bool { return p.startIsFresh && p.endIsFresh }
 
 func (p *partition) underReplicated() bool { return len(p.ISR) < len(p.Replicas) }
 
-// trend is the values of the last samples, for a chart. It is one value while all are the same, so that quiet rows are
-// small and not sent again.
+// trend holds a figure's values in the last samples, for a chart. While all values are equal it has only one element,
+// so that the row of an idle group does not change, and need not be sent again.
 type trend []float64
 
 const trendLength = 40
@@ -125,6 +125,7 @@ func rowsOf[T any](prefix string, all map[string]T) pageRows {
 	return out
 }
 
+// newTopic returns a topic whose offsets start as those of before, the same topic in the previous sample, or nil.
 func newTopic(info mq.TopicInfo, before *topic) *topic {
 	t := &topic{Name: info.Name, Internal: info.Internal, Partitions: len(info.Partitions), Records: unknown, id: info.ID}
 	for i, in := range info.Partitions {
@@ -156,6 +157,14 @@ func (s *sample) responsiveBrokers() []*broker {
 	return slices.DeleteFunc(slices.Clone(s.status.Brokers), func(b *broker) bool { return b.Address == "" || b.Problem != "" })
 }
 
+// withProblem returns a copy of the sample that tells viewers why there is no newer one.
+func (s *sample) withProblem(err error) *sample {
+	stale := *s
+	stale.status.Problem = errorText(err)
+	return &stale
+}
+
+// takeSample polls the cluster once.
 func (be *backend) takeSample(ctx context.Context) *sample {
 	before, _ := be.samples.latest()
 	if before == nil {
@@ -165,21 +174,19 @@ func (be *backend) takeSample(ctx context.Context) *sample {
 	s := newSample()
 	s.settingsChanged = be.settingsChanged.Load()
 	client, err := be.sampleClient.get(ctx)
-	if err == nil {
-		if err = s.readMetadata(ctx, client, before); err != nil {
-			// The brokers that the clients know may all be gone, while others have come.
-			be.sampleClient.discard()
-			be.shareClient.discard()
-			be.kafka.discard()
-		}
-	}
 	if err != nil {
-		stale := *before
-		stale.status.Problem = errorText(err)
-		return &stale
+		return before.withProblem(err)
+	}
+	if err := s.readMetadata(ctx, client, before); err != nil {
+		// All brokers that the clients know may have been replaced, so the clients start again from their seeds.
+		be.sampleClient.discard()
+		be.shareClient.discard()
+		be.kafka.discard()
+		return before.withProblem(err)
 	}
 
-	s.readGroups(ctx, client, be.shareClient, before) // before the ends, so that no group seems to be ahead of them
+	// Committed offsets are read before end offsets, so that no group seems to be past the end of a partition.
+	s.readGroups(ctx, client, be.shareClient, before)
 	s.readClocks(ctx, client)
 	s.readEnds(ctx, client)
 	s.takenAt = time.Now()
@@ -253,7 +260,8 @@ func (s *sample) readEnds(ctx context.Context, client *mq.Client) {
 
 // computeTotals works out the totals of topics and of the cluster.
 func (s *sample) computeTotals(before *sample) {
-	all, seconds := &s.status, max(s.takenAt.Sub(before.takenAt), time.Millisecond).Seconds()
+	all := &s.status
+	seconds := max(s.takenAt.Sub(before.takenAt), time.Millisecond).Seconds()
 	for _, t := range s.topics {
 		var appended jsonInt64
 		for _, p := range t.partitionList {

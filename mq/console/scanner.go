@@ -22,11 +22,17 @@ const (
 	undecided = "undecided" // at or above the last stable offset
 )
 
+// These are Kafka's isolation levels of a fetch.
+const (
+	readUncommitted int8 = 0
+	readCommitted   int8 = 1
+)
+
 // fetchedRecord is a record of a fetched batch, with which it shares memory.
 type fetchedRecord struct {
 	batch.Record
 	partition   int32
-	transaction string
+	transaction string // aborted, undecided, or "" for a record that every consumer sees
 }
 
 // scanner reads ranges of partitions within a budget. Unlike a Consumer it reads nothing ahead, waits for nothing, and
@@ -40,36 +46,57 @@ type scanner struct {
 
 func (s *scanner) exhausted(ctx context.Context) bool { return s.bytesLeft <= 0 || ctx.Err() != nil }
 
-// read calls take for the records from an offset to p.End, until take refuses one or the scanner is exhausted. It
-// returns the offset to go on from.
+// read calls take for the records from an offset up to p.End, until take returns false or the scanner is exhausted. It
+// returns the offset from which a later read continues. That read repeats the record for which take returned false.
 func (s *scanner) read(ctx context.Context, p *partition, from int64, take func(*fetchedRecord) bool) (int64, error) {
-	for more := true; more && from < int64(p.End) && !s.exhausted(ctx); {
-		got, err := s.fetch(ctx, p, from, true)
-		if err == nil && from >= got.LastStableOffset { // only an uncommitted read returns these records
-			got, err = s.fetch(ctx, p, from, false)
-		}
-		before := from
-		if err == nil {
-			more, err = s.walk(got, &from, int64(p.End), take)
-		}
+	end := int64(p.End)
+	for from < end && !s.exhausted(ctx) {
+		got, err := s.fetch(ctx, p, from)
 		if err != nil {
-			return from, fmt.Errorf("partition %d, offset %d: %w", p.Partition, from, err)
+			return from, scanError(p, from, err)
 		}
-		if more && from == before { // compaction has left nothing up to the end
-			return int64(p.End), nil
+		next, more, err := s.walk(got, from, end, take)
+		if err != nil {
+			return next, scanError(p, next, err)
 		}
+		if !more {
+			return next, nil
+		}
+		if next == from { // compaction has left nothing up to the end
+			return end, nil
+		}
+		from = next
 	}
 	return from, nil
 }
 
-// fetch asks the leader. Only a response for readers of committed records lists the aborted transactions.
-func (s *scanner) fetch(ctx context.Context, p *partition, from int64, committed bool) (*kmsg.FetchResponseTopicPartition, error) {
+func scanError(p *partition, offset int64, err error) error {
+	return fmt.Errorf("partition %d, offset %d: %w", p.Partition, offset, err)
+}
+
+// fetch gets batches from the leader. It tries readCommitted first, because only that response lists the aborted
+// transactions. From the last stable offset on, only readUncommitted returns records.
+func (s *scanner) fetch(ctx context.Context, p *partition, from int64) (*kmsg.FetchResponseTopicPartition, error) {
+	got, err := s.sendFetch(ctx, p, from, readCommitted)
+	if err != nil {
+		return nil, err
+	}
+	if from < got.LastStableOffset {
+		return got, nil
+	}
+	return s.sendFetch(ctx, p, from, readUncommitted)
+}
+
+func (s *scanner) sendFetch(ctx context.Context, p *partition, from int64, isolation int8) (*kmsg.FetchResponseTopicPartition, error) {
 	asked := kmsg.NewFetchRequestTopicPartition()
 	asked.Partition = p.Partition
 	asked.FetchOffset = from
 	asked.PartitionMaxBytes = s.fetchBytes
 	req := kmsg.NewPtrFetchRequest()
-	req.Version, req.ReplicaID, req.MaxBytes, req.IsolationLevel = 10, -1, s.fetchBytes, int8(boolToInt(committed))
+	req.Version = 10
+	req.ReplicaID = -1
+	req.MaxBytes = s.fetchBytes
+	req.IsolationLevel = isolation
 	req.Topics = []kmsg.FetchRequestTopic{{Topic: p.Topic, Partitions: []kmsg.FetchRequestTopicPartition{asked}}}
 	resp, err := requestOnce[*kmsg.FetchResponse](ctx, s.client, p.Leader, req)
 	switch {
@@ -84,46 +111,50 @@ func (s *scanner) fetch(ctx context.Context, p *partition, from int64, committed
 	return got, codeError(got.ErrorCode)
 }
 
-// walk calls take for the records of one response from *next up to end, and advances *next. It reports whether to fetch
-// more.
-func (s *scanner) walk(got *kmsg.FetchResponseTopicPartition, next *int64, end int64, take func(*fetchedRecord) bool) (bool, error) {
-	for rest := got.RecordBatches; *next < end && s.bytesLeft > 0; {
-		h, b, after, err := batch.Cut(rest)
-		if errors.Is(err, batch.ErrPartial) {
+// walk calls take for the records of one response whose offsets are in [from, end). It returns the first offset that it
+// has not consumed. more is false if take has returned false, or if the budget is spent.
+func (s *scanner) walk(got *kmsg.FetchResponseTopicPartition, from, end int64, take func(*fetchedRecord) bool) (next int64, more bool, _ error) {
+	next = from
+	for rest := got.RecordBatches; next < end && s.bytesLeft > 0; {
+		header, encoded, after, err := batch.Cut(rest)
+		if errors.Is(err, batch.ErrPartial) { // the response has no further whole batch
 			break
 		}
-		var section []byte
-		if err == nil {
-			section, err = unpack(&h, b)
-		}
 		if err != nil {
-			return false, err
+			return next, false, err
+		}
+		section, err := unpack(&header, encoded)
+		if err != nil {
+			return next, false, err
 		}
 		rest = after
-		s.bytesLeft = s.bytesLeft - batch.HeaderLen - len(section)
-		r := fetchedRecord{partition: got.Partition, transaction: transactionState(got, &h)}
-		records := batch.NewReader(h, section)
-		for !h.IsControl() && records.Next() {
+		s.bytesLeft -= batch.HeaderLen + len(section)
+
+		r := fetchedRecord{partition: got.Partition, transaction: transactionState(got, &header)}
+		records := batch.NewReader(header, section)
+		for !header.IsControl() && records.Next() {
 			r.Record = records.Record()
-			if r.Offset < *next || r.Offset >= end {
+			if r.Offset < next || r.Offset >= end {
 				continue
 			}
-			if h.IsLogAppendTime() {
-				r.Timestamp = h.MaxTimestamp
+			if header.IsLogAppendTime() {
+				r.Timestamp = header.MaxTimestamp
 			}
 			if !take(&r) {
-				return false, nil
+				return next, false, nil
 			}
-			*next, s.scanned = r.Offset+1, s.scanned+1
+			next = r.Offset + 1
+			s.scanned++
 		}
 		if err := records.Err(); err != nil {
-			return false, err
+			return next, false, err
 		}
-		*next = max(*next, min(h.NextOffset(), end))
+		next = max(next, min(header.NextOffset(), end)) // skips a marker, or records that compaction has removed
 	}
-	return s.bytesLeft > 0, nil
+	return next, s.bytesLeft > 0, nil
 }
 
+// unpack verifies a batch's checksum, and returns the bytes of its records, decompressed.
 func unpack(h *batch.Header, b []byte) ([]byte, error) {
 	if err := h.VerifyCRC(b); err != nil || h.Codec() == batch.None {
 		return batch.Section(b), err

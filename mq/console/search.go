@@ -44,17 +44,20 @@ func (be *backend) serveSearch(w http.ResponseWriter, r *http.Request) error {
 func search(ctx context.Context, s *scanner, q *query, parts []*partition) (out page) {
 	rest := cursor{}
 	for _, p := range parts {
-		from, open := q.cursor[p.Partition]
-		if q.cursor != nil && !open {
+		from, unfinished := q.cursor[p.Partition]
+		if q.cursor != nil && !unfinished { // an earlier page has read the partition to its end
 			continue
 		}
 		if !p.hasFreshOffsets() {
-			rest[p.Partition], out.Problem = from, errorText(errNoLeader(p))
+			rest[p.Partition] = from
+			out.Problem = errorText(errNoLeader(p))
 			continue
 		}
+
 		var matches []*record
 		next, err := s.read(ctx, p, max(from, q.offset, int64(p.Start)), func(r *fetchedRecord) bool {
-			if len(matches) == pageRecords || (len(out.Records) == pageRecords && jsonInt64(r.Timestamp) >= out.Records[pageRecords-1].Time) {
+			tooNewForPage := len(out.Records) == pageRecords && jsonInt64(r.Timestamp) >= out.Records[pageRecords-1].Time
+			if len(matches) == pageRecords || tooNewForPage {
 				return false
 			}
 			if q.matches(r) {
@@ -68,12 +71,15 @@ func search(ctx context.Context, s *scanner, q *query, parts []*partition) (out 
 		if next < int64(p.End) {
 			rest[p.Partition] = next
 		}
+
 		all := mergeByTime(out.Records, matches)
 		out.Records = firstN(all, pageRecords)
-		for _, later := range slices.Backward(all[len(out.Records):]) {
-			rest[later.Partition] = int64(later.Offset)
+		displaced := all[len(out.Records):]
+		for _, r := range slices.Backward(displaced) { // backwards, so that each partition ends at its lowest offset
+			rest[r.Partition] = int64(r.Offset)
 		}
 	}
-	out.Scanned, out.Cursor = s.scanned, rest.String()
+	out.Scanned = s.scanned
+	out.Cursor = rest.String()
 	return out
 }

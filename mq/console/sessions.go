@@ -43,9 +43,11 @@ func (be *backend) sessions(ctx context.Context, _ url.Values) (any, error) {
 	read := be.remoteSessions
 	if e := be.cfg.ensemble(); e != nil {
 		running := map[string]*zk.Server{}
-		servers, read = nil, func(_ context.Context, name string) ([]session, error) { return localSessions(running[name]) }
+		read = func(_ context.Context, name string) ([]session, error) { return localSessions(running[name]) }
+		servers = nil
 		for _, id := range e.IDs() {
-			if s, name := e.Server(id), fmt.Sprint(id); s != nil && s.Err() == nil {
+			if s := e.Server(id); s != nil && s.Err() == nil {
+				name := fmt.Sprint(id)
 				servers = append(servers, name)
 				running[name] = s
 			}
@@ -70,7 +72,8 @@ func (be *backend) sessions(ctx context.Context, _ url.Values) (any, error) {
 	return map[string]any{"sessions": firstN(all, listMax), "count": len(all), "problems": problems, "chroot": chroot}, nil
 }
 
-// localSessions asks the AdminServer's commands, for which a server in this process needs no whitelist.
+// localSessions calls the admin handler of a server in this process, which needs no whitelist. Each of three commands
+// fills its own fields of one struct.
 func localSessions(s *zk.Server) (all []session, _ error) {
 	type connection struct {
 		Remote  string      `json:"remote_socket_address"`

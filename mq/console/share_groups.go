@@ -38,7 +38,8 @@ func (g *group) readShareMembers(ctx context.Context, client *mq.Client) error {
 		return err
 	}
 	for _, described := range resp.Groups {
-		g.State, err = described.GroupState, codeError(described.ErrorCode)
+		g.State = described.GroupState
+		err = codeError(described.ErrorCode)
 		for _, in := range described.Members {
 			m := g.addMember(in.MemberID, in.ClientID, in.ClientHost)
 			for _, t := range in.Assignment.TopicPartitions {
@@ -97,26 +98,46 @@ func (s *sample) readQueues(ctx context.Context, client *mq.Client, before *samp
 		if old := before.groups[g.Name]; old != nil && old.Queue != nil {
 			*g.Queue = *old.Queue
 		}
-		if g.readErr == nil && (s.takenAt.Sub(g.Queue.settingsReadAt) >= settingsAgeMax || s.settingsChanged != before.settingsChanged) {
-			if entries, err := client.DescribeGroupConfigs(ctx, g.id); err == nil {
-				entries = slices.DeleteFunc(entries, func(e mq.ConfigEntry) bool { // those of other types of groups
-					return strings.HasPrefix(e.Name, "consumer.") || strings.HasPrefix(e.Name, "streams.")
-				})
-				g.Queue.Settings, g.Queue.DeadLetters, g.Queue.settingsReadAt = settingsOf(entries), deadLetterTopic(entries), s.takenAt
-				g.Queue.paused = strings.EqualFold(valueOf(entries, share.KeyPaused), "true")
-			}
+		expired := s.takenAt.Sub(g.Queue.settingsReadAt) >= settingsAgeMax
+		changedByViewer := s.settingsChanged != before.settingsChanged
+		if g.readErr == nil && (expired || changedByViewer) {
+			g.readQueueSettings(ctx, client, s.takenAt)
 		}
 	})
 
+	var countable []*group
 	for _, g := range queues {
 		s.countDead(g)
+		if g.readErr == nil && g.Queue.supportsCounts() {
+			countable = append(countable, g)
+		}
 	}
-	// Only vivarium's brokers count messages, and only they have this setting.
-	ours := func(set setting) bool { return set.Name == share.KeyFilter }
-	queues = slices.DeleteFunc(queues, func(g *group) bool { return g.readErr != nil || !slices.ContainsFunc(g.Queue.Settings, ours) })
-	if len(queues) > 0 {
-		s.readCounts(ctx, client, queues)
+	if len(countable) > 0 {
+		s.readCounts(ctx, client, countable)
 	}
+}
+
+// readQueueSettings refreshes the cached settings. After an error the old ones stay.
+func (g *group) readQueueSettings(ctx context.Context, client *mq.Client, now time.Time) {
+	entries, err := client.DescribeGroupConfigs(ctx, g.id)
+	if err != nil {
+		return
+	}
+	forOtherGroupTypes := func(e mq.ConfigEntry) bool {
+		return strings.HasPrefix(e.Name, "consumer.") || strings.HasPrefix(e.Name, "streams.")
+	}
+	entries = slices.DeleteFunc(entries, forOtherGroupTypes)
+
+	g.Queue.Settings = settingsOf(entries)
+	g.Queue.DeadLetters = deadLetterTopic(entries)
+	g.Queue.paused = strings.EqualFold(valueOf(entries, share.KeyPaused), "true")
+	g.Queue.settingsReadAt = now
+}
+
+// supportsCounts reports whether the queue's brokers count messages by state. Only vivarium's brokers do, and they are
+// recognized by a setting that Apache Kafka lacks.
+func (q *queue) supportsCounts() bool {
+	return slices.ContainsFunc(q.Settings, func(s setting) bool { return s.Name == share.KeyFilter })
 }
 
 func deadLetterTopic(entries []mq.ConfigEntry) string {
@@ -150,7 +171,8 @@ func (s *sample) countDead(g *group) {
 			done, _ = share.ParseRedriven(int64(at.Offset), at.metadata) // Queue.Redrive reports malformed metadata
 		}
 		if p.Start >= 0 {
-			g.Queue.Dead = g.Queue.Dead.plus(max(p.End-p.Start-jsonInt64(done.Count(int64(p.Start), int64(p.End))), 0))
+			gone := jsonInt64(done.Count(int64(p.Start), int64(p.End)))
+			g.Queue.Dead = g.Queue.Dead.plus(max(p.End-p.Start-gone, 0))
 		}
 	}
 }
@@ -162,9 +184,11 @@ func (s *sample) readCounts(ctx context.Context, client *mq.Client, queues []*gr
 	inParallel(ctx, brokers, func(ctx context.Context, i int, b *broker) {
 		req := shareOffsetsRequest(queues...)
 		req.UnknownTags.Set(wire.CountsTag, []byte{1})
-		if resp, err := requestOnce[*kmsg.DescribeShareGroupOffsetsResponse](ctx, client, b.ID, req); err == nil {
-			responses[i] = resp.Groups
+		resp, err := requestOnce[*kmsg.DescribeShareGroupOffsetsResponse](ctx, client, b.ID, req)
+		if err != nil {
+			return
 		}
+		responses[i] = resp.Groups
 	})
 
 	for _, groups := range responses {

@@ -13,7 +13,8 @@ import (
 
 // This file explains why a group makes no progress. For each sample, the console's periodic snapshot of the cluster:
 //
-//  1. trackProgress compares each position with the previous sample, to learn how long it has lagged without moving.
+//  1. trackProgress compares each position (a group's offset in one partition) with the previous sample, to learn how
+//     long it has lagged without moving.
 //  2. probe fetches the next record at stuck positions. The lag may consist only of transaction markers and aborted
 //     records, or lie behind an open transaction.
 //  3. diagnose picks the cause, for the whole group or else for each partition.
@@ -97,7 +98,8 @@ func (s *sample) trackProgress(g, before *group) (stuck []*position) {
 	return stuck
 }
 
-// inherit keeps the stall timer running, unless there is progress, the owner changed, or records followed the markers.
+// inherit carries a position's history over from the previous sample. The stall timer starts again if the group has
+// made progress, if the partition has gained or lost its owner, or if records have followed a lag of only markers.
 func (p *position) inherit(old *position, now time.Time) {
 	p.movedAt = old.movedAt
 	if old.Offset != p.Offset {
@@ -114,6 +116,7 @@ func (p *position) inherit(old *position, now time.Time) {
 	}
 }
 
+// probe looks for the first record that is not aborted at or after a position, and sets p.lastProbe.
 func (s *sample) probe(ctx context.Context, client *mq.Client, p *position) {
 	part := s.partitionOf(p)
 	next := probeResult{probedAt: s.takenAt}
@@ -134,29 +137,36 @@ func (s *sample) probe(ctx context.Context, client *mq.Client, p *position) {
 
 // diagnose sums a group's lags by topic and in total, and sets the stalls.
 func (s *sample) diagnose(g, before *group) {
-	g.Members, g.Stall = len(g.members), g.stall()
-	for _, p := range slices.SortedFunc(maps.Values(g.positions), func(a, b *position) int {
+	groupStall := g.stall()
+	g.Stall = groupStall
+	g.Members = len(g.members)
+
+	positions := slices.SortedFunc(maps.Values(g.positions), func(a, b *position) int {
 		return cmp.Or(cmp.Compare(a.Topic, b.Topic), cmp.Compare(a.Partition, b.Partition))
-	}) {
-		r := g.byTopic[p.Topic]
-		if r == nil {
-			r = &groupProgress{Name: g.Name, Type: g.Type, Members: g.Members, Lag: unknown, Stall: g.stall()}
-			g.byTopic[p.Topic] = r
+	})
+	for _, p := range positions {
+		inTopic := g.byTopic[p.Topic]
+		if inTopic == nil {
+			inTopic = &groupProgress{Name: g.Name, Type: g.Type, Members: g.Members, Lag: unknown, Stall: groupStall}
+			g.byTopic[p.Topic] = inTopic
 			g.Topics = append(g.Topics, p.Topic)
-			s.topics[p.Topic].Readers = append(s.topics[p.Topic].Readers, r)
+			s.topics[p.Topic].Readers = append(s.topics[p.Topic].Readers, inTopic)
 		}
-		if g.stall() == nil {
+		if groupStall == nil {
 			p.Stall = s.stallAt(g, p)
 		}
-		r.Lag = r.Lag.plus(p.Lag)
-		r.Stall = cmp.Or(r.Stall, p.Stall)
+		inTopic.Lag = inTopic.Lag.plus(p.Lag)
+		inTopic.Stall = cmp.Or(inTopic.Stall, p.Stall)
 		g.Lag = g.Lag.plus(p.Lag)
 		g.Stall = cmp.Or(g.Stall, p.Stall)
 	}
 
 	g.Lags = before.Lags.appended(float64(max(g.Lag, 0)))
-	for name, r := range g.byTopic {
-		r.Lags = cmp.Or(before.byTopic[name], r).Lags.appended(float64(max(r.Lag, 0)))
+	for name, inTopic := range g.byTopic {
+		if old := before.byTopic[name]; old != nil {
+			inTopic.Lags = old.Lags
+		}
+		inTopic.Lags = inTopic.Lags.appended(float64(max(inTopic.Lag, 0)))
 	}
 }
 
@@ -184,12 +194,13 @@ func (g *group) stall() *stall {
 func (s *sample) stallAt(g *group, p *position) *stall {
 	part := s.partitionOf(p)
 	stuckFor := s.takenAt.Sub(p.stuckSince)
+	nonMembersCommit := g.progressing[nil] && !g.isShareGroup() // consumers that assign partitions themselves
 	switch {
 	case part.Leader < 0:
 		return stalled("no leader", "Partition %d of %s has no leader.", p.Partition, p.Topic)
 	case p.Lag <= 0, p.lastProbe.onlyMarkers:
 		return nil
-	case p.Owner == nil && g.progressing[nil] && !g.isShareGroup(): // consumers commit without being members
+	case p.Owner == nil && nonMembersCommit:
 		return nil
 	case g.State == "Empty":
 		return stalled("no member", "Records wait, and the group has no member.")
@@ -199,9 +210,16 @@ func (s *sample) stallAt(g *group, p *position) *stall {
 	if why := p.queueStall(stuckFor); why != nil {
 		return why
 	}
-	switch {
-	case p.lastProbe.probedAt.IsZero() || p.Owner == nil:
+	if p.lastProbe.probedAt.IsZero() || p.Owner == nil {
 		return nil
+	}
+	return s.memberStall(g, p, stuckFor)
+}
+
+// memberStall explains why a member does not advance in a partition that it owns and that has been probed. It returns
+// nil while the member may just be busy with its other partitions.
+func (s *sample) memberStall(g *group, p *position, stuckFor time.Duration) *stall {
+	switch {
 	case p.lastProbe.behindOpenTransaction:
 		return stalled("open transaction", "In partition %d a transaction is open. Readers of committed records wait until it ends.", p.Partition)
 	case g.isShareGroup():
@@ -220,9 +238,13 @@ func (s *sample) stallAt(g *group, p *position) *stall {
 	return why
 }
 
+// queueStall returns the cause that a share group's message counts show, or nil.
 func (p *position) queueStall(stuckFor time.Duration) *stall {
-	switch c := p.Counts; {
-	case c == nil:
+	c := p.Counts
+	if c == nil {
+		return nil
+	}
+	switch {
 	case c.Locked > 0 && c.LockMillis >= stallTime.Milliseconds():
 		why := stalled("lock held", "Member %s has held the lock on offset %d of partition %d for %s.",
 			c.LockMember, c.LockOffset, p.Partition, formatDuration(time.Duration(c.LockMillis)*time.Millisecond))

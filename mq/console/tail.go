@@ -15,11 +15,14 @@ const (
 	tailBytesMax = 8 << 20
 )
 
-// tail follows a topic's ends. It skips ahead, so a busy topic costs at most pageRecords per partition and event.
+// tail is one viewer's position in a live view of a topic's newest records, like tail -f. The console polls the topic,
+// and sends each poll's records as one server-sent event. A tail skips ahead instead of falling behind, so a poll
+// takes at most pageRecords from each partition.
 type tail struct {
-	topicID       [16]byte
-	next          cursor
-	nextPartition int // the partition to begin with: the first that the last budget did not reach
+	topicID [16]byte
+	next    cursor // the next offset to read in each partition
+	// nextPartition is where the next poll begins. A poll may spend its byte budget early, so partitions take turns.
+	nextPartition int
 }
 
 type tailEvent struct {
@@ -36,37 +39,47 @@ func (be *backend) serveTail(w http.ResponseWriter, r *http.Request) error {
 	}
 
 	var (
-		followed tail
-		sent     time.Time
-		problem  string
+		followed    tail
+		lastSent    time.Time
+		lastProblem string
 	)
-	for more := true; more; more = retry.Sleep(r.Context(), tailPause) == nil {
+	for {
 		var event tailEvent
-		err := be.scan(r.Context(), q, tailBytesMax, func(ctx context.Context, s *scanner, t *topic) { event = followed.advance(ctx, s, t) })
-		if err != nil && sent.IsZero() {
+		err := be.scan(r.Context(), q, tailBytesMax, func(ctx context.Context, s *scanner, t *topic) {
+			event = followed.advance(ctx, s, t)
+		})
+		isFirst := lastSent.IsZero()
+		if err != nil && isFirst { // the response can still have an error status
 			return err
-		} else if err != nil {
+		}
+		if err != nil {
 			event.Problem = errorText(err)
 		}
-		if sent.IsZero() {
-			event.Skipped = 0 // the first event's skipped records are simply older
+		if isFirst {
+			event.Skipped = 0 // the viewer has not missed records that were written before the tail began
 		}
-		hasNews := len(event.Records) > 0 || event.Skipped > 0 || event.Problem != problem
-		if hasNews || time.Since(sent) >= streamHeartbeat {
+
+		hasNews := len(event.Records) > 0 || event.Skipped > 0 || event.Problem != lastProblem
+		if hasNews || time.Since(lastSent) >= streamHeartbeat {
 			if r.Context().Err() != nil || !sendEvent(w, event) {
-				break
+				return nil
 			}
-			sent = time.Now()
-			problem = event.Problem
+			lastSent = time.Now()
+			lastProblem = event.Problem
+		}
+		if retry.Sleep(r.Context(), tailPause) != nil {
+			return nil
 		}
 	}
-	return nil
 }
 
+// advance polls the partitions once, and returns the newest pageRecords of the records since the last poll.
 func (f *tail) advance(ctx context.Context, s *scanner, t *topic) (event tailEvent) {
-	if f.next == nil || f.topicID != t.id || f.nextPartition >= len(t.partitionList) {
+	recreated := f.topicID != t.id || f.nextPartition >= len(t.partitionList)
+	if f.next == nil || recreated {
 		*f = tail{topicID: t.id, next: cursor{}}
 	}
+
 	for _, p := range slices.Concat(t.partitionList[f.nextPartition:], t.partitionList[:f.nextPartition]) {
 		if s.exhausted(ctx) {
 			break
@@ -76,8 +89,11 @@ func (f *tail) advance(ctx context.Context, s *scanner, t *topic) (event tailEve
 			event.Problem = errorText(errNoLeader(p))
 			continue
 		}
+
 		last, known := f.next[p.Partition]
-		from := max(min(last, int64(p.End)), int64(p.Start), int64(p.End)-pageRecords)
+		oldestWanted := max(int64(p.Start), int64(p.End)-pageRecords)
+		from := min(last, int64(p.End)) // the log may have been truncated
+		from = max(from, oldestWanted)
 		if known {
 			event.Skipped += jsonInt64(max(from-last, 0))
 		}
@@ -90,6 +106,7 @@ func (f *tail) advance(ctx context.Context, s *scanner, t *topic) (event tailEve
 		if err != nil {
 			event.Problem = errorText(err)
 		}
+
 		all := mergeByTime(event.Records, fresh)
 		surplus := max(len(all)-pageRecords, 0)
 		event.Records = all[surplus:]

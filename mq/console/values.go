@@ -49,7 +49,7 @@ func newBlob(b []byte, limit int) *blob {
 	}
 	out := &blob{Size: len(b), Clipped: len(b) > limit}
 	if out.Clipped {
-		end := limit
+		end := limit // moves back to the start of a character, so that clipped text is still valid UTF-8
 		for end > max(limit-utf8.UTFMax+1, 0) && !utf8.RuneStart(b[end]) {
 			end--
 		}

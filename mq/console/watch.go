@@ -97,6 +97,8 @@ func (be *backend) detailRows(ctx context.Context, shown view, query url.Values)
 	return pageRows{"detail": encodeJSON(detail)}
 }
 
+// stream sends an event whenever one of the three sources has changed, until ctx ends or the browser leaves. The first
+// event also says what this console offers.
 func (be *backend) stream(ctx context.Context, w http.ResponseWriter, details *feed[pageRows], pick func(*sample) pageRows) {
 	var sent struct {
 		sample                   *sample
@@ -158,12 +160,18 @@ func (f *feed[T]) latest() (T, <-chan struct{}) {
 	return last.value, last.outdated
 }
 
-// run calls look repeatedly, with a pause in between, until ctx ends.
-func (f *feed[T]) run(ctx context.Context, pause time.Duration, look func(context.Context) T) {
-	for more := true; more; more = retry.Sleep(ctx, pause) == nil {
-		value := look(ctx)
-		if ctx.Err() == nil {
-			close(f.last.Swap(&feedValue[T]{value, make(chan struct{})}).outdated)
+// run calls poll and publishes the result, again after each pause, until ctx ends.
+func (f *feed[T]) run(ctx context.Context, pause time.Duration, poll func(context.Context) T) {
+	for {
+		value := poll(ctx)
+		if ctx.Err() != nil {
+			return
+		}
+		previous := f.last.Swap(&feedValue[T]{value, make(chan struct{})})
+		close(previous.outdated)
+
+		if retry.Sleep(ctx, pause) != nil {
+			return
 		}
 	}
 }

@@ -46,7 +46,7 @@ func (be *backend) serveProduce(w http.ResponseWriter, r *http.Request) error {
 		return err
 	}
 
-	index, badIndex := parseNumber("partition", in.Partition, -1)
+	index, badIndex := parseNumber("partition", in.Partition, allPartitions)
 	key, badKey := in.Key.bytes("key")
 	value, badValue := in.Value.bytes("value")
 	if err := errors.Join(badIndex, badKey, badValue); err != nil {
@@ -101,7 +101,9 @@ func (be *backend) serveRedrive(w http.ResponseWriter, r *http.Request) error {
 		return err
 	}
 	defer be.endRedrive()
-	ctx, cancel := context.WithTimeout(be.ctx, actionTimeout) // it goes on if the viewer leaves: cut short, it may send letters twice
+
+	// The redrive outlives the HTTP request, because an interrupted redrive may send dead letters twice.
+	ctx, cancel := context.WithTimeout(be.ctx, actionTimeout)
 	defer cancel()
 	cfg, err := be.queueConfig(ctx, client, in.Queue)
 	if err != nil {

@@ -38,20 +38,19 @@ func (be *backend) znode(ctx context.Context, query url.Values) (any, error) {
 	var out znode
 	data, stat, err := client.Get(ctx, path)
 	switch {
-	case client.Err() != nil:
+	case client.Err() != nil: // the session has ended
 		be.zookeeper.discard()
 		return nil, client.Err()
 	case errors.Is(err, zk.ErrNoAuth):
 		out.Withheld = "The ACL does not let the console read this znode or list its children."
-		if stat, err = client.Exists(ctx, path); errors.Is(err, zk.ErrNoAuth) { // older servers tell the Stat to anybody
+		stat, err = client.Exists(ctx, path) // older servers give the Stat to any client
+		if errors.Is(err, zk.ErrNoAuth) {
 			return out, nil
 		}
-	case err == nil:
-		out.Data = newBlob(data, znodeBytesMax)
-		if isSecret(path, data) {
-			out.Data = nil
-			out.Withheld = "Hidden: this znode may hold a password or a key."
-		}
+	case err != nil:
+		return nil, err
+	default:
+		out.setData(path, data)
 		out.Children, _, err = client.Children(ctx, path)
 	}
 	if err != nil {
@@ -61,7 +60,10 @@ func (be *backend) znode(ctx context.Context, query url.Values) (any, error) {
 	filter := strings.ToLower(query.Get("filter"))
 	out.Children = slices.DeleteFunc(out.Children, func(name string) bool { return !strings.Contains(strings.ToLower(name), filter) })
 	slices.Sort(out.Children)
-	out.Children, out.Count, out.Stat = firstN(out.Children, listMax), len(out.Children), statFields(stat)
+	out.Count = len(out.Children)
+	out.Children = firstN(out.Children, listMax)
+	out.Stat = statFields(stat)
+
 	acl, _, err := client.ACL(ctx, path)
 	if err != nil && !errors.Is(err, zk.ErrNoAuth) {
 		return nil, err
@@ -71,6 +73,14 @@ func (be *backend) znode(ctx context.Context, query url.Values) (any, error) {
 		out.ACL = append(out.ACL, [3]string{entry.ID.Scheme, publicID(entry.ID), entry.Perms.String()})
 	}
 	return out, nil
+}
+
+func (z *znode) setData(path string, data []byte) {
+	if isSecret(path, data) {
+		z.Withheld = "Hidden: this znode may hold a password or a key."
+		return
+	}
+	z.Data = newBlob(data, znodeBytesMax)
 }
 
 func statFields(s zk.Stat) [][2]string {
@@ -89,13 +99,13 @@ func statFields(s zk.Stat) [][2]string {
 	}
 }
 
-// secretPattern are Kafka's places for credentials under any chroot, the usual words, and a URL or a DSN with a
-// password.
+// secretPattern matches Kafka's path for credentials under any chroot, the usual words for secrets, and a URL or a DSN
+// with a password.
 var secretPattern = regexp.MustCompile(`/config/users/|passw|passphrase|\bpass\b|pwd|secret|token|credential|jaas|scram-|stored_key|` +
 	`(private|api|access|keystore).?key|://[^\s/@]*:[^\s@]+@|:\S+@tcp\(`)
 
-// isSecret errs on the side of hiding. It looks a little further than the page shows, and passes over the zeros of
-// UTF-16.
+// isSecret guesses whether a znode holds a secret, and errs on the side of hiding. It searches twice as many bytes as
+// the page shows, and ignores zero bytes so that the pattern also matches text in UTF-16.
 func isSecret(path string, data []byte) bool {
 	text := bytes.ReplaceAll(firstN(data, 2*znodeBytesMax), []byte{0}, nil)
 	return len(data) > 0 && (secretPattern.MatchString(strings.ToLower(path)) || secretPattern.Match(bytes.ToLower(text)))

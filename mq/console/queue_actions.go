@@ -1,0 +1,148 @@
+package console
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"net/http"
+
+	"github.com/vivarium-go/vivarium/mq"
+)
+
+// This file has the HTTP handlers with which a viewer declares a queue, or acts on a queue and its messages. A redrive
+// sends dead letters back to the queue's topic.
+
+// queueOutcome is the response to an action on a queue.
+type queueOutcome struct {
+	Count int64    `json:"count"`
+	Kept  []string `json:"kept,omitempty"`
+}
+
+// queueAction is a viewer's request for an action on a queue.
+type queueAction struct {
+	Queue, Action, ID string
+	Refs              []string
+}
+
+// requireQueue is openQueue that returns an error unless it has opened the queue.
+func (be *backend) requireQueue(ctx context.Context, shown string) (*queueRow, *mq.Queue, error) {
+	row, q, err := be.openQueue(ctx, shown)
+	switch {
+	case err != nil:
+		return nil, nil, err
+	case row == nil:
+		return nil, nil, statusError(http.StatusNotFound, "there is no queue %q", shown)
+	case q == nil:
+		return nil, nil, statusError(http.StatusConflict, "the queue's topic is not known: %s", cmp.Or(row.Problem, "it has read nothing yet"))
+	}
+	return row, q, nil
+}
+
+func (be *backend) serveQueue(w http.ResponseWriter, r *http.Request) error {
+	var in queueAction
+	if _, err := be.beginWrite(w, r, &in); err != nil {
+		return err
+	}
+	ctx, cancel := context.WithTimeout(be.ctx, actionTimeout) // it goes on if the viewer leaves
+	defer cancel()
+	row, q, err := be.requireQueue(ctx, in.Queue)
+	if err != nil {
+		return err
+	}
+	defer q.Close()
+	if in.Action == "redrive" {
+		if len(row.Topics) > 1 {
+			return statusError(http.StatusConflict, "%s reads both %s and %s, and a redrive sends letters back to one topic", row.Name, row.Topics[0], row.Topics[1])
+		}
+		if err := be.beginRedrive(); err != nil {
+			return err
+		}
+		defer be.endRedrive()
+	}
+
+	out, err := applyQueueAction(ctx, q, in)
+	be.settingsChanged.Add(1) // a pause is a setting
+	if err != nil && out.Count > 0 {
+		return statusError(http.StatusBadGateway, "after %d messages: %s", out.Count, errorText(err))
+	}
+	if err != nil {
+		return err
+	}
+	replyJSON(w, out)
+	return nil
+}
+
+func applyQueueAction(ctx context.Context, q *mq.Queue, in queueAction) (out queueOutcome, err error) {
+	n := 0
+	switch in.Action {
+	case "pause":
+		err = q.Pause(ctx)
+	case "resume":
+		err = q.Resume(ctx)
+	case "purge":
+		out.Count, err = q.Purge(ctx)
+	case "delete":
+		out.Kept, err = q.Delete(ctx)
+	case "retry":
+		n, err = q.RetryNow(ctx, in.Refs...)
+	case "retryAll":
+		n, err = q.RetryAllNow(ctx)
+	case "cancel":
+		n, err = q.CancelDelayed(ctx, in.Refs...)
+	case "cancelListed":
+		n, err = q.CancelListed(ctx, in.Refs...)
+	case "cancelID":
+		n, err = q.Cancel(ctx, in.ID)
+	case "redrive":
+		n, err = q.RedriveLetters(ctx, in.Refs...)
+	case "drop":
+		n, err = q.DropLetters(ctx, in.Refs...)
+	default:
+		err = badRequest("there is no action %.40q", in.Action)
+	}
+	out.Count += int64(n)
+	return out, err
+}
+
+// serveDeclare declares a new queue. It refuses an existing one, whose declaration has more fields than the form.
+func (be *backend) serveDeclare(w http.ResponseWriter, r *http.Request) error {
+	var in struct {
+		Name, Topic, DeadLetters, Priorities, DeliveriesMax string
+		Subjects                                            []string
+		OrderByKey                                          bool
+	}
+
+	client, err := be.beginWrite(w, r, &in)
+	if err != nil {
+		return err
+	}
+
+	priorities, badPriorities := parseCount("number of priorities", in.Priorities)
+	deliveries, badDeliveries := parseCount("number of deliveries", in.DeliveriesMax)
+	if err := errors.Join(badPriorities, badDeliveries); err != nil {
+		return err
+	}
+
+	q, err := client.NewQueue(mq.QueueConfig{
+		Name: in.Name, Topic: in.Topic, DeadLetters: in.DeadLetters, Priorities: priorities, DeliveriesMax: deliveries,
+		Filter: mq.Filter{Subjects: in.Subjects}, OrderByKey: in.OrderByKey,
+	})
+	if err != nil {
+		return badRequest("%v", err)
+	}
+	defer q.Close()
+	ctx, cancel := context.WithTimeout(be.ctx, writeTimeout)
+	defer cancel()
+	info, err := client.DescribeGroup(ctx, in.Name)
+	if err != nil {
+		return err
+	}
+	if info.State != "Dead" { // the state of a group that does not exist
+		return statusError(http.StatusConflict, "a queue or a group named %q exists", in.Name)
+	}
+	if err := q.Declare(ctx); err != nil {
+		return err
+	}
+	replyJSON(w, struct{}{})
+	return nil
+}
