@@ -37,13 +37,18 @@ type subscription struct {
 	takenAt  []time.Time  // when Go CDK took its latest messages; it calls ReceiveBatch one call at a time
 }
 
+// declareQueue declares the endpoint's queue, if checkTopic passes.
+func (e *endpoint) declareQueue(ctx context.Context) error {
+	if err := e.checkTopic(ctx); err != nil {
+		return err
+	}
+	return e.queue.Declare(ctx)
+}
+
 // newSubscription declares the queue, so that the topic keeps messages for it from now on. Go CDK wants a missing topic
 // reported by the first ReceiveBatch, not here.
 func newSubscription(ctx context.Context, e *endpoint) (*subscription, error) {
-	err := e.checkTopic(ctx)
-	if err == nil {
-		err = e.queue.Declare(ctx)
-	}
+	err := e.declareQueue(ctx)
 	if err != nil && !errors.Is(err, mq.ErrUnknownTopicOrPartition) {
 		return nil, errors.Join(err, e.queue.Close())
 	}

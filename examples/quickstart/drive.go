@@ -29,17 +29,20 @@ type result struct {
 	sending      time.Duration
 	brokerKilled int32
 	serverKilled int64
-	// From the kill of the broker to the first write sent and acknowledged after
-	// it, on any partition, and on one that it led.
+	// These run from the kill of the broker to the acknowledgement of the first record that was sent after the kill:
+	// to any partition, and to a partition that the broker had led.
 	brokerFirst, brokerLed time.Duration
 	// From the kill of the ensemble's leader to the first znode written after it.
 	serverFirst time.Duration
 	tally       *tally
-	brokersSame string // empty if all brokers hold the same data
-	serversSame string
+	brokersDiff string // how the brokers' data differ at the end; empty if they are equal
+	serversDiff string // the same for the ZooKeeper servers
 }
 
-// driver holds the state of one run. Its methods are the steps of the run.
+// driver holds the state of one run, in which produce, consume and disturb run concurrently.
+//
+// The kills must happen while records are being sent, however fast the machine is. So disturb waits for milestones,
+// which are numbers of acknowledged lines, and produce waits at a gate, whose limit disturb raises step by step.
 type driver struct {
 	in      *input
 	p       *progress
@@ -54,7 +57,7 @@ type driver struct {
 	killedAt  time.Time
 	wasLed    map[int32]bool // partitions that the killed broker led
 	firstErr  error
-	milestone map[int64]chan struct{} // closed when so many are acknowledged
+	milestone map[int64]chan struct{} // each channel is closed when that many lines are acknowledged
 }
 
 func drive(ctx context.Context, in *input, data string, p *progress) (*result, error) {
@@ -106,8 +109,8 @@ func (d *driver) run(ctx context.Context) (err error) {
 	if ctx.Err() != nil {
 		return context.Cause(ctx)
 	}
-	d.res.brokersSame = d.compareBrokers(ctx)
-	d.res.serversSame = d.compareServers(ctx)
+	d.res.brokersDiff = d.compareBrokers(ctx)
+	d.res.serversDiff = d.compareServers(ctx)
 	return nil
 }
 
@@ -175,6 +178,7 @@ func (d *driver) reach(n int64) {
 	}
 }
 
+// await waits for the milestone of at acknowledged lines.
 func (d *driver) await(ctx context.Context, at int64) error {
 	d.mu.Lock()
 	c := d.milestone[at]
@@ -199,7 +203,7 @@ func (d *driver) disturb(ctx context.Context) error {
 	if err := d.killBroker(ctx); err != nil {
 		return err
 	}
-	d.gate.raise(max(total*2/3, total/2))
+	d.gate.raise(total * 2 / 3)
 	if err := d.await(ctx, total/2); err != nil {
 		return err
 	}
@@ -260,13 +264,14 @@ func (d *driver) killServer(ctx context.Context) error {
 	}
 	for {
 		_, err := c.Create(ctx, "/quickstart-", nil, zk.EphemeralSequential)
-		if err == nil {
-			d.res.serverFirst = time.Since(start)
-			return nil
+		if errors.Is(err, zk.ErrConnectionLoss) {
+			continue
 		}
-		if !errors.Is(err, zk.ErrConnectionLoss) {
+		if err != nil {
 			return err
 		}
+		d.res.serverFirst = time.Since(start)
+		return nil
 	}
 }
 
@@ -277,7 +282,10 @@ type gate struct {
 	raised        chan struct{}
 }
 
-func (g *gate) init(limit int64) { g.limit, g.raised = max(limit, 1), make(chan struct{}) }
+func (g *gate) init(limit int64) {
+	g.limit = max(limit, 1)
+	g.raised = make(chan struct{})
+}
 
 func (g *gate) raise(limit int64) {
 	g.mu.Lock()

@@ -56,21 +56,29 @@ func readInput(names []string) (*input, error) {
 	return in, nil
 }
 
-// moduleFiles finds the module that the program is run in.
-func moduleFiles() ([]string, error) {
-	root, err := os.Getwd()
+// moduleRoot returns the nearest directory with a go.mod, from the working directory upwards.
+func moduleRoot() (string, error) {
+	dir, err := os.Getwd()
 	if err != nil {
-		return nil, err
+		return "", err
 	}
 	for {
-		if _, err := os.Stat(filepath.Join(root, "go.mod")); err == nil {
-			break
+		if _, err := os.Stat(filepath.Join(dir, "go.mod")); err == nil {
+			return dir, nil
 		}
-		parent := filepath.Dir(root)
-		if parent == root {
-			return nil, errors.New("no files named, and no Go module here to take them from")
+		parent := filepath.Dir(dir)
+		if parent == dir {
+			return "", errors.New("no files named, and no Go module here to take them from")
 		}
-		root = parent
+		dir = parent
+	}
+}
+
+// moduleFiles lists the Go and Markdown files of the module that the program is run in.
+func moduleFiles() ([]string, error) {
+	root, err := moduleRoot()
+	if err != nil {
+		return nil, err
 	}
 	var names []string
 	err = filepath.WalkDir(root, func(path string, d fs.DirEntry, err error) error {

@@ -72,7 +72,7 @@ func TestStops(t *testing.T) {
 // A difference is named and exits 1: what the report does with a bad result.
 func TestDifferencesAreNamed(t *testing.T) {
 	in := &input{files: []file{{name: "a", lines: make([][]byte, 2), words: 3}}, lines: 2}
-	r := &result{sent: 2, acked: 1, sending: 1, tally: newTally(in), brokersSame: "partition 0", serversSame: "another tree"}
+	r := &result{sent: 2, acked: 1, sending: 1, tally: newTally(in), brokersDiff: "partition 0", serversDiff: "another tree"}
 	var out bytes.Buffer
 	differences := strings.Join(r.print(&out, in), "\n")
 	for _, want := range []string{"a: 0 words", "1 acknowledged", "0 distinct", "partition 0", "another tree"} {

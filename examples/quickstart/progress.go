@@ -15,15 +15,14 @@ type progress struct {
 	w        io.Writer
 	terminal bool
 	last     time.Time
-	dirty    bool
+	dirty    bool // the terminal shows a progress line, which must be erased before other output
 }
 
 func newProgress(w io.Writer) *progress {
 	p := &progress{w: w}
 	if f, ok := w.(*os.File); ok {
-		if info, err := f.Stat(); err == nil {
-			p.terminal = info.Mode()&os.ModeCharDevice != 0
-		}
+		info, err := f.Stat()
+		p.terminal = err == nil && info.Mode()&os.ModeCharDevice != 0
 	}
 	return p
 }

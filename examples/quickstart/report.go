@@ -26,14 +26,15 @@ func (r *result) print(w io.Writer, in *input) (differences []string) {
 	row("records/s", "%.0f (kills and restarts included)", float64(r.acked)/r.sending.Seconds())
 	row("broker killed → first write acknowledged", "%v (broker %d; on a partition that it led: %v)", round(r.brokerFirst), r.brokerKilled, round(r.brokerLed))
 	row("server killed → first write acknowledged", "%v (server %d)", round(r.serverFirst), r.serverKilled)
-	row("restarted broker holds the same", "%s", yes(r.brokersSame))
-	row("restarted server holds the same", "%s", yes(r.serversSame))
+	row("restarted broker holds the same", "%s", yes(r.brokersDiff))
+	row("restarted server holds the same", "%s", yes(r.serversDiff))
 	fmt.Fprintln(t, "\t")
 	fmt.Fprintln(t, "file\tlines\twords through the bus\twords in the file\t")
 	through, direct := 0, 0
 	for _, f := range in.files {
 		got := r.tally.words[f.name]
-		through, direct = through+got, direct+f.words
+		through += got
+		direct += f.words
 		mark := ""
 		if got != f.words {
 			mark = "differs"
@@ -52,11 +53,11 @@ func (r *result) print(w io.Writer, in *input) (differences []string) {
 	if r.tally.distinct != in.lines {
 		differ("%d lines, %d distinct ones consumed", in.lines, r.tally.distinct)
 	}
-	if r.brokersSame != "" {
-		differ("brokers: %s", r.brokersSame)
+	if r.brokersDiff != "" {
+		differ("brokers: %s", r.brokersDiff)
 	}
-	if r.serversSame != "" {
-		differ("servers: %s", r.serversSame)
+	if r.serversDiff != "" {
+		differ("servers: %s", r.serversDiff)
 	}
 	return differences
 }

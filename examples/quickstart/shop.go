@@ -92,10 +92,10 @@ func (s *shop) consume(ctx context.Context, group string, handle func(context.Co
 	}
 	defer consumer.Close()
 	for order, err := range consumer.Records(ctx) {
-		if err == nil {
-			err = handle(ctx, order)
-		}
 		if err != nil {
+			return err
+		}
+		if err := handle(ctx, order); err != nil {
 			return err
 		}
 	}

@@ -64,7 +64,6 @@ func (d *driver) consume(ctx context.Context) error {
 	}
 	reading, stop := context.WithCancel(ctx)
 	defer stop()
-	context.AfterFunc(ctx, stop)
 	go func() { // ends with reading
 		select {
 		case <-d.res.tally.all:

@@ -144,10 +144,11 @@ func (s *shop) postOrder(w http.ResponseWriter, r *http.Request) {
 	}
 
 	event, err := orderJSON.Record("orders", []byte(o.ID), o)
-	if err == nil {
-		err = s.events.SendSync(r.Context(), event)
-	}
 	if err != nil {
+		http.Error(w, err.Error(), http.StatusServiceUnavailable)
+		return
+	}
+	if err := s.events.SendSync(r.Context(), event); err != nil {
 		http.Error(w, err.Error(), http.StatusServiceUnavailable)
 	}
 }

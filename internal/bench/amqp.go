@@ -49,9 +49,10 @@ func firstConfirm(start amqpStarter) func(context.Context, *Env) (*Bench, error)
 				return 0, err
 			}
 			c, err := dialAMQP(ctx, s.addr)
-			if err == nil {
-				err = errors.Join(c.declare("first"), c.publishOne("first"))
+			if err != nil {
+				return 0, errors.Join(err, s.Close())
 			}
+			err = errors.Join(c.declare("first"), c.publishOne("first"))
 			took := time.Since(s.began)
 			return micros(took) / 1e3, errors.Join(err, s.Close())
 		}}, nil

@@ -89,7 +89,8 @@ func measureQueues(ctx context.Context, env *Env, start amqpStarter, dial queueD
 	if _, err := load.run(ctx); err != nil {
 		return costs, err
 	}
-	load.prefix, load.queues = "queue", int(min(max(env.Dur.Milliseconds(), 8), 2000))
+	load.prefix = "queue"
+	load.queues = int(min(max(env.Dur.Milliseconds(), 8), 2000))
 	return load.run(ctx)
 }
 

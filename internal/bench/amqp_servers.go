@@ -104,10 +104,10 @@ func rabbitNodes(n int) amqpStarter {
 				return err
 			}
 			command, err := installation.Server(node)
-			if err == nil {
-				err = ps.startListening(ctx, addrs[i], command)
-			}
 			if err != nil {
+				return err
+			}
+			if err := ps.startListening(ctx, addrs[i], command); err != nil {
 				return err
 			}
 			if seed == nil {

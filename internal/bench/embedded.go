@@ -116,10 +116,10 @@ func openOurBus(ctx context.Context, env *Env, handle func()) (func() error, err
 	}
 
 	jobs, err := client.NewQueue(mq.JobQueue(mqTopic))
-	if err == nil {
-		err = jobs.Send(ctx, &mq.Message{Value: payload(recordBytes)})
-	}
 	if err != nil {
+		return nil, errors.Join(err, client.Close(), remove())
+	}
+	if err := jobs.Send(ctx, &mq.Message{Value: payload(recordBytes)}); err != nil {
 		return nil, errors.Join(err, client.Close(), remove())
 	}
 

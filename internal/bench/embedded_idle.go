@@ -67,10 +67,10 @@ func (count usageCounter) startOurs(ctx context.Context, env *Env) (*Bench, erro
 		return nil, err
 	}
 	bus, err := ps.start(program, filepath.Join(ps.dir, "data"))
-	if err == nil {
-		_, err = bus.awaitOutput(ctx, "(handled)")
-	}
 	if err != nil {
+		return nil, errors.Join(err, ps.Close())
+	}
+	if _, err := bus.awaitOutput(ctx, "(handled)"); err != nil {
 		return nil, errors.Join(err, ps.Close())
 	}
 	return count.whileIdle(env, bus.cmd.Process.Pid, ps.Close), nil

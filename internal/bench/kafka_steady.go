@@ -38,7 +38,8 @@ func steadyRows() []Row {
 	tail := messageRow("kafka/steady-p99", "the producer's p99 at 20,000 × 1 KiB a second, R3", "ms", producerP99,
 		relaxed, synced)
 	tail.Subjects = append(tail.Subjects, Subject{Name: "three files", Role: Ceiling, Start: threeSteadyFiles})
-	cost.Lower, tail.Lower = true, true
+	cost.Lower = true
+	tail.Lower = true
 	return []Row{cost, tail}
 }
 

@@ -38,10 +38,13 @@ var Kinds = []Kind{
 	})},
 	{Name: "acls-deleted", N: 300, prepare: createWriters, run: singly(func(ctx context.Context, c *mq.Client, name string) error {
 		deleted, err := c.DeleteACLs(ctx, mq.ACLFilter(writer(name, "t")))
-		if err == nil && len(deleted) != 1 {
-			err = fmt.Errorf("%d ACLs of %s were deleted", len(deleted), name)
+		if err != nil {
+			return err
 		}
-		return err
+		if len(deleted) != 1 {
+			return fmt.Errorf("%d ACLs of %s were deleted", len(deleted), name)
+		}
+		return nil
 	})},
 	{Name: "ordered-messages", N: 5000, run: drainOrdered},
 	{Name: "compacted-keys", N: 300_000, run: compactKeys},
@@ -141,13 +144,18 @@ func drainOrdered(ctx context.Context, _ *mq.Cluster, c *mq.Client, n int) error
 
 // compactKeys writes each key twice, and waits until compaction has removed the first record of each.
 func compactKeys(ctx context.Context, cluster *mq.Cluster, c *mq.Client, n int) error {
-	err := fillKeyed(ctx, c, 2*n, n)
-	if err == nil {
-		err = c.AlterTopicConfigs(ctx, "t", mq.ConfigChange{Name: "cleanup.policy", Value: "compact"},
-			mq.ConfigChange{Name: "min.cleanable.dirty.ratio", Value: "0"}, mq.ConfigChange{Name: "max.compaction.lag.ms", Value: "1000"})
+	if err := fillKeyed(ctx, c, 2*n, n); err != nil {
+		return err
 	}
-	for err == nil && cluster.Broker(1).CompactionStats().RecordsRemoved < int64(n) {
-		err = retry.Sleep(ctx, 100*time.Millisecond)
+	err := c.AlterTopicConfigs(ctx, "t", mq.ConfigChange{Name: "cleanup.policy", Value: "compact"},
+		mq.ConfigChange{Name: "min.cleanable.dirty.ratio", Value: "0"}, mq.ConfigChange{Name: "max.compaction.lag.ms", Value: "1000"})
+	if err != nil {
+		return err
 	}
-	return err
+	for cluster.Broker(1).CompactionStats().RecordsRemoved < int64(n) {
+		if err := retry.Sleep(ctx, 100*time.Millisecond); err != nil {
+			return err
+		}
+	}
+	return nil
 }

@@ -78,9 +78,10 @@ func startGateway(ctx context.Context, env *Env, s *mqttServer) (err error) {
 		args = append(args, "-mqtt-config", config, "-data", filepath.Join(s.processes.dir, "data"))
 	}
 	s.process, err = s.processes.start(env.Command, args...)
-	if err == nil {
-		s.addr, err = s.process.awaitOutput(ctx, `(?m)^ready .*mqtt=(\S+)\s`)
+	if err != nil {
+		return err
 	}
+	s.addr, err = s.process.awaitOutput(ctx, `(?m)^ready .*mqtt=(\S+)\s`)
 	return err
 }
 
@@ -97,9 +98,10 @@ func startNullMQTT(args ...string) mqttStarter {
 
 		s.null = true
 		s.process, err = s.processes.start(program, args...)
-		if err == nil {
-			s.addr, err = s.process.awaitOutput(ctx, `ready mqtt=(\S+)\s`)
+		if err != nil {
+			return err
 		}
+		s.addr, err = s.process.awaitOutput(ctx, `ready mqtt=(\S+)\s`)
 		return err
 	}
 }
@@ -187,19 +189,27 @@ func dialSession(ctx context.Context, addr string, hello *packet.Connect, filter
 		return nil, err
 	}
 	c := &mqttClient{id: id, conn: conn, reader: packet.Reader{Source: conn, Version: packet.V311, FromServer: true}}
-	deadline, _ := ctx.Deadline()
-	err = errors.Join(conn.SetDeadline(deadline), c.awaitGrant(hello))
-	if err == nil && len(filters) > 0 {
-		subscribe := &packet.Subscribe{ID: 1}
-		for _, filter := range filters {
-			subscribe.Subscriptions = append(subscribe.Subscriptions, packet.Subscription{Filter: filter, QoS: qos})
-		}
-		err = c.request(subscribe)
-	}
-	if err != nil {
+	if err := c.finishHandshake(ctx, hello, filters, qos); err != nil {
 		return nil, errors.Join(fmt.Errorf("%s: %w", id, err), conn.Close())
 	}
 	return c, nil
+}
+
+// finishHandshake awaits the response to the CONNECT, and subscribes to the filters.
+func (c *mqttClient) finishHandshake(ctx context.Context, hello *packet.Connect, filters []string, qos byte) error {
+	deadline, _ := ctx.Deadline()
+	if err := errors.Join(c.conn.SetDeadline(deadline), c.awaitGrant(hello)); err != nil {
+		return err
+	}
+	if len(filters) == 0 {
+		return nil
+	}
+
+	subscribe := &packet.Subscribe{ID: 1}
+	for _, filter := range filters {
+		subscribe.Subscriptions = append(subscribe.Subscriptions, packet.Subscription{Filter: filter, QoS: qos})
+	}
+	return c.request(subscribe)
 }
 
 // dialing bounds the connections that have yet to send their CONNECT. One process that dials thousands at once would

@@ -81,10 +81,10 @@ func (d drain) startOurs(ctx context.Context, env *Env) (*Bench, error) {
 	}
 	b := newBacklog(env)
 	q, err := o.client.NewQueue(mq.QueueConfig{Name: mqTopic, Topic: mqTopic, Concurrency: d.workers})
-	if err == nil {
-		err = q.Send(ctx, slices.Repeat([]*mq.Message{{Value: payload(recordBytes)}}, b.jobs)...)
-	}
 	if err != nil {
+		return nil, errors.Join(err, o.Close())
+	}
+	if err := q.Send(ctx, slices.Repeat([]*mq.Message{{Value: payload(recordBytes)}}, b.jobs)...); err != nil {
 		return nil, errors.Join(err, o.Close())
 	}
 	return &Bench{Close: o.Close, Run: func(ctx context.Context) (float64, error) {

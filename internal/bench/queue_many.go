@@ -159,10 +159,10 @@ func (f *fleet) open(ctx context.Context, n int) error {
 			cfg.Filter.Subjects = []string{cfg.Name}
 		}
 		q, err := f.client.NewQueue(cfg)
-		if err == nil {
-			err = q.Send(ctx, &mq.Message{Subject: cfg.Name})
-		}
 		if err != nil {
+			return err
+		}
+		if err := q.Send(ctx, &mq.Message{Subject: cfg.Name}); err != nil {
 			return err
 		}
 		f.last = q

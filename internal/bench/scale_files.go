@@ -77,10 +77,10 @@ func useReplica(dir string, flag int, buf []byte, use func(f vfs.File, buf []byt
 	}
 	for _, file := range replicaFiles {
 		f, err := vfs.OS.OpenFile(filepath.Join(dir, file.name), flag, 0o600)
-		if err == nil {
-			err = errors.Join(use(f, buf[:file.bytes]), f.Close())
-		}
 		if err != nil {
+			return err
+		}
+		if err := errors.Join(use(f, buf[:file.bytes]), f.Close()); err != nil {
 			return err
 		}
 	}

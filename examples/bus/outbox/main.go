@@ -126,13 +126,8 @@ func place(ctx context.Context, db *sql.DB, o order) error {
 // forwardAll forwards until every order is charged. A service would go on, and log errors instead of returning them.
 func forwardAll(ctx context.Context, db *sql.DB, jobs *mq.Queue) error {
 	for tick := time.Tick(50 * time.Millisecond); ; {
-		var unsent, uncharged int
-		err := db.QueryRowContext(ctx, `SELECT (SELECT count(*) FROM outbox), (SELECT count(*) FROM orders WHERE id NOT IN (SELECT id FROM inbox))`).
-			Scan(&unsent, &uncharged)
-		if err == nil && unsent > 0 {
-			err = forward(ctx, db, jobs)
-		}
-		if ctx.Err() == nil && (err != nil || unsent+uncharged == 0) {
+		done, err := forwardPending(ctx, db, jobs)
+		if ctx.Err() == nil && (err != nil || done) {
 			return err
 		}
 		select {
@@ -141,6 +136,20 @@ func forwardAll(ctx context.Context, db *sql.DB, jobs *mq.Queue) error {
 			return context.Cause(ctx)
 		}
 	}
+}
+
+// forwardPending forwards a batch if the outbox has one. done says that every order is sent and charged.
+func forwardPending(ctx context.Context, db *sql.DB, jobs *mq.Queue) (done bool, err error) {
+	var unsent, uncharged int
+	err = db.QueryRowContext(ctx, `SELECT (SELECT count(*) FROM outbox), (SELECT count(*) FROM orders WHERE id NOT IN (SELECT id FROM inbox))`).
+		Scan(&unsent, &uncharged)
+	if err != nil {
+		return false, err
+	}
+	if unsent > 0 {
+		return false, forward(ctx, db, jobs)
+	}
+	return uncharged == 0, nil
 }
 
 // forward sends a batch of the outbox, and commits its deletion once the broker has it. Several instances may do so at

@@ -34,10 +34,13 @@ func Open(conn *amqp.Connection) (*Mailer, error) {
 // Enqueue returns when the broker has confirmed the mail.
 func (m *Mailer) Enqueue(mail string) error {
 	confirm, err := m.channel.PublishWithDeferredConfirm("", "mails", false, false, amqp.Publishing{DeliveryMode: amqp.Persistent, Body: []byte(mail)})
-	if err == nil && !confirm.Wait() {
-		err = errors.New("the broker has not confirmed the mail")
+	if err != nil {
+		return err
 	}
-	return err
+	if !confirm.Wait() {
+		return errors.New("the broker has not confirmed the mail")
+	}
+	return nil
 }
 
 // Work calls send for each mail, until the connection ends.

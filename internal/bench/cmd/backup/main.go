@@ -75,7 +75,10 @@ func run() error {
 	if err != nil {
 		return err
 	}
-	defer func() { _, _ = server.Process.Kill(), server.Wait() }()
+	defer func() {
+		_ = server.Process.Kill()
+		_ = server.Wait()
+	}()
 	if err := fill(ctx, *program, addr, *megabytes, *text, at("payloads")); err != nil {
 		return err
 	}
@@ -108,10 +111,10 @@ func execute(ctx context.Context, args ...string) (*os.ProcessState, error) {
 // start starts vivarium up, and returns its broker's address.
 func start(server *exec.Cmd) (string, error) {
 	out, err := server.StdoutPipe()
-	if err == nil {
-		err = server.Start()
-	}
 	if err != nil {
+		return "", err
+	}
+	if err := server.Start(); err != nil {
 		return "", err
 	}
 	line, _ := bufio.NewReader(out).ReadString('\n')
@@ -154,12 +157,15 @@ func (r *row) measure(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	r.took, r.cpu = append(r.took, time.Since(began)), r.cpu+used.UserTime()+used.SystemTime()
+	r.took = append(r.took, time.Since(began))
+	r.cpu += used.UserTime() + used.SystemTime()
 	r.peakKB = max(r.peakKB, int64(used.SysUsage().(*syscall.Rusage).Maxrss))
-	for i := 0; i < len(r.remove) && err == nil; i++ {
-		err = os.RemoveAll(r.remove[i])
+	for _, path := range r.remove {
+		if err := os.RemoveAll(path); err != nil {
+			return err
+		}
 	}
-	return err
+	return nil
 }
 
 func (r *row) median() float64 { return slices.Sorted(slices.Values(r.took))[len(r.took)/2].Seconds() }
