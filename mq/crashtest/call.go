@@ -6,11 +6,14 @@ import (
 	"time"
 )
 
-// callTrap catches a chosen call of Process.Alive or Process.Call among those of one service. These calls are where the
-// service has effects outside the cluster, which no request shows.
+// callTrap lets a fault hit a service in a call of Process.Alive or Process.Call. The test's fakes make these calls
+// where the service has effects outside the cluster, such as a write to a database, which no Kafka request shows.
+//
+// The fault's goroutine arms the trap with await. The service's goroutines report every call to catches, and the chosen
+// call is then sent to the fault through caught.
 type callTrap struct {
-	used      atomic.Bool  // a call has come since the trap last waited in vain
-	countdown atomic.Int64 // the call that takes it to 0 is caught
+	used      atomic.Bool  // the service has made a call since the last await began, so waiting for one is worthwhile
+	countdown atomic.Int64 // positive while the trap is armed; the call that takes it to 0 is caught
 	caught    chan *caughtCall
 }
 
@@ -18,7 +21,7 @@ type callTrap struct {
 type caughtCall struct {
 	caller *Process
 	name   string
-	result chan error // takes what a call of Process.Call is to return; nil if the call has crashed its process
+	result chan error // the fault sends the error that Process.Call returns; nil if the call has crashed its process
 }
 
 func newCallTrap() *callTrap { return &callTrap{caught: make(chan *caughtCall, 1)} }
@@ -43,7 +46,7 @@ func (c *callTrap) await(skip int, limit time.Duration) *caughtCall {
 	case <-time.After(limit):
 	}
 
-	if c.countdown.Swap(0) > 0 {
+	if c.countdown.Swap(0) > 0 { // disarmed before a call was chosen
 		return nil
 	}
 	return <-c.caught // the call came at the last moment

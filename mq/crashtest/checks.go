@@ -53,8 +53,10 @@ func (r *Round) awaitOutputs(flow Flow) *comparison {
 
 	deadline := time.Now().Add(r.patience())
 	for {
-		outputs := r.Records(flow.To) // first, so that each has its input even while another service writes those
-		c := &comparison{flow, indexByID(r.Records(flow.From), flow.ID), indexByID(outputs, flow.ID), r.story.timeOf}
+		// Another service may still be writing inputs. Reading them last ensures that each output's input is seen.
+		outputs := indexByID(r.Records(flow.To), flow.ID)
+		inputs := indexByID(r.Records(flow.From), flow.ID)
+		c := &comparison{Flow: flow, inputs: inputs, outputs: outputs, timeOf: r.story.timeOf}
 		err := c.checkMissing()
 		if err == nil {
 			return c
@@ -116,7 +118,7 @@ type comparison struct {
 	timeOf          func(time.Time) string
 }
 
-// place says where a record is, and when in the story it was sent.
+// place says where a record is, and how long after the start of the round it was sent.
 func (c *comparison) place(r *mq.Record) string {
 	return fmt.Sprintf("%s-%d offset %d, sent at %s", r.Topic, r.Partition, r.Offset, c.timeOf(r.Timestamp))
 }
@@ -164,7 +166,8 @@ func (c *comparison) checkOrder() error {
 		key       string
 		partition int32
 	}
-	last, compared := map[sequence]string{}, false
+	last := map[sequence]string{} // the id of each sequence's latest input
+	compared := false
 	for _, id := range c.inputs.ids {
 		input := c.inputs.first(id)
 		s := sequence{string(input.Key), input.Partition}

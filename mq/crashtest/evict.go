@@ -17,10 +17,11 @@ const (
 	evictionTimeout = 3 * time.Second
 )
 
-// evictor stands in for session timeouts in real time: it removes a service's dead and cut-off processes from their
-// groups. A short session would instead have to suit each client's heartbeats, and would expire on a busy machine.
+// evictor removes a service's dead and cut-off processes from their consumer groups, so that a test in real time need
+// not wait for their sessions to time out. Short session timeouts would not do: they would have to suit each client's
+// heartbeat interval, and would also expire for healthy members on a busy machine.
 //
-// It ignores errors, since faults hit it too and it soon tries again.
+// The evictor ignores errors, since faults hit its requests too and it soon tries again.
 type evictor struct {
 	cluster *mqtest.Cluster
 	client  *mq.Client
@@ -48,7 +49,7 @@ func (e evictor) sweep(ctx context.Context) {
 	}
 }
 
-// evict asks every broker, and all but the coordinator refuse.
+// evict sends LeaveGroup on behalf of a member to every running broker. All but the coordinator refuse it.
 func (e evictor) evict(ctx context.Context, group, member string) {
 	for _, id := range e.cluster.IDs() {
 		if e.cluster.Broker(id) != nil {

@@ -14,7 +14,9 @@ import (
 // resign.
 const unreplicatedTime = 100 * time.Millisecond
 
-// fault carries out one step of a plan, on the round's goroutine. It leaves brokers and links as it has found them.
+// fault disturbs the service under test once, as one step of a seed's plan. Its method run picks a kind of fault, waits
+// for the moment to strike, and calls the kind's method below. That method logs what it does in the story, the round's
+// event log, and restores brokers and links before it returns. All of this runs on the round's goroutine.
 type fault struct {
 	step
 	cluster  *mqtest.Cluster
@@ -24,18 +26,18 @@ type fault struct {
 	burstFed <-chan struct{} // signals that the load has sent a burst of inputs
 
 	victim  *Process
-	request *heldRequest // nil unless the kind has an aim
-	call    *caughtCall  // nil unless the kind has atCall
+	request *heldRequest // the victim's request that waits at its broker; nil unless the kind has atRequest
+	call    *caughtCall  // the victim's blocked call of Process.Call; nil unless the kind has atCall
 }
 
 func (f *fault) run() {
 	kinds := kindsFor(f.service)
 	kind := kinds[kindAt(f.position, len(kinds))]
 	switch {
-	case kind.aim != nil:
-		f.request = holdNextRequest(f.cluster, f.service, kind.aim, f.skipCount)
+	case kind.atRequest != nil:
+		f.request = holdNextRequest(f.cluster, f.service, kind.atRequest, f.skipCount)
 		if f.request == nil {
-			f.crashInstead(kind.aim.name)
+			f.crashInstead(kind.atRequest.name)
 			return
 		}
 		f.victim = f.request.sender
@@ -52,15 +54,15 @@ func (f *fault) run() {
 	kind.apply(f)
 }
 
-// crashInstead follows a wait in vain.
+// crashInstead falls back to a plain crash, when the request or call that the fault has awaited did not come.
 func (f *fault) crashInstead(awaited string) {
 	f.story.add("no hit: a fault has waited %v for a %s of %s", f.timing.recovery, awaited, f.service.name)
 	f.victim = f.awaitBusyProcess()
 	f.crashOne()
 }
 
-// awaitBusyProcess waits until the service works and has just got inputs, and picks a process. It prefers one that
-// has worked, since another may have no partition with inputs.
+// awaitBusyProcess waits until the service has produced or committed, and then for the next burst of inputs. It returns
+// the process that sent that request if it still lives, since other processes may own no partition with inputs.
 func (f *fault) awaitBusyProcess() *Process {
 	request := holdNextRequest(f.cluster, f.service, workRequests, 0)
 	if request != nil {
@@ -138,7 +140,8 @@ func (f *fault) failCall() {
 	f.call.result <- fmt.Errorf("crashtest: %s has failed", f.call.name)
 }
 
-// stallCall cuts the process off too, since its client's heartbeats would keep its partitions.
+// stallCall blocks a call until another process has taken over. It also cuts the victim off, since the heartbeats of
+// the victim's client would otherwise keep its partitions.
 func (f *fault) stallCall() {
 	f.story.add("%v stalls", f.call)
 	join := f.awaitTakeover()

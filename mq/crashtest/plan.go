@@ -5,14 +5,15 @@ import (
 	"time"
 )
 
-// step is one fault of a plan. All of a plan is drawn before the first fault, so that scheduling cannot change it.
-// Only its kind depends on the service: see kindsFor.
+// step holds the random choices for one fault. A seed's plan is a list of steps, all drawn before the first fault, so
+// that goroutine scheduling cannot change them. Only the kind of fault is looked up later, because the kinds that apply
+// depend on what the service has done (see kindsFor).
 type step struct {
-	position     int // in the sequence of kindAt
+	position     int // the argument of kindAt, which gives the kind of fault
 	serviceIndex int
-	// skipCount is how many of the requests or calls that the fault aims at pass before it hits one.
+	// skipCount is how many matching requests or calls the fault lets pass before it hits one.
 	skipCount int
-	// victimChoice picks the process or the broker, where no request does.
+	// victimChoice, modulo the number of candidates, picks the process or broker if no caught request determines it.
 	victimChoice int
 	// delayAfterBurst is the time from a burst of inputs to a fault that aims at no request.
 	delayAfterBurst time.Duration
@@ -29,7 +30,7 @@ func kindAt(position, kinds int) int {
 	return shuffle[position%kinds]
 }
 
-// drawPlan returns some steps, whose kinds begin at a position of kindAt.
+// drawPlan returns steps with consecutive positions, starting at position.
 func drawPlan(random *rand.Rand, t *timing, position, steps, services int) []step {
 	plan := make([]step, steps)
 	for i := range plan {

@@ -22,8 +22,8 @@ type Process struct {
 	cluster   *mqtest.Cluster
 	host      string // no other process ever has it
 	realTime  bool
-	crashTrap *callTrap // for calls of Alive and Call
-	callTrap  *callTrap // for calls of Call
+	crashTrap *callTrap // picks the call of Alive or Call in which a process of the service crashes
+	callTrap  *callTrap // picks the call of Call that fails or stalls
 	task      *task
 	cancel    context.CancelFunc // ends the context of the service's function
 	dialed    atomic.Bool
@@ -51,10 +51,13 @@ func (p *Process) Connect(ctx context.Context) (*mq.Client, error) {
 func (p *Process) DialContext(ctx context.Context, network, address string) (net.Conn, error) {
 	p.dialed.Store(true)
 	conn, err := p.cluster.Network.Host(p.host).DialContext(ctx, network, address)
-	if err == nil && !p.realTime && calledByKafkaGoGroup() {
-		conn = &serialConn{Conn: conn}
+	if err != nil {
+		return nil, err
 	}
-	return conn, err
+	if !p.realTime && calledByKafkaGoGroup() {
+		return &serialConn{Conn: conn}, nil // keeps a mutex of kafka-go from stopping virtual time
+	}
+	return conn, nil
 }
 
 // Dial is DialContext without a context. It makes the Process a dialer for sarama's Config.Net.Proxy.

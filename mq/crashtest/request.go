@@ -42,7 +42,8 @@ func isCommit(req kmsg.Request) bool {
 	return false
 }
 
-// observeRequests keeps s.sends up to date.
+// observeRequests records in s.sends which classes of requests the service sends, so that no fault waits for a request
+// that never comes. It injects a fault without an effect, whose selector sees every request.
 func (s *service) observeRequests() {
 	s.sends = map[*requestClass]*atomic.Bool{outputRequests: {}, commitRequests: {}, workRequests: {}}
 	s.cluster.Inject(mqtest.AnyRequest, mqtest.Fault{When: func(r *mqtest.Request) bool {
@@ -51,7 +52,7 @@ func (s *service) observeRequests() {
 				sent.Store(true)
 			}
 		}
-		return false // or the cluster would keep the request
+		return false // the cluster would keep every matching request in memory
 	}})
 }
 
@@ -64,8 +65,8 @@ type heldRequest struct {
 
 // holdNextRequest lets skip matching requests of a service pass, and holds the next. It returns nil if none comes
 // in the time that a recovery may take.
-func holdNextRequest(cluster *mqtest.Cluster, s *service, aim *requestClass, skip int) *heldRequest {
-	s.sends[aim].Store(false)
+func holdNextRequest(cluster *mqtest.Cluster, s *service, class *requestClass, skip int) *heldRequest {
+	s.sends[class].Store(false) // stays false if no such request comes, and later faults then skip this class
 	held := make(chan *heldRequest)
 	tooLate := make(chan struct{})
 	defer close(tooLate)
@@ -73,7 +74,7 @@ func holdNextRequest(cluster *mqtest.Cluster, s *service, aim *requestClass, ski
 	injected := cluster.Inject(mqtest.AnyRequest, mqtest.Fault{
 		Optional: true,
 		Skip:     skip,
-		When:     func(r *mqtest.Request) bool { return aim.matches(r.Body) && s.processOn(r.Host) != nil },
+		When:     func(r *mqtest.Request) bool { return class.matches(r.Body) && s.processOn(r.Host) != nil },
 		Handle: func(r *mqtest.Request) kmsg.Response {
 			h := &heldRequest{Request: r, sender: s.processOn(r.Host), response: make(chan kmsg.Response)}
 			select {
@@ -88,7 +89,7 @@ func holdNextRequest(cluster *mqtest.Cluster, s *service, aim *requestClass, ski
 
 	select {
 	case h := <-held:
-		s.sends[aim].Store(true)
+		s.sends[class].Store(true)
 		return h
 	case <-time.After(s.timing.recovery):
 		return nil

@@ -59,6 +59,8 @@ func (r *Round) Disturb(load func(n int)) {
 	if len(r.services) == 0 || load == nil {
 		r.t.Fatal("crashtest: Disturb needs a load, and an earlier call of Service")
 	}
+
+	// Consecutive seeds take consecutive parts of the sequence of fault kinds (see kindAt), to cover all kinds soon.
 	position := int(r.Seed-1+r.disturbances) * r.faultCount
 	r.disturbances++
 	random := rand.New(rand.NewPCG(r.Seed, r.disturbances))

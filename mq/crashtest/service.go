@@ -28,9 +28,10 @@ type service struct {
 	stop        context.CancelFunc // ends the supervisors, and the contexts of their processes
 	supervisors sync.WaitGroup
 
-	// These show which faults can hit the service.
+	// All processes of the service share the traps, with which faults catch calls of Process.Alive and Process.Call.
 	crashTrap, callTrap *callTrap
-	sends               map[*requestClass]*atomic.Bool // it has sent such a request since a fault last waited for one in vain
+	// sends says, by class, whether the service has sent a request since a fault last began to wait for one.
+	sends map[*requestClass]*atomic.Bool
 
 	mu struct {
 		sync.Mutex
@@ -92,7 +93,7 @@ func (s *service) startProcess(ctx context.Context, instance string, generation 
 	return p
 }
 
-// runProcess calls the service's function. What that returns or panics with after a crash does not count.
+// runProcess calls the service's main function. It ignores an error or a panic that follows a simulated crash.
 func (s *service) runProcess(ctx context.Context, p *Process) {
 	defer p.kill()
 	defer func() {
@@ -131,7 +132,7 @@ func (s *service) hasDialed() bool {
 	return slices.ContainsFunc(s.processes(), func(p *Process) bool { return p.dialed.Load() })
 }
 
-// wait follows stop. It fails the test if a living process does not return. It does not wait for the crashed ones.
+// wait is called after stop. It fails the test if a living process does not return, and ignores crashed processes.
 func (s *service) wait(patience time.Duration) {
 	s.supervisors.Wait()
 	for _, p := range s.living() {

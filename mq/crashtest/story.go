@@ -12,7 +12,7 @@ import (
 // exitsShownMax keeps a service that fails at every start from flooding the story.
 const exitsShownMax = 10
 
-// story records what happens in a round. Its methods are safe for concurrent use.
+// story is the event log of a round, which a failing test prints. Its methods are safe for concurrent use.
 type story struct {
 	seed   uint64
 	timing *timing

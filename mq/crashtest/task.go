@@ -7,8 +7,8 @@ import (
 	"github.com/vivarium-go/vivarium/internal/testtools/stacks"
 )
 
-// task is a goroutine that runs the test's code. The cluster's timers run for ever, so the bubble reports no deadlock
-// if that code hangs. Every wait for a task therefore has a limit.
+// task is a goroutine that runs the test's code. The cluster's timers run for ever, so testing/synctest reports no
+// deadlock if that code hangs. Every wait for a task therefore has a limit.
 type task struct {
 	goroutine uint64
 	done      chan struct{}

@@ -2,7 +2,8 @@ package crashtest
 
 import "time"
 
-// timing has the durations of a round.
+// timing has the durations of a round, the run of a crash test for one seed. There is one set for the virtual time of
+// testing/synctest, and a shorter one for real time.
 type timing struct {
 	real bool
 	// settle lets a group form before the load begins, so that a member's arrival is no unplanned fault.
@@ -45,7 +46,8 @@ var virtualTime = &timing{
 	faultMax:    5 * time.Minute,
 }
 
-// realTime does not wait for sessions, which the evictor ends. It waits for the next heartbeat, usually 3 s away.
+// realTime need not outlast session timeouts, because the evictor removes dead members from their groups. It must
+// outlast the heartbeat interval, usually 3 s, within which the other members notice the rebalance.
 var realTime = &timing{
 	real:        true,
 	settle:      time.Second,

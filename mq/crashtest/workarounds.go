@@ -37,7 +37,7 @@ func tolerateLeftGoroutines(t *testing.T) {
 // overdueAfter exceeds the time that a healthy broker takes to respond.
 const overdueAfter = 10 * time.Millisecond
 
-// calledByKafkaGoGroup reports whether the caller dials such a connection.
+// calledByKafkaGoGroup reports whether a consumer group of kafka-go is on the caller's stack.
 func calledByKafkaGoGroup() bool {
 	return strings.Contains(stacks.Current().Frames, "kafka-go.(*ConsumerGroup).")
 }
@@ -56,15 +56,18 @@ type pendingRequest struct {
 
 func (c *serialConn) Write(b []byte) (int, error) {
 	goroutine := goid.Current()
-	if first := c.pending.Load(); first != nil && first.goroutine != goroutine && !first.await() {
+	earlier := c.pending.Load()
+	anotherWaits := earlier != nil && earlier.goroutine != goroutine
+	if anotherWaits && !earlier.await() {
 		_ = c.Close() // both requests fail
 	}
 
 	n, err := c.Conn.Write(b)
-	if err == nil {
-		c.pending.Store(&pendingRequest{goroutine: goroutine, sent: time.Now(), responded: make(chan struct{})})
+	if err != nil {
+		return n, err
 	}
-	return n, err
+	c.pending.Store(&pendingRequest{goroutine: goroutine, sent: time.Now(), responded: make(chan struct{})})
+	return n, nil
 }
 
 func (c *serialConn) Read(b []byte) (int, error) {

@@ -16,8 +16,7 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
 )
 
-// Fault injection: Cluster.Inject adds a rule to the cluster. Brokers pass clients' requests to hook.Intercept, which
-// looks for a matching rule, and returns a function that responds in the broker's place.
+// Fault injection: Cluster.Inject adds a rule to the cluster, and hook.go applies the rules to clients' requests.
 
 // AnyRequest makes Inject match requests of every type.
 const AnyRequest kmsg.Key = -1
@@ -141,7 +140,7 @@ func (c *Cluster) Inject(key kmsg.Key, f Fault) *Injected {
 		wrong = "there is no such request"
 	case f.Applied && f.Err == 0 && f.Handle == nil:
 		wrong = "Applied needs Err"
-	case len(slices.DeleteFunc([]bool{f.Err != 0, f.Drop, f.LoseResponse, f.Handle != nil}, func(set bool) bool { return !set })) > 1:
+	case inject.CountTrue(f.Err != 0, f.Drop, f.LoseResponse, f.Handle != nil) > 1:
 		wrong = "Err, Drop, LoseResponse and Handle exclude one another"
 	}
 
@@ -202,6 +201,7 @@ func (f *Fault) describe(key kmsg.Key) string {
 	return text
 }
 
+// refusal describes which entries of a request the fault selects, and how they fail.
 func (f *Fault) refusal(r *Request, code mq.Error) intercept.Refusal {
 	selector := intercept.Selector{Topic: f.Topic, Group: f.Group, Partitions: f.Partitions, TopicID: r.topicID(f.Topic)}
 	return intercept.Refusal{Selector: selector, Code: kerr.Code(code), Applied: f.Applied}
@@ -211,105 +211,11 @@ func (f *Fault) matches(r *Request) bool {
 	refusal := f.refusal(r, f.Err)
 	brokerMatches := f.Broker == 0 || f.Broker == r.Broker
 	clientMatches := f.ClientID == "" || f.ClientID == r.ClientID
-	return brokerMatches && clientMatches &&
-		refusal.Matches(r.Body) && (f.Err == 0 || refusal.Fits(r.Body)) && (f.When == nil || f.When(r))
-}
-
-// hook implements intercept.Hook.
-type hook struct {
-	c        *Cluster
-	versions *versionLimits // nil: none
-}
-
-// Started implements intercept.Hook.
-func (h hook) Started(broker int32, endFetches func(context.Context)) {
-	h.c.fetchEnders.Store(broker, endFetches)
-}
-
-// Watching implements intercept.Hook.
-func (h hook) Watching() bool { return h.versions != nil || h.c.faults.Armed() }
-
-// Intercept implements intercept.Hook.
-func (h hook) Intercept(in *intercept.Request) responder {
-	switch {
-	case in.ClientID == ownClientID:
-		return nil
-	case h.versions != nil:
-		return h.versions.intercept(in, h.faultFor)
+	if !brokerMatches || !clientMatches || !refusal.Matches(r.Body) {
+		return false
 	}
-	return h.faultFor(in)
-}
-
-// faultFor returns the effect of the fault that a request hits, or nil.
-func (h hook) faultFor(in *intercept.Request) responder {
-	r := Request{Broker: in.Broker, ClientID: in.ClientID, Body: in.Body, topicID: in.TopicID}
-	if in.Host != "localhost" { // the address of the host ""
-		r.Host = in.Host
+	if f.Err != 0 && !refusal.Fits(r.Body) { // the request names nothing that could be refused
+		return false
 	}
-	hit := h.c.faults.Hit(new(r))
-	if hit == nil {
-		return nil
-	}
-
-	h.c.leaveIdleMode()
-	return func(ctx context.Context, serve intercept.Serve) kmsg.Response {
-		f := &hit.Effect
-		r.ctx = ctx
-		r.serve = serve
-		r.refuse = func(code mq.Error) kmsg.Response {
-			resp, err := f.refusal(&r, code).Refuse(r.Body, r.serve)
-			if err != nil {
-				hit.Errorf("%s cannot fail version %d of %v: %v", hit.Name, r.Body.GetVersion(), &r, err)
-			}
-			return resp
-		}
-		switch {
-		case !hit.Pause(ctx) || f.Drop:
-			return nil
-		case f.Handle != nil:
-			return h.handle(&r, hit)
-		case f.Err != 0:
-			return r.Refuse(f.Err)
-		case f.LoseResponse:
-			r.Serve()
-			return nil
-		}
-		return r.Serve()
-	}
-}
-
-// handle runs Fault.Handle on a goroutine of its own, so that one which blocks or ends the test does not hold up the
-// end of a broker. The calling goroutine serves its requests.
-func (h hook) handle(r *Request, hit *inject.Fault[*Request, Fault]) kmsg.Response {
-	serve, key := r.serve, r.Body.Key()
-	requests := make(chan kmsg.Request)
-	responses := make(chan kmsg.Response)
-	done := make(chan kmsg.Response, 1)
-	r.serve = func(req kmsg.Request) kmsg.Response {
-		select {
-		case requests <- req:
-			return <-responses
-		case <-r.ctx.Done():
-			return nil
-		}
-	}
-
-	go func() {
-		defer close(done)
-		done <- hit.Effect.Handle(r)
-	}()
-	for {
-		select {
-		case req := <-requests:
-			responses <- serve(req)
-		case resp := <-done:
-			if resp != nil && resp.Key() != key {
-				hit.Errorf("%s: Handle returned a %T", hit.Name, resp)
-				return nil
-			}
-			return resp
-		case <-r.ctx.Done():
-			return nil
-		}
-	}
+	return f.When == nil || f.When(r)
 }

@@ -8,7 +8,6 @@ import (
 	"maps"
 	"slices"
 	"strings"
-	"time"
 
 	"github.com/vivarium-go/vivarium/internal/base/memnet"
 	"github.com/vivarium-go/vivarium/internal/testtools/inject"
@@ -23,8 +22,6 @@ const (
 	ownClientID = "mqtest"
 	// A failure shows at most shownMax records, and shownBytesMax bytes of each key and value.
 	shownMax, shownBytesMax = 20, 80
-	// readPause is how long a read waits for a record before it looks whether only markers and gaps were left.
-	readPause = 20 * time.Millisecond
 )
 
 // ownClient returns the client of the fixtures and checks.
@@ -51,10 +48,10 @@ func (c *Cluster) mustDo(what string, step func(ctx context.Context, client *mq.
 	ctx, cancel := c.context()
 	defer cancel()
 	client, err := c.ownClient(ctx)
-	if err == nil {
-		err = step(ctx, client)
-	}
 	if err != nil {
+		c.t.Fatalf("mqtest: %s: %v", what, err)
+	}
+	if err := step(ctx, client); err != nil {
 		c.t.Fatalf("mqtest: %s: %v", what, err)
 	}
 }
@@ -91,22 +88,11 @@ func (c *Cluster) Produce(topic string, values ...string) {
 func (c *Cluster) ProduceRecords(records ...*mq.Record) {
 	c.t.Helper()
 	c.mustDo("produce", func(ctx context.Context, client *mq.Client) error {
-		checked := map[string]bool{}
-		for _, r := range records {
-			if !checked[r.Topic] && c.InSync(r.Topic, 0) == nil {
-				if err := client.CreateTopic(ctx, mq.TopicSpec{Name: r.Topic}); err != nil && !errors.Is(err, mq.ErrTopicAlreadyExists) {
-					return err
-				}
-			}
-			checked[r.Topic] = true
+		if err := c.createMissingTopics(ctx, client, records); err != nil {
+			return err
 		}
-		metadataWait := c.patience() * 9 / 10 // ends first, so that the error names a missing partition
-		p, err := client.NewProducer(mq.ProducerConfig{UnknownTopicTimeout: metadataWait, Partitioner: func(r *mq.Record, n, sticky int32) int32 {
-			if r.Key != nil && r.Partition == 0 {
-				return mq.DefaultPartitioner(r, n, sticky)
-			}
-			return r.Partition
-		}})
+		metadataWait := c.patience() * 9 / 10 // ends before ctx, so that the error names a missing partition
+		p, err := client.NewProducer(mq.ProducerConfig{UnknownTopicTimeout: metadataWait, Partitioner: byKeyOrPartition})
 		if err != nil {
 			return err
 		}
@@ -115,15 +101,42 @@ func (c *Cluster) ProduceRecords(records ...*mq.Record) {
 	})
 }
 
+func (c *Cluster) createMissingTopics(ctx context.Context, client *mq.Client, records []*mq.Record) error {
+	checked := map[string]bool{}
+	for _, r := range records {
+		missing := !checked[r.Topic] && !c.hasTopic(r.Topic)
+		checked[r.Topic] = true
+		if !missing {
+			continue
+		}
+		err := client.CreateTopic(ctx, mq.TopicSpec{Name: r.Topic})
+		if err != nil && !errors.Is(err, mq.ErrTopicAlreadyExists) {
+			return err
+		}
+	}
+	return nil
+}
+
+func (c *Cluster) hasTopic(name string) bool { return c.InSync(name, 0) != nil }
+
+// byKeyOrPartition is the partitioner of ProduceRecords.
+func byKeyOrPartition(r *mq.Record, n, sticky int32) int32 {
+	if r.Key != nil && r.Partition == 0 {
+		return mq.DefaultPartitioner(r, n, sticky)
+	}
+	return r.Partition
+}
+
 // Records returns what a topic holds now, ordered by partition and offset, without open and aborted transactions.
 func (c *Cluster) Records(topic string) []*mq.Record {
 	c.t.Helper()
 	var records []*mq.Record
 	c.mustDo("read "+topic, func(ctx context.Context, client *mq.Client) error {
 		all, err := readableSpans(ctx, client, topic)
-		if err == nil {
-			records, err = readSpans(ctx, client, all)
+		if err != nil {
+			return err
 		}
+		records, err = readSpans(ctx, client, all)
 		return err
 	})
 	return records
@@ -136,13 +149,16 @@ func (c *Cluster) WaitRecords(topic string, n int) []*mq.Record {
 	var known map[mq.TopicPartition]span // the offsets that were last read into records
 	c.await(fmt.Sprintf("%d records in %s", n, topic), func(ctx context.Context, client *mq.Client) error {
 		now, err := readableSpans(ctx, client, topic)
-		if err == nil && !maps.Equal(now, known) {
-			records, err = readSpans(ctx, client, now)
-		}
-		known = now
 		if err != nil {
 			known = nil
 			return err
+		}
+		if !maps.Equal(now, known) {
+			known = nil
+			if records, err = readSpans(ctx, client, now); err != nil {
+				return err
+			}
+			known = now
 		}
 		if len(records) < n {
 			return fmt.Errorf("it has %d%s", len(records), formatRecords(records))
@@ -176,9 +192,10 @@ func (c *Cluster) WaitCaughtUp(group string, topics ...string) {
 		}
 		wanted := topics
 		if len(wanted) == 0 {
-			if wanted = topicsOf(info, committed); len(wanted) == 0 {
-				return fmt.Errorf("it has no offsets and no partitions; %s", describeGroup(info))
-			}
+			wanted = topicsOf(info, committed)
+		}
+		if len(wanted) == 0 {
+			return fmt.Errorf("it has no offsets and no partitions; %s", describeGroup(info))
 		}
 		for _, topic := range wanted {
 			left, err := uncommitted(ctx, client, topic, committed)
@@ -200,7 +217,7 @@ func uncommitted(ctx context.Context, client *mq.Client, topic string, committed
 		return nil, err
 	}
 	for tp, s := range all {
-		all[tp] = span{max(s.start, committed[tp].Offset), s.end, shownMax + 1}
+		all[tp] = span{start: max(s.start, committed[tp].Offset), end: s.end, limit: shownMax + 1}
 	}
 	return readSpans(ctx, client, all) // the offsets alone would count the markers of transactions
 }
@@ -260,77 +277,6 @@ func (c *Cluster) WaitQueueEmpty(name string) mq.QueueInfo {
 		return nil
 	})
 	return q
-}
-
-// span is the offsets of a partition from start to before end, and at most limit records of them unless that is 0.
-type span struct {
-	start, end int64
-	limit      int
-}
-
-// readableSpans returns what can be read of a topic's partitions.
-func readableSpans(ctx context.Context, client *mq.Client, topic string) (map[mq.TopicPartition]span, error) {
-	starts, err := client.ListOffsets(ctx, topic, mq.OffsetEarliest)
-	if err != nil {
-		return nil, err
-	}
-	ends, err := client.ListStableOffsets(ctx, topic, mq.OffsetLatest)
-	all := map[mq.TopicPartition]span{}
-	for partition, end := range ends {
-		all[mq.TopicPartition{Topic: topic, Partition: partition}] = span{start: starts[partition].Offset, end: end.Offset}
-	}
-	return all, err
-}
-
-// readSpans returns the committed records of spans, ordered by partition and offset.
-func readSpans(ctx context.Context, client *mq.Client, all map[mq.TopicPartition]span) (records []*mq.Record, _ error) {
-	unread := map[mq.TopicPartition]int64{}
-	counts := map[mq.TopicPartition]int{}
-	for tp, s := range all {
-		if s.start < s.end {
-			unread[tp] = s.start
-		}
-	}
-
-	if len(unread) == 0 {
-		return nil, nil
-	}
-	consumer, err := client.NewConsumer(mq.ConsumerConfig{Partitions: maps.Clone(unread), Isolation: mq.ReadCommitted, FetchWaitMax: readPause})
-	if err != nil {
-		return nil, err
-	}
-	defer consumer.Close()
-	for len(unread) > 0 && ctx.Err() == nil {
-		pause, cancel := context.WithTimeout(ctx, readPause)
-		for r, err := range consumer.Records(pause) {
-			if err != nil {
-				cancel()
-				return nil, err
-			}
-			tp := mq.TopicPartition{Topic: r.Topic, Partition: r.Partition}
-			if _, ok := unread[tp]; ok && r.Offset < all[tp].end {
-				records = append(records, r)
-			}
-			counts[tp]++
-			if r.Offset+1 >= all[tp].end || counts[tp] == all[tp].limit {
-				delete(unread, tp)
-			}
-			if len(unread) == 0 {
-				break
-			}
-		}
-		cancel()
-		maps.DeleteFunc(unread, func(tp mq.TopicPartition, _ int64) bool {
-			position, _ := consumer.Position(tp)
-			return position >= all[tp].end
-		})
-	}
-
-	if len(unread) > 0 {
-		return nil, fmt.Errorf("%v could not be read: %w", slices.Collect(maps.Keys(unread)), ctx.Err())
-	}
-	slices.SortStableFunc(records, func(a, b *mq.Record) int { return cmp.Compare(a.Partition, b.Partition) })
-	return records, nil
 }
 
 // formatRecords lists records for a failure, one a line.

@@ -10,7 +10,8 @@ import (
 // creationAdvice is for a test that counts on topics being created at their first use.
 const creationAdvice = "unlike on Apache Kafka, auto.create.topics.enable is off: call CreateTopic, or pass mqtest.KafkaDefaults() to Start"
 
-// missingTopics has the last few topics that clients wanted to have created, in vain.
+// missingTopics remembers the last few topics that clients expected the brokers to auto-create while that was off. This
+// is a common reason why a test that was written for Apache Kafka fails here.
 type missingTopics struct {
 	mu    sync.Mutex
 	names []string
@@ -44,12 +45,12 @@ func (h hook) NotCreated(topic string) {
 	}
 }
 
-// explainMissingTopics tells a failed test which of those topics still do not exist.
+// explainMissingTopics tells a failed test which of the remembered topics still do not exist.
 func (c *Cluster) explainMissingTopics(t testing.TB) {
 	if !t.Failed() {
 		return
 	}
-	names := slices.DeleteFunc(c.missing.all(), func(name string) bool { return c.InSync(name, 0) != nil })
+	names := slices.DeleteFunc(c.missing.all(), c.hasTopic)
 	if len(names) > 0 {
 		t.Logf("mqtest: clients have asked for the missing topics %q; %s", names, creationAdvice)
 	}

@@ -65,7 +65,8 @@ func (c *Cluster) MoveAllLeaders() {
 	c.elect("all leaders to move", leaders)
 }
 
-// reassign repeats a request that has timed out on a busy machine, which is harmless.
+// reassign sets the replicas of partitions. It retries while the outcome is unknown, as after a timeout on a busy
+// machine, or while a reassignment is in progress. Setting the same replicas twice is harmless.
 func reassign(ctx context.Context, client *mq.Client, assignments map[mq.TopicPartition][]int32) error {
 	for {
 		err := client.Reassign(ctx, assignments)
@@ -89,10 +90,13 @@ func successor(leader int32, replicas, running []int32) int32 {
 	return others[0]
 }
 
-// ledBy returns an assignment in which a broker has taken the place of the preferred leader.
+// ledBy returns an assignment whose first replica, the preferred leader, is leader. If that broker is a replica
+// already, it swaps places with the first. Otherwise it replaces the first.
 func ledBy(leader int32, replicas []int32) []int32 {
 	replicas = slices.Clone(replicas)
-	replicas[max(slices.Index(replicas, leader), 0)] = replicas[0]
+	if i := slices.Index(replicas, leader); i >= 0 {
+		replicas[i] = replicas[0]
+	}
 	replicas[0] = leader
 	return replicas
 }
@@ -151,10 +155,11 @@ func (c *Cluster) offsetsPartition(name string) (partition int32) {
 			return err
 		}
 		info, err := client.DescribeTopic(ctx, topicname.Offsets)
-		if err == nil {
-			partition = classicgroup.PartitionFor(name, int32(len(info.Partitions)))
+		if err != nil {
+			return err
 		}
-		return err
+		partition = classicgroup.PartitionFor(name, int32(len(info.Partitions)))
+		return nil
 	})
 	return partition
 }

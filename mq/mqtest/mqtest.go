@@ -52,12 +52,13 @@ func (c *Cluster) context() (context.Context, context.CancelFunc) {
 	return c.running().WithTimeout(context.WithoutCancel(c.t.Context()), c.patience())
 }
 
-// running returns the time on which Patience counts, so that a breakpoint fails no test.
+// running returns the clock that measures Patience. It stops while the process is suspended, so that a debugger's
+// breakpoint fails no test.
 func (c *Cluster) running() *pause.Clock { return memnet.Attached[*pause.Clock](c.Network) }
 
 func (c *Cluster) patience() time.Duration { return cmp.Or(c.Patience, 30*time.Second) }
 
-// leaveIdleMode ends the cluster's idle mode.
+// leaveIdleMode restores the periodic timers, which an idle cluster slows down in a synctest bubble.
 func (c *Cluster) leaveIdleMode() { memnet.Pace(c.Network).Wake() }
 
 // Host is the name of a broker's host on Network.
@@ -108,7 +109,8 @@ func (c *Cluster) Restart(id int32) {
 	}
 }
 
-// restartAfterTest notes that the test is about to stop a broker.
+// restartAfterTest is called before a broker is killed or stopped. If c is a result of For, the broker is restarted
+// when the test ends, so that the next test finds it running.
 func (c *Cluster) restartAfterTest(id int32) {
 	if c.Broker(id) == nil {
 		return

@@ -63,7 +63,8 @@ func start(owner *inject.Owner, configs []mq.ClusterConfig) (*Cluster, error) {
 	if err := owner.Prepare(memnet.Of(network), opts.realPorts); err != nil {
 		return nil, err
 	}
-	if needsGrace(&cfg) && memnet.Pace(network) == nil { // nothing starves in virtual time
+	inRealTime := memnet.Pace(network) == nil // in virtual time, a busy machine cannot make a session expire
+	if inRealTime && needsGrace(&cfg) {
 		memnet.Attach(memnet.Of(network), new(memnet.Grace))
 	}
 	cfg.Network = network
@@ -90,7 +91,8 @@ func networkFor(cfg *mq.ClusterConfig) (*zk.MemoryNetwork, error) {
 	return nil, fmt.Errorf("ClusterConfig.Network is a %T, not a *zk.MemoryNetwork; for TCP use RealPorts", cfg.Network)
 }
 
-// needsGrace reports whether the brokers have their short default session, and a network and an ensemble of their own.
+// needsGrace reports whether memnet.Grace should protect the brokers' ZooKeeper sessions from expiring on a busy
+// machine. It should if they have the short default timeout, and the cluster has its own network and ensemble.
 func needsGrace(cfg *mq.ClusterConfig) bool {
 	private := cfg.Network == nil && cfg.Ensemble == nil && len(cfg.Zookeeper.Servers) == 0
 	return private && cfg.Broker.ZookeeperSessionTimeout == 0
@@ -125,4 +127,4 @@ func (c Cluster) Close() error { return errors.Join(c.Cluster.Close(), c.owner.C
 // CheckClosed fails the test if it starts a cluster, node or broker itself and leaves it running. The error names the
 // line that started it, and it is then closed so that a synctest bubble can end. Call CheckClosed first; it covers the
 // test's goroutine and those that it creates.
-func CheckClosed(t testing.TB) { testwatch.Watch(t, true) }
+func CheckClosed(t testing.TB) { testwatch.FailOnLeaks(t) }

@@ -105,11 +105,11 @@ func bulk(f *fixture) {
 	}
 	var wg sync.WaitGroup
 	wg.Go(func() {
-		_, err := near.Write(sent)
-		if err == nil {
-			err = near.Close()
+		if _, err := near.Write(sent); err != nil {
+			f.Errorf("write: %v", err)
+			return
 		}
-		if err != nil {
+		if err := near.Close(); err != nil {
 			f.Errorf("write: %v", err)
 		}
 	})

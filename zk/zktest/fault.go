@@ -4,16 +4,12 @@ import (
 	"cmp"
 	"context"
 	"fmt"
-	"maps"
 	"slices"
 	"strings"
-	"sync"
 	"time"
 
-	"github.com/vivarium-go/vivarium/internal/base/retry"
 	"github.com/vivarium-go/vivarium/internal/testtools/inject"
 	"github.com/vivarium-go/vivarium/zk"
-	"github.com/vivarium-go/vivarium/zk/internal/intercept"
 	"github.com/vivarium-go/vivarium/zk/internal/jute"
 )
 
@@ -50,7 +46,7 @@ func opOf(code jute.OpCode) Op { return cmp.Or(variants[code], Op(code.String())
 // exists reports whether clients can send the operation.
 func (o Op) exists() bool {
 	for code := jute.OpCloseSession; code <= jute.OpWhoAmI; code++ {
-		if opOf(code) == o && !strings.HasPrefix(string(o), "op") {
+		if opOf(code) == o && !strings.HasPrefix(string(o), "op") { // an unassigned code prints as "op" and its number
 			return true
 		}
 	}
@@ -129,7 +125,7 @@ type Injected struct {
 // test fails if such a fault was never hit, and shows the requests that came instead.
 func (e *Ensemble) Inject(op Op, f Fault) *Injected {
 	e.t.Helper()
-	outcomes := len(slices.DeleteFunc([]bool{f.Err != 0, f.Drop, f.LoseResponse, f.Expire}, func(set bool) bool { return !set }))
+	outcomes := inject.CountTrue(f.Err != 0, f.Drop, f.LoseResponse, f.Expire)
 	rule := inject.Rule[*Request, effect]{
 		Name: strings.TrimSpace(fmt.Sprintf("zktest: the fault for %s %s", op, f.Path)), Effect: effect{f, op},
 		Skip: f.Skip, Times: f.Times, Optional: f.Optional, Delay: f.Delay, Hold: f.Hold,
@@ -153,9 +149,9 @@ func (e *Ensemble) Inject(op Op, f Fault) *Injected {
 		e.t.Fatalf("%s: %s", rule.Name, wrong)
 	}
 	if f.Server != 0 {
-		e.mustKnow(f.Server)
+		e.mustHaveServers(f.Server)
 	}
-	e.hook.wake()
+	e.hook.leaveIdleMode()
 	return &Injected{e, e.hook.faults.Add(e.t, rule)}
 }
 
@@ -194,70 +190,6 @@ func (f effect) selectsOp(op Op, path string) bool {
 // indexInMulti returns the index of the first operation of a Multi that the fault selects, or -1.
 func (f effect) indexInMulti(r *Request) int {
 	return slices.IndexFunc(r.Ops, func(op Request) bool { return f.selectsOp(op.Op, op.Path) || f.selectsOp(Multi, op.Path) })
-}
-
-// hook implements intercept.Hook.
-type hook struct {
-	faults  inject.Set[*Request, effect]
-	wake    func()
-	mu      sync.Mutex
-	expires map[int64]func(context.Context, int64) bool // by server
-}
-
-// Started implements intercept.Hook.
-func (h *hook) Started(server int64, expire func(context.Context, int64) bool) {
-	h.mu.Lock()
-	defer h.mu.Unlock()
-	h.expires[server] = expire
-}
-
-// Watching implements intercept.Hook.
-func (h *hook) Watching() bool { return h.faults.Armed() }
-
-// Intercept implements intercept.Hook.
-func (h *hook) Intercept(in *intercept.Request) func(context.Context) intercept.Verdict {
-	if in.Host == ownHost {
-		return nil
-	}
-	r := &Request{Server: in.Server, Session: in.Session, Op: opOf(in.Type)}
-	for _, op := range in.Ops {
-		if r.Op == Multi {
-			r.Ops = append(r.Ops, Request{Server: r.Server, Session: r.Session, Op: opOf(op.Type), Path: op.Path, Data: op.Data})
-		} else {
-			r.Path = op.Path
-			r.Data = op.Data
-		}
-	}
-
-	hit := h.faults.Hit(r)
-	if hit == nil {
-		return nil
-	}
-	h.wake()
-	return func(ctx context.Context) intercept.Verdict {
-		f := hit.Effect
-		ended := !hit.Pause(ctx)
-		for f.Expire && ctx.Err() == nil && slices.Contains(h.expire(ctx, r.Session), r.Server) {
-			_ = retry.Sleep(ctx, expirePause)
-		}
-		return intercept.Verdict{Drop: ended || f.Drop || f.Expire, Lose: f.LoseResponse, Code: jute.Code(f.Err), At: f.indexInMulti(r)}
-	}
-}
-
-// expirePause is the time between two attempts to end a session.
-const expirePause = 5 * time.Millisecond
-
-// expire asks all servers to end a session, and returns those that still knew it.
-func (h *hook) expire(ctx context.Context, session int64) (servers []int64) {
-	h.mu.Lock()
-	expires := maps.Clone(h.expires)
-	h.mu.Unlock()
-	for server, expire := range expires {
-		if expire(ctx, session) {
-			servers = append(servers, server)
-		}
-	}
-	return servers
 }
 
 // ExpireSession ends the session of any client, also one of another library or process. When it returns, the leader

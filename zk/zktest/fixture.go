@@ -28,8 +28,9 @@ func (e *Ensemble) await(what string, check func(ctx context.Context) error) {
 	}
 }
 
-// own returns the client of the fixtures and checks, up to date with the leader.
-func (e *Ensemble) own(ctx context.Context) (*zk.Client, error) {
+// ownClient returns the client of Put and the Wait methods, after a sync with the leader. It connects again if the
+// session has ended.
+func (e *Ensemble) ownClient(ctx context.Context) (*zk.Client, error) {
 	if client := e.client.Load(); client != nil && client.Err() == nil {
 		return client, client.Sync(ctx, "/")
 	}
@@ -48,35 +49,43 @@ func (e *Ensemble) Put(znode, data string) {
 	e.t.Helper()
 	ctx, cancel := e.context()
 	defer cancel()
-	client, err := e.own(ctx)
-	if err == nil {
-		err = client.EnsurePath(ctx, path.Dir(znode))
-	}
-
-	if err == nil {
-		_, err = client.Create(ctx, znode, []byte(data), zk.Persistent)
-	}
-	if errors.Is(err, zk.ErrNodeExists) {
-		_, err = client.Set(ctx, znode, []byte(data), zk.AnyVersion)
-	}
-	if err != nil {
+	if err := e.put(ctx, znode, []byte(data)); err != nil {
 		e.t.Fatalf("zktest: put %s: %v", znode, err)
 	}
+}
+
+func (e *Ensemble) put(ctx context.Context, znode string, data []byte) error {
+	client, err := e.ownClient(ctx)
+	if err != nil {
+		return err
+	}
+	if err := client.EnsurePath(ctx, path.Dir(znode)); err != nil {
+		return err
+	}
+
+	_, err = client.Create(ctx, znode, data, zk.Persistent)
+	if errors.Is(err, zk.ErrNodeExists) {
+		_, err = client.Set(ctx, znode, data, zk.AnyVersion)
+	}
+	return err
 }
 
 // WaitData waits until a znode has this data.
 func (e *Ensemble) WaitData(znode, want string) {
 	e.t.Helper()
 	e.await(fmt.Sprintf("%s to hold %.200q", znode, want), func(ctx context.Context) error {
-		client, err := e.own(ctx)
+		client, err := e.ownClient(ctx)
 		if err != nil {
 			return err
 		}
 		data, _, err := client.Get(ctx, znode)
-		if err == nil && string(data) != want {
+		if err != nil {
+			return err
+		}
+		if string(data) != want {
 			return fmt.Errorf("it holds %.200q", data)
 		}
-		return err
+		return nil
 	})
 }
 
@@ -84,16 +93,19 @@ func (e *Ensemble) WaitData(znode, want string) {
 func (e *Ensemble) WaitChildren(znode string, n int) (names []string) {
 	e.t.Helper()
 	e.await(fmt.Sprintf("%d children of %s", n, znode), func(ctx context.Context) error {
-		client, err := e.own(ctx)
+		client, err := e.ownClient(ctx)
 		if err != nil {
 			return err
 		}
 		names, _, err = client.Children(ctx, znode)
+		if err != nil {
+			return err
+		}
 		slices.Sort(names)
-		if err == nil && len(names) != n {
+		if len(names) != n {
 			return fmt.Errorf("it has %d: %q", len(names), names[:min(len(names), 20)])
 		}
-		return err
+		return nil
 	})
 	return names
 }
@@ -102,16 +114,17 @@ func (e *Ensemble) WaitChildren(znode string, n int) (names []string) {
 func (e *Ensemble) WaitGone(znode string) {
 	e.t.Helper()
 	e.await(znode+" to go", func(ctx context.Context) error {
-		client, err := e.own(ctx)
+		client, err := e.ownClient(ctx)
 		if err != nil {
 			return err
 		}
-		switch stat, err := client.Exists(ctx, znode); {
-		case err == nil:
-			return fmt.Errorf("it has %d children and the ephemeral owner %#x", stat.NumChildren, stat.EphemeralOwner)
-		case !errors.Is(err, zk.ErrNoNode):
+		stat, err := client.Exists(ctx, znode)
+		if errors.Is(err, zk.ErrNoNode) {
+			return nil
+		}
+		if err != nil {
 			return err
 		}
-		return nil
+		return fmt.Errorf("it has %d children and the ephemeral owner %#x", stat.NumChildren, stat.EphemeralOwner)
 	})
 }

@@ -17,7 +17,8 @@ import (
 	"github.com/vivarium-go/vivarium/zk/internal/intercept"
 )
 
-// realPorts marks the configuration of RealPorts.
+// realPorts is a sentinel for EnsembleConfig.Network. Start takes only configurations, so the option RealPorts is a
+// configuration with this sentinel, which configOf removes.
 type realPorts struct{ zk.Network }
 
 // RealPorts is the option of Start that gives the servers TCP ports of 127.0.0.1, for code that takes only addresses
@@ -95,7 +96,7 @@ func start(owner *inject.Owner, configs []zk.EnsembleConfig) (_ *Ensemble, err e
 	if err := owner.Prepare(memnet.Of(e.Memory), exposed); err != nil {
 		return nil, err
 	}
-	e.hook.wake = memnet.Pace(e.Memory).Wake
+	e.hook.leaveIdleMode = memnet.Pace(e.Memory).Wake
 	e.hook.expires = map[int64]func(context.Context, int64) bool{}
 	memnet.Attach[intercept.Hook](memnet.Of(e.Memory), &e.hook)
 
@@ -146,4 +147,4 @@ func (e Ensemble) Stop(ctx context.Context, id int64) error {
 // CheckClosed fails the test if it starts an ensemble or a server by itself and leaves that running. The error names
 // the line that started it. It is then closed, so that a synctest bubble can end. Call CheckClosed first; it sees the
 // test's goroutine and those that this one creates.
-func CheckClosed(t testing.TB) { testwatch.Watch(t, true) }
+func CheckClosed(t testing.TB) { testwatch.FailOnLeaks(t) }

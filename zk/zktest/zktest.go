@@ -67,10 +67,10 @@ type common struct {
 	disks   disks
 	clients clients
 	hook    hook
-	client  atomic.Pointer[zk.Client] // see own
+	client  atomic.Pointer[zk.Client] // see ownClient
 }
 
-// clients are those that the Ensemble has opened.
+// clients records the in-memory host of each client that the Ensemble has opened, so that a fault can single it out.
 type clients struct {
 	sync.Mutex
 	named int // how many hosts have been given a name
@@ -82,11 +82,11 @@ type disks struct {
 	sync.Mutex
 	slow map[int64]time.Duration
 	fail map[int64]error
-	next func(id int64, op vfs.Op) error // the test's own; may be nil
+	next func(id int64, op vfs.Op) error // the test's own EnsembleConfig.DiskHook; may be nil
 }
 
 func (e *Ensemble) context() (context.Context, context.CancelFunc) {
-	e.hook.wake()
+	e.hook.leaveIdleMode()
 	return context.WithTimeout(context.WithoutCancel(e.t.Context()), e.patience())
 }
 
@@ -98,8 +98,8 @@ func (e *Ensemble) Connect() *zk.Client {
 	return e.ConnectConfig(zk.ClientConfig{})
 }
 
-// mustKnow ends the test if a server does not belong to the ensemble.
-func (e *Ensemble) mustKnow(ids ...int64) {
+// mustHaveServers ends the test if a server does not belong to the ensemble.
+func (e *Ensemble) mustHaveServers(ids ...int64) {
 	e.t.Helper()
 	for _, id := range ids {
 		if !slices.Contains(e.IDs(), id) {
@@ -111,7 +111,7 @@ func (e *Ensemble) mustKnow(ids ...int64) {
 // ConnectTo opens a client that knows the named servers only.
 func (e *Ensemble) ConnectTo(ids ...int64) *zk.Client {
 	e.t.Helper()
-	e.mustKnow(ids...)
+	e.mustHaveServers(ids...)
 	if len(ids) == 0 {
 		e.t.Fatalf("zktest: ConnectTo names no server")
 	}
@@ -145,7 +145,7 @@ func (e *Ensemble) ConnectConfig(cfg zk.ClientConfig) *zk.Client {
 //
 //	selector := recipes.NewLeaderSelector(e.ConnectContext, "/leader")
 func (e *Ensemble) ConnectContext(ctx context.Context) (*zk.Client, error) {
-	e.hook.wake()
+	e.hook.leaveIdleMode()
 	return e.connect(ctx, zk.ClientConfig{Servers: e.Addrs()})
 }
 
@@ -205,7 +205,8 @@ func (e *Ensemble) Restart(id int64) {
 	}
 }
 
-// restartAfterTest notes that the test is about to kill a server.
+// restartAfterTest is called before a server is killed or stopped. If e is a result of For, the server is restarted
+// when the test ends, so that the next test finds it running.
 func (e *Ensemble) restartAfterTest(id int64) {
 	victim := e.Server(id)
 	if victim == nil || victim.Err() != nil {
@@ -229,7 +230,7 @@ func Host(id int64) string { return "zk-" + strconv.FormatInt(id, 10) }
 // Isolate cuts the named servers, as one group, from the other servers. Clients reach both sides.
 func (e *Ensemble) Isolate(ids ...int64) {
 	e.t.Helper()
-	e.mustKnow(ids...)
+	e.mustHaveServers(ids...)
 	for _, a := range ids {
 		for _, b := range e.IDs() {
 			if !slices.Contains(ids, b) {
@@ -284,7 +285,7 @@ func (e *Ensemble) Heal() {
 // HealDisk ends every fault of a server's disk.
 func (e *Ensemble) HealDisk(id int64) {
 	e.t.Helper()
-	e.mustKnow(id)
+	e.mustHaveServers(id)
 	e.disks.heal(id)
 	if disk := e.Disk(id); disk != nil {
 		disk.SetCapacity(-1)
@@ -309,8 +310,8 @@ func (e *Ensemble) FillDisk(id int64) {
 // memoryDisk returns a server's disk for a fault, and ends the test if that is not in memory.
 func (e *Ensemble) memoryDisk(id int64) *vfs.Mem {
 	e.t.Helper()
-	e.mustKnow(id)
-	e.hook.wake()
+	e.mustHaveServers(id)
+	e.hook.leaveIdleMode()
 	disk := e.Disk(id)
 	if disk == nil {
 		e.t.Fatalf("zktest: the disk of server %d cannot hang or be filled: it is not in memory, since DataDir is set", id)
@@ -322,7 +323,7 @@ func (e *Ensemble) memoryDisk(id int64) *vfs.Mem {
 // SlowDisk makes each write, sync and other change on a server's disk take d longer; zero ends that.
 func (e *Ensemble) SlowDisk(id int64, d time.Duration) {
 	e.t.Helper()
-	e.mustKnow(id)
+	e.mustHaveServers(id)
 	e.undo.Heal(func() { e.disks.heal(id) })
 	e.disks.Lock()
 	defer e.disks.Unlock()
@@ -333,7 +334,7 @@ func (e *Ensemble) SlowDisk(id int64, d time.Duration) {
 // aside if the others go on. Nil ends that, and the server returns by itself.
 func (e *Ensemble) FailDisk(id int64, err error) {
 	e.t.Helper()
-	e.mustKnow(id)
+	e.mustHaveServers(id)
 	e.undo.Heal(func() { e.disks.heal(id) })
 	e.disks.Lock()
 	defer e.disks.Unlock()
@@ -379,6 +380,8 @@ func (e *Ensemble) Expire(c *zk.Client) {
 		e.Memory.Partition(host, Host(id))
 		defer e.Memory.Join(host, Host(id))
 	}
+
+	// A second client takes the session over and closes it. The session has ended once such a takeover is refused.
 	session := c.Session()
 	for {
 		thief, err := zk.Connect(ctx, zk.ClientConfig{Servers: e.Addrs(), Network: e.Memory.Host(ownHost), Session: &session})

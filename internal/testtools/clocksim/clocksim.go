@@ -15,7 +15,8 @@ import (
 const (
 	// period is how often a node compares its clock with those of its peers.
 	period = 2 * time.Second
-	// earlyMax is how much too early a node may delete, and errorMax how wrong its time may be if it hears all others.
+	// earlyMax is how much too early a node may delete data. errorMax is how wrong a node's corrected time may be
+	// while it gets reports from all its peers.
 	earlyMax = time.Minute + errorMax
 	errorMax = 3 * time.Second
 	// aloneMax is how long a node goes without a peer's report before it trusts its own clock.
@@ -87,7 +88,8 @@ func (c *Clocks) Start(i int) {
 
 	var round func()
 	round = func() {
-		if n.clock == own && c.isRunning(i) {
+		restarted := n.clock != own // the new process has its own rounds
+		if !restarted && c.isRunning(i) {
 			c.checkDeletion(i)
 			c.compare(i)
 			c.e.After(period, round)
@@ -117,20 +119,25 @@ func (c *Clocks) step() {
 
 // compare passes a node the reports of the peers that it reaches.
 func (c *Clocks) compare(i int) {
-	n, absent := &c.nodes[i], 0
+	n := &c.nodes[i]
+	absent := 0
 	for peer := range c.nodes {
-		switch {
-		case peer == i:
-		case !c.isRunning(peer) || c.net.IsCut(i, peer) || c.net.IsCut(peer, i):
-			absent++
-		default:
-			n.clock.Hear(int64(peer), c.nodes[peer].clock.Report())
-			n.heardPeer, n.aloneSince = true, c.e.Now()
+		if peer == i {
+			continue
 		}
+		if !c.isRunning(peer) || c.net.IsCut(i, peer) || c.net.IsCut(peer, i) {
+			absent++
+			continue
+		}
+		n.clock.Hear(int64(peer), c.nodes[peer].clock.Report())
+		n.heardPeer = true
+		n.aloneSince = c.e.Now()
 	}
-	n.clock.Asked(absent)
+	n.clock.Asked(absent) // ends the round of reports
 
-	if r := n.clock.Read(); absent == 0 && max(c.ahead(r.Now).Abs(), c.ahead(r.Safe).Abs()) > errorMax {
+	r := n.clock.Read()
+	worstError := max(c.ahead(r.Now).Abs(), c.ahead(r.Safe).Abs())
+	if absent == 0 && worstError > errorMax {
 		c.failf("R23: node %d hears all clocks, and is wrong by %v, for deletion by %v", i, c.ahead(r.Now), c.ahead(r.Safe))
 	}
 }

@@ -11,9 +11,10 @@ import (
 const (
 	// RequestPeriod is the period of Await for a check that sends requests.
 	RequestPeriod = 50 * time.Millisecond
-	// MemoryPeriod is that for a check that only reads memory.
+	// MemoryPeriod is the period of Await for a check that only reads memory.
 	MemoryPeriod = 2 * time.Millisecond
-	// While nothing is written, each wait of Await is quietGrowth times the last. The longest lets idle mode begin.
+	// In virtual time, while the servers write nothing, the interval between checks grows by the factor quietGrowth up
+	// to quietMax. quietMax is long enough for the servers to enter idle mode between two checks.
 	quietGrowth = 4
 	quietMax    = 2 * beat.AwakeFor
 )
@@ -21,8 +22,9 @@ const (
 // Await repeats a check until that returns nil, at first quickly and then once in each period. If ctx, which must have
 // a deadline, ends first, Await returns the check's last error.
 //
-// In virtual time, for which there is a pace, polling would cost far more than sleeping. There a check follows each
-// write within the period. Without writes, checks get rarer, and they stop in idle mode.
+// pace is nil in real time. In a synctest bubble it signals the servers' writes, and tells whether the servers are in
+// idle mode, in which they slow their timers down. Polling through days of virtual time would take long, so there Await
+// checks within a period after each write, ever more rarely without writes, and not at all in idle mode.
 func Await(ctx context.Context, pace *beat.Pace, period time.Duration, check func() error) error {
 	backoff := retry.Backoff{First: time.Millisecond, Max: period}
 	quiet := period
@@ -34,13 +36,14 @@ func Await(ctx context.Context, pace *beat.Pace, period time.Duration, check fun
 			return nil
 		}
 		deadline, _ := ctx.Deadline()
-		if last == nil || time.Now().Before(deadline) { // a later error is only the deadline's
+		if last == nil || time.Now().Before(deadline) { // after the deadline, the error only says that ctx has ended
 			last = err
 		}
 
 		delay := backoff.Delay(polls)
-		if pace != nil && delay == period {
-			lastCheck := deadline.Add(-2 * period)
+		pastQuickChecks := delay == period
+		if pace != nil && pastQuickChecks {
+			lastCheck := deadline.Add(-2 * period) // leaves time for a check that describes the final state
 			if awaitWrite(pace, written, quiet-period, lastCheck) {
 				quiet = period
 			} else {

@@ -39,9 +39,9 @@ type Rule[R fmt.Stringer, E any] struct {
 	// The first Skip matching requests pass, and the next Times requests are hit. A Times of 0 means one request, or
 	// all requests if the rule Observes. A negative Times means all requests.
 	Skip, Times int
-	// Observes says that the rule has no effect. It leaves a request to later rules too, and need not be hit.
+	// Observes says that the rule only counts requests. Other rules can hit the same requests, and it need not be hit.
 	Observes bool
-	Optional bool // it need not be hit
+	Optional bool // the test passes even if no request hits the rule
 	Delay    time.Duration
 	Hold     bool // block the request until the fault is removed
 	Effect   E
@@ -64,7 +64,7 @@ type Fault[R fmt.Stringer, E any] struct {
 
 	// The set's mutex guards these.
 	spent    bool // the fault is removed, or has had all its hits
-	detached bool // its test has ended
+	detached bool // the fault's test has ended, and can no longer be failed
 	matches  int
 	hits     int
 	nextHit  chan struct{} // is closed and replaced at each hit
@@ -111,8 +111,12 @@ func (s *Set[R, E]) Hit(r R) (hit *Fault[R, E]) {
 	s.matching.Lock()
 	defer s.matching.Unlock()
 	for _, f := range s.all() {
-		eligible := (hit == nil || f.Observes) && f.armed()
-		if eligible && f.count(r, f.Match(r)) && !f.Observes {
+		shadowed := hit != nil && !f.Observes // an older fault has taken the request
+		if shadowed || !f.armed() {
+			continue
+		}
+		isHit := f.count(r, f.Match(r))
+		if isHit && !f.Observes {
 			hit = f
 		}
 	}
@@ -143,11 +147,7 @@ func (f *Fault[R, E]) count(r R, matches bool) bool {
 		f.matches++
 	}
 	if !matches || f.matches <= f.Skip || f.spent {
-		if f.hits < max(f.Times, 1) || f.Times < 0 {
-			if kind := r.String(); f.misses[kind] > 0 || len(f.misses) < missesMax {
-				f.misses[kind]++
-			}
-		}
+		f.recordMissLocked(r)
 		return false
 	}
 
@@ -163,6 +163,18 @@ func (f *Fault[R, E]) count(r R, matches bool) bool {
 	return true
 }
 
+// recordMissLocked counts a request that did not hit, as long as a failure message may still need it.
+func (f *Fault[R, E]) recordMissLocked(r R) {
+	hasAllHits := f.Times >= 0 && f.hits >= max(f.Times, 1)
+	if hasAllHits {
+		return
+	}
+	if kind := r.String(); f.misses[kind] > 0 || len(f.misses) < missesMax {
+		f.misses[kind]++
+	}
+}
+
+// spendLocked disarms the fault, so that no further request hits it.
 func (f *Fault[R, E]) spendLocked() {
 	if !f.spent {
 		f.spent = true
@@ -260,6 +272,16 @@ func (f *Fault[R, E]) hitBelow(n int) <-chan struct{} {
 		return nil
 	}
 	return f.nextHit
+}
+
+// CountTrue returns how many of the conditions hold, for checking options that exclude one another.
+func CountTrue(conditions ...bool) (n int) {
+	for _, holds := range conditions {
+		if holds {
+			n++
+		}
+	}
+	return n
 }
 
 // Check returns what is wrong with the rule, or "".

@@ -20,7 +20,7 @@ const peerPort = 2888
 // StartTimeout bounds the start of servers. It is long, since parallel tests all start theirs at once.
 const StartTimeout = 2 * time.Minute
 
-// Test is the part of testing.TB that the kits' methods use.
+// Test is the part of testing.TB that mqtest and zktest use.
 type Test interface {
 	reporter
 	Cleanup(func())
@@ -36,7 +36,7 @@ type reporter interface {
 	Fatalf(format string, args ...any)
 }
 
-// contains reports whether inner is the test outer, or one of its subtests.
+// contains reports whether inner is the test outer, or one of its subtests. TestMain has no name, and contains all.
 func contains(outer, inner Test) bool {
 	return outer.Name() == "" || strings.HasPrefix(inner.Name()+"/", outer.Name()+"/")
 }
@@ -48,8 +48,8 @@ type Owner struct {
 	// Log is for the servers. It may be nil.
 	Log *slog.Logger
 
-	main    *mainTest // the same as Test, or nil
-	bubble  string
+	main    *mainTest // equals Test if TestMain has started the servers; otherwise nil
+	bubble  string    // the id of the servers' synctest bubble; "" outside of one
 	network *memnet.Network
 	bound   atomic.Int64 // how many running tests have called Bind
 	closed  atomic.Bool
@@ -58,7 +58,7 @@ type Owner struct {
 
 // NewOwner returns the owner of a test's servers. The test must call mute before it ends, to end the log.
 func NewOwner(t testing.TB) (o *Owner, mute func()) {
-	testwatch.Watch(t, false)
+	testwatch.LogLeaks(t)
 	log, mute := testwatch.Logger(t)
 	return &Owner{Test: t, Log: log}, mute
 }
@@ -79,8 +79,8 @@ func (o *Owner) Prepare(n *memnet.Network, realPorts bool) error {
 		return errors.New("RealPorts cannot be used inside a synctest bubble: its time stands still while a goroutine waits for a socket")
 	case inBubble:
 		n.EnableIdleMode()
-		memnet.Pace(n).Wake() // other servers may be idling on it
-		bubbles.watch(o.bubble, o.Test.Name(), false)
+		memnet.Pace(n).Wake() // servers that already use this network may be in idle mode
+		bubbles.watch(&bubble{id: o.bubble, test: o.Test.Name()})
 	case realPorts:
 		o.OnClose(n.Expose(peerPort))
 	}
@@ -124,8 +124,8 @@ func (o *Owner) Bind(t testing.TB, awaitRecovery func() error) (*Undo, error) {
 // OnClose adds a function that Close calls.
 func (o *Owner) OnClose(fn func()) { o.closers.add(fn) }
 
-// Close follows the end of the servers. It ends what the kit has started beside them, and returns the errors that no
-// test has got. It may be called again.
+// Close is called after the servers have stopped. It runs the functions of OnClose. If the owner is TestMain, it
+// returns the errors that were reported outside any test. It may be called again.
 func (o *Owner) Close() error {
 	o.closed.Store(true)
 	o.closers.run()

@@ -18,13 +18,13 @@ import (
 // outside, in real time: the bubble's stacks stay the same from one check to the next.
 const (
 	checkPeriod = 3 * time.Second
-	// A bubble in which nothing runs is reported after blockedChecks checks without a change. If it is a crash test's,
-	// the test binary exits after fatalChecks, since go test may show no output before that. The exit is put off while
-	// another test runs, which may hold what the bubble waits for.
-	blockedChecks, fatalChecks = 1, 15
-	// A bubble in which a goroutine runs may just have much to do. It is reported later, and ended only if that
-	// goroutine is a service of package crashtest.
+	// blockedChecks is after how many checks without a change a bubble is reported, if all its goroutines are blocked.
+	blockedChecks = 1
+	// busyChecks is the same for a bubble in which a goroutine runs, and may just have much to do.
 	busyChecks = 10
+	// fatalChecks is after how many such checks a crash test ends the test binary. Without the exit, go test might
+	// show the report only at its timeout.
+	fatalChecks = 15
 	// culpritsShownMax bounds the stacks in a report.
 	culpritsShownMax = 3
 )
@@ -65,12 +65,15 @@ type bubble struct {
 
 // WatchCrashTest marks the caller's bubble as one that package crashtest has made. Only such a bubble can end the test
 // binary. It must be called before servers start in the bubble.
-func WatchCrashTest(test string) { bubbles.watch(stacks.Current().Bubble, test, true) }
+func WatchCrashTest(test string) {
+	bubbles.watch(&bubble{id: stacks.Current().Bubble, test: test, crashTest: true})
+}
 
-func (w *watchdog) watch(id, test string, crashTest bool) {
+func (w *watchdog) watch(b *bubble) {
+	b.id = strings.Clone(b.id) // the id is a slice of a whole stack trace
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	w.mu.added = append(w.mu.added, &bubble{id: strings.Clone(id), test: test, crashTest: crashTest})
+	w.mu.added = append(w.mu.added, b)
 }
 
 // adopt takes over the bubbles that were added, and reports whether there were any.
@@ -104,19 +107,27 @@ func (w *watchdog) check(out io.Writer) (hungTest string) {
 
 	for id, b := range w.watched {
 		b.compare(members[id])
-		culprits := slices.DeleteFunc(slices.Clone(members[id]), isDurablyBlocked)
+		culprits := slices.DeleteFunc(slices.Clone(members[id]), isDurablyBlocked) // they keep time from advancing
 		busy := slices.ContainsFunc(culprits, isBusy)
+		reportAfter := blockedChecks
+		if busy {
+			reportAfter = busyChecks
+		}
+		// A busy bubble counts as hung only if the service under test is among the culprits.
+		hung := !busy || slices.ContainsFunc(culprits, isCrashTestService)
+
 		switch {
 		case len(culprits) == 0 && b.unchanged > 0: // the bubble has ended
 			delete(w.watched, id)
-		case busy && b.unchanged == busyChecks, !busy && b.unchanged == blockedChecks:
+		case b.unchanged == reportAfter:
 			b.report(out, culprits)
-		case b.crashTest && b.unchanged >= fatalChecks && (!busy || slices.ContainsFunc(culprits, isCrashTestService)):
+		case b.crashTest && hung && b.unchanged >= fatalChecks:
 			hungTest = b.test
 			delete(members, id)
 		}
 	}
 
+	// The exit is put off while another test runs, because that test may hold what the bubble waits for.
 	for _, others := range members {
 		if slices.ContainsFunc(others, isRunningTest) {
 			return ""

@@ -31,8 +31,8 @@ func watchStuck(t *testing.T, crashTest bool, stuck, release func(), want string
 		}
 	})
 	synctest.Test(t, func(t *testing.T) {
-		w.watch(stacks.Current().Bubble, t.Name(), crashTest)
-		w.watch(stacks.Current().Bubble, t.Name(), false) // its servers start
+		w.watch(&bubble{id: stacks.Current().Bubble, test: t.Name(), crashTest: crashTest})
+		w.watch(&bubble{id: stacks.Current().Bubble, test: t.Name()}) // its servers start
 		stuck()
 	})
 	looking.Wait()

@@ -15,8 +15,8 @@ func (u *Undo) Heal(fn func()) {
 	}
 }
 
-// Restart adds a function that restarts a server. These run after those of Heal, since a start needs links and disks,
-// and all at once, since it may need a quorum.
+// Restart adds a function that restarts a server. Restarts run after the functions of Heal, because a server needs its
+// links and its disk to start. They run concurrently, because each server may wait for a quorum.
 func (u *Undo) Restart(fn func()) {
 	if u != nil {
 		u.restarts.add(fn)

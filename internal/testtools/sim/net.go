@@ -65,7 +65,7 @@ type flight[M any] struct {
 	conn     uint64 // generation of the connection it travels on
 	reset    bool
 	loose    bool // it is delivered even if its connection has broken
-	next     int  // free list
+	next     int  // in an unused entry of Net.slab: the next unused one, encoded like Net.free
 }
 
 // link is one direction between two nodes.
@@ -77,30 +77,31 @@ type link struct {
 // Net carries messages of type M between nodes 0..n-1. Each pair has one
 // connection at a time, FIFO in each direction. Nodes are up from the start.
 type Net[M any] struct {
-	e      *Engine
-	r      *rand.Rand
-	n      int
-	f      NetFaults
-	to     Receiver[M]
-	links  []link   // [from*n+to]
-	conns  []uint64 // generation of the pair's connection, [from*n+to] for from < to
-	down   []bool
-	silent []bool
-	paused []time.Duration // until when
-	slab   []flight[M]     // the flights in progress, and a free list of unused entries
-	free   int             // 1 + index of the first free flight
+	e        *Engine
+	r        *rand.Rand
+	nodes    int
+	faults   NetFaults
+	receiver Receiver[M]
+	links    []link          // [from*nodes+to]
+	conns    []uint64        // generation of the pair's connection, [from*nodes+to] for from < to
+	down     []bool          // by node
+	silent   []bool          // by node: it is down, and its peers get no resets
+	paused   []time.Duration // by node: the time until which nothing is delivered to it
+	// slab stores the flights, so that an event needs only an index, and no allocation. Unused entries form a list.
+	slab []flight[M]
+	free int // 1 + the index of the first unused entry; 0 if there is none
 }
 
 // NewNet returns a network of n nodes.
 func NewNet[M any](e *Engine, n int, f NetFaults, to Receiver[M]) *Net[M] {
 	return &Net[M]{
-		e: e, r: e.Rand("net"), n: n, f: f, to: to, links: make([]link, n*n), conns: make([]uint64, n*n),
+		e: e, r: e.Rand("net"), nodes: n, faults: f, receiver: to, links: make([]link, n*n), conns: make([]uint64, n*n),
 		down: make([]bool, n), silent: make([]bool, n), paused: make([]time.Duration, n),
 	}
 }
 
 // Faults returns the faults in force. The caller may change them.
-func (n *Net[M]) Faults() *NetFaults { return &n.f }
+func (n *Net[M]) Faults() *NetFaults { return &n.faults }
 
 // calmStallMax is the longest that a slow message may still hold up its connection after Calm.
 const calmStallMax = 3 * time.Second
@@ -108,12 +109,12 @@ const calmStallMax = 3 * time.Second
 // Calm ends all faults but the delay, which becomes short, and all partitions and pauses. It resets the connections
 // that slow messages would block for long, since their delays have no bound.
 func (n *Net[M]) Calm() {
-	n.f = NetFaults{Delay: min(n.f.Delay, time.Millisecond)}
+	n.faults = NetFaults{Delay: min(n.faults.Delay, time.Millisecond)}
 	n.Heal()
 	clear(n.paused)
 	for i := range n.links {
 		if n.links[i].last > n.e.now+calmStallMax {
-			n.ResetConn(i/n.n, i%n.n)
+			n.ResetConn(i/n.nodes, i%n.nodes)
 		}
 	}
 }
@@ -122,29 +123,29 @@ func (n *Net[M]) Calm() {
 // went down silently.
 func (n *Net[M]) Send(from, to int, m M) {
 	invariant.Check(from != to, "node %d sends to itself", from)
-	if n.links[from*n.n+to].cut {
+	if n.link(from, to).cut {
 		n.e.Mark("net.cut")
 		return
 	}
-	if Chance(n.r, n.f.Loss) {
+	if Chance(n.r, n.faults.Loss) {
 		n.e.Mark("net.lost")
 		return
 	}
 
 	n.schedule(from, to, m)
-	if Chance(n.r, n.f.Duplicate) {
+	if Chance(n.r, n.faults.Duplicate) {
 		n.e.Mark("net.duplicated")
 		i := n.allocFlight(flight[M]{m: m, from: from, to: to, conn: n.conn(from, to), loose: true})
-		n.e.Wake(n.e.now+Exp(n.r, 10*n.f.Delay), n, uint64(i))
+		n.e.Wake(n.e.now+Exp(n.r, 10*n.faults.Delay), n, uint64(i))
 	}
 }
 
 func (n *Net[M]) schedule(from, to int, m M) {
-	l := &n.links[from*n.n+to]
-	at := n.e.now + Exp(n.r, n.f.Delay)
-	if Chance(n.r, n.f.Slow) {
+	l := n.link(from, to)
+	at := n.e.now + Exp(n.r, n.faults.Delay)
+	if Chance(n.r, n.faults.Slow) {
 		n.e.Mark("net.slow")
-		at += Exp(n.r, n.f.SlowDelay)
+		at += Exp(n.r, n.faults.SlowDelay)
 	}
 	at = max(at, l.last)
 	l.last = at
@@ -164,37 +165,43 @@ func (n *Net[M]) Act(i uint64) {
 	switch {
 	case f.reset:
 		if !n.down[f.to] {
-			n.to.Reset(f.to, f.from)
+			n.receiver.Reset(f.to, f.from)
 		}
 	case n.down[f.to]:
 		n.refuse(f.to, f.from)
 	case f.conn != n.conn(f.from, f.to) && !f.loose:
-		if Chance(n.r, n.f.Stale) {
+		if Chance(n.r, n.faults.Stale) {
 			n.e.Mark("net.stale")
 			f.loose = true
-			n.e.Wake(n.e.now+Exp(n.r, 20*n.f.Delay), n, uint64(n.allocFlight(f)))
+			n.e.Wake(n.e.now+Exp(n.r, 20*n.faults.Delay), n, uint64(n.allocFlight(f)))
 		}
 	default:
-		n.to.Deliver(f.to, f.from, f.m)
+		n.receiver.Deliver(f.to, f.from, f.m)
 	}
 }
 
 // refuse tells node to that its connection with node from is reset, unless the reset cannot reach it.
 func (n *Net[M]) refuse(from, to int) {
-	if n.down[to] || n.silent[from] || n.links[from*n.n+to].cut {
+	if n.down[to] || n.silent[from] || n.link(from, to).cut {
 		return
 	}
 	i := n.allocFlight(flight[M]{from: from, to: to, reset: true})
-	n.e.Wake(n.e.now+Exp(n.r, n.f.Delay), n, uint64(i))
+	n.e.Wake(n.e.now+Exp(n.r, n.faults.Delay), n, uint64(i))
 }
 
 // ResetConn breaks the connection between a and b: what is on its way is lost, or arrives
 // late, and both ends are told.
 func (n *Net[M]) ResetConn(a, b int) {
-	n.conns[min(a, b)*n.n+max(a, b)]++
-	n.links[a*n.n+b].last, n.links[b*n.n+a].last = 0, 0
+	n.breakConn(a, b)
 	n.refuse(a, b)
 	n.refuse(b, a)
+}
+
+// breakConn starts a new generation of the connection between a and b. New messages do not queue behind the old ones.
+func (n *Net[M]) breakConn(a, b int) {
+	n.conns[min(a, b)*n.nodes+max(a, b)]++
+	n.link(a, b).last = 0
+	n.link(b, a).last = 0
 }
 
 // Down crashes node x. Its connections break and senders are refused, unless it goes down silently.
@@ -202,18 +209,22 @@ func (n *Net[M]) Down(x int) {
 	if n.down[x] {
 		return
 	}
-	n.down[x], n.silent[x] = true, Chance(n.r, n.f.Silent)
-	for y := range n.n {
+	n.down[x] = true
+	n.silent[x] = Chance(n.r, n.faults.Silent)
+	for y := range n.nodes {
 		if y != x {
-			n.conns[min(x, y)*n.n+max(x, y)]++
-			n.links[x*n.n+y].last, n.links[y*n.n+x].last = 0, 0
+			n.breakConn(x, y)
 			n.refuse(x, y)
 		}
 	}
 }
 
 // Up restarts node x.
-func (n *Net[M]) Up(x int) { n.down[x], n.silent[x], n.paused[x] = false, false, 0 }
+func (n *Net[M]) Up(x int) {
+	n.down[x] = false
+	n.silent[x] = false
+	n.paused[x] = 0
+}
 
 // IsDown reports whether x is down.
 func (n *Net[M]) IsDown(x int) bool { return n.down[x] }
@@ -226,7 +237,7 @@ func (n *Net[M]) Pause(x int, t time.Duration) { n.paused[x] = t }
 func (n *Net[M]) Paused(x int) time.Duration { return n.paused[x] }
 
 // CutOneWay makes all messages from a to b vanish, silently.
-func (n *Net[M]) CutOneWay(a, b int) { n.links[a*n.n+b].cut = true }
+func (n *Net[M]) CutOneWay(a, b int) { n.link(a, b).cut = true }
 
 // Cut makes all messages between a and b vanish, silently.
 func (n *Net[M]) Cut(a, b int) {
@@ -236,7 +247,7 @@ func (n *Net[M]) Cut(a, b int) {
 
 // Isolate cuts x from everybody.
 func (n *Net[M]) Isolate(x int) {
-	for y := range n.n {
+	for y := range n.nodes {
 		if y != x {
 			n.Cut(x, y)
 		}
@@ -246,7 +257,7 @@ func (n *Net[M]) Isolate(x int) {
 // Partition cuts every pair whose members have different values in side, which
 // has one value a node.
 func (n *Net[M]) Partition(side []int) {
-	for a := range n.n {
+	for a := range n.nodes {
 		for b := range a {
 			if side[a] != side[b] {
 				n.Cut(a, b)
@@ -263,9 +274,12 @@ func (n *Net[M]) Heal() {
 }
 
 // IsCut reports whether messages from a to b vanish.
-func (n *Net[M]) IsCut(a, b int) bool { return n.links[a*n.n+b].cut }
+func (n *Net[M]) IsCut(a, b int) bool { return n.link(a, b).cut }
 
-func (n *Net[M]) conn(a, b int) uint64 { return n.conns[min(a, b)*n.n+max(a, b)] }
+func (n *Net[M]) link(from, to int) *link { return &n.links[from*n.nodes+to] }
+
+// conn returns the current generation of the connection between a and b.
+func (n *Net[M]) conn(a, b int) uint64 { return n.conns[min(a, b)*n.nodes+max(a, b)] }
 
 // allocFlight stores f in the slab, and returns its index.
 func (n *Net[M]) allocFlight(f flight[M]) int {

@@ -60,8 +60,11 @@ func runChild(t *testing.T) (string, error) {
 	// On a busy machine a concurrent collector can fall behind, and garbage would then reach the cap.
 	child.Env = append(child.Env, "GODEBUG=gcstoptheworld=2")
 	output, err := child.CombinedOutput()
-	if err == nil && !strings.Contains(string(output), "--- PASS: "+t.Name()+" ") {
-		err = errors.New("the child process has not run the test")
+	if err != nil {
+		return string(output), err
 	}
-	return string(output), err
+	if !strings.Contains(string(output), "--- PASS: "+t.Name()+" ") {
+		return string(output), errors.New("the child process has not run the test")
+	}
+	return string(output), nil
 }

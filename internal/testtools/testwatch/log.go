@@ -56,7 +56,9 @@ func (l *testLog) Write(line []byte) (int, error) {
 	l.kept = append(l.kept, line...)
 	l.lines++
 
-	if _, rest, _ := bytes.Cut(line, []byte(" level=")); l.shown < shownMax && !bytes.HasPrefix(rest, []byte("INFO")) {
+	_, level, _ := bytes.Cut(line, []byte(" level="))
+	isWarning := !bytes.HasPrefix(level, []byte("INFO"))
+	if isWarning && l.shown < shownMax {
 		l.shown++
 		return l.out.Write(line)
 	}
@@ -67,8 +69,15 @@ func (l *testLog) Write(line []byte) (int, error) {
 func (l *testLog) end(failed bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
+	if l.lines > 0 {
+		l.printLocked(failed)
+	}
+	l.out = nil
+	l.kept = nil
+}
+
+func (l *testLog) printLocked(failed bool) {
 	switch {
-	case l.lines == 0:
 	case !failed:
 		fmt.Fprintf(l.out, "the servers logged %d lines, which a failing test prints\n", l.lines)
 	case l.dropped:
@@ -76,8 +85,6 @@ func (l *testLog) end(failed bool) {
 	default:
 		fmt.Fprintf(l.out, "the servers' log:\n%s", l.kept)
 	}
-	l.out = nil
-	l.kept = nil
 }
 
 // Logger returns a log of which a passing test prints the first warnings, and a failing one everything. end must be

@@ -27,13 +27,14 @@ type Test interface {
 
 // started is a server that a test has started.
 type started struct {
-	what, where string // the kind of server, and the call site that started it
-	ended       func() error
+	what, where string       // the kind of server, and the call site that started it
+	ended       func() error // returns nil while the server runs
 	close       func() error
 }
 
+// watch collects the servers that one test starts.
 type watch struct {
-	strict  bool
+	strict  bool // a server that is left running fails the test, and is closed
 	started []started
 }
 
@@ -43,17 +44,22 @@ var watches = struct {
 	m map[uint64]*watch
 }{m: map[uint64]*watch{}}
 
-// Watch reports, at the end of the test, the servers that were started after this call and still run. It covers the
-// test's goroutine and the goroutines that it creates. With strict, such a server fails the test and is closed.
-func Watch(t Test, strict bool) {
+// LogLeaks logs, at the end of the test, the servers that were started after this call and still run. It covers the
+// test's goroutine and the goroutines that it creates.
+func LogLeaks(t Test) { install(t, &watch{}) }
+
+// FailOnLeaks is LogLeaks, but such a server fails the test and is closed.
+func FailOnLeaks(t Test) { install(t, &watch{strict: true}) }
+
+// install makes w the calling goroutine's watch until the test ends, unless that has a watch at least as strict.
+func install(t Test, w *watch) {
 	starthook.Set(record)
 	id := goid.Current()
-	w := &watch{strict: strict}
 
 	watches.Lock()
 	defer watches.Unlock()
 	outer := watches.m[id]
-	if outer != nil && (outer.strict || !strict) {
+	if outer != nil && (outer.strict || !w.strict) {
 		return
 	}
 
@@ -69,8 +75,8 @@ func Watch(t Test, strict bool) {
 	})
 }
 
-// report goes through the servers backwards, because a cluster finishes starting after its own ensemble, which has the
-// same call site.
+// report names the servers that still run. A cluster and its own ensemble have the same call site, and only the cluster
+// should be named. The cluster finishes starting last, so report goes through the list backwards.
 func (w *watch) report(t Test) {
 	last := ""
 	for _, s := range slices.Backward(w.started) {
