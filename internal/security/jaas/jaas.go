@@ -4,6 +4,7 @@ package jaas
 import (
 	"errors"
 	"fmt"
+	"slices"
 	"strings"
 )
 
@@ -98,9 +99,8 @@ type scanner struct {
 
 func (s *scanner) module() Module {
 	m := Module{Line: s.line, Class: s.word("the class of a module"), Options: make(map[string]string)}
-	switch flag := s.word("required, requisite, sufficient or optional"); strings.ToLower(flag) {
-	case "required", "requisite", "sufficient", "optional", "":
-	default:
+	flag := s.word("required, requisite, sufficient or optional")
+	if !slices.Contains([]string{"required", "requisite", "sufficient", "optional", ""}, strings.ToLower(flag)) {
 		s.fail(fmt.Errorf("%.40q is not required, requisite, sufficient or optional", flag))
 	}
 	for s.err == nil && s.kind != ';' {
@@ -197,26 +197,35 @@ func (s *scanner) quoted() {
 	for i := 1; i < len(s.rest) && s.rest[i] != '\n' && s.rest[i] != '\r'; i++ {
 		c := s.rest[i]
 		if c == s.rest[0] {
-			s.kind, s.text, s.rest = word, b.String(), s.rest[i+1:]
+			s.kind = word
+			s.text = b.String()
+			s.rest = s.rest[i+1:]
 			return
 		}
 		if c == '\\' && i+1 < len(s.rest) {
-			i++
-			c = s.rest[i]
-			if e, ok := escapes[c]; ok {
-				c = e
-			} else if c >= '0' && c <= '7' {
-				c -= '0'
-				for range 2 {
-					octalFollows := i+1 < len(s.rest) && s.rest[i+1] >= '0' && s.rest[i+1] <= '7'
-					if octalFollows && c < 32 {
-						i++
-						c = c<<3 | s.rest[i] - '0'
-					}
-				}
-			}
+			var length int
+			c, length = unescape(s.rest[i+1:])
+			i += length
 		}
 		b.WriteByte(c)
 	}
 	s.fail(errors.New("a quote without end"))
 }
+
+// unescape decodes the escape at the start of text, which follows a backslash, and returns its length. An octal escape
+// has up to three digits, as many as fit in a byte.
+func unescape(text string) (c byte, length int) {
+	if control, ok := escapes[text[0]]; ok {
+		return control, 1
+	}
+	if !isOctal(text[0]) {
+		return text[0], 1
+	}
+	for length < min(3, len(text)) && isOctal(text[length]) && c < 256/8 {
+		c = c*8 + (text[length] - '0')
+		length++
+	}
+	return c, length
+}
+
+func isOctal(c byte) bool { return '0' <= c && c <= '7' }

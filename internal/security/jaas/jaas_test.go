@@ -65,3 +65,13 @@ func FuzzParse(f *testing.F) {
 		}
 	})
 }
+
+func TestOctalEscapes(t *testing.T) {
+	for escaped, want := range map[string]string{
+		`\7`: "\a", `\42`: `"`, `\042`: `"`, `\134`: `\`, `\1011`: "A1", `\477`: "'7", `\18`: "\x018",
+	} {
+		modules, err := ParseModules(`a.Plain required password="` + escaped + `";`)
+		require.NoError(t, err)
+		require.Equal(t, want, modules[0].Options["password"], escaped)
+	}
+}
