@@ -17,7 +17,7 @@ import (
 	"github.com/vivarium-go/vivarium/wal/vfs"
 )
 
-// ownSecretFile is where a node that is given no secret keeps one, in its directory.
+// ownSecretFile is the file in a node's directory that holds a generated secret, if the address names no secret-file.
 const ownSecretFile = "secret"
 
 // Member is what a node: address means on this machine.
@@ -61,7 +61,7 @@ func (a Address) isOwnName(name string) bool {
 	return clusterdir.IsOwnName(name) || (name == ownSecretFile && a.SecretFile == "")
 }
 
-// ownID returns ID, or else the place of the one entry that has the machine's host name.
+// ownID returns n.ID if it is set, or else the position, from 1, of the only entry with the machine's host name.
 func (n *Node) ownID(hostname func() (string, error)) (int, error) {
 	if n.ID != 0 {
 		return n.ID, nil
@@ -87,7 +87,7 @@ func (n *Node) ownID(hostname func() (string, error)) (int, error) {
 	return fitting[0], nil
 }
 
-// isMachine reports whether the entry has a machine's host name. Either of them may go on with a domain.
+// isMachine reports whether the entry names the machine. A short name matches a qualified one: "a" and "a.example.com".
 func (h Host) isMachine(machine string) bool {
 	if h.isIP() || h.Name == Removed {
 		return false
@@ -99,7 +99,8 @@ func (h Host) isMachine(machine string) bool {
 
 func (h Host) isIP() bool { return net.ParseIP(h.Name) != nil }
 
-// listenHost returns all interfaces for a name, which may resolve only later, or to loopback on its own machine.
+// listenHost returns the host that the node binds. For a DNS name that is all interfaces, because the name may not
+// resolve yet, or may resolve to loopback on its own machine.
 func (h Host) listenHost() string {
 	if h.isIP() || loopback.IsHost(h.Name) {
 		return h.Name
@@ -107,16 +108,17 @@ func (h Host) listenHost() string {
 	return "0.0.0.0"
 }
 
-// checkDir refuses the directory of another node, and that of one node among several if the address lists no others.
+// checkDir returns an error if the data directory belongs to a node other than id, or to a member of a larger cluster
+// although the address has only one host. Node N keeps its ZooKeeper server's data in the subdirectory zk-N.
 func (a Address) checkDir(id int) error {
 	names := clusterdir.Names(vfs.OS, a.Dir)
 	brokers, servers := clusterdir.Members(names)
 	if servers == 0 {
 		return nil
 	}
-	owner := clusterdir.SizeOf(names).Servers
+	owner := clusterdir.SizeOf(names).Servers // the highest N
 	if slices.Contains(names, "zk-1") {
-		owner = 1 // also of a cluster in one process, with several servers
+		owner = 1 // a cluster in one process has zk-1 to zk-N, and counts as node 1
 	}
 
 	hasPeers := owner > 1 || (servers == 1 && clusterdir.Voters(vfs.OS, filepath.Join(a.Dir, "zk-1")) > 1)
@@ -136,8 +138,8 @@ func (a Address) checkDir(id int) error {
 	return nil
 }
 
-// hasOnlyWaited reports whether a server's directory has neither the epochs that a leader gives it, nor a snapshot. It
-// only chooses the words of an error.
+// hasOnlyWaited reports whether a server has never joined a quorum: its directory has neither the epochs that a leader
+// gives it, nor a snapshot. The result only chooses the wording of an error.
 func hasOnlyWaited(serverDir string) bool {
 	names, err := vfs.OS.ReadDir(serverDir)
 	isHistory := func(name string) bool {

@@ -32,6 +32,7 @@ const Removed = "-"
 
 const loneHost = "127.0.0.1"
 
+// entryPattern has three groups: an IPv6 address that stood in brackets, any other host, and the ports with colons.
 var entryPattern = lazy.Regexp{Expr: `^(?:\[([0-9a-fA-F:.]+)\]|(\w[\w.-]{0,253}))((?::\d{1,5}){0,3})$`}
 
 // ParseHost reads a name or an IP address, followed by up to three ports.
@@ -48,12 +49,13 @@ func ParseHost(text string) (Host, error) {
 		return Host{}, errors.New("is not HOST or HOST:PORT")
 	}
 
-	h := Host{Name: match[1] + match[2]}
+	bracketed, plain, ports := match[1], match[2], match[3]
+	h := Host{Name: bracketed + plain}
 	ip, _ := netip.ParseAddr(h.Name)
-	if ip.IsUnspecified() || (match[1] != "" && !ip.Is6()) {
+	if ip.IsUnspecified() || (bracketed != "" && !ip.Is6()) {
 		return Host{}, errors.New("is no address at which others can reach a node")
 	}
-	for _, digits := range strings.Split(match[3], ":")[1:] {
+	for _, digits := range strings.Split(ports, ":")[1:] {
 		port, err := strconv.ParseUint(digits, 10, 16)
 		if err != nil || port == 0 {
 			return Host{}, errors.New("has a port that is not from 1 to 65535")

@@ -62,7 +62,8 @@ func newSchedule(cfg *Config) (*schedule, error) {
 }
 
 func parseCron(text string, zone *time.Location) (*schedule, error) {
-	if text = strings.Join(strings.Fields(text), " "); strings.Contains(text, "TZ=") {
+	text = strings.Join(strings.Fields(text), " ")
+	if strings.Contains(text, "TZ=") {
 		return nil, errors.New("the time zone belongs in Config.Location")
 	}
 	if err := checkDialect(text); err != nil {
@@ -78,7 +79,8 @@ func parseCron(text string, zone *time.Location) (*schedule, error) {
 		return nil, errors.New("it names no time of day; an interval belongs in Config.Every")
 	}
 
-	if slices.Contains(strings.Split(strings.ReplaceAll(text, " ", ","), ","), "") { // the parser accepts that
+	items := strings.Split(strings.ReplaceAll(text, " ", ","), ",")
+	if slices.Contains(items, "") { // the parser accepts an empty item
 		return nil, errors.New("a comma lacks a value")
 	}
 	if zone == nil {
@@ -107,8 +109,10 @@ func (s *schedule) next(after time.Time) time.Time {
 		return s.spec.Next(after)
 	}
 	_, offset := after.In(s.wallClockZone).Zone()
-	for reading := after.UTC().Add(time.Duration(offset) * time.Second); ; {
-		if reading = s.spec.Next(reading); reading.IsZero() {
+	reading := after.UTC().Add(time.Duration(offset) * time.Second)
+	for {
+		reading = s.spec.Next(reading)
+		if reading.IsZero() {
 			return reading
 		}
 		if tick := firstReaching(reading, s.wallClockZone); tick.After(after) {
@@ -119,14 +123,16 @@ func (s *schedule) next(after time.Time) time.Time {
 
 // firstReaching returns the first moment at which a zone's clock shows a reading, given as UTC, or jumps over it.
 func firstReaching(reading time.Time, zone *time.Location) time.Time {
-	for from := reading.Add(-24 * time.Hour).In(zone); ; { // no zone is a day ahead of UTC
+	// Each iteration tries one span [from, end) in which the zone's offset is constant.
+	from := reading.Add(-24 * time.Hour).In(zone) // no zone is a day ahead of UTC
+	for {
 		_, offset := from.Zone()
 		_, end := from.ZoneBounds()
 		if !end.IsZero() && !end.After(from) { // ZoneBounds does this on the last day of leap years beyond the zone's table
 			end = from.Add(time.Minute)
 		}
 		switch at := reading.Add(-time.Duration(offset) * time.Second); {
-		case at.Before(from):
+		case at.Before(from): // the clock jumped over the reading when this span began
 			return from
 		case end.IsZero() || at.Before(end):
 			return at
@@ -150,13 +156,14 @@ func (s *schedule) due(last, now time.Time, missed Missed) (ticks []time.Time, t
 		return []time.Time{latest}, latest, latest.After(first)
 	}
 	for tick := first; isDueBy(tick, now) && len(ticks) < ticksMax; tick = s.next(tick) {
-		ticks, last = append(ticks, tick), tick
+		ticks = append(ticks, tick)
+		last = tick
 	}
 	return ticks, last, false
 }
 
-// latest returns the last tick that is due, given one that is. It searches backwards: an outage may span millions of
-// ticks.
+// latest returns the last tick that is due by now. tick is any tick that is due. An outage may span millions of ticks,
+// so latest searches backwards from now in doubling steps, and only then walks forward.
 func (s *schedule) latest(tick, now time.Time) time.Time {
 	for back := time.Second; back > 0 && now.Add(-back).After(tick); back *= 2 {
 		if later := s.next(now.Add(-back)); isDueBy(later, now) {

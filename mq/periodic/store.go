@@ -80,20 +80,22 @@ func (s store) read(ctx context.Context) (_ *state, end int64, _ error) {
 	}
 
 	end = ends[0].Offset
-	// The log ends with the state and its marker, unless transactions were aborted since.
+	// The log ends with the state and its commit marker, unless transactions were aborted since. So read the last two
+	// offsets first, and then ever longer tails.
 	for from, span := end, int64(2); from > 0; span *= 16 {
 		from = max(end-span, 0)
 		r, err := s.lastCommitted(ctx, from, end)
 		if err != nil {
 			return nil, 0, err
 		}
-		st := new(state)
-		if r != nil {
-			if json.Unmarshal(r.Value, st) != nil || st.Through.IsZero() {
-				return nil, 0, fmt.Errorf("topic %s at offset %d: %w", s.topic, r.Offset, errInvalidState)
-			}
-			return st, end, nil
+		if r == nil {
+			continue
 		}
+		st := new(state)
+		if json.Unmarshal(r.Value, st) != nil || st.Through.IsZero() {
+			return nil, 0, fmt.Errorf("topic %s at offset %d: %w", s.topic, r.Offset, errInvalidState)
+		}
+		return st, end, nil
 	}
 	return nil, end, nil
 }
@@ -108,7 +110,9 @@ func (s store) lastCommitted(ctx context.Context, from, end int64) (last *mq.Rec
 	defer c.Close()
 
 	backoff := retry.Backoff{First: time.Millisecond, Max: endPoll}
-	for at, polls := from, 1; at < end; at, _ = c.Position(tp) {
+	// The consumer yields nothing for markers and aborted records, so only its position shows that it has reached end.
+	position := from
+	for polls := 1; position < end; polls++ {
 		poll, cancel := context.WithTimeout(ctx, backoff.Delay(polls))
 		for last, err = range c.Records(poll) {
 			if err != nil {
@@ -119,7 +123,7 @@ func (s store) lastCommitted(ctx context.Context, from, end int64) (last *mq.Rec
 		if err != nil || ctx.Err() != nil {
 			return nil, cmp.Or(err, ctx.Err())
 		}
-		polls++
+		position, _ = c.Position(tp)
 	}
 	return last, nil
 }

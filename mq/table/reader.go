@@ -98,10 +98,12 @@ func (r *reader) run() {
 		r.interrupt = cancel
 		r.store.mu.Unlock()
 		for record, err := range r.consumer.Records(ctx) {
-			r.apply(record, err)
-			if err == nil {
-				r.warnOfMisplacedKey(record)
+			if err != nil {
+				r.noteError(err)
+				continue
 			}
+			r.apply(record)
+			r.warnOfMisplacedKey(record)
 		}
 		cancel()
 		for p := range int32(len(r.nextOffsets)) {
@@ -119,29 +121,41 @@ func (r *reader) position(p int32) int64 {
 	return at
 }
 
-// apply takes what the consumer yields.
-func (r *reader) apply(record *mq.Record, err error) {
-	s := r.store
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	switch {
-	case r.ctx.Err() != nil:
-	case errors.Is(err, mq.ErrClosed):
-		s.cancel(mq.ErrClosed)
-	case err != nil:
-		r.err = err
-		r.errTime = time.Now()
-	case record.Offset < r.nextOffsets[record.Partition]: // the log was truncated, or the topic created again
-		r.stop(errOutdated)
-	default:
-		if record.Key != nil { // one without a key may be from before the topic was compacted
-			r.storeLocked(record)
-			if record.Value == nil && record.Timestamp.After(r.misplacedTombstoneAt) && record.Partition != partitionOf(string(record.Key), len(r.nextOffsets)) {
-				r.misplacedTombstoneAt = record.Timestamp
-			}
-		}
-		r.advanceLocked(record.Partition, record.Offset, record.Offset+1)
+// noteError keeps an error of the consumer for the callers that wait. If the client is closed, it ends the table.
+func (r *reader) noteError(err error) {
+	r.store.mu.Lock()
+	defer r.store.mu.Unlock()
+	if r.ctx.Err() != nil {
+		return
 	}
+	if errors.Is(err, mq.ErrClosed) {
+		r.store.cancel(mq.ErrClosed)
+		return
+	}
+	r.err = err
+	r.errTime = time.Now()
+}
+
+// apply applies a record to the rows, unless the reader has stopped.
+func (r *reader) apply(record *mq.Record) {
+	r.store.mu.Lock()
+	defer r.store.mu.Unlock()
+	if r.ctx.Err() != nil {
+		return
+	}
+	if record.Offset < r.nextOffsets[record.Partition] { // the log was truncated, or the topic created again
+		r.stop(errOutdated)
+		return
+	}
+
+	if record.Key != nil { // a record without a key may be from before the topic was compacted
+		r.storeLocked(record)
+		isNewerTombstone := record.Value == nil && record.Timestamp.After(r.misplacedTombstoneAt)
+		if isNewerTombstone && record.Partition != partitionOf(string(record.Key), len(r.nextOffsets)) {
+			r.misplacedTombstoneAt = record.Timestamp
+		}
+	}
+	r.advanceLocked(record.Partition, record.Offset, record.Offset+1)
 }
 
 // warnOfMisplacedKey logs the table's first record that is in another partition than the table would write its key to.
@@ -163,7 +177,8 @@ func (r *reader) storeLocked(record *mq.Record) {
 	key := string(record.Key)
 	published := r.store.mu.reader == r
 	was, _ := r.rows.Get(row{key: key})
-	now := row{key, was.versions}.withVersion(version{record.Partition, record.Offset, record.Timestamp.UnixMilli(), bytes.Clone(record.Value)}, len(r.nextOffsets))
+	written := version{partition: record.Partition, offset: record.Offset, millis: record.Timestamp.UnixMilli(), value: bytes.Clone(record.Value)}
+	now := row{key, was.versions}.withVersion(written, len(r.nextOffsets))
 	if published && !now.sameWrite(was) {
 		for w := range r.store.mu.watchers {
 			w.notifyLocked(r.rows, now)
@@ -189,10 +204,27 @@ func (r *reader) advanceLocked(p int32, from, next int64) {
 	}
 }
 
-// catchUp waits until the rows have reached the ends that list returns. If they are outdated, it stops the reader.
+// catchUp waits until the rows have reached the end offsets that list returns. If the rows are outdated, it stops the
+// reader and returns errOutdated.
 func (r *reader) catchUp(ctx context.Context, list listEnds) error {
-	s := r.store
 	began := time.Now()
+	ends, err := r.compareWithTopic(ctx, list)
+	if r.ctx.Err() != nil {
+		return context.Cause(r.ctx)
+	}
+	if err != nil {
+		return err
+	}
+	if err := r.await(ctx, ends); err != nil {
+		return err
+	}
+	return r.checkGaps(ctx, began)
+}
+
+// compareWithTopic returns each partition's end offset. It stops the reader if the topic has gained a partition, was
+// truncated, or was created again.
+func (r *reader) compareWithTopic(ctx context.Context, list listEnds) (map[int32]int64, error) {
+	s := r.store
 	s.mu.Lock()
 	before := slices.Clone(r.nextOffsets)
 	s.mu.Unlock()
@@ -200,14 +232,7 @@ func (r *reader) catchUp(ctx context.Context, list listEnds) error {
 	defer cancel()
 	defer context.AfterFunc(r.ctx, cancel)()
 
-	listed, err := list(asking, s.topic, mq.OffsetLatest)
-	if err == nil {
-		var info mq.TopicInfo
-		if info, err = s.client.DescribeTopic(asking, s.topic); err == nil && info.ID != r.topicID {
-			r.stop(errOutdated)
-		}
-	}
-
+	listed, err := list(asking, s.topic, mq.OffsetLatest) // a partial result is checked too
 	ends := map[int32]int64{}
 	for p, end := range listed {
 		ends[p] = end.Offset
@@ -215,13 +240,18 @@ func (r *reader) catchUp(ctx context.Context, list listEnds) error {
 			r.stop(errOutdated)
 		}
 	}
-	if err == nil || r.ctx.Err() != nil {
-		err = r.await(ctx, ends)
-	}
 	if err != nil {
-		return err
+		return nil, err
 	}
-	return r.checkGaps(ctx, began)
+
+	info, err := s.client.DescribeTopic(asking, s.topic)
+	if err != nil {
+		return nil, err
+	}
+	if info.ID != r.topicID {
+		r.stop(errOutdated)
+	}
+	return ends, nil
 }
 
 // checkGaps advances completeAt to stable. It stops the reader instead if the reader has skipped offsets, and was
@@ -268,7 +298,10 @@ func (r *reader) await(ctx context.Context, ends map[int32]int64) error {
 		if r.changed == nil {
 			r.changed = make(chan struct{})
 		}
-		changed, interrupt, err, failing := r.changed, r.interrupt, r.err, r.errTime.Sub(began) > errorGrace
+		changed := r.changed
+		interrupt := r.interrupt
+		err := r.err
+		failing := r.errTime.Sub(began) > errorGrace
 		r.store.mu.Unlock()
 		switch {
 		case len(ends) == 0:
@@ -282,7 +315,7 @@ func (r *reader) await(ctx context.Context, ends map[int32]int64) error {
 		case <-r.ctx.Done():
 		case <-ctx.Done():
 			return fmt.Errorf("%w; partitions %v are behind", ctx.Err(), slices.Sorted(maps.Keys(ends)))
-		case <-poll.C:
+		case <-poll.C: // the last offsets may hold no record; see run
 			for p, end := range ends {
 				if r.position(p) >= end {
 					interrupt()

@@ -87,23 +87,28 @@ func (r row) withVersion(v version, n int) row {
 // tombstones in other partitions that the table has already dropped.
 func (r row) recordsToWrite(topic string, n int, value []byte, misplacedTombstoneAt time.Time) []*mq.Record {
 	key := []byte(r.key)
-	out := []*mq.Record{{Topic: topic, Partition: partitionOf(r.key, n), Key: key, Value: value, Timestamp: time.Now()}}
-	if after := misplacedTombstoneAt.Add(time.Millisecond); after.After(out[0].Timestamp) {
-		out[0].Timestamp = after
-	}
+	write := &mq.Record{Topic: topic, Partition: partitionOf(r.key, n), Key: key, Value: value, Timestamp: time.Now()}
+	dateAfter(write, misplacedTombstoneAt)
 
+	records := []*mq.Record{write}
 	for _, v := range r.versions {
-		if v.partition == out[0].Partition {
+		if v.partition == write.Partition {
 			continue
 		}
-		if after := time.UnixMilli(v.millis + 1); after.After(out[0].Timestamp) { // its writer's clock may be ahead
-			out[0].Timestamp = after
-		}
-		if value == nil && v.value != nil { // as old as the value, so that it hides no later write in another partition
-			out = append(out, &mq.Record{Topic: topic, Partition: v.partition, Key: key, Timestamp: time.UnixMilli(max(v.millis, 0))})
+		dateAfter(write, time.UnixMilli(v.millis)) // the clock of v's writer may be ahead
+		if value == nil && v.value != nil {
+			// This tombstone has the timestamp of the value, so that it hides no later write in another partition.
+			records = append(records, &mq.Record{Topic: topic, Partition: v.partition, Key: key, Timestamp: time.UnixMilli(max(v.millis, 0))})
 		}
 	}
-	return out
+	return records
+}
+
+// dateAfter raises a record's timestamp to at least a millisecond after t.
+func dateAfter(record *mq.Record, t time.Time) {
+	if least := t.Add(time.Millisecond); least.After(record.Timestamp) {
+		record.Timestamp = least
+	}
 }
 
 // liveRows yields the rows that have a value, from a key on.
@@ -125,7 +130,10 @@ func difference(old, now *rows, prefix string) iter.Seq[row] {
 			}
 		}
 		for r := range liveRows(now, prefix) {
-			if was, _ := old.Get(r); !strings.HasPrefix(r.key, prefix) || (!was.sameWrite(r) && !yield(r)) {
+			if !strings.HasPrefix(r.key, prefix) {
+				break
+			}
+			if was, _ := old.Get(r); !was.sameWrite(r) && !yield(r) {
 				return
 			}
 		}

@@ -28,6 +28,8 @@ const (
 	// transactionWait is how long Open waits for open transactions. A committed one looks open until its markers are
 	// written.
 	transactionWait = time.Second
+	// describeAttempts and describePause bound the wait until the brokers know a new topic.
+	describeAttempts, describePause = 20, 100 * time.Millisecond
 )
 
 // store is a table without its codec. It has one goroutine, which runs follow, and one for each reader.
@@ -43,7 +45,7 @@ type store struct {
 
 	mu struct { // also guards the readers and watchers
 		sync.Mutex
-		reader   *reader // whose rows are the table's; nil only in openStore
+		reader   *reader // the reader whose rows serve reads; nil only in openStore
 		watchers map[*watcher]struct{}
 		err      error // of the last check
 	}
@@ -52,13 +54,21 @@ type store struct {
 // listEnds is Client.ListOffsets or Client.ListStableOffsets.
 type listEnds func(ctx context.Context, topic string, at int64) (map[int32]mq.ListedOffset, error)
 
+// ensureTopic creates the topic if it is missing. If the outcome of that is unknown, the first reader finds it out.
+func ensureTopic(ctx context.Context, client *mq.Client, topic string) error {
+	_, err := client.DescribeTopic(ctx, topic)
+	if !errors.Is(err, mq.ErrUnknownTopicOrPartition) {
+		return err
+	}
+	err = client.CreateTopic(ctx, mq.TopicSpec{Name: topic, Configs: map[string]string{"cleanup.policy": "compact"}})
+	if errors.Is(err, mq.ErrTopicAlreadyExists) || errors.Is(err, mq.ErrUnknownOutcome) {
+		return nil
+	}
+	return err
+}
+
 func openStore(ctx context.Context, client *mq.Client, topic string) (*store, error) {
-	if _, err := client.DescribeTopic(ctx, topic); errors.Is(err, mq.ErrUnknownTopicOrPartition) {
-		err = client.CreateTopic(ctx, mq.TopicSpec{Name: topic, Configs: map[string]string{"cleanup.policy": "compact"}})
-		if err != nil && !errors.Is(err, mq.ErrTopicAlreadyExists) && !errors.Is(err, mq.ErrUnknownOutcome) {
-			return nil, err
-		}
-	} else if err != nil {
+	if err := ensureTopic(ctx, client, topic); err != nil {
 		return nil, err
 	}
 
@@ -75,7 +85,7 @@ func openStore(ctx context.Context, client *mq.Client, topic string) (*store, er
 
 	grace, cancel := context.WithTimeout(ctx, transactionWait)
 	defer cancel()
-	_ = s.sync(grace, client.ListOffsets) // the table has what was stable already
+	_ = s.sync(grace, client.ListOffsets) // may fail: reload has read up to the last stable offsets already
 	s.wg.Go(s.follow)
 	return s, nil
 }
@@ -93,15 +103,8 @@ func (s *store) follow() {
 	var streak retry.Lasting
 	for s.ctx.Err() == nil {
 		r := s.reader()
-		_ = retry.Sleep(r.ctx, checkPeriod)
-		ctx, cancel := context.WithTimeout(s.ctx, checkTimeout)
-		err := r.catchUp(ctx, s.client.ListStableOffsets)
-		cancel()
-		if r.ctx.Err() != nil {
-			slow := time.AfterFunc(checkTimeout, func() { s.setErr(r, errOutdated) })
-			err = s.reload(s.ctx, r)
-			slow.Stop()
-		}
+		_ = retry.Sleep(r.ctx, checkPeriod) // ends early if the reader stops
+		err := s.check(r)
 		if errors.Is(err, mq.ErrClosed) { // the client is closed, and no reader may be left to notice
 			s.cancel(mq.ErrClosed)
 		}
@@ -117,6 +120,21 @@ func (s *store) follow() {
 		}
 		_ = retry.Sleep(s.ctx, time.Second)
 	}
+}
+
+// check compares r with the topic, and replaces r if it has stopped. A reload may take any time, but after checkTimeout
+// Table.Err reports that the rows are outdated.
+func (s *store) check(r *reader) error {
+	ctx, cancel := context.WithTimeout(s.ctx, checkTimeout)
+	err := r.catchUp(ctx, s.client.ListStableOffsets)
+	cancel()
+	if r.ctx.Err() == nil {
+		return err
+	}
+
+	slow := time.AfterFunc(checkTimeout, func() { s.setErr(r, errOutdated) })
+	defer slow.Stop()
+	return s.reload(s.ctx, r)
 }
 
 // setErr sets the result of Table.Err, unless r has been replaced.
@@ -168,10 +186,11 @@ func (s *store) sync(ctx context.Context, list listEnds) error {
 	for {
 		r := s.reader()
 		err := r.catchUp(ctx, list)
+		if err == nil {
+			s.setErr(r, nil)
+			return nil
+		}
 		if !errors.Is(err, errOutdated) {
-			if err == nil {
-				s.setErr(r, nil)
-			}
 			s.reportDeletion(err)
 			return err
 		}
@@ -187,16 +206,24 @@ func (s *store) remove(ctx context.Context, key string) error {
 	if s.ctx.Err() != nil {
 		return mq.ErrClosed
 	}
-	info, err := s.client.DescribeTopic(ctx, s.topic)
-	if r := s.reader(); err == nil && len(info.Partitions) > len(r.nextOffsets) {
-		r.stop(errOutdated)
-		err = s.reload(ctx, r)
-	}
-	if err != nil {
+	if err := s.reloadIfPartitionsAdded(ctx); err != nil {
 		s.reportDeletion(err)
 		return err
 	}
 	return s.write(ctx, key, nil)
+}
+
+func (s *store) reloadIfPartitionsAdded(ctx context.Context) error {
+	info, err := s.client.DescribeTopic(ctx, s.topic)
+	if err != nil {
+		return err
+	}
+	r := s.reader()
+	if len(info.Partitions) <= len(r.nextOffsets) {
+		return nil
+	}
+	r.stop(errOutdated)
+	return s.reload(ctx, r)
 }
 
 // write sends a value or a tombstone, and waits until the table has read it.
@@ -233,8 +260,8 @@ func (s *store) write(ctx context.Context, key string, value []byte) error {
 	return nil
 }
 
-// reload replaces a reader that has stopped by one that has caught up, unless another call has done so. The old one
-// stopped before the new one asks for the ends, so the table never steps back.
+// reload replaces the stopped reader old by a new reader that has caught up, unless another call has done so. old has
+// stopped before the new reader asks for the end offsets, so reads never return to an earlier state.
 func (s *store) reload(ctx context.Context, old *reader) error {
 	select {
 	case s.reloading <- struct{}{}:
@@ -248,13 +275,14 @@ func (s *store) reload(ctx context.Context, old *reader) error {
 		if err != nil {
 			return err
 		}
-		if err = r.catchUp(ctx, s.client.ListStableOffsets); err == nil {
+		err = r.catchUp(ctx, s.client.ListStableOffsets)
+		if err == nil {
 			s.publish(r)
-		} else {
-			r.stop(err)
-			if !errors.Is(err, errOutdated) {
-				return err
-			}
+			return nil
+		}
+		r.stop(err)
+		if !errors.Is(err, errOutdated) {
+			return err
 		}
 	}
 	return nil
@@ -281,26 +309,38 @@ func (s *store) publish(r *reader) {
 // describe returns the topic's partitions, and how long it keeps tombstones. It waits a little for a new topic, which
 // not every broker knows at once.
 func (s *store) describe(ctx context.Context) (info mq.TopicInfo, retention time.Duration, err error) {
-	var configs []mq.ConfigEntry
-	for attempts := 1; ; attempts++ {
-		if info, err = s.client.DescribeTopic(ctx, s.topic); err == nil {
-			if configs, err = s.client.DescribeTopicConfigs(ctx, s.topic); errors.Is(err, mq.ErrTopicAuthorizationFailed) {
-				err = nil // reading and writing need no right to describe the configuration
-			}
-		}
-		if !errors.Is(err, mq.ErrUnknownTopicOrPartition) || attempts == 20 || retry.Sleep(ctx, 100*time.Millisecond) != nil {
-			break
+	for attempt := 1; ; attempt++ {
+		info, retention, err = s.describeOnce(ctx)
+		mayRetry := errors.Is(err, mq.ErrUnknownTopicOrPartition) && attempt < describeAttempts
+		if !mayRetry || retry.Sleep(ctx, describePause) != nil {
+			return info, retention, err
 		}
 	}
+}
 
-	retention = 24 * time.Hour // Kafka's default
+// describeOnce is one attempt of describe. It returns an error for a topic that is not compacted.
+func (s *store) describeOnce(ctx context.Context) (mq.TopicInfo, time.Duration, error) {
+	info, err := s.client.DescribeTopic(ctx, s.topic)
+	if err != nil {
+		return info, 0, err
+	}
+	// A client may have the right to read and write the topic without the right to describe its configuration.
+	configs, err := s.client.DescribeTopicConfigs(ctx, s.topic)
+	if err != nil && !errors.Is(err, mq.ErrTopicAuthorizationFailed) {
+		return info, 0, err
+	}
+
+	retention := 24 * time.Hour // Kafka's default
 	for _, c := range configs {
 		if c.Name == "cleanup.policy" && c.Value != "compact" {
-			err = fmt.Errorf("the topic's cleanup.policy is %q, want \"compact\": %w", c.Value, mq.ErrInvalidConfig)
+			return info, 0, fmt.Errorf("the topic's cleanup.policy is %q, want \"compact\": %w", c.Value, mq.ErrInvalidConfig)
 		}
-		if millis, bad := strconv.ParseInt(c.Value, 10, 64); c.Name == "delete.retention.ms" && bad == nil {
+		if c.Name != "delete.retention.ms" {
+			continue
+		}
+		if millis, err := strconv.ParseInt(c.Value, 10, 64); err == nil {
 			retention = time.Duration(min(millis, math.MaxInt64/int64(time.Millisecond))) * time.Millisecond
 		}
 	}
-	return info, retention, err
+	return info, retention, nil
 }

@@ -73,10 +73,10 @@ func (t *Table[V]) Get(key string) (v V, _ error) {
 // mq.ErrUnknownOutcome the value may still appear.
 func (t *Table[V]) Put(ctx context.Context, key string, v V) error {
 	value, err := t.values.Encode(v)
-	if err == nil {
-		err = t.s.write(ctx, key, value)
+	if err != nil {
+		return t.keyError("put", key, err)
 	}
-	return t.keyError("put", key, err)
+	return t.keyError("put", key, t.s.write(ctx, key, value))
 }
 
 // Delete removes a key, which need not exist. It returns as Put does.

@@ -3,6 +3,7 @@ package table
 import (
 	"cmp"
 	"context"
+	"iter"
 	"slices"
 	"strings"
 
@@ -29,14 +30,32 @@ type watcher struct {
 
 // notifyLocked tells the watcher of a change. all holds the rows before that change.
 func (w *watcher) notifyLocked(all *rows, change row) {
-	switch {
-	case w.snapshot != nil || !strings.HasPrefix(change.key, w.prefix):
-	case len(w.pending) == pendingMax:
-		w.snapshotLocked(all)
-	default:
-		w.pending = append(w.pending, change)
-		wake.Up(w.wake)
+	if w.snapshot != nil || !strings.HasPrefix(change.key, w.prefix) {
+		return
 	}
+	if len(w.pending) == pendingMax {
+		w.snapshotLocked(all)
+		return
+	}
+	w.pending = append(w.pending, change)
+	wake.Up(w.wake)
+}
+
+// takeLocked returns the watcher's next changes: the queued ones if there are any, or else the difference between its
+// snapshot and the current rows. The caller may iterate over them without the mutex.
+func (w *watcher) takeLocked(current *rows) iter.Seq[row] {
+	if len(w.pending) == 0 && w.snapshot != nil {
+		changes := difference(w.snapshot, current.Clone(), w.prefix)
+		w.snapshot = nil
+		return changes
+	}
+
+	if w.snapshot != nil {
+		wake.Up(w.wake) // the next call returns the difference
+	}
+	changes := slices.Values(w.pending)
+	w.pending = nil
+	return changes
 }
 
 // snapshotLocked stops collecting changes, and keeps a snapshot of the rows. The loop later gets the difference from
@@ -62,15 +81,7 @@ func (s *store) watch(ctx context.Context, prefix string, yield func(row) bool) 
 
 	for ctx.Err() == nil && s.ctx.Err() == nil {
 		s.mu.Lock()
-		changes := slices.Values(w.pending)
-		if len(w.pending) == 0 && w.snapshot != nil {
-			changes = difference(w.snapshot, s.mu.reader.rows.Clone(), prefix)
-			w.snapshot = nil
-		} else if w.snapshot != nil { // the difference follows in the next iteration
-			wake.Up(w.wake)
-		}
-
-		w.pending = nil
+		changes := w.takeLocked(s.mu.reader.rows)
 		s.mu.Unlock()
 		for change := range changes {
 			if ctx.Err() != nil || !yield(change) {

@@ -174,9 +174,10 @@ func (c jsonCodec[T]) Marshal(v T) ([]byte, error) {
 }
 
 func (c jsonCodec[T]) Unmarshal(data []byte) (v T, err error) {
-	if err = c.checkNull(data); err == nil {
-		err = json.Unmarshal(data, &v)
+	if err := c.checkNull(data); err != nil {
+		return v, err
 	}
+	err = json.Unmarshal(data, &v)
 	return v, err
 }
 

@@ -13,7 +13,7 @@ const (
 	// bounds.
 	idleTickDivisor = 32
 	idleTickMin     = time.Second
-	// RoundMax is thus the most by which a timer is late.
+	// RoundMax is the longest interval between idle ticks, and thus the most by which a timer is late.
 	RoundMax = 5 * time.Minute
 )
 
@@ -27,7 +27,7 @@ const (
 type Pace struct {
 	mu           sync.Mutex
 	idleFrom     time.Time // when idle mode begins
-	keptAwake    bool
+	keptAwake    bool      // see Hold
 	nextIdleTick time.Time
 	// stretched has the timers that wait for nextIdleTick, with their own periods.
 	stretched     map[*time.Timer]time.Duration
@@ -149,8 +149,9 @@ func (p *Pace) untilIdleTickLocked() time.Duration {
 		return 0
 	}
 	if !now.Before(p.nextIdleTick) {
-		p.nextIdleTick = now.Add(min(max(now.Sub(p.idleFrom)/idleTickDivisor, idleTickMin), RoundMax)).Truncate(idleTickMin)
-		clear(p.stretched) // they are due
+		interval := min(max(now.Sub(p.idleFrom)/idleTickDivisor, idleTickMin), RoundMax)
+		p.nextIdleTick = now.Add(interval).Truncate(idleTickMin)
+		clear(p.stretched) // these timers waited for the tick that has passed
 	}
 	return p.nextIdleTick.Sub(now)
 }
@@ -169,14 +170,15 @@ func (p *Pace) ResetWithin(t *time.Timer, d, limit time.Duration) (stretched boo
 	}
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	long := min(p.untilIdleTickLocked(), limit)
-	t.Reset(max(d, long))
-	if long > d {
-		p.stretched[t] = d
-	} else {
+	idleWait := min(p.untilIdleTickLocked(), limit)
+	if idleWait <= d {
+		t.Reset(d)
 		delete(p.stretched, t)
+		return false
 	}
-	return long > d
+	t.Reset(idleWait)
+	p.stretched[t] = d
+	return true
 }
 
 // WaitWhileIdle waits until the next idle tick, or until the cluster wakes or ctx ends. If the cluster is awake it

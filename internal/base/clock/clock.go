@@ -21,11 +21,16 @@ import (
 //  3. Read applies the verdict without a lock. If the machine's clock has stepped, or the verdict is old, it first
 //     calls update.
 
-// Reading holds the times of one call of Read, in milliseconds. Steady never steps, and Now is the date. Expiry is the
-// date by which times to live end, and Safe the date up to which old data may be deleted. Both lag behind Now while Now
-// may be wrong.
+// Reading holds the times of one call of Read, in milliseconds.
 type Reading struct {
-	Steady, Now, Expiry, Safe int64
+	// Steady is monotonic time, for timeouts. It never steps.
+	Steady int64
+	// Now is the date.
+	Now int64
+	// Expiry is the date by which times to live end. It lags behind Now while absent peers could outvote Now.
+	Expiry int64
+	// Safe is the date up to which old data may be deleted. It lags as Expiry does, and also after a forward step.
+	Safe int64
 	// Level is the sum of the steps that Now has made. It is exactly the same in all readings between two steps.
 	Level int64
 	// History tells which stored dates may come from a slow clock. It is nil before Resume.
@@ -59,13 +64,13 @@ func New(machine *Machine, log *slog.Logger) *Clock {
 	c.origin = now.Add(-time.Duration(now.Nanosecond()) % time.Millisecond)
 	c.originMillis = now.UnixMilli() + c.machine.errorMillis.Load()
 	c.mu.byPeer = map[int64]vote{}
-	c.mu.absentPeers = -1
+	c.mu.absentPeers = notAsked
 	c.mu.startedAt = c.originMillis
-	c.update(nil)
+	c.recount()
 	return c
 }
 
-// readMachine reads the machine's two clocks.
+// readMachine reads the machine's wall clock and its monotonic clock.
 func (c *Clock) readMachine() (wall, steady int64) {
 	now := c.machine.now()
 	return now.UnixMilli() + c.machine.errorMillis.Load(), c.originMillis + now.Sub(c.origin).Milliseconds()
@@ -81,8 +86,9 @@ func (c *Clock) Read() Reading {
 	for {
 		v := c.verdict.Load()
 		now, steady := c.readMachine()
-		if distance(now-steady, v.ownLevel) > stepMin || steady >= v.reviewAt {
-			c.update(nil)
+		machineStepped := distance(now-steady, v.ownLevel) > stepMin
+		if machineStepped || steady >= v.reviewAt {
+			c.recount()
 			continue
 		}
 		if v.outvoted {
@@ -95,7 +101,8 @@ func (c *Clock) Read() Reading {
 // SetRunning gives the clock the detector of pauses, which may be nil. The owner calls it before it shares the clock.
 func (c *Clock) SetRunning(running *pause.Clock) { c.running = running }
 
-// Running returns the time for timeouts between parties in this process (R29).
+// Running returns the clock that leaves out the pauses of this process, such as a breakpoint. Parties within the
+// process use it so that they do not time each other out (R29).
 func (c *Clock) Running() *pause.Clock {
 	if c == nil {
 		return nil
@@ -103,7 +110,8 @@ func (c *Clock) Running() *pause.Clock {
 	return c.running
 }
 
-// ReadPaused is Read that also returns how many milliseconds of Steady the running time leaves out.
+// ReadPaused is like Read, and also returns for how many milliseconds of Steady the process was paused. It reads again
+// if a pause falls between the two measurements.
 func (c *Clock) ReadPaused() (_ Reading, paused int64) {
 	for {
 		before := c.Running().Paused()
@@ -195,28 +203,39 @@ func (c *Clock) Offsets() (own time.Duration, peers map[int64]time.Duration) {
 	return own, peers
 }
 
-// update applies a change, which may be nil, and publishes the new verdict.
+// recount publishes a new verdict from the stored votes and the machine's present clock.
+func (c *Clock) recount() { c.update(func(*votes, int64) {}) }
+
+// update calls change under the mutex, and publishes the new verdict.
 func (c *Clock) update(change func(v *votes, steady int64)) {
 	c.mu.Lock()
 	was := c.mu.votes
 	wall, steady := c.readMachine()
 	own := wall - steady
 	if distance(own, was.ownLevel) <= stepMin {
-		own = was.ownLevel
+		own = was.ownLevel // a smaller difference is drift
 	}
-	if change != nil {
-		change(&c.mu.votes, steady)
-	}
+	change(&c.mu.votes, steady)
 	c.mu.decide(steady, own)
 	c.mu.track(steady, &was.verdict)
 	is := c.mu.votes
 	c.verdict.Store(new(is.verdict))
 	c.mu.Unlock()
 
+	c.logChanges(&was, &is)
+	stepped := is.ownLevel != was.ownLevel || is.level != was.level || is.expiryLag != was.expiryLag
+	if stepped || is.history != was.history {
+		wake.Up(c.stepped)
+	}
+}
+
+// logChanges tells the operator what an update has changed.
+func (c *Clock) logChanges(was, is *votes) {
 	if is.ownLevel != was.ownLevel {
 		c.log.Warn("the clock of this machine has stepped, or the machine has slept", "by", roundedDuration(is.ownLevel-was.ownLevel))
 	}
-	if is.correctionDeadline != 0 && was.correctionDeadline == 0 && is.absentPeers >= 0 {
+	waitBegan := is.correctionDeadline != 0 && was.correctionDeadline == 0
+	if waitBegan && is.absentPeers >= 0 {
 		c.log.Warn("retention waits, so that the clock can be corrected first", "for", roundedDuration(waitMillis),
 			"cure", "correct the machine's clock if it is wrong; otherwise the wait ends by itself")
 	}
@@ -226,11 +245,6 @@ func (c *Clock) update(change func(v *votes, steady int64)) {
 		c.log.Info("the clock of this machine is used again")
 	}
 	c.logSuspicion(&was.verdict, &is.verdict)
-
-	stepped := is.ownLevel != was.ownLevel || is.level != was.level || is.expiryLag != was.expiryLag
-	if stepped || is.history != was.history {
-		wake.Up(c.stepped)
-	}
 }
 
 // roundedDuration converts milliseconds to whole seconds, up to the 292 years that a Duration holds.

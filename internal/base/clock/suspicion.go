@@ -6,7 +6,13 @@ import (
 	"github.com/vivarium-go/vivarium/internal/base/slowclock"
 )
 
-// This file connects a Clock to its slowclock.Tracker. The Clock's owner saves the Tracker's record.
+// Records that a slow clock has dated would seem old once the clock is corrected, and retention would delete them
+// early. So a clock is "suspect" while it shows an earlier date than it has shown before, or while the cluster's clocks
+// are split evenly between two dates. A slowclock.Tracker remembers those periods, and Reading.Correct shifts the dates
+// that fall into them.
+//
+// This file feeds the Tracker with each verdict, the result of the clocks' vote (votes.go). A level there is a clock's
+// date minus monotonic time. The Clock's owner saves the Tracker's record.
 
 // Resume makes the clock watch for signs that it is slow, given what the last process has saved. The owner calls it
 // before it stores a date. Later calls do nothing.
@@ -19,9 +25,9 @@ func (c *Clock) Resume(saved slowclock.Record) {
 	})
 }
 
-// Learn takes the records of the peers' clocks, and returns this clock's. Resume has been called.
+// Learn merges the records of the peers' clocks, and returns this clock's record. Call Resume first.
 func (c *Clock) Learn(peers []slowclock.Record) slowclock.Record {
-	c.update(nil) // the tracker compares their dates with the present one
+	c.recount() // the tracker compares the peers' dates with the present date
 	c.update(func(v *votes, _ int64) { v.tracker.Learn(peers) })
 
 	c.mu.Lock()
@@ -64,7 +70,7 @@ func (v *votes) track(steady int64, before *verdict) {
 
 	v.history = v.tracker.History()
 	v.behindUntil = v.tracker.BehindUntil()
-	if o.Now < v.behindUntil {
+	if o.Now < v.behindUntil { // count again when the clock has caught up, so that the suspicion ends
 		v.reviewAt = min(v.reviewAt, steady+min(v.behindUntil-o.Now, voteLifeMillis))
 	}
 }

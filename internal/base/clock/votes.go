@@ -31,6 +31,9 @@ const (
 	unbounded = 1 << 61
 )
 
+// notAsked is the value of votes.absentPeers before the first call of Clock.Asked.
+const notAsked = -1
+
 // vote is a peer's last report of its clock.
 type vote struct {
 	machine uint64
@@ -49,7 +52,7 @@ type verdict struct {
 	reviewAt      int64 // when the verdict is out of date even if nothing happens
 
 	tied        bool  // the two middle votes are far apart
-	behindUntil int64 // the date below which the clock is suspect
+	behindUntil int64 // the clock has reached this date before, and may be slow while it shows an earlier one
 	history     *slowclock.History
 }
 
@@ -58,7 +61,7 @@ type votes struct {
 	verdict
 	tracker *slowclock.Tracker // nil before Resume
 	byPeer  map[int64]vote
-	// absentPeers counts the peers that could still outvote this clock. It is negative until they have been asked.
+	// absentPeers counts the peers that have not reported and could still outvote this clock, or is notAsked.
 	absentPeers int
 	startedAt   int64
 	// safeLevel is the level of Safe. It is below the level of Now until correctionDeadline.
@@ -69,6 +72,8 @@ type votes struct {
 func (v *votes) decide(steady, own int64) {
 	maps.DeleteFunc(v.byPeer, func(_ int64, p vote) bool { return steady-p.heardAt >= voteLifeMillis })
 	v.ownLevel = own
+
+	// low and high are the two middle votes, which are the same vote if the count is odd.
 	levels := v.levels()
 	low := levels[(len(levels)-1)/2]
 	high := levels[len(levels)/2]
@@ -90,12 +95,13 @@ func (v *votes) decide(steady, own int64) {
 		v.reviewAt = min(v.reviewAt, p.heardAt+voteLifeMillis)
 	}
 	confirmed := len(levels) > 1 && v.level-low <= largeStepMin
-	v.awaitCorrection(steady, confirmed)
-	v.awaitAbsent(steady, len(levels) == 1)
+	v.setSafeLag(steady, confirmed)
+	alone := len(levels) == 1
+	v.setExpiryLag(steady, alone)
 }
 
-// awaitAbsent holds deletion back while the peers that are absent could outvote this clock.
-func (v *votes) awaitAbsent(steady int64, alone bool) {
+// setExpiryLag holds expiry and deletion back while the peers that are absent could outvote this clock.
+func (v *votes) setExpiryLag(steady int64, alone bool) {
 	lead := v.level - v.earliestLevel
 	switch {
 	case v.absentPeers < 0:
@@ -128,8 +134,9 @@ func (v *votes) levels() []int64 {
 	return levels
 }
 
-// awaitCorrection begins, continues or ends the wait that follows a forward step.
-func (v *votes) awaitCorrection(steady int64, confirmed bool) {
+// setSafeLag holds deletion back for waitMillis after a large forward step, so that an operator can correct the clock
+// first. The wait ends early if peers have confirmed the new date, or if the clock steps back.
+func (v *votes) setSafeLag(steady int64, confirmed bool) {
 	waited := v.correctionDeadline != 0 && steady >= v.correctionDeadline
 	if confirmed || waited || v.level-v.safeLevel <= largeStepMin {
 		v.safeLevel = v.level

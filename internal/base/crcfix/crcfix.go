@@ -50,7 +50,7 @@ func find(n int, computed, stored uint32) (at int, mask byte, ok bool) {
 func Mend(body []byte, computed, stored uint32) bool {
 	for shift := 0; shift < 32; shift += 8 {
 		if (computed^stored)&^(0xff<<shift) == 0 {
-			return true
+			return true // the checksums differ in one byte at most, so the stored one is damaged and body is right
 		}
 	}
 	at, mask, ok := find(len(body), computed, stored)

@@ -10,8 +10,8 @@ import (
 // A flood of clients must not take the file descriptors that logs and the cluster's own connections need. So all
 // listeners of the process share one budget of connections, which is derived from the limit on descriptors.
 
-// The accepted connections of the process: those of clients, those that have been admitted by Pass, and the provisional
-// ones.
+// These count the accepted connections of the process. A connection beyond the clients' share is provisional until the
+// server knows who has connected, and Slot.Pass then moves it to admittedPeers. See Gate.
 var clients, admittedPeers, provisional atomic.Int64
 
 // clientsMax returns how many connections of clients all listeners together may hold.
@@ -27,7 +27,8 @@ func provisionalMax(limit int) int { return min(max(limit/64, 4), 64) }
 // need more than a quarter.
 func FilesMax() int {
 	limit := Limit()
-	return max(min(limit/2, limit/4*3-int(clients.Load()+admittedPeers.Load()+provisional.Load())), limit/8)
+	connections := int(clients.Load() + admittedPeers.Load() + provisional.Load())
+	return max(min(limit/2, limit/4*3-connections), limit/8)
 }
 
 // Counts reports whether a connection takes a descriptor, which one in memory does not.
@@ -65,8 +66,8 @@ type Slot struct {
 	conn net.Conn
 	// The gate's mutex guards the rest.
 	counter *atomic.Int64 // the process-wide count that includes the connection; may be nil
-	element *list.Element
-	evicted bool
+	element *list.Element // in gate.provisional; nil unless the connection is provisional
+	evicted bool          // the gate has closed the connection to admit a newer provisional one
 }
 
 // Enter gives a new connection a client's slot. It accepts the connection only provisionally if no slot is free, or if
@@ -75,7 +76,9 @@ func (g *Gate) Enter(c net.Conn) *Slot {
 	if !Counts(c) {
 		return &Slot{gate: g, conn: c}
 	}
-	if limit := Limit(); descriptorNumber(c) < limit-limit/8 && incrementUpTo(&clients, clientsMax(limit)) {
+	limit := Limit()
+	nearLimit := descriptorNumber(c) >= limit-limit/8
+	if !nearLimit && incrementUpTo(&clients, clientsMax(limit)) {
 		return &Slot{gate: g, conn: c, counter: &clients}
 	}
 	return g.Try(c)
@@ -130,13 +133,23 @@ type Rank int
 // The ranks.
 const (
 	NewSession   Rank = iota // a ZooKeeper client that begins a session: a quarter
-	KnownSession             // one that resumes its session: half
-	Broker                   // a broker, at another one or at a server: all
+	KnownSession             // a ZooKeeper client that resumes its session: half
+	Broker                   // a broker that connects to another broker or to a ZooKeeper server: all
 	Server                   // another server of the ensemble, which has one connection at most: always admitted
 )
 
-// Pass admits a provisional connection, if its rank has a free descriptor. It returns true if the connection
-// may stay, as one that was never provisional may.
+// admit counts one more connection in admittedPeers. It returns false if the rank's share is used up.
+func (r Rank) admit() bool {
+	if r == Server {
+		admittedPeers.Add(1)
+		return true
+	}
+	share := admittedPeersMax(Limit()) >> (Broker - r) // each lower rank gets half as much
+	return incrementUpTo(&admittedPeers, share)
+}
+
+// Pass admits a provisional connection, if its rank has a free descriptor. It reports whether the connection may stay.
+// A connection that was never provisional always may.
 func (s *Slot) Pass(rank Rank) bool {
 	s.gate.mu.Lock()
 	defer s.gate.mu.Unlock()
@@ -144,15 +157,13 @@ func (s *Slot) Pass(rank Rank) bool {
 		return !s.evicted
 	}
 
-	counts := s.counter != nil
-	if counts && rank == Server {
-		admittedPeers.Add(1)
-	} else if counts && !incrementUpTo(&admittedPeers, admittedPeersMax(Limit())>>(Broker-rank)) {
+	hasDescriptor := s.counter != nil
+	if hasDescriptor && !rank.admit() {
 		return false
 	}
 
 	s.leaveLocked()
-	if counts {
+	if hasDescriptor {
 		s.counter = &admittedPeers
 	}
 	return true

@@ -20,10 +20,14 @@ func Limit() int {
 // descriptorNumber returns a connection's descriptor, or 0 if it does not tell. The system gives out the lowest free
 // number, so the process had at least that many in use.
 func descriptorNumber(c net.Conn) (n int) {
-	if sc, ok := c.(syscall.Conn); ok {
-		if raw, err := sc.SyscallConn(); err == nil {
-			_ = raw.Control(func(fd uintptr) { n = int(fd) }) // fails only if the connection is closed
-		}
+	sc, ok := c.(syscall.Conn)
+	if !ok {
+		return 0
 	}
+	raw, err := sc.SyscallConn()
+	if err != nil {
+		return 0
+	}
+	_ = raw.Control(func(fd uintptr) { n = int(fd) }) // fails only if the connection is closed
 	return n
 }

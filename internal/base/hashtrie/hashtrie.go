@@ -141,7 +141,8 @@ func without[K comparable, V any](n *node[K, V], hash uint64, key K, shift uint)
 		i := index(n, hash, key)
 		return &node[K, V]{entries: slices.Concat(n.entries[:i], n.entries[i+1:])}
 	}
-	children, i := *n.children, hash>>shift%fanout
+	children := *n.children
+	i := hash >> shift % fanout
 	children[i] = without(children[i], hash, key, shift+levelBits)
 	if children == [fanout]*node[K, V]{} {
 		return nil
@@ -149,6 +150,7 @@ func without[K comparable, V any](n *node[K, V], hash uint64, key K, shift uint)
 	return &node[K, V]{children: &children}
 }
 
+// each yields the entries below n. It returns false as soon as yield does.
 func each[K comparable, V any](n *node[K, V], yield func(*entry[K, V]) bool) bool {
 	if n == nil {
 		return true
@@ -158,7 +160,15 @@ func each[K comparable, V any](n *node[K, V], yield func(*entry[K, V]) bool) boo
 			return false
 		}
 	}
-	return n.children == nil || !slices.ContainsFunc(n.children[:], func(child *node[K, V]) bool { return !each(child, yield) })
+	if n.children == nil {
+		return true
+	}
+	for _, child := range n.children {
+		if !each(child, yield) {
+			return false
+		}
+	}
+	return true
 }
 
 // changed compares two nodes at the same place of their trees.
@@ -180,15 +190,23 @@ func changed[K comparable, V any](n *node[K, V], other *node[K, V], yield func(K
 	if n != nil && n.children != nil {
 		n, other = other, n
 	}
-	var few []*entry[K, V] // entries of the leaf n that have not been seen in other
+	var unmatched []*entry[K, V] // entries of the leaf n whose keys have not been seen in other
 	if n != nil {
-		few = slices.Clone(n.entries)
+		unmatched = slices.Clone(n.entries)
 	}
 	more := each(other, func(e *entry[K, V]) bool {
-		same := slices.Contains(few, e)
-		few = slices.DeleteFunc(few, func(f *entry[K, V]) bool { return f.key == e.key })
-		return same || yield(e.key)
+		shared := slices.Contains(unmatched, e) // With makes a new entry, so an equal pointer means no change
+		unmatched = slices.DeleteFunc(unmatched, func(f *entry[K, V]) bool { return f.key == e.key })
+		return shared || yield(e.key)
 	})
+	if !more {
+		return false
+	}
 
-	return more && !slices.ContainsFunc(few, func(e *entry[K, V]) bool { return !yield(e.key) })
+	for _, e := range unmatched {
+		if !yield(e.key) {
+			return false
+		}
+	}
+	return true
 }

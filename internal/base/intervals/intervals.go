@@ -11,16 +11,16 @@ import (
 	"sort"
 )
 
-// Interval is the numbers from From to before End.
+// Interval is the range [From, End).
 type Interval struct{ From, End int64 }
 
 // Set is an ascending list of intervals that are not empty and do not touch. The zero value is the empty set.
 type Set []Interval
 
-// Of returns the set of the numbers from one to before another.
+// Of returns the set [from, end).
 func Of(from, end int64) Set { return Set(nil).Append(from, end) }
 
-// From returns the set of all numbers from one on.
+// From returns the set of all numbers that are at least from.
 func From(from int64) Set { return Of(from, math.MaxInt64) }
 
 // Append adds an interval that begins no earlier than the last one. Like append, it may change the memory of s.
@@ -63,7 +63,7 @@ func (s Set) Complement() Set {
 // Without returns a new set of the numbers that are in s, and not in t.
 func (s Set) Without(t Set) Set { return s.Complement().Union(t).Complement() }
 
-// Count returns how many of the numbers from one to before another are in the set.
+// Count returns how many numbers of [from, end) are in the set.
 func (s Set) Count(from, end int64) (n int64) {
 	i := sort.Search(len(s), func(i int) bool { return s[i].End > from })
 	for ; i < len(s) && s[i].From < end; i++ {

@@ -26,7 +26,7 @@ const (
 	linesKept, messagesKept = 1 << 15, 256
 	// A run of this many digits in an error or a remote address is a port, an offset or a time.
 	volatileDigits = 4
-	// commandPhrase begins every command that a cure recommends.
+	// commandPhrase begins every command in a line's attribute "cure", which tells the operator what to do.
 	commandPhrase = "run vivarium "
 )
 
@@ -94,10 +94,9 @@ func (h *handler) Handle(ctx context.Context, r slog.Record) error {
 func snapshot(r slog.Record) slog.Record {
 	out := slog.NewRecord(r.Time, r.Level, r.Message, r.PC)
 	r.Attrs(func(a slog.Attr) bool {
-		if a.Value = a.Value.Resolve(); a.Value.Kind() == slog.KindAny || a.Value.Kind() == slog.KindGroup {
-			if _, isError := a.Value.Any().(error); !isError {
-				a.Value = slog.StringValue(a.Value.String())
-			}
+		a.Value = a.Value.Resolve()
+		if isMutable(a.Value) {
+			a.Value = slog.StringValue(a.Value.String())
 		}
 		out.AddAttrs(a)
 		return true
@@ -105,20 +104,34 @@ func snapshot(r slog.Record) slog.Record {
 	return out
 }
 
-// hashAttr adds an attribute to a hash, without what differs between repetitions.
-func (l *limiter) hashAttr(hash uint64, a slog.Attr) uint64 {
-	var text string
-	switch kind := a.Value.Kind(); {
-	case kind == slog.KindDuration, kind == slog.KindTime, a.Key == "offset", a.Key == "stack":
-	case a.Key == "err", a.Key == "remote":
-		text = withoutLongNumbers(a.Value.Resolve().String())
-	default:
-		text = a.Value.Resolve().String()
+// isMutable reports whether a value may refer to memory that its owner changes. Errors count as immutable.
+func isMutable(v slog.Value) bool {
+	if v.Kind() != slog.KindAny {
+		return v.Kind() == slog.KindGroup
 	}
+	_, isError := v.Any().(error)
+	return !isError
+}
+
+// stableText returns an attribute's value without the parts that differ between repetitions of a line.
+func stableText(a slog.Attr) string {
+	isTime := a.Value.Kind() == slog.KindDuration || a.Value.Kind() == slog.KindTime
+	if isTime || a.Key == "offset" || a.Key == "stack" {
+		return ""
+	}
+	text := a.Value.Resolve().String()
+	if a.Key == "err" || a.Key == "remote" {
+		return withoutLongNumbers(text)
+	}
+	return text
+}
+
+// hashAttr adds an attribute to the hash that identifies a line.
+func (l *limiter) hashAttr(hash uint64, a slog.Attr) uint64 {
 	return maphash.Comparable(l.seed, struct {
 		hash      uint64
 		key, text string
-	}{hash, a.Key, text})
+	}{hash, a.Key, stableText(a)})
 }
 
 func withoutLongNumbers(text string) string {
@@ -145,7 +158,7 @@ type limiter struct {
 
 	mu         sync.Mutex
 	began      time.Time
-	lines      map[uint64]uint8
+	lines      map[uint64]uint8 // how often each line has passed, by its hash; nil between windows
 	messages   map[string]*messageCount
 	unreported []*messageCount // the messages that have omitted lines, in the order of their first omission
 	timer      *time.Timer
@@ -155,8 +168,8 @@ type limiter struct {
 // messageCount counts the lines of one message.
 type messageCount struct {
 	passed, omitted int
-	lastOmitted     slog.Record // of those omitted
-	to              slog.Handler
+	lastOmitted     slog.Record
+	to              slog.Handler // where lastOmitted would have gone
 }
 
 // admit reports whether the line with the given hash is written. advice says that the line names a command for the
@@ -172,15 +185,8 @@ func (l *limiter) admit(line uint64, advice bool, to slog.Handler, r slog.Record
 		l.messages = map[string]*messageCount{}
 	}
 
-	text := r.Message
-	if l.messages[text] == nil && len(l.messages) >= messagesKept {
-		text = ""
-	}
-	m, most := l.messages[text], messageMax
-	if m == nil {
-		m = &messageCount{}
-		l.messages[text] = m
-	}
+	m := l.countOfLocked(r.Message)
+	most := messageMax
 	if r.Level >= slog.LevelError {
 		most = errorMax
 	}
@@ -202,10 +208,21 @@ func (l *limiter) admit(line uint64, advice bool, to slog.Handler, r slog.Record
 		l.reports.Add(1)
 		l.timer = time.AfterFunc(window-now.Sub(l.began), func() {
 			defer l.reports.Done()
-			l.flush(false)
+			l.flush()
 		})
 	}
 	return false, ended
+}
+
+// countOfLocked returns a message's count in this window. Messages beyond messagesKept share the count of "".
+func (l *limiter) countOfLocked(message string) *messageCount {
+	if l.messages[message] == nil && len(l.messages) >= messagesKept {
+		message = ""
+	}
+	if l.messages[message] == nil {
+		l.messages[message] = &messageCount{}
+	}
+	return l.messages[message]
 }
 
 // endWindowLocked forgets the window, and returns its messages with omitted lines.
@@ -221,16 +238,20 @@ func (l *limiter) endWindowLocked() []*messageCount {
 	return owed
 }
 
-func (l *limiter) flush(stop bool) {
+// flush ends the window, and logs how many lines it has omitted.
+func (l *limiter) flush() {
 	l.mu.Lock()
-	l.stopped = l.stopped || stop
 	owed := l.endWindowLocked()
 	l.mu.Unlock()
 	reportOmitted(owed)
 }
 
 func (l *limiter) stop() {
-	l.flush(true)
+	l.mu.Lock()
+	l.stopped = true
+	l.mu.Unlock()
+
+	l.flush()
 	l.reports.Wait()
 }
 
@@ -238,6 +259,6 @@ func reportOmitted(owed []*messageCount) {
 	for _, m := range owed {
 		m.lastOmitted.Time = time.Now()
 		m.lastOmitted.AddAttrs(slog.Int("omitted", m.omitted))
-		_ = m.to.Handle(context.Background(), m.lastOmitted) // as a Logger does
+		_ = m.to.Handle(context.Background(), m.lastOmitted) // slog.Logger ignores this error too
 	}
 }

@@ -17,7 +17,7 @@ type conn struct {
 	peer                  *conn
 	in, out               *halfConn
 	local, remote         Addr
-	localHost, remoteHost string // hosts
+	localHost, remoteHost string // the hosts whose faults apply, which may differ from the names in the addresses
 
 	closing sync.Mutex
 	closed  bool

@@ -57,12 +57,13 @@ func (n *Network) exposeLocked(l *listener, asked Addr) error {
 		return err
 	}
 
-	if port == 0 && asked.Port != 0 {
+	if port == 0 && asked.Port != 0 { // the system chose the port, and a restarted listener will need the same one
 		if err := e.reserve(tcp); err != nil {
 			return errors.Join(err, tcp.Close())
 		}
 	}
-	l.tcp, l.addr = tcp, Addr{loopback, tcp.Addr().(*net.TCPAddr).Port}
+	l.tcp = tcp
+	l.addr = Addr{loopback, tcp.Addr().(*net.TCPAddr).Port}
 	if asked.Port != 0 {
 		e.ports[asked] = l.addr.Port
 	}
@@ -93,7 +94,8 @@ func (e *exposure) reserve(tcp net.Listener) error {
 	}
 	e.wg.Go(func() {
 		<-e.ctx.Done()
-		_, _ = near.Close(), far.Close()
+		_ = near.Close()
+		_ = far.Close()
 	})
 	return nil
 }
@@ -106,7 +108,10 @@ func (n *Network) proxy(ctx context.Context, outer net.Conn, addr Addr) {
 		return
 	}
 
-	end := func() { _, _ = inner.Close(), outer.Close() }
+	end := func() {
+		_ = inner.Close()
+		_ = outer.Close()
+	}
 	defer context.AfterFunc(ctx, end)()
 	var sending sync.WaitGroup
 	sending.Go(func() {

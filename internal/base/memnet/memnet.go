@@ -106,9 +106,7 @@ func (a Addr) Network() string { return "tcp" }
 func (a Addr) String() string { return net.JoinHostPort(a.Host, strconv.Itoa(a.Port)) }
 
 func parseAddr(own, network, address string) (Addr, error) {
-	switch network {
-	case "tcp", "tcp4", "tcp6":
-	default:
+	if network != "tcp" && network != "tcp4" && network != "tcp6" {
 		return Addr{}, net.UnknownNetworkError(network)
 	}
 
@@ -120,9 +118,7 @@ func parseAddr(own, network, address string) (Addr, error) {
 	if err != nil {
 		return Addr{}, &net.AddrError{Err: "invalid port", Addr: address}
 	}
-	host = cmp.Or(host, own)
-	host = cmp.Or(host, "localhost")
-	return Addr{Host: host, Port: int(port)}, nil
+	return Addr{Host: cmp.Or(host, own, "localhost"), Port: int(port)}, nil
 }
 
 func opError(op, network string, addr net.Addr, err error) error {
@@ -137,8 +133,7 @@ func (n *Network) listen(ctx context.Context, from, network, address string) (ne
 	if err != nil {
 		return nil, opError("listen", network, nil, err)
 	}
-	owner := from
-	owner = cmp.Or(owner, addr.Host)
+	owner := cmp.Or(from, addr.Host)
 
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -160,7 +155,8 @@ func (n *Network) listen(ctx context.Context, from, network, address string) (ne
 	if err := n.exposeLocked(l, asked); err != nil {
 		return nil, err
 	}
-	n.mu.listeners[l.memoryAddr.String()], n.mu.listeners[l.addr.String()] = l, l
+	n.mu.listeners[l.memoryAddr.String()] = l
+	n.mu.listeners[l.addr.String()] = l
 	n.mu.cond.Broadcast()
 	return l, nil
 }
@@ -185,7 +181,10 @@ func (n *Network) dial(ctx context.Context, from, network, address string) (net.
 	n.mu.Lock()
 	defer n.mu.Unlock()
 
-	for began, awaitsRetransmission := time.Now(), false; ; {
+	// The loop repeats after each wait: for a partition to end and then, with BackOff, for the SYN's retransmission.
+	began := time.Now()
+	awaitsRetransmission := false
+	for {
 		if err := ctx.Err(); err != nil {
 			return nil, opError("dial", network, addr, err)
 		}
@@ -237,7 +236,8 @@ func (n *Network) connectLocked(from string, l *listener) *conn {
 	}
 	near := &conn{net: n, in: back, out: there, local: local, remote: l.addr, localHost: from, remoteHost: l.host}
 	far := &conn{net: n, in: there, out: back, local: l.addr, remote: local, localHost: l.host, remoteHost: from}
-	near.peer, far.peer = far, near
+	near.peer = far
+	far.peer = near
 	n.applyFaultsLocked(near)
 	if !l.push(far) {
 		return nil

@@ -53,11 +53,12 @@ type halfConn struct {
 
 	initialRing [ringFirst]byte
 
-	partitioned    bool        // the partition lasts; see Network.BackOff for a stall that outlasts it
+	// With Network.BackOff, stalled outlasts partitioned until the next simulated retransmission (backoff.go).
+	partitioned    bool
 	stalledWriteAt time.Time   // of the first write that the stall holds back; zero: there is none
-	retransmit     *time.Timer // ends such a stall; may be nil
+	retransmit     *time.Timer // clears stalled; may be nil
 
-	wakeAt    time.Time // when the pending wake fires; zero: none is pending
+	wakeAt    time.Time // when a timer wakes the reader for the next delayed arrival; zero: no timer is set
 	resetConn func()    // called without mu when bytesUntilReset is used up
 }
 
@@ -67,68 +68,13 @@ type arrival struct {
 	due time.Time
 }
 
-func newHalfConn(c *workers.Pool) *halfConn {
-	h := &halfConn{bytesUntilReset: -1, pool: c}
+func newHalfConn(pool *workers.Pool) *halfConn {
+	h := &halfConn{bytesUntilReset: -1, pool: pool}
 	h.cond.L = &h.mu
 	h.ring = h.initialRing[:]
 	h.readDeadline = deadline{half: h, expired: &h.readExpired}
 	h.writeDeadline = deadline{half: h, expired: &h.writeExpired}
 	return h
-}
-
-// deadline is a read or write deadline. The half's mutex guards its fields. generation distinguishes a replaced timer
-// from its successor.
-type deadline struct {
-	half       *halfConn
-	expired    *bool
-	timer      *time.Timer
-	generation uint64
-	at         time.Time // of timer
-}
-
-func (d *deadline) set(t time.Time) {
-	h := d.half
-	h.mu.Lock()
-	defer h.mu.Unlock()
-	if d.timer != nil {
-		if t.Equal(d.at) && time.Until(t) > 0 {
-			return
-		}
-		d.timer.Stop()
-		d.timer = nil
-	}
-
-	d.generation++
-	*d.expired = false
-	if !t.IsZero() {
-		wait := time.Until(t)
-		if wait <= 0 {
-			*d.expired = true
-		} else {
-			generation := d.generation
-			d.at = t
-			d.timer = time.AfterFunc(wait, func() { d.expire(generation) })
-		}
-	}
-	h.changedLocked()
-}
-
-func (d *deadline) expire(generation uint64) {
-	d.half.mu.Lock()
-	defer d.half.mu.Unlock()
-	if d.generation == generation {
-		*d.expired = true
-		d.half.changedLocked()
-	}
-}
-
-// stopLocked ends the timer of a closed end.
-func (d *deadline) stopLocked() {
-	d.generation++
-	if d.timer != nil {
-		d.timer.Stop()
-		d.timer = nil
-	}
 }
 
 // changedLocked wakes everybody who waits for a change of the half.
@@ -208,6 +154,7 @@ func (h *halfConn) wake() {
 	h.changedLocked()
 }
 
+// takeLocked moves len(p) buffered bytes from the ring to p.
 func (h *halfConn) takeLocked(p []byte) int {
 	wasFull := h.buffered == ringMax
 	c := copy(p, h.ring[h.readPos:min(h.readPos+h.buffered, len(h.ring))])
@@ -220,7 +167,8 @@ func (h *halfConn) takeLocked(p []byte) int {
 	if h.buffered == 0 {
 		h.readPos = 0 // the start of the ring is likely in the CPU cache
 	}
-	for read := h.totalWritten - int64(h.buffered); len(h.arrivals) > 0 && h.arrivals[0].end <= read; {
+	totalRead := h.totalWritten - int64(h.buffered)
+	for len(h.arrivals) > 0 && h.arrivals[0].end <= totalRead {
 		h.arrivals = h.arrivals[1:]
 	}
 
@@ -280,10 +228,10 @@ func (h *halfConn) fill(p []byte) (written int, cut func(), err error) {
 		}
 		space := ringMax - h.buffered
 		if space == 0 {
-			h.blockedWrite = p
-			h.cond.Wait()
-			written += len(p) - len(h.blockedWrite)
-			if p, h.blockedWrite = h.blockedWrite, nil; len(p) == 0 {
+			taken := h.awaitSpaceLocked(p)
+			written += taken
+			p = p[taken:]
+			if len(p) == 0 {
 				return written, nil, nil
 			}
 			continue
@@ -299,6 +247,17 @@ func (h *halfConn) fill(p []byte) (written int, cut func(), err error) {
 	}
 }
 
+// awaitSpaceLocked waits for a change of a full ring. Meanwhile the reader may copy from p directly, and the result is
+// how many bytes it took.
+func (h *halfConn) awaitSpaceLocked(p []byte) int {
+	h.blockedWrite = p
+	h.cond.Wait()
+	taken := len(p) - len(h.blockedWrite)
+	h.blockedWrite = nil
+	return taken
+}
+
+// writeNow writes as much of p as fits without waiting. It leaves errors and a pending CutAfter to write.
 func (h *halfConn) writeNow(p []byte) int {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -396,17 +355,20 @@ func (h *halfConn) reset(err error) {
 func (h *halfConn) setFaults(blocked bool, latency time.Duration, backOff bool) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
+	defer h.changedLocked()
 	h.partitioned = blocked
 	h.stalled = blocked
 	h.latency = latency
-	switch {
-	case blocked:
-	case backOff && !h.stalledWriteAt.IsZero() && !h.readerClosed:
-		h.awaitRetransmissionLocked()
-	default:
-		h.stalledWriteAt = time.Time{}
+	if blocked {
+		return
 	}
-	h.changedLocked()
+
+	heldBytesBack := !h.stalledWriteAt.IsZero() && !h.readerClosed
+	if backOff && heldBytesBack {
+		h.awaitRetransmissionLocked()
+		return
+	}
+	h.stalledWriteAt = time.Time{}
 }
 
 func (h *halfConn) resetAfter(n int64, cut func()) {

@@ -57,13 +57,13 @@ func (s *socket) WriteNow(p []byte) (int, error) {
 	s.err = nil
 	err := s.raw.Write(s.write)
 	s.p = nil
-	if err == nil {
-		err = s.err
+	if errors.Is(err, os.ErrDeadlineExceeded) { // the deadline is left from the last Write, and the next sets its own
+		return s.n, nil
 	}
-	if errors.Is(err, os.ErrDeadlineExceeded) { // the last Write's deadline; the next sets its own
-		err = nil
+	if err != nil {
+		return s.n, err
 	}
-	return s.n, err
+	return s.n, s.err
 }
 
 // Gather yields the processor. A consumer calls it between waking up and taking its queue, so that runnable goroutines

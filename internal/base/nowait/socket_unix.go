@@ -17,13 +17,11 @@ func newSocket(c *net.TCPConn) Conn {
 	s := &socket{raw: raw}
 	s.write = func(fd uintptr) bool {
 		n, err := syscall.Write(int(fd), s.p)
-		switch err {
-		case nil:
-			s.n = n
-		case syscall.EAGAIN, syscall.EINTR: // the buffer is full, or a Write will retry
-		default:
-			s.err = err
+		if err == syscall.EAGAIN || err == syscall.EINTR {
+			return true // nothing was written, and the caller falls back to Write
 		}
+		s.n = max(n, 0)
+		s.err = err
 		return true
 	}
 	return s

@@ -25,13 +25,7 @@ func Keep(disk vfs.FS, dirs ...string) (give func() error) {
 		if os.Geteuid() != 0 || disk != vfs.OS || dir == "" {
 			continue
 		}
-		top := dir
-		owner := ownerOf(dir)
-		for up := filepath.Dir(top); owner == nil && up != top; up = filepath.Dir(up) {
-			if owner = ownerOf(up); owner == nil {
-				top = up // will be made, too
-			}
-		}
+		owner, top := inheritedOwner(dir)
 		if owner != nil && owner.Uid != 0 {
 			transfers = append(transfers, func() error { return giveTo(owner, top) })
 		}
@@ -44,6 +38,20 @@ func Keep(disk vfs.FS, dirs ...string) (give func() error) {
 		}
 		return errors.Join(errs...)
 	}
+}
+
+// inheritedOwner returns the owner of dir or, if dir is missing, of its nearest ancestor that exists. top is where the
+// transfer begins: dir, or the highest ancestor that will be created with it.
+func inheritedOwner(dir string) (owner *syscall.Stat_t, top string) {
+	if owner := ownerOf(dir); owner != nil {
+		return owner, dir
+	}
+	for top = dir; filepath.Dir(top) != top; top = filepath.Dir(top) {
+		if owner := ownerOf(filepath.Dir(top)); owner != nil {
+			return owner, top
+		}
+	}
+	return nil, top
 }
 
 func ownerOf(dir string) *syscall.Stat_t {
@@ -68,13 +76,16 @@ func giveTo(owner *syscall.Stat_t, dir string) error {
 	defer root.Close()
 	var names []string
 	err = fs.WalkDir(root.FS(), ".", func(name string, d fs.DirEntry, err error) error {
-		if err == nil && d.IsDir() && litter.Is(filepath.Base(name)) { // lost+found stays root's, and a snapshot is read-only
+		if err != nil {
+			return err
+		}
+		if d.IsDir() && litter.Is(filepath.Base(name)) { // lost+found stays root's, and a snapshot is read-only
 			return fs.SkipDir
 		}
-		if err == nil && (d.IsDir() || d.Type().IsRegular()) {
+		if d.IsDir() || d.Type().IsRegular() {
 			names = append(names, name)
 		}
-		return err
+		return nil
 	})
 
 	for _, name := range slices.Backward(names) { // directories after what is in them

@@ -13,9 +13,10 @@ import (
 )
 
 const (
-	// tolerance is how late the timer may be without a pause.
+	// tolerance is how late the timer may fire before the delay counts as a pause.
 	tolerance = 250 * time.Millisecond
-	// grain is how long a check for a pause holds. So much of each pause counts as running time.
+	// grain is how long readers reuse the last check for a pause, without the mutex. Up to that much of each pause
+	// therefore counts as running time.
 	grain = 50 * time.Millisecond
 	// alertTime is how long after a pause the timer fires every beat.IdlePeriod, to notice a debugger's short steps
 	// too.
@@ -26,16 +27,21 @@ const (
 	never = time.Duration(math.MaxInt64 / 2)
 )
 
-// Clock is the monotonic clock without the pauses of the process. A nil Clock leaves nothing out. It is safe for
-// concurrent use.
+// Clock is the monotonic clock without the pauses of the process, such as a breakpoint or SIGSTOP. A nil Clock leaves
+// nothing out. It is safe for concurrent use.
+//
+// A goroutine (run) keeps a timer going, and records when that timer is due. If any reader finds the timer overdue, and
+// no other has checked meanwhile, the process has stood still, and the time since the last check is added to paused.
+// "Uptime" is the time since origin, pauses included.
 type Clock struct {
 	name   string
 	origin time.Time
-	alone  atomic.Bool
+	alone  atomic.Bool // see SetAlone
 	stop   context.CancelFunc
 	done   chan struct{}
 
-	// paused is the sum of the pauses up to the uptime checkedUntil. They are stored in this order, under mu.
+	// paused is the sum of the pauses up to the uptime checkedUntil. checkLocked stores paused first and read loads it
+	// last, so a reader never pairs a new checkedUntil with an old sum.
 	paused, checkedUntil atomic.Int64
 
 	mu struct {
@@ -48,7 +54,8 @@ type Clock struct {
 var running sync.Map
 
 // Start returns a Clock, which leaves out no pause before SetAlone. name must be unique among all processes.
-// With a pace Start returns nil: idle mode runs in virtual time, which has no pauses and must not pay for a timer.
+// If pace is not nil, Start returns nil: such a test runs in virtual time, which has no pauses and must not pay for a
+// timer.
 func Start(name string, pace *beat.Pace, log *slog.Logger) *Clock {
 	if pace != nil {
 		return nil
@@ -69,7 +76,7 @@ func Find(name string) *Clock {
 	return c
 }
 
-// Name returns what Find takes.
+// Name returns the name that was passed to Start.
 func (c *Clock) Name() string { return c.name }
 
 // Close ends the Clock's goroutine. Later pauses count in full.
@@ -82,7 +89,8 @@ func (c *Clock) Close() {
 	<-c.done
 }
 
-// SetAlone says whether the whole cluster is in this process. Otherwise pauses count in full, since others go on.
+// SetAlone says whether the whole cluster is in this process. Only then are pauses left out, because other processes
+// keep running during a pause, and their timeouts do too.
 func (c *Clock) SetAlone(alone bool) {
 	if c != nil {
 		c.alone.Store(alone)
@@ -126,7 +134,8 @@ func (c *Clock) expect(wait time.Duration) {
 func (c *Clock) checkLocked() time.Duration {
 	uptime := time.Since(c.origin)
 	lastRan := time.Duration(c.checkedUntil.Load())
-	if uptime > max(c.mu.due, lastRan)+tolerance && c.alone.Load() {
+	stoodStill := uptime > max(c.mu.due, lastRan)+tolerance
+	if stoodStill && c.alone.Load() {
 		c.paused.Add(int64(uptime - lastRan))
 	}
 	c.checkedUntil.Store(int64(uptime + grain))

@@ -6,7 +6,7 @@ import (
 	"time"
 )
 
-// Timer calls a function once the process has run for some time.
+// Timer calls a function after a span of running time, which leaves out pauses of the process such as a breakpoint.
 type Timer struct {
 	clock *Clock
 	began time.Time
@@ -85,7 +85,8 @@ func (c *Clock) WithTimeoutCause(parent context.Context, d time.Duration, cause 
 // timeoutContext is a context that is cancelled at its timeout, but then reports context.DeadlineExceeded.
 type timeoutContext struct {
 	context.Context // has the values and the cause
-	// signal ends with that context. Since Done is its channel, derived contexts get their error from this type's Err.
+	// signal is a child of that context, and supplies the Done channel. With the embedded context's own channel,
+	// package context would bypass this type's Err, and derived contexts would report a timeout as Canceled.
 	signal context.Context
 
 	clock        *Clock

@@ -10,7 +10,7 @@ import (
 // Spec describes the partitions that [RoundRobin] lays out.
 type Spec struct {
 	Brokers    []int32          // the live brokers, ascending; at least one
-	Dead       []int32          // take the replicas for which Brokers are too few, and catch up when they return
+	Dead       []int32          // brokers that are down; they get replicas only if Replicas exceeds len(Brokers)
 	Racks      map[int32]string // the rack of each of Brokers, or nil
 	Partitions int
 	Replicas   int // for each partition; at most len(Brokers)+len(Dead)
@@ -39,9 +39,11 @@ func RoundRobin(spec Spec, rng *rand.Rand) [][]int32 {
 		replicas := append(make([]int32, 0, spec.Replicas), order[lead])
 		used := map[string]bool{spec.Racks[order[lead]]: true}
 		for k := 0; len(replicas) < min(spec.Replicas, n); k++ {
-			broker := order[(lead+1+(shift*racks+k)%(n-1))%n]
+			distance := 1 + (shift*racks+k)%(n-1) // from 1 to n-1, so never the leader itself
+			broker := order[(lead+distance)%n]
 			rack := spec.Racks[broker]
-			if (used[rack] && len(used) < racks) || slices.Contains(replicas, broker) {
+			otherRackFirst := used[rack] && len(used) < racks
+			if otherRackFirst || slices.Contains(replicas, broker) {
 				continue
 			}
 			replicas = append(replicas, broker)
@@ -92,82 +94,4 @@ func LeastLoaded(brokers, replicas []int32, racks map[int32]string, load map[int
 	return slices.MinFunc(free, func(a, b int32) int {
 		return cmp.Or(cmp.Compare(inRack[racks[a]], inRack[racks[b]]), cmp.Compare(load[a], load[b]))
 	}), true
-}
-
-// Spread evens out replicas and preferred leaders over the brokers, within each topic and over all topics, and moves no
-// more than that takes. It changes topics in place: each has the replicas of each partition, the preferred leader
-// first. A replica never moves to a rack that has more of its partition's replicas, and a partition with a replica
-// outside brokers stays as it is. racks may be nil.
-func Spread(topics [][][]int32, brokers []int32, racks map[int32]string) {
-	allReplicas := func(replicas []int32) []int32 { return replicas }
-	balance(topics, brokers, allReplicas, func(replicas []int32, at int, to int32) bool {
-		extraInTargetRack := 0
-		for i, b := range replicas {
-			if i != at && racks[b] == racks[to] {
-				extraInTargetRack++
-			}
-			if i != at && racks[b] == racks[replicas[at]] {
-				extraInTargetRack--
-			}
-		}
-		return extraInTargetRack <= 0 && !slices.Contains(replicas, to)
-	})
-
-	leaderOnly := func(replicas []int32) []int32 { return replicas[:min(1, len(replicas))] }
-	balance(topics, brokers, leaderOnly, func(replicas []int32, _ int, to int32) bool {
-		return slices.Contains(replicas, to)
-	})
-}
-
-// balance balances the positions that counted selects in each partition: all replicas, or only the leader. It moves a
-// position to another broker if mayMove allows it, and the move evens out the topic, or evens out the cluster without
-// harming the topic. If that broker is already in the partition, the two swap positions.
-func balance(topics [][][]int32, brokers []int32, counted func(replicas []int32) []int32, mayMove func(replicas []int32, at int, to int32) bool) {
-	inCluster := map[int32]int{}
-	inTopics := make([]map[int32]int, len(topics))
-	for i, partitions := range topics {
-		inTopics[i] = map[int32]int{}
-		for _, replicas := range partitions {
-			for _, b := range counted(replicas) {
-				inCluster[b]++
-				inTopics[i][b]++
-			}
-		}
-	}
-
-	tryMove := func(inTopic map[int32]int, replicas []int32, at int) bool {
-		from, to := replicas[at], replicas[at]
-		for _, b := range brokers {
-			if cmp.Or(inTopic[b]-inTopic[to], inCluster[b]-inCluster[to]) < 0 && mayMove(replicas, at, b) {
-				to = b
-			}
-		}
-		// A difference of one within the topic would only change sides, so such a move must help the cluster.
-		if gain := inTopic[from] - inTopic[to]; gain < 1 || (gain == 1 && inCluster[from]-inCluster[to] < 2) {
-			return false
-		}
-		if other := slices.Index(replicas, to); other >= 0 {
-			replicas[other] = from
-		}
-		replicas[at] = to
-		inTopic[from]--
-		inTopic[to]++
-		inCluster[from]--
-		inCluster[to]++
-		return true
-	}
-
-	for changed := true; changed; {
-		changed = false
-		for i, partitions := range topics {
-			for _, replicas := range partitions {
-				if slices.ContainsFunc(replicas, func(b int32) bool { return !slices.Contains(brokers, b) }) {
-					continue
-				}
-				for at := range counted(replicas) {
-					changed = tryMove(inTopics[i], replicas, at) || changed
-				}
-			}
-		}
-	}
 }

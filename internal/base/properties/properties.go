@@ -85,7 +85,7 @@ func splitKeyValue(line string) (key, value string) {
 			i++
 			continue
 		}
-		if strings.IndexByte("="+":"+blanks, line[i]) >= 0 {
+		if strings.IndexByte("=:"+blanks, line[i]) >= 0 {
 			end = i
 			break
 		}

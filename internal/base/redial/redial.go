@@ -38,14 +38,15 @@ func Dial(ctx context.Context, dial Func, address string) (net.Conn, error) {
 		return conn, err
 	}
 	cancel()
-	switch other := <-later; {
-	case other == nil:
-	case err != nil:
-		return other, nil
-	default:
-		_ = other.Close()
+	laterConn := <-later
+	if laterConn == nil {
+		return conn, err
 	}
-	return conn, err
+	if err != nil {
+		return laterConn, nil
+	}
+	_ = laterConn.Close() // both attempts have succeeded
+	return conn, nil
 }
 
 // repeat makes one attempt in each Period until one succeeds. It returns nil if ctx ends first.
@@ -53,13 +54,12 @@ func repeat(ctx context.Context, dial Func, address string) net.Conn {
 	for ctx.Err() == nil {
 		attempt, cancel := context.WithTimeout(ctx, Period)
 		conn, err := dial(attempt, "tcp", address)
-		if err != nil {
-			<-attempt.Done()
-		}
-		cancel()
 		if err == nil {
+			cancel()
 			return conn
 		}
+		<-attempt.Done() // a quick failure waits out its Period
+		cancel()
 	}
 	return nil
 }
@@ -75,7 +75,8 @@ func Outage(ctx context.Context, dial Func, address string) bool {
 	return outageByTicks(ctx, dial, address, tick.C)
 }
 
-// step is the unit in which Outage counts time. A pause of the process counts as one, however long it is.
+// step is the unit in which Outage counts time. A pause of the process, such as a breakpoint, counts as a single step
+// however long it is, so it is not mistaken for an outage.
 const step = Period / 4
 
 // outageByTicks is Outage with a tick for each step in which the process runs.
@@ -97,17 +98,8 @@ func outageByTicks(ctx context.Context, dial Func, address string, ticks <-chan 
 		}
 	})
 
-	connect := func() (took time.Duration, ok bool) {
-		began := time.Now()
-		conn, err := Dial(ctx, dial, address)
-		if err == nil {
-			_ = conn.Close()
-		}
-		return time.Since(began), err == nil
-	}
-
 	began := time.Now()
-	for _, ok := connect(); !ok; _, ok = connect() {
+	for !canConnect(ctx, dial, address) {
 		if retry.Sleep(ctx, Period/2) != nil {
 			return false
 		}
@@ -118,19 +110,37 @@ func outageByTicks(ctx context.Context, dial Func, address string, ticks <-chan 
 	if unreachableFor < Period*3/2 {
 		return false
 	}
-	usualDialTime, _ := connect()
-	return usualDialTime < unreachableFor/2 && retry.Sleep(ctx, Period) == nil
+
+	// A second connection shows how long a dial usually takes on this link.
+	secondBegan := time.Now()
+	_ = canConnect(ctx, dial, address)
+	linkIsSlow := time.Since(secondBegan) >= unreachableFor/2
+	if linkIsSlow {
+		return false
+	}
+	return retry.Sleep(ctx, Period) == nil
+}
+
+// canConnect dials address, and closes the connection at once.
+func canConnect(ctx context.Context, dial Func, address string) bool {
+	conn, err := Dial(ctx, dial, address)
+	if err != nil {
+		return false
+	}
+	_ = conn.Close()
+	return true
 }
 
 // Probe runs Outage in the background for one connection. Its methods are for one goroutine, and the zero value is
 // ready to use.
 type Probe struct {
 	cancel context.CancelFunc
-	ended  context.Context
+	ended  context.Context // done once the last probe has ended; nil before the first
 	wg     sync.WaitGroup
 }
 
-// Start calls returned if Outage returns true. It does nothing while an earlier probe is running.
+// Start runs Outage, and calls returned if the network was down and has come back. It does nothing while an earlier
+// probe is running.
 func (p *Probe) Start(ctx context.Context, dial Func, address string, returned func()) {
 	if p.ended != nil && p.ended.Err() == nil {
 		return

@@ -22,7 +22,8 @@ func (l *Lasting) Failed(now time.Time) (lasted time.Duration, report bool) {
 		l.due = now.Add(LastingAfter)
 	}
 	l.last = now
-	if report = !now.Before(l.due); report {
+	report = !now.Before(l.due)
+	if report {
 		l.due = now.Add(lastingPeriod)
 	}
 	return now.Sub(l.first).Round(time.Second), report

@@ -31,7 +31,7 @@ func Send(w io.Writer, f *os.File, off, n int64) (sent int64) {
 			for sent < n {
 				k, err := syscall.Sendfile(int(to), int(from), &off, int(n-sent))
 				if k <= 0 && err != syscall.EINTR {
-					return err != syscall.EAGAIN
+					return err != syscall.EAGAIN // false waits until the socket is writable, and calls this function again
 				}
 				sent += int64(max(k, 0))
 			}

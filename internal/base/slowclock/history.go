@@ -2,8 +2,12 @@ package slowclock
 
 import "slices"
 
-// Period says that the dates in [From, To) may come from a clock that was slow by Lag. A sound clock may have shown the
-// same dates at another time. What that clock has dated is then late too.
+// A record that a slow clock has dated seems older than it is once the clock is corrected, and would expire early. A
+// History lists the ranges of dates that a slow clock may have written, and shifts such dates forward by that clock's
+// lag. A clock is "suspect" while it may be slow; the Tracker decides that. All times are in milliseconds.
+
+// Period says that the dates in [From, To) may come from a clock that was slow by Lag. A correct clock may have shown
+// the same dates at another time. Its records cannot be told apart, so they are shifted too, and expire late.
 type Period struct {
 	From int64 `json:"from"`
 	To   int64 `json:"to"`
@@ -51,26 +55,28 @@ func (h *History) Covers(date, now int64) bool {
 // Correct returns a stored date as the present clock would have written it. The result is never earlier than the date.
 func (h *History) Correct(date, now int64) int64 { return date + h.Lag(date, date, now) }
 
-// Lag returns the most that Correct adds to a date from first to last. It is 0 for a date that was just read.
+// Lag returns the most that Correct adds to any date in [first, last]. It is 0 for a date that was just read.
 func (h *History) Lag(first, last, now int64) int64 {
 	if h == nil {
 		return 0
 	}
 	if h.suspect && h.since <= first && last <= now+margin {
-		return 0 // the clock still runs as it did then
+		return 0 // the clock has not jumped since it wrote these dates, so their ages are right
 	}
 
 	lag := int64(0)
 	for _, p := range h.periods {
 		overlaps := p.From <= last && first < p.end(now)
-		if overlaps && (h.suspect || p.end(now) <= now) {
+		// A trusted clock that has not passed the period yet may be writing these dates itself.
+		applies := h.suspect || p.end(now) <= now
+		if overlaps && applies {
 			lag = max(lag, p.Lag)
 		}
 	}
 	return lag
 }
 
-// resetAge is the age of ten years, for which no service is switched off.
+// resetAge is ten years, which is longer than any service stays switched off.
 const resetAge = 10 * 365 * 24 * 3_600_000
 
 // LooksReset reports whether a stored date is so old that its clock must have been reset, as to 1970. It serves the

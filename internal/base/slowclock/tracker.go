@@ -22,10 +22,10 @@ const (
 
 // Record is the state of a Tracker that outlives its process.
 type Record struct {
-	// Date is the clock's last reading, and Reached the latest date by which data could be deleted.
+	// Date is the clock's last reading, and Reached the highest Observation.Trusted so far.
 	Date    int64 `json:"date"`
 	Reached int64 `json:"reached"`
-	// Open has the periods of a suspicion that goes on. Their lags are relative to the clock at Date.
+	// Open has the periods of the current suspicion. Their lags are relative to the clock at Date.
 	Open []Period `json:"open,omitempty"`
 	// Closed has the periods of earlier suspicions, of which the last ended at CorrectedAt.
 	Closed      []Period `json:"closed,omitempty"`
@@ -37,16 +37,27 @@ type Observation struct {
 	Now int64
 	// Step is by how much the clock has jumped since the last Observation.
 	Step int64
-	// Trusted is the latest date by which data could be deleted since the last Observation.
+	// Trusted is the latest date that retention may have used as the present since the last Observation.
 	Trusted int64
-	// Tied says that the vote is tied. Lead is then how far this clock is ahead of the slower half.
+	// Tied says that the cluster's clocks are split evenly between two dates, so that their vote has no majority.
+	// Lead is then how far this clock is ahead of the slower half.
 	Tied bool
 	Lead int64
 	// Alone says that no other process has a vote.
 	Alone bool
 }
 
-// Tracker follows one clock. It is not safe for concurrent use.
+// Tracker records the periods in which one clock may have been slow, so that the data which the clock has dated then
+// does not expire early after a correction. Times are in milliseconds. It is not safe for concurrent use.
+//
+// The clock is suspect while it shows an earlier date than it has reached before, or while the vote is tied.
+//
+//  1. When the clock becomes suspect, a running Period begins in Record.Open.
+//  2. A jump of a suspect clock counts as a correction. It ends the running period, and is added to the lag of every
+//     open period. If the clock is still suspect, a new period begins.
+//  3. When the suspicion ends, the open periods whose lag shows that the clock was slow move to Record.Closed.
+//  4. If the suspicion ends without a correction, it has "lapsed": the clock may still be slow, so its periods are also
+//     kept in memory until the next large jump.
 type Tracker struct {
 	record      Record
 	since       int64 // see History
@@ -57,7 +68,8 @@ type Tracker struct {
 	lapsed []Period
 }
 
-// Resume continues from the Record of the last process, which is zero if there was none.
+// Resume continues from the Record of the last process, which is zero if there was none. If the clock was suspect then,
+// the time between the two processes counts as a jump, since downtime cannot be told from a correction.
 func Resume(saved Record, o Observation) *Tracker {
 	t := &Tracker{record: saved.clone()}
 	lastDate := saved.Date + unsavedMax
@@ -84,12 +96,13 @@ func (t *Tracker) Observe(o Observation) {
 	if len(r.Open) == 0 && !suspect {
 		return
 	}
-	goesOn := slices.ContainsFunc(r.Open, func(p Period) bool { return p.Running && p.Lag == o.Lead })
-	if suspect && goesOn && o.Step == 0 {
-		return
+	sameLead := slices.ContainsFunc(r.Open, func(p Period) bool { return p.Running && p.Lag == o.Lead })
+	uncorrected := sameLead && o.Step == 0
+	if suspect && uncorrected {
+		return // the running period continues
 	}
 
-	lapses := !suspect && goesOn && o.Step == 0 && (wasBehind || o.Alone)
+	lapses := uncorrected && (wasBehind || o.Alone)
 	endedAt := o.Now
 	if lapses && wasBehind {
 		endedAt = behindUntil
@@ -144,7 +157,7 @@ func (t *Tracker) endPeriod(lastDate, step int64) {
 	}
 }
 
-// addClosed keeps those of the periods whose clock has turned out slow.
+// addClosed adds to Record.Closed those periods whose clock has turned out slow. The list is sorted by corrected end.
 func (t *Tracker) addClosed(periods []Period) {
 	all := slices.Concat(t.record.Closed, periods)
 	all = slices.DeleteFunc(all, func(p Period) bool { return p.Lag <= tolerance || p.Running })
@@ -156,8 +169,8 @@ func (t *Tracker) addClosed(periods []Period) {
 
 func newest(periods []Period) []Period { return periods[max(len(periods)-periodsMax, 0):] }
 
-// Learn takes the Records of the peers, whose data this process may take over. A peer that is down has no Open periods
-// there.
+// Learn merges the Records of the peers, because this process may take over data that their clocks have dated. The
+// caller leaves out the Open periods of a peer that is down.
 func (t *Tracker) Learn(peers []Record) {
 	r := &t.record
 	before := *t

@@ -4,9 +4,9 @@ package tokenbucket
 // Bucket is a token bucket that gains rate tokens a second, and holds those of window seconds at most. Each call names
 // the rate, which must be positive. Times are seconds on any clock. The zero value is full.
 type Bucket struct {
-	missing float64 // how many tokens the bucket lacked at the time at; more than it holds if it is in debt
-	rate    float64
-	at      float64
+	missing float64 // the tokens that the bucket lacked at its last use; more than its capacity if it is in debt
+	rate    float64 // of the last use
+	at      float64 // the time of the last use
 }
 
 // Use takes tokens, on credit if there are too few, and returns the seconds until the debt is paid. A negative amount

@@ -34,19 +34,25 @@ func (r *reader) ReadAt(p []byte, off int64) (int, error) {
 	size := (skip + len(p) + blockBytes - 1) / blockBytes * blockBytes
 	if len(r.blocks) < size {
 		buf := make([]byte, size+blockBytes)
-		r.blocks = buf[blockBytes-int(uintptr(unsafe.Pointer(&buf[0]))%blockBytes):][:size]
+		misalignment := int(uintptr(unsafe.Pointer(&buf[0])) % blockBytes)
+		r.blocks = buf[blockBytes-misalignment:][:size]
 	}
 
 	got, err := r.f.ReadAt(r.blocks[:size], off-int64(skip))
 	n := copy(p, r.blocks[min(skip, got):got])
-	switch {
-	case n == len(p):
+	if n == len(p) {
 		return n, nil
-	case errors.Is(err, syscall.EINVAL) && setDirect(r.f, false) == nil: // also the unaligned read after a short one
-		r.cached = true
-		return r.f.ReadAt(p, off)
 	}
-	return n, err
+	if !errors.Is(err, syscall.EINVAL) {
+		return n, err
+	}
+
+	// The file system refuses direct reads, or os.File has continued a short read at an unaligned offset.
+	if setDirect(r.f, false) != nil {
+		return n, err
+	}
+	r.cached = true
+	return r.f.ReadAt(p, off)
 }
 
 func setDirect(f *os.File, on bool) error {

@@ -18,6 +18,9 @@ const (
 // Pool is a queue of functions and the goroutines that run them. Its members are the connections that use it.
 // Idle goroutines end when the pool has no members.
 // Create one with New. All methods are safe for concurrent use.
+//
+// A goroutine is active (it takes functions from the queue), idle (it waits on wanted), or possibly blocked (its
+// function has called MayBlock). While the queue has functions, at least one goroutine is active.
 type Pool struct {
 	mu struct {
 		sync.Mutex
@@ -78,7 +81,9 @@ func (p *Pool) Run(fn func(*Worker)) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.mu.queue = append(p.mu.queue, fn)
-	if active := p.active.Load(); active < p.activeMax && len(p.mu.queue)-p.mu.head > backlog*int(active) {
+	active := p.active.Load()
+	queued := len(p.mu.queue) - p.mu.head
+	if active < p.activeMax && queued > backlog*int(active) {
 		p.addWorkerLocked()
 	}
 }

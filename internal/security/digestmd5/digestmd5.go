@@ -94,39 +94,39 @@ func Challenge(nonce string) []byte {
 // identity. Its running time reveals neither whether a user exists nor how wrong a response is. Every error wraps
 // ErrRefused.
 func Verify(nonce string, response []byte, users map[string]Key) (user string, proof []byte, err error) {
-	d, err := parse(response, ResponseBytesMax, "username", "realm", "nonce", "cnonce", "nc", "qop", "digest-uri", "response", "charset", "authzid")
+	fields, err := parse(response, ResponseBytesMax, "username", "realm", "nonce", "cnonce", "nc", "qop", "digest-uri", "response", "charset", "authzid")
 	if err != nil {
 		return "", nil, err
 	}
 
 	for _, name := range []string{"username", "nonce", "cnonce", "digest-uri", "response"} {
-		if _, present := d[name]; !present {
+		if _, present := fields[name]; !present {
 			return "", nil, refused("a response without %s", name)
 		}
 	}
 
-	for _, want := range [][2]string{{"nc", nonceCount}, {"qop", protection}, {"charset", charset}} {
-		if got, present := d[want[0]]; present && got != want[1] {
-			return "", nil, refused("%s is %.40q, not %s", want[0], got, want[1])
+	for _, want := range []struct{ name, value string }{{"nc", nonceCount}, {"qop", protection}, {"charset", charset}} {
+		if got, present := fields[want.name]; present && got != want.value {
+			return "", nil, refused("%s is %.40q, not %s", want.name, got, want.value)
 		}
 	}
 	switch {
-	case d["realm"] != Realm:
-		return "", nil, refused("realm %.40q is not %s", d["realm"], Realm)
-	case !strings.EqualFold(d["digest-uri"], URI):
-		return "", nil, refused("digest-uri %.60q is not %s", d["digest-uri"], URI)
-	case nonce == "" || d["nonce"] != nonce:
+	case fields["realm"] != Realm:
+		return "", nil, refused("realm %.40q is not %s", fields["realm"], Realm)
+	case !strings.EqualFold(fields["digest-uri"], URI):
+		return "", nil, refused("digest-uri %.60q is not %s", fields["digest-uri"], URI)
+	case nonce == "" || fields["nonce"] != nonce:
 		return "", nil, refused("not a response to the challenge")
 	}
 
-	user = d["username"]
+	user = fields["username"]
 	key, known := users[user] // an unknown user takes the same path with a zero key
-	e := exchange{key: key, nonce: nonce, cnonce: d["cnonce"], uri: d["digest-uri"]}
-	if id, present := d["authzid"]; present {
+	e := exchange{key: key, nonce: nonce, cnonce: fields["cnonce"], uri: fields["digest-uri"]}
+	if id, present := fields["authzid"]; present {
 		e.authzid = &id
 	}
 
-	equal := subtle.ConstantTimeCompare([]byte(e.response(clientMethod)), []byte(d["response"])) == 1
+	equal := subtle.ConstantTimeCompare([]byte(e.response(clientMethod)), []byte(fields["response"])) == 1
 	if !equal || !known {
 		return "", nil, refused("user %.60q: wrong name or password", user)
 	}
@@ -136,36 +136,37 @@ func Verify(nonce string, response []byte, users map[string]Key) (user string, p
 // Respond returns the client's response to a challenge. cnonce is the client's nonce, with the same requirements as
 // that of Challenge. Pass proof to CheckProof together with the server's next token.
 func Respond(challenge []byte, user, password, cnonce string) (response []byte, proof string, err error) {
-	d, err := parse(challenge, ChallengeBytesMax, "realm", "nonce", "qop", "charset", "algorithm")
+	fields, err := parse(challenge, ChallengeBytesMax, "realm", "nonce", "qop", "charset", "algorithm")
 	if err != nil {
 		return nil, "", err
 	}
 
-	switch cs, present := d["charset"]; {
-	case d["algorithm"] != algorithm:
-		return nil, "", refused("algorithm %.40q is not %s", d["algorithm"], algorithm)
-	case d["nonce"] == "":
+	switch cs, present := fields["charset"]; {
+	case fields["algorithm"] != algorithm:
+		return nil, "", refused("algorithm %.40q is not %s", fields["algorithm"], algorithm)
+	case fields["nonce"] == "":
 		return nil, "", refused("a challenge without nonce")
 	case present && cs != charset:
 		return nil, "", refused("charset %.40q is not %s", cs, charset)
 	}
-	if qop, present := d["qop"]; present && !slices.ContainsFunc(strings.Split(qop, ","), func(p string) bool { return strings.TrimSpace(p) == protection }) {
+	isSupported := func(offered string) bool { return strings.TrimSpace(offered) == protection }
+	if qop, present := fields["qop"]; present && !slices.ContainsFunc(strings.Split(qop, ","), isSupported) {
 		return nil, "", refused("the server wants the protection %.40q", qop)
 	}
 
-	e := exchange{key: NewKey(user, d["realm"], password), nonce: d["nonce"], cnonce: cnonce, uri: URI}
+	e := exchange{key: NewKey(user, fields["realm"], password), nonce: fields["nonce"], cnonce: cnonce, uri: URI}
 	response = fmt.Appendf(nil, `charset=%s,username=%s,realm=%s,nonce=%s,nc=%s,cnonce=%s,digest-uri="%s",response=%s,qop=%s`,
-		charset, quote(user), quote(d["realm"]), quote(e.nonce), nonceCount, quote(cnonce), URI, e.response(clientMethod), protection)
+		charset, quote(user), quote(fields["realm"]), quote(e.nonce), nonceCount, quote(cnonce), URI, e.response(clientMethod), protection)
 	return response, e.response(""), nil
 }
 
 // CheckProof checks the token by which a server shows that it knows the password.
 func CheckProof(token []byte, proof string) error {
-	d, err := parse(token, ChallengeBytesMax, "rspauth")
+	fields, err := parse(token, ChallengeBytesMax, "rspauth")
 	if err != nil {
 		return err
 	}
-	if subtle.ConstantTimeCompare([]byte(d["rspauth"]), []byte(proof)) != 1 {
+	if subtle.ConstantTimeCompare([]byte(fields["rspauth"]), []byte(proof)) != 1 {
 		return refused("the server does not know the password")
 	}
 	return nil
@@ -177,6 +178,6 @@ func quote(s string) string { return `"` + quoted.Replace(s) + `"` }
 
 // User returns the user that a response claims to be of, or "" if it is malformed. Only Verify proves the claim.
 func User(response []byte) string {
-	d, _ := parse(response, ResponseBytesMax, "username")
-	return d["username"]
+	fields, _ := parse(response, ResponseBytesMax, "username")
+	return fields["username"]
 }

@@ -14,8 +14,9 @@ import (
 // followPeriod is how long Follow trusts what it has read.
 const followPeriod = time.Second
 
-// Follow returns a function that tells how a user's password in a file differs from that in loaded, the users with whom
-// a server was configured. The password of a removed user is empty. The function is safe for concurrent use.
+// Follow lets a server pick up changed passwords without a restart. loaded has the users and passwords that the server
+// was configured with. The returned function gives a user's present password in the file, and whether that differs from
+// loaded. The password of a removed user is empty. The function is safe for concurrent use.
 //
 // read returns the file's present users, and is called once a second at most. If it fails, as for a half-written file,
 // the former users stay, and log gets one warning. A nil log is slog.Default.
@@ -59,7 +60,7 @@ func (f *follower) password(user string) (password string, changed bool) {
 	return f.mu.users[user], f.mu.users[user] != f.loaded[user]
 }
 
-// beginRead reports whether the caller must read the file. Others do not wait for it.
+// beginRead reports whether the caller must read the file. Meanwhile other callers use the former passwords.
 func (f *follower) beginRead() bool {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -75,13 +76,14 @@ func (f *follower) beginRead() bool {
 func (f *follower) endRead(users map[string]string, err error) (firstFailure bool) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	firstFailure = err != nil && !f.mu.failing
+	wasFailing := f.mu.failing
 	f.mu.reading = false
 	f.mu.failing = err != nil
-	if err == nil {
-		f.mu.users = users
+	if err != nil {
+		return !wasFailing
 	}
-	return firstFailure
+	f.mu.users = users
+	return false
 }
 
 // Except wraps a function that Follow has returned, so that it reports no change for own, the user as whom this process

@@ -27,11 +27,11 @@ func newDecrypter(password string, iterations int) *decrypter {
 	return &decrypter{password: password, utf16Password: append(utf16BE(password), 0, 0), iterations: iterations}
 }
 
-func (l *decrypter) spend(iterations int) error {
-	if iterations < 1 || iterations > l.iterations {
+func (dec *decrypter) spend(iterations int) error {
+	if iterations < 1 || iterations > dec.iterations {
 		return fmt.Errorf("%d iterations of a key derivation: none, or with others more than %d", iterations, iterationsMax)
 	}
-	l.iterations -= iterations
+	dec.iterations -= iterations
 	return nil
 }
 
@@ -106,12 +106,12 @@ type encryptedKey struct {
 }
 
 // openKey decrypts an EncryptedPrivateKeyInfo.
-func (l *decrypter) openKey(der []byte) ([]byte, error) {
+func (dec *decrypter) openKey(der []byte) ([]byte, error) {
 	var e encryptedKey
 	if err := unmarshal(der, &e); err != nil {
 		return nil, err
 	}
-	plain, err := l.open(e.Algorithm, e.Data)
+	plain, err := dec.open(e.Algorithm, e.Data)
 	if errors.Is(err, ErrPassword) {
 		err = errKeyPassword
 	}
@@ -119,14 +119,14 @@ func (l *decrypter) openKey(der []byte) ([]byte, error) {
 }
 
 // open decrypts data whose plaintext must be one DER sequence. That check detects a wrong password if there is no MAC.
-func (l *decrypter) open(a pkix.AlgorithmIdentifier, data []byte) ([]byte, error) {
+func (dec *decrypter) open(a pkix.AlgorithmIdentifier, data []byte) ([]byte, error) {
 	var e *encryption
 	var key, iv []byte
 	var err error
 	if a.Algorithm.Equal(oidPBES2) {
-		e, key, iv, err = l.pbes2(a.Parameters.FullBytes)
+		e, key, iv, err = dec.pbes2(a.Parameters.FullBytes)
 	} else {
-		e, key, iv, err = l.pkcs12(a)
+		e, key, iv, err = dec.pkcs12(a)
 	}
 	if err != nil {
 		return nil, err
@@ -145,7 +145,7 @@ func (l *decrypter) open(a pkix.AlgorithmIdentifier, data []byte) ([]byte, error
 }
 
 // pbes2 derives a key as RFC 8018 says in section 6.2.
-func (l *decrypter) pbes2(parameters []byte) (e *encryption, key, iv []byte, err error) {
+func (dec *decrypter) pbes2(parameters []byte) (e *encryption, key, iv []byte, err error) {
 	var p struct {
 		Derivation struct {
 			Algorithm  asn1.ObjectIdentifier
@@ -165,7 +165,8 @@ func (l *decrypter) pbes2(parameters []byte) (e *encryption, key, iv []byte, err
 	if err := unmarshal(parameters, &p); err != nil {
 		return nil, nil, nil, err
 	}
-	d, h := p.Derivation.Parameters, &digests[0] // HMAC-SHA1 is the default
+	d := p.Derivation.Parameters
+	h := &digests[0] // HMAC-SHA1 is the default
 	if d.HMAC.Algorithm != nil {
 		h = digestOf(d.HMAC.Algorithm)
 	}
@@ -175,15 +176,15 @@ func (l *decrypter) pbes2(parameters []byte) (e *encryption, key, iv []byte, err
 	if unknownAlgorithm || (d.KeyBytes != 0 && d.KeyBytes != e.keyBytes) {
 		return nil, nil, nil, fmt.Errorf("encrypted by %s with a key of %s and %s, which is not supported", p.Encryption.Algorithm, p.Derivation.Algorithm, d.HMAC.Algorithm)
 	}
-	if err := l.spend(d.Iterations); err != nil {
+	if err := dec.spend(d.Iterations); err != nil {
 		return nil, nil, nil, err
 	}
-	key, err = pbkdf2.Key(h.hash, l.password, d.Salt, d.Iterations, e.keyBytes)
+	key, err = pbkdf2.Key(h.hash, dec.password, d.Salt, d.Iterations, e.keyBytes)
 	return e, key, p.Encryption.IV, err
 }
 
 // pkcs12 derives a key as RFC 7292 says in appendix C.
-func (l *decrypter) pkcs12(a pkix.AlgorithmIdentifier) (e *encryption, key, iv []byte, err error) {
+func (dec *decrypter) pkcs12(a pkix.AlgorithmIdentifier) (e *encryption, key, iv []byte, err error) {
 	if e = encryptionOf(pkcs12Encryptions, a.Algorithm); e == nil {
 		return nil, nil, nil, fmt.Errorf("encrypted by %s, which is not supported", a.Algorithm)
 	}
@@ -194,11 +195,11 @@ func (l *decrypter) pkcs12(a pkix.AlgorithmIdentifier) (e *encryption, key, iv [
 	if err := unmarshal(a.Parameters.FullBytes, &p); err != nil {
 		return nil, nil, nil, err
 	}
-	if err := l.spend(p.Iterations); err != nil {
+	if err := dec.spend(p.Iterations); err != nil {
 		return nil, nil, nil, err
 	}
-	key = derive(&digests[0], deriveKey, l.utf16Password, p.Salt, p.Iterations, e.keyBytes)
-	return e, key, derive(&digests[0], deriveIV, l.utf16Password, p.Salt, p.Iterations, 8), nil
+	key = derive(&digests[0], deriveKey, dec.utf16Password, p.Salt, p.Iterations, e.keyBytes)
+	return e, key, derive(&digests[0], deriveIV, dec.utf16Password, p.Salt, p.Iterations, 8), nil
 }
 
 // The purposes that derive accepts.

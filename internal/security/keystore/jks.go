@@ -146,7 +146,8 @@ func openJKSKey(sealed, secret []byte) ([]byte, error) {
 		return nil, fmt.Errorf("a private key protected by %s, which is not supported", e.Algorithm.Algorithm)
 	}
 
-	block, end := e.Data[:sha1.Size], len(e.Data)-sha1.Size
+	block := e.Data[:sha1.Size]
+	end := len(e.Data) - sha1.Size
 	plain := slices.Clone(e.Data[sha1.Size:end])
 	for rest := plain; len(rest) > 0; rest = rest[min(sha1.Size, len(rest)):] {
 		block = sha1Of(secret, block)

@@ -99,7 +99,7 @@ func readStore(data []byte, p passwords, iterations int) (*Store, error) {
 
 // readPEM parses PEM text. As in crypto/tls, only the first private key is used. If there is a key, all certificates
 // form its chain, leaf first.
-func readPEM(data []byte, l *decrypter) (*Store, error) {
+func readPEM(data []byte, dec *decrypter) (*Store, error) {
 	var certs []*x509.Certificate
 	var private crypto.Signer
 	for block, rest := pem.Decode(data); block != nil; block, rest = pem.Decode(rest) {
@@ -110,21 +110,12 @@ func readPEM(data []byte, l *decrypter) (*Store, error) {
 				return nil, err
 			}
 			certs = append(certs, c)
-		case private != nil || !strings.HasSuffix(block.Type, "PRIVATE KEY"):
-		case block.Headers["DEK-Info"] != "":
-			return nil, errors.New("the private key is encrypted in the old form of PEM, which is not supported: convert it with openssl pkcs8 -topk8")
-		default:
-			der := block.Bytes
-			err := error(nil)
-			if block.Type == "ENCRYPTED PRIVATE KEY" {
-				der, err = l.openKey(der)
-			}
-			if err == nil {
-				private, err = parseKey(der)
-			}
+		case private == nil && strings.HasSuffix(block.Type, "PRIVATE KEY"):
+			key, err := parsePEMKey(block, dec)
 			if err != nil {
 				return nil, err
 			}
+			private = key
 		}
 	}
 
@@ -136,6 +127,21 @@ func readPEM(data []byte, l *decrypter) (*Store, error) {
 		return nil, err
 	}
 	return &Store{Keys: []Key{k}}, nil
+}
+
+// parsePEMKey returns the private key in a block, decrypted if need be.
+func parsePEMKey(block *pem.Block, dec *decrypter) (crypto.Signer, error) {
+	if block.Headers["DEK-Info"] != "" {
+		return nil, errors.New("the private key is encrypted in the old form of PEM, which is not supported: convert it with openssl pkcs8 -topk8")
+	}
+	if block.Type != "ENCRYPTED PRIVATE KEY" {
+		return parseKey(block.Bytes)
+	}
+	der, err := dec.openKey(block.Bytes)
+	if err != nil {
+		return nil, err
+	}
+	return parseKey(der)
 }
 
 // parseKey reads a private key in PKCS8, PKCS1 or SEC 1.

@@ -63,21 +63,21 @@ type (
 )
 
 func readPKCS12(data []byte, p passwords, iterations int) (*Store, error) {
-	l := newDecrypter(p.store, iterations)
-	keys := l
+	dec := newDecrypter(p.store, iterations)
+	keyDec := dec
 	if p.key != p.store {
-		keys = newDecrypter(p.key, iterations)
+		keyDec = newDecrypter(p.key, iterations)
 	}
-	s, err := openPKCS12(data, l, keys)
+	s, err := openPKCS12(data, dec, keyDec)
 	if p.store == "" && errors.Is(err, ErrPassword) {
-		l.utf16Password = nil // some tools encode the empty password without the final zeros
-		s, err = openPKCS12(data, l, keys)
+		dec.utf16Password = nil // some tools encode the empty password without the final zeros
+		s, err = openPKCS12(data, dec, keyDec)
 	}
 	return s, err
 }
 
 // openPKCS12 parses a PFX, which consists of a version, the contents and an optional MAC of the contents.
-func openPKCS12(data []byte, l, keys *decrypter) (*Store, error) {
+func openPKCS12(data []byte, dec, keyDec *decrypter) (*Store, error) {
 	pfx, err := sequence(data)
 	if err != nil {
 		return nil, err
@@ -95,7 +95,7 @@ func openPKCS12(data []byte, l, keys *decrypter) (*Store, error) {
 	}
 
 	if len(pfx) == 3 {
-		if err := checkMAC(pfx[2].FullBytes, safes, l); err != nil {
+		if err := checkMAC(pfx[2].FullBytes, safes, dec); err != nil {
 			return nil, err
 		}
 	}
@@ -107,18 +107,18 @@ func openPKCS12(data []byte, l, keys *decrypter) (*Store, error) {
 
 	var c contents
 	for _, p := range parts {
-		bags, err := openContent(p.FullBytes, l)
+		bags, err := openContent(p.FullBytes, dec)
 		if err != nil {
 			return nil, err
 		}
-		if err := c.add(bags, keys); err != nil {
+		if err := c.add(bags, keyDec); err != nil {
 			return nil, err
 		}
 	}
 	return c.store()
 }
 
-func checkMAC(der, safes []byte, l *decrypter) error {
+func checkMAC(der, safes []byte, dec *decrypter) error {
 	var m macData
 	if err := unmarshal(der, &m); err != nil {
 		return err
@@ -128,11 +128,11 @@ func checkMAC(der, safes []byte, l *decrypter) error {
 	if a == nil {
 		return fmt.Errorf("its MAC is %s, which is not supported", m.Mac.Algorithm.Algorithm)
 	}
-	if err := l.spend(m.Iterations); err != nil {
+	if err := dec.spend(m.Iterations); err != nil {
 		return err
 	}
 
-	h := hmac.New(a.hash, derive(a, deriveMAC, l.utf16Password, m.Salt, m.Iterations, a.hash().Size()))
+	h := hmac.New(a.hash, derive(a, deriveMAC, dec.utf16Password, m.Salt, m.Iterations, a.hash().Size()))
 	h.Write(safes)
 	if !hmac.Equal(h.Sum(nil), m.Mac.Digest) {
 		return ErrPassword
@@ -154,7 +154,7 @@ func plainContent(der []byte) (data []byte, err error) {
 }
 
 // openContent returns the data of a ContentInfo, decrypted if need be.
-func openContent(der []byte, l *decrypter) ([]byte, error) {
+func openContent(der []byte, dec *decrypter) ([]byte, error) {
 	var info contentInfo
 	if err := unmarshal(der, &info); err != nil {
 		return nil, err
@@ -166,7 +166,7 @@ func openContent(der []byte, l *decrypter) ([]byte, error) {
 	if err := unmarshal(info.Content.Bytes, &e); err != nil {
 		return nil, err
 	}
-	return l.open(e.Content.Algorithm, e.Content.Data)
+	return dec.open(e.Content.Algorithm, e.Content.Data)
 }
 
 // contents collects keys and certificates, which PKCS12 stores in any order.
@@ -188,7 +188,7 @@ type certificate struct {
 
 // add parses a sequence of safe bags. It skips bags that hold neither a key nor a certificate, such as secrets and
 // CRLs.
-func (c *contents) add(der []byte, l *decrypter) error {
+func (c *contents) add(der []byte, dec *decrypter) error {
 	bags, err := sequence(der)
 	if err != nil {
 		return err
@@ -199,37 +199,54 @@ func (c *contents) add(der []byte, l *decrypter) error {
 		if err := unmarshal(raw.FullBytes, &b); err != nil {
 			return err
 		}
-		key := b.Value.Bytes
-		switch {
-		case b.Type.Equal(oidShroudedBag):
-			if key, err = l.openKey(key); err != nil {
-				return err
-			}
-			fallthrough
-		case b.Type.Equal(oidKeyBag):
-			private, err := parseKey(key)
-			if err != nil {
-				return err
-			}
-			if len(c.keys) == keysMax {
-				return errKeys
-			}
-			c.keys = append(c.keys, privateKey{private, b.attribute(oidLocalKeyID)})
-		case b.Type.Equal(oidCertBag):
-			var bag certBag
-			if err := unmarshal(key, &bag); err != nil {
-				return err
-			}
-			if !bag.Type.Equal(oidX509) {
-				continue
-			}
-			cert, err := x509.ParseCertificate(bag.Data)
-			if err != nil {
-				return err
-			}
-			c.certs = append(c.certs, &certificate{cert, b.attribute(oidLocalKeyID), b.attribute(oidTrustedUsage) != nil})
+		if err := c.addBag(&b, dec); err != nil {
+			return err
 		}
 	}
+	return nil
+}
+
+func (c *contents) addBag(b *safeBag, dec *decrypter) error {
+	switch {
+	case b.Type.Equal(oidShroudedBag): // an encrypted key
+		der, err := dec.openKey(b.Value.Bytes)
+		if err != nil {
+			return err
+		}
+		return c.addKey(der, b.attribute(oidLocalKeyID))
+	case b.Type.Equal(oidKeyBag):
+		return c.addKey(b.Value.Bytes, b.attribute(oidLocalKeyID))
+	case b.Type.Equal(oidCertBag):
+		return c.addCertificate(b)
+	}
+	return nil
+}
+
+func (c *contents) addKey(der, id []byte) error {
+	private, err := parseKey(der)
+	if err != nil {
+		return err
+	}
+	if len(c.keys) == keysMax {
+		return errKeys
+	}
+	c.keys = append(c.keys, privateKey{private, id})
+	return nil
+}
+
+func (c *contents) addCertificate(b *safeBag) error {
+	var bag certBag
+	if err := unmarshal(b.Value.Bytes, &bag); err != nil {
+		return err
+	}
+	if !bag.Type.Equal(oidX509) {
+		return nil
+	}
+	cert, err := x509.ParseCertificate(bag.Data)
+	if err != nil {
+		return err
+	}
+	c.certs = append(c.certs, &certificate{Certificate: cert, id: b.attribute(oidLocalKeyID), trusted: b.attribute(oidTrustedUsage) != nil})
 	return nil
 }
 
@@ -289,7 +306,8 @@ func (c *contents) chain(leaf *x509.Certificate) []*x509.Certificate {
 		if issuer == nil {
 			break
 		}
-		chain, last = append(chain, issuer), issuer
+		chain = append(chain, issuer)
+		last = issuer
 	}
 	return chain
 }
@@ -301,15 +319,16 @@ func sequence(der []byte) (parts []asn1.RawValue, err error) {
 }
 
 func unmarshal(der []byte, v any) error {
-	rest, err := asn1.Unmarshal(der, v)
-	if err == nil && len(rest) > 0 {
-		err = errors.New("there are bytes behind its end")
-	}
+	const prefix = "damaged, or not DER: "
 	if bytes.HasPrefix(der, []byte{0x30, 0x80}) {
-		err = errors.New("BER with indefinite lengths is not supported: write it anew with keytool -importkeystore -deststoretype PKCS12")
+		return errors.New(prefix + "BER with indefinite lengths is not supported: write it anew with keytool -importkeystore -deststoretype PKCS12")
 	}
+	rest, err := asn1.Unmarshal(der, v)
 	if err != nil {
-		return fmt.Errorf("damaged, or not DER: %w", err)
+		return fmt.Errorf(prefix+"%w", err)
+	}
+	if len(rest) > 0 {
+		return errors.New(prefix + "there are bytes behind its end")
 	}
 	return nil
 }

@@ -19,7 +19,8 @@ const (
 )
 
 // Explain wraps the error of a connection's handshake or first read in ErrDiffer, if a secret is its cause. It returns
-// any other error as it is. cfg is this end's configuration, and may be nil. Explain serves the log, and admits nobody.
+// any other error as it is. cfg is this end's configuration, and may be nil. Explain only improves messages: no access
+// decision depends on it.
 func Explain(cfg *tls.Config, err error) error {
 	if cfg == nil || err == nil || errors.Is(err, ErrDiffer) {
 		return err
@@ -53,7 +54,8 @@ func difference(cfg *tls.Config, err error) string {
 	return ""
 }
 
-// IsUsedBy reports whether cfg shows a certificate that TLS has made. Like Explain, it serves only the log.
+// IsUsedBy reports whether cfg presents a certificate that [TLS] has derived from a secret. It goes by the issuer's
+// name alone, so use it only for messages.
 func IsUsedBy(cfg *tls.Config) bool {
 	return cfg != nil && len(cfg.Certificates) > 0 && isFromSecret(cfg.Certificates[0].Leaf)
 }

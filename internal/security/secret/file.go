@@ -93,7 +93,7 @@ func Keep(name string) error {
 	if isPrivate(info) || !keepsModes(filepath.Dir(name)) {
 		return nil
 	}
-	return os.Chmod(name, 0o600) // a copy of the directory, or Kubernetes' fsGroup, has opened it
+	return os.Chmod(name, 0o600) // copying the directory, or Kubernetes' fsGroup, has widened the mode
 }
 
 func isPrivate(info fs.FileInfo) bool { return info.Mode().Perm()&0o077 == 0 }

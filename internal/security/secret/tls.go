@@ -25,8 +25,9 @@ const (
 	holderName = "vivarium"
 )
 
-// TLS returns the configuration of a process that has the secrets in a file. The first secret signs its certificate,
-// and the certificates of all are accepted. With hosts, the process can also serve, under these names and on loopback.
+// TLS returns a configuration for mutual TLS among the processes that share a secret in file. Each secret yields a
+// certificate authority. The first one signs this process's certificate, and all are trusted, so that a secret can be
+// rotated. With hosts, the process can also serve, under these names and on loopback.
 func TLS(file string, hosts ...string) (*tls.Config, error) {
 	secrets, err := read(file)
 	if err != nil {

@@ -1,11 +1,9 @@
 package tlsrenew
 
 import (
-	"cmp"
 	"crypto/tls"
 	"crypto/x509"
 	"log/slog"
-	"reflect"
 	"slices"
 	"time"
 
@@ -15,6 +13,9 @@ import (
 // Callers clone and edit the tls.Config that Load has filled, and each copy must still get renewed certificates. So
 // Load marks the configuration with an origin, which survives Clone. At each handshake, renew clones the configuration
 // in use, and replaces only those values that are still the ones that Load read from the files.
+//
+// Load also sets GetConfigForClient (the "loaded callback"), so that servers of other libraries get renewed files too.
+// callback.go has that part.
 
 // origin marks a configuration as loaded, and says which of its values came from the files.
 type origin struct {
@@ -94,18 +95,14 @@ func LogTo(c *tls.Config, log *slog.Logger) {
 // renewed returns a copy of c in which the values that came from files are what the files hold now.
 func renewed(c *tls.Config) *tls.Config {
 	if hasLoadedCallback(c) {
-		c, _ = c.GetConfigForClient(&tls.ClientHelloInfo{Conn: configConn{config: c}}) // never nil for an configConn
+		// The callback knows its origin even if c has lost the mark. For a configConn it always has a result.
+		c, _ = c.GetConfigForClient(&tls.ClientHelloInfo{Conn: configConn{config: c}})
 		return c
 	}
 	if o := originOf(c); o != nil {
 		return o.renew(c)
 	}
 	return c.Clone()
-}
-
-// hasLoadedCallback reports whether c's GetConfigForClient is one that Load has set, and not a function of the caller.
-func hasLoadedCallback(c *tls.Config) bool {
-	return sameMethod(c.GetConfigForClient, (*origin)(nil).configForClient)
 }
 
 // renew is like renewed, for the values that came from o's files.
@@ -121,101 +118,17 @@ func (o *origin) renew(c *tls.Config) *tls.Config {
 		}
 	}
 
-	if now.pool != o.first.pool && o.pool.Equal(o.first.pool) {
-		for _, pool := range []**x509.CertPool{&c.RootCAs, &c.ClientCAs} {
-			if *pool == o.pool {
-				*pool = now.pool
-			}
-		}
+	trustRenewed := now.pool != o.first.pool
+	if !trustRenewed || !o.pool.Equal(o.first.pool) { // a pool that the caller has added to stays as it is
+		return c
+	}
+	if c.RootCAs == o.pool {
+		c.RootCAs = now.pool
+	}
+	if c.ClientCAs == o.pool {
+		c.ClientCAs = now.pool
 	}
 	return c
-}
-
-// configForClient is GetConfigForClient of a loaded configuration and of its copies. Its result replaces the whole
-// configuration of a handshake, so it has to start from the copy that is in use.
-func (o *origin) configForClient(hello *tls.ClientHelloInfo) (*tls.Config, error) {
-	inUse, known := handshakeConfig(hello)
-	switch {
-	case !known:
-		return nil, nil // the handshake keeps its configuration, which Serving renews
-	case inUse != nil && originOf(inUse) == o:
-		return o.renew(inUse), nil
-	case inUse != nil && hasLoadedCallback(inUse):
-		return o.mergeUnmarked(inUse), nil
-	}
-	return o.renew(o.loaded), nil // the caller's own callback has chosen these files
-}
-
-// mergeUnmarked serves a configuration that has o's callback without o's mark: the caller has built it field by field,
-// or has called BuildNameToCertificate on a copy. The result has the settings of c, the loaded configuration's where c
-// has none, and the checks of both.
-func (o *origin) mergeUnmarked(c *tls.Config) *tls.Config {
-	c, loaded := o.renew(c), o.renew(o.loaded)
-	//lint:ignore SA1019 see originKey
-	if c.NameToCertificate == nil && len(loaded.Certificates) > 0 { // beside a callback, c's own are placeholders
-		c.Certificates = loaded.Certificates
-	}
-
-	if c.GetCertificate == nil {
-		c.GetCertificate = loaded.GetCertificate
-	}
-	o.mark(c)
-	if c.CipherSuites == nil {
-		c.CipherSuites = loaded.CipherSuites
-	}
-
-	if c.CurvePreferences == nil {
-		c.CurvePreferences = loaded.CurvePreferences
-	}
-	if c.NextProtos == nil {
-		c.NextProtos = loaded.NextProtos
-	}
-
-	c.RootCAs = cmp.Or(c.RootCAs, loaded.RootCAs)
-	c.ClientCAs = cmp.Or(c.ClientCAs, loaded.ClientCAs)
-	c.MinVersion = max(c.MinVersion, loaded.MinVersion)
-	c.MaxVersion = cmp.Or(c.MaxVersion, loaded.MaxVersion)
-	c.ClientAuth = max(c.ClientAuth, loaded.ClientAuth)
-	c.SessionTicketsDisabled = c.SessionTicketsDisabled || loaded.SessionTicketsDisabled
-	if own, base := c.VerifyConnection, loaded.VerifyConnection; own == nil {
-		c.VerifyConnection = base
-	} else if base != nil {
-		c.VerifyConnection = func(state tls.ConnectionState) error { return cmp.Or(own(state), base(state)) }
-	}
-
-	if own, base := c.VerifyPeerCertificate, loaded.VerifyPeerCertificate; own == nil {
-		c.VerifyPeerCertificate = base
-	} else if base != nil {
-		c.VerifyPeerCertificate = func(raw [][]byte, chains [][]*x509.Certificate) error {
-			return cmp.Or(own(raw, chains), base(raw, chains))
-		}
-	}
-	return c
-}
-
-// handshakeConfig returns the configuration of the handshake that hello belongs to; nil for a hello that a caller made
-// up.
-//
-// crypto/tls has no accessor for that configuration, so the field is read by reflection. A server of another library,
-// such as net/http, needs this to get both a clone's settings and renewed files. If Go removes the field, known is
-// false: such a server then keeps its settings but loses renewal, and TestOtherServersKeepSettingsAndRenew fails.
-func handshakeConfig(hello *tls.ClientHelloInfo) (c *tls.Config, known bool) {
-	if hello == nil {
-		return nil, true
-	}
-	if d, ok := hello.Conn.(configConn); ok {
-		return d.config, true
-	}
-	field := reflect.ValueOf(hello).Elem().FieldByName("config")
-	if !field.IsValid() || field.Type() != reflect.TypeFor[*tls.Config]() {
-		return nil, false
-	}
-	return (*tls.Config)(field.UnsafePointer()), true
-}
-
-// sameMethod reports whether two method values are of one method, whatever their receivers.
-func sameMethod[F any](a, b F) bool {
-	return reflect.ValueOf(a).Pointer() == reflect.ValueOf(b).Pointer()
 }
 
 // CanServe reports whether c has a certificate, or a function of the caller that may give one.
@@ -238,8 +151,13 @@ func Expiry(c *tls.Config) (end time.Time, ok bool) {
 	}
 	for _, chain := range renewed(c).Certificates {
 		for _, der := range chain.Certificate {
-			if cert, err := x509.ParseCertificate(der); err == nil && (!ok || cert.NotAfter.Before(end)) {
-				end, ok = cert.NotAfter, true
+			cert, err := x509.ParseCertificate(der)
+			if err != nil {
+				continue
+			}
+			if !ok || cert.NotAfter.Before(end) {
+				end = cert.NotAfter
+				ok = true
 			}
 		}
 	}

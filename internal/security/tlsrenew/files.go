@@ -76,48 +76,65 @@ type tracked[T any] struct {
 	raw     Raw
 	value   T
 	err     error  // why raw has no value
-	pending bool   // raw is not in use
+	pending bool   // raw is not in use yet; each check tries it again, since a certificate may become valid later
 	logged  string // the last refusal that was logged
 }
 
 // first reads a store for the first time.
 func (t *tracked[T]) first(s Store[T]) (err error) {
-	if t.raw, err = s.Read(); err == nil && t.raw.Data != "" {
-		t.value, err = s.Parse(t.raw)
+	t.raw, err = s.Read()
+	if err != nil || t.raw.Data == "" {
+		return err
 	}
+	t.value, err = s.Parse(t.raw)
 	return err
 }
 
 // renew reads a store again. If it holds a new value that is complete and passes accept, renew stores that in inUse.
 func (t *tracked[T]) renew(s Store[T], inUse *T, accept func(T) error, log *slog.Logger) {
-	raw, err := s.Read()
-	if err == nil && raw != t.raw {
-		t.raw = raw
-		t.pending = true
-		t.logged = ""
-		if t.err = checkComplete(raw.Data); t.err == nil {
-			t.value, t.err = s.Parse(raw)
+	if err := t.reread(s, accept); err != nil {
+		if err.Error() != t.logged {
+			t.logged = err.Error()
+			log.Warn("TLS store has changed and cannot be used: the former content stays in use", "store", s.Name, "err", err)
 		}
+		return
 	}
 
-	if err == nil && t.pending {
-		if err = t.err; err == nil {
-			err = accept(t.value)
-		}
-	}
-
-	switch {
-	case err == nil && t.pending:
+	t.logged = ""
+	if t.pending {
 		*inUse = t.value
 		t.pending = false
-		t.logged = ""
 		log.Info("TLS store was read again", "store", s.Name)
-	case err == nil:
-		t.logged = ""
-	case err.Error() != t.logged:
-		t.logged = err.Error()
-		log.Warn("TLS store has changed and cannot be used: the former content stays in use", "store", s.Name, "err", err)
 	}
+}
+
+// reread reads a store, and parses it if it has changed. It returns an error if the store cannot be read, or if its
+// pending content must not be used.
+func (t *tracked[T]) reread(s Store[T], accept func(T) error) error {
+	raw, err := s.Read()
+	if err != nil {
+		return err
+	}
+	if raw != t.raw {
+		*t = tracked[T]{raw: raw, pending: true}
+		t.value, t.err = s.parseComplete(raw)
+	}
+
+	if !t.pending {
+		return nil
+	}
+	if t.err != nil {
+		return t.err
+	}
+	return accept(t.value)
+}
+
+// parseComplete is Parse for a file that another process may still be writing.
+func (s Store[T]) parseComplete(raw Raw) (value T, _ error) {
+	if err := checkComplete(raw.Data); err != nil {
+		return value, err
+	}
+	return s.Parse(raw)
 }
 
 // checkComplete refuses PEM with a block that is cut or damaged. Parsers skip such a block, and would return a chain
@@ -137,7 +154,9 @@ func checkComplete(data string) error {
 		rest = after
 	}
 
-	if blocks > 0 && (strings.Count(data, "-----BEGIN ") > blocks || strings.Contains("\n"+string(rest), "\n-")) {
+	skippedBlock := strings.Count(data, "-----BEGIN ") > blocks
+	endsInCutHeader := strings.Contains("\n"+string(rest), "\n-")
+	if blocks > 0 && (skippedBlock || endsInCutHeader) {
 		return errors.New("a PEM block is incomplete")
 	}
 	return nil
@@ -160,7 +179,8 @@ func (s *source) current() *content {
 	}
 
 	s.mu.Lock()
-	done, age := s.mu.checking, time.Since(s.mu.checked)
+	done := s.mu.checking
+	age := time.Since(s.mu.checked)
 	due := done == nil && age >= checkInterval
 	if due {
 		done = make(chan struct{})

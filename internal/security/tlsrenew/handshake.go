@@ -26,14 +26,15 @@ func Serving(c *tls.Config) *tls.Config {
 		}
 		chosen = renewed(cmp.Or(chosen, c))
 		if c.ClientAuth == tls.RequireAndVerifyClientCert && chosen.ClientAuth != c.ClientAuth {
-			chosen.ClientAuth, chosen.ClientCAs = c.ClientAuth, cmp.Or(chosen.ClientCAs, renewed(c).ClientCAs)
+			chosen.ClientAuth = c.ClientAuth
+			chosen.ClientCAs = cmp.Or(chosen.ClientCAs, renewed(c).ClientCAs)
 		}
 		return chosen, nil
 	}
 	return outer
 }
 
-// hasOwnCallback reports whether c has a GetConfigForClient of the caller.
+// hasOwnCallback reports whether c has a GetConfigForClient that the caller has set, and not Load.
 func hasOwnCallback(c *tls.Config) bool { return c.GetConfigForClient != nil && !hasLoadedCallback(c) }
 
 var errUnverified = errors.New("a certificate is required, and the client has shown none that was verified")
@@ -65,17 +66,10 @@ func Dialing(c *tls.Config, nc net.Conn, address string) (*tls.Config, error) {
 	}
 
 	if hasOwnCallback(c) {
-		chosen, err := c.GetConfigForClient(&tls.ClientHelloInfo{ServerName: out.ServerName, Conn: configConn{nc, c}})
+		err := applyOwnCallback(out, c, nc)
 		noFallback := out.RootCAs == nil && len(out.Certificates) == 0 && out.GetClientCertificate == nil
 		if err != nil && noFallback {
 			return nil, err
-		}
-		if err == nil && chosen != nil {
-			chosen = renewed(chosen)
-			out.RootCAs = cmp.Or(chosen.RootCAs, out.RootCAs)
-			if len(chosen.Certificates) > 0 {
-				out.Certificates = chosen.Certificates
-			}
 		}
 	}
 
@@ -85,7 +79,22 @@ func Dialing(c *tls.Config, nc net.Conn, address string) (*tls.Config, error) {
 	return out, nil
 }
 
-// verifyWithoutHostname makes c verify the server's chain against c.RootCAs, and then run the caller's checks.
+// applyOwnCallback calls c.GetConfigForClient, and copies the certificates and authorities of its result to out.
+func applyOwnCallback(out, c *tls.Config, nc net.Conn) error {
+	chosen, err := c.GetConfigForClient(&tls.ClientHelloInfo{ServerName: out.ServerName, Conn: configConn{nc, c}})
+	if err != nil || chosen == nil {
+		return err
+	}
+	chosen = renewed(chosen)
+	out.RootCAs = cmp.Or(chosen.RootCAs, out.RootCAs)
+	if len(chosen.Certificates) > 0 {
+		out.Certificates = chosen.Certificates
+	}
+	return nil
+}
+
+// verifyWithoutHostname makes c verify the server's chain against c.RootCAs, and then run the caller's checks. It drops
+// the two checks that Load has installed, verifyPeer and verifyConnection, which do not see a copy's own RootCAs.
 func (s *source) verifyWithoutHostname(c *tls.Config) {
 	if sameMethod(c.VerifyConnection, s.verifyConnection) {
 		c.VerifyConnection = nil

@@ -1,0 +1,270 @@
+package periodic
+
+import (
+	"cmp"
+	"context"
+	"crypto/rand"
+	"errors"
+	"fmt"
+	"log/slog"
+	"math/big"
+	"slices"
+	"time"
+
+	"github.com/vivarium-go/vivarium/internal/base/retry"
+	"github.com/vivarium-go/vivarium/internal/base/slowclock"
+	"github.com/vivarium-go/vivarium/mq"
+)
+
+const (
+	// standbyDelay is how long the other processes wait after a tick before they check that it was sent. Jitter can
+	// double the wait.
+	standbyDelay = time.Second
+	// attemptTimeout bounds a transaction, and so how long a killed process can hold up the queue's partition.
+	attemptTimeout = 10 * time.Second
+	// failuresMax bounds the doublings of the pause after a failure.
+	failuresMax = 4
+)
+
+// runner is one call of Run. Several processes may run the same schedule: the active runner holds the transactional
+// producer, and the others stand by.
+//
+//  1. The active runner wakes at a tick. In one transaction it reads the stored state, and writes the new state and the
+//     messages that are due.
+//  2. A standby wakes a little later, and reads the state. If the tick is missing, it creates a producer, which fences
+//     the active runner, and does step 1.
+//  3. After an error, a runner closes its producer and stands by.
+type runner struct {
+	cfg      Config
+	schedule *schedule
+	queue    *mq.Queue
+	store    store
+	log      *slog.Logger
+	started  time.Time
+	// loggedAhead is the last tick that was logged as being ahead of the clock.
+	loggedAhead    time.Time
+	jobDescription string       // identifies the message and its topic, to detect two schedules with one name
+	loggedConflict string       // the other schedule of this name that was last logged
+	validated      bool         // the queue has accepted the message in a trial transaction
+	producer       *mq.Producer // nil while another process is believed to send
+}
+
+func (r *runner) run(ctx context.Context) error {
+	failures := 0
+	for {
+		last, err := r.attempt(ctx)
+		if ctx.Err() != nil || isPermanent(err) {
+			return err
+		}
+
+		wake := r.schedule.next(last)
+		switch {
+		case err != nil:
+			r.standBy()
+			r.warnOfFailure(err)
+			wake = time.Now().Add(jitter(standbyDelay << failures))
+			failures = min(failures+1, failuresMax)
+		case wake.IsZero():
+			return errors.New("Config.Cron has no further tick")
+		default:
+			failures = 0
+			if r.producer == nil { // a standby lets the active runner go first
+				wake = wake.Add(jitter(standbyDelay))
+			}
+		}
+		if err := r.sleep(ctx, last, wake); err != nil {
+			return err
+		}
+	}
+}
+
+func (r *runner) warnOfFailure(err error) {
+	if errors.Is(err, mq.ErrProducerFenced) {
+		return // another process has taken over
+	}
+	r.log.Warn("a periodic message is held up, and is tried again", "err", err,
+		"cure", "start the brokers that are down; if all run, their log or Health has the reason")
+}
+
+// sleep waits until wake, in steps, since the clock may be set or the machine suspended. While the last tick lies ahead
+// it returns after one step, so that the runner notices if the schedule's topic is deleted.
+func (r *runner) sleep(ctx context.Context, last, wake time.Time) error {
+	for time.Until(wake) > 0 {
+		ahead := time.Until(last.Round(0)) > lateMax // Round(0) makes this a comparison of wall clock times
+		if ahead && !last.Equal(r.loggedAhead) {
+			r.loggedAhead = last
+			r.log.Warn("the schedule waits, because its last tick lies ahead of the clock and no tick is sent twice",
+				"until", r.schedule.next(last), "cure", "to reset it, delete the topic "+r.store.topic)
+		}
+		if err := retry.Sleep(ctx, min(time.Until(wake), lateMax/2)); err != nil || ahead {
+			return err
+		}
+	}
+	return nil
+}
+
+// jitter returns a duration from d to twice as much.
+func jitter(d time.Duration) time.Duration {
+	n, _ := rand.Int(rand.Reader, big.NewInt(int64(d))) // this reader does not fail
+	return d + time.Duration(n.Int64())
+}
+
+func isPermanent(err error) bool {
+	return slices.ContainsFunc([]error{
+		errInvalidState, errors.ErrUnsupported, mq.ErrClosed, mq.ErrVersion, mq.ErrInvalidRecord, mq.ErrMessageTooLarge, mq.ErrInvalidTopicException,
+		mq.ErrTopicAuthorizationFailed, mq.ErrGroupAuthorizationFailed, mq.ErrTransactionalIDAuthorizationFailed, mq.ErrClusterAuthorizationFailed,
+		mq.ErrInvalidTransactionTimeout,
+	}, func(target error) bool { return errors.Is(err, target) })
+}
+
+// standBy leaves the next tick to another process, if there is one.
+func (r *runner) standBy() {
+	if r.producer != nil {
+		_ = r.producer.Close()
+		r.producer = nil
+	}
+}
+
+// attempt sends the ticks that are due, unless another process has sent them. It returns the time up to which all ticks
+// are sent or skipped.
+func (r *runner) attempt(ctx context.Context) (last time.Time, err error) {
+	ctx, cancel := context.WithTimeout(ctx, attemptTimeout)
+	defer cancel()
+	switch {
+	case !r.validated:
+		if err := r.validateMessage(ctx); err != nil {
+			return last, err
+		}
+	case r.producer == nil:
+		if last, ok := r.sentByAnother(ctx); ok {
+			return last, nil
+		}
+	}
+
+	if r.producer == nil {
+		if r.producer, err = r.store.client.NewProducer(r.store.producerConfig()); err != nil {
+			return last, err
+		}
+	}
+
+	skipped := false
+	err = r.producer.Transact(ctx, func(tx *mq.Transaction) (err error) {
+		last, skipped, err = r.sendDue(ctx, tx)
+		return err
+	})
+	if err != nil {
+		return last, err
+	}
+	if skipped {
+		r.log.Warn("ticks were missed, and are left out as Config.Missed says", "through", last)
+	}
+	return last, nil
+}
+
+// sentByAnother reports whether another process has sent every tick that has been due for standbyDelay. An open
+// transaction blocks the read, and its process may be dead, so sentByAnother soon gives up and returns false.
+func (r *runner) sentByAnother(ctx context.Context) (last time.Time, ok bool) {
+	asked := time.Now()
+	ctx, cancel := context.WithTimeout(ctx, 2*standbyDelay)
+	defer cancel()
+	stored, _, err := r.store.read(ctx)
+	if err != nil || stored == nil {
+		return last, false
+	}
+	r.warnOfNameConflict(stored)
+	last = r.resumeAfter(stored)
+	return last, !isDueBy(r.schedule.next(last), asked.Add(-standbyDelay))
+}
+
+// validateMessage validates the message by sending it in a transaction, which it aborts before anything is written.
+func (r *runner) validateMessage(ctx context.Context) error {
+	cfg := r.store.producerConfig()
+	cfg.DisableHooks = true
+	trial, err := r.store.client.NewProducer(cfg)
+	if err != nil {
+		return err
+	}
+	defer trial.Close()
+	err = trial.Transact(ctx, func(tx *mq.Transaction) error {
+		if err := r.queue.SendIn(tx, r.message(r.started)); err != nil {
+			return fmt.Errorf("Config.Message: %w", err)
+		}
+		r.validated = true
+		return errors.New("the transaction is a trial")
+	})
+	if r.validated {
+		return nil
+	}
+	return err
+}
+
+// resumeAfter returns the time after which ticks are still to be sent. If the schedule has changed, its ticks from well
+// before this process started do not count as missed. Nor do the ticks since a state that a reset clock has dated, as
+// in 1970.
+func (r *runner) resumeAfter(stored *state) time.Time {
+	now := time.Now()
+	if slowclock.LooksReset(stored.Through.UnixMilli(), now.UnixMilli()) {
+		return now.Add(-lateMax / 2)
+	}
+
+	started := now.Add(-now.Sub(r.started)) // Sub is monotonic, so this holds even if the clock was set since
+	begin := started.Add(-lateMax / 2)
+	scheduleChanged := stored.Schedule != r.schedule.text
+	if scheduleChanged && stored.Through.Before(begin) {
+		return begin
+	}
+	return stored.Through
+}
+
+// sendDue adds the ticks that are due, and the new state, to a transaction. The state cannot change after it is read:
+// any other writer would have fenced this producer. The results are those of schedule.due.
+func (r *runner) sendDue(ctx context.Context, tx *mq.Transaction) (through time.Time, skipped bool, _ error) {
+	stored, end, err := r.store.read(ctx)
+	if err != nil {
+		return through, false, err
+	}
+	r.warnOfNameConflict(stored)
+	var ticks []time.Time
+	through = time.Now()
+	if stored != nil {
+		last := r.resumeAfter(stored)
+		ticks, through, skipped = r.schedule.due(last, through, r.cfg.Missed)
+		// A changed schedule is stored even without a tick, so that a later process notices a missed first tick.
+		stateUnchanged := through.Equal(stored.Through) && stored.Schedule == r.schedule.text
+		if stateUnchanged {
+			return last, false, nil
+		}
+	}
+
+	record := r.store.record(&state{Through: through.UTC(), Schedule: r.schedule.text, Job: r.jobDescription})
+	if err := cmp.Or(tx.Send(record), r.producer.Flush(ctx)); err != nil {
+		return through, false, err
+	}
+	if err := checkWritten(record, end, through); err != nil {
+		return through, false, err
+	}
+
+	messages := make([]*mq.Message, len(ticks))
+	for i, tick := range ticks {
+		messages[i] = r.message(tick)
+	}
+	return through, skipped, r.queue.SendIn(tx, messages...)
+}
+
+// checkWritten returns an error if the record of a new state must not be committed. The record's offset shows whether
+// the log had states beyond end, where reading stopped. Its timestamp shows whether this process's clock is ahead.
+func checkWritten(record *mq.Record, end int64, through time.Time) error {
+	if record.Offset > end+1 { // one marker may come late, but a state and its marker take two offsets
+		return errors.New("the state was read from a broker that no longer leads its partition")
+	}
+	if ahead := through.Sub(record.Timestamp); ahead > lateMax { // that state would silence all other processes
+		return fmt.Errorf("the clock of this process is at least %v ahead of the brokers'", ahead.Truncate(time.Second))
+	}
+	return nil
+}
+
+func (r *runner) message(tick time.Time) *mq.Message {
+	m := r.cfg.Message
+	m.Headers = append(slices.Clip(m.Headers), mq.Header{Key: headerTick, Value: tick.UTC().AppendFormat(nil, time.RFC3339Nano)})
+	return &m
+}
