@@ -241,7 +241,8 @@ func Retain(dst []byte, h *Header, section []byte, keep func(*Record) bool) (out
 // records, compressed with c, and latest is their highest timestamp. The offsets, producer and leader epoch are kept,
 // so that even an empty batch updates a replica's state as the original did.
 func AppendReduced(dst []byte, h Header, section []byte, c Codec, count int32, latest int64) []byte {
-	h.Count, h.Attributes = count, h.Attributes&^codecMask|Attributes(c)
+	h.Count = count
+	h.Attributes = h.Attributes&^codecMask | Attributes(c)
 	if count > 0 && !h.IsLogAppendTime() {
 		h.MaxTimestamp = latest
 	}

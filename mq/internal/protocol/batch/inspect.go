@@ -76,64 +76,66 @@ func Intact(buf []byte) bool {
 // quarter of a Reader's time, which matters because a leader validates every record that it appends.
 //
 // Varints stay zigzag encoded where possible. An overrun is detected only at the end of a record, which is safe because
-// positions only grow, and the helpers tolerate a position beyond b.
+// positions only grow, and the helpers tolerate a position beyond b. Each field tries shortVarint and then longVarint
+// in place, because the compiler would not inline a function that combines them.
 func walk(b []byte, count int64) (low, high int64, ok bool) {
 	low, high = math.MaxInt64, math.MinInt64
-	at := 0 // where the record ends
-	for want := range uint64(count) {
-		n, body := shortVarint(b, at)
-		if body == 0 {
-			n, body = longVarint(b, at)
+	recordEnd := 0
+	for index := range uint64(count) {
+		length, bodyAt := shortVarint(b, recordEnd)
+		if bodyAt == notShort {
+			length, bodyAt = longVarint(b, recordEnd)
 		}
-		at = skipBytes(b, body, n)
-		if n == nullLength || at > len(b) {
+		recordEnd = skipBytes(b, bodyAt, length)
+		if length == nullLength || recordEnd > len(b) {
 			return 0, 0, false
 		}
 
-		ts, p := shortVarint(b, body+1) // after the attributes, which are unused
-		if p == 0 {
-			ts, p = longVarint(b, body+1)
+		timeDelta, offsetAt := shortVarint(b, bodyAt+1) // after the attributes, which are unused
+		if offsetAt == notShort {
+			timeDelta, offsetAt = longVarint(b, bodyAt+1)
 		}
-		delta, q := shortVarint(b, p)
-		if q == 0 {
-			delta, q = longVarint(b, p)
+		offsetDelta, offsetEnd := shortVarint(b, offsetAt)
+		if offsetEnd == notShort {
+			offsetDelta, offsetEnd = longVarint(b, offsetAt)
 		}
-		if delta != want*2 {
+		if offsetDelta != index*2 {
 			return 0, 0, false
 		}
-		d := int64(ts>>1) ^ -int64(ts&1)
-		low, high = min(low, d), max(high, d)
+		millis := int64(timeDelta>>1) ^ -int64(timeDelta&1) // undoes the zigzag
+		low, high = min(low, millis), max(high, millis)
 
-		key, p := shortVarint(b, q)
-		if p == 0 {
-			key, p = longVarint(b, q)
+		keyLength, keyAt := shortVarint(b, offsetEnd)
+		if keyAt == notShort {
+			keyLength, keyAt = longVarint(b, offsetEnd)
 		}
-		p = skipBytes(b, p, key)
+		keyEnd := skipBytes(b, keyAt, keyLength)
 
-		value, q := shortVarint(b, p)
-		if q == 0 {
-			value, q = longVarint(b, p)
+		valueLength, valueAt := shortVarint(b, keyEnd)
+		if valueAt == notShort {
+			valueLength, valueAt = longVarint(b, keyEnd)
 		}
-		q = skipBytes(b, q, value)
+		valueEnd := skipBytes(b, valueAt, valueLength)
 
-		headers, p := shortVarint(b, q)
-		if p == 0 {
-			headers, p = longVarint(b, q)
+		headerCount, headersEnd := shortVarint(b, valueEnd)
+		if headersEnd == notShort {
+			headerCount, headersEnd = longVarint(b, valueEnd)
 		}
-		if headers != 0 {
-			p = skipHeaders(b, p, headers)
+		if headerCount != 0 {
+			headersEnd = skipHeaders(b, headersEnd, headerCount)
 		}
-		if p != at {
+		if headersEnd != recordEnd {
 			return 0, 0, false
 		}
 	}
-	return low, high, at == len(b)
+	return low, high, recordEnd == len(b)
 }
 
 // nullLength is the length of a null, -1, zigzag encoded.
 const nullLength = 1
 
-// skipBytes returns where n bytes that begin at b[at] end, n zigzag encoded.
+// skipBytes returns the end of a field that begins at b[at] and has the zigzag-encoded length n. For an invalid length
+// it returns a position beyond b.
 func skipBytes(b []byte, at int, n uint64) int {
 	if n&1 == 0 && n/2 <= uint64(len(b)) {
 		return at + int(n/2)
@@ -144,7 +146,7 @@ func skipBytes(b []byte, at int, n uint64) int {
 	return len(b) + 1
 }
 
-// skipHeaders returns where n headers that begin at b[at] end, n zigzag encoded.
+// skipHeaders is like skipBytes for record headers, whose zigzag-encoded count is n.
 func skipHeaders(b []byte, at int, n uint64) int {
 	if n&1 != 0 || n/2 > uint64(len(b)) {
 		return len(b) + 1
@@ -160,15 +162,18 @@ func skipHeaders(b []byte, at int, n uint64) int {
 	return at
 }
 
-// shortVarint reads a varint of one or two bytes at b[at] and returns where it
-// ends, 0 if it is longer, or too near the end of b to tell. It is inlined.
+// notShort is the position that shortVarint returns if the varint is too long for it, or too near the end of b.
+const notShort = 0
+
+// shortVarint reads a varint of one or two bytes at b[at], and returns where it ends, or notShort. It is small enough
+// to be inlined.
 func shortVarint(b []byte, at int) (v uint64, next int) {
 	if at+1 < len(b) {
 		v, next = uint64(b[at]), at+1
 		if v >= 0x80 {
 			v, next = v&0x7f|uint64(b[next])<<7, at+2
 			if v >= 1<<14 {
-				next = 0
+				next = notShort
 			}
 		}
 	}

@@ -118,28 +118,32 @@ func (r *Reader) Err() error { return r.err }
 // invalid one, it returns false and changes nothing.
 func (r *Reader) readShort() bool {
 	b := r.d.b
-	n, body := shortVarint(b, 0)
-	ts, p := shortVarint(b, body+1)
-	delta, q := shortVarint(b, p)
-	if q == 0 {
-		delta, q = longVarint(b, p)
-	}
 
-	key, keyAt := shortVarint(b, q)
-	keyEnd := skipBytes(b, keyAt, key)
-	value, valueAt := shortVarint(b, keyEnd)
-	end := skipBytes(b, valueAt, value)
-	shortLengths := body != 0 && keyAt != 0 && valueAt != 0
-	if !shortLengths || p == 0 || (n|ts|delta)&1 != 0 { // an odd zigzag value is negative
+	// These numbers stay zigzag encoded: twice the value, or odd if the value is negative.
+	length, bodyAt := shortVarint(b, 0)
+	timeDelta, offsetAt := shortVarint(b, bodyAt+1) // after the attributes
+	offsetDelta, offsetEnd := shortVarint(b, offsetAt)
+	if offsetEnd == notShort {
+		offsetDelta, offsetEnd = longVarint(b, offsetAt)
+	}
+	keyLength, keyAt := shortVarint(b, offsetEnd)
+	keyEnd := skipBytes(b, keyAt, keyLength)
+	valueLength, valueAt := shortVarint(b, keyEnd)
+	valueEnd := skipBytes(b, valueAt, valueLength)
+
+	shortLengths := bodyAt != notShort && keyAt != notShort && valueAt != notShort
+	negative := (length|timeDelta|offsetDelta)&1 != 0
+	if !shortLengths || offsetAt == notShort || negative {
 		return false
 	}
-	noHeaders := end < len(b) && b[end] == 0
-	if !noHeaders || end+1 != body+int(n/2) {
+	noHeaders := valueEnd < len(b) && b[valueEnd] == 0
+	recordEnd := valueEnd + 1
+	if !noHeaders || recordEnd != bodyAt+int(length/2) {
 		return false
 	}
 
-	offset := int64(delta / 2)
-	stamp := r.h.BaseTimestamp + int64(ts/2)
+	offset := int64(offsetDelta / 2)
+	stamp := r.h.BaseTimestamp + int64(timeDelta/2)
 	if offset <= r.last || offset > int64(r.h.LastOffsetDelta) || stamp < r.h.BaseTimestamp {
 		return false
 	}
@@ -153,14 +157,14 @@ func (r *Reader) readShort() bool {
 	rec.Key = nil
 	rec.Value = nil
 	rec.Headers = Headers{raw: b[:0]}
-	if key != nullLength {
+	if keyLength != nullLength {
 		rec.Key = b[keyAt:keyEnd:keyEnd]
 	}
-	if value != nullLength {
-		rec.Value = b[valueAt:end:end]
+	if valueLength != nullLength {
+		rec.Value = b[valueAt:valueEnd:valueEnd]
 	}
 	r.last = offset
-	r.d.b = b[end+1:]
+	r.d.b = b[recordEnd:]
 	return true
 }
 
@@ -261,7 +265,10 @@ func (d *decoder) skip(n int) {
 	d.b = d.b[n:]
 }
 
-func (d *decoder) fail() { d.b, d.bad = nil, true }
+func (d *decoder) fail() {
+	d.b = nil
+	d.bad = true
+}
 
 // Rest returns the bytes of the records that Next has not read yet.
 func (r *Reader) Rest() []byte { return r.d.b }

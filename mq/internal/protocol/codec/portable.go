@@ -46,6 +46,13 @@ const (
 	lz4ContentChecksum = 1 << 2
 	lz4Stored          = 1 << 31
 
+	// In the block descriptor, bits 4 to 6 give the largest block: 4 for 64 KiB up to 7 for 4 MiB. The rest are zero.
+	lz4DescriptorMask = 0b1100_1111
+	lz4DescriptorBits = 0b0100_0000
+
+	// lz4LongLength, in either half of a sequence's token, says that the length continues in further bytes.
+	lz4LongLength = 15
+
 	lz4HeaderMin = 7
 	lz4MatchMin  = 4
 	// A block that has matches ends with lz4LastLiterals literals at least, and no match begins in the last
@@ -68,10 +75,11 @@ func checkLZ4Frame(src []byte) error {
 		}
 		return size
 	}
+	fixedFlags := flags &^ (lz4BlockChecksum | lz4ContentSize | lz4ContentChecksum)
 	switch {
 	case flags&lz4Independent == 0:
 		return errors.New("linked blocks: Kafka needs independent ones")
-	case flags&^(lz4BlockChecksum|lz4ContentSize|lz4ContentChecksum) != lz4Version|lz4Independent, descriptor&0xcf != 0x40:
+	case fixedFlags != lz4Version|lz4Independent, descriptor&lz4DescriptorMask != lz4DescriptorBits:
 		return fmt.Errorf("frame descriptor %#x has a dictionary, reserved bits or an unknown version", src[4:6])
 	}
 
@@ -84,10 +92,11 @@ func checkLZ4Frame(src []byte) error {
 		word := binary.LittleEndian.Uint32(src[at:])
 		size := int(word &^ lz4Stored)
 		at += 4
+		endMark := word == 0
 		switch {
-		case word == 0 && len(src)-at > optional(lz4ContentChecksum, 4):
+		case endMark && len(src)-at > optional(lz4ContentChecksum, 4):
 			return errors.New("bytes after the frame: Kafka reads one frame only")
-		case word == 0:
+		case endMark:
 			return nil
 		case size == 0 || size > blockMax || size > len(src)-at:
 			return errLength
@@ -109,23 +118,23 @@ func checkLZ4Block(b []byte, blockMax int) error {
 	for at := 0; at < len(b); {
 		literals, match := int(b[at]>>4), int(b[at]&15)
 		at++
-		if literals == 15 {
+		if literals == lz4LongLength {
 			literals, at = lz4Length(b, at)
 		}
 		at += literals
 		if at >= len(b) {
 			tooFewLiterals := literals == 0 || (out > 0 && literals < lz4LastLiterals)
 			if at > len(b) || tooFewLiterals {
-				break
+				return errLZ4BlockEnd
 			}
 			return nil
 		}
 		out += literals
 		if out > blockMax-lz4MatchLimit {
-			break
+			return errLZ4BlockEnd
 		}
-		at += 2
-		if match == 15 {
+		at += 2 // the match's offset
+		if match == lz4LongLength {
 			match, at = lz4Length(b, at)
 		}
 		out += match + lz4MatchMin
@@ -133,9 +142,9 @@ func checkLZ4Block(b []byte, blockMax int) error {
 	return errLZ4BlockEnd
 }
 
-// lz4Length reads the bytes at b[at] that continue a length of 15, and returns the length and where they end.
+// lz4Length reads the bytes at b[at] that continue lz4LongLength, and returns the length and where they end.
 func lz4Length(b []byte, at int) (n, next int) {
-	for n = 15; at < len(b); at++ {
+	for n = lz4LongLength; at < len(b); at++ {
 		n += int(b[at])
 		if b[at] != 255 {
 			break

@@ -105,34 +105,50 @@ func snappyBlock(dst, src []byte, limit int, strict strictness) ([]byte, error) 
 	return out, nil
 }
 
-// hasS2Repeat reports whether a block uses the one element that S2 adds to snappy: a short copy with offset 0. Other
-// faults are left to the decoder.
+// A snappy block is its decoded length and then elements. The low two bits of an element's first byte, the tag, give
+// its kind: literal bytes, or a copy of earlier output whose offset follows in 1, 2 or 4 bytes.
+const (
+	snappyLiteral = iota
+	snappyCopy1
+	snappyCopy2
+	snappyCopy4
+)
+
+// snappyLongLiteral is the first value of a literal tag's upper six bits that is not the length less one. The values 60
+// to 63 say that this number follows in 1 to 4 bytes.
+const snappyLongLiteral = 60
+
+// hasS2Repeat reports whether a block has a short copy with offset 0. Our decoder reads S2, an extension of snappy that
+// allows this element, but Java's decoder does not. Other faults are left to the decoder.
 func hasS2Repeat(b []byte) bool {
+	const kindAndOffsetBits = 0b1110_0011 // the tag of a snappyCopy1 holds the offset's three high bits
+
 	_, at := binary.Uvarint(b) // the decoded length
 	for at >= 0 && at+1 < len(b) {
 		tag := b[at]
-		if tag&0xe3 == 1 && b[at+1] == 0 {
+		if tag&kindAndOffsetBits == snappyCopy1 && b[at+1] == 0 {
 			return true
 		}
 		size := int(snappyElementSize[tag])
-		if size == 0 { // literals, whose length less one is in the next 1 to 4 bytes
+		if size == 0 { // a long literal
 			var length [4]byte
-			n := copy(length[:tag>>2-59], b[at+1:])
-			size = 2 + n + int(min(int64(binary.LittleEndian.Uint32(length[:])), int64(len(b))))
+			width := copy(length[:(tag>>2)-snappyLongLiteral+1], b[at+1:])
+			literals := 1 + int(min(int64(binary.LittleEndian.Uint32(length[:])), int64(len(b))))
+			size = 1 + width + literals
 		}
 		at += size
 	}
 	return false
 }
 
-// snappyElementSize is the size of an element by its tag, 0 if the tag does not tell.
+// snappyElementSize is the size of an element by its tag, or 0 for a long literal.
 var snappyElementSize = func() (sizes [256]uint8) {
 	for tag := range sizes {
 		switch kind, n := tag&3, tag>>2; {
-		case kind != 0:
-			sizes[tag] = [...]uint8{1: 2, 2: 3, 3: 5}[kind]
-		case n < 60:
-			sizes[tag] = uint8(2 + n)
+		case kind != snappyLiteral:
+			sizes[tag] = [...]uint8{snappyCopy1: 2, snappyCopy2: 3, snappyCopy4: 5}[kind]
+		case n < snappyLongLiteral:
+			sizes[tag] = uint8(2 + n) // the tag and n+1 bytes
 		}
 	}
 	return sizes

@@ -24,6 +24,12 @@ func (a *appender) Write(p []byte) (int, error) {
 	return len(p), nil
 }
 
+// writeAndClose writes src as a compressor's whole stream, and returns the first error.
+func writeAndClose(w io.WriteCloser, src []byte) error {
+	_, err := w.Write(src)
+	return cmp.Or(err, w.Close())
+}
+
 // appendAll appends to dst what r yields, at most limit bytes, starting with space
 // for hint. Memory grows with what was really produced.
 func appendAll(dst []byte, r io.Reader, hint, limit int) ([]byte, error) {
@@ -77,17 +83,15 @@ func compressGzip(dst, src []byte, level int) ([]byte, error) {
 
 	w.out.b = dst
 	w.zw.Reset(&w.out)
-	_, err := w.zw.Write(src)
-	closeErr := w.zw.Close()
-	if err == nil {
-		err = closeErr
-	}
+	err := writeAndClose(w.zw, src)
 	dst = w.out.b
 	w.out.b = nil
 	gzipWriters[level].Put(w)
 	return dst, err
 }
 
+// decompressGzip reads a series of gzip members. With anyForm the library reads them all in one pass of the loop. With
+// portableOnly each pass reads one member, so that an empty member shows.
 func decompressGzip(dst, src []byte, limit int, strict strictness) ([]byte, error) {
 	r := gzipReaders.Get().(*gzipReader)
 	defer func() {
@@ -106,7 +110,8 @@ func decompressGzip(dst, src []byte, limit int, strict strictness) ([]byte, erro
 			hint = 4 * len(src)
 		}
 		var err error
-		switch dst, err = appendAll(dst, &r.zr, hint, limit-(before-start)); {
+		dst, err = appendAll(dst, &r.zr, hint, limit-(before-start))
+		switch {
 		case errors.Is(err, ErrTooLarge):
 			return dst, err
 		case err != nil:
@@ -134,10 +139,7 @@ type lz4Writer struct {
 }
 
 var (
-	lz4Readers = sync.Pool{New: func() any {
-		r := &lz4Reader{zr: lz4.NewReader(nil)}
-		return r
-	}}
+	lz4Readers = sync.Pool{New: func() any { return &lz4Reader{zr: lz4.NewReader(nil)} }}
 	lz4Writers = sync.Pool{New: func() any { return &lz4Writer{zw: lz4.NewWriter(nil)} }}
 	// lz4Levels are the library's names for fast (no level) and levels 1 to 9.
 	lz4Levels = [...]lz4.CompressionLevel{
@@ -153,14 +155,11 @@ func compressLZ4(dst, src []byte, level int) ([]byte, error) {
 	err := w.zw.Apply(
 		lz4.CompressionLevelOption(lz4Levels[min(max(level, 0), len(lz4Levels)-1)]),
 		lz4.BlockSizeOption(lz4.Block64Kb), lz4.ChecksumOption(false), lz4.ConcurrencyOption(1))
-	if err == nil {
-		_, err = w.zw.Write(src)
+	if err != nil {
+		return dst, err
 	}
 
-	closeErr := w.zw.Close()
-	if err == nil {
-		err = closeErr
-	}
+	err = writeAndClose(w.zw, src)
 	dst = w.out.b
 	w.out.b = nil
 	lz4Writers.Put(w)

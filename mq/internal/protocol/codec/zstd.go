@@ -50,26 +50,24 @@ func compressZstd(dst, src []byte, level int) ([]byte, error) {
 
 	w.out.b = dst
 	w.zw.ResetContentSize(&w.out, int64(len(src)))
-	_, err := w.zw.Write(src)
-	closeErr := w.zw.Close()
-	if err == nil {
-		err = closeErr
+	if err := writeAndClose(w.zw, src); err != nil {
+		return w.out.b, err // an encoder that has failed is not reused
 	}
 
 	dst = w.out.b
 	w.out.b = nil
-	if err == nil {
-		w.zw.Reset(nil)
-		zstdWriters[l].Put(w)
-	}
-	return dst, err
+	w.zw.Reset(nil)
+	zstdWriters[l].Put(w)
+	return dst, nil
 }
 
 func decompressZstd(dst, src []byte, limit int) ([]byte, error) {
 	start := len(dst)
 	var h zstd.Header
 	capacity := min(max(4*len(src), 4096, cap(dst)-start), limit) // use all spare capacity, since a retry costs more
-	if err := h.Decode(src); err == nil && h.HasFCS && !h.Skippable {
+	headerErr := h.Decode(src)
+	declaresSize := h.HasFCS // the frame content size
+	if headerErr == nil && declaresSize && !h.Skippable {
 		if h.FrameContentSize > uint64(limit) {
 			return dst, ErrTooLarge
 		}
@@ -79,14 +77,13 @@ func decompressZstd(dst, src []byte, limit int) ([]byte, error) {
 	// The decoder never grows its buffer. Frames from librdkafka and the Java client do not declare their size, so for
 	// such frames retry with a larger buffer after any error: running out of space within a block is not reported as
 	// ErrDecoderSizeExceeded.
-	sized := h.HasFCS
 	for {
 		grown := grow(dst, capacity)[:start]
 		out, err := zstdDecoder.DecodeAll(src, grown[:start:start+capacity])
 		switch {
 		case err == nil:
 			return out, nil
-		case !errors.Is(err, zstd.ErrDecoderSizeExceeded) && (sized || capacity >= limit):
+		case !errors.Is(err, zstd.ErrDecoderSizeExceeded) && (declaresSize || capacity >= limit):
 			return dst, corrupt(batch.Zstd, err)
 		case capacity >= limit:
 			return dst, ErrTooLarge

@@ -50,8 +50,8 @@ func (l *Login) password() string {
 	return cmp.Or(l.NewPassword(), l.Password)
 }
 
-// Following returns a broker's login that changes its password when the broker's own listener does. All brokers list
-// the same passwords, so the others then expect the new one too.
+// Following returns a broker's login to other brokers, with a password that follows the changes of that user's password
+// on the broker's own listener. All brokers list the same passwords, so the others then expect the new password too.
 func (l *Login) Following(listener *Config) *Login {
 	if l.NewPassword != nil || !l.usesPassword() {
 		return l
@@ -136,20 +136,29 @@ func failed(text string) error { return &RefusedError{kerr.SASLAuthenticationFai
 // sessionMax caps the session lifetime that a broker sends, so that it fits a Duration.
 const sessionMax = 10 * 365 * 24 * time.Hour
 
+// proposeMechanism sends the SaslHandshake request.
+func (c *Client) proposeMechanism(ask func(kmsg.Request) (kmsg.Response, error)) error {
+	resp, err := ask(&kmsg.SASLHandshakeRequest{Version: 1, Mechanism: c.Name()})
+	if err != nil {
+		return err
+	}
+	r := resp.(*kmsg.SASLHandshakeResponse)
+	code := kerr.Code(r.ErrorCode)
+	switch code {
+	case kerr.None:
+		return nil
+	case kerr.IllegalSASLState:
+		return &RefusedError{code, "the listener expects no login"}
+	}
+	return &RefusedError{code, fmt.Sprintf("the listener has %.200q, not %s", strings.Join(r.SupportedMechanisms, ", "), c.Name())}
+}
+
 // LogIn authenticates, using ask to send each request. It returns the time from which the connection must
 // reauthenticate before its next request, which is after three quarters of the session's lifetime. The zero time means
 // never.
 func (c *Client) LogIn(ctx context.Context, ask func(kmsg.Request) (kmsg.Response, error)) (renew time.Time, err error) {
-	resp, err := ask(&kmsg.SASLHandshakeRequest{Version: 1, Mechanism: c.Name()})
-	if err != nil {
+	if err := c.proposeMechanism(ask); err != nil {
 		return renew, err
-	}
-	switch r := resp.(*kmsg.SASLHandshakeResponse); kerr.Code(r.ErrorCode) {
-	case kerr.None:
-	case kerr.IllegalSASLState:
-		return renew, &RefusedError{kerr.IllegalSASLState, "the listener expects no login"}
-	default:
-		return renew, &RefusedError{kerr.Code(r.ErrorCode), fmt.Sprintf("the listener has %.200q, not %s", strings.Join(r.SupportedMechanisms, ", "), c.Name())}
 	}
 
 	err = c.run(ctx, func(message []byte) ([]byte, error) {
@@ -167,7 +176,8 @@ func (c *Client) LogIn(ctx context.Context, ask func(kmsg.Request) (kmsg.Respons
 			return nil, refused
 		}
 		if r.SessionLifetimeMillis > 0 {
-			renew = asked.Add(time.Duration(min(r.SessionLifetimeMillis, sessionMax.Milliseconds())) * time.Millisecond / 4 * 3)
+			lifetime := time.Duration(min(r.SessionLifetimeMillis, sessionMax.Milliseconds())) * time.Millisecond
+			renew = asked.Add(lifetime / 4 * 3)
 		}
 		return bytes.Clone(r.SASLAuthBytes), nil
 	})

@@ -37,7 +37,7 @@ type keySet struct {
 	reading chan struct{} // a semaphore, held while a login reloads the keys
 }
 
-// loadedKeys is one version of a key set. byID lists all keys under the empty id.
+// loadedKeys is one version of a key set. byID also lists all keys under the empty id, for tokens that name no key.
 type loadedKeys struct {
 	byID              map[string][]issuerKey
 	loadedAt, triedAt time.Time
@@ -61,12 +61,8 @@ func (s *keySet) reload(ctx context.Context) {
 	if time.Since(next.triedAt) < min(rereadInterval, s.refresh) {
 		return
 	}
-	data, err := load(ctx, s.url, s.secure, nil)
-	var keys map[string][]issuerKey
-	if err == nil {
-		keys, err = parseKeys(data)
-	}
 
+	keys, err := s.fetch(ctx)
 	next.triedAt = time.Now()
 	if err != nil {
 		next.err = fmt.Errorf("keys of tokens at %s: %w", s.url.Redacted(), err)
@@ -78,10 +74,19 @@ func (s *keySet) reload(ctx context.Context) {
 	s.current.Store(&next)
 }
 
+func (s *keySet) fetch(ctx context.Context) (map[string][]issuerKey, error) {
+	data, err := load(ctx, s.url, s.secure, nil)
+	if err != nil {
+		return nil, err
+	}
+	return parseKeys(data)
+}
+
 // find returns the keys that may have signed a token with this key id and algorithm.
 func (s *keySet) find(ctx context.Context, id, alg string) (set jwt.VerificationKeySet, err error) {
 	keys := s.current.Load()
-	if keys.byID[id] == nil || (time.Since(keys.loadedAt) >= s.refresh && len(s.reading) == 0) {
+	refreshDue := time.Since(keys.loadedAt) >= s.refresh && len(s.reading) == 0 // stale keys serve during a reload
+	if keys.byID[id] == nil || refreshDue {
 		select {
 		case s.reading <- struct{}{}:
 			s.reload(ctx)
@@ -131,10 +136,16 @@ func parseKeys(data []byte) (map[string][]issuerKey, error) {
 		if json.Unmarshal(text, &k) != nil {
 			continue
 		}
-		if key := k.public(); key != nil && (k.Use == "" || k.Use == "sig") {
-			for _, id := range slices.Compact([]string{"", k.Kid}) {
-				byID[id] = append(byID[id], issuerKey{key, k.Alg, k.KeyOps == nil || slices.Contains(k.KeyOps, "verify")})
-			}
+		public := k.public()
+		forSignatures := k.Use == "" || k.Use == "sig"
+		if public == nil || !forSignatures {
+			continue
+		}
+
+		key := issuerKey{public: public, alg: k.Alg, verifies: k.KeyOps == nil || slices.Contains(k.KeyOps, "verify")}
+		byID[""] = append(byID[""], key)
+		if k.Kid != "" {
+			byID[k.Kid] = append(byID[k.Kid], key)
 		}
 	}
 
@@ -144,28 +155,56 @@ func parseKeys(data []byte) (map[string][]issuerKey, error) {
 	return byID, nil
 }
 
+// public returns the key, or nil if it is invalid or of an unsupported type or size.
 func (k *webKey) public() jwt.VerificationKey {
-	number := func(text string) *big.Int {
-		b, _ := base64.RawURLEncoding.DecodeString(strings.TrimRight(text, "="))
-		return new(big.Int).SetBytes(b)
-	}
-	n := number(k.N)
-	e := number(k.E)
-	x := number(k.X)
-	y := number(k.Y)
-	curve := map[string]elliptic.Curve{"P-256": elliptic.P256(), "P-384": elliptic.P384(), "P-521": elliptic.P521()}[k.Crv]
-	fitsRSA := n.BitLen() >= 2048 && n.BitLen() <= 8192 && e.BitLen() < 32
-	isEd25519 := k.Kty == "OKP" && k.Crv == "Ed25519"
 	switch {
-	case k.Kty == "RSA" && fitsRSA:
-		return &rsa.PublicKey{N: n, E: int(e.Int64())}
-	case isEd25519 && x.Sign() > 0 && x.BitLen() <= 8*ed25519.PublicKeySize:
-		return ed25519.PublicKey(x.FillBytes(make([]byte, ed25519.PublicKeySize)))
-	case k.Kty == "EC" && curve != nil && max(x.BitLen(), y.BitLen()) <= curve.Params().BitSize:
-		size := (curve.Params().BitSize + 7) / 8
-		if key, err := ecdsa.ParseUncompressedPublicKey(curve, slices.Concat([]byte{4}, x.FillBytes(make([]byte, size)), y.FillBytes(make([]byte, size)))); err == nil {
-			return key
-		}
+	case k.Kty == "RSA":
+		return k.publicRSA()
+	case k.Kty == "OKP" && k.Crv == "Ed25519":
+		return k.publicEd25519()
+	case k.Kty == "EC":
+		return k.publicECDSA()
 	}
 	return nil
+}
+
+func (k *webKey) publicRSA() jwt.VerificationKey {
+	modulus := decodeNumber(k.N)
+	exponent := decodeNumber(k.E)
+	if modulus.BitLen() < 2048 || modulus.BitLen() > 8192 || exponent.BitLen() >= 32 {
+		return nil
+	}
+	return &rsa.PublicKey{N: modulus, E: int(exponent.Int64())}
+}
+
+func (k *webKey) publicEd25519() jwt.VerificationKey {
+	x := decodeNumber(k.X)
+	if x.Sign() == 0 || x.BitLen() > 8*ed25519.PublicKeySize {
+		return nil
+	}
+	return ed25519.PublicKey(x.FillBytes(make([]byte, ed25519.PublicKeySize)))
+}
+
+func (k *webKey) publicECDSA() jwt.VerificationKey {
+	curve := map[string]elliptic.Curve{"P-256": elliptic.P256(), "P-384": elliptic.P384(), "P-521": elliptic.P521()}[k.Crv]
+	x := decodeNumber(k.X)
+	y := decodeNumber(k.Y)
+	if curve == nil || max(x.BitLen(), y.BitLen()) > curve.Params().BitSize {
+		return nil
+	}
+
+	const uncompressed = 4 // the first byte of a point with both coordinates
+	size := (curve.Params().BitSize + 7) / 8
+	point := slices.Concat([]byte{uncompressed}, x.FillBytes(make([]byte, size)), y.FillBytes(make([]byte, size)))
+	key, err := ecdsa.ParseUncompressedPublicKey(curve, point)
+	if err != nil {
+		return nil
+	}
+	return key
+}
+
+// decodeNumber decodes an unsigned big-endian number in base64url, with or without padding.
+func decodeNumber(text string) *big.Int {
+	b, _ := base64.RawURLEncoding.DecodeString(strings.TrimRight(text, "="))
+	return new(big.Int).SetBytes(b)
 }

@@ -57,6 +57,8 @@ func (c *Client) bearer(ctx context.Context, exchange func([]byte) ([]byte, erro
 	if err != nil || len(response) == 0 {
 		return err
 	}
+
+	// A response that is not empty describes why the server refuses the token.
 	c.issued.Store(nil)
 	_, _ = exchange([]byte(separator)) // the client must acknowledge the error, and the server then fails the login
 	return failed(fmt.Sprintf("the token is refused: %.200q", response))

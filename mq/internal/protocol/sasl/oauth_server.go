@@ -86,25 +86,35 @@ func (t *tokenChecker) begin() Exchange {
 		if !ok {
 			return r, errMalformed
 		}
-		r.User, r.Expiry, refused = t.CheckToken(ctx, token, extensions)
-		switch {
-		case refused != nil:
-		case strings.TrimSpace(r.User) == "":
-			refused = errors.New("the token names no user")
-		case !r.Expiry.IsZero() && !r.Expiry.After(time.Now()):
-			refused = jwt.ErrTokenExpired
-		case actAs != "" && actAs != r.User:
-			return Result{}, errOtherUser
-		default:
-			return r, nil
+		r, refused = t.authenticate(ctx, token, extensions)
+		if refused != nil {
+			return Result{Response: []byte(`{"status":"invalid_token"}`)}, nil
 		}
-		return Result{Response: []byte(`{"status":"invalid_token"}`)}, nil
+		if actAs != "" && actAs != r.User {
+			return Result{}, errOtherUser
+		}
+		return r, nil
 	}
+}
+
+// authenticate returns the user and the expiry of a valid token.
+func (t *tokenChecker) authenticate(ctx context.Context, token string, extensions map[string]string) (Result, error) {
+	user, expiry, err := t.CheckToken(ctx, token, extensions)
+	switch {
+	case err != nil:
+		return Result{}, err
+	case strings.TrimSpace(user) == "":
+		return Result{}, errors.New("the token names no user")
+	case !expiry.IsZero() && !expiry.After(time.Now()):
+		return Result{}, jwt.ErrTokenExpired
+	}
+	return Result{User: user, Expiry: expiry}, nil
 }
 
 // extensionsMax bounds the fields of a message.
 const extensionsMax = 100
 
+// parseBearer parses the client's first message (RFC 7628 3.1). actAs is the authorization id, which may be empty.
 func parseBearer(message string) (actAs, token string, extensions map[string]string, ok bool) {
 	actAs, rest, ok := cutHeader(message)
 	rest, begins := strings.CutPrefix(rest, separator)
@@ -149,7 +159,8 @@ func (t *tokenChecker) checkJWT(ctx context.Context, text string, _ map[string]s
 		return "", expiry, err
 	}
 
-	if expiry = end.Time; !expiry.After(time.Now()) {
+	expiry = end.Time
+	if !expiry.After(time.Now()) { // the parser has accepted the token within the allowed skew
 		expiry = expiry.Add(t.ClockSkew)
 	}
 	user, _ = claims[cmp.Or(t.SubjectClaim, "sub")].(string)

@@ -99,7 +99,10 @@ func NewServer(ctx context.Context, c Config, stored func(user string) map[strin
 	c.Custom = maps.Clone(c.Custom)
 	c.SCRAMUsers = maps.Clone(c.SCRAMUsers)
 	s = &Server{Config: c}
-	if s.users, err = newSCRAMUsers(&c, stored, []byte(rand.Text())); err == nil && c.OAuth != nil {
+	if s.users, err = newSCRAMUsers(&c, stored, []byte(rand.Text())); err != nil {
+		return s, err
+	}
+	if c.OAuth != nil {
 		s.tokens, err = newTokenChecker(ctx, *c.OAuth)
 	}
 	return s, err
@@ -120,10 +123,11 @@ func (s *Server) TakesUnsignedTokens() bool {
 // sets the secret before the first login.
 func (s *Server) SetSaltSecret(secret []byte) error {
 	users, err := newSCRAMUsers(&s.Config, s.users.stored, secret)
-	if err == nil {
-		s.users = users
+	if err != nil {
+		return err
 	}
-	return err
+	s.users = users
+	return nil
 }
 
 // Result is a server's response to one message.
@@ -187,8 +191,10 @@ func (s *Server) plain(ctx context.Context, message []byte) (Result, error) {
 		}
 		return Result{User: user}, nil
 	}
-	a, b := sha256.Sum256([]byte(want)), sha256.Sum256([]byte(password)) // so that timing does not leak the length
-	if subtle.ConstantTimeCompare(a[:], b[:]) != 1 || !known {
+
+	wantHash := sha256.Sum256([]byte(want)) // comparing hashes keeps the timing from leaking the length
+	gotHash := sha256.Sum256([]byte(password))
+	if subtle.ConstantTimeCompare(wantHash[:], gotHash[:]) != 1 || !known {
 		return Result{}, wrongPassword(user)
 	}
 	withdrawn := func() bool {

@@ -41,14 +41,18 @@ func Server(nc net.Conn, cfg *tls.Config) *Conn {
 // Client does the handshake with the server at addr, and closes nc if it fails.
 func Client(ctx context.Context, nc net.Conn, addr string, cfg *tls.Config) (*Conn, error) {
 	cfg, err := tlsrenew.Dialing(cfg, nc, addr)
-	c := &Conn{socket: socket{Conn: nc}}
-	if err == nil {
-		c.Conn = tls.Client(&c.socket, cfg)
-		err = c.HandshakeContext(ctx)
+	fail := func(err error) error {
+		_ = nc.Close()
+		return fmt.Errorf("TLS handshake with %s: %w", addr, secret.Explain(cfg, err))
 	}
 	if err != nil {
-		_ = nc.Close()
-		return nil, fmt.Errorf("TLS handshake with %s: %w", addr, secret.Explain(cfg, err))
+		return nil, fail(err)
+	}
+
+	c := &Conn{socket: socket{Conn: nc}}
+	c.Conn = tls.Client(&c.socket, cfg)
+	if err := c.HandshakeContext(ctx); err != nil {
+		return nil, fail(err)
 	}
 	return c, nil
 }
@@ -75,26 +79,32 @@ func (c *Conn) Read(b []byte) (int, error) {
 
 var gatherers = sync.Pool{New: func() any { return bufio.NewWriterSize(nil, gatherBytes) }}
 
-// Write implements net.Conn.
+// Write implements net.Conn. It gathers the records of a large message in a pooled buffer.
 func (c *Conn) Write(b []byte) (int, error) {
 	if len(b) <= recordBytes {
 		return c.Conn.Write(b)
 	}
-	s, out := &c.socket, gatherers.Get().(*bufio.Writer)
+
+	s := &c.socket
+	out := gatherers.Get().(*bufio.Writer)
 	out.Reset(s.Conn)
+	defer func() {
+		out.Reset(nil)
+		gatherers.Put(out)
+	}()
 	s.writing.Lock()
 	s.out = out
 	s.writing.Unlock()
+
 	n, err := c.Conn.Write(b)
+
 	s.writing.Lock()
+	defer s.writing.Unlock()
 	s.out = nil
-	if err == nil {
-		err = out.Flush()
+	if err != nil {
+		return n, err
 	}
-	s.writing.Unlock()
-	out.Reset(nil)
-	gatherers.Put(out)
-	return n, err
+	return n, out.Flush()
 }
 
 // socket is the connection below crypto/tls, with optional buffers.

@@ -36,58 +36,74 @@ func ParseRules(text string) (Rules, error) {
 			return nil, fmt.Errorf("rule %d, %.60q, is neither DEFAULT nor RULE:pattern/replacement/[LU]", len(rules)+1, text)
 		}
 		text = text[len(m[0]):]
-		if m[1] == "" {
+		if isDefault := m[1] == ""; isDefault {
 			rules = append(rules, rule{})
 			continue
 		}
-		r := rule{letterCase: m[4]}
-		var err error
-		r.pattern, err = regexp.Compile(m[2]) // by itself first: a stray parenthesis would escape the anchors
-		if err == nil {
-			r.whole, err = regexp.Compile(`^(?:` + m[2] + `)$`)
-		}
-		if err == nil {
-			r.afterFirstChar, err = regexp.Compile(`(?s:.)(` + m[2] + `)`)
-		}
+		r, err := compileRule(m[2], m[3], m[4])
 		if err != nil {
 			return nil, fmt.Errorf("rule %d: %w", len(rules)+1, err)
 		}
-		r.template = template(m[3], r.pattern.NumSubexp())
 		rules = append(rules, r)
 	}
 	return rules, nil
 }
 
-// template converts a Java replacement string to Go's syntax. In Java a reference takes as many digits as still name an
-// existing group. A reference to no group is kept as text.
+func compileRule(pattern, replacement, letterCase string) (r rule, err error) {
+	// The pattern is compiled by itself first, because a stray parenthesis would escape the anchors below.
+	if r.pattern, err = regexp.Compile(pattern); err != nil {
+		return r, err
+	}
+	if r.whole, err = regexp.Compile(`^(?:` + pattern + `)$`); err != nil {
+		return r, err
+	}
+	if r.afterFirstChar, err = regexp.Compile(`(?s:.)(` + pattern + `)`); err != nil {
+		return r, err
+	}
+	r.template = template(replacement, r.pattern.NumSubexp())
+	r.letterCase = letterCase
+	return r, nil
+}
+
+// template converts a Java replacement string to the syntax of regexp.Expand, in which $$ is a literal dollar sign. A
+// reference to a group number that the pattern lacks is kept as text.
 func template(replacement string, groups int) string {
 	var b strings.Builder
-	for i := 0; i < len(replacement); i++ {
-		c := replacement[i]
+	for rest := replacement; rest != ""; {
+		group, size := groupReference(rest, groups)
 		switch {
-		case c == '\\' && i+1 < len(replacement):
-			i++
-			c = replacement[i]
-		case strings.HasPrefix(replacement[i:], "${"):
-			b.WriteByte(c)
-			continue
-		case c == '$':
-			n, end := 0, i+1
-			for ; end < len(replacement) && replacement[end]-'0' <= 9 && 10*n+int(replacement[end]-'0') <= groups; end++ {
-				n = 10*n + int(replacement[end]-'0')
+		case size > 0:
+			fmt.Fprintf(&b, "${%d}", group)
+			rest = rest[size:]
+		case strings.HasPrefix(rest, "${"): // a named group, which Go writes the same way
+			b.WriteString("${")
+			rest = rest[2:]
+		default:
+			if rest[0] == '\\' && len(rest) > 1 { // a backslash makes the next byte literal
+				rest = rest[1:]
 			}
-			if end > i+1 {
-				fmt.Fprintf(&b, "${%d}", n)
-				i = end - 1
-				continue
-			}
-		}
-		b.WriteByte(c)
-		if c == '$' {
-			b.WriteByte(c)
+			b.WriteString(strings.ReplaceAll(rest[:1], "$", "$$"))
+			rest = rest[1:]
 		}
 	}
 	return b.String()
+}
+
+// groupReference parses a reference such as $12 at the start of s, and returns its size, or 0 if there is none. As in
+// Java, a reference takes as many digits as still name an existing group.
+func groupReference(s string, groups int) (group, size int) {
+	if s[0] != '$' {
+		return 0, 0
+	}
+	for i := 1; i < len(s) && '0' <= s[i] && s[i] <= '9'; i++ {
+		longer := 10*group + int(s[i]-'0')
+		if longer > groups {
+			break
+		}
+		group = longer
+		size = i + 1
+	}
+	return group, size
 }
 
 // Apply maps a subject to a user name with the first rule whose pattern matches the whole subject.
@@ -129,7 +145,7 @@ func (r *rule) replaceAll(subject string) string {
 // next returns the first match at or after the end of last. If last is empty, the search starts one character later.
 func (r *rule) next(subject string, last []int) []int {
 	from := last[1]
-	if last[0] < last[1] {
+	if last[0] < last[1] { // step back over the character that afterFirstChar skips
 		_, size := utf8.DecodeLastRuneInString(subject[:from])
 		from -= size
 	}
@@ -142,7 +158,7 @@ func (r *rule) next(subject string, last []int) []int {
 			m[i] += from
 		}
 	}
-	return m[2:]
+	return m[2:] // group 1 is the match of the rule's own pattern
 }
 
 // User returns the user name of the client's certificate. ok is false if the client presented no verified certificate.
@@ -152,8 +168,9 @@ func (c *Conn) User(rules Rules) (user string, ok bool, err error) {
 		return "", false, nil
 	}
 	subject, err := tlskeys.Subject(state.PeerCertificates[0])
-	if err == nil {
-		user, err = rules.Apply(subject)
+	if err != nil {
+		return "", false, err
 	}
+	user, err = rules.Apply(subject)
 	return user, err == nil, err
 }

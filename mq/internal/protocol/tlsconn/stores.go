@@ -88,23 +88,27 @@ var pemMark = lazy.Regexp{Expr: `\s*(-----(BEGIN|END) [A-Z0-9 ]+-----)\s*`}
 // readStore returns the contents of a store that is given as a file or as text, or "" if both are empty.
 func readStore(path, text string) (string, error) {
 	if path == "" {
-		return pemMark.Get().ReplaceAllString(text, "\n$1\n"), nil
+		return pemMark.Get().ReplaceAllString(text, "\n$1\n"), nil // a properties file may have joined the lines
 	}
 	data, err := tlskeys.ReadFile(path)
-	if err == nil && len(data) == 0 {
-		err = fmt.Errorf("%s is empty", path)
+	if err != nil {
+		return "", err
 	}
-	return string(data), err
+	if len(data) == 0 {
+		return "", fmt.Errorf("%s is empty", path)
+	}
+	return string(data), nil
 }
 
 func (s *Stores) readKeys() (tlsrenew.Raw, error) {
 	data, err := readStore(s.KeyStore, s.KeyStorePEM)
-	if err == nil && s.KeyFile != "" {
-		var key string
-		key, err = readStore(s.KeyFile, "")
-		data += "\n" + key
+	raw := tlsrenew.Raw{Data: data, Password: s.KeyStorePassword}
+	if err != nil || s.KeyFile == "" {
+		return raw, err
 	}
-	return tlsrenew.Raw{Data: data, Password: s.KeyStorePassword}, err
+	key, err := readStore(s.KeyFile, "")
+	raw.Data += "\n" + key
+	return raw, err
 }
 
 func (s *Stores) readTrust() (tlsrenew.Raw, error) {
@@ -124,7 +128,9 @@ func (s *Stores) parseTrust(raw tlsrenew.Raw) (*x509.CertPool, error) {
 	data := []byte(raw.Data)
 	pool, err := tlskeys.Pool(data, func() (*keystore.Store, error) {
 		keyPassword := raw.Password
-		if keys, err := s.readKeys(); err == nil && keys.Data == raw.Data { // one store serves as both
+		keys, err := s.readKeys()
+		isAlsoKeyStore := err == nil && keys.Data == raw.Data
+		if isAlsoKeyStore {
 			keyPassword = cmp.Or(s.KeyPassword, s.KeyStorePassword)
 		}
 		return keystore.ReadWith(data, raw.Password, keyPassword)

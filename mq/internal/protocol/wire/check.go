@@ -124,13 +124,14 @@ func (w *walker) failIn(name string) bool {
 	return false
 }
 
+// fields skips the untagged fields that the message's version has.
 func (w *walker) fields(fields []field) bool {
 	for i := range fields {
 		f := &fields[i]
-		if w.version < f.from || w.version > f.to || f.tag >= 0 {
+		if w.version < f.from || w.version > f.to || f.tag != untagged {
 			continue
 		}
-		if f.kind == fixed && f.size <= len(w.b) {
+		if f.kind == fixed && f.size <= len(w.b) { // the commonest case, without a call
 			w.b = w.b[f.size:]
 		} else if !w.value(f) {
 			return w.failIn(f.name)
@@ -139,6 +140,7 @@ func (w *walker) fields(fields []field) bool {
 	return true
 }
 
+// value skips the value of one field, and charges the memory that decoding it takes.
 func (w *walker) value(f *field) bool {
 	if f.kind == fixed {
 		return w.skip(int64(f.size))
@@ -164,17 +166,29 @@ func (w *walker) value(f *field) bool {
 		if n > math.MaxInt16 {
 			return w.fail("string of %d bytes", n)
 		}
-		return w.charge(2*n) && w.skip(n)
-	case n > int64(len(w.b)): // an element has a byte at least
+		return w.charge(2*n) && w.skip(n) // kmsg copies a string, and the allocator rounds its size up
+	}
+	return w.elements(f, n)
+}
+
+// elements skips the n elements of an array.
+func (w *walker) elements(f *field, n int64) bool {
+	if n > int64(len(w.b)) { // an element has a byte at least
 		return w.fail("array of %d elements", n)
-	case !w.charge(n*f.cost + 16):
+	}
+	if !w.charge(n*f.cost + 16) {
 		return false
-	case f.elem == nil:
+	}
+	if f.elem == nil { // an array of numbers
 		return w.skip(n * int64(f.size))
 	}
 
+	ofStructures := f.kind == array // strings have no tagged fields
 	for range n {
-		if !w.fields(f.elem) || (f.kind == array && !w.tags(f.elem)) {
+		if !w.fields(f.elem) {
+			return false
+		}
+		if ofStructures && !w.tags(f.elem) {
 			return false
 		}
 	}
@@ -241,7 +255,7 @@ func (w *walker) length(f *field) (n int64, ok bool) {
 	switch {
 	case w.flexible:
 		n, ok = w.uvarint()
-		n--
+		n-- // a compact length is stored plus one, so that 0 is null
 	case f.kind == text && len(w.b) >= 2:
 		n, ok = int64(int16(binary.BigEndian.Uint16(w.b))), true
 		w.b = w.b[2:]

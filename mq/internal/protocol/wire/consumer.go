@@ -22,12 +22,11 @@ func SetSessionTimeout(tags *kmsg.Tags, millis int32) {
 
 // SessionTimeout returns what SetSessionTimeout has added.
 func SessionTimeout(tags *kmsg.Tags) (millis int32, ok bool) {
-	tags.Each(func(tag uint32, value []byte) {
-		if tag == SessionTimeoutTag && len(value) == 4 {
-			millis, ok = int32(binary.BigEndian.Uint32(value)), true
-		}
-	})
-	return millis, ok
+	value := Tagged(tags, SessionTimeoutTag)
+	if len(value) != 4 {
+		return 0, false
+	}
+	return int32(binary.BigEndian.Uint32(value)), true
 }
 
 // subscriptionVersionMax is the newest version of a member's metadata.

@@ -95,13 +95,15 @@ func fastVersion(key, version int16) bool {
 	return false
 }
 
-// scanner reads fields. Once it has declined the message they are all zero.
+// scanner reads the fields of a message. On malformed or unusual input it declines the message, which leaves the
+// message to Decode. All later reads then return zero, so the caller checks only once, at the end.
 type scanner struct {
 	b        []byte
 	version  int16
 	declined bool
 }
 
+// scan returns a scanner that stands behind the header. ok is false if the size or the version rules out the fast path.
 func scan(key, version int16, b []byte) (r scanner, ok bool) {
 	r = scanner{b: b, version: version}
 	r.expect(noTags)
@@ -117,9 +119,12 @@ const (
 
 var zeros [16]byte
 
-func (r *scanner) decline() { r.b, r.declined = nil, true }
+func (r *scanner) decline() {
+	r.b = nil
+	r.declined = true
+}
 
-// fixed returns n bytes, at most 16.
+// fixed consumes n bytes, at most 16, and returns a slice that begins with them.
 func (r *scanner) fixed(n int) []byte {
 	b := r.b
 	if len(b) < n {
@@ -186,17 +191,18 @@ func (r *scanner) topic(last *string) (name string, id [16]byte) {
 	return *r.text(last), id
 }
 
-// elements reads the length of an array and takes that many elements from the end of store. They hold what an earlier
-// message left there.
+// elements reads the length of an array, and returns that many elements from the spare capacity of store, which all
+// arrays of one type in a message share. The elements are not cleared, so the caller must overwrite them.
 func elements[T any](r *scanner, store *[]T) []T {
-	n, at := r.length(), len(*store)
+	n := r.length()
+	at := len(*store)
 	switch {
 	case n == 0:
 		return nil
 	case at+n > fastElementsMax:
 		r.decline()
 		return nil
-	case at+n > cap(*store):
+	case at+n > cap(*store): // nothing is copied, since the message's earlier arrays keep the old memory
 		*store = make([]T, min(at+n+cap(*store), fastElementsMax))
 	}
 	*store = (*store)[:at+n]

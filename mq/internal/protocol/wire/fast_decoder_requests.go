@@ -18,13 +18,18 @@ type produceRequest struct {
 }
 
 func (s *produceRequest) read(r *scanner) kmsg.Request {
-	clear(s.partitions) // each could keep another large frame alive
+	clear(s.partitions) // their records would keep the previous request's buffer alive
+	s.topics = s.topics[:0]
+	s.partitions = s.partitions[:0]
 	m := &s.m
-	*m, s.topics, s.partitions = kmsg.ProduceRequest{Version: r.version}, s.topics[:0], s.partitions[:0]
+	*m = kmsg.ProduceRequest{Version: r.version}
+
 	if !r.skip(null) {
 		m.TransactionID = r.text(&s.txn)
 	}
-	m.Acks, m.TimeoutMillis, m.Topics = r.int16(), r.int32(), elements(r, &s.topics)
+	m.Acks = r.int16()
+	m.TimeoutMillis = r.int32()
+	m.Topics = elements(r, &s.topics)
 	for i := range m.Topics {
 		name, id := r.topic(&s.topic)
 		partitions := elements(r, &s.partitions)
@@ -47,8 +52,10 @@ type fetchRequest struct {
 }
 
 func (s *fetchRequest) read(r *scanner) kmsg.Request {
+	s.topics = s.topics[:0]
+	s.partitions = s.partitions[:0]
 	m := &s.m
-	*m, s.topics, s.partitions = kmsg.FetchRequest{Version: r.version}, s.topics[:0], s.partitions[:0]
+	*m = kmsg.FetchRequest{Version: r.version}
 	m.Default()
 
 	if r.version <= 14 {
@@ -58,7 +65,9 @@ func (s *fetchRequest) read(r *scanner) kmsg.Request {
 	m.MinBytes = r.int32()
 	m.MaxBytes = r.int32()
 	m.IsolationLevel = r.int8()
-	m.SessionID, m.SessionEpoch, m.Topics = r.int32(), r.int32(), elements(r, &s.topics)
+	m.SessionID = r.int32()
+	m.SessionEpoch = r.int32()
+	m.Topics = elements(r, &s.topics)
 	for i := range m.Topics {
 		name, id := r.topic(&s.topic)
 		partitions := elements(r, &s.partitions)
@@ -75,13 +84,19 @@ func (s *fetchRequest) read(r *scanner) kmsg.Request {
 
 	r.expect(noElements) // forgotten topics
 	m.Rack = *r.text(&s.rack)
-	if r.skip(1) { // a follower sends one tagged field: its number, its size, its value
-		r.expect(1)
-		r.expect(4 + 8 + 1)
+
+	const (
+		oneTag            = 1
+		replicaStateTag   = 1
+		replicaStateBytes = 4 + 8 + 1 // the id, the epoch, and its own count of tags
+	)
+	if r.skip(oneTag) { // only a follower sends a tagged field
+		r.expect(replicaStateTag)
+		r.expect(replicaStateBytes)
 		m.ReplicaState.ID = r.int32()
 		m.ReplicaState.Epoch = r.int64()
 	}
-	r.expect(noTags)
+	r.expect(noTags) // of ReplicaState if that is present, and otherwise of the request
 	return m
 }
 
@@ -91,14 +106,14 @@ type shareFetchRequest struct {
 	topics        []kmsg.ShareFetchRequestTopic
 	partitions    []kmsg.ShareFetchRequestTopicPartition
 	batches       []kmsg.ShareFetchRequestTopicPartitionAcknowledgementBatch
-	verdicts      []int8
+	ackTypes      []int8
 }
 
 func (s *shareFetchRequest) read(r *scanner) kmsg.Request {
 	s.topics = s.topics[:0]
 	s.partitions = s.partitions[:0]
 	s.batches = s.batches[:0]
-	s.verdicts = s.verdicts[:0]
+	s.ackTypes = s.ackTypes[:0]
 	m := &s.m
 	*m = kmsg.ShareFetchRequest{
 		Version: r.version, GroupID: r.text(&s.group), MemberID: r.text(&s.member), ShareSessionEpoch: r.int32(),
@@ -117,7 +132,7 @@ func (s *shareFetchRequest) read(r *scanner) kmsg.Request {
 			p := &t.Partitions[j]
 			*p = kmsg.ShareFetchRequestTopicPartition{Partition: r.int32(), AcknowledgementBatches: elements(r, &s.batches)}
 			for k := range p.AcknowledgementBatches {
-				p.AcknowledgementBatches[k] = kmsg.ShareFetchRequestTopicPartitionAcknowledgementBatch(r.acknowledgement(&s.verdicts))
+				p.AcknowledgementBatches[k] = kmsg.ShareFetchRequestTopicPartitionAcknowledgementBatch(r.acknowledgement(&s.ackTypes))
 			}
 			r.expect(noTags)
 		}
@@ -135,14 +150,14 @@ type acknowledgeRequest struct {
 	topics        []kmsg.ShareAcknowledgeRequestTopic
 	partitions    []kmsg.ShareAcknowledgeRequestTopicPartition
 	batches       []kmsg.ShareAcknowledgeRequestTopicPartitionAcknowledgementBatch
-	verdicts      []int8
+	ackTypes      []int8
 }
 
 func (s *acknowledgeRequest) read(r *scanner) kmsg.Request {
 	s.topics = s.topics[:0]
 	s.partitions = s.partitions[:0]
 	s.batches = s.batches[:0]
-	s.verdicts = s.verdicts[:0]
+	s.ackTypes = s.ackTypes[:0]
 	m := &s.m
 	*m = kmsg.ShareAcknowledgeRequest{Version: r.version, GroupID: r.text(&s.group), MemberID: r.text(&s.member), ShareSessionEpoch: r.int32()}
 	m.IsRenewAck = r.version >= 2 && r.int8() != 0
@@ -154,7 +169,7 @@ func (s *acknowledgeRequest) read(r *scanner) kmsg.Request {
 			p := &t.Partitions[j]
 			*p = kmsg.ShareAcknowledgeRequestTopicPartition{Partition: r.int32(), AcknowledgementBatches: elements(r, &s.batches)}
 			for k := range p.AcknowledgementBatches {
-				p.AcknowledgementBatches[k] = r.acknowledgement(&s.verdicts)
+				p.AcknowledgementBatches[k] = r.acknowledgement(&s.ackTypes)
 			}
 			r.expect(noTags)
 		}
@@ -164,8 +179,10 @@ func (s *acknowledgeRequest) read(r *scanner) kmsg.Request {
 	return m
 }
 
-func (r *scanner) acknowledgement(verdicts *[]int8) (b kmsg.ShareAcknowledgeRequestTopicPartitionAcknowledgementBatch) {
-	b.FirstOffset, b.LastOffset, b.AcknowledgeTypes = r.int64(), r.int64(), elements(r, verdicts)
+func (r *scanner) acknowledgement(ackTypes *[]int8) (b kmsg.ShareAcknowledgeRequestTopicPartitionAcknowledgementBatch) {
+	b.FirstOffset = r.int64()
+	b.LastOffset = r.int64()
+	b.AcknowledgeTypes = elements(r, ackTypes)
 	for i := range b.AcknowledgeTypes {
 		b.AcknowledgeTypes[i] = r.int8()
 	}

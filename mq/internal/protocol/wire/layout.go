@@ -27,7 +27,7 @@ type field struct {
 	from, to int16
 	// nullFrom is the first version in which it may be null.
 	nullFrom int16
-	// tag is its number if it is a tagged field, else -1.
+	// tag is its number if it is a tagged field, else untagged.
 	tag int64
 	// size is the size in bytes of a number, or of each element in an array of numbers.
 	size int
@@ -47,6 +47,9 @@ const (
 	texts                 // an array of strings
 	structure             // fields
 )
+
+// untagged is the tag of an ordinary field.
+const untagged = -1
 
 // never is higher than any real version.
 const never = math.MaxInt16
@@ -86,63 +89,69 @@ func (p *parser) word() string {
 	return w
 }
 
-// number takes a number, or returns other if there is none.
-func (p *parser) number(other int16) int16 {
+// number consumes a number, or returns 0 if there is none.
+func (p *parser) number() int16 {
 	n, err := strconv.ParseInt(p.word(), 10, 16)
 	if err != nil {
-		return other
+		return 0
 	}
 	return int16(n)
 }
 
+// fields consumes a comma-separated list of fields.
 func (p *parser) fields() []field {
-	var fields []field
-	for {
-		f := field{name: p.word(), to: never, nullFrom: never, tag: -1}
-		p.consume(" ")
-		p.kind(&f)
-		if p.consume("?") {
-			f.nullFrom = 0
-			if p.s != "" && p.s[0] != ' ' {
-				f.nullFrom = p.number(0)
-				p.consume("+")
-			}
-		}
-		if p.consume(" #") {
-			f.tag = int64(p.number(0))
-		} else if p.consume(" ") {
-			f.from = p.number(0)
-			if p.consume("-") {
-				f.to = p.number(0)
-			}
-			p.consume("+")
-		}
-		fields = append(fields, f.withCost())
-		if !p.consume(", ") {
-			return fields
-		}
+	fields := []field{p.field()}
+	for p.consume(", ") {
+		fields = append(fields, p.field())
 	}
+	return fields
 }
 
-// kind takes a field's type.
+func (p *parser) field() field {
+	f := field{name: p.word(), to: never, nullFrom: never, tag: untagged}
+	p.consume(" ")
+	p.kind(&f)
+
+	if p.consume("?") { // nullable: "?" or "?6+"
+		f.nullFrom = p.number()
+		p.consume("+")
+	}
+	if p.consume(" #") { // a tag: "#2"
+		f.tag = int64(p.number())
+	} else if p.consume(" ") { // versions: "3+" or "3-7"
+		f.from = p.number()
+		if p.consume("-") {
+			f.to = p.number()
+		}
+		p.consume("+")
+	}
+	return f.withCost()
+}
+
+// kind consumes a field's type.
 func (p *parser) kind(f *field) {
 	switch {
 	case p.consume("[]string"):
-		f.kind, f.elem = texts, []field{{kind: text, to: never, nullFrom: never, tag: -1}}
+		f.kind = texts
+		f.elem = []field{{kind: text, to: never, nullFrom: never, tag: untagged}}
 	case p.consume("[]"):
-		f.kind, f.size = array, sizes[p.word()]
+		f.kind = array
+		f.size = sizes[p.word()]
 	case p.consume("["):
-		f.kind, f.elem = array, p.fields()
+		f.kind = array
+		f.elem = p.fields()
 		p.consume("]")
 	case p.consume("{"):
-		f.kind, f.elem = structure, p.fields()
+		f.kind = structure
+		f.elem = p.fields()
 		p.consume("}")
 	case p.consume("string"):
 		f.kind = text
 	case p.consume("bytes"):
 		f.kind = blob
 	default:
-		f.kind, f.size = fixed, sizes[p.word()]
+		f.kind = fixed
+		f.size = sizes[p.word()]
 	}
 }
 
@@ -167,13 +176,13 @@ func (f field) structBytes() int64 {
 		return int64(max(8, f.size))
 	case text:
 		if f.nullFrom == never {
-			return 16
+			return 16 // a string header
 		}
-		return 8 + 16 // a pointer
+		return 8 + 16 // a pointer to a string header
 	case structure:
 		return f.cost
 	default:
-		return 24
+		return 24 // a slice header
 	}
 }
 
@@ -213,14 +222,4 @@ func byKey(layouts []*layout, key int16) *layout {
 		return nil
 	}
 	return layouts[key]
-}
-
-// Tagged returns the value of a tagged field that kmsg does not know, or nil.
-func Tagged(tags *kmsg.Tags, tag uint32) (value []byte) {
-	tags.Each(func(t uint32, v []byte) {
-		if t == tag {
-			value = v
-		}
-	})
-	return value
 }

@@ -1,10 +1,22 @@
 package wire
 
+import "github.com/twmb/franz-go/pkg/kmsg"
+
 // This file lists all tagged fields (KIP-482) that vivarium adds to Kafka's messages and records. Their numbers are far
 // above Kafka's own, and other brokers and clients ignore them. Integers in their values are big-endian.
 //
-// A number never changes. A new tag takes a number that no other has: the tags that share one never meet in a
-// structure.
+// A number never changes, and a new tag takes an unused number. Some tags have the same number, which is harmless
+// because they never occur in the same structure.
+
+// Tagged returns the value of a tagged field that kmsg does not know, or nil.
+func Tagged(tags *kmsg.Tags, tag uint32) (value []byte) {
+	tags.Each(func(t uint32, v []byte) {
+		if t == tag {
+			value = v
+		}
+	})
+	return value
+}
 
 // ApiVersions.
 const (
@@ -17,8 +29,8 @@ const (
 	// ClockTag has one byte in the request, and the broker's clock.Report in the response. A response in a follower's
 	// fetch session has it too, unasked, about once a second.
 	ClockTag = 10_140
-	// ClockOffsetTag stands beside ClockTag if the broker's clock is outvoted. It holds by how many nanoseconds that
-	// clock is ahead, as an int64.
+	// ClockOffsetTag accompanies ClockTag if the broker's clock disagrees with the majority of the cluster's clocks. It
+	// holds by how many nanoseconds that clock is ahead, as an int64.
 	ClockOffsetTag = 10_142
 	// RunningTag is in the response to a client in the broker's own process. It names the broker's pause.Clock, which
 	// the client then uses too.
@@ -79,9 +91,9 @@ const (
 	// ReceiverConfigTag holds a JSON share.ReceiverConfig, also in the ShareFetch that opens a session. In the
 	// heartbeat's response it holds a JSON share.Agreement.
 	ReceiverConfigTag = 10_020
-	// MemberRenewalTag stands for the heartbeats of many members, to which the coordinator would respond as it did last
-	// time. The request holds a share.Renewal for each, and no other field counts. The response holds what
-	// share.EncodeRenewed returns.
+	// MemberRenewalTag batches the heartbeats of many members that expect no change in their responses. The request
+	// holds a share.Renewal for each member, and its other fields are ignored. The response holds the result of
+	// share.EncodeRenewed.
 	MemberRenewalTag = 10_122
 )
 
@@ -95,8 +107,8 @@ const (
 	// ModeTag has the share.Mode of this fetch and of the session's later ones in its first byte. A second byte is
 	// their share.Fetch.CrashesMax.
 	ModeTag = 10_050
-	// SuspectTag holds a byte with the share.Crashes of acquired records, if they are suspects. Earlier releases always
-	// send 1.
+	// SuspectTag marks acquired records that are suspected of crashing their consumers. It holds their share.Crashes in
+	// one byte. Earlier releases always send 1.
 	SuspectTag = 10_051
 	// WaitedTag is in a ShareFetch response on a shared connection, or after a quota's pause. It says for how many
 	// milliseconds the request had waited before it locked anything, as a uint32. It is left out below WaitedMinMillis.
