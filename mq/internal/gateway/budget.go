@@ -18,6 +18,15 @@ var (
 
 // Budget bounds the sum of the memory that clients make a gateway hold, and optionally each user's share of it. It only
 // counts: the callers estimate what they allocate. All methods of it and of its accounts are safe for concurrent use.
+//
+// Each holder of memory has an Account. The methods that add to an account differ in how full they may make the budget
+// and the user's share, so that a gateway near its limit refuses new clients first and ordinary messages last:
+//
+//	Grant                     28/32   new long-lived objects
+//	Regrant                   29/32   objects of a returning client
+//	ReserveLarge, AwaitLarge  30/32   large messages
+//	Reserve, Await            32/32   ordinary messages
+//	Charge                    any     memory that cannot be refused
 type Budget struct {
 	bytesMax       int
 	userBytesMax   int // 0: users have no shares
@@ -49,8 +58,8 @@ func (b *Budget) AsPart(name string, memoryBytesMax int) *Budget {
 	return b
 }
 
-// Growing makes a new budget grow by what its accounts for objects hold, up to growthMax. That much of them thus takes
-// no space from other accounts. The users' shares do not grow. Growing returns the budget.
+// Growing exempts up to growthMax bytes of long-lived objects (see ForObjects) from a new budget's limit, so that many
+// connections leave no less space for messages. The users' shares do not grow. Growing returns the budget.
 func (b *Budget) Growing(growthMax int) *Budget {
 	b.growthMax = growthMax
 	return b
@@ -105,58 +114,50 @@ func (a *Account) ForObjects() *Account {
 	return a
 }
 
-// Grant counts the bytes of something long-lived, such as a connection, a subscription or a binding. It leaves an
-// eighth of the budget and of the share to Reserve, so that the messages of admitted clients still pass when nothing
-// more is granted. If the bytes do not fit, it counts nothing, reports the limit and returns its error.
-func (a *Account) Grant(bytes int) error {
-	b := a.budget
-	return a.report(a.addWithin(bytes, b.bytesMax-b.bytesMax/8, b.userBytesMax-b.userBytesMax/8))
-}
+// A ceiling returns up to how many bytes one kind of request may fill a whole budget or share.
+type ceiling func(whole int) int
 
-// Regrant is Grant for what has been granted before, such as the subscriptions of a session that returns. It may use a
-// thirty-second more of the budget and of the share, which new clients cannot take.
-func (a *Account) Regrant(bytes int) error {
-	return a.report(a.addWithin(bytes, regrantMax(a.budget.bytesMax), regrantMax(a.budget.userBytesMax)))
-}
+func grantMax(whole int) int   { return whole - whole/8 }
+func regrantMax(whole int) int { return grantMax(whole) + whole/32 }
+func largeMax(whole int) int   { return whole - whole/16 }
+func reserveMax(whole int) int { return whole }
 
-func regrantMax(whole int) int { return whole - whole/8 + whole/32 }
+// Grant counts the bytes of something long-lived, such as a connection, a subscription or a binding. If the bytes do
+// not fit, it counts nothing, reports the limit and returns its error.
+func (a *Account) Grant(bytes int) error { return a.report(a.addWithin(bytes, grantMax)) }
+
+// Regrant is Grant for objects that have been granted before, such as the subscriptions of a session that returns.
+func (a *Account) Regrant(bytes int) error { return a.report(a.addWithin(bytes, regrantMax)) }
 
 // Reserve is Grant for something short-lived, such as an incomplete packet. It may use the whole budget and share.
-func (a *Account) Reserve(bytes int) error {
-	return a.report(a.addWithin(bytes, a.budget.bytesMax, a.budget.userBytesMax))
-}
+func (a *Account) Reserve(bytes int) error { return a.report(a.addWithin(bytes, reserveMax)) }
+
+// ReserveLarge is Reserve for a large message, which must leave space for ordinary messages.
+func (a *Account) ReserveLarge(bytes int) error { return a.report(a.addWithin(bytes, largeMax)) }
 
 // Await is Reserve that waits for free space. If ctx ends first, it returns the limit's error.
 func (a *Account) Await(ctx context.Context, bytes int) error {
-	return a.awaitWithin(ctx, bytes, a.budget.bytesMax, a.budget.userBytesMax)
+	return a.awaitWithin(ctx, bytes, reserveMax)
 }
 
-// AwaitLarge is Await that leaves a sixteenth, as ReserveLarge does. It leaves less if the bytes would otherwise never
-// fit beside what is granted.
+// AwaitLarge is ReserveLarge that waits for free space. Long-lived objects may hold regrantMax for ever, so the ceiling
+// rises for a message that would not fit above them.
 func (a *Account) AwaitLarge(ctx context.Context, bytes int) error {
-	limit := func(whole int) int { return min(regrantMax(whole)+max(whole/32, bytes), whole) }
-	return a.awaitWithin(ctx, bytes, limit(a.budget.bytesMax), limit(a.budget.userBytesMax))
+	return a.awaitWithin(ctx, bytes, func(whole int) int { return min(regrantMax(whole)+max(whole/32, bytes), whole) })
 }
 
-func (a *Account) awaitWithin(ctx context.Context, bytes, bytesMax, userBytesMax int) error {
+func (a *Account) awaitWithin(ctx context.Context, bytes int, limit ceiling) error {
 	// Waiters poll, because otherwise each message that is released would wake thousands of them.
 	pace := retry.Backoff{First: time.Millisecond, Max: 250 * time.Millisecond}
 
-	err := a.report(a.addWithin(bytes, bytesMax, userBytesMax))
+	err := a.report(a.addWithin(bytes, limit))
 	for failures := 1; err != nil; failures++ {
 		if retry.Sleep(ctx, pace.Delay(failures)) != nil {
 			break
 		}
-		err = a.addWithin(bytes, bytesMax, userBytesMax)
+		err = a.addWithin(bytes, limit)
 	}
 	return err
-}
-
-// ReserveLarge is Reserve that leaves a sixteenth of the budget and of the share, so that large messages do not stop
-// ordinary ones.
-func (a *Account) ReserveLarge(bytes int) error {
-	b := a.budget
-	return a.report(a.addWithin(bytes, b.bytesMax-b.bytesMax/16, b.userBytesMax-b.userBytesMax/16))
 }
 
 // Tight reports whether three quarters of the budget or of the share are in use. The holder should then buffer no more
@@ -172,7 +173,8 @@ func (a *Account) Tight() bool {
 	return b.usedLocked() >= b.bytesMax/4*3
 }
 
-// Exhausted reports whether the budget or the user's share has so little left that grants are being refused, or soon.
+// Exhausted reports whether over six sevenths of the budget or of the share are in use, so that Grant fails or is about
+// to fail.
 func (a *Account) Exhausted() bool {
 	b := a.budget
 	b.mu.Lock()
@@ -200,16 +202,17 @@ func (a *Account) Close() {
 	a.closed = true
 }
 
-func (a *Account) addWithin(bytes, bytesMax, userBytesMax int) error {
+// addWithin counts bytes, unless they would take the budget or the user's share above the limit.
+func (a *Account) addWithin(bytes int, limit ceiling) error {
 	b := a.budget
 	b.mu.Lock()
 	defer b.mu.Unlock()
 
+	grows := bytes > 0
 	switch {
-	case bytes <= 0: // what does not grow always fits
-	case a.hasShare && bytes > userBytesMax-b.mu.userBytes[a.user]:
+	case grows && a.hasShare && bytes > limit(b.userBytesMax)-b.mu.userBytes[a.user]:
 		return ErrUserMemory
-	case bytes > bytesMax-b.usedLocked():
+	case grows && bytes > limit(b.bytesMax)-b.usedLocked():
 		return ErrMemory
 	}
 	a.addLocked(bytes)

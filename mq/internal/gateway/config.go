@@ -26,7 +26,7 @@ type Endpoint struct {
 	TLS           *tls.Config
 	AllowInsecure bool
 	HasLogins     bool   // the gateway checks who a client is
-	Logins        string // what an error calls the setting that makes it do so
+	Logins        string // names the setting that enables logins, for error messages
 }
 
 // Check reports every violation that shows without listening.
@@ -40,7 +40,7 @@ func (e Endpoint) Check() error {
 	if lacksCertificate {
 		errs = append(errs, fmt.Errorf("%s: Config.TLS has no certificate", e.Package))
 	}
-	if e.Address == "" || e.Network != nil { // only its listener tells where another network leads
+	if e.Address == "" || e.Network != nil { // with a custom Network, only Listen can tell whether the address is local
 		return errors.Join(errs...)
 	}
 	if host, _, err := net.SplitHostPort(e.Address); err != nil {
@@ -95,7 +95,8 @@ type Limit struct {
 func FillLimits(pkg string, limits []Limit) error {
 	var errs []error
 	for _, l := range limits {
-		if *l.Value = cmp.Or(*l.Value, l.Default); *l.Value < l.Least || *l.Value > l.Most {
+		*l.Value = cmp.Or(*l.Value, l.Default)
+		if *l.Value < l.Least || *l.Value > l.Most {
 			errs = append(errs, fmt.Errorf("%s: Config.%s is %d, want %d to %d", pkg, l.Name, *l.Value, l.Least, l.Most))
 		}
 	}

@@ -9,8 +9,9 @@ import (
 // fetchedBytesMax bounds what all Kafka clients of a gateway have fetched from queues and not yet handed out.
 const fetchedBytesMax = 4 * fetchlimit.ClientBytesMax
 
-// Fetches keeps the fetched messages of a gateway's Kafka clients to a fixed amount, however many users it has. They
-// are not in the Budget, where a queue's later messages could take the space that its first one needs.
+// Fetches bounds the memory of the messages that a gateway's Kafka clients have fetched, however many users it has.
+// This bound is separate from the Budget. Otherwise prefetched messages could use up the budget that the first message
+// of their queue needs for its delivery.
 type Fetches struct {
 	limits *LimitLog
 	all    fetchlimit.Limit

@@ -17,16 +17,21 @@ import (
 	"github.com/vivarium-go/vivarium/zk"
 )
 
-// This file closes the gateway's znodes. A znode is closed if its ACL grants nothing beyond the wanted one.
+// This file applies the configured ACL, Znodes.Wanted, to the gateways' znodes. A znode is "closed" if its ACL grants
+// nothing beyond Wanted, and "open" if everybody has access. A gateway without a configured ACL is "unguarded".
 //
-// A running cluster gets its logins one process at a time. So while gateways without an ACL may use the tree, one with
-// an ACL creates open znodes too, which they must be able to read. It closes them all when the last of those has gone.
-// Any other tree is closed before the gateway serves.
+// Normally Prepare closes the whole tree before the gateway serves. The exception is a rolling restart that introduces
+// the ACL, during which unguarded gateways still need access:
+//
+//  1. Each unguarded gateway registers in unguardedDir.
+//  2. A gateway with an ACL finds an open tree that such gateways have used. Prepare sets createsOpen, so that new
+//     znodes are open too.
+//  3. Guard waits until unguardedDir is empty, clears createsOpen, and then closes every znode.
 
 const (
 	// unguardedDir has an ephemeral znode for each gateway without an ACL.
 	unguardedDir = "unguarded"
-	// checksDir has the znodes of resolveWanted for a moment, and closedMark once a gateway has closed the whole tree.
+	// checksDir holds the temporary znodes of resolveWanted, and closedMark once a gateway has closed the whole tree.
 	checksDir  = "checks"
 	closedMark = "closed"
 	// guardPeriod is how often Guard looks for gateways without an ACL.
@@ -48,13 +53,13 @@ type TopicLister interface {
 	Topics(ctx context.Context, names ...string) ([]mq.TopicInfo, error)
 }
 
-// Prepare creates the root and the directories under it. It announces a gateway without an ACL. For another it closes
-// the znodes that it finds, unless Guard must do that later. The error is zk.ErrNoAuth if it may not.
+// Prepare creates the root and the directories under it. An unguarded gateway then registers itself. A gateway with an
+// ACL closes the existing znodes, unless Guard must do that later. The error is zk.ErrNoAuth if it lacks the rights.
 func (z *Znodes) Prepare(ctx context.Context, kafka TopicLister, dirs ...string) error {
 	if err := z.Client.EnsurePath(ctx, z.Root, z.Wanted...); err != nil {
 		return z.explain(err)
 	}
-	if err := z.adopt(ctx, kafka); err != nil {
+	if err := z.closeOrPostpone(ctx, kafka); err != nil {
 		return z.explain(err)
 	}
 
@@ -78,8 +83,8 @@ func (z *Znodes) explain(err error) error {
 	return err
 }
 
-// adopt closes the tree, or notes that it must stay open for now.
-func (z *Znodes) adopt(ctx context.Context, kafka TopicLister) error {
+// closeOrPostpone closes the tree, or notes that it must stay open for now.
+func (z *Znodes) closeOrPostpone(ctx context.Context, kafka TopicLister) error {
 	everybody := zk.WorldACL(zk.PermAll)
 	if len(z.Wanted) == 0 || slices.Contains(z.Wanted, everybody) {
 		return nil
@@ -107,11 +112,12 @@ func (z *Znodes) adopt(ctx context.Context, kafka TopicLister) error {
 	return z.closeAll(ctx, wanted)
 }
 
-// wasUsedUnguarded reports whether a gateway without an ACL has used the tree. Any client of the ensemble can imitate
-// its znodes, but not its topics.
+// wasUsedUnguarded reports whether an unguarded gateway has used the tree. Any client of the ensemble could forge a
+// registration to keep the tree open, so the gateways' topics must exist too.
 func (z *Znodes) wasUsedUnguarded(ctx context.Context, kafka TopicLister) (bool, error) {
 	_, unguarded, err := z.Client.Children(ctx, z.Path(unguardedDir))
-	if err != nil || unguarded.Cversion == 0 {
+	neverHadChildren := unguarded.Cversion == 0
+	if err != nil || neverHadChildren {
 		return false, Ignore(err, zk.ErrNoNode)
 	}
 
@@ -123,6 +129,7 @@ func (z *Znodes) wasUsedUnguarded(ctx context.Context, kafka TopicLister) (bool,
 }
 
 // resolveWanted returns the wanted ACL as the ensemble stores it, with this session's identities for the scheme auth.
+// It creates a temporary znode with that ACL, and reads the ACL back.
 func (z *Znodes) resolveWanted(ctx context.Context) ([]zk.ACL, error) {
 	if err := z.Client.EnsurePath(ctx, z.Path(checksDir), z.Wanted...); err != nil {
 		return nil, err
@@ -142,8 +149,9 @@ func (z *Znodes) resolveWanted(ctx context.Context) ([]zk.ACL, error) {
 	return list, z.Client.Delete(ctx, path, zk.AnyVersion)
 }
 
-// isKnownClosed spares a large tree the walk at each start. A closed root proves nothing, since anybody can set such an
-// ACL above open znodes. But only gateways can have made the children of a znode that was closed from its creation.
+// isKnownClosed reports whether the tree is certainly closed, which saves walking it at each start. A closed root is no
+// proof, since anybody can set such an ACL above open znodes. The proof is a root or a closedMark that has been closed
+// since its creation (ACL version 0), because only gateways can have created children under such a znode.
 func (z *Znodes) isKnownClosed(ctx context.Context, wanted []zk.ACL) bool {
 	alwaysClosed := func(path string) bool {
 		list, stat, err := z.Client.ACL(ctx, path)
@@ -200,7 +208,8 @@ func (z *Znodes) closeAll(ctx context.Context, wanted []zk.ACL) error {
 	return z.Client.EnsurePath(ctx, mark, z.Wanted...)
 }
 
-// forgetLogins deletes the notes of PrivateTopics, which anybody may have written. Gateways note their logins again.
+// forgetLogins empties loginsDir, in which anybody may have listed a principal while the tree was open. The gateways
+// list theirs again: see PrivateTopics.
 func (z *Znodes) forgetLogins(ctx context.Context) error {
 	names, err := z.Children(ctx, loginsDir)
 	for _, name := range names {
@@ -214,11 +223,16 @@ func (z *Znodes) forgetLogins(ctx context.Context) error {
 // closeOne closes a znode and then lists its children, so that no other client can add one that the walk misses.
 func (z *Znodes) closeOne(ctx context.Context, path string, wanted []zk.ACL) (children []string, _ error) {
 	list, stat, err := z.Client.ACL(ctx, path)
-	if err == nil && !grantsOnly(list, wanted) {
-		stat, err = z.Client.SetACL(ctx, path, zk.AnyVersion, z.Wanted...)
-	}
-	if err != nil || stat.NumChildren == 0 {
+	if err != nil {
 		return nil, err
+	}
+	if !grantsOnly(list, wanted) {
+		if stat, err = z.Client.SetACL(ctx, path, zk.AnyVersion, z.Wanted...); err != nil {
+			return nil, err
+		}
+	}
+	if stat.NumChildren == 0 {
+		return nil, nil
 	}
 
 	names, _, err := z.Client.Children(ctx, path)
@@ -229,7 +243,7 @@ func (z *Znodes) closeOne(ctx context.Context, path string, wanted []zk.ACL) (ch
 }
 
 // Guard closes the znodes that Prepare has left open, once no gateway needs them open. It returns then, or when ctx
-// ends. If it may not close one, it calls stop, which must end the gateway's service.
+// ends. If it lacks the right to close a znode, it calls stop, which must end the gateway's service.
 func (z *Znodes) Guard(ctx context.Context, protocol string, log *slog.Logger, stop context.CancelCauseFunc) {
 	if !z.createsOpen.Load() {
 		return
@@ -238,9 +252,9 @@ func (z *Znodes) Guard(ctx context.Context, protocol string, log *slog.Logger, s
 	log.Warn("the "+protocol+" gateway's znodes are open to everybody, until no gateway without an ACL is running", "root", z.Root,
 		"cure", "restart the other gateways with the same ACL")
 	for retry.Sleep(ctx, guardPeriod) == nil {
-		if z.createsOpen.Load() { // the znodes that are being created open get a period to arrive
+		if z.createsOpen.Load() {
 			z.createsOpen.Store(z.mayHaveUnguarded(ctx))
-			continue
+			continue // even if the flag is now clear: creations of open znodes may be in flight for a moment
 		}
 
 		err := z.closeOpenTree(ctx)
@@ -258,7 +272,8 @@ func (z *Znodes) Guard(ctx context.Context, protocol string, log *slog.Logger, s
 	}
 }
 
-// closeOpenTree begins with the root, so that the next Prepare does not take the tree for one that may stay open.
+// closeOpenTree closes a tree that Prepare has left open. It closes the root first, so that a gateway that starts
+// meanwhile does not create open znodes.
 func (z *Znodes) closeOpenTree(ctx context.Context) error {
 	// Another gateway may have set an ACL that allows no further change. The walk reports any other refusal.
 	if _, err := z.Client.SetACL(ctx, z.Root, zk.AnyVersion, z.Wanted...); Ignore(err, zk.ErrNoAuth) != nil {
@@ -271,7 +286,7 @@ func (z *Znodes) closeOpenTree(ctx context.Context) error {
 	return z.closeAll(ctx, wanted)
 }
 
-// mayHaveUnguarded reports whether a gateway without an ACL is running, or the ensemble does not tell.
+// mayHaveUnguarded reports whether an unguarded gateway is running. If the ensemble cannot be read, it assumes so.
 func (z *Znodes) mayHaveUnguarded(ctx context.Context) bool {
 	names, err := z.Children(ctx, unguardedDir)
 	if err != nil {

@@ -38,7 +38,8 @@ func NewLimitLog(protocol string, log *slog.Logger) *LimitLog {
 }
 
 // Reached counts that a limit has refused or delayed a user, and warns once a minute. limit is a constant: the name of
-// the Config's field if there is one. details are further attributes of the warning, and may have its cure.
+// the Config's field if there is one. details are further attributes of the warning, and may replace the default
+// attribute "cure", which tells the operator what to do.
 func (l *LimitLog) Reached(limit string, value int, user string, details ...any) {
 	l.mu.Lock()
 	l.mu.times[limit]++

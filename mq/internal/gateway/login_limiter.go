@@ -22,17 +22,18 @@ const (
 // keep clients out.
 type loginLimiter struct {
 	limits *LimitLog
-	places chan struct{}
+	places chan struct{} // a semaphore, with one token for each pending connection
 	mu     sync.Mutex
-	silent list.List // of *PendingConn, oldest first
+	silent list.List // of the *PendingConn that have presented no login, oldest first
 }
 
-// PendingConn is a connection that has not finished its login.
+// PendingConn is a connection that has not finished its login. The protocol's code calls Origin, may call
+// LoginReceived, and must then call Finish and Leave.
 type PendingConn struct {
 	Socket  net.Conn
 	Context context.Context // when it ends the connection is closed, unless the login has finished
 
-	from         *Origin // nil if the socket tells it
+	from         *Origin // nil: Origin derives it from the socket
 	loginLimiter *loginLimiter
 	since        time.Time
 	evict        context.CancelFunc
@@ -50,13 +51,13 @@ func (l *loginLimiter) enter(ctx context.Context, c net.Conn) *PendingConn {
 		_ = c.Close()
 		return nil
 	}
-	g := &PendingConn{Socket: c, loginLimiter: l, since: time.Now()}
-	g.Context, g.evict = context.WithTimeout(ctx, loginTimeout)
-	g.stopClosing = context.AfterFunc(g.Context, func() { _ = c.Close() })
+	p := &PendingConn{Socket: c, loginLimiter: l, since: time.Now()}
+	p.Context, p.evict = context.WithTimeout(ctx, loginTimeout)
+	p.stopClosing = context.AfterFunc(p.Context, func() { _ = c.Close() })
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	g.silentEntry = l.silent.PushBack(g)
-	return g
+	p.silentEntry = l.silent.PushBack(p)
+	return p
 }
 
 func (l *loginLimiter) takePlace(ctx context.Context) bool {
@@ -82,34 +83,39 @@ func (l *loginLimiter) takePlace(ctx context.Context) bool {
 func (l *loginLimiter) evictOldest() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if oldest := l.silent.Front(); oldest != nil && time.Since(oldest.Value.(*PendingConn).since) > silenceMax {
-		l.silent.Remove(oldest).(*PendingConn).evict()
+	oldest := l.silent.Front()
+	if oldest == nil {
+		return
+	}
+	if conn := oldest.Value.(*PendingConn); time.Since(conn.since) > silenceMax {
+		l.silent.Remove(oldest)
+		conn.evict()
 	}
 }
 
 // Origin returns where the connection comes from. It first completes the TLS handshake, if there is one.
-func (g *PendingConn) Origin() (Origin, error) {
-	if g.from != nil {
-		return *g.from, nil
+func (p *PendingConn) Origin() (Origin, error) {
+	if p.from != nil {
+		return *p.from, nil
 	}
-	return originOf(g.Context, g.Socket)
+	return originOf(p.Context, p.Socket)
 }
 
 // LoginReceived notes that the client has presented a login. The connection is then safe from eviction while the login
 // is checked.
-func (g *PendingConn) LoginReceived() {
-	g.loginLimiter.mu.Lock()
-	defer g.loginLimiter.mu.Unlock()
-	g.loginLimiter.silent.Remove(g.silentEntry)
+func (p *PendingConn) LoginReceived() {
+	p.loginLimiter.mu.Lock()
+	defer p.loginLimiter.mu.Unlock()
+	p.loginLimiter.silent.Remove(p.silentEntry)
 }
 
 // Finish stops the login's timeout, and reports whether the connection is still open. The connection keeps its place.
-func (g *PendingConn) Finish() bool {
-	g.LoginReceived()
-	open := g.stopClosing()
-	g.evict()
+func (p *PendingConn) Finish() bool {
+	p.LoginReceived()
+	open := p.stopClosing()
+	p.evict() // now only frees the context
 	return open
 }
 
 // Leave frees the place. It must be called once, after Finish.
-func (g *PendingConn) Leave() { <-g.loginLimiter.places }
+func (p *PendingConn) Leave() { <-p.loginLimiter.places }

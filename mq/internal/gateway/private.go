@@ -29,11 +29,16 @@ const (
 var ErrBarred = errors.New("the gateways' private topics are closed to this login's wildcard: " +
 	"wait for a running gateway to admit it, make it a super user, or name the topics in its ACLs")
 
-// PrivateTopics has the brokers close the topics and groups that only gateways use: see acl.KeyPrivate.
+// PrivateTopics keeps ordinary users out of the topics and groups that only gateways use. A user with a wildcard ACL
+// could otherwise reach them. The topic config acl.KeyPrivate, "the setting", closes them: the brokers then ignore
+// wildcards for these resources, except for the principals that the setting lists.
 //
-// The brokers cannot tell a gateway from a user with the same wildcard. So a gateway that relies on one notes its
-// principal in a znode, and every gateway that reaches the topics copies those notes into the setting. A gateway of an
-// earlier release notes nothing, so the setting is not created while one runs.
+// A gateway's own login may rely on a wildcard, and must not be locked out:
+//
+//  1. Each gateway asks a broker whether its login does (describeLogin).
+//  2. If so, it notes its principal in loginsDir. In either case it then registers in notedDir (noteLogin).
+//  3. Any gateway with access copies loginsDir into the setting (updateSetting). The setting is first created when all
+//     running gateways are in notedDir, where a gateway of an earlier release never appears.
 //
 // Set the exported fields. The methods must not be called concurrently.
 type PrivateTopics struct {
@@ -50,8 +55,9 @@ type PrivateTopics struct {
 
 // ownLogin is what a broker says of the gateway's login: see wire.GatewayTag.
 type ownLogin struct {
-	principal        string // empty if the brokers cannot close the topics
-	wildcard, barred bool
+	principal string // empty if the brokers cannot close the topics
+	wildcard  bool   // the login reaches the topics only by a wildcard, a prefix or the lack of an ACL
+	barred    bool   // the setting exists, and does not exempt this login's wildcard
 }
 
 // HasAuthorizer reports whether Protect has found brokers that can close the topics.
@@ -147,12 +153,13 @@ func (p *PrivateTopics) warnOfWildcard(principal string) {
 func (p *PrivateTopics) updateSetting(ctx context.Context) error {
 	topic := p.Name + acl.RelaySuffix
 	entries, err := p.Kafka.DescribeTopicConfigs(ctx, topic)
-	missing := errors.Is(err, mq.ErrUnknownTopicOrPartition)
-	if err != nil && !missing {
+	topicMissing := errors.Is(err, mq.ErrUnknownTopicOrPartition)
+	if err != nil && !topicMissing {
 		return err
 	}
-	present := slices.IndexFunc(entries, func(e mq.ConfigEntry) bool { return e.Name == acl.KeyPrivate })
-	if present < 0 {
+	i := slices.IndexFunc(entries, func(e mq.ConfigEntry) bool { return e.Name == acl.KeyPrivate })
+	hasSetting := i >= 0
+	if !hasSetting {
 		if err := p.checkAllHaveNoted(ctx); err != nil {
 			return err
 		}
@@ -166,11 +173,11 @@ func (p *PrivateTopics) updateSetting(ctx context.Context) error {
 		return errors.New("the znode of the gateway's login has just been deleted") // the setting would lock it out
 	}
 	wanted := acl.PrivateValue(exempt)
-	if present >= 0 && entries[present].Value == wanted {
+	if hasSetting && entries[i].Value == wanted {
 		return nil
 	}
 
-	if missing {
+	if topicMissing {
 		if err := p.Znodes.CreateTopic(ctx, p.Kafka, mq.TopicSpec{Name: topic, Partitions: 1}); err != nil {
 			return err
 		}

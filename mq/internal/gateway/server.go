@@ -65,15 +65,7 @@ func (s *Server) Serve(l net.Listener) error {
 func (s *Server) serve(l net.Listener) error {
 	defer l.Close()
 	defer context.AfterFunc(s.open, func() { _ = l.Close() })()
-	err := accept(s.open, l, func(socket net.Conn) {
-		if pending := s.loginLimiter.enter(s.open, socket); pending != nil {
-			s.serving.Go(func() {
-				if run := s.admit(pending); run != nil {
-					s.serving.Go(run) // a new goroutine has not grown its stack, which an idle client would keep
-				}
-			})
-		}
-	}, func(err error) {
+	err := accept(s.open, l, s.startLogin, func(err error) {
 		s.log.Warn("the "+s.protocol+" gateway cannot accept a connection", "err", err,
 			"cure", "if the process is out of file descriptors, raise ulimit -n")
 	})
@@ -81,6 +73,19 @@ func (s *Server) serve(l net.Listener) error {
 		return mq.ErrClosed
 	}
 	return err
+}
+
+// startLogin waits until the limiter admits a new connection, and then serves the connection in the background.
+func (s *Server) startLogin(socket net.Conn) {
+	pending := s.loginLimiter.enter(s.open, socket)
+	if pending == nil {
+		return
+	}
+	s.serving.Go(func() {
+		if run := s.admit(pending); run != nil {
+			s.serving.Go(run) // the login has grown this goroutine's stack, which an idle client would keep
+		}
+	})
 }
 
 // ServeConn serves one client, and returns when the connection is closed. from is nil if the socket tells its origin.
@@ -138,8 +143,8 @@ func accept(ctx context.Context, l net.Listener, serve func(net.Conn), report fu
 	}
 }
 
-// Names returns the address of a listener, which may be nil, and what clients' znodes call its gateway: the host's
-// name and that address.
+// Names returns the address of a listener, which may be nil, and the gateway's label in the znodes of its clients. The
+// label is the host's name and that address.
 func Names(l net.Listener) (addr, name string) {
 	if l != nil {
 		addr = l.Addr().String()

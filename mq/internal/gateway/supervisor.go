@@ -27,7 +27,7 @@ type Backend interface {
 	Context() context.Context
 	// Close ends the backend's connections, and does not wait for its goroutines.
 	Close()
-	// Wait returns when those have ended.
+	// Wait returns when the backend's goroutines have ended.
 	Wait()
 }
 
@@ -42,7 +42,7 @@ type Supervisor[B Backend] struct {
 		sync.Mutex
 		backend B
 		err     error         // why there is no backend
-		changed chan struct{} // closed when either changes
+		changed chan struct{} // closed and replaced when backend or err changes
 	}
 }
 
@@ -64,13 +64,9 @@ func (s *Supervisor[B]) run(ctx context.Context) {
 	var none B
 	for failures := 1; ctx.Err() == nil; failures++ {
 		b := s.create()
-		err := b.Open()
-		if err == nil {
+		opened, err := s.serve(b)
+		if opened {
 			failures = 1
-			s.set(b, nil)
-			s.log.Info("the " + s.protocol + " gateway serves clients")
-			<-b.Context().Done()
-			err = context.Cause(b.Context())
 		}
 		s.set(none, err)
 		if ctx.Err() == nil {
@@ -81,6 +77,17 @@ func (s *Supervisor[B]) run(ctx context.Context) {
 		s.running.Go(b.Wait) // a hook that blocks in a closed backend must not delay the next one
 		_ = retry.Sleep(ctx, Backoff.Delay(failures))
 	}
+}
+
+// serve opens a backend, and offers it to clients until it fails. The error says why it has not opened, or has ended.
+func (s *Supervisor[B]) serve(b B) (opened bool, _ error) {
+	if err := b.Open(); err != nil {
+		return false, err
+	}
+	s.set(b, nil)
+	s.log.Info("the " + s.protocol + " gateway serves clients")
+	<-b.Context().Done()
+	return true, context.Cause(b.Context())
 }
 
 func (s *Supervisor[B]) set(b B, err error) {
@@ -129,8 +136,9 @@ func (s *Supervisor[B]) AwaitStart(ctx context.Context) error {
 	return nil
 }
 
-// isPermanent reports whether a failure to open a backend comes from the configuration. What a Kafka client can do to
-// the topics does not count: the program that has the brokers must start, or nobody could undo it.
+// isPermanent reports whether a failure to open a backend comes from the configuration, so that the start must fail.
+// Errors that a Kafka client can cause by altering the gateway's topics are not listed. The same process may host the
+// brokers, and must start so that an operator can repair the topics.
 func isPermanent(err error) bool {
 	return slices.ContainsFunc([]error{
 		zk.ErrAuthFailed, zk.ErrNoAuth, zk.ErrInvalidACL, zk.ErrSessionRequiresSASL, zk.ErrUnimplemented,
@@ -139,7 +147,7 @@ func isPermanent(err error) bool {
 	}, func(known error) bool { return errors.Is(err, known) })
 }
 
-// WatchSession returns when a ZooKeeper session has ended, or must have for all that the gateway can tell, or when ctx
+// WatchSession returns when a ZooKeeper session has ended or has been disconnected for its whole timeout, or when ctx
 // ends. The error says which. It probes the ensemble's leader, because the client takes two thirds of the session's
 // timeout to notice a silent server, and longer if the server itself is cut off.
 func WatchSession(ctx context.Context, client *zk.Client) error {
@@ -149,12 +157,13 @@ func WatchSession(ctx context.Context, client *zk.Client) error {
 		case <-time.After(client.SessionTimeout() / 5):
 		case <-ctx.Done():
 		}
-		doubted := time.Now()
+
+		probeStart := time.Now()
 		probing, cancel := context.WithTimeout(ctx, client.SessionTimeout())
 		_ = client.Sync(probing, "/") // the client's state tells the outcome
 		cancel()
 		for retry.Sleep(ctx, 10*time.Millisecond) == nil && client.State() != zk.StateConnected {
-			if client.State().Final() || time.Since(doubted) > client.SessionTimeout() {
+			if client.State().Final() || time.Since(probeStart) > client.SessionTimeout() {
 				return errors.New("the ZooKeeper session is lost")
 			}
 		}

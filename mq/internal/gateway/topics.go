@@ -9,6 +9,10 @@ import (
 	"github.com/vivarium-go/vivarium/zk"
 )
 
+// A topic that is created while brokers are missing gets fewer replicas than usual: it is "narrow". So a gateway writes
+// a note, a znode in narrowDir, before it creates any topic. WidenTopics later adds the missing replicas to the noted
+// topics, and deletes the notes of topics that have enough.
+
 // usualReplicas is what our brokers give a topic by default, if there are that many of them.
 const usualReplicas = 3
 
@@ -61,7 +65,9 @@ func (z *Znodes) WidenTopics(ctx context.Context, kafka *mq.Client) error {
 		return err
 	}
 
-	chosen := slices.ContainsFunc(configs, func(c mq.ConfigEntry) bool { return c.Name == "default.replication.factor" && !c.Default })
+	explicitFactor := slices.ContainsFunc(configs, func(c mq.ConfigEntry) bool {
+		return c.Name == "default.replication.factor" && !c.Default
+	})
 	if moving, err := kafka.Reassignments(ctx); err != nil || len(moving) > 0 {
 		return err
 	}
@@ -70,36 +76,54 @@ func (z *Znodes) WidenTopics(ctx context.Context, kafka *mq.Client) error {
 	if err != nil {
 		return err
 	}
-	for some := range slices.Chunk(topics, widenedAtOnce) {
-		infos, err := describeExisting(ctx, kafka, some)
+	for chunk := range slices.Chunk(topics, widenedAtOnce) {
+		infos, err := describeExisting(ctx, kafka, chunk)
 		if err != nil {
 			return err
 		}
 
-		var obsolete []zk.Op
+		var finished []string
 		for _, info := range infos {
-			if chosen || !slices.ContainsFunc(info.Partitions, func(p mq.PartitionInfo) bool { return len(p.Replicas) < usualReplicas }) {
-				obsolete = append(obsolete, zk.DeleteOp(z.Path(narrowDir, info.Name), zk.AnyVersion))
-			} else if moves := widened(info, cluster.Brokers); len(moves) > 0 {
+			if explicitFactor || !isNarrow(info) { // an operator's own replication factor stands
+				finished = append(finished, info.Name)
+				continue
+			}
+			if moves := widened(info, cluster.Brokers); len(moves) > 0 {
 				if err := kafka.Reassign(ctx, moves); err != nil {
 					return err
 				}
 			}
 		}
-		if len(obsolete) > 0 { // if another gateway has removed one of the notes, the others wait for the next call
-			if _, err := z.Client.Multi(ctx, obsolete...); Ignore(err, zk.ErrNoNode) != nil {
-				return err
-			}
+		if err := z.removeNotes(ctx, finished); err != nil {
+			return err
 		}
 	}
 	return nil
 }
 
+func isNarrow(info mq.TopicInfo) bool {
+	return slices.ContainsFunc(info.Partitions, func(p mq.PartitionInfo) bool { return len(p.Replicas) < usualReplicas })
+}
+
+// removeNotes deletes the notes of topics in one transaction. If another gateway has deleted one of the notes, the rest
+// stay until the next WidenTopics.
+func (z *Znodes) removeNotes(ctx context.Context, topics []string) error {
+	if len(topics) == 0 {
+		return nil
+	}
+	var ops []zk.Op
+	for _, topic := range topics {
+		ops = append(ops, zk.DeleteOp(z.Path(narrowDir, topic), zk.AnyVersion))
+	}
+	_, err := z.Client.Multi(ctx, ops...)
+	return Ignore(err, zk.ErrNoNode)
+}
+
 // widenedAtOnce bounds the topics in one request of WidenTopics.
 const widenedAtOnce = 128
 
-// describeExisting describes those of some topics that exist. A missing topic fails a whole request, which is then
-// halved.
+// describeExisting describes the topics that exist, and skips the others. One missing topic fails a whole request, so
+// it then asks for each half separately.
 func describeExisting(ctx context.Context, kafka *mq.Client, topics []string) ([]mq.TopicInfo, error) {
 	infos, err := kafka.Topics(ctx, topics...)
 	if len(topics) == 1 || !errors.Is(err, mq.ErrUnknownTopicOrPartition) {
@@ -120,7 +144,8 @@ func widened(info mq.TopicInfo, brokers []mq.BrokerInfo) map[mq.TopicPartition][
 	for _, p := range info.Partitions {
 		replicas := slices.Clone(p.Replicas)
 		for i := range brokers {
-			if id := brokers[(i+int(p.Partition))%len(brokers)].ID; len(replicas) < usualReplicas && !slices.Contains(replicas, id) {
+			id := brokers[(i+int(p.Partition))%len(brokers)].ID // each partition starts at another broker
+			if len(replicas) < usualReplicas && !slices.Contains(replicas, id) {
 				replicas = append(replicas, id)
 				moves[mq.TopicPartition{Topic: info.Name, Partition: p.Partition}] = replicas
 			}

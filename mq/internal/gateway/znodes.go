@@ -19,9 +19,9 @@ const narrowDir = "narrow"
 type Znodes struct {
 	Client *zk.Client
 	Root   string
-	Wanted []zk.ACL // from Cluster.ACL
+	Wanted []zk.ACL // the ACL that the znodes should have, from Cluster.ACL
 
-	createsOpen atomic.Bool // new znodes are open to all, whatever is wanted
+	createsOpen atomic.Bool // new znodes are open to all despite Wanted: see guard.go
 }
 
 // Path returns the path of a znode under the root.
@@ -31,13 +31,22 @@ func (z *Znodes) Path(names ...string) string { return z.Root + "/" + strings.Jo
 func Again(ctx context.Context, op func() error) error {
 	for failures := 1; ; failures++ {
 		err := op()
-		if err == nil || Ignore(err, zk.ErrConnectionLoss, zk.ErrOperationTimeout, zk.ErrRequestTimeout, zk.ErrThrottled, zk.ErrSessionMoved) != nil {
+		if !isTransient(err) {
 			return err
 		}
 		if retry.Sleep(ctx, Backoff.Delay(failures)) != nil {
 			return err
 		}
 	}
+}
+
+// isTransient reports whether the same ZooKeeper request may succeed if it is sent again.
+func isTransient(err error) bool {
+	return isAnyOf(err, zk.ErrConnectionLoss, zk.ErrOperationTimeout, zk.ErrRequestTimeout, zk.ErrThrottled, zk.ErrSessionMoved)
+}
+
+func isAnyOf(err error, targets ...error) bool {
+	return slices.ContainsFunc(targets, func(target error) bool { return errors.Is(err, target) })
 }
 
 // Do executes an idempotent operation.
@@ -63,7 +72,7 @@ func (z *Znodes) Count(ctx context.Context, dir string) (int, error) {
 
 // Ignore returns err unless it is one of the harmless ones.
 func Ignore(err error, harmless ...error) error {
-	if slices.ContainsFunc(harmless, func(h error) bool { return errors.Is(err, h) }) {
+	if isAnyOf(err, harmless...) {
 		return nil
 	}
 	return err

@@ -53,13 +53,15 @@ func (t Table) appendEntries(b []byte) []byte {
 	return b
 }
 
+// hasSizePrefix reports whether the value has a variable width, so that its size precedes it on the wire.
+func (v Value) hasSizePrefix() bool { return v.Kind() != KindVoid && width(v.kind) == 0 }
+
 func (v Value) append(b []byte) []byte {
 	b = append(b, byte(v.Kind()))
-	n := width(v.kind)
-	if n == 0 && v.kind != 0 {
+	if v.hasSizePrefix() {
 		return append(binary.BigEndian.AppendUint32(b, uint32(len(v.data))), v.data...)
 	}
-	for n--; n >= 0; n-- {
+	for n := width(v.kind) - 1; n >= 0; n-- {
 		b = append(b, byte(v.bits>>(8*n)))
 	}
 	return b
@@ -92,7 +94,7 @@ func DecodeTable(b []byte) (t Table, rest []byte, err error) {
 	return t, b[end:], nil
 }
 
-// A decoder reads fields from a string, of which its results are parts. After an error it reads zeros.
+// A decoder reads fields from a string, and returns substrings without copying. After an error it reads zeros.
 type decoder struct {
 	rest string
 	err  error
@@ -126,7 +128,7 @@ func (d *decoder) uint(width int) (n uint64) {
 
 func (d *decoder) short() string { return d.take(d.uint(1)) }
 
-// value reads a value without looking into it.
+// value reads a value. A nested table or array stays encoded and unchecked.
 func (d *decoder) value() Value {
 	kind := Kind(d.uint(1))
 	switch kind {
@@ -162,7 +164,8 @@ func (d *decoder) table() Table {
 	return t
 }
 
-// check walks through a value that lies at a depth. It allocates nothing.
+// check validates the encoding of a table or array, and of everything nested in it. The outermost table has depth 1.
+// It allocates nothing.
 func (v Value) check(depth int) error {
 	if v.kind != KindArray && v.kind != KindTable {
 		return nil

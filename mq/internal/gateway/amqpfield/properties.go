@@ -136,7 +136,8 @@ func DecodeProperties(b []byte) (Properties, error) {
 	}
 	d := decoder{rest: string(b)}
 	flags := Flags(d.uint(2))
-	if flags%HasClusterID != 0 {
+	const undefined = HasClusterID - 1 // the bits below the last property's
+	if flags&undefined != 0 {
 		return Properties{}, errors.New("the flags name a property that class basic does not have")
 	}
 

@@ -11,7 +11,7 @@ type Entry struct {
 	Value Value
 }
 
-// A Table is a field table, in the order of the wire. Of entries with one name the first counts.
+// A Table is a field table, in the order of the wire. If a name occurs twice, its first entry counts.
 // No method changes a table, so that the copies of a message can share one.
 type Table []Entry
 
@@ -62,8 +62,8 @@ func (t Table) Equal(u Table) bool { return slices.Equal(t.Canonical(), u.Canoni
 func (t Table) Size() int {
 	size := 4
 	for _, e := range t {
-		size += 2 + len(e.Name) + width(e.Value.kind)
-		if e.Value.kind != 0 && width(e.Value.kind) == 0 {
+		size += 2 + len(e.Name) + width(e.Value.kind) // 2 bytes for the name's length and the kind
+		if e.Value.hasSizePrefix() {
 			size += 4 + len(e.Value.data)
 		}
 	}

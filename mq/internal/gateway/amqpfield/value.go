@@ -248,7 +248,8 @@ func appendDecimal(b []byte, scale int, n int32) []byte {
 		return append(b, digits+"e-"+strconv.Itoa(scale)...)
 	}
 	if n < 0 {
-		b, digits = append(b, '-'), digits[1:]
+		b = append(b, '-')
+		digits = digits[1:]
 	}
 	b = append(b, strings.Repeat("0", max(0, scale+1-len(digits)))+digits...)
 	if scale == 0 {
