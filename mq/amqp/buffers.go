@@ -12,14 +12,17 @@ const pooledBytes = frameMax + frame.Overhead
 
 var pooledBuffers = sync.Pool{New: func() any { return new([pooledBytes]byte) }}
 
-// readBuffers implements frame.Buffers within the budget of memory.
+// readBuffers implements frame.Buffers. It charges each buffer to the connection's budget for incomplete input.
 type readBuffers struct{ intake *exchange.Intake }
 
+// Borrow returns a pooled buffer. While memory is tight it allocates only n bytes, and only if they are needed.
 func (b readBuffers) Borrow(n int, needed bool) ([]byte, error) {
-	if !b.intake.Tight() {
-		n = pooledBytes
-	} else if !needed {
+	tight := b.intake.Tight()
+	if tight && !needed {
 		return nil, nil
+	}
+	if !tight {
+		n = pooledBytes
 	}
 	if err := b.intake.Reserve(n); err != nil {
 		return nil, err

@@ -9,13 +9,14 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/gateway/exchange"
 )
 
-// channel translates between the methods of a channel and the model. The connection's turn guards it.
+// channel translates the methods of one AMQP channel into calls of the model: the exchanges and queues of package
+// exchange, which knows no wire format. The connection's lock, conn.turn, guards the fields outside mu.
 type channel struct {
 	c       *conn
 	number  uint16
 	model   *exchange.Channel
-	closing bool // the model's channel is closed, and only the closing handshake is left
-	content content
+	closing bool    // the model's channel is closed, and only the closing handshake is left
+	content content // the message that the client is in the middle of publishing
 
 	// mu guards the consumers whose basic.cancel waits for the response to this channel's queue.delete.
 	mu struct {
@@ -36,15 +37,16 @@ func (ch *channel) handle(m frame.Method) error {
 	case *frame.Nack:
 		return ch.model.Nack(ctx, m.Tag, m.Multiple, m.Requeue)
 	case *frame.Reject:
-		return ch.model.Nack(ctx, m.Tag, false, m.Requeue)
+		const multiple = false
+		return ch.model.Nack(ctx, m.Tag, multiple, m.Requeue)
 	case *frame.Get:
 		return ch.get(m)
 	case *frame.Consume:
 		return ch.consume(m)
 	case *frame.Cancel:
-		return ch.respond(&frame.CancelOK{Consumer: m.Consumer}, m.NoWait, ch.model.Cancel(ctx, m.Consumer))
+		return ch.respondUnless(m.NoWait, &frame.CancelOK{Consumer: m.Consumer}, ch.model.Cancel(ctx, m.Consumer))
 	case *frame.Recover:
-		return ch.respond(frame.RecoverOK, false, ch.model.Recover(ctx, m.Requeue))
+		return ch.respond(frame.RecoverOK, ch.model.Recover(ctx, m.Requeue))
 	case *frame.RecoverAsync:
 		return ch.model.Recover(ctx, m.Requeue)
 	case *frame.Qos:
@@ -52,9 +54,9 @@ func (ch *channel) handle(m frame.Method) error {
 			return exchange.Refuse(exchange.NotImplemented, "prefetch_size!=0 (%d)", m.PrefetchSize)
 		}
 		ch.model.Qos(int(m.PrefetchCount), m.Global)
-		return ch.respond(frame.QosOK, false, nil)
+		return ch.respond(frame.QosOK, nil)
 	case *frame.ConfirmSelect:
-		return ch.respond(frame.ConfirmSelectOK, m.NoWait, ch.model.SelectConfirms())
+		return ch.respondUnless(m.NoWait, frame.ConfirmSelectOK, ch.model.SelectConfirms())
 	case frame.ID:
 		return ch.handleTransaction(m)
 	case *frame.ChannelOpen:
@@ -67,9 +69,9 @@ func (ch *channel) handle(m frame.Method) error {
 		if !m.Active {
 			return exchange.Refuse(exchange.NotImplemented, "active=false")
 		}
-		return ch.respond(&frame.FlowOK{Active: true}, false, nil)
+		return ch.respond(&frame.FlowOK{Active: true}, nil)
 	case *frame.AccessRequest: // of AMQP 0-8, and without effect
-		return ch.respond(&frame.AccessRequestOK{Ticket: 1}, false, nil)
+		return ch.respond(&frame.AccessRequestOK{Ticket: 1}, nil)
 	}
 	return ch.handleTopology(m)
 }
@@ -79,11 +81,11 @@ var errUnimplemented = exchange.Refuse(exchange.CommandInvalid, "unimplemented m
 func (ch *channel) handleTransaction(m frame.ID) error {
 	switch m {
 	case frame.TxSelect:
-		return ch.respond(frame.TxSelectOK, false, ch.model.SelectTransactions())
+		return ch.respond(frame.TxSelectOK, ch.model.SelectTransactions())
 	case frame.TxCommit:
-		return ch.respond(frame.TxCommitOK, false, ch.model.Commit(ch.c.ctx))
+		return ch.respond(frame.TxCommitOK, ch.model.Commit(ch.c.ctx))
 	case frame.TxRollback:
-		return ch.respond(frame.TxRollbackOK, false, ch.model.Rollback())
+		return ch.respond(frame.TxRollbackOK, ch.model.Rollback())
 	}
 	return errUnimplemented
 }
@@ -93,41 +95,50 @@ func (ch *channel) handleTopology(m frame.Method) error {
 	ctx := ch.c.ctx
 	switch m := m.(type) {
 	case *frame.ExchangeDeclare:
-		return ch.respond(frame.ExchangeDeclareOK, m.NoWait, ch.declareExchange(m))
+		return ch.respondUnless(m.NoWait, frame.ExchangeDeclareOK, ch.declareExchange(m))
 	case *frame.ExchangeDelete:
-		return ch.respond(frame.ExchangeDeleteOK, m.NoWait, ch.model.DeleteExchange(ctx, m.Exchange, m.IfUnused))
+		return ch.respondUnless(m.NoWait, frame.ExchangeDeleteOK, ch.model.DeleteExchange(ctx, m.Exchange, m.IfUnused))
 	case *frame.ExchangeBind:
 		spec := exchange.BindingSpec{Source: m.Source, Destination: m.Destination, Key: m.Key, ToExchange: true}
-		return ch.respond(frame.ExchangeBindOK, m.NoWait, ch.bind(ch.model.Bind, spec, m.Arguments))
+		return ch.respondUnless(m.NoWait, frame.ExchangeBindOK, ch.bind(ch.model.Bind, spec, m.Arguments))
 	case *frame.ExchangeUnbind:
 		spec := exchange.BindingSpec{Source: m.Source, Destination: m.Destination, Key: m.Key, ToExchange: true}
-		return ch.respond(frame.ExchangeUnbindOK, m.NoWait, ch.bind(ch.model.Unbind, spec, m.Arguments))
+		return ch.respondUnless(m.NoWait, frame.ExchangeUnbindOK, ch.bind(ch.model.Unbind, spec, m.Arguments))
 	case *frame.QueueDeclare:
 		return ch.declareQueue(m)
 	case *frame.QueueBind:
 		spec := exchange.BindingSpec{Source: m.Exchange, Destination: m.Queue, Key: m.Key}
-		return ch.respond(frame.QueueBindOK, m.NoWait, ch.bind(ch.model.Bind, spec, m.Arguments))
+		return ch.respondUnless(m.NoWait, frame.QueueBindOK, ch.bind(ch.model.Bind, spec, m.Arguments))
 	case *frame.QueueUnbind:
 		spec := exchange.BindingSpec{Source: m.Exchange, Destination: m.Queue, Key: m.Key}
-		return ch.respond(frame.QueueUnbindOK, false, ch.bind(ch.model.Unbind, spec, m.Arguments))
+		return ch.respond(frame.QueueUnbindOK, ch.bind(ch.model.Unbind, spec, m.Arguments))
 	case *frame.QueuePurge:
 		n, err := ch.model.Purge(ctx, m.Queue)
-		return ch.respond(&frame.QueuePurgeOK{Messages: count(n)}, m.NoWait, err)
+		return ch.respondUnless(m.NoWait, &frame.QueuePurgeOK{Messages: count(n)}, err)
 	case *frame.QueueDelete:
 		return ch.deleteQueue(m)
 	}
 	return errUnimplemented
 }
 
-// count returns a number for the wire, where some clients take it for signed.
+// count clamps a number of messages or consumers to 31 bits, because some clients read it as signed.
 func count(n int) uint32 { return uint32(min(max(n, 0), math.MaxInt32)) }
 
-// respond sends the response to a request that has succeeded, unless the client wants none. It returns err.
-func (ch *channel) respond(response frame.Method, noWait bool, err error) error {
-	if err == nil && !noWait {
-		ch.c.out.reply(ch.number, response)
+// respond sends the response to a request, unless the request has failed with err. It returns err.
+func (ch *channel) respond(response frame.Method, err error) error {
+	if err != nil {
+		return err
 	}
-	return err
+	ch.c.out.reply(ch.number, response)
+	return nil
+}
+
+// respondUnless is respond for a request with the flag no-wait, by which the client declines the response.
+func (ch *channel) respondUnless(noWait bool, response frame.Method, err error) error {
+	if noWait {
+		return err
+	}
+	return ch.respond(response, err)
 }
 
 func (ch *channel) declareExchange(m *frame.ExchangeDeclare) error {
@@ -150,22 +161,28 @@ func (ch *channel) declareQueue(m *frame.QueueDeclare) error {
 		Name: m.Queue, Passive: m.Passive, Durable: m.Durable, Exclusive: m.Exclusive, AutoDelete: m.AutoDelete,
 		Arguments: arguments,
 	})
-	return ch.respond(&frame.QueueDeclareOK{Queue: q.Name, Messages: count(q.Messages), Consumers: count(q.Consumers)}, m.NoWait, err)
+	return ch.respondUnless(m.NoWait, &frame.QueueDeclareOK{Queue: q.Name, Messages: count(q.Messages), Consumers: count(q.Consumers)}, err)
 }
 
 // deleteQueue responds before it cancels the channel's own consumers, as RabbitMQ does. py-amqp raises an exception for
 // a basic.cancel that comes while it waits.
 func (ch *channel) deleteQueue(m *frame.QueueDelete) error {
-	ch.holdCancels(true)
-	defer ch.holdCancels(false)
+	ch.holdCancels()
+	defer ch.sendHeldCancels()
 	n, err := ch.model.DeleteQueue(ch.c.ctx, m.Queue, m.IfUnused, m.IfEmpty)
-	return ch.respond(&frame.QueueDeleteOK{Messages: count(n)}, m.NoWait, err)
+	return ch.respondUnless(m.NoWait, &frame.QueueDeleteOK{Messages: count(n)}, err)
 }
 
-func (ch *channel) holdCancels(hold bool) {
+func (ch *channel) holdCancels() {
+	ch.mu.Lock()
+	defer ch.mu.Unlock()
+	ch.mu.deleting = true
+}
+
+func (ch *channel) sendHeldCancels() {
 	ch.mu.Lock()
 	held := ch.mu.cancelled
-	ch.mu.deleting = hold
+	ch.mu.deleting = false
 	ch.mu.cancelled = nil
 	ch.mu.Unlock()
 	for _, consumer := range held {
@@ -188,7 +205,7 @@ func (ch *channel) consume(m *frame.Consume) error {
 		return err
 	}
 	spec := exchange.ConsumerSpec{Queue: m.Queue, Tag: m.Consumer, NoAck: m.NoAck, Exclusive: m.Exclusive, Arguments: arguments}
-	return ch.model.Consume(ch.c.ctx, spec, func(tag string) { _ = ch.respond(&frame.ConsumeOK{Consumer: tag}, m.NoWait, nil) })
+	return ch.model.Consume(ch.c.ctx, spec, func(tag string) { _ = ch.respondUnless(m.NoWait, &frame.ConsumeOK{Consumer: tag}, nil) })
 }
 
 func (ch *channel) get(m *frame.Get) error {
@@ -196,13 +213,16 @@ func (ch *channel) get(m *frame.Get) error {
 		ok := &frame.GetOK{Tag: d.Tag, Redelivered: d.Redelivered, Exchange: d.Exchange, Key: d.RoutingKey, Messages: count(left)}
 		ch.c.out.replyWith(ch.number, ok, d.Message)
 	})
-	return ch.respond(&frame.GetEmpty{}, found, err)
+	if found {
+		return err
+	}
+	return ch.respond(&frame.GetEmpty{}, err)
 }
 
 // fail begins to close the channel for an error.
 func (ch *channel) fail(e *exchange.Error, cause frame.ID) {
 	if !ch.closing {
-		ch.close((*frame.ChannelClose)(closing(e, cause)))
+		ch.close((*frame.ChannelClose)(closeMethod(e, cause)))
 	}
 }
 
@@ -232,7 +252,8 @@ func (ch *channel) forget() {
 	ch.c.g.channels.Add(-1)
 }
 
-// The methods of exchange.Handler do not have the turn.
+// The methods below implement exchange.Handler. The model calls them from any goroutine, so they must not rely on
+// conn.turn being held.
 
 func (ch *channel) Deliver(d exchange.Delivery) (more bool) { return ch.c.out.deliver(ch.number, d) }
 
@@ -263,7 +284,7 @@ func (ch *channel) Cancel(consumer string) {
 func (ch *channel) Fail(e *exchange.Error) {
 	go ch.c.inTurn(func() {
 		if !ch.closing {
-			ch.c.refuse(ch.number, e, 0)
+			ch.c.refuse(ch.number, e, noMethod)
 		}
 	})
 }

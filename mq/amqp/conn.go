@@ -15,31 +15,37 @@ import (
 // leaveTimeout is how long the end of a connection or channel waits for the cluster.
 const leaveTimeout = 30 * time.Second
 
+// noMethod is the cause of an error that no method of the client has provoked.
+const noMethod frame.ID = 0
+
 var (
 	errClosed = errors.New("the connection is closed")
 	errLost   = exchange.Refuse(exchange.ConnectionForced, "the gateway has lost its connection to the cluster")
 )
 
-// conn is a client's connection after its handshake. One goroutine reads and handles its frames, and another empties
-// its outbox.
+// conn is a client's connection after its handshake. One goroutine reads frames and turns them into calls of the model:
+// the exchanges and queues of package exchange. Another goroutine writes the outbox to the socket.
+//
+// An error closes only its channel if it can (refuse), and otherwise the connection (fail). The gateway then releases
+// the client's state in the model (leave), sends connection.close, and ignores frames until connection.close-ok.
 type conn struct {
 	peer
 	g      *Gateway
 	socket net.Conn
 	model  *exchange.Connection
 	out    *outbox
-	ctx    context.Context // of what the client asks for
+	ctx    context.Context // bounds the calls of the model
 	cancel context.CancelCauseFunc
 
-	// turn is the right to call the model, and guards the fields below. The reading goroutine holds it except while it
-	// waits for input, and only then can other goroutines close a channel or the connection. It is a Go channel because
-	// a mutex would not be fair to those goroutines.
+	// turn is a lock that serializes the calls of the model, and guards the fields below. The reading goroutine holds
+	// it except while it waits for input, and only then can other goroutines close a channel or the connection. It is a
+	// Go channel because a mutex would not be fair to those goroutines.
 	turn          chan struct{}
 	reader        frame.Reader
 	channels      map[uint16]*channel
-	closing       bool // only the closing handshake is left
-	intake        *exchange.Intake
-	channelMemory exchange.Holding
+	closing       bool             // only the closing handshake is left
+	intake        *exchange.Intake // counts the memory of read buffers and incomplete messages
+	channelMemory exchange.Holding // counts the memory of the open channels
 	blocking      blocking
 }
 
@@ -47,7 +53,8 @@ func newConn(g *Gateway, socket net.Conn, h *handshake) *conn {
 	c := &conn{peer: h.peer, g: g, socket: socket, model: h.model, reader: h.reader, channels: map[uint16]*channel{}}
 	c.turn = make(chan struct{}, 1)
 	c.ctx, c.cancel = context.WithCancelCause(g.waiting)
-	c.intake, c.channelMemory = c.model.NewIntake(c.ctx), c.model.NewHolding()
+	c.intake = c.model.NewIntake(c.ctx)
+	c.channelMemory = c.model.NewHolding()
 	c.reader.Source = c
 	c.reader.SizeMax = c.frameMax
 	c.reader.Buffers = readBuffers{c.intake}
@@ -64,28 +71,36 @@ func (c *conn) run() {
 		defer close(written)
 		c.write()
 	}()
+
+	// Three events end the connection from outside: the gateway's Close, its Shutdown, and a failure in the model.
 	defer context.AfterFunc(c.g.shell.Context, func() { gateway.HangUp(c.socket) })()
-	defer context.AfterFunc(c.g.shell.Server.Open(), func() { c.inTurn(func() { c.fail(errShutdown, 0) }) })()
+	defer context.AfterFunc(c.g.shell.Server.Open(), func() { c.failInTurn(errShutdown) })()
 	defer context.AfterFunc(c.model.Context(), func() {
 		cause := c.model.Cause(errLost)
 		c.cancel(cause)
-		c.inTurn(func() { c.fail(cause, 0) })
+		c.failInTurn(cause)
 	})()
 
-	err := c.read()
-	told := c.closing
-	if !told {
+	err := c.handleFrames()
+	closeSent := c.closing
+	if !closeSent { // the socket has failed
 		c.noteTimeout(err, "missed heartbeats")
 		gateway.HangUp(c.socket)
 		c.leave()
 	}
 	c.yieldTurn()
+
 	c.out.end()
 	<-written
-	if told && err != nil {
+	if closeSent && err != nil { // the client may not have read the close yet
 		gateway.Linger(c.socket)
 	}
 	gateway.HangUp(c.socket)
+}
+
+// failInTurn is fail for a goroutine that does not hold the turn.
+func (c *conn) failInTurn(e *exchange.Error) {
+	c.inTurn(func() { c.fail(e, noMethod) })
 }
 
 func (c *conn) takeTurn()  { c.turn <- struct{}{} }
@@ -137,13 +152,13 @@ func (c *conn) Read(p []byte) (int, error) {
 	return c.socket.Read(p)
 }
 
-// read handles frames until the closing handshake is over, or no further frame can be read.
-func (c *conn) read() error {
+// handleFrames handles frames until the closing handshake is over, or no further frame can be read.
+func (c *conn) handleFrames() error {
 	for {
 		f, err := c.reader.Read()
 		if err != nil {
 			if isRefusal(err) {
-				c.fail(refusal(err), 0)
+				c.fail(refusal(err), noMethod)
 			}
 			return err
 		}
@@ -153,30 +168,33 @@ func (c *conn) read() error {
 			}
 			continue
 		}
+
 		cause, err := c.handle(f)
-		if err == nil {
-			err = c.out.awaitSpace(c.ctx)
-		}
 		if err != nil {
+			c.refuse(f.Channel, err, cause)
+			continue
+		}
+		if err := c.out.awaitSpace(c.ctx); err != nil {
 			c.refuse(f.Channel, err, cause)
 		}
 	}
 }
 
-// handle handles a frame. With an error it returns the method that has caused it, or zero.
+// handle handles a frame. With an error it returns the method that has caused it, or noMethod.
 func (c *conn) handle(f frame.Frame) (frame.ID, error) {
 	ch := c.channels[f.Channel]
+	isContent := f.Type == frame.TypeHeader || f.Type == frame.TypeBody
 	switch {
 	case f.Type == frame.TypeHeartbeat && f.Channel == 0:
-		return 0, nil
-	case f.Type == frame.TypeHeartbeat || (f.Channel == 0 && f.Type != frame.TypeMethod):
-		return 0, unexpectedFrame("%v", f)
-	case ch != nil && ch.closing && f.Type != frame.TypeMethod:
-		return 0, nil
-	case ch != nil && ch.content.message != nil:
+		return noMethod, nil
+	case f.Type == frame.TypeHeartbeat, isContent && f.Channel == 0:
+		return noMethod, unexpectedFrame("%v", f)
+	case isContent && ch != nil && ch.closing: // the rest of a message that is being discarded
+		return noMethod, nil
+	case ch != nil && ch.content.message != nil: // a basic.publish awaits its content
 		return frame.IDOf(&frame.Publish{}), ch.assemble(f)
-	case f.Type != frame.TypeMethod:
-		return 0, unexpectedFrame("expected method frame, got non method frame instead")
+	case isContent:
+		return noMethod, unexpectedFrame("expected method frame, got non method frame instead")
 	}
 
 	m, err := c.reader.Method(f)
@@ -185,7 +203,7 @@ func (c *conn) handle(f frame.Frame) (frame.ID, error) {
 	}
 	switch {
 	case f.Channel == 0:
-		err = c.handleOwn(m)
+		err = c.handleConnectionMethod(m)
 	case ch == nil:
 		err = c.openChannel(f.Channel, m)
 	case ch.closing:
@@ -196,8 +214,8 @@ func (c *conn) handle(f frame.Frame) (frame.ID, error) {
 	return frame.IDOf(m), err
 }
 
-// handleOwn handles a method on channel 0.
-func (c *conn) handleOwn(m frame.Method) error {
+// handleConnectionMethod handles a method on channel 0.
+func (c *conn) handleConnectionMethod(m frame.Method) error {
 	switch m.(type) {
 	case *frame.Close:
 		c.close(frame.CloseOK)
@@ -215,9 +233,9 @@ func (c *conn) handleClosing(f frame.Frame) bool {
 		return false
 	}
 	m, _ := c.reader.Method(f)
-	if _, crossed := m.(*frame.Close); crossed {
+	if _, crossed := m.(*frame.Close); crossed { // both sides have sent connection.close at once
 		c.out.reply(0, frame.CloseOK)
-		return c.out.overfull()
+		return c.out.overfull() // a client that repeats the close without reading must not grow the outbox
 	}
 	return m == frame.CloseOK
 }
@@ -233,7 +251,7 @@ func (c *conn) openChannel(number uint16, m frame.Method) error {
 		return exchange.Refuse(exchange.NotAllowed, "number of channels opened (%d) has reached the negotiated channel_max (%d)", len(c.channels), c.channelsMax)
 	}
 	if err := c.channelMemory.Grant(exchange.ChannelBytes); err != nil { // the connection keeps its other channels
-		c.out.reply(number, (*frame.ChannelClose)(closing(refusal(err), frame.IDOf(m))))
+		c.out.reply(number, (*frame.ChannelClose)(closeMethod(refusal(err), frame.IDOf(m))))
 		return nil
 	}
 
@@ -250,7 +268,7 @@ func (c *conn) openChannel(number uint16, m frame.Method) error {
 func (c *conn) refuse(number uint16, err error, cause frame.ID) {
 	if c.ctx.Err() != nil {
 		err = context.Cause(c.ctx)
-		cause = 0
+		cause = noMethod
 	}
 	if e, ch := refusal(err), c.channels[number]; e.Fatal() || ch == nil {
 		c.fail(e, cause)
@@ -267,7 +285,7 @@ func (c *conn) fail(e *exchange.Error, cause frame.ID) {
 	if context.Cause(c.ctx) != errClosed {
 		c.g.report(&c.peer, e)
 	}
-	c.close(closing(e, cause))
+	c.close(closeMethod(e, cause))
 }
 
 // close ends the client's work before it sends the last method, so that the method follows all confirms. The client

@@ -24,9 +24,9 @@ func refusal(err error) *exchange.Error {
 	return exchange.AsError(err)
 }
 
-// closing returns the arguments of the connection.close or channel.close that reports an error. cause is the method
-// that the gateway was handling, or zero.
-func closing(e *exchange.Error, cause frame.ID) *frame.Close {
+// closeMethod returns the arguments of the connection.close or channel.close that reports an error. cause is the
+// method that the gateway was handling, or noMethod.
+func closeMethod(e *exchange.Error, cause frame.ID) *frame.Close {
 	return &frame.Close{Code: uint16(e.Code), Text: e.Text, Method: cause}
 }
 

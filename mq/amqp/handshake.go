@@ -68,7 +68,7 @@ type handshake struct {
 	pending *gateway.PendingConn
 	reader  frame.Reader
 	cause   frame.ID             // the client's latest method
-	model   *exchange.Connection // nil until the login has succeeded
+	model   *exchange.Connection // the client's access to exchanges and queues; nil until the login has succeeded
 }
 
 // admit runs a new connection's handshake. It returns the function that serves the client, or nil after a refusal.
@@ -79,7 +79,8 @@ func (g *Gateway) admit(pending *gateway.PendingConn) (run func()) {
 	if err != nil {
 		h.refuse(err)
 	}
-	if pending.Finish() && err == nil {
+	stillOpen := pending.Finish()
+	if stillOpen && err == nil {
 		return newConn(g, pending.Socket, h).run
 	}
 	gateway.HangUp(pending.Socket)
@@ -116,7 +117,8 @@ func (h *handshake) run() error {
 		return loginErr
 	}
 
-	// Clients take any failure before connection.tune for a wrong password, and then do not try again.
+	// Any other error of the login is reported only after connection.open. Clients take a failure before
+	// connection.tune for a wrong password, and then do not try again.
 	if err := h.tune(); err != nil {
 		return err
 	}
@@ -142,9 +144,10 @@ func (h *handshake) greet() error {
 	}
 	h.g.violations.Add(1)
 	h.g.shell.Log.Info("the AMQP gateway refuses a client that does not speak AMQP 0-9-1", "address", h.address, "header", fmt.Sprintf("%q", protocol))
-	if _, err := h.pending.Socket.Write([]byte(frame.Protocol)); err == nil {
-		gateway.Linger(h.pending.Socket)
+	if _, err := h.pending.Socket.Write([]byte(frame.Protocol)); err != nil {
+		return errors.ErrUnsupported
 	}
+	gateway.Linger(h.pending.Socket)
 	return errors.ErrUnsupported
 }
 
@@ -232,9 +235,10 @@ func (h *handshake) send(m frame.Method) error {
 	return err
 }
 
-// next returns the client's next method.
+// next returns the client's next method, and skips heartbeats.
 func (h *handshake) next() (frame.Method, error) {
-	for h.cause = 0; ; {
+	h.cause = noMethod
+	for {
 		switch f, err := h.reader.Read(); {
 		case err != nil:
 			return nil, err
@@ -273,7 +277,7 @@ func (h *handshake) refuse(err error) {
 		return // the specification has the server hang up on a failed login
 	}
 	_ = h.pending.Socket.SetDeadline(time.Now().Add(gateway.FarewellTimeout)) // if it fails, so does the write
-	if h.send(closing(e, h.cause)) != nil {
+	if h.send(closeMethod(e, h.cause)) != nil {
 		return
 	}
 	if m, _ := h.next(); m != frame.CloseOK {

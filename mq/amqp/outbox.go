@@ -15,8 +15,8 @@ import (
 )
 
 const (
-	// deliveryBytesMax is how many bytes of deliveries may wait before the model pauses. Reading goes on, since a
-	// client may finish writing before it reads.
+	// deliveryBytesMax is how many bytes of deliveries may wait before the queues stop delivering. Reading goes on,
+	// since a client may finish writing before it reads.
 	deliveryBytesMax = 256 << 10
 	// replyBytesMax is how many bytes of replies may wait before reading pauses.
 	replyBytesMax = 4 << 20
@@ -43,13 +43,17 @@ func (it *item) size() int {
 	return itemBytes
 }
 
-// outbox is what a connection has yet to send. Adding to it neither blocks nor copies a message, so the model can do
-// that under its mutex. One goroutine encodes all that has gathered, and writes it at once.
+// outbox queues the methods that a connection has yet to send. Adding to it neither blocks nor copies a message, so
+// package exchange can do that under its mutex. One goroutine takes all queued items, and writes them together.
+//
+// A client that does not read is slowed in two ways. Too many waiting deliveries make deliver return false, which
+// pauses the connection's consumers. Too many waiting replies block the reading goroutine in awaitSpace. The writer
+// ends both pauses when it takes the items.
 type outbox struct {
 	socket     net.Conn
 	frameMax   int
-	account    *gateway.Account // has the items until they are written
-	resume     func()           // lets the model deliver again
+	account    *gateway.Account // is charged for the items until they are written
+	resume     func()           // restarts the paused deliveries
 	ready      chan struct{}    // wakes the writer
 	spaceFreed chan struct{}    // wakes the reader
 
@@ -58,8 +62,8 @@ type outbox struct {
 		sync.Mutex
 		items         []item
 		deliveryBytes int
-		paused        bool // the model awaits resume
-		ended         bool // nothing more is taken
+		paused        bool // deliver has returned false, so a call of resume is owed
+		ended         bool // new items are dropped
 	}
 }
 
@@ -99,7 +103,7 @@ func (o *outbox) deliver(channel uint16, d exchange.Delivery) (more bool) {
 	return !o.mu.paused && !o.mu.ended
 }
 
-// exceeds reports whether so many waiting bytes have reached a limit, which is low while memory is tight.
+// exceeds reports whether the waiting bytes have reached a limit. A lower limit applies while memory is tight.
 func (o *outbox) exceeds(bytes, limit int) bool {
 	return bytes >= limit || (bytes >= exchange.SmallBytes && o.account.Tight())
 }
@@ -115,7 +119,8 @@ func (o *outbox) addLocked(it item) {
 	} else {
 		o.replyBytes.Add(int64(size))
 	}
-	if o.mu.items = append(o.mu.items, it); len(o.mu.items) == 1 {
+	o.mu.items = append(o.mu.items, it)
+	if len(o.mu.items) == 1 {
 		wake.Up(o.ready)
 	}
 }
@@ -146,12 +151,15 @@ func (o *outbox) end() {
 // take returns the queued items, and reuses spare as the new queue.
 func (o *outbox) take(spare []item) (items []item, bytes int, ended bool) {
 	o.mu.Lock()
-	items, o.mu.items, ended = o.mu.items, spare[:0], o.mu.ended
-	paused, replyBytes := o.mu.paused, int(o.replyBytes.Swap(0))
+	items = o.mu.items
+	o.mu.items = spare[:0]
+	ended = o.mu.ended
+	paused := o.mu.paused
+	replyBytes := int(o.replyBytes.Swap(0))
 	bytes = o.mu.deliveryBytes + replyBytes
 	o.mu.deliveryBytes = 0
 	o.mu.paused = false
-	if replyBytes >= exchange.SmallBytes {
+	if replyBytes >= exchange.SmallBytes { // with fewer bytes the reader cannot be waiting
 		wake.Up(o.spaceFreed)
 	}
 	o.mu.Unlock()
@@ -240,9 +248,9 @@ func (o *outbox) encode(e *encoder, it *item) error {
 	return o.flush(e, writeBytes)
 }
 
-// flush writes what is encoded, if that is at least so many bytes.
-func (o *outbox) flush(e *encoder, least int) error {
-	if e.Len() < least {
+// flush writes the encoder's bytes to the socket, unless it has fewer than bytesMin.
+func (o *outbox) flush(e *encoder, bytesMin int) error {
+	if e.Len() < bytesMin {
 		return nil
 	}
 	b := e.Swap(nil)

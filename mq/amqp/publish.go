@@ -18,13 +18,14 @@ const (
 	blockedAfter = time.Second
 )
 
-// content is a publication whose frames are arriving.
+// content is a message whose frames are arriving. A client publishes with basic.publish, then a content header with the
+// properties and the body's size, and then as many body frames as that size needs.
 type content struct {
 	message   *exchange.Message // nil between publications
 	mandatory bool
 	hasHeader bool
 	bodySize  int
-	counted   int // its part of the connection's intake
+	counted   int // the bytes that reserve has charged to the connection's memory budget
 }
 
 func (ch *channel) begin(m *frame.Publish) error {
@@ -72,7 +73,8 @@ func (ch *channel) takeHeader(f frame.Frame) error {
 	}
 	in.hasHeader = true
 	in.bodySize = int(header.BodySize)
-	return ch.reserve(len(header.Properties) + cap(in.message.Properties.Headers)*int(unsafe.Sizeof(amqpfield.Entry{})))
+	tableBytes := cap(in.message.Properties.Headers) * int(unsafe.Sizeof(amqpfield.Entry{}))
+	return ch.reserve(len(header.Properties) + tableBytes)
 }
 
 // takeBody appends to the body. Its memory grows with what has come, and not with what the header announces.
@@ -123,6 +125,7 @@ type blocking struct {
 	fired chan struct{} // orders connection.unblocked behind connection.blocked
 }
 
+// beginPublishing starts the timer that sends connection.blocked.
 func (c *conn) beginPublishing() {
 	if c.blocking.timer != nil {
 		c.blocking.timer.Reset(blockedAfter)
@@ -138,6 +141,7 @@ func (c *conn) beginPublishing() {
 	})}
 }
 
+// endPublishing stops the timer. If the timer has fired, it sends connection.unblocked.
 func (c *conn) endPublishing() {
 	if c.blocking.timer.Stop() {
 		return

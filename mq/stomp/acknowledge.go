@@ -17,8 +17,8 @@ import (
 // frames until COMMIT, which publishes first and acknowledges afterwards.
 
 const (
-	// transactionsMax bounds a connection's open transactions, and pendingAcksMax the ACK and NACK frames in them. The
-	// model bounds their messages.
+	// transactionsMax bounds a connection's open transactions, and pendingAcksMax the ACK and NACK frames in them.
+	// Package exchange bounds their messages.
 	transactionsMax = 1000
 	pendingAcksMax  = 100_000
 	// ackBytes estimates the memory of such a frame.
@@ -83,7 +83,8 @@ func (c *conn) findDelivery(f *frame.Frame) (*subscription, uint64, error) {
 		return nil, 0, err
 	}
 
-	// The session is checked, since the tag of an earlier connection would settle another message here.
+	// A message-id has the subscription's key, the connection's id and the delivery tag. The connection's id must
+	// match, since the tag of an earlier connection would settle another message here.
 	key, number, _ := strings.Cut(id, idSeparator+c.id+idSeparator)
 	tag, err := strconv.ParseUint(number, 10, 64)
 	if err != nil {
@@ -102,13 +103,12 @@ func (c *conn) findDelivery(f *frame.Frame) (*subscription, uint64, error) {
 	return s, tag, nil
 }
 
-// settle settles a delivery and, in the mode "client", the earlier deliveries of its subscription. It settles them one
-// by one, because the model's cumulative form would include other subscriptions. A transaction may name a delivery that
-// has been settled meanwhile.
-func (c *conn) settle(a acknowledgement) (err error) {
-	s := a.subscription
+// takeUnsettled removes and returns the tags that an acknowledgement covers: its own and, in the mode "client", the
+// subscription's earlier tags. Its own tag is missing if the delivery was settled while a transaction was open.
+func (c *conn) takeUnsettled(s *subscription, tag uint64) []uint64 {
 	c.mu.Lock()
-	from, found := slices.BinarySearch(s.unsettled, a.tag)
+	defer c.mu.Unlock()
+	from, found := slices.BinarySearch(s.unsettled, tag)
 	to := from
 	if found {
 		to++
@@ -118,15 +118,21 @@ func (c *conn) settle(a acknowledgement) (err error) {
 		from = 0
 	}
 	tags := slices.Clone(s.unsettled[from:to])
-	copy(s.unsettled[to-from:], s.unsettled[:from]) // moves the older ones, of which there are usually few
-	s.unsettled = s.unsettled[to-from:]
-	c.mu.Unlock()
 
-	for _, tag := range tags {
+	// Close the gap by moving the older tags up, since there are usually few of them.
+	copy(s.unsettled[len(tags):], s.unsettled[:from])
+	s.unsettled = s.unsettled[len(tags):]
+	return tags
+}
+
+// settle acknowledges or rejects the deliveries that an acknowledgement covers.
+func (c *conn) settle(a acknowledgement) (err error) {
+	const multiple = false // true would include the deliveries of other subscriptions
+	for _, tag := range c.takeUnsettled(a.subscription, a.tag) {
 		if a.nack {
-			err = c.channel.Nack(c.ctx, tag, false, a.requeue)
+			err = c.channel.Nack(c.ctx, tag, multiple, a.requeue)
 		} else {
-			err = c.channel.Ack(c.ctx, tag, false)
+			err = c.channel.Ack(c.ctx, tag, multiple)
 		}
 		if err != nil {
 			return err
@@ -221,11 +227,11 @@ func (c *conn) commit(tx *transaction) error {
 		if err := tx.channel.Commit(c.ctx); err != nil {
 			return err
 		}
-		if err := c.sendReceipts(c.ctx); err != nil { // a message may have been returned
+		if err := c.sendReceipts(c.ctx); err != nil { // fails if a message has found its queue deleted
 			return err
 		}
 	}
-	c.deferred = tx.receipts
+	c.deferred = tx.receipts // sendReceipts has emptied the list
 	for _, a := range tx.acks {
 		if err := c.settle(a); err != nil {
 			return err

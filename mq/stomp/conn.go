@@ -5,11 +5,9 @@ import (
 	"errors"
 	"net"
 	"os"
-	"slices"
 	"sync"
 	"time"
 
-	"github.com/vivarium-go/vivarium/internal/base/wake"
 	"github.com/vivarium-go/vivarium/mq/internal/gateway"
 	"github.com/vivarium-go/vivarium/mq/internal/gateway/exchange"
 	"github.com/vivarium-go/vivarium/mq/stomp/internal/frame"
@@ -49,8 +47,11 @@ var (
 	errLostCluster = exchange.Refuse(exchange.ConnectionForced, "the gateway has lost its cluster")
 )
 
-// conn is a client's connection. One goroutine reads and handles its frames, and another writes. The model calls it as
-// an exchange.Handler, so nobody calls the model with mu held.
+// conn is a client's connection. One goroutine reads frames and turns them into calls of package exchange, which has
+// the queues. Another goroutine writes (output.go). Package exchange calls back the methods of exchange.Handler, which
+// lock mu, so mu must not be held during an operation on the channel.
+//
+// A connection ends in up to three stages (close.go), each with a field in mu: closing, stopReason and outputEnded.
 type conn struct {
 	g               *Gateway
 	socket          net.Conn
@@ -68,32 +69,32 @@ type conn struct {
 
 	// These belong to the reading goroutine.
 	reader         frame.Reader
-	intake         *exchange.Intake
-	declaredMemory exchange.Holding
-	published      uint64   // counts the channel's publications
-	deferred       []string // the receipts for sendReceipts
-	declared       map[string]exchange.QueueSpec
+	intake         *exchange.Intake              // counts the memory of the frame that is being read
+	declaredMemory exchange.Holding              // counts the memory of declared
+	published      uint64                        // counts the channel's publications
+	deferred       []string                      // the ids of the receipts that wait for sendReceipts
+	declared       map[string]exchange.QueueSpec // caches the queues that the connection has declared
 	transactions   map[string]*transaction
 	pendingAcks    int              // of all transactions
 	txMemory       exchange.Holding // of all transactions, without their messages
 
 	mu struct {
 		sync.Mutex
-		out        []byte
-		replyBytes int // of out, without deliveries
+		out        []byte // encoded frames that wait for the writer
+		replyBytes int    // of out, without deliveries
+		paused     bool   // Deliver has returned false, so deliveries wait for the writer to resume them
 
-		confirmed uint64
-		receipts  []receipt // of publications without a confirm, in order
-		lost      bool      // no receipt may follow
+		confirmed     uint64    // counts the publications whose outcome is known
+		receipts      []receipt // of publications without a confirm, in order
+		receiptsEnded bool      // a frame's effect may be lost, so no receipt may follow
 
 		subscriptions map[string]*subscription // by key
 		ended         []*subscription          // whose messages have not been requeued yet
 		delivered     uint64                   // the last delivery tag
 
-		paused  bool  // the model awaits Resume
-		closing bool  // Resume will not be called any more
-		reason  error // why reading stops
-		done    bool  // no output follows out
+		closing     bool  // deliveries have ended
+		stopReason  error // not nil once reading must end
+		outputEnded bool  // out has the last frame
 	}
 }
 
@@ -118,9 +119,12 @@ func (c *conn) run() {
 	c.ctx, c.cancel = context.WithCancel(c.g.shell.Context)
 	defer c.cancel()
 	defer c.outputMemory.Close()
+
+	// Three events end the connection from outside: the gateway's Close, its Shutdown, and the end of the session.
 	defer context.AfterFunc(c.g.shell.Context, func() { gateway.HangUp(c.socket) })()
 	defer context.AfterFunc(c.g.shell.Server.Open(), c.drain)()
 	defer context.AfterFunc(c.session.Context(), func() { c.stop(c.session.Cause(errLostCluster)) })()
+
 	var writing sync.WaitGroup
 	writing.Go(c.write)
 	last, err := c.read()
@@ -140,25 +144,33 @@ func (c *conn) read() (last *frame.Frame, _ error) {
 		}
 		if reason := c.stopped(); reason != nil {
 			return &frame.Frame{}, reason
-		} else if err != nil {
+		}
+		if err != nil {
 			return &frame.Frame{}, err
 		}
 		if err := c.requeueEnded(); err != nil { // a queue may have been deleted meanwhile
 			return &frame.Frame{}, err
 		}
-		err = c.handle(f)
-		c.intake.Release(c.intake.Bytes())
-		if e, ok := errors.AsType[*exchange.Error](err); ok && e.NoMemory { // the connection keeps what it has
-			err = refusal(limitExceeded, "%s", e.Text)
-		}
-		// A refusal within a transaction is fatal, or the client could commit the rest.
-		if e, ok := errors.AsType[*failure](err); ok && !e.fatal && c.transactionOf(f) == nil {
-			err = c.refuse(f, e)
-		}
-		if err != nil {
+		if err := c.handleOrRefuse(f); err != nil {
 			return f, err
 		}
 	}
+}
+
+// handleOrRefuse executes a frame, and sends an ERROR for a failure that the connection survives. It returns only the
+// errors that end the connection.
+func (c *conn) handleOrRefuse(f *frame.Frame) error {
+	err := c.handle(f)
+	c.intake.Release(c.intake.Bytes())
+	if e, ok := errors.AsType[*exchange.Error](err); ok && e.NoMemory { // a lack of memory refuses only this frame
+		err = refusal(limitExceeded, "%s", e.Text)
+	}
+
+	// A refusal within a transaction is fatal, or the client could commit the rest.
+	if e, ok := errors.AsType[*failure](err); ok && !e.fatal && c.transactionOf(f) == nil {
+		return c.refuse(f, e)
+	}
+	return err
 }
 
 // handle executes a frame. Only a frame that succeeds gets a receipt.
@@ -207,7 +219,7 @@ type input struct{ *conn }
 // the cluster.
 func (in input) Read(p []byte) (int, error) {
 	c := in.conn
-	if c.session == nil { // the loginLimiter bounds the login
+	if c.session == nil { // the client has not logged in, and the login has its own timeout
 		return c.socket.Read(p)
 	}
 
@@ -223,7 +235,7 @@ func (in input) Read(p []byte) (int, error) {
 	silenceMax := 2*c.beatIn + heartbeatMin
 	c.mu.Lock()
 	c.stopIfDrainedLocked()
-	if c.beatIn > 0 && c.mu.reason == nil {
+	if c.beatIn > 0 && c.mu.stopReason == nil {
 		_ = c.socket.SetReadDeadline(time.Now().Add(silenceMax)) // if it fails, so does the read
 	}
 	c.mu.Unlock()
@@ -265,10 +277,10 @@ func (c *conn) sendReceipts(ctx context.Context) error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if err != nil {
-		c.loseLocked(err)
+		c.failLocked(err)
 	}
-	if c.mu.lost {
-		return c.mu.reason
+	if c.mu.receiptsEnded {
+		return c.mu.stopReason
 	}
 	for _, id := range ids {
 		c.receiptLocked(id)
@@ -276,194 +288,15 @@ func (c *conn) sendReceipts(ctx context.Context) error {
 	return nil
 }
 
-// loseLocked stops a connection after a failure, and notes the loss, because a later receipt would falsely confirm the
-// failed frame.
-func (c *conn) loseLocked(reason error) {
-	c.mu.lost = true
+// failLocked stops a connection after a failure. It allows no more receipts, because a later receipt would
+// falsely confirm the failed frame.
+func (c *conn) failLocked(reason error) {
+	c.mu.receiptsEnded = true
 	c.stopLocked(reason)
 }
 
 func (c *conn) receiptLocked(id string) {
-	if !c.mu.lost {
+	if !c.mu.receiptsEnded {
 		c.replyLocked(&frame.Frame{Command: "RECEIPT", Headers: []frame.Header{{Name: "receipt-id", Value: id}}})
 	}
-}
-
-func (c *conn) reply(f *frame.Frame) {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	c.replyLocked(f)
-}
-
-func (c *conn) replyLocked(f *frame.Frame) {
-	c.mu.replyBytes += c.outputLocked(f)
-}
-
-// outputLocked queues a frame, and returns its size.
-func (c *conn) outputLocked(f *frame.Frame) int {
-	before := len(c.mu.out)
-	c.mu.out = f.Append(c.mu.out, c.version)
-	size := len(c.mu.out) - before
-	c.outputMemory.Charge(size)
-	wake.Up(c.writable)
-	return size
-}
-
-// isBacklog reports whether this many bytes of waiting output must pause their source. The limit is lower while memory
-// is tight.
-func (c *conn) isBacklog(bytes int) bool {
-	return bytes >= outputBytes || (bytes >= exchange.SmallBytes && c.outputMemory.Tight())
-}
-
-// write writes the output, and heartbeats while there is none, until the connection is done.
-func (c *conn) write() {
-	var beats <-chan time.Time
-	if c.beatOut > 0 {
-		ticker := time.NewTicker(c.beatOut / 2)
-		defer ticker.Stop()
-		beats = ticker.C
-	}
-
-	var out []byte
-	for broken, done := false, false; !done; {
-		beat := false
-		select {
-		case <-c.writable:
-		case <-beats:
-			beat = true
-		}
-		c.mu.Lock()
-		out, c.mu.out = c.mu.out, out[:0]
-		resume := c.mu.paused && !c.mu.closing
-		done = c.mu.done
-		c.mu.paused = false
-		c.mu.replyBytes = 0
-		c.mu.Unlock()
-		wake.Up(c.written)
-		if resume && !broken {
-			c.session.Resume()
-		}
-		counted := len(out)
-		if beat && len(out) == 0 {
-			out = append(out, '\n')
-		}
-		if len(out) > 0 && !broken {
-			if broken = c.writeAll(out) != nil; broken { // reading goes on for a moment, since the last frames may have come
-				time.AfterFunc(gateway.FarewellTimeout, func() { c.stop(errGone) })
-			}
-		}
-		c.outputMemory.Release(counted)
-		if cap(out) > exchange.SmallBytes/2 { // an idle connection keeps two buffers
-			out = nil
-		}
-	}
-}
-
-func (c *conn) writeAll(out []byte) error {
-	for part := range slices.Chunk(out, outputBytes) {
-		c.mu.Lock()
-		if !c.mu.done { // otherwise finish has set the last deadline
-			_ = c.socket.SetWriteDeadline(time.Now().Add(writeTimeout)) // if it fails, so does the write
-		}
-		c.mu.Unlock()
-		if _, err := c.socket.Write(part); errors.Is(err, os.ErrDeadlineExceeded) {
-			if c.stopped() == nil { // the last deadline of an ending connection is no limit
-				c.session.Reached(gateway.UnreadLimit, int(writeTimeout.Seconds()))
-			}
-			c.stop(fatal(limitExceeded, "the client does not read"))
-			return err
-		} else if err != nil {
-			return err
-		}
-	}
-	return nil
-}
-
-// drain ends the deliveries. It stops the connection when the client has acknowledged its messages, or after
-// drainTimeout.
-func (c *conn) drain() {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	c.mu.closing = true
-	c.stopIfDrainedLocked()
-	time.AfterFunc(drainTimeout, func() { c.stop(errShutdown) })
-}
-
-func (c *conn) stopIfDrainedLocked() {
-	if !c.mu.closing {
-		return
-	}
-	for _, s := range c.mu.subscriptions {
-		if len(s.unsettled) > 0 {
-			return
-		}
-	}
-	c.stopLocked(errShutdown)
-}
-
-// stop ends the reading. The client is told the first reason.
-func (c *conn) stop(reason error) {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	c.stopLocked(reason)
-}
-
-func (c *conn) stopLocked(reason error) {
-	if c.mu.reason == nil && !c.mu.done {
-		c.mu.reason = reason
-		c.mu.closing = true
-		_ = c.socket.SetReadDeadline(time.Now()) // if it fails, so does the read
-		time.AfterFunc(drainTimeout, c.cancel)
-	}
-}
-
-func (c *conn) stopped() error {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	return c.mu.reason
-}
-
-// finish gives the client the receipts that are due, requeues its messages, and ends the output: with an ERROR, unless
-// the client has left.
-func (c *conn) finish(last *frame.Frame, reason error) {
-	c.mu.Lock()
-	c.mu.closing = true
-	if c.ctx.Err() != nil && c.mu.reason != nil { // the stop has interrupted the frame
-		reason = c.mu.reason
-	}
-	c.mu.Unlock()
-
-	ctx, cancel := context.WithTimeout(c.g.shell.Context, stepTimeout)
-	defer cancel()
-	if err := c.sendReceipts(ctx); err != nil && reason == errDisconnect {
-		reason = err
-	}
-
-	ctx, cancel = context.WithTimeout(c.g.shell.Context, stepTimeout)
-	defer cancel()
-	c.session.Close(ctx)
-	var lastFrame *frame.Frame
-	if reason != errDisconnect && reason != errGone {
-		why := failureOf(reason).about(last)
-		c.g.counts.failedConnections.Add(1)
-		c.g.shell.Log.Info("the STOMP gateway disconnects a client", "address", c.address, "reason", why)
-		lastFrame = why.frame()
-	}
-
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	id, found := last.Get("receipt")
-	if lastFrame != nil {
-		c.replyLocked(lastFrame)
-	} else if found {
-		c.receiptLocked(id)
-	}
-
-	timeout := gateway.FarewellTimeout
-	if reason == errDisconnect { // the client may have messages to read before its receipt
-		timeout = stepTimeout
-	}
-	_ = c.socket.SetWriteDeadline(time.Now().Add(timeout)) // if it fails, so does the write
-	c.mu.done = true
-	wake.Up(c.writable)
 }

@@ -31,26 +31,34 @@ const (
 func (g *Gateway) connect(pending *gateway.PendingConn) (run func()) {
 	defer pending.Leave()
 	c := newConn(g, pending.Socket)
-	var first *frame.Frame
-	from, err := g.shell.Origin(pending)
-	c.address = from.Address
-	if err == nil {
-		c.reader = frame.Reader{Source: bufio.NewReader(input{c}), BodyBytesMax: loginBodyBytesMax}
-		first, err = c.reader.Read()
+	first, from, err := c.readFirst(pending)
+	stillOpen := pending.Finish()
+	if _, malformed := errors.AsType[*frame.Error](err); malformed && stillOpen {
+		g.refuse(c.socket, from, failureOf(err))
+		return nil
 	}
-
-	if _, malformed := errors.AsType[*frame.Error](err); !pending.Finish() || (err != nil && !malformed) {
+	if err != nil || !stillOpen {
 		gateway.HangUp(c.socket)
 		return nil
 	}
-	if err == nil {
-		err = c.login(first, from)
-	}
-	if err != nil {
+
+	if err := c.login(first, from); err != nil {
 		g.refuse(c.socket, from, failureOf(err))
 		return nil
 	}
 	return c.run
+}
+
+// readFirst completes the TLS handshake, if there is one, and reads the first frame.
+func (c *conn) readFirst(pending *gateway.PendingConn) (*frame.Frame, gateway.Origin, error) {
+	from, err := c.g.shell.Origin(pending)
+	if err != nil {
+		return nil, from, err
+	}
+	c.address = from.Address
+	c.reader = frame.Reader{Source: bufio.NewReader(input{c}), BodyBytesMax: loginBodyBytesMax}
+	first, err := c.reader.Read()
+	return first, from, err
 }
 
 // refuse tells a client why it is not admitted, and closes its connection.
@@ -59,12 +67,13 @@ func (g *Gateway) refuse(socket net.Conn, from gateway.Origin, why *failure) {
 	g.counts.refusedConnections.Add(1)
 	g.shell.Log.Info("the STOMP gateway refuses a client", "address", from.Address, "reason", why)
 	_ = socket.SetWriteDeadline(time.Now().Add(gateway.FarewellTimeout)) // if it fails, so does the write
-	if _, err := socket.Write(why.frame().Append(nil, frame.V10)); err == nil {
-		gateway.Linger(socket)
+	if _, err := socket.Write(why.frame().Append(nil, frame.V10)); err != nil {
+		return
 	}
+	gateway.Linger(socket)
 }
 
-// login opens the connection in the model, and queues the CONNECTED.
+// login negotiates the version and the heartbeats, checks the password, and queues the CONNECTED.
 func (c *conn) login(f *frame.Frame, from gateway.Origin) (err error) {
 	if f.Command != "CONNECT" && f.Command != "STOMP" {
 		return fatal("Illegal command", "the first frame is %.32q, want CONNECT or STOMP", f.Command)
@@ -77,7 +86,8 @@ func (c *conn) login(f *frame.Frame, from gateway.Origin) (err error) {
 		value, found := f.Get(name)
 		if !found {
 			return fallback
-		} else if c.version == frame.V10 {
+		}
+		if c.version == frame.V10 { // its clients may put a space behind the colon
 			return strings.TrimLeft(value, " ")
 		}
 		return value
@@ -93,16 +103,14 @@ func (c *conn) login(f *frame.Frame, from gateway.Origin) (err error) {
 		return fatal(badConnect, "%.1000s", exchange.AsError(err).Text)
 	}
 
-	if err = c.session.Open(ctx, c.virtualHost(header("host", "/")), c.address, header("client-id", "")); err == nil {
-		c.channel = c.session.Channel(c)
-		err = c.channel.SelectConfirms()
-	}
-	if err != nil {
+	if err := c.openChannel(ctx, header("host", "/"), header("client-id", "")); err != nil {
 		c.session.Close(ctx)
 		return fatal(badConnect, "%.1000s", exchange.AsError(err).Text)
 	}
 
-	c.outputMemory, c.declaredMemory, c.txMemory = c.session.NewAccount(), c.session.NewHolding(), c.session.NewHolding()
+	c.outputMemory = c.session.NewAccount()
+	c.declaredMemory = c.session.NewHolding()
+	c.txMemory = c.session.NewHolding()
 	c.id = "session-" + rand.Text()
 	c.reader.Version = c.version
 	c.reader.BodyBytesMax = c.g.shell.Settings.MessageBytesMax
@@ -113,6 +121,15 @@ func (c *conn) login(f *frame.Frame, from gateway.Origin) (err error) {
 		{Name: "version", Value: c.version.String()},
 	}})
 	return nil
+}
+
+// openChannel opens the virtual host and the connection's channel. The channel has confirms, which receipts need.
+func (c *conn) openChannel(ctx context.Context, host, clientID string) error {
+	if err := c.session.Open(ctx, c.virtualHost(host), c.address, clientID); err != nil {
+		return err
+	}
+	c.channel = c.session.Channel(c)
+	return c.channel.SelectConfirms()
 }
 
 // virtualHost returns the virtual host that a header "host" means. Clients put the server's address there by default.

@@ -31,42 +31,46 @@ type destination struct {
 	exchange, key string
 }
 
-// parseDestination parses a destination. A text that does not begin with a slash is the name of a queue.
-func parseDestination(text string) (destination, error) {
-	d, rest := destination{}, ""
+// cutKind splits a destination into its kind and the text behind the kind's slash. A text that does not begin with a
+// slash is the name of a queue.
+func cutKind(text string) (_ kind, rest string, ok bool) {
 	if !strings.HasPrefix(text, "/") {
-		d.kind = kindQueue
-		rest = strings.ReplaceAll(text, "/", "%2F")
+		return kindQueue, strings.ReplaceAll(text, "/", "%2F"), true
 	}
-
 	for _, k := range kinds {
-		if after, found := strings.CutPrefix(text+"/", string(k)+"/"); found {
-			d.kind = k
-			rest = strings.TrimSuffix(after, "/")
+		if text == string(k) {
+			return k, "", true
+		}
+		if rest, found := strings.CutPrefix(text, string(k)+"/"); found {
+			return k, rest, true
 		}
 	}
+	return "", "", false
+}
 
-	switch d.kind {
-	case "":
-		return d, refusal("Unknown destination", "destination %.300q begins with none of %s", text, kinds)
+// parseDestination converts the header "destination" to an exchange and a routing key.
+func parseDestination(text string) (destination, error) {
+	k, name, ok := cutKind(text)
+	if !ok {
+		return destination{}, refusal("Unknown destination", "destination %.300q begins with none of %s", text, kinds)
+	}
+
+	d := destination{kind: k, key: name}
+	switch k {
 	case kindTopic:
 		d.exchange = topicExchange
-	}
-
-	name, valid := rest, rest != ""
-	if d.kind == kindExchange {
-		name, rest, _ = strings.Cut(rest, "/")
+	case kindExchange:
+		name, d.key, _ = strings.Cut(name, "/")
 		d.exchange = unescapeName(name)
-		valid = name != ""
 	}
 
-	d.key = rest
-	if d.kind != kindTemp && d.kind != kindReply {
-		d.key = unescapeName(rest)
-		valid = valid && !strings.Contains(rest, "/")
+	usesEscapes := k != kindTemp && k != kindReply // the name of a reply queue is taken literally
+	straySlash := usesEscapes && strings.Contains(d.key, "/")
+	if usesEscapes {
+		d.key = unescapeName(d.key)
 	}
 	switch {
-	case !valid:
+	case name == "" || straySlash:
 		return d, refusal("Invalid destination", "destination %.300q has an empty name, or a slash that is not written %%2F", text)
 	case max(len(d.exchange), len(d.key)) > amqpfield.ShortMax:
 		return d, refusal("Invalid destination", "destination %.300q has a name of more than %d bytes", text, amqpfield.ShortMax)

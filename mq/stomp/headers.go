@@ -9,7 +9,13 @@ import (
 	"github.com/vivarium-go/vivarium/mq/stomp/internal/frame"
 )
 
-// textProperty is a property of AMQP that is a header's value as it stands.
+// STOMP and AMQP clients share their queues, which store messages with AMQP's properties. This file converts between
+// STOMP's headers and AMQP's properties and arguments.
+
+// persistentMode is AMQP's delivery mode for the header "persistent:true".
+const persistentMode = 2
+
+// textProperty pairs a header with the string property of AMQP that has the same value.
 type textProperty struct {
 	header string
 	flag   amqpfield.Flags
@@ -40,6 +46,7 @@ func propertiesOf(f *frame.Frame) (p amqpfield.Properties, err error) {
 	return p, nil
 }
 
+// setProperty stores one header of a SEND. It flags a property in p.Zero so that an empty or zero value is sent on.
 func setProperty(p *amqpfield.Properties, h frame.Header) error {
 	for _, text := range textProperties(p) {
 		if text.header != h.Name {
@@ -56,23 +63,24 @@ func setProperty(p *amqpfield.Properties, h frame.Header) error {
 
 	switch h.Name {
 	case "destination":
+		return nil // it becomes the exchange and the routing key
 	case "message-id":
 		return refusal(invalidHeader, "the gateway chooses message-id; a SEND may have amqp-message-id")
 	case "persistent":
 		persistent, err := parseBool(h)
 		if persistent {
-			p.DeliveryMode = 2
+			p.DeliveryMode = persistentMode
 		}
 		return err
 	case "priority":
 		n, err := parseNumber(h, 0, math.MaxUint8)
 		p.Priority = uint8(n)
-		p.Zero = p.Zero | amqpfield.HasPriority
+		p.Zero |= amqpfield.HasPriority
 		return err
 	case "timestamp":
 		n, err := parseNumber(h, 0, math.MaxInt64)
 		p.Timestamp = uint64(n)
-		p.Zero = p.Zero | amqpfield.HasTimestamp
+		p.Zero |= amqpfield.HasTimestamp
 		return err
 	default:
 		if len(h.Name) > amqpfield.ShortMax {
@@ -96,7 +104,7 @@ func addProperties(f *frame.Frame, p amqpfield.Properties) {
 		}
 	}
 
-	if p.DeliveryMode == 2 {
+	if p.DeliveryMode == persistentMode {
 		f.Add("persistent", "true")
 	}
 	if present&amqpfield.HasPriority != 0 {
@@ -110,20 +118,22 @@ func addProperties(f *frame.Frame, p amqpfield.Properties) {
 		return
 	}
 
-	taken := map[string]bool{"user-id": true} // receivers trust it, because the gateway has checked the property
+	// Receivers trust user-id because the gateway has checked that property, so the table must not supply it.
+	taken := map[string]bool{"user-id": true}
 	for _, h := range f.Headers {
 		taken[h.Name] = true
 	}
 
 	for _, e := range p.Headers {
 		if !taken[e.Name] { // Frame.Add would take quadratic time, and a table may have thousands of entries
-			taken[e.Name], f.Headers = true, append(f.Headers, frame.Header{Name: e.Name, Value: e.Value.String()})
+			taken[e.Name] = true
+			f.Headers = append(f.Headers, frame.Header{Name: e.Name, Value: e.Value.String()})
 		}
 	}
 }
 
-// queueArguments are the headers that become arguments of a queue, with the types that AMQP's clients give them. The
-// model honours or refuses each.
+// queueArguments are the headers that become arguments of a queue, with the types that AMQP's clients give them.
+// Package exchange honours or refuses each.
 var queueArguments = map[string]amqpfield.Kind{
 	"x-message-ttl":                   amqpfield.KindInt64,
 	"x-expires":                       amqpfield.KindInt64,
@@ -160,16 +170,16 @@ func argumentsOf(f *frame.Frame, known map[string]amqpfield.Kind) (arguments amq
 			value = amqpfield.String(strings.TrimSpace(h.Value))
 		case amqpfield.KindInt64:
 			n, err := parseNumber(h, math.MinInt64, math.MaxInt64)
-			value = amqpfield.Int(n)
 			if err != nil {
 				return nil, err
 			}
+			value = amqpfield.Int(n)
 		case amqpfield.KindBool:
 			b, err := parseBool(h)
-			value = amqpfield.Bool(b)
 			if err != nil {
 				return nil, err
 			}
+			value = amqpfield.Bool(b)
 		default:
 			continue
 		}

@@ -77,7 +77,7 @@ func (c *conn) subscription(key string) *subscription {
 	return c.mu.subscriptions[key]
 }
 
-func (c *conn) subscribe(f *frame.Frame) (err error) {
+func (c *conn) subscribe(f *frame.Frame) error {
 	s, prefetch, err := subscriptionOf(f)
 	if err != nil {
 		return err
@@ -94,29 +94,47 @@ func (c *conn) subscribe(f *frame.Frame) (err error) {
 		return err
 	}
 
-	switch s.destination.kind {
-	case kindTopic, kindExchange:
-		s.queue, err = c.bindOwnQueue(f, s.destination)
-		if _, findable := findableQueue(f, s.destination); !findable && s.queue != "" {
-			defer func() { c.dropIfRefused(s.queue, err) }()
-		}
-	case kindQueue:
-		err = c.declare(f, s.queue)
-	default:
-		if describesQueue(f) {
-			err = refusal(invalidHeader, "a subscription to %s declares no queue, so it cannot have headers that describe one", s.destination.kind)
-		}
-	}
-
-	id, wantsReceipt := f.Get("receipt")
-	if err == nil && wantsReceipt {
-		err = c.sendReceipts(c.ctx)
-	}
-	if err != nil {
+	if err := c.prepareQueue(f, s); err != nil {
+		c.dropUnnamedQueue(f, s)
 		return err
 	}
+	if err := c.startDeliveries(f, s, prefetch, arguments); err != nil {
+		c.dropUnnamedQueue(f, s)
+		return err
+	}
+	return nil
+}
 
-	c.channel.Qos(prefetch, false)
+// hasOwnQueue reports whether the subscription reads an exchange, through a queue that the gateway declares for it.
+func (s *subscription) hasOwnQueue() bool {
+	return s.destination.kind == kindTopic || s.destination.kind == kindExchange
+}
+
+// prepareQueue declares the queue that a subscription reads, if its kind of destination calls for that.
+func (c *conn) prepareQueue(f *frame.Frame, s *subscription) (err error) {
+	switch {
+	case s.hasOwnQueue():
+		s.queue, err = c.bindOwnQueue(f, s.destination)
+		return err
+	case s.destination.kind == kindQueue:
+		return c.declare(f, s.queue)
+	case describesQueue(f):
+		return refusal(invalidHeader, "a subscription to %s declares no queue, so it cannot have headers that describe one", s.destination.kind)
+	}
+	return nil
+}
+
+// startDeliveries starts the consumer of a SUBSCRIBE, and sends the frame's receipt after those of earlier frames.
+func (c *conn) startDeliveries(f *frame.Frame, s *subscription, prefetch int, arguments amqpfield.Table) error {
+	id, wantsReceipt := f.Get("receipt")
+	if wantsReceipt {
+		if err := c.sendReceipts(c.ctx); err != nil {
+			return err
+		}
+	}
+
+	const global = false // the limit is the next consumer's own
+	c.channel.Qos(prefetch, global)
 	return c.consume(s, arguments, func() {
 		if wantsReceipt { // before the first MESSAGE
 			c.receiptLocked(id)
@@ -124,13 +142,24 @@ func (c *conn) subscribe(f *frame.Frame) (err error) {
 	})
 }
 
-// dropIfRefused deletes the new queue of a subscription that has failed, since the connection may go on.
-func (c *conn) dropIfRefused(queue string, err error) {
-	if err != nil {
-		_, _ = c.channel.DeleteQueue(c.ctx, queue, false, false) // the client is told the first error
+// dropUnnamedQueue deletes the own queue of a failed subscription if the queue has a random name. No later frame could
+// reach that queue, and the connection may go on.
+func (c *conn) dropUnnamedQueue(f *frame.Frame, s *subscription) {
+	if !s.hasOwnQueue() || s.queue == "" {
+		return
+	}
+	if _, findable := findableQueue(f, s.destination); !findable {
+		_ = c.deleteQueue(s.queue) // the client is told the first error
 	}
 }
 
+func (c *conn) deleteQueue(name string) error {
+	const ifUnused, ifEmpty = false, false
+	_, err := c.channel.DeleteQueue(c.ctx, name, ifUnused, ifEmpty)
+	return err
+}
+
+// subscriptionOf parses and checks the headers of a SUBSCRIBE.
 func subscriptionOf(f *frame.Frame) (s *subscription, prefetch int, err error) {
 	s = &subscription{mode: ackAuto}
 	if s.destination, err = destinationOf(f); err != nil {
@@ -144,7 +173,8 @@ func subscriptionOf(f *frame.Frame) (s *subscription, prefetch int, err error) {
 	for _, h := range f.Headers {
 		switch h.Name {
 		case "ack":
-			if s.mode = ackMode(h.Value); s.mode != ackAuto && s.mode != ackCumulative && s.mode != ackIndividual {
+			s.mode = ackMode(h.Value)
+			if s.mode != ackAuto && s.mode != ackCumulative && s.mode != ackIndividual {
 				err = refusal(invalidHeader, "header ack is %.64q, want auto, client or client-individual", h.Value)
 			}
 		case "prefetch-count":
@@ -189,7 +219,8 @@ func (c *conn) consume(s *subscription, arguments amqpfield.Table, startedLocked
 	})
 }
 
-// bindOwnQueue declares and binds the queue of a subscription to an exchange, and returns its name.
+// bindOwnQueue declares and binds the queue of a subscription to an exchange. It returns the queue's name once the
+// queue exists, even if the binding fails.
 func (c *conn) bindOwnQueue(f *frame.Frame, d destination) (string, error) {
 	name, findable := findableQueue(f, d)
 	if !findable {
@@ -210,8 +241,8 @@ func (c *conn) bindOwnQueue(f *frame.Frame, d destination) (string, error) {
 	return name, c.channel.Bind(c.ctx, exchange.BindingSpec{Source: d.exchange, Destination: name, Key: d.key})
 }
 
-// findableQueue returns the name of a subscription's own queue, and whether the frame determines that name. keyOf has
-// already validated the headers.
+// findableQueue returns the name of a subscription's own queue, and whether a later subscription can find the queue by
+// that name: if the frame names the queue, or is durable. keyOf has already validated the headers.
 func findableQueue(f *frame.Frame, d destination) (string, bool) {
 	if name, found := f.Get("x-queue-name"); found {
 		return name, true
@@ -238,7 +269,9 @@ func (c *conn) resolveReplyTo(replyTo string) (string, error) {
 		return "", err
 	}
 	err = c.consume(&subscription{key: keyOfID + replyTo, queue: queue.Name, mode: ackAuto}, nil, func() {})
-	c.dropIfRefused(queue.Name, err)
+	if err != nil {
+		_ = c.deleteQueue(queue.Name) // the client is told the first error
+	}
 	return queue.Name, err
 }
 
@@ -263,14 +296,17 @@ func (c *conn) unsubscribe(f *frame.Frame) error {
 		return err
 	}
 
-	if durable, _ := isDurable(f, false); durable && s.destination.kind == kindTopic { // keyOf has checked the header
-		if name, _ := findableQueue(f, s.destination); name == s.queue {
-			_, err = c.channel.DeleteQueue(c.ctx, name, false, false)
-		}
+	durable, _ := isDurable(f, false) // keyOf has checked the header
+	if !durable || s.destination.kind != kindTopic {
+		return nil
 	}
-	return err
+	if name, _ := findableQueue(f, s.destination); name != s.queue {
+		return nil
+	}
+	return c.deleteQueue(s.queue)
 }
 
+// endLocked removes a subscription, and leaves its unsettled deliveries to requeueEnded.
 func (c *conn) endLocked(key string) {
 	if s := c.mu.subscriptions[key]; s != nil {
 		delete(c.mu.subscriptions, key)
@@ -299,7 +335,7 @@ func (c *conn) requeueEnded() error {
 	c.mu.Lock()
 	c.mu.ended = slices.DeleteFunc(c.mu.ended, func(s *subscription) bool {
 		if s.deleted || c.declared[s.queue].AutoDelete {
-			c.forget(s.queue)
+			c.forget(s.queue) // the next SEND must declare the queue again
 		}
 		if s.pendingAcks == 0 {
 			tags = append(tags, s.unsettled...)
@@ -307,15 +343,17 @@ func (c *conn) requeueEnded() error {
 		return s.pendingAcks == 0
 	})
 	c.mu.Unlock()
+
+	const multiple, requeue = false, true
 	for _, tag := range tags {
-		if err := c.channel.Nack(c.ctx, tag, false, true); err != nil {
+		if err := c.channel.Nack(c.ctx, tag, multiple, requeue); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-// Deliver queues a MESSAGE.
+// Deliver queues a MESSAGE. It returns false to pause the connection's deliveries until the writer resumes them.
 func (c *conn) Deliver(d exchange.Delivery) (more bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()

@@ -26,7 +26,7 @@ type Consume struct {
 
 func (*Consume) id() ID { return ClassBasic<<16 | 20 }
 func (m *Consume) code(c *coder) {
-	c.ticket()
+	c.reservedShort()
 	c.shortStrings(&m.Queue, &m.Consumer)
 	c.bits(&m.NoLocal, &m.NoAck, &m.Exclusive, &m.NoWait)
 	c.table(&m.Arguments)
@@ -64,7 +64,7 @@ type Publish struct {
 
 func (*Publish) id() ID { return ClassBasic<<16 | 40 }
 func (m *Publish) code(c *coder) {
-	c.ticket()
+	c.reservedShort()
 	c.shortStrings(&m.Exchange, &m.Key)
 	c.bits(&m.Mandatory, &m.Immediate)
 }
@@ -105,7 +105,7 @@ type Get struct {
 
 func (*Get) id() ID { return ClassBasic<<16 | 70 }
 func (m *Get) code(c *coder) {
-	c.ticket()
+	c.reservedShort()
 	c.shortStrings(&m.Queue)
 	c.bits(&m.NoAck)
 }
@@ -130,7 +130,7 @@ func (m *GetOK) code(c *coder) {
 type GetEmpty struct{}
 
 func (*GetEmpty) id() ID        { return ClassBasic<<16 | 72 }
-func (*GetEmpty) code(c *coder) { c.reserved(1) }
+func (*GetEmpty) code(c *coder) { c.reservedString(1) }
 
 // Ack is basic.ack.
 type Ack struct {

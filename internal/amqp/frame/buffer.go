@@ -33,34 +33,46 @@ func (r *Reader) makeSpace(n int) error {
 		r.own = make([]byte, SizeMin)
 	}
 
-	var next []byte
-	var err error
-	needed := n > len(r.buffer)
-	busy := !r.borrowed && r.stop == len(r.buffer) // the last read took all that it could
-	switch {
-	case r.start == r.stop: // all is consumed, so only a frame header is awaited, and the connection may stay idle
-		r.replaceBuffer(r.own, false)
+	if r.start == r.stop { // all is consumed, so only a frame header is awaited, and the connection may stay idle
+		r.replaceBuffer(r.own)
 		return nil
-	case r.Buffers != nil && (needed || busy):
-		next, err = r.Buffers.Borrow(n, needed)
-	case needed:
-		next = make([]byte, n)
 	}
 
-	if next == nil {
-		r.start, r.stop = 0, copy(r.buffer, r.buffer[r.start:r.stop])
-	} else {
-		r.replaceBuffer(next, r.Buffers != nil)
+	larger, err := r.largerBuffer(n)
+	if larger == nil {
+		r.moveUnread(r.buffer)
+		return err
 	}
+	r.replaceBuffer(larger)
+	r.borrowed = r.Buffers != nil
 	return err
 }
 
-// replaceBuffer moves the unread bytes to another buffer, and gives a borrowed one back.
-func (r *Reader) replaceBuffer(next []byte, borrowed bool) {
-	r.start, r.stop = 0, copy(next, r.buffer[r.start:r.stop])
+// largerBuffer returns a buffer of at least n bytes, or nil if the Reader is to keep its present buffer.
+func (r *Reader) largerBuffer(n int) ([]byte, error) {
+	needed := n > len(r.buffer)
+	busy := !r.borrowed && r.stop == len(r.buffer) // the last read filled the buffer
+	switch {
+	case r.Buffers != nil && (needed || busy):
+		return r.Buffers.Borrow(n, needed)
+	case needed:
+		return make([]byte, n), nil
+	}
+	return nil, nil
+}
+
+// moveUnread copies the unread bytes to the start of dst.
+func (r *Reader) moveUnread(dst []byte) {
+	r.stop = copy(dst, r.buffer[r.start:r.stop])
+	r.start = 0
+}
+
+// replaceBuffer moves the unread bytes to another buffer, and gives the old buffer back if it was borrowed.
+func (r *Reader) replaceBuffer(next []byte) {
+	r.moveUnread(next)
 	if r.borrowed {
 		r.Buffers.Return(r.buffer)
 	}
 	r.buffer = next
-	r.borrowed = borrowed
+	r.borrowed = false
 }

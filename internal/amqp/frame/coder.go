@@ -84,6 +84,7 @@ func (c *coder) text(width int, p *string) {
 	}
 }
 
+// shortStrings codes strings with a length of one byte. Encoding cuts a longer string between runes.
 func (c *coder) shortStrings(texts ...*string) {
 	for _, p := range texts {
 		if len(*p) > math.MaxUint8 {
@@ -110,8 +111,8 @@ func (c *coder) table(p *Table) {
 	}
 }
 
-// ticket codes the reserved integer with which many methods begin.
-func (c *coder) ticket() { c.number(2, 0) }
+// reservedShort codes the reserved integer with which many methods begin.
+func (c *coder) reservedShort() { c.number(2, 0) }
 
-// reserved codes an unused string with a length prefix of width bytes.
-func (c *coder) reserved(width int) { c.text(width, new(string)) }
+// reservedString codes an unused string with a length prefix of width bytes.
+func (c *coder) reservedString(width int) { c.text(width, new(string)) }

@@ -71,7 +71,7 @@ type Open struct{ VirtualHost string }
 func (*Open) id() ID { return ClassConnection<<16 | 40 }
 func (m *Open) code(c *coder) {
 	c.shortStrings(&m.VirtualHost)
-	c.reserved(1)
+	c.reservedString(1)
 	c.bits(new(bool))
 }
 
@@ -79,7 +79,7 @@ func (m *Open) code(c *coder) {
 type OpenOK struct{}
 
 func (*OpenOK) id() ID        { return ClassConnection<<16 | 41 }
-func (*OpenOK) code(c *coder) { c.reserved(1) }
+func (*OpenOK) code(c *coder) { c.reservedString(1) }
 
 // Close is connection.close.
 type Close struct {
@@ -114,13 +114,13 @@ func (m *UpdateSecret) code(c *coder) {
 type ChannelOpen struct{}
 
 func (*ChannelOpen) id() ID        { return ClassChannel<<16 | 10 }
-func (*ChannelOpen) code(c *coder) { c.reserved(1) }
+func (*ChannelOpen) code(c *coder) { c.reservedString(1) }
 
 // ChannelOpenOK is channel.open-ok.
 type ChannelOpenOK struct{}
 
 func (*ChannelOpenOK) id() ID        { return ClassChannel<<16 | 11 }
-func (*ChannelOpenOK) code(c *coder) { c.reserved(4) }
+func (*ChannelOpenOK) code(c *coder) { c.reservedString(4) }
 
 // Flow is channel.flow.
 type Flow struct{ Active bool }
@@ -145,7 +145,7 @@ type AccessRequest struct{}
 
 func (*AccessRequest) id() ID { return ClassAccess<<16 | 10 }
 func (*AccessRequest) code(c *coder) {
-	c.reserved(1)
+	c.reservedString(1)
 	c.bits()
 }
 

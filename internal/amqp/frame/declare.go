@@ -12,7 +12,7 @@ type ExchangeDeclare struct {
 
 func (*ExchangeDeclare) id() ID { return ClassExchange<<16 | 10 }
 func (m *ExchangeDeclare) code(c *coder) {
-	c.ticket()
+	c.reservedShort()
 	c.shortStrings(&m.Exchange, &m.Type)
 	c.bits(&m.Passive, &m.Durable, &m.AutoDelete, &m.Internal, &m.NoWait)
 	c.table(&m.Arguments)
@@ -26,7 +26,7 @@ type ExchangeDelete struct {
 
 func (*ExchangeDelete) id() ID { return ClassExchange<<16 | 20 }
 func (m *ExchangeDelete) code(c *coder) {
-	c.ticket()
+	c.reservedShort()
 	c.shortStrings(&m.Exchange)
 	c.bits(&m.IfUnused, &m.NoWait)
 }
@@ -40,7 +40,7 @@ type ExchangeBind struct {
 
 func (*ExchangeBind) id() ID { return ClassExchange<<16 | 30 }
 func (m *ExchangeBind) code(c *coder) {
-	c.ticket()
+	c.reservedShort()
 	c.shortStrings(&m.Destination, &m.Source, &m.Key)
 	c.bits(&m.NoWait)
 	c.table(&m.Arguments)
@@ -61,7 +61,7 @@ type QueueDeclare struct {
 
 func (*QueueDeclare) id() ID { return ClassQueue<<16 | 10 }
 func (m *QueueDeclare) code(c *coder) {
-	c.ticket()
+	c.reservedShort()
 	c.shortStrings(&m.Queue)
 	c.bits(&m.Passive, &m.Durable, &m.Exclusive, &m.AutoDelete, &m.NoWait)
 	c.table(&m.Arguments)
@@ -89,7 +89,7 @@ type QueueBind struct {
 
 func (*QueueBind) id() ID { return ClassQueue<<16 | 20 }
 func (m *QueueBind) code(c *coder) {
-	c.ticket()
+	c.reservedShort()
 	c.shortStrings(&m.Queue, &m.Exchange, &m.Key)
 	c.bits(&m.NoWait)
 	c.table(&m.Arguments)
@@ -103,7 +103,7 @@ type QueuePurge struct {
 
 func (*QueuePurge) id() ID { return ClassQueue<<16 | 30 }
 func (m *QueuePurge) code(c *coder) {
-	c.ticket()
+	c.reservedShort()
 	c.shortStrings(&m.Queue)
 	c.bits(&m.NoWait)
 }
@@ -122,7 +122,7 @@ type QueueDelete struct {
 
 func (*QueueDelete) id() ID { return ClassQueue<<16 | 40 }
 func (m *QueueDelete) code(c *coder) {
-	c.ticket()
+	c.reservedShort()
 	c.shortStrings(&m.Queue)
 	c.bits(&m.IfUnused, &m.IfEmpty, &m.NoWait)
 }
@@ -141,7 +141,7 @@ type QueueUnbind struct {
 
 func (*QueueUnbind) id() ID { return ClassQueue<<16 | 50 }
 func (m *QueueUnbind) code(c *coder) {
-	c.ticket()
+	c.reservedShort()
 	c.shortStrings(&m.Queue, &m.Exchange, &m.Key)
 	c.table(&m.Arguments)
 }

@@ -170,18 +170,20 @@ type Writer struct{ coder coder }
 // Len returns the number of bytes written since the last Swap.
 func (w *Writer) Len() int { return len(w.coder.b) }
 
-// Swap returns what has been written, and goes on in the memory of spare, which may be nil.
+// Swap returns the bytes written so far. Later frames reuse the memory of spare, which may be nil.
 func (w *Writer) Swap(spare []byte) (written []byte) {
 	written = w.coder.b
 	w.coder.b = spare[:0]
 	return written
 }
 
+// begin writes a frame's head with a size of zero, and returns where the payload starts.
 func (w *Writer) begin(t Type, channel uint16) (start int) {
 	w.coder.b = append(w.coder.b, byte(t), byte(channel>>8), byte(channel), 0, 0, 0, 0)
 	return w.Len()
 }
 
+// finish fills in the size of the payload that begins at start, and writes the end marker.
 func (w *Writer) finish(start int) {
 	binary.BigEndian.PutUint32(w.coder.b[start-4:], uint32(w.Len()-start))
 	w.coder.b = append(w.coder.b, end)

@@ -74,14 +74,16 @@ func newMethod(id ID) Method {
 	return nil
 }
 
-// A kind is what all methods with one ID have in common.
+// A kind has the name and the constructor of one method.
 type kind struct {
 	name string
 	new  func() Method
 }
 
+// bare returns the kind of a method without arguments.
 func bare(id ID, name string) kind { return kind{name, func() Method { return id }} }
 
+// with returns the kind of a method whose arguments are a T.
 func with[T any, P interface {
 	*T
 	Method

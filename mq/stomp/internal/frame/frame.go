@@ -51,15 +51,15 @@ func (f *Frame) Add(name, value string) {
 	}
 }
 
-// Append appends the frame as a version writes it, and a line end.
+// Append appends the frame's encoding in version v, and a line end.
 //
-// No header can end its line or its frame early. One with a NUL is left out, since no version has an escape for that.
-// Version 1.0 gets the escapes of later versions for LF, and for a colon in a name.
+// A header's text must not be able to end its line or its frame. So a header with a NUL, which no version can escape,
+// is left out. Version 1.0 has no escapes, but gets those of later versions for LF, and for a colon in a name.
 func (f *Frame) Append(b []byte, v Version) []byte {
 	if f.Command == "CONNECT" || f.Command == "CONNECTED" { // their reader does not know the version yet
 		v = V10
 	}
-	inName, inValue := "\n:", "\n"
+	inName, inValue := "\n:", "\n" // the bytes to escape
 	switch v {
 	case V11:
 		inName, inValue = "\n:\\", "\n:\\"

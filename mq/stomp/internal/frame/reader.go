@@ -2,6 +2,7 @@ package frame
 
 import (
 	"bufio"
+	"bytes"
 	"errors"
 	"fmt"
 	"io"
@@ -16,7 +17,8 @@ const (
 	HeadersMax   = 256
 )
 
-// headStepBytes is how much of a head a Reader reserves at a time. The first step is free.
+// headStepBytes is how much memory a Reader reserves at a time for the command and the headers. It reserves nothing for
+// their first headStepBytes.
 const headStepBytes = 4 << 10
 
 // Error says why bytes are not a frame, or which limit they exceed. The stream cannot be read any further.
@@ -52,22 +54,27 @@ func (r *Reader) Read() (*Frame, error) {
 		_, _ = r.Source.Discard(1) // it is buffered
 	}
 
-	f, err := r.readHead()
-	if err == nil {
-		err = r.readBody(f)
-	}
-
+	f, err := r.readFrame()
 	if errors.Is(err, io.EOF) {
-		err = io.ErrUnexpectedEOF
+		return nil, io.ErrUnexpectedEOF
 	}
+	return f, err
+}
+
+func (r *Reader) readFrame() (*Frame, error) {
+	f, err := r.readHead()
 	if err != nil {
+		return nil, err
+	}
+	if err := r.readBody(f); err != nil {
 		return nil, err
 	}
 	return f, nil
 }
 
 func (r *Reader) readHead() (f *Frame, err error) {
-	f, budget := &Frame{}, HeadBytesMax
+	f = &Frame{}
+	budget := HeadBytesMax
 	if f.Command, err = r.readLine(&budget); err != nil {
 		return nil, err
 	}
@@ -92,13 +99,17 @@ func (r *Reader) readLine(budget *int) (string, error) {
 	line := make([]byte, 0, 128)
 	for {
 		c, err := r.Source.ReadByte()
-		*budget--
-		if err == nil && *budget%headStepBytes == 0 {
-			err = r.reserve(headStepBytes)
-		}
-		switch {
-		case err != nil:
+		if err != nil {
 			return "", err
+		}
+		*budget--
+		if *budget%headStepBytes == 0 {
+			if err := r.reserve(headStepBytes); err != nil {
+				return "", err
+			}
+		}
+
+		switch {
 		case *budget < 0:
 			return "", errorf("the command and the headers have more than %d bytes", HeadBytesMax)
 		case c == 0:
@@ -118,13 +129,13 @@ func (r *Reader) parseHeader(command, line string) (Header, error) {
 	case !found:
 		return Header{}, errorf("a header has no colon")
 	case r.Version == V10 && !login:
-		// The examples of 1.0 have a space behind the colon. Parts of the line would keep any number of them in memory.
+		// The examples of 1.0 have a space behind the colon. Cloning keeps the trimmed spaces from staying in memory.
 		return Header{strings.Clone(name), strings.Clone(strings.TrimLeft(value, " "))}, nil
 	}
 	name, nameOK := unescape(name)
 	value, valueOK := unescape(value)
-	// CONNECT should have no escapes, but clients that are made for RabbitMQ send them. So only an undefined one shows
-	// that the backslashes of a value stand for themselves.
+	// The specification gives CONNECT no escapes, but clients that are made for RabbitMQ send them. So its headers are
+	// unescaped where that is possible, and otherwise taken literally.
 	if !login && (!nameOK || !valueOK) {
 		return Header{}, errorf(`header %.64q has a backslash that is not one of \\, \c, \n and \r`, name)
 	}
@@ -159,18 +170,19 @@ func (r *Reader) readBody(f *Frame) error {
 	}
 
 	end, err := r.Source.ReadByte()
-	if err == nil && end != 0 {
+	if err != nil {
+		return err
+	}
+	if end != 0 {
 		return errorf("no NUL follows the %d bytes that content-length announces", size)
 	}
-	return err
+	return nil
 }
 
 func (r *Reader) readToNUL(f *Frame) error {
 	for {
 		part, err := r.Source.ReadSlice(0)
-		if err == nil {
-			part = part[:len(part)-1]
-		}
+		part = bytes.TrimSuffix(part, []byte{0})
 		if len(f.Body)+len(part) > r.BodyBytesMax {
 			return r.tooLarge()
 		}
@@ -184,11 +196,11 @@ func (r *Reader) readToNUL(f *Frame) error {
 	}
 }
 
-func (r *Reader) reserve(bytes int) error {
+func (r *Reader) reserve(n int) error {
 	if r.Reserve == nil {
 		return nil
 	}
-	return r.Reserve(bytes)
+	return r.Reserve(n)
 }
 
 func (r *Reader) tooLarge() error {
