@@ -14,6 +14,9 @@ import (
 
 // This file sends the requests of the administrative methods. A read is simply retried. A change is retried only if it
 // certainly had no effect; if its response is lost, the caller gets ErrUnknownOutcome.
+//
+// Client.retry repeats an attempt after a temporary error, unless final wraps that error. Changes share the producers'
+// connection (transport.ProduceClass), where a broker may take long to respond. Reads have another (QuickClass).
 
 // adminTimeoutMillis is how long a broker may work on a change before it responds.
 func (c *Client) adminTimeoutMillis() int32 { return int32(c.cfg.RequestTimeout / time.Millisecond) }
@@ -45,7 +48,7 @@ func (c *Client) controllerChange(ctx context.Context, op string, req kmsg.Reque
 		if err := c.sleep(ctx, throttleOf(resp)); err != nil {
 			return final(fmt.Errorf("topics %v: %w; %w", throttled, ErrThrottlingQuotaExceeded, err))
 		}
-		return ErrThrottlingQuotaExceeded
+		return ErrThrottlingQuotaExceeded // is retried, with the topics that are left in req
 	})
 	if _, ok := errors.AsType[*OpError](err); err != nil && !ok {
 		err = &OpError{Op: op, Err: err}
@@ -59,7 +62,7 @@ func (c *Client) controllerChange(ctx context.Context, op string, req kmsg.Reque
 
 // sendChange makes one attempt to send a change to the controller. The error for a lost response stops Client.retry.
 func (c *Client) sendChange(ctx context.Context, req kmsg.Request) (kmsg.Response, error) {
-	c.cluster.Confirm(ctx)
+	c.cluster.Confirm(ctx) // the cached controller may be cut off from its cluster, and would still accept the request
 	v := c.cluster.View()
 	if _, ok := v.Brokers[v.Controller]; !ok {
 		if err := c.cluster.Refresh(ctx); err != nil {

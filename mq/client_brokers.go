@@ -55,7 +55,7 @@ func (c *Client) eachBroker(ctx context.Context, topics []string, skipNonLeaders
 	for next := 0; next < len(ids); {
 		requestCtx, end := skipper.ask(ctx, ids[next])
 		err := request(requestCtx, ids[next])
-		responded := isFinal(err)
+		responded := isFinal(err) // a broker that has refused for good must not be skipped
 		err = end(err, responded)
 		if isFinal(err) {
 			return err
@@ -104,7 +104,7 @@ func (c *Client) fetchLeaders(ctx context.Context, topics []string) (ids []int32
 		for _, p := range t.Partitions {
 			ids = append(ids, p.Leader)
 		}
-		if t.ErrorCode != 0 || slices.Contains(ids, -1) {
+		if t.ErrorCode != 0 || slices.Contains(ids, -1) { // -1: a partition has no leader
 			return nil
 		}
 	}

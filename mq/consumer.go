@@ -24,6 +24,9 @@ import (
 //  2. The fetcher for the partition's broker buffers the record's batch (consumer_fetch.go).
 //  3. The caller's loop decodes the batch, and yields the record (consumer_records.go).
 //  4. After the loop body, a commit stores the next offset (consumer_commit.go, consumer_transaction.go).
+//
+// The "loop" is the caller's range over Records, and its "body" handles one record. A "chunk" is one partition's
+// batches from one fetch. A "reset" finds a start offset by AutoOffsetReset.
 
 // ConsumerConfig configures a Consumer: what it consumes, and how.
 //
@@ -149,7 +152,7 @@ type Consumer struct {
 	ctx        context.Context // ends with the consumer
 	cancel     context.CancelFunc
 	wg         sync.WaitGroup
-	fetchClass transport.Class // of fetches
+	fetchClass transport.Class // gives the fetches connections of their own, since brokers delay them
 	group      *consumerGroup  // nil without a group
 
 	// untilClose ends when Close begins, before the last commit, so that a background renewal of offsets does not delay
@@ -179,7 +182,7 @@ type Consumer struct {
 		revokedWithReset  map[TopicPartition]*consumerPartition // revoked before their start offset was committed
 		firstSeenTopics   map[string]firstSeenTopic             // the configured topics that the consumer has seen
 		leaderless        retry.Lasting                         // for how long some partition has had no leader
-		bodyWatch         bodyWatch
+		bodyWatch         bodyWatch                             // notices a loop body that does not return
 		fetchers          map[int32]*consumerFetcher
 		chunks            []*consumerChunk   // fetched and not yet yielded, in order of arrival
 		bufferedBytes     int                // bytes of chunks, those of the one being yielded included
@@ -188,10 +191,10 @@ type Consumer struct {
 		loopExitPartition *consumerPartition // the partition whose last loop body was left by break or return
 		loopExitOffset    int64              // the offset after that record
 	}
-	txn            consumerTxn   // guarded by mu, too
-	commitLock     chan struct{} // a lock: holds a value while no commit is in progress
-	callback       callback      // marks the goroutines that run the configuration's callbacks
-	commitReminder commitReminder
+	txn            consumerTxn    // guarded by mu, too
+	commitLock     chan struct{}  // a lock: holds a value while no commit is in progress
+	callback       callback       // marks the goroutines that run the configuration's callbacks
+	commitReminder commitReminder // warns of a caller that never commits
 	closing        closeState
 }
 
@@ -329,6 +332,7 @@ func (c *Consumer) Shutdown(ctx context.Context) error {
 	c.awaitHandler(ctx)
 	err := c.commitLast(ctx)
 	c.cancel()
+	// The rest waits for the callbacks, so it runs in the background if one of them has called Shutdown.
 	c.closing.run([]*callback{&c.callback}, func() {
 		defer c.client.warnWhileClosing(c.name())()
 		c.wg.Wait()
@@ -355,6 +359,7 @@ func (c *Consumer) name() string {
 	return "a consumer without a group"
 }
 
+// awaitedCallback tells a closing Client which callbacks the consumer's Close waits for.
 func (c *Consumer) awaitedCallback() *callback { return &c.callback }
 
 // closeTimeout bounds the best-effort requests of Consumer.Close.

@@ -20,6 +20,11 @@ import (
 //
 // The offset that a reset finds is committed at once, before any other offset. Otherwise a restart or a rebalance would
 // resolve "latest" again and skip the records written meanwhile.
+//
+// A partition has several offsets. fetchOffset is the next one to fetch, and position the next to yield; both hold
+// OffsetEarliest or OffsetLatest until the leader has resolved that. consumedOffset is what a commit stores, and
+// txnRewindOffset is where an aborted transaction rewinds to. commitNextReset says that the result of a reset is to be
+// committed, and that result then waits in uncommittedReset.
 
 var noOffset = CommittedOffset{Offset: -1, LeaderEpoch: unknownEpoch}
 
@@ -76,7 +81,8 @@ func (c *Consumer) resetOffsetLocked(tp TopicPartition) int64 {
 	return OffsetEarliest
 }
 
-// setStartOffsetLocked sets where a new partition starts.
+// setStartOffsetLocked sets where a new partition starts. offsets are the configured starts, and committed those of the
+// group.
 func (c *Consumer) setStartOffsetLocked(pp *consumerPartition, offsets map[TopicPartition]int64, committed map[TopicPartition]CommittedOffset) {
 	pp.consumedOffset.Store(nothingConsumed)
 	pp.yieldedEpoch.Store(unknownEpoch)
@@ -148,7 +154,7 @@ func (f *consumerFetcher) resolveOffsets() bool {
 		case pp.needsTruncationCheck && pp.fetchOffset >= 0 && pp.fetchedEpoch >= 0:
 			unchecked = append(unchecked, fetchItem{pp, pp.seekCount, pp.fetchOffset})
 			epochs[pp] = pp.fetchedEpoch
-		case pp.needsTruncationCheck:
+		case pp.needsTruncationCheck: // there is no fetched record with an epoch to compare
 			pp.needsTruncationCheck = false
 		}
 	}
@@ -294,7 +300,7 @@ func (c *Consumer) resetLocked(pp *consumerPartition) {
 
 	nothingUncommitted := pp.position.Load() == startOffset // only then may the new position be committed automatically
 	if pp.position.Load() <= pp.txnRewindOffset {
-		pp.txnRewindOffset = -1
+		pp.txnRewindOffset = -1 // an abort has nothing to yield again; setResolvedOffsetLocked sets the new start
 	}
 	switch c.cfg.AutoOffsetReset {
 	case ResetEarliest:
@@ -322,10 +328,11 @@ func (c *Consumer) handleTruncationLocked(pp *consumerPartition, end int64) {
 	c.client.cfg.Logger.LogAttrs(c.ctx, slog.LevelWarn, "mq consumer: the log was truncated below what was fetched",
 		slog.String("partition", pp.tp.String()), slog.Int64("offset", pp.fetchOffset), slog.Int64("end", end))
 	if position := pp.position.Load(); position >= 0 && position < end {
-		end = position
+		end = position // the seek drops the buffered records, so those below end must be fetched again
 	}
 	pp.txnRewindOffset = min(pp.txnRewindOffset, end)
 	c.seekLocked(pp, end, unknownEpoch)
+	// loopExitOffset follows a record whose loop body was left by break or return. An explicit Commit would store it.
 	if pp.consumedOffset.Load() > end || (c.mu.loopExitPartition == pp && c.mu.loopExitOffset > end) {
 		c.setConsumedLocked(pp, end) // the new records at these offsets have not been consumed
 	}

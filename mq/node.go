@@ -115,7 +115,7 @@ func StartNode(ctx context.Context, cfg NodeConfig) (*Node, error) {
 	}
 	out := &Node{node: n, server: n.Server, broker: Broker{brokerAdapter{n.Broker}}, logger: cfg.Logger}
 	out.ctx, out.cancel = newLifetimeContext(n.Token())
-	starthook.Started("node", out.Err, out.Close)
+	starthook.Started("node", out.Err, out.Close) // lets the test kits report a node that a test leaves running
 	return out, nil
 }
 

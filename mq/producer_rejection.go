@@ -12,10 +12,14 @@ import (
 // This file decides what a partition does about each error in a produce response: refresh the leader, start a new
 // sequence, split the batch, or fail it. sent[i] is the batch concerned, among those that were sent and are unfinished.
 // A batch that an earlier attempt may have written is not split, and if it fails its error has ErrUnknownOutcome.
+//
+// Most decisions only set flags. While a partition is "recovering" it sends nothing, until no request is in flight. It
+// then resends its unfinished batches. needsEpochBump makes it start a new sequence under a higher producer epoch, once
+// none of those batches can be in the log.
 
 // suspectLeaderLocked asks for new metadata, preferably from another broker than the leader.
 func (pp *producerPartition) suspectLeaderLocked() {
-	if pp.sink != nil {
+	if pp.sink != nil { // the sender to the leader; nil if no leader is known
 		if addr, ok := pp.p.c.cluster.View().Brokers[pp.sink.broker]; ok {
 			pp.p.c.cluster.RefreshAvoiding(addr, pp.topic.name)
 			return
@@ -75,7 +79,8 @@ func (pp *producerPartition) outOfSequenceLocked(i int, r producerResult) {
 }
 
 // splitLocked replaces sent[i] by batches of at most limit bytes, which keep its sequence numbers. Each bad record gets
-// a batch of its own. It returns the index in the old batch of each new batch's first record.
+// a batch of its own; bad has the broker's messages by the records' indexes. splitLocked returns the index in the old
+// batch of each new batch's first record.
 //
 // A batch that is rejected as too large is split at half its size, since the broker does not tell its limit. A record
 // that is too large by itself ends up alone in a batch, and fails alone. Later batches keep to the smaller size.
@@ -105,6 +110,7 @@ func (pp *producerPartition) splitLocked(i, limit int, bad map[int]string) (firs
 		seq = batch.AddSequence(seq, 1)
 	}
 
+	// The calls of Flush that wait for the old batch now wait for its parts.
 	for _, part := range parts {
 		part.flushers = slices.Clone(b.flushers)
 		for _, w := range part.flushers {
@@ -117,10 +123,10 @@ func (pp *producerPartition) splitLocked(i, limit int, bad map[int]string) (firs
 	}
 	pp.sent = slices.Replace(pp.sent, i, i+1, parts...)
 	b.state = batchDone
-	b.unsafeToReuse = b.encoding
+	b.unsafeToReuse = b.encoding // a sender may still be reading its bytes
 	b.recycle()
 	pp.recovering = true
-	pp.recoversFromSplit = true
+	pp.recoversFromSplit = true // this recovery does not count as a failure
 	return first
 }
 

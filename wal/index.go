@@ -39,7 +39,7 @@ func (x *sparseIndex) resumeAt(off int64) {
 func (x *sparseIndex) prependSaved(file sparseIndex) {
 	end := file.indexedEnd
 	file.truncate(x.denseStart)
-	if end >= x.denseStart {
+	if end >= x.denseStart { // the file's entries close the gap
 		x.denseStart = 0
 	}
 	x.entries = append(file.entries, x.entries...)
@@ -60,17 +60,18 @@ func (x *sparseIndex) add(entries []indexEntry, covered int64) {
 // truncate drops the entries at or after end.
 func (x *sparseIndex) truncate(end int64) {
 	n := sort.Search(len(x.entries), func(i int) bool { return x.entries[i].off >= end })
-	x.entries = x.entries[:n:n]
+	x.entries = x.entries[:n:n] // the next append must copy, since a search may still read the dropped entries
 	x.denseStart = min(x.denseStart, end)
 	x.indexedEnd = min(x.indexedEnd, end)
 }
 
 // locateLocked finds the first record at or above key in a segment. It releases the lock during I/O, so the result is
-// valid only if l.generation has not changed.
+// valid only if l.generation has not changed. That counter rises whenever positions in the files may have become
+// invalid.
 func (l *Log) locateLocked(s *segment, key uint64) (searchResult, error) {
 	l.loadIndexLocked(s)
 	p, err := l.searchLocked(s, key)
-	if errors.Is(err, ErrCorrupt) && l.distrustIndexLocked(s) {
+	if errors.Is(err, ErrCorrupt) && l.distrustIndexLocked(s) { // the index file may be at fault: retry without it
 		p, err = l.searchLocked(s, key)
 	}
 	if err != nil {
@@ -84,7 +85,7 @@ func (l *Log) locateLocked(s *segment, key uint64) (searchResult, error) {
 
 func (l *Log) searchLocked(s *segment, key uint64) (searchResult, error) {
 	x, end := s.index, s.end
-	s.activeReads++
+	s.activeReads++ // keeps the file from being recycled
 	l.mu.Unlock()
 	p, err := l.searchFile(s, x, end, key)
 	l.mu.Lock()
@@ -130,7 +131,7 @@ func (l *Log) Floor(key uint64) (uint64, bool, error) {
 			return key, true, nil
 		}
 		gen := l.generation.Load()
-		p, err := l.locateLocked(s, key+1)
+		p, err := l.locateLocked(s, key+1) // the floor is the record before this one
 		if l.generation.Load() != gen {
 			continue
 		}

@@ -20,6 +20,10 @@ import (
 //  1. It scans each segment. An intact segment that needs no change keeps its file.
 //  2. It writes the surviving and the added records of every other segment to a new file.
 //  3. It replaces the manifest atomically, and then removes the obsolete files.
+//
+// The manifest is the file that lists a log's segments. If it is unusable, the list is derived from the segment files,
+// and manifestGuessed is set. The embedded salvage does the reading: its scan passes each intact record of a segment to
+// onRecord, adds damage to report.Findings, and advances minNextKey, the least key that the next record may have.
 
 // RepairConfig says what [Repair] does beyond keeping the whole records. The zero value does nothing more.
 type RepairConfig struct {
@@ -159,7 +163,7 @@ func (r *repairer) rewrite(seg salvageSegment, puts int) error {
 	case err != nil:
 		_ = r.fs.Remove(name + ".tmp") // it may have filled the disk
 		return err
-	case w.entry.end == 0:
+	case w.entry.end == 0: // no record was written
 		return r.fs.Remove(name)
 	}
 	r.entries = append(r.entries, w.entry)

@@ -12,13 +12,17 @@ import (
 	"github.com/vivarium-go/vivarium/mq"
 )
 
+// The benchmark queueLoad measures the steps in the life of a queue, from its declaration to its deletion. This file
+// has its two clients. One speaks AMQP, to our gateway or to RabbitMQ. The other does the same work directly on the
+// brokers.
+
 // queueClient carries out the steps of a queueLoad.
 type queueClient interface {
 	io.Closer
 	declare(queue string) error
 	publishOne(queue string) error
 	consumeOne(queue string, publish func() error) error
-	reply(queue string) error
+	reply(queue string) error // the whole life of a temporary queue for one reply
 	delete(queue string) error
 }
 
@@ -39,9 +43,9 @@ func overAMQP(quorum bool) queueDialer {
 
 func (c amqpQueues) declare(queue string) error {
 	if c.quorum {
-		return c.amqpClient.declare(queue)
+		return c.amqpClient.declare(queue) // with a replica on each node
 	}
-	_, err := c.QueueDeclare(queue, true, false, false, false, nil)
+	_, err := c.QueueDeclare(queue, true, false, false, false, nil) // durable, and not auto-delete
 	return err
 }
 
@@ -57,13 +61,14 @@ func (c amqpQueues) reply(queue string) error {
 	if c.quorum {
 		arguments = amqp091.Table{"x-queue-type": "quorum"}
 	}
-	if _, err := c.QueueDeclare(queue, true, !c.quorum, false, false, arguments); err != nil {
+	autoDelete := !c.quorum
+	if _, err := c.QueueDeclare(queue, true, autoDelete, false, false, arguments); err != nil {
 		return err
 	}
 	if err := c.consumeOne(queue, func() error { return c.publishOne(queue) }); err != nil {
 		return err
 	}
-	if err := c.Cancel(queue, false); err != nil || !c.quorum {
+	if err := c.Cancel(queue, false); err != nil || autoDelete {
 		return err
 	}
 	return c.delete(queue)
@@ -81,8 +86,8 @@ func (c amqpQueues) consumeOne(queue string, publish func() error) error {
 	return (<-deliveries).Ack(false) // which fails if the channel has closed
 }
 
-// brokerQueues gives each queue a topic and a share group, as the gateway does, and keeps no catalog. It runs outside
-// the measured process, so it shows what would remain if the gateway cost nothing.
+// brokerQueues gives each queue a topic and a share group, as the gateway does, but stores no AMQP definitions in
+// ZooKeeper. It runs outside the measured process, so it shows what would remain if the gateway cost nothing.
 type brokerQueues struct {
 	ctx       context.Context
 	client    *mq.Client

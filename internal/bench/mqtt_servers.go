@@ -15,6 +15,9 @@ import (
 	"github.com/vivarium-go/vivarium/internal/mqtt/packet"
 )
 
+// The MQTT benchmarks run each load against our gateway, Mosquitto, or a null server that acknowledges packets and
+// delivers nothing. This file starts those servers, and has the minimal client that the loads use.
+
 // An mqttServer is a process on loopback, with the clients that a load has connected to it.
 type mqttServer struct {
 	processes  *processes
@@ -50,7 +53,7 @@ func startMQTT(ctx context.Context, env *Env, start mqttStarter) (*mqttServer, e
 	return s, nil
 }
 
-// start returns when the server has delivered a message, so that no load pays for its first.
+// start returns when the server has delivered a message, so that no load measures the server's warm-up.
 func (s *mqttServer) start(ctx context.Context, env *Env) error {
 	if err := s.starter(ctx, env, s); err != nil || s.null {
 		return err
@@ -269,7 +272,7 @@ func (c *mqttClient) disconnect() error {
 func (c *mqttClient) publish(topic string, qos byte, n int) error {
 	c.out = c.out[:0]
 	for range n {
-		c.lastID = c.lastID%60_000 + 1
+		c.lastID = c.lastID%60_000 + 1 // a packet id has 16 bits, and is never 0
 		c.out = packet.Append(c.out, packet.V311, &packet.Publish{Topic: topic, Payload: mqttPayload, QoS: qos, ID: c.lastID})
 	}
 	_, err := c.conn.Write(c.out)
@@ -284,7 +287,8 @@ func (c *mqttClient) await(acks, messages int) error {
 		case *packet.Puback:
 			acks--
 		case *packet.Publish:
-			if messages--; p.QoS > 0 {
+			messages--
+			if p.QoS > 0 {
 				c.out = packet.Append(c.out[:0], packet.V311, &packet.Puback{ID: p.ID})
 				_, err = c.conn.Write(c.out)
 			}

@@ -85,7 +85,7 @@ func (c *Config) ensemble() *zk.Ensemble {
 // Handler serves the page. It is safe for concurrent use.
 type Handler struct {
 	cfg       Config
-	faults    *faults
+	faults    *faults         // what viewers have done to the cluster under AllowFaults
 	ctx       context.Context // ends with Close
 	cancel    context.CancelFunc
 	wg        sync.WaitGroup // requests and backends
@@ -94,7 +94,7 @@ type Handler struct {
 	mu struct {
 		sync.Mutex
 		requests int
-		backend  *backend // nil while there is no viewer
+		backend  *backend // the clients and polled results that all viewers share; nil while there is no viewer
 	}
 }
 
@@ -103,7 +103,7 @@ func New(cfg Config) (*Handler, error) {
 	if err := cfg.validate(); err != nil {
 		return nil, err
 	}
-	if cfg.Cluster != nil && !cfg.hasZookeeper() { // a node has a server, but no Ensemble
+	if cfg.Cluster != nil && !cfg.hasZookeeper() { // the cluster is one mq.Node, which has a server but no Ensemble
 		own := cfg.Cluster.ZookeeperConfig()
 		cfg.Zookeeper.Servers = own.Servers
 		cfg.Zookeeper.Network = own.Network
@@ -118,7 +118,7 @@ func New(cfg Config) (*Handler, error) {
 // Call it before http.Server.Shutdown, which would wait for the streams, and before closing the cluster. It is
 // idempotent.
 func (h *Handler) Close() error {
-	h.mu.Lock()
+	h.mu.Lock() // so that acquireBackend adds no request to h.wg after the cancellation
 	h.cancel()
 	h.mu.Unlock()
 	h.faults.close()

@@ -96,7 +96,7 @@ func replyJSON(w http.ResponseWriter, response any) {
 // sendEvent sends a server-sent event, and reports whether the stream may go on. Behind a middleware that cannot flush
 // it returns false: ending the response then delivers the event, and the browser reconnects.
 func sendEvent(w http.ResponseWriter, event any) bool {
-	w.Header().Set("X-Accel-Buffering", "no")
+	w.Header().Set("X-Accel-Buffering", "no") // or an nginx proxy would hold events back
 	return writeAndFlush(w, "text/event-stream", fmt.Appendf(nil, "data: %s\n\n", encodeJSON(event)))
 }
 

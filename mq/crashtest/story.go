@@ -12,7 +12,8 @@ import (
 // exitsShownMax keeps a service that fails at every start from flooding the story.
 const exitsShownMax = 10
 
-// story is the event log of a round, which a failing test prints. Its methods are safe for concurrent use.
+// story is the event log of a round: the run of a crash test for one seed. A failing test prints it. Its methods are
+// safe for concurrent use.
 type story struct {
 	seed   uint64
 	timing *timing
@@ -70,6 +71,7 @@ func commandFor(test string) string {
 		}
 	}
 
+	// Anchor the name at each level of subtests, and escape single quotes for the shell.
 	pattern := strings.NewReplacer("/", "$/^", "'", `'\''`).Replace(regexp.QuoteMeta(test))
 	return "go test" + tags + " -run '^" + pattern + "$'"
 }

@@ -18,7 +18,7 @@ type hook struct {
 	versions *versionLimits // nil: none
 }
 
-// Started implements intercept.Hook.
+// Started implements intercept.Hook. It keeps the function that makes a broker's waiting fetches respond at once.
 func (h hook) Started(broker int32, endFetches func(context.Context)) {
 	h.c.fetchEnders.Store(broker, endFetches)
 }
@@ -29,7 +29,7 @@ func (h hook) Watching() bool { return h.versions != nil || h.c.faults.Armed() }
 // Intercept implements intercept.Hook.
 func (h hook) Intercept(in *intercept.Request) responder {
 	switch {
-	case in.ClientID == ownClientID:
+	case in.ClientID == ownClientID: // faults spare this package's own fixtures and checks
 		return nil
 	case h.versions != nil:
 		return h.versions.intercept(in, h.faultFor)
@@ -48,7 +48,7 @@ func (h hook) faultFor(in *intercept.Request) responder {
 		return nil
 	}
 
-	h.c.leaveIdleMode()
+	h.c.leaveIdleMode() // an idle cluster slows its timers down, and must now react at the usual speed
 	return func(ctx context.Context, serve intercept.Serve) kmsg.Response {
 		f := &hit.Effect
 		r.ctx = ctx

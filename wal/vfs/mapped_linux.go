@@ -61,6 +61,7 @@ func (f *mappedFile) storeLocked(p []byte, off int64) bool {
 	if f.mu.window == nil || f.mu.base != off-at {
 		f.mu.disabled = f.mapLocked(off-at) != nil
 	}
+	// A store can neither cross the end of the window nor extend the file.
 	if f.mu.disabled || at+n > windowBytes || off > f.mu.size-n {
 		return false
 	}
@@ -71,9 +72,9 @@ func (f *mappedFile) storeLocked(p []byte, off int64) bool {
 // store copies into a mapping. It returns false after a fault: an I/O error, a full disk, or a file that another
 // process has truncated.
 func store(dst, src []byte) (ok bool) {
-	was := debug.SetPanicOnFault(true)
+	oldSetting := debug.SetPanicOnFault(true)
 	defer func() {
-		debug.SetPanicOnFault(was)
+		debug.SetPanicOnFault(oldSetting)
 		ok = recover() == nil
 	}()
 	copy(dst, src)

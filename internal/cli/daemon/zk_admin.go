@@ -52,7 +52,7 @@ func serveAdmin(ctx context.Context, s *zk.Server, file *zk.FileConfig, inEnsemb
 		host := cmp.Or(a.Address, "127.0.0.1")
 		port := a.Port
 		url := cmp.Or(a.CommandURL, "/commands")
-		if port == 0 && !a.Explicit {
+		if port == 0 && !a.Explicit { // an explicit 0 in the file asks for any free port
 			port = adminPort
 		}
 		mux := http.NewServeMux()
@@ -75,7 +75,8 @@ func serveAdmin(ctx context.Context, s *zk.Server, file *zk.FileConfig, inEnsemb
 	return stop, nil
 }
 
-// serveHTTP serves until the caller closes the server.
+// serveHTTP serves until the caller closes the server. Its connections count towards the process's budget of file
+// descriptors.
 func serveHTTP(l net.Listener, what string, handler http.Handler, log *slog.Logger) *http.Server {
 	h := &http.Server{Handler: handler, ReadTimeout: httpTimeout, WriteTimeout: httpTimeout, IdleTimeout: httpTimeout, MaxHeaderBytes: headerKBytes << 10}
 	go func() { _ = h.Serve(descriptors.Listener(l)) }()

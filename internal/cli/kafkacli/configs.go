@@ -72,7 +72,7 @@ func configs(c *call) error {
 		return err
 	}
 
-	e := entities[0]
+	e := entities[0] // there are two only for a user together with a client id
 	switch {
 	case c.hasFlag("describe") && e.kind.hasQuotas():
 		return describeUsers(c, userFirst(entities))
@@ -97,6 +97,7 @@ func configs(c *call) error {
 
 // userFirst returns the entities with the user before the client id, which is their order in znode paths and in output.
 func userFirst(entities []entity) []entity {
+	// The descending order of the kinds' names puts "users" before "clients".
 	return slices.SortedFunc(slices.Values(entities), func(a, b entity) int { return cmp.Compare(b.kind.name, a.kind.name) })
 }
 
@@ -153,6 +154,7 @@ func resourceNames(c *call, kind kmsg.ConfigResourceType) (names []string, compl
 	return slices.Compact(names), complete, err
 }
 
+// describeConfigs prints the configuration of an entity or, if the flags name none, of every entity of its kind.
 func describeConfigs(c *call, e entity) error {
 	names, complete, err := resourceNames(c, e.kind.resourceType)
 	if err != nil {
@@ -210,7 +212,7 @@ func printConfigEntry(c *call, e configEntry) {
 	for _, s := range e.ConfigSynonyms {
 		source := s.Source.String()
 		if s.Source == kmsg.ConfigSourceGroupConfig || s.Source == kmsg.ConfigSourceClientMetricsConfig {
-			source = "DYNAMIC_" + source
+			source = "DYNAMIC_" + source // kmsg's names for these two lack the prefix that Kafka prints
 		}
 		synonyms = append(synonyms, source+":"+s.Name+"="+orElse(s.Value, "null"))
 	}

@@ -26,7 +26,8 @@ func (r *wireReader) number(size int64) (n int64) {
 
 func (r *wireReader) varint() int64 { return int64(r.Uvarint()) }
 
-// length reads the length of a string, byte array or array, which is negative for null.
+// length reads the length of a string, byte array or array, which is negative for null. size is the width of the length
+// in bytes, where it is not a varint.
 func (r *wireReader) length(size int64) int64 {
 	if r.flexible {
 		return r.varint() - 1
@@ -34,7 +35,7 @@ func (r *wireReader) length(size int64) int64 {
 	return r.number(size)
 }
 
-// text returns a string, or nil.
+// text returns a string, or nil for null.
 func (r *wireReader) text() any {
 	if n := r.length(2); n >= 0 {
 		return string(r.Bytes(n))
@@ -52,7 +53,7 @@ func (r *wireReader) bytes() []byte {
 func (r *wireReader) array(item func() any) (items []any) {
 	n := r.length(4)
 	if n >= 0 {
-		items = []any{}
+		items = []any{} // only a null array is nil
 	}
 	for ; n > 0 && r.Err() == nil; n-- {
 		items = append(items, item())

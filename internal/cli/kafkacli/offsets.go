@@ -82,6 +82,8 @@ func listOffsets(c *call, partitions []mq.TopicPartition, at int64) (found offse
 	}
 }
 
+// mayRetryListOffsets reports whether err may pass by itself, as a network error or an election does. Kafka counts an
+// unknown partition as retriable too, but a command reports that at once.
 func mayRetryListOffsets(err error) bool {
 	code, refused := errors.AsType[mq.Error](err)
 	if !refused || code == mq.ErrBrokerNotAvailable {

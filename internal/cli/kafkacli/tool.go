@@ -25,7 +25,7 @@ type tool struct {
 	name   string // the word after vivarium
 	script string // the name of Kafka's script, without its suffix
 	about  string
-	verbs  []verb // if there are any, the command line names one, and the call has it as a flag
+	verbs  []verb // subcommands, if any; the one that the command line names becomes a flag of the call
 	flags  []flag
 	run    func(*call) error
 	// reportFailure prints an error on standard output, for the scripts that do so, and returns the exit status. If it
@@ -94,19 +94,19 @@ func ifReleaseAtLeast[T any](c *call, r release, newer, older T) T {
 // call is one run of a command. Only the goroutine that runs the command uses it, apart from the screen.
 type call struct {
 	*flags
-	*screen
+	*screen       // the output, and the line of progress
 	ctx           context.Context
 	tool          *tool
 	env           environment
 	outputRelease release
 
-	clientProps     *settings // of the client
+	clientProps     *settings // the Kafka client's properties
 	client          *mq.Client
 	cluster         mq.ClusterInfo // cached; empty until the first request
 	zookeeper       *zk.Client
 	zkAuthenticated bool               // logged in to ZooKeeper, by a password or a certificate
 	znodesHidden    bool               // the brokers' znodes are not world-readable
-	timeout         time.Duration      // of one step
+	timeout         time.Duration      // of one step: a request with its retries
 	endStep         context.CancelFunc // cancels the last step
 	jsonRows        []json.RawMessage  // of --json
 }

@@ -59,7 +59,8 @@ func (c *copier) keepAppendTime(r *mq.Record) {
 	}
 }
 
-// withSendTime returns the headers of a delayed message, with the time for which it has waited in the source.
+// withSendTime returns the headers of a delayed message, with the time for which it has waited in the source. Only a
+// message with an id needs that time, for deduplication.
 func (c *copier) withSendTime(m *mq.DelayedMessage, headers []mq.Header) []mq.Header {
 	if !hasHeader(&m.Record, "vivarium.id") || !c.stampsAppends(m.Topic) {
 		return headers
@@ -67,7 +68,7 @@ func (c *copier) withSendTime(m *mq.DelayedMessage, headers []mq.Header) []mq.He
 
 	value, _ := m.Header(headerDelayed)
 	const bits = 50 // few enough that the sum cannot overflow
-	before, _ := strconv.ParseInt(string(value), 10, bits)
-	waited := before + time.Since(m.Timestamp).Milliseconds()
+	waitedEarlier, _ := strconv.ParseInt(string(value), 10, bits)
+	waited := waitedEarlier + time.Since(m.Timestamp).Milliseconds()
 	return append(withoutClockHeaders(headers), mq.Header{Key: headerDelayed, Value: strconv.AppendInt(nil, waited, 10)})
 }

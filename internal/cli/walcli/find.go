@@ -30,12 +30,12 @@ func (r *dataRepair) findDataDirs(dir string) error {
 		r.dataDirs = append(r.dataDirs, dir)
 	}
 
-	// The search below would miss a listed broker whose directory is empty or gone.
+	// A cluster's directory lists its brokers. The search below would miss those whose directories are empty or gone.
 	r.dataDirs = append(r.dataDirs, slices.DeleteFunc(listedBrokers(dir), isBrokerDir)...)
 	for _, e := range entries {
 		path := filepath.Join(dir, e.Name())
 		isDataContent := isDataDir && (e.Name() == "topics" || e.Name() == "set-aside" || strings.HasPrefix(e.Name(), "aside-"))
-		searchable := !isDataContent && !litter.Is(e.Name())
+		searchable := !isDataContent && !litter.Is(e.Name()) // litter is what operating systems leave in directories
 		if info, err := os.Stat(path); err == nil && info.IsDir() && searchable {
 			if err := r.findDataDirs(path); err != nil {
 				return err
@@ -57,7 +57,8 @@ func noDataDir(path string) error {
 	return fmt.Errorf("%s holds no data directory of a broker or a ZooKeeper server", path)
 }
 
-// enclosingDirs returns the directories of the clusters and nodes of which only some members were named.
+// enclosingDirs returns the directories of the clusters and nodes of which the user has named only members: the
+// subdirectories mq-N or zk-N.
 func (r *dataRepair) enclosingDirs() (roots []string) {
 	for _, dir := range r.dataDirs {
 		root := filepath.Dir(dir)
@@ -69,7 +70,8 @@ func (r *dataRepair) enclosingDirs() (roots []string) {
 	return roots
 }
 
-// isDataLogDir reports whether a path is a candidate for a server's dataLogDir.
+// isDataLogDir reports whether path is a ZooKeeper server's separate dataLogDir. r.logDirs lists the candidates by the
+// id in their file myid, and path must be the only one for its id.
 func (r *dataRepair) isDataLogDir(path string) bool {
 	return slices.Equal(r.logDirs[serverID(path)], []string{path})
 }

@@ -58,8 +58,8 @@ type shell struct {
 	quit        bool
 }
 
-// runLine runs one line and keeps it in the history. The error is errCommand or
-// errUnknown.
+// runLine runs one line and keeps it in the history. It prints a failure itself, and returns only an exit code:
+// errUnknown if there is no such command, and else errCommand.
 func (sh *shell) runLine(text string) error {
 	words, err := splitWords(text)
 	if err != nil {
@@ -97,7 +97,8 @@ func (sh *shell) command(words []string) error {
 		return unknownCommand(words[0])
 	}
 
-	if v.kind != offline && sh.client == nil && sh.pending == nil {
+	needsSession := v.kind != offline
+	if needsSession && sh.client == nil && sh.pending == nil {
 		sh.stdout.println("Not connected")
 		return nil
 	}
@@ -114,14 +115,14 @@ func (sh *shell) command(words []string) error {
 		}
 	}
 
-	path := ""
+	path := "" // for error messages
 	if len(rest) > 0 && strings.HasPrefix(rest[0], "/") {
 		path = rest[0]
 	}
 
 	ctx, cancel := sh.commandContext(isRecursive(words[0], opts))
 	defer cancel()
-	if v.kind != offline {
+	if needsSession {
 		if err := sh.awaitSession(ctx); err != nil {
 			return preferCause(ctx, path, withPath(path, err))
 		}

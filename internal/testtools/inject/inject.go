@@ -251,12 +251,13 @@ func (f *Fault[R, E]) Requests() []R {
 	return slices.Clone(f.requests)
 }
 
-// Wait waits until n requests have hit the fault, and ends the test if that takes longer than patience.
+// Wait waits until n requests have hit the fault, and ends the test if that takes longer than patience. running
+// measures that time, and stands still while a debugger pauses the process.
 func (f *Fault[R, E]) Wait(n int, running *pause.Clock, patience time.Duration) {
 	f.t.Helper()
 	ctx, cancel := running.WithTimeout(context.Background(), patience)
 	defer cancel()
-	for hit := f.hitBelow(n); hit != nil; hit = f.hitBelow(n) {
+	for hit := f.pendingHit(n); hit != nil; hit = f.pendingHit(n) {
 		if !wake.Wait(ctx, hit) {
 			f.t.Fatalf("%s has %d hits after %v, not %d; %s", f.Name, f.Hits(), patience, n, f.describeMisses())
 		}
@@ -264,8 +265,8 @@ func (f *Fault[R, E]) Wait(n int, running *pause.Clock, patience time.Duration) 
 	}
 }
 
-// hitBelow returns a channel that the next hit closes, or nil if the fault has n hits already.
-func (f *Fault[R, E]) hitBelow(n int) <-chan struct{} {
+// pendingHit returns a channel that the next hit closes, or nil if the fault has n hits already.
+func (f *Fault[R, E]) pendingHit(n int) <-chan struct{} {
 	f.set.mu.Lock()
 	defer f.set.mu.Unlock()
 	if f.hits >= n {

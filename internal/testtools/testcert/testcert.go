@@ -71,7 +71,7 @@ func (a *Authority) sign(c *x509.Certificate) (*x509.Certificate, *ecdsa.Private
 	c.NotAfter = cmp.Or(a.NotAfter, c.NotBefore.AddDate(100, 0, 0))
 
 	parent, signer := a.cert, a.key
-	if parent == nil {
+	if parent == nil { // the authority's own certificate is self-signed
 		parent, signer = c, key
 	}
 	der, err := x509.CreateCertificate(rand.Reader, c, parent, key.Public(), signer)

@@ -18,6 +18,10 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/wire"
 )
 
+// A connection's reader goroutine makes a call of each request, and runs the API's handler. Any goroutine may then
+// respond. The response is written by that goroutine, or else by the connection's writer goroutine. Large requests and
+// responses take their bytes from budgets, which bound the memory of all connections together.
+
 // call is one request in progress. The handler owns it until it calls reply, endResponse or replyNothing, exactly once.
 type call struct {
 	conn          *conn
@@ -156,7 +160,7 @@ func (cl *call) beginResponse() []byte {
 	cl.buf = getBuffer(pool)
 	b := append(*cl.buf, 0, 0, 0, 0)
 	b = binary.BigEndian.AppendUint32(b, uint32(cl.correlationID))
-	if cl.flexible && cl.key != kmsg.ApiVersions {
+	if cl.flexible && cl.key != kmsg.ApiVersions { // ApiVersions keeps the old header, which every client can read
 		b = append(b, 0) // the header has no tagged fields
 	}
 	return b
@@ -197,7 +201,7 @@ func (cl *call) release() {
 func (cl *call) reply(resp kmsg.Response) {
 	resp.SetVersion(cl.version)
 	if cl.access != nil {
-		cl.access.Amend(resp)
+		cl.access.Amend(resp) // adds the parts of the request that ACLs have denied, which the handler never saw
 	}
 	if cl.metered != nil {
 		cl.metered.setThrottle(resp)
@@ -258,7 +262,8 @@ func (cl *call) backgroundFor(timeout time.Duration, fn func(context.Context)) {
 	})
 }
 
-// writeTo writes the call's response. After an error the connection is unusable.
+// writeTo writes the call's response. After an error the connection is unusable. The bytes of each region come from a
+// log file, in place of the space reserved for them in buf.
 func (cl *call) writeTo(w io.Writer) error {
 	b, at := *cl.buf, 0
 	for _, region := range cl.regions {

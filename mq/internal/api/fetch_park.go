@@ -13,7 +13,7 @@ import (
 // wake-up, and makes the next park fail, so that the owner reads again.
 type parking struct {
 	mu    sync.Mutex
-	op    resumable
+	op    resumable   // the parked request, or nil
 	woken bool        // wake was called while op was nil, so the request's owner must read again
 	timer *time.Timer // calls wake
 }
@@ -40,7 +40,7 @@ func (p *parking) park(op resumable, d time.Duration) bool {
 		return false
 	}
 	p.op = op
-	d = max(d, timer.Soonest)
+	d = max(d, timer.Soonest) // the timer must not be due at the moment it starts
 	if p.timer == nil {
 		p.timer = time.AfterFunc(d, p.wake)
 	} else {

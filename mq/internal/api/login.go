@@ -41,7 +41,8 @@ type refusedLogin string
 
 func (e refusedLogin) Error() string { return string(e) }
 
-// errRefusedAgain ends a connection whose login is already logged and counted: see lastRefusal.
+// errRefusedAgain ends a connection whose refusal is already logged and counted. A gateway tries one password by
+// several mechanisms, and those attempts count as one login.
 var errRefusedAgain = errors.New("the login is refused by another mechanism too")
 
 // refuseLogin counts a refused login, and returns its error.
@@ -53,8 +54,8 @@ func (s *Server) refuseLogin(format string, args ...any) error {
 // RefusedLogins returns how many logins the server has refused, by SASL or by certificate.
 func (s *Server) RefusedLogins() int64 { return s.refusedLogins.Load() }
 
-// watchPasswords calls closeWithdrawn until the server ends. The janitor cannot do that, because checking a password
-// may read a slow file.
+// watchPasswords calls closeWithdrawn until the server ends. The janitor, the goroutine that closes idle and stalled
+// connections, cannot do that, because checking a password may read a slow file.
 func (s *Server) watchPasswords(l *Listener) {
 	t := s.cfg.Pace.New(janitorPeriod)
 	defer t.Stop()
@@ -140,7 +141,7 @@ func (r *reader) handshake() error {
 		return nil
 	}
 	if err := secure.Handshake(); err != nil {
-		if tlsconn.Refused(err) || !quietEnd(err) {
+		if tlsconn.Refused(err) || !quietEnd(err) { // a client that merely hangs up is no refused login
 			return r.server.refuseLogin("TLS handshake: %v", secret.Explain(r.listenerConfig.TLS, err))
 		}
 		return fmt.Errorf("TLS handshake: %w", err)
@@ -148,7 +149,7 @@ func (r *reader) handshake() error {
 	if err := tlsrenew.CheckClient(r.listenerConfig.TLS, new(secure.ConnectionState())); err != nil {
 		return r.server.refuseLogin("TLS handshake: %v", err)
 	}
-	if r.login != nil {
+	if r.login != nil { // SASL will name the principal
 		return nil
 	}
 
@@ -169,7 +170,7 @@ func (r *reader) saslHandshake(cl *call) error {
 	resp := response[*kmsg.SASLHandshakeResponse](cl)
 	defer cl.reply(resp)
 	l := r.login
-	if l == nil {
+	if l == nil { // the listener has no SASL
 		resp.ErrorCode = int16(kerr.IllegalSASLState)
 		return nil
 	}
@@ -231,7 +232,7 @@ func (r *reader) readRaw(size int64) error {
 		return err
 	}
 	cl.buf = getBuffer(&smallBuffers)
-	cl.endResponse(append(binary.BigEndian.AppendUint32(*cl.buf, 0), challenge...))
+	cl.endResponse(append(binary.BigEndian.AppendUint32(*cl.buf, 0), challenge...)) // fills in the size
 	return nil
 }
 
@@ -270,6 +271,7 @@ func (r *reader) completeLogin(res sasl.Result) {
 		r.client.Principal = acl.UserPrefix + res.User
 		r.server.authenticated(r.conn)
 	}
+	// Connections between brokers outlast a change of their password, since brokers do not all learn it at once.
 	if res.Withdrawn != nil && res.User != r.listenerConfig.BrokerUser {
 		r.passwordWithdrawn.Store(&res.Withdrawn)
 	}

@@ -29,6 +29,9 @@ import (
 //
 // A broker calls New, and then Serve for each listener. To stop gracefully it calls Drain, which lets the received
 // requests finish. It then calls Drop, stops the parts for which handlers may wait, and calls Close.
+//
+// An "image" is the broker's snapshot of the cluster's metadata. The "janitor" is a goroutine that closes idle and
+// stalled connections, once a second.
 
 // Config holds a Server's limits, and its callbacks into the broker. Each limit must be positive, unless its comment
 // says otherwise.
@@ -108,13 +111,13 @@ type Server struct {
 	// parkingBudget is the budget for fetch sessions, and for fetches that wait for records. A fetch that does not fit
 	// responds at once.
 	parkingBudget budget
-	relays        relays
+	relays        relays // pass messages between clients without storing them
 	// ticks counts the janitor's rounds. It is the clock for idle and stalled connections.
 	ticks atomic.Int64
 	// producing counts the Produce requests that have no response yet.
 	producing atomic.Int32
 	backups   atomic.Int32 // the number of connections that read a backup
-	meter     meter
+	meter     meter        // applies the quotas
 	times     requestTimes
 	// refusedLogins counts the calls of refuseLogin.
 	refusedLogins atomic.Int64
@@ -127,7 +130,7 @@ type Server struct {
 		closed          bool
 		draining        bool
 		listeners       []net.Listener
-		gates           map[*Listener]*descriptors.Gate
+		gates           map[*Listener]*descriptors.Gate // admit connections to the process's budget of file descriptors
 		conns           map[*conn]struct{}
 		hosts           map[string]int // the number of connections from each host
 		unauthenticated list.List      // oldest first
@@ -185,7 +188,7 @@ func (s *Server) Disconnect() {
 
 func (s *Server) disconnectLocked() {
 	for c := range s.mu.conns {
-		c.brokerFailed.Store(true)
+		c.brokerFailed.Store(true) // queues then keep the acquisition locks that the client can reclaim
 		c.close()
 	}
 }

@@ -30,6 +30,10 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/storage/logdir"
 )
 
+// This file creates a broker's parts and connects them. The part named view follows ZooKeeper, and publishes each state
+// of the cluster's metadata as an immutable "image". A broker's "owner" is the Cluster or Node that has started it, if
+// any.
+
 // Broker is one server of a cluster: it keeps replicas of partitions, serves clients over the Kafka protocol, and takes
 // part in the election of the cluster's controller. It is one of several that share an ensemble; localcluster starts
 // them together. All methods are safe for concurrent use.
@@ -94,9 +98,11 @@ func StartWith(ctx context.Context, cfg brokercfg.Config, registered func()) (*B
 	b.cfg.Logger, b.stopLog = loglimit.Wrap(b.cfg.Logger.With("broker", int(cfg.BrokerID)))
 	abspath.WarnOfVariables(b.cfg.Logger, append([]string{cfg.DataDir}, cfg.ExtraDataDirs...)...)
 
+	// A test may have attached a simulated clock for each broker to the network.
 	b.cfg.Clock = clock.New(memnet.Attached[clock.Machines](b.cfg.Network)[int64(cfg.BrokerID)], b.cfg.Logger)
 	b.cfg.Clock.SetRunning(b.cfg.Owner.Running)
-	b.changeLog = changelog.New(cfg.BrokerID, loglimit.IfSet(b.cfg.Logger)) // each deploy changes leaders
+	// Changes of leaders are routine, so they are logged only if the program has set a logger.
+	b.changeLog = changelog.New(cfg.BrokerID, loglimit.IfSet(b.cfg.Logger))
 	if id := b.cfg.NodeID; id != brokercfg.AnyID && id != cfg.BrokerID {
 		b.cfg.Logger.Warn("node.id has no effect: the broker has another id, from BrokerID or from its data directory", "node.id", id)
 	}
@@ -147,7 +153,7 @@ func (b *Broker) start(ctx context.Context) error {
 		return err
 	}
 	b.listeners.LogListening(b.began)
-	b.reportForgotten()
+	b.reportForgotten() // topics whose logs are here, and of which ZooKeeper knows nothing
 	if open := b.openZnodesWarning(); open != "" {
 		loglimit.IfSet(b.cfg.Logger).Warn(open)
 	}
@@ -158,7 +164,8 @@ func (b *Broker) start(ctx context.Context) error {
 		return err
 	}
 
-	if !b.cfg.Clock.Compared() { // before the first comparison, a backward jump of the clock would go unnoticed
+	// Until the broker has compared its clock with the other brokers', a backward jump would go unnoticed.
+	if !b.cfg.Clock.Compared() {
 		b.clockWatch.AwaitComparison(ctx)
 	}
 	return nil
@@ -199,9 +206,10 @@ func (b *Broker) roleChanged(p *replicahost.Replica, role replicastate.Role) {
 	b.queues.roleChanged(p, role)
 }
 
-// imageChanged passes a new image on to the replicas, the counters, the log and the groups.
+// imageChanged passes a new image on to the replicas, the counters, the log and the groups. changed names the topics
+// that differ from before.
 func (b *Broker) imageChanged(before, img *metadata.Image, changed []string) {
-	if was, now := b.cfg.Dynamic(before), b.cfg.Dynamic(img); was.Equal(&now) {
+	if oldConfig, newConfig := b.cfg.Dynamic(before), b.cfg.Dynamic(img); oldConfig.Equal(&newConfig) {
 		b.replicas.Changed(changed)
 	} else {
 		b.replicas.ChangedAll() // the defaults of all topics have changed

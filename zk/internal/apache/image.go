@@ -132,7 +132,7 @@ func parent(path string) string { return path[:max(1, strings.LastIndexByte(path
 func (im *Image) finishReplay() error {
 	for session := range im.ephemerals {
 		if _, alive := im.Sessions[session]; !alive {
-			im.endSession(session, 0)
+			im.endSession(session, 0) // no transaction does this, so the parents keep their pzxid
 		}
 	}
 	for path, n := range im.Nodes {
@@ -242,7 +242,7 @@ func decodeCreate(h *header, r *jute.Reader) (path string, n *Node, cversion int
 	path = r.String()
 	n = &Node{Data: r.Buffer(), ACL: r.ACLs(), Czxid: h.zxid, Mzxid: h.zxid, Pzxid: h.zxid, Ctime: h.time, Mtime: h.time}
 	if h.op == jute.OpCreate || h.op == jute.OpCreate2 {
-		if r.Bool() {
+		if ephemeral := r.Bool(); ephemeral {
 			n.Owner = h.session
 		}
 	} else if h.op == jute.OpCreateContainer {
@@ -317,7 +317,7 @@ func (im *Image) multi(h *header, r *jute.Reader) error {
 		body []byte
 	}
 	var parts []part
-	for range r.Count(8) {
+	for range r.Count(8) { // an operation has at least a type and a length, of 4 bytes each
 		p := part{jute.OpCode(r.Int32()), r.Buffer()}
 		if p.op == jute.OpError {
 			return r.Err()

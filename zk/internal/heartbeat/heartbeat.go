@@ -34,8 +34,9 @@ const (
 	reportMark = 1 << 63
 )
 
-// Send writes heartbeats to conn until a write fails or ctx ends. While a call of budget blocks, Send repeats the last
-// heartbeat. If wallClock is not nil, its report precedes each new heartbeat.
+// Send writes heartbeats to conn until a write fails or ctx ends. budget returns a heartbeat's value, the bytes that
+// the disk can still take. While a slow disk blocks that call, Send repeats the last heartbeat. If wallClock is not
+// nil, its report precedes each new heartbeat.
 func Send(ctx context.Context, conn net.Conn, pace *beat.Pace, wallClock *clock.Clock, budget func() int64) {
 	tick := pace.New(Period)
 	defer tick.Stop()
@@ -80,7 +81,7 @@ func repeatDuring(conn net.Conn, last []byte, budget func() int64) int64 {
 
 	n := budget()
 	close(returned)
-	if !late.Stop() {
+	if !late.Stop() { // the repetition has begun, and must end before the caller writes again
 		<-ended
 	}
 	return n

@@ -29,7 +29,10 @@ import (
 //	→ mac(32)                                                               with a secret only
 //	→ Info
 //	← Info
-//	⇄ proofs                                                                if both Infos ask; see admission
+//	⇄ proofs                                                                of PeerJoinSecret, if both Infos ask
+//
+// → is from the dialer, and sizes are in bytes. The secret is Config.PeerSecret. An Info describes a server's history:
+// its ensemble's id, its epochs and its last zxid.
 //
 // address is the sender's peer address, so that the receiver can respond to a server that is not in the configuration.
 // A mac is an HMAC-SHA256, keyed with the secret, of its sender's role and everything that both sides have sent, so it
@@ -272,7 +275,7 @@ func (t *Transport) acceptHello(conn net.Conn) (net.Conn, zab.ServerID, *Info, e
 		return nil, h.from, nil, err
 	}
 	t.claimedAddresses.Store(h.from, h.address)
-	t.Connect(spec, false)
+	t.Connect(spec, false) // dial back, since a server sends only on connections that it has dialed
 	return conn, h.from, info, conn.SetDeadline(time.Time{})
 }
 

@@ -24,7 +24,8 @@ type gauge struct {
 	value func(*stats.Stats) float64
 }
 
-// gauges returns the gauges of a server in that state; see stats.ServerStatus.
+// gauges returns the gauges of a server in a state such as "leader" or "standalone". Stats has latencies in
+// microseconds, and ZooKeeper reports milliseconds.
 func gauges(state string) []gauge {
 	all := []gauge{
 		{"ephemerals_count", everywhere, func(s *stats.Stats) float64 { return float64(s.Ephemerals) }},
@@ -122,25 +123,25 @@ type summary struct {
 }
 
 func summaries() []summary {
-	const micros = 1000 // ZooKeeper's times are in ms
+	const microsPerMilli = 1000 // ZooKeeper's times are in ms
 	return []summary{
-		{"leader_unavailable_time", micros, false, func(s *stats.Stats) stats.Distribution { return s.LeaderElectionTime }},
+		{"leader_unavailable_time", microsPerMilli, false, func(s *stats.Stats) stats.Distribution { return s.LeaderElectionTime }},
 		{"node_created_watch_count", 1, false, func(s *stats.Stats) stats.Distribution { return s.NodeCreatedWatches }},
 		{"node_deleted_watch_count", 1, false, func(s *stats.Stats) stats.Distribution { return s.NodeDeletedWatches }},
-		{"fsynctime", micros, false, func(s *stats.Stats) stats.Distribution { return s.FsyncTime }},
-		{"snapshottime", micros, false, func(s *stats.Stats) stats.Distribution { return s.SnapshotTime }},
-		{"unavailable_time", micros, false, func(s *stats.Stats) stats.Distribution { return s.ElectionTime }},
-		{"dbinittime", micros, false, func(s *stats.Stats) stats.Distribution { return s.LoadTime }},
-		{"election_time", micros, false, func(s *stats.Stats) stats.Distribution { return s.ElectionTime }},
+		{"fsynctime", microsPerMilli, false, func(s *stats.Stats) stats.Distribution { return s.FsyncTime }},
+		{"snapshottime", microsPerMilli, false, func(s *stats.Stats) stats.Distribution { return s.SnapshotTime }},
+		{"unavailable_time", microsPerMilli, false, func(s *stats.Stats) stats.Distribution { return s.ElectionTime }},
+		{"dbinittime", microsPerMilli, false, func(s *stats.Stats) stats.Distribution { return s.LoadTime }},
+		{"election_time", microsPerMilli, false, func(s *stats.Stats) stats.Distribution { return s.ElectionTime }},
 		{"sync_processor_batch_size", 1, false, func(s *stats.Stats) stats.Distribution { return s.BatchSize }},
 		{"node_children_watch_count", 1, false, func(s *stats.Stats) stats.Distribution { return s.NodeChildrenWatches }},
 		{"node_changed_watch_count", 1, false, func(s *stats.Stats) stats.Distribution { return s.NodeChangedWatches }},
-		{"updatelatency", micros, true, func(s *stats.Stats) stats.Distribution { return s.WriteLatency }},
-		{"readlatency", micros, true, func(s *stats.Stats) stats.Distribution { return s.ReadLatency }},
-		{"quorum_ack_latency", micros, true, func(s *stats.Stats) stats.Distribution { return s.QuorumAckLatency }},
-		{"commit_propagation_latency", micros, true, func(s *stats.Stats) stats.Distribution { return s.CommitPropagationLatency }},
-		{"proposal_ack_creation_latency", micros, true, func(s *stats.Stats) stats.Distribution { return s.ProposalAckLatency }},
-		{"proposal_latency", micros, true, func(s *stats.Stats) stats.Distribution { return s.ProposalLatency }},
-		{"propagation_latency", micros, true, func(s *stats.Stats) stats.Distribution { return s.PropagationLatency }},
+		{"updatelatency", microsPerMilli, true, func(s *stats.Stats) stats.Distribution { return s.WriteLatency }},
+		{"readlatency", microsPerMilli, true, func(s *stats.Stats) stats.Distribution { return s.ReadLatency }},
+		{"quorum_ack_latency", microsPerMilli, true, func(s *stats.Stats) stats.Distribution { return s.QuorumAckLatency }},
+		{"commit_propagation_latency", microsPerMilli, true, func(s *stats.Stats) stats.Distribution { return s.CommitPropagationLatency }},
+		{"proposal_ack_creation_latency", microsPerMilli, true, func(s *stats.Stats) stats.Distribution { return s.ProposalAckLatency }},
+		{"proposal_latency", microsPerMilli, true, func(s *stats.Stats) stats.Distribution { return s.ProposalLatency }},
+		{"propagation_latency", microsPerMilli, true, func(s *stats.Stats) stats.Distribution { return s.PropagationLatency }},
 	}
 }

@@ -7,6 +7,9 @@ import "github.com/vivarium-go/vivarium/zk/internal/limits"
 //
 // A read first builds its reply, and then reserves (tryReserveLocked). If the budget is short, the reader discards the
 // reply, waits (waitForGrant), and repeats the read.
+//
+// The bytes that waitForGrant reserves are the connection's "grant". The repeated read uses the grant before it asks
+// the budget again. output.allowedCap is the capacity that the buffer may have: outputFreeBytes plus its reservation.
 
 const (
 	outputFreeBytes  = outputKeepBytesMax // the capacity of a buffer that needs no reservation
@@ -81,7 +84,7 @@ func (c *conn) writeLarge(out []byte) error {
 			return err
 		}
 		out = out[n:]
-		c.MarkAlive() // its requests may have to wait meanwhile, pings too
+		c.MarkAlive() // the client's pings may stay unread meanwhile, so its reading keeps the session alive
 		c.front.outputBudget.Progress(&c.account, len(out) == 0)
 		if len(out) == 0 {
 			return nil
@@ -89,7 +92,8 @@ func (c *conn) writeLarge(out []byte) error {
 	}
 }
 
-// outputFullLocked reports whether the client has so much unread output that its requests must wait.
+// outputFullLocked reports whether the client has so much unread output that its requests must wait. While the server's
+// budget is tight, any buffer that needs a reservation is too much.
 func (c *conn) outputFullLocked() bool {
 	return len(c.output.buf) > c.front.pauseBytes() || (cap(c.output.buf) > outputFreeBytes && c.front.outputBudget.Tight.Load())
 }

@@ -15,6 +15,11 @@ import (
 
 // This file turns a client's writes, syncs and reconfigurations into submissions: requests that the loop passes on to
 // the leader. For a write, the reader goroutine goes on at once, and the loop replies after it has applied the entry.
+//
+// The "loop" is the server's event loop. A write first takes a slot among the server's outstanding requests (acquire),
+// and a place in the connection's order of replies (enqueue). Both fail if the connection ends. Its submission then
+// waits in q.pending, which flush hands to the loop. A refused write is submitted too, as a transaction of KindError,
+// so that its reply keeps its place.
 
 const (
 	txnMoreBytes = 64 // by how much a transaction usually exceeds its request
@@ -26,7 +31,7 @@ const (
 func (q *requestReader) write(h *jute.RequestHeader, body *jute.Reader) error {
 	c := q.c
 	size := len(body.Rest())
-	q.txn = tree.Txn{Kind: tree.KindOp, Session: c.session, Auth: c.identity(), Op: q.txn.Op}
+	q.txn = tree.Txn{Kind: tree.KindOp, Session: c.session, Auth: c.identity(), Op: q.txn.Op} // reuses the last Op's memory
 	switch h.Op {
 	case jute.OpMulti:
 		var m jute.MultiRequest
@@ -59,7 +64,9 @@ func (q *requestReader) write(h *jute.RequestHeader, body *jute.Reader) error {
 		return io.EOF
 	}
 
-	more := (len(q.buf) - q.from) / (4 + size) // how many more such writes may be buffered; they share allocations
+	// Estimate how many more writes of this size, each with a length of 4 bytes, are in the unread input. Take
+	// allocates for all of them at once.
+	more := (len(q.buf) - q.from) / (4 + size)
 	w := q.writes.Take(more)
 	w.op = operation{xid: h.Xid, op: h.Op, arrivedAt: q.tally.at, bytes: size}
 	if !q.acquire(&w.op, size) {
@@ -100,7 +107,7 @@ func (q *requestReader) sync(h *jute.RequestHeader, body *jute.Reader) error {
 		return io.EOF
 	}
 	if !q.synced {
-		stop := q.c.simulatePings()
+		stop := q.c.simulatePings() // no pings are read during the wait, and the session must not expire
 		o, ok := q.c.front.submitAndWait(q.c.ctx, &submission{kind: peer.WorkSync, session: q.c.session})
 		stop()
 		if !ok || o.code != jute.CodeOK {
@@ -145,7 +152,7 @@ func (f *frontend) submitAndWait(ctx context.Context, r *submission) (outcome, b
 	select {
 	case o := <-answered:
 		return o, true
-	case <-f.steppedAside.channel():
+	case <-f.steppedAside.channel(): // the server has begun to refuse clients because of its disk
 		return outcome{}, false
 	case <-ctx.Done():
 		return outcome{}, false
@@ -174,6 +181,7 @@ func (q *requestReader) reconfig(h *jute.RequestHeader, body *jute.Reader) error
 	if !c.enqueue(op) {
 		return errClosing
 	}
+	// This transaction only carries the request and the client's identity to the leader, which proposes another entry.
 	txn := tree.Txn{Kind: tree.KindSetProperty, Session: c.session, Auth: c.identity(), Name: "reconfig", Value: raw}
 	q.pending = append(q.pending, event{kind: eventSubmission, submission: &submission{
 		kind: peer.WorkReconfig, session: c.session, txn: tree.AppendTxn(nil, &txn), conn: c, op: op,

@@ -14,6 +14,10 @@ import (
 //
 // A short sleep lasts up to beat.IdlePeriod. A server without peers that stays idle takes long sleeps of
 // beat.QuietPeriod. s.pace exists only in tests, where it stretches the timers of an idle cluster instead.
+//
+// Times are uptimes. s.idleSleep is the current sleep: until is its end, or 0 while the loop is awake, and ticksLeft
+// counts its ticks that the protocol has not been told of. A "touch" tells the leader which sessions were heard from.
+// s.lead is nil unless this server is an established leader.
 
 // sleepsInSyncLimit is the least number of sleeps that fit into SyncLimit. A sleeping leader pings once per sleep.
 const sleepsInSyncLimit = 5
@@ -32,6 +36,7 @@ func (s *loop) scheduleTick() {
 	hasSlept := s.idleSleep.until != 0
 	s.activeSinceTick = false
 	s.idleSleep = idleSleep{}
+	// A test's cluster is not idle during an election, a disk write, or a disk fault that turns clients away.
 	if !s.role.Established || s.outstandingWrite != nil || s.front.steppedAside.isOpen() {
 		s.pace.Wake()
 	}
@@ -61,7 +66,7 @@ func (s *loop) sleepLength(now time.Duration, hasSlept bool) time.Duration {
 	if hasSlept && now >= s.shortSleepsUntil && s.maySleepLong() {
 		period = beat.QuietPeriod
 	}
-	length := beat.Next(s.tick/2, period)
+	length := beat.Next(s.tick/2, period) // to the next multiple of period that is over half a tick away
 	if s.lead != nil {
 		return min(length, s.reaper.IdleFor(now))
 	}
@@ -89,7 +94,7 @@ func (s *loop) idleFor(d time.Duration) bool {
 		return false
 	}
 	if s.lead == nil {
-		return s.fence.passed
+		return s.fence.passed // a learner must first have finished the exchange that lets it submit requests
 	}
 	// A late timer can advance the clock by another TickTime before the loop hears from any client.
 	deadline, ok := s.lead.sessions.NextDeadline()
@@ -110,6 +115,7 @@ func (s *loop) countSleptTicks() {
 	}
 	uptime := time.Since(s.started)
 	now := min(uptime, s.idleSleep.until)
+	// The ticks that still lie ahead, without the one that ends the sleep.
 	left := min(int((s.idleSleep.until-now-1)/s.tick), s.idleSleep.ticksLeft)
 	s.zab.SkippedTicks(s.idleSleep.ticksLeft - left)
 	s.idleSleep.ticksLeft = left

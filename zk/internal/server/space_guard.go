@@ -10,6 +10,10 @@ import (
 	"github.com/vivarium-go/vivarium/zk/internal/zab"
 )
 
+// A disk's "budget" is how many more bytes of entries it can take. Each server reports its budget, and the leader keeps
+// the reports in spaceLedger. A negative PurgeInterval means that the log is never compacted, and a negative
+// TreeBytesMax that memory has no limit.
+
 // spaceGuard decides for a leader whether memory and the ensemble's disks have space for a write. The loop owns it.
 // Package space has the rules for disks. The times are uptimes.
 type spaceGuard struct {
@@ -52,6 +56,7 @@ func (g *spaceGuard) hasMemoryFor(txn *tree.Txn, size int) bool {
 
 	need := g.needOf(txn)
 	withinExtra := used+growth-limit/8 <= max(limit, g.inheritedBytes)
+	// The priorities above Essential are for sessions, deletions, writes without effect and the server's own entries.
 	if need > space.Essential || (need == space.Essential && withinExtra) {
 		return true
 	}
@@ -74,7 +79,7 @@ func (g *spaceGuard) hasSpaceFor(txn *tree.Txn, size int) bool {
 
 	voters, others := g.voters()
 	now := time.Since(g.started)
-	g.disk.watchdog.Enter()
+	g.disk.watchdog.Enter() // Budget may block on a stalled disk, which the watchdog must notice
 	budget := g.disk.reserves.Budget()
 	g.disk.watchdog.Leave()
 	if !g.disk.spaceLedger.Admits(size, overdraft, budget, voters, others) {
@@ -114,5 +119,6 @@ func (g *spaceGuard) refusalNeedsEntry(origin zab.ServerID) bool {
 		g.refusalEntryAt = now + time.Second
 		return true
 	}
+	// origin is the server of the write's client. Only earlier releases report no budget.
 	return origin != zab.ServerID(g.cfg.ID) && !g.disk.spaceLedger.HasReported(int64(origin))
 }

@@ -9,6 +9,9 @@ import (
 	"github.com/vivarium-go/vivarium/zk/internal/zab"
 )
 
+// "The loop" is the server's event loop. A Summary collects a distribution of values, and durations in it are
+// microseconds.
+
 // ReadShards is the number of summaries over which connections spread their reads, to avoid contention.
 const ReadShards = 8
 
@@ -47,6 +50,7 @@ type Counters struct {
 	overQuota quotaRefusals // written by the loop
 }
 
+// paddedSummary keeps neighbouring shards on different cache lines.
 type paddedSummary struct {
 	Summary
 	_ [64]byte
@@ -96,9 +100,9 @@ func (c *Counters) OnRole(was, is *zab.Role, now time.Duration) {
 func (c *Counters) SetLeaderGauges(p *zab.Peer, syncs int) {
 	c.pendingSyncs.Store(int64(syncs))
 	var buf [16]zab.ServerID
-	now := p.AppendSynced(buf[:0])
-	if was := c.learners.Load(); was == nil || !slices.Equal(*was, now) {
-		c.learners.Store(new(slices.Clone(now)))
+	synced := p.AppendSynced(buf[:0])
+	if stored := c.learners.Load(); stored == nil || !slices.Equal(*stored, synced) {
+		c.learners.Store(new(slices.Clone(synced)))
 	}
 }
 

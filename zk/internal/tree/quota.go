@@ -72,9 +72,9 @@ func (t *Tree) endMultiForQuotas(failed bool) {
 
 // quotaUndo is the state of Tree.quotas[on] before a multi changed it.
 type quotaUndo struct {
-	on  string
+	on  string // the path that the quota is on
 	was quota
-	had bool
+	had bool // there was a quota
 }
 
 // quotaAbove returns the nearest quota on a znode or above it.
@@ -89,7 +89,8 @@ func (t *Tree) quotaAbove(path string) (quota, bool) {
 }
 
 // checkQuota returns CodeQuotaExceeded if adding bytes and count at path would exceed a hard limit. It then records the
-// quota's path in res.
+// quota's path in res. Limits hold only if the transaction says that they are enforced, and never for the server's own
+// writes.
 func (t *Tree) checkQuota(txn *Txn, path string, bytes, count int64, res *Result) jute.Code {
 	if len(t.quotas) == 0 || txn.Features&FeatureEnforceQuota == 0 || txn.Features&FeatureInternal != 0 {
 		return jute.CodeOK
@@ -141,7 +142,7 @@ func (t *Tree) recountQuota(path string) {
 	for stack := []*entry{root}; len(stack) > 0; {
 		e := stack[len(stack)-1]
 		stack = stack[:len(stack)-1]
-		if v := e.live(); v != nil {
+		if v := e.live(); v != nil { // the znode's current version; nil if it does not exist
 			count++
 			bytes += int64(len(v.data))
 			v.children.each(func(c *entry) bool { stack = append(stack, c); return true })
@@ -247,7 +248,7 @@ func (k quotaTrack) append(dst []byte) []byte {
 	dst = strconv.AppendInt(append(dst, ","+trackBytes+"="...), k.value(trackBytes), 10)
 	others := slices.DeleteFunc(slices.Clone(k), func(n quotaNumber) bool { return n.name == trackCount || n.name == trackBytes })
 	slices.SortFunc(others, func(a, b quotaNumber) int { return strings.Compare(a.name, b.name) })
-	separator := "=;"
+	separator := "=;" // the extra "=" is for older versions of ZooKeeper
 	for _, n := range others {
 		dst = append(append(append(dst, separator...), n.name...), '=')
 		dst = strconv.AppendInt(dst, n.value, 10)

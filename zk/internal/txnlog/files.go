@@ -26,7 +26,7 @@ func readSmall(fsys vfs.FS, path string, limit int64) ([]byte, error) {
 	if size, serr := fileSize(fsys, path); serr == nil && size > limit {
 		return nil, &Damage{Path: path, Err: err}
 	}
-	return nil, classify(path, err)
+	return nil, classify(path, err) // an unreadable sector is damage too, but a missing permission is not
 }
 
 // dirs returns the directories that hold the server's files.
@@ -54,7 +54,7 @@ func (s *Store) writeFile(name string, write func(io.Writer) error) error {
 		return w.Flush()
 	})
 	if err != nil {
-		return errors.Join(err, s.remove(name+tempSuffix))
+		return errors.Join(err, s.remove(name+tempSuffix)) // ReplaceFile may have left its temporary file
 	}
 	return nil
 }
@@ -82,7 +82,7 @@ func (s *Store) remove(name string) error {
 
 // removeAll removes a file, or the directory of a log.
 func (s *Store) removeAll(path string) error {
-	if _, err := s.cfg.FS.ReadDir(path); err != nil {
+	if _, err := s.cfg.FS.ReadDir(path); err != nil { // not a directory
 		return s.remove(path)
 	}
 	return sweep.Dir(s.cfg.FS, path, sweep.LogFile)

@@ -50,10 +50,10 @@ type Table[V any] struct {
 	paths     map[string]*watchedPath[V] // only paths that have watches
 	watchers  int                        // with any watch
 	recursive int                        // recursive watches; 0: no parent needs looking at
-	data      int                        // see Stats
-	child     int
-	bytes     int
-	eventSeq  uint64 // numbers the calls of Trigger, to detect duplicate watchers
+	data      int                        // registrations with a data, persistent or recursive watch
+	child     int                        // registrations with a child or persistent watch
+	bytes     int                        // the estimated memory of all watches
+	eventSeq  uint64                     // numbers the calls of Trigger, to detect duplicate watchers
 }
 
 // Watcher is a receiver of events. The caller sets Value, such as a connection, and a unique ID, which orders
@@ -63,7 +63,7 @@ type Watcher[V any] struct {
 	Value V
 
 	first        *registration[V] // its watches, in no order
-	bytes        int              // see Bytes
+	bytes        int              // the estimated memory of its watches
 	lastEventSeq uint64           // Table.eventSeq of the last event that it heard of
 }
 
@@ -207,17 +207,17 @@ func (t *Table[V]) Trigger(dst []*Watcher[V], typ jute.EventType, path string) [
 	if t.recursive == 0 || notified&recursive == 0 {
 		return dst
 	}
-	here := len(dst)
-	for up := path; len(up) > 1; {
-		up = up[:max(strings.LastIndexByte(up, '/'), 0)]
-		if up == "" {
-			up = "/"
+	ancestorsStart := len(dst)
+	for ancestor := path; len(ancestor) > 1; {
+		ancestor = ancestor[:max(strings.LastIndexByte(ancestor, '/'), 0)]
+		if ancestor == "" {
+			ancestor = "/"
 		}
-		if p := t.paths[up]; p != nil {
+		if p := t.paths[ancestor]; p != nil {
 			dst = p.appendWatchers(dst, recursive, eventSeq)
 		}
 	}
-	if len(dst) > here {
+	if len(dst) > ancestorsStart {
 		slices.SortFunc(dst[start:], func(a, b *Watcher[V]) int { return cmp.Compare(a.ID, b.ID) })
 	}
 	return dst

@@ -5,9 +5,11 @@ import "slices"
 // A leader may have been deposed without knowing it. It finds out by pings, which are numbered in rounds: when a quorum
 // has answered a round, this server still led when it sent that round. Two things wait for such a confirmation:
 //   - a barrier, which the caller needs for a read that must not be stale;
-//   - a learner that has lost its disk, and so may have forgotten a promise to a later leader (see invite).
+//   - a learner that has lost its disk, and so may have forgotten a promise to a later leader. It gets its
+//     LEADERINFO only once its confirmRound is confirmed.
 //
-// Positions, such as committedPos, count the entries of the history.
+// Positions, such as committedPos, count the entries of the history, and window.zxid converts one to a zxid. Ready is
+// the call by which the caller collects the peer's output.
 
 // pendingBarrier is a call of Barrier that waits until a quorum has answered the ping of its round.
 type pendingBarrier struct {
@@ -50,11 +52,11 @@ func (p *Peer) ping() {
 			continue
 		}
 		m := Message{Type: MsgPing, To: p.others[i].id, Session: l.session, Epoch: p.leading.epoch, Round: p.leading.pingRound}
-		if l.phase >= learnerSyncing {
+		if l.phase >= learnerSyncing { // NEWLEADER has been sent
 			m.Flags = FlagNewLeader
 			m.Zxid = p.lastSentZxid(l)
 		}
-		if l.phase == learnerSynced && p.established {
+		if l.phase == learnerSynced && p.established { // NEWLEADER has been acknowledged
 			m.Flags |= FlagEstablished
 			m.Commit = p.window.zxid(p.committedPos)
 			l.knownCommitPos = p.committedPos
@@ -66,6 +68,7 @@ func (p *Peer) ping() {
 // countPongs finds the latest round that a quorum has answered, and releases the barriers and learners that wait for
 // it.
 func (p *Peer) countPongs() {
+	// quorumValue asks for each voter's value, by index, and returns the greatest that a quorum has reached.
 	confirmed := p.quorumValue(func(at int) uint64 {
 		if at == self {
 			return p.leading.pingRound + 1 // the leader confirms every round, even the next, which a lone leader needs

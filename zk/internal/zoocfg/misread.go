@@ -32,13 +32,14 @@ func readErrorOf(file string, err error) error {
 func (f *FileConfig) checkMisread(p *properties.Property) error {
 	kind, number, _ := strings.Cut(p.Key, ".")
 	if kind == "server" && isMember(number, p.Value) {
-		return nil // a blank before the semicolon, for example
+		return nil // a line that parses as a member is meant as it stands, even with a blank before its semicolon
 	}
+	// Java reads the file as ISO-8859-1, so it sees another path if the value is not ASCII.
 	if inJava := p.ByJava(); locationKeys[p.Key] && inJava != p.Value {
 		f.warn("%s: Apache ZooKeeper takes it as %.200q, unless what is not ASCII is written as \\uXXXX", p.Key, strings.TrimSpace(inJava))
 	}
 
-	err := p.Suspect(isConfigKey)
+	err := p.Suspect(isConfigKey) // finds quotes, a trailing comment, a stray backslash or a swallowed line
 	switch {
 	case err == nil || !isConfigKey(p.Key):
 		return nil
@@ -98,7 +99,7 @@ func isMember(number, value string) bool {
 	if err != nil {
 		return false
 	}
-	_, err = membership.ParseServerSpec(max(id, 1), value)
+	_, err = membership.ParseServerSpec(max(id, 1), value) // which would refuse server.0 for its id alone
 	return err == nil
 }
 

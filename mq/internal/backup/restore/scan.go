@@ -166,7 +166,7 @@ func scan(ctx context.Context, r io.Reader, to *restorer) (Info, error) {
 	for ctx.Err() == nil {
 		kind, payload, err := in.Next(buf)
 		if errors.Is(err, io.EOF) {
-			s.catalog.Info.StreamBytes = in.Offset()
+			s.catalog.Info.StreamBytes = in.Offset() // a backup begins with a header, so there is a catalog
 			return s.catalog.Info, s.checkComplete()
 		}
 		if err != nil {
@@ -202,6 +202,7 @@ func (s *scanner) znode(z *backupfile.Znode) error {
 	return s.to.znode(z)
 }
 
+// partition ends the current section, and begins the one that payload describes.
 func (s *scanner) partition(payload []byte) error {
 	if err := s.checkSection(); err != nil {
 		return err
@@ -264,6 +265,7 @@ func (s *scanner) checkSection() error {
 	return nil
 }
 
+// checkComplete checks, at the end of the backup, that it has every partition that its znodes call for.
 func (s *scanner) checkComplete() error {
 	if s.catalog.isClusterBackup && s.catalog.Info.Cluster == "" {
 		return backupfile.Damaged("it lacks the cluster's id")

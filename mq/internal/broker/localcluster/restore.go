@@ -38,7 +38,8 @@ func (c *Cluster) prepare(ctx context.Context) (err error) {
 	return nil
 }
 
-// restore is useEnsemble for a cluster that starts from a backup. It returns the brokers' disks if they are in memory.
+// restore fills the brokers' directories from the configured backup, and starts an ensemble with the backup's znodes.
+// It returns the brokers' disks if they are in memory.
 func (c *Cluster) restore(ctx context.Context) (map[int32]*vfs.Mem, error) {
 	if c.cfg.Ensemble != nil || len(c.cfg.Zookeeper.Servers) > 0 {
 		return nil, errors.New("mq: a cluster that starts from a Backup needs an ensemble of its own")
@@ -55,6 +56,7 @@ func (c *Cluster) restore(ctx context.Context) (map[int32]*vfs.Mem, error) {
 		dirs[id] = restore.Dir{FS: disk, Path: paths[0]}
 	}
 
+	// The random Name gives each restored cluster an identity of its own.
 	info, err := restore.Run(ctx, c.cfg.Backup, restore.Plan{
 		Brokers: c.cfg.Brokers, Name: rand.Text(), Dirs: dirs,
 		Ensemble: func(znodes []byte) error { return c.useEnsemble(ctx, bytes.NewReader(znodes)) },
@@ -66,7 +68,7 @@ func (c *Cluster) restore(ctx context.Context) (map[int32]*vfs.Mem, error) {
 	return disks, nil
 }
 
-// backUpEnsemble is brokercfg.Config.BackUpZnodes for an ensemble in this process.
+// backUpEnsemble writes the znodes of an ensemble in this process. Brokers call it when they make a backup.
 func (c *Cluster) backUpEnsemble(ctx context.Context, w io.Writer) error {
 	leader := c.ensemble.Server(c.ensemble.Leader())
 	if leader == nil {

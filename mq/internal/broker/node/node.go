@@ -38,6 +38,9 @@ import (
 //  1. It starts its ZooKeeper server, and waits until the ensemble has a leader.
 //  2. It becomes a member of the ensemble at its current address (join.go).
 //  3. It starts its broker, and then the loop that adds and removes nodes (maintain.go).
+//
+// The configuration lists the nodes either in Hosts or, as for KRaft, in Voters. Entries of Voters have no ports for
+// clients, so the node's own clients then begin at its broker's inter-broker listener.
 
 // Node implements mq.Node, except for its clients: a server of an ensemble, and a broker on it.
 //
@@ -47,7 +50,7 @@ type Node struct {
 	Broker *broker.Broker
 
 	cfg   Config
-	hosts []nodeHost
+	hosts []nodeHost // the parsed Hosts or Voters, this node included
 	log   *slog.Logger
 	// fresh says that the node's broker had never run on its directory before this start.
 	fresh bool
@@ -116,6 +119,7 @@ func (n *Node) start(ctx context.Context) error {
 			return err
 		}
 	}
+	// The directory may be that of an mq.Cluster with several ZooKeeper servers, whose state becomes this one server's.
 	if err := n.cfg.mergeServers(ctx); err != nil {
 		return err
 	}
@@ -132,6 +136,7 @@ func (n *Node) start(ctx context.Context) error {
 		return err
 	}
 	n.warnOfUnlisted(warned) // the leader may have brought a newer configuration
+	// If the data is a copy, its registrations still name the original's brokers, which this broker must not contact.
 	if err := n.awaitFormerBrokers(ctx); err != nil {
 		return err
 	}
@@ -140,7 +145,7 @@ func (n *Node) start(ctx context.Context) error {
 	if n.Broker, err = broker.Start(ctx, n.cfg.Broker); err != nil {
 		return err
 	}
-	n.saveMembers(len(n.Server.Membership().Servers))
+	n.saveMembers(len(n.Server.Membership().Servers)) // tells a later repair which directories should exist
 	n.serving.Store(true)
 	n.wg.Go(n.maintain)
 
@@ -152,7 +157,8 @@ func (n *Node) start(ctx context.Context) error {
 	return ctx.Err()
 }
 
-// hasEverRegistered goes by a feature that the broker of every node has. Features outlast a registration.
+// hasEverRegistered reports whether a broker is or was registered. The image keeps a broker's features after its
+// registration has ended, and the broker of every node has the feature Reassignments.
 func hasEverRegistered(img *metadata.Image, id int32) bool { return img.Features[id].Reassignments }
 
 func isRegistered(img *metadata.Image, id int32) bool { return img.Brokers[id] != nil }
@@ -283,7 +289,8 @@ func (n *Node) Ready(ctx context.Context) error {
 		if want := len(members.Servers) + n.countUnjoined(members); int(n.settledSize.Load()) < want {
 			return fmt.Errorf("%w: the cluster is growing to %d nodes, of which %d have joined", broker.ErrNotServing, want, len(members.Servers))
 		}
-		// No cluster grows beyond nodesMax, so with that as its former size only internal topics count.
+		// planMoreReplicas counts internal topics, and topics that were on every node before the cluster grew. Passing
+		// nodesMax as that former size leaves only the internal ones.
 		img := n.Broker.View().Image()
 		if _, lacking := planMoreReplicas(n.Broker.Config(), img, nodesMax, n.liveNodes(members, img)); lacking > 0 {
 			return fmt.Errorf("%w: %d partitions of internal topics are being copied", broker.ErrNotServing, lacking)

@@ -85,7 +85,7 @@ type Pool struct {
 		sync.Mutex
 		closed    bool
 		slots     map[connKey]*connSlot
-		probing   map[string]bool // by address, see probe
+		probing   map[string]bool // the addresses with a silent connection, whose brokers are being probed
 		lastClass Class
 	}
 }
@@ -95,7 +95,7 @@ type connSlot struct {
 	conn    *Conn
 	dialing chan struct{} // closed when the attempt ends
 	err     error         // of the last attempt
-	links   int           // of a shared connection, see Link
+	links   int           // how many share sessions use the connection, if it is shared
 }
 
 // Open returns a pool and the cluster that it connects to. Nothing is dialed before the first request or refresh. When
@@ -171,7 +171,7 @@ func (p *Pool) Get(ctx context.Context, addr string, class Class) (*Conn, error)
 func (p *Pool) connect(key connKey, slot *connSlot, dialing chan struct{}) {
 	ctx, cancel := p.Running().WithTimeout(p.ctx, p.cfg.DialTimeout)
 	slow := time.AfterFunc(slowAfter, func() {
-		if key.class != QuickClass { // RequestAny moves on by itself
+		if key.class != QuickClass { // a quick request for any broker tries the next broker by itself
 			p.cluster.RefreshAvoiding(key.addr)
 		}
 	})
@@ -204,7 +204,7 @@ func (p *Pool) onFail(c *Conn, err error) {
 	p.mu.Lock()
 	if slot := p.mu.slots[c.key]; slot != nil && slot.conn == c {
 		slot.conn = nil
-		if !errors.Is(err, net.ErrClosed) {
+		if !errors.Is(err, net.ErrClosed) { // the client did not close it, so the broker may have died
 			p.cluster.connectionLost()
 		}
 	}
@@ -246,11 +246,12 @@ func (p *Pool) watch() {
 	}
 }
 
-// crossCheckAfterEmptyFetches asks another broker for the metadata if some connection's fetches bring no records.
+// crossCheckAfterEmptyFetches asks another broker for the metadata if some connection's fetches bring no records. A
+// former leader that is cut off from its cluster looks like the leader of a quiet topic.
 func (p *Pool) crossCheckAfterEmptyFetches() {
 	anyEmpty := false
 	for _, c := range p.conns() {
-		anyEmpty = c.fetchedNothing() || anyEmpty
+		anyEmpty = c.fetchedNothing() || anyEmpty // called for each connection, since it starts a new period
 	}
 	if anyEmpty {
 		p.cluster.crossCheck()
@@ -265,12 +266,12 @@ func (p *Pool) checkConns(now time.Time, tick time.Duration) (anyLate bool) {
 		}
 		c.keepAlive(now)
 
-		late, overdue := c.overdue(now)
+		late, timedOut := c.overdue(now)
 		if late {
 			anyLate = true
 			p.cluster.RefreshAvoiding(c.key.addr)
 		}
-		if overdue {
+		if timedOut {
 			c.Fail(fmt.Errorf("mq: %s did not answer in time: %w", c.key.addr, os.ErrDeadlineExceeded))
 		}
 	}

@@ -132,7 +132,7 @@ func (s Stored) Apply(c Change, p Plan) (value, journal []byte, ok bool) {
 	}
 	next := before.edited(edits)
 	if len(next.value) > p.BytesMax {
-		grows := len(next.value) > len(before.value)
+		grows := len(next.value) > len(before.value) // a list that is already too large may still shrink
 		return next.value, nil, !grows
 	}
 	if !mayJournal || len(next.value) <= ShortBytesMax {
@@ -145,7 +145,7 @@ func (s Stored) Apply(c Change, p Plan) (value, journal []byte, ok bool) {
 // beginJournal returns Kafka's znode with the link and the guard added, and a new journal that removes them again.
 func beginJournal(list encodedList, id int64) (value, journal []byte) {
 	link := Entry{linkPrincipal, strconv.FormatInt(id, 10), All, Deny}
-	edits := list.edits(Change{Add: append([]Entry{link}, Closed()...)})
+	edits := list.edits(Change{Add: append([]Entry{link}, Closed()...)}) // Closed is the guard
 	value = list.edited(edits).value
 	for i := range edits {
 		edits[i].add = false
@@ -153,8 +153,10 @@ func beginJournal(list encodedList, id int64) (value, journal []byte) {
 	return value, appendEdits(nil, edits)
 }
 
-// needsFold reports whether an edit must not go to the journal, where it would undo a later restriction that another
-// program writes to Kafka's znode: the same denial, or the removal of an entry that is still listed there.
+// needsFold reports whether an edit must not go to the journal. A program that knows no journals may later restrict
+// access in Kafka's znode, and the journal is applied on top of that. A line that removes a denial would cancel the
+// same denial from that program. A line that adds an entry of Kafka's znode would bring the entry back after that
+// program has removed it.
 func (s Stored) needsFold(e edit) bool {
 	if e.add {
 		return s.kafkaZnode.has(e.Entry)

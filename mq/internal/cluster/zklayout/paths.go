@@ -5,6 +5,11 @@ import (
 	"strings"
 )
 
+// Most paths are Apache Kafka's. These are our own. A broker's incarnation is a number that rises with each
+// registration. A suspicion says that a broker's process seems dead, and a report is a broker's own account of its
+// health. A tombstone records a deleted topic, whose logs the brokers must remove. ClocksPath has the periods in which
+// brokers' clocks may have been slow.
+
 // Paths of single znodes and of the parents of others, relative to the cluster's chroot.
 const (
 	ControllerPath      = "/controller"
@@ -134,7 +139,7 @@ const (
 	KindTopicConfig      // Ref.Topic
 	KindBrokerConfig     // Ref.Entity
 	KindGroupConfig      // Ref.Entity
-	KindConfigChange     // Ref.Entity is its last name
+	KindConfigChange     // Ref.Entity is the last element of its path
 	KindACL              // Ref.Entity is its path
 	KindClientConfig     // likewise
 	KindClusterID
@@ -296,7 +301,7 @@ func GroupConfigPath(group string) string { return GroupConfigsPath + "/" + Grou
 func GroupEntity(group string) string {
 	const digits = "0123456789ABCDEF"
 	var b strings.Builder
-	done := 0
+	done := 0 // group[:done] is in b
 	for i := range len(group) {
 		c := group[i]
 		switch {

@@ -37,7 +37,7 @@ func (c *Config) Credentials(listener string) (secure *tls.Config, login *sasl.L
 			secure = cmp.Or(c.InterBrokerTLS, l.TLS)
 		}
 		if l.Name == listener && l.SASL != nil && c.InterBrokerSASL != nil {
-			login = c.InterBrokerSASL.Following(l.SASL)
+			login = c.InterBrokerSASL.Following(l.SASL) // the password changes when that user's on the listener does
 		}
 	}
 	return secure, login

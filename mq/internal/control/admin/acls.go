@@ -20,6 +20,10 @@ import (
 // time. Such changes go to a small journal znode instead. The effective ACLs are always the list plus its journal.
 //  1. UpdateACLs writes to the journal, on the condition that neither znode has changed since it was read.
 //  2. After journalAge, any broker folds the journal: one multi merges it into Kafka's znode.
+//
+// The "image" is the broker's cached copy of the znodes. Its method ACLJournals says whether every live broker reads
+// journals. updateZnode repeats an attempt until no other broker's write interferes, and then waits until its last
+// argument accepts the image.
 
 const (
 	// journalAge is how long the journal of a list of ACLs may wait to be folded. A change starts a journal only if
@@ -31,7 +35,7 @@ const (
 	foldPause = 100 * time.Millisecond
 )
 
-// UpdateACLs implements backend.Security.
+// UpdateACLs implements backend.Security. It applies a change to a resource's ACLs.
 func (a *Admin) UpdateACLs(ctx context.Context, r acl.Resource, change acl.Change) (removed []acl.Entry, _ backend.Outcome) {
 	try := func(ctx context.Context, session *zksession.Session) (backend.Outcome, error) {
 		img := a.Image()
@@ -157,14 +161,14 @@ func (a *Admin) writeACLs(ctx context.Context, session *zksession.Session, z *ac
 	switch {
 	case !ok:
 		return tooLarge(z.kafka.path, len(value)), nil
-	case !bytes.Equal(value, z.Value()):
+	case !bytes.Equal(value, z.Value()): // Kafka's znode changes, and Apache's authorizers expect a notification
 		writes := []znodeWrite{{z.kafka, value}}
-		if lines != nil || !journal.missing {
+		if lines != nil || !journal.missing { // a journal begins, or the old one must go
 			writes = append(writes, journal)
 		}
 		prefix, notification := z.resource.Announcement()
 		err = a.writeAndNotify(ctx, session, prefix, notification, writes...)
-	case !bytes.Equal(lines, z.Journal()):
+	case !bytes.Equal(lines, z.Journal()): // only the journal changes
 		_, err = session.ZK.Multi(ctx, zk.CheckOp(z.kafka.path, z.kafka.stat.Version), journal.op(a.cfg))
 	}
 	return out, err

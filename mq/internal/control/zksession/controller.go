@@ -39,7 +39,7 @@ type Controller struct {
 	ctx    context.Context // ends with the session
 	wg     *spawn.Group
 	began  time.Time
-	// peersChanged wakes watchPeers.
+	// peersChanged wakes watchPeers, which watches the brokers that the core names, to notice quickly when one dies.
 	peersChanged chan struct{}
 	// lastHangUp is the latest closed connection of a watched broker; nil before the first.
 	lastHangUp atomic.Pointer[hangUp]
@@ -48,8 +48,8 @@ type Controller struct {
 		sync.Mutex
 		core    *controller.Controller
 		stopped bool
-		token   uint64
-		waiting map[uint64]chan controller.Reply
+		token   uint64                           // the id of the last request of Ask
+		waiting map[uint64]chan controller.Reply // by token
 	}
 }
 
@@ -65,13 +65,13 @@ func newController(ctx context.Context, wg *spawn.Group, c *zk.Client, view *Vie
 	return r
 }
 
-// put and remove implement znodeSink.
+// put and remove tell the core of each znode that the session has read, or has found missing.
 func (r *Controller) put(n controller.Node) {
 	r.step(func(c *controller.Controller) { c.Put(n) })
 }
 
 func (r *Controller) remove(path string) {
-	r.step(func(c *controller.Controller) { c.Remove(path, 0) })
+	r.step(func(c *controller.Controller) { c.Remove(path, 0) }) // the zxid 0 means now
 }
 
 // start makes the broker a candidate.
@@ -156,7 +156,7 @@ func (r *Controller) carryOut(rd *controller.Ready) {
 		r.log.Warn("the controller passes over a znode or a topic", "reason", note,
 			"cure", "correct or delete the znode or the topic that the reason names")
 	}
-	if rd.Watch {
+	if rd.Watch { // the core may want other brokers watched
 		wake.Up(r.peersChanged)
 	}
 
@@ -202,7 +202,7 @@ func (r *Controller) readAgain(paths []string) {
 	synced := r.zk.Sync(r.ctx, "/") == nil
 	for _, path := range paths {
 		ok := synced && r.readZnode(path) == nil
-		if !ok { // the core asks again at once
+		if !ok { // the core repeats a failed read at once, so the pause must be here
 			_ = retry.Sleep(r.ctx, RetryPause)
 		}
 		if r.ctx.Err() != nil {

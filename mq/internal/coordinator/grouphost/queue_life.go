@@ -27,6 +27,8 @@ import (
 //
 // Of a queue, the coordinator creates and deletes the share group, the group's progress, and the group's configuration.
 // A queue is "declared" while that configuration names its topics and its receivers' settings.
+//
+// A "receiver" is a member of the group. queueadmin.Refusal returns nil for kerr.None, so it also passes on a success.
 
 // createQueue serves queueadmin.Create: it declares a new queue whose topics exist already.
 func (g *Host) createQueue(ctx context.Context, q *queueadmin.Queue) *queueadmin.Error {
@@ -45,7 +47,7 @@ func (g *Host) createQueue(ctx context.Context, q *queueadmin.Queue) *queueadmin
 		return queueadmin.Refusal(kerr.InvalidRequest, "the queue is not known to be new")
 	case len(q.Topics) == 0 || slices.ContainsFunc(q.Topics, func(topic string) bool { return img.Topics.Get(topic) == nil }):
 		return queueadmin.Refusal(kerr.UnknownTopicOrPartition, "the queue lacks a topic")
-	case !img.LargeQueues():
+	case !img.LargeQueues(): // a feature that earlier releases lack
 		return queueadmin.Refusal(kerr.UnsupportedVersion, "some brokers are of an earlier release")
 	case q.Limits.DeadLetters != "" || strings.TrimSpace(name) == "":
 		return queueadmin.Refusal(kerr.InvalidRequest, "the queue has dead letters, or a blank name")
@@ -71,6 +73,8 @@ func (g *Host) ensureEmptyShare(ctx context.Context, name string) kerr.Code {
 
 // firstConfig returns the group configuration that declares a new queue. own has only a topic and limits.
 func (g *Host) firstConfig(img *metadata.Image, own *share.ReceiverConfig) map[string]string {
+	// The registry lists what the receivers ask for. Keys identifies the group's own settings for filters and order, of
+	// which a new queue has none.
 	registry := &share.Registry{Cluster: img.ClusterID, ReceiverConfigs: []share.Listed{{ReceiverConfig: *own}}, Keys: new(share.ReceiverConfig).ID()}
 	config := map[string]string{
 		share.KeyIsolation: "read_committed",
@@ -132,10 +136,10 @@ func (g *Host) deleteOrphan(ctx context.Context, q *queueadmin.Queue) *queueadmi
 		return queueadmin.Refusal(kerr.InvalidRequest, "the queue is not declared for just this topic")
 	}
 
-	levels, _ := levelsOf(img, q.Topics[0])
+	levels, _ := levelsOf(img, q.Topics[0]) // how many of the queue's priorities have a topic
 	hasTopics := levels > 0 || img.Topics.Get(q.Topics[0]+relay.RepliesSuffix) != nil
 	mayHaveLetters := config[share.KeyDeadLetters]+config[share.KeyLetterTopic]+config[share.KeyLettersFrom] != ""
-	mayHaveDelayed := img.Topics.Get(delay.Topic) != nil
+	mayHaveDelayed := img.Topics.Get(delay.Topic) != nil // one topic holds the delayed messages of all queues
 	if hasTopics || mayHaveLetters || mayHaveDelayed {
 		return queueadmin.Refusal(kerr.InvalidRequest, "more than its group may be left of the queue")
 	}
@@ -169,7 +173,7 @@ func (g *Host) deleteQueue(ctx context.Context, name string) *queueadmin.Error {
 func (g *Host) deleteShare(ctx context.Context, name string) kerr.Code {
 	ctx, cancel := context.WithTimeout(ctx, zksession.CallTimeout)
 	defer cancel()
-	if code := g.VacantShare(ctx, name, false); code != kerr.None {
+	if code := g.VacantShare(ctx, name, false); code != kerr.None { // the group must exist, and have no members
 		return code
 	}
 	if declared := g.cfg.Image().GroupConfig(name)[share.KeyReceivers] != ""; declared {

@@ -10,6 +10,10 @@ import (
 // a coordinator keeps such offsets for a grace period after its start (Config.OffsetsGrace). If every start began a new
 // period, nothing would expire in a service that restarts daily. So the period's start is stored with each offset that
 // needs it, and later coordinators go by that date.
+//
+// g.now and g.loadedAt, the coordinator's start, are readings of its own timer, whereas stored times are dates.
+// SafeDate converts a reading to a date, and lags while the wall clock may be wrong. Corrected moves a stored date
+// forward if the clock was behind when it was stored. Both keep offsets from expiring early.
 
 const (
 	// graceRepeatsAfter is the age, in milliseconds, at which a stored grace period no longer rules out a new one. A
@@ -67,11 +71,11 @@ func (g *Groups) isOwedGrace(e *entry, tp TopicPartition) bool {
 
 // emptySince returns the date at which a group's last member left, or 0 if it has members or never had any.
 func (g *Groups) emptySince(e *entry) int64 {
-	if k := g.nonClassicGroup(e.name); k != nil {
+	if k := g.nonClassicGroup(e.name); k != nil { // a group of KIP-848, or a share group
 		_, since := k.Subscribed()
 		return since
 	}
-	if e.hasNoMembers() && e.group.protocolType != "" {
+	if e.hasNoMembers() && e.group.protocolType != "" { // a group gets its protocol type from its first member
 		return e.group.stateChangedAt
 	}
 	return 0

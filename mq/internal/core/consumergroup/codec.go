@@ -63,13 +63,13 @@ func appendOwned(b []byte, list []ownedPartition, appendTags func([]byte, []owne
 
 	b = appendLen(b, topics)
 	for len(list) > 0 {
-		n := slices.IndexFunc(list, func(h ownedPartition) bool { return h.Topic != list[0].Topic })
+		n := slices.IndexFunc(list, func(p ownedPartition) bool { return p.Topic != list[0].Topic })
 		if n < 0 {
 			n = len(list)
 		}
 		b = appendLen(append(b, list[0].Topic[:]...), n)
-		for _, h := range list[:n] {
-			b = appendInt32(b, h.Index)
+		for _, p := range list[:n] {
+			b = appendInt32(b, p.Index)
 		}
 		b = appendTags(b, list[:n])
 		list = list[n:]
@@ -135,7 +135,7 @@ func (r *reader) int32s() []int32 {
 func (r *reader) tags(fn func(tag uint64, value *reader)) {
 	for n := r.Uvarint(); n > 0 && r.Err() == nil; n-- {
 		tag := r.Uvarint()
-		value := newReader(r.Bytes(r.Count(1)))
+		value := newReader(r.Bytes(r.Count(1))) // the size is a plain varint, since a field cannot be null
 		if r.Err() != nil {
 			return
 		}
@@ -160,12 +160,12 @@ func (r *reader) owned() []ownedPartition {
 			}
 		})
 		for i, index := range indexes {
-			h := ownedPartition{Partition: Partition{id, index}}
+			p := ownedPartition{Partition: Partition{id, index}}
 			if i < len(epochs) {
-				h.assignedEpoch = epochs[i]
+				p.assignedEpoch = epochs[i]
 			}
 			if index >= 0 {
-				out = append(out, h)
+				out = append(out, p)
 			}
 		}
 	}

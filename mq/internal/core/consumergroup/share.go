@@ -10,6 +10,10 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
 )
 
+// The methods here do no I/O. Each request has a token, under which its reply goes out: at once (Respond), or when the
+// records that the request writes to __consumer_offsets are replicated. A "receiver configuration" is the settings that
+// one of our own clients asks of its queue; other clients send none.
+
 // shareGroup holds the members of a share group (KIP-932). Each is assigned every partition of its topics: locks keep
 // members apart (package share), so there is no rebalance, and no record waits while a member is idle. The group keeps
 // its name until it is deleted.
@@ -32,7 +36,7 @@ type shareMember struct {
 	deadline                   int64   // the end of the session; 0 from loading until the first tick
 	timeout                    int64   // the session timeout at the last heartbeat
 	saved                      bool    // the member's state is replicated, so a heartbeat needs no write
-	renewed                    renewal // the last renewal granted; see share_receivers.go
+	renewed                    renewal // what RenewShare last checked, so that it can skip the same checks
 	receiverConfig             uint64  // identifies the settings that the member asks of its queue; 0: none
 	firstSeenAt                int64   // when this coordinator first heard of the member
 }
@@ -61,7 +65,7 @@ func (s *shareGroup) state() string {
 
 // shareGroup returns the named share group. It creates one if create is set and the name is free.
 func (g *Groups) shareGroup(name string, create bool) *shareGroup {
-	if create && g.consumer(name) == nil && !g.Has(name) {
+	if create && g.consumer(name) == nil && !g.Has(name) { // no group of KIP-848 and no classic group has the name
 		return g.shares.add(name)
 	}
 	return g.shares.byName[name]
@@ -105,7 +109,7 @@ func (g *Groups) ShareHeartbeat(now int64, name string, hb Heartbeat) {
 	if !allTopicsExist {
 		r.Interval = min(r.Interval, missingTopicInterval)
 	}
-	if hb.Epoch != m.epoch || hb.Topics != nil {
+	if hb.Epoch != m.epoch || hb.Topics != nil { // the member's assignment is out of date, or it has sent a subscription
 		r.Assignment = m.assigned
 	}
 	if m.saved {
@@ -163,7 +167,7 @@ func (g *Groups) admitShare(name string, hb *Heartbeat, membersMax int) (*shareG
 		return nil, refused(kerr.GroupIDNotFound, fmt.Sprintf("%.100q is not the name of a share group", name))
 	}
 	switch m := s.members[hb.MemberID]; {
-	case m != nil && m.epoch > 0 && hb.Epoch > m.epoch:
+	case m != nil && m.epoch > 0 && hb.Epoch > m.epoch: // the epoch of a member that was only loaded is unknown
 		return nil, refused(kerr.FencedMemberEpoch, fmt.Sprintf("the member epoch is %d, want %d", hb.Epoch, m.epoch))
 	case m != nil:
 		return s, HeartbeatReply{}

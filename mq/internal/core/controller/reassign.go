@@ -71,7 +71,7 @@ func (c *Controller) Reassign(token uint64, m Move) {
 			c.moves[m.Topic] = map[int32]*pendingMove{}
 		}
 		c.moves[m.Topic][m.Partition] = &pendingMove{m, token}
-		c.enqueue(m.Topic, wholeTopic)
+		c.enqueue(m.Topic, wholeTopic) // leads to planMoves
 	}
 }
 
@@ -99,7 +99,8 @@ func (c *Controller) failUnwritableMoves(t *topic) {
 	}
 }
 
-// planMoves writes the next step of a topic's reassignments.
+// planMoves writes the next step of a topic's reassignments. One multi holds the topic's znode and the states of up to
+// ChunkMax partitions.
 func (c *Controller) planMoves(t *topic) {
 	numbers := slices.Concat(slices.Collect(maps.Keys(c.moves[t.name])), slices.Collect(maps.Keys(t.value.Adding)), slices.Collect(maps.Keys(t.value.Removing)))
 	slices.Sort(numbers)
@@ -184,6 +185,8 @@ func (c *Controller) nextMoveStep(t *topic, n int32) (next assignment, s zklayou
 	return next, s, ok
 }
 
+// checkMove returns why a move is invalid, or kerr.None. A broker that takes no new replicas may keep the one that it
+// has.
 func (c *Controller) checkMove(m Move, current assignment) (kerr.Code, string) {
 	if m.Replicas == nil {
 		return kerr.NoReassignmentInProgress, fmt.Sprintf("partition %s-%d is not being reassigned", m.Topic, m.Partition)
@@ -205,8 +208,9 @@ func (c *Controller) checkMove(m Move, current assignment) (kerr.Code, string) {
 func (c *Controller) restrictISR(s zklayout.PartitionState, keep []int32) (zklayout.PartitionState, bool) {
 	next := s.Clone()
 	next.ISR = intersect(s.ISR, keep)
-	next.Untrusted = intersect(s.Untrusted, keep)
+	next.Untrusted = intersect(s.Untrusted, keep) // the members of the ISR that may have lost data
 	next.ControllerEpoch = c.role.Epoch
+	// An election is needed only if the ISR has shrunk, and is left without a valid leader.
 	if len(next.ISR) == len(s.ISR) || c.hasValidLeader(next) {
 		next.LeaderEpoch++
 		return next, true

@@ -8,21 +8,24 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/core/share"
 )
 
-// SendTimes knows for each topic when the waiting messages with an id were sent. Queues remember the ids from around
-// those times, since a message may repeat one of them.
+// A queue drops a message whose id repeats that of another message sent at about the same time. A delayed message
+// reaches its queue long after it was sent, so the queue must remember the ids from that time until the message
+// arrives.
+
+// SendTimes holds, for each destination topic, the times at which its waiting messages with an id were sent.
 //
 // It rounds due times up by at most half of the delay, so a topic takes a few entries for each doubling of delays. The
 // zero value is not usable.
 type SendTimes map[string]map[int64]intervals.Set // by topic and rounded due time
 
 const (
-	// sendIntervalMillis is the interval that stands for a send time, so that a stream of messages takes only one.
+	// sendIntervalMillis widens a send time to an interval, so that the times of a steady stream merge into one.
 	sendIntervalMillis = 1000
 	// sendIntervalsMax bounds the intervals of one rounded due time. Beyond it, the closest ones are joined.
 	sendIntervalsMax = 256
 )
 
-// Index takes note of the messages in a page of Topic.
+// Index adds the send times of a page: some consecutive records of Topic, where delayed messages wait.
 func (s SendTimes) Index(page *share.Page) {
 	for i := range page.Records {
 		r := &page.Records[i]
@@ -40,6 +43,7 @@ func (s SendTimes) Index(page *share.Page) {
 			s[string(a.Topic)] = byDue
 		}
 
+		// Round up by setting the low bits: two fewer than the delay has, which adds at most half of the delay.
 		roundedBits := max(bits.Len64(uint64(a.Due-r.Timestamp))-2, 10) // about a second at least
 		due := a.Due | (1<<roundedBits - 1)
 		byDue[due] = withSendTime(byDue[due], max(sent, 0))
@@ -78,8 +82,8 @@ func (s SendTimes) Of(topic string, now int64) intervals.Set {
 
 // DeliveredBefore returns a time such that all messages that were due before it have been delivered.
 func DeliveredBefore(s *Schedule, o *Outbox) int64 {
-	if len(o.pending) > 0 {
+	if len(o.pending) > 0 { // some messages are not known to have arrived
 		return 0
 	}
-	return s.wakeAt
+	return s.wakeAt // the earliest due time of the waiting messages
 }

@@ -18,6 +18,10 @@ import (
 //
 // After a crash in between, the broker starts over, since only step 3 replaces the directories. It must keep the
 // evidence that the machine went down until step 2 is done.
+//
+// A broker's "incarnation" is the data version of a persistent znode, whose value lists the broker's data directories.
+// A leader checks that version in the multi that admits the broker to an ISR. A topic "relaxes flush" if it
+// acknowledges records before they are synced.
 
 // FenceOps returns the multi of step 1. version is the data version of the incarnation znode, -1 if it does not exist.
 func FenceOps(broker int32, former zklayout.Incarnation, version int32) []zklayout.Op {
@@ -31,10 +35,10 @@ func FenceOps(broker int32, former zklayout.Incarnation, version int32) []zklayo
 
 // RegisterOps returns the multi of step 3: version is the data version that step 1 left (0 after a create). It sets
 // reg.Incarnation to the broker's incarnation from then on, version+1.
-func RegisterOps(broker int32, reg *zklayout.Broker, now zklayout.Incarnation, version int32) []zklayout.Op {
+func RegisterOps(broker int32, reg *zklayout.Broker, present zklayout.Incarnation, version int32) []zklayout.Op {
 	reg.Incarnation = int64(version) + 1
 	return []zklayout.Op{
-		zklayout.Set(zklayout.IncarnationPath(broker), zklayout.EncodeIncarnation(now), version),
+		zklayout.Set(zklayout.IncarnationPath(broker), zklayout.EncodeIncarnation(present), version),
 		zklayout.CreateEphemeral(zklayout.BrokerPath(broker), zklayout.EncodeBroker(*reg)),
 	}
 }
@@ -75,9 +79,9 @@ func StateOps(topic string, id zklayout.ID, partition int32, s zklayout.Partitio
 	return append(ops, zklayout.Set(zklayout.StatePath(topic, partition), zklayout.EncodeState(s), version))
 }
 
-// AssignmentCheck returns the operation that a write adds if its reason ChoosesISR. replicas is the partition's
-// assignment at this version of the topic's znode. It returns false if a member of isr is not assigned, and may have
-// deleted its log.
+// AssignmentCheck returns the check that a write needs if it sets the ISR from a comparison of logs: the topic's znode
+// must still have this version, at which replicas is the partition's assignment. It returns false if a member of isr is
+// not assigned, and so may have deleted its log.
 func AssignmentCheck(topic string, replicas []int32, version int32, isr []int32) (zklayout.Op, bool) {
 	assigned := !slices.ContainsFunc(isr, func(b int32) bool { return !slices.Contains(replicas, b) })
 	return zklayout.Check(zklayout.TopicPath(topic), version), assigned

@@ -10,6 +10,11 @@ import (
 	"github.com/vivarium-go/vivarium/zk"
 )
 
+// A binding routes messages from a source exchange to a queue or another exchange. Each binding is a znode, and each
+// gateway routes by its "catalog", a copy of the znodes. So a change writes the znode, and then waits in peers.announce
+// until every gateway's routing has it. A binding's owner (Principal) is the user with whose rights the gateway writes
+// the routed copies.
+
 // resolveBinding looks up both ends of a binding, and checks the user's rights to them. mode is that of the binding's
 // znode, which is ephemeral if the destination is an exclusive queue.
 func (ch *Channel) resolveBinding(ctx context.Context, spec BindingSpec) (_ *topology.Binding, source *topology.Exchange, mode zk.CreateMode, err error) {
@@ -127,6 +132,7 @@ func (c *Connection) storeBinding(ctx context.Context, binding *topology.Binding
 func (ch *Channel) Unbind(ctx context.Context, spec BindingSpec) error {
 	b := ch.c.b
 	return ch.c.do(ctx, func(ctx context.Context) error {
+		// An empty name without a previously declared queue is a NotFound that must not count as success below.
 		if _, err := ch.queueName(spec.Destination); err != nil && !spec.ToExchange {
 			return err
 		}

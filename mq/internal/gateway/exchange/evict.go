@@ -14,6 +14,9 @@ import (
 //  2. A live suspect writes the znode again, which makes the version even.
 //  3. The peer deletes the znode if the version stays odd for suspectTime, or if the suspect is silent on a working
 //     relay for silenceMax.
+//
+// The "relay" carries requests between gateways, through the brokers. An entry is this gateway's cached copy of a
+// znode, and entry.seen is when it was read.
 
 const (
 	// suspectTime is how long a gateway has to make the version of its znode even again, after another has made it odd.
@@ -25,9 +28,11 @@ const (
 // isSuspected reports whether a gateway's znode is between steps 1 and 2.
 func (e *entry) isSuspected() bool { return e.stat.Version%2 == 1 }
 
+// bumpVersion rewrites a gateway's znode to raise its version. That is step 1, or step 2 for this gateway's own znode.
 func (p *peers) bumpVersion(id string, e *entry) error {
 	z := e.Znode
-	if id == p.id { // a gateway of an earlier release drops this field
+	// Reads tells the others which format this gateway reads. A peer of an earlier release drops it in step 1.
+	if id == p.id {
 		z.Reads = topology.Format
 	}
 	_, err := p.znodes.Do(p.ctx, zk.SetOp(p.znodes.Path(topology.GatewaysDir, id), z.Encode(), e.stat.Version))
@@ -85,6 +90,7 @@ func (p *peers) evict(id string) bool {
 		if !p.responds(p.id, step) {
 			relayWorksSince = time.Now()
 		} else if time.Since(relayWorksSince) > silenceMax {
+			// The suspect gets one last request, with a longer timeout.
 			return !p.responds(id, callTimeout) && p.znodes.remove(topology.GatewaysDir, id) == nil
 		}
 	}

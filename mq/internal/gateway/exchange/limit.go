@@ -12,18 +12,23 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/gateway/exchange/topology"
 )
 
+// A shared queue is stored in a topic, to which all gateways append, and the brokers know nothing of its limits. So a
+// gateway measures the queue for each batch. It then either refuses the messages that do not fit (storeWhatFits), or
+// stores all and consumes the oldest under its own login, b.own (dropHead). Only "ready" messages count: those that no
+// consumer holds.
+
 // limiter applies x-max-length and x-max-length-bytes to a shared queue, one batch of messages at a time. Gateways take
 // turns under a lock, because two gateways that each dropped the same excess would lose confirmed messages.
 type limiter struct {
-	waiting []put
-	recheck bool // messages were requeued
+	waiting []put // the next batch: messages, each with a callback for its outcome
+	recheck bool  // messages were requeued
 	running bool
 
 	// These fields belong to the running goroutine. Brokers do not count a queue's bytes, so sizes caches the body
 	// sizes of the last records before the offset sizesEnd.
 	sizes    []int32
 	sizesEnd int64
-	// account counts sizes between two batches. It may be nil.
+	// account charges the memory of sizes to the gateway's budget. It may be nil.
 	account *gateway.Account
 }
 
@@ -136,7 +141,7 @@ func (q *queue) countSizesLocked() {
 	l.closeAccount()
 	if !q.gone {
 		l.account = q.b.budget.CommonAccount()
-		l.account.Charge(4 * cap(l.sizes))
+		l.account.Charge(4 * cap(l.sizes)) // an int32 each
 	}
 }
 
@@ -196,7 +201,7 @@ func (q *queue) storeWhatFits(ctx context.Context, batch []put) (outcomes []erro
 func (q *queue) hasReadyConsumer() bool {
 	q.b.mu.Lock()
 	defer q.b.mu.Unlock()
-	elsewhere := q.consumersLocked()
+	elsewhere := q.consumersLocked() // of all gateways; the loop subtracts the local ones
 	for _, s := range q.sources {
 		elsewhere -= len(s.consumers)
 		if s.hasCreditLocked() {
@@ -221,8 +226,8 @@ func (q *queue) dropHead(ctx context.Context) error {
 			}
 		}
 
-		waitBelow = 0
-		taken, err := q.take(ctx, q.b.own, min(excess, creditWindow))
+		waitBelow = 0                                                 // no more waiting once dropping has begun
+		taken, err := q.take(ctx, q.b.own, min(excess, creditWindow)) // at most a consumer's usual prefetch
 		if len(taken) == 0 {
 			return err
 		}
@@ -235,7 +240,7 @@ func (q *queue) dropHead(ctx context.Context) error {
 // dropExcess drops the messages that were taken from the head, but gives back those that fit after all. The excess can
 // be overestimated, because expired messages count as ready until a fetch skips them.
 func (q *queue) dropExcess(ctx context.Context, taken []*item) error {
-	s := taken[0].s
+	s := taken[0].s // the source that has fetched them, and settles them
 	messages, bytes, err := q.countNewerThan(ctx, taken[len(taken)-1].stored)
 	q.b.mu.Lock()
 	defer q.b.mu.Unlock()
@@ -264,6 +269,7 @@ func (q *queue) dropExcess(ctx context.Context, taken []*item) error {
 // order.
 func (q *queue) countNewerThan(ctx context.Context, head *mq.Message) (messages int, bytes int64, _ error) {
 	ends, err := q.b.own.kafka.ListOffsets(ctx, q.def.Topic, mq.OffsetLatest)
+	// Offsets give no count across several partitions, or across the topics of several priorities.
 	if err != nil || len(ends) > 1 || q.options().Levels() > 1 {
 		return q.measure(ctx)
 	}

@@ -15,7 +15,7 @@ import (
 // exclusive queues, direct replies, dead letters, and the copies that the gateway writes with the right of a binding's
 // creator.
 type quotaMeter struct {
-	*session
+	*session   // has the mutex
 	kafka      *mq.Client
 	users      *userPool
 	configured []mq.Quota // as last read from the brokers
@@ -46,6 +46,7 @@ func (m *quotaMeter) chargeLocked(u *user, until *time.Time, key string, bytes i
 	if len(m.configured) == 0 {
 		return
 	}
+	// Both lists go from the most specific to the least: the name, the default, and a quota without that part.
 	users := []string{cmp.Or(u.key.name, "ANONYMOUS"), mq.QuotaDefault, ""}
 	clients := []string{u.kafka.Config().ClientID, mq.QuotaDefault, ""}
 	rate, best := 0.0, len(users)*len(clients)
@@ -58,7 +59,10 @@ func (m *quotaMeter) chargeLocked(u *user, until *time.Time, key string, bytes i
 		}
 	}
 	if rate > 0 {
-		*until = time.Now().Add(max(time.Until(*until), -quotaBurst) + time.Duration(min(float64(bytes)/rate, 3600)*float64(time.Second)))
+		now := time.Now()
+		debt := max(time.Until(*until), -quotaBurst) // negative: quota that the user has saved up
+		cost := time.Duration(min(float64(bytes)/rate, time.Hour.Seconds()) * float64(time.Second))
+		*until = now.Add(debt + cost)
 	}
 }
 

@@ -22,35 +22,35 @@ type topicAdmin struct {
 // deleteFinished is the setting with which a topic keeps exactly the messages that are not acknowledged.
 const deleteFinished = "queue.delete.finished"
 
-// topicSettings appends the settings that every topic of the gateways needs to a copy of further.
-func topicSettings(further []mq.ConfigChange) []mq.ConfigChange {
-	return append(slices.Clip(further),
+// topicSettings appends the settings that every topic of the gateways needs to a copy of extra.
+func topicSettings(extra []mq.ConfigChange) []mq.ConfigChange {
+	return append(slices.Clip(extra),
 		mq.ConfigChange{Name: "max.message.bytes", Value: strconv.Itoa(recordBytesMax + 4*textBytesMax)},
 		mq.ConfigChange{Name: deleteFinished, Value: "true"})
 }
 
 // newTopic describes a topic with one partition and the topicSettings.
-func newTopic(name string, further []mq.ConfigChange) mq.TopicSpec {
+func newTopic(name string, extra []mq.ConfigChange) mq.TopicSpec {
 	configs := map[string]string{"retention.bytes": "-1", "cleanup.policy": "delete"} // whatever the brokers' defaults are
-	for _, setting := range topicSettings(further) {
+	for _, setting := range topicSettings(extra) {
 		configs[setting.Name] = setting.Value
 	}
 	return mq.TopicSpec{Name: name, Partitions: 1, Configs: configs}
 }
 
 // ensure creates a topic as u, or gives the topicSettings to a topic that exists.
-func (t *topicAdmin) ensure(ctx context.Context, u *user, topic string, further ...mq.ConfigChange) error {
+func (t *topicAdmin) ensure(ctx context.Context, u *user, topic string, extra ...mq.ConfigChange) error {
 	exists, err := t.exists(ctx, topic)
 	if err != nil {
 		return err
 	}
 	if exists {
 		// A broker may still describe a topic that has just been deleted.
-		if err := t.kafka.AlterTopicConfigs(ctx, topic, topicSettings(further)...); !errors.Is(err, mq.ErrUnknownTopicOrPartition) {
+		if err := t.kafka.AlterTopicConfigs(ctx, topic, topicSettings(extra)...); !errors.Is(err, mq.ErrUnknownTopicOrPartition) {
 			return err
 		}
 	}
-	return t.znodes.CreateTopic(ctx, u.kafka, newTopic(topic, further))
+	return t.znodes.CreateTopic(ctx, u.kafka, newTopic(topic, extra))
 }
 
 func (t *topicAdmin) exists(ctx context.Context, topic string) (bool, error) {
@@ -65,7 +65,8 @@ func (t *topicAdmin) settingIsOn(ctx context.Context, topic, name string) (bool,
 	return on, gateway.Ignore(err, mq.ErrUnknownTopicOrPartition)
 }
 
-// intact asks one broker which of some topics have the setting deleteFinished. After a failure it returns none.
+// intact returns those of the topics that still exist with deleteFinished on, so that the caller need not check them
+// one by one. It sends a single request, and after a failure it returns none.
 func (t *topicAdmin) intact(ctx context.Context, topics []string) (intact []string) {
 	ctx, cancel := context.WithTimeout(ctx, time.Second)
 	defer cancel()

@@ -52,7 +52,7 @@ func (s *sessionWatch) tickDisconnected() {
 // broker's metadata lacks this broker, and isolated that a stalled disk has cut the broker off from ZooKeeper.
 func (s *sessionWatch) update(unlisted, isolated bool) (changed bool) {
 	timedOut := s.unconfirmed > Ticks(s.timeout)
-	replaced := unlisted && s.unconfirmed >= stuckTicks
+	replaced := unlisted && s.unconfirmed >= stuckTicks // a second sign of trouble shortens the wait to stuckTicks
 	lapsed := timedOut || replaced || isolated
 	changed = lapsed != s.lapsed
 	s.lapsed = lapsed
@@ -70,11 +70,11 @@ func (s *sessionWatch) confirm(session *zksession.Session) {
 
 // checkSession reports whether the session has lapsed or has been renewed. session is nil unless the broker is
 // registered. The client notices a silent ensemble late, so any other sign of trouble makes the watchdog send a
-// request.
+// request. One such sign is probing: the watchdog has just begun to probe its links to other brokers.
 func (w *Watchdog) checkSession(img *metadata.Image, session *zksession.Session, probing bool) (changed bool) {
 	s := &w.session
 	if session == nil || session.ZK.State() != zk.StateConnected {
-		if w.reportedIn != nil { // a broker that is starting leads nothing
+		if w.reportedIn != nil { // nil before the first health report: the broker is starting, and leads nothing
 			s.tickDisconnected()
 		}
 	} else if s.tickConnected() {

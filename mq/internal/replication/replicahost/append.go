@@ -20,6 +20,9 @@ import (
 //  4. finishAppend tells the core, queues the response, and wakes the followers. acknowledge.go sends the response.
 //
 // Invariant: the done function of each append is called exactly once.
+//
+// The "core" is the replica's state machine (package replicastate), which does no I/O. drainLocked collects its effects
+// under the mutex, and carryOut performs them afterwards. A "watcher" is a fetch that waits for records.
 
 // Values of a producer's acks.
 const (
@@ -46,8 +49,8 @@ func (p *Replica) Append(records []byte, budget *codec.Budget, acks int16, done 
 	p.appendInspected(anyEpoch, in, acks, done)
 }
 
-// AppendAlone implements backend.Partition. It responds to the waiting followers on the caller's goroutine, instead of
-// waking theirs.
+// AppendAlone implements backend.Partition. It is Append for an otherwise idle broker, and responds to the waiting
+// followers on the caller's goroutine, instead of waking theirs.
 func (p *Replica) AppendAlone(records []byte, budget *codec.Budget, acks int16, done func(backend.AppendResult)) {
 	p.directAppends.Add(1)
 	p.Append(records, budget, acks, done)
@@ -92,13 +95,13 @@ func (p *Replica) appendToLog(epoch int32, in partition.Inspected) (partition.Ap
 // appendWith calls change between the core's BeginAppend and EndAppend.
 func (p *Replica) appendWith(epoch int32, acks int16, change func(epoch int32) (partition.Appended, error), done func(backend.AppendResult)) {
 	p.shared.pace.Wrote()
-	if p.skipsHungDisk() { // the connection may carry records for other directories
+	if p.skipsHungDisk() { // do not block: the connection may carry records for healthy directories too
 		p.traffic.produced(kerr.KafkaStorageError)
 		done(refused(kerr.KafkaStorageError))
 		return
 	}
 
-	p.shared.backupPause.wait()
+	p.shared.backupPause.wait() // blocks while a backup chooses its offsets
 	p.lockLog()
 	p.mu.Lock()
 	if p.mu.closed {
@@ -112,7 +115,7 @@ func (p *Replica) appendWith(epoch int32, acks int16, change func(epoch int32) (
 	p.mu.Unlock()
 	if code != kerr.None {
 		p.unlockLog()
-		if code == replicastate.Busy {
+		if code == replicastate.Busy { // not a code of Kafka's, so the client gets one that it retries
 			code = kerr.NotLeaderOrFollower
 		}
 		p.traffic.produced(code)
@@ -164,7 +167,7 @@ func (p *Replica) finishAppend(epoch int32, a partition.Appended, err error, ack
 			p.queueAckLocked(epoch, a.NextOffset, acks, ackWaiter{done, res})
 		}
 		for _, w := range p.mu.watchers {
-			if w.follower && p.directAppends.Load() == 0 {
+			if w.follower && p.directAppends.Load() == 0 { // otherwise a running AppendAlone serves the followers
 				w.w.Wake()
 			}
 		}

@@ -12,6 +12,10 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/storage/partition"
 )
 
+// This file serves the requests about a partition's offsets: ListOffsets, OffsetForLeaderEpoch and DeleteRecords.
+// p.mu.core is the replica's state machine, which knows the role and the high watermark. currentEpoch is the leader
+// epoch that the client believes to be current, or -1.
+
 // ListOffset implements backend.Leader. at is a timestamp or one of the backend.Offset constants. follower says that
 // another replica asks, and committed that the client reads only committed transactions.
 func (p *Replica) ListOffset(currentEpoch int32, at int64, follower, committed bool) backend.ListedOffset {
@@ -34,7 +38,7 @@ func (p *Replica) ListOffset(currentEpoch int32, at int64, follower, committed b
 	switch {
 	case code != kerr.None:
 		out.Code = code
-		p.rereadIfStale(code)
+		p.rereadIfStale(code) // if the client knows a newer epoch, read the partition's state from ZooKeeper again
 		return out
 	case at == backend.OffsetEarliest, at == backend.OffsetEarliestLocal:
 		out.Offset = p.log.LogStart()
@@ -44,7 +48,7 @@ func (p *Replica) ListOffset(currentEpoch int32, at int64, follower, committed b
 		out.Offset = end
 		out.LeaderEpoch = epoch
 		return out
-	case at == backend.OffsetLatestTiered, at == backend.OffsetPendingUpload:
+	case at == backend.OffsetLatestTiered, at == backend.OffsetPendingUpload: // there is no tiered storage
 		return out
 	case !known: // a new leader's high watermark may still be below its predecessor's
 		out.Code = kerr.OffsetNotAvailable
@@ -68,7 +72,7 @@ func (p *Replica) ListOffset(currentEpoch int32, at int64, follower, committed b
 	return out
 }
 
-// LogEnd implements backend.Leader.
+// LogEnd implements backend.Leader. It returns the log end offset and the last record's epoch, also on a follower.
 func (p *Replica) LogEnd() backend.ListedOffset {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -87,9 +91,9 @@ func (p *Replica) searchByTime(at, upTo int64) (partition.Found, bool, error) {
 	return p.log.Reader.OffsetForTimestamp(at, upTo)
 }
 
-// EpochEnd implements backend.Leader.
+// EpochEnd implements backend.Leader. It serves OffsetForLeaderEpoch, and returns an epoch with its end offset.
 func (p *Replica) EpochEnd(currentEpoch, asked int32) (kerr.Code, int32, int64) {
-	p.lockInRole()
+	p.lockInRole() // locks p.mu, once a new leader's log knows where the earlier epochs ended
 	defer p.mu.Unlock()
 	if p.mu.closed {
 		return kerr.NotLeaderOrFollower, -1, -1
@@ -97,10 +101,10 @@ func (p *Replica) EpochEnd(currentEpoch, asked int32) (kerr.Code, int32, int64) 
 	return p.mu.core.OffsetForEpoch(currentEpoch, asked)
 }
 
-// Gaps implements backend.Leader.
+// Gaps implements backend.Leader. It returns the offsets whose records are missing from the middle of the log.
 func (p *Replica) Gaps() intervals.Set { return p.log.Thinner.Gaps() }
 
-// DeletionCost implements backend.Leader.
+// DeletionCost implements backend.Leader. It estimates how many bytes DeleteRecords would cause to be written.
 func (p *Replica) DeletionCost(offset int64) int64 { return p.log.Eraser.Cost(offset) }
 
 // DeleteRecords implements backend.Leader. An offset of -1 stands for the high watermark.
@@ -141,7 +145,7 @@ func (p *Replica) DeleteRecords(offset int64) (int64, kerr.Code) {
 // fetch response.
 const deletedPause = 10 * time.Millisecond
 
-// AwaitDeleted implements backend.Leader.
+// AwaitDeleted implements backend.Leader. It waits until the ISR has also deleted the records before logStart.
 func (p *Replica) AwaitDeleted(ctx context.Context, logStart int64) kerr.Code {
 	for {
 		p.mu.Lock()

@@ -10,6 +10,10 @@ import (
 	"github.com/vivarium-go/vivarium/wal/vfs"
 )
 
+// Every method that changes a file or a directory calls noteChange. That lets the coalescer skip a sync if nothing has
+// changed since it last synced the whole file system. Such a sync covers only the files that volume.holds: an operator
+// may have mounted another file system below the root.
+
 // FS is vfs.OS for the files below one directory. Directory syncs, and the first sync of a new file or of one that the
 // last process wrote, are coalesced when many wait. All other syncs follow a log's normal appends, and begin at once.
 //
@@ -17,8 +21,8 @@ import (
 type FS struct {
 	vfs.FS
 	ancestors map[string]bool // the directories above the root
-	volume    volume
-	coalescer *rounds // replaces many concurrent syncs with one sync of the file system
+	volume    volume          // the file system of the root
+	coalescer *rounds         // replaces many concurrent syncs with one sync of the file system
 }
 
 // Open returns the FS for a directory that is durable, as are its ancestors.

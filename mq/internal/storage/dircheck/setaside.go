@@ -14,10 +14,11 @@ import (
 	"github.com/vivarium-go/vivarium/wal/vfs"
 )
 
-// checkSetAside checks the tails of logs that a follower has given up: files of record batches, one after the other.
+// checkSetAside checks the files in which a follower has saved the tails that it truncated from its logs. Each file is
+// a sequence of record batches.
 func (c *checker) checkSetAside() {
 	dir := filepath.Join(c.root, setAsideDir)
-	if !c.overlapsScope(dir) {
+	if !c.overlapsScope(dir) { // the user has asked only for another part of the data directory
 		return
 	}
 	for _, name := range c.list(vfs.OS, dir, func(name string) bool { return strings.HasSuffix(name, ".log") }) {

@@ -15,6 +15,10 @@ import (
 	"github.com/vivarium-go/vivarium/wal/vfs"
 )
 
+// A restore from a backup calls BeginRestore, writes the logs, and calls Finish and Commit; after a failure it calls
+// Discard. "Foreign" files are those that no broker writes. sweep.Dir removes the files that its callback selects, and
+// then the directory if that is empty.
+
 // restoringFile exists in a directory until its restore has finished. No broker starts on such a directory.
 const restoringFile = "restoring"
 
@@ -86,7 +90,8 @@ func (r *Restoring) removeTopic(topic zklayout.ID) error {
 	return r.d.RemoveTopicIfEmpty(topic)
 }
 
-// Finish writes the files that a broker leaves beside its logs when it ends gracefully.
+// Finish writes the files that a broker leaves beside its logs when it ends gracefully. id is the directory's id, ends
+// become the partitions' high watermarks, and names has the topics' names by their ids.
 func (r *Restoring) Finish(broker int32, id zklayout.ID, cluster string, ends []partition.Offset, names map[zklayout.ID]string) error {
 	d := r.d
 	d.id = identity{Version: 1, Broker: broker, Directory: id, Cluster: cluster}

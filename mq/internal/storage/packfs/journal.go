@@ -15,6 +15,9 @@ import (
 //  1. append writes a change before the change is applied in memory.
 //  2. When the journal is twice as large as the directories, trim appends a snapshot of each.
 //  3. trim syncs the snapshots, and then deletes the segments before them.
+//
+// A directory is "packed" while its files exist only in memory and in the journal. Once it is "unpacked" into real
+// files, a "drop" record says that it has left the journal. A "key" is a record's number in the journal.
 
 // recordBytes is about what package wal adds to a record.
 const recordBytes = 28
@@ -33,8 +36,8 @@ type journal struct {
 
 	ioMu ioMutex
 	buf  []byte
-	// pendingDrops are unpacked directories whose drop has yet to be written. That must precede the next record, which
-	// may create one of them anew.
+	// pendingDrops are the unpacked directories whose drop records are not written yet. Those records must precede any
+	// other, which might create one of the directories anew.
 	pendingDrops []string
 }
 
@@ -77,7 +80,7 @@ func (j *journal) forget(dir string) {
 	j.ioMu.lock()
 	defer j.ioMu.unlock()
 	j.pendingDrops = append(j.pendingDrops, dir)
-	_ = j.writeDrops() // the next record reports it
+	_ = j.writeDrops() // the next append tries again, and reports a failure
 }
 
 // flush writes the pending drops, and syncs the journal.
@@ -120,7 +123,8 @@ func (f *FS) trim() {
 }
 
 // rewrite appends every directory anew, and deletes the segments that lie below the key keep. If a directory cannot be
-// appended, the segments that it and the later ones need stay. The caller has set rewriting.
+// appended, the segments that it and the later ones need stay. The caller has set rewriting. pace is called with the
+// size of each directory, and may delay or end the work.
 func (f *FS) rewrite(keep uint64, pace func(bytes int) error) error {
 	j := &f.journal
 	f.mu.Lock()

@@ -15,7 +15,7 @@ func (p *Partition) shut() (l *wal.Log, ok bool) {
 	defer p.store.compactMu.unlock()
 	p.store.openMu.lock() // waits for a goroutine that is opening the log
 	defer p.store.openMu.unlock()
-	p.Integrity.damageMu.lock()
+	p.Integrity.damageMu.lock() // waits for a goroutine that is recording damage
 	defer p.Integrity.damageMu.unlock()
 	p.cursors.close()
 	return p.store.log.Load(), true
@@ -35,7 +35,7 @@ func (p *Partition) Close() error {
 		}
 	}
 
-	if failed != nil || !p.store.dirty.Load() {
+	if failed != nil || !p.store.dirty.Load() { // not dirty: the log has not changed since the meta file was written
 		return failed
 	}
 	if err := p.Checkpoints.writeAtClose(); err != nil {
@@ -49,8 +49,9 @@ func (p *Partition) Close() error {
 	if err := vfs.WriteFile(p.store.cfg.FS, p.store.dir.path(metaFile), m.encode()); err != nil {
 		return err
 	}
-	// newFile lets Open derive a torn meta file (first_meta.go). Its removal needs no sync: while it exists, the meta
-	// file differs from the derived one only in the dirty flag and the end.
+	// A new partition's first meta file is not synced, and the marker newFile tells Open to assume the initial values
+	// if that file is torn. The marker's removal needs no sync: while it exists, the meta file differs from those
+	// values only in the dirty flag and the end.
 	return removeFile(p.store.cfg.FS, p.store.dir.path(newFile))
 }
 

@@ -18,6 +18,9 @@ import (
 //  1. hasDead finds out whether a copy is needed.
 //  2. copyTo writes stubs, which are batches without their records, for each producer's last dead batches.
 //  3. copyTo appends the live batches.
+//
+// A "marker" is the control batch that ends a transaction. The copy is a wal.Replacement: new contents for some sealed
+// segments, which are swapped in atomically.
 
 // A segment is copied into headPieces smaller ones, of headPieceMin bytes at least. When the log start moves on by
 // small steps, only one of those is copied again.
@@ -59,23 +62,23 @@ func retainRecords(h *batch.Header, b []byte, keep func(*batch.Record) bool) ([]
 		return b, false
 	}
 
-	use := batch.None
+	compression := batch.None
 	if n > 0 && h.Codec() != batch.None {
 		packed, err := codec.Compress(nil, records, h.Codec(), 0)
 		if smaller := err == nil && len(packed) < len(records); smaller {
-			use = h.Codec()
+			compression = h.Codec()
 			records = packed
 		}
 	}
-	return batch.AppendReduced(nil, *h, records, use, n, latest), true
+	return batch.AppendReduced(nil, *h, records, compression, n, latest), true
 }
 
 // logHead is the segments of a log that begin below the log start.
 type logHead struct {
 	log    *wal.Log
 	start  int64
-	budget packfs.Budget
-	closed func() bool // reports whether the work must be given up
+	budget packfs.Budget // paces the I/O, and reserves disk space
+	closed func() bool   // reports whether the work must be given up
 }
 
 // hasDead reports whether the segments hold records below the log start.
@@ -94,7 +97,7 @@ func (head logHead) hasDead() (dead bool, err error) {
 // them.
 func replaceHead(l *wal.Log, start int64) (r *wal.Replacement, err error) {
 	all := l.Segments()
-	n := len(all)
+	n := len(all) // how many segments begin below start
 	if i := slices.IndexFunc(all, func(s wal.SegmentInfo) bool { return int64(s.First) >= start }); i >= 0 {
 		n = i
 	}
@@ -166,7 +169,8 @@ func (head logHead) copyTo(r *wal.Replacement, stubs *stubs) error {
 	return writeStubsOnce() // all batches may have been dead
 }
 
-// stubsMax is how many batches of a producer stay below the log start: those of its window, each with a marker.
+// stubsMax is how many batches of a producer stay below the log start: the last windowLen, by which the log recognizes
+// retries, and a marker for each.
 const stubsMax = 2 * windowLen
 
 // stubs collects the emptied batches that stay below the log start, for a replay after a truncation or a lost
@@ -200,7 +204,7 @@ func (s *stubs) see(h *batch.Header, rec wal.Record) {
 	rec.Payload = bytes.Clone(rec.Payload)
 	s.last = &rec
 	q := s.producers[h.ProducerID]
-	if q == nil {
+	if q == nil { // the batch has no producer that the log remembers
 		return
 	}
 	if len(q.recent) == stubsMax {

@@ -17,9 +17,14 @@ import (
 //  1. The wal recovers its segments, and syncs them.
 //  2. rebuild replays the batches, from the newest checkpoint that matches the log.
 //  3. recover removes what the other files say about higher offsets.
+//
+// A "state" is the result of applying the log's batches in order: the producers, transactions and leader epochs. A
+// checkpoint is a saved state. The "inherited" producers are those of the batches that were deleted below some offset,
+// and have a file of their own.
 
 // recover opens the log and rebuilds the state from it. Only Open calls it.
 func (p *Partition) recover() (err error) {
+	// The steps below share one listing of the directory.
 	if p.store.dir.listing, err = p.store.cfg.FS.ReadDir(p.store.cfg.Dir); err != nil {
 		return err
 	}
@@ -46,7 +51,8 @@ func (p *Partition) recover() (err error) {
 	}
 	p.store.cfg.Logger.Debug("partition recovered", "dir", p.store.cfg.Dir, "start", logStart, "end", st.end)
 	if st.end < logStart {
-		// The topic relaxes flush, and the log start was raised into a tail that is now lost. No record is left.
+		// The topic does not sync every append, and the log start was raised into a tail that is now lost. No record is
+		// left.
 		if err := l.Reset(uint64(logStart)); err != nil {
 			return err
 		}
@@ -63,7 +69,7 @@ func (p *Partition) recover() (err error) {
 		return err
 	}
 
-	if p.Checkpoints.files.newestEnd != st.end {
+	if p.Checkpoints.files.newestEnd != st.end { // no checkpoint covers the tail, so the next start may replay it again
 		p.Checkpoints.recoveryBytes.Store(l.Size())
 	}
 	p.adopt(st, logStart)
@@ -90,8 +96,8 @@ func (p *Partition) recoverEmpty(l *wal.Log) error {
 	}
 
 	st := p.store.newState(end)
-	if before := p.store.dir.loadInherited(); before.below == end {
-		st.inherit(before)
+	if inherited := p.store.dir.loadInherited(); inherited.below == end {
+		st.inherit(inherited)
 	}
 	p.adopt(st, end)
 	return nil
@@ -104,16 +110,16 @@ func (cp *Checkpointer) rebuild(l *wal.Log, first, end int64) (*state, error) {
 
 	// The producers of deleted batches come from a file (producers_inherit.go), and are added when the replay reaches
 	// that file's offset. The file is outdated if the checkpoint is newer, or if later batches have been deleted too.
-	before := cp.store.dir.loadInherited()
+	inherited := cp.store.dir.loadInherited()
 	fromScratch := st.lastBatchOffset < 0
-	current := before.below >= st.end || (fromScratch && before.below >= cp.store.meta.logStart)
-	if len(before.producers) > 0 && current {
-		if err := replay(l, st, min(before.below, end)); err != nil {
+	current := inherited.below >= st.end || (fromScratch && inherited.below >= cp.store.meta.logStart)
+	if len(inherited.producers) > 0 && current {
+		if err := replay(l, st, min(inherited.below, end)); err != nil {
 			return st, err
 		}
-		logEndsEarlier := before.below >= end && before.below > st.end
+		logEndsEarlier := inherited.below >= end && inherited.below > st.end
 		if !logEndsEarlier {
-			st.inherit(before)
+			st.inherit(inherited)
 		}
 	}
 	return st, replay(l, st, end)

@@ -28,7 +28,7 @@ type Thinner struct {
 	live        *liveState
 	checkpoints *Checkpointer
 	cursors     *cursorCache
-	pins        *pinSet
+	pins        *pinSet // held by backups, which need the log unchanged
 	lastStable  func(hw int64) int64
 
 	gaps      atomic.Pointer[intervals.Set] // as of the last pass; nil unless that was a leader's
@@ -63,9 +63,9 @@ func (th *Thinner) Gaps() intervals.Set {
 // ThinPass is one attempt to thin a log. After an error or a crash the log is either unchanged or thinned.
 type ThinPass struct {
 	th         *Thinner
-	budget     packfs.Budget
-	generation uint64 // of the log
-	stableEnd  int64  // the last stable offset at Begin
+	budget     packfs.Budget // paces the I/O, and reserves disk space
+	generation uint64        // of the log at Begin; each truncation or move raises it
+	stableEnd  int64         // the last stable offset at Begin
 
 	log       *wal.Log
 	limit     int64 // the batches from this offset on stay as they are
@@ -107,8 +107,9 @@ func (p *ThinPass) AsLeader(unneeded intervals.Set) (rewritten bool, err error) 
 	})
 }
 
-// AsFollower rewrites a run of segments that have records in the leader's gaps. It removes only records that finished
-// confirms as unneeded, and calls finished only if it has found such a segment. If it returns true, more may be left.
+// AsFollower rewrites a run of segments that have records in the leader's gaps. As a safeguard it removes only offsets
+// that the callback finished also returns as unneeded. It calls finished only if it has found such a segment. If
+// AsFollower returns true, more may be left.
 func (p *ThinPass) AsFollower(gaps intervals.Set, finished func() intervals.Set) (rewritten bool, err error) {
 	p.th.gaps.Store(nil)
 	hasRemovable := func(s thinSegment) bool { return s.freed > 0 }
@@ -213,6 +214,7 @@ func chooseRun(segments []thinSegment, selected func(thinSegment) bool, freedMin
 		written += s.Bytes - s.freed
 	}
 
+	// Merge a small predecessor too, if that at most doubles what is read.
 	if first > 0 && small(segments[first-1]) && segments[first-1].Bytes <= read {
 		first--
 	}
@@ -322,6 +324,7 @@ func (th *Thinner) pruneTimeIndex(within Range, bytes int64) {
 	first, _ := slices.BinarySearchFunc(st.timeIndex, within.From, byOffset)
 	end, _ := slices.BinarySearchFunc(st.timeIndex, within.End, byOffset)
 
+	// The index needs one entry for every indexEvery bytes.
 	stride := max((end-first)/int(bytes/st.indexEvery+1), 1)
 	var kept []indexEntry
 	for i := first; i < end; i += stride {

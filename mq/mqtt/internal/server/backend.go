@@ -22,6 +22,9 @@ import (
 	"github.com/vivarium-go/vivarium/zk"
 )
 
+// A "fence" is an ephemeral znode with a unique name, which a connection holds while it owns an MQTT session. Another
+// connection with the same client id writes to the fence to ask for the session, so the backend watches all fences.
+
 const (
 	// stepTimeout bounds one operation on the cluster, whether a client waits for it or it runs in the background.
 	stepTimeout = 10 * time.Second
@@ -51,7 +54,7 @@ type backend struct {
 	store    store         // the znodes
 	dates    dates         // the local and the ensemble's clock
 	resync   chan struct{} // capacity 1: watch events for fences may have been missed
-	releases releases
+	releases releases      // which releases the brokers and the other gateways run
 
 	kafka          *mq.Client
 	clusterID      string
@@ -64,8 +67,8 @@ type backend struct {
 	retained *retained // the copy of the retained messages
 	resends  resends   // reads unacknowledged messages again for resumed sessions
 
-	queues       queues // counts the memory for output to clients
-	stored       storedSizes
+	queues       queues       // counts the memory for output to clients
+	stored       storedSizes  // the size of each stored session
 	largePackets atomic.Int64 // how many incoming packets have memory reserved
 
 	mu struct {
@@ -88,6 +91,7 @@ func newBackend(g *Gateway) *backend {
 		b.stored.set(name, bytes)
 		b.feed.indexSession(name, state)
 	}
+	// A test may have attached a simulated clock to the network.
 	b.dates.local = clock.New(memnet.Attached[clock.Machines](g.cfg.Endpoint.Network)[0], g.log)
 	b.dates.implausible = map[string]implausibleDate{}
 	return b

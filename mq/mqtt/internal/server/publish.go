@@ -18,6 +18,11 @@ import (
 //  1. admit applies flow control, and appends a publication of QoS 1 or 2 to the connection's acks.
 //  2. publish checks the rights, and writes the record with send or, for QoS 2 in a stored session, with writeOnce.
 //  3. finish records the outcome, and acknowledges the finished publications at the head of acks.
+//
+// A publication with the retain flag is "staged": it waits until it has been stored as a retained message, and the
+// client's later publications wait behind it. A "sequence id" is a record's place in the sequence of an idempotent
+// producer. writeOnce saves it in the session before the write, so that brokers append the record only once, whichever
+// gateway gets a retransmission.
 
 const (
 	// receiveMax and pendingBytesMax bound a client's publications that are not yet replicated. Beyond them the gateway
@@ -42,7 +47,8 @@ type publication struct {
 	code     packet.ReasonCode
 }
 
-// recordSize returns an upper bound for the size of a record in a batch.
+// recordSize returns an upper bound for the size of a record in a batch. Its constants cover the framing of the record
+// and of each header.
 func recordSize(r *mq.Record) int {
 	size := 128 + len(r.Key) + len(r.Value)
 	for _, h := range r.Headers {
@@ -64,7 +70,7 @@ func (c *conn) publish(p *packet.Publish) error {
 
 	alreadyWritten := repeated && sequenceID == nil
 	switch {
-	case alreadyWritten, isBridgeState(p.Topic):
+	case alreadyWritten, isBridgeState(p.Topic): // a Mosquitto bridge would be disconnected if its status were refused
 		err = errDiscarded
 	case !c.may(Publish, p.Topic): // a retransmission is checked too, since it may name another topic
 		err = refusal(packet.NotAuthorized, "the client may not publish to %.200q", p.Topic)
@@ -272,6 +278,7 @@ func (pub *publication) finish(err error) {
 		c.mu.pendingBytes -= pub.size
 	}
 	wake.Up(c.wakeReader)
+	// In both cases nothing was written, so the next packet with this id must count as new.
 	if pub.qos == 2 && (refused != nil || errors.Is(err, errVoidSequenceID)) {
 		c.mu.session.Forget(pub.id)
 	}

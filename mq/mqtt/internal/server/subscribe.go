@@ -17,6 +17,11 @@ import (
 //  2. It pauses the client's deliveries, and adds each permitted filter to the session and the feed.
 //  3. It waits until the gateway's copy of the retained messages is current.
 //  4. It queues the SUBACK, which is sent once the session is saved, and resumes the deliveries.
+//
+// The "feed" reads the logs of publications, and offers each record to the matching clients. Its "tail" is the reader
+// for the clients that have caught up. A shared subscription ($share/…) gets its messages from a queue instead; all
+// others are "plain". Retained messages have a log of their own, and Subscription.Retained is the range of that log
+// which the client has yet to get.
 
 // storedFilterBytesMax bounds the subscriptions of a stored session, because the whole session must fit one znode.
 const storedFilterBytesMax = 512 << 10
@@ -31,7 +36,7 @@ func (c *conn) subscribe(p *packet.Subscribe) error {
 		return err
 	}
 	ends := c.b.feed.ends.find()
-	from, epochs := c.b.feed.subscriptionStart(ends)
+	from, epochs := c.b.feed.subscriptionStart(ends) // leader epochs stand in for the ends that are unknown
 	if c.hasPassed(from) {
 		from = nil
 	}
@@ -63,7 +68,7 @@ func (c *conn) subscribe(p *packet.Subscribe) error {
 			continue
 		}
 
-		ack.Codes[i] = packet.ReasonCode(sub.QoS)
+		ack.Codes[i] = packet.ReasonCode(sub.QoS) // the code of a success is the granted QoS
 		if !isShared(sub.Filter) {
 			awaiting = append(awaiting, sub)
 		}
@@ -87,7 +92,7 @@ func (c *conn) subscriptionOf(asked packet.Subscription, ids []uint32) *session.
 	sub := &session.Subscription{
 		Filter:            asked.Filter,
 		QoS:               asked.QoS,
-		NoLocal:           asked.NoLocal || c.bridge,
+		NoLocal:           asked.NoLocal || c.bridge, // a bridge is another broker, which wants no echoes
 		RetainAsPublished: asked.RetainAsPublished || c.bridge,
 	}
 	if len(ids) > 0 {
@@ -96,7 +101,8 @@ func (c *conn) subscriptionOf(asked packet.Subscription, ids []uint32) *session.
 	return sub
 }
 
-// pauseDeliveries stops sending messages to the client, and returns the Backlog for its new subscriptions.
+// pauseDeliveries stops sending messages to the client. It returns the offsets at which the client's backlog ends, or
+// nil if the client can have none.
 func (c *conn) pauseDeliveries(ends session.Offsets) session.Offsets {
 	f := c.b.feed
 	f.mu.Lock()
@@ -217,7 +223,7 @@ func (c *conn) attach(id string, sub *session.Subscription) {
 	}
 	c.mu.shares[sub.Filter] = s
 	c.mu.Unlock()
-	if old != nil && old != s { // an operator has deleted its znode
+	if old != nil && old != s { // an operator has deleted the old shared subscription's znode
 		old.detach(c)
 	}
 }
