@@ -31,7 +31,7 @@ func (cfg *ClientConfig) cure(err error) string {
 	}
 
 	const reach = "check that the brokers run, and that this machine reaches their addresses"
-	if cfg.protocolHint(err) == "" {
+	if cfg.protocolHint(err) == "" { // the broker has neither hung up nor sent garbage
 		return reach
 	}
 

@@ -54,7 +54,8 @@ func (r *offsetRenewal) lapsed(retention time.Duration) bool {
 func (c *Consumer) renew(r *offsetRenewal) {
 	coordinator := &c.group.coordinator
 	r.due = nil
-	if len(c.cfg.Partitions) == 0 && !coordinator.expiresOffsets.Load() {
+	joinsGroup := len(c.cfg.Partitions) == 0
+	if joinsGroup && !coordinator.expiresOffsets.Load() { // the membership alone keeps the offsets
 		return
 	}
 
@@ -68,6 +69,7 @@ func (c *Consumer) renew(r *offsetRenewal) {
 
 	wait := renewalPeriod(coordinator.retentionOrAssumed())
 	r.seen = seen
+	// A renewal that a rebalance or Close has interrupted does not count as a failure.
 	if err == nil || isRebalanceError(err) || c.untilClose.Err() != nil {
 		r.failures = 0
 		r.due = time.After(wait)
@@ -94,7 +96,7 @@ func (c *Consumer) recommit(ctx context.Context, r *offsetRenewal) (map[TopicPar
 	}
 	defer c.unlockCommits()
 
-	generation, member := c.group.membership() // before the offsets, as in commit
+	generation, member := c.group.membership() // read first: the offsets must not be committed in a later generation
 	partitions := c.committedPartitions()
 	if len(partitions) == 0 {
 		return nil, nil
@@ -108,12 +110,14 @@ func (c *Consumer) recommit(ctx context.Context, r *offsetRenewal) (map[TopicPar
 		return nil, err
 	}
 
+	// renewed repeats the offsets that the coordinator still has. restored replaces expired ones by the consumer's last
+	// commit. One request cannot hold both kinds.
 	var renewed, restored []commitItem
 	lapsed := r.lapsed(c.group.coordinator.retentionOrAssumed())
 	c.mu.Lock()
 	for _, tp := range partitions {
 		pp := c.mu.partitions[tp]
-		if pp == nil || !ids.match(pp) {
+		if pp == nil || !ids.match(pp) { // the partition was revoked, or its topic has another id now
 			continue
 		}
 		offset, exists := stored[tp]

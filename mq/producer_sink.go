@@ -41,7 +41,7 @@ type producerSink struct {
 type sinkItem struct {
 	pp      *producerPartition
 	b       *producerBatch
-	attempt int
+	attempt int // identifies this send of the batch, so that a late response is recognized
 }
 
 func (it sinkItem) compare(tp TopicPartition) int {
@@ -78,6 +78,7 @@ func (s *producerSink) run(more <-chan struct{}) {
 	var spare []*producerPartition
 	for range more {
 		// Let the goroutines that the last response has woken run first, so that their next records share a batch.
+		// Such goroutines run callbacks, or wait in a synchronous send.
 		if s.p.cfg.AwaitCallbacks || s.p.syncSenders.Load() > 1 {
 			nowait.Gather()
 		}
@@ -102,7 +103,7 @@ func (s *producerSink) requestDone() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if !s.mu.closed {
-		s.p.finisher.push(finisherItem{barrier: s.freeSlot})
+		s.p.finisher.push(finisherItem{barrier: s.freeSlot}) // runs after the callbacks that are queued so far
 	}
 }
 
@@ -175,7 +176,7 @@ func (s *producerSink) sendRequest(ready []*producerPartition) (rest []*producer
 		}
 		defer tx.activeSinks.Done()
 		req.TransactionID = &p.cfg.TransactionalID
-		if tx.joinsImplicitly {
+		if tx.joinsImplicitly { // KIP-890: from this version on, Produce itself adds partitions to the transaction
 			req.SetVersion(produceVersionV2)
 		}
 	}
@@ -195,7 +196,7 @@ func (s *producerSink) sendRequest(ready []*producerPartition) (rest []*producer
 		return nil
 	}
 	if tx != nil {
-		ready = tx.joinedOf(s, ready)
+		ready = tx.joinedOf(s, ready) // partitions that are not in the transaction yet are scheduled again
 	}
 
 	items, rest := s.fill(req, ready, pid, epoch)
@@ -248,7 +249,7 @@ func (s *producerSink) fill(req *kmsg.ProduceRequest, ready []*producerPartition
 		req.Acks = 0
 	}
 
-	number := s.p.requestCount.Add(1)
+	number := s.p.requestCount.Add(1) // lets a partition that is listed twice give this request only one batch
 	total := 0
 	topics := make(map[string]int) // the index in req.Topics
 	for i, pp := range ready {
@@ -296,7 +297,7 @@ func (s *producerSink) send(conn *transport.Conn, req *kmsg.ProduceRequest, item
 	}
 
 	version := req.Version
-	timeout := s.ackTimeout() + s.p.c.cfg.RequestTimeout/2
+	timeout := s.ackTimeout() + s.p.c.cfg.RequestTimeout/2 // the broker's wait, plus time for its response
 	var err error
 	if req.Acks == 0 {
 		err = conn.SendOneWay(f, timeout, func(err error) {

@@ -58,6 +58,7 @@ func retryPolicy(failure error, n int, first, most time.Duration) (reject bool, 
 	}
 	first = cmp.Or(first, time.Second)
 	most = cmp.Or(most, max(first, 10*time.Minute))
+	// The test shifts most down, since shifting first up could overflow.
 	if doublings := max(n-1, 0); first <= most>>doublings {
 		return false, first << doublings
 	}

@@ -10,6 +10,10 @@ import (
 	"github.com/vivarium-go/vivarium/wal/vfs"
 )
 
+// This file has a Log's state, its locking and Close. The manifest is the file that lists the segments. A flush syncs
+// the appended records, and writes the manifest if that has changed. A Flusher runs flushes in the background, possibly
+// for many logs.
+
 // Log is a durable log; Open makes one. Safe for concurrent use: appends take
 // effect in the order in which they are called, syncs share one fsync, readers
 // neither block nor wait for anybody.
@@ -18,8 +22,8 @@ type Log struct {
 	fs              vfs.FS
 	segmentBytes    int64
 	clock           Clock // may be nil
-	preallocStepMin int64 // first step of a segment; changed only with exclusive access
-	preallocStepMax int64 // greatest step; 0: none
+	preallocStepMin int64 // bytes by which a segment's file first grows; changed only with exclusive access
+	preallocStepMax int64 // the most bytes by which it grows at a time; 0: no preallocation
 	flusher         *Flusher
 	ownFlusher      bool
 	log             *slog.Logger
@@ -32,8 +36,8 @@ type Log struct {
 
 	// generation changes whenever a reader's position may have become invalid.
 	generation  atomic.Uint64
-	flusherNext *Log // owned by the flusher
-	spareGroup  atomic.Pointer[commitGroup]
+	flusherNext *Log                        // the next log in the flusher's queue; owned by the flusher
+	spareGroup  atomic.Pointer[commitGroup] // a finished group, for reuse
 
 	// The append that has set the flag writing owns the writer.
 	writer writer
@@ -65,6 +69,7 @@ type logState struct {
 	syncRequests    uint64    // counts the requests for a sync
 	closeCond       sync.Cond // scheduled or backgroundIO has changed; Close waits on it
 
+	// Concurrent callers of Commit form a group, whose records share one append and one sync.
 	openGroup       *commitGroup // collects the records of Commit; nil if there are none
 	committing      bool         // the group before is being appended and synced
 	commitCond      sync.Cond    // committing has become false
@@ -282,7 +287,7 @@ func (l *Log) leaveExclusiveLocked() {
 // writes nothing and returns the ErrPoisoned error. A second Close returns nil.
 func (l *Log) Close() error {
 	l.mu.Lock()
-	if err := l.enterExclusiveLocked(); err != nil {
+	if err := l.enterExclusiveLocked(); err != nil { // closed already
 		l.mu.Unlock()
 		return nil
 	}

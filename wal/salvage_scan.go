@@ -13,21 +13,24 @@ import (
 // Salvage and Repair read each segment of a damaged log with this scan. After damage, it tries every aligned offset
 // until a record header has a valid checksum. It grades damage as Corrupt below the offset known to be durable, and
 // otherwise as Torn, unless the damage is a single wrong byte, which a crash would not cause.
+//
+// Each record's header has a synced mark: the file offset up to which the segment was durable when the record was
+// written. So a later record can prove that damaged bytes had been synced.
 
 // segmentScan reads the whole records of one segment.
 type segmentScan struct {
-	*salvage
+	*salvage      // the scan of the whole log; its minNextKey is the least key that the next record may have
 	seg           *salvageSegment
 	w             fileWindow
-	seed          uint32
-	durableEnd    int64 // damage below it is corruption; above it a crash may have torn the records
-	marksSearched bool  // durableEnd takes the synced marks in later records' headers into account
+	seed          uint32 // of the segment's checksums
+	durableEnd    int64  // damage below it is corruption; above it a crash may have torn the records
+	marksSearched bool   // durableEnd takes the synced marks in later records' headers into account
 }
 
 // scan reports a segment's whole records and its losses. Afterwards p.end is where the records end.
 func (s *salvage) scan(p *salvageSegment) error {
 	k := segmentScan{salvage: s, seg: p, seed: seedOf(p.id), durableEnd: p.end}
-	if p.gapBefore {
+	if p.gapBefore { // a whole segment may be missing before this one
 		if err := k.reportLoss(Loss{First: s.minNextKey, Last: s.minNextKey}); err != nil {
 			return err
 		}
@@ -122,7 +125,7 @@ func (k *segmentScan) find(off int64) (int64, recHeader, error) {
 		if mended {
 			h, ok = correctRecordHeader(b, k.seed, at)
 		}
-		if !ok || h.key > KeyMax || h.syncedMark > at {
+		if !ok || h.key > KeyMax || h.syncedMark > at { // a true header's mark never lies beyond its own offset
 			continue
 		}
 
@@ -139,6 +142,7 @@ func (k *segmentScan) find(off int64) (int64, recHeader, error) {
 	return noRecord, recHeader{}, nil
 }
 
+// correctRecordHeader parses a header that has one wrong byte. Its first four bytes are the checksum of the rest.
 func correctRecordHeader(damaged []byte, seed uint32, off int64) (recHeader, bool) {
 	b := [recHeaderBytes]byte(damaged)
 	init := initialCRC(seed, off)
@@ -168,7 +172,7 @@ func (k *segmentScan) reportRecord(off int64, h recHeader) error {
 	loss := Loss{First: h.key, Last: h.key, Payload: b[:h.len:h.len]}
 	likely := slices.Clone(b)
 	severity := Torn
-	if crcfix.Mend(likely, sum, h.payloadCRC) {
+	if crcfix.Mend(likely, sum, h.payloadCRC) { // one wrong byte explains the checksum
 		loss.Likely = likely[:h.len]
 		for i := range b { // a zero byte may be a torn write and not corruption
 			if b[i] != likely[i] && b[i] != 0 {

@@ -18,13 +18,15 @@ import (
 	"github.com/vivarium-go/vivarium/mq/amqp"
 )
 
+// This file starts the servers that the AMQP benchmarks compare, ours and RabbitMQ, and has the client for both.
+
 // An amqpServer is one or three nodes on loopback.
 type amqpServer struct {
 	addr  string    // of the first node
 	began time.Time // when the first process was started, after any build or installation
 	stop  func() error
 
-	processes *processes // nil in this process
+	processes *processes // nil if the server runs in this process
 }
 
 func (s *amqpServer) Close() error { return s.stop() }
@@ -67,12 +69,14 @@ func ourNodes(n int) amqpStarter {
 		if err != nil {
 			return err
 		}
-		if s.began = time.Now(); n == 1 {
+		s.began = time.Now()
+		if n == 1 {
 			_, err = ps.start(env.Command, "up", "-servers", "1", "-brokers", "1", "-zk-port", "0", "-kafka-port", "0",
 				"-data", filepath.Join(ps.dir, "up"), "-amqp", "127.0.0.1:0")
 		} else {
 			err = startNodes(ps, env.Command, "-amqp", "127.0.0.1:0")
 		}
+		// Wait for every node. The first node comes last, so that s.addr ends up as its address.
 		for i := n - 1; i >= 0 && err == nil; i-- {
 			s.addr, err = ps.all[i].awaitOutput(ctx, `(?m)^ready .*amqp=(\S+)\s`)
 		}
@@ -87,6 +91,7 @@ func rabbitNodes(n int) amqpStarter {
 		if errors.Is(err, rabbitmq.ErrUnavailable) {
 			return errors.Join(ErrMissing, err)
 		}
+		// Port 0 is for Erlang's port mapper, 1 to n are for AMQP, and the last n for the traffic between nodes.
 		addrs, portsErr := freePorts(1 + 2*n)
 		if err = errors.Join(err, portsErr); err != nil {
 			return err
@@ -97,7 +102,7 @@ func rabbitNodes(n int) amqpStarter {
 		if err := ps.startListening(ctx, addrs[0], installation.Mapper(port(0))); err != nil {
 			return err
 		}
-		var seed *rabbitmq.Node
+		var seed *rabbitmq.Node // the first node, whose cluster the others join
 		for i := 1; i <= n; i++ {
 			node := rabbitmq.Node{Dir: filepath.Join(ps.dir, fmt.Sprint("node-", i)), MapperPort: port(0), Port: port(i), DistributionPort: port(n + i), Seed: seed}
 			if err := os.Mkdir(node.Dir, 0o700); err != nil {
@@ -184,8 +189,8 @@ func (c *amqpClient) declare(queue string) error {
 
 var amqpMessage = amqp091.Publishing{DeliveryMode: amqp091.Persistent, Body: payload(100)}
 
-// publish sends messages while more returns true, with so many unconfirmed at most. It returns their number when all
-// are confirmed.
+// publish sends messages while more returns true, and leaves at most window of them unconfirmed. When all are
+// confirmed, it returns how many it has sent.
 func (c *amqpClient) publish(queue string, window int, more func(sent int) bool) (int, error) {
 	for sent, confirmed := 0, 0; ; {
 		switch {
@@ -196,7 +201,7 @@ func (c *amqpClient) publish(queue string, window int, more func(sent int) bool)
 			sent++
 		case sent == confirmed:
 			return sent, nil
-		case (<-c.confirms).Ack:
+		case (<-c.confirms).Ack: // nothing can be sent now, so wait for a confirm
 			confirmed++
 		default:
 			return 0, errors.New("a publication was refused, or the channel closed")

@@ -14,8 +14,9 @@ import (
 	"github.com/vivarium-go/vivarium/mq"
 )
 
-// drainRows measure a backlog of jobs that handlers which do nothing work off. Both sides have their defaults, and are
-// timed from the first handler until the server has the last acknowledgement.
+// drainRows returns the benchmarks that fill a queue with jobs, and measure how fast empty handlers drain it. Vivarium
+// and NATS both have their default settings. The time runs from the first call of a handler until the server has the
+// last acknowledgement.
 func drainRows() (rows []Row) {
 	for _, disk := range []bool{false, true} {
 		name, where := "memory", "in memory"
@@ -36,6 +37,7 @@ func drainRows() (rows []Row) {
 	return rows
 }
 
+// drain is the parameters of one such benchmark.
 type drain struct {
 	disk    bool
 	workers int
@@ -47,11 +49,11 @@ type backlog struct {
 	env     *Env
 	seen    atomic.Int64
 	first   sync.Once
-	seconds func() float64 // since the first
-	last    chan struct{}
+	seconds func() float64 // the time since the first job was handled
+	last    chan struct{}  // closed when the last job is handled
 }
 
-// newBacklog returns one of 50,000 jobs for each second of Env.Dur.
+// newBacklog returns a backlog with 50,000 jobs for each second of Env.Dur.
 func newBacklog(env *Env) *backlog {
 	return &backlog{jobs: max(int(50_000*env.Dur.Seconds()), 1), env: env, last: make(chan struct{})}
 }
@@ -63,7 +65,8 @@ func (b *backlog) handle() {
 	}
 }
 
-// rate waits for the last job, and then for settled.
+// rate waits for the last job, and returns the jobs per second. settled must block until the server has all
+// acknowledgements.
 func (b *backlog) rate(ctx context.Context, settled func() error) (float64, error) {
 	select {
 	case <-b.last:
@@ -95,11 +98,12 @@ func (d drain) startOurs(ctx context.Context, env *Env) (*Bench, error) {
 		done := make(chan error, 1)
 		go func() {
 			err := q.Receive(receiving, func(context.Context, *mq.Message) error { b.handle(); return nil })
-			if done <- err; err != nil {
+			done <- err
+			if err != nil {
 				fail(err)
 			}
 		}()
-		return b.rate(ctx, func() error { stop(); return <-done }) // Receive returns when its verdicts are saved
+		return b.rate(ctx, func() error { stop(); return <-done }) // Receive returns when its acknowledgements are saved
 	}}, nil
 }
 
@@ -124,7 +128,7 @@ func (d drain) startNATS(ctx context.Context, env *Env) (*Bench, error) {
 		defer stop()
 		running, err := c.Consume(d.spread(ctx, &wg, func(m jetstream.Msg) {
 			b.handle()
-			_ = m.Ack() // one that is lost stays pending
+			_ = m.Ack() // a lost acknowledgement shows in NumAckPending below
 		}))
 		if err != nil {
 			return 0, err

@@ -59,6 +59,7 @@ func newFaults(cluster *mq.Cluster) *faults {
 	return f
 }
 
+// machines lists the brokers and servers in this process, which are none if the console has no cluster there.
 func (f *faults) machines() (all []machine) {
 	if f.cluster == nil {
 		return nil

@@ -25,7 +25,8 @@ type sample struct {
 	groups  map[string]*group // by displayName
 	// listGroupsErr says why some coordinator has not listed its groups.
 	listGroupsErr error
-	// settingsChanged is the number of viewers' changes before the sample was taken.
+	// settingsChanged counts the changes that viewers made before this sample. When it grows, the cached settings of
+	// queues are read again.
 	settingsChanged int64
 	// The long lists are encoded once for all viewers.
 	topicRows, groupRows func() pageRows
@@ -43,8 +44,8 @@ type status struct {
 	UnderReplicated int       `json:"underReplicated"`
 	Groups          int       `json:"groups"`
 	Stalled         int       `json:"stalled"`
-	Lag             jsonInt64 `json:"lag"`
-	Rate            float64   `json:"rate"`
+	Lag             jsonInt64 `json:"lag"`  // of all groups, in records
+	Rate            float64   `json:"rate"` // records appended per second, without internal topics
 	Lags            trend     `json:"lags,omitempty"`
 	Rates           trend     `json:"rates,omitempty"`
 }
@@ -75,6 +76,7 @@ type topic struct {
 	partitionList []*partition
 }
 
+// partition is one partition in a sample. An offset that no broker has reported is unknown (-1).
 type partition struct {
 	Topic     string    `json:"topic"`
 	Partition int32     `json:"partition"`
@@ -125,7 +127,8 @@ func rowsOf[T any](prefix string, all map[string]T) pageRows {
 	return out
 }
 
-// newTopic returns a topic whose offsets start as those of before, the same topic in the previous sample, or nil.
+// newTopic returns a topic whose offsets are copied from before, until newer ones are read. before is the same topic in
+// the previous sample, and may be nil.
 func newTopic(info mq.TopicInfo, before *topic) *topic {
 	t := &topic{Name: info.Name, Internal: info.Internal, Partitions: len(info.Partitions), Records: unknown, id: info.ID}
 	for i, in := range info.Partitions {
@@ -242,6 +245,7 @@ func boolToInt(yes bool) int {
 	return 0
 }
 
+// readEnds reads the start and end offsets of the partitions whose leaders respond.
 func (s *sample) readEnds(ctx context.Context, client *mq.Client) {
 	responsive := map[int32]bool{}
 	for _, b := range s.responsiveBrokers() {
@@ -291,7 +295,7 @@ func (s *sample) computeTotals(before *sample) {
 	}
 
 	all.Lags = before.status.Lags.appended(float64(all.Lag))
-	if !before.takenAt.IsZero() {
+	if !before.takenAt.IsZero() { // a rate needs two samples
 		all.Rates = before.status.Rates.appended(math.Round(all.Rate))
 	}
 }

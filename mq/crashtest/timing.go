@@ -20,13 +20,13 @@ type timing struct {
 	gracePeriod time.Duration
 	// A request is held, or a broker is down, for 1 to 1.5 times hold.
 	hold time.Duration
-	// Faults are 1 to 4 times pause apart, and the load's bursts up to 3 times.
+	// pause scales the random gaps: 1 to 4 times pause between faults, and up to 3 times between bursts of the load.
 	pause time.Duration
 	// check is how often a check looks for outputs that are still missing.
 	check time.Duration
-	// patience is the initial Patience of the cluster.
+	// patience is the cluster's initial Patience: how long each of its methods may wait.
 	patience time.Duration
-	// Config.Timeout defaults to roundMax, and faultMax for each fault.
+	// Config.Timeout defaults to roundMax, plus faultMax for each fault.
 	roundMax, faultMax time.Duration
 }
 
@@ -46,7 +46,7 @@ var virtualTime = &timing{
 	faultMax:    5 * time.Minute,
 }
 
-// realTime need not outlast session timeouts, because the evictor removes dead members from their groups. It must
+// realTime need not outlast session timeouts, because the test removes dead members from their groups. It must
 // outlast the heartbeat interval, usually 3 s, within which the other members notice the rebalance.
 var realTime = &timing{
 	real:        true,

@@ -80,7 +80,7 @@ func reassign(ctx context.Context, client *mq.Client, assignments map[mq.TopicPa
 // successor picks the next running broker after a leader, in the circle of ids, so that the load stays as even as it
 // is. It prefers one of the replicas.
 func successor(leader int32, replicas, running []int32) int32 {
-	at := slices.Index(running, leader)
+	at := slices.Index(running, leader) // -1 if the leader is down; others is then all of running
 	others := slices.Concat(running[at+1:], running[:max(at, 0)])
 	for _, id := range others {
 		if slices.Contains(replicas, id) {

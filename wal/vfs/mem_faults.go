@@ -61,7 +61,7 @@ func (m *Mem) space(dir string) (total, free int64, err error) {
 // allocate takes space for a file to grow to size, and returns the size that it got space for. The caller holds Mem.mu
 // and the file's lock.
 func (m *Mem) allocate(n *inode, size int64) int64 {
-	if size <= n.size || n.links == 0 {
+	if size <= n.size || n.links == 0 { // a removed file that is still open takes no space
 		return size
 	}
 	for {
@@ -91,11 +91,11 @@ func (m *Mem) addLinks(node any, delta int) {
 	if !ok {
 		return
 	}
-	if n.links == 0 {
+	if n.links == 0 { // it gets its first name
 		m.used.Add(n.size)
 	}
 	n.links += delta
-	if n.links == 0 {
+	if n.links == 0 { // it has lost its last name
 		m.used.Add(-n.size)
 	}
 }

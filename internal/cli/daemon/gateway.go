@@ -29,8 +29,8 @@ const gatewayShutdownTimeout = 5 * time.Second
 type gatewayFlags [len(protocols)]protocolFlags
 
 type protocolFlags struct {
-	address       string // empty: no plain port
-	web           webFlags
+	address       string   // empty: no plain port
+	web           webFlags // for the WebSocket port
 	file          string
 	allowInsecure bool
 }
@@ -90,7 +90,7 @@ type runningGateway interface {
 // load reads the files and validates the configurations, before anything starts.
 func (all *gatewayFlags) load(log *slog.Logger) (loaded gateways, _ error) {
 	for i, f := range all {
-		if f == (protocolFlags{}) {
+		if f == (protocolFlags{}) { // none of this protocol's flags is given
 			continue
 		}
 		g, err := f.load(protocols[i], log)
@@ -110,7 +110,7 @@ func (all gateways) checkAddresses() error {
 			if other, taken := flags[port.address]; taken {
 				return fmt.Errorf("%w: -%s and -%s have the same address", cmdline.ErrUsage, other, port.flag)
 			}
-			if port.address != "" && !strings.HasSuffix(port.address, ":0") {
+			if port.address != "" && !strings.HasSuffix(port.address, ":0") { // port 0 picks a free port, so it never collides
 				flags[port.address] = port.flag
 			}
 		}
@@ -156,7 +156,8 @@ func (all gateways) forEachConcurrently(do func(*gateway) error) error {
 	return errors.Join(errs...)
 }
 
-// start starts all gateways or none, on a cluster or on a node, with the brokers' login at the ensemble.
+// start starts all gateways or none, on a cluster or on a node. brokers is the brokers' configuration for ZooKeeper,
+// whose login the gateways use too.
 func (all gateways) start(ctx context.Context, cluster *mq.Cluster, node *mq.Node, brokers zk.ClientConfig) error {
 	err := all.forEachConcurrently(func(g *gateway) error {
 		g.gatewayEnv.cluster = cluster
@@ -175,7 +176,7 @@ func (all gateways) start(ctx context.Context, cluster *mq.Cluster, node *mq.Nod
 	return err
 }
 
-// addrs is the gateways' part of the ready line.
+// addrs returns the gateways' part of the line "ready …", which the command prints once it serves.
 func (all gateways) addrs() (text string) {
 	for _, g := range all {
 		if g.gatewayEnv.address != "" {

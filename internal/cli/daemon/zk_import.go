@@ -14,7 +14,7 @@ import (
 
 // importFlags are the flags of "vivarium zk" that prepare a data directory instead of running a server.
 type importFlags struct {
-	apache, apacheLogs, snapshot string
+	apache, apacheLogs, snapshot string // the paths of -import, -import-logs and -restore
 	survivor                     bool
 }
 
@@ -83,7 +83,9 @@ func (imports *importFlags) importData(file *zk.FileConfig, cfg zk.Config) (zk.I
 	return got, nil
 }
 
-// otherDir returns dataLogDir if dir is dataDir, and the reverse, provided that both exist. Otherwise it returns "".
+// otherDir returns the default of -import-logs: the zoo.cfg's dataLogDir if dir is its dataDir, and the reverse. dir
+// may also name the subdirectory version-2, where Apache ZooKeeper has its files. It returns "" if dir is neither, or
+// the other directory does not exist.
 func otherDir(dir string, file *zk.FileConfig) string {
 	for _, pair := range [][2]string{{file.DataDir, file.DataLogDir}, {file.DataLogDir, file.DataDir}} {
 		otherExists := sameDir(pair[1], pair[1])

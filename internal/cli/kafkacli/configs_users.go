@@ -20,6 +20,11 @@ import (
 
 // This file has the part of "vivarium configs" that describes and alters quotas and SCRAM passwords through the
 // brokers. A list of entities names one user, client id or IP address, or a user together with a client id.
+//
+// An entity that is "named" but has an empty name is the default of its type (--entity-default). An entity that is not
+// named stands for every entity of its type.
+//
+// In a pair the user comes first. So if the last entity is a user, the list has no client id.
 
 var (
 	scramHashes = map[string]func() hash.Hash{"SCRAM-SHA-256": sha256.New, "SCRAM-SHA-512": sha512.New}
@@ -32,13 +37,13 @@ const iterationsMin, iterationsMax = 4096, 16384
 
 func isSCRAM(key string) bool { return scramHashes[key] != nil }
 
-// parsePassword reads the value of a SCRAM mechanism. Its errors do not show it.
+// parsePassword reads the value of a SCRAM mechanism's key. Its errors never quote the password.
 func parsePassword(key, value string) (password string, iterations int, _ error) {
 	m := scramSyntax.FindStringSubmatch(value)
 	if m == nil {
 		return "", 0, usagef("%s takes [password=SECRET] or [iterations=N,password=SECRET]", key)
 	}
-	if m[1] == "" || m[1] == "-1" {
+	if m[1] == "" || m[1] == "-1" { // the iterations are left to the default
 		return m[2], iterationsMin, nil
 	}
 	if iterations, _ = strconv.Atoi(m[1]); iterations < iterationsMin || iterations > iterationsMax {
@@ -53,7 +58,7 @@ func checkUserChange(entities []entity, change configChange) error {
 	valid := clientRates
 	if e.kind.name == "ips" {
 		valid = []string{"connection_creation_rate"}
-	} else if e.kind.name == "users" && e.name != "" {
+	} else if e.kind.name == "users" && e.name != "" { // only a particular user has passwords
 		valid = slices.Concat(valid, slices.Sorted(maps.Keys(scramHashes)))
 	}
 
@@ -186,7 +191,7 @@ func alterUsers(c *call, entities []entity, change configChange) error {
 	if !slices.ContainsFunc(change.keys(), isSCRAM) {
 		return alterQuotas(c, entities, change)
 	}
-	if len(slices.DeleteFunc(change.keys(), isSCRAM)) > 0 {
+	if quotaKeys := slices.DeleteFunc(change.keys(), isSCRAM); len(quotaKeys) > 0 {
 		return usagef("quotas and passwords need a command each, since brokers cannot change both at once")
 	}
 

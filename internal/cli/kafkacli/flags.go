@@ -8,6 +8,9 @@ import (
 	"text/tabwriter"
 )
 
+// This file parses and checks command lines in the syntax of Kafka's scripts. Each command declares a table of
+// flags, and parseFlags matches the arguments against it. The parameter d is always such a declaration.
+
 // flag is a line of a command's table of flags.
 type flag struct {
 	// names are the newest name and older ones, with | between them. Code uses the first.
@@ -78,7 +81,7 @@ func (q *argQueue) pop() string {
 // the queue's next word.
 func (q *argQueue) popValue(d flag, word string) (string, error) {
 	typed, value, inline := strings.Cut(word, "=")
-	readsStdin := d.arg == "[FILE]" && len(*q) > 0 && (*q)[0] == standardStream
+	readsStdin := d.arg == "[FILE]" && len(*q) > 0 && (*q)[0] == standardStream // "-" is a value here, not a flag
 	switch {
 	case d.arg == "" && inline && value != "true": // --execute=false must not execute
 		return "", usagef("%s takes no value", typed)

@@ -64,7 +64,7 @@ const (
 	perfConsumerID      = "perf-consumer-client"
 )
 
-// readMeter prints the reports of perf-consumer.
+// readMeter counts the records that either command reads, and prints the reports.
 type readMeter struct {
 	c           *call
 	dateFormat  string
@@ -77,7 +77,8 @@ type readMeter struct {
 	rebalanceNanos  atomic.Int64 // nanoseconds without partitions since the last report
 }
 
-// newMeasurement reads the flags that both tools have. group is the default of --group.
+// newMeasurement reads the flags that both tools have, and returns the meter and the loop that reads the records. group
+// is the default of --group.
 func newMeasurement(c *call, group string) (*readMeter, *consumption, error) {
 	m := &readMeter{c: c, dateFormat: cmp.Or(c.flagText("date-format"), defaultDateFormat)}
 	if _, err := formatDate(m.dateFormat, time.Now()); err != nil {
@@ -126,18 +127,20 @@ func (m *readMeter) add(r *mq.Record) error {
 	return nil
 }
 
+// report prints a line of perf-consumer: the totals, and the rates since the last report. The last two rates leave out
+// the time spent in rebalances.
 func (m *readMeter) report(now time.Time) {
 	records := m.records - m.reported.records
 	bytes := m.bytes - m.reported.bytes
-	d := now.Sub(m.reported.since)
-	joining := min(time.Duration(m.rebalanceNanos.Swap(0)), d)
+	elapsed := now.Sub(m.reported.since)
+	rebalancing := min(time.Duration(m.rebalanceNanos.Swap(0)), elapsed)
 	first := m.date(m.reported.since)
 	second := m.date(now)
 	if m.reportEvery > 0 {
 		first, second = second, "0" // the columns are time and threadId instead of start.time and end.time
 	}
-	m.c.printf("%s, %s, %.4f, %.4f, %d, %.4f, %d, %d, %.4f, %.4f\n", first, second, float64(m.bytes)/mebibyte, perSecond(bytes, d)/mebibyte, m.records, perSecond(records, d),
-		joining.Milliseconds(), (d - joining).Milliseconds(), perSecond(bytes, d-joining)/mebibyte, perSecond(records, d-joining))
+	m.c.printf("%s, %s, %.4f, %.4f, %d, %.4f, %d, %d, %.4f, %.4f\n", first, second, float64(m.bytes)/mebibyte, perSecond(bytes, elapsed)/mebibyte, m.records, perSecond(records, elapsed),
+		rebalancing.Milliseconds(), (elapsed - rebalancing).Milliseconds(), perSecond(bytes, elapsed-rebalancing)/mebibyte, perSecond(records, elapsed-rebalancing))
 	m.reported = recordStats{since: now, records: m.records, bytes: m.bytes}
 }
 
@@ -254,7 +257,7 @@ func perfShareConsumer(c *call) error {
 	if c.hasFlag("show-consumer-stats") {
 		c.printf("Share consumer 1 having client id %s consumption metrics- %s\n", c.clientProps.text("client.id", perfShareConsumerID), m.shareFigures(began, k.endedAt))
 	}
-	if err != nil {
+	if err != nil { // errIdle: no record came within --timeout
 		k.printTimeout()
 	}
 	c.printf("%s\n", m.shareFigures(began, k.endedAt))

@@ -14,6 +14,10 @@ import (
 	"github.com/vivarium-go/vivarium/mq"
 )
 
+// This file has the command "topics". Its output and its scriptErrors match those of kafka-topics.sh, in the Kafka
+// release that call.outputRelease names. With --zookeeper that is Kafka 2, the last to have the flag, which is why some
+// messages and checks depend on c.zookeeper.
+
 var topicsTool = &tool{
 	name: "topics", script: "kafka-topics", about: "creates, lists, describes, extends and deletes topics", run: topics,
 	flags: []flag{
@@ -76,8 +80,8 @@ func checkTopicsFlags(f *flags) error {
 	return cmp.Or(err, f.needsAnyOf("config delete-config", "zookeeper"), f.needsAnyOf("alter", "partitions"))
 }
 
-// topics reads from ZooKeeper if it is given, which works while brokers are down. Changes are always made by brokers,
-// which check them.
+// topics runs the command. With --zookeeper it lists and describes topics from the znodes, which works while brokers
+// are down. Changes always go to the brokers, which validate them.
 func topics(c *call) error {
 	if err := checkTopicsFlags(c.flags); err != nil {
 		return err
@@ -233,7 +237,8 @@ func topicFlags(c *call) (configs map[string]string, assignment [][]int32, err e
 	return configs, assignment, err
 }
 
-// brokerTimeoutMillis is how long a broker may work on a request.
+// brokerTimeoutMillis is how long a broker may work on a request: half of the command's timeout, which leaves time for
+// the response to arrive.
 func (c *call) brokerTimeoutMillis() int32 { return int32(c.timeout.Milliseconds() / 2) }
 
 func createTopic(c *call) error {
@@ -254,6 +259,7 @@ func createTopic(c *call) error {
 		return scriptError("The partitions must be greater than 0")
 	}
 
+	// -1 leaves a number to the assignment, or to the broker's default.
 	t := kmsg.CreateTopicsRequestTopic{Topic: name, NumPartitions: int32(c.flagNumber("partitions", -1)), ReplicationFactor: int16(c.flagNumber("replication-factor", -1))}
 	for i, ids := range assignment {
 		t.ReplicaAssignment = append(t.ReplicaAssignment, kmsg.CreateTopicsRequestTopicReplicaAssignment{Partition: int32(i), Replicas: ids})
@@ -334,6 +340,7 @@ func addPartitions(c *call, t *topic, assignment [][]int32) error {
 		return usagef("--replica-assignment names %d partitions, and has to name all %d", len(assignment), more.Count)
 	}
 
+	// The flag lists all partitions, but the request takes only the new ones.
 	for _, ids := range assignment[min(len(t.Partitions), len(assignment)):] {
 		more.Assignment = append(more.Assignment, kmsg.CreatePartitionsRequestTopicAssignment{Replicas: ids})
 	}

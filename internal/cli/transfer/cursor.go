@@ -54,6 +54,7 @@ func (cur *cursor) at(ctx context.Context, offset int64) *mq.Record {
 	return nil
 }
 
+// canRead reports whether a part of the range is still to be fetched, and no error has occurred.
 func (cur *cursor) canRead() bool {
 	return cur.err == nil && cur.reader != nil && len(cur.reader.remaining) > 0
 }
@@ -81,7 +82,7 @@ func (cur *cursor) peek(ctx context.Context) *mq.Record {
 }
 
 func (cur *cursor) close() {
-	if cur.reader != nil && cur.reader.Consumer != nil {
+	if cur.reader != nil && cur.reader.Consumer != nil { // the Consumer is nil if newReader has failed
 		_ = cur.reader.Close()
 	}
 }

@@ -13,12 +13,15 @@ import (
 
 // Before the copier sends a record, it plans the record's offset in the target cluster, and adds that to the
 // partition's offset map. But the target also appends records itself: a delivery is a delayed message that has become
-// due there. A delivery shifts all later copies away from their planned offsets. The journal's handovers say which
-// deliveries to expect.
+// due there. A delivery shifts all later copies away from their planned offsets. The copier knows which deliveries to
+// expect, because its journal has a handover for each delayed message that it has copied.
 //
 // The invariant is that the offset map is correct below partition.confirmedEnd. To restore the rest, reconcile
 // truncates the map there and reads the target. Each record must be the next planned copy or an expected delivery. Any
 // other record is an error, unless the run only verifies.
+//
+// The map covers the target's offsets below partition.targetEnd. It consists of runs, each a series of records with
+// consecutive offsets in both clusters.
 
 // noteDeliveries looks for new deliveries in the target. It reconciles each partition that still awaits a handed-over
 // delayed message for which test returns true.
@@ -54,7 +57,7 @@ func (c *copier) reconcileAll(ctx context.Context, partitions []*partition) (err
 		}
 
 		var sourceRange offsetRange
-		if p.confirmedEnd < p.targetEnd {
+		if p.confirmedEnd < p.targetEnd { // unconfirmed copies must be compared with their originals
 			all, err := offsetRanges(ctx, c.Source, t.TopicInfo)
 			if err != nil {
 				return inSource(err)
@@ -89,6 +92,7 @@ func (c *copier) reconcile(ctx context.Context, p *partition, sourceRange, targe
 		originals = offsetRange{max(planned[0], sourceRange.from), min(p.sourceEnd(), sourceRange.to)}
 	}
 
+	// This lowers p.targetEnd. addCopies and skipTarget raise it again.
 	p.truncate(min(p.confirmedEnd, targetRange.to))
 	source := c.newCursor(c.Source, p, originals)
 	target := c.newCursor(c.Target, p, offsetRange{max(p.targetEnd, targetRange.from), targetRange.to})

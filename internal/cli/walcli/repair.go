@@ -78,6 +78,7 @@ func (r *dataRepair) verdict(paths []string) error {
 	case r.unrepairable > 0:
 		return errors.New("there is damage that this command cannot repair; the report says what leads on")
 	}
+	// The user may have named only some members of a cluster or node. Check the whole before reporting success.
 	for _, root := range r.enclosingDirs() {
 		report, err := mq.RepairDataDir(r.ctx, root, checkOnly)
 		if err != nil {
@@ -117,7 +118,7 @@ type dataRepair struct {
 	*dataCheck
 	apply, recoverTopics     bool
 	dataDirs                 []string // of brokers and servers
-	repairable, unrepairable int      // lines of damage
+	repairable, unrepairable int      // the numbers of lines in the reports' Damage and Left
 	rows                     []repairRow
 }
 
@@ -188,13 +189,14 @@ func (r *dataRepair) repairServer(dir string) error {
 	return nil
 }
 
-// print adds a directory's report to the output and to the totals.
+// print adds a directory's report to the output and to the totals. In the report, Damage is what a repair mends, Lost
+// is what that costs, and Left is the damage that it cannot mend. failed is the error of the check or repair.
 func (r *dataRepair) print(dir string, report mq.DataDirRepair, failed error) {
 	r.repairable += len(report.Damage)
 	r.unrepairable += len(report.Left)
 	state, lost := "damaged", "would be lost"
 	switch {
-	case len(report.Damage)+len(report.Left) == 0 && failed != nil:
+	case len(report.Damage)+len(report.Left) == 0 && failed != nil: // a failed check does not show that the directory is whole
 		return
 	case len(report.Damage)+len(report.Left) == 0:
 		state, lost = "whole", "lost"

@@ -16,6 +16,7 @@ import (
 	"github.com/vivarium-go/vivarium/internal/security/secret"
 )
 
+// wordTimeout bounds the exchange of a four-letter word.
 const wordTimeout = 5 * time.Second
 
 // Status prints what zkServer.sh status prints.
@@ -52,7 +53,10 @@ func Status(ctx context.Context, args []string, stdout, stderr io.Writer) error 
 		}
 	}
 	fmt.Fprintln(stdout, "Error contacting service. It is probably not running.")
-	if cfg.TLS == nil && errors.Is(err, net.ErrClosed) { // a port with TLS waits for more than four bytes
+	timedOut := errors.Is(err, net.ErrClosed) // sendFourLetterWord closes the connection at its timeout
+
+	// A port with TLS takes the four bytes for the start of a handshake, and waits for more.
+	if cfg.TLS == nil && timedOut {
 		return fmt.Errorf("no response in %v; does the port need -secret-file or -client-configuration? %w", wordTimeout, err)
 	}
 	return cmp.Or(secret.Explain(cfg.TLS, err), errors.New(strings.TrimSpace(text)))

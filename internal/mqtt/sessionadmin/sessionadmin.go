@@ -22,13 +22,17 @@ import (
 	"github.com/vivarium-go/vivarium/zk"
 )
 
+// Below /NAME, the gateways' Config.Name, a session has these znodes: sessions/ID holds its state as JSON, the
+// ephemeral clients/ID exists while its client is connected, and shares/FILTER/ID makes it a member of a shared
+// subscription.
+
 // batchSize is how many sessions are read or deleted at a time. Each may take a megabyte.
 const batchSize = 32
 
 // ZnodeName returns the name of the znodes for a client id or a shared subscription. It differs for different ids.
 func ZnodeName(id string) string {
 	name := url.QueryEscape(id)
-	if len(name) > 100 || strings.Trim(name, ".") == "" {
+	if len(name) > 100 || strings.Trim(name, ".") == "" { // "", "." and ".." are not valid names of znodes
 		return fmt.Sprintf("%.32s=%x", name, sha256.Sum256([]byte(id))) // no escaped id has a =
 	}
 	return name
@@ -45,7 +49,7 @@ type Session struct {
 
 	znode   string
 	version int32
-	owner   string
+	owner   string   // the ZnodeName of its user
 	shares  []string // the znodes of its shared subscriptions
 }
 
@@ -60,8 +64,8 @@ type Selection struct {
 
 func (s Selection) selects(stored Session) bool {
 	ofUser := s.User == "" || stored.owner == ZnodeName(s.User)
-	absent := s.LeftBefore.IsZero() || (!stored.Left.IsZero() && stored.Left.Before(s.LeftBefore))
-	return ofUser && absent && strings.HasPrefix(stored.ID, s.Prefix)
+	awayLongEnough := s.LeftBefore.IsZero() || (!stored.Left.IsZero() && stored.Left.Before(s.LeftBefore))
+	return ofUser && awayLongEnough && strings.HasPrefix(stored.ID, s.Prefix)
 }
 
 // Store gives access to the sessions of the gateways that share a Config.Name.
@@ -169,7 +173,7 @@ func (s Store) Delete(ctx context.Context, selection Selection) (deleted, kept i
 			switch err := s.delete(ctx, stored); {
 			case err == nil:
 				gone.Add(1)
-			case errors.Is(err, zk.ErrNodeExists), errors.Is(err, zk.ErrBadVersion):
+			case errors.Is(err, zk.ErrNodeExists), errors.Is(err, zk.ErrBadVersion): // connected, or saved again since List
 				inUse.Add(1)
 			case !errors.Is(err, zk.ErrNoNode): // otherwise a gateway has ended it
 				return err

@@ -78,17 +78,18 @@ func (o *Owner) Prepare(n *memnet.Network, realPorts bool) error {
 	case inBubble && realPorts:
 		return errors.New("RealPorts cannot be used inside a synctest bubble: its time stands still while a goroutine waits for a socket")
 	case inBubble:
-		n.EnableIdleMode()
+		n.EnableIdleMode()    // lets idle servers slow their timers
 		memnet.Pace(n).Wake() // servers that already use this network may be in idle mode
 		bubbles.watch(&bubble{id: o.bubble, test: o.Test.Name()})
 	case realPorts:
-		o.OnClose(n.Expose(peerPort))
+		o.OnClose(n.Expose(peerPort)) // exposes all ports but peerPort
 	}
 	return nil
 }
 
-// Bind lets another test use the servers, and returns where that test notes how to undo its faults. If the servers are
-// TestMain's, the test gets their log, and the last of the tests that run at one time heals the network.
+// Bind lets another test use the servers. The test adds to the returned Undo what ends each of its faults, and those
+// functions run when it ends. If the servers are TestMain's, the test gets their log, and the network is healed
+// whenever the last bound test ends.
 //
 // Once the faults have ended, awaitRecovery waits for the servers, so that the next test can use them at once. Its
 // error fails no test, since the cause may be a fault of a parent or of a parallel test.

@@ -14,6 +14,10 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
 )
 
+// A quota belongs to an entity, which has up to three parts: a user, a client id and an IP address. Entity.Part returns
+// a pointer to the part of a type, or nil for an unknown type. A filter has one component for each part that it tests.
+// A strict filter also rejects the entities that have further parts.
+
 // describeClientQuotas handles DescribeClientQuotas (KIP-546) from the broker's image.
 func (s *Server) describeClientQuotas(cl *call, req *kmsg.DescribeClientQuotasRequest) {
 	resp := response[*kmsg.DescribeClientQuotasResponse](cl)
@@ -40,7 +44,7 @@ func (s *Server) describeClientQuotas(cl *call, req *kmsg.DescribeClientQuotasRe
 				entry.Values = append(entry.Values, kmsg.DescribeClientQuotasResponseEntryValue{Key: key, Value: limit})
 			}
 		}
-		if len(entry.Values) > 0 {
+		if len(entry.Values) > 0 { // a user's configuration may hold only passwords
 			resp.Entries = append(resp.Entries, entry)
 		}
 	}
@@ -78,7 +82,7 @@ func checkQuotaFilter(req *kmsg.DescribeClientQuotasRequest) backend.Outcome {
 			part.Given = true
 		}
 	}
-	if named.IP.Given && len(req.Components) > 1 {
+	if named.IP.Given && len(req.Components) > 1 { // an address cannot be combined with a user or a client id
 		return invalid(quota.ErrMixed)
 	}
 	return backend.Outcome{}

@@ -26,17 +26,17 @@ import (
 // A session lasts as long as its connection. A request holds lock until its response, and owns all fields but changed.
 type fetchSession struct {
 	s         *Server
-	id, epoch int32 // epoch is the next request's
-	lock      chan struct{}
+	id, epoch int32         // epoch is the next request's
+	lock      chan struct{} // a mutex: a send locks, and a receive unlocks
 	parts     map[partitionKey]*followerPart
 	// joining has the open fetches of a follower that is out of the ISR although it has caught up. The follower has no
 	// reason to fetch again, so the session repeats the read for it at joinAt. The delay lets a follower that is about
 	// to stop withdraw its fetches when it learns that it has left the ISR.
 	joining  map[*followerPart]struct{}
 	joinAt   time.Time
-	held     int64 // bytes taken from Server.parkingBudget
-	round    int64 // the last result of Config.FollowerFetched
-	parking  parking
+	held     int64     // bytes taken from Server.parkingBudget, which bounds the memory of sessions
+	round    int64     // the last result of Config.FollowerFetched; a new result makes rereadOpen act
+	parking  parking   // holds the request while it waits, without a goroutine
 	reportAt time.Time // when the next report of this broker's clock is due
 
 	changed struct {
@@ -81,6 +81,7 @@ const sessionPartBytes = 512
 // sessions is the counter for session ids.
 var sessions atomic.Int32
 
+// newSessionID returns a positive id, also after the counter wraps. In the protocol, 0 means no session.
 func newSessionID() int32 { return max(sessions.Add(1)&(1<<31-1), 1) }
 
 // Wake implements backend.Watcher.
@@ -99,8 +100,8 @@ var _ backend.InlineWatcher = (*followerPart)(nil)
 func (part *followerPart) Serve() {
 	part.session.markChanged(part, urgentChange)
 	if op, ok := part.session.parking.unpark().(*sessionFetch); ok {
-		op.cl.inline = false
-		op.cl.eager = true
+		op.cl.inline = false // the response must not block this goroutine,
+		op.cl.eager = true   // which only tries a non-blocking write
 		op.run()
 	}
 }
@@ -141,7 +142,7 @@ func (s *Server) fetchInSession(cl *call, req *kmsg.FetchRequest) bool {
 		return true
 	}
 
-	f.lock <- struct{}{} // the previous request has been cut short
+	f.lock <- struct{}{} // a short wait: this request's arrival has ended the previous one's long poll
 	if !f.reserve(req) {
 		<-f.lock
 		c.endFollowerSession()
@@ -161,8 +162,8 @@ func (s *Server) fetchInSession(cl *call, req *kmsg.FetchRequest) bool {
 	if req.MaxBytes > 0 {
 		op.bytesMax = min(op.bytesMax, int(req.MaxBytes))
 	}
-	cl.waiting = op
-	c.startPolls()
+	cl.waiting = op // lets the next request end this one's wait
+	c.startPolls()  // the goroutine that resumes parked requests
 	op.run()
 	return true
 }
@@ -201,7 +202,7 @@ func (f *fetchSession) applyRequest(req *kmsg.FetchRequest) {
 			key := partitionKey{t.TopicID, rp.Partition}
 			p := f.s.backend.Logs.Replica(key.topic, key.index)
 			part := f.parts[key]
-			if part == nil || part.p != p {
+			if part == nil || part.p != p { // new to the session, or the broker's replica has changed
 				f.forget(key)
 				part = &followerPart{session: f, key: key, p: p, highWatermark: -1, logStart: -1}
 				f.parts[key] = part
@@ -273,7 +274,7 @@ func (f *fetchSession) forget(key partitionKey) {
 	delete(f.joining, part)
 }
 
-// endFollowerSession ends the connection's follower session, if it has one. Only the reader calls it.
+// endFollowerSession ends the connection's follower session, if it has one. Only its reading goroutine calls it.
 func (c *conn) endFollowerSession() {
 	f := c.followerSession
 	if f == nil {

@@ -14,9 +14,12 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/topicname"
 )
 
-// manageQueues authorizes and handles the value of wire.QueueAdminTag.
+// manageQueues authorizes and handles a request to administer queues. Kafka's protocol has no such request, so our
+// client sends it in the tagged field wire.QueueAdminTag, whose value is text.
 func (s *Server) manageQueues(ctx context.Context, cl *call, img *metadata.Image, text []byte) *queueadmin.Response {
 	r, err := queueadmin.ParseRequest(text)
+	// Management and LongJobs are features that all brokers must have: the first for any operation, and the second for
+	// the operations that were released with it.
 	lacksLongJobs := err == nil && r.Op.NeedsLongJobs() && !img.LongJobs(topicname.ShareState)
 	switch {
 	case !img.Management() || lacksLongJobs:
@@ -47,13 +50,14 @@ func (s *Server) manageQueues(ctx context.Context, cl *call, img *metadata.Image
 	}
 
 	// A request without a name lists all queues, so the results need a check of rights too.
-	results = slices.DeleteFunc(results, func(r queueadmin.Result) bool {
-		if r.Name == "" || r.Definition == nil {
+	results = slices.DeleteFunc(results, func(result queueadmin.Result) bool {
+		if result.Name == "" || result.Definition == nil {
 			return false
 		}
-		listsHiddenTopic := allowed[0].Name == "" && cl.access.HidesQueueTopic(r.Definition)
-		return listsHiddenTopic || !cl.access.Can(acl.Describe, acl.Group, string(r.Name))
+		listsHiddenTopic := allowed[0].Name == "" && cl.access.HidesQueueTopic(result.Definition)
+		return listsHiddenTopic || !cl.access.Can(acl.Describe, acl.Group, string(result.Name))
 	})
+	// A result may name topics that the request did not. ScreenQueue checks the rights to those.
 	for i := range results {
 		cl.access.ScreenQueue(img, &allowed[0], &results[i])
 	}
@@ -75,7 +79,7 @@ func (s *Server) addCounts(ctx context.Context, cl *call, q queueadmin.Queue, de
 		return
 	}
 	q.Topics = d.Topics
-	if d.OnlyTopic {
+	if d.OnlyTopic { // no group reads the topic yet, so count as for a queue without a filter
 		q.Assumed = new(share.Filter)
 	}
 	if cl.access.NeedQueue(img, queueadmin.CountMessages, &q) != nil {

@@ -21,11 +21,14 @@ import (
 //  2. advance acquires records, and checks whether the acknowledgements are saved.
 //  3. If either needs more time, wait repeats advance on another goroutine.
 //  4. respond ends the exchange, and sends the results (share_response.go).
+//
+// The exchange is the backend's side of a request in progress. The reader is the goroutine that reads the connection.
 
 // shareSettleMax is how long a response waits for the share store, beyond the client's own wait time.
 const shareSettleMax = 5 * time.Second
 
-// noticeWaitMax is how long a fetch waits for records while it has a notice on which the client has to act.
+// noticeWaitMax is how long a fetch waits for records while its response has a notice on which the client must act:
+// that dead letters are held up, because their topic is missing or refuses them.
 const noticeWaitMax = time.Second
 
 // shareOp runs a ShareExchange. After its response it is reused for another request of its connection.
@@ -35,15 +38,16 @@ type shareOp struct {
 	cl       *call
 	bytesMax int
 	fetching bool          // the request still looks for records
-	notice   bool          // the request has wire.NoticeTag
+	notice   bool          // the client has asked for a share.Notice in the response
 	cutShort atomic.Bool   // set by endWait
-	waited   time.Duration // before the last pass over the partitions; see wire.WaitedTag
+	waited   time.Duration // how long the request waited before it locked records; our client is told
 	// Reused memory for responses.
 	fetched kmsg.ShareFetchResponse
 	acked   kmsg.ShareAcknowledgeResponse
 }
 
-// newShareOp returns an op for a request. A late wake for the op's previous request only causes an extra read.
+// newShareOp returns an op for a request, and reuses the connection's last op if it can. A late wake for that op's
+// previous request only causes an extra read.
 func newShareOp(cl *call, r backend.ShareRequest) *shareOp {
 	if cl.conn.shares == nil {
 		cl.conn.shares = &shareWaits{work: make(chan func())}
@@ -58,7 +62,7 @@ func newShareOp(cl *call, r backend.ShareRequest) *shareOp {
 	r.Rights = cl
 	r.Waiter = op.Waiter
 	r.Parts = op.Parts[:0]
-	r.Ended = op.ShareExchange
+	r.Ended = op.ShareExchange // lets Begin reuse the previous exchange's memory
 
 	op.ShareRequest = r
 	op.cl = cl
@@ -77,8 +81,8 @@ func (op *shareOp) addPartition(topic zklayout.ID, index int32) *backend.ShareAc
 	return named
 }
 
-// shareAck converts an acknowledgement. If its remark is malformed it drops the verdicts, so that the queue refuses the
-// acknowledgement.
+// shareAck converts an acknowledgement. Its verdicts are Kafka's acknowledge types, and its remark is what our client
+// adds to them. If the remark is malformed, shareAck drops the verdicts, so that the queue refuses the acknowledgement.
 func shareAck(b kmsg.ShareAcknowledgeRequestTopicPartitionAcknowledgementBatch) share.Ack {
 	a := share.Ack{First: b.FirstOffset, Last: b.LastOffset, Verdicts: b.AcknowledgeTypes}
 	if remark := wire.Tagged(&b.UnknownTags, wire.RemarkTag); remark != nil {
@@ -133,6 +137,7 @@ func (op *shareOp) readFetchTags(tags *kmsg.Tags) (malformed string) {
 	if tags.Len() == 0 {
 		return ""
 	}
+	// Relaying and NewOnly are the highest values that this release knows. Higher ones are ignored.
 	if mode := wire.Tagged(tags, wire.ModeTag); len(mode) > 0 && share.Mode(mode[0]) <= share.Relaying {
 		op.Mode = share.Mode(mode[0])
 		if len(mode) > 1 {
@@ -177,7 +182,7 @@ func (s *Server) shareAcknowledge(cl *call, req *kmsg.ShareAcknowledgeRequest) {
 }
 
 func (op *shareOp) refuse(code kerr.Code, why string) {
-	if op.Adds {
+	if op.Adds { // set only for a ShareFetch
 		op.cl.reply(&kmsg.ShareFetchResponse{ErrorCode: int16(code), ErrorMessage: apimsg.Optional(why)})
 	} else {
 		op.cl.reply(&kmsg.ShareAcknowledgeResponse{ErrorCode: int16(code), ErrorMessage: apimsg.Optional(why)})
@@ -214,7 +219,7 @@ func (op *shareOp) run(wait time.Duration) {
 		return
 	}
 
-	cl.waiting = op
+	cl.waiting = op // lets the next request call endWait
 	cl.inline = false
 	cl.conn.shares.run(s, func() {
 		defer s.parkingBudget.put(parked)
@@ -222,7 +227,7 @@ func (op *shareOp) run(wait time.Duration) {
 			op.awaitQuota(pause)
 		}
 		op.wait(wait)
-		cl.inline = true // this goroutine has nothing else to do
+		cl.inline = true // this goroutine has nothing else to do, so it may block on the socket
 		op.respond()
 	})
 }
@@ -266,11 +271,11 @@ func (op *shareOp) advance(over bool) bool {
 	if op.fetching {
 		responses := &op.cl.conn.server.responseBudget
 		free := responses.takeUpTo(int64(max(op.bytesMax, 1)))
-		bytes, due, unsure := op.Fetch(max(int(free), 1))
+		bytes, hasResults, unsure := op.Fetch(max(int(free), 1))
 		op.cl.responseBytes = min(int64(bytes), free)
 		responses.put(free - op.cl.responseBytes)
 		mayWait := !over || unsure // a partition that is still loading may have records
-		op.fetching = !due && mayWait
+		op.fetching = !hasResults && mayWait
 	}
 	return !op.fetching && op.Settled()
 }
@@ -287,6 +292,7 @@ func (op *shareOp) quotaPause() time.Duration {
 	if !op.fetching || op.cl.metered == nil {
 		return 0
 	}
+	// Paused is the end of the pause, counted from meter.began.
 	return (time.Duration(op.Paused.Load()) - time.Since(op.cl.conn.server.meter.began)).Truncate(time.Millisecond)
 }
 
@@ -347,7 +353,7 @@ func (op *shareOp) wait(wait time.Duration) {
 // to the group. Fetch checks only the topics.
 func (op *shareOp) recheckClient() {
 	cl := op.cl
-	if cl.session != nil && op.fetching {
+	if cl.session != nil && op.fetching { // the connection is shared by many share sessions
 		op.waited = time.Since(cl.conn.server.meter.began) - cl.arrived
 		op.fetching = !cl.conn.missedPing()
 	}

@@ -63,7 +63,7 @@ func (i *State) MovedAt() zab.Zxid {
 // WithMove returns the value of MovesProperty after one more move.
 func (i *State) WithMove(to EnsembleID, at zab.Zxid) []byte {
 	root := i.origin()
-	kept := i.Moves[max(0, len(i.Moves)+1-movesMax):]
+	kept := i.Moves[max(0, len(i.Moves)+1-movesMax):] // drops the oldest move if the list is full
 	return AppendMoves(AppendMoves(root[:], kept), []Move{{i.ID, to, at}})
 }
 
@@ -83,8 +83,8 @@ func (i *State) ApplyMoves(value []byte) {
 	}
 }
 
-// FindMoves looks for moves in log entries. A move counts once a later entry proves that the move was applied: each
-// entry names the last zxid that its leader had applied (DigestZxid).
+// FindMoves looks for moves in log entries, which may not be committed. A move waits in PendingMoves until a later
+// entry proves that it was applied: each entry names the last zxid that its leader had applied (DigestZxid).
 func (i *State) FindMoves(entries []zab.Entry) {
 	for k := range entries {
 		env, body, err := logentry.CutEnvelope(entries[k].Data)
@@ -95,7 +95,7 @@ func (i *State) FindMoves(entries []zab.Entry) {
 			i.ApplyMoves(i.PendingMoves)
 		}
 		if env.Seq != 0 {
-			continue // a client submitted this entry
+			continue // only a client's request has a Seq, and clients submit no moves
 		}
 		var txn tree.Txn
 		if tree.DecodeTxn(body, &txn) == nil && txn.Kind == tree.KindSetProperty && txn.Name == MovesProperty {

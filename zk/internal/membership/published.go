@@ -10,6 +10,8 @@ import (
 
 // Clients and Apache's tools read the configuration from /zookeeper/config. This file makes that text fit for them:
 // each server needs an election port, and no address may lead a client to its own machine.
+//
+// A server's first address for peers is in ServerSpec.Peer and Election, and any further ones are in More.
 
 // electionPortDistance is how far above its peer port a server's election port is by convention: 2888 and 3888.
 const electionPortDistance = 1000

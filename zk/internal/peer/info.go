@@ -26,11 +26,12 @@ type Info struct {
 	// leader or have no data.
 	Accepted, Current uint32
 	Last              zab.Zxid
-	// Voters are the servers whose votes have counted for the sender's history. A single other server means that the
-	// history came from that server, which knows the voters. The field is valid only with InfoVoters.
+	// Voters are the servers whose votes have counted for the sender's history. If it lists only one server, and that
+	// is not the sender, then the sender has copied its history from that server, which knows the real voters. The
+	// field is valid only with InfoVoters.
 	Voters    []zab.ServerID
 	Directory string          // for error messages
-	Moves     []identity.Move // the moves that have led to Ensemble
+	Moves     []identity.Move // the changes of the ensemble's id, one for each move to new addresses
 	Features  byte
 }
 
@@ -58,7 +59,7 @@ func (info *Info) Has(flag byte) bool { return info.Flags&flag != 0 }
 
 func (info *Info) append(dst []byte) []byte {
 	start := len(dst)
-	dst = append(dst, 0, 0, info.Flags)
+	dst = append(dst, 0, 0, info.Flags) // the length is filled in at the end
 	dst = binary.BigEndian.AppendUint64(dst, info.Incarnation)
 	dst = binary.BigEndian.AppendUint32(dst, info.Serial)
 	dst = append(dst, info.Ensemble[:]...)

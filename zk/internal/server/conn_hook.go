@@ -19,7 +19,7 @@ import (
 
 var errInjected = errors.New("zk: a test has injected a fault")
 
-// describe returns a request without its operations.
+// describe returns the hook's view of a request on this connection. The caller fills in Ops.
 func (c *conn) describe(op jute.OpCode, session int64) *intercept.Request {
 	host, _, _ := net.SplitHostPort(c.stats.remote)
 	return &intercept.Request{Server: c.front.cfg.ID, Session: session, Host: host, Type: op}
@@ -48,24 +48,25 @@ func (q *requestReader) intercept(h *jute.RequestHeader, body *jute.Reader) (tak
 	if decide == nil {
 		return false, nil
 	}
+	// The hook may delay or fail this request, which must not affect the replies to earlier ones.
 	if !q.awaitSent() {
 		return true, errClosing
 	}
-	switch v := decide(c.ctx); {
-	case v.Drop:
+	switch verdict := decide(c.ctx); {
+	case verdict.Drop:
 		return true, errInjected
-	case v.Lose: // the request takes effect, but its reply is lost
+	case verdict.Lose: // the request takes effect, but its reply is lost
 		c.closeOutput()
 		_ = q.dispatch(*h, *body) // the connection ends anyway
 		q.flush()
 		c.waitIdle()
 		return true, errInjected
-	case v.Code == jute.CodeOK:
+	case verdict.Code == jute.CodeOK: // no fault: the server executes the request as usual
 		return false, nil
-	case h.Op == jute.OpMulti && v.At >= 0:
-		c.reply(h.Xid, jute.CodeOK, failedMulti(len(r.Ops), v))
+	case h.Op == jute.OpMulti && verdict.At >= 0: // only the operation with the index At fails
+		c.reply(h.Xid, jute.CodeOK, failedMulti(len(r.Ops), verdict))
 	default:
-		c.reply(h.Xid, v.Code, nil)
+		c.reply(h.Xid, verdict.Code, nil)
 	}
 	return true, nil
 }
@@ -104,7 +105,8 @@ func operations(typ jute.OpCode, body []byte) []jute.Op {
 	return []jute.Op{op}
 }
 
-// failedMulti returns the results of a multi of which one operation has failed.
+// failedMulti returns the results of a multi whose operation v.At has failed. As in ZooKeeper, the earlier operations
+// get the code OK, and the later ones RuntimeInconsistency.
 func failedMulti(ops int, v intercept.Verdict) *jute.MultiResponse {
 	results := slices.Repeat([]jute.OpResult{{Type: jute.OpError}}, ops)
 	results[v.At].Err = v.Code

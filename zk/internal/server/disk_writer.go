@@ -37,9 +37,9 @@ type diskWriter struct {
 	watchdog  *diskhealth.Watchdog // watches the I/O that the loop performs itself
 	progress  atomic.Bool          // a long write has advanced since the last tick
 
-	space       diskhealth.Space
-	reserves    *space.Keeper
-	spaceLedger space.Ledger
+	space       diskhealth.Space // measures the free space
+	reserves    *space.Keeper    // holds disk space in reserve
+	spaceLedger space.Ledger     // decides for a leader which writes still fit
 }
 
 // ErrKilled is the error of a write after a test has killed the server.
@@ -68,7 +68,8 @@ func (d *diskWriter) run() {
 		began := time.Now()
 		err := d.retryWrite(func() error { return d.persist(&w) })
 		e := d.finishWrite(&w, time.Since(began), err)
-		d.peers.Flush(true, 0)
+		const smallBatch, noPeerFirst = true, 0
+		d.peers.Flush(smallBatch, noPeerFirst) // sends the messages that finishWrite has queued
 		d.inbox.push(e)
 	}
 }
@@ -79,7 +80,7 @@ func (d *diskWriter) retryWrite(write func() error) error {
 	for failures := 1; ; failures++ {
 		err := write()
 		if err == nil || !d.mayRetry(err) {
-			d.noteWrite(nil)
+			d.noteWrite(nil) // the retries are over; the caller reports a permanent error
 			return err
 		}
 		d.noteWrite(err)
@@ -117,7 +118,7 @@ func (d *diskWriter) finishWrite(w *diskWrite, took time.Duration, err error) ev
 		return event{kind: eventPersisted, write: w.write.ID, err: fmt.Errorf("zk: write %v: %w", w.write.Kind, err)}
 	}
 
-	for i := range w.afterSync { // acks and the like; a learner's catch-up data does not wait
+	for i := range w.afterSync { // such as the acks for this write
 		if l := d.peers.Link(w.afterSync[i].To); l != nil {
 			l.SendZab(&w.afterSync[i])
 		}

@@ -25,46 +25,46 @@ type loop struct {
 	role             zab.Role
 	outstandingWrite *zab.Write // the write in progress
 	applied          zab.Zxid
-	requests         map[uint64]*submission // without an outcome yet, by seq
-	seq              uint64                 // of the newest request
-	syncs            []pendingSync
-	refusedForSpace  []*submission // refused by the leader; they wait for earlier writes of their connections
-	reconfigReplies  []reconfigReply
-	fence            fence
-	lead             *leadership            // nil unless an established leader
-	pendingConfig    *membership.Membership // proposed, not known to be committed; may be nil
-	reportedConfig   *membership.Membership // reported by another server; may be nil or out of date
-	configFlawed     bool                   // the active configuration's stored text needs correctMembership
-	batch            batch
+	requests         map[uint64]*submission              // without an outcome yet, by seq
+	seq              uint64                              // of the newest request
+	syncs            []pendingSync                       // clients' syncs that wait for a zxid to be applied here
+	refusedForSpace  []*submission                       // refused by the leader; they wait for earlier writes of their connections
+	reconfigReplies  []reconfigReply                     // they wait for the entry after their reconfiguration
+	fence            fence                               // the exchange with a leader that settles the fate of earlier requests
+	lead             *leadership                         // nil unless an established leader
+	pendingConfig    *membership.Membership              // proposed, not known to be committed; may be nil
+	reportedConfig   *membership.Membership              // reported by another server; may be nil or out of date
+	configFlawed     bool                                // the active configuration's stored text has to be corrected
+	batch            batch                               // what is applied, but not yet visible to readers
 	historyReads     map[zab.ServerID]*zab.HistoryWanted // log reads for learners, in the current role; may be nil
 	unsentSnapshots  []*snapshot.Handle                  // given to the protocol, which may have no use for them
 
 	digests    *digest.Checker
 	reaper     *reaper.Reaper
-	leases     renewer
+	leases     renewer // keeps the sessions of this server's clients alive
 	snapshots  snapshotter
-	spaceGuard spaceGuard
+	spaceGuard spaceGuard // decides whether memory and disks have space for a write
 
-	votingState
-	moveState
-	divergedState
-	repairState
+	votingState   // what is known of this server's history and its peers'
+	moveState     // for a move of the ensemble to new addresses
+	divergedState // for histories that differ between servers
+	repairState   // for damaged files
 
 	clock           stepClock
-	yieldsLeft      int // iterations that will still begin by yielding; see gather
+	yieldsLeft      int // iterations that will still yield first, so that more events join a batch
 	ticker          beat.Timer
 	ticks           int // the ticks for which the loop has woken up
 	idleSleep       idleSleep
 	activeSinceTick bool // an event other than a sign of life came since the last tick
 	hasOldVersions  bool // the tree has more old versions to free
 
-	diskTaskRunning bool // the disk goroutine has a task; see startDiskTask
+	diskTaskRunning bool // the disk goroutine runs a task that needs the store to itself
 
-	// These times are uptimes.
+	// These times are uptimes: durations since the server's start.
 	tickedAt         time.Duration // when the session clock last advanced
 	housekeepingAt   time.Duration // when housekeep last ran
 	leaderLostAt     time.Duration
-	shortSleepsUntil time.Duration // see shortSleepTime
+	shortSleepsUntil time.Duration // the loop has woken late, and takes no long idleSleep until then
 	lookingSince     time.Duration // when the current election began
 	noLeaderLoggedAt time.Duration
 	quotaWarnedAt    time.Duration // when an exceeded quota was last logged
@@ -82,7 +82,7 @@ type loop struct {
 // asks for the time about twenty times on its way through three servers.
 type stepClock struct {
 	now  time.Time
-	date int64 // see readDate
+	date int64 // the wall clock, in ms since 1970; 0: not read in this step
 }
 
 // read returns the time at which this step first asked.

@@ -24,11 +24,11 @@ var ErrServerClosed = fmt.Errorf("zk: server %w", ErrClosed)
 
 // Server is one member of an ensemble. Make it with Start. Its methods are safe for concurrent use.
 type Server struct {
-	*env
+	*env                    // what all parts share, such as cfg, ctx, log and tree
 	tick      time.Duration // the period of the loop's timer
 	wallClock *clock.Clock  // gives entries their timestamps
 
-	front     *frontend
+	front     *frontend // serves the clients' connections
 	peers     *peer.Transport
 	Listeners *listen.Set
 	disk      *diskWriter
@@ -36,11 +36,11 @@ type Server struct {
 	// The loop publishes these for other goroutines.
 	status         atomic.Pointer[stats.ServerStatus]
 	noLeaderReason atomic.Pointer[string] // why there is no leader; nil unless one has long been missing
-	repairing      atomic.Bool            // see Repairing
+	repairing      atomic.Bool            // damaged files were given up, and there is no verified copy yet
 
 	stop      context.CancelCauseFunc // ends ctx
 	stopLog   func()
-	end       func() error  // Close, which fail cannot name from its lower layer
+	end       func() error  // Close; a field, since this file is in a lower layer than Close
 	done      chan struct{} // closed when everything is released
 	closeOnce wake.Once
 	closeErr  error
@@ -54,6 +54,7 @@ func (s *Server) ID() int64 { return s.cfg.ID }
 func (s *Server) Status() stats.ServerStatus {
 	st := *s.status.Load()
 	st.Zxid = s.tree.Load().Published()
+	// The gate steppedAside is open while the server refuses clients because of its disk.
 	st.Serving = s.front.serving.isOpen() && !s.front.steppedAside.isOpen()
 	return st
 }

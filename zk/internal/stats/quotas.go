@@ -48,7 +48,7 @@ func (c *Counters) CountQuotaRefusal(path string) {
 	if r.by == nil {
 		r.by = make(map[string]int64)
 	}
-	r.by[strings.Clone(namespace)] = 1
+	r.by[strings.Clone(namespace)] = 1 // a copy, so that the key does not keep the whole path in memory
 }
 
 func (c *Counters) quotaRefusals() map[string]int64 {
@@ -68,7 +68,7 @@ func (c *Counters) QuotaStats(t *tree.Tree) []QuotaStats {
 		})
 		delete(refused, q.Namespace)
 	}
-	for namespace, n := range refused {
+	for namespace, n := range refused { // those whose quotas were removed, or not scanned
 		all = append(all, QuotaStats{Namespace: namespace, Refusals: n})
 	}
 	slices.SortFunc(all, func(a, b QuotaStats) int { return strings.Compare(a.Namespace, b.Namespace) })

@@ -6,6 +6,8 @@ import (
 	"github.com/vivarium-go/vivarium/zk/internal/jute"
 )
 
+// Each path has an entry with a list of versions. The published zxid is the newest one that readers may see.
+//
 // Reads take no lock. A read loads the published zxid, and picks each entry's version at that zxid. If the entry has a
 // newer version, the writer may meanwhile have freed the wanted one, so entry.at reports the result as not sure. The
 // read then checks that the published zxid has not moved, and otherwise starts over.
@@ -39,9 +41,9 @@ func (n Node) Stat() jute.Stat { return n.v.stat() }
 func (n Node) StoredOwner() int64 {
 	switch n.v.kind {
 	case kindContainer:
-		return -1 << 63
+		return -1 << 63 // Java's Long.MIN_VALUE
 	case kindTTL:
-		return -1<<56 | n.v.owner
+		return -1<<56 | n.v.owner // 0xff in the top byte, and the time to live below
 	}
 	return n.v.owner
 }
@@ -77,6 +79,7 @@ func (n Node) AppendChildrenRecord(dst []byte) []byte {
 // stat returns what a client sees: the cversion counts creates and deletes, containers and TTL znodes have no owner.
 func (v *version) stat() jute.Stat {
 	n := int32(v.children.len())
+	// Of the children ever created, all but n were deleted. So creates plus deletes is childrenCreated*2 - n.
 	s := jute.Stat{
 		Czxid: v.czxid, Mzxid: v.mzxid, Ctime: v.ctime, Mtime: v.mtime, Version: v.version, Cversion: v.childrenCreated*2 - n,
 		Aversion: v.aversion, DataLength: int32(len(v.data)), NumChildren: n, Pzxid: v.pzxid,
@@ -98,7 +101,7 @@ func (t *Tree) readPublished(path string) (*entry, *version, int64) {
 			v, sure = e.at(z)
 		}
 		if !sure && t.published.Load() != z {
-			continue // what was there at z may have been swept away
+			continue // what was there at z may have been freed
 		}
 		if v != nil && v.deleted {
 			v = nil
@@ -113,7 +116,7 @@ func (t *Tree) Lookup(path string) (Node, int64) {
 	if path == "" {
 		path = rootPath
 	}
-	if path[0] != '/' {
+	if path[0] != '/' { // keeps clients from the hidden entries
 		return Node{}, t.published.Load()
 	}
 	e, v, z := t.readPublished(path)

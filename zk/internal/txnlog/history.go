@@ -61,6 +61,7 @@ func (s *Store) commonPrefix(w *zab.HistoryWanted) (zab.Zxid, bool, error) {
 	if ok {
 		return w.Base, z == w.Base, nil
 	}
+	// This log has nothing up to the base, so it must begin right after it. After an empty history comes zxid (1, 1).
 	first, ok := s.log().First()
 	z = zab.Zxid(first)
 	followsBase := z == w.Base+1 || (w.Base == 0 && z == zab.MakeZxid(1, 1))

@@ -187,7 +187,7 @@ func (r *reader) uvarint(limit uint64) uint64 {
 		r.Fail(errors.New("number is not in its shortest form"))
 		return 0
 	}
-	r.Bytes(int64(n))
+	r.Bytes(int64(n)) // consumes the number
 	return v
 }
 
@@ -196,11 +196,12 @@ func (r *reader) nonzero(v uint64) uint64 {
 	return v
 }
 
-// list decodes the tails or entries of m. The remaining bytes bound their count, so a false count allocates little.
+// list decodes m's entries, or for an ACKEPOCH its tails: the last zxid of each epoch in the sender's log. The
+// remaining bytes bound their count, so a false count allocates little.
 func (r *reader) list(m *Message) {
 	size := uint64(9) // the smallest encoding of an entry
 	if m.Type == MsgAckEpoch {
-		size = 8
+		size = 8 // a tail is one zxid
 	}
 	n := r.nonzero(r.uvarint(uint64(r.Len()) / size))
 	if r.Err() != nil {

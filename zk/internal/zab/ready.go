@@ -1,6 +1,9 @@
 package zab
 
 // A Peer does no I/O. These types describe the work that it hands to its caller.
+//
+// The window is the newest part of the log, which a Peer keeps in memory. A server is wiped if it has lost its data.
+// A Session is not a client's: it is a nonce that a learner picks whenever it joins a leader.
 
 // WriteID numbers the durable writes of one Peer, from 1, without gaps.
 type WriteID uint64
@@ -78,9 +81,9 @@ type SnapshotWanted struct {
 // HistoryWanted asks the caller to read the entries below the window that a learner lacks, and to pass them to
 // Peer.HistoryRead. Until then nothing is sent to that learner. A response may be late or never come.
 //
-// Base and Tails describe the learner's log as in ACKEPOCH. The caller reads from the end of the common prefix: the
-// highest zxid in its log that shares an epoch with a tail and is not above that tail. If there is none, it reads from
-// Base, provided that its log continues there.
+// The learner's log begins after Base, and Tails has its last zxid in each epoch. The caller reads from the end of the
+// common prefix: the highest zxid in its log that shares an epoch with a tail and is not above that tail. If there is
+// none, it reads from Base, provided that its log continues there.
 type HistoryWanted struct {
 	To      ServerID
 	Session uint64
@@ -122,8 +125,8 @@ type Ready struct {
 	Barriers        []Barrier
 	SnapshotsWanted []SnapshotWanted
 	HistoryWanted   []HistoryWanted
-	// Role is set when it changed, and Memberships when the configurations that count did; the first Ready has
-	// both. Connect to their members.
+	// Role is nil unless the role has changed, and Memberships is nil unless the configurations in force have. The
+	// first Ready has both. The caller connects to the members of those configurations.
 	Role        *Role
 	Memberships *Memberships
 }
@@ -134,7 +137,7 @@ type Status struct {
 	State         State
 	Leader        ServerID
 	Established   bool
-	Voter         bool   // see Epochs.VoterMark
+	Voter         bool   // it holds all that it ever acknowledged (Epochs.VoterMark)
 	Epoch         uint32 // of the leader led or followed
 	AcceptedEpoch uint32 // durable
 	CurrentEpoch  uint32 // durable

@@ -19,6 +19,10 @@ import (
 	"github.com/vivarium-go/vivarium/zk/internal/servercfg"
 )
 
+// This file turns a parsed zoo.cfg into a server's configuration. FileConfig.lines has the line number of each key, so
+// f.lines[key] != 0 says that the file sets the key, even if to 0. The id 0 is not valid here, so a file's server.0
+// gets the id serverIDOfZero, which messages translate back.
+
 // vivariumDir is where a server keeps its state below dataDir, as Apache
 // ZooKeeper does in version-2: both can lie side by side.
 const vivariumDir = "vivarium"
@@ -247,7 +251,7 @@ func (f *FileConfig) plainAddress(static string, self membership.ServerSpec) (st
 			f.warn("clientPort %s is out of date: server.%d says %s, which counts", staticPort, self.ID, port)
 		}
 		if hasStaticHost {
-			return membership.FollowPort(static, static, self.Client), nil
+			return membership.FollowPort(static, static, self.Client), nil // static's host with the port of server.N
 		}
 	case staticPort != port:
 		return self.Client, f.keyError("clientPort", "is %s, and server.%d says %s", staticPort, self.ID, port)

@@ -36,7 +36,7 @@ type Authorizer struct {
 type Access struct {
 	cfg     *Authorizer
 	client  acl.Client
-	key     kmsg.Key
+	key     kmsg.Key // the request's API key and version
 	version int16
 	img     *metadata.Image
 	// amendments change the handler's response before it is sent.
@@ -70,7 +70,7 @@ func (a *Access) Can(op acl.Operation, t acl.Type, name string) bool {
 	switch {
 	case a == nil:
 		return true
-	case a.IsBarred(op, t, name):
+	case a.IsBarred(op, t, name): // private to gateways, whatever wildcard ACLs grant
 		return false
 	case t == acl.Topic:
 		return a.canTopic(op, name)
@@ -125,8 +125,8 @@ func (a *Access) NeedTopicID(op acl.Operation, id [16]byte) kerr.Code {
 // alwaysByID is needTopic's idsFrom for a topic that is named by id in any version.
 const alwaysByID = 0
 
-// needTopic is Need for a topic that requests name by id from version idsFrom on. It refuses an unknown id itself,
-// because the handler might know the id by the time it runs.
+// needTopic is Need for a topic in a request. The request identifies the topic by name in versions below idsFrom, and
+// otherwise by id. needTopic refuses an unknown id itself, because the handler might know the id by the time it runs.
 func (a *Access) needTopic(op acl.Operation, name string, id [16]byte, idsFrom int16) kerr.Code {
 	if a.version >= idsFrom {
 		if name = apimsg.TopicName(a.img, id); name == "" {

@@ -36,10 +36,10 @@ type rewriter struct {
 	header         backupfile.Header
 	catalog        *Catalog
 	cluster        string
-	keepExpired    bool
+	keepExpired    bool                 // turn off retention by age, except in internal topics
 	directories    []zklayout.ID        // the id of each broker's data directory; broker 1 is at index 0
 	replicas       map[string][][]int32 // by topic and partition
-	placed         int                  // partitions so far
+	placed         int                  // partitions assigned so far; rotates the first replica over the brokers
 	hasProducerIDs bool                 // the backup has a block of producer ids
 	hasSystem      bool                 // the backup has systemPath
 	clusterIDZnode backupfile.Znode     // without its data; the template for the znodes of addMissing
@@ -72,7 +72,7 @@ func (w *rewriter) rewrite(z *backupfile.Znode, emit func(*backupfile.Znode) err
 	path := w.catalog.relative(z.Path)
 	ref := zklayout.ParsePath(path)
 	switch t := w.catalog.Topics[ref.Topic]; {
-	case ofOldBrokers(path), z.Path == zklayout.ChrootPath && w.catalog.isClusterBackup:
+	case ofOldBrokers(path), z.Path == zklayout.ChrootPath && w.catalog.isClusterBackup: // addMissing writes ChrootPath anew
 		return nil
 	case path == zklayout.IncarnationsPath:
 		return w.register(z, emit)
@@ -87,6 +87,7 @@ func (w *rewriter) rewrite(z *backupfile.Znode, emit func(*backupfile.Znode) err
 		w.hasProducerIDs = true
 		z.Data, err = skipProducerIDs(z.Data)
 	case ref.Kind == zklayout.KindGroupConfig:
+		// A queue's declaration counts only in the cluster whose id it names, so it gets the new id.
 		if config, err := zklayout.DecodeConfig(z.Data); err == nil && share.MoveRegistry(config, w.catalog.Info.Cluster, w.cluster) {
 			z.Data = zklayout.EncodeConfig(config)
 		}
@@ -111,7 +112,7 @@ func (w *rewriter) rewrite(z *backupfile.Znode, emit func(*backupfile.Znode) err
 // register emits the parent of the incarnation znodes, in which brokers register their data directories, and a child
 // for each new broker. A broker trusts only the logs in a registered directory.
 func (w *rewriter) register(parent *backupfile.Znode, emit func(*backupfile.Znode) error) error {
-	parent.Creates += int32(len(w.directories))
+	parent.Creates += int32(len(w.directories)) // the count of children ever created
 	if err := emit(parent); err != nil {
 		return err
 	}
@@ -131,7 +132,7 @@ func (w *rewriter) register(parent *backupfile.Znode, emit func(*backupfile.Znod
 // addMissing emits the znode that names the chroot, and a block of producer ids if the original had given out none at
 // the time of the backup.
 func (w *rewriter) addMissing(emit func(*backupfile.Znode) error) error {
-	if !w.catalog.isClusterBackup {
+	if !w.catalog.isClusterBackup { // the backup is of a ZooKeeper ensemble alone
 		return nil
 	}
 	if w.header.Chroot != "" {
@@ -161,7 +162,7 @@ func skipProducerIDs(data []byte) ([]byte, error) {
 	if err != nil {
 		return nil, err
 	}
-	if block.End > share.FirstProducerID-2*producerIDsSkipped {
+	if block.End > share.FirstProducerID-2*producerIDsSkipped { // the ids from FirstProducerID on are not for clients
 		return nil, fmt.Errorf("no producer ids are left above %d", block.End)
 	}
 	block.Start += producerIDsSkipped

@@ -21,6 +21,8 @@ import (
 
 // A broker checks its clock against reports of the other brokers' time. A witness is a broker whose report is
 // independent evidence: it runs in another process, and its release sends reports.
+//
+// A broker's session is the ZooKeeper session that owns its registration (Broker.Owner), so a restart changes it.
 
 // clockPeriod is the time between two comparisons of clocks.
 const clockPeriod = 2 * time.Second
@@ -55,7 +57,8 @@ type Watch struct {
 	compared atomic.Pointer[metadata.Image]
 	finished chan struct{}
 
-	// These fields keep the clock's record in ZooKeeper up to date (store.go).
+	// Each broker keeps a record of its clock in a shared znode, from which it learns after a restart that the clock
+	// has gone back. These fields serve syncRecords (store.go), which reads the records and saves this broker's.
 	client         atomic.Pointer[zk.Client]   // of the newest session; nil before Join
 	saved          atomic.Pointer[savedRecord] // nil before the first save
 	mustReread     atomic.Bool                 // the znode or the registered brokers have changed since the last read
@@ -117,7 +120,7 @@ func (w *Watch) Run() {
 		select {
 		case <-tick.C:
 			tick.Again()
-			ageMax = clockPeriod * 3 / 4
+			ageMax = clockPeriod * 3 / 4 // less than a period, so that the last round's reports are too old
 		case <-w.wake:
 		case <-w.recordsChanged:
 			w.syncRecords()
@@ -172,7 +175,8 @@ func (w *Watch) compare(sender *peer.Sender[*peer.Call], img *metadata.Image, ag
 		}
 	}
 	for id := range img.Features { // every broker that has ever registered
-		if id != w.cfg.BrokerID && img.Brokers[id] == nil && w.nonWitnesses[id] == 0 {
+		mayBeWitness := id != w.cfg.BrokerID && w.nonWitnesses[id] == 0
+		if mayBeWitness && img.Brokers[id] == nil {
 			absent++
 		}
 	}
@@ -199,7 +203,7 @@ func (w *Watch) ask(sender *peer.Sender[*peer.Call], broker int32) (heard, witne
 
 // logWrongClocks logs each broker once when its clock begins to differ from the time that this one goes by.
 func (w *Watch) logWrongClocks() {
-	_, offsets := w.cfg.Clock.Offsets()
+	_, offsets := w.cfg.Clock.Offsets() // only of the brokers whose clocks differ
 	maps.DeleteFunc(w.loggedAsWrong, func(id int32, _ bool) bool { return offsets[int64(id)] == 0 })
 	for id, ahead := range offsets {
 		if !w.loggedAsWrong[int32(id)] {

@@ -162,6 +162,7 @@ func (p *page) brokers(all []*broker.Broker, labelled bool) {
 		writeTable(p, expiries, certificateColumns)
 	}
 	writeTable(p, disks, diskColumns)
+	// A negative size means that the volume's size is unknown.
 	if known := slices.DeleteFunc(disks, func(d row[broker.DiskStats]) bool { return d.of.TotalBytes < 0 }); len(known) > 0 {
 		writeTable(p, known, spaceColumns)
 	}

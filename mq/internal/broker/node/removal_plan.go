@@ -27,6 +27,7 @@ type removal struct {
 	blocked      string            // why some partition cannot move now; may be empty
 }
 
+// runs reports whether a node's broker is registered, and not presumed dead.
 func (r *removal) runs(id int32) bool { return r.img.Brokers[id] != nil && !r.img.Suspected(id) }
 
 func (r *removal) leaves(id int32) bool { return slices.Contains(r.leaving, id) }
@@ -83,7 +84,7 @@ func (r *removal) planMoves() {
 		}
 	}
 
-	copying := 0
+	copying := 0 // the partitions whose reassignment off the leaving nodes is already under way
 	for _, tp := range affected {
 		t := r.img.Topics.Get(tp.Topic)
 		p := &t.Partitions[tp.Partition]
@@ -109,7 +110,7 @@ func (r *removal) planMoves() {
 
 // replace returns a partition's replicas with other nodes in place of the leaving ones, or else why that is impossible.
 // A reassignment ends only when all its replicas are in sync, so nodes that are down are replaced too. The partition
-// may end up with fewer replicas only if it keeps at least three, or one on every staying node.
+// may end up with fewer replicas only if it keeps at least three (votersMin), or one on every staying node.
 func (r *removal) replace(replicas []int32) (next []int32, blocked string) {
 	const vacant = -1
 	next = slices.Clone(replicas)
@@ -124,7 +125,8 @@ func (r *removal) replace(replicas []int32) (next []int32, blocked string) {
 		}
 	}
 	next = slices.DeleteFunc(next, func(id int32) bool { return id == vacant })
-	if len(next) < max(min(len(replicas), len(r.staying), votersMin), 1) {
+	replicasMin := max(min(len(replicas), len(r.staying), votersMin), 1)
+	if len(next) < replicasMin {
 		return nil, fmt.Sprintf("needs a replica on the nodes %v, which are down: start or remove those first", slices.DeleteFunc(slices.Clone(r.staying), r.runs))
 	}
 	return next, ""

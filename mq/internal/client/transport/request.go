@@ -88,7 +88,7 @@ func (c *Conn) Encode(req kmsg.Request) *Frame {
 
 	f.b = req.AppendTo(b)
 	f.timeout = 0
-	if f.b == nil {
+	if f.b == nil { // AppendTo has failed
 		return &Frame{err: wire.EncodeError(req)}
 	}
 	return f
@@ -196,7 +196,8 @@ func newResponseSlot() responseSlot {
 	return responseSlot{responses, func(body []byte, err error) { responses <- rawResponse{body, err} }}
 }
 
-// exchange sends req and returns the body of the response. slow and timeout are those of outgoing.
+// exchange sends req and returns the body of the response. Without a response after slow, the client asks other brokers
+// for metadata. After timeout, the connection fails.
 func (s responseSlot) exchange(ctx context.Context, c *Conn, req kmsg.Request, slow, timeout time.Duration) ([]byte, error) {
 	f := c.Encode(req)
 	size := len(f.b) - frameHeaderBytes
@@ -253,7 +254,7 @@ const (
 func (c *Conn) decode(req kmsg.Request, body []byte, alias bool) (kmsg.Response, error) {
 	resp := req.ResponseKind()
 	resp.SetVersion(req.GetVersion())
-	if resp.IsFlexible() && req.Key() != int16(kmsg.ApiVersions) {
+	if resp.IsFlexible() && req.Key() != int16(kmsg.ApiVersions) { // the header of ApiVersions never has tagged fields
 		rest, err := wire.SkipTags(body)
 		if err != nil {
 			return nil, fmt.Errorf("%w: %s response header: %w", ErrProtocol, kmsg.NameForKey(req.Key()), err)
@@ -272,9 +273,10 @@ func (c *Conn) decode(req kmsg.Request, body []byte, alias bool) (kmsg.Response,
 	return resp, nil
 }
 
+// noteThrottle pauses the connection if the broker has left it to the client to wait out a quota (KIP-219).
 func (c *Conn) noteThrottle(resp kmsg.Response) {
 	if t, ok := resp.(kmsg.ThrottleResponse); ok {
-		if millis, after := t.Throttle(); after && millis > 0 {
+		if millis, clientWaits := t.Throttle(); clientWaits && millis > 0 {
 			c.Throttle(time.Duration(millis) * time.Millisecond)
 		}
 	}

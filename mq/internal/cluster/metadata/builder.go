@@ -13,8 +13,10 @@ import (
 
 // Images are immutable, so the Builder copies each part of the last image before it first changes that part.
 //
-//  1. Set and Remove apply one znode. They only note a topic's changes, and make all others in the next image.
+//  1. Set and Remove apply one znode. A topic's znode marks the topic as dirty. Others change the next image at once.
 //  2. Image rebuilds the changed topics, returns the next image, and marks all its parts as shared again.
+//
+// A revision is a pointer of which only the identity matters, so new(byte) makes one that differs from all others.
 
 // Node is a znode as it was read.
 type Node struct {
@@ -33,7 +35,7 @@ type Node struct {
 type Builder struct {
 	// mzxids holds the mzxid of every znode of interest.
 	mzxids map[string]int64
-	digest uint64 // of mzxids; see Image.Digest
+	digest uint64 // the XOR of the hashes of mzxids' entries; equal on brokers that have read the same versions
 	topics map[string]*topicNodes
 	image  *Image
 	dirty  map[string]*changes // of topics to rebuild
@@ -53,17 +55,18 @@ type copiedParts struct {
 type topicNodes struct {
 	topic          *zklayout.Topic // nil: the znode is missing or cannot be read
 	created, czxid int64
-	lastID         zklayout.ID // from the name of the topic's newest id znode
-	lastIDCzxid    int64
-	version        int32 // of the topic's znode
-	config         map[string]string
-	states         map[int32]stateNode
+	// A topic's id is also the name of a separate znode, in case a tool rewrites the topic's znode without the id.
+	lastID      zklayout.ID // from the name of the topic's newest id znode
+	lastIDCzxid int64
+	version     int32 // of the topic's znode
+	config      map[string]string
+	states      map[int32]stateNode
 }
 
 // changes records what has changed in a topic since the last image: partition states, or more.
 type changes struct {
-	states []int32
-	whole  bool
+	states []int32 // the partitions whose states have changed
+	whole  bool    // something else has changed, so the topic must be rebuilt
 }
 
 type stateNode struct {
@@ -101,7 +104,7 @@ func (b *Builder) Set(n Node) error {
 		return b.putSecurity(ref, n)
 	}
 	err := b.put(ref, &n)
-	if err != nil {
+	if err != nil { // an unreadable znode counts as missing
 		b.drop(ref)
 	}
 	return err
@@ -316,7 +319,7 @@ func (b *Builder) drop(ref zklayout.Ref) {
 	case zklayout.KindGroupConfig:
 		b.setGroupConfig(ref.Entity, nil)
 	case zklayout.KindACL, zklayout.KindClientConfig:
-		_ = b.putSecurity(ref, Node{})
+		_ = b.putSecurity(ref, Node{}) // an empty Node stands for a missing znode
 	}
 }
 
@@ -374,7 +377,7 @@ func (b *Builder) setGroupConfig(entity string, c *groupConfig) {
 	} else {
 		next.groupConfigs = hashtrie.With(next.groupConfigs, entity, c)
 	}
-	next.groupNameBytes += (hashtrie.Len(next.groupConfigs) - before) * len(entity)
+	next.groupNameBytes += (hashtrie.Len(next.groupConfigs) - before) * len(entity) // the difference is -1, 0 or 1
 }
 
 // tombstone returns a copy of a tombstone that the next image owns.
@@ -421,7 +424,7 @@ func (b *Builder) Image() (img *Image, changed []string) {
 func (b *Builder) rebuild(next *Image, name string) {
 	if old := next.Topics.Get(name); old != nil {
 		next.Topics = next.Topics.Without(name)
-		if next.TopicByID(old.ID) == old {
+		if next.TopicByID(old.ID) == old { // otherwise the id leads to another topic, or to none
 			next.byID = hashtrie.Without(next.byID, old.ID)
 		}
 	}
@@ -462,7 +465,7 @@ func (b *Builder) patch(next *Image, old *Topic, states []int32) {
 	next.put(&t)
 }
 
-// partition makes a partition from its state.
+// partition makes a partition from its state znode. Without one, the partition has no leader and the Version -1.
 func (n *topicNodes) partition(i int32, replicas []int32) Partition {
 	if s, ok := n.states[i]; ok {
 		return Partition{Replicas: replicas, State: s.state, Version: s.version}

@@ -4,6 +4,10 @@ import (
 	"slices"
 )
 
+// These types are the decoded values of znodes. Two terms are not Kafka's. A broker's incarnation is a number that
+// grows with each of its registrations. In a comparison of logs, an elected leader looks for the replica with the best
+// log before it serves.
+
 const (
 	// NoLeader is the leader of a partition that has none.
 	NoLeader int32 = -1
@@ -131,14 +135,14 @@ type ControllerEntry struct {
 	EpochVersion int32
 }
 
-// Tombstone is the value of /brokers/tombstones/ID.
+// Tombstone is the value of /brokers/tombstones/ID. It marks a deleted topic whose data brokers still have to remove.
 type Tombstone struct {
 	Topic    string
 	ID       ID
 	Replicas [][]int32 // by partition, as last assigned
 }
 
-// Brokers returns every broker that must confirm, ascending.
+// Brokers returns the brokers that must confirm that they have removed the topic's data, in ascending order.
 func (t Tombstone) Brokers() []int32 {
 	var all []int32
 	for _, r := range t.Replicas {

@@ -54,19 +54,19 @@ func (c Config) Violations() []error {
 	if len(c.Zookeeper.Servers) == 0 {
 		v.addf("Zookeeper.Servers is empty, want the address of at least one ZooKeeper server")
 	}
-	d := c.WithDefaults()
-	if d.GroupMinSessionTimeout > d.GroupMaxSessionTimeout {
-		v.addf("GroupMinSessionTimeout %v exceeds GroupMaxSessionTimeout %v", d.GroupMinSessionTimeout, d.GroupMaxSessionTimeout)
+	effective := c.WithDefaults()
+	if effective.GroupMinSessionTimeout > effective.GroupMaxSessionTimeout {
+		v.addf("GroupMinSessionTimeout %v exceeds GroupMaxSessionTimeout %v", effective.GroupMinSessionTimeout, effective.GroupMaxSessionTimeout)
 	}
 
-	if d.GroupConsumerHeartbeatInterval >= d.GroupConsumerSessionTimeout {
-		v.addf("GroupConsumerHeartbeatInterval %v is not below GroupConsumerSessionTimeout %v", d.GroupConsumerHeartbeatInterval, d.GroupConsumerSessionTimeout)
+	if effective.GroupConsumerHeartbeatInterval >= effective.GroupConsumerSessionTimeout {
+		v.addf("GroupConsumerHeartbeatInterval %v is not below GroupConsumerSessionTimeout %v", effective.GroupConsumerHeartbeatInterval, effective.GroupConsumerSessionTimeout)
 	}
-	d.validateConsumerBounds(&v)
-	d.validateListeners(&v)
-	d.validateDirs(&v)
-	d.validateSecurity(&v)
-	d.validateProperties(&v)
+	effective.validateConsumerBounds(&v)
+	effective.validateListeners(&v)
+	effective.validateDirs(&v)
+	effective.validateSecurity(&v)
+	effective.validateProperties(&v)
 	return v.errs
 }
 

@@ -16,8 +16,9 @@ import (
 
 // Admin changes the cluster. A call returns when its context ends.
 type Admin interface {
-	// Controls reports whether this broker is the controller. If it is not, Forward sends a request to the controller.
+	// Controls reports whether this broker is the controller.
 	Controls() bool
+	// Forward sends a request to the controller, if that is another broker.
 	Forward(ctx context.Context, req kmsg.Request) (kmsg.Response, error)
 	Topics
 	Changes
@@ -72,8 +73,8 @@ type Dirs interface {
 
 // Security changes ACLs, users and quotas. A call returns when this broker's image shows the change.
 type Security interface {
-	// UpdateACLs changes a resource's entries. It returns those that any of its attempts has removed, since one whose
-	// response was lost may have succeeded.
+	// UpdateACLs changes a resource's entries, and returns the removed ones. These include the removals of earlier
+	// attempts, since a write whose response was lost may have succeeded.
 	UpdateACLs(ctx context.Context, r acl.Resource, change acl.Change) ([]acl.Entry, Outcome)
 	// UpdateClientConfig lets change modify an entity's configuration, and may call it again with a newer one. It
 	// writes nothing if change fails.

@@ -203,7 +203,7 @@ func (a *Admin) ElectLeader(ctx context.Context, topic string, partition int32, 
 		if p == nil {
 			return true
 		}
-		return img.Leader(p) >= 0 && (unclean || p.State.Leader == p.Replicas[0])
+		return img.Leader(p) >= 0 && (unclean || p.State.Leader == p.Replicas[0]) // the first replica is the preferred leader
 	})
 	return out
 }
@@ -237,7 +237,8 @@ func (a *Admin) AskShutdown(ctx context.Context, session *zksession.Session) (re
 	return len(r.PartitionsRemaining), kerr.Code(r.ErrorCode)
 }
 
-// askController passes a request to this broker's controller core, and returns its reply.
+// askController passes a request to this broker's controller core, and returns its reply. request calls one method of
+// the core with token, by which the core addresses the reply.
 func (a *Admin) askController(ctx context.Context, request func(c *controller.Controller, token uint64)) controller.Reply {
 	session := a.view.Session()
 	if session == nil {
@@ -273,6 +274,7 @@ func (a *Admin) Reassign(ctx context.Context, topic string, partition int32, rep
 	}
 
 	img := a.Image()
+	// Every live broker and every new replica must support reassignments. A cancellation needs no such check.
 	for _, id := range slices.Concat(img.BrokerIDs(), replicas) {
 		features, known := img.Features[id]
 		olderRelease := !features.Reassignments && (known || img.Brokers[id] != nil)
@@ -293,6 +295,7 @@ func (a *Admin) Reassign(ctx context.Context, topic string, partition int32, rep
 			if replicas == nil {
 				return len(t.Adding[partition])+len(t.Removing[partition]) == 0
 			}
+			// During the move, the assignment lists the new replicas and then those that will be removed.
 			return slices.Equal(p.Replicas, slices.Concat(replicas, t.Removing[partition]))
 		})
 	}

@@ -83,7 +83,7 @@ type ownWrite struct {
 type metadataLoop struct {
 	*metadataReader
 	builder *metadata.Builder
-	// flushes wait for the image that is being read.
+	// flushes are the channels of flush that are to be closed once the current reads are in a published image.
 	flushes []chan struct{}
 }
 
@@ -109,7 +109,7 @@ func (r *metadataReader) watch(ctx context.Context) error {
 // event notes a changed path. It runs on the ZooKeeper client's goroutine.
 func (r *metadataReader) event(ev zk.Event) {
 	switch ev.Type {
-	case zk.EventResync:
+	case zk.EventResync: // events may have been missed
 		r.requestRescan()
 		r.wakeUp()
 	case zk.EventCreated, zk.EventDeleted, zk.EventDataChanged:
@@ -258,8 +258,8 @@ func (r *metadataLoop) read(ctx context.Context, paths []string) error {
 	return nil
 }
 
-// rereadTornACLs rereads the list and the journal of each resource whose two ACL znodes are inconsistent. One request
-// reads both, so they come from the same state of the tree.
+// rereadTornACLs rereads the ACLs that may be inconsistent. A resource's ACLs are in two znodes, a list and a journal,
+// and a write to both may have come between their reads. Now one request reads both, from the same state of the tree.
 func (r *metadataLoop) rereadTornACLs(ctx context.Context) error {
 	for _, resource := range r.builder.Torn() {
 		list := resource.Path()
@@ -366,6 +366,7 @@ func (r *metadataLoop) scanChunk(ctx context.Context, paths []string, found map[
 		get, list := &results[2*i], &results[2*i+1]
 		kind := zklayout.ParsePath(p).Kind
 		readable := kind != zklayout.KindOther && get.Err == nil
+		// The builder must also learn of an ACL that cannot be read, so that the broker denies access.
 		existingACL := kind == zklayout.KindACL && !errors.Is(get.Err, zk.ErrNoNode)
 		if readable || existingACL {
 			found[p] = true

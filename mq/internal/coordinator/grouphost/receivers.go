@@ -40,7 +40,9 @@ func (g *Host) Agree(ctx context.Context, name, member string, own *share.Receiv
 
 	img := g.cfg.Image()
 	settings := g.cfg.Broker.ShareSettings(img, name)
-	if !own.Declares && settings.Honors(own) { // nor does a receiver whose configuration is in the registry already
+	// A failed update does not matter to a receiver whose configuration is in the registry already, unless its
+	// heartbeat is an explicit declaration of the queue.
+	if !own.Declares && settings.Honors(own) {
 		out = backend.Outcome{}
 	}
 
@@ -69,8 +71,8 @@ func (g *Host) combinedSettings(img *metadata.Image, name string, settings *shar
 	return a
 }
 
-// levelsOf returns how many priorities of a queue have a topic, and whether any of those topics keeps finished
-// messages.
+// levelsOf returns a queue's number of priority levels, up to the highest that has a topic. Each level has its own
+// topic. keepsFinished says that one of those topics keeps finished messages.
 func levelsOf(img *metadata.Image, topic string) (levels int, keepsFinished bool) {
 	name := append(make([]byte, 0, 300), topic...) // fits any topic's name, and so stays on the stack
 	for level := range share.PrioritiesMax {
@@ -198,21 +200,22 @@ func (g *Host) logRegistry(name string, c *registryChange) {
 		before = &share.Registry{}
 	}
 	for _, topic := range c.registry.Topics() {
-		was := before.Agreement(topic, c.before.PlainConfig(), "").Differences
-		is := c.registry.Agreement(topic, c.plain, "").Differences
-		if is == was {
+		oldDifferences := before.Agreement(topic, c.before.PlainConfig(), "").Differences
+		differences := c.registry.Agreement(topic, c.plain, "").Differences
+		if differences == oldDifferences {
 			continue
 		}
-		if is == "" {
+		if differences == "" {
 			log.Info("the receivers of a queue agree again", "topic", topic)
 		} else {
-			log.Warn("the receivers of a queue disagree, and the queue satisfies all of them", "topic", topic, "about", is)
+			log.Warn("the receivers of a queue disagree, and the queue satisfies all of them", "topic", topic, "about", differences)
 		}
 	}
 
 	for _, l := range c.registry.ReceiverConfigs {
 		filter, _ := l.Filter.Text()
-		// Away starts at 1 ms when the last receiver with this configuration has left.
+		// Away is for how long no receiver has had this configuration. It starts at 1 ms, so the last one has just
+		// left.
 		if l.Away == 1 && c.before.Honors(&l.ReceiverConfig) {
 			log.Info("messages wait for a receiver that has left", "topic", l.Topic, "filter", filter, "grace", time.Duration(c.before.Grace)*time.Millisecond)
 		}
@@ -221,7 +224,7 @@ func (g *Host) logRegistry(name string, c *registryChange) {
 		filter, _ := w.Filter.Text()
 		log.Warn("the filter of a queue narrows: messages that only this filter matches are passed over from now on", "topic", w.Topic, "filter", filter)
 	}
-	if keys := c.before.PlainConfig(); before.Plain && !c.plain.SameSelection(&keys) {
-		log.Warn("settings of a queue that no running member has asked for are replaced by those of its receivers", "were", keys.GroupSettings())
+	if oldPlain := c.before.PlainConfig(); before.Plain && !c.plain.SameSelection(&oldPlain) {
+		log.Warn("settings of a queue that no running member has asked for are replaced by those of its receivers", "were", oldPlain.GroupSettings())
 	}
 }

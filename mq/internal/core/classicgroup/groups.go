@@ -23,6 +23,9 @@ const (
 //
 // Request methods take the time in milliseconds. Those with a token reply through Ready: Join with a JoinReply, Sync
 // with a SyncReply, the others with a kerr.Code.
+//
+// The caller first passes each record of the log to Load, and the first Tick ends the loading. A group in which nothing
+// can expire is idle, and gets no ticks.
 type Groups struct {
 	fsm.Calendar
 	cfg    Config
@@ -30,7 +33,7 @@ type Groups struct {
 	byName map[string]*entry
 	// sortedGroups holds the same entries sorted by name, so that no map order reaches the log.
 	sortedGroups []*entry
-	// loadedSnapshots holds the latest snapshots during loading, and is nil afterwards.
+	// loadedSnapshots holds each group's latest metadata record during loading, and is nil afterwards.
 	loadedSnapshots map[string]Snapshot
 	// loadedAt is when loading ended, and loadedEnd the log offset after the last record that was loaded.
 	loadedAt, loadedEnd int64
@@ -43,7 +46,7 @@ type Groups struct {
 	expireAt int64
 	// checkedAfterLoad is set by the first check for expiry.
 	checkedAfterLoad bool
-	// keepers finds groups of other protocols; it may be nil.
+	// keepers finds a group of another protocol, such as KIP-848's, that stores its offsets here. It may be nil.
 	keepers func(group string) Keeper
 	// deletedTopics maps deleted topics to their deletion dates, while forgetTopics has offsets of theirs left to
 	// remove.
@@ -142,7 +145,7 @@ func (g *Groups) finishLoading() {
 			e.group = Restore(g.cfg, s, g.now)
 		case !e.hasNoOffsets():
 			e.group = New(g.cfg, e.name, g.now)
-		default:
+		default: // later records have deleted all of the group
 			delete(g.byName, e.name)
 			return true
 		}
@@ -182,7 +185,7 @@ func (g *Groups) Tick(now int64) {
 	}
 
 	for _, w := range g.writes {
-		if now <= w.deadline {
+		if now <= w.deadline { // the later writes have later deadlines
 			break
 		}
 		g.respond(w, kerr.CoordinatorNotAvailable)
@@ -203,6 +206,7 @@ func (g *Groups) Written(id uint64, offset int64, code kerr.Code) {
 		return
 	}
 	w := g.writes[i]
+	// Remove w by shifting the older writes up.
 	copy(g.writes[1:i+1], g.writes[:i]) // usually copies nothing: the oldest completes first
 	g.writes[0] = nil
 	g.writes = g.writes[1:]
@@ -213,7 +217,7 @@ func (g *Groups) Written(id uint64, offset int64, code kerr.Code) {
 // Fail implements fsm.Machine.
 func (g *Groups) Fail(code kerr.Code) {
 	for _, e := range g.sortedGroups {
-		if e.group != nil {
+		if e.group != nil { // nil during loading
 			e.group.Fail(code)
 			g.forwardOutput(e)
 		}
@@ -419,7 +423,7 @@ func (g *Group) due() int64 {
 		due = min(due, p.deadline)
 	}
 	for _, m := range g.members {
-		if !m.awaitsJoinReply && !m.awaitsSyncReply {
+		if !m.awaitsJoinReply && !m.awaitsSyncReply { // a member that waits for a reply sends no heartbeats
 			due = min(due, m.heartbeatDeadline)
 		}
 	}

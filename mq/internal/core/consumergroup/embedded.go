@@ -10,7 +10,8 @@ import (
 )
 
 // This file decodes and encodes the subscriptions and assignments that classic consumers embed in their requests. A
-// classic group passes them on unread.
+// classic group passes them on unread, but a consumer group (KIP-848) with classic members has to understand them.
+// A profile is the metadata that a member has sent about itself.
 //
 // Our own client asks for the assignor wire.ClassicRange when its user has chosen no protocol. Such a member can fall
 // back to the classic protocol.
@@ -30,7 +31,7 @@ func classicProfile(topics Topics, m *classicgroup.HandedMember) (p profile, own
 	if 2*classicgroup.ProtocolBytes(m.Protocols) > profileBytesMax { // the member's record stores the topics twice
 		return p, nil, false
 	}
-	sub, err := wire.DecodeSubscription(m.Protocols[0].Metadata)
+	sub, err := wire.DecodeSubscription(m.Protocols[0].Metadata) // the member's preferred assignor comes first
 	if err != nil {
 		return p, nil, false
 	}
@@ -92,7 +93,7 @@ func (g *Group) encodeAssignment(m *member, list []ownedPartition) []byte {
 			continue
 		}
 		t := kmsg.ConsumerMemberAssignmentTopic{Topic: name}
-		first, _ := find(list, Partition{Topic: id})
+		first, _ := find(list, Partition{Topic: id}) // list is sorted, so this is the topic's first partition
 		for i := first; i < len(list) && list[i].Topic == id; i++ {
 			t.Partitions = append(t.Partitions, list[i].Index)
 		}
@@ -121,5 +122,5 @@ func (p *profile) rejectsRange() bool {
 			return q.Name == roundRobin
 		}
 	}
-	return p.classic()
+	return p.classic() // it offers neither assignor
 }

@@ -17,7 +17,8 @@ const (
 	// Assignments follow from the subscriptions, and have no records.
 	keyShareMember = 10
 	keyShareGroup  = 11
-	// shareWriteBit distinguishes the ids of these writes from the others.
+	// shareWriteBit marks the ids of the share groups' writes. Other kinds of groups number their own writes, and all
+	// go into one fsm.Ready.
 	shareWriteBit = 1 << 62
 	// sharePeriod is how often sessions are checked for expiry, in milliseconds.
 	sharePeriod = 250
@@ -41,6 +42,7 @@ func (g *shareGroups) noteDeadline(at int64) {
 	}
 }
 
+// add returns a group, which it creates if necessary.
 func (g *shareGroups) add(name string) *shareGroup {
 	if g.byName == nil {
 		g.byName = map[string]*shareGroup{}
@@ -66,12 +68,12 @@ func (g *shareGroups) requireEmpty(token fsm.Token, s *shareGroup) bool {
 
 func (g *shareGroups) write(now int64, name string, f *fsm.PendingWrite, records ...fsm.Record) {
 	g.changedSinceCheck = true
-	g.byName[name].writeCount++
+	g.byName[name].writeCount++ // lets a deletion of the group notice that another write has followed it
 	f.Deadline = now + replyWaitMax
 	g.Send(f, records...)
 }
 
-// drain adds the share groups' output.
+// drain moves the share groups' pending writes and replies to rd.
 func (g *shareGroups) drain(rd *fsm.Ready) {
 	own, _ := g.Ready()
 	for _, w := range own.Writes {
@@ -83,7 +85,7 @@ func (g *shareGroups) drain(rd *fsm.Ready) {
 
 // tick removes members whose session has expired. If that write fails, the next coordinator removes them again.
 func (g *shareGroups) tick(now int64, cfg *Config) {
-	g.Expire(now)
+	g.Expire(now) // fails the requests whose writes have timed out
 	if now < g.nextCheck {
 		return
 	}

@@ -28,11 +28,12 @@ type requests struct {
 	toRecheck map[string]bool
 }
 
+// creation is a pending request for a new topic. Here and below, tries counts the attempts to write the change.
 type creation struct {
 	token           uint64
 	duplicateTokens []uint64 // later requests for a topic of this name
 	spec            TopicSpec
-	metricName      string // metricName of its name
+	metricName      string // the name with _ for each dot, in which two topics must not collide
 	topic           Created
 	tries           int
 }
@@ -151,7 +152,7 @@ func (c *Controller) DeleteTopic(token uint64, topic string, id zklayout.ID) {
 		c.refuse(token, kerr.TopicDeletionDisabled, "delete.topic.enable is false")
 	case t == nil || !t.exists, !id.IsZero() && t.value.ID != id:
 		c.refuse(token, kerr.UnknownTopicOrPartition, "topic %q does not exist", topic)
-	case t.deleting || c.deletions[topic] != nil:
+	case t.deleting || c.deletions[topic] != nil: // a deletion is under way already
 		c.reply(Reply{Token: token})
 	default:
 		c.deletions[topic] = &deletion{token: token, id: t.value.ID}
@@ -179,13 +180,13 @@ func (c *Controller) ElectLeader(token uint64, topic string, partition int32, ho
 // ShutDown moves leadership and ISR membership away from a stopping broker, registered as incarnation. The reply lists
 // the partitions that the broker still leads; another call retries. A new registration of the broker ends the shutdown.
 func (c *Controller) ShutDown(token uint64, broker int32, incarnation int64) {
-	switch was, ok := c.liveIncarnations[broker]; {
+	switch current, ok := c.liveIncarnations[broker]; {
 	case !c.role.Active:
 		c.notController(token)
 	case !ok:
 		c.refuse(token, kerr.BrokerNotAvailable, "broker %d is not registered", broker)
-	case was != incarnation:
-		c.refuse(token, kerr.StaleBrokerEpoch, "broker %d lives its life %d, not %d", broker, was, incarnation)
+	case current != incarnation:
+		c.refuse(token, kerr.StaleBrokerEpoch, "broker %d lives its life %d, not %d", broker, current, incarnation)
 	default:
 		c.shuttingDown[broker] = incarnation
 		c.shutdowns = append(c.shutdowns, shutdown{token, broker})
@@ -193,8 +194,8 @@ func (c *Controller) ShutDown(token uint64, broker int32, incarnation int64) {
 	}
 }
 
-// Rebalance elects eligible preferred leaders, like Kafka's auto.leader.rebalance. A broker gets its partitions back
-// only if it could take over more than percent of those whose preferred leader it is.
+// Rebalance elects eligible preferred leaders, like Kafka's auto.leader.rebalance. A broker's imbalance is the share of
+// its preferred partitions that it could lead but does not. It gets them back only if that share exceeds percent.
 func (c *Controller) Rebalance(percent int) {
 	if !c.role.Active {
 		return
@@ -232,12 +233,12 @@ func (c *Controller) Rebalance(percent int) {
 	}
 }
 
-// NoSpace replaces Done for a write that the ensemble has refused for lack of space. The shortage is temporary, so the
+// NoSpace is called instead of Done if the ensemble has no space for a write. The shortage is temporary, so the
 // controller keeps retrying its own writes. A client's request to create, extend or delete a topic fails with the
 // reason after refusalsMax attempts.
 func (c *Controller) NoSpace(id uint64) {
 	const why = "cannot be written: the ensemble's disks are full, or its znodes have reached their limit"
-	if p := c.inFlight[id]; p != nil && p.parts == nil {
+	if p := c.inFlight[id]; p != nil && p.parts == nil { // a write of a whole topic, not of partitions' states
 		if r := c.creations[p.topic]; r != nil && r.tries >= refusalsMax {
 			c.failCreation(p.topic, kerr.KafkaStorageError, "topic %q %s", p.topic, why)
 		}

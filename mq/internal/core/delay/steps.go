@@ -15,6 +15,9 @@ import (
 // date, its deadline, in a HeaderDue. When a slow clock is corrected, the leader moves the messages once more before it
 // delivers any. Each message then waits for the rest of its duration, or until its deadline if that comes first. A
 // message that was sent under the slow clock has no deadline.
+//
+// Dates and waits are in milliseconds. A share.Date is the present date with a History, which knows the ranges of dates
+// that slow clocks have shown.
 
 // Levels remembers the clock's level at the time when messages were appended. The level is the sum of the clock's
 // steps. The zero value is empty.
@@ -28,8 +31,8 @@ type Levels struct {
 
 type pastLevel struct{ end, level int64 }
 
-// Observe takes the clock's level, and reports whether the clock has stepped back. The messages below the offset end
-// were appended before the last call. The levels of offsets below floor are dropped.
+// Observe records the clock's present level, and reports whether the clock has stepped back since the last call. The
+// messages below the offset end were appended at the previous level. The levels of offsets below floor are dropped.
 func (l *Levels) Observe(level, end, floor int64) (back bool) {
 	l.past = slices.DeleteFunc(l.past, func(p pastLevel) bool { return p.end <= floor })
 	if l.known && level != l.level {
@@ -41,8 +44,9 @@ func (l *Levels) Observe(level, end, floor int64) (back bool) {
 	return back
 }
 
-// Remaining returns how long a message still has to wait, at a date and level of the clock, and its next HeaderDue or
-// share.Never. The wait never exceeds the original one, unless the message has a HeaderAt, which follows the clock.
+// Remaining returns how long a message still has to wait, at a date and level of the clock. deadline is the HeaderDue
+// for the moved message, or share.Never if it needs none. The wait never exceeds the original one, unless the sender
+// has named an absolute time (HeaderAt).
 func (l *Levels) Remaining(r *batch.Record, date share.Date, level int64) (wait, deadline int64) {
 	due := DueOf(r)
 	if hasAbsoluteTime(r) {
@@ -53,9 +57,10 @@ func (l *Levels) Remaining(r *batch.Record, date share.Date, level int64) (wait,
 	if deadline == share.Never && !date.History.Covers(r.Timestamp, date.Now) { // no slow clock has dated the message
 		deadline = due
 	}
-	waitEnd := l.appendedAt(r, date, level) + due - r.Timestamp
+	waitEnd := l.appendedAt(r, date, level) + due - r.Timestamp // when the whole wait has passed, by the present clock
 	wait = max(min(waitEnd, deadline)-date.Now, 0)
 
+	// If the new due time is the deadline itself, and the clock is not suspected of being slow, no header is needed.
 	endsAtDeadline := deadline <= waitEnd && !date.History.Suspect()
 	if wait == 0 || endsAtDeadline {
 		return wait, share.Never
@@ -65,13 +70,15 @@ func (l *Levels) Remaining(r *batch.Record, date share.Date, level int64) (wait,
 
 // appendedAt returns the latest date by the present clock at which a message may have been appended.
 func (l *Levels) appendedAt(r *batch.Record, date share.Date, level int64) int64 {
-	if corrected := date.Correct(r.Timestamp); corrected != r.Timestamp {
+	if corrected := date.Correct(r.Timestamp); corrected != r.Timestamp { // a known slow clock has dated the message
 		return min(corrected, date.Now)
 	}
 	if clockSkippedWait(r, DueOf(r), date.Now) {
 		return date.Now
 	}
 
+	// back is how far the clock has stepped back since the append. A timestamp in the future shows a step, and so does
+	// a higher level at the time of the append.
 	back := max(r.Timestamp-date.Now, 0)
 	if i := slices.IndexFunc(l.past, func(p pastLevel) bool { return r.Offset < p.end }); i >= 0 {
 		back = max(back, l.past[i].level-level)
@@ -115,7 +122,7 @@ func hasAbsoluteTime(r *batch.Record) bool {
 }
 
 // Redate makes the next round come at once, and move all messages.
-func (s *Schedule) Redate() { s.mustRedate = len(s.spans) > 0 }
+func (s *Schedule) Redate() { s.mustRedate = len(s.spans) > 0 } // without spans, no message waits
 
 // CheckDates calls Redate if a waiting message may be dated in the future, or by a slow clock that has been corrected.
 // The caller passes the same date to BeginRound.
@@ -144,5 +151,6 @@ func (t *timestampRange) add(timestamp int64) {
 	t.newest = max(t.newest, timestamp)
 }
 
-// MinWait returns how long the messages of a batch that goes back into the log have to wait at least.
+// MinWait returns the least wait for the messages of a batch that goes back into the log: until the batch's NotBefore,
+// but no longer than the wait after a refused delivery.
 func (p *PendingBatch) MinWait(now int64) int64 { return min(p.NotBefore-now, firstRefusedWait) }

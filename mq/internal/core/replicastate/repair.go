@@ -25,7 +25,7 @@ func ListDamaged(s zklayout.PartitionState, broker int32) (zklayout.PartitionSta
 	n := s.Clone()
 	if len(s.ISR) > 1 && slices.Contains(s.ISR, broker) {
 		n, _ = Leave(s, broker)
-		n, _ = EndRepair(n, broker) // its place in the queue counts from now on
+		n, _ = EndRepair(n, broker) // drops an earlier entry, so that the replica joins the end of the queue
 	}
 	if !slices.Contains(n.Damaged, broker) {
 		n.Damaged = append(n.Damaged, broker)
@@ -45,10 +45,11 @@ func HasTurn(s zklayout.PartitionState, broker int32, repairs func(broker int32)
 // or no other replica serves the partition. The broker writes the state even if it is unchanged: the new version fences
 // a write of step 3 that is still under way from its previous repair.
 func BeginRepair(s zklayout.PartitionState, broker int32, repairs func(broker int32) bool) (zklayout.PartitionState, bool) {
+	// While the state is Pending, the leader is elected but does not serve.
 	if s.Leader == zklayout.NoLeader || s.Pending != "" || !HasTurn(s, broker, repairs) {
 		return s, false
 	}
-	n, _ := EndRepair(s, broker)
+	n, _ := EndRepair(s, broker) // only to take the broker out of the list
 	n.Damaged = slices.Insert(n.Damaged, 0, broker)
 	return n, true
 }
@@ -74,8 +75,9 @@ func EndRepair(s zklayout.PartitionState, broker int32) (zklayout.PartitionState
 // of an earlier release would admit it.
 func (r *Replica) SetDamaged(damaged bool) { r.trust.damaged = damaged }
 
-// awaitsRepair reports whether the replica must not fetch because of damage. While the partition is not served, its
-// fetch is its part in a comparison of logs: a damaged log may still be the best one.
+// awaitsRepair reports whether the replica must not fetch because of damage. It does fetch while the state is Pending:
+// the leader does not serve then, but looks for the best log by the replicas' fetches, and a damaged log may be the
+// best.
 func (r *Replica) awaitsRepair() bool {
 	return r.trust.damaged && r.state.Pending == "" && !slices.Contains(r.state.ISR, r.cfg.Broker)
 }

@@ -31,7 +31,7 @@ type entry struct {
 	topology.Znode
 	stat    zk.Stat
 	seen    time.Time // when this gateway read it
-	charged int       // see catalogMemory
+	charged int       // the bytes that catalogMemory has counted for it
 }
 
 // contents returns the decoded znode, which is empty if e is nil.
@@ -60,7 +60,7 @@ func (e *entry) olderThan(d time.Duration) bool {
 
 // catalog is a gateway's copy of the znodes, with indexes for routing.
 type catalog struct {
-	*follower
+	*follower // watches the znodes and calls applyLocked; also provides mu and sync
 	// changedLocked is called after a znode has changed in the catalog. after is nil if the znode is deleted.
 	changedLocked func(n znodeName, before topology.Znode, after *entry)
 
@@ -68,7 +68,7 @@ type catalog struct {
 	memory    *catalogMemory
 	table     *topology.Table
 	queues    map[string]*queue                        // by id: those that are Ready, and this gateway's direct replies
-	byTopic   map[string]*topology.Queue               // the shared queues, in any state
+	byTopic   map[string]*topology.Queue               // the shared (not exclusive) queues, in any state
 	consumers map[string]map[string]*topology.Consumer // by the queue's id and the znode's name
 }
 
@@ -213,13 +213,13 @@ func (c *catalog) deletedEndLocked(binding *topology.Binding) string {
 		key := topology.Key(binding.VirtualHost, name)
 		switch e := c.entries[dir][key]; {
 		case e == nil:
-			return id != key // otherwise it is a built-in exchange
+			return id != key // a built-in exchange has no znode, and its id is its key
 		case e.Exchange != nil:
 			return e.Exchange.ID != id
 		case e.Queue != nil:
 			return e.Queue.ID != id || e.Queue.State != topology.Ready
 		}
-		return false
+		return false // the znode exists, but cannot be decoded
 	}
 
 	dir := topology.QueuesDir
@@ -240,14 +240,14 @@ func (c *catalog) change(ctx context.Context, dir, name string, fn func(*znodeLo
 	return c.changeUnder(ctx, c.znodes.lockOf(dir, name), dir, name, fn)
 }
 
-// changeUnder is change with the znode's lock, which may be held already.
+// changeUnder is like change, but the caller supplies the znode's lock, and may hold it already.
 func (c *catalog) changeUnder(ctx context.Context, lock *znodeLock, dir, name string, fn func(*znodeLock, *entry) error) error {
 	return lock.run(ctx, func() error {
 		if err := c.sync(ctx); err != nil {
 			return err
 		}
 		e := c.entry(dir, name)
-		if e != nil && e.Format == 0 {
+		if e != nil && e.Format == 0 { // the entry is empty
 			return Refuse(PreconditionFailed, "the znode %s is damaged, or of a later release", c.znodes.Path(dir, name))
 		}
 		return fn(lock, e)

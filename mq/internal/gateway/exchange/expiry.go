@@ -17,15 +17,17 @@ func (q *queue) expiredLocked(stored *mq.Message) bool {
 		return false
 	}
 	if !q.sawRecordWithoutTTL {
-		// A topic from an earlier release has the senders' timestamps. The repair switches it to LogAppendTime.
+		// A topic from an earlier release has the senders' timestamps, which may give a wrong age. Marking the queue as
+		// broken has it provisioned again, which switches the topic to LogAppendTime.
 		q.sawRecordWithoutTTL = true
 		q.markBrokenLocked()
 	}
-	return stored.Age() > max(millis(ttl), transitTime)
+	return stored.Age() > max(millis(ttl), transitTime) // even a TTL of 0 leaves the time to reach a consumer
 }
 
 // Brokers look for expired messages once a second, and whenever a receiver fetches. So the gateway that has stored a
-// message polls its queue when it expires, unless consumers do.
+// message polls the queue when the message expires, unless consumers fetch anyway. queue.expiries has the times of the
+// planned polls in order, and the timer queue.expiry is set for the first.
 
 const (
 	// expiryStep is the least time between two such polls of a queue.
@@ -48,6 +50,7 @@ func (q *queue) noteExpiryLocked(ttl time.Duration) {
 		return
 	}
 
+	// A full list drops its latest poll.
 	q.expiries = slices.Insert(q.expiries[:min(len(q.expiries), expiriesMax-1)], i, at)
 	if i > 0 { // the timer is set for an earlier poll
 		return
@@ -85,7 +88,7 @@ func (q *queue) expire() {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	q.expiring = false
-	if len(taken) > 0 {
+	if len(taken) > 0 { // the poll has got a live message, which goes back without using up a delivery
 		taken[0].s.giveBackLocked(taken, nil)
 	}
 }

@@ -24,8 +24,8 @@ import (
 // never conclude from an outage that the brokers take none.
 type authenticator struct {
 	*session
-	own        *user
-	userConfig mq.ClientConfig // Config.Users
+	own        *user           // the gateway's own login at the brokers
+	userConfig mq.ClientConfig // Config.Users: the operator's template for the users' Kafka clients
 	znodes     *znodeStore
 	users      *userPool
 	quotas     *quotaMeter
@@ -62,6 +62,7 @@ func (a *authenticator) login(ctx context.Context, who Credentials) (u *user, pr
 	defer cancel()
 	a.quotas.load(ctx)
 	u.key = userKey{who.User, sha256.Sum256([]byte(who.Password))}
+	// Connections with the same name and password share one Kafka client.
 	return a.users.share(u, l.clientBytes()), "User:" + who.User, nil
 }
 
@@ -76,7 +77,7 @@ func (a *authenticator) loginWithoutPassword(who Credentials) (u *user, principa
 }
 
 // findLogins asks the brokers whether and where they take passwords. When the brokers begin to take passwords,
-// findLogins ends the backend, because its connections were never authenticated.
+// findLogins ends the gateway's session and with it all connections, because those were never authenticated.
 func (a *authenticator) findLogins(ctx context.Context) error {
 	cluster, err := a.own.kafka.Cluster(ctx)
 	if err != nil {
@@ -90,7 +91,7 @@ func (a *authenticator) findLogins(ctx context.Context) error {
 		l.cfg.Network = own.Network
 	}
 	if len(l.cfg.Seeds) == 0 { // Config.Users does not say where users log in
-		if own.SASL != nil {
+		if own.SASL != nil { // the gateway's own listener takes passwords
 			l.cfg.Seeds = own.Seeds
 			l.cfg.TLS = cmp.Or(l.cfg.TLS, own.TLS)
 		} else if err := a.findListeners(ctx, cluster.Brokers, &l.cfg); err != nil {
@@ -110,14 +111,14 @@ func (a *authenticator) findLogins(ctx context.Context) error {
 	}
 
 	a.logins.Store(&l)
-	if former != nil && len(former.mechanisms) == 0 {
+	if former != nil && len(former.mechanisms) == 0 { // l has seeds here, so passwords are new
 		a.cancel(errors.New("the brokers take passwords now"))
 	}
 	return nil
 }
 
-// findListeners adds each broker's first SASL listener to cfg. It fails if no broker describes its listeners. At the
-// backend's start it also fails if it finds no SASL listener while an unresponsive broker may have one.
+// findListeners adds each broker's first SASL listener to cfg. It fails if no broker describes its listeners. Until
+// logins is set, it also fails if it finds no SASL listener while an unresponsive broker may have one.
 func (a *authenticator) findListeners(ctx context.Context, brokers []mq.BrokerInfo, cfg *mq.ClientConfig) error {
 	failure := errors.New("the cluster has no brokers")
 	takesPasswords := map[string]bool{} // by the ids of the brokers that have responded

@@ -11,8 +11,8 @@ import (
 // The znodes of a killed gateway's exclusive queues and consumers last until its session expires, and its clients are
 // back sooner. So before a gateway refuses a client because of such a znode, it checks that the znode's gateway runs.
 
-// gatewayRuns reports whether the gateway with a ZooKeeper session runs. For a dead one it waits until that is evicted.
-// If ctx ends first, it returns true.
+// gatewayRuns reports whether the gateway that owns a ZooKeeper session is alive. It probes that gateway until it
+// responds, or is evicted from the list of gateways. If ctx ends first, it returns true.
 func (p *peers) gatewayRuns(ctx context.Context, session int64) bool {
 	var owner string
 	p.mu.Lock()
@@ -38,10 +38,11 @@ func (b *backend) reclaimQueue(ctx context.Context, q *queue) error {
 
 	return gateway.Again(ctx, func() error {
 		return b.catalog.change(ctx, topology.QueuesDir, q.znode(), func(_ *znodeLock, e *entry) error {
-			if !e.isQueue(q.def.ID) {
+			if !e.isQueue(q.def.ID) { // deleted or replaced meanwhile
 				return nil
 			}
-			// If the session expires right now, a new queue may take the name. The owner's znode is then gone too.
+			// Delete the queue's znode only if that of its connection still exists. If the dead session expires right
+			// now, both vanish, and a new queue that takes the name must not be deleted.
 			if err := b.znodes.removeQueueWhile(b.znodes.Path(topology.ConnectionsDir, q.def.Connection), q); err != nil {
 				return err
 			}

@@ -9,11 +9,15 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/storage/logdir"
 )
 
+// A broker's ZooKeeper session has lapsed if it has gone unconfirmed for so long that other brokers may have taken
+// over. A leader may then be suspended: it keeps its role, but refuses clients. This file tells each replica's state
+// machine (its core) of lapses and stalled disks, and derives the metadata that sends clients elsewhere.
+
 // clientView is what a broker whose session has lapsed tells clients about the cluster.
 type clientView struct {
 	source  *metadata.Image // the image from which this view was derived
 	image   *metadata.Image
-	dismiss bool // see ClientImage
+	dismiss bool // close a client's connection, so that it asks another broker
 }
 
 // ClientImage returns the image for responses that tell clients where to go. While the session has lapsed, suspended
@@ -27,8 +31,8 @@ func (w *Watchdog) ClientImage() (img *metadata.Image, dismiss bool) {
 	return img, false
 }
 
-// visit lets every replica act on the diagnosis and the session. It locks no log, because a write to a hung disk may
-// hold that lock.
+// visit tells every replica the state of the session and of its disk. It locks no log, because a write to a hung disk
+// may hold that lock.
 func (w *Watchdog) visit() {
 	all := w.cfg.Replicas()
 	img := w.cfg.View.Image()
@@ -62,7 +66,7 @@ func (w *Watchdog) visit() {
 		})
 	}
 
-	w.RepeatFetches()
+	w.RepeatFetches() // lets the leaders of idle partitions see which followers still fetch
 	w.publishClientView(img, suspended, led)
 	// If a replica on a stalled disk has just stopped serving, requests may still be blocked in calls of that disk.
 	// They can get no response, so closing the connections is the only way to send their clients elsewhere.
@@ -77,7 +81,7 @@ func foresee(c *replicastate.Replica, key logdir.Key, img *metadata.Image) {
 	t := img.TopicByID(key.Topic)
 	if img.Tombstones[key.Topic] != nil { // a deletion counts as a state that is newer than any other
 		c.Foresee(zklayout.PartitionState{LeaderEpoch: math.MaxInt32}, math.MaxInt32)
-	} else if t != nil && int(key.Index) < len(t.Partitions) && t.Partitions[key.Index].Version >= 0 {
+	} else if t != nil && int(key.Index) < len(t.Partitions) && t.Partitions[key.Index].Version >= 0 { // negative: no state znode
 		c.Foresee(t.Partitions[key.Index].State, t.Partitions[key.Index].Version)
 	}
 }
@@ -90,6 +94,7 @@ func (w *Watchdog) publishClientView(img *metadata.Image, suspended map[zklayout
 		return
 	}
 
+	// unlisted: another broker's metadata lacks this one. alone: none of the other brokers responds.
 	unlisted, alone := w.links.isolation()
 	v := &clientView{source: img, image: img.WithoutLeaders(suspended), dismiss: unlisted || alone || w.isolatedByStall(img)}
 	if unlisted || (v.dismiss && led == 0) {

@@ -17,6 +17,8 @@ import (
 
 // A broker deletes a replica's data in two cases only (R12): the topic has a tombstone, or the replica is a stray,
 // whose partition has been reassigned to other brokers.
+//
+// A tombstone is the znode that marks a deleted topic. Each broker with a replica confirms there that its data is gone.
 
 // deleter deletes the data of strays and of deleted topics.
 type deleter struct {
@@ -95,9 +97,12 @@ func (del *deleter) dropStrays(img *metadata.Image, session *zksession.Session) 
 // mayHaveStrays makes dropStrays check a topic.
 func (del *deleter) mayHaveStrays(topic string) { del.toCheck.Add(topic) }
 
-// dropStraysOf deletes a topic's strays in one directory. A late image may hide that a replica has been assigned again
-// and is in sync, so it reads the assignment from ZooKeeper after the replica was closed. If the replica is assigned
-// after that read, a new leader epoch begins, in which this broker has fetched nothing.
+// dropStraysOf deletes a topic's strays in one directory. The candidates are the partitions with files but no open
+// replica.
+//
+// The image may be stale, and hide that such a replica is assigned here again and is in the ISR. So dropStraysOf reads
+// the assignment from ZooKeeper. An assignment after that read is harmless: it begins a new leader epoch, in which this
+// broker has fetched nothing.
 func (del *deleter) dropStraysOf(d *logdir.Dir, t *metadata.Topic, session *zksession.Session) error {
 	strays, err := d.PartitionsOf(t.ID)
 	strays = slices.DeleteFunc(strays, func(key logdir.Key) bool { return del.replicas.byKey(key) != nil })
@@ -105,27 +110,27 @@ func (del *deleter) dropStraysOf(d *logdir.Dir, t *metadata.Topic, session *zkse
 		return err
 	}
 
-	now, err := session.ReadTopic(t.Name)
-	if err != nil || now.ID != t.ID {
+	current, err := session.ReadTopic(t.Name)
+	if err != nil || current.ID != t.ID {
 		return err
 	}
 
 	for _, key := range strays {
-		if int(key.Index) >= len(now.Replicas) || slices.Contains(now.Replicas[key.Index], del.self) {
+		if int(key.Index) >= len(current.Replicas) || slices.Contains(current.Replicas[key.Index], del.self) {
 			continue
 		}
 		if err := d.RemovePartition(key); err != nil {
 			return err
 		}
-		del.replicas.recordOpenResult(key, nil)
-		del.watermarks.dirty.Store(true) // if the replica is assigned again, its saved high watermark would be evidence of a loss
-		del.log.Info("deleted a replica that was reassigned", "topic", t.Name, "partition", key.Index, "replicas", now.Replicas[key.Index])
+		del.replicas.recordOpenResult(key, nil) // forgets any failure to open it
+		del.watermarks.dirty.Store(true)        // if the replica is assigned again, its saved high watermark would be evidence of a loss
+		del.log.Info("deleted a replica that was reassigned", "topic", t.Name, "partition", key.Index, "replicas", current.Replicas[key.Index])
 	}
 
 	if len(del.replicas.ofTopic(t.Name)) == 0 {
 		_ = d.RemoveTopicIfEmpty(t.ID) // an empty folder does no harm
 	}
-	return d.SyncRemovals() // the topic's deletion will not involve this broker
+	return d.SyncRemovals() // must be durable: a later deletion of the topic would not clean up here
 }
 
 // dropTombstoned deletes the data of deleted topics, and confirms each deletion once it is durable (R12): the broker is

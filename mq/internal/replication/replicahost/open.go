@@ -14,6 +14,10 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/storage/partition"
 )
 
+// This file opens and closes replicas. A Replica joins a log on disk with a core, the state machine of package
+// replicastate. The broker saves each replica's high watermark, and a log that ends below it when it is opened again
+// has lost records.
+
 // lagTicks is replica.lag.time.max in ticks.
 func (h *Host) lagTicks() int { return int(max(h.cfg.ReplicaLagTimeMax/health.Tick, 1)) }
 
@@ -34,7 +38,7 @@ func (h *Host) open(name string, key logdir.Key, s *brokercfg.TopicSettings, rep
 	p.mu.flushMillis = s.FlushMillis
 	p.mu.settings = *s
 	p.mu.replicas = replicas
-	p.relaxed.Store(!s.Durable)
+	p.relaxed.Store(!s.Durable) // a relaxed replica acknowledges records before they are synced
 
 	log, err := h.openLog(p, s)
 	if err != nil {
@@ -58,7 +62,7 @@ func (h *Host) open(name string, key logdir.Key, s *brokercfg.TopicSettings, rep
 	h.upkeep.Configure(&p.upkeep, s)
 	h.upkeep.EraseLater(&p.upkeep) // the last process may have left deleted records in the files
 	if h.dirs.Several() {
-		p.failIfDirOffline()           // watchDisk may have missed this replica
+		p.failIfDirOffline()           // the directory may have failed before the replica was visible
 		h.watermarks.dirty.Store(true) // the file of high watermarks records where an empty replica lives
 	}
 	// If the broker has registered again meanwhile, Register has missed this replica.
@@ -75,7 +79,8 @@ func (h *Host) openLog(p *Replica, s *brokercfg.TopicSettings) (*partition.Parti
 	if err != nil {
 		return nil, err
 	}
-	// An unfinished move may have left a copy in the directory, and a damaged journal cannot take a new replica.
+	// Unstage deletes a copy that an unfinished move between directories has left. CreateBesideJournal keeps a new
+	// replica out of the journal that small partitions share, if that is damaged.
 	if err := cmp.Or(d.Unstage(p.key), d.CreateBesideJournal(p.key)); err != nil {
 		return nil, err
 	}
@@ -100,7 +105,8 @@ func (h *Host) openLog(p *Replica, s *brokercfg.TopicSettings) (*partition.Parti
 // beside the log, or nil.
 func (h *Host) createCore(p *Replica, incarnation int64, knownDamage error) {
 	d := p.dir.Load()
-	// A replica that has just been reassigned here must ignore the saved high watermark, which is out of date.
+	// The saved high watermark counts at the broker's start, and when a failed replica is opened again. A replica that
+	// has just been reassigned here must ignore it, since it is out of date.
 	restarted := incarnation < 0 || h.replicas.cannotOpen(p.key)
 	if restarted {
 		p.mu.savedWatermarkMax = d.SavedWatermark(p.key)
@@ -123,7 +129,7 @@ func (h *Host) createCore(p *Replica, incarnation int64, knownDamage error) {
 	}
 }
 
-// release closes a replica that is no longer assigned to this broker. Its data stays on disk.
+// release closes a replica, whose data stays on disk. With clean, it writes a checkpoint first.
 func (h *Host) release(p *Replica, clean bool) {
 	h.replicas.remove(p)
 	if err := p.close(clean); err != nil {
@@ -133,7 +139,8 @@ func (h *Host) release(p *Replica, clean bool) {
 	h.RoleChanged(p, replicastate.Role{Kind: replicastate.Waiting, Leader: zklayout.NoLeader, Epoch: 1<<31 - 1})
 }
 
-// closeFailed closes the failed replicas that may be opened again, and adds their topics to those that run applies.
+// closeFailed closes the failed replicas whose disks work again, and adds their topics to topics. Host.run then applies
+// the metadata of those topics, which opens the replicas anew.
 func (h *Host) closeFailed(topics map[string]struct{}) {
 	ready := h.reopener.takeReady()
 	if len(ready) == 0 {
@@ -157,6 +164,6 @@ func (h *Host) closeBroken(p *Replica) {
 	hw := p.mu.core.Checkpoint()
 	p.mu.Unlock()
 	p.dir.Load().KeepWatermark(p.key, hw)
-	h.replicas.recordOpenResult(p.key, partition.ErrClosed)
+	h.replicas.recordOpenResult(p.key, partition.ErrClosed) // makes createCore treat the next open as a restart
 	h.release(p, false)
 }

@@ -21,9 +21,9 @@ const throttleCredit = time.Second
 type throttle struct {
 	cfg         *brokercfg.Config
 	image       func() *metadata.Image
-	limit       brokercfg.Throttle
-	replicasKey string    // the topic configuration that lists the throttled replicas
-	began       time.Time // the zero of the bucket's clock
+	limit       brokercfg.Throttle // the name of the broker's setting, such as leader.replication.throttled.rate
+	replicasKey string             // the topic configuration that lists the throttled replicas
+	began       time.Time          // the zero of the bucket's clock
 
 	mu     sync.Mutex
 	bucket tokenbucket.Bucket // of bytes
@@ -42,13 +42,13 @@ func (t *throttle) rate(key logdir.Key) float64 {
 		return 0
 	}
 
-	now := t.cfg.Dynamic(img)
-	rate := now.Rate(t.limit)
+	current := t.cfg.Dynamic(img)
+	rate := current.Rate(t.limit)
 	if rate == 0 {
 		return 0
 	}
 
-	self := fmt.Sprintf("%d:%d", key.Index, t.cfg.BrokerID)
+	self := fmt.Sprintf("%d:%d", key.Index, t.cfg.BrokerID) // the list's entries are PARTITION:BROKER
 	for named := range strings.SplitSeq(topic.Config[t.replicasKey], ",") {
 		if named = strings.TrimSpace(named); named == "*" || named == self {
 			return rate
@@ -70,5 +70,6 @@ func (t *throttle) spend(key logdir.Key, bytes int) (wait bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	t.bucket.Resize(rate, throttleCredit.Seconds())
-	return t.bucket.Use(time.Since(t.began).Seconds(), float64(bytes), rate, throttleCredit.Seconds()) > 0
+	pause := t.bucket.Use(time.Since(t.began).Seconds(), float64(bytes), rate, throttleCredit.Seconds())
+	return pause > 0
 }

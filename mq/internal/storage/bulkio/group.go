@@ -22,11 +22,11 @@ type workers struct {
 	wg   sync.WaitGroup
 }
 
-// Expect announces up to n calls of Go. If n is large, even the first functions run concurrently. Run inline, each of
-// their syncs would wait in vain for other syncs to be coalesced with.
+// Expect announces up to n calls of Go. If n exceeds inline, even the first functions run on workers. That lets their
+// disk syncs be coalesced; one after the other, each sync would wait in vain for others to join it.
 func (g *Group) Expect(n int) {
 	if n > inline {
-		g.calls += inline
+		g.calls += inline // uses up the inline calls
 	}
 }
 
@@ -43,7 +43,7 @@ func (g *Group) Go(fn func()) {
 	}
 	w := g.workers
 	select {
-	case w.work <- fn:
+	case w.work <- fn: // an idle worker takes it
 		return
 	default:
 	}

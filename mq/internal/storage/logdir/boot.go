@@ -29,7 +29,7 @@ func (d *Dir) loadBoot() {
 	sameBoot := len(boot) > 0 && string(boot) == vfs.Boot(d.fs)
 	sameMount := unnamed || (err == nil && string(mounted) == d.mount)
 	d.pageCacheSurvived = sameBoot && sameMount
-	d.bootRecorded = d.pageCacheSurvived && string(mounted) == d.mount
+	d.bootRecorded = d.pageCacheSurvived && string(mounted) == d.mount // NoteBoot has nothing to write
 }
 
 // PageCacheSurvived reports whether all that the last process wrote is there, synced or not: since then the machine has

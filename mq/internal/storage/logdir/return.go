@@ -23,6 +23,9 @@ import (
 //
 // If the directory failed while in use, the Set knows which replicas lived there. If it has been offline since the
 // start (it is not "scanned"), any replica that the start found nowhere may live there.
+//
+// A replica's home is the directory that the Set has chosen for it. The journal (Dir.pack) holds the small partitions
+// that have no files of their own, so a damaged journal may hide any replica. "The start" is the broker's start.
 
 // ErrUnknown says that a path leads to a data directory which is not the one that the broker misses.
 var ErrUnknown = errors.New("it is not the directory that this broker has registered: restart the broker to use it")
@@ -90,7 +93,7 @@ func (d *Dir) checkReopened(id zklayout.ID, cluster string) error {
 		return ErrUnknown
 	case d.stages.fileDamaged:
 		return errors.New("its list of moves is damaged: restart the broker to use it")
-	case d.pack.Err() != nil && !d.JournalDamaged():
+	case d.pack.Err() != nil && !d.JournalDamaged(): // a damaged journal is left to the repair
 		return d.pack.Err()
 	}
 	unreadable := slices.Collect(maps.Values(d.unreadableTopics))
@@ -114,6 +117,7 @@ func (set *Set) recognize(old *Dir, disk vfs.FS) (zklayout.ID, error) {
 
 	same := func(d zklayout.Directory) bool { return d.ID == id.Directory }
 	set.mu.Lock()
+	// owner is the index of the Dir that has had this id in this process, if any.
 	owner := slices.IndexFunc(set.All(), func(d *Dir) bool { return d.scanned && d.id.Directory == id.Directory })
 	offlineSinceStart := owner < 0 && !old.scanned
 	sameAsBefore := owner >= 0 && set.All()[owner] == old
@@ -123,6 +127,7 @@ func (set *Set) recognize(old *Dir, disk vfs.FS) (zklayout.ID, error) {
 		return zklayout.ID{}, ErrUnknown
 	}
 
+	// A disk that is only full may return.
 	if err := vfs.WriteFile(disk, path.Join(path.Dir(name), probeFile), []byte("probe\n")); err != nil && !vfs.Exhausted(err) {
 		return zklayout.ID{}, err
 	}
@@ -134,6 +139,7 @@ func (r *Return) decideTrust() {
 	d, set := r.Dir, r.set
 	set.mu.Lock()
 	defer set.mu.Unlock()
+	// absent has the other registered directories that this process has never had online.
 	absent := slices.DeleteFunc(slices.Clone(set.mu.registered), func(a zklayout.Directory) bool {
 		return d.is(a) || slices.ContainsFunc(set.All(), func(o *Dir) bool { return o.scanned && o.is(a) })
 	})
@@ -168,7 +174,7 @@ func (r *Return) judgeLocked(key Key) (becomesHome bool, missing string) {
 	d := r.Dir
 	if r.set.mu.homes[key] == r.old { // the replica lived here when the directory failed
 		mayHaveFiles := d.foundAtOpen[key] || d.JournalDamaged()
-		if !mayHaveFiles && d.SavedWatermark(key) > 0 {
+		if !mayHaveFiles && d.SavedWatermark(key) > 0 { // it had committed records
 			return true, lostWithFiles
 		}
 		return true, ""

@@ -23,6 +23,7 @@ type parent struct {
 	created         bool    // its creation on the disk has been counted as a change of the root; guarded by FS.mu
 }
 
+// parentLocked returns the state of a parent, which it creates if necessary. The root's name is ".".
 func (f *FS) parentLocked(name string) *parent {
 	p := f.mu.parents[name]
 	if p == nil {
@@ -60,7 +61,8 @@ func (f *FS) packedParents() (names []string) {
 	return names
 }
 
-// noteDiskChange notes that a name on the disk may have come or gone.
+// noteDiskChange notes that a name on the disk may have been created or removed. Only the directories of topics
+// (depthTopic) and of partitions (depthDir) matter, since only they are entries of a parent.
 func (f *FS) noteDiskChange(at place) {
 	if at.depth != depthTopic && at.depth != depthDir {
 		return
@@ -114,7 +116,7 @@ func (f *FS) syncParent(name string) error {
 	if p.synced.Load() >= changes { // another caller's sync has covered these changes
 		return nil
 	}
-	changes = p.changes.Load()
+	changes = p.changes.Load() // this sync also covers the changes made during the wait
 	err := f.disk.SyncDir(f.path(name))
 	onlyInJournal := errors.Is(err, fs.ErrNotExist) && p.lastKey.Load() > 0
 	if err != nil && !onlyInJournal {

@@ -20,14 +20,16 @@ import (
 // A tombstone is removed delete.retention.ms after the values before it. A follower that missed it would keep the
 // value, so fetch responses carry Partition.Erased, and a follower whose log ends below that copies the log anew.
 // compact_txns.go has the rules for transactions.
+//
+// A batch is dirty if it is at or above meta.compactedBelow, where no run has read the keys yet.
 
 // Compactor plans and commits the compactions of one log.
 type Compactor struct {
-	store       *logStore
-	live        *liveState
+	store       *logStore  // the wal, the meta file and the locks for I/O
+	live        *liveState // the state in memory; leo is the log end offset
 	checkpoints *Checkpointer
 	cursors     *cursorCache
-	pins        *pinSet
+	pins        *pinSet // the offsets that backups still read
 	times       *segmentTimes
 	lastStable  func(hw int64) int64
 
@@ -50,7 +52,7 @@ func (co *Compactor) Compact(now, upTo int64, pace func(bytes int) error) (remov
 	co.store.compactMu.lock()
 	defer co.store.compactMu.unlock()
 	removed, err = co.compact(now, upTo, pace, (*compaction).findSuperseded)
-	if errors.Is(err, errCannotSort) {
+	if errors.Is(err, errCannotSort) { // no disk space or file descriptor for sorting the keys
 		return co.compact(now, upTo, pace, (*compaction).findSupersededInMemory)
 	}
 	return removed, err
@@ -106,7 +108,7 @@ func (co *Compactor) plan(now, upTo int64) (*compaction, error) {
 	stored := co.store.meta.compacted
 	stored.tombstonesSince = co.tombstonesSince(now)
 	expiredBelow := stored.expiredBelow(now, s.Compaction.DeleteRetention)
-	if expiredBelow == 0 && co.store.meta.compactedBelow >= co.live.leo.Load() {
+	if expiredBelow == 0 && co.store.meta.compactedBelow >= co.live.leo.Load() { // no tombstone has expired, and nothing is dirty
 		return nil, nil
 	}
 
@@ -138,7 +140,7 @@ func (co *Compactor) plan(now, upTo int64) (*compaction, error) {
 
 	co.live.mu.Lock()
 	defer co.live.mu.Unlock()
-	c.gen = co.live.generation
+	c.gen = co.live.generation // a truncation raises it, which commit notices
 	c.lastBatches = newLastBatches(co.live.state.producers, c.to)
 	c.txns = newTxnCleaner(co.live.state, c.to, upTo)
 	return c, nil
@@ -149,7 +151,7 @@ func (co *Compactor) plan(now, upTo int64) (*compaction, error) {
 func (co *Compactor) commit(c *compaction, r *wal.Replacement) error {
 	co.store.upkeepMu.lock()
 	defer co.store.upkeepMu.unlock()
-	if err := co.store.markDirty(); err != nil {
+	if err := co.store.markDirty(); err != nil { // makes a start after a crash recover the log
 		return err
 	}
 
@@ -188,7 +190,7 @@ func (co *Compactor) commit(c *compaction, r *wal.Replacement) error {
 // prepareSwap updates the files beside the log for the tombstones and markers that the run removes. After a crash those
 // files may report a removal that has not happened, but they never miss one.
 func (co *Compactor) prepareSwap(c *compaction) error {
-	if m := co.store.meta; c.erased > m.erased {
+	if m := co.store.meta; c.erased > m.erased { // erased is the offset after the last removed tombstone
 		m.erased = c.erased
 		if err := co.store.writeMeta(m); err != nil {
 			return err
@@ -230,7 +232,7 @@ func (co *Compactor) updateLastBatch(c *compaction) {
 	co.checkpoints.markChanged()
 	co.live.mu.Lock()
 	defer co.live.mu.Unlock()
-	if c.lastBase < c.to && co.live.state.lastBatchOffset == c.lastBase {
+	if c.lastBase < c.to && co.live.state.lastBatchOffset == c.lastBase { // the run covered the last batch, and none came since
 		co.live.state.lastCRC = c.lastCRC
 	}
 }
@@ -313,14 +315,15 @@ func (co *Compactor) DirtyBytes() (n int64) {
 	return n
 }
 
-// endInheritedTxns takes the transactions that have ended out of the file of inherited producers, before compaction
-// removes their markers. The caller holds upkeepMu.
+// endInheritedTxns updates the file of inherited producers, which has the producers' state from batches that the log
+// lacks. It clears the transactions that have ended since, because a replay would find them open once compaction has
+// removed their markers. The caller holds upkeepMu.
 func (co *Compactor) endInheritedTxns() error {
 	in := co.store.dir.loadInherited()
 	ended := false
 	co.live.mu.Lock()
 	for id, old := range in.producers {
-		if now := co.live.state.producers[id]; old.txnStart >= 0 && (now == nil || now.txnStart != old.txnStart) {
+		if current := co.live.state.producers[id]; old.txnStart >= 0 && (current == nil || current.txnStart != old.txnStart) {
 			old.txnStart = -1
 			ended = true
 		}

@@ -49,7 +49,8 @@ func (d *directory) writeUnsynced(name string, data []byte) error {
 	return errors.Join(err, f.Close())
 }
 
-// readMetaFile returns the content of a partition's meta file. derived says that the file itself is torn.
+// readMetaFile returns the content of a partition's meta file. If a new partition's file is torn, it returns the
+// encoding of firstMeta instead, and sets derived.
 func readMetaFile(fsys vfs.FS, dir string, topicID [16]byte) (b []byte, derived bool, err error) {
 	b, err = vfs.ReadFile(fsys, filepath.Join(dir, metaFile), smallFileMax)
 	if err != nil || checksumFits(b) {
@@ -62,13 +63,14 @@ func readMetaFile(fsys vfs.FS, dir string, topicID [16]byte) (b []byte, derived 
 	}
 	unfinished := len(b) == 0 && !HasLog(fsys, dir) // a crash came before the sync of beginMeta
 	if !unfinished && !slices.Contains(names, newFile) {
-		return b, false, nil
+		return b, false, nil // real damage, which the caller finds when it decodes b
 	}
 	first := firstMeta(topicID)
 	return first.encode(), true, nil
 }
 
-// checksumFits reports whether b is a whole file of frameFile, with any magic.
+// checksumFits reports whether b is a complete file with a valid checksum. To test nothing else, it expects b's own
+// first four bytes as the magic, and accepts every format version.
 func checksumFits(b []byte) bool {
 	_, _, err := unframeFile(string(b[:min(4, len(b))]), math.MaxUint8, b)
 	return !errors.Is(err, ErrCorrupt)

@@ -18,8 +18,8 @@ import (
 
 // Retention raises the start of one log, and frees the segments below it.
 type Retention struct {
-	store       *logStore
-	live        *liveState
+	store       *logStore  // the wal, the meta file and the locks for I/O
+	live        *liveState // the state in memory; leo is the log end offset
 	checkpoints *Checkpointer
 	cursors     *cursorCache
 	pins        *pinSet
@@ -31,7 +31,7 @@ type Retention struct {
 	// upkeepMu guards these fields.
 	oldest      segmentTime // what has been read of the oldest segment
 	saved       position    // the log end at the last SaveLastAppend
-	warnedEarly bool        // see warnOfEarlyExpiry
+	warnedEarly bool        // the log has warned of a segment that expired soon after it was written
 }
 
 // appended counts the bytes of an append.
@@ -59,7 +59,8 @@ func (ret *Retention) raiseStart(offset int64) error {
 		return fmt.Errorf("%w: records before %d to be deleted, log end %d", ErrOffsetOutOfRange, offset, end)
 	}
 
-	// Once the partition is marked as dirty, upkeepMu alone guards meta.
+	// markDirty notes in the meta file that a start must recover the log. Once that is done, appends leave meta alone,
+	// so upkeepMu is enough to guard it.
 	if err := ret.store.markDirty(); err != nil {
 		return err
 	}
@@ -71,7 +72,7 @@ func (ret *Retention) raiseStart(offset int64) error {
 
 	ret.live.mu.Lock()
 	ret.live.logStart.Store(offset)
-	if ret.live.state.raiseStart(offset) {
+	if ret.live.state.raiseStart(offset) { // true if that has dropped aborted transactions
 		ret.live.abortedForgetCount++
 	}
 	ret.live.mu.Unlock()
@@ -88,7 +89,7 @@ func (ret *Retention) raiseStart(offset int64) error {
 // free deletes the segments below the batch that contains offset. It keeps pinned segments, and always the last batch,
 // which holds the latest leader epoch.
 func (ret *Retention) free(l *wal.Log, offset int64) error {
-	key, ok, err := l.Floor(uint64(min(offset, ret.pins.lowest())))
+	key, ok, err := l.Floor(uint64(min(offset, ret.pins.lowest()))) // a batch's key in the wal is its first offset
 	if err != nil || !ok {
 		return err
 	}
@@ -160,7 +161,7 @@ func (ret *Retention) chooseStart(l *wal.Log, s *Settings, limits retentionLimit
 	size := l.Size()
 	for i := range segments {
 		isLast := i == len(segments)-1
-		next := end
+		next := end // the log start if this segment is deleted
 		if !isLast {
 			next = int64(segments[i+1].First)
 		}

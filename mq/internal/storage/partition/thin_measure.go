@@ -48,7 +48,7 @@ func (p *ThinPass) measure(how precision) ([]thinSegment, error) {
 	measured := map[uint64]*measurement{}
 	for i, info := range infos {
 		segments[i].SegmentInfo = info
-		offsets := Range{int64(info.First), p.limit}
+		offsets := Range{int64(info.First), p.limit} // the last segment counts only up to the pass's limit
 		if i+1 < len(infos) {
 			offsets.End = int64(infos[i+1].First)
 		}
@@ -57,19 +57,20 @@ func (p *ThinPass) measure(how precision) ([]thinSegment, error) {
 			measured[info.ID] = m
 		}
 
-		now := &measurement{bytes: info.Bytes, removable: p.removable.Count(offsets.From, offsets.End)}
-		if now.removable == 0 {
+		current := &measurement{bytes: info.Bytes, removable: p.removable.Count(offsets.From, offsets.End)}
+		if current.removable == 0 {
 			continue
 		}
-		now.from = max(offsets.From, p.removable[0].From)
+		current.from = max(offsets.From, p.removable[0].From)
 
-		// The active segment may be large if it was begun before the topic had a queue.
+		// A leader leaves the active segment alone, unless it is oversized. That happens if it was begun before the
+		// topic had a queue.
 		eligible := exact || info.Sealed || info.Bytes > 2*p.th.segmentBytes()
-		if m == nil || (eligible && m.outdated(now, exact)) {
-			if err := p.read(offsets, now); err != nil {
+		if m == nil || (eligible && m.outdated(current, exact)) {
+			if err := p.read(offsets, current); err != nil {
 				return nil, err
 			}
-			m = now
+			m = current
 			measured[info.ID] = m
 		}
 		if eligible {
@@ -80,18 +81,18 @@ func (p *ThinPass) measure(how precision) ([]thinSegment, error) {
 	return segments, nil
 }
 
-// outdated reports whether the segment has to be read again. now has the fields that are known without reading it.
-func (m *measurement) outdated(now *measurement, exact bool) bool {
-	added := now.removable - m.removable
-	if added < 0 || now.from > m.from { // m counts records that are no longer removable
+// outdated reports whether the segment has to be read again. current has the fields that are known without reading it.
+func (m *measurement) outdated(current *measurement, exact bool) bool {
+	added := current.removable - m.removable
+	if added < 0 || current.from > m.from { // m counts records that are no longer removable
 		return true
 	}
 	if added == 0 {
 		return false
 	}
-	freedAtMost := m.freed + min(added, m.bytes)*m.largest
+	freedAtMost := m.freed + min(added, m.bytes)*m.largest // a segment has fewer records than bytes
 	mayBeHalf := 2*freedAtMost >= m.bytes
-	return exact || now.bytes != m.bytes || mayBeHalf
+	return exact || current.bytes != m.bytes || mayBeHalf
 }
 
 // read completes a measurement from the batches in a range.
@@ -108,7 +109,7 @@ func (p *ThinPass) read(offsets Range, m *measurement) error {
 // measureBatch adds a batch to a measurement, and appends its records' offsets to present.
 func (p *ThinPass) measureBatch(h *batch.Header, b []byte, m *measurement, present intervals.Set) intervals.Set {
 	section, err := uncompressed(h, b)
-	if h.IsControl() || err != nil {
+	if h.IsControl() || err != nil { // a marker or an unreadable batch counts as staying whole
 		return present.Append(h.BaseOffset, h.NextOffset())
 	}
 	overhead := int64(batch.HeaderLen + frameBytes)
@@ -132,6 +133,7 @@ func (p *ThinPass) measureBatch(h *batch.Header, b []byte, m *measurement, prese
 		return present
 	}
 
+	// removed counts uncompressed bytes, so scale it to the batch's stored size.
 	compressedShare := removed * int64(len(batch.Section(b))) / int64(len(section))
 	m.freed += max(compressedShare, 1)
 	if removed == int64(len(section)) {

@@ -23,6 +23,10 @@ import (
 //  1. read handles the client's packets until one of them, an error or a call of stop ends the connection.
 //  2. stop cancels the connection's context. The writing goroutine sends what is left, and closes the socket.
 //  3. leave removes the client from the feed, saves or deletes its session, and releases the lock.
+//
+// The lock is a znode that gives one connection the right to change a client id's session. In a takeover, a new
+// connection with the same id claims it. The feed reads the topics, and offers each record to the subscribed clients. A
+// sweeper looks after stored sessions that have no connection.
 
 const (
 	// writeBytes is about how much one write takes, and how many bytes of replies may wait before reading pauses.
@@ -36,7 +40,7 @@ const (
 // conn is a client's connection. One goroutine reads and handles its packets. Another writes, and exists only while
 // there is something to write.
 type conn struct {
-	b          *backend
+	b          *backend // the gateway's state for its present ZooKeeper session
 	socket     net.Conn
 	nowait     nowait.Conn // the socket for non-blocking writes; nil if it has none, as with TLS
 	info       ClientInfo
@@ -50,7 +54,7 @@ type conn struct {
 	cancel     context.CancelCauseFunc
 	wakeReader chan struct{}  // capacity 1: something that the reading goroutine may wait for has changed
 	writer     sync.WaitGroup // the writing goroutine
-	staging    sync.WaitGroup // the goroutine of writeStaged
+	staging    sync.WaitGroup // the goroutine that writes mu.staged
 
 	transportBytes    int              // the memory for its TLS and WebSocket
 	connectionAccount *gateway.Account // in Gateway.connectionBudget
@@ -156,6 +160,7 @@ func (c *conn) read() error {
 	}
 }
 
+// renewKeepAlive gives the client one and a half keep-alive periods for its next packet, as MQTT prescribes.
 func (c *conn) renewKeepAlive() {
 	if c.keepAlive > 0 {
 		_ = c.socket.SetReadDeadline(time.Now().Add(c.keepAlive * 3 / 2)) // if it fails, so does the read
@@ -212,6 +217,7 @@ func (c *conn) handle(p packet.Packet) error {
 		return c.violation(packet.ProtocolError, "unexpected "+p.Type().String())
 	}
 
+	// The packet was an acknowledgement, which may have made space for further deliveries.
 	c.mu.dirty = true
 	c.recountQueueLocked()
 	c.wakeSharesLocked()
@@ -231,7 +237,7 @@ func (c *conn) disconnect(p *packet.Disconnect) error {
 		}
 		c.mu.expiry = c.b.cfg.limitExpiry(expiry.Value)
 	}
-	if p.Code == packet.Success {
+	if p.Code == packet.Success { // only a normal disconnection withdraws the will
 		c.mu.will = nil
 	}
 	return nil
@@ -257,7 +263,7 @@ func (c *conn) awaitLocked(ctx context.Context, ready func() bool) error {
 func (c *conn) awaitReplies() error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if c.mu.session.ReplyBytes() < smallBytes {
+	if c.mu.session.ReplyBytes() < smallBytes { // allowed however short of memory the gateway is
 		return nil
 	}
 
@@ -309,6 +315,7 @@ func encodeWithReason(p packet.Packet, properties *packet.Properties, text strin
 	return packet.Append(nil, limits.Version, p)
 }
 
+// wakeSharesLocked tells the client's shared subscriptions that it may have space for a message.
 func (c *conn) wakeSharesLocked() {
 	for _, s := range c.mu.shares {
 		wake.Up(s.spaceFreed)
@@ -369,7 +376,7 @@ func (c *conn) closeSession() error {
 
 	b := c.b
 	state, _ := c.snapshot(wholeSession)
-	state.Left = state.Saved
+	state.Left = state.Saved // the client has left at the time of this save
 	var err error
 	if c.lock.stored {
 		err = c.lock.save(b.ctx, state)
@@ -378,7 +385,7 @@ func (c *conn) closeSession() error {
 	ctx, cancel := context.WithTimeout(b.ctx, stepTimeout)
 	defer cancel()
 	c.mu.Lock()
-	err = errors.Join(err, c.awaitWrittenLocked(ctx)) // the will and later connections must not overtake them
+	err = errors.Join(err, c.awaitWrittenLocked(ctx)) // the will and later connections must not overtake the publications
 	c.mu.Unlock()
 	if err != nil {
 		return err

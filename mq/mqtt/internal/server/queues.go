@@ -31,6 +31,7 @@ const (
 	// stallTimeout is how long a client may exceed its allowance and take no message.
 	stallTimeout = 30 * time.Second
 
+	// queuesPart names the queues' part of the gateway's memory budget.
 	queuesPart = "messages that wait for clients"
 )
 
@@ -150,7 +151,8 @@ func (q *queues) pin(slot **session.Message, m *session.Message) {
 	}
 }
 
-// offer queues a message from the feed. It returns false if there is no space, and the client is behind from now on.
+// offer queues a message from the feed, which reads the log for all clients. It returns false if there is no space. The
+// client is then behind: once its queue is empty, its writer has the missed messages read from the log again.
 func (c *conn) offer(d session.Delivery, level pressure) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -201,6 +203,7 @@ func (c *conn) recountQueueLocked() {
 	}
 }
 
+// setCountLocked records that the client holds bytes, besides the message first, which it pins. first may be nil.
 func (c *conn) setCountLocked(bytes int, first *session.Message) {
 	c.b.queues.pin(&c.mu.queue.first, first)
 	if bytes != c.mu.queue.bytes {
@@ -225,7 +228,7 @@ func (c *conn) checkQueue() {
 	level := c.b.queues.pressure()
 	if q.starvedBytes > 0 && q.admits(q.starvedBytes, level) {
 		q.starvedBytes = 0
-		c.mu.behind = true
+		c.mu.behind = true // makes the writer refill the empty queue
 		c.flushLocked()
 	}
 	if q.starvedBytes > 0 {

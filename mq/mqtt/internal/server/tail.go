@@ -12,6 +12,9 @@ import (
 
 // The tail is the gateway's one consumer of new publications. It offers each record to the connected clients that keep
 // up, and to the index that caches messages for absent clients. feed.go describes how the parts work together.
+//
+// A log is a topic's name with a part of its id, which tells it from a deleted topic of that name. feed.logs maps
+// topics to logs, and tail.next[log][partition] is the next offset to read.
 
 // follow runs the tail. It closes its consumer while nobody subscribes, and replaces it when partitions are added.
 func (f *feed) follow() {
@@ -58,7 +61,7 @@ func (f *feed) skipWhileUnneeded() {
 		listed, _ := f.b.kafka.ListStableOffsets(ctx, topic, mq.OffsetLatest) // a partition that fails keeps its offset
 		f.mu.Lock()
 		for p, next := range f.mu.tail.next[log] {
-			if !f.neededLocked() {
+			if !f.neededLocked() { // a client may have subscribed during the request
 				f.mu.tail.next[log][p] = max(next, listed[int32(p)].Offset)
 			}
 		}
@@ -83,7 +86,7 @@ func (f *feed) grow(log string, partitions int) {
 	defer f.mu.Unlock()
 	if next, known := f.mu.tail.next[log]; known && partitions > len(next) {
 		f.mu.tail.next[log] = append(next, make([]int64, partitions-len(next))...)
-		f.mu.grown = true
+		f.mu.grown = true // makes follow replace its consumer
 	}
 }
 

@@ -13,6 +13,9 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/gateway/exchange/selector"
 )
 
+// This file validates and interprets the arguments of AMQP declarations, such as x-message-ttl, by RabbitMQ's rules. A
+// policy supplies further arguments for queues of a virtual host. A queue is exclusive if its Connection is set.
+
 // None is the value of a number in Options that is not set.
 const None = -1
 
@@ -49,7 +52,7 @@ type Options struct {
 	// LettersByPolicy says that DeadLetterExchange is a policy's, so the queue's user needs no right to it.
 	LettersByPolicy bool
 
-	levels []int // see Queue.Levels
+	levels []int // a queue with priorities has several topics; this is the lowest priority of each
 }
 
 // Limited reports whether the queue has a limit of length.
@@ -134,7 +137,7 @@ func (r *reader) forbid(reason string, names ...string) {
 // quorumDeliveryLimit is the default of x-delivery-limit.
 const quorumDeliveryLimit = 20
 
-// queueOptions reads each argument of a queue by itself. Unknown ones mean nothing, as in RabbitMQ.
+// queueOptions reads a queue's arguments, without checking how they combine. It ignores unknown ones, as RabbitMQ does.
 func (r *reader) queueOptions() Options {
 	const most = math.MaxInt64
 	o := Options{
@@ -142,7 +145,7 @@ func (r *reader) queueOptions() Options {
 		ExpiresMillis:         r.number("x-expires", 1, millisMax),
 		LengthMax:             r.number("x-max-length", 0, most),
 		BytesMax:              r.number("x-max-length-bytes", 0, most),
-		DeliveryLimit:         max(r.number("x-delivery-limit", -most, most), None),
+		DeliveryLimit:         max(r.number("x-delivery-limit", -most, most), None), // any negative value means no limit
 		PriorityMax:           r.number("x-max-priority", 0, 255),
 		ConsumerTimeoutMillis: r.number(consumerTimeout, 0, millisMax),
 		Overflow:              r.choice("x-overflow", DropHead, RejectPublish, RejectPublishDLX),
@@ -186,6 +189,7 @@ func (q *Queue) Options(host *Host) (Options, *ArgumentError) {
 		r.fail(queueType, "a quorum queue is durable and has a name, and is neither exclusive nor auto-delete")
 	}
 
+	// The checks above were of the declaration alone. The result includes the policies.
 	r.Table = host.effectiveArguments(q)
 	o := r.queueOptions()
 	o.levels = q.Levels
@@ -205,7 +209,7 @@ func (q *Queue) Type() string {
 
 func (q *Queue) canBeQuorum() bool {
 	lasts := q.Durable && !q.AutoDelete && q.Connection == ""
-	return lasts && !strings.HasPrefix(q.Name, "amq.")
+	return lasts && !strings.HasPrefix(q.Name, "amq.") // names that the server generates have this prefix
 }
 
 // The arguments of exchanges and bindings.
@@ -300,7 +304,7 @@ func (o *Options) ConsumerOptions(arguments amqpfield.Table) (priority, timeoutM
 
 // Expiration returns the milliseconds in a message's property of that name, or None.
 func Expiration(p *amqpfield.Properties) (int64, error) {
-	if p.Expiration == "" && p.Zero&amqpfield.HasExpiration == 0 {
+	if p.Expiration == "" && p.Zero&amqpfield.HasExpiration == 0 { // absent, as opposed to present but empty
 		return None, nil
 	}
 	n, err := strconv.ParseInt(p.Expiration, 10, 64)
