@@ -73,7 +73,7 @@ func addShareStates(states map[TopicPartition]ShareState, group kmsg.DescribeSha
 			if err := codeError(p.ErrorCode); err != nil {
 				return err
 			}
-			if p.StartOffset < 0 {
+			if p.StartOffset < 0 { // the group has not started this partition
 				continue
 			}
 			state, err := shareStateOf(p.StartOffset, wire.Tagged(&p.UnknownTags, wire.ShareStateTag))

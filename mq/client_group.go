@@ -30,7 +30,7 @@ func (k *groupClient) fetchByName(ctx context.Context, partitions []TopicPartiti
 	req := kmsg.NewPtrOffsetFetchRequest()
 	req.Group = k.group
 	if partitions != nil {
-		req.Topics = []kmsg.OffsetFetchRequestTopic{}
+		req.Topics = []kmsg.OffsetFetchRequestTopic{} // nil would ask for all
 		for topic, numbers := range byTopic(partitions) {
 			req.Topics = append(req.Topics, kmsg.OffsetFetchRequestTopic{Topic: topic, Partitions: numbers})
 		}
@@ -61,7 +61,7 @@ const offsetFetchVersionKIP211 = 5
 // whether and when the coordinator lets the group's offsets expire.
 func (k *groupClient) fetchOnce(ctx context.Context, req *kmsg.OffsetFetchRequest, read func(*kmsg.OffsetFetchResponse) error) error {
 	req.RequireStable = true
-	req.UnknownTags.Set(wire.RetentionTag, []byte{1})
+	req.UnknownTags.Set(wire.RetentionTag, []byte{1}) // asks Vivarium's brokers how long they keep offsets
 	return k.once(ctx, 0, req, func(resp kmsg.Response) error {
 		r := resp.(*kmsg.OffsetFetchResponse)
 		if err := read(r); err != nil {
@@ -88,8 +88,8 @@ func (f fetchedOffsets) add(topic string, part kmsg.OffsetFetchResponseTopicPart
 	return nil
 }
 
-// commitError returns the first error in the response. It prefers any other error to an unknown partition, which tells
-// the caller that the remaining partitions were committed.
+// commitError returns the first error in the response, but ErrUnknownTopicOrPartition only if there is no other. So
+// that error tells the caller that all remaining partitions were committed.
 func commitError(resp *kmsg.OffsetCommitResponse) error {
 	var unknown error
 	for _, t := range resp.Topics {

@@ -24,10 +24,13 @@ import (
 //  1. Take Consumer.commitLock.
 //  2. Read the membership, and only then the offsets.
 //  3. Send the offsets, and record those that the coordinator has accepted.
+//
+// A "reset" is AutoOffsetReset choosing a partition's start offset. That offset waits in the partition's
+// uncommittedReset until a commit succeeds. A "loop body" is the body of the caller's range loop over the records.
 
 const (
-	// commitBytesMax bounds one request's records in __consumer_offsets, which form one batch; brokers limit that to 1
-	// MB.
+	// commitBytesMax bounds one request's records in __consumer_offsets. They form one batch, and brokers limit a batch
+	// to 1 MB.
 	commitBytesMax = 1_000_000
 	// commitItemBytes is the size of such a record without its group, topic and metadata.
 	commitItemBytes = 64
@@ -224,7 +227,7 @@ func (c *Consumer) commitInBackground() {
 		case <-c.resetResolved:
 			c.handleResetCommitError(c.commitWithTimeout(commitResets))
 		case <-c.partitionsAdded: // renew at once, since the consumer may not live for a whole period
-			renewal.seen = nil
+			renewal.seen = nil // what the last renewal has read does not cover the new partitions
 			c.renew(&renewal)
 		case <-renewal.due:
 			c.renew(&renewal)
@@ -318,7 +321,7 @@ func (g *consumerGroup) commitRequest(generation int32, member string, items []c
 	}
 	if byID {
 		req.SetVersion(offsetCommitVersionByID)
-	} else if g.incremental.Load() != nil {
+	} else if g.incremental.Load() != nil { // the member uses the consumer protocol
 		req.SetVersion(offsetCommitVersionKIP848)
 	}
 	return req
@@ -344,13 +347,14 @@ func (c *Consumer) commitsForHandle() bool {
 
 // markCommittedLocked records that the offset is committed.
 func (it commitItem) markCommittedLocked() {
-	if it.outdatedLocked() {
+	if it.outdatedLocked() { // the topic has been created anew since the commit began
 		return
 	}
 	it.pp.committed = it.offset
-	if it.pp.uncommittedReset == it.uncommittedReset {
+	if it.pp.uncommittedReset == it.uncommittedReset { // else a later reset still needs its commit
 		it.pp.uncommittedReset = noOffset
 	}
+	// An aborted transaction rewinds to txnRewindOffset, and need not repeat committed records.
 	if it.offset.Offset <= it.pp.position.Load() { // else a Seek came between
 		it.pp.txnRewindOffset = max(it.pp.txnRewindOffset, it.offset.Offset)
 	}

@@ -18,6 +18,8 @@ import (
 // This file adds and removes a consumer's partitions. They come from the configuration, from the topics' metadata, or
 // from the group. assign fetches nothing before OnAssigned has returned. unassign first stops the partitions' records,
 // then waits for the running loop body and commits, and only then calls OnRevoked.
+//
+// The consumer "yields" records to the caller's range loop, and the "loop body" is the caller's code for one record.
 
 // run maintains the consumer's assignment until it is closed.
 func (c *Consumer) run() {
@@ -71,7 +73,8 @@ func (c *Consumer) runTopics() {
 		}
 		var retryMissing <-chan time.Time
 		if missing {
-			retryMissing = time.After(c.client.longBackoff(10))
+			const manyFailures = 10 // a topic may be missing for long, so skip the short pauses
+			retryMissing = time.After(c.client.longBackoff(manyFailures))
 		}
 
 		select {
@@ -104,7 +107,7 @@ func (c *Consumer) assign(ctx context.Context, partitions []TopicPartition, offs
 	}
 
 	if c.group != nil {
-		c.group.failureStreak = retry.Lasting{}
+		c.group.failureStreak = retry.Lasting{} // an assignment ends the group's run of failures
 	}
 
 	v := c.client.cluster.View()
@@ -125,7 +128,7 @@ func (c *Consumer) assign(ctx context.Context, partitions []TopicPartition, offs
 	for _, tp := range partitions {
 		if pp := c.mu.partitions[tp]; pp != nil {
 			pp.paused = false
-			if pp.needsSeek {
+			if pp.needsSeek { // it has no offset, and ResetNone leaves the choice to the caller
 				c.queueErrorLocked(&OpError{Op: "start", Subject: tp.String(), Err: ErrNoOffset})
 			}
 			if pp.leader < 0 {
@@ -206,13 +209,13 @@ func (c *Consumer) unassign(ctx context.Context, partitions []TopicPartition, re
 	c.mu.Lock()
 	for _, tp := range partitions {
 		if pp := c.mu.partitions[tp]; pp != nil {
-			if c.mu.loopExitPartition == pp {
+			if c.mu.loopExitPartition == pp { // a later Commit must not cover the record at which the loop was left
 				c.mu.loopExitPartition = nil
 			}
 			if c.txn.enlisted && pp.yieldedSinceCommit() {
-				c.txn.lostPartitions = true
+				c.txn.lostPartitions = true // the open transaction must abort
 			}
-			if pp.uncommittedReset.Offset >= 0 {
+			if pp.uncommittedReset.Offset >= 0 { // remember AutoOffsetReset's choice, in case the partition returns
 				c.mu.revokedWithReset[tp] = pp
 			}
 			delete(c.mu.partitions, tp)

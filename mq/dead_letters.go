@@ -83,12 +83,12 @@ func (p *Producer) sendAnySize(ctx context.Context, r *Record) error {
 	err := p.SendSync(ctx, r)
 	for _, way := range []struct {
 		codec Compression
-		level int
+		level int // 0 is the codec's default, and 22 is zstd's highest
 	}{{CompressionNone, 0}, {CompressionZstd, 0}, {CompressionZstd, 22}} {
 		if !errors.Is(err, ErrMessageTooLarge) {
 			break
 		}
-		if way.codec == CompressionNone && recordSizeBound(r) > requestBytesMax {
+		if way.codec == CompressionNone && recordSizeBound(r) > requestBytesMax { // uncompressed, it fits into no request
 			continue
 		}
 		var large *Producer

@@ -129,7 +129,7 @@ type Producer struct {
 	lastFailure      atomic.Pointer[error]
 	finisher         producerFinisher
 	identity         producerIdentity
-	spareIDs         *spareIDs   // nil unless the producer belongs to a Queue
+	spareIDs         *spareIDs   // producer ids for reuse; nil unless the producer belongs to a Queue
 	transactor       *transactor // nil without a TransactionalID
 	compressionLevel int         // 0: the codec's default
 	syncWaitPool     sync.Pool   // of *syncWait; per producer, since channels belong to a synctest bubble
@@ -149,8 +149,8 @@ type Producer struct {
 		timer *time.Timer
 		set   atomic.Bool
 	}
-	flushing       atomic.Int32 // calls of Flush in progress: nothing lingers meanwhile
-	heldUpLoggedAt atomic.Pointer[time.Time]
+	flushing       atomic.Int32              // calls of Flush in progress: nothing lingers meanwhile
+	heldUpLoggedAt atomic.Pointer[time.Time] // the time of the last warning about records that wait long
 }
 
 // NewProducer returns a producer, which connects on first use. It fails if cfg is invalid, or with ErrClosed.
@@ -323,16 +323,16 @@ func (p *Producer) sendBy(ctx context.Context, partitioner Partitioner, r *Recor
 	}
 
 	if r.Partition > 0 {
-		p.warnOfPartition(r)
+		p.warnOfPartition(r) // warns only if the default partitioner is about to ignore it
 	}
 	partitions := *t.partitions.Load()
 	n := int32(len(partitions))
-	number := partitioner(r, n, t.sticky.Load()%n)
+	number := partitioner(r, n, t.sticky.Load()%n) // sticky is where records without a key go now
 	refuse := func(err error) error {
 		p.buffered.release(int64(size))
 		return &OpError{Op: "send to", Subject: TopicPartition{r.Topic, number}.String(), Err: err}
 	}
-	if number < 0 || number >= n {
+	if number < 0 || number >= n { // the partition may be newer than the metadata
 		if partitions, err = p.awaitPartition(ctx, t, number); err != nil {
 			return refuse(err)
 		}
@@ -454,6 +454,7 @@ func (p *Producer) Close() error {
 	return nil
 }
 
+// awaitedCallback tells Client.Close which callback Close waits for.
 func (p *Producer) awaitedCallback() *callback { return &p.finisher.callback }
 
 func (p *Producer) isClosed() bool {

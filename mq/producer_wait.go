@@ -132,7 +132,7 @@ type flushWait struct {
 
 func newFlushWait() *flushWait {
 	w := &flushWait{allDone: make(chan struct{})}
-	w.pending.Store(1)
+	w.pending.Store(1) // the caller's own count, until it has added all batches
 	return w
 }
 
@@ -146,7 +146,7 @@ func (w *flushWait) done() {
 // callback, and ends when the producer is closed and none is left.
 type producerFinisher struct {
 	p        *Producer
-	callback callback
+	callback callback      // marks the goroutine, so that Flush and Close can tell that a callback calls them
 	more     chan struct{} // capacity 1: busy has become true
 	mu       struct {
 		sync.Mutex

@@ -205,6 +205,7 @@ func (c *checker) run() error {
 		}
 	}
 
+	// loadSegment sets needsCleanClose if it has had to recover the tail.
 	r.Clean = m.clean && !l.needsCleanClose && r.Err() == nil
 	c.noteUnusedFiles(names, live)
 	return nil
@@ -392,7 +393,7 @@ func (k *segmentCheck) checkRecord(off int64) (h recHeader, reason string, err e
 		return h, fmt.Sprintf("the first record has key %d, not %d", h.key, k.s.firstKey), nil
 	case k.intact > 0 && h.key <= k.last, h.key > KeyMax:
 		return h, fmt.Sprintf("key %d behind key %d", h.key, k.last), nil
-	case h.syncedMark > off:
+	case h.syncedMark > off: // only bytes before a record can have been synced when it was written
 		return h, fmt.Sprintf("it says that %d bytes were synced before it", h.syncedMark), nil
 	}
 
@@ -412,7 +413,7 @@ func (k *segmentCheck) nextRecord(off int64) (int64, error) {
 		if err != nil {
 			return 0, err
 		}
-		if binary.LittleEndian.Uint64(b) == 0 {
+		if binary.LittleEndian.Uint64(b) == 0 { // no header begins with zeros, so skip unwritten space cheaply
 			continue
 		}
 		if _, ok := parseRecordHeader(b, k.s.crcSeed, off); ok {

@@ -15,6 +15,10 @@ import (
 	"github.com/vivarium-go/vivarium/wal/vfs"
 )
 
+// The manifest is the file that lists a log's segments. It is clean if Close wrote it, and then has the last segment's
+// true end. A segment file that it does not list holds nothing of the log, and may be recycled: overwritten as a later
+// segment. Segment files are numbered from 1.
+
 // Open opens the log in dir, or a new empty log if there is none. With NoLock a new log creates nothing before its
 // first record, and with ReadOnly the directory must exist. After a crash Open drops a torn tail and syncs the
 // remaining records. It returns ErrLocked, ErrCorrupt or an error of the file system. Apart from creating the directory
@@ -276,7 +280,7 @@ func (l *Log) loadSegment(s *segment, clean bool, done Progress) error {
 	}
 
 	s.fileSize = size
-	s.staleBytes.end = size
+	s.staleBytes.end = size // any bytes after the records may be left from removed records
 	if s.sealed || (clean && size == s.end) {
 		return nil
 	}
@@ -335,7 +339,8 @@ func (l *Log) orphanHadManifest(s *segment) (bool, error) {
 		return true, nil
 	}
 
+	// Each record's header says how much of the segment was synced when the record was written.
 	t := tailScanner{off: segHeaderBytes, seed: seedOf(hdr.id), onProgress: func(int64) {}}
-	mark, _, err := t.searchHeaders(&w)
-	return mark > 0, err
+	syncedBytes, _, err := t.searchHeaders(&w)
+	return syncedBytes > 0, err
 }

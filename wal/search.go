@@ -70,7 +70,7 @@ func (w *fileWindow) bytesAt(off int64, n int) ([]byte, error) {
 // checksum updates sum with the bytes from off to end. It uses what the buffer has of them, and does not enlarge it.
 func (w *fileWindow) checksum(sum uint32, off, end int64) (uint32, error) {
 	for off < end {
-		n := w.off + int64(w.n) - off
+		n := w.off + int64(w.n) - off // the bytes from off on that the buffer has
 		if n <= 0 {
 			n = int64(len(w.buf))
 		}
@@ -97,6 +97,7 @@ func search(f vfs.File, s *segment, x sparseIndex, end int64, key uint64) (p sea
 	if i < len(x.entries) {
 		hi = min(hi, x.entries[i].off)
 	}
+	// The index has no gap between the file offsets denseStart and indexedEnd.
 	if x.denseStart <= lo.off && hi <= x.indexedEnd {
 		hi = lo.off // skip bisecting: the index is complete here, so only a long record can make the range wide
 	}
@@ -136,7 +137,7 @@ func search(f vfs.File, s *segment, x sparseIndex, end int64, key uint64) (p sea
 // none. lo's key must be below key, and records at or after hi must not be. The result only shortens the linear scan
 // that follows, so it need not be the closest record.
 func (w *fileWindow) bisect(seed uint32, lo indexEntry, hi int64, key uint64) (indexEntry, error) {
-	for hi-lo.off > 2*indexStride {
+	for hi-lo.off > 2*indexStride { // indexStride is the usual distance between index entries
 		mid := (lo.off + (hi-lo.off)/2) &^ (recAlign - 1)
 		e, ok, err := w.findRecord(seed, mid, hi)
 		if err != nil {

@@ -14,6 +14,9 @@ import (
 	"github.com/vivarium-go/vivarium/wal/vfs"
 )
 
+// A broker packs small replicas into one shared journal. Scaling.Grow writes grownBytes to each partition, so that
+// every replica needs files of its own. This file measures the same file operations without a broker, as a lower bound.
+
 const (
 	// fileWorkers is how many replicas Files works on at a time, which keeps a disk's queue full.
 	fileWorkers    = 32
@@ -26,10 +29,11 @@ var replicaFiles = []struct {
 	bytes int
 }{{"meta", smallFileBytes}, {"log/MANIFEST", smallFileBytes}, {"log/00000001.seg", smallFileBytes + grownBytes}}
 
-// Files takes the floors of Grow and of the start after it: what the file system needs for the same directories, files
-// and bytes. Nothing is durable before one sync at the end, so a crash would leave them in any state.
+// Files measures the least time that Grow and the restart after it could take: what the file system needs to create,
+// write and read the same files. Nothing is durable before one sync at the end, so a crash would leave them in any
+// state.
 func (s *Scaling) Files(ctx context.Context) {
-	syscall.Sync() // what others have written
+	syscall.Sync() // so that earlier writes are not measured
 	value := payload(smallFileBytes + grownBytes)
 	s.measureFiles(ctx, rowFilesCreate, os.O_RDWR|os.O_CREATE, func(vfs.File, []byte) error { return nil })
 	s.measureFiles(ctx, rowFilesWrite, os.O_RDWR, func(f vfs.File, buf []byte) error {
@@ -37,7 +41,7 @@ func (s *Scaling) Files(ctx context.Context) {
 		return err
 	})
 	s.measureFiles(ctx, rowFilesRead, os.O_RDONLY, func(f vfs.File, buf []byte) error {
-		if len(buf) > smallFileBytes { // as a log does after a crash
+		if len(buf) > smallFileBytes { // a segment: after a crash, a log reads it past the page cache
 			if err := f.(vfs.CacheDropper).DropCache(); err != nil {
 				return err
 			}
@@ -49,13 +53,14 @@ func (s *Scaling) Files(ctx context.Context) {
 
 // measureFiles opens every file of every replica, and calls use with a buffer of the file's size.
 func (s *Scaling) measureFiles(ctx context.Context, row, flag int, use func(f vfs.File, buf []byte) error) {
+	const brokers = 3 // each has a replica of all s.Size partitions
 	s.measure(ctx, row, timed(func(ctx context.Context) error {
 		var workers errgroup.Group
 		for first := range fileWorkers {
 			workers.Go(func() (err error) {
 				buf := make([]byte, smallFileBytes+grownBytes)
-				for i := first; i < 3*s.Size && err == nil; i += fileWorkers {
-					dir := filepath.Join(s.Dir, "replicas-"+strconv.Itoa(i%3), strconv.Itoa(i/3))
+				for i := first; i < brokers*s.Size && err == nil; i += fileWorkers {
+					dir := filepath.Join(s.Dir, "replicas-"+strconv.Itoa(i%brokers), strconv.Itoa(i/brokers))
 					err = cmp.Or(ctx.Err(), useReplica(dir, flag, buf, use))
 				}
 				return err

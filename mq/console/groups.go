@@ -23,8 +23,8 @@ type groupProgress struct {
 	Type    string    `json:"type"`
 	Members int       `json:"members"`
 	Lag     jsonInt64 `json:"lag"`
-	Lags    trend     `json:"lags,omitempty"`
-	Stall   *stall    `json:"stall,omitempty"`
+	Lags    trend     `json:"lags,omitempty"`  // Lag in the last samples, for a chart
+	Stall   *stall    `json:"stall,omitempty"` // why the group makes no progress
 }
 
 // group is a consumer group or a share group in one sample. Its exported fields go to the browser.
@@ -113,7 +113,8 @@ func newGroup(id, kind, state string, coordinator int32) *group {
 	}
 }
 
-// readGroups asks each broker about the groups that it coordinates.
+// readGroups asks each broker about the groups that it coordinates. before is the previous sample. shares is a separate
+// client for the offsets of share groups, whose requests may block and would delay all others on their connection.
 func (s *sample) readGroups(ctx context.Context, client *mq.Client, shares *onDemand[*mq.Client], before *sample) {
 	brokers := s.responsiveBrokers()
 	lists := make([][]*group, len(brokers))

@@ -15,6 +15,8 @@ var OS FS = osFS{}
 type osFS struct{}
 
 func (osFS) OpenFile(name string, flag int, perm fs.FileMode) (File, error) {
+	// With flagLocate, this package asks which file system is behind any wrappers, to lock a file or to read the free
+	// space. The result travels as an error, because a wrapper would hide a File inside its own.
 	if flag&flagLocate != 0 {
 		return nil, &located{lock: lockFile, space: volumeSpace, name: name, onOS: true}
 	}

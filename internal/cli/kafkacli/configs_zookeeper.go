@@ -12,6 +12,10 @@ import (
 	"strings"
 )
 
+// An entity is what has a configuration: a topic, broker, user, client id or IP address. A named entity with an empty
+// name is the default of its type (--entity-default). A slice of entities addresses one znode, such as
+// /config/users/alice/clients/app.
+
 // defaultZnode is the name of the default entity in ZooKeeper.
 const defaultZnode = "<default>"
 
@@ -32,7 +36,7 @@ func entityPath(entities []entity) string {
 // work before the first broker runs: brokers may need a password to talk to one another. Changes of topics and brokers
 // go through the brokers, which validate the values.
 func configsInZookeeper(c *call, entities []entity, change configChange) error {
-	c.outputRelease = kafka2
+	c.outputRelease = kafka2 // print as Kafka 2's script does
 	entities = userFirst(entities)
 	if err := c.connectZookeeper(c.flagText("zookeeper")); err != nil {
 		return err
@@ -45,7 +49,7 @@ func configsInZookeeper(c *call, entities []entity, change configChange) error {
 		return describeConfigZnodes(c, entities, skipEmpty)
 	}
 
-	if e.kind.hasQuotas() {
+	if e.kind.hasQuotas() { // users, clients and ips
 		if err := alterConfigZnode(c, entities, change); err != nil {
 			return err
 		}
@@ -69,6 +73,7 @@ func describeConfigZnodes(c *call, entities []entity, skipEmpty bool) error {
 		return printConfigZnode(c, entities, skipEmpty)
 	}
 
+	// The wildcard has no name, so its path ends in defaultZnode.
 	parent := strings.TrimSuffix("/config/"+entityPath(entities[:wildcard+1]), "/"+defaultZnode)
 	names, err := c.znodeChildren(parent)
 	if err != nil {

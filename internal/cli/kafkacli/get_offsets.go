@@ -81,6 +81,7 @@ func getOffsets(c *call) error {
 
 	at, named := namedTimes[c.flagText("time")]
 	if !named {
+		// A negative number stands for one of namedTimes, of which offsetPendingUpload is the lowest.
 		if at, err = strconv.ParseInt(c.flagText("time"), 10, 64); err != nil || at < offsetPendingUpload {
 			return usagef("--time %q is neither a time in milliseconds nor a word such as earliest", c.flagText("time"))
 		}
@@ -109,7 +110,7 @@ func getOffsets(c *call) error {
 	if len(chosen) == 0 {
 		return errors.New("no partition matches the flags")
 	}
-	if c.outputRelease > kafka2 { // these releases sort as text: 10 comes before 2
+	if c.outputRelease > kafka2 { // the scripts after Kafka 2 sort as text: 10 comes before 2
 		slices.SortFunc(chosen, func(a, b mq.TopicPartition) int { return cmp.Compare(partitionText(a), partitionText(b)) })
 	}
 
@@ -123,7 +124,7 @@ func getOffsets(c *call) error {
 			c.warnf("Skip getting offsets for topic-partition %s due to error: %v\n", partitionText(tp), failed[tp])
 		case found[tp] >= 0:
 			c.printf("%s:%d:%d\n", tp.Topic, tp.Partition, found[tp])
-		case c.outputRelease == kafka2:
+		case c.outputRelease == kafka2: // no offset matches the time; later scripts omit the line
 			c.printf("%s:%d:\n", tp.Topic, tp.Partition)
 		}
 	}

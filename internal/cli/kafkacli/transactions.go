@@ -41,6 +41,8 @@ var transactionsTool = &tool{
 	},
 }
 
+// checkTransactionsFlags refuses combinations that make no sense. Verbs count as flags. needsAnyOf("a b", "x", "y")
+// means that each of a and b needs x or y.
 func checkTransactionsFlags(c *call) error {
 	err := cmp.Or(
 		c.needsAnyOf("duration-filter transactional-id-pattern", "list"),
@@ -354,6 +356,7 @@ func abortTransaction(c *call, tp mq.TopicPartition) error {
 		p = all[i]
 	}
 
+	// A marker without Committed aborts. The coordinator epoch is -1 if the producer has no marker in this log yet.
 	req := &kmsg.WriteTxnMarkersRequest{Version: 1, Markers: []kmsg.WriteTxnMarkersRequestMarker{{
 		ProducerID: p.ID, ProducerEpoch: int16(p.Epoch), CoordinatorEpoch: max(p.CoordinatorEpoch, 0),
 		Topics: []kmsg.WriteTxnMarkersRequestMarkerTopic{{Topic: tp.Topic, Partitions: []int32{tp.Partition}}},

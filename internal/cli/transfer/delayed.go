@@ -21,10 +21,14 @@ import (
 // The invariant is that the journal has a handover before the target has its message. handOver journals the handovers,
 // sends the messages, and then journals which ones the target has acknowledged. After a crash between these steps,
 // the next run finds out which of the unacknowledged messages have arrived (delayed_recovery.go).
+//
+// The journal is the copy's durable state, and its handover table has an entry for each such message. A handover's
+// Source and Target are the offsets at which the two clusters have delivered the message, or undelivered.
+// journal.write(nil) saves only the changes to that table.
 
 const (
-	// followHorizon is the time within which Config.Follow leaves a due message to the source. The message then arrives
-	// as a record, in the source's order.
+	// With Config.Follow, a message that is due within followHorizon is not handed over. The source delivers it, and it
+	// is then copied as a record, in the source's order.
 	followHorizon = 10 * time.Second
 	// Config.Follow spends 1/scanShare of its time reading delayed messages.
 	scanShare = 10
@@ -88,17 +92,17 @@ func (c *copier) notHandedOver(ctx context.Context) ([]*mq.DelayedMessage, error
 		return nil, inSource(err)
 	}
 
-	var others []*mq.DelayedMessage
+	var unknown []*mq.DelayedMessage
 	inPlace := map[string]bool{}
 	for i := range all {
 		if id := idOfMessage(&all[i]); c.journal.handovers.byID[id] != nil {
 			inPlace[id] = true
 		} else {
-			others = append(others, &all[i])
+			unknown = append(unknown, &all[i])
 		}
 	}
-	slices.SortStableFunc(others, func(a, b *mq.DelayedMessage) int { return a.Due.Compare(b.Due) })
-	return c.withoutMoved(others, inPlace), nil
+	slices.SortStableFunc(unknown, func(a, b *mq.DelayedMessage) int { return a.Due.Compare(b.Due) })
+	return c.withoutMoved(unknown, inPlace), nil
 }
 
 // withoutMoved removes the messages that were already handed over under another ID. A broker may move a waiting message

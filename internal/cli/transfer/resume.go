@@ -20,6 +20,9 @@ import (
 // resume waits for late writes of the earlier run, cuts the journal's offset map at the target's real end, and checks
 // the unacknowledged copies against the source. The only other records that the target may have are deliveries: delayed
 // messages that the copier has sent ahead (handovers), and that the target appends itself when they are due.
+//
+// The journal is the copy's durable state. Its offset map gives the target offset of each source record, and is written
+// before the records are. An offsetRange runs from a partition's log start (from) to its end (to).
 
 // resume brings the journal into line with what the target's partitions hold.
 func (c *copier) resume(ctx context.Context, t *topic, target mq.TopicInfo) error {
@@ -37,10 +40,10 @@ func (c *copier) resume(ctx context.Context, t *topic, target mq.TopicInfo) erro
 	for i, targetRange := range targetRanges {
 		tp := mq.TopicPartition{Topic: t.Name, Partition: int32(i)}
 		p := c.journal.partitions[tp]
-		if p != nil && targetRange.to < p.confirmedEnd {
+		if p != nil && targetRange.to < p.confirmedEnd { // the target has lost acknowledged records
 			c.journal.handovers.dropLostDeliveries(tp, targetRange.to)
 		}
-		if p == nil || !p.mapChecked {
+		if p == nil || !p.mapChecked { // count each partition once in a run
 			c.summary.Partitions++
 		}
 

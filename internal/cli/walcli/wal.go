@@ -30,7 +30,7 @@ func Run(ctx context.Context, args []string, stdout, stderr io.Writer) error {
 		return err
 	}
 	wantsHelp := len(args) == 2 && (args[1] == "-h" || args[1] == "--help")
-	if wantsHelp {
+	if wantsHelp { // as in "wal check -h": parsing the flag without the verb prints the usage
 		if _, err := cmdline.Arguments("wal", synopsis, args[1:], stderr); err != nil {
 			return err
 		}
@@ -100,7 +100,7 @@ func checkData(ctx context.Context, paths []string, out io.Writer) error {
 	if ctx.Err() != nil {
 		return ctx.Err()
 	}
-	if c.intactCount+len(c.damage)+c.unreadCount > 1 {
+	if c.intactCount+len(c.damage)+c.unreadCount > 1 { // a single result needs no totals
 		fmt.Fprintf(out, "whole=%d failed=%d unread=%d\n", c.intactCount, len(c.damage), c.unreadCount)
 	}
 	return errors.Join(c.damage...)
@@ -182,7 +182,7 @@ func (c *dataCheck) checkDir(dir string, inBrokerDir, isWAL bool) bool {
 		c.checkLog(dir)
 	case !inBrokerDir && mq.CheckDataDir(c.ctx, dir, c.recordResult): // true if mq has recognized and checked dir
 		return true
-	case isWAL:
+	case isWAL: // named "packed", but package mq has not checked it
 		c.checkLog(dir)
 	case isServerDir(dir):
 		zk.CheckDataDir(dir, c.dataLogDirOf(dir), c.recordResult)

@@ -60,7 +60,7 @@ func (c *call) watchOption(removed string) []zk.ReadOption {
 // verb is one of zkCli's commands.
 type verb struct {
 	usage            string
-	options          string // see parseOptions
+	options          string // their names, with a colon after each that takes a value
 	argsMin, argsMax int
 	kind             verbKind
 	run              func(*call) error

@@ -12,6 +12,10 @@ import (
 //  2. finish sets the call's done flag when the response is encoded.
 //  3. If the head of the queue is done and no goroutine is writing, an inline call writes at once. An eager call writes
 //     as much as the socket takes without blocking. Any other call wakes the connection's writer.
+//
+// A call is one request with its response. It is inline if it finishes on a goroutine of the connection, which may
+// block on the socket. It is eager if its handler wants to save the cost of waking the writer. A draining connection
+// reads no more requests, and closes after its last response.
 
 const (
 	// coalesceBytes is the size up to which responses are written together.
@@ -23,7 +27,7 @@ const (
 // finish marks a call's response as complete. Unless an earlier response is pending, finish writes the response or
 // wakes the writer.
 func (c *conn) finish(cl *call) {
-	if cl.captured != nil {
+	if cl.captured != nil { // a test's hook has made the call, and takes the response
 		cl.capture()
 		return
 	}
@@ -37,6 +41,8 @@ func (c *conn) finish(cl *call) {
 		return
 	}
 	c.mu.unsent += len(*cl.buf)
+	// Share sessions on one connection may overtake each other. Their calls join the queue only when they are done, in
+	// each session's order; until then c.mu.sessionCalls counts them.
 	if cl.session != nil {
 		c.advanceLocked(cl.session)
 	}
@@ -141,11 +147,12 @@ func (c *conn) flushLocked() {
 
 // send writes responses, small ones together, and releases their buffers.
 func (c *conn) send(due []*call) error {
-	c.writeSince.Store(max(c.server.ticks.Load(), 1))
+	c.writeSince.Store(max(c.server.ticks.Load(), 1)) // 0 means that no write is in progress
 	defer c.writeSince.Store(0)
 	for len(due) > 0 {
 		first := due[0]
 		due = due[1:]
+		// A response with regions cannot be copied: those parts of it are sent straight from log files.
 		for len(*first.buf) < coalesceBytes && len(due) > 0 && len(due[0].regions) == 0 {
 			*first.buf = append(*first.buf, *due[0].buf...)
 			due[0].release()

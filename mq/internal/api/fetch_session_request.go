@@ -8,6 +8,15 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
 )
 
+// A follower's fetch session (KIP-227) keeps a followerPart for each partition. The part is open from the request that
+// names it until a response has records, an error or a divergence for it. The session lists the parts that change: an
+// urgent change, such as an append, may need a response now; a minor one, such as a new high watermark, waits for a
+// response that is sent anyway.
+//
+// A part is joining if the follower has caught up but is outside the ISR. That follower has no reason to fetch again,
+// so the session repeats its read at joinAt, which lets the leader add it to the ISR. Other repeated reads have
+// read.Again set, which tells the replica that they say nothing new about the follower's position.
+
 // sessionFetch is one request in a follower's fetchSession. It holds the session's lock until it responds.
 //
 // run reads the partitions with urgent changes straight into a response. If the follower needs none of the results, run
@@ -36,17 +45,17 @@ func (op *sessionFetch) tryRespond(force bool) bool {
 		return false
 	}
 
-	responses := &op.s.responseBudget
+	budget := &op.s.responseBudget
 	wanted := 0
 	for _, part := range urgent {
 		wanted = min(wanted+part.read.MaxBytes, op.bytesMax)
 	}
-	free := responses.takeUpTo(int64(wanted))
+	granted := budget.takeUpTo(int64(wanted))
 
 	op.w = fetchWriter{b: op.cl.beginResponse(), version: op.cl.version}
 	op.partitions = 0
 	op.recordBytes = 0
-	op.reservedBytes = int(free)
+	op.reservedBytes = int(granted)
 	topicCountAt := op.w.header(op.id)
 	op.readParts(urgent, urgentChange)
 	responds := op.partitions > 0 || force
@@ -54,8 +63,8 @@ func (op *sessionFetch) tryRespond(force bool) bool {
 		op.readParts(op.takeChanged(minorChange), minorChange)
 	}
 
-	op.cl.responseBytes = min(int64(op.recordBytes), free)
-	responses.put(free - op.cl.responseBytes)
+	op.cl.responseBytes = min(int64(op.recordBytes), granted)
+	budget.put(granted - op.cl.responseBytes)
 	if !responds {
 		op.cl.discardResponse(op.w.b)
 		return false
@@ -65,7 +74,7 @@ func (op *sessionFetch) tryRespond(force bool) bool {
 	op.w.setCount(topicCountAt, op.partitions) // each partition has its own topic entry
 	body := op.w.b
 	op.w.b = nil
-	<-op.lock
+	<-op.lock // unlocks the session
 	op.cl.endResponse(body)
 	return true
 }
@@ -105,8 +114,10 @@ func (op *sessionFetch) readPart(part *followerPart, kind changeKind) {
 	start := len(op.w.b)
 	partitionCountAt := op.w.topic(topicRef{id: part.key.topic})
 	op.w.setCount(partitionCountAt, 1)
+	// The code applies only if part.p is nil, which means that this broker has no such replica.
 	entry := fetchPart{partitionRef: partitionRef{index: part.key.index}, p: part.p, code: kerr.UnknownTopicID, read: part.read}
-	n, _ := op.w.partition(&entry, op.reservedBytes-op.recordBytes, op.recordBytes == 0)
+	mayExceedLimit := op.recordBytes == 0 // the first batch of a response is sent whatever its size
+	n, _ := op.w.partition(&entry, op.reservedBytes-op.recordBytes, mayExceedLimit)
 	op.w.tags()
 
 	res := &op.w.res
@@ -154,9 +165,10 @@ func (op *sessionFetch) sendOrPostponeOffsets(part *followerPart, res *backend.R
 		return false
 	}
 	respondsAnyway := kind == minorChange
-	firstResponse := part.logStart < 0 // a restarted follower counts as complete only after its first response
+	firstResponse := part.logStart < 0 // a restarted follower needs one response to know that it lacks nothing
 	recordsDeleted := res.LogStart > part.logStart
-	if respondsAnyway || res.Urgent || firstResponse || recordsDeleted {
+	followerServesConsumers := res.Urgent // they see records only below its high watermark
+	if respondsAnyway || followerServesConsumers || firstResponse || recordsDeleted {
 		return true
 	}
 	op.markChanged(part, minorChange)

@@ -25,7 +25,7 @@ func (s *Server) offsetCommit(cl *call, req *kmsg.OffsetCommitRequest) {
 	})
 	for _, t := range req.Topics {
 		for _, p := range t.Partitions {
-			if cl.version < 6 {
+			if cl.version < 6 { // these versions have no leader epoch
 				p.LeaderEpoch = -1
 			}
 			c.add(t.Topic, t.TopicID, p.Partition, classicgroup.Offset{Offset: p.Offset, LeaderEpoch: p.LeaderEpoch, Metadata: apimsg.Text(p.Metadata)})
@@ -46,11 +46,11 @@ func (s *Server) offsetCommit(cl *call, req *kmsg.OffsetCommitRequest) {
 
 	switch {
 	case !c.anyExists:
-		reply(kerr.None)
+		reply(kerr.None) // each partition has its own error in c.codes
 	case cl.version == 0: // as in Kafka, this version keeps offsets in ZooKeeper
 		cl.background(func() { reply(s.backend.ZnodeOffsets.CommitToZnodes(s.ctx, c.Group, c.Offsets)) })
 	default:
-		cl.inline = false
+		cl.inline = false // reply may run on the coordinator's goroutine, which must not block on the socket
 		s.backend.Offsets.Commit(c.Commit, reply)
 	}
 }

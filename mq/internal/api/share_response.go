@@ -15,6 +15,9 @@ import (
 )
 
 // This file builds the responses to ShareFetch and ShareAcknowledge, in memory that a shareOp reuses.
+//
+// A shareOp is one such request, and its exchange is the backend's work on it. The tagged fields extend Kafka's
+// protocol for this module's own client.
 
 // respond ends the exchange, sends its results, and keeps the op for the connection's next request.
 func (op *shareOp) respond() {
@@ -25,16 +28,17 @@ func (op *shareOp) respond() {
 	if m := op.cl.metered; m != nil && (op.Epoch == backend.ShareOpen || slices.ContainsFunc(results, acquired)) {
 		m.sessionPausedUntil = op.Paused
 	}
-	if op.Adds {
+	isFetch := op.Adds // only a ShareFetch adds partitions to its session
+	if isFetch {
 		op.cl.reply(op.fetchResponse(results, lockMillis))
 		for i := range op.fetched.Topics {
-			clear(op.fetched.Topics[i].Partitions)
+			clear(op.fetched.Topics[i].Partitions) // the reused op must not keep the records alive
 		}
 	} else {
 		op.cl.reply(op.acknowledgeResponse(results, lockMillis))
 	}
 	clear(results)
-	if op.cl.fastDecoded && len(results) <= keptPartsMax {
+	if op.cl.fastDecoded && len(results) <= keptPartsMax { // a larger op would hold too much memory
 		shares := op.cl.conn.shares
 		op.cl = nil
 		op.Rights = nil
@@ -45,16 +49,19 @@ func (op *shareOp) respond() {
 func (op *shareOp) fetchResponse(results []backend.ShareResult, lockMillis int32) *kmsg.ShareFetchResponse {
 	resp := &op.fetched
 	*resp = kmsg.ShareFetchResponse{AcquisitionLockTimeoutMillis: lockMillis, Topics: resp.Topics[:0]}
+	// The client learns how long after its request the locks began.
 	if op.waited >= wire.WaitedMinMillis*time.Millisecond && len(results) > 0 {
 		resp.UnknownTags.Set(wire.WaitedTag, binary.BigEndian.AppendUint32(nil, uint32(op.waited.Milliseconds())))
 	}
-	if len(op.Outcomes) > 0 {
+	if len(op.Outcomes) > 0 { // the member has reclaimed locks that it had from an earlier leader
 		resp.UnknownTags.Set(wire.ReclaimTag, share.EncodeOutcomes(op.Outcomes))
 	}
 	op.addCancelled(&resp.UnknownTags)
-	if op.notice || op.Notice != (share.Notice{}) {
+	if op.notice || op.Notice != (share.Notice{}) { // the request asks for a notice, or there is news
 		resp.UnknownTags.Set(wire.NoticeTag, op.Notice.Encode())
 	}
+	// For records with a time to live, the member needs the time of the clock that has dated them. ClockLag is the most
+	// by which a slow clock has made one of them seem older.
 	if slices.ContainsFunc(results, func(r backend.ShareResult) bool { return r.Expiring }) {
 		lag := int64(0)
 		for i := range results {
@@ -74,12 +81,13 @@ func (op *shareOp) fetchResponse(results []backend.ShareResult, lockMillis int32
 			Partition: r.Index, ErrorCode: int16(r.Code), AcknowledgeErrorCode: int16(r.AckCode), AcknowledgeErrorMessage: apimsg.Optional(r.AckMessage),
 			Records: r.Records, AcquiredRecords: r.Acquired, CurrentLeader: op.leaderOf(&r, &resp.NodeEndpoints),
 		}
+		// To reclaim these locks from a later leader, the member must know the epoch that has granted them.
 		if r.Reclaimable && len(r.Acquired) > 0 {
 			p.CurrentLeader.LeaderID = op.cl.conn.server.backend.Metadata.Self()
 			p.CurrentLeader.LeaderEpoch = r.LeaderEpoch
 		}
 		if p.Records == nil {
-			p.Records = []byte{}
+			p.Records = []byte{} // nil would be encoded as null
 		}
 		t := &resp.Topics[len(resp.Topics)-1]
 		t.Partitions = append(t.Partitions, p)
@@ -113,6 +121,7 @@ func (op *shareOp) acknowledgeResponse(results []backend.ShareResult, lockMillis
 	return resp
 }
 
+// addCancelled tells the member which of its locked records have been cancelled.
 func (op *shareOp) addCancelled(tags *kmsg.Tags) {
 	if len(op.Cancelled) > 0 {
 		tags.Set(wire.CancelledTag, share.EncodeReclaims(op.Cancelled))

@@ -63,7 +63,8 @@ func (s *Shard[M]) replay(m M) error {
 	return nil
 }
 
-// open gives a replayed machine its first tick and the reports that came during loading, and lets requests reach it.
+// open gives a replayed machine its first tick, and lets requests reach it. Before that it passes on the events that
+// Shard.Report has deferred during loading, such as transactions' markers.
 func (s *Shard[M]) open(m M) {
 	s.mu.Lock()
 	if s.mu.closed {

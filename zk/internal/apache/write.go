@@ -32,7 +32,7 @@ func (k Kind) Owner(value int64) int64 {
 	case Container:
 		return ownerContainer
 	case TTL:
-		return -1<<56 | value
+		return -1<<56 | value // a top byte of 0xff marks a time to live
 	}
 	return 0
 }
@@ -46,7 +46,7 @@ func (k Kind) Owner(value int64) int64 {
 //	the state's digest: zxid i64 | version i32 = 2 | sum i64 of a CRC-32 for each znode
 //	the last zxid i64
 //
-// each with the Adler-32 of all before it i64, and "/".
+// Each of the two is followed by the Adler-32 of all earlier bytes, as an i64, and by the string "/".
 func WriteSnapshot(to io.Writer, zxid int64, sessions map[int64]int32, znodes iter.Seq2[string, *Node]) error {
 	w := &writer{sum: adler32.New()}
 	w.out = bufio.NewWriterSize(io.MultiWriter(to, w.sum), 256<<10)
@@ -138,7 +138,7 @@ func (w *writer) appendACLs(znodes iter.Seq2[string, *Node]) map[string]int64 {
 // node appends a znode, and returns what it adds to the digest.
 func (w *writer) node(path string, n *Node, lists map[string]int64) int64 {
 	if path == "/" {
-		path = ""
+		path = "" // the name of the root, since "/" ends the list of znodes
 	}
 	w.scratch = jute.AppendACLs(w.scratch[:0], n.ACL)
 	w.buf = jute.AppendBuffer(jute.AppendString(w.buf, path), n.Data)
@@ -150,6 +150,7 @@ func (w *writer) node(path string, n *Node, lists map[string]int64) int64 {
 		return 0
 	}
 
+	// Apache's digest takes the fields in another order than its snapshot does.
 	sum := crc32.ChecksumIEEE(append(w.scratch[:0], path...))
 	sum = crc32.Update(sum, crc32.IEEETable, n.Data)
 	w.scratch = appendInts(w.scratch[:0], n.Czxid, n.Mzxid, n.Pzxid, n.Ctime, n.Mtime)

@@ -21,6 +21,11 @@ import (
 // A link's goroutine keeps one connection to the peer. It dials and does the handshake (dial), and then writes the
 // queue (drain), while a second goroutine reads the peer's heartbeats (watch). When the connection ends, it drops the
 // queue (disconnect), reports the loss, and dials again after a pause.
+//
+// In the handshake, or hello, the servers exchange Infos, which describe their histories; its old version has none. The
+// link keeps the peer's incarnation, which identifies its process, and counts its signs of life. checkDuplicateID needs
+// both to find out whether that process is alive when another claims its server id. Link.flush may also write to the
+// connection, without blocking; l.mu.writing lets only one of the two write at a time.
 
 // run is the link's goroutine; it ends when ctx does.
 func (l *Link) run(ctx context.Context) {
@@ -168,7 +173,7 @@ func (l *Link) watch(ctx context.Context, conn net.Conn) {
 		Heard: func(budget int64) {
 			probe.Stop()
 			l.signsOfLife.Add(1)
-			l.ledger.Report(int64(l.peer), budget)
+			l.ledger.Report(int64(l.peer), budget) // how much more the peer's disk can take
 		},
 	}
 	err := watcher.Watch(ctx, conn)
@@ -197,7 +202,7 @@ func (l *Link) drain(conn net.Conn) error {
 			}
 		}
 		l.mu.Lock()
-		l.endWriteLocked(batch[0].frames, len(batch[0].frames))
+		l.endWriteLocked(batch[0].frames, len(batch[0].frames)) // all is written; this buffer is kept for reuse
 		l.mu.Unlock()
 	}
 }

@@ -10,6 +10,8 @@ import (
 // A lease tells a client until when its session cannot expire (R26). lease.go gets the leader's confirmation that a
 // session is renewed. This file converts the time of that renewal to the client's clock, and sends it. A touch is this
 // server's request to the leader to renew the sessions whose clients it has heard from.
+//
+// The loop is the server's event loop, and the frontend holds its client connections.
 
 // lease is what a connection knows of its session's renewals; see lease.go. Its times count from env.started.
 type lease struct {
@@ -53,9 +55,10 @@ func (k *clientClock) at(t time.Duration) time.Duration {
 	return k.client + d - d.Abs()/driftShare
 }
 
-// deferPing leaves the response to a ping to the next renewal. It reports whether the client has too much to read.
+// deferPing notes a ping, to which extendLease responds after the next renewal. It reports whether the connection's
+// output is full or closed.
 func (c *conn) deferPing(body *jute.Reader) (full bool) {
-	if body.Len() == jute.LeaseBytes {
+	if body.Len() == jute.LeaseBytes { // the ping carries the time of the client's clock
 		now := time.Since(c.front.started)
 		sent := time.Duration(body.Int64())
 		if sent > c.lease.clock.Load().at(now) { // a ping that has waited in a queue tells less than an earlier one
@@ -68,8 +71,9 @@ func (c *conn) deferPing(body *jute.Reader) (full bool) {
 	return c.output.closed || c.outputFullLocked()
 }
 
-// extendLease records a renewal. It tells a client that has pinged, and a busy client four times in a timeout, because
-// that client's pings may wait behind its requests. The loop calls it.
+// extendLease records a renewal, and sends it if the client waits for the response to a ping. It also sends one every
+// quarter of the timeout, because a busy client's pings may wait behind its requests. With smallBatch the loop, which
+// calls it, writes to the socket itself instead of waking the writer.
 func (c *conn) extendLease(at time.Duration, smallBatch bool) {
 	l := &c.lease
 	l.renewed = max(l.renewed, at)

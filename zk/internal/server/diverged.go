@@ -35,10 +35,12 @@ type divergedState struct {
 // proposeEpochGap records in the history that this new leader's election has skipped epochs, if it has. A server that
 // returns later finds from the record which of its entries the ensemble lacks.
 func (s *loop) proposeEpochGap() {
-	last := s.lead.inheritedZxid
+	last := s.lead.inheritedZxid // the last entry of earlier epochs
+	// Only an election that has given up waiting for a voter skips EpochGapMin epochs or more.
 	if last == 0 || s.role.Epoch-last.Epoch() < zab.EpochGapMin {
 		return
 	}
+	// The property lists the gaps, oldest first, each as the last zxid before it and the epoch after it.
 	old := s.tree.Load().Property(gapsProperty)
 	keptBytes := min(len(old), (gapsMax-1)*gapBytes) // the newest gaps, with space for one more
 	value := slices.Clone(old[len(old)-keptBytes:])
@@ -91,7 +93,7 @@ func (s *loop) startOverIfDiverged() {
 
 	// The server keeps its vote: the leader's history is on the disks of a quorum without this server.
 	err := s.saveTailAndClear(d, zab.Epochs{Accepted: d.Epoch, VoterMark: rec.HasVoterMark})
-	if s.scheduleRepair(err) {
+	if s.scheduleRepair(err) { // the files are damaged, and a repair replaces them instead
 		return
 	}
 	if err != nil {
@@ -116,6 +118,8 @@ func (s *loop) saveTailAndClear(d *zab.DivergedError, epochs zab.Epochs) error {
 // the peer belongs to its ensemble, or if no client can have written to this server's history.
 func (s *loop) sameEnsemble(info *peer.Info) bool {
 	own := &s.identity
+	// Clients write only after the entry with the ensemble's id is committed, but an imported history has older writes.
+	// MovedFrom is not 0 if the peer's ensemble had this id before it moved.
 	noClientWrites := !own.Committed && !own.Imported
 	return info != nil && (info.Ensemble == own.ID || info.MovedFrom(own.ID) != 0 || noClientWrites)
 }

@@ -30,14 +30,15 @@ func (s *loop) onMemberships(ms *zab.Memberships) {
 		s.pendingConfig = pending
 	}
 
-	s.updateRelocation()
+	s.updateRelocation() // compares the configuration with the addresses that the server was started with
 	s.connectMembers()
 	s.publishStatus()
 	s.announceInfo()
 }
 
 // parseMembership returns a configuration of the protocol with its addresses, or nil if z is nil or malformed. flawed
-// reports that the stored text needs correctMembership.
+// reports that Apache's parser would refuse the stored text, or that a client address in it leads nowhere. A leader
+// then proposes a corrected text.
 func (s *loop) parseMembership(z *zab.Membership) (_ *membership.Membership, flawed bool) {
 	if z == nil {
 		return nil, false
@@ -80,7 +81,8 @@ func (s *loop) connectMembers() {
 	for _, m := range newestFirst {
 		for _, spec := range m.Servers {
 			newest, _ := s.members.Member(spec.ID)
-			s.peers.Connect(newest, true)
+			const isMember = true
+			s.peers.Connect(newest, isMember)
 		}
 	}
 	s.Listeners.FollowMembership()
@@ -141,6 +143,8 @@ func (s *loop) warnOfIgnoredConfig(rec *zab.Recovered) {
 func (s *loop) initialMembership(rec *zab.Recovered) membership.Membership {
 	m := membership.Membership{}
 	for _, spec := range s.cfg.Servers {
+		// The voter mark says that the disk has all that the server has acknowledged. Without it, only a founder of a
+		// new ensemble (Bootstrap) or a server that joins a single one (Newcomer) votes, and neither during a repair.
 		lacksVote := !rec.HasVoterMark && (rec.Repairing || (!rec.Bootstrap && !rec.Newcomer))
 		if spec.ID == s.cfg.ID && s.cfg.ReconfigEnabled && lacksVote {
 			spec.Observer = true

@@ -131,7 +131,7 @@ func (s *Server) sessionExpiries() report.Expiries {
 	ctx, cancel := context.WithTimeout(s.ctx, commandTimeout)
 	defer cancel()
 	var all report.Expiries
-	asked := s.onLoop(ctx, func(s *loop) {
+	ran := s.onLoop(ctx, func(s *loop) {
 		if s.lead == nil {
 			return
 		}
@@ -141,7 +141,7 @@ func (s *Server) sessionExpiries() report.Expiries {
 			all[at] = append(all[at], e.ID)
 		}
 	})
-	if !asked {
+	if !ran {
 		return nil
 	}
 	return all
@@ -152,12 +152,12 @@ func (s *Server) treeDigests() []report.TreeDigest {
 	ctx, cancel := context.WithTimeout(s.ctx, commandTimeout)
 	defer cancel()
 	var all []report.TreeDigest
-	asked := s.onLoop(ctx, func(s *loop) {
+	ran := s.onLoop(ctx, func(s *loop) {
 		for z, sum := range s.digests.All {
 			all = append(all, report.TreeDigest{Zxid: int64(z), Digest: sum})
 		}
 	})
-	if !asked {
+	if !ran {
 		return nil
 	}
 	slices.SortFunc(all, func(a, b report.TreeDigest) int { return cmp.Compare(a.Zxid, b.Zxid) })

@@ -9,7 +9,7 @@ import (
 // Scheme is an authentication scheme as far as access control lists know it. Its functions must be pure and the same on
 // every server of the ensemble, or servers would get different results from one transaction.
 type Scheme struct {
-	Authenticated bool // its ids replace "auth" in a list; ip's do not
+	Authenticated bool // an ACL entry "auth" expands to the caller's ids of this scheme
 	// Valid reports whether a list may contain the id; nil accepts all but "".
 	Valid   func(id string) bool
 	Matches func(callerID, entryID string) bool // nil: equality
@@ -65,7 +65,8 @@ func parseIP(s string) (netip.Addr, bool) {
 		part, tail, found := strings.Cut(rest, ".")
 		n, err := strconv.Atoi(part)
 		isByte := err == nil && n >= 0 && n <= 255
-		if !isByte || found != (i < 3) {
+		needsDot := i < len(quad)-1
+		if !isByte || found != needsDot {
 			return netip.Addr{}, false
 		}
 		quad[i] = byte(n)

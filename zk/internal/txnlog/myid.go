@@ -56,7 +56,7 @@ func (s *Store) checkDataDirOwner() error {
 
 // claimDataDir writes a missing myid, if the directory is new or under repair.
 func (s *Store) claimDataDir() error {
-	bases, err := s.listZxids(basePrefix)
+	bases, err := s.listZxids(basePrefix) // a file base.<zxid> marks where a log begins
 	repairing, rerr := Repairing(s.cfg.FS, s.cfg.Dir)
 	if err := errors.Join(err, rerr); err != nil {
 		return err

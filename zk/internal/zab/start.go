@@ -9,6 +9,9 @@ import "math"
 //   - This server has heard every voter, and none is ahead of that leader.
 //   - StartWaitTicks have passed. The server then makes the leader skip many epochs, because a missing voter may hold
 //     entries of the next ones, and a zxid must never stand for two entries.
+//
+// A contact is what this server knows of another. Its leaderOffer is that server's last notification, if that server
+// leads and this one has not joined it yet; the type msgNone means that there is no offer.
 
 // EpochGapMin is the least number of epochs that a server skips when it takes part in an election without having heard
 // all voters since its start. Ordinary elections skip a few at most.
@@ -20,7 +23,7 @@ type report struct {
 	voter    bool
 	leader   ServerID // whom it follows, or itself if it leads; 0 while it looks or is unreachable
 	history  Vote     // its current epoch and last zxid; Leader is unused
-	accepted uint32
+	accepted uint32   // its accepted epoch
 }
 
 // startup is the state of a voter that has not been synchronized since it started.
@@ -34,17 +37,19 @@ type startup struct {
 // noteReport records what a notification says about its sender.
 func (c *contact) noteReport(m *Message) {
 	r := report{heard: true, voter: m.Flags.has(FlagVoter), history: m.Vote, accepted: m.Epoch}
-	if m.Prev != 0 { // older releases send only their vote, which is not behind their history while they look
+	// Older releases leave Prev 0. Their vote then stands in for their history: a looking server never votes for a
+	// history behind its own.
+	if m.Prev != 0 {
 		// Prev packs the sender's current epoch and its accepted epoch.
 		r.history = Vote{Epoch: m.Prev.Epoch(), Zxid: m.Zxid}
 		r.accepted = max(m.Epoch, m.Prev.Counter())
 	}
-	r.accepted = min(r.accepted, epochMax-1)
+	r.accepted = min(r.accepted, epochMax-1) // a leader must be able to exceed it
 	if m.State != Looking {
 		r.leader = m.Vote.Leader
 	}
 	if m.Flags.has(FlagAside) {
-		r = report{} // it has not said what its disk holds
+		r = report{} // the sender's disk is stalled, so it has not said what that holds
 	}
 	c.report = r
 	c.leaderOffer.Type = msgNone
@@ -131,7 +136,7 @@ func (p *Peer) takeOffer(c *contact) {
 		if !p.othersFollow(m.From) {
 			return
 		}
-		purpose = sessionProbe
+		purpose = sessionProbe // writes nothing, and only finds where the two histories diverge
 	}
 	if !p.maySupport(v) {
 		return

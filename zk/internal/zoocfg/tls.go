@@ -9,7 +9,8 @@ import (
 	"github.com/vivarium-go/vivarium/internal/security/tlskeys"
 )
 
-// applyTLSKey applies a key of ssl.* or ssl.quorum.*. It opens no file.
+// applyTLSKey applies a key of ssl.* or ssl.quorum.*, given without "ssl.". It opens no file. It refuses the value
+// "true" for a check that this server does not make.
 func (f *FileConfig) applyTLSKey(key, value string) error {
 	side := &f.tls
 	if quorum, ok := strings.CutPrefix(key, "quorum."); ok {
@@ -122,7 +123,7 @@ func (f *FileConfig) applyKafkaTLS(path string) {
 			continue
 		}
 		if names.zookeeper == "hostnameVerification" {
-			value = strconv.FormatBool(value != "")
+			value = strconv.FormatBool(value != "") // Kafka names an algorithm, or none to turn the check off
 		}
 		if err := f.applyTLSKey(names.zookeeper, value); err != nil {
 			f.errs = append(f.errs, &Error{File: path, Line: f.lines[key], Key: key, Err: err})

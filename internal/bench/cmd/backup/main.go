@@ -40,7 +40,7 @@ func main() {
 type row struct {
 	name   string
 	args   []string
-	remove []string // afterwards
+	remove []string // paths to delete after each repetition
 	took   []time.Duration
 	cpu    time.Duration // of all repetitions, without the broker's
 	peakKB int64
@@ -125,6 +125,8 @@ func start(server *exec.Cmd) (string, error) {
 	return "", fmt.Errorf("vivarium up has printed %q: %w", line, server.Wait())
 }
 
+// fill produces megabytes of records to a new topic. With text they are JSON lines, which it first writes to the file
+// payloads.
 func fill(ctx context.Context, program, addr string, megabytes int, text bool, payloads string) error {
 	if _, err := execute(ctx, program, "topics", "--bootstrap-server", addr, "--create", "--topic", "records", "--partitions", "8"); err != nil {
 		return err
@@ -133,7 +135,7 @@ func fill(ctx context.Context, program, addr string, megabytes int, text bool, p
 	if text {
 		var lines []byte
 		rng := rand.New(rand.NewPCG(1, 1))
-		for range 2000 { // more than a frame holds
+		for range 2000 { // more than a backup's frame holds, so that its compression finds no repeated record
 			var line []byte
 			for len(line) < recordBytes {
 				line = fmt.Appendf(line, `{"order":%d,"customer":"c-%05d","state":"paid","cents":%d},`, rng.IntN(1e9), rng.IntN(1e5), rng.IntN(1e5))
@@ -170,13 +172,13 @@ func (r *row) measure(ctx context.Context) error {
 
 func (r *row) median() float64 { return slices.Sorted(slices.Values(r.took))[len(r.took)/2].Seconds() }
 
-func report(rows []*row, megabytes, broker int) {
+func report(rows []*row, megabytes, brokerPID int) {
 	fmt.Printf("| %d MB | seconds | MB/s | of cp | CPU seconds of the command | peak memory, MB |\n|---|--:|--:|--:|--:|--:|\n", megabytes)
 	for _, r := range rows {
 		fmt.Printf("| %s | %.2f | %.0f | %.2f | %.2f | %d |\n",
 			r.name, r.median(), float64(megabytes)/r.median(), rows[0].median()/r.median(), r.cpu.Seconds()/float64(len(r.took)), r.peakKB*1024/1e6)
 	}
-	status, _ := os.ReadFile(fmt.Sprintf("/proc/%d/status", broker))
+	status, _ := os.ReadFile(fmt.Sprintf("/proc/%d/status", brokerPID))
 	if m := regexp.MustCompile(`VmHWM:\s*(.*)`).FindSubmatch(status); m != nil {
 		fmt.Printf("\nThe broker's peak memory, its filling included: %s\n", m[1])
 	}

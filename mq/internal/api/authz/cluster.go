@@ -13,9 +13,14 @@ import (
 )
 
 // The rules for configurations and for the cluster itself. Each rule takes a request, writes the errors for its denied
-// parts into denied, and reports whether the handler is to run. See rule.check.
+// parts into denied, and reports whether the handler is to run.
+//
+// A need method returns kerr.None or the code of the denial. permits stores such a code, and reports whether it is
+// None. Where items are denied one by one, removeDenied takes them out of the request, and mergeDenied adds their
+// errors to the handler's response later. amend registers any other change to that response.
 
-// narrowCluster is Narrow for the cluster. A client that may not describe the cluster gets no operations.
+// narrowCluster reduces the cluster's authorized operations in a response (KIP-430) to the client's. A client that may
+// not describe the cluster gets none. A negative value stays: the client has not asked for the operations.
 func (a *Access) narrowCluster(operations *int32) {
 	if *operations > 0 && !a.CanCluster(acl.Describe) {
 		*operations = 0
@@ -64,7 +69,7 @@ func (a *Access) incrementalAlterConfigs(req *kmsg.IncrementalAlterConfigsReques
 	denied.Resources = removeDenied(&req.Resources, func(r *kmsg.IncrementalAlterConfigsRequestResource) kerr.Code {
 		changes := map[string]*string{} // the handler refuses a key that is named twice
 		for _, c := range r.Configs {
-			changes[c.Name] = nil
+			changes[c.Name] = nil // nil deletes the key
 			if c.Op != kmsg.IncrementalAlterConfigOpDelete {
 				changes[c.Name] = new(apimsg.Text(c.Value))
 			}

@@ -152,7 +152,7 @@ func (m *Mirror) remove(p string) {
 // complete reads a znode's ACL, unless the copy has it, and its children if depth asks for them. It returns
 // zk.ErrNoNode for znodes that backups omit: ephemerals and the configuration.
 func (m *Mirror) complete(ctx context.Context, r *result, depth readDepth) error {
-	if errors.Is(r.Err, zk.ErrNoAuth) {
+	if errors.Is(r.Err, zk.ErrNoAuth) { // an unreadable znode does not matter if it is ephemeral or gone
 		if st, err := m.client.Exists(ctx, r.Path); errors.Is(err, zk.ErrNoNode) || (err == nil && ephemeral(&st)) {
 			return zk.ErrNoNode
 		}
@@ -166,7 +166,7 @@ func (m *Mirror) complete(ctx context.Context, r *result, depth readDepth) error
 
 	old := m.znodes[r.Path]
 	sameACL := old != nil && old.Czxid == r.Stat.Czxid && old.Aversion == r.Stat.Aversion
-	if sameACL && !m.unreadable[r.Path] {
+	if sameACL && !m.unreadable[r.Path] { // an unreadable znode has only a placeholder's ACL
 		r.acl = old.ACL
 	} else if err := m.readACL(ctx, r); err != nil {
 		return err
@@ -213,8 +213,8 @@ func ReadableByAll(acl []backupfile.ACL) bool {
 // kindOf reports whether a znode is a container, and returns its time to live or 0. For a client with ShowKinds, the
 // server encodes both in the Stat's EphemeralOwner.
 func kindOf(st *zk.Stat) (container bool, ttl int64) {
-	const ttlBits = 40
-	if uint64(st.EphemeralOwner)>>ttlBits == 0xff0000 {
+	const ttlBits, ttlMarker = 40, 0xff0000 // the marker fills the bits above the time to live
+	if uint64(st.EphemeralOwner)>>ttlBits == ttlMarker {
 		ttl = st.EphemeralOwner & (1<<ttlBits - 1)
 	}
 	return st.EphemeralOwner == math.MinInt64, ttl
@@ -230,7 +230,8 @@ func (r *result) znode() *backupfile.Znode {
 	z := &backupfile.Znode{
 		Path: r.Path, Data: r.Data, ACL: r.acl, Czxid: st.Czxid, Mzxid: st.Mzxid, Pzxid: st.Pzxid, Ctime: st.Ctime, Mtime: st.Mtime,
 		Version: st.Version, Aversion: st.Aversion,
-		Creates: int32((int64(st.Cversion) + int64(st.NumChildren)) / 2), // Cversion counts deletions too
+		// Cversion is creations plus deletions, and NumChildren is creations minus deletions.
+		Creates: int32((int64(st.Cversion) + int64(st.NumChildren)) / 2),
 	}
 	if z.Creates < 0 { // Cversion has wrapped around
 		z.Creates -= math.MinInt32

@@ -12,6 +12,11 @@ import (
 	"github.com/vivarium-go/vivarium/wal/vfs"
 )
 
+// A data directory has a subdirectory mq-ID for each broker, and zk-ID for each ZooKeeper server. It holds either a
+// whole cluster, or one node: the broker and the server of one machine among several. A whole cluster also lists its
+// subdirectories in a file, which logdir.Members reads. clusterdir.SizeOf returns the highest ids among some names, and
+// clusterdir.Members counts the names.
+
 // BrokerName is the name of a broker's directory. It is also the broker's host name on a network in memory.
 func BrokerName(id int32) string { return fmt.Sprintf("mq-%d", id) }
 
@@ -66,8 +71,8 @@ func RefuseOneNode(disk vfs.FS, dir string) error {
 		return nil
 	}
 
-	id := int32(clusterdir.SizeOf(names).Servers)
-	hasJoined := id > 1 && len(members) == 0 // a later node, which may have no vote yet
+	id := int32(clusterdir.SizeOf(names).Servers) // of the only server
+	hasJoined := id > 1 && len(members) == 0      // a later node, which may have no vote yet
 	if hasJoined || hasOtherVoters(disk, dir, id) {
 		return oneNodeError(dir)
 	}

@@ -68,7 +68,7 @@ func (c *Config) setVoterAddresses(own nodeHost) error {
 type endpoint struct {
 	address        string // without a host, it means all interfaces
 	advertisedHost string
-	secure         bool   // other machines may reach it
+	secure         bool   // it is safe to let other machines reach it
 	what, advice   string // for messages: its name, and how to secure it
 }
 
@@ -98,18 +98,19 @@ func (c *Config) listenAddress(e endpoint) (string, error) {
 	return address, nil
 }
 
-// readdressFromVoters gives a member that is down the address that this node's Voters have for it. Its replacement
-// cannot ask for that itself, because it knows no port for clients.
+// readdressFromVoters finds a member that is down and whose stored address differs from Voters, and reconfigures the
+// ensemble with the address in Voters. The node at the new address cannot ask for that itself, because it knows no port
+// for clients.
 func (n *Node) readdressFromVoters(ctx context.Context, members zk.Membership) error {
 	for _, h := range n.hosts {
-		now := h.spec()
-		was, member := memberOf(members, now.ID)
-		if !member || was.Peer == now.Peer || n.Broker.View().Image().Brokers[h.id] != nil {
+		configured := h.spec()
+		stored, isMember := memberOf(members, configured.ID)
+		if !isMember || stored.Peer == configured.Peer || n.Broker.View().Image().Brokers[h.id] != nil { // a registered broker is up
 			continue
 		}
-		n.log.Info("moving a node that is down to its address among the voters", "voter", h.id, "from", was.Peer, "to", now.Peer)
-		now.Observer = was.Observer
-		return n.reconfigure(ctx, members, now)
+		n.log.Info("moving a node that is down to its address among the voters", "voter", h.id, "from", stored.Peer, "to", configured.Peer)
+		configured.Observer = stored.Observer
+		return n.reconfigure(ctx, members, configured)
 	}
 	return nil
 }
@@ -118,9 +119,10 @@ func (n *Node) readdressFromVoters(ctx context.Context, members zk.Membership) e
 // ensemble has a leader.
 func (n *Node) warnOfMovedVoters() {
 	for _, h := range n.hosts {
-		if was, member := memberOf(n.Server.Membership(), h.spec().ID); len(n.cfg.Voters) > 1 && member && was.Peer != h.spec().Peer {
+		stored, isMember := memberOf(n.Server.Membership(), h.spec().ID)
+		if len(n.cfg.Voters) > 1 && isMember && stored.Peer != h.spec().Peer {
 			n.log.Warn("a voter has a new address, which counts once the controller has this list too, or a majority has moved with it",
-				"voter", h.id, "stored", was.Peer, "new", h.spec().Peer,
+				"voter", h.id, "stored", stored.Peer, "new", h.spec().Peer,
 				"cure", "restart the other nodes with the same list of hosts")
 		}
 	}

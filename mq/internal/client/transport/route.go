@@ -19,6 +19,9 @@ import (
 //   - Hedging: if a broker does not respond soon, the next is asked as well.
 //   - Suspicion: a broker that was recently slow or wrong (RefreshAvoiding) is asked after the others.
 //   - Rotation: checks of the metadata go to a few brokers in turn, so that one stale broker cannot hide a change.
+//
+// The view is the client's latest metadata, and the seeds are its bootstrap addresses. QuickClass is the class of
+// connections for requests that brokers answer without waiting.
 
 const (
 	// hedgeAfter is how long RequestAny waits for a broker before it asks the next one as well.

@@ -9,6 +9,8 @@ import (
 
 // Brokers report their failed disks and links in znodes. From those reports each image gets a diagnosis, which says
 // which brokers must give up their leaderships. This file also derives images that hide such leaders from clients.
+//
+// An image's revisions are pointers that are compared by identity, so new(byte) marks a part of the image as changed.
 
 func (b *Builder) putReport(broker int32, data []byte) error {
 	r, err := zklayout.DecodeReport(data)
@@ -22,7 +24,8 @@ func (b *Builder) putReport(broker int32, data []byte) error {
 
 // diagnose gives the next image its diagnosis, if a report or a registration has changed.
 func (b *Builder) diagnose() {
-	if !b.reportsDirty && !b.copied.brokers {
+	brokersChanged := b.copied.brokers // the builder copies the map at its first change
+	if !b.reportsDirty && !brokersChanged {
 		return
 	}
 	live := make(map[int32]int64, len(b.image.Brokers))

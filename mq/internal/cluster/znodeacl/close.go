@@ -21,6 +21,9 @@ import (
 //  1. It waits until every broker has the same login. A broker without that login would be locked out.
 //  2. It walks the brokers' znodes, and sets the ACL of each open one.
 //  3. It repeats the walk periodically.
+//
+// A node (Policy.isNode) is a broker that runs with its own ZooKeeper server. Policy.whyOpen has the reason why some
+// znodes are open, and is nil if none is known to be.
 
 const (
 	// pollPeriod is how often a broker of an open cluster checks the other brokers' logins.
@@ -127,11 +130,13 @@ type walk struct {
 // run sets each parent's ACL before it lists the children, so that no other client can add a child that the walk
 // misses.
 func (w *walk) run(ctx context.Context) error {
-	single := append([]string{zklayout.BrokerIDsPath}, sharedParents...)
+	// BrokerIDsPath comes first, since its ACL tells the other brokers that closing has begun. Applications may have
+	// their own children below sharedParents, such as /config, so only ownedSubtrees are walked.
+	withoutChildren := append([]string{zklayout.BrokerIDsPath}, sharedParents...)
 	if *w.policy.chroot.Load() != "" {
-		single = append(single, "/")
+		withoutChildren = append(withoutChildren, "/")
 	}
-	for _, path := range single {
+	for _, path := range withoutChildren {
 		if _, err := w.closeZnode(ctx, path); err != nil {
 			return err
 		}
@@ -156,6 +161,7 @@ func (w *walk) run(ctx context.Context) error {
 // visit sets a znode's ACL, and adds its children to the next level.
 func (w *walk) visit(ctx context.Context, path string) error {
 	st, err := w.closeZnode(ctx, path)
+	// Consumers older than Kafka 0.9 write their own znodes there.
 	childrenStayOpen := path == consumersPath && !w.policy.isNode()
 	if err != nil || st.NumChildren == 0 || childrenStayOpen {
 		return err

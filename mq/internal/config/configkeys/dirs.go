@@ -11,6 +11,9 @@ import (
 
 // This file reads the keys that name data directories. A file that was copied from Apache Kafka still names Kafka's
 // directories, whose format this broker cannot read, so each directory is checked for foreign data.
+//
+// A KRaft file starts a node: a broker with its own ZooKeeper server, whose data is in a subdirectory zk-ID. A file
+// with zookeeper.connect starts a standalone broker.
 
 // DataDirs returns the directories of log.dirs without duplicates. used reports whether this broker has used a
 // directory before. A directory with Apache Kafka's logs is an error, unless the broker has used one of the others;

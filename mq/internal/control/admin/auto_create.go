@@ -20,7 +20,7 @@ import (
 // autoCreates reports whether a topic is created when a client asks about it.
 func (a *Admin) autoCreates(topic string) bool {
 	if topic == delay.Topic {
-		return a.Image().Queues()
+		return a.Image().Queues() // true if every live broker supports queues and delayed messages
 	}
 	return a.cfg.AutoCreateTopicsEnable && !topicname.Internal(topic)
 }
@@ -41,11 +41,11 @@ func (a *Admin) EnsureDefaultTopic(ctx context.Context, topic string) kerr.Code 
 	if least, given := c.StateTopicMinISR(topic); given {
 		config["min.insync.replicas"] = least
 	}
-	backend.GuardConfig(topic, config)
+	backend.GuardConfig(topic, config) // adds cleanup.policy=compact
 	return a.EnsureTopic(ctx, topic, partitions, max(replicas, 0), config)
 }
 
-// AutoCreate implements backend.Topics.
+// AutoCreate implements backend.Topics. It creates the topic in the background, and reports whether that is under way.
 func (a *Admin) AutoCreate(topic string) bool {
 	if !a.autoCreates(topic) {
 		return false
@@ -77,14 +77,14 @@ func (a *Admin) AutoCreate(topic string) bool {
 const autoCreateMax = 100
 
 // EnsureTopic creates a topic through the controller, unless it exists. With 0 replicas, the number of live brokers
-// decides.
+// decides; brokerDefault (-1) asks for the default of ordinary topics.
 func (a *Admin) EnsureTopic(ctx context.Context, name string, partitions int32, replicas int16, config map[string]string) kerr.Code {
 	for a.Image().Topics.Get(name) == nil {
 		if replicas == 0 {
 			a.awaitBrokers(ctx)
 			replicas = a.replicationFactor(0)
 		}
-		if a.Controls() {
+		if a.Controls() { // this broker is the controller
 			out := a.CreateTopic(ctx, backend.NewTopic{Name: name, Partitions: partitions, Replicas: replicas, Config: config})
 			if out.Code != kerr.None && out.Code != kerr.TopicAlreadyExists {
 				return out.Code

@@ -162,13 +162,14 @@ func (s *Session) CheckCluster(ctx context.Context, r *Registration, owns func([
 	img := s.view.Image()
 	used := len(img.Brokers) > 0
 	for _, t := range img.Topics.All() {
-		used = used || (len(t.Partitions) > 0 && t.Partitions[0].Version >= 0)
+		hasStateZnode := len(t.Partitions) > 0 && t.Partitions[0].Version >= 0 // so a controller has run
+		used = used || hasStateZnode
 	}
-	ours, _, err := s.ZK.Children(ctx, zklayout.IncarnationsPath)
+	incarnations, _, err := s.ZK.Children(ctx, zklayout.IncarnationsPath)
 	if err != nil {
 		return err
 	}
-	if used && len(ours) == 0 { // Apache Kafka's brokers create no incarnation znodes
+	if used && len(incarnations) == 0 { // Apache Kafka's brokers create no incarnation znodes
 		return errors.New("the ensemble holds a cluster of Apache Kafka, which these brokers cannot join: " +
 			"give them a chroot of their own in zookeeper.connect, and move the topics with vivarium copy")
 	}
@@ -225,7 +226,7 @@ func registeredError(id int32, at []zklayout.Endpoint) error {
 // cluster need not wait for that session to expire. There are none unless this process replaces that one. They go
 // into the multi that registers, where the incarnation's version proves that no third process has registered since.
 func (s *Session) formerZnodeOps(ctx context.Context, r *Registration) []zklayout.Op {
-	if !r.FormerDead && r.Lock == "" {
+	if !r.FormerDead && r.Lock == "" { // nothing could prove that the former process is dead
 		return nil
 	}
 	path := zklayout.BrokerPath(s.cfg.BrokerID)
@@ -245,7 +246,7 @@ func (s *Session) formerZnodeOps(ctx context.Context, r *Registration) []zklayou
 	ops := []zklayout.Op{zklayout.Delete(path, zklayout.AnyVersion)}
 	c, err := zklayout.DecodeController(controllerZnode.Data)
 	wasController := err == nil && controllerZnode.Stat.EphemeralOwner == registration.Stat.EphemeralOwner
-	if wasController {
+	if wasController { // the check of the epoch protects a newer controller's znode
 		ops = append(ops, zklayout.Check(zklayout.ControllerEpochPath, c.EpochVersion), zklayout.Delete(zklayout.ControllerPath, zklayout.AnyVersion))
 	}
 	return ops

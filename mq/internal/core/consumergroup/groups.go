@@ -10,6 +10,11 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
 )
 
+// Three kinds of groups share one namespace: classic groups (the embedded Groups), groups of the consumer protocol
+// (KIP-848, byName) and share groups (shares). The classic groups know a group of the other kinds as a Keeper. A
+// consumer protocol group is stored as several records, and exists while the log has its keyGroup record. A deleted
+// group stays in byName until its tombstones are replicated.
+
 // Groups is the fsm.Machine for all groups of one partition of __consumer_offsets. A group is classic while all its
 // members are (migrate.go). The embedded classic groups store all offsets, and provide the methods not declared here.
 type Groups struct {
@@ -67,7 +72,7 @@ func (g *Groups) Load(offset int64, key, value []byte) error {
 	if isShareKey(key) {
 		return g.shares.load(key, value)
 	}
-	if !Owns(key) {
+	if !Owns(key) { // an offset, or a classic group's record
 		k, err := classicgroup.ParseKey(key)
 		isClassicGroup := err == nil && !k.IsOffset && value != nil
 		if isClassicGroup && g.byName[k.Group] != nil {
@@ -77,7 +82,7 @@ func (g *Groups) Load(offset int64, key, value []byte) error {
 	}
 
 	name, k, err := parseKey(key)
-	if err != nil || k.kind == keyTopics {
+	if err != nil || k.kind == keyTopics { // only Kafka 3.7 to 4.0 write keyTopics
 		return err
 	}
 	e := g.byName[name]
@@ -174,7 +179,7 @@ func (g *Groups) Tick(now int64) {
 		if len(e.unsaved) > 0 && g.now >= e.retryAt {
 			g.save(e)
 		}
-		g.downgrade(e)
+		g.downgrade(e) // only if all its remaining members are classic
 	}
 
 	if g.now >= g.expireAt {
@@ -187,6 +192,7 @@ func (g *Groups) Tick(now int64) {
 func (g *Groups) deleteUnused() {
 	for _, e := range slices.Clone(g.sortedGroups) {
 		hasOffsets := g.Has(e.name)
+		// SafeDate ignores a suspect jump of the wall clock.
 		if len(e.sortedMembers) == 0 && !hasOffsets && g.SafeDate(g.now)-e.emptySince >= emptyKept {
 			g.delete(e)
 		}
@@ -225,7 +231,7 @@ func (g *Groups) groupForHeartbeat(now int64, name string, hb *Heartbeat) (*entr
 		return nil, g.tooManyGroups()
 	case hb.Epoch == JoinEpoch && g.shares.byName[name] == nil:
 		return g.createOrUpgrade(name, hb)
-	case len(g.Handover(name).Members) > 0:
+	case len(g.Handover(name).Members) > 0: // the classic group of this name has members
 		// The group became classic when this member's session ended. Clients rejoin after this code, but give up after
 		// GROUP_ID_NOT_FOUND.
 		return nil, refused(kerr.UnknownMemberID, fmt.Sprintf("Group %.100s has only classic members.", name))

@@ -15,6 +15,10 @@ import (
 
 // Members subscribe to topics by name or by regular expression. This file counts a group's subscriptions, resolves the
 // expressions, and raises the group's epoch when a subscribed topic is created, deleted or given more partitions.
+//
+// A member's profile is what it has sent about itself, including its subscription. Its target is the partitions that
+// the assignor wants it to have (KIP-848). g.topics, the cluster's topics, is nil from loading until the first
+// setTopics. markUnsaved notes that one of the group's records must be written again.
 
 // pattern is a regular expression that members subscribe to.
 type pattern struct {
@@ -76,37 +80,37 @@ func (g *Group) countSubscription(p *profile, n int) {
 	if p.regex == "" {
 		return
 	}
-	e := g.patterns[p.regex]
-	if e == nil {
+	pat := g.patterns[p.regex]
+	if pat == nil {
 		re, err := compile(p.regex)
 		if err != nil { // another release accepted and stored this expression; let it match nothing
 			re = regexp.MustCompile(`[^\x00-\x{10FFFF}]`)
 		}
-		e = &pattern{re: re}
-		g.patterns[p.regex] = e
+		pat = &pattern{re: re}
+		g.patterns[p.regex] = pat
 		if g.topics != nil {
-			g.resolve(p.regex, e, g.topics.TopicNames())
+			g.resolve(p.regex, pat, g.topics.TopicNames())
 		}
 	}
 
-	e.members += n
-	if e.members == 0 {
+	pat.members += n
+	if pat.members == 0 {
 		delete(g.patterns, p.regex)
 		g.markUnsaved(keyRegex, p.regex)
 	}
 }
 
 // resolve finds the topics that a regular expression matches.
-func (g *Group) resolve(expr string, e *pattern, names []string) {
+func (g *Group) resolve(expr string, pat *pattern, names []string) {
 	var topics []string
 	for _, name := range names {
-		if e.re.MatchString(name) {
+		if pat.re.MatchString(name) {
 			topics = append(topics, name)
 		}
 	}
-	if e.changedAt == 0 || !slices.Equal(topics, e.topics) {
-		e.topics = topics
-		e.changedAt = max(g.now, 1)
+	if pat.changedAt == 0 || !slices.Equal(topics, pat.topics) {
+		pat.topics = topics
+		pat.changedAt = max(g.now, 1)
 		g.markUnsaved(keyRegex, expr)
 	}
 }
@@ -141,15 +145,15 @@ func (g *Group) hashTopics() int64 {
 // setTopics updates the cluster's topics, and bumps the epoch if a subscribed topic has changed. names returns the
 // names of all topics.
 func (g *Group) setTopics(topics Topics, names func() []string) {
-	loaded := g.topics == nil
+	justLoaded := g.topics == nil
 	g.topics = topics
 	for _, expr := range slices.Sorted(maps.Keys(g.patterns)) {
 		g.resolve(expr, g.patterns[expr], names())
 	}
-	if len(g.sortedMembers) > 0 && g.targetOutdated(loaded) {
+	if len(g.sortedMembers) > 0 && g.targetOutdated(justLoaded) {
 		g.bumpEpoch()
 	}
-	g.scheduleTick(g.assignAt)
+	g.scheduleTick(g.assignAt) // the earliest time at which the assignor may run again
 }
 
 // targetOutdated reports whether the subscribed topics have changed, or a target that was just loaded is incomplete.
@@ -162,8 +166,8 @@ func (g *Group) eachSubscribedTopic(p *profile, fn func(name string)) {
 	for _, name := range p.topics {
 		fn(name)
 	}
-	if e := g.patterns[p.regex]; e != nil {
-		for _, name := range e.topics {
+	if pat := g.patterns[p.regex]; pat != nil {
+		for _, name := range pat.topics {
 			fn(name)
 		}
 	}

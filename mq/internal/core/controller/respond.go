@@ -12,14 +12,19 @@ import (
 
 // A request may need several writes, and any of them may lose its response. So the controller replies from what its
 // copy of the znodes shows, once no write or read that could change the reply is in flight.
+//
+// A topic's value is the content of its znode: its id and its assignment. A partition's state is the znode with its
+// leader and ISR. To plan a partition is to decide which writes it needs; c.queue holds those that wait for that.
 
 // respond replies to the requests whose outcome is visible in the znodes.
 func (c *Controller) respond() {
 	if !c.role.Active || !c.hasRequests() {
 		return
 	}
+	// c.toRecheck has the topics that have changed since the last check. Planning needs that set too, and is put off
+	// while reads of /controller or /controller_epoch (electionReads) are in flight.
 	toRecheck := slices.Sorted(maps.Keys(c.toRecheck))
-	if c.electionReads == 0 { // otherwise Ready has skipped planQueued, which still needs the set
+	if c.electionReads == 0 {
 		clear(c.toRecheck)
 	}
 
@@ -66,7 +71,7 @@ func (c *Controller) respondToDeletion(name string, r *deletion) {
 		return
 	}
 	deleted := t == nil || t.deleting || !t.exists
-	if deleted || t.value.ID != r.id {
+	if deleted || t.value.ID != r.id { // with another id, the topic has been created anew
 		delete(c.deletions, name)
 		c.reply(Reply{Token: r.token})
 	} else if r.tries > refusalsMax {
@@ -92,7 +97,7 @@ func (c *Controller) hasAllStates(t *topic) bool {
 		if t.part(int32(n)).stateExists {
 			continue
 		}
-		if _, ok := c.firstState(t.value.Replicas[n]); ok {
+		if _, ok := c.firstState(t.value.Replicas[n]); ok { // a replica is live, so a state will be written
 			return false
 		}
 	}
@@ -145,14 +150,15 @@ func (c *Controller) electionResult(t *topic, tp TopicPartition, e *election) (k
 	}
 	s := t.parts[tp.Partition].state
 	replicas := t.value.Replicas[tp.Partition]
-	good := c.hasValidLeader(s) && s.Pending != zklayout.PendingRecords
+	// PendingRecords means that the leader lacks records which an absent replica may have.
+	hasWantedLeader := c.hasValidLeader(s) && s.Pending != zklayout.PendingRecords
 	if e.how == Preferred {
-		good = good && slices.Index(replicas, s.Leader) == 0
+		hasWantedLeader = hasWantedLeader && slices.Index(replicas, s.Leader) == 0
 	}
 	switch {
-	case good && s.LeaderEpoch > e.epochBefore:
+	case hasWantedLeader && s.LeaderEpoch > e.epochBefore:
 		return kerr.None, ""
-	case good:
+	case hasWantedLeader:
 		return kerr.ElectionNotNeeded, ""
 	case e.how == Preferred && len(replicas) > 0 && !c.canLead(replicas[0], t, tp.Partition):
 		return kerr.PreferredLeaderNotAvailable, fmt.Sprintf("the preferred leader of %s-%d has a fault of its disk or its links", tp.Topic, tp.Partition)

@@ -100,5 +100,6 @@ func (r *Replica) stoppedFetching(m member) bool {
 	if !r.electable(m) {
 		return false
 	}
+	// If this replica's disk has stalled, a member that is fit to lead is about to take over.
 	return silent || (r.suspension.stalled && r.fitness(m.broker).Leads)
 }

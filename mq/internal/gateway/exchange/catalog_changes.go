@@ -8,6 +8,11 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/gateway/exchange/topology"
 )
 
+// Virtual hosts, exchanges, queues, bindings, consumers and gateways are stored as znodes, and the catalog is this
+// gateway's copy of them. This file keeps the running objects in step with that copy. A queue is served only while its
+// state is Ready. The sweeper cleans up in the background: for example expired queues, and dangling bindings, whose
+// queue or exchange is gone. readLettersLocked starts to read a queue's dead letters, if it can have any.
+
 // znodeChangedLocked passes a change of the catalog, which any gateway may have made, to the queues and the parts that
 // depend on the znode. before is empty for a new znode, and e is nil for a deleted znode.
 func (b *backend) znodeChangedLocked(n znodeName, before topology.Znode, e *entry) {
@@ -42,11 +47,11 @@ func (b *backend) znodeChangedLocked(n znodeName, before topology.Znode, e *entr
 // hostChangedLocked gives the queues of a virtual host their new options. host is nil if its znode is deleted.
 func (b *backend) hostChangedLocked(name string, host *topology.Host) {
 	for _, q := range b.catalog.queues {
-		if q.def.VirtualHost != name || strings.HasPrefix(q.def.Name, replyTo) {
+		if q.def.VirtualHost != name || strings.HasPrefix(q.def.Name, replyTo) { // direct reply-to queues get no policies
 			continue
 		}
 		q.applyPolicies(host)
-		q.used = time.Now()
+		q.used = time.Now() // the queue's expiry counts from now
 		q.readLettersLocked()
 		b.sweeper.watchQueueLocked(q.znode())
 	}
@@ -68,12 +73,13 @@ func (b *backend) queueChangedLocked(before, after *topology.Queue) {
 	if q == nil {
 		q = b.newQueue(after, b.catalog.table.Hosts[after.VirtualHost])
 		if !q.exclusive() && after.State == topology.Ready {
-			b.rights.warnOfTwinLocked(after)
+			b.rights.warnOfTwinLocked(after) // if a collision of names has given it a topic that ACLs may miss
 		}
 	}
 
 	if after.State == topology.Ready {
 		b.catalog.queues[after.ID] = q
+		// Publishers' confirms are withheld while a deletion with if-empty counts the messages (Closing).
 		q.closing = after.Closing
 		q.reportWithheldLocked()
 	}

@@ -14,10 +14,14 @@ import (
 // A sender has one numbered batch under way to each receiver, and sends the batch in parts that fit the relay. The
 // relay may lose messages, so the sender repeats each part until it gets a response. The receiver recognizes a repeated
 // part by its batch number and offset, and so appends no copy twice.
+//
+// The relay (mq.Relay) passes messages between gateways through the brokers, without storing them. A put is one copy
+// for one queue. Its done function gets nil if the queue has the copy, or no longer exists.
 
 // partBytesMax keeps a request within what a relay carries.
 const partBytesMax = 512 << 10
 
+// These say in a response why a copy was refused: its queue is full, or the receiver is out of memory.
 const refusedOverflow, refusedMemory = "overflow", "memory"
 
 // forwarded is a copy of a message for an exclusive queue.
@@ -46,7 +50,7 @@ type link struct {
 // forwardLocked sends a copy to the gateway of an exclusive queue.
 func (f *forwarder) forwardLocked(q *queue, p put) {
 	id := q.def.Gateway
-	if f.catalog.entries[topology.GatewaysDir][id] == nil {
+	if f.catalog.entries[topology.GatewaysDir][id] == nil { // the gateway has ended, and its queues with it
 		p.done(nil)
 		return
 	}
@@ -70,7 +74,7 @@ func (f *forwarder) forwardLocked(q *queue, p put) {
 func (f *forwarder) sendBatch(id string, l *link) bool {
 	f.mu.Lock()
 	var copies []forwarded
-	for size := 0; len(copies) < len(l.puts) && size < partBytesMax/2; {
+	for size := 0; len(copies) < len(l.puts) && size < partBytesMax/2; { // half, since JSON enlarges the copies
 		p := l.puts[len(copies)]
 		copies = append(copies, forwarded{l.queues[len(copies)].def.ID, p.headers, p.Body})
 		size += p.size
@@ -94,7 +98,7 @@ func (f *forwarder) sendBatch(id string, l *link) bool {
 	for i, p := range l.puts[:len(copies)] {
 		switch {
 		case err != nil || i >= len(resp.Refusals):
-			p.done(gateway.Ignore(err, errPeerGone)) // its queues have ended with it
+			p.done(gateway.Ignore(err, errPeerGone)) // a gateway that is gone has no queues left
 		case resp.Refusals[i] == "":
 			p.done(nil)
 		case resp.Refusals[i] == refusedOverflow:
@@ -163,7 +167,7 @@ func (r *copyReceiver) receivePart(req *request) *response {
 	if in.response != nil {
 		return in.response
 	}
-	if req.Offset == len(in.data) {
+	if req.Offset == len(in.data) { // else the part is a repetition
 		in.data = append(in.data, req.Part...)
 	}
 

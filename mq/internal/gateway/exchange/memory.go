@@ -10,6 +10,12 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/gateway/exchange/topology"
 )
 
+// A gateway bounds the memory that clients make it hold by a budget (gateway.Budget), of which each user may have a
+// limited share. Each holder counts its estimated bytes in an account. As the budget fills, Account.Grant (long-lived
+// objects) fails first, then ReserveLarge and last Reserve (messages in transit); Charge never fails. Memory is tight
+// when three quarters of the budget or the share are in use. The catalog is the gateway's copy of the znodes that
+// describe exchanges, queues, bindings and consumers.
+
 // These are estimates of what one object makes a gateway hold, with the stacks of its goroutines.
 const (
 	connectionBytes = 32 << 10
@@ -122,8 +128,8 @@ func (c *Connection) reserveMessageLocked(bytes int, deliveredNow bool) error {
 	return c.messageMemory.Grant(bytes)
 }
 
-// atUnackedLimitLocked reports whether the connection holds so many bytes of the messages in topics that it gets no
-// more.
+// atUnackedLimitLocked reports whether deliveries from topics must pause, because the connection's unacknowledged
+// messages take too much memory.
 func (c *Connection) atUnackedLimitLocked() bool {
 	if c.unackedBytes >= c.b.cfg.MemoryBytesMax/2 {
 		return true
@@ -195,6 +201,7 @@ func (m *catalogMemory) admit(z topology.Znode) error {
 		return noMemory("the exchanges, queues, bindings and consumers take " + limit)
 	}
 
+	// This only tests the budget. replace charges for the znode when it reaches the catalog.
 	trial := accountOf(m.budget, user).ForObjects()
 	defer trial.Close()
 	return trial.Grant(bytes)

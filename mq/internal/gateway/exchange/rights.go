@@ -12,6 +12,9 @@ import (
 
 // Rights are Kafka ACLs. A queue is named by its topic, and an exchange by the name of a topic that does not exist.
 // Each method whose name begins with need returns AccessRefused if the connection's user lacks a right.
+//
+// A hop is one step of routing, to an exchange or a queue. The user who creates a hop, by a binding or an alternate
+// exchange, delegates their right to write its destination. A queue with priorities has one topic for each level.
 
 // need returns AccessRefused unless the connection's user may do something to the topic of a queue or an exchange.
 func (c *Connection) need(ctx context.Context, op mq.ACLOperation, kind, name, topic string) error {
@@ -58,8 +61,9 @@ func (c *Connection) needToConsume(ctx context.Context, q *queue) error {
 			return err
 		}
 	}
+	const cacheRefusal = false
 	for _, op := range groupNeeds {
-		if ok, err := c.b.rights.permitsKey(ctx, c.user, rightsKey{principal: c.principal, topic: q.resource, group: true}, op, false); err != nil {
+		if ok, err := c.b.rights.permitsKey(ctx, c.user, rightsKey{principal: c.principal, topic: q.resource, group: true}, op, cacheRefusal); err != nil {
 			return err
 		} else if !ok {
 			return Refuse(AccessRefused, "read access to %s refused for user '%s': it needs %s on the group %s", q, c.info.User, op, q.resource)
@@ -98,12 +102,12 @@ type hopAuthorizer struct {
 	m         *Message
 	unchecked []hopKey
 	closed    map[hopKey]bool
-	delegated map[string]bool // the topics that the publisher may not write
+	delegated map[string]bool // the topics that the message reaches only by another user's right
 }
 
 // hopKey is a hop, with the topic by which ACLs name its destination.
 type hopKey struct {
-	topic, principal string
+	topic, principal string // principal has created the hop, if delegated is set
 	delegated        bool
 }
 
@@ -117,7 +121,7 @@ func (w *hopAuthorizer) openLocked(h topology.Hop) bool {
 	case h.Exchange != nil:
 		k.topic = b.exchangeTopic(h.Exchange.VirtualHost, h.Exchange.Name)
 	case b.catalog.queues[h.Queue.ID] == nil:
-		return true // it gets nothing
+		return true // the queue is not served, so it gets no message anyway
 	default:
 		k.topic = b.catalog.queues[h.Queue.ID].resourceFor(w.m)
 	}
@@ -131,8 +135,9 @@ func (w *hopAuthorizer) openLocked(h topology.Hop) bool {
 func (w *hopAuthorizer) check(ctx context.Context) (open bool, _ error) {
 	c, b := w.c, w.c.b
 	closedBefore := len(w.closed)
+	const cacheRefusal = true
 	for _, k := range w.unchecked {
-		ok, err := b.rights.permitsKey(ctx, c.user, rightsKey{asker: c.user.key, principal: c.principal, topic: k.topic}, mq.ACLWrite, true)
+		ok, err := b.rights.permitsKey(ctx, c.user, rightsKey{asker: c.user.key, principal: c.principal, topic: k.topic}, mq.ACLWrite, cacheRefusal)
 		if err != nil {
 			return false, err
 		}
@@ -145,14 +150,14 @@ func (w *hopAuthorizer) check(ctx context.Context) (open bool, _ error) {
 			w.closed = map[hopKey]bool{}
 		}
 		switch {
-		case !k.delegated:
+		case !k.delegated: // no user has created the hop
 			w.closed[k] = true
 			b.warn("does not route a message through the default exchange to a queue that its publisher may not write",
 				mq.ErrTopicAuthorizationFailed, "exchange", w.m.Exchange, "topic", k.topic, "publisher", c.principal,
 				"cure", "give that user the right to write the topic by an ACL")
-		case k.principal != c.principal:
+		case k.principal != c.principal: // another user has
 			w.delegated[k.topic] = true
-		default: // need asks the brokers again, since the refusal may be from the cache
+		default: // the publisher's own hop; need asks the brokers again, since the refusal may be from the cache
 			if err := c.need(ctx, mq.ACLWrite, "a destination of exchange", w.m.Exchange, k.topic); err != nil {
 				return false, err
 			}

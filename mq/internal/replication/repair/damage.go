@@ -22,6 +22,10 @@ import (
 //  2. Due returns an amendment, a conditional change of the partition's state that lists the replica as damaged. The
 //     broker writes it to ZooKeeper.
 //  3. After a restart, Resume finds the repair by that file, by the list, or by the quarantined files.
+//
+// A repair quarantines the damaged files, which moves them out of the log's way, and copies the log anew from the
+// leader. The table has each affected replica either as a damage or, once copying has begun, as a newCopy. A salvaged
+// log is one that the command vivarium repair has made readable again; it lacks records.
 
 // Report begins a replica's repair if err says that its files are damaged, and returns whether err says so. Every user
 // of a log passes its errors here.
@@ -67,11 +71,11 @@ func (r *Repairer) noteDamage(d *damage) bool {
 // OpenFailed is like Report, for a replica that cannot be opened. Such damage is not recorded on disk, since each start
 // finds it again.
 func (r *Repairer) OpenFailed(topic string, key logdir.Key, err error) bool {
-	d := r.cfg.Dirs.LastHome(key)
-	if d == nil || !partition.IsDamage(err) || d.Vanished() {
+	dir := r.cfg.Dirs.LastHome(key)
+	if dir == nil || !partition.IsDamage(err) || dir.Vanished() {
 		return false
 	}
-	r.noteDamage(&damage{topic: topic, key: key, dir: d, cause: err})
+	r.noteDamage(&damage{topic: topic, key: key, dir: dir, cause: err})
 	return true
 }
 
@@ -79,26 +83,26 @@ func (r *Repairer) OpenFailed(topic string, key logdir.Key, err error) bool {
 // cause is the damage that is recorded beside the log, or nil. If the log is a new copy, Resume sets log.Reopened, so
 // that the replica's core does not trust it. It reports whether the log is damaged.
 func (r *Repairer) Resume(p *Replica, log *replicastate.Log, cause error) (damaged bool) {
-	d := p.Dir()
+	dir := p.Dir()
 	_, mp := r.assigned(r.cfg.Image(), p.Key)
 	p.salvaged.Store(errors.Is(cause, partition.ErrSalvaged))
-	if p.salvaged.Load() && mp != nil && len(mp.Replicas) == 1 { // see AcceptSalvaged
+	if p.salvaged.Load() && mp != nil && len(mp.Replicas) == 1 { // there is no better copy, so the log may serve
 		return false
 	}
 	if cause != nil {
-		r.noteDamage(&damage{topic: p.Topic, key: p.Key, dir: d, cause: cause})
+		r.noteDamage(&damage{topic: p.Topic, key: p.Key, dir: dir, cause: cause})
 		return true
 	}
 
-	was, c := r.table.of(p.Key)
+	knownDamage, copying := r.table.of(p.Key)
 	listed := mp != nil && slices.Contains(mp.State.Damaged, r.self) // partition.DamagedFile may not have reached the disk
-	underRepair := was != nil || listed || d.HasQuarantined(p.Key)
-	if c == nil && underRepair {
-		c = &newCopy{topic: p.Topic, key: p.Key, dir: d, oldHighWatermark: log.HighWatermark, expectedBytes: d.DamagedBytes(p.Key)}
-		r.table.begin(c)
+	underRepair := knownDamage != nil || listed || dir.HasQuarantined(p.Key)
+	if copying == nil && underRepair {
+		copying = &newCopy{topic: p.Topic, key: p.Key, dir: dir, oldHighWatermark: log.HighWatermark, expectedBytes: dir.DamagedBytes(p.Key)}
+		r.table.begin(copying)
 	}
-	if c != nil {
-		p.copy.Store(c)
+	if copying != nil {
+		p.copy.Store(copying)
 		log.Reopened = true
 	}
 	return false
@@ -110,6 +114,7 @@ func (r *Repairer) LeaveISRs(ctx context.Context, s Session, img *metadata.Image
 	errs := make([]error, len(damaged))
 	var writing bulkio.Group
 	for i, d := range damaged {
+		// A negative Version means that the partition has no state znode yet. A sole replica cannot leave its ISR.
 		if t, mp := r.assigned(img, d.key); mp != nil && mp.Version >= 0 && len(mp.Replicas) > 1 {
 			writing.Go(func() { _, errs[i] = s.AmendState(ctx, t, d.key.Index, r.amendRepair(d.key)) })
 		}
@@ -125,6 +130,7 @@ func (r *Repairer) LeaveISRs(ctx context.Context, s Session, img *metadata.Image
 // Due returns the amendment that adds this broker to a partition's list of damaged replicas, or removes it. It returns
 // nil if the list is correct.
 func (r *Repairer) Due(mp *metadata.Partition, key logdir.Key) zksession.Amendment {
+	// Nothing is listed, and nothing is to be: the replica is the only one, or needs no repair.
 	if len(mp.State.Damaged) == 0 && (len(mp.Replicas) == 1 || !r.Pending(key)) {
 		return nil
 	}

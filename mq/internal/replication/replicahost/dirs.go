@@ -12,6 +12,9 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/storage/logdir"
 )
 
+// This file serves AlterReplicaLogDirs and DescribeLogDirs. A move copies a replica to another data directory of the
+// same broker. Until the move ends, the copy is listed as Kafka's future replica.
+
 // ResumeMoves restarts the moves that the last process did not finish.
 func (h *Host) ResumeMoves() { h.moves.resume() }
 
@@ -30,7 +33,7 @@ func (h *Host) MoveReplica(topic string, partition int32, dir string) kerr.Code 
 	}
 
 	if img.Partition(topic, partition) == nil {
-		if topicname.Check(topic) == "" {
+		if topicname.Check(topic) == "" { // the name is valid, so the topic may be created later
 			h.dirs.Prefer(topic, partition, to)
 		}
 		return kerr.UnknownTopicOrPartition
@@ -43,7 +46,7 @@ func (h *Host) MoveReplica(topic string, partition int32, dir string) kerr.Code 
 	case p == nil:
 		h.dirs.Prefer(topic, partition, to)
 		return kerr.ReplicaNotAvailable
-	case h.registeredSession() == nil:
+	case h.registeredSession() == nil: // the broker is not registered in ZooKeeper now
 		return kerr.ReplicaNotAvailable
 	case p.failed(), h.repairs.Pending(key), to.Full() && p.dir.Load() != to:
 		return kerr.KafkaStorageError

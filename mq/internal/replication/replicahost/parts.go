@@ -18,6 +18,11 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/storage/setaside"
 )
 
+// This file wires a Host together. Each part gets the shared values (env), the registry of open replicas, and functions
+// for what it needs from other parts. A function named …Soon only wakes another goroutine; applySoon wakes the loop
+// that applies the cluster's metadata to the replicas. Packages repair, upkeep and health do not know Replica, so the
+// rest of the file adapts it to their interfaces. A replica's core is its pure state machine, a replicastate.Replica.
+
 // New returns a host without replicas, which works until ctx ends.
 func New(ctx context.Context, cfg *brokercfg.Config, dirs *logdir.Set, dialer *peer.Dialer, view *zksession.View) *Host {
 	e := env{ctx: ctx, cfg: cfg, self: cfg.BrokerID, log: cfg.Logger, dirs: dirs, view: view, pace: memnet.Pace(cfg.Network), wg: new(spawn.Group)}
@@ -27,7 +32,7 @@ func New(ctx context.Context, cfg *brokercfg.Config, dirs *logdir.Set, dialer *p
 		wake: make(chan struct{}, 1), activity: make(chan struct{}, 1), applying: make(chan struct{}, 1),
 	}
 	h.pending.topics = map[string]struct{}{}
-	dirs.PackWhen(h.shouldPack)
+	dirs.PackWhen(h.shouldPack) // decides which replicas share one journal instead of having their own files
 
 	h.fetchers = newFetcherPool(fetchConfig{env: e, dialer: dialer, ticks: &h.ticks, throttle: newThrottle(cfg, view.Image, brokercfg.FollowerThrottle)})
 	h.states = &stateReader{env: e, wake: make(chan struct{}, 1)}
@@ -37,6 +42,7 @@ func New(ctx context.Context, cfg *brokercfg.Config, dirs *logdir.Set, dialer *p
 	h.deleter = &deleter{env: e, replicas: replicas, watermarks: h.watermarks, release: h.release, applySoon: h.wakeUp}
 	h.trust = &trustCheck{env: e, replicas: replicas}
 
+	// repairs and offline need each other, so AmendSoon looks h.offline up at each call.
 	h.repairs = repair.New(ctx, repair.Config{
 		Broker: cfg, Dirs: dirs, Image: view.Image, Session: e.repairSession, Find: replicas.findForRepair,
 		AmendSoon: func() { h.offline.updateSoon() }, ApplySoon: h.wakeUp, Finished: h.finishedOffsets,

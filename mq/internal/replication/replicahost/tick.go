@@ -8,6 +8,9 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/replication/health"
 )
 
+// Replicas measure their timeouts in ticks, which h.ticks counts. Only the replicas in the set services.behind need to
+// be ticked, such as leaders whose followers lag. The watchdog looks for stalled disks and broken links.
+
 // tick ticks the watchdog, and the replicas that wait for followers. It never waits for a disk: one stalled
 // log must not keep other leaders from noticing that a follower lags.
 //
@@ -52,7 +55,7 @@ func (h *Host) quiet() bool {
 	if !h.watchdog.Quiet(h.activity) {
 		return false
 	}
-	h.services.behind.Added.Arm(h.activity)
+	h.services.behind.Added.Arm(h.activity) // before the check, so that no addition is missed
 	return h.services.behind.Empty()
 }
 
@@ -65,7 +68,7 @@ func (h *Host) countSkippedTicks(slept time.Duration) {
 	}
 }
 
-// tickReplicas shows the time to the replicas that need ticks.
+// tickReplicas advances the clock of each replica in services.behind, and takes the replica out of that set.
 func (h *Host) tickReplicas() {
 	for p := range h.services.behind.Take() {
 		h.pace.Wake()

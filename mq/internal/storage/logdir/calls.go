@@ -13,6 +13,9 @@ import (
 	"github.com/vivarium-go/vivarium/wal/vfs"
 )
 
+// A hanging disk returns no error, so the broker notices it by calls that do not end. The test file (probeFile) is
+// written only to find out whether a directory works. A directory is fenced once its path may lead to other files.
+
 // bulkBytes is the amount of unsynced data above which a sync may take long even on a healthy disk.
 const bulkBytes = 32 << 20
 

@@ -17,6 +17,9 @@ import (
 	"github.com/vivarium-go/vivarium/wal/vfs"
 )
 
+// A used directory has an identity file with its own id, its broker's and its cluster's. A registration is the list of
+// directories that a broker has stored in ZooKeeper.
+
 // preferredMax bounds the entries that Prefer remembers.
 const preferredMax = 10_000
 
@@ -135,7 +138,7 @@ func (set *Set) Among(all []zklayout.Directory) bool {
 
 // JoinCluster checks that the used directories belong to this cluster, and only then claims the new ones for it (R12).
 func (set *Set) JoinCluster(id string) error {
-	if err := set.changeCluster(id); err != nil {
+	if err := set.changeCluster(id); err != nil { // does nothing without a recorded consent to the new id
 		return err
 	}
 	dirs := set.Online()
@@ -282,7 +285,8 @@ func (set *Set) Close(clean bool) (err error) {
 // All returns the directories in the order of the configuration, the offline ones too. The caller must not change it.
 func (set *Set) All() []*Dir { return *set.all.Load() }
 
-// SurvivedAmong reports whether a registration lists an online directory whose page cache has survived.
+// SurvivedAmong reports whether a registration lists an online directory whose page cache has survived since the
+// broker's last run, so that it has lost no unsynced write.
 func (set *Set) SurvivedAmong(registered []zklayout.Directory) bool {
 	return slices.ContainsFunc(set.Online(), func(d *Dir) bool { return d.pageCacheSurvived && d.among(registered) })
 }

@@ -19,8 +19,8 @@ const (
 	mkdir    kind = 3
 	create   kind = 4
 	write    kind = 5 // data at offset
-	truncate kind = 6 // to offset
-	rename   kind = 7 // to data
+	truncate kind = 6 // offset is the new size
+	rename   kind = 7 // data is the new name
 	remove   kind = 8
 )
 
@@ -68,13 +68,14 @@ func parseRecord(b []byte, changes []change) (dir string, _ []change, err error)
 		c.offset = r.UpTo(fileBytesMax)
 		c.data = readText(&r)
 		c.dataAt = len(b) - r.Len() - len(c.data)
-		badName := c.kind > dropDir && !fs.ValidPath(c.name)
+		hasName := c.kind > dropDir // beginDir and dropDir concern the whole directory
+		badName := hasName && !fs.ValidPath(c.name)
 		badTarget := c.kind == rename && !fs.ValidPath(string(c.data))
 		validPaths = validPaths && !badName && !badTarget
 		changes = append(changes, c)
 	}
 
-	validDir := fs.ValidPath(dir) && strings.Count(dir, "/") == 1
+	validDir := fs.ValidPath(dir) && strings.Count(dir, "/") == 1 // packed directories lie two levels below the root
 	if r.Err() != nil || !validPaths || !validDir {
 		return "", nil, errMalformed
 	}

@@ -7,43 +7,46 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/batch"
 )
 
+// A compaction reads the log twice. The first pass collects the keys, and shows each batch to see. The second pass
+// copies the batches that stay, and shows each batch to noteCopied.
+
 // txnCleaner decides which batches of transactions a compaction removes. All those transactions have ended, since
 // compaction stays below the last stable offset.
 //
 // Aborted records are removed, and supersede nothing. A marker is removed when no batch of its transaction is left and
-// the producer has a later marker. It first waits as long as a tombstone: a follower that has the records but not yet
-// the marker would consider the transaction open for ever.
+// the producer has a later marker. Even then it stays for as long as a tombstone would. Otherwise a follower that has
+// the records but not yet the marker would consider the transaction open for ever.
 type txnCleaner struct {
 	aborted          map[int64][]abortedTxn // by producer, in order
 	lastMarkerOffset map[int64]int64        // each producer's last replicated marker, as far as it is known
-	knownProducers   map[int64]bool         // the state's producers, whose last markers a replay needs
+	knownProducers   map[int64]bool         // the log's current producers; recovery needs their last markers
 	removedAborts    []int64                // the abort markers that are removed
 	// keepsBatchOfTxn has an entry for each producer whose transaction is being copied, until the copy reaches its
 	// marker. The entry is true if a batch of that transaction stays.
 	keepsBatchOfTxn map[int64]bool
 }
 
-// newTxnCleaner prepares for a compaction of the offsets below to. upTo is the last stable offset.
-func newTxnCleaner(st *state, to, upTo int64) txnCleaner {
+// newTxnCleaner prepares for a compaction of the offsets below end.
+func newTxnCleaner(st *state, end, lastStable int64) txnCleaner {
 	c := txnCleaner{
 		aborted: map[int64][]abortedTxn{}, lastMarkerOffset: map[int64]int64{},
 		knownProducers: map[int64]bool{}, keepsBatchOfTxn: map[int64]bool{},
 	}
 	for _, a := range st.txns.aborted {
-		if a.First < to {
+		if a.First < end {
 			c.aborted[a.Producer] = append(c.aborted[a.Producer], a)
 		}
 	}
 	for id, p := range st.producers {
 		c.knownProducers[id] = true
-		if p.markerOffset < upTo {
+		if p.markerOffset < lastStable {
 			c.lastMarkerOffset[id] = p.markerOffset
 		}
 	}
 	return c
 }
 
-// see takes the next batch of the pass that reads the keys.
+// see records the offset of a marker during the first pass.
 func (c *txnCleaner) see(h *batch.Header) {
 	if h.IsControl() {
 		c.lastMarkerOffset[h.ProducerID] = max(c.lastMarkerOffset[h.ProducerID], h.BaseOffset)

@@ -34,32 +34,33 @@ type hold struct {
 // may come from the leader, and so from before a correction that this broker has seen already.
 func (store *ageStore) holdMisdated(s *Settings, headers []batch.Header, copied bool) error {
 	history := store.dir.cfg.Clock.History()
-	alwaysSound := !history.AnySuspect() && history.CorrectedAt() == 0
-	if alwaysSound || s.NoRetention { // a needless write would keep groups from committing offsets on a full disk
+	neverBehind := !history.AnySuspect() && history.CorrectedAt() == 0
+	if neverBehind || s.NoRetention { // a needless write would keep groups from committing offsets on a full disk
 		return nil
 	}
 
 	now := store.dir.cfg.Clock.Read()
-	next := hold{correctedAt: now.History.CorrectedAt(), pending: now.History.AnySuspect()}
-	if !next.pending && s.RetentionMillis > 0 && next.correctedAt < now.Safe-s.RetentionMillis {
+	newHold := hold{correctedAt: now.History.CorrectedAt(), pending: now.History.AnySuspect()}
+	// now.Safe is the date by which retention deletes. It lags behind now.Now after a forward step of the clock.
+	if !newHold.pending && s.RetentionMillis > 0 && newHold.correctedAt < now.Safe-s.RetentionMillis {
 		return nil // the hold would be over already
 	}
 	i := slices.IndexFunc(headers, func(h batch.Header) bool {
-		mayPrecedeCorrection := copied && h.MaxTimestamp < next.correctedAt
+		mayPrecedeCorrection := copied && h.MaxTimestamp < newHold.correctedAt
 		datedInSlowPeriod := now.History.Covers(h.MaxTimestamp, now.Now)
-		return next.pending || mayPrecedeCorrection || datedInSlowPeriod
+		return newHold.pending || mayPrecedeCorrection || datedInSlowPeriod
 	})
 	if i < 0 {
 		return nil
 	}
 
-	next.from = headers[i].BaseOffset
-	if a := store.cached.Load(); a != nil && a.hasHold(next) {
+	newHold.from = headers[i].BaseOffset
+	if a := store.cached.Load(); a != nil && a.hasHold(newHold) {
 		return nil
 	}
 	return store.update(func(a *ages) {
 		a.datePendingHolds(now)
-		a.addHold(next)
+		a.addHold(newHold)
 	})
 }
 

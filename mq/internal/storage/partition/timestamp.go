@@ -14,7 +14,9 @@ import (
 // later. ok is false if there is none. It decompresses only the matching batch, and batches of old logs whose headers
 // have no timestamp. If the matching batch cannot be decoded, it returns that batch's first offset.
 func (rd *Reader) OffsetForTimestamp(ts, upTo int64) (found Found, ok bool, err error) {
-	for tries := 0; tries < readTries || errors.Is(err, wal.ErrClosed); tries++ { // a retry after a move does not count
+	// The search starts again if the log was truncated or moved to another directory meanwhile. A move shows as
+	// wal.ErrClosed, and is retried even beyond readTries.
+	for tries := 0; tries < readTries || errors.Is(err, wal.ErrClosed); tries++ {
 		found, ok, err = rd.offsetForTimestamp(ts, upTo)
 		if !rd.store.interrupted(err) {
 			break
@@ -33,7 +35,7 @@ func (rd *Reader) offsetForTimestamp(ts, upTo int64) (found Found, ok bool, err 
 
 	rd.live.mu.Lock()
 	logStart := rd.live.logStart.Load()
-	from := rd.live.state.seekTime(ts, logStart)
+	from := rd.live.state.seekTime(ts, logStart) // where the time index lets the search begin
 	mayMatch := rd.live.state.maxTime >= ts
 	untimed := rd.live.state.untimedBelow
 	rd.live.mu.Unlock()

@@ -21,6 +21,10 @@ import (
 //  2. takeSession takes the lock from its holder, loads the session, and sends a will that is due.
 //  3. resume finds the unacknowledged messages, and the offsets from which delivery continues.
 //  4. open saves the session if it is to be stored. accept joins the feed, and open sends the CONNACK.
+//
+// Locks and stored sessions are znodes. The backend (c.b) is all that the gateway has during one ZooKeeper session. Its
+// feed reads the topics of publications, and offers each record to the matching clients. The budgets bound the clients'
+// memory; Account.Regrant, for a returning client, may fill them a little further than Account.Grant.
 
 const (
 	// connectBytesMax bounds the first packet, which comes from a client that has not logged in.
@@ -46,7 +50,7 @@ func (g *Gateway) connect(pending *gateway.PendingConn) (run func()) {
 	pending.Leave() // the connection no longer counts against the limit of pending logins
 
 	c.lock = c.b.store.newLock(sessionadmin.ZnodeName(c.info.ID))
-	if g.cfg.Authenticate != nil {
+	if g.cfg.Authenticate != nil { // the session then belongs to its user
 		c.lock.owner = sessionadmin.ZnodeName(c.info.User)
 	}
 
@@ -106,7 +110,7 @@ func (c *conn) open(p *packet.Connect) error {
 	state.Owner = c.lock.owner
 	state.Expiry = b.cfg.limitExpiry(expiry)
 	state.Will = will
-	state.Left = 0
+	state.Left = 0 // the time of the disconnection; 0 while connected
 	if present || mustStore {
 		if err := c.lock.save(ctx, state); err != nil {
 			return err
@@ -194,7 +198,7 @@ func (c *conn) resume(ctx context.Context, state *session.State) (_ *session.Ses
 	}
 
 	if usesFeed {
-		f.hideDeleted(c.lock.name)
+		f.hideDeleted(c.lock.name) // the feed's cache may have messages that the logs have deleted
 	}
 	messages, err := c.findSent(ctx, state.Sent)
 	if err != nil {
@@ -208,9 +212,9 @@ func (c *conn) resume(ctx context.Context, state *session.State) (_ *session.Ses
 		return s, nil, nil
 	}
 
-	ends := f.ends.find()
-	c.position.absentUntil = f.startAt(ends)
-	if s.AwaitsRetained() { // the messages that the client has missed are older, and must come first
+	ends := f.ends.find()                    // the logs' end offsets
+	c.position.absentUntil = f.startAt(ends) // QoS 0 messages below these offsets are skipped
+	if s.AwaitsRetained() {                  // retained messages must wait for the backlog, which the client has missed
 		f.mu.Lock()
 		c.position.backlog = f.backlogLocked(ends)
 		f.mu.Unlock()

@@ -18,6 +18,11 @@ import (
 //  2. nextReplay groups the longest waiting client with the clients that are about as far behind.
 //  3. replay reads until the tail or the index can take over, or until its turn ends while others wait.
 //  4. endReplay passes each member to the index and the tail, or puts it back on the waiting list.
+//
+// To offer a record is to queue it for the clients whose subscriptions match. Offsets are kept by log, which is a
+// topic's name with its id, and by partition. A client needs no record below its position.floor. A replay reads from
+// its next offsets, and may stop at indexedFrom, since the index has the later matches. Its set behind has the
+// partitions in which it has not reached the tail.
 
 const (
 	// replaysMax bounds the concurrent replays. replayTurn is how long a replay may run while other clients wait.
@@ -81,7 +86,7 @@ func (f *feed) nextReplay() (*reader, map[mq.TopicPartition]int64) {
 		return nil, nil
 	}
 
-	// The replay's range begins empty, and each member widens it.
+	// The replay's range begins empty, with next at the tail and indexedFrom at 0. Each member widens it.
 	r := &reader{next: f.mu.tail.next.Clone(), members: map[*conn]struct{}{}, behind: map[mq.TopicPartition]bool{}}
 	r.indexedFrom = f.mu.tail.next.Clone()
 	for _, list := range r.indexedFrom {

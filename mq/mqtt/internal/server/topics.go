@@ -14,6 +14,10 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/gateway"
 )
 
+// This file creates, watches and reads the gateway's Kafka topics: one compacted topic for retained messages, and the
+// topics of publications, which the feed reads for the subscribers. The backend is all that the gateway has during one
+// ZooKeeper session. b.cancel ends it with its connections, and the gateway then opens another.
+
 const (
 	// packetBytesDefault is the default of Config.PacketBytesMax.
 	packetBytesDefault = 1 << 20
@@ -50,7 +54,7 @@ func (b *backend) openTopics() (err error) {
 		batchBytesMax = min(batchBytesMax, b.raiseLimit(ctx, topic, bytesMax))
 	}
 
-	b.packetBytesMax = max(batchBytesMax-recordExtraBytes, batchBytesMax/2)
+	b.packetBytesMax = max(batchBytesMax-recordExtraBytes, batchBytesMax/2) // stays positive under a tiny limit
 	// Records practically never time out here: if one did while a later one was written, the client's retransmission
 	// would break their order. With one request in flight, the single messages of many devices gather into batches.
 	b.producer, err = b.kafka.NewProducer(mq.ProducerConfig{
@@ -187,7 +191,7 @@ func (b *backend) watchTopics() {
 		for topic, log := range b.feed.logs {
 			failure = cmp.Or(failure, b.checkTopic(ctx, topic, log))
 		}
-		if ctx.Err() == nil {
+		if ctx.Err() == nil { // the checks have not timed out; an error in time is no outage
 			reached = time.Now()
 		} else if failedBefore && time.Since(reached) >= outageMax {
 			b.cancel(fmt.Errorf("brokers have not responded for %v: %w", outageMax, failure))
