@@ -47,6 +47,7 @@ func (c *Client) warnOfUnits(cfg reflect.Value) {
 			continue
 		}
 		d := time.Duration(v.Int())
+		// A linger or a backoff under a millisecond can be intended, so only a far smaller one is suspicious.
 		mayBeBrief := field.Name == "Linger" || strings.HasPrefix(field.Name, "RetryBackoff")
 		if !mayBeBrief || d < 10*time.Microsecond {
 			c.warnOfUnit(mistake(cfg.Type().Name()+"."+field.Name), d)

@@ -45,7 +45,7 @@ type consumerPartition struct {
 	bufferedChunks int   // fetched and not yet yielded
 	leader         int32 // -1: none known
 	leaderEpoch    int32
-	follower       readReplica
+	follower       readReplica // the follower to fetch from in place of the leader (KIP-392), if any
 
 	// Reasons not to fetch.
 	paused               bool // OnAssigned runs, or a transaction's outcome is being looked up
@@ -102,7 +102,7 @@ func (c *Consumer) seekBackLocked(tp TopicPartition, offset int64) error {
 func (c *Consumer) moveLocked(pp *consumerPartition, offset int64) {
 	// An abort must yield the transaction's records again. So its rewind offset follows a seek only if no such record
 	// was yielded, or if the seek goes further back.
-	noneYielded := pp.position.Load() <= max(pp.txnRewindOffset, 0)
+	noneYielded := pp.position.Load() <= max(pp.txnRewindOffset, 0) // both are negative while unresolved
 	furtherBack := offset >= 0 && offset < pp.txnRewindOffset
 	if noneYielded || furtherBack {
 		pp.txnRewindOffset = offset
@@ -186,6 +186,7 @@ func (c *Consumer) metadataChanged() {
 
 // updateLeaderLocked points the partition to its leader. It returns false if there is none.
 func (c *Consumer) updateLeaderLocked(v *transport.View, pp *consumerPartition) bool {
+	// A topic that was created again under the same name may not be this consumer's to read.
 	if tv := v.Topics.Get(pp.tp.Topic); tv != nil && !c.followTopicIDLocked(pp, tv.ID) {
 		pp.leader = -1
 		pp.follower = readReplica{}
@@ -197,6 +198,7 @@ func (c *Consumer) updateLeaderLocked(v *transport.View, pp *consumerPartition) 
 		return false
 	}
 
+	// The check compares the last fetched record with the new leader's log, so it needs that record's epoch and offset.
 	if epoch != pp.leaderEpoch && pp.fetchedEpoch >= 0 && pp.fetchOffset >= 0 {
 		pp.needsTruncationCheck = true
 	}
@@ -206,6 +208,7 @@ func (c *Consumer) updateLeaderLocked(v *transport.View, pp *consumerPartition) 
 		pp.failures = 0
 		pp.backoffUntil = time.Time{}
 	}
+	// Fetching returns to the leader if the follower was an earlier leader's choice, or has left the ISR.
 	if pp.follower.chosen && (newLeader || !slices.Contains(v.Topics.Get(pp.tp.Topic).Partitions[pp.tp.Partition].ISR, pp.follower.broker)) {
 		pp.follower = readReplica{}
 		brokerChanged = true

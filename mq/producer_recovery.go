@@ -16,6 +16,10 @@ import (
 //  2. When no batch is in flight any more, endRecoveryLocked returns the failed ones to the front of the queue.
 //  3. If a batch has failed for good, the sequence has a gap. bumpEpochLocked then starts a new one (KIP-360).
 //  4. Sending resumes after a backoff.
+//
+// pp.queue has the batches to send, and pp.sent those that are in flight or have failed. A sink is the sender for one
+// broker. A batch is maybeWritten if some attempt may have appended it. Such a batch must not be split or renumbered,
+// or the broker would not recognize the duplicate.
 
 // producerResult is a broker's response for one batch.
 type producerResult struct {
@@ -33,7 +37,7 @@ func (pp *producerPartition) handleResult(b *producerBatch, attempt int, r produ
 	pp.mu.Lock()
 	defer pp.mu.Unlock()
 	i := pp.findLocked(b, attempt)
-	if i < 0 {
+	if i < 0 { // the attempt was given up meanwhile, as after a change of leader
 		return
 	}
 
@@ -105,12 +109,13 @@ func (pp *producerPartition) handleResponseLocked(i int, r producerResult) {
 // While the first of them may have been written, it is resent unchanged, since the broker deduplicates it only under
 // the old epoch.
 func (pp *producerPartition) endRecoveryLocked() {
+	// A batch that is encoding is still being read by a sink, and must not change.
 	if !pp.recovering || pp.inFlight > 0 || slices.ContainsFunc(pp.sent, func(b *producerBatch) bool { return b.encoding }) {
 		return
 	}
 	pp.recovering = false
 	if len(pp.sent) > 0 {
-		if !pp.recoversFromSplit {
+		if !pp.recoversFromSplit { // splitting an oversized batch is no reason to back off
 			pp.failures++
 		}
 		pp.recoversFromSplit = false
@@ -161,7 +166,7 @@ func (pp *producerPartition) bumpEpochLocked() {
 }
 
 // setLeader points the partition to its leader. Batches in flight to another broker are resent; the new leader
-// deduplicates.
+// deduplicates. s is the leader's sink, or nil if no leader is known.
 func (pp *producerPartition) setLeader(s *producerSink, leaderEpoch int32) {
 	pp.mu.Lock()
 	defer pp.mu.Unlock()

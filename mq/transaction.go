@@ -20,6 +20,9 @@ import (
 //  2. The caller's function sends and consumes. The first failure rules out the commit.
 //  3. commit writes the records and offsets, and sends EndTxn. After a failure, abort ends the transaction instead.
 //  4. releaseConsumers tells the consumers the outcome, so that they advance or rewind.
+//
+// The transactor is the producer's state across transactions: it has the id and the epoch, and talks to the
+// coordinator. OnSend and OnHandle are the program's optional hooks around sending and processing a record.
 
 // Transaction is what Producer.Transact and Producer.Process pass to their function. It is valid until that function
 // returns. Its methods are safe for concurrent use.
@@ -96,6 +99,7 @@ func (p *Producer) Process(ctx context.Context, c *Consumer, fn func(tx *Transac
 	return p.c.ignoreClosedInShutdown(err)
 }
 
+// beginLoop registers a call that runs the program's code, so that Client.Shutdown waits for it.
 func (p *Producer) beginLoop(ctx context.Context) *loop {
 	return p.c.loops.begin(ctx, "a transaction of "+p.cfg.TransactionalID)
 }
@@ -166,7 +170,7 @@ func (tx *Transaction) send(records []*Record, ofMessages bool, calls hookCalls)
 	if len(records) == 0 {
 		return nil
 	}
-	if err := tx.renewID(); err != nil {
+	if err := tx.renewID(); err != nil { // the coordinator may have expired an idle TransactionalID
 		return err
 	}
 
@@ -431,7 +435,7 @@ func (tx *Transaction) abort(ctx context.Context) txnOutcome {
 	ctx, cancel := tx.transactor.p.c.running().WithTimeout(context.WithoutCancel(ctx), limit)
 	defer cancel()
 	tx.transactor.p.abortBatches(ctx)
-	tx.transactor.detachSinks(tx)
+	tx.transactor.detachSinks(tx) // waits until nothing more is sent for tx
 	outcome := txnAborted
 	if tx.mayBeAtCoordinator() {
 		tx.transactor.endUnconfirmed = true

@@ -58,7 +58,8 @@ func recordBytes(n int) int64 { return int64(recHeaderBytes + padded(n)) }
 
 var zeroPad [recAlign]byte
 
-// putRecord writes a record at off into b, which is as long as the record.
+// putRecord writes a record at off into b, which is as long as the record. off is the record's position in its file,
+// and mark the position up to which that file is durable.
 func putRecord(b []byte, seed uint32, off int64, key uint64, payload []byte, mark int64) {
 	binary.LittleEndian.PutUint64(b[len(b)-recAlign:], 0) // zero the padding; the other bytes are overwritten below
 	copy(b[recHeaderBytes:], payload)
@@ -76,7 +77,9 @@ func putRecordHeader(b []byte, seed uint32, off int64, key uint64, payload []byt
 	encodeRecordHeader(b, init, payloadCRC, key, len(payload), mark)
 }
 
-// encodeRecordHeader fills in the header of a record whose payload has n bytes. mark becomes recHeader.syncedMark.
+// encodeRecordHeader fills in the header of a record whose payload has n bytes. mark becomes recHeader.syncedMark. The
+// layout, with sizes in bytes, is: header CRC (4), kind in the top 4 bits and n in the other 28 (4), key (8), payload
+// CRC (4), and mark in units of recAlign (4).
 func encodeRecordHeader(b []byte, init, payloadCRC uint32, key uint64, n int, mark int64) {
 	_ = b[recHeaderBytes-1]
 	binary.LittleEndian.PutUint32(b[4:], kindData<<28|uint32(n))
@@ -179,7 +182,8 @@ type manifestEntry struct {
 	id                uint64
 	firstKey, lastKey uint64
 	end               int64 // end of the records; a lower bound if the segment is not sealed
-	// The file stores firstAppend as its distance from lastAppend. Earlier releases store a distance of zero.
+	// The times of the first and the last append. The file stores firstAppend as its distance from lastAppend. Earlier
+	// releases store a distance of zero.
 	firstAppend, lastAppend int64
 }
 
@@ -258,6 +262,7 @@ func parseManifest(b []byte) (*manifest, error) {
 }
 
 func (m *manifest) check() error {
+	const addressableBytes = recAlign << 32 // a record's header stores a position in 32 bits, in units of recAlign
 	files := make(map[uint32]bool, len(m.entries))
 	for i, e := range m.entries {
 		switch {
@@ -265,7 +270,7 @@ func (m *manifest) check() error {
 			return fmt.Errorf("manifest names file %s twice", segName(e.fileNum))
 		case e.firstKey > e.lastKey, e.lastKey > KeyMax, i > 0 && e.firstKey <= m.entries[i-1].lastKey:
 			return fmt.Errorf("manifest: keys of segment %d are out of order", i)
-		case e.end < segHeaderBytes+recHeaderBytes || e.end%recAlign != 0 || e.end > 1<<35:
+		case e.end < segHeaderBytes+recHeaderBytes || e.end%recAlign != 0 || e.end > addressableBytes:
 			return fmt.Errorf("manifest: segment %d cannot end at %d", i, e.end)
 		case !e.sealed && i < len(m.entries)-1:
 			return fmt.Errorf("manifest: segment %d is open but not the last", i)

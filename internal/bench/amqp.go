@@ -7,6 +7,10 @@ import (
 	"time"
 )
 
+// This file defines the AMQP benchmarks. A Row is one workload, and its Subjects are the servers that run it. The
+// subject with the role Ours is compared with each Peer, which may be our own gateway under a smaller load. One
+// repetition lasts about Env.Dur.
+
 // An amqpLoad measures a cluster through one client. The queue is empty, and has three replicas.
 type amqpLoad func(env *Env, c *amqpClient, queue string) (float64, error)
 
@@ -85,6 +89,7 @@ func onCluster(name string, start amqpStarter, load amqpLoad) func(context.Conte
 	}
 }
 
+// confirmRate measures confirmed publications per second, with at most window of them unconfirmed.
 func confirmRate(window int) amqpLoad {
 	return func(env *Env, c *amqpClient, queue string) (float64, error) {
 		began := time.Now()
@@ -94,7 +99,8 @@ func confirmRate(window int) amqpLoad {
 	}
 }
 
-// deliveryRate fills the queue with so many messages for each second of Dur, and measures how fast they are drained.
+// deliveryRate fills the queue with perSecond messages for each second of Env.Dur, and measures how fast they are
+// drained.
 func deliveryRate(prefetch, perSecond int) amqpLoad {
 	return func(env *Env, c *amqpClient, queue string) (float64, error) {
 		n, err := c.publish(queue, amqpWindow, func(sent int) bool { return sent <= int(env.Dur.Seconds()*float64(perSecond)) })
@@ -119,16 +125,18 @@ func (c *amqpClient) drain(queue string, prefetch, n int) error {
 	return errors.Join(err, c.Cancel("drain", false))
 }
 
-// replyQueueTime opens so many exclusive queues, and measures the mean time for each of 100 more. All stay open.
-func replyQueueTime(before int) amqpLoad {
+// replyQueueTime first opens warmUpQueues exclusive queues, and then measures the mean time for each of 100 more. All
+// stay open. clientsFor scales both numbers down in a short run.
+func replyQueueTime(warmUpQueues int) amqpLoad {
 	return func(env *Env, c *amqpClient, _ string) (float64, error) {
-		unmeasured := clientsFor(env, before)
+		unmeasured := clientsFor(env, warmUpQueues)
 		measured := clientsFor(env, 100)
 		var began time.Time
 		for i := range unmeasured + measured {
 			if i == unmeasured {
 				began = time.Now()
 			}
+			// The server names the queue, which is auto-delete and exclusive. The consumer needs no acknowledgements.
 			q, err := c.QueueDeclare("", false, true, true, false, nil)
 			if err != nil {
 				return 0, err

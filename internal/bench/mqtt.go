@@ -12,7 +12,13 @@ import (
 	"github.com/vivarium-go/vivarium/internal/base/retry"
 )
 
-// An mqttLoad measures a server. Its numbers of clients are those of the row's title from a Dur of 1 s on.
+// This file defines the MQTT benchmarks. A Row is one workload, and its Subjects are the servers that run it. The
+// subject with the role Ours is compared with each Peer. A Ceiling shows what the machine allows: the null server
+// acknowledges every packet and keeps nothing, or on a cluster makes only the writes that the gateway's guarantees
+// need.
+
+// An mqttLoad measures a server for about Env.Dur. If that is less than a second, it uses fewer clients than the row's
+// title says.
 type mqttLoad func(ctx context.Context, env *Env, s *mqttServer) (float64, error)
 
 // mqttRows compares the MQTT gateway with Mosquitto.
@@ -74,7 +80,7 @@ func publishRate(inFlight int) mqttLoad {
 			if err := c.publish(c.id, 1, inFlight); err != nil {
 				return err
 			}
-			return c.await(inFlight, 0)
+			return c.await(inFlight, 0) // inFlight acknowledgements, and no message
 		})
 		return rounds * float64(inFlight), err
 	}
@@ -92,7 +98,7 @@ func fanoutTime(qos byte) mqttLoad {
 		for _, c := range s.clients {
 			s.readers.Go(func() {
 				for {
-					if err := c.await(0, 1); err != nil {
+					if err := c.await(0, 1); err != nil { // no acknowledgement, and one message
 						done <- err
 						return
 					}
@@ -110,7 +116,7 @@ func fanoutTime(qos byte) mqttLoad {
 			if err := publisher.publish("news", qos, 1); err != nil {
 				return err
 			}
-			return errors.Join(<-done, publisher.await(int(qos), 0))
+			return errors.Join(<-done, publisher.await(int(qos), 0)) // QoS 1 gets one acknowledgement, and QoS 0 none
 		})
 	}
 }
@@ -152,14 +158,15 @@ func connectCost(ctx context.Context, env *Env, s *mqttServer) (float64, error) 
 			return c.disconnect()
 		})
 	}
-	err = errors.Join(devices.Wait(), retry.Sleep(ctx, env.Dur/10)) // the gateway releases a lock after the socket
+	// The gateway releases a session's lock after the socket has closed. The pause lets that work be measured too.
+	err = errors.Join(devices.Wait(), retry.Sleep(ctx, env.Dur/10))
 
 	after, clockErr := s.process.processorTime()
 	return micros(after-before) / float64(n), errors.Join(err, clockErr)
 }
 
-// matchingCost gives each of 1,000 clients so many filters with a wildcard. A tenth of the clients publish at QoS 1,
-// each message for one of their own filters.
+// matchingCost measures the processor time per message while each of 1,000 clients has the given number of wildcard
+// filters. A tenth of the clients publish at QoS 1, each message for one of their own filters.
 func matchingCost(filters int) mqttLoad {
 	return func(ctx context.Context, env *Env, s *mqttServer) (float64, error) {
 		err := s.connect(ctx, clientsFor(env, 1000), func(i int) (list []string) {

@@ -18,6 +18,9 @@ import (
 // The AMQP view lists connections, queues, exchanges and bindings. The gateways for AMQP and STOMP store those as
 // znodes below a root that has the gateways' name. The console reads the znodes directly, so that it links no gateway,
 // and asks the brokers only for the message counts.
+//
+// An ordinary queue keeps its messages in a topic. An exclusive queue has no topic: it lives in one gateway's memory,
+// where the brokers cannot count it.
 
 const (
 	// amqpZnodesMax bounds the znodes that one poll reads of each kind.
@@ -99,7 +102,7 @@ func (be *backend) amqpPage(ctx context.Context, query url.Values) (any, error) 
 	}
 	var page amqpPage
 	err = page.read(ctx, client, strings.ToLower(query.Get("filter")))
-	if client.Err() != nil {
+	if client.Err() != nil { // the client has ended, so the next request must connect anew
 		be.zookeeper.discard()
 		return nil, client.Err()
 	}
@@ -208,7 +211,7 @@ func (p *amqpPage) add(root string, znodes []topology.Znode, filter string) {
 		case z.Exchange != nil:
 			hosts[z.Exchange.VirtualHost] = true
 			exchanges = append(exchanges, z.Exchange)
-		case z.Queue != nil && z.Queue.State == topology.Ready:
+		case z.Queue != nil && z.Queue.State == topology.Ready: // neither being created nor being deleted
 			hosts[z.Queue.VirtualHost] = true
 			exists[z.Queue.ID] = true
 		case z.Consumer != nil:

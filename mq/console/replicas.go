@@ -13,9 +13,11 @@ import (
 
 // The brokers view shows unhealthy partitions, each broker's log directories, and the replicas that are catching up.
 
-// listMax bounds a list in the details of a view: copies, sessions, children of a znode.
+// listMax bounds a list in the details of a view, such as replicas, sessions, or the children of a znode.
 const listMax = 500
 
+// unhealthyPartitions returns a row for each partition that is leaderless or under-replicated in s, the state of the
+// cluster at one moment.
 func (s *sample) unhealthyPartitions(string) pageRows {
 	out := pageRows{}
 	for _, t := range s.topics {
@@ -28,7 +30,8 @@ func (s *sample) unhealthyPartitions(string) pageRows {
 	return out
 }
 
-// replicaProgress is a replica on a running broker that is not in sync yet.
+// replicaProgress is a replica on a running broker that is not in sync yet. The page calls it a copy. From is the
+// leader, and Total the size of its log. To is the follower, and Bytes the size of its log.
 type replicaProgress struct {
 	Topic      string    `json:"topic"`
 	Partition  int32     `json:"partition"`
@@ -74,7 +77,7 @@ func (st *storage) read(ctx context.Context, client *mq.Client, id int32) {
 		for _, t := range in.Topics {
 			for _, p := range t.Partitions {
 				dir.Bytes += jsonInt64(p.Size)
-				if !p.IsFuture {
+				if !p.IsFuture { // a future replica is the unfinished copy of a move between log directories
 					st.sizes[mq.TopicPartition{Topic: t.Topic, Partition: p.Partition}] = jsonInt64(p.Size)
 				}
 			}

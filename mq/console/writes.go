@@ -80,6 +80,7 @@ func (be *backend) serveProduce(w http.ResponseWriter, r *http.Request) error {
 	return nil
 }
 
+// beginRedrive takes the lock that allows one redrive at a time, or fails at once.
 func (be *backend) beginRedrive() error {
 	select {
 	case be.redriving <- struct{}{}:
@@ -135,7 +136,7 @@ func (be *backend) queueConfig(ctx context.Context, client *mq.Client, name stri
 		return none, statusError(http.StatusNotFound, "there is no queue %q", name)
 	}
 
-	// All topics must be the priority topics of one base topic.
+	// A queue with priorities has one topic for each, named after the first. The group must read only such topics.
 	for level, topic := range g.Topics {
 		if level >= share.PrioritiesMax || topic != share.LevelTopic(g.Topics[0], level) {
 			return none, statusError(http.StatusConflict, "%s reads both %s and %s, and a redrive sends letters back to one topic", name, g.Topics[0], topic)
@@ -146,6 +147,8 @@ func (be *backend) queueConfig(ctx context.Context, client *mq.Client, name stri
 	if err != nil {
 		return none, err
 	}
+	// Dead letters are set up by this project's key or by Kafka's keys. Kafka's contain the message only with
+	// KeyLetterCopy.
 	if valueOf(entries, share.KeyDeadLetters) == "" && valueOf(entries, share.KeyLetterCopy) != "true" {
 		return none, statusError(http.StatusConflict, "%s keeps no dead letters with their messages", name)
 	}

@@ -115,7 +115,8 @@ func runSideBySide(t *testing.T, cfg Config, round func(*testing.T, *Round)) {
 	workers.Wait()
 }
 
-// runRound runs one seed.
+// runRound runs one seed on a new cluster. timing has the durations for virtual or real time. The story is the round's
+// event log, which a failing test prints.
 func runRound(t *testing.T, cfg Config, timing *timing, seed uint64, round func(*testing.T, *Round)) {
 	story := newStory(seed, timing)
 	t.Cleanup(func() { fmt.Fprint(t.Output(), story.report(t.Name())) })
@@ -127,6 +128,7 @@ func runRound(t *testing.T, cfg Config, timing *timing, seed uint64, round func(
 	cluster.Patience = timing.patience
 
 	r := &Round{Cluster: cluster, Seed: seed, t: t, story: story, timing: timing, faultCount: cmp.Or(cfg.Faults, 6)}
+	// The round has its own goroutine, so that this one can report where it hangs.
 	running := startTask(func() {
 		defer r.stopServices()
 		round(t, r)

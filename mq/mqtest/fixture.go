@@ -35,7 +35,7 @@ func (c *Cluster) ownClient(ctx context.Context) (*mq.Client, error) {
 	}
 
 	if c.client.CompareAndSwap(nil, client) {
-		c.owner.OnClose(func() { _ = client.Close() }) // its brokers are gone
+		c.owner.OnClose(func() { _ = client.Close() }) // an error is expected, since the brokers have stopped by then
 	} else {
 		_ = client.Close()
 	}
@@ -217,6 +217,7 @@ func uncommitted(ctx context.Context, client *mq.Client, topic string, committed
 		return nil, err
 	}
 	for tp, s := range all {
+		// One record more than is shown lets formatRecords say "and more".
 		all[tp] = span{start: max(s.start, committed[tp].Offset), end: s.end, limit: shownMax + 1}
 	}
 	return readSpans(ctx, client, all) // the offsets alone would count the markers of transactions

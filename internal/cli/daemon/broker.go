@@ -16,8 +16,8 @@ import (
 // brokerShutdownTimeout gives a broker time to close many logs, and is less than the service files' stop timeout.
 const brokerShutdownTimeout = 25 * time.Second
 
-// Broker runs one Kafka broker of a server.properties in the foreground. If the file is that of a KRaft server, it runs
-// a node.
+// Broker runs one Kafka broker of a server.properties in the foreground. If the file is that of a KRaft server, which
+// expects no external ZooKeeper, it runs a node: a broker and a ZooKeeper server in one process.
 func Broker(ctx context.Context, args []string, stdout, stderr io.Writer) error {
 	set := cmdline.NewFlags("broker")
 	f := newNodeFlags(set)
@@ -58,6 +58,7 @@ func Broker(ctx context.Context, args []string, stdout, stderr io.Writer) error 
 		return err
 	}
 
+	// As in Java's ZooKeeper client, -Dzookeeper.sasl.client=false switches the login off.
 	if cmdline.JavaOption(os.Getenv, "zookeeper.sasl.client") == "false" {
 		cfg.Zookeeper.SASL = nil
 	}
@@ -68,7 +69,8 @@ func Broker(ctx context.Context, args []string, stdout, stderr io.Writer) error 
 	return runBroker(ctx, cfg, f.monitor, stdout, log)
 }
 
-// runBroker starts a broker, and serves until ctx ends or the broker fails.
+// runBroker starts a broker, and serves until ctx ends or the broker fails. monitor serves metrics and health over
+// HTTP. It listens first, so that a probe can tell a slow start from a dead process.
 func runBroker(ctx context.Context, cfg mq.Config, monitor *monitor, stdout io.Writer, log *slog.Logger) error {
 	stopMonitor, err := monitor.listen(log)
 	if err != nil {

@@ -12,6 +12,10 @@ import (
 	"github.com/vivarium-go/vivarium/internal/cli/wsport"
 )
 
+// The MQTT and STOMP gateways can have a WebSocket port for browsers, besides their native TCP port. This file has that
+// port's flags, checks and start. A gatewayConfig comes from the gateway's file, and a gatewayEnv has the remaining
+// settings, such as the native port's address.
+
 // anyPublicAddress stands for an address that other machines reach. A gateway's configuration is valid with it only if
 // the gateway is secured, or insecure use is allowed.
 const anyPublicAddress = ":0"
@@ -38,7 +42,8 @@ func (f *webFlags) addFlags(set *flag.FlagSet, p protocol) {
 }
 
 // check refuses a WebSocket port that other machines or the pages of other sites can reach, unless the gateway has TLS
-// and logins, or insecure use is allowed.
+// and logins, or insecure use is allowed. The gateway's own validation has that rule for the native port, so check runs
+// it with other addresses in that port's place.
 func (f webFlags) check(p protocol, config gatewayConfig, env gatewayEnv) error {
 	if f.address == "" && f.origins != "" {
 		return fmt.Errorf("%w: -%s-ws-origin needs -%[2]s-ws", cmdline.ErrUsage, p.name)
@@ -72,11 +77,11 @@ func (c stompConfig) web() wsport.Config { return wsport.Config{Protocol: wsport
 
 // nativePortTLS returns the TLS configuration of a gateway's native port, or nil if the gateway has only a WebSocket
 // port.
-func (s gatewayEnv) nativePortTLS(ofFile *tls.Config) *tls.Config {
+func (s gatewayEnv) nativePortTLS(configured *tls.Config) *tls.Config {
 	if s.address == "" {
 		return nil
 	}
-	return ofFile
+	return configured
 }
 
 // serveWeb opens the WebSocket port of a running gateway, if the flags ask for one.

@@ -7,6 +7,9 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
+// This file implements "vivarium cluster", which imitates kafka-cluster.sh. A flag is declared by its names, its
+// argument and its help text. A verb is tested for like a flag.
+
 var clusterTool = &tool{
 	name: "cluster", script: "kafka-cluster", about: "prints the cluster's id and brokers", run: cluster,
 	verbs: []verb{
@@ -39,6 +42,7 @@ func cluster(c *call) error {
 	if c.hasFlag("include-fenced-brokers") {
 		return usagef("--include-fenced-brokers: this program lists only live brokers")
 	}
+	// --bootstrap-controller is not supported, and the verb unregister and --id each need the other.
 	err := cmp.Or(c.refuseController(), c.needsAnyOf("unregister", "id"), c.needsAnyOf("id", "unregister"), c.atMostOneOf("unregister", "json"))
 	if err != nil {
 		return err
@@ -59,6 +63,7 @@ func cluster(c *call) error {
 		return nil
 	}
 
+	// The verb is list-endpoints. Only live brokers are known, so all are shown as unfenced.
 	var rows [][]string
 	hostWidth, rackWidth := 0, 0
 	for _, b := range c.cluster.Brokers {

@@ -24,6 +24,8 @@ import (
 
 // This file implements "vivarium dump-log". It reads two formats: our segments, which hold one record batch in each
 // record of a wal.Log, and the files of Apache Kafka. Both are printed as kafka-dump-log.sh prints the latter.
+//
+// That script's wording differs between Kafka's releases. call.outputRelease says which release to imitate.
 
 var dumpLogTool = &tool{
 	name: "dump-log", script: "kafka-dump-log", about: "prints what is in a broker's files", run: dumpLog,
@@ -52,7 +54,7 @@ type dump struct {
 	out             *bufio.Writer
 	formatContents  formatter // nil: keys and values are not printed
 	segmentBytesMax int64
-	position        atomic.Int64 // in the current segment
+	position        atomic.Int64 // bytes printed of the current segment; the progress line reads it too
 }
 
 func dumpLog(c *call) error {
@@ -77,6 +79,7 @@ func (d *dump) printFile(path string) error {
 	if err != nil && filepath.Ext(path) == "" {
 		return fmt.Errorf("%w; a partition gets its directory with its first record, unless it is packed: vivarium wal check reads those", errors.Unwrap(err))
 	}
+	// A directory is either a partition's, with the segments in its subdirectory log, or that subdirectory itself.
 	if err == nil && info.IsDir() {
 		if _, err := os.Stat(filepath.Join(path, "log")); err == nil {
 			path = filepath.Join(path, "log")
@@ -110,14 +113,14 @@ func (d *dump) beginSegment(name string, start, size int64) {
 	d.c.setProgressLine(func() string { return name + ": " + progressLine(d.position.Load(), size, "bytes") })
 }
 
-// printSegments prints the segments of the wal.Log in dir: the file named only, or all if only is empty.
-func (d *dump) printSegments(dir, only string) error {
+// printSegments prints the segments of the wal.Log in dir. If onlyFile is not empty, it prints just that segment.
+func (d *dump) printSegments(dir, onlyFile string) error {
 	l, err := wal.Open(dir, wal.Config{ReadOnly: true})
 	if err != nil {
 		return fmt.Errorf("%w; vivarium wal check tells more", err)
 	}
 	defer l.Close()
-	all := slices.DeleteFunc(l.Segments(), func(s wal.SegmentInfo) bool { return only != "" && s.File != only })
+	all := slices.DeleteFunc(l.Segments(), func(s wal.SegmentInfo) bool { return onlyFile != "" && s.File != onlyFile })
 	if len(all) == 0 {
 		return fmt.Errorf("no segment with records is there: a partition's are in topics/TOPICID/PARTITION/log")
 	}
@@ -125,7 +128,7 @@ func (d *dump) printSegments(dir, only string) error {
 	for _, s := range all {
 		d.printf("Dumping %s\n", filepath.Join(dir, s.File))
 		d.beginSegment(s.File, int64(s.First), s.Bytes)
-		for r, err := range l.All(s.First) {
+		for r, err := range l.All(s.First) { // All goes on into the later segments
 			if err != nil {
 				return err
 			}

@@ -9,6 +9,11 @@ import (
 	"github.com/vivarium-go/vivarium/mq"
 )
 
+// This file implements "vivarium log-dirs", which prints the same JSON as kafka-log-dirs.sh. The order of the members
+// differs between Kafka's releases, so a jsonObject is a list of alternating names and values, and ifReleaseAtLeast
+// picks the order of the imitated release. The flag --json prints this program's own format instead: the rows given to
+// addJSONRow.
+
 var logDirsTool = &tool{
 	name: "log-dirs", script: "kafka-log-dirs", about: "prints the size of each replica", run: logDirs,
 	flags: []flag{
@@ -19,7 +24,7 @@ var logDirsTool = &tool{
 	},
 }
 
-// serversFlag is bootstrapFlag for the commands whose --broker-list has ids.
+// serversFlag is bootstrapFlag for the commands in which --broker-list takes broker ids, and not addresses.
 var serversFlag = flag{"bootstrap-server|server", bootstrapFlag.arg, bootstrapFlag.help}
 
 // listedBrokers returns the brokers of --broker-list, which must be alive, or without the flag all live brokers.
@@ -77,6 +82,7 @@ func logDirs(c *call) error {
 	return nil
 }
 
+// dirObject describes one log directory, with its replicas of the topics in --topic-list.
 func dirObject(c *call, broker int32, d kmsg.DescribeLogDirsResponseDir) jsonObject {
 	wanted := commaList(c.flagText("topic-list"))
 	found := make(map[mq.TopicPartition]jsonObject)

@@ -13,6 +13,10 @@ import (
 	"github.com/vivarium-go/vivarium/mq"
 )
 
+// This file implements "vivarium share-groups", which imitates the texts, tables and exit codes of
+// kafka-share-groups.sh (KIP-932). It shares its flag checks, listing, resetting and deleting with the command for
+// consumer groups.
+
 var shareGroupsTool = &tool{
 	name: "share-groups", script: "kafka-share-groups", about: "lists, describes and deletes share groups and sets their offsets", run: shareGroups,
 	flags: slices.Concat([]flag{
@@ -66,7 +70,7 @@ func shareGroups(c *call) error {
 	case c.hasFlag("reset-offsets"):
 		return resetOffsets(c, chosen, shareOffsets{})
 	case c.hasFlag("delete-offsets"):
-		return deleteShareOffsets(c, chosen[0])
+		return deleteShareOffsets(c, chosen[0]) // checkGroupsFlags has required exactly one --group
 	}
 
 	deleteGroups(c, "share", chosen, func(name string) error {
@@ -206,6 +210,7 @@ func printShareLag(c *call, name string) error {
 // shareOffsets is the offsetStore of share groups.
 type shareOffsets struct{}
 
+// read returns the group's start offsets, and whether they may be reset, which requires a group without members.
 func (shareOffsets) read(c *call, name string) (offsets, bool, error) {
 	g, _, err := readShareGroup(c, name)
 	switch {

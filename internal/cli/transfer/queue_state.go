@@ -41,7 +41,8 @@ func sameState(a, b mq.ShareState) bool {
 	return a.Next == b.Next && a.Recall == b.Recall && slices.Equal(a.Unfinished, b.Unfinished)
 }
 
-// translateState returns a queue's state in the target's offsets.
+// translateState returns a queue's state in the target's offsets. What cannot be carried over is counted in
+// c.leftBehind, with a description and a reason for the user.
 func (c *copier) translateState(q *queue, p *partition, s mq.ShareState) mq.ShareState {
 	if !s.Detailed {
 		start := c.resumeOffset(p, s.Start)
@@ -61,6 +62,7 @@ func (c *copier) translateState(q *queue, p *partition, s mq.ShareState) mq.Shar
 	mustRewind := q.maySelect() || len(unread)+len(out.Unfinished) > unfinishedMax
 	if len(unread) > 0 && mustRewind {
 		out.Unfinished = slices.DeleteFunc(out.Unfinished, func(r mq.ShareRecord) bool { return r.Offset > unread[0] })
+		// The queue had read the other records between unread[0] and next, and will now read them again.
 		if again := next - unread[0] - int64(len(unread)); again > 0 {
 			c.leftBehind.add(Queues, again, fmt.Sprintf("what queue %q knows of messages that it reads again", q.name),
 				"the target has delivered a delayed message in another order than the source")
@@ -92,7 +94,8 @@ func (q *queue) maySelect() bool {
 	return q.settings == nil || slices.ContainsFunc(selectingKeys, func(key string) bool { return !isOff(q.settings[key].Value) })
 }
 
-// translateUnfinished gives records their offsets in the target, and leaves out the records that have none.
+// translateUnfinished gives records their offsets in the target, and leaves out the records that have none. A copied
+// record is found in p's offset map, and a delayed message by its handover.
 func translateUnfinished(p *partition, handovers *partitionHandovers, records []mq.ShareRecord) (translated []mq.ShareRecord) {
 	for _, r := range records {
 		at, ok := p.toTarget(r.Offset)

@@ -18,6 +18,9 @@ import (
 	"github.com/vivarium-go/vivarium/zk"
 )
 
+// A broker stores a partition in topics/TOPICID/PARTITION, so the directory names do not tell an operator which topic
+// takes the space. This file implements "vivarium dirs", which does.
+
 // dirRow is a topic's directory or, with -partitions, a partition's.
 type dirRow struct {
 	Topic      string `json:"topic"`
@@ -38,6 +41,7 @@ func Dirs(ctx context.Context, args []string, stdout, stderr io.Writer) error {
 		return err
 	}
 
+	// Nothing is repaired here: dataRepair is used for its search for data directories.
 	r := &dataRepair{dataCheck: newDataCheck(ctx, paths, stdout)}
 	for _, path := range paths {
 		before := len(r.dataDirs)
@@ -105,7 +109,8 @@ func (r *dataRepair) nameTopics(replicas []mq.StoredReplica, stderr io.Writer) {
 			failed = append(failed, err)
 		}
 		for i, p := range replicas {
-			replicas[i].Topic = cmp.Or(p.Topic, names[filepath.Base(filepath.Dir(p.Path))])
+			topicID := filepath.Base(filepath.Dir(p.Path))
+			replicas[i].Topic = cmp.Or(p.Topic, names[topicID])
 		}
 	}
 
@@ -125,6 +130,7 @@ func (r *dataRepair) serverDirs() (dirs []string) {
 			dirs = append(dirs, dir)
 			continue
 		}
+		// An earlier release of "vivarium up" put brokers and servers into the separate subdirectories mq and zk.
 		for _, root := range []string{filepath.Join(dir, ".."), filepath.Join(dir, "..", "..", "zk")} {
 			entries, _ := os.ReadDir(root) // it need not exist
 			for _, e := range entries {
@@ -138,6 +144,7 @@ func (r *dataRepair) serverDirs() (dirs []string) {
 	return slices.Compact(dirs)
 }
 
+// dirRows sums up the replicas by directory. The replicas of one topic's directory must be adjacent.
 func dirRows(replicas []mq.StoredReplica, perPartition bool) []dirRow {
 	rows := []dirRow{}
 	for _, r := range replicas {

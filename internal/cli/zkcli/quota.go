@@ -35,6 +35,7 @@ const (
 // quotaOptions are the options of setquota and delquota.
 var quotaOptions = []struct{ option, name string }{{"n", keyCount}, {"b", keyBytes}, {"N", keyCountHard}, {"B", keyBytesHard}}
 
+// parseQuota parses data such as "count=5,bytes=-1=;countHardLimit=9". It ignores the extra "=" that String writes.
 func parseQuota(data []byte) (quotaValues, error) {
 	t := make(quotaValues)
 	for pair := range strings.FieldsFuncSeq(string(data), func(r rune) bool { return r == ',' || r == ';' }) {
@@ -135,6 +136,7 @@ func (c *call) mayHaveQuota(target string) error {
 		return err
 	}
 
+	// Each slash after the first ends the path of an ancestor.
 	for i, r := range target {
 		if r != '/' || i == 0 {
 			continue

@@ -44,7 +44,7 @@ func (r *Reader) Read() (Packet, error) {
 		}
 		if size > 0 && size <= len(data) {
 			r.start += size
-			if r.start == r.end {
+			if r.start == r.end { // drop a large buffer, so that an idle connection holds little memory
 				r.buf = nil
 				r.start = 0
 				r.end = 0
@@ -117,6 +117,7 @@ func (r *Reader) fill(size int) error {
 	}
 
 	packetFillsBuffer := len(data) == len(r.buf)
+	// A read that has filled the small buffer suggests that more is waiting, so the buffer grows then too.
 	idleBufferFull := r.end == len(r.buf) && len(r.buf) < chunkBytes
 	switch {
 	case r.buf == nil:

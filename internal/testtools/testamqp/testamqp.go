@@ -58,6 +58,8 @@ func Connect(t testing.TB, conn net.Conn, user, password string) *Client {
 
 // Plain returns a login by the mechanism PLAIN, of a client with the usual capabilities.
 func Plain(user, password string) *frame.StartOK {
+	// The properties are a field table, encoded by hand. An entry is the name's length, the name, a type ('t' for a
+	// boolean, 'F' for a table) and the value. The entry "capabilities" takes 18 bytes before its nested entries.
 	var capabilities []byte
 	for _, name := range []string{"authentication_failure_close", "connection.blocked", "consumer_cancel_notify"} {
 		capabilities = fmt.Appendf(capabilities, "%c%st\x01", len(name), name)
@@ -212,7 +214,7 @@ func (c *Client) Declare(queue string) int {
 	return int(Call[*frame.QueueDeclareOK](c, &frame.QueueDeclare{Queue: queue, Durable: true}).Messages)
 }
 
-// Publish sends a message and awaits its confirm. No delivery may be due on the connection.
+// Publish sends a message and awaits its confirm. The test fails if a delivery arrives on the connection first.
 func (c *Client) Publish(exchange, key, body string) {
 	c.t.Helper()
 	if !c.confirming {

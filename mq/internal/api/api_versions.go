@@ -43,12 +43,12 @@ func (cl *call) apiVersions(body []byte) error {
 // negotiateExtensions notes what kind of client has connected, and offers it this module's additions to the protocol.
 func (c *conn) negotiateExtensions(req *kmsg.ApiVersionsRequest, resp *kmsg.ApiVersionsResponse) {
 	c.librdkafka = isLibrdkafka(req.ClientSoftwareName)
-	offerRemoval(req, resp)
-	offerRelay(req, resp)
+	offerRemoval(req, resp) // the API that removes a node
+	offerRelay(req, resp)   // the API that passes messages between clients without storing them
 	c.server.offerBackup(req, resp)
 	c.offerSharing(req, resp)
 	c.server.reportClock(req, resp)
-	c.noteProcess(req)
+	c.noteProcess(req) // whether the client runs in this broker's process
 	c.offerTimeoutClock(req, resp)
 }
 
@@ -87,7 +87,8 @@ func addFeature(resp *kmsg.ApiVersionsResponse, name string, newest int16, agree
 	resp.FinalizedFeaturesEpoch++ // clients ignore an epoch that is not newer
 }
 
-// reportClock tells another broker, or a console, what this machine's clock says.
+// reportClock tells another broker, or a console, what this machine's clock says. If that clock is off from the
+// corrected time that the broker uses, a second tag says by how much.
 func (s *Server) reportClock(req *kmsg.ApiVersionsRequest, resp *kmsg.ApiVersionsResponse) {
 	if s.cfg.Clock == nil || wire.Tagged(&req.UnknownTags, wire.ClockTag) == nil {
 		return

@@ -14,12 +14,13 @@ import (
 // changed, and a response only those with records, an error or new offsets. Unlike in a follower's fetchSession, a
 // partition is fetched again after it has returned records.
 //
-// A connection has at most one session, which ends with it, so no other client can use or evict it. The request that
-// holds the lock of the connection's fetchOp owns parts and byKey. The reader owns the rest.
+// A connection has at most one session, which ends with it, so no other client can use or evict it. The connection's
+// fetchOp serves one Fetch at a time, and that request owns parts and byKey. The goroutine that reads the connection
+// owns the other fields.
 type consumerSession struct {
 	id, epoch int32        // epoch is the next request's
 	byID      bool         // topics are named by id
-	held      int64        // bytes taken from Server.parkingBudget
+	held      int64        // bytes taken from Server.parkingBudget, the memory for sessions and waiting fetches
 	parts     []*fetchPart // least recently served first
 	byKey     map[partitionRef]*fetchPart
 }
@@ -30,14 +31,15 @@ const (
 	epochNoSession  = -1
 )
 
-// enterSession starts, continues or ends the connection's session. In a session it sets op.parts to the session's.
+// enterSession starts, continues or ends the connection's session. On entry op.parts has the partitions that the
+// request names. In a session they are replaced with all the session's partitions.
 func (op *fetchOp) enterSession(req *kmsg.FetchRequest) kerr.Code {
 	c, byID := op.cl.conn, req.Version >= apimsg.FetchIDsVersion
 	session, forgotten := c.consumerSession, req.ForgottenTopics
 	known := session != nil && session.id == req.SessionID
 	begins := req.SessionEpoch == epochNewSession
 	switch {
-	case req.SessionEpoch == epochNoSession, begins && op.follower:
+	case req.SessionEpoch == epochNoSession, begins && op.follower: // a follower never gets this kind of session
 		if known {
 			c.endConsumerSession()
 		}
@@ -77,13 +79,13 @@ func (op *fetchOp) enterSession(req *kmsg.FetchRequest) kerr.Code {
 func (k *partitionRef) cost() int64 { return sessionPartBytes + int64(len(k.name)) }
 
 // add adds or updates the partitions of a request. It returns false if the budget is used up.
-func (session *consumerSession) add(parts []*fetchPart, parked *budget) bool {
+func (session *consumerSession) add(parts []*fetchPart, memory *budget) bool {
 	for _, part := range parts {
 		if old := session.byKey[part.partitionRef]; old != nil {
-			old.read = part.read
+			old.read = part.read // the new fetch position and limits
 			continue
 		}
-		if !parked.tryTake(part.cost()) {
+		if !memory.tryTake(part.cost()) {
 			return false
 		}
 		session.held += part.cost()
@@ -95,13 +97,13 @@ func (session *consumerSession) add(parts []*fetchPart, parked *budget) bool {
 }
 
 // forget removes a request's forgotten partitions.
-func (session *consumerSession) forget(topics []kmsg.FetchRequestForgottenTopic, parked *budget) {
+func (session *consumerSession) forget(topics []kmsg.FetchRequestForgottenTopic, memory *budget) {
 	for i := range topics {
 		for _, index := range topics[i].Partitions {
 			if key := (partitionRef{topicRef{topics[i].Topic, topics[i].TopicID}, index}); session.byKey[key] != nil {
 				delete(session.byKey, key)
 				session.held -= key.cost()
-				parked.put(key.cost())
+				memory.put(key.cost())
 			}
 		}
 	}
@@ -116,7 +118,7 @@ func (session *consumerSession) responded() {
 	var served []*fetchPart
 	others := session.parts[:0]
 	for _, part := range session.parts {
-		part.lastSent = part.lastRead
+		part.lastSent = part.lastRead // the offsets with which the next response is compared
 		part.p = nil
 		if part.bytes > 0 {
 			served = append(served, part)

@@ -43,6 +43,7 @@ func (s *Server) listOffsets(cl *call, req *kmsg.ListOffsetsRequest) {
 			}
 			r, leader := s.listOffset(req, rt.Topic, rp)
 			out.Partitions[j] = listedPartition(cl.version, rp, r)
+			// A client has a negative replica id. Every result but the earliest offset depends on where the log ends.
 			clientNeedsEnd := req.ReplicaID < 0 && rp.Timestamp != backend.OffsetEarliest
 			if leader != nil && r.Code == kerr.None && clientNeedsEnd {
 				ends.leaders = append(ends.leaders, leader)
@@ -121,5 +122,6 @@ func (s *Server) listOffset(
 	if req.Version < 4 {
 		epoch = -1 // the request has no epoch to check
 	}
-	return p.ListOffset(epoch, rp.Timestamp, req.ReplicaID >= 0, req.IsolationLevel == readCommitted), p
+	fromReplica := req.ReplicaID >= 0
+	return p.ListOffset(epoch, rp.Timestamp, fromReplica, req.IsolationLevel == readCommitted), p
 }

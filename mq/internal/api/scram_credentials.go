@@ -15,6 +15,9 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/sasl"
 )
 
+// As in Kafka on ZooKeeper, a user's SCRAM credentials are stored in the same configuration as the user's quotas, each
+// under its mechanism's name. That is why this file names users by quota.Entity.
+
 // describeUserSCRAMCredentials (KIP-554) returns mechanisms and iteration counts, and no secrets.
 func (s *Server) describeUserSCRAMCredentials(cl *call, req *kmsg.DescribeUserSCRAMCredentialsRequest) {
 	resp := response[*kmsg.DescribeUserSCRAMCredentialsResponse](cl)
@@ -95,14 +98,14 @@ func (p *passwordChanges) add(user string, mechanism int8, u *kmsg.AlterUserSCRA
 // apply returns the function that makes the changes. Only its first call refuses to delete a missing password: a retry
 // may be seeing the result of the first attempt.
 func (p *passwordChanges) apply() func(map[string]string) backend.Outcome {
-	again := false
+	isRetry := false
 	return func(config map[string]string) backend.Outcome {
 		for mechanism, credential := range p.credentials {
-			if credential == "" && config[mechanism] == "" && !again {
+			if credential == "" && config[mechanism] == "" && !isRetry {
 				return backend.Outcome{Code: kerr.ResourceNotFound, Text: "the user has no password for " + mechanism}
 			}
 		}
-		again = true
+		isRetry = true
 		applyChanges(config, p.credentials)
 		return backend.Outcome{}
 	}

@@ -72,6 +72,7 @@ func Load(snapshots, logs fs.FS) (*Image, error) {
 		}
 		im.unreadableSnapshots = unreadable
 		from, covered := logFiles.from(s.zxid)
+		// An older snapshot can stand in for an unreadable one only if the logs go on from it.
 		if snapshotErrs != nil && !covered {
 			return nil, errors.Join(snapshotErrs, fmt.Errorf("%s: no log continues it", s.name))
 		}
@@ -89,7 +90,8 @@ func Load(snapshots, logs fs.FS) (*Image, error) {
 	return replay(logs, logFiles, im, snapshotErrs)
 }
 
-// replay applies the logs to im. Its error includes snapshotErrs, the errors of the unreadable snapshots.
+// replay applies the logs to im. Its error includes snapshotErrs, the errors of the unreadable snapshots. A log's name
+// has the zxid of its first transaction.
 func replay(dir fs.FS, logs files, im *Image, snapshotErrs error) (*Image, error) {
 	for i, t := range logs {
 		if t.zxid > im.Zxid && !continues(im.Zxid, t.zxid) {
@@ -156,14 +158,15 @@ func (im *Image) Beyond(dir fs.FS) (string, error) {
 		return "", err
 	}
 	newest := logs[len(logs)-1]
-	probe := newImage(im.Zxid)
+	probe := newImage(im.Zxid) // a scratch image, only to learn the log's last zxid
 	if err := readLog(dir, newest, probe, true); err != nil || probe.Zxid > im.Zxid {
 		return newest.name, err
 	}
 	return "", nil
 }
 
-// continues reports whether a transaction may come directly after another.
+// continues reports whether a transaction may come directly after another. A zxid has the epoch in its upper 32 bits,
+// and in the lower ones a counter that starts at 1.
 func continues(z, next int64) bool {
 	beginsLaterEpoch := next>>32 > z>>32 && next&0xffffffff == 1
 	return next == z+1 || beginsLaterEpoch

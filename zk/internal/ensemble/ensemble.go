@@ -129,6 +129,8 @@ func (e *Ensemble) awaitStart(ctx context.Context) error {
 			damaged = append(damaged, e.members[id].cfg.DataDir)
 		}
 	}
+	// A damaged server needs a leader to copy from, so without an intact majority the wait would never end. With
+	// reconfiguration the voters may differ from ids, and this count proves nothing.
 	if 2*len(damaged) >= len(ids) && !e.members[ids[0]].cfg.ReconfigEnabled {
 		return fmt.Errorf("zk: the files in %s are damaged, and the other servers are no majority of %d. %s", strings.Join(damaged, " and "), len(ids), datadir.MajorityRemedy)
 	}
@@ -137,6 +139,7 @@ func (e *Ensemble) awaitStart(ctx context.Context) error {
 			return err
 		}
 	}
+	// Without a leader, the servers with failing disks are needed after all.
 	for i := 0; i < len(ids) && e.Leader() == 0; i++ {
 		if err := e.Server(ids[i]).Ready(ctx); err != nil {
 			return err
@@ -194,7 +197,7 @@ func (e *Ensemble) start(ctx context.Context, id int64) error {
 	killed := new(atomic.Bool)
 	cfg.Killed = killed
 	if memory, ok := fs.(*vfs.Mem); ok && e.diskHook == nil {
-		cfg.Memory = memory
+		cfg.Memory = memory // tells the server that its writes never block, which a hook could make untrue
 	}
 	cfg.FS = vfs.Inject(fs, func(op vfs.Op) error {
 		if e.diskHook != nil {
@@ -245,7 +248,7 @@ func (e *Ensemble) adopt(m *member, s *server.Server, killed *atomic.Bool) bool 
 	}
 	m.server = s
 	m.killed = killed
-	m.cfg.Bootstrap = false
+	m.cfg.Bootstrap = false // at a restart, an empty disk no longer means a new ensemble
 	m.cfg.Clients = slices.Clone(m.cfg.Clients)
 	for i, a := range s.Listeners.Addrs() {
 		m.cfg.Clients[i].Address = a.String() // a restart uses the same address
@@ -362,8 +365,8 @@ func (e *Ensemble) Err() error {
 	return nil
 }
 
-// Kill stops a server abruptly. Without a DataDir its unsynced data is lost, as in a power failure. The disk of a
-// DataDir is left as it is: the caller holds that disk, and would never see the writes to a crash clone.
+// Kill stops a server abruptly. Without a DataDir, its disk is replaced by a copy that loses unsynced data, as in a
+// power failure. With a DataDir the disk stays: it belongs to the caller, who would never see the writes to a copy.
 func (e *Ensemble) Kill(id int64) error {
 	e.mu.Lock()
 	m := e.members[id]

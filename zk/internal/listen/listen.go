@@ -95,7 +95,9 @@ func (s *Set) configuredAddresses() addresses {
 	if !ok {
 		active = own
 	}
-	if s.members.Relocation.Load() != membership.InPlace { // during a move, the addresses given at the start count
+	// With Config.Relocate, a server may be started at other addresses than the ensemble's history has. Until that is
+	// settled, the addresses given at the start count, which AddressBook holds.
+	if s.members.Relocation.Load() != membership.InPlace {
 		active, _ = s.members.AddressBook.Load().Member(s.cfg.ID)
 		at.peers = s.cfg.PeerListenAddresses(active)
 	}
@@ -103,6 +105,7 @@ func (s *Set) configuredAddresses() addresses {
 		at.peers = s.cfg.PeerListenAddresses(own)
 	}
 
+	// An endpoint at the member's original client port follows a reconfiguration of that port. The others stay.
 	for _, e := range s.cfg.Clients {
 		at.clients = append(at.clients, membership.FollowPort(e.Address, s.cfg.ClientAddress(), active.Client))
 	}
@@ -166,8 +169,8 @@ func (s *Set) listenPeers(ctx context.Context, address string) (listener, error)
 	return s.listenAt(ctx, s.cfg.Peers, "peer", address, s.cfg.PeerTLS != nil)
 }
 
-// listenAt opens a listener for whose, which is "client" or "peer". Unless TLS authenticates those, it refuses an
-// address that other machines can reach; see checkListener.
+// listenAt opens a listener. whose is "client" or "peer", and authenticated says that TLS verifies whoever connects.
+// Without that, an address that other machines can reach needs AllowInsecure.
 func (s *Set) listenAt(ctx context.Context, n servercfg.Network, whose, address string, authenticated bool) (listener, error) {
 	l, err := n.Listen(ctx, "tcp", address)
 	if err != nil && ctx.Err() != nil { // cancelled: do not blame the address

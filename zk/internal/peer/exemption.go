@@ -10,6 +10,11 @@ import (
 // A server without data may have lost a disk with acknowledged writes, and its vote could elect a leader that lacks
 // them. So it normally votes only after a leader has synchronized it (R3). This file finds the two cases in which the
 // peers' Infos prove that the server has forgotten nothing.
+//
+// An Info is what a server says of its history in the handshake. Info.Voters lists the servers whose votes have ever
+// counted for that history, and is known only with the flag InfoVoters. InfoEmpty means no history, InfoPartial an
+// unfinished copy of one, and InfoConfigured that reconfiguration decides who votes. HoldsAll means that the server was
+// the sole voter, or that nobody has voted yet.
 
 // VoteExemption says why a server without data may vote before a leader has synchronized it.
 type VoteExemption uint8
@@ -34,7 +39,7 @@ func MayVoteWithoutData(cfg *servercfg.Config, own *Info, peers map[zab.ServerID
 			continue
 		}
 		info := peers[zab.ServerID(spec.ID)]
-		if info == nil || info.VotersHash != own.VotersHash {
+		if info == nil || info.VotersHash != own.VotersHash { // not heard from, or configured with other voters
 			return NotExempt, zab.Vote{}
 		}
 		anyHasData = anyHasData || !info.Has(InfoEmpty)

@@ -30,6 +30,8 @@ import (
 //
 // It begins with the client's IP address. A verified certificate adds its subject (startTLS), an auth request adds what
 // its scheme grants (auth), and a SASL exchange adds the user (sasl).
+//
+// The replies in this file describe no data, so they pass the zxid 0 to replyAt.
 
 const (
 	identitiesMax      = 64 // of one connection: every write carries them
@@ -148,6 +150,8 @@ func (c *conn) authenticate(scheme string, credential []byte) ([]jute.ID, error)
 		}
 		return nil, fmt.Errorf("%w: no verified certificate", errAuthRefused)
 	}
+	// This scheme grants no identity: the client only names the ensemble that it expects. With nil EnsembleNames the
+	// scheme is unknown, and an empty list accepts any name.
 	if scheme == servercfg.SchemeEnsemble && cfg.EnsembleNames != nil {
 		if len(credential) > 0 && len(cfg.EnsembleNames) > 0 && !slices.Contains(cfg.EnsembleNames, string(credential)) {
 			return nil, fmt.Errorf("%w: %.60q", errOtherEnsemble, credential)
@@ -256,9 +260,9 @@ func (f *frontend) watchPasswords() {
 	}
 }
 
-// sasl handles a token after the client's earlier requests, which keep the identity that they were sent with. Without
-// users it responds as a server without a login configuration does, with no token, and the client decides whether to go
-// on.
+// sasl handles one token of a SASL exchange. It first waits for the replies to earlier requests, so that those do not
+// gain the new identity. A server without SASL users responds with no token, as Apache ZooKeeper does, and the client
+// decides whether to go on.
 func (q *requestReader) sasl(h *jute.RequestHeader, body *jute.Reader) error {
 	var token jute.SASLToken
 	token.Decode(body)

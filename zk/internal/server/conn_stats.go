@@ -14,6 +14,9 @@ import (
 	"github.com/vivarium-go/vivarium/zk/internal/watch"
 )
 
+// This file keeps the per-connection figures that monitoring commands such as cons and stat show. The reader is the
+// goroutine that reads a connection's requests, and the loop is the server's event loop.
+
 // connStats are one connection's counters. The reader updates them once per batch of requests. The counters of replies
 // are in conn.output, under its lock.
 type connStats struct {
@@ -23,13 +26,14 @@ type connStats struct {
 	received, bytesReceived atomic.Int64
 	session                 atomic.Int64 // once it is registered
 	lastXid, lastOp         atomic.Int32 // lastOp 0: none
-	lastRequestAt           atomic.Int64 // of the last request, since env.started
-	reads, writes           latencies    // written by the reader, and by the loop
+	lastRequestAt           atomic.Int64 // a time.Duration since the server's start
+	reads, writes           latencies    // the reader updates reads, and the loop updates writes
 }
 
 // latencies sums up latencies in microseconds. Only one goroutine observes them.
 type latencies struct{ count, sum, most, least, last atomic.Int64 } // least is the minimum plus one; 0: none
 
+// observe records n requests that took v microseconds each.
 func (l *latencies) observe(v, n int64) {
 	v = max(v, 0)
 	l.count.Add(n)
@@ -93,7 +97,7 @@ func (c *conn) info() report.ConnInfo {
 		LastZxid: c.front.tree.Load().Published(), TLS: c.stats.tls,
 	}
 	lastRequest := c.front.started.Add(time.Duration(c.stats.lastRequestAt.Load()))
-	if i.Session == 0 {
+	if i.Session == 0 { // the handshake is not complete
 		i.Deadline = i.Established.Add(helloTimeout)
 		i.Received = max(i.Received, 1)
 	} else {
@@ -214,7 +218,7 @@ func (o *openConns) fillResponses(out *stats.Stats) {
 		least := c.output.minReplyBytes
 		most := c.output.maxReplyBytes
 		c.output.Unlock()
-		if last == 0 {
+		if last == 0 { // no reply yet
 			continue
 		}
 		if at := time.Duration(c.stats.lastRequestAt.Load()); at >= newest {

@@ -17,6 +17,9 @@ import (
 // (ClientConfig.ReadOnly). Its tree is a prefix of the history, so a client sees no zxid twice. Writes fail with code
 // NotReadOnly. Its sessions are not replicated and end with their connection. When the server has a leader again it
 // closes them, as Apache ZooKeeper does.
+//
+// A role is Established once a quorum, and this server, are synchronized with the leader. Connections wait at one of
+// two gates, which are conditions that open and close: front.serving for full service, and front.readOnly.
 
 // onRole handles a change of this server's role.
 func (s *loop) onRole(r *zab.Role) {
@@ -24,6 +27,7 @@ func (s *loop) onRole(r *zab.Role) {
 	s.role = *r
 	s.log.Info("role", "state", r.State.String(), "leader", r.Leader, "epoch", r.Epoch, "established", r.Established)
 	if r.State == zab.Failed {
+		// The server can recover from a history that differs from the leader's, and from damaged files.
 		recovering := s.scheduleStartOver(r.Err) || s.scheduleRepair(r.Err)
 		if !recovering {
 			s.fail(datadir.ExplainDamage(&s.cfg, r.Err))
@@ -39,13 +43,13 @@ func (s *loop) onRole(r *zab.Role) {
 	s.fence = fence{}
 	s.historyReads = nil // the log may lose what was read
 	if r.State != zab.Leading {
-		s.digests.DropWanted()
+		s.digests.DropWanted() // forgets the learners that wait for a snapshot
 	}
 	if r.Established && r.State == zab.Leading {
 		s.becomeLeader()
 	}
 	if r.Established && r.State == zab.Following {
-		s.openFence()
+		s.openFence() // asks the leader to drop this server's earlier requests that are still in flight
 	}
 	s.publishStatus()
 	s.checkReadOnly(time.Since(s.started))
@@ -57,7 +61,7 @@ func (s *loop) checkReadOnly(now time.Duration) {
 	if open == s.front.readOnly.isOpen() {
 		return
 	}
-	s.front.publishMu.Lock() // nobody registers meanwhile
+	s.front.publishMu.Lock() // no connection registers between the change and the listing
 	s.front.readOnly.set(open)
 	conns := s.front.clientList()
 	s.front.publishMu.Unlock()
@@ -72,7 +76,10 @@ func (s *loop) checkReadOnly(now time.Duration) {
 
 // checkServing opens the gate for clients when this server can serve all their requests.
 func (s *loop) checkServing() {
-	hasSecret := s.front.serving.isOpen() || s.tree.Load().Property(identity.SecretProperty) != nil // a server keeps its tree while it serves
+	// Session passwords are derived from a secret that the first leader writes into the tree. A server that serves
+	// already has it, which saves the lookup.
+	hasSecret := s.front.serving.isOpen() || s.tree.Load().Property(identity.SecretProperty) != nil
+	// A Confined server was started at new addresses (Config.Relocate), and may serve no client yet.
 	s.front.serving.set(s.hasLeader() && hasSecret && s.members.Relocation.Load() != membership.Confined)
 }
 
@@ -110,7 +117,8 @@ func (s *loop) publishStatus() {
 	s.checkServing()
 }
 
-// stopBarrier is the round of pings that a stopping leader waits for. Its token is 0 until then.
+// stopBarrier is the round of pings that a stopping leader waits for. Messages keep their order, so a follower that
+// responds has received the earlier commits. token identifies the round, and is 0 until the leader begins to stop.
 type stopBarrier struct {
 	token  uint64
 	passed chan struct{}

@@ -8,6 +8,10 @@ import (
 
 // A leader must refuse a write that a quorum has no disk space for. Each server therefore reports its budget: how many
 // more bytes it can store.
+//
+// The ledger keeps a running total of the cost of all entries. It stores each budget as a limit: the total at which
+// that budget is used up. An entry with priority has an overdraft, the bytes by which it may exceed the budgets at the
+// expense of the servers' reserved space.
 
 // measureBytes is how much a leader admits before it measures its own budget again.
 const measureBytes = 256 << 10
@@ -99,7 +103,9 @@ func (l *Ledger) Admits(entryBytes int, overdraft, own int64, voters int, others
 	limit := limits[max(len(limits)-voters/2-1, 0)] // the highest limit that a majority reaches
 	spent := l.appliedCost.Load() + l.pendingCost
 	l.verifiedCost = min(limit, spent+measureBytes)
-	if overdraft > 0 { // reports may be a heartbeat old, and brokers do not expect a refusal
+	// The others' reports may be a heartbeat old. That is too weak a reason to refuse an entry with priority, which
+	// clients such as Kafka brokers expect to succeed.
+	if overdraft > 0 {
 		limit = max(limit, ownLimit)
 	}
 	return spent+Cost(entryBytes) <= limit+overdraft

@@ -2,11 +2,13 @@ package tree
 
 import "strings"
 
-// The hidden entries. Their paths begin with a byte that no znode's path begins with, and no request reaches them.
+// The tree stores its other state as hidden entries beside the znodes. Their paths begin with a byte that no znode's
+// path begins with, so no request reaches them. Each entry has a set of children, which a hidden entry may use as an
+// index of znodes that live elsewhere.
 const (
-	sessionsRoot   = "\x00" // children: sessions, by 8 bytes of id, whose own sets are their ephemerals
+	sessionsRoot   = "\x00" // has a child for each session, named by its 8-byte id; that child indexes its ephemerals
 	propertiesRoot = "\x01" // children: properties, by name
-	reapRoot       = "\x02" // no children of its own: its set is the containers and TTL znodes
+	reapRoot       = "\x02" // indexes the containers and TTL znodes, which the server deletes by itself
 )
 
 // The znodes that are always there.
@@ -50,6 +52,7 @@ func ValidPath(p string) bool {
 				return false
 			}
 			start = i + 1
+		// Control characters, surrogates with the private use area, and everything from the specials on.
 		case c < 0x20, c >= 0x7f && c <= 0x9f, c >= 0xd800 && c <= 0xf8ff, c >= 0xfff0:
 			return false
 		}

@@ -47,6 +47,7 @@ func Fresh(fsys vfs.FS, dir string) (bool, error) {
 	if errors.Is(err, fs.ErrNotExist) {
 		return true, nil
 	}
+	// The lock and the file that reserves disk space are no state either.
 	for _, n := range litter.Without(names) {
 		if n != lockFile && strings.TrimSuffix(n, tempSuffix) != initializeFile && n != reserve.FileName {
 			return false, err
@@ -77,8 +78,8 @@ func Seed(cfg Config, z zab.Zxid, write func(io.Writer) error) (err error) {
 	if err := s.SetVoters(nil); err != nil {
 		return err
 	}
-	// A log that begins with epoch 1, counter 1 passes for a complete history, so the entries after a seed need a later
-	// epoch.
+	// Recovery takes a log that begins with epoch 1, counter 1 for a complete history, which needs no snapshot.
+	// Recording at least epoch 1 here makes the first leader choose a later one.
 	epoch := max(z.Epoch(), 1)
 	return s.SetEpochs(zab.Epochs{Accepted: epoch, Current: epoch, VoterMark: true})
 }

@@ -64,7 +64,7 @@ type Store struct {
 	epochs       zab.Epochs  // as in the epochs file
 	epochStart   zab.Zxid    // the last zxid when the current epoch began, as in the epochs file
 	hasEpochs    atomic.Bool // the epochs file exists
-	repairing    bool        // there is a marker with repairingPrefix
+	repairing    bool        // damaged files were set aside, and no new copy of the history is verified yet
 	damageAtOpen []*Damage   // the damage that Open could work around
 
 	mu struct {
@@ -112,7 +112,7 @@ func Open(cfg Config) (s *Store, rec zab.Recovered, err error) {
 			return s, rec, err
 		}
 	}
-	if s.repairing && rec.HasVoterMark { // a crash interrupted SetEpochs
+	if s.repairing && rec.HasVoterMark { // the new copy was verified, but a crash kept SetEpochs from ending the repair
 		if err := s.finishRepair(); err != nil {
 			return s, rec, err
 		}
@@ -180,7 +180,7 @@ func (s *Store) progress() {
 }
 
 // restoreNewestSnapshot loads the newest readable snapshot, and returns its zxid, or 0 if there is none. It fails
-// unless the log continues that snapshot without a gap.
+// unless the log continues that snapshot without a gap. bases has the zxids of the base markers, ascending.
 func (s *Store) restoreNewestSnapshot(bases []zab.Zxid) (zab.Zxid, error) {
 	zs, err := s.listZxids(snapshotPrefix)
 	if err != nil {

@@ -16,7 +16,8 @@ import (
 
 // This file reads the ensemble's members, and the file myid, which says which member this server is.
 
-// serverIDOfZero is the id of server.0. Some files count from 0, which is not a valid id here.
+// serverIDOfZero is the id that server.0 gets. Apache ZooKeeper allows the id 0 and this server does not, so the
+// highest id stands in for it.
 const serverIDOfZero = membership.ServerIDMax
 
 // addMember applies a key server.N.
@@ -125,7 +126,7 @@ func (f *FileConfig) readDynamic() error {
 // is ignored.
 func (f *FileConfig) isStandalone() bool {
 	_, isSet := f.lines["standaloneEnabled"]
-	enabled := f.Server.Standalone || !isSet
+	enabled := f.Server.Standalone || !isSet // as in Apache ZooKeeper, the default is true
 	return len(f.Members) == 0 || (len(f.Members) == 1 && enabled)
 }
 

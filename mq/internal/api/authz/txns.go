@@ -13,26 +13,31 @@ import (
 )
 
 // The rules for producers' ids and transactions. Each rule takes a request, moves its denied parts as errors into
-// denied, and reports whether the handler is to run. See rule.check.
+// denied, and reports whether the handler is to run. If not, denied is the response.
+//
+// Need returns the error code for a missing permission, or None. permits stores such a code for the whole request, and
+// reports whether it is None. A request that may succeed in part uses removeDenied to take items out, and mergeDenied
+// to add their errors to the handler's response. amend edits that response before it is sent.
 
 func (a *Access) initProducerID(req *kmsg.InitProducerIDRequest, denied *kmsg.InitProducerIDResponse) bool {
 	denied.ProducerEpoch = -1
 	if req.TransactionalID != nil {
 		return permits(&denied.ErrorCode, a.Need(acl.Write, acl.Txn, *req.TransactionalID))
 	}
+	// An idempotent producer needs Write on any one topic (KIP-679), or the older permission on the cluster.
 	writesSomeTopic := a.grants(a.img.ACLs.JudgeSome(a.client, acl.Write, acl.Topic))
 	return writesSomeTopic || permits(&denied.ErrorCode, a.needCluster(acl.IdempotentWrite))
 }
 
 // addPartitionsToTxn adds no partition if one is refused.
 func (a *Access) addPartitionsToTxn(req *kmsg.AddPartitionsToTxnRequest, denied *kmsg.AddPartitionsToTxnResponse) bool {
-	if req.Version >= apimsg.BrokersJoinVersion {
+	if req.Version >= apimsg.BrokersJoinVersion { // only brokers send these versions
 		return permits(&denied.ErrorCode, a.needCluster(acl.ClusterAction))
 	}
-	whole := a.Need(acl.Write, acl.Txn, req.TransactionalID)
-	refused := whole != kerr.None
+	requestCode := a.Need(acl.Write, acl.Txn, req.TransactionalID)
+	refused := requestCode != kerr.None
 	for _, t := range req.Topics {
-		code := cmp.Or(whole, a.Need(acl.Write, acl.Topic, t.Topic))
+		code := cmp.Or(requestCode, a.Need(acl.Write, acl.Topic, t.Topic))
 		if code == kerr.None && topicname.Internal(t.Topic) {
 			code = kerr.TopicAuthorizationFailed
 		}
@@ -59,9 +64,9 @@ func (a *Access) endTxn(req *kmsg.EndTxnRequest, denied *kmsg.EndTxnResponse) bo
 }
 
 func (a *Access) txnOffsetCommit(req *kmsg.TxnOffsetCommitRequest, denied *kmsg.TxnOffsetCommitResponse) bool {
-	whole := cmp.Or(a.Need(acl.Write, acl.Txn, req.TransactionalID), a.Need(acl.Read, acl.Group, req.Group))
+	requestCode := cmp.Or(a.Need(acl.Write, acl.Txn, req.TransactionalID), a.Need(acl.Read, acl.Group, req.Group))
 	denied.Topics = removeDenied(&req.Topics, func(t *kmsg.TxnOffsetCommitRequestTopic) kerr.Code {
-		return cmp.Or(whole, a.needTopic(acl.Read, t.Topic, t.TopicID, apimsg.TxnOffsetsByIDVersion))
+		return cmp.Or(requestCode, a.needTopic(acl.Read, t.Topic, t.TopicID, apimsg.TxnOffsetsByIDVersion))
 	}, func(t *kmsg.TxnOffsetCommitRequestTopic, code int16) kmsg.TxnOffsetCommitResponseTopic {
 		out := kmsg.TxnOffsetCommitResponseTopic{Topic: t.Topic, TopicID: t.TopicID}
 		for _, p := range t.Partitions {
@@ -69,7 +74,7 @@ func (a *Access) txnOffsetCommit(req *kmsg.TxnOffsetCommitRequest, denied *kmsg.
 		}
 		return out
 	})
-	return whole == kerr.None && mergeDenied(a, len(req.Topics), denied, func(r *kmsg.TxnOffsetCommitResponse) *[]kmsg.TxnOffsetCommitResponseTopic { return &r.Topics })
+	return requestCode == kerr.None && mergeDenied(a, len(req.Topics), denied, func(r *kmsg.TxnOffsetCommitResponse) *[]kmsg.TxnOffsetCommitResponseTopic { return &r.Topics })
 }
 
 // writeTxnMarkers admits brokers, and administrators who abort a hanging transaction.

@@ -45,6 +45,7 @@ func (c *Config) reconcileNested() error {
 		c.DataDir = b.DataDir
 		c.FS = cmp.Or(c.FS, b.FS)
 	}
+	// Each condition says that the caller has set the field to a value that the cluster will not use.
 	var o nestedcfg.Overridden
 	o.Note("Broker.BrokerID", b.BrokerID > 0)
 	o.Note("Broker.FS", nestedcfg.Differs(b.FS, c.FS) || (b.FS != nil && c.DataDir == ""))
@@ -97,7 +98,7 @@ func (c *Cluster) config(m *clusterBroker) brokercfg.Config {
 	maps.Copy(cfg.Properties, c.cfg.Broker.Properties)
 	cfg.Network = c.network
 	cfg.Owner = c.owner()
-	if c.hasLoneSession(m.id) {
+	if c.hasLoneSession(m.id) { // an only broker ends together with its only server, so frequent pings would detect nothing
 		cfg.ZookeeperSessionTimeout = loneSessionTimeout
 	}
 
@@ -123,7 +124,7 @@ func (c *Cluster) config(m *clusterBroker) brokercfg.Config {
 	cfg.Seed = c.mu.rng.Uint64()
 	c.mu.Unlock()
 
-	if m.disk != nil {
+	if m.disk != nil { // a disk in memory, which is this broker's alone
 		cfg.DataDir = ""
 		cfg.FS = m.disk
 	} else {
@@ -139,15 +140,16 @@ func (c *Cluster) config(m *clusterBroker) brokercfg.Config {
 	return cfg
 }
 
-// Token returns the token by which a client shows that it ends with the cluster.
+// Token returns a random value. A client sends it to tell the brokers that the client cannot outlive the cluster.
 func (c *Cluster) Token() string { return c.token }
 
-// owner is what the cluster adds to each broker.
+// owner returns what each broker is told about the cluster that runs it.
 func (c *Cluster) owner() brokercfg.Owner {
 	o := brokercfg.Owner{
 		Token: c.token, Cluster: true, Running: c.runningTime, Holds: c.holds,
 		OwnNetwork: c.cfg.Network == nil && c.cfg.Ensemble == nil && c.cfg.Listen == nil,
 	}
+	// Root is set only if "vivarium repair" could read the files of both the brokers and ZooKeeper there.
 	if c.ownsEnsemble && cmp.Or(c.cfg.FS, vfs.OS) == vfs.OS {
 		o.Root = c.cfg.DataDir
 	}
@@ -158,7 +160,8 @@ func (c *Cluster) owner() brokercfg.Owner {
 }
 
 // memoryFull returns why a batch does not fit into MemoryBytesMax, or "". It assumes that every broker stores a copy.
-// The reserve files count as used on the disks but take no memory, so it subtracts them.
+// Each data directory holds back disk space in a reserve file, which counts as used but takes no memory, and so is
+// subtracted.
 func (c *Cluster) memoryFull(batchBytes int) string {
 	reserves := logdir.ReserveBytes * int64(1+len(c.cfg.Broker.ExtraDataDirs))
 	c.mu.Lock()

@@ -33,6 +33,7 @@ func (c *Config) requireBrokerLogin() error {
 		}
 		users := map[string]string{login.User: login.Password}
 		maps.Copy(users, s.SASLUsers)
+		// The broker uses its present password until its next start, so the server must not follow a change of it.
 		s.SASLPassword = jaas.Except(s.SASLPassword, login.User)
 		s.SASLUsers = users
 		owners = []zk.ID{zk.SASLACL(0, login.User).ID}
@@ -53,7 +54,7 @@ func (c *Config) requireBrokerLogin() error {
 	}
 
 	policy := znodeacl.New(client.Chroot, owners...)
-	programAllows := s.MayWrite
+	programAllows := s.MayWrite // the embedding program's own hook, which still applies
 	c.Broker.Znodes = policy
 	s.MayWrite = func(who []zk.ID, perm zk.Perm, path string) bool {
 		return policy.MayWrite(who, perm, path) && (programAllows == nil || programAllows(who, perm, path))
@@ -77,6 +78,7 @@ func identitiesOf(auth zk.Auth, server *zk.Config) (ids []zk.ID, err error) {
 	if authenticate == nil {
 		return nil, nil
 	}
+	// The broker runs beside the server, so it is presented as a local client.
 	names, err := authenticate(zk.AuthPeer{Addr: &net.TCPAddr{IP: net.IPv4(127, 0, 0, 1)}}, auth.Data)
 	for _, name := range names {
 		ids = append(ids, zk.ID{Scheme: auth.Scheme, ID: name})

@@ -81,6 +81,7 @@ const otherRequestBytesMax = 4 << 20
 // reject one, so a retry would fail in the same way.
 func explainOversized(err error, req kmsg.Request, size int) error {
 	oversized := err != nil && size > otherRequestBytesMax && req.Key() != int16(kmsg.Produce)
+	// After a timeout or net.ErrClosed, it was this client that gave up the connection.
 	if !oversized || errors.Is(err, os.ErrDeadlineExceeded) || errors.Is(err, net.ErrClosed) {
 		return err
 	}

@@ -41,6 +41,7 @@ func (s *Set) Clone() *Set { return new(*s) }
 
 // Put replaces the list of a resource.
 func (s *Set) Put(r Resource, l List) {
+	// Update the index for each principal whose entries differ between the old list and the new one.
 	for principal := range hashtrie.Changed(l.byPrincipal, s.List(r).byPrincipal) {
 		resources := hashtrie.Without(hashtrie.Get(s.resourcesByPrincipal, principal), r)
 		if hashtrie.Len(hashtrie.Get(l.byPrincipal, principal)) > 0 {
@@ -78,6 +79,7 @@ func (s *Set) naming(principal *string) iter.Seq[Resource] {
 // Resources returns the resources that may have ACLs which a filter selects, sorted.
 func (s *Set) Resources(f *Filter) []Resource {
 	var found []Resource
+	// An exact name needs no scan: it can only be a literal or a prefixed resource of each type.
 	if f.ResourceName != nil && f.ResourcePatternType != kmsg.ACLResourcePatternTypeMatch {
 		for t := range Types {
 			for _, r := range [...]Resource{{Type(t), Literal, *f.ResourceName}, {Type(t), Prefixed, *f.ResourceName}} {
@@ -129,10 +131,12 @@ func (s *Set) judgePrefix(c Client, op Operation, t Type, prefix string) Verdict
 
 // JudgeSome says whether there can be a resource of a type to which the client may do something (KIP-679).
 func (s *Set) JudgeSome(c Client, op Operation, t Type) Verdict {
+	// The empty prefix selects the ACLs that cover every name. If they allow or deny, that settles it.
 	v := s.judgePrefix(c, op, t, "")
 	if v >= Allowed {
 		return v
 	}
+	// Otherwise look for a resource that is allowed, and that no broader ACL denies.
 	for _, principal := range [...]string{c.Principal, everybody} {
 		for r := range hashtrie.All(hashtrie.Get(s.resourcesByPrincipal, principal)) {
 			if r.Type == t && s.List(r).judge(c, op) == Allowed && s.judgePrefix(c, op, t, r.Name) != Denied {

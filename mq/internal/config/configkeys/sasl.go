@@ -13,6 +13,9 @@ import (
 // This file turns Kafka's sasl.* keys and JAAS login modules into the SASL settings of a listener, and into the login
 // of a broker or client. A key may be set for all listeners, for one, or for one of its mechanisms. A scope finds the
 // most specific one.
+//
+// The type login is a list of parsed JAAS modules, whereas sasl.Login is the credentials made from them. Errors are not
+// returned: Fail and failAt collect them in the File.
 
 // moduleOf maps each supported SASL mechanism to Kafka's login module for it.
 var moduleOf = map[string]string{
@@ -30,6 +33,7 @@ func (f *File) supports(key, mechanism string) bool {
 // ofMechanism returns the scope of a listener's keys for one mechanism, and the mechanism's JAAS modules.
 func (f *File) ofMechanism(l *Listener, mechanism string) (scope, *login) {
 	s := f.ofListener(l)
+	// The prefix "listener.name.NAME.MECHANISM." takes precedence over the listener's.
 	s.prefixes = slices.Insert(s.prefixes, 0, s.prefixes[0]+strings.ToLower(mechanism)+".")
 	key := s.prefixes[0] + "sasl.jaas.config"
 	modules := f.login(key, strings.ToLower(l.Name)+".KafkaServer", "KafkaServer")
@@ -82,6 +86,7 @@ func (f *File) ListenerSASL(l *Listener) *sasl.Config {
 // oauth returns the settings with which the broker validates OAUTHBEARER tokens.
 func (s scope) oauth(modules *login) *sasl.OAuthConfig {
 	const url, handler = "sasl.oauthbearer.jwks.endpoint.url", "sasl.server.callback.handler.class"
+	// A clock skew of 0 becomes -1, because OAuthConfig takes 0 for its default.
 	if s.value(url) != "" {
 		return &sasl.OAuthConfig{
 			JWKSURL: s.value(url), JWKSTLS: s.providerTLS(modules, s.value(url)),
@@ -96,6 +101,7 @@ func (s scope) oauth(modules *login) *sasl.OAuthConfig {
 	if modules.option("", "unsecuredValidatorRequiredScope") != "" {
 		s.warn(s.key("sasl.enabled.mechanisms"), "unsecuredValidatorRequiredScope is not checked: a client that signs nothing can claim any scope")
 	}
+	// Without the issuer's keys, the broker takes Kafka's unsecured tokens.
 	return &sasl.OAuthConfig{Unsigned: true, SubjectClaim: modules.option("", "unsecuredValidatorPrincipalClaimName")}
 }
 
@@ -138,7 +144,7 @@ func (s scope) credentials(mechanism string, modules *login) *sasl.Login {
 		l.Extensions = modules.prefixed(moduleOf[mechanism], "extension_")
 	}
 
-	if option("tokenauth") == "true" {
+	if option("tokenauth") == "true" { // a login by delegation token
 		s.failAt(modules.place, errors.New(noTokens))
 	}
 	if err := l.Validate(); err != nil && len(s.Errors) == 0 {
@@ -161,7 +167,8 @@ func (f *File) SuperUsers() []string {
 	return all
 }
 
-// QuotaWindow returns the period over which rates are measured for quotas.
+// QuotaWindow returns the period over which rates are measured for quotas. It counts only Kafka's complete windows,
+// which are all but the current one.
 func (f *File) QuotaWindow() time.Duration {
 	const size = "quota.window.size.seconds"
 	return Find(size).Duration(max(number(f.Value("quota.window.num"))-1, 1) * number(f.Value(size)))

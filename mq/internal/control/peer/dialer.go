@@ -75,7 +75,7 @@ func (d *Dialer) Dial(ctx context.Context, addr, clientID string, pass int32, by
 	c.plain = plain
 	c.addr = addr
 	c.dial = d.cfg.Network.DialContext
-	c.corr = pass - 1
+	c.corr = pass - 1 // the last correlation id used, so the first request carries pass
 	if d.login != nil {
 		if err := c.LogIn(ctx, d.login); err != nil {
 			return nil, d.failHandshake(plain, addr, err)

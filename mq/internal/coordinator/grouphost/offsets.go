@@ -15,6 +15,13 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/topicname"
 )
 
+// This file passes requests about committed offsets to a group's shard: the state machine of all groups in one
+// partition of __consumer_offsets. askGroups and coordinator.Ask return an error code if the shard cannot take a
+// request. Otherwise their callback gets the reply later.
+//
+// A queue records which dead letters it has sent back (redriven) as the offsets of a consumer group, whose name is the
+// queue's plus share.RedriveSuffix.
+
 // MetadataBytesMax implements backend.Offsets. The offsets that track a queue's dead letters (redriven.go) have longer
 // metadata than others, and a client that copies the cluster must be able to commit them.
 func (g *Host) MetadataBytesMax(name string) int {
@@ -26,8 +33,9 @@ func (g *Host) MetadataBytesMax(name string) int {
 
 // Commit implements backend.Offsets.
 func (g *Host) Commit(c classicgroup.Commit, done func(kerr.Code)) {
+	// Wait for a shard that is loading: librdkafka tries a commit only three times, and then fails with this code.
 	if s, code := g.Shard(c.Group); code == kerr.CoordinatorLoadInProgress {
-		s.AwaitLoad(locate.WaitMax) // librdkafka tries a commit three times, and hands this code to its caller
+		s.AwaitLoad(locate.WaitMax)
 	}
 	code := askGroups(g, c.Group, func(groups *consumergroup.Groups, now int64, token fsm.Token) { groups.Commit(now, token, c) }, done)
 	if code != kerr.None {
@@ -106,9 +114,12 @@ func (g *Host) Delete(ctx context.Context, name string, partitions []classicgrou
 }
 
 // Positions calls keep with each consumer group's position in the given topics, so that the caller does not delete
-// unread records. topics maps names to partition counts. If except names a queue, that queue's positions in its dead
-// letters (redriven.go) are left out, and the result shows only whether another group has a position, not where.
-// covered lists the partitions of __consumer_offsets whose groups were reported.
+// unread records. topics maps names to partition counts. covered lists the partitions of __consumer_offsets whose
+// groups were reported.
+//
+// If except names a queue, its redrive group is not to count. EachPosition does not name the groups, so one arbitrary
+// position is skipped in each partition that the redrive group has. The calls of keep then show only whether another
+// group has a position, not where.
 func (g *Host) Positions(topics map[string]int32, except string, keep func(topic string, index int32, offset int64)) (covered []int32) {
 	for _, s := range g.Shards() {
 		code := s.Do(func(groups *consumergroup.Groups, _ int64) {

@@ -13,6 +13,9 @@ import (
 // deletion is a tombstone. Memory changes only when the record is replicated, so a client never reads an offset that
 // the next coordinator would lack. Groups of other protocols (Keeper) store their offsets here too, but validate their
 // own commits.
+//
+// A request comes with a token, under which its reply is sent, at once or when its write has ended. g.writes has the
+// writes that are not replicated yet.
 
 // OffsetCommit is one offset to commit.
 type OffsetCommit struct {
@@ -127,7 +130,7 @@ func (g *Groups) validateCommit(now int64, c *Commit, inTxn bool) kerr.Code {
 	case inTxn:
 		return e.group.ValidateTxnCommit(c.Member, c.Instance, c.Generation)
 	}
-	defer g.forwardOutput(e)
+	defer g.forwardOutput(e) // pass on any replies and writes that the validation causes
 	return e.group.ValidateCommit(c.Member, c.Instance, c.Generation)
 }
 
@@ -149,7 +152,7 @@ func (g *Groups) applyCommit(c Commit, in *fsm.Txn, offset int64, code kerr.Code
 	if in != nil {
 		t := g.txns[in.Producer]
 		t.writes--
-		g.forgetTxn(in.Producer, t)
+		g.forgetTxn(in.Producer, t) // only if the producer has nothing else in progress
 	}
 }
 
@@ -217,7 +220,7 @@ func (g *Groups) changesInFlight() map[groupPartition]bool {
 	return changing
 }
 
-// commitsInFlight returns the offsets being committed, which a tombstone queued now would follow in the log.
+// commitsInFlight returns the offsets whose commits are not replicated yet.
 func (g *Groups) commitsInFlight() map[groupPartition]bool {
 	out := map[groupPartition]bool{}
 	for _, w := range g.writes {
@@ -247,13 +250,14 @@ func (g *Groups) Delete(now int64, token fsm.Token, name string) {
 	g.writeTombstones(token, name, slices.Compact(old), offsetsAndGroup)
 }
 
-// DeleteOffsets deletes offsets, except in subscribed topics. It returns a code for each; the reply is the group's
-// code.
+// DeleteOffsets deletes offsets, except in subscribed topics. It returns an error code for each partition. The code for
+// the whole request is sent as the reply to token.
 func (g *Groups) DeleteOffsets(now int64, token fsm.Token, name string, partitions []TopicPartition) []kerr.Code {
 	codes := make([]kerr.Code, len(partitions))
 	e := g.find(now, name)
 	code := g.deletable(e)
 	var subscribed map[string]bool
+	// A group with members may still lose the offsets of other topics, provided that its subscriptions are known.
 	if code == kerr.NonEmptyGroup {
 		if topics, known := g.subscribed(e); known {
 			subscribed = topics
@@ -289,7 +293,7 @@ func (g *Groups) deletable(e *entry) kerr.Code {
 	empty := e.group.State() == Empty
 	if k := g.nonClassicGroup(e.name); k != nil {
 		topics, _ := k.Subscribed()
-		empty = topics == nil
+		empty = topics == nil // a Keeper returns nil only if it has no members
 	}
 	if !empty {
 		return kerr.NonEmptyGroup

@@ -103,7 +103,7 @@ func (u *uniformAssignor) rebalancePool(pool *pool) (moved bool) {
 
 	for len(most.members) > 0 {
 		from, to := most.members[0], least.members[0]
-		if u.load[from]-u.load[to] < 2 {
+		if u.load[from]-u.load[to] < 2 { // a move would not narrow the difference
 			break
 		}
 		has := u.assigned[pool][from]

@@ -13,6 +13,11 @@ import (
 //  2. save encodes those records from the current state and queues them. respondWhenSaved delays the reply.
 //  3. Written releases the reply once the records are replicated. After a failure it tells the waiting members to
 //     retry, and marks the keys again.
+//
+// Groups serves three kinds of groups: consumer groups (KIP-848), which this file saves, classic groups (the embedded
+// g.Groups) and share groups (g.shares). An upgrade turns a classic group into a consumer group, and a downgrade does
+// the reverse. A consumer group is stored as several records, of which keyGroup is the main one, with the group's
+// epoch.
 
 // entry is a group and the state of its writes.
 type entry struct {
@@ -220,7 +225,7 @@ func (g *Groups) Written(id uint64, offset int64, code kerr.Code) {
 		g.reply(e.pendingReplies[0].Token, e.pendingReplies[0].Value)
 		e.pendingReplies = e.pendingReplies[1:]
 	}
-	g.downgrade(e)
+	g.downgrade(e) // only if the group is saved, and has just classic members left
 	if e.deleted && e.saved() {
 		delete(g.byName, e.name)
 		if i, ok := g.search(e.name); ok {

@@ -24,6 +24,10 @@ import (
 // A firewall can also make all others refuse one broker. If that broker suspected them all, it would be the only
 // member of every ISR, and nobody could take over from it. So a broker raises one suspicion at a time: the next must
 // wait until the last suspected broker accepts connections again, or has proved dead by not refuting the suspicion.
+//
+// Every broker runs a Controller. It is a candidate between Start and Stop, and role.Active while it is the elected
+// one. An incarnation numbers a broker's registrations. A sick broker is alive, but has a failing disk or failing
+// links.
 
 // refusedDials is how many dials in a row must be refused.
 const refusedDials = 2
@@ -192,7 +196,7 @@ func (c *Controller) recordSuspicion(broker int32, data []byte) error {
 func (c *Controller) brokerChanged(broker int32) {
 	c.failoverDirty = true
 	c.refusedWrites = 0
-	c.out.Watch = c.out.Watch || broker == c.cfg.Broker
+	c.out.Watch = c.out.Watch || broker == c.cfg.Broker // tells the caller to look at Suspected again
 	c.enqueueBroker(broker)
 	c.diagnose()
 }
@@ -217,7 +221,7 @@ func (c *Controller) noteISRRejoins(tp TopicPartition, before, now []int32) {
 func (c *Controller) planFailover() {
 	c.failoverDirty = false
 	c.updateWatched()
-	reading := c.electionReads > 0
+	reading := c.electionReads > 0 // a znode on which the plan depends is being read
 	for b, k := range c.contacts {
 		networkAtFault := c.Suspected() && c.refusesConnections(b)
 		k.refusalsIgnored = k.refusalsIgnored || c.suspected(b) || networkAtFault
@@ -248,7 +252,8 @@ func (c *Controller) planFailover() {
 	}
 }
 
-// isController reports whether a live broker holds /controller, in the session of its current registration.
+// isController reports whether a live broker holds /controller, in the session of its current registration. An entry
+// that Apache Kafka wrote has the epoch -1, and does not count.
 func (c *Controller) isController(b int32) bool {
 	return c.hasController && c.controllerZnode.Epoch >= 0 && c.controllerSession == c.contacts[b].session
 }

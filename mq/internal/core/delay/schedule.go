@@ -18,6 +18,9 @@ import (
 // A round is one pass of delivery. Its Cut, an offset and a time, selects the messages below that offset that are due
 // by that time. Progress has the Cuts of the current round (Round) and of the last finished one (Done), the offset that
 // the round has reached (At), and the offset below which no message waits (Floor).
+//
+// A log can be trimmed only at its start, so one message with a long delay would keep all later records. A round may
+// therefore also move the waiting messages: it appends them again at the log's end.
 
 // Limits bound the memory of a Schedule, and the size of its log.
 type Limits struct {
@@ -36,7 +39,7 @@ type span struct {
 	first, end int64
 	due        int64 // the earliest due time
 	bytes      int64 // their size; 0 if none is left
-	position   int64 // at most the size of the indexed records below first
+	position   int64 // a lower bound of Schedule.indexedBytes when first was indexed
 }
 
 // recordOverhead stands for a record's share of its batch's header and frame.
@@ -138,6 +141,7 @@ func (s *Schedule) WakeAt(now int64) int64 {
 	if s.mustRedate || s.mostlyDelivered() {
 		return now
 	}
+	// A round's time must not be before the last round's. A clock that is far behind is not waited for.
 	if now < s.Done.Time-clockSlack {
 		return s.wakeAt
 	}
@@ -192,7 +196,7 @@ func (s *Schedule) endRound() {
 		s.waitingBytes += t.bytes
 	}
 	s.mustRedate = s.mustRedate && len(s.spans) > 0
-	if s.Floor >= s.Done.End {
+	if s.Floor >= s.Done.End { // no waiting message lies below the cut, so the cut is obsolete
 		s.Done = Cut{}
 	}
 }
@@ -223,6 +227,7 @@ func (s *Schedule) Read(out []Leaving, page *share.Page) []Leaving {
 			continue
 		}
 
+		// A message that only looks overdue, because a slow clock was corrected, goes on waiting.
 		isDue = isDue && !clockSkippedWait(&r.Record, a.Due, s.Round.Time)
 		addedHeaders := s.Cancellations.Headers(r.Offset, a.Topic)
 		addedBytes := batch.SizeOf(nil, nil, addedHeaders) - batch.SizeOf(nil, nil, nil)

@@ -13,6 +13,10 @@ import (
 //  2. After a refusal or a lost response, the caller syncs with ZooKeeper, and reads the state.
 //  3. A newer version settles all earlier writes. If the version is unchanged and an outcome is unknown, the replica
 //     writes the state as it is, which raises the version.
+//
+// The state is the partition's state znode, and r.version its version, or -1 if unknown. A member is a follower as the
+// leader sees it. Its end (the fetch offset) and its incarnation (which registration of its broker has fetched) are -1
+// until it fetches. A sick broker is alive, but has a failing disk or failing links.
 
 // isrWrite tracks the replica's writes at the current version of the partition's state.
 //
@@ -64,7 +68,7 @@ func (r *Replica) proposeState(s zklayout.PartitionState, reason Reason, joins .
 }
 
 // shrinkISR proposes an ISR without the members that have been behind for too long, lack committed records, or are
-// sick.
+// sick. A leader that is sick itself removes nobody while a member can take over.
 func (r *Replica) shrinkISR() {
 	if !r.stateWrites.idle() || r.awaitsHealthySuccessor() {
 		return
@@ -87,6 +91,7 @@ func (r *Replica) shrinkISR() {
 
 	s := r.state.Clone()
 	s.ISR = slices.DeleteFunc(s.ISR, func(b int32) bool { return slices.Contains(out, b) })
+	// Untrusted, the members that may have lost data, is a subset of the ISR.
 	s.Untrusted = slices.DeleteFunc(s.Untrusted, func(b int32) bool { return slices.Contains(out, b) })
 	r.proposeState(s, Shrink)
 }
@@ -101,7 +106,7 @@ func (r *Replica) expandISR(m *member) {
 	if refusedLately { // ZooKeeper may only have been busy, so the leader tries again later
 		return
 	}
-	if slices.Contains(r.state.Damaged, m.broker) { // its fetch may describe the log that it has quarantined since
+	if slices.Contains(r.state.Damaged, m.broker) { // it is under repair, and may have given up the log that it fetched with
 		return
 	}
 	if m.end < max(r.hw, r.role.EpochStart) {
@@ -110,8 +115,10 @@ func (r *Replica) expandISR(m *member) {
 
 	s := r.state.Clone()
 	s.ISR = append(s.ISR, m.broker)
+	// Overruled lists the replicas that may hold acknowledged records which the leader lacks. m now has the leader's
+	// log.
 	s.Overruled = slices.DeleteFunc(s.Overruled, func(b int32) bool { return b == m.broker || r.unassigned(b) })
-	s.LogStart = 0
+	s.LogStart = 0 // left by an election that compared logs, and kept only until the ISR grows
 	r.proposeState(s, Expand, Join{m.broker, m.incarnation})
 }
 
@@ -134,7 +141,7 @@ func (r *Replica) WriteDone(id uint64, outcome zklayout.Outcome) {
 	}
 	switch outcome {
 	case zklayout.Committed:
-		r.SetState(w.write.State, w.write.Version+1) // settles it, now or at the end of a change of the log
+		r.SetState(w.write.State, w.write.Version+1) // calls settle, at once or after a pending change of the log
 	case zklayout.Refused:
 		w.inFlight = false
 		w.unsent = false
@@ -158,7 +165,7 @@ func (r *Replica) ReadDone(ok bool) {
 		return
 	}
 	failedWrite := w.refused || w.unknown
-	if !failedWrite || r.nextVersion > r.version { // a newer state settles the write when it is adopted
+	if !failedWrite || r.nextVersion > r.version { // a newer state waits to be adopted, and will settle the write
 		r.resume()
 		return
 	}
@@ -191,7 +198,7 @@ func (r *Replica) resume() {
 	case Failed:
 		r.leaveISR()
 	default:
-		r.reviewTrust()
+		r.reviewTrust() // leaves the ISR if the log has lost records, for example
 	}
 }
 

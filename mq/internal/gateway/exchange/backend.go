@@ -15,6 +15,9 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/gateway/exchange/topology"
 )
 
+// A Broker is this package's engine for exchanges and queues, whereas "the brokers" are Kafka's. A letter is a message
+// that the gateway publishes by itself: a dead letter, or a delayed message that is due.
+
 // backend is all that a Broker has for the life of one ZooKeeper session. Its state is divided among parts, each of
 // which is handed the other parts and the callbacks that it needs. The backend's own methods are the operations that
 // span several parts, such as deleting a queue.
@@ -25,15 +28,15 @@ type backend struct {
 	cfg      *Settings
 	limits   *gateway.LimitLog
 	counters *counters
-	imported *bool
+	imported *bool // Config.Definitions has been applied
 
 	conns      map[*Connection]struct{}
 	brokersErr error // the result of the last check of the brokers
 
 	budget  *gateway.Budget
 	znodes  *znodeStore
-	catalog *catalog
-	users   *userPool
+	catalog *catalog  // this gateway's copy of the znodes, indexed for routing
+	users   *userPool // the Kafka clients of the users who are logged in
 
 	// These are nil until Open has connected to the brokers.
 	own           *user // the gateway's own login
@@ -41,14 +44,14 @@ type backend struct {
 	rights        *rightsCache
 	quotas        *quotaMeter
 	topics        *topicAdmin
-	topicChecker  *topicChecker
-	slowCounts    *slowCounts
-	peers         *peers
-	forwarder     *forwarder
+	topicChecker  *topicChecker // finds the queues whose topics have lost their settings
+	slowCounts    *slowCounts   // knows whether counting a queue's messages is slow at present
+	peers         *peers        // talks to the other gateways
+	forwarder     *forwarder    // sends messages to the exclusive queues of other gateways
 	letters       *letterRouter
-	brokerLetters *brokerLetters
-	delays        *delayStore
-	sweeper       *sweeper
+	brokerLetters *brokerLetters // the topic of the dead letters that the brokers make
+	delays        *delayStore    // has the brokers keep letters until they are due
+	sweeper       *sweeper       // does the periodic cleanup
 }
 
 func (br *Broker) newBackend() *backend {
@@ -190,7 +193,7 @@ func (b *backend) Close() {
 	b.mu.closed = true
 	for c := range b.conns {
 		for ch := range c.channels {
-			ch.stopLocked() // so that the deliveries count
+			ch.stopLocked() // requeues unacknowledged messages, so that their delivery counts rise
 		}
 	}
 
@@ -203,12 +206,12 @@ func (b *backend) Close() {
 	var closing sync.WaitGroup
 	for _, u := range append(users, b.own) {
 		if u != nil {
-			closing.Go(func() { _ = u.kafka.Close() }) // what its producer still has was never confirmed
+			closing.Go(func() { _ = u.kafka.Close() }) // unsent messages may be dropped: no client got a confirm for them
 		}
 	}
 	closing.Wait()
 	if b.znodes.Client != nil {
-		_ = b.znodes.Client.Close() // otherwise the session expires
+		_ = b.znodes.Client.Close() // if this fails, the session expires by itself
 	}
 }
 
@@ -220,7 +223,7 @@ func (b *backend) watchBrokers() {
 	failedBefore := false // one failed check is no outage: the process may have stood still during it
 	for reached := time.Now(); retry.Sleep(b.ctx, checkPeriod) == nil; {
 		ctx, cancel := context.WithTimeout(b.ctx, stepTimeout)
-		brokersErr := b.auth.findLogins(ctx)
+		brokersErr := b.auth.findLogins(ctx) // asks where the brokers take passwords, which also probes them
 		if brokersErr == nil {
 			brokersErr = b.peers.checkRelay()
 		}

@@ -12,6 +12,14 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/gateway/exchange/topology"
 )
 
+// This file turns rejected and expired messages into dead letters, and hands them to the letterRouter. They come from
+// two places: an item, which is a message that a queue's source holds in memory for its consumers, or a topic to which
+// the Kafka brokers write dead letters of their own. That place, the origin, keeps the message until origin.done is
+// called.
+//
+// A shared queue is a topic with a share group, and item.stored is the locked record. An exclusive queue is only in
+// memory, and item.stored is nil.
+
 // deadLetterItemLocked dead-letters an item, or drops it if the queue has no dead-letter exchange. The next request of
 // c, which may be nil, waits until a drop is saved, but not until a dead letter is routed.
 func (s *source) deadLetterItemLocked(it *item, reason string, c *Connection) {
@@ -20,6 +28,8 @@ func (s *source) deadLetterItemLocked(it *item, reason string, c *Connection) {
 		s.acceptLocked([]*item{it}, c)
 		return
 	}
+	// it.deliveries starts one below the brokers' count, and catches up when a client gets the message. A source that
+	// stops settles the items in s.rejected itself, so that the brokers count those deliveries.
 	reachedClient := it.stored != nil && it.deliveries >= it.stored.Deliveries
 	if reachedClient {
 		s.rejected[it] = struct{}{}
@@ -39,6 +49,7 @@ func (q *queue) deadLetterLocked(original *Message, reason string, from origin) 
 		return
 	}
 
+	// As in RabbitMQ, the letter records its history in the header x-death, and loses its expiration.
 	m := *original
 	p := &m.Properties
 	death := topology.Death{
@@ -55,12 +66,14 @@ func (q *queue) deadLetterLocked(original *Message, reason string, from origin) 
 		m.setHeaders(p.Headers.Without("CC"))
 	}
 
+	// The letter is routed with the rights of the queue's declarer, who needs no right to an exchange that a policy
+	// names.
 	env := envelope{VirtualHost: q.def.VirtualHost, Exchange: m.Exchange, Principal: q.def.Principal, Admitted: o.LettersByPolicy, Origin: q.def.Name}
-	env.Served = from.served
+	env.Served = from.served                                             // the destinations that an earlier attempt has dealt with
 	if o.LettersByPolicy && m.Exchange == "" && o.DeadLetterKey != nil { // the policy alone has chosen the queue
-		env.Principal = ""
+		env.Principal = "" // the gateway's own rights apply
 	}
-	if o.KeepsLetters {
+	if o.KeepsLetters { // the letter waits while it has no route, or its next queue is full
 		env.KeptFor = q.def.ID
 	}
 	q.b.letters.enqueueLocked(&letter{envelope: env, message: &m, origin: from})
@@ -119,6 +132,7 @@ func (b *backend) takeLetterLocked(stored *mq.Message, from origin) {
 
 // awaitRouted waits until a queue's existing dead letters are routed. Routing them needs the queue's znode.
 func (l *brokerLetters) awaitRouted(ctx context.Context, group string) error {
+	// First the brokers must write the letters. Dying counts the messages for which they have yet to do so.
 	err := awaitInfo(ctx, func() (mq.QueueInfo, error) {
 		infos, err := l.own.kafka.Queues(ctx, group)
 		if err != nil {
@@ -134,6 +148,7 @@ func (l *brokerLetters) awaitRouted(ctx context.Context, group string) error {
 	written := time.Now()
 	return withQueue(l.own, ownQueue(l.topic), func(letters *mq.Queue) error {
 		return awaitInfo(ctx, func() (mq.QueueInfo, error) { return letters.Info(ctx) }, func(info mq.QueueInfo) bool {
+			// Other queues keep adding letters. It is enough that the oldest one left was written after this queue's.
 			return info.Unfinished() == 0 || info.Oldest+time.Second < time.Since(written)
 		})
 	})

@@ -20,6 +20,10 @@ import (
 //  2. Ready: clients use the queue.
 //  3. Deleting: deleteQueue removes the bindings, the topics, the group and the znode (queue_delete.go).
 //  4. Deleted: the topics are gone, but the group still has members. A client may declare the name again.
+//
+// A queue has one topic for each level of priority. If it is Marked, each topic has the queue's id in its
+// configuration. To adopt a topic is to use one that existed before the queue. The catalog is this gateway's copy of
+// the znodes. An error with the code InternalError is a failure that may pass, and any other error is a refusal.
 
 // createSharedQuickly is a fast path for createShared, with only two writes to ZooKeeper. It applies if the queue has
 // one topic, all releases read its znode, and nothing of it exists. Otherwise it returns false and no error.
@@ -40,6 +44,7 @@ func (c *Connection) createSharedQuickly(ctx context.Context, def topology.Queue
 	}
 
 	lock := b.znodes.lockOf(topology.QueuesDir, q.znode())
+	// The first write takes the lock, creates the queue's znode, and lists the topic as one of the gateways'.
 	if err := lock.tryAcquire(b.znodes.createOp(topology.QueuesDir, q.znode(), z, zk.Persistent), b.znodes.NoteOp(def.Topic)); err != nil {
 		return false, gateway.Ignore(err, zk.ErrNodeExists)
 	}
@@ -56,7 +61,9 @@ func (c *Connection) createSharedQuickly(ctx context.Context, def topology.Queue
 		return false, q.removeZnodes(ctx)
 	}
 	if err != nil {
-		return false, gateway.Ignore(q.undoCreation(ctx, nil, err), mq.ErrInvalidTopicException) // see twins.go
+		// The brokers refuse a name that differs from another topic's only in dots and underscores. The slow path can
+		// then choose another name.
+		return false, gateway.Ignore(q.undoCreation(ctx, nil, err), mq.ErrInvalidTopicException)
 	}
 	if err := q.declareGroup(ctx); err != nil {
 		return false, q.undoCreation(ctx, q.topics(), err)
@@ -65,7 +72,7 @@ func (c *Connection) createSharedQuickly(ctx context.Context, def topology.Queue
 	if err := lock.release(b.znodes.stateOp(def, topology.Ready)); err != nil {
 		return false, err
 	}
-	return true, b.peers.announce(ctx)
+	return true, b.peers.announce(ctx) // waits until every gateway routes to the queue
 }
 
 // undoCreation deletes a queue that the brokers have refused, and returns the refusal. After any other failure a
@@ -196,21 +203,21 @@ func (c *Connection) createTopics(ctx context.Context, q *queue, existing []stri
 // or repairs the queue's topics. The caller may have taken the lock already.
 func (b *backend) maintainQueue(ctx context.Context, lock *znodeLock, key string) error {
 	return b.catalog.changeUnder(ctx, lock, topology.QueuesDir, key, func(lock *znodeLock, e *entry) error {
-		if e == nil || e.Queue == nil || e.Queue.Topic == "" {
+		if e == nil || e.Queue == nil || e.Queue.Topic == "" { // the queue is gone, or exclusive
 			return nil
 		}
 		def := *e.Queue
 		if def.State != topology.Ready {
 			return b.finishStateChange(ctx, &def)
 		}
-		if def.Closing { // its deleter has lost the lock
+		if def.Closing { // a deletion with if-empty lost the lock while it counted the messages
 			def.Closing = false
 			return b.znodes.setState(def, topology.Ready)
 		}
 		b.mu.Lock()
 		q := b.catalog.queues[def.ID]
 		due := q != nil && q.dueLocked(e, 0)
-		broken := q != nil && q.broken
+		broken := q != nil && q.broken // a topic or the share group is missing, or has other settings
 		b.mu.Unlock()
 		switch {
 		case due && def.Consumed && !def.AutoDelete: // the last consumer has left, so x-expires begins to count

@@ -11,6 +11,11 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/gateway/exchange/topology"
 )
 
+// The sweeper works from the catalog, this gateway's copy of the znodes. A shared queue lives in topics, and an
+// exclusive queue in the memory of its owner's gateway. A source fetches a queue's messages for consumers. A queue is
+// broken if a topic or its share group needs repair. Consumed marks a queue with auto-delete or x-expires that has had
+// a consumer, so that the departure of the last one is noticed.
+
 const (
 	sweepPeriod = 100 * time.Millisecond
 	// tasksMax is how many tasks a sweeper does at a time.
@@ -95,8 +100,8 @@ func (w *sweeper) sweepOnceLocked() {
 	}
 
 	for c := range w.conns {
-		c.timeOutIncomplete()
-		if c.throttled && time.Until(c.user.consumedUntil) <= 0 {
+		c.timeOutIncomplete()                                     // a message of which the client has sent only a part
+		if c.throttled && time.Until(c.user.consumedUntil) <= 0 { // the pause for the user's quota is over
 			c.throttled = false
 			c.dispatchLocked()
 		}
@@ -188,11 +193,12 @@ func (w *sweeper) sweepQueuesLocked() {
 }
 
 // dueLocked reports whether a shared queue with auto-delete or x-expires has lost its last consumer, or expires within
-// some time.
+// the given duration. e is the queue's znode.
 func (q *queue) dueLocked(e *entry, within time.Duration) bool {
 	if (!e.Queue.Consumed && q.options().ExpiresMillis == topology.None) || q.consumersLocked() > 0 {
 		return false
 	}
+	// The znode's age stands for the time since the last use, but is renewed only once in a touchPeriod.
 	life := millis(q.options().ExpiresMillis) + q.touchPeriod()
 	if q.options().DeadLetterExchange != nil {
 		life += expiryLag
@@ -206,7 +212,7 @@ func (w *sweeper) markMaybeDanglingLocked(n znodeName, before topology.Znode) {
 	if n.dir == topology.BindingsDir || n.dir == topology.ExchangesDir {
 		w.maybeDangling[n] = struct{}{}
 	}
-	var id string
+	var id string // of the exchange or queue that the znode held before
 	switch {
 	case before.Binding != nil:
 		w.maybeDangling[znodeName{topology.ExchangesDir, topology.Key(before.Binding.VirtualHost, before.Binding.Source)}] = struct{}{}

@@ -9,17 +9,22 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/storage/logdir"
 )
 
+// A data directory is hung while a call to its disk is overdue. Its condition says why it takes no records: it is full,
+// failing or stalled. Its fault is that condition as reported to the cluster, prolonged if it keeps coming back. An
+// image is a version of the cluster's metadata, which the broker applies to the replicas of all directories together.
+// Times are in ticks.
+
 // diskWatch turns the conditions of the data directories into the fault that the broker reports.
 type diskWatch struct {
 	dirs       *logdir.Set
-	stallTicks int
+	stallTicks int // after how long a call is overdue
 	spawn      func(func())
-	resumed    func() // see Config.DiskResumed
+	resumed    func() // called when one of several directories no longer hangs
 
 	all []disk // in the order of dirs
 	// applyingAt is the tick, plus one, at which the broker began to apply an image. It is 0 between images.
 	applyingAt atomic.Int64
-	// blocksAll says that a stalled directory has held up the applying of an image, which serves all directories.
+	// blocksAll says that a stalled directory has held up an image, and thereby the healthy directories too.
 	blocksAll bool
 }
 
@@ -36,8 +41,8 @@ func (w *diskWatch) check(now int) (changed bool) {
 	anyHung := false
 	for i := range w.all {
 		d := &w.all[i]
-		d.dir = w.dirs.All()[i] // a directory that returns from being offline is a new Dir
-		if d.dir.Tick(w.stallTicks) {
+		d.dir = w.dirs.All()[i]       // a directory that returns from being offline is a new Dir
+		if d.dir.Tick(w.stallTicks) { // a test write is due, which may block
 			w.spawn(d.dir.Test)
 		}
 
@@ -61,7 +66,7 @@ func (w *diskWatch) check(now int) (changed bool) {
 
 // dampedFault returns the fault to report at this tick. A fault that has ended only recently is still reported.
 func (d *disk) dampedFault(now int) (fault zklayout.DiskFault) {
-	if d.dir.Failure() == nil { // the replicas of an offline directory have left their ISRs
+	if d.dir.Failure() == nil { // an offline directory needs no report: its replicas have left their ISRs
 		fault = d.dir.Condition()
 	}
 	sick := d.damper.Observe(now, fault != "")

@@ -21,7 +21,7 @@ type effects struct {
 	write             *replicastate.StateWrite
 	readState         bool
 	roleChanged       bool
-	suspensionChanged bool // a suspension has begun or ended
+	suspensionChanged bool // a leader that may have been replaced has begun or ceased to refuse clients
 	watermarkMoved    bool // the high watermark has moved
 	markDirty         bool // the replica follows, and its fetch position may have changed
 }
@@ -67,14 +67,14 @@ func (p *Replica) drainLocked() effects {
 	switch {
 	case stateChanged: // a follower may have left the ISR, for example
 		p.wakeAllLocked()
-	case fx.watermarkMoved && p.mu.followersServeReads:
+	case fx.watermarkMoved && p.mu.followersServeReads: // their consumers need the new high watermark at once
 		p.wakeAllLocked()
 	case fx.watermarkMoved:
 		p.wakeConsumersLocked()
 	}
 
 	fx.markDirty = p.mu.core.Role().Kind == replicastate.Follower
-	if !p.mu.behind && p.mu.core.Behind() {
+	if !p.mu.behind && p.mu.core.Behind() { // the core now needs ticks, as for timing a lagging follower
 		p.mu.behind = true
 		p.shared.behind.Add(p)
 	}
@@ -110,7 +110,7 @@ func (p *Replica) queueAckLocked(epoch int32, end int64, acks int16, w ackWaiter
 	token := p.mu.lastAckToken
 	p.mu.acks[token] = w
 	switch acks {
-	case acksOwn:
+	case acksOwn: // the broker's own write: like acks=all, but it waits on if the ISR gets too small
 		p.mu.core.WaitReplicated(epoch, end, token)
 	case acksAll:
 		p.mu.core.WaitAll(epoch, end, token)

@@ -27,6 +27,10 @@ import (
 //
 // The files are copied because a second replica that fetched from the first, as in Kafka, would lose the producers of
 // deleted batches.
+//
+// Each directory durably records the stage of its copy. The source and the target go through (current, future) while
+// the copy grows, (current, ready) when it is complete, (obsolete, ready), from which on a restart takes the target,
+// and (obsolete, current). Dir.Staged lists the copies that are not current.
 
 // moveRatePeriod is how soon a throttled move notices that the rate has changed.
 const moveRatePeriod = 200 * time.Millisecond
@@ -37,8 +41,8 @@ type mover struct {
 	replicas   *registry
 	watermarks *watermarkFiles
 	repairing  func(logdir.Key) bool
-	reportSoon func() // wakes offlineReporter
-	applySoon  func() // wakes Host.run
+	reportSoon func() // has the offline replicas reported again
+	applySoon  func() // has the host apply the metadata again
 
 	wake chan struct{} // wakes run
 	// lock is held while a move is requested, committed or cleaned up. It is a channel because it is held across I/O.
@@ -114,7 +118,7 @@ func (ms *mover) moveTo(p *Replica, to *logdir.Dir) error {
 		return nil
 	}
 
-	if ms.replicas.byKey(p.key) != p {
+	if ms.replicas.byKey(p.key) != p { // the replica was removed or replaced meanwhile
 		return kerr.ErrClosed
 	}
 	if err := to.SetStage(p.key, logdir.StageFuture); err != nil {
@@ -135,6 +139,7 @@ func (ms *mover) resume() {
 			if s == logdir.StageObsolete || !elsewhere || ms.of(key) != nil {
 				continue
 			}
+			// A copy that was ready goes back to future, because transfer starts it over.
 			if s == logdir.StageFuture || d.SetStage(key, logdir.StageFuture) == nil {
 				ms.add(&dirMove{p: p, to: d})
 			}
@@ -243,8 +248,8 @@ func (s moveSteps) Copied(piece int, size, end int64) error { return s.copied(pi
 
 func (s moveSteps) Commit() error { return s.commit() }
 
-// copied records that a move has copied another piece bytes, and sleeps for as long as they take at the throttled rate.
-// It sleeps in steps of moveRatePeriod, and reads the rate again after each.
+// copied records a move's progress after a piece of the given size in bytes, and sleeps for as long as that piece takes
+// at the throttled rate. It sleeps in steps of moveRatePeriod, and reads the rate again after each.
 func (ms *mover) copied(m *dirMove, piece int, size, end int64) error {
 	m.size.Store(size)
 	m.end.Store(end)

@@ -22,6 +22,9 @@ import (
 //  1. writeState sends a write that is conditional on the znode's version.
 //  2. If the write is refused or its response is lost, the core asks for a read.
 //  3. The stateReader syncs with ZooKeeper's leader, reads the state, and passes it to the core.
+//
+// The core is the replica's state machine, replicastate.Replica. withCore calls it under the replica's mutex.
+// withRoleApplied also locks the log, to apply a new role to it.
 
 // writeState starts a conditional write of the partition's state.
 func (p *Replica) writeState(w *replicastate.StateWrite) {
@@ -34,6 +37,8 @@ func (p *Replica) writeState(w *replicastate.StateWrite) {
 	id := w.ID
 	p.shared.log.Debug("partition state", "topic", p.topic, "partition", p.key.Index, "reason", w.Reason, "isr", w.State.ISR, "version", w.Version)
 	ops := replicastate.StateOps(p.topic, p.key.Topic, p.key.Index, w.State, w.Version, w.Joins)
+	// This ISR results from the replicas comparing their logs to find the best. A broker that is no longer assigned may
+	// have deleted its log since, so the write must check the assignment too.
 	if w.Reason.ChoosesISR() {
 		check, assigned := p.assignmentCheck(w.State.ISR)
 		if !assigned {
@@ -45,7 +50,7 @@ func (p *Replica) writeState(w *replicastate.StateWrite) {
 
 	session.ZK.GoMulti(session.Context(), func(_ []zk.OpResult, err error) {
 		if zksession.OutcomeOf(err) != zklayout.Refused {
-			p.logComparison(w)
+			p.logComparison(w) // does nothing unless the write results from such a comparison
 		}
 		p.withCore(func(c *replicastate.Replica) { c.WriteDone(id, zksession.OutcomeOf(err)) })
 	}, zksession.Ops(p.shared.cfg, ops)...)
@@ -139,7 +144,7 @@ func (p *Replica) readLater() {
 
 // applyState passes the partition's state in the image to the core.
 func (p *Replica) applyState(mp *metadata.Partition) {
-	if mp.Version < 0 {
+	if mp.Version < 0 { // the state znode does not exist yet
 		return
 	}
 	p.withRoleApplied(func(c *replicastate.Replica) { c.SetState(mp.State, mp.Version) })

@@ -22,7 +22,7 @@ import (
 type Status struct {
 	Closed            bool
 	Retains, Compacts bool  // whether cleanup.policy includes delete, and compact
-	Thins             bool  // see brokercfg.TopicSettings
+	Thins             bool  // records that all queues have finished are removed from the middle of the log too
 	FlushMillis       int64 // flush.ms, or 0
 	HighWatermark     int64
 }
@@ -109,12 +109,12 @@ func New(ctx context.Context, cfg Config) *Scheduler {
 // Start starts the scheduler's goroutines in wg.
 func (s *Scheduler) Start(wg *spawn.Group) {
 	wg.Go(s.run)
-	wg.Go(s.expire)
-	wg.Go(s.settleLogs)
-	wg.Go(s.retainGrown)
-	wg.Go(s.eraser.run)
-	wg.Go(s.flush)
-	wg.Go(s.thinLogs)
+	wg.Go(s.expire)      // forgets idle producers
+	wg.Go(s.settleLogs)  // bounds what a start after a kill has to read
+	wg.Go(s.retainGrown) // applies retention to fast-growing logs between the regular checks
+	wg.Go(s.eraser.run)  // removes the bytes of deleted records from the files
+	wg.Go(s.flush)       // applies flush.ms
+	wg.Go(s.thinLogs)    // removes the records that all queues have finished
 	if s.cfg.Broker.LogCleanerEnable {
 		wg.Go(s.compactor.run)
 	}

@@ -28,6 +28,10 @@ import (
 //  1. plan reads the broker's own files, the journal and all partitions, and changes nothing.
 //  2. apply writes the report, and repairs the partitions and then the journal.
 //  3. apply leaves a consent for the changes that only a starting broker can make in ZooKeeper.
+//
+// The journal is the log in which package packfs keeps small partitions together. A salvage is the plan for keeping
+// what is intact of one partition. A consent is a file that records what the operator, by running the repair, has
+// allowed the next start to do.
 
 // reportFile holds a repair's Damage and Lost. It lies beside the copies of the original files.
 const reportFile = "report.txt"
@@ -104,6 +108,7 @@ func repairBroker(ctx context.Context, disk vfs.FS, dir string, mode Mode, p pro
 	r.names = logdir.TopicNames(disk, dir)
 	r.earlierConsent = logdir.ReadConsent(disk, dir)
 	r.consent = r.earlierConsent
+	// stagesFile records the moves of replicas between data directories.
 	r.mayHaveMoved = !r.endedCleanly && slices.Contains(names, stagesFile)
 	if err := r.plan(); err != nil || !apply || len(r.Damage) == 0 {
 		return r.Report, err
@@ -179,7 +184,7 @@ func (r *repair) plan() error {
 			continue
 		case len(s.Damage) == 0:
 			continue
-		case cfg.FS == r.disk:
+		case cfg.FS == r.disk: // a partition in the journal has a file system in memory instead
 			r.diskSalvages[key] = s
 		default:
 			r.journalSalvages = append(r.journalSalvages, s)
@@ -206,6 +211,7 @@ func (r *repair) planOwnFiles() error {
 		r.Left = append(r.Left, fmt.Sprintf("%v; only the broker can mend this file, with the cluster's help: start it", err))
 	}
 
+	// The set-aside files hold records that are no longer in any log, so a damaged one can be discarded.
 	names, err := r.disk.ReadDir(r.path(setAsideDir))
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return err
@@ -244,7 +250,7 @@ func (r *repair) label(key logdir.Key) string {
 
 func (r *repair) describe(key logdir.Key, s *partition.Salvage) {
 	label := r.label(key)
-	lines := len(r.Lost)
+	lostBefore := len(r.Lost)
 	for _, line := range s.Damage {
 		r.Damage = append(r.Damage, label+": "+line)
 	}
@@ -257,7 +263,7 @@ func (r *repair) describe(key logdir.Key, s *partition.Salvage) {
 	for _, txn := range s.Aborted {
 		r.Lost = append(r.Lost, fmt.Sprintf("%s: the outcome of transactions within offsets %d-%d; they count as aborted", label, txn.From, txn.End-1))
 	}
-	if consequence := consequences[r.names[key.Topic]]; consequence != "" && len(r.Lost) > lines {
+	if consequence := consequences[r.names[key.Topic]]; consequence != "" && len(r.Lost) > lostBefore {
 		r.Lost = append(r.Lost, label+": "+consequence)
 	}
 }

@@ -16,6 +16,13 @@ import (
 	"github.com/vivarium-go/vivarium/wal/vfs"
 )
 
+// Most methods here have two branches. If lockIfPacked succeeds (it accepts a nil Dir), the call works on the directory
+// in memory, and unlockAndTrim then shortens the journal if that is due. Otherwise the call goes to the disk, and
+// noteDiskChange remembers that the parent, which is the root or a topic's directory, needs a sync.
+//
+// Unpacking moves a directory to the disk, and writes Config.MarkerFile last. So that file shows that a directory on
+// the disk is complete.
+
 // FS overlays a disk with packed directories, which exist only in memory and in a journal. Each call goes to the packed
 // directory that its path lies in, or else to the disk. Everything below the root must be changed through the FS.
 type FS struct {
@@ -29,7 +36,8 @@ type FS struct {
 	bytes       atomic.Int64 // of all packed directories
 	rewriting   atomic.Bool  // a goroutine is rewriting the journal; only one may
 	hasDeadData atomic.Bool  // the journal may hold data that no file has any more
-	// erasures counts the calls of NoteErasure since the last rewrite, and lastErasures those that led to it.
+	// erasures counts the deletions of data that were announced since the journal's last rewrite, and lastErasures
+	// those that led to that rewrite.
 	erasures, lastErasures atomic.Int64
 	retryTrimAtBytes       atomic.Int64 // after a failed trim: the journal size at which to retry
 
@@ -67,7 +75,7 @@ func (f *FS) locate(name string) place {
 
 	at := place{name: below[1:], depth: strings.Count(below, "/"), inside: "."}
 	dir := at.name
-	if at.depth > depthDir {
+	if at.depth > depthDir { // split topic/partition/inside
 		_, rest, _ := strings.Cut(dir, "/")
 		_, at.inside, _ = strings.Cut(rest, "/")
 		dir = dir[:len(dir)-len(at.inside)-1]

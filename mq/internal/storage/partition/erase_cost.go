@@ -10,8 +10,8 @@ const (
 	costPerSegment       = 128 // in the manifests
 )
 
-// Cost estimates by how many bytes the writes that follow a deletion up to an offset exceed the deleted bytes. It reads
-// no records.
+// Cost estimates the net cost of deleting the records below offset: the bytes written minus the bytes freed, and at
+// least 0. It reads no records.
 func (er *Eraser) Cost(offset int64) int64 {
 	l, err := er.store.wal()
 	if err != nil {
@@ -34,10 +34,10 @@ func (er *Eraser) Cost(offset int64) int64 {
 			continue
 		}
 
-		// The segment's records are taken to be equally large.
+		// deleted and copied are fractions of the segment, whose records are taken to be equally large.
 		deleted := float64(min(offset, end)-first) / float64(end-first)
 		copied := 1 - deleted
-		if int64(s.First) < start { // its bytes may be stubs, which stay
+		if int64(s.First) < start { // an earlier deletion may have left mostly stubs here, so expect no net gain
 			deleted = min(deleted, copied)
 		}
 		cost += int64(float64(s.Bytes) * (copied - deleted))
@@ -45,7 +45,7 @@ func (er *Eraser) Cost(offset int64) int64 {
 	return max(cost, 0)
 }
 
-// stateCost returns the part of Cost that depends on the size of the state.
+// stateCost returns the part of Cost that grows with the log's producers, time index and aborted transactions.
 func (er *Eraser) stateCost() int64 {
 	er.live.mu.Lock()
 	defer er.live.mu.Unlock()
@@ -55,7 +55,7 @@ func (er *Eraser) stateCost() int64 {
 	for _, p := range st.producers {
 		batches := max(p.batchCount, 1)
 		if p.epoch > 0 { // the batches of earlier epochs leave stubs too
-			batches = windowLen
+			batches = windowLen // the most batches that a log remembers of a producer
 		}
 		cost += int64(batches) * costPerProducerBatch
 	}
@@ -67,7 +67,7 @@ func (er *Eraser) stateCost() int64 {
 func (er *Eraser) leaveJournalIfCostly() error {
 	er.store.changeMu.lock()
 	defer er.store.changeMu.unlock()
-	packed := er.store.packed.Load()
+	packed := er.store.packed.Load() // nil if the log has its own files; NoteErasure then returns false
 	if err := er.store.usable(); err != nil || !packed.NoteErasure() {
 		return err
 	}

@@ -20,6 +20,10 @@ import (
 //  1. producersBelow extracts the producers as of the log start. A leader sends them to a follower that starts over.
 //  2. saveInherited stores them before the log is truncated or emptied.
 //  3. A replay calls inherit when it reaches that offset.
+//
+// A replay rebuilds the log's state by reading its batches. Of each producer the state keeps the latest batches, oldest
+// first, in window[:batchCount], each with its first sequence number (First) and its offsets [Base, End). It also keeps
+// the offsets of the last transaction marker and of the open transaction's start, or -1.
 
 const (
 	inheritedFile  = "producers"
@@ -39,7 +43,7 @@ type inherited struct {
 func (s *state) producersBelow(offset int64) inherited {
 	out := inherited{offset, map[int64]*producer{}}
 	for id, p := range s.producers {
-		q := *p
+		q := *p // p, without what happened at offset or later
 		for q.batchCount > 0 && q.window[q.batchCount-1].End > offset {
 			q.batchCount--
 			q.window[q.batchCount] = sequenceRange{}
@@ -55,8 +59,8 @@ func (s *state) producersBelow(offset int64) inherited {
 			q.lastTimestamp = q.window[q.batchCount-1].Timestamp
 		}
 
-		// A known producer without batches must start at sequence 0. One that is past 0 is left out, so that any
-		// sequence is accepted.
+		// The log expects sequence 0 from a known producer without batches. If the producer's batches below offset have
+		// merely dropped out of the window, it is left out instead, so that any sequence is accepted.
 		forgotten := q.batchCount == 0 && p.batchCount > 0 && p.window[0].First != 0
 		hasHistory := q.batchCount > 0 || q.markerOffset >= 0 || q.txnStart >= 0
 		if hasHistory && !forgotten {

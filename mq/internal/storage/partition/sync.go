@@ -18,7 +18,7 @@ func (q *pendingSyncs) pop() (end int64) {
 	if n := len(q.ends); q.head == n {
 		q.ends = q.ends[:0]
 		q.head = 0
-	} else if q.head > 64 && q.head > n/2 {
+	} else if q.head > 64 && q.head > n/2 { // mostly popped entries, and enough to be worth a copy
 		q.ends = q.ends[:copy(q.ends, q.ends[q.head:])]
 		q.head = 0
 	}
@@ -37,14 +37,14 @@ func (p *Partition) requestSync() error {
 	p.store.changeMu.lock()
 	defer p.store.changeMu.unlock()
 	l := p.store.log.Load()
-	if l == nil || p.store.isClosed() {
+	if l == nil || p.store.isClosed() { // the wal is opened only when it is first needed
 		return nil
 	}
 
 	p.live.mu.Lock()
 	p.pendingSyncs.push(p.live.leo.Load())
 	p.live.mu.Unlock()
-	l.SyncAsync(p.onSynced)
+	l.SyncAsync(p.onSynced) // onSynced is p.synced, bound once to save allocations
 	return nil
 }
 
@@ -76,14 +76,15 @@ func (p *Partition) Flush() error {
 	if err := p.store.usable(); err != nil {
 		return err
 	}
-	if err := l.Sync(); err != nil && !p.store.interrupted(err) { // a move has synced it
+	if err := l.Sync(); err != nil && !p.store.interrupted(err) { // a move to another directory syncs the log itself
 		return p.store.fail(err)
 	}
 	return nil
 }
 
-// advanceRelaxed advances SyncedEnd to end without a sync, if the topic relaxes flush (flush.messages above 1). It does
-// nothing while the next process would not find the newest segment: the append has then asked the wal to call synced.
+// advanceRelaxed advances SyncedEnd to end without a sync, if the topic relaxes flush (flush.messages above 1). The
+// records must still survive a kill of the process, which Kept reports. They would not just after a roll, until the
+// wal's manifest lists the new segment. In that case the append has requested a sync, and synced advances SyncedEnd.
 func (p *Partition) advanceRelaxed(s *Settings, end int64) {
 	if l := p.store.log.Load(); s.durable() || (l != nil && !l.Kept()) {
 		return

@@ -47,7 +47,7 @@ func (all *scans) add(s scan) {
 }
 
 // mergeShortest merges the two neighbouring scans that span the fewest offsets, and keeps the lower generation. If a
-// gap lies between them, it drops the first scan instead.
+// gap lies between them, it drops the first scan instead. Both are safe: they only understate what was checked.
 func (all *scans) mergeShortest() {
 	list, best := *all, 0
 	for i := range len(list) - 1 {

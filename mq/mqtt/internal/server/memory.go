@@ -13,6 +13,10 @@ import (
 	"github.com/vivarium-go/vivarium/mq/mqtt/internal/session"
 )
 
+// This file bounds the memory that clients can make the gateway hold. A gateway.Budget only counts estimated bytes,
+// which each connection takes through its account. Long-lived things, such as connections and subscriptions, may fill
+// 7/8 of a budget. The rest stays free for packets.
+
 // memoryParts is how the gateway divides MemoryBytesMax, in bytes. Each use of memory has its own part, so that it
 // cannot starve another. The part for retained messages is RetainedBytesMax.
 type memoryParts struct {
@@ -28,7 +32,7 @@ type memoryParts struct {
 	stored int
 }
 
-// memoryParts divides the memory of a Config whose other limits have their defaults.
+// memoryParts divides the memory. The defaults of the Config's other limits must have been filled in.
 func (c *Config) memoryParts() memoryParts {
 	total := cmp.Or(c.MemoryBytesMax, c.RetainedBytesMax+1<<30)
 	rest := total - c.RetainedBytesMax
@@ -39,7 +43,7 @@ func (c *Config) memoryParts() memoryParts {
 
 	if c.MemoryBytesMax == 0 { // the default grows, so that ConnectionsMax clients with TLS and WebSockets fit
 		const bytesEach = (connectionBytes + gateway.UsualTransportBytes) * 8 / 7 // Grant fills only 7/8 of a budget
-		needed := min(c.ConnectionsMax, math.MaxInt/4/bytesEach) * bytesEach
+		needed := min(c.ConnectionsMax, math.MaxInt/4/bytesEach) * bytesEach      // min prevents an overflow
 		more := max(needed-parts.connections, 0)
 		parts.connections += more
 		parts.total += more
@@ -119,7 +123,7 @@ func (c *conn) reservePacket(size int) error {
 	}
 	c.packetBytes = packetCopies * size
 	c.b.largePackets.Add(1)
-	c.renewKeepAlive()
+	c.renewKeepAlive() // the wait was not the client's fault
 
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -158,7 +162,7 @@ func (c *conn) timeOutPacket() {
 func (b *backend) reclaimMemory() {
 	for retry.Sleep(b.ctx, reclaimPeriod) == nil {
 		crowded := b.queues.bytes.Load() > b.queues.bytesMax/4
-		starving := b.queues.starving.Swap(false)
+		starving := b.queues.starving.Swap(false) // some client's next message may not have fitted
 		if !crowded && !starving && b.largePackets.Load() == 0 {
 			continue
 		}
@@ -166,9 +170,9 @@ func (b *backend) reclaimMemory() {
 		for _, c := range b.conns() {
 			c.timeOutPacket()
 			if crowded {
-				b.feed.shed(c)
+				b.feed.shed(c) // frees the queue of a client that has stopped reading; its messages are replayed later
 			}
-			c.checkQueue()
+			c.checkQueue() // resumes a starved client, or disconnects a stalled one that holds too much
 		}
 		if b.queues.pressure() != pressureNone {
 			b.g.reachedMemory("", queuesPart)

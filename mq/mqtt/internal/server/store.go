@@ -15,12 +15,12 @@ import (
 
 // The directories under the root znode. mq/mqtt/DESIGN.md has their formats.
 const (
-	clientsDir  = "clients"
-	fencesDir   = "fences"
-	sessionsDir = "sessions"
-	progressDir = "progress"
-	sharesDir   = "shares"
-	routesDir   = "routes"
+	clientsDir  = "clients"  // an ephemeral for each connected client
+	fencesDir   = "fences"   // ephemerals that are part of the sessions' locks
+	sessionsDir = "sessions" // the stored sessions
+	progressDir = "progress" // the offsets and packets in flight of large sessions
+	sharesDir   = "shares"   // the shared subscriptions
+	routesDir   = "routes"   // where each Kafka topic ended when a gateway first read it
 )
 
 // errUnreadable wraps the failure to decode a session, which a later release may have written.
@@ -42,6 +42,7 @@ func (s *store) session(ctx context.Context, name string) (*session.State, error
 		return nil, err
 	}
 
+	// A large session keeps its often-changing part in a second znode, so that saving it stays cheap.
 	if state != nil && state.Progress != "" {
 		progress, _, err := s.readState(ctx, s.Path(progressDir, state.Progress))
 		if err != nil {

@@ -8,6 +8,10 @@ import (
 	"strconv"
 )
 
+// This file defines the stored form of an MQTT session. The messages stay in Kafka topics, here called logs, and a
+// session has only positions in them. QoS 2 saves a session for every message, which is costly with many subscriptions.
+// Such a session is split: its progress, the offsets and packets in flight, goes to a small znode of its own.
+
 // The versions of a State's encoding. A new field that older releases may drop needs no new format.
 const (
 	formatWhole = 1
@@ -153,7 +157,7 @@ type State struct {
 	// Next holds the first offsets that are neither acknowledged nor in Sent.
 	Next   Offsets `json:"next,omitempty"`
 	Sent   []Sent  `json:"sent,omitempty"`
-	LastID uint16  `json:"lastID,omitempty"`
+	LastID uint16  `json:"lastID,omitempty"` // the packet id that was used last
 	// Received holds the publications of QoS 2 that await PUBREL. One with a sequence id may not be in its log yet.
 	Received map[uint16]*SequenceID `json:"received,omitempty"`
 	// Cluster is the id of the cluster that took those publications. A restore from a backup makes another cluster.
@@ -232,7 +236,8 @@ func (s *State) after(seconds uint32) int64 {
 	return s.Left + 1000*int64(seconds)
 }
 
-// Due returns when the will of a client that has left is to be sent or, without a will, when its session expires.
+// Due returns when the will of a client that has left is to be sent or, without a will, when its session expires. It
+// returns 0, meaning at once, if no departure is recorded yet, or if the sending of the will has begun.
 func (s *State) Due() int64 {
 	willBegun := s.Will != nil && (s.Will.SequenceID != nil || s.Will.Written > 0)
 	switch {

@@ -16,6 +16,9 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/gateway/exchange/topology"
 )
 
+// This file decodes the JSON of RabbitMQ's definitions export, and converts arguments into AMQP field tables. An error
+// names its place in the file, such as "queues[3].arguments".
+
 // document is the top level of a file. The lists are decoded entry by entry, so that an error can name the index.
 type document struct {
 	Vhosts, Policies, Exchanges, Queues, Bindings, Parameters, Users, Permissions []json.RawMessage
@@ -75,7 +78,8 @@ type parameterEntry struct {
 	Name      string `json:"name"`
 }
 
-// decodeDocument takes a file as an editor or a shell may have saved it.
+// decodeDocument decodes a file's top level. properties.Decode first undoes the text encoding that an editor or a shell
+// may have chosen.
 func decodeDocument(data []byte) (doc document, _ error) {
 	text, err := properties.Decode(data)
 	if err != nil {
