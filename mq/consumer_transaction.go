@@ -18,6 +18,10 @@ import (
 //  2. commitIn adds the positions to the transaction, and holds up other commits until the transaction ends.
 //  3. leaveTransaction keeps the positions after a commit, and rewinds them after an abort. If the outcome is unknown,
 //     it reloads them from the coordinator.
+//
+// A record is yielded once the consumer has handed it to the application. Each partition has three offsets: position
+// follows the last yielded record, consumedOffset is what an ordinary Commit would commit, and txnRewindOffset is where
+// an abort rewinds to (negative until the partition's start is known).
 
 // yieldedSinceCommit reports whether an abort would yield records of the partition again. The consumer's mutex is held.
 func (pp *consumerPartition) yieldedSinceCommit() bool {
@@ -49,7 +53,7 @@ func (c *Consumer) commitIn(ctx context.Context, tx *Transaction) error {
 		return err
 	}
 
-	generation, member := c.group.membership() // before the offsets, as in commit
+	generation, member := c.group.membership() // before the offsets, which must not be committed in a later generation
 	c.mu.Lock()
 	c.txn.holdsCommitLock = true
 	if c.txn.lostPartitions || !c.mayCommitAs(generation) {
@@ -98,9 +102,9 @@ func (tx *Transaction) addOffsets(group string) error {
 	}
 
 	tx.mu.Lock()
-	tx.mu.mayBeAtCoordinator = true
+	tx.mu.mayBeAtCoordinator = true // from now on the transaction needs an EndTxn
 	tx.mu.Unlock()
-	if tx.joinsImplicitly {
+	if tx.joinsImplicitly { // with KIP-890, TxnOffsetCommit itself adds the group
 		return nil
 	}
 	req := kmsg.NewPtrAddOffsetsToTxnRequest()
@@ -246,13 +250,16 @@ func (c *Consumer) resumeAt(committed map[TopicPartition]CommittedOffset, ids to
 		pp.txnOutcomeUnknown = false
 
 		start, found := committed[pp.tp]
-		stillOutOfRange := pp.uncommittedReset.Offset >= 0 && start.Offset == pp.committed.Offset // it made the consumer reset
+		// uncommittedReset is where the consumer went after an offset was out of range, until that is committed. If the
+		// group still has the old offset, going back to it would be out of range again.
+		stillOutOfRange := pp.uncommittedReset.Offset >= 0 && start.Offset == pp.committed.Offset
+		// ids.match rules out an offset that belongs to another topic of the same name.
 		if found && ids.match(pp) && !stillOutOfRange {
 			pp.committed = start
 			pp.uncommittedReset = noOffset
 		} else {
 			start = CommittedOffset{Offset: pp.txnRewindOffset, LeaderEpoch: unknownEpoch}
-			wake.Up(c.resetResolved)
+			wake.Up(c.resetResolved) // a reset may still have to be committed
 		}
 
 		if pp.seekCount == seekCount { // else the caller's Seek takes precedence

@@ -14,6 +14,10 @@ import (
 //
 // A failed batch that had a sequence number leaves a gap, after which the broker would refuse every later batch. The
 // partition then bumps its producer epoch, which starts a new sequence.
+//
+// A partition keeps its batches in two lists: queue has those that wait to be sent, or sent again, and sent has those
+// that are in flight or have just failed. After a failure the partition is recovering, and sends nothing, until no
+// request is in flight. A sink sends the batches for one broker.
 
 // failSentLocked removes sent[i] and fails it.
 func (pp *producerPartition) failSentLocked(i int, err error) {
@@ -111,7 +115,7 @@ func (pp *producerPartition) expire(now time.Time) {
 		})
 	}
 
-	if sentExpired && pp.pid >= 0 {
+	if sentExpired && pp.pid >= 0 { // without a producer id there is no sequence to restart
 		pp.needsEpochBump = false
 		pp.bumpEpochLocked()
 	}

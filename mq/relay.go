@@ -45,9 +45,9 @@ type Relay struct {
 	cancel     context.CancelFunc
 	wake       chan struct{}  // for run
 	wg         sync.WaitGroup // run, and the subscriptions
-	handlers   callback
+	handlers   callback       // tracks the subscriptions' handlers, so that Close can tell when one calls it
 	closing    closeState
-	requesters requesters
+	requesters requesters // the calls of Request and Flush that wait for replies, by id
 
 	mu struct {
 		sync.Mutex
@@ -109,12 +109,12 @@ func (r *Relay) Flush(ctx context.Context) error {
 		r.mu.Unlock()
 		err = r.storeError(fallback.Flush(ctx))
 	} else {
-		w := newRequester()
+		waiter := newRequester()
 		confirmed := false
-		defer r.requesters.unregister(w)
-		r.mu.link.addLocked(relay.Op{Kind: relay.Flush, ID: r.requesters.register(w)})
+		defer r.requesters.unregister(waiter)
+		r.mu.link.addLocked(relay.Op{Kind: relay.Flush, ID: r.requesters.register(waiter)})
 		r.mu.Unlock()
-		err = r.requesters.await(ctx, w, func(*Message, error) bool {
+		err = r.requesters.await(ctx, waiter, func(*Message, error) bool {
 			confirmed = true
 			return false
 		})
@@ -154,25 +154,28 @@ func (r *Relay) RequestMany(ctx context.Context, request *Message) iter.Seq2[*Me
 	}
 }
 
+// request sends a request, and yields its replies. The client's OnSend hook spans the whole exchange.
 func (r *Relay) request(ctx context.Context, request *Message, yield func(*Message, error) bool) (err error) {
-	var h hookedRequest
-	request, h.call = r.c.beginSendMessage(ctx, OperationRequest, r.topic, request)
-	defer func() { h.end(ctx, err) }()
+	var hooked hookedRequest
+	request, hooked.call = r.c.beginSendMessage(ctx, OperationRequest, r.topic, request)
+	defer func() { hooked.end(ctx, err) }()
 	reply := func(m *Message, _ error) bool {
-		h.replied = true
+		hooked.replied = true
 		return yield(m, nil)
 	}
-	w := newRequester()
-	defer r.requesters.unregister(w)
-	switch fallback, err := r.send(ctx, relay.Op{Kind: relay.Publish}, request, w); {
+	waiter := newRequester()
+	defer r.requesters.unregister(waiter)
+	switch fallback, err := r.send(ctx, relay.Op{Kind: relay.Publish}, request, waiter); {
 	case err != nil:
 		return err
 	case fallback != nil:
 		return r.requestStored(ctx, fallback, request, reply)
 	}
-	return r.requesters.await(ctx, w, reply)
+	return r.requesters.await(ctx, waiter, reply)
 }
 
+// reply implements Message.Reply; from is the origin of the request. A request that came over the link has a requestID,
+// and one that came as a stored record has replyTo.
 func (from *relayed) reply(ctx context.Context, request, reply *Message) error {
 	r := from.r
 	if from.requestID == 0 && request.replyTo == "" {
@@ -301,7 +304,7 @@ func (r *Relay) Close() error {
 
 // drain ends each subscription after the messages that it has received, and sends what was published.
 func (r *Relay) drain(ctx context.Context) error {
-	flushed := r.flushIfConnected(ctx) // the relay's own subscriptions get its last messages
+	flushErr := r.flushIfConnected(ctx) // the relay's own subscriptions get its last messages
 
 	r.mu.Lock()
 	subscriptions := slices.Collect(maps.Values(r.mu.subs))
@@ -316,7 +319,7 @@ func (r *Relay) drain(ctx context.Context) error {
 			return ctx.Err()
 		}
 	}
-	return cmp.Or(flushed, r.flushIfConnected(ctx))
+	return cmp.Or(flushErr, r.flushIfConnected(ctx))
 }
 
 func (r *Relay) flushIfConnected(ctx context.Context) error {

@@ -19,7 +19,8 @@ type staleBytes struct {
 	since int64 // when the oldest were removed, in Unix milliseconds; 0: before Open
 }
 
-// noteStaleBytesLocked records that the segment is about to lose records at its end.
+// noteStaleBytesLocked records that the segment is about to lose records at its end. If it has stale bytes already,
+// their older date stays.
 func (s *segment) noteStaleBytesLocked(now int64) {
 	if s.staleBytes.end <= s.end {
 		s.staleBytes = staleBytes{end: s.end, since: now}
@@ -47,6 +48,7 @@ func (l *Log) Purge(age time.Duration) (left bool, err error) {
 	if err := l.usableLocked(); err != nil {
 		return false, err
 	}
+	// The spare file is a dropped segment's, kept for reuse, so it holds only removed records.
 	if l.spareFile != 0 && due(l.spareSince) {
 		l.filesToRemove = append(l.filesToRemove, l.spareFile)
 		l.spareFile = 0

@@ -6,6 +6,9 @@ package wal
 //  2. If no flush is running, the caller runs one for all waiters. For SyncAsync, a worker of the Flusher does.
 //  3. The flush syncs the dirty segments, and then writes the manifest if that is out of date.
 //  4. It advances durableChanges, wakes the callers that it covered, and wakes one of the others to run the next flush.
+//
+// The manifest is the file that lists the segments. An exclusive operation (Log.exclusive), such as a truncation, keeps
+// appends and other flushes out. A failed flush poisons the log: all later changes fail.
 
 // Sync makes all earlier appends durable. Concurrent callers share one fsync, and those that arrive during it share the
 // next. An error poisons the log.
@@ -175,7 +178,8 @@ func (l *Log) runFlushLocked() error {
 func (l *Log) markSegmentsSyncedLocked(dirty []dirtySegment) (tooManyOpen bool) {
 	active := l.activeLocked()
 	for _, d := range dirty {
-		// Update the moving average. One large sync counts only up to a limit.
+		// Logs with large syncs do without preallocation, so keep a moving average. One large sync counts only up to a
+		// limit.
 		syncedBytes := min(d.end-d.seg.syncedEnd, syncsAveraged*bulkSyncBytes)
 		l.averageSyncBytes += (syncedBytes - l.averageSyncBytes) / syncsAveraged
 
@@ -221,7 +225,7 @@ func (l *Log) Checkpoint() error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.waitWhileExclusiveLocked()
-	if err := l.usableLocked(); err != nil || !l.needsCleanClose {
+	if err := l.usableLocked(); err != nil || !l.needsCleanClose { // the manifest of a clean close covers everything
 		return err
 	}
 	return l.flushManifestLocked()

@@ -16,7 +16,8 @@ import (
 	"github.com/vivarium-go/vivarium/wal/vfs"
 )
 
-// embeddedRows measure what an embedded bus costs its host: one server on disk, and one queue with a receiver.
+// embeddedRows measure what an embedded bus costs its host: one server on disk, and one queue with a receiver. An idle
+// bus is left alone for settleDurs times Env.Dur, and then measured for idleDurs times Env.Dur.
 func embeddedRows() []Row {
 	return []Row{
 		{
@@ -73,7 +74,7 @@ const (
 	startAppends = 22
 )
 
-// timeSyncs measures as many durable changes without a bus.
+// timeSyncs measures the durable changes of a start without a bus, which shows how much of the start is disk time.
 func timeSyncs(_ context.Context, env *Env) (*Bench, error) {
 	dir, remove, err := env.TempDir()
 	return &Bench{Close: remove, Run: func(context.Context) (float64, error) {

@@ -24,11 +24,12 @@ func unitTestRow() Row {
 	}
 }
 
+// timeUnitTests repeats a test for Env.Dur, and measures the processor time of one run, in milliseconds.
 func timeUnitTests(test func(context.Context) error) func(context.Context, *Env) (*Bench, error) {
 	return func(_ context.Context, env *Env) (*Bench, error) {
 		return &Bench{Run: func(ctx context.Context) (float64, error) {
 			began := time.Now()
-			used := ownSeconds()
+			cpuSecondsBefore := ownSeconds()
 			tests := 0
 			for tests == 0 || time.Since(began) < env.Dur {
 				if err := test(ctx); err != nil {
@@ -36,7 +37,7 @@ func timeUnitTests(test func(context.Context) error) func(context.Context, *Env)
 				}
 				tests++
 			}
-			return (ownSeconds() - used) * 1000 / float64(tests), nil
+			return (ownSeconds() - cpuSecondsBefore) * 1000 / float64(tests), nil
 		}}, nil
 	}
 }

@@ -55,6 +55,7 @@ func (a *attempt) run(ctx context.Context) error {
 	}
 
 	znodeBroker := a.brokers[a.number%len(a.brokers)] // each attempt tries another broker
+	// A broker whose ensemble runs in other processes must first read the znodes into its memory.
 	if err := znodeBroker.awaitZnodeCopy(); err != nil {
 		return err
 	}
@@ -78,12 +79,12 @@ func (a *attempt) run(ctx context.Context) error {
 		return err
 	}
 	a.cutAccepted = true
-	done := int64(0)
+	offsetsCopied := int64(0)
 	for i := range sections {
-		if err := a.copySection(&sections[i], done); err != nil {
+		if err := a.copySection(&sections[i], offsetsCopied); err != nil {
 			return fmt.Errorf("reading %s-%d: %w", sections[i].Topic, sections[i].Partition, err)
 		}
-		done += sections[i].End - sections[i].Start
+		offsetsCopied += sections[i].End - sections[i].Start
 	}
 	return nil
 }
@@ -210,7 +211,7 @@ func (a *attempt) matchSections() ([]section, error) {
 			}
 
 			s := section{leader: a.broker(state.Leader)}
-			if s.leader == nil || s.leader.logs == nil {
+			if s.leader == nil || s.leader.logs == nil { // only the brokers that were asked in step 4 have logs
 				return nil, fmt.Errorf("%s-%d has no leader that took part in the cut", name, i)
 			}
 			// A partition that was created during the pause is not listed. The zero Log is right for it: it is empty,

@@ -17,7 +17,7 @@ type machineStatus struct {
 	machine
 	Address string `json:"address,omitempty"` // of a server elsewhere
 	Down    bool   `json:"down,omitempty"`
-	Link    string `json:"link,omitempty"`
+	Link    string `json:"link,omitempty"` // the state of its network link, if the console can inject faults there
 	Problem string `json:"problem,omitempty"`
 	// Of servers:
 	Role        string `json:"role,omitempty"`
@@ -28,7 +28,7 @@ type machineStatus struct {
 
 func (be *backend) pollMachines(ctx context.Context) pageRows {
 	var all []machineStatus
-	if be.cfg.ensemble() == nil {
+	if be.cfg.ensemble() == nil { // the ensemble runs in other processes
 		addresses, _ := be.zookeeperServers()
 		all = make([]machineStatus, len(addresses))
 		inParallel(ctx, addresses, func(ctx context.Context, i int, address string) {
@@ -37,7 +37,7 @@ func (be *backend) pollMachines(ctx context.Context) pageRows {
 		})
 	}
 
-	for _, m := range be.faults.machines() {
+	for _, m := range be.faults.machines() { // the brokers and servers in this process
 		all = append(all, be.localStatus(m))
 	}
 	out := pageRows{}

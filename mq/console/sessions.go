@@ -28,6 +28,7 @@ type session struct {
 	Ephemerals paths  `json:"ephemerals"`
 }
 
+// paths summarizes a list of znodes that may be too long to show.
 type paths struct {
 	Count int      `json:"count"`
 	First []string `json:"first,omitempty"`
@@ -41,7 +42,7 @@ func newPaths(all []string) paths {
 func (be *backend) sessions(ctx context.Context, _ url.Values) (any, error) {
 	servers, chroot := be.zookeeperServers()
 	read := be.remoteSessions
-	if e := be.cfg.ensemble(); e != nil {
+	if e := be.cfg.ensemble(); e != nil { // the ensemble runs in this process
 		running := map[string]*zk.Server{}
 		read = func(_ context.Context, name string) ([]session, error) { return localSessions(running[name]) }
 		servers = nil
@@ -101,7 +102,7 @@ func localSessions(s *zk.Server) (all []session, _ error) {
 	}
 
 	for _, c := range slices.Concat(described.Plain, described.Secure) {
-		if c.Session != 0 {
+		if c.Session != 0 { // 0: the connection has no session yet
 			all = append(all, session{
 				ID: hexID(c.Session), Client: strings.TrimPrefix(c.Remote, "/"), Timeout: c.Timeout.String(),
 				Watches: newPaths(described.Watched[c.Session]), Ephemerals: newPaths(described.Owned[c.Session]),

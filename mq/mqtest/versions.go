@@ -41,7 +41,7 @@ func (l *versionLimits) intercept(in *intercept.Request, faults func(*intercept.
 		if l.allows(key, in.Body.GetVersion()) {
 			return faults(in)
 		}
-		return func(context.Context, intercept.Serve) kmsg.Response { return nil }
+		return func(context.Context, intercept.Serve) kmsg.Response { return nil } // closes the connection
 	}
 
 	fault := faults(in)

@@ -151,7 +151,7 @@ func (e *Ensemble) Inject(op Op, f Fault) *Injected {
 	if f.Server != 0 {
 		e.mustHaveServers(f.Server)
 	}
-	e.hook.leaveIdleMode()
+	e.hook.leaveIdleMode() // idle servers slow down their timers in a synctest bubble
 	return &Injected{e, e.hook.faults.Add(e.t, rule)}
 }
 
@@ -198,13 +198,13 @@ func (e *Ensemble) ExpireSession(id int64) {
 	e.t.Helper()
 	ctx, cancel := e.context()
 	defer cancel()
-	knowing := e.hook.expire(ctx, id)
-	if len(knowing) == 0 {
+	serversWithSession := e.hook.expire(ctx, id)
+	if len(serversWithSession) == 0 {
 		e.t.Fatalf("zktest: there is no session %#x", id)
 	}
 
 	// A follower can apply the session's creation before the leader does, which until then does not know the session.
-	created := e.appliedZxid(knowing...)
+	created := e.appliedZxid(serversWithSession...)
 	e.await(fmt.Sprintf("session %#x to expire", id), func(ctx context.Context) error {
 		leader := e.Leader()
 		if leader != 0 && e.appliedZxid(leader) < created {

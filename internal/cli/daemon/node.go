@@ -18,6 +18,9 @@ import (
 	"github.com/vivarium-go/vivarium/zk"
 )
 
+// A node is a ZooKeeper server and a broker in one process. It can take the place of a KRaft server with both roles,
+// and so also accepts such a server's properties.
+
 // nodeFlags are the flags that "vivarium node" shares with "vivarium broker", which also runs a node if it is given the
 // file of a KRaft server.
 type nodeFlags struct {
@@ -42,32 +45,32 @@ func newNodeFlags(set *flag.FlagSet) *nodeFlags {
 	f := &nodeFlags{monitor: newMonitor(set), log: addLogFlags(set, slog.LevelInfo), check: addCheckFlag(set)}
 	f.sources.addFlags(set)
 	set.BoolVar(&f.allowInsecure, "allow-insecure", false, "let a node serve other machines without TLS")
-	n := &f.nodeOnly
-	set.StringVar(&n.listen, "listen", "", "address for a node to listen at, such as 0.0.0.0; empty: its own in -hosts. With process.roles it applies to listeners without a host")
-	cmdline.SecretFlag(set, &n.secretFile)
-	set.BoolVar(&n.openMetrics, "metrics-allow-insecure", false, "with -secret-file, let -metrics serve more than the status of its probes")
-	set.StringVar(&n.cert, "tls-cert", "", "PEM file with this node's certificate")
-	set.StringVar(&n.key, "tls-key", "", "PEM file with its private key, if -tls-cert has none")
-	set.StringVar(&n.ca, "tls-ca", "", "PEM file with the authorities of all nodes and clients")
-	set.BoolVar(&n.isNew, "new", false, "at the very first start only: a majority of the nodes begins while others are missing")
-	set.BoolVar(&n.survivor, "survivor", false, "once, with all nodes stopped: a majority has lost its disks for good, and the cluster goes on from what this node has")
-	n.gateways.addFlags(set)
+	nodeOnly := &f.nodeOnly
+	set.StringVar(&nodeOnly.listen, "listen", "", "address for a node to listen at, such as 0.0.0.0; empty: its own in -hosts. With process.roles it applies to listeners without a host")
+	cmdline.SecretFlag(set, &nodeOnly.secretFile)
+	set.BoolVar(&nodeOnly.openMetrics, "metrics-allow-insecure", false, "with -secret-file, let -metrics serve more than the status of its probes")
+	set.StringVar(&nodeOnly.cert, "tls-cert", "", "PEM file with this node's certificate")
+	set.StringVar(&nodeOnly.key, "tls-key", "", "PEM file with its private key, if -tls-cert has none")
+	set.StringVar(&nodeOnly.ca, "tls-ca", "", "PEM file with the authorities of all nodes and clients")
+	set.BoolVar(&nodeOnly.isNew, "new", false, "at the very first start only: a majority of the nodes begins while others are missing")
+	set.BoolVar(&nodeOnly.survivor, "survivor", false, "once, with all nodes stopped: a majority has lost its disks for good, and the cluster goes on from what this node has")
+	nodeOnly.gateways.addFlags(set)
 	return f
 }
 
 // apply adds the flags to a node's configuration.
 func (f *nodeFlags) apply(cfg *mq.NodeConfig, log *slog.Logger) (err error) {
-	n := &f.nodeOnly
-	cfg.ListenHost = n.listen
+	nodeOnly := &f.nodeOnly
+	cfg.ListenHost = nodeOnly.listen
 	cfg.AllowInsecure = f.allowInsecure
-	cfg.Server.Bootstrap = n.isNew
+	cfg.Server.Bootstrap = nodeOnly.isNew
 	cfg.Logger = log
 	switch {
-	case *f.check && n.survivor:
+	case *f.check && nodeOnly.survivor:
 		err = fmt.Errorf("%w: -check does not go with -survivor", cmdline.ErrUsage)
-	case n.cert != "" && n.ca != "":
-		cfg.TLS, err = mq.TLSStores{KeyStore: n.cert, KeyFile: n.key, TrustStore: n.ca, ClientAuth: tls.RequireAndVerifyClientCert, Logger: log}.Load()
-	case n.cert+n.key+n.ca != "":
+	case nodeOnly.cert != "" && nodeOnly.ca != "":
+		cfg.TLS, err = mq.TLSStores{KeyStore: nodeOnly.cert, KeyFile: nodeOnly.key, TrustStore: nodeOnly.ca, ClientAuth: tls.RequireAndVerifyClientCert, Logger: log}.Load()
+	case nodeOnly.cert+nodeOnly.key+nodeOnly.ca != "":
 		err = fmt.Errorf("%w: TLS needs both -tls-cert and -tls-ca", cmdline.ErrUsage)
 	}
 	return err
@@ -145,7 +148,7 @@ func (f *nodeFlags) run(ctx context.Context, cfg mq.NodeConfig, stdout io.Writer
 		return err
 	}
 
-	if len(cfg.Voters) > 0 {
+	if len(cfg.Voters) > 0 { // the node is described by a KRaft server's properties
 		warnOfTemporaryDir(cmp.Or(cfg.Broker.DataDir, cfg.DataDir), log)
 	}
 	switch {
@@ -204,7 +207,7 @@ func (f *nodeFlags) serveNode(ctx context.Context, cfg mq.NodeConfig, gateways g
 // node, so the flag cannot be left in a service's command line by mistake.
 func recoverNode(cfg *mq.NodeConfig, stdout io.Writer) error {
 	const serverIDMax = 254
-	id := (int64(cfg.ID)+serverIDMax-1)%serverIDMax + 1 // node ids wrap into 1 to 254; see mq.NodeConfig.Voters
+	id := (int64(cfg.ID)+serverIDMax-1)%serverIDMax + 1 // the server's id is the node's, wrapped into 1 to 254
 	dir := filepath.Join(dataRoot(cfg.DataDir, "zk"), fmt.Sprint("zk-", cfg.ID))
 	if _, err := zk.Recover(zk.Config{ID: id, Servers: []zk.ServerSpec{{ID: id, Peer: "localhost:0"}}, DataDir: dir}); err != nil {
 		return err

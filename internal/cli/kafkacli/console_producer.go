@@ -57,12 +57,12 @@ func consoleProducer(c *call) error {
 		return usagef("--line-reader %s %s", c.flagText("line-reader"), unsupportedJavaClass)
 	}
 
-	s, err := c.readSettings("reader-config", "reader-property")
+	readerSettings, err := c.readSettings("reader-config", "reader-property")
 	if err != nil {
 		return err
 	}
 
-	parser, err := newLineParser(s)
+	parser, err := newLineParser(readerSettings)
 	if err != nil {
 		return err
 	}
@@ -101,6 +101,7 @@ func (s *lineSender) status() string {
 	return fmt.Sprintf("%d lines read, %d records written", s.read.Load(), s.written.Load())
 }
 
+// done counts the outcome of a record, and returns the record to the pool.
 func (s *lineSender) done(r *mq.Record, err error) {
 	if err == nil {
 		s.written.Add(1)
@@ -114,6 +115,7 @@ func (s *lineSender) sendLines(parser *lineParser) error {
 	c := s.c
 	name := c.flagText("topic")
 	done := s.done // allocates the method value once, not for each line
+	// The command imitates the script of the Kafka release c.outputRelease. That of Kafka 2 prompts even in a pipe.
 	prompt := c.outputRelease == kafka2 || (isTerminal(c.env.stdin) && isTerminal(c.env.stdout))
 	c.setProgressLine(nil)
 	if !isTerminal(c.env.stdin) {
@@ -147,7 +149,7 @@ func (s *lineSender) sendLines(parser *lineParser) error {
 	return nil
 }
 
-// send sends the record of one line. It returns an error that ends the command, or else has done get the outcome.
+// send sends the record of one line. An error ends the command. If send returns nil, done gets the outcome.
 func (s *lineSender) send(r *mq.Record, lineNumber int64, done func(*mq.Record, error)) error {
 	if s.synchronous {
 		if err := s.p.SendSync(s.c.ctx, r); err != nil {

@@ -14,6 +14,9 @@ import (
 
 // This file implements "vivarium consumer-groups", whose --describe and --reset-offsets have files of their own. The
 // command share-groups reuses its flags, listGroups and deleteGroups.
+//
+// The output imitates the script of one Kafka release, c.outputRelease, down to its wording and column widths.
+// ifReleaseAtLeast(c, release, newer, older) chooses between two forms.
 
 var groupsTool = &tool{
 	name: "consumer-groups", script: "kafka-consumer-groups", about: "lists, describes and deletes groups and sets their offsets", run: groups,
@@ -66,6 +69,7 @@ func checkGroupsFlags(f *flags) error {
 	if f.hasFlag("delete-offsets") && len(f.flagValues("group")) != 1 {
 		return usagef("--delete-offsets needs one --group")
 	}
+	// needsAnyOf("a b", "c", "d") says that each of --a and --b needs --c or --d.
 	return cmp.Or(
 		f.exactlyOneOf("list", "describe", "delete", "reset-offsets", "delete-offsets", "validate-regex"),
 		f.needsAnyOf("describe delete reset-offsets", "group", "all-groups"),
@@ -108,6 +112,7 @@ func groups(c *call) error {
 		if err != nil {
 			return err
 		}
+		// Keep only consumer groups. A group that merely stores offsets has no protocol type.
 		all = slices.DeleteFunc(all, func(g mq.GroupListing) bool { return g.ProtocolType != "" && g.ProtocolType != "consumer" })
 		if c.hasFlag("list") {
 			return listGroups(c, all)
@@ -200,8 +205,8 @@ func deleteGroups(c *call, kind string, names []string, remove func(name string)
 
 // namedPartitions returns what a value of --topic means: orders, or orders:0,1.
 func namedPartitions(c *call, text string) ([]mq.TopicPartition, error) {
-	name, list, some := strings.Cut(text, ":")
-	if !some {
+	name, list, hasList := strings.Cut(text, ":")
+	if !hasList {
 		info, err := c.client.DescribeTopic(c.stepContext(), name)
 		return partitionsOf(info), err
 	}

@@ -49,11 +49,12 @@ type mover struct {
 	c             *call
 	liveBrokers   []int32                            // with --generate, only those of --broker-list
 	moving        map[mq.TopicPartition]reassignment // the reassignments under way, of any plan
-	current, plan assignment
-	dirs          dirMoves
+	current, plan assignment                         // each partition's replicas: in the cluster, and in the user's file
+	dirs          dirMoves                           // the plan's moves between the data directories of one broker
 }
 
 func reassign(c *call) error {
+	// needsAnyOf("a b", "c", "d") says that each of --a and --b needs --c or --d.
 	err := cmp.Or(
 		c.refuseController(),
 		c.exactlyOneOf("generate", "execute", "verify", "cancel", "list"),
@@ -249,7 +250,7 @@ func (m *mover) cancel() error {
 	active := make(assignment)
 	for tp := range m.moving {
 		if m.plan[tp] != nil {
-			active[tp] = nil
+			active[tp] = nil // no replicas: cancel the move
 		}
 	}
 	if len(active) == 0 {

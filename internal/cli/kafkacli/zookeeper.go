@@ -45,7 +45,8 @@ func (c *call) connectZookeeper(servers string) (err error) {
 		return err
 	}
 
-	// Ignore an error here: if it matters, it recurs when the command reads its own znodes.
+	// Ignore an error here: if it matters, it recurs when the command reads its own znodes. The ACL of /brokers shows
+	// whether the cluster's znodes are world-readable.
 	list, _, err := c.zookeeper.ACL(c.stepContext(), "/brokers")
 	c.znodesHidden = err == nil && !slices.ContainsFunc(list, func(a zk.ACL) bool { return a.ID.Scheme == "world" })
 	return nil
@@ -99,6 +100,7 @@ func (c *call) registeredAddrs() (addrs []string, _ error) {
 
 	protocol := c.clientProps.text("security.protocol", "PLAINTEXT")
 	if c.clientProps.secretFile != "" {
+		// With --secret-file the client uses TLS, so PLAINTEXT becomes SSL, and SASL_PLAINTEXT becomes SASL_SSL.
 		protocol = strings.Replace(strings.ToUpper(protocol), "PLAINTEXT", "SSL", 1)
 	}
 	for _, id := range ids {

@@ -18,6 +18,8 @@ import (
 // A handover begins unconfirmed, and is confirmed when the target acknowledges the message or is seen to have it. Its
 // two offsets begin as undelivered, and the match methods set them when the copier reads a delivery. A delivery carries
 // no ID, so it is matched by a digest of its contents, which several messages may share.
+//
+// The journal is the copier's durable record of its progress, from which a later run reloads the handovers.
 
 // The topic and the headers of delayed messages. A broker removes all headers with the prefix when it delivers one.
 const (
@@ -61,7 +63,8 @@ func (h *handover) setTargetDelivery(offset int64) {
 	h.Confirmed = true
 }
 
-// digestOf hashes what a delayed message and its delivery have in common.
+// digestOf hashes what a delayed message and its delivery have in common. It leaves out the delay headers, and the
+// clock headers, in which brokers note times.
 func digestOf(r *mq.Record) string {
 	hash := sha256.New()
 	add := func(b []byte) {
@@ -275,7 +278,8 @@ func (t *handoverTable) rematchDeliveries(waiting map[string]*mq.DelayedMessage)
 }
 
 // mayInterleave reports whether the target may have delivered delayed messages into the partition after the last
-// acknowledged copy. Such a delivery shifts the offsets of the copies that follow it.
+// acknowledged copy. Such a delivery shifts the offsets of the copies that follow it. p.confirmedEnd is the target's
+// offset after that copy.
 func (t *handoverTable) mayInterleave(p *partition) bool {
 	target := &t.inPartition(p.TopicPartition).target
 	return len(target.awaitedByDigest) > 0 || (len(target.deliveredAt) > 0 && target.deliveredMax >= p.confirmedEnd)

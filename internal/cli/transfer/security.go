@@ -14,6 +14,7 @@ func (c *copier) countSecurity(ctx context.Context) error {
 	c.beginStep("comparing ACLs, users and quotas")
 	acls := func(client *mq.Client) ([]mq.ACL, error) {
 		all, err := client.DescribeACLs(ctx, mq.ACLFilter{})
+		// Ignore the ACLs that name a single topic or group which the user has not selected for the copy.
 		return slices.DeleteFunc(all, func(a mq.ACL) bool {
 			if a.Pattern != mq.ACLLiteral || a.Name == "*" {
 				return false

@@ -72,7 +72,7 @@ func (w *Writer) run(to io.Writer) {
 		}
 
 		prefix = prefix[:0]
-		if cap(f.plain) > LargeBytes {
+		if cap(f.plain) > LargeBytes { // do not keep huge buffers for reuse
 			f.plain = nil
 			f.compressed = nil
 		}
@@ -114,7 +114,7 @@ func (w *Writer) Znode(z *Znode) error {
 
 func (w *Writer) flushZnodes() error {
 	payload := w.znodes
-	w.znodes = w.znodes[:0]
+	w.znodes = w.znodes[:0] // before Frame, which calls flushZnodes again
 	if len(payload) == 0 {
 		return nil
 	}
@@ -170,17 +170,17 @@ func (w *Writer) add(kind Kind, length int, fill func(*frame)) error {
 // seal compresses the payload if that pays, and fills in the header except for the chain.
 func (f *frame) seal(kind Kind) {
 	payload := f.plain
-	b, codec := payload, byte(codecNone)
+	stored, codec := payload, byte(codecNone)
 	worthTrying := len(payload) <= 2*sampleBytes || f.compress(payload[len(payload)/2:][:sampleBytes])
 	if worthTrying && f.compress(payload) {
-		b, codec = f.compressed, codecSnappy
+		stored, codec = f.compressed, codecSnappy
 	}
 	f.head[kindAt] = byte(kind)
 	f.head[codecAt] = codec
-	binary.BigEndian.PutUint32(f.head[storedAt:], uint32(len(b)))
+	binary.BigEndian.PutUint32(f.head[storedAt:], uint32(len(stored)))
 	binary.BigEndian.PutUint32(f.head[lengthAt:], uint32(len(payload)))
-	binary.BigEndian.PutUint32(f.head[checksumAt:], crc32.Checksum(b, castagnoli))
-	f.sealed <- b
+	binary.BigEndian.PutUint32(f.head[checksumAt:], crc32.Checksum(stored, castagnoli))
+	f.sealed <- stored
 }
 
 // compress compresses src into f.compressed, and reports whether that saves an eighth.
@@ -202,7 +202,7 @@ func (w *Writer) Close() (written int64, err error) {
 
 // Abort leaves a stream that readers refuse, unless Close has been called. It waits for the writes under way.
 func (w *Writer) Abort() {
-	if w.free != nil {
+	if w.free != nil { // nil marks a writer that has ended
 		close(w.queue)
 		<-w.done
 		w.free = nil

@@ -99,14 +99,14 @@ func (in Installation) Server(n Node) ([]string, error) {
 	err := errors.Join(write("rabbitmq.conf", config), write("plugins", plugins), write("definitions.json", definitions))
 	return []string{
 		"env", "-i", "LANG=C.UTF-8", "HOME=" + n.Dir, "PATH=" + filepath.Join(string(in), "bin") + ":/usr/bin:/bin",
-		// These flags also reach the short-lived machines that RabbitMQ starts. Idle schedulers do not spin.
+		// These flags also reach the short-lived Erlang VMs that RabbitMQ starts. Idle schedulers do not spin.
 		"ERL_AFLAGS=-start_epmd false -kernel inet_dist_use_interface {127,0,0,1} +sbwt none +sbwtdcpu none +sbwtdio none",
 		fmt.Sprint("ERL_EPMD_PORT=", n.MapperPort), "ERL_EPMD_ADDRESS=127.0.0.1",
 		fmt.Sprint("RABBITMQ_DIST_PORT=", n.DistributionPort), "RABBITMQ_NODENAME=" + n.name(),
 		"RABBITMQ_ERLANG_COOKIE=" + cookie,
 		"RABBITMQ_CONFIG_FILE=" + file("rabbitmq.conf"), "RABBITMQ_ENABLED_PLUGINS_FILE=" + file("plugins"),
 		"RABBITMQ_MNESIA_BASE=" + file("data"), "RABBITMQ_LOG_BASE=" + file("log"), "RABBITMQ_LOGS=-",
-		"RUNNING_UNDER_SYSTEMD=true", // the script then replaces itself with the machine
+		"RUNNING_UNDER_SYSTEMD=true", // the script then replaces itself with the Erlang VM
 		"sh", "-c", `exec "$0" >&2`, filepath.Join(string(in), "lib", "rabbitmq", "sbin", "rabbitmq-server"),
 	}, err
 }

@@ -38,23 +38,23 @@ func checkCreateLimits(req *kmsg.CreateTopicsRequest) string {
 // createTopics responds to CreateTopics when every topic has leaders or has failed.
 func (s *Server) createTopics(cl *call, req *kmsg.CreateTopicsRequest) {
 	cl.backgroundFor(adminTimeout(req.TimeoutMillis), func(ctx context.Context) {
-		why := apimsg.Optional(checkCreateLimits(req))
+		limitExceeded := apimsg.Optional(checkCreateLimits(req))
 		fail := func(code kerr.Code) {
 			resp := response[*kmsg.CreateTopicsResponse](cl)
 			for i := range req.Topics {
 				t := kmsg.NewCreateTopicsResponseTopic()
 				t.Topic = req.Topics[i].Topic
 				t.ErrorCode = int16(code)
-				t.ErrorMessage = why
+				t.ErrorMessage = limitExceeded
 				resp.Topics = append(resp.Topics, t)
 			}
 			cl.reply(resp)
 		}
-		if why != nil {
+		if limitExceeded != nil {
 			fail(kerr.PolicyViolation)
 			return
 		}
-		if s.forward(ctx, cl, fail) {
+		if s.forward(ctx, cl, fail) { // another broker is the controller
 			return
 		}
 		resp := response[*kmsg.CreateTopicsResponse](cl)
@@ -114,6 +114,7 @@ func (s *Server) createTopic(ctx context.Context, t *kmsg.CreateTopicsRequestTop
 			n.Assignment[a.Partition] = append([]int32{}, a.Replicas...)
 		}
 	}
+	// An internal topic must be compacted.
 	if out := backend.GuardConfig(t.Topic, n.Config); out.Code != kerr.None {
 		return out
 	}
@@ -139,7 +140,7 @@ func (s *Server) createdTopic(t *kmsg.CreateTopicsRequestTopic, out backend.Outc
 	for i := range t.Configs {
 		own[t.Configs[i].Name] = apimsg.Text(t.Configs[i].Value)
 	}
-	backend.GuardConfig(t.Topic, own)
+	backend.GuardConfig(t.Topic, own) // adds cleanup.policy=compact for an internal topic, as at its creation
 	for _, d := range s.backend.Metadata.TopicDefaults(int(r.ReplicationFactor)) {
 		c := kmsg.NewCreateTopicsResponseTopicConfig()
 		c.Name = d.Name

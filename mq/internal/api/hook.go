@@ -26,6 +26,8 @@ import (
 // startHooked replaces reader.start on a server with a hook.
 func (r *reader) startHooked(cl *call, body []byte) error {
 	r.untrackFetch()
+	// The hook does not see requests between brokers. On an in-memory network, "localhost" is the default host, from
+	// which the test's clients connect. So such a connection is a client's, whatever its client id.
 	fromBroker := func() bool { return r.host != "localhost" && isBrokerID(cl.clientID) }
 	if cl.key == keyBackup || !cl.api.serves(cl.version) || fromBroker() {
 		return r.start(cl, body)
@@ -90,7 +92,7 @@ func (r *reader) intercept(cl *call, body []byte) (taken bool, err error) {
 	if !hook.Watching() {
 		return false, nil
 	}
-	if cl.fastDecoded {
+	if cl.fastDecoded { // already decoded into the reader's memory, which the next request overwrites
 		body = cl.req.AppendTo(nil)
 	}
 
@@ -99,7 +101,7 @@ func (r *reader) intercept(cl *call, body []byte) (taken bool, err error) {
 	if wire.Decode(req, slices.Clone(body)) != nil {
 		return false, nil // the ordinary path reports it
 	}
-	if cl.key == keyRelay && isIdleTraffic(req) {
+	if cl.key == keyRelay && isIdleTraffic(req) { // an idle mq.Relay keeps sending these
 		return false, nil
 	}
 	if fetch, ok := req.(*kmsg.FetchRequest); ok {
@@ -224,11 +226,11 @@ func (cl *call) capture() {
 // addSessionPartitions adds the other partitions of the fetch session to an incremental fetch, so that the hook sees
 // all that the client reads. The request means the same afterwards.
 func (r *reader) addSessionPartitions(req *kmsg.FetchRequest) {
-	f := r.consumerSession
-	if f == nil || f.id != req.SessionID || req.SessionEpoch <= epochNewSession {
+	session := r.consumerSession
+	if session == nil || session.id != req.SessionID || req.SessionEpoch <= epochNewSession {
 		return
 	}
-	op := r.beginFetch() // its lock protects f.parts
+	op := r.beginFetch() // its lock protects session.parts
 	defer op.finish()
 	named := map[partitionRef]bool{}
 	topics := map[topicRef]int{} // each topic's first index in req.Topics
@@ -244,7 +246,7 @@ func (r *reader) addSessionPartitions(req *kmsg.FetchRequest) {
 			named[partitionRef{topicRef{t.Topic, t.TopicID}, index}] = true
 		}
 	}
-	for _, part := range f.parts {
+	for _, part := range session.parts {
 		if named[part.partitionRef] {
 			continue
 		}

@@ -53,8 +53,9 @@ func (op *produceOp) join(s *Server, req *kmsg.ProduceRequest) []*backend.Joined
 		at     int
 		joined backend.Joined
 	}
-	joined := make([]*backend.Joined, op.left)
-	responses := make(chan result, op.left)
+	partitions := op.left // those without a result, which are still all of the request
+	joined := make([]*backend.Joined, partitions)
+	responses := make(chan result, partitions)
 	txn := backend.Txn{
 		ID: strings.Clone(*req.TransactionID), Add: op.cl.version >= produceJoinsVersion, Abortable: op.cl.version >= produceAbortableVersion,
 	}
@@ -62,7 +63,7 @@ func (op *produceOp) join(s *Server, req *kmsg.ProduceRequest) []*backend.Joined
 
 	for i := range req.Topics {
 		for j := range req.Topics[i].Partitions {
-			rp, here := &req.Topics[i].Partitions[j], at
+			rp, position := &req.Topics[i].Partitions[j], at
 			at++
 			h, ok := txnOf(rp.Records)
 			if !ok {
@@ -70,22 +71,22 @@ func (op *produceOp) join(s *Server, req *kmsg.ProduceRequest) []*backend.Joined
 			}
 			p, code := op.target(s, &op.resp.Topics[i], rp, req.Acks)
 			if p == nil {
-				joined[here] = &backend.Joined{Code: code}
+				joined[position] = &backend.Joined{Code: code}
 				continue
 			}
-			one := txn
-			one.Producer = h.ProducerID
-			one.ProducerEpoch = h.ProducerEpoch
-			one.Sequence = h.BaseSequence
+			partitionTxn := txn
+			partitionTxn.Producer = h.ProducerID
+			partitionTxn.ProducerEpoch = h.ProducerEpoch
+			partitionTxn.Sequence = h.BaseSequence
 			requested++
-			p.Join(&one, func(j backend.Joined) { responses <- result{here, j} })
+			p.Join(&partitionTxn, func(j backend.Joined) { responses <- result{position, j} })
 		}
 	}
 
 	for range requested {
 		select {
-		case a := <-responses:
-			joined[a.at] = &a.joined
+		case r := <-responses:
+			joined[r.at] = &r.joined
 		case <-s.ctx.Done():
 			for i := range joined {
 				joined[i] = &backend.Joined{Code: kerr.NotLeaderOrFollower}

@@ -30,8 +30,9 @@ type sessionCalls struct {
 	calls []*call
 }
 
-// offerSharing handles wire.SharedTag. A test's hook holds or cuts whole connections, so a server with a hook offers no
-// sharing.
+// offerSharing handles wire.SharedTag, whose one byte either asks whether the broker can share connections, or makes
+// this one shared (SharedBegin). The broker agrees by repeating the byte. A test's hook holds or cuts whole
+// connections, so a server with a hook offers no sharing.
 func (c *conn) offerSharing(req *kmsg.ApiVersionsRequest, resp *kmsg.ApiVersionsResponse) {
 	if value := wire.Tagged(&req.UnknownTags, wire.SharedTag); len(value) == 1 && value[0] <= wire.SharedBegin && c.server.cfg.Hook == nil {
 		resp.UnknownTags.Set(wire.SharedTag, value)
@@ -47,7 +48,7 @@ func (r *reader) mayOvertake(cl *call) bool {
 // dispatchShared is dispatch for a request that overtakes.
 func (r *reader) dispatchShared(cl *call) error {
 	var name sessionName
-	drop := false
+	drop := false // the client ends the session as if its connection had closed
 	switch req := cl.req.(type) {
 	case *kmsg.ShareFetchRequest:
 		name = sessionName{apimsg.Text(req.GroupID), apimsg.Text(req.MemberID)}
@@ -135,7 +136,8 @@ func (c *conn) dropSessionsLocked() {
 	}
 }
 
-// missedPing reports whether the client of a shared connection has missed its ping. See wire.PingLateMillis.
+// missedPing reports whether the client of a shared connection has missed its periodic ping. Its process may be frozen,
+// so the broker acquires no more records for its waiting fetches. lastRequestAt counts from meter.began.
 func (c *conn) missedPing() bool {
 	return time.Since(c.server.meter.began)-time.Duration(c.lastRequestAt.Load()) > wire.PingLateMillis*time.Millisecond
 }

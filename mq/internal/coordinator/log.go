@@ -12,6 +12,8 @@ import (
 // This file carries a state machine's writes to its partition. One goroutine at a time joins queued writes into a batch
 // and appends it, without waiting for the replication of earlier batches. The machine learns of successful writes in
 // log order.
+//
+// A Shard is one state machine, such as that of consumer groups, on one partition for one leader epoch.
 
 // Log is a partition's log on its leader. Its values are comparable.
 type Log interface {
@@ -20,7 +22,8 @@ type Log interface {
 	// Read appends whole batches from an offset to dst: at least one, about bytesMax, none starting at or after upTo.
 	Read(dst []byte, from int64, bytesMax int, upTo int64) ([]byte, error)
 	// Append appends a batch in this leader epoch only, and calls done, on any goroutine, once it is replicated or has
-	// failed. guard is fsm.Txn.Guard, or 0 outside a transaction. Append does not retain records.
+	// failed. guard is the token that lets the batch begin its transaction in the log, or 0 outside a transaction.
+	// Append does not retain records.
 	Append(epoch int32, records []byte, guard uint64, done func(offset int64, code kerr.Code))
 	// Replicated calls done, on any goroutine, once the log is replicated up to end; with false if the epoch ends
 	// first.
@@ -37,6 +40,7 @@ const keptBytes = 4 << 10
 
 // run loads the machine and then appends what is queued, until the shard is closed.
 func (s *Shard[M]) run() {
+	// A new leader may have records that the next one lacks. A machine with irreversible effects must not act on those.
 	if s.cfg.Replicated && !s.awaitReplicated() {
 		return
 	}

@@ -94,12 +94,12 @@ func readState(cfg *servercfg.Config) (t *tree.Tree, epochs zab.Epochs, err erro
 	switch {
 	case err != nil:
 		return nil, epochs, err
-	case !rec.HasVoterMark:
+	case !rec.HasVoterMark: // the server is new or was wiped, and has not synchronized with a leader since
 		return nil, epochs, errNeverSynced
 	case t.Applied() == 0:
 		return nil, epochs, errNoData
 	}
-	t.Publish(t.Applied())
+	t.Publish(t.Applied()) // readers see only what is published
 	return t, zab.Epochs{Accepted: rec.AcceptedEpoch, Current: rec.CurrentEpoch}, nil
 }
 

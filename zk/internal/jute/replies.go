@@ -92,7 +92,7 @@ func (p *WhoAmIResponse) Append(dst []byte) []byte {
 // Decode implements Record.
 func (p *WhoAmIResponse) Decode(r *Reader) {
 	p.Clients = nil
-	for range r.Count(8) {
+	for range r.Count(8) { // an element has at least two lengths of 4 bytes
 		p.Clients = append(p.Clients, ID{r.String(), r.String()})
 	}
 }

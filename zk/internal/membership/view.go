@@ -8,7 +8,8 @@ import (
 )
 
 // View is what one server knows of its ensemble's members and their addresses. Only the server's event loop stores
-// values, and it never modifies a Membership after storing it. Any goroutine may load the values.
+// values, and it never modifies a Membership after storing it. Any goroutine may load the values. The history is the
+// ensemble's replicated log, with the configurations that it records.
 type View struct {
 	Initial        atomic.Pointer[Membership]    // the configuration at the start of the history
 	Active         atomic.Pointer[Membership]    // the configuration in force
@@ -40,7 +41,7 @@ const (
 // Begin sets the configuration at the start of the history.
 func (v *View) Begin(m *Membership) {
 	v.Initial.Store(m)
-	if active := v.Active.Load(); active == nil || active.Version == 0 {
+	if active := v.Active.Load(); active == nil || active.Version == 0 { // no configuration from the history is in force yet
 		v.Active.Store(m)
 		v.AddressSources.Store(&[]*Membership{m})
 	}

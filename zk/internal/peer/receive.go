@@ -25,6 +25,9 @@ import (
 
 // Each incoming connection has one goroutine (receive). After the handshake it replaces the peer's older connection and
 // starts sending heartbeats. Then it decodes frames, and delivers those that arrived together as one batch.
+//
+// A frame is a length of 4 bytes, a kind of 1 byte, and the body; the length includes the kind. Frames flow one way:
+// this server sends its own over a Link, a connection that it dials. The loop is the server's event loop.
 
 const (
 	peerHelloTimeout = 10 * time.Second
@@ -51,7 +54,7 @@ func (t *Transport) receive(conn net.Conn, slot *descriptors.Slot) {
 	from, err := t.receiveFrom(conn, slot)
 	_ = conn.Close()
 
-	if t.receivers.remove(from, conn) {
+	if t.receivers.remove(from, conn) { // it was the peer's current connection
 		t.host.Log.Debug("connection from peer ended", "peer", from, "err", err)
 		t.reportDown(from)
 		return
@@ -74,7 +77,7 @@ func (t *Transport) receiveFrom(raw net.Conn, slot *descriptors.Slot) (zab.Serve
 	if err != nil {
 		return 0, &refusedError{id, err}
 	}
-	if !slot.Pass(descriptors.Server) {
+	if !slot.Pass(descriptors.Server) { // the process's budget of file descriptors is used up
 		return 0, &refusedError{id, limits.ErrNoDescriptors}
 	}
 
@@ -86,7 +89,7 @@ func (t *Transport) receiveFrom(raw net.Conn, slot *descriptors.Slot) (zab.Serve
 	if linkToSender != nil {
 		linkToSender.redialIfStale()
 	}
-	if info != nil { // a peer of version 2 may never read
+	if info != nil { // a peer of protocol version 2 sends no Info, and may never read heartbeats
 		ctx, cancel := context.WithCancel(t.ctx)
 		defer cancel()
 		wallClock := t.host.Clock
@@ -256,7 +259,7 @@ func (r *peerReader) snapshot(z zab.Zxid) (zab.Snapshot, error) {
 		if kind != frameChunk {
 			return nil, fmt.Errorf("%w: kind %d in a snapshot", errPeerFrame, kind)
 		}
-		if len(chunk) == 0 {
+		if len(chunk) == 0 { // an empty chunk ends the snapshot
 			break
 		}
 		if _, err := loader.Write(chunk); err != nil {

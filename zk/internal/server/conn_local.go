@@ -8,9 +8,9 @@ import (
 	"github.com/vivarium-go/vivarium/zk/internal/tree"
 )
 
-// Two kinds of sessions have no entry in the history, so only this server knows them. A local session
+// Two kinds of sessions have no entry in the replicated log, so only this server knows them. A local session
 // (Config.LocalSessions) may write, but may own no ephemerals. A read-only session is served while the server has no
-// quorum, and ends with its connection. Sessions that the history records are called global.
+// quorum, and ends with its connection. Sessions that the log records are called global.
 
 // prepareLocalWrite prepares a write of a local session. It upgrades the session to a global one if the write creates
 // an ephemeral and upgrading is enabled; otherwise it marks the write as local. It returns false if the connection must
@@ -34,15 +34,15 @@ func (q *requestReader) prepareLocalWrite() bool {
 
 // makesEphemeral reports whether a transaction creates an ephemeral znode.
 func makesEphemeral(txn *tree.Txn) bool {
-	is := func(op *jute.Op) bool {
+	createsEphemeral := func(op *jute.Op) bool {
 		creates := op.Type == jute.OpCreate || op.Type == jute.OpCreate2
 		return creates && (op.Flags == jute.FlagEphemeral || op.Flags == jute.FlagEphemeralSequential)
 	}
 	if txn.Kind == tree.KindOp {
-		return is(&txn.Op)
+		return createsEphemeral(&txn.Op)
 	}
 	for i := range txn.Ops {
-		if is(&txn.Ops[i]) {
+		if createsEphemeral(&txn.Ops[i]) {
 			return true
 		}
 	}

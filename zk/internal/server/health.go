@@ -27,7 +27,8 @@ func (s *Server) Ready(ctx context.Context) error {
 	return nil
 }
 
-// ReadyUnlessDiskFails is Ready, but returns nil as soon as the server steps aside because its disk is full or failing.
+// ReadyUnlessDiskFails is Ready, but returns nil as soon as the server refuses clients because its disk is full or
+// failing.
 func (s *Server) ReadyUnlessDiskFails(ctx context.Context) error {
 	select {
 	case <-s.front.serving.channel():

@@ -19,6 +19,10 @@ import (
 // Servers connect to the members of both configurations (onMemberships). After the commit, the leader proposes an
 // empty entry as proof for later leaders (proveMembership). Only then does the client get its reply
 // (releaseReconfigReplies).
+//
+// A Membership is one configuration. Its Version is the zxid of its entry, or 0 if it comes from the server's settings.
+// Each entry begins with an Envelope, which names the server and request that it came from, and may carry the tree's
+// digest for the other servers to check.
 
 // anyVersion in a reconfiguration request matches any current configuration.
 const anyVersion = -1
@@ -79,9 +83,10 @@ func (s *loop) decideReconfig(w *peer.Work) (*membership.Membership, jute.Code) 
 	}
 
 	n, _ := s.tree.Load().Lookup(tree.ConfigPath)
+	// ZooKeeper checks the ACL last, so the other errors take precedence.
 	permitted := s.cfg.SkipACL || s.tree.Load().Allowed(n.ACL(), jute.PermWrite, txn.Auth)
 	m, err := s.nextMembership(active, &req)
-	if errors.Is(err, membership.ErrServerID) && !permitted { // Apache ZooKeeper accepts such an id
+	if errors.Is(err, membership.ErrServerID) && !permitted { // ZooKeeper accepts such an id, and goes on to the ACL
 		return nil, jute.CodeNoAuth
 	}
 	if err != nil {
@@ -105,7 +110,7 @@ func (s *loop) nextMembership(active *membership.Membership, req *jute.ReconfigR
 		return nil, err
 	}
 	participantsMin := 1
-	if s.cfg.Standalone {
+	if s.cfg.Standalone { // as with ZooKeeper's standaloneEnabled
 		participantsMin = 2
 	}
 	if m.Participants() < participantsMin {
@@ -121,6 +126,7 @@ func (s *loop) proposeMembership(m *membership.Membership, e logentry.Envelope, 
 	return s.proposeAsIs(m.WithoutWildcardClients(), e, decidesQuorum)
 }
 
+// proposeAsIs is proposeMembership, but keeps wildcard client addresses.
 func (s *loop) proposeAsIs(m membership.Membership, e logentry.Envelope, decidesQuorum bool) error {
 	z := s.zab.NextZxid()
 	m.Version = 0
@@ -205,6 +211,7 @@ type reconfigReply struct {
 	frame []byte
 }
 
+// deferReconfigReply builds and holds the reply to the reconfiguration that was just applied (s.txn and s.result).
 func (s *loop) deferReconfigReply(r *submission, z zab.Zxid) {
 	header := jute.ReplyHeader{Xid: r.op.xid, Zxid: int64(z), Err: s.result.Err}
 	frame := header.Append(jute.BeginFrame(nil))

@@ -29,6 +29,7 @@ func (c *Config) ClientAddress() string {
 func (c *Config) PeerListenAddresses(s membership.ServerSpec) []string {
 	configured := membership.PeerAddresses(c.Self())
 	announced := membership.PeerAddresses(s)
+	// PeerListen overrides where the server listens. FollowPort(listen, old, new) lets it follow a change of the port.
 	if c.PeerListen != "" {
 		return []string{membership.FollowPort(c.PeerListen, configured[0], announced[0])}
 	}

@@ -177,7 +177,7 @@ func (a *ACL) same(b *ACL) bool {
 var openACL = newACL(jute.OpenACL())
 
 func newACL(entries []jute.ACL) *ACL {
-	a := &ACL{entries: entries, sum: mixC}
+	a := &ACL{entries: entries, sum: mixC} // mixA, mixB and mixC are the constants of the hash
 	for _, e := range entries {
 		if e.ID.Scheme == "world" && e.ID.ID == "anyone" {
 			a.world |= e.Perms

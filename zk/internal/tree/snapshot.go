@@ -12,6 +12,9 @@ import (
 	"github.com/vivarium-go/vivarium/internal/base/invariant"
 )
 
+// In memory an entry holds the versions of one path, and a snapshot reads each entry's version at its zxid. Sessions
+// and properties are entries too, below roots of their own, and reuse the fields of a znode's version.
+
 // The snapshot format. The bytes depend only on the state and on the requested chunk size.
 //
 //	header: "vivtree" | format u8 = 2 | zxid i64 | digest u64 | CRC-32C of all that u32
@@ -81,7 +84,7 @@ func (t *Tree) Snapshot() *Snapshot {
 	s := &Snapshot{t: t, zxid: t.applied, digest: t.digest}
 	t.dropClosedSnapshots()
 	t.openSnapshots = append(t.openSnapshots, s)
-	t.frozenZxid = t.applied
+	t.frozenZxid = t.applied // the versions up to here must no longer be changed in place
 	return s
 }
 

@@ -35,6 +35,7 @@ func Read(cfg Config, apply func(e zab.Entry) error) (rec zab.Recovered, err err
 		return rec, err
 	}
 
+	// A base marker is an empty file that says that the log must exist, and hold all entries after a zxid.
 	bases, err := s.listZxids(basePrefix)
 	if err != nil {
 		return rec, err
@@ -108,6 +109,7 @@ func Check(cfg Config, checked func(path, summary string, err error)) {
 	report(s.path(myidFile), "", err)
 	_, err = s.recoverEpochs()
 	report(s.path(epochsFile), "", err)
+	// A directory under repair is incomplete, unless it holds what Salvage has kept of the damaged files.
 	if s.repairing && !s.Salvaged() {
 		report(cfg.Dir, "", damagef(cfg.Dir, "the server has set damaged files aside, and has no verified copy yet"))
 	}

@@ -75,7 +75,7 @@ func (p *Peer) sendFollowerInfo() {
 	m := Message{Type: MsgFollowerInfo, To: p.leader, Session: p.following.session, Round: p.election.round}
 	// A probe omits FlagVoter, so that the leader has a quorum confirm its leadership before it responds.
 	if p.following.purpose == sessionJoin {
-		m.Epoch = max(p.epochs.Accepted, p.startup.claimedEpoch)
+		m.Epoch = max(p.epochs.Accepted, p.startup.claimedEpoch) // a new leader picks an epoch above this
 		if p.mayVote() {
 			m.Flags = FlagVoter
 		}
@@ -132,9 +132,11 @@ func (p *Peer) tickFollowing() {
 // election if the leader has given up.
 func (p *Peer) onNotificationAsFollower(m Message) {
 	if m.From == p.leader {
+		// The chosen leader may still be looking because it has yet to finish the election that this server has
+		// finished.
 		stillElecting := p.following.phase <= followerDiscovery && m.Round == p.election.round && m.Vote.Leader == p.leader
-		lost := m.State == Following || (m.State == Looking && !stillElecting)
-		if lost {
+		leaderGaveUp := m.State == Following || (m.State == Looking && !stillElecting)
+		if leaderGaveUp {
 			p.becomeLooking()
 			return
 		}
@@ -220,6 +222,7 @@ func (p *Peer) onLeaderInfo(m Message) {
 // ackEpoch builds an ACKEPOCH, which describes the durable log. No entry is being written, so that is the whole window.
 func (p *Peer) ackEpoch() Message {
 	var flags Flags
+	// Two would-be leaders may pick the same epoch. The promise goes only to the one from which it was accepted.
 	if p.acceptedFrom == p.leader && p.following.purpose == sessionJoin {
 		flags = FlagPromise
 	}
@@ -317,7 +320,7 @@ func (p *Peer) onProposal(m Message) {
 
 func (p *Peer) onNewLeader(m Message) {
 	switch {
-	case p.following.phase > followerHistory:
+	case p.following.phase > followerHistory: // a duplicate
 		return
 	case p.following.phase < followerHistory || m.Zxid != p.window.lastZxid():
 		p.resync()
@@ -383,6 +386,7 @@ func (p *Peer) onPing(m Message) {
 // lost.
 func (p *Peer) pong(round uint64) {
 	m := Message{Type: MsgPong, To: p.leader, Session: p.following.session, Epoch: p.following.epoch, Round: round}
+	// VoterMark is the durable note that this server holds all that it has acknowledged; a wiped server lacks it.
 	if p.following.newLeaderAcked && p.epochs.Current == p.following.epoch && p.epochs.VoterMark {
 		m.Flags = FlagSynced
 		m.Zxid = p.window.zxid(p.durablePos)

@@ -9,6 +9,10 @@ import "github.com/vivarium-go/vivarium/internal/base/invariant"
 //  3. a snapshot (SnapshotTaken), sent as SNAP.
 //
 // In each case the rest of the window follows, and then NEWLEADER.
+//
+// The window is the newest part of the history, which follows the zxid window.base. Positions count entries. A learner
+// describes its log in ACKEPOCH by where it starts (logBase) and by the last zxid of each epoch (epochTails). The index
+// i names a learner in both p.others and p.leading.learners.
 
 // tailsMax bounds the epochs that ACKEPOCH lists; a log with more of them may need SNAP where DIFF would do.
 const tailsMax = 128
@@ -25,7 +29,7 @@ func (p *Peer) synchronize(i int) {
 	case inWindow:
 		p.sendDiff(i, common)
 		p.sendHistory(i, p.window.pos(common))
-	case p.cfg.LogHistory:
+	case p.cfg.LogHistory: // the caller can read older entries from its log
 		l.phase = learnerAwaitsLog
 		p.historyWanted.add(HistoryWanted{
 			To: p.others[i].id, Session: l.session, Base: l.logBase, Tails: l.epochTails, UpTo: p.window.base,
@@ -38,7 +42,7 @@ func (p *Peer) synchronize(i int) {
 func (p *Peer) wantSnapshot(i int) {
 	l := &p.leading.learners[i]
 	l.phase = learnerAwaitsSnapshot
-	l.truncateAfter = p.window.base
+	l.truncateAfter = p.window.base // the learner removes later entries before it installs the snapshot
 	p.snapshotsWanted.add(SnapshotWanted{To: p.others[i].id, Session: l.session})
 }
 

@@ -59,6 +59,7 @@ func (a *Access) canReadTopic(topic string) bool {
 	}
 
 	usesQueue := a.granted(acl.Read, queue) || (replies && a.granted(acl.Write, queue))
+	// JudgeNamed ignores the wildcard, and prefixes that are no longer than the queue's name.
 	return usesQueue || a.img.ACLs.JudgeNamed(a.client, acl.Read, acl.Topic, topic, len(queue)) == acl.Allowed
 }
 
@@ -76,7 +77,7 @@ func queueTopicOf(topic string) (queue string, replies bool) {
 		return "", false
 	}
 	_, err := strconv.ParseUint(level, 10, 31)
-	isPriority := err == nil || share.BaseTopic(topic) != topic
+	isPriority := err == nil || share.BaseTopic(topic) != topic // the suffix is a number, or the name of a level
 	if !isPriority {
 		return "", false
 	}
@@ -138,6 +139,7 @@ func (a *Access) needAlterConfigs(of backend.Resource, changes map[string]*strin
 func affectedLetterTopics(config map[string]string, changes map[string]*string) []string {
 	_, changesSources := changes[share.KeyLettersFrom]
 	enablesPayloads := strings.EqualFold(strings.TrimSpace(apimsg.Text(changes[share.KeyLetterCopy])), "true")
+	// LetterTopics asks for each key that can name a dead-letter topic. Returning "" leaves that topic out.
 	return share.LetterTopics(func(key string) string {
 		if v, named := changes[key]; named {
 			return apimsg.Text(v)

@@ -12,7 +12,7 @@ import (
 	"github.com/vivarium-go/vivarium/mq"
 )
 
-// InBubble runs a test in a bubble, with a bound in the bubble's time.
+// InBubble runs a test in a testing/synctest bubble, with a context that ends after limit of virtual time.
 func InBubble(t *testing.T, limit time.Duration, fn func(ctx context.Context, t *testing.T)) {
 	t.Helper()
 	synctest.Test(t, func(t *testing.T) {

@@ -10,6 +10,9 @@ import (
 	"github.com/vivarium-go/vivarium/zk"
 )
 
+// A proxied connection has three parts. The host uses near, one end of an in-memory link. splice copies between far,
+// the other end of that link, and outer, the real connection.
+
 // Outside is the host at the far end of every link.
 const Outside = "outside"
 

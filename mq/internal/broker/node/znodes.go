@@ -16,6 +16,9 @@ import (
 	"github.com/vivarium-go/vivarium/zk"
 )
 
+// Nodes coordinate changes of their cluster's size through one znode. They use a session of ZooKeeper's super user
+// (Node.superClient), which may also reconfigure the ensemble.
+
 // nodesPath holds, in decimal, the number of nodes to which the cluster has finished growing. An ephemeral child, named
 // by an id, holds the line that a node at a new address wants in the ensemble's configuration. Persistent children
 // record removals, see departures.
@@ -50,8 +53,9 @@ func (n *Node) readExistingNodesZnode(ctx context.Context) (zk.Stat, error) {
 	return st, nil
 }
 
-// createNodesZnode creates nodesPath. No node has started its broker yet, so any brokers on record are those of a
-// Cluster or a restore that has made the data. If they are fewer than the nodes, the cluster has yet to grow.
+// createNodesZnode creates nodesPath. No node has started its broker yet. So if ZooKeeper knows of brokers, the data
+// comes from an mq.Cluster or from a restored backup. If those brokers are fewer than the nodes, the cluster has yet to
+// grow.
 func (n *Node) createNodesZnode(ctx context.Context, nodes int) error {
 	brokers, _, err := n.superClient.Children(ctx, zklayout.IncarnationsPath)
 	if err != nil && !errors.Is(err, zk.ErrNoNode) {

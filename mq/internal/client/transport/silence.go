@@ -99,6 +99,7 @@ func (p *Pool) probe(addr string) {
 			if p.isUnlisted(addr) {
 				p.failSilent(addr, "is silent, and is not one of the cluster's brokers")
 			}
+			// This dials in the background, and calls the function if the network was down and has come back.
 			network.Start(p.ctx, p.cfg.Dial, addr, func() { p.failSilent(addr, "is silent although the network has returned") })
 		}
 		_ = retry.Sleep(p.ctx, redial.Period)
@@ -117,9 +118,9 @@ func (p *Pool) responds(addr string) bool {
 	defer cancel()
 	conn, err := p.Get(ctx, addr, QuickClass)
 	if err != nil {
-		return errors.Is(err, errBrokerFull)
+		return errors.Is(err, errBrokerFull) // a broker that refuses for its connection limit is alive
 	}
-	if time.Duration(conn.silence.Load()) >= silentAfter {
+	if time.Duration(conn.silence.Load()) >= silentAfter { // the connection for the ping is itself silent
 		return false
 	}
 	_, err = conn.RoundTripAsIs(ctx, kmsg.NewPtrApiVersionsRequest(), 0)

@@ -34,9 +34,10 @@ type Image struct {
 	Security
 
 	byID hashtrie.Map[zklayout.ID, *Topic]
-	// suspicions are the incarnations that /brokers/suspicions names, by broker.
+	// suspicions are the incarnations that /brokers/suspicions names, by broker. An incarnation numbers one
+	// registration of a broker, so a suspicion lapses when the broker registers again.
 	suspicions map[int32]int64
-	// groupConfigs are the configurations under /config/groups by entity.
+	// groupConfigs are the configurations under /config/groups by entity: the group's escaped name.
 	groupConfigs              hashtrie.Map[string, *groupConfig]
 	groupNameBytes            int // the total length of the keys of groupConfigs
 	revision, brokersRevision Revision
@@ -100,6 +101,7 @@ type Partition struct {
 
 // Leader is the partition's leader if it is alive and has begun to serve, else zklayout.NoLeader.
 func (img *Image) Leader(p *Partition) int32 {
+	// Pending is the reason why an elected leader does not serve yet.
 	if p.Version < 0 || img.Brokers[p.State.Leader] == nil || p.State.Pending != "" {
 		return zklayout.NoLeader
 	}
@@ -149,7 +151,8 @@ func (img *Image) ChangedGroups(other *Image) (groups []string) {
 	return slices.Compact(groups)
 }
 
-// ChangedTopics returns the sorted names of the topics with ids that may differ from those in another image.
+// ChangedTopics returns the sorted names of the topics that may differ in another image. It ignores topics without
+// an id.
 func (img *Image) ChangedTopics(other *Image) (names []string) {
 	for id := range hashtrie.Changed(img.byID, other.byID) {
 		names = append(names, cmp.Or(img.TopicByID(id), other.TopicByID(id)).Name)

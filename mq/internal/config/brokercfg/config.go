@@ -51,6 +51,7 @@ type Config struct {
 	// BackUpZnodes is zk.Server.WriteBackup of a server in this process, or nil if there is none.
 	BackUpZnodes func(context.Context, io.Writer) error
 
+	// Owner has the settings from the cluster or node that has started the broker. It is zero for a standalone broker.
 	Owner Owner
 	// Clock is set when the broker starts.
 	Clock *clock.Clock
@@ -100,7 +101,7 @@ type Config struct {
 	TxnIDExpiration                time.Duration
 
 	Properties map[string]string
-	File       File
+	File       File // the server.properties that the Config was read from, if any
 	Settings
 
 	Seed   uint64
@@ -205,9 +206,9 @@ func (c Config) WithDefaults() Config {
 
 	c.QuotaWindow = cmp.Or(c.QuotaWindow, defaultQuotaWindow)
 	for _, k := range configkeys.Keys {
-		if k.Use == configkeys.InField {
+		if k.Use == configkeys.InField { // the key has a field in Config itself
 			k.SetDefault(&c)
-		} else if k.Field != "" {
+		} else if k.Field != "" { // the key has a field in Settings
 			k.Set(&c.Settings, c.property(k))
 		}
 	}

@@ -91,7 +91,8 @@ func (k *Key) SetDefault(config any) {
 	}
 }
 
-// CopyFields copies the fields of the InField keys between the structs that to and from point to.
+// CopyFields copies the fields of the keys that mq.Config has a field for, between the structs that to and from point
+// to.
 func CopyFields(to, from any) {
 	for i := range fieldKeys {
 		fieldKeys[i].field(to).Set(fieldKeys[i].field(from))
@@ -118,7 +119,7 @@ func (k *Key) setFromFile(config any, value string) error {
 // or "unlimited", because a zero field means the default.
 func (k *Key) toFieldValue(n int64) (int64, error) {
 	switch {
-	case k.Name == "max.connection.creation.rate" && n == math.MaxInt32:
+	case k.Name == "max.connection.creation.rate" && n == math.MaxInt32: // Kafka's default: unlimited
 		return 0, nil
 	case n > 0, k.Name == "broker.id":
 		return n, nil
@@ -130,7 +131,7 @@ func (k *Key) toFieldValue(n int64) (int64, error) {
 		return -1, nil
 	case n < 0:
 		return 0, fmt.Errorf("%d is negative", n)
-	case k.Name == "log.retention.ms":
+	case k.Name == "log.retention.ms": // n is 0 from here on
 		return 0, errors.New("is 0, with which every topic would lose its records: -1 keeps them for ever")
 	case k.Name == "group.initial.rebalance.delay.ms", k.Default == "0":
 		return 0, nil

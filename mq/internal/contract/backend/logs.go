@@ -36,12 +36,13 @@ type Partition interface {
 	// Append appends record batches as the leader. It calls done once, inline or later on any goroutine, and done must
 	// be quick. It may change records, and does not keep them. budget bounds what the whole request decompresses to.
 	Append(records []byte, budget *codec.Budget, acks int16, done func(AppendResult))
-	// AppendAlone is Append for an otherwise idle broker: it calls Serve on the followers' watchers itself.
+	// AppendAlone is Append for an otherwise idle broker. It responds to the followers' waiting fetches on the caller's
+	// goroutine (InlineWatcher.Serve), instead of waking other goroutines.
 	AppendAlone(records []byte, budget *codec.Budget, acks int16, done func(AppendResult))
 	// Cold reports whether an append of size bytes must create files, and so waits for the disk.
 	Cold(size int) bool
-	// AppendMarker writes a transaction marker, and calls done when it is replicated. Package partition explains
-	// strict.
+	// AppendMarker writes a transaction marker, and calls done when it is replicated. strict says that each transaction
+	// has its own producer epoch (KIP-890), by which a repeated marker is recognized.
 	AppendMarker(producer int64, epoch int16, m batch.Marker, strict bool, done func(kerr.Code))
 	// Join checks that a batch may be part of its producer's transaction in this partition. AppendTxn then appends it.
 	Join(t *Txn, done func(Joined))
@@ -107,7 +108,8 @@ type Txn struct {
 	Abortable     bool // the client knows TRANSACTION_ABORTABLE
 }
 
-// Joined is the result of Join, to be passed to AppendTxn. Guard comes from partition.Guard, in LeaderEpoch.
+// Joined is the result of Join, to be passed to AppendTxn. Guard is a token that lets the batch begin its transaction
+// in the log. It is valid only in LeaderEpoch, and only until a marker of that producer arrives.
 type Joined struct {
 	Code        kerr.Code
 	LeaderEpoch int32
@@ -183,7 +185,8 @@ type FileRegion struct {
 	From    io.WriterTo
 }
 
-// EndsFetch reports whether a leader's response for a partition ends the follower's outstanding fetch of it.
+// EndsFetch reports whether a leader's response for a partition ends the follower's outstanding fetch of it. Between
+// our brokers, SnapshotID.EndOffset carries ReadResult.Erased.
 func EndsFetch(p *kmsg.FetchResponseTopicPartition) bool {
 	return len(p.RecordBatches) > 0 || p.ErrorCode != 0 || p.DivergingEpoch.Epoch >= 0 || p.SnapshotID.EndOffset > 0
 }

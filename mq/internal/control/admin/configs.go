@@ -33,17 +33,17 @@ import (
 
 // TopicDefaults implements backend.Metadata.
 func (a *Admin) TopicDefaults(replicas int) []backend.ConfigValue {
-	now := a.cfg.Dynamic(a.Image())
-	return now.TopicDefaults(replicas)
+	current := a.cfg.Dynamic(a.Image())
+	return current.TopicDefaults(replicas)
 }
 
 // BrokerConfigs implements backend.Metadata.
 func (a *Admin) BrokerConfigs(all bool) []backend.ConfigValue {
-	now := a.cfg.Dynamic(a.Image())
+	current := a.cfg.Dynamic(a.Image())
 	if all {
-		return now.ClusterDefaults()
+		return current.ClusterDefaults()
 	}
-	return now.BrokerConfigs()
+	return current.BrokerConfigs()
 }
 
 // CheckConfig implements backend.Metadata.
@@ -178,6 +178,7 @@ func (a *Admin) AlterConfig(ctx context.Context, of backend.Resource, changes ma
 			return out
 		}
 		if addsGroup := node.group != "" && version == noZnode && len(next) > 0; addsGroup {
+			// Every broker keeps all configurations in memory, so their number is limited.
 			if err := a.cfg.AdmitGroup(a.Image()); err != nil {
 				if !validateOnly {
 					a.GroupRefused(node.group)
@@ -215,6 +216,7 @@ func (a *Admin) AlterConfig(ctx context.Context, of backend.Resource, changes ma
 func (a *Admin) constrainConfig(node *configZnode, current, next map[string]string, changes map[string]*string) backend.Outcome {
 	switch {
 	case node.topic != "":
+		// An internal topic must stay compacted.
 		if out := backend.GuardConfig(node.topic, next); out.Code != kerr.None {
 			return out
 		}
@@ -223,6 +225,7 @@ func (a *Admin) constrainConfig(node *configZnode, current, next map[string]stri
 			return backend.Outcome{Code: kerr.InvalidConfig, Text: err.Error()}
 		}
 	case node.group != "":
+		// Some limits have two keys, of which one overrides the other. KeepLaterLimits keeps the key that was just set.
 		if err := cmp.Or(brokercfg.KeepLaterLimits(next, changes), a.cfg.GroupWith(next).Check()); err != nil {
 			return backend.Outcome{Code: kerr.InvalidConfig, Text: err.Error()}
 		}
@@ -273,8 +276,9 @@ func applyChanges(config map[string]string, changes map[string]*string, replace 
 // awaitConfig waits until the image shows a configuration.
 func (a *Admin) awaitConfig(ctx context.Context, node *configZnode, want map[string]string) {
 	a.awaitImage(ctx, func(img *metadata.Image) bool {
-		now := node.fromImage(img)
-		return (now != nil || node.group != "") && maps.Equal(now, want)
+		shown := node.fromImage(img)
+		// A group's empty configuration has no znode, so for a group nil is a valid result.
+		return (shown != nil || node.group != "") && maps.Equal(shown, want)
 	})
 }
 

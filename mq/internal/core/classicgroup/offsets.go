@@ -34,7 +34,9 @@ type Offset struct {
 	TopicID [16]byte
 	// ByName means that TopicID comes from the coordinator's metadata, because the client gave only a name.
 	ByName bool
-	// GraceStart is the date of the coordinator's start that has postponed the offset's expiry, or 0. See grace.go.
+	// GraceStart is when the offset's grace period began, in milliseconds, or 0. A starting coordinator postpones the
+	// expiry of offsets, since their consumers may have been switched off with it. The date is stored so that not every
+	// restart begins a new period.
 	GraceStart int64
 }
 

@@ -18,6 +18,10 @@ import (
 //
 // Our own client asks for the assignor wire.ClassicRange when its user has chosen no protocol. Such a member is sent
 // back to the classic protocol if a classic member prefers another assignor.
+//
+// A member's profile is what it has sent about itself, and its target is the assignment that it should end up with.
+// Three values of a heartbeat's epoch are commands: JoinEpoch, LeaveEpoch, and PauseEpoch, with which a static member
+// leaves but keeps its partitions.
 
 // profileBytesMax bounds a member's metadata, because the member's record must fit into one batch.
 const profileBytesMax = 512 << 10
@@ -63,7 +67,7 @@ func (g *Group) heartbeat(hb *Heartbeat) HeartbeatReply {
 		return g.leave(hb)
 	}
 	if hb.Epoch == JoinEpoch && hb.classicRange() {
-		if g.rejectingRange > 0 {
+		if g.rejectingRange > 0 { // some classic member prefers another assignor
 			return assignorMismatch
 		}
 		g.delayFirstTarget()
@@ -79,10 +83,11 @@ func (g *Group) heartbeat(hb *Heartbeat) HeartbeatReply {
 	}
 
 	if hb.Epoch == JoinEpoch {
+		// autoUpgraded records that a client, and not its user, has chosen this protocol for the group.
 		hasOtherMembers := len(g.sortedMembers) > 1
 		g.autoUpgraded = hb.classicRange() || (g.autoUpgraded && hasOtherMembers)
 	}
-	m.joinOrSyncDeadline = 0
+	m.joinOrSyncDeadline = 0 // only a classic member owes a JoinGroup or SyncGroup
 	g.updateProfile(m, m.profile.updated(hb))
 	g.computeTargets()
 	before := m.assigned

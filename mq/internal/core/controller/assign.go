@@ -11,19 +11,22 @@ import (
 )
 
 // This file chooses the brokers for new partitions, and validates the assignments that clients choose themselves.
+//
+// A broker is known if it has ever registered, and live while it is registered. It is available if it is live, is not
+// shutting down, and is not suspected of being dead.
 
 // placeReplicas assigns partitions to the healthy available brokers. If these are too few it adds the brokers whose
 // disks or links fail, and then those that are down, so that a topic can be created or extended while a broker
 // restarts. It returns nil if there are still too few, or if none is available.
 func (c *Controller) placeReplicas(spec placement.Spec) [][]int32 {
-	live := slices.DeleteFunc(c.availableBrokers(), c.isBeingRemoved)
-	spec.Brokers = slices.DeleteFunc(slices.Clone(live), c.diagnosis.Unfit)
+	available := slices.DeleteFunc(c.availableBrokers(), c.isBeingRemoved)
+	spec.Brokers = slices.DeleteFunc(slices.Clone(available), c.diagnosis.Unfit)
 	if len(spec.Brokers) == 0 {
-		spec.Brokers = live
+		spec.Brokers = available
 	}
 	spec.Racks = c.racks(spec.Brokers)
-	spec.Dead = without(live, spec.Brokers) // RoundRobin falls back on these
-	if spec.Replicas > len(live) {
+	spec.Dead = without(available, spec.Brokers) // RoundRobin falls back on these
+	if spec.Replicas > len(available) {
 		spec.Dead = without(c.knownBrokers(), spec.Brokers)
 	}
 	if len(spec.Brokers) == 0 || spec.Replicas > len(spec.Brokers)+len(spec.Dead) {

@@ -58,7 +58,7 @@ type Write struct {
 
 // Reply answers a request.
 type Reply struct {
-	Token     uint64
+	Token     uint64 // as the caller passed it with the request
 	Code      kerr.Code
 	Text      string           // what is wrong, naming the input; empty if OK
 	Topic     Created          // CreateTopic
@@ -83,13 +83,14 @@ type Role struct {
 	Epoch  int32
 }
 
-// Ready is the work that the caller must carry out. The caller owns the slices.
+// Ready is the work that the caller must carry out. The caller owns the slices. The Controller does no I/O, and gets
+// the results through its methods Done, Put, Remove and ReadDone.
 type Ready struct {
 	Writes    []Write  // may run in any order, or concurrently; call Done for each
 	Reads     []string // sync with ZooKeeper, read, Put or Remove, then ReadDone
 	Replies   []Reply
 	Notes     []string // for the log: znodes that cannot be read, writes given up
 	Role      *Role    // this controller began or ceased to act
-	Watch     bool     // Controller.Watched or Controller.Suspected may have changed
-	Suspected []int32  // for the log: brokers whose suspicion this one has recorded
+	Watch     bool     // the brokers to stay connected to (Controller.Watched), or the suspected ones, may have changed
+	Suspected []int32  // for the log: brokers that this controller has recorded as presumably dead
 }

@@ -11,6 +11,8 @@ import (
 //
 //  1. After a restart the log is unverified.
 //  2. It becomes verified when it reaches the log end of a leader, or wins a comparison of logs (compare.go).
+//
+// In a comparison, an elected replica checks its log against those of other replicas before it leads.
 
 // trust is what a replica knows about the completeness of its own log.
 type trust struct {
@@ -56,10 +58,11 @@ func (t *trust) beginLeading(r *Replica, compared bool) {
 	t.verified = true
 	t.lostHighWatermark = 0
 	t.inherited = zklayout.Tail{}
+	// No tail is needed if all records are committed, if the log has just won a comparison, or without other replicas.
 	if r.hw == r.end || compared || len(r.members) == 0 {
 		return
 	}
-	if last := r.lastEpoch(); last < r.role.Epoch-1 {
+	if last := r.lastEpoch(); last < r.role.Epoch-1 { // another replica may have led in an epoch in between
 		t.inherited = zklayout.Tail{LeaderEpoch: r.role.Epoch, LastEpoch: last, End: r.end}
 	}
 }
@@ -72,6 +75,7 @@ func (t *trust) beginLeading(r *Replica, compared bool) {
 // in the partition's state instead, once the whole ISR has it.
 func (r *Replica) mayCommit(hw int64) bool {
 	tail := r.trust.inherited
+	// Committing is safe once it includes a record of this epoch, or once the state records the tail.
 	if hw > tail.End || r.state.Inherited == tail {
 		return true
 	}

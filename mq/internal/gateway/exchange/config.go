@@ -49,11 +49,11 @@ type Settings struct {
 	protocol    string // "AMQP" or "STOMP"
 	gatewayName string // in the znodes of the gateway's connections
 	defined     *definitions.File
-	growth      budgetGrowth // zero if MemoryBytesMax was set
+	growth      budgetGrowth // how far the default memory budget may grow; zero if MemoryBytesMax was set
 }
 
 // Check returns the settings of a gateway for a protocol. It reports every violation that shows without listening or
-// connecting, but does not ask for a cluster.
+// connecting, except a missing cluster, which CheckCluster reports.
 func (c Config) Check(protocol string) (Settings, error) {
 	cfg := Settings{Config: c, protocol: protocol}
 	cfg.Name = cmp.Or(c.Name, "amqp")

@@ -12,9 +12,14 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/gateway/exchange/topology"
 )
 
-// Get takes one message, if one is ready. It calls ok as it would a method of the Handler, with the number of the
-// messages that are left.
-func (ch *Channel) Get(ctx context.Context, name string, noAck bool, ok func(d Delivery, left int)) (found bool, _ error) {
+// This file implements AMQP's basic.get. An exclusive queue lives in its gateway's memory. Any other queue is a topic
+// for each priority level, read by a share group. A source hands a queue's messages to the consumers or the Gets of one
+// user, and fetches them through a receiver, a member of that group. Credit is how many more messages its consumers
+// accept.
+
+// Get takes one message, if one is ready, and passes it to deliver with the number of messages that are left. Like the
+// methods of a Handler, deliver runs with the backend's mutex held.
+func (ch *Channel) Get(ctx context.Context, name string, noAck bool, deliver func(d Delivery, left int)) (found bool, _ error) {
 	c, b := ch.c, ch.c.b
 	err := c.do(ctx, func(ctx context.Context) error {
 		q, err := ch.useQueue(ctx, name, mq.ACLRead)
@@ -33,7 +38,7 @@ func (ch *Channel) Get(ctx context.Context, name string, noAck bool, ok func(d D
 			return cmp.Or(err, error(errStopped))
 		}
 		found = true
-		ok(ch.newDeliveryLocked(taken[0], nil, noAck), left)
+		deliver(ch.newDeliveryLocked(taken[0], nil, noAck), left)
 		return nil
 	})
 	return found, err
@@ -50,7 +55,7 @@ func (ch *Channel) takeOne(ctx context.Context, q *queue, noAck bool) ([]*item, 
 	if full && !noAck && !q.exclusive() {
 		return nil, Refuse(PreconditionFailed, "the unacknowledged messages exceed the connection's share of the gateway's MemoryBytesMax")
 	}
-	if err := b.touch(ctx, q); err != nil {
+	if err := b.touch(ctx, q); err != nil { // restarts the queue's x-expires period
 		return nil, err
 	}
 	if q.exclusive() {
@@ -62,6 +67,7 @@ func (ch *Channel) takeOne(ctx context.Context, q *queue, noAck bool) ([]*item, 
 		return q.take(ctx, c.user, 1)
 	}
 
+	// Other sources must first give back their surplus messages, or this Get would take a later one out of order.
 	if err := cmp.Or(q.awaitNewConsumer(ctx), q.awaitOtherSources(ctx, sourceKey{user: c.user, polls: true})); err != nil {
 		return nil, err
 	}
@@ -120,9 +126,9 @@ func (q *queue) readyAfterGet(ctx context.Context, taken *item) (n int, err erro
 	b.mu.Lock()
 	q.cachedCount--
 	n, slow := q.cachedCount, b.slowCounts.slow
-	known := n >= longQueue && time.Since(q.countedAt) < countLasts && q.consumersLocked() == 0
+	cacheUsable := n >= longQueue && time.Since(q.countedAt) < countLasts && q.consumersLocked() == 0
 	b.mu.Unlock()
-	if known {
+	if cacheUsable {
 		return n, nil
 	} else if slow {
 		return q.estimate(ctx, taken)

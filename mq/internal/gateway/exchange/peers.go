@@ -15,6 +15,11 @@ import (
 	"github.com/vivarium-go/vivarium/zk"
 )
 
+// Each gateway routes by its catalog, a copy in memory of the znodes of exchanges, queues and gateways. It may do so
+// only for the time lease after it began to sync the catalog with ZooKeeper. Gateways ask one another to sync, and
+// forward copies of messages to exclusive queues, which live in one gateway's memory. A gateway that does not respond
+// is marked as suspected in its znode, and must rewrite that znode promptly, or it is evicted.
+
 // peers is how a gateway talks to the other gateways. It sends requests through an mq.Relay, which passes messages
 // between clients without storing them. A request's subject is the receiver's id. A gateway opens the relay only once
 // there is another gateway.
@@ -59,7 +64,7 @@ func (p *peers) gatewayChangedLocked(id string, e *entry) {
 	switch {
 	case id == p.id && e == nil:
 		p.cancel(errors.New("another gateway has taken this one for dead"))
-	case id == p.id && e.isSuspected(): // see evict.go
+	case id == p.id && e.isSuspected(): // show the others that this gateway is alive
 		p.goLocked(func() { _ = p.bumpVersion(id, e) }) // if this fails, the gateway is evicted
 	case e == nil:
 		p.copies.forgetLocked(id)
@@ -176,7 +181,8 @@ func (p *peers) callOnce(ctx context.Context, id string, value []byte) (*mq.Mess
 	return relay.Request(ctx, &mq.Message{Subject: id, Value: value})
 }
 
-// responds makes one attempt to reach a gateway, which may be this one, through the relay.
+// responds makes one attempt to reach a gateway, which may be this one, through the relay. Any response will do, so it
+// probes for an arbitrary queue id.
 func (p *peers) responds(id string, within time.Duration) bool {
 	ctx, cancel := context.WithTimeout(p.ctx, within)
 	defer cancel()

@@ -15,7 +15,7 @@ import (
 // broker sees the user: for exchanges, for exclusive queues, and for what the gateway does with its own login.
 type rightsCache struct {
 	*session
-	own        *user
+	own        *user // the gateway's own login
 	entriesMax int
 
 	entries    map[rightsKey]rights
@@ -36,7 +36,8 @@ type rights struct {
 	asked   time.Time
 }
 
-// rightsMax bounds the cached rights, to about a tenth of the budget. Clients choose the names in them.
+// rightsMax bounds the cached rights, to about a tenth of the memory budget at 500 bytes each. Without a bound, clients
+// could fill the cache by naming ever new topics.
 func (cfg *Settings) rightsMax() int { return cfg.budgetBytes() / 5000 }
 
 // permits reports whether the brokers let a principal do something to a topic. It asks them as u. A permission is
@@ -156,11 +157,13 @@ func (r *rightsCache) groupOperations(ctx context.Context, principal, name strin
 		return nil, err
 	}
 
-	exists := func(resource mq.ACLResource) bool {
+	hasAnyACL := func(resource mq.ACLResource) bool {
 		return slices.ContainsFunc(acls, func(a mq.ACL) bool { return a.Resource == resource })
 	}
-	says := func(resource mq.ACLResource, permission mq.ACLPermission, op mq.ACLOperation) bool {
+	hasMatchingACL := func(resource mq.ACLResource, permission mq.ACLPermission, op mq.ACLOperation) bool {
 		return slices.ContainsFunc(acls, func(a mq.ACL) bool {
+			// grants marks an ACL that would open the group, and so must hold for every host. Allowing AlterConfigs
+			// implies DescribeConfigs.
 			grants := permission == mq.ACLAllow && resource == mq.ACLGroup
 			implied := grants && op == mq.ACLDescribeConfigs && a.Operation == mq.ACLAlterConfigs
 			matchesPrincipal := a.Principal == principal || a.Principal == "User:*"
@@ -172,10 +175,11 @@ func (r *rightsCache) groupOperations(ctx context.Context, principal, name strin
 	}
 
 	// If the principal may read the topic although no ACL allows it, then either the principal is a super user or the
-	// brokers allow access to resources without ACLs.
-	needsNoACL := slices.Contains(onTopic, mq.ACLRead) && !says(mq.ACLTopic, mq.ACLAllow, mq.ACLRead) && (exists(mq.ACLTopic) || !exists(mq.ACLGroup))
+	// brokers allow access to resources without ACLs. If the topic has ACLs, it must be a super user. If the group has
+	// none, either reason opens the group too.
+	needsNoACL := slices.Contains(onTopic, mq.ACLRead) && !hasMatchingACL(mq.ACLTopic, mq.ACLAllow, mq.ACLRead) && (hasAnyACL(mq.ACLTopic) || !hasAnyACL(mq.ACLGroup))
 	for _, op := range groupNeeds {
-		if !says(mq.ACLGroup, mq.ACLDeny, op) && (needsNoACL || says(mq.ACLGroup, mq.ACLAllow, op)) {
+		if !hasMatchingACL(mq.ACLGroup, mq.ACLDeny, op) && (needsNoACL || hasMatchingACL(mq.ACLGroup, mq.ACLAllow, op)) {
 			allowed = append(allowed, op)
 		}
 	}

@@ -11,8 +11,9 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
 )
 
-// The leader of a new copy may be damaged too. The copy's old files then fill in the batches that the leader cannot
-// read, so that two replicas with damage in different places make an intact one.
+// A damaged replica sets its old files aside, and fetches a new copy of the log from the leader. But the leader may be
+// damaged too. The old files then supply a patch: the batches that the leader cannot read. So two replicas with damage
+// in different places make an intact one.
 //
 //  1. The fetcher gets a storage error, and Patch notes where the log ends.
 //  2. Repairer.Run reads the batches that continue the log there from the old files.
@@ -86,8 +87,9 @@ func (p *Replica) Patch(req replicastate.FetchRequest, rp *kmsg.FetchResponseTop
 	ps.appended = true
 }
 
-// preparePatch looks in the old files for the batches that the leader cannot read, to fill that gap in this
-// follower's new copy. erased is Partition.Erased of the new copy. It reports whether it has more to read at once.
+// preparePatch looks in the old files for the batches that the leader cannot read, to fill that gap in this follower's
+// new copy. erased is the offset below which the new copy may lack tombstones. It reports whether it has more to read
+// at once.
 func (c *newCopy) preparePatch(erased int64, log *slog.Logger) (more bool) {
 	ps := &c.patches
 	ps.mu.Lock()

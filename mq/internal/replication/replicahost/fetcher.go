@@ -26,7 +26,7 @@ type fetcher struct {
 	*fetchConfig
 	cancel      context.CancelFunc
 	wake        chan struct{}
-	inspections atomic.Int64 // calls of inspect
+	inspections atomic.Int64 // calls of fetchLoop.inspect
 	// requestedAt and respondedAt are for the watchdog; see health.Fetcher.
 	requestedAt, respondedAt atomic.Int64
 
@@ -50,10 +50,10 @@ func (p *Replica) markDirty() {
 
 func (f *fetcher) markDirty(p *Replica) {
 	f.mu.Lock()
-	_, again := f.mu.dirty[p]
+	_, alreadyDirty := f.mu.dirty[p]
 	f.mu.dirty[p] = struct{}{}
 	f.mu.Unlock()
-	if !again {
+	if !alreadyDirty {
 		f.wakeUp()
 	}
 }
@@ -107,7 +107,7 @@ func (f *fetcher) awaitResponse(c *peer.Conn, deadline time.Time) error {
 	return err
 }
 
-// changeFetcher gives a replica that has moved to the fetcher of its new directory.
+// changeFetcher is called when a replica has moved to another data directory. It assigns that directory's fetcher.
 func (p *Replica) changeFetcher() {
 	p.lockLog()
 	defer p.unlockLog()

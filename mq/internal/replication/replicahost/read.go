@@ -13,6 +13,10 @@ import (
 	"github.com/vivarium-go/vivarium/wal"
 )
 
+// This file serves fetches from one replica. The core (p.mu.core) is the replica's state machine of replication, which
+// does no I/O: it checks epochs, and tracks the ISR and the high watermark. The records are read from p.log after the
+// mutex is released.
+
 // Read implements backend.Partition.
 func (p *Replica) Read(dst []byte, r *backend.Read) ([]byte, backend.ReadResult) {
 	if r.Follower >= 0 {
@@ -76,7 +80,7 @@ func (p *Replica) readConsumer(dst []byte, r *backend.Read) ([]byte, backend.Rea
 	end, _ := p.mu.core.LogEnd()
 	p.mu.Unlock()
 	if code != kerr.None {
-		p.rereadIfStale(code)
+		p.rereadIfStale(code) // a newer epoch in the request means that this broker's metadata is behind
 		return dst, emptyRead(code)
 	}
 
@@ -100,6 +104,7 @@ func (p *Replica) readConsumer(dst []byte, r *backend.Read) ([]byte, backend.Rea
 
 	res.ReadReplica = follower
 	res.Referred = referred
+	// A repair blocks reads while this log lacks records that another broker may have: the consumer would skip them.
 	if referred || p.shared.repairs.BlocksReads(&p.repair) {
 		return dst, res
 	}
@@ -180,14 +185,14 @@ func (p *Replica) fetchLocked(r *backend.Read) replicastate.FetchResponse {
 // readFollower serves a follower's fetch. The follower's position counts for the high watermark, and it reads up to the
 // log end.
 func (p *Replica) readFollower(dst []byte, r *backend.Read) ([]byte, backend.ReadResult) {
-	p.lockInRole()
+	p.lockInRole() // locks p.mu, once the log has begun the epoch that the core is in
 	if p.mu.closed {
 		p.mu.Unlock()
 		return dst, emptyRead(kerr.NotLeaderOrFollower)
 	}
 
 	resp := p.fetchLocked(r)
-	fx := p.drainLocked()
+	fx := p.drainLocked() // what the core wants done as a result of this fetch
 	state, _ := p.mu.core.State()
 	outsideISR := !slices.Contains(state.ISR, r.Follower)
 	res := backend.ReadResult{
@@ -220,6 +225,7 @@ func (p *Replica) readFollower(dst []byte, r *backend.Read) ([]byte, backend.Rea
 	if outsideISR {
 		p.shared.leaderThrottle.spend(p.key, len(dst)-at)
 	}
+	// Tell the follower if compaction may have removed tombstones that it has not fetched yet.
 	if erased := p.log.Erased(); erased > r.Offset { // checked after the read, since a compaction may have run just before it
 		res.Erased = erased
 	}
@@ -244,7 +250,7 @@ func (p *Replica) Unwatch(w backend.Watcher) {
 // otherwise nil. The follower cannot rebuild that state from the batches below its new start, which it never gets.
 // See replicastate.Replica.HandleFetch for the cases.
 func (p *Replica) producersFor(r *backend.Read, res *backend.ReadResult) []byte {
-	switch logEnd := res.LastStable; {
+	switch logEnd := res.LastStable; { // readFollower puts the log end there
 	case res.Code == kerr.OffsetOutOfRange && r.Offset > logEnd:
 		return p.log.ProducersBelow(logEnd)
 	case res.Code == kerr.OffsetOutOfRange, res.Code == kerr.None && (res.DivergingEpoch >= 0 || res.Erased > 0):

@@ -31,7 +31,8 @@ func (tc *trustCheck) lastCopy() string {
 	img := tc.view.Image()
 	for _, name := range img.TopicNames() {
 		for i, mp := range img.Topics.Get(name).Partitions {
-			if mp.Version >= 0 && slices.Contains(mp.Replicas, tc.self) && mp.LastCopyOn(tc.self) {
+			hasState := mp.Version >= 0 // without a state znode there is no ISR yet
+			if hasState && slices.Contains(mp.Replicas, tc.self) && mp.LastCopyOn(tc.self) {
 				return fmt.Sprintf("%s-%d", name, i)
 			}
 		}
@@ -49,19 +50,22 @@ func (tc *trustCheck) leaveUntrusted(ctx context.Context, s *zksession.Session, 
 	img := tc.view.Image()
 	for _, name := range img.TopicNames() {
 		t := img.Topics.Get(name)
-		if t.ID.IsZero() {
+		if t.ID.IsZero() { // logs are stored by topic id, so this topic has none yet
 			continue
 		}
 		settings := tc.cfg.TopicSettings(img, t)
 		for i := range t.Partitions {
 			p := &t.Partitions[i]
 			key := logdir.Key{Topic: t.ID, Index: int32(i)}
-			if !slices.Contains(p.Replicas, tc.self) || p.Version < 0 {
+			hasState := p.Version >= 0
+			if !slices.Contains(p.Replicas, tc.self) || !hasState {
 				continue
 			}
 
 			d, missing := judge(key)
 			lostPageCache := d != nil && !d.PageCacheSurvived()
+			// A topic relaxes flush if it acknowledges records before they are synced. The directory keeps a note of
+			// that, since the setting may have changed meanwhile.
 			if lostPageCache && (!settings.Durable || d.Relaxes(t.ID)) {
 				missing = tc.lostUnsynced(d, key, &settings)
 			}
@@ -130,14 +134,14 @@ func (tc *trustCheck) logOffline(topic string, index int32, missing string) {
 // that it had before the directory went offline.
 func (tc *trustCheck) acceptComplete(ctx context.Context, ends map[logdir.Key]logEnd, session *zksession.Session, d *logdir.Dir) error {
 	img := tc.view.Image()
-	for key, had := range ends {
+	for key, beforeOutage := range ends {
 		t, mp := tc.assigned(img, key)
 		if mp == nil || !slices.Contains(mp.State.Untrusted, tc.self) {
 			continue
 		}
 
 		settings := tc.cfg.TopicSettings(img, t)
-		if !tc.reaches(d, key, &settings, had.Position) {
+		if !tc.reaches(d, key, &settings, beforeOutage.Position) {
 			tc.logOffline(t.Name, key.Index, "what was written while its data directory was unmounted or replaced")
 			continue
 		}
@@ -145,7 +149,7 @@ func (tc *trustCheck) acceptComplete(ctx context.Context, ends map[logdir.Key]lo
 		_, err := session.AmendState(ctx, t, key.Index, func(s zklayout.PartitionState) (zklayout.PartitionState, bool) {
 			next := s.Clone()
 			next.Untrusted = slices.DeleteFunc(next.Untrusted, func(b int32) bool { return b == tc.self })
-			return next, s.LeaderEpoch == had.leaderEpoch && !next.Equal(s)
+			return next, s.LeaderEpoch == beforeOutage.leaderEpoch && !next.Equal(s)
 		})
 		if err != nil {
 			return err

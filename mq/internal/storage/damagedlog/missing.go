@@ -23,6 +23,8 @@ import (
 //
 //  1. Compare checks each old batch against the new copy, and remembers the keys of the absent records.
 //  2. search reads the new copy for later records with those keys. The records whose keys it does not find are missing.
+//
+// Partition.Erased is the offset below which compaction may have removed tombstones and transaction markers.
 
 // absentKeysMax bounds the keys that a comparison remembers. Further absent records count as missing.
 const absentKeysMax = 1 << 20
@@ -112,7 +114,7 @@ func (m *Missing) compareBatch(log *partition.Partition, old storedBatch, compac
 		m.add(span)
 		return nil
 	}
-	if old.Count <= 0 {
+	if old.Count <= 0 { // an empty batch has no records to lose
 		return nil
 	}
 

@@ -32,6 +32,9 @@ import (
 //
 // A small partition may have no directory, because it is packed into a journal that many share (package packfs). If
 // that journal is damaged, N.damaged is empty, and the journal serves as the old files until DiscardJournal.
+//
+// Dir.fs shows packed partitions as if they had directories, while Dir.disk shows only what is really on the disk. A
+// partition's directory counts as existing once it has partition.MarkerFile.
 
 // damagedSuffix follows the name of a partition's directory once that is quarantined. Such a directory, even an empty
 // one, says that the replica beside it is a new copy which has not been verified.
@@ -271,8 +274,8 @@ func (set *Set) DiscardJournal(d *Dir) error {
 	return nil
 }
 
-// AllowNewCopy lets Home succeed again for a replica that was refused because of a damaged journal. The replica must
-// have a directory of its own by now.
+// AllowNewCopy lets Home, which finds a replica's directory, succeed again for a replica that was refused because of a
+// damaged journal. The replica must have a directory of its own by now.
 func (set *Set) AllowNewCopy(key Key) {
 	set.mu.Lock()
 	defer set.mu.Unlock()

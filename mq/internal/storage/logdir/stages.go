@@ -25,7 +25,7 @@ const (
 //	source    target
 //	current   future    the copy grows
 //	current   ready     it is complete, and appends wait
-//	obsolete  ready     from here on a start takes the target
+//	obsolete  ready     from here on a restarted broker uses the target
 //	obsolete  current   appends go on, and the source is deleted
 type Stage string
 
@@ -53,7 +53,8 @@ type stageJSON struct {
 	Stage     Stage       `json:"stage"`
 }
 
-// loadStages reads the file, and removes the partitions that it lists from those that were found.
+// loadStages reads the file when the broker starts. The partitions that it lists are not replicas, so it removes them
+// from d.foundAtOpen, the replicas whose files are in this directory.
 func (d *Dir) loadStages() error {
 	all := map[Key]Stage{}
 	d.stages.all.Store(&all)
@@ -119,7 +120,8 @@ func (d *Dir) mendStages() error {
 // Staged returns the partitions that are not in StageCurrent. The caller must not change the map.
 func (d *Dir) Staged() map[Key]Stage { return *d.stages.all.Load() }
 
-// adopted reports whether the start has taken a ready copy as the replica, which is not open yet.
+// adopted reports whether the starting broker has finished an interrupted move by taking this ready copy as the
+// replica, and so has put it back into d.foundAtOpen. The replica is not open yet.
 func (d *Dir) adopted(key Key) bool {
 	return d.Staged()[key] == StageReady && d.foundAtOpen[key]
 }
@@ -138,7 +140,7 @@ func (d *Dir) setStageLocked(key Key, s Stage) error {
 		delete(next, key)
 	}
 	if err := vfs.WriteFile(d.fs, d.name(stagesFile), encodeStages(next)); err != nil {
-		d.ProbeSoon()
+		d.ProbeSoon() // a test write shows whether the whole directory has failed
 		return err
 	}
 	d.stages.all.Store(&next)

@@ -7,12 +7,16 @@ import (
 	"syscall"
 )
 
+// A packed directory lives in memory as a tree, which is the result of the changes in the journal. A change is one file
+// operation. For a rename its data is the new name, and for a truncate its offset is the new size. beginDir starts the
+// packed directory empty, and dropDir takes it out of the journal.
+
 // nodeBytes is the estimated overhead of a node, in memory and in the journal.
 const nodeBytes = 64
 
 // node is a file or subdirectory.
 type node struct {
-	name  string // empty once it is removed
+	name  string // the path within the packed directory; empty once it is removed
 	isDir bool
 	size  int64
 	data  []byte // implicit zeros follow up to size, so a log's preallocation takes no space

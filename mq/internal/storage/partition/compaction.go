@@ -18,6 +18,10 @@ import (
 //  1. plan chooses the segments. Those that no earlier run has covered are called dirty.
 //  2. findSuperseded reads the keys, and finds the last record of each.
 //  3. copyTo writes the records that stay to new segments (compaction_copy.go).
+//
+// The first pass also feeds two helpers. lastBatches finds each producer's last batches, whose headers must stay so
+// that its retries are still recognized. txns decides which aborted batches and markers go. The wal's keys are base
+// offsets, so a segment's First and Last are those of its first and last batch.
 
 const (
 	// compactFewKeys is how many new keys a compaction keeps in a table. For more, sorting is quicker.
@@ -39,8 +43,8 @@ type compaction struct {
 	log            *wal.Log
 	settings       *Settings
 	pace           func(bytes int) error
-	progressBefore compacted
-	gen            uint64 // of the log
+	progressBefore compacted // how far earlier runs have come
+	gen            uint64    // the log's generation at the start, which a truncation changes
 	now            int64
 
 	from, to      int64 // the log's first offset, and the first of the segments that stay as they are
@@ -76,8 +80,8 @@ func (c *compaction) plan(segments []wal.SegmentInfo, times *segmentTimes, upTo 
 	rules := &c.settings.Compaction
 	synced, _ := c.log.Synced()
 	c.from = int64(segments[0].First)
-	clean := int64(0)
-	dirty := int64(0)
+	cleanBytes := int64(0)
+	dirtyBytes := int64(0)
 	oldest := c.now
 	for i, s := range segments {
 		next := c.end
@@ -95,20 +99,20 @@ func (c *compaction) plan(segments []wal.SegmentInfo, times *segmentTimes, upTo 
 
 		c.to = next
 		if int64(s.Last) < c.progressBefore.compactedBelow {
-			clean += s.Bytes
+			cleanBytes += s.Bytes
 			continue
 		}
-		dirty += s.Bytes
+		dirtyBytes += s.Bytes
 		oldest = min(oldest, s.FirstAppend)
 	}
 
 	if c.to < c.expiredBelow { // the run would forget the tombstones that it does not reach
 		c.expiredBelow = 0
 	}
-	dirtyEnough := float64(dirty) > rules.DirtyRatio*float64(clean+dirty)
+	dirtyEnough := float64(dirtyBytes) > rules.DirtyRatio*float64(cleanBytes+dirtyBytes)
 	oldEnough := rules.LagMax > 0 && oldest <= c.now-rules.LagMax
 	due := overdue || dirtyEnough || oldEnough
-	hasWork := c.expiredBelow > 0 || (dirty > 0 && due)
+	hasWork := c.expiredBelow > 0 || (dirtyBytes > 0 && due)
 	return c.to > c.from && hasWork
 }
 
@@ -139,8 +143,9 @@ func (c *compaction) scanKeys(keysMax int) error {
 	c.latest = map[superseded.Hash]int64{}
 	c.hasher = superseded.NewHasher()
 	c.keysScannedTo = c.to
-	dirty := max(c.progressBefore.compactedBelow, c.from)
-	err := c.each(dirty, func(h *batch.Header, b []byte) (bool, error) {
+	dirtyFrom := max(c.progressBefore.compactedBelow, c.from)
+	err := c.each(dirtyFrom, func(h *batch.Header, b []byte) (bool, error) {
+		// Only tests set Compaction.keysMax.
 		if len(c.latest) >= cmp.Or(c.settings.Compaction.keysMax, keysMax) {
 			c.keysScannedTo = h.BaseOffset
 			return false, nil
@@ -156,10 +161,10 @@ func (c *compaction) scanKeys(keysMax int) error {
 		}
 		return true, nil
 	})
-	if err != nil || dirty == c.from || !c.lastBatches.incomplete() {
+	if err != nil || dirtyFrom == c.from || !c.lastBatches.incomplete() {
 		return err
 	}
-	return c.findLastBatchesBelow(dirty)
+	return c.findLastBatchesBelow(dirtyFrom)
 }
 
 // findLastBatchesBelow reads the compacted part, for the producers that have too few batches from the offset dirty on.
@@ -182,7 +187,7 @@ func (c *compaction) sortKeys() error {
 	defer finder.Close()
 	c.latest = nil
 	c.keysScannedTo = c.to
-	c.lastBatches.fromLog = c.lastBatches.older().fromLog
+	c.lastBatches.fromLog = c.lastBatches.older().fromLog // forget what scanKeys has seen: this scan sees it again
 
 	var old uint64 // records in the compacted part
 	err := c.each(c.from, func(h *batch.Header, b []byte) (bool, error) {

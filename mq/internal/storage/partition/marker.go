@@ -22,7 +22,7 @@ func (p *Partition) AppendMarker(epoch int32, producer int64, producerEpoch int1
 	if err != nil || res.Duplicate {
 		return res, err
 	}
-	p.advanceRelaxed(s, end)
+	p.advanceRelaxed(s, end) // a topic with flush.messages above 1 does not wait for a sync
 	return res, nil
 }
 
@@ -37,14 +37,14 @@ func (p *Partition) appendMarker(epoch int32, producer int64, producerEpoch int1
 		return res, fmt.Errorf("%w: marker of type %d for producer id %d, epoch %d", ErrInvalidRecord, m.Type, producer, producerEpoch)
 	}
 
-	q := p.live.state.producers[producer]
-	again, err := q.checkMarker(producer, producerEpoch, m, strict)
+	state := p.live.state.producers[producer]
+	duplicate, err := state.checkMarker(producer, producerEpoch, m, strict)
 	if err != nil {
 		return res, err
 	}
-	if again {
-		res.BaseOffset = q.markerOffset
-		res.NextOffset = q.markerOffset + 1
+	if duplicate {
+		res.BaseOffset = state.markerOffset
+		res.NextOffset = state.markerOffset + 1
 		res.Duplicate = true
 		return res, nil
 	}
@@ -62,6 +62,7 @@ func (p *Partition) appendMarker(epoch int32, producer int64, producerEpoch int1
 
 	res.BaseOffset = base
 	res.NextOffset = base + 1
+	// write takes its batches from these two buffers.
 	p.headers = append(p.headers[:0], h)
 	p.records = append(p.records[:0], wal.Record{Key: uint64(base), Payload: b})
 	if err := p.write(s, timeUnknown, syncInBackground); err != nil {

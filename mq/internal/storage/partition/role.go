@@ -21,6 +21,7 @@ func (p *Partition) StartEpoch(epoch int32) error {
 		return p.fenced("lead", epoch)
 	}
 
+	// A guard lets a verified transaction begin in the log, and is valid in one leader epoch only.
 	if epoch > p.epoch {
 		p.Txns.dropGuards()
 	}
@@ -44,7 +45,7 @@ func (p *Partition) capErased() error {
 	if err := p.store.usable(); err != nil {
 		return err
 	}
-	if !p.store.dirExists {
+	if !p.store.dirExists { // there is no meta file yet, so only memory changes
 		p.store.meta.compacted = p.store.meta.truncatedTo(p.live.leo.Load())
 		p.store.erased.Store(p.store.meta.erased)
 		return nil

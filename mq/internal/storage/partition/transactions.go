@@ -6,6 +6,11 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/batch"
 )
 
+// A transaction's first batch may be appended only after its coordinator has confirmed the transaction (KIP-890). But a
+// marker may end the transaction between that confirmation and the append, and the batch would then open one that never
+// ends. So the leader takes a guard, a number, before it asks. A marker invalidates the guard, and the append checks
+// it.
+
 // Transactions decides which transactions may begin in a log, and tells what the log knows of its producers. It does no
 // I/O. The rules are in producers.go, guard.go and txns.go.
 type Transactions struct {
@@ -108,6 +113,7 @@ func (tx *Transactions) LastStable(hw int64) int64 {
 	tx.live.mu.Lock()
 	defer tx.live.mu.Unlock()
 	tx.hw = max(tx.hw, hw)
+	// An open transaction may begin below the log start, in records that have been deleted.
 	return max(tx.live.state.txns.lastStable(hw), min(hw, tx.live.logStart.Load()))
 }
 

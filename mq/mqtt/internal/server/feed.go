@@ -24,6 +24,9 @@ import (
 //  4. A replay reads the rest from the log (replay.go). Once the client has reached the tail, it joins the tail again.
 //
 // A "log" is a Kafka topic named together with its id (logName), so that offsets never apply to a re-created topic.
+//
+// The index (package backlog) remembers which records match the subscriptions of stored sessions, which spares a
+// returning client a scan of the log.
 
 // positionPoll is how often a reader that waits for an offset looks at its consumer's position.
 const positionPoll = 50 * time.Millisecond
@@ -132,11 +135,11 @@ func (f *feed) offerLocked(from *reader, log string, r *mq.Record) {
 		}
 	}
 
-	level := f.b.queues.pressure() // once, so that all subscribers of a message are treated alike
+	memoryPressure := f.b.queues.pressure() // once, so that all subscribers of a message are treated alike
 	for _, c := range f.mu.matched {
 		d := c.position.match
 		c.position.match = session.Delivery{}
-		if !f.deliverLocked(c, d, level) {
+		if !f.deliverLocked(c, d, memoryPressure) {
 			f.moveLocked(c, nil)
 		}
 	}
@@ -148,6 +151,7 @@ func (f *feed) offerLocked(from *reader, log string, r *mq.Record) {
 // the queue has no space, and the client is behind from now on.
 func (f *feed) deliverLocked(c *conn, d session.Delivery, level pressure) bool {
 	m := d.Message
+	// afterRetained says that the record is newer than the retained messages of the client's latest subscription.
 	afterRetained := c.position.backlog != nil && !c.position.backlog.Covers(m.Position)
 	if afterRetained && c.position.reader != &f.mu.tail { // the retained messages may now be due
 		f.reportOfferedLocked(c)
@@ -227,7 +231,7 @@ func (f *feed) leave(c *conn, subs []*session.Subscription) {
 }
 
 func (f *feed) subscribeLocked(c *conn, sub *session.Subscription) {
-	if isShared(sub.Filter) {
+	if isShared(sub.Filter) { // the feed does not serve $share subscriptions
 		return
 	}
 	subscribers, _ := f.mu.filters.Get(sub.Filter)

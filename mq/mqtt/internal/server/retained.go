@@ -265,13 +265,13 @@ func (t *retained) checkSpace(r *mq.Record, user string, mode spaceCheck) error 
 
 	t.mu.Lock()
 	old, _ := t.mu.names.Get(name)
-	more := size - retainedSize(old) - t.mu.reserved[name]
+	growth := size - retainedSize(old) - t.mu.reserved[name]
 	used := t.mu.bytes + t.mu.reservedBytes
 	limit := t.b.cfg.RetainedBytesMax
-	fits := more <= 0 || used+more <= limit
-	if fits && mode == checkAndReserve && more > 0 {
-		t.mu.reserved[name] += more
-		t.mu.reservedBytes += more
+	fits := growth <= 0 || used+growth <= limit
+	if fits && mode == checkAndReserve && growth > 0 {
+		t.mu.reserved[name] += growth
+		t.mu.reservedBytes += growth
 	}
 	t.mu.Unlock()
 
@@ -295,7 +295,8 @@ func (t *retained) endReservationLocked(name string) {
 }
 
 // probe waits until the topic's leader responds, unless the leader has responded within leaseTime. It leaves other
-// errors for the write to report.
+// errors for the write to report. It precedes the write of a retained message: from a gateway that is cut off, the
+// record could arrive late and replace a newer one.
 func (t *retained) probe(ctx context.Context) error {
 	if last := t.probed.Load(); last != nil && time.Since(*last) < leaseTime {
 		return nil
@@ -325,7 +326,7 @@ func (t *retained) records(publication *mq.Record) []*mq.Record {
 	r.Headers = publication.Headers
 	if _, expires := r.Header(headerExpiry); expires {
 		r.Key = fmt.Appendf(nil, "%s\x00%s", r.Key, rand.Text())
-		// The older message must not come back when this one has gone.
+		// Delete the plain key too, or an older message under it would come back when this one has expired.
 		return []*mq.Record{&tombstone, r}
 	}
 	return []*mq.Record{r}

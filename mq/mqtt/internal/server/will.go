@@ -14,6 +14,9 @@ import (
 // A will is the message that MQTT publishes for a client whose connection ends without a normal DISCONNECT. It is
 // stored in the session, so that any gateway can send it. Before each of its records is written, the session is saved
 // with that record's producer id and sequence number (once.go). So a gateway that takes over writes no record twice.
+//
+// That pair is a sequence id. Will.SequenceID is the one of the record being written, and Will.Written counts the
+// finished records. The lock that the functions take is the right to change the session.
 
 // usualWillBytes is the size up to which a will is accepted even while stored sessions are at their size limit.
 const usualWillBytes = 2 << 10
@@ -29,6 +32,7 @@ func (c *conn) checkWill(w *packet.Will) (*session.Will, error) {
 		return nil, err
 	}
 
+	// recordExtraBytes is how much larger than its packet a record may be.
 	if recordSize(r) > c.b.packetBytesMax+recordExtraBytes/2 {
 		return nil, refusal(packet.PacketTooLarge, "the will is too large for its topic")
 	}
@@ -43,7 +47,8 @@ func (c *conn) checkWill(w *packet.Will) (*session.Will, error) {
 	return will, nil
 }
 
-// willOf returns the stored form of a will.
+// willOf returns the stored form of a will: an encoded PUBLISH packet. Its packet id is a placeholder, and the delay is
+// kept beside it, since PUBLISH has no such property.
 func willOf(w *packet.Will, info ClientInfo) *session.Will {
 	p := packet.Publish{Topic: w.Topic, Payload: w.Payload, ID: 1, QoS: w.QoS, Retain: w.Retain, Properties: w.Properties}
 	p.Properties.WillDelay = 0

@@ -74,6 +74,7 @@ func (p *Policy) Check() *ArgumentError {
 		}
 	}
 
+	// Read the values only to validate them: the reader keeps the error.
 	r := reader{Table: p.arguments()}
 	r.queueOptions()
 	r.text("x-" + alternateExchange)
@@ -123,14 +124,15 @@ func (h *Host) policy(name string, covers func(*Policy) bool) (best *Policy) {
 // alternate returns the alternate exchange that a policy gives an exchange, and whether there is one.
 func (h *Host) alternate(exchange string) (string, bool) {
 	p := h.policy(exchange, (*Policy).coversExchanges)
-	if p == nil || exchange == "" {
+	if p == nil || exchange == "" { // no policy applies to the default exchange
 		return "", false
 	}
 	v, _ := p.Definition.Get(alternateExchange)
 	return v.Text()
 }
 
-// effectiveArguments combines the arguments of a queue with its policy.
+// effectiveArguments combines the arguments of a queue with its policy. If both set a key, the lower of two limits
+// wins, and otherwise the argument. Only for a quorum queue's overflow does the policy always win.
 func (h *Host) effectiveArguments(q *Queue) amqpfield.Table {
 	arguments := q.Arguments.Table
 	p := h.policy(q.Name, func(p *Policy) bool { return p.coversQueues(q.Type()) })
