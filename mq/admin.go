@@ -17,6 +17,9 @@ import (
 )
 
 // This file has the Client's methods that create, delete and describe topics.
+//
+// Client.retry repeats a function after a temporary error, unless final has wrapped that error. The client's cached
+// metadata, cluster.View, has only the topics that its producers, consumers and queues use.
 
 // CreateTopic creates a topic and returns when the cluster shows all its partitions with leaders. Errors:
 // ErrTopicAlreadyExists, ErrInvalidTopicException, ErrInvalidPartitions, ErrInvalidReplicationFactor, ErrInvalidConfig,
@@ -239,7 +242,7 @@ func (c *Client) awaitPartitions(ctx context.Context, topic string, count int) e
 			return final(err)
 		}
 		if len(info.Partitions) < count {
-			return ErrLeaderNotAvailable
+			return ErrLeaderNotAvailable // temporary, so retry asks again
 		}
 		return nil
 	})
@@ -284,6 +287,7 @@ func (c *Client) Topics(ctx context.Context, names ...string) ([]TopicInfo, erro
 	infos := make([]TopicInfo, 0, len(resp.Topics))
 	for i := range resp.Topics {
 		t := &resp.Topics[i]
+		// A list of all topics tolerates the error of a topic that comes with its partitions.
 		if err := codeError(t.ErrorCode); err != nil && (len(names) > 0 || len(t.Partitions) == 0) {
 			return nil, &OpError{Op: "describe topic", Subject: deref(t.Topic), Err: err}
 		}
@@ -328,6 +332,7 @@ func (c *Client) Cluster(ctx context.Context) (ClusterInfo, error) {
 func (c *Client) fetchMetadata(ctx context.Context, topics []string, all bool) (*kmsg.MetadataResponse, error) {
 	var resp *kmsg.MetadataResponse
 	err := c.retry(ctx, func() error {
+		// A broker that is cut off from its cluster still responds, so first check that the known brokers are current.
 		c.cluster.Confirm(ctx)
 		r, err := c.cluster.Metadata(ctx, topics, all)
 		if err != nil {

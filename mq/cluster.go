@@ -151,7 +151,7 @@ func connectForLifetime(ctx, life context.Context, cfg, defaults ClientConfig) (
 	defer context.AfterFunc(life, cancel)()
 	token, _ := life.Value(lifeKey{}).(string)
 	client, err := connect(ctx, cfg, token)
-	if life.Err() != nil {
+	if life.Err() != nil { // the cluster has ended meanwhile, so even a connected client is of no use
 		err = &OpError{Op: "connect", Err: ErrClosed}
 	}
 	if err != nil {

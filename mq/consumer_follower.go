@@ -69,6 +69,8 @@ func (c *Consumer) renewFollowerLeaseLocked(pp *consumerPartition, gotRecords bo
 }
 
 // rackLocked returns the rack for a fetch, or none while the leader would choose a follower that has just failed.
+//
+// A fetch from a follower always names the rack, because a follower serves no consumer without one.
 func (c *Consumer) rackLocked(items []fetchItem, now time.Time) string {
 	if c.cfg.Rack == "" || slices.ContainsFunc(items, func(it fetchItem) bool { return it.pp.follower.chosen }) {
 		return c.cfg.Rack

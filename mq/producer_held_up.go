@@ -36,6 +36,7 @@ func (pp *producerPartition) heldUp(now time.Time) (waited time.Duration, cause 
 		pp.progress.writtenAt = now
 	}
 
+	// The oldest unwritten batch is the first in flight, or else the first in the queue.
 	batches := pp.sent
 	if len(batches) == 0 {
 		batches = pp.queue
@@ -44,11 +45,12 @@ func (pp *producerPartition) heldUp(now time.Time) (waited time.Duration, cause 
 		return 0, nil
 	}
 
+	// The wait counts from the end of that batch's linger, or from the last write if that is later.
 	waited = min(now.Sub(batches[0].waitsSince)-pp.p.cfg.Linger, now.Sub(pp.progress.writtenAt))
 	if waited < retry.LastingAfter {
 		return 0, nil
 	}
-	if pp.sink == nil {
+	if pp.sink == nil { // no leader is known
 		return waited, whyNoLeader(pp.p.c.cluster.View(), TopicPartition{pp.topic.name, pp.number})
 	}
 	return waited, cmp.Or(pp.progress.lastErr, errNoResponse)

@@ -66,6 +66,7 @@ func (r *Relay) setProducer(p *Producer) {
 	r.wakeSendersLocked()
 }
 
+// leaderRelays reports whether the topic's leader is reachable, and can pass messages on in memory.
 func (r *Relay) leaderRelays() bool {
 	if addr := r.leader(); addr != "" {
 		if conn, err := r.c.pool.Get(r.ctx, addr, r.class); err == nil {
@@ -76,7 +77,8 @@ func (r *Relay) leaderRelays() bool {
 	return false
 }
 
-// confirmStored confirms new subscriptions, and reports whether some must wait for the consumer to start.
+// confirmStored tells new subscriptions whether they have succeeded, and reports whether some must wait for the
+// consumer to start. reading says that the consumer runs.
 func (r *Relay) confirmStored(reading bool) (waiting bool) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -84,6 +86,7 @@ func (r *Relay) confirmStored(reading bool) (waiting bool) {
 		if s.confirmedFor == r.mu.fallbackProducer { // this call of runStored has already dealt with the subscription
 			continue
 		}
+		// The fallback has no groups. A group's running subscription is told of the loss, and a new one is refused.
 		switch {
 		case s.cfg.Group != "" && s.resultSent: // it resumes under the next leader that relays
 			s.push(arrival{err: oneLine(ErrMessagesLost, unsupported("SubscriptionConfig.Group"))})
@@ -130,6 +133,8 @@ func (r *Relay) readStored(ctx context.Context, consumer *Consumer) error {
 	return nil
 }
 
+// deliverStored gives a record to the matching subscriptions. It encodes the record as a relayed message first, so that
+// both modes decode and filter alike.
 func (r *Relay) deliverStored(record *Record) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -175,11 +180,11 @@ func (r *Relay) requestStored(ctx context.Context, producer *Producer, request *
 		return err
 	}
 	record.Partition = 0
-	asking, cancel := context.WithCancel(ctx)
+	requestCtx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	defer context.AfterFunc(producer.ctx, cancel)()
 
-	in, err := r.c.inbox(asking, r.topic)
+	in, err := r.c.inbox(requestCtx, r.topic)
 	if err != nil {
 		if producer.ctx.Err() != nil {
 			err = ErrClosed
@@ -188,7 +193,7 @@ func (r *Relay) requestStored(ctx context.Context, producer *Producer, request *
 	}
 
 	wantsMore := true
-	err = in.request(asking, producer, record, newRequester(), func(m *Message, _ error) bool {
+	err = in.request(requestCtx, producer, record, newRequester(), func(m *Message, _ error) bool {
 		wantsMore = yield(m, nil)
 		return wantsMore
 	})

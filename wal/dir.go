@@ -72,9 +72,9 @@ func (l *Log) syncAncestorsOnce(parent string) error {
 func (l *Log) syncDir(name string) error {
 	err := l.fs.SyncDir(name)
 	switch {
-	case err == nil || vfs.OutOfFiles(err):
+	case err == nil || vfs.OutOfFiles(err): // without a descriptor no sync was tried, so the caller may retry
 		return err
-	case !vfs.NoDirSync(err):
+	case !vfs.NoDirSync(err): // the sync itself has failed, which no retry can repair
 		return &unsyncedError{err}
 	}
 	l.warnOnce("wal: this file system cannot sync directories; a loss of power is survived only if it saves a file's name when the file is synced", "dir", name, "err", err)

@@ -48,6 +48,8 @@ func (r *Reader) AppendHead(dst []byte, bytesMax int) (out []byte, rest Extent, 
 func (r *Reader) appendNext(dst []byte, bytesMax int, rest *Extent) (out []byte, key uint64, err error) {
 	defer r.releaseDrainedBuffer()
 	for {
+		// Find the position anew if there is none, if a change of the log may have invalidated it, or if it is at the
+		// end of the segment's visible records.
 		if r.seg == nil || r.generation != r.l.generation.Load() || r.fileOffset() >= r.visibleEnd {
 			if err := r.advanceToRecord(); err != nil {
 				return dst, 0, err
@@ -57,7 +59,7 @@ func (r *Reader) appendNext(dst []byte, bytesMax int, rest *Extent) (out []byte,
 		if err != nil {
 			return dst, 0, err
 		}
-		if !ok {
+		if !ok { // the log has changed
 			continue
 		}
 		if h.len > bytesMax {
@@ -178,7 +180,7 @@ func (r *Reader) appendPayloadHead(dst []byte, h *recHeader, rest *Extent) ([]by
 // advancePast advances past the record at the position.
 func (r *Reader) advancePast(h *recHeader) {
 	r.bufPos += int(h.size())
-	if r.bufPos > r.bufEnd {
+	if r.bufPos > r.bufEnd { // the record reached beyond the buffer
 		r.bufOffset = r.fileOffset()
 		r.bufPos = 0
 		r.bufEnd = 0

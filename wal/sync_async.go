@@ -3,6 +3,9 @@ package wal
 // A caller that must not block leaves a callback in Log.syncCallbacks, with a target: the value of Log.changeCount that
 // has to become durable. The log then queues itself with its Flusher, whose worker flushes the log and calls back.
 // Log.scheduled keeps a log from being queued twice, so its callbacks run in order.
+//
+// Log.durableChanges is the changeCount that is durable so far. Log.wantFlush asks for a flush that nobody waits for.
+// usableLocked returns an error once the log is closed, or poisoned by a failure.
 
 // SyncAsync calls done once what was appended before it is durable, or will
 // never be. It returns at once. The calls come in the order of the SyncAsyncs,
@@ -27,7 +30,7 @@ func (l *Log) addCallbackAndUnlock(target uint64, done func(synced uint64, err e
 	l.scheduleFlushLocked()
 	flusherClosed := l.flusherClosed
 	l.mu.Unlock()
-	if flusherClosed {
+	if flusherClosed { // no worker is left, so the caller flushes
 		l.runScheduledFlush()
 	}
 }
@@ -67,7 +70,7 @@ func (l *Log) runScheduledFlush() {
 	l.scheduled = false
 	l.scheduleFlushLocked()
 	if !l.scheduled {
-		l.closeCond.Broadcast()
+		l.closeCond.Broadcast() // Close waits until the log is no longer scheduled
 	}
 	l.mu.Unlock()
 }

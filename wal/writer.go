@@ -8,6 +8,9 @@ import (
 
 // This file does the I/O of an append: it encodes records into a buffer, and writes the buffer to a segment's file.
 // It syncs nothing, and readers see the records only after Log.publishLocked.
+//
+// Where it pays, an append also extends the file with zeros ahead of the records, as writer.zeros plans. So a segment's
+// fileSize may lie beyond its last record.
 
 const (
 	// writeBufBytes is how many bytes an append buffers for one write.
@@ -71,7 +74,9 @@ func (w *writer) begin(active *segment, now int64, size int) {
 	w.seg = active
 	w.f = nil
 	w.now = now
+	// If the clock has gone far back, the append begins a new segment, so that the old segment keeps its time.
 	w.clockWentBack = active != nil && w.now < active.lastAppend-rewindMillis
+	// A new segment's header may have to fit in the buffer too.
 	if size <= smallBytes-segHeaderBytes {
 		w.buf = w.small[:0]
 	} else {
@@ -151,7 +156,7 @@ func (l *Log) writeRecord(w *writer, r *Record) error {
 			return err
 		}
 	}
-	w.clockWentBack = false
+	w.clockWentBack = false // only an append's first record rolls for that reason
 
 	if w.pos-w.lastIndexedOff >= indexStride {
 		w.indexEntries = append(w.indexEntries, indexEntry{r.Key, w.pos})

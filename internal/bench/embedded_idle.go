@@ -13,6 +13,9 @@ import (
 	"github.com/vivarium-go/vivarium/internal/base/retry"
 )
 
+// This file measures what an embedded message queue (a bus) costs while it has nothing to do. Each bus handles one job,
+// and then idles. Ours runs in a child process, cmd/idlebus. NATS runs in the benchmark's own process.
+
 // An idle bus is left alone for settleDurs times Env.Dur, and then measured for idleDurs times as long.
 const (
 	settleDurs = 15
@@ -70,7 +73,7 @@ func (count usageCounter) startOurs(ctx context.Context, env *Env) (*Bench, erro
 	if err != nil {
 		return nil, errors.Join(err, ps.Close())
 	}
-	if _, err := bus.awaitOutput(ctx, "(handled)"); err != nil {
+	if _, err := bus.awaitOutput(ctx, "(handled)"); err != nil { // idlebus prints this for its job
 		return nil, errors.Join(err, ps.Close())
 	}
 	return count.whileIdle(env, bus.cmd.Process.Pid, ps.Close), nil
@@ -87,18 +90,18 @@ func (count usageCounter) startNATS(ctx context.Context, env *Env) (*Bench, erro
 // whileIdle measures by how much a process's counter grows in a second.
 func (count usageCounter) whileIdle(env *Env, pid int, closeBus func() error) *Bench {
 	return &Bench{Close: closeBus, Run: func(ctx context.Context) (float64, error) {
-		before, err := count.after(ctx, pid, settleDurs*env.Dur)
+		before, err := count.readAfter(ctx, pid, settleDurs*env.Dur)
 		if err != nil {
 			return 0, err
 		}
 		idle := max(idleDurs*env.Dur, time.Second) // a shorter time may have no wake-up
-		after, err := count.after(ctx, pid, idle)
+		after, err := count.readAfter(ctx, pid, idle)
 		return (after - before) / idle.Seconds(), err
 	}}
 }
 
-// after sleeps, and then reads the counter.
-func (count usageCounter) after(ctx context.Context, pid int, d time.Duration) (float64, error) {
+// readAfter sleeps, and then reads the counter.
+func (count usageCounter) readAfter(ctx context.Context, pid int, d time.Duration) (float64, error) {
 	if err := retry.Sleep(ctx, d); err != nil {
 		return 0, err
 	}

@@ -95,7 +95,7 @@ func (c *RestoreConfig) complete() error {
 	c.Name = cmp.Or(c.Name, rand.Text())
 	names, err := c.FS.ReadDir(c.DataDir)
 	for _, name := range names {
-		if !litter.Is(name) {
+		if !litter.Is(name) { // files such as .DS_Store do not count
 			return fmt.Errorf("%s is not empty: it has %s", c.DataDir, name)
 		}
 	}
@@ -133,6 +133,7 @@ func Restore(ctx context.Context, r io.Reader, cfg RestoreConfig) (Info, error) 
 		return nil
 	}
 
+	// If root runs the restore, the new files go to the owner of DataDir afterwards.
 	restoreOwner := owner.Keep(cfg.FS, cfg.DataDir)
 	info, err := restore.Run(ctx, r, plan)
 	if err = errors.Join(err, restoreOwner()); err != nil {

@@ -11,6 +11,9 @@ import (
 )
 
 // This file lists and deletes the sessions that MQTT gateways store in ZooKeeper.
+//
+// Gateways with the same mqtt.Config.Name share their sessions, under the znode /NAME. The console guesses those names
+// from the cluster's topics, so a name may have no znode.
 
 // mqttSessionsMax bounds the stored sessions on the page. It is below listMax, since each may take a megabyte to read.
 const mqttSessionsMax = 100
@@ -34,7 +37,7 @@ func (be *backend) eachMQTTStore(ctx context.Context, do func(sessionadmin.Store
 	}
 	for _, name := range be.mqttNames() {
 		switch err := do(sessionadmin.Store{Client: client, Name: name}); {
-		case client.Err() != nil:
+		case client.Err() != nil: // the console's own ZooKeeper session has ended
 			be.zookeeper.discard()
 			return client.Err()
 		case errors.Is(err, zk.ErrNoAuth):
@@ -76,7 +79,7 @@ func (be *backend) serveDeleteMQTTSessions(w http.ResponseWriter, r *http.Reques
 	defer cancel()
 	var out struct {
 		Deleted int `json:"deleted"`
-		Kept    int `json:"kept"`
+		Kept    int `json:"kept"` // because their clients are connected
 	}
 	err := be.eachMQTTStore(ctx, func(store sessionadmin.Store) error {
 		if in.Name != "" && in.Name != store.Name {

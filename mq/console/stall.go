@@ -55,6 +55,7 @@ func (s *sample) diagnoseGroups(ctx context.Context, client *mq.Client, before *
 	for name, g := range s.groups {
 		stuck = append(stuck, s.trackProgress(g, cmp.Or(before.groups[name], &group{}))...)
 	}
+	// The positions take turns: those whose last probe is the oldest come first.
 	slices.SortFunc(stuck, func(a, b *position) int { return a.lastProbe.probedAt.Compare(b.lastProbe.probedAt) })
 	probing, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
@@ -79,7 +80,7 @@ func (s *sample) trackProgress(g, before *group) (stuck []*position) {
 			continue
 		}
 		p.End = part.End
-		p.stuckSince = s.takenAt
+		p.stuckSince = s.takenAt // inherit moves this back if the position was already stuck
 		if !g.isShareGroup() && p.Offset >= 0 && p.End >= 0 {
 			p.Lag = max(p.End-max(p.Offset, part.Start), 0)
 		}
@@ -87,7 +88,7 @@ func (s *sample) trackProgress(g, before *group) (stuck []*position) {
 			p.inherit(old, s.takenAt)
 		}
 		if s.takenAt.Sub(p.movedAt) < stallTime {
-			g.progressing[p.Owner] = true
+			g.progressing[p.Owner] = true // the key nil stands for consumers that are no members
 		}
 		worthProbing := p.Owner != nil || p.Lag <= markersMax
 		probeDue := s.takenAt.Sub(p.stuckSince) >= stallTime && s.takenAt.Sub(p.lastProbe.probedAt) >= stallTime
@@ -161,6 +162,7 @@ func (s *sample) diagnose(g, before *group) {
 		g.Stall = cmp.Or(g.Stall, p.Stall)
 	}
 
+	// Lags is the history of Lag over the samples.
 	g.Lags = before.Lags.appended(float64(max(g.Lag, 0)))
 	for name, inTopic := range g.byTopic {
 		if old := before.byTopic[name]; old != nil {
@@ -254,7 +256,7 @@ func (p *position) queueStall(stuckFor time.Duration) *stall {
 		return why
 	case c.Retrying > 0 && (stuckFor >= stallTime || c.RetryMillis >= stallTime.Milliseconds()):
 		return stalled("retry pending", "In partition %d a message has failed, and comes again in %s.", p.Partition, formatDuration(time.Duration(c.RetryMillis)*time.Millisecond))
-	case c.Dying > 0 && stuckFor >= stallTime:
+	case c.Dying > 0 && stuckFor >= stallTime: // Dying counts messages whose dead letter is not written yet
 		return stalled("dead letters stuck", "The leader of partition %d cannot write dead letters. Its log says why.", p.Partition)
 	}
 	return nil

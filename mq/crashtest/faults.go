@@ -18,7 +18,8 @@ const unreplicatedTime = 100 * time.Millisecond
 // for the moment to strike, and calls the kind's method below. That method logs what it does in the story, the round's
 // event log, and restores brokers and links before it returns. All of this runs on the round's goroutine.
 type fault struct {
-	step
+	step // the seed's random choices: position, skipCount, victimChoice, delayAfterBurst and holdTime
+
 	cluster  *mqtest.Cluster
 	service  *service
 	story    *story
@@ -85,8 +86,8 @@ func (f *fault) awaitBusyProcess() *Process {
 	return candidates[f.victimChoice%len(candidates)]
 }
 
-// crashOne crashes a process in one of its next calls of Process.Alive or Process.Call, which fakes make. If
-// the service makes no such call, crashOne kills the victim.
+// crashOne crashes a process in one of its next calls of Process.Alive or Process.Call, which the test's fakes of other
+// systems make. The trap that catches the call kills the caller. If no such call comes, crashOne kills the victim.
 func (f *fault) crashOne() {
 	if call := f.service.crashTrap.await(f.skipCount, f.timing.recovery); call != nil {
 		f.story.add("%s crashes as it calls %s", call.caller.Name, call.name)
@@ -117,12 +118,12 @@ func (f *fault) awaitStop() {
 }
 
 func (f *fault) cutOff() {
-	join := f.awaitTakeover()
-	join()
+	reconnect := f.awaitTakeover()
+	reconnect()
 }
 
-// awaitTakeover cuts the victim off until join is called, and waits while other processes take its work over.
-func (f *fault) awaitTakeover() (join func()) {
+// awaitTakeover cuts the victim off until reconnect is called, and waits while other processes take its work over.
+func (f *fault) awaitTakeover() (reconnect func()) {
 	f.story.add("%s is cut off from the brokers", f.victim.Name)
 	endPartition := f.partition(f.victim.host)
 	f.victim.cutOff.Store(true)
@@ -144,16 +145,16 @@ func (f *fault) failCall() {
 // the victim's client would otherwise keep its partitions.
 func (f *fault) stallCall() {
 	f.story.add("%v stalls", f.call)
-	join := f.awaitTakeover()
+	reconnect := f.awaitTakeover()
 
 	f.story.add("that call goes on")
 	f.call.result <- nil
 	time.Sleep(f.timing.pause) // so that the process acts before it learns of the takeover
-	join()
+	reconnect()
 }
 
-// partition cuts a host off from all other brokers, until join is called.
-func (f *fault) partition(host string) (join func()) {
+// partition cuts a host off from all other brokers, until reconnect is called.
+func (f *fault) partition(host string) (reconnect func()) {
 	brokers := f.cluster.IDs()
 	for _, id := range brokers {
 		f.cluster.Network.Isolate(host, mqtest.Host(id))
@@ -240,14 +241,14 @@ func (f *fault) loseResponse() {
 func (f *fault) killBrokerBeforeReplication() {
 	id := f.request.Broker
 	f.story.add("%v is executed, and the broker is killed before another has a copy", f.request)
-	join := f.partition(mqtest.Host(id))
+	reconnect := f.partition(mqtest.Host(id))
 	go f.request.pass() // with acks=all it returns when the broker dies
 	time.Sleep(unreplicatedTime)
 
 	f.cluster.Kill(id)
-	for _, other := range f.cluster.IDs() { // or the bytes that the partition has held back would still arrive
+	for _, other := range f.cluster.IDs() { // otherwise the bytes that the cut links hold would still arrive
 		f.cluster.Network.Reset(mqtest.Host(id), mqtest.Host(other))
 	}
-	join()
+	reconnect()
 	f.restartLater(id)
 }

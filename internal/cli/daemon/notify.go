@@ -42,6 +42,7 @@ func findServiceManager(log *slog.Logger) *serviceManager {
 	forThisProcess := pid == "" || pid == strconv.Itoa(os.Getpid())
 	if usec, err := strconv.ParseInt(os.Getenv("WATCHDOG_USEC"), 10, 64); err == nil && usec > 0 && forThisProcess {
 		m.watchdog = true
+		// Keep-alives go out at least twice within the watchdog's timeout.
 		m.period = min(statusPeriod, max(time.Duration(usec)*time.Microsecond/2, time.Millisecond))
 	}
 	return m

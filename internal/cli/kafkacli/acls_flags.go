@@ -8,6 +8,9 @@ import (
 	"github.com/vivarium-go/vivarium/mq"
 )
 
+// This file turns the flags of "vivarium acls", which are those of kafka-acls.sh, into ACLs. With --list and --remove
+// those ACLs are filters. --producer and --consumer are roles: shorthands for the operations that such a client needs.
+
 // aclResource is a resource type with its valid operations, and the subsets that --producer and --consumer grant.
 type aclResource struct {
 	flag                           string
@@ -58,6 +61,8 @@ func checkACLFlags(f *flags) error {
 		}
 	}
 
+	// In excludes and needsAnyOf, the first argument is the flag that excludes, or needs one of, the others. needsAnyOf
+	// takes several such flags, separated by spaces.
 	err := cmp.Or(
 		f.refuseController(),
 		f.exactlyOneOf("bootstrap-server", "authorizer-properties"),
@@ -77,7 +82,9 @@ func checkACLFlags(f *flags) error {
 		err = cmp.Or(err, f.excludes("consumer", "cluster", "transactional-id"))
 	}
 
-	if !f.hasFlag("list") { // with --remove --operation alone, Kafka's script removes the other operations too
+	// --operation needs a principal even with --remove. Without one, Kafka's script would remove the ACLs of the other
+	// operations too.
+	if !f.hasFlag("list") {
 		err = cmp.Or(err, f.needsAnyOf("add operation", "allow-principal", "deny-principal"))
 	}
 	return err
@@ -124,6 +131,7 @@ func parseACLFlags(f *flags) (targets []aclTarget, _ error) {
 	return targets, nil
 }
 
+// chosenOperations returns the operations of the given roles or, without a role, those of --operation.
 func (r aclResource) chosenOperations(f *flags) (chosen []string, _ error) {
 	if f.hasFlag("producer") {
 		chosen = strings.Fields(r.producer)

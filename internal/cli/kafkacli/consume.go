@@ -127,7 +127,7 @@ func (k *consumption) subscribe() {
 	k.cfg.Partitions = make(map[mq.TopicPartition]int64)
 	for _, tp := range k.matched {
 		switch position, known := k.positions[tp]; {
-		case k.cfg.Group != "":
+		case k.cfg.Group != "": // the group assigns the partitions
 			k.cfg.Topics = append(k.cfg.Topics, tp.Topic)
 		case known:
 			k.cfg.Partitions[tp] = position
@@ -167,7 +167,7 @@ func (k *consumption) runConsumer() error {
 	defer end(nil)
 	wg.Go(func() { k.watchIdle(ctx, end) })
 	wg.Go(func() { k.watchTopics(ctx, end) })
-	if len(k.cfg.Topics)+len(k.cfg.Partitions) == 0 {
+	if len(k.cfg.Topics)+len(k.cfg.Partitions) == 0 { // the pattern matches nothing yet
 		<-ctx.Done()
 		return context.Cause(ctx)
 	}
@@ -177,14 +177,14 @@ func (k *consumption) runConsumer() error {
 		return err
 	}
 
-	var failed error
+	var stopReason error
 	for r, err := range consumer.Records(ctx) {
-		if failed = k.handle(r, err); failed != nil {
+		if stopReason = k.handle(r, err); stopReason != nil {
 			break // the record is not committed
 		}
 		if k.reachedLimit() {
-			failed = errRecordsMax
-			end(failed)
+			stopReason = errRecordsMax
+			end(stopReason)
 		}
 	}
 
@@ -197,8 +197,8 @@ func (k *consumption) runConsumer() error {
 		k.c.printError(err)
 	}
 
-	if failed != nil {
-		return failed
+	if stopReason != nil {
+		return stopReason
 	}
 	return context.Cause(ctx)
 }
@@ -245,8 +245,8 @@ func (k *consumption) watchIdle(ctx context.Context, end func(error)) {
 // watchTopics stops the consumer when the pattern matches other partitions. It owns k.matched until it returns.
 func (k *consumption) watchTopics(ctx context.Context, end func(error)) {
 	for k.pattern != nil && retry.Sleep(ctx, matchEvery) == nil {
-		if now, err := k.match(ctx); err == nil && !slices.Equal(now, k.matched) {
-			k.matched = now
+		if matched, err := k.match(ctx); err == nil && !slices.Equal(matched, k.matched) {
+			k.matched = matched
 			end(errTopicsChanged)
 		}
 	}

@@ -14,6 +14,10 @@ import (
 
 // This file implements "consumer-groups --describe": a group's lag, members or state. The tables imitate those of
 // kafka-consumer-groups.sh, whose columns differ between Kafka's releases.
+//
+// call.outputRelease is the release to imitate. The tests of it below, and the odd widths and blanks, reproduce that
+// release's output. A col has a fixed width, and an autoCol grows with its cells. A row has a cell for every column,
+// even for those that shownIf hides.
 
 // group is the description of a consumer group.
 type group struct {
@@ -208,7 +212,7 @@ func printMembers(c *call, g *group) error {
 	}
 
 	verbose := c.hasFlag("verbose")
-	epochs := verbose && c.outputRelease >= kafka4
+	showEpochs := verbose && c.outputRelease >= kafka4
 	c.printf("\n%s", table(
 		rows,
 		autoCol("GROUP", 15),
@@ -218,12 +222,12 @@ func printMembers(c *call, g *group) error {
 		autoCol("CLIENT-ID", 15),
 		col("#PARTITIONS", 15),
 		col("", 0).shownIf(!verbose),
-		col("ASSIGNMENT", 0).shownIf(verbose && !epochs),
-		col("CURRENT-EPOCH", 15).shownIf(epochs),
-		autoCol("CURRENT-ASSIGNMENT", 20).shownIf(epochs),
-		col("TARGET-EPOCH", 15).shownIf(epochs),
-		autoCol("TARGET-ASSIGNMENT", 20).shownIf(epochs),
-		col("UPGRADED", 0).shownIf(epochs && seenUpgraded["true"] && seenUpgraded["false"]),
+		col("ASSIGNMENT", 0).shownIf(verbose && !showEpochs),
+		col("CURRENT-EPOCH", 15).shownIf(showEpochs),
+		autoCol("CURRENT-ASSIGNMENT", 20).shownIf(showEpochs),
+		col("TARGET-EPOCH", 15).shownIf(showEpochs),
+		autoCol("TARGET-ASSIGNMENT", 20).shownIf(showEpochs),
+		col("UPGRADED", 0).shownIf(showEpochs && seenUpgraded["true"] && seenUpgraded["false"]),
 	))
 	return nil
 }
@@ -249,7 +253,7 @@ func printState(c *call, g *group) error {
 	addJSONRow(c, groupRow{g.Group, g.State, cmp.Or(g.Type, "classic"), &at.NodeID, new(len(g.Members))})
 	where := fmt.Sprintf(ifReleaseAtLeast(c, kafka3, "%s:%d  (%d)", "%s:%d (%d)"), at.Host, at.Port, at.NodeID)
 	row := []string{g.Group, where, cmp.Or(g.Protocol, ifReleaseAtLeast(c, kafka4, missingCell, "")), g.State, numberCell(d.Epoch), numberCell(d.AssignmentEpoch), fmt.Sprint(len(g.Members))}
-	epochs := c.hasFlag("verbose") && c.outputRelease >= kafka4
+	showEpochs := c.hasFlag("verbose") && c.outputRelease >= kafka4
 	groupColumn := ifReleaseAtLeast(c, kafka4, autoCol("GROUP", 15), col("GROUP", max(25, len(where))))
 	coordinatorColumn := column{title: "COORDINATOR (ID)", width: 25, grows: c.outputRelease >= kafka4}
 	c.printf("\n%s", table(
@@ -258,8 +262,8 @@ func printState(c *call, g *group) error {
 		coordinatorColumn,
 		col("ASSIGNMENT-STRATEGY", 20),
 		col("STATE", ifReleaseAtLeast(c, kafka4, 20, 15)),
-		col("GROUP-EPOCH", 15).shownIf(epochs),
-		col("TARGET-ASSIGNMENT-EPOCH", 25).shownIf(epochs),
+		col("GROUP-EPOCH", 15).shownIf(showEpochs),
+		col("TARGET-ASSIGNMENT-EPOCH", 25).shownIf(showEpochs),
 		col("#MEMBERS", 0),
 	))
 	return nil

@@ -61,7 +61,7 @@ func (m *mover) readDirs() error {
 		if err != nil {
 			return err
 		}
-		online[id] = nil
+		online[id] = nil // the key marks the broker as alive, even if no directory is online
 		for _, dir := range dirs {
 			if dir.Err == nil {
 				online[id] = append(online[id], dir.Path)
@@ -138,7 +138,9 @@ func (m *mover) verifyDirs() (moving bool) {
 func (m *mover) cancelDirs() error {
 	back := replicaDirs{}
 	for r := range m.dirs.plan {
-		if m.dirs.future[r] != "" && m.dirs.current[r] != "" && !slices.Contains(m.moving[r.TopicPartition].adding, r.broker) {
+		underWay := m.dirs.future[r] != "" && m.dirs.current[r] != ""
+		removedByCancel := slices.Contains(m.moving[r.TopicPartition].adding, r.broker)
+		if underWay && !removedByCancel {
 			back[r] = m.dirs.current[r]
 		}
 	}

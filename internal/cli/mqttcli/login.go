@@ -17,9 +17,9 @@ var (
 	errClientID    = errors.New("no rule lets the user connect with this client id")
 )
 
-// logins authenticates MQTT clients by password or, if the file has no users, by certificate. Password hashing is
-// expensive, so a login first takes a slot of its remote host, and then a global slot. One host thus cannot starve the
-// others.
+// logins authenticates MQTT clients by password or, if the command's configuration file has no users, by certificate.
+// Password hashing is expensive, so a login first takes a slot of its remote host, and then a global slot. One host
+// thus cannot starve the others.
 type logins struct {
 	users     map[string]hash
 	rules     rules
@@ -42,7 +42,7 @@ type hostLimiter struct {
 func newLogins(users map[string]hash, all rules) *logins {
 	l := &logins{users: users, rules: all, limitsIDs: all.have(mayConnect), hashing: make(chan struct{}, hashing.Max())}
 	l.hosts = map[string]*hostLimiter{}
-	for _, h := range users {
+	for _, h := range users { // the decoy costs as much as the most expensive real hash
 		if h.iterations > l.decoy.iterations {
 			l.decoy = hash{iterations: h.iterations, salt: h.salt}
 		}

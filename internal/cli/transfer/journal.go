@@ -14,6 +14,10 @@ import (
 //
 // The invariant is that an entry follows every entry on which it depends, so each prefix of the log can be replayed.
 // openJournal replays the log, write appends changes and syncs them, and rewrite compacts the log.
+//
+// The journal holds two things. A partition's offset map translates source offsets to target offsets, and covers the
+// target's offsets from targetStart to targetEnd. A handover is a delayed message that waits in both clusters: each
+// delivers it itself, so the source's delivery must not be copied.
 
 const (
 	journalVersion = 1
@@ -121,7 +125,7 @@ func (j *journal) apply(payload []byte) error {
 			j.handovers.load(h)
 		}
 		return nil
-	case e.Topic == "":
+	case e.Topic == "": // neither handovers nor a partition, so the clusters' ids
 		return j.checkClusters(e)
 	default:
 		return j.applyPartition(e)
@@ -145,7 +149,7 @@ func (j *journal) applyPartition(e entry) error {
 		j.beginPartition(tp, e.Source, e.Target, e.From)
 	}
 	p := j.partitions[tp]
-	if p == nil {
+	if p == nil { // a partition's first entry must be Whole
 		return fmt.Errorf("%s: %w", tp, errRuns)
 	}
 	if err := p.decode(e.From, e.Runs); err != nil {
@@ -166,7 +170,7 @@ func (j *journal) beginPartition(tp mq.TopicPartition, sourceID, targetID string
 // changes.
 func (j *journal) write(entries []entry) error {
 	if j.log.Size() > j.sizeMax {
-		return j.rewrite()
+		return j.rewrite() // the state in memory already has what the entries say
 	}
 	return j.append(append(j.takeChanges(), entries...))
 }

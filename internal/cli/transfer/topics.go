@@ -44,7 +44,7 @@ func (c *copier) chosenTopics(ctx context.Context) ([]mq.TopicInfo, error) {
 		return nil, inSource(err)
 	}
 	all = slices.DeleteFunc(all, func(t mq.TopicInfo) bool { return t.Internal || len(t.Partitions) == 0 || !c.Topics(t.Name) })
-	if len(all) == 0 && !c.Follow {
+	if len(all) == 0 && !c.Follow { // with Follow, the copier waits for new topics
 		return nil, errors.New("the source has no topic that is chosen")
 	}
 	return all, nil
@@ -98,7 +98,7 @@ func retryUnknownTopic[T any](ctx context.Context, ask func() (T, error)) (T, er
 // prepare creates or extends the target's topic, and finds where the copy of each partition resumes.
 func (c *copier) prepare(ctx context.Context, source mq.TopicInfo) error {
 	known := c.topics[source.Name]
-	if known != nil && known.ID == source.ID && len(known.Partitions) >= len(source.Partitions) {
+	if known != nil && known.ID == source.ID && len(known.Partitions) >= len(source.Partitions) { // already prepared
 		return nil
 	}
 
@@ -121,6 +121,7 @@ func (c *copier) prepare(ctx context.Context, source mq.TopicInfo) error {
 		if err := c.Target.CreatePartitions(ctx, source.Name, len(source.Partitions)); err != nil {
 			return inTarget(err)
 		}
+		// The new partitions need their starting points too.
 		target.Partitions = source.Partitions
 		if err := c.resume(ctx, t, target); err != nil {
 			return err
@@ -180,6 +181,7 @@ func (c *copier) addRangesToCopy(ctx context.Context, name string, ranges map[mq
 		if sourceRange.to < p.nextSourceOffset {
 			return fmt.Errorf("partition %d ends at offset %d in the source, and was copied up to %d: %s", i, sourceRange.to, p.nextSourceOffset, startOverAdvice)
 		}
+		// At offset 0 the copy has not begun, so a later start of the source is no gap.
 		if sourceRange.from > p.nextSourceOffset && p.nextSourceOffset > 0 {
 			c.warn("the source has removed offsets before they were copied", "partition", p.String(), "from", p.nextSourceOffset, "to", sourceRange.from-1)
 		}

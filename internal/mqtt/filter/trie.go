@@ -5,6 +5,9 @@ import (
 	"strings"
 )
 
+// A trie has a node for each level of a topic. "Topic" stands for both a name, to which clients publish, and a filter,
+// which may have the wildcards "+" (one level) and "#" (all remaining levels).
+
 // depthMax is the number of levels that get a node each. The rest of a longer topic is one leaf, which a search
 // compares as a whole. That bounds both the recursion and the memory for a topic of 65,535 slashes.
 const depthMax = 16
@@ -162,7 +165,7 @@ func (n *node[V]) filtersFor(name string, depth int, yield func(string, V) bool)
 
 // namesFor yields the names at and below n that match the rest of a filter.
 func (n *node[V]) namesFor(filter string, depth int, yield func(string, V) bool) bool {
-	if filter == "#" && !n.visit(yield) {
+	if filter == "#" && !n.visit(yield) { // "a/#" matches "a" too
 		return false
 	}
 	level, rest, more := strings.Cut(filter, "/")

@@ -38,6 +38,7 @@ func SizeOf(names []string) (size Size) {
 // idOf returns the id that follows prefix in name, or 0.
 func idOf(name, prefix string) int {
 	id, _ := strconv.Atoi(strings.TrimPrefix(name, prefix))
+	// Formatting the id again rejects another prefix, text that is no number, and spellings such as mq-01.
 	if id > MembersMax || name != prefix+strconv.Itoa(id) {
 		return 0
 	}
@@ -94,7 +95,8 @@ const (
 
 // Voters returns how many voters a server's directory lists, or 0 if the list cannot be read.
 func Voters(disk vfs.FS, serverDir string) int {
-	data, _ := vfs.ReadFile(disk, filepath.Join(serverDir, VotersFile), VotersBytesMax) // the server's start reports it
+	// The error is dropped, because the server's start reports it.
+	data, _ := vfs.ReadFile(disk, filepath.Join(serverDir, VotersFile), VotersBytesMax)
 	ids := strings.Fields(string(data))
 	for _, id := range ids {
 		if _, err := strconv.ParseUint(id, 10, 8); err != nil {

@@ -16,7 +16,7 @@ import (
 func (s *Server) deleteTopics(cl *call, req *kmsg.DeleteTopicsRequest) {
 	cl.backgroundFor(adminTimeout(req.TimeoutMillis), func(ctx context.Context) {
 		topics := req.Topics
-		if cl.version < 6 {
+		if cl.version < 6 { // these versions list only names
 			for _, name := range req.TopicNames {
 				topics = append(topics, kmsg.DeleteTopicsRequestTopic{Topic: &name})
 			}
@@ -32,7 +32,7 @@ func (s *Server) deleteTopics(cl *call, req *kmsg.DeleteTopicsRequest) {
 			}
 			cl.reply(resp)
 		}
-		if s.forward(ctx, cl, fail) {
+		if s.forward(ctx, cl, fail) { // another broker is the controller, and the client has its response
 			return
 		}
 		outcomes := make([]backend.Outcome, len(topics))
@@ -44,7 +44,7 @@ func (s *Server) deleteTopics(cl *call, req *kmsg.DeleteTopicsRequest) {
 		for i := range topics {
 			addResult(&topics[i], outcomes[i])
 		}
-		s.replyToChange(cl, resp)
+		s.replyToChange(cl, resp) // waits until the other brokers show the deletion
 	})
 }
 

@@ -43,7 +43,7 @@ func (s *Server) serveIfBroker(c *conn, slot *descriptors.Slot, admitsBrokers bo
 // serveOverLimit starts serving a broker's provisional connection. It returns false if the descriptors for brokers are
 // used up too, or if the connection or the server has ended.
 func (s *Server) serveOverLimit(c *conn, slot *descriptors.Slot, br *bufio.Reader) bool {
-	if !slot.Pass(descriptors.Broker) {
+	if !slot.Pass(descriptors.Broker) { // takes one of the descriptors that are kept for brokers
 		return false
 	}
 	if err := c.nc.SetDeadline(time.Time{}); err != nil {
@@ -73,6 +73,7 @@ func (s *Server) fromBroker(br *bufio.Reader) bool {
 		return false
 	}
 	correlationID := int32(binary.BigEndian.Uint32(head[correlationAt:]))
+	// Any client could copy a client id, so brokers also begin with a correlation id that only they know: the pass.
 	if s.cfg.IsBrokerPass != nil && !s.cfg.IsBrokerPass(correlationID) {
 		return false
 	}
@@ -98,8 +99,9 @@ func isBrokerID(id string) bool {
 // refuse responds to the first request of a connection that exceeds a limit. The protocol has no error for that, so
 // only this module's client is told, by a code that Kafka never returns for ApiVersions.
 func refuse(r io.Reader, w io.Writer) {
+	const headerBytesMin = 2 + 2 + 4 // the API key, the version and the correlation id
 	var size uint32
-	if binary.Read(r, binary.BigEndian, &size) != nil || size < 8 || size > helloBytesMax {
+	if binary.Read(r, binary.BigEndian, &size) != nil || size < headerBytesMin || size > helloBytesMax {
 		return
 	}
 	frame := make([]byte, size)

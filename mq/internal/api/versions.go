@@ -30,7 +30,10 @@ const apiRequestBytesMax = 4 << 20
 const noAPILimit = -1
 
 // apis lists the supported APIs, up to the versions of Kafka 4.4. Like Apache Kafka 4 it lists Produce from version 0,
-// since librdkafka does not compress for brokers that do not; see produceVersionMin.
+// since librdkafka does not compress for brokers that do not. Versions below produceVersionMin are still refused.
+//
+// An API without a handler is served by the goroutine that reads the connection. RemoveRaftVoter removes a node here.
+// Kafka's tools mean something else by it, so offerRemoval advertises it to this module's clients only.
 var apis = lazy.Value[map[kmsg.Key]*api]{New: func() map[kmsg.Key]*api {
 	return map[kmsg.Key]*api{
 		kmsg.Produce:                    {max: 13, requestBytesMax: noAPILimit, handle: handler((*Server).produce)},
@@ -75,7 +78,7 @@ var apis = lazy.Value[map[kmsg.Key]*api]{New: func() map[kmsg.Key]*api {
 		kmsg.ConsumerGroupHeartbeat:     {max: 1, needs: (*metadata.Image).ConsumerGroups, handle: handler((*Server).consumerGroupHeartbeat)},
 		kmsg.ConsumerGroupDescribe:      {max: 1, needs: (*metadata.Image).ConsumerGroups, handle: handler((*Server).consumerGroupDescribe)},
 		kmsg.DescribeTopicPartitions:    {handle: handler((*Server).describeTopicPartitions)},
-		kmsg.RemoveRaftVoter:            {hidden: true, handle: handler((*Server).removeNode)}, // see offerRemoval
+		kmsg.RemoveRaftVoter:            {hidden: true, handle: handler((*Server).removeNode)},
 		kmsg.ControlledShutdown:         {min: 3, max: 3, hidden: true, handle: handler((*Server).controlledShutdown)},
 
 		kmsg.SASLHandshake:                {max: 1}, // the reader handles these three
@@ -99,6 +102,7 @@ var apis = lazy.Value[map[kmsg.Key]*api]{New: func() map[kmsg.Key]*api {
 		kmsg.AlterShareGroupOffsets:    {needs: (*metadata.Image).Queues, requestBytesMax: share.StateBytesMax, handle: handler((*Server).alterShareGroupOffsets)},
 		kmsg.DeleteShareGroupOffsets:   {needs: (*metadata.Image).Queues, handle: handler((*Server).deleteShareGroupOffsets)},
 
+		// Apache Kafka does not have these APIs.
 		keyRelay:  {handle: handler((*Server).relay)},
 		keyBackup: {handle: handler((*Server).backup)},
 	}

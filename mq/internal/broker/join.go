@@ -31,17 +31,17 @@ import (
 // start.
 func (b *Broker) firstSession(ctx context.Context) (*zksession.Session, error) {
 	var streak retry.Lasting
-	reached := slices.Contains(b.cfg.Zookeeper.Servers, brokercfg.OwnServer)
+	reachedEnsemble := slices.Contains(b.cfg.Zookeeper.Servers, brokercfg.OwnServer)
 	for {
 		session, err := b.tryFirstSession(ctx)
 		if err == nil {
 			return session, nil
 		}
-		retriable := lostEnsemble(err) || (reached && errors.Is(err, zksession.ErrConnectTimeout))
+		retriable := lostEnsemble(err) || (reachedEnsemble && errors.Is(err, zksession.ErrConnectTimeout))
 		if !retriable || ctx.Err() != nil {
 			return nil, err
 		}
-		reached = true
+		reachedEnsemble = true
 
 		b.cfg.Logger.Info("starting again", "err", err)
 		if lasted, report := streak.Failed(time.Now()); report {
@@ -173,7 +173,8 @@ func (b *Broker) registerFirst(ctx context.Context, s *zksession.Session) error 
 	if err := b.recoverTopics(ctx, s); err != nil {
 		return err
 	}
-	if err := b.replicas.Recover(ctx, s, former.directories, int64(former.fenceVersion)+1); err != nil {
+	nextIncarnation := int64(former.fenceVersion) + 1
+	if err := b.replicas.Recover(ctx, s, former.directories, nextIncarnation); err != nil {
 		return err
 	}
 	return b.register(ctx, s, own, former)
@@ -199,6 +200,7 @@ type fencedIncarnation struct {
 	fenceVersion int32 // of the incarnation's znode, after the fencing
 }
 
+// fence fences the former incarnation, and describes it. It reads the znode's time first, since the fencing changes it.
 func (b *Broker) fence(ctx context.Context, s *zksession.Session) (fencedIncarnation, error) {
 	stat, err := s.ZK.Exists(ctx, zklayout.IncarnationPath(b.cfg.BrokerID))
 	if err != nil && !errors.Is(err, zk.ErrNoNode) {
@@ -215,6 +217,7 @@ func (b *Broker) register(ctx context.Context, s *zksession.Session, own zksessi
 	b.replicas.Register(zklayout.NoIncarnation)
 
 	own.Version = former.fenceVersion
+	// The former process is surely dead if it ran since this machine started, and this one holds its directory's lock.
 	own.FormerDead = b.dirs.SurvivedAmong(former.directories)
 	own.Incarnation = zklayout.Incarnation{Directories: b.dirs.Registration(), Features: b.features()}
 	if err := s.Register(ctx, own); err != nil {

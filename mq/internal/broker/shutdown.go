@@ -16,11 +16,13 @@ import (
 // Shutdown ends the broker gracefully: it hands leadership over, lets requests finish, closes its logs cleanly and
 // leaves the ensemble. If ctx ends first, Shutdown continues as Close and returns ctx's error.
 func (b *Broker) Shutdown(ctx context.Context) error {
-	if b.ctx.Err() != nil {
+	if b.ctx.Err() != nil { // the broker is already ending
 		<-b.ended
 		return nil
 	}
 	b.stopping.Store(true)
+	// Both calls end the deliveries of share groups. Drain also waits for the running jobs, which the next leader would
+	// otherwise deliver again.
 	if b.cfg.ControlledShutdownEnable && len(b.view.Image().BrokerIDs()) > 1 {
 		b.queues.Drain(ctx)
 	} else {
@@ -130,11 +132,11 @@ const (
 // linger keeps serving after the handover, so that busy clients learn their new leaders and coordinators. A client that
 // finds the broker gone backs off for seconds.
 func (b *Broker) linger(ctx context.Context) {
-	most := b.cfg.ControlledShutdownLinger
+	lingerMax := b.cfg.ControlledShutdownLinger
 	if deadline, ok := ctx.Deadline(); ok {
-		most = min(most, time.Until(deadline)/4) // the rest is for closing the logs
+		lingerMax = min(lingerMax, time.Until(deadline)/4) // the rest is for closing the logs
 	}
-	ctx, cancel := context.WithTimeout(ctx, most)
+	ctx, cancel := context.WithTimeout(ctx, lingerMax)
 	defer cancel()
 	writersCanMove := func() bool { return len(b.view.Image().Brokers) > 1 && b.server.HasWriters() }
 	for ctx.Err() == nil && b.ctx.Err() == nil && writersCanMove() {

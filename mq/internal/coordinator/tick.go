@@ -8,6 +8,10 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/core/fsm"
 )
 
+// A shard is the state machine of one partition that this broker leads. A machine has no timers: it notices timeouts
+// when its Tick is called. One goroutine ticks all shards, and does so rarely while the broker is idle. Ringing the
+// alarm brings the next tick forward. The alarm signals tickRequested once, and must then be armed again.
+
 // Machines are ticked every TickPeriod while a request waits, then every beat.IdlePeriod for followUpTime, and then
 // every beat.QuietPeriod. They are also ticked at their deadlines. A coordinator without shards sleeps.
 const (
@@ -22,7 +26,8 @@ func (c *Coordinator[M]) TickSoon() { c.alarm.Ring() }
 
 // tick is the goroutine that advances the machines' time, until the coordinator ends.
 func (c *Coordinator[M]) tick() {
-	// The timer is never already due when the receive begins. Package timer explains why that matters.
+	// The timer is never already due when the receive begins. In a synctest bubble, that could crash the race detector
+	// (golang/go#78156).
 	t := time.NewTimer(beat.IdlePeriod)
 	defer t.Stop()
 	for {
@@ -63,6 +68,7 @@ func (c *Coordinator[M]) scheduleTick(t *time.Timer, due int64) {
 	now := c.cfg.Clock.Steady() - c.cfg.Clock.Running().Paused().Milliseconds()
 	due = min(due, now+beat.RoundMax.Milliseconds()) // math.MaxInt64 would overflow a Duration
 	untilDeadline := time.Duration(due-now) * time.Millisecond
+	// This resets the timer. In an idle test on virtual time, Pace may lengthen the wait, but not past the deadline.
 	c.cfg.Pace.ResetWithin(t, c.untilTick(untilDeadline), untilDeadline)
 }
 
@@ -90,7 +96,7 @@ func (c *Coordinator[M]) untilTick(untilDeadline time.Duration) time.Duration {
 		period = beat.IdlePeriod
 	}
 
-	const waitMin = TickPeriod / 8
+	const waitMin = TickPeriod / 8                                // keeps the timer from being due at once
 	untilDeadline = min(untilDeadline, period) - time.Millisecond // the machines' time is rounded down
 	untilPeriodicTick := beat.Next(waitMin, period)
 	untilDeadlineTick := beat.Next(max(untilDeadline, waitMin), TickPeriod)

@@ -63,7 +63,7 @@ type DataDirRepair struct {
 // RepairDataDir reports the damage in a data directory. With apply it also keeps what can be salvaged; see
 // zk.RepairDataDir.
 func RepairDataDir(fsys vfs.FS, dataDir, dataLogDir string, apply bool) (out DataDirRepair, err error) {
-	restoreOwner := owner.Keep(fsys, dataDir, dataLogDir)
+	restoreOwner := owner.Keep(fsys, dataDir, dataLogDir) // files that root creates go to the directory's owner
 	defer func() {
 		if err != nil {
 			err = fmt.Errorf("zk: repair of %s: %w", dataDir, err)
@@ -83,9 +83,10 @@ func RepairDataDir(fsys vfs.FS, dataDir, dataLogDir string, apply bool) (out Dat
 	}
 	hasPeers := len(salvaged.Voters) > 1
 	switch {
+	// The directory is intact, and is not an earlier repair's result that no server has used yet.
 	case len(out.Damage) == 0 && !salvaged.Salvaged:
 		return out, nil
-	case hasPeers && salvaged.Starts:
+	case hasPeers && salvaged.Starts: // the server can open the directory in spite of the damage
 		out.Lost = nil
 		out.Advice = "Start the server: it mends this by itself. Nothing was changed."
 		return out, nil
@@ -181,6 +182,7 @@ func (v *salvage) Entry(e zab.Entry, guessed bool) {
 	if len(v.unconfirmed) > 0 {
 		v.digests[e.Zxid] = t.Digest()
 	}
+	// The log also holds transactions that were refused. Only after a loss may a refusal be a new one.
 	if v.altered && v.res.Err != jute.CodeOK {
 		v.addLine("whole, but refused now (%v), as it may have been at the time: %s", v.res.Err, logentry.AppendText(nil, e))
 	}

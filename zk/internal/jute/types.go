@@ -77,7 +77,8 @@ func AppendACLs(dst []byte, acl []ACL) []byte {
 func (r *Reader) ACLs() []ACL { return r.appendACLs(nil) }
 
 func (r *Reader) appendACLs(acl []ACL) []ACL {
-	n := r.Count(12)
+	const entryBytesMin = 4 + 4 + 4 // the permissions, and the lengths of two strings
+	n := r.Count(entryBytesMin)
 	if n == 0 {
 		return acl
 	}
@@ -131,9 +132,11 @@ type ConnectRequest struct {
 	Password        []byte
 	ReadOnly        bool
 	HasReadOnly     bool // the ReadOnly byte is there; old clients omit it
-	// Reserved is zk.ClientConfig.Reserved: one more byte after ReadOnly, which other servers ignore.
+	// Reserved asks for one of the connections that our servers keep beyond their limits. It is one more byte after
+	// ReadOnly, which other servers ignore.
 	Reserved bool
-	// ShowKinds is zk.ClientConfig.ShowKinds: one more byte at the very end, which other servers also ignore.
+	// ShowKinds asks that Stat.EphemeralOwner mark containers and TTL nodes. It is one more byte at the very end, which
+	// other servers also ignore.
 	ShowKinds bool
 }
 
@@ -169,6 +172,7 @@ func (c *ConnectRequest) Decode(r *Reader) {
 	if c.HasReadOnly {
 		c.ReadOnly = r.Bool()
 	}
+	// The two marks count only as the last bytes of the request.
 	c.Reserved = r.Len() <= 2 && r.takeMark(reservedMark)
 	c.ShowKinds = r.Len() == 1 && r.takeMark(showKindsMark)
 }

@@ -46,7 +46,8 @@ func WriteBackup(w io.Writer, snap *tree.Snapshot, now time.Time) error {
 	return err
 }
 
-// ReadBackup reads a backup to its end, and returns the tree of its znodes. It skips the records of a cluster.
+// ReadBackup reads a backup to its end, and returns the tree of its znodes. The backup of an mq cluster also has the
+// records of topics, which ReadBackup skips.
 func ReadBackup(r io.Reader, cfg tree.Config) (*tree.Tree, error) {
 	in := backupfile.NewReader(r)
 	var b *tree.Builder // set at the header, which the reader returns first

@@ -18,6 +18,10 @@ import (
 	"github.com/vivarium-go/vivarium/zk/internal/zab"
 )
 
+// Two servers talk over two connections, one for each direction. A Link dials a peer and sends to it, and receivers has
+// the connections that the peers have dialed. A connection begins with a handshake, the hello. It carries the server's
+// Info, which describes that server's history.
+
 // Host is what a Transport needs from its server.
 type Host struct {
 	Config  *servercfg.Config
@@ -115,6 +119,7 @@ func (t *Transport) Connect(spec membership.ServerSpec, member bool) {
 		spec = m // it became a member meanwhile
 	}
 	old := t.Link(id)
+	// An existing link stays, unless it has new addresses and no connection: then a new link dials them at once.
 	if old != nil && old.tryRetarget(membership.PeerAddresses(spec)) {
 		return
 	}
@@ -126,7 +131,7 @@ func (t *Transport) Connect(spec membership.ServerSpec, member bool) {
 	t.links.Store(&links)
 	if old != nil {
 		old.stop()
-		t.reportDown(id) // what it had not delivered is lost
+		t.reportDown(id) // what the old link had not delivered is lost
 	}
 	t.host.Go(func() {
 		defer stop()

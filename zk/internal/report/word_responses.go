@@ -24,7 +24,7 @@ func (s *State) commandSrvr(b *strings.Builder) {
 // appendServerStats appends the common end of srvr and stat.
 func (s *State) appendServerStats(b *strings.Builder) {
 	st := &s.Stats
-	l := st.Latency()
+	l := st.Latency() // in microseconds; the response has milliseconds
 	fmt.Fprintf(b, "Latency min/avg/max: %d/%s/%d\n", l.Min/1000, javaDouble(round4(l.Avg()/1000)), l.Max/1000)
 	fmt.Fprintf(b, "Received: %d\nSent: %d\n", st.PacketsReceived, st.PacketsSent)
 	fmt.Fprintf(b, "Connections: %d\nOutstanding: %d\n", st.Connections, st.Outstanding)
@@ -152,7 +152,7 @@ func (s *State) ephemerals() map[int64][]string {
 
 func (s *State) commandDump(b *strings.Builder) {
 	b.WriteString("SessionTracker dump:\n")
-	if sets := s.Expiries; sets != nil {
+	if sets := s.Expiries; sets != nil { // only a leader knows when sessions expire
 		n := 0
 		for _, ids := range sets {
 			n += len(ids)

@@ -9,7 +9,7 @@ import (
 
 // Replies must keep the order of requests, but a write completes only after a round through the ensemble. So each
 // connection queues its pending writes, and the reads that arrived behind them. The reader goroutine appends to the
-// queue (enqueue), and the loop removes the head when that write is published (complete).
+// queue (enqueue), and the loop removes the head when that write is committed and visible (complete).
 //
 // Each queued operation holds a slot of frontend.outstanding, which bounds the pending requests of all clients.
 
@@ -20,7 +20,7 @@ type operation struct {
 	op       jute.OpCode
 	readBody []byte // the body of a read that waits; nil for a write
 
-	bytes     int  // a write's size, or the expected size of a read's reply; see backlog
+	bytes     int  // a write's size, or the expected size of a read's reply; queue.backlog adds it up
 	large     bool // it also holds a slot of frontend.largeRequests
 	arrivedAt time.Duration
 }
@@ -89,16 +89,16 @@ func (c *conn) simulatePings() (stop func()) {
 	var stopped atomic.Bool
 	var timer atomic.Pointer[time.Timer]
 	var ping func()
-	again := func() { timer.Store(time.AfterFunc(max(c.timeout/6, time.Millisecond), ping)) }
+	scheduleNext := func() { timer.Store(time.AfterFunc(max(c.timeout/6, time.Millisecond), ping)) }
 	ping = func() {
 		if stopped.Load() || c.ended() {
 			return
 		}
-		c.ping(new(jute.Reader))
+		c.ping(new(jute.Reader)) // responds as to a real ping, which has no body
 		c.flush(viaWriter)
-		again()
+		scheduleNext()
 	}
-	again()
+	scheduleNext()
 	return func() {
 		stopped.Store(true)
 		timer.Load().Stop()

@@ -11,11 +11,16 @@ import (
 	"github.com/vivarium-go/vivarium/zk/internal/zab"
 )
 
-// Histories of different ensembles must never mix (R16). So a history has an ensemble id, which an early entry sets and
+// Histories of different ensembles must never mix. So a history has an ensemble id, which an early entry sets and
 // which is certain once that entry is committed. A move to new addresses replaces the id (relocate.go).
 //
 // This file keeps loop.identity in step with the log and the tree. It also tells the peers that id and how much of the
 // history this server holds (peer.Info), from which they decide whether they may vote (voting.go).
+//
+// The id comes from a property, a named value that the tree holds beside its znodes: EnsembleProperty, or else the
+// session secret. identity.SetAt is the zxid of the uncommitted entry that sets the id, or 0. An imported history has
+// an id without such an entry. The voter mark, on disk, says that the server has forgotten nothing that it
+// acknowledged.
 
 // recoverIdentity determines which ensemble the stored history belongs to.
 func (s *loop) recoverIdentity(rec *zab.Recovered) (err error) {
@@ -63,10 +68,12 @@ func (s *loop) announceInfo() {
 	set(peer.InfoMoving, s.members.Relocation.Load() != membership.InPlace)
 	set(peer.InfoJoinSecret, len(s.cfg.PeerJoinSecret) > 0)
 	rec, _ := s.zab.Recovered()
+	// Entries without the voter mark are an unfinished copy of another server's history.
 	set(peer.InfoPartial, (st.LastZxid != 0 && !rec.HasVoterMark) || repairing)
 	ms := s.zab.Memberships()
 	set(peer.InfoConfigured, ms.Active.Version != 0 || ms.Pending != nil)
 
+	// Incarnation identifies this process, and Serial orders its announcements.
 	if old := s.peers.Info(); old != nil {
 		if info.SameAs(old) {
 			return
@@ -117,7 +124,7 @@ func (s *loop) updateIdentityAfterWrite(w *zab.Write) {
 		s.identity.FindID(w.Entries)
 		s.identity.FindMoves(w.Entries)
 	case zab.WriteTruncate:
-		if !s.identity.Committed && s.identity.SetAt > w.Truncate {
+		if !s.identity.Committed && s.identity.SetAt > w.Truncate { // the entry that set the id is gone
 			s.identity = identity.OfTree(s.tree.Load())
 		}
 		if s.identity.PendingMovesAt > w.Truncate {

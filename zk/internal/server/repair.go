@@ -11,7 +11,7 @@ import (
 )
 
 // A repair replaces a damaged history by a copy from the leader. The server has then forgotten what it acknowledged, so
-// it must not vote until the copy is complete (R3). See "Damaged files" in DESIGN.md.
+// it must not vote until the copy is complete. See "Damaged files" in DESIGN.md.
 //
 //  1. The start finds damage (checkRecovered), or a write does (scheduleRepair). A server that has the only copy stops.
 //  2. The server moves its files out of the way (abandonFiles), and runs the protocol without data.
@@ -46,6 +46,8 @@ func (s *loop) checkRecovered(store *txnlog.Store, rec *zab.Recovered) error {
 		}
 	}
 
+	// The voter mark, in the file epochs, says that the server has forgotten nothing. Only a new server votes without
+	// it. A server with a history, no mark and no other voter could never get its vote back.
 	mayVote := rec.HasVoterMark || rec.Bootstrap || rec.Newcomer
 	if last != 0 && !mayVote && !s.cfg.OthersVote() {
 		return s.damagef("the file epochs is missing")
@@ -63,7 +65,7 @@ func (s *loop) checkRecovered(store *txnlog.Store, rec *zab.Recovered) error {
 // adoptSalvaged gives a lone server its vote back, if its incomplete history, which ends at last, is what an operator
 // has salvaged with vivarium repair. Otherwise it returns the damage.
 func (s *loop) adoptSalvaged(store *txnlog.Store, rec *zab.Recovered, last zab.Zxid) error {
-	voters, _, _ := txnlog.Voters(s.cfg.FS, s.cfg.DataDir) // if unknown, the configuration has decided
+	voters, _, _ := txnlog.Voters(s.cfg.FS, s.cfg.DataDir) // if unknown, trust the configuration: it has no peers
 	switch {
 	case len(voters) > 1:
 		return s.damagef("the servers %v hold its history too: list them in its configuration", voters)
@@ -124,6 +126,7 @@ func (s *loop) repairIfDue(now time.Duration) {
 	s.damageToRewrite = nil
 	s.repairAt = now + repairPause
 	s.pruneTailsAt = now
+	// The server starts over as one with an empty directory.
 	s.voters = nil
 	s.votersKnown = false
 	s.acceptingEpoch = 0

@@ -77,7 +77,8 @@ func (c *Config) validateAuth(fail func(format string, args ...any)) {
 	}
 }
 
-// AllowsWrite reports whether MayWrite, which must not be nil, permits every operation of a client's write.
+// AllowsWrite reports whether the host program's hook Config.MayWrite, which must not be nil, permits every operation
+// of a client's write.
 func (c *Config) AllowsWrite(txn *tree.Txn) bool {
 	refused := func(op jute.Op) bool {
 		var perm int32
@@ -98,13 +99,13 @@ func (c *Config) AllowsWrite(txn *tree.Txn) bool {
 	switch {
 	case c.SkipACL || slices.ContainsFunc(txn.Auth, func(id jute.ID) bool { return id.Scheme == tree.SchemeSuper }):
 		return true
-	case txn.Kind == tree.KindOp:
+	case txn.Kind == tree.KindOp: // a single operation, not a multi
 		return !refused(txn.Op)
 	}
 	return !slices.ContainsFunc(txn.Ops, refused)
 }
 
-// saslNameBytesMax bounds SASL names and passwords, so that a response fits in a token.
+// saslNameBytesMax bounds SASL names and passwords, so that a DIGEST-MD5 response fits in one SASL token.
 const saslNameBytesMax = 1024
 
 func (c *Config) validateSASL(fail func(format string, args ...any)) {

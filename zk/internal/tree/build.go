@@ -7,6 +7,9 @@ import (
 	"github.com/vivarium-go/vivarium/zk/internal/jute"
 )
 
+// The tree's table maps each path to an entry, which holds the versions of that znode. A Builder inserts one version
+// for each path. It borrows the empty tree and the validation of a Loader, which otherwise reads snapshots.
+
 // Znode is a znode in the form used for import, export and backups.
 type Znode struct {
 	Path    string
@@ -19,7 +22,7 @@ type Znode struct {
 	Mtime   int64 // ms
 	Version int32
 	Creates int32 // children ever created; the next sequence number
-	Aver    int32
+	Aver    int32 // aversion
 
 	// At most one of these is set: the owner of an ephemeral, the container flag, or a time to live in ms.
 	Session   int64
@@ -65,7 +68,7 @@ func (b *Builder) Znode(n *Znode) error {
 		v.kind = kindContainer
 	case n.TTL != 0:
 		v.kind = kindTTL
-		v.owner = n.TTL
+		v.owner = n.TTL // for this kind, the field holds the time to live
 	}
 
 	if len(n.ACL) > aclEntriesMax {
@@ -101,7 +104,7 @@ func (b *Builder) Finish() (*Tree, error) {
 	for _, q := range t.quotas {
 		t.recountQuota(q.stats) // the imported log does not record quota usage, so count it again
 	}
-	t.frozenZxid = t.zxid
+	t.frozenZxid = t.zxid // readers may see these versions from now on, so they must not change
 	t.storePublished()
 	return t, nil
 }

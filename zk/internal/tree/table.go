@@ -31,7 +31,7 @@ type shard struct {
 }
 
 type slots struct {
-	mask uint64 // their number - 1
+	mask uint64 // len(s)-1; the length is a power of two
 	s    []slot
 }
 
@@ -72,6 +72,7 @@ func (tb *table) insert(e *entry) {
 	h := tb.hash(e.path)
 	sh := &tb.shards[h>>56]
 	a := sh.slots.Load()
+	// At most two thirds of the slots are used, so every search ends at an empty slot.
 	if a == nil || (sh.used+1)*3 > len(a.s)*2 {
 		a = sh.grow()
 	}

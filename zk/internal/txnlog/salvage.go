@@ -20,6 +20,10 @@ import (
 //  1. Salvage restores the newest intact snapshot, and replays the readable entries after it, reporting each gap.
 //  2. The caller builds a tree from them, and decides whether to accept the loss.
 //  3. Salvaged.Keep moves the old files aside, and stores that tree as the only snapshot.
+//
+// The server may already have given up its damaged files (Abandon), to copy the history from a leader. It is then
+// "under repair". Abandon renames the files with a time stamp. A marker file with that stamp has damagedPrefix while
+// the files are being renamed, and repairingPrefix afterwards.
 
 // Replay receives, in order, the surviving entries after the snapshot that was passed to Config.Restore.
 type Replay interface {
@@ -74,9 +78,9 @@ func (r *Salvaged) starts() bool {
 	cfg := r.s.cfg
 	id, _, _ := r.s.readNumber(r.s.path(myidFile)) // Read reports an error
 	cfg.ID = zab.ServerID(id)
-	cfg.Restore = cfg.Check
+	cfg.Restore = cfg.Check // only verify the snapshot; the caller's Restore is for the salvage
 	rec, err := Read(cfg, func(zab.Entry) error { return nil })
-	return err == nil && rec.HasVoterMark
+	return err == nil && rec.HasVoterMark // the mark says that the server has forgotten nothing
 }
 
 // collectDamage records damage, and returns other errors.
@@ -126,8 +130,8 @@ func (r *Salvaged) listZxids(prefix string) (zs []zab.Zxid, err error) {
 	names, err := r.s.cfg.FS.ReadDir(r.s.cfg.Dir)
 	for _, name := range names {
 		_, digits, ok := strings.Cut(name, prefix)
-		z, perr := strconv.ParseUint(digits, 16, 63)
-		if ok && perr == nil && r.locate(r.s.zxidPath(prefix, zab.Zxid(z))) == r.s.path(name) {
+		z, parseErr := strconv.ParseUint(digits, 16, 63)
+		if ok && parseErr == nil && r.locate(r.s.zxidPath(prefix, zab.Zxid(z))) == r.s.path(name) {
 			zs = append(zs, zab.Zxid(z))
 		}
 	}

@@ -9,6 +9,9 @@ package zab
 //
 // One write is outstanding at a time. A message that is issued with a write leaves once the write is durable.
 // Positions, such as durablePos, count the entries of the history.
+//
+// issuedPos is how far entries were handed to writes, and window has the entries in memory. A session is one attempt to
+// follow a leader, not a client's session.
 
 // issueFollowerWrite issues the next write, if one is due.
 func (p *Peer) issueFollowerWrite() {
@@ -30,11 +33,13 @@ func (p *Peer) issueFollowerWrite() {
 	if p.issuedPos == p.window.end() {
 		return
 	}
+	// This is step 1 too, before NEWLEADER has arrived.
 	if !p.following.newLeaderAcked {
 		p.issueEntries(p.window.end())
 		return
 	}
 
+	// Step 3. If this write completes a quorum, the follower commits without waiting for COMMIT, and its ACK says so.
 	to := p.window.batchEnd(p.issuedPos, p.window.end(), p.cfg.BatchEntriesMax, p.cfg.BatchBytesMax)
 	ack.Zxid = p.window.zxid(to)
 	p.following.commitAfterWrite = p.commitsWith(to)
@@ -46,6 +51,8 @@ func (p *Peer) issueFollowerWrite() {
 
 // commitsWith returns the position that is committed once this follower's log is durable up to pos. That covers the
 // entries on both its own disk and the leader's, if the two servers form a quorum. Otherwise it returns 0.
+//
+// It also returns 0 while a reconfiguration is pending, which changes what a quorum is.
 func (p *Peer) commitsWith(pos uint64) uint64 {
 	if p.following.phase != followerActive || p.pendingConfigPos != 0 || !p.epochs.VoterMark {
 		return 0
@@ -63,17 +70,18 @@ func (p *Peer) followerPersisted(k WriteKind) {
 	switch {
 	case k == WriteAcceptedEpoch && p.following.phase == followerAccepting:
 		p.following.phase = followerSync
-		held := p.following.deferredMessages
+		held := p.following.deferredMessages // what the leader has sent during this write
 		session := p.following.session
 		p.following.deferredMessages = nil
 		for _, m := range held {
+			// An earlier message may have ended the session.
 			if p.state == Following && p.following.session == session {
 				p.stepFromLeader(m)
 			}
 		}
 	case k == WriteEntries:
 		p.commitTo(p.following.commitAfterWrite)
-	case p.following.upToDate && k == WriteCurrentEpoch:
+	case p.following.upToDate && k == WriteCurrentEpoch: // UPTODATE has arrived during this write
 		p.following.upToDate = false
 		p.activate()
 	}

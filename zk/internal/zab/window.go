@@ -125,7 +125,7 @@ func (w *window) epochTails() []Zxid {
 	for pos := w.end(); pos > w.start && len(ts) < tailsMax; {
 		z := w.zxid(pos)
 		ts = append(ts, z)
-		pos = w.pos(MakeZxid(z.Epoch(), 0))
+		pos = w.pos(MakeZxid(z.Epoch(), 0)) // the end of the epoch before, since counters begin at 1
 	}
 	slices.Reverse(ts)
 	return ts
@@ -136,12 +136,13 @@ func (w *window) epochTails() []Zxid {
 // Within an epoch one log is a prefix of the other, so the newest epoch that both have decides.
 func (w *window) commonPrefixEnd(base Zxid, tails []Zxid) (Zxid, bool) {
 	for _, t := range slices.Backward(tails) {
-		mine := w.zxid(w.pos(MakeZxid(t.Epoch(), math.MaxUint32)))
+		mine := w.zxid(w.pos(MakeZxid(t.Epoch(), math.MaxUint32))) // this history's last zxid up to that epoch
 		if mine.Epoch() != t.Epoch() {
 			continue // this history has nothing of that epoch, or has it below the window
 		}
 		z := min(t, mine)
 		return z, z >= w.base
 	}
+	// No epoch of the learner's log is shared, so only the point at which that log begins can be.
 	return base, base >= w.base && w.has(base)
 }

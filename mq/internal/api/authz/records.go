@@ -12,16 +12,20 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
 )
 
-// The rules for the records of partitions. Each rule takes a request, moves its denied parts as errors into denied, and
-// reports whether the handler is to run. See rule.check.
+// This file has the authorization rules of the requests that read or write records. Each rule takes a request, moves
+// its denied parts as errors into the response denied, and reports whether the handler is to run.
+//
+// Most rules have two steps. removeDenied takes the topics that its first function refuses out of the request, and
+// builds their errors with the second. mergeDenied arranges for those errors to be added to the handler's response, and
+// returns false if every topic was refused.
 
 func (a *Access) produce(req *kmsg.ProduceRequest, denied *kmsg.ProduceResponse) bool {
-	whole := kerr.None
+	txnCode := kerr.None
 	if req.TransactionID != nil {
-		whole = a.Need(acl.Write, acl.Txn, *req.TransactionID)
+		txnCode = a.Need(acl.Write, acl.Txn, *req.TransactionID)
 	}
 	denied.Topics = removeDenied(&req.Topics, func(t *kmsg.ProduceRequestTopic) kerr.Code {
-		return cmp.Or(whole, a.needTopic(acl.Write, t.Topic, t.TopicID, apimsg.ProduceIDsVersion))
+		return cmp.Or(txnCode, a.needTopic(acl.Write, t.Topic, t.TopicID, apimsg.ProduceIDsVersion))
 	}, func(t *kmsg.ProduceRequestTopic, code int16) kmsg.ProduceResponseTopic {
 		out := kmsg.ProduceResponseTopic{Topic: strings.Clone(t.Topic), TopicID: t.TopicID}
 		for i := range t.Partitions {
@@ -43,7 +47,7 @@ func (a *Access) fetch(req *kmsg.FetchRequest, denied *kmsg.FetchResponse) bool 
 		return true
 	}
 	if req.SessionEpoch > 0 { // the follower then sends a full request, whose partitions can carry the error
-		return permits(&denied.ErrorCode, kerr.FetchSessionIDNotFound)
+		return permits(&denied.ErrorCode, kerr.FetchSessionIDNotFound) // stores the code, and returns false
 	}
 	for _, t := range req.Topics {
 		out := kmsg.FetchResponseTopic{Topic: t.Topic, TopicID: t.TopicID}
@@ -62,7 +66,7 @@ func (a *Access) fetch(req *kmsg.FetchRequest, denied *kmsg.FetchResponse) bool 
 
 // NeedFetch checks that a Fetch which has passed its rule may read a topic.
 func (a *Access) NeedFetch(name string, id [16]byte, follower bool) kerr.Code {
-	if a == nil || follower {
+	if a == nil || follower { // a nil Access allows everything, and fetch has checked a follower
 		return kerr.None
 	}
 	return a.needTopic(acl.Read, name, id, apimsg.FetchIDsVersion)
@@ -85,7 +89,7 @@ func (a *Access) listOffsets(req *kmsg.ListOffsetsRequest, denied *kmsg.ListOffs
 }
 
 func (a *Access) offsetForLeaderEpoch(req *kmsg.OffsetForLeaderEpochRequest, denied *kmsg.OffsetForLeaderEpochResponse) bool {
-	if a.CanCluster(acl.ClusterAction) {
+	if a.CanCluster(acl.ClusterAction) { // brokers may ask about every topic
 		return true
 	}
 	denied.Topics = removeDenied(&req.Topics, func(t *kmsg.OffsetForLeaderEpochRequestTopic) kerr.Code {

@@ -10,6 +10,9 @@ import (
 
 // A Kafka response repeats the lists of its request: an entry, such as a topic or a partition, comes back with the
 // same identifying fields and an ErrorCode. This file builds the error response to any request that way, by reflection.
+//
+// A Refusal is an error code and a selector, which picks the entries that are to fail. The selector looks at an entry's
+// subject: what the entry is about, by its own fields and those of the entries around it.
 
 // sources maps the name of a list in a response to the other names that the same list has in requests.
 var sources = map[string][]string{
@@ -37,6 +40,7 @@ func (r Refusal) errorResponse(req kmsg.Request, from wire.Message) kmsg.Respons
 	v := reflect.ValueOf(resp).Elem()
 	resp.(interface{ Default() }).Default()
 	r.mirror(v, reflect.ValueOf(from).Elem(), subjectOf(reflect.ValueOf(req).Elem()))
+	// Fetch and Metadata use the response's own ErrorCode for only a few codes.
 	if code := field(v, "ErrorCode"); code.IsValid() && !r.isTopLevel(req) {
 		code.SetInt(0)
 	}
@@ -131,7 +135,7 @@ func identify(to, from reflect.Value) {
 
 	for _, name := range identities {
 		value := field(from, name)
-		if name == "User" && !value.IsValid() {
+		if name == "User" && !value.IsValid() { // requests about SCRAM credentials call the user Name
 			value = field(from, "Name")
 		}
 		assign(field(to, name), value)

@@ -17,7 +17,8 @@ import (
 	"github.com/vivarium-go/vivarium/zk"
 )
 
-// Machines are nodes in memory.
+// Machines is a test's cluster of nodes, each a broker with a ZooKeeper server, on in-memory disks and an in-memory
+// network. Disks and Nodes are indexed by node id. A node that does not run is nil.
 type Machines struct {
 	*testing.T
 	Ctx     context.Context
@@ -28,7 +29,7 @@ type Machines struct {
 	Nodes   [6]*mq.Node
 }
 
-// WithMachines runs fn in a bubble with empty disks and the hosts a, b and c. No node runs yet.
+// WithMachines runs fn in a synctest bubble with empty disks and the hosts a, b and c. No node runs yet.
 func WithMachines(t *testing.T, fn func(m *Machines)) {
 	synctest.Test(t, func(t *testing.T) {
 		ctx, cancel := context.WithTimeout(t.Context(), 3*time.Minute)
@@ -52,7 +53,9 @@ func (m *Machines) Try(limit time.Duration, id int32, disk *vfs.Mem, hosts ...st
 	ctx, cancel := context.WithTimeout(m.Ctx, limit)
 	defer cancel()
 	cfg := m.Config
-	cfg.ID, cfg.FS, cfg.Hosts = id, disk, hosts
+	cfg.ID = id
+	cfg.FS = disk
+	cfg.Hosts = hosts
 	return mq.StartNode(ctx, cfg)
 }
 
@@ -72,13 +75,14 @@ func (m *Machines) TryAll(limit time.Duration, ids ...int32) error {
 // Start starts nodes concurrently, and requires that all come up.
 func (m *Machines) Start(ids ...int32) { require.NoError(m, m.TryAll(time.Minute, ids...)) }
 
-// Kill is a power failure.
+// Kill ends nodes as a power failure would: their disks may lose what was not synced.
 func (m *Machines) Kill(ids ...int32) {
 	for _, id := range ids {
 		if n := m.Nodes[id]; n != nil {
 			require.NoError(m, n.Close())
 			require.ErrorIs(m, n.Health(), mq.ErrClosed)
-			m.Nodes[id], m.Disks[id] = nil, m.Disks[id].CrashClone(m.Rand)
+			m.Nodes[id] = nil
+			m.Disks[id] = m.Disks[id].CrashClone(m.Rand)
 		}
 	}
 }

@@ -70,8 +70,9 @@ func (c *Config) complete(password string) ([]nodeHost, error) {
 	if err := c.fillIn(hosts, password); err != nil {
 		return nil, c.invalid(err)
 	}
+	// DescribeConfigs must not take the values that fillIn has computed for changes by the program.
 	c.Broker.NoteDerived(given, "zookeeper.session.timeout.ms")
-	if len(c.Voters) > 0 { // with Hosts, the addresses do not come from the file
+	if len(c.Voters) > 0 { // with Hosts, the addresses do not come from server.properties
 		c.Broker.NoteDerived(given, "listeners", "advertised.listeners")
 	}
 
@@ -90,7 +91,7 @@ func (c Config) Validate() error {
 	if _, err := c.complete("unused"); err != nil {
 		return err
 	}
-	_, err := c.isFresh()
+	_, err := c.isFresh() // fails if the directory has another node's data
 	if err = errors.Join(err, c.Server.Validate()); err != nil {
 		return c.invalid(err)
 	}
@@ -199,20 +200,22 @@ func (c *Config) reconcileNested() error {
 	return c.setDirs()
 }
 
+// warnOfOverridden logs the fields of Broker and Server that the user has set, and that the node replaces.
 func (c *Config) warnOfOverridden() {
 	b, s := &c.Broker, &c.Server
 	byHosts := len(c.Voters) == 0
+	fromFile := !reflect.ValueOf(b.File).IsZero() // the broker's configuration was read from server.properties
 
 	var o nestedcfg.Overridden
 	o.Note("Broker.BrokerID", b.BrokerID > 0 && b.BrokerID != c.ID)
 	o.Note("Broker.FS", nestedcfg.Differs(b.FS, c.FS))
 	o.Note("Broker.Network", nestedcfg.Differs(b.Network, c.Network))
-	o.Note("Broker.Logger", nestedcfg.Differs(b.Logger, c.Logger) && reflect.ValueOf(b.File).IsZero())
+	o.Note("Broker.Logger", nestedcfg.Differs(b.Logger, c.Logger) && !fromFile)
 	o.Note("Broker.AllowInsecureNonLoopback", b.AllowInsecureNonLoopback && !c.AllowInsecure)
 	o.Note("Broker.Zookeeper.Servers", len(b.Zookeeper.Servers) > 0)
 	o.Note("Broker.Zookeeper.Network", b.Zookeeper.Network != nil)
 	o.Note("Broker.Zookeeper.TLS", b.Zookeeper.TLS != nil)
-	if byHosts && len(b.Listeners) > 0 && reflect.ValueOf(b.File).IsZero() { // a file has its own warning
+	if byHosts && len(b.Listeners) > 0 && !fromFile { // a file has its own warning
 		l := &b.Listeners[0]
 		o.Note("the addresses of Broker.Listeners[0]", l.Address+l.Advertised != "" || l.Network != nil)
 	}

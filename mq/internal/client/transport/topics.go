@@ -12,6 +12,8 @@ import (
 
 // A client keeps metadata only for the topics that it uses. Producers, consumers and queues register theirs with Track.
 // This file collects the topics that the next refresh must ask for, and finds the users to notify afterwards.
+//
+// A refresh is a Metadata request in the background. Its result is the next View, an immutable copy of the metadata.
 
 // trackedTopic is a topic whose metadata somebody uses.
 type trackedTopic struct {
@@ -148,6 +150,7 @@ func (t *trackedTopic) creates() bool {
 // publishLocked merges a response into the view, and returns the users to notify. stale reports that the response has
 // an older leader epoch than the view.
 func (c *Cluster) publishLocked(wanted refreshScope, requested []string, resp *kmsg.MetadataResponse) (users map[*topicUser]struct{}, stale bool) {
+	// A topic may have lost its last user during the request, and must not come back into the view.
 	resp.Topics = slices.DeleteFunc(resp.Topics, func(t kmsg.MetadataResponseTopic) bool { return t.Topic == nil || c.mu.topics[*t.Topic] == nil })
 	before := c.View()
 	v, stale := before.merge(resp)
@@ -171,6 +174,7 @@ func (c *Cluster) publishLocked(wanted refreshScope, requested []string, resp *k
 		if t == nil {
 			continue
 		}
+		// Comparing pointers is enough, because merge keeps the pointer of an unchanged topic.
 		if _, asked := wanted.topics[name]; asked || wanted.all || v.Topics.Get(name) != before.Topics.Get(name) {
 			maps.Copy(users, t.users)
 		}

@@ -61,8 +61,8 @@ func (b *Builder) Hide(path string) {
 		b.security.hidden = map[string]bool{}
 	}
 	b.security.hidden[path] = true
-	b.recordMzxid(path, 0)
-	b.acls() // makes finishSecurity update ACLsHidden
+	b.recordMzxid(path, 0) // 0: unknown
+	b.acls()               // makes finishSecurity update ACLsHidden
 }
 
 // acls returns the next image's ACLs, which it copies on the first call.
@@ -95,6 +95,8 @@ func (b *Builder) putSecurity(ref zklayout.Ref, n Node) error {
 	return err
 }
 
+// putACLs records a resource's list or its journal, whichever path names, and recomputes the resource's ACLs from both.
+// In acl.Stored, Value is the data of the list's znode.
 func (b *Builder) putACLs(path string, n Node) (err error) {
 	delete(b.security.hidden, path)
 	set := b.acls()

@@ -13,6 +13,9 @@ import (
 )
 
 // This file formats the configuration that a broker was started with as Kafka's keys and values, for DescribeConfigs.
+//
+// A key's Use says where its value is: in a field of Config (InField), or as text in Config.Properties (InProperties).
+// Where a field's 0 stands for a default or for no limit, the description shows the value in effect.
 
 // staticValue returns the value that the broker was started with for a dynamic or topic config. The default of
 // min.insync.replicas depends on replicas, the topic's replication factor.
@@ -27,6 +30,7 @@ func (c *Config) staticValue(k *configkeys.Key, replicas int) string {
 		return "1"
 	case k.Name == "log.retention.ms" && c.LogRetention < 0:
 		return "-1"
+	// Kafka's type for both keys is a 32-bit integer.
 	case k.Name == "log.segment.bytes" && c.LogSegmentBytes > math.MaxInt32, k.Name == maxConnectionRate && c.MaxConnectionCreationRate == 0:
 		return strconv.Itoa(math.MaxInt32)
 	}
@@ -42,7 +46,7 @@ func (c *Config) staticConfigs() (out []backend.ConfigValue) {
 		}
 		if value, listed := c.describedValue(k); listed {
 			def, _ := defaults.Get().describedValue(k)
-			if k.Name == "node.id" {
+			if k.Name == "node.id" { // describedValue has returned the default of BrokerID, not that of this key
 				def = k.Default
 			}
 			out = append(out, backend.ConfigValue{Name: k.Name, Value: value, Default: def, Type: k.Type, Doc: k.Doc, ReadOnly: true})

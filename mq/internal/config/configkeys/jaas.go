@@ -38,8 +38,8 @@ func apacheClass(class string) string {
 // login is a list of JAAS modules, with their position in a file for error messages.
 type login struct {
 	modules   []jaas.Module
-	place     Error
-	isSection bool // of a JAAS file, and not the value of a key
+	place     Error // only its File, Line and Key; Key is the name of the key or the section
+	isSection bool  // of a JAAS file, and not the value of a key
 }
 
 // option returns an option from the first module of the class that has it, or else from the first module of any class.
@@ -56,7 +56,7 @@ func (l *login) option(class, name string) (value string) {
 // prefixed returns the options that begin with prefix in the modules of a class, with the prefix removed.
 func (l *login) prefixed(class, prefix string) map[string]string {
 	all := map[string]string{}
-	for _, m := range slices.Backward(l.modules) {
+	for _, m := range slices.Backward(l.modules) { // so that the first module wins
 		for name, value := range m.Options {
 			if rest, ok := strings.CutPrefix(name, prefix); ok && apacheClass(m.Class) == class {
 				all[rest] = value
@@ -176,6 +176,7 @@ func (f *File) ZookeeperUsers() (map[string]string, func(user string) (string, b
 func (f *File) users(l *login, class string) (map[string]string, func(user string) (string, bool)) {
 	passwords := func(l *login) map[string]string { return l.prefixed(class, "user_") }
 	loaded := passwords(l)
+	// sources has the keys whose values came from elsewhere than the properties file, and so cannot be reread from it.
 	inProperties := f.OnDisk && f.sources[l.place.Key] == ""
 	inFile := l.isSection || inProperties
 	if !inFile || len(loaded) == 0 {
@@ -198,7 +199,7 @@ func (l *login) follow(log *slog.Logger, passwords func(*login) map[string]strin
 // reread returns the login as its file has it now.
 func (l *login) reread(path string) (*login, error) {
 	name := l.place.Key
-	var again File
+	var again File // a scratch File, which collects the errors
 	var present *login
 	if l.isSection {
 		again.JAASFile = path

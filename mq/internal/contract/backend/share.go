@@ -13,12 +13,16 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
 )
 
+// This file has what the request handlers need for share groups (KIP-932), on which queues are built. Beyond Kafka's
+// protocol, a member may send a receiver config: the settings that it asks of its queue, such as a filter. It may also
+// reclaim its acquisition locks from a partition's new leader.
+
 // ShareMembers is the group coordinator for share groups (KIP-932).
 type ShareMembers interface {
 	// ShareHeartbeat calls done once, on any goroutine.
 	ShareHeartbeat(group string, hb consumergroup.Heartbeat, done func(consumergroup.HeartbeatReply))
-	// Agree updates the group's share.Registry after a heartbeat has succeeded. own is the member's receiver config, or
-	// nil.
+	// Agree records own, the member's receiver config or nil, after a heartbeat has succeeded. It returns what the
+	// member must know of its queue, given the receiver configs of all members.
 	Agree(ctx context.Context, group, member string, own *share.ReceiverConfig) (share.Agreement, Outcome)
 	// Renew extends a member's session, and returns true, if its heartbeat would change nothing and bring no news.
 	Renew(share.Renewal) bool
@@ -103,9 +107,11 @@ type ShareRequest struct {
 	Waiter *Waiter
 	// Ended is nil, or an exchange whose response has been sent. Begin may reuse its memory.
 	Ended ShareExchange
-	// Mode replaces the session's, unless it is share.Plain in a request that does not open the session.
+	// Mode says how a fetch treats the records that are suspected of crashing their receivers. It replaces the
+	// session's mode, unless it is share.Plain in a request that does not open the session.
 	Mode share.Mode
-	// CrashesMax replaces the session's whenever Mode does. See share.Fetch.
+	// CrashesMax is the number of crashes at which such a record is given up. It replaces the session's limit whenever
+	// Mode replaces the session's mode.
 	CrashesMax uint8
 	// Prefers chooses between retries and new records, for this request.
 	Prefers share.Preference
@@ -144,8 +150,8 @@ type ShareResult struct {
 	share.Part
 	Code, AckCode kerr.Code
 	AckMessage    string
-	Expiring      bool  // a record may have a time to live; see share.Fetch
-	ClockLag      int64 // see share.Fetch
+	Expiring      bool  // a record may have a time to live
+	ClockLag      int64 // the most by which a slow clock has made such a record seem older, in milliseconds
 	Reclaimable   bool  // the locks can outlive this leader
 	LeaderEpoch   int32 // in which the records were acquired
 	Records       []byte

@@ -23,7 +23,7 @@ type producerIDs struct {
 const (
 	// producerIDBlock is how many ids a broker takes at a time.
 	producerIDBlock = 1000
-	// firstGapMax bounds the first id of a cluster, so that a JSON number holds the ids exactly for a long time.
+	// firstGapMax bounds the random first id of a cluster. The znode is JSON, whose numbers are exact up to 1<<53.
 	firstGapMax = 1 << 50
 	// gapMax bounds the ids that are left out between two blocks. It leaves room for two billion blocks.
 	gapMax = 1 << 32
@@ -36,6 +36,7 @@ const (
 // one producer and drop them as duplicates of the other's. A broker cannot always tell that the record has gone back,
 // so every block skips ahead.
 func nextBlock(broker int32, last, gapLimit int64) (zklayout.ProducerIDBlock, error) {
+	// The ids from share.FirstProducerID on are for the batches that brokers write themselves.
 	if last >= share.FirstProducerID-gapLimit-producerIDBlock {
 		return zklayout.ProducerIDBlock{}, fmt.Errorf("mq: no producer ids are left above %d", last)
 	}
@@ -85,9 +86,9 @@ func (a *Admin) takeProducerIDs(ctx context.Context) (int64, error) {
 			}
 			_, err = session.ZK.Create(ctx, zklayout.ProducerIDPath, zklayout.EncodeProducerIDBlock(block), zk.Persistent, a.cfg.Znodes.ACL(zklayout.ProducerIDPath)...)
 		case err == nil:
-			last, derr := zklayout.DecodeProducerIDBlock(data)
-			if derr != nil {
-				return 0, derr
+			last, decodeErr := zklayout.DecodeProducerIDBlock(data)
+			if decodeErr != nil {
+				return 0, decodeErr
 			}
 			if block, err = nextBlock(a.cfg.BrokerID, last.End, gapMax); err != nil {
 				return 0, err

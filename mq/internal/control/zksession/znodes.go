@@ -75,7 +75,7 @@ func OutcomeOf(err error) zklayout.Outcome {
 // prepareEnsemble creates the znodes that every cluster needs, and returns the cluster's id, which the first broker
 // chooses.
 func prepareEnsemble(ctx context.Context, c *zk.Client, cfg *brokercfg.Config, newID func() zklayout.ID) (string, error) {
-	if err := c.EnsurePath(ctx, "/", cfg.Znodes.ACL("/")...); err != nil {
+	if err := c.EnsurePath(ctx, "/", cfg.Znodes.ACL("/")...); err != nil { // creates the chroot, if there is one
 		return "", err
 	}
 
@@ -83,15 +83,15 @@ func prepareEnsemble(ctx context.Context, c *zk.Client, cfg *brokercfg.Config, n
 	for _, p := range zklayout.RootPaths() {
 		c.Go(ctx, CreateOp(cfg, p, nil, zk.Persistent), func(r zk.OpResult) { results <- r.Err })
 	}
-	full := false
+	overQuota := false
 	for range zklayout.RootPaths() {
 		if err := <-results; errors.Is(err, zk.ErrQuotaExceeded) {
-			full = true
+			overQuota = true
 		} else if err != nil && !errors.Is(err, zk.ErrNodeExists) {
 			return "", err
 		}
 	}
-	if full { // a full ensemble may refuse a create even if the znode exists
+	if overQuota { // such an ensemble may refuse a create even if the znode exists
 		if err := EnsurePaths(ctx, cfg, c, zklayout.RootPaths()...); err != nil {
 			return "", err
 		}
@@ -137,7 +137,7 @@ func Connect(ctx context.Context, c *brokercfg.Config) (*zk.Client, error) {
 	cfg.SessionTimeout = c.ZookeeperSessionTimeout
 	cfg.OnState = nil
 	cfg.ReadOnly = false
-	cfg.Reserved = true
+	cfg.Reserved = true // our servers keep connections for brokers beyond their limits
 	if cfg.Logger == nil {
 		cfg.Logger = c.Logger // it already names the broker
 	} else {
@@ -162,6 +162,7 @@ func Connect(ctx context.Context, c *brokercfg.Config) (*zk.Client, error) {
 	if err != nil {
 		return nil, explain(err)
 	}
+	// The ACL of new znodes depends on whether the cluster's znodes are closed to others, so each session finds out.
 	if err := c.Znodes.Probe(bounded, client); err != nil {
 		_ = client.Close()
 		return nil, explain(err)

@@ -37,7 +37,7 @@ func ParseKey(b []byte) (Key, error) {
 		return Key{}, fmt.Errorf("group: record key of %d bytes has no version", len(b))
 	}
 	switch version := int16(binary.BigEndian.Uint16(b)); version {
-	case 0, 1:
+	case 0, offsetKeyVersion:
 		k := kmsg.NewOffsetCommitKey()
 		if err := wire.Decode(&k, b); err != nil {
 			return Key{}, fmt.Errorf("group: offset key: %w", err)
@@ -65,6 +65,9 @@ func AppendOffsetKey(dst []byte, group string, tp TopicPartition) []byte {
 }
 
 // AppendOffsetValue appends the value of a committed offset.
+//
+// Three tagged fields are not Kafka's: the expiry time, GraceStart (the coordinator's start that has postponed the
+// expiry), and ByName (the client gave only the topic's name, and the coordinator looked up the id).
 func AppendOffsetValue(dst []byte, o Offset) []byte {
 	v := kmsg.NewOffsetCommitValue()
 	v.Version = offsetValueVersion
@@ -115,7 +118,7 @@ func ParseOffsetValue(b []byte) (Offset, error) {
 		ExpireTime: dateTag(&v.UnknownTags, wire.ExpireTimeTag), GraceStart: dateTag(&v.UnknownTags, wire.GraceStartTag),
 		ByName: wire.Tagged(&v.UnknownTags, wire.ByNameTag) != nil,
 	}
-	if v.Version < 3 {
+	if v.Version < 3 { // version 3 has added the leader epoch
 		o.LeaderEpoch = -1
 	}
 	if v.Version == offsetValueExpiring {

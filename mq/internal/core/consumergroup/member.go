@@ -21,7 +21,8 @@ const (
 	awaiting memberState = 2
 )
 
-// member is a member of a consumer protocol group. It may use either protocol.
+// member is a member of a group of the consumer protocol (KIP-848). The member itself may use that protocol, or the
+// classic one of JoinGroup and SyncGroup.
 type member struct {
 	id string
 	profile
@@ -119,6 +120,7 @@ func (p *profile) subscriptionKey() string { return p.regex + "\x00" + strings.J
 // nextDeadline returns the member's earliest deadline. The member is removed if it misses it.
 func (m *member) nextDeadline() int64 {
 	at := min(m.sessionDeadline, cmp.Or(m.joinOrSyncDeadline, never))
+	// A static member at PauseEpoch has left for a while, and has until the end of its session to come back.
 	if m.state == revoking && m.epoch != PauseEpoch {
 		return min(at, m.revokeDeadline)
 	}

@@ -15,6 +15,10 @@ import (
 //  3. Done takes each write's outcome. It records a committed write in the copy. After any other outcome it has the
 //     caller read the write's znodes again.
 //  4. The topic or partition is queued again, until planning finds nothing left to write.
+//
+// There are two more subjects of writes. A tombstone is the znode that replaces a deleted topic, until all its brokers
+// confirm that their data is gone. Failover writes this broker's health report and its suspicions that other brokers
+// have failed, and may replace the controller. failoverDirty makes the next Ready plan that again.
 
 // Controller holds one broker's view of the cluster's znodes, and plans changes to them. Create it with New.
 type Controller struct {
@@ -95,7 +99,7 @@ func (c *Controller) updateRole() {
 	c.failoverDirty = true
 	e := c.controllerZnode
 	holdsEntry := c.hasController && e.Broker == c.cfg.Broker && c.controllerSession == c.session
-	active := c.candidate && holdsEntry && e.Epoch >= 0
+	active := c.candidate && holdsEntry && e.Epoch >= 0 // the epoch is -1 in an entry that Apache Kafka wrote
 	next := Role{Active: active}
 	if active {
 		next.Epoch = e.Epoch
@@ -146,7 +150,7 @@ func (c *Controller) Done(id uint64, outcome zklayout.Outcome) {
 		for _, op := range p.ops {
 			c.reread(op.Path)
 		}
-		c.reread(zklayout.ControllerPath)
+		c.reread(zklayout.ControllerPath) // another controller may have been elected
 	}
 
 	if p.topic == "" {
@@ -172,10 +176,10 @@ func (c *Controller) clearWriting(p *pendingWrite, outcome zklayout.Outcome) {
 	}
 
 	t := c.topic(p.topic)
-	c.recheck(p.topic)
+	c.recheck(p.topic) // requests that wait for the topic may be able to go on
 	if p.parts == nil {
 		t.writingTopic = false
-		for _, n := range t.postponed {
+		for _, n := range t.postponed { // the partitions whose turn came while the topic was busy
 			c.enqueue(p.topic, n)
 		}
 		t.postponed = nil
@@ -246,7 +250,7 @@ func (c *Controller) countReads(ref zklayout.Ref, n int) {
 		s.pendingReads += n
 		if s.pendingReads == 0 {
 			c.tombstoneQueue[ref.ID] = true
-			c.forgetTombstone(ref.ID)
+			c.forgetTombstone(ref.ID) // only if its znode is gone and nothing is in flight
 		}
 	case ref.Kind == zklayout.KindController || ref.Kind == zklayout.KindControllerEpoch:
 		c.electionReads += n

@@ -9,8 +9,9 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/batch"
 )
 
-// A client lists delayed messages by reading Topic itself. It collects every message, replays the leader's records into
-// a Ledger, and drops the messages that the Ledger reports as delivered or cancelled.
+// Delayed messages wait in an internal topic (the constant Topic), to which each partition's leader also writes records
+// of its progress. A client lists the messages by reading that topic. It collects every message, replays the leader's
+// records into a Ledger, and drops the messages that the Ledger reports as delivered or cancelled.
 
 // Waiting is a delayed message that has not been delivered.
 type Waiting struct {
@@ -18,7 +19,7 @@ type Waiting struct {
 	Address
 	// Moved reports that a broker appended the message again after it had waited at a lower offset.
 	Moved bool
-	// Gains has the headers that cancellations will add.
+	// Gains has the headers that the message gets on delivery, so that the queues which have cancelled it skip it.
 	Gains  []batch.RecordHeader
 	staged bool
 }
@@ -81,7 +82,8 @@ func (b *Backlog) readRecord(producer int64, record batch.Record) {
 		return
 	}
 	if !e.Staged {
-		b.messages = append(b.messages, Waiting{Record: record, Address: a, Moved: producer >= share.FirstProducerID})
+		writtenByBroker := producer >= share.FirstProducerID // clients get lower ids
+		b.messages = append(b.messages, Waiting{Record: record, Address: a, Moved: writtenByBroker})
 		return
 	}
 
@@ -116,6 +118,8 @@ func (b *Backlog) Skip(start int64) {
 
 // Complete reports whether the log has been read up to end, and on to a point with no pending batch. At that point each
 // message either waits or is in its topic.
+//
+// A batch is pending if the leader has taken its messages for delivery, but they may not have arrived.
 func (b *Backlog) Complete(end int64) bool { return b.Next >= end && len(b.ledger.plan.Pending) == 0 }
 
 // Messages returns the waiting messages in offset order.

@@ -11,6 +11,10 @@ import (
 // A Hub is the broker's side of publish and subscribe without storage. Apply matches each published message against all
 // subscriptions, and queues it for their members. Of the subscriptions in one group, only one gets it. The broker
 // empties a member's queue with Take when it responds to that member. A full queue drops messages, and says so once.
+//
+// All traffic consists of Ops, whose fields depend on their Kind. In Subscribe, Meta is the group and Body the filter.
+// A Publish with an ID other than 0 is a request, and a Reply names its requester's address in Peer. In Done, Peer is
+// the error code.
 
 // SubscriptionsMax bounds one member's subscriptions, and SubscriptionBytesMax the total size of their group names and
 // filters.
@@ -47,7 +51,7 @@ type Member struct {
 	subs       map[uint64]*subscription
 	subBytes   int
 	outbox     Ops
-	reserved   int64
+	reserved   int64  // the bytes of outbox that Limits.Reserve has granted
 	dropping   bool   // messages are dropped until the next Take
 	matchedIDs []byte // ids of the subscriptions that get the current message
 }
@@ -236,7 +240,7 @@ func (h *Hub) publish(from *Member, op Op) {
 		m.matchedIDs = m.matchedIDs[:0]
 	}
 	if len(h.recipients) == 0 && op.ID != 0 {
-		from.outbox.Add(Op{Kind: Unheard, ID: op.ID})
+		from.outbox.Add(Op{Kind: Unheard, ID: op.ID}) // tells the requester that no reply will come
 	}
 
 	clear(h.recipients)
@@ -300,7 +304,7 @@ func (h *Hub) Take(m *Member) (ops Ops, reserved int64) {
 	m.outbox = ops[:0]
 	m.reserved = 0
 	m.dropping = false
-	if cap(ops) > h.limits.BytesFree {
+	if cap(ops) > h.limits.BytesFree { // do not keep a buffer that the shared budget no longer counts
 		m.outbox = nil
 	}
 	return ops, reserved

@@ -18,7 +18,7 @@ const parkedWaitMax = 500
 // parked is a waiting request. It is in two lists: its transactional id's, from which it is resumed, and that of all
 // ids, from which it expires. Whichever comes first clears the token, and the other list drops the request later.
 type parked struct {
-	token    fsm.Token
+	token    fsm.Token // identifies the request for its response
 	deadline int64
 	retry    func()              // handles the request again
 	refuse   func(kerr.Code) any // builds the reply for an error code

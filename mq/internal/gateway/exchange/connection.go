@@ -17,6 +17,10 @@ import (
 	"github.com/vivarium-go/vivarium/zk"
 )
 
+// A Connection belongs to a backend: the gateway's state for one ZooKeeper session, whose mutex guards the connection's
+// maps, flags and counts. The backend's catalog is its copy of the znodes, and its sweeper does the periodic cleanup. A
+// verdict is a client's acknowledgement or requeue of a delivery. It is "settling" until the brokers have saved it.
+
 const (
 	// A connection's next publication waits while this many publications, or bytes, have no outcome.
 	pendingMax, pendingBytesMax = 8192, 8 << 20
@@ -33,15 +37,16 @@ type Connection struct {
 	closing   wake.Once
 	busy      wake.Mutex // held by do, so that Close cleans up after it
 	info      ClientInfo
-	// socketAccount counts the connection itself, with its TLS and WebSocket. account counts all that it holds.
+	// These count memory: socketAccount that of the connection itself, with its TLS and WebSocket, and account all that
+	// the connection holds.
 	socketAccount, account *gateway.Account
-	// incompleteSince is set while the Intake waits for the rest of a message.
+	// incompleteSince is set while the connection waits for the rest of a message.
 	incompleteSince atomic.Pointer[time.Time]
 
 	channels map[*Channel]struct{}
 	queues   map[*queue]struct{} // the exclusive ones
-	// Both flags stop deliveries. paused is set when Handler.Deliver returns false. throttled is set by a quota, by
-	// atUnackedLimitLocked or for a starved consumer, and the sweeper clears it.
+	// Both flags stop deliveries. paused is set when Handler.Deliver returns false. throttled is set by a quota, at the
+	// limit of unacknowledged bytes, or while a channel keeps its credit for one consumer. The sweeper clears it.
 	paused, throttled     bool
 	pending, pendingBytes int           // publications without an outcome
 	settling              int           // acknowledgements and requeues that the brokers have not saved
@@ -159,11 +164,11 @@ func (c *Connection) Open(ctx context.Context, vhost, address, name string) erro
 // the password is withdrawn.
 func (c *Connection) Context() context.Context { return c.ctx }
 
-// Cause returns the error to send to the client after the Context has ended. If the model has recorded no reason, Cause
-// returns the argument.
-func (c *Connection) Cause(lost *Error) *Error {
+// Cause returns the error to send to the client after the Context has ended: the *Error with which the Context was
+// cancelled, or else fallback.
+func (c *Connection) Cause(fallback *Error) *Error {
 	reason, _ := errors.AsType[*Error](context.Cause(c.ctx))
-	return cmp.Or(reason, lost)
+	return cmp.Or(reason, fallback)
 }
 
 // Resume lets deliveries go on after Handler.Deliver has returned false.
@@ -214,7 +219,7 @@ func (c *Connection) release(ctx context.Context) error {
 		errs = append(errs, b.removeExclusive(q))
 	}
 	if len(queues) > 0 {
-		errs = append(errs, b.peers.announce(ctx))
+		errs = append(errs, b.peers.announce(ctx)) // waits until no gateway routes to those queues
 	}
 	for _, q := range queues {
 		errs = append(errs, b.unbindAll(ctx, q.def.ID))

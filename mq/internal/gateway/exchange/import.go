@@ -13,6 +13,10 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/gateway/exchange/topology"
 )
 
+// RabbitMQ exports its virtual hosts, exchanges, queues and bindings as a JSON file of definitions. A gateway imports
+// such a file at every start. It compares the file with the catalog, its copy of the znodes, and declares the
+// exchanges, queues and bindings that are missing. An entry's Place is its position in the file, for messages.
+
 // parseDefinitions reads Definitions, if there are any.
 func (cfg *Settings) parseDefinitions() (err error) {
 	if cfg.Definitions == nil {
@@ -68,8 +72,10 @@ func (im *importer) run(file *definitions.File, c *Connection) error {
 	if hasACLs {
 		refusals = append(refusals, im.checkQueuesForACLs(file))
 	}
-	// What clients declare after the first import must not keep the gateway from its next start.
-	if slices.ContainsFunc(slices.Collect(maps.Keys(file.Hosts)), func(name string) bool { return im.catalog.host(name) == nil }) {
+	// The limits refuse only a first import, which is one with a new virtual host. What clients declare afterwards must
+	// not keep the gateway from its next start.
+	firstImport := slices.ContainsFunc(slices.Collect(maps.Keys(file.Hosts)), func(name string) bool { return im.catalog.host(name) == nil })
+	if firstImport {
 		refusals = append(refusals, overLimit)
 	}
 	if err := errors.Join(refusals...); err != nil {
@@ -92,6 +98,7 @@ func (im *importer) check(file *definitions.File) error {
 			"create those, and set SkipDefinedUsers (skip-defined-users in the command's file)")
 	}
 
+	// Every running gateway, also one of an earlier release, must be able to read the new znodes.
 	byPlace := map[string]topology.Znode{}
 	for name, host := range file.Hosts {
 		byPlace[fmt.Sprintf("the virtual host %q", name)] = topology.Znode{Host: host}
@@ -122,6 +129,7 @@ func (im *importer) checkQueuesForACLs(file *definitions.File) error {
 		names[topic] = q.Name
 
 		o, _ := q.Options(im.catalog.host(q.VirtualHost).Updated(file.Hosts[q.VirtualHost]))
+		// The default exchange, "", routes to the queue that the key names, and by default the publisher's key is kept.
 		if o.DeadLetterExchange != nil && *o.DeadLetterExchange == "" && o.DeadLetterKey == nil {
 			return fmt.Errorf("%s: the dead letters of %q would reach any queue that a publisher names, with the gateway's rights; "+
 				"give it a dead-letter-routing-key, or let a user declare it", e.Place, q.Name)
@@ -137,6 +145,7 @@ func (im *importer) absentDefinitions(file *definitions.File) (*definitions.File
 	defer im.mu.Unlock()
 	table := im.catalog.table
 	absent := &definitions.File{}
+	// The calls of im.warn log this only if inequivalent returns an error.
 	const conflict = "keeps what exists, which differs from its definition"
 
 	for _, e := range file.Exchanges {
@@ -148,7 +157,7 @@ func (im *importer) absentDefinitions(file *definitions.File) (*definitions.File
 		}
 	}
 
-	creating := 0 // these queues have a znode, and are not to be counted twice
+	creating := 0 // queues that are not ready yet: absent, but with a znode, so they would count twice
 	for _, e := range file.Queues {
 		q := e.Object
 		if current := table.Queues[topology.Name{VirtualHost: q.VirtualHost, Name: q.Name}]; current != nil {

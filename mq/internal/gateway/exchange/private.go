@@ -23,6 +23,8 @@ type topicGuard struct {
 
 // start closes the gateways' private topics, and keeps them closed in the background. A gateway that cannot
 // close them warns and serves, unless they are closed to itself and it needs them to reach other gateways.
+//
+// letterTopics are the topics of dead letters and delayed messages. Before their first use, start empties them.
 func (g *topicGuard) start(letterTopics ...string) error {
 	private := &gateway.PrivateTopics{
 		Name: g.name, Protocol: g.protocol, ID: g.id, GatewaysDir: topology.GatewaysDir,
@@ -33,7 +35,7 @@ func (g *topicGuard) start(letterTopics ...string) error {
 		ctx, cancel := context.WithTimeout(g.ctx, stepTimeout)
 		defer cancel()
 		err := private.Protect(ctx)
-		if !failing {
+		if !failing { // warn once for a run of failures; warnOfCluster ignores a nil error
 			g.warnOfCluster("cannot check that its private topics are closed to wildcards, and keeps trying", err)
 		}
 		failing = err != nil
@@ -41,12 +43,12 @@ func (g *topicGuard) start(letterTopics ...string) error {
 	}
 
 	err := protect()
-	if errors.Is(err, gateway.ErrBarred) {
+	if errors.Is(err, gateway.ErrBarred) { // the topics are closed to this gateway's own login
 		if others, _ := g.znodes.Count(g.ctx, topology.GatewaysDir); others > 0 {
 			return err
 		}
 	}
-	if err != nil || private.HasAuthorizer() {
+	if err != nil || private.HasAuthorizer() { // the brokers have ACLs, or may have
 		for _, topic := range letterTopics {
 			g.warnOfCluster("cannot discard the records from before its first start", g.discardForeignRecords(topic), "topic", topic)
 		}
@@ -92,5 +94,6 @@ func (g *topicGuard) wasUsed(ctx context.Context) (bool, error) {
 		return false, err
 	}
 	result, err := g.znodes.Do(ctx, zk.ExistsOp(g.znodes.Path(topology.QueuesDir)))
+	// Cversion counts the changes of children, so it also shows the queues that were deleted since.
 	return result.Stat.Cversion != 0 || result.Stat.NumChildren > 0, err
 }

@@ -11,6 +11,9 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/metadata"
 )
 
+// A damaged replica is normally replaced by a copy of another. The last replica in sync has no such source, but an I/O
+// error may pass. So the Repairer reads that whole log again from time to time, and clears the damage if that succeeds.
+
 // rereadPauseMax bounds the pause between two attempts to read a log again. It begins at repairRetry, and doubles.
 const rereadPauseMax = time.Hour
 
@@ -21,8 +24,8 @@ type reread struct {
 	offset, end int64 // the attempt has read up to offset, of a log that ended at end when the attempt began
 }
 
-// later schedules the next attempt, from the beginning.
-func (r *reread) later() {
+// scheduleNext schedules the next attempt, from the beginning.
+func (r *reread) scheduleNext() {
 	r.attempts++
 	pause := retry.Backoff{First: repairRetry, Max: rereadPauseMax}.Delay(r.attempts)
 	r.notBefore = time.Now().Add(pause)
@@ -32,26 +35,26 @@ func (r *reread) later() {
 // reread finds out whether the last replica in sync can be read again after an I/O error. There is no other replica to
 // copy from. It reports whether it has more to read at once.
 func (r *Repairer) reread(img *metadata.Image, d *damage) (more bool) {
-	s := &d.reread
+	progress := &d.reread
 	if !syserr.IO.InText(d.cause.Error()) { // after a restart the cause is known only as text
 		return false
 	}
 
-	_, mp := r.assigned(img, d.key)
+	_, assignment := r.assigned(img, d.key)
 	p := r.cfg.Find(d.key)
-	if s.attempts == 0 {
-		s.later()
+	if progress.attempts == 0 {
+		progress.scheduleNext()
 	}
-	lastCopy := mp != nil && p != nil && r.isLastCopy(mp)
-	if !lastCopy || p.Condition().Failed || time.Now().Before(s.notBefore) {
+	lastCopy := assignment != nil && p != nil && r.isLastCopy(assignment)
+	if !lastCopy || p.Condition().Failed || time.Now().Before(progress.notBefore) {
 		return false
 	}
 
-	done, err := s.step(p)
+	done, err := progress.step(p)
 	if err == nil && !done {
 		return true
 	}
-	s.later()
+	progress.scheduleNext()
 	if done {
 		r.clearDamage(p, d)
 	}
@@ -75,7 +78,7 @@ func (r *reread) step(p *Replica) (done bool, err error) {
 			return false, err
 		}
 		r.offset = next
-		read += max(n, 1)
+		read += max(n, 1) // the loop must end even if Scrub reads no bytes
 	}
 	return false, nil
 }

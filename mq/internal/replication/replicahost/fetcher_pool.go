@@ -12,6 +12,9 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/storage/logdir"
 )
 
+// A fetcher copies partitions from one leader, over one connection. Its loop inspects the replicas that are marked
+// dirty: those whose fetch position may have changed, and those that have joined or left the fetcher.
+
 // fetchConfig is what all fetchers share.
 type fetchConfig struct {
 	env
@@ -91,7 +94,7 @@ func (pool *fetcherPool) closeDir(d *logdir.Dir) {
 	}
 }
 
-// progress implements health.Config.Fetchers.
+// progress appends when each fetcher last sent a request and got a response. It implements health.Config.Fetchers.
 func (pool *fetcherPool) progress(dst []health.Fetcher) []health.Fetcher {
 	pool.mu.Lock()
 	defer pool.mu.Unlock()

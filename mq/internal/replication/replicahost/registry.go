@@ -21,8 +21,8 @@ type registry struct {
 		byID     map[logdir.Key]*Replica
 		topics   map[string]*hostedTopic
 		broken   map[logdir.Key]struct{} // replicas that cannot be opened
-		progress chan struct{}           // see nextProgress
-		released Traffic                 // the counts of replicas that have been closed
+		progress chan struct{}           // closed and replaced to wake the requests that wait for a replica
+		released Traffic                 // the traffic of replicas that have been closed
 	}
 }
 
@@ -38,9 +38,9 @@ type hostedTopic struct {
 	// applied is the topic as it was last applied to all its replicas; nil if that failed for some. Partitions that
 	// have not changed since are skipped.
 	applied *metadata.Topic
-	// settings are those of the serving replicas. They are zero until run has configured all replicas once.
+	// settings are those of the serving replicas. They are zero until the Host has configured all replicas once.
 	settings brokercfg.TopicSettings
-	released Traffic // the counts of replicas that have been closed
+	released Traffic // the traffic of replicas that have been closed
 }
 
 func newRegistry() *registry {
@@ -73,8 +73,8 @@ func (r *registry) remove(p *Replica) {
 	defer r.mu.Unlock()
 	r.keepTrafficLocked(p)
 	delete(r.mu.byID, p.key)
-	if i := (partitionName{p.topic, p.key.Index}); r.mu.byName[i] == p {
-		delete(r.mu.byName, i)
+	if name := (partitionName{p.topic, p.key.Index}); r.mu.byName[name] == p {
+		delete(r.mu.byName, name)
 	}
 	if t := r.mu.topics[p.topic]; t != nil {
 		t.applied = nil
@@ -229,6 +229,8 @@ func (r *registry) forgetBroken(id zklayout.ID) {
 
 // watermarksOfBroken returns the saved high watermarks of replicas that cannot be opened. They are kept because a
 // repair may shorten those logs.
+//
+// A high watermark beyond the log's end is then the evidence that records are lost.
 func (r *registry) watermarksOfBroken(d *logdir.Dir) (offsets []partition.Offset) {
 	r.mu.RLock()
 	defer r.mu.RUnlock()
@@ -272,7 +274,7 @@ func (r *registry) progressed() {
 	r.mu.progress = make(chan struct{})
 }
 
-// keepTrafficLocked keeps the counts of a replica that is about to be released, so that no total decreases.
+// keepTrafficLocked keeps the traffic of a replica that is about to be released, so that no total decreases.
 func (r *registry) keepTrafficLocked(p *Replica) {
 	if t := r.mu.topics[p.topic]; t != nil && r.mu.byID[p.key] == p {
 		t.released.add(&p.traffic)

@@ -12,6 +12,8 @@ import (
 
 // A saved high watermark may be too low, which costs a follower or a new leader a moment. It must never be too high: a
 // start takes one beyond the log's end as evidence that records are lost.
+//
+// For each replica, core.Checkpoint is the value to save now, and savedWatermarkMax the highest that the file may hold.
 
 // watermarkFiles keeps each data directory's file of high watermarks up to date.
 type watermarkFiles struct {
@@ -79,7 +81,7 @@ func (w *watermarkFiles) save(d *logdir.Dir) error {
 // They are kept because only they tell how many partitions such a topic has.
 func (w *watermarkFiles) watermarksOfForgotten(d *logdir.Dir) (offsets []partition.Offset) {
 	for _, f := range w.forgotten.current() {
-		for i := f.Known; i < f.Partitions; i++ {
+		for i := f.Known; i < f.Partitions; i++ { // ZooKeeper still has the first f.Known partitions
 			key := logdir.Key{Topic: f.ID, Index: int32(i)}
 			if w.replicas.byKey(key) == nil {
 				offsets = append(offsets, partition.Offset{TopicID: f.ID, Partition: key.Index, Offset: d.SavedWatermark(key)})
@@ -90,6 +92,8 @@ func (w *watermarkFiles) watermarksOfForgotten(d *logdir.Dir) (offsets []partiti
 }
 
 // saveTopicNames writes the names of the topics that have replicas here into a data directory.
+//
+// Directories are named by topic id, so a topic that ZooKeeper loses can get its name back only from there.
 func (w *watermarkFiles) saveTopicNames(d *logdir.Dir) {
 	if d.InMemory() {
 		return

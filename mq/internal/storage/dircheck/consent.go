@@ -20,6 +20,9 @@ import (
 //
 // Each finding goes into the report: Damage has what the repair mends, Lost what that costs, and Left what it cannot
 // mend. A repair is applied only if it has found Damage.
+//
+// A consent has three parts. Trust lets the last replicas in sync serve as they are. NewCluster lets the directory take
+// a new cluster id. RecoverTopics creates the forgotten topics again: those that have files, but no znodes.
 
 // refuseMode returns an error if the process cannot be repaired in this mode.
 func (p process) refuseMode(mode Mode) error {
@@ -35,15 +38,15 @@ func errSeveralBrokers(n int) error {
 
 // planConsent decides what the next start has to be allowed. stored are the partitions that have or had files.
 func (r *repair) planConsent(stored map[logdir.Key]partition.SalvageConfig) error {
-	owner, damage := logdir.ReadOwner(r.disk, r.root)
+	owner, identityErr := logdir.ReadOwner(r.disk, r.root)
 	z := r.process.readZnodes(owner.Cluster)
-	if isAccessError(damage) && !errors.Is(damage, fs.ErrNotExist) {
-		r.Left = append(r.Left, damage.Error())
+	if isAccessError(identityErr) && !errors.Is(identityErr, fs.ErrNotExist) {
+		r.Left = append(r.Left, identityErr.Error())
 		return nil
 	}
-	if damage != nil {
+	if identityErr != nil {
 		r.consent.Trust = true
-		r.reportUnless(r.earlierConsent.Trust, fmt.Sprintf("%v; the next start writes it anew", damage))
+		r.reportUnless(r.earlierConsent.Trust, fmt.Sprintf("%v; the next start writes it anew", identityErr))
 	}
 	if z == nil { // the ensemble's files cannot be read here, so there is nothing to compare with
 		if r.mode == RecoverTopics {
@@ -57,7 +60,7 @@ func (r *repair) planConsent(stored map[logdir.Key]partition.SalvageConfig) erro
 	broker, _ := memberID(brokerPrefix, absolute(r.root))
 	registered := slices.ContainsFunc(z.directories[broker], func(d zklayout.Directory) bool { return d.ID == owner.Directory })
 	if owner.Cluster != "" && owner.Cluster != z.clusterID {
-		if len(z.directories) > 0 && !registered {
+		if len(z.directories) > 0 && !registered { // the ensemble knows brokers, but not this directory
 			r.Left = append(r.Left, fmt.Sprintf("%s belongs to cluster %s, and ZooKeeper's files beside it to cluster %s: put the right ones back",
 				r.root, owner.Cluster, z.clusterID))
 			return nil
@@ -86,7 +89,7 @@ func (r *repair) planTrust(z *znodes, broker int32, registered bool, stored map[
 		for i := range int32(len(z.topics[name].Replicas)) {
 			key := logdir.Key{Topic: z.topics[name].ID, Index: i}
 			state := z.states[zklayout.StatePath(name, i)]
-			isUntrusted := slices.Contains(state.Untrusted, broker)
+			isUntrusted := slices.Contains(state.Untrusted, broker) // it may have lost data since it joined the ISR
 			_, hasFiles := stored[key]
 			_, listed := r.watermarks[key] // the high watermarks also list empty replicas, which have no files
 			// The salvage of an only replica reports its own loss, and the salvaged log needs no consent.

@@ -34,12 +34,12 @@ const (
 	lockFile     = "lock"
 	identityFile = "broker.json"
 	cleanFile    = "clean"   // exists only between a graceful end and the next start
-	bootFile     = "boot"    // the boot of the machine during which partitions are written; see PageCacheSurvived
+	bootFile     = "boot"    // the machine's boot id, which tells the next start whether the page cache survived
 	mountFile    = "mount"   // likewise, the mount of the file system
-	relaxedFile  = "relaxed" // see relaxedTopics
+	relaxedFile  = "relaxed" // the topics that acknowledge records before they are synced
 	offsetsFile  = "offsets" // high watermarks
 	probeFile    = "probe"   // written to find out whether the directory works
-	barrierFile  = "barrier" // see SyncRemovals
+	barrierFile  = "barrier" // created and synced to make earlier removals durable
 	topicsDir    = "topics"  // topics/<topic id>/<partition>
 
 	privateDir = "vivarium-broker" // holds all the others if the directory is world-writable
@@ -56,10 +56,10 @@ const (
 type Dir struct {
 	configuredPath string
 	dir            string // where the files are: configuredPath, or its subdirectory privateDir
-	label          string // see Label
+	label          string // the name by which clients know the directory
 	log            *slog.Logger
 	lock           io.Closer // nil unless the directory is open
-	lockID         string    // see mountid.File; empty unless the disk is the operating system's
+	lockID         string    // identifies the lock file; empty unless the disk is the operating system's
 	id             identity
 	// damagedIdentity is set while the identity file is damaged. id is only provisional meanwhile.
 	damagedIdentity atomic.Pointer[lostIdentity]
@@ -86,7 +86,7 @@ type Dir struct {
 	// Whether unsynced records may have been lost (boot.go, relaxed.go).
 	endedCleanly      bool // the broker ended gracefully last time
 	pageCacheSurvived bool
-	mount             string      // see mountid.ID
+	mount             string      // identifies the mount of the file system
 	bootRecorded      bool        // the files boot and mount are up to date
 	writeFailed       atomic.Bool // a write or sync has failed, and the file boot has been removed
 	relaxed           relaxedTopics
@@ -94,7 +94,7 @@ type Dir struct {
 	// What open has found.
 	watermarks       map[Key]int64
 	names            map[zklayout.ID]string
-	consent          Consent               // only the start uses it
+	consent          Consent               // what an operator's repair allows this start to do
 	foundAtOpen      map[Key]bool          // the replicas that had files
 	unreadableTopics map[zklayout.ID]error // topics whose directories could not be listed
 
@@ -148,9 +148,9 @@ func newDir(disk vfs.FS, dir string) *Dir {
 	return d
 }
 
-// open locks the directory and reads its identity and contents. An empty directory becomes this broker's, with fresh as
-// its id. If fresh is zero, an empty directory is an error.
-func (d *Dir) open(cfg *Config, fresh zklayout.ID) (err error) {
+// open locks the directory and reads its identity and contents. An empty directory becomes this broker's, with newID as
+// its id. If newID is zero, an empty directory is an error.
+func (d *Dir) open(cfg *Config, newID zklayout.ID) (err error) {
 	defer func() {
 		if err != nil {
 			d.lock = nil
@@ -159,7 +159,7 @@ func (d *Dir) open(cfg *Config, fresh zklayout.ID) (err error) {
 	}()
 
 	d.log = cfg.Logger
-	if err := refuseUnfinished(d.fs, d.dir); err != nil {
+	if err := refuseUnfinished(d.fs, d.dir); err != nil { // the restore of a backup was interrupted
 		return err
 	}
 	if err := d.makeDir(cfg); err != nil {
@@ -169,7 +169,7 @@ func (d *Dir) open(cfg *Config, fresh zklayout.ID) (err error) {
 		return err
 	}
 
-	if err := d.prepare(cfg, fresh); err != nil {
+	if err := d.prepare(cfg, newID); err != nil {
 		_ = d.release()
 		return err
 	}
@@ -187,7 +187,7 @@ func (d *Dir) open(cfg *Config, fresh zklayout.ID) (err error) {
 }
 
 // prepare reads the locked directory, and sets up the file system layers and the flusher that its partitions share.
-func (d *Dir) prepare(cfg *Config, fresh zklayout.ID) (err error) {
+func (d *Dir) prepare(cfg *Config, newID zklayout.ID) (err error) {
 	plain := d.fs
 	d.condition.root = path.Clean(filepath.ToSlash(d.dir)) + "/"
 	d.reserve = openReserve(d.condition.watch(plain), d.name(reserve.FileName), cfg.Logger)
@@ -199,7 +199,7 @@ func (d *Dir) prepare(cfg *Config, fresh zklayout.ID) (err error) {
 	d.aside = setaside.New(d.condition.watch(plain), d.dir, cfg.SetAsideBytes, cfg.SetAsideRetention) // on the plain disk: it never draws on the reserve
 	d.fs = d.reserve.guard(d.condition.watch(plain))
 	d.unshared = d.fs
-	if err := d.load(cfg.BrokerID, fresh); err != nil {
+	if err := d.load(cfg.BrokerID, newID); err != nil {
 		return err
 	}
 
@@ -285,8 +285,8 @@ func ignoreNotExist(err error) error {
 }
 
 // load reads the directory's own files. It removes the file clean at once, so that only a graceful end leaves one.
-func (d *Dir) load(broker int32, fresh zklayout.ID) error {
-	isNew, err := d.loadIdentity(identity{Version: 1, Broker: broker, Directory: fresh})
+func (d *Dir) load(broker int32, newID zklayout.ID) error {
+	isNew, err := d.loadIdentity(identity{Version: 1, Broker: broker, Directory: newID})
 	if err != nil {
 		return err
 	}

@@ -15,6 +15,10 @@ import (
 	"github.com/vivarium-go/vivarium/wal/vfs"
 )
 
+// This file lists and removes the directories topics/<topic id>/<partition>. A damaged replica is quarantined: its
+// directory gets damagedSuffix, and a new copy may stand beside it. Small partitions live in a shared journal
+// (Dir.pack), which Dir.fs shows as such directories too, and Dir.disk does not.
+
 // listReplicas finds the replicas that have files here.
 func (d *Dir) listReplicas() error {
 	names, err := d.fs.ReadDir(d.name(topicsDir))
@@ -41,10 +45,11 @@ func (d *Dir) listReplicas() error {
 		}
 	}
 
+	// If the list of topics that acknowledge unsynced records is damaged, all topics just found count as such.
 	if err := d.assumeRelaxed(); err != nil {
 		return err
 	}
-	return d.loadStages()
+	return d.loadStages() // the copies of unfinished moves between directories do not count as found
 }
 
 // listingError returns the error that may have kept a replica from being found here, or nil.
@@ -76,7 +81,7 @@ func (d *Dir) listTopic(topic zklayout.ID) (keys, damaged []Key, err error) {
 			damaged = append(damaged, key)
 		}
 	}
-	return slices.Compact(keys), damaged, nil
+	return slices.Compact(keys), damaged, nil // a partition may have both directories
 }
 
 // onlyForeign reports whether a replica's directory holds only files of other programs, which its deletion has spared.
@@ -86,6 +91,7 @@ const foreignMessage = "a directory of deleted data stays, because it has files 
 
 // RemoveTopic deletes a topic's files without opening them, since they may be damaged. SyncRemovals makes that durable.
 func (d *Dir) RemoveTopic(topic zklayout.ID) error {
+	// The records and the damaged files that were set aside go with the topic.
 	if err := errors.Join(d.aside.DeleteTopic(topic), d.removeKept(topic)); err != nil {
 		return err
 	}

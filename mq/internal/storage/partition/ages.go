@@ -39,8 +39,9 @@ type ages struct {
 	clampFrom int64
 	// stamps tell for how long a producer has been idle (producers_expiry.go). They ascend in both fields.
 	stamps []stamp
-	// holds keep the records that a slow clock has dated from expiring early. They come last in the file, and a release
-	// that does not know them ignores a file with holds as damaged.
+	// holds keep the records that a slow clock has dated from expiring early: from a hold's offset on, records age only
+	// from the clock's correction, which may be pending. Holds come last in the file, and a release that does not know
+	// them ignores a file with holds as damaged.
 	holds []hold
 }
 
@@ -81,7 +82,7 @@ func decodeAges(b []byte) (*ages, error) {
 	f := fieldReader{binread.New(b, ErrCorrupt)}
 	a := &ages{clampFrom: f.Varint()}
 	before := stamp{0, math.MinInt64}
-	for range f.Count(2) {
+	for range f.Count(2) { // a stamp takes at least 2 bytes
 		s := stamp{f.Varint(), f.Varint()}
 		f.Require(s.end > before.end && s.time >= before.time)
 		a.stamps = append(a.stamps, s)
@@ -108,7 +109,8 @@ func readAges(fsys vfs.FS, name string) (*ages, error) {
 	return decodeAges(b)
 }
 
-// ageStore reads and writes the ages file. Its callers hold upkeepMu or changeMu, which exclude a move.
+// ageStore reads and writes the ages file. Its callers hold the logStore's upkeepMu or changeMu, so the partition
+// cannot move to another directory meanwhile.
 type ageStore struct {
 	dir     *directory
 	writeMu ioMutex
@@ -147,14 +149,14 @@ func (store *ageStore) read() (*ages, error) {
 func (store *ageStore) update(change func(*ages)) error {
 	store.writeMu.lock()
 	defer store.writeMu.unlock()
-	was, err := store.load()
+	before, err := store.load()
 	if err != nil {
 		return err
 	}
 
-	a := was.clone()
+	a := before.clone()
 	change(a)
-	if a.clampFrom == was.clampFrom && slices.Equal(a.stamps, was.stamps) && slices.Equal(a.holds, was.holds) {
+	if a.clampFrom == before.clampFrom && slices.Equal(a.stamps, before.stamps) && slices.Equal(a.holds, before.holds) {
 		return nil
 	}
 	if err := vfs.WriteFile(store.dir.cfg.FS, store.dir.path(agesFile), a.encode()); err != nil {
@@ -194,7 +196,7 @@ const timeUnknown = 0
 func (store *ageStore) clampFuture(headers []batch.Header, now int64) error {
 	for i := range headers {
 		h := &headers[i]
-		if h.MaxTimestamp > now+aheadSlack {
+		if h.MaxTimestamp > now+aheadSlack { // the caller's time may be old, or timeUnknown
 			now = store.dir.cfg.Clock.Now()
 		}
 		if h.MaxTimestamp <= now+aheadSlack {

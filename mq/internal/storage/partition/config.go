@@ -14,7 +14,8 @@ import (
 // message.max.bytes.
 const MaxMessageBytesDefault = 1048588
 
-// SlackBytes is an upper bound of the headers that a dead letter gains; see Settings.MaxMessageBytes.
+// SlackBytes bounds the headers that a record gains as a dead letter, when a queue gives it up and moves it to another
+// topic. To redrive a dead letter is to send it back. See Settings.MaxMessageBytes.
 const SlackBytes = 4 << 10
 
 // Settings are what a topic's configuration says about its log; they may change
@@ -47,8 +48,8 @@ type Settings struct {
 	// after it (message.timestamp.before.max.ms and .after.max.ms, plus one). 0: no bound.
 	TooOld, TooNew int64
 	// FlushMessages is the number of records between two syncs (flush.messages). With 0 or 1, every append is synced
-	// before SyncedEnd covers it. A higher value relaxes flush: SyncedEnd then covers records that are only in the page
-	// cache, as soon as the next process would find their segment.
+	// before Partition.SyncedEnd covers it. A higher value "relaxes flush": SyncedEnd then also covers records that are
+	// only in the page cache, as soon as they would survive a kill of the process.
 	FlushMessages int64
 	// RetentionBytes and RetentionMillis bound the log, in whole segments, when
 	// Retention.Apply is called. 0 or less: no bound.
@@ -97,8 +98,8 @@ type Config struct {
 	Dir string
 	// FS is the file system; nil: vfs.OS.
 	FS vfs.FS
-	// Pack, unless it is nil, may keep the directory in its journal while the partition is small. FS must then lead to
-	// Pack.
+	// Pack, unless it is nil, may keep the partition's files in a journal that small partitions share. FS must then be
+	// Pack, or a wrapper of it.
 	Pack *packfs.FS
 	// Flusher is shared by the partitions of a data directory; nil: one of the
 	// log's own.

@@ -12,6 +12,10 @@ import (
 	"github.com/vivarium-go/vivarium/wal"
 )
 
+// A partition's files are a wal with the batches, checkpoints of the state that follows from the batches (such as
+// producers and transactions), and a meta file. The meta file is marked dirty before the first change, and only Close
+// makes it clean again. So a start need not read a log whose meta file is clean.
+
 // noEpoch is the leader epoch before StartEpoch or Follow.
 const noEpoch = -1
 
@@ -28,14 +32,14 @@ type Partition struct {
 	Thinner        Thinner
 	Integrity      Integrity
 
-	store   *logStore
-	live    *liveState
-	ages    ageStore
+	store   *logStore  // the wal and the meta file, opened when first needed
+	live    *liveState // the current state, shared with the parts
+	ages    ageStore   // when batches were appended
 	cursors cursorCache
 	pins    pinSet
 	unclean bool // set by Open only
 
-	// changeMu guards these fields.
+	// store.changeMu guards these fields.
 	epoch    int32
 	role     role
 	unsynced int64           // records since the last requested sync, if the topic relaxes flush
@@ -94,7 +98,7 @@ func Open(cfg Config) (*Partition, error) {
 
 // load reads the meta file, and then the checkpoint or the log.
 func (p *Partition) load() error {
-	b, derived, err := readMetaFile(p.store.cfg.FS, p.store.cfg.Dir, p.store.cfg.TopicID)
+	b, torn, err := readMetaFile(p.store.cfg.FS, p.store.cfg.Dir, p.store.cfg.TopicID)
 	if errors.Is(err, fs.ErrNotExist) {
 		// The meta file is created before the log, and removed after it.
 		names, _ := p.store.cfg.FS.ReadDir(p.store.dir.path(logDir)) // a new partition has no such directory
@@ -116,7 +120,8 @@ func (p *Partition) load() error {
 	}
 
 	if m.dirty {
-		if err := p.store.resumeDirty(m, derived); err != nil {
+		// The last process may have died before the dirty mark was durable, and appends will not write the mark again.
+		if err := p.store.resumeDirty(m, torn); err != nil {
 			return err
 		}
 	}
@@ -172,8 +177,7 @@ func (p *Partition) LEO() int64 { return p.live.leo.Load() }
 // (Settings.FlushMessages), it is the offset below which they would survive the end of the process.
 func (p *Partition) SyncedEnd() int64 { return p.syncedEnd.Load() }
 
-// Unclean reports whether the run before this one changed the log and did not
-// close it (R9).
+// Unclean reports whether the run before this one changed the log and did not close it.
 func (p *Partition) Unclean() bool { return p.unclean }
 
 // TopicID is the id of the partition's topic.
@@ -199,7 +203,8 @@ func (p *Partition) StoredSize() int64 {
 func (p *Partition) Err() error { return p.store.failure() }
 
 // Cold reports whether an append of size bytes would first wait for several syncs. That holds for the first append
-// since the partition was created or closed cleanly, and for one that makes a packed partition too large.
+// since the partition was created or closed cleanly. It also holds if the partition is packed in the journal that small
+// partitions share, and the append makes it too large for that.
 func (p *Partition) Cold(size int) bool {
 	return !p.store.dirty.Load() || p.store.packed.Load().Outgrows(size)
 }

@@ -17,6 +17,10 @@ import (
 //  1. It stores the plan's outcome in the meta file, and rewrites the log.
 //  2. It removes outdated files, and writes the DamagedFile if the log has changed.
 //  3. It writes a normal meta file.
+//
+// In the plan, rewrite says that the log or the meta file is damaged, and changed that the salvaged log may differ from
+// the original. discard lists damaged files that the partition can do without. The DamagedFile marks the partition as
+// known to be damaged.
 
 // salvagingMagic begins the meta file while a salvage is applied. No release opens such a partition.
 const salvagingMagic = "VVPR"
@@ -28,7 +32,7 @@ const salvagingMagic = "VVPR"
 // serves nothing, and the next one finishes it and names the same losses.
 func (s *Salvage) Apply(backupPath func(name string) string) error {
 	fsys, discard := s.cfg.FS, s.discard
-	if s.changed { // they describe batches that the log no longer has
+	if s.changed { // these files of derived state describe batches that the log no longer has
 		discard = append(discard, stateFile, oldStateFile, inheritedFile)
 	}
 	if s.rewrite {
@@ -121,7 +125,7 @@ func (s *Salvage) resume(b []byte) bool {
 	next.changed = f.Uint8() == 1
 	next.Unbounded = f.Uint8() == 1
 	for _, ranges := range []*[]Range{&next.Lost, &next.Aborted} {
-		for range f.Count(2) {
+		for range f.Count(2) { // a range takes at least 2 bytes
 			*ranges = append(*ranges, Range{f.Varint(), f.Varint()})
 		}
 	}

@@ -20,8 +20,8 @@ import (
 // txns tracks the transactions of a log. Like the rest of the state, it follows from the batches.
 type txns struct {
 	open    []int64      // first offsets, ascending
-	ended   []endedTxn   // by marker; those whose marker may not be replicated yet
-	aborted []abortedTxn // by marker
+	ended   []endedTxn   // sorted by marker offset; those whose marker may not be replicated yet
+	aborted []abortedTxn // sorted by marker offset
 }
 
 // endedTxn is a transaction, or several consecutive ones that count as if all had ended with the last marker.
@@ -68,7 +68,7 @@ func (t *txns) end(producer, first, marker int64, how batch.ControlType) {
 func mergeOldest(all []endedTxn) []endedTxn {
 	for end := len(all); end > endedPerSize; {
 		i := end - 1
-		for i > 0 && all[i-1].n == all[i].n {
+		for i > 0 && all[i-1].n == all[i].n { // until all[i:end] are all the entries of one size
 			i--
 		}
 		if end-i <= endedPerSize {
@@ -128,7 +128,7 @@ func (t *txns) appendAborted(dst []batch.AbortedTxn, from, to int64) []batch.Abo
 		if a.First < to {
 			dst = append(dst, a.AbortedTxn)
 		}
-		if a.stable >= to {
+		if a.stable >= to { // no later transaction has records below to
 			break
 		}
 	}
@@ -169,6 +169,8 @@ func (s *state) encodeTxns(b []byte, ids []int64) []byte {
 }
 
 // txns reads what encodeTxns wrote. ids are those of the producers, in the file's order.
+//
+// The argument of Count is the least number of bytes in an entry.
 func (f *fieldReader) txns(s *state, ids []int64) {
 	for _, id := range ids {
 		s.producers[id].markerOffset = f.Varint()

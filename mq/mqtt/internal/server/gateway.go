@@ -163,8 +163,8 @@ func (g *Gateway) Shutdown(ctx context.Context) error {
 		g.stopLog()
 	}()
 
-	<-g.ctx.Done() // the clients have left, ctx has ended, or Close was called
-	if err := g.hooks.await(finished); err != nil {
+	<-g.ctx.Done()                                  // the clients have left, ctx has ended, or Close was called
+	if err := g.hooks.await(finished); err != nil { // fails if it gives up on such a call
 		return errors.Join(ctx.Err(), err)
 	}
 	return ctx.Err()

@@ -23,6 +23,10 @@ import (
 //  2. Later saves write only the progress, each with a higher serial number.
 //  3. A change of the subscriptions, or the end of the connection, writes the whole session without that name.
 //  4. sweepProgress deletes the progress znodes that no connection and no session uses.
+//
+// A progress znode is named after its connection's fence, a znode that exists while the connection holds the session's
+// lock. A durable session is one that outlasts its connection. The feed reads the Kafka topics and offers their records
+// to the sessions.
 
 // splitFilterBytes is the size of its subscriptions from which a session that uses QoS 2 is split.
 const splitFilterBytes = 2 << 10
@@ -37,15 +41,15 @@ func (c *conn) wantsSave(tailRecords int64) bool {
 	}
 
 	outdated := c.mu.savedTailRecords != tailRecords && time.Since(c.mu.saved) > idleSavePeriod
-	mustJoin := c.mu.split && !c.b.allReadSplitSessions() // an old gateway has appeared
-	return c.mu.dirty || outdated || mustJoin
+	mustUnsplit := c.mu.split && !c.b.allReadSplitSessions() // a gateway of an earlier release has appeared
+	return c.mu.dirty || outdated || mustUnsplit
 }
 
 // save stores the session. If that fails, it stops the connection.
 func (c *conn) save(ctx context.Context) (err error) {
 	c.saving.Lock()
 	defer c.saving.Unlock()
-	if c.ctx.Err() != nil { // leave saves for the last time
+	if c.ctx.Err() != nil { // the connection is ending, and conn.leave does the last save
 		return context.Cause(c.ctx)
 	}
 
@@ -85,6 +89,7 @@ func (c *conn) snapshot(scope snapshotScope) (_ *session.State, whole bool) {
 
 	s := c.mu.session
 	state := &session.State{ClientID: c.info.ID, Owner: c.lock.owner, Expiry: c.mu.expiry, Saved: c.b.dates.later()}
+	// Publications that await PUBREL were written to this cluster. One that is restored from a backup has another id.
 	if c.durable && s.ReceivedCount() > 0 {
 		state.Cluster = c.b.clusterID
 	}

@@ -14,6 +14,10 @@ import (
 //  2. Next picks what to send: retransmissions first, then retained messages, then the head of the queue.
 //  3. Send gives the delivery a packet id, and moves it to flights. PUBACK, or PUBREC and PUBCOMP, remove it.
 //  4. Resume restores the flights of a snapshot, and marks each for retransmission.
+//
+// The waiting deliveries are queue[head:]. Only those of shared subscriptions have a Settle function, whose argument is
+// false if another client should get the message. New subscriptions get their retained messages one subscription at a
+// time: awaiting lists them, and retained has the messages for awaiting[0].
 
 // Offer queues a delivery. It refuses the delivery and returns false if the queue is not empty and would exceed
 // bytesMax.
@@ -21,7 +25,7 @@ func (s *Session) Offer(d Delivery, bytesMax int) bool {
 	if s.queuedBytes > 0 && s.queuedBytes+d.Size() > bytesMax {
 		return false
 	}
-	if len(s.queue) == cap(s.queue) && s.head > len(s.queue)/2 {
+	if len(s.queue) == cap(s.queue) && s.head > len(s.queue)/2 { // reuse the array instead of growing it
 		s.queue = slices.Delete(s.queue, 0, s.head)
 		s.head = 0
 	}
@@ -53,6 +57,8 @@ func (s *Session) Stuck() bool {
 
 // Shed frees the queue of a client that does not read, and lowers offered so that the dropped messages are offered
 // again later. It keeps the first message, and the messages of shared subscriptions, which no offset brings back.
+//
+// offered has, for each partition, the offset below which the session has been offered its messages.
 func (s *Session) Shed(offered Offsets) {
 	var kept []Delivery
 	for i, d := range s.queue[s.head:] {
@@ -92,7 +98,7 @@ func (s *Session) ReturnShared() {
 // Next returns the delivery that may be sent now, or nil. It is valid until the session changes. The caller goes on
 // with Send or Skip.
 func (s *Session) Next() *Delivery {
-	windowFull := len(s.flights)-s.resends >= s.limits.Window
+	windowFull := len(s.flights)-s.resends >= s.limits.Window // flights that await retransmission do not count
 	if f := s.firstToResend(); f != nil {
 		if windowFull || f.Released { // Drain repeats the PUBREL of a released flight
 			return nil
@@ -103,7 +109,7 @@ func (s *Session) Next() *Delivery {
 
 	d := &s.next
 	switch {
-	case s.Paused || s.RetainedDue() != nil:
+	case s.Paused || s.RetainedDue() != nil: // due retained messages go first, once the caller supplies them
 		return nil
 	case len(s.retained) > 0:
 		*d = Delivery{Message: s.retained[0], Retain: true}
@@ -131,6 +137,7 @@ func (s *Session) pop() (d Delivery) {
 	}
 	d = s.queue[s.head]
 	s.queue[s.head] = Delivery{}
+	// The Backlog is meant to go before the retained messages. A publication beyond it is newer, and overtakes them.
 	if d.Message.Retain && s.AwaitsRetained() && !s.awaiting[0].Backlog.Covers(d.Message.Position) {
 		s.overtaken = true
 	}

@@ -7,6 +7,9 @@ import (
 	"strings"
 )
 
+// This file parses the Erlang terms of a selector by recursive descent. {…} is a tuple, 'and' an atom (a name),
+// <<"red">> a binary (a string), and […] a list. A dot ends the whole text.
+
 const (
 	// bytesMax bounds the text of a selector.
 	bytesMax = 4 << 10
@@ -161,7 +164,7 @@ func (p *parser) word() string {
 	if end < 0 {
 		end = len(p.rest)
 	}
-	word := strings.TrimSuffix(p.rest[:end], ".")
+	word := strings.TrimSuffix(p.rest[:end], ".") // leave the final dot of a selector such as "true."
 	p.rest = p.rest[len(word):]
 	return word
 }

@@ -8,6 +8,10 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/gateway/exchange/selector"
 )
 
+// This file routes as RabbitMQ does. A binding leads from an exchange to a queue or to another exchange. A message that
+// matches no binding of an exchange goes to its alternate exchange, if there is one. Bindings hold ids as well as
+// names, so that they do not apply to a later queue or exchange of the same name.
+
 // Name names an exchange or a queue.
 type Name struct{ VirtualHost, Name string }
 
@@ -157,7 +161,7 @@ func (t *Table) Route(from *Exchange, keys []string, headers amqpfield.Table, op
 		}
 		matches++
 	}
-	for i := 0; i < len(exchanges); i++ {
+	for i := 0; i < len(exchanges); i++ { // follow appends to exchanges
 		x := exchanges[i]
 		if x.Type == Delayed && DelayMillis(headers) > 0 {
 			delaying = append(delaying, x)
@@ -196,8 +200,8 @@ func (t *Table) selects(routingType string, b *Binding, headers amqpfield.Table)
 	return routingType == Fanout
 }
 
-// A gateway routes one message at a time, so all selectors share SelectorSteps for it. When slow ones have used those
-// up, each other one still has selectorStepsMin.
+// Steps measure the work of evaluating JMS selectors. A gateway routes one message at a time, so all selectors share a
+// budget of SelectorSteps for that message. Once it is used up, each further selector still gets selectorStepsMin.
 const (
 	SelectorSteps    = 4 << 20
 	selectorStepsMin = 4 << 10
@@ -224,7 +228,7 @@ func (t *Table) match(x *Exchange, keys []string, headers amqpfield.Table, follo
 	}
 
 	for _, key := range keys {
-		if x.Name == "" {
+		if x.Name == "" { // the default exchange routes to the queue that the key names
 			follow(Hop{Queue: t.Queues[Name{x.VirtualHost, key}]})
 			continue
 		}
@@ -280,6 +284,9 @@ func matchTopic(pattern, key string) bool {
 }
 
 // matchHeaders applies a binding of a headers exchange. A void value asks only for the header's presence.
+//
+// The argument x-match says whether "all" (the default) or "any" of the other arguments must match. Those that begin
+// with "x-" count only if x-match ends in "-with-x".
 func matchHeaders(arguments, headers amqpfield.Table) bool {
 	v, _ := arguments.Get("x-match")
 	mode, _ := v.Text()
