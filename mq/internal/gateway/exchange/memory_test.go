@@ -3,6 +3,7 @@ package exchange
 import (
 	"crypto/rand"
 	"log/slog"
+	"strconv"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -13,6 +14,9 @@ import (
 
 // Earlier releases limited these only by their counts, and allowed 256 MiB of messages in exclusive queues.
 func TestDefaultBudgetHasSpaceForEveryCountAtOnce(t *testing.T) {
+	if strconv.IntSize == 32 {
+		t.Skip("with 32 bits the budget grows less, so that its sum fits into an int")
+	}
 	cfg, err := Config{ConnectionsMax: 10_000}.Check("AMQP")
 	require.NoError(t, err)
 	b := (&Broker{cfg: cfg, ctx: t.Context(), limits: gateway.NewLimitLog("AMQP", slog.Default())}).newBackend()
