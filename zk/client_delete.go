@@ -1,6 +1,7 @@
 package zk
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"iter"
@@ -51,12 +52,12 @@ func (d *deletion) deleteDescendants(ctx context.Context, parent string) error {
 	return forEachParallel(ctx, d, slices.Chunk(names, deleteChunk), d.deleteSiblings)
 }
 
-// forEachParallel calls f for each item until a call fails. It uses a new goroutine whenever a slot is free.
+// forEachParallel calls f for each item until a call fails or ctx ends. It uses a new goroutine when a slot is free.
 func forEachParallel[T any](ctx context.Context, d *deletion, items iter.Seq[T], f func(context.Context, T) error) error {
 	group, ctx := errgroup.WithContext(ctx)
 	for item := range items {
-		if ctx.Err() != nil {
-			break
+		if err := ctx.Err(); err != nil {
+			return cmp.Or(group.Wait(), err)
 		}
 		if d.slots.TryAcquire(1) {
 			group.Go(func() error {
@@ -88,13 +89,13 @@ func (d *deletion) deleteSiblings(ctx context.Context, paths []string) error {
 // deleteSubtree deletes a znode and its descendants. It tries the delete before it lists children, because most znodes
 // have none.
 func (d *deletion) deleteSubtree(ctx context.Context, path string) error {
-	err := d.deleteLeaf(ctx, path)
-	if errors.Is(err, ErrNotEmpty) {
-		if err = d.deleteDescendants(ctx, path); err == nil {
-			err = d.deleteLeaf(ctx, path)
-		}
+	if err := d.deleteLeaf(ctx, path); !errors.Is(err, ErrNotEmpty) {
+		return err
 	}
-	return err
+	if err := d.deleteDescendants(ctx, path); err != nil {
+		return err
+	}
+	return d.deleteLeaf(ctx, path)
 }
 
 // deleteLeaf deletes a znode without children. Retrying after a lost response is safe, since a recreated znode should

@@ -1,8 +1,10 @@
 package zk_test
 
 import (
+	"context"
 	"fmt"
 	"sync"
+	"sync/atomic"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -84,4 +86,37 @@ func TestDeleteAllInCallback(t *testing.T) {
 	_, err = c.Set(t.Context(), "/", nil, zk.AnyVersion)
 	require.NoError(t, err)
 	require.NoError(t, <-deleted)
+}
+
+// countdownContext ends itself at a chosen call of Done, and so between two steps of the code that uses it.
+type countdownContext struct {
+	context.Context
+	cancel    context.CancelFunc
+	callsLeft atomic.Int32
+}
+
+func (c *countdownContext) Done() <-chan struct{} {
+	if c.callsLeft.Add(-1) == 0 {
+		c.cancel()
+	}
+	return c.Context.Done()
+}
+
+// Wherever its context ends, DeleteAll reports success only if the znodes are gone.
+func TestDeleteAllInterrupted(t *testing.T) {
+	c := zktest.Start(t, zk.EnsembleConfig{Servers: 1}).Connect()
+	require.NoError(t, c.EnsurePath(t.Context(), "/tree/leaf"))
+	for calls := int32(1); ; calls++ {
+		inner, cancel := context.WithCancel(t.Context())
+		ctx := &countdownContext{Context: inner, cancel: cancel}
+		ctx.callsLeft.Store(calls)
+		err := c.DeleteAll(ctx, "/")
+		cancel()
+		if err == nil {
+			break
+		}
+		require.ErrorIs(t, err, context.Canceled)
+	}
+	_, err := c.Exists(t.Context(), "/tree")
+	require.ErrorIs(t, err, zk.ErrNoNode)
 }
