@@ -112,7 +112,7 @@ type Session struct {
 //
 // The caller may reuse the slices that it passed when the call returns, and owns the slices that are returned.
 type Client struct {
-	// The fields that delivering an event touches come first, as in clientConn.
+	// The fields that delivering an event touches come first, so that they share cache lines.
 	delivery delivery
 	lastZxid atomic.Int64
 	state    atomic.Int32 // State
@@ -127,8 +127,9 @@ type Client struct {
 	// closeCalled gets a value when the program calls Close, also on a client that has ended. A Connector reads it.
 	closeCalled chan struct{}
 
-	// handshakeExpired says that a handshake has timed out. Only the session goroutine uses it.
-	handshakeExpired bool
+	// Only the session goroutine uses these two fields; see connectAs.
+	handshakeExpired bool          // a handshake has timed out
+	handshakeTimeout time.Duration // of the next handshake
 
 	requests sync.Pool // of *request; not global, because their channels belong to a synctest bubble
 

@@ -21,8 +21,8 @@ import (
 type clientState struct {
 	sync.Mutex
 
-	lastReadReplies int   // responses in the last read, which estimates the concurrent callers
-	answeredZxid    int64 // of the newest answer to a request: all events up to it have come
+	lastReadReplies int   // replies in the connection's last read: an estimate of the concurrent callers
+	answeredZxid    int64 // the zxid of the newest reply; the client has received all events up to this zxid
 	watches         watchTable
 
 	// Requests move from queue to sent to their callers. queue is not yet sent;
@@ -43,8 +43,8 @@ type clientState struct {
 	sessionResumable bool // the session is known to a server with a quorum
 	auths            []Auth
 	stateWatchers    []*stateWatcher
-	lastErr          error // why there is no connection
-	connected        chan struct{}
+	lastErr          error           // why there is no connection
+	connected        chan struct{}   // closed at the first connection
 	online           context.Context // of WhileConnected; nil: not asked for, and not connected yet
 	cancelOnline     context.CancelFunc
 }
@@ -67,17 +67,26 @@ func (c *Client) doOp(ctx context.Context, op Op, opts []ReadOption) (OpResult, 
 		return OpResult{Path: op.path, Err: err}, err
 	}
 	res := r.result()
-	if err == nil && r.typ == jute.OpCreate && !op.withoutStat { // an older server's reply to create has no Stat
-		if s, err := c.Exists(ctx, res.Path); err == nil && s.Czxid == res.Stat.Czxid {
-			res.Stat.Ctime, res.Stat.Mtime = s.Ctime, s.Ctime
-		}
+	lacksStat := r.typ == jute.OpCreate && !op.withoutStat // an older server's reply to create has no Stat
+	if lacksStat && err == nil {
+		c.readCreationTime(ctx, &res)
 	}
 	c.recycle(r)
 	return res, err
 }
 
-func (c *Client) multi(ctx context.Context, ops []Op, read bool) ([]OpResult, error) {
-	r, err := c.newMultiRequest(ops, read)
+// readCreationTime fills in the times of a create's result, unless the znode is unreadable or has been replaced.
+func (c *Client) readCreationTime(ctx context.Context, res *OpResult) {
+	stat, err := c.Exists(ctx, res.Path)
+	if err != nil || stat.Czxid != res.Stat.Czxid {
+		return
+	}
+	res.Stat.Ctime = stat.Ctime
+	res.Stat.Mtime = stat.Ctime
+}
+
+func (c *Client) multi(ctx context.Context, typ jute.OpCode, ops []Op) ([]OpResult, error) {
+	r, err := c.newMultiRequest(typ, ops)
 	if err != nil {
 		return nil, err
 	}
@@ -116,14 +125,15 @@ func (c *Client) wait(ctx context.Context, r *request) error {
 	return err
 }
 
-// goRequest executes a request asynchronously. err is the error of building the request, if any.
-func (c *Client) goRequest(ctx context.Context, r *request, err error) {
-	if err == nil {
-		err = c.submit(ctx, r)
+// goRequest executes a request asynchronously.
+func (c *Client) goRequest(ctx context.Context, r *request) {
+	if err := c.submit(ctx, r); err != nil {
+		c.failAsync(r, err)
 	}
-	if err == nil {
-		return
-	}
+}
+
+// failAsync reports err to the callback of a request that was not submitted.
+func (c *Client) failAsync(r *request, err error) {
 	r.err = err
 	c.delivery.add([]deliveryItem{{r: r}})
 }
@@ -189,7 +199,8 @@ func (c *Client) enqueue(r *request) {
 	c.mu.outstanding++
 	r.phase = phaseQueued
 	c.mu.queue.push(r)
-	cn, idle := c.mu.conn, c.mu.writerIdle
+	cn := c.mu.conn
+	idle := c.mu.writerIdle
 	alone := c.mu.outstanding == 1 && c.mu.lastReadReplies <= 1
 	c.mu.writerIdle = false
 	c.mu.Unlock()
@@ -201,7 +212,7 @@ func (c *Client) enqueue(r *request) {
 	}
 }
 
-// waitSlotLocked waits, unlocked, until a request may have been answered.
+// waitSlotLocked waits until one of the OutstandingMax slots may be free. It releases Client.mu while it waits.
 func (c *Client) waitSlotLocked(ctx context.Context) error {
 	slotFreed := make(chan struct{})
 	c.mu.slotWaiters = append(c.mu.slotWaiters, slotFreed)
@@ -217,7 +228,7 @@ func (c *Client) waitSlotLocked(ctx context.Context) error {
 	if err != nil {
 		n := len(c.mu.slotWaiters)
 		c.mu.slotWaiters = slices.DeleteFunc(c.mu.slotWaiters, func(w chan struct{}) bool { return w == slotFreed })
-		if len(c.mu.slotWaiters) == n { // it was our turn: pass it on
+		if len(c.mu.slotWaiters) == n { // this caller was woken too, so the free slot goes to the next waiter
 			c.wakeWaiterLocked()
 		}
 	}
@@ -236,8 +247,8 @@ func (c *Client) answeredLocked(r *request) {
 	r.phase = phaseAnswered
 	if w := r.context; w != nil {
 		r.context = nil
-		w.n--
-		if w.n == 0 {
+		w.requests--
+		if w.requests == 0 {
 			c.keepUnusedContextLocked(w)
 		}
 	}
@@ -256,24 +267,23 @@ func (c *Client) abandon(r *request, err error) (abandoned bool, report error) {
 	if r.phase == phaseQueued {
 		c.mu.queue.remove(func(x *request) bool { return x == r })
 		c.answeredLocked(r)
-		return true, c.giveUpLocked(r, err, false)
 	}
-	return true, c.giveUpLocked(r, err, !r.resendable)
+	return true, c.markAbandonedLocked(r, err)
 }
 
-// giveUpLocked marks a request as abandoned, and returns the error for its caller. unknown says that the server may
-// have executed the request.
-func (c *Client) giveUpLocked(r *request, err error, unknown bool) error {
+// markAbandonedLocked marks a request as abandoned, and returns the error for its caller.
+func (c *Client) markAbandonedLocked(r *request, err error) error {
 	r.abandoned = true
-	return &OpError{Op: r.name, Path: r.path, Err: err, Unknown: unknown}
+	writeInFlight := r.phase == phaseSent && !r.resendable
+	return &OpError{Op: r.name, Path: r.path, Err: err, Unknown: writeInFlight}
 }
 
 // contextWatch waits for the end of a context on behalf of all requests that share it, which is cheaper than one
 // wait for each request.
 type contextWatch struct {
-	ctx  context.Context
-	n    int // requests outstanding
-	stop func() bool
+	ctx      context.Context
+	requests int // outstanding requests that have this context
+	stop     func() bool
 }
 
 // watchContextLocked arranges for r to be abandoned when ctx ends.
@@ -289,7 +299,7 @@ func (c *Client) watchContextLocked(ctx context.Context, r *request) {
 		c.mu.contexts[done] = w
 	}
 
-	w.n++
+	w.requests++
 	if c.mu.unusedContext == w {
 		c.mu.unusedContext = nil
 	}
@@ -299,7 +309,7 @@ func (c *Client) watchContextLocked(ctx context.Context, r *request) {
 // keepUnusedContextLocked keeps one unused contextWatch, because the next request is likely to have the same context.
 func (c *Client) keepUnusedContextLocked(w *contextWatch) {
 	if c.mu.contexts[w.ctx.Done()] != w {
-		return // it has fired
+		return // the context has ended, and abandonAll has dropped w
 	}
 	if old := c.mu.unusedContext; old != nil {
 		old.stop()
@@ -308,7 +318,7 @@ func (c *Client) keepUnusedContextLocked(w *contextWatch) {
 	c.mu.unusedContext = w
 }
 
-// forgetContextLocked drops a watch on a context that nobody has any more.
+// forgetContextLocked drops a contextWatch, so that no later request joins it.
 func (c *Client) forgetContextLocked(w *contextWatch) {
 	if done := w.ctx.Done(); c.mu.contexts[done] == w {
 		delete(c.mu.contexts, done)
@@ -321,8 +331,8 @@ func (c *Client) forgetContextLocked(w *contextWatch) {
 // abandonAll is abandon for all requests of a context.
 func (c *Client) abandonAll(w *contextWatch) {
 	var reports []deliveryItem
-	abandon := func(r *request, unknown bool) {
-		err := c.giveUpLocked(r, w.ctx.Err(), unknown)
+	abandon := func(r *request) {
+		err := c.markAbandonedLocked(r, w.ctx.Err())
 		if r.callback == nil {
 			r.abandonErr = err
 			r.ready <- struct{}{}
@@ -335,14 +345,14 @@ func (c *Client) abandonAll(w *contextWatch) {
 	c.forgetContextLocked(w)
 	for r := c.mu.sent.head; r != nil; r = r.next {
 		if r.context == w && !r.abandoned {
-			abandon(r, !r.resendable)
+			abandon(r)
 		}
 	}
 
 	unsent := c.mu.queue.remove(func(r *request) bool { return r.context == w })
 	for r := unsent.pop(); r != nil; r = unsent.pop() {
 		c.answeredLocked(r)
-		abandon(r, false)
+		abandon(r)
 	}
 	c.mu.Unlock()
 	c.delivery.add(reports)

@@ -1,7 +1,6 @@
 package zk
 
 import (
-	"context"
 	"encoding/binary"
 	"errors"
 	"fmt"
@@ -11,10 +10,7 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/vivarium-go/vivarium/internal/base/beat"
-	"github.com/vivarium-go/vivarium/internal/base/memnet"
 	"github.com/vivarium-go/vivarium/internal/base/nowait"
-	"github.com/vivarium-go/vivarium/internal/base/redial"
 	"github.com/vivarium-go/vivarium/internal/base/workers"
 	"github.com/vivarium-go/vivarium/zk/internal/jute"
 )
@@ -23,7 +19,7 @@ import (
 //
 //  1. The writer sends the queued requests in batches (write). A lone caller may write in its place (writeNow).
 //  2. The reader matches replies to the sent requests (client_read.go).
-//  3. The session goroutine pings, and ends a connection that has fallen silent (keepAlive).
+//  3. The session goroutine pings, and ends a connection that has fallen silent (client_keepalive.go).
 //
 // A lease is our server's confirmation that the session was renewed at a certain time (client_lease.go).
 
@@ -33,11 +29,6 @@ const (
 	readBytesMin      = 2 << 10 // initial buffer size: a client may be one of thousands that are idle
 	readBytesMax      = 32 << 10
 	writeBatchBytes   = 64 << 10
-
-	// keepAlive looks at a connection at least every checkPeriod, and probes the network if a response is outstanding
-	// and nothing was read for probeAfter.
-	checkPeriod = 5 * time.Second
-	probeAfter  = 3 * time.Second
 )
 
 // clientConn is one connection of a client.
@@ -45,18 +36,18 @@ type clientConn struct {
 	c  *Client
 	nc net.Conn
 
-	// Owned by the current reader goroutine; see deliver.
-	readerTurn  atomic.Uint64 // twice the reader's number, plus 1 while it runs callbacks
+	// Owned by the current reader goroutine; see client_read.go.
+	readerTurn  atomic.Uint64 // the current reader's turn, and the bit turnInCallbacks
 	unparsed    []byte        // the part of buf that is not yet parsed
 	bytesToSkip int           // bytes of an oversize reply still to come
 
 	callbackReader nowait.Reader // set if the connection calls resume when bytes arrive; nil: reads block
 	resume         func(*workers.Worker)
 
-	gotReply      bool // the last read contained a reply
-	items         []deliveryItem
-	replyBytesMax int    // ClientConfig.ReplyBytesMax
-	chroot        string // ClientConfig.Chroot
+	gotReply      bool           // the last read contained a reply
+	items         []deliveryItem // the replies and events that the last read has completed
+	replyBytesMax int            // ClientConfig.ReplyBytesMax
+	chroot        string         // ClientConfig.Chroot
 	buf           []byte
 	bufBytes      int // minimum size of buf: grows while reads fill it
 
@@ -70,7 +61,7 @@ type clientConn struct {
 	err        error         // why it ended; read after stop is closed
 	stop       chan struct{} // closed when it ends
 
-	lastRead, lastWrite atomic.Int64 // ns since begun; lastWrite is when the write began
+	lastRead, lastWrite atomic.Int64 // ns since openedAt; lastWrite is when the write began
 	writing             atomic.Bool  // that write has not returned
 	pingDue             atomic.Bool
 	lease               clientLease
@@ -90,8 +81,9 @@ func newClientConn(c *Client, nc net.Conn, server string) *clientConn {
 		bufBytes: readBytesMin, replyBytesMax: c.cfg.ReplyBytesMax, chroot: c.cfg.Chroot,
 	}
 	cn.direct, _ = nowait.New(nc)
-	if called, ok := nc.(nowait.Reader); ok {
-		cn.callbackReader, cn.resume = called, func(h *workers.Worker) { cn.read(cn.readerTurn.Load(), h) }
+	if reader, ok := nc.(nowait.Reader); ok {
+		cn.callbackReader = reader
+		cn.resume = func(worker *workers.Worker) { cn.read(cn.readerTurn.Load(), worker) }
 	} else {
 		cn.buf = make([]byte, cn.bufBytes)
 	}
@@ -107,10 +99,27 @@ func (cn *clientConn) fail(err error) {
 	})
 }
 
+// age returns the nanoseconds since openedAt. The connection keeps its times in this form, which fits an atomic.
 func (cn *clientConn) age() int64 { return int64(time.Since(cn.openedAt)) }
 
 // handshake starts or resumes the session, authenticates, and detects the server's features. login may be nil.
 func (cn *clientConn) handshake(login *SASLLogin) error {
+	if err := cn.openSession(); err != nil {
+		return err
+	}
+	if login != nil {
+		if err := cn.login(login); err != nil {
+			return fmt.Errorf("SASL: %w", err)
+		}
+	}
+	if err := cn.authenticate(); err != nil {
+		return err
+	}
+	return cn.detectFeatures()
+}
+
+// openSession sends the connect request, and stores the session that the server grants.
+func (cn *clientConn) openSession() error {
 	c := cn.c
 	c.mu.Lock()
 	q := jute.ConnectRequest{
@@ -127,14 +136,9 @@ func (cn *clientConn) handshake(login *SASLLogin) error {
 	} else {
 		q.Password = make([]byte, passwordBytes)
 	}
-	auths := c.mu.auths
 	c.mu.Unlock()
 
-	out := jute.EndFrame(q.Append(jute.BeginFrame(nil)), 0)
-	if _, err := cn.nc.Write(out); err != nil {
-		return fmt.Errorf("handshake: %w", err)
-	}
-	body, err := cn.readFrame()
+	body, err := cn.roundTrip(jute.EndFrame(q.Append(jute.BeginFrame(nil)), 0))
 	if err != nil {
 		return fmt.Errorf("handshake: %w", err)
 	}
@@ -159,24 +163,17 @@ func (cn *clientConn) handshake(login *SASLLogin) error {
 	c.sessionID.Store(p.SessionID)
 	c.mu.password = append([]byte(nil), p.Password...)
 	c.mu.Unlock()
-	if login != nil {
-		if err := cn.login(login); err != nil {
-			return fmt.Errorf("SASL: %w", err)
-		}
-	}
-	if err := cn.authenticate(auths); err != nil {
-		return err
-	}
-	return cn.detectFeatures()
+	return nil
 }
 
-// authenticate sends the credentials. No other request may be in flight.
-func (cn *clientConn) authenticate(auths []Auth) error {
+// authenticate sends the client's credentials. No other request may be in flight.
+func (cn *clientConn) authenticate() error {
+	cn.c.mu.Lock()
+	auths := cn.c.mu.auths
+	cn.c.mu.Unlock()
+
 	for _, a := range auths {
-		if _, err := cn.nc.Write(appendAuthFrame(nil, a)); err != nil {
-			return fmt.Errorf("auth: %w", err)
-		}
-		body, err := cn.readFrame()
+		body, err := cn.roundTrip(appendAuthFrame(nil, a))
 		if err != nil {
 			return fmt.Errorf("auth: %w", err)
 		}
@@ -199,8 +196,12 @@ func appendAuthFrame(b []byte, a Auth) []byte {
 	return jute.EndFrame((&jute.AuthRequest{Scheme: a.Scheme, Auth: a.Data}).Append(b), start)
 }
 
-// readFrame reads one small frame, before the reader runs.
-func (cn *clientConn) readFrame() ([]byte, error) {
+// roundTrip sends a frame and returns the body of the next one. It is for the handshake, before the reader runs.
+func (cn *clientConn) roundTrip(frame []byte) ([]byte, error) {
+	if _, err := cn.nc.Write(frame); err != nil {
+		return nil, err
+	}
+
 	var head [4]byte
 	if _, err := io.ReadFull(cn.nc, head[:]); err != nil {
 		return nil, err
@@ -214,93 +215,13 @@ func (cn *clientConn) readFrame() ([]byte, error) {
 	return body, err
 }
 
-// keepAlive runs until the connection ends. It pings when nothing was written for a third of the session timeout, and
-// fails the connection when nothing was read, or a write has blocked, for two thirds. It also fails a connection that
-// stays silent although the network has returned from an outage. With leases, it also pings when the lease is a third
-// of the timeout old, and ends the connection at two thirds.
-func (cn *clientConn) keepAlive(ctx context.Context) {
-	third := cn.timeout / 3
-	ping := min(third, 10*time.Second)
-	early := beat.Slack(ping) // how early a ping may be sent, to share a timer beat
-	t := time.NewTimer(min(ping-cn.leaseAge(cn.age(), 0), checkPeriod))
-	defer t.Stop()
-	var probe redial.Probe
-	defer probe.Stop()
-	pace := memnet.Pace(cn.c.cfg.Network)
-	stretched := false
-	pace.Enlist(cn.c.SessionID())
-	grace := memnet.GraceOf(cn.c.cfg.Network)
-	grace.Connected(cn.c.SessionID())
-	defer grace.Disconnected(cn.c.SessionID())
-
-	// These times are ages of the connection: at the last ping, at the last read before a probe began, and at the end
-	// of a test's idle period.
-	for pingedAt, readAtProbe, resumedAt := int64(0), int64(0), int64(0); ; {
-		select {
-		case <-cn.stop:
-			return
-		case <-ctx.Done():
-			cn.fail(ErrClosed)
-			return
-		case <-t.C:
-		}
-		now := cn.age()
-		if stretched || grace.Holds() { // in a test whose servers have not counted this silence either
-			resumedAt = now
-		}
-		unheard := time.Duration(now - max(cn.lastRead.Load(), resumedAt))
-		idle := time.Duration(now - cn.lastWrite.Load())
-		if unheard >= 2*third {
-			cn.fail(fmt.Errorf("nothing heard for %v", unheard))
-			return
-		}
-		if min(idle, time.Duration(now-resumedAt)) >= 2*third && cn.writing.Load() { // cheaper than a deadline for each write
-			cn.fail(fmt.Errorf("a write is stuck for %v", idle))
-			return
-		}
-		left := 2*third - unheard
-		if leaseLeft := 2*third - cn.leaseAge(now, resumedAt); leaseLeft > 0 {
-			left = min(left, leaseLeft)
-		} else if cn.endLease() {
-			return
-		}
-		idle = max(idle, cn.leaseAge(now, pingedAt))
-		read := cn.lastRead.Load()
-		if read != readAtProbe {
-			probe.Stop()
-		}
-		if unheard >= probeAfter && (pingedAt > read || cn.awaitsResponse()) {
-			readAtProbe = read
-			probe.Start(ctx, cn.c.cfg.Network.DialContext, cn.server, func() {
-				if cn.lastRead.Load() == read {
-					cn.fail(errors.New("nothing heard since the network has returned"))
-				}
-			})
-		}
-		if idle > ping-early {
-			pingedAt = now
-			cn.pingDue.Store(true)
-			cn.wakeIdle()
-			idle = 0
-		}
-		stretched = pace.Reset(t, min(beat.Within(min(ping-idle, checkPeriod)), left))
-	}
-}
-
-// awaitsResponse reports whether a request has been sent and has no response yet.
-func (cn *clientConn) awaitsResponse() bool {
-	cn.c.mu.Lock()
-	defer cn.c.mu.Unlock()
-	return cn.c.mu.sent.head != nil
-}
-
 // write is the writer goroutine: it sends the queued requests in batches.
 func (cn *clientConn) write() error {
 	for {
 		if !cn.collect() {
 			select {
 			case <-cn.wake:
-				nowait.Gather()
+				nowait.Gather() // yields, so that other callers can add to the batch
 			case <-cn.stop:
 				return net.ErrClosed
 			}
@@ -318,7 +239,8 @@ func (cn *clientConn) write() error {
 
 // wrote takes n bytes off the output.
 func (cn *clientConn) wrote(n int) {
-	if cn.out = cn.out[:copy(cn.out, cn.out[n:])]; cap(cn.out) > 16*writeBatchBytes && len(cn.out) == 0 {
+	cn.out = cn.out[:copy(cn.out, cn.out[n:])]
+	if len(cn.out) == 0 && cap(cn.out) > 16*writeBatchBytes {
 		cn.out = nil
 	}
 }

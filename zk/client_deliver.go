@@ -25,6 +25,9 @@ type deliveryItem struct {
 
 func (it *deliveryItem) isEvent() bool { return it.r == nil }
 
+// hasWaitingCaller reports whether the item is a synchronous request, which is delivered without a callback.
+func (it *deliveryItem) hasWaitingCaller() bool { return it.r != nil && it.r.callback == nil }
+
 // delivery runs a client's callbacks in order, on one goroutine at a time: its own or, while that is idle, a
 // connection's reader; see clientConn.deliver. Its queue is unbounded, so it never blocks the connection and never
 // drops an item. The program itself limits the queue: each one-shot watch that it sets yields one event.
@@ -32,6 +35,10 @@ func (it *deliveryItem) isEvent() bool { return it.r == nil }
 // delivery also orders events before newer data. A reply that arrived after an event is queued behind it, and reaches
 // its caller when the event's callbacks have returned. There are two exceptions: a reply that a callback waits for
 // (request.inCallback), and one that a slow callback has delayed for replyDelayMax.
+//
+// The goroutine that sets draining delivers items until the queue is empty, and then clears the flag. Meanwhile a timer
+// runs checkSlow, which detects a stuck callback by seeing that no further item was taken. After close, the delivery
+// goroutine ends when the queue is empty, and a later item starts it again.
 type delivery struct {
 	gid    atomic.Uint64              // id of the goroutine that runs callbacks, or did last
 	reader atomic.Pointer[clientConn] // the connection whose reader last ran callbacks, if any
@@ -65,7 +72,10 @@ func (d *delivery) init(c *Client) {
 }
 
 // add delivers, in order, the items from one read of the connection or one change of state. It does not block.
-func (d *delivery) add(items []deliveryItem) { d.put(items, false) }
+func (d *delivery) add(items []deliveryItem) {
+	const canDrain = false
+	d.put(items, canDrain)
+}
 
 // put is add, but takes ownership of items and returns an empty slice for reuse. A caller that offers to deliver the
 // items itself sets canDrain, and must then call drain if put returns true.
@@ -75,51 +85,63 @@ func (d *delivery) put(items []deliveryItem, canDrain bool) (spare []deliveryIte
 	}
 
 	d.mu.Lock()
-	n := 0
-	for i := range items {
-		skipsQueue := d.mu.slow || d.mu.closed
-		switch it := &items[i]; {
-		case it.isEvent():
-			d.mu.events++
-		case it.r.callback != nil: // an asynchronous request is always queued, since its callback must run in order
-		case d.mu.events == 0 || it.r.inCallback || skipsQueue:
-			it.r.ready <- struct{}{}
-			continue
-		}
-		if n < i {
-			items[n] = items[i]
-		}
-		n++
+	items = d.wakeCallersLocked(items)
+	if len(items) == 0 {
+		d.mu.Unlock()
+		return items, false
 	}
-	clear(items[n:])
-	spare = items[:0]
-	queued := n > 0
-	switch {
-	case !queued:
-	case len(d.mu.queue) == 0:
-		spare = d.mu.queue
-		d.mu.queue = items[:n]
-	default:
-		d.mu.queue = append(d.mu.queue, items[:n]...)
-		clear(items)
-	}
-
-	restart := queued && d.mu.ended
-	if restart {
-		d.mu.ended = false
-	}
+	spare = d.enqueueLocked(items)
+	restart := d.mu.ended
+	d.mu.ended = false
 	otherWillDrain := d.mu.draining || restart
-	drain = queued && canDrain && !otherWillDrain
-	d.mu.draining = d.mu.draining || drain
+	drain = canDrain && !otherWillDrain
+	if drain {
+		d.mu.draining = true
+	}
 	d.mu.Unlock()
 
 	switch {
 	case restart:
 		go d.run()
-	case queued && !drain:
+	case !drain:
 		d.wakeUp()
 	}
 	return spare, drain
+}
+
+// wakeCallersLocked counts the events among items, and wakes the callers whose replies need not wait for an earlier
+// event. It returns the other items, which must be queued.
+func (d *delivery) wakeCallersLocked(items []deliveryItem) []deliveryItem {
+	kept := 0
+	for i := range items {
+		it := &items[i]
+		if it.isEvent() {
+			d.mu.events++
+		}
+		holdReplies := d.mu.events > 0 && !d.mu.slow && !d.mu.closed
+		if it.hasWaitingCaller() && (!holdReplies || it.r.inCallback) {
+			it.r.ready <- struct{}{}
+			continue
+		}
+		if kept < i {
+			items[kept] = *it
+		}
+		kept++
+	}
+	clear(items[kept:])
+	return items[:kept]
+}
+
+// enqueueLocked queues items, and returns an empty slice for reuse. An empty queue is swapped, which saves a copy.
+func (d *delivery) enqueueLocked(items []deliveryItem) (spare []deliveryItem) {
+	if len(d.mu.queue) == 0 {
+		spare = d.mu.queue
+		d.mu.queue = items
+		return spare
+	}
+	d.mu.queue = append(d.mu.queue, items...)
+	clear(items)
+	return items[:0]
 }
 
 // wakeUp wakes the goroutine.
@@ -135,7 +157,7 @@ func (d *delivery) checkSlow() {
 	switch {
 	case !d.mu.running:
 		d.mu.takenAtCheck = 0
-	case d.mu.takenCount != d.mu.takenAtCheck: // many callbacks, which together are as slow as one
+	case d.mu.takenCount != d.mu.takenAtCheck: // the queue moves: release only the replies queued before the last check
 		if d.mu.queuedAtCheck > d.mu.takenCount {
 			d.releaseLocked(int(d.mu.queuedAtCheck - d.mu.takenCount))
 		}
@@ -143,7 +165,7 @@ func (d *delivery) checkSlow() {
 		d.mu.queuedAtCheck = d.mu.takenCount + uint64(len(d.mu.queue)-d.mu.head)
 		d.mu.timer.Reset(replyDelayMax)
 		d.replaceBusyReader()
-	default:
+	default: // one callback has run since the last check: release all replies
 		d.mu.takenAtCheck = 0
 		d.mu.slow = true
 		d.releaseLocked(len(d.mu.queue) - d.mu.head)
@@ -162,7 +184,7 @@ func (d *delivery) replaceBusyReader() {
 func (d *delivery) releaseLocked(n int) {
 	kept := d.mu.queue[:d.mu.head]
 	for i, it := range d.mu.queue[d.mu.head:] {
-		if i >= n || it.isEvent() || it.r.callback != nil {
+		if i >= n || !it.hasWaitingCaller() {
 			kept = append(kept, it)
 			continue
 		}
@@ -205,16 +227,22 @@ func (d *delivery) next(eventDone bool) (it deliveryItem, found bool) {
 	d.mu.queue[d.mu.head] = deliveryItem{}
 	d.mu.head++
 	d.mu.takenCount++
-	if d.mu.takenAtCheck == 0 {
-		d.mu.takenAtCheck = d.mu.takenCount
-		d.mu.queuedAtCheck = 0
-		if d.mu.timer == nil {
-			d.mu.timer = time.AfterFunc(replyDelayMax, d.checkSlow)
-		} else {
-			d.mu.timer.Reset(replyDelayMax)
-		}
-	}
+	d.startSlowCheckLocked()
 	return it, true
+}
+
+// startSlowCheckLocked sets the timer of checkSlow, unless it is set already.
+func (d *delivery) startSlowCheckLocked() {
+	if d.mu.takenAtCheck != 0 {
+		return
+	}
+	d.mu.takenAtCheck = d.mu.takenCount
+	d.mu.queuedAtCheck = 0
+	if d.mu.timer == nil {
+		d.mu.timer = time.AfterFunc(replyDelayMax, d.checkSlow)
+	} else {
+		d.mu.timer.Reset(replyDelayMax)
+	}
 }
 
 // run is the delivery goroutine. It ends when close has been called and the queue is empty.
@@ -271,7 +299,7 @@ func (d *delivery) drain(id uint64) {
 		case !found:
 			returned = true
 			return
-		case it.r != nil && it.r.callback == nil:
+		case it.hasWaitingCaller():
 			it.r.ready <- struct{}{}
 		case it.r != nil:
 			it.r.decode(d.c.cfg.Chroot)
@@ -299,6 +327,7 @@ func (d *delivery) resumeAfterGoexit(it deliveryItem) {
 	d.wakeUp()
 }
 
+// call runs an event's callbacks. It removes each one first, so that resumeAfterGoexit repeats none.
 func (it *deliveryItem) call() {
 	for len(it.watchers) > 0 {
 		w := it.watchers[0]

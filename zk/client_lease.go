@@ -23,9 +23,9 @@ type clientLease struct {
 	enabled bool  // the server sends leases; the handshake sets enabled and origin
 	origin  int64 // when the client asked for leases: the zero of times on the wire
 
-	renewed  atomic.Int64
-	expired  atomic.Bool // the connection ends behind the response that is arriving
-	midFrame atomic.Bool // the reader has a part of a frame
+	renewed  atomic.Int64 // the latest renewal of the session that the server has confirmed
+	expired  atomic.Bool  // the connection must end once the response that is arriving is complete
+	midFrame atomic.Bool  // the reader has a part of a frame
 }
 
 // extendLease takes a lease from the body of a response, and reports whether the body is one.
@@ -66,10 +66,7 @@ func (cn *clientConn) startLeases(asked int64, body *jute.Reader) error {
 
 // awaitLease pings and reads the next lease. No other request may be in flight.
 func (cn *clientConn) awaitLease() error {
-	if _, err := cn.nc.Write(cn.appendPing(nil)); err != nil {
-		return err
-	}
-	response, err := cn.readFrame()
+	response, err := cn.roundTrip(cn.appendPing(nil))
 	if err != nil {
 		return err
 	}
@@ -98,7 +95,7 @@ func (cn *clientConn) endLease() (ended bool) {
 // checkLease returns errLeaseOver if the lease has expired, and the response that was arriving then is complete. The
 // reader calls it after parsing.
 func (cn *clientConn) checkLease() error {
-	midway := len(cn.unparsed) > 0 || cn.bytesToSkip > 0
+	midway := cn.midFrame()
 	cn.lease.midFrame.Store(midway)
 	if cn.lease.expired.Load() && (cn.gotReply || !midway) {
 		return errLeaseOver

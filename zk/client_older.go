@@ -50,11 +50,7 @@ func (cn *clientConn) detectFeatures() error {
 	q := (&jute.RequestHeader{Xid: cn.xid, Op: jute.OpCheckWatches}).Append(jute.BeginFrame(nil))
 	q = (&jute.PathTypeRequest{Path: jute.LeasePath, Type: int32(AnyWatches)}).Append(q)
 	asked := cn.age()
-	_, err := cn.nc.Write(jute.EndFrame(q, 0))
-	var response []byte
-	if err == nil {
-		response, err = cn.readFrame()
-	}
+	response, err := cn.roundTrip(jute.EndFrame(q, 0))
 	if level == featuresUnknown && nowait.HungUp(err) {
 		cn.keepSession()
 		c.probeHangUps++
@@ -79,7 +75,8 @@ func (cn *clientConn) detectFeatures() error {
 	}
 
 	c.features.Store(knowsCreate2)
-	if h.Err == jute.CodeSessionClosedSASL { // the server closes every connection this way: let the program's first request report it
+	if h.Err == jute.CodeSessionClosedSASL {
+		// The server demands a login. The next connection skips the probe, so that the program gets this error.
 		c.probeRefused = true
 		return fmt.Errorf("first request: %w", Error(h.Err))
 	}
@@ -96,19 +93,17 @@ func (cn *clientConn) keepSession() {
 // supportedOp returns the opcode under which the servers support op. It returns an error for one that they are known to
 // lack, because they would close the connection.
 func (c *Client) supportedOp(op jute.OpCode) (jute.OpCode, error) {
-	servers := c.features.Load()
-	lacks := false
-	switch {
-	case servers <= knowsCreate2:
-	case op == jute.OpCreate2:
+	level := c.features.Load()
+	if level <= knowsCreate2 {
+		return op, nil
+	}
+	if op == jute.OpCreate2 {
 		return jute.OpCreate, nil
-	case op == jute.OpCreateContainer || op == jute.OpCreateTTL:
-		lacks = true
-	default:
-		lacks = servers == knows34 && (isReadAfter34(op) || op == jute.OpReconfig)
 	}
 
-	if lacks {
+	newerCreate := op == jute.OpCreateContainer || op == jute.OpCreateTTL
+	tooNew := level == knows34 && (isReadAfter34(op) || op == jute.OpReconfig)
+	if newerCreate || tooNew {
 		return op, fmt.Errorf("%w: %w", ErrUnimplemented, errOlder)
 	}
 	return op, nil

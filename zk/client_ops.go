@@ -55,7 +55,7 @@ func (c *Client) Delete(ctx context.Context, path string, version int32) error {
 // Sync waits until the client's server has what was committed before the call: a read after it is not stale. path names
 // what the reads are about; it need not exist.
 func (c *Client) Sync(ctx context.Context, path string) error {
-	if !c.ownServers.Load() && quorumsync.Required(ctx) {
+	if !c.ownServers.Load() && quorumsync.Required(ctx) { // only our servers confirm a sync with a quorum
 		return ErrUnimplemented
 	}
 	_, err := c.Do(ctx, SyncOp(path))
@@ -73,43 +73,47 @@ func (c *Client) Do(ctx context.Context, op Op) (OpResult, error) {
 //
 // ctx bounds the operation; if it ends first, done gets its error. done may be nil.
 func (c *Client) Go(ctx context.Context, op Op, done func(OpResult)) {
-	r, err := c.newOpRequest(op)
-	if err != nil {
-		r = &request{name: op.name(), path: op.path}
-	}
-	r.callback = func(r *request) {
+	callback := func(r *request) {
 		if done != nil {
 			done(r.result())
 		}
 	}
-	c.goRequest(ctx, r, err)
+	r, err := c.newOpRequest(op)
+	if err != nil {
+		c.failAsync(&request{name: op.name(), path: op.path, callback: callback}, err)
+		return
+	}
+	r.callback = callback
+	c.goRequest(ctx, r)
 }
 
 // Multi executes create, set, delete and check operations atomically: all or none, with one zxid, and each sees the
 // effects of those before it. If one fails, Multi returns its error, and the results say which one it was; see
 // OpResult.
 func (c *Client) Multi(ctx context.Context, ops ...Op) ([]OpResult, error) {
-	return c.multi(ctx, ops, false)
+	return c.multi(ctx, jute.OpMulti, ops)
 }
 
 // GoMulti is to Multi as Go is to Do.
 func (c *Client) GoMulti(ctx context.Context, done func([]OpResult, error), ops ...Op) {
-	r, err := c.newMultiRequest(ops, false)
-	if err != nil {
-		r = &request{name: "multi"}
-	}
-	r.callback = func(r *request) {
+	callback := func(r *request) {
 		if done != nil {
 			done(r.results, r.finalErr())
 		}
 	}
-	c.goRequest(ctx, r, err)
+	r, err := c.newMultiRequest(jute.OpMulti, ops)
+	if err != nil {
+		c.failAsync(&request{name: "multi", callback: callback}, err)
+		return
+	}
+	r.callback = callback
+	c.goRequest(ctx, r)
 }
 
 // MultiRead executes get and children operations on one consistent state of the tree. Each has its own result; the
 // error is nil if the request as a whole succeeded. ZooKeeper has it since 3.6.
 func (c *Client) MultiRead(ctx context.Context, ops ...Op) ([]OpResult, error) {
-	return c.multi(ctx, ops, true)
+	return c.multi(ctx, jute.OpMultiRead, ops)
 }
 
 // ACL reads a znode's ACL. Without PermAdmin the digests are masked. Errors: ErrNoNode, ErrNoAuth.
@@ -228,7 +232,8 @@ func (c *Client) ensure(ctx context.Context, full, path string, acl []ACL) error
 		}
 		err = c.createAt(ctx, full, path, acl)
 	}
-	if (errors.Is(err, ErrNoAuth) || errors.Is(err, ErrQuotaExceeded)) && c.existsAt(ctx, full, path) == nil {
+	refused := errors.Is(err, ErrNoAuth) || errors.Is(err, ErrQuotaExceeded)
+	if refused && c.existsAt(ctx, full, path) == nil {
 		return nil // the server checks permissions and space before existence
 	}
 	return ignore(err, ErrNodeExists)

@@ -3,64 +3,94 @@ package zk
 import (
 	"cmp"
 	"encoding/binary"
-	"errors"
 	"fmt"
 
 	"github.com/vivarium-go/vivarium/internal/base/workers"
-	"github.com/vivarium-go/vivarium/zk/internal/jute"
 )
 
-// One reader at a time parses a connection's frames, matches replies to the sent requests, and passes events to their
-// watches. The reader may also run the program's callbacks. If a callback is slow or makes a request, a new reader
-// takes over. clientConn.readerTurn numbers the readers in steps of two, and its lowest bit is set while the current
-// reader runs callbacks.
+// This file reads a connection's bytes and splits them into frames. client_reply.go handles each frame.
+//
+// One goroutine at a time is the connection's reader. On a socket the reader blocks until bytes arrive. An in-memory
+// connection (callbackReader) needs no goroutine while it is idle: its reader returns when there is nothing to read,
+// and the connection calls read again, on a pooled worker goroutine, when bytes arrive.
+//
+// The reader also runs the program's callbacks, which saves waking another goroutine. But nobody reads meanwhile, so a
+// callback that waits for a reply would deadlock, and a slow one would stall all calls. In both cases replaceReader
+// starts a new reader. Each reader has a number, its turn, and clientConn.readerTurn holds the current one. A reader
+// that returns from the callbacks and finds another turn there has been replaced, and exits.
 
-// read is the reader loop. It runs on a goroutine that blocks for bytes or, in memory, on the worker that the
-// connection calls when bytes arrive. See deliver for how another goroutine takes over.
-func (cn *clientConn) read(turn uint64, h *workers.Worker) {
+const (
+	turnInCallbacks = 1 // this bit of readerTurn is set while the reader runs callbacks, and may be replaced
+	turnStep        = 2 // from one reader's turn to the next, which leaves that bit free
+
+	lengthBytes = 4 // the length prefix of a frame
+)
+
+// read is the reader loop. worker stands for the calling goroutine. All readers of a connection count as one in
+// cn.goroutines, so only the reader that sees the connection fail calls Done.
+func (cn *clientConn) read(turn uint64, worker *workers.Worker) {
 	for {
-		buf := cn.buf
-		if buf == nil {
-			if h.Buffer == nil {
-				h.Buffer = make([]byte, readBytesMin)
-			}
-			buf = h.Buffer
-		}
+		buf := cn.readBuffer(worker)
 		n, err := cn.receive(buf[len(cn.unparsed):])
-		if n == 0 && err == nil && cn.callbackReader != nil {
-			return // another goroutine may be reading by now
+		wouldBlock := n == 0 && err == nil && cn.callbackReader != nil
+		if wouldBlock {
+			return // the connection calls read again, and may have done so already
 		}
 		if err != nil {
 			err = fmt.Errorf("read: %w", err)
 		}
+
 		if n > 0 {
-			cn.unparsed = buf[:len(cn.unparsed)+n]
-			if cn.buf != nil || len(cn.unparsed) == len(buf) {
-				h.MayBlock() // a large reply, or many: do not delay other connections
-			}
-			if len(cn.unparsed) == len(buf) {
-				cn.bufBytes = min(2*cn.bufBytes, readBytesMax)
-			}
-			cn.gotReply = false
-			err = cmp.Or(cn.parse(), err, cn.checkLease())
-			if cn.gotReply || len(cn.unparsed) > 0 || cn.bytesToSkip > 0 {
+			cn.extendUnparsed(buf, n, worker)
+			parseErr := cn.parse()
+			leaseErr := cn.checkLease()
+			err = cmp.Or(parseErr, err, leaseErr)
+			if cn.gotReply || cn.midFrame() {
 				cn.lastRead.Store(cn.age()) // complete events alone do not prove that the server hears the client
 			}
 			cn.compact()
 		}
-		if n > 0 && !cn.deliver(turn, h, err) {
-			return
-		}
 		if err != nil {
+			cn.c.delivery.add(cn.items) // the frames before the failure are valid
 			cn.fail(err)
 			cn.goroutines.Done()
+			return
+		}
+
+		if replaced := cn.deliver(turn, worker); replaced {
 			return
 		}
 	}
 }
 
-// receive reads into p. On a connection driven by callbacks it returns 0, nil instead of blocking, and the connection
-// calls resume later.
+// readBuffer returns the buffer to read into, which begins with the unparsed bytes. An in-memory connection without
+// unparsed bytes has no buffer, and borrows the worker's.
+func (cn *clientConn) readBuffer(worker *workers.Worker) []byte {
+	if cn.buf != nil {
+		return cn.buf
+	}
+	if worker.Buffer == nil {
+		worker.Buffer = make([]byte, readBytesMin)
+	}
+	return worker.Buffer
+}
+
+// extendUnparsed adds the n bytes that were just read into buf. If they fill buf, the next buffer will be larger.
+func (cn *clientConn) extendUnparsed(buf []byte, n int, worker *workers.Worker) {
+	cn.unparsed = buf[:len(cn.unparsed)+n]
+	filled := len(cn.unparsed) == len(buf)
+	if filled {
+		cn.bufBytes = min(2*cn.bufBytes, readBytesMax)
+	}
+	if filled || cn.buf != nil {
+		worker.MayBlock() // much is arriving, so the pool should give its other connections to another worker
+	}
+}
+
+// midFrame reports, after parse, whether only a part of the last frame has arrived.
+func (cn *clientConn) midFrame() bool { return len(cn.unparsed) > 0 || cn.bytesToSkip > 0 }
+
+// receive reads into p. On an in-memory connection it returns 0, nil instead of blocking.
 func (cn *clientConn) receive(p []byte) (int, error) {
 	if cn.callbackReader != nil {
 		return cn.callbackReader.ReadOr(p, cn.resume)
@@ -69,7 +99,7 @@ func (cn *clientConn) receive(p []byte) (int, error) {
 }
 
 // compact moves the unparsed bytes to the front of the connection's own buffer, and sizes the buffer for the rest of
-// the frame. A connection driven by callbacks keeps no buffer when it is empty.
+// the frame. An in-memory connection keeps no buffer when no bytes are unparsed.
 func (cn *clientConn) compact() {
 	if cn.callbackReader != nil && len(cn.unparsed) == 0 {
 		cn.unparsed = nil
@@ -77,237 +107,81 @@ func (cn *clientConn) compact() {
 		return
 	}
 	want := cn.bufBytes
-	if len(cn.unparsed) >= 4 {
-		frame := 4 + int(binary.BigEndian.Uint32(cn.unparsed))
-		want = max(want, min(frame, 8*len(cn.unparsed))) // memory grows only with the bytes received
+	if len(cn.unparsed) >= lengthBytes {
+		frameBytes := lengthBytes + int(binary.BigEndian.Uint32(cn.unparsed))
+		want = max(want, min(frameBytes, 8*len(cn.unparsed))) // a false length must not cause a huge allocation
 	}
-	buf := cn.buf
-	if want > len(buf) || want < len(buf)/4 {
+	if want > len(cn.buf) || want < len(cn.buf)/4 {
 		cn.buf = make([]byte, want)
 	}
 	cn.unparsed = cn.buf[:copy(cn.buf, cn.unparsed)]
 }
 
-// deliver passes on the items that were read. The reader runs the callbacks itself if no other goroutine is running
-// any, which saves a wake-up for each. If a callback is slow or needs the connection, another goroutine takes over
-// reading, and deliver returns false to end this one.
-func (cn *clientConn) deliver(turn uint64, h *workers.Worker, err error) bool {
+// deliver passes on the parsed replies and events, and runs their callbacks unless another goroutine is running
+// callbacks already. It reports whether a new reader has replaced the caller meanwhile.
+func (cn *clientConn) deliver(turn uint64, worker *workers.Worker) (replaced bool) {
+	const canDrain = true
 	d := &cn.c.delivery
-	var drain bool
-	if cn.items, drain = d.put(cn.items, err == nil); !drain {
-		return true
+	spare, mustDrain := d.put(cn.items, canDrain)
+	cn.items = spare
+	if !mustDrain {
+		return false
 	}
-	cn.readerTurn.Store(turn | 1)
+
+	cn.readerTurn.Store(turn | turnInCallbacks)
 	d.reader.Store(cn)
-	h.MayBlock()
-	d.drain(h.Goroutine)
-	return cn.readerTurn.CompareAndSwap(turn|1, turn)
+	worker.MayBlock()
+	d.drain(worker.Goroutine)
+	return !cn.readerTurn.CompareAndSwap(turn|turnInCallbacks, turn)
 }
 
 // replaceReader starts a new reader goroutine if the current one is running callbacks.
 func (cn *clientConn) replaceReader() {
-	turn := cn.readerTurn.Load()
-	if turn&1 == 1 && cn.readerTurn.CompareAndSwap(turn, turn+1) {
-		go func() { cn.read(turn+1, workers.Self()) }()
+	current := cn.readerTurn.Load()
+	if current&turnInCallbacks == 0 {
+		return
+	}
+	next := (current &^ turnInCallbacks) + turnStep
+	if cn.readerTurn.CompareAndSwap(current, next) {
+		go func() { cn.read(next, workers.Self()) }()
 	}
 }
 
-// parse consumes all complete frames of cn.unparsed, and appends the resulting items to cn.items.
+// parse consumes all complete frames of cn.unparsed, and appends their replies and events to cn.items.
 func (cn *clientConn) parse() error {
-	c := cn.c
-	var err error
-	c.mu.Lock()
-	c.mu.lastReadReplies = 0
-	for err == nil {
-		if cn.bytesToSkip > 0 {
-			n := min(cn.bytesToSkip, len(cn.unparsed))
-			cn.unparsed = cn.unparsed[n:]
-			cn.bytesToSkip -= n
+	cn.c.mu.Lock()
+	defer cn.c.mu.Unlock()
+	cn.c.mu.lastReadReplies = 0
+	cn.gotReply = false
+	for {
+		if found, err := cn.parseFrameLocked(); !found || err != nil {
+			return err
 		}
-		if len(cn.unparsed) < 4 {
-			break
-		}
-		n := int(int32(binary.BigEndian.Uint32(cn.unparsed)))
-		if n < replyHeaderBytes {
-			err = fmt.Errorf("malformed frame: a reply of %d bytes", n)
-			break
-		}
-		if len(cn.unparsed) < 4+replyHeaderBytes {
-			break
-		}
-		if n > cn.replyBytesMax {
-			err = cn.oversizeLocked(cn.unparsed[4:4+replyHeaderBytes], n)
-			cn.unparsed = cn.unparsed[4+replyHeaderBytes:]
-			cn.bytesToSkip = n - replyHeaderBytes
-			continue
-		}
-		if len(cn.unparsed) < 4+n {
-			break
-		}
-		err = cn.frameLocked(cn.unparsed[4 : 4+n])
-		cn.unparsed = cn.unparsed[4+n:]
 	}
-	c.mu.Unlock()
-	return err
 }
 
-// frameLocked handles one frame from the server.
-func (cn *clientConn) frameLocked(frame []byte) error {
-	c := cn.c
-	d := jute.NewReader(frame)
-	var h jute.ReplyHeader
-	h.Decode(&d)
-	if h.Zxid > c.lastZxid.Load() {
-		c.lastZxid.Store(h.Zxid)
-	}
-	if h.Xid == jute.XidNotification { // more events of the same transaction may follow
-		return cn.eventLocked(h.Zxid, &d)
-	}
-	cn.gotReply = true
-	return cn.replyLocked(h, &d)
-}
-
-// replyLocked handles one reply, whose body d reads.
-func (cn *clientConn) replyLocked(h jute.ReplyHeader, d *jute.Reader) error {
-	c := cn.c
-	if h.Xid == jute.XidSetWatches { // there may be more watches to arm
-		if h.Err != jute.CodeOK {
-			return fmt.Errorf("watches were not armed again: %w", Error(h.Err))
-		}
-		return nil
-	}
-	if h.Xid == jute.XidPing && cn.lease.enabled && cn.extendLease(d) {
-		return nil // a lease may overtake setWatches, so its zxid says nothing of events
-	}
-	c.mu.answeredZxid = max(c.mu.answeredZxid, h.Zxid)
-	switch h.Xid {
-	case jute.XidPing:
-		return nil
-	case jute.XidAuth:
-		return cn.authLocked(h)
+// parseFrameLocked consumes the next frame, or returns false if more bytes must arrive first. Of a reply above
+// ReplyBytesMax it needs only the header; later calls discard the body as it arrives.
+func (cn *clientConn) parseFrameLocked() (found bool, _ error) {
+	skipped := min(cn.bytesToSkip, len(cn.unparsed))
+	cn.unparsed = cn.unparsed[skipped:]
+	cn.bytesToSkip -= skipped
+	if len(cn.unparsed) < lengthBytes {
+		return false, nil
 	}
 
-	r, err := cn.popAnsweredLocked(h)
-	if err != nil {
-		return err
-	}
-	r.err = nil
-	if h.Err != jute.CodeOK {
-		r.err = responseError(h.Err, *d)
-	}
-	if r.abandoned && r.typ != jute.OpRemoveWatches { // a removal of watches takes effect even if nobody waits
-		return nil
-	}
-
-	r.buf = append(r.buf[:0], d.Rest()...)
-	cn.updateWatchesLocked(r)
-	cn.items = appendFinished(cn.items, r)
-	if r.typ == jute.OpCloseSession {
-		return ErrClosed
-	}
-	return nil
-}
-
-// responseError returns the error of a response. The body names a limit if our server found a result too large.
-func responseError(code jute.Code, body jute.Reader) error {
-	if code != jute.CodeBadArguments || body.Len() == 0 {
-		return Error(code)
-	}
-	var limit jute.TooLarge
-	limit.Decode(&body)
-	if body.Err() != nil {
-		return Error(code)
-	}
-	return fmt.Errorf("%w: reply %w: the server's %s is %d", Error(code), ErrTooLarge, limit.Limit, limit.Bytes)
-}
-
-// popAnsweredLocked removes and returns the request that a reply answers, which must be the oldest.
-func (cn *clientConn) popAnsweredLocked(h jute.ReplyHeader) (*request, error) {
-	r := cn.c.mu.sent.head
-	if r == nil || r.xid != h.Xid {
-		return nil, fmt.Errorf("malformed frame: a reply to request %d, which is not the oldest", h.Xid)
-	}
-	cn.c.mu.sent.pop()
-	cn.c.mu.lastReadReplies++
-	cn.c.answeredLocked(r)
-	r.zxid = h.Zxid
-	return r, nil
-}
-
-// oversizeLocked fails the request whose reply is too large.
-func (cn *clientConn) oversizeLocked(header []byte, n int) error {
-	d := jute.NewReader(header)
-	var h jute.ReplyHeader
-	h.Decode(&d)
-	r, err := cn.popAnsweredLocked(h)
-	if err != nil {
-		return err
-	}
-	r.err = fmt.Errorf("reply %w: %d bytes, ReplyBytesMax is %d", ErrTooLarge, n, cn.c.cfg.ReplyBytesMax)
-	r.outcomeUnknown = !r.resendable
-	cn.items = appendFinished(cn.items, r)
-	return nil
-}
-
-// eventLocked passes an event to its watches.
-func (cn *clientConn) eventLocked(zxid int64, d *jute.Reader) error {
-	var e jute.WatcherEvent
-	e.Decode(d)
-	if err := d.Err(); err != nil {
-		return fmt.Errorf("event: %w", err)
-	}
-	ws := cn.c.mu.watches.fire(EventType(e.Type), e.Path)
-	if len(ws) == 0 {
-		return nil // the watches have fired already or were abandoned
-	}
-	cn.items = append(cn.items, deliveryItem{})
-	it := &cn.items[len(cn.items)-1]
-	it.ev = Event{Type: EventType(e.Type), State: cn.c.State(), Path: clientPath(cn.chroot, e.Path), Zxid: max(zxid, 0)}
-	it.watchers = ws
-	return nil
-}
-
-// updateWatchesLocked arms or removes the request's watch in the client's table, if the reply shows that the server
-// did.
-func (cn *clientConn) updateWatchesLocked(r *request) {
-	t := &cn.c.mu.watches
+	size := int(int32(binary.BigEndian.Uint32(cn.unparsed)))
+	rest := cn.unparsed[lengthBytes:]
 	switch {
-	case r.watcher != nil && r.err == nil:
-		t.add(r.watchKind, r.watchPath, r.watcher)
-	case r.watcher != nil && r.typ == jute.OpExists && r.err == error(ErrNoNode): //nolint:errorlint // set by frameLocked
-		t.add(watchExist, r.watchPath, r.watcher)
-	case r.typ == jute.OpRemoveWatches && r.err == nil:
-		if ws := t.remove(r.removeKind, r.watchPath); len(ws) > 0 {
-			ev := Event{Type: EventWatchRemoved, State: cn.c.State(), Path: r.path}
-			cn.items = append(cn.items, deliveryItem{ev: ev, watchers: ws})
-		}
+	case size < replyHeaderBytes:
+		return false, fmt.Errorf("malformed frame: a reply of %d bytes", size)
+	case size > cn.replyBytesMax && len(rest) >= replyHeaderBytes:
+		cn.unparsed = rest[replyHeaderBytes:]
+		cn.bytesToSkip = size - replyHeaderBytes
+		return true, cn.handleOversizeLocked(rest[:replyHeaderBytes], size)
+	case len(rest) < size:
+		return false, nil
 	}
-}
-
-// authLocked handles the reply to an AddAuth.
-func (cn *clientConn) authLocked(h jute.ReplyHeader) error {
-	c := cn.c
-	r := cn.authSent.pop()
-	if r == nil {
-		return errors.New("malformed frame: a reply to no auth")
-	}
-
-	c.answeredLocked(r)
-	r.zxid = h.Zxid
-	r.buf = r.buf[:0]
-	if h.Err != jute.CodeOK {
-		r.err = Error(h.Err)
-		cn.items = appendFinished(cn.items, r)
-		return fmt.Errorf("scheme %q: %w", r.auth.Scheme, ErrAuthFailed)
-	}
-
-	auths := make([]Auth, 0, len(c.mu.auths)+1)
-	for _, a := range c.mu.auths {
-		if a.Scheme != r.auth.Scheme || string(a.Data) != string(r.auth.Data) {
-			auths = append(auths, a)
-		}
-	}
-	c.mu.auths = append(auths, *r.auth)
-	cn.items = appendFinished(cn.items, r)
-	return nil
+	cn.unparsed = rest[size:]
+	return true, cn.handleFrameLocked(rest[:size])
 }

@@ -72,17 +72,17 @@ func (c *Client) Reconfig(ctx context.Context, change Reconfiguration) (Membersh
 	return c.membership(ctx, r)
 }
 
-// membership executes a request whose answer is a configuration.
+// membership executes a request whose response is a configuration.
 func (c *Client) membership(ctx context.Context, r *request) (Membership, Stat, error) {
 	r, err := c.finishFrame(r)
-	if err == nil {
-		err = c.do(ctx, r)
-	}
 	if err != nil {
 		return Membership{}, Stat{}, err
 	}
+	if err := c.do(ctx, r); err != nil {
+		return Membership{}, Stat{}, err
+	}
 
-	if len(r.res.Data) == 0 { // of a server that is no ensemble
+	if len(r.res.Data) == 0 { // a standalone server
 		return Membership{}, r.res.Stat, nil
 	}
 	m, err := ParseMembership(string(r.res.Data))

@@ -4,7 +4,6 @@ import (
 	"bytes"
 	"cmp"
 	"context"
-	"errors"
 	"fmt"
 	"slices"
 
@@ -33,10 +32,10 @@ type request struct {
 	buf []byte
 
 	phase      uint8
-	connsLost  uint8 // connections that broke when it was the oldest on them
+	connsLost  uint8 // connections that broke while this was their oldest outstanding read
 	resendable bool  // changes no znode, so it may be resent after a lost response
 	abandoned  bool  // guarded by Client.mu: nobody waits for it
-	inCallback bool  // submitted by a callback that waits for it: exempt from the limit
+	inCallback bool  // a callback waits for the reply, so neither OutstandingMax nor earlier events delay it
 
 	watcher    *watcher // to arm, if the reply says so
 	watchKind  watchKind
@@ -55,7 +54,9 @@ type request struct {
 	outcomeUnknown bool  // the server may have executed it despite err
 	zxid           int64
 
-	ops     []Op // of a multi
+	ops []Op // of a multi
+
+	// decode fills those of these results that the request's type has.
 	res     OpResult
 	results []OpResult
 	acl     []ACL
@@ -83,7 +84,8 @@ func (l *requestList) pop() *request {
 	if r == nil {
 		return nil
 	}
-	if l.head = r.next; l.head == nil {
+	l.head = r.next
+	if l.head == nil {
 		l.tail = nil
 	}
 	r.next = nil
@@ -130,11 +132,11 @@ func (r *request) finalErr() error {
 
 // result returns the outcome that Do and Go report.
 func (r *request) result() OpResult {
+	if err := r.finalErr(); err != nil {
+		return OpResult{Path: r.path, Zxid: r.zxid, Err: err}
+	}
 	res := r.res
 	res.Zxid = r.zxid
-	if res.Err = r.finalErr(); res.Err != nil {
-		return OpResult{Path: r.path, Zxid: r.zxid, Err: res.Err}
-	}
 	return res
 }
 
@@ -145,8 +147,8 @@ var opNames = [...]string{
 
 func (o Op) name() string { return opNames[o.kind] }
 
-// code is the operation's type on the wire, alone or in a multi.
-func (o Op) code(multi bool) jute.OpCode {
+// code returns the operation's type on the wire.
+func (o Op) code() jute.OpCode {
 	switch o.kind {
 	case opCreate:
 		switch {
@@ -169,14 +171,19 @@ func (o Op) code(multi bool) jute.OpCode {
 	case opExists:
 		return jute.OpExists
 	case opChildren:
-		if multi {
-			return jute.OpGetChildren
-		}
 		return jute.OpGetChildren2
 	case opSync:
 		return jute.OpSync
 	}
 	return jute.OpError
+}
+
+// codeInMulti is code for an operation inside a multi, which does not accept getChildren2.
+func (o Op) codeInMulti() jute.OpCode {
+	if o.kind == opChildren {
+		return jute.OpGetChildren
+	}
+	return o.code()
 }
 
 // badOp returns the error for a request that the client rejects without sending it.
@@ -201,7 +208,7 @@ func (c *Client) checkOp(o Op, name string) error {
 	case o.kind == opCreate && (unknownMode || strayTTL):
 		return badOp(name, o.path, fmt.Sprintf("create mode %d", int64(o.mode)))
 	case o.kind == opCreate && o.mode.Sequential():
-		return c.checkPath(name, o.path+"1") // the name may be all digits
+		return c.checkPath(name, o.path+"1") // the server appends digits, so the path may end with a slash
 	}
 	return c.checkPath(name, o.path)
 }
@@ -233,7 +240,7 @@ func (c *Client) newOpRequest(o Op) (*request, error) {
 	if o.kind == opCheck {
 		return nil, badOp(o.name(), o.path, "a check works in Multi only")
 	}
-	typ, _ := c.supportedOp(o.code(false)) // submit rejects a type that the server lacks
+	typ, _ := c.supportedOp(o.code()) // submit rejects a type that the server lacks
 	r := c.newRequest(o.name(), o.path, typ)
 	r.resendable = o.kind >= opGet // the kinds from opGet on change no znode
 	if typ == jute.OpCreate {
@@ -252,7 +259,8 @@ func (c *Client) newReadRequest(o Op, opts []ReadOption) (*request, error) {
 		if opt.w == nil {
 			continue
 		}
-		r.watcher, r.watchPath = opt.w, serverPath(c.cfg.Chroot, o.path)
+		r.watcher = opt.w
+		r.watchPath = serverPath(c.cfg.Chroot, o.path)
 		r.watchKind = watchData
 		if o.kind == opChildren {
 			r.watchKind = watchChild
@@ -305,40 +313,39 @@ func appendACL(b []byte, acl []ACL) []byte {
 	return b
 }
 
-func (c *Client) newMultiRequest(ops []Op, read bool) (*request, error) {
-	name, typ := "multi", jute.OpMulti
+// newMultiRequest returns a request of the type jute.OpMulti or jute.OpMultiRead.
+func (c *Client) newMultiRequest(typ jute.OpCode, ops []Op) (*request, error) {
+	read := typ == jute.OpMultiRead
+	name := "multi"
 	if read {
-		name, typ = "multi read", jute.OpMultiRead
+		name = "multi read"
 	}
 	for _, o := range ops {
 		if err := c.checkOp(o, name+" "+o.name()); err != nil {
 			return nil, err
 		}
-		switch o.kind {
-		case opGet, opChildren:
-			if read {
-				continue
-			}
-		case opCreate, opSet, opDelete, opCheck:
-			if !read {
-				continue
-			}
+		allowed := o.kind == opCreate || o.kind == opSet || o.kind == opDelete || o.kind == opCheck
+		if read {
+			allowed = o.kind == opGet || o.kind == opChildren
 		}
-		return nil, badOp(name, o.path, "a "+o.name()+" does not go into it")
+		if !allowed {
+			return nil, badOp(name, o.path, "a "+o.name()+" does not go into it")
+		}
 	}
 
 	r := c.newRequest(name, "", typ)
 	r.resendable = read
 	r.ops = slices.Clone(ops)
 	for i := range r.ops {
-		code, err := c.supportedOp(r.ops[i].code(true))
+		code, err := c.supportedOp(r.ops[i].codeInMulti())
 		if err != nil {
 			return nil, &OpError{Op: name + " " + ops[i].name(), Path: ops[i].path, Err: err}
 		}
 		b := jute.AppendInt32(r.buf, int32(code))
 		b = jute.AppendInt32(append(b, 0), -1) // the rest of the operation's header: not the last, and no error code
 		r.buf = c.appendOp(b, r.ops[i])
-		r.ops[i].data, r.ops[i].acl = nil, nil // do not retain the caller's memory
+		r.ops[i].data = nil // do not retain the caller's memory
+		r.ops[i].acl = nil
 	}
 	r.buf = jute.AppendMultiEnd(r.buf)
 	return c.finishFrame(r)
@@ -384,7 +391,9 @@ func (c *Client) newAddWatchRequest(path string, mode AddWatchMode, w *watcher) 
 	}
 	r := c.newRequest("add watch", path, jute.OpAddWatch)
 	r.resendable = true
-	r.watcher, r.watchPath, r.watchKind = w, serverPath(c.cfg.Chroot, path), watchPersistent
+	r.watcher = w
+	r.watchPath = serverPath(c.cfg.Chroot, path)
+	r.watchKind = watchPersistent
 	if mode == WatchRecursive {
 		r.watchKind = watchRecursive
 	}
@@ -448,112 +457,4 @@ func (c *Client) existsAt(ctx context.Context, full, path string) error {
 		return err
 	}
 	return c.do(ctx, r)
-}
-
-// decode reads the reply's body, which is r.buf, into the result. What the result keeps is copied.
-func (r *request) decode(chroot string) {
-	if r.err != nil {
-		return
-	}
-	d := jute.NewReader(r.buf)
-	r.res.Path = r.path
-	switch r.typ {
-	case jute.OpCreate:
-		var p jute.CreateResponse
-		p.Decode(&d)
-		r.res.Path = clientPath(chroot, p.Path)
-		r.res.Stat.Czxid = r.zxid
-		r.res.Stat.Mzxid = r.zxid
-		r.res.Stat.Pzxid = r.zxid
-	case jute.OpCreate2, jute.OpCreateContainer, jute.OpCreateTTL:
-		var p jute.Create2Response
-		p.Decode(&d)
-		r.res.Path = clientPath(chroot, p.Path)
-		r.res.Stat = Stat(p.Stat)
-	case jute.OpSetData, jute.OpExists, jute.OpSetACL:
-		var p jute.Stat
-		p.Decode(&d)
-		r.res.Stat = Stat(p)
-	case jute.OpGetData, jute.OpReconfig:
-		var p jute.DataResponse
-		p.Decode(&d)
-		r.res.Data = bytes.Clone(p.Data)
-		r.res.Stat = Stat(p.Stat)
-	case jute.OpGetChildren2:
-		var p jute.Children2Response
-		p.Decode(&d)
-		r.res.Children = p.Children
-		r.res.Stat = Stat(p.Stat)
-		slices.Sort(r.res.Children)
-	case jute.OpGetACL:
-		var p jute.ACLResponse
-		p.Decode(&d)
-		r.res.Stat = Stat(p.Stat)
-		for _, a := range p.ACL {
-			r.acl = append(r.acl, ACL{Perm(a.Perms), ID(a.ID)})
-		}
-	case jute.OpWhoAmI:
-		var p jute.WhoAmIResponse
-		p.Decode(&d)
-		for _, id := range p.Clients {
-			r.ids = append(r.ids, ID(id))
-		}
-	case jute.OpGetEphemerals:
-		var p jute.StringsResponse
-		p.Decode(&d)
-		for i, path := range p.Strings {
-			p.Strings[i] = clientPath(chroot, path)
-		}
-		r.res.Children = p.Strings
-		slices.Sort(r.res.Children)
-	case jute.OpGetAllChildrenNumber:
-		r.count = int(d.Int32())
-	case jute.OpMulti, jute.OpMultiRead:
-		r.decodeMulti(&d, chroot)
-	}
-	if err := d.Err(); err != nil {
-		r.err = fmt.Errorf("reply of the server: %w", err)
-		r.outcomeUnknown = !r.resendable
-	}
-}
-
-// decodeMulti reads the results of a multi and, if one failed, which.
-func (r *request) decodeMulti(d *jute.Reader, chroot string) {
-	var p jute.MultiResponse
-	p.Decode(d)
-	if d.Err() == nil && len(p.Results) != len(r.ops) {
-		d.Fail(fmt.Sprintf("%d results for %d operations", len(p.Results), len(r.ops)))
-	}
-	if d.Err() != nil {
-		return
-	}
-
-	r.results = make([]OpResult, len(p.Results))
-	failed := false
-	for i := range p.Results {
-		from, to := &p.Results[i], &r.results[i]
-		*to = OpResult{Path: r.ops[i].path, Stat: Stat(from.Stat), Data: bytes.Clone(from.Data), Children: from.Children}
-		slices.Sort(to.Children)
-		if from.Path != "" {
-			to.Path = clientPath(chroot, from.Path)
-		}
-		if from.Type != jute.OpError {
-			continue
-		}
-		to.Err = Error(from.Err)
-		if r.typ == jute.OpMultiRead {
-			to.Err = &OpError{Op: "multi read " + r.ops[i].name(), Path: to.Path, Err: to.Err}
-			continue
-		}
-		failed = true
-		if from.Err == 0 {
-			to.Err = ErrRuntimeInconsistency // executed, then undone
-		}
-		if r.err == nil && !errors.Is(to.Err, ErrRuntimeInconsistency) {
-			r.err = &OpError{Op: "multi " + r.ops[i].name(), Path: to.Path, Err: to.Err}
-		}
-	}
-	if failed && r.err == nil {
-		r.err = ErrRuntimeInconsistency
-	}
 }

@@ -50,11 +50,7 @@ func (cn *clientConn) login(l *SASLLogin) error {
 func (cn *clientConn) saslToken(token []byte) ([]byte, error) {
 	cn.xid++
 	out := (&jute.RequestHeader{Xid: cn.xid, Op: jute.OpSASL}).Append(jute.BeginFrame(nil))
-	if _, err := cn.nc.Write(jute.EndFrame((&jute.SASLToken{Token: token}).Append(out), 0)); err != nil {
-		return nil, err
-	}
-
-	body, err := cn.readFrame()
+	body, err := cn.roundTrip(jute.EndFrame((&jute.SASLToken{Token: token}).Append(out), 0))
 	if err != nil {
 		return nil, err
 	}

@@ -55,22 +55,16 @@ const (
 
 // newClient makes a client that has not been started.
 //
-// Goroutines of a client, by name, owner and end:
+// A client has these goroutines:
 //
-//	session   Connect; one; ends when the state is final or by Close, Abandon
-//	delivery  Connect; one; ends after the session goroutine, with its queue empty;
-//	          Go on a closed client starts it again to call done
-//	reader    session; one a connection; ends with the connection. When it runs
-//	          callbacks and they take long, or one waits for a response, another
-//	          is started in its place, and it ends with the queue of delivery empty.
-//	          In memory it ends as soon as there is nothing to read, and goroutines
-//	          of the network go on in its place, see nowait.Reader
-//	writer    session; one a connection; ends with the connection
-//	prober    session; one a read-only connection; ends with the connection
-//	redial    session; while a dial or a response is overdue, see package redial
+//   - The session goroutine (run) lives until the state is final.
+//   - The delivery goroutine runs callbacks. It ends after the session goroutine, once its queue is empty.
+//   - Each connection has a reader (client_read.go) and a writer.
+//   - A read-only connection also has a prober, which looks for a server with a quorum.
+//   - Package redial starts goroutines while a dial or a response is overdue.
 //
-// A connection ends by clientConn.fail, from whoever notices first; the session goroutine waits for its goroutines
-// before it dials again. Timers (delivery's release, contexts' AfterFunc) run for an instant.
+// The first goroutine to notice a broken connection calls clientConn.fail. The session goroutine waits for the
+// connection's goroutines before it dials again.
 func newClient(cfg ClientConfig) *Client {
 	log, stopLog := loglimit.Wrap(cfg.Logger)
 	c := &Client{
@@ -80,7 +74,8 @@ func newClient(cfg ClientConfig) *Client {
 		ended:   make(chan struct{}),
 		done:    make(chan struct{}),
 
-		closeCalled: make(chan struct{}, 1),
+		closeCalled:      make(chan struct{}, 1),
+		handshakeTimeout: handshakeWait,
 	}
 
 	c.delivery.init(c)
@@ -132,32 +127,38 @@ func (c *Client) waitConnected(ctx context.Context) error {
 	return fmt.Errorf("zk: connect to %v: %w", c.cfg.Servers, err)
 }
 
-// run is the session goroutine: it connects, has the connection served until it
-// breaks, and so on until the session has ended.
-func (c *Client) run(ctx context.Context) {
-	defer close(c.ended)
-	seed := c.cfg.Seed
+// newRand returns a generator with the given seed, or with a random one if seed is 0.
+func newRand(seed uint64) *rand.Rand {
 	if seed == 0 {
 		var b [8]byte
 		crand.Read(b[:])
 		seed = binary.LittleEndian.Uint64(b[:])
 	}
-	rng := rand.New(rand.NewPCG(seed, 0x7a6b))
+	return rand.New(rand.NewPCG(seed, 0x7a6b))
+}
+
+// run is the session goroutine. It tries the servers in turn, and uses each connection until it breaks. After a round
+// in which every server has failed, it backs off.
+func (c *Client) run(ctx context.Context) {
+	defer close(c.ended)
+	rng := newRand(c.cfg.Seed)
 	servers := slices.Clone(c.cfg.Servers)
 	rng.Shuffle(len(servers), func(i, j int) { servers[i], servers[j] = servers[j], servers[i] })
 
 	backoff := retry.Backoff{First: pauseMin, Max: pauseMax}
-	wait := handshakeWait
 	stopWarning := retry.WhileWaiting(c.warnOfOutage)
 	defer func() { stopWarning() }()
-	for next, failed, rounds := 0, 0, 0; ctx.Err() == nil; next++ {
+	failed := 0 // servers that have failed in this round
+	rounds := 0 // failed rounds in a row
+	for next := 0; ctx.Err() == nil; next++ {
 		if failed == len(servers) {
-			failed, rounds = 0, rounds+1
+			failed = 0
+			rounds++
 			pause := min(backoff.Delay(rounds), c.SessionTimeout()/6) // a leader that returns waits only one timeout
 			_ = retry.Sleep(ctx, retry.Jitter(pause, rng.Int64N))
 		}
 		server := servers[next%len(servers)]
-		cn, err := c.connect(ctx, server, &wait)
+		cn, err := c.connect(ctx, server)
 		if err != nil {
 			failed++
 			c.noteFailure(server, err)
@@ -222,29 +223,31 @@ func (c *Client) warnOfOutage(waited time.Duration) {
 	c.log.Warn("zk: waiting for a server to respond", "servers", c.cfg.Servers, "for", waited, "err", err, "cure", cure)
 }
 
-// connect dials a server and creates or resumes the session there. wait is the caller's current handshakeWait.
-func (c *Client) connect(ctx context.Context, server string, wait *time.Duration) (*clientConn, error) {
+// connect dials a server and creates or resumes the session there. It tries a new SASL password before the old one.
+func (c *Client) connect(ctx context.Context, server string) (*clientConn, error) {
 	accepted := c.cfg.SASL // the client's own copy, which only the session goroutine uses
 	if accepted == nil || c.cfg.SASLNewPassword == nil {
-		return c.connectAs(ctx, server, accepted, wait)
+		return c.connectAs(ctx, server, accepted)
 	}
 
 	newest := SASLLogin{User: accepted.User, Password: cmp.Or(c.cfg.SASLNewPassword(), accepted.Password)}
-	cn, err := c.connectAs(ctx, server, &newest, wait)
+	cn, err := c.connectAs(ctx, server, &newest)
 	if errors.Is(err, ErrAuthFailed) && newest != *accepted { // the server may not have the new password yet
-		return c.connectAs(ctx, server, accepted, wait)
+		return c.connectAs(ctx, server, accepted)
 	}
-	if err == nil {
-		*accepted = newest
+	if err != nil {
+		return nil, err
 	}
-	return cn, err
+	*accepted = newest
+	return cn, nil
 }
 
-// connectAs is connect with one SASL login, which may be nil.
-func (c *Client) connectAs(ctx context.Context, server string, login *SASLLogin, wait *time.Duration) (*clientConn, error) {
+// connectAs is connect with one SASL login, which may be nil. Each server gets an equal share of the session timeout,
+// so that the client can try all of them before the session expires.
+func (c *Client) connectAs(ctx context.Context, server string, login *SASLLogin) (*clientConn, error) {
 	timeout := max(c.SessionTimeout()/time.Duration(len(c.cfg.Servers)), 10*time.Millisecond)
 	if c.handshakeExpired && c.SessionID() == 0 {
-		// A new session needs a sync, which may outlast one server's share of a short timeout at every attempt.
+		// A new session needs an fsync, which may outlast one server's share of a short timeout at every attempt.
 		timeout = max(timeout, min(c.SessionTimeout(), handshakeWait))
 	}
 	timeout = memnet.GraceOf(c.cfg.Network).Extend(timeout)
@@ -255,27 +258,31 @@ func (c *Client) connectAs(ctx context.Context, server string, login *SASLLogin,
 		return nil, err
 	}
 
-	ctx, cancel = context.WithTimeout(ctx, *wait)
+	ctx, cancel = context.WithTimeout(ctx, c.handshakeTimeout)
 	defer cancel()
 	stop := context.AfterFunc(ctx, func() { plain.Close() })
-	var cn *clientConn
-	nc, err := c.secure(ctx, plain, server)
-	if err == nil {
-		cn = newClientConn(c, nc, server)
-		err = cn.handshake(login)
-	}
-
-	if !stop() {
+	cn, err := c.establish(ctx, plain, server, login)
+	if timedOut := !stop(); timedOut {
 		c.handshakeExpired = true
-		*wait = min(2**wait, max(timeout, handshakeWait))
+		c.handshakeTimeout = min(2*c.handshakeTimeout, max(timeout, handshakeWait))
 		err = cmp.Or(err, ctx.Err())
 	}
 	if err != nil {
 		plain.Close()
 		return nil, secret.Explain(c.cfg.TLS, err)
 	}
-	*wait = handshakeWait
+	c.handshakeTimeout = handshakeWait
 	return cn, nil
+}
+
+// establish performs the handshakes of TLS, if configured, and of ZooKeeper on a new connection.
+func (c *Client) establish(ctx context.Context, plain net.Conn, server string, login *SASLLogin) (*clientConn, error) {
+	nc, err := c.secure(ctx, plain, server)
+	if err != nil {
+		return nil, err
+	}
+	cn := newClientConn(c, nc, server)
+	return cn, cn.handshake(login)
 }
 
 // dial connects to a server, with TLS if that is wanted.
@@ -310,7 +317,7 @@ func (c *Client) serve(ctx context.Context, cn *clientConn) error {
 	go func() { cn.read(0, workers.Self()) }()
 	cn.goroutines.Go(func() {
 		err := cn.write()
-		c.goOffline()            // the reader may be in a callback
+		c.goOffline()
 		if !nowait.HungUp(err) { // after a hang-up responses may remain, and the reader ends the connection
 			cn.fail(err)
 		}
@@ -320,13 +327,14 @@ func (c *Client) serve(ctx context.Context, cn *clientConn) error {
 		cn.goroutines.Go(cn.seekWritableServer)
 	}
 	cn.keepAlive(ctx)
-	c.goOffline() // the reader may be in a callback
+	c.goOffline()
 	cn.goroutines.Wait()
 	c.detachConn(cn)
 	return cn.err
 }
 
-// goOffline cancels the context that WhileConnected returned.
+// goOffline cancels the context that WhileConnected returned. Lock holders must not wait for the change of state, which
+// is late if the reader is in a callback.
 func (c *Client) goOffline() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -371,6 +379,7 @@ func (c *Client) detachConn(cn *clientConn) {
 	c.mu.conn = nil
 	c.mu.writerIdle = false
 
+	ended := stateAfter(cn.err).Final()
 	var resend requestList
 	var items []deliveryItem
 	lostWrite := false // an earlier write has failed
@@ -381,7 +390,9 @@ func (c *Client) detachConn(cn *clientConn) {
 				blamed = true
 				r.connsLost++
 			}
-			c.mu.closeRequestLost = c.mu.closeRequestLost || (r.typ == jute.OpCloseSession && !stateAfter(cn.err).Final())
+			if r.typ == jute.OpCloseSession && !ended {
+				c.mu.closeRequestLost = true
+			}
 			unsupported := c.seemsUnsupported(r)
 			mayResend := r.resendable && !r.abandoned && r.connsLost < connsLostMax
 			if mayResend && !unsupported {
@@ -401,7 +412,6 @@ func (c *Client) detachConn(cn *clientConn) {
 		}
 	}
 
-	ended := stateAfter(cn.err).Final()
 	if lostWrite && !ended {
 		behind := c.mu.queue.remove(func(r *request) bool { return !r.resendable })
 		for r := behind.pop(); r != nil; r = behind.pop() {
@@ -443,8 +453,8 @@ func (c *Client) end(state State) {
 	})
 	c.mu.watches = watchTable{}
 
-	for _, space := range c.mu.slotWaiters {
-		close(space)
+	for _, waiter := range c.mu.slotWaiters {
+		close(waiter)
 	}
 	c.mu.slotWaiters = nil
 	if w := c.mu.unusedContext; w != nil {
@@ -470,11 +480,12 @@ func (c *Client) Close() error {
 	c.mu.Lock()
 	if c.mu.refuseErr != nil {
 		c.mu.Unlock()
-		return c.waitEnded()
+		c.waitEnded()
+		return nil
 	}
 
 	c.mu.refuseErr = ErrClosed
-	r.inCallback = true // exempt from the limit on outstanding requests
+	r.inCallback = true // the reply must not wait for callbacks
 	c.enqueue(r)
 	c.delivery.inCallback() // within a callback, another goroutine must read
 	var err error
@@ -505,23 +516,22 @@ func (c *Client) Abandon() {
 
 // waitEnded waits for the client's goroutines, but not for the callback that it
 // is called from, nor for one that does not return.
-func (c *Client) waitEnded() error {
+func (c *Client) waitEnded() {
 	callback := c.delivery.inCallback()
 	t := time.NewTimer(2 * closeWait)
 	defer t.Stop()
 	select {
 	case <-c.ended:
 	case <-t.C:
-		return nil
+		return
 	}
 
 	if callback {
-		return nil
+		return
 	}
 	t.Reset(closeWait)
 	select {
 	case <-c.delivery.done:
 	case <-t.C:
 	}
-	return nil
 }

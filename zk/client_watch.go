@@ -13,7 +13,7 @@ type watchKind uint8
 
 const (
 	watchData  watchKind = iota // get, and exists of a znode that exists
-	watchExist                  // exists of one that does not
+	watchExist                  // exists of a missing znode
 	watchChild
 	watchPersistent
 	watchRecursive
@@ -24,7 +24,7 @@ const (
 // watches it has, so the client finds the callbacks here.
 type watchTable [watchKinds]map[string][]*watcher
 
-// add arms w, once.
+// add arms w, unless it is armed already.
 func (t *watchTable) add(kind watchKind, path string, w *watcher) {
 	if slices.Contains(t[kind][path], w) {
 		return
@@ -157,7 +157,9 @@ func (t *watchTable) rearmFrames(seen int64) []byte {
 
 	for _, k := range [...]watchKind{watchData, watchExist, watchRecursive, watchChild, watchPersistent} {
 		if k == watchChild && len(t[watchRecursive]) > 0 && len(t[watchChild]) > 0 {
-			flush() // a server arms recursive ones last, see rearmPathFrames
+			// Within one request a server arms recursive watches last, which would silence the child watches on older
+			// servers (see rearmPathFrames). So the child watches go into a later request.
+			flush()
 		}
 		for _, path := range slices.Sorted(maps.Keys(t[k])) {
 			if size > 0 && size+len(path)+4 > rearmChunkBytes {
@@ -183,38 +185,33 @@ func (t *watchTable) rearmPathFrames(r *request, sent *requestList, seen int64) 
 		return nil
 	}
 
-	var toRearm watchTable // the watches to arm again, without their callbacks
-	kept := false
-	keep := func(k watchKind) bool {
-		there := len(t[k][r.watchPath]) > 0
-		if there {
-			toRearm[k] = map[string][]*watcher{r.watchPath: nil}
-		}
-		kept = kept || there
-		return there
+	kind, ok := r.changedWatchKind()
+	if !ok {
+		return nil
 	}
 
-	kind := r.watchKind
-	if r.watcher == nil { // of the requests that arm nothing, only the removal of data or child watches matters
-		switch {
-		case r.typ == jute.OpRemoveWatches && r.removeKind == ChildWatches:
-			kind = watchChild
-		case r.typ != jute.OpRemoveWatches || r.removeKind != DataWatches:
-			return nil
+	var toRearm watchTable // the watches to arm again, without their callbacks
+	needed := false
+	armed := func(k watchKind) bool { return len(t[k][r.watchPath]) > 0 }
+	rearm := func(k watchKind) {
+		if armed(k) {
+			toRearm[k] = map[string][]*watcher{r.watchPath: nil}
+			needed = true
 		}
 	}
 	switch kind {
 	case watchData, watchExist:
-		keep(watchPersistent)
-		if keep(watchRecursive) {
-			keep(watchChild)
+		rearm(watchPersistent)
+		if armed(watchRecursive) {
+			rearm(watchRecursive)
+			rearm(watchChild)
 		}
 	case watchChild:
-		keep(watchPersistent)
+		rearm(watchPersistent)
 	case watchRecursive:
-		keep(watchChild)
+		rearm(watchChild)
 	}
-	if !kept {
+	if !needed {
 		return nil
 	}
 
@@ -224,4 +221,17 @@ func (t *watchTable) rearmPathFrames(r *request, sent *requestList, seen int64) 
 		}
 	}
 	return toRearm.rearmFrames(seen)
+}
+
+// changedWatchKind returns the kind of watch that r arms, or the kind of one-shot watch that r removes.
+func (r *request) changedWatchKind() (_ watchKind, ok bool) {
+	switch {
+	case r.watcher != nil:
+		return r.watchKind, true
+	case r.typ == jute.OpRemoveWatches && r.removeKind == ChildWatches:
+		return watchChild, true
+	case r.typ == jute.OpRemoveWatches && r.removeKind == DataWatches:
+		return watchData, true
+	}
+	return 0, false
 }

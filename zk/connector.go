@@ -21,11 +21,11 @@ type Connector struct {
 	// open ends when no more sessions are handed out. Its cause is the error of Connect from then on.
 	open     context.Context
 	stopOpen context.CancelCauseFunc
-	// graceful ends when no holder of a session is waited for any more.
+	// graceful ends when the Connector stops waiting for the program to close its sessions.
 	graceful     context.Context
 	stopGraceful context.CancelFunc
 
-	mu       sync.Mutex     // orders each start of a goroutine in sessions before the end of open
+	mu       sync.Mutex     // held to end open and to add to sessions, so that no session is added during sessions.Wait
 	sessions sync.WaitGroup // one call of supervise for each session
 }
 
@@ -110,7 +110,7 @@ func (c *Connector) ensureChroot(ctx context.Context, session *Client) error {
 	if err := outer.EnsurePath(ctx, c.cfg.Chroot); err != nil {
 		return err
 	}
-	return session.Sync(ctx, "/") // its server may be another one
+	return session.Sync(ctx, "/") // the session's server may not have applied the create yet
 }
 
 // auxiliaryConfig returns the configuration of a client that the program does not see.
@@ -156,13 +156,16 @@ func (c *Connector) supervise(session *Client) {
 		return
 	}
 
+	// The abandoned client cannot close its session, so another client resumes the session and closes it.
 	ctx, cancel := context.WithTimeout(context.Background(), closeWait)
 	defer cancel()
 	cfg := c.auxiliaryConfig()
 	cfg.Session = new(session.Session())
-	if resumed, err := Connect(ctx, cfg); err == nil { // otherwise the session has ended, or will expire
-		_ = resumed.Close()
+	resumed, err := Connect(ctx, cfg)
+	if err != nil {
+		return // the session has ended, or will expire
 	}
+	_ = resumed.Close()
 }
 
 // Server returns the server that Open has started, for its health, metrics and backups, or nil for a zk:// address. If

@@ -85,12 +85,12 @@ func StartEnsemble(ctx context.Context, cfg EnsembleConfig) (*Ensemble, error) {
 		cfg.Network = NewMemoryNetwork()
 	}
 	cfg.Logger = loglimit.OrDefault(cfg.Logger)
-	switch nested := cfg.Server.DataDir; {
-	case nested == "" || nested == cfg.DataDir:
-	case cfg.DataDir == "":
+	nested := cfg.Server.DataDir
+	if nested != "" && cfg.DataDir == "" {
 		cfg.DataDir = nested
 		cfg.FS = cmp.Or(cfg.FS, cfg.Server.FS)
-	default:
+	}
+	if nested != "" && nested != cfg.DataDir {
 		cfg.Logger.Warn("Server.DataDir has no effect, since EnsembleConfig.DataDir is set", "directory", cfg.DataDir)
 	}
 	e, err := ensemble.Start(ctx, cfg.internal())

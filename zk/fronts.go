@@ -15,7 +15,7 @@ import (
 )
 
 // Server and Ensemble hold their implementations by the interfaces of this file, which name only plain data. That keeps
-// importers quick to compile: see mq/fronts.go.
+// importers quick to compile: see mq/fronts.go. The small interfaces only group the methods by topic.
 
 // lifecycle is what a server and an ensemble have in common.
 type lifecycle interface {
@@ -26,7 +26,7 @@ type lifecycle interface {
 	Close() error
 }
 
-// serverImpl is a serverAdapter.
+// serverImpl is what Server needs of package server. Only serverAdapter implements it.
 type serverImpl interface {
 	lifecycle
 	serverState
@@ -55,7 +55,7 @@ type serverAdapter struct{ *server.Server }
 func (s serverAdapter) adminHandler() http.Handler   { return s.Reports().AdminHandler() }
 func (s serverAdapter) metricsHandler() http.Handler { return s.Reports().MetricsHandler() }
 
-// ensembleImpl is an ensembleAdapter.
+// ensembleImpl is what Ensemble needs of package ensemble. Only ensembleAdapter implements it.
 type ensembleImpl interface {
 	lifecycle
 	ensembleParts

@@ -53,7 +53,8 @@ func (n *tcpNetwork) DialContext(ctx context.Context, network, address string) (
 		return nil, err
 	}
 	isV6 := func(addr string) bool { return strings.Contains(addr, ":") }
-	if six := slices.ContainsFunc(addrs, isV6); six && slices.ContainsFunc(addrs, func(a string) bool { return !isV6(a) }) {
+	isV4 := func(addr string) bool { return !isV6(addr) }
+	if slices.ContainsFunc(addrs, isV6) && slices.ContainsFunc(addrs, isV4) {
 		return n.Dialer.DialContext(ctx, network, address)
 	}
 	rand.Shuffle(len(addrs), func(i, j int) { addrs[i], addrs[j] = addrs[j], addrs[i] })

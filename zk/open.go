@@ -80,7 +80,7 @@ func openConnector(ctx context.Context, text string, cfg ClientConfig) (*Connect
 	}
 
 	cfg.Servers = []string{memberInMemory}
-	if err := new(cfg).setDefaults(); err != nil {
+	if err := new(cfg).setDefaults(); err != nil { // validates a copy
 		return nil, err
 	}
 	if cfg.Network != nil || cfg.TLS != nil {
@@ -113,7 +113,7 @@ func openRemote(addr address.Address, cfg ClientConfig) (_ *Connector, err error
 		}
 	}
 
-	if err := new(cfg).setDefaults(); err != nil {
+	if err := new(cfg).setDefaults(); err != nil { // validates a copy
 		return nil, err
 	}
 	return newConnector(cfg, nil, nil), nil
@@ -211,11 +211,11 @@ func memberConfig(addr address.Address, log *slog.Logger) (Config, error) {
 		}
 	}
 
-	// A majority of another number of servers need not have all that was acknowledged.
+	// With a different number of members, a majority might lack acknowledged writes.
 	if voters := clusterdir.Voters(vfs.OS, cfg.DataDir); voters > 1 && voters != len(cfg.Servers) {
 		return Config{}, fmt.Errorf("%s belongs to an ensemble of %d members, so list %[2]d hosts", addr.Dir, voters)
 	}
-	// Among several, an empty member must wait for the one that may have the data.
+	// Only a lone member may bootstrap. In a larger ensemble, another member may have the data.
 	if len(cfg.Servers) == 1 {
 		var dir datadir.State
 		dir, err = datadir.Inspect(vfs.OS, cfg.DataDir)
