@@ -121,7 +121,7 @@ const (
 	Container            CreateMode = 4
 )
 
-// The wire's flags of znodes with a time to live.
+// A CreateMode has the protocol's create flags in its low byte, and above them the time to live in milliseconds.
 const (
 	flagTTL           = 5
 	flagTTLSequential = 6

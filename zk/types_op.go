@@ -24,7 +24,7 @@ type Op struct {
 	version     int32
 	mode        CreateMode
 	acl         []ACL
-	withoutStat bool // a create whose Stat nobody asks for
+	withoutStat bool // the caller of a create needs no Stat
 }
 
 // Path is the path that the operation was made with.

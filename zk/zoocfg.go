@@ -211,7 +211,7 @@ func (e *ConfigError) Error() string { return (*zoocfg.Error)(e).Error() }
 // Unwrap returns what is wrong.
 func (e *ConfigError) Unwrap() error { return e.Err }
 
-// configErrorOf returns an error of package zoocfg with a ConfigError for each of its own.
+// configErrorOf replaces each zoocfg.Error in err, which may be joined, with a ConfigError.
 func configErrorOf(err error) error {
 	if _, wrong := errors.AsType[*zoocfg.Error](err); !wrong {
 		return err

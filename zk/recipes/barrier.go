@@ -56,7 +56,7 @@ func (b *Barrier) Wait(ctx context.Context) error {
 		case err != nil:
 			return wrapError("wait at", b.path, err)
 		}
-		if err := w.wait(ctx, nil); err != nil {
+		if err := w.wait(ctx); err != nil {
 			return wrapError("wait at", b.path, err)
 		}
 	}
@@ -108,57 +108,55 @@ func (b *DoubleBarrier) Enter(ctx context.Context) (*Party, error) {
 		if err != nil {
 			return nil, wrapError("enter", b.path, err)
 		}
-		g, err := newGrant(ctx, b.c, ownZnode{path: path})
-		var round int32
-		if err == nil {
-			if round, err = b.waitOpen(ctx, g); err == nil {
-				return &Party{g, b, round}, nil
-			}
-			g.end(ErrReleased)
-		}
+		party, err := b.awaitParties(ctx, path)
 		if errors.Is(err, errZnodeDeleted) {
 			continue
 		}
-		removeLater(b.c, ownZnode{path: path})
-		return nil, wrapError("enter", b.path, err)
+		if err != nil {
+			removeLater(b.c, ownZnode{path: path})
+			return nil, wrapError("enter", b.path, err)
+		}
+		return party, nil
 	}
+}
+
+// awaitParties watches this party's znode at path, and waits for the other parties.
+func (b *DoubleBarrier) awaitParties(ctx context.Context, path string) (*Party, error) {
+	g, err := newGrant(ctx, b.c, ownZnode{path: path})
+	if err != nil {
+		return nil, err
+	}
+	round, err := b.waitOpen(ctx, g)
+	if err != nil {
+		g.end(ErrReleased)
+		return nil, err
+	}
+	return &Party{g, b, round}, nil
 }
 
 // join creates this party's znode, while the barrier is not open.
 func (b *DoubleBarrier) join(ctx context.Context) (path string, err error) {
 	path = zk.JoinPath(b.path, newTag()+kindParty)
-	lost := false
+	mayExist := false // the response to a create was lost
 	defer func() {
-		if err != nil && lost {
+		if err != nil && mayExist {
 			removeLater(b.c, ownZnode{path: path})
 		}
 	}()
 
 	for {
-		state := b.state.forPath(b.path)
-		data, stat, err := b.c.Get(ctx, b.path, state.option)
-		switch {
-		case errors.Is(err, zk.ErrNoNode):
-			state.forget()
-			if err := ensurePath(ctx, b.c, b.path, b.ACL); err != nil {
-				return path, err
-			}
-			continue
-		case err != nil:
+		version, err := b.closedVersion(ctx)
+		if err != nil {
 			return path, err
-		case string(data) == barrierOpen:
-			if err := b.waitClosed(ctx, state, stat.Version); err != nil {
-				return path, err
-			}
-			continue
 		}
-		_, err = b.c.Multi(ctx, zk.CheckOp(b.path, stat.Version), zk.CreateOp(path, b.Data, zk.Ephemeral, b.ACL...))
+		_, err = b.c.Multi(ctx, zk.CheckOp(b.path, version), zk.CreateOp(path, b.Data, zk.Ephemeral, b.ACL...))
+		mayExist = mayExist || errors.Is(err, zk.ErrConnectionLoss)
 		switch {
-		case err == nil || errors.Is(err, zk.ErrNodeExists): // the name is ours alone
+		case err == nil || errors.Is(err, zk.ErrNodeExists): // the name is random, so an earlier attempt created it
 			return path, nil
-		case errors.Is(err, zk.ErrBadVersion) || errors.Is(err, zk.ErrNoNode): // look again
+		case errors.Is(err, zk.ErrBadVersion) || errors.Is(err, zk.ErrNoNode):
+			continue // the barrier has changed since the read
 		case lostResponse(ctx, err):
-			lost = true
 			if err := b.c.Sync(ctx, b.path); err != nil {
 				return path, err
 			}
@@ -167,8 +165,29 @@ func (b *DoubleBarrier) join(ctx context.Context) (path string, err error) {
 				return path, err
 			}
 		default:
-			lost = lost || errors.Is(err, zk.ErrConnectionLoss)
 			return path, err
+		}
+	}
+}
+
+// closedVersion waits until the barrier is closed, and returns its version. It creates a missing barrier.
+func (b *DoubleBarrier) closedVersion(ctx context.Context) (int32, error) {
+	for {
+		state := b.state.forPath(b.path)
+		data, stat, err := b.c.Get(ctx, b.path, state.option)
+		switch {
+		case errors.Is(err, zk.ErrNoNode):
+			state.forget()
+			err = ensurePath(ctx, b.c, b.path, b.ACL)
+		case err != nil:
+			return 0, err
+		case string(data) == barrierOpen:
+			err = b.waitClosed(ctx, state, stat.Version)
+		default:
+			return stat.Version, nil
+		}
+		if err != nil {
+			return 0, err
 		}
 	}
 }
@@ -184,7 +203,7 @@ func (b *DoubleBarrier) waitClosed(ctx context.Context, state *oneShotWatch, ver
 	if len(parties(names)) == 0 {
 		return b.close(ctx, version)
 	}
-	return state.wait(ctx, nil, members)
+	return state.waitOr(ctx, members.fired)
 }
 
 // close closes an open barrier that all parties have left, so that the next round can enter.
@@ -196,7 +215,7 @@ func (b *DoubleBarrier) close(ctx context.Context, version int32) error {
 	return err
 }
 
-// parties picks the parties out of the names of a barrier's children, sorted.
+// parties picks the parties out of the names of a barrier's children, and keeps their order.
 func parties(names []string) []string {
 	return slices.DeleteFunc(names, func(name string) bool {
 		return !strings.HasPrefix(name, tagPrefix) || !strings.HasSuffix(name, kindParty)
@@ -224,7 +243,7 @@ func (b *DoubleBarrier) waitOpen(ctx context.Context, g *Grant) (round int32, er
 		}
 		names = parties(names)
 		if len(names) < b.parties {
-			if err := state.wait(ctx, g.Done()); err != nil {
+			if err := state.waitOr(ctx, g.Done()); err != nil {
 				return 0, err
 			}
 			continue
@@ -246,7 +265,8 @@ func (b *DoubleBarrier) waitOpen(ctx context.Context, g *Grant) (round int32, er
 // watches the party with the highest name, and all others watch it.
 func (p *Party) Leave(ctx context.Context) error {
 	err := p.leave(ctx)
-	if p.end(ErrReleased) || err != nil { // it may not be deleted yet
+	wasHeld := p.end(ErrReleased)
+	if wasHeld || err != nil { // this party's znode may still exist
 		removeLater(p.b.c, ownZnode{path: p.path})
 	}
 	return wrapError("leave", p.b.path, err)
@@ -257,22 +277,25 @@ func (p *Party) leave(ctx context.Context) error {
 	own := zk.BaseName(p.path)
 	for {
 		names, stat, err := b.c.Children(ctx, b.path) // in one read, or the names may be of the next round
-		if err != nil || stat.Version != p.round {
-			return err // the round is over
+		if err != nil {
+			return err
+		}
+		if stat.Version != p.round {
+			return nil // the round is over
 		}
 		names = parties(names)
 		switch i := slices.Index(names, own); {
 		case len(names) == 0:
 			err = b.close(ctx, p.round)
-		case i < 0:
+		case i < 0: // this party has left, and waits for the one that leaves last
 			err = b.waitGone(ctx, names[0])
-		case len(names) == 1:
+		case len(names) == 1: // this party is the last, and closes the barrier as it leaves
 			p.end(ErrReleased)
 			_, err = b.c.Multi(ctx, zk.DeleteOp(p.path, zk.AnyVersion), zk.SetOp(b.path, nil, p.round))
 			if errors.Is(err, zk.ErrNoNode) || errors.Is(err, zk.ErrBadVersion) || lostResponse(ctx, err) {
 				err = nil
 			}
-		case i == 0:
+		case i == 0: // this party has the lowest name, and stays until the others have left
 			err = b.waitGone(ctx, names[len(names)-1])
 		default:
 			p.end(ErrReleased)
@@ -298,5 +321,5 @@ func (b *DoubleBarrier) waitGone(ctx context.Context, name string) error {
 	case err != nil:
 		return err
 	}
-	return w.wait(ctx, nil)
+	return w.wait(ctx)
 }

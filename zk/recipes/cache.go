@@ -96,9 +96,10 @@ func (k *Cache) Start(ctx context.Context) error {
 	}
 	run, cancel := context.WithCancel(context.Background())
 	k.cancel = cancel
-	k.inbox.add("", true)
+	k.inbox.requestRescan()
 	go func() {
 		defer close(k.done)
+		// This error remains if updateLoop never returns, as after a test's FailNow in OnEvent.
 		err := fmt.Errorf("%w: %s: OnEvent has ended its goroutine", ErrLost, k.path)
 		defer func() {
 			k.staleReads.begin()
@@ -191,71 +192,63 @@ type inbox struct {
 
 	mu struct {
 		sync.Mutex
-		dirty        []string // in the order of their first events
-		has          map[string]bool
-		rescan       bool  // events were missed
-		watchRemoved bool  // the watch is not armed any more
-		sessionErr   error // why the session has ended
-		closed       bool
+		pendingChanges
+		isDirty map[string]bool // the paths in dirty
+		closed  bool
 	}
 }
 
 // onWatchEvent is the watch's callback. It does not block.
 func (b *inbox) onWatchEvent(ev zk.Event) {
+	b.mu.Lock()
 	switch ev.Type {
 	case zk.EventResync:
-		b.add("", true)
-	case zk.EventWatchRemoved:
-		b.mu.Lock()
-		b.mu.watchRemoved = true
-		b.mu.Unlock()
-		b.add("", true)
-	case zk.EventSession:
-		b.mu.Lock()
-		b.mu.sessionErr = finalStateError(ev.State)
-		b.mu.Unlock()
-		b.add("", true)
-	default:
-		b.add(ev.Path, false)
-	}
-}
-
-func (b *inbox) add(path string, rescan bool) {
-	b.mu.Lock()
-	switch {
-	case b.mu.closed:
-		b.mu.Unlock()
-		return
-	case rescan:
 		b.mu.rescan = true
-	case !b.mu.has[path]:
-		if b.mu.has == nil {
-			b.mu.has = make(map[string]bool)
-		}
-		b.mu.has[path] = true
-		b.mu.dirty = append(b.mu.dirty, path)
+	case zk.EventWatchRemoved:
+		b.mu.watchRemoved = true
+		b.mu.rescan = true
+	case zk.EventSession:
+		b.mu.sessionErr = finalStateError(ev.State)
+	default:
+		b.markDirtyLocked(ev.Path)
 	}
+	closed := b.mu.closed
 	b.mu.Unlock()
-	wake.Up(b.wake)
+	if !closed {
+		wake.Up(b.wake)
+	}
 }
 
-// pendingChanges is the content that updateLoop has taken from the inbox.
+// requestRescan makes updateLoop read the whole subtree, as after a reconnect.
+func (b *inbox) requestRescan() { b.onWatchEvent(zk.Event{Type: zk.EventResync}) }
+
+func (b *inbox) markDirtyLocked(path string) {
+	if b.mu.closed || b.mu.isDirty[path] {
+		return
+	}
+	if b.mu.isDirty == nil {
+		b.mu.isDirty = make(map[string]bool)
+	}
+	b.mu.isDirty[path] = true
+	b.mu.dirty = append(b.mu.dirty, path)
+}
+
+// pendingChanges is the work that the watch's events have left for updateLoop.
 type pendingChanges struct {
-	dirty                []string
-	rescan, watchRemoved bool
-	sessionErr           error
+	dirty        []string // paths to read again, in the order of their first events
+	rescan       bool     // events were missed
+	watchRemoved bool     // the watch is not armed any more
+	sessionErr   error    // why the session has ended
 }
 
 // take empties the inbox.
 func (b *inbox) take() pendingChanges {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	n := pendingChanges{b.mu.dirty, b.mu.rescan, b.mu.watchRemoved, b.mu.sessionErr}
-	b.mu.dirty = nil
-	b.mu.has = nil
-	b.mu.rescan = false
-	b.mu.watchRemoved = false
-	return n
+	changes := b.mu.pendingChanges
+	b.mu.pendingChanges = pendingChanges{}
+	b.mu.isDirty = nil
+	return changes
 }
 
 func (b *inbox) close() {

@@ -21,58 +21,61 @@ const cacheBatch = 32
 // The watch is armed before anything is read, and an event only says which znode
 // to read. A session's reads never go back in time, so applying them in order misses no change.
 func (k *Cache) updateLoop(ctx context.Context) error {
-	complete := false
+	initialized := false
 	for {
 		select {
 		case <-k.inbox.wake:
 		case <-ctx.Done():
 			return ErrReleased
 		}
-		n := k.inbox.take()
-		if n.sessionErr != nil {
-			return fmt.Errorf("%w: %s: %w", ErrLost, k.path, n.sessionErr)
+		changes := k.inbox.take()
+		if changes.sessionErr != nil {
+			return fmt.Errorf("%w: %s: %w", ErrLost, k.path, changes.sessionErr)
 		}
-		err := retryTransient(ctx, func() error { return k.applyChanges(ctx, &n) })
+		err := retryTransient(ctx, func() error { return k.applyChanges(ctx, &changes) })
 		switch {
 		case ctx.Err() != nil:
 			return ErrReleased
 		case err != nil:
 			return fmt.Errorf("%w: %s: %w", ErrLost, k.path, err)
-		case !complete && (!k.Stale() || k.c.State() == zk.StateReadOnly): // a read-only server gives a complete copy, though perhaps an old one
-			complete = true
+		case !initialized && k.isComplete():
+			initialized = true
 			k.notify(CacheInitialized, CacheNode{})
 			close(k.ready)
 		}
 	}
 }
 
-// applyChanges updates the parts of the copy that n reports as changed.
-func (k *Cache) applyChanges(ctx context.Context, n *pendingChanges) error {
-	if n.watchRemoved { // other code has called RemoveWatches on the same client
+// isComplete reports whether a scan has read the whole subtree. A read-only server's copy counts, though it is stale.
+func (k *Cache) isComplete() bool { return !k.Stale() || k.c.State() == zk.StateReadOnly }
+
+// applyChanges updates the parts of the copy that have changed.
+func (k *Cache) applyChanges(ctx context.Context, changes *pendingChanges) error {
+	if changes.watchRemoved { // other code has called RemoveWatches on the same client
 		if err := k.c.AddWatch(ctx, k.path, zk.WatchRecursive, k.inbox.onWatchEvent); err != nil {
 			return err
 		}
-		n.watchRemoved = false
+		changes.watchRemoved = false
 	}
 
-	if !n.rescan {
-		return k.refresh(ctx, n.dirty, nil)
+	if !changes.rescan {
+		return k.refresh(ctx, changes.dirty, nil)
 	}
 	k.mu.Lock()
 	k.mu.online = nil
 	k.mu.Unlock()
 	online := k.c.WhileConnected() // after a reconnect, the watch requests another scan
-	err := k.scan(ctx)
-	if err == nil {
-		k.mu.Lock()
-		k.mu.online = online
-		k.mu.Unlock()
-		k.staleReads.end()
+	if err := k.scan(ctx); err != nil {
+		return err
 	}
-	return err
+	k.mu.Lock()
+	k.mu.online = online
+	k.mu.Unlock()
+	k.staleReads.end()
+	return nil
 }
 
-// unwatch disarms the watch, if there is a connection to say so on.
+// unwatch tries for a second to remove the watch.
 func (k *Cache) unwatch() {
 	k.inbox.close()
 	ctx, cancel := context.WithTimeout(context.Background(), time.Second)
@@ -135,7 +138,8 @@ func (k *Cache) refresh(ctx context.Context, paths []string, list func(path stri
 			}
 		}
 		res, err := k.c.MultiRead(ctx, ops...)
-		if (errors.Is(err, zk.ErrTooLarge) || errors.Is(err, zk.ErrBadArguments)) && len(some) > 1 { // the reply exceeds a limit
+		replyTooLarge := errors.Is(err, zk.ErrTooLarge) || errors.Is(err, zk.ErrBadArguments)
+		if replyTooLarge && len(some) > 1 {
 			batch = len(some) / 2
 			continue
 		}
@@ -162,14 +166,15 @@ func (k *Cache) apply(path string, r zk.OpResult) error {
 	old, had := k.mu.nodes[path]
 	k.mu.RUnlock()
 	now := CacheNode{path, r.Data, r.Stat}
+	k.recordAccess(path, r.Err)
 	switch {
-	case k.hides(path, r.Err) || errors.Is(r.Err, zk.ErrNoNode):
+	case k.isHidden(path) || errors.Is(r.Err, zk.ErrNoNode):
 		k.dropAll(path, math.MaxInt64)
 	case r.Err != nil:
 		return r.Err
 	case !had:
 		k.put(CacheCreated, now)
-	case old.Stat.Czxid != now.Stat.Czxid: // deleted and made again, and so was all below
+	case old.Stat.Czxid != now.Stat.Czxid: // the znode was deleted and recreated, so its old descendants are gone
 		k.dropAll(path, now.Stat.Czxid)
 		k.put(CacheCreated, now)
 	case old.Stat.Mzxid != now.Stat.Mzxid:
@@ -182,16 +187,19 @@ func (k *Cache) apply(path string, r zk.OpResult) error {
 	return nil
 }
 
-// hides records whether an ACL has denied the read of a znode, and reports whether the znode or an ancestor is
-// hidden.
-func (k *Cache) hides(path string, err error) bool {
-	switch hidden := errors.Is(err, zk.ErrNoAuth); {
-	case hidden:
+// recordAccess records whether an ACL has denied the read of a znode.
+func (k *Cache) recordAccess(path string, readErr error) {
+	switch {
+	case errors.Is(readErr, zk.ErrNoAuth):
 		k.hidden[path] = true
 	case k.hidden[path]:
 		delete(k.hidden, path)
-		k.inbox.add("", true) // rescan, since the changes of its descendants were ignored
+		k.inbox.requestRescan() // the changes of its descendants were ignored
 	}
+}
+
+// isHidden reports whether an ACL hides a znode or one of its ancestors.
+func (k *Cache) isHidden(path string) bool {
 	belowRoot := func() bool { return path != k.path && path != "/" }
 	for len(k.hidden) > 0 && !k.hidden[path] && belowRoot() {
 		path = zk.ParentPath(path)

@@ -37,16 +37,17 @@ func (w *ConfigWatch) Values(ctx context.Context) iter.Seq2[Config, error] {
 		for {
 			change := w.changed.forPath(w.path)
 			now, err := w.read(ctx, change.option)
-			if err == nil {
-				if first || now.Exists != last.Exists || now.Mzxid != last.Mzxid {
-					if !yield(now, nil) {
-						return
-					}
-					last, first = now, false
-				}
-				err = change.wait(ctx, nil)
-			}
 			if err != nil {
+				yield(Config{}, wrapError("watch", w.path, err))
+				return
+			}
+			changed := first || now.Exists != last.Exists || now.Mzxid != last.Mzxid
+			if changed && !yield(now, nil) {
+				return
+			}
+			last = now
+			first = false
+			if err := change.wait(ctx); err != nil {
 				yield(Config{}, wrapError("watch", w.path, err))
 				return
 			}
@@ -70,9 +71,12 @@ func (w *ConfigWatch) read(ctx context.Context, watch ...zk.ReadOption) (Config,
 		if len(watch) == 0 {
 			return Config{}, nil
 		}
-		if _, err := w.c.Exists(ctx, w.path, watch...); errors.Is(err, zk.ErrNoNode) {
+		// Get arms no watch on a missing znode, but Exists does. If the znode exists by now, read it again.
+		_, err = w.c.Exists(ctx, w.path, watch...)
+		if errors.Is(err, zk.ErrNoNode) {
 			return Config{}, nil
-		} else if err != nil {
+		}
+		if err != nil {
 			return Config{}, err
 		}
 	}

@@ -59,7 +59,8 @@ func (k *Counter) CompareAndSwap(ctx context.Context, old, new int64) (bool, err
 
 // update replaces the number by the result of change, unless change returns false or an error.
 func (k *Counter) update(ctx context.Context, change func(int64) (int64, bool, error)) (int64, error) {
-	for stale := true; ; {
+	synced := false
+	for {
 		v, _, version, err := k.read(ctx)
 		if errors.Is(err, zk.ErrNoNode) {
 			if err = k.create(ctx); err == nil || lostResponse(ctx, err) {
@@ -70,14 +71,15 @@ func (k *Counter) update(ctx context.Context, change func(int64) (int64, bool, e
 			return 0, wrapError("change the counter", k.path, err)
 		}
 		next, ok, err := change(v)
-		if (!ok || err != nil) && stale { // this server may lag, so sync and read again before giving up
-			stale = false
+		refused := !ok || err != nil
+		if refused && !synced { // this server may lag, so sync and read again before giving up
+			synced = true
 			if err := k.c.Sync(ctx, k.path); err != nil {
 				return 0, wrapError("change the counter", k.path, err)
 			}
 			continue
 		}
-		if err != nil || !ok {
+		if refused {
 			return v, wrapError("change the counter", k.path, err)
 		}
 		err = k.set(ctx, next, version)
@@ -87,32 +89,47 @@ func (k *Counter) update(ctx context.Context, change func(int64) (int64, bool, e
 	}
 }
 
-// set sets the number if its version is as given: ErrBadVersion if it was not,
-// ErrConnectionLoss if that cannot be known.
+// set writes the number if the znode has the given version, and otherwise returns ErrBadVersion. It returns
+// ErrConnectionLoss if the outcome is unknown.
 func (k *Counter) set(ctx context.Context, v int64, version int32) error {
 	tag := newTag()
-	for lost := false; ; lost = true {
-		_, err := k.c.Set(ctx, k.path, []byte(strconv.FormatInt(v, 10)+" "+tag), version)
-		switch {
-		case lostResponse(ctx, err): // a retry is safe: the version lets at most one attempt succeed
-			continue
-		case err == nil || !lost:
-			return err
-		case !errors.Is(err, zk.ErrBadVersion):
-			return &zk.OpError{Op: "set", Path: k.path, Err: err, Unknown: true}
-		}
-		if err := k.c.Sync(ctx, k.path); err != nil {
-			return &zk.OpError{Op: "set", Path: k.path, Err: err, Unknown: true}
-		}
-		_, last, now, err := k.read(ctx)
-		switch {
-		case err == nil && last == tag:
-			return nil
-		case err == nil && now == version+1: // one change, and not ours
-			return zk.ErrBadVersion
-		}
-		return &zk.OpError{Op: "set", Path: k.path, Err: zk.ErrConnectionLoss, Unknown: true}
+	data := []byte(strconv.FormatInt(v, 10) + " " + tag)
+	_, err := k.c.Set(ctx, k.path, data, version)
+	if !lostResponse(ctx, err) {
+		return err
 	}
+
+	for lostResponse(ctx, err) { // a retry is safe: the version lets at most one attempt succeed
+		_, err = k.c.Set(ctx, k.path, data, version)
+	}
+	if errors.Is(err, zk.ErrBadVersion) {
+		return k.resolveLostSet(ctx, tag, version)
+	}
+	if err != nil {
+		return k.unknownOutcome(err)
+	}
+	return nil
+}
+
+// resolveLostSet finds out whether the write that replaced version was ours, which had the tag.
+func (k *Counter) resolveLostSet(ctx context.Context, tag string, version int32) error {
+	if err := k.c.Sync(ctx, k.path); err != nil {
+		return k.unknownOutcome(err)
+	}
+	_, storedTag, storedVersion, err := k.read(ctx)
+	switch {
+	case err != nil:
+		return k.unknownOutcome(zk.ErrConnectionLoss)
+	case storedTag == tag:
+		return nil
+	case storedVersion == version+1: // the only write since then is another client's
+		return zk.ErrBadVersion
+	}
+	return k.unknownOutcome(zk.ErrConnectionLoss) // a later write may have replaced our tag
+}
+
+func (k *Counter) unknownOutcome(cause error) error {
+	return &zk.OpError{Op: "set", Path: k.path, Err: cause, Unknown: true}
 }
 
 func (k *Counter) read(ctx context.Context) (v int64, tag string, version int32, err error) {

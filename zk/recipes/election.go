@@ -53,14 +53,14 @@ type Candidate struct {
 // Leader returns the leader, or ErrNone. The result may be stale unless the caller calls Client.Sync first.
 func (e *Election) Leader(ctx context.Context) (Candidate, error) {
 	for {
-		es, err := e.waiters.entries(ctx, kindLatch)
-		if err == nil && len(es) == 0 {
-			err = ErrNone
-		}
+		entries, err := e.waiters.entries(ctx, kindLatch)
 		if err != nil {
 			return Candidate{}, wrapError("find the leader of", e.waiters.path, err)
 		}
-		path := zk.JoinPath(e.waiters.path, es[0].name)
+		if len(entries) == 0 {
+			return Candidate{}, wrapError("find the leader of", e.waiters.path, ErrNone)
+		}
+		path := zk.JoinPath(e.waiters.path, entries[0].name)
 		data, stat, err := e.waiters.c.Get(ctx, path)
 		if errors.Is(err, zk.ErrNoNode) {
 			continue
@@ -74,21 +74,21 @@ func (e *Election) Leader(ctx context.Context) (Candidate, error) {
 
 // Candidates lists all who campaign, the leader first.
 func (e *Election) Candidates(ctx context.Context) ([]Candidate, error) {
-	es, err := e.waiters.entries(ctx, kindLatch)
+	entries, err := e.waiters.entries(ctx, kindLatch)
 	if err != nil {
 		return nil, wrapError("list candidates of", e.waiters.path, err)
 	}
 	var all []Candidate
-	for _, x := range es {
+	for _, x := range entries {
 		path := zk.JoinPath(e.waiters.path, x.name)
 		data, stat, err := e.waiters.c.Get(ctx, path)
-		switch {
-		case errors.Is(err, zk.ErrNoNode):
-		case err != nil:
-			return nil, wrapError("list candidates of", e.waiters.path, err)
-		default:
-			all = append(all, Candidate{path, stat.Czxid, data})
+		if errors.Is(err, zk.ErrNoNode) {
+			continue
 		}
+		if err != nil {
+			return nil, wrapError("list candidates of", e.waiters.path, err)
+		}
+		all = append(all, Candidate{path, stat.Czxid, data})
 	}
 	return all, nil
 }
@@ -110,9 +110,10 @@ func (e *Election) Observe(ctx context.Context) iter.Seq2[Candidate, error] {
 				if !yield(now, nil) {
 					return
 				}
-				last, first = now, false
+				last = now
+				first = false
 			}
-			if err := w.wait(ctx, nil); err != nil {
+			if err := w.wait(ctx); err != nil {
 				yield(Candidate{}, wrapError("observe", e.waiters.path, err))
 				return
 			}
@@ -123,21 +124,22 @@ func (e *Election) Observe(ctx context.Context) iter.Seq2[Candidate, error] {
 // watchLeader reads and watches the leader's znode. Without a leader it watches for new candidates.
 func (e *Election) watchLeader(ctx context.Context) (Candidate, *oneShotWatch, error) {
 	for {
-		es, err := e.waiters.entries(ctx, kindLatch)
-		if err == nil && len(es) == 0 {
-			w := e.changed.forPath(e.waiters.path)
-			var names []string
-			if names, err = w.children(ctx, e.waiters.c); err == nil && len(sortEntries(names, kindLatch)) == 0 {
-				return Candidate{}, w, nil
-			}
-		}
+		entries, err := e.waiters.entries(ctx, kindLatch)
 		if err != nil {
 			return Candidate{}, nil, err
 		}
-		if len(es) == 0 {
-			continue
+		if len(entries) == 0 {
+			w := e.changed.forPath(e.waiters.path)
+			names, err := w.children(ctx, e.waiters.c)
+			if err != nil {
+				return Candidate{}, nil, err
+			}
+			if len(sortEntries(names, kindLatch)) > 0 {
+				continue // a candidate arrived before the watch was armed
+			}
+			return Candidate{}, w, nil
 		}
-		path := zk.JoinPath(e.waiters.path, es[0].name)
+		path := zk.JoinPath(e.waiters.path, entries[0].name)
 		w := e.waiters.deletionWatches.forPath(path)
 		data, stat, err := e.waiters.c.Get(ctx, path, w.option)
 		switch {

@@ -57,7 +57,7 @@ func (p *PersistentEphemeral) Start(ctx context.Context) error {
 		p.mu.Lock()
 		p.mu.grant = nil
 		p.mu.Unlock()
-		_ = g.Release(ctx) // in the background, if it cannot be now
+		_ = g.Release(ctx) // after a failure, Release continues in the background
 		return wrapError("create", p.path, err)
 	}
 
@@ -75,25 +75,7 @@ func (p *PersistentEphemeral) recreateLoop(ctx context.Context, g *Grant) {
 	defer close(p.done)
 	var err error
 	for err == nil {
-		select {
-		case <-g.Done():
-		case <-ctx.Done():
-			p.finish(ErrReleased)
-			return
-		}
-		if err = g.Err(); !errors.Is(err, errZnodeDeleted) {
-			break
-		}
-		p.mu.Lock()
-		data := p.mu.data
-		p.mu.Unlock()
-		err = retryTransient(ctx, func() (err error) {
-			g, err = p.ephemerals.create(ctx, p.path, data, p.ACL)
-			return err
-		})
-		if err == nil {
-			err = retryTransient(ctx, func() error { return p.setGrant(ctx, g, data) })
-		}
+		g, err = p.recreateWhenDeleted(ctx, g)
 	}
 
 	switch {
@@ -102,7 +84,34 @@ func (p *PersistentEphemeral) recreateLoop(ctx context.Context, g *Grant) {
 	case !errors.Is(err, ErrLost):
 		err = fmt.Errorf("%w: %s: %w", ErrLost, p.path, err)
 	}
-	p.finish(err)
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.mu.err = err
+}
+
+// recreateWhenDeleted waits for the end of a grant. If the cause is a deletion, it creates the znode again.
+func (p *PersistentEphemeral) recreateWhenDeleted(ctx context.Context, old *Grant) (*Grant, error) {
+	select {
+	case <-old.Done():
+	case <-ctx.Done():
+		return nil, ctx.Err()
+	}
+	if err := old.Err(); !errors.Is(err, errZnodeDeleted) {
+		return nil, err
+	}
+
+	p.mu.Lock()
+	data := p.mu.data
+	p.mu.Unlock()
+	var g *Grant
+	err := retryTransient(ctx, func() (err error) {
+		g, err = p.ephemerals.create(ctx, p.path, data, p.ACL)
+		return err
+	})
+	if err != nil {
+		return nil, err
+	}
+	return g, retryTransient(ctx, func() error { return p.setGrant(ctx, g, data) })
 }
 
 // setGrant makes g, whose znode was created with data, the current grant. If SetData has changed the data since then,
@@ -133,15 +142,9 @@ func (p *PersistentEphemeral) write(ctx context.Context) error {
 	g, data := p.mu.grant, p.mu.data
 	p.mu.Unlock()
 	if g == nil {
-		return nil // it was not started after all
+		return nil // Start has failed meanwhile
 	}
 	return g.SetData(ctx, data)
-}
-
-func (p *PersistentEphemeral) finish(err error) {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	p.mu.err = err
 }
 
 // SetData changes the data, now and for every time that the znode is made again.

@@ -1,6 +1,9 @@
 package recipes
 
-import "errors"
+import (
+	"errors"
+	"fmt"
+)
 
 var (
 	// ErrLost is the error of a Grant that ended without being released: its
@@ -23,3 +26,11 @@ var (
 	// empty, an election has no leader, a service no instance.
 	ErrNone = errors.New("recipes: none there")
 )
+
+// wrapError adds the operation and the path to an error. A nil error stays nil.
+func wrapError(op, path string, err error) error {
+	if err == nil {
+		return nil
+	}
+	return fmt.Errorf("recipes: %s %s: %w", op, path, err)
+}

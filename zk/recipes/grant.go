@@ -18,6 +18,9 @@ type Grant struct {
 	token      int64
 	sharedPath bool // later holders create their znodes at the same path
 
+	// A grant is held, in doubt or ended. It is in doubt while the client has no connection, since the session may have
+	// expired. The end of a connection puts it in doubt at once. The way back is lazy: Doubt and Context look for a new
+	// connection when they are called. An ended grant has an err, and stays in doubt.
 	mu struct {
 		sync.Mutex
 		err           error // why it has ended; nil: it has not
@@ -46,7 +49,7 @@ func newGrant(ctx context.Context, c *zk.Client, n ownZnode) (*Grant, error) {
 // errZnodeDeleted says that a znode of ours was deleted by somebody else.
 var errZnodeDeleted = errors.New("its znode was deleted")
 
-// watch arms a watch on the node, which must be there.
+// watch arms a watch on the grant's znode. It returns errZnodeDeleted if that znode is gone or was replaced.
 func (g *Grant) watch(ctx context.Context) error {
 	_, stat, err := g.c.Get(ctx, g.path, zk.Watch(g.onEvent))
 	if errors.Is(err, zk.ErrNoNode) {
@@ -67,7 +70,7 @@ func (g *Grant) watch(ctx context.Context) error {
 	return nil
 }
 
-// onEvent is the node's watch. It must not wait.
+// onEvent is the callback of that watch. It must not wait.
 func (g *Grant) onEvent(ev zk.Event) {
 	switch ev.Type {
 	case zk.EventDeleted:
@@ -85,7 +88,11 @@ func (g *Grant) rewatch() {
 		return
 	}
 	ctx := context.Background()
-	if err := retryTransient(ctx, func() error { return g.watch(ctx) }); err != nil && g.end(g.lostError(err)) {
+	err := retryTransient(ctx, func() error { return g.watch(ctx) })
+	if err == nil {
+		return
+	}
+	if wasHeld := g.end(g.lostError(err)); wasHeld {
 		removeIfOursLater(g.c, ownZnode{path: g.path, czxid: g.token})
 	}
 }
@@ -135,7 +142,7 @@ func finalStateError(s zk.State) error {
 	return zk.ErrClosed
 }
 
-// end ends the grant, once, and says whether it was this call that did.
+// end ends the grant with err. It returns false if the grant had ended already.
 func (g *Grant) end(err error) bool {
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -176,17 +183,22 @@ func (g *Grant) Confirm(ctx context.Context) error {
 	if err := g.Err(); err != nil {
 		return err
 	}
-	err := g.c.Sync(ctx, g.path)
-	if err == nil {
-		var stat zk.Stat
-		stat, err = g.c.Exists(ctx, g.path)
-		if errors.Is(err, zk.ErrNoNode) || (err == nil && stat.Czxid != g.token) {
-			g.end(g.lostError(errZnodeDeleted))
-		}
-	}
-
+	err := g.endIfDeleted(ctx)
 	if lost := g.Err(); lost != nil {
 		return lost
+	}
+	return err
+}
+
+// endIfDeleted syncs, and ends the grant if its znode is gone or was replaced.
+func (g *Grant) endIfDeleted(ctx context.Context) error {
+	if err := g.c.Sync(ctx, g.path); err != nil {
+		return err
+	}
+	stat, err := g.c.Exists(ctx, g.path)
+	replaced := err == nil && stat.Czxid != g.token
+	if replaced || errors.Is(err, zk.ErrNoNode) {
+		g.end(g.lostError(errZnodeDeleted))
 	}
 	return err
 }

@@ -21,7 +21,7 @@ type Instance struct {
 	Registered int64             `json:"registrationTimeUTC"` // ms since 1970, by the instance's clock; set by Register
 }
 
-// instanceJSON is what stands in the znode.
+// instanceJSON is the data of an instance's znode.
 type instanceJSON struct {
 	plainInstance
 	Port    *int     `json:"port,omitempty"`
@@ -31,8 +31,7 @@ type instanceJSON struct {
 
 type plainInstance Instance // without the methods
 
-// uriSpec tells Java programs how to make a URI of an instance. Those of Spring Cloud
-// fail where there is none.
+// uriSpec tells Java programs how to build an instance's URI. Spring Cloud fails on an instance without a uriSpec.
 type uriSpec struct {
 	Parts []uriPart `json:"parts"`
 }
@@ -97,15 +96,15 @@ func (in *Instance) UnmarshalJSON(data []byte) error {
 	*in = Instance(read.plainInstance)
 	in.Port = read.Port
 	in.Disabled = read.Enabled != nil && !*read.Enabled
-	var whole bool
-	if in.Metadata, whole = metadataOf(in.Payload); whole {
+	metadata, whole := metadataOf(in.Payload)
+	in.Metadata = metadata
+	if whole {
 		in.Payload = nil
 	}
 	return nil
 }
 
-// springInstance is the class of the payloads of Spring Cloud, whose metadata are a
-// member of it.
+// springInstance is the Java class of Spring Cloud's payloads, which keep their metadata in a nested object.
 const springInstance = "org.springframework.cloud.zookeeper.discovery.ZookeeperInstance"
 
 // metadataOf converts a payload to Metadata. whole reports that the conversion has lost nothing.
@@ -128,14 +127,14 @@ func metadataOf(payload json.RawMessage) (metadata map[string]string, whole bool
 		var text string
 		isText := json.Unmarshal(value, &text) == nil && value[0] == '"'
 		whole = whole && isText && name != "@class"
-		notScalar := func() bool { return value[0] == '{' || value[0] == '[' || string(value) == "null" }
-		switch {
-		case name == "@class" || notScalar():
-		case isText:
-			metadata[name] = text
-		default:
-			metadata[name] = string(value)
+		notScalar := value[0] == '{' || value[0] == '[' || string(value) == "null"
+		if name == "@class" || notScalar {
+			continue
 		}
+		if !isText {
+			text = string(value)
+		}
+		metadata[name] = text
 	}
 	return metadata, whole
 }

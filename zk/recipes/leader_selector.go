@@ -72,8 +72,11 @@ func whileHeld(ctx context.Context, g *Grant, fn func(context.Context) error) er
 		if cause == nil {
 			return err
 		}
-		if !errors.Is(cause, ErrInDoubt) || retryTransient(ctx, func() error { return g.Confirm(ctx) }) != nil {
+		if !errors.Is(cause, ErrInDoubt) {
 			return nil
+		}
+		if err := retryTransient(ctx, func() error { return g.Confirm(ctx) }); err != nil {
+			return nil // the grant is lost or ctx has ended, which is no failure of fn
 		}
 	}
 }

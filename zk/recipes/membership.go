@@ -42,7 +42,7 @@ func (m *Membership) Join(ctx context.Context, name string, data []byte) (*Grant
 	return g, wrapError("join", path, err)
 }
 
-// checkName refuses what is not the name of one znode.
+// checkName returns an error unless name is a single path component.
 func checkName(what, name string) error {
 	if name == "" || strings.Contains(name, "/") {
 		return fmt.Errorf("%w: the name of a %s %q", zk.ErrBadArguments, what, name)
@@ -63,14 +63,14 @@ func (m *Membership) Members(ctx context.Context) ([]Member, error) {
 	if errors.Is(err, zk.ErrNoNode) {
 		return nil, nil
 	}
-	var all []Member
-	if err == nil {
-		all, err = m.read(ctx, names)
+	if err != nil {
+		return nil, wrapError("list", m.path, err)
 	}
+	all, err := m.read(ctx, names)
 	return all, wrapError("list", m.path, err)
 }
 
-// read reads the members of the names that are still there.
+// read reads the named members, and skips those that have left.
 func (m *Membership) read(ctx context.Context, names []string) ([]Member, error) {
 	if len(names) == 0 {
 		return nil, nil
@@ -88,6 +88,7 @@ func (m *Membership) read(ctx context.Context, names []string) ([]Member, error)
 	for i, r := range res {
 		switch {
 		case errors.Is(r.Err, zk.ErrNoNode):
+			continue
 		case r.Err != nil:
 			return nil, r.Err
 		case r.Stat.EphemeralOwner != 0 || m.includePersistent:
@@ -104,21 +105,27 @@ func (m *Membership) Watch(ctx context.Context) iter.Seq2[[]Member, error] {
 	return func(yield func([]Member, error) bool) {
 		for {
 			w := m.changed.forPath(m.path)
-			names, err := w.children(ctx, m.ephemerals.c)
-			var all []Member
-			if err == nil {
-				all, err = m.read(ctx, names)
-			}
-			if err == nil {
-				if !yield(all, nil) {
-					return
-				}
-				err = w.wait(ctx, nil)
-			}
+			all, err := m.readAndWatch(ctx, w)
 			if err != nil {
+				yield(nil, wrapError("watch", m.path, err))
+				return
+			}
+			if !yield(all, nil) {
+				return
+			}
+			if err := w.wait(ctx); err != nil {
 				yield(nil, wrapError("watch", m.path, err))
 				return
 			}
 		}
 	}
+}
+
+// readAndWatch reads all members, and arms w for the next change of the list.
+func (m *Membership) readAndWatch(ctx context.Context, w *oneShotWatch) ([]Member, error) {
+	names, err := w.children(ctx, m.ephemerals.c)
+	if err != nil {
+		return nil, err
+	}
+	return m.read(ctx, names)
 }

@@ -2,7 +2,6 @@ package recipes
 
 import (
 	"context"
-	"fmt"
 
 	"github.com/vivarium-go/vivarium/zk"
 )
@@ -44,26 +43,18 @@ const (
 
 // Lock waits for the lock. If ctx or the session ends first, Lock returns an error and leaves the wait queue.
 func (m *Mutex) Lock(ctx context.Context) (*Grant, error) {
-	g, err := m.waiters.acquire(ctx, m.request(false))
+	g, err := m.waiters.acquire(ctx, m.request(waitIfTaken))
 	return g, wrapError("lock", m.waiters.path, err)
 }
 
 // TryLock is Lock if that is possible without waiting for others, else ErrTaken.
 func (m *Mutex) TryLock(ctx context.Context) (*Grant, error) {
-	g, err := m.waiters.acquire(ctx, m.request(true))
+	g, err := m.waiters.acquire(ctx, m.request(failIfTaken))
 	return g, wrapError("lock", m.waiters.path, err)
 }
 
-func (m *Mutex) request(try bool) acquireRequest {
-	return acquireRequest{kind: kindLock, kinds: []string{kindLock, kindKazoo}, isLock: true, noWait: try, data: m.Data, acl: m.ACL}
-}
-
-// wrapError adds the operation and the path to an error.
-func wrapError(what, path string, err error) error {
-	if err == nil {
-		return nil
-	}
-	return fmt.Errorf("recipes: %s %s: %w", what, path, err)
+func (m *Mutex) request(mode waitMode) acquireRequest {
+	return acquireRequest{kind: kindLock, kinds: []string{kindLock, kindKazoo}, isLock: true, mode: mode, data: m.Data, acl: m.ACL}
 }
 
 // RWMutex is a lock that many readers or one writer hold. Both are served in the
@@ -91,26 +82,26 @@ func NewRWMutex(c *zk.Client, path string) *RWMutex {
 
 // Lock waits until it has the lock for writing; see Mutex.Lock.
 func (m *RWMutex) Lock(ctx context.Context) (*Grant, error) {
-	g, err := m.waiters.acquire(ctx, m.request(kindWrite, false))
+	g, err := m.waiters.acquire(ctx, m.request(kindWrite, waitIfTaken))
 	return g, wrapError("lock", m.waiters.path, err)
 }
 
 // TryLock is Lock if that is possible without waiting for others, else ErrTaken.
 func (m *RWMutex) TryLock(ctx context.Context) (*Grant, error) {
-	g, err := m.waiters.acquire(ctx, m.request(kindWrite, true))
+	g, err := m.waiters.acquire(ctx, m.request(kindWrite, failIfTaken))
 	return g, wrapError("lock", m.waiters.path, err)
 }
 
 // RLock waits until it has the lock for reading; see Mutex.Lock.
 func (m *RWMutex) RLock(ctx context.Context) (*Grant, error) {
-	g, err := m.waiters.acquire(ctx, m.request(kindRead, false))
+	g, err := m.waiters.acquire(ctx, m.request(kindRead, waitIfTaken))
 	return g, wrapError("lock for reading", m.waiters.path, err)
 }
 
 // TryRLock is RLock if that is possible without waiting for others, else
 // ErrTaken.
 func (m *RWMutex) TryRLock(ctx context.Context) (*Grant, error) {
-	g, err := m.waiters.acquire(ctx, m.request(kindRead, true))
+	g, err := m.waiters.acquire(ctx, m.request(kindRead, failIfTaken))
 	return g, wrapError("lock for reading", m.waiters.path, err)
 }
 
@@ -126,8 +117,8 @@ func (m *RWMutex) Downgrade(ctx context.Context, g *Grant) error {
 // behind the writers that already wait.
 const downgraded = "\x00downgraded to reading"
 
-func (m *RWMutex) request(kind string, try bool) acquireRequest {
-	q := acquireRequest{kind: kind, kinds: []string{kindRead, kindWrite}, isLock: true, noWait: try, data: m.Data, acl: m.ACL}
+func (m *RWMutex) request(kind string, mode waitMode) acquireRequest {
+	q := acquireRequest{kind: kind, kinds: []string{kindRead, kindWrite}, isLock: true, mode: mode, data: m.Data, acl: m.ACL}
 	if kind == kindRead {
 		q.blocks = func(before entry) bool { return before.kind == kindWrite }
 		q.exempts = func(data []byte) bool { return string(data) == downgraded }

@@ -25,7 +25,7 @@ type namedEphemerals struct {
 type createAttempts struct {
 	busy    bool            // an attempt is in progress; namedEphemerals.mu guards it
 	cleaned <-chan struct{} // closed when the last attempt's leftover znode is gone
-	grant   *Grant          // of the last that succeeded
+	grant   *Grant          // of the last successful attempt
 }
 
 // create creates an ephemeral and returns its grant. It waits while another session owns the path. It returns ErrTaken
@@ -44,25 +44,26 @@ func (n *namedEphemerals) create(ctx context.Context, path string, data []byte, 
 
 	own := ownZnode{path: path, sharedPath: true}
 	if attempts.grant != nil {
-		own.createdAfter = attempts.grant.token
+		own.createdAfter = attempts.grant.token // the released znode may still exist, and must not be adopted
 	}
 	for {
 		made, mayExist, err := n.createNode(ctx, own, data, acl)
-		if err == nil {
-			var g *Grant
-			if g, err = newGrant(ctx, n.c, made); err == nil {
-				attempts.grant = g
-				return g, nil
+		if err != nil {
+			if mayExist {
+				attempts.cleaned = removeIfOursLater(n.c, made)
 			}
-			mayExist = true
+			return nil, err
 		}
+		g, err := newGrant(ctx, n.c, made)
 		if errors.Is(err, errZnodeDeleted) {
 			continue
 		}
-		if mayExist {
+		if err != nil {
 			attempts.cleaned = removeIfOursLater(n.c, made)
+			return nil, err
 		}
-		return nil, err
+		attempts.grant = g
+		return g, nil
 	}
 }
 
@@ -111,7 +112,8 @@ func (n *namedEphemerals) createNode(ctx context.Context, own ownZnode, data []b
 			}
 		case errors.Is(err, zk.ErrNodeExists):
 			var ours bool
-			if own.czxid, ours, err = n.adopt(ctx, own, data); ours {
+			own.czxid, ours, err = n.adopt(ctx, own, data)
+			if ours {
 				return own, false, nil
 			}
 		}
@@ -122,7 +124,7 @@ func (n *namedEphemerals) createNode(ctx context.Context, own ownZnode, data []b
 }
 
 // adopt takes over an existing znode of this session. If the znode belongs to another session or has been released,
-// adopt waits for its deletion.
+// adopt waits for its deletion. If ours is false and err is nil, the caller should try its create again.
 func (n *namedEphemerals) adopt(ctx context.Context, own ownZnode, data []byte) (czxid int64, ours bool, err error) {
 	w := n.gone.forPath(own.path)
 	_, stat, err := n.c.Get(ctx, own.path, w.option)
@@ -136,7 +138,7 @@ func (n *namedEphemerals) adopt(ctx context.Context, own ownZnode, data []byte) 
 		return 0, false, &zk.OpError{Op: "create", Path: own.path, Err: zk.ErrNodeExists} // a persistent znode does not go with a session
 	case !own.matches(n.c, stat):
 		defer n.warnOfOwner(own.path, stat.EphemeralOwner)()
-		return 0, false, w.wait(ctx, nil)
+		return 0, false, w.wait(ctx)
 	}
 
 	_, err = n.c.Set(ctx, own.path, data, zk.AnyVersion)

@@ -44,10 +44,10 @@ func (q *Queue) Put(ctx context.Context, data []byte) error {
 func (q *Queue) Take(ctx context.Context) ([]byte, error) { return q.queue.take(ctx, q.ACL) }
 
 // Claim waits for an item and holds it for this consumer.
-func (q *Queue) Claim(ctx context.Context) (*Item, error) { return q.queue.claim(ctx, true, q.ACL) }
+func (q *Queue) Claim(ctx context.Context) (*Item, error) { return q.queue.claim(ctx, q.ACL) }
 
 // TryClaim is Claim if there is an item that nobody holds, else ErrNone.
-func (q *Queue) TryClaim(ctx context.Context) (*Item, error) { return q.queue.claim(ctx, false, q.ACL) }
+func (q *Queue) TryClaim(ctx context.Context) (*Item, error) { return q.queue.tryClaim(ctx, q.ACL) }
 
 // Len is the number of items, with those that are held.
 func (q *Queue) Len(ctx context.Context) (int, error) { return q.queue.len(ctx) }
@@ -76,12 +76,12 @@ func (q *PriorityQueue) Take(ctx context.Context) ([]byte, error) { return q.que
 
 // Claim waits for an item and holds it for this consumer.
 func (q *PriorityQueue) Claim(ctx context.Context) (*Item, error) {
-	return q.queue.claim(ctx, true, q.ACL)
+	return q.queue.claim(ctx, q.ACL)
 }
 
 // TryClaim is Claim if there is an item that nobody holds, else ErrNone.
 func (q *PriorityQueue) TryClaim(ctx context.Context) (*Item, error) {
-	return q.queue.claim(ctx, false, q.ACL)
+	return q.queue.tryClaim(ctx, q.ACL)
 }
 
 // Len is the number of items, with those that are held.
@@ -113,13 +113,13 @@ func (q *DelayQueue) Take(ctx context.Context) ([]byte, error) { return q.queue.
 
 // Claim waits for an item that is due and holds it for this consumer.
 func (q *DelayQueue) Claim(ctx context.Context) (*Item, error) {
-	return q.queue.claim(ctx, true, q.ACL)
+	return q.queue.claim(ctx, q.ACL)
 }
 
 // TryClaim is Claim if there is an item that is due and that nobody holds, else
 // ErrNone.
 func (q *DelayQueue) TryClaim(ctx context.Context) (*Item, error) {
-	return q.queue.claim(ctx, false, q.ACL)
+	return q.queue.tryClaim(ctx, q.ACL)
 }
 
 // Len is the number of items, with those that are held or not due.

@@ -71,16 +71,16 @@ func unclaimedInOrder(items, claims []string) []itemPosition {
 	for _, name := range claims {
 		claimed[name] = true
 	}
-	var qs []itemPosition
+	var free []itemPosition
 	for _, name := range items {
 		if x, ok := parseItemName(name); ok && !claimed[name] {
-			qs = append(qs, x)
+			free = append(free, x)
 		}
 	}
-	slices.SortFunc(qs, func(a, b itemPosition) int {
+	slices.SortFunc(free, func(a, b itemPosition) int {
 		return cmp.Or(cmp.Compare(a.rank, b.rank), compareSeq(a.seq, b.seq), strings.Compare(a.name, b.name))
 	})
-	return qs
+	return free
 }
 
 func (q *queue) put(ctx context.Context, data []byte, rank int64, acl []zk.ACL) error {
@@ -95,7 +95,7 @@ func (q *queue) put(ctx context.Context, data []byte, rank int64, acl []zk.ACL) 
 			}
 			continue
 		case lostResponse(ctx, err):
-			_, findErr := q.items.findByTag(ctx, tag, false)
+			_, findErr := q.items.findByTag(ctx, tag, zk.PersistentSequential)
 			if findErr == nil {
 				return nil
 			}
@@ -116,18 +116,24 @@ func (q *queue) len(ctx context.Context) (int, error) {
 	return int(stat.NumChildren), wrapError("count", q.path, err)
 }
 
-// claim claims a free item. If there is none and wait is set, it joins the wait queue.
-func (q *queue) claim(ctx context.Context, wait bool, acl []zk.ACL) (*Item, error) {
-	it, _, err := q.claimFree(ctx, acl, nil, nil)
-	if it == nil && err == nil && !wait {
-		if err = q.c.Sync(ctx, q.path); err == nil { // the server may have been behind
-			it, _, err = q.claimFree(ctx, acl, nil, nil)
-		}
-		if it == nil && err == nil {
-			err = ErrNone
-		}
+// tryClaim claims a free item, or returns ErrNone.
+func (q *queue) tryClaim(ctx context.Context, acl []zk.ACL) (*Item, error) {
+	if it, _, err := q.claimFree(ctx, acl, nil, nil); it != nil || err != nil {
+		return it, wrapError("claim from", q.path, err)
 	}
+	if err := q.c.Sync(ctx, q.path); err != nil { // the server may have been behind
+		return nil, wrapError("claim from", q.path, err)
+	}
+	if it, _, err := q.claimFree(ctx, acl, nil, nil); it != nil || err != nil {
+		return it, wrapError("claim from", q.path, err)
+	}
+	return nil, wrapError("claim from", q.path, ErrNone)
+}
 
+// claim claims a free item. If there is none, it joins the wait queue. Only the first waiter watches the items, so a
+// new item wakes one consumer.
+func (q *queue) claim(ctx context.Context, acl []zk.ACL) (*Item, error) {
+	it, _, err := q.claimFree(ctx, acl, nil, nil)
 	if it != nil || err != nil {
 		return it, wrapError("claim from", q.path, err)
 	}
@@ -145,7 +151,8 @@ func (q *queue) claim(ctx context.Context, wait bool, acl []zk.ACL) (*Item, erro
 	}
 }
 
-// claimInTurn waits, first in line, for an item that it can claim.
+// claimInTurn waits for an item and claims it. turn is the caller's entry at the head of the wait queue; if that entry
+// is lost, claimInTurn returns errZnodeDeleted.
 func (q *queue) claimInTurn(ctx context.Context, turn *Grant, acl []zk.ACL) (*Item, error) {
 	for {
 		items := q.changed.forPath(q.items.path)
@@ -157,14 +164,16 @@ func (q *queue) claimInTurn(ctx context.Context, turn *Grant, acl []zk.ACL) (*It
 		if turn.Err() != nil {
 			return nil, errZnodeDeleted
 		}
-		until := ctx
-		cancel := context.CancelFunc(func() {})
+		var becomesDue <-chan time.Time
 		if due > 0 {
-			until, cancel = context.WithTimeout(ctx, due)
+			becomesDue = time.After(due)
 		}
-		err = items.wait(until, turn.Done(), claims)
-		cancel()
-		if err != nil && ctx.Err() != nil {
+		select {
+		case <-items.fired:
+		case <-claims.fired:
+		case <-becomesDue:
+		case <-turn.Done():
+		case <-ctx.Done():
 			return nil, ctx.Err()
 		}
 	}
@@ -219,29 +228,31 @@ func (q *queue) claimOne(ctx context.Context, name string, acl []zk.ACL) (it *It
 	}()
 	for {
 		res, err := q.c.Multi(ctx, zk.CheckOp(item, zk.AnyVersion), zk.CreateOp(claim, []byte(tag), zk.Ephemeral, acl...))
+		claimsParentMissing := errors.Is(err, zk.ErrNoNode) && len(res) == 2 && errors.Is(res[1].Err, zk.ErrNoNode)
 		switch {
 		case err == nil:
 			mayExist = true
 			return q.loadClaimed(ctx, item, ownZnode{path: claim, czxid: res[1].Stat.Czxid, sharedPath: true})
 		case errors.Is(err, zk.ErrConnectionLoss):
 			mayExist = true
-			if ctx.Err() == nil {
-				continue
+			if ctx.Err() != nil {
+				return nil, err
 			}
-		case mayExist && errors.Is(err, zk.ErrNodeExists):
+		case mayExist && errors.Is(err, zk.ErrNodeExists): // the tag tells whether an earlier attempt created the claim
 			czxid, err := q.ownClaimCzxid(ctx, claim, tag)
 			if czxid != 0 {
 				return q.loadClaimed(ctx, item, ownZnode{path: claim, czxid: czxid, sharedPath: true})
 			}
 			return nil, err
-		case errors.Is(err, zk.ErrNoNode) && len(res) == 2 && errors.Is(res[1].Err, zk.ErrNoNode): // the parent of the claims is missing
-			if err = ensurePath(ctx, q.c, q.claims, acl); err == nil {
-				continue
+		case claimsParentMissing:
+			if err := ensurePath(ctx, q.c, q.claims, acl); err != nil {
+				return nil, err
 			}
 		case errors.Is(err, zk.ErrNoNode) || errors.Is(err, zk.ErrNodeExists):
 			return nil, nil
+		default:
+			return nil, err
 		}
-		return nil, err
 	}
 }
 
@@ -272,26 +283,31 @@ func (q *queue) unclaimLater(claim, tag string) {
 	})
 }
 
-// loadClaimed makes an Item of a claim that is ours.
+// loadClaimed reads the item that we have claimed. It returns nil if another client has deleted the item or the claim.
 func (q *queue) loadClaimed(ctx context.Context, item string, claim ownZnode) (*Item, error) {
 	g, err := newGrant(ctx, q.c, claim)
-	if err == nil {
-		var data []byte
-		if data, _, err = q.c.Get(ctx, item); err == nil {
-			return &Item{Grant: g, Data: data, itemPath: item}, nil
-		}
+	if errors.Is(err, errZnodeDeleted) {
+		return nil, nil
+	}
+	if err != nil {
+		return nil, err
+	}
+
+	data, _, err := q.c.Get(ctx, item)
+	if err != nil {
 		g.end(ErrReleased)
+		if errors.Is(err, zk.ErrNoNode) {
+			return nil, nil
+		}
+		return nil, err
 	}
-	if errors.Is(err, errZnodeDeleted) || errors.Is(err, zk.ErrNoNode) {
-		return nil, nil // another client has deleted the item or the claim
-	}
-	return nil, err
+	return &Item{Grant: g, Data: data, itemPath: item}, nil
 }
 
 // take claims an item and removes it.
 func (q *queue) take(ctx context.Context, acl []zk.ACL) ([]byte, error) {
 	for {
-		it, err := q.claim(ctx, true, acl)
+		it, err := q.claim(ctx, acl)
 		if err != nil {
 			return nil, err
 		}

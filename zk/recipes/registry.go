@@ -58,9 +58,10 @@ func (r *Registry) Register(ctx context.Context, in Instance) (*Registration, er
 func encodeInstance(registry string, in Instance) (path string, data []byte, err error) {
 	path = zk.JoinPath(zk.JoinPath(registry, in.Service), in.ID)
 	err = cmp.Or(checkName("service", in.Service), checkName("instance", in.ID), zk.ValidatePath(path))
-	if err == nil {
-		data, err = json.Marshal(in)
+	if err != nil {
+		return path, nil, wrapError("register", path, err)
 	}
+	data, err = json.Marshal(in)
 	return path, data, wrapError("register", path, err)
 }
 
@@ -74,10 +75,10 @@ func (r *Registration) SetLoad(ctx context.Context, load float64) error {
 	defer func() { <-r.recording }()
 	r.instance.Load = load
 	data, err := json.Marshal(r.instance)
-	if err == nil {
-		err = r.SetData(ctx, data)
+	if err != nil {
+		return wrapError("set the load of", r.Path(), err)
 	}
-	return wrapError("set the load of", r.Path(), err)
+	return wrapError("set the load of", r.Path(), r.SetData(ctx, data))
 }
 
 // Services lists the names of services that have been registered, sorted. One may
@@ -93,7 +94,9 @@ func (r *Registry) Services(ctx context.Context) ([]string, error) {
 // Instances reads the instances of a service once, by ID. Znodes that do not hold
 // an Instance are left out.
 func (r *Registry) Instances(ctx context.Context, service string) ([]Instance, error) {
-	members, err := (&Membership{path: zk.JoinPath(r.path, service), ephemerals: namedEphemerals{c: r.ephemerals.c}, includePersistent: true}).Members(ctx)
+	group := NewMembership(r.ephemerals.c, zk.JoinPath(r.path, service))
+	group.includePersistent = true
+	members, err := group.Members(ctx)
 	if err != nil {
 		return nil, err
 	}

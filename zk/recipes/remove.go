@@ -37,7 +37,8 @@ func lostResponse(ctx context.Context, err error) bool {
 // remove deletes one of our znodes. It returns errZnodeDeleted if another client has done so. After a failure it keeps
 // trying in the background.
 func remove(ctx context.Context, c *zk.Client, n ownZnode) error {
-	if n.sharedPath && c.WhileConnected().Err() != nil { // ours may have been replaced unnoticed
+	mayBeReplaced := n.sharedPath && c.WhileConnected().Err() != nil
+	if mayBeReplaced { // without a connection, no event reports that our znode was deleted
 		err := removeIfOurs(ctx, c, n)
 		if err != nil && !errors.Is(err, errZnodeDeleted) {
 			removeIfOursLater(c, n)
@@ -99,7 +100,7 @@ func removeIfOurs(ctx context.Context, c *zk.Client, n ownZnode) error {
 	case err != nil:
 		return err
 	case !n.matches(c, stat):
-		return errZnodeDeleted // somebody else's is there
+		return errZnodeDeleted // another znode has replaced ours
 	}
 	return deleteIfExists(ctx, c, n.path)
 }
@@ -130,7 +131,8 @@ func retryTransient(ctx context.Context, fn func() error) error {
 const retryPause = 100 * time.Millisecond
 
 // retryInBackground calls fn repeatedly on a new goroutine. It stops when the client ends, when an ACL denies fn, or
-// when a call succeeds that began after minDuration had passed. Then it closes the channel.
+// when a call succeeds that began after minDuration had passed. Then it closes the channel. A positive minDuration is
+// for cleaning up after a lost create, which a server may still execute after fn's first success.
 func retryInBackground(c *zk.Client, minDuration time.Duration, fn func(context.Context) error) <-chan struct{} {
 	done := make(chan struct{})
 	go func() {

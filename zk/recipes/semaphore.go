@@ -40,7 +40,8 @@ func NewSemaphore(c *zk.Client, path string, permits int) *Semaphore {
 		path: path, permits: permits,
 		waiters: newWaitQueue(c, zk.JoinPath(path, "locks")), leases: newWaitQueue(c, zk.JoinPath(path, "leases")),
 	}
-	s.waiters.ensureParent, s.leases.ensureParent = s.ensure, s.ensure
+	s.waiters.ensureParent = s.ensure
+	s.leases.ensureParent = s.ensure
 	return s
 }
 
@@ -55,45 +56,51 @@ func (s *Semaphore) ensure(ctx context.Context, c *zk.Client, path string, acl [
 
 // Acquire waits until it has a permit. If it fails it has none.
 func (s *Semaphore) Acquire(ctx context.Context) (*Grant, error) {
-	g, err := s.acquire(ctx, false)
+	g, err := s.acquire(ctx, waitIfTaken)
 	return g, wrapError("acquire", s.path, err)
 }
 
 // TryAcquire is Acquire if that is possible without waiting, else ErrTaken: all
 // permits are held, or others stand in line.
 func (s *Semaphore) TryAcquire(ctx context.Context) (*Grant, error) {
-	g, err := s.acquire(ctx, true)
+	g, err := s.acquire(ctx, failIfTaken)
 	return g, wrapError("acquire", s.path, err)
 }
 
-func (s *Semaphore) acquire(ctx context.Context, try bool) (*Grant, error) {
+func (s *Semaphore) acquire(ctx context.Context, mode waitMode) (*Grant, error) {
 	if err := s.checkPermits(ctx); err != nil {
 		return nil, err
 	}
 
 	defer warnOfHolder(s.waiters.c, s.path)()
 	for {
-		turn, err := s.waiters.acquire(ctx, acquireRequest{kind: kindLock, kinds: []string{kindLock}, noWait: try, data: s.Data, acl: s.ACL})
-		if err != nil {
-			return nil, err
-		}
-		n, err := s.take(ctx, turn, try)
-		if err != nil {
-			turn.end(ErrReleased)
-			s.waiters.leave(ctx, ownZnode{path: turn.path})
-		}
-		if err == nil {
-			turn.end(ErrReleased)
-			var g *Grant
-			if g, err = newGrant(ctx, s.leases.c, n); err == nil {
-				return g, nil
-			}
-			s.leases.leave(ctx, n)
-		}
+		g, err := s.acquireOnce(ctx, mode)
 		if !errors.Is(err, errZnodeDeleted) {
-			return nil, err
+			return g, err
 		}
 	}
+}
+
+// acquireOnce gets to the head of the wait queue, and then takes a permit. It returns errZnodeDeleted if another client
+// has deleted the caller's entry or lease.
+func (s *Semaphore) acquireOnce(ctx context.Context, mode waitMode) (*Grant, error) {
+	turn, err := s.waiters.acquire(ctx, acquireRequest{kind: kindLock, kinds: []string{kindLock}, mode: mode, data: s.Data, acl: s.ACL})
+	if err != nil {
+		return nil, err
+	}
+	lease, err := s.take(ctx, turn, mode)
+	turn.end(ErrReleased)
+	if err != nil {
+		s.waiters.leave(ctx, ownZnode{path: turn.path})
+		return nil, err
+	}
+
+	g, err := newGrant(ctx, s.leases.c, lease)
+	if err != nil {
+		s.leases.leave(ctx, lease)
+		return nil, err
+	}
+	return g, nil
 }
 
 // checkPermits returns an error unless the number of permits is positive, and equals the number in the semaphore's
@@ -127,7 +134,7 @@ func (s *Semaphore) checkPermits(ctx context.Context) error {
 
 // take waits for a free permit, and returns the new lease. turn is the caller's entry at the head of the wait queue.
 // take returns errZnodeDeleted if that entry was lost.
-func (s *Semaphore) take(ctx context.Context, turn *Grant, try bool) (ownZnode, error) {
+func (s *Semaphore) take(ctx context.Context, turn *Grant, mode waitMode) (ownZnode, error) {
 	c := s.waiters.c
 	for {
 		w := s.changed.forPath(s.leases.path)
@@ -139,16 +146,16 @@ func (s *Semaphore) take(ctx context.Context, turn *Grant, try bool) (ownZnode, 
 			return ownZnode{}, errZnodeDeleted
 		}
 		if len(sortEntries(names, kindLease)) >= s.permits {
-			if try {
+			if mode == failIfTaken {
 				return ownZnode{}, ErrTaken
 			}
-			if err := w.wait(ctx, turn.Done()); err != nil {
+			if err := w.waitOr(ctx, turn.Done()); err != nil {
 				return ownZnode{}, err
 			}
 			continue
 		}
 		n, err := s.exchange(ctx, turn)
-		if err == nil || !errors.Is(err, zk.ErrNoNode) {
+		if !errors.Is(err, zk.ErrNoNode) {
 			return n, err
 		}
 		// The turn is gone, or there is no znode for the leases yet.
@@ -163,10 +170,15 @@ func (s *Semaphore) take(ctx context.Context, turn *Grant, try bool) (ownZnode, 
 
 // exchange deletes the caller's entry in the wait queue and creates a lease, in one transaction. After a lost response
 // it finds the lease by the random tag in its name.
-func (s *Semaphore) exchange(ctx context.Context, turn *Grant) (ownZnode, error) {
+func (s *Semaphore) exchange(ctx context.Context, turn *Grant) (_ ownZnode, err error) {
 	c := s.waiters.c
 	tag := newTag()
-	lost := false
+	responseLost := false
+	defer func() {
+		if err != nil && responseLost {
+			s.leases.removeTaggedLater(tag, "")
+		}
+	}()
 	for {
 		res, err := c.Multi(ctx,
 			zk.DeleteOp(turn.path, zk.AnyVersion),
@@ -174,19 +186,12 @@ func (s *Semaphore) exchange(ctx context.Context, turn *Grant) (ownZnode, error)
 		if err == nil {
 			return ownZnode{path: res[1].Path, czxid: res[1].Stat.Czxid}, nil
 		}
-		if errors.Is(err, zk.ErrConnectionLoss) {
-			lost = true
-			var n ownZnode
-			if n, err = s.leases.findByTag(ctx, tag, true); err == nil {
-				return n, nil
-			}
-			if errors.Is(err, zk.ErrNoNode) {
-				continue
-			}
+		if !errors.Is(err, zk.ErrConnectionLoss) {
+			return ownZnode{}, err
 		}
-		if lost {
-			s.leases.removeTaggedLater(tag, "")
+		responseLost = true
+		if lease, err := s.leases.findByTag(ctx, tag, zk.EphemeralSequential); !errors.Is(err, zk.ErrNoNode) {
+			return lease, err
 		}
-		return ownZnode{}, err
 	}
 }

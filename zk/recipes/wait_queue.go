@@ -13,15 +13,15 @@ import (
 	"github.com/vivarium-go/vivarium/zk"
 )
 
-// waitQueue is a znode whose children stand in line by their sequence numbers. It is
-// what locks, semaphores, elections and queues are made of.
+// waitQueue is a znode whose children, the entries, are ordered by their sequence numbers. Locks, semaphores, elections
+// and queues are built on it.
 //
-// A child's name is a tag of its own, a kind and the sequence number:
+// An entry's name consists of a random tag, a kind and the sequence number:
 //
 //	_c_6ba7b810-9dad-41d1-80b4-00c04fd430c8-lock-0000000017
 //
-// The tag is made for one create only. When the response to that create is lost,
-// it tells whether the child is there (Curator's protected create).
+// If the response to a create is lost, the client does not know the sequence number. It then finds its entry by the
+// tag, as Curator's protected create does.
 type waitQueue struct {
 	c            *zk.Client
 	path         string
@@ -96,56 +96,51 @@ func (l *waitQueue) entries(ctx context.Context, kinds ...string) ([]entry, erro
 }
 
 func sortEntries(names []string, kinds ...string) []entry {
-	var es []entry
+	var entries []entry
 	for _, name := range names {
 		if e, ok := parseEntry(name, kinds...); ok {
-			es = append(es, e)
+			entries = append(entries, e)
 		}
 	}
-	slices.SortFunc(es, compareEntries)
-	return es
+	slices.SortFunc(entries, compareEntries)
+	return entries
 }
 
 // enter creates an entry at the end of the queue. After a lost response it looks for the entry by its tag. After an
 // error, any leftover entry is deleted in the background.
-func (l *waitQueue) enter(ctx context.Context, kind string, data []byte, mode zk.CreateMode, acl []zk.ACL) (ownZnode, error) {
+func (l *waitQueue) enter(ctx context.Context, kind string, data []byte, acl []zk.ACL) (own ownZnode, _ error) {
 	tag := newTag()
-	lost := false
-	for {
-		res, err := l.c.Do(ctx, zk.CreateOp(zk.JoinPath(l.path, tag+kind), data, mode, acl...))
-		if errors.Is(err, zk.ErrConnectionLoss) {
-			lost = true
-			var n ownZnode
-			if n, err = l.findByTag(ctx, tag, mode.Ephemeral()); err == nil {
-				l.removeTaggedLater(tag, zk.BaseName(n.path))
-				return n, nil
-			}
-			if errors.Is(err, zk.ErrNoNode) { // it was not executed
-				continue
-			}
+	responseLost := false
+	defer func() {
+		if responseLost { // even after a success, the lost create may add a second entry
+			l.removeTaggedLater(tag, zk.BaseName(own.path))
 		}
+	}()
+
+	for {
+		res, err := l.c.Do(ctx, zk.CreateOp(zk.JoinPath(l.path, tag+kind), data, zk.EphemeralSequential, acl...))
 		switch {
 		case err == nil:
-			if lost {
-				l.removeTaggedLater(tag, zk.BaseName(res.Path))
-			}
 			return ownZnode{path: res.Path, czxid: res.Stat.Czxid}, nil
-		case errors.Is(err, zk.ErrNoNode):
-			if err = l.ensure(ctx, acl); err == nil {
-				continue
+		case errors.Is(err, zk.ErrConnectionLoss):
+			responseLost = true
+			if found, err := l.findByTag(ctx, tag, zk.EphemeralSequential); !errors.Is(err, zk.ErrNoNode) {
+				return found, err
 			}
+		case errors.Is(err, zk.ErrNoNode):
+			if err := l.ensure(ctx, acl); err != nil {
+				return ownZnode{}, err
+			}
+		default:
+			return ownZnode{}, err
 		}
-		if lost {
-			l.removeTaggedLater(tag, "")
-		}
-		return ownZnode{}, err
 	}
 }
 
 // findByTag returns the entry with the tag, or ErrNoNode. It syncs first, so that the server has applied the create
 // whose response was lost. It checks the owner, because an entry of an earlier session is about to be deleted
 // (CURATOR-498, -604).
-func (l *waitQueue) findByTag(ctx context.Context, tag string, ephemeral bool) (ownZnode, error) {
+func (l *waitQueue) findByTag(ctx context.Context, tag string, mode zk.CreateMode) (ownZnode, error) {
 	if err := l.c.Sync(ctx, l.path); err != nil {
 		return ownZnode{}, err
 	}
@@ -161,17 +156,19 @@ func (l *waitQueue) findByTag(ctx context.Context, tag string, ephemeral bool) (
 		path := zk.JoinPath(l.path, name)
 		stat, err := l.c.Exists(ctx, path)
 		switch {
-		case err != nil && !errors.Is(err, zk.ErrNoNode):
+		case errors.Is(err, zk.ErrNoNode):
+			continue
+		case err != nil:
 			return ownZnode{}, err
-		case err == nil && (!ephemeral || stat.EphemeralOwner == l.c.SessionID()):
+		case !mode.Ephemeral() || stat.EphemeralOwner == l.c.SessionID():
 			return ownZnode{path: path, czxid: stat.Czxid}, nil
 		}
 	}
 	return ownZnode{}, &zk.OpError{Op: "find", Path: l.path, Err: zk.ErrNoNode}
 }
 
-// removeTaggedLater deletes, in the background, every entry with the tag except the one named keep. It keeps checking
-// for one session timeout, because a server that was cut off may pass a create on late.
+// removeTaggedLater deletes, in the background, every entry with the tag except the one named keep, which may be empty.
+// It keeps checking for one session timeout, because a server that was cut off may pass a create on late.
 func (l *waitQueue) removeTaggedLater(tag, keep string) {
 	retryInBackground(l.c, l.c.SessionTimeout(), func(ctx context.Context) error { return l.removeTagged(ctx, tag, keep) })
 }
@@ -203,13 +200,13 @@ func (l *waitQueue) acquire(ctx context.Context, q acquireRequest) (*Grant, erro
 	}
 
 	for {
-		n, err := l.enter(ctx, q.kind, q.data, zk.EphemeralSequential, q.acl)
+		n, err := l.enter(ctx, q.kind, q.data, q.acl)
 		if err != nil {
 			return nil, err
 		}
 		g, err := l.await(ctx, n, q)
 		if errors.Is(err, errZnodeDeleted) {
-			continue // somebody deleted our entry: stand in line again
+			continue // another client has deleted our entry, so queue again
 		}
 		if err != nil {
 			l.leave(ctx, n)
@@ -219,6 +216,14 @@ func (l *waitQueue) acquire(ctx context.Context, q acquireRequest) (*Grant, erro
 	}
 }
 
+// waitMode says what a call does if others hold the lock or the permits.
+type waitMode int
+
+const (
+	waitIfTaken waitMode = iota
+	failIfTaken          // with ErrTaken
+)
+
 // acquireRequest describes an entry, and the rules by which it waits.
 type acquireRequest struct {
 	kind    string
@@ -226,57 +231,62 @@ type acquireRequest struct {
 	blocks  func(before entry) bool // nil: every earlier entry blocks
 	exempts func(data []byte) bool  // exempts an earlier entry by its data; may be nil
 	isLock  bool                    // a long wait is logged
-	noWait  bool                    // ErrTaken instead of waiting
+	mode    waitMode
 	data    []byte
 	acl     []zk.ACL
+}
+
+// nearestBlocker returns the last of the earlier entries that blocks the request, ignoring those named in exempt.
+func (q acquireRequest) nearestBlocker(earlier []entry, exempt []string) (_ entry, found bool) {
+	for _, e := range slices.Backward(earlier) {
+		blocks := q.blocks == nil || q.blocks(e)
+		if blocks && !slices.Contains(exempt, e.name) {
+			return e, true
+		}
+	}
+	return entry{}, false
 }
 
 // await waits until no earlier entry blocks n. It watches only the nearest blocker, so that a release does not wake
 // all waiters.
 func (l *waitQueue) await(ctx context.Context, n ownZnode, q acquireRequest) (*Grant, error) {
-	var passed []string
+	checkBlocker := l.waitForBlocker
+	if q.mode == failIfTaken {
+		checkBlocker = l.failOnBlocker
+	}
+	var exempt []string // earlier entries whose data lets n pass, such as downgraded writers
 	for {
-		es, err := l.entries(ctx, q.kinds...)
+		entries, err := l.entries(ctx, q.kinds...)
 		if err != nil {
 			return nil, err
 		}
-		own := slices.IndexFunc(es, func(e entry) bool { return e.name == zk.BaseName(n.path) })
+		own := slices.IndexFunc(entries, func(e entry) bool { return e.name == zk.BaseName(n.path) })
 		if own < 0 {
 			return nil, errZnodeDeleted
 		}
-		blocker := own - 1
-		skips := func(i int) bool { return (q.blocks != nil && !q.blocks(es[i])) || slices.Contains(passed, es[i].name) }
-		for blocker >= 0 && skips(blocker) {
-			blocker--
-		}
-		if blocker < 0 {
+		blocker, found := q.nearestBlocker(entries[:own], exempt)
+		if !found {
 			return newGrant(ctx, l.c, n)
 		}
-		path := zk.JoinPath(l.path, es[blocker].name)
-		var ok bool
-		if q.noWait {
-			ok, err = l.tryPass(ctx, path, q.exempts)
-		} else {
-			ok, err = l.waitForBlocker(ctx, path, q.exempts)
-		}
+		isExempt, err := checkBlocker(ctx, zk.JoinPath(l.path, blocker.name), q.exempts)
 		if err != nil {
 			return nil, err
 		}
-		if ok {
-			passed = append(passed, es[blocker].name)
+		if isExempt {
+			exempt = append(exempt, blocker.name)
 		}
 	}
 }
 
-// tryPass is like waitForBlocker, but returns ErrTaken instead of blocking.
-func (l *waitQueue) tryPass(ctx context.Context, path string, passes func(data []byte) bool) (passed bool, err error) {
+// failOnBlocker is like waitForBlocker, but returns ErrTaken instead of blocking.
+func (l *waitQueue) failOnBlocker(ctx context.Context, path string, exempts func(data []byte) bool) (isExempt bool, err error) {
 	data, _, err := l.c.Get(ctx, path)
 	switch {
 	case errors.Is(err, zk.ErrNoNode):
 		return false, nil
 	case err != nil:
 		return false, err
-	case passes != nil && passes(data):
+	case exempts != nil && exempts(data):
 		return true, nil
 	}
 	return false, ErrTaken
@@ -291,10 +301,9 @@ func (l *waitQueue) leave(ctx context.Context, n ownZnode) {
 	_ = remove(ctx, l.c, n) // after a failure, remove keeps trying until the session ends
 }
 
-// waitForBlocker blocks until a znode may have been deleted; the caller must check again. If passes accepts the znode's
-// data, it returns true at once. It watches with Get, because Exists would leave a watch on a znode that is already
-// gone.
-func (l *waitQueue) waitForBlocker(ctx context.Context, path string, passes func(data []byte) bool) (passed bool, err error) {
+// waitForBlocker blocks until a znode may have been deleted; the caller must check again. If exempts accepts the
+// znode's data, it returns true at once. It watches with Get, because Exists would leave a watch on a deleted znode.
+func (l *waitQueue) waitForBlocker(ctx context.Context, path string, exempts func(data []byte) bool) (isExempt bool, err error) {
 	w := l.deletionWatches.forPath(path)
 	data, _, err := l.c.Get(ctx, path, w.option)
 	switch {
@@ -303,8 +312,8 @@ func (l *waitQueue) waitForBlocker(ctx context.Context, path string, passes func
 		return false, nil
 	case err != nil:
 		return false, err
-	case passes != nil && passes(data):
+	case exempts != nil && exempts(data):
 		return true, nil
 	}
-	return false, w.wait(ctx, nil)
+	return false, w.wait(ctx)
 }

@@ -54,16 +54,14 @@ func (w *oneShotWatch) forget() {
 	}
 }
 
-// wait blocks until w fires, the optional second watch fires, done is closed or ctx ends. done may be nil.
-func (w *oneShotWatch) wait(ctx context.Context, done <-chan struct{}, more ...*oneShotWatch) error {
-	var other <-chan struct{}
-	for _, m := range more { // one at most
-		other = m.fired
-	}
+// wait blocks until w fires or ctx ends.
+func (w *oneShotWatch) wait(ctx context.Context) error { return w.waitOr(ctx, nil) }
+
+// waitOr is wait that also returns when other is closed.
+func (w *oneShotWatch) waitOr(ctx context.Context, other <-chan struct{}) error {
 	select {
 	case <-w.fired:
 	case <-other:
-	case <-done:
 	case <-ctx.Done():
 		return ctx.Err()
 	}
