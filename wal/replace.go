@@ -288,7 +288,8 @@ func (p *Replacement) findOldLocked() (int, bool) {
 	return first, true
 }
 
-// commitLocked swaps the segments, first in the manifest and then in memory. The caller has exclusive access.
+// commitLocked swaps the segments, first in the manifest and then in memory. It releases the lock during I/O.
+// The caller has exclusive access.
 func (p *Replacement) commitLocked() error {
 	l := p.l
 	// A manifest declares all its segments durable, so flush first.
@@ -327,14 +328,17 @@ func (p *Replacement) commitLocked() error {
 	}
 	l.segs = segs
 	l.dropSegmentsLocked(old)
-	for _, s := range p.segs {
-		l.flusher.files.unpin(&s.file)
-	}
-
 	l.stats.Replaced += uint64(n)
 	l.indexDue = true
+	pinned := p.segs
 	p.end()
 	l.removeDroppedFilesLocked()
+
+	l.mu.Unlock() // unpin may close files
+	for _, s := range pinned {
+		l.flusher.files.unpin(&s.file)
+	}
+	l.mu.Lock()
 	return nil
 }
 

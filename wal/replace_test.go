@@ -6,8 +6,10 @@ import (
 	"math"
 	"slices"
 	"strings"
+	"sync/atomic"
 	"syscall"
 	"testing"
+	"testing/synctest"
 
 	"github.com/stretchr/testify/require"
 
@@ -253,4 +255,36 @@ func TestReplaceWhileReading(t *testing.T) {
 	}
 	close(stop)
 	<-done
+}
+
+func TestReplaceClosesFilesWithoutTheLock(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var committing atomic.Pointer[Log]
+		closed, closedUnderLock := 0, 0
+		fs := vfs.Inject(vfs.NewMem(), func(op vfs.Op) error {
+			l := committing.Load()
+			if l == nil || op.Kind != vfs.OpClose {
+				return nil
+			}
+			closed++
+			if l.mu.TryLock() {
+				l.mu.Unlock()
+			} else {
+				closedUnderLock++
+			}
+			return nil
+		})
+		l, want := compacted(t, fs)
+		l.flusher.SetOpenFilesMax(1)
+		p, err := l.NewReplacement(0, KeyMax)
+		require.NoError(t, err)
+		require.NoError(t, p.Append(want[:40]...))
+
+		synctest.Wait() // from here on only Commit takes the lock
+		committing.Store(l)
+		require.NoError(t, p.Commit())
+		committing.Store(nil)
+		require.Positive(t, closed)
+		require.Zero(t, closedUnderLock)
+	})
 }
