@@ -104,6 +104,10 @@ func TestAQueueFromDeclareToDelete(t *testing.T) {
 			require.ErrorContains(t, err, "never sent")
 		}
 
+		require.NoError(t, q.Send(t.Context(), late))
+		require.NoError(t, json.Unmarshal([]byte(ok("delayed mail --json")), &listed))
+		require.Equal(t, "cancelled 2", ok("cancel mail orders:0-6 "+listed[0].Ref))
+
 		require.Equal(t, "deleted mail", ok("delete mail"))
 		_, err = try("purge mail")
 		require.ErrorContains(t, err, `there is no queue "mail"`)

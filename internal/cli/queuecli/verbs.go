@@ -109,12 +109,21 @@ func (c *call) cancel(q *mq.Queue) error {
 		return err
 	}
 
-	cancel := q.CancelDelayed
-	if len(refs) > 0 && strings.Contains(refs[0], ":") { // only a message in a topic has the topic in its reference
-		cancel = q.CancelListed
+	var delayed, inTopic []string
+	for _, ref := range refs {
+		if strings.Contains(ref, ":") { // only a message in a topic has the topic in its reference
+			inTopic = append(inTopic, ref)
+		} else {
+			delayed = append(delayed, ref)
+		}
 	}
-	n, err := cancel(c.ctx, refs...)
-	return c.printChanged("cancelled", n, err)
+
+	n, err := q.CancelDelayed(c.ctx, delayed...)
+	if err != nil || len(inTopic) == 0 {
+		return c.printChanged("cancelled", n, err)
+	}
+	more, err := q.CancelListed(c.ctx, inTopic...)
+	return c.printChanged("cancelled", n+more, err)
 }
 
 func (c *call) retry(q *mq.Queue) error {
