@@ -763,3 +763,18 @@ func TestGroupThatNeverCommitsIsLoggedOnce(t *testing.T) {
 		require.Equal(t, 2, log.Count("never committed"))
 	})
 }
+
+// A consumer fetches its offsets by name while it lacks the id of one of its topics.
+func TestOffsetFetchByNameReportsTheRetention(t *testing.T) {
+	cfg := ClusterConfig{Brokers: 1, Servers: 1, Broker: Config{OffsetsRetention: time.Hour}}
+	inBubble(t, time.Hour, func(ctx context.Context, t *testing.T) {
+		client, err := startTestCluster(ctx, t, cfg).Connect(ctx)
+		require.NoError(t, err)
+		defer client.Close()
+
+		coordinator := &groupClient{c: client, group: "g"}
+		_, err = coordinator.fetchCommitted(ctx, nil)
+		require.NoError(t, err)
+		require.Equal(t, time.Hour, coordinator.retentionOrAssumed())
+	})
+}

@@ -40,17 +40,16 @@ func (s *Server) offsetFetch(cl *call, req *kmsg.OffsetFetchRequest) {
 	if cl.version == 0 { // as in Kafka, this version keeps offsets in ZooKeeper
 		cl.background(func() {
 			offsets, code := s.backend.ZnodeOffsets.FetchFromZnodes(s.ctx, req.Group, requested)
-			replyOffsets(cl, requested, offsets, code)
+			replyOffsets(cl, resp, requested, offsets, code)
 		})
 		return
 	}
 	offsets, code := s.backend.Offsets.Fetch(req.Group, requested, req.RequireStable)
-	replyOffsets(cl, requested, offsets, code)
+	replyOffsets(cl, resp, requested, offsets, code)
 }
 
 // replyOffsets responds to a request of the versions that name one group.
-func replyOffsets(cl *call, requested []classicgroup.TopicPartition, offsets []classicgroup.OffsetFetched, code kerr.Code) {
-	resp := response[*kmsg.OffsetFetchResponse](cl)
+func replyOffsets(cl *call, resp *kmsg.OffsetFetchResponse, requested []classicgroup.TopicPartition, offsets []classicgroup.OffsetFetched, code kerr.Code) {
 	resp.ErrorCode = int16(code)
 	if code != kerr.None {
 		offsets = make([]classicgroup.OffsetFetched, len(requested))
