@@ -137,6 +137,7 @@ func (cfg ConsumerConfig) withDefaults() (ConsumerConfig, error) {
 	setDefault(&cfg.PartitionBytesMax, 1<<20)
 	setDefault(&cfg.PrefetchBytesMax, 32<<20)
 	setDefault(&cfg.BatchBytesMax, 64<<20)
+	cfg.Partitions = maps.Clone(cfg.Partitions)
 	cfg.Topics = slices.Compact(slices.Sorted(slices.Values(cfg.Topics)))
 	return cfg, nil
 }
@@ -233,11 +234,8 @@ func (c *Client) NewConsumer(cfg ConsumerConfig) (*Consumer, error) {
 		consumer.cancel()
 		return nil, err
 	}
-	topics := slices.Clone(cfg.Topics)
-	for tp := range cfg.Partitions {
-		topics = append(topics, tp.Topic)
-	}
 
+	topics := cfg.allTopics()
 	c.cluster.Track(consumer.ctx, false, consumer.metadataChanged, topics...)
 	if view := c.cluster.View(); slices.ContainsFunc(topics, func(name string) bool { return view.Topics.Get(name) == nil }) {
 		c.cluster.RefreshSoon(topics...)
@@ -372,17 +370,22 @@ func (c *Consumer) Close() error {
 	return c.Shutdown(ctx)
 }
 
+// allTopics returns Topics and the topics of Partitions. A name may be repeated.
+func (cfg *ConsumerConfig) allTopics() []string {
+	topics := slices.Clone(cfg.Topics)
+	for tp := range cfg.Partitions {
+		topics = append(topics, tp.Topic)
+	}
+	return topics
+}
+
 // checkNames rejects names that are too long.
 func (cfg *ConsumerConfig) checkNames() error {
 	err := cmp.Or(wire.CheckString("Group", cfg.Group), wire.CheckString("InstanceID", cfg.InstanceID), wire.CheckString("Rack", cfg.Rack))
 	if err != nil {
 		return fmt.Errorf("mq: ConsumerConfig.%w", err)
 	}
-	err = checkTopicNames(cfg.Topics...)
-	for tp := range cfg.Partitions {
-		err = cmp.Or(err, checkTopicNames(tp.Topic))
-	}
-	if err != nil {
+	if err := checkTopicNames(cfg.allTopics()...); err != nil {
 		return fmt.Errorf("mq: ConsumerConfig: %w", err)
 	}
 	return nil

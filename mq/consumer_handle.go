@@ -56,7 +56,7 @@ func (c *Consumer) Handle(ctx context.Context, cfg HandleConfig, handle func(ctx
 		return errors.New("mq: Handle needs a handler")
 	case cfg.DeliveriesMax < -1 || cfg.RetryBackoff < 0 || cfg.RetryBackoffMax < 0:
 		return errors.New("mq: HandleConfig.DeliveriesMax, RetryBackoff or RetryBackoffMax is negative")
-	case slices.Contains(c.cfg.Topics, cfg.DeadLetters):
+	case slices.Contains(c.cfg.allTopics(), cfg.DeadLetters):
 		return fmt.Errorf("mq: HandleConfig.DeadLetters is %q, which the consumer itself reads", cfg.DeadLetters)
 	}
 	c.client.warnOfUnits(reflect.ValueOf(cfg))

@@ -263,3 +263,19 @@ func TestConsumerHandle(t *testing.T) {
 		require.Equal(t, "no line", harness.HeaderText(letters[0], share.LetterReason))
 	})
 }
+
+func TestHandleRefusesDeadLettersThatItWouldRead(t *testing.T) {
+	harness.WithQueues(t, 1, func(t *harness.QueueTest) {
+		for _, cfg := range []mq.ConsumerConfig{
+			{Topics: []string{"orders"}},
+			{Partitions: map[mq.TopicPartition]int64{{Topic: "orders"}: mq.OffsetEarliest}},
+		} {
+			c, err := t.Client.NewConsumer(cfg)
+			require.NoError(t, err)
+			ctx, cancel := context.WithTimeout(t.Ctx, time.Second)
+			err = c.Handle(ctx, mq.HandleConfig{DeadLetters: "orders"}, func(context.Context, *mq.Record) error { return nil })
+			cancel()
+			require.ErrorContains(t, err, "the consumer itself reads")
+		}
+	})
+}
