@@ -17,7 +17,7 @@ var ErrCancelled = errors.New("mq: the message is cancelled")
 // Cancel cancels the queue's unfinished messages with this Message.ID, and returns their number when that is
 // replicated. They are not delivered again, and leave no dead letters. Other queues and consumer groups on the topic
 // still get them. Cancel searches as [Queue.Find] does. Like [Queue.Purge], whose rights it needs, it first declares
-// a queue that is not set up yet, but not one with a Filter, which would discard the messages of other receivers.
+// a queue that is not set up yet, but leaves the filter and the guarantees to its receivers.
 //
 // If a receiver holds such a message, Cancel also waits until that receiver knows: about a second, and 2 s at most if
 // it does not respond. Then the message does not start, or its handler's context has ended with the cause ErrCancelled.
@@ -32,8 +32,7 @@ var ErrCancelled = errors.New("mq: the message is cancelled")
 //
 //   - ErrNoMessage if no unfinished message has the ID.
 //   - ErrInvalidRecordState if one cannot be cancelled now: it waits for an open transaction, behind 250,000 unfinished
-//     messages of its partition, or behind its key among more than 10,000; or this Queue has a Filter, and neither a
-//     receiver nor Declare has set the queue up. The others are cancelled.
+//     messages of its partition, or behind its key among more than 10,000. The others are cancelled.
 //   - Those of Find.
 func (q *Queue) Cancel(ctx context.Context, id string) (int, error) {
 	ctx, stop := q.outlastCancellation(ctx)
@@ -199,8 +198,11 @@ func (c *canceller) cancelDue(ctx context.Context, refs []string) (err error) {
 	if err != nil {
 		return err
 	}
-	if err := c.ensureDeclared(ctx); err != nil {
-		return err
+	if !c.declared { // the leaders must read up to a message in order to cancel it
+		if err := c.q.setUp(ctx); err != nil {
+			return err
+		}
+		c.declared = true
 	}
 
 	result, n, err := c.q.atAllBrokers(ctx, cancelling, queueadmin.Cancel, queue)
@@ -211,25 +213,6 @@ func (c *canceller) cancelDue(ctx context.Context, refs []string) (err error) {
 	for i := range result.Parts {
 		c.refusal = cmp.Or(c.refusal, manageError(cancelling, result.Parts[i].Refusal))
 	}
-	return nil
-}
-
-// ensureDeclared declares a new queue, since its leaders must read up to a message in order to cancel it.
-//
-// Under a Filter that reading would pass over, for good, messages that a later receiver may want. Declaring the queue
-// without its Filter is no safer: another queue's message with the same ID could make a wanted message a duplicate.
-func (c *canceller) ensureDeclared(ctx context.Context) error {
-	if c.declared {
-		return nil
-	}
-	if c.q.filter != "" {
-		const why = "the queue is not set up, and this Filter would discard other messages; start its receivers or call Queue.Declare first"
-		return &renamedError{why, ErrInvalidRecordState}
-	}
-	if err := c.q.Declare(ctx); err != nil {
-		return err
-	}
-	c.declared = true
 	return nil
 }
 

@@ -39,17 +39,24 @@ func (q *Queue) Declare(ctx context.Context) error {
 	if q.declareNew(ctx) {
 		return nil
 	}
-	return q.failed("declare", q.withFieldNames(q.declareInSteps(ctx)))
+	return q.failed("declare", q.withFieldNames(q.declareInSteps(ctx, q.cfg.receiverConfig())))
+}
+
+// setUp prepares a new queue for a purge or a cancellation. Unlike Declare it leaves the filter and the guarantees to
+// the first receiver; share/placeholder.go says why.
+func (q *Queue) setUp(ctx context.Context) error {
+	receiverConfig := q.cfg.receiverConfig()
+	receiverConfig.Placeholder = true
+	return q.failed("declare", q.withFieldNames(q.declareInSteps(ctx, receiverConfig)))
 }
 
 // declareInSteps takes the three steps of a starting receiver, for a queue that declareNew cannot declare.
-func (q *Queue) declareInSteps(ctx context.Context) error {
+func (q *Queue) declareInSteps(ctx context.Context, receiverConfig share.ReceiverConfig) error {
 	configs, _, err := q.enroll(ctx)
 	if err != nil || !configs.hasRegistry() {
 		return err
 	}
 
-	receiverConfig := q.cfg.receiverConfig()
 	receiverConfig.Declares = true
 	// Only the group's coordinator knows which receivers run, so the declaration travels as a member that joins and
 	// leaves.

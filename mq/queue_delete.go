@@ -18,7 +18,7 @@ import (
 // Purge finishes the queue's messages without handling them, and returns their number: those that are ready, retrying,
 // blocked by their key or delayed. It skips locked messages and dead letters, and works while receivers run. Messages
 // that are sent during the call, or wait for a transaction, may be purged or not. A queue that is not set up yet is
-// declared first.
+// declared first, but its Filter, OrderByKey, DuplicateWindow and DurableLocks are left to its receivers or Declare.
 //
 // Other queues and consumer groups on the topic keep their messages, also the delayed ones. After a failure of a
 // broker the number may be too low. Errors: ErrClosed; errors.ErrUnsupported as for Client.Queues.
@@ -34,7 +34,7 @@ func (q *Queue) purge(ctx context.Context) (int64, error) {
 		return 0, err
 	}
 	if !known {
-		if err := q.Declare(ctx); err != nil {
+		if err := q.setUp(ctx); err != nil {
 			return 0, err
 		}
 	}

@@ -80,7 +80,7 @@ func (a *Access) NeedQueue(img *metadata.Image, op queueadmin.Op, q *queueadmin.
 // these topics has declared.
 func countRight(img *metadata.Image, q *queueadmin.Queue) acl.Operation {
 	config := img.GroupConfig(string(q.Name))
-	undeclared := config[share.KeyReset] == ""
+	undeclared := config[share.KeyReset] == "" || share.HasPlaceholder(config)
 	bringsFilter := q.Assumed != nil && len(q.Assumed.Subjects)+len(q.Assumed.Headers) > 0
 	if undeclared && bringsFilter {
 		return acl.Read

@@ -182,7 +182,6 @@ func TestCancelTakesEveryMessageWithTheID(t *testing.T) {
 		}
 		_, err := q.Cancel(t.Ctx, "")
 		require.ErrorIs(t, err, mq.ErrInvalidRequest)
-		require.NoError(t, q.Declare(t.Ctx))
 		t.Changed(2600)(q.Cancel(t.Ctx, id))
 		t.RestartAll()
 		require.Len(t, t.Receive(q, 70*time.Second, nil), 2)
@@ -263,6 +262,7 @@ func TestCancelSaysWhyItCannot(t *testing.T) {
 	t.Run("busy key", func(t *testing.T) {
 		harness.WithQueues(t, 1, func(t *harness.QueueTest) {
 			q := backlog(t, mq.QueueConfig{OrderByKey: true}, 10_010)
+			require.NoError(t, q.Declare(t.Ctx))
 			refused(t, q, 1, "behind its key")
 			require.Equal(t, "blocked", states(t, q, "x"))
 		})
@@ -391,13 +391,51 @@ func TestHandlerCancelsItsOwnJob(t *testing.T) {
 	})
 }
 
-func TestCancelWithAFilterLosesNoOtherJob(t *testing.T) {
+func TestCancelOrPurgeBeforeTheFirstReceiverLosesNoJob(t *testing.T) {
+	deduplicating := harness.Only("sms")
+	deduplicating.DuplicateWindow = time.Hour
+	for name, tt := range map[string]struct {
+		caller, worker mq.QueueConfig
+		want           string
+	}{
+		"wider filter":     {mq.QueueConfig{}, deduplicating, "first/1"},
+		"other filter":     {harness.Only("mail"), harness.Only("sms"), "first/1 second/1"},
+		"duplicate window": {mq.QueueConfig{DuplicateWindow: time.Hour}, harness.Only("sms"), "first/1 second/1"},
+	} {
+		for _, firstCall := range []string{"cancel", "purge"} {
+			t.Run(name+"/"+firstCall, func(t *testing.T) {
+				harness.WithQueues(t, 1, func(t *harness.QueueTest) {
+					caller := t.Queue(tt.caller)
+					if firstCall == "purge" {
+						_, err := caller.Purge(t.Ctx)
+						require.NoError(t, err)
+					}
+					require.NoError(t, caller.Send(t.Ctx,
+						&mq.Message{Subject: "mail", ID: "7"},
+						&mq.Message{Subject: "sms", ID: "7", Value: []byte("first")},
+						&mq.Message{Subject: "sms", ID: "7", Value: []byte("second")},
+						&mq.Message{Subject: "mail", ID: "x"}))
+					t.Changed(1)(caller.Cancel(t.Ctx, "x"))
+					t.RestartBroker()
+					require.Equal(t, strings.Fields(tt.want), t.Receive(t.Queue(tt.worker), 20*time.Second, nil))
+				})
+			})
+		}
+	}
+}
+
+func TestCallersFilterSelectsUntilTheFirstReceiver(t *testing.T) {
 	harness.WithQueues(t, 1, func(t *harness.QueueTest) {
 		mail := t.Queue(harness.Only("mail"))
-		require.NoError(t, mail.Send(t.Ctx, &mq.Message{Subject: "sms", Value: []byte("sms")}, &mq.Message{Subject: "mail", ID: "x"}))
-		_, err := mail.Cancel(t.Ctx, "x")
-		require.Equal(t, []string{"sms/1"}, t.Receive(t.Queue(harness.Only("sms")), 5*time.Second, nil))
-		require.ErrorIs(t, err, mq.ErrInvalidRecordState)
-		require.ErrorContains(t, err, "Queue.Declare")
+		t.SendKinds("mail1 sms1")
+		purged, err := mail.Purge(t.Ctx)
+		require.NoError(t, err)
+		require.EqualValues(t, 1, purged)
+
+		require.NoError(t, mail.Send(t.Ctx, &mq.Message{Subject: "sms", ID: "x", Value: []byte("sms")}, &mq.Message{Subject: "mail", ID: "x"}))
+		t.Changed(1)(mail.Cancel(t.Ctx, "x"))
+		_, err = mail.Cancel(t.Ctx, "x")
+		require.ErrorIs(t, err, mq.ErrNoMessage)
+		require.Equal(t, []string{"sms/1"}, t.Receive(t.Queue(mq.QueueConfig{}), 5*time.Second, nil))
 	})
 }

@@ -324,6 +324,11 @@ func TestManagingNeedsRights(t *testing.T) {
 		require.Equal(t, "ready=1 delayed=1", bob.Counts(q))
 		_, err = bob.Queue(mq.QueueConfig{Name: "probe", Filter: mq.Filter{Subjects: []string{"guess"}}}).Info(ctx)
 		require.ErrorIs(t, err, mq.ErrTopicAuthorizationFailed, "a count under a filter tells about headers")
+		s.Allow("alice", mq.ACLAll, mq.ACLGroup, "probe")
+		_, err = t.Queue(mq.QueueConfig{Name: "probe"}).Purge(ctx)
+		require.NoError(t, err)
+		_, err = bob.Queue(mq.QueueConfig{Name: "probe", Filter: mq.Filter{Subjects: []string{"guess"}}}).Info(ctx)
+		require.ErrorIs(t, err, mq.ErrTopicAuthorizationFailed, "the filter still applies after a purge has set the queue up")
 		refused(mq.ErrTopicAuthorizationFailed)
 
 		s.Allow("bob", mq.ACLRead, mq.ACLTopic, "orders")

@@ -26,6 +26,9 @@ type ReceiverConfig struct {
 	Limits
 	// Declares makes a heartbeat an explicit declaration of the queue. It is never stored.
 	Declares bool `json:"declares,omitempty"`
+	// Placeholder sets the queue up for receivers to come (placeholder.go). Earlier releases ignore the field, and take
+	// the heartbeat for a declaration.
+	Placeholder bool `json:"placeholder,omitempty"`
 }
 
 // Guarantees hold for a queue as soon as one receiver asks for them.
@@ -109,6 +112,9 @@ func ParseReceiverConfig(b []byte) (*ReceiverConfig, error) {
 	}
 	if config.Topic == overflowTopic {
 		return nil, fmt.Errorf("%q is not the name of a topic", config.Topic)
+	}
+	if config.Placeholder { // it needs the rights of a declaration; its other fields are meant for earlier releases
+		config = &ReceiverConfig{Topic: config.Topic, Declares: true, Placeholder: true}
 	}
 	return config, config.check()
 }

@@ -6,7 +6,7 @@ import "slices"
 // not be skipped merely because its receiver is restarting. So a receiver config stays in the Registry for a grace
 // period after its last receiver has left. At a heartbeat, UpdateRegistry takes these steps:
 //
-//  1. It adds the member's receiver config.
+//  1. It adds the member's receiver config, which replaces a placeholder (placeholder.go).
 //  2. It counts for how long each receiver config has had no member while other receivers ran.
 //  3. It drops an absent one if its grace period is over or revoked, or if a running filter matches all that its filter
 //     does.
@@ -50,7 +50,7 @@ func (s *Settings) UpdateRegistry(now int64, own *ReceiverConfig, members Member
 		return &r, plain, nil
 	}
 
-	declares := own != nil && own.Declares
+	declares := own != nil && own.Declares && !own.Placeholder
 	if own != nil {
 		r.add(Listed{ReceiverConfig: *own})
 	}
@@ -59,6 +59,7 @@ func (s *Settings) UpdateRegistry(now int64, own *ReceiverConfig, members Member
 	}
 
 	r.notePlain(now, plain, members, declares)
+	r.dropPlaceholders(&plain, members)
 	r.noteAbsences(now, members, s.Grace)
 	var plainFilter *Filter
 	if r.Plain && members.Plain {

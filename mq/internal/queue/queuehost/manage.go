@@ -35,8 +35,9 @@ type managedQueue struct {
 	settings []*share.Settings // by topic
 	// cacheable reports that the queue has a configuration. Only such queues are cached, so max.groups bounds the
 	// caches.
-	cacheable bool
-	result    *queueadmin.Result
+	cacheable      bool
+	hasPlaceholder bool // see share/placeholder.go
+	result         *queueadmin.Result
 }
 
 // selection returns a text that changes when the queue's topics or filters do, which invalidates its indexes.
@@ -56,8 +57,12 @@ func (s *Service) newManagedQueue(img *metadata.Image, q *queueadmin.Queue, resu
 		set.Committed = true
 		set.Filter = *q.Assumed
 	}
+	hasPlaceholder := share.HasPlaceholder(config)
+	if q.Assumed != nil && hasPlaceholder {
+		set.Registry = set.Registry.Assuming(*q.Assumed)
+	}
 	*result = queueadmin.Result{Name: q.Name, Sizes: map[string]int32{}}
-	m := &managedQueue{Queue: q, name: string(q.Name), cacheable: len(config) > 0, result: result}
+	m := &managedQueue{Queue: q, name: string(q.Name), cacheable: len(config) > 0, hasPlaceholder: hasPlaceholder, result: result}
 	for _, topic := range q.Topics {
 		m.settings = append(m.settings, set.For(topic))
 	}

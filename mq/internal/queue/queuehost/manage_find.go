@@ -73,6 +73,9 @@ func (t *task) search(candidates *share.State, size *atomic.Int64) (matches []ma
 			if !r.HasID(string(t.q.ID)) || candidates.NextUnfinished(r.Offset) != r.Offset {
 				continue
 			}
+			if t.q.hasPlaceholder && !t.takes(r) { // the candidates were read without the caller's filter
+				continue
+			}
 			message := listedAttempt(t.part.Place, share.Attempt{Offset: r.Offset}, r)
 			matches = append(matches, match{t.settings.TargetOf(t.q.name, t.topic, r), message})
 			if size.Add(int64(len(r.Raw)+attemptBytes)) >= attemptsBytesMax {
