@@ -13,6 +13,9 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/client/transport"
 )
 
+// A groupClient sends requests to one group's coordinator. Its method do retries, and its method once makes a single
+// attempt.
+
 // ListGroups lists the groups of all brokers, sorted by name.
 func (c *Client) ListGroups(ctx context.Context) ([]GroupListing, error) {
 	all := map[string]GroupListing{}
@@ -122,7 +125,7 @@ func (k *groupClient) delete(ctx context.Context) error {
 	err := k.c.retry(ctx, func() error {
 		if lost != nil {
 			if offsets, err := k.fetchCommitted(ctx, nil); err != nil || len(offsets) > 0 {
-				return final(errors.Join(lost, err))
+				return final(errors.Join(lost, err)) // final ends the retries
 			}
 		}
 		err := k.once(ctx, 0, req, func(resp kmsg.Response) error {
@@ -163,6 +166,7 @@ func (c *Client) CommittedOffsets(ctx context.Context, group string) (map[TopicP
 // CommitOffsets sets the committed offsets of an empty group. Errors: ErrUnknownMemberID if the group has members;
 // ErrUnknownTopicOrPartition if a partition does not exist, in which case the others are still committed.
 func (c *Client) CommitOffsets(ctx context.Context, group string, offsets map[TopicPartition]CommittedOffset) error {
+	// The program commits by this call, so the group's consumers need not warn that nothing is committed.
 	c.dismissCommitReminders(group)
 
 	req := kmsg.NewPtrOffsetCommitRequest()

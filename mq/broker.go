@@ -14,6 +14,9 @@ import (
 	"github.com/vivarium-go/vivarium/wal/vfs"
 )
 
+// The methods of Broker only delegate to mq/internal/broker, and convert its results to the public types. A Cluster
+// with the field node set stands for a single Node (see Client.Embedded), and asks that node.
+
 // Broker is one server of a cluster: it keeps replicas of partitions, serves clients over the Kafka protocol, and takes
 // part in the election of the cluster's controller. It is one of several that share an ensemble; StartCluster starts
 // them together. All methods are safe for concurrent use.

@@ -12,6 +12,10 @@ import (
 )
 
 // This file logs what holds up a consumer although no request fails.
+//
+// A retry.Lasting measures how long such a state has lasted, and says when to log it. Assigning its zero value resets
+// it. The loop body is the program's code in a range over the consumer's records, which the consumer yields in chunks
+// of one partition each. While the body runs, the partition's position is one past the offset of the body's record.
 
 // whyNoLeader returns why a view has no leader for a partition.
 func whyNoLeader(v *transport.View, tp TopicPartition) error {
@@ -58,8 +62,8 @@ func (c *Consumer) warnWhileJoining() (stop func()) {
 		"close consumers before their process ends; the group waits SessionTimeout for a dead member, and RebalanceTimeout for a busy one")
 }
 
-// bodyCheckPeriod is how often a consumer looks at its running loop body. It warns at every second look that finds the
-// same record, so a body may take a minute.
+// bodyCheckPeriod is how often a consumer looks at its running loop body. It warns at every second check that finds
+// the same record, that is, once a minute.
 const bodyCheckPeriod = 30 * time.Second
 
 // bodyWatch notices a handler or loop body that does not return. It samples the position, so it costs a record nothing,
@@ -123,7 +127,7 @@ func (c *Consumer) warnOfMissingTopics(topics []string) {
 	}
 	needed := map[string]int32{} // the highest partition number that each topic must have
 	for _, topic := range c.cfg.Topics {
-		if c.client.alerts.usesDefaultLogger { // else noteMissingTopicsLocked has already logged the topic
+		if c.client.alerts.usesDefaultLogger { // a configured logger gets this warning from noteMissingTopicsLocked
 			needed[topic] = 0
 		}
 	}

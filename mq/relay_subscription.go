@@ -35,16 +35,18 @@ type SubscriptionConfig struct {
 
 // Subscription calls a handler for the messages of a Relay.
 type Subscription struct {
-	r            *Relay
-	cfg          SubscriptionConfig
-	subscribeOp  relay.Op // the Subscribe operation
-	filter       share.Filter
-	ctx          context.Context // ends with the subscription
-	cancel       context.CancelFunc
-	done         chan struct{}
-	result       chan error // the first outcome, for Subscribe
-	resultSent   bool       // guarded by the relay's mutex, as is confirmedFor
-	confirmedFor *Producer  // the relay's fallback producer when confirmStored last saw the subscription
+	r           *Relay
+	cfg         SubscriptionConfig
+	subscribeOp relay.Op // the Subscribe operation
+	filter      share.Filter
+	ctx         context.Context // ends with the subscription
+	cancel      context.CancelFunc
+	done        chan struct{}
+	result      chan error // the first outcome, for Subscribe
+	resultSent  bool       // guarded by the relay's mutex
+	// If the leader does not relay, the relay falls back to a producer and a consumer of the topic. confirmedFor is the
+	// producer of the fallback in which the subscription was last confirmed. The relay's mutex guards it.
+	confirmedFor *Producer
 
 	mu struct {
 		sync.Mutex
@@ -138,7 +140,7 @@ func (s *Subscription) start(ctx context.Context, handle func(context.Context, *
 	if r.mu.link != nil {
 		r.mu.link.addLocked(s.subscribeOp)
 	} else {
-		wake.Up(r.wake)
+		wake.Up(r.wake) // without a link to the broker, the relay's goroutine completes the subscription
 	}
 	return nil
 }
@@ -165,7 +167,7 @@ func (s *Subscription) push(a arrival) {
 	defer s.mu.Unlock()
 	if a.message != nil {
 		a.bytes += messageOverheadBytes
-		if s.mu.bytes > 0 && s.mu.bytes+a.bytes > s.cfg.PendingBytesMax {
+		if s.mu.bytes > 0 && s.mu.bytes+a.bytes > s.cfg.PendingBytesMax { // an empty queue takes a message of any size
 			a = arrival{err: errHandlerBehind}
 		}
 	}
@@ -198,7 +200,7 @@ func (s *Subscription) next() (arrival, bool) {
 	s.mu.pending[s.mu.head] = arrival{}
 	s.mu.bytes -= a.bytes
 	s.mu.head++
-	if 2*s.mu.head >= len(s.mu.pending) {
+	if 2*s.mu.head >= len(s.mu.pending) { // half of the slice is consumed
 		s.mu.pending = slices.Delete(s.mu.pending, 0, s.mu.head)
 		s.mu.head = 0
 	}

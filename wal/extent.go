@@ -10,6 +10,8 @@ import (
 // The kernel can send a long payload from its segment file to a socket, without a copy in this process. The socket then
 // refers to the file's pages, so the log must never overwrite them. This file also tracks which records were appended
 // recently, because Reader.AppendHead skips the checksums of such payloads.
+//
+// To recycle a segment is to reuse its file for a new one, which would overwrite those pages.
 
 // Extent is the tail of a payload that [Reader.AppendHead] has left in its segment file. It holds no open file and
 // needs no closing. The zero value is empty.
@@ -81,14 +83,14 @@ func (r *recentAppends) note(from, now int64) {
 	}
 }
 
-// appendedRecently reports whether the record at offset at was appended within recentMillis and the log has not failed.
-func (l *Log) appendedRecently(s *segment, at int64) bool {
+// appendedRecently reports whether the record at off was appended within recentMillis, and the log has not failed.
+func (l *Log) appendedRecently(s *segment, off int64) bool {
 	now := l.now()
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	for _, r := range s.recentAppends {
-		fresh := now >= r.at && now-r.at < recentMillis
-		if r.from > 0 && at >= r.from && fresh {
+	for _, sample := range s.recentAppends {
+		fresh := now >= sample.at && now-sample.at < recentMillis
+		if sample.from > 0 && off >= sample.from && fresh { // from is 0 in a sample that was never taken
 			return l.poisonErr == nil
 		}
 	}

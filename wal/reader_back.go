@@ -13,6 +13,9 @@ import (
 
 // Records can only be parsed forward. To go backward, a Reader finds the start of an earlier record, usually in the
 // segment's index, and reads the block from there to its position. It then returns the block's records in reverse.
+//
+// The log's mutex is released during I/O. Log.generation rises whenever positions in the files may have become invalid,
+// as by a truncation. A Reader that sees a new generation finds its position again by key (fromKey).
 
 // backBytes is the approximate size of a block.
 const backBytes = 64 << 10
@@ -116,6 +119,7 @@ func (r *Reader) parseBack() (Record, bool, error) {
 		b.seg = nil
 		return Record{}, false, r.corrupt(off, badPayload)
 	}
+	// Move to the start of the record, and empty the buffer that Next reads from.
 	r.bufOffset = off
 	r.bufPos = 0
 	r.bufEnd = 0
@@ -145,7 +149,7 @@ func (r *Reader) loadBack(at int64) (bool, error) {
 		return false, nil
 	}
 	x := s.index
-	s.activeReads++
+	s.activeReads++ // keeps the file from being reused for another segment
 	l.mu.Unlock()
 
 	b.seg = nil

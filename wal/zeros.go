@@ -14,6 +14,9 @@ import (
 //   - zeroAhead makes writes cheaper in a log that is seldom or never synced. Before a write past the end of the file,
 //     it extends the file to the next multiple of a step. The kernel caches that one large write contiguously, and
 //     writes into the range cost half as much as many small writes that each extend the file.
+//
+// In a writer, bufOff is the file offset up to which records are written, and pos is the end of those that are still
+// buffered. Log.syncRequested says that some caller has asked for durability since Open.
 
 // Constants of preallocate.
 const (
@@ -49,11 +52,12 @@ func (l *Log) planZerosLocked(payloadBytes, records int) zeroPlan {
 		return zeroPlan{}
 	}
 	if smallSyncs := l.syncRequested && l.averageSyncBytes <= bulkSyncBytes; smallSyncs {
-		// A larger append would use up the next step at once.
+		// The next step is about as long as the segment so far. A larger append would use it up at once.
 		payloadMax := min(max(l.writer.pos, preallocMin/2), preallocUpTo)
 		return zeroPlan{preallocate: int64(payloadBytes) <= payloadMax}
 	}
 
+	// Otherwise zeroAhead applies, but only to small writes.
 	smallWrites := payloadBytes < aheadLong
 	if !l.syncRequested {
 		smallWrites = payloadBytes/aheadStepLong < records // the average record is shorter than the long step

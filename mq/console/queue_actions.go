@@ -14,17 +14,18 @@ import (
 
 // queueOutcome is the response to an action on a queue.
 type queueOutcome struct {
-	Count int64    `json:"count"`
-	Kept  []string `json:"kept,omitempty"`
+	Count int64    `json:"count"`          // of the messages affected
+	Kept  []string `json:"kept,omitempty"` // what Queue.Delete has left in place
 }
 
 // queueAction is a viewer's request for an action on a queue.
 type queueAction struct {
 	Queue, Action, ID string
-	Refs              []string
+	Refs              []string // the selected messages, by mq.ListedMessage.Ref
 }
 
-// requireQueue is openQueue that returns an error unless it has opened the queue.
+// requireQueue opens the queue with the display name shown, or returns an HTTP error. It returns the queue's counts,
+// and a Queue that the caller must close.
 func (be *backend) requireQueue(ctx context.Context, shown string) (*queueRow, *mq.Queue, error) {
 	row, q, err := be.openQueue(ctx, shown)
 	switch {
@@ -54,14 +55,14 @@ func (be *backend) serveQueue(w http.ResponseWriter, r *http.Request) error {
 		if len(row.Topics) > 1 {
 			return statusError(http.StatusConflict, "%s reads both %s and %s, and a redrive sends letters back to one topic", row.Name, row.Topics[0], row.Topics[1])
 		}
-		if err := be.beginRedrive(); err != nil {
+		if err := be.beginRedrive(); err != nil { // only one runs at a time
 			return err
 		}
 		defer be.endRedrive()
 	}
 
 	out, err := applyQueueAction(ctx, q, in)
-	be.settingsChanged.Add(1) // a pause is a setting
+	be.settingsChanged.Add(1) // a pause is a setting, so the cached settings must be read again
 	if err != nil && out.Count > 0 {
 		return statusError(http.StatusBadGateway, "after %d messages: %s", out.Count, errorText(err))
 	}

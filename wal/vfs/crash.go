@@ -15,6 +15,9 @@ import (
 //     part of a write that lies in one sector.
 //  2. Each unit gets an outcome, at random or by enumeration.
 //  3. A copy of the file system is built by undoing all unsynced changes, and redoing each unit as its outcome says.
+//
+// After a failed Sync, a file's unsyncedOps also has operations whose outcome is fixed, and which get no units: those
+// that the failure has dropped (lostBySync), and later ones that are durable (synced).
 
 // sectorBytes is what a disk writes at a time; a write is torn at its multiples.
 const sectorBytes = 512
@@ -143,9 +146,9 @@ func (m *Mem) crash(outcomes []uint8) *Mem {
 	c.crashes = m.crashes + 1
 	c.capacity = m.capacity
 	c.limited = m.limited
-	lost := uint64(math.MaxUint64)
-	if m.nameSync != NamesByDir {
-		lost = m.root.firstLost(outcomes)
+	firstLostSeq := uint64(math.MaxUint64)
+	if m.nameSync != NamesByDir { // directory changes become durable in order, not independently
+		firstLostSeq = m.root.firstLost(outcomes)
 	}
 
 	cloned := map[any]any{}
@@ -158,7 +161,7 @@ func (m *Mem) crash(outcomes []uint8) *Mem {
 		case *dirNode:
 			d := newDir()
 			cloned[node] = d
-			for name, sub := range n.entriesAfterCrash(outcomes, lost) {
+			for name, sub := range n.entriesAfterCrash(outcomes, firstLostSeq) {
 				d.entries[name] = clone(sub)
 				c.addLinks(d.entries[name], 1)
 			}
@@ -175,8 +178,8 @@ func (m *Mem) crash(outcomes []uint8) *Mem {
 	return c
 }
 
-// firstLost returns the first directory change that the crash undoes. Where names are journalled in order, all later
-// changes are undone with it.
+// firstLost returns the seq of the first directory change that the crash undoes. Where names are journalled in order,
+// all later changes are undone with it.
 func (d *dirNode) firstLost(outcomes []uint8) uint64 {
 	lost := uint64(math.MaxUint64)
 	d.eachNode(func(node any) {

@@ -74,6 +74,8 @@ func StartShared(cfg ...zk.EnsembleConfig) (*Ensemble, error) {
 	return e, nil
 }
 
+// start starts an ensemble on a memory network, with the hooks through which faults reach its disks and requests. owner
+// stands for the test, or TestMain, that the ensemble belongs to.
 func start(owner *inject.Owner, configs []zk.EnsembleConfig) (_ *Ensemble, err error) {
 	cfg, exposed := configOf(configs)
 	e := &Ensemble{t: owner.Test, common: &common{owner: owner}}
@@ -131,7 +133,8 @@ func (e *Ensemble) awaitRecovery() error {
 	return e.Ready(ctx)
 }
 
-// Close and Stop have value receivers, like the promoted methods that they hide.
+// Close and Stop hide methods of the embedded *zk.Ensemble. Those can be called on an Ensemble value, so these have
+// value receivers.
 
 // Close ends the ensemble abruptly, with its ports and all of its goroutines. The clients of Connect belong to the
 // test: they see an outage until the test closes them, or ends. The end of the test that has called Start calls Close.

@@ -69,7 +69,7 @@ func (o *outage) report() string {
 
 func (n *watchedNetwork) DialContext(ctx context.Context, network, address string) (net.Conn, error) {
 	conn, err := n.Network.DialContext(ctx, network, address)
-	if ctx.Err() == context.Canceled {
+	if ctx.Err() == context.Canceled { // the caller gave up, which says nothing about the broker
 		return conn, err
 	}
 	if line := n.note(address, err); line != "" {

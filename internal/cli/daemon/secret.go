@@ -37,6 +37,7 @@ func (f *nodeFlags) applySecret(cfg *mq.NodeConfig, all gateways) (err error) {
 			return fmt.Errorf("-%s: the secret does not close this port, so it needs %s, or -%[1]s-allow-insecure", g.name, g.securityNeeded)
 		}
 	}
+	// Metrics name topics, groups and hosts, so by default the monitoring port serves only the health probes.
 	f.monitor.probesOnly = !n.openMetrics
 
 	cfg.TLS, err = mq.SecretTLS(n.secretFile, cfg.Hosts[cfg.ID-1])
@@ -62,6 +63,7 @@ func checkListenersAuthenticate(listeners []mq.Listener) error {
 // authenticatesClients reports whether the gateway has TLS and logins. MQTT has users of its own, and the other
 // gateways check passwords at a listener of the broker.
 func (g *gateway) authenticatesClients(brokerListeners []mq.Listener) bool {
+	// Validation demands security only on an address that other machines reach, so pretend to have one.
 	exposed := g.gatewayEnv
 	exposed.address = anyPublicAddress
 	_, hasOwnUsers := g.config.(mqttConfig)

@@ -158,7 +158,8 @@ func (c *call) readSide(side string) (*settings, error) {
 	return s, nil
 }
 
-// connectSide connects to one cluster. The call closes only the client that was connected last.
+// connectSide connects to one cluster, and replaces c.client. Only c.client is closed when the command ends, so the
+// caller must close the client of the first side.
 func (c *call) connectSide(s *settings) (*mq.Client, error) {
 	c.clientProps = s
 	err := c.connect("vivarium-copy")

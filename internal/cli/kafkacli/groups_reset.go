@@ -19,6 +19,8 @@ import (
 //  1. It reads each group's offsets. A group with members is not reset.
 //  2. It computes the new offsets from the flags, within each partition's start and end.
 //  3. With --execute it writes the new offsets. In any case it prints them.
+//
+// The output imitates Kafka's scripts. Where their versions differ, c.outputRelease is the major version to imitate.
 
 // offsetStore reads and writes the offsets of one kind of group.
 type offsetStore interface {
@@ -55,7 +57,7 @@ func (consumerOffsets) write(c *call, name string, targets offsets) error {
 	return c.client.CommitOffsets(c.stepContext(), name, commits)
 }
 
-// reset is the target of --reset-offsets.
+// reset computes the new offsets that the flags ask for.
 type reset struct {
 	c    *call
 	at   int64              // a time in milliseconds, for the flags that name one
@@ -215,7 +217,7 @@ func (r *reset) targets(name string, store offsetStore) (offsets, error) {
 // choose returns the new offset of each partition, clamped to the partition's start and end.
 func (r *reset) choose(name string, partitions []mq.TopicPartition, committed offsets) (offsets, error) {
 	c := r.c
-	var timed offsets
+	var timed offsets // the first offset at or after r.at; negative if no record is that recent
 	var timeErrs map[mq.TopicPartition]error
 	if c.hasFlag("to-datetime", "by-duration") {
 		timed, timeErrs = listOffsets(c, partitions, r.at)
@@ -243,7 +245,7 @@ func (r *reset) choose(name string, partitions []mq.TopicPartition, committed of
 		case c.hasFlag("shift-by") && !hasCommit:
 			return nil, usagef("--shift-by: group %s has no offset for %s", name, partitionText(tp))
 		case c.hasFlag("shift-by"):
-			want = current + min(c.flagNumber("shift-by", 0), math.MaxInt64-current)
+			want = current + min(c.flagNumber("shift-by", 0), math.MaxInt64-current) // min prevents an overflow
 		case r.plan != nil:
 			want = r.plan[name][tp]
 		case timed != nil && timed[tp] >= 0:

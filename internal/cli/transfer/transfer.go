@@ -20,6 +20,10 @@ import (
 //  2. It creates the topics in the target, and finds where their copies resume.
 //  3. It copies the records and the delayed messages.
 //  4. It translates the progress from step 1 to the target's offsets, and sets it there.
+//
+// A position is a group's committed offset in one partition. The journal is a local log of what has been copied, from
+// which a later run resumes. A handover is the journal's note that a delayed message, which is not due yet, is being
+// sent to the target.
 
 // Config says what to copy or verify. Only FS, Replicas, Compression, Follow and Accept may be zero.
 type Config struct {
@@ -100,6 +104,7 @@ func Copy(ctx context.Context, cfg Config) (Summary, error) {
 		if stoppedByCaller && errors.Is(err, ctx.Err()) {
 			err = nil
 		}
+		// During the copy, the target's topics had lenient settings, to accept the records' original timestamps.
 		err = errors.Join(err, c.restoreSettings(c.workCtx))
 		_ = c.awaitSettings(c.workCtx) // the settings are stored, even if Timeout ends the wait
 		return err
@@ -108,6 +113,7 @@ func Copy(ctx context.Context, cfg Config) (Summary, error) {
 
 // copyPasses runs one pass or, with Config.Follow, passes until an error or the end of ctx.
 func (c *copier) copyPasses(ctx context.Context) error {
+	// ACLs, SCRAM users and quotas are never copied. They are only counted, for Summary.Left.
 	if err := c.countSecurity(ctx); err != nil {
 		return err
 	}
@@ -232,7 +238,7 @@ func (c *copier) copyPass(ctx context.Context) error {
 		return err
 	}
 
-	c.summary.Queues = 0
+	c.summary.Queues = 0 // each pass counts them anew
 	for _, q := range queues {
 		if err := c.copyQueue(ctx, q); err != nil {
 			return err

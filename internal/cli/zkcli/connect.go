@@ -73,26 +73,26 @@ type countingNetwork struct {
 	ended atomic.Int64
 }
 
-func (a *countingNetwork) DialContext(ctx context.Context, network, address string) (net.Conn, error) {
-	c, err := a.Dialer.DialContext(ctx, network, address)
+func (n *countingNetwork) DialContext(ctx context.Context, network, address string) (net.Conn, error) {
+	c, err := n.Dialer.DialContext(ctx, network, address)
 	if err != nil {
-		a.ended.Add(1)
+		n.ended.Add(1)
 		return nil, err
 	}
-	return &countedConn{Conn: c, all: a}, nil
+	return &countedConn{Conn: c, network: n}, nil
 }
 
 type countedConn struct {
 	net.Conn
-	all    *countingNetwork
-	closed atomic.Bool
+	network *countingNetwork
+	closed  atomic.Bool
 }
 
-func (a *countedConn) Close() error {
-	if a.closed.CompareAndSwap(false, true) {
-		a.all.ended.Add(1)
+func (c *countedConn) Close() error {
+	if c.closed.CompareAndSwap(false, true) {
+		c.network.ended.Add(1)
 	}
-	return a.Conn.Close()
+	return c.Conn.Close()
 }
 
 // connect starts a session without waiting for it; see awaitSession. The session's state changes are printed as events.
@@ -199,19 +199,19 @@ func (sh *shell) commandContext(recursive bool) (context.Context, context.Cancel
 	}
 
 	ctx, end := context.WithCancelCause(timed)
-	ignore := sh.onInterrupt(func() { end(errInterrupted) })
+	removeHandler := sh.onInterrupt(func() { end(errInterrupted) })
 	if sh.session != nil {
 		go sh.session.watchForLoss(ctx, sh.pending != nil, reconnectGrace, func() { end(zk.ErrConnectionLoss) })
 	}
 	return ctx, func() {
-		ignore()
+		removeHandler()
 		end(nil)
 		cancel()
 	}
 }
 
-// onInterrupt makes Ctrl-C call f until ignore is called.
-func (sh *shell) onInterrupt(f func()) (ignore func()) {
+// onInterrupt makes Ctrl-C call f until removeHandler is called.
+func (sh *shell) onInterrupt(f func()) (removeHandler func()) {
 	if sh.setInterruptHandler == nil {
 		return func() {}
 	}

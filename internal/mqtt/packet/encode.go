@@ -40,7 +40,8 @@ func Append(dst []byte, v Version, p Packet) []byte {
 	count := encoder{version: v, counting: true}
 	first := count.body(p)
 	invariant.Check(count.size <= varintMax, "an MQTT packet is too long to encode")
-	e := encoder{version: v, buf: slices.Grow(dst, 5+int(count.size))}
+	const fixedHeaderMax = 5 // the first byte, and a length of up to four
+	e := encoder{version: v, buf: slices.Grow(dst, fixedHeaderMax+int(count.size))}
 	e.byte(first)
 	e.varint(count.size)
 	e.body(p)
@@ -152,7 +153,7 @@ func (e *encoder) connect(p *Connect) {
 }
 
 func (e *encoder) connack(p *Connack) {
-	e.byte(bit(p.SessionPresent && e.version != V31, 1))
+	e.byte(bit(p.SessionPresent && e.version != V31, 1)) // MQTT 3.1 has no such flag
 	if e.version != V5 {
 		e.byte(p.Code.returnCode())
 		return
@@ -209,7 +210,7 @@ func (e *encoder) codes(codes []ReasonCode, p *Properties) {
 	e.properties(p)
 	for _, code := range codes {
 		if e.version != V5 && code.Failed() {
-			code = UnspecifiedError
+			code = UnspecifiedError // 0x80, the only failure code before MQTT 5
 		}
 		e.byte(byte(code))
 	}

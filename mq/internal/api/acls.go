@@ -65,28 +65,28 @@ func (s *Server) createACLs(cl *call, req *kmsg.CreateACLsRequest) {
 	cl.background(func() {
 		resp := response[*kmsg.CreateACLsResponse](cl)
 		resp.Results = make([]kmsg.CreateACLsResponseResult, len(req.Creations))
-		result := func(at int, out backend.Outcome) {
+		setResult := func(at int, out backend.Outcome) {
 			resp.Results[at].ErrorCode = int16(out.Code)
 			resp.Results[at].ErrorMessage = apimsg.Optional(out.Text)
 		}
-		places := map[acl.Resource][]int{} // indexes in req.Creations
+		indexes := map[acl.Resource][]int{} // indexes in req.Creations
 		added := map[acl.Resource][]acl.Entry{}
 		for i := range req.Creations {
-			b, err := acl.Created(&req.Creations[i])
+			binding, err := acl.Created(&req.Creations[i])
 			if out := s.checkACLs(len(req.Creations), err); out.Code != kerr.None {
-				result(i, out)
+				setResult(i, out)
 				continue
 			}
-			places[b.Resource] = append(places[b.Resource], i)
-			added[b.Resource] = append(added[b.Resource], b.Entry)
+			indexes[binding.Resource] = append(indexes[binding.Resource], i)
+			added[binding.Resource] = append(added[binding.Resource], binding.Entry)
 		}
 		var updates errgroup.Group
 		updates.SetLimit(updatesMax)
-		for r := range places {
+		for r := range indexes {
 			updates.Go(func() error {
 				_, out := s.backend.Security.UpdateACLs(s.ctx, r, acl.Change{Add: added[r]})
-				for _, at := range places[r] {
-					result(at, out)
+				for _, at := range indexes[r] {
+					setResult(at, out)
 				}
 				return nil
 			})
@@ -118,7 +118,8 @@ func (s *Server) deleteACLs(cl *call, req *kmsg.DeleteACLsRequest) {
 // selectedResources returns the resources with ACLs that a filter selects. It always includes a resource that the
 // filter names exactly, since another broker may have just written that.
 func (s *Server) selectedResources(f *acl.Filter) []acl.Resource {
-	if f.ResourceType != kmsg.ACLResourceTypeAny && apimsg.Text(f.ResourceName) != "" && f.ResourcePatternType >= acl.Literal {
+	exactPattern := f.ResourcePatternType >= acl.Literal // LITERAL or PREFIXED, as opposed to ANY and MATCH
+	if f.ResourceType != kmsg.ACLResourceTypeAny && apimsg.Text(f.ResourceName) != "" && exactPattern {
 		return []acl.Resource{{Type: f.ResourceType, Pattern: f.ResourcePatternType, Name: *f.ResourceName}}
 	}
 	set := s.backend.Metadata.Image().ACLs
@@ -128,7 +129,7 @@ func (s *Server) selectedResources(f *acl.Filter) []acl.Resource {
 // deleteEntries deletes the entries of one resource that a filter selects, and adds them to the result.
 func (s *Server) deleteEntries(r acl.Resource, f *acl.Filter, result *kmsg.DeleteACLsResponseResult) {
 	gone, out := s.backend.Security.UpdateACLs(s.ctx, r, acl.Change{Remove: f})
-	if out.Code != kerr.None && len(gone) == 0 {
+	if out.Code != kerr.None && len(gone) == 0 { // otherwise each listed ACL carries the error
 		result.ErrorCode = int16(out.Code)
 		result.ErrorMessage = apimsg.Optional(out.Text)
 	}

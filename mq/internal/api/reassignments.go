@@ -12,6 +12,9 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/storage/bulkio"
 )
 
+// Only the controller serves these requests. On any other broker, s.forward passes the request on, sends the response,
+// and returns true.
+
 // alterReassignments responds to AlterPartitionReassignments (KIP-455) when the reassignments have begun.
 func (s *Server) alterReassignments(cl *call, req *kmsg.AlterPartitionAssignmentsRequest) {
 	cl.backgroundFor(adminTimeout(req.TimeoutMillis), func(ctx context.Context) {
@@ -24,13 +27,14 @@ func (s *Server) alterReassignments(cl *call, req *kmsg.AlterPartitionAssignment
 		if s.forward(ctx, cl, fail) {
 			return
 		}
+		keepFactor := !req.AllowReplicationFactorChange
 		var moving bulkio.Group
 		for _, t := range req.Topics {
 			responses := make([]kmsg.AlterPartitionAssignmentsResponseTopicPartition, len(t.Partitions))
 			resp.Topics = append(resp.Topics, kmsg.AlterPartitionAssignmentsResponseTopic{Topic: t.Topic, Partitions: responses})
 			for i, p := range t.Partitions {
 				moving.Go(func() {
-					out := s.backend.Placement.Reassign(ctx, t.Topic, p.Partition, p.Replicas, !req.AllowReplicationFactorChange)
+					out := s.backend.Placement.Reassign(ctx, t.Topic, p.Partition, p.Replicas, keepFactor)
 					responses[i].Partition = p.Partition
 					responses[i].ErrorCode = int16(out.Code)
 					responses[i].ErrorMessage = apimsg.Optional(out.Text)

@@ -59,30 +59,31 @@ func (b *Broker) disks() (all []DiskStats) {
 // events counts what has happened to a broker and to the partitions that it leads.
 type events struct{ shrinks, expands, unclean, sessionsExpired atomic.Int64 }
 
-// count compares two images. Changes that undo each other between the two are not seen.
+// count adds the ISR changes and unclean elections between two images of the cluster's metadata. changed names the
+// topics that differ. Changes that undo each other between the two images are not seen.
 func (e *events) count(self int32, before, after *metadata.Image, changed []string) {
 	for _, name := range changed {
-		old := before.Topics.Get(name)
-		now := after.Topics.Get(name)
-		if old == nil || now == nil || old.ID != now.ID {
+		oldTopic := before.Topics.Get(name)
+		newTopic := after.Topics.Get(name)
+		if oldTopic == nil || newTopic == nil || oldTopic.ID != newTopic.ID {
 			continue
 		}
-		for i := range min(len(old.Partitions), len(now.Partitions)) {
-			was, is := &old.Partitions[i], &now.Partitions[i]
-			stateChanged := was.Version >= 0 && is.Version > was.Version
-			if !stateChanged || is.State.Leader != self {
+		for i := range min(len(oldTopic.Partitions), len(newTopic.Partitions)) {
+			prev, next := &oldTopic.Partitions[i], &newTopic.Partitions[i]
+			stateChanged := prev.Version >= 0 && next.Version > prev.Version // negative: no leader was elected yet
+			if !stateChanged || next.State.Leader != self {
 				continue
 			}
 			// A leader that was no trusted member of the ISR was elected uncleanly, unless it may have joined the ISR
 			// in a state between the two images. An untrusted member may have lost records.
-			trusted := slices.Contains(was.State.ISR, self) && !slices.Contains(was.State.Untrusted, self)
-			mayHaveJoined := is.Version > was.Version+1 && before.Leader(was) >= 0
+			trusted := slices.Contains(prev.State.ISR, self) && !slices.Contains(prev.State.Untrusted, self)
+			mayHaveJoined := next.Version > prev.Version+1 && before.Leader(prev) >= 0
 			switch {
 			case !trusted && !mayHaveJoined:
 				e.unclean.Add(1)
-			case len(is.State.ISR) < len(was.State.ISR):
+			case len(next.State.ISR) < len(prev.State.ISR):
 				e.shrinks.Add(1)
-			case len(is.State.ISR) > len(was.State.ISR):
+			case len(next.State.ISR) > len(prev.State.ISR):
 				e.expands.Add(1)
 			}
 		}
@@ -112,7 +113,8 @@ func (b *Broker) Stats() Stats {
 		t := img.Topics.Get(name)
 		for i := range t.Partitions {
 			mp := &t.Partitions[i]
-			s.OfflinePartitions += oneIf(mp.Version >= 0 && img.Leader(mp) < 0 && !img.Deleting[name])
+			hasState := mp.Version >= 0 // false until the partition's first election
+			s.OfflinePartitions += oneIf(hasState && img.Leader(mp) < 0 && !img.Deleting[name])
 			if !slices.Contains(mp.Replicas, b.cfg.BrokerID) {
 				continue
 			}

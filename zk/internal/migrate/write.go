@@ -100,6 +100,7 @@ func apacheNodes(snap *tree.Snapshot) iter.Seq2[string, *apache.Node] {
 	return func(yield func(string, *apache.Node) bool) {
 		var n apache.Node
 		for z := range snap.Znodes() {
+			// Apache's snapshots store the number of children ever created as the cversion.
 			n = apache.Node{
 				Data: z.Data, ACL: z.ACL, Czxid: z.Czxid, Mzxid: z.Mzxid, Pzxid: z.Pzxid, Ctime: z.Ctime, Mtime: z.Mtime,
 				Version: z.Version, Cversion: z.Creates, Aversion: z.Aver,
@@ -113,7 +114,7 @@ func apacheNodes(snap *tree.Snapshot) iter.Seq2[string, *apache.Node] {
 				n.Owner = apache.TTL.Owner(z.TTL)
 			}
 			if z.Path == tree.ConfigPath {
-				n.Data = []byte{}
+				n.Data = []byte{} // the configuration names the old servers
 			}
 			if !yield(z.Path, &n) {
 				return

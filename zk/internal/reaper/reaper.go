@@ -10,6 +10,9 @@ import (
 	"github.com/vivarium-go/vivarium/zk/internal/tree"
 )
 
+// The leader deletes expired TTL znodes and empty containers. A write is misdated if a slow clock gave it an mtime that
+// is too early. Such a znode looks older than it is, so the Reaper spares it while its time to live may not be over.
+
 // reapGrace bounds the time from an election to the first scan. A leader may not last a whole ContainerCheckInterval,
 // but clients that refresh their TTL znodes need a moment to reconnect.
 const reapGrace = 10 * time.Second
@@ -65,11 +68,11 @@ func (r *Reaper) Tick(now time.Duration, leads bool) {
 		return
 	}
 	neverUsed := cfg.ContainerNeverUsedMax.Milliseconds()
-	if cfg.ContainerCheckInterval < 0 {
+	if cfg.ContainerCheckInterval < 0 { // reaping is off
 		return
 	}
 	if !r.busy() && now >= r.scanAt {
-		r.scanAt = now + min(cfg.ContainerCheckInterval, math.MaxInt64-now)
+		r.scanAt = now + min(cfg.ContainerCheckInterval, math.MaxInt64-now) // min prevents an overflow
 		r.scan(now, neverUsed)
 	}
 	r.proposeDeletions(neverUsed)
@@ -138,7 +141,7 @@ func (r *Reaper) findOverdue(expiring []tree.ExpiringNode, now time.Duration) {
 			since = now
 		}
 		seen[m.Mzxid] = since
-		if (now - since).Milliseconds() > m.Span {
+		if (now - since).Milliseconds() > m.Span { // its time to live
 			r.overdue = append(r.overdue, m)
 		}
 	}

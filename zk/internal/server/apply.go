@@ -18,6 +18,9 @@ import (
 // The loop therefore applies committed entries in batches that readers do not see yet (apply). It makes a batch visible
 // and queues the batch's events while it excludes readers, and then queues the replies to writers (publish). Last, it
 // sends the output (flush).
+//
+// s.lead is nil unless this server leads. s.txn and s.result belong to the entry that is being applied. A submission is
+// a request that this server has sent to the leader, and stays in s.requests until its outcome is known.
 
 // batch is what has been applied and not yet published.
 type batch struct {
@@ -67,7 +70,7 @@ func (s *loop) apply(entries []zab.Entry) {
 		return
 	}
 	s.observeCommitted(entries)
-	if s.rewrite != nil {
+	if s.rewrite != nil { // damaged files are being replaced, and the new log needs these entries too
 		s.rewrite.memory.Entries = append(s.rewrite.memory.Entries, entries...)
 	}
 	for i := range entries {
@@ -100,6 +103,7 @@ func (s *loop) applyOne(e *zab.Entry) (readWaits bool, err error) {
 	}
 
 	s.digests.Compare(&envelope)
+	// The reply to a reconfiguration is held back until the next entry, which is this one.
 	if len(s.reconfigReplies) > 0 {
 		s.releaseReconfigReplies()
 		s.publish() // reads that are queued behind those reconfigurations must not see this entry
@@ -206,7 +210,7 @@ func (s *loop) publish() {
 		s.front.publishMu.Unlock()
 	}
 
-	s.clock.invalidate()
+	s.clock.invalidate() // drops the cached time
 	now := s.clock.read().Sub(s.started)
 	for i := range b.completions {
 		c := &b.completions[i]
@@ -232,6 +236,7 @@ const connsPerSender = 64
 
 // flush sends the batch's output to the clients.
 func (f *frontend) flush(b *batch) {
+	// The loop writes a small batch to the socket itself. A larger one goes to the connections' writer goroutines.
 	smallBatch := len(b.completions)+len(b.notified) <= smallBatchMax
 	for i := range b.completions {
 		if c := b.completions[i].conn; c != nil {
@@ -337,7 +342,7 @@ func (s *loop) observeAge(to *stats.Summary, entries []zab.Entry) {
 			}
 		}
 		if ok && at <= now && first.Zxid.Epoch() == s.role.Epoch {
-			to.ObserveN((now-at)*1000, int64(n))
+			to.ObserveN((now-at)*1000, int64(n)) // in microseconds
 		}
 		i += n
 	}

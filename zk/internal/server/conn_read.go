@@ -14,6 +14,9 @@ import (
 //  1. serveRead takes the publication lock, so the read sees one zxid and its watch misses no change.
 //  2. readOp.reply appends the header, and a method for each operation appends the body and arms the watch.
 //  3. A large reply reserves its memory in the server's output budget (reserveOutput).
+//
+// The output budget bounds the output buffers of all connections together. A buffer may have a capacity of
+// outputFreeBytes without a reservation, and allowedCap is that plus what its connection has reserved.
 
 const noZxid = -1 // the zxid of a missed event, which the server no longer knows
 
@@ -25,7 +28,7 @@ type readOp struct {
 	out   []byte
 	start int // of the reply in out
 
-	canWait bool  // see serveRead
+	canWait bool  // the caller can wait for output budget, and then repeat the read
 	missing int64 // the bytes that out still needs from the output budget
 }
 
@@ -228,7 +231,7 @@ func (r *readOp) getData(body *jute.Reader) jute.Code {
 // dataStat returns the Stat that goes with a znode's data.
 func (r *readOp) dataStat(n tree.Node) jute.Stat {
 	stat := n.Stat()
-	if r.c.showKinds {
+	if r.c.showKinds { // the client has asked to tell containers and TTL znodes by this field
 		stat.EphemeralOwner = n.StoredOwner()
 	}
 	return stat
@@ -245,7 +248,7 @@ func (r *readOp) getACL(body *jute.Reader) jute.Code {
 	}
 	entries := n.ACL().Entries()
 	if !r.allowed(n, jute.PermAdmin) {
-		entries = n.ACL().Masked()
+		entries = n.ACL().Masked() // without the hashes of passwords
 	}
 	stat := n.Stat()
 	r.out = stat.Append(jute.AppendACLs(r.out, entries))
@@ -349,7 +352,7 @@ func (r *readOp) whoAmI() jute.Code {
 	var who jute.WhoAmIResponse
 	for _, id := range r.c.identity() {
 		if id.Scheme == "digest" {
-			id.ID, _, _ = strings.Cut(id.ID, ":")
+			id.ID, _, _ = strings.Cut(id.ID, ":") // the user, without the password's hash
 		}
 		who.Clients = append(who.Clients, id)
 	}

@@ -11,6 +11,9 @@ import (
 // The leader keeps two facts about each session: its timer, and its owner, which is the server that the client is
 // connected to. Only the leader expires sessions, and it accepts a session's writes only from the owner. Times are in
 // ms of the session clock (sessionMillis).
+//
+// A client that reconnects to another server moves its session there, by a transaction of KindAttachSession. A local
+// session is known only to its own server, and is not in the log.
 
 // addSession records an applied session creation. A move that was proposed meanwhile keeps its owner.
 func (l *leadership) addSession(id int64, timeout int32, owner zab.ServerID, now int64) {
@@ -23,7 +26,7 @@ func (l *leadership) addSession(id int64, timeout int32, owner zab.ServerID, now
 // moveSession records an applied session move. Moves of this epoch were recorded when they were proposed.
 func (l *leadership) moveSession(z zab.Zxid, id int64, timeout int32, owner zab.ServerID, now int64) {
 	l.sessions.Add(id, timeout, now)
-	if z <= l.inheritedZxid {
+	if z <= l.inheritedZxid { // an earlier leader proposed the move
 		l.sessionOwners[id] = owner
 	}
 }
@@ -56,7 +59,7 @@ func (s *loop) expireSessions() {
 		return
 	}
 	if deadline, _ := s.lead.sessions.NextDeadline(); deadline <= s.sessionMillis() {
-		for id := range s.grace.Excused { // only in tests
+		for id := range s.grace.Excused { // sessions that a test keeps alive although they are silent
 			s.lead.sessions.Touch(id, s.sessionMillis())
 		}
 	}

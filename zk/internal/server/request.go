@@ -17,6 +17,9 @@ import (
 // The loop numbers each request and keeps it until its outcome is known (onRequest). After joining a leader, the loop
 // opens a fence (openFence), and waits until it has applied the fence's zxid (passFence). A write that is still without
 // an outcome was never proposed, so the loop sends those writes again, in order (resubmit).
+//
+// A peer.Work is a message between servers outside Zab, such as a forwarded request or its response. A touch tells the
+// leader that sessions are alive, and WorkRenewed confirms it. s.leases keeps track of both.
 
 // fence is the exchange that a server completes with its leader before it submits anything.
 //
@@ -40,7 +43,7 @@ func (s *loop) onRequest(r *submission) {
 	s.seq++
 	r.seq = s.seq
 	s.requests[r.seq] = r
-	if r.op != nil {
+	if r.op != nil { // a client's write: link it to the connection's previous one, to keep the replies in order
 		r.previousSeq = r.conn.lastSeq
 		r.conn.lastSeq = r.seq
 	}
@@ -124,6 +127,7 @@ func (s *loop) onLeaderResponse(w *peer.Work) {
 	if w.Kind == peer.WorkFenced {
 		s.fence.fenced = true
 		s.fence.zxid = w.Zxid
+		// Here the field Session is a flag, which leaders of releases without WorkRenewed leave zero.
 		s.leases.legacyLeader = w.Session != confirmsTouches
 		s.passFence()
 		return

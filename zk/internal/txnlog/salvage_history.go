@@ -18,6 +18,7 @@ import (
 // durable is a zxid that the history is known to have reached.
 func (r *Salvaged) readHistory(durable zab.Zxid, to Replay) (zab.Zxid, error) {
 	snapshots, err := r.listZxids(snapshotPrefix)
+	// The name of a base file records the zxid after which the log begins.
 	bases, berr := r.listZxids(basePrefix)
 	if err = errors.Join(err, berr); err != nil {
 		return 0, err
@@ -124,6 +125,7 @@ func (w *logWalk) intact(rec wal.Record) error {
 // lost handles a damaged record. It passes on the likely content if changing one byte makes the checksum fit. It skips
 // a record that the snapshot covers. Any other loss may be a gap.
 func (w *logWalk) lost(l wal.Loss) error {
+	// Payload is set only if the loss is one record with an intact header, so that First is its zxid.
 	covered := l.Payload != nil && zab.Zxid(l.First) <= w.last
 	if l.Likely != nil || covered {
 		w.entry(zab.Entry{Zxid: zab.Zxid(l.First), Data: l.Likely}, true)

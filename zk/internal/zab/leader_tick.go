@@ -2,6 +2,8 @@ package zab
 
 // This file has a leader's timeouts. Times are in ticks, and positions count the entries of the history. In the quorum
 // functions, at is a server's index in Peer.others, or self.
+//
+// The window is the part of the history in memory. Skipped ticks are those that an idle server has slept through.
 
 // tickLeading drops silent learners, checks whether the leadership must end, and pings.
 func (p *Peer) tickLeading() {
@@ -11,7 +13,7 @@ func (p *Peer) tickLeading() {
 	case drained || p.leadershipTimedOut():
 		p.becomeLooking()
 	case p.unwrittenFillsMemory():
-		p.standAside()
+		p.standAside() // leaves the leadership to servers whose disks keep up
 	case p.now >= p.leading.nextPing:
 		p.ping()
 	}
@@ -27,8 +29,10 @@ func (p *Peer) tickLearners() {
 			limit = p.cfg.SyncLimitTicks
 			p.leading.lastContact[i] = max(p.leading.lastContact[i], l.heardAt)
 		}
+		// A learner that infers commits from its own ACKs is sent no COMMIT. If the others commit without it, as when
+		// its disk stalls, it needs COMMITs again.
 		if l.ackedPos < p.committedPos {
-			l.infersCommits = false // a learner with a stalled disk must learn that the others commit
+			l.infersCommits = false
 		}
 		if l.phase != learnerGone && p.now-l.heardAt > uint64(limit) {
 			l.phase = learnerGone

@@ -13,7 +13,7 @@ func (p *Peer) issueWrite(w Write, after ...Message) {
 	p.write = w
 	p.writeOutstanding = true
 	p.writeHandedOut = false
-	p.Writing()
+	p.Writing() // starts the timer that detects a stalled disk
 	clear(p.afterSync)
 	p.afterSync = p.afterSync[:0]
 	for _, m := range after {
@@ -43,7 +43,7 @@ func (p *Peer) Persisted(id WriteID, err error) {
 	case WriteAcceptedEpoch, WriteCurrentEpoch:
 		p.epochs = w.Epochs
 	}
-	if p.afterWrite != afterWriteNothing {
+	if p.afterWrite != afterWriteNothing { // a change of role has waited for this write
 		p.runAfterWrite()
 		return
 	}
@@ -131,6 +131,7 @@ func (p *Peer) deliver() []Entry {
 	es := p.window.slice(p.deliveredPos, to)
 	p.deliveredPos = to
 	p.trim()
+	// Once the second configuration has left the window, the oldest one may be forgotten.
 	if len(p.configs) > 1 && p.configs[1].pos <= p.window.start {
 		p.updateQuorums()
 	}

@@ -16,6 +16,10 @@ import (
 //  1. errorResponse builds a response that has only the picked entries, each with the error code (mirror.go).
 //  2. prune removes those entries from a copy of the request, and the broker serves the copy.
 //  3. overwrite merges the failed entries into the broker's response.
+//
+// This works by reflection on the messages of kmsg. An entry is an element of a list in a message, at any depth. Its
+// subject is what it is about, such as a topic and a partition, by its own fields and those of the entries around it.
+// The Selector picks entries by their subjects.
 
 // ErrNoPlace is returned with the broker's own response if that has no field for an error code.
 var ErrNoPlace = errors.New("its response has no place for an error code")
@@ -54,7 +58,7 @@ func (r Refusal) isTopLevel(req kmsg.Request) bool {
 // Refuse returns the response in which the picked entries of a request have failed. The broker serves the others. A nil
 // response means that the connection has ended or must be closed, which is how a broker refuses a Produce with acks=0.
 func (r Refusal) Refuse(req kmsg.Request, serve Serve) (kmsg.Response, error) {
-	if req.Key() == relay.Key {
+	if req.Key() == relay.Key { // this project's own API, which kmsg does not know
 		if r.Applied && serve(req) == nil {
 			return nil, nil
 		}
@@ -71,7 +75,9 @@ func (r Refusal) Refuse(req kmsg.Request, serve Serve) (kmsg.Response, error) {
 	}
 
 	failed := r.errorResponse(req, req)
-	if !r.isTopLevel(req) { // the broker keeps the fetch session going, and lists the brokers
+	if !r.isTopLevel(req) {
+		// The broker serves the whole request: a Fetch must keep its session going, and a Metadata response must list
+		// the brokers. The error need not wait for records.
 		if fetch, ok := rest.(*kmsg.FetchRequest); ok {
 			fetch.MaxWaitMillis = 0
 		}
@@ -79,6 +85,8 @@ func (r Refusal) Refuse(req kmsg.Request, serve Serve) (kmsg.Response, error) {
 	}
 
 	restValue := reflect.ValueOf(rest).Elem()
+	// The request fails as a whole if it is picked itself, or if no entry can show the code. A Fetch gets here only
+	// with an error of its session.
 	failsWhole := r.picks(subjectOf(restValue)) || req.Key() == kmsg.Fetch.Int16() || !r.carries(failed)
 	if code := field(reflect.ValueOf(failed).Elem(), "ErrorCode"); failsWhole && code.IsValid() {
 		code.SetInt(int64(r.Code))
@@ -96,7 +104,7 @@ func (r Refusal) Refuse(req kmsg.Request, serve Serve) (kmsg.Response, error) {
 	} else if r.Applied && serve(rest) == nil {
 		return nil, nil
 	}
-	if Unanswered(req) {
+	if Unanswered(req) { // a Produce with acks=0
 		return nil, nil
 	}
 	return failed, nil

@@ -30,6 +30,9 @@ import (
 //  3. Snapshot, on one broker, fixes the state of the znodes (znodes.go).
 //  4. Cut notes the end offsets of the logs, which are called the cut, and lets appends go on.
 //  5. Znodes, Producers and Batches read the backup's contents.
+//
+// A broker without a ZooKeeper server in its process needs a further step before Hold: Copy, in which it reads the
+// znodes as a client.
 
 const (
 	// readBytes is how much of a log one response has, unless a batch is larger.
@@ -208,7 +211,7 @@ func (b *backup) serve(dst []byte, req *backupwire.Args) ([]byte, error) {
 			return nil, errors.New("another backup is taking its cut")
 		}
 		b.pinLeaders()
-		b.listLeaders()
+		b.listLeaders() // for its effect: it adds the partitions that could not be pinned
 		return dst, nil
 	case backupwire.Snapshot:
 		return b.snapshot(dst)
@@ -243,7 +246,7 @@ func (b *backup) begin(dst []byte, req *backupwire.Args) ([]byte, error) {
 	}
 	b.pinLeaders()
 	begun := b.listLeaders()
-	begun.Copies = b.cfg.BackUpZnodes == nil
+	begun.Copies = b.cfg.BackUpZnodes == nil // no ZooKeeper server runs in this process
 	return appendJSON(dst, begun)
 }
 
@@ -331,7 +334,7 @@ func isDecided(l *pinnedLog) bool {
 func (l *pinnedLog) read(dst []byte, from int64) ([]byte, error) {
 	out, err := l.pin.Read(slices.Grow(dst, readBytes), from, readBytes, l.End)
 	if err != nil {
-		l.replica.StateLog().Unreadable(err)
+		l.replica.StateLog().Unreadable(err) // begins a repair if the files are damaged
 		return nil, err
 	}
 	if len(out) > len(dst) && batch.End(out[len(dst):]) >= l.End {

@@ -19,6 +19,9 @@ import (
 	"github.com/vivarium-go/vivarium/mq"
 )
 
+// These helpers are for tests of job queues. A bubble is that of testing/synctest, in which time is virtual. A lock is
+// a receiver's hold on a delivered message, after which the message is delivered again.
+
 // QueueTest is a cluster in a bubble, whose locks last LockDuration.
 type QueueTest struct {
 	*testing.T

@@ -81,6 +81,7 @@ func (s *Set) Addrs() []string {
 }
 
 func (s *Set) bind(ctx context.Context) error {
+	// A TLS configuration that reloads its certificate files reports to the broker's log.
 	tlsrenew.LogTo(s.cfg.InterBrokerTLS, s.cfg.Logger)
 	tlsrenew.LogTo(s.cfg.Zookeeper.TLS, s.cfg.Logger)
 	if login := s.cfg.InterBrokerSASL; login != nil {
@@ -173,6 +174,7 @@ func (s *Set) secure(ctx context.Context, l *brokercfg.Listener) (security api.L
 	if own := s.cfg.InterBrokerSASL; own != nil && security.InterBroker {
 		security.BrokerUser = own.User
 	}
+	// As in Kafka, a user's SCRAM credentials are stored together with the user's quotas.
 	security.SASL, err = sasl.NewServer(ctx, *l.SASL, func(user string) map[string]string {
 		return hashtrie.Get(s.image().ClientConfigs, quota.Entity{User: quota.Named(user)})
 	})

@@ -35,7 +35,7 @@ const (
 	movesMax = 128
 )
 
-// isNode implements brokercfg.Owner.IsNode.
+// isNode implements brokercfg.Owner.IsNode: the broker has a server in the ensemble, and is not departing.
 func (n *Node) isNode(id int32) bool {
 	return hasServerOf(n.Server.Membership(), id) && !n.departures.Load().has(id)
 }
@@ -123,7 +123,7 @@ func (n *Node) warnOfSingleReplicas(img *metadata.Image) {
 		"topics", len(single), "first", single[:min(len(single), namesMax)])
 }
 
-var errMoveRefused = errors.New("a partition gets no other replicas")
+var errMoveRefused = errors.New("a partition gets no other replicas") // the controller has refused a move
 
 // reassign asks for all moves at once, so that the controller writes those of a topic together.
 func (n *Node) reassign(ctx context.Context, moves []controller.Move) error {

@@ -144,7 +144,7 @@ func Created(c *kmsg.CreateACLsRequestCreation) (Binding, error) {
 		return b, errors.New("the resource's name is empty")
 	case b.Type == Cluster && b.Name != ClusterName:
 		return b, fmt.Errorf("the cluster's name is %s, not %.100q", ClusterName, b.Name)
-	case b.Principal == linkPrincipal:
+	case b.Principal == linkPrincipal: // it marks a znode whose latest changes are in a journal
 		return b, fmt.Errorf("the principal %s is reserved", linkPrincipal)
 	}
 	return b, b.check()

@@ -24,7 +24,7 @@ var Types = []string{UserType, ClientType, IPType}
 
 // Part is a user, a client id or an address of an entity. The zero Part says that the entity has none.
 type Part struct {
-	Given, Default bool
+	Given, Default bool // Given: the entity has this part. Default: the part is <default>, and has no Name.
 	Name           string
 }
 

@@ -13,7 +13,7 @@ import (
 // File remembers the server.properties that a Config was read from, so that DescribeConfigs can show its keys under
 // their own names and tell them from defaults. The zero value means that there was no file.
 type File struct {
-	written map[string]string // the result of configkeys.File.Written
+	written map[string]string // the file's keys and values; secrets and unknown keys have empty values
 	// loaded has each key's value right after the file was read. A program may change the Config before it starts the
 	// broker. The file counts as the source of a key only if the key still has this value.
 	loaded        map[string]string
@@ -42,7 +42,8 @@ func (c *Config) NoteDerived(given Config, names ...string) {
 	maps.Copy(loaded, c.File.loaded)
 	for _, name := range names {
 		k := configkeys.Find(name)
-		if given.startValue(k) == cmp.Or(loaded[name], defaults.Get().startValue(k)) {
+		unchangedByProgram := given.startValue(k) == cmp.Or(loaded[name], defaults.Get().startValue(k))
+		if unchangedByProgram {
 			loaded[name] = now.startValue(k)
 		}
 	}
@@ -89,6 +90,7 @@ func (c *Config) startSources(k *configkeys.Key, value, def string) (shown strin
 		return value, out
 	}
 
+	// The key is the default of a topic config, and has other names, as log.retention.ms has log.retention.hours.
 	for _, name := range k.Synonyms {
 		if written, ok := c.File.written[name]; ok {
 			add(name, written, kmsg.ConfigSourceStaticBrokerConfig)

@@ -94,7 +94,7 @@ type Log struct {
 // Args are the fields of a request, which are encoded in this order and in big endian.
 type Args struct {
 	Op Op
-	// The bounds of Begin.
+	// For Begin: how long the pins may last, and how many bytes they may keep from retention and compaction.
 	KeepMillis, KeepBytes int64
 	// The partition of Producers and Batches, and the offset of Batches.
 	Part Part

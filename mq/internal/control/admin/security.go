@@ -21,6 +21,10 @@ import (
 	"github.com/vivarium-go/vivarium/zk"
 )
 
+// Quotas, SCRAM credentials and ACLs are stored in znodes that any broker may change. A change reads the znode, writes
+// it back if its version is still the same, and otherwise begins again. It then waits until the image, this broker's
+// copy of the metadata, shows the result.
+
 const (
 	// securityBytesMax bounds a znode with ACLs, some 6,000 of them, well within what ZooKeeper takes.
 	securityBytesMax = 512 << 10
@@ -48,7 +52,7 @@ func (a *Admin) UpdateClientConfig(ctx context.Context, e quota.Entity, change f
 		switch {
 		case out.Code != kerr.None, bytes.Equal(data, z.data):
 			return out, nil
-		case len(data) > max(securityBytesMax, len(z.data)):
+		case len(data) > max(securityBytesMax, len(z.data)): // a znode that is too large already may still shrink
 			return tooLarge(z.path, len(data)), nil
 		}
 		notification := zklayout.EncodeConfigChange(zklayout.ConfigChange{EntityPath: strings.TrimPrefix(z.path, "/config/")})
@@ -146,6 +150,7 @@ func (a *Admin) writeAndNotify(ctx context.Context, session *zksession.Session, 
 	}
 
 	ops = append(ops, zksession.CreateOp(a.cfg, prefix, notification, zk.PersistentSequential))
+	// Write is told the first znode's new value, so that the next image need not read it back.
 	results, err := session.Write(ctx, writes[0].path, writes[0].next, ops...)
 	if errors.Is(err, zk.ErrNoNode) {
 		if err := zksession.EnsurePaths(ctx, a.cfg, session.ZK, parents...); err != nil {

@@ -13,6 +13,9 @@ import (
 // A topic's committed offsets must go with the topic, or a new topic of that name would inherit them. Loaded shards
 // remove the offsets at once. The host also remembers each deletion for a while, for the shards that it loads later.
 // A coordinator may still miss a deletion. The offsets then stay until they expire, but their topic id hides them.
+//
+// A shard holds the groups of one partition of __consumer_offsets. An image is a version of the cluster's metadata, and
+// a tombstone is its record of a deleted topic.
 
 // topicIsGone implements classicgroup.Config.TopicIsGone. Usually the topic's id decides. But if a client commits by
 // name, the coordinator looks the id up, and stale metadata may give it the id of a deleted predecessor. Such an offset
@@ -28,6 +31,7 @@ func (g *Host) topicIsGone(topic string, o classicgroup.Offset) bool {
 
 	// If the clock has been set back, a commit from before that step would seem newer than a topic created since. Such
 	// a commit is recognized by its date, which lies in the future.
+	// Suspect says that the clock may be behind at present. Correct moves a date forward if a slow clock wrote it.
 	now := g.cfg.Broker.Clock.Read()
 	precedesSlowClock := now.History.Suspect() && o.CommitTime > now.Now
 	meantForCurrent := o.ByName && !precedesSlowClock && now.Correct(o.CommitTime) > now.Correct(current.Created)
@@ -43,7 +47,7 @@ func (g *Host) ImageChanged(before, after *metadata.Image, changed []string) {
 			g.forgetIfDeleted(after, name, old.ID)
 		}
 	}
-	if before.ClusterID == "" {
+	if before.ClusterID == "" { // after is the broker's first image
 		for id, t := range after.Tombstones {
 			g.forgetIfDeleted(after, t.Topic, id)
 		}
@@ -63,7 +67,7 @@ func (g *Host) forgetIfDeleted(img *metadata.Image, name string, id zklayout.ID)
 	}
 
 	g.mu.Lock()
-	if len(g.mu.topicDeletedAt) > 2*g.mu.sizeAfterPruning {
+	if len(g.mu.topicDeletedAt) > 2*g.mu.sizeAfterPruning { // pruning only after a doubling amortizes its cost
 		maps.DeleteFunc(g.mu.topicDeletedAt, func(_ string, t int64) bool { return t < oldestKept })
 		g.mu.sizeAfterPruning = len(g.mu.topicDeletedAt)
 	}

@@ -16,6 +16,9 @@ import (
 // So a partition accepts a transaction's first batch only after the coordinator has confirmed that the transaction
 // is open and includes the partition. This file carries that request to the coordinator, and translates the response
 // into a code for the producer.
+//
+// A producer of KIP-890's second version sends no AddPartitionsToTxn, so the same request adds the partition (add).
+// Such a producer also gets a new epoch with each transaction (Bumps).
 
 // confirmRequest asks the coordinator of a transaction about a partition.
 type confirmRequest struct {

@@ -12,6 +12,9 @@ import (
 // the marker are reported independently, in either order, yet the result must equal a replay of the log. So only log
 // positions count: a marker settles the pending offsets before it, and is remembered while writes that may precede it
 // are in flight.
+//
+// Two kinds of offset meet here. A pending or committed offset is a consumer's position in a topic. recordOffset and
+// marker.offset are log positions in this partition of __consumer_offsets.
 
 // pendingOffset is an offset in an open transaction. Its record is in the log, and counts from the commit marker on.
 type pendingOffset struct {

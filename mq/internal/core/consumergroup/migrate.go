@@ -13,7 +13,11 @@ import (
 //     assignment becomes its target, and it must revoke any other partition that it still owns.
 //   - Downgrade: when only classic members remain, downgrade hands them to a classic group, which rebalances.
 //
-// The package comment gives the order of the writes.
+// A single record switches the protocol in the log. While a group is upgrading, its own record waits for those of its
+// members. While it is downgrading, its tombstones wait for the classic group's record.
+//
+// Groups embeds the classic groups, whose methods move the members: Handover lists them, Yield drops them, and Adopt
+// takes them back. The field topics is nil until the coordinator has the cluster's metadata.
 //
 // Our own client asks for the assignor wire.ClassicRange when its user has chosen no protocol.
 
@@ -50,10 +54,10 @@ func (g *Groups) createOrUpgrade(name string, hb *Heartbeat) (*entry, HeartbeatR
 	e.deleted = false
 	e.downgrading = false
 	e.upgrading = len(migrants) > 0
-	e.classicRecordLeft = true
+	e.classicRecordLeft = true // the classic group's record is still to be deleted
 	e.now = g.now
 	e.topics = g.topics
-	e.assignAt = 0
+	e.assignAt = 0 // the assignor may run at once
 	e.markUnsaved(keyTargetEpoch, "")
 	e.markUnsaved(keyGroup, "")
 	if e.upgrading {

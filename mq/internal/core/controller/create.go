@@ -72,7 +72,7 @@ func (c *Controller) checkTopic(spec TopicSpec) ([][]int32, kerr.Code, string) {
 		return nil, kerr.InvalidTopicException, text
 	}
 	t := c.topics[spec.Name]
-	present := t != nil && (t.exists || c.znodeExists(zklayout.TopicPath(t.name)))
+	present := t != nil && (t.exists || c.znodeExists(zklayout.TopicPath(t.name))) // t.exists needs a readable znode
 	if present && !t.deleting {
 		return nil, kerr.TopicAlreadyExists, fmt.Sprintf("topic %q already exists", spec.Name)
 	}
@@ -88,16 +88,17 @@ func (c *Controller) checkTopic(spec TopicSpec) ([][]int32, kerr.Code, string) {
 		return spec.Assignment, code, text
 	}
 
-	factor := fmt.Sprintf("topic %q with replication factor %d; %d brokers are there", spec.Name, spec.Replicas, len(c.availableBrokers()))
+	badFactorText := fmt.Sprintf("topic %q with replication factor %d; %d brokers are there", spec.Name, spec.Replicas, len(c.availableBrokers()))
 	if spec.Replicas < 1 {
-		return nil, kerr.InvalidReplicationFactor, factor
+		return nil, kerr.InvalidReplicationFactor, badFactorText
 	}
 	if spec.Partitions < 1 || spec.Partitions > PartitionsMax {
 		return nil, kerr.InvalidPartitions, fmt.Sprintf("topic %q with %d partitions; 1 to %d are possible", spec.Name, spec.Partitions, PartitionsMax)
 	}
+	// A negative Start begins the round robin at a random broker.
 	replicas := c.placeReplicas(placement.Spec{Partitions: spec.Partitions, Replicas: spec.Replicas, Start: -1})
 	if replicas == nil {
-		return nil, kerr.InvalidReplicationFactor, factor
+		return nil, kerr.InvalidReplicationFactor, badFactorText
 	}
 	return replicas, kerr.None, ""
 }
@@ -120,10 +121,11 @@ func (c *Controller) planCreations(names []string) {
 // deletionPending reports whether a live broker may still have replicas of a deleted topic of this name, into which it
 // would put the new topic's records. A dead broker checks again before it rejoins, and one whose disk has stalled stops
 // serving a topic when it sees the tombstone.
+// The tombstone is the znode that lists a deleted topic's brokers. Each confirms when it has removed its replicas.
 func (c *Controller) deletionPending(name string) bool {
-	for _, s := range c.tombstonesOf[name] {
-		if slices.ContainsFunc(s.value.Brokers(), func(b int32) bool {
-			return c.isLive(b) && !s.confirmed[b] && c.diagnosis.Disk(b) != zklayout.DiskStalled
+	for _, tombstone := range c.tombstonesOf[name] {
+		if slices.ContainsFunc(tombstone.value.Brokers(), func(b int32) bool {
+			return c.isLive(b) && !tombstone.confirmed[b] && c.diagnosis.Disk(b) != zklayout.DiskStalled
 		}) {
 			return true
 		}

@@ -11,7 +11,7 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/batch"
 )
 
-// A delayed message is a record in the log of Topic until it "leaves", that is, until the leader takes it for delivery.
+// A delayed message is a record of an internal topic (Topic). It "leaves" when the leader takes it for delivery.
 // A record cannot be removed from the middle of a log, so the leader cancels messages by appending a list of their
 // offsets. A message either leaves or is cancelled, because the leader takes these steps only between two rounds of
 // delivery:
@@ -137,6 +137,8 @@ func (s *Schedule) PrepareCancellation(staging *Staging, queue string, messages 
 	for _, m := range messages {
 		left := s.wasTaken(m.Offset, m.Due)
 		if m.Staged {
+			// A staged message belongs to a transaction. It leaves this offset when the leader adopts it, that is,
+			// appends it again as an ordinary message after the commit.
 			left = m.Offset < staging.adoptedTo
 		}
 		waiting := m.Offset < s.indexedTo && !left

@@ -19,6 +19,10 @@ import (
 //
 // The state then lists as "overruled" the replicas that were absent, or whose logs may differ from the best one. They
 // may hold acknowledged records, which they set aside before they truncate their logs.
+//
+// A replica is verified once it has caught up with a leader, or has won a comparison. The state's Pending says why the
+// elected leader does not serve yet: PendingUnclean after an unclean election, and PendingRecords while it lacks
+// records that an absent replica may have. It is empty if there is no such reason.
 
 // joinRetryTicks is how long a comparison waits before it tries again to yield to a replica that ZooKeeper has refused.
 const joinRetryTicks = 10
@@ -33,7 +37,7 @@ type Position struct {
 type candidate struct {
 	broker int32
 	log    Position
-	start  int64
+	start  int64   // the log start offset
 	member *member // nil for this replica
 }
 
@@ -44,7 +48,7 @@ func allUntrusted(s zklayout.PartitionState) bool {
 	return len(s.ISR) > 0 && !slices.ContainsFunc(s.ISR, func(b int32) bool { return !slices.Contains(s.Untrusted, b) })
 }
 
-// acceptLoss drops the evidence of a loss, after an unclean election.
+// acceptLoss forgets the high watermarks which show that the log lacks records, after an unclean election.
 func (r *Replica) acceptLoss() {
 	r.trust.lostHighWatermark = 0
 	r.leaderHW = 0
@@ -140,7 +144,7 @@ func (r *Replica) decide() {
 	switch {
 	case committedMissing && len(absent) > 0:
 		r.setPending(zklayout.PendingRecords, Await)
-	case committedMissing:
+	case committedMissing: // no replica has the records, so they are given up
 		r.yield(all, best, absent, Abandon)
 	case best[0].member != nil: // another replica has a better log
 		r.yield(all, best, absent, Yield)
@@ -169,7 +173,11 @@ func (r *Replica) candidates() (all []candidate, absent []int32) {
 }
 
 // rank returns the position with which a log takes part in a comparison. That is where the log ends, unless the
-// partition's state shows that the end is misleading. mayCommit explains the inherited tail.
+// partition's state shows that the end is misleading.
+//
+// The inherited tail is a log end that a leader has committed without writing a record of its own epoch. The logs do
+// not show that commit, so uncommitted records of an epoch in between would outrank it (figure 8 of the Raft paper). A
+// log that ends in such records is ranked just below the tail.
 func (r *Replica) rank(broker int32, log Position) Position {
 	tail := r.state.Inherited
 	switch {

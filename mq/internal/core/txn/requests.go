@@ -17,6 +17,10 @@ import (
 //
 // While a record or the markers of the transactional id are being written, Init and Join are parked: they wait, and are
 // handled again.
+//
+// An entry's stateInFlight is the state whose record is being written, or nil. PreviousProducer and PreviousEpoch are
+// what the producer had before the last change, by which its retries are recognized. NextProducer is the id that it
+// gets when the transaction ends, or None if it keeps its id.
 
 // Init is an InitProducerId request: a producer takes over a transactional id, or resumes after an error.
 type Init struct {

@@ -14,6 +14,13 @@ import (
 	"github.com/vivarium-go/vivarium/zk"
 )
 
+// This file declares and purges queues. An exclusive queue belongs to one connection (def.Connection), lives in the
+// memory of that connection's gateway, and has an ephemeral znode. Any other queue is shared: it is a topic and a share
+// group, and its znode has a State, so that another gateway can finish an interrupted creation or deletion.
+//
+// The catalog is this gateway's copy of the znodes. peers.announce waits until all gateways route by a change. The
+// methods named need... check the user's ACLs, and Reached tells the operator that a limit was met.
+
 // checkStorable returns an error if a znode cannot hold a name and arguments.
 func (c *Connection) checkStorable(name string, arguments amqpfield.Table) error {
 	if arguments.Size() > topology.ArgumentsBytesMax {
@@ -128,6 +135,7 @@ func (ch *Channel) DeclareQueue(ctx context.Context, spec QueueSpec) (status Que
 		def.Connection = c.info.ID
 	}
 	err := c.do(ctx, func(ctx context.Context) (err error) {
+		// The pseudo-queues of RabbitMQ's direct reply-to have no znodes.
 		if def.Name == replyTo || strings.HasPrefix(def.Name, replyTo+".") {
 			status, err = c.declareReplies(ctx, def.Name)
 			return err
@@ -146,7 +154,7 @@ func (ch *Channel) DeclareQueue(ctx context.Context, spec QueueSpec) (status Que
 // the gateway has chosen the name.
 func (ch *Channel) createOrCheckQueue(ctx context.Context, def topology.Queue, passive, generated bool) (QueueStatus, error) {
 	catalog := ch.c.b.catalog
-	// A classic queue that is older than its host's default keeps its type.
+	// Apply the virtual host's default queue type, unless the queue exists as a classic one, which keeps its type.
 	if q := catalog.queue(def.VirtualHost, def.Name); q == nil || q.options().Quorum {
 		catalog.host(def.VirtualHost).ApplyQueueType(&def)
 	}
@@ -217,6 +225,8 @@ func (c *Connection) checkQueue(ctx context.Context, def *topology.Queue, genera
 	case invalid != nil:
 		return invalidArgument(invalid, describe("queue", def.Name, def.VirtualHost))
 	case o.DeadLetterExchange != nil && !o.LettersByPolicy:
+		// Dead-lettering moves messages on the user's behalf, so it needs the rights to read and to publish them. With
+		// the default exchange, the routing key names the queue that gets them.
 		err = cmp.Or(c.needQueueName(ctx, mq.ACLRead, def.Name), c.needExchange(ctx, mq.ACLWrite, *o.DeadLetterExchange))
 		if *o.DeadLetterExchange == "" && o.DeadLetterKey != nil {
 			err = cmp.Or(err, c.needQueueName(ctx, mq.ACLWrite, *o.DeadLetterKey))
@@ -343,6 +353,7 @@ func (ch *Channel) Purge(ctx context.Context, name string) (messages int, _ erro
 		b.mu.Lock()
 		defer b.mu.Unlock()
 		q.cachedCount = 0
+		// The sources hold the messages that wait in this gateway's memory.
 		for _, s := range q.sources {
 			messages += s.purgeLocked()
 			s.dispatchLocked()

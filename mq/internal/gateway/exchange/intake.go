@@ -8,6 +8,11 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/gateway"
 )
 
+// A client that sends half a message and then stalls holds memory that others need. So the gateway adds up the time for
+// which it has waited for the rest, and ends the connection if that is too long while memory is tight (three quarters
+// in use). During a read, Connection.incompleteSince is the present read's start, moved back by the earlier waits.
+// Between reads it is nil.
+
 const (
 	// intakeWait is how long an incomplete message waits for memory.
 	intakeWait = 5 * time.Second
@@ -54,14 +59,15 @@ func (in *Intake) Reserve(bytes int) error {
 // Release frees bytes that Reserve has counted.
 func (in *Intake) Release(bytes int) {
 	in.held.Release(bytes)
-	if in.held.bytes <= largeBytes { // small messages do not excuse a large one on another channel
+	// While a large message is incomplete, finishing small ones on other channels must not restart its time.
+	if in.held.bytes <= largeBytes {
 		in.waited = 0
 	}
 }
 
 // BeginRead and EndRead enclose each wait for the client. The time that the gateway itself takes does not count.
 func (in *Intake) BeginRead() {
-	if in.held.bytes > SmallBytes {
+	if in.held.bytes > SmallBytes { // that much is always allowed
 		in.c.incompleteSince.Store(new(time.Now().Add(-in.waited)))
 	}
 }

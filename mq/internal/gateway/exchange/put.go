@@ -9,6 +9,10 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/gateway/exchange/topology"
 )
 
+// This file adds a routed message to one queue. A shared queue stores it in a topic. An exclusive queue lives in the
+// memory of its owner's gateway, to which other gateways forward the message. There, the queue's source holds the ready
+// messages and hands them to consumers. A source has credit if a consumer can take a message now.
+
 var (
 	// errOverflow is a queue's refusal under x-overflow.
 	errOverflow = errors.New("the queue has reached its limit of length")
@@ -53,7 +57,7 @@ func (q *queue) putSpecially(p put) bool {
 	case p.ttlIn(q) == 0 && q.consumersLocked() == 0 && !p.dead:
 		// The message expires at once. A dead letter is stored all the same, or it could multiply in memory.
 		q.deadLetterLocked(p.Message, topology.Expired, origin{done: func() { p.done(nil) }})
-	case q.options().Limited():
+	case q.options().Limited(): // by its length or its bytes
 		q.putLimitedLocked(p)
 	default:
 		return false
@@ -64,7 +68,7 @@ func (q *queue) putSpecially(p put) bool {
 // reportLocked passes the outcome of a put to done. A queue is closing while a deletion with if-empty counts its
 // messages. That count may miss the message, so a success is withheld until the queue is deleted or open again.
 func (q *queue) reportLocked(done func(error), err error) {
-	q.cachedCount = 0
+	q.cachedCount = 0 // the number of ready messages is unknown again
 	switch {
 	case err != nil || !q.closing:
 		done(err)
@@ -128,7 +132,7 @@ func (q *queue) store(ctx context.Context, p put) {
 	b := q.b
 	r := &mq.Record{Topic: topology.LevelTopic(q.def.Topic, q.options().Level(p.Properties.Priority)), Value: p.Body, Headers: p.headers}
 	if r.Value == nil {
-		r.Value = []byte{}
+		r.Value = []byte{} // to Kafka, a null value is a tombstone
 	}
 
 	ttl := p.ttlIn(q)
@@ -146,7 +150,7 @@ func (q *queue) store(ctx context.Context, p put) {
 			err = nil
 		}
 		if errors.Is(err, mq.ErrUnknownTopicOrPartition) || errors.Is(err, mq.ErrMessageTooLarge) {
-			q.markBrokenLocked()
+			q.markBrokenLocked() // the sweeper will set the queue's topic up again
 		}
 		if err != nil {
 			p.done(err)

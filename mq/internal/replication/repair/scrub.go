@@ -50,11 +50,11 @@ func (r *Repairer) Scrub(ctx context.Context, d *logdir.Dir, replicas func() []*
 
 // scrubReplica verifies a log from an offset to where it ends now.
 func (r *Repairer) scrubReplica(s *scrubber, p *Replica, from int64) {
-	known, copying := r.table.of(p.Key)
+	knownDamage, copying := r.table.of(p.Key)
 	hasFiles, packed := p.Log.Integrity.HasFiles()
 	// A packed log lives in the journal that small partitions share, which is verified as a whole. A new copy is
 	// verified by its repair.
-	verifiedElsewhere := (packed && known == nil) || copying != nil
+	verifiedElsewhere := (packed && knownDamage == nil) || copying != nil
 	if !hasFiles || verifiedElsewhere || p.Condition().Failed {
 		return
 	}
@@ -62,10 +62,10 @@ func (r *Repairer) scrubReplica(s *scrubber, p *Replica, from int64) {
 	err := r.readPaced(s, p, from)
 	switch {
 	case errors.Is(err, io.EOF):
-		if known != nil && from == 0 { // a log that counts as damaged has been read from start to end
-			r.clearDamage(p, known)
+		if knownDamage != nil && from == 0 { // a log that counts as damaged has been read from start to end
+			r.clearDamage(p, knownDamage)
 		}
-	case !r.Report(p, err) && p.Log.Err() == nil:
+	case !r.Report(p, err) && p.Log.Err() == nil: // Report begins a repair, and returns true, if err means damage
 		s.warn(err)
 	}
 }
@@ -119,20 +119,20 @@ func (s *scrubber) pass(verify func(p *Replica, from int64)) error {
 		s.warn(s.saveWatermarks(s.dir))
 	}
 
-	at, offset, resumed := s.dir.ScrubPosition()
+	resumeKey, offset, resumed := s.dir.ScrubPosition()
 	if !resumed {
-		mended, err := s.dir.Journal().Scrub(s)
+		journalDamage, err := s.dir.Journal().Scrub(s)
 		s.warn(err)
-		if mended != nil {
-			s.log.Error("the journal of small partitions is damaged, and is written anew from memory", "err", mended)
+		if journalDamage != nil {
+			s.log.Error("the journal of small partitions is damaged, and is written anew from memory", "err", journalDamage)
 		}
 	}
 
-	all := slices.DeleteFunc(s.replicas(), func(p *Replica) bool { return p.Dir() != s.dir || p.Key.Compare(at) < 0 })
+	all := slices.DeleteFunc(s.replicas(), func(p *Replica) bool { return p.Dir() != s.dir || p.Key.Compare(resumeKey) < 0 })
 	slices.SortFunc(all, func(p, q *Replica) int { return p.Key.Compare(q.Key) })
 	s.savedAt = time.Now()
 	for _, p := range all {
-		if p.Key != at {
+		if p.Key != resumeKey {
 			offset = 0
 		}
 		verify(p, offset)

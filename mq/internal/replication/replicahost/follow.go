@@ -17,10 +17,14 @@ import (
 //  1. The core decides whether to append, to truncate, or to empty the log.
 //  2. Before records are removed, prepareTruncation sets aside those that may have been acknowledged.
 //  3. applyAction changes the log, and reports the new end to the core.
+//
+// The core is the replica's state machine (package replicastate), which does no I/O. drainLocked collects the effects
+// that it asks for, and carryOut performs them after the locks are released.
 
 // takeFetched applies a leader's fetch response to this follower: it appends, truncates or resets the log, as the core
 // decides. It returns true if the next fetch should come after a pause. With syncNow it waits for the sync.
 func (p *Replica) takeFetched(req replicastate.FetchRequest, rp *kmsg.FetchResponseTopicPartition, syncNow bool) (failed bool) {
+	// If the leader cannot read its log here, a repair may put its own batches into the response.
 	p.repair.Patch(req, rp)
 	p.lockLog()
 	resp := p.responseForCore(req, rp)
@@ -41,7 +45,8 @@ func (p *Replica) takeFetched(req replicastate.FetchRequest, rp *kmsg.FetchRespo
 	}
 	if resp.Code == kerr.None && resp.DivergingEpoch < 0 {
 		p.followStart(resp.LogStart)
-		if req.Offset < resp.HighWatermark && resp.HighWatermark <= p.log.LEO() {
+		justCaughtUp := req.Offset < resp.HighWatermark && resp.HighWatermark <= p.log.LEO()
+		if justCaughtUp {
 			p.log.Compactor.CaughtUp()
 		}
 	}

@@ -23,6 +23,9 @@ import (
 //  1. After a pause, the reopener checks that the directory takes writes again.
 //  2. If the replica is still named as the leader, the reopener ends its epoch.
 //  3. Host.run closes the replica, and opens it as a restart would.
+//
+// An amendment is a change that this broker writes to the partition's state in ZooKeeper. That state lists a member of
+// the ISR as untrusted if it may have lost records.
 
 // reopenBackoff is the pause before failed replicas are opened again. It grows while they keep failing, and begins anew
 // after twice its maximum without a failure.
@@ -116,8 +119,10 @@ func (r *reopener) round() (waiting bool) {
 // needsReopening reports whether a failed replica is still the reopener's task. Package repair brings back a damaged
 // replica, and dirSupervisor the replicas of an offline directory.
 func (r *reopener) needsReopening(p *Replica) bool {
+	// mp is nil if the partition is no longer assigned to this broker.
 	_, mp := r.assigned(r.view.Image(), p.key)
 	stillDown := r.replicas.byKey(p.key) == p || r.replicas.cannotOpen(p.key) // not closed yet, or an attempt has failed
+	// A replica is refused if it is unclear which directory has its files.
 	unusable := r.repairs.Damaged(p.key) || p.dir.Load().Failure() != nil || r.dirs.IsRefused(p.key)
 	return mp != nil && stillDown && !unusable
 }
@@ -134,7 +139,7 @@ func (r *reopener) reopenReady(session *zksession.Session, failed map[*Replica]s
 	for p := range failed {
 		d := p.dir.Load()
 		if _, tested := writable[d]; !tested {
-			writable[d] = d.Revive()
+			writable[d] = d.Revive() // tries a durable write
 		}
 		t, mp := r.assigned(img, p.key)
 		if mp == nil || !writable[d] {

@@ -50,7 +50,7 @@ type compactor struct {
 	clock *clock.Clock
 	image func() *metadata.Image
 
-	replicas wake.Set[*Replica] // their topics may be compacted
+	replicas wake.Set[*Replica] // the candidates; toCompact drops those whose topics are not compacted
 	progress compactionProgress
 }
 
@@ -69,7 +69,7 @@ func (c *compactor) run() {
 
 		for _, p := range all {
 			// A compaction stores the time for its tombstones, so it waits while the clock may be wrong, as after a
-			// step forward.
+			// step forward. Safe, the date up to which data may be deleted, then lags behind Now.
 			if now := c.clock.Read(); now.Safe == now.Now {
 				c.compact(p, now.Now)
 			}

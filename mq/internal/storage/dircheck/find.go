@@ -16,6 +16,9 @@ import (
 
 // The repair of a stopped broker first lists its partitions. A partition has a directory of its own, or is packed into
 // the journal that small partitions share, or has lost its files and is known only by its saved high watermark.
+//
+// The findings go into the repair's report: Damage is what it mends, Lost what that costs, and Left what it leaves to
+// the operator.
 
 // findPartitions returns the partitions on the disk, those in the journal, and those that are missing.
 func (r *repair) findPartitions() (map[logdir.Key]partition.SalvageConfig, error) {
@@ -40,6 +43,7 @@ func (r *repair) findPartitions() (map[logdir.Key]partition.SalvageConfig, error
 	}
 
 	// A partition with a high watermark has had records. If it has no files, they are lost or in another directory.
+	// mayHaveMoved says that the saved watermarks may name partitions that have since moved to another directory.
 	journalHasGaps := r.journal != nil && r.journal.Incomplete
 	absenceIsLoss := !r.mayHaveMoved || journalHasGaps
 	for key, watermark := range r.watermarks {

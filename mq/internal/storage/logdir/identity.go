@@ -23,6 +23,8 @@ import (
 //  2. joinCluster checks or adds the cluster's id, once the broker has a session.
 //  3. MendIdentities replaces a damaged file, if the broker's last registration shows that this is safe.
 //  4. CheckIdentity reads the file again while the broker runs.
+//
+// A Consent is the operator's permission, which an offline repair leaves in the directory for the next start.
 
 // identityBytesMax bounds the identity file when it is read.
 const identityBytesMax = 64 << 10
@@ -32,7 +34,9 @@ var ErrIdentityDamaged = errors.New(identityFile + " is damaged")
 
 // identity says which broker and cluster a data directory belongs to. The cluster's id is added once it is known.
 type identity struct {
-	Version   float64     `json:"version"` // 1, or packedVersion
+	// Version is 1, or packedVersion (1.1) once small partitions share a journal. Releases that cannot read the journal
+	// ignore the value, but refuse a fraction.
+	Version   float64     `json:"version"`
 	Broker    int32       `json:"broker"`
 	Directory zklayout.ID `json:"directory"`
 	Cluster   string      `json:"cluster,omitempty"`
@@ -58,7 +62,7 @@ func decodeIdentity(data []byte) (identity, error) {
 
 // decodeOwner is like decodeIdentity, but accepts a file without a directory id.
 func decodeOwner(data []byte) (id identity, err error) {
-	id.Broker = -1
+	id.Broker = -1 // reveals a missing field, since 0 is a valid id
 	switch err := json.Unmarshal(data, &id); {
 	case err != nil:
 		return identity{}, fmt.Errorf("%w: %v", ErrIdentityDamaged, err)
@@ -135,6 +139,7 @@ func (d *Dir) writeIdentity() error {
 
 // MendIdentities replaces the identity files that the start found damaged, as far as the cluster can tell that this is
 // safe. former are the directories of the broker's last registration.
+// lastCopy names a partition that no other broker has in sync, or returns "".
 func (set *Set) MendIdentities(former []zklayout.Directory, lastCopy func() string) error {
 	for _, d := range set.Online() {
 		lost := d.damagedIdentity.Load()
@@ -246,6 +251,7 @@ func (d *Dir) among(all []zklayout.Directory) bool { return slices.ContainsFunc(
 
 // findIdentity reads the identity file of a data directory that has not been opened.
 func findIdentity(disk vfs.FS, dir string) (name string, data []byte, err error) {
+	// In a world-writable directory, the broker keeps its files in the subdirectory privateDir.
 	for _, name = range []string{path.Join(dir, identityFile), path.Join(dir, privateDir, identityFile)} {
 		if data, err = vfs.ReadFile(disk, name, identityBytesMax); !errors.Is(err, fs.ErrNotExist) {
 			break

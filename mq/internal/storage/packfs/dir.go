@@ -7,6 +7,9 @@ import (
 	"sync/atomic"
 )
 
+// A key is the number of a record in the journal. A directory remembers the key of its last change, and its parent that
+// of the last directory added or dropped, so that a sync knows how much of the journal must be durable.
+
 // Dir is a partition's directory. It begins packed: its files are in memory, and each change is a record of the
 // journal. It leaves the journal for good when it is removed, or when Unpack moves it to the disk.
 type Dir struct {
@@ -43,7 +46,7 @@ func (f *FS) Add(name string, size int) (*Dir, error) {
 		return nil, nil
 	}
 	at := f.locate(name)
-	isNewDir := at.dir == nil && at.depth == depthDir
+	isNewDir := at.dir == nil && at.depth == depthDir // root/topic/partition
 	if !isNewDir || !f.fits(0, size) || !f.cfg.Wanted() {
 		return at.dir, nil
 	}
@@ -64,9 +67,9 @@ func (f *FS) Add(name string, size int) (*Dir, error) {
 	return d, nil
 }
 
-// fits reports whether a directory of has bytes can take more bytes and stay packed.
-func (f *FS) fits(has int64, more int) bool {
-	return has+int64(more) <= f.cfg.DirBytes && f.bytes.Load()+int64(more) <= f.cfg.TotalBytes
+// fits reports whether a directory of the given size can grow by more bytes and stay packed.
+func (f *FS) fits(size int64, more int) bool {
+	return size+int64(more) <= f.cfg.DirBytes && f.bytes.Load()+int64(more) <= f.cfg.TotalBytes
 }
 
 // Outgrows reports whether the directory is to be unpacked before it takes size bytes more. d may be nil.
@@ -128,7 +131,7 @@ func (d *Dir) apply(key uint64, c change) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	if d.tree.discards(c) {
-		f.hasDeadData.Store(true)
+		f.hasDeadData.Store(true) // the journal holds bytes that no file has any more
 	}
 
 	d.tree.apply(c)

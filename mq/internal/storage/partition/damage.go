@@ -46,9 +46,9 @@ func (ig *Integrity) Damage() (cause, err error) {
 		return err
 	})
 	switch {
-	case string(text) == salvagedText:
+	case string(text) == salvagedText: // a repair has kept the intact batches, and the log lacks the others
 		return ErrSalvaged, nil
-	case err == nil, IsDamage(err):
+	case err == nil, IsDamage(err): // the file counts even if it is damaged itself
 		return fmt.Errorf("%w, as was found earlier: %q", ErrCorrupt, text), nil
 	case errors.Is(err, fs.ErrNotExist):
 		return nil, nil
@@ -116,7 +116,7 @@ func (ig *Integrity) Scrub(from int64, bytesMax int) (next, read int64, err erro
 		if failed := ig.rewriteDamagedFiles(); failed != nil {
 			err = failed
 		}
-	case err != nil && ig.store.interrupted(err):
+	case err != nil && ig.store.interrupted(err): // the log was truncated or moved meanwhile, which is no damage
 		err = nil
 	}
 	return int64(key), read, err

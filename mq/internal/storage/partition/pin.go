@@ -11,7 +11,8 @@ import (
 var errPinCut = errors.New("partition: the log was truncated after it was pinned")
 
 // Pin keeps a log's batches on disk for a backup that reads them in order. Retention and deletion still raise the log
-// start, so clients see no difference. Compaction, thinning and erasure wait. A Pin is for one goroutine at a time.
+// start, so clients see no difference. Whatever rewrites segments waits: compaction, thinning (of a queue's finished
+// records) and erasure (of deleted records). A Pin is for one goroutine at a time.
 //
 // A compaction that is already under way does no harm. It works below an earlier high watermark, and removes a
 // tombstone only if an earlier compaction has removed the key's values.
@@ -79,30 +80,31 @@ func (ps *pinSet) truncatedLocked(st *state) {
 // records below Start. It fails if the log has been truncated below upTo.
 func (pin *Pin) Read(dst []byte, from int64, maxBytes int, upTo int64) ([]byte, error) {
 	pin.live.mu.Lock()
-	passed := from < pin.from
+	alreadyUnpinned := from < pin.from
 	pin.from = max(pin.from, from)
 	pin.live.mu.Unlock()
-	if passed {
+	if alreadyUnpinned {
 		return dst, ErrOffsetOutOfRange
 	}
 
 	out, err := pin.reader.readRetrying(dst, readRequest{from: from, upTo: upTo, maxBytes: maxBytes, pinned: true})
 	pin.live.mu.Lock()
-	cut := pin.cutAt < upTo
+	truncated := pin.cutAt < upTo
 	pin.live.mu.Unlock()
-	if cut {
+	if truncated {
 		return dst, errPinCut
 	}
 	if err != nil || len(out) == len(dst) {
 		return out, err
 	}
 
+	// The first batch may begin below Start, with records that were deleted before the backup.
 	h, first, rest, err := batch.Cut(out[len(dst):])
 	if err != nil {
 		return dst, err
 	}
-	if live, reduced := withoutDead(&h, first, pin.Start); reduced {
-		out = slices.Concat(dst, live, rest)
+	if trimmed, reduced := withoutDead(&h, first, pin.Start); reduced {
+		out = slices.Concat(dst, trimmed, rest)
 	}
 	return out, nil
 }
@@ -122,7 +124,7 @@ func (pin *Pin) Kept() (bytes int64) {
 
 	segments := l.Segments()
 	for i := 1; i < len(segments); i++ {
-		next := int64(segments[i].First)
+		next := int64(segments[i].First) // where segments[i-1] ends
 		deleted := next > from && next <= start
 		if deleted || (compacts && next > pin.end) {
 			bytes += segments[i-1].Bytes

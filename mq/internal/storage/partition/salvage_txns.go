@@ -12,6 +12,9 @@ import (
 // salvage writes a marker at a lost offset. A checkpoint tells the true outcome of the transactions below its end. Any
 // other transaction that may have lost its marker is aborted: hiding committed records is a loss that can be named,
 // and showing aborted ones cannot be undone.
+//
+// A salvage rebuilds a damaged log from its intact batches. A gap is a run of offsets whose batches are lost. The
+// checkpoint is the partition's saved state at some offset, its end, with the open and the aborted transactions.
 
 // salvagedTxn is a transaction of which the scan has seen records, and no marker yet.
 type salvagedTxn struct {
@@ -108,7 +111,7 @@ func (s *salvageScan) replaceLostMarker(t *salvagedTxn, next *batch.Header, m ba
 			return false
 		}
 	case outcomeCommitted:
-		if nextIsMarker(batch.Commit) || s.hasCommittedRecords(next) { // two committed transactions may become one
+		if nextIsMarker(batch.Commit) || s.hasCommittedRecords(next) { // a later commit marker covers these records too
 			return false
 		}
 		need.how = batch.Commit
@@ -118,7 +121,7 @@ func (s *salvageScan) replaceLostMarker(t *salvagedTxn, next *batch.Header, m ba
 			return false
 		}
 		s.aborted = append(s.aborted, t.span())
-		if nextIsMarker(batch.Abort) {
+		if nextIsMarker(batch.Abort) { // that marker aborts these records too
 			return false
 		}
 	}

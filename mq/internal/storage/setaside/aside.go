@@ -126,25 +126,25 @@ func (s *Store) copy(out vfs.File, log Log, tail Tail, saved *Saved) (size int64
 			return size, fmt.Errorf("the log has no batch at offset %d", saved.End)
 		}
 
-		fits := 0
-		for fits < len(chunk) {
-			h, err := batch.ParseHeader(chunk[fits:])
+		fittingBytes := 0
+		for fittingBytes < len(chunk) {
+			h, err := batch.ParseHeader(chunk[fittingBytes:])
 			if err != nil {
 				return size, err
 			}
-			if total := size + int64(fits); total > 0 && total+int64(h.Size()) > s.bytesMax {
+			if total := size + int64(fittingBytes); total > 0 && total+int64(h.Size()) > s.bytesMax {
 				break
 			}
-			fits += h.Size()
+			fittingBytes += h.Size()
 			saved.End = h.NextOffset()
 			saved.Records += int64(h.Count)
 		}
 
-		if _, err := out.WriteAt(chunk[:fits], size); err != nil {
+		if _, err := out.WriteAt(chunk[:fittingBytes], size); err != nil {
 			return size, err
 		}
-		size += int64(fits)
-		if fits < len(chunk) {
+		size += int64(fittingBytes)
+		if fittingBytes < len(chunk) {
 			break
 		}
 	}
@@ -153,15 +153,15 @@ func (s *Store) copy(out vfs.File, log Log, tail Tail, saved *Saved) (size int64
 
 // excess returns a predicate for the oldest files that must go so that the rest fit the limit. The newest file stays.
 func (s *Store) excess() func(file) bool {
-	total, before := int64(0), int64(0)
+	total, keepFromMillis := int64(0), int64(0)
 	for i, f := range slices.Backward(s.files) {
 		total += f.bytes
 		if total > s.bytesMax && i < len(s.files)-1 {
-			before = f.millis + 1
+			keepFromMillis = f.millis + 1
 			break
 		}
 	}
-	return func(f file) bool { return f.millis < before }
+	return func(f file) bool { return f.millis < keepFromMillis }
 }
 
 // Expire deletes the files that are too old or beyond the limit, and returns their paths.
@@ -192,15 +192,15 @@ func (s *Store) remove(due func(file) bool) (deleted []string, err error) {
 			return false
 		}
 		name := path.Join(s.dir, f.name)
-		failed := vfs.Remove(s.fs, name)
-		if errors.Is(failed, fs.ErrNotExist) { // an earlier attempt may have only renamed the file
-			failed = s.fs.Remove(name + ".tmp")
+		removeErr := vfs.Remove(s.fs, name)
+		if errors.Is(removeErr, fs.ErrNotExist) { // an earlier attempt may have only renamed the file
+			removeErr = s.fs.Remove(name + ".tmp")
 		}
 		switch {
-		case failed == nil:
+		case removeErr == nil:
 			deleted = append(deleted, name)
-		case !errors.Is(failed, fs.ErrNotExist):
-			err = errors.Join(err, failed)
+		case !errors.Is(removeErr, fs.ErrNotExist):
+			err = errors.Join(err, removeErr)
 			return false
 		}
 		return true

@@ -26,6 +26,10 @@ import (
 //  2. evictHolder then writes to the holder's fence. That asks the holder to save the session and release the lock.
 //  3. If the holder has not left after handoverWait, evictHolder replaces both znodes in one multi.
 //  4. release deletes both znodes. So does ZooKeeper when the gateway's session expires.
+//
+// A sweeper is a gateway's background task that cleans up sessions without a connection. A session may be stored split:
+// its znode keeps the subscriptions and the will, and names a progress znode with the rest. Of the two, the one with
+// the higher serial number has the current progress.
 
 // handoverWait is how long a new connection waits for the old connection with the same client id to save the session
 // and leave.
@@ -39,11 +43,11 @@ const znodeBytesMax = 1<<20 - 4<<10
 
 var errTakenOver = &packet.Error{Code: packet.SessionTakenOver, Text: "another connection has this client id"}
 
-// holder is the data of a client's znode. Its Version is 0 if a sweeper holds the lock.
+// holder is the data of a client's znode. Its MQTT Version is 0 if a sweeper holds the lock.
 type holder struct {
 	ClientInfo
 	Fence string `json:"fence"`
-	Owner string `json:"owner,omitempty"` // as in session.State
+	Owner string `json:"owner,omitempty"` // as in lock
 }
 
 // lock is the right to change one session.
@@ -51,11 +55,11 @@ type lock struct {
 	store       *store
 	name        string // of the session's and the client's znode
 	fence       string // the name of the fence
-	owner       string // as in session.State
+	owner       string // the user's escaped name; empty without a login
 	held        atomic.Bool
 	stored      bool  // whether the session's znode exists, as far as the holder knows
 	split       bool  // whether the session's znode names a progress znode
-	serial      int64 // as in session.State
+	serial      int64 // numbers the saved states
 	hasProgress bool  // whether the znode of progress exists
 	// uncontested is a time at which nobody had asked for the lock. It belongs to the goroutine that calls verify.
 	uncontested time.Time
@@ -269,7 +273,7 @@ func (b *backend) fenceChanged(e zk.Event) {
 	case zk.EventResync:
 		wake.Up(b.resync)
 	case zk.EventCreated:
-		if isOldFence(e.Path) {
+		if isOldFence(e.Path) { // a gateway of an earlier release has taken a lock
 			b.releases.oldGatewaySeen.Store(new(time.Now()))
 		}
 	case zk.EventDataChanged, zk.EventDeleted:

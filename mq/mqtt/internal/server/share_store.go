@@ -26,7 +26,7 @@ type shareData struct {
 	// ID is part of the queues' names. A subscription that ends and is made again gets a new ID, so it inherits no
 	// messages.
 	ID    string          `json:"id"`
-	Start session.Offsets `json:"start"`
+	Start session.Offsets `json:"start"` // where the queues begin, by log and partition
 }
 
 func (b *backend) queuePrefix() string { return b.cfg.Name + ".share." }
@@ -72,13 +72,14 @@ func (b *backend) prepareQueues(ctx context.Context, l *lock, name string) (id s
 	}
 
 	changed := false
+	// These are the Kafka topics that the gateway reads, each with the name under which its offsets are stored.
 	for topic, log := range b.feed.logs {
 		_, hasStart := data.Start[log]
 		if hasStart && version > 0 {
 			continue
 		}
 		if !hasStart { // the topic or its route is newer than the subscription
-			data.Start[log] = b.feed.routeStarts[log]
+			data.Start[log] = b.feed.routeStarts[log] // where the log ended when a gateway first read it
 		}
 		if err := b.setQueueStart(ctx, data.ID, topic, data.Start[log]); err != nil {
 			return "", err
@@ -112,7 +113,9 @@ func (b *backend) createShare(ctx context.Context, name, subscription, owner str
 		return refusal(packet.QuotaExceeded, "there are %d shared subscriptions, which is SharedSubscriptionsMax", count)
 	}
 	start, epochs := b.feed.subscriptionStart(b.feed.ends.find())
-	if epochs != nil { // its queues need offsets, and would otherwise hand out the partition's history
+	// Leader epochs stand in for an end offset that is unknown. A queue can only start at an offset, and would hand out
+	// the partition's whole history.
+	if epochs != nil {
 		return errors.New("a new shared subscription needs the end of a partition that has no leader")
 	}
 	encoded, _ := json.Marshal(shareData{subscription, rand.Text(), start}) // cannot fail for these types

@@ -12,14 +12,18 @@ import (
 //	QoS 2: PUBLISH, PUBREC, PUBREL, PUBCOMP
 //
 // A session tracks its deliveries to the client in flights, and the client's publications of QoS 2 in received.
+//
+// QoS 2 must stay exactly-once if the client resumes at another gateway. So its steps set unsaved, which holds the
+// output back until the session is saved. A SequenceID is a record's place in an idempotent producer's sequence: the
+// brokers append the record once, whichever gateway sends it.
 
 // flight is an unacknowledged delivery: its stored Sent, and the state that only this connection has.
 type flight struct {
 	Sent
 	size       int
-	settle     func(finished bool)
-	mustResend bool     // sent on an earlier connection, and not yet on this one
-	message    *Message // the message to retransmit; nil if only PUBREL must be repeated
+	settle     func(finished bool) // only for a shared subscription; false gives the message to another client
+	mustResend bool                // sent on an earlier connection, and not yet on this one
+	message    *Message            // the message to retransmit; nil if only PUBREL must be repeated
 }
 
 // beginFlight notes that a delivery is being sent, and returns its packet id.
@@ -75,7 +79,7 @@ func (s *Session) markResent(f *flight) {
 	if f.mustResend {
 		f.mustResend = false
 		f.message = nil
-		s.next = Delivery{}
+		s.next = Delivery{} // what Next has returned may be this retransmission
 		s.resends--
 		s.resendBytes -= f.size
 	}

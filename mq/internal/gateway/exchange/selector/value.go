@@ -63,6 +63,7 @@ func not(v value) value {
 	return boolValue(!v.truth)
 }
 
+// and follows SQL's three-valued logic: false wins over unknown. not(a).truth holds only if a is known to be false.
 func and(a, b value) value {
 	switch {
 	case not(a).truth || not(b).truth:
@@ -88,6 +89,7 @@ func compare(op operator, a, b value) value {
 	case a == b:
 		return boolValue(op == "=")
 	default:
+		// Values of different types are neither equal nor unequal.
 		return boolValue(op == "<>" && a.kind == b.kind)
 	}
 
