@@ -47,6 +47,7 @@ func (c *Client) SendSequenced(ctx context.Context, r *Record, producerID int64,
 	err = c.retry(ctx, func() error {
 		sent, err := c.produceBatch(ctx, tp, records)
 		maybeWritten = maybeWritten || sent
+		// Brokers may not know a new topic yet, so this error ends the retries only after newTopicWaitMax.
 		if errors.Is(err, ErrUnknownTopicOrPartition) && c.lastsFor(&unknownSince, newTopicWaitMax) {
 			return final(err)
 		}
@@ -91,7 +92,8 @@ func (c *Client) produceBatch(ctx context.Context, tp TopicPartition, records []
 	if c.cluster.View().Topics.Get(tp.Topic) == nil {
 		tracked, untrack := context.WithCancel(c.ctx)
 		time.AfterFunc(time.Minute, untrack) // the next calls need the leader too
-		c.cluster.Track(tracked, false, nil, tp.Topic)
+		const create = false
+		c.cluster.Track(tracked, create, nil, tp.Topic)
 		if err := c.cluster.Refresh(ctx, tp.Topic); err != nil {
 			return false, err
 		}

@@ -9,6 +9,9 @@ import (
 // Within a priority, retries and new messages share the handlers' time. The member's share.Balance says which kind has
 // had less, and each fetch asks its broker for that kind first. A broker knows only its own partitions, so this file
 // also keeps one broker's retries from taking the turn of another broker's new messages.
+//
+// A receiver (s.r) has a member for each priority, and a member has a session for each broker. A fetch prefers
+// NewFirst, RetriesFirst or NewOnly, or else InTurn, which lets each partition alternate between the two kinds.
 
 // supply is what a session knows of its broker's two kinds of messages: new ones and retries. The broker lacks a kind
 // if a fetch that preferred that kind has brought none, and no later fetch has brought any.
@@ -20,7 +23,7 @@ type supply struct {
 // preferenceLocked returns the preference of the fetch that the session is about to send, and how long that fetch may
 // wait at most.
 func (s *shareSession) preferenceLocked() (_ share.Preference, waitMax time.Duration) {
-	if s.r.isolation.active {
+	if s.r.isolation.active { // the receiver is running messages that may have caused a crash
 		return share.InTurn, 0
 	}
 	prefers := s.member.balance.Preference()
@@ -77,6 +80,7 @@ func (s *shareSession) balanceAfterFetchLocked(call *shareCall, result *fetchRes
 		return
 	}
 
+	// A kind without messages must not save up time, with which it could later hold up the other kind.
 	if s.member.allLackLocked(call.prefers) {
 		s.member.balance.Lacking(call.prefers)
 	}

@@ -39,7 +39,8 @@ func JobQueue(name string) QueueConfig {
 	}
 }
 
-// crashesMax returns after how many crashes alone a message becomes a dead letter, whatever DeliveriesMax allows.
+// crashesMax returns after how many crashes a message becomes a dead letter, whatever DeliveriesMax allows. Only
+// crashes during which no other handler ran count.
 func (cfg *QueueConfig) crashesMax() uint8 {
 	if !cfg.jobQueue {
 		return share.NoCrashLimit
@@ -58,7 +59,7 @@ func (cfg QueueConfig) supportedBy(group configsByName) (_ QueueConfig, missing 
 	}
 	has := func(key string) bool { return group[key].Name != "" }
 
-	if cfg.DeleteFinished && !has(share.KeyReceivers) {
+	if cfg.DeleteFinished && !has(share.KeyReceivers) { // only vivarium's brokers have this key
 		cfg.DeleteFinished = false
 		missing = append(missing, "finished jobs are not deleted, so the topic grows until you set its retention.ms")
 	}

@@ -20,6 +20,10 @@ import (
 // A session "expects" messages if its broker probably has some, as after a full fetch. Otherwise its fetch is a long
 // poll. An idle receiver has a long poll at every broker, so it can get more messages than it has handlers. It releases
 // the surplus, which uses up no delivery.
+//
+// A lease is a fetched message with its lock, and a verdict is a handler's result. A suspect is a message that may have
+// crashed a process. While isolation is active, the receiver fetches only suspects, one at a time. onVivarium means
+// that the brokers are not Apache Kafka.
 
 // fetchedWaitMax bounds how long a message waits for a handler within an explicit QueueConfig.InFlightMax.
 const fetchedWaitMax = 20 * time.Second
@@ -130,7 +134,8 @@ func (m *shareMember) demandLocked() int {
 	return max(m.r.idleHandlers, m.r.q.cfg.InFlightMax-m.r.handedOut) - m.awaitingHandler
 }
 
-// inFlightLocked returns how many of the session's messages count for QueueConfig.InFlightMax.
+// inFlightLocked returns how many of the session's messages count for QueueConfig.InFlightMax. Those that wait for a
+// retry do not.
 func (s *shareSession) inFlightLocked() int { return len(s.leases) - s.backingOff }
 
 // budgetLocked returns how many messages the session could fetch now. To avoid small fetches it returns 0 until half of
@@ -180,7 +185,7 @@ func (s *shareSession) mayFetchLocked() bool {
 
 	// A receiver that polls for a peer fetches only during its check for an empty queue (queue_poll.go). A fetch that
 	// outlasted the check could take a message that nobody wants.
-	usesGrant := s.r.q.grantedTotal.Load() < math.MaxInt64
+	usesGrant := s.r.q.grantedTotal.Load() < math.MaxInt64 // the value until Grant is called
 	pollsForPeer := s.r.q.cfg.WaitMax < 0 && usesGrant
 	return !pollsForPeer || s.emptyCheckPendingLocked()
 }

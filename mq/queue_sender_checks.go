@@ -46,6 +46,8 @@ func (q *Queue) checkAfterSend() {
 // checkAtClose replaces the checks that were still due when the client closed. It cannot wait for a receiver to start,
 // so it warns of recent messages only if the queue has never had a receiver.
 func (q *Queue) checkAtClose(ctx context.Context) {
+	// The client counts its receivers twice: when they have begun, and when they have enrolled, that is, stored their
+	// queue's settings.
 	enrolled := q.c.senderChecks.receiversEnrolled.Load() // read first, so that the settings include these receivers
 	configs, err := q.groupSettings(ctx)
 	if err != nil {
@@ -63,6 +65,7 @@ func (q *Queue) checkAtClose(ctx context.Context) {
 }
 
 // awaitsFirstReceiver reports whether a group's configuration shows that nobody has received from it or declared it.
+// Only vivarium's brokers show that, by an empty list of the queue's topics.
 func (c configsByName) awaitsFirstReceiver() bool {
 	return c.vivarium() && c[share.KeyTopics].Value == ""
 }
@@ -71,10 +74,10 @@ func (q *Queue) runSenderChecks(ctx context.Context) error {
 	if q.c.sleep(ctx, guaranteesCheckAfter) != nil || q.receives() {
 		return nil
 	}
-	early := q.checkGuarantees(ctx)
+	firstCheckErr := q.checkGuarantees(ctx)
 
 	if q.c.sleep(ctx, receiverCheckAfter) != nil || q.receives() {
-		return early
+		return firstCheckErr
 	}
 	return errors.Join(q.checkGuarantees(ctx), q.checkReceivers(ctx, receiverCheckAfter))
 }

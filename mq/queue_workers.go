@@ -30,10 +30,11 @@ func (w *workers) run() {
 	r := w.r
 	replaced := false
 	defer func() {
-		if !replaced && w.running.Add(-1) == 0 {
+		if !replaced && w.running.Add(-1) == 0 { // a replacement inherits this worker's place in the count
 			close(w.done)
 		}
 	}()
+	// handlers.run marks this goroutine, so that the queue can tell when one of its handlers calls it.
 	r.q.handlers.run(func() {
 		for l, _ := r.next(nil); l != nil; l, _ = r.next(l) {
 			if r.q.cfg.HandlerTimeout == 0 {

@@ -100,7 +100,7 @@ func (l *Log) tailProgress(done Progress, total int64) func(n int64) {
 	if l.progress == nil || total == 0 {
 		return func(int64) {}
 	}
-	done.Segments--
+	done.Segments-- // the caller has counted this segment already
 	done.BytesTotal = total
 	l.report(done)
 	reported := int64(0)
@@ -117,7 +117,7 @@ func (l *Log) tailProgress(done Progress, total int64) func(n int64) {
 type tailScanner struct {
 	off        int64  // where the valid records found so far end
 	last       uint64 // key of the last of those records
-	seed       uint32
+	seed       uint32 // of the segment's checksums
 	index      sparseIndex
 	onProgress func(n int64) // is told of bytes as they are passed
 }
@@ -167,7 +167,7 @@ func (t *tailScanner) searchHeaders(w *fileWindow) (mark, end int64, err error) 
 		}
 		i := 0
 		for ; i+recHeaderBytes <= len(b); i += recAlign {
-			if binary.LittleEndian.Uint64(b[i:]) == 0 {
+			if binary.LittleEndian.Uint64(b[i:]) == 0 { // a shortcut for unwritten space: no header begins with eight zeros
 				continue
 			}
 			if h, ok := parseRecordHeader(b[i:], t.seed, off+int64(i)); ok {

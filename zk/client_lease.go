@@ -51,8 +51,8 @@ func (cn *clientConn) leaseAge(now, floor int64) time.Duration {
 func (cn *clientConn) startLeases(asked int64, body *jute.Reader) error {
 	cn.lease.origin = asked
 	cn.lease.enabled = cn.extendLease(body)
-	cn.c.ownServers.Store(cn.lease.enabled)
-	timeout := memnet.GraceOf(cn.c.cfg.Network).Extend(cn.timeout)
+	cn.c.ownServers.Store(cn.lease.enabled)                        // Apache ZooKeeper sends no leases
+	timeout := memnet.GraceOf(cn.c.cfg.Network).Extend(cn.timeout) // longer than cn.timeout only in tests
 	if cn.leaseAge(cn.age(), 0) >= timeout/2 {
 		if err := cn.awaitLease(); err != nil {
 			return fmt.Errorf("first lease: %w", err)
@@ -97,6 +97,7 @@ func (cn *clientConn) endLease() (ended bool) {
 func (cn *clientConn) checkLease() error {
 	midway := cn.midFrame()
 	cn.lease.midFrame.Store(midway)
+	// If the last read completed a response (gotReply), a partial frame belongs to a later one, which is not awaited.
 	if cn.lease.expired.Load() && (cn.gotReply || !midway) {
 		return errLeaseOver
 	}

@@ -130,13 +130,13 @@ func (e *OpError) Error() string {
 
 // limit names the server limit that the error may stand for, since the protocol carries only a code.
 func (e *OpError) limit() string {
-	const pathBytesMax, sequenceBytes = 4096, 10
+	const pathBytesMax, sequenceSuffixBytes = 4096, 10
 	switch op := strings.TrimPrefix(e.Op, "multi read "); {
 	case errors.Is(e.Err, ErrQuotaExceeded) && slices.Contains([]string{"get", "exists", "children", "add watch"}, op):
 		return ": the connection has all the watches that the server's WatchBytesMax allows"
 	case errors.Is(e.Err, ErrQuotaExceeded):
 		return ": the servers' disks are full, or the znodes have reached TreeBytesMax or a hard quota"
-	case errors.Is(e.Err, ErrBadArguments) && len(e.Path)+sequenceBytes > pathBytesMax:
+	case errors.Is(e.Err, ErrBadArguments) && len(e.Path)+sequenceSuffixBytes > pathBytesMax:
 		return ": the path of a new znode has 4096 bytes at most"
 	}
 	return ""

@@ -52,7 +52,8 @@ const hostExpr = `([\pL\pN_.-]+|\[[0-9a-fA-F:.]+(%\w+)?\])(:\d{1,5})?`
 
 var (
 	hostPattern = lazy.Regexp{Expr: `^` + hostExpr + `$`}
-	// quotablePattern matches a URL's scheme, or a whole text that is a path or a list of hosts.
+	// quotablePattern matches a URL's scheme, or a whole text that is a path or a list of hosts. An error may quote
+	// only these, since any other text could hold a password.
 	quotablePattern = lazy.Regexp{Expr: `^([\w+.-]+://|[\w./-]+$|(` + hostExpr + `,)*` + hostExpr + `$)`}
 )
 
@@ -60,7 +61,7 @@ var (
 func (s Syntax) Parse(text string) (a Address, err error) {
 	text = strings.TrimSpace(strings.TrimPrefix(text, "\ufeff"))
 	colon := strings.IndexByte(text, ':')
-	scheme := strings.ToLower(text[:colon+1])
+	scheme := strings.ToLower(text[:colon+1]) // with its colon; empty if the text has none
 	rest := text[colon+1:]
 	isRemote := scheme == s.remoteScheme && strings.HasPrefix(rest, "//")
 

@@ -14,7 +14,8 @@ import (
 	"github.com/vivarium-go/vivarium/mq"
 )
 
-// manyQueueRows measures how the cost of a queue depends on the others. A row has 1,000 queues from a Dur of 1 s on.
+// manyQueueRows measures how the cost of a queue depends on the number of other queues. Each measurement gets n, the
+// number of queues: one for each millisecond of Env.Dur, up to the 1,000 that the titles assume.
 func manyQueueRows() []Row {
 	type measure = func(ctx context.Context, f *fleet, n int) (float64, error)
 	subject := func(name string, role Role, of brokersOf, oneTopic bool, m measure) Subject {
@@ -28,11 +29,13 @@ func manyQueueRows() []Row {
 		}}
 	}
 	one := brokersOf{rf: 1}
-	growth := func(name, title, unit, other string, oneTopic bool, m func(before bool) measure) Row {
+	// growth makes a row that compares the cost after many other queues with the cost of the first queues.
+	growth := func(name, title, unit, other string, oneTopic bool, m func(afterMany bool) measure) Row {
 		return Row{Name: "many/" + name, Title: title, Unit: unit, Lower: true, Subjects: []Subject{
 			subject(other, Ours, one, oneTopic, m(true)), subject("the first", Peer, one, oneTopic, m(false)),
 		}}
 	}
+	// each makes a row that takes one measurement in three setups.
 	each := func(name, title, unit string, m measure) Row {
 		return Row{Name: "many/" + name, Title: title, Unit: unit, Lower: true, Subjects: []Subject{
 			subject("a topic each", Ours, one, false, m), subject("one topic", Ours, one, true, m), subject("three brokers", Ours, brokersOf{rf: 3}, false, m),
@@ -47,6 +50,8 @@ func manyQueueRows() []Row {
 	}
 }
 
+// openingCost measures the processor time to open a queue, in microseconds, over a fifth of the n queues. If crowded is
+// set, the other four fifths are open already.
 func openingCost(crowded bool) func(context.Context, *fleet, int) (float64, error) {
 	return func(ctx context.Context, f *fleet, n int) (float64, error) {
 		if crowded {
@@ -75,6 +80,7 @@ func firstMessage(ctx context.Context, f *fleet, n int) (float64, error) {
 	return times.Median(), nil
 }
 
+// idleCost returns the percentage of a core that n idle queues use.
 func idleCost(ctx context.Context, f *fleet, n int) (float64, error) {
 	if err := f.open(ctx, n); err != nil {
 		return 0, err
@@ -90,6 +96,8 @@ func idleCost(ctx context.Context, f *fleet, n int) (float64, error) {
 	return max(ownSeconds()-before, 1e-6) * 100 / time.Since(began).Seconds(), err
 }
 
+// temporaryTraffic measures the client's bytes to open, use and delete a queue. With n = 1,000 it averages over 20
+// queues, which follow 280 uncounted ones if late is set.
 func temporaryTraffic(late bool) func(context.Context, *fleet, int) (float64, error) {
 	return func(ctx context.Context, f *fleet, n int) (float64, error) {
 		skipped := 0

@@ -15,14 +15,14 @@ import (
 
 // Gateway serves AMQP clients. All methods are safe for concurrent use.
 type Gateway struct {
-	shell       exchange.Shell
+	shell       exchange.Shell // all of the gateway but its wire protocol: listener, admission, exchanges and queues
 	channelsMax int
 	heartbeat   time.Duration
 
 	waiting     context.Context // when it ends, connections no longer wait for the cluster
 	stopWaiting context.CancelCauseFunc
 
-	channels, blocked, violations, timeouts atomic.Int64
+	channels, blocked, violations, timeouts atomic.Int64 // described in metrics
 }
 
 // ClientInfo describes a connected client.

@@ -66,10 +66,12 @@ func checkDialect(text string) error {
 func hasQuartzWeekday(text string) bool {
 	fields := strings.Fields(text)
 	n := len(fields)
+	// The seconds are optional, so the fields are counted from the end.
 	if n < fieldCount-1 || fields[n-fieldCount+fieldDayOfMonth] != "?" {
 		return false
 	}
 	for item := range strings.SplitSeq(fields[n-1], ",") {
+		// A number after / or # is a step or an ordinal, and no day.
 		days, _, _ := strings.Cut(strings.ReplaceAll(item, "#", "/"), "/")
 		if strings.ContainsAny(days, "1234567") {
 			return true

@@ -18,12 +18,12 @@ func (c *conn) declare(f *frame.Frame, name string) error {
 	if err != nil {
 		return err
 	}
-	before, known := c.declared[name]
+	cached, known := c.declared[name]
 	if known && !describesQueue(f) {
-		spec = before
+		spec = cached
 	}
-	same := spec.Durable == before.Durable && spec.Exclusive == before.Exclusive && spec.AutoDelete == before.AutoDelete
-	alreadyDeclared := known && same && spec.Arguments.Equal(before.Arguments)
+	sameFlags := spec.Durable == cached.Durable && spec.Exclusive == cached.Exclusive && spec.AutoDelete == cached.AutoDelete
+	alreadyDeclared := known && sameFlags && spec.Arguments.Equal(cached.Arguments)
 	if alreadyDeclared && f.Command == "SEND" {
 		return nil
 	}
@@ -70,7 +70,7 @@ func queueSpec(f *frame.Frame, spec exchange.QueueSpec) (_ exchange.QueueSpec, e
 		spec.Exclusive = true
 		spec.AutoDelete = true
 	}
-	if queueType, _ := spec.Arguments.Get("x-queue-type"); queueType.String() == "quorum" {
+	if queueType, _ := spec.Arguments.Get("x-queue-type"); queueType.String() == "quorum" { // RabbitMQ's quorum queues are durable and shared
 		spec.Durable = true
 		spec.Exclusive = false
 	}

@@ -17,6 +17,8 @@ import (
 // The invariant is that each unacknowledged delivery belongs to one subscription until it is settled or requeued.
 // subscribe declares the queue if necessary, and starts a consumer. Deliver records each tag in the subscription. After
 // an UNSUBSCRIBE or the deletion of the queue, requeueEnded requeues the deliveries that remain.
+//
+// An error made by refusal rejects only the frame, and one made by fatal ends the connection.
 
 const (
 	// subscriptionsMax bounds a connection's subscriptions, with those of its temporary queues.
@@ -59,6 +61,7 @@ func keyOf(f *frame.Frame) (string, error) {
 	switch {
 	case err != nil:
 		return "", err
+	// Ids with this prefix are reserved for the subscriptions of resolveReplyTo.
 	case strings.HasPrefix(id, string(kindTemp)+"/") || len(id) > idBytesMax:
 		return "", refusal("Invalid id", "id %.64q begins with %s/, or has more than %d bytes", id, kindTemp, idBytesMax)
 	case hasID:
@@ -296,6 +299,8 @@ func (c *conn) unsubscribe(f *frame.Frame) error {
 		return err
 	}
 
+	// An UNSUBSCRIBE with the header durable ends a /topic subscription for good: it deletes the subscription's queue,
+	// provided that the frame names that same queue.
 	durable, _ := isDurable(f, false) // keyOf has checked the header
 	if !durable || s.destination.kind != kindTopic {
 		return nil

@@ -177,6 +177,7 @@ func (n *inode) loseWrites() {
 
 // dropCache makes the lost writes invisible.
 func (n *inode) dropCache() {
+	// base is the content before all operations of the history, and redo[i] has the bytes that operation i wrote.
 	base, redo := n.undoUnsynced()
 	ops := n.unsyncedOps
 	n.unsyncedOps = nil
@@ -258,6 +259,7 @@ func (f *memFile) WriteAt(p []byte, off int64) (int, error) {
 	f.m.waitWhileHung()
 	f.lock()
 	defer f.unlock()
+	// On a full disk, allocate grants a smaller size, and the write is cut short.
 	end := f.m.allocate(f.ino, off+int64(len(p)))
 	n := int(max(end-off, 0))
 	if n > 0 {
@@ -288,6 +290,7 @@ func (f *memFile) Sync() error {
 		return err
 	}
 	f.m.waitWhileHung()
+	// In the other modes, syncing a file also makes its name durable.
 	if f.m.nameSync != NamesByDir {
 		f.m.mu.Lock()
 		f.m.root.makeDurable(f.ino.lastNameChange)
@@ -311,6 +314,7 @@ func (f *memFile) Truncate(size int64) error {
 	f.lock()
 	defer f.unlock()
 	granted := f.m.allocate(f.ino, size)
+	// The used space now counts the file at the larger of these sizes. On return it is corrected to the actual size.
 	defer f.m.correctUsed(f.ino, max(granted, f.ino.size))
 	if granted < size {
 		return &fs.PathError{Op: "truncate", Path: f.name, Err: syscall.ENOSPC}

@@ -82,5 +82,6 @@ func (w *oneShotWatch) children(ctx context.Context, c *zk.Client) ([]string, er
 			}
 			return nil, err
 		}
+		// The znode was created between the two reads, so list it again.
 	}
 }

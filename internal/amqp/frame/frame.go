@@ -7,6 +7,9 @@ import (
 	"strings"
 )
 
+// A frame is its type (1 byte), its channel (2), the size of its payload (4), the payload, and an end marker (1). Error
+// texts imitate those of RabbitMQ, hence their Erlang syntax.
+
 // Protocol is what a client sends first, and what a server answers to a protocol that it does not speak.
 const Protocol = "AMQP\x00\x00\x09\x01"
 
@@ -68,13 +71,14 @@ type Reader struct {
 	// RabbitMQ allows that.
 	SizeMax int
 
-	// Buffers may be nil, and the Reader then allocates what a frame needs. Read fails with its error.
+	// Buffers lends the memory for frames of more than SizeMin bytes. If it refuses, Read returns its error. If Buffers
+	// is nil, the Reader allocates that memory.
 	Buffers Buffers
 
 	buffer      []byte // own, or a larger one while it has unread bytes
-	own         []byte
-	borrowed    bool
-	start, stop int // the unread part of the buffer
+	own         []byte // the Reader's permanent buffer
+	borrowed    bool   // buffer comes from Buffers
+	start, stop int    // the unread part of the buffer
 
 	// Most methods of a busy connection are publishes and acks, so these values are reused to avoid allocations.
 	publish Publish
@@ -121,7 +125,7 @@ func (r *Reader) Read() (Frame, error) {
 // Method decodes a frame of TypeMethod. The result is an ID if the method has no arguments, and otherwise a pointer.
 // The error is an *Error.
 func (r *Reader) Method(f Frame) (Method, error) {
-	if len(f.Payload) < 4 {
+	if len(f.Payload) < 4 { // the ids of the class and the method
 		return nil, f.fault("unknown_frame")
 	}
 
@@ -158,6 +162,8 @@ type Header struct {
 
 // Header decodes a frame of TypeHeader. The error is an *Error.
 func (f Frame) Header() (Header, error) {
+	// The payload has the class (2 bytes), an unused weight (2), the body's size (8), and at least the flags of the
+	// properties (2).
 	if len(f.Payload) < 14 {
 		return Header{}, f.fault("unknown_frame")
 	}
@@ -211,7 +217,7 @@ func (w *Writer) Header(channel uint16, bodySize int, properties []byte) {
 	b := binary.BigEndian.AppendUint64(append(w.coder.b, 0, ClassBasic, 0, 0), uint64(bodySize))
 	w.coder.b = append(b, properties...)
 	if len(properties) == 0 {
-		w.coder.b = append(b, 0, 0)
+		w.coder.b = append(b, 0, 0) // flags that name no property
 	}
 	w.finish(start)
 }

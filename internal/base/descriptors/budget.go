@@ -14,7 +14,8 @@ import (
 // server knows who has connected, and Slot.Pass then moves it to admittedPeers. See Gate.
 var clients, admittedPeers, provisional atomic.Int64
 
-// clientsMax returns how many connections of clients all listeners together may hold.
+// clientsMax returns how many connections of clients all listeners together may hold. Here and below, limit is the
+// process's limit on descriptors.
 func clientsMax(limit int) int64 { return int64(max(limit/2-16, limit/4)) }
 
 // admittedPeersMax returns how many connections beyond clientsMax may have been admitted by Pass.
@@ -77,6 +78,7 @@ func (g *Gate) Enter(c net.Conn) *Slot {
 		return &Slot{gate: g, conn: c}
 	}
 	limit := Limit()
+	// The system gives out the lowest free descriptor, so at least that many are in use.
 	nearLimit := descriptorNumber(c) >= limit-limit/8
 	if !nearLimit && incrementUpTo(&clients, clientsMax(limit)) {
 		return &Slot{gate: g, conn: c, counter: &clients}

@@ -2,6 +2,9 @@ package memnet
 
 import "time"
 
+// This file injects faults. A test's cluster may be in idle mode, in which its periodic timers slow down (beat.Pace).
+// To let it react at normal speed, a single fault wakes it, and publishFaultsLocked keeps it awake while a fault lasts.
+
 // Partition cuts a from b in both directions until Heal. Bytes in flight are held back, and dials hang.
 func (n *Network) Partition(a, b string) {
 	n.setLinks(func(l *link) { l.blocked = true }, direction{a, b}, direction{b, a})

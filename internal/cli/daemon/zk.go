@@ -94,6 +94,7 @@ func runServer(ctx context.Context, file *zk.FileConfig, cfg zk.Config, isNew bo
 		return err
 	}
 
+	// The keeper writes changes of membership to the dynamic configuration file, or warns that zoo.cfg is outdated.
 	keeper := newMemberKeeper(file, log)
 	cfg.OnMembership = keeper.onMembership
 	s, err := zk.StartServer(ctx, cfg)
@@ -159,6 +160,7 @@ func decideBootstrap(file *zk.FileConfig, cfg *zk.Config, isNew bool) (hasInitia
 	staticAlone := alone && file.DynamicConfigFile == "" // an empty dynamic file may be a lost one
 	cfg.Bootstrap = isNew || hasInitializeFile || staticAlone
 
+	// cfg.DataDir is this server's own subdirectory of file.DataDir, which is the dataDir of zoo.cfg.
 	if !isEmpty(cfg.DataDir) {
 		return hasInitializeFile, nil
 	}

@@ -147,16 +147,18 @@ func (d *dump) printProducerSnapshot(f *apacheFile) error {
 		timestamp := r.number(8)
 		coordinator := r.number(4)
 		txnFirstOffset := r.number(8)
-		first := ifReleaseAtLeast(d.c, kafka3, "OptionalLong.empty", "None")
+		// The output imitates a chosen release of Kafka, which prints Java's or Scala's form of an optional value.
+		txnFirstText := ifReleaseAtLeast(d.c, kafka3, "OptionalLong.empty", "None")
 		if txnFirstOffset >= 0 {
-			first = fmt.Sprintf(ifReleaseAtLeast(d.c, kafka3, "OptionalLong[%d]", "Some(%d)"), txnFirstOffset)
+			txnFirstText = fmt.Sprintf(ifReleaseAtLeast(d.c, kafka3, "OptionalLong[%d]", "Some(%d)"), txnFirstOffset)
 		}
-		d.printf("producerId: %d producerEpoch: %d coordinatorEpoch: %d currentTxnFirstOffset: %s", id, epoch, coordinator, first)
+		d.printf("producerId: %d producerEpoch: %d coordinatorEpoch: %d currentTxnFirstOffset: %s", id, epoch, coordinator, txnFirstText)
 		if d.c.outputRelease > kafka2 {
 			d.printf(" lastTimestamp: %d", timestamp)
 		}
-		if offset >= 0 {
-			d.printf(" firstSequence: %d lastSequence: %d lastOffset: %d offsetDelta: %d timestamp: %d", (sequence-delta)&(1<<31-1), sequence, offset, delta, timestamp)
+		if hasBatch := offset >= 0; hasBatch {
+			firstSequence := (sequence - delta) & (1<<31 - 1) // sequence numbers wrap around
+			d.printf(" firstSequence: %d lastSequence: %d lastOffset: %d offsetDelta: %d timestamp: %d", firstSequence, sequence, offset, delta, timestamp)
 		}
 		d.printf("\n")
 	}

@@ -16,6 +16,7 @@ import (
 // assignment maps partitions to their replicas.
 type assignment map[mq.TopicPartition][]int32
 
+// json returns the assignment as a reassignment file. A replica that known lacks gets the log directory "any".
 func (p assignment) json(known replicaDirs) []byte {
 	all := []jsonObject{}
 	for _, tp := range sortedPartitions(p) {
@@ -80,6 +81,8 @@ func currentAssignment(c *call) (assignment, error) {
 	return all, err
 }
 
+// generate implements --generate: it prints the current assignment of the listed topics, and proposes one on
+// m.liveBrokers, which here are the brokers of --broker-list.
 func (m *mover) generate() error {
 	c := m.c
 	text, err := c.readFlagFile("topics-to-move-json-file")
@@ -95,7 +98,7 @@ func (m *mover) generate() error {
 	wanted := make(map[string]bool)
 	for _, t := range file.Topics {
 		wanted[t.Topic] = true
-		if m.current[mq.TopicPartition{Topic: t.Topic}] == nil {
+		if m.current[mq.TopicPartition{Topic: t.Topic}] == nil { // every topic has a partition 0
 			return fmt.Errorf("there is no topic %q", t.Topic)
 		}
 	}

@@ -38,6 +38,7 @@ var (
 
 func topicFlagsAnd(more ...string) []string { return slices.Concat(topicFlags, more) }
 
+// withRefs is the synopsis of the verbs that act on chosen messages. A REF names a message, as listings print it.
 const withRefs = "NAME REF… | NAME -all"
 
 var verbs = []verb{
@@ -246,7 +247,7 @@ func (c *call) hasValidSelection() bool {
 	case slices.Contains(c.verb.flags, "all"):
 		return hasRefs != c.all
 	}
-	return !hasRefs && c.verb.name != "find"
+	return !hasRefs && c.verb.name != "find" // find needs -id
 }
 
 // onQueue makes a verb of a function that needs the named queue.

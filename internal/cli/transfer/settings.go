@@ -175,9 +175,10 @@ func (c *copier) alterSetting(ctx context.Context, t *topic, change mq.ConfigCha
 		if err != nil {
 			return err
 		}
-		now := t.targetSettings[change.Name]
-		deleted := change.Delete && !isTopicOverride(now)
-		updated := !change.Delete && (now != before || settingSatisfies(change.Name, now.Value, change.Value))
+		shown := t.targetSettings[change.Name]
+		deleted := change.Delete && !isTopicOverride(shown)
+		// Any change counts, since a broker may show the value in another form than it was given.
+		updated := !change.Delete && (shown != before || settingSatisfies(change.Name, shown.Value, change.Value))
 		if deleted || updated {
 			return nil
 		}

@@ -20,18 +20,18 @@ const completeTimeout = 2 * time.Second
 
 // interact reads commands from a terminal, with history and completion.
 func (sh *shell) interact(in *os.File, stdout io.Writer) error {
-	before, err := term.MakeRaw(int(in.Fd()))
+	savedMode, err := term.MakeRaw(int(in.Fd()))
 	if err != nil {
 		return err
 	}
-	defer func() { _ = term.Restore(int(in.Fd()), before) }()
+	defer func() { _ = term.Restore(int(in.Fd()), savedMode) }()
 
-	typed := newKeys(sh.ctx, in)
-	sh.setInterruptHandler = typed.setInterrupt
+	keyboard := newKeys(sh.ctx, in) // keeps reading while a command runs, to notice Ctrl-C
+	sh.setInterruptHandler = keyboard.setInterrupt
 	t := term.NewTerminal(struct {
 		io.Reader
 		io.Writer
-	}{typed, stdout}, "")
+	}{keyboard, stdout}, "")
 	if width, height, err := term.GetSize(int(in.Fd())); err == nil && width > 0 {
 		_ = t.SetSize(width, height) // some terminals report 0, and keep the default of 80 columns
 	}
@@ -49,7 +49,8 @@ func (sh *shell) promptLoop(t *term.Terminal) error {
 		return sh.complete(line, pos)
 	}
 
-	sh.greet(false)
+	const singleCommand = false
+	sh.greet(singleCommand)
 	if err := sh.connect(sh.server); err != nil {
 		return err
 	}
@@ -60,12 +61,12 @@ func (sh *shell) promptLoop(t *term.Terminal) error {
 		sh.stderr.println(err.Error())
 	}
 
-	var last error
+	var lastCommandErr error
 	for {
 		t.SetPrompt(sh.prompt())
 		line, err := t.ReadLine()
 		if errors.Is(err, io.EOF) { // also on Ctrl-C and Ctrl-D
-			return last
+			return lastCommandErr
 		}
 
 		if sh.ctx.Err() != nil {
@@ -76,14 +77,15 @@ func (sh *shell) promptLoop(t *term.Terminal) error {
 		}
 		err = sh.runLine(line)
 		if sh.quit {
-			return last
+			return lastCommandErr
 		}
-		last = err
+		lastCommandErr = err
 	}
 }
 
 func (sh *shell) prompt() string {
 	state := "CLOSED"
+	// The shell connects in the background: sh.pending is that attempt, until its result is adopted as sh.client.
 	_ = sh.adoptPendingClient() // commands report the error
 	if sh.pending != nil {
 		state = "CONNECTING"

@@ -178,7 +178,7 @@ func (s *scanner) skip() {
 				n = len(s.rest)
 			}
 		case strings.HasPrefix(s.rest, "/*"):
-			if n = strings.Index(s.rest[2:], "*/") + 4; n < 4 {
+			if n = strings.Index(s.rest[2:], "*/") + 4; n < 4 { // 4 counts both delimiters; less means no end
 				n = len(s.rest)
 			}
 		case s.rest[0] > ' ':

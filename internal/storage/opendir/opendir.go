@@ -45,6 +45,7 @@ func examine(fsys vfs.FS, dir string) (_ Kind, self int) {
 		return Closed, 0
 	}
 	info, err := os.Stat(dir)
+	// A missing directory will be created private, which has no effect on a volume without modes.
 	if up := filepath.Dir(dir); errors.Is(err, fs.ErrNotExist) && up != dir && KindOf(fsys, up) == Modeless {
 		return Modeless, 0
 	}
@@ -56,7 +57,7 @@ func examine(fsys vfs.FS, dir string) (_ Kind, self int) {
 	if err != nil { // the disk may be full; Open is the safe guess, since Check skips the other kinds
 		return Open, os.Geteuid()
 	}
-	if isOpen(probed) {
+	if isOpen(probed) { // even a private file appears world-writable
 		return Modeless, 0
 	}
 	self, _ = ownerAndLinks(probed)

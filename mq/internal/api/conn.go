@@ -13,6 +13,9 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/tlsconn"
 )
 
+// A call is one request in progress, and is done once it has its response. The janitor is the server's periodic check
+// of all connections, and counts time in ticks. A test's hook can intercept a request, to delay it for example.
+
 // conn is one client's connection. Two goroutines serve it: the reader (reader.go) reads requests and calls their
 // handlers, and the writer (conn_write.go) sends the responses.
 //
@@ -39,7 +42,8 @@ type conn struct {
 	// hasMovedRecords reports that the client has produced or fetched on this connection. The reader owns it.
 	hasMovedRecords bool
 	// librdkafka reports that the client is that library; the reader owns the field. owesOffsets is set from such a
-	// client's AddOffsetsToTxn to the end of its transaction (librdkafka.go).
+	// client's AddOffsetsToTxn to the end of its transaction. librdkafka can hang in that phase until a connection
+	// closes, so the server closes this one if it stays idle.
 	librdkafka  bool
 	owesOffsets atomic.Bool
 	process     atomic.Pointer[string] // the result of Config.ProcessOf; nil before the first ApiVersions
@@ -59,7 +63,8 @@ type conn struct {
 	lastRequestAt atomic.Int64
 	// overQuota limits a shared connection to sharedRequestRate while its client is over the quota. The reader owns it.
 	overQuota tokenbucket.Bucket
-	// relay is set by the first relay request. The reader owns it.
+	// relay is the connection's link to the relay, which passes messages to subscribers without storing them. The first
+	// relay request sets it, and the reader owns it.
 	relay *relayLink
 	// backup is set by the first request of a backup. Only the reader sets it.
 	backup atomic.Pointer[backupLink]

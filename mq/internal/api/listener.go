@@ -51,11 +51,12 @@ func (s *Server) unlistUnauthenticatedLocked(c *conn) {
 }
 
 // brokerLoginTicks is how long a broker that was admitted beyond the limits may take to authenticate before it can be
-// evicted.
+// evicted. The unit is the tick of the janitor, the server's periodic check of its connections.
 const brokerLoginTicks = int64(3 * time.Second / janitorPeriod)
 
-// evictLocked closes the oldest unauthenticated connection if its openedAtTick is less than before, and reports whether
-// it did. It spares brokers that are logging in: otherwise each new attempt of a refused client would evict one.
+// evictLocked closes the oldest unauthenticated connection if it was accepted before the given tick, and reports
+// whether it did. It spares brokers that are logging in: otherwise each new attempt of a refused client would evict
+// one.
 func (s *Server) evictLocked(before int64, why string) bool {
 	spared := func(c *conn) bool { return c.overLimit && s.ticks.Load()-c.openedAtTick <= brokerLoginTicks }
 	oldest := s.mu.unauthenticated.Front()
@@ -144,6 +145,8 @@ func (s *Server) admit(nc net.Conn, l *Listener) {
 		serverFull = !s.evictLocked(anyAge, evicted)
 	}
 	if hostFull || serverFull {
+		// A provisional slot lets the server read enough to tell a broker from a client. The last arguments of
+		// serveIfBroker are log attributes for a refusal.
 		slot := gate.Try(nc)
 		admitsBrokers := l.InterBroker && !hostFull
 		s.wg.Go(func() { s.serveIfBroker(c, slot, admitsBrokers, "limit", totalMax, "limit of one host", hostMax) })
@@ -168,14 +171,14 @@ func (s *Server) serveLocked(c *conn, slot *descriptors.Slot, br *bufio.Reader) 
 	if c.listenerConfig.authenticates() {
 		c.unauthenticated = s.mu.unauthenticated.PushBack(c)
 	}
-	read := make(chan struct{})
+	readerDone := make(chan struct{})
 	s.wg.Go(func() {
-		defer close(read)
+		defer close(readerDone)
 		(&reader{conn: c, br: br}).read()
 	})
 	s.wg.Go(func() {
 		c.write()
-		<-read
+		<-readerDone
 		slot.Release()
 		s.mu.Lock()
 		delete(s.mu.conns, c)

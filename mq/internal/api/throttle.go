@@ -27,8 +27,11 @@ import (
 // A share session is paused instead of its connection: it gets no records for that time. The server goes on reading its
 // acknowledgements, because otherwise the acquisition locks would expire while the client works on the records.
 //
-// The reader charges a call in this order: startMeter counts the request, admit counts what the ACLs have left of it,
+// The reader charges a call in this order: startMeter counts the request, admit counts the parts that the ACLs allow,
 // and chargeHandlerTime counts the handler's time. chargeResponse counts fetched bytes when the response is complete.
+//
+// A shared connection carries many share sessions. A relay request (keyRelay) both publishes and polls for unstored
+// messages, so it counts for the produce quota and the fetch quota.
 
 const (
 	// bucketsMax bounds the quota buckets, since clients choose their own ids. Further clients share a bucket.
@@ -140,6 +143,7 @@ type metered struct {
 // startMeter counts a request and its bytes. It returns nil for brokers' requests: throttling those harms every client.
 func (cl *call) startMeter(table *quota.Table, bytes int) *metered {
 	fromBroker := amongBrokers(cl.req) && cl.access.CanCluster(acl.ClusterAction)
+	// A forwarded request comes from a broker too, in an Envelope.
 	if cl.forwarded != nil || fromBroker {
 		return nil
 	}
@@ -167,7 +171,7 @@ func amongBrokers(req kmsg.Request) bool {
 		return r.Version >= apimsg.BrokersJoinVersion
 	}
 	key := kmsg.Key(req.Key())
-	return key == kmsg.WriteTxnMarkers || apis.Get()[key].hidden
+	return key == kmsg.WriteTxnMarkers || apis.Get()[key].hidden // the APIs that only brokers use are not advertised
 }
 
 func (m *metered) use(kind quota.Kind, amount float64) time.Duration {
@@ -216,6 +220,7 @@ func (m *metered) admit(cl *call) bool {
 }
 
 // mutations returns how many partitions a request would create or delete. A topic of the default size counts as one.
+// Topics that will be refused, as existing, missing or too large, count as nothing.
 func mutations(cl *call) (n int) {
 	partitionsOf := func(name string) int {
 		_, partitions, _ := cl.conn.server.backend.Metadata.Image().Topic(name)

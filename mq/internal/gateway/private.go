@@ -42,8 +42,8 @@ var ErrBarred = errors.New("the gateways' private topics are closed to this logi
 //
 // Set the exported fields. The methods must not be called concurrently.
 type PrivateTopics struct {
-	Name     string
-	Protocol string
+	Name     string // the gateway's name, with which the names of its private topics begin
+	Protocol string // for log messages
 	// ID is the name of this gateway's znode in GatewaysDir, which lists the running gateways of all releases.
 	ID, GatewaysDir string
 	Kafka           *mq.Client
@@ -88,7 +88,7 @@ func (p *PrivateTopics) Protect(ctx context.Context) error {
 	return p.updateSetting(ctx)
 }
 
-// describeLogin asks the first broker that responds.
+// describeLogin asks the first broker that responds. The request and its response are tagged fields of Metadata.
 func (p *PrivateTopics) describeLogin(ctx context.Context) (ownLogin, error) {
 	cluster, err := p.Kafka.Cluster(ctx)
 	if err != nil {
@@ -149,9 +149,9 @@ func (p *PrivateTopics) warnOfWildcard(principal string) {
 		"principal", principal, "cure", "make it a super user, or allow it All on these by their literal names", "resources", names)
 }
 
-// updateSetting copies the notes into the setting, and creates its topic if that is missing.
+// updateSetting copies loginsDir into the setting, and creates its topic if that is missing.
 func (p *PrivateTopics) updateSetting(ctx context.Context) error {
-	topic := p.Name + acl.RelaySuffix
+	topic := p.Name + acl.RelaySuffix // the setting of this one topic closes all private resources
 	entries, err := p.Kafka.DescribeTopicConfigs(ctx, topic)
 	topicMissing := errors.Is(err, mq.ErrUnknownTopicOrPartition)
 	if err != nil && !topicMissing {

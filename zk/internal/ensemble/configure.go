@@ -133,6 +133,7 @@ func (e *Ensemble) prepareDirs(cfg *Config) (isNew bool, err error) {
 // instead of a host that exists only in memory. reserved means that reserveAddress has chosen the client endpoints.
 func (e *Ensemble) setPublished(specs []membership.ServerSpec, reserved bool) {
 	_, inMemory := e.network.(*memnet.Network)
+	// An endpoint without a Network uses TCP.
 	reachable := func(c servercfg.Endpoint) bool { return c.Network == nil || (reserved && !inMemory) }
 	specs = slices.Clone(specs)
 	for i := range specs {
@@ -146,7 +147,7 @@ func (e *Ensemble) setPublished(specs []membership.ServerSpec, reserved bool) {
 		switch {
 		case membership.IsUnspecified(host):
 			host = "localhost" // the name by which clients know this machine is unknown
-		case port != "0" && clients[at].TLS == nil:
+		case port != "0" && clients[at].TLS == nil: // only a fixed plaintext port is published
 			spec.Client = clients[at].Address
 		}
 		if inMemory {

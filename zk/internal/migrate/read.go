@@ -79,7 +79,7 @@ func BuildTree(im *apache.Image, cfg tree.Config) (*tree.Tree, error) {
 	}
 
 	for _, path := range im.Paths() {
-		if path == tree.ConfigPath {
+		if path == tree.ConfigPath { // it lists the old ensemble's servers
 			continue
 		}
 		n := im.Nodes[path]

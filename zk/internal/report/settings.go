@@ -19,7 +19,7 @@ type settings struct {
 	cnxnsMax                 int
 	initLimit, syncLimit     int
 	electionPort, quorumPort int
-	peerType                 int
+	peerType                 int // 0: participant; 1: observer
 	members                  string
 }
 
@@ -81,7 +81,7 @@ func (s *State) sizeOf(dir string) (n int64) {
 		return 0
 	}
 	for _, name := range names {
-		if name == reserve.FileName {
+		if name == reserve.FileName { // it has no data, and only holds space for a full disk
 			continue
 		}
 		f, err := s.cfg.FS.OpenFile(filepath.Join(dir, name), os.O_RDONLY, 0)

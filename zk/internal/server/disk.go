@@ -11,6 +11,8 @@ import (
 //
 // Package zab notices a stalled write of the disk goroutine, and decides whether the others can continue (checkDisk).
 // The loop performs a few writes itself (writeBlocking). If one of those stalls, a watchdog acts for it (onLoopStuck).
+//
+// The loop is the goroutine that owns the server's state, and front is the part that serves the clients.
 
 // stallLimit is how long a write may take before the disk counts as stalled. The sessions of a server that steps aside
 // expire one timeout later. With the 6 s sessions of mq's nodes, the two together stay below 10 s.
@@ -24,7 +26,7 @@ const stallLogInterval = time.Minute
 func (s *loop) writeBlocking(write func() error) error {
 	s.disk.watchdog.Enter()
 	defer s.disk.watchdog.Leave()
-	defer s.clock.invalidate()
+	defer s.clock.invalidate() // the loop's cached time is stale after the wait
 	return s.disk.retryWrite(write)
 }
 
@@ -51,7 +53,7 @@ func (s *loop) checkDisk() {
 			s.log.Warn("the server's disk has stalled: writes wait for it", "for", stallLimit, "directory", s.cfg.DataDir,
 				"cure", diskCure)
 		}
-	case changed && s.front.steppedAside.isOpen():
+	case changed && s.front.steppedAside.isOpen(): // the stall is over, and the server still refuses clients
 		s.front.steppedAside.set(false)
 		s.log.Info("the server's disk has completed a write: the server returns")
 	}

@@ -17,6 +17,10 @@ import (
 // Normally a snapshot follows a number of writes (saveIfDue), and old files go after it or at intervals (purgeIfDue).
 // The server also keeps a reserve of disk space. If it cannot refill that (refillReserve), the disk is full, and one
 // new snapshot replaces the log and all older ones (compact).
+//
+// PurgeInterval is 0 to purge after each snapshot, and negative to keep all history. Ledger.Spent is a running total of
+// the disk space that applied entries may take, so its differences measure the log's growth. The goroutines pass their
+// results through inbox to the loop, the goroutine that owns the server's state.
 
 // snapshotter decides when the server saves snapshots and removes old files. The loop owns it.
 type snapshotter struct {
@@ -70,7 +74,8 @@ func (s *snapshotter) begin() *snapshot.Handle {
 	return s.pin(nil)
 }
 
-// dueBytes returns how many bytes of writes make a snapshot due.
+// dueBytes returns how many bytes of writes make a snapshot due. A single server in memory (ShortHistory) has its log
+// on the heap, and so keeps the log in proportion to the tree.
 func (s *snapshotter) dueBytes() int {
 	if !s.cfg.ShortHistory {
 		return s.cfg.SnapBytes
@@ -172,7 +177,7 @@ func (s *snapshotter) worthCompacting(treeBytes int64) bool {
 // segment, and returns the last zxid of the older segments. It drops the log's errors, which the next write reports.
 func (s *snapshotter) refillOrRoll(mayCompact bool) (last zab.Zxid, rolled bool) {
 	if s.cfg.PurgeInterval >= 0 && s.disk.reserves.ReserveShort() {
-		_ = s.disk.store.Load().FinishCompact()
+		_ = s.disk.store.Load().FinishCompact() // removes a segment that the last compaction had to keep
 	}
 	nearlyFull := s.disk.reserves.Refill()
 	if !nearlyFull || !mayCompact {

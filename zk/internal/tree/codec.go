@@ -65,6 +65,13 @@ const (
 	timeOffset     = 11
 )
 
+// The least sizes of encoded list elements, by which the decoder rejects an impossible length.
+const (
+	authBytesMin = 2 // two empty strings
+	opBytesMin   = 2 // a type and an empty path
+	aclBytesMin  = 3 // permissions and two empty strings
+)
+
 // StampTxn changes the features and the time of a transaction's bytes, which DecodeTxn has accepted.
 func StampTxn(b []byte, f Features, time int64) {
 	b[featuresOffset] = byte(f)
@@ -118,7 +125,7 @@ func appendOp(dst []byte, o *jute.Op) []byte {
 	case jute.OpDelete, jute.OpCheck:
 		dst = binary.AppendVarint(dst, int64(o.Version))
 	case jute.OpDeleteContainer:
-		dst = binary.AppendVarint(dst, o.TTL)
+		dst = binary.AppendVarint(dst, o.TTL) // here: the age at which a container that never had a child may go
 	}
 	return dst
 }
@@ -147,7 +154,7 @@ func DecodeTxn(b []byte, t *Txn) error {
 	t.Session = d.fixed64()
 	t.Time = d.fixed64()
 	t.PathMax = d.uint32()
-	for range d.count(2) {
+	for range d.count(authBytesMin) {
 		t.Auth = append(t.Auth, jute.ID{Scheme: d.text(), ID: d.text()})
 	}
 
@@ -276,12 +283,13 @@ func (d *decoder) blob() []byte {
 	return d.bytes(n - 1)
 }
 
+// acl appends the entries of an ACL to list. n is their number plus one, or 0 for the open ACL.
 func (d *decoder) acl(list []jute.ACL) []jute.ACL {
 	n := d.uvarint()
 	if n == 0 && d.err == nil {
 		return append(list, openACL.entries[0])
 	}
-	if n > 0 && n-1 > uint64(len(d.buf)/3) {
+	if n > 0 && n-1 > uint64(len(d.buf)/aclBytesMin) {
 		d.fail("list longer than what is left")
 	}
 	for ; n > 1 && d.err == nil; n-- {
@@ -303,7 +311,7 @@ func (d *decoder) body(t *Txn) {
 	case KindOp:
 		d.op(&t.Op)
 	case KindMulti:
-		n := d.count(2)
+		n := d.count(opBytesMin)
 		if n > jute.OpsMax {
 			d.fail("more operations than a multi may have")
 		}

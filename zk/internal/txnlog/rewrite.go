@@ -17,6 +17,9 @@ import (
 // A running server replaces damaged files from its memory, and keeps its vote. So a crash must never leave less history
 // than there was. PrepareRewrite first saves and verifies a new snapshot. Rewrite then builds a new log beside the old
 // one, and commits it by one rename (replaceLog). The damaged files are kept under other names.
+//
+// Those names contain a stamp, which is derived from the time. The history is the log and the snapshots. The small
+// files hold the server's id, its epochs and the voters.
 
 // Memory is the state of a running server from which Rewrite rebuilds the log.
 type Memory struct {
@@ -56,7 +59,8 @@ func (s *Store) PrepareRewrite(found []*Damage, z zab.Zxid, snapshot func(io.Wri
 	if err := s.SaveSnapshot(z, snapshot); err != nil {
 		return err
 	}
-	return s.scrubSnapshot(uncachedFS{s.cfg.FS, func(int) error { return nil }}, z)
+	unpaced := func(int) error { return nil }
+	return s.scrubSnapshot(uncachedFS{s.cfg.FS, unpaced}, z)
 }
 
 // Rewrite sets damaged files aside, and writes new ones from memory. A crash leaves the directory no worse than it was.
@@ -105,7 +109,7 @@ func (s *Store) rewriteHistory(paths []string, m Memory, stamp string) error {
 		var err error
 		if path == s.logPath() {
 			err = s.replaceLog(m)
-		} else if path != fresh {
+		} else if path != fresh { // PrepareRewrite has replaced a damaged file of that name
 			err = s.moveAside(path, stamp)
 		}
 		if err != nil {
@@ -134,6 +138,7 @@ func (s *Store) replaceLog(m Memory) error {
 	if err := errors.Join(s.appendTo(log, m.Entries), log.Close()); err != nil {
 		return err
 	}
+	// The new log lacks the entries up to Applied. The marker tells recovery not to begin from an older snapshot.
 	if err := s.writeBaseMarker(m.Applied); err != nil {
 		return err
 	}

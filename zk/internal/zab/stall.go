@@ -8,6 +8,9 @@ package zab
 //  3. The server waits for StallTicks, plus up to twice the time that the quorum took, and then stands aside.
 //
 // A leader that is not yet established commits nothing. It stands aside if the other voters form a quorum.
+//
+// A role is established once the synchronization that follows an election is complete. A position counts the entries of
+// the history: committedPos is how far a quorum has committed, and durablePos how far this server's disk has come.
 
 // stallPatience caps the extra wait of step 3 at this many times StallTicks, plus twice the duration of the previous
 // write. So a server whose disk used to be fast does not wait long, even if the quorum is slow.
@@ -93,6 +96,7 @@ func (p *Peer) standAside() {
 	}
 	for i := range p.others {
 		p.send(Message{
+			// In a notification, Commit carries the version of the active configuration.
 			Type: MsgNotification, To: p.others[i].id, Flags: FlagAside, Round: p.election.round, Epoch: p.epochs.Accepted, Commit: p.electorates[0].membership.Version,
 		})
 	}

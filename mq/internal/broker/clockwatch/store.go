@@ -22,6 +22,9 @@ import (
 // its own record, a starting broker learns that its clock has gone back. From the other records it learns which
 // timestamps to distrust when it takes over partitions. Each broker changes only its own record, by a conditional
 // write.
+//
+// A date is a reading of the wall clock. A record has the highest trusted date so far (Reached), and the periods of the
+// current suspicion (Open) and of earlier ones (Closed).
 
 const (
 	// savePeriod is how often a broker saves its date, and suspectSavePeriod how often while its clock is suspect.
@@ -137,14 +140,14 @@ func (w *Watch) syncRecords() {
 func (w *Watch) saveDue() bool {
 	last := w.saved.Load()
 	switch history := w.cfg.Clock.History(); {
-	case !w.cfg.Clock.Compared(): // the date is not trusted yet
+	case !w.cfg.Clock.Compared(): // the date is not trusted before the first comparison of clocks
 		return false
-	case last == nil || last.history != history:
+	case last == nil || last.history != history: // a History is immutable, so a new pointer means a change
 		return true
 	case history.Suspect():
 		return time.Since(last.at) >= suspectSavePeriod
 	default:
-		return time.Since(last.at) >= savePeriod && !w.cfg.Pace.Idle()
+		return time.Since(last.at) >= savePeriod && !w.cfg.Pace.Idle() // only a test's cluster is ever idle
 	}
 }
 

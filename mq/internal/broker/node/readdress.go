@@ -20,6 +20,9 @@ import (
 // The node therefore connects to the other nodes as a ZooKeeper client, and puts its address into an ephemeral child of
 // nodesPath (requestAddress). The controller's node reconfigures the ensemble once no broker is registered under that
 // id (readdress).
+//
+// Nodes that are configured by a list of Voters need no request: the controller's node finds the new address in its own
+// list.
 
 // requestAddress asks the other nodes, if they serve, to look for this node at its current address. It fails if another
 // node runs under the same id, or if a fresh node lacks the brokers' login. It ignores other failures, because the
@@ -51,6 +54,7 @@ func (n *Node) requestAddress(ctx context.Context) error {
 	if _, _, err := c.Children(asking, zklayout.BrokerIDsPath); errors.Is(err, zk.ErrNoAuth) && n.fresh {
 		return zksession.ExplainNoAuth(err)
 	}
+	// Probe finds out which ACL the request's znode needs.
 	if n.cfg.Broker.Znodes.Probe(asking, c) != nil {
 		return nil
 	}
@@ -80,21 +84,22 @@ func (n *Node) awaitNewAddress(ctx context.Context, c *zk.Client, expiry *zksess
 	requestPath := path.Join(nodesPath, fmt.Sprint(own.ID))
 	for {
 		members, _, err := c.Config(ctx)
-		was, member := memberOf(members, own.ID)
-		if err != nil || !member || was.Peer == own.Peer {
+		configured, isMember := memberOf(members, own.ID)
+		if err != nil || !isMember || configured.Peer == own.Peer {
 			return nil
 		}
 		if !n.fresh && n.movesMajority(members) {
-			n.log.Warn("a cluster serves at addresses that this node does not list: it stays out, and waits for a majority with its own list", "held at", was.Peer,
+			n.log.Warn("a cluster serves at addresses that this node does not list: it stays out, and waits for a majority with its own list", "held at", configured.Peer,
 				"cure", "give this node the cluster's list of hosts, or restart a majority with the new list")
 			return nil
 		}
 
+		// A registration that outlives the former process's session belongs to another running node.
 		overdue := expiry.Overdue(ctx)
 		_, _, err = c.Get(ctx, zklayout.BrokerPath(n.cfg.ID))
 		stillRegistered := err == nil
 		if overdue && stillRegistered {
-			return fmt.Errorf("another node runs under this id, at %s", was.Peer)
+			return fmt.Errorf("another node runs under this id, at %s", configured.Peer)
 		}
 
 		_, err = c.Create(ctx, requestPath, []byte(own.String()), zk.Ephemeral, n.cfg.Broker.Znodes.ACL(nodesPath)...)
@@ -102,14 +107,14 @@ func (n *Node) awaitNewAddress(ctx context.Context, c *zk.Client, expiry *zksess
 			return zksession.ExplainNoAuth(err)
 		}
 		if err == nil { // in later rounds the znode exists
-			n.log.Info("asking the cluster to take this node's new address", "from", was.Peer, "to", own.Peer)
+			n.log.Info("asking the cluster to take this node's new address", "from", configured.Peer, "to", own.Peer)
 		}
 		_ = retry.Sleep(ctx, nodeTick)
 	}
 }
 
 // movesMajority reports whether this node lists so many voters at other addresses that the rest are no majority. Then
-// it is part of a move, or of a copy, and must not take a place in the cluster that it has left.
+// the whole cluster is being moved or copied to new hosts, and this node must not rejoin the one at the old hosts.
 func (n *Node) movesMajority(members zk.Membership) bool {
 	voters, moved := 0, 0
 	for _, s := range members.Servers {
@@ -128,17 +133,17 @@ func (n *Node) readdress(ctx context.Context, members zk.Membership) error {
 	names, _, err := n.superClient.Children(ctx, nodesPath)
 	for _, name := range names {
 		id, _ := strconv.ParseInt(name, 10, 32)
-		was, member := memberOf(members, id)
-		if !member {
+		configured, isMember := memberOf(members, id)
+		if !isMember {
 			continue
 		}
 		data, _, _ := n.superClient.Get(ctx, path.Join(nodesPath, name))
-		now, err := zk.ParseServerSpec(id, string(data))
-		if err != nil || sameAddresses(was, now) || n.Broker.View().Image().Brokers[int32(id)] != nil {
+		requested, err := zk.ParseServerSpec(id, string(data))
+		if err != nil || sameAddresses(configured, requested) || n.Broker.View().Image().Brokers[int32(id)] != nil {
 			continue
 		}
-		now.Observer = was.Observer
-		return n.reconfigure(ctx, members, now)
+		requested.Observer = configured.Observer
+		return n.reconfigure(ctx, members, requested)
 	}
 	return err
 }

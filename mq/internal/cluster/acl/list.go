@@ -60,7 +60,7 @@ func (l List) Removed(c Change) []Entry {
 	return slices.DeleteFunc(l.Select(c.Remove), func(e Entry) bool { return slices.Contains(c.Add, e) })
 }
 
-// Shows reports whether a change would leave the list as it is.
+// Shows reports whether the list already reflects a change, so that applying it would do nothing.
 func (l List) Shows(c Change) bool { return len(l.edits(c)) == 0 }
 
 // edits returns what a change would do to the list.
@@ -116,6 +116,8 @@ func (l *List) unindex(e Entry) {
 	}
 }
 
+// judge returns the list's verdict on a client's operation. As in Kafka, a Deny beats every Allow, and only an Allow
+// extends to implied operations, such as Describe for Read.
 func (l List) judge(c Client, op Operation) Verdict {
 	if l.empty() {
 		return NoACL
@@ -125,10 +127,10 @@ func (l List) judge(c Client, op Operation) Verdict {
 		hosts := hashtrie.Get(l.byPrincipal, principal)
 		for _, host := range [...]string{c.Host, Wildcard} {
 			for _, e := range hashtrie.Get(hosts, host) {
-				switch about := e.Operation == op || e.Operation == All; {
-				case e.Permission == Deny && about:
+				switch namesOp := e.Operation == op || e.Operation == All; {
+				case e.Permission == Deny && namesOp:
 					return Denied
-				case e.Permission == Allow && (about || implies(e.Operation, op)):
+				case e.Permission == Allow && (namesOp || implies(e.Operation, op)):
 					v = Allowed
 				}
 			}

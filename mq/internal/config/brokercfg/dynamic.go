@@ -69,7 +69,8 @@ func (c *Dynamic) value(key string) (value string, ok bool) {
 	return "", false
 }
 
-// current returns the broker-wide value of a dynamic or topic config. replicas is the topic's replication factor.
+// current returns the broker-wide value of a dynamic or topic config. replicas is the topic's replication factor. The
+// default of min.insync.replicas depends on it.
 func (c *Dynamic) current(k *configkeys.Key, replicas int) string {
 	if k.Dynamic {
 		if v, ok := c.value(k.Name); ok {
@@ -174,12 +175,12 @@ func (c *Dynamic) BrokerConfigs() []backend.ConfigValue {
 	}
 	for _, k := range configkeys.DynamicKeys {
 		v := c.describe(k, k.Name, DefaultReplicas)
-		if k.Topic != "" {
+		if k.Topic != "" { // the key is the broker-wide default of this topic config
 			v.Doc = k.Topic + " where a topic does not say: " + k.Doc
 		}
 		out = append(out, v)
 	}
-	out = append(out, c.File.unlisted(out)...)
+	out = append(out, c.File.unlisted(out)...) // the remaining keys of the properties file
 	slices.SortFunc(out, func(a, b backend.ConfigValue) int { return strings.Compare(a.Name, b.Name) })
 	return out
 }

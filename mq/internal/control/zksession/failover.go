@@ -50,19 +50,21 @@ func (r *Controller) noteHangUp(ctx context.Context, broker int32) context.Cance
 }
 
 // AwaitFailover delays a response that would name a broker which has just died. Clients request metadata the moment
-// their connection breaks, and Java's client then waits 0.1 to 1 s before it asks again. working says that the client
-// has produced or fetched on this connection. Such a client usually asks because a broker has died, so AwaitFailover
-// first gives this broker time to notice that too.
-func (v *View) AwaitFailover(working bool) {
+// their connection breaks, and Java's client then waits 0.1 to 1 s before it asks again. hasMovedRecords says that the
+// client has produced or fetched on this connection. Such a client usually asks because a broker has died, so
+// AwaitFailover first gives this broker time to notice that too.
+func (v *View) AwaitFailover(hasMovedRecords bool) {
 	session := v.Session()
 	if session == nil {
 		return
 	}
-	if working && len(v.Image().Brokers) > 1 && v.cfg.Broker.FastFailoverEnable {
+	if hasMovedRecords && len(v.Image().Brokers) > 1 && v.cfg.Broker.FastFailoverEnable {
 		_ = retry.Sleep(v.ctx, noticeLag)
 	}
-	if d := session.Controller.lastHangUp.Load(); d != nil && d.ctx.Err() == nil {
-		_ = v.Await(d.ctx, func(img *metadata.Image) bool { return !img.Replaceable(d.broker) })
+	if last := session.Controller.lastHangUp.Load(); last != nil && last.ctx.Err() == nil {
+		// Wait until that broker is neither the controller nor the leader of a partition that another replica could
+		// lead.
+		_ = v.Await(last.ctx, func(img *metadata.Image) bool { return !img.Replaceable(last.broker) })
 	}
 }
 
@@ -124,6 +126,7 @@ func (r *Controller) watchPeer(ctx context.Context, p controller.Peer) {
 	endHangUp := func() {}
 	redial := retry.Backoff{First: redialPause, Max: RedialPauseMax}
 	for failures := 1; ctx.Err() == nil; failures++ {
+		// The pass gets this connection one of the slots that the other broker withholds from clients.
 		conn, err := r.dialer.Dial(ctx, addr, "vivarium-watch", r.image().Pass(p.Broker), peer.ResponseBytesMax)
 		report(dialOutcome(err))
 		if err != nil {

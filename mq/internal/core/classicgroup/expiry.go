@@ -13,6 +13,9 @@ import (
 // This file removes committed offsets that nobody needs: those past their retention, and those of deleted topics. It
 // also removes groups that have neither members nor offsets. A tombstone deletes every earlier record of its key, so
 // none is written for an offset while a newer commit of it is in flight.
+//
+// Groups.now is a reading of the coordinator's own timer, while stored times are dates of the wall clock. SafeDate
+// converts the first to the second, and lags while the wall clock may be wrong, so that nothing expires early.
 
 // consumerProtocol is the protocol type of groups whose members say which topics they subscribe to.
 const consumerProtocol = "consumer"
@@ -51,10 +54,10 @@ func (g *Group) ExpiredOffsets(o *Offsets, now, retention int64) []TopicPartitio
 // corrected moves a stored date forward if a slow clock wrote it, so that the offset does not expire early.
 func (o *Offsets) expired(now, since, retention int64, corrected func(stored int64) int64) []TopicPartition {
 	return slices.DeleteFunc(o.Partitions(), func(tp TopicPartition) bool {
-		c := o.byPartition[tp]
-		committed := corrected(c.CommitTime)
-		if c.ExpireTime > 0 {
-			return now-committed < c.ExpireTime-c.CommitTime
+		offset := o.byPartition[tp]
+		committed := corrected(offset.CommitTime)
+		if offset.ExpireTime > 0 {
+			return now-committed < offset.ExpireTime-offset.CommitTime
 		}
 		return now-max(committed, corrected(since)) < retention
 	})
@@ -164,8 +167,9 @@ func (g *Groups) expireAfterLoad() {
 	}
 }
 
-// expire deletes one group's expired offsets, except those in a grace period (grace.go), and the group if nothing is
-// left of it. changing is the result of changesInFlight.
+// expire deletes one group's expired offsets, and the group if nothing is left of it. It spares offsets in the grace
+// period after a coordinator's start, since their consumers may have been switched off with the broker. changing has
+// the partitions whose offsets are being written.
 func (g *Groups) expire(e *entry, changing map[groupPartition]bool) {
 	busy := func(tp TopicPartition) bool { return changing[groupPartition{e.name, tp}] || len(e.txnOffsets[tp]) > 0 }
 	g.grantGrace(e, busy)

@@ -22,6 +22,8 @@ func (g *Group) ValidateCommit(c *classicgroup.Commit, inTxn bool) kerr.Code {
 		return kerr.UnknownMemberID
 	}
 	oldProducer := inTxn && !c.KnowsMemberEpochs // before Kafka 4.4
+	// A client that predates member epochs understands only the error codes of classic groups. Old producers and
+	// classic members get those codes, and any other such client is refused.
 	expectsClassicCodes := oldProducer || m.classic()
 	switch {
 	case !c.KnowsMemberEpochs && !expectsClassicCodes:
@@ -36,7 +38,7 @@ func (g *Group) ValidateCommit(c *classicgroup.Commit, inTxn bool) kerr.Code {
 
 // ownedSince reports whether a member has owned the partitions of all offsets since an earlier epoch.
 func (g *Group) ownedSince(m *member, epoch int32, offsets []classicgroup.OffsetCommit) bool {
-	if epoch > m.epoch || g.topics == nil {
+	if epoch > m.epoch || g.topics == nil { // a group that was just loaded does not know the topics' ids yet
 		return false
 	}
 	for i := range offsets {
@@ -55,7 +57,8 @@ func (g *Group) ownedSince(m *member, epoch int32, offsets []classicgroup.Offset
 	return true
 }
 
-// Subscribed implements classicgroup.Keeper.
+// Subscribed implements classicgroup.Keeper. It returns the subscribed topics or, for an empty group, nil and the date
+// when the last member left.
 func (g *Group) Subscribed() (topics map[string]bool, since int64) {
 	if len(g.sortedMembers) == 0 {
 		return nil, g.emptySince
@@ -72,7 +75,8 @@ func (g *Group) Subscribed() (topics map[string]bool, since int64) {
 	return topics, 0
 }
 
-// EachPosition is classicgroup.Groups.EachPosition for the groups of both protocols.
+// EachPosition calls keep with the committed offsets that the groups of both protocols have in topics, which maps names
+// to partition counts. A subscribed partition without a commit is reported at offset 0.
 func (g *Groups) EachPosition(topics map[string]int32, keep func(classicgroup.TopicPartition, int64)) {
 	g.Groups.EachPosition(topics, keep)
 	for _, e := range g.sortedGroups {

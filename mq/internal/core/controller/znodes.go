@@ -13,6 +13,10 @@ import (
 // commits. These come in any order, so each znode's version is kept, and older values are ignored. Recording a change
 // writes nothing. It only queues the affected topics and partitions for planning (enqueue), and marks the clients'
 // requests that may now be complete (recheck).
+//
+// Besides Kafka's znodes there are three for each broker. Its incarnation numbers its registrations. A suspicion says
+// that its process seems dead. In its report the broker names its disk faults and the brokers that it cannot reach,
+// from which diagnose derives who is sick.
 
 // znodes is the controller's view of the cluster: the latest version of each znode, and what follows from them.
 // (Brokers serve requests from metadata.Image, an immutable model of the same znodes.)
@@ -36,7 +40,7 @@ type znodes struct {
 	unclean          map[string]bool             // dynamic unclean.leader.election.enable, by entity below /config/brokers
 	topics           map[string]*topic
 	tombstones       map[zklayout.ID]*tombstone
-	tombstoneQueue   map[zklayout.ID]bool
+	tombstoneQueue   map[zklayout.ID]bool                  // the tombstones that wait for planning
 	tombstonesOf     map[string]map[zklayout.ID]*tombstone // those that exist, by the topic's name
 	topicCounts
 }
@@ -165,6 +169,7 @@ func (t *topic) firstWithoutState() int {
 	return t.statesKnown
 }
 
+// forgetTombstone drops a tombstone from memory once its znodes are gone, and no read or write of it is under way.
 func (p *znodes) forgetTombstone(id zklayout.ID) {
 	s := p.tombstones[id]
 	gone := s != nil && !s.exists && len(s.confirmed) == 0
@@ -204,20 +209,20 @@ func (c *Controller) recordZnode(n Node, local bool) {
 	if ref.Kind == zklayout.KindOther {
 		return
 	}
-	m, ok := c.znodeVersions[n.Path]
-	older := n.Mzxid < m.mzxid || (n.Mzxid == m.mzxid && n.Version < m.version)
-	if ok && !local && older {
+	known, isKnown := c.znodeVersions[n.Path]
+	older := n.Mzxid < known.mzxid || (n.Mzxid == known.mzxid && n.Version < known.version)
+	if isKnown && !local && older {
 		return
 	}
 
-	same := ok && m == znodeVersion{version: n.Version, mzxid: n.Mzxid}
+	same := isKnown && known == znodeVersion{version: n.Version, mzxid: n.Mzxid}
 	c.znodeVersions[n.Path] = znodeVersion{version: n.Version, mzxid: n.Mzxid, local: local}
 	if same {
 		return
 	}
 	if ref.Topic != "" {
 		c.recheck(ref.Topic)
-		if t := c.topics[ref.Topic]; t != nil && !m.local && !local { // another writer's change is a reason to try again
+		if t := c.topics[ref.Topic]; t != nil && !known.local && !local { // another writer's change is a reason to try again
 			t.refusedWrites = 0
 		}
 	}
@@ -456,12 +461,12 @@ func (c *Controller) dropTopic(ref zklayout.Ref) {
 }
 
 // recordRegistration records a registration. A broker that registers again has died and returned.
-func (c *Controller) recordRegistration(broker int32, incarnation int64, k *contact) {
-	if was, ok := c.liveIncarnations[broker]; ok && was == incarnation {
+func (c *Controller) recordRegistration(broker int32, incarnation int64, reachedAt *contact) {
+	if known, ok := c.liveIncarnations[broker]; ok && known == incarnation {
 		return
 	}
 	c.liveIncarnations[broker] = incarnation
-	c.contacts[broker] = k
+	c.contacts[broker] = reachedAt
 	if c.shuttingDown[broker] != incarnation {
 		delete(c.shuttingDown, broker)
 	}

@@ -14,6 +14,10 @@ import (
 //  1. SetState adopts a state at once if the log is idle, and otherwise keeps it for endChange.
 //  2. adopt derives the role from the state.
 //  3. Ready hands the new role to the caller, together with the acknowledgements and the requests to ZooKeeper.
+//
+// A log may have lost records while its broker was down. So an elected replica may first have the role Comparing, in
+// which it checks its log against the others' before it leads. An incarnation is one registration of a broker, and an
+// election holds only for the incarnation that it names.
 
 // change is the operation in progress on the log.
 type change uint8
@@ -49,11 +53,11 @@ type Replica struct {
 	now       int  // in ticks
 
 	members     []member // the other replicas, as a leader sees them
-	stateWrites isrWrite
-	trust       trust
+	stateWrites isrWrite // this replica's writes and rereads of the state znode
+	trust       trust    // what is known about the completeness of this log
 
-	suspension suspension
-	fetches    int64 // of followers, so far
+	suspension suspension // decides whether the replica serves clients
+	fetches    int64      // of followers, so far
 
 	acksAllWaiters waiters // acks=all, by high watermark
 	acksOneWaiters waiters // acks=1, by the leader's synced end
@@ -152,6 +156,8 @@ func (r *Replica) SetState(s zklayout.PartitionState, version int32) {
 
 // adopt puts s into effect, and takes the role that it gives.
 func (r *Replica) adopt(s zklayout.PartitionState, version int32) {
+	// Only an unclean election ends a state in which every ISR member may be incomplete. The lost records are then
+	// given up.
 	if allUntrusted(r.state) && !allUntrusted(s) {
 		r.acceptLoss()
 	}
@@ -187,6 +193,7 @@ func (r *Replica) adopt(s zklayout.PartitionState, version int32) {
 // lead starts a leader epoch. compared means that no other replica has a better log.
 func (r *Replica) lead(compared bool) {
 	role := Role{Kind: Leader, Leader: r.cfg.Broker, Epoch: r.state.LeaderEpoch, EpochStart: r.end}
+	// A comparison of logs may have shown that another replica had already deleted the records below state.LogStart.
 	if start := min(r.state.LogStart, r.end); start > r.start {
 		role.LogStart = start
 		r.SetLogStart(start)

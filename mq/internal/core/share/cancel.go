@@ -6,12 +6,16 @@ import (
 	"slices"
 )
 
-// A cancelled record is never delivered again. It may not be finished at once, because that would free the next record
+// A cancelled record is never delivered again. It cannot always be finished at once: that would free the next record
 // of its key while a handler still runs. So its entry gets a mark, which is saved:
 //
 //   - A record that no member can have is finished now, or when its turn within its key comes.
 //   - A locked record keeps its lock, which can be renewed and reclaimed. Responses tell its holder of the mark,
 //     until a renewal confirms it. However the delivery ends, the record is then finished.
+//
+// An entry is the state in memory of an unfinished record, and its fate is Open while it is still to be delivered. A
+// change is a numbered save of the partition's state. A claimant is the member that may reclaim a lock, as after a
+// change of leader; meanwhile the entry is reserved for it.
 
 // Capacity returns how many more unfinished records the group can keep track of.
 func (p *Partition) Capacity() int { return p.settings.PendingLimit() - p.tracked() }

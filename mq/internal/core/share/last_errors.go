@@ -8,6 +8,8 @@ import (
 // The last error of each unfinished record is saved with its verdict, for administrators and for the dead letter. An
 // encoded State has each distinct text once, and shortens all texts if together they are too large. store_erasure.go
 // removes the errors of finished records from the log.
+//
+// A State stores runs: ranges of records that have the same state, and so the same error.
 
 const (
 	// lastErrorBytesMax bounds the error that is kept for each unfinished record, without its ellipsis.
@@ -41,7 +43,7 @@ func (p *Partition) inheritLastError(e *entry, text string) {
 		return
 	}
 	p.stats.setLastError(e.offset, text)
-	if e.fate > Done {
+	if e.fate > Done { // rejected, exhausted or expired: the record awaits its dead letter
 		p.reasons[e.offset] = text
 	}
 }
@@ -94,6 +96,7 @@ func (t *errorTable) fill(runs []Run) bool {
 	return true
 }
 
+// appendErrors appends the table of texts, and then the number of each run's text. The number 0 means no error.
 func appendErrors(b []byte, runs []Run) []byte {
 	t := newErrorTable(runs)
 	b = appendNumbers(b, int64(len(t.texts)))

@@ -32,7 +32,7 @@ const redrivenFormat = "v1"
 // Redriven is the set of offsets in a partition of dead letters that a queue has dealt with. It is stored as a
 // committed offset, which is the first one outside the set, with the ranges above that as its metadata.
 type Redriven struct {
-	start  int64
+	start  int64   // all offsets below start are in the set
 	bounds []int64 // ascending: the first offset of a range, the one after its last, and so on
 }
 
@@ -74,7 +74,7 @@ func (r *Redriven) Encode() (offset int64, metadata string) {
 // Next returns the first offset from the given one on that is not in the set.
 func (r *Redriven) Next(offset int64) int64 {
 	offset = max(offset, r.start)
-	if i, _ := slices.BinarySearch(r.bounds, offset+1); i%2 == 1 {
+	if i, _ := slices.BinarySearch(r.bounds, offset+1); i%2 == 1 { // an odd position lies inside a range
 		return r.bounds[i]
 	}
 	return offset
@@ -100,7 +100,7 @@ func (r *Redriven) Add(from, to int64) {
 		added = append(added, to)
 	}
 	r.bounds = slices.Replace(r.bounds, i, j, added...)
-	if r.bounds[0] == r.start {
+	if r.bounds[0] == r.start { // no gap is left before the first range
 		r.start = r.bounds[1]
 		r.bounds = r.bounds[2:]
 	}

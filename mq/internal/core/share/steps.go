@@ -18,6 +18,10 @@ import (
 //     it is corrected, the waits that began under it move forward by the correction.
 //
 // For the last two cases, Run.AsOf tells the next leader what the clock showed during the wait.
+//
+// An entry is an unfinished record in memory, and a Run is the stored form of entries. entry.due is the end of its lock
+// or of its wait, or 0 for neither. Partition.clockLevel is the sum of all steps. entry.since has two meanings: in a
+// locked entry the date when the lock began, and in a waiting one the clockLevel when the wait began.
 
 // AheadMax is by how many milliseconds a stored date may lie in the future before the clock counts as set back.
 const AheadMax = 2000
@@ -31,7 +35,8 @@ type Date struct {
 // Correct returns a stored date as this clock would have written it.
 func (d Date) Correct(stored int64) int64 { return d.History.Correct(stored, d.Now) }
 
-// asOf returns Run.AsOf for a due time that is chosen now.
+// asOf returns Run.AsOf for a due time that is chosen now. That is 0 unless the clock may be slow, and then the date,
+// which must not be 0.
 func (d Date) asOf() int64 {
 	if !d.History.Suspect() {
 		return 0
@@ -51,7 +56,7 @@ func (d Date) correctWait(due, asOf int64) (newDue, newAsOf int64) {
 // Step tells the partition that the date has stepped by the given number of milliseconds. The caller sets Date, and
 // calls Step before it passes the new date to any other method.
 func (p *Partition) Step(by int64) {
-	p.clockLevel += by // the sum of all steps; an unlocked entry has in since the sum at the start of its wait
+	p.clockLevel += by
 	p.stepWindow(by)
 	p.recentIDs.step(by, p.Date)
 	for i := range p.entries {

@@ -13,6 +13,13 @@ import (
 	"github.com/vivarium-go/vivarium/zk"
 )
 
+// This file starts and ends consumers, and decides how many messages each may take.
+//
+// An exclusive queue lives in this gateway's memory. A shared queue is stored in topics, and each of its consumers has
+// an ephemeral znode, which all gateways see in their catalog. A source distributes a queue's messages to consumers.
+// Only the source of a shared queue has a receiver, the mq.Queue that fetches from the brokers. An exclusive consumer
+// is another matter: it demands to be the only consumer of its queue.
+
 // consumer is a subscription of a channel to a queue.
 type consumer struct {
 	ch               *Channel
@@ -20,7 +27,7 @@ type consumer struct {
 	s                *source
 	tag              string
 	znode            string // empty for an exclusive queue
-	turn             int64  // see topology.Consumer.Turn
+	turn             int64  // higher than that of the queue's earlier consumers
 	priority         int64  // x-priority
 	noAck, exclusive bool
 	prefetch         int
@@ -34,7 +41,8 @@ type consumer struct {
 // bytes estimates the consumer's memory.
 func (k *consumer) bytes() int { return consumerBytes + 2*len(k.tag) }
 
-// creditLocked returns how many messages the consumer takes now.
+// creditLocked returns how many messages the consumer takes now. Where a quota or a limit of the connection stops it,
+// throttleLocked schedules another try.
 func (k *consumer) creditLocked() int {
 	ch, c := k.ch, k.ch.c
 	overQuota := k.s.receiver == nil && time.Until(c.user.consumedUntil) > 0 // the brokers throttle a receiver
@@ -45,8 +53,8 @@ func (k *consumer) creditLocked() int {
 	switch {
 	case c.paused || (k.q.options().SingleActive && !k.activeLocked()):
 		return 0
-	case ch.globalPrefetch > 0 && ch.consumerUnacked >= ch.globalPrefetch && k.q != ch.replies: // also with noAck
-		return 0
+	case ch.globalPrefetch > 0 && ch.consumerUnacked >= ch.globalPrefetch && k.q != ch.replies:
+		return 0 // the channel's limit also stops a consumer with noAck, except that of direct replies
 	case k.noAck:
 		return creditWindow
 	case k.s.receiver != nil && c.atUnackedLimitLocked():
@@ -81,13 +89,14 @@ func (k *consumer) activeLocked() bool {
 func (k *consumer) deliverLocked(it *item) {
 	d := k.ch.newDeliveryLocked(it, k, k.noAck)
 	k.lastTag = d.Tag
-	if k.ch.starved == k {
+	if k.ch.starved == k { // the channel has been reserving a credit for this consumer
 		k.ch.starved = nil
 	}
 	d.Consumer = k.tag
 	if !k.ch.handler.Deliver(d) {
 		k.ch.c.paused = true
 	}
+	// In these cases no broker has checked the user's right to read, so the gateway does.
 	if it.stored == nil || k.ch.c.usesGatewayLogin() {
 		k.recheckLocked()
 	}
@@ -212,7 +221,7 @@ func (k *consumer) start(ctx context.Context, ok func(tag string)) (err error) {
 	ch.c.account.Charge(k.bytes())
 	ch.consumers[k.tag] = k
 	k.s.consumers = append(k.s.consumers, k)
-	q.cachedCount = 0
+	q.cachedCount = 0 // the number of ready messages is unknown from now on
 	q.consumerStarted = time.Now()
 	ok(k.tag)
 	k.s.dispatchLocked()
@@ -241,6 +250,7 @@ func (k *consumer) register(ctx context.Context) error {
 		return err
 	}
 	return b.catalog.changeQueue(ctx, q, func(lock *znodeLock, e *entry) error {
+		// In these cases a consumer that a dead gateway has left would block the new one.
 		if k.exclusive || q.options().SingleActive || q.hasExclusiveConsumer() {
 			if err := b.reclaimConsumers(ctx, q); err != nil {
 				return err
@@ -259,6 +269,7 @@ func (k *consumer) register(ctx context.Context) error {
 		}
 
 		var writes []zk.Op
+		// Auto-delete and x-expires depend on whether the queue has had a consumer.
 		if def := *e.Queue; !def.Consumed && (def.AutoDelete || q.options().ExpiresMillis != topology.None) {
 			def.Consumed = true
 			writes = append(writes, b.znodes.stateOp(def, topology.Ready))
@@ -330,6 +341,7 @@ func (ch *Channel) Cancel(ctx context.Context, tag string) error {
 	b.mu.Unlock()
 	if k != nil {
 		ch.c.cleanUp(ctx, func(ctx context.Context) error {
+			// First wait until the brokers have saved the connection's acknowledgements and requeues.
 			return errors.Join(ch.c.await(ctx, func() bool { return ch.c.settling == 0 }), k.unregister(ctx))
 		})
 	}

@@ -13,8 +13,9 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/gateway/amqpfield"
 )
 
-// A client of the gateway names no mechanism, so the gateway finds one. It leaves out those that cannot succeed,
-// since a broker delays each refusal, and logs the first.
+// The gateway checks a client's password by logging in to the brokers with it. The client does not say which SASL
+// mechanism the brokers expect, so the gateway tries them in turn. It leaves out those that cannot succeed, since a
+// broker delays each refusal, and logs the first refusal.
 
 const plainMechanism = "PLAIN"
 

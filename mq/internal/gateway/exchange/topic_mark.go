@@ -12,6 +12,9 @@ import (
 
 // A name does not show who owns a topic: another program may have created it before the queue, or after the queue's own
 // topic was deleted. So the write that creates or adopts a topic marks it with the queue's id.
+//
+// q.def is the queue's definition in ZooKeeper. Its field Marked is false if the queue was created while brokers or
+// gateways did not know marks. Such a queue has to trust the names of its topics. q.b.own is the gateway's own login.
 
 const (
 	// markKey is the topic setting that holds the mark.
@@ -42,7 +45,7 @@ func (q *queue) ownerOf(ctx context.Context, topic string) (topicOwner, error) {
 	if settings[markKey] == q.def.ID {
 		return ownTopic, nil
 	}
-	if q.def.State == topology.Creating {
+	if q.def.State == topology.Creating { // the queue has not created or adopted this topic yet
 		return foreignTopic, nil
 	}
 

@@ -119,7 +119,9 @@ func (r *Reader) Err() error { return r.err }
 func (r *Reader) readShort() bool {
 	b := r.d.b
 
-	// These numbers stay zigzag encoded: twice the value, or odd if the value is negative.
+	// These numbers stay zigzag encoded: twice the value, or odd if the value is negative. Each call also returns the
+	// position of the next field, or notShort for a varint of more than two bytes. The calls tolerate a wrong position,
+	// so the checks come once, at the end.
 	length, bodyAt := shortVarint(b, 0)
 	timeDelta, offsetAt := shortVarint(b, bodyAt+1) // after the attributes
 	offsetDelta, offsetEnd := shortVarint(b, offsetAt)
@@ -144,6 +146,7 @@ func (r *Reader) readShort() bool {
 
 	offset := int64(offsetDelta / 2)
 	stamp := r.h.BaseTimestamp + int64(timeDelta/2)
+	// timeDelta is not negative, so a stamp below the base means an overflow.
 	if offset <= r.last || offset > int64(r.h.LastOffsetDelta) || stamp < r.h.BaseTimestamp {
 		return false
 	}
@@ -182,7 +185,7 @@ func (r *Reader) read() bool {
 	r.rec.Key = d.bytes()
 	r.rec.Value = d.bytes()
 	count := d.varint()
-	if d.bad || count < 0 || count > int64(len(d.b))/2 {
+	if d.bad || count < 0 || count > int64(len(d.b))/2 { // a header takes at least two bytes
 		return r.fail("record of length", n)
 	}
 
@@ -243,7 +246,7 @@ func (d *decoder) varint() int64 {
 func (d *decoder) bytes() []byte {
 	n := d.varint()
 	if d.bad || n < 0 {
-		if n < -1 {
+		if n < -1 { // -1 is null
 			d.fail()
 		}
 		return nil

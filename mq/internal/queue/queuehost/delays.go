@@ -23,6 +23,10 @@ import (
 //  3. It serves a cancellation, appends the messages of committed transactions again as ordinary ones, and trims the
 //     log.
 //  4. It delivers the due messages, which is called a round, or else waits. Then it repeats from step 2.
+//
+// The Schedule knows where in the log the due messages lie. The outbox holds the pending batches: those that are not
+// known to have reached their topics. A message that was sent in a transaction is staged: the Schedule ignores it until
+// step 3 has appended it again.
 
 var delayLimits = delay.Limits{Spans: 16 << 10, SlackBytes: 1 << 20}
 
@@ -45,8 +49,8 @@ type mover struct {
 	failing         failingTargets
 	staging         delay.Staging
 	status          *moverStatus
-	clockLevels     delay.Levels
-	trimmed, trimAt int64 // the offset of the last trim, and the earliest time of the next
+	clockLevels     delay.Levels // the sum of the clock's steps at the time of each append
+	trimmed, trimAt int64        // the offset of the last trim, and the earliest time of the next
 	trimBudget      writeBudget
 }
 
@@ -188,6 +192,7 @@ func (m *mover) step(grown *backend.Waiter, alarm *time.Timer) error {
 // date for the next round. indexed is how far the log was indexed at the last call.
 func (m *mover) followClock(indexed int64) int64 {
 	now := m.s.cfg.Clock.Read()
+	// Observe reports whether the clock has stepped back. The times of the next trim and prune would then be too late.
 	if m.clockLevels.Observe(now.Level, indexed, m.outbox.Plan(m.Progress).Start()) {
 		m.Redate()
 		m.trimAt = 0
@@ -254,6 +259,8 @@ func (m *mover) trim() int64 {
 	}
 	m.trimAt = now + trimPeriod
 
+	// A deletion writes cost bytes, and each deleted record earns an allowance. The budget postpones a deletion that
+	// costs too much more than it earns.
 	start, _ := m.appender.Bounds()
 	cost := m.log.DeletionCost(floor)
 	allowance := (floor - start) * bytesPerDelayRecord

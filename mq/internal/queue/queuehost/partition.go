@@ -24,6 +24,9 @@ import (
 // Steps 1 and 3 are in partition_run.go.
 //
 // The core is the pure state machine, a share.Partition. A suspect is a record that may have caused a crash.
+//
+// A group with a filter may sleep at the log's end. The dispatcher then reads the new records once for all such groups,
+// and notes the range that each can skip. Letters are dead letters, and a page is a piece of the log in memory.
 
 type partitionKey struct {
 	group string
@@ -147,7 +150,8 @@ func (p *partition) reconfirmState() {
 	}
 }
 
-// leave removes a session, and returns the number of the change which saves that the session fetches no more, or 0.
+// leave removes a session. It returns the number of a change to wait for, or 0. That change saves that the session
+// fetches no more, so that the next leader suspects only the records that are locked.
 func (p *partition) leave(h share.Holder, closed bool, mode share.Mode) (change int64) {
 	p.skip(new(p.dispatcher.skippedSoFar(p)))
 	p.lock()
@@ -157,7 +161,7 @@ func (p *partition) leave(h share.Holder, closed bool, mode share.Mode) (change 
 		return 0
 	}
 	p.mu.core.Leave(h, closed)
-	if mode == share.Plain { // the deliveries to such a member never make suspects
+	if mode == share.Plain { // a member of another client library, whose deliveries never make suspects
 		return 0
 	}
 	return p.mu.core.CloseWindow()
@@ -177,7 +181,7 @@ func (p *partition) acknowledge(h share.Holder, acks []share.Ack, direct bool) (
 	}
 
 	now := p.nowLocked()
-	if now >= p.mu.core.WakeAt() { // Acknowledge ends the backoffs that are due, so step will find none
+	if now >= p.mu.core.WakeAt() { // Acknowledge ends the due backoffs, so run would not wake the fetches
 		p.waitQueue.Wake()
 	}
 	change, code, why = p.mu.core.Acknowledge(now, h, acks)
@@ -219,7 +223,7 @@ func (p *partition) fetch(f *share.Fetch, out *packer, w *backend.Waiter) (sure 
 		return true, kerr.None
 	}
 
-	var read *page
+	var read *page // what the previous turn has read from the log
 	p.endSleep()
 	for range pagesPerFetch {
 		set := p.lock()

@@ -87,6 +87,7 @@ func (s *Service) sweep() {
 	timer := time.NewTimer(time.Hour)
 	defer timer.Stop()
 	for wakeAt := int64(share.Never); ; wakeAt = k.sweepOnce(s.cfg.Cluster.Image()) {
+		// The sleep of sweepPeriod below always follows, so this wait ends that much earlier.
 		if pause := s.until(wakeAt) - sweepPeriod; pause > 0 {
 			timer.Reset(pause)
 			if wakeAt == share.Never {
@@ -175,11 +176,12 @@ func (k *sweeper) sweepOnce(img *metadata.Image) (wakeAt int64) {
 func (k *sweeper) check(logs []*sweptLog, now int64) {
 	var due []*watch
 	for _, l := range logs {
-		if l.changed.Swap(false) && !l.readBounds() {
+		if l.changed.Swap(false) && !l.readBounds() { // the leader epoch is over
 			k.unready[l.topic.Name] = true
 			continue
 		}
 		for _, w := range l.watches {
+			// A watch has no work if its queue's filter wants none of the new records.
 			if now >= w.workAt() && !w.skipUnwanted(now) {
 				due = append(due, w)
 			}
@@ -200,10 +202,10 @@ func (k *sweeper) check(logs []*sweptLog, now int64) {
 
 // endSweep ends the visits in some logs and prunes the indexes. It returns when the logs or the indexes next need work.
 func (k *sweeper) endSweep(logs []*sweptLog, now int64) (wakeAt int64) {
-	records := k.s.recordIndexes.prune()
-	delays := k.s.delayIndexes.prune()
+	hasRecordIndexes := k.s.recordIndexes.prune()
+	hasDelayIndexes := k.s.delayIndexes.prune()
 	wakeAt = share.Never
-	if records || delays {
+	if hasRecordIndexes || hasDelayIndexes {
 		wakeAt = now + indexIdleMillis
 	}
 	for _, l := range logs {

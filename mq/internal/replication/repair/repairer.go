@@ -18,6 +18,10 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/storage/logdir"
 )
 
+// A repair has two phases. First the replica is a damage: its files are still in place, and it waits for its turn among
+// the partition's replicas, which a write to ZooKeeper grants. Then its files are quarantined, and it is a newCopy
+// until the copy from the leader is verified. An amendment is a change of a partition's state znode.
+
 const (
 	// repairPause is the pause between two rounds of Repairer.Run while a copy is under way, and repairIdlePause while
 	// all replicas wait for something else.
@@ -167,6 +171,7 @@ func (r *Repairer) runRound(damaged []*damage, copying []*newCopy) bool {
 	for _, d := range damaged {
 		steps.Go(func() {
 			r.requestTurn(rd, d)
+			// The last replica in sync gets no turn. After an I/O error its log may be readable again.
 			if r.reread(img, d) {
 				busy.Store(true)
 			}

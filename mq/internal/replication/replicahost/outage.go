@@ -18,7 +18,8 @@ import (
 // they would be after a restart.
 //
 //  1. Its replicas fail, and offlineReporter records that in their states.
-//  2. Then the host closes them and the directory. Their high watermarks stay in memory, as evidence (R17).
+//  2. Then the host closes them and the directory. Their high watermarks stay in memory, to reveal a log that
+//     comes back shorter (R17).
 //  3. When the path leads to the same directory again and takes writes, the host opens it, and leaves the ISRs that a
 //     start would leave (R9).
 //  4. Host.run opens the replicas as after a start, so they compare their logs or catch up before they lead.
@@ -88,6 +89,7 @@ func (sup *dirSupervisor) watchDisk(d *logdir.Dir) {
 	}
 	sup.wg.Go(func() { d.WatchSpace(ctx, sup.shrinkLogs) })
 
+	// Watch checks the disk actively. A broker's only directory gets no such checks, and fails only if it vanishes.
 	watch := d.AwaitFailure
 	if sup.dirs.Several() {
 		watch = d.Watch
@@ -111,14 +113,14 @@ func (sup *dirSupervisor) watchDisk(d *logdir.Dir) {
 // Dir, or nil if the host ends first.
 func (sup *dirSupervisor) awaitReturn(o *outage, notBefore time.Time) *logdir.Dir {
 	if o.dir.Failure() != nil { // otherwise the host is ending
-		o.dir.Fence()
+		o.dir.Fence() // forbids access by path, since the path may now lead to another directory
 	}
 	for attempts := 0; retry.Sleep(sup.ctx, logdir.ProbePeriod) == nil; {
 		session := sup.registeredSession()
 		if session == nil || !sup.closeReplicas(o, session) {
 			continue
 		}
-		o.dir.Retire()
+		o.dir.Retire() // closes the directory, so that its disk can be unmounted
 		if time.Now().Before(notBefore) {
 			continue
 		}
@@ -150,7 +152,8 @@ func (sup *dirSupervisor) logStillOffline(o *outage, err error) {
 }
 
 // closeReplicas closes each replica of the directory once its partition's state records the failure and no longer
-// relies on the replica (see mayReopen). It reports whether all are closed.
+// relies on the replica. The log may come back without its unsynced tail, so it must neither stay in an ISR that others
+// can lead, nor write in its old leader epoch again. closeReplicas reports whether all replicas are closed.
 func (sup *dirSupervisor) closeReplicas(o *outage, session *zksession.Session) bool {
 	ctx, cancel := context.WithTimeout(session.Context(), zksession.CallTimeout)
 	defer cancel()
@@ -162,7 +165,7 @@ func (sup *dirSupervisor) closeReplicas(o *outage, session *zksession.Session) b
 	for _, p := range open {
 		p.failIfDirOffline()
 		t, mp := sup.assigned(img, p.key)
-		hasState := mp != nil && mp.Version >= 0
+		hasState := mp != nil && mp.Version >= 0 // -1: the state znode does not exist yet
 		if hasState && sup.offline.neededAmendment(img, t, p.key.Index) != nil {
 			sup.offline.updateSoon()
 			continue
@@ -217,7 +220,9 @@ func (sup *dirSupervisor) admit(o *outage, session *zksession.Session, back *log
 		return err
 	}
 
-	resume := sup.loop.pauseRun() // run notes the relaxed topics in the directory before it opens a log there
+	resume := sup.loop.pauseRun()
+	// Host.run must not meet the directory in the middle of a pass: before it opens a log there, it has to record in
+	// the directory which topics do not sync their records.
 	deleted, duplicates := back.Commit()
 	sup.repairs.Forget(o.dir)
 	for name := range sup.view.Image().Topics.Keys() {

@@ -25,11 +25,15 @@ import (
 // thinPeriod is how often the logs of queues are checked.
 const thinPeriod = 10 * time.Second
 
-// Queues knows which records a broker's queues need. Package queuehost documents the methods.
+// Queues knows which records a broker's queues need.
 type Queues interface {
+	// KeepsUnfinished reports whether the queues, and not age, decide when the records of a topic are deleted.
 	KeepsUnfinished(topic string) bool
+	// Finished returns the offsets that all groups have finished.
 	Finished(topic zklayout.ID, index int32) (intervals.Set, error)
+	// Unneeded is Finished without the records whose ids a queue needs to detect duplicates.
 	Unneeded(topic zklayout.ID, index int32) (intervals.Set, error)
+	// LeaderGaps returns the offsets that are missing from the middle of the leader's log.
 	LeaderGaps(leader int32, topic zklayout.ID, index int32) intervals.Set
 }
 
@@ -49,7 +53,8 @@ func (s *Scheduler) thinLogs() {
 	}
 }
 
-// toThin returns the replicas that may have records to remove, and drops those of other topics from the set.
+// toThin returns the replicas that get a pass in this period. It empties s.thinned, the set of candidates, and puts
+// back those that are open and whose topics are still thinned.
 func (s *Scheduler) toThin() (due []*Replica) {
 	for p := range s.thinned.Take() {
 		if status := p.UpkeepStatus(); status.Closed || !status.Thins {
@@ -75,7 +80,8 @@ type gapChecks struct {
 }
 
 // thinDue reports whether a replica gets a pass in this period. Small logs get none, so that idle queues cost nothing.
-// But a follower that was away, or whose log has just shrunk, may still have records that its leader has removed.
+// But a follower that was away, or whose log has just shrunk, may still have records that its leader has removed. So
+// such a follower gets gapChecksMax passes all the same.
 func (s *Scheduler) thinDue(p *Replica) bool {
 	mp := s.thinnable(s.cfg.Image(), p)
 	if mp == nil {

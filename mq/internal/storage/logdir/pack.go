@@ -19,6 +19,7 @@ const packedVersion = 1.1
 func (d *Dir) openPack(cfg *Config) {
 	size := cfg.PackPartitionBytes
 	d.markedPacked.Store(d.id.Version == packedVersion)
+	// A directory in memory is packed only if it has been before, or if a PackMinReplicas of 0 asks for it.
 	if vfs.InMemory(d.fs) && !d.markedPacked.Load() && cfg.PackMinReplicas > 0 {
 		return
 	}
@@ -39,7 +40,8 @@ func (d *Dir) openPack(cfg *Config) {
 	}
 }
 
-// syncAll implements packfs.Config.SyncAll. The stall detector counts it, like the syncs that it replaces.
+// syncAll may sync the whole file system in place of that many single syncs, and reports whether it has. The detector
+// of stalled disks times the call, like the syncs that it replaces.
 func (d *Dir) syncAll(dir string, syncs int) bool {
 	defer d.condition.other.Begin().End()
 	return d.bulkFS != nil && d.bulkFS.SyncAll(dir, syncs)

@@ -28,7 +28,7 @@ func (d *Dir) Unpack() error {
 	}
 	defer d.unlockAndTrim()
 
-	// Else a crash could leave half a copy of a directory that the journal does not know.
+	// Without this sync a crash could leave half a copy of a directory that the journal does not know.
 	if err := d.sync(); err != nil {
 		return err
 	}
@@ -36,6 +36,7 @@ func (d *Dir) Unpack() error {
 		return err
 	}
 
+	// If a step below fails, the copy must be removed before the next change, or it could override the journal.
 	d.staleCopy = true
 	if err := d.copy(); err != nil {
 		return err
@@ -118,7 +119,7 @@ func (u *unsynced) write(n *node, name string) error {
 	if _, err := f.WriteAt(n.data, 0); err != nil {
 		return err
 	}
-	if n.size > int64(len(n.data)) {
+	if n.size > int64(len(n.data)) { // n.data leaves out the zeros at the end of the file
 		return f.Truncate(n.size)
 	}
 	return nil

@@ -16,7 +16,7 @@ import (
 type Inspected struct {
 	records  []byte
 	settings *Settings
-	guard    uint64 // see Guarded
+	guard    uint64 // set by Guarded; without a valid guard the batches cannot begin a transaction
 }
 
 // Len is the size of the batches in bytes.
@@ -59,7 +59,7 @@ func (p *Partition) inspect(records []byte, now int64, from origin, budget *code
 		switch {
 		case errors.Is(err, batch.ErrPartial):
 			return Inspected{}, fmt.Errorf("%w: %w", batch.ErrCorrupt, err)
-		case err != nil && !errors.Is(err, batch.ErrMagic) && batch.Intact(rest):
+		case err != nil && !errors.Is(err, batch.ErrMagic) && batch.Intact(rest): // malformed, but its CRC is correct
 			return Inspected{}, invalidAsSent(err)
 		case err != nil:
 			return Inspected{}, err
@@ -87,6 +87,8 @@ func (p *Partition) inspect(records []byte, now int64, from origin, budget *code
 // inspectBatch validates the batch b with header h. It usually returns nil. If a skewed clock has dated a queue's
 // records, it returns a stamped batch to replace b, in which they carry the time of their append (share.Stamp).
 func inspectBatch(h *batch.Header, b []byte, s *Settings, now int64, from origin, budget *codec.Budget) ([]byte, error) {
+	// A dead letter or a redriven record may exceed the limit by its slack: the bytes that it has gained since it was
+	// first accepted.
 	if most := s.maxMessageBytes(); len(b) > most && !s.withinSlack(h, b, budget) {
 		return nil, fmt.Errorf("%w: %d bytes, at most %d", ErrMessageTooLarge, len(b), most)
 	}

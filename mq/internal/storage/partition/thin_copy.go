@@ -20,10 +20,10 @@ import (
 
 // thinCopy copies what stays of a range of batches.
 type thinCopy struct {
-	pass    *ThinPass
+	pass    *ThinPass // has the removable offsets, and the limit from which all batches stay as they are
 	batches Range
 
-	lastBatches lastBatches
+	lastBatches lastBatches     // by whose headers a replay recognizes each producer's retries
 	lastMarkers map[int64]int64 // by producer, the offset of its last marker in the range, below the pass's limit
 	txnRemoved  map[int64]bool  // by producer: the copy has passed a marker, and kept no batch since
 	epoch       int32           // the leader epoch of the previous batch
@@ -74,6 +74,7 @@ func (c *thinCopy) reduce(h *batch.Header, b []byte) []byte {
 
 	if h.IsControl() {
 		removed := !beginsEpoch && c.removesMarker(h, b)
+		// The producer's next transaction begins here, and counts as removed until one of its batches is kept.
 		c.txnRemoved[h.ProducerID] = true
 		if removed {
 			return nil

@@ -9,6 +9,10 @@ import (
 	"github.com/vivarium-go/vivarium/mq/mqtt/internal/session"
 )
 
+// The index has a list of matching messages for each filter and partition, which scans of the log fill. Each new filter
+// raises the index's generation, so a scan of an older generation has not looked for that filter. This file tells for
+// which offsets the lists are complete, and reads them.
+
 // Since returns the lowest offset n for which the index has every match of the subscriptions in [n, end). No scan may
 // reach beyond end. Since returns math.MaxInt64 if the index lacks one of the filters.
 func (x *Index) Since(subs []*session.Subscription, name Partition, end int64) int64 {
@@ -61,6 +65,7 @@ func (x *Index) HasMessages(name string) bool {
 // Missed reports whether deleted records from an offset on may have matched a subscription with a QoS above 0.
 func (x *Index) Missed(subs []*session.Subscription, name Partition, from int64) bool {
 	p := x.partition(name)
+	// The log has deleted the records below p.start. Those below p.unreadable may have gone before any scan saw them.
 	if from >= max(p.start, p.unreadable) {
 		return false
 	}

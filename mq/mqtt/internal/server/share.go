@@ -164,6 +164,8 @@ func (s *share) receive(ctx context.Context, topic string) error {
 	receivers := &s.b.shares.receivers
 	receivers.Add(1)
 	defer receivers.Add(-1)
+	// Credit bounds only the number of prefetched messages. To bound their bytes, the receiver starts with one message,
+	// and raises its granted total as it learns their sizes. All receivers divide one budget of memory.
 	var ahead prefetch
 	_ = q.Grant(1) // fails only without Credit
 
