@@ -74,7 +74,7 @@ func (c *Client) describeConfigs(ctx context.Context, kind kmsg.ConfigResourceTy
 	}
 	var entries []ConfigEntry
 	err := c.retry(ctx, func() error {
-		c.cluster.Confirm(ctx)
+		c.cluster.Confirm(ctx) // checks the list of brokers, since a broker that is cut off would still respond
 		resp, err := send(ctx, build)
 		if err != nil {
 			return err
@@ -140,10 +140,11 @@ func (c *Client) AlterBrokerConfigs(ctx context.Context, broker int32, changes .
 	}
 	req := newAlterConfigsRequest(kmsg.ConfigResourceTypeBroker, strconv.Itoa(int(broker)), changes)
 	return c.retry(ctx, func() error {
+		// Administrative changes share the producers' connection.
 		resp, err := c.cluster.Request(ctx, broker, transport.ProduceClass, req, c.cfg.RequestTimeout) // brokers do not forward this
 		if err != nil {
 			c.cluster.RefreshSoon()
-			if transport.WasSent(err) {
+			if transport.WasSent(err) { // the change may have been applied, so final ends the retries
 				err = final(&OpError{Op: "alter configs of", Subject: resourceName(kmsg.ConfigResourceTypeBroker, strconv.Itoa(int(broker))), Err: unknownOutcome(err)})
 			}
 			return err

@@ -43,12 +43,13 @@ func (c *Consumer) Lag(ctx context.Context) (map[TopicPartition]int64, error) {
 
 		for index, end := range ends {
 			tp := TopicPartition{topic, index}
+			// Prefer the current position: the consumer may have moved on during the requests.
 			at, err := c.Position(tp)
 			if err != nil {
 				at = from[tp]
 			}
 			lag[tp] = 0
-			if at != OffsetLatest {
+			if at != OffsetLatest { // a consumer that will start at the end has no lag
 				lag[tp] = max(end.Offset-max(at, starts[index].Offset), 0)
 			}
 		}
@@ -65,7 +66,7 @@ func (c *Consumer) lagStartOffsets(ctx context.Context) (map[TopicPartition]int6
 		from[tp] = pp.position.Load()
 	}
 	c.mu.Unlock()
-	if c.group != nil && len(from) > 0 {
+	if c.group != nil && len(from) > 0 { // a member with an assignment reports only that
 		return from, nil
 	}
 
@@ -115,7 +116,7 @@ func (c *Consumer) awaitedPartitions(ctx context.Context) ([]TopicPartition, err
 		return partitions, err
 	}
 	isMember := slices.ContainsFunc(group.Members, func(m MemberInfo) bool { return m.ID == self })
-	if group.State != "Stable" || !isMember {
+	if group.State != "Stable" || !isMember { // any partition may yet go to this consumer
 		return partitions, nil
 	}
 

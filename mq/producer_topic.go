@@ -15,6 +15,9 @@ import (
 // This file keeps a producer's topics in step with the cluster's metadata. The first Send to a topic waits for its
 // metadata. From then on, metadataChanged points each partition to the sink (the sender) for its leader, and follows a
 // topic that grows, is deleted or is created again.
+//
+// The client refreshes the metadata of the topics that are "tracked", and publishes it as a View. Timeouts use the
+// clock Client.running, which stands still while a process with an embedded broker is suspended.
 
 // producerTopics is an immutable map of a producer's topics, which Send reads without a lock. It is a trie, so that
 // adding a topic does not copy the whole map.
@@ -42,7 +45,7 @@ type producerTopic struct {
 	partitions   atomic.Pointer[[]*producerPartition] // replaced when the topic grows, or is created anew with fewer
 	sticky       atomic.Int32                         // the partition that records without a key currently go to
 	missingSince time.Time                            // since when the cluster does not know the topic; guarded by the producer's mutex
-	untrack      context.CancelFunc
+	untrack      context.CancelFunc                   // ends the tracking, and so the calls of metadataChanged
 }
 
 // moveSticky moves the sticky partition away from the given one, if another partition has a leader.
@@ -52,6 +55,7 @@ func (t *producerTopic) moveSticky(from int32) {
 		return
 	}
 	v := t.p.c.cluster.View()
+	// Try the n-1 other partitions in turn, beginning at a random one.
 	next := int32(t.p.c.random.intN(int(n - 1)))
 	for range n - 1 {
 		if _, _, ok := v.Leader(t.name, (from+1+next)%n); ok {
@@ -240,6 +244,7 @@ func (t *producerTopic) metadataChanged() {
 		if !ok {
 			t.moveSticky(pp.number) // records without a key should not wait for this leader
 			pp.setLeader(nil, epoch)
+			// Keep asking for a leader, unless the topic is missing and no records wait for it.
 			needsRefresh = needsRefresh || t.missingSince.IsZero() || pp.unfinished()
 			continue
 		}
@@ -257,12 +262,12 @@ func (t *producerTopic) metadataChanged() {
 // the same id to another producer. A transactional producer learns that from its coordinator. The producer's mutex is
 // held.
 func (p *Producer) noteClusterLocked(id string) {
-	was := p.mu.clusterID
+	previous := p.mu.clusterID
 	p.mu.clusterID = id
-	if was == "" && p.spareIDs != nil {
+	if previous == "" && p.spareIDs != nil { // a Queue's producer may reuse the id of a closed producer of this cluster
 		p.identity.adoptSpare(p.spareIDs, id)
 	}
-	if was == "" || was == id || p.transactor != nil {
+	if previous == "" || previous == id || p.transactor != nil {
 		return
 	}
 	p.identity.forget()

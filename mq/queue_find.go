@@ -58,12 +58,13 @@ func (q *Queue) find(ctx context.Context, id string, yield func(*ListedMessage, 
 	if id == "" {
 		return errEmptyID
 	}
-	queue, _, err := q.lookUp(ctx, what)
+	queue, _, err := q.lookUp(ctx, what) // with the topics that the cluster has stored for it
 	if err != nil {
 		return err
 	}
-	queue.ID = queueadmin.Name(id)
+	queue.ID = queueadmin.Name(id) // the message ID to search for
 
+	// The lists are lazy, and in the order in which a message passes through them, so that none slips past the search.
 	for _, list := range []messageList{
 		q.list(ctx, what, queueadmin.FindDelayed, queue),
 		q.list(ctx, what, queueadmin.Find, queue),

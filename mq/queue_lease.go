@@ -24,6 +24,9 @@ import (
 //  4. leaseSettled or leaseLost: a verdict is queued for the broker, or the lock is gone.
 //
 // A verdict is the acknowledgement of a message: accept, release, reject, or renew the lock (queue_verdict.go).
+//
+// An orphan is a lease that waits for a new session to reclaim its lock. A suspect is a message that may have crashed a
+// process, and so must run alone. Methods whose names end in Locked need the mutex of the receiver, lease.member.r.
 
 type leaseState uint8
 
@@ -52,7 +55,7 @@ type lease struct {
 	deliveries int
 	crashes    share.Crashes // during which the message may have been in flight
 	company    share.Company // whether the broker has saved that the message runs alone; 0: not known
-	size       int32         // its part of Client.unforwardedBytes while in leaseFetched
+	size       int32         // its bytes in a gateway's prefetch limit, Client.unforwardedBytes, while in leaseFetched
 	state      leaseState
 	// lockedAt is roughly when the broker granted or renewed the lock; retryAt is when leaseBackoff ends.
 	lockedAt, retryAt time.Time
@@ -62,7 +65,7 @@ type lease struct {
 	bodyReturned      bool // the loop body of Messages has returned
 	cancelled         bool // the broker finishes the message, whatever its verdict
 	releaseUncounted  bool // the release after leaseBackoff uses up no delivery
-	acceptMayWait     bool // the broker allows the accept to be held back; see verdictBatching
+	acceptMayWait     bool // the broker allows the accept to be held back, and sent with later verdicts
 	waitedAtLastTick  bool // it was waiting for a handler at the last tick
 	ctx               leaseContext
 }
@@ -100,7 +103,7 @@ func (l *lease) endIfExpiredLocked(now time.Time) {
 		return
 	}
 	v := verdict{kind: share.Reject, Remark: share.Remark{Reason: share.Expired.Message()}}
-	if !l.message.expiresQuietly {
+	if !l.message.expiresQuietly { // the sender may ask that an expiry is not logged as a failure
 		v.failedLease = l
 		v.failure = errExpired
 	}
@@ -115,7 +118,7 @@ var (
 
 // abandonAfter returns how long after its start a handler with a time limit is abandoned.
 func (q *Queue) abandonAfter() time.Duration {
-	return min(q.cfg.HandlerTimeout, math.MaxInt64-handlerGrace) + handlerGrace
+	return min(q.cfg.HandlerTimeout, math.MaxInt64-handlerGrace) + handlerGrace // min prevents an overflow
 }
 
 // limitTime applies QueueConfig.HandlerTimeout to a message that is about to be handed out.
@@ -151,7 +154,8 @@ func (l *lease) String() string {
 // loseLocked records that the lock is gone, and ends the handler's context with ErrLockLost.
 func (l *lease) loseLocked() {
 	r := l.member.r
-	if l.state == leaseHandedOut && !l.renews() && !l.cancelled {
+	settleWasDue := l.state == leaseHandedOut && !l.renews() && !l.cancelled
+	if settleWasDue { // the loop of Messages gets an error
 		r.unsettledErrs = append(r.unsettledErrs, &OpError{Op: "settle", Subject: l.String(), Detail: errUnsettled.Error(), Err: ErrLockLost})
 		r.wakeHandlers.Signal()
 	}
@@ -167,13 +171,13 @@ func (l *lease) endLocked(state leaseState) {
 	}
 	delete(l.session.leases, l.leaseKey)
 	if len(l.session.leases) == 0 {
-		l.session.endLingerLocked()
+		l.session.endLingerLocked() // no further verdict can come, so stop holding verdicts back
 	}
 }
 
 // setStateLocked changes the lease's state, and the counts of leases by state.
 func (l *lease) setStateLocked(state leaseState) {
-	if l.state == leaseHandedOut && l.member.r.atUnsettledLimitLocked() {
+	if l.state == leaseHandedOut && l.member.r.atUnsettledLimitLocked() { // the loop of Messages waits for a lease to end
 		l.member.r.wakeHandlers.Signal()
 	}
 	if l.state == leaseFetched && l.size > 0 {
@@ -195,7 +199,7 @@ func (l *lease) addToCountsLocked(n int) {
 	case leaseHandedOut:
 		s.member.balance.Running(l.retry, n)
 		s.r.handedOut += n
-		if !s.r.q.cfg.onlyForwards() {
+		if !s.r.q.cfg.onlyForwards() { // a gateway's receiver runs no jobs
 			s.r.q.c.handedOut.Add(int64(n))
 		}
 	case leaseBackoff:
@@ -225,7 +229,7 @@ func (l *lease) expireLocked(now time.Time) {
 	neverSettled := l.state == leaseHandedOut && !l.renews()
 	lockTimeLeft := l.session.lockDuration - now.Sub(l.lockedAt)
 	l.loseLocked()
-	if neverSettled && l.session.sendsNotices && lockTimeLeft > 0 {
+	if neverSettled && l.session.sendsNotices && lockTimeLeft > 0 { // Kafka and earlier releases send no notices
 		remark := share.Remark{Wait: millisUp(lockTimeLeft), Reason: errUnsettled.Error()}
 		release := verdict{kind: share.Release, Remark: remark, failedLease: l, failure: errUnsettled}
 		l.session.verdicts = append(l.session.verdicts, l.address(release))

@@ -22,6 +22,11 @@ import (
 //  3. Handlers call next, which chooses a priority and hands out its oldest message.
 //  4. When Shutdown or Close begins, drain ends the receiver as soon as the handed-out messages are settled.
 //  5. end waits for the last verdicts to be sent, and for the members to leave the group.
+//
+// A verdict is the acknowledgement of a message. Queue.untilDrain is a context that ends when Shutdown or Close begins.
+//
+// A "suspect" is a message that may have crashed a process. During an "isolation" the receiver runs only suspects, one
+// at a time, and the Client's isolationGate holds back its other receivers (queue_isolation.go).
 
 // Receive calls handle for messages, on QueueConfig.Concurrency goroutines, until ctx ends. The result of handle is the
 // message's verdict:
@@ -154,13 +159,13 @@ type receiver struct {
 	// These fields are set before stopping is closed. wasStopped is false if the caller merely left the loop of
 	// Messages. handlersAbandoned is true if handlers are still running.
 	wasStopped, handlersAbandoned     bool
-	topicRedeclarer, letterRedeclarer redeclarer
+	topicRedeclarer, letterRedeclarer redeclarer // declare the queue's topics and its dead-letter topic again
 
 	mu            sync.Mutex
 	wakeHandlers  sync.Cond
 	err           error
-	unsettledErrs []error // for the loop of Messages: locks that expired without a Settle
-	priorityTurns share.Turns
+	unsettledErrs []error     // for the loop of Messages: locks that expired without a Settle
+	priorityTurns share.Turns // counts the priorities' past turns, to choose the next
 	clock         brokerClock
 	// handlersStalled is set when fetched messages were released because no handler took them. Fetching stops until a
 	// handler asks for a message.
@@ -169,13 +174,13 @@ type receiver struct {
 	handedOut       int   // leases in leaseHandedOut
 	handedOutTotal  int64 // since the start; Queue.Grant limits it
 	sessionCount    int
-	fetchCount      int // of all sessions; it gives each fetch its number
-	emptyCheck      emptyCheck
+	fetchCount      int        // of all sessions; it gives each fetch its number
+	emptyCheck      emptyCheck // finds out for QueueConfig.WaitMax whether the queue is empty
 	isolation       isolation
 	pace            share.Pace // measures the handlers' speed, to size the prefetch
 	started         time.Time  // the origin of pace's clock
-	failureWarnedAt time.Time  // see queue_failures.go
-	watchHandlersAt time.Time  // see queue_hung.go
+	failureWarnedAt time.Time  // when a handler's failure was last logged as a warning
+	watchHandlersAt time.Time  // when to look for hung handlers next
 }
 
 // receive starts a receiver for the given number of handler goroutines. It returns nil, nil if ctx has ended.
@@ -192,7 +197,7 @@ func (q *Queue) receive(ctx context.Context, handlers int) (*receiver, error) {
 	r := newReceiver(ctx, q, handlers)
 
 	unhookDrain := context.AfterFunc(q.untilDrain, func() { r.fail(ErrClosed) }) // no handler runs yet
-	configs, limits, err := q.enroll(r.ctx)
+	configs, limits, err := q.enroll(r.ctx)                                      // creates the topics, and stores the queue's settings
 	unhookDrain()
 	if err != nil {
 		r.fail(q.withFieldNames(err))
@@ -358,7 +363,7 @@ func (r *receiver) end() error {
 
 	close(r.stopping)
 	for _, m := range r.members {
-		r.q.c.renewals.resume(m)
+		r.q.c.renewals.resume(m) // a member may have given up its goroutine, and needs one to leave the group
 	}
 	timeout := closeTimeout
 	if r.q.c.stopping() { // the client's Shutdown has a deadline of its own
@@ -373,7 +378,7 @@ func (r *receiver) end() error {
 	}
 
 	for _, m := range r.members {
-		r.q.c.pool.CloseClass(m.class)
+		r.q.c.pool.CloseClass(m.class) // the member's connections
 	}
 	return r.err
 }
@@ -423,7 +428,7 @@ func (r *receiver) next(previous *lease) (*lease, error) {
 			r.wakeHandlers.Wait()
 			continue
 		}
-		r.isolation.stuck = false
+		r.isolation.stuck = false // a handler asks for a message, so not all of them hang
 		m := r.nextMemberLocked()
 		if m == nil {
 			if r.emptyLocked() {
@@ -477,9 +482,9 @@ func (r *receiver) nextMemberLocked() *shareMember {
 	for level, m := range r.members {
 		if len(m.ready) > 0 {
 			ready |= 1 << level
-		} else if len(r.members) > 1 && m.awaitsResponseLocked() {
+		} else if len(r.members) > 1 && m.awaitsResponseLocked() { // choosing now could cost this priority its turn
 			return nil
-		} else if ready != 0 && m.expectsMessagesLocked() {
+		} else if ready != 0 && m.expectsMessagesLocked() { // only a priority above a ready one is worth waiting for
 			expected |= 1 << level
 		}
 	}

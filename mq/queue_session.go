@@ -138,7 +138,7 @@ func (s *shareSession) resetLocked(cause error) {
 	s.partitionsAtBroker = nil
 	s.backlogExpectedAt = time.Time{}
 	s.hasSuspects = false
-	s.mode = share.Plain
+	s.mode = share.Plain            // the mode of ordinary fetches, which do not single out suspects
 	if s.r.isolation.fetcher == s { // the receiver must not wait for the response to the lost fetch
 		s.r.isolation.fetcher = nil
 	}
@@ -218,7 +218,8 @@ func (s *shareSession) disconnectLocked(err error) {
 	}
 }
 
-// idleLocked reports whether the session only waits for its long poll, so that a tick would find nothing to do.
+// idleLocked reports whether the session only waits for its long poll, so that a tick would find nothing to do. An
+// isolation, in which the receiver runs suspects one at a time, needs ticks to advance.
 func (s *shareSession) idleLocked() bool {
 	longPolling := s.pendingFetch != nil && s.pendingFetch.wait == idleLongPollWait && !s.pendingFetch.interrupted
 	hasWork := s.pendingAck != nil || len(s.leases)+len(s.member.ready)+s.r.handedOut != 0

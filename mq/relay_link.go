@@ -22,6 +22,9 @@ import (
 //  2. After the first response, the link registers all subscriptions and accepts messages.
 //  3. At least one request is always in flight, so that the broker can deliver messages in the response.
 //  4. When the link fails or the leader changes, waiting requests fail, and run connects again.
+//
+// A Relay is publish and subscribe through a broker's memory. A "link" is its connection, on which requests and
+// responses each carry a list of operations (relay.Op).
 
 const (
 	// Publishers block at relayUnsentBytes. While relayInFlightMax requests are in flight, messages are batched.
@@ -47,7 +50,7 @@ func (r *Relay) run() {
 		r.mu.connectErr = err
 		for _, s := range r.mu.subs {
 			if !transport.Temporary(err) && !errors.Is(err, ErrClosed) {
-				s.subscribedLocked(err)
+				s.subscribedLocked(err) // tells the subscription of a permanent failure
 			}
 		}
 
@@ -95,7 +98,7 @@ func (r *Relay) connect() error {
 	}
 	defer conn.Fail(ErrClosed)
 	if !conn.IsVivarium() {
-		return r.runStored()
+		return r.runStored() // Apache Kafka cannot relay, so the messages travel as stored records
 	}
 
 	l := &relayLink{r: r, conn: conn, nextRequest: relay.Request{Topic: []byte(r.topic)}}
@@ -137,7 +140,7 @@ type relayLink struct {
 
 func (l *relayLink) addLocked(op relay.Op) {
 	l.nextRequest.Ops.Add(op)
-	if op.Kind == relay.Publish && op.ID == 0 { // a request has an ID, and its caller learns of a loss directly
+	if op.Kind == relay.Publish && op.ID == 0 { // a message of Relay.Request has an ID, and its caller learns of a loss directly
 		l.lastWithMessage = l.sent + 1
 	}
 	l.sendLocked()
@@ -264,6 +267,7 @@ func (r *Relay) decodeMessage(op relay.Op) *Message {
 	record := relay.Decode(op.Body)
 	m.read(&record)
 	m.Topic = r.topic
+	// The message is encoded like a record, but was never in a log.
 	m.Offset = -1
 	m.Timestamp = time.Time{}
 	m.TTL = 0

@@ -35,7 +35,7 @@ const (
 
 // appendLocked implements Append, releasing the lock during I/O.
 func (l *Log) appendLocked(recs []Record, keys keySource) error {
-	for l.writing || l.exclusive {
+	for l.writing || l.exclusive { // exclusive: an operation such as a truncation or Close needs the log to itself
 		if l.poisonErr != nil || l.closed {
 			break
 		}
@@ -63,11 +63,11 @@ func (l *Log) appendLocked(recs []Record, keys keySource) error {
 	w := &l.writer
 	bytesMax := payloadBytes + len(recs)*(recHeaderBytes+recAlign)
 	w.begin(l.activeLocked(), w.clock.now(l), bytesMax)
-	w.zeros = l.planZerosLocked(payloadBytes, len(recs))
+	w.zeros = l.planZerosLocked(payloadBytes, len(recs)) // writing zeros ahead makes later appends cheaper
 	l.mu.Unlock()
 
 	err = l.write(w, recs)
-	if w.f != nil {
+	if w.f != nil { // the append has a segment's file in use
 		w.seg.file.endWrite()
 	}
 	if w.zerosErr != nil {
@@ -91,7 +91,7 @@ func (l *Log) appendLocked(recs []Record, keys keySource) error {
 	}
 	w.end()
 	l.writing = false
-	if l.exclusive {
+	if l.exclusive { // that operation waits for this append to end
 		l.idleCond.Broadcast()
 	}
 	return err
@@ -140,7 +140,7 @@ func (l *Log) publishLocked(w *writer, recs []Record, payload int) {
 	l.stats.Records += uint64(len(recs))
 	l.stats.BytesAppended += uint64(payload)
 
-	if l.wantFlush {
+	if l.wantFlush { // a background flush has been requested
 		l.scheduleFlushLocked()
 	}
 	l.wakeReadersLocked()
@@ -152,8 +152,8 @@ func (sw *segmentWrite) publish(now int64) {
 	if sw.end == s.end {
 		return // the append rolled before its first record
 	}
-	s.recentAppends.note(s.end, now)
-	s.index.resumeAt(s.end)
+	s.recentAppends.note(s.end, now) // samples when the records from this file offset on were appended
+	s.index.resumeAt(s.end)          // the sparse index may end before the segment does
 	s.index.add(sw.indexEntries, sw.end)
 	s.end = sw.end
 	s.lastKey = sw.lastKey

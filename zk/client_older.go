@@ -14,8 +14,12 @@ import (
 // connection the client sends a harmless probe, checkWatches, which came to ZooKeeper together with create2. If that
 // fails, the client keeps to the requests of older servers. The probe also asks for leases, so a client whose servers
 // support it sends it on every connection: a read-only server sends no leases, and an older one may be upgraded.
+//
+// A lease is this project's extension by which a server tells the client when its session was last renewed. The client
+// asks for leases by naming jute.LeasePath in the probe.
 
-// featureLevel says which requests a client's servers support.
+// featureLevel says which requests a client's servers support. The levels above knowsCreate2 are those of servers that
+// lack the probe.
 type featureLevel = int32
 
 const (
@@ -29,8 +33,8 @@ const (
 	// unansweredMax is how many connections in a row must close during the probe before it counts as unsupported.
 	unansweredMax = 3
 
-	// hangUpsMax is how many connections may break under a read newer than ZooKeeper 3.4, at the level knowsSome,
-	// before the read counts as unsupported.
+	// hangUpsMax applies at the level knowsSome, to a read that ZooKeeper 3.4 lacks. The read counts as unsupported
+	// once this many connections have broken while it was the oldest outstanding one.
 	hangUpsMax = 2
 )
 
@@ -47,10 +51,10 @@ func (cn *clientConn) detectFeatures() error {
 	}
 
 	cn.xid++
-	q := (&jute.RequestHeader{Xid: cn.xid, Op: jute.OpCheckWatches}).Append(jute.BeginFrame(nil))
-	q = (&jute.PathTypeRequest{Path: jute.LeasePath, Type: int32(AnyWatches)}).Append(q)
-	asked := cn.age()
-	response, err := cn.roundTrip(jute.EndFrame(q, 0))
+	probe := (&jute.RequestHeader{Xid: cn.xid, Op: jute.OpCheckWatches}).Append(jute.BeginFrame(nil))
+	probe = (&jute.PathTypeRequest{Path: jute.LeasePath, Type: int32(AnyWatches)}).Append(probe)
+	sentAt := cn.age()
+	response, err := cn.roundTrip(jute.EndFrame(probe, 0))
 	if level == featuresUnknown && nowait.HungUp(err) {
 		cn.keepSession()
 		c.probeHangUps++
@@ -80,10 +84,11 @@ func (cn *clientConn) detectFeatures() error {
 		c.probeRefused = true
 		return fmt.Errorf("first request: %w", Error(h.Err))
 	}
-	return cn.startLeases(asked, &d)
+	return cn.startLeases(sentAt, &d)
 }
 
-// keepSession makes the next connection resume the session instead of starting another.
+// keepSession makes the next connection resume the session instead of starting another. That does not apply to a
+// session that only a read-only server knows.
 func (cn *clientConn) keepSession() {
 	cn.c.mu.Lock()
 	defer cn.c.mu.Unlock()

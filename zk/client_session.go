@@ -33,6 +33,9 @@ import (
 // The session goroutine (run) dials a server and creates or resumes the session (connect). It installs the connection
 // (attachConn), and uses it until it breaks (serve). It then fails the outstanding writes, queues the outstanding reads
 // again (detachConn), and dials again. When the session is over, it fails all waiting requests (end).
+//
+// A request is "resendable" if it changes no znode, and "abandoned" if nobody waits for it any more. Events, changes of
+// state and finished requests reach the program in order, as items in the queue Client.delivery.
 
 const (
 	passwordBytes = 16
@@ -154,7 +157,7 @@ func (c *Client) run(ctx context.Context) {
 		if failed == len(servers) {
 			failed = 0
 			rounds++
-			pause := min(backoff.Delay(rounds), c.SessionTimeout()/6) // a leader that returns waits only one timeout
+			pause := min(backoff.Delay(rounds), c.SessionTimeout()/6) // after an outage, a leader keeps the session for only one timeout
 			_ = retry.Sleep(ctx, retry.Jitter(pause, rng.Int64N))
 		}
 		server := servers[next%len(servers)]
@@ -178,7 +181,7 @@ func (c *Client) run(ctx context.Context) {
 			failed++ // a server that drops each connection soon counts as failed
 		}
 		if better, ok := errors.AsType[*writableFoundError](err); ok {
-			next = slices.Index(servers, better.server) - 1
+			next = slices.Index(servers, better.server) - 1 // leave a read-only server for that one; the loop adds 1
 		}
 		if state := stateAfter(err); state.Final() {
 			c.end(state)
@@ -250,7 +253,7 @@ func (c *Client) connectAs(ctx context.Context, server string, login *SASLLogin)
 		// A new session needs an fsync, which may outlast one server's share of a short timeout at every attempt.
 		timeout = max(timeout, min(c.SessionTimeout(), handshakeWait))
 	}
-	timeout = memnet.GraceOf(c.cfg.Network).Extend(timeout)
+	timeout = memnet.GraceOf(c.cfg.Network).Extend(timeout) // changes nothing outside of tests
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	plain, err := redial.Dial(ctx, c.cfg.Network.DialContext, server)
@@ -313,7 +316,7 @@ func (c *Client) secure(ctx context.Context, nc net.Conn, server string) (net.Co
 // serve uses a connection until it breaks, and returns the cause.
 func (c *Client) serve(ctx context.Context, cn *clientConn) error {
 	c.attachConn(cn)
-	cn.goroutines.Add(1)
+	cn.goroutines.Add(1) // the reading may pass to other goroutines, and the last one calls Done
 	go func() { cn.read(0, workers.Self()) }()
 	cn.goroutines.Go(func() {
 		err := cn.write()
@@ -326,15 +329,15 @@ func (c *Client) serve(ctx context.Context, cn *clientConn) error {
 	if cn.readOnly {
 		cn.goroutines.Go(cn.seekWritableServer)
 	}
-	cn.keepAlive(ctx)
+	cn.keepAlive(ctx) // pings until the connection ends
 	c.goOffline()
 	cn.goroutines.Wait()
 	c.detachConn(cn)
 	return cn.err
 }
 
-// goOffline cancels the context that WhileConnected returned. Lock holders must not wait for the change of state, which
-// is late if the reader is in a callback.
+// goOffline cancels the context that WhileConnected returned. The holder of a distributed lock must learn of the loss
+// at once, and the change of state comes late if the reader is in a callback.
 func (c *Client) goOffline() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -370,16 +373,16 @@ func (c *Client) attachConn(cn *clientConn) {
 	c.log.Info("zk: connected", "server", cn.server, "session", fmt.Sprintf("%#x", c.SessionID()), "state", state)
 }
 
-// detachConn detaches a broken connection. Outstanding reads are queued again, and outstanding writes fail. So do the
-// writes queued after one that was submitted by Go, whose caller relies on the order: they must not be executed without
-// it.
+// detachConn detaches a broken connection. Outstanding reads are queued again, and outstanding writes fail. If a failed
+// write was submitted with Client.Go, the unsent writes fail too: the caller relies on their order, so they must not be
+// executed without the earlier write.
 func (c *Client) detachConn(cn *clientConn) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.mu.conn = nil
 	c.mu.writerIdle = false
 
-	ended := stateAfter(cn.err).Final()
+	sessionEnded := stateAfter(cn.err).Final()
 	var resend requestList
 	var items []deliveryItem
 	lostWrite := false // an earlier write has failed
@@ -390,7 +393,7 @@ func (c *Client) detachConn(cn *clientConn) {
 				blamed = true
 				r.connsLost++
 			}
-			if r.typ == jute.OpCloseSession && !ended {
+			if r.typ == jute.OpCloseSession && !sessionEnded {
 				c.mu.closeRequestLost = true
 			}
 			unsupported := c.seemsUnsupported(r)
@@ -412,7 +415,7 @@ func (c *Client) detachConn(cn *clientConn) {
 		}
 	}
 
-	if lostWrite && !ended {
+	if lostWrite && !sessionEnded {
 		behind := c.mu.queue.remove(func(r *request) bool { return !r.resendable })
 		for r := behind.pop(); r != nil; r = behind.pop() {
 			c.answeredLocked(r)
@@ -421,7 +424,7 @@ func (c *Client) detachConn(cn *clientConn) {
 		}
 	}
 	c.mu.queue.prepend(&resend)
-	if !ended {
+	if !sessionEnded {
 		items = c.setStateLocked(items, StateConnecting)
 	}
 	c.delivery.add(items)
@@ -453,11 +456,11 @@ func (c *Client) end(state State) {
 	})
 	c.mu.watches = watchTable{}
 
-	for _, waiter := range c.mu.slotWaiters {
+	for _, waiter := range c.mu.slotWaiters { // calls that wait for the number of outstanding requests to fall
 		close(waiter)
 	}
 	c.mu.slotWaiters = nil
-	if w := c.mu.unusedContext; w != nil {
+	if w := c.mu.unusedContext; w != nil { // the client still watches the context of a finished request
 		w.stop()
 		c.forgetContextLocked(w)
 	}
@@ -485,9 +488,9 @@ func (c *Client) Close() error {
 	}
 
 	c.mu.refuseErr = ErrClosed
-	r.inCallback = true // the reply must not wait for callbacks
-	c.enqueue(r)
-	c.delivery.inCallback() // within a callback, another goroutine must read
+	r.inCallback = true     // the reply must not wait for callbacks
+	c.enqueue(r)            // releases c.mu
+	c.delivery.inCallback() // if Close runs in a callback, this makes another goroutine read the reply
 	var err error
 	t := time.NewTimer(closeWait)
 	defer t.Stop()

@@ -17,6 +17,9 @@ import (
 	"github.com/vivarium-go/vivarium/wal/vfs"
 )
 
+// A node is a broker and a ZooKeeper server in one process. An address with the scheme "node:" lists the hosts of all
+// nodes, and a node's id is its position in that list. The nodes derive their TLS keys from a shared secret.
+
 // ownSecretFile is the file in a node's directory that holds a generated secret, if the address names no secret-file.
 const ownSecretFile = "secret"
 
@@ -34,6 +37,7 @@ func (a Address) Member() (Member, error) {
 	if err != nil {
 		return Member{}, err
 	}
+	// In a world-writable directory, another user could have planted the node's files.
 	if err := opendir.Check(vfs.OS, a.Dir, a.isOwnName); err != nil {
 		return Member{}, err
 	}
@@ -89,7 +93,7 @@ func (n *Node) ownID(hostname func() (string, error)) (int, error) {
 
 // isMachine reports whether the entry names the machine. A short name matches a qualified one: "a" and "a.example.com".
 func (h Host) isMachine(machine string) bool {
-	if h.isIP() || h.Name == Removed {
+	if h.isIP() || h.Name == Removed { // Removed is a placeholder that keeps the later nodes' ids
 		return false
 	}
 	entry := strings.ToLower(strings.TrimSuffix(h.Name, ".")) + "."
@@ -112,7 +116,7 @@ func (h Host) listenHost() string {
 // although the address has only one host. Node N keeps its ZooKeeper server's data in the subdirectory zk-N.
 func (a Address) checkDir(id int) error {
 	names := clusterdir.Names(vfs.OS, a.Dir)
-	brokers, servers := clusterdir.Members(names)
+	brokers, servers := clusterdir.Members(names) // how many of each have a subdirectory
 	if servers == 0 {
 		return nil
 	}

@@ -21,6 +21,9 @@ import (
 //  2. credentials reads connection.start-ok, and the brokers check the password.
 //  3. tune exchanges connection.tune and connection.tune-ok.
 //  4. connection.open selects the virtual host.
+//
+// During the handshake a connection is "pending": it holds one of a limited number of places, and may be evicted while
+// it is silent. Gateway.shell is the part of the gateway that does not depend on the wire protocol.
 
 const (
 	// loginFrameMax bounds the frames of a client that has not opened a virtual host, and frameMax those of any other.
@@ -67,19 +70,19 @@ type handshake struct {
 	g       *Gateway
 	pending *gateway.PendingConn
 	reader  frame.Reader
-	cause   frame.ID             // the client's latest method
+	cause   frame.ID             // the client's latest method, which connection.close names as the cause of a refusal
 	model   *exchange.Connection // the client's access to exchanges and queues; nil until the login has succeeded
 }
 
 // admit runs a new connection's handshake. It returns the function that serves the client, or nil after a refusal.
 func (g *Gateway) admit(pending *gateway.PendingConn) (run func()) {
-	defer pending.Leave()
+	defer pending.Leave() // frees the place
 	h := &handshake{g: g, pending: pending, reader: frame.Reader{Source: pending.Socket, SizeMax: loginFrameMax}}
 	err := h.run()
 	if err != nil {
 		h.refuse(err)
 	}
-	stillOpen := pending.Finish()
+	stillOpen := pending.Finish() // stops the login's timeout
 	if stillOpen && err == nil {
 		return newConn(g, pending.Socket, h).run
 	}
@@ -106,7 +109,7 @@ func (h *handshake) run() error {
 		return err
 	}
 
-	h.pending.LoginReceived()
+	h.pending.LoginReceived() // the connection is now safe from eviction
 	deadline, _ := h.pending.Context.Deadline()
 	ctx, cancel := context.WithDeadline(h.pending.Context, deadline.Add(-gateway.FarewellTimeout)) // leaves time to say why
 	defer cancel()
@@ -144,6 +147,7 @@ func (h *handshake) greet() error {
 	}
 	h.g.violations.Add(1)
 	h.g.shell.Log.Info("the AMQP gateway refuses a client that does not speak AMQP 0-9-1", "address", h.address, "header", fmt.Sprintf("%q", protocol))
+	// The specification has the server respond with the header that it supports, and then close the connection.
 	if _, err := h.pending.Socket.Write([]byte(frame.Protocol)); err != nil {
 		return errors.ErrUnsupported
 	}
@@ -171,7 +175,7 @@ func (h *handshake) credentials() (c exchange.Credentials, _ error) {
 	return c, err
 }
 
-// lookUp returns void for a name that is missing.
+// lookUp returns a table's value for a name, or the zero Value if the name is missing.
 func lookUp(t amqpfield.Table, name string) amqpfield.Value {
 	v, _ := t.Get(name)
 	return v
@@ -280,7 +284,7 @@ func (h *handshake) refuse(err error) {
 	if h.send(closeMethod(e, h.cause)) != nil {
 		return
 	}
-	if m, _ := h.next(); m != frame.CloseOK {
+	if m, _ := h.next(); m != frame.CloseOK { // discard further input, or TCP's reset could hide the refusal
 		gateway.Linger(h.pending.Socket)
 	}
 }

@@ -42,13 +42,13 @@ func (be *backend) serveSearch(w http.ResponseWriter, r *http.Request) error {
 // search returns the next page of matches. It scans the partitions one by one, and keeps the oldest pageRecords matches
 // so far. When older matches displace a record from the page, the cursor of its partition moves back to that record.
 func search(ctx context.Context, s *scanner, q *query, parts []*partition) (out page) {
-	rest := cursor{}
+	rest := cursor{} // the next page's cursor: the next offset of each partition that is not read to its end
 	for _, p := range parts {
 		from, unfinished := q.cursor[p.Partition]
 		if q.cursor != nil && !unfinished { // an earlier page has read the partition to its end
 			continue
 		}
-		if !p.hasFreshOffsets() {
+		if !p.hasFreshOffsets() { // no leader has reported Start and End, so the next page tries again
 			rest[p.Partition] = from
 			out.Problem = errorText(errNoLeader(p))
 			continue

@@ -84,7 +84,7 @@ func Run(ctx context.Context, client *mq.Client, queue *mq.Queue, cfg Config) er
 		jobDescription: jobOf(queue.Config().Topic, &cfg.Message),
 	}
 	r.warnOfConfig()
-	defer r.standBy()
+	defer r.standBy() // leaves the next tick to another process, if there is one
 
 	running, cancel := context.WithCancel(ctx)
 	defer cancel()

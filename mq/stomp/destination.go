@@ -9,6 +9,8 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/gateway/amqpfield"
 )
 
+// The gateway maps STOMP's destinations to AMQP's exchanges and routing keys, as RabbitMQ does.
+
 // kind is the first part of a destination.
 type kind string
 
@@ -35,7 +37,7 @@ type destination struct {
 // slash is the name of a queue.
 func cutKind(text string) (_ kind, rest string, ok bool) {
 	if !strings.HasPrefix(text, "/") {
-		return kindQueue, strings.ReplaceAll(text, "/", "%2F"), true
+		return kindQueue, strings.ReplaceAll(text, "/", "%2F"), true // parseDestination unescapes the slashes again
 	}
 	for _, k := range kinds {
 		if text == string(k) {
@@ -91,7 +93,8 @@ func formatDestination(exchange, key string) string {
 	return string(kindExchange) + "/" + escapeName(exchange) + "/" + escapeName(key)
 }
 
-// formatReplyTo converts the reply-to of AMQP, which is the name of a queue, to a destination for a SEND.
+// formatReplyTo converts the reply-to of AMQP, which is the name of a queue, to a destination for a SEND. A value that
+// already is such a destination stays as it is.
 func formatReplyTo(replyTo string) string {
 	for _, k := range kinds {
 		if k != kindTemp && strings.HasPrefix(replyTo, string(k)+"/") {

@@ -18,6 +18,9 @@ import (
 //   - the topic was truncated, was created again, or has gained partitions;
 //   - the reader skipped offsets while it was behind for longer than delete.retention.ms, so compaction may have
 //     removed a tombstone that it never saw.
+//
+// The store is the state of the table. A new reader first loads the topic, and is then "published" as store.mu.reader,
+// which serves the table's reads. A row is a key with one version for each partition that the key was written to.
 
 const (
 	// pollPeriod is how often a caller that waits looks at the consumer's positions.
@@ -176,18 +179,18 @@ func (r *reader) warnOfMisplacedKey(record *mq.Record) {
 func (r *reader) storeLocked(record *mq.Record) {
 	key := string(record.Key)
 	published := r.store.mu.reader == r
-	was, _ := r.rows.Get(row{key: key})
+	old, _ := r.rows.Get(row{key: key})
 	written := version{partition: record.Partition, offset: record.Offset, millis: record.Timestamp.UnixMilli(), value: bytes.Clone(record.Value)}
-	now := row{key, was.versions}.withVersion(written, len(r.nextOffsets))
-	if published && !now.sameWrite(was) {
+	updated := row{key, old.versions}.withVersion(written, len(r.nextOffsets))
+	if published && !updated.sameWrite(old) {
 		for w := range r.store.mu.watchers {
-			w.notifyLocked(r.rows, now)
+			w.notifyLocked(r.rows, updated)
 		}
 	}
-	if published && now.onlyTombstones() { // while loading, a tombstone must hide older values in unread partitions
-		r.rows.Delete(now)
+	if published && updated.onlyTombstones() { // while loading, a tombstone must hide older values in unread partitions
+		r.rows.Delete(updated)
 	} else {
-		r.rows.ReplaceOrInsert(now)
+		r.rows.ReplaceOrInsert(updated)
 	}
 }
 
@@ -254,8 +257,8 @@ func (r *reader) compareWithTopic(ctx context.Context, list listEnds) (map[int32
 	return ends, nil
 }
 
-// checkGaps advances completeAt to stable. It stops the reader instead if the reader has skipped offsets, and was
-// behind for long enough that one of them may have held a tombstone.
+// checkGaps advances completeAt to stable, the time at which the finished catch-up began. It stops a published reader
+// instead if that has skipped offsets, and was behind for long enough that one of them may have held a tombstone.
 func (r *reader) checkGaps(ctx context.Context, stable time.Time) error {
 	s := r.store
 	s.mu.Lock()

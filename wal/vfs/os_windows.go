@@ -13,6 +13,7 @@ import (
 	"github.com/vivarium-go/vivarium/internal/base/syserr"
 )
 
+// openFlags is added to the flags with which a file is opened. Windows needs none.
 const openFlags = 0
 
 // syncData is os.File.Sync, which on Windows is FlushFileBuffers.
@@ -110,4 +111,5 @@ func lockFile(name string, shared bool) (io.Closer, error) {
 	return os.NewFile(uintptr(h), name), nil
 }
 
+// sysOpen is how this system opens a file.
 var sysOpen = os.OpenFile

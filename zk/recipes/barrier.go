@@ -9,6 +9,9 @@ import (
 	"github.com/vivarium-go/vivarium/zk"
 )
 
+// The waits in this file share a pattern. watches.forPath returns a one-shot watch, its option arms it in a read, and
+// wait blocks until it fires. A Get of a missing znode arms nothing, so the caller then calls forget.
+
 // Barrier blocks its waiters until it is lowered. It is a persistent znode, so it outlasts the session that raised
 // it.
 //
@@ -109,7 +112,7 @@ func (b *DoubleBarrier) Enter(ctx context.Context) (*Party, error) {
 			return nil, wrapError("enter", b.path, err)
 		}
 		party, err := b.awaitParties(ctx, path)
-		if errors.Is(err, errZnodeDeleted) {
+		if errors.Is(err, errZnodeDeleted) { // somebody else has deleted this party's znode, so join again
 			continue
 		}
 		if err != nil {
@@ -267,7 +270,7 @@ func (p *Party) Leave(ctx context.Context) error {
 	err := p.leave(ctx)
 	wasHeld := p.end(ErrReleased)
 	if wasHeld || err != nil { // this party's znode may still exist
-		removeLater(p.b.c, ownZnode{path: p.path})
+		removeLater(p.b.c, ownZnode{path: p.path}) // in the background
 	}
 	return wrapError("leave", p.b.path, err)
 }

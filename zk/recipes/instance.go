@@ -21,7 +21,7 @@ type Instance struct {
 	Registered int64             `json:"registrationTimeUTC"` // ms since 1970, by the instance's clock; set by Register
 }
 
-// instanceJSON is the data of an instance's znode.
+// instanceJSON is the data of an instance's znode. Its pointers let MarshalJSON decide which fields to omit.
 type instanceJSON struct {
 	plainInstance
 	Port    *int     `json:"port,omitempty"`
@@ -107,7 +107,8 @@ func (in *Instance) UnmarshalJSON(data []byte) error {
 // springInstance is the Java class of Spring Cloud's payloads, which keep their metadata in a nested object.
 const springInstance = "org.springframework.cloud.zookeeper.discovery.ZookeeperInstance"
 
-// metadataOf converts a payload to Metadata. whole reports that the conversion has lost nothing.
+// metadataOf converts a payload to Metadata. whole reports that the conversion has lost nothing. The member "@class"
+// names the payload's Java type, and is no metadata.
 func metadataOf(payload json.RawMessage) (metadata map[string]string, whole bool) {
 	if len(payload) == 0 || string(payload) == "null" {
 		return nil, true
@@ -125,7 +126,7 @@ func metadataOf(payload json.RawMessage) (metadata map[string]string, whole bool
 	whole = true
 	for name, value := range members {
 		var text string
-		isText := json.Unmarshal(value, &text) == nil && value[0] == '"'
+		isText := json.Unmarshal(value, &text) == nil && value[0] == '"' // null unmarshals into a string too
 		whole = whole && isText && name != "@class"
 		notScalar := value[0] == '{' || value[0] == '[' || string(value) == "null"
 		if name == "@class" || notScalar {

@@ -144,7 +144,8 @@ func (r *Registry) Service(ctx context.Context, service string) (*Service, error
 	return s, nil
 }
 
-// onEvent applies a change of the cache to the list of instances.
+// onEvent applies a change of the cache to the list of instances. It removes the znode's old instance and inserts the
+// new one, so an instance that reports a new load restarts at zero picks.
 func (s *Service) onEvent(ev CacheEvent) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -163,7 +164,7 @@ func (s *Service) onEvent(ev CacheEvent) {
 		s.mu.instances = slices.Delete(s.mu.instances, i, i+1)
 	}
 
-	if ev.Type == CacheDeleted || zk.ParentPath(ev.Node.Path) != s.cache.path {
+	if ev.Type == CacheDeleted || zk.ParentPath(ev.Node.Path) != s.cache.path { // only direct children are instances
 		return
 	}
 	in, ok := parseInstance(ev.Node.Data)

@@ -5,7 +5,7 @@ import "fmt"
 // A Method is a pointer to a method's arguments, or the ID of a method that has none.
 type Method interface {
 	id() ID
-	code(*coder)
+	code(*coder) // encodes or decodes the arguments, depending on the coder's direction
 }
 
 // An ID names a method: its class in the high half, and its index in the low half.

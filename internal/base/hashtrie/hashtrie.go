@@ -21,7 +21,8 @@ var seed = maphash.MakeSeed()
 // Map is an immutable map, which is safe for concurrent use. The zero value is empty. Two Maps are == only if they have
 // the same entries, and a Map is == to its copies.
 //
-// Its operations are functions, since methods would be compiled again in every importer: see mq/fronts.go.
+// Its operations are functions, because the compiler instantiates the methods of a generic type in every package that
+// can reach the type, which slows the builds of importers.
 type Map[K comparable, V any] struct {
 	root *node[K, V]
 	len  int
@@ -120,7 +121,7 @@ func with[K comparable, V any](n *node[K, V], e *entry[K, V], shift uint) *node[
 		return &node[K, V]{entries: slices.Concat(n.entries[:i], n.entries[i+1:], []*entry[K, V]{e})}
 	case n.children != nil:
 		children = *n.children
-	case len(n.entries) < leafMax || shift >= 64:
+	case len(n.entries) < leafMax || shift >= 64: // a leaf cannot split once the hash has no bits left
 		return &node[K, V]{entries: slices.Concat(n.entries, []*entry[K, V]{e})}
 	}
 

@@ -19,6 +19,9 @@ import (
 // backlogMax is the number of unaccepted connections that a listener holds.
 const backlogMax = 1024
 
+// The range of ephemeral ports is Linux's default.
+const ephemeralPortMin, ephemeralPortMax = 32768, 60999
+
 // Network is a set of hosts that can reach one another. Its own Listen and DialContext act as the host with the empty
 // name: the embedding program, which may listen under any name. The zero value is not usable. All methods are safe for
 // concurrent use.
@@ -31,11 +34,11 @@ type Network struct {
 		links     map[direction]link
 		down      map[string]bool
 		nextPort  int
-		exposure  *exposure // nil unless Expose is in force
+		exposure  *exposure // set by Expose: new listeners are "exposed", and get a real TCP port too
 	}
 	pool     *workers.Pool // runs the callbacks of nowait.Reader
-	backOff  atomic.Bool   // see BackOff
-	attached attachments
+	backOff  atomic.Bool   // traffic that a partition has held up resumes only when TCP would retransmit it
+	attached attachments   // values that other code has stored with Attach, one for each type
 }
 
 // direction is one way between two hosts.
@@ -54,7 +57,7 @@ func New() *Network {
 	n.mu.conns = make(map[*conn]struct{})
 	n.mu.links = make(map[direction]link)
 	n.mu.down = make(map[string]bool)
-	n.mu.nextPort = 32768
+	n.mu.nextPort = ephemeralPortMin
 	return n
 }
 
@@ -156,7 +159,7 @@ func (n *Network) listen(ctx context.Context, from, network, address string) (ne
 		return nil, err
 	}
 	n.mu.listeners[l.memoryAddr.String()] = l
-	n.mu.listeners[l.addr.String()] = l
+	n.mu.listeners[l.addr.String()] = l // an exposed listener can be dialed under its TCP address too
 	n.mu.cond.Broadcast()
 	return l, nil
 }
@@ -164,8 +167,8 @@ func (n *Network) listen(ctx context.Context, from, network, address string) (ne
 // portLocked returns the next ephemeral port.
 func (n *Network) portLocked() int {
 	n.mu.nextPort++
-	if n.mu.nextPort > 60999 {
-		n.mu.nextPort = 32768
+	if n.mu.nextPort > ephemeralPortMax {
+		n.mu.nextPort = ephemeralPortMin
 	}
 	return n.mu.nextPort
 }

@@ -39,9 +39,9 @@ func Place(file string, line int, key string) string {
 // Nearest returns the known key that differs from key only in case or by a typo or two, or "" if there is none.
 func Nearest(key string, known []string) string {
 	nearest := ""
-	least := min(2, len(key)/4) + 1
+	least := min(2, len(key)/4) + 1 // the distance to beat: one typo is allowed for every four bytes, two at most
 	for _, k := range known {
-		if max(len(k)-len(key), len(key)-len(k)) >= least {
+		if max(len(k)-len(key), len(key)-len(k)) >= least { // the distance is at least the difference in length
 			continue
 		}
 		if d := editDistance(strings.ToLower(key), strings.ToLower(k)); d < least {
@@ -58,15 +58,15 @@ func editDistance(a, b string) int {
 		row[j] = j
 	}
 	for i := range len(a) {
-		before := row[0]
+		fromLastRow := row[0]
 		row[0] = i + 1
 		for j := range len(b) {
-			replaced := before
+			replaced := fromLastRow
 			if a[i] != b[j] {
 				replaced++
 			}
-			before = row[j+1]
-			row[j+1] = min(replaced, before+1, row[j]+1)
+			fromLastRow = row[j+1]
+			row[j+1] = min(replaced, fromLastRow+1, row[j]+1)
 		}
 	}
 	return row[len(b)]

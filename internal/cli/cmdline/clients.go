@@ -18,8 +18,9 @@ const (
 
 const commandConfigBytesMax = 16 << 20
 
-// KafkaClient returns the configuration of a client of the comma-separated brokers. The files of -command-config and
-// -secret-file may have empty names.
+// KafkaClient returns the configuration of a client of the comma-separated brokers. file and secretFile are the values
+// of -command-config and -secret-file, and either may be "". With a secretFile, TLS is derived from the cluster's
+// secret.
 func KafkaClient(brokers, file, secretFile string) (cfg mq.ClientConfig, err error) {
 	if file != "" {
 		if cfg, err = readKafkaClient(file); err != nil {

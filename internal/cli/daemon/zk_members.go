@@ -53,17 +53,17 @@ func (k *memberKeeper) keep() {
 		if !more {
 			return
 		}
-		now := membersText(k.keepWildcardHost(m.Servers))
-		if m.Version == 0 || now == known { // version 0 comes from the file and was never committed
+		current := membersText(k.keepWildcardHost(m.Servers))
+		if m.Version == 0 || current == known { // version 0 comes from the file and was never committed
 			continue
 		}
 
-		if first {
+		if first { // the file was already out of date when the server started
 			k.log.Warn("the file names other servers than the configuration that this server has stored, which counts",
-				"file", k.file.MembersFile(), "names", oneLine(known), "stored", oneLine(now))
+				"file", k.file.MembersFile(), "names", oneLine(known), "stored", oneLine(current))
 		}
 
-		known = now
+		known = current
 		if k.file.DynamicConfigFile != "" {
 			k.writeDynamicFile(known)
 		} else if !warned {

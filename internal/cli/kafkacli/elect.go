@@ -80,12 +80,12 @@ func printLeaders(ctx context.Context, c *mq.Client, partitions []mq.TopicPartit
 	const attemptsMax, pause = 40, 50 * time.Millisecond
 	for attempt := 1; ; attempt++ {
 		var lines strings.Builder
-		known := true
+		allHaveLeaders := true
 		err := describeEach(ctx, c, partitions, func(tp mq.TopicPartition, p mq.PartitionInfo) {
-			known = known && p.Leader >= 0
+			allHaveLeaders = allHaveLeaders && p.Leader >= 0
 			fmt.Fprintf(&lines, "%s %d leader=%d\n", tp.Topic, p.Partition, p.Leader)
 		})
-		lastAttempt := err != nil || known || attempt == attemptsMax
+		lastAttempt := err != nil || allHaveLeaders || attempt == attemptsMax
 		if lastAttempt || retry.Sleep(ctx, pause) != nil {
 			fmt.Fprint(stdout, lines.String())
 			return err

@@ -24,8 +24,8 @@ type configChange struct {
 	remove []string
 }
 
-// route returns the route to the broker that r names, because each broker serves only its own configuration. For other
-// resources it returns fallback.
+// route chooses where a request about r goes. If r is a broker, the request goes to that broker, because each broker
+// serves only its own configuration. For other resources fallback chooses.
 func (r resource) route(fallback route) route {
 	id, err := strconv.ParseInt(r.name, 10, 32)
 	ofBroker := r.kind == kmsg.ConfigResourceTypeBroker || r.kind == kmsg.ConfigResourceTypeBrokerLogger
@@ -77,6 +77,8 @@ func describeResource(c *call, res resource) (entries []configEntry, _ error) {
 	return entries, err
 }
 
+// alterResource applies a change, and waits until all brokers show it, so that a script's next command sees it. A
+// change of log levels concerns only the broker that has responded, and needs no wait.
 func alterResource(c *call, res resource, change configChange) error {
 	one := kmsg.IncrementalAlterConfigsRequestResource{ResourceType: res.kind, ResourceName: res.name}
 	for _, key := range change.remove {

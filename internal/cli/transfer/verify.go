@@ -16,6 +16,9 @@ import (
 // There are two kinds of findings. A difference in data that was copied is an error, and the functions here return all
 // such errors instead of stopping at the first. Data that Copy could not take along is "left behind": it is counted in
 // copier.leftBehind, and the user may accept it.
+//
+// A "position" is a group's committed offset. A "handover" is a delayed message that Copy has passed to the target
+// before it was due, so that it waits in both clusters.
 
 // Verify reads both clusters, and changes nothing. It compares each record that was copied, and the settings,
 // positions, delayed messages and queues as they are now. The error lists the differences, with only the first
@@ -56,7 +59,7 @@ func Verify(ctx context.Context, cfg Config) (Summary, error) {
 
 		errs = append(errs, c.verifyHandovers(waiting)...)
 		errs = append(errs, c.verifyPositions(ctx)...)
-		errs = append(errs, c.countSecurity(ctx))
+		errs = append(errs, c.countSecurity(ctx)) // ACLs, SCRAM users and quotas are never copied
 		for _, left := range c.leftBehind.list() {
 			if !slices.Contains(c.Accept, left.Kind) {
 				errs = append(errs, fmt.Errorf("%s; --accept %s allows that", left, left.Kind))
@@ -143,7 +146,7 @@ func (c *copier) verifyPartition(ctx context.Context, p comparison) error {
 	equal, err := c.compare(ctx, p)
 	c.summary.Partitions++
 	c.summary.Records += equal
-	c.summary.Removed += p.count() - equal
+	c.summary.Removed += p.count() - equal // copied records that either cluster has removed since
 	if err != nil {
 		return err
 	}
@@ -152,7 +155,7 @@ func (c *copier) verifyPartition(ctx context.Context, p comparison) error {
 		return err
 	}
 	if p.compacted {
-		return c.countReorderedKeys(ctx, p)
+		return c.countReorderedKeys(ctx, p) // keys whose newest record differs between the clusters
 	}
 	return nil
 }

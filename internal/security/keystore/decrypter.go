@@ -17,6 +17,7 @@ import (
 )
 
 // decrypter decrypts the password-protected parts of PKCS12 and PKCS8, within a budget of key derivation iterations.
+// The file dictates the numbers of iterations, so without a budget it could take any amount of time.
 type decrypter struct {
 	password      string // for PBES2
 	utf16Password []byte // for PKCS12: UTF-16 with a final zero
@@ -198,8 +199,9 @@ func (dec *decrypter) pkcs12(a pkix.AlgorithmIdentifier) (e *encryption, key, iv
 	if err := dec.spend(p.Iterations); err != nil {
 		return nil, nil, nil, err
 	}
+	const ivBytes = 8 // the block size of both DES and RC2
 	key = derive(&digests[0], deriveKey, dec.utf16Password, p.Salt, p.Iterations, e.keyBytes)
-	return e, key, derive(&digests[0], deriveIV, dec.utf16Password, p.Salt, p.Iterations, 8), nil
+	return e, key, derive(&digests[0], deriveIV, dec.utf16Password, p.Salt, p.Iterations, ivBytes), nil
 }
 
 // The purposes that derive accepts.
@@ -226,6 +228,7 @@ func derive(d *digest, purpose byte, password, salt []byte, iterations, size int
 		}
 		key = append(key, sum...)
 		add := fill(sum, v)[:v] // B
+		// Add B+1 to each block of I, as big-endian numbers.
 		for block := input; len(block) > 0; block = block[v:] {
 			carry := 1
 			for i := v - 1; i >= 0; i-- {

@@ -20,7 +20,7 @@ func Subject(cert *x509.Certificate) (string, error) {
 		return "", fmt.Errorf("subject of a certificate: %w", err)
 	}
 	var b strings.Builder
-	for i, set := range slices.Backward(names) {
+	for i, set := range slices.Backward(names) { // RFC 2253 begins with the last name
 		for j, a := range set {
 			if j > 0 {
 				b.WriteByte('+')
@@ -57,14 +57,15 @@ func (a *attribute) write(b *strings.Builder) {
 	}
 
 	b.WriteString(name + "=")
-	lead := len(value) - len(strings.TrimLeft(value, " \r"))
-	trail := len(strings.TrimRight(value, " \r"))
+	// Spaces and carriage returns are escaped only at the two ends of the value.
+	textStart := len(value) - len(strings.TrimLeft(value, " \r"))
+	textEnd := len(strings.TrimRight(value, " \r"))
 	for i, c := range value {
 		switch {
 		case c == 0:
 			b.WriteString(`\00`)
 			continue
-		case i < lead, i >= trail, strings.ContainsRune(`,=+<>#;"\`, c):
+		case i < textStart, i >= textEnd, strings.ContainsRune(`,=+<>#;"\`, c):
 			b.WriteByte('\\')
 		}
 		b.WriteRune(c)

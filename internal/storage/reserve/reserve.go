@@ -88,7 +88,7 @@ func (r *Reserve) Grow(size int64) error {
 	if vfs.InMemory(r.disk) {
 		return r.extend(size)
 	}
-	if allocate(r.osFile(size), r.Size(), size) {
+	if allocate(r.osFile(size), r.Size(), size) { // fallocate takes the space without writing, where it works
 		r.size.Store(size)
 		return nil
 	}
@@ -106,7 +106,8 @@ func (r *Reserve) Grow(size int64) error {
 	return nil
 }
 
-// injectedFile is a file of vfs.Inject, which the servers of an ensemble in one process use.
+// injectedFile is a file of vfs.Inject, a wrapper for injecting faults that the servers of an ensemble in one process
+// use. fallocate needs the real file inside the wrapper.
 type injectedFile interface {
 	UnwrapForWrite(off int64, n int) (vfs.File, error)
 }

@@ -10,10 +10,13 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/topicname"
 )
 
+// This file applies ACLs to a call, which is one request in progress. A method named Can only reports whether the
+// client has a right. One named Need also logs a denial, and returns its error code.
+
 // accessOf returns the rights of a call's client, or nil if it may do everything. The server must have an authorizer.
 func (s *Server) accessOf(cl *call) *authz.Access {
 	client := cl.conn.client
-	if cl.forwarded != nil {
+	if cl.forwarded != nil { // another broker has passed the request on, and the original client's rights count
 		client = *cl.forwarded
 		if client.Principal == "" {
 			return nil // the broker's own request
@@ -40,7 +43,7 @@ func (cl *call) authorize() (bool, error) {
 
 // NeedRead implements backend.Rights.
 func (cl *call) NeedRead(topic zklayout.ID) kerr.Code {
-	cl.access.Renew()
+	cl.access.Renew() // the ACLs may have changed while the request waited for records
 	return cl.access.NeedTopicID(acl.Read, topic)
 }
 

@@ -17,7 +17,7 @@ import (
 // consumerGroupHeartbeat handles ConsumerGroupHeartbeat (KIP-848). This module's client may ask for a session timeout
 // in a tagged field, and the response then has the timeout that applies.
 func (s *Server) consumerGroupHeartbeat(cl *call, req *kmsg.ConsumerGroupHeartbeatRequest) {
-	session, tagged := wire.SessionTimeout(&req.UnknownTags)
+	sessionMillis, tagged := wire.SessionTimeout(&req.UnknownTags)
 	reply := func(r consumergroup.HeartbeatReply) {
 		resp := response[*kmsg.ConsumerGroupHeartbeatResponse](cl)
 		resp.ErrorCode = int16(r.Code)
@@ -59,7 +59,7 @@ func (s *Server) consumerGroupHeartbeat(cl *call, req *kmsg.ConsumerGroupHeartbe
 	hb := consumergroup.Heartbeat{
 		MemberID: req.MemberID, Epoch: req.MemberEpoch, InstanceID: apimsg.Text(req.InstanceID), ClientID: cl.clientID, ClientHost: cl.conn.memberHost(),
 		RebalanceTimeout: int64(req.RebalanceTimeoutMillis), Rack: req.RackID, Topics: req.SubscribedTopicNames,
-		Regex: req.SubscribedTopicRegex, Assignor: req.ServerAssignor, SessionTimeout: int64(session),
+		Regex: req.SubscribedTopicRegex, Assignor: req.ServerAssignor, SessionTimeout: int64(sessionMillis),
 	}
 	if req.Topics != nil { // null means unchanged, and an empty list that the member owns nothing
 		hb.Owned = []consumergroup.Partition{}
@@ -72,7 +72,7 @@ func (s *Server) consumerGroupHeartbeat(cl *call, req *kmsg.ConsumerGroupHeartbe
 	if cl.version == 0 && hb.MemberID == "" { // later clients choose their ids
 		hb.NewMemberID = s.backend.Members.NewMemberID(cl.clientID)
 	}
-	cl.inline = false
+	cl.inline = false // another goroutine may call reply, and must not block on the socket
 	s.backend.Consumers.ConsumerHeartbeat(req.Group, hb, reply)
 }
 
@@ -104,6 +104,7 @@ const (
 
 func (s *Server) consumerGroupDescribe(cl *call, req *kmsg.ConsumerGroupDescribeRequest) {
 	resp := response[*kmsg.ConsumerGroupDescribeResponse](cl)
+	// This module's client sends the tag as a probe. The echo tells it that heartbeats may ask for a session timeout.
 	if millis, tagged := wire.SessionTimeout(&req.UnknownTags); tagged {
 		wire.SetSessionTimeout(&resp.UnknownTags, millis)
 	}

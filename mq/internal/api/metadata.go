@@ -16,21 +16,23 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/wire"
 )
 
-// metadata handles Metadata. This module's clients and gateways can ask for more in tagged fields: a digest by which to
-// compare brokers' metadata, the standing of a gateway's login, and the rights of another principal.
+// metadata handles Metadata, from an image: a snapshot of the cluster's metadata. This module's clients and gateways
+// can ask for more in tagged fields: a digest by which to compare brokers' metadata, how the ACLs treat a gateway's
+// login, and the rights of another principal.
 func (s *Server) metadata(cl *call, req *kmsg.MetadataRequest) {
 	resp := response[*kmsg.MetadataResponse](cl)
-	if s.cfg.AwaitFailover != nil {
+	if s.cfg.AwaitFailover != nil { // may delay the response briefly while leaders are about to change
 		s.cfg.AwaitFailover(cl.conn.hasMovedRecords)
 	}
 
-	create := req.AllowAutoTopicCreation || cl.version < 4
+	create := req.AllowAutoTopicCreation || cl.version < 4 // older versions lack the field, and always allow it
 	if create && s.cfg.Hook != nil {
 		s.createForTest(cl, req)
 	}
 
 	img := cl.clientImage()
 	resp.ControllerID = img.Controller
+	// The digest is sent only with the broker's own image, not with a substitute from Config.ClientImage.
 	if wire.Tagged(&req.UnknownTags, wire.DigestTag) != nil && img == s.backend.Metadata.Image() {
 		resp.UnknownTags.Set(wire.DigestTag, binary.BigEndian.AppendUint64(nil, img.Digest))
 	}
@@ -95,12 +97,12 @@ func (s *Server) describeGatewayLogin(gateway string, cl *call, resp *kmsg.Metad
 	}
 
 	resp.UnknownTags.Set(wire.GatewayTag, []byte(cl.conn.client.Principal))
-	if cl.access == nil || !cl.access.ReliesOnWildcards(gateway) {
+	if cl.access == nil || !cl.access.ReliesOnWildcards(gateway) { // nil: the client may do everything
 		return
 	}
 
 	resp.UnknownTags.Set(wire.WildcardTag, []byte{1})
-	if cl.access.IsBarred(acl.Describe, acl.Topic, gateway+acl.RelaySuffix) {
+	if cl.access.IsBarred(acl.Describe, acl.Topic, gateway+acl.RelaySuffix) { // one of the gateway's own topics
 		resp.UnknownTags.Set(wire.BarredTag, []byte{1})
 	}
 }
@@ -202,7 +204,7 @@ func topicFor(img *metadata.Image, t *metadata.Topic, listener string) kmsg.Meta
 			out.LeaderEpoch = -1
 		}
 		for _, id := range p.Replicas {
-			if img.Offline(p, id) || slices.Contains(p.State.Offline, id) {
+			if img.Offline(p, id) || slices.Contains(p.State.Offline, id) { // its broker is unavailable, or its directory has failed
 				out.OfflineReplicas = append(out.OfflineReplicas, id)
 			}
 		}

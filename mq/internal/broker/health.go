@@ -14,10 +14,13 @@ import (
 	"github.com/vivarium-go/vivarium/zk"
 )
 
+// A topic is "forgotten" if the broker has found its files at the start, but ZooKeeper does not know the topic.
+
 // ErrNotServing is mq.ErrNotServing.
 var ErrNotServing = errors.New("mq: not serving in full")
 
-// Health is nil while the broker serves in full. It also starts a test of idle disks, whose result later calls report.
+// Health returns nil unless the broker has ended, or has a fault that whyNotServing lists. It also starts a test of
+// idle disks, whose result later calls report.
 func (b *Broker) Health() error {
 	for _, d := range b.dirs.All() {
 		d.TestSoon()
@@ -108,7 +111,7 @@ func (b *Broker) checkServing(inSync bool) error {
 func (b *Broker) whyNotServing(inSync bool) string {
 	img := b.view.Image()
 	session := b.view.Session()
-	sickness := b.replicas.Sickness()
+	sickness := b.replicas.Sickness() // why the broker leaves leadership to others, such as a hanging disk
 	dirFault := b.dirs.Fault()
 	switch {
 	case b.stopping.Load():
@@ -127,7 +130,7 @@ func (b *Broker) whyNotServing(inSync bool) string {
 	return cmp.Or(b.replicas.Faults(img, inSync), b.forgottenFault())
 }
 
-// ClockOffset is mq.BrokerStats.ClockOffset.
+// ClockOffset returns how far this broker's clock is ahead of most brokers' clocks, or 0 if it agrees with them.
 func (b *Broker) ClockOffset() time.Duration {
 	own, _ := b.cfg.Clock.Offsets()
 	return own

@@ -24,8 +24,8 @@ type Server struct {
 	protocol     string
 	log          *slog.Logger
 	admit        func(*PendingConn) (run func())
-	loginLimiter *loginLimiter
-	open         context.Context
+	loginLimiter *loginLimiter   // bounds the pending connections: those that have not logged in yet
+	open         context.Context // ends when the server stops
 	stop         context.CancelFunc
 	serving      sync.WaitGroup // listeners and connections
 	mu           sync.Mutex     // orders the stop and additions to serving
@@ -33,8 +33,9 @@ type Server struct {
 
 // NewServer returns a server that stops when ctx ends. protocol is a name such as "MQTT", for the log.
 //
-// admit gets each new connection on a goroutine of its own, and must call the connection's Finish and Leave. It returns
-// the function that serves the client and closes the connection, or nil if it has closed the connection itself.
+// admit logs in each new connection, on a goroutine of its own. It must call the connection's Finish, which stops the
+// login's timeout, and Leave, which frees its place in the limiter. It returns the function that serves the client and
+// closes the connection, or nil if it has closed the connection itself.
 func NewServer(ctx context.Context, protocol string, log *slog.Logger, limits *LimitLog, admit func(*PendingConn) (run func())) *Server {
 	s := &Server{protocol: protocol, log: log, admit: admit, loginLimiter: newLoginLimiter(limits)}
 	s.open, s.stop = context.WithCancel(ctx)

@@ -11,6 +11,9 @@ import (
 	"github.com/vivarium-go/vivarium/zk/internal/zab"
 )
 
+// A "history" is a server's snapshot and log. A "property" is a named value that is replicated with the tree, but is no
+// znode. A "move" changes the ensemble id, to separate servers at new addresses from any that remain at the old ones.
+
 // SecretProperty holds the key from which session passwords are derived. The first leader generates it. It is
 // replicated, so that every server can check every password.
 const (
@@ -102,9 +105,9 @@ func (i *State) FindID(entries []zab.Entry) {
 		if err != nil {
 			return // applying the entry reports the error
 		}
-		if i.SetAt != 0 {
+		if i.SetAt != 0 { // the id is found, so look for a proof that its entry is committed
 			fromClient := env.Seq != 0
-			leaderHadApplied := env.DigestZxid >= i.SetAt
+			leaderHadApplied := env.DigestZxid >= i.SetAt // the entry carries the leader's digest of the tree at DigestZxid
 			i.Committed = fromClient || leaderHadApplied
 			continue
 		}

@@ -15,12 +15,12 @@ import (
 // heartbeats come back, see package heartbeat. A connection begins with a hello; after it frames follow: a length (4
 // bytes, of what comes after it), a kind (1 byte) and a body.
 //
-//	hello     see hello.go
-//	frameZab  a zab message
-//	frameSnap a zab SNAP message, to which the chunks up to an empty one belong
+//	hello      the handshake, which identifies the sender (hello.go)
+//	frameZab   a zab message
+//	frameSnap  a zab SNAP message; the snapshot follows in chunks, and an empty chunk ends it
 //	frameChunk bytes of a snapshot
 //	frameWork  work between a server and its leader, see Work
-//	frameInfo  an Info that differs from the one in the hello
+//	frameInfo  the sender's description of its history (Info), when that has changed since the hello
 const (
 	frameZab   = 1
 	frameSnap  = 2
@@ -105,7 +105,7 @@ func decodeWork(b []byte) (w Work, err error) {
 		Kind: WorkKind(b[0]), Nonce: uint64(r.Int64()), Index: uint64(r.Int64()), Seq: uint64(r.Int64()), Zxid: zab.Zxid(r.Int64()),
 		Session: r.Int64(), Code: jute.Code(r.Int32()),
 	}
-	for range r.Count(8) {
+	for range r.Count(8) { // a session id has 8 bytes
 		w.Sessions = append(w.Sessions, r.Int64())
 	}
 	w.Data = r.Rest()

@@ -14,20 +14,23 @@ import (
 )
 
 // frontend is the part of a server that faces clients: their connections, watches and limits. It serves reads from the
-// tree, and passes everything else to the loop through the mailbox.
+// tree, and passes everything else to the loop through the mailbox. The loop is the goroutine that runs Zab and applies
+// entries to the tree.
 type frontend struct {
-	*env
+	*env                       // what all parts of the server share
 	reports   *report.Reporter // responds to four-letter words
 	hook      intercept.Hook   // nil outside of tests
 	saslUsers map[string]digestmd5.Key
 
+	// A gate is a condition that goroutines can wait for. It is "open" while the condition is true.
 	serving      gate // open while the server has a leader and can take writes
 	readOnly     gate // open in read-only mode
 	steppedAside gate // open while the server refuses clients because of its disk
 
-	nextConn        atomic.Uint64
-	openConns       openConns
-	localSessions   *localSessions
+	nextConn      atomic.Uint64
+	openConns     openConns
+	localSessions *localSessions
+	// touchSessions tells the leader which clients are alive.
 	anyClientHeard  atomic.Bool // some client has sent something since the last touchSessions
 	anyClientPinged atomic.Bool // some client has pinged since the last touchSessions
 
@@ -36,7 +39,7 @@ type frontend struct {
 	largeRequests       *limits.Semaphore // those of them that exceed largeRequestBytes
 	largeBuffers        *limits.Semaphore // connections whose buffer has grown to receive a large request
 	largeResponses      *limits.Semaphore // large responses to four-letter words that are being built
-	slowReads           *limits.Semaphore // lets only one slow read at a time hold up publishing
+	slowReads           *limits.Semaphore // admits one costly read, such as a multi-read, at a time: it holds publishMu for long
 	outputBudget        limits.OutputBudget
 	newSessions         limits.Rate
 	newReservedSessions limits.Rate // the new sessions of brokers
@@ -105,7 +108,7 @@ func (f *frontend) stepAside() {
 	}
 	f.log.Warn("the server steps aside until its disk completes a write: it does not lead or vote, and sends its clients to the others", "directory", f.cfg.DataDir,
 		"cure", diskCure)
-	f.publishMu.Lock() // nobody registers meanwhile
+	f.publishMu.Lock() // so that no connection joins clients meanwhile
 	f.steppedAside.set(true)
 	conns := f.clientList()
 	f.publishMu.Unlock()

@@ -41,7 +41,8 @@ func isTransient(err error) bool {
 	return !txnlog.IsDamage(err) && !errors.Is(err, ErrKilled) && (ofWrite || vfs.Exhausted(err) || syserr.IO.Has(err))
 }
 
-// checkOpenDirs examines the server's directories if every user may write to them, and warns of the first such one.
+// checkOpenDirs returns an error if a directory of the server is world-writable ("open"), and one of the server's files
+// in it is a link or belongs to another user. Otherwise it only warns of the first open directory.
 func checkOpenDirs(cfg *servercfg.Config) error {
 	dirs := []string{cfg.DataDir, cfg.DataLogDir}
 	isOwn := func(name string) bool { return txnlog.IsOwnName(name) || name == admission.LedgerFile }
@@ -64,8 +65,8 @@ func (s *loop) startLate() {
 	for failures := 1; retry.Sleep(s.ctx, writeBackoff.Delay(failures)) == nil; failures++ {
 		switch err := s.recover(); {
 		case err == nil:
-			s.disk.noteWrite(nil)
-			s.front.steppedAside.set(false)
+			s.disk.noteWrite(nil)           // the disk works again
+			s.front.steppedAside.set(false) // accept clients again
 			s.start()
 			return
 		case !isTransient(err):
@@ -85,7 +86,7 @@ func (s *loop) recover() error {
 	if !repairable {
 		return datadir.ExplainDamage(&s.cfg, err)
 	}
-	if err := s.abandonFiles(err); err != nil {
+	if err := s.abandonFiles(err); err != nil { // moves the damaged files aside
 		return datadir.ExplainDamage(&s.cfg, err)
 	}
 	return datadir.ExplainDamage(&s.cfg, s.load())
@@ -121,7 +122,7 @@ func (s *loop) makeProtocol(store *txnlog.Store, rec zab.Recovered) (err error) 
 		return fmt.Errorf("%w: %s", ErrNoState, s.cfg.DataDir)
 	}
 
-	s.peers.OpenAdmission(s.disk.reserves.FS())
+	s.peers.OpenAdmission(s.disk.reserves.FS()) // sets up the check of PeerJoinSecret
 	if err := s.recoverIdentity(&rec); err != nil {
 		return err
 	}
@@ -148,8 +149,8 @@ func (s *loop) makeProtocol(store *txnlog.Store, rec zab.Recovered) (err error) 
 	if err != nil {
 		return fmt.Errorf("zk: %s: %w", s.cfg.DataDir, err)
 	}
-	s.recoverRelocation()
-	s.announceInfo()
+	s.recoverRelocation() // decides which peers the server may dial
+	s.announceInfo()      // describes this server's history to its peers
 	return nil
 }
 
@@ -159,19 +160,19 @@ func (s *loop) protocolConfig() zab.Config {
 	cfg := zab.Config{
 		ID: zab.ServerID(s.cfg.ID), Rand: s.rand,
 		PingTicks:        ticks(s.cfg.TickTime / 2),
-		SyncLimitTicks:   max(ticks(s.cfg.TickTime*time.Duration(s.cfg.SyncLimit)), ticks(s.cfg.TickTime/2)+1),
+		SyncLimitTicks:   max(ticks(s.cfg.TickTime*time.Duration(s.cfg.SyncLimit)), ticks(s.cfg.TickTime/2)+1), // more than PingTicks
 		InitLimitTicks:   ticks(s.cfg.TickTime * time.Duration(s.cfg.InitLimit)),
 		FinalizeTicks:    ticks(min(s.cfg.TickTime, 200*time.Millisecond)),
 		ResendTicks:      ticks(min(s.cfg.TickTime, 200*time.Millisecond)),
 		StartWaitTicks:   ticks(startWait),
 		StallTicks:       ticks(stallLimit),
 		WindowEntriesMax: historyEntriesMax, WindowEntriesIdle: historyEntriesIdle,
-		// A learner that gets the whole window, and what is proposed meanwhile, must not
-		// overflow its link's queue: it would start over for ever.
+		// The window is the history in memory. A learner that gets the whole window, and what is proposed meanwhile,
+		// must not overflow its link's queue: it would start over for ever.
 		WindowBytesMax:   s.cfg.PeerQueueBytesMax / 2,
 		InFlightBytesMax: s.cfg.PeerQueueBytesMax / 8,
 		LogHistory:       true,
-		PersistFirst:     s.cfg.Memory != nil,
+		PersistFirst:     s.cfg.Memory != nil, // log a proposal before sending it, which suits a disk in memory
 		CounterMax:       s.cfg.CounterMax,
 	}
 	if s.cfg.ShortHistory {

@@ -79,7 +79,7 @@ func (t *Tree) create(txn *Txn, op *jute.Op, res *Result) jute.Code {
 		path = appendSequence(path, parent.childrenCreated)
 	}
 	t.pathBuf = path
-	e := t.table.find(string(path))
+	e := t.table.find(string(path)) // may be nil, or left by a deleted znode; live returns nil for both
 	switch {
 	case e.live() == nil && !ValidPath(string(path)), len(path) > pathMax(txn):
 		return jute.CodeBadArguments
@@ -105,7 +105,7 @@ func (t *Tree) create(txn *Txn, op *jute.Op, res *Result) jute.Code {
 	case kindEphemeral:
 		v.owner = txn.Session
 	case kindTTL:
-		v.owner = op.TTL
+		v.owner = op.TTL // as in ZooKeeper, the owner's field holds the TTL
 	}
 	t.addCreated(e, v, res)
 	return jute.CodeOK
@@ -113,7 +113,7 @@ func (t *Tree) create(txn *Txn, op *jute.Op, res *Result) jute.Code {
 
 // addCreated inserts a new znode, updates its parent and its quota, and adds its events to res.
 func (t *Tree) addCreated(e *entry, v *version, res *Result) {
-	size := int64(len(v.data)) // recountQuota may change it
+	size := int64(len(v.data)) // taken first: if this is a quota's stats znode, recountQuota changes its data
 	t.insert(e, v)
 	parent := t.writable(e.parent)
 	parent.childrenCreated++
@@ -218,8 +218,8 @@ func (t *Tree) deleteNode(e *entry, v *version, res *Result) {
 }
 
 // deleteContainer deletes a container without children, or a TTL znode whose time is over. Only the server itself asks
-// for it. A container that never had a child stays, unless op.TTL is not 0 and it is older than that, because it may
-// have been created again since the server's scan.
+// for it, after a scan of the tree. The znode may have been created again since the scan, so its expiry is checked
+// again. op.TTL is the age at which a container that never had a child expires, or 0 for never.
 func (t *Tree) deleteContainer(txn *Txn, op *jute.Op, res *Result) jute.Code {
 	if txn.Features&FeatureInternal == 0 {
 		return jute.CodeUnimplemented
@@ -281,9 +281,9 @@ func (t *Tree) setData(txn *Txn, op *jute.Op, res *Result) jute.Code {
 	if code != jute.CodeOK {
 		return code
 	}
-	if e == t.config && txn.Features&FeatureInternal != 0 {
-		next = -1 // as QuorumPeer does: the configuration has a version of its own
-		if txn.Features&FeatureMembership != 0 {
+	if e == t.config && txn.Features&FeatureInternal != 0 { // the server itself writes /zookeeper/config
+		next = -1                                // as QuorumPeer does: the configuration has a version of its own
+		if txn.Features&FeatureMembership != 0 { // older log entries lack the flag, and did not set the property
 			t.setProperty(&Txn{Name: ConfigProperty, Value: op.Data})
 		}
 	}

@@ -20,7 +20,7 @@ import (
 //  3. Rewrite moves the damaged files aside and writes replacements from memory.
 
 // uncachedFS reads from the disk and not from the page cache, where the system allows it. It calls pace before each
-// read.
+// read. pace may wait to limit the rate, or return an error to end the reading.
 type uncachedFS struct {
 	vfs.FS
 	pace func(bytes int) error
@@ -62,10 +62,10 @@ func (s *Store) Scrub(pace func(bytes int) error) (found []*Damage) {
 	for _, dir := range s.dirs() {
 		checks = append(checks, func() error { return s.scrubID(dir) })
 	}
-	zs, _ := s.listZxids(snapshotPrefix) // if listing fails, the snapshots known since Open are still checked
-	zs = append(zs, s.validSnapshots()...)
-	slices.Sort(zs)
-	for _, z := range slices.Compact(zs) {
+	snapshots, _ := s.listZxids(snapshotPrefix) // if listing fails, the snapshots known since Open are still checked
+	snapshots = append(snapshots, s.validSnapshots()...)
+	slices.Sort(snapshots)
+	for _, z := range slices.Compact(snapshots) {
 		checks = append(checks, func() error { return s.scrubSnapshot(uncached, z) })
 	}
 	for _, check := range checks {
@@ -107,22 +107,23 @@ func (s *Store) scrubEpochs(uncached vfs.FS) error {
 	return err
 }
 
-// scrubSnapshot compares a snapshot's checksum with the one from its first read or write since Open. Only a first read
-// decodes the tree. It does not add the snapshot to mu.valid, since Purge may have removed the file meanwhile.
+// scrubSnapshot compares a snapshot's checksum with the one from its first read or write since Open. If there is none
+// yet, it decodes the tree instead, and keeps the checksum in mu.scrubbed. It does not add the snapshot to mu.valid,
+// the snapshots that snapshotChecksum knows and that must exist, since Purge may have removed the file meanwhile.
 func (s *Store) scrubSnapshot(uncached vfs.FS, z zab.Zxid) error {
 	path := s.snapshotPath(z)
-	into := s.cfg.Check
+	consume := s.cfg.Check
 	want, known := s.snapshotChecksum(z)
 	if !known {
 		s.mu.Lock()
 		want, known = s.mu.scrubbed[z]
 		s.mu.Unlock()
 	}
-	if known || into == nil {
-		into = func(_ zab.Zxid, r io.Reader) error { _, err := io.Copy(io.Discard, r); return err }
+	if known || consume == nil {
+		consume = func(_ zab.Zxid, r io.Reader) error { _, err := io.Copy(io.Discard, r); return err }
 	}
 
-	sum, err := readSnapshot(uncached, path, z, into)
+	sum, err := readSnapshot(uncached, path, z, consume)
 	_, mustExist := s.snapshotChecksum(z) // Purge forgets a snapshot before it removes the file
 	switch {
 	case mustExist && errors.Is(err, fs.ErrNotExist):

@@ -80,7 +80,7 @@ func (b *backup) copyZnodes(c *znodeCopy, scope copyScope) (err error) {
 
 	cfg := *b.cfg
 	cfg.Znodes = nil
-	cfg.Zookeeper.ShowKinds = true
+	cfg.Zookeeper.ShowKinds = true // so that the copy can tell containers and TTL znodes from persistent ones
 	if brokersRoot != "" {
 		// To see the whole tree, the session drops the chroot, which the list of servers may name too.
 		if cfg.Zookeeper.Servers, _, err = zk.ParseConnectString(strings.Join(cfg.Zookeeper.Servers, ",")); err != nil {
@@ -105,7 +105,7 @@ func (b *backup) copyZnodes(c *znodeCopy, scope copyScope) (err error) {
 	return c.Walk(b.ctx)
 }
 
-// write writes a backup of the frozen copy.
+// write ends the copy's session, and writes the znodes. The caller has called Freeze, the copy's last update.
 func (c *znodeCopy) write(out *backupfile.Writer) error {
 	c.client.Abandon()
 	if err := c.Each(out.Znode); err != nil {
@@ -229,7 +229,7 @@ func (b *backup) snapshot(dst []byte) ([]byte, error) {
 	}
 
 	h := b.znodes.Header
-	if h.Zxid < synced {
+	if h.Zxid < synced { // the session may have synced with another server than the one that took the snapshot
 		b.closeZnodes()
 		return nil, errors.New("its ZooKeeper server lags behind")
 	}

@@ -23,11 +23,17 @@ import (
 //  3. A reconfiguration takes the node's server out of the ensemble. The node stops when it sees that.
 //  4. Once its broker's registration has ended, the cluster forgets the broker. The znode zklayout.RemovedPath replaces
 //     LeavingPath, and keeps the node from joining again with its old directory.
+//
+// Both znodes are children of nodesPath, and are read as the "departures". The data of nodesPath is the "settled size":
+// the number of nodes to which the cluster has finished growing. Node.superClient is a session that may reconfigure the
+// ensemble.
 
 // ErrRemoved is mq.ErrNodeRemoved.
 var ErrRemoved = errors.New("the node was removed from its cluster")
 
-// refuseIfRemoved refuses the start of a node that was removed. An empty node may take a removed one's id.
+// refuseIfRemoved refuses the start of a node that was removed. member says that the node's server is in the ensemble.
+// A node that is a member again, or is fresh (its broker has never run on this directory), may take a removed node's
+// id, and deletes the record of the removal.
 func (n *Node) refuseIfRemoved(ctx context.Context, member bool) error {
 	switch gone := n.departures.Load(); {
 	case slices.Contains(gone.removed, n.cfg.ID) && (n.fresh || member):

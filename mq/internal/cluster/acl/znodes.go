@@ -27,15 +27,15 @@ func (r Resource) JournalPath() string {
 
 // ParseJournalPath returns the resource of a journal, or false if the path is not a journal's.
 func ParseJournalPath(path string) (Resource, bool) {
-	of, _ := url.PathUnescape(strings.TrimPrefix(path, zklayout.ACLJournalsPath+"/"))
-	r, ok := ParsePath(of)
+	resourcePath, _ := url.PathUnescape(strings.TrimPrefix(path, zklayout.ACLJournalsPath+"/"))
+	r, ok := ParsePath(resourcePath)
 	return r, ok && r.JournalPath() == path
 }
 
 // Parents returns the parents of the resources' znodes, and of Kafka's change notifications.
 func Parents() []string {
 	all := []string{zklayout.LiteralACLChangesPath, zklayout.PrefixedACLChangesPath}
-	for _, t := range Types[Topic:] {
+	for _, t := range Types[Topic:] { // all types but Unknown and Any
 		all = append(all, zklayout.LiteralACLsPath+"/"+t, zklayout.PrefixedACLsPath+"/"+t)
 	}
 	return all
@@ -90,7 +90,8 @@ func Encode(entries []Entry) []byte {
 	return data
 }
 
-// Decode reads the value of a resource's znode. With an error it returns entries that deny everything.
+// Decode reads the value of a resource's znode. With an error it returns entries that deny everything. Ignoring an
+// unreadable list could drop a denial.
 func Decode(data []byte) ([]Entry, error) {
 	if len(data) == 0 {
 		return nil, nil

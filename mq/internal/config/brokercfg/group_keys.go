@@ -17,6 +17,9 @@ import (
 )
 
 // This file is the table of group configs: each key's type, default, valid values and documentation.
+//
+// A queue is a share group with further settings, which Kafka lacks, and its members are called receivers. A record
+// that the group gives up may be written to another topic as a "dead letter".
 
 // groupKey describes one group config.
 type groupKey struct {
@@ -113,12 +116,12 @@ var groupKeys = lazy.Value[[]groupKey]{New: func() []groupKey {
 }}
 
 // boundedKey describes a key TYPE.X whose default and bounds are the broker configs group.TYPE.X, group.TYPE.min.X and
-// group.TYPE.max.X.
+// group.TYPE.max.X. below is "", or names a key whose value must be greater.
 func boundedKey(name, below, doc string) groupKey {
-	kind, x, _ := strings.Cut(name, ".")
+	kind, setting, _ := strings.Cut(name, ".")
 	def := configkeys.Find("group." + name)
-	least := configkeys.Find("group." + kind + ".min." + x)
-	most := configkeys.Find("group." + kind + ".max." + x)
+	least := configkeys.Find("group." + kind + ".min." + setting)
+	most := configkeys.Find("group." + kind + ".max." + setting)
 	return groupKey{
 		name: name, broker: def.Name, kind: kmsg.ConfigTypeInt, below: below, doc: doc,
 		def:    func(c *Config) string { return c.property(def) },
@@ -189,7 +192,8 @@ func boolKey(name, def, doc string) groupKey {
 	return plainKey(name, kmsg.ConfigTypeBoolean, def, doc, "true or false", func(v string) bool { return strings.EqualFold(v, "true") || strings.EqualFold(v, "false") })
 }
 
-// plainKey describes a key whose default and valid values do not depend on the broker's configuration.
+// plainKey describes a key whose default and valid values do not depend on the broker's configuration. want describes
+// the values that valid accepts, for error messages.
 func plainKey(name string, kind kmsg.ConfigType, def, doc, want string, valid func(string) bool) groupKey {
 	return groupKey{name: name, kind: kind, doc: doc, def: func(*Config) string { return def }, validate: func(v string) string {
 		if valid(v) {

@@ -67,14 +67,15 @@ func GuardConfig(topic string, config map[string]string) Outcome {
 	return Outcome{}
 }
 
-// guardDelayConfig is GuardConfig for delay.Topic, which must keep each message until the broker's clock makes it due.
+// guardDelayConfig is GuardConfig for delay.Topic, the internal topic in which delayed messages wait. It must keep each
+// message until the broker's clock makes it due.
 func guardDelayConfig(config map[string]string) Outcome {
 	for _, required := range []struct{ key, value string }{
 		{CleanupPolicy, "delete"},
 		{"retention.ms", "-1"},
 		{"retention.bytes", "-1"},
 		{"message.timestamp.type", "LogAppendTime"},
-		{"max.message.bytes", strconv.Itoa(2 * delay.MessageBytesMax)},
+		{"max.message.bytes", strconv.Itoa(2 * delay.MessageBytesMax)}, // leaves space to append the largest message again
 	} {
 		if value, isSet := config[required.key]; isSet && strings.TrimSpace(value) != required.value {
 			return Outcome{Code: kerr.InvalidConfig, Text: fmt.Sprintf("configuration %s of the internal topic %s is %.40q, want %s", required.key, delay.Topic, value, required.value)}

@@ -43,14 +43,15 @@ type Session struct {
 // Context ends with the session.
 func (s *Session) Context() context.Context { return s.ctx }
 
-// Incarnation returns the incarnation that the broker is registered with, or -1 before it is registered.
+// Incarnation returns the incarnation that the broker is registered with, or -1 before it is registered. An incarnation
+// is a number that tells one registration of a broker from the next.
 func (s *Session) Incarnation() int64 { return s.incarnation.Load() }
 
 // Reread makes the metadata reader read a znode again and publish a new image.
 func (s *Session) Reread(path string) { s.reader.invalidate(path) }
 
-// Write executes a multi whose first operation leaves data in the znode at path. The next image may keep data instead
-// of reading it back, so the caller must not change it.
+// Write executes a multi whose first operation stores data in the znode at path. To save a transfer, the metadata
+// reader reuses large data if the znode still has this write's mzxid. So the caller must not change data afterwards.
 func (s *Session) Write(ctx context.Context, path string, data []byte, ops ...zk.Op) ([]zk.OpResult, error) {
 	w := &ownWrite{path: path, data: data, done: make(chan struct{})}
 	defer close(w.done)
@@ -78,6 +79,7 @@ func (s *Session) enforceZnodeACLs() {
 	if cfg.Znodes == nil {
 		return
 	}
+	// These brokers must have the login before the znodes are closed: the live ones, and those that hold replicas.
 	brokers := func() []int32 {
 		img := s.view.Image()
 		ids := map[int32]bool{}
@@ -136,7 +138,7 @@ func (s *Session) AmendState(ctx context.Context, t *metadata.Topic, index int32
 		if s.view.Image().TopicByID(t.ID) == nil {
 			return nil, nil
 		}
-		_ = retry.Sleep(ctx, RetryPause)
+		_ = retry.Sleep(ctx, RetryPause) // then read again, since another write may have come first
 	}
 }
 
@@ -192,7 +194,7 @@ func (s *Session) ConfirmDeletion(topic zklayout.ID, failed func()) {
 	op := CreateOp(s.cfg, zklayout.TombstoneConfirmPath(topic, s.cfg.BrokerID), nil, zk.Persistent)
 	s.ZK.Go(s.ctx, op, func(r zk.OpResult) {
 		s.endConfirming(topic)
-		if r.Err != nil && !errors.Is(r.Err, zk.ErrNodeExists) && !errors.Is(r.Err, zk.ErrNoNode) {
+		if r.Err != nil && !errors.Is(r.Err, zk.ErrNodeExists) && !errors.Is(r.Err, zk.ErrNoNode) { // already confirmed, or no longer awaited, is no failure
 			failed()
 		}
 	})

@@ -13,9 +13,9 @@ import (
 type Group struct {
 	cfg   Config
 	id    string
-	now   int64
+	now   int64 // monotonic milliseconds, like all deadlines
 	state State
-	// stateChangedAt is the date at which state last changed.
+	// stateChangedAt is the wall-clock time at which state last changed. Config.date converts now to such a time.
 	stateChangedAt int64
 	generation     int32
 	protocolType   string
@@ -40,7 +40,7 @@ type Group struct {
 	persistID, unconfirmedWrite uint64
 	// onPersist is what the outstanding write completes.
 	onPersist persistPurpose
-	// joinsAwaitingWrite wait for the outstanding write: replies to replaced static members.
+	// joinsAwaitingWrite holds the replies to static members that have come back, until their new ids are written.
 	joinsAwaitingWrite []JoinReply
 }
 
@@ -69,7 +69,7 @@ type member struct {
 	pendingAssignment []byte
 	// heartbeatDeadline is when its session expires, unless it is waiting for the group.
 	heartbeatDeadline                int64
-	joinToken, syncToken             fsm.Token
+	joinToken, syncToken             fsm.Token // tell the owner which request a reply is for
 	awaitsJoinReply, awaitsSyncReply bool
 	// joined means that the member has joined the generation being prepared.
 	joined bool
@@ -105,7 +105,7 @@ func Restore(cfg Config, s Snapshot, now int64) *Group {
 			protocols:  []Protocol{{Name: s.Protocol, Metadata: m.Metadata}},
 			assignment: m.Assignment, heartbeatDeadline: now + m.SessionTimeout,
 		})
-		if cfg.DiedWithProcess(m.InstanceID, m.ClientHost) {
+		if cfg.DiedWithProcess(m.InstanceID, m.ClientHost) { // its process is known to have ended
 			g.members[len(g.members)-1].heartbeatDeadline = now
 		}
 	}
@@ -349,7 +349,7 @@ func (g *Group) Leave(leavers []Leaver) []kerr.Code {
 			continue
 		}
 		memberID := l.MemberID
-		if static := g.findStatic(l.InstanceID); static != nil && memberID == "" {
+		if static := g.findStatic(l.InstanceID); static != nil && memberID == "" { // an administrator may name only the instance
 			memberID = static.id
 		}
 		m, code := g.identify(memberID, l.InstanceID)

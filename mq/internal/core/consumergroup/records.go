@@ -131,6 +131,7 @@ func (p *pattern) value() []byte {
 	return append(v, noTags)
 }
 
+// profileValue encodes a keyMember. A profile is the metadata that a member has sent about itself.
 func (m *member) profileValue() []byte {
 	v := appendOptional(newValue(), m.instance)
 	v = appendOptional(v, m.rack)
@@ -160,15 +161,15 @@ func (m *member) currentValue() []byte {
 	return append(v, noTags)
 }
 
-// hashTag is Kafka's tagged field of a keyGroup.
+// hashTag is Kafka's tagged field of a keyGroup. It holds a hash of the subscribed topics' metadata.
 const hashTag = 0
 
-// appendTags appends the tagged fields of a keyGroup.
+// appendTags appends the tagged fields of a keyGroup. The tags from package wire are additions to Kafka's format.
 func (g *Group) appendTags(b []byte) []byte {
 	countAt := len(b)
 	b = append(b, 1) // the count of tagged fields
 	b = appendTag(b, hashTag, appendInt64(nil, g.topicsHash))
-	if g.autoUpgraded {
+	if g.autoUpgraded { // a client has chosen the consumer protocol without its user asking for it
 		b[countAt]++
 		b = appendTag(b, wire.AutoUpgradedTag, nil)
 	}
@@ -200,7 +201,7 @@ func (p *profile) appendTags(b []byte) []byte {
 	}
 
 	b = appendTag(b, classicTag, []byte{null})
-	if p.sessionTimeout > 0 {
+	if p.sessionTimeout > 0 { // the member has asked for a timeout of its own
 		b[countAt]++
 		b = appendTag(b, wire.MemberSessionTag, appendInt32(nil, int32(p.sessionTimeout)))
 	}

@@ -19,6 +19,9 @@ import (
 // A batch is "in doubt" if an attempt to append it may have succeeded, as after a timeout. The time in doubt is
 // measured on the steady (monotonic) clock: a step of the wall clock would end it early, and messages could then
 // arrive twice.
+//
+// "The log" and "own log" mean the partition in which the delayed messages wait. A message goes back into the log by
+// being appended to it again. The Plan records which messages have been taken from the log, and the pending batches.
 
 // Times are in milliseconds.
 const (
@@ -34,8 +37,8 @@ const (
 )
 
 const (
-	// pendingMax bounds the batches for target partitions, and inDoubtMax the messages in doubt, so a Plan fits a
-	// batch.
+	// pendingMax bounds the batches for target partitions, and inDoubtMax the messages in doubt, so that a Plan can be
+	// saved as one record batch.
 	pendingMax = 4096
 	inDoubtMax = 100_000
 	// growthMax is the most bytes that a record grows by in a pending batch.
@@ -106,7 +109,7 @@ func (o *Outbox) newBatch(to Target, notBefore int64) *PendingBatch {
 }
 
 // Add packs messages into batches within their topics' size limits. Messages for a partition with a batch in doubt go
-// back into the log.
+// back into the log. So do those that are not due yet, and those beyond pendingMax.
 func (o *Outbox) Add(now int64, out []Leaving, bytesMax func(topic string) int) {
 	type destination struct {
 		Target
@@ -207,6 +210,7 @@ func (o *Outbox) Report(now, steady int64, queues []*SendQueue) {
 			if attempted {
 				o.noteFailure(steady, p, q.outcome)
 			}
+			// A batch for the own log has nowhere else to go, so it is kept, unless it is fenced and needs a new id.
 			forOwnLog := p.isOwnLog() && q.outcome != Fenced
 			keepInDoubt := p.inDoubtSince != 0 && steady-p.inDoubtSince < inDoubtWaitMax && inDoubt < inDoubtMax
 			if forOwnLog || keepInDoubt {

@@ -5,6 +5,13 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
 )
 
+// This file has the inputs and outputs of a Replica. "The state" is the partition's state znode, with its leader,
+// leader epoch and ISR. An "incarnation" tells one registration of a broker from the next. In their "reports", which
+// are in ZooKeeper too, brokers publish faults of their disks and links.
+//
+// A replica may have lost records while its broker was down. So if it is elected before it has been verified, it first
+// makes a "comparison of logs": it waits for the other replicas' fetches, which show where their logs end.
+
 // Busy is not a Kafka code: an append is in progress, and the caller retries after it.
 const Busy kerr.Code = -2
 
@@ -98,8 +105,8 @@ type FetchResponse struct {
 	HighWatermark  int64
 	LogStart       int64
 	LogEnd         int64
-	// Erased is an offset below which the leader's log may lack tombstones, read after the records; 0 if the follower's
-	// log has been reset since. See partition.Erased.
+	// Erased is an offset below which the leader's log may have dropped tombstones. The leader reads it after the
+	// records. It is 0 if the follower's log has been reset since.
 	Erased int64
 }
 
@@ -176,5 +183,5 @@ type Ready struct {
 	Read               bool        // sync with ZooKeeper, read the state znode, SetState, then ReadDone
 	Acks               []Ack       // respond to these producers
 	HighWatermarkMoved bool        // wake its waiters
-	SuspensionMoved    bool        // Replica.Suspended has changed
+	SuspensionMoved    bool        // a leader that may have been replaced has begun or ceased to refuse clients
 }

@@ -6,6 +6,13 @@ import "slices"
 // Store, as numbered changes. At most one change is in flight, and all that happens meanwhile goes into the next one.
 // The caller loops: while Unsaved, it takes the Change, has the Store write it, and calls Saved. A request that depends
 // on a change remembers its number, and waits until IsSaved.
+//
+// An entry's fate is Open (still to be delivered), Done, or a reason to give the record up. A new fate takes effect
+// only once it is saved: the entry's offset moves from Partition.decided to beingSaved, and Saved then updates the
+// entry's phase, such as free or gone. A record that is given up is "dying" until its dead letter is written.
+//
+// A "suspect" is a record that may have been in flight during a crash. First deliveries need no write, so each change
+// announces a "window": how many further records may be handed out. After a crash the next leader suspects those.
 
 // ForceChange makes sure that another change is sent, even an empty one, and returns its number. The Store's response
 // shows whether this Partition still owns the state.
@@ -20,17 +27,19 @@ func (p *Partition) saveEntry(e *entry) int64 {
 	return p.ForceChange()
 }
 
-// Unsaved reports whether Change has something to return.
+// Unsaved reports whether Change has something to return. needsConfirmation asks for a change only to confirm that this
+// broker still leads.
 func (p *Partition) Unsaved() bool {
 	return (p.needsSave || p.needsConfirmation) && p.sentChange == p.savedChange
 }
 
 // Change returns the next change and its number, if Unsaved. The caller retries until it is stored, then calls Saved.
 func (p *Partition) Change() (State, int64) {
+	// Recall is the first offset whose message id still counts for the detection of duplicates.
 	s := State{Next: p.firstUnread, Recall: p.recentIDs.oldest(p.idsReadTo), Window: p.window.announce(p.firstUnread), Backlogged: p.backlogs.records}
 	s.Dropped = p.stats.dropped
-	s.Provisional = p.provisional
-	s.Reclaimable = p.window.sent.reclaimable
+	s.Provisional = p.provisional             // describes the records that were read without a fetch
+	s.Reclaimable = p.window.sent.reclaimable // members may ask the next leader for their locks in the window
 	s.ReservedUntil = p.window.reservedUntil
 	if p.window.suspectsEnd > p.firstUnread {
 		s.SuspectsEnd = p.window.suspectsEnd
@@ -40,7 +49,7 @@ func (p *Partition) Change() (State, int64) {
 	p.alsoToSave = append(p.alsoToSave, p.decided...)
 	slices.Sort(p.alsoToSave)
 	for _, offset := range slices.Compact(p.alsoToSave) {
-		if offset < p.sentFirstUnread {
+		if offset < p.sentFirstUnread { // the next loop adds the newer entries
 			s.add(p.savedForm(p.entryAt(offset)))
 		}
 	}
@@ -74,20 +83,20 @@ func (p *Partition) savedForm(e *entry) Run {
 	r.Crashes = e.crashes
 	r.Claimant = e.claimant
 	r.Renewal = int64(e.renewal)
-	if p.settings.LongJobs {
+	if p.settings.LongJobs { // a feature that brokers of earlier releases lack
 		r.LastError = p.stats.lastError(e.offset)
 	}
-	r.HasBacklog = p.backlogAfter(e) != nil
-	if e.phase == locked && (p.settings.DurableLocks || e.mode.isolates()) {
+	r.HasBacklog = p.backlogAfter(e) != nil                                  // later records of the same key wait, and have no entries
+	if e.phase == locked && (p.settings.DurableLocks || e.mode.isolates()) { // isolates: the member runs suspects alone
 		r.Count = p.deliveriesIfInterrupted(e)
 		r.Crashes = p.crashesIfInterrupted(e)
 	} else if e.phase == locked && e.mode == Relaying {
-		r.Crashes = max(e.crashes, 1)
+		r.Crashes = max(e.crashes, 1) // any change of leader makes suspects of the records that a gateway holds
 	}
 	if e.phase != locked || p.settings.DurableLocks {
 		r.Due = e.due
 	}
-	if r.Fate == Open && r.Due != 0 {
+	if r.Fate == Open && r.Due != 0 { // AsOf lets a later leader correct a Due that a wrong clock has chosen
 		r.AsOf = e.asOf
 		if e.phase == locked {
 			r.AsOf = p.Date.asOf()
@@ -101,16 +110,16 @@ func (p *Partition) savedForm(e *entry) Run {
 func (p *Partition) Saved(now int64) (unjudged []GivenUp) {
 	p.savedChange = p.sentChange
 	p.window.saved = p.window.sent
-	before := len(p.freeOffsets)
+	freeBefore := len(p.freeOffsets)
 	for _, offset := range p.beingSaved {
 		e := p.entryAt(offset)
-		if e.brokerFate != Open {
+		if e.brokerFate != Open { // the broker has given the record up by itself
 			unjudged = countGivenUp(unjudged, e)
 			e.brokerFate = Open
 		}
 		p.enterPhase(now, e)
 	}
-	if len(p.freeOffsets) > before {
+	if len(p.freeOffsets) > freeBefore {
 		slices.Sort(p.freeOffsets)
 	}
 	if p.goneCount > len(p.entries)/2 {

@@ -6,12 +6,15 @@ package share
 //  1. Letters returns dying records, and the caller gives some of them a batch id with AssignBatchID.
 //  2. When that id is saved, Letters returns the same records with it, and the caller writes the batch.
 //  3. LettersWritten finishes the records. If the batch is refused, PostponeLetters lets others go first.
+//
+// A record's Fate says why it was given up. setFate stores a fate together with a batch id, or 0 for none. Once that is
+// saved, a dying record appears in Partition.dyingWithBatchID if it has an id, and otherwise in Partition.dying.
 
 // Letter is a record whose dead letter is to be written.
 type Letter struct {
 	Offset int64
 	Fate   Fate
-	Count  int
+	Count  int // of deliveries
 	Reason string
 }
 
@@ -28,9 +31,9 @@ func countGivenUp(counts []GivenUp, e *entry) []GivenUp {
 	switch {
 	case e.brokerFate == Expired:
 		reason = ReasonExpired
-	case e.brokerFate == Rejected:
+	case e.brokerFate == Rejected: // the broker rejects a record that no filter wants any more
 		reason = ReasonUnwanted
-	case e.suspect():
+	case e.suspect(): // the record may have been in flight during a crash
 		reason = ReasonCrashed
 	}
 	for i := range counts {
@@ -68,7 +71,7 @@ func (p *Partition) Letters(n int) (out []Letter, id BatchID) {
 	return out, id
 }
 
-// HasLetters reports whether Letters would return any.
+// HasLetters reports whether Letters would return any. There are none while a batch id is being saved.
 func (p *Partition) HasLetters() bool {
 	return len(p.dyingWithBatchID) > 0 || (len(p.dying) > 0 && p.IsSaved(p.batchIDChange))
 }

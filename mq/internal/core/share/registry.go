@@ -10,6 +10,10 @@ import (
 
 // The receivers of a queue may have different filters and guarantees, as during a deploy. This file defines the stored
 // list of their configs, and derives the queue's effective settings from it. registry_update.go maintains the list.
+//
+// Guarantees are order by key, durable locks and deduplication. Each holds as soon as one receiver asks for it. A
+// config whose receivers have all left is "away": its guarantees end, but its filter stays for a period of grace
+// (KeyGrace). The constants named Key are the names of group configs.
 
 // overflowTopic is the Topic of the overflow entry, which stands for the receiver configs that do not fit into a
 // Registry.
@@ -22,12 +26,14 @@ const overflowTopic = "(others)"
 // the plain config: the group settings KeyFilter, KeyOrdered and the like. While there is no such member, the
 // coordinator writes the combined receiver configs into those settings.
 type Registry struct {
-	// Cluster is the id of the cluster that wrote the registry. See DeclaredTopics.
+	// Cluster is the id of the cluster that wrote the registry. It must stay the first field, because DeclaredTopics
+	// and MoveRegistry match the beginning of the JSON.
 	Cluster         string   `json:"cluster"`
 	ReceiverConfigs []Listed `json:"wishes"`
 	// Declared are the guarantees of the last explicit declaration.
 	Declared Guarantees `json:"declared,omitzero"`
-	// Keys is the ID of the plain config when the coordinator last saw it.
+	// Keys is the ID of the plain config when the coordinator last saw it. If the ID differs now, somebody else has
+	// changed those settings, and they count as a receiver config.
 	Keys uint64 `json:"keys,string"`
 	// Plain makes the plain config count as a receiver config. Without a plain member that ends at the time SettleAt.
 	Plain    bool  `json:"plain,omitempty"`
@@ -65,6 +71,7 @@ func ParseRegistry(text string) (*Registry, error) {
 			return nil, err
 		}
 	}
+	// The declared guarantees are validated as a config with a placeholder for its topic.
 	return r, (&ReceiverConfig{Topic: "declared", Guarantees: r.Declared}).check()
 }
 
@@ -87,7 +94,7 @@ func MoveRegistry(config map[string]string, from, to string) bool {
 	return ok
 }
 
-// overflow returns the overflow entry, or nil. See overflowTopic.
+// overflow returns the overflow entry, which is always the first, or nil.
 func (r *Registry) overflow() *Listed {
 	if len(r.ReceiverConfigs) > 0 && r.ReceiverConfigs[0].Topic == overflowTopic {
 		return &r.ReceiverConfigs[0]
@@ -129,7 +136,7 @@ func (r *Registry) Topics() (topics []string) {
 func (r *Registry) TopicsWith(declared string, exists func(topic string) bool) string {
 	registered := strings.Join(r.Topics(), ",")
 	kept := slices.DeleteFunc(slices.Collect(Sources(declared)), func(topic string) bool { return !exists(topic) })
-	if all := JoinSources(append(kept, registered)...); all != AllSources {
+	if all := JoinSources(append(kept, registered)...); all != AllSources { // AllSources: the list has become too long
 		return all
 	}
 	return registered
@@ -141,22 +148,23 @@ func (s *Settings) PlainConfig() ReceiverConfig {
 }
 
 // Knows reports whether the group's configuration already has a receiver config's filter and guarantees, and limits at
-// least as large. Other receivers would store larger ones under their own rights.
+// least as large. Other receivers would store larger ones under their own rights. A "selection" is a filter together
+// with guarantees.
 func (s *Settings) Knows(config *ReceiverConfig) bool {
 	plain := s.PlainConfig()
-	selects := config.SameSelection(&plain)
+	hasSelection := config.SameSelection(&plain)
 	limits := Limits{DeliveriesMax: int(s.DeliveriesMax), LockDuration: s.LockDuration}
 	if s.DeliveriesMax == Unlimited {
 		limits.DeliveriesMax = -1
 	}
 	if s.Registry != nil {
-		selects = selects || s.Registry.overflowHas(config)
+		hasSelection = hasSelection || s.Registry.overflowHas(config)
 		for _, l := range s.Registry.ReceiverConfigs {
-			selects = selects || config.SameSelection(&l.ReceiverConfig)
+			hasSelection = hasSelection || config.SameSelection(&l.ReceiverConfig)
 			limits = limits.With(l.Limits)
 		}
 	}
-	return selects && limits.With(config.Limits) == limits
+	return hasSelection && limits.With(config.Limits) == limits
 }
 
 // Honors reports whether a receiver config is listed or in the overflow entry, and not away.
@@ -174,8 +182,8 @@ func (s *Settings) Honors(config *ReceiverConfig) bool {
 	return s.Registry.overflowHas(config) && slices.ContainsFunc(s.For(config.Topic).receiverConfigs, isOverflow)
 }
 
-// Agreement returns the Agreement for the receivers of a topic, without Levels and Now. letters is the group's topic of
-// dead letters.
+// Agreement returns what the coordinator tells the receivers of a topic: their combined limits, and where their configs
+// differ. It leaves Levels and Now unset. letters is the group's topic of dead letters.
 func (r *Registry) Agreement(topic string, plain ReceiverConfig, letters string) (a Agreement) {
 	var receiverConfigs []ReceiverConfig
 	for _, config := range r.running() {
@@ -188,7 +196,7 @@ func (r *Registry) Agreement(topic string, plain ReceiverConfig, letters string)
 		}
 	}
 
-	if len(receiverConfigs) > 0 {
+	if len(receiverConfigs) > 0 { // a declared guarantee that the receivers lack is a difference too
 		declared := receiverConfigs[0]
 		declared.Guarantees = declared.with(r.Declared)
 		receiverConfigs = append(receiverConfigs, declared)

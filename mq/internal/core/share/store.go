@@ -16,6 +16,9 @@ import (
 //  1. A leader sends Claim with its leader epoch and a random owner id. That fences the previous owner.
 //  2. The owner sends Save with consecutive numbers. The Store accepts the next number, or the last one again.
 //  3. Reset, Delete or another Claim ends the ownership, and further saves fail with FencedStateEpoch.
+//
+// A State lists a group's unfinished records as "runs": ranges of offsets with the same delivery state. A Part names a
+// partition by topic id and index. A "date" is a wall-clock time.
 
 // Op is the operation of a Call. The numbers are part of the inter-broker protocol.
 type Op uint8
@@ -70,7 +73,7 @@ type storedState struct {
 	leaderEpoch               int32
 	owner                     uint64
 	changeNumber              int64
-	state                     history
+	state                     history  // a base and the changes since; current merges them
 	formerOwners              []uint64 // the last owners that were replaced, whose claims may still arrive again
 	key                       []byte   // of slot 0, once that was written
 	slot, highestSlot         int      // the last slot written, and the highest that may have a record
@@ -78,8 +81,10 @@ type storedState struct {
 	absent                    bool     // there is no snapshot, or its tombstone is in flight
 	orphan                    bool     // the next sweep deletes it unless the topic exists
 
-	errorsInSlot  map[int]int64 // see store_erasure.go
-	eraseErrorsAt int64         // from then on, outdated errors are erased at any cost
+	// A state has the handlers' last errors, which may quote their records and so must not outlast them for ever.
+	// errorsInSlot counts the errors in each slot, so that slots with outdated ones can be overwritten.
+	errorsInSlot  map[int]int64
+	eraseErrorsAt int64 // from then on, outdated errors are erased at any cost
 }
 
 // replaceOwner makes owner the only writer, and fences the previous owner if that is a different one.
@@ -217,7 +222,7 @@ func (s *Store) Load(_ int64, key, value []byte) error {
 		stored.changeNumber = v.number
 		stored.state = history{base: v.state}
 		stored.absent = false
-	} else if !stored.absent {
+	} else if !stored.absent { // a change without an earlier snapshot is a leftover
 		stored.changeNumber = v.number
 		stored.state.add(v.state)
 	}
@@ -312,11 +317,13 @@ func (s *Store) claim(now int64, token fsm.Token, c *Call) {
 		stored.absent = false
 		stored.state = history{base: c.State}
 	}
-	// Within an epoch the log only grows, and the End of a delayed claim is stale.
+	// Forget progress beyond the end of a truncated log, but only for a new epoch or a state without an owner. Within
+	// an epoch the log only grows, so there a low End comes from a delayed claim.
 	if c.End < stored.state.current().Next && (c.LeaderEpoch > stored.leaderEpoch || stored.owner == 0) {
 		stored.state = history{base: stored.state.current().truncated(c.End)}
 	}
 	stored.noteClockSetBack(s.Date(now))
+	// Move the waits that a slow clock has dated to the present clock.
 	stored.state = history{base: stored.state.current().Corrected(Date{s.Date(now), s.History})}
 	stored.replaceOwner(c.Owner)
 	stored.leaderEpoch = c.LeaderEpoch
@@ -409,9 +416,9 @@ func (s *Store) sweep(now int64) {
 	for _, group := range slices.Sorted(maps.Keys(s.groups)) {
 		s.delete(now, 0, group, func(p Part) bool {
 			stored := s.groups[group][p]
-			was := stored.orphan
+			wasOrphan := stored.orphan
 			stored.orphan = !s.TopicExists(p.Topic)
-			return was && stored.orphan
+			return wasOrphan && stored.orphan
 		})
 		for _, part := range s.parts(group) {
 			if stored := s.groups[group][part]; stored.erasureDue(now) {

@@ -19,6 +19,10 @@ import (
 //  2. send waits for flow control, and appends the publication to Channel.pending.
 //  3. put passes each copy to a topic, to a local exclusive queue, or to another gateway (put.go).
 //  4. confirmLocked confirms the finished publications at the head of Channel.pending.
+//
+// A shared queue is a topic, while an exclusive queue lives in one gateway's memory. A "hop" is a step of routing, to
+// an exchange or a queue. Connection.account charges memory to the gateway's budget, and is "tight" when three quarters
+// of that budget or of its own share are in use. Even then a connection may use SmallBytes. The mutex is backend.mu.
 
 // encodedMessage is a message with its record headers, size and expiration, which are computed once for all its queues.
 type encodedMessage struct {
@@ -49,7 +53,7 @@ type publication struct {
 	mandatory     bool
 	transactional bool
 	targets       []target
-	delaying      []*topology.Exchange
+	delaying      []*topology.Exchange // the x-delayed-message exchanges that it has reached, which route it later
 
 	number        uint64 // 0 without confirms
 	pendingCopies int    // copies without an outcome
@@ -87,7 +91,8 @@ func (ch *Channel) Publish(ctx context.Context, m *Message, mandatory bool) erro
 
 	c.b.mu.Lock()
 	defer c.b.mu.Unlock()
-	size := p.size + 16*(len(p.targets)+len(p.delaying)) // with the list of its destinations
+	const destinationBytes = 16 // the memory of one element of targets or delaying, at most
+	size := p.size + destinationBytes*(len(p.targets)+len(p.delaying))
 	if err := c.reserveMessageLocked(size, false); err != nil {
 		return AsError(err)
 	}
@@ -102,7 +107,8 @@ func (ch *Channel) prepare(m *Message) (err error) {
 	if len(m.Body) > c.b.cfg.MessageBytesMax {
 		return Refuse(PreconditionFailed, "message size %d is larger than configured max size %d", len(m.Body), c.b.cfg.MessageBytesMax)
 	}
-	if (p.UserID != "" || p.Zero&amqpfield.HasUserID != 0) && p.UserID != c.info.User {
+	hasUserID := p.UserID != "" || p.Zero&amqpfield.HasUserID != 0 // Zero lists properties that are present but empty
+	if hasUserID && p.UserID != c.info.User {
 		return Refuse(PreconditionFailed, "user_id property set to '%s' but authenticated user was '%s'", p.UserID, c.info.User)
 	}
 	if _, err := topology.Expiration(p); err != nil {
@@ -116,6 +122,7 @@ func (ch *Channel) prepare(m *Message) (err error) {
 	}
 
 	m.setHeaders(p.Headers.Without("BCC"))
+	// The pseudo-queue of RabbitMQ's direct reply-to is replaced with the name of the channel's own reply queue.
 	if p.ReplyTo != replyTo {
 		return nil
 	}
@@ -138,19 +145,19 @@ func (c *Connection) route(ctx context.Context, m *Message) (*publication, error
 		return nil, err
 	}
 
-	w := hopAuthorizer{c: c, m: m}
+	hops := hopAuthorizer{c: c, m: m}
 	for {
-		x, queues, delaying := c.b.route(c.info.VirtualHost, m.Exchange, m, w.openLocked)
+		x, queues, delaying := c.b.route(c.info.VirtualHost, m.Exchange, m, hops.openLocked)
 		if x == nil {
 			return nil, notFound("exchange", m.Exchange, c.info.VirtualHost)
 		}
 		if x.Internal {
 			return nil, Refuse(AccessRefused, "cannot publish to internal %s", describe("exchange", x.Name, x.VirtualHost))
 		}
-		if open, err := w.check(ctx); err != nil {
+		if allAllowed, err := hops.check(ctx); err != nil {
 			return nil, err
-		} else if open {
-			targets, err := w.targets(ctx, queues)
+		} else if allAllowed {
+			targets, err := hops.targets(ctx, queues)
 			return &publication{encodedMessage: encodeMessage(m), targets: targets, delaying: delaying}, err
 		}
 	}
@@ -176,10 +183,10 @@ func (b *backend) route(vhost, name string, m *Message, open func(topology.Hop) 
 	// The default exchange also routes to the addresses of direct replies, which are not in the table.
 	for _, key := range keys {
 		q := b.replyQueue(vhost, key)
-		if q != nil && q.def.Gateway == b.id {
+		if q != nil && q.def.Gateway == b.id { // the address is this gateway's, so take the real queue if it still exists
 			q = b.catalog.queues[q.def.ID]
 		}
-		if q != nil && x.Name == "" && b.catalog.entries[topology.GatewaysDir][q.def.Gateway] != nil {
+		if q != nil && x.Name == "" && b.catalog.entries[topology.GatewaysDir][q.def.Gateway] != nil { // its gateway must still be registered
 			targets = append(targets, q)
 		}
 	}
@@ -195,7 +202,7 @@ func (ch *Channel) send(ctx context.Context, p *publication) error {
 		return err
 	}
 
-	done := func(err error) {
+	done := func(err error) { // called under the mutex, once for each copy
 		p.pendingCopies--
 		if err != nil {
 			p.err = err
@@ -291,7 +298,7 @@ func (c *Connection) awaitCopies(ctx context.Context, p *publication) {
 func (c *Connection) putCopy(ctx context.Context, p *publication, t target, done func(error)) {
 	writer := c.user
 	if t.delegated {
-		writer = c.b.own
+		writer = c.b.own // the gateway's own user
 	}
 	if t.q.exclusive() {
 		t.q.put(ctx, put{writer, p.encodedMessage, done})

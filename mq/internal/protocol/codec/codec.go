@@ -50,6 +50,8 @@ func Decompress(dst, src []byte, c batch.Codec, limit int) ([]byte, error) {
 	return decompressLimited(dst, src, c, limit, anyForm)
 }
 
+// decompressLimited implements Decompress and DecompressPortable. They differ in strict: the portable one also refuses
+// the forms of gzip and snappy that Kafka's Java client cannot read.
 func decompressLimited(dst, src []byte, c batch.Codec, limit int, strict strictness) ([]byte, error) {
 	if limit <= 0 {
 		limit = DefaultLimit
@@ -98,7 +100,7 @@ var ErrBudget = errors.New("codec: the request's other batches have inflated to 
 // has no bound. It is safe for concurrent use, and decompresses one batch at a time.
 type Budget struct {
 	mu    sync.Mutex
-	spent int64
+	spent int64 // decompressed bytes, minus RequestRatio times the compressed bytes
 }
 
 // Decompress is DecompressPortable with DefaultLimit, unless the budget is used up. The batch that uses it up is still

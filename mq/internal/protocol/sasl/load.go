@@ -37,7 +37,7 @@ func parseURL(text string) (*url.URL, error) {
 		if rest := strings.TrimPrefix(u.Path, "/"); filepath.VolumeName(rest) != "" { // file:///C:/keys on Windows
 			u.Path = rest
 		}
-		u.Path = abspath.Of(cmp.Or(u.Path, u.Opaque))
+		u.Path = abspath.Of(cmp.Or(u.Path, u.Opaque)) // package url puts a relative path, as in file:keys, into Opaque
 	}
 	return u, nil
 }
@@ -71,6 +71,7 @@ func load(ctx context.Context, u *url.URL, secure *tls.Config, form url.Values) 
 	if secure != nil {
 		secure = secure.Clone()
 		secure.GetConfigForClient = nil // it needs a connection, and there is none yet
+		// Take the current content of the certificate files, which may have been renewed.
 		if secure, err = tlsrenew.Dialing(secure, nil, ""); err != nil {
 			return nil, err
 		}
@@ -85,7 +86,7 @@ func load(ctx context.Context, u *url.URL, secure *tls.Config, form url.Values) 
 	if resp.StatusCode != http.StatusOK {
 		text := fmt.Sprintf("%s has answered with status %d", u.Redacted(), resp.StatusCode)
 		if form != nil && (resp.StatusCode == http.StatusBadRequest || resp.StatusCode == http.StatusUnauthorized) {
-			return nil, failed(text)
+			return nil, failed(text) // the token endpoint refuses the credentials: SASL_AUTHENTICATION_FAILED
 		}
 		return nil, errors.New(text)
 	}

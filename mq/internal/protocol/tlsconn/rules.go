@@ -24,7 +24,8 @@ type rule struct {
 	letterCase     string // L or U: the case of the result
 }
 
-// ruleSyntax matches the first rule of a list and the comma after it.
+// ruleSyntax matches the first rule of a list and the comma after it. Its groups are the word RULE, the pattern, the
+// replacement and the letter case.
 var ruleSyntax = lazy.Regexp{Expr: `^\s*(?:DEFAULT|(RULE):((?:\\.|[^\\/])*)/((?:\\.|[^\\/])*)/([LU]?))\s*(?:,|$)`}
 
 // ParseRules parses a comma-separated list of DEFAULT and RULE:pattern/replacement/[LU].

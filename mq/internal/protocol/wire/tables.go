@@ -2,7 +2,8 @@ package wire
 
 import "github.com/twmb/franz-go/pkg/kmsg"
 
-// The tables. A layout is the first flexible version (KIP-482) and the fields in their order, with kmsg's names:
+// This file has the layouts by which Decode checks a message before kmsg decodes it. parse takes the first flexible
+// version (KIP-482), or never, and the fields in their order, with kmsg's names:
 //
 //	Name type            every version has it
 //	Name type 3+         from version 3 on
@@ -14,7 +15,8 @@ import "github.com/twmb/franz-go/pkg/kmsg"
 //	Name [A type, ...]   array of structures
 //	Name {A type, ...}   structure
 //
-// The layouts include the newest versions that kmsg knows, so that the cost covers every field of its types.
+// The layouts include the newest versions that kmsg knows, so that the estimate of a decoded message's memory covers
+// every field of kmsg's types.
 
 // requests are the layouts of the requests that brokers serve, by key.
 var requests = [...]*layout{

@@ -18,6 +18,9 @@ import (
 //  1. sleep registers a group whose fetch has reached the end of the log.
 //  2. dispatch reads new records, and wakes the groups that may want one, or whose settings have changed.
 //  3. endSleep moves a woken group past the records that it has slept through.
+//
+// The type partition is one group's state in one log, so many partitions share a dispatcher. A page is a range of
+// decoded records. An image is a snapshot of the cluster's metadata, which includes the groups' settings.
 
 // dispatchGroupsMin is the number of groups on a log from which a dispatcher saves more than its extra hop costs.
 const dispatchGroupsMin = 8
@@ -75,7 +78,8 @@ func (s *Service) dispatcherLocked(p *partition) *dispatcher {
 // sharedPageRecordsMin is the number of records from which a page is worth keeping for other groups.
 const sharedPageRecordsMin = 64
 
-// read is readPage for one of the log's groups. now is the steady time.
+// read returns a page with the offset from: the shared page if that is recent, or else one from the log. now is the
+// monotonic time.
 func (d *dispatcher) read(now, from int64, committed bool) (*page, kerr.Code) {
 	last := d.sharedPage.Load()
 	if last.includes(from) && last.committed == committed && last.readAt > now-pageAgeMax {
@@ -87,7 +91,9 @@ func (d *dispatcher) read(now, from int64, committed bool) (*page, kerr.Code) {
 	}
 	if pg != nil && len(pg.Records) >= sharedPageRecordsMin && d.users.Load() >= dispatchGroupsMin {
 		d.sharedPage.Store(pg)
-		if last != nil && last.To == from && last.bytes < 4*pageBytes { // the next group reads both as one page
+		// If this page continues a small one, share neither, so that the next group reads both as one page. page.bytes
+		// includes the decoded records, which is why the bound exceeds pageBytes.
+		if last != nil && last.To == from && last.bytes < 4*pageBytes {
 			d.sharedPage.Store(nil)
 		}
 	}
@@ -99,7 +105,7 @@ func (d *dispatcher) read(now, from int64, committed bool) (*page, kerr.Code) {
 func (d *dispatcher) sleep(p *partition, f *share.Fetch, from int64) {
 	// A group with a key pattern shares its log with all other MQTT topics, so it wants few of the records.
 	worthwhile := d.users.Load() >= dispatchGroupsMin || p.settings.get(d.s.cfg.Cluster, p.group).KeyPattern != ""
-	if !worthwhile || d.topic == "" {
+	if !worthwhile || d.topic == "" { // "": the image lacked the topic, whose name is needed to match records
 		return
 	}
 
@@ -108,8 +114,9 @@ func (d *dispatcher) sleep(p *partition, f *share.Fetch, from int64) {
 	img := d.s.cfg.Cluster.Image() // first, so that the settings are no older
 	set := p.settings.get(d.s.cfg.Cluster, p.group)
 	in, selective := set.Interest(f.Filter)
+	// A group that is not selective may want any record. And the dispatcher reads only committed records.
 	ineligible := !selective || !set.Committed || p.ended.Load()
-	behind := len(d.mu.sleepers) > 0 && d.mu.next > from
+	behind := len(d.mu.sleepers) > 0 && d.mu.next > from // the dispatcher has passed records that this group has not seen
 	if ineligible || d.mu.sleepers[p.group] != nil || behind {
 		return
 	}
@@ -236,6 +243,7 @@ func (d *dispatcher) dispatch(pg *page) {
 	img := d.s.cfg.Cluster.Image() // it has every change of settings that came before the page's records
 	d.mu.Lock()
 	defer d.mu.Unlock()
+	// A change of the brokers' features or configs may change any group's settings, so that wakes all too.
 	if pg == nil || pg.belowLogStart || img.BrokersRevision() != d.mu.img.BrokersRevision() {
 		for _, sl := range d.mu.sleepers {
 			d.wakeFetchesLocked(sl, d.mu.next)
@@ -315,7 +323,7 @@ func (p *partition) sleepsThrough(f *share.Fetch) bool {
 	set := p.lock()
 	defer p.mu.Unlock()
 	core := p.mu.core
-	serving := core != nil && core.IsSaved(p.mu.awaitedChange) && !p.ended.Load()
+	serving := core != nil && core.IsSaved(p.mu.awaitedChange) && !p.ended.Load() // it may hand out records
 	if set.KeyPattern == "" || !serving || skipped.to-skipped.from > unsavedMax {
 		return false
 	}

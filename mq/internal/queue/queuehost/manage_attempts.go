@@ -13,6 +13,9 @@ import (
 
 // This file lists the running or retrying messages of a queue in one partition, and retries them on request. An attempt
 // is the current or next delivery of a message. Lists come in pages: the cursor is the next offset.
+//
+// A task does one request's work in one partition. task.q has the request's cursors (From) and chosen offsets, and
+// task.part is the result. The result starts as Unfinished, which asks the client to repeat the request.
 
 // endOfList is the cursor after the last page.
 const endOfList = -1
@@ -30,7 +33,7 @@ const (
 // listAttempts lists a page of the running or the retrying messages. size counts the bytes of the whole response.
 func (t *task) listAttempts(ctx context.Context, op queueadmin.Op, size *atomic.Int64) {
 	t.part.Cursor = t.q.From[t.topic][t.Index]
-	if t.part.Cursor < 0 || size.Load() >= attemptsBytesMax {
+	if t.part.Cursor < 0 || size.Load() >= attemptsBytesMax { // the list has ended, or the response is full
 		t.part.Unfinished = false
 		return
 	}
@@ -85,7 +88,7 @@ func listedAttempt(place queueadmin.Place, a share.Attempt, r *share.Record) que
 
 // retryNow ends the waits of the chosen messages. It starts the queue's partition only if some message waits there.
 func (t *task) retryNow(ctx context.Context, rights backend.Rights) {
-	if t.q.From[t.topic][t.Index] < 0 {
+	if t.q.From[t.topic][t.Index] < 0 { // the client asks to skip this partition
 		t.part.Unfinished = false
 		return
 	}
@@ -102,9 +105,9 @@ func (t *task) retryNow(ctx context.Context, rights backend.Rights) {
 	named := slices.Sorted(slices.Values(t.q.Chosen[t.topic][t.Index]))
 	chosen := func(offset int64) bool {
 		_, found := slices.BinarySearch(named, offset)
-		return found || len(t.q.Chosen) == 0
+		return found || len(t.q.Chosen) == 0 // a request that names no offsets means all
 	}
-	t.asGuest(ctx, rights, func(p *partition) {
+	t.asGuest(ctx, rights, func(p *partition) { // joins as a member that takes no records
 		p.lock()
 		retried, change := p.mu.core.RetryNow(p.nowLocked(), chosen)
 		p.unlock()

@@ -17,11 +17,14 @@ import (
 // This file is a partition's goroutine. It claims the group's state from the store (the share coordinator), which
 // fences the previous owner. Then it runs the timers of the core, a share.Partition, and saves the core's changes one
 // at a time. Requests change the core meanwhile (partition.go), and wait until their change is saved.
+//
+// The type partition is one group's state in one log, for one leader epoch. Unless a leader "retires" the state, by
+// saving that it hands out no more records, the next leader takes the records in flight for suspects of a crash.
 
 // run is the partition's goroutine.
 func (p *partition) run() {
 	if p.serve() {
-		p.handOver()
+		p.handOver() // retires the state if the leadership has moved
 	}
 }
 
@@ -55,14 +58,16 @@ func (p *partition) claim() bool {
 	// Clients set share.auto.offset.reset and subscribe at once. A leader that had not seen the setting would start at
 	// the end of the log, and skip records for good.
 	p.s.awaitGroupConfig(p.s.ctx, p.group)
-	p.awaitHandOver()
-	p.s.awaitClock()
+	p.awaitHandOver() // the claim would fence a previous leader that is about to retire
+	p.s.awaitClock()  // a broker that has just started asks its peers for the time, to tell which messages have expired
 
 	set := p.settings.get(p.s.cfg.Cluster, p.group)
 	start := int64(-1) // found only once, so that a retry does not skip the records appended meanwhile
 	var failures retry.Lasting
 	for p.alive() {
 		code := kerr.None
+		// Consuming a topic may copy its records to the dead-letter topic. That needs a permission, unless the group
+		// has no list of allowed topics and already has a state in this one.
 		if !p.letterSourceAuthorized(set) {
 			code = p.s.admitIfGroupHasState(p.s.ctx, set, p.group, p.Topic)
 		}
@@ -109,12 +114,12 @@ func (p *partition) claimOnce(set *share.Settings, start int64) kerr.Code {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	now, paused := p.s.cfg.Clock.ReadPaused()
-	p.mu.clockLevel = now.Level
+	p.mu.clockLevel = now.Level // the sum of the wall clock's jumps so far
 	p.mu.paused = paused
 	p.mu.core = share.NewPartition(now.Now, p.group, set, resp.State.Corrected(dateOf(now)))
 	p.mu.core.Topic = topic
 	p.mu.core.Recover(now.Now, resp.State, inherited)
-	if p.s.retired.Load() {
+	if p.s.retired.Load() { // the broker is stopping
 		p.mu.core.Retire()
 	}
 	p.mu.change = share.Call{Op: share.Save, Group: p.group, Part: p.Part, Owner: owner}
@@ -131,7 +136,7 @@ func (s *Service) startOf(log backend.Partition, epoch int32, set *share.Setting
 	if found := log.ListOffset(epoch, at, false, set.Committed); found.Code != kerr.None || found.Offset >= 0 {
 		return found.Offset
 	}
-	return latest
+	return latest // no record is that recent
 }
 
 // step advances the core's clock. It returns a change to save, or else when to call it again.
@@ -176,7 +181,8 @@ func (p *partition) changeLocked() *share.Call {
 // confirmTimeout bounds how long a renewal, and the verdicts behind it, wait for Config.StillLeads.
 const confirmTimeout = 200 * time.Millisecond
 
-// confirm completes a change that only renews durable locks, without a write. It reports whether it has.
+// confirm completes a change that only renews durable locks, without a write. It reports whether it has. Such a change
+// only needs the proof that no later leader exists, which Config.StillLeads gives.
 func (p *partition) confirm(c *share.Call) bool {
 	p.mu.Lock()
 	onlyConfirms := p.mu.onlyConfirms
@@ -218,7 +224,7 @@ func (p *partition) storeResponded(resp share.Response) {
 	p.mu.mustResend = resp.Code != kerr.None
 	if resp.Code == kerr.None {
 		p.mu.saveTook = time.Since(p.mu.changeSentAt)
-		heldBack := !p.mu.core.IsSaved(p.mu.awaitedChange)
+		heldBack := !p.mu.core.IsSaved(p.mu.awaitedChange) // no fetch gets records until awaitedChange is saved
 		givenUp = p.mu.core.Saved(p.nowLocked())
 		p.wakeLocked(heldBack && p.mu.core.IsSaved(p.mu.awaitedChange))
 	}
@@ -232,7 +238,7 @@ func (p *partition) storeResponded(resp share.Response) {
 
 // storeFailed logs a store that keeps failing. Members only see fetches without records meanwhile.
 func (p *partition) storeFailed(failures *retry.Lasting, code kerr.Code) {
-	if code == kerr.PolicyViolation {
+	if code == kerr.PolicyViolation { // the store has reached its limit of groups
 		p.s.Refused(p.group, queueadmin.LimitGroups)
 	}
 	if lasted, report := failures.Failed(time.Now()); report {
@@ -271,7 +277,7 @@ func (p *partition) end() {
 	p.notifySweeper()
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.keepPagesLocked(0)
+	p.keepPagesLocked(0) // drops all cached records
 	p.wakeLocked(true)
 }
 

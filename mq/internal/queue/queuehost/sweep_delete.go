@@ -9,8 +9,12 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/topicname"
 )
 
-// This file has the step of a sweep that raises the start of a log to the first record that anybody needs.
-// A deletion that would write much waits for more finished records (write_budget.go).
+// The sweeper tends the logs of queues in the background, and has a "watch" with each queue's progress in a log. This
+// file has its step that deletes finished records, by raising the log start to the "floor": the first offset that any
+// group needs.
+//
+// A deletion causes writes, because the rest of the segment is copied. So each log has a budget (write_budget.go), by
+// which a costly deletion waits until enough finished records share its cost, or until the budget's deadline.
 
 // finishedBelow returns the offset below which the log's declared queues need nothing.
 func (l *sweptLog) finishedBelow() int64 {
@@ -54,7 +58,7 @@ func (k *sweeper) deleteFinished(img *metadata.Image, due []*sweptLog) {
 			logs = append(logs, l)
 		}
 	}
-	if len(logs) == 0 || !img.ReceiverConfigs() { // a broker of an earlier release would not respond
+	if len(logs) == 0 || !img.ReceiverConfigs() { // a broker without this feature would not respond to the query below
 		return
 	}
 
@@ -64,6 +68,7 @@ func (k *sweeper) deleteFinished(img *metadata.Image, due []*sweptLog) {
 	}
 	slices.Sort(topics)
 
+	// Ask the coordinators how far all other groups have read. A silent one may have a group that needs the records.
 	needs := k.s.queryCluster(k.s.ctx, img, &share.NeedsQuery{Positions: slices.Compact(topics)})
 	if !allResponded(img, needs, topicname.Offsets, topicname.ShareState) {
 		return
@@ -83,8 +88,8 @@ func (k *sweeper) deleteBelow(l *sweptLog, floor int64) {
 	}
 
 	img := k.s.cfg.Cluster.Image() // a queue may have been declared during the query
-	unknown := slices.ContainsFunc(k.s.declared(img).of(l.topic.Name), func(group string) bool { return l.watches[group] == nil })
-	if t := img.TopicByID(l.Topic); unknown || !deletesFinished(t) || !k.s.cfg.Cluster.Rules(img, t).Deletes {
+	hasNewQueue := slices.ContainsFunc(k.s.declared(img).of(l.topic.Name), func(group string) bool { return l.watches[group] == nil })
+	if t := img.TopicByID(l.Topic); hasNewQueue || !deletesFinished(t) || !k.s.cfg.Cluster.Rules(img, t).Deletes {
 		return
 	}
 

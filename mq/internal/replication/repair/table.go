@@ -37,10 +37,10 @@ type damage struct {
 
 	// Owned by Repairer.Run.
 	notBefore    time.Time // of the next attempt to begin the repair
-	claimedBytes int64     // the disk space that it was granted, until notBefore
-	sealed       bool      // the log is the last one in sync, and continues in a new segment
-	progress     progress
-	reread       reread
+	claimedBytes int64     // the disk space that is set aside for its new copy, until notBefore
+	sealed       bool      // no other replica is in sync to copy from, so the log continues in a new segment
+	progress     progress  // for how long the repair has stood still
+	reread       reread    // how far another attempt to read the log has got, after an I/O error
 }
 
 // newCopy is a replica that is copied anew, and has not been verified yet. Its damaged files are quarantined.
@@ -50,8 +50,8 @@ type newCopy struct {
 	dir   *logdir.Dir
 	// oldHighWatermark is the high watermark that the damaged replica had.
 	oldHighWatermark int64
-	expectedBytes    int64 // of the damaged files, which is about what the copy will take
-	patches          patches
+	expectedBytes    int64   // of the damaged files, which is about what the copy will take
+	patches          patches // batches from the damaged files, for the places where the leader cannot read its own log
 
 	// Owned by Repairer.Run.
 	notBefore time.Time // of the next step
@@ -61,7 +61,7 @@ type newCopy struct {
 	// verifiedOffset is the offset below which the copy has been verified. It is math.MaxInt64 once it has passed
 	// caughtUpEnd.
 	verifiedOffset int64
-	old            oldFiles
+	old            oldFiles // the quarantined files
 }
 
 func (t *table) init() {
@@ -119,6 +119,7 @@ func (t *table) drop(key logdir.Key, d *damage, c *newCopy) {
 	}
 }
 
+// forget removes the damage and the copies of a data directory.
 func (t *table) forget(dir *logdir.Dir) {
 	t.mu.Lock()
 	defer t.mu.Unlock()

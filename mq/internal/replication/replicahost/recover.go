@@ -17,11 +17,16 @@ import (
 //  1. It compares its directories with those of its last registration, and leaves the ISRs of untrusted data.
 //  2. It opens its replicas, and leaves the ISRs of those that are damaged or cannot be opened.
 //  3. It records the current boot in each directory. After a crash before that, the next start repeats the steps.
+//
+// A "relaxed" topic acknowledges records before they are synced, so a reboot of the machine may lose some. Each
+// directory therefore lists its relaxed topics, and names the boot during which it was written. A replica that may have
+// lost records is "untrusted", and only an operator can have it elected.
 
 // Recover opens the replicas of a starting broker before it registers, and takes it out of the ISRs in which its data
 // cannot be trusted. former are the directories of its last registration, and incarnation is the one that it is about
 // to register with.
 func (h *Host) Recover(ctx context.Context, s *zksession.Session, former []zklayout.Directory, incarnation int64) error {
+	// Replace the directories' damaged identity files, where that is safe.
 	if err := h.dirs.MendIdentities(former, h.trust.lastCopy); err != nil {
 		return err
 	}
@@ -29,14 +34,14 @@ func (h *Host) Recover(ctx context.Context, s *zksession.Session, former []zklay
 	if err := h.trust.leaveUntrusted(ctx, s, h.dirs.Scan(former, incarnation).Judge); err != nil {
 		return err
 	}
-	if err := h.dirs.ClearLostRelaxed(); err != nil {
+	if err := h.dirs.ClearLostRelaxed(); err != nil { // the listed topics' replicas have left their ISRs now
 		return err
 	}
 
 	err := h.openReplicas(ctx, s)
 	h.logRecovered()
 	for _, d := range h.dirs.Online() {
-		h.watermarks.saveTopicNames(d)
+		h.watermarks.saveTopicNames(d) // directories are named by topic id, and ZooKeeper may lose the names
 	}
 
 	if err != nil {
@@ -61,12 +66,14 @@ func (h *Host) openReplicas(ctx context.Context, s *zksession.Session) error {
 		h.applyTopic(img, name, s.Incarnation())
 	}
 
+	// ZooKeeper's leader epoch may have fallen behind a log's, and a log refuses to lead in an earlier epoch.
 	if err := h.raiseEpochs(ctx, s, img); err != nil {
 		return err
 	}
 	if err := h.repairs.LeaveISRs(ctx, s, img); err != nil {
 		return err
 	}
+	// An operator has rewritten a salvaged log without its unreadable batches. It serves if it is the only replica.
 	if err := h.repairs.AcceptSalvaged(ctx, s, img, h.replicas.forRepair()); err != nil {
 		return err
 	}
@@ -74,7 +81,7 @@ func (h *Host) openReplicas(ctx context.Context, s *zksession.Session) error {
 	for _, name := range img.TopicNames() {
 		t := img.Topics.Get(name)
 		if len(h.OfTopic(name)) < len(t.Partitions) {
-			h.deleter.mayHaveStrays(name)
+			h.deleter.mayHaveStrays(name) // the disk may still have files of the partitions without a replica here
 		}
 		for i := range int32(len(t.Partitions)) {
 			h.remindOfLoss(t, i)
@@ -89,8 +96,9 @@ func (h *Host) openReplicas(ctx context.Context, s *zksession.Session) error {
 // remindOfLoss logs a partition that is still offline because an earlier start found that it may lack records.
 func (h *Host) remindOfLoss(t *metadata.Topic, index int32) {
 	state := t.Partitions[index].State
+	// Consent means that a repair has allowed this start to serve the replica as it is.
 	untrusted := slices.Contains(state.Untrusted, h.self) && !h.dirs.HasConsent(logdir.Key{Topic: t.ID, Index: index})
-	awaitsRecords := slices.Equal(state.ISR, []int32{h.self}) && state.Pending == zklayout.PendingRecords
+	awaitsRecords := slices.Equal(state.ISR, []int32{h.self}) && state.Pending == zklayout.PendingRecords // which an absent replica may have
 	if untrusted || awaitsRecords {
 		h.trust.logOffline(t.Name, index, "as an earlier start has said")
 	}

@@ -28,9 +28,9 @@ const (
 // ErrFull rejects records on a full disk. Clients get KAFKA_STORAGE_ERROR, and retry.
 var ErrFull = errors.New("the disk is full")
 
-// dirReserve holds back some disk space. A log needs free space even to shrink, for its manifest, and is poisoned
-// without it. Once an operation has found the disk full, the broker rejects clients' records, which would use up the
-// reserve, until the reserve is whole again.
+// dirReserve holds back some disk space. Even to shrink, a log must write its manifest, the list of its segments. If
+// that fails, the log refuses all further changes. Once an operation has found the disk full, the broker rejects
+// clients' records, which would use up the reserve, until the reserve is whole again.
 type dirReserve struct {
 	*reserve.Reserve
 	log        *slog.Logger
@@ -94,8 +94,8 @@ func reserveToLeave(name string, bytes int) int64 {
 	case bytes == 0 || !reserve.IsSegment(name):
 		return 0
 	case bytes >= reserve.Step:
-		return reserve.All
-	case filepath.Base(filepath.Dir(name)) == packfs.JournalDir: // it holds the manifests of packed partitions too
+		return reserve.All // a large write gets nothing from the reserve
+	case filepath.Base(filepath.Dir(name)) == packfs.JournalDir: // a log that many partitions share, for their manifests too
 		return ReserveBytes / 4
 	}
 	return ReserveBytes / 2

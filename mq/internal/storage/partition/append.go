@@ -15,6 +15,11 @@ import (
 //     only fill scratch space.
 //  2. write appends the batches to the wal, and then applies them to the state.
 //  3. write requests the sync, whose completion advances SyncedEnd (sync.go).
+//
+// The scratch space is Partition.headers, records and staged. staged has the producers' states as the earlier batches
+// of the same append would leave them. store.changeMu admits one append at a time, and live.mu guards the state.
+//
+// A topic "relaxes flush" if flush.messages is above 1. advanceRelaxed then advances SyncedEnd without a sync.
 
 // AppendAsLeader appends inspected batches. It gives them offsets, the leader epoch and, if the topic says so, the time
 // now in milliseconds. It changes the records in place; the caller may reuse them when the call returns.
@@ -76,18 +81,18 @@ func (p *Partition) assignOffsets(in *Inspected, epoch int32, now int64, res *Ap
 
 		base := next
 		if h.IsIdempotent() {
-			v, was, err := p.checkProducer(&h, in.guard)
+			v, earlier, err := p.checkProducer(&h, in.guard)
 			if err != nil {
 				return err
 			}
 			if v == duplicate {
 				if first {
-					res.BaseOffset = was.Base
+					res.BaseOffset = earlier.Base
 					if s.LogAppendTime {
-						res.LogAppendTime = was.Timestamp
+						res.LogAppendTime = earlier.Timestamp
 					}
 				}
-				res.NextOffset = max(res.NextOffset, was.End)
+				res.NextOffset = max(res.NextOffset, earlier.End)
 				continue
 			}
 		}
@@ -116,16 +121,17 @@ func (p *Partition) assignOffsets(in *Inspected, epoch int32, now int64, res *Ap
 }
 
 // checkProducer checks an idempotent batch against its producer's sequence and transaction. For a duplicate it returns
-// the earlier batch. If both checks fail, the transaction's error takes precedence.
+// the earlier batch. If both checks fail, the transaction's error takes precedence. guard is the token from Guard,
+// without which a batch cannot begin a transaction.
 func (p *Partition) checkProducer(h *batch.Header, guard uint64) (verdict, sequenceRange, error) {
 	known := p.staged.find(p.live.state.producers, h.ProducerID)
-	v, was, sequenceErr := known.check(h)
+	v, earlier, sequenceErr := known.check(h)
 	if v == fresh {
 		if err := p.Txns.check(known, h, guard); err != nil {
-			return v, was, err
+			return v, earlier, err
 		}
 	}
-	return v, was, sequenceErr
+	return v, earlier, sequenceErr
 }
 
 // syncMode says how an append reaches the disk.
@@ -165,6 +171,7 @@ func (p *Partition) write(s *Settings, now int64, preferred syncMode) error {
 	if err != nil {
 		return p.store.failUnlessExhausted(err)
 	}
+	// Retention must not trust timestamps from the future, or from a slow clock. Note such batches before the append.
 	if err := p.ages.clampFuture(p.headers, now); err != nil {
 		return p.store.failUnlessExhausted(err)
 	}
@@ -293,7 +300,7 @@ func (p *Partition) appendFollowing(epoch int32, records []byte, s *Settings, pr
 		}
 		rest = after
 		firstOfLog := len(p.headers) == 0 && p.live.state.lastBatchOffset < 0
-		if firstOfLog && h.BaseOffset < next && next < h.NextOffset() {
+		if firstOfLog && h.BaseOffset < next && next < h.NextOffset() { // the log start lies inside this batch
 			if err := p.restartAt(h.BaseOffset); err != nil {
 				return err
 			}

@@ -47,7 +47,7 @@ type Mover interface {
 // new one. Only one Move may run at a time.
 func (p *Partition) Move(to Config, mover Mover) error {
 	if p.LEO() == p.LogStart() {
-		p.Warm(0) // it may have no files yet
+		p.Warm(0) // creates the files, which an empty log may not have yet
 	}
 	if err := p.store.usable(); err != nil {
 		return err
@@ -133,7 +133,7 @@ func (m *move) copySegments() error {
 			continue
 		}
 		if err := m.copySegment(s); err != nil {
-			stillWhole := func(now wal.SegmentInfo) bool { return now.ID == s.ID && now.Bytes >= s.Bytes }
+			stillWhole := func(current wal.SegmentInfo) bool { return current.ID == s.ID && current.Bytes >= s.Bytes }
 			if slices.ContainsFunc(m.log.Segments(), stillWhole) {
 				return err
 			}
@@ -222,6 +222,7 @@ func (m *move) copyOthers(dir string) error {
 // finishMove closes the log, copies the rest, and opens the copy. The caller holds compactMu.
 func (p *Partition) finishMove(m *move) error {
 	_ = m.log.Sync() // so that Close, which reports a failure too, has little to do
+	// Exclude checkpoints and truncation, appends, and any attempt to open the log again.
 	for _, lock := range []*ioMutex{&p.store.upkeepMu, &p.store.changeMu, &p.store.openMu} {
 		lock.lock()
 		defer lock.unlock()
@@ -234,7 +235,7 @@ func (p *Partition) finishMove(m *move) error {
 	}
 
 	p.live.mu.Lock()
-	p.live.generation++
+	p.live.generation++ // as after a truncation, work that began on the old files is outdated
 	p.live.mu.Unlock()
 	closeCursors(p.cursors.invalidate())
 	if err := m.log.Close(); err != nil {

@@ -14,7 +14,7 @@ import (
 func (rd *Reader) OffsetOfMaxTimestamp(upTo int64) (found Found, ok bool, err error) {
 	for tries := 0; tries < readTries || errors.Is(err, wal.ErrClosed); tries++ { // a retry after a move does not count
 		found, err = rd.offsetOfMaxTimestamp(min(upTo, rd.live.leo.Load()))
-		if !rd.store.interrupted(err) {
+		if !rd.store.interrupted(err) { // by a truncation, or a move to another directory
 			break
 		}
 	}
@@ -29,8 +29,8 @@ func (rd *Reader) OffsetOfMaxTimestamp(upTo int64) (found Found, ok bool, err er
 func (rd *Reader) offsetOfMaxTimestamp(upTo int64) (Found, error) {
 	rd.live.mu.Lock()
 	from := rd.live.logStart.Load()
-	indexCoversAll := rd.live.state.untimedBelow <= from
-	var last indexEntry // its Max is the largest timestamp below its Offset
+	indexCoversAll := rd.live.state.untimedBelow <= from // the index may lack the timestamps of batches below untimedBelow
+	var last indexEntry                                  // its Max is the largest timestamp below its Offset
 	for _, e := range rd.live.state.timeIndex {
 		if indexCoversAll && e.Offset <= upTo {
 			last = e
@@ -42,6 +42,7 @@ func (rd *Reader) offsetOfMaxTimestamp(upTo int64) (Found, error) {
 	if err != nil || last.Offset <= from || best.Timestamp > last.Max {
 		return best, err
 	}
+	// The maximum lies in the indexed part. Find its record, which may have been deleted since.
 	if found, ok, err := rd.offsetForTimestamp(last.Max, upTo); ok || err != nil {
 		return found, err
 	}

@@ -129,6 +129,8 @@ func (c *Config) retainedBytesDefault() int {
 	return min(bytes, c.MemoryBytesMax/8)
 }
 
+// checkMemory checks that the gateway's memory, and each user's share of it, can hold the largest packet. packetsMin is
+// the smallest budget that can, as a multiple of PacketBytesMax. connectionBytes is what a plain connection takes.
 func (c *Config) checkMemory() error {
 	parts := c.memoryParts()
 	if least := c.RetainedBytesMax + max(2*packetsMin*c.PacketBytesMax, 1<<20); parts.total < least {

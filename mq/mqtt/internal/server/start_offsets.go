@@ -20,6 +20,8 @@ import (
 //   - A resumed session continues from its saved offsets.
 //   - A session has no saved offsets for a topic that was added to Config.Routes while its client was away. It begins
 //     at the route's start: the end offsets that the first gateway with that route has stored in ZooKeeper.
+//
+// Offsets are keyed by "log": a topic's name with a part of its id, so that a re-created topic is another log.
 
 // addTopic sets a topic's starting offsets, before the tail runs.
 func (f *feed) addTopic(ctx context.Context, info mq.TopicInfo, deadline time.Time) error {
@@ -28,7 +30,7 @@ func (f *feed) addTopic(ctx context.Context, info mq.TopicInfo, deadline time.Ti
 	if err != nil {
 		return err
 	}
-	if leaderless != nil {
+	if leaderless != nil { // some partitions have no leader, so their ends are unknown
 		if err := f.b.checkNewRoute(ctx, info.Name); err != nil {
 			return err
 		}
@@ -122,6 +124,8 @@ func (f *feed) resumeOffsets(ctx context.Context, saved, ends session.Offsets) s
 		}
 		for p, offset := range from[log] {
 			last := session.Position{Log: log, Partition: int32(p), Offset: offset - 1}
+			// A low end may come from a deposed leader, so hasLost asks all in-sync replicas before the session
+			// rewinds.
 			if end := endIn(ends, log, last.Partition); end < offset && f.b.hasLost(ctx, last) {
 				from[log][p] = end
 			}

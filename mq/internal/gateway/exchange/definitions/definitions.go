@@ -51,7 +51,7 @@ func Parse(data []byte, vhosts []string) (*File, error) {
 	}
 	p.Hosts = map[string]*topology.Host{}
 	p.HasUsers = len(doc.Users)+len(doc.Permissions)+len(doc.TopicPermissions) > 0
-	if doc.OriginalVhostName != "" {
+	if doc.OriginalVhostName != "" { // the file is the export of a single virtual host
 		if err := p.addHost("", hostEntry{doc.OriginalVhostName, doc.hostSettings}); err != nil {
 			return nil, err
 		}
@@ -82,10 +82,12 @@ func Parse(data []byte, vhosts []string) (*File, error) {
 	return &p.File, nil
 }
 
+// parser builds a File entry by entry. Its methods wrap errors with at, which adds the name of the faulty JSON field,
+// and returns nil for nil.
 type parser struct {
 	File
-	configured  []string
-	defaultHost string // of the entries that name none
+	configured  []string // the virtual hosts that the file may use without listing them
+	defaultHost string   // of the entries that name none
 	exchanges   map[topology.Name]*topology.Exchange
 	queues      map[topology.Name]*topology.Queue
 }
@@ -109,7 +111,8 @@ func checkChoice(value string, choices ...string) error {
 	return nil
 }
 
-// isReserved reports whether RabbitMQ has made the exchange or queue with a name for itself.
+// isReserved reports whether a name is of the kind that only RabbitMQ itself gives out. The parser skips such exchanges
+// and queues.
 func isReserved(name string) bool { return strings.HasPrefix(name, "amq.") }
 
 func (p *parser) addHost(place string, e hostEntry) error {

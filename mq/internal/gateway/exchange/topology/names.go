@@ -68,7 +68,7 @@ const (
 func QueueTopic(prefix, vhost, name string, strict bool) string {
 	escaped := escape(name, strict)
 	if rest, ok := strings.CutPrefix(escaped, exchangeWord); ok { // it must not collide with an ExchangeTopic
-		escaped = "exchange--2e" + rest
+		escaped = "exchange--2e" + rest // --2e is the escaped dot
 	}
 
 	// Brokers give the suffixes .replies and .priorityN a meaning, so the first letter of such a suffix is escaped.
@@ -97,6 +97,7 @@ func LevelTopic(topic string, level int) string {
 	return topic + ".priority" + strconv.Itoa(level)
 }
 
+// topicIn returns the topic for an escaped name in a virtual host.
 func topicIn(prefix, vhost, escaped string) string {
 	if vhost != "/" {
 		prefix += "-" + escape(vhost, true)
@@ -110,7 +111,7 @@ func topicIn(prefix, vhost, escaped string) string {
 }
 
 // escape writes each byte that a topic name cannot have as two hyphens and two hexadecimal digits. It also escapes each
-// hyphen that could be mistaken for the start of an escape.
+// hyphen that could be mistaken for the start of an escape. With strict it escapes dots and underscores too.
 func escape(name string, strict bool) string {
 	plain := func(c byte) bool {
 		alphanumeric := ('a' <= c && c <= 'z') || ('A' <= c && c <= 'Z') || ('0' <= c && c <= '9')
