@@ -97,9 +97,9 @@ type recordDeletion struct {
 	c            *Client
 	topic        string
 	before       map[int32]int64 // the caller's argument
-	ends         map[int32]int64 // what OffsetLatest in before stands for; see resolveEnds
+	ends         map[int32]int64 // the high watermarks that replace OffsetLatest in before
 	earliest     map[int32]int64 // the result: the new log start offsets
-	responseLost bool
+	responseLost bool            // a request got no response, and may have deleted records
 }
 
 // resolveEnds looks up the high watermark of each partition that is to lose all its records. An end never rises, so
@@ -169,6 +169,8 @@ func (c *Client) eachLeader(ctx context.Context, topic string, only []int32, ask
 	var topicID [16]byte
 	return c.retry(ctx, func() error {
 		info, err := c.describePartitions(ctx, topic, only)
+		// An unknown topic may just have been created, so it is retried for a while. lastsFor measures from its first
+		// call, and final ends the retries.
 		if errors.Is(err, ErrUnknownTopicOrPartition) && c.lastsFor(&unknownSince, newTopicWaitMax) {
 			return final(err)
 		}

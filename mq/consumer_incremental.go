@@ -15,6 +15,9 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/wire"
 )
 
+// Two of the client's helpers recur here. client.running() is the clock for timeouts; it stands still while a process
+// that also holds the broker is paused. coordinator.once sends a request to the group's coordinator, without retries.
+
 // The member epochs that have a special meaning in a heartbeat.
 const (
 	joinEpoch        int32 = 0
@@ -56,7 +59,7 @@ type incrementalMember struct {
 
 func newIncrementalMember(g *consumerGroup, assignor *string) *incrementalMember {
 	name := g.consumer.client.cfg.ClientID
-	if len(name) > 255 {
+	if len(name) > 255 { // the client id is only a readable prefix of the member id
 		name = ""
 	}
 	return &incrementalMember{
@@ -67,6 +70,7 @@ func newIncrementalMember(g *consumerGroup, assignor *string) *incrementalMember
 
 // run takes part in the group until ctx ends, or revokes everything and returns why the protocol cannot be used.
 func (m *incrementalMember) run(ctx context.Context) error {
+	// Auto uses this protocol only where it keeps the classic one's guarantees, such as the configured session timeout.
 	if m.consumer.cfg.GroupProtocol == GroupProtocolAuto {
 		if err := m.consumer.client.retry(ctx, func() error { return m.probe(ctx) }); err != nil {
 			return err
@@ -99,6 +103,7 @@ func (m *incrementalMember) run(ctx context.Context) error {
 func (m *incrementalMember) probe(ctx context.Context) error {
 	req := kmsg.NewPtrConsumerGroupDescribeRequest()
 	tagged := false
+	// The session timeout is a tagged field of our own. A broker that knows it has it in the response too.
 	wire.SetSessionTimeout(&req.UnknownTags, 0)
 	err := m.coordinator.once(ctx, 0, req, func(resp kmsg.Response) error {
 		_, tagged = wire.SessionTimeout(&resp.(*kmsg.ConsumerGroupDescribeResponse).UnknownTags)
@@ -144,6 +149,8 @@ func (m *incrementalMember) handleError(ctx context.Context, err error, failures
 // pause waits until the next heartbeat is due: after d, when a step ends, or on new metadata that the member waits for.
 func (m *incrementalMember) pause(ctx context.Context, d time.Duration) {
 	var metadataUpdated chan struct{}
+	// New metadata matters if the target has a topic id without a known name, or if the member has nothing, perhaps
+	// because its topics did not exist yet.
 	awaitsTopics := !m.targetReached || len(m.owned) == 0
 	if m.fullStateSent && m.stepDone == nil && awaitsTopics {
 		metadataUpdated = m.consumer.metadataUpdated
@@ -191,7 +198,7 @@ func (m *incrementalMember) sendHeartbeat(ctx context.Context) error {
 	if !m.fullStateSent {
 		m.addFullState(req)
 	}
-	if m.epoch != joinEpoch {
+	if m.epoch != joinEpoch { // leave time for a retry, and never wait beyond the session's end
 		limit = min(limit, m.sessionTimeout/2, m.sessionTimeout-sent.Sub(m.lastHeartbeatAt))
 	}
 
@@ -280,6 +287,7 @@ func (m *incrementalMember) step(ctx context.Context) {
 	switch {
 	case len(revoked) > 0:
 		m.startStep(ctx, func(ctx context.Context) []TopicPartition {
+			// The member must also report the revocation within the rebalance timeout, so revoking gets only half.
 			ctx, cancel := m.consumer.client.running().WithTimeout(ctx, c.cfg.RebalanceTimeout/2)
 			defer cancel()
 			c.unassign(ctx, revoked, partitionsRevoked)

@@ -18,6 +18,9 @@ import (
 //     sequence has a gap, it starts a new epoch.
 //
 // Steps 3 and 4 are in producer_recovery.go. A sink is the producer's sender for one broker.
+//
+// A sealed batch takes no more records. A batch is encoding while a sink reads its bytes outside the mutex. Only a
+// transactional producer has a transactor.
 
 // producerPartition is a producer's queue for one partition.
 //
@@ -97,7 +100,7 @@ func (pp *producerPartition) add(r *Record, headers []Header, entry producerEntr
 	var b *producerBatch
 	if n := len(pp.queue); n > 0 && !pp.queue[n-1].sealed {
 		b = pp.queue[n-1]
-		if b.builder.Size()+size-batch.HeaderLen > pp.bytesMax {
+		if b.builder.Size()+size-batch.HeaderLen > pp.bytesMax { // size includes a batch header, which b has already
 			b.sealed = true
 			b = nil
 		}
@@ -206,6 +209,7 @@ func (pp *producerPartition) take(s *producerSink, request, pid int64, epoch int
 	if !pp.sendableLocked() {
 		return nil
 	}
+	// pid and epoch are the producer's identity as the sink saw it. A partition without an id takes that one.
 	adoptsID := pp.pid < 0 && pid >= 0 && pp.p.transactor == nil
 	if adoptsID && !pp.p.identity.is(pid) { // the id was given up since the sink obtained it
 		pp.scheduleLocked()
@@ -229,7 +233,7 @@ func (pp *producerPartition) take(s *producerSink, request, pid int64, epoch int
 	b.leaderEpoch = pp.leaderEpoch
 	pp.sent = append(pp.sent, b)
 	pp.inFlight++
-	pp.topic.moveSticky(pp.number)
+	pp.topic.moveSticky(pp.number) // further records without a key go to another partition
 	if len(pp.queue) > 0 {
 		pp.scheduleLocked()
 	}
@@ -336,7 +340,7 @@ func (pp *producerPartition) flush(w *flushWait) {
 			b.flushers = append(b.flushers, w)
 		}
 	}
-	if pp.resumeTimer != nil && !pp.backingOff {
+	if pp.resumeTimer != nil && !pp.backingOff { // the timer is that of a linger
 		pp.resumeLocked()
 	}
 	pp.scheduleLocked()

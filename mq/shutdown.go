@@ -8,6 +8,10 @@ import (
 	"time"
 )
 
+// A loop is a running call that passes work to the program's code, such as Receive, Handle or Records. A client's
+// children are its open producers, consumers, queues and relays. A verdict is a receiver's decision about a queue's
+// message, such as to accept it. c.embedded is the cluster that the client has started itself, if any.
+
 // closingTimeMax bounds the part of its time that Shutdown keeps for the steps after the handlers.
 const closingTimeMax = 2 * time.Second
 
@@ -49,7 +53,7 @@ func (c *Client) Shutdown(ctx context.Context) error {
 			}
 		}
 		if ctx.Err() != nil {
-			c.cancel()
+			c.cancel() // the time is up, so the remaining steps must not wait for brokers
 		}
 		s.stopReceiving(ctx, childrenOf[*Queue](c), childrenOf[*Consumer](c))
 		s.run(ctx, shutdownTask{"closing the client", func() error { return c.closeWithin(ctx) }})

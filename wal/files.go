@@ -71,6 +71,7 @@ var process struct {
 
 func init() {
 	process.caches = map[*fileCache]int{}
+	// Other code that runs out of descriptors may have a cached file closed.
 	descriptors.GiveBack(func() bool {
 		process.Lock()
 		defer process.Unlock()
@@ -158,7 +159,7 @@ func (c *fileCache) waitLocked(h *segFile) {
 func (c *fileCache) pinLocked(h *segFile, flag int) (vfs.File, error) {
 	if h.f != nil {
 		if h.pins == 0 {
-			h.unlink()
+			h.unlink() // from the idle ring
 		}
 		h.pins++
 		return h.f, nil
@@ -257,6 +258,7 @@ func (c *fileCache) evictIdleLocked() bool {
 // evictUnsyncedLocked is like evictIdleLocked, but syncs and closes the oldest unsynced file that is not in use.
 func (c *fileCache) evictUnsyncedLocked() bool {
 	for h := c.unsynced.prev; h != &c.unsynced; h = h.prev {
+		// The one pin is that of the unsynced ring.
 		if h.pins == 1 && h.writeState.CompareAndSwap(fileUnsynced, fileSynced) {
 			h.unlink()
 			h.pins = 0

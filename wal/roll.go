@@ -18,7 +18,8 @@ import (
 //
 // The exported Roll only seals the active segment, which makes the next append roll.
 
-// mustRoll reports whether a record of size bytes must begin a new segment.
+// mustRoll reports whether a record of size bytes must begin a new segment. An empty segment takes even a record above
+// segmentBytes. A clock that has gone back begins a segment, so that times never fall within one.
 func (l *Log) mustRoll(w *writer, size int64) bool {
 	end := w.pos + size
 	if w.seg == nil || end > segmentEndMax {
@@ -205,7 +206,8 @@ func (l *Log) Roll() error {
 	}
 
 	s.sealed = true // the next manifest records this
-	// The next segment will probably be as short as this one, so a full first step of zeros would be wasted.
+	// Files are preallocated with zeros, in steps. The next segment will probably be as short as this one, so its first
+	// step need be no larger.
 	l.preallocStepMin = min(max(s.end, preallocPage), preallocMin)
 	if s.fileSize != s.end {
 		l.trimFileLocked(s)

@@ -18,6 +18,11 @@ import (
 	"github.com/vivarium-go/vivarium/internal/testtools/maven"
 )
 
+// This file measures what a fixed rate of records costs: the brokers' processor time, and the producer's latency. A Row
+// is one workload with the subjects that run it. A subject in the role Peer is what ours are compared with, and a
+// Ceiling shows what the machine allows without any broker. env.Dur is the length of a measurement, and env.Warm that
+// of the unmeasured load that a JVM gets first.
+
 // The steady load is so many records a second of so many bytes. Apache's producer sends them in batches of batchBytes.
 const (
 	steadyRate  = 20_000
@@ -38,7 +43,7 @@ func steadyRows() []Row {
 	tail := messageRow("kafka/steady-p99", "the producer's p99 at 20,000 × 1 KiB a second, R3", "ms", producerP99,
 		relaxed, synced)
 	tail.Subjects = append(tail.Subjects, Subject{Name: "three files", Role: Ceiling, Start: threeSteadyFiles})
-	cost.Lower = true
+	cost.Lower = true // less is better
 	tail.Lower = true
 	return []Row{cost, tail}
 }
@@ -58,7 +63,8 @@ func produceSteadily(ctx context.Context, env *Env, k *kafka, warm, dur time.Dur
 	}
 	defer func() { err = errors.Join(err, ps.Close()) }()
 	measured := max(recordsIn(dur), 1)
-	// The second compiler would take a core from the brokers for as long as a run lasts.
+	// TieredStopAtLevel turns off the JVM's optimizing compiler, which would take a core from the brokers for as long
+	// as a run lasts.
 	p, err := ps.start("java", "-XX:TieredStopAtLevel=1", "-Dorg.slf4j.simpleLogger.defaultLogLevel=warn", "-cp", jars,
 		"org.apache.kafka.tools.ProducerPerformance", "--bootstrap-server", strings.Join(k.seeds, ","), "--topic", mqTopic,
 		"--throughput", strconv.Itoa(steadyRate), "--record-size", strconv.Itoa(steadyBytes),
@@ -70,7 +76,7 @@ func produceSteadily(ctx context.Context, env *Env, k *kafka, warm, dur time.Dur
 	case <-p.ended:
 	case <-ctx.Done():
 	}
-	summary := fmt.Sprint(measured) // it counts the records that were acknowledged
+	summary := fmt.Sprint(measured) // the tool's summary begins with the number of acknowledged records
 	if warm > 0 {
 		summary += " steady state"
 	}
@@ -81,9 +87,9 @@ func produceSteadily(ctx context.Context, env *Env, k *kafka, warm, dur time.Dur
 	return strconv.ParseFloat(text, 64)
 }
 
-// warmSteadily repeats the measurement, each time with a new topic, for env.Warm. It goes on, for as long again at
-// most, while the figure still falls by a tenth: on busy cores the compiler needs longer, and its time would count as
-// Kafka's.
+// warmSteadily warms Kafka's JVMs by repeating the measurement, each time with a new topic, for env.Warm. While each
+// run is still a tenth cheaper than the last, it goes on, up to twice that time. On busy cores the JIT compiler needs
+// longer, and its work would count as Kafka's.
 func (a *apacheKafka) warmSteadily(ctx context.Context, env *Env) error {
 	last, falling := math.Inf(1), true
 	for begin := time.Now(); time.Since(begin) < env.Warm || falling && time.Since(begin) < 2*env.Warm; {
@@ -105,22 +111,23 @@ func (a *apacheKafka) warmSteadily(ctx context.Context, env *Env) error {
 func steadyCost(ctx context.Context, env *Env, k *kafka, dur time.Duration) (float64, error) {
 	used := func() (total time.Duration, err error) {
 		for _, b := range k.brokers {
-			d, unread := b.processorTime()
-			total, err = total+d, errors.Join(err, unread)
+			d, readErr := b.processorTime()
+			total += d
+			err = errors.Join(err, readErr)
 		}
 		return total, err
 	}
-	before, unread := used()
-	_, failed := produceSteadily(ctx, env, k, 0, dur)
-	after, err := used()
-	return (after - before).Seconds() * 1e3 / dur.Seconds(), errors.Join(unread, failed, err)
+	before, beforeErr := used()
+	_, produceErr := produceSteadily(ctx, env, k, 0, dur)
+	after, afterErr := used()
+	return (after - before).Seconds() * 1e3 / dur.Seconds(), errors.Join(beforeErr, produceErr, afterErr)
 }
 
 func processorTime(_ context.Context, env *Env, l messageLog) (*Bench, error) {
 	return &Bench{Close: l.Close, Run: func(ctx context.Context) (float64, error) { return steadyCost(ctx, env, l.(*kafka), env.Dur) }}, nil
 }
 
-// producerP99 leaves out as long a time as it measures, up to 5 s, in which the producer's own code is compiled.
+// producerP99 measures the producer's latency. The producer's JVM first warms up for env.Dur, or 5 s at most.
 func producerP99(_ context.Context, env *Env, l messageLog) (*Bench, error) {
 	return &Bench{Close: l.Close, Run: func(ctx context.Context) (float64, error) {
 		return produceSteadily(ctx, env, l.(*kafka), min(env.Dur, 5*time.Second), env.Dur)
@@ -135,7 +142,7 @@ func threeSteadyFiles(_ context.Context, env *Env) (*Bench, error) {
 	dir, remove, err := env.TempDir()
 	return &Bench{Close: remove, Run: func(context.Context) (float64, error) {
 		var g errgroup.Group
-		var took [3][]time.Duration
+		var took [3][]time.Duration // the latencies, by file and batch
 		batches := int(env.Dur/interval) + 1
 		data := payload(64 * batchBytes)
 		begin := time.Now()

@@ -13,10 +13,15 @@ import (
 
 // This file has the HTTP handlers with which a viewer creates a topic, changes a setting, or resets a group's offsets.
 // Numbers arrive as the text of form fields.
+//
+// Each handler starts with beginWrite, which decodes the request's body, and fails if the console is read-only.
+
+// blankField is what parseNumber is to return for an empty field. It accepts no negative input.
+const blankField = -1
 
 // parseCount reads a field that is blank, for which it returns 0, or a positive number of 31 bits.
 func parseCount(field, text string) (int, error) {
-	n, err := parseNumber(field, text, -1)
+	n, err := parseNumber(field, text, blankField)
 	if err != nil || n == 0 || n > math.MaxInt32 {
 		return 0, badRequest("the %s %.40q is not a whole number from 1 to 2^31-1", field, text)
 	}
@@ -90,7 +95,7 @@ func (be *backend) serveSetting(w http.ResponseWriter, r *http.Request) error {
 	if err != nil {
 		return err
 	}
-	be.settingsChanged.Add(1)
+	be.settingsChanged.Add(1) // makes the console read its cached settings again
 	replyJSON(w, struct{}{})
 	return nil
 }
@@ -122,6 +127,7 @@ func writableTopic(ctx context.Context, client *mq.Client, name string, index in
 	return t, nil
 }
 
+// findGroup looks a group up in the sample, the console's latest snapshot of the cluster.
 func (be *backend) findGroup(ctx context.Context, name string) (*group, error) {
 	s, err := be.awaitSample(ctx)
 	if err != nil {
@@ -190,7 +196,7 @@ func (in *resetRequest) offsets(ctx context.Context, client *mq.Client) (map[mq.
 		return nil, badRequest("a group is reset to earliest, latest, a time or an offset, not to %.40q", in.To)
 	}
 	index, badIndex := parseNumber("partition", in.Partition, allPartitions)
-	at, badAt := parseNumber(in.To, in.At, -1)
+	at, badAt := parseNumber(in.To, in.At, blankField)
 	if err := errors.Join(badIndex, badAt); err != nil {
 		return nil, err
 	}
@@ -210,7 +216,7 @@ func (in *resetRequest) offsets(ctx context.Context, client *mq.Client) (map[mq.
 		since = at
 	}
 
-	readOffsetRanges(ctx, client, t.partitionList, since)
+	readOffsetRanges(ctx, client, t.partitionList, since) // sets each partition's Start and End
 	offsets := map[mq.TopicPartition]int64{}
 	for _, p := range t.partitionList {
 		switch {

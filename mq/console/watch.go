@@ -15,6 +15,8 @@ import (
 
 // An open page holds one stream of server-sent events. The stream merges three polled sources: the sample (a snapshot
 // of the cluster), the status of the machines, and the details of the page's view. It sends only the rows that changed.
+//
+// The machines are the brokers and ZooKeeper servers that run in this process.
 
 // pageRows are what a page shows, by keys such as "status" and "topic/orders". An event has the rows that changed, and
 // null for those that are gone.

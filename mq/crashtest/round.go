@@ -19,8 +19,8 @@ type Round struct {
 	Seed uint64
 
 	t            *testing.T
-	story        *story
-	timing       *timing
+	story        *story  // the event log that a failing test prints
+	timing       *timing // the durations for virtual or for real time
 	services     []*service
 	faultCount   int    // for each call of Disturb
 	disturbances uint64 // the calls of Disturb so far
@@ -66,11 +66,11 @@ func (r *Round) Disturb(load func(n int)) {
 	random := rand.New(rand.NewPCG(r.Seed, r.disturbances))
 	plan := drawPlan(random, r.timing, position, r.faultCount, len(r.services))
 
-	r.sleep(r.timing.settle)
+	r.sleep(r.timing.settle) // lets the services' groups form
 	feed := startFeeder(random, 3*r.timing.pause, load)
-	defer feed.task.wait(r.patience()) // a load must not fail a test that has ended
+	defer feed.task.wait(r.patience()) // a load that outlived the test could report a failure too late
 	defer feed.stop()
-	r.sleep(r.timing.warmUp)
+	r.sleep(r.timing.warmUp) // the undisturbed load shows which requests the services make
 
 	for _, step := range plan {
 		f := fault{step: step, cluster: r.Cluster, service: r.services[step.serviceIndex], story: r.story, timing: r.timing, burstFed: feed.fed}

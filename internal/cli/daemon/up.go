@@ -88,8 +88,9 @@ func (f *upFlags) adoptStoredSize(set *flag.FlagSet) {
 
 	names := clusterdir.Names(vfs.OS, f.data)
 	stored := clusterdir.SizeOf(names)
-	isWhole := slices.Contains(names, "members") // a node with peers has no such file
-	if !isWhole || stored.Servers != 1 || stored.Brokers == 0 {
+	// Only a directory that holds a whole cluster has the file "members". That of one node among several has none.
+	holdsCluster := slices.Contains(names, "members")
+	if !holdsCluster || stored.Servers != 1 || stored.Brokers == 0 {
 		return
 	}
 	f.servers = 1
@@ -131,14 +132,15 @@ func Up(ctx context.Context, args []string, stdout, stderr io.Writer) error {
 		return err
 	}
 	defer f.console.close()
-	monitorLog := logFlags{level: slog.LevelInfo, json: f.log.json}.newLog(stderr) // only its info line names the port
+	// The monitor logs its port at the level info, which the main log hides by default.
+	monitorLog := logFlags{level: slog.LevelInfo, json: f.log.json}.newLog(stderr)
 	stopMonitor, err := f.monitor.listen(monitorLog)
 	if err != nil {
 		return err
 	}
 	defer stopMonitor()
 
-	manager := findServiceManager(log)
+	manager := findServiceManager(log) // systemd, if it has started this process
 	ensemble, cluster, err := startEnsembleAndCluster(ctx, &f, settings, log)
 	if err != nil {
 		return ignoreIfInterrupted(ctx, err, log)
@@ -151,6 +153,7 @@ func Up(ctx context.Context, args []string, stdout, stderr io.Writer) error {
 	addrs := fmt.Sprintf("zookeeper=%s kafka=%s", zookeeperAddrs(ensemble), strings.Join(cluster.Addrs(), ","))
 	addrs += gateways.addrs() + f.console.serve(cluster, log)
 	fmt.Fprintln(stdout, "ready", addrs)
+	// The hints are for a person at a terminal, not for systemd's journal or a parser of JSON.
 	if _, isJournal := stderr.(journal); !isJournal && !f.log.json {
 		f.printHints(stderr, cluster.Addrs()[0], zookeeperAddrs(ensemble))
 	}
@@ -217,13 +220,13 @@ func startEnsembleAndCluster(ctx context.Context, f *upFlags, s upSettings, log 
 		return nil, nil, err
 	}
 
-	s.broker.Zookeeper = zk.ClientConfig{} // its login is s.login
+	s.broker.Zookeeper = zk.ClientConfig{} // the brokers get their ZooKeeper login from the ClusterConfig below
 	cluster, err := mq.StartCluster(startCtx, mq.ClusterConfig{
 		Brokers: f.brokers, Ensemble: ensemble, Zookeeper: zk.ClientConfig{SASL: s.login}, Network: f.console.network(),
 		DataDir: dataRoot(f.data, "mq"), Logger: log,
 		Broker: s.broker,
 		Listen: func(id int32) []mq.Listener {
-			all := slices.Clone(s.broker.Listeners) // further ones get free ports
+			all := slices.Clone(s.broker.Listeners) // listeners after the first get free ports
 			all[0].Address = loopbackAddress(f.kafkaPort, int(id))
 			return all
 		},
@@ -247,7 +250,7 @@ func dataRoot(dir, kind string) string {
 func zookeeperAddrs(e *zk.Ensemble) string {
 	var addrs []string
 	for _, id := range e.IDs() {
-		all := e.Server(id).Addrs()
+		all := e.Server(id).Addrs() // the in-memory endpoint, and then the TCP one
 		addrs = append(addrs, all[len(all)-1].String())
 	}
 	return strings.Join(addrs, ",")

@@ -35,7 +35,8 @@ var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 // batchPrefixLen is the length of a batch's first two fields: its offset, and the length of the rest.
 const batchPrefixLen = 12
 
-// eachBatch calls f with the whole batches among the first size bytes.
+// eachBatch calls f with each record batch in the first size bytes of in, and ignores an incomplete last one. The slice
+// is valid only during the call.
 func eachBatch(in io.Reader, size int64, f func([]byte) error) error {
 	r := bufio.NewReaderSize(in, 64<<10)
 	var b []byte
@@ -73,6 +74,7 @@ func sequenceAt(h *kmsg.RecordBatch, offset int64) int64 {
 	return (int64(h.FirstSequence) + offset - h.FirstOffset) & math.MaxInt32
 }
 
+// readBatchHeader returns a batch's header and last offset. position is the batch's place in its file, for the error.
 func readBatchHeader(b []byte, position int64) (h kmsg.RecordBatch, last int64, _ error) {
 	if err := h.ReadFrom(b); err != nil || h.Magic != 2 {
 		return h, 0, fmt.Errorf("position %d: no record batch of format 2, which brokers write since Kafka 0.11", position)

@@ -18,7 +18,7 @@ var deleteRecordsTool = &tool{
 	},
 }
 
-// parseJSON decodes a file of version 1, whose field "version" may be missing.
+// parseJSON decodes an input file of Kafka's tools into v. The file's field "version" must be 1 or absent.
 func parseJSON(text string, v any) error {
 	head := struct{ Version int }{1}
 	err := cmp.Or(json.Unmarshal([]byte(text), &head), json.Unmarshal([]byte(text), v))
@@ -35,6 +35,7 @@ func parseJSON(text string, v any) error {
 	return err
 }
 
+// parseDeletions returns, for each partition, the offset below which its records are to be deleted.
 func parseDeletions(text string) (offsets, error) {
 	var file struct {
 		Partitions []struct {
@@ -65,6 +66,7 @@ func parseDeletions(text string) (offsets, error) {
 	return before, nil
 }
 
+// deleteRecords imitates kafka-delete-records.sh. Like that script, it prints a partition's error and still succeeds.
 func deleteRecords(c *call) error {
 	if err := c.exactlyOneOf("offset-json-file"); err != nil {
 		return err
@@ -87,7 +89,7 @@ func deleteRecords(c *call) error {
 		c.setActivity("partition %d of %d", i+1, len(before))
 		starts, err := c.client.DeleteRecords(c.stepContext(), tp.Topic, map[int32]int64{tp.Partition: before[tp]})
 		if err != nil {
-			c.printf("partition: %s\terror: %s\n", partitionText(tp), javaExceptionText(err)) // the script's status is 0 all the same
+			c.printf("partition: %s\terror: %s\n", partitionText(tp), javaExceptionText(err))
 		} else {
 			c.printf("partition: %s\tlow_watermark: %d\n", partitionText(tp), starts[tp.Partition])
 		}

@@ -15,7 +15,7 @@ var jsonFlag = flag{"json", "", "print the list as one JSON array; any failure t
 
 // runForJSON runs the tool with its text discarded, and prints the rows that the tool has emitted.
 func (c *call) runForJSON() error {
-	c.outputRelease = kafka4
+	c.outputRelease = kafka4 // whichever Kafka release the text would imitate, the rows stay the same
 	c.muted = true
 	if err := c.tool.run(c); err != nil {
 		return err

@@ -18,8 +18,8 @@ import (
 // broker defaults.
 var vitalQueueSettings = []string{"share.delivery.count.limit"}
 
-// requestSettings hold what a queue's receivers have asked for. The other settings show the outcome, so a target that
-// does not know these two loses nothing.
+// requestSettings record the configurations that a queue's receivers have asked for. The values in force are in the
+// other settings, so a target that does not know these two loses nothing.
 var requestSettings = []string{"queue.receivers", "queue.topics"}
 
 func isGroupOverride(e mq.ConfigEntry) bool { return e.Source == "DYNAMIC_GROUP" }
@@ -29,7 +29,7 @@ func isOff(value string) bool { return value == "" || value == "0" || sameValue(
 
 // settingChanges returns the changes that make a queue's settings in the target equal to its settings in the source.
 func (c *copier) settingChanges(ctx context.Context, q *queue) (changes []mq.ConfigChange, _ error) {
-	if q.settings == nil {
+	if q.settings == nil { // the source does not allow reading them
 		return nil, nil
 	}
 
@@ -48,9 +48,10 @@ func (c *copier) settingChanges(ctx context.Context, q *queue) (changes []mq.Con
 		switch {
 		case known && mustCopy:
 			changes = append(changes, mq.ConfigChange{Name: name, Value: source.Value})
-		case isGroupOverride(target):
+		case isGroupOverride(target): // the source uses its default, so the target must too
 			changes = append(changes, mq.ConfigChange{Name: name, Delete: true})
 		case isGroupOverride(source) && describeErr != nil:
+			// A permanent refusal is reported as one item left behind. Only other errors are returned.
 			if err := c.reportQueueRefusal(q, 1, partSettings, "target", describeErr); err != nil {
 				return nil, err
 			}

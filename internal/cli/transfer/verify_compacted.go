@@ -13,6 +13,10 @@ import (
 // and yet compaction keeps different values. This file finds such keys.
 //
 // Only records that have reached both clusters count, so that a copy which merely lags is not reported.
+//
+// The journal is the copier's record of its progress. A handover is its entry for a delayed message that waits, or has
+// waited, in both clusters; deliveredAt finds a handover by the offset of its delivery. toTarget maps a source offset
+// to the target offset of the first copy at or after it, and reports whether that very record is the copy.
 
 // countReorderedKeys reports the keys of a compacted partition whose newest records differ as left behind.
 func (c *copier) countReorderedKeys(ctx context.Context, p comparison) error {

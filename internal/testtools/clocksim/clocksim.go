@@ -11,6 +11,10 @@ import (
 
 // This file makes one simulated node's wall clock wrong, lets the nodes compare their clocks, and checks that no node
 // would delete data too early.
+//
+// A clock.Machine is a node's raw wall clock. Its process has a clock.Clock, which corrects that by the peers' reports.
+// A reading has three dates: Now; Expiry, by which times to live end; and Safe, up to which old data may be deleted.
+// The last two lag behind Now while Now is in doubt.
 
 const (
 	// period is how often a node compares its clock with those of its peers.

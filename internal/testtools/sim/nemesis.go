@@ -72,6 +72,7 @@ func (n *Nemesis) Stop() { n.stop = n.e.now }
 // Effects returns the number of injections that had an effect.
 func (n *Nemesis) Effects() int { return n.effects }
 
+// rotate begins a period, and draws the faults that are enabled in it. period is the mean length.
 func (n *Nemesis) rotate(period time.Duration) {
 	quiet := Chance(n.r, 0.25)
 	for i := range n.on {
@@ -84,6 +85,7 @@ func (n *Nemesis) rotate(period time.Duration) {
 	})
 }
 
+// schedule tries fault i again and again, at random intervals.
 func (n *Nemesis) schedule(i int) {
 	f := &n.faults[i]
 	n.e.After(Exp(n.r, f.Mean), func() {

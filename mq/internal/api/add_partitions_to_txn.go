@@ -9,8 +9,16 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/topicname"
 )
 
+const (
+	// epochBumpsVersion is the first version of AddPartitionsToTxn for producers with an epoch per transaction.
+	epochBumpsVersion = 5
+	// addToTxnFencedVersion is the first version of both requests here whose clients know PRODUCER_FENCED. Older ones
+	// get INVALID_PRODUCER_EPOCH from fencedBefore.
+	addToTxnFencedVersion = 2
+)
+
 // addPartitionsToTxn handles AddPartitionsToTxn. Producers send versions up to 3, for one transaction. Brokers send the
-// later ones, for many transactions, and may only ask for verification.
+// later ones, for many transactions, and may ask to verify the partitions instead of adding them.
 func (s *Server) addPartitionsToTxn(cl *call, req *kmsg.AddPartitionsToTxnRequest) {
 	requested := req.Transactions
 	if cl.version < apimsg.BrokersJoinVersion {
@@ -24,7 +32,7 @@ func (s *Server) addPartitionsToTxn(cl *call, req *kmsg.AddPartitionsToTxnReques
 	cl.background(func() {
 		responses := make([]<-chan []kerr.Code, len(requested))
 		for i := range requested {
-			responses[i] = s.joinTxn(&requested[i], cl.version >= 5)
+			responses[i] = s.joinTxn(&requested[i], cl.version >= epochBumpsVersion)
 		}
 		resp := response[*kmsg.AddPartitionsToTxnResponse](cl)
 		for i := range requested {
@@ -65,7 +73,7 @@ func (s *Server) joinTxn(requested *kmsg.AddPartitionsToTxnRequestTransaction, b
 		}
 	}
 
-	all := func(code kerr.Code) {
+	replyToAll := func(code kerr.Code) {
 		for i := range codes {
 			codes[i] = code
 		}
@@ -75,11 +83,11 @@ func (s *Server) joinTxn(requested *kmsg.AddPartitionsToTxnRequestTransaction, b
 	case unknown: // then no partition is added
 		result <- codes
 	case r.ID == "":
-		all(kerr.InvalidRequest)
+		replyToAll(kerr.InvalidRequest)
 	case requested.VerifyOnly:
 		s.backend.Txns.VerifyTxn(r, func(codes []kerr.Code) { result <- codes })
 	default:
-		s.backend.Txns.JoinTxn(r, all)
+		s.backend.Txns.JoinTxn(r, replyToAll)
 	}
 	return result
 }
@@ -92,7 +100,7 @@ func codesByTopic(cl *call, requested *kmsg.AddPartitionsToTxnRequestTransaction
 		out[i].Topic = t.Topic
 		for _, p := range t.Partitions {
 			out[i].Partitions = append(out[i].Partitions, kmsg.AddPartitionsToTxnResponseTransactionTopicPartition{
-				Partition: p, ErrorCode: int16(fencedBefore(cl, 2, codes[next])),
+				Partition: p, ErrorCode: int16(fencedBefore(cl, addToTxnFencedVersion, codes[next])),
 			})
 			next++
 		}
@@ -104,7 +112,7 @@ func codesByTopic(cl *call, requested *kmsg.AddPartitionsToTxnRequestTransaction
 func (s *Server) addOffsetsToTxn(cl *call, req *kmsg.AddOffsetsToTxnRequest) {
 	reply := func(code kerr.Code) {
 		resp := response[*kmsg.AddOffsetsToTxnResponse](cl)
-		resp.ErrorCode = int16(fencedBefore(cl, 2, code))
+		resp.ErrorCode = int16(fencedBefore(cl, addToTxnFencedVersion, code))
 		cl.reply(resp)
 	}
 	switch {

@@ -32,7 +32,7 @@ func (s *Server) electLeaders(cl *call, req *kmsg.ElectLeadersRequest) {
 			fail(kerr.InvalidRequest)
 			return
 		}
-		if s.forward(ctx, cl, fail) {
+		if s.forward(ctx, cl, fail) { // another broker is the controller, and has got the request
 			return
 		}
 		unclean := req.ElectionType == uncleanElection
@@ -50,7 +50,7 @@ func (s *Server) electLeaders(cl *call, req *kmsg.ElectLeadersRequest) {
 				})
 			}
 		}
-		s.replyToChange(cl, resp)
+		s.replyToChange(cl, resp) // waits until the other brokers show the new leaders
 	})
 }
 

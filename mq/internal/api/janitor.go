@@ -13,7 +13,7 @@ const janitorPeriod = time.Second
 
 // janitor closes the connections that are idle, do not authenticate in time, or stall in a request or a response.
 func (s *Server) janitor() {
-	t := s.cfg.Pace.New(janitorPeriod)
+	t := s.cfg.Pace.New(janitorPeriod) // a ticker that an idle test cluster may slow down
 	defer t.Stop()
 	for {
 		began := time.Now()
@@ -25,7 +25,7 @@ func (s *Server) janitor() {
 			t.Again()
 		}
 		now := s.ticks.Add(1)
-		s.meter.sweep()
+		s.meter.sweep() // forgets the quota buckets that are full again
 		s.evictSlowLogins(now)
 		s.closeOverdue(now, idleMode, time.Since(began))
 	}
@@ -36,6 +36,7 @@ func (s *Server) evictSlowLogins(now int64) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	openedBefore := now - int64(loginTimeMax/janitorPeriod)
+	// Each call closes one connection.
 	for s.evictLocked(openedBefore, "the client did not authenticate in time") {
 	}
 }
@@ -43,6 +44,7 @@ func (s *Server) evictSlowLogins(now int64) {
 // closeOverdue closes the idle and the stalled connections. In idleMode, a test cluster has slowed down its timers, and
 // the last tick has lasted tickLength instead of janitorPeriod.
 func (s *Server) closeOverdue(now int64, idleMode bool, tickLength time.Duration) {
+	// One tick is added, since a wait may have begun just before a tick.
 	idle := int64(s.cfg.IdleMax/janitorPeriod) + 1
 	stall := int64(s.cfg.StallMax/janitorPeriod) + 1
 	skippedTicks := max(int64(tickLength/janitorPeriod)-1, 0)
@@ -80,6 +82,8 @@ func (c *conn) overdue(now, idle, stall int64) (why string, level slog.Level) {
 	if !c.hasCallsLocked() && silentTicks > idle && !inBackup {
 		return "idle", slog.LevelInfo
 	}
+	// owesOffsets marks a librdkafka producer that has sent AddOffsetsToTxn in its open transaction. If the group's
+	// coordinator has left the cluster, that library waits forever, unless one of its connections closes.
 	if len(c.mu.queue) == 0 && c.owesOffsets.Load() && silentTicks > offsetsTicks {
 		return "librdkafka may be waiting for a group's former coordinator", slog.LevelInfo
 	}

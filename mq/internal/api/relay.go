@@ -32,7 +32,7 @@ const (
 	// relaySilenceMax is how long a client may go without a poll before its connection is closed. Until then, a client
 	// that has vanished still gets its share of its groups' messages.
 	relaySilenceMax = 10 * time.Second
-	// See relay.Limits.
+	// A client may have relayBytesMax of messages queued. Beyond relayBytesFree they count against relays.buffered.
 	relayBytesFree, relayBytesMax = 64 << 10, 32 << 20
 )
 
@@ -51,7 +51,8 @@ type relayHub struct {
 	links map[*relay.Member]*relayLink
 }
 
-// relayLink is a connection's membership in a hub. It has no goroutine: a publisher's reader responds to the polls.
+// relayLink is a connection's membership in a hub. It has no goroutine: the one that reads a publisher's
+// connection responds to the subscribers' polls.
 type relayLink struct {
 	c      *conn
 	topic  string
@@ -89,13 +90,13 @@ func (s *Server) relay(cl *call, req *relay.Request) {
 	for _, m := range h.core.Apply(l.member, req.Ops, &l.rights) {
 		h.links[m].respondLocked()
 	}
-	*req = relay.Request{} // a poll does not keep the frame
+	*req = relay.Request{} // or the waiting poll would keep the request's bytes in memory
 	l.poll = cl
 	if l.member.HasMail() || l.responded.IsZero() {
 		l.respondAndUnlock()
 		return
 	}
-	cl.waiting = l
+	cl.waiting = l // the connection's next request calls endWait
 	l.timer.Reset(relayPoll)
 	h.mu.Unlock()
 }
@@ -185,12 +186,12 @@ func (l *relayLink) authorizeLocked(a *authz.Access) {
 		return a.Need(acl.Read, acl.Group, group)
 	}
 	if a != nil {
-		l.rights.Ask = kerr.None
+		l.rights.Ask = kerr.None // Ask is the right to send messages that expect a reply
 		if a.DeniesReplies(l.topic) {
 			l.rights.Ask = kerr.TopicAuthorizationFailed
 		}
 		l.authorizedBy = a.Image()
-		l.hub.core.Review(l.member, &l.rights)
+		l.hub.core.Review(l.member, &l.rights) // ends the subscriptions that are no longer allowed
 	}
 }
 
@@ -208,7 +209,7 @@ func (l *relayLink) takeLocked() (*call, []byte) {
 func (l *relayLink) respondLocked() {
 	if l.poll != nil {
 		cl, frame := l.takeLocked()
-		cl.inline = false
+		cl.inline = false // this goroutine must not block on that client's socket
 		cl.eager = l.eager
 		cl.endResponse(frame)
 	}

@@ -23,7 +23,8 @@ const (
 
 var errStalled = errors.New("its disk has stalled")
 
-// Condition is the state of one disk. The zero value is a healthy one. It is safe for concurrent use.
+// Condition is the state of one disk. The zero value is a healthy one. It is safe for concurrent use. Its setters load
+// before they swap, so that the usual call, which changes nothing, writes no shared memory.
 type Condition struct {
 	failure atomic.Pointer[error]
 	stalled atomic.Bool
@@ -96,7 +97,7 @@ func (w *Watchdog) tick() {
 		}
 	}
 
-	age := w.detector.Tick()
+	age := w.detector.Tick() // of the operation in progress, in ticks
 	time.AfterFunc(w.period, w.tick)
 	if age == watchdogTicks {
 		w.stuck()

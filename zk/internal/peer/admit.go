@@ -26,6 +26,11 @@ import (
 //
 // These facts can change later, so checkSender repeats steps 2 and 4 whenever new frames arrive. Step 4 matters only
 // with Config.Relocate, and is explained in relocation.go.
+//
+// The hello is the dialer's first message. Both sides then exchange an Info about their process and data, except in the
+// old version 2 of the protocol. A Link is this server's outgoing connection to a peer. A move, or relocation, is a
+// change of the servers' addresses: a server is InPlace while its history has the right ones, and Confined while it
+// talks only to the new ones and serves no client.
 
 // identifyDialer returns the server that the dialer claims to be: a member or, if reconfiguration is enabled, one that
 // wants to join.
@@ -34,6 +39,8 @@ func (t *Transport) identifyDialer(h *hello) (membership.ServerSpec, error) {
 	if h.to != zab.ServerID(t.host.Config.ID) || badSender {
 		return membership.ServerSpec{}, fmt.Errorf("%w: hello from server %d to server %d, this is %d", errPeerRefused, h.from, h.to, t.host.Config.ID)
 	}
+	// A dialer that falls back to the old version marks its nonce, as in TLS 1.3. Both sides then know the new version,
+	// so the fallback is refused.
 	downgraded := string(h.nonce[peerNonceBytes-len(peerDowngrade):]) == peerDowngrade
 	if h.version == versionOld && downgraded {
 		return membership.ServerSpec{}, fmt.Errorf("%w: server %d can do better than version %d", errPeerRefused, h.from, h.version)
@@ -76,6 +83,7 @@ func (t *Transport) checkDuplicateID(h *hello, theirs *Info) error {
 	}
 	refusal := fmt.Errorf("%w: a second server %d, with its data in %s: that id is held at %s", errPeerRefused, h.from, theirs.Directory, spec.Peer)
 	servesInPlace := func() bool { return t.host.Members.Relocation.Load() == membership.InPlace && t.host.Serving() }
+	// The ensemble works at its recorded addresses, so a process at another address cannot take a member's id.
 	if t.host.Config.Relocate && servesInPlace() && !t.host.Members.IsAt(h.from, h.address) {
 		return refusal
 	}
@@ -172,6 +180,7 @@ func (t *Transport) OpenAdmission(files vfs.FS) {
 	}
 	t.admission = admission.Open(admission.Config{
 		Secret: t.host.Config.PeerJoinSecret, FS: files, Dir: t.host.Config.DataDir, Logger: t.host.Log,
+		// Another server has told which certificate this id has. Its open connection was not checked against that.
 		Learned: func(id uint8) { t.receivers.drop(zab.ServerID(id)) },
 		Others: func() (ids []uint8) {
 			for _, spec := range t.host.Members.Active.Load().Servers {

@@ -13,6 +13,9 @@ import (
 
 // This file renders the responses to the AdminServer's commands, with Apache ZooKeeper's field names and order.
 // admin.go lists the commands.
+//
+// State is what the server has gathered for the command, and an object is a JSON object with ordered fields. A field
+// with a constant value has no counterpart here, and is kept for tools that expect it.
 
 // adminEmpty is the response of a command that has nothing to report.
 func (*State) adminEmpty() object { return nil }
@@ -196,7 +199,7 @@ func adminBuffers(last, least, most int64) object {
 
 func (s *State) adminServerStats() object {
 	st := &s.Stats
-	l := st.Latency()
+	l := st.Latency() // in microseconds; the response has milliseconds
 	data, log := s.dirBytes()
 	responses := adminBuffers(st.LastResponseBytes, st.MinResponseBytes, st.MaxResponseBytes)
 	a := object{

@@ -18,6 +18,10 @@ import (
 	"github.com/vivarium-go/vivarium/zk/internal/watch"
 )
 
+// The frontend is the part of the server that faces clients. The loop is the goroutine that runs Zab and applies
+// writes; it publishes a write by making it visible to reads. An output buffer beyond outputFreeBytes needs a
+// reservation from a budget that all connections share.
+
 // Reasons for closing a client's connection, for the server's log.
 var (
 	errTreeReplaced   = errors.New("zk: this server's tree was replaced by its leader's")
@@ -75,7 +79,7 @@ type conn struct {
 		writing       bool        // a write is in progress
 		partial       bool        // a direct write was short: the writer continues
 		noSyscall     bool        // a write needs no system call, as on an in-memory network
-		direct        nowait.Conn // set by the writer; nil: only the writer writes
+		direct        nowait.Conn // lets other goroutines write without blocking; set by the writer, and may be nil
 		buf           []byte
 		spare         []byte // a sent buffer, which becomes the next buf
 
@@ -102,21 +106,21 @@ type conn struct {
 	session         int64 // session, timeout and readOnly are set before the connection is registered
 	timeout         time.Duration
 	readOnly        bool        // the session began or was resumed while the server had no quorum
-	showKinds       bool        // see jute.ConnectRequest.ShowKinds; set before the first request
+	showKinds       bool        // Stat.EphemeralOwner marks containers and TTL nodes; set before the first request
 	hasLocalSession atomic.Bool // only this server knows the session; written by the reader
 	heardSinceTouch atomic.Bool // the client has sent something since the last touchSessions
 	ids             atomic.Pointer[[]jute.ID]
 	login           atomic.Pointer[saslLogin] // nil without SASL
-	account         limits.OutputAccount
-	lease           lease
-	lastSeq         uint64 // the seq of its newest write; only the loop uses it
+	account         limits.OutputAccount      // its reservation of the output budget
+	lease           lease                     // when a leader last renewed the session
+	lastSeq         uint64                    // the number that the loop gave its newest write; only the loop uses it
 
 	queue struct {
 		sync.Mutex
 		idle       sync.Cond // head became nil, or the connection closed
 		head, tail *operation
 		closed     bool
-		backlog    backlog
+		backlog    backlog // estimates the output of the queued reads
 	}
 }
 

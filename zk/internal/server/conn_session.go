@@ -22,6 +22,10 @@ import (
 // openSession waits until the server serves, and has applied the client's last zxid (waitForZxid). It then commits an
 // entry that creates or attaches the session (negotiate), registers the connection, and responds. Local and
 // read-only sessions have no such entry.
+//
+// To attach a session is to make this server its owner. serving, readOnly and steppedAside are gates: flags that can be
+// waited for, and that are open while their condition holds. A server steps aside, and refuses clients, because of a
+// fault of its disk.
 
 // passwordBytes is the length of a session's password.
 const passwordBytes = 16
@@ -34,7 +38,7 @@ var (
 
 // openSession makes a new session, or moves one here, and answers the client.
 func (f *frontend) openSession(ctx context.Context, c *conn, hello *jute.ConnectRequest) error {
-	if !f.interceptHello(c, hello) {
+	if !f.interceptHello(c, hello) { // a test's hook
 		return errInjected
 	}
 	readOnly, err := f.waitServing(ctx, hello.ReadOnly)
@@ -299,7 +303,8 @@ func (f *frontend) waitServing(ctx context.Context, readOnlyToo bool) (readOnly 
 	}
 }
 
-// asksForLeases reports whether a request is the one by which our client asks for leases; see jute.LeasePath. A
+// asksForLeases reports whether a request is the one by which our client asks for leases: a checkWatches of
+// jute.LeasePath. A lease tells the client, on its own clock, when a leader last restarted its session's timer. A
 // read-only session has no leader to renew it, and a connection asks only once.
 func (c *conn) asksForLeases(h *jute.RequestHeader, body jute.Reader) bool {
 	if h.Op != jute.OpCheckWatches || c.readOnly {
@@ -311,7 +316,7 @@ func (c *conn) asksForLeases(h *jute.RequestHeader, body jute.Reader) bool {
 // startLeases responds to a client's request for leases with the first lease.
 func (q *requestReader) startLeases(h *jute.RequestHeader) error {
 	c := q.c
-	clock := &clientClock{server: time.Since(c.front.started)}
+	clock := &clientClock{server: time.Since(c.front.started)} // the client's clock counts from this request
 	if !q.awaitEarlierReplies() {
 		return errClosing
 	}

@@ -16,6 +16,10 @@ import (
 
 // An ensemble without a leader usually needs an operator. This file explains what is missing, in the log and in Health,
 // from what the peers have announced about their data and their configuration (peer.Info).
+//
+// Times are durations since the server's start. A leader is established once a quorum has synchronized with it. A voter
+// that has lost its data must not vote until it has a copy again, since it may have acknowledged writes that it no
+// longer has.
 
 // noLeaderLogTicks is how many ticks a server looks for a leader before Health says what may be wrong. The log also
 // waits for retry.LastingAfter, since an election on a slow disk takes many ticks. It repeats the same message after
@@ -48,6 +52,7 @@ func (s *loop) reportNoLeader(now time.Duration) {
 		s.lookingSince = now
 	}
 
+	// A server that has stepped aside refuses clients because of its disk, which is reported elsewhere.
 	if s.hasLeader() || s.front.steppedAside.isOpen() || now-s.leaderLostAt < noLeaderLogTicks*s.cfg.TickTime {
 		s.noLeaderReason.Store(nil)
 		return
@@ -59,10 +64,10 @@ func (s *loop) reportNoLeader(now time.Duration) {
 		return
 	}
 
-	first := s.noLeaderLoggedAt <= s.leaderLostAt
+	firstOfOutage := s.noLeaderLoggedAt <= s.leaderLostAt
 	sinceLogged := now - s.noLeaderLoggedAt
 	newReason := (old == nil || *old != why) && sinceLogged > noLeaderLogTicks*s.cfg.TickTime
-	if first || newReason || sinceLogged > noLeaderLogInterval {
+	if firstOfOutage || newReason || sinceLogged > noLeaderLogInterval {
 		log := s.log
 		if err := s.missingPeerErrs(); err != nil {
 			log = log.With("err", err)

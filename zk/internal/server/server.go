@@ -25,6 +25,11 @@ import (
 	"github.com/vivarium-go/vivarium/zk/internal/zab"
 )
 
+// This file builds, starts and stops a server. A Server has what all goroutines share. A loop is a Server plus the
+// state of the one goroutine that runs Zab, and front is the part that faces clients. front.steppedAside is open, that
+// is set, while the server refuses clients because of its disk. disk.reserves is space that is kept back for a full
+// disk.
+
 // Start recovers a server from its data directory and starts it. It returns as soon as the server listens for peers and
 // clients; Ready waits for a leader. The context bounds only the start.
 func Start(ctx context.Context, cfg servercfg.Config) (*Server, error) {
@@ -71,8 +76,9 @@ func newServer(cfg servercfg.Config) *loop {
 	abspath.WarnOfVariables(log, cfg.DataDir, cfg.DataLogDir)
 	ctx, stop := context.WithCancelCause(context.Background())
 	s := &loop{Server: &Server{
-		env:       newEnv(ctx, cfg, log),
-		tick:      cfg.TimerTick(),
+		env:  newEnv(ctx, cfg, log),
+		tick: cfg.TimerTick(),
+		// A test may attach simulated wall clocks to its in-memory network.
 		wallClock: clock.New(memnet.Attached[clock.Machines](cfg.Peers)[cfg.ID], log),
 		stop:      stop,
 		stopLog:   stopLog,
@@ -81,7 +87,7 @@ func newServer(cfg servercfg.Config) *loop {
 	s.end = s.Close
 	s.status.Store(&stats.ServerStatus{ID: cfg.ID, State: "looking"})
 	if len(cfg.Servers) > 1 {
-		s.stats.Lookings.Store(1)
+		s.stats.Lookings.Store(1) // counts the election with which it starts
 	}
 
 	s.front = newFrontend(s.env)
@@ -124,8 +130,9 @@ func (s *loop) initLoop() {
 		Fail:         s.fail,
 	})
 	s.reaper = reaper.New(reaper.Host{
-		Config:  &s.cfg,
-		Tree:    s.tree.Load,
+		Config: &s.cfg,
+		Tree:   s.tree.Load,
+		// The earlier date, so that a clock that is ahead expires no TTL node early.
 		Date:    func() int64 { return min(s.leaderTime(), s.wallClock.Earliest()) },
 		Propose: s.proposeInternal,
 	})
@@ -181,7 +188,8 @@ func (s *Server) Quiesce(ctx context.Context) {
 		}
 	}
 	// Send peers the commits that were acknowledged here. Afterwards they may have no quorum, and serve only reads.
-	s.onLoop(ctx, func(s *loop) { s.peers.Flush(true, 0) })
+	const smallBatch, anyPeerFirst = true, 0
+	s.onLoop(ctx, func(s *loop) { s.peers.Flush(smallBatch, anyPeerFirst) })
 	if s.cfg.ReadOnlyMode {
 		s.awaitCommitsReceived(ctx)
 	}

@@ -20,7 +20,7 @@ type Handle struct {
 	members  *zab.Membership // the configuration as of the snapshot; may be nil
 	onDamage func(error)     // called if the tree is damaged; may be nil
 	once     sync.Once
-	Sent     bool // a link owns the handle; only the loop uses this field
+	Sent     bool // the sender to a peer owns the handle, and releases it; only the server's loop uses this field
 }
 
 // Take pins the published state of t until the handle is released. members and onDamage may be nil; see Handle.

@@ -12,6 +12,9 @@ import (
 
 // The Loader decodes a header, and then chunks of records; snapshot.go has the format. Sessions and properties become
 // hidden entries of the tree. A session's entry keeps its timeout in the field owner, and its server in aversion.
+//
+// A property is a named value that the servers replicate for their own use. Hidden entries have paths that no client
+// can name.
 
 // ErrCorrupt is wrapped by the errors for an undecodable snapshot.
 var ErrCorrupt = errors.New("corrupt snapshot")
@@ -101,7 +104,7 @@ func (t *Tree) ForgetConfig() {
 	v.data = nil
 	v.dataSum = hashData(nil)
 	t.updateDigest(e, v)
-	t.setProperty(&Txn{Name: ConfigProperty})
+	t.setProperty(&Txn{Name: ConfigProperty}) // no value: deletes the property
 }
 
 // GiveProperty sets a property outside any transaction. Call it only on a freshly loaded or built tree; ForgetConfig
@@ -154,7 +157,7 @@ func (l *Loader) step(b []byte) int {
 
 func (l *Loader) header(b []byte) {
 	l.started = true
-	n := len(snapshotMagic)
+	n := len(snapshotMagic) // the magic's last byte is the format's number
 	zxid := int64(binary.BigEndian.Uint64(b[n:]))
 	checksumOK := binary.BigEndian.Uint32(b[headerSize-4:]) == crc32.Checksum(b[:headerSize-4], castagnoli)
 	switch {
@@ -231,6 +234,7 @@ func (l *Loader) insertDecoded(d *decoder, e *entry, v *version) {
 
 func (l *Loader) znode(d *decoder) {
 	l.znodes++
+	// A path is stored as the length of the prefix that it shares with the previous path, and the rest.
 	shared := d.uvarint()
 	rest := d.bytes(d.uvarint())
 	if d.err == nil && (shared > uint64(len(l.path)) || int(shared)+len(rest) > pathBytesMax) {
@@ -290,7 +294,7 @@ func (l *Loader) invalidReason(path string, v *version) string {
 	return ""
 }
 
-// znodeACL decodes a znode's ACL.
+// znodeACL decodes a znode's ACL. One byte stands for the open ACL, or for the last list that was spelled out.
 func (l *Loader) znodeACL(d *decoder) *ACL {
 	if len(d.buf) > 0 && d.buf[0] == aclRepeated {
 		d.byte()

@@ -10,6 +10,10 @@ import (
 //  2. Publish raises the published zxid. A reader follows the links to the newest version at or below that zxid.
 //  3. Sweep unlinks the versions that neither the published zxid nor a snapshot needs. A reader that races with it sees
 //     that the published zxid has moved, and starts over.
+//
+// A version is frozen once it may be visible: Tree.frozenZxid is the newest zxid that was published or has a snapshot.
+// A tombstone is a version that marks its znode as deleted. Sessions and properties, the servers' own replicated
+// values, are entries too, hidden from clients.
 
 // entry holds the versions of one path. After its znode is deleted, it stays while a reader or snapshot may need an
 // older version.
@@ -160,7 +164,7 @@ func (t *Tree) Sweep(n int) bool {
 		t.sweep(e)
 	}
 
-	if cap(t.sweepReady) > 4096 && len(t.sweepReady) == 0 {
+	if cap(t.sweepReady) > 4096 && len(t.sweepReady) == 0 { // free the array that a burst has grown
 		t.sweepReady = nil
 	}
 	return len(t.sweepReady) > 0
@@ -185,7 +189,7 @@ func (t *Tree) sweep(e *entry) {
 	}
 
 	// Of the older versions, keep only the one that each open snapshot sees.
-	for _, snapshot := range slices.Backward(t.openSnapshots) {
+	for _, snapshot := range slices.Backward(t.openSnapshots) { // newest first, like the versions
 		pin := snapshot.zxid
 		if keep.zxid <= pin {
 			continue

@@ -15,6 +15,10 @@ import (
 	"github.com/vivarium-go/vivarium/zk/internal/zab"
 )
 
+// This file writes, reads and purges snapshot files. Before the log drops its entries up to a zxid, writeBaseMarker
+// records that recovery needs a snapshot at that zxid or later. Store.mu.valid has the checksums of the snapshots that
+// were written or read since Open, so that Scrub can notice later damage.
+
 func (s *Store) snapshotPath(z zab.Zxid) string { return s.zxidPath(snapshotPrefix, z) }
 
 func (s *Store) zxidPath(prefix string, z zab.Zxid) string {
@@ -62,7 +66,7 @@ func readSnapshot(fsys vfs.FS, path string, z zab.Zxid, into func(z zab.Zxid, r 
 
 	err = fmt.Errorf("%s: %w", path, err)
 	if _, ofDisk := errors.AsType[*fs.PathError](err); ofDisk || errors.Is(err, errors.ErrUnsupported) {
-		return 0, classify(path, err)
+		return 0, classify(path, err) // of these, only a bad checksum or an unreadable sector is damage
 	}
 	return 0, &Damage{Path: path, Err: err}
 }

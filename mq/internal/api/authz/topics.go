@@ -14,8 +14,13 @@ import (
 // The rules for topics as a whole. A client that may not describe a topic does not learn whether it exists. Each rule
 // takes a request, moves its denied parts as errors into denied, and reports whether the handler is to run. A function
 // passed to amend edits the handler's response. See rule.check.
+//
+// Can and Need both check a right; Need also logs a denial, and returns its error code. Narrow reduces a response's
+// authorized operations to the client's. removeDenied takes the denied items out of a request and returns their errors,
+// and mergeDenied has those appended to the handler's response.
 
-// needCreate checks that the client may create a topic.
+// needCreate checks that the client may create a topic. The right to create on the cluster covers every topic but the
+// barred ones, which are private to gateways.
 func (a *Access) needCreate(topic string) kerr.Code {
 	if a.CanCluster(acl.Create) && !a.IsBarred(acl.Describe, acl.Topic, topic) {
 		return kerr.None
@@ -31,7 +36,7 @@ func (a *Access) CanAutoCreate(topic string) bool {
 // metadata lets the handler describe everything, and then removes what the client may not see. See also CanAutoCreate.
 func (a *Access) metadata(req *kmsg.MetadataRequest, _ *kmsg.MetadataResponse) bool {
 	all := len(req.Topics) == 0
-	creates := a.cfg.AutoCreates && (req.AllowAutoTopicCreation || req.Version < 4)
+	creates := a.cfg.AutoCreates && (req.AllowAutoTopicCreation || req.Version < 4) // version 4 added the flag
 	amend(a, func(resp *kmsg.MetadataResponse) {
 		a.narrowCluster(&resp.AuthorizedOperations)
 		if all {
@@ -39,7 +44,7 @@ func (a *Access) metadata(req *kmsg.MetadataRequest, _ *kmsg.MetadataResponse) b
 		}
 		for i := range resp.Topics {
 			t := &resp.Topics[i]
-			if t.Topic == nil {
+			if t.Topic == nil { // an unknown topic id, which has no name to check
 				continue
 			}
 			code := a.Need(acl.Describe, acl.Topic, *t.Topic)

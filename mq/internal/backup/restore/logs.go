@@ -22,6 +22,8 @@ import (
 //  1. withLogs opens the replicas' logs, and startAt gives them the section's start offset.
 //  2. The batches are appended unchanged. Those of the coordinators' topics are also scanned.
 //  3. Further records abort the open transactions and remove the group members that clientScan has found.
+//
+// The plan says which brokers' directories are restored here, so a partition may have no replica to write.
 
 // writePartition writes the replicas that a partition has in the plan's directories, as followers would copy it.
 func (w *restorer) writePartition(s *Section, blocks <-chan []byte) error {
@@ -39,6 +41,7 @@ func (w *restorer) writePartition(s *Section, blocks <-chan []byte) error {
 		}
 		return logs.appendRecords(clients.now, clients.endingValues)
 	})
+	// These committed offsets may belong to deleted topics. deleteStaleOffsets decides once all logs are written.
 	if found := offsets.staleCandidates(); len(found) > 0 {
 		w.mu.Lock()
 		defer w.mu.Unlock()
@@ -68,7 +71,7 @@ func (w *restorer) withLogs(s *Section, write func(*logSet) error) (err error) {
 	}()
 
 	settings := w.defaults.PartitionSettings(new(metadata.Image), &metadata.Topic{Name: s.Topic, Config: t.Config}, 1)
-	settings.Harden() // so that the disk works while the stream is read
+	settings.Harden() // turns syncs on, so that the disk writes while the backup is still being read
 	key := logdir.Key{Topic: t.ID, Index: s.Partition}
 	for _, id := range w.replicas[s.Topic][s.Partition] {
 		if w.dirs[id] == nil {
@@ -172,7 +175,7 @@ func removeMembers(now int64, key, value []byte) ([]byte, bool) {
 		return nil, false
 	}
 	if consumergroup.IsMemberKey(key) {
-		return nil, true
+		return nil, true // in the consumer protocol each member has its own records, which tombstones remove
 	}
 	k, err := classicgroup.ParseKey(key)
 	if err != nil || k.IsOffset {

@@ -33,7 +33,7 @@ type Cluster struct {
 	chroot        string            // of the brokers in that ensemble; empty unless their backup had one
 	ownsEnsemble  bool              // the ensemble is closed with the cluster
 	token         string            // identifies the clients that end together with the cluster
-	runningTime   *pause.Clock      // see detectPauses
+	runningTime   *pause.Clock      // the clock for timeouts; it stands still while the process is paused
 	// serverRoot and brokerRoot hold the directories zk-ID and mq-ID.
 	serverRoot, brokerRoot string
 
@@ -43,7 +43,7 @@ type Cluster struct {
 		brokers map[int32]*clusterBroker
 	}
 	lastID atomic.Int32
-	ending atomic.Bool
+	ending atomic.Bool // Shutdown or Close has begun, so no broker may be added
 }
 
 // Start starts a cluster and returns when every broker is registered, knows the others and serves clients. ctx
@@ -79,8 +79,8 @@ func (c *Cluster) start(ctx context.Context) error {
 		return err
 	}
 	c.detectPauses()
-	c.saveMembers()
-	c.resumeEnsemble(ctx)
+	c.saveMembers()       // records which directories belong to the cluster
+	c.resumeEnsemble(ctx) // deletes the brokers' registrations of an earlier run
 
 	errs := make(chan error, c.cfg.Brokers)
 	// No broker stands for controller until all have registered. An early controller would give the first broker every
@@ -90,11 +90,11 @@ func (c *Cluster) start(ctx context.Context) error {
 	for _, id := range c.IDs() {
 		go func() {
 			arrived := sync.OnceFunc(missing.Done)
-			err := c.restart(ctx, id, func() {
+			err := c.restart(ctx, id, func() { // runs once the broker has registered
 				arrived()
 				missing.Wait()
 			})
-			arrived()
+			arrived() // a broker that has failed must not keep the others waiting
 			errs <- err
 		}()
 	}
@@ -137,7 +137,7 @@ func (c *Cluster) useEnsemble(ctx context.Context, znodes io.Reader) error {
 		}
 		c.ensemble = ens
 		c.ownsEnsemble = true
-	case c.network == nil:
+	case c.network == nil: // the ensemble runs in another process
 		c.network = zk.NewMemoryNetwork()
 	}
 	c.memoryNetwork, _ = c.network.(*zk.MemoryNetwork)
@@ -333,7 +333,7 @@ func (c *Cluster) Close() error {
 		if b := c.detach(m); b != nil {
 			errs = append(errs, b.Close())
 		}
-		<-m.startStopLock
+		<-m.startStopLock // releases what lockBroker took
 	}
 	if c.ownsEnsemble {
 		errs = append(errs, c.ensemble.Close())

@@ -25,6 +25,10 @@ import (
 //  3. The read goroutine matches the response to its call, and runs the callback.
 //
 // Any failure closes the connection, and fails all its calls.
+//
+// A share session is one queue receiver's series of ShareFetch and ShareAcknowledge requests. On a shared connection
+// many of them wait at once, so their responses may come in any order. Times come from pool.Running, a clock that
+// stands still while a process that also holds the broker is paused.
 
 const (
 	coalesceBytes = 64 << 10 // frames are joined into writes of up to this size
@@ -105,7 +109,7 @@ func (c *Conn) SendOneWay(f *Frame, timeout time.Duration, written func(error)) 
 }
 
 // SendNow is Send for a connection whose only user sends few requests and waits for them: the calling goroutine tries
-// to write req even while other requests are in flight. wait is as in RoundTrip.
+// to write req even while other requests are in flight. wait is how long the broker may hold the response back.
 func (c *Conn) SendNow(req kmsg.Request, wait time.Duration, done func(body []byte, err error)) error {
 	return c.submit(outgoing{f: c.Encode(req), slow: wait + slowAfter, timeout: wait + c.pool.cfg.RequestTimeout, done: done, urgent: true})
 }
@@ -193,7 +197,7 @@ func (c *Conn) writeNowLocked(req outgoing, now time.Time) {
 func (c *Conn) enqueueLocked(req outgoing, now time.Time) {
 	f := req.f
 	if c.mu.throttledUntil.After(now) {
-		now = c.mu.throttledUntil
+		now = c.mu.throttledUntil // the timeouts begin when the broker reads again
 	}
 	c.mu.correlation++
 	if key := f.key(); key == kmsg.Fetch || key == kmsg.ShareFetch {
@@ -295,16 +299,16 @@ func (c *Conn) read() {
 	r := bufio.NewReaderSize(socketReader{c}, 16<<10) // the rest of a larger response bypasses this buffer
 	var head [frameHeaderBytes]byte
 	limit := c.pool.cfg.ResponseBytesMax
-	trusted := responseChunk // see readBody; it grows with the responses that have really arrived
+	trusted := responseChunk // how much may be allocated on the word of a length prefix
 	for {
 		if _, err := io.ReadFull(r, head[:]); err != nil {
 			c.Fail(fmt.Errorf("mq: connection to %s: %w", c.key.addr, err))
 			return
 		}
 		size := int(int32(binary.BigEndian.Uint32(head[:])))
-		if size < 4 || size > limit {
+		if size < 4 || size > limit { // a response has at least its correlation id
 			err := fmt.Errorf("%w: %s announced a response of %d bytes; the limit is %d", ErrProtocol, c.key.addr, size, limit)
-			if c.skipOversized(r, size, err) {
+			if c.skipOversized(r, size, err) { // only that request has failed
 				continue
 			}
 			c.Fail(err)

@@ -13,6 +13,10 @@ import (
 	"strings"
 )
 
+// This file encodes and decodes the values of znodes. Most are Kafka's JSON, and two kinds are our own. Each
+// registration of a broker writes /brokers/incarnations/N, which lists its data directories; the znode's data version
+// is the broker's incarnation. A tombstone stands for a deleted topic until all its brokers have deleted their data.
+
 // errUnversioned is returned for a value without a version, which Kafka's decoders reject too.
 var errUnversioned = errors.New("has no version")
 
@@ -35,7 +39,7 @@ func EncodeBroker(b Broker) []byte {
 	v := brokerJSON{Version: 5, Port: -1, JMXPort: -1, Timestamp: strconv.FormatInt(b.Timestamp, 10), Rack: b.Rack, Lock: b.Lock}
 	v.Protocols = make(map[string]string, len(b.Endpoints))
 	for _, e := range b.Endpoints {
-		if v.Host == nil && e.Protocol == "PLAINTEXT" {
+		if v.Host == nil && e.Protocol == "PLAINTEXT" { // the old fields host and port can name only such a listener
 			v.Host = &e.Host
 			v.Port = e.Port
 		}
@@ -117,7 +121,7 @@ func looseInt(v any) int64 {
 		n, _ := strconv.ParseInt(v, 10, 64)
 		return n
 	case float64:
-		if v >= -1<<53 && v <= 1<<53 {
+		if v >= -1<<53 && v <= 1<<53 { // the range in which a float64 is exact
 			return int64(v)
 		}
 	}

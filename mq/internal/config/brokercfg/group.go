@@ -66,7 +66,7 @@ func (c *Config) AdmitGroup(img *metadata.Image) error {
 // Group is the configuration of one group. A key passed to its methods must be in groupKeys.
 type Group struct {
 	broker *Config
-	own    map[string]string
+	own    map[string]string // the values that the group overrides
 }
 
 // Group returns the configuration that a group has in img.
@@ -139,7 +139,7 @@ func (g Group) Describe() []backend.ConfigValue {
 		} else if k.internal {
 			continue
 		}
-		if k.broker != "" {
+		if k.broker != "" { // the broker's key that supplies the default
 			_, ofBroker := static.sources(configkeys.Find(k.broker), k.def(g.broker), v.Default)
 			v.Given = append(v.Given, ofBroker...)
 		}
@@ -181,6 +181,7 @@ func (c *Config) ShareSettings(img *metadata.Image, group string) *share.Setting
 	s.FixedWindow = s.DuplicateWindow > 0 && g.enabled(share.KeyFixedWindow)
 	s.Start, _ = share.ParseStart(g.value(share.KeyReset)) // g.value returns only valid values
 	s.Filter, _ = share.ParseFilter(g.value(share.KeyFilter))
+	// The registry has the configurations that the queue's receivers ask for. It counts once every broker supports it.
 	if registry, err := share.ParseRegistry(g.own[share.KeyReceivers]); err == nil && img.ReceiverConfigs() {
 		s.Registry = registry
 	}
@@ -189,7 +190,7 @@ func (c *Config) ShareSettings(img *metadata.Image, group string) *share.Setting
 }
 
 // setDeadLetters fills in the settings for dead letters. Two keys can name their topic: Kafka's, share.KeyLetterTopic,
-// and that of queues, share.KeyDeadLetters, which takes precedence.
+// and that of queues, share.KeyDeadLetters, which takes precedence. In these names, a letter is a dead letter.
 func (g Group) setDeadLetters(s *share.Settings, broker Dynamic) {
 	ofBroker := func(key string) (value string, set bool) {
 		if value, set = broker.value(key); set {

@@ -16,6 +16,8 @@ import (
 
 // This file combines Kafka's keys listeners, advertised.listeners and listener.security.protocol.map, or the older
 // host.name and port, into one list of listeners. Errors are recorded in the File.
+//
+// firstSet chooses between a key and its older forms: it returns the first that the file sets, or else the last.
 
 // listenerPrefix begins a key that applies to one listener only.
 const listenerPrefix = "listener.name."
@@ -92,6 +94,7 @@ func (f *File) Listeners(hostname func() string) (all []Listener, interBroker st
 		return nil, ""
 	}
 
+	// Controller listeners are expected only in a file that is written for KRaft.
 	if !f.KRaft() && len(f.withoutControllers(slices.Clone(bound))) < len(bound) {
 		f.warn(controllerNamesKey, "these listeners are not opened: they serve no client")
 	}

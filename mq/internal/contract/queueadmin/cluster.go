@@ -19,8 +19,11 @@ import (
 
 // This file is the caller's side of queue management. No broker has all of a queue's state, so Cluster sends each
 // request to every broker, merges the partial results, and reports the partitions for which none has responded.
+//
+// A Part is the result in one partition, from its leader. Result.Sizes has each topic's number of partitions, and so
+// tells which parts to expect.
 
-// Message returns the request that carries r.
+// Message returns the Kafka request that carries r: an empty DescribeShareGroupOffsets, with r in a tagged field.
 func (r *Request) Message() kmsg.Request {
 	req := new(kmsg.DescribeShareGroupOffsetsRequest)
 	req.UnknownTags.Set(wire.QueueAdminTag, JSON(r))
@@ -57,7 +60,7 @@ type Cluster struct {
 // a whole. A result that lacks a partition has a retriable Error.
 func (c *Cluster) Do(ctx context.Context, op Op, queues ...Queue) (map[Name]*Result, error) {
 	merged := map[Name]*Result{}
-	for some := range slices.Chunk(queues, queuesMax/4) {
+	for some := range slices.Chunk(queues, queuesMax/4) { // well below a broker's limit for one request
 		results, err := c.broadcast(ctx, &Request{op, some})
 		if err != nil {
 			return nil, err
@@ -154,7 +157,7 @@ func (c *Cluster) finish(r *Result) {
 	slices.SortStableFunc(r.Parts, func(a, b Part) int { return cmp.Compare(a.Epoch, b.Epoch) })
 	parts := map[Place]Part{}
 	for _, p := range r.Parts {
-		p.Changed += parts[p.Place].Changed
+		p.Changed += parts[p.Place].Changed // the messages that a deposed leader has changed count too
 		parts[p.Place] = p
 	}
 

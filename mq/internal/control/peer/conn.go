@@ -63,7 +63,7 @@ func (c *Conn) LogIn(ctx context.Context, login *sasl.Client) (err error) {
 	defer cancel()
 	defer context.AfterFunc(ctx, c.Close)()
 	c.login = login
-	c.renewAt = time.Time{}
+	c.renewAt = time.Time{} // or the login's own requests would start another login
 	c.renewAt, err = login.LogIn(ctx, c.Ask)
 	return err
 }
@@ -142,6 +142,7 @@ const (
 func (c *Conn) readBody() error {
 	var extended time.Time
 	for rest := c.in; len(rest) > 0; {
+		// Setting a deadline is costly, so it moves only if the read may block, and not for every read.
 		if c.Patience > 0 && len(rest) > c.br.Buffered() && time.Since(extended) > c.Patience/8 {
 			extended = time.Now()
 			_ = c.Net.SetReadDeadline(extended.Add(c.Patience)) // on a closed connection the read fails too
@@ -199,7 +200,7 @@ func (c *Conn) Receive(req kmsg.Request, corr int32) (kmsg.Response, error) {
 
 	resp := req.ResponseKind()
 	resp.SetVersion(req.GetVersion())
-	if resp.IsFlexible() && resp.Key() != int16(kmsg.ApiVersions) {
+	if resp.IsFlexible() && resp.Key() != int16(kmsg.ApiVersions) { // the header of ApiVersions never has tags
 		rest, err := wire.SkipTags(body)
 		if err != nil {
 			return nil, fmt.Errorf("mq: header of broker's response: %w", err)
@@ -209,7 +210,7 @@ func (c *Conn) Receive(req kmsg.Request, corr int32) (kmsg.Response, error) {
 
 	decode := wire.Decode
 	if resp.Key() == int16(kmsg.Fetch) {
-		decode = wire.DecodeAlias
+		decode = wire.DecodeAlias // does not copy strings
 	}
 	if err := decode(resp, body); err != nil {
 		return nil, fmt.Errorf("mq: broker's response: %w", err)

@@ -24,6 +24,10 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/topicname"
 )
 
+// A shard is the loaded state of one partition of __consumer_offsets: a state machine with all groups that hash to it.
+// This file finds a group's shard, and passes requests to it. A request whose reply comes later, such as after a write,
+// is identified by an fsm.Token.
+
 // offsetsGraceMax is how long a new coordinator keeps offsets that are past their retention. Their consumers may have
 // been switched off together with the broker, and need time to come back.
 const offsetsGraceMax = 24 * time.Hour
@@ -195,12 +199,13 @@ func (g *Host) Coordinator(ctx context.Context, name string) (int32, kerr.Code) 
 	}
 	leader, code := g.cfg.Finder.Coordinator(ctx, name, topicname.Offsets, g.cfg.Broker.OffsetsTopicNumPartitions, g.cfg.Broker.OffsetsTopicReplicationFactor)
 	if index, ok := locate.Partition(g.cfg.Image(), topicname.Offsets, name); ok && leader == g.cfg.Broker.BrokerID {
+		// The shard loads a moment after the metadata names this broker. A client that came sooner would back off.
 		g.shards.AwaitShard(ctx, index)
 	}
 	return leader, code
 }
 
-// DeleteGroup implements backend.Groups.
+// DeleteGroup implements backend.Groups. It first tries the name as that of a share group.
 func (g *Host) DeleteGroup(ctx context.Context, name string) kerr.Code {
 	if code := g.deleteShare(ctx, name); code != kerr.GroupIDNotFound {
 		return code
@@ -254,7 +259,7 @@ func (g *Host) consumerGroupSettings(group string) consumergroup.Settings {
 	return g.cfg.Broker.Group(g.cfg.Image(), group).ConsumerSettings()
 }
 
-// GroupConfigs implements backend.Consumers.
+// GroupConfigs implements backend.Consumers. It hides queue.locks.max until every broker supports that key.
 func (g *Host) GroupConfigs(name string) []backend.ConfigValue {
 	img := g.cfg.Image()
 	return slices.DeleteFunc(g.cfg.Broker.Group(img, name).Describe(), func(v backend.ConfigValue) bool {

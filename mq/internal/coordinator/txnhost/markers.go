@@ -24,6 +24,9 @@ import (
 // The coordinator sends the marker to the partitions' leaders (writeMarkers), retries where that failed, and then
 // reports to the transaction's shard (complete). A coordinator that is fenced or loses the shard stops, and its
 // successor writes the markers.
+//
+// A shard is the loaded state of one partition of __transaction_state. Its epoch is the coordinator's, whereas
+// Markers.Epoch is the producer's. Markers.Bumps says that the producer gets a new epoch with each transaction.
 
 const (
 	// The pause before failed markers are retried doubles from markerPause to markerPauseMax.
@@ -185,6 +188,7 @@ func sendMarkers(c *peer.Conn, requests []*markerRequest) error {
 		return err
 	}
 
+	// Check the whole response before any call of done: after an error, Fail reports every partition.
 	resp := got.(*kmsg.WriteTxnMarkersResponse)
 	for i, p := range requests {
 		if i >= len(resp.Markers) || len(resp.Markers[i].Topics) != len(p.partitions) {

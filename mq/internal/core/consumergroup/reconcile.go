@@ -7,11 +7,15 @@ import "slices"
 //  1. If it owns partitions outside its target, it is told to revoke them, and stays in its epoch.
 //  2. Once it reports that it has revoked them, it enters the target's epoch and gets the partitions that are free.
 //  3. It gets the remaining partitions as their owners revoke them.
+//
+// A member's state is revoking in step 1, awaiting during step 3, and then stable. targetTrimmed says that topics were
+// removed from its target, without a new target epoch, because the member has unsubscribed from them.
 
 // reconcile moves a member one step towards its target. owned lists the partitions that the member reports, and is nil
 // if its heartbeat omits them.
 func (g *Group) reconcile(m *member, owned []Partition) {
 	reconciled := m.state == stable && m.epoch == g.targetEpoch && !m.targetTrimmed
+	// g.topics is the cluster's metadata, which the group may not have been given yet.
 	if reconciled || g.topics == nil {
 		return
 	}

@@ -15,9 +15,13 @@ import (
 //  2. planDeletion creates the tombstone, and deletes the topic's znodes.
 //  3. Each assigned broker deletes its data, and creates a confirmation below the tombstone.
 //  4. planTombstone deletes the tombstone once all confirmations exist.
+//
+// To plan is to issue the next write to ZooKeeper. A plan function returns without one while earlier reads or writes
+// are in flight (partitionWrites, pendingReads, writing). The text passed with a write only describes it.
 
-// deletableAtOnce reports whether planDeletion would now delete a topic in one multi, which leaves nothing for a later
-// controller to finish. A pending creation would create the topic again, unless it sees the topic marked for deletion.
+// deletableAtOnce reports whether step 1 can be skipped, because one multi deletes the whole topic and leaves nothing
+// for a later controller. It cannot while a request to create the topic is pending: without the mark of step 1, that
+// request would create the topic again.
 func (c *Controller) deletableAtOnce(t *topic) bool {
 	settled := t.partitionWrites == 0 && c.creations[t.name] == nil && !t.value.ID.IsZero()
 	return settled && len(sortedParts(t)) <= c.cfg.ChunkMax
@@ -33,6 +37,7 @@ func (c *Controller) planDeletion(t *topic) {
 		c.writeTopic(t, "no topic "+t.name+" to delete", zklayout.Delete(zklayout.DeleteTopicPath(t.name), zklayout.AnyVersion))
 		return
 	}
+	// With delete.topic.enable=false the request is dropped, unless the deletion has already begun.
 	if c.cfg.KeepTopics && !c.znodeExists(zklayout.TombstonePath(t.value.ID)) {
 		c.writeTopic(t, "keep topic "+t.name, zklayout.Delete(zklayout.DeleteTopicPath(t.name), zklayout.AnyVersion))
 		return

@@ -11,6 +11,9 @@ import (
 
 // The leader of a partition of Topic saves its progress as a record in that same log, and the next leader continues
 // from the last such record. A message has "left" once the leader has taken it from the log for delivery.
+//
+// Topic is the internal topic in which delayed messages wait. Progress says which of them have left; all below its
+// Floor have. A pending batch has left, but may not have reached its destination partition yet.
 
 // The keys of a Plan's record, which has no headers, so that no client can write one. Its value is the six numbers of
 // the Progress, big-endian. Under planKey the pending batches follow, each as varints (batch id, partition, not before,
@@ -82,16 +85,16 @@ func PlanOf(r *batch.Record) (_ Plan, ok bool) {
 		pending := &PendingBatch{BatchID: share.BatchID(readInRange(1, math.MaxInt64))}
 		pending.Partition = int32(readInRange(0, math.MaxInt32))
 		pending.NotBefore = readInRange(0, math.MaxInt64)
-		length := readInRange(0, math.MaxInt16)
+		topicBytes := readInRange(0, math.MaxInt16)
 		last := int64(0)
 		for count := readInRange(1, math.MaxInt32); count > 0 && ok; count-- {
-			last += readInRange(-last, math.MaxInt64-last)
+			last += readInRange(-last, math.MaxInt64-last) // a delta may be negative, but the offset must not be
 			pending.Offsets = append(pending.Offsets, last)
 		}
-		ok = ok && length <= int64(len(b))
+		ok = ok && topicBytes <= int64(len(b))
 		if ok {
-			pending.Topic = string(b[:length])
-			b = b[length:]
+			pending.Topic = string(b[:topicBytes])
+			b = b[topicBytes:]
 			p.Pending = append(p.Pending, pending)
 		}
 	}

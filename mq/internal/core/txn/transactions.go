@@ -14,6 +14,12 @@ import (
 //  1. transition writes PrepareCommit or PrepareAbort. Once that record is replicated, the outcome is decided.
 //  2. requestMarkers asks the broker to write a marker to each partition. A new coordinator repeats this step.
 //  3. Marked reports that they are written, and complete records the end.
+//
+// A request that must wait for its transaction's record or markers is parked, and unpark resumes it. Bumps says that a
+// producer gets a new epoch with each transaction (KIP-890).
+//
+// now is monotonic, whereas records store wall-clock dates. Date converts the one to the other. SafeDate lags while the
+// wall clock is suspect, and Corrected moves a stored date forward if a slow clock wrote it; both prevent early expiry.
 
 // Config holds the limits. Times are in milliseconds.
 type Config struct {
@@ -102,7 +108,8 @@ func (m *Transactions) Load(_ int64, key, value []byte) error {
 	return nil
 }
 
-// Paused implements fsm.Pausable.
+// Paused implements fsm.Pausable. The machine's time stood still while this process was paused. Producers in other
+// processes ran on, so the pause counts towards their timeouts.
 func (m *Transactions) Paused(millis int64) {
 	for _, e := range m.all {
 		if e.inOtherProcess {
@@ -292,7 +299,7 @@ func (m *Transactions) complete(e *entry) {
 	if e.State == PrepareCommit {
 		next.State = CompleteCommit
 	}
-	if e.NextProducer != None {
+	if e.NextProducer != None { // the producer id has run out of epochs
 		next.PreviousProducer = e.Producer
 		next.Producer = e.NextProducer
 		next.Epoch = 0

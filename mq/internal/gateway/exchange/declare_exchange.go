@@ -12,9 +12,14 @@ import (
 	"github.com/vivarium-go/vivarium/zk"
 )
 
+// An exchange is a znode, and the catalog is this gateway's copy of all such znodes. catalog.change locks one of them
+// against all gateways, and passes its current value, or nil, to a function. peers.announce then waits until every
+// gateway routes by the change. Connection.do runs an operation once the client's earlier ones have taken effect.
+
 var errDefaultExchange = Refuse(AccessRefused, "operation not permitted on the default exchange")
 
-// DeclareExchange creates an exchange, or checks the one that has the name.
+// DeclareExchange creates an exchange, or checks the one that has the name. A passive declaration only checks that the
+// exchange exists.
 func (ch *Channel) DeclareExchange(ctx context.Context, spec ExchangeSpec) error {
 	c, b := ch.c, ch.c.b
 	vhost := ch.c.info.VirtualHost
@@ -45,7 +50,7 @@ func (ch *Channel) DeclareExchange(ctx context.Context, spec ExchangeSpec) error
 			case spec.Passive:
 				return nil
 			}
-			return inequivalent(x.Differs(current), describe("exchange", x.Name, vhost))
+			return inequivalent(x.Differs(current), describe("exchange", x.Name, vhost)) // nil if nothing differs
 		}
 	})
 }
@@ -69,6 +74,7 @@ func (c *Connection) createExchange(ctx context.Context, x *topology.Exchange) e
 	}
 
 	return b.catalog.change(ctx, topology.ExchangesDir, key, func(*znodeLock, *entry) error {
+		// Every running gateway must be able to read the znode.
 		if err := b.peers.checkFormat(ctx, topology.Znode{Exchange: x}); err != nil {
 			return err
 		}
@@ -132,6 +138,6 @@ func (b *backend) autoDelete(ctx context.Context, vhost, name string) error {
 		return nil
 	}
 	return b.deleteExchange(ctx, topology.Key(vhost, name), func(x *topology.Exchange, used bool) (bool, error) {
-		return x.AutoDelete && x.Bound && !used, nil
+		return x.AutoDelete && x.Bound && !used, nil // Bound: it has had a binding
 	})
 }

@@ -21,6 +21,10 @@ import (
 //  1. routeLetter offers the letter to each destination that is not served yet.
 //  2. noteOutcomeLocked records the served destinations in the envelope.
 //  3. If a destination has failed, postpone stores the letter and its envelope as a delayed message.
+//
+// A letter is routed with the rights of its principal. A hop is one step of the route, from an exchange to a queue or
+// another exchange. The user who creates a binding delegates, to all messages that take that hop, the right to write
+// its destination. "The mutex" is that of the embedded session.
 
 // letter is a message that the gateway publishes by itself: a dead letter, or a delayed message that is due.
 type letter struct {
@@ -51,7 +55,8 @@ type envelope struct {
 	// Principal is the user whose rights apply. If Admitted is set, the user needs no right to write Exchange.
 	Principal string `json:"principal,omitempty"`
 	Admitted  bool   `json:"admitted,omitempty"`
-	// Origin is the name of a dead letter's queue. KeptFor is that queue's id, if the queue has Options.KeepsLetters.
+	// Origin is the name of a dead letter's queue. KeptFor is that queue's id, if its dead letters must wait rather
+	// than be dropped when they have no route or their destination is full (at-least-once).
 	Origin  string `json:"origin,omitempty"`
 	KeptFor string `json:"keptFor,omitempty"`
 	// Failures counts the earlier attempts. Served has the destinations that they have dealt with.
@@ -81,7 +86,7 @@ var errNoRoute = errors.New("no queue takes the dead letter, and its x-dead-lett
 // letterRouter routes letters in the order of their arrival.
 type letterRouter struct {
 	*session
-	own      *user
+	own      *user // the gateway's own login
 	catalog  *catalog
 	rights   *rightsCache
 	quotas   *quotaMeter
@@ -170,6 +175,7 @@ func (r *letterRouter) noteOutcomeLocked(a *attempt, to destination, err error) 
 	if oversized {
 		r.warn("drops a dead letter", err, "from", a.Origin, "to", cmp.Or(to.Queue, to.Exchange), "bytes", len(a.message.Body))
 	}
+	// errOverflow comes from a queue at its length limit, and errMemory from an exclusive queue that is out of memory.
 	skipsFullQueue := (errors.Is(err, errOverflow) && !a.kept) || (errors.Is(err, errMemory) && a.transient)
 	switch {
 	case err == nil:
@@ -277,6 +283,7 @@ func (r *letterRouter) destinations(ctx context.Context, l *letter) (queues []*q
 		if slices.Contains(l.Served, to) {
 			continue
 		}
+		// The letter has died in this queue before, and would circle forever.
 		if l.message.dead && topology.Cycles(l.message.Properties.Headers, q.def.Name) {
 			l.Served = append(l.Served, to)
 			continue

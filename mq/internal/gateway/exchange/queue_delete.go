@@ -13,6 +13,14 @@ import (
 	"github.com/vivarium-go/vivarium/zk"
 )
 
+// An exclusive queue belongs to one connection, and has only a znode to delete. Any other queue is shared: it also has
+// topics and a share group, and is deleted in steps. Its znode first gets the state Deleting, and peers.announce waits
+// until every gateway knows that. Then the bindings, the topics, the group and the znode go. If the group still has
+// members, the znode stays as Deleted, which a new declaration may replace. A sweeper, a gateway's background task,
+// finishes what is left.
+//
+// A foreign topic has the name of a queue's topic, but was not created for that queue. It is never deleted.
+
 // DeleteQueue deletes a queue if it exists, and returns the number of its ready messages.
 func (ch *Channel) DeleteQueue(ctx context.Context, name string, ifUnused, ifEmpty bool) (messages int, _ error) {
 	b := ch.c.b
@@ -31,6 +39,7 @@ func (ch *Channel) DeleteQueue(ctx context.Context, name string, ifUnused, ifEmp
 
 		remove := func(lock *znodeLock, e *entry) (err error) {
 			if ifUnused {
+				// The consumers of dead gateways must not count as use.
 				if err := b.reclaimConsumers(ctx, q); err != nil {
 					return err
 				}
@@ -136,7 +145,8 @@ func (b *backend) removeExclusive(q *queue) error {
 			}
 		}
 		sent = true
-		return b.znodes.removeQueueWhile(b.znodes.Path(topology.GatewaysDir, b.id), q) // an evicted gateway has lost the name
+		// Delete only while this gateway is registered. After its eviction, another queue may have taken the name.
+		return b.znodes.removeQueueWhile(b.znodes.Path(topology.GatewaysDir, b.id), q)
 	})
 }
 
@@ -174,6 +184,7 @@ func (b *backend) deleteStorage(ctx context.Context, def *topology.Queue) ([]zk.
 	}
 	if def.State != topology.Deleted {
 		if q.options().DeadLetterExchange != nil {
+			// Routing the queue's remaining dead letters needs its znode.
 			if err := b.brokerLetters.awaitRouted(ctx, def.Topic); err != nil {
 				return nil, err
 			}
@@ -182,12 +193,12 @@ func (b *backend) deleteStorage(ctx context.Context, def *topology.Queue) ([]zk.
 			return nil, err
 		}
 	}
-	writes, err := b.znodes.RemoveNoteOps(ctx, q.topics())
+	writes, err := b.znodes.RemoveNoteOps(ctx, q.topics()) // a note is a znode that marks a topic with too few replicas
 	if err != nil {
 		return nil, err
 	}
 
-	if len(own) == len(q.topics()) { // the group of a foreign topic's name may be foreign too
+	if len(own) == len(q.topics()) { // with a foreign topic, the group of that name may be foreign too
 		err = q.deleteGroup(ctx)
 	}
 	switch {
@@ -198,7 +209,8 @@ func (b *backend) deleteStorage(ctx context.Context, def *topology.Queue) ([]zk.
 	case def.State == topology.Deleted:
 		return writes, nil
 	}
-	// The receivers of a killed gateway stay members for longer than a client can wait to declare the name again.
+	// The group still has members, such as a killed gateway's receivers. They may take long to expire, so free the name
+	// for a new declaration now.
 	return append(writes, b.znodes.stateOp(*def, topology.Deleted)), nil
 }
 

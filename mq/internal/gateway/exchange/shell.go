@@ -13,8 +13,8 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/gateway"
 )
 
-// DrainTimeout is how long the connections of a gateway that shuts down may wait for the cluster. They have two
-// gateway.FarewellTimeouts more to tell their clients.
+// DrainTimeout is how long the connections of a gateway that shuts down may wait for the cluster. They then get twice
+// gateway.FarewellTimeout to tell their clients.
 const DrainTimeout = 5 * time.Second
 
 // A Shell is all of a gateway but its wire protocol: the listener, the Broker, the rules of admission, and the start
@@ -33,7 +33,8 @@ type Shell struct {
 	stopLog func()
 }
 
-// Start listens and connects, and returns when the cluster serves or after 3 s. admit is as for gateway.NewServer.
+// Start listens and connects, and returns when the cluster serves or after 3 s. admit gets each new connection. It
+// returns the function that serves the client, or nil if it has closed the connection.
 func (s *Shell) Start(ctx context.Context, cfg Settings, admit func(*gateway.PendingConn) (run func())) error {
 	endpoint := cfg.endpoint()
 	l, err := endpoint.Listen(ctx)
@@ -53,6 +54,8 @@ func (s *Shell) Start(ctx context.Context, cfg Settings, admit func(*gateway.Pen
 		return errors.Join(s.Wrap(err), ctx.Err(), s.Close())
 	}
 
+	// Only now is it known whether the Kafka brokers check passwords. If not, the listener's settings must be
+	// acceptable without logins.
 	if has, known := s.Broker.HasLogins(); known && !has {
 		endpoint.HasLogins = false
 		if err := endpoint.Check(); err != nil {
@@ -81,13 +84,13 @@ func (s *Shell) Origin(pending *gateway.PendingConn) (gateway.Origin, error) {
 	return from, err
 }
 
-// Login is Broker.Login after the rules for clients on other machines.
+// Login is like Broker.Login, but first refuses an insecure client on another machine.
 func (s *Shell) Login(ctx context.Context, from gateway.Origin, who Credentials) (*Connection, error) {
 	if !s.Settings.endpoint().Admits(from) {
 		s.Broker.refusedLogins.Add(1)
 		return nil, Refuse(AccessRefused, "a client on another machine needs TLS and a login, unless the gateway has AllowInsecure")
 	}
-	who.Remote = !from.Local && !s.Settings.AllowInsecure
+	who.Remote = !from.Local && !s.Settings.AllowInsecure // such a client is refused if the brokers check no passwords
 	who.TransportBytes = from.TransportBytes()
 	return s.Broker.Login(ctx, who)
 }

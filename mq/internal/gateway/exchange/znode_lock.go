@@ -47,7 +47,7 @@ func (l *znodeLock) release(writes ...zk.Op) error {
 func (l *znodeLock) setHeld(held bool, transaction []zk.Op) error {
 	sent := false
 	err := gateway.Again(l.session.ctx, func() error {
-		if sent {
+		if sent { // the last attempt's response was lost, so it may have taken effect
 			if hasToken, err := l.hasToken(); err != nil || hasToken == held {
 				return err
 			}
@@ -62,6 +62,7 @@ func (l *znodeLock) setHeld(held bool, transaction []zk.Op) error {
 	return err
 }
 
+// hasToken reports whether the lock's znode exists and is ours. It syncs first, to see a write whose response was lost.
 func (l *znodeLock) hasToken() (bool, error) {
 	if _, err := l.znodes.Do(l.session.ctx, zk.SyncOp(l.path)); err != nil {
 		return false, err

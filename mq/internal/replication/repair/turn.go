@@ -17,6 +17,10 @@ import (
 // lacks. The first replica in the list has the turn: it quarantines its files, which moves them out of the log's way,
 // and copies the log anew. Invariant: a replica's files are quarantined only after a write to ZooKeeper has confirmed
 // its turn, and only if the disk has space for a second copy.
+//
+// A damage is a replica whose damaged files are still in place, and a newCopy one whose files are quarantined. In a
+// round, each repair takes one step. replicastate.BeginRepair writes nothing: it returns the next partition state, and
+// whether this broker has the turn.
 
 // progress measures for how long a repair has stood still.
 type progress struct {
@@ -118,7 +122,7 @@ func (r *Repairer) takeTurn(rd *round, t *metadata.Topic, mp *metadata.Partition
 	// The state as ZooKeeper has it decides: the image may be from before the replica last joined the ISR.
 	granted, _ := rd.session.AmendState(rd.ctx, t, d.key.Index, func(s zklayout.PartitionState) (zklayout.PartitionState, bool) {
 		return replicastate.BeginRepair(s, r.self, repairers(rd.img, mp))
-	}) // the next round tries again
+	}) // after an error, the next round tries again
 	if granted != nil {
 		d.claimedBytes = bytes
 		d.notBefore = time.Now().Add(repairRetry) // in case the files cannot be quarantined
@@ -149,7 +153,8 @@ func (r *Repairer) QuarantineGranted(img *metadata.Image, topics map[string]stru
 	defer working.Wait()
 	for _, d := range granted {
 		_, mp := r.assigned(img, d.key)
-		if now, _ := r.table.of(d.key); now != d || mp == nil || img.Tombstones[d.key.Topic] != nil {
+		// Since the grant, the repair may have ended, the replica been reassigned, or the topic deleted.
+		if current, _ := r.table.of(d.key); current != d || mp == nil || img.Tombstones[d.key.Topic] != nil {
 			continue
 		}
 		if _, turn := replicastate.BeginRepair(mp.State, r.self, repairers(img, mp)); turn {
@@ -160,7 +165,7 @@ func (r *Repairer) QuarantineGranted(img *metadata.Image, topics map[string]stru
 }
 
 func (r *Repairer) quarantine(d *damage, closeReplica func(logdir.Key)) {
-	if d.dir.Vanished() {
+	if d.dir.Vanished() { // the directory is unmounted or replaced, so its files are missing and not damaged
 		return
 	}
 

@@ -73,17 +73,17 @@ type Host struct {
 
 	replicas   *registry
 	fetchers   *fetcherPool
-	services   *services
-	states     *stateReader
-	relaxed    *relaxedTopics
-	deleter    *deleter
-	trust      *trustCheck
-	supervisor *dirSupervisor
-	offline    *offlineReporter
-	reopener   *reopener
-	moves      *mover
-	watermarks *watermarkFiles
-	forgotten  *forgottenTopics
+	services   *services        // what the replicas share
+	states     *stateReader     // reads partitions' states from ZooKeeper
+	relaxed    *relaxedTopics   // lists on disk the relaxed topics: those that acknowledge before they sync
+	deleter    *deleter         // deletes the data of deleted topics and of replicas that have moved away
+	trust      *trustCheck      // leaves the ISRs for which this broker's data may be incomplete
+	supervisor *dirSupervisor   // takes failed data directories out of use, and brings them back
+	offline    *offlineReporter // records offline and damaged replicas in the partitions' states
+	reopener   *reopener        // decides when failed replicas are opened again
+	moves      *mover           // moves replicas between data directories
+	watermarks *watermarkFiles  // saves the high watermarks
+	forgotten  *forgottenTopics // topics with files here that ZooKeeper did not know at the start
 	watchdog   *health.Watchdog
 	repairs    *repair.Repairer
 	upkeep     *upkeep.Scheduler
@@ -98,15 +98,15 @@ type Host struct {
 	activity chan struct{} // capacity 1: tick must stop skipping ticks
 	applying chan struct{} // held by run while it applies an image; see pauseRun
 
-	ticks    atomic.Int64 // the clock of the replicas' cores
-	setAside atomic.Int64 // how many records the replicas have set aside
+	ticks    atomic.Int64 // the clock of the replicas' state machines
+	setAside atomic.Int64 // how many records the replicas have saved to files before truncating them
 
 	// appliedBrokers is the metadata.Revision of the brokers' configuration that all replicas last had.
 	appliedBrokers atomic.Pointer[byte]
 }
 
-// shouldPack reports whether new partitions are to be packed: the broker has many replicas, and every broker supports
-// packing.
+// shouldPack reports whether new partitions are to be packed, which is to share one journal instead of having their own
+// files. They are if the broker has many replicas, and every broker supports packing.
 func (h *Host) shouldPack() bool {
 	return int64(h.replicas.count()) >= h.cfg.LogPackMinReplicas && h.view.Image().Packs()
 }
@@ -164,7 +164,7 @@ func (h *Host) run() {
 		img := h.applyChanges(session)
 		deleted := h.deleter.dropAll(img, session)
 		discarded := h.repairs.DiscardJournals(func() bool { return h.replicas.hasBroken(img, h.self) })
-		removals.note(deleted && discarded, h.wakeUp)
+		removals.note(deleted && discarded, h.wakeUp) // schedules a retry unless both have succeeded
 		h.watchdog.EndApply()
 		resume()
 	}
@@ -202,7 +202,7 @@ func (h *Host) applyChanges(session *zksession.Session) *metadata.Image {
 	for name := range topics {
 		h.applyTopic(img, name, session.Incarnation())
 	}
-	h.replicas.progressed()
+	h.replicas.progressed() // wakes the requests that wait for a replica to lead or to get new settings
 	return img
 }
 
@@ -212,7 +212,7 @@ func (h *Host) pauseRun() (resume func()) {
 	return func() { <-h.applying }
 }
 
-// Register tells every replica that the broker has a new incarnation.
+// Register tells every replica that the broker has a new incarnation: the number of its registration in ZooKeeper.
 func (h *Host) Register(incarnation int64) {
 	for _, p := range h.All() {
 		p.register(incarnation)

@@ -15,6 +15,11 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/storage/partition"
 )
 
+// Besides leading and following, a replica may be waiting for a role, have failed, or be comparing its log with the
+// other replicas' to find the one that may lead. A leader is suspended while it may have been replaced, because its
+// broker has lost ZooKeeper or its disk hangs: it keeps its role, but refuses clients. An incarnation numbers a
+// registration of the broker in ZooKeeper.
+
 // Replica is this broker's replica of one partition: its log, its core, and the requests that wait for either. The core
 // is the state machine of package replicastate, which decides the role, the high watermark and the ISR.
 //
@@ -37,7 +42,7 @@ type Replica struct {
 	suspensionChanges atomic.Int64
 	announcing        sync.Mutex // keeps the calls of Hooks.RoleChanged in order
 
-	tail   tailSaver
+	tail   tailSaver // saves possibly acknowledged records before a follower truncates them
 	repair repair.Replica
 	upkeep upkeep.Replica
 
@@ -50,7 +55,7 @@ type Replica struct {
 		appliedRole         replicastate.Role
 		wokenAtVersion      int32 // of the partition's state when the watchers were last woken
 		savedWatermarkMax   int64 // an upper bound of the saved high watermark
-		behind              bool  // whether it is in services.behind
+		behind              bool  // whether it is in services.behind, the replicas that need ticks
 		settings            brokercfg.TopicSettings
 		replicas            []int32 // the assignment
 		acks                map[uint64]ackWaiter
@@ -158,12 +163,12 @@ func (p *Replica) beginLeading(role *replicastate.Role) error {
 	if err := p.log.StartEpoch(role.Epoch); err != nil {
 		return err
 	}
-	if role.LogStart > p.log.LogStart() {
+	if role.LogStart > p.log.LogStart() { // other replicas have deleted these records already
 		if err := p.log.Retention.DeleteRecordsBefore(role.LogStart); err != nil {
 			return err
 		}
 	}
-	return p.lowerWatermark()
+	return p.lowerWatermark() // the saved high watermark may be too high after a loss of records
 }
 
 // lockInRole locks the mutex once the log is in the core's role. Until a new leader's log has begun its epoch, it does
@@ -172,7 +177,7 @@ func (p *Replica) lockInRole() {
 	p.mu.Lock()
 	for !p.mu.closed && p.mu.appliedRole != p.mu.core.Role() {
 		p.mu.Unlock()
-		p.lockLog()
+		p.lockLog() // applies the pending role
 		p.unlockLog()
 		p.mu.Lock()
 	}
@@ -190,7 +195,7 @@ func (p *Replica) withRoleApplied(fn func(core *replicastate.Replica)) {
 	defer p.unlockLog()
 	fx := p.callCore(fn)
 	if fx.roleChanged {
-		fx.roleChanged = false
+		fx.roleChanged = false // applied here, so carryOut need not
 		p.applyRole()
 	}
 	p.carryOut(&fx)
@@ -231,7 +236,7 @@ func (p *Replica) Fail(err error) {
 	if err := p.dir.Load().NoteFailedWrite(); err != nil {
 		p.shared.log.Warn("the disk cannot be marked as failed", "err", err)
 	}
-	p.shared.reportOffline() // the failed disk may lose that record, so the failure goes into the partition's state too
+	p.shared.reportOffline() // the failed disk may lose that mark, so the failure goes into the partition's state too
 }
 
 // failed reports whether the replica's log has failed, so that it cannot lead.

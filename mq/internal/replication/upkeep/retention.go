@@ -13,7 +13,7 @@ import (
 func (s *Scheduler) retain(all []*Replica) {
 	for _, p := range all {
 		s.retainOne(p)
-		if p.Log.LogStart() == p.Log.LEO() {
+		if p.Log.LogStart() == p.Log.LEO() { // an empty log can give back its disk space
 			_ = p.Log.Retention.Shrink() // the log reports a lasting failure to its replica
 		}
 	}
@@ -72,11 +72,13 @@ func (s *Scheduler) retainOne(p *Replica) {
 	}
 
 	apply := p.Log.Retention.Apply
+	// KeepsUnfinished: the topic's records stay, whatever their age, until its queues have finished them.
 	if !leads || s.cfg.KeepsUnfinished(p.Topic) {
 		apply = p.Log.Retention.ApplyBySize
 	}
 
 	before := p.Log.LogStart()
+	// Safe is a date that lags while the wall clock is suspect, so that a jump forward deletes nothing.
 	start, err := apply(s.cfg.Broker.Clock.Read().Safe, status.HighWatermark)
 	if err != nil {
 		if !errors.Is(err, partition.ErrClosed) && !p.ReportDamage(err) {
@@ -88,7 +90,8 @@ func (s *Scheduler) retainOne(p *Replica) {
 	p.Retained(start, start > before)
 }
 
-// expireSetAside deletes old files of records that were set aside.
+// expireSetAside deletes old files of records that were set aside. A follower sets records aside when it must truncate
+// them although they may have been acknowledged.
 func (s *Scheduler) expireSetAside() {
 	for _, d := range s.cfg.Dirs.Online() {
 		now := s.cfg.Broker.Clock.Read()

@@ -16,6 +16,9 @@ import (
 	"github.com/vivarium-go/vivarium/wal/vfs"
 )
 
+// A replica's files are in topics/TOPIC-ID/PARTITION. A packed replica has no such directory on the disk: its files are
+// inside a journal that many partitions share, which packfs presents as a file system.
+
 // Replica describes the files of one replica. Its fields are documented at mq.StoredReplica.
 type Replica struct {
 	Topic     string
@@ -60,6 +63,7 @@ func List(disk vfs.FS, dir string) (all []Replica, err error) {
 		}
 		for _, number := range numbers {
 			n, err := strconv.ParseUint(number, 10, 31)
+			// A deleted replica leaves its directory behind if other programs have put files there.
 			if err != nil || partition.OnlyForeign(logs, filepath.Join(topics, text, number)) {
 				continue
 			}
@@ -82,7 +86,7 @@ func List(disk vfs.FS, dir string) (all []Replica, err error) {
 // treeBytes returns the size of a file, or of all files below a directory.
 func treeBytes(disk vfs.FS, path string) (total int64, _ error) {
 	names, err := disk.ReadDir(path)
-	if err != nil {
+	if err != nil { // not a directory
 		f, err := disk.OpenFile(path, os.O_RDONLY, 0)
 		if err != nil {
 			return 0, err

@@ -9,6 +9,9 @@ import (
 	"github.com/vivarium-go/vivarium/wal/vfs"
 )
 
+// This file takes a data directory offline when it fails. There are two checks. CheckIdentity finds a path that no
+// longer leads to the directory, which writes to open files would not notice. A probe is a durable test write.
+
 // ProbePeriod is how often a broker with several data directories checks that each is still there.
 const ProbePeriod = 2 * time.Second
 
@@ -28,6 +31,7 @@ func (d *Dir) Failure() error {
 // at fault.
 func (d *Dir) ProbeSoon() {
 	wake.Up(d.probeWanted)
+	// Condition, which says why the directory takes no records for now, rests on a test write of its own.
 	d.condition.errorSeen.Store(true)
 	d.condition.testRequested.Ring()
 }
@@ -88,7 +92,8 @@ func (d *Dir) Vanished() bool {
 	return true
 }
 
-// Revive reports whether the directory is online and takes a durable write. If so, it also reopens a failed journal.
+// Revive reports whether the directory is online and takes a durable write. If so, it also reopens the journal that
+// small partitions share (d.pack), if that has failed.
 func (d *Dir) Revive() bool {
 	healthy := d.Failure() == nil && d.Condition() == ""
 	return healthy && d.probe() == nil && d.pack.Revive() == nil
@@ -98,6 +103,7 @@ func (d *Dir) Revive() bool {
 func (d *Dir) probe() error {
 	d.probing <- struct{}{}
 	defer func() { <-d.probing }()
+	// d.unshared bypasses the journal and the shared syncs, so this write reaches the disk by itself.
 	if err := vfs.WriteFile(d.unshared, d.name(probeFile), []byte("probe\n")); !vfs.Exhausted(err) {
 		return err
 	}

@@ -23,21 +23,22 @@ func (t tree) discards(c change) bool {
 	case dropDir:
 		return true
 	case write, truncate, remove:
-		return c.offset < int64(len(t.find(c.name).data))
+		return c.offset < int64(len(t.find(c.name).data)) // the change touches existing bytes
 	}
 	return false
 }
 
-// rewriteShareMax is how many bytes of a rewrite of the journal one directory's erasure may cause.
+// rewriteShareMax is how many bytes of other directories may be rewritten for the sake of one erasure.
 const rewriteShareMax = 16 << 10
 
-// NoteErasure notes that the directory is about to lose data, and reports whether it should be unpacked first. That is
-// the case if too few directories share the next rewrite of the journal: one busy directory would have all the others
-// written again and again. d may be nil.
+// NoteErasure notes that the directory is about to lose data. It reports whether the directory should first be
+// unpacked: moved out of the journal into ordinary files. That is the case if too few erasures share the cost of the
+// next rewrite, since one busy directory would have all the others written again and again. d may be nil.
 func (d *Dir) NoteErasure() (unpack bool) {
 	if d == nil || d.leftJournal.Load() {
 		return false
 	}
+	// Expect at least as many erasures as the last rewrite served.
 	sharing := max(d.fs.erasures.Add(1), d.fs.lastErasures.Load())
 	return d.fs.bytes.Load()-d.bytes.Load() > sharing*rewriteShareMax
 }
@@ -49,7 +50,7 @@ func (f *FS) Erase(budget Budget) error {
 		return nil
 	}
 	rewriteErr := f.rewriteIfDeadData(budget)
-	_, purgeErr := f.journal.log.Load().Purge(0)
+	_, purgeErr := f.journal.log.Load().Purge(0) // the log's recycled files may still hold dropped segments' bytes
 	return cmp.Or(rewriteErr, purgeErr)
 }
 

@@ -11,6 +11,10 @@ import (
 	"github.com/vivarium-go/vivarium/wal/vfs"
 )
 
+// Beside its log, a partition has a meta file with the log's start and end. The other files are optional: two
+// checkpoints of the state that the batches add up to, the times by which producers expire (ages), and the producers of
+// batches that the log does not have (inherited).
+
 // Check reads the files of a partition that nobody has open, and calls checked for each file and for the log. It
 // changes nothing. replicated is the high watermark that the broker has saved, which the log must reach; 0 if unknown.
 func Check(fsys vfs.FS, dir string, replicated int64, checked func(path, summary string, err error)) {
@@ -34,7 +38,7 @@ func Check(fsys vfs.FS, dir string, replicated int64, checked func(path, summary
 		checked(name, "", err)
 	}
 
-	if !m.dirty {
+	if !m.dirty { // the log has not changed since m.end was saved, so it must reach that too
 		replicated = max(replicated, m.end)
 	}
 	name = filepath.Join(dir, logDir)

@@ -8,13 +8,16 @@ import (
 // Idle producers must be forgotten, but their own timestamps may be anything. So the log notes now and then, in a
 // stamp, where it ended at which time of the broker's clock. Invariant: a producer is forgotten only if all its batches
 // lie below a stamp that is older than the expiration time.
+//
+// The stamps are stored beside the log, in the ages file.
 
 // ProducerExpiry keeps the stamps of the ages file, and uses them to forget idle producers.
 type ProducerExpiry struct {
-	store        *logStore
-	live         *liveState
-	ages         *ageStore
-	times        *segmentTimes
+	store *logStore
+	live  *liveState
+	ages  *ageStore
+	times *segmentTimes
+	// expireGuards forgets idle guards: the tokens of transactions that are being verified with their coordinator.
 	expireGuards func(now, idleMax int64)
 }
 
@@ -27,10 +30,10 @@ func (ex *ProducerExpiry) Expire(now, idleMax int64) error {
 	ex.expireGuards(now, idleMax)
 
 	ex.store.changeMu.lock()
-	newest := ex.live.state.producers.end()
+	producersEnd := ex.live.state.producers.end() // -1 without producers
 	stored := ex.store.dirExists
 	ex.store.changeMu.unlock()
-	if newest < 0 || !stored || ex.store.usable() != nil {
+	if producersEnd < 0 || !stored || ex.store.usable() != nil {
 		return nil
 	}
 	err := ex.dropMisdatedStamps()
@@ -38,7 +41,7 @@ func (ex *ProducerExpiry) Expire(now, idleMax int64) error {
 		return err
 	}
 	a := ex.ages.cached.Load()
-	if a.needsStamp(newest, now, idleMax) {
+	if a.needsStamp(producersEnd, now, idleMax) {
 		err = ex.stampEnd(now, idleMax)
 	}
 	a = ex.ages.cached.Load()
@@ -57,8 +60,8 @@ func (a *ages) needsStamp(producersEnd, now, idleMax int64) bool {
 	return producersEnd > last.end && now-last.time >= idleMax/stampsPerExpiry
 }
 
-// dropMisdatedStamps removes the stamps of a clock that was ahead, by which no producer would expire until their date,
-// and those of a slow clock after its correction, by which producers would expire early.
+// dropMisdatedStamps removes the stamps that a wrong clock has written. A stamp in the future would keep producers
+// until its date. A stamp of a slow clock would expire them early, once that clock has been put right.
 func (ex *ProducerExpiry) dropMisdatedStamps() error {
 	now := ex.store.cfg.Clock.Read()
 	return ex.ages.update(func(a *ages) {

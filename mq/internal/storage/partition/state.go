@@ -37,7 +37,7 @@ type state struct {
 	lastEpoch       int32 // its leader epoch
 	lastCRC         uint32
 	maxTime         int64 // of all batches, MinInt64 if there is none
-	untimedBelow    int64 // the offset after the last batch whose time maxTime and index may not cover, or 0
+	untimedBelow    int64 // batches below this offset may be missing from maxTime and timeIndex; 0: none
 	epochs          leaderepoch.Cache
 	producers       producerTable
 	txns            txns
@@ -67,6 +67,7 @@ func (s *state) apply(h *batch.Header, b []byte) error {
 	if h.BaseOffset < s.end {
 		return fmt.Errorf("%w: batch at offset %d before the log end %d", ErrCorrupt, h.BaseOffset, s.end)
 	}
+	// Compare only with epochs that have batches. TruncateEnd returns the list without the others, and changes nothing.
 	if latest := s.epochs.TruncateEnd(s.end).Latest(); h.LeaderEpoch < latest {
 		return fmt.Errorf("%w: batch at offset %d of leader epoch %d after epoch %d",
 			ErrCorrupt, h.BaseOffset, h.LeaderEpoch, latest)
@@ -103,7 +104,7 @@ func (s *state) apply(h *batch.Header, b []byte) error {
 		}
 		switch {
 		case h.IsControl():
-			if p.txnStart >= 0 {
+			if p.txnStart >= 0 { // the producer has an open transaction
 				s.txns.end(h.ProducerID, p.txnStart, h.BaseOffset, m.Type)
 			}
 			p.applyMarker(h, m)

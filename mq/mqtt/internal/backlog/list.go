@@ -7,6 +7,11 @@ import (
 	"github.com/vivarium-go/vivarium/mq/mqtt/internal/session"
 )
 
+// An entry is a topic filter of stored sessions, and has a list for each partition. Lists share their messages:
+// partition.messages holds each once, with the number of lists that have it. The field Index.messageBytes is the memory
+// of them all. The constants messageBytes and pointerBytes estimate the overhead of a message, and of its place in a
+// list.
+
 // list holds the messages of one partition that match one filter.
 type list struct {
 	partition *partition
@@ -33,6 +38,7 @@ func (l *list) countBelow(offset int64) int {
 	return sort.Search(n, func(i int) bool { return l.messages[i].Offset >= offset })
 }
 
+// insert adds the message at an offset to a list. It calls decode only if no other list has that message.
 func (x *Index) insert(l *list, offset int64, decode func() *session.Message) {
 	i := l.countBelow(offset)
 	known := i < len(l.messages) && l.messages[i].Offset == offset

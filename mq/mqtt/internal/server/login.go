@@ -16,6 +16,9 @@ import (
 	"github.com/vivarium-go/vivarium/mq/mqtt/internal/session"
 )
 
+// A backend is all that the gateway has for the life of one ZooKeeper session; connections end with it. A PendingConn
+// is a socket whose client has not logged in yet, and which may be evicted or time out.
+
 // clientIDBytesMax bounds a client id, which each of the client's records repeats.
 const clientIDBytesMax = 1024
 
@@ -48,6 +51,7 @@ func (g *Gateway) readConnect(c *conn, pending *gateway.PendingConn) (*packet.Co
 	c.info = ClientInfo{Address: from.Address, Gateway: g.name, Since: time.Now()}
 	c.transportBytes = from.TransportBytes()
 
+	// The user is not known yet, so a common budget bounds the memory of CONNECTs. Decoding needs packetCopies copies.
 	account := g.loginBudget.CommonAccount()
 	defer account.Close()
 	c.reader.Reserve = func(size int) error { return account.Await(pending.Context, packetCopies*size) }
@@ -58,12 +62,13 @@ func (g *Gateway) readConnect(c *conn, pending *gateway.PendingConn) (*packet.Co
 	p := first.(*packet.Connect) // the reader accepts no other first packet
 
 	pending.LoginReceived()
-	c.loginEpoch = g.loginEpoch.Load()
+	c.loginEpoch = g.loginEpoch.Load() // a call of Disconnect during the login raises the epoch, and voids the login
 	g.negotiate(c, p)
 	if err := g.authenticate(pending.Context, c, p, from); err != nil {
 		return nil, err
 	}
 
+	// Mosquitto's bridges announce their state by such a will. It is discarded, since a refusal would lock them out.
 	if p.Will != nil && isBridgeState(p.Will.Topic) {
 		p.Will = nil
 	}
@@ -81,6 +86,7 @@ func (g *Gateway) readConnect(c *conn, pending *gateway.PendingConn) (*packet.Co
 func (g *Gateway) negotiate(c *conn, p *packet.Connect) {
 	c.bridge = p.Bridge
 	c.keepAlive = time.Duration(p.KeepAlive) * time.Second
+	// Only version 5 can tell the client of another keep-alive. 0 asks for none, and gets the limit.
 	if limit := g.cfg.KeepAliveMax.Truncate(time.Second); limit > 0 && p.Version == packet.V5 {
 		c.keepAlive = min(cmp.Or(c.keepAlive, limit), limit)
 	}

@@ -93,7 +93,8 @@ func (c *conn) retain(batch []*publication) []error {
 
 // checkLease returns an error unless a retained message may be written now. The producer cannot take a record back. If
 // the record arrived after the client had moved to another gateway, it would permanently replace a newer message. So a
-// gateway that is cut off or was paused must not begin the write.
+// gateway that is cut off or was paused must not begin the write. probe checks that the topic's leader has responded
+// lately, and verify that this connection still holds its client id's lock.
 func (c *conn) checkLease() error {
 	if err := c.b.retained.probe(c.ctx); err != nil {
 		return err

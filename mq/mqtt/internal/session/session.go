@@ -13,6 +13,11 @@ import (
 	"github.com/vivarium-go/vivarium/internal/mqtt/packet"
 )
 
+// Messages are records in Kafka partitions, and a stored session has only their positions. The caller reads the
+// partitions, and offers the session each message that matches a subscription. A flight is a delivery of QoS 1 or 2
+// that the client has not fully acknowledged. It is Released once PUBREC has come, so that only PUBREL is left to
+// repeat.
+
 const (
 	// sentBytesMax bounds the messages in flight, which a resumption reads into memory.
 	sentBytesMax = 4 << 20
@@ -169,7 +174,7 @@ func (s *Session) SnapshotProgress(state *State, offered Offsets) {
 	state.LastID = s.lastID
 	state.Received = maps.Clone(s.received)
 	for _, f := range s.flights {
-		if f.settle == nil {
+		if f.settle == nil { // deliveries of shared subscriptions are not stored
 			state.Sent = append(state.Sent, f.Sent)
 		}
 	}
@@ -214,7 +219,7 @@ func (s *Session) Drain(dst []byte) []byte {
 	}
 	dst = append(dst, s.replies...)
 	s.replies = s.replies[:0]
-	if cap(s.replies) > 1024 {
+	if cap(s.replies) > 1024 { // an idle session keeps no large buffer
 		s.replies = nil
 	}
 	return dst
