@@ -26,13 +26,13 @@ type inbox struct {
 	topic      string
 	producer   *Producer
 	consumer   *Consumer
-	address    string // prefix of headerReplyTo
+	address    string // "PARTITION:"; with name and a number it forms a request's headerReplyTo
 	name       string // prefix of its request ids
 	closed     atomic.Bool
 	replies    TopicPartition
-	redeclarer redeclarer
+	redeclarer redeclarer         // creates a deleted reply topic again, in the background
 	lookups    singleflight.Group // joins concurrent lookups of the queues that could reply
-	requesters
+	requesters                    // the calls that wait for replies, by request id
 	// requesters.mu guards these fields. uses counts the running calls. retired is set when the inbox has ended because
 	// a topic was deleted.
 	uses    int
@@ -74,7 +74,7 @@ func (c *Client) inbox(ctx context.Context, topic string) (*inbox, error) {
 		return c.inbox(ctx, topic)
 	}
 
-	if !c.pool.Go(in.run) {
+	if !c.pool.Go(in.run) { // the client is closed
 		in.close()
 	}
 	return in, nil
@@ -105,8 +105,9 @@ func (in *inbox) request(ctx context.Context, producer *Producer, r *Record, w *
 	return in.await(ctx, w, yield)
 }
 
-// checkRequestTopic returns an error if the brokers say for responderGrace that a topic does not exist. It leaves other
-// failures to the producer. It also returns nil if a queue of this client may be about to create the topic.
+// checkRequestTopic returns an error if a topic stays missing for responderGrace, the time that a starting responder
+// gets to create it. It leaves other failures to the producer. It also returns nil if a queue of this client may be
+// about to create the topic.
 func (c *Client) checkRequestTopic(ctx context.Context, topic string) error {
 	if err := checkTopicNames(topic); err != nil {
 		return err
@@ -157,6 +158,7 @@ func (in *inbox) open(ctx context.Context, c *Client, topic string) error {
 	})
 }
 
+// declare creates the reply topic if it is missing. Its retention is ten minutes.
 func (in *inbox) declare(ctx context.Context) error {
 	return in.producer.c.ensureOwnedTopic(ctx, in.replies.Topic, map[string]string{"retention.ms": "600000", "segment.ms": "600000"})
 }
@@ -230,6 +232,7 @@ func (in *inbox) run() {
 }
 
 // dispatch passes a reply or a rejection to its request. It ignores the records for other inboxes.
+// A rejection says that a queue has given the request up. Its key is the queue, and its value the reason.
 func (in *inbox) dispatch(r *Record) {
 	if id, isReply := in.requestID(r, headerReplyID); isReply {
 		m := &Message{Key: r.Key, Value: r.Value, Topic: r.Topic, Partition: r.Partition, Offset: r.Offset, Timestamp: r.Timestamp}

@@ -29,6 +29,7 @@ func (c *Client) manage(ctx context.Context, what string, readOnly bool, attempt
 		if err != nil {
 			return err
 		}
+		// The operations travel in a tagged field of DescribeShareGroupOffsets, which only vivarium's brokers read.
 		if !conn.IsVivarium() || conn.SetVersion(new(kmsg.DescribeShareGroupOffsetsRequest)) != nil {
 			return unsupported(what)
 		}
@@ -83,8 +84,9 @@ func (q *Queue) atAllBrokers(ctx context.Context, what string, op queueadmin.Op,
 
 // atCoordinator sends an operation to the coordinator of a group.
 func (q *Queue) atCoordinator(ctx context.Context, what, group string, op queueadmin.Op, queue queueadmin.Queue) (r queueadmin.Result, _ error) {
-	k := &groupClient{c: q.c, group: group, class: transport.ProduceClass}
-	err := k.do(ctx, (&queueadmin.Request{Op: op, Queues: []queueadmin.Queue{queue}}).Message(), func(resp kmsg.Response) error {
+	// Administrative changes use the same connections as producers.
+	coordinator := &groupClient{c: q.c, group: group, class: transport.ProduceClass}
+	err := coordinator.do(ctx, (&queueadmin.Request{Op: op, Queues: []queueadmin.Queue{queue}}).Message(), func(resp kmsg.Response) error {
 		results, err := queueadmin.Results(resp)
 		if err != nil || len(results) != 1 {
 			return cmp.Or(manageError(what, err), ErrProtocol)
@@ -124,6 +126,7 @@ func (q *Queue) tryAtCoordinator(ctx context.Context, op queueadmin.Op, queue qu
 // topics of the local configuration, and known is false.
 func (q *Queue) lookUp(ctx context.Context, what string) (queue queueadmin.Queue, known bool, _ error) {
 	queue = q.asConfigured()
+	// The first request names no topics, so that the response has only those that the cluster knows.
 	r, _, err := q.atAllBrokers(ctx, what, queueadmin.Describe, queueadmin.Queue{Name: queue.Name, DeadLetters: queue.DeadLetters})
 	if err != nil {
 		return queue, false, err

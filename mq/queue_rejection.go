@@ -20,8 +20,8 @@ import (
 //  2. The requester's inbox records it (noteRejection), and asks the cluster which queues have receivers.
 //  3. The request fails if each of those queues has rejected it or filters it out (failIfAllRejected).
 
-// sendRejection sends the rejection of a request that the verdict gives up. If that fails the requester waits until its
-// context ends. Only Reject discloses the handler's error.
+// sendRejection tells the requester that its request, the locked message l, is given up by the receiver's verdict v. If
+// that fails, the requester waits until its context ends. Only the verdict Reject discloses the handler's error.
 func (l *lease) sendRejection(v *verdict) {
 	r := l.member.r
 	reason := "its last delivery has failed"
@@ -29,7 +29,7 @@ func (l *lease) sendRejection(v *verdict) {
 		reason = v.Reason
 	}
 	r.mu.Lock()
-	holdsLock := l.state == leaseHandedOut
+	holdsLock := l.state == leaseHandedOut // otherwise the verdict has no effect
 	r.mu.Unlock()
 	record, err := l.message.replyRecord(l.member.topic, &Message{Key: []byte(r.q.cfg.Name), Value: []byte(reason)})
 	if !holdsLock || err != nil {
@@ -44,6 +44,7 @@ func (l *lease) sendRejection(v *verdict) {
 	}
 	ctx, cancel := r.q.c.running().WithTimeout(r.ctx, closeTimeout)
 	defer cancel()
+	// Send reports a failure either at once or through its callback.
 	logFailure(record, r.q.producer.Send(ctx, record, logFailure))
 }
 
@@ -65,6 +66,7 @@ func (in *inbox) noteRejection(id uint64, queue, reason string) bool {
 // topic has, the request goes on waiting.
 func (in *inbox) failIfAllRejected(id uint64) {
 	c := in.producer.c
+	// Concurrent calls share one lookup.
 	found, err, _ := in.lookups.Do("", func() (any, error) { return c.responders(in.producer.ctx, in.topic) })
 	in.mu.Lock()
 	defer in.mu.Unlock()
@@ -76,7 +78,7 @@ func (in *inbox) failIfAllRejected(id uint64) {
 	headers := encodedHeaders(w.headers)
 	for queue, filter := range found.(map[string]share.Filter) {
 		if !slices.Contains(w.rejectedBy, queue) && filter.Matches(share.SubjectOf(headers), headers) {
-			return
+			return // this queue may still reply
 		}
 	}
 	w.err = w.rejection
@@ -84,6 +86,7 @@ func (in *inbox) failIfAllRejected(id uint64) {
 }
 
 // encodedHeaders returns the headers of a record that was sent, as a filter reads them.
+// It encodes them by building a batch of one record.
 func encodedHeaders(headers []Header) batch.Headers {
 	var b batch.Builder
 	all := make([]batch.RecordHeader, len(headers))

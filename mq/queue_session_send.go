@@ -20,13 +20,21 @@ import (
 //     piggyback on it where they can, which saves a request.
 //   - ShareAcknowledge carries the other verdicts, and renewals of locks. The session also sends an empty one to end a
 //     long poll, or to learn of cancelled messages.
+//
+// A receiver (s.r) has a group member for each priority, and each member has a session with each of its brokers. Terms:
+//
+//   - A lease is a message whose lock the session holds. To reclaim is to ask for an earlier session's locks again.
+//   - A backlog is expected while the broker probably has more messages, so that a fetch would not wait.
+//   - A session may hold its accepts back for a moment, so that they share one sync at the broker.
+//   - A suspect is a message that may have crashed a receiver. While isolation is active, the receiver runs those
+//     alone.
+//   - An empty check asks the sessions whether the queue has no messages, and so needs prompt responses.
 
 const (
 	// longPollWait is how long a broker holds a fetch. Vivarium brokers end the fetch when an acknowledgement follows.
 	// Apache Kafka makes the acknowledgement wait, so its fetches use sessionTick while one may follow.
 	longPollWait = time.Second
-	// idleLongPollWait replaces longPollWait on a shared connection while the session holds no lock. See
-	// transport.Link.
+	// idleLongPollWait replaces longPollWait while the session holds no lock, on a connection that many sessions share.
 	idleLongPollWait = 2 * time.Minute
 	// shareBytesMax bounds the records of one response, and verdictsMax the acknowledgements of one request.
 	shareBytesMax = 8 << 20
@@ -230,6 +238,7 @@ func acknowledgements(verdicts []verdict, remarks bool, yield func(share.Part, a
 }
 
 // partitionEntry returns a request's entry for a partition, which it appends unless it is already the last.
+// wire.Extend reuses an element of an earlier request, so the lists in a new entry must be emptied.
 func partitionEntry(topics *[]kmsg.ShareFetchRequestTopic, part share.Part) *kmsg.ShareFetchRequestTopicPartition {
 	if n := len(*topics); n == 0 || (*topics)[n-1].TopicID != part.Topic {
 		t := wire.Extend(topics)

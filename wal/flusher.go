@@ -71,7 +71,7 @@ func (f *Flusher) enqueue(l *Log) bool {
 		return false
 	}
 
-	if !l.hasManifest && f.mu.newLogWorkersMax > 0 {
+	if !l.hasManifest && f.mu.newLogWorkersMax > 0 { // a new log: its first flush writes the manifest
 		f.mu.newLogs.push(l)
 		if f.mu.newLogWorkers < f.mu.newLogWorkersMax {
 			f.mu.newLogWorkers++

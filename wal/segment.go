@@ -12,6 +12,9 @@ import (
 // dropped once the manifest no longer lists it. Readers may still point to a dropped segment, and learn from its flags
 // how to continue.
 //
+// The manifest is the file that lists the log's segments. A dropped segment's file may be "recycled": reused for a new
+// segment.
+//
 // Log.mu guards the fields, except id, crcSeed, firstKey and file. fileSize and noZerosAhead belong to the append that
 // has set Log.writing.
 type segment struct {
@@ -34,12 +37,12 @@ type segment struct {
 	// continues.
 	droppedAtHead bool
 
-	activeReads   int   // reads under way; their file is not recycled
-	sentByKernel  bool  // sockets may refer to its pages: the file is not recycled, and no record is cut off it
-	fileSize      int64 // the file's size, including zeros written ahead of the records
-	noZerosAhead  bool  // the disk was full, so no more zeros are written ahead
-	recentAppends recentAppends
-	staleBytes    staleBytes
+	activeReads   int           // reads under way; their file is not recycled
+	sentByKernel  bool          // sockets may refer to its pages: the file is not recycled, and no record is cut off it
+	fileSize      int64         // the file's size, including zeros written ahead of the records
+	noZerosAhead  bool          // the disk was full, so no more zeros are written ahead
+	recentAppends recentAppends // samples of when the records at some file offsets were appended
+	staleBytes    staleBytes    // the bytes after the records that may still hold removed records
 
 	index         sparseIndex
 	indexTried    bool  // the index file was looked for
@@ -73,8 +76,8 @@ func (l *Log) segFile(name string) segFile {
 	return segFile{fs: l.fs, name: filepath.Join(l.dir, name), readOnly: l.readOnly, usesDescriptor: !vfs.InMemory(l.fs)}
 }
 
-// randomID returns a new segment id. It uses crypto/rand, because a payload that predicts the id could pass for a
-// record.
+// randomID returns a new segment id, which is never 0. The id seeds the checksums of the segment's records. It comes
+// from crypto/rand, because a writer who could predict it could craft a payload that passes for a record.
 func randomID() uint64 {
 	var b [8]byte
 	for {

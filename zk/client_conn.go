@@ -122,7 +122,7 @@ func (cn *clientConn) handshake(login *SASLLogin) error {
 func (cn *clientConn) openSession() error {
 	c := cn.c
 	c.mu.Lock()
-	q := jute.ConnectRequest{
+	req := jute.ConnectRequest{
 		LastZxidSeen: c.lastZxid.Load(),
 		Timeout:      int32(min(c.cfg.SessionTimeout.Milliseconds(), 1<<31-1)),
 		Password:     c.mu.password,
@@ -131,37 +131,37 @@ func (cn *clientConn) openSession() error {
 		Reserved:     c.cfg.Reserved,
 		ShowKinds:    c.cfg.ShowKinds,
 	}
-	if c.mu.sessionResumable {
-		q.SessionID = c.sessionID.Load()
+	if c.mu.sessionResumable { // a server with a quorum knows the session
+		req.SessionID = c.sessionID.Load()
 	} else {
-		q.Password = make([]byte, passwordBytes)
+		req.Password = make([]byte, passwordBytes)
 	}
 	c.mu.Unlock()
 
-	body, err := cn.roundTrip(jute.EndFrame(q.Append(jute.BeginFrame(nil)), 0))
+	body, err := cn.roundTrip(jute.EndFrame(req.Append(jute.BeginFrame(nil)), 0))
 	if err != nil {
 		return fmt.Errorf("handshake: %w", err)
 	}
 	d := jute.NewReader(body)
-	var p jute.ConnectResponse
-	p.Decode(&d)
+	var resp jute.ConnectResponse
+	resp.Decode(&d)
 	switch {
 	case d.Err() != nil:
 		return fmt.Errorf("handshake: %w", d.Err())
-	case p.Timeout <= 0 && q.SessionID != 0:
+	case resp.Timeout <= 0 && req.SessionID != 0:
 		return ErrSessionExpired
-	case p.Timeout <= 0:
+	case resp.Timeout <= 0:
 		return errors.New("handshake: the server refuses a new session")
-	case len(p.Password) != passwordBytes:
-		return fmt.Errorf("handshake: a password of %d bytes", len(p.Password))
+	case len(resp.Password) != passwordBytes:
+		return fmt.Errorf("handshake: a password of %d bytes", len(resp.Password))
 	}
-	cn.readOnly = p.ReadOnly
-	cn.timeout = time.Duration(p.Timeout) * time.Millisecond
+	cn.readOnly = resp.ReadOnly
+	cn.timeout = time.Duration(resp.Timeout) * time.Millisecond
 	cn.lastRead.Store(cn.age()) // the response may have been slow
 	c.mu.Lock()
 	c.timeout.Store(int64(cn.timeout))
-	c.sessionID.Store(p.SessionID)
-	c.mu.password = append([]byte(nil), p.Password...)
+	c.sessionID.Store(resp.SessionID)
+	c.mu.password = append([]byte(nil), resp.Password...)
 	c.mu.Unlock()
 	return nil
 }
@@ -240,7 +240,7 @@ func (cn *clientConn) write() error {
 // wrote takes n bytes off the output.
 func (cn *clientConn) wrote(n int) {
 	cn.out = cn.out[:copy(cn.out, cn.out[n:])]
-	if len(cn.out) == 0 && cap(cn.out) > 16*writeBatchBytes {
+	if len(cn.out) == 0 && cap(cn.out) > 16*writeBatchBytes { // do not keep the buffer of a huge request
 		cn.out = nil
 	}
 }
@@ -296,10 +296,11 @@ func (cn *clientConn) collect() (more bool) {
 		} else {
 			cn.xid = max(cn.xid+1, 1) // wraps around to 1
 			r.xid = cn.xid
-			binary.BigEndian.PutUint32(r.buf[4:], uint32(r.xid))
+			binary.BigEndian.PutUint32(r.buf[4:], uint32(r.xid)) // the xid follows the frame's length
 			c.mu.sent.push(r)
 		}
 		cn.out = append(cn.out, r.buf...)
+		// ZooKeeper 3.6 to 3.8 keeps only the newest watch mode of a path, so the other watches there are set again.
 		if r.watchPath != "" {
 			cn.out = append(cn.out, c.mu.watches.rearmPathFrames(r, &c.mu.sent, c.mu.answeredZxid)...)
 		}

@@ -15,7 +15,7 @@ const releaseWait = 3 * time.Second
 // methods are safe for concurrent use.
 type Connector struct {
 	cfg     ClientConfig
-	server  *Server   // nil for zk://
+	server  *Server   // nil for a zk:// address, whose servers run elsewhere
 	started stoppable // the server or its ensemble; nil for zk://
 
 	// open ends when no more sessions are handed out. Its cause is the error of Connect from then on.
@@ -90,6 +90,7 @@ func (c *Connector) connect(ctx context.Context) (*Client, error) {
 	return session, nil
 }
 
+// ensureChroot creates a missing chroot. The session cannot reach above its own root, so a second client does that.
 func (c *Connector) ensureChroot(ctx context.Context, session *Client) error {
 	if session.cfg.Chroot == "" {
 		return nil
@@ -132,6 +133,7 @@ func (c *Connector) adopt(session *Client) bool {
 	return true
 }
 
+// refuse makes Connect fail with cause from now on, and has supervise end the open sessions.
 func (c *Connector) refuse(cause error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -152,7 +154,7 @@ func (c *Connector) supervise(session *Client) {
 	case <-session.closeCalled:
 	case <-c.graceful.Done():
 	}
-	if c.server != nil && c.server.Err() != nil {
+	if c.server != nil && c.server.Err() != nil { // the server has ended
 		return
 	}
 

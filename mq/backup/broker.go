@@ -21,6 +21,9 @@ import (
 
 // A backup talks to each broker over a dedicated connection, with the requests of package backupwire. The broker keeps
 // logs pinned for that connection, so closing the connection releases them.
+//
+// An attempt at a backup takes a "cut", a consistent set of log ends: the brokers pause appends (Hold), and then report
+// where their logs end (Cut). After an error the backup makes a new attempt, unless the error is a fatalError.
 
 // broker is an attempt's connection to a broker, and what the broker has reported.
 type broker struct {
@@ -55,11 +58,11 @@ func (b *broker) connect(ctx context.Context, cfg *mq.ClientConfig) (err error) 
 	}
 
 	b.conn = peer.NewConn(nc, cfg.ClientID, backupfile.FrameBytesMax)
-	b.conn.Patience = cfg.RequestTimeout
+	b.conn.Patience = cfg.RequestTimeout                // how long a transfer may make no progress
 	_ = nc.SetDeadline(time.Now().Add(cfg.DialTimeout)) // on a closed connection the request fails too
 	req := kmsg.NewPtrApiVersionsRequest()
-	req.Version = 3
-	req.ClientSoftwareName = backupwire.Software
+	req.Version = 3                              // the first version with a software name
+	req.ClientSoftwareName = backupwire.Software // brokers list backupwire.Key only to clients of this name
 	req.ClientSoftwareVersion = "0"
 	resp, err := b.conn.Ask(req)
 	if err != nil {
@@ -88,7 +91,7 @@ func (b *broker) connect(ctx context.Context, cfg *mq.ClientConfig) (err error) 
 func (b *broker) request(args backupwire.Args) ([]byte, error) {
 	wait := b.conn.Patience
 	if args.Op == backupwire.Cut {
-		wait += backupwire.CommitWait
+		wait += backupwire.CommitWait // the broker waits until the ends are committed
 	}
 	_ = b.conn.Net.SetDeadline(time.Now().Add(wait)) // on a closed connection the request fails too
 	got, err := b.conn.Ask(&backupwire.Request{Args: args})

@@ -88,11 +88,13 @@ func (h *Handler) remoteSessions(ctx context.Context, address string) ([]session
 	if err != nil {
 		return nil, err
 	}
-	watches, noWatches := h.sendWord(ctx, address, "wchc")
-	dump, noDump := h.sendWord(ctx, address, "dump")
-	return parseSessions(connections, watches, dump), cmp.Or(noWatches, noDump)
+	watches, watchesErr := h.sendWord(ctx, address, "wchc")
+	dump, dumpErr := h.sendWord(ctx, address, "dump")
+	return parseSessions(connections, watches, dump), cmp.Or(watchesErr, dumpErr)
 }
 
+// connectionLine matches a line of cons, such as /10.0.0.1:5000[1](…sid=0x1f,…to=30000…). Its groups are the client's
+// address, the session id and the timeout.
 var connectionLine = regexp.MustCompile(`/(\S+)\[\d+\]\(.*sid=(0x[0-9a-f]+),.*\bto=(\d+)`)
 
 // parseSessions parses the responses to cons, wchc and dump.

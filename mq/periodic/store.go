@@ -21,7 +21,7 @@ const topicPrefix = "periodic."
 
 var validName = regexp.MustCompile(`^[a-zA-Z0-9._-]{1,240}$`)
 
-// endPoll is the longest pause between a reader's checks for the end, which may be an aborted record or a marker.
+// endPoll is the longest pause between lastCommitted's checks whether its consumer has reached the end of the log.
 const endPoll = 100 * time.Millisecond
 
 var errInvalidState = errors.New("the record is not the state of a schedule")

@@ -50,7 +50,7 @@ func (c *conn) stopLocked(reason error) {
 		c.mu.stopReason = reason
 		c.mu.closing = true
 		_ = c.socket.SetReadDeadline(time.Now()) // if it fails, so does the read
-		time.AfterFunc(drainTimeout, c.cancel)
+		time.AfterFunc(drainTimeout, c.cancel)   // interrupts a frame that is still being handled then
 	}
 }
 
@@ -79,26 +79,27 @@ func (c *conn) finish(last *frame.Frame, reason error) {
 
 	ctx, cancel = context.WithTimeout(c.g.shell.Context, stepTimeout)
 	defer cancel()
-	c.session.Close(ctx)
+	c.session.Close(ctx) // requeues the messages
 	c.endOutput(last, reason)
 }
 
-// endOutput queues the last frame: an ERROR, unless the client has left, or else the receipt of its DISCONNECT.
+// endOutput queues the gateway's final frame. That is an ERROR, unless the client has sent DISCONNECT or has gone. Then
+// it is the receipt that the client's last frame asks for, if any.
 func (c *conn) endOutput(last *frame.Frame, reason error) {
-	var lastFrame *frame.Frame
+	var errorFrame *frame.Frame
 	if reason != errDisconnect && reason != errGone {
 		why := failureOf(reason).about(last)
 		c.g.counts.failedConnections.Add(1)
 		c.g.shell.Log.Info("the STOMP gateway disconnects a client", "address", c.address, "reason", why)
-		lastFrame = why.frame()
+		errorFrame = why.frame()
 	}
 
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	id, found := last.Get("receipt")
-	if lastFrame != nil {
-		c.replyLocked(lastFrame)
-	} else if found {
+	id, wantsReceipt := last.Get("receipt")
+	if errorFrame != nil {
+		c.replyLocked(errorFrame)
+	} else if wantsReceipt {
 		c.receiptLocked(id)
 	}
 

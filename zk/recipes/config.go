@@ -13,7 +13,7 @@ import (
 type ConfigWatch struct {
 	c       *zk.Client
 	path    string
-	changed watches
+	changed watches // reuses a watch that has not fired, so that abandoned waits do not pile up watches
 }
 
 // NewConfigWatch makes a ConfigWatch of path.

@@ -34,6 +34,8 @@ func NewMutex(c *zk.Client, path string) *Mutex {
 	return m
 }
 
+// Each holder or waiter has an ephemeral sequential znode in the lock's waitQueue. Its kind is the part of its name
+// before the sequence number. A request creates a znode of one kind, and waits for the earlier znodes of certain kinds.
 const (
 	kindLock  = "lock-"
 	kindKazoo = "__lock__"
@@ -119,6 +121,7 @@ const downgraded = "\x00downgraded to reading"
 
 func (m *RWMutex) request(kind string, mode waitMode) acquireRequest {
 	q := acquireRequest{kind: kind, kinds: []string{kindRead, kindWrite}, isLock: true, mode: mode, data: m.Data, acl: m.ACL}
+	// A reader waits only for earlier writers, and not for those that have downgraded.
 	if kind == kindRead {
 		q.blocks = func(before entry) bool { return before.kind == kindWrite }
 		q.exempts = func(data []byte) bool { return string(data) == downgraded }

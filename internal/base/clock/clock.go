@@ -13,7 +13,8 @@ import (
 )
 
 // A Clock compares clocks by their level: the date that a clock shows, minus this process's monotonic time
-// (Reading.Steady). A level changes only when its clock steps.
+// (Reading.Steady). A level changes only when its clock steps, that is, jumps by more than stepMin. Two clocks agree
+// if their levels are within tolerance.
 //
 //  1. Hear stores the level of a peer's clock as that peer's vote.
 //  2. update counts the votes, and publishes a verdict: which level is the date, and how far deletion must lag behind
@@ -61,7 +62,7 @@ type Clock struct {
 func New(machine *Machine, log *slog.Logger) *Clock {
 	c := &Clock{machine: cmp.Or(machine, Process), log: log, stepped: make(chan struct{}, 1)}
 	now := c.machine.now()
-	c.origin = now.Add(-time.Duration(now.Nanosecond()) % time.Millisecond)
+	c.origin = now.Add(-time.Duration(now.Nanosecond()) % time.Millisecond) // a whole millisecond, like originMillis
 	c.originMillis = now.UnixMilli() + c.machine.errorMillis.Load()
 	c.mu.byPeer = map[int64]vote{}
 	c.mu.absentPeers = notAsked
@@ -70,7 +71,8 @@ func New(machine *Machine, log *slog.Logger) *Clock {
 	return c
 }
 
-// readMachine reads the machine's wall clock and its monotonic clock.
+// readMachine reads the machine's wall clock and its monotonic clock. The wall time includes the error that Machine.Set
+// simulates.
 func (c *Clock) readMachine() (wall, steady int64) {
 	now := c.machine.now()
 	return now.UnixMilli() + c.machine.errorMillis.Load(), c.originMillis + now.Sub(c.origin).Milliseconds()
@@ -102,7 +104,7 @@ func (c *Clock) Read() Reading {
 func (c *Clock) SetRunning(running *pause.Clock) { c.running = running }
 
 // Running returns the clock that leaves out the pauses of this process, such as a breakpoint. Parties within the
-// process use it so that they do not time each other out (R29).
+// process use it so that they do not time each other out.
 func (c *Clock) Running() *pause.Clock {
 	if c == nil {
 		return nil
@@ -178,7 +180,7 @@ func (c *Clock) Compared() bool {
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	return c.mu.absentPeers >= 0
+	return c.mu.absentPeers > notAsked
 }
 
 // Stepped is signalled when the machine's clock, Now or Expiry has stepped, or the History has changed. It is for one
@@ -188,7 +190,7 @@ func (c *Clock) Stepped() <-chan struct{} { return c.stepped }
 // Offsets returns by how much the machine's clock, and those of its peers, are ahead of Now. Clocks that agree with
 // Now count as 0, and such peers are left out.
 func (c *Clock) Offsets() (own time.Duration, peers map[int64]time.Duration) {
-	c.Read()
+	c.Read() // brings the verdict up to date
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.mu.outvoted {
@@ -209,42 +211,42 @@ func (c *Clock) recount() { c.update(func(*votes, int64) {}) }
 // update calls change under the mutex, and publishes the new verdict.
 func (c *Clock) update(change func(v *votes, steady int64)) {
 	c.mu.Lock()
-	was := c.mu.votes
+	before := c.mu.votes
 	wall, steady := c.readMachine()
-	own := wall - steady
-	if distance(own, was.ownLevel) <= stepMin {
-		own = was.ownLevel // a smaller difference is drift
+	ownLevel := wall - steady
+	if distance(ownLevel, before.ownLevel) <= stepMin {
+		ownLevel = before.ownLevel // a smaller difference is drift
 	}
 	change(&c.mu.votes, steady)
-	c.mu.decide(steady, own)
-	c.mu.track(steady, &was.verdict)
-	is := c.mu.votes
-	c.verdict.Store(new(is.verdict))
+	c.mu.decide(steady, ownLevel)
+	c.mu.track(steady, &before.verdict) // updates Reading.History
+	after := c.mu.votes
+	c.verdict.Store(new(after.verdict))
 	c.mu.Unlock()
 
-	c.logChanges(&was, &is)
-	stepped := is.ownLevel != was.ownLevel || is.level != was.level || is.expiryLag != was.expiryLag
-	if stepped || is.history != was.history {
+	c.logChanges(&before, &after)
+	stepped := after.ownLevel != before.ownLevel || after.level != before.level || after.expiryLag != before.expiryLag
+	if stepped || after.history != before.history {
 		wake.Up(c.stepped)
 	}
 }
 
 // logChanges tells the operator what an update has changed.
-func (c *Clock) logChanges(was, is *votes) {
-	if is.ownLevel != was.ownLevel {
-		c.log.Warn("the clock of this machine has stepped, or the machine has slept", "by", roundedDuration(is.ownLevel-was.ownLevel))
+func (c *Clock) logChanges(before, after *votes) {
+	if after.ownLevel != before.ownLevel {
+		c.log.Warn("the clock of this machine has stepped, or the machine has slept", "by", roundedDuration(after.ownLevel-before.ownLevel))
 	}
-	waitBegan := is.correctionDeadline != 0 && was.correctionDeadline == 0
-	if waitBegan && is.absentPeers >= 0 {
+	waitBegan := after.correctionDeadline != 0 && before.correctionDeadline == 0
+	if waitBegan && after.absentPeers > notAsked {
 		c.log.Warn("retention waits, so that the clock can be corrected first", "for", roundedDuration(waitMillis),
 			"cure", "correct the machine's clock if it is wrong; otherwise the wait ends by itself")
 	}
-	if is.outvoted && !was.outvoted {
-		c.log.Warn("the clock of this machine differs from most others, whose time is used instead", "ahead by", roundedDuration(is.ownLevel-is.level))
-	} else if was.outvoted && !is.outvoted {
+	if after.outvoted && !before.outvoted {
+		c.log.Warn("the clock of this machine differs from most others, whose time is used instead", "ahead by", roundedDuration(after.ownLevel-after.level))
+	} else if before.outvoted && !after.outvoted {
 		c.log.Info("the clock of this machine is used again")
 	}
-	c.logSuspicion(&was.verdict, &is.verdict)
+	c.logSuspicion(&before.verdict, &after.verdict)
 }
 
 // roundedDuration converts milliseconds to whole seconds, up to the 292 years that a Duration holds.

@@ -94,6 +94,8 @@ func giveTo(owner *syscall.Stat_t, dir string) error {
 	return err
 }
 
+// giveOne transfers one file or directory, if it is root's. The owner may have replaced it since the walk. So giveOne
+// checks the opened file and not the name, and opens with O_NONBLOCK in case it is now a FIFO.
 func giveOne(owner *syscall.Stat_t, root *os.Root, name string) error {
 	f, err := root.OpenFile(name, os.O_RDONLY|syscall.O_NONBLOCK, 0)
 	if err != nil {

@@ -34,7 +34,7 @@ func Dial(ctx context.Context, dial Func, address string) (net.Conn, error) {
 	})
 
 	conn, err := dial(ctx, "tcp", address)
-	if timer.Stop() {
+	if timer.Stop() { // no further attempt has begun
 		return conn, err
 	}
 	cancel()
@@ -107,7 +107,7 @@ func outageByTicks(ctx context.Context, dial Func, address string, ticks <-chan 
 
 	// The count of steps leaves out the time for which this process was paused.
 	unreachableFor := min(time.Since(began), time.Duration(steps.Load()+1)*step)
-	if unreachableFor < Period*3/2 {
+	if unreachableFor < Period*3/2 { // a single lost packet costs one Period
 		return false
 	}
 

@@ -26,11 +26,11 @@ func Console(ctx context.Context, args []string, stdout, stderr io.Writer) error
 	var secretFile string
 	cmdline.SecretFlag(set, &secretFile)
 	servers := set.String("zookeeper", "", "host:port[,host:port…] of ZooKeeper servers")
-	secure := set.String("client-configuration", "", cmdline.ClientConfigurationUsage)
+	zookeeperConfig := set.String("client-configuration", "", cmdline.ClientConfigurationUsage)
 	jaas := set.String("jaas", "", "a JAAS file whose section Client is the login at ZooKeeper")
 	port := set.Uint("port", 8080, "port of 127.0.0.1 for the page, which has no login; 0: a free one")
 	set.BoolVar(&cfg.AllowWrites, "writes", false, "let the console produce records, create topics, change settings, reset offsets, and manage and delete queues")
-	check := addCheckFlag(set)
+	checkOnly := addCheckFlag(set)
 	logging := addLogFlags(set, slog.LevelInfo)
 
 	err := cmdline.Parse(set, args, stderr)
@@ -46,7 +46,7 @@ func Console(ctx context.Context, args []string, stdout, stderr io.Writer) error
 	if cfg.Kafka, err = cmdline.KafkaClient(*brokers, *commandConfig, secretFile); err != nil {
 		return err
 	}
-	if cfg.Zookeeper, err = cmdline.ZookeeperClient(*secure, *jaas, secretFile); err != nil {
+	if cfg.Zookeeper, err = cmdline.ZookeeperClient(*zookeeperConfig, *jaas, secretFile); err != nil {
 		return err
 	}
 
@@ -58,7 +58,7 @@ func Console(ctx context.Context, args []string, stdout, stderr io.Writer) error
 		return err
 	}
 	defer page.Close()
-	if *check {
+	if *checkOnly {
 		return reportCheck(stdout, nil)
 	}
 
@@ -125,7 +125,7 @@ func (c *upConsole) network() mq.Network {
 	}{}
 }
 
-// serve starts the console, and returns its part of the ready line.
+// serve starts the console, and returns its part of the line "ready …" that the command prints after its start.
 func (c *upConsole) serve(cluster *mq.Cluster, log *slog.Logger) string {
 	if c.listener == nil {
 		return ""

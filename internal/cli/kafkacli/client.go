@@ -13,6 +13,9 @@ import (
 
 // This file turns the properties of Kafka's Java clients, from a command's files and flags, into the configurations of
 // our client, producer and consumer.
+//
+// A call is one run of a command, and a settings holds its properties. The accessors of settings return a default for a
+// bad value. They and refuse keep the first error in settings.err, which each function here returns at its end.
 
 // clientSettings merges the client's properties. Single properties override the file, and flags that set a property
 // override both.
@@ -22,17 +25,17 @@ func (c *call) clientSettings() (*settings, error) {
 		return nil, err
 	}
 	s.secretFile = c.flagText("secret-file")
-	for _, d := range c.tool.flags {
+	for _, option := range c.tool.flags {
 		// A flag whose help text is "sets KEY" sets the property KEY.
-		key, sets := strings.CutPrefix(d.help, "sets ")
-		if !sets || !c.hasFlag(d.name()) {
+		key, sets := strings.CutPrefix(option.help, "sets ")
+		if !sets || !c.hasFlag(option.name()) {
 			continue
 		}
-		value := c.flagText(d.name())
-		if key == "group.id" && s.text(key, value) != value {
-			s.refuse(key, "contradicts "+c.flagAsTyped(d.name()))
+		value := c.flagText(option.name())
+		if key == "group.id" && s.text(key, value) != value { // the properties name another group
+			s.refuse(key, "contradicts "+c.flagAsTyped(option.name()))
 		}
-		s.set(key, value, c.flagAsTyped(d.name()))
+		s.set(key, value, c.flagAsTyped(option.name()))
 	}
 	c.timeout = cmp.Or(s.millis("default.api.timeout.ms"), s.millis("max.block.ms"), c.timeout)
 	return s, s.err
@@ -133,6 +136,7 @@ func partitioner(s *settings) func(*mq.Record, int32, int32) int32 {
 // recordBytesMax is the most that mq.ProducerConfig.BatchBytesMax may be.
 const recordBytesMax = 8 << 20
 
+// consumerConfig converts a consumer's properties. reset is the command's default for auto.offset.reset.
 func consumerConfig(s *settings, reset string) (mq.ConsumerConfig, error) {
 	cfg := mq.ConsumerConfig{
 		Group:             s.text("group.id", ""),

@@ -75,7 +75,7 @@ func javaFloat(f float64, bits int) string {
 		return "Infinity"
 	case math.IsInf(f, -1):
 		return "-Infinity"
-	case size == 0 || (size >= 1e-3 && size < 1e7):
+	case size == 0 || (size >= 1e-3 && size < 1e7): // Java writes these without an exponent
 		format = 'f'
 	}
 	digits, exponent, _ := strings.Cut(strconv.FormatFloat(f, format, -1, bits), "E")
@@ -98,6 +98,7 @@ func parseDateTime(text string) (time.Time, bool) {
 	return time.Time{}, false
 }
 
+// durationSyntax matches a duration such as -P1DT2H3M4.5S. Its groups are the sign, days, hours, minutes and seconds.
 var durationSyntax = regexp.MustCompile(`(?i)^([-+]?)P(?:([-+]?\d+)D)?(?:T(?:([-+]?\d+)H)?(?:([-+]?\d+)M)?(?:([-+]?\d+(?:\.\d*)?)S)?)?$`)
 
 // parseDuration reads a duration of ISO 8601 in days and less, to the millisecond.
@@ -114,7 +115,8 @@ func parseDuration(text string) (time.Duration, bool) {
 	if m[1] == "-" {
 		millis = -millis
 	}
-	return time.Duration(math.Round(millis)) * time.Millisecond, math.Abs(millis) < math.MaxInt64/float64(time.Millisecond)
+	fitsDuration := math.Abs(millis) < math.MaxInt64/float64(time.Millisecond)
+	return time.Duration(math.Round(millis)) * time.Millisecond, fitsDuration
 }
 
 // dateFields are the fields of Java's date patterns that package time has.

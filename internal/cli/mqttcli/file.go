@@ -81,7 +81,7 @@ func (f *file) addRoute(args []string) error {
 		}
 	}
 	f.cfg.Routes = append(f.cfg.Routes, route)
-	return f.Once("route " + route.Filter)
+	return f.Once("route " + route.Filter) // records the line for LineOf, and refuses a repetition
 }
 
 func checkName(name string) error {
@@ -108,6 +108,7 @@ func (f *file) addRule(args []string) error {
 	if err != nil {
 		return err
 	}
+	// A rule needs a login if it names a user, restricts client ids, or has the placeholder {user} in its filter.
 	if user != everybody || r.rights == mayConnect || slices.Contains(r.levels, userLevel) {
 		f.loginRules = append(f.loginRules, loginRule{f.Line(), user})
 	}
@@ -126,6 +127,7 @@ func (f *file) check() error {
 		return &properties.Error{Line: line, Key: key, Err: errors.New(text)}
 	}
 
+	// Validate first without the limit for each user, so that an error names the line that has caused it.
 	withoutUserLimit := f.cfg
 	withoutUserLimit.UserMemoryBytesMax = 0
 	if err := withoutUserLimit.Validate(); err != nil {
@@ -135,13 +137,13 @@ func (f *file) check() error {
 		return lineError(f.LineOf("user-memory-bytes-max"), "user-memory-bytes-max", err.Error())
 	}
 
-	for _, n := range f.loginRules {
-		_, known := f.users[n.user]
+	for _, allow := range f.loginRules {
+		_, known := f.users[allow.user]
 		switch {
 		case !f.hasLogin():
-			return lineError(n.line, "allow", "this rule needs a login: add a user, or tls-ca")
-		case !known && n.user != everybody && !f.byCertificate():
-			return lineError(n.line, "allow", fmt.Sprintf("there is no user %q", n.user))
+			return lineError(allow.line, "allow", "this rule needs a login: add a user, or tls-ca")
+		case !known && allow.user != everybody && !f.byCertificate():
+			return lineError(allow.line, "allow", fmt.Sprintf("there is no user %q", allow.user))
 		}
 	}
 	if f.hasLogin() && !f.rules.have(mayPublish|maySubscribe) {
@@ -150,7 +152,7 @@ func (f *file) check() error {
 	return nil
 }
 
-// settings returns the lines other than comments, users and rules.
+// settings returns the lines whose change needs a restart: all but comments, users and rules.
 func (f *file) settings() (lines []string) {
 	for line := range strings.Lines(f.text) {
 		words := strings.Fields(line)

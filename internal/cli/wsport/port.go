@@ -125,6 +125,9 @@ func (p *Port) upgrade(w http.ResponseWriter, r *http.Request) {
 }
 
 // relay connects a WebSocket to the gateway, and returns when both have ended.
+//
+// The gateway gets one end of a pipe, and two goroutines copy between the other end and the WebSocket. The arrival is
+// the accepted connection underneath. Until markSpoken is called, the port may close it to admit newer connections.
 func (p *Port) relay(socket *websocket.Conn, r *http.Request) {
 	ctx := context.Background() // closing the connection ends all calls
 	arrival := arrivalOf(r)
@@ -145,7 +148,7 @@ func (p *Port) relay(socket *websocket.Conn, r *http.Request) {
 
 	p.cfg.Gateway.ServeUpgraded(gatewayEnd, r)
 	_ = gatewayEnd.Close()
-	defer time.AfterFunc(closeTimeout, arrival.hangUp).Stop()
+	defer time.AfterFunc(closeTimeout, arrival.hangUp).Stop() // bounds the wait below
 	copying.Wait()
 }
 

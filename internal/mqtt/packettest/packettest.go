@@ -19,6 +19,7 @@ func Random(rng *rand.Rand, v packet.Version, fromServer bool) packet.Packet {
 	}
 }
 
+// generator draws packets and their fields. Each method returns a random valid value of what it is named after.
 type generator struct {
 	*rand.Rand
 	version    packet.Version
@@ -144,7 +145,7 @@ func (g generator) publish() *packet.Publish {
 		p.Dup = g.coin()
 	}
 	if g.version == packet.V5 && g.coin() {
-		p.Topic = maybe(g, p.Topic)
+		p.Topic = maybe(g, p.Topic) // an alias may stand in for the topic
 		p.Properties.TopicAlias = g.id()
 	}
 	if g.version == packet.V5 && g.fromServer {
@@ -164,7 +165,7 @@ func (g generator) ack(codes ...packet.ReasonCode) *packet.Ack {
 func (g generator) subscription() packet.Subscription {
 	s := packet.Subscription{Filter: g.filter(), QoS: g.qos()}
 	if g.version == packet.V5 {
-		s.NoLocal = g.coin() && !strings.HasPrefix(s.Filter, "$share/")
+		s.NoLocal = g.coin() && !strings.HasPrefix(s.Filter, "$share/") // forbidden for a shared subscription
 		s.RetainAsPublished = g.coin()
 		s.RetainHandling = packet.RetainHandling(g.IntN(3))
 	}
@@ -180,10 +181,12 @@ func (g generator) ifV5(p packet.Properties) packet.Properties {
 	return p
 }
 
+// outcome draws the properties of a packet that reports a result.
 func (g generator) outcome() packet.Properties {
 	return g.ifV5(packet.Properties{ReasonString: g.text()})
 }
 
+// message draws the properties of a publication or a will.
 func (g generator) message() packet.Properties {
 	return g.ifV5(packet.Properties{
 		PayloadIsUTF8: maybe(g, packet.Some(g.coin())), MessageExpiry: maybe(g, packet.Some(maybe(g, g.Uint32()))),
@@ -192,6 +195,7 @@ func (g generator) message() packet.Properties {
 	})
 }
 
+// connection draws the properties that CONNECT and CONNACK have in common.
 func (g generator) connection() packet.Properties {
 	p := packet.Properties{
 		SessionExpiry: maybe(g, packet.Some(maybe(g, g.Uint32()))), ReceiveMaximum: maybe(g, g.id()),
@@ -207,8 +211,10 @@ func (g generator) coin() bool                  { return g.IntN(2) == 0 }
 func (g generator) flag() packet.Optional[bool] { return maybe(g, packet.Some(g.coin())) }
 func (g generator) qos() byte                   { return byte(g.IntN(3)) }
 func (g generator) id() uint16                  { return uint16(1 + g.IntN(1<<16-1)) }
-func (g generator) subscriptionID() uint32      { return 1 + g.Uint32N(1<<(7*(1+g.IntN(4)))-1) }
 func (g generator) name() string                { return one(g, "a", "/", "$a/", "a//b c/") + g.text() }
+
+// subscriptionID draws ids of every encoded length: one to four bytes, of seven bits each.
+func (g generator) subscriptionID() uint32 { return 1 + g.Uint32N(1<<(7*(1+g.IntN(4)))-1) }
 
 func (g generator) filter() string {
 	return one(g, "", "+/", "$share/g/") + one(g, "#", "+", g.name(), g.name()+"/#")
@@ -231,6 +237,7 @@ func (g generator) data() []byte {
 	return b
 }
 
+// one picks one of the values.
 func one[T any](g generator, values ...T) T { return values[g.IntN(len(values))] }
 
 // maybe returns value or, as often, the zero value.

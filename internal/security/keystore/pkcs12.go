@@ -62,6 +62,8 @@ type (
 	}
 )
 
+// readPKCS12 reads a store, whose keys may have a password of their own. The file dictates how costly its key
+// derivations are, so each password's decrypter has a budget of iterations, from which spend deducts.
 func readPKCS12(data []byte, p passwords, iterations int) (*Store, error) {
 	dec := newDecrypter(p.store, iterations)
 	keyDec := dec
@@ -124,15 +126,15 @@ func checkMAC(der, safes []byte, dec *decrypter) error {
 		return err
 	}
 
-	a := digestOf(m.Mac.Algorithm.Algorithm)
-	if a == nil {
+	algorithm := digestOf(m.Mac.Algorithm.Algorithm)
+	if algorithm == nil {
 		return fmt.Errorf("its MAC is %s, which is not supported", m.Mac.Algorithm.Algorithm)
 	}
 	if err := dec.spend(m.Iterations); err != nil {
 		return err
 	}
 
-	h := hmac.New(a.hash, derive(a, deriveMAC, dec.utf16Password, m.Salt, m.Iterations, a.hash().Size()))
+	h := hmac.New(algorithm.hash, derive(algorithm, deriveMAC, dec.utf16Password, m.Salt, m.Iterations, algorithm.hash().Size()))
 	h.Write(safes)
 	if !hmac.Equal(h.Sum(nil), m.Mac.Digest) {
 		return ErrPassword
@@ -291,13 +293,14 @@ func (c *contents) store() (*Store, error) {
 	return s, nil
 }
 
-// chain follows the issuers of a certificate as far as the store has them.
+// chain follows the issuers of a certificate as far as the store has them, or up to a root, which is its own issuer.
 func (c *contents) chain(leaf *x509.Certificate) []*x509.Certificate {
 	const longest = 20 // issuers may form a cycle
 	chain := []*x509.Certificate{leaf}
 	for last := leaf; len(chain) < longest && !bytes.Equal(last.RawIssuer, last.RawSubject); {
 		var issuer *x509.Certificate
 		for _, cert := range c.certs {
+			// If several certificates have the issuer's name, prefer the one with the key id that last names.
 			preferred := issuer == nil || (issuer.SubjectKeyId != nil && bytes.Equal(cert.SubjectKeyId, last.AuthorityKeyId))
 			if bytes.Equal(cert.RawSubject, last.RawIssuer) && preferred {
 				issuer = cert.Certificate
@@ -320,7 +323,7 @@ func sequence(der []byte) (parts []asn1.RawValue, err error) {
 
 func unmarshal(der []byte, v any) error {
 	const prefix = "damaged, or not DER: "
-	if bytes.HasPrefix(der, []byte{0x30, 0x80}) {
+	if bytes.HasPrefix(der, []byte{0x30, 0x80}) { // a SEQUENCE of indefinite length
 		return errors.New(prefix + "BER with indefinite lengths is not supported: write it anew with keytool -importkeystore -deststoretype PKCS12")
 	}
 	rest, err := asn1.Unmarshal(der, v)

@@ -19,14 +19,14 @@ import (
 
 // origin marks a configuration as loaded, and says which of its values came from the files.
 type origin struct {
-	*source
-	first *content       // what Load has read
-	pool  *x509.CertPool // the copy of first.pool that the caller has, and may add to
+	*source                // watches the files; its method current returns their latest content
+	first   *content       // what Load has read
+	pool    *x509.CertPool // the copy of first.pool that the caller has, and may add to
 }
 
 // originKey is where a configuration keeps its origin. tls.Config has no field for a caller's data, so the origin
 // travels in NameToCertificate, which Clone copies. crypto/tls looks names up in lower case and never finds this one.
-// For a configuration that has lost the mark, see mergeUnmarked.
+// A configuration loses the mark if the caller copies it field by field, or calls BuildNameToCertificate.
 const originKey = "ORIGIN"
 
 // originOf returns the origin of a configuration that Load has filled, or of a copy. Otherwise it returns nil.
@@ -95,7 +95,8 @@ func LogTo(c *tls.Config, log *slog.Logger) {
 // renewed returns a copy of c in which the values that came from files are what the files hold now.
 func renewed(c *tls.Config) *tls.Config {
 	if hasLoadedCallback(c) {
-		// The callback knows its origin even if c has lost the mark. For a configConn it always has a result.
+		// The callback knows its origin even if c has lost the mark. A configConn is a fake connection that only
+		// carries c to the callback, which then never fails.
 		c, _ = c.GetConfigForClient(&tls.ClientHelloInfo{Conn: configConn{config: c}})
 		return c
 	}
@@ -108,25 +109,25 @@ func renewed(c *tls.Config) *tls.Config {
 // renew is like renewed, for the values that came from o's files.
 func (o *origin) renew(c *tls.Config) *tls.Config {
 	c = c.Clone()
-	now := o.current()
-	if now.cert.Leaf != o.first.cert.Leaf {
+	latest := o.current()
+	if latest.cert.Leaf != o.first.cert.Leaf {
 		c.Certificates = slices.Clone(c.Certificates)
 		for i := range c.Certificates {
 			if c.Certificates[i].Leaf == o.first.cert.Leaf {
-				c.Certificates[i] = now.cert
+				c.Certificates[i] = latest.cert
 			}
 		}
 	}
 
-	trustRenewed := now.pool != o.first.pool
+	trustRenewed := latest.pool != o.first.pool
 	if !trustRenewed || !o.pool.Equal(o.first.pool) { // a pool that the caller has added to stays as it is
 		return c
 	}
 	if c.RootCAs == o.pool {
-		c.RootCAs = now.pool
+		c.RootCAs = latest.pool
 	}
 	if c.ClientCAs == o.pool {
-		c.ClientCAs = now.pool
+		c.ClientCAs = latest.pool
 	}
 	return c
 }

@@ -25,8 +25,8 @@ import (
 //	    records
 //	    tags: 0 = diverging epoch (epoch int32, end offset int64)          version 12 and later, which are flexible
 //	          1 = current leader (id int32, epoch int32)                   version 16 and later, with a refusal
-//	          2 = snapshot (end offset int64, epoch int32)                 to followers: where ReadResult.Erased is
-//	          wire.ProducersTag                                            to followers: ReadResult.Producers
+//	          2 = snapshot (end offset int64, epoch int32)                 to followers that may have missed tombstones
+//	          wire.ProducersTag                                            to followers: the producers' state
 //	tags: 0 = the addresses of those leaders
 //	      wire.ClockTag                                                    to followers
 type fetchWriter struct {
@@ -168,7 +168,7 @@ func (w *fetchWriter) partition(part *fetchPart, free int, first bool) (n int, n
 	start := len(w.b)
 
 	res := failedRead(part.code)
-	if part.p != nil {
+	if part.p != nil { // otherwise part.code says why the partition cannot be read
 		w.read = part.read
 		r := &w.read
 		r.MaxBytes = min(r.MaxBytes, free)
@@ -186,6 +186,7 @@ func (w *fetchWriter) partition(part *fetchPart, free int, first bool) (n int, n
 	n = len(w.b) - start
 	w.res = res
 	w.fixed(w.b[at:start], part.index, &res, n)
+	// Referred sends the consumer to a preferred read replica in its own rack.
 	served := res.Code == kerr.None && res.DivergingEpoch < 0 && !res.Referred
 	if part.read.Committed && served {
 		w.aborted(start, res.Aborted)
@@ -204,8 +205,10 @@ func failedRead(code kerr.Code) backend.ReadResult {
 }
 
 // partitionTags ends a partition with at most one of Kafka's tagged fields, and then the producer state, if any.
+// The size of each of Kafka's fields is that of its two numbers, plus one byte for its own empty list of tags.
 func (w *fetchWriter) partitionTags(part *fetchPart, res *backend.ReadResult) {
 	countAt := len(w.b)
+	namesLeaders := w.version >= fetchHintsVersion && w.hints.c != nil
 	leaderMoved := res.Code == kerr.NotLeaderOrFollower || res.Code == kerr.FencedLeaderEpoch
 	switch {
 	case res.DivergingEpoch >= 0:
@@ -218,7 +221,7 @@ func (w *fetchWriter) partitionTags(part *fetchPart, res *backend.ReadResult) {
 		w.b = binary.BigEndian.AppendUint64(w.b, uint64(res.Erased))
 		w.b = binary.BigEndian.AppendUint32(w.b, 0)
 		w.tags()
-	case w.version >= fetchHintsVersion && w.hints.c != nil && leaderMoved:
+	case namesLeaders && leaderMoved:
 		leader, epoch := w.hints.leader(part.topicRef, part.index, res.Code)
 		w.beginOnlyTag(currentLeaderTag, 4+4+1)
 		w.b = binary.BigEndian.AppendUint32(w.b, uint32(leader))
@@ -229,7 +232,7 @@ func (w *fetchWriter) partitionTags(part *fetchPart, res *backend.ReadResult) {
 	}
 
 	if size := len(res.Producers); size > 0 {
-		w.b[countAt]++
+		w.b[countAt]++ // one more tagged field
 		w.b = binary.AppendUvarint(w.b, wire.ProducersTag)
 		w.b = binary.AppendUvarint(w.b, uint64(size))
 		w.b = append(w.b, res.Producers...)
@@ -272,11 +275,11 @@ func (w *fetchWriter) aborted(start int, all []batch.AbortedTxn) {
 		list.b = binary.BigEndian.AppendUint64(list.b, uint64(a.First))
 		list.tags()
 	}
-	null := 4
+	nullBytes := 4
 	if w.flexible() {
-		null = 1
+		nullBytes = 1
 	}
-	w.b = slices.Replace(w.b, at, at+null, list.b...)
+	w.b = slices.Replace(w.b, at, at+nullBytes, list.b...)
 }
 
 // fixed writes a partition's fields before its n bytes of records.

@@ -24,6 +24,9 @@ import (
 //  2. handle parses the header, and start reserves the call's place in the order of responses.
 //  3. serve decodes the body.
 //  4. dispatch applies quotas and ACLs, and calls the handler.
+//
+// A call is one request until its response is written. Responses keep the order of the requests, except on a "shared"
+// connection, which carries many share sessions. There a response may overtake those of other sessions.
 
 const (
 	readBufferBytes = 4 << 10
@@ -100,6 +103,8 @@ func (r *reader) releaseSessions() {
 }
 
 // startStallTimer gives the client Config.StallMax from now to send the bytes that the reader waits for.
+// The janitor, the server's periodic check of its connections, enforces that. The stored tick is at least 1, since 0
+// stops the timer.
 func (r *reader) startStallTimer() { r.frameSince.Store(max(r.server.ticks.Load(), 1)) }
 
 // stopStallTimer tells the janitor that the reader does not wait for the rest of a request.
@@ -121,7 +126,7 @@ func (r *reader) readOne() error {
 	r.lastFrame.Store(now)
 	r.startStallTimer()
 	size := int64(int32(binary.BigEndian.Uint32(head[:4])))
-	if r.login != nil && r.login.raw {
+	if r.login != nil && r.login.raw { // SASL messages without a request header, as before Kafka 1.0
 		return r.readRaw(size)
 	}
 	if size < 8 || size > int64(r.server.cfg.RequestBytesMax) {
@@ -136,8 +141,8 @@ func (r *reader) readOne() error {
 	if err != nil {
 		return err
 	}
-	r.noteWriter(key, now)
-	r.noteOffsets(key)
+	r.noteWriter(key, now) // for Server.HasWriters
+	r.noteOffsets(key)     // tracks whether the open transaction has sent AddOffsetsToTxn
 
 	// The connection holds no shared budget while it waits for its own responses.
 	r.stopStallTimer()
@@ -209,7 +214,7 @@ func (r *reader) readEnd(err error) error {
 func (r *reader) readBody(first []byte, n int) error {
 	if cap(r.frame) < n {
 		step := frameStepBytes
-		if r.login.pending() {
+		if r.login.pending() { // an unauthenticated client gets less memory in advance
 			step = readBufferBytes
 		}
 		r.frame = make([]byte, 0, min(n, max(step, 2*cap(r.frame))))
@@ -313,15 +318,16 @@ func (r *reader) serve(cl *call, body []byte) error {
 	if a := cl.api; !a.serves(cl.version) {
 		return fmt.Errorf("request of api key %d has version %d, want %d to %d", cl.key, cl.version, a.min, a.max)
 	}
+	// A crafted body decodes to many times its size, so the memory for the result is estimated and reserved first.
 	if len(body) > budgetedBodyBytes && !r.login.pending() {
-		held, err := wire.Held(cl.req, body)
+		decodedBytes, err := wire.Held(cl.req, body)
 		if err != nil {
 			return cl.malformed(err)
 		}
-		if !r.server.decodeBudget.take(held) {
+		if !r.server.decodeBudget.take(decodedBytes) {
 			return net.ErrClosed
 		}
-		cl.decodedBytes = held
+		cl.decodedBytes = decodedBytes
 		defer func() {
 			r.server.decodeBudget.put(cl.decodedBytes)
 			cl.decodedBytes = 0
@@ -346,7 +352,7 @@ func (r *reader) serve(cl *call, body []byte) error {
 // dispatch applies quotas and ACLs to a request, and calls its handler. It is the only caller of handlers.
 func (r *reader) dispatch(cl *call) error {
 	if r.server.cfg.Pace != nil && !isIdleTraffic(cl.req) {
-		r.server.cfg.Pace.Wake()
+		r.server.cfg.Pace.Wake() // in tests, the timers of an idle cluster have been slowed down
 	}
 	if r.server.cfg.Authorizer != nil {
 		cl.access = r.server.accessOf(cl)

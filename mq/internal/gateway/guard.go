@@ -208,8 +208,8 @@ func (z *Znodes) closeAll(ctx context.Context, wanted []zk.ACL) error {
 	return z.Client.EnsurePath(ctx, mark, z.Wanted...)
 }
 
-// forgetLogins empties loginsDir, in which anybody may have listed a principal while the tree was open. The gateways
-// list theirs again: see PrivateTopics.
+// forgetLogins empties loginsDir, where gateways list their Kafka principals. Anybody may have added one while the tree
+// was open. The gateways list theirs again (PrivateTopics).
 func (z *Znodes) forgetLogins(ctx context.Context) error {
 	names, err := z.Children(ctx, loginsDir)
 	for _, name := range names {
@@ -294,6 +294,7 @@ func (z *Znodes) mayHaveUnguarded(ctx context.Context) bool {
 	}
 	return slices.ContainsFunc(names, func(name string) bool {
 		result, err := z.Do(ctx, zk.GetOp(z.Path(unguardedDir, name)))
+		// Only an ephemeral znode stands for a running gateway.
 		return result.Stat.EphemeralOwner != 0 || Ignore(err, zk.ErrNoNode, zk.ErrNoAuth) != nil
 	})
 }

@@ -11,7 +11,7 @@ import (
 	"github.com/vivarium-go/vivarium/zk"
 )
 
-// narrowDir has a znode for each topic that may lack replicas.
+// narrowDir has a znode for each topic that may be "narrow": created with too few replicas while brokers were missing.
 const narrowDir = "narrow"
 
 // Znodes is the gateways' tree of znodes, as one session reaches it. It keeps the directories "narrow", "unguarded" and
@@ -21,7 +21,7 @@ type Znodes struct {
 	Root   string
 	Wanted []zk.ACL // the ACL that the znodes should have, from Cluster.ACL
 
-	createsOpen atomic.Bool // new znodes are open to all despite Wanted: see guard.go
+	createsOpen atomic.Bool // new znodes are open to all despite Wanted, while gateways without an ACL still run
 }
 
 // Path returns the path of a znode under the root.

@@ -24,7 +24,7 @@ const (
 	// fieldBytesMax bounds a string, data or a transaction. Nothing in a file can be
 	// longer than what a server took from a client, with jute.maxbuffer at its widest.
 	fieldBytesMax = 1 << 30
-	growStep      = 1 << 20
+	growStep      = 1 << 20 // how much of a field is allocated before any of it is read
 )
 
 // ErrCorrupt is wrapped by the errors for an undecodable file.
@@ -34,7 +34,7 @@ var ErrCorrupt = errors.New("corrupt file")
 type reader struct {
 	r       *bufio.Reader
 	sum     hash.Hash32
-	at      int64
+	at      int64 // the offset in the file
 	err     error
 	scratch [8]byte
 }
@@ -145,13 +145,13 @@ func ReadSnapshot(in io.Reader, zxid int64) (*Image, error) {
 			break
 		}
 		id := r.int64()
-		im.Sessions[id] = r.int32()
+		im.Sessions[id] = r.int32() // its timeout
 	}
 
 	lists := r.readACLs()
 	for r.err == nil {
 		path := r.string()
-		if path == "/" || r.err != nil {
+		if path == "/" || r.err != nil { // "/" ends the znodes; the root is written as ""
 			break
 		}
 		r.node(im, path, lists)
@@ -168,6 +168,7 @@ func ReadSnapshot(in io.Reader, zxid int64) (*Image, error) {
 	return im, r.err
 }
 
+// readACLs reads a snapshot's table of ACLs, to which znodes refer by index. The open ACL has a fixed index, openList.
 func (r *reader) readACLs() map[int64][]jute.ACL {
 	lists := map[int64][]jute.ACL{openList: jute.OpenACL()}
 	for range r.count() {
@@ -187,9 +188,10 @@ func (r *reader) readACLs() map[int64][]jute.ACL {
 	return lists
 }
 
+// node reads the fields that follow the path of a znode, and adds the znode to im. Parents precede their children.
 func (r *reader) node(im *Image, path string, lists map[int64][]jute.ACL) {
 	n := &Node{Data: r.buffer()}
-	list := r.int64()
+	aclIndex := r.int64()
 	n.Czxid = r.int64()
 	n.Mzxid = r.int64()
 	n.Ctime = r.int64()
@@ -203,7 +205,7 @@ func (r *reader) node(im *Image, path string, lists map[int64][]jute.ACL) {
 		return
 	}
 
-	n.ACL = lists[list]
+	n.ACL = lists[aclIndex]
 	if path == "" {
 		path = "/"
 	} else if path[0] != '/' || im.Nodes[parent(path)] == nil {

@@ -16,15 +16,20 @@ import (
 //   - Confined: it talks only to the addresses in the book.
 //
 // The transport only reports what it sees, by EventInvited and EventReached. The server's event loop changes the state.
+//
+// The dialer is the peer that has connected to this server. Its hello gives its id and address, and says whether it is
+// confined. An Info describes a server's history, with these flags: InfoCommitted (its ensemble id is committed),
+// InfoConfigured (its history names the voters) and InfoMoving (it may join a move). A completed move gives the
+// ensemble a new id. errPeerMustRedial turns a dialer away until the event loop has handled the invitation.
 
 // lookUpDialer returns the dialer's entry in the history or, during a move, in the address book. known is false for a
 // server that is new to the ensemble.
 func (t *Transport) lookUpDialer(h *hello) (spec membership.ServerSpec, known bool, err error) {
 	relocation := t.host.Members.Relocation.Load()
 	book := t.host.Members.AddressBook.Load()
-	spec, member := t.host.Members.Member(int64(h.from))
+	spec, isMember := t.host.Members.Member(int64(h.from))
 	dialerConfined := h.flags&helloConfined != 0
-	dialerMoved := member && !t.host.Members.IsAt(h.from, h.address)
+	dialerMoved := isMember && !t.host.Members.IsAt(h.from, h.address)
 
 	switch {
 	case relocation != membership.InPlace && book.HasAddress(int64(h.from), h.address):
@@ -40,7 +45,7 @@ func (t *Transport) lookUpDialer(h *hello) (spec membership.ServerSpec, known bo
 		}
 		return spec, true, t.checkAddress(h.from, h.address)
 	}
-	return spec, member, nil
+	return spec, isMember, nil
 }
 
 // checkMove tells the event loop if an authenticated dialer invites this server to a move, or has reached this server
@@ -89,7 +94,7 @@ func (t *Transport) checkFollowsMove(mine, theirs *Info) (follows bool, err erro
 		return false, nil // the peer's ensemble never had this server's id
 	}
 
-	moveEpochMin := t.host.Members.MoveEpochMin.Load()
+	moveEpochMin := t.host.Members.MoveEpochMin.Load() // the earliest epoch whose move this server may join; -1: none
 	mayJoinMoves := moveEpochMin >= 0
 	if !mayJoinMoves && mine.Has(InfoMoving) {
 		return false, errPeerMustRedial // this server follows the move only after an invitation

@@ -14,7 +14,8 @@ import (
 // This file reads a client's frames: each is a length of 4 bytes and a request.
 //
 // Incomplete requests must not fill the heap. So the buffer starts small, and grows with the bytes that have arrived,
-// not with the length that a frame announces. A large buffer also needs one of the slots of frontend.largeBuffers.
+// not with the length that a frame announces. A large buffer also needs a slot of frontend.largeBuffers, a semaphore
+// that all connections share. The unread bytes are buf[from:].
 
 const (
 	clientReadMin   = 2 << 10  // the initial buffer: there may be thousands of idle connections
@@ -73,7 +74,7 @@ func (q *requestReader) fill() error {
 	n, err := q.c.net.Read(q.buf[len(q.buf):cap(q.buf)])
 	q.buf = q.buf[:len(q.buf)+n]
 	q.filled = len(q.buf) == cap(q.buf)
-	q.tally.at = time.Since(q.c.front.started)
+	q.tally.at = time.Since(q.c.front.started) // the time of arrival, for the statistics
 	if n > 0 {
 		return nil
 	}
@@ -98,6 +99,7 @@ func (q *requestReader) discardConsumed() {
 
 // grow enlarges the buffer. It returns io.EOF if the connection ends during the wait for a slot.
 func (q *requestReader) grow() error {
+	// A buffer counts as large once it holds more than the longest frame that may open a connection.
 	if !q.hasLargeBuffer && len(q.buf) > helloFrameBytesMax+4 {
 		if !q.acquireSlot(q.c.front.largeBuffers) {
 			return io.EOF
@@ -113,7 +115,7 @@ func (q *requestReader) grow() error {
 		size = min(size, 4+int(binary.BigEndian.Uint32(q.buf)))
 	}
 	if cap(q.buf) <= clientKeepBytes && size > clientKeepBytes {
-		q.smallBuf = q.buf[:0]
+		q.smallBuf = q.buf[:0] // discardConsumed returns to it
 	}
 	q.buf = append(slices.Grow([]byte(nil), size), q.buf...)
 	return nil

@@ -15,7 +15,10 @@ import (
 //  2. It does what zab asks for in return: it sends messages, starts a write and applies entries (drain).
 //  3. It flushes the output to the peers.
 //
-// An idle loop sleeps through several ticks: see loop_sleep.go.
+// An idle loop sleeps through several ticks, and counts them when it wakes (countSleptTicks).
+//
+// s.clock caches the time until it is invalidated. s.pace slows the timers of an idle cluster in tests. s.lead is nil
+// unless the server is an established leader. A "move" takes the ensemble to new addresses (Config.Relocate).
 
 // eventsKeepMax bounds the mailbox capacity that is kept after a burst. sweepPerTick bounds the old versions that an
 // idle server's tree frees at a time.
@@ -33,7 +36,7 @@ func (s *loop) run() {
 	s.drain()
 	for {
 		s.clock.invalidate()
-		smallBatch := true
+		smallBatch := true         // the loop then writes to the peers itself, which is cheaper than waking their goroutines
 		var firstPeer zab.ServerID // its link is flushed first, since a client probably waits there
 		select {
 		case <-s.ctx.Done():
@@ -81,6 +84,7 @@ func (s *loop) onEvents(events []event) {
 	}
 	s.countSleptTicks()
 	for i := range events {
+		// An event that only shows that a peer or a client is alive leaves the loop idle.
 		s.activeSinceTick = s.activeSinceTick || !events[i].signOfLife()
 		s.onEvent(&events[i])
 	}
@@ -134,10 +138,11 @@ func (s *loop) onPeerEvent(e *peer.Event) {
 // drain carries out the protocol's Ready values until there are none. Once the server has failed, it applies and sends
 // nothing more.
 func (s *loop) drain() {
+	// zab may have no use for a snapshot that it was offered.
 	defer func() { s.unsentSnapshots = snapshot.ReleaseUnsent(s.unsentSnapshots) }()
 	for s.ctx.Err() == nil {
 		rd, ok := s.zab.Ready()
-		s.recordBeforeActing(&rd)
+		s.recordBeforeActing(&rd) // the voters and the accepted epoch, which a peer needs if it loses its disk
 		if s.ctx.Err() != nil {
 			return
 		}
@@ -213,6 +218,8 @@ func (s *loop) writeOnLoop(w diskWrite) {
 	s.onPersisted(&e)
 }
 
+// sendZab queues a message on the link to its peer, or drops it if there is no link. A learner's synchronization may
+// exceed the usual limit of that queue, so the limit is raised first. RaiseLimit accepts a nil link.
 func (s *loop) sendZab(m *zab.Message) {
 	l := s.peers.Link(m.To)
 	switch m.Type {
@@ -258,7 +265,7 @@ func (s *loop) onPersisted(e *event) {
 // onTick advances the clocks of the protocol and of sessions.
 func (s *loop) onTick() {
 	s.ticks++
-	if s.disk.progress.Swap(false) {
+	if s.disk.progress.Swap(false) { // a long write is still advancing
 		s.zab.Writing()
 	}
 	s.zab.Tick()
@@ -309,6 +316,7 @@ func (s *loop) housekeep(now time.Duration) {
 }
 
 // advanceClock moves the session clock to now, an uptime, but by at most one TickTime.
+// So a stall of this server does not make sessions expire.
 func (s *loop) advanceClock(now time.Duration) {
 	s.sessionClock.Add(int64(min(now-s.tickedAt, s.cfg.TickTime)))
 	s.tickedAt = now

@@ -17,7 +17,7 @@ import (
 // bytes it can store while keeping half of the base.
 
 const (
-	baseMin, baseMax = 2 << 20, 16 << 20
+	baseMin, baseMax = 2 << 20, 16 << 20 // bounds of the base, which is a tenth of the volume
 	// Unlimited is the budget of a disk whose free space is not known and that has not been found full.
 	Unlimited = math.MaxInt64 / 4
 	// Only 1/freeShare of a volume's free space counts for a budget, since other servers and brokers use it too.
@@ -31,7 +31,7 @@ type Keeper struct {
 	dirs          []*reservedDir // the data directory, and the log's if that is another
 	snapshotBytes func() int64
 	short         atomic.Bool                     // a reserve is below its target size
-	exhausted     atomic.Bool                     // see Exhausted
+	exhausted     atomic.Bool                     // the last Refill found almost no budget left
 	compacting    atomic.Pointer[compactionSpace] // nil unless Compact runs
 }
 
@@ -121,7 +121,7 @@ func (k *Keeper) target(d *reservedDir) int64 {
 	return d.base
 }
 
-// Refill fits the reserves to the tree, as far as there is space. It reports whether a disk is nearly full.
+// Refill brings the reserves to their targets, as far as there is space. It reports whether a disk is nearly full.
 func (k *Keeper) Refill() (tight bool) {
 	k.short.Store(false)
 	for _, d := range k.dirs {

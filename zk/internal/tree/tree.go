@@ -16,8 +16,11 @@ type Config struct {
 // Tree is the replicated state of a server: its znodes, sessions and properties. One goroutine, the writer, applies
 // transactions and publishes them. Any goroutine may read the published state without locks, because each path has an
 // entry with a chain of versions, and a visible version never changes.
+//
+// To change an entry, the writer calls writable, which adds a copy of the newest version if a reader may see that one.
+// A deletion leaves a tombstone version. Sweep later unlinks the versions that no reader needs.
 type Tree struct {
-	table          table
+	table          table // all entries, by path
 	root           *entry
 	config         *entry
 	sessions       *entry // hidden entry whose children are the sessions
@@ -28,10 +31,10 @@ type Tree struct {
 	publishedStats atomicStats
 
 	// Owned by the writer.
-	applied    int64 // last transaction applied
-	zxid       int64 // the one being applied, or applied
-	frozenZxid int64 // versions up to here may be visible: the newest of published and snapshots
-	digest     uint64
+	applied    int64  // last transaction applied
+	zxid       int64  // the one being applied, or applied
+	frozenZxid int64  // versions up to here may be visible: the newest of published and snapshots
+	digest     uint64 // the sum of the checksums of the live versions
 	stats      Stats
 	acls       map[string]*ACL // lists that znodes share, by their encoding
 	aclBuf     []jute.ACL
@@ -84,7 +87,7 @@ func (t *Tree) insertSpecial() {
 		v := &version{znode: znode{data: []byte{}, acl: openACL}}
 		if p == configPath {
 			v.acl = t.internACL([]jute.ACL{{Perms: jute.PermRead, ID: jute.ID{Scheme: "world", ID: "anyone"}}})
-			v.aversion = -1
+			v.aversion = -1 // as in Apache ZooKeeper
 		}
 		t.insert(t.newEntry(p), v)
 	}
@@ -139,7 +142,7 @@ func (t *Tree) insert(e *entry, v *version) {
 		case configPath:
 			t.config = e
 		}
-		if e.parent == nil || e.parent.live() == nil {
+		if e.parent == nil || e.parent.live() == nil { // a reused entry may point to a parent that was deleted since
 			e.parent = t.table.find(parentPath(e.path))
 		}
 	}
@@ -212,7 +215,7 @@ func (t *Tree) lookup(path string) (*entry, *version) {
 	if path == "" {
 		return t.root, t.root.live()
 	}
-	if path[0] != '/' {
+	if path[0] != '/' { // keeps the hidden entries out of reach
 		return nil, nil
 	}
 	e := t.table.find(path)

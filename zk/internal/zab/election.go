@@ -8,6 +8,10 @@ package zab
 //
 // An election round is ZooKeeper's logical clock: only votes of the same round count together. A vote must describe a
 // durable log, so an election waits while a write is outstanding (Peer.afterWrite).
+//
+// A vote is "ahead" of another if its history is more recent, whatever the server ids. A server has the VoterMark if it
+// holds all that it ever acknowledged; a new or wiped one lacks it. A leader is "established" once it has synchronized
+// a quorum. A notification with FlagAsk asks for one in return. A stored message of type msgNone stands for no message.
 
 // election is a looking server's view of the present round.
 type election struct {
@@ -122,6 +126,7 @@ func (p *Peer) stepNotification(c *contact, i int, m Message) {
 
 	if m.State == Looking {
 		c.earlyFollowerInfo.Type = msgNone // a looking server no longer asks to follow this one
+		// The cap leaves an epoch for the next leader, whatever a peer reports.
 		p.election.epochSeen = max(p.election.epochSeen, min(m.Epoch, epochMax-1))
 	}
 	switch {

@@ -12,12 +12,15 @@ import (
 	"github.com/vivarium-go/vivarium/zk/internal/servercfg"
 )
 
+// This file reads the keys of zoo.cfg for the authentication of clients, and the users in the JAAS file. A function
+// whose name ends in Key handles the value of one key.
+
 // saslConfig holds the authentication settings that have no field in Config.
 type saslConfig struct {
-	section  string // zookeeper.sasl.serverconfig; empty: Server
-	required bool   // sessionRequireClientSASLAuth
-	enforce  bool   // enforce.auth.enabled
-	schemes  []string
+	section  string   // zookeeper.sasl.serverconfig; empty: Server
+	required bool     // sessionRequireClientSASLAuth
+	enforce  bool     // enforce.auth.enabled
+	schemes  []string // enforce.auth.schemes
 }
 
 func schemesKey(f *FileConfig, v string) error {
@@ -45,7 +48,7 @@ func anySASLUserKey(_ *FileConfig, v string) error {
 
 // applyAuth sets the server's RequireAuth and EnsembleNames, each of which depends on several keys.
 func (f *FileConfig) applyAuth() {
-	if f.ensemble.hasProvider {
+	if f.ensemble.hasProvider { // the file configures an EnsembleAuthenticationProvider
 		f.Server.EnsembleNames = []string{}
 		for name := range strings.SplitSeq(f.ensemble.names, ",") {
 			if name = strings.TrimSpace(name); name != "" {
@@ -64,7 +67,7 @@ func (f *FileConfig) applyAuth() {
 	}
 }
 
-// keyAsWritten is a key as the file has it, with or without its prefix.
+// keyAsWritten is a key as the file has it, with or without the prefix "zookeeper.".
 func (f *FileConfig) keyAsWritten(key string) string {
 	if f.lines[key] == 0 && f.lines["zookeeper."+key] != 0 {
 		return "zookeeper." + key
@@ -92,7 +95,7 @@ func (f *FileConfig) SASLUsers() (map[string]string, error) {
 
 	section = cmp.Or(section, jaasServer)
 	j, err := loadJAAS(f.JAASFile)
-	if _, inside := errors.AsType[*Error](err); inside {
+	if _, hasPosition := errors.AsType[*Error](err); hasPosition {
 		return nil, err
 	}
 	if err != nil {
@@ -122,6 +125,7 @@ func (f *FileConfig) SASLUsers() (map[string]string, error) {
 		f.warn("%s: section %s has no %sNAME: clients cannot authenticate by SASL", f.JAASFile, section, jaasUserPrefix)
 	}
 	if len(users) > 0 && f.Server.SASLPassword == nil {
+		// A running server follows changes of the JAAS file.
 		reread := func(path string) (map[string]string, error) { return f.rereadUsers(path, section) }
 		f.Server.SASLPassword = jaas.Follow(f.JAASFile, users, reread, f.Server.Logger)
 	}

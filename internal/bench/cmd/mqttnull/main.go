@@ -1,5 +1,5 @@
-// Command mqttnull is the ceiling of the rows mqtt/: a server with one goroutine for each connection, which
-// acknowledges every packet and keeps nothing.
+// Command mqttnull gives the upper bound for the MQTT gateway's benchmarks. It is a server with one goroutine for each
+// connection, which acknowledges every packet and keeps nothing.
 //
 // With -cluster it also starts a broker and a ZooKeeper server in memory, and makes the writes that the gateway's
 // guarantees need: it appends each publication before the PUBACK, and holds two ephemeral znodes for each client.

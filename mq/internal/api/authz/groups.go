@@ -12,7 +12,14 @@ import (
 )
 
 // The rules for groups and their offsets. Each rule takes a request, moves its denied parts as errors into denied, and
-// reports whether the handler is to run. A function passed to amend edits the handler's response. See rule.check.
+// reports whether the handler is to run. If not, denied is the response. The rules are made of these parts:
+//
+//   - Need returns the error code for a missing right, or kerr.None.
+//   - permits stores such a code for the whole request, and reports whether it is kerr.None.
+//   - removeDenied takes the denied items out of a request's list, and returns a refusal for each.
+//   - mergeDenied has those refusals added to the handler's response. It returns false if all items were refused.
+//   - amend registers a function that edits the handler's response.
+//   - Narrow reduces a response's authorized operations (KIP-430) to those of the client.
 
 func (a *Access) findCoordinator(req *kmsg.FindCoordinatorRequest, denied *kmsg.FindCoordinatorResponse) bool {
 	check := func(key *string) kerr.Code {
@@ -147,9 +154,9 @@ func (a *Access) deleteGroups(req *kmsg.DeleteGroupsRequest, denied *kmsg.Delete
 }
 
 func (a *Access) offsetCommit(req *kmsg.OffsetCommitRequest, denied *kmsg.OffsetCommitResponse) bool {
-	whole := a.Need(acl.Read, acl.Group, req.Group)
+	groupCode := a.Need(acl.Read, acl.Group, req.Group)
 	denied.Topics = removeDenied(&req.Topics, func(t *kmsg.OffsetCommitRequestTopic) kerr.Code {
-		return cmp.Or(whole, a.needTopic(acl.Read, t.Topic, t.TopicID, apimsg.OffsetIDsVersion))
+		return cmp.Or(groupCode, a.needTopic(acl.Read, t.Topic, t.TopicID, apimsg.OffsetIDsVersion))
 	}, func(t *kmsg.OffsetCommitRequestTopic, code int16) kmsg.OffsetCommitResponseTopic {
 		out := kmsg.OffsetCommitResponseTopic{Topic: t.Topic, TopicID: t.TopicID}
 		for _, p := range t.Partitions {
@@ -157,7 +164,7 @@ func (a *Access) offsetCommit(req *kmsg.OffsetCommitRequest, denied *kmsg.Offset
 		}
 		return out
 	})
-	return whole == kerr.None && mergeDenied(a, len(req.Topics), denied, func(r *kmsg.OffsetCommitResponse) *[]kmsg.OffsetCommitResponseTopic { return &r.Topics })
+	return groupCode == kerr.None && mergeDenied(a, len(req.Topics), denied, func(r *kmsg.OffsetCommitResponse) *[]kmsg.OffsetCommitResponseTopic { return &r.Topics })
 }
 
 // offsetFetch checks groups before the handler, and topics after it. A denied topic gets an error if the request names
@@ -205,9 +212,9 @@ func (a *Access) offsetFetchGroups(req *kmsg.OffsetFetchRequest, denied *kmsg.Of
 	amend(a, func(resp *kmsg.OffsetFetchResponse) {
 		for i := range resp.Groups {
 			g := &resp.Groups[i]
-			all := req.Groups[i].Topics == nil // the response has the groups in the order of the request
+			asksForAll := req.Groups[i].Topics == nil // the response has the groups in the order of the request
 			g.Topics = slices.DeleteFunc(g.Topics, func(t kmsg.OffsetFetchResponseGroupTopic) bool {
-				return all && !a.canDescribe(cmp.Or(t.Topic, apimsg.TopicName(a.img, t.TopicID)))
+				return asksForAll && !a.canDescribe(cmp.Or(t.Topic, apimsg.TopicName(a.img, t.TopicID)))
 			})
 			for _, t := range g.Topics {
 				code := a.needTopic(acl.Describe, t.Topic, t.TopicID, apimsg.OffsetIDsVersion)

@@ -30,7 +30,7 @@ func Processes(n int64) clock.Machines {
 	return all
 }
 
-// WithClocks runs fn in a bubble with one broker for each clock.
+// WithClocks runs fn in a synctest bubble with one broker for each clock.
 func WithClocks(t *testing.T, clocks clock.Machines, fn func(t *ClockTest)) {
 	WithDistantClocks(t, clocks, 0, fn)
 }
@@ -38,7 +38,8 @@ func WithClocks(t *testing.T, clocks clock.Machines, fn func(t *ClockTest)) {
 // WithDistantClocks is WithClocks with a latency between brokers 1 and 3.
 func WithDistantClocks(t *testing.T, clocks clock.Machines, latency time.Duration, fn func(t *ClockTest)) {
 	InBubble(t, time.Hour, func(ctx context.Context, t *testing.T) {
-		network, log := zk.NewMemoryNetwork(), new(testlog.Buffer)
+		network := zk.NewMemoryNetwork()
+		log := new(testlog.Buffer)
 		memnet.Attach(memnet.Of(network), clocks)
 		memnet.Of(network).EnableIdleMode()
 		memnet.Of(network).Delay("mq-1", "mq-3", latency)

@@ -15,11 +15,14 @@ import (
 
 // This file writes the metrics of the whole cluster, from the responses of all brokers (scrape.go). A column is a
 // metric family, with a function that reads its value from a row. A series with the value unknown is left out.
+//
+// A row is an object (its field of) with the labels of its series. appendRows makes a row of each entry of a map, with
+// the key as a label. A page is the Prometheus text that is being written.
 
 type partition struct {
 	*metadata.Partition
 	leader         int32
-	oldest, newest int64
+	oldest, newest int64 // the log start offset and the high watermark
 }
 
 var partitionColumns = []column[partition]{
@@ -99,7 +102,7 @@ func (p *page) groups(s clusterScrape, newest offsets) {
 		}
 	}
 
-	var each, sums []row[progress]
+	var byPartition, byTopic []row[progress]
 	for _, g := range appendRows(nil, noLabels, "consumergroup", committed) {
 		for _, t := range g.of {
 			sum := progress{}
@@ -116,17 +119,17 @@ func (p *page) groups(s clusterScrape, newest offsets) {
 					allLagsKnown = false
 				}
 				sum.offset += at.offset
-				each = append(each, row[progress]{withPartition(g.labels, t.Topic, part.Partition), at})
+				byPartition = append(byPartition, row[progress]{withPartition(g.labels, t.Topic, part.Partition), at})
 			}
 			if !allLagsKnown {
 				sum.lag = unknown
 			}
-			sums = append(sums, row[progress]{g.labels.With("topic", t.Topic), sum})
+			byTopic = append(byTopic, row[progress]{g.labels.With("topic", t.Topic), sum})
 		}
 	}
 	writeCounts(p, "kafka_consumergroup_members", "Members of the group.", appendRows(nil, noLabels, "consumergroup", members))
-	writeTable(p, each, progressColumns)
-	writeTable(p, sums, progressSumColumns)
+	writeTable(p, byPartition, progressColumns)
+	writeTable(p, byTopic, progressSumColumns)
 }
 
 func (p *page) shareGroups(s clusterScrape) {

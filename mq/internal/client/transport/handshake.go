@@ -125,8 +125,9 @@ func (c *Conn) negotiate(ctx context.Context, version int16, want brokerIdentity
 	}
 }
 
-// newAPIVersionsRequest returns a request with vivarium's tagged fields, which other brokers ignore. They name the
-// client's process, and ask about sharing the connection or begin to share it (shared.go).
+// newAPIVersionsRequest returns a request with vivarium's tagged fields, which other brokers ignore. LifeTag names the
+// client's process. SharedTag asks whether the broker supports shared connections, or makes this connection one: the
+// broker then responds to share requests out of order, so that many share sessions can use it.
 func (c *Conn) newAPIVersionsRequest() *kmsg.ApiVersionsRequest {
 	req := kmsg.NewPtrApiVersionsRequest()
 	req.ClientSoftwareName = "vivarium"
@@ -152,7 +153,8 @@ func (c *Conn) negotiationError(code kerr.Code, want brokerIdentity) error {
 	return cfg.OpError("negotiate versions", addr, "", cfg.CodeError(code))
 }
 
-// storeFeatures records what the broker supports and, if it runs in this process, its clock (see Pool.Running).
+// storeFeatures records what the broker supports. If the broker runs in this process, the pool also adopts its
+// "running" clock, which stands still while the process is suspended, so that both sides agree on what has timed out.
 func (c *Conn) storeFeatures(resp *kmsg.ApiVersionsResponse) {
 	c.versions = make(map[int16]VersionRange, len(resp.ApiKeys))
 	for _, k := range resp.ApiKeys {
@@ -217,7 +219,7 @@ func (c *Conn) holdForLoginLocked(req outgoing, now time.Time) {
 	}
 
 	lastDeadline := now
-	for _, call := range c.mu.pending[c.mu.head:] {
+	for _, call := range c.mu.pending[c.mu.head:] { // the requests in flight
 		if call.deadline.After(lastDeadline) {
 			lastDeadline = call.deadline
 		}

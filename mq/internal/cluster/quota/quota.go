@@ -11,6 +11,9 @@ import (
 	"github.com/vivarium-go/vivarium/internal/base/hashtrie"
 )
 
+// A quota is set on an Entity: a user, a client id, both, or an IP address. Each Part of an entity is either Named, or
+// Default for every name without a quota of its own, or the zero Part (not Given) if the entity has no such part.
+
 // Kind is what a quota limits.
 type Kind uint8
 
@@ -28,6 +31,7 @@ var Keys = [...]string{"producer_byte_rate", "consumer_byte_rate", "request_perc
 
 // KindOf returns the kind of a key, or why the entity has no such quota.
 func KindOf(e Entity, key string) (Kind, error) {
+	// Only addresses have a connection rate, and they have no other quota.
 	known := Keys[:Connections]
 	if e.IP.Given {
 		known = Keys[Connections:]
@@ -68,9 +72,10 @@ func (k Kind) In(config map[string]string) (float64, bool) {
 // Table has the limits of all entities, by kind. It does not change.
 type Table [len(Keys)]hashtrie.Map[Entity, []znodeLimit]
 
-// znodeLimit is the limit from one znode. An address has a znode for each spelling, and the lowest limit holds.
+// znodeLimit is the limit from one znode. An IP address can be spelled in several ways, each of which may have a znode.
+// The table lists them all under the canonical spelling, and the lowest limit holds.
 type znodeLimit struct {
-	address string
+	address string // as the znode spells it; empty for users and client ids
 	limit   float64
 }
 

@@ -15,6 +15,10 @@ import (
 	"github.com/vivarium-go/vivarium/internal/base/properties"
 )
 
+// This file reads Kafka's server.properties. Each known property has a Key, whose Use says where its value goes: into a
+// field of mq.Config (InField), into Config.Properties (InProperties), or there too but only to be shown (stored). A
+// Setting is a property from outside the file, such as an environment variable.
+
 // fileBytesMax is the size limit of a properties file.
 const fileBytesMax = 1 << 20
 
@@ -89,7 +93,7 @@ func FindInFile(name string) *Key {
 	if !ok {
 		return Find(name)
 	}
-	for range 2 {
+	for range 2 { // cuts off NAME, and then MECHANISM
 		_, rest, _ = strings.Cut(rest, ".")
 		if k := Find(rest); k != nil {
 			return k
@@ -108,7 +112,7 @@ func (f *File) take(p *properties.Property, check func(key, value string) error)
 	if err := f.checkSyntax(p, k); err != nil {
 		return err
 	}
-	if p.Key != k.Name {
+	if p.Key != k.Name { // a per-listener form
 		f.checkPrefix(p.Key, k)
 	}
 
@@ -185,6 +189,7 @@ func (f *File) warnOfSurprises() {
 		if k.Use != InField || f.values[k.Name] != "0" {
 			continue
 		}
+		// A zero field of mq.Config means the default, so some fields cannot hold the file's 0.
 		if n, _ := k.toFieldValue(0); n == 1 {
 			f.warn(k.Name, "0 counts as 1")
 		}
@@ -271,11 +276,12 @@ func (f *File) Fill(config any, defaults bool) map[string]string {
 	for _, k := range Keys {
 		from := f.firstSet(append([]string{k.Name}, k.Synonyms...)...)
 		value := f.Value(from)
-		if unit := Find(from).unit(); unit != k.unit() {
+		if unit := Find(from).unit(); unit != k.unit() { // a synonym in another unit, such as hours
 			value = strconv.FormatInt(number(value)*unit.Milliseconds(), 10)
 		}
 		switch k.Use {
 		case InField:
+			// k.safer marks the keys for which Kafka's default would risk acknowledged records.
 			keepsOwnDefault := !defaults || k.safer || value == ""
 			if !f.has(from) && keepsOwnDefault {
 				continue
@@ -321,9 +327,9 @@ func (f *File) Written() map[string]string {
 func (f *File) ID(stored int32) int32 {
 	id := int32(number(f.Value("broker.id")))
 	node := int32(number(f.Value("node.id")))
-	most := number(f.Value("reserved.broker.max.id"))
-	if int64(id) > most && id != node && f.Value("broker.id.generation.enable") == "true" {
-		f.Fail("broker.id", "%d is above reserved.broker.max.id, %d: raise that, or set broker.id.generation.enable=false", id, most)
+	reservedMax := number(f.Value("reserved.broker.max.id"))
+	if int64(id) > reservedMax && id != node && f.Value("broker.id.generation.enable") == "true" {
+		f.Fail("broker.id", "%d is above reserved.broker.max.id, %d: raise that, or set broker.id.generation.enable=false", id, reservedMax)
 	}
 	switch {
 	case node < 0 || node == id:

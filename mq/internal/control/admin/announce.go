@@ -13,17 +13,17 @@ import (
 // Each broker reads a change of the metadata by its own watch, and a client's next request may go to any broker. So the
 // broker that has made a change asks the others to catch up with ZooKeeper, and responds to its client after them.
 
-// announceWaitMax is how long a sick broker can delay a change.
+// announceWaitMax is how long an unresponsive broker can delay a change.
 const announceWaitMax = time.Second
 
-// CatchUp implements backend.Changes.
+// CatchUp implements backend.Changes. It waits until this broker has caught up with ZooKeeper.
 func (a *Admin) CatchUp(ctx context.Context) {
 	if session := a.view.Session(); session != nil {
 		session.CatchUp(ctx)
 	}
 }
 
-// Announce implements backend.Changes.
+// Announce implements backend.Changes. It waits until the other brokers have caught up, for announceWaitMax at most.
 func (a *Admin) Announce(ctx context.Context) {
 	pending := map[int32]chan struct{}{}
 	for id := range a.Image().Brokers {
@@ -57,7 +57,7 @@ func (a *Admin) isOverdue(id int32) bool {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	select {
-	case <-a.overdue[id]:
+	case <-a.overdue[id]: // closed once the late request has ended
 		delete(a.overdue, id)
 	default:
 	}

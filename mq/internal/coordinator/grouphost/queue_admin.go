@@ -21,6 +21,9 @@ import (
 //   - It is declared: its group's configuration names its topics (share.KeyTopics).
 //   - It is undeclared, like the group of a Kafka share consumer. Its members and its stored progress show its topics.
 //   - It has only a topic: messages were sent to it, but no group reads them yet.
+//
+// To "redrive" a dead letter is to send it back to its queue. A coordinator stores which dead letters were redriven or
+// dropped: MarkLetters adds to that set, and CountDelayed returns it along with its count.
 
 const (
 	// storeWait bounds how long describeQueues waits for the stored progress of undeclared queues.
@@ -46,7 +49,7 @@ func (g *Host) Manage(ctx context.Context, r *queueadmin.Request, rights backend
 		return outcome(g.createQueue(ctx, q))
 	case queueadmin.DeleteOrphan:
 		return outcome(g.deleteOrphan(ctx, q))
-	case queueadmin.Users:
+	case queueadmin.Users: // asks who else uses the topics, which may prepare a deletion
 		if err := g.checkDeletable(q); err != nil {
 			return outcome(err)
 		}
@@ -79,7 +82,7 @@ func (g *Host) describeQueues(ctx context.Context, queues []queueadmin.Queue) (r
 		name := string(queues[i].Name)
 		group, code := g.DescribeShare(name)
 		coordinatedHere := code == kerr.None || code == kerr.GroupIDNotFound
-		if !coordinatedHere && hasGroups(img) {
+		if !coordinatedHere && hasGroups(img) { // without __consumer_offsets there is no coordinator to defer to
 			continue
 		}
 
@@ -99,6 +102,7 @@ func (g *Host) describeQueues(ctx context.Context, queues []queueadmin.Queue) (r
 func (g *Host) unreadTopics(ctx context.Context, img *metadata.Image, queues []queueadmin.Queue) []string {
 	var names []string
 	for _, q := range queues {
+		// OrTopic asks for such queues too, and an empty name stands for all queues.
 		if q.OrTopic && q.Name == "" {
 			names = slices.Collect(img.Topics.Keys())
 		} else if q.OrTopic {
@@ -152,9 +156,9 @@ func (g *Host) listQueues(img *metadata.Image, onlyTopic []string) (queues []que
 // topics in which it has progress count too.
 func (g *Host) describeQueue(ctx context.Context, img *metadata.Image, q *queueadmin.Queue, members []consumergroup.MemberDescription) queueadmin.Result {
 	name := string(q.Name)
-	set := g.cfg.Broker.ShareSettings(img, name)
+	settings := g.cfg.Broker.ShareSettings(img, name)
 	declared := img.GroupConfig(name)[share.KeyTopics]
-	d := &queueadmin.Definition{Exists: declared != "", DeadLetters: cmp.Or(set.DeadLetters, q.DeadLetters), Paused: set.Paused}
+	d := &queueadmin.Definition{Exists: declared != "", DeadLetters: cmp.Or(settings.DeadLetters, q.DeadLetters), Paused: settings.Paused}
 	d.CoordinatorLimits = g.cfg.Queues.LimitsOf(name)
 	r := queueadmin.Result{Name: q.Name, Definition: d}
 

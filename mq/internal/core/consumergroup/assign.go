@@ -36,7 +36,7 @@ func assignorNamed(name string) func(p *assignorInput) [][]Partition {
 func (g *Group) assignor() string {
 	votes := map[string]int{}
 	for _, m := range g.sortedMembers {
-		if m.assignor == wire.ClassicRange {
+		if m.assignor == wire.ClassicRange { // range, from a member that could also join a classic group
 			votes[rangeAssignor]++
 		} else if m.assignor != "" {
 			votes[m.assignor]++
@@ -112,7 +112,8 @@ type subscribedTopic struct {
 	id         zklayout.ID
 	partitions int
 	pool       *pool
-	// subscribers holds the indexes of the subscription classes that include the topic; see Group.assignorInput.
+	// subscribers holds the indexes of the classes that include the topic. A class is the members with one
+	// subscription.
 	subscribers []int
 	// keptByOwner marks the partitions that stay with their current member.
 	keptByOwner []bool
@@ -198,16 +199,16 @@ func assignRange(p *assignorInput) [][]Partition {
 			return cmp.Or(cmp.Compare(x.instance, y.instance), cmp.Compare(x.id, y.id))
 		})
 		for _, t := range pool.topics {
-			each := t.partitions / len(order)
-			more := t.partitions % len(order)
+			perMember := t.partitions / len(order)
+			remainder := t.partitions % len(order)
 			next := int32(0)
-			for i, at := range order {
-				n := each
-				if i < more {
+			for i, memberIndex := range order {
+				n := perMember
+				if i < remainder {
 					n++
 				}
 				for range n {
-					out[at] = append(out[at], Partition{t.id, next})
+					out[memberIndex] = append(out[memberIndex], Partition{t.id, next})
 					next++
 				}
 			}

@@ -15,10 +15,10 @@ type topicCounts struct {
 	byMetricName map[string][]string // the topics' names, by metricName
 }
 
-// metricName is a topic's name in metrics.
+// metricName is a topic's name in metrics. As in Kafka, no two topics may have the same one.
 func metricName(name string) string { return strings.ReplaceAll(name, ".", "_") }
 
-// count adds a topic, if it exists.
+// count adds a topic, if its znode exists.
 func (c *topicCounts) count(t *topic) {
 	flat := metricName(t.name)
 	if t.exists {
@@ -40,7 +40,8 @@ func (c *topicCounts) uncount(t *topic) {
 	}
 }
 
-// collides returns a topic, existing or being created, whose name differs in '.' and '_' only.
+// collides returns another topic, existing or being created, whose name differs in '.' and '_' only, or "" if there is
+// none.
 func (c *Controller) collides(name string) string {
 	flat := metricName(name)
 	others := slices.Clone(c.byMetricName[flat])
@@ -59,6 +60,7 @@ func (c *Controller) collides(name string) string {
 // checkPartitionLimit checks that more partitions fit beside the existing ones and those being created.
 func (c *Controller) checkPartitionLimit(name string, more int) (kerr.Code, string) {
 	total := c.partitions
+	// addPending takes the size that a topic will have, and adds the partitions that are not counted yet.
 	addPending := func(name string, partitions int) {
 		if t := c.topics[name]; t != nil && t.exists {
 			partitions -= len(t.value.Replicas)
@@ -68,7 +70,7 @@ func (c *Controller) checkPartitionLimit(name string, more int) (kerr.Code, stri
 	for name, r := range c.creations {
 		addPending(name, len(r.topic.Replicas))
 	}
-	for name, g := range c.growths {
+	for name, g := range c.growths { // the topics that are getting more partitions
 		addPending(name, g.total)
 	}
 	if limit := c.cfg.ClusterPartitionsMax; limit > 0 && total+more > limit {

@@ -10,7 +10,7 @@ import (
 type Outbox struct {
 	ready   Ready
 	pending []*PendingWrite // oldest first
-	last    uint64
+	last    uint64          // the id of the latest write
 }
 
 // PendingWrite is a write whose records are not yet replicated.
@@ -26,7 +26,7 @@ type PendingWrite struct {
 	Deadline int64
 }
 
-// Ready implements Machine.
+// Ready implements Machine. It hands over the collected output, and reports whether there is any.
 func (o *Outbox) Ready() (Ready, bool) {
 	rd := o.ready
 	o.ready = Ready{}
@@ -52,13 +52,14 @@ func (o *Outbox) AddEffect(effect any) { o.ready.Effects = append(o.ready.Effect
 // PendingWrites returns the number of writes in flight.
 func (o *Outbox) PendingWrites() int { return len(o.pending) }
 
-// Written implements Machine.
+// Written implements Machine. It completes a write: it calls Then, and replies to the waiting request.
 func (o *Outbox) Written(id uint64, offset int64, code kerr.Code) {
 	i := slices.IndexFunc(o.pending, func(w *PendingWrite) bool { return w.id == id })
 	if i < 0 {
 		return
 	}
 	w := o.pending[i]
+	// Remove w by moving the older writes up by one.
 	copy(o.pending[1:i+1], o.pending[:i]) // usually copies nothing: the oldest completes first
 	o.pending[0] = nil
 	o.pending = o.pending[1:]

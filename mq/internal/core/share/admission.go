@@ -11,6 +11,10 @@ import (
 //   - A record with a HeaderQueue, such as a redriven dead letter, is admitted by the named group only.
 //   - Any other record must match the group's KeyPattern and some receiver's filter, must have no HeaderSkip for the
 //     group, and must not be a duplicate.
+//
+// queueHeaders.onlyForGroup is the value of HeaderQueue. A HeaderSkip names a group that was purged or deleted while
+// the record was delayed. The duplicate window (recentIDs) holds the message ids that the group has seen lately.
+// Guarantees are what receivers ask for, such as order by key and the length of that window.
 
 // admits reports whether a record is for this group, and adds its id to the duplicate window. key is the hash that
 // orders the record, or 0. wanted says that the record is already known to match a running receiver's filter.
@@ -61,8 +65,11 @@ func keyOf(r *Record) uint64 {
 	return max(h.Sum64(), 1)
 }
 
-// rebuildIDs rebuilds the previous leader's duplicate window from a page, by admitting its records again.
-// If the guarantees have changed, it also applies them to the records that were read without a fetch (provisional.go).
+// rebuildIDs rebuilds the previous leader's duplicate window from a page of the log, by admitting its records again.
+//
+// The records from provisional.From on were read without a fetch, for example to expire one, perhaps before any
+// receiver had asked for guarantees. provisional.Under identifies the guarantees of that time, or is 0 without such
+// records. If the present ones (judgingUnder) differ, rebuildIDs judges those records again.
 func (p *Partition) rebuildIDs(now int64, page *Page) {
 	records := page.Since(p.idsReadTo)
 	rejudges := p.provisional.Under != 0 && p.provisional.Under != p.judgingUnder
@@ -106,6 +113,8 @@ func (s *Settings) Selection() string {
 }
 
 // Skips reports whether a record of a topic has a HeaderSkip that counts for the group.
+// Records get copied with their headers, so a HeaderSkip is void if a later header shows that the record is a dead
+// letter, or was written for another topic.
 func Skips(r *Record, group, topic string) (skips bool) {
 	for k, v, rest, ok := r.Headers.Next(); ok; k, v, rest, ok = rest.Next() {
 		switch key := string(k); {

@@ -6,19 +6,24 @@ package share
 
 // Tally counts the unfinished records that a group has read in a partition.
 type Tally struct {
-	Ready, Locked, Retrying, Blocked, Dying int64 // see Counts
+	// Ready records could be delivered now, Retrying ones wait for their next delivery, and Blocked ones wait behind a
+	// record of the same key. Dying ones are given up, but their dead letter is not written yet.
+	Ready, Locked, Retrying, Blocked, Dying int64
 	// First is the offset of the first of them that is not given up, or -1. The group has not read from Next on.
 	First, Next int64
 	// LockMillis is the age of the oldest lock.
 	LockMillis int64
-	// Handled and Failed count the deliveries since NewPartition. Dropped is State.Dropped.
+	// Handled and Failed count the deliveries since NewPartition. Dropped counts the records that were given up without
+	// a dead letter, or left the log unfinished.
 	Handled, Failed, Dropped int64
-	AtLimit                  bool
+	// AtLimit says that the group tracks as many unfinished records as it can, and reads no new ones.
+	AtLimit bool
 }
 
 // Tally counts the records. It leaves out those below the start of the log that no member holds. A record whose
 // verdict is not saved yet, or which a new leader reserves for its former holder, counts as locked.
 func (p *Partition) Tally(now, logStart int64) Tally {
+	// The backlogs hold further records that wait behind a busy key, and have no entries.
 	t := Tally{Blocked: p.backlogs.records, First: -1, Next: max(p.firstUnread, logStart), AtLimit: p.AtLimit()}
 	t.Handled = p.stats.handled
 	t.Failed = p.stats.failed
@@ -28,7 +33,7 @@ func (p *Partition) Tally(now, logStart int64) Tally {
 		switch {
 		case e.phase == gone, e.cancelled && e.phase != locked:
 			continue
-		case e.fate > Done:
+		case e.fate > Done: // given up: rejected, exhausted or expired
 			t.Dying++
 			continue
 		case e.phase == locked:

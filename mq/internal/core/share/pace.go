@@ -1,7 +1,7 @@
 package share
 
 const (
-	// paceWindow is how long a receiver's handlers take for the messages that it fetches ahead, in microseconds.
+	// paceWindow is how much work a receiver fetches ahead, in microseconds of its handlers' time.
 	paceWindow = 50_000
 	// aheadMax bounds those messages, unless the receiver has more handlers than that.
 	aheadMax = 1000
@@ -16,10 +16,10 @@ type Pace struct {
 	// Done counts the messages that were finished since the last estimate. The caller increments it.
 	Done int
 
-	busy       int
+	busy       int   // how many handlers are busy
 	at, work   int64 // work is the handlers' busy time from the last estimate until at
 	perMessage int64 // the estimate for one message
-	ahead      int
+	ahead      int   // how many messages to fetch ahead
 }
 
 // Busy records how many handlers are busy from now on.
@@ -39,7 +39,7 @@ func (p *Pace) Update(now int64) {
 		p.perMessage = max(p.perMessage, measured)
 	} else {
 		p.perMessage = max(measured, (p.perMessage+measured)/2)
-		p.ahead = 2 * (p.ahead + p.Handlers)
+		p.ahead = 2 * (p.ahead + p.Handlers) // grows step by step, up to the limits below
 		p.work = 0
 		p.Done = 0
 	}
@@ -49,9 +49,9 @@ func (p *Pace) Update(now int64) {
 	p.ahead = int(min(int64(limit), finishedPerWindow))
 }
 
-// Gather returns how long a receiver's verdicts may wait for its next fetch. took is the duration of the last full
-// fetch. The result is 0 unless the handlers finish all that they fetch ahead in less time, so that round trips bound
-// the rate.
+// Gather returns how long a receiver may hold its verdicts back, to send them with its next fetch. took is the duration
+// of the last full fetch. Waiting pays only if round trips limit the rate, that is, if the handlers finish the messages
+// fetched ahead in less than took. Otherwise the result is 0.
 func (p *Pace) Gather(took int64) int64 {
 	if p.ahead == 0 || took <= int64(p.ahead)*p.perMessage/int64(p.Handlers) {
 		return 0

@@ -4,6 +4,9 @@ import "slices"
 
 // The members of a group may have different filters. A record that the fetching member does not want stays free if
 // another receiver wants it, even one that is "away": it has left, and its grace period still runs.
+//
+// Settings.receiverConfigs lists what the receivers ask for: a filter, and guarantees such as order by key. An entry is
+// an unfinished record that the group has read. It is "free" while any member may lock it.
 
 // ReasonUnwanted is the LetterReason of a record that was being retried or redriven when its filter ended.
 const ReasonUnwanted = "no receiver's filter matches the message any more"
@@ -41,7 +44,7 @@ func (s *Settings) anyReceiverWants(r *Record, headers queueHeaders) (g Guarante
 		if !config.Filter.Matches(headers.subject, r.Headers) {
 			continue
 		}
-		if config.Away == 0 {
+		if config.Away == 0 { // the receiver is present
 			return s.guarantees(), true
 		}
 		g = g.with(config.Guarantees)
@@ -138,7 +141,7 @@ func (p *Partition) leaveOrDrop(f *Fetch, e *entry, r *Record, headers queueHead
 	case wanted:
 		p.exclude(f, e)
 		return true
-	case e.deliveries > 0 || headers.onlyForGroup != nil:
+	case e.deliveries > 0 || headers.onlyForGroup != nil: // a redriven record is addressed to one group
 		p.reasons[e.offset] = ReasonUnwanted
 		p.setFate(e, Rejected, 0)
 	default:

@@ -4,7 +4,7 @@ import "slices"
 
 // A message that crashes its process must be given up, but not the messages that ran beside it. After a crash nobody
 // knows which one was the cause, and mostly none was. So each record counts the crashes, of its receiver or its leader,
-// during which it may have been in flight. A record with a count is a "suspect". The count ends when a handler returns.
+// during which it may have been in flight. A record with a count is a "suspect". A handler's return resets the count.
 //
 //	crashes  the next delivery                        if a crash cuts that delivery short
 //	0        needs no write                           it does not count as a delivery
@@ -30,7 +30,8 @@ const (
 	NoCrashLimit = crashCountMax + 1
 )
 
-// Crashes has a record's two crash counts, in four bits each. Either kind of crash raises the value.
+// Crashes packs a record's two crash counts: InCompany in the low four bits, and Alone in the high four. Either kind of
+// crash raises the value, so the whole can be compared with CrashesToIsolate.
 type Crashes uint8
 
 // crashAlone is what a crash adds to the Crashes of a record that ran alone.
@@ -53,8 +54,8 @@ func (c Crashes) next(alone bool) Crashes {
 	return c
 }
 
-// Company is a member's report on a record that it has fetched in the mode Alone. 0 is no report. The numbers are part
-// of the protocol.
+// Company is a member's report on whether other handlers run beside a record that it has fetched in the mode Alone. 0
+// is no report. The numbers are part of the protocol.
 type Company uint8
 
 // A record counts as Accompanied when it is delivered, and when its lock is reclaimed.
@@ -99,8 +100,8 @@ const ReasonCrashed = "the receiver ended or lost its lock while the message ran
 func (e *entry) suspect() bool   { return e.crashes > 0 }
 func (e *entry) runsAlone() bool { return e.crashes >= CrashesToIsolate }
 
-// crashedTooOften reports whether a fetch gives a record up instead of running it again. Without dead letters that
-// would drop the record, which therefore keeps all its deliveries.
+// crashedTooOften reports whether a fetch gives a record up instead of running it again. The limit applies only to a
+// queue with dead letters, because any other would lose the record.
 func (p *Partition) crashedTooOften(f *Fetch, e *entry) bool {
 	limited := f.CrashesMax > 0 && p.settings.DeadLetters != ""
 	return limited && e.crashes.Alone() >= f.CrashesMax
@@ -118,7 +119,7 @@ func (f *Fetch) modeSkips(e *entry) bool {
 // the locked ones are saved again without the blame for a crash. Retire returns the number of that change, or 0.
 func (p *Partition) Retire() (change int64) {
 	p.window.retired = true
-	change = p.CloseWindow()
+	change = p.CloseWindow() // the next leader then suspects no record that is not locked
 	for i := range p.entries {
 		if e := &p.entries[i]; e.phase == locked && e.mode != Plain {
 			change = p.saveEntry(e)
@@ -163,7 +164,7 @@ func (p *Partition) endWithoutVerdict(e *entry) {
 // HeldLock describes a lock to a broker that is about to stop.
 type HeldLock struct {
 	Age         int64
-	Reclaimable bool
+	Reclaimable bool // its member can keep the lock under the next leader
 	// Relayed is set for a Relaying member, whose peer may hold a message for as long as it likes.
 	Relayed bool
 }

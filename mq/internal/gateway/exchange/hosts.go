@@ -14,6 +14,12 @@ import (
 	"github.com/vivarium-go/vivarium/zk"
 )
 
+// A virtual host is stored in a znode with its policies, which give queues options such as a time to live. Some options
+// need settings at the Kafka brokers, so a change of policies also updates the host's shared (not exclusive) queues.
+//
+// The catalog is this gateway's copy of the znodes. catalog.change locks a znode, and calls a function with its current
+// entry, or with nil if it does not exist.
+
 // AddVirtualHost stores a virtual host unless it exists. When it returns, all gateways serve it.
 func (br *Broker) AddVirtualHost(ctx context.Context, name string) error {
 	if name == "" || topology.CheckName(name) != nil {
@@ -60,7 +66,7 @@ func (b *backend) updateHost(ctx context.Context, update *topology.Host) error {
 			return err
 		}
 
-		if err := b.peers.announce(ctx); err != nil {
+		if err := b.peers.announce(ctx); err != nil { // waits until every gateway has the change
 			return err
 		}
 		return b.prepareForPolicies(ctx, before, after.Host, prepared) // for the queues that were declared meanwhile
@@ -100,13 +106,14 @@ func (q *queue) prepareForOptions(ctx context.Context, former *topology.Options)
 	}
 
 	return q.b.catalog.changeQueue(ctx, q, func(_ *znodeLock, e *entry) error {
+		// Writing the znode restarts the x-expires period.
 		def := *e.Queue
 		def.Consumed = def.Consumed || q.consumers() > 0
 		if err := q.b.znodes.setState(def, topology.Ready); err != nil {
 			return err
 		}
 
-		err := q.provision(ctx)
+		err := q.provision(ctx)              // creates what the brokers lack
 		if errors.Is(err, errForeignTopic) { // the other queues get their policies all the same
 			q.b.warn("cannot apply all of a policy to a queue", err, "vhost", def.VirtualHost, "queue", def.Name)
 			return nil

@@ -9,19 +9,23 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/gateway/amqpfield"
 )
 
-// The headers of a record. See doc.go.
+// This file converts between an AMQP message and a Kafka record. The header amqp.properties holds all properties in
+// AMQP's encoding, and gateways read those. For Kafka clients, further headers repeat some properties and the message's
+// own headers (its "table") as text. The entries CC and BCC of the table list additional routing keys.
+
+// The headers of a record.
 const (
 	headerPrefix     = "amqp."
 	headerExchange   = headerPrefix + "exchange"
 	headerRoutingKey = headerPrefix + "routing-key"
 	headerProperties = headerPrefix + "properties"
 	headerBCC        = headerPrefix + "bcc"
-	headerDead       = headerPrefix + "dead"
+	headerDead       = headerPrefix + "dead" // a gateway has written the header x-death
 
-	// These are the brokers'.
+	// The brokers define these, for expiry and for dead letters.
 	brokersPrefix = "vivarium."
 	headerTTL     = brokersPrefix + "ttl.ms"
-	headerQuiet   = brokersPrefix + "ttl.quiet"
+	headerQuiet   = brokersPrefix + "ttl.quiet" // expiry is routine, and no broker logs it
 	letterPrefix  = "__dlq."
 	letterGroup   = letterPrefix + "errors.group"
 	letterCause   = letterPrefix + "errors.message"
@@ -64,8 +68,10 @@ func (m *Message) recordHeaders() []mq.Header {
 	add := func(key, value string) { headers = append(headers, mq.Header{Key: key, Value: []byte(value)}) }
 	space := textBytesMax
 	for _, e := range m.Properties.Headers {
-		if text := e.Value.String(); !reserved(e.Name) && len(e.Name)+len(text)+8 <= space {
-			space -= len(e.Name) + len(text) + 8
+		text := e.Value.String()
+		size := len(e.Name) + len(text) + 8 // with an allowance for the two lengths
+		if !reserved(e.Name) && size <= space {
+			space -= size
 			add(e.Name, text)
 		}
 	}
@@ -88,7 +94,7 @@ func (m *Message) recordHeaders() []mq.Header {
 	return append(headers, mq.Header{Key: headerProperties, Value: m.Properties.Append(nil)})
 }
 
-// Bytes returns roughly the memory of the message's parts.
+// Bytes returns roughly the memory of the message's parts, without the fixed overheadBytes.
 func (m *Message) Bytes() int {
 	return len(m.Exchange) + len(m.RoutingKey) + m.Properties.Size() + len(m.Body) + m.overhead() - overheadBytes
 }
@@ -152,7 +158,7 @@ func messageOf(queue string, headers []mq.Header, body []byte) *Message {
 	if decoded {
 		return m
 	}
-	m.Properties.DeliveryMode = 2
+	m.Properties.DeliveryMode = 2 // persistent
 	space := plainHeadersBytesMax
 	for _, h := range headers {
 		for _, p := range textProperties(&m.Properties) {
@@ -160,7 +166,8 @@ func messageOf(queue string, headers []mq.Header, body []byte) *Message {
 				*p.value = short(h.Value)
 			}
 		}
-		if size := len(h.Key) + len(h.Value) + 6; !reserved(h.Key) && len(h.Key) <= amqpfield.ShortMax && size <= space {
+		size := len(h.Key) + len(h.Value) + 6 // in a table: the name's length (1), the type (1), the value's length (4)
+		if !reserved(h.Key) && len(h.Key) <= amqpfield.ShortMax && size <= space {
 			space -= size
 			m.Properties.Headers = append(m.Properties.Headers, amqpfield.Entry{Name: h.Key, Value: amqpfield.String(string(h.Value))})
 		}

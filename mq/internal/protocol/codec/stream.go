@@ -16,6 +16,9 @@ import (
 // This file has gzip and LZ4, whose libraries work on streams. Their readers and writers are costly to create, and are
 // pooled.
 
+// guessedRatio is the compression ratio by which the output buffer is sized at first.
+const guessedRatio = 4
+
 // appender is an io.Writer that appends to a slice.
 type appender struct{ b []byte }
 
@@ -49,6 +52,7 @@ func appendAll(dst []byte, r io.Reader, hint, limit int) ([]byte, error) {
 			return dst, err
 		}
 		if len(dst) == cap(dst) {
+			// Double the space, up to one byte beyond the limit.
 			more := min(max(len(dst)-start, 4096), limit+1-(len(dst)-start))
 			dst = grow(dst, more)[:len(dst)]
 		}
@@ -90,8 +94,9 @@ func compressGzip(dst, src []byte, level int) ([]byte, error) {
 	return dst, err
 }
 
-// decompressGzip reads a series of gzip members. With anyForm the library reads them all in one pass of the loop. With
-// portableOnly each pass reads one member, so that an empty member shows.
+// decompressGzip reads concatenated gzip streams, which RFC 1952 calls members. With anyForm the library reads them all
+// in one pass of the loop. portableOnly refuses what other Kafka clients cannot read, so each pass then reads one
+// member, to detect an empty one.
 func decompressGzip(dst, src []byte, limit int, strict strictness) ([]byte, error) {
 	r := gzipReaders.Get().(*gzipReader)
 	defer func() {
@@ -107,7 +112,7 @@ func decompressGzip(dst, src []byte, limit int, strict strictness) ([]byte, erro
 		r.zr.Multistream(strict == anyForm)
 		before, hint := len(dst), 0
 		if before == start {
-			hint = 4 * len(src)
+			hint = guessedRatio * len(src)
 		}
 		var err error
 		dst, err = appendAll(dst, &r.zr, hint, limit-(before-start))
@@ -175,7 +180,7 @@ func decompressLZ4(dst, src []byte, limit int) ([]byte, error) {
 	}()
 	r.src.Reset(src)
 	r.zr.Reset(&r.src)
-	out, err := appendAll(dst, r.zr, 4*len(src), limit)
+	out, err := appendAll(dst, r.zr, guessedRatio*len(src), limit)
 	if err != nil && !errors.Is(err, ErrTooLarge) {
 		err = corrupt(batch.LZ4, err)
 	}

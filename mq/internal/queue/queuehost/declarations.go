@@ -37,9 +37,9 @@ func (d *declarations) advance(img *metadata.Image, topicsOf func(img *metadata.
 		return last
 	}
 
-	groups := img.ChangedGroups(last.img)
-	added := map[string][]string{}
-	for _, group := range groups {
+	changedGroups := img.ChangedGroups(last.img)
+	added := map[string][]string{} // for each affected topic, the changed groups that now declare it
+	for _, group := range changedGroups {
 		for topic := range topicsOf(last.img, group) {
 			added[topic] = slices.Clip(added[topic]) // creates the key, so that the topic's list is rebuilt
 		}
@@ -51,7 +51,7 @@ func (d *declarations) advance(img *metadata.Image, topicsOf func(img *metadata.
 	queues := last.queues
 	for topic, list := range added {
 		for _, group := range hashtrie.Get(last.queues, topic) {
-			if _, changed := slices.BinarySearch(groups, group); !changed {
+			if _, changed := slices.BinarySearch(changedGroups, group); !changed {
 				list = append(list, group)
 			}
 		}
@@ -69,7 +69,8 @@ func declaredTopics(img *metadata.Image, group string) iter.Seq[string] {
 	return share.Sources(share.DeclaredTopics(img.GroupConfig(group), img.ClusterID))
 }
 
-// of returns the declared queues that read a topic.
+// of returns the declared queues that read a topic. For a topic of a higher priority, that includes the queues of its
+// base, the topic of priority 0.
 func (d *declarations) of(topic string) []string {
 	if base := share.BaseTopic(topic); base != topic {
 		return slices.Concat(hashtrie.Get(d.queues, base), hashtrie.Get(d.queues, topic))

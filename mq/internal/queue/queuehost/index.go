@@ -15,6 +15,10 @@ import (
 
 // Offsets do not tell how many messages wait: a log also has markers, aborted records, and those of other queues. So a
 // count reads the log, and keeps an index so that the next count reads only what is new.
+//
+// A recordIndex covers a partition of a queue's own topic. A delayIndex covers a partition of delay.Topic, where the
+// delayed messages of all queues wait until they are due. An index is rebuilt when the leader epoch changes, or the
+// queue's "selection", a text that identifies its filters.
 
 const (
 	// indexIdleMillis is how long an index that nobody uses is kept.
@@ -71,7 +75,7 @@ type ledPartition struct {
 	epoch         int32
 	start, end    int64
 	highWatermark int64 // the high watermark; end may be lower while a transaction is open
-	committed     bool
+	committed     bool  // read as read_committed
 }
 
 // scan reads from an offset towards the end. It stops at a deadline, but not before it has read a page.
@@ -95,7 +99,7 @@ func (l *ledPartition) abortChecker() func(offset int64) bool {
 		if offset < stable && !pg.includes(offset) {
 			pg, _ = readPage(l.log, l.epoch, offset, smallPageBytes, readCommitted)
 		}
-		return pg.includes(offset) && pg.At(offset) == nil
+		return pg.includes(offset) && pg.At(offset) == nil // a read_committed page omits aborted records
 	}
 }
 
@@ -139,6 +143,7 @@ func (x *recordIndex) full() bool { return x.next-x.from >= indexedOffsetsMax }
 func (x *recordIndex) count(from, to int64) (n, first int64) {
 	from = max(from, x.from)
 	first = -1
+	// Each pass counts the bits of one word, from at to the end of the word or of the range.
 	for at := from; at < min(to, x.next) && x.wordOf(at) < len(x.words); at += 64 - at%64 {
 		word := x.words[x.wordOf(at)] >> (at % 64)
 		if to-at < 64 {
@@ -169,7 +174,7 @@ type delayIndex struct {
 // delayList is the part of a delayIndex for one queue.
 type delayList struct {
 	selection string
-	next      int64
+	next      int64 // the first offset that was not read for this queue
 	usedAt    time.Time
 	entries   []delayEntry // by offset
 }
@@ -193,7 +198,7 @@ func (x *delayIndex) update(l *ledPartition, queues []*managedQueue, deadline ti
 
 	now := time.Now()
 	from := x.next
-	readers := map[string][]reader{}
+	readers := map[string][]reader{} // by the topic for which a message is destined
 	maps.DeleteFunc(x.queues, func(_ string, list *delayList) bool { return now.Sub(list.usedAt).Milliseconds() > indexIdleMillis })
 	for _, q := range queues {
 		if list, selection := x.queues[q.name], q.selection(); list == nil || list.selection != selection {
@@ -211,12 +216,12 @@ func (x *delayIndex) update(l *ledPartition, queues []*managedQueue, deadline ti
 	code := l.scan(reached, deadline, func(pg *share.Page) bool {
 		for i := range pg.Records {
 			r := &pg.Records[i]
-			e, a, ok := delay.EntryOf(&r.Record)
-			if !ok && r.Offset >= x.next {
+			e, address, isMessage := delay.EntryOf(&r.Record)
+			if !isMessage && r.Offset >= x.next {
 				x.ledger.Note(&r.Record)
 			}
-			for _, q := range readers[string(a.Topic)] {
-				if topic := q.Topics[q.topic]; ok && r.Offset >= q.list.next && !share.Skips(r, q.name, topic) {
+			for _, q := range readers[string(address.Topic)] {
+				if topic := q.Topics[q.topic]; isMessage && r.Offset >= q.list.next && !share.Skips(r, q.name, topic) {
 					q.list.entries = append(q.list.entries, delayEntry{e, uint16(q.topic), q.settings[q.topic].Takes(q.name, topic, r)})
 				}
 			}
@@ -232,6 +237,7 @@ func (x *delayIndex) update(l *ledPartition, queues []*managedQueue, deadline ti
 		list.next = max(list.next, reached)
 		list.entries = slices.DeleteFunc(list.entries, func(e delayEntry) bool {
 			gone := e.Offset < l.start || !x.ledger.Waits(e.Entry, q.name)
+			// A staged message belongs to a transaction, which may have been aborted.
 			return gone || (e.Staged && aborted(e.Offset))
 		})
 	}

@@ -14,6 +14,10 @@ import (
 // After a leader has crashed, the records that it had in flight become suspects, and count a crash
 // (share/suspects.go). A leader that stops in an orderly way avoids that. It first ends all deliveries, and then
 // saves a change that marks no new suspects. Retire does this before a stop, and handOver after an election.
+//
+// The store is the share coordinator, which keeps a partition's state as numbered changes. A new leader "claims" that
+// state, which fences the previous leader; partition.mu.core is nil until then. A job is a locked message that a
+// receiver works on, and a verdict is its acknowledgement. A job is "bound" if it cannot go on under another leader.
 
 // Retire ends all deliveries before a graceful stop, and waits until the stores know that the records in flight are no
 // suspects. It gives up when ctx ends, or after requestTimeout.
@@ -29,9 +33,9 @@ func (s *Service) Retire(ctx context.Context) {
 	}
 
 	w := backend.NewWaiter()
-	for _, u := range changes {
+	for _, pending := range changes {
 		for {
-			if _, known := u.p.saveOutcome(u.change, w); known {
+			if _, known := pending.p.saveOutcome(pending.change, w); known {
 				break
 			}
 			select {
@@ -80,7 +84,7 @@ func (s *Service) Drain(ctx context.Context) {
 // awaitVerdicts waits for partitions that have just been retired, for one lock duration at most.
 func awaitVerdicts(ctx context.Context, partitions []*partition) {
 	began := time.Now()
-	var wait retry.Lasting
+	var wait retry.Lasting // decides when a long wait is logged
 	for _, p := range partitions {
 		for p.holdsUpStop(time.Since(began)) {
 			if lasted, report := wait.Failed(time.Now()); report {
@@ -114,7 +118,7 @@ func (p *partition) hasLongBoundJob() bool {
 
 // holdsUpStop reports whether a broker that has waited for some time goes on waiting for the partition.
 func (p *partition) holdsUpStop(waited time.Duration) bool {
-	set := p.lock()
+	settings := p.lock()
 	defer p.mu.Unlock()
 	if p.ended.Load() || p.mu.core == nil {
 		return false
@@ -125,7 +129,7 @@ func (p *partition) holdsUpStop(waited time.Duration) bool {
 
 	return p.mu.core.HasLock(p.nowLocked(), func(l share.HeldLock) bool {
 		if p.isBoundJob(l) {
-			return waited.Milliseconds() < set.LockDuration
+			return waited.Milliseconds() < settings.LockDuration
 		}
 		mayEndSoon := l.Relayed || l.Age < longJob.Milliseconds()
 		return mayEndSoon && waited < drainMin
@@ -149,6 +153,7 @@ func (p *partition) retire() (change int64) {
 func (p *partition) awaitHandOver() {
 	read := &share.Call{Op: share.Read, Group: p.group, Part: p.Part}
 	for _, pause := range [...]time.Duration{retryPause, 4 * retryPause} {
+		// In leader epoch 0 there is no previous leader.
 		if p.epoch == 0 || p.s.callStoreOnce(p.s.ctx, read).State.Window == 0 || retry.Sleep(p.s.ctx, pause) != nil {
 			return
 		}
@@ -161,8 +166,8 @@ func (p *partition) handOver() {
 	defer cancel()
 	change := p.retire()
 	for change > 0 && !p.isSaved(change) {
-		c, _ := p.step()
-		if c == nil { // an acknowledgement's change is in flight
+		c, _ := p.step() // the next change to save
+		if c == nil {    // an acknowledgement's change is in flight
 			if retry.Sleep(ctx, retryPause) != nil {
 				return
 			}

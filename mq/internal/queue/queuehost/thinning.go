@@ -15,6 +15,9 @@ import (
 
 // The sweeper deletes only a prefix of a log. Package upkeep removes the finished records behind an unfinished one,
 // which is called thinning. This file tells it which records those are.
+//
+// A finished record may still be needed for its message id: a new leader reads recent records again, to go on detecting
+// duplicates. share.IDNeeds says which records those are for one queue.
 
 var errNeedsUnknown = errors.New("not every coordinator has said which records its groups need")
 
@@ -36,10 +39,12 @@ func (s *Service) Unneeded(topic zklayout.ID, index int32) (intervals.Set, error
 	return finished.Without(needs.Remembered(ids)), nil
 }
 
+// queryProgress asks all coordinators what their groups still need of a partition. It returns the offsets that no group
+// needs, and the combined responses. Nothing counts as finished unless a declared queue reads the topic.
 func (s *Service) queryProgress(part share.Part) (finished intervals.Set, _ *share.Needs, _ error) {
 	img := s.cfg.Cluster.Image()
 	t := img.TopicByID(part.Topic)
-	if !deletesFinished(t) || !img.ReceiverConfigs() {
+	if !deletesFinished(t) || !img.ReceiverConfigs() { // a broker of an earlier release may lack that feature
 		return nil, nil, nil
 	}
 	needs := s.queryCluster(s.ctx, img, &share.NeedsQuery{Positions: []string{t.Name}, Progress: &part})

@@ -103,44 +103,48 @@ func (h *Host) Faults(img *metadata.Image, inSync bool) (first string) {
 	return first
 }
 
-// faultOf describes what is wrong with this broker's replica of a partition, or returns "". See Faults for inSync.
+// faultOf describes what is wrong with this broker's replica of a partition, or returns "". With inSync, lagging is a
+// fault too.
+//
+// An Untrusted replica is an ISR member that may have lost data, as in a crash without fsync. Only an operator can have
+// it elected.
 func (h *Host) faultOf(img *metadata.Image, t *metadata.Topic, index int32, inSync bool) string {
-	mp := &t.Partitions[index]
+	meta := &t.Partitions[index]
 	key := logdir.Key{Topic: t.ID, Index: index}
-	if !slices.Contains(mp.Replicas, h.self) || img.Deleting[t.Name] {
+	if !slices.Contains(meta.Replicas, h.self) || img.Deleting[t.Name] {
 		return ""
 	}
-	if why := h.repairs.Fault(mp, key); why != "" {
+	if why := h.repairs.Fault(meta, key); why != "" {
 		return why
 	}
 
 	p := h.ByKey(key)
-	onlyReplica := p != nil && len(mp.Replicas) == 1
+	onlyReplica := p != nil && len(meta.Replicas) == 1
 	switch {
 	case p == nil && h.replicas.cannotOpen(key), p != nil && p.failed():
 		return "is offline"
 	case onlyReplica && p.lacksRecords() && !p.dir.Load().InMemory():
 		return "has lost records, and there is no other one: stop the broker and run " + p.dir.Load().RepairAdvice()
-	case slices.Contains(mp.State.Untrusted, h.self) && h.repairSeesCluster():
+	case slices.Contains(meta.State.Untrusted, h.self) && h.repairSeesCluster():
 		return "may have lost records, and no other one is in sync: stop the process and run vivarium repair " + h.cfg.Owner.Root
-	case slices.Contains(mp.State.Untrusted, h.self):
+	case slices.Contains(meta.State.Untrusted, h.self):
 		return "may have lost records, and no other one is in sync: to accept it as it is, " + h.howToElect(t.Name, index)
-	case mp.State.Pending == zklayout.PendingRecords && mp.State.Leader == h.self:
+	case meta.State.Pending == zklayout.PendingRecords && meta.State.Leader == h.self:
 		return "lacks records that an absent replica may have: to go on without them, " + h.howToElect(t.Name, index)
 	case p != nil && p.dir.Load().Refuses(p.topic):
 		return "is on a full disk"
 	}
 
-	isNew := mp.Version < 0 || slices.Contains(t.Adding[index], h.self) // just created, or added by a reassignment
+	isNew := meta.Version < 0 || slices.Contains(t.Adding[index], h.self) // just created, or added by a reassignment
 	if !inSync || isNew {
 		return ""
 	}
 	switch {
-	case img.Leader(mp) >= 0 && !slices.Contains(mp.State.ISR, h.self):
+	case img.Leader(meta) >= 0 && !slices.Contains(meta.State.ISR, h.self):
 		return "is not in sync"
-	case img.Leader(mp) < 0 && slices.Contains(mp.State.ISR, h.self):
+	case img.Leader(meta) < 0 && slices.Contains(meta.State.ISR, h.self):
 		return "has no leader"
-	case img.Leader(mp) >= 0 && p != nil && !p.verified():
+	case img.Leader(meta) >= 0 && p != nil && !p.verified():
 		return "has not been compared with the others since the start"
 	}
 	return ""
@@ -154,6 +158,7 @@ func (p *Replica) lacksRecords() bool {
 }
 
 // repairSeesCluster reports whether vivarium repair would find the whole cluster, with its znodes, in one directory.
+// cfg.Owner describes the mq.Cluster or mq.Node that runs this broker, and Root is its directory.
 func (h *Host) repairSeesCluster() bool {
 	return h.cfg.Owner.Root != "" && (h.cfg.Owner.Cluster || h.IsOnlyBroker())
 }
@@ -223,7 +228,7 @@ func (h *Host) Traffic() (Traffic, map[string]Traffic) { return h.replicas.traff
 // Sickness returns why the broker leaves leadership to others, or "" if it is healthy.
 func (h *Host) Sickness() string { return h.watchdog.Sickness() }
 
-// Resignations returns how often the broker has become sick.
+// Resignations returns how often the broker has begun to leave leadership to others.
 func (h *Host) Resignations() int64 { return h.watchdog.Resignations() }
 
 // RecordsSetAside returns how many records the replicas have set aside since the start.

@@ -14,6 +14,10 @@ import (
 	"github.com/vivarium-go/vivarium/zk"
 )
 
+// An mq.Cluster or mq.Node runs brokers and ZooKeeper servers, its members, in one process. Each member has a
+// subdirectory of the process's directory, such as mq-1 or zk-1. This file finds the members, and repairs them
+// together.
+
 // Mode says how far a repair goes.
 type Mode int
 
@@ -56,6 +60,7 @@ func findProcess(root string) (p process) {
 		}
 	}
 
+	// A cluster also lists its members in a file, which reveals a broker whose directory is gone.
 	for _, name := range logdir.Members(vfs.OS, root) {
 		path := filepath.Join(root, filepath.Base(name))
 		if _, ok := memberID(serverPrefix, path); ok {
@@ -80,7 +85,7 @@ func processAround(dir string) process {
 		return process{}
 	}
 	root := filepath.Dir(dir)
-	if filepath.Base(root) == "mq" && exists(filepath.Join(root, "..", "zk")) {
+	if filepath.Base(root) == "mq" && exists(filepath.Join(root, "..", "zk")) { // the layout of an earlier release
 		root = filepath.Dir(root)
 	}
 	return findProcess(root)
@@ -90,7 +95,7 @@ func processAround(dir string) process {
 // a broker's files with the znodes of the servers beside it.
 func RepairAll(ctx context.Context, dir string, mode Mode) (all Report, _ error) {
 	p := findProcess(dir)
-	if len(p.brokers) == 0 || exists(filepath.Join(dir, identityFile)) {
+	if len(p.brokers) == 0 || exists(filepath.Join(dir, identityFile)) { // dir is a single broker's
 		return repairBroker(ctx, vfs.OS, dir, mode, processAround(dir))
 	}
 	if err := p.refuseMode(mode); err != nil {
@@ -128,7 +133,7 @@ func (p process) mayHaveLogDir(server string, found zk.DataDirRepair) bool {
 }
 
 func (p process) repairServer(dir string, mode Mode) (report Report, _ error) {
-	found, err := zk.RepairDataDir(dir, "", false)
+	found, err := zk.RepairDataDir(dir, "", false) // only reports
 	if err != nil || len(found.Damage) == 0 {
 		return report, err
 	}
@@ -144,6 +149,6 @@ func (p process) repairServer(dir string, mode Mode) (report Report, _ error) {
 	if mode == Plan {
 		return report, nil
 	}
-	_, err = zk.RepairDataDir(dir, "", true)
+	_, err = zk.RepairDataDir(dir, "", true) // repairs
 	return report, err
 }

@@ -14,11 +14,17 @@ import (
 	"github.com/vivarium-go/vivarium/wal/vfs"
 )
 
+// The journal is the wal that stores all packed directories. This file recovers from its three kinds of failure:
+//
+//   - Its files are damaged while it is open. Scrub finds that, and Erase rewrites them from memory.
+//   - It could not be read when it was opened, which FS.Err reports. Discard replaces it with an empty one.
+//   - A write or a sync has failed. Revive reopens it.
+
 // scrubPieceBytes is how much Scrub verifies between two calls of Budget.Pace.
 const scrubPieceBytes = 256 << 10
 
 // IsDamage reports whether an error says that a log or the journal is corrupt, or that the disk cannot read a file.
-// What a later release has written is no damage.
+// A later release's format (errors.ErrUnsupported) is not damage.
 func IsDamage(err error) bool {
 	if failed, ok := errors.AsType[*JournalError](err); ok {
 		return failed.damage
@@ -51,6 +57,7 @@ func (f *FS) Scrub(budget Budget) (mended, err error) {
 	if !IsDamage(err) {
 		return nil, err
 	}
+	// Erase rewrites the journal only if this flag is set.
 	f.hasDeadData.Store(true) // if this attempt fails, or another rewrite is under way, the next Erase makes up for it
 	return err, f.Erase(budget)
 }

@@ -16,7 +16,7 @@ import (
 // beforeFirstBatch differs from every leader epoch, so that the first batch of a copy counts as beginning an epoch.
 const beforeFirstBatch = noEpoch - 1
 
-// copyTo fills the replacement with what stays.
+// copyTo writes the batches that stay to r, the segments that will replace the compacted ones.
 func (c *compaction) copyTo(r *wal.Replacement) error {
 	splits := splitsByAge(r.Segments(), c.settings.Compaction.MergeSpan)
 	return c.each(c.from, func(h *batch.Header, b []byte) (bool, error) {
@@ -29,7 +29,7 @@ func (c *compaction) copyTo(r *wal.Replacement) error {
 		if b == nil {
 			return true, nil
 		}
-		if h.BaseOffset == c.lastBase {
+		if h.BaseOffset == c.lastBase { // the log's last batch
 			kept, err := batch.ParseHeader(b)
 			if err != nil {
 				return false, err
@@ -56,7 +56,7 @@ func splitsByAge(segments []wal.SegmentInfo, span int64) (splits []int64) {
 // reduce returns a batch without the removed records, or nil to remove the whole batch.
 func (c *compaction) reduce(h *batch.Header, b []byte) []byte {
 	needsHeader := h.LeaderEpoch != c.epoch || c.lastBatches.has(h) || h.BaseOffset == c.lastBase
-	if h.BaseOffset >= c.keysScannedTo && h.BaseSequence >= 0 {
+	if h.BaseOffset >= c.keysScannedTo && h.BaseSequence >= 0 { // only an idempotent producer's batch has a sequence
 		needsHeader = true // lastBatches has not seen it, and it may be among its producer's last ones
 	}
 	c.epoch = h.LeaderEpoch
@@ -64,8 +64,8 @@ func (c *compaction) reduce(h *batch.Header, b []byte) []byte {
 		return nil
 	}
 
-	section, ok := c.unpack(h, b)
-	if !ok {
+	uncompressed, ok := c.unpack(h, b)
+	if !ok { // a marker or an unreadable batch
 		return b
 	}
 	removedBefore := c.removed
@@ -73,7 +73,7 @@ func (c *compaction) reduce(h *batch.Header, b []byte) []byte {
 	if c.txns.isAborted(h) {
 		keeps = c.drops
 	}
-	records, n, latest, err := batch.Retain(c.records[:0], h, section, keeps)
+	records, n, maxTimestamp, err := batch.Retain(c.records[:0], h, uncompressed, keeps)
 	c.records = records
 	switch {
 	case err != nil: // an undecodable batch stays whole
@@ -85,16 +85,16 @@ func (c *compaction) reduce(h *batch.Header, b []byte) []byte {
 		return b
 	}
 
-	use := batch.None
+	outCodec := batch.None
 	if n > 0 && h.Codec() != batch.None {
 		packed, err := codec.Compress(c.packed[:0], records, h.Codec(), 0)
 		c.packed = packed
 		if smaller := err == nil && len(packed) < len(records); smaller {
-			use = h.Codec()
+			outCodec = h.Codec()
 			records = packed
 		}
 	}
-	c.out = batch.AppendReduced(c.out[:0], *h, records, use, n, latest)
+	c.out = batch.AppendReduced(c.out[:0], *h, records, outCodec, n, maxTimestamp)
 	return c.out
 }
 
@@ -105,6 +105,8 @@ func (c *compaction) keeps(rec *batch.Record) bool {
 	if rec.Key == nil {
 		return true
 	}
+	// The first pass has recorded the superseded records in one of two forms: sorted has their numbers in log order, or
+	// latest has the offset of each key's last record.
 	if c.sorted.Has(number) || (c.latest != nil && c.latest[c.hasher.Hash(rec.Key)] > rec.Offset) {
 		c.removed++
 		return false
@@ -135,7 +137,8 @@ func (c *compaction) drops(*batch.Record) bool {
 	return false
 }
 
-// dropsMarker decides whether a marker is removed, and counts it if so.
+// dropsMarker decides whether a transaction marker is removed, and counts it if so. A marker stays while a batch of its
+// transaction does. So does a current producer's last marker, which recovery needs.
 func (c *compaction) dropsMarker(h *batch.Header) bool {
 	t := &c.txns
 	stays, begun := t.keepsBatchOfTxn[h.ProducerID]

@@ -11,7 +11,7 @@ import (
 )
 
 // A segment expires when its largest timestamp is older than the retention time. Producers set the timestamps, so one
-// batch dated in the future could keep the log for ever. Such a batch, and one without a timestamp, counts as old as
+// batch dated in the future could keep the log for ever. Such a batch, and one without a timestamp, is instead dated to
 // the last append to its segment. Future dates below ages.clampFrom are the exception: an earlier release stored those
 // batches, and promised to keep them until their date.
 
@@ -35,7 +35,7 @@ type segmentTime struct {
 func (ret *Retention) expired(l *wal.Log, seg *wal.SegmentInfo, next, cutoff int64) (bool, error) {
 	ret.live.mu.Lock()
 	bound := ret.live.state.maxTimestampBound(seg, next)
-	gen := ret.live.generation
+	gen := ret.live.generation // changes when the log is truncated
 	ret.live.mu.Unlock()
 	start := ret.live.logStart.Load()
 	if bound < cutoff || next <= start {
@@ -96,7 +96,7 @@ func (t *segmentTime) read(l *wal.Log, seg *wal.SegmentInfo, next, cutoff, clamp
 			continue
 		}
 
-		implausible := h.MaxTimestamp > seg.LastAppend+aheadMax
+		implausible := h.MaxTimestamp > seg.LastAppend+aheadMax // by more than ten years
 		clamped := h.MaxTimestamp > seg.LastAppend && h.BaseOffset >= clampFrom
 		if h.MaxTimestamp == batch.NoTimestamp || implausible || clamped {
 			t.untimed = true
@@ -119,16 +119,17 @@ func (ret *Retention) warnOfEarlyExpiry(s *Settings, seg *wal.SegmentInfo, now i
 		"if a producer's clock is behind, correct it or set message.timestamp.type=LogAppendTime", "topic", s.Topic)
 }
 
-// firstExpired is like expired for segments[0], and allows for a broker's clock that was ahead (ahead.go) or behind
-// (retention_holds.go). segments must reach to the log's end.
+// firstExpired is like expired for segments[0], but allows for a wrong clock of the broker. If the clock was ahead, the
+// segment looks too young, and a corrected time of its last append counts. If the clock was behind, the segment looks
+// too old, and a "hold" keeps it. segments must reach to the log's end.
 func (ret *Retention) firstExpired(l *wal.Log, segments []wal.SegmentInfo, next, cutoff int64) (bool, error) {
-	last := ret.times.lastAppend(segments)
+	correctedLast := ret.times.lastAppend(segments)
 	if datedAhead(cutoff, ret.store.cfg.Clock.Now()) && ret.store.cfg.Clock.History().Suspect() {
 		return false, nil // the clock has stepped back since the caller read it
 	}
 
 	// If a wrong clock has dated the segment, the corrected time of its last append is enough to expire it.
-	oldByCorrectedTime := last != segments[0].LastAppend && last < cutoff
+	oldByCorrectedTime := correctedLast != segments[0].LastAppend && correctedLast < cutoff
 	if !oldByCorrectedTime {
 		expired, err := ret.expired(l, &segments[0], next, cutoff)
 		if err != nil || !expired {
@@ -161,6 +162,7 @@ func (ret *Retention) SaveLastAppend() error {
 		if err != nil {
 			return err
 		}
+		// The time of the append dates the batches without a usable timestamp, and caps those from clampFrom on.
 		needed = untimed || a.clampFrom < end.offset
 	}
 	if !needed {

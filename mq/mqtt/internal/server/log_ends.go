@@ -31,7 +31,7 @@ const (
 // offsetFinder asks the brokers where logs end or begin. Callers that arrive during a request share the next request.
 type offsetFinder struct {
 	b     *backend
-	logs  map[string]string // by topic
+	logs  map[string]string // for each topic, the log name under which sessions store their offsets
 	at    int64             // mq.OffsetLatest, or mq.OffsetEarliest for where the logs begin
 	begun atomic.Int64      // counts the requests
 
@@ -59,21 +59,21 @@ func (e *offsetFinder) find() session.Offsets {
 
 	ctx, cancel := context.WithTimeout(e.b.ctx, timeout)
 	defer cancel()
-	var asking sync.WaitGroup
-	var noting sync.Mutex
+	var requests sync.WaitGroup
+	var latestMu sync.Mutex
 	for topic, log := range e.logs {
-		asking.Go(func() {
+		requests.Go(func() {
 			listed, err := e.b.kafka.ListOffsets(ctx, topic, e.at)
 			if err != nil && e.b.ctx.Err() == nil && e.at == mq.OffsetLatest {
 				e.b.log.Warn("the MQTT gateway cannot find the end of a topic, and goes on from what it has read", "err", err,
 					"cure", gateway.Cure(err))
 			}
-			noting.Lock()
-			defer noting.Unlock()
+			latestMu.Lock()
+			defer latestMu.Unlock()
 			e.latest[log] = offsetList(listed)
 		})
 	}
-	asking.Wait()
+	requests.Wait()
 	return e.latest
 }
 
@@ -147,6 +147,7 @@ func (b *backend) hasLost(ctx context.Context, at session.Position) (lost bool) 
 		}
 		for _, topic := range resp.(*kmsg.ListOffsetsResponse).Topics {
 			for _, p := range topic.Partitions {
+				// Each replica must either lead and lack the record, or say that it does not lead.
 				if p.ErrorCode == 0 && p.Offset <= at.Offset {
 					lost = true
 				} else if mq.Error(p.ErrorCode) != mq.ErrNotLeaderOrFollower {

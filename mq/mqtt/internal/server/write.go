@@ -18,6 +18,10 @@ import (
 //  2. collectLocked moves replies and messages from the session into a buffer.
 //  3. write saves the session if the output needs that, writes the buffer, and repeats until nothing is left.
 //  4. If the connection has been stopped, write sends the DISCONNECT and closes the socket.
+//
+// The feed reads the Kafka topics, and offers each message to the subscribed clients. It passes over a client whose
+// queue is full (behind), until that client asks to catch up. A connection is "broken" after a failed write or save,
+// and then discards its output. A message is "pinned" so that the memory accounting counts it while it is written.
 
 var buffers = sync.Pool{New: func() any { return new([]byte) }}
 
@@ -58,7 +62,7 @@ func (c *conn) write() {
 		if cap(out) <= bufferBytesMax {
 			*buffer = out
 		}
-		save := c.mu.session.TakeUnsaved() && c.durable
+		save := c.mu.session.TakeUnsaved() && c.durable           // only a session that outlasts its connection is stored
 		catchUp := c.mu.behind && c.mu.session.QueuedBytes() == 0 // the queue was full, and can now be refilled
 		if len(out) == 0 && !save && !catchUp {
 			break
@@ -66,7 +70,8 @@ func (c *conn) write() {
 		if catchUp {
 			c.mu.behind = false
 		}
-		broken, large := c.mu.broken, c.mu.queue.writing
+		broken := c.mu.broken
+		large := c.mu.queue.writing // a message whose payload must follow out, or nil
 		c.mu.Unlock()
 
 		if catchUp {
@@ -139,7 +144,7 @@ func (c *conn) writeOut(out []byte, large *session.Message) error {
 func (c *conn) supplyLocked(sub *session.Subscription) {
 	overtaken := c.mu.session.TakeOvertaken()
 	c.mu.Unlock()
-	if overtaken { // the client has had a retained publication that the copy may still lack
+	if overtaken { // the client has had a retained publication that the gateway's retained messages may still lack
 		c.b.retained.sync(c.ctx)
 	}
 	matches := c.b.retained.matching(sub.Filter)
@@ -166,7 +171,7 @@ func (c *conn) collectLocked(out []byte) []byte {
 	s := c.mu.session
 	now := c.b.dates.now()
 	bytesMax := c.b.queues.pressure().writeBytes()
-	if s.ReplyBytes() >= smallBytes { // awaitReplies may be waiting
+	if s.ReplyBytes() >= smallBytes { // the reader may have paused until these replies are taken
 		wake.Up(c.wakeReader)
 	}
 
@@ -224,7 +229,7 @@ func (c *conn) countCollectedLocked(out []byte, sent, skipped int64) {
 	c.recountQueueLocked()
 	if sent+skipped > 0 && !c.mu.stopped {
 		c.mu.queue.stalled = 0
-		c.wakeSharesLocked()
+		c.wakeSharesLocked() // shared subscriptions may now have space for a message
 	}
 	c.b.g.counts.delivered.Add(sent)
 	c.b.g.counts.skipped.Add(skipped)
