@@ -120,7 +120,7 @@ func (c *Client) ElectLeaders(ctx context.Context, how Election, partitions ...T
 
 	var elected []TopicPartition
 	err := c.controllerChange(ctx, "elect leaders", req, func(resp kmsg.Response) (errs []error) {
-		elected = nil
+		elected = nil // controllerChange may retry, and only the last response counts
 		r := resp.(*kmsg.ElectLeadersResponse)
 		if err := changeError(r.ErrorCode); err != nil {
 			return []error{&OpError{Op: "elect leaders", Err: err}}
@@ -136,6 +136,7 @@ func (c *Client) ElectLeaders(ctx context.Context, how Election, partitions ...T
 		}
 		return errs
 	})
+	// Wait until the metadata shows a leader for each partition whose election has succeeded or was not needed.
 	names := slices.Sorted(maps.Keys(byTopic(elected)))
 	return errors.Join(err, c.awaitLeaders(ctx, names, func(tp TopicPartition) bool { return slices.Contains(elected, tp) }))
 }

@@ -18,7 +18,7 @@ import (
 //
 //  1. A partition gets its id together with its start offset.
 //  2. Fetches and commits name that id. A broker refuses it once the topic is gone, and the client asks for metadata.
-//  3. When the metadata has a new id, the partition starts over. Under the consumer protocol it stops instead, since
+//  3. When the metadata has a new id, the partition starts over. Under the protocol of KIP-848 it stops, since
 //     the coordinator assigns the new topic's partitions, perhaps to other members.
 
 // The first request versions that name topics by id. The client uses them only if it knows the ids.
@@ -95,9 +95,9 @@ func (c *Consumer) fetchCommitted(ctx context.Context, partitions []TopicPartiti
 	k := &c.group.coordinator
 	err = k.retry(ctx, func() (err error) {
 		ids = topicIDsIn(cluster.View(), topics)
-		if len(ids) == len(topics) {
+		if len(ids) == len(topics) { // every topic's id is known
 			found, err = k.fetchByID(ctx, partitions, ids)
-			if !errors.Is(err, ErrVersion) {
+			if !errors.Is(err, ErrVersion) { // ErrVersion: the coordinator is too old for ids
 				return err
 			}
 		}
@@ -150,7 +150,7 @@ func (c *Consumer) followTopicIDLocked(pp *consumerPartition, id [16]byte) bool 
 		pp.topicID = cmp.Or(pp.topicID, id)
 		return true
 	}
-	if pp.assignedByID {
+	if pp.assignedByID { // the group has assigned the old topic's partition, not the new one's
 		return false
 	}
 
@@ -160,8 +160,8 @@ func (c *Consumer) followTopicIDLocked(pp *consumerPartition, id [16]byte) bool 
 	c.seekLocked(pp, OffsetEarliest, unknownEpoch)
 	c.setConsumedLocked(pp, nothingConsumed)
 	pp.committed = noOffset
-	pp.commitNextReset = true
-	pp.txnRewindOffset = -1
+	pp.commitNextReset = true // the new start offset is committed once the leader has named it
+	pp.txnRewindOffset = -1   // an aborted transaction must not rewind to an offset of the old topic
 	return true
 }
 

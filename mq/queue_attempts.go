@@ -35,7 +35,7 @@ func (q *Queue) RetryNow(ctx context.Context, refs ...string) (int, error) {
 
 	total := 0
 	for some := range slices.Chunk(refs, queueadmin.RefsMax) {
-		chosen, _ := parseAttemptRefs(some)
+		chosen, _ := parseAttemptRefs(some) // all were checked above, so that a malformed Ref changes nothing
 		n, err := q.retryChosen(ctx, chosen)
 		total += n
 		if err != nil {
@@ -54,7 +54,7 @@ func (q *Queue) RetryAllNow(ctx context.Context) (int, error) {
 // retryChosen retries some messages, or all if chosen is nil. While a partition has no leader it repeats the request,
 // but not for the partitions that are done: their messages may have failed again, and would use up their deliveries.
 func (q *Queue) retryChosen(ctx context.Context, chosen queueadmin.ByPartition[[]int64]) (retried int, _ error) {
-	const what = "retrying messages now"
+	const what = "retrying messages now" // names the feature in errors
 	queue, _, err := q.lookUp(ctx, what)
 	if err != nil {
 		return 0, err

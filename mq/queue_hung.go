@@ -7,6 +7,9 @@ import (
 
 // Without a HandlerTimeout, nothing tells a handler that hangs from a long job. So a receiver warns of a slow handler
 // only if the brokers say that other messages wait for it, or after a very long time.
+//
+// A receiver has a group member for each priority, and each member has share sessions with brokers. A lease is a
+// message whose lock a session holds. It is "handed out" while the program has it.
 
 const (
 	// slowHandlerAge is the age from which a handler is slow, and how often the receiver then asks the brokers.
@@ -21,7 +24,7 @@ const (
 
 // watchHandlersLocked looks for slow handlers, if that is due. Sessions call it at each tick.
 func (r *receiver) watchHandlersLocked(now time.Time) {
-	exempt := r.q.cfg.HandlerTimeout > 0 || r.q.cfg.onlyForwards()
+	exempt := r.q.cfg.HandlerTimeout > 0 || r.q.cfg.onlyForwards() // a gateway forwards messages, and runs no jobs
 	if exempt || r.handedOut == 0 || now.Before(r.watchHandlersAt) {
 		return
 	}
@@ -37,8 +40,9 @@ func (r *receiver) watchHandlersLocked(now time.Time) {
 		return
 	}
 
+	// During isolation, a message that may have caused a crash runs alone, so idle handlers get nothing.
 	takesNoMore := allSlow && (r.idleHandlers == 0 || r.isolation.active)
-	r.wg.Go(func() { r.warnOfSlowHandler(oldest, age, takesNoMore) }) // safe beside Wait: the session is in wg
+	r.wg.Go(func() { r.warnOfSlowHandler(oldest, age, takesNoMore) }) // cannot race with wg.Wait: the caller counts in wg
 }
 
 // oldestRunningLocked returns the message whose handler has run longest, or nil, and whether all running handlers are
@@ -67,8 +71,8 @@ func (r *receiver) warnOfSlowHandler(l *lease, age time.Duration, takesNoMore bo
 	defer cancel()
 	info, err := r.q.Info(ctx)
 
-	mayHaveReady := err != nil || (info.Ready > 0 && !info.Paused) // Apache Kafka does not tell
-	holdsUp := (takesNoMore && mayHaveReady) || info.Blocked > 0
+	mayHaveReady := err != nil || (info.Ready > 0 && !info.Paused) // Info always fails on Apache Kafka
+	holdsUp := (takesNoMore && mayHaveReady) || info.Blocked > 0   // Blocked includes the messages behind another of their key
 	if r.ctx.Err() != nil || (!holdsUp && age < hungHandlerAge) {
 		return
 	}

@@ -16,6 +16,9 @@ import (
 )
 
 // This file has the listed form of a message, reads lists from the brokers, and cancels delayed messages.
+//
+// The Ref of a delayed message or a dead letter is "partition-offset", within the topic that holds such messages. Any
+// other Ref is "topic:partition-offset", because a queue has a topic for each priority.
 
 // ListedMessage is an unfinished message or a dead letter of a queue. It cannot be settled.
 type ListedMessage struct {
@@ -48,7 +51,7 @@ func listedMessage(op queueadmin.Op, place queueadmin.Place, in *queueadmin.Mess
 	m := &ListedMessage{Ref: refOf(place.Index, in.First), Reason: in.LastError, Message: Message{
 		Key: in.Key, Value: in.Value, Topic: in.Topic, Partition: in.Index, Priority: levelOf(in.Topic), Deliveries: in.Deliveries,
 	}}
-	m.State = cmp.Or(listedStates[op], MessageState(in.Status))
+	m.State = cmp.Or(listedStates[op], MessageState(in.Status)) // Find lists several states, so the broker names each
 	if m.State != StateDelayed {
 		m.Ref = place.Topic + ":" + m.Ref
 		m.Offset = in.First
@@ -127,7 +130,7 @@ func (q *Queue) list(ctx context.Context, what string, op queueadmin.Op, queue q
 	return func(yield func(*ListedMessage, error) bool) {
 		queue.From = queueadmin.ByPartition[int64]{}
 		for more := true; more; {
-			queue.Cursor = queue.From[delay.Topic]
+			queue.Cursor = queue.From[delay.Topic] // lists of delayed messages read Cursor, and the others read From
 			page, _, err := q.atAllBrokers(ctx, what, op, queue)
 			if err != nil {
 				yield(nil, err)

@@ -165,7 +165,7 @@ func (q *Queue) eachLetterPartition(ctx context.Context, action letterAction, do
 		err = oneLine(err, do(d), d.refusal)
 		n += d.handledCount
 		if err == nil && d.handledCount > 0 && d.vivarium {
-			q.deleteLetters(ctx, d.tp, d.marks.Next(0))
+			q.deleteLetters(ctx, d.tp, d.marks.Next(0)) // all below the first open letter
 		}
 	}
 	return n, err
@@ -192,7 +192,7 @@ type redriver struct {
 	tp       TopicPartition
 	end      int64
 	resends  bool
-	vivarium bool // letters carry their messages' headers
+	vivarium bool // the brokers are ours: their letters carry the messages' headers, and they merge marks
 	bytesMax int  // a larger message is sent alone
 
 	marks        share.Redriven
@@ -229,6 +229,7 @@ func (d *redriver) save(caller context.Context) error {
 		}
 	}
 
+	// Apache Kafka and earlier releases get an ordinary commit, which replaces the stored marks.
 	req := &commitWithRetention{kmsg.OffsetCommitRequest{
 		Group: q.cfg.Name + share.RedriveSuffix, Generation: -1, RetentionTimeMillis: share.RedrivenKeptMillis,
 		Topics: []kmsg.OffsetCommitRequestTopic{{
@@ -287,11 +288,11 @@ func (d *redriver) resendOrDrop(ctx context.Context, letters []*Record, marks *s
 	var after share.Redriven
 	after.Join(&d.marks)
 	after.Join(marks)
-	_, before := d.marks.Encode()
+	_, metadataBefore := d.marks.Encode()
 	switch free, err := d.freeBytes(ctx, &after); {
 	case err != nil:
 		return err
-	case free < min(spareBytes, d.marksBytesMax-len(before)): // the marks would grow, and leave less than spareBytes
+	case free < min(spareBytes, d.marksBytesMax-len(metadataBefore)): // the marks would grow, and leave less than spareBytes
 		return fmt.Errorf("the letters of %s that are dealt with are too scattered to add those from %s on; redrive or drop older ones first: %w",
 			d.tp, refOf(d.tp.Partition, letters[0].Offset), ErrOffsetMetadataTooLarge)
 	case d.resends:
@@ -305,7 +306,7 @@ func (d *redriver) resendOrDrop(ctx context.Context, letters []*Record, marks *s
 // scan passes the queue's open letters to take in batches, each with the range of offsets that was read for it. It
 // stops when take returns false or an error.
 func (d *redriver) scan(ctx context.Context, take func(letters []*Record, from, to int64) (bool, error)) error {
-	at := d.marks.Next(0)
+	at := d.marks.Next(0) // the first offset without a mark
 	if at >= d.end {
 		return nil
 	}
@@ -337,7 +338,7 @@ func (d *redriver) scan(ctx context.Context, take func(letters []*Record, from, 
 
 		next, _ := c.Position(d.tp)
 		next = min(next, d.end)
-		if next <= at {
+		if next <= at { // the poll has ended before anything arrived
 			continue
 		}
 		if more, err := take(letters, at, next); err != nil || !more {
@@ -443,6 +444,7 @@ func (q *Queue) original(ctx context.Context, topic string, letter *Record) (*Re
 			return r, err
 		}
 
+		// The source is gone if the log skips its offset, or has another record there.
 		valueDiffers := letter.Value != nil && !bytes.Equal(r.Value, letter.Value)
 		if r.Offset != at || valueDiffers {
 			return letter, nil

@@ -16,6 +16,14 @@ import (
 // This file handles the responses of a receiver's share session (queue_session.go), on the connection's reading
 // goroutine. A response confirms or refuses the verdicts that its request carried. An error about one partition pauses
 // fetching until the next tick. An error about the session ends the link, and the session starts again without locks.
+//
+// A lease is a fetched message whose lock the session holds. A verdict is an acknowledgement: it accepts, releases or
+// rejects a message, or renews its lock. The link is the session's connection. A lease or verdict that loses its
+// session is an "orphan", whose lock the receiver tries to reclaim. A suspect is a message that may have caused a
+// crash, and "isolation" is the receiver's state while it runs suspects alone.
+//
+// s.r is the receiver, s.r.q its Queue, and s.r.q.c the Client. A receiver has one group member for each priority.
+// s.backlogExpectedAt says since when the broker is believed to have more messages, and is zero if it is not.
 
 // handleResponse handles the call's response. It decodes the records before it takes the mutex.
 func (call *shareCall) handleResponse(body []byte, readErr error) {
@@ -100,7 +108,8 @@ func (s *shareSession) applyAckLocked(call *shareCall, acked *kmsg.ShareAcknowle
 		s.applyNoticeLocked(wire.Tagged(&acked.UnknownTags, wire.NoticeTag))
 	}
 	err := s.finishCallLocked(call, refused, acked.AcquisitionLockTimeoutMillis)
-	// A renewal confirms each cancellation. After a refusal that waits for the next poll, or it could loop.
+	// The session confirms each cancelled message by a renewal. If the broker refuses that and lists the message again,
+	// the two would loop. So after a refusal the cancellations wait for the next poll.
 	if acked.UnknownTags.Len() > 0 && len(refused) == 0 {
 		s.applyCancellationsLocked(wire.Tagged(&acked.UnknownTags, wire.CancelledTag))
 	}
@@ -171,7 +180,7 @@ func (s *shareSession) confirmVerdictLocked(v *verdict, sentAt time.Time) {
 	v.finish(nil)
 	if l := v.renewedLease; l != nil && s.leases[l.leaseKey] == l {
 		l.lockedAt = sentAt
-		l.company = cmp.Or(v.Company, l.company)
+		l.company = cmp.Or(v.Company, l.company) // the broker has saved whether the message runs alone
 		l.renewing = false
 	}
 }
@@ -260,7 +269,7 @@ func (s *shareSession) applyEmptyFetchLocked(call *shareCall, result *fetchResul
 	}
 	if s.provesEmptyLocked(call, result) {
 		s.lastEmptyFetch = s.lastFetch
-		if s.r.emptyCheck.firstFetch > 0 {
+		if s.r.emptyCheck.firstFetch > 0 { // a loop with QueueConfig.WaitMax waits to learn that the queue is empty
 			s.r.wakeHandlers.Broadcast()
 		}
 		return
@@ -270,7 +279,7 @@ func (s *shareSession) applyEmptyFetchLocked(call *shareCall, result *fetchResul
 	}
 
 	// This priority is not known to be empty, so lower priorities go on waiting.
-	if call.interrupted {
+	if call.interrupted { // the session has cut the fetch short, by sending an acknowledgement behind it
 		s.backlogExpectedAt = time.Now()
 	} else if time.Since(expectedAt) < backlogWaitMax {
 		s.backlogExpectedAt = expectedAt

@@ -25,9 +25,9 @@ func retriable(err error) bool {
 	return vfs.Exhausted(err) && !lost
 }
 
-// rollBack rolls back a failed append. If the cause is transient it removes what was written, durably: the next records
-// go to the same place, and after a crash no record of this append may follow them. It returns false if the log must be
-// poisoned.
+// rollBack rolls back a failed append, whose state is in w. If the cause is transient it removes what was written,
+// durably: the next records go to the same place, and after a crash no record of this append may follow them. It
+// returns false if the log must be poisoned, that is, refuse all further writes.
 func (l *Log) rollBack(w *writer, cause error) (rolledBack bool, err error) {
 	for _, s := range w.newSegments {
 		l.flusher.files.closeForGood(&s.file)
@@ -70,7 +70,7 @@ func (l *Log) retryWhileExhausted(do func() error) error {
 		case vfs.OutOfFiles(err):
 			l.warnOnce("wal: a log waits for a file descriptor", "dir", l.dir, "err", err,
 				"cure", "raise ulimit -n, or close other files and connections")
-		case l.removeSpareFile():
+		case l.removeSpareFile(): // space was freed, so retry at once
 			continue
 		case waited >= spaceWait:
 			return err

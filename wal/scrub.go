@@ -38,8 +38,8 @@ func (l *Log) Scrub(from uint64, bytesMax int) (next uint64, verified int64, err
 	case l.closed:
 		return from, 0, ErrClosed
 	case err == nil:
-		return last + 1, end - r.bufOffset, nil
-	case r.generation != l.generation.Load(): // the file may have been cut or reused
+		return last + 1, end - r.bufOffset, nil // bufOffset is where in the file the scrub began
+	case r.generation != l.generation.Load(): // no proof of damage: the file may have been cut or reused meanwhile
 		return from, 0, nil
 	}
 	return from, 0, err
@@ -69,7 +69,7 @@ func (r *Reader) scrub(bytesMax int64) (last uint64, end int64, err error) {
 	buf := scanBufs.Get().(*[]byte)
 	defer scanBufs.Put(buf)
 	w := fileWindow{f: f, end: segHeaderBytes, buf: *buf}
-	if file := sendfile.Of(f); file != nil {
+	if file := sendfile.Of(f); file != nil { // nil unless f is a file of the operating system
 		w.f = uncachedFile{f, uncached.Reader(file)}
 	}
 

@@ -16,6 +16,9 @@ import (
 //
 // If the caller's context ends first, the request is abandoned. A sent request then stays in its list, because replies
 // are matched to requests by their order.
+//
+// c.delivery is the queue that runs the program's callbacks, one at a time and in order. A "slot" is one of the
+// OutstandingMax requests that may be outstanding.
 
 // clientState is what Client.mu guards.
 type clientState struct {
@@ -109,7 +112,7 @@ func (c *Client) do(ctx context.Context, r *request) error {
 
 // wait waits until a request is finished, or else returns why it was given up.
 func (c *Client) wait(ctx context.Context, r *request) error {
-	if r.skipContextSelect {
+	if r.skipContextSelect { // the context never ends, or a contextWatch signals ready when it does
 		<-r.ready
 		return r.abandonErr
 	}
@@ -138,7 +141,8 @@ func (c *Client) failAsync(r *request, err error) {
 	c.delivery.add([]deliveryItem{{r: r}})
 }
 
-// recycle keeps a finished request for another call. One that was abandoned is left to the garbage collector.
+// recycle keeps a finished request for another call. It leaves to the garbage collector a request that was abandoned,
+// that has no channel to reuse, or whose buffer is large.
 func (c *Client) recycle(r *request) {
 	if r.abandoned || r.ready == nil || cap(r.buf) > 64<<10 {
 		return
@@ -205,7 +209,7 @@ func (c *Client) enqueue(r *request) {
 	c.mu.writerIdle = false
 	c.mu.Unlock()
 	switch {
-	case idle && alone && cn.direct != nil:
+	case idle && alone && cn.direct != nil: // direct can write without blocking
 		cn.writeNow() // a lone caller has nothing to batch, and saves waking the writer
 	case idle:
 		cn.wake <- struct{}{}
@@ -274,7 +278,7 @@ func (c *Client) abandon(r *request, err error) (abandoned bool, report error) {
 // markAbandonedLocked marks a request as abandoned, and returns the error for its caller.
 func (c *Client) markAbandonedLocked(r *request, err error) error {
 	r.abandoned = true
-	writeInFlight := r.phase == phaseSent && !r.resendable
+	writeInFlight := r.phase == phaseSent && !r.resendable // a resendable request changes no znode
 	return &OpError{Op: r.name, Path: r.path, Err: err, Unknown: writeInFlight}
 }
 
@@ -338,6 +342,7 @@ func (c *Client) abandonAll(w *contextWatch) {
 			r.ready <- struct{}{}
 			return
 		}
+		// The callback gets a copy, because a sent request stays in its list until the reply arrives.
 		reports = append(reports, deliveryItem{r: &request{name: r.name, path: r.path, callback: r.callback, err: err}})
 	}
 

@@ -43,7 +43,7 @@ func (cn *clientConn) read(turn uint64, worker *workers.Worker) {
 		if n > 0 {
 			cn.extendUnparsed(buf, n, worker)
 			parseErr := cn.parse()
-			leaseErr := cn.checkLease()
+			leaseErr := cn.checkLease() // fails if the server has not confirmed the session for too long
 			err = cmp.Or(parseErr, err, leaseErr)
 			if cn.gotReply || cn.midFrame() {
 				cn.lastRead.Store(cn.age()) // complete events alone do not prove that the server hears the client
@@ -129,7 +129,7 @@ func (cn *clientConn) deliver(turn uint64, worker *workers.Worker) (replaced boo
 	}
 
 	cn.readerTurn.Store(turn | turnInCallbacks)
-	d.reader.Store(cn)
+	d.reader.Store(cn) // tells the queue of callbacks whose reader to replace
 	worker.MayBlock()
 	d.drain(worker.Goroutine)
 	return !cn.readerTurn.CompareAndSwap(turn|turnInCallbacks, turn)

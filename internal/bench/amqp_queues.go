@@ -9,6 +9,12 @@ import (
 	"github.com/vivarium-go/vivarium/internal/base/retry"
 )
 
+// This file measures what many queues cost a server in processor time. A Row is one line of the report, and its
+// Subjects are the servers that it compares. One run takes the queues through all steps, and each step has its own Row.
+// Whichever Row comes first makes the run, and the function shared keeps the result for the others.
+//
+// Env.Dur, the usual duration of a repetition, sets the size of the run.
+
 // A queueStep is a part of the life of many queues. The steps run in this order, on one cluster.
 type queueStep int
 
@@ -24,7 +30,7 @@ const (
 // queueCosts has the servers' processor time for each step: µs for a queue, and for stepIdle the percentage of a core.
 type queueCosts [queueSteps]float64
 
-// Close implements io.Closer, so that rows can share the costs.
+// Close does nothing. The function shared keeps only values that it can close.
 func (queueCosts) Close() error { return nil }
 
 // amqpQueueRows compares what queues cost the servers, at equal replication. There is a queue for each millisecond of
@@ -49,7 +55,7 @@ func amqpQueueRows() (rows []Row) {
 			rows = append(rows, Row{
 				Name:  fmt.Sprintf("amqp-queues/R%d/%s", nodes, steps[step].name),
 				Title: fmt.Sprintf("%s, processor time, R%d", steps[step].title, nodes),
-				Unit:  steps[step].unit, Lower: true, Durs: 300,
+				Unit:  steps[step].unit, Lower: true, Durs: 300, // a run may exceed the timeout by 300 times Env.Dur
 				Subjects: subjects,
 			})
 		}
@@ -120,7 +126,7 @@ func (l queueLoad) run(ctx context.Context) (costs queueCosts, err error) {
 
 func (l queueLoad) name(i int) string { return fmt.Sprintf("%s-%04d", l.prefix, i) }
 
-// pause waits for so long for each queue.
+// pause sleeps for perQueue times the number of queues.
 func (l queueLoad) pause(ctx context.Context, perQueue time.Duration) error {
 	return retry.Sleep(ctx, time.Duration(l.queues)*perQueue)
 }
@@ -145,7 +151,8 @@ func (l queueLoad) idleCost(ctx context.Context) (float64, error) {
 			return 0, err
 		}
 	}
-	// Our brokers erase the consumed messages from their files within 40 s, which only the full size waits for.
+	// Our brokers erase the consumed messages from their files within 40 s, and that work is no idle cost. With the
+	// full 2,000 queues this pause takes 44 s; a smaller run does not wait long enough.
 	if err := l.pause(ctx, 22*time.Millisecond); err != nil {
 		return 0, err
 	}

@@ -10,6 +10,11 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/gateway/exchange"
 )
 
+// This file assembles a published message from its frames. A channel only speaks the wire protocol: ch.model, its
+// counterpart in package exchange, routes and stores the message. ch.c is the channel's connection, and ch.c.g the
+// gateway. The connection's intake counts the memory of incomplete messages, and model.Reached reports to the operator
+// that a client has hit a limit.
+
 const (
 	// assemblingBytesMax bounds a connection's incomplete messages. Only a client that interleaves the frames of
 	// several channels has more than one.
@@ -28,6 +33,7 @@ type content struct {
 	counted   int // the bytes that reserve has charged to the connection's memory budget
 }
 
+// begin handles basic.publish, which starts a message.
 func (ch *channel) begin(m *frame.Publish) error {
 	if m.Immediate {
 		return exchange.Refuse(exchange.NotImplemented, "immediate=true")
@@ -88,7 +94,7 @@ func (ch *channel) takeBody(f frame.Frame) error {
 	case size > in.bodySize:
 		return &frame.Error{Text: fmt.Sprintf("the body has more than the %d bytes that its header announces", in.bodySize)}
 	case size > cap(body):
-		capacity := min(in.bodySize, 8*size)
+		capacity := min(in.bodySize, 8*size) // large steps, so that a long body is copied only a few times
 		if err := ch.reserve(capacity - cap(body)); err != nil {
 			return err
 		}

@@ -21,7 +21,7 @@ const (
 	linger = 15 * time.Second
 	// requestTimeout bounds one round of requests to a broker or a server.
 	requestTimeout = 4 * time.Second
-	// readersMax bounds the tails and searches that hold fetched records at one moment.
+	// readersMax bounds how many requests that follow or search a topic hold fetched records at one moment.
 	readersMax = 4
 )
 

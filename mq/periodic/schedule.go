@@ -89,7 +89,8 @@ func parseCron(text string, zone *time.Location) (*schedule, error) {
 
 	s := &schedule{text: text + " in " + zone.String(), spec: spec}
 	spec.Location = zone
-	if bits.OnesCount64(spec.Hour&(1<<24-1)) < 24 { // the expression names some hours, not all
+	const hourBits = 1<<24 - 1                     // spec.Hour has a bit for each hour of the day
+	if bits.OnesCount64(spec.Hour&hourBits) < 24 { // the expression names some hours, not all
 		spec.Location = time.UTC
 		s.wallClockZone = zone
 	}
@@ -165,7 +166,7 @@ func (s *schedule) due(last, now time.Time, missed Missed) (ticks []time.Time, t
 // latest returns the last tick that is due by now. tick is any tick that is due. An outage may span millions of ticks,
 // so latest searches backwards from now in doubling steps, and only then walks forward.
 func (s *schedule) latest(tick, now time.Time) time.Time {
-	for back := time.Second; back > 0 && now.Add(-back).After(tick); back *= 2 {
+	for back := time.Second; back > 0 && now.Add(-back).After(tick); back *= 2 { // back > 0 guards against overflow
 		if later := s.next(now.Add(-back)); isDueBy(later, now) {
 			tick = later
 		}

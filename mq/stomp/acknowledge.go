@@ -15,6 +15,9 @@ import (
 // The invariant is that an ACK or a NACK settles only deliveries of the subscription that it names. findDelivery
 // resolves the frame to a delivery, and settle settles the covered deliveries one by one. A transaction holds its
 // frames until COMMIT, which publishes first and acknowledges afterwards.
+//
+// A tag is the number of a delivery on the connection's channel. Of the errors, a refusal rejects one frame, and a
+// fatal one also ends the connection. session.Reached reports to the operator that a client has hit a limit.
 
 const (
 	// transactionsMax bounds a connection's open transactions, and pendingAcksMax the ACK and NACK frames in them.
@@ -94,7 +97,7 @@ func (c *conn) findDelivery(f *frame.Frame) (*subscription, uint64, error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	s := c.mu.subscriptions[key]
-	if s == nil || tag <= s.after {
+	if s == nil || tag <= s.after { // tags up to s.after are of an earlier subscription with the same key
 		return nil, 0, refusal("Subscription not found", "the subscription of message %.300q has ended", id)
 	}
 	if _, found := slices.BinarySearch(s.unsettled, tag); !found {
@@ -215,7 +218,7 @@ func (c *conn) end(f *frame.Frame) error {
 			return err
 		}
 	}
-	return c.requeueEnded()
+	return c.requeueEnded() // the messages of ended subscriptions were held back for this transaction's acknowledgements
 }
 
 // commit publishes before it acknowledges, so a failure between the two repeats a message and loses none.
@@ -231,7 +234,7 @@ func (c *conn) commit(tx *transaction) error {
 			return err
 		}
 	}
-	c.deferred = tx.receipts // sendReceipts has emptied the list
+	c.deferred = tx.receipts // for the next sendReceipts; the call above has emptied the list
 	for _, a := range tx.acks {
 		if err := c.settle(a); err != nil {
 			return err

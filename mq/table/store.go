@@ -21,6 +21,10 @@ import (
 //  1. A check stops the outdated reader. Its rows keep serving reads.
 //  2. reload starts a new reader, and waits until it has reached the end of the topic.
 //  3. publish switches to the new rows, and watchers get the difference.
+//
+// A reader consumes the topic from its start into its own rows, and knows a fixed number of partitions. A record is
+// "misplaced" if it is in another partition than the table would write its key to, as after partitions were added. A
+// row therefore has a version for each partition that holds its key.
 
 const (
 	// A table compares itself with its topic in each checkPeriod, and reports a failure after checkTimeout.
@@ -41,7 +45,7 @@ type store struct {
 	cancel               context.CancelCauseFunc
 	wg                   sync.WaitGroup
 	reloading            chan struct{} // a lock: holds a value while a new reader catches up
-	warnedOfMisplacedKey atomic.Bool   // see warnOfMisplacedKey
+	warnedOfMisplacedKey atomic.Bool   // only the first misplaced record is logged
 
 	mu struct { // also guards the readers and watchers
 		sync.Mutex
@@ -128,7 +132,7 @@ func (s *store) check(r *reader) error {
 	ctx, cancel := context.WithTimeout(s.ctx, checkTimeout)
 	err := r.catchUp(ctx, s.client.ListStableOffsets)
 	cancel()
-	if r.ctx.Err() == nil {
+	if r.ctx.Err() == nil { // the reader still runs
 		return err
 	}
 
@@ -230,9 +234,10 @@ func (s *store) reloadIfPartitionsAdded(ctx context.Context) error {
 func (s *store) write(ctx context.Context, key string, value []byte) error {
 	s.mu.Lock()
 	r := s.mu.reader
+	// The first of the records supersedes all versions of the key that the table knows.
 	known, _ := r.rows.Get(row{key: key})
 	records := row{key, known.versions}.recordsToWrite(s.topic, len(r.nextOffsets), value, r.misplacedTombstoneAt)
-	before := r.nextOffsets[records[0].Partition]
+	readUpTo := r.nextOffsets[records[0].Partition]
 	s.mu.Unlock()
 	if s.ctx.Err() != nil {
 		return mq.ErrClosed
@@ -242,7 +247,7 @@ func (s *store) write(ctx context.Context, key string, value []byte) error {
 		s.reportDeletion(err)
 		return err
 	}
-	if records[0].Offset < before { // the log was truncated, or the topic created again
+	if records[0].Offset < readUpTo { // the log was truncated, or the topic created again
 		r.stop(errOutdated)
 	}
 

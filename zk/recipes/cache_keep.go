@@ -12,6 +12,10 @@ import (
 	"github.com/vivarium-go/vivarium/zk"
 )
 
+// This file keeps a Cache's copy current. The watch puts its events into the inbox, as a list of dirty paths or as a
+// request for a rescan of the whole subtree. mu.online is a context that lasts as long as the connection on which the
+// last scan ran. The copy is stale while that context is nil or has ended.
+
 // cacheBatch is how many znodes are read in one request; a znode is 1 MiB at
 // most, a reply 64 MiB.
 const cacheBatch = 32
@@ -71,7 +75,7 @@ func (k *Cache) applyChanges(ctx context.Context, changes *pendingChanges) error
 	k.mu.Lock()
 	k.mu.online = online
 	k.mu.Unlock()
-	k.staleReads.end()
+	k.staleReads.end() // ends the warnings about reads of a stale copy
 	return nil
 }
 
@@ -165,7 +169,7 @@ func (k *Cache) apply(path string, r zk.OpResult) error {
 	k.mu.RLock()
 	old, had := k.mu.nodes[path]
 	k.mu.RUnlock()
-	now := CacheNode{path, r.Data, r.Stat}
+	fresh := CacheNode{path, r.Data, r.Stat}
 	k.recordAccess(path, r.Err)
 	switch {
 	case k.isHidden(path) || errors.Is(r.Err, zk.ErrNoNode):
@@ -173,15 +177,15 @@ func (k *Cache) apply(path string, r zk.OpResult) error {
 	case r.Err != nil:
 		return r.Err
 	case !had:
-		k.put(CacheCreated, now)
-	case old.Stat.Czxid != now.Stat.Czxid: // the znode was deleted and recreated, so its old descendants are gone
-		k.dropAll(path, now.Stat.Czxid)
-		k.put(CacheCreated, now)
-	case old.Stat.Mzxid != now.Stat.Mzxid:
-		k.put(CacheUpdated, now)
-	default:
+		k.put(CacheCreated, fresh)
+	case old.Stat.Czxid != fresh.Stat.Czxid: // the znode was deleted and recreated, so its old descendants are gone
+		k.dropAll(path, fresh.Stat.Czxid)
+		k.put(CacheCreated, fresh)
+	case old.Stat.Mzxid != fresh.Stat.Mzxid:
+		k.put(CacheUpdated, fresh)
+	default: // the data is the same, so the new Stat causes no event
 		k.mu.Lock()
-		k.mu.nodes[path] = now
+		k.mu.nodes[path] = fresh
 		k.mu.Unlock()
 	}
 	return nil

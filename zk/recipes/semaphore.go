@@ -72,7 +72,7 @@ func (s *Semaphore) acquire(ctx context.Context, mode waitMode) (*Grant, error) 
 		return nil, err
 	}
 
-	defer warnOfHolder(s.waiters.c, s.path)()
+	defer warnOfHolder(s.waiters.c, s.path)() // logs if the wait lasts a minute
 	for {
 		g, err := s.acquireOnce(ctx, mode)
 		if !errors.Is(err, errZnodeDeleted) {
@@ -89,7 +89,7 @@ func (s *Semaphore) acquireOnce(ctx context.Context, mode waitMode) (*Grant, err
 		return nil, err
 	}
 	lease, err := s.take(ctx, turn, mode)
-	turn.end(ErrReleased)
+	turn.end(ErrReleased) // ends only the local Grant: take has deleted its znode, or leave does so below
 	if err != nil {
 		s.waiters.leave(ctx, ownZnode{path: turn.path})
 		return nil, err
@@ -176,7 +176,7 @@ func (s *Semaphore) exchange(ctx context.Context, turn *Grant) (_ ownZnode, err 
 	responseLost := false
 	defer func() {
 		if err != nil && responseLost {
-			s.leases.removeTaggedLater(tag, "")
+			s.leases.removeTaggedLater(tag, "") // the lease may exist, and would hold a permit for nobody
 		}
 	}()
 	for {

@@ -100,7 +100,7 @@ func (r *Reader) Uvarint() uint64 {
 // Varint takes a number that [binary.AppendVarint] has written.
 func (r *Reader) Varint() int64 {
 	v := r.Uvarint()
-	return int64(v>>1) ^ -int64(v&1)
+	return int64(v>>1) ^ -int64(v&1) // undoes the zigzag encoding, which keeps the sign in the lowest bit
 }
 
 // UpTo takes an unsigned varint that must not exceed most.

@@ -73,15 +73,15 @@ func (h *handler) Handle(ctx context.Context, r slog.Record) error {
 	if r.Level < slog.LevelInfo || ctx.Value(exemptKey{}) != nil {
 		return h.next.Handle(ctx, r)
 	}
-	line := h.hashAttr(h.scope, slog.String("", r.Message))
+	lineHash := h.hashAttr(h.scope, slog.String("", r.Message))
 	advice := false
 	r.Attrs(func(a slog.Attr) bool {
-		line = h.hashAttr(line, a)
+		lineHash = h.hashAttr(lineHash, a)
 		advice = advice || (a.Key == "cure" && strings.Contains(a.Value.String(), commandPhrase))
 		return true
 	})
 
-	pass, ended := h.admit(line, advice, h.next, snapshot(r))
+	pass, ended := h.admit(lineHash, advice, h.next, snapshot(r))
 	reportOmitted(ended)
 	if !pass {
 		return nil
@@ -137,7 +137,7 @@ func (l *limiter) hashAttr(hash uint64, a slog.Attr) uint64 {
 func withoutLongNumbers(text string) string {
 	out := make([]byte, 0, len(text))
 	digits := 0
-	for _, c := range []byte(text + " ") {
+	for _, c := range []byte(text + " ") { // the blank ends a number at the end of the text
 		if '0' <= c && c <= '9' {
 			digits++
 		} else if digits >= volatileDigits {
@@ -230,20 +230,20 @@ func (l *limiter) endWindowLocked() []*messageCount {
 	if l.timer != nil && l.timer.Stop() {
 		l.reports.Done()
 	}
-	owed := l.unreported
+	unreported := l.unreported
 	l.lines = nil
 	l.messages = nil
 	l.unreported = nil
 	l.timer = nil
-	return owed
+	return unreported
 }
 
 // flush ends the window, and logs how many lines it has omitted.
 func (l *limiter) flush() {
 	l.mu.Lock()
-	owed := l.endWindowLocked()
+	unreported := l.endWindowLocked()
 	l.mu.Unlock()
-	reportOmitted(owed)
+	reportOmitted(unreported)
 }
 
 func (l *limiter) stop() {
@@ -255,8 +255,8 @@ func (l *limiter) stop() {
 	l.reports.Wait()
 }
 
-func reportOmitted(owed []*messageCount) {
-	for _, m := range owed {
+func reportOmitted(unreported []*messageCount) {
+	for _, m := range unreported {
 		m.lastOmitted.Time = time.Now()
 		m.lastOmitted.AddAttrs(slog.Int("omitted", m.omitted))
 		_ = m.to.Handle(context.Background(), m.lastOmitted) // slog.Logger ignores this error too

@@ -31,6 +31,7 @@ const local = "-server localhost:9092 "
 
 // sections returns the table. It is a function because help and completion are in it and read it.
 func sections() []section {
+	// script makes the row of a command that package kafkacli implements, in the style of Kafka's shell scripts.
 	script := func(name, summary, example string) subcommand {
 		return subcommand{name, kafkacli.Find(name), summary, example}
 	}

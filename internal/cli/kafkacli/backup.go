@@ -16,6 +16,9 @@ import (
 	"github.com/vivarium-go/vivarium/wal/vfs"
 )
 
+// This file has the commands backup and restore, which wrap package backup. A backup holds the cluster's state at one
+// moment, the "cut". In the help text of a flag, a number after the semicolon is the default.
+
 var backupTool = &tool{
 	name: "backup", about: "writes a backup of a running cluster, or verifies one", run: backUp,
 	flags: []flag{
@@ -74,7 +77,7 @@ func backUp(c *call) error {
 		if err := write(c.env.stdout); err != nil { // not through c.Write, which would let a closed pipe pass as success
 			return err
 		}
-		c.warnf("backed up %s\n", describeBackup(info))
+		c.warnf("backed up %s\n", describeBackup(info)) // to standard error, since standard output has the backup
 		return nil
 	}
 	if err := replaceFile(name, write); err != nil {

@@ -39,7 +39,7 @@ func matchesGroupFilters(f *flags, g mq.GroupListing) bool {
 		return strings.EqualFold(g.Type, "share")
 	case f.hasFlag("streams"):
 		return strings.EqualFold(g.Type, "streams")
-	case f.hasFlag("consumer"):
+	case f.hasFlag("consumer"): // a group whose consumers only commit offsets, and never join, has no protocol type
 		return strings.EqualFold(g.Type, "consumer") || g.ProtocolType == "consumer" || g.ProtocolType == ""
 	}
 	return true
@@ -76,7 +76,9 @@ func listAllGroups(c *call) error {
 	}
 
 	text := table(rows, col("GROUP", width), col("TYPE", width), col("PROTOCOL", width))
+	// Kafka's kafka-groups.sh ends each row but the titles with a blank. The type escapedText keeps printf from
+	// escaping the line feeds.
 	titles, body, _ := strings.Cut(string(text), "\n")
-	c.printf("%s\n%s", titles, escapedText(strings.ReplaceAll(body, "\n", " \n"))) // the script ends each row with a blank
+	c.printf("%s\n%s", titles, escapedText(strings.ReplaceAll(body, "\n", " \n")))
 	return nil
 }

@@ -13,6 +13,10 @@ import (
 )
 
 // This file implements "topics --describe", from the brokers or, with --zookeeper, from the znodes.
+//
+// The output follows kafka-topics.sh of the Kafka release in c.outputRelease. c.printf escapes control characters in
+// its arguments, since names come from the cluster. An argument of the type escapedText, which sprintf returns, is
+// printed as it is, with its tabs.
 
 // reassignment is the replicas that a partition is about to gain and lose.
 type reassignment struct{ adding, removing []int32 }
@@ -116,14 +120,14 @@ func isUnsupported(err error) bool {
 
 // eligibleLeaders returns each partition's columns Elr and LastKnownElr, the eligible leader replicas of KIP-966.
 func eligibleLeaders(c *call, t *topic) (map[int32]escapedText, error) {
-	if c.outputRelease == kafka2 {
+	if c.outputRelease == kafka2 { // that release prints no such columns
 		return nil, nil
 	}
 	columns := make(map[int32]escapedText)
 	for _, p := range t.Partitions {
 		columns[p.Partition] = "\tElr: N/A\tLastKnownElr: N/A"
 	}
-	if byTopicID(c) {
+	if byTopicID(c) { // the user has given --topic-id, and DescribeTopicPartitions goes by names
 		return columns, nil
 	}
 

@@ -15,6 +15,8 @@ import (
 //   - It waits in the target's internal topic. Recovery confirms the handover.
 //   - The target has delivered it, that is, appended it to its own topic. Recovery confirms the handover too.
 //   - It has never arrived. Recovery drops the handover, so that the message is sent again.
+//
+// waitingInTarget finds the messages in the first state, and noteDeliveries those in the second.
 
 // recoverHandovers resolves the unconfirmed handovers, once for each topic.
 func (c *copier) recoverHandovers(ctx context.Context) error {
@@ -36,11 +38,13 @@ func (c *copier) recoverHandovers(ctx context.Context) error {
 	}
 
 	waiting, err := c.waitingInTarget(ctx, needsRecovery)
+	// The right to read the target's internal topic is needed only if a handover has to be resolved.
 	harmlessDenial := errors.Is(err, mq.ErrTopicAuthorizationFailed) && !anyUnconfirmed
 	if err != nil && !harmlessDenial {
 		return err
 	}
 	c.confirmWaiting(waiting)
+	// Among identical messages, a delivery may have been credited to one that turns out to be still waiting.
 	handovers.rematchDeliveries(waiting)
 
 	// Look for deliveries again: a message may have become due just before the waiting messages were read.
@@ -54,7 +58,7 @@ func (c *copier) recoverHandovers(ctx context.Context) error {
 	for name := range c.topics {
 		c.handoversRecovered[name] = true
 	}
-	return c.journal.write(nil)
+	return c.journal.write(nil) // saves only the changed handovers
 }
 
 // confirmWaiting gives each message that waits in the target a confirmed handover.

@@ -46,7 +46,8 @@ func isBrokerDir(dir string) bool {
 	return hasFile(dir, func(name string) bool { return name == "broker.json" || (name == "lock" && topicsErr == nil) })
 }
 
-// looksLikeServerDir reports whether dir is a ZooKeeper server's dataDir, even if some of its files are lost.
+// looksLikeServerDir reports whether dir is a ZooKeeper server's dataDir, even if some of its files are lost. Files
+// named damaged-* and repairing-* are the markers of a server that is replacing its damaged files.
 func looksLikeServerDir(dir string) bool {
 	hasState := hasFile(dir, func(name string) bool {
 		return slices.ContainsFunc([]string{"epochs", "base.", "snapshot.", "damaged-", "repairing-"}, func(prefix string) bool {
@@ -56,7 +57,8 @@ func looksLikeServerDir(dir string) bool {
 	return hasState && (isWALDir(filepath.Join(dir, "log")) || hasFileNamed(dir, "myid"))
 }
 
-// isServerDir reports whether dir is the dataDir of one of our ZooKeeper servers.
+// isServerDir reports whether dir is the dataDir of one of our ZooKeeper servers. It is stricter than
+// looksLikeServerDir: myid must exist, and so must a file that Apache ZooKeeper does not write.
 func isServerDir(dir string) bool {
 	return hasFileNamed(dir, "myid") &&
 		hasFile(dir, func(name string) bool { return name == "epochs" || strings.HasPrefix(name, "base.") })

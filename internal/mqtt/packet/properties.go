@@ -103,7 +103,7 @@ const (
 // propertyRules holds the name of each property, and the packets that may carry it.
 var propertyRules = [...]struct {
 	name string
-	in   typeSet
+	in   typeSet // a bit for each packet type, and one for a will; 0 for an id that MQTT does not define
 }{
 	propPayloadFormat:            {"payload format indicator", inPublish | inWill},
 	propMessageExpiry:            {"message expiry interval", inPublish | inWill},
@@ -140,8 +140,9 @@ func (d *decoder) properties(t Type, p *Properties) {
 		return
 	}
 	list := d.take(int(d.varint("property length")), "properties")
+	// The decoder's input is narrowed to the list, so that no property can reach beyond it.
 	after := d.rest
-	var seen uint64
+	var seen uint64 // a bit for each property id
 	for d.rest = list; len(d.rest) > 0 && d.err == nil; {
 		id := d.byte("property")
 		if int(id) >= len(propertyRules) || propertyRules[id].in == 0 {
@@ -149,11 +150,11 @@ func (d *decoder) properties(t Type, p *Properties) {
 			break
 		}
 		rule := propertyRules[id]
-		repeats := id == propUser || (id == propSubscriptionID && t == TypePublish)
+		mayRepeat := id == propUser || (id == propSubscriptionID && t == TypePublish)
 		switch {
 		case !rule.in.has(t):
 			d.fail(MalformedPacket, "misplaced property: %s", rule.name)
-		case seen&(1<<id) != 0 && !repeats:
+		case seen&(1<<id) != 0 && !mayRepeat:
 			d.fail(ProtocolError, "repeated property: %s", rule.name)
 		}
 		seen |= 1 << id
@@ -246,7 +247,7 @@ func (e *encoder) properties(p *Properties) {
 	}
 	size := propertiesSize(p)
 	e.varint(size)
-	if e.counting {
+	if e.counting { // this encoder only measures the packet, and writes nothing
 		e.size += size
 	} else if size > 0 {
 		e.propertyList(p)

@@ -13,6 +13,8 @@ import (
 //
 // An origin stands for one call of Load, and o.loaded is the configuration which that call has filled. Load "marks" it
 // by storing the origin in NameToCertificate, so that clones can be recognized (config.go).
+//
+// To "renew" a configuration is to copy it, and give the copy what the origin's files hold now.
 
 // hasLoadedCallback reports whether c's GetConfigForClient is one that Load has set, and not a function of the caller.
 func hasLoadedCallback(c *tls.Config) bool {
@@ -25,7 +27,7 @@ func (o *origin) configForClient(hello *tls.ClientHelloInfo) (*tls.Config, error
 	inUse, known := handshakeConfig(hello)
 	switch {
 	case !known:
-		return nil, nil // the handshake keeps its configuration, which Serving renews
+		return nil, nil // the handshake keeps its configuration; our own listeners renew that through Serving
 	case inUse != nil && originOf(inUse) == o:
 		return o.renew(inUse), nil
 	case inUse != nil && hasLoadedCallback(inUse):
@@ -97,7 +99,7 @@ func handshakeConfig(hello *tls.ClientHelloInfo) (c *tls.Config, known bool) {
 	if hello == nil {
 		return nil, true
 	}
-	if d, ok := hello.Conn.(configConn); ok {
+	if d, ok := hello.Conn.(configConn); ok { // this package has made the hello, and passes the configuration in it
 		return d.config, true
 	}
 	field := reflect.ValueOf(hello).Elem().FieldByName("config")

@@ -123,7 +123,7 @@ func (w *watchdog) check(out io.Writer) (hungTest string) {
 			b.report(out, culprits)
 		case b.crashTest && hung && b.unchanged >= fatalChecks:
 			hungTest = b.test
-			delete(members, id)
+			delete(members, id) // so that the loop below sees only other tests
 		}
 	}
 

@@ -18,6 +18,9 @@ import (
 //  1. fetch reads the partitions into a response (build), and sends that if it has enough.
 //  2. Otherwise it drops the response, watches the partitions, and parks the request (wait).
 //  3. An append, the timeout or the connection's next request resumes it. run reads again, and responds or parks again.
+//
+// The "reader" is the goroutine that reads a connection's requests. A resumed fetch runs on another goroutine, the
+// "poller". A session is an incremental fetch session (KIP-227), whose responses leave out unchanged partitions.
 
 // fetchHintsVersion is the first version of Fetch in which an error names the current leader.
 const fetchHintsVersion = 16
@@ -30,7 +33,7 @@ type fetchOp struct {
 	lock     chan struct{} // a semaphore of one: beginFetch acquires it, and finish releases it on any goroutine
 	runFunc  func()        // the method value of run, allocated once
 	cutShort atomic.Bool   // another request has arrived behind this one
-	parking  parking
+	parking  parking       // holds the waiting request; park returns false if a wake has come first
 
 	fetchRequest
 	follower bool // the sender is another replica
@@ -97,7 +100,7 @@ func (s *Server) fetch(cl *call, req *kmsg.FetchRequest) {
 
 	op := cl.conn.beginFetch()
 	if follower := sender.Follower >= 0; follower != op.follower {
-		op.unwatch()
+		op.unwatch() // a watch is registered either for a follower or for a consumer
 		op.follower = follower
 	}
 	op.fetchRequest = fetchRequest{
@@ -113,6 +116,7 @@ func (s *Server) fetch(cl *call, req *kmsg.FetchRequest) {
 
 	body, total, mustRespond := op.build(cl.beginResponse())
 	ready := mustRespond || total >= op.bytesMin
+	// A request also gets its response at once if the waiting requests hold too much memory already.
 	if ready || req.MaxWaitMillis <= 0 || !s.parkingBudget.tryTake(op.parked) {
 		op.respond(body)
 		return
@@ -203,6 +207,7 @@ func (op *fetchOp) build(dst []byte) (body []byte, total int, mustRespond bool) 
 		partitions := 0
 		for ; len(rest) > 0 && rest[0].topicRef == topic; rest = rest[1:] {
 			part, at := rest[0], len(w.b)
+			// While the response has no records, one batch may exceed the limit, so that the client makes progress.
 			n, needsAction := w.partition(part, int(free)-total, total == 0)
 			part.bytes = n
 			part.outcome = w.res.Code
@@ -266,7 +271,7 @@ func (c *conn) beginFetch() *fetchOp {
 	}
 	op.lock <- struct{}{}
 	op.cutShort.Store(false)
-	op.parking.forget()
+	op.parking.forget() // drops a wake that was meant for the previous request
 	return op
 }
 
@@ -296,7 +301,7 @@ func (c *conn) endFetches() {
 // wait parks the request until there is enough to read, or d has passed.
 func (op *fetchOp) wait(d time.Duration) {
 	for _, part := range op.parts {
-		part.read.Again = true
+		part.read.Again = true // a repeated read says nothing new about a follower's position
 	}
 	op.cl.waiting = op
 	op.until = time.Now().Add(d)
@@ -334,7 +339,7 @@ func (op *fetchOp) unwatch() {
 // Wake implements backend.Watcher.
 func (op *fetchOp) Wake() { op.parking.wake() }
 
-// Note implements backend.Watcher.
+// Note implements backend.Watcher. It signals a change that can wait for the next response, so the fetch stays parked.
 func (op *fetchOp) Note() {}
 
 // endWait implements longPoll.
@@ -348,7 +353,7 @@ func (op *fetchOp) resume() { op.cl.conn.runOnPoller(op.runFunc) }
 
 // reauthorize fails the partitions for which the client has lost its rights while the request waited.
 func (op *fetchOp) reauthorize() {
-	if !op.cl.access.Renew() {
+	if !op.cl.access.Renew() { // the metadata, and with it the ACLs, are unchanged
 		return
 	}
 	for _, part := range op.parts {

@@ -52,7 +52,7 @@ const produceTimeoutMax = 10 * time.Minute
 // as acks demands, or at the timeout. acks=0 gets no response: as in Kafka, a failure closes the connection instead.
 func (s *Server) produce(cl *call, req *kmsg.ProduceRequest) {
 	op := &produceOp{cl: cl, left: 1}
-	cl.inline = false
+	cl.inline = false // another goroutine may respond, and must not block on this client's socket
 	onePartition := len(req.Topics) == 1 && len(req.Topics[0].Partitions) == 1
 	onlyProduce := s.producing.Add(1) == 1
 	// Waking a goroutine takes longer than a small write. So an otherwise idle broker writes to the followers and to
@@ -70,7 +70,7 @@ func (s *Server) produce(cl *call, req *kmsg.ProduceRequest) {
 	}
 
 	op.prepareResponse(s, req)
-	op.cold.Expect(op.left - 1)
+	op.cold.Expect(op.left - 1) // the number of partitions
 
 	var joined []*backend.Joined // for each partition, the result of adding it to the transaction
 	if req.TransactionID != nil && refuse == kerr.None && transactional(req) {
@@ -94,7 +94,7 @@ func (s *Server) produce(cl *call, req *kmsg.ProduceRequest) {
 	op.left--
 	if op.left == 0 {
 		op.mu.Unlock()
-		cl.inline = true
+		cl.inline = true // the connection's own goroutine responds after all
 		op.respond(req.Acks)
 		return
 	}
@@ -154,9 +154,10 @@ func (op *produceOp) append(
 	}
 
 	switch {
-	case p.Cold(len(rp.Records)):
+	case p.Cold(len(rp.Records)): // the append must create files, so it waits for the disk beside the others
 		op.cold.Go(func() { appendJoined(p, join, rp.Records, &op.budget, acks, done) })
 	case op.cl.eager && join == nil && len(rp.Records) < coalesceBytes:
+		// A small batch on an idle broker: this goroutine also responds to the followers' waiting fetches.
 		p.AppendAlone(rp.Records, &op.budget, acks, done)
 	default:
 		appendJoined(p, join, rp.Records, &op.budget, acks, done)
@@ -254,7 +255,7 @@ func (op *produceOp) done(out *kmsg.ProduceResponseTopicPartition, r backend.App
 		out.ErrorMessage = new(r.Message)
 	}
 
-	for _, at := range r.Records {
+	for _, at := range r.Records { // the records for which the batch was refused
 		out.ErrorRecords = append(out.ErrorRecords, kmsg.ProduceResponseTopicPartitionErrorRecord{RelativeOffset: at})
 	}
 	if r.Code != kerr.None {

@@ -23,7 +23,7 @@ func (z *Znodes) CreateTopic(ctx context.Context, kafka *mq.Client, spec mq.Topi
 
 // CreateNewTopic is like CreateTopic, but returns mq.ErrTopicAlreadyExists if the topic exists.
 func (z *Znodes) CreateNewTopic(ctx context.Context, kafka *mq.Client, spec mq.TopicSpec) error {
-	// Brokers may be missing at the moment of the creation, whatever the gateway has seen before: see WidenTopics.
+	// Every topic gets a note, since a broker may fail just before the creation.
 	_, err := z.Client.Do(ctx, z.NoteOp(spec.Name))
 	if err != nil && !errors.Is(err, zk.ErrNodeExists) {
 		return err
@@ -56,7 +56,7 @@ func (z *Znodes) WidenTopics(ctx context.Context, kafka *mq.Client) error {
 	}
 
 	cluster, err := kafka.Cluster(ctx)
-	if err != nil || len(cluster.Brokers) < 2 {
+	if err != nil || len(cluster.Brokers) < 2 { // a single broker cannot take a second replica
 		return err
 	}
 
@@ -68,6 +68,7 @@ func (z *Znodes) WidenTopics(ctx context.Context, kafka *mq.Client) error {
 	explicitFactor := slices.ContainsFunc(configs, func(c mq.ConfigEntry) bool {
 		return c.Name == "default.replication.factor" && !c.Default
 	})
+	// During a reassignment the lists of replicas are not final, so a later call does the work.
 	if moving, err := kafka.Reassignments(ctx); err != nil || len(moving) > 0 {
 		return err
 	}

@@ -28,6 +28,9 @@ import (
 // So sending only appends to the link's queue (send). When it has no more to add, the sender writes what the connection
 // takes without blocking (flush), and the link's goroutine writes the rest (link_conn.go). Only one of them writes at a
 // time, which keeps the order. If the queue overflows, the link drops it and reconnects.
+//
+// A link only sends: the peer responds on a connection that it dials itself. A connection begins with a handshake, the
+// "hello", in which the servers exchange an Info that describes each process. run is the link's goroutine.
 
 const (
 	peerDialTimeout   = 5 * time.Second
@@ -54,9 +57,9 @@ type Link struct {
 	stop           context.CancelFunc
 	network        servercfg.Network
 	queueMax       int
-	ledger         *space.Ledger
+	ledger         *space.Ledger // is told how much more the peer's disk can take
 	pace           *beat.Pace
-	wallClock      *clock.Clock
+	wallClock      *clock.Clock  // is told the peer's time
 	silenceMax     time.Duration // SyncLimit: how long the peer may be silent
 	framesArrived  atomic.Bool   // the peer has sent frames, on its own connection, since watch last checked
 
@@ -144,7 +147,7 @@ func (l *Link) tryRetarget(addresses []string) bool {
 	}
 	l.mu.addresses = addresses
 	if !slices.Contains(addresses, l.mu.dialedAddress) {
-		l.incarnation.Store(0)
+		l.incarnation.Store(0) // the process at the old address no longer has a claim to the peer's id
 	}
 	return true
 }
@@ -248,7 +251,7 @@ func (l *Link) flush(smallBatch bool) {
 	}
 	cheap := smallBatch || l.mu.noSyscall
 	writable := l.mu.direct != nil && !l.mu.partial && !l.mu.mustReconnect
-	hasSnapshot := len(l.mu.queue) > 1 || l.mu.queue[0].snapshot != nil
+	hasSnapshot := len(l.mu.queue) > 1 || l.mu.queue[0].snapshot != nil // only a snapshot makes send begin a second item
 	if !cheap || !writable || hasSnapshot {
 		l.mu.cond.Broadcast()
 		return

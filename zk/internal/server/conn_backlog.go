@@ -5,9 +5,13 @@ import (
 	"github.com/vivarium-go/vivarium/zk/internal/tree"
 )
 
-// backlog estimates the output that a connection's queued reads will make. The loop serves such a read as soon as the
-// write before it is published, since a later write may follow at once (R4). The loop cannot wait for the client, so
-// the reader queues only as many reads as the client may have unread. conn.queue guards a backlog.
+// A read must see its session's earlier writes, and none of the later ones. So a read that arrives behind a pending
+// write waits in the connection's queue, and the server's event loop serves it as soon as that write is visible.
+//
+// The loop cannot wait for a slow client to take the response. The goroutine that reads the connection therefore queues
+// only as many reads as the client may have unread output, and needs their sizes in advance.
+
+// backlog estimates the output that a connection's queued reads will make. conn.queue guards it.
 type backlog struct {
 	readBytes    int // expected of the queued reads' responses
 	writeBytes   int // of the queued writes
@@ -23,7 +27,7 @@ const (
 )
 
 func (b *backlog) add(op *operation) {
-	if op.readBody != nil {
+	if op.readBody != nil { // nil for a write
 		b.readBytes += op.bytes
 		return
 	}
@@ -52,12 +56,12 @@ func (b *backlog) estimateReply(f *frontend, op jute.OpCode, body jute.Reader) i
 		if n, _ := f.tree.Load().Lookup(body.String()); n.Exists() {
 			bytes = len(n.Data())
 		}
-		bytes = max(bytes, b.largestWrite)
+		bytes = max(bytes, b.largestWrite) // any queued write may set this znode
 	case jute.OpGetChildren, jute.OpGetChildren2:
 		if n, _ := f.tree.Load().Lookup(body.String()); n.Exists() {
 			bytes = n.NumChildren() * (tree.DefaultPathMax / namesShare)
 		}
-		bytes += b.writeBytes / namesShare
+		bytes += b.writeBytes / namesShare // the queued writes may create children
 	case jute.OpGetACL, jute.OpGetEphemerals: // rare, and their size is not at hand
 		bytes = outputPauseBytes
 	case jute.OpSetWatches, jute.OpSetWatches2: // each path may bring an event

@@ -13,6 +13,10 @@ import (
 // The server tells the leader which sessions it has heard from (a touch). The leader restarts their timers, has a
 // quorum confirm that it still leads, and responds. Every later leader begins after that confirmation, with fresh
 // timers. So no leader expires such a session within its timeout from the time at which the touch left.
+//
+// A connection's lease records these confirmations. A touch is a peer.Work, a message between servers outside of Zab,
+// of the kind WorkTouch, and the response is a WorkRenewed. Local sessions are known only to this server, and need no
+// leader.
 
 // confirmsTouches is put in the Session field of WorkFenced and WorkTouch by a sender that knows WorkRenewed. Earlier
 // releases leave that field zero, and ignore it.
@@ -20,9 +24,10 @@ const confirmsTouches = 1
 
 var errNotRenewed = errors.New("zk: no leader has confirmed the session for two thirds of its timeout")
 
-// renewer keeps the sessions of this server's clients alive. The loop owns it. Its times are uptimes.
+// renewer keeps the sessions of this server's clients alive. The server's event loop owns it. Its times count from the
+// server's start.
 type renewer struct {
-	front     *frontend
+	front     *frontend // has the clients' connections
 	hasLeader func() bool
 	submit    func(touch peer.Work) // must not keep touch.Sessions
 
@@ -64,10 +69,10 @@ func (r *renewer) collectHeard(now time.Duration, hasLeader bool) (overdue []*co
 		}
 		if c.heardSinceTouch.Load() {
 			c.lease.markUnconfirmed(now)
-			if hasLeader { // otherwise heard stays set until a leader can be told
+			if hasLeader { // otherwise the flag stays set until a leader can be told
 				c.heardSinceTouch.Store(false)
 			}
-			if hasLeader || r.legacyLeader {
+			if hasLeader || r.legacyLeader { // under a legacy leader, sendTouch itself extends the lease
 				r.touched = append(r.touched, c.session)
 			}
 		}
@@ -98,7 +103,7 @@ func (r *renewer) touchesDue() bool {
 // touchAgain repeats the touches that an earlier leader has left unconfirmed.
 func (r *renewer) touchAgain() {
 	r.front.retouchUnconfirmed()
-	r.lastConfirmed = r.lastTouch
+	r.lastConfirmed = r.lastTouch // the earlier leader's responses are no longer awaited
 	r.touchSessions()
 }
 
@@ -107,6 +112,7 @@ func (r *renewer) onRenewed(w *peer.Work) {
 	at := time.Duration(w.Seq)
 	r.lastConfirmed = max(r.lastConfirmed, at)
 	r.front.extendLeases(w.Sessions, at)
+	// A response without sessions has renewed nothing. Setting anyClientPinged makes touchesDue true.
 	if len(w.Sessions) == 0 { // the leader may still be applying its history: the next tick asks again
 		r.front.retouchUnconfirmed()
 		r.front.anyClientPinged.Store(true)

@@ -136,7 +136,7 @@ const (
 // WithDefaults returns a copy in which defaults replace the zero values. The error lists every invalid setting.
 func (c Config) WithDefaults() (Config, error) {
 	snapshotsChosen := c.SnapCount != 0 || c.SnapBytes != 0 || c.PurgeInterval != 0
-	negative := c.setNumbers()
+	negativeErrs := c.setNumbers() // fills in the numeric defaults
 	c.DigestAlgorithm = cmp.Or(c.DigestAlgorithm, "SHA1")
 
 	if c.Peers == nil {
@@ -165,7 +165,7 @@ func (c Config) WithDefaults() (Config, error) {
 	}
 	c.DataDir = vfs.Abs(c.FS, c.DataDir)
 	c.DataLogDir = vfs.Abs(c.FS, c.DataLogDir)
-	return c, errors.Join(append(c.validate(), negative...)...)
+	return c, errors.Join(append(c.validate(), negativeErrs...)...)
 }
 
 // Validate returns the error of WithDefaults.
@@ -242,7 +242,8 @@ const (
 	ShortHistoryFactor = 4
 )
 
-// TimerTick returns the period of the loop's timer. A lease may wait for a tick, so the shortest session spans several.
+// TimerTick returns the period of the event loop's timer. The renewal of a session may have to wait for the next tick,
+// so even the shortest session timeout must span several ticks.
 func (c *Config) TimerTick() time.Duration {
 	tick := min(c.TickTime/5, c.MinSessionTimeout/10, 100*time.Millisecond)
 	return max(tick, 5*time.Millisecond)

@@ -9,6 +9,10 @@ import (
 // Sessions and the server's properties are stored as hidden entries of the tree, so that versions, snapshots and the
 // digest cover them. A session reuses a znode's fields: owner holds its timeout, aversion the id of its server, and
 // children its ephemerals.
+//
+// An entry holds the versions of one path, and head is the newest. The entry may outlast a deletion for the sake of
+// readers, and is then reused; e.live returns nil for such an entry, and for a nil one. Txn.Owner is the id of the
+// server that a session is attached to. A property is a named value that the servers replicate for their own use.
 
 // createSession adds a session, or changes the timeout and the owner of one.
 func (t *Tree) createSession(txn *Txn) jute.Code {
@@ -19,10 +23,10 @@ func (t *Tree) createSession(txn *Txn) jute.Code {
 		return jute.CodeOK
 	}
 	timeout := int64(max(txn.Timeout, 0))
-	var b [9]byte
-	e := t.table.find(string(sessionPath(&b, txn.Session)))
+	var path [9]byte // sessionPath fills it
+	e := t.table.find(string(sessionPath(&path, txn.Session)))
 	if e == nil {
-		e = t.newEntry(string(b[:]))
+		e = t.newEntry(string(path[:]))
 	}
 	t.insert(e, &version{znode: znode{kind: kindSession, owner: timeout, aversion: int32(txn.Owner), czxid: t.zxid, ctime: txn.Time}})
 	return jute.CodeOK
@@ -47,7 +51,7 @@ func (t *Tree) closeSession(id int64, res *Result) {
 	if e == nil {
 		return
 	}
-	t.lastOpenSession = 0
+	t.lastOpenSession = 0 // this cache of the last session that was found open may hold id
 
 	// Copy the set first, because deleteNode removes from it.
 	ephemerals := e.head.Load().children

@@ -9,6 +9,10 @@ package zab
 //
 // Positions, such as committedPos, count the entries of the history. A learner is named by its index in Peer.others,
 // which is also its index in leading.learners.
+//
+// A learner's phases ascend. It is learnerSyncing once NEWLEADER is sent, and learnerSynced once it has acknowledged
+// that. The leader is established when a quorum has. A session is one learner's attachment to this leader, and has
+// nothing to do with clients. pendingConfigPos is the position of an uncommitted reconfiguration, or 0.
 
 // Propose appends data to the history of an established leader and returns its zxid. The caller must not modify data
 // afterwards. The next Ready sends all new proposals, and Ready.Committed later delivers them. If this peer stops
@@ -110,12 +114,14 @@ func (p *Peer) advanceCommit() {
 func (p *Peer) flush() {
 	if p.leading.pingWanted {
 		p.ping()
-		if p.isQuorumAlone {
+		if p.isQuorumAlone { // the leader needs no response but its own
 			p.countPongs()
 		}
 	}
 
 	end := p.window.end()
+	// With PersistFirst the leader sends only entries that it has on disk, which lets a follower infer commits. A slow
+	// write suspends that, so that it does not hold up the followers.
 	if p.cfg.PersistFirst && !p.writeIsSlow() {
 		end = p.durablePos
 	}

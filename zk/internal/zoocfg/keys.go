@@ -18,8 +18,9 @@ import (
 // configKey validates the value of one key, and stores it in f. The value has no blanks around it.
 type configKey func(f *FileConfig, value string) error
 
-// configKeys are the keys of zoo.cfg and the system properties that mean
-// something here, without their "zookeeper." prefix.
+// configKeys are the keys of zoo.cfg and the system properties that mean something here, without their "zookeeper."
+// prefix. Apache ZooKeeper lacks those that are marked "ours". The numbers after a field are its least and, for intKey,
+// its greatest value.
 var configKeys = lazy.Value[map[string]configKey]{New: func() map[string]configKey {
 	return map[string]configKey{
 		"tickTime":          millisKey(func(f *FileConfig) *time.Duration { return &f.Server.TickTime }, 1),
@@ -226,6 +227,7 @@ func kilobytesKey(field func(*FileConfig) *int) configKey {
 	}
 }
 
+// checkedInt, like checkedBool, validates a value and stores nothing.
 func checkedInt(_ *FileConfig, v string) error {
 	_, err := parseInt(v, math.MinInt32, math.MaxInt64)
 	return err
@@ -275,7 +277,7 @@ func electionKey(_ *FileConfig, v string) error {
 	if err != nil {
 		return err
 	}
-	if n != 3 {
+	if n != 3 { // 3 is ZooKeeper's number for fast leader election
 		return fmt.Errorf("%d is not supported: there is only 3", n)
 	}
 	return nil

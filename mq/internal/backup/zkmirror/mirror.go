@@ -109,7 +109,8 @@ func (m *Mirror) takeChanged() (map[string]bool, error) {
 	return changed, nil
 }
 
-// await executes an operation, and waits for the events that came before its response.
+// await executes an operation, and waits for the events that came before its response. It uses a callback because the
+// client runs the callbacks of events and responses in their order of arrival.
 func (m *Mirror) await(ctx context.Context, op zk.Op) error {
 	done := make(chan error, 1)
 	m.client.Go(ctx, op, func(r zk.OpResult) { done <- r.Err })
@@ -126,6 +127,7 @@ func (m *Mirror) Walk(ctx context.Context) error {
 	}
 
 	for todo := []string{"/"}; len(todo) > 0; {
+		// todo is a stack. Each round takes from its top as many paths as one request may have.
 		rest := max(len(todo)-requestPaths, 0)
 		found, err := m.copyPaths(ctx, todo[rest:], withChildren)
 		if err != nil {
@@ -214,6 +216,7 @@ func (m *Mirror) refresh(ctx context.Context, toRead map[string]bool) (missed []
 			missed = append(missed, p)
 		}
 	}
+	// A znode that was deleted before store could read its ACL counts as missed too.
 	vanished, err := m.store(ctx, found, withoutChildren)
 	return append(missed, vanished...), err
 }

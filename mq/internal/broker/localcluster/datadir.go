@@ -21,6 +21,10 @@ import (
 )
 
 // This file has what a cluster does so that it can start again on its data directory.
+//
+// Each broker has a directory mq-ID in brokerRoot, and each ZooKeeper server a directory zk-ID in serverRoot.
+// c.ensemble is the ensemble if it runs in this process. Either the cluster has started it (ownsEnsemble), or the
+// program has, and may share it with other clients. A broker's registration is its ephemeral znode.
 
 // saveMembers records which directories belong to the cluster, so that a later repair can tell which are missing. It
 // does so only if the ensemble is in the cluster's DataDir too.
@@ -38,7 +42,7 @@ func (c *Cluster) saveMembers() {
 	_ = logdir.SaveMembers(vfs.OS, c.cfg.DataDir, names) // a full disk must not fail the start
 }
 
-// checkOpenDir examines the cluster's directory if every user may write to it.
+// checkOpenDir examines the cluster's directory if it is "open", that is, if every user of the machine may write to it.
 func (c *Cluster) checkOpenDir() error {
 	if err := opendir.Check(c.cfg.FS, c.cfg.DataDir, clusterdir.IsOwnName); err != nil {
 		return fmt.Errorf("mq: %w", err)
@@ -88,7 +92,8 @@ func (c *Cluster) resumeEnsemble(ctx context.Context) {
 	if c.chroot == "" {
 		c.chroot, _ = zksession.RestoredChroot(ctx, z)
 	}
-	if !c.ownsEnsemble && c.ensembleConnections() > 1 { // another client may be a live broker whose data this cluster has copied
+	// z is one connection. Any other may be that of a live broker whose data this cluster has copied.
+	if !c.ownsEnsemble && c.ensembleConnections() > 1 {
 		return
 	}
 	for _, id := range c.IDs() {

@@ -23,6 +23,9 @@ import (
 //  2. run (refresh_loop.go) backs off if refreshes come in quick succession, and then fetches all wanted topics in one
 //     attempt.
 //  3. The attempt publishes the new view, notifies the topics' users, and then releases the callers of Refresh.
+//
+// A view is a snapshot of the metadata, and a topic's users are the producers and consumers that track it. Some
+// refreshes "rotate": they ask the brokers in turn, so that the client does not depend on one broker's knowledge.
 
 // confirmedTime is how long Confirm trusts the view's brokers and controller.
 const confirmedTime = time.Second
@@ -153,7 +156,7 @@ func (c *Cluster) Confirm(ctx context.Context) {
 	if err != nil {
 		return
 	}
-	if now, _ := v.merge(resp); now.Controller != v.Controller || !maps.Equal(now.Brokers, v.Brokers) {
+	if merged, _ := v.merge(resp); merged.Controller != v.Controller || !maps.Equal(merged.Brokers, v.Brokers) {
 		_ = c.Refresh(ctx)
 		return
 	}
@@ -182,7 +185,7 @@ func (c *Cluster) attempt(ctx context.Context, rotate bool) (refreshScope, error
 		return wanted, c.failed(err)
 	}
 
-	was := c.View().ClusterID
+	formerID := c.View().ClusterID
 	c.mu.Lock()
 	users, stale := c.publishLocked(wanted, topics, resp)
 	c.takeTurnLocked(from)
@@ -196,9 +199,9 @@ func (c *Cluster) attempt(ctx context.Context, rotate bool) (refreshScope, error
 	c.digest.Store(digest)
 	c.mu.Unlock()
 
-	if now := c.View().ClusterID; was != "" && now != was {
+	if id := c.View().ClusterID; formerID != "" && id != formerID {
 		c.pool.cfg.Logger.Warn("the brokers belong to another cluster than before, which may lack the earlier records and offsets",
-			"was", was, "now", now)
+			"was", formerID, "now", id)
 	}
 	for user := range users {
 		if user.changed != nil {
@@ -227,7 +230,7 @@ func (c *Cluster) autoCreate(ctx context.Context, topics []string) error {
 func (c *Cluster) requestMetadata(ctx context.Context, addrs, topics []string) (resp *kmsg.MetadataResponse, from string, digest uint64, err error) {
 	r, from, err := c.requestFirst(ctx, addrs, func() kmsg.Request {
 		req := metadataRequest(topics)
-		req.UnknownTags.Set(wire.DigestTag, []byte{0})
+		req.UnknownTags.Set(wire.DigestTag, []byte{0}) // asks for the digest
 		return req
 	})
 	if err != nil {

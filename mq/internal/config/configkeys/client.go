@@ -12,7 +12,8 @@ import (
 )
 
 // OfClient returns a File for a client's properties. It validates the TLS and SASL keys, which clients share with
-// brokers, and rejects the keys that a broker would refuse.
+// brokers, and rejects the keys that a broker would refuse. Neither it nor the methods below return errors: File.Fail
+// collects them in the File.
 func OfClient(all map[string]string) *File {
 	f := &File{values: map[string]string{}}
 	for _, name := range slices.Sorted(maps.Keys(all)) {
@@ -52,7 +53,7 @@ func (f *File) Millis(name string) time.Duration {
 // ClientSecurity returns the client's TLS configuration and SASL login. Each is nil if security.protocol does not use
 // it.
 func (f *File) ClientSecurity() (c *tls.Config, l *sasl.Login) {
-	s := scope{f, []string{""}}
+	s := scope{f, []string{""}} // a client's keys have no prefix, unlike those of a broker's listener
 	protocol := strings.ToUpper(cmp.Or(f.Value("security.protocol"), "PLAINTEXT"))
 	if !slices.Contains(protocols, protocol) {
 		f.Fail("security.protocol", "%.60q is none of %s", f.Value("security.protocol"), strings.Join(protocols, ", "))
@@ -61,6 +62,7 @@ func (f *File) ClientSecurity() (c *tls.Config, l *sasl.Login) {
 	if strings.HasSuffix(protocol, "SSL") {
 		c = s.tls(tls.NoClientCert)
 	}
+	// GSSAPI is Kafka's default mechanism.
 	if mechanism := cmp.Or(f.Value("sasl.mechanism"), "GSSAPI"); strings.HasPrefix(protocol, "SASL") && f.supports("sasl.mechanism", mechanism) {
 		if l = s.credentials(mechanism, f.login("sasl.jaas.config", "KafkaClient")); l == nil {
 			f.Fail("sasl.jaas.config", "is missing, and so is a JAAS file with the section KafkaClient")

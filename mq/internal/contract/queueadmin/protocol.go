@@ -14,6 +14,10 @@ import (
 
 // This file defines the JSON requests and responses by which queues are counted, listed, purged and deleted. Each
 // broker responds only for the partitions that it leads and the groups that it coordinates.
+//
+// A queue is a share group that reads one topic for each priority. A delayed message waits in delay.Topic until it is
+// due. A dead letter is a copy of a message that the queue has given up, and to "redrive" it is to send it again. The
+// queue's redrive group is a consumer group whose offsets record which dead letters were resent or dropped.
 
 // The bounds of a request.
 const (
@@ -29,7 +33,7 @@ const (
 // Op is the operation of a Request.
 type Op string
 
-// The operations from Users on take one queue.
+// Describe and the three counts take several queues in one request. Every other operation takes one.
 const (
 	// Describe returns the Definition of the queues that the broker coordinates. The empty name stands for all.
 	Describe Op = "describe"
@@ -42,7 +46,8 @@ const (
 	ListDelayed Op = "listDelayed"
 	// CancelDelayed cancels the messages of Queue.Cancel, for all readers of their topics.
 	CancelDelayed Op = "cancelDelayed"
-	// PurgeDelayed takes its delayed messages from the queue: it cancels those for Queue.Unused, and hides the others.
+	// PurgeDelayed removes the queue's delayed messages. It cancels those bound for a topic in Queue.Unused. It only
+	// hides the rest from this queue, since other groups still read their topics.
 	PurgeDelayed Op = "purgeDelayed"
 	Purge        Op = "purge"
 	// ListRunning and ListRetrying return a page of the locked messages, or of those that wait for a retry.
@@ -57,7 +62,7 @@ const (
 	PurgeChosenDelayed Op = "purgeChosenDelayed"
 	// Cancel cancels the messages of Queue.Chosen for this queue. If Queue.ID is set, they must have that id.
 	Cancel Op = "cancel"
-	// MarkLetters adds Queue.Redriven to what the coordinator of the queue's redrive group has.
+	// MarkLetters records in the redrive group that the dead letters in Queue.Redriven are dealt with.
 	MarkLetters Op = "markLetters"
 	// Delete has the coordinator delete the group with its progress and its configuration.
 	Delete Op = "delete"
@@ -69,7 +74,7 @@ const (
 	DeleteOrphan Op = "deleteOrphan"
 )
 
-// NeedsLongJobs reports whether an operation came with the feature of that name, and waits until all brokers have it.
+// NeedsLongJobs reports whether an operation may be used only once all brokers support the cluster feature LongJobs.
 func (op Op) NeedsLongJobs() bool {
 	return slices.Contains([]Op{FindDelayed, Find, PurgeChosenDelayed, Cancel}, op)
 }
@@ -152,7 +157,8 @@ func (m ByPartition[T]) Set(topic string, index int32, value T) {
 	m[topic][index] = value
 }
 
-// Position is an encoded share.Redriven.
+// Position is the set of resent or dropped dead letters in one partition (share.Redriven). Offset is the first letter
+// outside the set, and Metadata encodes the ranges above it.
 type Position struct {
 	Offset   int64  `json:"offset"`
 	Metadata string `json:"metadata,omitempty"`
@@ -207,7 +213,7 @@ func (q *Queue) check(mayBeAll bool) (err error) {
 	case len(q.Topics)+len(q.Unused) > topicsMax:
 		return fmt.Errorf("%d topics, want %d at most", len(q.Topics)+len(q.Unused), topicsMax)
 	case q.Assumed != nil:
-		_, err = q.Assumed.Text()
+		_, err = q.Assumed.Text() // encoding the filter validates it
 	}
 	return err
 }
@@ -294,7 +300,9 @@ type Part struct {
 	Cursor   int64     `json:"cursor,omitempty"`
 }
 
-// Counts are a queue's messages by state. See mq.QueueInfo.
+// Counts are a queue's messages by state, as in mq.QueueInfo. Blocked messages wait behind another of their key, or for
+// a transaction. Dying ones are given up, and their dead letters are not written yet. Estimated says that the broker
+// has not yet read all of a long backlog.
 type Counts struct {
 	Ready        int64 `json:"ready,omitempty"`
 	Locked       int64 `json:"locked,omitempty"`
@@ -305,7 +313,9 @@ type Counts struct {
 	Dead         int64 `json:"dead,omitempty"`
 	OldestMillis int64 `json:"oldestMs,omitempty"`
 	Estimated    bool  `json:"estimated,omitempty"`
-	// Earlier releases leave these out. See share.Tally.
+	// Earlier releases leave these out. Dropped counts the messages that were lost without a dead letter. Handled and
+	// Failed count deliveries. LockMillis is the age of the oldest lock. AtLimit says that a partition has as many
+	// unfinished messages as it can track.
 	Dropped    int64 `json:"dropped,omitempty"`
 	Handled    int64 `json:"handled,omitempty"`
 	Failed     int64 `json:"failed,omitempty"`
@@ -334,8 +344,11 @@ func (c *Counts) add(d *Counts) {
 	c.LeaderLimits |= d.LeaderLimits
 }
 
-// Message is a listed message. For a delayed one Place is where it goes, and First is delay.Entry.First. For any other
-// they are its partition and offset, and Due is share.Attempt.At.
+// Message is a listed message.
+//
+// For a delayed message, Place is its destination, First the offset at which it was first appended to delay.Topic, and
+// Due its due time. For any other message, Place and First are its partition and offset, and Due is when its running
+// delivery began or its retry is due.
 type Message struct {
 	Place
 	First      int64    `json:"first"`

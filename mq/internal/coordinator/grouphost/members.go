@@ -16,6 +16,10 @@ import (
 
 // This file passes the requests of group members to their group's shard. The members' metadata, such as subscriptions,
 // stays in memory. So a request that would take its total beyond QueuedRequestBytesMax gets a retriable error.
+//
+// A shard is the state machine of the groups in one partition of __consumer_offsets. withGroups calls a function with
+// that state. askGroups does so for a request whose reply comes later: the token links the reply to the callback done.
+// Both return an error code if the shard is not on this broker.
 
 // NewMemberID implements backend.Members: the name and 128 random bits.
 func (g *Host) NewMemberID(name string) string {

@@ -14,6 +14,9 @@ import (
 //  1. Each member's SyncGroup waits. The leader's brings the assignment, and assign has it written.
 //  2. completeSync responds to the waiting members, or starts another rebalance if the write has failed.
 //  3. expireSync removes the members that have sent no SyncGroup by the deadline.
+//
+// A Group does no I/O. It puts responses and writes into g.ready, for its caller to carry out. A token tells the caller
+// which request a response belongs to.
 
 // Sync handles a SyncGroup request; the response comes from Ready.
 func (g *Group) Sync(s Sync) {
@@ -31,12 +34,13 @@ func (g *Group) Sync(s Sync) {
 	case Stable:
 		g.ready.Syncs = append(g.ready.Syncs, g.syncReply(m, s.Token))
 	case CompletingRebalance:
-		if m.awaitsSyncReply {
+		if m.awaitsSyncReply { // the new request replaces one that still waits
 			g.ready.Syncs = append(g.ready.Syncs, SyncReply{Token: m.syncToken, Code: kerr.UnknownMemberID})
 		}
 		m.awaitsSyncReply = true
 		m.syncToken = s.Token
-		if m.id == g.leader && g.onPersist != persistAssignment {
+		writingAssignment := g.onPersist == persistAssignment
+		if m.id == g.leader && !writingAssignment {
 			g.assign(s.Assignments)
 		}
 	}
@@ -72,6 +76,7 @@ func (g *Group) assign(assignments []Assignment) {
 		}
 	}
 	g.persist(persistAssignment)
+	// persist has put a snapshot with the old assignments into g.ready. The write must have the new ones.
 	for i, m := range g.members {
 		g.ready.Persist.Snapshot.Members[i].Assignment = m.pendingAssignment
 	}

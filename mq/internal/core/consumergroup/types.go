@@ -30,13 +30,13 @@ type Config struct {
 	SessionTimeout int64
 	// SessionTimeoutMin and SessionTimeoutMax bound the timeout of a member that chooses its own; 0: no bound.
 	SessionTimeoutMin, SessionTimeoutMax int64
-	// HeartbeatInterval is what members of large groups are told, in milliseconds; see Group.heartbeatInterval.
+	// HeartbeatInterval is the time between two heartbeats, in milliseconds. Small groups get a shorter interval.
 	HeartbeatInterval int64
 	// HeartbeatIntervalMin bounds the shorter interval of small groups.
 	HeartbeatIntervalMin int64
 	// Settings returns one group's overrides. Nil: there are none.
 	Settings func(group string) Settings
-	// OnOverdue is told of a member that holds up its partitions; see overdue.go. It may be nil.
+	// OnOverdue is told of a member that has stopped its heartbeats but still holds partitions. It may be nil.
 	OnOverdue func(Overdue)
 
 	// classic holds the limits of classic groups, which also apply to members that choose their session timeout.
@@ -110,8 +110,10 @@ type Heartbeat struct {
 	ClientID, ClientHost string
 	// SessionTimeout is the one that the member asks for when it joins, in milliseconds; 0: none.
 	SessionTimeout int64
-	// RebalanceTimeout is how long the member may take to revoke partitions, in milliseconds. If unchanged it is -1,
-	// and the fields below are nil.
+	// RebalanceTimeout is how long the member may take to revoke partitions, in milliseconds.
+	//
+	// A member leaves out what has not changed since its last heartbeat. An unchanged RebalanceTimeout is -1, and an
+	// unchanged Rack, Topics, Regex, Assignor or Owned is nil.
 	RebalanceTimeout int64
 	Rack             *string
 	// Topics and Regex are the subscription by name and by pattern. A member may have both.
@@ -124,7 +126,7 @@ type Heartbeat struct {
 	ReceiverConfig uint64
 }
 
-// isFull reports whether this is a full heartbeat, which gets a full response.
+// isFull reports whether the member has sent its whole state, and not only changes. It then gets a full response.
 func (hb *Heartbeat) isFull() bool {
 	hasSubscription := hb.Topics != nil || hb.Regex != nil
 	hasAllFields := hb.RebalanceTimeout >= 0 && hasSubscription && hb.Owned != nil

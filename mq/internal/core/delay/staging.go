@@ -13,6 +13,10 @@ import (
 //  2. Staging.Index notes the range of offsets that has staged messages.
 //  3. Staging.Adopt reads that range as far as it is committed. The Outbox appends those messages again, unstaged.
 //  4. Staging.Save returns the record that tells the next leader how far that has come.
+//
+// The Schedule tracks when the log's messages are due. The Outbox sends messages on, and a Plan is the record in which
+// the leader saves the progress of both. A message's Address says where it goes, and when. A page is a range of decoded
+// records of the log.
 
 // HeaderStaged takes the place of HeaderWait in a message of a transaction. A Schedule, and a broker of an earlier
 // release, ignore a record without a HeaderWait. Both names have the same length.

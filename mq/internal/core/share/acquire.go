@@ -13,18 +13,22 @@ import "slices"
 // An entry is the in-memory state of an unfinished record. It is "free" while any member may lock it.
 //
 // A "suspect" is a record that may have crashed its receiver. A fetch in the mode Alone takes one suspect only.
+//
+// A backlog is the unfinished records of a busy key that stay in the log, without entries. A retry is a record whose
+// wait after a delivery is over. A "change" is a numbered write of the Partition's state to the Store. p.window tracks
+// the records that a crashed leader may have handed out; they are suspects too (suspect_window.go).
 
 // Fetch is one pass of a member over a partition, by ascending offsets.
 type Fetch struct {
-	Holder   Holder
-	Claimant Claimant
+	Holder   Holder   // the member's session with this broker
+	Claimant Claimant // identifies the member to later leaders, so that it can reclaim its locks; may be 0
 	// Filter is the member's own. If it is nil, that of the Settings applies.
 	Filter *Filter
-	Mode   Mode
-	// CrashesMax is the Crashes.Alone at which the fetch gives a record up, or NoCrashLimit. It is 0 for a member of an
-	// earlier release, which has no limit and reports no Company.
+	Mode   Mode // how the fetch treats suspects
+	// CrashesMax is after how many crashes, while a record ran alone, the fetch gives the record up; or NoCrashLimit.
+	// It is 0 for a member of an earlier release, which has no limit and never reports whether a record runs alone.
 	CrashesMax uint8
-	// Prefers is given by Preference.Passes. Unless it is InTurn, the pass takes only the preferred kind.
+	// Prefers says whether the pass takes retries or other records. With InTurn the partition alternates.
 	Prefers Preference
 	// Records and Bytes are what the fetch may still take. Unless it is Strict it finishes the batch that it has begun
 	// (KIP-1206).
@@ -47,7 +51,7 @@ type Fetch struct {
 	Expiring bool
 	// ClockLag is the most by which a slow clock has made one of those records seem older, in milliseconds.
 	ClockLag int64
-	// AcceptDelay is where the caller keeps the result of Partition.AcceptDelay.
+	// AcceptDelay is how long the member may hold back its accepts, in milliseconds. The caller sets it.
 	AcceptDelay uint8
 
 	freeScannedTo    int64 // the pass has looked at the free entries below this offset
@@ -84,7 +88,7 @@ func (p *Partition) NextReadOffset(f *Fetch) (int64, bool) {
 		f.takesRetries = true
 		return offset, true
 	}
-	if f.Prefers == RetriesFirst || (f.takesRetries && f.taken > 0) {
+	if f.Prefers == RetriesFirst || (f.takesRetries && f.taken > 0) { // a pass for retries takes nothing else
 		return 0, false
 	}
 
@@ -92,7 +96,7 @@ func (p *Partition) NextReadOffset(f *Fetch) (int64, bool) {
 	if offset, ok := p.firstFree(f); ok {
 		return offset, true
 	}
-	wantsUnread := f.Mode != Alone || p.firstUnread < p.window.suspectsEnd
+	wantsUnread := f.Mode != Alone || p.firstUnread < p.window.suspectsEnd // unread records below suspectsEnd are suspects
 	return p.firstUnread, wantsUnread && !p.AtLimit()
 }
 
@@ -109,7 +113,7 @@ func (p *Partition) hasCapacity(f *Fetch) bool {
 // unread records.
 func (p *Partition) Acquire(now int64, f *Fetch, page *Page) {
 	f.Got = f.Got[:0]
-	if page.Only != nil && !p.readsRetries(f) { // the partition has changed while the page was read
+	if page.Only != nil && !p.readsRetries(f) { // only retries were decoded, but the partition now needs other records
 		return
 	}
 	if p.idsReadTo < p.firstUnread {
@@ -170,7 +174,7 @@ func (p *Partition) acquireListed(now int64, f *Fetch, page *Page, offsets []int
 		}
 		headers := queueHeadersOf(r, p.Topic)
 		if !p.memberWants(f, r, headers) {
-			if p.leaveOrDrop(f, e, r, headers) {
+			if p.leaveOrDrop(f, e, r, headers) { // another member may want the record
 				keep()
 			}
 			continue
@@ -196,7 +200,7 @@ func (p *Partition) acquireListed(now int64, f *Fetch, page *Page, offsets []int
 
 // acquireNew reads records that the group has not seen.
 func (p *Partition) acquireNew(now int64, f *Fetch, page *Page) {
-	known := len(p.entries)
+	known := len(p.entries) // the entries from this index on are new
 	next := page.To
 	records := page.Since(p.firstUnread)
 	for i := range records {
@@ -217,6 +221,7 @@ func (p *Partition) acquireNew(now int64, f *Fetch, page *Page) {
 			continue
 		}
 		switch {
+		// onlyForGroup is set in a record that is addressed to one group, such as a resent dead letter.
 		case mine || (headers.onlyForGroup != nil && p.memberWants(f, r, headers)):
 			p.deliver(now, f, e, r, headers, 0)
 		case p.leaveOrDrop(f, e, r, headers):
@@ -282,8 +287,8 @@ func (p *Partition) deliver(now int64, f *Fetch, e *entry, r *Record, headers qu
 	f.Reclaimable = e.claimant != 0
 	e.since = now
 	e.mode = f.Mode
-	e.alone = f.Mode == Alone && f.CrashesMax == 0 // a member of an earlier release never reports its Company
-	p.provisional = Provisional{}
+	e.alone = f.Mode == Alone && f.CrashesMax == 0 // an earlier release does not report that the record runs alone
+	p.provisional = Provisional{}                  // it describes only what was read ahead since the last delivery
 	f.Change = max(f.Change, p.extendLock(now, e))
 	p.lockCount++
 	if headers.ttl > 0 || f.Mode == Relaying {

@@ -13,13 +13,19 @@ import (
 
 // This file has the binary formats of a group's State: the records of __share_group_state, the calls between brokers,
 // and the tagged fields that clients send.
+//
+// A State says that all records below the offset Next are finished, except for its Runs: ranges of records that share a
+// fate, a delivery count and a due time. Recall is the first offset whose message id still counts for duplicates. The
+// Store writes a snapshot and then changes, and the slot in the key keeps these records apart. The owner is the random
+// id with which a leader has claimed the state.
 
 // Everything here begins with two bytes of format, where Kafka has the type of a record or the key of a request: its
 // tools pass over what they do not know. Numbers are unsigned varints, and a text has its length before it.
 //
 //	key     format, group, topic id, partition, slot
 //	value   format, leader epoch, owner, number, state, trailer
-//	state   next, next-recall, runs, and for each: distance from the last one, length-1, fate, count, due, key
+//	state   Next, Next minus Recall, the number of runs, the runs
+//	run     distance from the previous run, length minus 1, fate, count, due, key
 //
 // The trailer has the fields that were added later. It ends a value, a call or a response, where earlier releases
 // ignore as much of it as they do not know. So a new field goes at its end. In order, it has:
@@ -66,8 +72,10 @@ func appendState(b []byte, s *State) []byte {
 	return b
 }
 
-// The flags of a run. The four bits from crashesShift on hold its Crashes.InCompany.
+// The flags of a run. The four bits from crashesShift on hold its Crashes.InCompany: the number of
+// crashes during which its records ran beside others.
 const (
+	// flagSuspect marks records that may have crashed their receiver.
 	flagSuspect  = 1
 	flagBacklog  = 2
 	flagClaimant = 64
@@ -181,6 +189,7 @@ func (r *reader) state() (s State) {
 	from := int64(0)           // the offset after the last run
 	space := int64(PendingMax) // how many more records the runs may have
 	for n := r.UpTo(space); n > 0 && r.Err() == nil; n-- {
+		// The bounds keep the run below Next, and all runs together within PendingMax records.
 		first := from + r.UpTo(s.Next-from-1)
 		from = first + r.UpTo(min(s.Next-first, space)-1) + 1
 		space -= from - first
@@ -219,7 +228,7 @@ func (r *reader) trailer(s *State) {
 	r.column(s.Runs, 1, func(run *Run, _ int64) { run.Cancelled = true })
 	r.column(s.Runs, crashCountMax, func(run *Run, alone int64) {
 		r.Require(run.Crashes > 0)
-		run.Crashes += Crashes(alone) * crashAlone
+		run.Crashes += Crashes(alone) * crashAlone // Crashes packs two counts, and crashAlone is the unit of the upper one
 	})
 	r.column(s.Runs, math.MaxInt32, func(run *Run, renewal int64) { run.Renewal = renewal })
 	r.lastErrors(s.Runs)
@@ -360,10 +369,10 @@ func ParseState(b []byte) (State, error) {
 	}
 	out := State{Next: in.Next, Recall: in.Recall}
 	for _, run := range in.Runs {
-		if run.Fate == Done {
+		if run.Fate == Done { // a whole state lists only unfinished records
 			return State{}, errFormat
 		}
-		if run.Fate != Open {
+		if run.Fate != Open { // the records await their dead letters, and Due holds a batch id
 			run.Due = 0
 		}
 		out.add(run)

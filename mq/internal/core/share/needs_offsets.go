@@ -13,6 +13,9 @@ import (
 //  2. A finished record must also stay while a later message may repeat its id, because a new leader rebuilds the
 //     duplicate window from the log. The partition's leader narrows these records down to each group's IDNeeds.
 //  3. Needs.Unfinished and Needs.Remembered unite them.
+//
+// A message is a duplicate if an earlier one with its id was sent within the group's duplicate window, a span of time.
+// Never, as the end of a range of offsets, means that the range has no end.
 
 // GroupNeeds is what the stored state of a share group needs of one partition.
 type GroupNeeds struct {
@@ -71,6 +74,8 @@ func (n *Needs) Unfinished(topic string, index int32, declared []string) interva
 func (n *Needs) Remembered(ids map[string]IDNeeds) (remembered intervals.Set) {
 	for _, g := range n.Groups {
 		offsets := intervals.From(g.Recall)
+		// IDNeeds speaks only for the records from Below on. It does not apply while a new leader could have to check
+		// an earlier record for duplicates again.
 		if known := ids[string(g.Group)]; known.Below <= g.JudgedBelow {
 			unneeded := intervals.Of(0, known.Below).Without(known.Offsets)
 			offsets = offsets.Without(unneeded)
@@ -80,13 +85,15 @@ func (n *Needs) Remembered(ids map[string]IDNeeds) (remembered intervals.Set) {
 	return remembered
 }
 
-// Horizon says that every record with an id from the offset End on was sent at one of some times.
+// Horizon bounds the send times in the rest of a log: every record with an id, from the offset End on, was sent at a
+// time in Sent. An earlier record that is more than a window away from all those times can have no duplicate there.
 type Horizon struct {
 	End  int64
 	Sent intervals.Set
 }
 
-// IDNeeds says that the records from the offset Below on can repeat no earlier record but those at Offsets.
+// IDNeeds lists the records below the offset Below whose ids are still needed. A record from Below on can be a
+// duplicate only of those at Offsets.
 type IDNeeds struct {
 	Below   int64
 	Offsets intervals.Set
@@ -99,7 +106,7 @@ func (p *Partition) IDNeeds(h Horizon) (IDNeeds, bool) {
 		return IDNeeds{}, false
 	}
 	window := p.settings.longestWindow()
-	near := func(sent int64) bool { return h.Sent.Count(sent-window, sent+min(window, Never/2)) > 0 }
+	near := func(sent int64) bool { return h.Sent.Count(sent-window, sent+min(window, Never/2)) > 0 } // min avoids an overflow
 	mayBeRepeated := func(e *dedupEntry) bool { return near(e.sent) || near(e.sentByPresentClock()) }
 
 	// In a fixed window, a leader that reread a duplicate without its first copy would take it for the first. So the
@@ -108,6 +115,7 @@ func (p *Partition) IDNeeds(h Horizon) (IDNeeds, bool) {
 	keepsCopies := map[[16]byte]bool{}
 	for i := range list {
 		e := &list[i]
+		// The id has a later duplicate, or an earlier record.
 		hasCopies := e.lastDuplicate != 0 || e.previous >= 0
 		if hasCopies && mayBeRepeated(e) {
 			keepsCopies[e.id] = true

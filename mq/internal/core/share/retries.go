@@ -60,7 +60,7 @@ func (r *retries) add(e *entry) {
 // nextRetry returns the retry that a pass is to look at next. It returns false if there is none, or the pass takes new
 // records.
 func (p *Partition) nextRetry(f *Fetch) (offset int64, ok bool) {
-	f.RetriesLeft = len(p.retries.round)+len(p.retries.nextRound) > 0 && f.Mode != Alone
+	f.RetriesLeft = len(p.retries.round)+len(p.retries.nextRound) > 0 && f.Mode != Alone // Alone takes only suspects of a crash
 	if !f.RetriesLeft {
 		return 0, false
 	}
@@ -101,7 +101,8 @@ func (p *Partition) firstOfRound(f *Fetch) (offset int64, ok bool) {
 	return p.firstWanted(f, r.round[first:])
 }
 
-// beginRound begins the next round for the retries that a fetch may want. Members with other filters go on with theirs.
+// beginRound moves the retries that a fetch may want into the current round. Those that its filter excludes stay in
+// nextRound, because the members that want them may not have finished their own round.
 func (p *Partition) beginRound(f *Fetch) {
 	r := &p.retries
 	bit := p.excludedBy(f) // marks the entries that the fetch's filter is known to exclude
@@ -131,7 +132,8 @@ func (p *Partition) RetriesToRead(f *Fetch, from int64) []int64 {
 	return slices.Clone(rest[:min(len(rest), retriesPerPage)])
 }
 
-// readsRetries reports whether Acquire would look for retries in the next page.
+// readsRetries reports whether Acquire would look for retries in the next page. Acquire first uses pages to restore the
+// ids of the duplicate window, and to refill the backlogs of busy keys.
 func (p *Partition) readsRetries(f *Fetch) bool {
 	return f.takesRetries && p.idsReadTo >= p.firstUnread && p.backlogs.starvingCount == 0
 }

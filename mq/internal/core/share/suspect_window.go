@@ -12,6 +12,10 @@ package share
 //  3. Recover, on the next leader, makes suspects of the records within the stored window. It also reserves them: for
 //     a few seconds they go to no member but one that still runs them and reclaims their locks (reclaim.go).
 
+// A suspect is a record that may have crashed its receiver. A change is a numbered write of the state: it is first
+// "sent" to the Store, and "saved" once the Store confirms it. An entry's claimant is the member that may reclaim its
+// lock from a new leader, or 0.
+
 // windowMax bounds State.Window.
 const windowMax = 4096
 
@@ -24,8 +28,8 @@ type suspectWindow struct {
 	entriesTaken  int64 // counts the entries that have stopped being free
 	suspectsEnd   int64 // the records from Partition.firstUnread to this offset are suspects
 	retired       bool  // the leader hands out no more records
-	reclaimable   bool  // State.Reclaimable of the next change
-	reservedUntil int64 // see State.ReservedUntil
+	reclaimable   bool  // a member that reclaims its locks has got records within the window
+	reservedUntil int64 // until when an earlier leader's window is reserved; 0 if it is not
 }
 
 // announcement is what one change told the store (State.Next, Window and Reclaimable), and
@@ -45,7 +49,7 @@ func (p *Partition) Recover(now int64, s State, end int64) {
 	p.window.suspectsEnd = max(p.window.suspectsEnd, min(s.Next+s.Window, end))
 	p.needsSave = true
 	if s.Reclaimable && (p.window.suspectsEnd > s.Next || len(s.Runs) > 0) {
-		p.reserveWindow(now, Never)
+		p.reserveWindow(now, Never) // for as long as a reservation may last
 	}
 
 	// A leader hands out the lowest free offset first, so it cannot have reached an entry behind s.Window others.
@@ -61,7 +65,7 @@ func (p *Partition) Recover(now int64, s State, end int64) {
 		}
 		p.suspectInWindow(e)
 		p.alsoToSave = append(p.alsoToSave, e.offset)
-		if e.phase == free && e.due > now {
+		if e.phase == free && e.due > now { // the entry is reserved now, and has to wait
 			p.enterPhase(now, e)
 		}
 	}
@@ -71,10 +75,10 @@ func (p *Partition) Recover(now int64, s State, end int64) {
 // suspectInWindow marks an entry that an earlier leader may have handed out without saving that.
 func (p *Partition) suspectInWindow(e *entry) {
 	e.crashes = 1
-	if p.settings.LongJobs {
-		e.claimant = anyClaimant
+	if p.settings.LongJobs { // all brokers support the reclaiming of locks
+		e.claimant = anyClaimant               // the state does not say which member has got the record
 		e.due = max(p.window.reservedUntil, 1) // with 0, the next leader would begin a reservation
-		e.since = p.clockLevel
+		e.since = p.clockLevel                 // so that due can follow later steps of the clock
 	}
 }
 
@@ -100,10 +104,11 @@ func (p *Partition) stepWindow(by int64) {
 // number of lower entries that the fetch has left free. It returns the change that has to be saved before the member
 // gets the record, or 0.
 func (p *Partition) prepareForCrash(f *Fetch, e *entry, left int) (change int64) {
+	// A Plain member knows nothing of suspects, and a durable lock is saved before the delivery anyway.
 	if f.Mode == Plain || p.settings.DurableLocks {
 		return 0
 	}
-	if e.offset < p.sentFirstUnread {
+	if e.offset < p.sentFirstUnread { // an earlier change has covered the entry, so the next must list it again
 		p.alsoToSave = append(p.alsoToSave, e.offset)
 	}
 	outsideWindow := e.phase == retryable || e.claimant != 0
@@ -144,7 +149,7 @@ func (p *Partition) positionInWindow(announced announcement, e *entry, left int)
 func (w *suspectWindow) announce(next int64) int64 {
 	if demand := min(w.demand, windowMax); demand > 0 {
 		withHeadroom := demand + demand/4 + 1
-		decayed := w.size - (w.size+31)/32
+		decayed := w.size - (w.size+31)/32 // less a 32nd, rounded up
 		w.size = min(max(withHeadroom, decayed), windowMax)
 	}
 	w.sent = announcement{next, w.size, w.entriesTaken, w.reclaimable}

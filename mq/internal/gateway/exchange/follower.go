@@ -16,6 +16,9 @@ import (
 	"github.com/vivarium-go/vivarium/zk"
 )
 
+// Exchanges, queues and bindings are stored as znodes. Each gateway routes by its catalog, a copy of those znodes in
+// memory. This file keeps the catalog current.
+
 // lease is how long after the start of a sync a gateway may route by its catalog. So a change has reached every
 // gateway that long after it was made, even one that does not respond.
 const lease = time.Second
@@ -23,9 +26,9 @@ const lease = time.Second
 // follower keeps a replica of the znodes in catalogDirs up to date. ZooKeeper's callbacks must not block, so they only
 // note which znodes have changed. One goroutine, follow, reads those znodes and applies them.
 type follower struct {
-	*session
-	znodes  *znodeStore
-	replica replica
+	*session // the context and goroutines of one ZooKeeper session, and the mutex that guards the catalog
+	znodes   *znodeStore
+	replica  replica
 
 	wake       chan struct{}
 	freshUntil atomic.Pointer[time.Time] // the end of the lease
@@ -38,7 +41,7 @@ type follower struct {
 // replica is the copy that a follower writes: the catalog.
 type replica interface {
 	names(dir string) iter.Seq[string]
-	applyLocked(znodeName, *entry)
+	applyLocked(znodeName, *entry) // a nil entry deletes the znode
 }
 
 // followerWork is what the callbacks have left for the next round of follow.
@@ -53,7 +56,7 @@ func (f *follower) start(ctx context.Context) error {
 	if err := f.znodes.Client.AddWatch(ctx, f.znodes.Root, zk.WatchRecursive, f.onEvent); err != nil {
 		return err
 	}
-	f.onEvent(zk.Event{Type: zk.EventResync})
+	f.onEvent(zk.Event{Type: zk.EventResync}) // makes the first round load everything
 	f.wg.Go(f.follow)
 	return f.sync(ctx)
 }
@@ -85,6 +88,7 @@ func (f *follower) sync(ctx context.Context) error {
 				done <- r.Err
 				return
 			}
+			// The events of all earlier changes came before this response, so the next round of follow applies them.
 			f.pending.Lock()
 			defer f.pending.Unlock()
 			f.pending.synced = append(f.pending.synced, done)
@@ -148,7 +152,7 @@ func (f *follower) catchUp(work followerWork) error {
 	return f.load(all)
 }
 
-// listAll returns the znodes that exist, and those that the catalog has.
+// listAll returns the znodes that exist, and also those that the catalog has, so that load notices deletions.
 func (f *follower) listAll() (map[znodeName]struct{}, error) {
 	all := map[znodeName]struct{}{}
 	for _, dir := range catalogDirs {
@@ -196,6 +200,7 @@ func (f *follower) load(changed map[znodeName]struct{}) error {
 				return r.Err
 			}
 			z, err := topology.Decode(r.Data)
+			// warn does nothing if err is nil.
 			f.warn("cannot read a znode, and leaves it alone", err, "path", r.Path,
 				"cure", "upgrade this gateway if a newer one wrote the znode; otherwise delete the znode, and declare its object again")
 			entries = append(entries, &entry{Znode: z, stat: r.Stat, seen: time.Now()})

@@ -12,6 +12,10 @@ import (
 )
 
 // This file creates the topics and the share group of a shared queue, and repairs them if somebody has deleted them.
+//
+// A shared queue is one that is not exclusive to a connection, and keeps its messages in topics. These have the setting
+// deleteFinished, with which a topic keeps exactly the unacknowledged messages. q.b is the gateway's backend, and the
+// sweeper is its periodic cleanup.
 
 // markBrokenLocked marks a shared queue as broken, so that the sweeper provisions it again.
 func (q *queue) markBrokenLocked() {
@@ -51,11 +55,12 @@ func (c *topicChecker) checkAll() {
 
 	ctx, cancel := context.WithTimeout(c.ctx, stepTimeout)
 	defer cancel()
+	// One request rules out the topics that still have their setting. The rest are checked one by one.
 	for _, topic := range c.topics.intact(ctx, slices.Collect(maps.Keys(unchecked))) {
 		delete(unchecked, topic)
 	}
 	for topic, q := range unchecked {
-		if c.catalog.queue(q.def.VirtualHost, q.def.Name) != q {
+		if c.catalog.queue(q.def.VirtualHost, q.def.Name) != q { // the queue was deleted or replaced meanwhile
 			continue
 		}
 		if on, err := c.topics.settingIsOn(ctx, topic, deleteFinished); !on && err == nil {
@@ -74,7 +79,7 @@ func (q *queue) repair(ctx context.Context) error {
 	q.b.mu.Unlock()
 
 	err := q.provision(ctx)
-	if err != nil && AsError(err).Code == InternalError {
+	if err != nil && AsError(err).Code == InternalError { // any other code is a refusal
 		q.b.mu.Lock()
 		defer q.b.mu.Unlock()
 		q.markBrokenLocked()
@@ -101,6 +106,8 @@ func (q *queue) furtherSettings() []mq.ConfigChange {
 	return []mq.ConfigChange{{Name: "message.timestamp.type", Value: "LogAppendTime"}}
 }
 
+// declareGroup declares the queue's share group. If the queue has a dead-letter exchange, the brokers write its dead
+// letters to a common topic, from which the gateways route them.
 func (q *queue) declareGroup(ctx context.Context) error {
 	b := q.b
 	cfg := q.config()

@@ -24,8 +24,8 @@ type user struct {
 	producer *mq.Producer
 	account  *gateway.Account // nil for the gateway itself
 
-	refs int // connections and sources
-	*usage
+	refs   int // the user's connections, and the sources that fetch a queue's messages as this user
+	*usage     // until when the user's quotas throttle it
 }
 
 type userKey struct {
@@ -36,16 +36,17 @@ type userKey struct {
 const (
 	// messageBytesMax is the most that Config.MessageBytesMax can be: a producer's batch has 8 MiB at most.
 	messageBytesMax = 6 << 20
-	// recordBytesMax bounds a record, and a batch. It is the same for all gateways, which share the topics.
+	// recordBytesMax bounds a record, and a batch. It is the same for all gateways, which share the topics. Beside the
+	// body it leaves space for the AMQP properties, and for the headers that repeat them as text.
 	recordBytesMax = messageBytesMax + amqpfield.SizeMax + 4*textBytesMax
 )
 
 // userPool has the Kafka clients of the users who are logged in. The gateway's own client is not in the pool.
 type userPool struct {
-	*session
-	cluster gateway.Cluster
-	budget  *gateway.Budget
-	fetches *gateway.Fetches
+	*session // its mutex guards the maps and the users' refs
+	cluster  gateway.Cluster
+	budget   *gateway.Budget
+	fetches  *gateway.Fetches
 
 	byKey  map[userKey]*user
 	usages map[string]*usage // by the user's name, so that reconnecting does not reset a quota
@@ -114,7 +115,7 @@ func (p *userPool) pruneUsagesLocked() {
 	maps.DeleteFunc(p.usages, func(_ string, u *usage) bool {
 		return min(time.Since(u.producedUntil), time.Since(u.consumedUntil)) > quotaBurst
 	})
-	for key, u := range p.byKey {
+	for key, u := range p.byKey { // puts back the usages of connected users
 		p.usages[key.name] = u.usage
 	}
 }

@@ -55,6 +55,8 @@ var (
 	errS2     = errors.New("a copy with offset 0: that is S2, not snappy")
 )
 
+// decompressSnappy appends at most limit decoded bytes to dst. Producers send either the xerial framing or one bare
+// block. With portableOnly it refuses input that Java's decoder could not read.
 func decompressSnappy(dst, src []byte, limit int, strict strictness) ([]byte, error) {
 	if !bytes.HasPrefix(src, xerialMagic) {
 		return snappyBlock(dst, src, limit, strict)

@@ -63,7 +63,7 @@ func newTokenChecker(ctx context.Context, c OAuthConfig) (t *tokenChecker, err e
 		return t, nil
 	}
 	t.CheckToken = t.checkJWT
-	t.ClockSkew = max(cmp.Or(c.ClockSkew, 30*time.Second), 0)
+	t.ClockSkew = max(cmp.Or(c.ClockSkew, 30*time.Second), 0) // 0 takes the default, and a negative value allows none
 	methods := []string{jwt.SigningMethodNone.Alg()}
 	if !c.Unsigned {
 		methods = signatures
@@ -77,7 +77,7 @@ func newTokenChecker(ctx context.Context, c OAuthConfig) (t *tokenChecker, err e
 // begin starts a login. If the token is rejected, the server first responds with an error status, and fails the login
 // at the client's next message.
 func (t *tokenChecker) begin() Exchange {
-	var refused error
+	var refused error // why the token of the previous message was rejected
 	return func(ctx context.Context, message []byte) (r Result, err error) {
 		if refused != nil {
 			return r, refused

@@ -95,7 +95,7 @@ func walk(m Message, b []byte) (walker, error) {
 type walker struct {
 	b        []byte // what is left
 	version  int16
-	flexible bool
+	flexible bool // the version has varint lengths and tagged fields (KIP-482)
 	// budget is how many more bytes decoding may allocate.
 	budget int64
 
@@ -146,7 +146,7 @@ func (w *walker) value(f *field) bool {
 		return w.skip(int64(f.size))
 	}
 	if f.kind == structure {
-		if w.version >= f.nullFrom && len(w.b) > 0 {
+		if w.version >= f.nullFrom && len(w.b) > 0 { // a nullable structure begins with a byte that is -1 for null
 			null := w.b[0] == 0xff
 			w.b = w.b[1:]
 			if null {
@@ -214,7 +214,7 @@ func (w *walker) tags(fields []field) bool {
 	}
 
 	for range n {
-		tag, _ := w.uvarint()
+		tag, _ := w.uvarint() // a failure consumes nothing, so the next call fails too
 		size, ok := w.uvarint()
 		if !ok {
 			return false

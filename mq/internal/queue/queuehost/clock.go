@@ -13,6 +13,10 @@ import (
 //
 // A step is a jump of the wall clock, and the clock's level is the sum of its steps so far. The core is a partition's
 // share.Partition.
+//
+// The sweeper is the goroutine that expires messages and deletes finished ones. A clock.Reading has two dates: Now, and
+// Expiry, by which times to live end. Expiry lags behind Now while other brokers' clocks could still outvote this one.
+// All fields named …At hold the date at which some work is due, so 0 makes that work due at once.
 
 // now returns the date in milliseconds.
 func (s *Service) now() int64 { return s.cfg.Clock.Now() }
@@ -50,7 +54,7 @@ func (s *Service) ClockStepped() {
 // nowLocked returns the date to pass to the core. If the clock has stepped or the process has stood still, it tells the
 // core first.
 func (p *partition) nowLocked() int64 {
-	now, paused := p.s.cfg.Clock.ReadPaused()
+	now, paused := p.s.cfg.Clock.ReadPaused() // paused is the total time for which the process has stood still
 	p.mu.core.Date = dateOf(now)
 	if now.Level != p.mu.clockLevel {
 		p.mu.core.Step(now.Level - p.mu.clockLevel)
@@ -69,12 +73,12 @@ func (p *partition) nowLocked() int64 {
 
 // followClockStep makes all work due after a step, since the dates for which it was put off mean nothing any more.
 func (k *sweeper) followClockStep(now clock.Reading) {
-	disputed := now.Expiry != now.Now
-	if now.Level == k.clockLevel && disputed == k.clocksDisagree {
+	clocksDisagree := now.Expiry != now.Now
+	if now.Level == k.clockLevel && clocksDisagree == k.clocksDisagree {
 		return
 	}
 	k.clockLevel = now.Level
-	k.clocksDisagree = disputed
+	k.clocksDisagree = clocksDisagree
 	k.findLogsAt = 0
 	for _, l := range k.logs {
 		l.workAt = 0
@@ -91,8 +95,9 @@ func (k *sweeper) followClockStep(now clock.Reading) {
 // expiry is an unfinished message with a time to live.
 type expiry struct {
 	offset int64
-	// date is when the message expires by its timestamp. steadyEnd plus the clock's level is one time to live after the
-	// sweeper first saw the message. That can be earlier than date if the clock was set back after the append.
+	// date is when the message expires by its timestamp. steadyEnd is one time to live after the sweeper first saw the
+	// message. It is stored minus the clock's level, so that steps do not affect it. It can be the earlier of the two
+	// if the clock was set back after the append.
 	date, steadyEnd int64
 	ttl             int64
 	quiet           bool // the message is meant to expire, so its expiry is not reported
@@ -100,6 +105,7 @@ type expiry struct {
 
 func (s *Service) newExpiry(r *share.Record, date int64) expiry {
 	now := s.cfg.Clock.Read()
+	// Here and in deadline, the fractions of share.Never keep the sums from overflowing.
 	return expiry{offset: r.Offset, date: date, ttl: r.TTL(), steadyEnd: now.Now - now.Level + min(r.TTL(), share.Never/4), quiet: r.Quiet()}
 }
 

@@ -11,6 +11,9 @@ import (
 // A queue's state can only be changed through its running partition, and a partition runs only while sessions use it.
 // So the sweeper and administrators' requests join it as a guest: a member that takes no records. This file has the
 // guest's session, and the calls that move a queue on without a fetch.
+//
+// A partition runs one group's share.Partition, its "core", which is nil until the state has been loaded from the
+// store, __share_group_state. A change is a numbered write of that state. A page is a range of decoded records.
 
 // newGuest returns the session of a member that takes no records.
 func (s *Service) newGuest(group string) *session {
@@ -48,11 +51,12 @@ func (p *partition) await(ctx context.Context, ready func(*share.Partition) bool
 	}
 }
 
-// readAhead has the group read the log below an offset, without delivering.
+// readAhead has the group read the log below an offset, without delivering. It reads each page without the mutex, so it
+// asks the core again which offset it needs before it passes the page on.
 func (p *partition) readAhead(end int64) {
 	var pg *page
 	for p.s.ctx.Err() == nil {
-		set := p.lock()
+		settings := p.lock()
 		offset, behind := p.mu.core.ReadAheadOffset(end)
 		if behind && pg.includes(offset) {
 			p.mu.core.ReadAhead(p.nowLocked(), &pg.Page, end)
@@ -63,7 +67,7 @@ func (p *partition) readAhead(end int64) {
 		if !behind {
 			break
 		}
-		pg, _ = readPage(p.log, p.epoch, offset, pageBytes, set.Committed)
+		pg, _ = readPage(p.log, p.epoch, offset, pageBytes, settings.Committed)
 		if pg == nil {
 			break
 		}
@@ -76,6 +80,8 @@ func (p *partition) readAhead(end int64) {
 
 // finishRemoved finishes what the group has left unfinished below the start of the log, and reports it.
 func (p *partition) finishRemoved(start int64) {
+	// While a group with a filter sleeps, the dispatcher reads the log for it and notes the records that it does not
+	// want. Those are no loss, so the group first skips them: the ones of the present sleep, and of the last.
 	p.skip(new(p.dispatcher.skippedSoFar(p)))
 	p.skip(p.skipped.Swap(nil))
 	p.lock()

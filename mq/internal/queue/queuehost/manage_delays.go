@@ -18,6 +18,10 @@ import (
 // This file counts, lists and cancels a queue's delayed messages. A request reads each partition of delay.Topic through
 // a cached delayIndex. It leaves cancellations to the partition's mover, the goroutine that delivers the messages, so
 // that no message is both delivered and cancelled.
+//
+// A delayIndex has, for each queue, a list of the waiting messages that are bound for the queue's topics. An entry is
+// "wanted" if the queue's filter matches it. The mover may "move" a message, that is, append it to delay.Topic again.
+// So requests name a message by First, the offset of its first append.
 
 // A page of delayed messages from one partition ends at either bound.
 const listedMax, listedBytesMax = 500, 1 << 20
@@ -32,7 +36,7 @@ func (s *Service) eachDelayIndex(img *metadata.Image, queues []*managedQueue, us
 		x := s.delayIndexes.take(l.Part)
 		use(l, x)
 		for _, q := range queues {
-			if !q.cacheable {
+			if !q.cacheable { // only queues with a configuration stay cached, which bounds the cache
 				delete(x.queues, q.name)
 			}
 		}
@@ -60,13 +64,13 @@ func (s *Service) countDelayed(img *metadata.Image, queues []*managedQueue, dead
 
 // changeDelayed lists, cancels or purges a queue's delayed messages.
 func (s *Service) changeDelayed(ctx context.Context, img *metadata.Image, op queueadmin.Op, q *managedQueue, deadline time.Time) {
-	q.cacheable = true // a long log takes several requests
+	q.cacheable = true // a long log takes several requests, and each goes on with the list of the last
 	s.eachDelayIndex(img, []*managedQueue{q}, func(l *ledPartition, x *delayIndex) {
 		part := queueadmin.Part{Place: queueadmin.Place{Topic: delay.Topic, Index: l.Index}, Epoch: l.epoch, Cursor: endOfList}
 		lists := op == queueadmin.ListDelayed || op == queueadmin.FindDelayed
 		cancelsChosen := op == queueadmin.CancelDelayed || op == queueadmin.PurgeChosenDelayed
 		switch {
-		case lists && q.Cursor[l.Index] >= 0:
+		case lists && q.Cursor[l.Index] >= 0: // a negative cursor says that this partition is fully listed
 			part.Unfinished = !x.catchUp(l, q, deadline) || !listDelayed(l, x.queues[q.name].entries, q, &part, deadline)
 		case op == queueadmin.PurgeDelayed || (cancelsChosen && len(q.Cancel[l.Index]) > 0):
 			part.Changed, part.Unfinished = s.cancelAll(ctx, l, x, q, chooser(op, q, l), deadline)
@@ -132,6 +136,7 @@ func chooser(op queueadmin.Op, q *managedQueue, l *ledPartition) func(*delayEntr
 	end := l.end
 	named := slices.Sorted(slices.Values(q.Cancel[l.Index]))
 	return func(e *delayEntry) (bool, bool) {
+		// q.Unused lists the topics that no other group reads.
 		forAll := op == queueadmin.CancelDelayed || slices.Contains(q.Unused, q.Topics[e.topic])
 		if op == queueadmin.PurgeDelayed {
 			return e.First < end && (e.wanted || q.Deleting), forAll
@@ -206,7 +211,7 @@ func (m *mover) serveCancel() error {
 	var call *cancelCall
 	select {
 	case call = <-m.status.cancellations:
-		m.status.work.Wake() // another may be waiting
+		m.status.work.Wake() // another call may be waiting
 	default:
 		return nil
 	}

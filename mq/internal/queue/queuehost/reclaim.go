@@ -7,8 +7,13 @@ import (
 
 // A member reclaims the locks that it had from an earlier leader (share/reclaim.go). Whatever this broker cannot decide
 // at once gets share.ReclaimLater, and the member asks again.
+//
+// An exchange is one request of a member, with its response. The claimant identifies the member to all brokers, whereas
+// the holder identifies its session with this one. A partition's core is its share.Partition, which is nil until the
+// group's state is loaded.
 
-// reclaim decides the request's Reclaims. Settled turns a grant into its outcome once it is saved.
+// reclaim decides the request's Reclaims. A granted lock must be saved first, so it goes to x.unsaved, and its outcome
+// stays ReclaimLater until exchange.Settled finds it saved.
 func (x *exchange) reclaim() {
 	claimant := share.Claimant(x.session.claimant.Load())
 	readsLeft := pagesPerFetch
@@ -42,7 +47,8 @@ func (x *exchange) reclaim() {
 }
 
 // hasRecordOf reports whether the log still has the record that a member got. After an unclean election its offset may
-// hold another record, which the member's verdict would finish.
+// hold another record, which the member's verdict would finish. known is false if the broker cannot tell yet, as when
+// the member has seen a later leader epoch.
 func (p *partition) hasRecordOf(r share.Reclaim) (same, known bool) {
 	if r.LeaderEpoch >= p.epoch {
 		return true, r.LeaderEpoch == p.epoch
@@ -55,7 +61,7 @@ func (p *partition) hasRecordOf(r share.Reclaim) (same, known bool) {
 func (p *partition) readForReclaim(offset int64, readsLeft *int) bool {
 	var pg *page
 	for {
-		set := p.lock()
+		settings := p.lock()
 		core := p.mu.core
 		if core == nil {
 			p.unlock()
@@ -71,7 +77,7 @@ func (p *partition) readForReclaim(offset int64, readsLeft *int) bool {
 		}
 
 		*readsLeft--
-		pg, _ = readPage(p.log, p.epoch, from, pageBytes, set.Committed)
+		pg, _ = readPage(p.log, p.epoch, from, pageBytes, settings.Committed)
 		if pg == nil {
 			return false
 		}

@@ -13,6 +13,9 @@ import (
 
 // This file keeps the sweeper's list of logs in step with the metadata image. The list has each partition that this
 // broker leads and that declared queues read. Each log has a watch for each of those queues (watch.go).
+//
+// The sweeper is the goroutine that expires messages, and deletes those that all queues have finished. A watch is what
+// it knows of one queue in one log. A queue declares a "base" topic, and has a further topic for each higher priority.
 
 // sweptLog is a partition of a topic with declared queues, for one leader epoch.
 type sweptLog struct {
@@ -22,7 +25,7 @@ type sweptLog struct {
 	epoch           int32
 	start, end      int64
 	watches         map[string]*watch // by group
-	deletesFinished bool              // deletesFinished(topic)
+	deletesFinished bool              // the topic is configured to delete what all its queues have finished
 	workAt          int64             // when the sweeper looks at the log even if it has not changed
 	deleteAt        int64             // no deletion is tried before this time
 	budget          writeBudget       // for deletions
@@ -45,14 +48,14 @@ func (l *sweptLog) Note() {}
 // changed, or whose queues have.
 func (k *sweeper) findLogs(img *metadata.Image, all bool) {
 	before := k.img
-	topics := k.unready // the topics to look at
+	topics := k.unready // the topics to look at, beginning with those whose replicas were not ready last time
 	k.img = img
 	k.unready = map[string]bool{}
 	for _, name := range img.ChangedTopics(before) {
 		topics[name] = true
 	}
 	if all || img.BrokersRevision() != before.BrokersRevision() || img.ClusterID != before.ClusterID {
-		k.findLogsAt = k.s.now() + backoffMillisMax
+		k.findLogsAt = k.s.now() + backoffMillisMax // when to look at all topics again
 		for name := range img.Topics.Keys() {
 			topics[name] = true
 		}
@@ -95,10 +98,11 @@ func (k *sweeper) findLogsOf(before, t *metadata.Topic, groups []string, reconfi
 	for i := 0; t != nil && i < len(t.Partitions); i++ {
 		var l *sweptLog
 		part := share.Part{Topic: t.ID, Index: int32(i)}
+		// Sweeping waits until all brokers run a release that combines the receivers' configurations.
 		if len(groups) > 0 && k.img.Leader(&t.Partitions[i]) == k.s.cfg.Self && k.img.ReceiverConfigs() {
 			l = k.logOf(part)
 			if l == nil {
-				k.unready[t.Name] = true
+				k.unready[t.Name] = true // the image names this broker, but the replica does not lead yet
 			} else {
 				l.setQueues(k.s, t, groups, reconfigured)
 			}
@@ -133,7 +137,8 @@ func (k *sweeper) logOf(part share.Part) *sweptLog {
 	if l == nil || l.log != log || l.epoch != end.LeaderEpoch {
 		l = &sweptLog{Part: part, log: log, epoch: end.LeaderEpoch, watches: map[string]*watch{}, work: k.s.sweepWork}
 		l.budget = newWriteBudget(l.epoch)
-		log.Watch(l, false)
+		const asFollower = false
+		log.Watch(l, asFollower)
 	}
 	l.changed.Store(true)
 	return l

@@ -37,27 +37,27 @@ func (p *Replica) Join(t *backend.Txn, done func(backend.Joined)) {
 		return
 	}
 
-	first := t.Sequence
+	firstSequence := t.Sequence // the log refuses later sequences until it has the batch with this one
 	// A producer whose batch adds the partition (KIP-890) begins each transaction with a new epoch, at sequence 0. This
 	// batch may not be its first: earlier ones may have gone to the previous leader.
 	if t.Add {
-		first = min(first, 0)
+		firstSequence = min(firstSequence, 0)
 	}
-	joined := backend.Joined{LeaderEpoch: role.Epoch, Guard: p.log.Txns.GuardSequence(t.Producer, t.ProducerEpoch, first)}
+	joined := backend.Joined{LeaderEpoch: role.Epoch, Guard: p.log.Txns.GuardSequence(t.Producer, t.ProducerEpoch, firstSequence)}
 	switch {
 	case joined.Guard == 0: // the transaction is already open in this partition
 		done(joined)
-	case t.ID == "":
+	case t.ID == "": // without a transactional id there is no coordinator to ask
 		done(backend.Joined{Code: kerr.InvalidRequest})
 	default:
-		p.shared.hooks.ConfirmTxn(t.ID, t.Producer, t.ProducerEpoch, p.topic, p.key.Index, t.Add, func(code kerr.Code, coordinator int32) {
+		p.shared.hooks.ConfirmTxn(t.ID, t.Producer, t.ProducerEpoch, p.topic, p.key.Index, t.Add, func(code kerr.Code, coordinatorEpoch int32) {
 			switch {
 			case code == kerr.InvalidProducerEpoch:
-				p.log.Txns.DropGuard(t.Producer, joined.Guard)
-			case code == kerr.InvalidTxnState && t.Abortable:
+				p.log.Txns.DropGuard(t.Producer, joined.Guard) // a guard with a false epoch would block the producer's real one
+			case code == kerr.InvalidTxnState && t.Abortable: // the client knows the newer code
 				code = kerr.TransactionAbortable
-			case code == kerr.None && p.log.Txns.CoordinatorEpoch(t.Producer) > coordinator: // a newer coordinator may have aborted the transaction
-				code = kerr.NotEnoughReplicas
+			case code == kerr.None && p.log.Txns.CoordinatorEpoch(t.Producer) > coordinatorEpoch: // a newer coordinator may have aborted the transaction
+				code = kerr.NotEnoughReplicas // a code on which producers retry
 			}
 			joined.Code = code
 			done(joined)
@@ -85,7 +85,7 @@ func (p *Replica) AppendMarker(producer int64, producerEpoch int16, m batch.Mark
 	p.appendWith(anyEpoch, acksOwn, func(epoch int32) (partition.Appended, error) {
 		return p.log.AppendMarker(epoch, producer, producerEpoch, m, strict)
 	}, func(r backend.AppendResult) {
-		if r.Code == kerr.None && p.topic == topicname.Offsets {
+		if r.Code == kerr.None && p.topic == topicname.Offsets { // the marker decides the offsets that the transaction has committed
 			p.shared.hooks.TxnEnded(p.key.Index, producer, r.BaseOffset, m.Type == batch.Commit)
 		}
 		done(r.Code)

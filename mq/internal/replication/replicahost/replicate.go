@@ -45,8 +45,8 @@ const (
 // partitions in every request. When a position changes while a request waits at the leader, the fetcher sends an empty
 // second request, which makes the leader respond at once.
 type fetchLoop struct {
-	*fetcher
-	conn *peer.Conn
+	*fetcher // the part that other goroutines share
+	conn     *peer.Conn
 	// unwatch cancels the closing of conn by the context.
 	unwatch func() bool
 	// session is the id of the fetch session on this connection, and epoch the number of its next request. 0 and 0 mean
@@ -102,6 +102,7 @@ func (f *fetchLoop) run(ctx context.Context) {
 			continue
 		}
 
+		// requestedAt tells the broker's watchdog since which tick the fetcher waits, plus one, since 0 means no wait.
 		f.requestedAt.CompareAndSwap(0, f.ticks.Load()+1) // a retry keeps the tick of the first attempt
 		if err := f.fetch(ctx); err != nil {
 			if ctx.Err() == nil {
@@ -157,23 +158,23 @@ func (f *fetchLoop) inspectDirty() {
 }
 
 // inspect decides what the next request says about a replica: a new fetch position, nothing, or that the replica leaves
-// the session. copied is false if the replica is no longer assigned to this fetcher.
-func (f *fetchLoop) inspect(p *Replica, copied bool) {
+// the session. assigned is false if this fetcher no longer copies the replica.
+func (f *fetchLoop) inspect(p *Replica, assigned bool) {
 	f.inspections.Add(1)
 	p.mu.Lock()
 	req, wantsFetch := p.mu.core.NextFetch()
 	end, synced := p.mu.core.LogEnd()
 	state, stateVersion := p.mu.core.State()
 	outsideISR := !slices.Contains(state.ISR, f.self)
-	active := copied && !p.mu.closed && p.mu.pendingRole == nil
-	verified := p.mu.core.Verified() && !p.repair.Patched() // a leader has confirmed the whole log
+	active := assigned && !p.mu.closed && p.mu.pendingRole == nil // a pending role is not yet applied to the log
+	verified := p.mu.core.Verified() && !p.repair.Patched()       // a leader has confirmed the whole log
 	p.mu.Unlock()
 
 	delete(f.syncing, p)
 	if active && !wantsFetch && synced < end {
 		f.syncing[p] = struct{}{}
 	}
-	if !copied {
+	if !assigned {
 		f.pauses.forget(p)
 	} else if wantsFetch {
 		f.pauses.forgetOtherEpoch(p, req.LeaderEpoch)
@@ -231,7 +232,7 @@ func (f *fetchLoop) connect(ctx context.Context) error {
 		return err
 	}
 	c.Patience = peer.DialTimeout
-	c.Stream()
+	c.Stream() // from now on a response is valid only until the next Receive
 	f.conn = c
 	f.unwatch = context.AfterFunc(ctx, c.Close)
 	return nil
@@ -269,6 +270,7 @@ func (f *fetchLoop) fetch(ctx context.Context) error {
 	c := f.conn
 	req := f.request()
 	if f.cfg.ReplicaFetchWaitMax > peer.DialTimeout { // the deadline below would come too late after an outage
+		// Guard closes the connection once waiting is pointless, as when the leader has left the cluster.
 		defer c.Guard(ctx, f.view.Image, f.leader)()
 	}
 	// A silent leader is noticed by this deadline for the beginning of the response, and then by the connection's
@@ -280,18 +282,18 @@ func (f *fetchLoop) fetch(ctx context.Context) error {
 		return err
 	}
 
-	corr := c.LastSent()
+	correlationID := c.LastSent()
 	interrupt, err := f.awaitOrInterrupt(deadline)
 	if err != nil {
 		return err
 	}
 
 	_ = c.Net.SetReadDeadline(deadline)
-	resp, err := c.Receive(req, corr)
+	resp, err := c.Receive(req, correlationID)
 	if err != nil {
 		return err
 	}
-	f.hearClock(resp.(*kmsg.FetchResponse), began)
+	f.hearClock(resp.(*kmsg.FetchResponse), began) // the leader may send its time, so that brokers can compare clocks
 	if err := f.take(resp.(*kmsg.FetchResponse)); err != nil {
 		return err
 	}

@@ -29,11 +29,11 @@ import (
 const (
 	lockFile     = "lock"
 	identityFile = "broker.json"
-	stagesFile   = "moves"
-	offsetsFile  = "offsets"
-	cleanFile    = "clean"
+	stagesFile   = "moves"   // lists the partitions that are being moved between data directories
+	offsetsFile  = "offsets" // the saved high watermarks
+	cleanFile    = "clean"   // exists only between a graceful stop and the next start
 	topicsDir    = "topics"
-	setAsideDir  = "set-aside"
+	setAsideDir  = "set-aside" // the tails that a follower has truncated from its logs
 )
 
 const (
@@ -66,6 +66,7 @@ func Check(ctx context.Context, path string, checked func(path, summary string, 
 		given := filepath.Join(path, rel)
 		checked(given, strings.Replace(summary, name, given, 1), err)
 	}}
+	// Walk up from the path to its data directory.
 	for depth := 0; !isDataDir(c.root); depth++ {
 		if depth == depthMax {
 			return c.checkLonePartition()
@@ -210,7 +211,7 @@ func (c *checker) checkPartitions(watermarks map[string]int64) {
 		}
 	}
 
-	if !exists(filepath.Join(c.root, cleanFile)) { // the watermarks may be older than a deletion
+	if !exists(filepath.Join(c.root, cleanFile)) { // after a crash the watermarks may still list deleted partitions
 		return
 	}
 	for _, dir := range slices.Sorted(maps.Keys(watermarks)) {

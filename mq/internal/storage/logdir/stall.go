@@ -26,8 +26,8 @@ const (
 
 // condition records whether a directory stalls or fails.
 type condition struct {
-	root         string // the directory's path, with slashes and one at the end
-	vital, other stall.Detector
+	root         string         // the directory's path, with slashes and one at the end
+	vital, other stall.Detector // each one's Tick returns the age of its oldest outstanding call, in ticks
 
 	// Tick derives these from the age of the oldest vital call.
 	slow    atomic.Bool // that call has reached half the limit
@@ -41,7 +41,7 @@ type condition struct {
 	testing       atomic.Bool // a test write is under way
 	failing       atomic.Bool // the last test write has failed
 
-	fenced atomic.Bool // see Dir.Fence
+	fenced atomic.Bool // set by Dir.Fence: calls by path fail, since the path may now lead to other files
 
 	// Tick owns the rest.
 	sinceTest int  // ticks since the last test write began
@@ -100,6 +100,7 @@ func (d *Dir) Tick(limit int) (test bool) {
 // wanted. If so, the next call or request for a test write signals activity.
 func (d *Dir) Quiet(activity chan<- struct{}) bool {
 	c := &d.condition
+	// The alarms are armed before the check, so that activity in between is not missed.
 	c.vital.Begun.Arm(activity)
 	c.other.Begun.Arm(activity)
 	c.testRequested.Arm(activity)

@@ -10,11 +10,11 @@ import (
 )
 
 // Reader reads a log by offset or by timestamp. It does not wait for appends, and begins anew if a truncation or a move
-// interrupts it.
+// interrupts it. A move takes the log to another data directory.
 type Reader struct {
-	store   *logStore
-	live    *liveState
-	cursors *cursorCache
+	store   *logStore    // the log's files
+	live    *liveState   // the log's current bounds and aborted transactions
+	cursors *cursorCache // readers that stay where a read has ended, so that the consumer's next read need not search
 }
 
 // Read appends whole batches to dst, beginning with the one that contains the offset from, and returns the extended
@@ -147,12 +147,13 @@ func (rd *Reader) appendBatches(dst []byte, c *cursor, req *readRequest, upTo in
 		isFirst := len(dst) == start
 		space := req.maxBytes - (len(dst) - start)
 		if isFirst {
-			space = wal.RecordBytesMax
+			space = wal.RecordBytesMax // the first batch need not fit into maxBytes
 		}
 		if space <= 0 {
 			break
 		}
 
+		// rest is the part of the batch that was left in the file, if any.
 		out, rest, key, err := c.append(dst, space, req.region != nil)
 		if errors.Is(err, io.ErrShortBuffer) {
 			break
@@ -169,7 +170,7 @@ func (rd *Reader) appendBatches(dst []byte, c *cursor, req *readRequest, upTo in
 				return dst, false, err
 			}
 		}
-		if h.NextOffset() > upTo {
+		if h.NextOffset() > upTo { // the cursor has passed a batch that is not returned, so it cannot be reused
 			return dst, false, nil
 		}
 

@@ -8,7 +8,10 @@ import (
 
 // A returning session should cost only its own messages, not a read of everybody's. So the feed caches the matches of
 // stored sessions in an index, and this file serves clients from it. A client's floor is the offset, in each partition,
-// from which the client still needs messages. feed.go describes the tail and the replays, which read the logs.
+// from which the client still needs messages. A log is a Kafka topic of publications.
+//
+// The feed offers records to clients through two kinds of readers. The tail reads each new record for all clients that
+// keep up; tail.next has its next offsets. A replay reads older records for clients that are behind.
 //
 // Invariant: a client's floor passes only offsets for which the index has every match of the client's filters.
 //  1. indexSession gives the index a session's filters whenever the gateway reads or writes that session.
@@ -22,7 +25,7 @@ func (f *feed) indexSession(name string, state *session.State) {
 	if state != nil {
 		needed = state.Needed()
 		for _, sub := range state.Subscriptions {
-			if !isShared(sub.Filter) {
+			if !isShared(sub.Filter) { // the feed does not serve shared subscriptions
 				filters = append(filters, sub.Filter)
 			}
 		}
@@ -112,7 +115,7 @@ func (f *feed) offerIndexedPartitionLocked(c *conn, subs []*session.Subscription
 		if m.Offset >= until {
 			break
 		}
-		*floor = m.Offset
+		*floor = m.Offset // if the queue is full, the client resumes at this message
 		var d session.Delivery
 		for _, sub := range matching {
 			if sub.Takes(m, c.info.ID) {
@@ -128,8 +131,9 @@ func (f *feed) offerIndexedPartitionLocked(c *conn, subs []*session.Subscription
 	return true
 }
 
-// backlogLocked returns the offsets below which a client's messages must precede the retained messages that it asks for
-// now. The offsets stop at the given ends, so that the retained messages do not wait for a leaderless partition.
+// backlogLocked returns where the backlog of a subscribing client ends. The client must get the messages below these
+// offsets before the retained messages that it asks for. The offsets are the tail's, but no higher than ends, so that
+// the retained messages do not wait for a leaderless partition.
 func (f *feed) backlogLocked(ends session.Offsets) session.Offsets {
 	offsets := f.mu.tail.next.Clone()
 	for log, list := range offsets {
