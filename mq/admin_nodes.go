@@ -17,6 +17,9 @@ import (
 )
 
 // This file has the calls that move many replicas when a cluster shrinks or grows, and wait until the moves are done.
+//
+// A node is a broker together with a ZooKeeper server. Its removal is requested by Kafka's RemoveRaftVoter, which
+// returns ErrReassignmentInProgress until the removal is complete.
 
 // reassignmentPollPeriod is how often those calls check their progress.
 const reassignmentPollPeriod = 250 * time.Millisecond
@@ -70,6 +73,7 @@ func (c *Client) requestRemoval(ctx context.Context, id int32, attempt int) (*km
 		others = []int32{id}
 	}
 
+	// Administrative changes share the producers' connections (ProduceClass).
 	req := &kmsg.RemoveRaftVoterRequest{VoterID: id}
 	resp, err := c.cluster.Request(ctx, others[attempt%len(others)], transport.ProduceClass, req, c.cfg.RequestTimeout)
 	if err != nil {
@@ -145,7 +149,7 @@ func (c *Client) drainOnce(ctx context.Context, broker int32, targets map[TopicP
 			if targets[tp] == nil {
 				targets[tp] = slices.Clone(p.Replicas)
 			}
-			plan[tp] = targets[tp]
+			plan[tp] = targets[tp] // the same slice, so targets remembers the replacement chosen below
 			at := slices.Index(plan[tp], broker)
 			if at < 0 { // an earlier round has chosen the replacement
 				continue

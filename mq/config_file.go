@@ -292,8 +292,8 @@ func (f *FileConfig) shared(replacedListeners string) (Config, error) {
 
 // validatePart is validateFile for a Config that a cluster or a node will complete.
 func (c Config) validatePart(f *configkeys.File) error {
-	c.AllowInsecureNonLoopback = true // checked later, when the listeners get their hosts
-	c.Zookeeper.Servers = []string{"localhost"}
+	c.AllowInsecureNonLoopback = true           // checked later, when the listeners get their hosts
+	c.Zookeeper.Servers = []string{"localhost"} // a placeholder that passes validation; c is a copy
 	c.DataDir = ""
 	c.ExtraDataDirs = nil
 	return c.validateFile(f)
@@ -331,7 +331,8 @@ func (c *Config) setListeners(f *configkeys.File, hostname func() string) {
 	}
 }
 
-// setZookeeperLogin sets the login at a server in the broker's own process, which keeps that password until it ends.
+// setZookeeperLogin sets the broker's login for a ZooKeeper server in the same process. Unlike setZookeeper it follows
+// no change of the password, because that server keeps the old one until the process ends.
 func (c *Config) setZookeeperLogin(f *configkeys.File) {
 	if user, password, _ := f.ZookeeperLogin(); user != "" {
 		c.Zookeeper.SASL = &zk.SASLLogin{User: user, Password: password}

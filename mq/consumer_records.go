@@ -21,6 +21,10 @@ import (
 //
 // Another goroutine may seek or revoke at any time. So the loop checks for that before each record, and advances
 // position and consumedOffset only by compare-and-swap.
+//
+// A seek leaves two marks on the partition. It raises seekCount, which outdates the queued chunks, and sets
+// repositioned, which stops the chunk that is being yielded. The consumer is "enlisted" (c.txn) while a transaction
+// reads its input from it.
 
 // recordSlab is how many records are allocated at a time.
 const recordSlab = 64
@@ -174,7 +178,7 @@ func (c *Consumer) takeChunkLocked() *consumerChunk {
 		}
 		chunk.pp.repositioned.Store(false)
 		c.yieldingPartition.Store(chunk.pp)
-		c.watchBodyLocked()
+		c.watchBodyLocked() // so that a loop body that hangs is logged
 		c.yieldingTopicID = chunk.pp.topicID
 		c.txn.hasRecords = c.txn.enlisted
 		return chunk
@@ -316,6 +320,8 @@ func (y *chunkYielder) yieldBatch(h batch.Header, b []byte, filter *abortFilter)
 	if y.pp.revoked.Load() || y.pp.repositioned.Load() || !y.pp.position.CompareAndSwap(position, h.NextOffset()) {
 		return errOutOfDate
 	}
+	// consumedOffset follows only if it has kept up with the position, or is not set yet. Otherwise it would pass
+	// records that do not count as consumed.
 	if consumed == position || consumed < 0 {
 		y.pp.consumedOffset.CompareAndSwap(consumed, h.NextOffset())
 	}
@@ -326,9 +332,9 @@ func (y *chunkYielder) yieldBatch(h batch.Header, b []byte, filter *abortFilter)
 // of another transaction.
 func (c *Consumer) warnOfUncommitted(topic string) {
 	c.mu.Lock()
-	input := c.txn.enlisted
+	feedsTransaction := c.txn.enlisted
 	c.mu.Unlock()
-	if input && !c.warnedOfUncommitted.Swap(true) {
+	if feedsTransaction && !c.warnedOfUncommitted.Swap(true) {
 		c.client.alerts.Warn("a transaction reads uncommitted records, and so also those of aborted transactions; set ConsumerConfig.Isolation to ReadCommitted",
 			"group", c.cfg.Group, "topic", topic)
 	}
@@ -366,7 +372,7 @@ func (y *chunkYielder) yieldRecords(h batch.Header, section []byte) error {
 			rec.LogAppendTime = true
 		}
 
-		if ts != lastMillis {
+		if ts != lastMillis { // neighbouring records often share a timestamp, which is converted once
 			stamp = time.UnixMilli(ts)
 			lastMillis = ts
 		}

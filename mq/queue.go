@@ -206,7 +206,7 @@ type Queue struct {
 	beginDrain      context.CancelFunc
 	abandonHandlers chan struct{}  // closed when receivers must stop waiting for their handlers
 	wg              sync.WaitGroup // receivers
-	handlers        callback
+	handlers        callback       // marks the handlers' goroutines, so that Close can tell when a handler calls it
 	closing         closeState
 	created         onceOK    // the topics exist
 	tracked         sync.Once // the client follows the topics, from the first Send on
@@ -220,7 +220,7 @@ type Queue struct {
 	verdictsLost atomic.Bool
 
 	activeSends     atomic.Int32 // calls of Send, and those of SendIn whose transactions are open
-	topicRedeclarer redeclarer
+	topicRedeclarer redeclarer   // declares a topic again in the background
 	grantedTotal    atomic.Int64 // how many messages each receiver may hand out in all; Grant sets it
 
 	mu struct {
@@ -291,7 +291,8 @@ func (c *Client) warnOfOpenQueues() {
 	}
 }
 
-// queuesIfGrown returns the open Queues if the client has gained many children since it last returned them.
+// queuesIfGrown returns the open Queues if the client's children (its open producers, consumers and queues) have grown
+// by a quarter since it last returned them. So NewQueue seldom pays for a scan.
 func (c *Client) queuesIfGrown() (queues []*Queue) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -368,7 +369,8 @@ func (q *Queue) close(grace time.Duration) {
 		return
 	}
 	q.closing.run([]*callback{&q.handlers}, func() {
-		defer q.c.running().AfterFunc(max(grace, timer.Soonest), func() { close(q.abandonHandlers) }).Stop()
+		graceTimer := q.c.running().AfterFunc(max(grace, timer.Soonest), func() { close(q.abandonHandlers) })
+		defer graceTimer.Stop()
 		q.wg.Wait()
 		_ = q.producer.Close()
 		q.c.removeChild(q)

@@ -7,6 +7,10 @@ import (
 )
 
 // This file calls the hooks OnSend and OnHandle (hooks.go) for the messages of queues, requests and relays.
+//
+// A hook is called when an operation begins, and may change the headers. The hookCall that results reports the outcome
+// later, and is nil if no hook is set. A relayed message is passed on by a broker, and has no partition. A lease is a
+// received message with its lock.
 
 func (m *Message) operation(kind OperationKind, topic string) Operation {
 	return Operation{Kind: kind, Topic: topic, Key: m.Key, Value: m.Value, Subject: m.Subject, ID: m.ID, Headers: slices.Clone(m.Headers)}
@@ -59,7 +63,8 @@ func (c *Client) beginHandleMessage(ctx context.Context, kind OperationKind, gro
 	if c.cfg.OnHandle == nil {
 		return nil
 	}
-	if m.replyTo != "" || (m.relayed != nil && m.relayed.requestID != 0) {
+	expectsReply := m.replyTo != "" || (m.relayed != nil && m.relayed.requestID != 0)
+	if expectsReply {
 		kind = OperationRequest
 	}
 	op := m.operation(kind, m.Topic)

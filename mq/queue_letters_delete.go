@@ -10,6 +10,10 @@ import (
 )
 
 // A job queue's dead letters have no retention, so the queue itself deletes those that it has redriven or dropped.
+//
+// To redrive a dead letter is to send it to its queue again. The topic config share.KeyDeleteLetters permits the
+// deletion. Several queues may share the topic, and DeleteRecords removes only a prefix of the log, so the deletion
+// stops at the first record that is not this queue's.
 
 // allowDeletingLetters turns share.KeyDeleteLetters on, unless somebody has set it.
 func (q *Queue) allowDeletingLetters(ctx context.Context) {
@@ -25,7 +29,7 @@ func (q *Queue) allowDeletingLetters(ctx context.Context) {
 func (q *Queue) deleteLetters(ctx context.Context, tp TopicPartition, end int64) {
 	ctx, cancel := q.c.running().WithTimeout(ctx, q.c.cfg.RequestTimeout)
 	defer cancel()
-	entries, _ := q.c.DescribeTopicConfigs(ctx, tp.Topic) // a redrive does not need this right
+	entries, _ := q.c.DescribeTopicConfigs(ctx, tp.Topic) // a caller without this right just deletes nothing
 	if !strings.EqualFold(byName(entries)[share.KeyDeleteLetters].Value, "true") {
 		return
 	}

@@ -21,6 +21,9 @@ import (
 //
 // If the lock expires first, the handler's context ends. The orphan stays, as a release that does not count, so that a
 // long outage of the brokers is not taken for a crash of the job.
+//
+// A receiver (r) has one member of the share group for each priority, and a member has one session for each broker. A
+// lease is a fetched message with its lock. The receiver's mutex guards all of them.
 
 // reclaimRenewPeriod is how often a lock is renewed that can be reclaimed. A receiver whose handlers are all busy
 // learns of a new leader that way, well within share.ReclaimWait.
@@ -36,7 +39,8 @@ type orphan struct {
 }
 
 // reclaims reports whether the receiver asks for locks that it can reclaim. A client that has opened its only broker
-// itself ends with that broker, which should not wait for it at the next start.
+// itself ends with that broker, which should not wait for it at the next start. Nor does a receiver with IgnoreSuspects
+// reclaim, which only passes messages on.
 func (r *receiver) reclaims() bool {
 	endsWithBroker := r.q.c.embedded != nil && len(r.q.c.cluster.View().Brokers) == 1
 	return r.onVivarium && !r.q.cfg.IgnoreSuspects && !endsWithBroker
@@ -79,7 +83,7 @@ func (s *shareSession) followLeadersLocked() {
 
 // orphanLeaseLocked takes a lease from the session. Only a lease whose handler runs is worth keeping as an orphan.
 func (s *shareSession) orphanLeaseLocked(l *lease) {
-	if l.lock.Reclaimable() && l.state == leaseFetched {
+	if l.lock.Reclaimable() && l.state == leaseFetched { // no handler has it yet
 		l.giveBackLocked() // orphanLocked then makes an orphan of this release
 		return
 	}
@@ -210,7 +214,8 @@ func (m *shareMember) expireOrphanLocked(o *orphan, now time.Time) {
 }
 
 // nextReclaimLocked builds a reclaim if one is due, or first the acknowledgement that ends the fetch in flight.
-// Otherwise it returns nil.
+// Otherwise it returns nil. A reclaim is itself a fetch, so it must wait for the pending one, whose long poll the
+// broker ends at the session's next request.
 func (s *shareSession) nextReclaimLocked() *shareCall {
 	reclaims := s.reclaimsDueLocked()
 	switch {

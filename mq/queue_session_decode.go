@@ -16,6 +16,9 @@ import (
 // This file decodes the ShareFetch responses of a receiver's share session (queue_session.go), without the receiver's
 // mutex. Each acquired record becomes a lease: a message with its lock, which waits for a handler. Any other acquired
 // offset gets its verdict (its acknowledgement) at once.
+//
+// A retry is a message that comes again after a failure and a wait; a fetch takes either retries or new messages. A
+// suspect was in flight when a receiver crashed.
 
 // fetchResult is a decoded fetch: messages, and verdicts for locked offsets that hold no message for this queue.
 type fetchResult struct {
@@ -92,6 +95,7 @@ func countAcquired(resp *kmsg.ShareFetchResponse) (n uint64) {
 // unpack reads the locked records of one partition into result.
 func (s *shareSession) unpack(result *fetchResult, part share.Part, p *kmsg.ShareFetchResponseTopicPartition) error {
 	d := partitionDecoder{s: s, result: result, part: part, locked: p.AcquiredRecords, leaderEpoch: p.CurrentLeader.LeaderEpoch}
+	// Our brokers mark locks as reclaimable by naming themselves and their epoch in CurrentLeader.
 	d.reclaimable = s.r.onVivarium && p.CurrentLeader.LeaderID == s.broker && d.leaderEpoch >= 0
 	if _, err := codec.EachBatch(p.Records, 0, d.readBatch); err != nil {
 		return err

@@ -57,10 +57,10 @@ func (l *Log) Commit(payload []byte) (key uint64, err error) {
 		l.openGroup = g
 	}
 	i := len(g.recs)
-	l.syncRequests++
+	l.syncRequests++ // tells a yielding leader that callers still arrive
 	g.recs = append(g.recs, Record{Payload: payload})
 
-	if i == 0 {
+	if i == 0 { // the first caller leads
 		l.leadLocked(g)
 		l.mu.Unlock()
 		g.done.Done()
@@ -72,7 +72,7 @@ func (l *Log) Commit(payload []byte) (key uint64, err error) {
 	key = g.first + uint64(i)
 	err = g.err
 	if g.callersLeft.Add(-1) == 0 {
-		l.spareGroup.Store(g)
+		l.spareGroup.Store(g) // the last caller leaves the group for reuse
 	}
 	if err != nil {
 		return 0, err
@@ -94,6 +94,7 @@ func (l *Log) leadLocked(g *commitGroup) {
 	g.first = g.recs[0].Key
 	g.err = err
 	g.callersLeft.Store(int64(len(g.recs)))
+	// The next leader expects this group's callers to come back, besides those that already wait.
 	l.expectedCommits = len(g.recs)
 	if l.openGroup != nil {
 		l.expectedCommits += len(l.openGroup.recs)

@@ -15,6 +15,9 @@ import (
 // Salvage and Repair must first learn which segments a damaged log has. They use the manifest if it is intact or has
 // only one wrong byte. Otherwise they guess from the segments' headers, each of which names the previous segment and
 // where that segment ended.
+//
+// A manifest and a segment's header end with a 4-byte checksum, which can locate one wrong byte. The checksums of a
+// segment's records are seeded with the segment's id, so the records cannot be read without that id.
 
 // findSegments takes the segments from the manifest or, if that is lost, from their own headers.
 func (s *salvage) findSegments() error {
@@ -49,7 +52,8 @@ func fromLaterRelease(b []byte) bool {
 		return false
 	}
 	intact := crc32.Checksum(b[:len(b)-4], castagnoli) == binary.LittleEndian.Uint32(b[len(b)-4:])
-	return intact && binary.LittleEndian.Uint16(b[4:]) != formatVersion
+	version := binary.LittleEndian.Uint16(b[4:])
+	return intact && version != formatVersion
 }
 
 // correctOneByte corrects up to one wrong byte in b, which ends with its checksum. It reports whether b is then valid.
@@ -78,7 +82,7 @@ func (s *salvage) guessSegments(manifestMissing bool) error {
 	severity := Corrupt
 	now := time.Now().UnixMilli()
 	if manifestMissing && s.neverHadManifest() {
-		severity = Torn
+		severity = Torn // the normal result of a crash, and no damage
 	}
 
 	for _, name := range s.fileNames {
@@ -118,6 +122,7 @@ func (s *salvage) guessSegments(manifestMissing bool) error {
 // chainSegments orders the guessed segments by their first keys, and notes their ends and the gaps between them. A file
 // that awaited recycling may overlap the others. That is harmless, because scan skips keys that it has already passed.
 func (s *salvage) chainSegments(headers map[uint32]segHeader, endByID map[uint64]int64) {
+	// A segment is left over from before a truncation if its predecessor has since got a lower end.
 	followsTruncatedRecords := func(p salvageSegment) bool {
 		h := headers[p.fileNum]
 		end, known := endByID[h.prevID]

@@ -127,12 +127,13 @@ type Client struct {
 	// closeCalled gets a value when the program calls Close, also on a client that has ended. A Connector reads it.
 	closeCalled chan struct{}
 
-	// Only the session goroutine uses these two fields; see connectAs.
+	// Only the session goroutine uses these two fields. That goroutine connects, and reconnects after each failure.
 	handshakeExpired bool          // a handshake has timed out
 	handshakeTimeout time.Duration // of the next handshake
 
 	requests sync.Pool // of *request; not global, because their channels belong to a synctest bubble
 
+	// The client learns which requests its servers support by a probe: a request at which older servers hang up.
 	features     atomic.Int32 // the servers' featureLevel
 	ownServers   atomic.Bool  // the last server has granted a lease, so the ensemble is not Apache ZooKeeper
 	probeHangUps int          // connections closed during detectFeatures; owned by the session goroutine
@@ -277,6 +278,7 @@ func (c *Client) WatchState(fn func(State)) (stop func()) {
 		c.mu.Lock()
 		defer c.mu.Unlock()
 		w.stopped.Store(true)
+		// Queued events still refer to the old slice, so change a copy.
 		c.mu.stateWatchers = slices.DeleteFunc(slices.Clone(c.mu.stateWatchers), func(x *stateWatcher) bool { return x == w })
 	})
 }

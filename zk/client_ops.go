@@ -55,7 +55,8 @@ func (c *Client) Delete(ctx context.Context, path string, version int32) error {
 // Sync waits until the client's server has what was committed before the call: a read after it is not stale. path names
 // what the reads are about; it need not exist.
 func (c *Client) Sync(ctx context.Context, path string) error {
-	if !c.ownServers.Load() && quorumsync.Required(ctx) { // only our servers confirm a sync with a quorum
+	// A broker can demand through ctx that a quorum confirms the sync. Apache ZooKeeper's servers cannot do that.
+	if !c.ownServers.Load() && quorumsync.Required(ctx) {
 		return ErrUnimplemented
 	}
 	_, err := c.Do(ctx, SyncOp(path))
@@ -219,8 +220,8 @@ func (c *Client) EnsurePath(ctx context.Context, path string, acl ...ACL) error 
 	return c.ensure(ctx, serverPath(c.cfg.Chroot, path), path, acl)
 }
 
-// ensure is EnsurePath for a path that includes the chroot. It tries the znode itself first: usually nothing else is
-// missing, and the client may have permissions only there.
+// ensure is EnsurePath for full, a path that includes the chroot. path is the caller's, for errors. It tries the znode
+// itself first: usually nothing else is missing, and the client may have permissions only there.
 func (c *Client) ensure(ctx context.Context, full, path string, acl []ACL) error {
 	if full == "/" {
 		return nil // it is always there

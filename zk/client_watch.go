@@ -8,7 +8,8 @@ import (
 	"github.com/vivarium-go/vivarium/zk/internal/jute"
 )
 
-// watchKind is which of a client's lists a watch is in.
+// watchKind is which of a client's lists a watch is in. The code relies on the order of the kinds. The exported
+// WatchKind is another type: the caller's selection in RemoveWatches.
 type watchKind uint8
 
 const (
@@ -115,7 +116,7 @@ func (t *watchTable) remove(kind WatchKind, path string) []*watcher {
 	return ws
 }
 
-// each calls fn for every path of the kinds, in order, with its watches.
+// each calls fn for every path with watches of the kinds from through to, in the order of paths.
 func (t *watchTable) each(from, to watchKind, fn func(path string, ws []*watcher)) {
 	byPath := make(map[string][]*watcher)
 	for k := from; k <= to; k++ {
@@ -167,7 +168,7 @@ func (t *watchTable) rearmFrames(seen int64) []byte {
 			}
 			list := [...]*[]string{&q.Data, &q.Exist, &q.Child, &q.Persistent, &q.PersistentRecursive}[k]
 			*list = append(*list, strings.Clone(path))
-			size += len(path) + 4
+			size += len(path) + 4 // with its length prefix
 		}
 	}
 	flush()
@@ -181,6 +182,7 @@ func (t *watchTable) rearmFrames(seen int64) []byte {
 // requests, a one-shot watch would silently end a persistent one, and a recursive watch would silence a child watch.
 // A persistent and a recursive watch still cannot share a path on those servers.
 func (t *watchTable) rearmPathFrames(r *request, sent *requestList, seen int64) []byte {
+	// One-shot watches alone do not displace each other.
 	if r.watchKind != watchRecursive && len(t[watchPersistent])+len(t[watchRecursive]) == 0 {
 		return nil
 	}

@@ -15,7 +15,8 @@ import (
 )
 
 // Server and Ensemble hold their implementations by the interfaces of this file, which name only plain data. That keeps
-// importers quick to compile: see mq/fronts.go. The small interfaces only group the methods by topic.
+// importers quick to compile: in each of them, the compiler instantiates every generic type that it can reach, even
+// through unexported fields. The small interfaces only group the methods by topic.
 
 // lifecycle is what a server and an ensemble have in common.
 type lifecycle interface {

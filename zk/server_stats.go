@@ -64,7 +64,7 @@ type Stats struct {
 	LearnerCommits      int64 // entries applied while it did not lead
 	PendingSyncs        int   // Client.Sync that a quorum has not confirmed yet, if it leads
 	LocalSessions       int64
-	Lookings            int64
+	Lookings            int64        // times that it began to look for a leader
 	ElectionTime        Distribution // microseconds without an established leader
 	LeaderElectionTime  Distribution // those before it led itself
 	LoadTime            Distribution // microseconds of reading the data directory

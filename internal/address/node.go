@@ -11,6 +11,9 @@ import (
 	"github.com/vivarium-go/vivarium/internal/storage/clusterdir"
 )
 
+// This file parses the address that starts one node of a cluster, such as "node:DIR?hosts=a,b,c&secret-file=FILE".
+// Every node gets the same list of hosts, and a node's id is its position in that list.
+
 // Node has the options of a node: address.
 type Node struct {
 	// Hosts has all nodes. If the address lists none, it has one on loopback.
@@ -27,7 +30,7 @@ type Host struct {
 	Ports []int // none, the clients' port, or all ports
 }
 
-// Removed is the name that keeps the place of a removed node.
+// Removed is the name that stands in the list for a removed node, so that the later nodes keep their ids.
 const Removed = "-"
 
 const loneHost = "127.0.0.1"
@@ -77,9 +80,11 @@ func (h Host) String() string {
 	return strings.Join(parts, ":")
 }
 
+// optionPattern finds options that have become part of the directory's name, because the "?" is missing.
 var optionPattern = lazy.Regexp{Expr: `hosts=|secret-file=|&(id|listen|port)=`}
 
-// readNode reads what follows "node:", for a node with that many ports.
+// readNode reads what follows "node:". ports is the number of ports that a node listens on. A host's entry gives none
+// of them, only the clients' port, or all.
 func (a *Address) readNode(text string, ports int) (err error) {
 	dir, query, _ := strings.Cut(text, "?")
 	a.Dir, err = parseDir("node:", strings.TrimRight(dir, " \t\r\n")) // a folded line of YAML leaves a blank

@@ -29,7 +29,7 @@ const (
 	writeTimeout = time.Minute
 )
 
-// An item is a method that waits to be sent, with its message if it has one.
+// An item is an AMQP method that waits to be sent, with its message if it has one.
 type item struct {
 	channel  uint16
 	method   frame.Method // nil for basic.deliver
@@ -103,7 +103,8 @@ func (o *outbox) deliver(channel uint16, d exchange.Delivery) (more bool) {
 	return !o.mu.paused && !o.mu.ended
 }
 
-// exceeds reports whether the waiting bytes have reached a limit. A lower limit applies while memory is tight.
+// exceeds reports whether the waiting bytes have reached a limit. While the gateway's memory budget is nearly used up,
+// the limit is exchange.SmallBytes, which every connection may have.
 func (o *outbox) exceeds(bytes, limit int) bool {
 	return bytes >= limit || (bytes >= exchange.SmallBytes && o.account.Tight())
 }
@@ -184,7 +185,7 @@ func (o *outbox) run(period time.Duration) error {
 		beat := false
 		select {
 		case <-o.ready:
-			nowait.Gather()
+			nowait.Gather() // yields, so that other goroutines can add to this write
 		case <-beats:
 			beat = true
 		}
@@ -254,7 +255,7 @@ func (o *outbox) flush(e *encoder, bytesMin int) error {
 		return nil
 	}
 	b := e.Swap(nil)
-	defer e.Swap(b)
+	defer e.Swap(b)                                             // gives the buffer back, emptied
 	_ = o.socket.SetWriteDeadline(time.Now().Add(writeTimeout)) // if it fails, so does the write
 	_, err := o.socket.Write(b)
 	return err

@@ -58,6 +58,8 @@ func shareOffsetsRequest(groups ...*group) *kmsg.DescribeShareGroupOffsetsReques
 	return req
 }
 
+// readShareOffsets reads the group's start offsets and lags. shares is a separate client, because this request may
+// block and would delay all others on its connection.
 func (g *group) readShareOffsets(ctx context.Context, shares *onDemand[*mq.Client]) error {
 	client, err := shares.get(ctx)
 	if err != nil {
@@ -84,7 +86,8 @@ func (g *group) readShareOffsets(ctx context.Context, shares *onDemand[*mq.Clien
 	return err
 }
 
-// readQueues adds settings, dead letters and the states of messages to the share groups.
+// readQueues adds settings, dead letters and the states of messages to the share groups. before is the previous sample,
+// whose settings are reused until they expire or a user of the console changes something.
 func (s *sample) readQueues(ctx context.Context, client *mq.Client, before *sample) {
 	var queues []*group
 	for _, g := range s.groups {
@@ -170,14 +173,15 @@ func (s *sample) countDead(g *group) {
 			at := progress.positions[p.topicPartition()]
 			done, _ = share.ParseRedriven(int64(at.Offset), at.metadata) // Queue.Redrive reports malformed metadata
 		}
-		if p.Start >= 0 {
+		if p.Start >= 0 { // negative: no broker has reported the partition's offsets
 			gone := jsonInt64(done.Count(int64(p.Start), int64(p.End)))
 			g.Queue.Dead = g.Queue.Dead.plus(max(p.End-p.Start-gone, 0))
 		}
 	}
 }
 
-// readCounts asks the leaders about locks and backoffs. Apache Kafka does not support this.
+// readCounts asks each broker how many messages are in each state, such as locked or waiting for a retry, in the
+// partitions that it leads. The request and the counts travel in a tagged field that Apache Kafka lacks.
 func (s *sample) readCounts(ctx context.Context, client *mq.Client, queues []*group) {
 	brokers := s.responsiveBrokers()
 	responses := make([][]kmsg.DescribeShareGroupOffsetsResponseGroup, len(brokers))

@@ -16,6 +16,9 @@ import (
 	"github.com/vivarium-go/vivarium/mq"
 )
 
+// A tick is a time at which the schedule is due. The state, a record in the schedule's own topic, has the time up to
+// which all ticks are sent or skipped (Through). A tick that is more than lateMax late counts as missed.
+
 const (
 	// standbyDelay is how long the other processes wait after a tick before they check that it was sent. Jitter can
 	// double the wait.
@@ -225,7 +228,7 @@ func (r *runner) sendDue(ctx context.Context, tx *mq.Transaction) (through time.
 	}
 	r.warnOfNameConflict(stored)
 	var ticks []time.Time
-	through = time.Now()
+	through = time.Now() // a schedule without a state begins now
 	if stored != nil {
 		last := r.resumeAfter(stored)
 		ticks, through, skipped = r.schedule.due(last, through, r.cfg.Missed)

@@ -14,7 +14,7 @@ import (
 
 // Gateway serves STOMP clients. All methods are safe for concurrent use.
 type Gateway struct {
-	shell exchange.Shell
+	shell exchange.Shell // the listener and the connection to the cluster, which work as in the AMQP gateway
 
 	counts struct{ refusedConnections, failedConnections, refusedFrames atomic.Int64 }
 }

@@ -83,8 +83,8 @@ func (r row) withVersion(v version, n int) row {
 }
 
 // recordsToWrite returns the records that set the key's value, or delete the key if value is nil, in a topic of n
-// partitions. The first record is newer than the key's other versions, and than misplacedTombstoneAt, which covers the
-// tombstones in other partitions that the table has already dropped.
+// partitions. The first record must win, so it is dated after the key's other versions. It is also dated after
+// misplacedTombstoneAt, the latest time of the tombstones in other partitions that the table has already dropped.
 func (r row) recordsToWrite(topic string, n int, value []byte, misplacedTombstoneAt time.Time) []*mq.Record {
 	key := []byte(r.key)
 	write := &mq.Record{Topic: topic, Partition: partitionOf(r.key, n), Key: key, Value: value, Timestamp: time.Now()}
@@ -125,7 +125,7 @@ func difference(old, now *rows, prefix string) iter.Seq[row] {
 			if !strings.HasPrefix(r.key, prefix) {
 				break
 			}
-			if is, _ := now.Get(r); is.value() == nil && !yield(row{key: r.key}) {
+			if current, _ := now.Get(r); current.value() == nil && !yield(row{key: r.key}) {
 				return
 			}
 		}
@@ -133,7 +133,7 @@ func difference(old, now *rows, prefix string) iter.Seq[row] {
 			if !strings.HasPrefix(r.key, prefix) {
 				break
 			}
-			if was, _ := old.Get(r); !was.sameWrite(r) && !yield(r) {
+			if previous, _ := old.Get(r); !previous.sameWrite(r) && !yield(r) {
 				return
 			}
 		}

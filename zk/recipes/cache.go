@@ -32,7 +32,7 @@ type Cache struct {
 	done   chan struct{}   // closed when updateLoop has ended
 	hidden map[string]bool // znodes that the client may not read; owned by updateLoop
 
-	staleReads staleReads
+	staleReads staleReads // times the warnings about reads of a stale copy
 
 	mu struct {
 		sync.RWMutex

@@ -39,8 +39,9 @@ func (s *LeaderSelector) Run(ctx context.Context, lead func(context.Context, *zk
 	if err := zk.ValidatePath(s.path); err != nil {
 		return wrapError("campaign", s.path, err)
 	}
-	k := newSessionRunner(s.connect, s.Logger, s.path)
-	return k.run(ctx, func(c *zk.Client) func(context.Context) error {
+	// The runner calls the outer function once for each session, and repeats the inner one while that session lasts.
+	runner := newSessionRunner(s.connect, s.Logger, s.path)
+	return runner.run(ctx, func(c *zk.Client) func(context.Context) error {
 		e := NewElection(c, s.path)
 		e.ACL = s.ACL
 		e.Data = s.Data
@@ -51,7 +52,7 @@ func (s *LeaderSelector) Run(ctx context.Context, lead func(context.Context, *zk
 			}
 			err = whileHeld(ctx, g, func(ctx context.Context) error { return lead(ctx, c, g) })
 			if err != nil {
-				k.log.Warn("recipes: the leader has failed, and resigns", "err", err)
+				runner.log.Warn("recipes: the leader has failed, and resigns", "err", err)
 			}
 			return g.Release(ctx)
 		}
@@ -72,7 +73,7 @@ func whileHeld(ctx context.Context, g *Grant, fn func(context.Context) error) er
 		if cause == nil {
 			return err
 		}
-		if !errors.Is(cause, ErrInDoubt) {
+		if !errors.Is(cause, ErrInDoubt) { // in doubt: the connection is lost, but the grant may have survived
 			return nil
 		}
 		if err := retryTransient(ctx, func() error { return g.Confirm(ctx) }); err != nil {

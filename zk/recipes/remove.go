@@ -50,7 +50,7 @@ func remove(ctx context.Context, c *zk.Client, n ownZnode) error {
 	if errors.Is(err, zk.ErrNoNode) {
 		return errZnodeDeleted
 	}
-	if err != nil && !errors.Is(err, zk.ErrConnectionLoss) {
+	if err != nil && !errors.Is(err, zk.ErrConnectionLoss) { // not executed, so it is safe to repeat
 		removeLater(c, n)
 		return err
 	}

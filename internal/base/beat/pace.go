@@ -27,7 +27,7 @@ const (
 type Pace struct {
 	mu           sync.Mutex
 	idleFrom     time.Time // when idle mode begins
-	keptAwake    bool      // see Hold
+	keptAwake    bool      // Hold has switched idle mode off
 	nextIdleTick time.Time
 	// stretched has the timers that wait for nextIdleTick, with their own periods.
 	stretched     map[*time.Timer]time.Duration
@@ -97,7 +97,7 @@ func (p *Pace) NextWrite() <-chan struct{} {
 	return p.written
 }
 
-// Enlist records that a session's client uses the Pace.
+// Enlist records that the client of a ZooKeeper session uses the Pace, so that its pings slow down with the servers.
 func (p *Pace) Enlist(session int64) {
 	if p == nil {
 		return

@@ -40,6 +40,7 @@ func (s Set) Append(from, end int64) Set {
 func (s Set) Union(t Set) Set {
 	union := make(Set, 0, max(len(s), len(t)))
 	for len(s)+len(t) > 0 {
+		// Let s be the set whose next interval begins first.
 		if len(s) == 0 || (len(t) > 0 && t[0].From < s[0].From) {
 			s, t = t, s
 		}
@@ -83,6 +84,7 @@ func (s Set) Coarsen(n int) Set {
 	gaps := Of(s[0].From, s[len(s)-1].End).Without(s)
 	slices.SortStableFunc(gaps, func(a, b Interval) int { return cmp.Compare(a.End-a.From, b.End-b.From) })
 
+	// Filling a gap joins two intervals, and the narrowest gaps add the fewest numbers.
 	narrowest := gaps[:len(s)-n]
 	slices.SortFunc(narrowest, func(a, b Interval) int { return cmp.Compare(a.From, b.From) })
 	return s.Union(narrowest)

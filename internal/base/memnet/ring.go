@@ -14,6 +14,9 @@ import (
 // Each direction of an in-memory connection is a bounded ring buffer. The simulated faults act on that buffer: a
 // partition hides its bytes from the reader, a delay gives each write a time of arrival, and CutAfter resets the
 // connection after a number of bytes.
+//
+// A reader either blocks, or leaves a callback (resume) that a pool of goroutines runs once there is something to read.
+// An idle connection then needs no goroutine.
 
 const (
 	ringFirst = 512       // a ring's initial size; this buffer is embedded in the half
@@ -132,17 +135,17 @@ func (h *halfConn) arrivedLocked() int {
 	}
 
 	now := time.Now()
-	read := h.totalWritten - int64(h.buffered)
+	totalRead := h.totalWritten - int64(h.buffered)
 	ready := 0
-	for _, m := range h.arrivals {
-		if m.due.After(now) {
-			if ready == 0 && (h.wakeAt.IsZero() || m.due.Before(h.wakeAt)) {
-				h.wakeAt = m.due
-				time.AfterFunc(m.due.Sub(now), h.wake)
+	for _, next := range h.arrivals {
+		if next.due.After(now) {
+			if ready == 0 && (h.wakeAt.IsZero() || next.due.Before(h.wakeAt)) {
+				h.wakeAt = next.due
+				time.AfterFunc(next.due.Sub(now), h.wake)
 			}
 			break
 		}
-		ready = int(m.end - read)
+		ready = int(next.end - totalRead)
 	}
 	return ready
 }
@@ -257,7 +260,8 @@ func (h *halfConn) awaitSpaceLocked(p []byte) int {
 	return taken
 }
 
-// writeNow writes as much of p as fits without waiting. It leaves errors and a pending CutAfter to write.
+// writeNow writes as much of p as fits without waiting. It writes nothing if the write would fail or a CutAfter is
+// pending, because only the method write handles those cases.
 func (h *halfConn) writeNow(p []byte) int {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -298,6 +302,7 @@ func (h *halfConn) putLocked(p []byte) {
 	copy(h.ring, p[c:])
 	h.buffered += len(p)
 	h.totalWritten += int64(len(p))
+	// Even after the latency is lifted, these bytes must arrive behind those that are still delayed.
 	if h.latency > 0 || len(h.arrivals) > 0 {
 		h.arrivals = append(h.arrivals, arrival{end: h.totalWritten, due: time.Now().Add(h.latency)})
 	}
@@ -352,6 +357,8 @@ func (h *halfConn) reset(err error) {
 	h.changedLocked()
 }
 
+// setFaults begins or ends a partition, and sets the latency. With backOff, the bytes that a partition has held back
+// arrive only at the next retransmission, as in TCP.
 func (h *halfConn) setFaults(blocked bool, latency time.Duration, backOff bool) {
 	h.mu.Lock()
 	defer h.mu.Unlock()

@@ -19,7 +19,8 @@ type Property struct {
 	continuations []string // its continuation lines
 }
 
-// SecretPrefix begins a cluster's secret. Parse refuses such a line, since its callers quote unknown keys.
+// SecretPrefix begins a cluster's secret. Parse refuses such a line, since its callers would print the secret as an
+// unknown key.
 const SecretPrefix = "vivarium_secret_v1_"
 
 // Parse reads Java's properties syntax from a text that Decode returned: comments that start with # or !, keys that end

@@ -12,7 +12,7 @@ const (
 	idleMax     = 4        // idle goroutines that are kept
 	backlog     = 4        // queued functions for each active goroutine, above which another is woken
 	queueMax    = 4096     // capacity that an empty queue keeps
-	bufferBytes = 32 << 10 // of Worker.Buffer
+	bufferBytes = 32 << 10 // the size of Worker.Buffer
 )
 
 // Pool is a queue of functions and the goroutines that run them. Its members are the connections that use it.
@@ -112,6 +112,7 @@ func (w *Worker) MayBlock() {
 	}
 	p.mu.Lock()
 	defer p.mu.Unlock()
+	// This was the last active goroutine, so another one must take over the queue.
 	if p.active.Load() == 0 && p.mu.head < len(p.mu.queue) {
 		p.addWorkerLocked()
 	}
@@ -173,6 +174,6 @@ func (p *Pool) waitLocked() bool {
 	if p.mu.signalled == 0 {
 		return false
 	}
-	p.mu.signalled--
+	p.mu.signalled-- // addWorkerLocked has already counted this goroutine as active
 	return true
 }

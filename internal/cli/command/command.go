@@ -39,7 +39,7 @@ func Main() {
 		args = append([]string{name}, args...)
 	}
 	if len(args) > 0 {
-		if _, serves := find(args[0]); serves {
+		if _, runsServer := find(args[0]); runsServer {
 			signal.Ignore(syscall.SIGHUP) // sent by a terminal that closes, and by tools that rotate logs
 		}
 	}
@@ -66,6 +66,7 @@ func dispatch(ctx context.Context, args []string, stdout, stderr io.Writer) erro
 		name = "version"
 	}
 
+	// The name is one of our own subcommands, or else one of Kafka's scripts, which kafkacli imitates.
 	c, _ := find(name)
 	switch script := kafkacli.Find(name); {
 	case c.run != nil && len(args) == 1 && slices.Contains(helpFlags, args[0]):

@@ -15,6 +15,9 @@ import (
 
 // This file implements "vivarium acls", which adds, removes or lists ACLs through the brokers or directly in ZooKeeper.
 // acls_flags.go expands the flags into targets: resources with their ACLs.
+//
+// The output imitates kafka-acls.sh of the Kafka release c.outputRelease, down to the blanks that the script prints at
+// the ends of lines before Kafka 4. ifReleaseAtLeast picks the newer or the older text.
 
 var aclsTool = &tool{
 	name: "acls", script: "kafka-acls", about: "adds, lists and removes ACLs", run: acls,
@@ -94,7 +97,7 @@ func openACLs(c *call) (aclStore, error) {
 	if class := className(c.flagText("authorizer")); class != "" && class != "AclAuthorizer" && class != "SimpleAclAuthorizer" {
 		return nil, usagef("--authorizer %s %s", c.flagText("authorizer"), unsupportedJavaClass)
 	}
-	s, _ := c.readSettings("", "authorizer-properties") // fails only with a file
+	s, _ := c.readSettings("", "authorizer-properties") // no file is named, so this cannot fail
 	if !s.has("zookeeper.connect") {
 		return nil, usagef("--authorizer-properties needs zookeeper.connect=HOST:PORT")
 	}
@@ -126,7 +129,7 @@ func entriesText(all []mq.ACL) escapedText {
 
 func addACLs(c *call, store aclStore, targets []aclTarget) error {
 	for _, t := range targets {
-		if c.outputRelease >= kafka4 {
+		if c.outputRelease >= kafka4 { // its script reports and skips the ACLs that exist
 			before, err := store.DescribeACLs(c.stepContext(), mq.ACLFilter(t.resource))
 			if err != nil {
 				return err

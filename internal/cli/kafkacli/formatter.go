@@ -45,7 +45,8 @@ func newFormatter(c *call, delivery formatter) (formatter, error) {
 		}
 		return stateFormatter(c, commitRecords), nil
 	case "GroupMetadataMessageFormatter":
-		return stateFormatter(c, recordTypes{2: classicGroupRecord}), nil
+		const groupKeyVersion = 2 // begins the key of a group's record in __consumer_offsets
+		return stateFormatter(c, recordTypes{groupKeyVersion: classicGroupRecord}), nil
 	case "TransactionLogMessageFormatter":
 		return stateFormatter(c, transactionRecords), nil
 	case "NoOpMessageFormatter":
@@ -61,6 +62,8 @@ func timestampType(logAppendTime bool) string {
 	return "CreateTime"
 }
 
+// defaultFormatter prints the columns that the properties print.* enable; by default only the value. It records an
+// invalid property in s.err.
 func defaultFormatter(s *settings, delivery formatter) formatter {
 	number := func(dst []byte, label string, n int64) ([]byte, error) {
 		return strconv.AppendInt(append(append(dst, label...), ':'), n, 10), nil
@@ -161,6 +164,8 @@ var deserializers = map[string]deserializer{
 	},
 }
 
+// newDeserializer returns the deserializer whose Java class the property key names. For an unknown class it sets s.err,
+// and the result must not be called.
 func newDeserializer(s *settings, key string) deserializer {
 	d := deserializers[cmp.Or(className(s.text(key, "")), "StringDeserializer")]
 	if d == nil {

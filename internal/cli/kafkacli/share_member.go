@@ -61,6 +61,8 @@ type (
 // One goroutine heartbeats, fetches, handles and acknowledges, so the member has no acquired records between two
 // fetches.
 type shareMember struct {
+	// consumption has what all console consumers share: the running command (c), the limit and the count of records
+	// (recordsMax, recordsDone), and idleTimeout, which is negative for no limit.
 	*consumption
 	group, id string
 	bytesMax  int32 // of a fetch
@@ -165,7 +167,7 @@ func (m *shareMember) poll(wait time.Duration) (err error) {
 			break
 		}
 		if failed := m.fetch(broker, wait); failed != nil {
-			m.sessions[broker] = shareSession{}
+			m.sessions[broker] = shareSession{} // the next fetch opens a new session
 			err = failed
 		}
 	}
@@ -205,7 +207,7 @@ func (m *shareMember) heartbeat() error {
 	return request(m.c, groupCoordinator(m.c, m.group).route, req, func(r *kmsg.ShareGroupHeartbeatResponse) error {
 		err := responseError(m.group, r.ErrorCode, r.ErrorMessage)
 		if errors.Is(err, mq.ErrUnknownMemberID) || errors.Is(err, mq.ErrFencedMemberEpoch) {
-			m.epoch = 0
+			m.epoch = 0 // the next heartbeat joins anew
 		}
 		if err != nil {
 			return err

@@ -13,13 +13,16 @@ import (
 // This file compares the records of one partition in the source cluster with their copies in the target cluster. It
 // reads both sides in offset order, and pairs the records through the partition's offset map, which has the target
 // offset of every record that was copied.
+//
+// The map consists of runs: ranges of records whose offsets are consecutive in both clusters. toTarget and toSource
+// translate offsets by it, and targetEnd is the offset after the last copy.
 
 // comparison describes the records of a partition to compare.
 type comparison struct {
-	*partition
+	*partition                           // has the offset map
 	from                     int64       // the target offset at which the comparison begins; it ends with the last copy
 	sourceRange, targetRange offsetRange // the offsets that each cluster holds
-	*settings
+	*settings                            // of the target's topic
 }
 
 // progressEvery is how many records are compared between two reports.
@@ -96,7 +99,7 @@ func (p comparison) pairRecords(ctx context.Context, source, target *cursor, pro
 			copied = target.next(ctx)
 		case onlyInSource:
 			removed := isMapped && mayBeRemoved
-			refused := p.compacted && original.Key == nil
+			refused := p.compacted && original.Key == nil // a compacted topic takes no record without a key
 			if !removed && !refused {
 				return equal, fmt.Errorf("partition %d: the target lacks the record at offset %d of the source", p.Partition, original.Offset)
 			}
@@ -116,7 +119,8 @@ func (p comparison) pairRecords(ctx context.Context, source, target *cursor, pro
 	return equal, nil
 }
 
-// difference says how two records differ; empty if they do not.
+// difference says how two records differ; empty if they do not. It ignores the headers with the times of appends, which
+// the copier and the brokers add.
 func difference(a, b *mq.Record) string {
 	switch {
 	case !sameBytes(a.Key, b.Key):

@@ -34,10 +34,12 @@ func (c *copier) verifyDelayed(ctx context.Context) (waiting map[string]*mq.Dela
 	return waiting, err
 }
 
-// verifyHandovers checks that each handover for which the target's records had no delivery is in waiting, the result of
-// verifyDelayed.
+// verifyHandovers checks that each copied message which the target has not delivered still waits there. waiting is the
+// result of verifyDelayed.
 func (c *copier) verifyHandovers(waiting map[string]*mq.DelayedMessage) (errs []error) {
+	// Identical messages may be delivered in any order, so a delivery may have been credited to the wrong handover.
 	c.journal.handovers.rematchDeliveries(waiting)
+	// h.Target is the offset of the delivery in the target. The prepared topics are those that this run covers.
 	shouldWait := func(h *handover) bool { return h.Target == undelivered && c.isPrepared(h.Topic) }
 
 	wrong := map[string]int{} // numbers of messages, by what is wrong with them

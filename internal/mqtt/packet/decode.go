@@ -68,6 +68,7 @@ func (d *decoder) packet(flags byte) Packet {
 func (d *decoder) connect() *Connect {
 	name := d.string("protocol name")
 	version := Version(d.byte("protocol level"))
+	// Mosquitto adds bridgeBit to the protocol level when it connects as a bridge.
 	bridge := version == V31|bridgeBit || version == V311|bridgeBit
 	if bridge {
 		version &^= bridgeBit
@@ -130,7 +131,7 @@ func (d *decoder) connack() *Connack {
 	if flags > 1 {
 		d.fail(MalformedPacket, "a reserved flag is set")
 	}
-	p.SessionPresent = flags == 1 && d.version != V31
+	p.SessionPresent = flags == 1 && d.version != V31 // MQTT 3.1 has no such flag
 	if d.version == V5 {
 		p.Code = d.code()
 		d.properties(TypeConnack, &p.Properties)
@@ -249,7 +250,9 @@ func (d *decoder) more(n int, element string) bool {
 
 func (d *decoder) code() ReasonCode {
 	code := ReasonCode(d.byte("reason code"))
-	if !reasons[code].in.has(d.packetType) || (d.version != V5 && code > UnspecifiedError) {
+	fitsPacket := reasons[code].in.has(d.packetType)
+	needsV5 := code > UnspecifiedError // earlier versions have only this one code for a failure
+	if !fitsPacket || (needsV5 && d.version != V5) {
 		d.fail(ProtocolError, "reason code %#02x is not allowed", byte(code))
 	}
 	return code

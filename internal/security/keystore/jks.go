@@ -1,7 +1,7 @@
 package keystore
 
 import (
-	"crypto/sha1" //nolint:gosec // the format is made of it
+	"crypto/sha1" //nolint:gosec // the format prescribes SHA-1
 	"crypto/subtle"
 	"crypto/x509"
 	"encoding/asn1"
@@ -38,7 +38,8 @@ var errJKSDamaged = errors.New("the JKS store is damaged")
 // its size (2). Passwords are hashed as UTF-16.
 func readJKS(data []byte, p passwords) (*Store, error) {
 	secret := utf16BE(p.store)
-	if len(data) < 12+sha1.Size {
+	const headerBytes = 12 // magic, version and count
+	if len(data) < headerBytes+sha1.Size {
 		return nil, errJKSDamaged
 	}
 
@@ -161,7 +162,7 @@ func openJKSKey(sealed, secret []byte) ([]byte, error) {
 }
 
 func sha1Of(parts ...[]byte) []byte {
-	h := sha1.New() //nolint:gosec // see above
+	h := sha1.New() //nolint:gosec // the format prescribes SHA-1
 	for _, p := range parts {
 		h.Write(p)
 	}

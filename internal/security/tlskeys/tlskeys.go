@@ -20,7 +20,8 @@ import (
 // fileBytesMax is the size limit of a file that a setting names.
 const fileBytesMax = 1 << 20
 
-// Keys holds the TLS settings of a server or a client, without their prefix. The zero value has no settings.
+// Keys holds the TLS settings of a server or a client, by ZooKeeper's names without the prefix: "keyStore.location"
+// stands for ssl.keyStore.location. The zero value has no settings.
 type Keys map[string]string
 
 // Check validates the value of one key by itself, without opening any file.
@@ -83,7 +84,8 @@ func (k Keys) load(f tlsrenew.Files) (*tls.Config, error) {
 	return c, nil
 }
 
-// store describes the key store or the trust store of the keys.
+// store tells package tlsrenew, which reloads changed files, how to read and parse a store. kind is "keyStore" or
+// "trustStore".
 func store[T any](k Keys, kind string, parse func(data []byte, password string) (T, error)) tlsrenew.Store[T] {
 	path := k[kind+".location"]
 	storeFile := abspath.Of(path)
@@ -108,7 +110,7 @@ func store[T any](k Keys, kind string, parse func(data []byte, password string) 
 func (k Keys) Protocols() (*tls.Config, error) {
 	c := &tls.Config{MinVersion: tls.VersionTLS12}
 	var err error
-	for _, key := range []string{"enabledProtocols", "protocol"} {
+	for _, key := range []string{"enabledProtocols", "protocol"} { // the first one that is set decides
 		if k[key] == "" {
 			continue
 		}

@@ -27,8 +27,8 @@ const (
 // checks within a period after each write, ever more rarely without writes, and not at all in idle mode.
 func Await(ctx context.Context, pace *beat.Pace, period time.Duration, check func() error) error {
 	backoff := retry.Backoff{First: time.Millisecond, Max: period}
-	quiet := period
-	var last error
+	quietInterval := period
+	var lastErr error
 	for polls := 1; ; polls++ {
 		written := pace.NextWrite()
 		err := check()
@@ -36,22 +36,22 @@ func Await(ctx context.Context, pace *beat.Pace, period time.Duration, check fun
 			return nil
 		}
 		deadline, _ := ctx.Deadline()
-		if last == nil || time.Now().Before(deadline) { // after the deadline, the error only says that ctx has ended
-			last = err
+		if lastErr == nil || time.Now().Before(deadline) { // after the deadline, the error only says that ctx has ended
+			lastErr = err
 		}
 
 		delay := backoff.Delay(polls)
 		pastQuickChecks := delay == period
 		if pace != nil && pastQuickChecks {
-			lastCheck := deadline.Add(-2 * period) // leaves time for a check that describes the final state
-			if awaitWrite(pace, written, quiet-period, lastCheck) {
-				quiet = period
+			lastCheck := deadline.Add(-2 * period)                          // leaves time for a check that describes the final state
+			if awaitWrite(pace, written, quietInterval-period, lastCheck) { // the sleep below adds the remaining period
+				quietInterval = period
 			} else {
-				quiet = min(quiet*quietGrowth, quietMax)
+				quietInterval = min(quietInterval*quietGrowth, quietMax)
 			}
 		}
 		if retry.Sleep(ctx, delay) != nil {
-			return last
+			return lastErr
 		}
 	}
 }

@@ -16,28 +16,28 @@ import (
 func (s *Server) alterConfigs(cl *call, req *kmsg.AlterConfigsRequest) {
 	cl.background(func() {
 		resp := response[*kmsg.AlterConfigsResponse](cl)
-		again := repeated(req.Resources, func(r *kmsg.AlterConfigsRequestResource) backend.Resource {
+		isRepeated := repeated(req.Resources, func(r *kmsg.AlterConfigsRequestResource) backend.Resource {
 			return backend.Resource{Type: r.ResourceType, Name: r.ResourceName}
 		})
 		for i := range req.Resources {
 			rr := &req.Resources[i]
 			changes := map[string]*string{}
 			resource := backend.Resource{Type: rr.ResourceType, Name: rr.ResourceName}
-			out := namedOnce(again[resource], rr.Configs, func(c *kmsg.AlterConfigsRequestResourceConfig) string { return c.Name })
+			outcome := namedOnce(isRepeated[resource], rr.Configs, func(c *kmsg.AlterConfigsRequestResourceConfig) string { return c.Name })
 			for j := range rr.Configs {
 				c := &rr.Configs[j]
 				changes[c.Name] = c.Value
 				if c.Value == nil {
-					out = withoutValue(c.Name)
+					outcome = withoutValue(c.Name)
 				}
 			}
-			if out.Code == kerr.None {
-				out = s.alterConfig(resource, changes, replaceAllKeys, req.ValidateOnly)
+			if outcome.Code == kerr.None {
+				outcome = s.alterConfig(resource, changes, replaceAllKeys, req.ValidateOnly)
 			}
-			r := kmsg.AlterConfigsResponseResource{ResourceType: rr.ResourceType, ResourceName: rr.ResourceName, ErrorCode: int16(out.Code), ErrorMessage: apimsg.Optional(out.Text)}
+			r := kmsg.AlterConfigsResponseResource{ResourceType: rr.ResourceType, ResourceName: rr.ResourceName, ErrorCode: int16(outcome.Code), ErrorMessage: apimsg.Optional(outcome.Text)}
 			resp.Resources = append(resp.Resources, r)
 		}
-		s.replyToChange(cl, resp)
+		s.replyToChange(cl, resp) // waits until the other brokers show the change
 	})
 }
 
@@ -99,7 +99,7 @@ func (s *Server) alterConfig(of backend.Resource, changes map[string]*string, re
 	if out.Code == kerr.None {
 		ctx, cancel := context.WithTimeout(s.ctx, settingsWait)
 		defer cancel()
-		s.awaitSettings(ctx, of)
+		s.awaitSettings(ctx, of) // so that this broker's replicas apply the change to the client's next request
 	}
 	return out
 }

@@ -34,7 +34,7 @@ func (s *Server) describeResources(ctx context.Context, req *kmsg.DescribeConfig
 		return backend.Resource{Type: r.ResourceType, Name: r.ResourceName}
 	})
 
-	topicDefaults := map[int][]backend.ConfigValue{} // by the number of replicas
+	topicDefaults := map[int][]backend.ConfigValue{} // by replication factor, on which min.insync.replicas depends
 	for i := range req.Resources {
 		rr := &req.Resources[i]
 		resource := backend.Resource{Type: rr.ResourceType, Name: rr.ResourceName}
@@ -60,7 +60,8 @@ func (s *Server) lookUpConfigs(
 			return nil, nil, refusal
 		}
 		if of.Type == kmsg.ConfigResourceTypeBroker {
-			return s.backend.Metadata.BrokerConfigs(of.Name == ""), nil, backend.Outcome{}
+			ofAllBrokers := of.Name == ""
+			return s.backend.Metadata.BrokerConfigs(ofAllBrokers), nil, backend.Outcome{}
 		}
 		return s.backend.Consumers.GroupConfigs(of.Name), nil, backend.Outcome{}
 	}
@@ -110,8 +111,8 @@ func (s *Server) checkBrokerName(name string) string {
 func describedConfigs(req *kmsg.DescribeConfigsRequest, rr *kmsg.DescribeConfigsRequestResource, values []backend.ConfigValue, own map[string]string) []kmsg.DescribeConfigsResponseResourceConfig {
 	out := make([]kmsg.DescribeConfigsResponseResourceConfig, 0, len(values))
 	for _, v := range values {
-		_, set := own[v.Name]
-		hidden := v.Internal && !set
+		_, overridden := own[v.Name]
+		hidden := v.Internal && !overridden
 		if hidden || (len(rr.ConfigNames) > 0 && !slices.Contains(rr.ConfigNames, v.Name)) {
 			continue
 		}

@@ -60,7 +60,8 @@ func (q *queueHost) close() {
 	q.otherCalls.Close()
 }
 
-// roleChanged is called with each role of a replica, in order. It never blocks.
+// roleChanged is called with each role of a replica, in order. It never blocks. Leading a partition of an internal
+// topic brings a duty: to deliver its delayed messages when they are due, or to store the states of its share groups.
 func (q *queueHost) roleChanged(p *replicahost.Replica, role replicastate.Role) {
 	leads := role.Kind == replicastate.Leader
 	if !leads {
@@ -76,8 +77,9 @@ func (q *queueHost) roleChanged(p *replicahost.Replica, role replicastate.Role) 
 	}
 }
 
-// stillLeads is queuehost.Config.StillLeads. It asks ZooKeeper, where each election is stored before it takes effect.
-// It returns false on Apache ZooKeeper, where even a synced read may miss an election.
+// stillLeads reports whether this broker is certain to lead a partition in an epoch still. It asks ZooKeeper, where
+// each election is stored before it takes effect. It returns false on Apache ZooKeeper, where even a synced read may
+// miss an election.
 func (q *queueHost) stillLeads(ctx context.Context, topic string, index, epoch int32) bool {
 	session := q.view.Session()
 	path := zklayout.StatePath(topic, index)
@@ -106,7 +108,8 @@ func (q *queueHost) Rules(img *metadata.Image, t *metadata.Topic) queuehost.Rule
 	return queuehost.Rules{BatchBytesMax: set.Log.MaxMessageBytes, NeedsKeys: set.Log.Compacts, Deletes: set.Retains}
 }
 
-// Positions implements queuehost.Cluster.
+// Positions implements queuehost.Cluster. It calls keep with the consumer groups' positions in some topics, and returns
+// the partitions of __consumer_offsets that it has covered.
 func (q *queueHost) Positions(topics map[string]int32, except string, keep func(topic string, index int32, offset int64)) (covered []int32) {
 	return q.groups.Positions(topics, except, keep)
 }
@@ -119,7 +122,8 @@ func (q *queueHost) Create(ctx context.Context, topic string) kerr.Code {
 		return q.admin.EnsureDefaultTopic(ctx, topic)
 	}
 	config := map[string]string{share.KeyTakesLetters: "true"}
-	if q.view.Image().Management() { // the controller knows the key
+	// KeyOwned lets the topic be deleted with its last queue. Only a controller with the feature Management knows it.
+	if q.view.Image().Management() {
 		config[share.KeyOwned] = "true"
 	}
 	const brokerDefault = -1 // for the numbers of partitions and replicas

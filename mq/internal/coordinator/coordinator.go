@@ -15,6 +15,10 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
 )
 
+// A coordinator keeps its state in an internal topic. For each partition that this broker leads, a Shard loads the
+// records into a state machine (fsm.Machine) and serves requests from it. This file starts and closes the shards as
+// leadership moves. One goroutine, tick, advances the time of all machines.
+
 // Config configures a Coordinator.
 type Config[M fsm.Machine] struct {
 	// New returns a partition's machine before its records are loaded.
@@ -29,7 +33,7 @@ type Config[M fsm.Machine] struct {
 	Effect func(s *Shard[M], effect any)
 	// Ticked is called after each tick of all machines. It may be nil.
 	Ticked func()
-	// Clock may be nil.
+	// Clock gives the machines their time. It may be nil.
 	Clock *clock.Clock
 	// Pace makes ticks rarer while a test on virtual time is idle, but never skips a machine's deadline. It may be nil.
 	Pace   *beat.Pace

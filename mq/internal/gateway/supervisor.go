@@ -162,6 +162,7 @@ func WatchSession(ctx context.Context, client *zk.Client) error {
 		probing, cancel := context.WithTimeout(ctx, client.SessionTimeout())
 		_ = client.Sync(probing, "/") // the client's state tells the outcome
 		cancel()
+		// If the client has no connection now, give it the rest of the session's timeout to find one.
 		for retry.Sleep(ctx, 10*time.Millisecond) == nil && client.State() != zk.StateConnected {
 			if client.State().Final() || time.Since(probeStart) > client.SessionTimeout() {
 				return errors.New("the ZooKeeper session is lost")

@@ -12,7 +12,7 @@ import (
 type receivers struct {
 	mu       sync.Mutex
 	conns    map[zab.ServerID]net.Conn // the identified connections
-	all      map[net.Conn]uint64       // an anonymous connection's number of arrival, from 1; else identified
+	all      map[net.Conn]uint64       // every connection: its arrival number while anonymous, then the constant identified
 	arrivals uint64                    // counts the accepted connections
 	done     bool                      // the server is stopping
 }
@@ -86,7 +86,7 @@ func (r *receivers) close() {
 	}
 }
 
-// drop closes a peer's incoming connection, so that the peer says hello again.
+// drop closes a peer's incoming connection, so that the peer connects again and repeats its handshake.
 func (r *receivers) drop(from zab.ServerID) {
 	r.mu.Lock()
 	defer r.mu.Unlock()

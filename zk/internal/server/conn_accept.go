@@ -33,7 +33,7 @@ func (f *frontend) acceptClients(l net.Listener, at servercfg.Endpoint) {
 	var gate descriptors.Gate
 	defer gate.Close()
 	for nc := range listen.Accepted(f.ctx, f.log, l, "accepting a client") {
-		overLimit := f.connections.Enter(nc, false)
+		overLimit := f.connections.Enter(nc, false) // false: not one of the places reserved for brokers
 		if errors.Is(overLimit, net.ErrClosed) {
 			f.stats.ConnectionsRejected.Add(1)
 			_ = nc.Close()
@@ -41,7 +41,7 @@ func (f *frontend) acceptClients(l net.Listener, at servercfg.Endpoint) {
 		}
 		enter := gate.Enter // takes the slot that accounts for the socket's file descriptor
 		if overLimit != nil {
-			enter = gate.Try
+			enter = gate.Try // the slot is only provisional
 		}
 		slot := enter(nc)
 		f.goroutines.Go(func() { f.serveClient(nc, at, slot, overLimit) })
@@ -51,7 +51,7 @@ func (f *frontend) acceptClients(l net.Listener, at servercfg.Endpoint) {
 // admitProvisional decides whether to keep a connection, after its first frame. overLimit is the connection limit that
 // it exceeds, or nil. hello is nil if the client has sent no connect request.
 func (f *frontend) admitProvisional(nc net.Conn, slot *descriptors.Slot, overLimit error, hello *jute.ConnectRequest) error {
-	if overLimit != nil && hello != nil && hello.Reserved {
+	if overLimit != nil && hello != nil && hello.Reserved { // a broker, which may take a reserved place
 		overLimit = f.connections.Enter(nc, true)
 	}
 	if overLimit != nil {
@@ -149,6 +149,7 @@ func (f *frontend) serveConn(c *conn, at servercfg.Endpoint, slot *descriptors.S
 		return helloErr
 	}
 
+	// Opening the session may take a third of its timeout. grace extends that only in tests.
 	ctx, cancel := context.WithTimeout(f.ctx, f.grace.Extend(f.cfg.ClampTimeout(hello.Timeout)/3))
 	defer cancel()
 	if err := f.openSession(ctx, c, hello); err != nil {

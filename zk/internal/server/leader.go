@@ -24,6 +24,9 @@ import (
 //
 // Work (peer.Work) is a request from a server to the leader, or its response. Work with a Seq of 0 is the leader's own,
 // such as the expiry of a session. Work with a Nonce of 0 comes from this server.
+//
+// A touch is work that renews sessions. A barrier is a round of pings by which a quorum confirms that this server still
+// leads, and a token identifies it. Syncs and touches get their responses after a barrier.
 
 // entriesAtATime is the number of entries that share an allocation. They also leave the in-memory history together.
 const entriesAtATime = 64
@@ -36,13 +39,13 @@ type leadership struct {
 	sequences      map[zab.ServerID]*workSequence
 	syncs          map[uint64]admittedWork // syncs that wait for a quorum, by token
 	renewals       map[uint64]admittedWork // requests to renew sessions (touches) that wait for a quorum, by token
-	stopBarrier    stopBarrier
-	barrierToken   uint64         // of the last call of zab.Peer.Barrier
-	backlog        []admittedWork // waits for space in the protocol's queue
-	lastTime       int64          // ms, of the newest entry
-	secretProposed bool           // the session secret was proposed
-	moveProposed   bool           // a new identity was proposed, see relocate
-	entries        slab.Bytes
+	stopBarrier    stopBarrier             // tells a stopping leader that its followers have the last commits
+	barrierToken   uint64                  // of the last call of zab.Peer.Barrier
+	backlog        []admittedWork          // waits for space in the protocol's queue
+	lastTime       int64                   // ms, of the newest entry
+	secretProposed bool                    // the session secret was proposed
+	moveProposed   bool                    // relocate has proposed a new ensemble id
+	entries        slab.Bytes              // allocates the data of proposals
 }
 
 // workSequence tracks the sequence of work from one server: the nonce that the server chose when it joined this leader,
@@ -79,12 +82,12 @@ func (s *loop) becomeLeader() {
 		}
 	}
 
-	s.proposeEpochGap()
+	s.proposeEpochGap() // if the election has skipped epochs
 	s.ensureMembership()
 	s.ensureIdentity()
 	s.ensureSecret()
-	s.resubmit()
-	s.leases.legacyLeader = false
+	s.resubmit()                  // this server's requests whose outcome is unknown
+	s.leases.legacyLeader = false // unlike a leader of an earlier release, this one confirms touches
 	s.leases.touchAgain()
 	s.checkServing()
 	s.digests.OfferSnapshots()
@@ -107,6 +110,7 @@ func (s *loop) proposeInternal(txn *tree.Txn) {
 func (l *leadership) onWork(s *loop, from zab.ServerID, w *peer.Work) {
 	if w.Kind == peer.WorkFence { // the server has just joined, and begins a new sequence; see fence
 		l.sequences[from] = &workSequence{nonce: w.Nonce, next: 1}
+		// Session holds no session here, but a flag that earlier releases ignore.
 		s.peers.SendWork(from, &peer.Work{Kind: peer.WorkFenced, Nonce: w.Nonce, Session: confirmsTouches, Zxid: s.zab.Status().LastZxid})
 		return
 	}
@@ -172,7 +176,7 @@ func (s *loop) tryAdmit(from zab.ServerID, w *peer.Work) bool {
 	return true
 }
 
-// admitWrite adds the time and the feature flags to a write, so that it has the same effect on every server (R5), and
+// admitWrite adds the time and the feature flags to a write, so that it has the same effect on every server, and
 // proposes it. It returns false if the write must wait.
 func (s *loop) admitWrite(from zab.ServerID, w *peer.Work) bool {
 	if s.applied < s.lead.inheritedZxid {
@@ -195,6 +199,8 @@ func (s *loop) admitWrite(from zab.ServerID, w *peer.Work) bool {
 	size := logentry.EnvelopeBytes + len(encoded)
 	fits := s.spaceGuard.hasMemoryFor(txn, size) && (s.disk.spaceLedger.FitsVerifiedBudget(size) || s.spaceGuard.hasSpaceFor(txn, size))
 	if !fits {
+		// Some refusals are logged as an entry with only the error. A server of an earlier release needs that to reply
+		// in order, and the log's last segment can be freed only once an entry follows it.
 		if !s.spaceGuard.refusalNeedsEntry(from) {
 			s.reply(from, w, peer.Work{Kind: peer.WorkRejected, Code: jute.CodeQuotaExceeded})
 			return true
@@ -203,6 +209,7 @@ func (s *loop) admitWrite(from zab.ServerID, w *peer.Work) bool {
 	}
 
 	data := s.lead.entries.Take(logentry.EnvelopeBytes+len(encoded), entriesAtATime-1)
+	// The envelope lets the origin find its request, and lets every server compare its tree with the leader's.
 	data = logentry.AppendEnvelope(data, logentry.Envelope{
 		Origin: from, Seq: w.Seq, DigestZxid: s.applied, Digest: s.tree.Load().Digest(),
 	})

@@ -12,7 +12,7 @@ import (
 
 // A server without data may be new, or may have lost a disk with acknowledged writes. In the second case its vote
 // could elect a leader that lacks those writes. So the server votes only after a leader has synchronized it, or if
-// it cannot have forgotten an acknowledgement (R3).
+// it cannot have forgotten an acknowledgement.
 //
 // Each server records the voters of its history on disk (recordVoters), and announces them with its ensemble id
 // (announceInfo). A server without a vote examines the announcements of all others (peer.MayVoteWithoutData). It votes
@@ -51,7 +51,7 @@ func (s *loop) recordBeforeActing(rd *zab.Ready) {
 		}
 	}
 	s.acceptingEpoch = max(s.acceptingEpoch, w.Epochs.Accepted)
-	if s.peers.Info().Has(peer.InfoEmpty) {
+	if s.peers.Info().Has(peer.InfoEmpty) { // the peers were last told that this server has no history
 		s.announceInfo()
 	}
 }
@@ -89,13 +89,14 @@ func (s *loop) setVoters(ids []zab.ServerID) {
 
 // reviewVote decides whether a server that has no vote, or no committed ensemble id, may vote. It discards the server's
 // history if a peer has committed another ensemble id. It grants the vote if the server cannot have forgotten an
-// acknowledgement (R3). It does nothing while a write is in progress.
+// acknowledgement. It does nothing while a write is in progress.
 func (s *loop) reviewVote() {
 	st := s.zab.Status()
 	if st.State != zab.Looking && !s.mustDiscardHistory {
 		return
 	}
 	_, noWriteOutstanding := s.zab.Recovered()
+	// A rewrite replaces damaged files. Like a disk task, it uses the files that discardHistory would truncate.
 	discardMustWait := s.mustDiscardHistory && (s.diskTaskRunning || s.rewrite != nil)
 	awaitsRepair := st.State == zab.Failed && s.damageToRepair != nil
 	if !noWriteOutstanding || discardMustWait || awaitsRepair {
@@ -118,6 +119,8 @@ func (s *loop) voteIfExempt() {
 		return
 	}
 	rec, _ := s.zab.Recovered()
+	// minVote covers what the server may have forgotten. In a new ensemble it follows no epoch up to minVote.Epoch, and
+	// as a newcomer it votes for no candidate that is behind minVote.
 	why, minVote := peer.MayVoteWithoutData(&s.cfg, s.peers.Info(), s.peerInfos)
 	switch why {
 	case peer.ExemptAsFirst:

@@ -2,12 +2,16 @@ package tree
 
 import "math"
 
+// As in ZooKeeper, the quota of a path P is two znodes below /zookeeper/quota/P: one with the limits, and one with the
+// usage (stats). A quotaTrack is the parsed data of either. readPublished returns the version of a znode that readers
+// currently see.
+
 // QuotaSum totals the quotas of a namespace, which is a child of the root with its subtree.
 type QuotaSum struct {
 	Namespace string // the child's name
 	Quotas    int    // more than 0
 
-	CountLimit, BytesLimit int64 // hard limits, or else soft ones; an absent limit adds -1
+	CountLimit, BytesLimit int64 // hard limits, or else soft ones; an absent limit adds -1, as in ZooKeeper
 	CountUsage, BytesUsage int64
 }
 

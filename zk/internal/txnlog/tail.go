@@ -123,9 +123,9 @@ func (s *Store) SaveTail(t Tail, now time.Time) (saved SavedTail, err error) {
 func (s *Store) forkPoint(t Tail, snapshot zab.Zxid) (zab.Zxid, error) {
 	for _, g := range t.Gaps {
 		end := zab.MakeZxid(g.Epoch, 0)
-		z, _, err := s.lastZxidUpTo(end)
+		lastBeforeEnd, _, err := s.lastZxidUpTo(end)
 		snapshotInGap := g.After < snapshot && snapshot < end
-		if err != nil || z > g.After || snapshotInGap {
+		if err != nil || lastBeforeEnd > g.After || snapshotInGap {
 			return min(g.After, t.After), err
 		}
 	}

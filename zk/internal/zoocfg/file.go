@@ -204,6 +204,7 @@ func (f *FileConfig) prefixWarnings(from int, file string, line int) {
 
 // applyProperty checks and applies one line of a file.
 func (f *FileConfig) applyProperty(p *properties.Property, kind fileKind) error {
+	// Refuse a value that Java reads otherwise than it was probably meant, such as one in quotes.
 	if err := f.checkMisread(p); err != nil {
 		return err
 	}
@@ -237,7 +238,7 @@ func (f *FileConfig) applySetting(key, value string) error {
 		return f.applyTLSKey(strings.TrimPrefix(name, "ssl."), value)
 	}
 
-	set := configKeys.Get()[name]
+	set := configKeys.Get()[name] // nil if the key has no setter
 	property := isProperty(name)
 	if set == nil || property {
 		f.Properties[propertyName(name)] = value
@@ -245,7 +246,7 @@ func (f *FileConfig) applySetting(key, value string) error {
 	switch {
 	case set != nil && (property || name == key):
 		return set(f, value)
-	case set != nil:
+	case set != nil: // a key of zoo.cfg itself, wrongly written with the prefix
 		f.warn("%s means nothing, as there: the key is %s", key, name)
 	case name == "superUser" || strings.HasPrefix(name, "superUser."):
 		f.Server.SASLSuperUsers = append(f.Server.SASLSuperUsers, value)
@@ -319,6 +320,7 @@ func (f *FileConfig) check() {
 	}
 }
 
+// warn adds a warning. In the texts, "here" is this server, and "there" is Apache ZooKeeper.
 func (f *FileConfig) warn(format string, args ...any) {
 	f.Warnings = append(f.Warnings, fmt.Sprintf(format, args...))
 }

@@ -35,6 +35,9 @@ import (
 	"github.com/vivarium-go/vivarium/wal/vfs"
 )
 
+// A backup is a stream of frames: a header, the znodes, and then for each partition a Section that describes it and its
+// batches. Another header may come at any point, and starts the backup over.
+
 // partitionsAtOnce bounds the partitions that are being written, and with them the buffers.
 const partitionsAtOnce = 8
 
@@ -70,11 +73,11 @@ type restorer struct {
 	freeBuffers chan []byte // buffers of batches that the writers have finished with
 
 	// These fields are reset by each header in the stream.
-	*rewriter
-	znodes  bytes.Buffer
-	out     *backupfile.Writer // to znodes
-	writers errgroup.Group
-	blocks  chan []byte // feeds the writer of the current partition; nil when that is complete
+	*rewriter // adapts the znodes, and has the new cluster's id, its directories' ids and the catalog of topics
+	znodes    bytes.Buffer
+	out       *backupfile.Writer // to znodes
+	writers   errgroup.Group
+	blocks    chan []byte // feeds the writer of the current partition; nil when that is complete
 
 	mu              sync.Mutex
 	logEnds         map[replicaID]int64
@@ -156,6 +159,7 @@ func (w *restorer) write(ctx context.Context, r io.Reader) (Info, error) {
 		return Info{}, err
 	}
 
+	// Remove the committed offsets that deleted topics have left behind.
 	for s, found := range w.staleCandidates {
 		if err := w.deleteStaleOffsets(s, found); err != nil {
 			return Info{}, err
@@ -165,6 +169,7 @@ func (w *restorer) write(ctx context.Context, r io.Reader) (Info, error) {
 		return Info{}, err
 	}
 
+	// Add the znodes that the new cluster needs and the backup lacks.
 	if err := w.addMissing(w.emit); err != nil {
 		return Info{}, err
 	}

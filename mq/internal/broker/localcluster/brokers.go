@@ -26,7 +26,7 @@ type clusterBroker struct {
 	running       *broker.Broker // nil: not running; guarded by the cluster's mutex
 }
 
-// lockBroker locks a broker against other starts and stops.
+// lockBroker locks a broker against other starts and stops. The caller unlocks it by receiving from startStopLock.
 func (c *Cluster) lockBroker(id int32) (*clusterBroker, error) {
 	c.mu.Lock()
 	m := c.mu.brokers[id]
@@ -59,7 +59,7 @@ func (c *Cluster) Kill(id int32) error {
 	if b == nil {
 		return nil
 	}
-	b.Drop()
+	b.Drop() // breaks the connections first, so that nobody sees the orderly Close
 	if old := m.disk; old != nil {
 		c.mu.Lock()
 		m.disk = old.CrashClone(c.mu.rng)
@@ -88,6 +88,7 @@ func (c *Cluster) Stop(ctx context.Context, id int32) error {
 // registered again, which may take as long as its former session has left. Restarting a running broker does nothing.
 func (c *Cluster) Restart(ctx context.Context, id int32) error { return c.restart(ctx, id, func() {}) }
 
+// restart is Restart with a function that the broker calls once it has registered, before it stands for controller.
 func (c *Cluster) restart(ctx context.Context, id int32, registered func()) error {
 	m, err := c.lockBroker(id)
 	if err != nil {
@@ -102,6 +103,7 @@ func (c *Cluster) restart(ctx context.Context, id int32, registered func()) erro
 	}
 
 	c.resumeDisk(id)
+	// A cluster's only broker has a long session timeout. Deleting its old registration spares the wait for the expiry.
 	if m.hasRun && c.hasLoneSession(id) {
 		c.dropRegistration(ctx, id)
 	}
@@ -110,7 +112,7 @@ func (c *Cluster) restart(ctx context.Context, id int32, registered func()) erro
 		return err
 	}
 	for i := range m.listeners {
-		m.listeners[i].Address = b.BoundAddr(i)
+		m.listeners[i].Address = b.BoundAddr(i) // the next start uses the same port
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()

@@ -29,7 +29,7 @@ func (img *Image) Queues() bool {
 	return img.allBrokersHave(func(a zklayout.Features) bool { return a.Queues })
 }
 
-// ReceiverConfigs reports whether every live broker combines what the receivers of a queue ask for.
+// ReceiverConfigs reports whether every live broker can combine the settings that a queue's receivers ask for.
 func (img *Image) ReceiverConfigs() bool {
 	return img.allBrokersHave(func(a zklayout.Features) bool { return a.ReceiverConfigs })
 }
@@ -39,7 +39,7 @@ func (img *Image) Management() bool {
 	return img.allBrokersHave(func(a zklayout.Features) bool { return a.Management })
 }
 
-// StagedDelays reports whether every live broker delivers the delayed messages of transactions.
+// StagedDelays reports whether every live broker delivers the delayed messages that are sent in transactions.
 func (img *Image) StagedDelays() bool {
 	return img.allBrokersHave(func(a zklayout.Features) bool { return a.StagedDelays })
 }
@@ -92,22 +92,25 @@ func (img *Image) Packs() bool {
 	return img.allBrokersHave(func(a zklayout.Features) bool { return a.Packs })
 }
 
-// Passes reports whether every live broker opens its connections to other brokers with the correlation id from Pass.
+// Passes reports whether every live broker opens its connections to other brokers with a secret correlation id
+// (Image.Pass), which admits it to the connection slots that clients do not get.
 func (img *Image) Passes() bool {
 	return img.allBrokersHave(func(a zklayout.Features) bool { return a.Passes })
 }
 
-// ACLJournals reports whether every live broker reads the journals of ACLs.
+// ACLJournals reports whether every live broker reads the journals that hold the changes to long lists of ACLs.
 func (img *Image) ACLJournals() bool {
 	return img.allBrokersHave(func(a zklayout.Features) bool { return a.ACLJournals })
 }
 
-// GatewayQueues reports whether every live broker knows acl.KeyQueue.
+// GatewayQueues reports whether every live broker knows acl.KeyQueue, the topic config that ties a topic to a queue of
+// the gateways.
 func (img *Image) GatewayQueues() bool {
 	return img.allBrokersHave(func(a zklayout.Features) bool { return a.GatewayQueues })
 }
 
-// PrivateTopics reports whether every live broker knows acl.KeyPrivate.
+// PrivateTopics reports whether every live broker knows acl.KeyPrivate, the topic config that closes the gateways' own
+// topics to wildcard and prefixed ACLs.
 func (img *Image) PrivateTopics() bool {
 	return img.allBrokersHave(func(a zklayout.Features) bool { return a.PrivateTopics })
 }

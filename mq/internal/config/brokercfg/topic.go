@@ -85,7 +85,8 @@ func zeroIfUnlimited(ms int64) int64 {
 }
 
 // timestampLimit returns the least distance from the broker's clock at which a timestamp is refused, or 0 if none is.
-// As in Kafka 3.6 to 3.9, the bound for both directions applies where the direction has none of its own.
+// As in Kafka 3.6 to 3.9, the bound for both directions applies where the direction has none of its own. own is
+// message.timestamp.before.max.ms or after.max.ms, and both is message.timestamp.difference.max.ms.
 func timestampLimit(own, both int64) int64 {
 	if own == math.MaxInt64 {
 		own = both
@@ -197,7 +198,8 @@ func (t *topicConfig) setCleanup(s *TopicSettings) {
 		DirtyRatio: ratio, LagMin: t.number("min.compaction.lag.ms"), LagMax: zeroIfUnlimited(t.number("max.compaction.lag.ms")),
 		DeleteRetention: t.number("delete.retention.ms"),
 	}
-	if t.Name == topicname.ShareState { // this topic holds the errors of jobs, and an error may quote its job
+	// This topic holds the errors of jobs. An error may quote its job's data, so compaction must remove it in time.
+	if t.Name == topicname.ShareState {
 		s.Log.Compaction.LagMax = cmp.Or(s.Log.Compaction.LagMax, share.ErrorErasureLag)
 	}
 	// A segment that compaction kept merging with newer ones would never be old enough for retention.

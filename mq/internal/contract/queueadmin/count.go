@@ -27,7 +27,9 @@ func (info *Info) addParts(r *Result) {
 	}
 }
 
-// Bases returns the queue's topics of priority 0, and the number of priorities that have a topic.
+// Bases returns the queue's topics of priority 0, and the number of priorities that have a topic. A higher priority's
+// topic is named after its base topic. A topic that merely has such a name, without that base in the queue, is a base
+// itself.
 func (d *Definition) Bases() (bases []string, priorities int) {
 	for _, topic := range d.Topics {
 		if base, level := share.SplitLevel(topic); level == 0 || !slices.Contains(d.Topics, base) {
@@ -51,6 +53,7 @@ func (c *Cluster) Count(ctx context.Context, asked ...Queue) (infos []*Info, err
 		asked = []Queue{{Name: allQueues}}
 	}
 	for i := range asked {
+		// A queue that nobody has received from yet is known only as a topic of the same name.
 		asked[i].OrTopic = len(asked[i].Topics) == 0
 	}
 	described, err := c.Do(ctx, Describe, asked...)
@@ -59,15 +62,15 @@ func (c *Cluster) Count(ctx context.Context, asked ...Queue) (infos []*Info, err
 	}
 
 	var queues []Queue
-	var counted []*Info
+	var toCount []*Info
 	for _, name := range slices.Sorted(maps.Keys(described)) {
 		r := described[name]
-		if name == allQueues {
+		if name == allQueues { // no queue: this entry carries the error of the listing
 			continue
 		}
 		info := &Info{Name: string(name), Error: r.Error}
 		infos = append(infos, info)
-		if r.Definition != nil && r.Definition.Counted {
+		if r.Definition != nil && r.Definition.Counted { // the broker has heeded WithCounts
 			info.Definition = *r.Definition
 			info.addParts(r)
 			continue
@@ -77,6 +80,8 @@ func (c *Cluster) Count(ctx context.Context, asked ...Queue) (infos []*Info, err
 		}
 		info.Definition = *r.Definition
 		q := Queue{Name: name, Topics: info.Topics, DeadLetters: info.DeadLetters}
+		// An undeclared queue has no stored filter. The leaders then count by Assumed: the caller's filter or, for a
+		// mere topic, the empty one, which selects everything.
 		if i := slices.IndexFunc(asked, func(q Queue) bool { return q.Name == name }); i >= 0 {
 			q.Assumed = asked[i].Assumed
 		}
@@ -84,10 +89,10 @@ func (c *Cluster) Count(ctx context.Context, asked ...Queue) (infos []*Info, err
 			q.Assumed = new(share.Filter)
 		}
 		queues = append(queues, q)
-		counted = append(counted, info)
+		toCount = append(toCount, info)
 	}
 
-	if err := c.count(ctx, queues, counted); err != nil {
+	if err := c.count(ctx, queues, toCount); err != nil {
 		return nil, err
 	}
 	if all := described[allQueues]; all != nil && all.Error != nil {

@@ -14,6 +14,11 @@ import (
 //  2. JoinGroup responses wait until all members have joined or the rebalance timeout passes.
 //  3. completeJoin starts the next generation, and sends the leader all subscriptions.
 //  4. The leader's SyncGroup brings the assignment. Once it is replicated, all syncs are answered (sync.go).
+//
+// A Token identifies the request that a response in g.ready belongs to. A pending member has got its id with
+// MemberIDRequired, and has yet to join with it (KIP-394). The initial delay makes the first rebalance of an empty
+// group wait for more members. persist writes the group's metadata; its argument says what waits for the write, so
+// persistNothing does write, but holds up no rebalance.
 
 // Join handles a JoinGroup request; the response comes from Ready.
 func (g *Group) Join(j Join) {
@@ -110,7 +115,7 @@ func (g *Group) addMember(j *Join, id string) {
 		g.leader = id
 	}
 	g.takeJoin(m, j)
-	if g.state == PreparingRebalance && g.inInitialDelay {
+	if g.state == PreparingRebalance && g.inInitialDelay { // each newcomer extends the delay
 		g.joinDeadline = min(g.now+g.cfg.InitialRebalanceDelay, g.initialDelayEnd)
 	}
 	g.prepareRebalance()
@@ -275,7 +280,7 @@ func (g *Group) completeJoin() {
 	g.setState(CompletingRebalance)
 	for _, m := range g.members {
 		m.owesSync = true
-		m.generationLag = 0
+		m.generationLag = 0 // members lag only after the group has come back from the KIP-848 protocol
 		if m.awaitsJoinReply {
 			m.awaitsJoinReply = false
 			g.restartSession(m)

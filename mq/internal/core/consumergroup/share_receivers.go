@@ -10,37 +10,37 @@ import "slices"
 
 // Membership says which receiver configurations the members of a share group have.
 type Membership struct {
-	ReceiverConfigs []uint64
-	Plain           bool  // some member has sent no configuration
-	Unknown         bool  // some member was loaded from the log, and has sent no heartbeat since
-	Used            bool  // the group predates this coordinator, or has had a member without a configuration
-	Since           int64 // when this coordinator first heard of the member that asks
+	ReceiverConfigs []uint64 // identifies the settings of each member that has sent some; sorted
+	Plain           bool     // some member has sent no configuration
+	Unknown         bool     // some member was loaded from the log, and has sent no heartbeat since
+	Used            bool     // the group predates this coordinator, or has had a member without a configuration
+	Since           int64    // when this coordinator first heard of the member that asks
 }
 
 // ShareMembership returns the membership of a group, for a heartbeat of one of its members.
 func (g *Groups) ShareMembership(now int64, name, member string) Membership {
-	a := Membership{Since: now}
+	membership := Membership{Since: now}
 	s := g.shares.byName[name]
 	if s == nil {
-		return a
+		return membership
 	}
 	for id, m := range s.members {
 		switch {
-		case m.epoch == 0:
-			a.Unknown = true
+		case m.epoch == 0: // loaded from the log, with no heartbeat since
+			membership.Unknown = true
 			continue
 		case m.receiverConfig == 0:
-			a.Plain = true
+			membership.Plain = true
 		default:
-			a.ReceiverConfigs = append(a.ReceiverConfigs, m.receiverConfig)
+			membership.ReceiverConfigs = append(membership.ReceiverConfigs, m.receiverConfig)
 		}
 		if id == member {
-			a.Since = m.firstSeenAt
+			membership.Since = m.firstSeenAt
 		}
 	}
-	slices.Sort(a.ReceiverConfigs)
-	a.Used = s.hasGroupRecord || s.hadPlainMember
-	return a
+	slices.Sort(membership.ReceiverConfigs)
+	membership.Used = s.hasGroupRecord || s.hadPlainMember
+	return membership
 }
 
 // SteadyShare returns a share group's epoch, and whether a member is steady: its record is replicated, and it is
@@ -55,11 +55,11 @@ func (g *Groups) SteadyShare(name, member string, topics Topics) (epoch int32, s
 	// The assignment lists each topic's partitions in order, so it is enough to check the last one of each topic.
 	rest := m.assigned
 	for _, name := range m.topics {
-		id, n, _ := topics.Topic(name)
-		if n == 0 || n > len(rest) || rest[n-1] != (Partition{id, int32(n - 1)}) {
+		id, partitions, _ := topics.Topic(name)
+		if partitions == 0 || partitions > len(rest) || rest[partitions-1] != (Partition{id, int32(partitions - 1)}) {
 			return 0, false
 		}
-		rest = rest[n:]
+		rest = rest[partitions:]
 	}
 	return s.epoch, m.epoch > 0 && m.saved && len(rest) == 0
 }

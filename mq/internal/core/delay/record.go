@@ -12,6 +12,9 @@ import (
 
 // A client delays a message by writing it to Topic, with headers that name its real destination and its wait. This file
 // defines and reads those headers.
+//
+// When its clock is set back, the leader "moves" the waiting messages: it appends them again, with new timestamps and
+// their remaining waits.
 
 // Topic is where delayed messages wait. Its brokers stamp each record with the time of its append.
 const Topic = topicname.Delayed
@@ -31,9 +34,9 @@ const (
 	HeaderPartition = HeaderPrefix + "partition"
 	// HeaderAt is optional: the time at which the message is due, in milliseconds since the epoch. See SetWait.
 	HeaderAt = HeaderPrefix + "at"
-	// HeaderFirst holds Entry.First of a message that a broker has moved. Clients may not set it.
+	// HeaderFirst holds the offset at which a moved message was first appended. Clients may not set it.
 	HeaderFirst = HeaderPrefix + "first"
-	// HeaderDue holds the date at which a message was due before a clock that may be wrong gave it a new timestamp.
+	// HeaderDue holds the original due time of a moved message, in case the clock's new time is the wrong one.
 	HeaderDue = HeaderPrefix + "due"
 )
 
@@ -50,6 +53,7 @@ type Address struct {
 // AddressOf reads the address from a record's headers. It returns false if a header is missing or malformed.
 func AddressOf(r *batch.Record) (a Address, ok bool) { return addressOf(r, HeaderWait) }
 
+// addressOf takes the wait from waitHeader, which is HeaderWait or, in a message of a transaction, HeaderStaged.
 func addressOf(r *batch.Record, waitHeader string) (a Address, ok bool) {
 	wait, partition := int64(-1), int64(-1)
 	for k, v, rest, ok := r.Headers.Next(); ok; k, v, rest, ok = rest.Next() {

@@ -9,6 +9,11 @@ import (
 // A member ends each delivery with a verdict, which Kafka calls an acknowledge type. This file checks verdicts and
 // applies them to the locked records of a Partition. A verdict takes effect when the next numbered change of the state
 // is saved, so the functions return that number for the caller to wait on.
+//
+// An entry is an unfinished record, and a Holder is the member's session that has its lock. The entry's fate says what
+// becomes of it: Open (to be delivered), Done, or one of the fates above Done, which give the record up. A retry is a
+// released record whose wait is over. Retries are delivered in rounds, so that none comes twice before another has come
+// once.
 
 // The verdicts of members, as the protocol numbers them.
 const (
@@ -99,7 +104,7 @@ func (p *Partition) Acknowledge(now int64, h Holder, acks []Ack) (change int64, 
 				continue
 			}
 			p.applyVerdict(now, e, a)
-			change = p.sentChange + 1
+			change = p.sentChange + 1 // the next change that goes to the store
 		}
 	}
 	return change, kerr.None, ""
@@ -123,7 +128,7 @@ func (p *Partition) refusal(h Holder, a *Ack) string {
 		return ""
 	}
 	i := p.entryIndex(a.First)
-	for offset := a.First; offset <= a.Last && offset >= 0; offset++ {
+	for offset := a.First; offset <= a.Last && offset >= 0; offset++ { // a negative offset has overflowed
 		held := false
 		if i < len(p.entries) && p.entries[i].offset == offset {
 			held = p.entries[i].heldBy(h)
@@ -152,7 +157,7 @@ func (p *Partition) applyVerdict(now int64, e *entry, a *Ack) {
 	}
 	p.stats.note(e.offset, v, &a.Remark)
 	unhandled := v == Release && a.Untouched && a.Wait == 0
-	if !unhandled { // its handler has returned
+	if !unhandled { // its handler has returned, so the record is no longer suspected of crashing receivers
 		e.crashes = 0
 	}
 	switch v {
@@ -213,6 +218,8 @@ func (p *Partition) Leave(h Holder, closed bool) {
 		if !e.heldBy(h) {
 			continue
 		}
+		// A claimant is a member that can reclaim its lock at the next leader. A retired leader hands out no more
+		// records.
 		awaitsReclaim := e.claimant != 0 && p.window.retired
 		if closed {
 			p.unlock(e, Open, 0)

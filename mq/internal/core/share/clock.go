@@ -31,14 +31,15 @@ func AppendedAt(header []byte, timestamp int64) (at int64, ok bool) {
 		return timestamp, false
 	}
 	appended, of, _ := bytes.Cut(header, []byte("@"))
-	at, err := strconv.ParseInt(string(appended), 10, 60)
+	at, err := strconv.ParseInt(string(appended), 10, 60) // 60 bits, so that sums of times cannot overflow
 	if err != nil || string(of) != strconv.FormatInt(timestamp, 10) {
 		return timestamp, false
 	}
 	return at, true
 }
 
-// appendedAt returns the time of the record's append.
+// appendedAt returns the time of the record's append. queueHeaders has the record's parsed headers. This file passes no
+// topic to queueHeadersOf, because the times do not depend on it.
 func (h queueHeaders) appendedAt(r *batch.Record) int64 {
 	at, _ := AppendedAt(h.appended, r.Timestamp)
 	return at
@@ -98,7 +99,7 @@ func Stamp(now int64, h *batch.Header, section []byte) (*batch.Builder, error) {
 		}
 		parsed := queueHeadersOf(&rec, "")
 		at, given := AppendedAt(parsed.appended, rec.Timestamp)
-		timed := parsed.ttl > 0 || len(parsed.id) > 0
+		timed := parsed.ttl > 0 || len(parsed.id) > 0 // a time to live or a duplicate window counts from the append
 		needsStamp := !given && timed && Skewed(rec.Timestamp, now)
 		redundant := given && at == rec.Timestamp
 		if needsStamp || redundant {
@@ -125,7 +126,8 @@ func ArrivedAt(r *Record) int64 { return queueHeadersOf(r, "").appendedAt(&r.Rec
 // TTL returns the record's time to live in milliseconds, or 0.
 func (r *Record) TTL() int64 { return queueHeadersOf(r, "").ttl }
 
-// expired reports whether a record's time to live is over.
+// expired reports whether a record's time to live is over. Two allowances keep a record from expiring early: ExpiryLag
+// while the brokers' clocks disagree, and ttlLag.
 func (p *Partition) expired(now int64, r *Record, headers queueHeaders) bool {
 	return headers.ttl > 0 && now-p.ExpiryLag-p.ttlLag(r, headers) > headers.expiresAt(&r.Record)
 }

@@ -28,7 +28,8 @@ type NeedsQuery struct {
 
 // Needs is the response to a NeedsQuery.
 type Needs struct {
-	// Covered lists the partitions of each internal topic for which the broker has responded.
+	// Covered lists the partitions of each internal topic for which the broker has responded. Groups and delayed
+	// messages live in those partitions, so merged Needs are complete only if they cover all of them.
 	Covered map[string][]int32 `json:"covered"`
 	// Offsets has, by topic and partition, the first offset that a group still needs.
 	Offsets map[string]map[int32]int64 `json:"offsets"`
@@ -87,7 +88,7 @@ func (n *Needs) Add(m *Needs) {
 	}
 	for topic, sent := range m.Sent {
 		times := m.SendTimes[topic]
-		if len(times) == 0 {
+		if len(times) == 0 { // an earlier release, which reports only the lower bound
 			times = intervals.From(sent)
 		}
 		n.NoteWaiting(topic, times)
@@ -95,7 +96,8 @@ func (n *Needs) Add(m *Needs) {
 	n.Groups = append(n.Groups, m.Groups...)
 }
 
-// EachNeed calls keep with the first offset that each selected group needs of each partition, in any order.
+// EachNeed calls keep with the first offset that each selected group needs of each partition, in any order. It skips
+// absent states, which have no snapshot or are being deleted.
 func (s *Store) EachNeed(selected func(group string, part Part) bool, keep func(Part, int64)) {
 	for group, parts := range s.groups {
 		for part, stored := range parts {

@@ -14,13 +14,15 @@ import (
 //
 // So the Store counts the errors in each slot. If the slots have more errors than the current state, the surplus is
 // outdated, and the Store overwrites those slots.
+//
+// A state consists of runs: ranges of records that have the same state. Their number measures the cost of a snapshot.
 
 const (
 	// ErrorErasureLag is how long outdated errors stay in their slots at most, and then how long they wait for
 	// compaction, in milliseconds.
 	ErrorErasureLag = 24 * 60 * 60 * 1000
-	// runsPerErasedError bounds the cost of an earlier erasure: its snapshot has at most so many runs for each outdated
-	// error.
+	// runsPerErasedError bounds the cost of an erasure before ErrorErasureLag has passed: its snapshot has at most so
+	// many runs for each outdated error.
 	runsPerErasedError = 16
 )
 
@@ -63,6 +65,7 @@ func (k *storedState) erasureDue(now int64) bool {
 // eraseErrors overwrites the changes that have errors by empty ones, in one batch with a snapshot that follows them. A
 // tombstone would delete the whole state.
 func (s *Store) eraseErrors(now int64, group string, part Part, stored *storedState) {
+	// The date of the last write is the only sign that the clock was set back, so use it before writing again.
 	stored.noteClockSetBack(s.Date(now))
 	snapshot := recordValue{stored.leaderEpoch, stored.owner, stored.changeNumber, *stored.state.current()}
 	empty := snapshot

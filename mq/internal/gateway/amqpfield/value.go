@@ -215,7 +215,7 @@ func (v Value) appendText(b []byte, nested bool) []byte {
 		return strconv.AppendBool(b, v.bits != 0)
 	case KindTimestamp:
 		return strconv.AppendUint(b, v.bits, 10)
-	case KindDecimal:
+	case KindDecimal: // one byte of scale, and then 32 bits of value
 		return appendDecimal(b, int(v.bits>>32), int32(v.bits))
 	case KindString, KindBytes:
 		return appendQuoted(b, v.data)

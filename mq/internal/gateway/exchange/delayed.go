@@ -14,6 +14,10 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/gateway/exchange/topology"
 )
 
+// A letter is a message that the gateway publishes by itself: a dead letter, or a delayed message that is due. Its
+// envelope says at which exchange routing begins, and with whose rights. "The mutex" is that of the session, which all
+// parts of the gateway's backend share.
+
 // The brokers keep a record of delaysTopic for as long as its headers say, and then move it to the topic that they
 // name. Queue.Send does the same, but waits for each message and takes only 1 MB.
 const (
@@ -31,7 +35,7 @@ const headerEnvelope = headerPrefix + "envelope"
 type delayStore struct {
 	*session
 	topic    string
-	own      *user
+	own      *user        // the gateway's own login
 	producer *mq.Producer // not that of own, whose buffer a stalled queue could fill
 	reader   *letterReader
 	topics   *topicAdmin
@@ -49,6 +53,7 @@ func (d *delayStore) delay(ctx context.Context, x *topology.Exchange, principal 
 	wait := topology.DelayMillis(m.Properties.Headers)
 	m.setHeaders(m.Properties.Headers.With(topology.DelayHeader, amqpfield.Int(-wait)))
 
+	// Admitted: the later routing does not check the principal's right to write this exchange.
 	env := envelope{VirtualHost: x.VirtualHost, Exchange: x.Name, ExchangeID: x.ID, Principal: principal, Admitted: true}
 	d.store(ctx, env, &m, millis(wait), func(err error) {
 		if err == nil {
@@ -86,6 +91,7 @@ func (d *delayStore) store(ctx context.Context, env envelope, m *Message, wait t
 	}
 }
 
+// ensureTopic sets the topic up at its first use. The topic is intact if it exists and has the setting deleteFinished.
 func (d *delayStore) ensureTopic(ctx context.Context) error {
 	d.creating.Lock()
 	defer d.creating.Unlock()
@@ -121,7 +127,8 @@ func (d *delayStore) checkTopic(ctx context.Context) {
 	}
 }
 
-// takeDelayedLocked routes a record of the delayStore's topic, which is due.
+// takeDelayedLocked routes a record of the delayStore's topic, which is due. from keeps the record locked until the
+// letter is routed.
 func (r *letterRouter) takeDelayedLocked(stored *mq.Message, from origin) {
 	l := &letter{message: messageOf("", stored.Headers, stored.Value), origin: from}
 	encoded, _ := stored.Header(headerEnvelope)
@@ -131,7 +138,7 @@ func (r *letterRouter) takeDelayedLocked(stored *mq.Message, from origin) {
 		from.done()
 		return
 	}
-	if from.served != nil {
+	if from.served != nil { // an earlier attempt has already dealt with these destinations
 		l.Served = from.served
 	}
 	r.enqueueLocked(l)

@@ -11,6 +11,10 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/gateway/exchange/topology"
 )
 
+// A source distributes a queue's messages to consumers. In each gateway, a shared queue has one source for each user
+// that consumes it, and one for each user that polls it. Such a source fetches through a receiver: a member of the
+// queue's share group, for which the brokers lock messages. "The mutex" is the backend's, q.b.mu.
+
 // queue is a gateway's state for one queue. A shared queue keeps its messages in topics. An exclusive queue keeps them
 // in a single source, in the memory of its owner's gateway.
 type queue struct {
@@ -33,15 +37,15 @@ type queue struct {
 	countedAt   time.Time
 	// used is when a client last declared an exclusive queue, got from it or stopped consuming it.
 	used            time.Time
-	limiter         limiter
-	letterWriter    letterWriter
-	nextLockCheck   time.Time // see watchLocksLocked
-	consumerStarted time.Time // of the latest one in this gateway
+	limiter         limiter      // applies x-max-length and x-max-length-bytes
+	letterWriter    letterWriter // writes dead letters and due delayed messages to this queue
+	nextLockCheck   time.Time    // the earliest time for the next checkLocks
+	consumerStarted time.Time    // of the latest one in this gateway
 	// expiries are the times at which messages that this gateway has stored expire, in order.
 	expiries            []time.Time
 	expiry              *time.Timer
-	expiring            bool // expire runs
-	sawRecordWithoutTTL bool // see expiredLocked
+	expiring            bool // a call of expire is running
+	sawRecordWithoutTTL bool // such a record has had the topic's settings checked, which is done once
 }
 
 // sourceKey identifies one of a queue's sources. It is zero for the only source of an exclusive queue.
@@ -164,7 +168,7 @@ func (q *queue) awaitOtherSources(ctx context.Context, key sourceKey) (err error
 	until := q.surplusUntilLocked(key)
 	q.b.mu.Unlock()
 	if time.Until(until) > 0 {
-		_, err = q.count(ctx, exactCount)
+		_, err = q.count(ctx, exactCount) // called only for its wait
 	}
 	return err
 }

@@ -83,7 +83,7 @@ func checkLZ4Frame(src []byte) error {
 		return fmt.Errorf("frame descriptor %#x has a dictionary, reserved bits or an unknown version", src[4:6])
 	}
 
-	blockMax := 1 << (8 + 2*(descriptor>>4))
+	blockMax := 1 << (8 + 2*(descriptor>>4)) // 64 KiB, 256 KiB, 1 MiB or 4 MiB
 	at := lz4HeaderMin + optional(lz4ContentSize, 8)
 	for {
 		if len(src)-at < 4 {
@@ -122,7 +122,7 @@ func checkLZ4Block(b []byte, blockMax int) error {
 			literals, at = lz4Length(b, at)
 		}
 		at += literals
-		if at >= len(b) {
+		if at >= len(b) { // the last sequence; out > 0 means that a match came before it
 			tooFewLiterals := literals == 0 || (out > 0 && literals < lz4LastLiterals)
 			if at > len(b) || tooFewLiterals {
 				return errLZ4BlockEnd

@@ -49,6 +49,7 @@ func (c *Client) bearer(ctx context.Context, exchange func([]byte) ([]byte, erro
 		return errors.New("the token is empty, or no text")
 	}
 
+	// RFC 7628: "n,," is the GS2 header for no channel binding and no authorization id.
 	message := []byte("n,," + separator + "auth=Bearer " + token + separator)
 	for _, name := range slices.Sorted(maps.Keys(c.Extensions)) {
 		message = append(message, name+"="+c.Extensions[name]+separator...)
@@ -59,7 +60,7 @@ func (c *Client) bearer(ctx context.Context, exchange func([]byte) ([]byte, erro
 	}
 
 	// A response that is not empty describes why the server refuses the token.
-	c.issued.Store(nil)
+	c.issued.Store(nil)                // the next login fetches a new token
 	_, _ = exchange([]byte(separator)) // the client must acknowledge the error, and the server then fails the login
 	return failed(fmt.Sprintf("the token is refused: %.200q", response))
 }
@@ -107,6 +108,7 @@ func (c *Client) token(ctx context.Context) (string, error) {
 	if json.Unmarshal(data, &grant) != nil || grant.Token == "" {
 		return "", fmt.Errorf("%s has answered without an access_token", u.Redacted())
 	}
+	// Without a valid expires_in, life is 0 and the token is not reused.
 	life, _ := time.ParseDuration(string(grant.Seconds) + "s")
 	c.issued.Store(&issuedToken{grant.Token, now.Add(life / 2)})
 	return grant.Token, nil

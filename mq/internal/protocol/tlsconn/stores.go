@@ -38,7 +38,7 @@ func Load(s Stores) (*tls.Config, error) {
 	}
 	c, err := tlskeys.Keys{"enabledProtocols": safeProtocols(s.Protocols), "ciphersuites": s.CipherSuites}.Protocols()
 	if err != nil {
-		return nil, errors.Unwrap(err)
+		return nil, errors.Unwrap(err) // drops the key's name, which is ZooKeeper's and not the caller's
 	}
 	c.ClientAuth = s.ClientAuth
 
@@ -127,6 +127,7 @@ func (s *Stores) parseKeys(raw tlsrenew.Raw) (tls.Certificate, error) {
 func (s *Stores) parseTrust(raw tlsrenew.Raw) (*x509.CertPool, error) {
 	data := []byte(raw.Data)
 	pool, err := tlskeys.Pool(data, func() (*keystore.Store, error) {
+		// Reading a store decrypts its private keys too. So a file that serves as both stores needs the key's password.
 		keyPassword := raw.Password
 		keys, err := s.readKeys()
 		isAlsoKeyStore := err == nil && keys.Data == raw.Data

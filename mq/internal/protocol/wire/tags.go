@@ -7,6 +7,10 @@ import "github.com/twmb/franz-go/pkg/kmsg"
 //
 // A number never changes, and a new tag takes an unused number. Some tags have the same number, which is harmless
 // because they never occur in the same structure.
+//
+// The tags are grouped by the messages that carry them. A "shared" connection is an extension by which many share
+// sessions (KIP-932) use one connection. A gateway serves MQTT, AMQP or STOMP, and its private topics carry the
+// messages of all its users. A member "reclaims" a lock when it asks a new leader for a record that it still handles.
 
 // Tagged returns the value of a tagged field that kmsg does not know, or nil.
 func Tagged(tags *kmsg.Tags, tag uint32) (value []byte) {
@@ -147,7 +151,7 @@ const (
 
 // Records that coordinators store.
 const (
-	// AutoUpgradedTag is empty, and stands for autoUpgraded in the record of a consumergroup.Group.
+	// AutoUpgradedTag has no value. Its presence in the record of a consumergroup.Group sets the field autoUpgraded.
 	AutoUpgradedTag = 10_000
 	// EmptySinceTag holds since when that group has no members. Its offsets expire counting from then.
 	EmptySinceTag = 10_001

@@ -20,13 +20,17 @@ import (
 //
 // A verdict is the type of an acknowledgement, such as accept or release. The Notice holds hints that only our client
 // reads; other clients have the mode share.Plain.
+//
+// A suspect is a record that may have crashed its receiver, and must be fetched alone. A fetch stops at one, and says
+// so in Notice.Suspects. A retry is a released record whose wait is over. A reclaim asks for a lock that the member
+// held at the last leader, and the claimant identifies a member that may do so.
 
 // exchange implements backend.ShareExchange.
 type exchange struct {
 	*backend.ShareRequest
 	s          *Service
 	session    *session
-	parts      []share.Part
+	parts      []share.Part // the session's partitions, if the request fetches
 	queuedIn   []*partition // for each of parts, the partition in whose wait queue the request is
 	results    []backend.ShareResult
 	namedCount int // results[:namedCount] are for the partitions that the request names, ascending
@@ -68,6 +72,7 @@ func (s *Service) Begin(r *backend.ShareRequest) (backend.ShareExchange, kerr.Co
 		sess.claimant.Store(uint32(r.Claimant))
 	}
 
+	// A request that names no mode keeps that of its session.
 	if r.Epoch == backend.ShareOpen || r.Mode != share.Plain {
 		sess.mode.Store(int32(r.Mode))
 		sess.crashesMax.Store(int32(r.CrashesMax))
@@ -80,6 +85,7 @@ func (s *Service) Begin(r *backend.ShareRequest) (backend.ShareExchange, kerr.Co
 	}
 
 	*x = exchange{ShareRequest: r, s: s, session: sess, queuedIn: x.queuedIn[:0], results: x.results[:0], unsaved: x.unsaved[:0]}
+	// Adds says that the request adds its partitions to the session.
 	if r.Adds && r.Epoch != backend.ShareClose {
 		x.parts = sess.updateParts(r, s.cfg.Cluster.Image())
 		x.queuedIn = append(x.queuedIn, make([]*partition, len(x.parts))...)
@@ -134,7 +140,8 @@ func (x *exchange) acknowledge(named backend.ShareAcks) (kerr.Code, string) {
 	return code, why
 }
 
-// Fetch implements backend.ShareExchange.
+// Fetch implements backend.ShareExchange. due reports that there is something to send. unsure reports that a partition
+// does not know yet whether it has records.
 func (x *exchange) Fetch(bytesMax int) (bytes int, due, unsure bool) {
 	if x.session.mustAwaitConfig(x.Waiter) {
 		return 0, false, true
@@ -144,6 +151,7 @@ func (x *exchange) Fetch(bytesMax int) (bytes int, due, unsure bool) {
 	// because every second request may be an acknowledgement.
 	first := int(uint32(x.Epoch) * 2654435761 >> 16)
 	progress := fetchProgress{recordsLeft: x.Records, bytesLeft: bytesMax}
+	// One pass over the partitions takes either retries or new records, so a fetch may need several.
 	x.Prefers.Passes(func(prefers share.Preference) (got, retriesLeft bool) {
 		for n := 0; n < len(x.parts) && progress.hasBudget() && !x.Notice.Suspects; n++ {
 			x.fetchFrom((first+n)%len(x.parts), prefers, &progress)
@@ -160,7 +168,8 @@ type fetchProgress struct {
 	recordsLeft, bytesLeft int
 	hasResults             bool // records or errors
 	unsure                 bool // a partition may have records which it could not hand out yet
-	retriesLeft, reserved  bool // see share.Fetch
+	retriesLeft            bool // a partition may have retries that the fetch has not taken
+	reserved               bool // a new leader may be keeping records for their former holders
 }
 
 func (g *fetchProgress) hasBudget() bool { return g.recordsLeft > 0 && g.bytesLeft > 0 }
@@ -195,6 +204,7 @@ func (x *exchange) fetchFrom(i int, prefers share.Preference, progress *fetchPro
 	}
 
 	p.log.Fetched(len(out.records), code)
+	// AcceptDelay is how long the member may hold back its accepts. The shortest of all partitions applies.
 	isShortest := !progress.hasResults || f.AcceptDelay < x.Notice.AcceptDelay
 	if isShortest && x.Mode != share.Plain {
 		x.Notice.AcceptDelay = f.AcceptDelay
@@ -242,7 +252,7 @@ func (x *exchange) enqueue(i int, p *partition) {
 	}
 }
 
-// Settled implements backend.ShareExchange.
+// Settled implements backend.ShareExchange. It stops fetching, and copies the outcomes of the saves into the results.
 func (x *exchange) Settled() bool {
 	for i := range x.queuedIn {
 		x.enqueue(i, nil)
@@ -251,7 +261,7 @@ func (x *exchange) Settled() bool {
 		code, known := u.p.saveOutcome(u.change, x.Waiter)
 		switch {
 		case u.saves == savesReclaim && code == kerr.None:
-			x.Outcomes[u.result] = u.p.epoch
+			x.Outcomes[u.result] = u.p.epoch // a leader epoch as the outcome means that the lock is granted
 		case u.saves == savesVerdicts:
 			x.results[u.result].AckCode = code
 		case u.saves == savesLocks && known && code != kerr.None:

@@ -20,7 +20,8 @@ import (
 //  3. cancelIn marks the targets, and waits for the save and for the members that hold a target.
 //  4. Each response to such a member lists its cancelledLocks, until the member confirms or releases them.
 //
-// A task that returns early leaves its part Unfinished, and the client repeats the request.
+// A task is one request's work for one queue (t.q) in one partition, and t.part is its result. A task that returns
+// early leaves that result Unfinished, and the client repeats the request.
 
 // holderWaitMax is how long a cancellation waits for the members that hold its messages. They ask every second.
 const holderWaitMax = 2 * time.Second
@@ -35,6 +36,7 @@ func (t *task) cancel(ctx context.Context, rights backend.Rights) {
 		t.part.Unfinished = !readable
 		return
 	}
+	// A guest joins the partition as a member that takes no records, which loads the queue's state.
 	t.asGuest(ctx, rights, func(p *partition) { t.cancelIn(ctx, p, targets) })
 }
 
@@ -78,7 +80,7 @@ func (t *task) refuseCancel(why error) {
 }
 
 func (t *task) cancelIn(ctx context.Context, p *partition, targets []share.Target) {
-	p.finishRemoved(t.start)
+	p.finishRemoved(t.start) // the records below the log's start
 	end, known := t.reachableEnd(p, targets)
 	if !known {
 		return
@@ -114,18 +116,20 @@ func (t *task) reachableEnd(p *partition, targets []share.Target) (end int64, kn
 		return 0, true
 	}
 	p.lock()
-	next := p.mu.core.Tally(p.nowLocked(), t.start).Next
+	firstUnread := p.mu.core.Tally(p.nowLocked(), t.start).Next
 	capacity := int64(p.mu.core.Capacity())
 	p.unlock()
 
 	last := targets[len(targets)-1].Offset
-	if last < next+capacity {
+	if last < firstUnread+capacity {
 		return last + 1, true
 	}
-	t.withIndex(t.settings.Selection(), next, t.takes, func(x *recordIndex) {
+	// Only the records that the queue takes use up its capacity. The index is a bitmap of those, built up to x.next.
+	// The result is known once the index covers the last target, or cannot grow.
+	t.withIndex(t.settings.Selection(), firstUnread, t.takes, func(x *recordIndex) {
 		known = x.next > last || x.full()
 		for _, target := range targets {
-			if unread, _ := x.count(next, target.Offset+1); unread > capacity {
+			if unread, _ := x.count(firstUnread, target.Offset+1); unread > capacity {
 				return
 			}
 			end = target.Offset + 1

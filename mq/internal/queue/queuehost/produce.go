@@ -21,10 +21,10 @@ type message struct {
 }
 
 // messageOf copies a record's key and value, and its headers except those with the given prefix.
-func messageOf(r *share.Record, without string) message {
+func messageOf(r *share.Record, omitPrefix string) message {
 	m := message{key: r.Key, value: r.Value}
 	for k, v, rest, ok := r.Headers.Next(); ok; k, v, rest, ok = rest.Next() {
-		if len(k) < len(without) || string(k[:len(without)]) != without {
+		if len(k) < len(omitPrefix) || string(k[:len(omitPrefix)]) != omitPrefix {
 			m.headers = append(m.headers, batch.RecordHeader{Key: string(k), Value: v})
 		}
 	}
@@ -65,7 +65,8 @@ func errorOf(code kerr.Code) error {
 	return codeError{code}
 }
 
-// outcomeOf classifies the error of an append, which may be nil.
+// outcomeOf classifies the error of an append, which may be nil. Away means that the partition is unavailable, and
+// Fenced that it has seen a later batch id. After Unknown the batch may or may not be in the log.
 func outcomeOf(err error) delay.Outcome {
 	switch code, responded := errors.AsType[codeError](err); {
 	case err == nil:

@@ -13,6 +13,10 @@ import (
 
 // A queue with a duplicate window keeps the records whose ids it remembers. This file has the step of a sweep that lets
 // queues forget the ids which no message can repeat any more, not even a delayed one.
+//
+// A sweep is one round of the upkeep of the logs that this broker leads. A watch is what the sweeper knows of one queue
+// in one log. transitMillis is how long a message may take from its timestamp until it can be read, so all send times
+// get that margin.
 
 // forgetOldIDs asks the cluster when its delayed messages were sent, and lets the queues forget older ids. It returns
 // when more ids may be old.
@@ -43,6 +47,7 @@ func (k *sweeper) forgetOldIDs(img *metadata.Image, due []*sweptLog) (wakeAt int
 		}
 	}
 	for p, topic := range topics {
+		// Besides the delayed messages, any message that is sent from now on may still come.
 		needs.NoteWaiting(topic, intervals.From(min(now, k.s.cfg.Clock.Read().Safe)))
 		p.forgetIDs(now, needs.Sent[topic]-transitMillis)
 		if l := k.logs[p.Part]; l != nil && l.deletesFinished && l.watches[p.group] != nil {
@@ -55,9 +60,9 @@ func (k *sweeper) forgetOldIDs(img *metadata.Image, due []*sweptLog) (wakeAt int
 // idNeedsPeriod is how often a queue's ids are searched for those that delayed messages may repeat, in milliseconds.
 const idNeedsPeriod = 20_000
 
-// publishIDNeeds tells thinning.go which records the queue still needs for their ids. A queue forgets its ids in order,
-// so an id that a delayed message may repeat would otherwise keep all later records on disk. sent has the send times of
-// the messages that are not in the log yet.
+// publishIDNeeds tells the removal of finished records (thinning.go) which records the queue still needs for their ids.
+// A queue forgets its ids in order, so an id that a delayed message may repeat would otherwise keep all later records
+// on disk. sent has the send times of the messages that are not in the log yet.
 //
 // A share.Horizon pairs those times with the end of the log, and the queue can use it only after reading to that end.
 // A busy queue may never reach the latest end, so the watch keeps an earlier horizon to fall back on.
@@ -94,7 +99,7 @@ func (w *watch) publishIDNeeds(p *partition, sent intervals.Set) {
 func (k *sweeper) noteVisited(logs []*sweptLog) {
 	for _, l := range logs {
 		for _, w := range l.watches {
-			if w.guest == nil {
+			if w.guest == nil { // a visit leaves a guest session, which keeps the partition running until the sweep ends
 				continue
 			}
 			if p := w.runningPartition(); p != nil {
@@ -111,6 +116,7 @@ func (p *partition) oldIDsAt() int64 {
 	defer p.mu.Unlock()
 	c := p.mu.core
 	stopped := c == nil || p.ended.Load()
+	// ForgetIDsAt is 0 while the ids are still to be reread.
 	if stopped || c.ForgetIDsAt() == 0 || c.ForgetIDsAt() >= share.Never-transitMillis {
 		return share.Never
 	}

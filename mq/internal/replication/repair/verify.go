@@ -23,13 +23,16 @@ import (
 //  4. saveMissing sets those records aside in a file for the operator, and verify then deletes the old files.
 //
 // Steps 2 and 3 read only repairStepBytes at a time, and continue in the next round.
+//
+// A patch consists of batches from the old files that the leader cannot read, and fills that gap in the new copy. The
+// damaged replicas of a partition are repaired in turn, and a copy that makes no progress passes its turn on.
 
 // advance takes the next step of a new copy, and reports whether it has more to read at once.
 func (r *Repairer) advance(rd *round, c *newCopy) (more bool) {
 	t, mp := r.assigned(rd.img, c.key)
 	p := r.cfg.Find(c.key)
 	switch {
-	case mp == nil:
+	case mp == nil: // the replica is no longer assigned to this broker
 		r.endRepair(c.key, nil, c)
 		return false
 	case !c.hasCaughtUp(p):
@@ -51,6 +54,8 @@ func (r *Repairer) advance(rd *round, c *newCopy) (more bool) {
 	switch {
 	case err != nil:
 		c.notBefore = time.Now().Add(repairRetry)
+		// If err means new damage, Report begins another repair. A replaced replica or a shutdown needs no warning
+		// either.
 		if !r.Report(p, err) && r.cfg.Find(c.key) == p && r.ctx.Err() == nil {
 			r.log.Warn("the repair of a replica cannot be completed yet", "topic", c.topic, "partition", c.key.Index, "err", err,
 				"cure", logdir.DiskCure)
@@ -95,6 +100,7 @@ func (r *Repairer) verify(c *newCopy, p *Replica, mp *metadata.Partition) (done 
 }
 
 // readBack verifies the next part of the new copy on the disk, and reports whether it has verified all of it.
+// c.verifiedOffset is 0 before the first part, and math.MaxInt64 after the last.
 func (c *newCopy) readBack(p *Replica) (done bool, err error) {
 	if c.verifiedOffset == 0 {
 		c.caughtUpEnd = p.Log.LEO()
@@ -151,8 +157,8 @@ func (r *Repairer) compareOldFiles(c *newCopy, p *Replica) (done bool, err error
 }
 
 // saveMissing sets aside the records that the new copy lacks, if they may have been acknowledged, as a follower does
-// before it truncates its log (R17). The old files are kept for good if not all those records could be set aside, or if
-// they fill gaps in the leader's log.
+// before it truncates its log. The old files are kept for good if not all those records could be set aside, or if they
+// fill gaps in the leader's log.
 func (r *Repairer) saveMissing(c *newCopy, p *Replica, mp *metadata.Partition) error {
 	old := &c.old
 	// A comparison of logs lists a replica as overruled if it may have records that the leader lacks. Joining the ISR
@@ -160,7 +166,8 @@ func (r *Repairer) saveMissing(c *newCopy, p *Replica, mp *metadata.Partition) e
 	overruled := slices.Contains(mp.State.Overruled, r.self) || slices.Contains(mp.State.ISR, r.self)
 	leaderIncomplete := slices.Contains(mp.State.Damaged, mp.State.Leader) || old.missing.Gaps
 	mayBeAcknowledged := overruled || leaderIncomplete || old.missing.From < c.oldHighWatermark
-	if old.missing.End == 0 || (!mayBeAcknowledged && !old.keep) {
+	nothingMissing := old.missing.End == 0
+	if nothingMissing || (!mayBeAcknowledged && !old.keep) {
 		return nil
 	}
 

@@ -62,14 +62,14 @@ func (rt *relaxedTopics) settingsOf(img *metadata.Image, t *metadata.Topic) brok
 // syncHardened syncs the replicas of topics that are listed as relaxed but no longer are, and queues those topics for
 // forgetHardened.
 func (rt *relaxedTopics) syncHardened() {
-	noted := rt.dirs.RelaxedTopics()
-	if len(noted) == 0 || rt.registeredSession() == nil {
-		return // without an incarnation the replicas may not be open yet
+	listed := rt.dirs.RelaxedTopics()
+	if len(listed) == 0 || rt.registeredSession() == nil {
+		return // until the broker has registered, the replicas may not be open yet
 	}
 
 	relaxing := rt.replicas.relaxing()
 	synced := map[zklayout.ID]bool{}
-	for id := range noted {
+	for id := range listed {
 		if !relaxing[id] {
 			synced[id] = true
 		}

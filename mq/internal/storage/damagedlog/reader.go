@@ -34,7 +34,7 @@ func Open(fsys vfs.FS, dir string) *Reader {
 	return &Reader{fs: fsys, dir: filepath.Join(dir, partition.LogDir)}
 }
 
-// Close closes the file that is being read. A later call begins anew.
+// Close closes the file that is being read. A later read begins at the first batch again.
 func (r *Reader) Close() {
 	if r.stop != nil {
 		r.stop()
@@ -44,6 +44,7 @@ func (r *Reader) Close() {
 
 var errStopped = errors.New("the reader has stopped")
 
+// records yields the wal records that are still intact, and skips the damage between them. Each holds one batch.
 func (r *Reader) records(yield func(wal.Record, error) bool) {
 	_, err := wal.Salvage(r.fs, r.dir, func(rec wal.Record) error {
 		if !yield(rec, nil) {

@@ -15,6 +15,10 @@ import (
 //
 //  1. Set.Scan sorts the online directories into trusted, outdated and new ones, and finishes interrupted moves.
 //  2. Judge says for each assigned replica what it may have lost, or that it waits for an offline directory.
+//
+// A replica's home is the directory that it is assigned to, and Dir.foundAtOpen lists the replicas that had files
+// there. During a move between directories, each one records the stage of its copy: a "ready" copy is complete, and an
+// "obsolete" one is to be deleted. The scan finishes an interrupted move by "adopting" the ready copy.
 
 // These texts tell an operator what a replica may have lost.
 const (
@@ -23,7 +27,7 @@ const (
 	lostWhileAbsent   = "what was written while the broker ran without the data directory " // its path follows
 )
 
-// Scan compares what a starting broker finds in its directories with its last registration (R9).
+// Scan compares what a starting broker finds in its directories with its last registration.
 //
 // A replica has no files before its first record, so one that is found nowhere is either empty or in an absent
 // directory. A directory's high watermarks tell the two apart, since they list its empty replicas too. If they are out
@@ -104,8 +108,8 @@ func (s *Scan) resolveLostStages() {
 			continue
 		}
 		for key := range d.foundAtOpen {
-			current := func(o *Dir) bool { return o != d && !o.stages.fileDamaged && o.foundAtOpen[key] }
-			if slices.ContainsFunc(s.trusted, current) && d.SetStage(key, StageObsolete) == nil {
+			hasCurrentCopy := func(o *Dir) bool { return o != d && !o.stages.fileDamaged && o.foundAtOpen[key] }
+			if slices.ContainsFunc(s.trusted, hasCurrentCopy) && d.SetStage(key, StageObsolete) == nil {
 				delete(d.foundAtOpen, key)
 				delete(d.watermarks, key)
 			}

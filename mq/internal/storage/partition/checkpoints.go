@@ -104,7 +104,7 @@ func (cp *Checkpointer) AdvanceRecoveryPoint() error {
 	if err := cp.store.usable(); err != nil {
 		return err
 	}
-	if l == nil || bytes == 0 {
+	if l == nil || bytes == 0 { // the wal is opened only when it is first needed
 		return nil
 	}
 

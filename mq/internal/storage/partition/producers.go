@@ -13,7 +13,7 @@ import (
 // every replica calls apply after it, so a new leader recognizes the same retries.
 
 // windowLen is how many batches of a producer are remembered: as many as a
-// client may have in flight, so that each retry is recognized (K24).
+// client may have in flight, so that each retry is recognized.
 const windowLen = 5
 
 // sequenceRange is a batch that a producer appended.
@@ -76,7 +76,7 @@ func (p *producer) check(h *batch.Header) (verdict, sequenceRange, error) {
 	case h.ProducerEpoch < p.epoch:
 		return fresh, none, fmt.Errorf("%w: producer id %d, epoch %d, newest %d",
 			ErrInvalidProducerEpoch, h.ProducerID, h.ProducerEpoch, p.epoch)
-	case h.BaseSequence < 0: // a broker's own: see InspectOwn
+	case h.BaseSequence < 0: // a batch that a broker adds to the producer's transaction has no sequence
 		return fresh, none, nil
 	case h.ProducerEpoch > p.epoch || p.batchCount == 0:
 		if h.BaseSequence != 0 {
@@ -99,7 +99,7 @@ func (p *producer) check(h *batch.Header) (verdict, sequenceRange, error) {
 	return fresh, none, nil
 }
 
-// apply adds a batch of the log. The result depends only on the batches and their order (K22).
+// apply adds a batch of the log. The result depends only on the batches and their order, so all replicas agree.
 func (p *producer) apply(h *batch.Header) {
 	if h.ProducerEpoch != p.epoch {
 		p.epoch = h.ProducerEpoch
@@ -147,6 +147,8 @@ func (p *producer) checkMarker(id int64, epoch int16, m batch.Marker, strict boo
 	if p == nil {
 		return false, nil
 	}
+	// With strict, a marker is the first batch of its epoch. If the epoch has data already, the marker is a late
+	// repeat, and must not end the next transaction.
 	begun := p.batchCount > 0 || p.txnStart >= 0 // this epoch has batches other than markers
 	ofEarlierTxn := strict && epoch == p.epoch && begun
 	if epoch < p.epoch || ofEarlierTxn {

@@ -12,6 +12,10 @@ import (
 //  1. The files beside the log are lowered to the new end: ages, meta, inherited producers and checkpoints.
 //  2. The wal is truncated.
 //  3. The state is rebuilt by a replay, and published as a new generation.
+//
+// The ages say when batches were appended. The meta file has the log start and the progress of compaction. Inherited
+// producers are those of the batches below the log start, which no replay can find. Each batch is one wal record, whose
+// key is its base offset. upkeepMu keeps checkpoints and other upkeep out, and changeMu keeps appends out.
 
 // TruncateTo durably removes every batch that ends above offset, for a follower in the given epoch. It returns the new
 // log end, which is below offset if that lies inside a batch. An offset at or above the log end only drops the epochs
@@ -46,7 +50,8 @@ func (p *Partition) TruncateTo(epoch int32, offset int64) (int64, error) {
 // TruncateFullyAndStartAt durably empties the log of a follower in the given epoch, and lets it begin at offset, which
 // is usually the leader's log start.
 //
-// erased is the leader's Erased, since the log will be filled with batches that lack the same tombstones.
+// erased is the offset below which the leader's compaction may have removed tombstones. The follower takes it over,
+// since its log will be filled with batches that lack the same tombstones.
 //
 // producers is the result of the leader's ProducersBelow, or nil if it sent none.
 func (p *Partition) TruncateFullyAndStartAt(epoch int32, offset, erased int64, producers []byte) error {
@@ -87,7 +92,7 @@ func (p *Partition) truncate(offset int64) error {
 	if err != nil {
 		return err
 	}
-	if keep < 0 {
+	if keep < 0 { // no whole batch remains
 		start := min(offset, p.live.logStart.Load())
 		return p.startAt(start, p.live.state.producersBelow(start))
 	}
@@ -210,7 +215,7 @@ func (p *Partition) replaceState(st *state, logStart int64) {
 	p.pendingSyncs.truncate(st.end)
 
 	p.syncedEnd.Store(min(p.syncedEnd.Load(), st.end))
-	if st.lastBatchOffset < 0 {
+	if st.lastBatchOffset < 0 { // an empty log has nothing to sync, even if its end has risen
 		p.syncedEnd.Store(st.end)
 	}
 	p.live.logStart.Store(logStart)

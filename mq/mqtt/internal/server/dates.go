@@ -45,7 +45,7 @@ type ensembleReading struct {
 
 // implausibleDate is a date of disconnection that lay in the future, or decades ago, when this gateway first saw it.
 type implausibleDate struct {
-	left      int64 // as in session.State
+	left      int64 // when the client left (session.State.Left)
 	firstSeen int64 // monotonic
 }
 
@@ -116,6 +116,7 @@ func (d *dates) nowFor(name string, state *session.State) int64 {
 		return now
 	}
 
+	// state.Left is when the client left, or 0 until a gateway has noticed that.
 	clockWasReset := state.Left != 0 && slowclock.LooksReset(state.Left, now)
 	if noted, found := d.implausible[name]; found && noted.left == state.Left {
 		elapsed := steady - noted.firstSeen

@@ -24,7 +24,10 @@ import (
 //  2. visit reads the session. If nothing is due yet, it schedules the next visit.
 //  3. Otherwise sweepSession takes the lock, and applyDeadlines sends the will or deletes the session.
 //
-// A sweeper also removes the sequence ids of written QoS 2 publications from a session. once.go says why.
+// The client's znode, an ephemeral in clientsDir, is also the session's lock. A sequence id is the producer id and
+// sequence by which brokers drop the repeat of a QoS 2 publication (once.go). A sweeper removes the ids of written
+// publications from a session: the brokers may forget the producer before the client returns, and would then append the
+// record again.
 
 const (
 	// sweepPause is the least time between two scans of the sessions' due times. A will may be late by this much.
@@ -154,7 +157,7 @@ func (s *sweeper) schedule(name string, wait int64) {
 func (s *sweeper) visitInTurn(name string) {
 	s.mu.Lock()
 	_, busy := s.mu.visiting[name]
-	s.mu.visiting[name] = busy
+	s.mu.visiting[name] = busy // false begins a visit; true asks the running one for another
 	s.mu.Unlock()
 	if busy {
 		return

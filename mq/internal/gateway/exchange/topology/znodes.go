@@ -9,6 +9,9 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/gateway/amqpfield"
 )
 
+// The gateways share their virtual hosts, exchanges, queues, bindings, consumers and connections through ZooKeeper, as
+// JSON with one znode for each. This file defines that data. Gateways of several releases may read it.
+
 // The directories under the gateways' root.
 const (
 	HostsDir       = "hosts"
@@ -31,7 +34,8 @@ var ErrFormat = errors.New("the znode has a later format")
 // Znode is the data of a znode. One of its pointers is set, as the directory says.
 type Znode struct {
 	Format int `json:"format"`
-	// Reads is the Format of a gateway, in its own znode. It is 0 for one that reads only the format 1.
+	// Reads is set in the znode with which a gateway registers, to the highest format that the gateway reads. It is 0
+	// for one that reads only the format 1.
 	Reads int `json:"reads,omitempty"`
 
 	Host     *Host     `json:"host,omitempty"`
@@ -171,7 +175,8 @@ type Queue struct {
 	Closing bool `json:"closing,omitempty"`
 }
 
-// Binding leads from an exchange to a queue or an exchange. It counts while both ids exist.
+// Binding leads from an exchange to a queue or an exchange. It is in effect while its source and its destination exist
+// with these ids.
 type Binding struct {
 	VirtualHost   string    `json:"vhost"`
 	Source        string    `json:"source"`
@@ -192,7 +197,7 @@ type Consumer struct {
 	Connection string `json:"connection"`
 	Tag        string `json:"tag"`
 	Exclusive  bool   `json:"exclusive,omitempty"`
-	// Turn is higher than that of the queue's earlier consumers.
+	// Turn orders a queue's consumers by arrival: a later consumer has a higher one.
 	Turn int64 `json:"turn"`
 }
 
