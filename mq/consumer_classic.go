@@ -22,6 +22,11 @@ import (
 //  2. SyncGroup returns the member's partitions, which the consumer starts to fetch.
 //  3. The member sends heartbeats until the group rebalances or removes it.
 //  4. It revokes all its partitions, and joins again.
+//
+// The leader also starts a rebalance when topics change. For that, assignedCounts has the partition counts for which it
+// made the assignment; other members have nil. resumedTopics is set only in a restarted static member that may be the
+// leader without having made the assignment. Timeouts use client.running(), a clock that leaves out pauses of a process
+// which also runs a broker.
 
 // Both errors ask for another join: errRejoin with the member id if that is still valid, errMemberID with a new one.
 var (
@@ -292,7 +297,8 @@ func (g *consumerGroup) track(topics []string) {
 	}
 	var ctx context.Context
 	ctx, g.untrack = context.WithCancel(g.consumer.ctx)
-	g.consumer.client.cluster.Track(ctx, false, g.consumer.metadataChanged, topics...)
+	const createMissing = false
+	g.consumer.client.cluster.Track(ctx, createMissing, g.consumer.metadataChanged, topics...)
 }
 
 // partitionCounts returns how many partitions each topic has, 0 for those that are not there.
@@ -348,7 +354,7 @@ func (g *consumerGroup) keepSession(ctx context.Context) (lost bool) {
 			return false
 		case errors.Is(err, ErrUnknownMemberID), errors.Is(err, ErrFencedInstanceID), errors.Is(err, ErrIllegalGeneration):
 			g.reason = "the group gave this member up: " + err.Error()
-			_ = g.rejoinOn(err)
+			_ = g.rejoinOn(err) // only to drop an invalid member id
 			return true
 		case g.consumer.client.running().Since(lastHeartbeatAt) > cfg.SessionTimeout:
 			g.reason = "the coordinator could not be reached for a session"

@@ -11,6 +11,8 @@ import (
 
 // A batch collects the records for one partition until it is full or is sent. It is encoded once: a retry changes only
 // the producer id, epoch and sequence in its header. Finished batches return to a pool.
+//
+// A sink is the goroutine that sends batches to one broker. The finisher is the goroutine that runs their callbacks.
 
 // pooledBatchBytes is the size of the largest batch whose buffers are reused.
 const pooledBatchBytes = 2 << 20
@@ -108,7 +110,7 @@ func (b *producerBatch) append(r *Record, entry producerEntry, size int, headers
 
 // encode sets bytes to the batch with its current producer id, epoch and sequence. The batch must have encoding set.
 func (b *producerBatch) encode(c Compression) error {
-	if b.bytes != nil {
+	if b.bytes != nil { // a retry
 		if b.pid >= 0 {
 			h, err := batch.ParseHeader(b.bytes)
 			changed := h.ProducerID != b.pid || h.ProducerEpoch != b.epoch || h.BaseSequence != b.seq

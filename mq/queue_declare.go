@@ -27,6 +27,9 @@ import (
 //  3. The coordinator responds with the combined configuration, and applyAgreement stores it if it has changed.
 //
 // Apache Kafka and earlier releases combine nothing, so there the last receiver to start decides.
+//
+// The combined configuration is the "agreement". Limits are DeliveriesMax, LockDuration and DeadLetters. Guarantees are
+// OrderByKey, DuplicateWindow and DurableLocks. A level is a priority; q.topics has one topic for each, lowest first.
 
 // Declare creates the queue's topics and stores its configuration, without receiving. Receive does both too, but a
 // declaration goes further. Its OrderByKey, DuplicateWindow and DurableLocks hold until the next declaration, whatever
@@ -43,7 +46,7 @@ func (q *Queue) Declare(ctx context.Context) error {
 }
 
 // setUp prepares a new queue for a purge or a cancellation. Unlike Declare it leaves the filter and the guarantees to
-// the first receiver; share/placeholder.go says why.
+// the first receiver. The caller is often a sender or a tool, whose configuration could lose the receivers' messages.
 func (q *Queue) setUp(ctx context.Context) error {
 	receiverConfig := q.cfg.receiverConfig()
 	receiverConfig.Placeholder = true
@@ -94,6 +97,7 @@ func (q *Queue) declareNew(ctx context.Context) bool {
 		return true
 	}
 
+	// The other brokers must have the settings too.
 	const skipNonLeaders = true
 	_, missing, err := q.missingSettings(ctx, settingsAsksMax, skipNonLeaders)
 	return err == nil && len(missing) == 0
@@ -283,7 +287,7 @@ func (r *receiver) applyAgreement(a share.Agreement, hasAgreement bool) (complet
 
 // settingsOutdated reports whether the change from the last agreement to a calls for storing the settings again.
 func (q *Queue) settingsOutdated(a, last share.Agreement) bool {
-	deleted := a.Unset && !last.Unset
+	deleted := a.Unset && !last.Unset // the settings that every receiver stores at its start are gone
 	deleteFinishedUndone := q.cfg.DeleteFinished && a.KeepsFinished && !last.KeepsFinished
 	mayBeOverwritten := a.Plain != last.Plain // by a member that sends no receiver config
 	undone := deleted || deleteFinishedUndone || mayBeOverwritten
@@ -298,7 +302,9 @@ func (r *receiver) storeAgreement(ctx context.Context, a, last share.Agreement) 
 	firstAgreement := last.Now == 0
 	switch {
 	case err == nil:
-		r.lastAgreement.Unset = false // a receiver of an earlier release may delete them again before the next heartbeat
+		// The settings are back. A receiver of an earlier release may delete them again before the next heartbeat,
+		// which must then count as a change.
+		r.lastAgreement.Unset = false
 	case ctx.Err() != nil:
 		r.lastAgreement = last
 		r.lastAgreement.Differences = a.Differences // they are logged already
@@ -319,7 +325,8 @@ func (r *receiver) addMembersLocked(levels int) {
 		m := newShareMember(r, level)
 		q.c.cfg.Logger.Warn("the queue has more priorities than QueueConfig.Priorities, and the receiver reads them too", "queue", q.cfg.Name, "topic", m.topic)
 		r.members = append(r.members, m)
-		q.c.cluster.Track(r.ctx, false, r.metadataChanged, m.topic)
+		const createMissing = false
+		q.c.cluster.Track(r.ctx, createMissing, r.metadataChanged, m.topic)
 		q.c.cluster.RefreshSoon(m.topic)
 		r.wg.Go(m.run)
 	}

@@ -102,6 +102,8 @@ func (q *Queue) asConfigured() queueadmin.Queue {
 	return queueadmin.Queue{Name: queueadmin.Name(q.cfg.Name), Topics: q.topics[:1], DeadLetters: q.cfg.DeadLetters, Assumed: (*share.Filter)(&q.cfg.Filter)}
 }
 
+// countQueues counts the asked queues, or all. It retries temporary errors until they have lasted for RequestTimeout,
+// and returns the counts of the last attempt.
 func (c *Client) countQueues(ctx context.Context, asked ...queueadmin.Queue) (infos []QueueInfo, _ error) {
 	const what = "counting the messages of queues"
 	const readOnly = true
@@ -137,7 +139,7 @@ func queueInfoOf(what string, in *queueadmin.Info) QueueInfo {
 		Dropped: in.Dropped, OldestLock: time.Duration(in.LockMillis) * time.Millisecond,
 		Oldest: time.Duration(in.OldestMillis) * time.Millisecond, Estimated: in.Estimated, Err: manageError(what, in.Error),
 	}
-	info.Topics, info.Priorities = in.Bases()
+	info.Topics, info.Priorities = in.Bases() // the topics of priority 0, and the number of priorities
 	if info.Err == nil && !in.Exists && len(in.Topics) == 0 {
 		info.Err = ErrGroupIDNotFound
 	}

@@ -28,6 +28,10 @@ import (
 //  1. run joins the group, and routes each assigned partition to the session with its leader.
 //  2. Once the member has applied a whole response, run passes the member to renewals and returns.
 //  3. If a renewal is not granted, run starts again. When the receiver stops, the member leaves the group.
+//
+// A receiver is one call of Receive or Messages. It has a member for each priority, even for those that senders have
+// added beyond its own configuration (Queue.topics). A member has a share session with each leader, and a lease is a
+// message whose lock such a session holds.
 
 // shareMember is a member of a share group that subscribes to the topic of one priority.
 type shareMember struct {
@@ -46,7 +50,7 @@ type shareMember struct {
 	sessions        map[int32]*shareSession // by broker
 	orphans         map[leaseKey]*orphan    // locks to reclaim from a new leader; not nil while tendOrphans runs
 	ready           []*lease                // fetched, oldest first
-	awaitingHandler int                     // leases in leaseFetched; ready also has some that have ended
+	awaitingHandler int                     // leases that wait for a handler; ready also has some that have ended
 	started         time.Time
 	balance         share.Balance // shares the handlers between retries and new messages
 	topicRefused    bool          // the brokers refuse this priority, which the receiver has not asked for, so it is not fetched
@@ -74,7 +78,7 @@ func (m *shareMember) run() {
 	var streak retry.Lasting
 	for failures := 0; ; {
 		m.agreementStamp = 0
-		interval, err := m.heartbeat(r.netCtx)
+		interval, err := m.heartbeat(r.netCtx) // unlike r.ctx, it lasts while the handlers stop
 		groupDeleted := errors.Is(err, ErrGroupIDNotFound) && m.epoch > 0
 		switch {
 		case err == nil:
@@ -205,7 +209,7 @@ func (m *shareMember) routeLocked() {
 
 	m.routeErr = nil
 	for _, p := range m.assigned {
-		leader, _, ok := view.Leader(m.topic, max(p.Index, 0))
+		leader, _, ok := view.Leader(m.topic, max(p.Index, 0)) // a negative index from a broker must not panic
 		if !ok || view.Topics.Get(m.topic).ID != p.Topic {
 			m.routeErr = fmt.Errorf("%s: %w", TopicPartition{m.topic, p.Index}, ErrLeaderNotAvailable)
 			m.r.q.c.cluster.RefreshSoon(m.topic)
@@ -271,7 +275,7 @@ func (n *renewals) add(m *shareMember, interval time.Duration) bool {
 	}
 	n.batches[key][m] = struct{}{}
 	n.members[m] = key
-	m.r.wg.Add(1)
+	m.r.wg.Add(1) // the goroutine that resume starts calls Done
 	return true
 }
 

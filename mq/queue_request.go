@@ -55,7 +55,8 @@ func (c *Client) Request(ctx context.Context, topic string, request *Message) (r
 	if _, known := c.inboxes.Load(topic); !known { // track the topic, so that c.missing below can report it
 		tracked, untrack := context.WithCancel(context.Background())
 		defer untrack()
-		c.cluster.Track(tracked, false, nil, topic)
+		const createMissing = false
+		c.cluster.Track(tracked, createMissing, nil, topic)
 	}
 
 	err = c.request(ctx, topic, request, w, func(m *Message, _ error) bool {
@@ -65,7 +66,7 @@ func (c *Client) Request(ctx context.Context, topic string, request *Message) (r
 	switch {
 	case reply != nil:
 		return reply, nil
-	case err == nil:
+	case err == nil: // ctx has ended, perhaps after some of the queues rejected the request
 		err = oneLine(ctx.Err(), w.rejection)
 	}
 
@@ -91,9 +92,9 @@ func (c *Client) RequestMany(ctx context.Context, topic string, request *Message
 // message is not a request; those of Producer.SendSync or Relay.Publish.
 func (m *Message) Reply(ctx context.Context, reply *Message) (err error) {
 	switch {
-	case m.relayed != nil:
+	case m.relayed != nil: // it came through a Relay
 		return m.relayed.reply(ctx, m, reply)
-	case m.lease == nil:
+	case m.lease == nil: // it did not come from a Queue either
 		return errNotReceived
 	}
 
@@ -127,7 +128,7 @@ func (m *Message) replyRecord(topic string, reply *Message) (*Record, error) {
 	return r, nil
 }
 
-// plainRecord is like record, for a request or a reply.
+// plainRecord converts a request or a reply to a record for topic.
 func (m *Message) plainRecord(topic string) (*Record, error) {
 	if m == nil {
 		return nil, errNilMessage
@@ -138,8 +139,10 @@ func (m *Message) plainRecord(topic string) (*Record, error) {
 	return m.record(topic)
 }
 
+// request sends a request, and yields the replies that the inbox passes to w. If ctx ends after the request is sent, it
+// returns nil.
 func (c *Client) request(ctx context.Context, topic string, request *Message, w *requester, yield func(*Message, error) bool) (err error) {
-	var h hookedRequest
+	var h hookedRequest // the call of the hook OnSend, which lasts until the last reply
 	request, h.call = c.beginSendMessage(ctx, OperationRequest, topic, request)
 	defer func() { h.end(ctx, err) }()
 	r, err := request.plainRecord(topic)

@@ -20,7 +20,12 @@ import (
 // This file turns a QueueConfig into the settings of its share group. Brokers learn of a change at different times, and
 // every leader must have the settings before the first fetch. So declare creates the topics, sends the missing settings
 // to the controller, and then polls the brokers until they all report those settings.
+//
+// A broker describes every key that it knows, so a group's configuration also shows the broker's features. An entry
+// without a Name is a key that the broker lacks. configs.vivarium() is false on Apache Kafka. configs.hasRegistry()
+// means that the coordinator combines the receivers' configurations, which earlier releases do not.
 
+// groupSettings returns the group's configuration. It first checks that a broker supports ShareFetch.
 func (q *Queue) groupSettings(ctx context.Context) (configsByName, error) {
 	err := q.c.retry(ctx, func() error {
 		conn, err := q.c.cluster.AnyConn(ctx)
@@ -97,7 +102,8 @@ func (q *Queue) selectionSettings(configs configsByName) []queueSetting {
 		{share.KeyOrdered, strconv.FormatBool(cfg.OrderByKey), requiredIf(cfg.OrderByKey, "OrderByKey")},
 		{share.KeyDurableLocks, strconv.FormatBool(cfg.DurableLocks), requiredIf(cfg.DurableLocks, "DurableLocks")},
 		{share.KeyDuplicateWindow, strconv.FormatInt(millisUp(cfg.DuplicateWindow), 10), requiredIf(cfg.DuplicateWindow > 0, "DuplicateWindow")},
-		{share.KeyFixedWindow, "", requiredIf(cfg.DuplicateWindowFixed, "DuplicateWindowFixed")}, // these brokers have neither key
+		// These brokers lack the next two keys. They are listed only so that asking for either feature is an error.
+		{share.KeyFixedWindow, "", requiredIf(cfg.DuplicateWindowFixed, "DuplicateWindowFixed")},
 		{share.KeyReceivers, "", requiredIf(cfg.DeleteFinished, "DeleteFinished")},
 	}
 }
@@ -117,6 +123,7 @@ func (c configsByName) changes(wanted []queueSetting) (out []ConfigChange, err e
 // declare creates the queue's topics, configures its group, and returns the group's configuration. configs is that
 // configuration as the caller has just read it.
 func (q *Queue) declare(ctx context.Context, configs configsByName) (_ configsByName, err error) {
+	// Brokers describe KeyQueueLocks only if all support large queues, which includes more priorities.
 	if q.cfg.Priorities > share.EarlierPrioritiesMax && configs.vivarium() && configs[share.KeyQueueLocks].Name == "" {
 		return nil, unsupported("QueueConfig.Priorities above 8")
 	}
@@ -281,6 +288,7 @@ func (q *Queue) limitSettings(configs configsByName) (out []queueSetting) {
 	for _, l := range q.limits() {
 		value := strconv.FormatInt(l.value, 10)
 		hasWideKey := configs[l.wideKey].Name != ""
+		// The wide key overrides Kafka's unless it is 0. It is not needed if Kafka's key has the value already.
 		if l.wide() && hasWideKey && configs[l.kafkaKey].Value != value {
 			out = append(out, queueSetting{l.wideKey, value, l.field})
 		} else {

@@ -15,6 +15,10 @@ import (
 	"github.com/vivarium-go/vivarium/wal/vfs"
 )
 
+// An index has the file offset of one record in about every indexStride bytes of a segment, up to indexedEnd. If its
+// denseStart is not 0, entries before that offset may be missing. A segment is dropping once a truncation has chosen
+// it, and dropped once it has left the log. While its activeReads is above 0, its file is not recycled.
+
 // The index of a segment is kept beside it in a file, so that the first search
 // after Open need not read the segment from its beginning. The file is only a cache, so it
 // is never synced. It has a checksum and the segment's id, and is removed if it proves wrong. Without the file, a
@@ -41,7 +45,10 @@ func parseIndexName(name string) (uint32, bool) {
 	return parseSegName(base + segSuffix)
 }
 
-// encodeIndex returns the file's content.
+// encodeIndex returns the file's content, which is little-endian:
+//
+//	offset  0      4        6           8           16          24           28     32
+//	        magic  version  entry size  segment id  indexedEnd  entry count  zeros  entries (key, offset), CRC-32C
 func encodeIndex(x *sparseIndex, id uint64) []byte {
 	b := make([]byte, 0, indexHeaderBytes+len(x.entries)*indexEntryBytes+4)
 	b = binary.LittleEndian.AppendUint32(b, indexMagic)

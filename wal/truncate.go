@@ -4,6 +4,9 @@ import "sort"
 
 // A truncation takes effect by writing a new manifest, the file that lists the log's segments and where each ends. That
 // write is atomic. Segment files are shortened, removed or recycled only afterwards.
+//
+// TruncateAfter and Reset take exclusive access, which keeps appends and flushes out even while the mutex is released
+// for I/O. Every truncation sets needsCleanClose, so that Close writes a clean manifest.
 
 // TruncateAfter removes the records with keys above key; durable on return. The
 // next append begins a segment, so that nothing of the removed records can come
@@ -86,7 +89,7 @@ func (l *Log) applyTruncationLocked(m *manifest) {
 	e := m.entries[keep-1]
 	s := l.segs[keep-1]
 	shortened := e.lastKey < s.lastKey
-	s.noteStaleBytesLocked(l.now())
+	s.noteStaleBytesLocked(l.now()) // the removed records may stay in the file until they are purged
 	s.lastKey = e.lastKey
 	s.end = e.end
 	s.syncedEnd = e.end
@@ -111,7 +114,7 @@ func (l *Log) TruncateBefore(key uint64) error {
 	}
 	n := 0
 	for n < len(l.segs)-1 && l.segs[n].lastKey < key {
-		l.segs[n].dropping = true
+		l.segs[n].dropping = true // the next manifest omits it
 		n++
 	}
 
@@ -150,7 +153,7 @@ func (l *Log) Reset(next uint64) error {
 	l.segs = nil
 	l.nextKey = next
 	l.rollbackErr = nil
-	l.durableChanges = l.changeCount
+	l.durableChanges = l.changeCount // nothing is left to flush
 	l.wantFlush = false
 	l.hasSynced = false
 	l.syncedKey = 0

@@ -43,6 +43,7 @@ func (cn *clientConn) handleReplyLocked(h jute.ReplyHeader, d *jute.Reader) erro
 		}
 		return nil
 	}
+	// The reply to a ping may carry a lease, and must then not advance answeredZxid.
 	if h.Xid == jute.XidPing && cn.lease.enabled && cn.extendLease(d) {
 		return nil
 	}
@@ -111,7 +112,7 @@ func (cn *clientConn) handleOversizeLocked(header []byte, n int) error {
 		return err
 	}
 	r.err = fmt.Errorf("reply %w: %d bytes, ReplyBytesMax is %d", ErrTooLarge, n, cn.c.cfg.ReplyBytesMax)
-	r.outcomeUnknown = !r.resendable
+	r.outcomeUnknown = !r.resendable // a write may have taken effect
 	cn.items = appendFinished(cn.items, r)
 	return nil
 }
@@ -168,7 +169,7 @@ func (cn *clientConn) handleAuthLocked(h jute.ReplyHeader) error {
 		return fmt.Errorf("scheme %q: %w", r.auth.Scheme, ErrAuthFailed)
 	}
 
-	// Later connections send the accepted credential again, but only once.
+	// Later connections send the accepted credential again. An equal one is dropped from their list.
 	auths := make([]Auth, 0, len(c.mu.auths)+1)
 	for _, a := range c.mu.auths {
 		if a.Scheme != r.auth.Scheme || string(a.Data) != string(r.auth.Data) {
@@ -192,7 +193,7 @@ func (r *request) decode(chroot string) {
 		var p jute.CreateResponse
 		p.Decode(&d)
 		r.res.Path = clientPath(chroot, p.Path)
-		r.res.Stat.Czxid = r.zxid
+		r.res.Stat.Czxid = r.zxid // this reply has no Stat, but a new znode's zxids are that of its creation
 		r.res.Stat.Mzxid = r.zxid
 		r.res.Stat.Pzxid = r.zxid
 	case jute.OpCreate2, jute.OpCreateContainer, jute.OpCreateTTL:
@@ -243,7 +244,7 @@ func (r *request) decode(chroot string) {
 	}
 	if err := d.Err(); err != nil {
 		r.err = fmt.Errorf("reply of the server: %w", err)
-		r.outcomeUnknown = !r.resendable
+		r.outcomeUnknown = !r.resendable // a write may have taken effect
 	}
 }
 

@@ -160,7 +160,8 @@ func startBareSyncs(_ context.Context, env *Env) (*Bench, error) {
 	}, nil
 }
 
-// startTwoBareSyncs measures bare syncs while another file is synced too, as the log of a queue's verdicts is.
+// startTwoBareSyncs measures bare syncs while another file is synced too, as a queue syncs both its jobs and
+// its handlers' verdicts on them.
 func startTwoBareSyncs(ctx context.Context, env *Env) (*Bench, error) {
 	jobs, err := startBareSyncs(ctx, env)
 	if err != nil {
@@ -229,7 +230,7 @@ func openJetStreamJobs(synced bool) openJobQueue {
 		if err != nil {
 			return nil, errors.Join(err, servers.Close())
 		}
-		consumer, err := bus.fill(ctx, 0)
+		consumer, err := bus.fill(ctx, 0) // publishes no job, and only returns the consumer
 		if err != nil {
 			return nil, errors.Join(err, bus.Close())
 		}

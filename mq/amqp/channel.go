@@ -57,7 +57,7 @@ func (ch *channel) handle(m frame.Method) error {
 		return ch.respond(frame.QosOK, nil)
 	case *frame.ConfirmSelect:
 		return ch.respondUnless(m.NoWait, frame.ConfirmSelectOK, ch.model.SelectConfirms())
-	case frame.ID:
+	case frame.ID: // a method without arguments
 		return ch.handleTransaction(m)
 	case *frame.ChannelOpen:
 		return exchange.Refuse(exchange.ChannelError, "second 'channel.open' seen")
@@ -100,18 +100,18 @@ func (ch *channel) handleTopology(m frame.Method) error {
 		return ch.respondUnless(m.NoWait, frame.ExchangeDeleteOK, ch.model.DeleteExchange(ctx, m.Exchange, m.IfUnused))
 	case *frame.ExchangeBind:
 		spec := exchange.BindingSpec{Source: m.Source, Destination: m.Destination, Key: m.Key, ToExchange: true}
-		return ch.respondUnless(m.NoWait, frame.ExchangeBindOK, ch.bind(ch.model.Bind, spec, m.Arguments))
+		return ch.respondUnless(m.NoWait, frame.ExchangeBindOK, ch.changeBinding(ch.model.Bind, spec, m.Arguments))
 	case *frame.ExchangeUnbind:
 		spec := exchange.BindingSpec{Source: m.Source, Destination: m.Destination, Key: m.Key, ToExchange: true}
-		return ch.respondUnless(m.NoWait, frame.ExchangeUnbindOK, ch.bind(ch.model.Unbind, spec, m.Arguments))
+		return ch.respondUnless(m.NoWait, frame.ExchangeUnbindOK, ch.changeBinding(ch.model.Unbind, spec, m.Arguments))
 	case *frame.QueueDeclare:
 		return ch.declareQueue(m)
 	case *frame.QueueBind:
 		spec := exchange.BindingSpec{Source: m.Exchange, Destination: m.Queue, Key: m.Key}
-		return ch.respondUnless(m.NoWait, frame.QueueBindOK, ch.bind(ch.model.Bind, spec, m.Arguments))
+		return ch.respondUnless(m.NoWait, frame.QueueBindOK, ch.changeBinding(ch.model.Bind, spec, m.Arguments))
 	case *frame.QueueUnbind:
 		spec := exchange.BindingSpec{Source: m.Exchange, Destination: m.Queue, Key: m.Key}
-		return ch.respond(frame.QueueUnbindOK, ch.bind(ch.model.Unbind, spec, m.Arguments))
+		return ch.respond(frame.QueueUnbindOK, ch.changeBinding(ch.model.Unbind, spec, m.Arguments))
 	case *frame.QueuePurge:
 		n, err := ch.model.Purge(ctx, m.Queue)
 		return ch.respondUnless(m.NoWait, &frame.QueuePurgeOK{Messages: count(n)}, err)
@@ -190,8 +190,8 @@ func (ch *channel) sendHeldCancels() {
 	}
 }
 
-// bind makes or removes a binding.
-func (ch *channel) bind(change func(context.Context, exchange.BindingSpec) error, spec exchange.BindingSpec, arguments frame.Table) (err error) {
+// changeBinding makes or removes a binding.
+func (ch *channel) changeBinding(change func(context.Context, exchange.BindingSpec) error, spec exchange.BindingSpec, arguments frame.Table) (err error) {
 	if spec.Arguments, err = decodeTable(arguments); err != nil {
 		return err
 	}
@@ -229,14 +229,14 @@ func (ch *channel) fail(e *exchange.Error, cause frame.ID) {
 // close ends the channel's work before it sends the last method, so that the method follows all confirms.
 func (ch *channel) close(last frame.Method) {
 	ch.closing = true
-	ch.takeContent()
-	ch.c.g.release(ch.model)
+	ch.takeContent()         // discards a half-received message
+	ch.c.g.release(ch.model) // closes it, and waits for its last publications and acknowledgements
 	ch.c.out.reply(ch.number, last)
 }
 
 // handleClosing handles a method that the client may have sent before it knew of the error.
 func (ch *channel) handleClosing(m frame.Method) {
-	if _, crossed := m.(*frame.ChannelClose); crossed {
+	if _, crossed := m.(*frame.ChannelClose); crossed { // both sides have sent channel.close at once
 		ch.c.out.reply(ch.number, frame.ChannelCloseOK)
 	} else if m == frame.ChannelCloseOK {
 		ch.forget()
@@ -246,7 +246,7 @@ func (ch *channel) handleClosing(m frame.Method) {
 // forget frees the number of a channel that is closed in the model.
 func (ch *channel) forget() {
 	ch.closing = true
-	ch.takeContent()
+	ch.takeContent() // discards a half-received message
 	delete(ch.c.channels, ch.number)
 	ch.c.channelMemory.Release(exchange.ChannelBytes)
 	ch.c.g.channels.Add(-1)

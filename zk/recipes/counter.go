@@ -40,7 +40,7 @@ func (k *Counter) Value(ctx context.Context) (int64, error) {
 // error is ErrConnectionLoss: then it was added once or not at all.
 func (k *Counter) Add(ctx context.Context, delta int64) (int64, error) {
 	return k.update(ctx, func(v int64) (int64, bool, error) {
-		if sum := v + delta; (sum > v) == (delta > 0) {
+		if sum := v + delta; (sum > v) == (delta > 0) { // no overflow
 			return sum, true, nil
 		}
 		return 0, false, fmt.Errorf("%w: %d and %d overflow", zk.ErrBadArguments, v, delta)

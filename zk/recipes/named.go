@@ -14,7 +14,7 @@ import (
 type namedEphemerals struct {
 	c    *zk.Client
 	log  *slog.Logger // nil: the client's
-	gone watches
+	gone watches      // for the deletion of the znodes that are in the way
 
 	mu    sync.Mutex
 	paths map[string]*createAttempts
@@ -44,7 +44,8 @@ func (n *namedEphemerals) create(ctx context.Context, path string, data []byte, 
 
 	own := ownZnode{path: path, sharedPath: true}
 	if attempts.grant != nil {
-		own.createdAfter = attempts.grant.token // the released znode may still exist, and must not be adopted
+		// The last grant's znode, whose czxid is the token, may still exist after its release. It must not be adopted.
+		own.createdAfter = attempts.grant.token
 	}
 	for {
 		made, mayExist, err := n.createNode(ctx, own, data, acl)
@@ -71,27 +72,27 @@ func (n *namedEphemerals) create(ctx context.Context, path string, data []byte, 
 func (n *namedEphemerals) begin(path string) *createAttempts {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	t := n.paths[path]
+	attempts := n.paths[path]
 	switch {
-	case t == nil:
+	case attempts == nil:
 		cleaned := make(chan struct{})
 		close(cleaned)
-		t = &createAttempts{cleaned: cleaned}
+		attempts = &createAttempts{cleaned: cleaned}
 		if n.paths == nil {
 			n.paths = make(map[string]*createAttempts)
 		}
-		n.paths[path] = t
-	case t.busy || (t.grant != nil && t.grant.Err() == nil):
+		n.paths[path] = attempts
+	case attempts.busy || (attempts.grant != nil && attempts.grant.Err() == nil): // a grant without an error is still held
 		return nil
 	}
-	t.busy = true
-	return t
+	attempts.busy = true
+	return attempts
 }
 
-func (n *namedEphemerals) end(t *createAttempts) {
+func (n *namedEphemerals) end(attempts *createAttempts) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	t.busy = false
+	attempts.busy = false
 }
 
 // createNode creates the znode, or finds it after a lost response. mayExist reports that the znode may exist despite an
@@ -137,7 +138,7 @@ func (n *namedEphemerals) adopt(ctx context.Context, own ownZnode, data []byte) 
 	case stat.EphemeralOwner == 0:
 		return 0, false, &zk.OpError{Op: "create", Path: own.path, Err: zk.ErrNodeExists} // a persistent znode does not go with a session
 	case !own.matches(n.c, stat):
-		defer n.warnOfOwner(own.path, stat.EphemeralOwner)()
+		defer n.warnOfOwner(own.path, stat.EphemeralOwner)() // logs if the wait is long
 		return 0, false, w.wait(ctx)
 	}
 

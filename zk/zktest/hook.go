@@ -36,7 +36,7 @@ func (h *hook) Watching() bool { return h.faults.Armed() }
 
 // Intercept implements intercept.Hook.
 func (h *hook) Intercept(in *intercept.Request) func(context.Context) intercept.Verdict {
-	if in.Host == ownHost {
+	if in.Host == ownHost { // faults spare this package's own requests, such as those of Put
 		return nil
 	}
 	r := &Request{Server: in.Server, Session: in.Session, Op: opOf(in.Type)}
@@ -56,11 +56,11 @@ func (h *hook) Intercept(in *intercept.Request) func(context.Context) intercept.
 	h.leaveIdleMode()
 	return func(ctx context.Context) intercept.Verdict {
 		f := hit.Effect
-		ended := !hit.Pause(ctx)
+		ctxEnded := !hit.Pause(ctx) // waits out the fault's Delay and Hold
 		if f.Expire {
 			h.expireAt(ctx, r.Server, r.Session)
 		}
-		return intercept.Verdict{Drop: ended || f.Drop || f.Expire, Lose: f.LoseResponse, Code: jute.Code(f.Err), At: f.indexInMulti(r)}
+		return intercept.Verdict{Drop: ctxEnded || f.Drop || f.Expire, Lose: f.LoseResponse, Code: jute.Code(f.Err), At: f.indexInMulti(r)}
 	}
 }
 

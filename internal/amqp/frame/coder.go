@@ -10,7 +10,7 @@ import (
 // A Table is an encoded field table, which begins with its size. Nil stands for an empty one.
 type Table []byte
 
-// A coder either appends arguments to b or takes them from b. So each method lists its arguments once, and its encoding
+// A coder either appends arguments to b or takes them from b. So each AMQP method lists them once, and its encoding
 // and decoding cannot disagree.
 type coder struct {
 	b         []byte
@@ -103,7 +103,7 @@ func (c *coder) table(p *Table) {
 		c.number(4, 0)
 	case !c.decoding:
 		c.b = append(c.b, *p...)
-	case len(c.b) < 4 || binary.BigEndian.Uint32(c.b) == 0:
+	case len(c.b) < 4 || binary.BigEndian.Uint32(c.b) == 0: // decoding a truncated or an empty table
 		c.take(4)
 		*p = nil
 	default:

@@ -18,7 +18,8 @@ type Machine struct {
 // Process is the wall clock of this process.
 var Process = NewMachine()
 
-// NewMachine returns a wall clock that is right, and that votes as a process of its own.
+// NewMachine returns a wall clock that is right. Processes compare their clocks to outvote a wrong one, and its random
+// id makes each Machine count as a separate process there.
 func NewMachine() *Machine {
 	var b [8]byte
 	_, _ = rand.Read(b[:]) // never fails
@@ -48,7 +49,7 @@ type Machines map[int64]*Machine
 
 // Report is what one process tells another of its wall clock.
 type Report struct {
-	Machine uint64
+	Machine uint64 // the clock's id
 	Millis  int64
 }
 

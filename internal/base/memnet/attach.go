@@ -77,7 +77,7 @@ func (n *Network) EnableIdleMode() {
 }
 
 // publishFaultsLocked keeps the cluster out of idle mode while a host is down or a link has a fault. The fault of a
-// link also suspends the Grace.
+// link also suspends the Grace, which otherwise keeps the ZooKeeper sessions of silent connections from expiring.
 func (n *Network) publishFaultsLocked() {
 	faultyLink := false
 	for _, l := range n.mu.links {

@@ -111,7 +111,7 @@ func (c *Clock) run(ctx context.Context, log *slog.Logger) {
 		}
 
 		before := c.Paused()
-		wait := beat.Next(period/8, period)
+		wait := beat.Next(period/8, period) // until a multiple of period, when the process's other timers fire too
 		c.expect(wait)
 		tick.Reset(wait)
 		wake.Wait(ctx, tick.C)

@@ -145,6 +145,7 @@ func parseConfigList(text string, into map[string]string) error {
 	return nil
 }
 
+// parseChange returns the keys to set and to delete. --add-config overrides --add-config-file.
 func parseChange(f *flags) (configChange, error) {
 	s, err := f.readSettings("add-config-file", "")
 	if err != nil {

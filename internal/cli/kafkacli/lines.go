@@ -136,7 +136,8 @@ func newLineParser(s *settings) (*lineParser, error) {
 		p.null = []byte(marks["null.marker"])
 	}
 
-	// All marks must differ, except that key.separator may equal a separator of the headers.
+	// All marks must differ, except that key.separator may equal a separator of the headers. The test a < b takes each
+	// pair once.
 	for a := range marks {
 		for b := range marks {
 			mayBeEqual := strings.HasPrefix(a, "headers.") && b == "key.separator"
@@ -198,6 +199,7 @@ func (p *lineParser) parse(line []byte, r *mq.Record) (err error) {
 	return nil
 }
 
+// cut splits a line at a separator. name is the separator's property, for the error.
 func (p *lineParser) cut(line, mark []byte, name string) (before, rest []byte, _ error) {
 	before, rest, found := bytes.Cut(line, mark)
 	switch {

@@ -29,7 +29,7 @@ type group struct {
 // readGroups reads the committed offsets of the chosen groups, and the states of those that are queues.
 func (c *copier) readGroups(ctx context.Context) (all []group, queues []*queue, err error) {
 	c.beginStep("listing the source's groups")
-	c.leftBehind.resetKind(Queues)
+	c.leftBehind.resetKind(Queues) // the queues that cannot be copied are counted anew
 	listed, err := c.Source.ListGroups(ctx)
 	if err != nil {
 		return nil, nil, inSource(err)
@@ -51,6 +51,7 @@ func (c *copier) readGroups(ctx context.Context) (all []group, queues []*queue, 
 		}
 		c.beginStep("asking the source for the positions of group %q", g.Group)
 		committed, err := c.Source.CommittedOffsets(ctx, g.Group)
+		// A commit is pending. Each call has already waited for it, so the loop needs no pause.
 		for errors.Is(err, mq.ErrUnstableOffsetCommit) && ctx.Err() == nil {
 			committed, err = c.Source.CommittedOffsets(ctx, g.Group)
 		}
@@ -62,7 +63,8 @@ func (c *copier) readGroups(ctx context.Context) (all []group, queues []*queue, 
 	return all, queues, nil
 }
 
-// translatePositions returns a group's positions in the target, for the topics of this run.
+// translatePositions returns a group's positions in the target. The journal maps each copied partition's offsets to the
+// target's. A partition is left out unless this run has checked that map against the target (mapChecked).
 func (c *copier) translatePositions(g group) offsets {
 	all := offsets{}
 	for tp, o := range g.offsets {

@@ -52,7 +52,7 @@ func reconfig(c *call) error {
 		return cliError("Can't use -file and -members together (conflicting non-incremental modes)")
 	}
 
-	change := zk.Reconfiguration{Version: -1}
+	change := zk.Reconfiguration{Version: -1} // any version
 	if text, ok := c.opts["v"]; ok {
 		v, err := strconv.ParseInt(text, 16, 64)
 		if err != nil {
@@ -104,7 +104,7 @@ func (c *call) parseMembers(change *zk.Reconfiguration) error {
 func (c *call) parseIncremental(change *zk.Reconfiguration) error {
 	if c.hasOption("add") {
 		for one := range strings.SplitSeq(strings.ToLower(c.opts["add"]), ",") {
-			key, value, _ := strings.Cut(one, "=")
+			key, value, _ := strings.Cut(one, "=") // server.ID=SPEC, or ID=SPEC
 			id, err := strconv.ParseInt(key[strings.LastIndexByte(key, '.')+1:], 10, 64)
 			if err != nil {
 				return badArguments(err)

@@ -78,7 +78,7 @@ func (e *exchange) response(method string) string {
 }
 
 func hash(s string) string {
-	sum := md5.Sum([]byte(s)) //nolint:gosec // see Key
+	sum := md5.Sum([]byte(s)) //nolint:gosec // the mechanism prescribes MD5
 	return hex.EncodeToString(sum[:])
 }
 

@@ -43,7 +43,7 @@ type Files struct {
 	Once bool
 	// SkipHostname makes dialers accept a trusted certificate for any host name.
 	SkipHostname bool
-	// Logger reports renewals and rejected files. Nil: see LogTo.
+	// Logger reports renewals and rejected files. Nil: the logger passed to LogTo, if any.
 	Logger *slog.Logger
 }
 
@@ -56,7 +56,7 @@ type content struct {
 // source watches the files of one call of Load.
 type source struct {
 	Files
-	loaded      *tls.Config // what Load has filled
+	loaded      *tls.Config // the configuration that Load has filled from the stores
 	now         atomic.Pointer[content]
 	fallbackLog atomic.Pointer[slog.Logger]
 

@@ -15,6 +15,10 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
 )
 
+// Any broker accepts the requests that only the controller can serve. It sends them on in an Envelope request, which
+// also names the client, so that the controller authorizes that client and not the broker. forward is the sending side,
+// and openEnvelope the controller's.
+
 // forwardable are the requests that an envelope may hold.
 var forwardable = []kmsg.Key{
 	kmsg.CreateTopics, kmsg.DeleteTopics, kmsg.CreatePartitions, kmsg.ElectLeaders, kmsg.ControlledShutdown,
@@ -25,9 +29,10 @@ var forwardable = []kmsg.Key{
 // sender may act for others.
 func (r *reader) openEnvelope(cl *call) error {
 	envelope := cl.req.(*kmsg.EnvelopeRequest)
-	corr := cl.correlationID
+	outerCorrelationID := cl.correlationID
 	data := envelope.RequestData
-	if len(data) < 8 || !slices.Contains(forwardable, kmsg.Key(binary.BigEndian.Uint16(data))) {
+	const headerBytesMin = 2 + 2 + 4 // API key, version and correlation id
+	if len(data) < headerBytesMin || !slices.Contains(forwardable, kmsg.Key(binary.BigEndian.Uint16(data))) {
 		return fmt.Errorf("%w: an envelope without a request for the controller", errMalformed)
 	}
 	cl.api = apis.Get()[kmsg.Key(binary.BigEndian.Uint16(data))]
@@ -37,7 +42,7 @@ func (r *reader) openEnvelope(cl *call) error {
 	}
 	r.server.decodeBudget.put(cl.decodedBytes)
 	// The response is an Envelope too, so it keeps the outer header. The inner request is budgeted and authorized anew.
-	cl.correlationID = corr
+	cl.correlationID = outerCorrelationID
 	cl.flexible = true
 	cl.decodedBytes = 0
 	cl.access = nil

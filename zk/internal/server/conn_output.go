@@ -11,6 +11,12 @@ import (
 // So they only append to the connection's buffer, and call flush when they have no more to add. flush writes what the
 // socket takes at once, and wakes the writer goroutine for the rest. output.writing lets only one goroutine write at a
 // time, which keeps the order.
+//
+// A buffer may have a capacity of outputFreeBytes. Anything more is reserved from frontend.outputBudget, which all
+// connections share. output.allowedCap is the sum of both, so the reservation is allowedCap-outputFreeBytes.
+//
+// output.direct writes without blocking, and is nil if the connection cannot do that. output.partial says that such a
+// write was short, so that the writer goroutine must continue.
 
 // notify queues a watch event. Events are never dropped: a client that does not read them is cut off.
 func (c *conn) notify(frame []byte) {
@@ -43,6 +49,7 @@ func (c *conn) appendReply(frame []byte, last bool) {
 
 // enforceLimitsLocked enforces the output limits after an append to buf. It sends nothing; flush does.
 func (c *conn) enforceLimitsLocked() {
+	// The largest reply to a read does not count, so that one large result does not make a client look slow.
 	if len(c.output.buf)-c.output.largestReadReply > c.front.cfg.OutputBytesMax {
 		c.closeLocked(errSlowClient)
 	}
@@ -233,7 +240,7 @@ func (c *conn) closesAfterOutput() bool {
 	return c.output.closeWhenSent
 }
 
-// reply appends a frame at the published zxid.
+// reply appends a reply with the published zxid, which is the last one that reads can see.
 func (c *conn) reply(xid int32, code jute.Code, body jute.Record) {
 	c.front.publishMu.RLock()
 	defer c.front.publishMu.RUnlock()
@@ -255,6 +262,7 @@ func (c *conn) replyAt(zxid int64, xid int32, code jute.Code, body jute.Record) 
 func (c *conn) closeOutputLocked() {
 	o := &c.output
 	o.closed = true
+	// grantedBytes were reserved ahead, for the reply to a read that was to be repeated.
 	c.front.outputBudget.Release(&c.account, int64(o.allowedCap-outputFreeBytes)+o.grantedBytes)
 	o.buf = nil
 	o.allowedCap = outputFreeBytes

@@ -10,6 +10,8 @@ import (
 	"github.com/vivarium-go/vivarium/zk/internal/zab"
 )
 
+// The loop is the goroutine that runs the server's part of Zab. Other goroutines reach it through a mailbox of events.
+
 // smallBatchMax is the largest batch whose output its producer writes to the socket itself. A larger batch goes to the
 // writer goroutine, which can add the output that arrives until it runs.
 const smallBatchMax = 1

@@ -16,7 +16,7 @@ type Need int
 
 // The needs, lowest first. A multi has the lowest need among its operations.
 const (
-	Ordinary  Need = iota // refused without a budget
+	Ordinary  Need = iota // refused once the budget is used up
 	Essential             // may overdraw the budget: brokers need it to run, and to delete topics
 	Futile                // changes nothing, and only fills the log
 	Session               // begins or moves a session
@@ -65,7 +65,7 @@ func NeedOf(txn *tree.Txn, exists func(path string) bool) Need {
 		return Futile
 	case txn.Kind == tree.KindOp:
 		return needOfOp(&txn.Op, exists)
-	case txn.Kind != tree.KindMulti:
+	case txn.Kind != tree.KindMulti: // such as the beginning or the move of a session
 		return Session
 	}
 

@@ -24,7 +24,7 @@ const (
 	salvagedFile    = "salvaged"   // marker: Salvage has written the history
 	asidePrefix     = "aside-"     // + stamp + "." + the file's former name
 
-	asideSetsMax = 3
+	asideSetsMax = 3 // how many sets of damaged files pruneDamaged keeps
 )
 
 // listStamps returns the stamps that follow one of the prefixes in the names of the server's files, oldest first.
@@ -159,7 +159,7 @@ func (s *Store) finishAbandon() error {
 	paths = append(paths, s.logPath(), s.logPath()+newLogSuffix)
 
 	for _, dir := range s.dirs() {
-		if s.checkID(dir) != nil {
+		if s.checkID(dir) != nil { // an intact myid stays
 			paths = append(paths, filepath.Join(dir, myidFile))
 		}
 	}

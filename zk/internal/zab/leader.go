@@ -11,6 +11,10 @@ import "math"
 //
 // The leader is then established. A learner that comes later takes the same steps alone. A learner is named by its
 // index in Peer.others (i, at), which is also its index in leading.learners.
+//
+// A session here is not a client's: it is a nonce that a learner picks whenever it joins, so that both sides can ignore
+// older messages. FlagVoter, stored as VoterMark, says that a server has forgotten nothing that it acknowledged; a
+// wiped server lacks it. notify sends this server's state and vote, from which the receiver learns who leads.
 
 // epochMax is the last epoch there is: zxids are signed.
 const epochMax = math.MaxInt32
@@ -22,7 +26,7 @@ const (
 	leaderDiscovery   leaderPhase = iota // collects FOLLOWERINFO of a quorum
 	leaderAccepting                      // its own acceptedEpoch is being written
 	leaderPromising                      // collects ACKEPOCH of a quorum
-	leaderSyncing                        // collects ACK of NEWLEADER of a quorum, its own being currentEpoch
+	leaderSyncing                        // collects ACK of NEWLEADER of a quorum; storing currentEpoch is its own ACK
 	leaderEstablished                    // broadcasts
 )
 
@@ -30,18 +34,18 @@ const (
 type leading struct {
 	phase           leaderPhase
 	epoch           uint32
-	vote            Vote      // what this server was elected with
-	inheritedPos    uint64    // position of the end of the initial history
-	counter         uint32    // of the last proposal
-	steppingDown    bool      // the last proposal is made; the leader steps down once it is delivered
-	progressAt      uint64    // tick of the last progress towards leaderEstablished
-	lastContact     []uint64  // by index in Peer.others: the last tick at which the server was heard as a synchronized learner
-	learners        []learner // as Peer.others
-	inFlightBytes   int       // proposed and not committed
-	nextPing        uint64    // tick of the next ping
-	pingRound       uint64    // of the last ping
-	pingWanted      bool      // a barrier wants a ping of a fresh round
-	pendingBarriers []pendingBarrier
+	vote            Vote             // what this server was elected with
+	inheritedPos    uint64           // position of the end of the initial history
+	counter         uint32           // of the last proposal
+	steppingDown    bool             // the last proposal is made; the leader steps down once it is delivered
+	progressAt      uint64           // tick of the last progress towards leaderEstablished
+	lastContact     []uint64         // by index in Peer.others: the last tick at which the server was heard as a synchronized learner
+	learners        []learner        // by index in Peer.others
+	inFlightBytes   int              // proposed and not committed
+	nextPing        uint64           // tick of the next ping
+	pingRound       uint64           // of the last ping
+	pingWanted      bool             // a new round of pings is to confirm that this server still leads
+	pendingBarriers []pendingBarrier // calls of Barrier that wait until a quorum has answered a ping
 }
 
 func (l *leading) reset() {
@@ -78,10 +82,10 @@ func (p *Peer) lead() {
 // also counts as a vote.
 func (p *Peer) onFollowerInfoWhileLooking(c *contact, m Message) {
 	c.earlyFollowerInfo = m
-	if p.afterWrite != afterWriteNothing {
+	if p.afterWrite != afterWriteNothing { // the election waits for a write, since a vote must describe the durable log
 		return
 	}
-	mayLead := p.election.firstVote.Leader != 0
+	mayLead := p.election.firstVote.Leader != 0 // firstVote is this server's vote for itself, or zero
 	if mayLead && m.Round == p.election.round && m.Flags.has(FlagVoter) {
 		c.ballot = ballot{known: true, voted: true, vote: p.election.firstVote}
 		p.tally()
@@ -190,7 +194,7 @@ func (p *Peer) leaderPersisted(k WriteKind) {
 // stepFromLearner handles what a learner sends to its leader.
 func (p *Peer) stepFromLearner(i int, m Message) {
 	switch {
-	case p.state == Looking && p.afterWrite != afterWriteNothing:
+	case p.state == Looking && p.afterWrite != afterWriteNothing: // no vote can be sent until a write has finished
 		return
 	case p.state != Leading:
 		p.notify(m.From, 0)
@@ -213,7 +217,7 @@ func (p *Peer) stepFromLearner(i int, m Message) {
 	case MsgAck:
 		p.onAck(i, &m)
 	case MsgPong:
-		if m.Flags.has(FlagSynced) {
+		if m.Flags.has(FlagSynced) { // once the learner has acknowledged NEWLEADER, its pongs are ACKs too
 			p.onAck(i, &m)
 		}
 		newRound := m.Round > l.pongRound && m.Round <= p.leading.pingRound
@@ -241,7 +245,7 @@ func (p *Peer) onAckEpoch(i int, m Message) {
 	l.phase = learnerEpochAcked
 	l.logBase = m.Prev
 	l.epochTails = m.Tails
-	l.promised = l.voter && m.Flags.has(FlagPromise)
+	l.promised = l.voter && m.Flags.has(FlagPromise) // it has accepted the epoch from this very leader
 	if p.leading.phase == leaderPromising {
 		p.countPromises()
 	} else {

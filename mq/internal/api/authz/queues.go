@@ -15,6 +15,9 @@ import (
 // The rules for the management of queues (package queueadmin). A queue is a share group with the topics that it reads,
 // so an operation needs rights on both. The handler calls NeedQueue before the operation, and ScreenQueue on the
 // result.
+//
+// A queue's filter selects the messages that it wants. Its redrive group (the name plus share.RedriveSuffix) records
+// which dead letters were sent back or dropped. Unused topics are those that no other group uses.
 
 // needEach is Need for several resources. Its error names the first denied resource.
 func (a *Access) needEach(op acl.Operation, t acl.Type, names ...string) *queueadmin.Error {
@@ -63,7 +66,7 @@ func (a *Access) NeedQueue(img *metadata.Image, op queueadmin.Op, q *queueadmin.
 		needs = append(needs, group(acl.Read), group(acl.Delete), group(acl.AlterConfigs), topics(acl.Read))
 	case queueadmin.MarkLetters:
 		return cmp.Or(a.needEach(acl.Read, acl.Group, name+share.RedriveSuffix), a.needEach(acl.Read, acl.Topic, q.DeadLetters))
-	case queueadmin.Users:
+	case queueadmin.Users: // asks which of the topics other groups use
 		q.Topics = slices.DeleteFunc(q.Topics, func(topic string) bool { return !a.canDescribe(topic) })
 		if q.Deleting && q.DeadLetters != "" {
 			needs = append(needs, a.needEach(acl.Delete, acl.Group, name+share.RedriveSuffix), a.needEach(acl.Describe, acl.Topic, q.DeadLetters))
@@ -80,6 +83,8 @@ func (a *Access) NeedQueue(img *metadata.Image, op queueadmin.Op, q *queueadmin.
 // these topics has declared.
 func countRight(img *metadata.Image, q *queueadmin.Queue) acl.Operation {
 	config := img.GroupConfig(string(q.Name))
+	// Every declaration sets KeyReset. So does a purge or a cancellation before the first receiver, which leaves a
+	// placeholder for that receiver. While a queue is undeclared, the caller's own filter (q.Assumed) applies.
 	undeclared := config[share.KeyReset] == "" || share.HasPlaceholder(config)
 	bringsFilter := q.Assumed != nil && len(q.Assumed.Subjects)+len(q.Assumed.Headers) > 0
 	if undeclared && bringsFilter {
@@ -89,6 +94,7 @@ func countRight(img *metadata.Image, q *queueadmin.Queue) acl.Operation {
 	foreign := func(topic string) bool {
 		return !slices.Contains(declared, topic) && !slices.Contains(declared, share.BaseTopic(topic))
 	}
+	// KeyReceivers lists the receivers' configurations, each of which may have a filter.
 	mayHaveFilter := config[share.KeyFilter] != "" || config[share.KeyReceivers] != ""
 	if mayHaveFilter && slices.ContainsFunc(q.Topics, foreign) {
 		return acl.Read
@@ -113,6 +119,7 @@ func (a *Access) ScreenQueue(img *metadata.Image, q *queueadmin.Queue, r *queuea
 		r.Error = queueadmin.Refusal(kerr.TopicAuthorizationFailed, "Describe on the queue's topics")
 	}
 	if q.Deleting && r.Error == nil { // the client will delete the topics that no other group uses, and must not fail halfway
+		// A topic that does not exist is no reason to refuse.
 		r.Unused = slices.DeleteFunc(r.Unused, func(topic string) bool { return img.Topics.Get(topic) == nil && !a.Can(acl.Delete, acl.Topic, topic) })
 		r.Error = a.needEach(acl.Delete, acl.Topic, r.Unused...)
 	}

@@ -39,6 +39,7 @@ func (n *WatchedNetwork) DialContext(ctx context.Context, network, address strin
 
 func (c *watchedConn) Write(b []byte) (int, error) {
 	c.n.Writes.Add(1)
+	// A request begins with its size in four bytes, and its API key in two.
 	if len(b) >= 6 && kmsg.Key(binary.BigEndian.Uint16(b[4:])) == kmsg.Metadata {
 		c.n.Metadata.Add(int64(len(b)))
 	}

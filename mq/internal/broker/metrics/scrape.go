@@ -48,6 +48,7 @@ func scrapeCluster(ctx context.Context, dialer *peer.Dialer, image func() *metad
 	s := clusterScrape{Image: image(), Listener: listener}
 	s.Brokers = make([]brokerScrape, len(s.Image.Brokers))
 	var wg sync.WaitGroup
+	// Queues are counted if every broker supports that. Without the offsets topic, no group has a coordinator to ask.
 	if s.Image.Management() && s.Image.Topics.Get(topicname.Offsets) != nil {
 		wg.Go(func() { s.Queues = scrapeQueues(ctx, dialer, image, s.Image.BrokerIDs()) })
 	}

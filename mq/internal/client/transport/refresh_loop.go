@@ -56,9 +56,10 @@ func (c *Cluster) run() {
 		if !failing {
 			stopWarning = retry.WhileWaiting(c.warnOfOutage)
 		}
-		// If refreshes have not helped for a while, the broker that serves them may have stale metadata.
+		// If refreshes have not helped for a while, the broker that serves them may have stale metadata. rotate
+		// sends this refresh to the next broker in turn.
 		rotate := c.rotateNext.Swap(false) || time.Since(streak.began) > refreshQuietTime
-		wanted, err := c.attempt(ctx, rotate)
+		wanted, err := c.attempt(ctx, rotate) // wanted says which topics the refresh was for
 		failing = err != nil
 		if failing {
 			if ctx.Err() != nil {
@@ -165,7 +166,8 @@ func (c *Cluster) awaitDue(ctx context.Context, lastFullRefresh time.Time) {
 }
 
 // pollBrokers requests just the list of brokers over an open connection, and asks for a refresh if the list has more
-// than one. It does not poll Apache's brokers, which do not grow into a cluster by themselves.
+// than one. It does not poll Apache's brokers, which do not grow into a cluster by themselves. It uses a connection of
+// QuickClass, on which no slow request can be ahead.
 func (c *Cluster) pollBrokers() {
 	for _, conn := range c.pool.conns() {
 		if !conn.IsVivarium() || conn.key.class != QuickClass {

@@ -15,6 +15,9 @@ import (
 )
 
 // This file translates the configuration of a KRaft server that is both broker and controller into that of a node.
+//
+// A node is a broker and a ZooKeeper server in one process. KRaft's voters become the ensemble, whose servers talk over
+// the controller listener.
 
 const (
 	rolesKey           = "process.roles"
@@ -40,6 +43,7 @@ const serverIDMax = 254
 // to 254 stay as they are, and others wrap around. The result depends on no other node, because the ensemble stores it.
 func ServerID(nodeID int32) int64 { return (int64(nodeID)+serverIDMax-1)%serverIDMax + 1 }
 
+// voterSyntax has four groups: the id, an IPv6 address in brackets, any other host, and the port.
 var voterSyntax = lazy.Regexp{Expr: `^([0-9]+)@(?:\[([0-9A-Fa-f:.]+)\]|(\w[\w.-]*)):([0-9]+)$`}
 
 func parseVoter(text string) (Voter, error) {
@@ -125,10 +129,10 @@ func (f *File) Quorum() (q Quorum) {
 	if key := "zookeeper.connect"; f.Value(key) != "" {
 		f.warn(key, "has no effect with %s: the nodes are their own ensemble", rolesKey)
 	}
-	before := len(f.Errors)
+	errorsBefore := len(f.Errors)
 	q.ID = f.nodeID()
 	own := f.controllerEndpoint()
-	if len(f.Errors) > before {
+	if len(f.Errors) > errorsBefore {
 		return q
 	}
 
@@ -180,12 +184,12 @@ func (f *File) controllerEndpoint() endpoint {
 	if len(names) > 1 {
 		f.warn(controllerNamesKey, "only the first, %s, is opened", names[0])
 	}
-	before := len(f.Errors)
+	errorsBefore := len(f.Errors)
 	_, bound := f.boundEndpoints()
 	if i := slices.IndexFunc(bound, endpoint{name: names[0]}.sameName); i >= 0 {
 		return bound[i]
 	}
-	if len(f.Errors) == before {
+	if len(f.Errors) == errorsBefore {
 		f.Fail(controllerNamesKey, "%.60s is not among the listeners", names[0])
 	}
 	return endpoint{}

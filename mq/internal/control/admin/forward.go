@@ -50,7 +50,7 @@ const forwardClientID = "vivarium-forward"
 func (a *Admin) forwardOnce(ctx context.Context, req kmsg.Request) (kmsg.Response, error) {
 	img := a.Image()
 	c := img.Brokers[img.Controller]
-	if c == nil || c.ID == a.cfg.BrokerID {
+	if c == nil || c.ID == a.cfg.BrokerID { // Forward has found that this broker does not act as the controller
 		return nil, &noControllerError{img.Controller}
 	}
 
@@ -68,7 +68,7 @@ func (a *Admin) forwardOnce(ctx context.Context, req kmsg.Request) (kmsg.Respons
 		return nil, err
 	}
 	stop := context.AfterFunc(ctx, conn.Close)
-	unguard := conn.Guard(ctx, a.Image, c.ID)
+	unguard := conn.Guard(ctx, a.Image, c.ID) // closes conn if that broker leaves the cluster or its link fails
 	resp, err := conn.Ask(sent)
 	unguard()
 	stop()

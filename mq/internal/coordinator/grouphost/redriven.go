@@ -20,7 +20,8 @@ import (
 func (g *Host) redriven(q *queueadmin.Queue) (map[int32]queueadmin.Position, kerr.Code) {
 	const requireStable = false
 	offsets, code := g.Fetch(string(q.Name)+share.RedriveSuffix, nil, requireStable)
-	cannotExist := code == kerr.InvalidGroupID || !hasGroups(g.cfg.Image()) // the suffix may make the name too long
+	// The sets are empty if the suffix makes the name too long for a group, or if the cluster has no groups yet.
+	cannotExist := code == kerr.InvalidGroupID || !hasGroups(g.cfg.Image())
 	if code != kerr.None && !cannotExist {
 		return nil, code
 	}

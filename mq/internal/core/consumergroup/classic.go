@@ -15,6 +15,13 @@ import (
 //  1. Heartbeat tells the member to rejoin whenever it has partitions to revoke or take, or an epoch to enter.
 //  2. JoinGroup acts as a heartbeat that reports the partitions which the member owns.
 //  3. SyncGroup returns the member's assignment.
+//
+// Reconciliation (KIP-848) moves each member to its target assignment, which was computed for targetEpoch. A member is
+// revoking while it must give partitions back, awaiting while other members still own some of its new ones, and then
+// stable.
+//
+// The methods of Groups route a request. consumerAt returns the consumer protocol group of a name, or nil, in which
+// case the embedded classic groups (g.Groups) get the request.
 
 // Join passes a JoinGroup to the group of that name. A classic group replaces an empty consumer protocol group.
 func (g *Groups) Join(now int64, name string, j classicgroup.Join) {
@@ -131,7 +138,7 @@ func (g *Group) checkJoin(j *classicgroup.Join) kerr.Code {
 		return !slices.ContainsFunc(g.sortedMembers, func(m *member) bool { return !m.accepts(p.Name) })
 	}
 	switch {
-	case g.topics == nil:
+	case g.topics == nil: // the topics' metadata has not arrived yet
 		return kerr.CoordinatorLoadInProgress
 	case !g.cfg.classic.AllowsSession(j.SessionTimeout):
 		return kerr.InvalidSessionTimeout
@@ -144,7 +151,7 @@ func (g *Group) checkJoin(j *classicgroup.Join) kerr.Code {
 // accepts reports whether the member supports an assignor in a classic group. It returns true for a member that never
 // uses the classic protocol.
 func (p *profile) accepts(assignor string) bool {
-	if p.assignor == wire.ClassicRange {
+	if p.assignor == wire.ClassicRange { // a consumer protocol member that can fall back to the classic protocol
 		return assignor == rangeAssignor || assignor == roundRobin
 	}
 	return !p.classic() || slices.ContainsFunc(p.protocols, func(q classicgroup.Protocol) bool { return q.Name == assignor })

@@ -24,6 +24,9 @@ import (
 //  6. A leader that is shutting down or suspected of being dead stays, since it has no successor.
 //  7. Any available replica is elected, if unclean elections are allowed.
 //  8. The partition goes offline. Its ISR stays, to tell which replicas may lead later.
+//
+// A state's Pending says why its leader does not serve yet. With PendingRecords the leader lacks records that an absent
+// replica may have. With PendingUnclean it is still looking for the best log among the live replicas.
 
 // desiredState returns a partition's desired state and the reason for the change. An empty reason means no change.
 func (c *Controller) desiredState(t *topic, n int32) (zklayout.PartitionState, string) {
@@ -166,8 +169,8 @@ func (c *Controller) electUncleanly(s zklayout.PartitionState, replicas []int32)
 	s.Pending = zklayout.PendingUnclean
 	next := c.elect(s, live[i])
 	next.ISR = []int32{next.Leader}
-	next.Overruled = without(replicas, next.ISR)
-	next.LogStart = 0
+	next.Overruled = without(replicas, next.ISR) // these replicas save the records that they truncate in separate files
+	next.LogStart = 0                            // it was the result of an earlier comparison of logs
 	return next, true
 }
 

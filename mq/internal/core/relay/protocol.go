@@ -27,11 +27,12 @@ const (
 	RepliesSuffix = ".replies"
 )
 
-// Kind is the type of an Op. The numbers are part of the wire format.
+// Kind is the type of an Op. The numbers are part of the wire format. In the comments below, ID, Peer, Meta and Body
+// are the fields of the Op.
 type Kind uint64
 
 const (
-	// Subscribe begins the subscription ID in the group Meta, with the filter Body. Done follows.
+	// Subscribe begins the subscription ID in the group Meta, with the filter Body. The broker responds with Done.
 	Subscribe Kind = iota
 	// Unsubscribe ends the subscription ID.
 	Unsubscribe
@@ -87,7 +88,7 @@ func (o *Ops) Next() (Op, bool) {
 		head[i] = v
 		b = b[n:]
 	}
-	meta, end := head[3], head[3]+head[4]
+	meta, end := head[3], head[3]+head[4] // end is below meta if the sum overflows
 	if end < meta || end > uint64(len(b)) {
 		return Op{}, false
 	}
@@ -198,7 +199,7 @@ func (r *Response) AppendTo(b []byte) []byte {
 
 // ReadFrom implements kmsg.Response. The response aliases b.
 func (r *Response) ReadFrom(b []byte) error {
-	if len(b) < 10 {
+	if len(b) < 10 { // ThrottleMillis and three codes
 		return errShort
 	}
 	code := func(at int) kerr.Code { return kerr.Code(binary.BigEndian.Uint16(b[at:])) }

@@ -7,16 +7,20 @@ import (
 
 // This file serves administrators: it lists a partition's running and retrying records with their last errors, and ends
 // the wait before a retry on request.
+//
+// Not every entry in the phase waiting awaits a retry. After a change of leader it may be reserved: it waits for the
+// member that held its lock to reclaim it.
 
 // deliveryStats is what a Partition remembers of past deliveries, for administrators.
 type deliveryStats struct {
-	dropped         int64 // see State.Dropped
+	dropped         int64 // records given up without a dead letter, or removed from the log unfinished
 	handled, failed int64 // deliveries since NewPartition
 	// lastErrors is by offset. In an outage thousands of records fail with the same text, which they then share.
 	lastErrors map[int64]unique.Handle[string]
 }
 
-// note records a member's verdict on a record.
+// note records a member's verdict on a record. It is no failure if the offset has no record (Gap), or if the member
+// gives the record back unhandled (Untouched).
 func (o *deliveryStats) note(offset int64, verdict int8, remark *Remark) {
 	if verdict == Accept {
 		o.handled++
@@ -79,8 +83,8 @@ func (p *Partition) RetryNow(now int64, chosen func(offset int64) bool) (retried
 	return retried, p.ForceChange()
 }
 
-// mayHaveDurableLock reports whether an entry's wait may be an earlier leader's durable lock, because the saved
-// state does not tell such a lock from the wait before a retry.
+// mayHaveDurableLock reports whether an entry's wait may be an earlier leader's durable lock, because the saved state
+// does not tell such a lock from the wait before a retry. An entry with a holder was locked under this leader.
 func (p *Partition) mayHaveDurableLock(now int64, e *entry) bool {
 	return p.settings.DurableLocks && e.holder == 0 && p.dueOf(e) <= now+p.settings.LockDuration
 }

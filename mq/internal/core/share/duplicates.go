@@ -7,6 +7,10 @@ import (
 // A queue with a duplicate window skips a record if an earlier one with the same id was sent within that time of it. A
 // sliding window counts from every copy, and a fixed window only from the copy that was taken. The leader adds each id
 // as it reads the log (addAndCheck), and drops ids when no record can repeat them any more (ForgetIDs).
+//
+// A record has two times: sent is when it first reached a broker, and appended is when it entered this log. They differ
+// for a delayed message. Timestamps that stand for them may be off by SkewMax each. A new leader rereads the ids from
+// the log, and Partition.idsReadTo is below firstUnread until it has finished.
 
 const (
 	// dedupEntriesMax bounds a group's remembered ids per partition; beyond it the oldest are dropped early.
@@ -61,7 +65,7 @@ func (s *dedupWindow) step(by int64, date Date) {
 	}
 }
 
-// correct moves the times that a slow clock has dated to the present clock.
+// correct converts the entry's times to the present clock, if they come from a clock that is known to have been slow.
 func (e *dedupEntry) correct(date Date) {
 	if sent := date.Correct(e.sent); sent != e.sent {
 		e.sent = sent
@@ -175,7 +179,9 @@ func (p *Partition) ForgetIDsAt() int64 {
 // send time must stay.
 func (p *Partition) ForgetIDs(end, sent int64) {
 	s := &p.recentIDs
-	if len(p.backlogs.byKey) > 0 { // the next leader needs these ids to find the duplicates in the backlogs
+	// A backlog is the records of a busy key that wait only in the log. The next leader needs the ids to find the
+	// duplicates among them.
+	if len(p.backlogs.byKey) > 0 {
 		return
 	}
 

@@ -14,6 +14,11 @@ import (
 //  3. Saved calls enterPhase for each of them, which frees, delays, dead-letters or removes the entry.
 //
 // A fate is Open (to be delivered), Done, or one of the reasons for giving a record up, which are all above Done.
+//
+// A claimant is a member that may reclaim its lock after a change of leader; the record stays reserved for it
+// meanwhile. A suspect is a record that may have been in flight during a crash. A backlog is the records of a busy key
+// that wait only in the log, without entries. A batch id is saved before a dead letter is sent, so that the letter is
+// written once even if the next leader sends it again.
 
 // Never is the time of an event that will not happen.
 const Never = math.MaxInt64
@@ -41,7 +46,7 @@ type entry struct {
 	offset    int64
 	due       int64  // locked: when the lock ends; given up: the letter's batch id; else the time of the retry
 	since     int64  // locked: when the lock began; else Partition.clockLevel when due was set
-	asOf      int64  // see Run.AsOf
+	asOf      int64  // if the clock that chose due may be wrong, its date at the start of the wait; else 0
 	key       uint64 // the hash by which the record is ordered, or 0
 	nextOfKey int64  // the next entry of the same key, 0 if there is none
 	holder    Holder
@@ -49,7 +54,7 @@ type entry struct {
 	// excludingFilters has a bit for each filter that is known to exclude the record. See selection.
 	excludingFilters uint64
 	firstFetchSize   int32 // how many records were first delivered together with it
-	renewal          int32 // locked: see Run.Renewal
+	renewal          int32 // locked: the duration of a durable lock that may be renewed without a save, or 0
 	deliveries       int16 // deliveries that have ended
 	phase            phase
 	fate             Fate
@@ -57,10 +62,10 @@ type entry struct {
 	mode             Mode // locked: that of its fetch
 	crashes          Crashes
 	alone            bool // locked: nothing else runs in its member's process
-	cancelled        bool // see cancel.go
+	cancelled        bool // the record is not to be delivered again
 	retry            bool // locked: it was retryable
 	requeued         bool // a handler has released it without a wait; not saved
-	expiresQuietly   bool // the record is known to have HeaderQuiet; not saved
+	expiresQuietly   bool // the record is meant to expire (HeaderQuiet), so that is no loss; not saved
 	// brokerFate is the fate that is being saved, if it gives the record up without a member's verdict.
 	brokerFate Fate
 }
@@ -90,16 +95,16 @@ type Partition struct {
 	lastOfKey            map[uint64]int64 // by key, the offset of its last entry
 	backlogs             backlogs
 	retries              retries
-	window               suspectWindow
+	window               suspectWindow // bounds the records that are handed out between two saves
 	stats                deliveryStats
 	selection            selection
 	recentIDs            dedupWindow
-	provisional          Provisional
-	judgingUnder         int64 // the Provisional.Under that holds once the ids are read
-	idsReadTo            int64 // ids have been read up to here; below firstUnread only while they are reread
-	wakeAt               int64 // no lock or backoff ends earlier
-	nextScanAt           int64 // backoffs wake Tick no earlier; without clockLevel
-	clockLevel           int64 // the sum of all jumps of the wall clock
+	provisional          Provisional // the records that were read without a fetch
+	judgingUnder         int64       // the rules by which provisional records are judged once the ids are read
+	idsReadTo            int64       // ids have been read up to here; below firstUnread only while they are reread
+	wakeAt               int64       // no lock or backoff ends earlier
+	nextScanAt           int64       // backoffs wake Tick no earlier; without clockLevel
+	clockLevel           int64       // the sum of all jumps of the wall clock
 
 	// Changes are numbered, and at most one is in flight: sentChange is savedChange or savedChange+1.
 	sentChange, savedChange int64
@@ -232,7 +237,8 @@ func (p *Partition) removeEntry(now int64, e *entry) {
 
 // enterOpenPhase is enterPhase for a record that is still to be delivered.
 func (p *Partition) enterOpenPhase(now int64, e *entry) {
-	// Such a delivery is counted in the saved state when it begins, so an earlier leader may have used up the last one.
+	// The delivery of a suspect, or under a durable lock, is counted in the saved state when it begins. So an earlier
+	// leader may have used up the last one.
 	countedInAdvance := p.settings.DurableLocks || e.suspect()
 	switch {
 	case e.claimant != 0 && p.dueOf(e) > now: // reserved for a member that may still be running it
@@ -247,7 +253,7 @@ func (p *Partition) enterOpenPhase(now int64, e *entry) {
 		p.wakeForRetry(e)
 	case countedInAdvance && e.deliveries >= p.settings.DeliveriesMax:
 		p.setFate(e, Exhausted, 0)
-	case e.due != 0 && !e.suspect() && e.claimant == 0:
+	case e.due != 0 && !e.suspect() && e.claimant == 0: // the wait before an ordinary retry is over
 		e.phase = retryable
 		p.retries.add(e)
 	default:
@@ -278,7 +284,7 @@ func (p *Partition) setFate(e *entry, fate Fate, due int64) {
 	if fate != Open && p.settings.DeadLetters == "" {
 		fate = Done
 	}
-	if fate == Open && (due == 0 || due == dueInThisRound) {
+	if fate == Open && (due == 0 || due == dueInThisRound) { // the record needs no wait once it is saved
 		p.requeueChange = p.sentChange + 1
 	}
 	if e.phase == free {

@@ -26,7 +26,7 @@ const (
 	KeyKeyPattern      = "queue.key.pattern"
 	KeyOrdered         = "queue.order.by.key"
 	KeyPaused          = "queue.paused"
-	// The group's coordinator writes these two: a JSON Registry, and its TopicsWith.
+	// The group's coordinator writes these two: the receivers' configurations (a JSON Registry), and their topics.
 	KeyReceivers = "queue.receivers"
 	KeyTopics    = "queue.topics"
 )
@@ -77,8 +77,8 @@ type Settings struct {
 	LetterCopies    bool     // a letter has the record's key, value and headers
 	LetterPrefix    string   // what the topic's name must begin with
 	LetterCreates   bool     // the topic is created if it is missing
-	LettersFrom     string   // KeyLettersFrom
-	LetterTopics    []string // see the function LetterTopics
+	LettersFrom     string   // the topics that members may consume without the right to write to DeadLetters
+	LetterTopics    []string // every dead-letter topic that the configuration names, even an overridden one
 	Filter          Filter
 	KeyPattern      KeyPattern
 	Ordered         bool
@@ -92,14 +92,15 @@ type Settings struct {
 	Registry *Registry
 	Grace    int64
 
-	// Backlogs reports that every broker knows Run.HasBacklog. EntriesMax replaces PendingMax in tests, unless it is 0.
+	// Backlogs reports that every broker can read a state in which the records of a busy key have no entries
+	// (Run.HasBacklog). In tests, an EntriesMax other than 0 replaces PendingMax as the bound on entries.
 	Backlogs   bool
 	EntriesMax int
 	// LongJobs reports that every broker has that feature: large states, reclaimed locks, cancellations, saved errors
 	// and unwritten renewals.
 	LongJobs bool
 
-	// For sets these: the receiver configs for one topic, and their hash.
+	// The method For sets these: the receiver configs for one topic, and their hash.
 	receiverConfigs []Listed
 	configsHash     uint64
 }
@@ -136,7 +137,7 @@ func ParseStart(text string) (Start, bool) {
 		return Earliest, true
 	}
 	m := isoDuration.Get().FindStringSubmatch(text)
-	if m == nil || strings.ContainsAny(text[len(text)-1:], "PpTt") {
+	if m == nil || strings.ContainsAny(text[len(text)-1:], "PpTt") { // a number must follow P and T
 		return 0, false
 	}
 	seconds := 0.0

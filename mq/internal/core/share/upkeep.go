@@ -8,6 +8,10 @@ import (
 // Records expire, and retention removes them, even while no member fetches. The broker's sweeper (package queuehost)
 // then uses these methods to advance a group: ReadAhead gives unread records their entries, Expire gives up the expired
 // ones, and FinishRemoved finishes those that the log no longer has.
+//
+// A page is a range of records that the caller has read from the log. A group that detects duplicates remembers the ids
+// of the records from State.Recall on. A new leader must reread those first, and idsReadTo is below firstUnread until
+// it has.
 
 // State returns the group's progress as it is in memory.
 func (p *Partition) State() State {
@@ -67,17 +71,19 @@ func (p *Partition) ReadAhead(now int64, page *Page, end int64) {
 			break
 		}
 		headers := queueHeadersOf(r, p.Topic)
-		key, ok := p.admits(now, r, headers, false)
+		const knownToMatch = false // no filter has been applied yet
+		key, ok := p.admits(now, r, headers, knownToMatch)
 		e := entry{offset: r.Offset, key: key, firstFetchSize: 1, expiresQuietly: headers.quiet}
 		if p.expired(now, r, headers) {
 			e.deferredFate = Expired
-			key = 0 // the record begins no backlog, where it would expire only at a fetch
+			// The record must not begin a backlog of its key. There it would have no entry, and expire only at a fetch.
+			key = 0
 		}
 		if !ok || p.addToBacklog(r, key) {
 			continue
 		}
 		if e, first := p.addEntry(e); first {
-			if e.offset < p.window.suspectsEnd {
+			if e.offset < p.window.suspectsEnd { // a leader that crashed may have delivered it
 				p.suspectInWindow(e)
 			}
 			p.enterPhase(now, e)
@@ -88,7 +94,8 @@ func (p *Partition) ReadAhead(now int64, page *Page, end int64) {
 	p.needsSave = true
 }
 
-// NoteQuiet notes that a record has HeaderQuiet, which an entry from the Store does not know.
+// NoteQuiet notes that a record is meant to expire (HeaderQuiet), so that its expiry is not reported. An entry from the
+// Store does not know that.
 func (p *Partition) NoteQuiet(offset int64) {
 	if e := p.findEntry(offset); e != nil {
 		e.expiresQuietly = true
@@ -136,7 +143,7 @@ func (e *entry) awaitsDelivery() bool {
 // setFateWhenFree gives an open entry a fate, now or when it would next be free. The caller calls pruneFree afterwards.
 func (p *Partition) setFateWhenFree(e *entry, fate Fate) {
 	unheld := e.phase == free || e.phase == retryable || e.phase == waiting
-	mayBeRunning := fate == Expired && e.reserved()
+	mayBeRunning := fate == Expired && e.reserved() // a member may yet reclaim the lock that an earlier leader gave it
 	if unheld && !mayBeRunning {
 		p.setFate(e, fate, 0)
 	} else {

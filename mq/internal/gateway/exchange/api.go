@@ -10,6 +10,9 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/gateway/exchange/topology"
 )
 
+// This file has the types that the AMQP and STOMP gateways exchange with "the model": this package's exchanges, queues
+// and channels, which know no wire format.
+
 // Code is a reply code of AMQP 0-9-1.
 type Code uint16
 
@@ -48,7 +51,7 @@ type Error struct {
 	Code Code
 	// Text is the reply text, such as "NOT_FOUND - no queue 'a' in vhost '/'". It may exceed 255 bytes.
 	Text string
-	// NoMemory says that the budget has refused the request. The channel may go on.
+	// NoMemory says that the gateway's memory budget has refused the request. The channel may go on.
 	NoMemory bool
 }
 
@@ -74,14 +77,15 @@ func AsError(err error) *Error {
 	if e, ok := errors.AsType[*Error](err); ok {
 		return e
 	}
+	isOneOf := func(kinds ...error) bool { return gateway.Ignore(err, kinds...) == nil }
 	switch {
-	case gateway.Ignore(err, gateway.ErrMemory, gateway.ErrUserMemory) == nil:
+	case isOneOf(gateway.ErrMemory, gateway.ErrUserMemory):
 		return noMemory(err.Error())
 	case errors.Is(err, errors.ErrUnsupported):
 		return Refuse(NotImplemented, "a broker is of an earlier release than the gateway needs, or is Apache Kafka: %v", err)
-	case gateway.Ignore(err, mq.ErrTopicAuthorizationFailed, mq.ErrGroupAuthorizationFailed, mq.ErrClusterAuthorizationFailed) == nil:
+	case isOneOf(mq.ErrTopicAuthorizationFailed, mq.ErrGroupAuthorizationFailed, mq.ErrClusterAuthorizationFailed):
 		return Refuse(AccessRefused, "%v", err)
-	case gateway.Ignore(err, mq.ErrPolicyViolation, mq.ErrMessageTooLarge, mq.ErrInvalidConfig, mq.ErrInvalidTopicException) == nil:
+	case isOneOf(mq.ErrPolicyViolation, mq.ErrMessageTooLarge, mq.ErrInvalidConfig, mq.ErrInvalidTopicException):
 		return Refuse(PreconditionFailed, "%v", err)
 	}
 	return Refuse(InternalError, "%v", err)
@@ -106,7 +110,7 @@ type Message struct {
 	Body                 []byte
 
 	bcc      []string // the routing keys of the header BCC, which is removed
-	retained int      // see setHeaders and Retain
+	retained int      // further bytes that the message keeps in memory, such as replaced headers
 	dead     bool     // a gateway has written the header x-death
 }
 

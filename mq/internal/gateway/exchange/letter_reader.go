@@ -12,18 +12,20 @@ import (
 // letterReader reads a topic of letters that are to be routed: dead letters, or delayed messages that are due. All
 // gateways read the topic in one share group, so each record goes to one of them.
 type letterReader struct {
-	*session
+	*session    // the ZooKeeper session's context, and the mutex that "Locked" refers to
 	topic       string
-	own         *user
+	own         *user // the gateway's own login
 	budget      *gateway.Budget
 	catalog     *catalog
 	counters    *counters
 	ensureTopic func(context.Context) error
-	// takeLocked gets each record. The record stays locked at the brokers until a function of from is called.
+	// takeLocked routes a record. The record stays locked at the brokers until from.done finishes it, or from.putBack
+	// has it delivered again later.
 	takeLocked func(stored *mq.Message, from origin)
 
 	started bool
-	// served has the destinations that already have a record that was put back, so that they do not get it twice.
+	// served lists, for each record that was put back, the queues and exchanges that have it already. The next attempt
+	// skips those.
 	served map[recordKey][]destination
 }
 
@@ -76,7 +78,7 @@ func (r *letterReader) handOver(stored *mq.Message, credit *letterCredit) {
 	account.Charge(size)
 	settle := func(verdict error) {
 		account.Close()
-		_ = stored.Settle(cancelled, verdict)
+		_ = stored.Settle(cancelled, verdict) // with a cancelled context, Settle sends the verdict and does not wait
 		credit.settled++
 		credit.heldBytes -= size
 		credit.grantLocked(account)
@@ -115,8 +117,9 @@ type letterCredit struct {
 // grantLocked lets the receiver hold only a few large letters while memory is tight, and otherwise lifts that limit.
 func (c *letterCredit) grantLocked(account *gateway.Account) {
 	total := int64(math.MaxInt64)
-	if c.heldBytes >= 1<<20 && account.Tight() {
-		total = c.settled + 4
+	const largeBytes, unsettledMax = 1 << 20, 4
+	if c.heldBytes >= largeBytes && account.Tight() {
+		total = c.settled + unsettledMax // a grant counts from the receiver's start
 	}
 	_ = c.records.Grant(total) // it fails only without QueueConfig.Credit
 }

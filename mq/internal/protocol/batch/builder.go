@@ -134,7 +134,7 @@ func appendRecord(buf []byte, ts, delta int64, key, value []byte, headers []Reco
 	}
 
 	buf = binary.AppendVarint(buf, int64(n))
-	buf = append(buf, 0)
+	buf = append(buf, 0) // the record's attributes, which are unused
 	buf = binary.AppendVarint(buf, ts)
 	buf = binary.AppendVarint(buf, delta)
 	buf = appendBytes(buf, key)
@@ -224,6 +224,7 @@ func (b *Builder) header(s Spec, c Codec) Header {
 // batch with header h, decompressed.
 func Retain(dst []byte, h *Header, section []byte, keep func(*Record) bool) (out []byte, count int32, latest int64, err error) {
 	r := NewReader(*h, section)
+	// r.d.b is what the reader has not consumed, and rest is the same before the current record.
 	for rest := section; r.Next(); rest = r.d.b {
 		if !keep(&r.rec) {
 			continue

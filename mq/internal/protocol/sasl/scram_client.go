@@ -65,7 +65,7 @@ type scramChallenge struct {
 }
 
 func parseChallenge(message, clientNonce string) (scramChallenge, error) {
-	v, ok := attributes(message, "r", "s", "i")
+	v, ok := attributes(message, "r", "s", "i") // nonce, salt, iterations
 	extendsNonce := ok && strings.HasPrefix(v[0], clientNonce) && v[0] != clientNonce
 	if !extendsNonce {
 		return scramChallenge{}, failed("the broker's first answer is malformed, or of another login")

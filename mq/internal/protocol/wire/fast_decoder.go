@@ -110,7 +110,7 @@ func scan(key, version int16, b []byte) (r scanner, ok bool) {
 	return r, len(b) <= FastBytesMax && fastVersion(key, version)
 }
 
-// The encodings of absent values.
+// The encodings of absent values. A compact length is stored plus one, so that 0 can mean null.
 const (
 	noTags     = 0
 	null       = 0

@@ -17,6 +17,8 @@ import (
 // it sends any batch, it saves a plan with the batch's id and offsets in its own log. The next leader can then resend
 // the same batch, and the target drops the copy. A batch without a topic goes back into the mover's own log:
 // that is how a waiting message moves to the log's end, so that the log's start can be deleted.
+//
+// The mover's outbox groups the messages into pending batches, and those into one send queue for each target partition.
 
 // send appends due messages to their target partitions, or back to this log.
 func (m *mover) send(out []delay.Leaving) error {
@@ -27,15 +29,15 @@ func (m *mover) send(out []delay.Leaving) error {
 		}
 		return delay.MessageBytesMax
 	})
-	read := make(map[int64]*share.Record, len(out))
+	inMemory := make(map[int64]*share.Record, len(out))
 	for _, l := range out {
-		read[l.Offset] = l.Record
+		inMemory[l.Offset] = l.Record
 	}
-	return m.flush(read)
+	return m.flush(inMemory)
 }
 
-// flush sends the outbox's pending batches, except those of unknown outcome. read holds the records already in memory.
-func (m *mover) flush(read map[int64]*share.Record) error {
+// flush sends the outbox's pending batches, except those of unknown outcome. inMemory has records by their offsets.
+func (m *mover) flush(inMemory map[int64]*share.Record) error {
 	for {
 		if err := m.savePlan(); err != nil {
 			return err
@@ -50,9 +52,9 @@ func (m *mover) flush(read map[int64]*share.Record) error {
 		for _, queue := range queues {
 			wg.Go(func() {
 				queue.Send(func(pending *delay.PendingBatch) delay.Outcome {
-					err := m.appendBatch(pending, read)
+					err := m.appendBatch(pending, inMemory)
 					switch outcome := outcomeOf(err); {
-					case outcome == delay.Arrived || outcome == delay.Fenced:
+					case outcome == delay.Arrived || outcome == delay.Fenced: // fenced: the target has seen a later batch
 						m.failing.succeeded(pending.Target)
 					case pending.Topic == "":
 						ownLogErr = err
@@ -131,8 +133,8 @@ func (m *mover) appendBatch(pending *delay.PendingBatch, inMemory map[int64]*sha
 		}
 	}
 
-	// The requested partition selects the batch id's stream: if the topic has shrunk, two send queues share one
-	// partition.
+	// The batch id travels as a producer id and epoch. Those depend on the partition that was requested, not on the
+	// actual one, because two send queues share a partition if the topic has shrunk.
 	records := b.Build(pending.BatchID.Spec(pending.Partition))
 	switch {
 	case b.Count() == 0:
@@ -158,7 +160,7 @@ func (m *mover) outgoing(r *share.Record, pending *delay.PendingBatch, now clock
 	if sent, hasID := share.DelayedSince(r); hasID {
 		waited := now.Now - now.Correct(sent)
 		if delivers {
-			waited = max(waited, 1)
+			waited = max(waited, 1) // a queue heeds only a positive value
 		}
 		next.remove(share.HeaderDelayed)
 		next.add(share.HeaderDelayed, strconv.FormatInt(waited, 10))
@@ -170,7 +172,7 @@ func (m *mover) outgoing(r *share.Record, pending *delay.PendingBatch, now clock
 // first offset in a header, since administrators name the message by that offset.
 func (m *mover) withRemainingWait(r *share.Record, waitMin int64, now clock.Reading) message {
 	next := messageOf(r, delay.HeaderWait)
-	next.remove(delay.HeaderStaged)
+	next.remove(delay.HeaderStaged) // it marks a message that waits for its transaction
 	next.remove(delay.HeaderDue)
 
 	wait, due := m.clockLevels.Remaining(&r.Record, dateOf(now), now.Level)
@@ -192,7 +194,7 @@ func (m *mover) skipHeaders(r *share.Record) []batch.RecordHeader {
 
 // reread returns copies of records, which keep no pages in memory.
 func (m *mover) reread(offsets []int64) (map[int64]*share.Record, error) {
-	read := make(map[int64]*share.Record, len(offsets))
+	inMemory := make(map[int64]*share.Record, len(offsets))
 	var pg *page
 	for _, offset := range slices.Sorted(slices.Values(offsets)) {
 		if !pg.includes(offset) {
@@ -204,8 +206,8 @@ func (m *mover) reread(offsets []int64) (map[int64]*share.Record, error) {
 		if r := pg.At(offset); r != nil {
 			clone := batch.NewReader(pg.batches[r.Batch].Header, slices.Clone(r.Raw))
 			clone.Next()
-			read[offset] = &share.Record{Record: clone.Record()}
+			inMemory[offset] = &share.Record{Record: clone.Record()}
 		}
 	}
-	return read, nil
+	return inMemory, nil
 }

@@ -28,7 +28,7 @@ type sourceList struct {
 // A handler's error is protected like a payload, since it often quotes the message.
 //
 // Each broker authorizes by its own image, so every in-sync replica must have the change before it gets a letter.
-// protectLetters does not wrap errors, since no batch was refused.
+// Errors are formatted with %v, so that the caller cannot take their codes for the refusal of a batch of letters.
 func (p *partition) protectLetters(to, from *metadata.Topic) error {
 	want := sourceList{to.ID, share.JoinSources(from.Name, from.Config[share.KeyLetterSources])}
 	if !listsSources(to.Config[share.KeyLetterSources], want.sources) {
@@ -40,6 +40,7 @@ func (p *partition) protectLetters(to, from *metadata.Topic) error {
 	if p.confirmedSources == want {
 		return nil
 	}
+	// Only the dead-letter partition that gets this partition's letters matters.
 	for _, broker := range to.Partitions[int(p.Index)%len(to.Partitions)].State.ISR {
 		if err := p.s.confirmSources(broker, to.Name, want.sources); err != nil {
 			return fmt.Errorf("broker %d has not confirmed %s: %v", broker, share.KeyLetterSources, err)
@@ -88,7 +89,8 @@ func (s *Service) confirmSources(broker int32, topic, sources string) error {
 
 // mayAddLetterSource reports whether the first or the second rule admits a topic.
 func (s *Service) mayAddLetterSource(rights backend.Rights, set *share.Settings, topic zklayout.ID) bool {
-	return !slices.ContainsFunc(set.LetterTopics, func(name string) bool { return !rights.CanWrite(name) }) || s.isListedLetterSource(set, topic)
+	mayWriteAll := !slices.ContainsFunc(set.LetterTopics, func(name string) bool { return !rights.CanWrite(name) })
+	return mayWriteAll || s.isListedLetterSource(set, topic)
 }
 
 func (s *Service) isListedLetterSource(set *share.Settings, topic zklayout.ID) bool {

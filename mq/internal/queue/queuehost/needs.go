@@ -23,7 +23,9 @@ import (
 // transitMillis is how long a message may take from its timestamp until it can be read.
 const transitMillis = 2000
 
-// QueryNeeds implements backend.ShareStates.
+// QueryNeeds implements backend.ShareStates. It is this broker's part of the response. q.Positions names the topics in
+// which the groups' positions are wanted, and q.Delays those whose waiting delayed messages are. q.Gaps asks for the
+// offsets that are missing from the middle of one log.
 func (s *Service) QueryNeeds(q *share.NeedsQuery) *share.Needs {
 	img := s.cfg.Cluster.Image()
 	n := share.NewNeeds()
@@ -45,7 +47,9 @@ func (s *Service) QueryNeeds(q *share.NeedsQuery) *share.Needs {
 		}
 	}
 
-	if len(q.Except) > 0 { // a coordinator's image is the first to have its declarations
+	// With Except, the query asks whether any other group uses the topics, if only by its configuration. Every broker
+	// checks that, since a group's coordinator sees a new declaration before the others do.
+	if len(q.Except) > 0 {
 		s.addConfigNeeds(img, q, n)
 	}
 	_, count, _ := img.Topic(delay.Topic)
@@ -62,7 +66,7 @@ func (s *Service) addStoreNeeds(names map[zklayout.ID]string, q *share.NeedsQuer
 	selected := func(group string, part share.Part) bool { return names[part.Topic] != "" && group != string(q.Except) }
 	for _, shard := range s.Stores.Shards() {
 		code := shard.Do(func(store *share.Store, _ int64) {
-			if q.Progress != nil {
+			if q.Progress != nil { // the query wants each group's progress in one partition
 				n.Groups = append(n.Groups, store.GroupNeeds(*q.Progress)...)
 			} else if len(names) > 0 { // otherwise the topics are deleted
 				store.EachNeed(selected, func(part share.Part, offset int64) { n.Keep(names[part.Topic], part.Index, offset) })
@@ -110,6 +114,8 @@ func (s *Service) queryCluster(ctx context.Context, img *metadata.Image, q *shar
 	return all
 }
 
+// queryBroker sends an encoded query, as a tagged field of an otherwise empty request. After a failure it returns Needs
+// that cover no partition.
 func (s *Service) queryBroker(ctx context.Context, broker int32, query []byte) *share.Needs {
 	req := kmsg.NewPtrWriteShareGroupStateRequest()
 	n := new(share.Needs)

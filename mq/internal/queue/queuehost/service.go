@@ -79,18 +79,18 @@ type Service struct {
 	cfg                   Config
 	ctx                   context.Context
 	wg                    sync.WaitGroup
-	cachedPageBytes       atomic.Int64 // bytes of pages
-	unknownParts          atomic.Int64 // how many of unknownPartsShared the sessions use
-	lost                  atomic.Int64 // unfinished offsets that queues have found removed from their logs
-	retired               atomic.Bool  // the broker stops, and hands out no more records
-	declarations          atomic.Pointer[declarations]
-	users                 atomic.Pointer[topicUsers] // see configuredUsers
+	cachedPageBytes       atomic.Int64                 // of the pages, the ranges of records that are kept between fetches
+	unknownParts          atomic.Int64                 // unknown partitions that sessions list beyond their own allowance
+	lost                  atomic.Int64                 // unfinished offsets that queues have found removed from their logs
+	retired               atomic.Bool                  // the broker stops, and hands out no more records
+	declarations          atomic.Pointer[declarations] // the declared queues of each topic
+	users                 atomic.Pointer[topicUsers]   // the groups that read each topic, or put dead letters in it
 	sweepWork, reviewWork *backend.Waiter
 	// The indexes by which queues are counted: of their records and dead letters, and of delayed messages.
 	recordIndexes indexCache[partitionKey, recordIndex]
 	delayIndexes  indexCache[share.Part, delayIndex]
-	idNeeds       idNeedsTable
-	limits        limitTable
+	idNeeds       idNeedsTable // what queues still need of their logs to detect duplicates
+	limits        limitTable   // the limits that queues have reached
 	// Stores runs the partitions of topicname.ShareState. The broker tells it which of them it leads.
 	Stores *coordinator.Coordinator[*share.Store]
 
@@ -105,7 +105,7 @@ type Service struct {
 		lastHolder    share.Holder
 		sessions      map[sessionKey]*session
 		partitions    map[partitionKey]*partition
-		demoted       map[zklayout.ID]bool // the topics of Demoted since the last review
+		demoted       map[zklayout.ID]bool // topics with a replica that was reported as not leading since the last review
 		dispatchers   map[dispatcherKey]*dispatcher
 		movers        map[leadership]bool
 		moverStatuses map[backend.Partition]*moverStatus
@@ -196,7 +196,7 @@ func (s *Service) requestLeader(ctx context.Context, topic string, index int32, 
 	return s.cfg.Cluster.Ask(ctx, leader, req)
 }
 
-// End implements backend.ShareStates.
+// End implements backend.ShareStates. It asks a partition's leader for the latest offset, and returns -1 on failure.
 func (s *Service) End(ctx context.Context, part share.Part) int64 {
 	t := s.cfg.Cluster.Image().TopicByID(part.Topic)
 	if t == nil {
@@ -215,7 +215,7 @@ func (s *Service) End(ctx context.Context, part share.Part) int64 {
 	return -1
 }
 
-// Counts implements backend.ShareStates.
+// Counts implements backend.ShareStates. It counts a group's records in the partitions that run on this broker.
 func (s *Service) Counts(group string) map[share.Part]share.Counts {
 	var served []*partition
 	members := map[share.Holder]string{}
@@ -236,7 +236,7 @@ func (s *Service) Counts(group string) map[share.Part]share.Counts {
 	out := map[share.Part]share.Counts{}
 	for _, p := range served {
 		p.mu.Lock()
-		if p.mu.core != nil && !p.ended.Load() {
+		if p.mu.core != nil && !p.ended.Load() { // core is nil until the partition has its state
 			c, holder := p.mu.core.Counts(p.nowLocked())
 			c.LockMember = members[holder]
 			out[p.Part] = c

@@ -14,12 +14,14 @@ import (
 // without a receiver. Starting the queue's partition costs a write, so a check does that only if there is work:
 //
 //  1. readProgress gets the queue's state, from memory or from the store.
-//  2. scan searches the unfinished records for times to live.
+//  2. scan searches the unfinished records for times to isRunning.
 //  3. If messages have expired or were removed, old ids may be forgotten, or a former leader has left a renewed lock,
 //     visit joins the partition as a guest: a member that takes no records. expireAndReport then updates the state.
 //
 // The state's Next is the first offset that the queue has not read. If its Recall is below Next, the queue still
 // remembers message ids to detect duplicates, and the log is kept from Recall on.
+//
+// "Queue" and "group" mean the same here. A page is a range of records read from the log.
 
 const (
 	// busyOffsets is the progress since the last sweep at which a group counts as busy. The sweeper does not search a
@@ -38,10 +40,10 @@ const (
 
 // watch is what the sweeper knows of one declared queue in one log. None of it is saved.
 type watch struct {
-	*sweptLog
-	s        *Service
-	group    string
-	settings settingsCache // for the time in which the group's partition does not run
+	*sweptLog // the log, with its start and end offsets; all its watches share it
+	s         *Service
+	group     string
+	settings  settingsCache // for the time in which the group's partition does not run
 	// state is the group's progress when the sweeper last looked. Its zero value needs the whole log.
 	state    share.State
 	hasState bool
@@ -49,7 +51,7 @@ type watch struct {
 	// idleChecks counts the consecutive checks that have found no change. The next one is due at backoffUntil.
 	idleChecks   int
 	backoffUntil int64
-	// expiring lists the unfinished messages with a time to live below the offset scannedTo. nextExpiryAt is the
+	// expiring lists the unfinished messages with a time to isRunning below the offset scannedTo. nextExpiryAt is the
 	// earliest expiry that the sweeper has not acted on.
 	expiring                []expiry
 	scannedTo, nextExpiryAt int64
@@ -70,7 +72,7 @@ type watch struct {
 // workAt returns when the sweeper has to check the watch, or share.Never.
 func (w *watch) workAt() int64 {
 	at := int64(share.Never)
-	if w.end == 0 {
+	if w.end == 0 { // the log has never had a record
 		return at
 	}
 	logMoved := w.scannedTo < w.end || w.start > w.checkedStart
@@ -98,6 +100,7 @@ func (w *watch) checkAndBackOff() {
 	needs := w.state.FirstNeeded()
 	scanned := w.scannedTo
 	w.check()
+	// Backlogged records wait only in the log, so a check does not copy them.
 	if pause := (w.state.Pending() - w.state.Backlogged) / checkedPerMilli; pause > sweepPeriod.Milliseconds() {
 		w.retryAt = max(w.retryAt, min(w.s.now()+pause, w.nextExpiryAt))
 	}
@@ -118,11 +121,11 @@ func (w *watch) skipUnwanted(now int64) bool {
 	if p == nil || !p.asleep.Load() {
 		return false
 	}
-	r := p.dispatcher.skippedSoFar(p)
+	unwanted := p.dispatcher.skippedSoFar(p)
 	if w.deletesFinished || w.start > w.checkedStart { // deletions and reports of losses go by the group's progress
-		p.skip(&r)
-	} else if w.hasState && max(w.scannedTo, w.state.NextUnfinished(w.scannedTo)) >= r.from {
-		w.scannedTo = max(w.scannedTo, r.to)
+		p.skip(&unwanted)
+	} else if w.hasState && max(w.scannedTo, w.state.NextUnfinished(w.scannedTo)) >= unwanted.from {
+		w.scannedTo = max(w.scannedTo, unwanted.to)
 		return w.nextExpiryAt > now && !w.remembersIDs()
 	}
 	return false
@@ -140,6 +143,7 @@ func (w *watch) check() {
 	before := w.state
 	set := w.currentSettings()
 	isRunning, code := w.readProgress()
+	// This code means that the group has no state in this log. A visit stores one.
 	if code == kerr.UnknownTopicOrPartition && w.mayCreateState(set) { // only a stored state reveals later losses
 		w.visit(func(*partition) {})
 		isRunning, code = w.readProgress()
@@ -159,6 +163,7 @@ func (w *watch) check() {
 		w.scannedTo = 0
 	}
 
+	// A busy group is not scanned. Without an earlier state, its pace is unknown.
 	if before.Next == 0 || w.state.Next-before.Next < busyOffsets {
 		w.scan(set)
 	}
@@ -183,7 +188,7 @@ func (w *watch) check() {
 	}
 	if !w.visit(func(p *partition) { w.expireAndReport(p, due) }) {
 		w.retryAt = now + retryMillis
-		w.nextExpiryAt = 0
+		w.nextExpiryAt = 0 // the next check takes all expired messages for newly expired
 	}
 }
 
@@ -211,16 +216,16 @@ func (w *watch) mayCreateState(set *share.Settings) bool {
 func (w *watch) remembersIDs() bool { return w.state.Recall < w.state.Next }
 
 // readProgress reads the group's progress, from memory if its partition is running.
-func (w *watch) readProgress() (live bool, _ kerr.Code) {
+func (w *watch) readProgress() (isRunning bool, _ kerr.Code) {
 	if p := w.runningPartition(); p != nil {
 		p.mu.Lock()
-		live = p.mu.core != nil && !p.ended.Load()
-		if live {
+		isRunning = p.mu.core != nil && !p.ended.Load()
+		if isRunning {
 			w.state = p.mu.core.State()
 		}
 		p.mu.Unlock()
 	}
-	if live {
+	if isRunning {
 		return true, kerr.None
 	}
 	resp := w.s.callStoreOnce(w.s.ctx, &share.Call{Op: share.Read, Group: w.group, Part: w.Part})
@@ -228,7 +233,7 @@ func (w *watch) readProgress() (live bool, _ kerr.Code) {
 	return false, resp.Code
 }
 
-// scan searches the unfinished records for times to live, a bounded number at a time.
+// scan searches the unfinished records for times to isRunning, a bounded number at a time.
 func (w *watch) scan(set *share.Settings) {
 	var unwanted skippedRange
 	if p := w.runningPartition(); p != nil {
@@ -244,7 +249,7 @@ func (w *watch) scan(set *share.Settings) {
 		}
 		pg, _ := readPage(w.log, w.epoch, w.scannedTo, pageBytes, set.Committed)
 		if pg == nil && set.Committed {
-			w.noteEndOfScan()
+			w.noteEndOfScan() // logs an open transaction that has long held up the queue
 		}
 		if pg == nil {
 			return
@@ -261,7 +266,7 @@ func (w *watch) scan(set *share.Settings) {
 
 // expired returns the unfinished messages that have expired, ascending, and whether any of them has expired since the
 // last call.
-func (w *watch) expired(now clock.Reading) (offsets []int64, fresh bool) {
+func (w *watch) expired(now clock.Reading) (offsets []int64, newlyExpired bool) {
 	w.expiring = slices.DeleteFunc(w.expiring, func(e expiry) bool { return w.state.NextUnfinished(e.offset) != e.offset })
 	since := w.nextExpiryAt
 	w.nextExpiryAt = share.Never
@@ -270,10 +275,10 @@ func (w *watch) expired(now clock.Reading) (offsets []int64, fresh bool) {
 			w.nextExpiryAt = min(w.nextExpiryAt, at)
 		} else {
 			offsets = append(offsets, e.offset)
-			fresh = fresh || at >= since
+			newlyExpired = newlyExpired || at >= since
 		}
 	}
-	return offsets, fresh
+	return offsets, newlyExpired
 }
 
 // expireAndReport reports lost messages, and gives up the expired ones. It reads no further than to the last of those,
@@ -290,7 +295,7 @@ func (w *watch) expireAndReport(p *partition, due []int64) {
 	defer p.unlock()
 	c := p.mu.core
 	for _, e := range w.expiring {
-		if e.quiet && e.offset < end {
+		if e.quiet && e.offset < end { // the message is meant to expire, so that is not reported
 			c.NoteQuiet(e.offset)
 		}
 	}
@@ -300,7 +305,7 @@ func (w *watch) expireAndReport(p *partition, due []int64) {
 	w.state = c.State()
 	w.checkedStart = w.start
 	if w.state.Next < end { // the group tracks no more records until some are finished
-		w.nextExpiryAt = 0
+		w.nextExpiryAt = 0 // the next check takes all expired messages for newly expired
 		if w.state.Next == before {
 			w.retryAt = now + retryMillis
 		}
@@ -337,7 +342,8 @@ func (w *watch) visit(fn func(*partition)) (ok bool) {
 // endVisit makes the guest leave the group's partition, which then stops unless members use it.
 func (w *watch) endVisit() {
 	if w.guest != nil {
-		w.guest.end(true)
+		const closedByMember = true
+		w.guest.end(closedByMember)
 		w.guest = nil
 	}
 }

@@ -10,6 +10,11 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/storage/logdir"
 )
 
+// This file finds the replica that serves a request. The image, the broker's copy of the metadata, may name this broker
+// as leader a moment before the replica leads, so a request waits briefly for that. It fails at once if the replica
+// rejects requests: it is suspended, or its disk hangs and it does not lead. rejectsRequests is false for a nil
+// replica.
+
 // Find implements backend.Logs.
 func (h *Host) Find(topic string, index int32) (backend.Partition, kerr.Code) {
 	p := h.unlessDeleted(h.replicas.byName(topic, index))
@@ -74,7 +79,8 @@ func (h *Host) Replica(topic zklayout.ID, index int32) backend.Partition {
 // imageAfterFailover waits for a failover that is under way, and returns the image. Another broker may already have
 // told the client that this one leads.
 func (h *Host) imageAfterFailover() *metadata.Image {
-	h.view.AwaitFailover(false)
+	const hasMovedRecords = false // true would also wait for a failover that has not been noticed yet
+	h.view.AwaitFailover(hasMovedRecords)
 	return h.view.Image()
 }
 
@@ -82,7 +88,9 @@ func (h *Host) imageAfterFailover() *metadata.Image {
 // does not lead yet, it soon will.
 func (h *Host) aboutToLead(mp *metadata.Partition) bool {
 	session := h.view.Session()
-	elected := mp.Version >= 0 && mp.State.Leader == h.self && mp.State.Pending == ""
+	hasStateZnode := mp.Version >= 0
+	mayServe := mp.State.Pending == "" // otherwise it is the reason why the leader must wait
+	elected := hasStateZnode && mp.State.Leader == h.self && mayServe
 	return elected && session != nil && mp.State.LeaderIncarnation == session.Incarnation()
 }
 

@@ -13,6 +13,13 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/storage/logdir"
 )
 
+// This file makes the broker's replicas match the image, its copy of the metadata. The goroutine Host.run applies each
+// change. A topic gets no replicas while it has no id, which the controller will assign, or once it has a tombstone,
+// which marks its deletion.
+//
+// A topic's settings come through h.relaxed, because a topic may acknowledge writes before it syncs them only after the
+// data directories have recorded that.
+
 // AwaitSettings implements backend.Logs. It waits until a topic's replicas have the settings in the current image. With
 // an empty topic it waits for all topics, after a change of the brokers' configuration.
 func (h *Host) AwaitSettings(ctx context.Context, topic string) {
@@ -123,6 +130,7 @@ func (h *Host) applyTopic(img *metadata.Image, name string, incarnation int64) {
 		if !h.applyPartition(img, t, int32(i), &s, incarnation) {
 			allApplied = false
 		}
+		// The partition's state must show whether this broker's replica is offline.
 		if h.offline.neededAmendment(img, t, int32(i)) != nil {
 			h.offline.updateSoon()
 		}
@@ -142,15 +150,16 @@ func (h *Host) applyPartition(img *metadata.Image, t *metadata.Topic, i int32, s
 	mp := &t.Partitions[i]
 	key := logdir.Key{Topic: t.ID, Index: i}
 	p := h.ByKey(key)
-	if p != nil && p.skipsHungDisk() {
+	if p != nil && p.skipsHungDisk() { // waiting for it would hold up the replicas on the other disks
 		return false
 	}
 	if !slices.Contains(mp.Replicas, h.self) {
 		if p != nil {
-			h.release(p, true)
+			const writeCheckpoint = true
+			h.release(p, writeCheckpoint)
 		}
 		if p != nil || h.replicas.cannotOpen(key) {
-			h.deleter.mayHaveStrays(t.Name)
+			h.deleter.mayHaveStrays(t.Name) // the files of the replica that has moved away may still be here
 		}
 		return true
 	}

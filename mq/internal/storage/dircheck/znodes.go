@@ -8,6 +8,9 @@ import (
 	"github.com/vivarium-go/vivarium/zk"
 )
 
+// This file reads a cluster's metadata from the files of its stopped ZooKeeper servers. A process lists the brokers and
+// servers that share one directory. If that has a members file, the ensemble has no servers or files elsewhere.
+
 // znodes is what a stopped ensemble knows of a cluster.
 type znodes struct {
 	clusterID   string
@@ -62,7 +65,8 @@ func (z *znodes) knownPartitions(id zklayout.ID) int {
 func (p process) newestServer() (newest string, known bool) {
 	zxid := int64(-1)
 	for _, dir := range p.servers {
-		found, err := zk.RepairDataDir(dir, "", false)
+		const apply = false // only inspect the directory
+		found, err := zk.RepairDataDir(dir, "", apply)
 		allHere := p.hasMembersFile || (found.Voters > 0 && found.Voters <= len(p.servers))
 		if err != nil || !allHere || p.mayHaveLogDir(dir, found) {
 			return "", false

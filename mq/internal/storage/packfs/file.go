@@ -30,7 +30,7 @@ func (d *Dir) openFile(name string, flag int) (vfs.File, error) {
 	case flag&os.O_TRUNC != 0:
 		err = d.change(change{kind: truncate, name: name})
 	default:
-		err = d.tree.check(change{kind: write, name: name})
+		err = d.tree.check(change{kind: write, name: name}) // changes nothing, and fails unless the file exists
 	}
 	if err != nil {
 		return nil, err

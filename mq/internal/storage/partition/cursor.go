@@ -19,14 +19,15 @@ type cursor struct {
 	next int64  // the base offset of the batch that r yields next
 }
 
-// append extends dst by the next batch, if that has space bytes at most. With regions, the body of a long batch stays
-// in its file for sendfile: out then ends in undefined bytes of that length, and rest says where the body is.
-func (c *cursor) append(dst []byte, space int, regions bool) (out []byte, rest wal.Extent, key uint64, err error) {
+// append extends dst by the next batch, unless that is longer than bytesMax. key is the batch's base offset. If regions
+// is set, the body of a long batch stays in its file for sendfile: out then ends in undefined bytes of that length, and
+// rest says where the body is.
+func (c *cursor) append(dst []byte, bytesMax int, regions bool) (out []byte, rest wal.Extent, key uint64, err error) {
 	if !regions {
-		out, key, err = c.r.AppendNext(dst, space)
+		out, key, err = c.r.AppendNext(dst, bytesMax)
 		return out, rest, key, err
 	}
-	out, rest, key, err = c.r.AppendHead(dst, space)
+	out, rest, key, err = c.r.AppendHead(dst, bytesMax)
 	if cap(out)-len(out) < rest.Len() {
 		out = slices.Grow(out, max(rest.Len(), len(out)/2))
 	}
@@ -73,7 +74,7 @@ func (cache *cursorCache) take(offset int64) (c *cursor, gen uint64) {
 		return nil, cache.gen
 	}
 
-	i = max(i, 0)
+	i = max(i, 0) // without a match, the oldest
 	c = all[i]
 	cache.idle = append(all[:i], all[i+1:]...)
 	return c, cache.gen
@@ -129,7 +130,7 @@ func (rd *Reader) takeCursor(from int64) (*cursor, error) {
 		return c, nil
 	}
 
-	key, ok, err := l.Floor(uint64(from))
+	key, ok, err := l.Floor(uint64(from)) // the greatest base offset up to from
 	if err != nil {
 		return nil, err
 	}

@@ -23,6 +23,10 @@ import (
 //
 //  1. PlanSalvage reads all files. salvage_scan.go finds the gaps, and salvage_txns.go the lost markers.
 //  2. Apply carries the plan out (salvage_apply.go).
+//
+// Beside the log lie the meta file and the checkpoints. The meta file has the log start offset, and the log end offset
+// unless it is dirty, which means that the log was not closed cleanly. The manifest is the wal's list of its segments.
+// A marker is the commit or abort record of a transaction.
 
 // salvagedText is what a salvage writes into the DamagedFile of a log that lacks records.
 const salvagedText = "salvaged by vivarium repair: the log is readable, and lacks records"
@@ -114,11 +118,11 @@ func (s *Salvage) readMeta() (closed bool, err error) {
 	if err != nil {
 		return false, err
 	}
-	// A new partition's meta file may be torn by a crash, which is no damage (first_meta.go). But no crash leaves just
-	// one wrong byte.
-	first, derived, _ := readMetaFile(s.cfg.FS, s.cfg.Dir, s.cfg.TopicID) // errors show below
+	// A crash may tear a new partition's meta file, which is no damage: readMetaFile then derives the initial content.
+	// But no crash leaves just one wrong byte, so such a file does count as damaged.
+	initial, derived, _ := readMetaFile(s.cfg.FS, s.cfg.Dir, s.cfg.TopicID) // errors show below
 	if derived && correctOneByte(b) == nil {
-		b = first
+		b = initial
 	}
 	if s.resume(b) {
 		s.noteDamage(metaFile, "an earlier repair was interrupted")
@@ -224,7 +228,7 @@ func (s *Salvage) readLog(checkpoint *state, closedCleanly bool) error {
 
 	// The intact batches end at reached, while the log is known to have had records up to end.
 	reached := scan.intactEnd(int64(found.Next))
-	end := max(s.cfg.Replicated, s.End)
+	end := max(s.cfg.Replicated, s.End) // s.End is set if an interrupted salvage is resumed
 	if closedCleanly {
 		end = max(end, s.meta.end)
 	}
@@ -254,6 +258,7 @@ func (s *Salvage) readLog(checkpoint *state, closedCleanly bool) error {
 	s.meta.end = s.End
 	if manifestLost { // segments that compaction had replaced may be back
 		s.changed = true
+		// Compaction starts over, and only remembers below which offset it may have removed tombstones.
 		s.meta.compacted = compacted{erased: s.meta.erased}
 	}
 	return nil

@@ -119,7 +119,7 @@ func (b *backend) writeWithNewSequenceID(ctx context.Context, r *mq.Record, save
 func (b *backend) clearSequenceIDs(ctx context.Context, state *session.State) (cleared bool) {
 	for id, sequenceID := range state.Received {
 		if sequenceID != nil && b.isWritten(ctx, sequenceID) {
-			state.Received[id] = nil
+			state.Received[id] = nil // the packet id stays until the client's PUBREL
 			cleared = true
 		}
 	}

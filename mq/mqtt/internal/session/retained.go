@@ -11,6 +11,10 @@ import (
 //  2. Once its backlog has been sent, RetainedDue returns it, and the caller passes the matching messages to Supply.
 //  3. Next returns those messages ahead of the queue. After the last, finishRetained removes the subscription from
 //     awaiting.
+//
+// Subscription.Backlog has the offsets at which the backlog ends. Subscription.Retained is the range of the retained
+// messages' log that the subscription has yet to get. Session.retained has the supplied messages of awaiting[0] that
+// are not sent yet.
 
 // AwaitsRetained reports whether any subscription awaits its retained messages.
 func (s *Session) AwaitsRetained() bool { return len(s.awaiting) > 0 }
@@ -25,6 +29,7 @@ func (s *Session) RetainedDue() *Subscription {
 
 	sub := s.awaiting[0]
 	inBacklog := func(d Delivery) bool { return sub.Backlog.Covers(d.Message.Position) }
+	// A part of the backlog is unsent if the caller has not offered it to the session yet, or if it is still queued.
 	if sub.Backlog != nil && (!s.Offered.Reaches(sub.Backlog) || slices.ContainsFunc(s.queue[s.head:], inBacklog)) {
 		return nil
 	}

@@ -157,7 +157,7 @@ func (r *Reader) readBody(f *Frame) error {
 		return r.tooLarge()
 	}
 
-	for len(f.Body) < int(size) { // memory follows the bytes that have come, not the announcement
+	for len(f.Body) < int(size) { // grow in steps, so that a false content-length takes little memory
 		from := len(f.Body)
 		more := min(int(size)-from, max(from, 64<<10))
 		if err := r.reserve(more); err != nil {

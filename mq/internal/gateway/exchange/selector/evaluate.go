@@ -25,6 +25,8 @@ func (e *evaluation) spend(steps int) bool {
 	return e.steps >= 0
 }
 
+// term evaluates one node of the selector's tree. The zero value is SQL's unknown. It stands for an absent operand, and
+// is the result once the steps are used up.
 func (e *evaluation) term(s *Selector) value {
 	var operands [3]value
 	for i, operand := range s.operands {
@@ -39,7 +41,7 @@ func (e *evaluation) term(s *Selector) value {
 	}
 
 	switch s.operator {
-	case "ident":
+	case "ident": // the name of a header
 		return e.header(s.literal.text)
 	case "not":
 		return not(a)
