@@ -15,6 +15,8 @@ import (
 
 // This file chooses a group's rebalance protocol, and has the state that both protocols share. The protocols themselves
 // are in consumer_classic.go and, for KIP-848, in consumer_incremental.go.
+//
+// The protocol of KIP-848 is called the consumer protocol, and an incrementalMember is a member that uses it.
 
 // noGeneration is the generation of a consumer that is not a member of its group.
 const noGeneration = -1
@@ -23,7 +25,7 @@ const noGeneration = -1
 // only commits.
 type consumerGroup struct {
 	untrack       context.CancelFunc // stops following the metadata of the other members' topics; may be nil
-	failureStreak retry.Lasting      // guarded by Consumer.mu
+	failureStreak retry.Lasting      // for how long temporary errors have lasted; guarded by Consumer.mu
 
 	consumer    *Consumer
 	coordinator groupClient
@@ -110,6 +112,7 @@ func (cfg *ConsumerConfig) serverAssignor() (name *string, ok bool) {
 	switch {
 	case cfg.GroupProtocol == GroupProtocolAuto:
 		noCallbacks := cfg.OnAssigned == nil && cfg.OnRevoked == nil && cfg.OnLost == nil
+		// This name asks for range assignment, and tells the broker that the member could also join a classic group.
 		return new(wire.ClassicRange), len(cfg.Assignors) == 0 && cfg.InstanceID == "" && noCallbacks
 	case len(cfg.Assignors) > 0:
 		name = new(RangeAssignor.Name())

@@ -10,6 +10,10 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/contract/queueadmin"
 )
 
+// Cancelling has two steps: a search finds the messages' references (Refs), and the partitions' leaders then cancel
+// those. A delayed message waits in an internal topic, and a due message is in the queue's own topic, so each kind has
+// its own search and its own request.
+
 // ErrCancelled is the cause with which a handler's context ends when its message is cancelled. The message does not
 // come again, whatever the handler returns.
 var ErrCancelled = errors.New("mq: the message is cancelled")
@@ -176,6 +180,7 @@ func (c *canceller) search(ctx context.Context, op queueadmin.Op, cancel func(co
 
 func (c *canceller) cancelDelayed(ctx context.Context, refs []string) error {
 	queue := c.queue
+	// Other groups must still get the message, so the brokers are told which topics no other group uses.
 	users, err := c.q.atCoordinator(ctx, cancelling, c.q.cfg.Name, queueadmin.Users, queue)
 	if err != nil {
 		return err
@@ -220,6 +225,7 @@ func (c *canceller) cancelDue(ctx context.Context, refs []string) (err error) {
 func (c *canceller) absenceError(ctx context.Context) error {
 	const isDead = "is given up; drop its dead letter instead"
 	why := "has finished, was cancelled before, or was never sent"
+	// The first result suffices: it is a dead letter with the ID, or an error.
 	for _, err := range c.q.findLetters(ctx, c.queue) {
 		why = isDead
 		if err != nil { // Cancel needs no right to read dead letters

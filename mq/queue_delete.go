@@ -14,6 +14,10 @@ import (
 )
 
 // This file purges and deletes queues.
+//
+// Other groups may read a queue's topics, and must keep their messages. So both operations first ask a broker
+// (queueadmin.Users) which topics are Used, by another group or because no queue has created them. The others are
+// Unused. A redrive sends dead letters back to their queue, and keeps its progress in a consumer group.
 
 // Purge finishes the queue's messages without handling them, and returns their number: those that are ready, retrying,
 // blocked by their key or delayed. It skips locked messages and dead letters, and works while receivers run. Messages
@@ -86,7 +90,7 @@ func (q *Queue) delete(ctx context.Context) (kept []string, _ error) {
 	if err != nil {
 		return nil, err
 	}
-	queue.Deleting = true
+	queue.Deleting = true // Users then checks that deletion is possible, and PurgeDelayed ignores the filter
 
 	users, err := q.atCoordinator(ctx, what, q.cfg.Name, queueadmin.Users, withRepliesAndLetters(queue))
 	if err != nil {
@@ -119,6 +123,7 @@ func withRepliesAndLetters(queue queueadmin.Queue) queueadmin.Queue {
 	all := slices.Clone(queue.Topics)
 	for _, topic := range queue.Topics {
 		replies := topic + relay.RepliesSuffix
+		// Only the topic of priority 0 has a topic for replies, and only if that name is valid.
 		if share.BaseTopic(topic) == topic && topicname.Check(replies) == "" {
 			all = append(all, replies)
 		}
@@ -155,7 +160,7 @@ func (q *Queue) forgetTopics() {
 // deleteRedriven deletes the group that holds the progress of redrives, but not a queue that has its name.
 func (q *Queue) deleteRedriven(ctx context.Context) error {
 	name := q.cfg.Name + share.RedriveSuffix
-	if len(name) > backend.GroupNameMax {
+	if len(name) > backend.GroupNameMax { // no such group can exist
 		return nil
 	}
 	info, err := q.c.DescribeGroup(ctx, name)

@@ -46,6 +46,7 @@ type suspectRun struct {
 
 // pauseFor returns how long other receivers pause for one suspect: once for their handlers to return, and once more for
 // the suspect's. It is 0 at first, so that many innocent suspects share the pause at the start of the isolation.
+// The pause grows only with the crashes beyond share.CrashesToIsolate, the number from which a message runs alone.
 func pauseFor(crashes share.Crashes) time.Duration {
 	growths := min(int(crashes.InCompany())-share.CrashesToIsolate, pauseGrowthsMax)
 	if growths <= 0 {
@@ -124,6 +125,7 @@ func (r *receiver) superviseSuspectLocked(now time.Time) {
 	gate.mu.Lock()
 	defer gate.mu.Unlock()
 
+	// Client.handedOut counts the messages that handlers have, which may include the suspect.
 	ownHandlers := int64(btoi(l.state == leaseHandedOut))
 	othersRun := r.q.c.handedOut.Load() > ownHandlers
 	if othersRun && !gate.shut && now.Before(gate.pausedUntil) {
@@ -137,7 +139,7 @@ func (r *receiver) superviseSuspectLocked(now time.Time) {
 		company = share.Unaccompanied
 		gate.shut = true
 	}
-	if l.company != company {
+	if l.company != company { // l.company is what the broker has saved
 		l.reportCompanyLocked(company)
 		return
 	}
@@ -185,6 +187,6 @@ func (r *receiver) endSuspectRunLocked() {
 	gate := r.isolation.gate
 	gate.mu.Lock()
 	defer gate.mu.Unlock()
-	gate.pausedUntil = r.isolation.since.Add(othersPause)
+	gate.pausedUntil = r.isolation.since.Add(othersPause) // back to the pause with which the isolation began
 	gate.shut = false
 }

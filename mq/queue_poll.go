@@ -31,18 +31,19 @@ func (r *receiver) emptyLocked() bool {
 	case wait == 0: // the loop waits without limit
 		return false
 	case r.emptyCheck.firstFetch > 0 && r.isolation.active:
-		// A suspect is fetched only after the loop has settled its other messages, so the loop must not wait for it.
+		// In an isolation, a message that may have crashed the process runs alone. It is fetched only after the loop
+		// has settled its other messages, so a loop that still holds some must not wait for it.
 		return r.handedOut > 0
 	case r.emptyCheck.firstFetch > 0:
 		return !slices.ContainsFunc(r.members, func(m *shareMember) bool { return !m.emptyLocked() })
-	case wait < 0:
+	case wait < 0: // the loop does not wait at all
 		r.beginEmptyCheckLocked()
 	case r.emptyCheck.timer == nil:
 		var timer *time.Timer
 		timer = time.AfterFunc(wait, func() {
 			r.mu.Lock()
 			defer r.mu.Unlock()
-			if r.emptyCheck.timer == timer {
+			if r.emptyCheck.timer == timer { // the check has not ended meanwhile
 				r.beginEmptyCheckLocked()
 			}
 		})
@@ -71,6 +72,8 @@ func (m *shareMember) emptyLocked() bool {
 			return false
 		}
 	}
+	// A member fetches the topic of one priority. Unless each of its partitions has a session, some leader has not been
+	// asked. A priority that the brokers refuse is never fetched, and counts as empty.
 	fullyRouted := len(m.assigned) > 0 && m.routeErr == nil
 	return m.topicRefused || (len(m.ready) == 0 && fullyRouted)
 }

@@ -13,6 +13,10 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/core/delay"
 )
 
+// A message becomes a record in the topic of its priority. A delayed message goes to delay.Topic instead, with headers
+// that name the topic and partition to which the brokers move it when it is due. While activeSends is above 0, a topic
+// that gets deleted is created again for the waiting records.
+
 var errNilMessage = errors.New("the message is nil")
 
 // Send appends messages to the queue's topic, for every queue on that topic, and returns when they are replicated.
@@ -22,7 +26,7 @@ var errNilMessage = errors.New("the message is nil")
 // Errors: those of Producer.SendSync; ErrInvalidRecord for an invalid message; errors.ErrUnsupported for a Delay or
 // DeliverAt on Apache Kafka.
 func (q *Queue) Send(ctx context.Context, messages ...*Message) (err error) {
-	messages, calls := q.beginSends(ctx, messages)
+	messages, calls := q.beginSends(ctx, messages) // calls the OnSend hook, if there is one
 	defer func() { calls.end(err) }()
 	if q.producer.isClosed() {
 		return ErrClosed
@@ -74,7 +78,7 @@ func (q *Queue) sendIn(tx *Transaction, messages []*Message, calls hookCalls) er
 			return q.failed("send to", err)
 		}
 	}
-	const ofMessages = true
+	const ofMessages = true // partition the records as Send does
 	return tx.send(records, ofMessages, calls)
 }
 
@@ -90,7 +94,7 @@ func (q *Queue) checkTxnDelaySupport(ctx context.Context) error {
 	for id := range q.c.cluster.View().Brokers {
 		g.Go(func() error {
 			configs, err := q.configsAt(ctx, id, kmsg.ConfigResourceTypeGroupConfig, q.cfg.Name)
-			if err == nil && !configs.hasRegistry() { // both features came in one release
+			if err == nil && !configs.hasRegistry() { // the registry of receivers came in the same release
 				return unsupported("Message.Delay and Message.DeliverAt in a transaction")
 			}
 			return nil
@@ -132,6 +136,7 @@ func (q *Queue) recordOf(m *Message) (*Record, error) {
 	if m.Priority < 0 || m.Priority >= len(q.topics) {
 		return nil, fmt.Errorf("Message.Priority is %d, and QueueConfig.Priorities allows 0 to %d", m.Priority, len(q.topics)-1)
 	}
+	// A tiny duration suggests that the caller has forgotten its unit.
 	q.c.warnOfUnit("Message.TTL", m.TTL)
 	if m.Delay < time.Microsecond { // a longer delay may be the result of time.Until
 		q.c.warnOfUnit("Message.Delay", m.Delay)

@@ -17,13 +17,17 @@ import (
 // A verdict is the acknowledgement of a leased (locked) message: accept, release, reject, or renew the lock. For
 // vivarium's brokers it may carry a share.Remark, with the wait before a retry, the failure's text, or Untouched: the
 // delivery does not count.
+//
+// A lease is orphaned when it has left its session, and waits for a new leader to grant the lock again. Notices are the
+// facts about the queue that current vivarium brokers add to their responses. In an isolation, the receiver runs a
+// suspect alone: a message that may have crashed the process.
 
 // verdict is a pending acknowledgement of the offsets from offset to lastOffset.
 type verdict struct {
 	leaseKey
 	lastOffset int64
 	kind       int8 // share.Accept, Release, Reject, Renew or Gap
-	mayWait    bool // see holdsAcceptsLocked
+	mayWait    bool // an accept that may be held back, to share a request with later ones
 	lock       share.Lock
 	share.Remark
 	renewedLease *lease // set if the verdict only renews this lease's lock
@@ -72,7 +76,7 @@ func (l *lease) settle(failure error, result chan<- error) {
 	v.result = result
 	v.ctx = &l.ctx
 	if failure != nil && l.message.replyTo != "" && l.givenUp(&v) {
-		l.sendRejection(&v)
+		l.sendRejection(&v) // the message is a request, whose sender waits for a reply
 	}
 
 	r.mu.Lock()
@@ -177,6 +181,7 @@ func (l *lease) failLocked(v verdict, postponed bool) {
 		if v.failedLease != nil {
 			l.logFailureLocked(&v)
 		}
+		// Keep the lock during the wait, because the broker would redeliver a released message at once.
 		l.setStateLocked(leaseBackoff)
 		l.retryAt = l.member.r.q.c.running().Now().Add(v.waitDuration())
 		l.bodyReturned = false
@@ -189,6 +194,7 @@ func (l *lease) failLocked(v verdict, postponed bool) {
 }
 
 // giveBackLocked releases a message that no handler has, for redelivery at once. That uses up no delivery.
+// Surplus tells the broker that no handler has seen the message.
 func (l *lease) giveBackLocked() {
 	l.queueVerdictLocked(verdict{kind: share.Release, Remark: share.Remark{Untouched: true, Surplus: l.state == leaseFetched}})
 }
@@ -235,7 +241,7 @@ type verdictBatching struct {
 //
 // The wait lasts no longer than the fetch did, which is how long a verdict would have waited behind that request.
 func (s *shareSession) lingerLocked(took time.Duration) {
-	wait := s.r.pace.Gather(took.Microseconds())
+	wait := s.r.pace.Gather(took.Microseconds()) // 0 unless the handlers are quicker than the fetch
 	neverLingers := s.r.q.cfg.InFlightMax > 0 || !s.r.onVivarium || s.r.isolation.active
 	if wait == 0 || neverLingers || settleWaitsFor(s.verdicts) {
 		return

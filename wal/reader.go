@@ -198,7 +198,7 @@ func (r *Reader) revalidateLocked() {
 	s := r.seg
 	at := r.fileOffset()
 	switch {
-	case s.dropped && s.droppedAtHead && at == s.end: // the reader has missed no record
+	case s.dropped && s.droppedAtHead && at == s.end: // TruncateBefore took a segment that was read to its end
 		r.seg = nil
 		r.fromKey = s.lastKey + 1
 	case s.replaced:
@@ -232,12 +232,14 @@ func (r *Reader) seekLocked() error {
 			}
 			r.moveTo(l.segs[i+1], segHeaderBytes)
 			return nil
-		case r.fromKey == s.lastSeek.key: // records do not move, and a segment that was truncated is sealed
+		// lastSeek caches the last search. It stays valid: records do not move, and a truncated segment gets no new
+		// ones.
+		case r.fromKey == s.lastSeek.key:
 			r.moveTo(s, s.lastSeek.off)
 			return nil
 		}
 		gen := l.generation.Load()
-		p, err := l.locateLocked(s, r.fromKey)
+		p, err := l.locateLocked(s, r.fromKey) // releases the lock during I/O
 		if l.closed {
 			return ErrClosed
 		}
@@ -321,7 +323,7 @@ func (r *Reader) compact(n, ahead int) {
 		// Doubling, so that a tail that grows a little each time does not make
 		// a new buffer each time.
 		size = max(size, min(2*len(r.buf), readBufBytes), readBufMin)
-		size = (size + readBufMin - 1) &^ (readBufMin - 1)
+		size = (size + readBufMin - 1) &^ (readBufMin - 1) // rounds up to a multiple
 		buf := make([]byte, size)
 		copy(buf, rest)
 		r.buf = buf

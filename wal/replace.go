@@ -65,7 +65,7 @@ func (l *Log) newReplacement(first, last uint64, tail bool) (*Replacement, error
 		if s.firstKey < first || s.lastKey > last || protected {
 			continue
 		}
-		if s.syncedEnd != s.end || s.dropping {
+		if s.syncedEnd != s.end || s.dropping { // not durable yet, or TruncateBefore is removing it
 			break
 		}
 		p.old = append(p.old, replaced{s, s.info()})
@@ -122,6 +122,7 @@ func (p *Replacement) pos() int64 { return p.off + int64(len(p.buf)) }
 
 func (p *Replacement) add(r *Record) error {
 	size := recordBytes(len(r.Payload))
+	// A segment's first record may exceed segmentBytes, but no record may end beyond segmentEndMax.
 	full := (p.pos()+size > p.segmentBytes && p.pos() > segHeaderBytes) || p.pos()+size > segmentEndMax
 	if p.f == nil || p.rollNext || full {
 		if err := p.roll(r.Key); err != nil {
@@ -317,7 +318,7 @@ func (p *Replacement) commitLocked() error {
 	}
 	segs := slices.Concat(l.segs[:i], p.segs, l.segs[i+n:])
 	l.needsCleanClose = true
-	l.dirDirty = true
+	l.dirDirty = true // the new files' names are not synced yet
 	if err := l.replaceManifestLocked(l.manifestLocked(segs)); err != nil {
 		return err
 	}
@@ -329,8 +330,8 @@ func (p *Replacement) commitLocked() error {
 	l.segs = segs
 	l.dropSegmentsLocked(old)
 	l.stats.Replaced += uint64(n)
-	l.indexDue = true
-	pinned := p.segs
+	l.indexDue = true // the new segments have no index files yet
+	pinned := p.segs  // roll has pinned their files, to keep them open
 	p.end()
 	l.removeDroppedFilesLocked()
 

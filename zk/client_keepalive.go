@@ -11,12 +11,16 @@ import (
 	"github.com/vivarium-go/vivarium/internal/base/redial"
 )
 
+// A response does not prove that the session lives, since its server may have lost the leader. So our servers also send
+// leases: the times at which the session was renewed. leaseAge(now, floor) is the time since the last renewal, or since
+// floor if that is later. With other servers it is 0.
+
 const (
 	checkPeriod = 5 * time.Second // the longest time between two checks of a connection
 	probeAfter  = 3 * time.Second // how long a response may be overdue before the client probes the network
 )
 
-// liveness is the state of keepAlive. Its points in time are values of clientConn.age.
+// liveness is the state of keepAlive. Its points in time are nanoseconds since the connection was opened.
 type liveness struct {
 	cn         *clientConn
 	pingPeriod time.Duration
@@ -95,7 +99,7 @@ func (l *liveness) checkTimeouts(now int64) (left time.Duration, alive bool) {
 
 	leaseAge := cn.leaseAge(now, l.resumedAt)
 	if leaseAge >= l.silenceMax {
-		ended := cn.endLease()
+		ended := cn.endLease() // false while a response is partly read: the connection ends after it
 		return l.silenceMax - silence, !ended
 	}
 	return l.silenceMax - max(silence, leaseAge), true

@@ -23,8 +23,9 @@ type deviceFleet struct {
 	controllers chan *mqttClient // idle connections for sending commands
 }
 
-// fleetCost wakes each device once in 60 Dur, which is a minute. Then it stops the server with a signal, starts it
-// again, and all devices return at once. It fails if a device is refused or misses a command.
+// fleetCost measures the server's processor time for each device, in microseconds. In each round every device wakes
+// once; a round takes 60 times Env.Dur, which is a minute in a full run. Then fleetCost stops the server with a signal
+// and starts it again, and all devices return at once. It fails if a device is refused or misses a command.
 func fleetCost(devices int, stop os.Signal) mqttLoad {
 	return func(ctx context.Context, env *Env, s *mqttServer) (float64, error) {
 		f := &deviceFleet{server: s, devices: clientsFor(env, devices), controllers: make(chan *mqttClient, 16)}
@@ -67,6 +68,7 @@ func fleetCost(devices int, stop os.Signal) mqttLoad {
 		})
 		s.clients = append(s.clients, returned...)
 
+		// Add up both processes' time, without that of the enrollment.
 		second, clockErr := s.process.processorTime()
 		used := first.cmd.ProcessState.UserTime() + first.cmd.ProcessState.SystemTime() - before + second
 		return micros(used) / float64(f.devices), errors.Join(err, clockErr)
@@ -101,7 +103,7 @@ func (f *deviceFleet) enroll(ctx context.Context, device int) error {
 	return f.sleep(c, 0)
 }
 
-// wake connects a device, publishes a reading, and takes the commands up to the one with a number.
+// wake connects a device, publishes a reading, and takes the commands up to the given number.
 func (f *deviceFleet) wake(ctx context.Context, device, command int) (*mqttClient, error) {
 	c, err := dialSession(ctx, f.server.addr, sleeperHello(device), nil, 0)
 	if err != nil {
@@ -109,7 +111,7 @@ func (f *deviceFleet) wake(ctx context.Context, device, command int) (*mqttClien
 	}
 
 	acknowledged, commanded := false, false
-	err = c.publish("readings/"+c.id, 1, 1)
+	err = c.publish("readings/"+c.id, 1, 1) // one message at QoS 1
 	for err == nil && (!acknowledged || !commanded) {
 		var p packet.Packet
 		p, err = c.reader.Read()
@@ -127,7 +129,7 @@ func (f *deviceFleet) wake(ctx context.Context, device, command int) (*mqttClien
 	return c, nil
 }
 
-// sleep disconnects a device, and sends it the command with a number.
+// sleep disconnects a device, and sends it the command with the given number.
 func (f *deviceFleet) sleep(c *mqttClient, command int) error {
 	if err := c.disconnect(); err != nil {
 		return err
@@ -135,6 +137,7 @@ func (f *deviceFleet) sleep(c *mqttClient, command int) error {
 
 	controller := <-f.controllers
 	defer func() { f.controllers <- controller }()
+	// Publish one message at QoS 1, and await its acknowledgement.
 	return errors.Join(controller.publish(commandTopic(c.id, command), 1, 1), controller.await(1, 0))
 }
 

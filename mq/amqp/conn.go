@@ -29,7 +29,7 @@ var (
 // An error closes only its channel if it can (refuse), and otherwise the connection (fail). The gateway then releases
 // the client's state in the model (leave), sends connection.close, and ignores frames until connection.close-ok.
 type conn struct {
-	peer
+	peer   // what the handshake has found out about the client
 	g      *Gateway
 	socket net.Conn
 	model  *exchange.Connection
@@ -46,7 +46,7 @@ type conn struct {
 	closing       bool             // only the closing handshake is left
 	intake        *exchange.Intake // counts the memory of read buffers and incomplete messages
 	channelMemory exchange.Holding // counts the memory of the open channels
-	blocking      blocking
+	blocking      blocking         // tells the client when the cluster takes no more publications
 }
 
 func newConn(g *Gateway, socket net.Conn, h *handshake) *conn {
@@ -282,7 +282,7 @@ func (c *conn) fail(e *exchange.Error, cause frame.ID) {
 	if c.closing {
 		return
 	}
-	if context.Cause(c.ctx) != errClosed {
+	if context.Cause(c.ctx) != errClosed { // after a failed write, e is only a consequence
 		c.g.report(&c.peer, e)
 	}
 	c.close(closeMethod(e, cause))
@@ -320,7 +320,7 @@ func (g *Gateway) report(client *peer, e *exchange.Error) {
 	case exchange.FrameError, exchange.CommandInvalid, exchange.ChannelError, exchange.UnexpectedFrame:
 		g.violations.Add(1)
 	}
-	if g.shell.Server.Open().Err() == nil {
+	if g.shell.Server.Open().Err() == nil { // the gateway is not shutting down
 		g.shell.Log.Info("the AMQP gateway disconnects a client", "address", client.address, "user", client.user, "reason", e.Text)
 	}
 }

@@ -29,10 +29,10 @@ const (
 // connect reads a new connection's CONNECT, and responds to it. It returns the function that serves the client, or nil
 // if it has closed the connection.
 func (g *Gateway) connect(pending *gateway.PendingConn) (run func()) {
-	defer pending.Leave()
+	defer pending.Leave() // frees its place among the limited number of logins under way
 	c := newConn(g, pending.Socket)
 	first, from, err := c.readFirst(pending)
-	stillOpen := pending.Finish()
+	stillOpen := pending.Finish() // stops the login's timeout, which may have closed the connection
 	if _, malformed := errors.AsType[*frame.Error](err); malformed && stillOpen {
 		g.refuse(c.socket, from, failureOf(err))
 		return nil
@@ -70,7 +70,7 @@ func (g *Gateway) refuse(socket net.Conn, from gateway.Origin, why *failure) {
 	if _, err := socket.Write(why.frame().Append(nil, frame.V10)); err != nil {
 		return
 	}
-	gateway.Linger(socket)
+	gateway.Linger(socket) // closing with unread input would reset the connection before the client reads the reason
 }
 
 // login negotiates the version and the heartbeats, checks the password, and queues the CONNECTED.

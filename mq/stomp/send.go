@@ -5,6 +5,9 @@ import (
 	"github.com/vivarium-go/vivarium/mq/stomp/internal/frame"
 )
 
+// A SEND becomes a publication on the connection's channel of package exchange, which numbers publications from 1. Its
+// receipt waits in c.mu.receipts until Confirm reports that number. The receipts of other frames wait in c.deferred.
+
 func destinationOf(f *frame.Frame) (destination, error) {
 	text, err := required(f, "destination", "Missing destination")
 	if err != nil {

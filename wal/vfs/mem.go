@@ -142,6 +142,8 @@ func (m *Mem) parentLocked(name string) (*dirNode, string, error) {
 
 // OpenFile implements FS. Permissions are not kept.
 func (m *Mem) OpenFile(name string, flag int, _ fs.FileMode) (File, error) {
+	// flagLocate opens nothing: it asks which file system is behind any wrappers. The result travels as an error,
+	// because a wrapper would hide a File inside its own.
 	if flag&flagLocate != 0 {
 		return nil, &located{lock: m.lock, space: m.space, name: name, model: m.nameSync}
 	}

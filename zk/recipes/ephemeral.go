@@ -9,6 +9,9 @@ import (
 	"github.com/vivarium-go/vivarium/zk"
 )
 
+// A Grant stands for one creation of the ephemeral znode. It ends when that znode is deleted or released, or when the
+// session ends, and its Err then says why.
+
 // PersistentEphemeral keeps an ephemeral znode in existence while the session lives. If the znode is deleted, it is
 // created again with its last data. If another session owns the path, PersistentEphemeral waits until that znode is
 // gone.
@@ -124,6 +127,7 @@ func (p *PersistentEphemeral) setGrant(ctx context.Context, g *Grant, data []byt
 	if !changed {
 		return nil
 	}
+	// If the grant has ended, the failure does not matter: a new znode gets the newest data.
 	if err := p.write(ctx); err != nil && g.Err() == nil {
 		return err
 	}

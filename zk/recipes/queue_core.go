@@ -27,9 +27,9 @@ type queue struct {
 	path    string
 	items   *waitQueue
 	claims  string
-	takers  *waitQueue
-	changed watches // of items and claims
-	delayed bool    // the rank is the time, in ms since 1970, at which an item is due
+	takers  *waitQueue // the consumers that wait, below line
+	changed watches    // of items and claims
+	delayed bool       // the rank is the time, in ms since 1970, at which an item is due
 }
 
 const (
@@ -84,6 +84,7 @@ func unclaimedInOrder(items, claims []string) []itemPosition {
 }
 
 func (q *queue) put(ctx context.Context, data []byte, rank int64, acl []zk.ACL) error {
+	// The tag is the name's unique prefix, by which the item can be found if the response is lost.
 	tag := newTag()
 	path := zk.JoinPath(q.items.path, tag+kindItem+rankText(rank))
 	for {
@@ -138,6 +139,7 @@ func (q *queue) claim(ctx context.Context, acl []zk.ACL) (*Item, error) {
 		return it, wrapError("claim from", q.path, err)
 	}
 	for {
+		// Being first in the wait queue works like holding a lock.
 		turn, err := q.takers.acquire(ctx, acquireRequest{kind: kindLock, kinds: []string{kindLock}, acl: acl})
 		if err != nil {
 			return nil, wrapError("claim from", q.path, err)
@@ -354,6 +356,7 @@ func (it *Item) ops() []zk.Op {
 // remove deletes the claim and the item, both or neither.
 func (it *Item) remove(ctx context.Context) error {
 	it.end(ErrReleased) // first, so that the watch does not report the deletion as a loss
+	// lost says that an earlier attempt got no response, and so may have taken effect.
 	for lost := false; ; lost = true {
 		_, err := it.c.Multi(ctx, it.ops()...)
 		switch {

@@ -36,9 +36,9 @@ const notAsked = -1
 
 // vote is a peer's last report of its clock.
 type vote struct {
-	machine uint64
+	machine uint64 // peers that share a machine's clock have one vote together
 	level   int64
-	heardAt int64
+	heardAt int64 // in monotonic time, as are reviewAt, startedAt and correctionDeadline
 }
 
 // verdict is the result of the vote. Readings are computed from it until the next step or report.
@@ -51,6 +51,7 @@ type verdict struct {
 	safeLag       int64 // Now minus Safe
 	reviewAt      int64 // when the verdict is out of date even if nothing happens
 
+	// These fields serve package slowclock, which records when the clock may have been slow.
 	tied        bool  // the two middle votes are far apart
 	behindUntil int64 // the clock has reached this date before, and may be slow while it shows an earlier one
 	history     *slowclock.History
@@ -83,6 +84,7 @@ func (v *votes) decide(steady, own int64) {
 	if !v.outvoted {
 		median = own
 	}
+	// Differences below a step leave the levels as they are.
 	if distance(median, v.level) > stepMin {
 		v.level = median
 	}
@@ -104,7 +106,7 @@ func (v *votes) decide(steady, own int64) {
 func (v *votes) setExpiryLag(steady int64, alone bool) {
 	lead := v.level - v.earliestLevel
 	switch {
-	case v.absentPeers < 0:
+	case v.absentPeers < 0: // notAsked: nothing is known of the peers yet
 		v.expiryLag = unbounded
 	case v.absentPeers > 1 && alone && steady < v.startedAt+waitMillis: // the process may have started with a wrong clock
 		v.expiryLag = unbounded
@@ -117,7 +119,7 @@ func (v *votes) setExpiryLag(steady int64, alone bool) {
 	v.safeLag = max(v.safeLag, v.expiryLag)
 }
 
-// levels returns the level of each process, ascending.
+// levels returns one level for each machine, from its newest report, and this machine's own. They are ascending.
 func (v *votes) levels() []int64 {
 	newest := map[uint64]vote{}
 	for _, p := range v.byPeer {

@@ -48,6 +48,7 @@ func (n *Network) exposeLocked(l *listener, asked Addr) error {
 		return nil
 	}
 
+	// Prefer the port that this address had before, then a loopback port that was asked for. With 0 the system chooses.
 	port := e.ports[asked]
 	if asked.Host == loopback || asked.Host == "localhost" {
 		port = cmp.Or(port, asked.Port)

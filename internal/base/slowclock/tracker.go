@@ -5,6 +5,10 @@ import (
 	"slices"
 )
 
+// A Period is a range of dates that a slow clock may have put on data. Its Lag is by how much that clock was slow, and
+// it is Running while its end is not known. The vote is package clock's comparison of the cluster's clocks. Readers get
+// the periods as a History, an immutable copy that publish makes.
+
 const (
 	// tolerance is how far a clock may lie behind a date that it has reached without becoming suspect.
 	tolerance = 2000
@@ -60,8 +64,8 @@ type Observation struct {
 //     kept in memory until the next large jump.
 type Tracker struct {
 	record      Record
-	since       int64 // see History
-	peerSuspect bool
+	since       int64 // the date since which a suspect clock has run without a jump
+	peerSuspect bool  // the clock of some peer is suspect
 	history     *History
 	// lapsed has the periods of suspicions that ended although nothing corrected the clock: it passed the date that it
 	// had reached before, or the other side of a tie fell silent. Its next jump in this process is their correction.
@@ -72,6 +76,7 @@ type Tracker struct {
 // the time between the two processes counts as a jump, since downtime cannot be told from a correction.
 func Resume(saved Record, o Observation) *Tracker {
 	t := &Tracker{record: saved.clone()}
+	// Estimate the last date that the former process may have put on data.
 	lastDate := saved.Date + unsavedMax
 	if o.Now > saved.Date {
 		lastDate = min(lastDate, o.Now-margin)
@@ -96,12 +101,14 @@ func (t *Tracker) Observe(o Observation) {
 	if len(r.Open) == 0 && !suspect {
 		return
 	}
+	// Nothing was corrected if this clock has not jumped and, in a tie, is as far ahead of the slower half as before.
 	sameLead := slices.ContainsFunc(r.Open, func(p Period) bool { return p.Running && p.Lag == o.Lead })
 	uncorrected := sameLead && o.Step == 0
 	if suspect && uncorrected {
 		return // the running period continues
 	}
 
+	// Step 4: the clock has merely run past behindUntil, or the other side of the tie has fallen silent.
 	lapses := uncorrected && (wasBehind || o.Alone)
 	endedAt := o.Now
 	if lapses && wasBehind {
@@ -178,7 +185,7 @@ func (t *Tracker) Learn(peers []Record) {
 	for _, peer := range peers {
 		t.peerSuspect = t.peerSuspect || len(peer.Open) > 0
 		t.addClosed(peer.Closed)
-		if peer.CorrectedAt <= r.Date+tolerance {
+		if peer.CorrectedAt <= r.Date+tolerance { // ignore a date in this clock's future
 			r.CorrectedAt = max(r.CorrectedAt, peer.CorrectedAt)
 		}
 	}

@@ -42,7 +42,7 @@ func (f *upFlags) settings(log *slog.Logger) (s upSettings, err error) {
 		s.server.SASLUsers = users
 	}
 
-	if s.login != nil {
+	if s.login != nil { // the brokers keep this password until they restart, even if the JAAS file changes
 		s.server.SASLPassword = jaas.Except(s.server.SASLPassword, s.login.User)
 	}
 	if s.broker.ZookeeperSetACL && s.login == nil {

@@ -10,6 +10,8 @@ import (
 
 // This file decodes the records of __consumer_offsets and __transaction_state, for console-consumer and dump-log. Each
 // decoder lists the fields in wire order, and returns a jsonObject: alternating JSON names and values.
+//
+// wireReader.number(n) reads an integer of n bytes, and wireReader.tags reads a structure's tagged fields, by tag.
 
 // recordType reads one type of the records that coordinators keep their state in.
 type recordType struct {

@@ -262,6 +262,7 @@ func (l *producerLoad) fillTransaction(tx *mq.Transaction) error {
 		}
 		waiting = append(waiting, r)
 		last = l.sent == l.total || !r.began.Before(end)
+		// Flush also before next sleeps for the rate, or that sleep would count as latency.
 		if last || len(waiting) == flushRecords || l.aheadOfRate() > 0 {
 			if err := l.p.Flush(l.c.ctx); err != nil {
 				return err

@@ -22,6 +22,10 @@ import (
 //
 // A partition's targetEnd is the end of the planned offsets, and its confirmedEnd is the end of the confirmed offsets.
 // Between chunks the two are equal.
+//
+// The journal is the copier's durable record of which source offset has which target offset. A handover is a delayed
+// message that was copied before it was due. The target delivers it by itself, so the source's delivery of the same
+// message is not copied.
 
 const (
 	// largeBytes is the batch limit for a record that fits its topic only when it is compressed.
@@ -202,6 +206,7 @@ func (c *copier) send(ctx context.Context, r *mq.Record, done func(*mq.Record, e
 	return nil
 }
 
+// producer returns the target's producer for a batch size. codec applies only if that producer is new.
 func (c *copier) producer(batchBytes int, codec mq.Compression) (*mq.Producer, error) {
 	if p := c.producers[batchBytes]; p != nil {
 		return p, nil

@@ -114,9 +114,10 @@ func (r *Reader) readFrame(buf []byte) (Kind, []byte, error) {
 
 	kind := Kind(head[kindAt])
 	codec := head[codecAt]
-	stored := int64(field(storedAt))
-	length := int64(field(lengthAt))
+	stored := int64(field(storedAt)) // the payload's size in the stream
+	length := int64(field(lengthAt)) // its size after decompression
 	plain := codec == codecNone && stored == length
+	// No Snappy block expands by more than expansionMax, so a greater length is false.
 	compressed := codec == codecSnappy && stored < length && length <= stored*expansionMax
 	switch {
 	case !kind.follows(r.last):

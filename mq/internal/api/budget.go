@@ -58,7 +58,7 @@ func (b *budget) put(n int64) {
 		return
 	}
 	b.mu.Lock()
-	b.left += min(n, b.max)
+	b.left += min(n, b.max) // take has capped n in the same way
 	b.mu.Unlock()
 	b.free.Broadcast()
 }

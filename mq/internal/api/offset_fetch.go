@@ -15,6 +15,7 @@ import (
 // clients can require offsets that no pending commit is about to replace.
 func (s *Server) offsetFetch(cl *call, req *kmsg.OffsetFetchRequest) {
 	resp := response[*kmsg.OffsetFetchResponse](cl)
+	// With this tag, our own client asks for how long offsets are kept.
 	if wire.Tagged(&req.UnknownTags, wire.RetentionTag) != nil {
 		resp.UnknownTags.Set(wire.RetentionTag, binary.BigEndian.AppendUint64(nil, uint64(s.cfg.OffsetsRetention.Milliseconds())))
 	}
@@ -52,6 +53,7 @@ func (s *Server) offsetFetch(cl *call, req *kmsg.OffsetFetchRequest) {
 func replyOffsets(cl *call, resp *kmsg.OffsetFetchResponse, requested []classicgroup.TopicPartition, offsets []classicgroup.OffsetFetched, code kerr.Code) {
 	resp.ErrorCode = int16(code)
 	if code != kerr.None {
+		// Versions 0 and 1 have no error code for the group, so each requested partition repeats it.
 		offsets = make([]classicgroup.OffsetFetched, len(requested))
 		for i := range offsets {
 			offsets[i].TopicPartition = requested[i]
@@ -112,7 +114,7 @@ func (s *Server) offsetFetchGroup(cl *call, g *kmsg.OffsetFetchRequestGroup, sta
 	for i := range offsets {
 		o := &offsets[i]
 		id, _, exists := img.Topic(o.Topic)
-		if byID && !exists {
+		if byID && !exists { // a deleted topic has no id by which the response could name it
 			continue
 		}
 		if n := len(resp.Topics); n == 0 || resp.Topics[n-1].Topic != o.Topic {

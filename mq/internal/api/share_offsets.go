@@ -20,6 +20,10 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/wire"
 )
 
+// A share group has a state in each partition (share.State): how far it has read, and which earlier records are
+// unfinished. Its progress (share.Progress) is a summary of that state. Kafka's requests carry only the start offset,
+// which is the first unfinished one, so our client sends and gets whole states in wire.ShareStateTag.
+
 // shareAdminMax bounds a request about the offsets of share groups, which has no timeout of its own.
 const shareAdminMax = 20 * time.Second
 
@@ -47,7 +51,7 @@ func (s *Server) describeShareGroupOffsets(cl *call, req *kmsg.DescribeShareGrou
 				a = s.backend.ShareStates.Call(ctx, &share.Call{Op: share.List, Group: rg.GroupID})
 			}
 			g := kmsg.DescribeShareGroupOffsetsResponseGroup{GroupID: rg.GroupID, ErrorCode: int16(a.Code)}
-			if rg.Topics == nil || a.Code != kerr.None {
+			if rg.Topics == nil || a.Code != kerr.None { // null asks for all topics; after an error none has progress
 				rg.Topics = topicsWithProgress(img, a.Progress)
 			}
 			for _, rt := range rg.Topics {
@@ -122,7 +126,7 @@ func (s *Server) vacantShare(ctx context.Context, img *metadata.Image, group str
 	switch {
 	case group == "":
 		return kerr.InvalidGroupID
-	case !img.Queues():
+	case !img.Queues(): // some live broker does not support share groups
 		return kerr.UnsupportedVersion
 	}
 	return s.backend.ShareMembers.VacantShare(ctx, group, create)
@@ -141,6 +145,7 @@ func (s *Server) alterShareGroupOffsets(cl *call, req *kmsg.AlterShareGroupOffse
 		for _, rt := range req.Topics {
 			t := kmsg.AlterShareGroupOffsetsResponseTopic{Topic: rt.Topic}
 			t.TopicID, _, _ = img.Topic(rt.Topic)
+			// The topic's records can become the group's dead letters, so the client's rights are checked for that.
 			admitted := s.backend.ShareStates.AdmitSource(ctx, req.GroupID, t.TopicID, cl)
 			for _, rp := range rt.Partitions {
 				p := kmsg.AlterShareGroupOffsetsResponseTopicPartition{Partition: rp.Partition, ErrorCode: int16(admitted)}
@@ -160,6 +165,7 @@ func (s *Server) alterShareGroupOffsets(cl *call, req *kmsg.AlterShareGroupOffse
 // resetShare replaces a group's state in one partition.
 func (s *Server) resetShare(ctx context.Context, group string, topic zklayout.ID, rp *kmsg.AlterShareGroupOffsetsRequestTopicPartition) (p kmsg.AlterShareGroupOffsetsResponseTopicPartition) {
 	p.Partition = rp.Partition
+	// Earlier message ids no longer count as duplicates.
 	state := share.State{Next: rp.StartOffset, Recall: rp.StartOffset}
 	if tag := wire.Tagged(&rp.UnknownTags, wire.ShareStateTag); tag != nil {
 		var err error

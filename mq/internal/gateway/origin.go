@@ -85,11 +85,12 @@ func OriginOfRequest(r *http.Request) Origin {
 		forwarded = forwarded || err != nil || !loopback.IsHost(u.Hostname())
 	}
 	own, _ := r.Context().Value(http.LocalAddrContextKey).(net.Addr)
-	local := loopback.IsPeer(r.RemoteAddr) || loopback.IsPrivate(own)
+	local := loopback.IsPeer(r.RemoteAddr) || loopback.IsPrivate(own) // private: memory, a pipe or a Unix socket
 	return Origin{Address: r.RemoteAddr, Local: local && !forwarded, TLS: r.TLS, requestBytes: requestBytes(r)}
 }
 
-// IsRefusedTLS reports whether an error of PendingConn.Origin is a refusal, and not the end of a probe of the port.
+// IsRefusedTLS reports whether an error of PendingConn.Origin comes from the TLS handshake itself. It returns false if
+// the connection has merely ended, as that of a port probe does.
 func IsRefusedTLS(err error) bool {
 	_, ofNetwork := errors.AsType[net.Error](err)
 	return !ofNetwork && Ignore(err, io.EOF, context.Canceled) != nil

@@ -18,6 +18,7 @@ func (r *readOp) arm(path string, kind watch.Kind) bool {
 	f.watchesMu.Lock()
 	defer f.watchesMu.Unlock()
 	overLimit := w.Bytes()+watch.Cost(path) > limits.WatchBytesMax(f.cfg.WatchBytesMax, f.watches.Stats().Bytes)
+	// A path that the client already watches is not refused.
 	if overLimit && !f.watches.Contains(path, jute.WatcherAny, w) {
 		return false
 	}
@@ -61,7 +62,7 @@ func (r *readOp) addWatch(body *jute.Reader) jute.Code {
 	if !r.watch(path, kind) {
 		return jute.CodeQuotaExceeded
 	}
-	r.out = jute.AppendInt32(r.out, 0)
+	r.out = jute.AppendInt32(r.out, 0) // the body of ZooKeeper's reply is an error code
 	return jute.CodeOK
 }
 

@@ -84,6 +84,7 @@ func (s *loop) memoryIsTrusted() bool { return !s.digests.Disputed() && s.role.S
 // durableUnapplied returns the durable entries that follow the tree's state. ok is false while a write is outstanding,
 // or while the tree lacks entries that the protocol has delivered.
 func (s *loop) durableUnapplied() (entries []zab.Entry, ok bool) {
+	// rec.Snapshot is the zxid of the last delivered entry, and rec.Entries are the durable entries after it.
 	rec, noWriteOutstanding := s.zab.Recovered()
 	return rec.Entries, noWriteOutstanding && rec.Snapshot == s.applied
 }
@@ -144,7 +145,7 @@ const scrubPauseBytes = 600 << 20
 // others, since the process may not live long.
 func (s *Server) scrub() {
 	rate := s.cfg.ScrubBytesPerSecond
-	if rate < 0 {
+	if rate < 0 { // the scrub is turned off
 		return
 	}
 	takes := func(bytes int) time.Duration {
@@ -153,7 +154,7 @@ func (s *Server) scrub() {
 	owed := 0 // bytes read since the last sleep
 	pace := func(bytes int) error {
 		owed += bytes
-		if takes(owed) < beat.IdlePeriod {
+		if takes(owed) < beat.IdlePeriod { // short sleeps add up to one longer sleep
 			return s.ctx.Err()
 		}
 		sleep := takes(owed)

@@ -7,6 +7,10 @@ import (
 	"github.com/vivarium-go/vivarium/zk/internal/jute"
 )
 
+// One goroutine, the writer, applies transactions while readers and snapshots see earlier states. So each path has an
+// entry with a list of versions, the newest at its head. Versions up to frozenZxid may be visible to readers, and are
+// never changed in place. Each Apply also sweeps: it unlinks a few versions that no reader can reach any more.
+
 // Apply applies a transaction and stores its outcome in res, whose slices it reuses. It accepts any transaction; a
 // failed one changes nothing but Applied. The caller must pass a zxid above Applied: zxids are the keys of the log.
 // Apply keeps no reference into txn: res.Path is empty after a failure, and the tree's own string after a success. Only
@@ -123,7 +127,7 @@ func (res *Result) failMulti(failed, total int) {
 func (t *Tree) rollBack() {
 	for _, e := range slices.Backward(t.changedByMulti) {
 		old := e.head.Load().prev.Load()
-		if old == nil {
+		if old == nil { // the multi has created the entry
 			t.table.remove(e)
 		}
 		e.head.Store(old)
@@ -133,7 +137,7 @@ func (t *Tree) rollBack() {
 // checkSession reports whether the caller's session may write.
 func (t *Tree) checkSession(txn *Txn) jute.Code {
 	needsNoSession := txn.Features&(FeatureInternal|FeatureLocalSession) != 0 || txn.Session == 0
-	if needsNoSession || txn.Session == t.lastOpenSession {
+	if needsNoSession || txn.Session == t.lastOpenSession { // saves the lookup, since a session's writes come in runs
 		return jute.CodeOK
 	}
 	if t.session(txn.Session) == nil {

@@ -32,7 +32,7 @@ func (s *Store) openLog() error {
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return err
 	}
-	if err := s.adoptNewLog(); err != nil {
+	if err := s.adoptNewLog(); err != nil { // finishes an interrupted replacement of a damaged log
 		return err
 	}
 
@@ -66,7 +66,7 @@ func (s *Store) openLog() error {
 // another.
 func (s *Store) missingLog() error {
 	dir := s.logPath()
-	former := s.path(logDir)
+	former := s.path(logDir) // where the log is without a LogDir
 	if _, err := s.cfg.FS.ReadDir(former); err == nil && former != filepath.Clean(s.cfg.LogDir) {
 		return fmt.Errorf("%s: the log is missing, and there is one in %s: move it, or start without a directory for the log", dir, former)
 	}
@@ -149,7 +149,7 @@ func (s *Store) appendTo(log *wal.Log, entries []zab.Entry) error {
 	err := log.Append(s.recs...)
 	clear(s.recs)
 	if vfs.Exhausted(err) {
-		log.RemoveSpare()
+		log.RemoveSpare() // frees the space of an old segment that was kept for reuse
 	}
 	if err != nil {
 		return err
@@ -159,7 +159,8 @@ func (s *Store) appendTo(log *wal.Log, entries []zab.Entry) error {
 
 // Truncate removes the entries above z (TRUNC).
 func (s *Store) Truncate(z zab.Zxid) error {
-	// Lower epochStart first, or the next start would mistake the shorter log for a loss of entries.
+	// epochStart is the stored zxid at which the log ended when the current epoch began. Lower it first, or the next
+	// start would mistake the shorter log for a loss of entries.
 	if z < s.epochStart {
 		if err := s.writeEpochs(s.epochs, z); err != nil {
 			return err

@@ -6,6 +6,11 @@ import (
 	"github.com/vivarium-go/vivarium/internal/base/invariant"
 )
 
+// The caller feeds a Peer with ticks and messages, and collects its work from Ready: messages to send, committed
+// entries, and one disk write at a time. A session is a learner's attachment to its leader, not a client's session. The
+// voter mark, stored with the epochs, says that the server holds all that it ever acknowledged; a wiped server lacks
+// it. A barrier is a leader's request that a quorum confirm its leadership.
+
 // afterWriteAction says what to do once no write is outstanding. Votes and handshakes wait for that, because they must
 // describe the durable log.
 type afterWriteAction uint8
@@ -64,7 +69,7 @@ type Peer struct {
 	reportedRole Role // what Ready last returned
 	role         Role // storage for Ready.Role
 
-	startup startup
+	startup startup // of a voter that has not been synchronized since it started
 
 	election  election
 	following following
@@ -87,7 +92,7 @@ func New(cfg Config, rec Recovered) (*Peer, error) {
 	if err := rec.validate(); err != nil {
 		return nil, err
 	}
-	if rec.Repairing {
+	if rec.Repairing { // the server has set damaged files aside, so it is not new although it may look empty
 		rec.Bootstrap = false
 		rec.Newcomer = false
 	}
@@ -170,6 +175,7 @@ func (p *Peer) Unreachable(id ServerID) {
 	}
 	c := &p.others[i]
 	c.unreachable = true
+	// Forget the server's messages that were kept for later, and whom it followed.
 	c.earlyNotification.Type = msgNone
 	c.earlyFollowerInfo.Type = msgNone
 	c.leaderOffer.Type = msgNone
@@ -240,6 +246,7 @@ func (p *Peer) Recovered() (rec Recovered, ok bool) {
 		Committed: p.window.zxid(max(p.deliveredPos, min(p.committedPos, p.durablePos))),
 	}
 	for _, c := range p.configs {
+		// Version 0 is the initial configuration, which comes from Config and not from the history.
 		if c.pos <= p.deliveredPos && c.electorate.membership.Version != 0 {
 			rec.Membership = c.electorate.membership
 		}

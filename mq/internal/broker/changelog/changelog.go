@@ -127,7 +127,7 @@ func (c *Log) compareTopicsLocked(was, now *metadata.Topic) {
 	}
 	for i := range min(len(was.Partitions), len(now.Partitions)) {
 		before, after := &was.Partitions[i], &now.Partitions[i]
-		hadState := before.Version >= 0
+		hadState := before.Version >= 0 // -1: the state znode did not exist yet
 		if hadState && after.Version > before.Version {
 			c.compareStatesLocked(now.Name, int32(i), &before.State, &after.State)
 		}
@@ -165,7 +165,7 @@ func asList(broker int32) []int32 {
 
 // serving returns the broker that serves a partition, if one does.
 func serving(s *zklayout.PartitionState) []int32 {
-	if s.Pending != "" {
+	if s.Pending != "" { // the leader is elected, but does not serve yet
 		return nil
 	}
 	return asList(s.Leader)

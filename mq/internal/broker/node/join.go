@@ -26,6 +26,9 @@ import (
 // A node without data, called fresh, first checks that its start does no harm (checkStart). Every node waits for a
 // leader (awaitEnsemble), and becomes a member at its current address (becomeMember). If the ensemble has moved, the
 // node also waits until the brokers at the former addresses are no longer registered (awaitFormerBrokers).
+//
+// requestAddress asks the other nodes to look for this node at its current address. It fails if another node runs under
+// the same id, but not if the others are down.
 
 // peerWaitMax is how long a start waits for other nodes that may be down. It is longer than a server's pause between
 // two dials.
@@ -54,6 +57,7 @@ func sameAddresses(a, b zk.ServerSpec) bool { return a.Peer == b.Peer && a.Clien
 // checkStart finds what would make an empty node's start fail or do harm, before the node becomes a member of anything.
 func (n *Node) checkStart(ctx context.Context) error {
 	network := cmp.Or[brokercfg.Network](n.cfg.Network, &brokercfg.TCPNetwork{})
+	// Check that the broker's port is free.
 	l, err := network.Listen(ctx, "tcp", n.cfg.Broker.Listeners[0].Address)
 	if err != nil {
 		return err
@@ -231,15 +235,17 @@ func (n *Node) tryBecomeMember(ctx context.Context, members zk.Membership) error
 		n.superClient.Abandon()
 		return cmp.Or[error](err, zk.ErrSessionMoved) // causes a retry, whose session has the chroot
 	}
+	// Find out which ACL new znodes need, since the next step may create one.
 	if err := n.cfg.Broker.Znodes.Probe(ctx, n.superClient); err != nil {
 		return err
 	}
+	// This must precede joining: if the znode is missing, it is created with the count of the initial members.
 	if _, err := n.readNodesZnode(ctx, members); err != nil {
 		return err
 	}
 
 	own := n.ownServerSpec()
-	was, member := memberOf(members, own.ID)
+	listed, member := memberOf(members, own.ID)
 	if err := n.refuseIfRemoved(ctx, member); err != nil {
 		return err
 	}
@@ -249,10 +255,10 @@ func (n *Node) tryBecomeMember(ctx context.Context, members zk.Membership) error
 		zksession.DropRegistration(ctx, n.superClient, "", n.cfg.ID, func(zk.Stat) bool { return true })
 	}
 
-	if member && sameAddresses(was, own) {
+	if member && sameAddresses(listed, own) {
 		return nil
 	}
-	own.Observer = !member || was.Observer
+	own.Observer = !member || listed.Observer
 	return n.reconfigure(ctx, members, own)
 }
 

@@ -27,6 +27,7 @@ type Request interface {
 
 // Sender sends requests to other brokers, on one connection each. Requests that are queued during an exchange with a
 // broker go together in the next one.
+// An exchange is the sending of a batch of requests and the reading of their responses.
 type Sender[R Request] struct {
 	ctx      context.Context
 	dialer   *Dialer
@@ -129,6 +130,7 @@ func (s *Sender[R]) send(broker int32, conn *Conn, batch []R) *Conn {
 	}
 
 	cancelClose := context.AfterFunc(ctx, conn.Close)
+	// Guard closes the connection early if waiting becomes pointless, as when the broker has left the cluster.
 	unguard := conn.Guard(ctx, s.image, broker)
 	err := s.exchange(conn, batch)
 	unguard()
@@ -189,7 +191,7 @@ func Pipeline(conn *Conn, calls []*Call) error {
 			return err
 		}
 
-		first := conn.corr + 1
+		first := conn.corr + 1 // the correlation id that the chunk's first request will get
 		for _, c := range chunk {
 			if err := conn.write(c.req); err != nil {
 				return err

@@ -21,6 +21,10 @@ import (
 	"github.com/vivarium-go/vivarium/zk"
 )
 
+// A shard is one loaded partition of __transaction_state, with its state machine (txn.Transactions). This file routes
+// each request to the shard of its transactional id. No transaction begins until every live broker supports them
+// (Image.Transactional), because an older broker would expose uncommitted records.
+
 // Config is what a Host needs from its broker.
 type Config struct {
 	Broker *brokercfg.Config
@@ -85,7 +89,8 @@ func (t *Host) Retire() { t.shards.Retire() }
 // Close unloads all shards. Markers that are being written end only with their replicas: see Wait.
 func (t *Host) Close() { t.shards.Close() }
 
-// Wait returns when no goroutine is left. The broker's context, the shards and the replicas have ended.
+// Wait returns when no goroutine is left. The caller must first end the broker's context, and close the shards and the
+// replicas.
 func (t *Host) Wait() {
 	t.markerWriters.Close()
 	t.markerSender.Close()

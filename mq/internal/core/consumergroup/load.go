@@ -12,6 +12,11 @@ import (
 // A new coordinator rebuilds a group from its records in __consumer_offsets, whose formats are in records.go. load
 // collects the latest value of each record. Then finishLoading builds the group's indexes, and repairs what an
 // interrupted series of writes has left.
+//
+// A member has three records: keyMember has its profile, the metadata that it has sent about itself; keyTarget has its
+// target assignment; keyCurrent has its epoch and current assignment. A keyRegex has a pattern: a regular expression
+// that members subscribe to, with the topics that match. To mark a record unsaved is to have it written again, as a
+// tombstone if its subject is gone.
 
 // load reads one record of the group. A nil value is a tombstone.
 func (g *Group) load(k recordKey, value []byte) error {
@@ -190,7 +195,7 @@ func (g *Group) finishLoading(now int64) {
 	if inconsistent {
 		g.bumpEpoch()
 	}
-	if g.targetEpoch < g.epoch {
+	if g.targetEpoch < g.epoch { // the target assignment is out of date
 		g.scheduleTick(g.assignAt)
 	}
 }

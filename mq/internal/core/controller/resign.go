@@ -17,6 +17,11 @@ import (
 //
 // The elections are clean ones, so a wrong report costs no acknowledged record. The controller leaves the sick broker
 // in the ISR: the leader knows min.insync.replicas, and decides whether the partition is better off without it.
+//
+// Every broker runs a Controller, also while another holds the role. A broker is blamed if the diagnosis holds it
+// responsible for broken links. Events only note what must be planned again: enqueueAll does so for all partitions, and
+// failoverDirty for the writes that any broker may make, such as its report. refusedWrites counts how many of the
+// latter ZooKeeper has refused, and starts over when the facts change.
 
 // healthState is what a broker knows about the health of all brokers.
 type healthState struct {
@@ -86,7 +91,7 @@ func (c *Controller) planReport() bool {
 	}
 	wanted := !c.ownReport.Empty()
 	for b := range c.liveIncarnations {
-		wanted = wanted && c.features[b].Resignations
+		wanted = wanted && c.features[b].Resignations // the broker supports reports
 	}
 
 	var op zklayout.Op
@@ -101,6 +106,7 @@ func (c *Controller) planReport() bool {
 		return false
 	}
 	c.writingFailover = true
+	// The write does not check the controller epoch, since this broker need not be the controller.
 	c.writeUnfenced("report", pendingWrite{failover: true, ops: []zklayout.Op{op}})
 	return true
 }
@@ -115,6 +121,7 @@ func (c *Controller) shouldReplaceSick() bool {
 		return false
 	}
 	healthier := c.diagnosis.Sick(old) && !c.diagnosis.Sick(c.cfg.Broker)
+	// A broker that is itself taken for dead (Suspected) must not take over.
 	return healthier && !c.Suspected() && c.isController(old)
 }
 

@@ -12,6 +12,10 @@ import (
 //  1. After an append, WaitAll queues the producer.
 //  2. Each follower's fetch tells Fetch how far that follower has synced.
 //  3. advanceHighWatermark raises the high watermark to the lowest such offset, and releases the producers below it.
+//
+// The caller names a waiting producer by a token. To release the producer is to put an Ack with that token into the
+// next Ready. A suspended leader serves its followers, but no clients. A Comparing replica does not lead yet: it first
+// compares the replicas' logs. An incarnation is a number that grows with each registration of a broker.
 
 // member is another replica of the partition, as the leader sees it.
 type member struct {
@@ -43,7 +47,7 @@ func (r *Replica) BeginAppend(expected int32, acksAll bool) (epoch int32, code k
 		return -1, kerr.KafkaStorageError
 	case r.role.Kind != Leader || r.suspension.active:
 		return -1, kerr.NotLeaderOrFollower
-	case r.logChange != idle:
+	case r.logChange != idle: // another change of the log is under way
 		return -1, Busy
 	case expected >= 0 && expected < r.role.Epoch:
 		return -1, kerr.FencedLeaderEpoch
@@ -169,7 +173,7 @@ func (r *Replica) checkFetch(req FetchRequest) kerr.Code {
 	}
 	if code := r.checkLeader(req.LeaderEpoch); code != kerr.None {
 		if code == kerr.UnknownLeaderEpoch {
-			r.requestStateRead()
+			r.requestStateRead() // the follower knows of a newer partition state
 		}
 		return code
 	}
@@ -213,7 +217,7 @@ func (r *Replica) diverges(req FetchRequest) (epoch int32, end int64, differs bo
 // recordFetchOffset records a follower's progress: it has everything below its fetch offset.
 func (r *Replica) recordFetchOffset(req FetchRequest) {
 	m := r.member(req.Replica)
-	if req.Incarnation > m.incarnation {
+	if req.Incarnation > m.incarnation { // the follower has registered anew, so its former offsets no longer count
 		fresh := newMember(m.broker)
 		fresh.incarnation = req.Incarnation
 		fresh.caughtUpAt = m.caughtUpAt
@@ -264,6 +268,7 @@ func (r *Replica) advanceHighWatermark() {
 		}
 	}
 
+	// mayCommit holds back records of earlier epochs that another log could still outrank (figure 8 of the Raft paper).
 	if hw > r.hw && r.mayCommit(hw) {
 		r.raiseHighWatermark(hw)
 		for w, ok := r.acksAllWaiters.pop(r.hw); ok; w, ok = r.acksAllWaiters.pop(r.hw) {

@@ -62,8 +62,8 @@ func (b *Balance) Preference() Preference {
 	return InTurn
 }
 
-// Lacking records that no broker has what a fetch has preferred. A kind without messages saves up no time, with which
-// it could later hold up the other kind.
+// Lacking records that no broker had a message of the kind that a fetch preferred. It resets the balance: otherwise a
+// kind without messages would build up credit, and later hold up the other kind.
 func (b *Balance) Lacking(preferred Preference) {
 	if b.Preference() == preferred {
 		b.lead = 0

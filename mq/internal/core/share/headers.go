@@ -47,14 +47,15 @@ func AddedHeader(key string) (bytesMax int, added bool) {
 	case HeaderQueue, HeaderSkip, LetterGroup, LetterReason:
 		return ReasonBytesMax, true // as long as a group's name
 	case HeaderQueueTopic, LetterTopic:
-		return 249, true
+		return 249, true // the longest name of a topic
 	case HeaderAppended, HeaderDelayed, LetterPartition, LetterOffset, LetterCount, LetterMessage:
-		return 64, true
+		return 64, true // numbers, or a short fixed text
 	}
 	return 0, false
 }
 
-// Headers calls add with each header of the letter, whose record a group has given up in a partition of a topic.
+// Headers calls add with each header of a dead letter. group has given the record up, and topic and partition say where
+// the record was.
 func (l *Letter) Headers(group, topic string, partition int32, add func(key, value string)) {
 	add(LetterTopic, topic)
 	add(LetterPartition, strconv.Itoa(int(partition)))
@@ -84,10 +85,10 @@ func (f Fate) Message() string {
 // queueHeaders are the parsed queue headers of a record. A time to live that is not a number is ignored.
 type queueHeaders struct {
 	subject, id, onlyForGroup []byte
-	appended                  []byte
-	ttl, delayed              int64
-	hasSkipHeader             bool // there is a HeaderSkip
-	quiet                     bool // there is a HeaderQuiet
+	appended                  []byte // HeaderAppended: when the record was appended
+	ttl, delayed              int64  // in milliseconds; delayed is how long the record waited as a delayed message
+	hasSkipHeader             bool   // there is a HeaderSkip
+	quiet                     bool   // there is a HeaderQuiet
 }
 
 // SubjectOf returns the value of HeaderSubject.
@@ -121,6 +122,7 @@ func queueHeadersOf(r *Record, topic string) (headers queueHeaders) {
 		case HeaderAppended:
 			headers.appended = v
 		case HeaderDelayed:
+			// 50 bits leave room to compute with timestamps without an overflow.
 			headers.delayed, _ = strconv.ParseInt(string(v), 10, 50)
 		case LetterGroup: // the headers before it were for the queue that has given the record up
 			headers.id = nil

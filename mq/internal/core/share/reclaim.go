@@ -16,6 +16,10 @@ import (
 //
 // A record with a claimant is saved before its next delivery, so the store never names a former holder of a running
 // job.
+//
+// An entry is the leader's state of one unfinished record, and a Holder is the session that has its lock.
+// entry.deliveries counts the deliveries that have ended, so during a delivery it is Lock.Count-1. A suspect is a
+// record that may have been in flight during a crash; after several crashes it must run alone in its process.
 
 // ReclaimWait is how long a new leader reserves records, in milliseconds, unless locks are shorter.
 const ReclaimWait = 5000
@@ -68,7 +72,7 @@ func (p *Partition) reservationEnd(now int64) int64 {
 // reserveInherited reserves an entry that the last leader had locked. The end is saved, so that leaders that come and
 // go do not keep the record from everybody.
 func (p *Partition) reserveInherited(now int64, e *entry) {
-	if e.claimant != 0 && e.due == 0 && e.fate == Open {
+	if e.claimant != 0 && e.due == 0 && e.fate == Open { // no end is saved yet, and the record is still to be delivered
 		e.due = p.reservationEnd(now)
 		p.saveEntry(e)
 	}
@@ -76,6 +80,7 @@ func (p *Partition) reserveInherited(now int64, e *entry) {
 
 // claimantOf returns the claimant of the records that a fetch locks.
 func (p *Partition) claimantOf(f *Fetch) Claimant {
+	// All brokers must support reclaims, locks must be renewable, and the member must be one that runs suspects alone.
 	if p.settings.LongJobs && p.settings.Renew && f.Mode.isolates() {
 		return f.Claimant
 	}
@@ -86,6 +91,9 @@ func (p *Partition) claimantOf(f *Fetch) Claimant {
 // returns false if none is needed.
 func (p *Partition) ReclaimReadOffset(offset int64) (int64, bool) {
 	e := p.findEntry(offset)
+	// A record needs a read in two cases. It may lie in the last leader's window, and have no entry yet. Or it is
+	// starved: the next records of its key (the backlog) must be read first. While idsReadTo is below firstUnread, the
+	// leader is rereading message ids to detect duplicates, and that goes first.
 	unread := offset >= p.firstUnread && offset < p.window.suspectsEnd && !p.AtLimit()
 	starving := e != nil && e.phase == starved
 	if starving && p.idsReadTo >= p.firstUnread {
@@ -96,7 +104,7 @@ func (p *Partition) ReclaimReadOffset(offset int64) (int64, bool) {
 
 // ReadForReclaim reads the page that ReclaimReadOffset has just asked for.
 func (p *Partition) ReadForReclaim(now, offset int64, page *Page) {
-	if offset < p.firstUnread && p.idsReadTo >= p.firstUnread {
+	if offset < p.firstUnread && p.idsReadTo >= p.firstUnread { // the page is for a starved record
 		p.refillBacklogs(page)
 		return
 	}
@@ -187,7 +195,7 @@ func ParseReclaims(b []byte) (list []Reclaim, err error) {
 func EncodeOutcomes(outcomes []int32) []byte {
 	b := newBuffer()
 	for _, outcome := range outcomes {
-		b = appendNumbers(b, int64(outcome)-int64(ReclaimLater))
+		b = appendNumbers(b, int64(outcome)-int64(ReclaimLater)) // shifted, so that no number is negative
 	}
 	return b
 }

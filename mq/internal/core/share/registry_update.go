@@ -13,6 +13,14 @@ import "slices"
 //  4. If the registry is too large, it merges the newest entries into one overflow entry.
 //
 // A plain member sends no receiver config. It goes by the plain config: the group settings KeyFilter and the like.
+//
+// A receiver config is the topic, filter, guarantees and limits that one receiver asks for. A placeholder is one that
+// takes every message until the first real receiver comes. In the Registry, Plain says that the plain config counts as
+// a receiver config too, and Keys is the plain config's ID at the last update, which reveals a change by a client.
+//
+// Each entry is a Listed. Its Away is for how many milliseconds it has been absent as of CountedAt: 0 means present, so
+// an absence begins at 1. Revoked denies it the grace period. Partial says that more configs for its topic may be in
+// the overflow entry, which is always the first.
 
 const (
 	// registryBytesMax is the size at which a Registry is full. The caller of UpdateRegistry may still set its Cluster.
@@ -77,7 +85,7 @@ func (s *Settings) UpdateRegistry(now int64, own *ReceiverConfig, members Member
 
 // add lists a receiver config unless it is there.
 func (r *Registry) add(l Listed) {
-	l.Declares = false
+	l.Declares = false // it describes the heartbeat, and is never stored
 	l.Partial = r.overflow() != nil
 	if id := l.ID(); !slices.ContainsFunc(r.ReceiverConfigs, func(m Listed) bool { return m.ID() == id }) {
 		r.ReceiverConfigs = append(r.ReceiverConfigs, l)
@@ -135,12 +143,12 @@ func (r *Registry) noteAbsences(now int64, members Membership, grace int64) {
 	}
 
 	if r.overflow() != nil {
-		hasMember[0] = len(unlisted) > 0
+		hasMember[0] = len(unlisted) > 0 // the overflow entry stands for the configs that are not listed
 		topicIsRead[overflowTopic] = true
 	}
 	for i := range r.ReceiverConfigs {
 		l := &r.ReceiverConfigs[i]
-		l.CountedAt = min(l.CountedAt, now)
+		l.CountedAt = min(l.CountedAt, now) // the clock may have been set back
 		if hasMember[i] {
 			*l = Listed{ReceiverConfig: l.ReceiverConfig, Partial: l.Partial}
 		} else if topicIsRead[l.Topic] || l.Revoked {

@@ -1,6 +1,9 @@
 package share
 
 // This file tells an administrator what has become of single records.
+//
+// An unfinished record below firstUnread has an entry in the Partition, unless it is in a backlog: a range of the log
+// in which records wait behind an earlier record of their key. Records from firstUnread on have neither.
 
 // Status is the state of a record, as users see it. The texts are part of the protocol.
 type Status string
@@ -19,8 +22,8 @@ const (
 // Target is what a Partition has to know of a record to find or cancel it. Unlike a Record it keeps no page in memory.
 type Target struct {
 	Offset int64
-	key    uint64
-	taken  bool // see Settings.Takes
+	key    uint64 // the hash by which the record is ordered
+	taken  bool   // the record is for this group, unless it is a duplicate
 }
 
 // TargetOf returns the Target of a record of a topic.
@@ -38,8 +41,8 @@ func (r *Record) HasID(id string) (has bool) {
 	return has
 }
 
-// Candidates returns the offsets that a search has to read, as a state: the records that its NextUnfinished skips are
-// certain to be finished.
+// Candidates returns the offsets that may be unfinished, and that a search therefore has to read. The caller steps
+// through them with State.NextUnfinished.
 func (p *Partition) Candidates() State {
 	s := State{Next: p.firstUnread}
 	if len(p.backlogs.byKey) > 0 {
@@ -66,7 +69,7 @@ func (p *Partition) StatusOf(now int64, t Target) (Status, Attempt) {
 	a.LastError = p.stats.lastError(e.offset)
 	if e.phase == locked {
 		a.At = e.since
-		a.Deliveries++
+		a.Deliveries++ // the entry counts only the deliveries that have ended
 	} else if status == StatusRetrying {
 		a.At = p.dueOf(e)
 	}
@@ -74,13 +77,14 @@ func (p *Partition) StatusOf(now int64, t Target) (Status, Attempt) {
 }
 
 func (p *Partition) statusOfEntry(now int64, e *entry) Status {
+	// A new leader reserves the record for a known member, which may still be running the job.
 	awaitsItsHolder := e.reserved() && e.claimant != anyClaimant
 	switch {
 	case e.phase == gone:
 		return StatusFinished
 	case e.cancelled:
 		return StatusCancelled
-	case e.fate > Done:
+	case e.fate > Done: // given up, but the dead letter is not written yet
 		return StatusDying
 	case e.phase == locked || e.phase == saving || awaitsItsHolder:
 		return StatusRunning

@@ -11,6 +11,12 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/gateway/exchange/topology"
 )
 
+// This file keeps an AMQP channel's unacknowledged deliveries, and applies the client's verdicts to them. An item is a
+// message in the gateway's memory, and its source (item.s) hands out the messages of one queue. item.stored is the
+// record that the brokers have locked; it is nil in an exclusive queue, which lives only in the gateway. Credit is how
+// many more deliveries a prefetch count allows. Global credit is that of the count which all the channel's consumers
+// share: the consumer with the lowest lastTag has waited longest, and goes first.
+
 // Channel is a channel of a Connection. After an error the caller closes it.
 type Channel struct {
 	c       *Connection
@@ -21,7 +27,7 @@ type Channel struct {
 	prefetch      int
 	transactional bool
 
-	// The mutex guards the following fields.
+	// The backend's mutex, c.b.mu, guards the following fields.
 
 	// stopped is set once the channel has no more consumers or deliveries. closed is set once the handler must not
 	// be called, and failed once the handler has got an error.
@@ -105,6 +111,7 @@ func (c *Connection) closeChannels(ctx context.Context, channels []*Channel) {
 	b.mu.Unlock()
 
 	c.cleanUp(ctx, func(ctx context.Context) error {
+		// Wait until the brokers have saved all verdicts, and every publication has its outcome.
 		errs := []error{c.await(ctx, func() bool {
 			return c.settling == 0 && !slices.ContainsFunc(channels, func(ch *Channel) bool { return len(ch.pending) > 0 })
 		})}
@@ -165,7 +172,7 @@ func (ch *Channel) globalCreditLocked(k *consumer) int {
 		ch.starved = nil
 		return free
 	}
-	ch.c.throttleLocked()
+	ch.c.throttleLocked() // has deliveries tried again later, when the reservation may have ended
 	return free - 1
 }
 
@@ -222,7 +229,7 @@ func (ch *Channel) newDeliveryLocked(it *item, k *consumer, noAck bool) Delivery
 		held.timeout = time.AfterFunc(max(millis(timeout), time.Second), func() {
 			c.b.mu.Lock()
 			defer c.b.mu.Unlock()
-			if held.timeout != nil {
+			if held.timeout != nil { // the delivery is still unsettled
 				ch.failLocked(Refuse(PreconditionFailed, "delivery acknowledgement timed out. Timeout value used: %d ms", timeout))
 			}
 		})
@@ -327,7 +334,7 @@ func (ch *Channel) applyVerdictLocked(ack acknowledgement) {
 		s.dispatchLocked()
 	}
 
-	if wasAtLimit {
+	if wasAtLimit { // the connection's limit has held up its other channels too
 		c.dispatchLocked()
 	} else if ch.globalPrefetch > 0 && !takesTurns {
 		ch.dispatchLocked()

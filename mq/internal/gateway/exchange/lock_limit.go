@@ -12,7 +12,9 @@ import (
 )
 
 // Each unacknowledged message of a shared queue is a lock at the brokers, whose default allows 2,000. A gateway raises
-// that limit for the queues that hold many, so all others are spared the write.
+// that limit for the queues that hold many, so the others need no change of their settings.
+//
+// A shared queue is one that the brokers store. A source is what fetches its messages for one user of this gateway.
 
 const (
 	// locksKey is Kafka's setting of a share group. wideLocksKey overrides it, up to locksMax.
@@ -91,7 +93,7 @@ func (s *source) watchLocksLocked() {
 	}
 
 	received := s.received
-	q.nextLockCheck = time.Now().Add(stepTimeout)
+	q.nextLockCheck = time.Now().Add(stepTimeout) // no second check begins while this one runs
 	q.b.goLocked(func() {
 		ctx, cancel := context.WithTimeout(q.b.ctx, stepTimeout)
 		defer cancel()
@@ -106,7 +108,9 @@ func (s *source) watchLocksLocked() {
 	})
 }
 
-// takeDespiteLocks polls a shared queue again, whose last poll has found nothing although messages are ready.
+// takeDespiteLocks polls a shared queue again after a poll has found nothing although messages are ready. The lock
+// limit may be the cause, so it tries to raise that, and polls for up to a second. That needs the queue's counts, so it
+// gives up while counting is slow.
 func (q *queue) takeDespiteLocks(ctx context.Context, u *user) ([]*item, error) {
 	for deadline := time.Now().Add(time.Second); ; {
 		taken, err := q.take(ctx, u, 1)

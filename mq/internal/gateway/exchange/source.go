@@ -20,6 +20,11 @@ import (
 //     it to the ready ones.
 //  3. dispatchLocked passes the ready messages to the consumers in turn, or to a waiting poll.
 //  4. The client's verdict goes to the brokers (settle.go). The sweeper gives back what no consumer has taken.
+//
+// The brokers store a shared queue, whereas an exclusive queue lives in this gateway's memory and has no receiver.
+// Credit is how many more messages a consumer takes. To give a message back is to release its lock without counting a
+// delivery. The sweeper is the gateway's periodic cleanup. An account is Tight when three quarters of the gateway's
+// memory budget, or of the user's share of it, are in use.
 
 // source distributes a queue's messages to consumers. An exclusive queue has one source, which holds all its messages.
 // In each gateway, a shared queue has one source for each consuming user and one for each polling user. Such a source
@@ -40,7 +45,7 @@ type source struct {
 	cancel          context.CancelFunc
 	grantedTotal    int64 // the last total that was passed to Queue.Grant
 	heldLocks       int   // the messages whose locks the receiver has
-	receivedAtCheck int64 // see watchLocksLocked
+	receivedAtCheck int64 // received, as of the last check of the queue's lock limit
 	receiverAccount *gateway.Account
 	// account counts the memory of the unsettled messages. After the account has refused a message, the source fetches
 	// nothing before pausedUntil.
@@ -187,7 +192,7 @@ func (s *source) receivedLocked(it *item) {
 	it.number = s.received
 	it.deliveries = stored.Deliveries - 1
 	if o.Levels() > 1 {
-		s.surplusUntil = time.Now().Add(giveBackTime) // the other levels have been asked too
+		s.surplusUntil = time.Now().Add(giveBackTime) // the other priorities' fetches may bring more than is wanted
 	}
 	if s.ended {
 		return
@@ -214,7 +219,7 @@ func (s *source) receivedLocked(it *item) {
 // reserveMemoryLocked counts the memory of a fetched message, and reports whether it fits. After one refusal the
 // following messages are refused too, which keeps them in order.
 func (s *source) reserveMemoryLocked(it *item) bool {
-	if s.pausedUntil.IsZero() && !s.account.Tight() { // even a message that is larger than the whole share
+	if s.pausedUntil.IsZero() && !s.account.Tight() { // with memory to spare, a message of any size is accepted
 		s.account.Charge(it.size)
 		return true
 	}
@@ -227,7 +232,7 @@ func (s *source) reserveMemoryLocked(it *item) bool {
 
 		s.pausedUntil = time.Now().Add(time.Second)
 		if s.poll != nil && len(s.poll.taken) > 0 {
-			err = nil
+			err = nil // the poll succeeds with the messages that it has
 		}
 		s.endPollLocked(err)
 	}
@@ -300,6 +305,7 @@ func (s *source) grantLocked() {
 	if s.releasing > 0 || !s.pausedUntil.IsZero() {
 		demand = 0
 	}
+	// Grant takes a total since the receiver's start, not an increment.
 	if total := s.received + int64(demand); total != s.grantedTotal {
 		if total < s.grantedTotal {
 			s.surplusUntil = time.Now().Add(giveBackTime)
@@ -434,6 +440,7 @@ func (s *source) endLocked(err error) {
 	if s.receiver == nil {
 		s.purgeLocked()
 	} else {
+		// cancelled is a context that has ended: the verdicts are sent, and nothing waits for the responses.
 		sendVerdicts(cancelled, s.settlements)
 		for it := range s.rejected { // the receiver's stop would not count the delivery
 			_ = it.stored.Settle(cancelled, mq.RetryAfter(0, nil))

@@ -67,6 +67,7 @@ func Intact(buf []byte) bool {
 	if len(buf) < HeaderLen {
 		return false
 	}
+	// The header has the batch's length at byte 8, and its CRC at byte 17.
 	end := int64(int32(binary.BigEndian.Uint32(buf[8:]))) + prefixLen
 	return end >= HeaderLen && end <= int64(len(buf)) &&
 		crc32.Checksum(buf[crcFrom:end], castagnoli) == binary.BigEndian.Uint32(buf[17:])
@@ -172,7 +173,7 @@ func shortVarint(b []byte, at int) (v uint64, next int) {
 		v, next = uint64(b[at]), at+1
 		if v >= 0x80 {
 			v, next = v&0x7f|uint64(b[next])<<7, at+2
-			if v >= 1<<14 {
+			if v >= 1<<14 { // the second byte has its continuation bit set too
 				next = notShort
 			}
 		}

@@ -228,6 +228,7 @@ var (
 // cutHeader splits the GS2 header (RFC 5801) off the first message of SCRAM or OAUTHBEARER. actAs is the authorization
 // id, which may be empty.
 func cutHeader(message string) (actAs, rest string, ok bool) {
+	// The header is "flag,[a=name],". The flags n and y both mean that the login uses no channel binding.
 	parts := strings.SplitN(message, ",", 3)
 	if len(parts) != 3 || (parts[0] != "n" && parts[0] != "y") {
 		return "", "", false

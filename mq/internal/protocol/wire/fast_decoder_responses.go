@@ -5,6 +5,8 @@ import "github.com/twmb/franz-go/pkg/kmsg"
 // These are the response decoders of FastDecoder, the fast path for frequent messages. Each type holds one response,
 // and the memory that its strings and arrays reuse. read takes the fields in wire order. Where it expects a rare field
 // to be absent and finds it, the scanner declines the message, and the caller falls back to Decode.
+//
+// elements reads an array's length, and returns that many reused elements, which the caller must overwrite.
 
 type produceResponse struct {
 	m          kmsg.ProduceResponse
@@ -65,7 +67,7 @@ func (s *fetchResponse) read(r *scanner) kmsg.Response {
 			p.HighWatermark = r.int64()
 			p.LastStableOffset = r.int64()
 			p.LogStartOffset = r.int64()
-			if !r.skip(null) {
+			if !r.skip(null) { // the list of aborted transactions must be null or empty
 				r.expect(noElements)
 				p.AbortedTransactions = []kmsg.FetchResponseTopicPartitionAbortedTransaction{}
 			}

@@ -12,6 +12,9 @@ import (
 // A queue must remember a message id for as long as a delayed message may repeat it. So each mover, the goroutine that
 // delivers the delayed messages of one log, publishes when its waiting messages were sent. Other goroutines read that
 // in its moverStatus, through which they also hand it cancellations.
+//
+// Service.QueryNeeds collects those send times into a share.Needs. A staged message is a delayed message that was sent
+// in a transaction. It is scheduled only once that transaction has committed.
 
 // moverStatus is the part of a mover's state that QueryNeeds and Manage use.
 type moverStatus struct {
@@ -34,6 +37,7 @@ func (m *mover) register(work *backend.Waiter) (unregister func()) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	m.status = &moverStatus{epoch: m.epoch, cancellations: make(chan *cancelCall, 1), work: work, SendTimes: delay.SendTimes{}}
+	// A late mover must not replace its successor.
 	if last := s.mu.moverStatuses[m.log]; last == nil || last.epoch <= m.epoch {
 		s.mu.moverStatuses[m.log] = m.status
 	}
@@ -99,5 +103,5 @@ func (s *Service) addDelayNeeds(index int32, topics []string, n *share.Needs) {
 	for _, topic := range topics {
 		n.NoteWaiting(topic, status.Of(topic, now))
 	}
-	n.Covered[delay.Topic] = append(n.Covered[delay.Topic], index)
+	n.Covered[delay.Topic] = append(n.Covered[delay.Topic], index) // the result accounts for this partition
 }

@@ -13,6 +13,9 @@ import (
 // A receiver that meets a limit mostly sees only fetches without records. So the broker logs each limit that holds a
 // queue up, and lists it for its health, its metrics and the console: a partition's limit for as long as it lasts, and
 // a refusal for refusalLasts.
+//
+// A partition has two limits: on the unfinished records that it tracks (AtLimit), and on its locks (AtLockLimit). A
+// refusal is a receiver's request that a limit has turned away. queueadmin.Limits is a bit set.
 
 const (
 	// limitLogPeriod is how often a queue that stays at a limit says so.
@@ -117,7 +120,7 @@ func (s *Service) Refused(queue string, limit queueadmin.Limits) {
 func (s *Service) LimitsOf(queue string) (limits queueadmin.Limits) {
 	for _, r := range s.limits.of(queue) {
 		if r.partition != nil {
-			limits |= r.limit & r.partition.limits()
+			limits |= r.limit & r.partition.limits() // only if the partition is still at that limit
 		} else if time.Since(r.reachedAt) < refusalLasts {
 			limits |= r.limit
 		}
@@ -148,7 +151,7 @@ func (s *Service) DescribeLimits() (sentences []string, queues int) {
 	return sentences, queues
 }
 
-// limits returns the limits that the partition is at. It must have its state.
+// limits returns the limits that the partition is at. The partition must have loaded its state.
 func (p *partition) limits() (limits queueadmin.Limits) {
 	p.mu.Lock()
 	defer p.mu.Unlock()

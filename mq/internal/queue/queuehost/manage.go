@@ -19,6 +19,10 @@ import (
 // This file serves the requests that count, list and purge queues (package queueadmin). The client sends each request
 // to all brokers. Manage runs one task for each queue in each partition that this broker leads. A task that fails or
 // runs out of time reports its part as Unfinished, and the client asks again.
+//
+// The queue's state counts the records that the queue has read (share.Tally). The unread ones, from Tally.Next on, must
+// be matched against its filter. A recordIndex caches that work: it is a bitmap of the matching offsets, which has got
+// as far as its field next. While next is below the end of the log, counts are estimates.
 
 const (
 	// countTime is how long a request for counts reads logs. Beyond it counts are estimates, until later requests have
@@ -36,7 +40,7 @@ type managedQueue struct {
 	// cacheable reports that the queue has a configuration. Only such queues are cached, so max.groups bounds the
 	// caches.
 	cacheable      bool
-	hasPlaceholder bool // see share/placeholder.go
+	hasPlaceholder bool // a purge or a cancellation has set the queue up, without a filter, before its first receiver
 	result         *queueadmin.Result
 }
 
@@ -52,6 +56,7 @@ func (q *managedQueue) selection() string {
 func (s *Service) newManagedQueue(img *metadata.Image, q *queueadmin.Queue, result *queueadmin.Result) *managedQueue {
 	config := img.GroupConfig(string(q.Name))
 	set := s.cfg.Cluster.Settings(img, string(q.Name))
+	// Assumed is the caller's own filter, which applies until the queue is declared.
 	if q.Assumed != nil && config[share.KeyReset] == "" { // as the first receiver will set them
 		set.Start = share.Earliest
 		set.Committed = true
@@ -186,7 +191,7 @@ func (t *task) withIndex(selection string, from int64, selects func(*share.Recor
 	if x.update(t.ledPartition, selection, from, t.deadline, selects) == kerr.None {
 		use(x)
 	}
-	// Compaction removes marked records, so the index of a compacted log is kept only until it is complete.
+	// Compaction outdates the bitmap, so the index of a compacted log is kept only until it is complete.
 	reusable := !t.compacts || x.next < t.end
 	if t.q.cacheable && x.next > x.from && reusable {
 		t.s.recordIndexes.put(key, x)
@@ -250,7 +255,7 @@ func (t *task) readState(ctx context.Context, read func(core *share.Partition, n
 	}
 
 	resp := share.Response{Code: kerr.UnknownTopicOrPartition}
-	if t.s.storeOf(t.q.name) >= 0 {
+	if t.s.storeOf(t.q.name) >= 0 { // the topic that stores the states exists
 		resp = t.s.callStoreOnce(ctx, &share.Call{Op: share.Read, Group: t.q.name, Part: t.Part})
 	}
 	if resp.Code == kerr.UnknownTopicOrPartition { // the queue has not begun here
@@ -306,7 +311,7 @@ func isLetterOf(r *share.Record, group string) (is bool) {
 
 // purge finishes the queue's waiting messages in the partition, without delivering them.
 func (t *task) purge(ctx context.Context, rights backend.Rights) {
-	if t.end == 0 {
+	if t.end == 0 { // the log has never had a readable record
 		t.part.Unfinished = false
 		return
 	}
@@ -334,6 +339,7 @@ func (t *task) purgeIn(ctx context.Context, p *partition) {
 	purged := false
 	// The index comes first, since the purge may let the topic delete the records.
 	t.withIndex(t.settings.Selection(), next, t.takes, func(x *recordIndex) {
+		// Purge only once all records are counted, or the index can hold no more. Otherwise the client asks again.
 		purged = x.next >= t.end || x.full()
 		if purged {
 			p.lock()

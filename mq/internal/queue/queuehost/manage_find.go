@@ -13,7 +13,10 @@ import (
 )
 
 // No index has the ids of messages, so a search reads the unfinished records of a partition. Its results come in pages,
-// as in manage_attempts.go.
+// each with a cursor: the offset at which the next request goes on, or endOfList, which is negative.
+//
+// A task is the work for one queue in one partition, and t.part is its result. part.Unfinished is about the task, not
+// about messages: it means that the task has failed, and that the client must ask again.
 
 // match is a record with the id that a request looks for.
 type match struct {
@@ -24,7 +27,7 @@ type match struct {
 // find lists a page of the unfinished messages with the request's id. size counts the bytes of the whole response.
 func (t *task) find(ctx context.Context, rights backend.Rights, size *atomic.Int64) {
 	t.part.Cursor = t.q.From[t.topic][t.Index]
-	if t.part.Cursor < 0 || size.Load() >= attemptsBytesMax {
+	if t.part.Cursor < 0 || size.Load() >= attemptsBytesMax { // nothing is left, or the response is full
 		t.part.Unfinished = false
 		return
 	}
@@ -46,8 +49,9 @@ func (t *task) find(ctx context.Context, rights backend.Rights, size *atomic.Int
 		}
 	})
 
-	// The time to reclaim an earlier leader's lock counts from the partition's start. If no receiver is left to start
-	// the partition, the message would seem to run for ever.
+	// A running message without a lock time is reserved for the receiver that held it under an earlier leader. That
+	// reservation begins to run out only when this broker loads the queue's partition. If no receiver is left to cause
+	// that, the message would seem to run for ever. Joining as a guest, which takes no records, loads the partition.
 	unlocked := func(m queueadmin.Message) bool { return m.Status == share.StatusRunning && m.Due == 0 }
 	if slices.ContainsFunc(t.part.Messages, unlocked) {
 		t.asGuest(ctx, rights, func(*partition) {})
@@ -62,6 +66,7 @@ func (t *task) search(candidates *share.State, size *atomic.Int64) (matches []ma
 			t.part.Cursor = endOfList
 			break
 		}
+		// From t.end on, records wait for an open transaction, and only an uncommitted read finds them.
 		pg, code := readPage(t.log, t.epoch, from, pageBytes, t.committed && from < t.end)
 		if pg == nil {
 			t.part.Cursor = endOfList

@@ -13,6 +13,9 @@ import (
 // A queue locks and filters single records, but the log stores batches, often compressed. A page is a range of the log
 // that is decoded into records, without transaction markers. This file reads pages, and caches a few for each
 // partition.
+//
+// A page covers the offsets from From to before To. If its Only is not nil, it has just the records at those offsets.
+// That serves retries, which are scattered over the log.
 
 const (
 	// pageBytes is about the decompressed size of a page. A first batch may exceed it, but never pageRecordsMax.
@@ -31,10 +34,10 @@ const (
 type page struct {
 	share.Page
 	batches       []pageBatch
-	committed     bool
-	belowLogStart bool // the page stands for offsets below the start of the log
-	endsMidBatch  bool // the page ends within a batch
-	bytes         int
+	committed     bool  // it was read as read_committed
+	belowLogStart bool  // the page stands for offsets below the start of the log
+	endsMidBatch  bool  // the page ends within a batch
+	bytes         int   // its memory
 	readAt        int64 // by the steady clock, if the page may be cached
 }
 
@@ -51,7 +54,7 @@ func readPage(log backend.Partition, epoch int32, from int64, bytes int, committ
 // readPageOf is readPage that decodes only the records at some ascending offsets, unless only is nil.
 func readPageOf(log backend.Partition, epoch int32, from int64, bytes int, committed bool, only []int64) (*page, kerr.Code) {
 	buf, res := log.Read(nil, &backend.Read{Follower: -1, Offset: from, MaxBytes: bytes, Whole: true, CurrentEpoch: epoch, LastEpoch: -1, Committed: committed})
-	log.Fetched(len(buf), res.Code)
+	log.Fetched(len(buf), res.Code) // counts the bytes as consumed
 	switch {
 	case res.Code == kerr.OffsetOutOfRange:
 		if start := logStart(log, epoch).Offset; start > from {
@@ -198,7 +201,7 @@ func (g *page) includes(offset int64) bool {
 	return inRange && g.Covers(offset)
 }
 
-// readForFetch reads the page that a fetch needs. retries is from share.Partition.RetriesToRead.
+// readForFetch reads the page that a fetch needs. retries lists the only offsets that matter, or is nil if all do.
 func (p *partition) readForFetch(from int64, committed bool, retries []int64) (*page, kerr.Code) {
 	if retries != nil {
 		return readPageOf(p.log, p.epoch, from, pageBytes, committed, retries)
@@ -206,7 +209,8 @@ func (p *partition) readForFetch(from int64, committed bool, retries []int64) (*
 	return p.dispatcher.read(p.s.cfg.Clock.Steady(), from, committed)
 }
 
-// pageLocked returns a page that includes an offset, or nil. It tries read, which may be nil, and then the cache.
+// pageLocked returns a page that includes an offset, or nil. read is the page that the caller has just read, or nil. If
+// that page fits, pageLocked caches and returns it. Otherwise it looks in the cache.
 func (p *partition) pageLocked(offset int64, committed bool, read *page) *page {
 	if read.includes(offset) && read.committed == committed {
 		if read.Only != nil { // of no use to the next fetch

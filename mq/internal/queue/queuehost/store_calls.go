@@ -61,7 +61,7 @@ func (s *Service) callStoreOnce(ctx context.Context, c *share.Call) share.Respon
 	}
 	index := s.storeOf(c.Group)
 	if s.leader(topicname.ShareState, index) == s.cfg.Self {
-		s.Stores.AwaitShard(ctx, index)
+		s.Stores.AwaitShard(ctx, index) // a shard is the partition's store in this broker's memory
 	}
 	if s.Stores.Shard(index) != nil {
 		response := make(chan share.Response, 1)
@@ -69,6 +69,7 @@ func (s *Service) callStoreOnce(ctx context.Context, c *share.Call) share.Respon
 		return <-response // a store responds by its deadline, or when it closes
 	}
 
+	// Every kind of call travels in a tag of this request, since Kafka's own fields cannot express backoffs and keys.
 	req := kmsg.NewPtrWriteShareGroupStateRequest()
 	req.UnknownTags.Set(wire.StoreCallTag, c.Encode())
 	resp, err := s.requestLeader(ctx, topicname.ShareState, index, req)

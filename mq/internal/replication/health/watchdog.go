@@ -17,6 +17,14 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/storage/logdir"
 )
 
+// A broker can keep its ZooKeeper session although its disk hangs (stalls) or its links to other brokers are cut. Such
+// a broker is sick. Each broker writes the faults that it sees to its report, a znode, and the diagnosis tells from all
+// reports who is sick. A sick broker resigns: healthy replicas take over its partitions.
+//
+// A visit tells every replica's state machine (its core) the state of the session and of its disk. session.unconfirmed
+// counts the ticks since the ensemble may last have heard of the session. The session has lapsed when other brokers may
+// have taken over.
+
 // Tick is the time between two calls of Watchdog.Check. The replicas' cores count time in the same ticks.
 const Tick = 100 * time.Millisecond
 
@@ -119,11 +127,12 @@ func New(ctx context.Context, cfg Config) *Watchdog {
 func (w *Watchdog) Check(now int) {
 	img := w.cfg.View.Image()
 	session := w.cfg.View.Session()
-	if session != nil && session.Incarnation() < 0 {
+	if session != nil && session.Incarnation() < 0 { // the broker is not registered yet
 		session = nil
 	}
 
 	disksChanged := w.disks.check(now)
+	// A report is to be expected only if every live broker supports reports (Image.Resignations).
 	w.unreported.Store(w.disks.stalled() && img.Diagnosis.Disk(w.self) == "" && img.Resignations())
 	w.checkSharedStall(img, session)
 
@@ -202,6 +211,7 @@ func (w *Watchdog) sendReport(session *zksession.Session, relist bool) {
 // affectedPartitions lists the partitions in directories with a fault. It returns nil if that is all or none of them.
 func (w *Watchdog) affectedPartitions() map[zklayout.ID][]int32 {
 	healthy := slices.ContainsFunc(w.disks.all, func(d disk) bool { return d.fault == "" && d.dir.Failure() == nil })
+	// With blocksAll, a stalled directory holds up the metadata, and thereby the healthy directories too.
 	if w.disks.fault() == "" || !healthy || w.disks.blocksAll {
 		return nil
 	}
@@ -267,6 +277,7 @@ func (w *Watchdog) ConfigureCore(key logdir.Key, cfg replicastate.Config) replic
 		o := replicastate.HealthView{Broker: w.self, Diagnosis: &w.cfg.View.Image().Diagnosis, Unreported: w.unreported.Load(), SharedStall: w.sharedStall.Load()}
 		return o.Fitness(broker, key.Topic, key.Index)
 	}
+	// The longest time until the reports show a fault, and the longest pause between a healthy follower's fetches.
 	cfg.DiagnosisTicks = w.links.quietTicks + unreachedTicks + acknowledgeTicks + Ticks(diagnosisSlack)
 	cfg.FetchTicks = 2*w.links.quietTicks + visitTicks
 	return cfg
@@ -274,6 +285,7 @@ func (w *Watchdog) ConfigureCore(key logdir.Key, cfg replicastate.Config) replic
 
 // BeginApply records the tick at which the broker begins to apply an image to its replicas. A disk that blocks that
 // work blocks it for all directories.
+// The tick is stored plus one, so that 0 means none.
 func (w *Watchdog) BeginApply(now int64) { w.disks.applyingAt.Store(now + 1) }
 
 // EndApply records that the image has been applied.
@@ -288,7 +300,7 @@ func (w *Watchdog) RepeatFetches() { w.fetchRound.Add(1) }
 
 // FollowerFetched records that a follower has sent a request. The result changes with each call of RepeatFetches.
 func (w *Watchdog) FollowerFetched(now int64) (round int64) {
-	if w.links.fetchedAt.Load() != now+1 {
+	if w.links.fetchedAt.Load() != now+1 { // plus one, so that 0 means no fetch
 		w.links.fetchedAt.Store(now + 1)
 	}
 	return w.fetchRound.Load()

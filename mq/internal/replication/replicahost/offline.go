@@ -70,10 +70,10 @@ func (m *offlineReporter) run() {
 func (m *offlineReporter) neededAmendment(img *metadata.Image, t *metadata.Topic, index int32) zksession.Amendment {
 	mp := &t.Partitions[index]
 	key := logdir.Key{Topic: t.ID, Index: index}
-	if mp.Version < 0 || !slices.Contains(mp.Replicas, m.self) {
+	if mp.Version < 0 || !slices.Contains(mp.Replicas, m.self) { // a negative version: there is no state znode yet
 		return nil
 	}
-	if amend := m.repairs.Due(mp, key); amend != nil {
+	if amend := m.repairs.Due(mp, key); amend != nil { // the list of damaged replicas is out of date
 		return amend
 	}
 
@@ -111,8 +111,9 @@ func (m *offlineReporter) unopenedIsOffline(mp *metadata.Partition, key logdir.K
 // listOffline returns the amendment that lists this broker's replica as offline, or nil if the state needs no change.
 // untrusted says that the replica may have lost acknowledged records.
 func (m *offlineReporter) listOffline(img *metadata.Image, mp *metadata.Partition, untrusted bool) zksession.Amendment {
-	// A controller of an earlier release would drop the list of offline replicas and elect the replica, again and
-	// again.
+	// The last member of the ISR stays in it even when it is offline. A controller of an earlier release would drop the
+	// list of offline replicas and elect that member, again and again. So while such a broker runs, a partition with
+	// one in-sync replica gets the listing only for an untrusted replica.
 	allKnowOffline := !slices.ContainsFunc(img.BrokerIDs(), func(id int32) bool { return id != m.self && !img.Features[id].OfflineReplicas })
 	amend := func(s zklayout.PartitionState) (zklayout.PartitionState, bool) {
 		if !allKnowOffline && !untrusted && len(s.ISR) < 2 {

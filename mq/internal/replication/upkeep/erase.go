@@ -62,7 +62,7 @@ func (e *eraser) run() {
 			if e.erase(p, budget) {
 				e.replicas.Add(p)
 			}
-			if budget.Pace(0) != nil {
+			if budget.Pace(0) != nil { // pauses if that is due, and fails when the context ends
 				return
 			}
 		}

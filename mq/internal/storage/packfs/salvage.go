@@ -93,6 +93,7 @@ func Salvage(cfg Config) (*Salvaged, error) {
 		noteLostRecords()
 	}
 	for _, f := range found.Findings {
+		// Package wal rates a wrong index file only as a note, but it is listed too.
 		if f.Severity == wal.Corrupt || strings.HasSuffix(f.File, ".idx") {
 			s.Damage = append(s.Damage, fmt.Sprintf("%s: at position %d: %s", s.path(JournalDir, f.File), f.Offset, f.Text))
 		}
@@ -133,6 +134,7 @@ func (s *Salvaged) takeAsOpened() error {
 // parseDamaged returns the changes of a record with one wrong byte. It uses the corrected names and offsets, but the
 // data as it was found, so that a guess never becomes a file's content.
 func parseDamaged(l wal.Loss) (dir string, changes []change, ok bool) {
+	// Likely is the payload with one byte changed so that the checksum fits, if there is such a byte.
 	dir, changes, err := parseRecord(l.Likely, nil)
 	if err != nil {
 		return "", nil, false
@@ -201,7 +203,8 @@ func (t *salvagedTree) applyIfValid(c change) {
 	}
 }
 
-// add writes a directory to Files, unless the disk has it.
+// add writes a directory to Files, unless it has been unpacked: moved from the journal to real files. Unpacking writes
+// MarkerFile last, so that file proves that the copy on the disk is complete.
 func (s *Salvaged) add(t *salvagedTree) error {
 	onDisk, err := s.cfg.Disk.ReadDir(s.path(t.Name))
 	if (err != nil && !errors.Is(err, fs.ErrNotExist)) || slices.Contains(onDisk, s.cfg.MarkerFile) {
@@ -230,7 +233,7 @@ func (s *Salvaged) Commit(backupPath func(name string) string) error {
 		}
 		cfg.Put = append(cfg.Put, wal.Record{Key: max(s.next, 1) + uint64(i), Payload: appendRecord(nil, d.Name, t.snapshot()...)})
 	}
-	if len(cfg.Put) == 0 { // an FS takes its next key from the last record
+	if len(cfg.Put) == 0 { // an FS takes its next key from the last record, so write one without changes
 		cfg.Put = []wal.Record{{Key: max(s.next, 1), Payload: appendRecord(nil, "no/directory")}}
 	}
 	return wal.Repair(s.path(JournalDir), cfg)
@@ -241,6 +244,7 @@ func (s *Salvaged) readTree(t tree, dir, name string) (tree, error) {
 	names, err := s.Files.ReadDir(s.path(dir, name))
 	if err != nil { // it is a file
 		data, err := vfs.ReadFile(s.Files, s.path(dir, name), fileBytesMax)
+		// A node's data is implicitly followed by zeros up to its size.
 		return append(t, &node{name: name, size: int64(len(data)), data: bytes.TrimRight(data, "\x00")}), err
 	}
 	if name != "." {

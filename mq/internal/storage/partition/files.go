@@ -10,6 +10,10 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/core/leaderepoch"
 )
 
+// This file encodes the two small files beside a partition's log. The meta file has the log's bounds and the progress
+// of its compaction (compacted). The state file is a checkpoint of what replaying the batches gives: leader epochs,
+// producers, transactions and the time index.
+
 // MarkerFile is the commit marker file: a directory without it is not a partition.
 const MarkerFile = metaFile
 
@@ -19,7 +23,7 @@ const LogDir = logDir
 // Names in a partition's directory.
 const (
 	metaFile     = "meta"
-	newFile      = "new" // see first_meta.go
+	newFile      = "new" // empty; says that a torn meta file stands for that of a new partition
 	stateFile    = "state"
 	oldStateFile = "state.old"
 	logDir       = "log"
@@ -31,7 +35,7 @@ const (
 	stateMagic   = "VVPS"
 	offsetsMagic = "VVPO"
 	formatV1     = 1
-	formatV2     = 2 // adds untimed to the state, and compacted to meta
+	formatV2     = 2 // adds untimedBelow to the state, and compacted to meta
 	formatV3     = 3 // adds transactions to the state
 
 	smallFileMax = 4 << 10
@@ -219,15 +223,17 @@ func decodeState(b []byte) (*state, error) {
 	}
 
 	s.sinceIndex = f.Varint()
+	// Batches below untimedBelow may be missing from maxTime and the time index. In format 1 that holds for all
+	// batches, because it trusted the times in their headers.
 	s.untimedBelow = s.end
-	if format >= formatV2 { // earlier formats trusted batch headers
+	if format >= formatV2 {
 		s.untimedBelow = f.Varint()
 	}
 	if format >= formatV3 {
 		f.txns(s, ids)
 	}
 
-	s.findOpen()
+	s.findOpen() // derives the open transactions from the producers
 	negative := s.end < 0 || s.lastBatchOffset < -1
 	badOffsets := negative || (s.lastBatchOffset >= s.end && s.end > 0)
 	if f.Err() != nil || f.Len() != 0 || badOffsets {

@@ -12,6 +12,9 @@ import (
 	"github.com/vivarium-go/vivarium/wal/vfs"
 )
 
+// A small partition is packed: its directory lives in a journal that many partitions share (cfg.Pack), until it
+// outgrows that and is unpacked into real files.
+
 // logStore owns a partition's wal and meta file. It creates and opens them when they are first needed, and refuses
 // changes after a failure or a close. Code that changes the partition's files takes its ioMutexes, in the order below.
 //
@@ -28,7 +31,7 @@ type logStore struct {
 	inMemory bool
 	found    bool // Open has found the partition's files; constant afterwards
 	settings atomic.Pointer[Settings]
-	live     *liveState
+	live     *liveState // the log's current state; leo is the log end offset
 
 	compactMu ioMutex // for a compaction, a thinning or an erasure
 	upkeepMu  ioMutex // for checkpoints, the log start and truncation
@@ -45,7 +48,7 @@ type logStore struct {
 
 	// changeMu guards meta until dirty is set, and then upkeepMu does. To read meta.compacted, upkeepMu suffices.
 	meta   meta
-	erased atomic.Int64 // a copy of meta.erased
+	erased atomic.Int64 // a copy of meta.erased: below this offset, compaction may have removed tombstones
 
 	mu struct {
 		sync.Mutex
@@ -126,9 +129,10 @@ func (ls *logStore) createDir(size int) error {
 	}
 	ls.needsReset = true
 
-	// In the usual case the first meta file can do without a sync (first_meta.go). Otherwise prepareWrite writes it.
+	// A first meta file that has only a new partition's default values needs no sync, since Open can derive them if a
+	// crash tears the file. beginMeta writes such a file. In all other cases prepareWrite writes and syncs it.
 	isFirstAppend := size > 0 && ls.live.leo.Load() == 0
-	derivable := ls.meta == meta{topicID: ls.cfg.TopicID} // a follower may have taken over its leader's Erased
+	derivable := ls.meta == meta{topicID: ls.cfg.TopicID} // false if a follower has copied meta.erased from its leader
 	if packed != nil || !isFirstAppend || !derivable {
 		return nil
 	}

@@ -20,12 +20,15 @@ import (
 //  1. findSent takes the messages that are cached in the index (from_index.go).
 //  2. readSent groups the other positions by partition, and adds them to that partition's next batch.
 //  3. readResends reads one batch after another, and wakes the sessions that wait for each.
+//
+// A log is a Kafka topic, named together with its id to tell it from a deleted topic of the same name. The feed reads
+// the logs of publications; retained messages have a log of their own.
 
 // resendSkipMax is the distance between two wanted records from which the consumer seeks, instead of reading on.
 const resendSkipMax = 100
 
 // findSent returns the messages whose PUBLISH must be repeated, from the index or else from the logs. It reads only
-// while the queues have space.
+// when there is memory to spare for output to clients.
 func (c *conn) findSent(ctx context.Context, sent []session.Sent) (map[session.Position]*session.Message, error) {
 	if len(sent) == 0 {
 		return nil, nil
@@ -106,7 +109,7 @@ func (b *backend) offsetsToResend(ctx context.Context, sent []session.Sent) (map
 			}
 			readable[s.Log] = err == nil && logName(info) == s.Log
 		}
-		if readable[s.Log] && !s.Released {
+		if readable[s.Log] && !s.Released { // after PUBREC, only PUBREL is repeated
 			partition := backlog.Partition{Log: s.Log, Number: s.Partition}
 			wanted[partition] = append(wanted[partition], s.Offset)
 		}
@@ -121,7 +124,8 @@ type resends struct {
 	waiting map[backlog.Partition][]*resendBatch // the first batch is being read
 }
 
-// resendBatch is one read for up to workers sessions, whose messages are often neighbours after an outage.
+// resendBatch is one read for several sessions, whose messages are often neighbours after an outage. The constant
+// workers bounds their number.
 type resendBatch struct {
 	offsets  []int64
 	sessions int
@@ -219,6 +223,7 @@ func (b *backend) readAt(ctx context.Context, tp mq.TopicPartition, offsets []in
 		})
 		at, _ := consumer.Position(tp) // negative with an error
 		dropBelow(at)
+		// This is the same distance as above, since at is one beyond the last record read.
 		if len(offsets) > 0 && at >= 0 && offsets[0]-at >= resendSkipMax-1 {
 			_ = consumer.Seek(tp, offsets[0]) // fails only for a partition that is not assigned
 		}
