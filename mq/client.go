@@ -86,7 +86,7 @@ type Client struct {
 	ctx     context.Context // ends when the client can no longer talk to brokers
 	cancel  context.CancelFunc
 	closing closeState
-	alerts  alerts
+	alerts  alerts // the logger for mistakes and panics that are logged only once
 	stopLog func() // stops the limiter of repeated log lines
 
 	// Shared by the client's producers.
@@ -105,8 +105,8 @@ type Client struct {
 	handedOut atomic.Int64
 	// unforwardedBytes is the size of the messages that forwarding receivers have fetched, and not yet handed out.
 	unforwardedBytes *fetchlimit.Limit
-	senderChecks     senderChecks
-	renewals         renewals // batches the heartbeats of receivers
+	senderChecks     senderChecks // background checks that warn if, say, a queue has no receiver
+	renewals         renewals     // batches the heartbeats of receivers
 	// lastCoordinator is the coordinator that was last found for any queue, or nil after a request to one has failed.
 	lastCoordinator atomic.Pointer[coordinatorAddr]
 
@@ -166,7 +166,7 @@ func connect(ctx context.Context, cfg ClientConfig, lifeToken string) (*Client, 
 	c.alerts.Logger = cfg.Logger
 	c.alerts.usesDefaultLogger = loglimit.IsDefault(cfg.Logger)
 
-	c.warnOfUnits(reflect.ValueOf(cfg))
+	c.warnOfUnits(reflect.ValueOf(cfg)) // of durations that look like a number without its unit
 	c.mu.children = make(map[clientChild]struct{})
 	c.ctx, c.cancel = context.WithCancel(context.Background())
 	c.untilShutdown, c.stopAccepting = context.WithCancel(context.Background())
@@ -368,6 +368,8 @@ func (c *Client) close(endCluster func(embeddedCluster)) {
 	children := slices.Collect(maps.Keys(c.mu.children))
 	c.mu.Unlock()
 
+	// Closing a child waits for its running callback. If the caller is such a callback, that would deadlock, so
+	// closing.run then closes in the background.
 	awaited := make([]*callback, len(children))
 	for i, child := range children {
 		awaited[i] = child.awaitedCallback()
@@ -377,7 +379,7 @@ func (c *Client) close(endCluster func(embeddedCluster)) {
 		for _, child := range children {
 			wg.Go(func() { _ = child.Close() })
 		}
-		c.senderChecks.finish(c.ctx)
+		c.senderChecks.finish(c.ctx) // runs the pending checks now, or a short-lived program would miss their warnings
 		wg.Wait()
 		c.cancel()
 		c.pool.Close()

@@ -23,6 +23,10 @@ import (
 //  1. resolveOffsets looks up OffsetEarliest and OffsetLatest, and checks for truncation after a leader change.
 //  2. plan selects the partitions that have buffer space and no backoff.
 //  3. fetch sends the request, and queues each partition's whole batches as a chunk for Records.
+//
+// A partition's fetchOffset is the next offset to fetch, and its position the next one to yield. Its fetchBroker is its
+// leader, unless the leader has redirected the consumer to a follower in its rack (KIP-392). follower.chosen is then
+// set, and after any error avoidFollowerLocked returns the partition to the leader for a while.
 
 const (
 	// partitionChunksMax is how many chunks of a partition may wait: one being yielded, one behind it.
@@ -417,6 +421,7 @@ func (f *consumerFetcher) queueChunkLocked(pp *consumerPartition, part *kmsg.Fet
 		h, _, after, err := batch.Cut(rest)
 		if err != nil && len(rest) == len(fetched) {
 			c.backOffLocked(pp)
+			// The error names the unreadable offsets. The bytes may be garbage, so the high watermark bounds their end.
 			c.queueErrorLocked(unreadable(pp.tp, pp.fetchOffset, min(offsetIn(rest)+1, part.HighWatermark), err))
 			return
 		}
@@ -443,7 +448,8 @@ func (f *consumerFetcher) queueChunkLocked(pp *consumerPartition, part *kmsg.Fet
 	wake.Up(c.readyToYield)
 }
 
-// offsetIn returns the offset that every message format begins with. In formats 0 and 1 it is a wrapper's last offset.
+// offsetIn returns the offset in the first 8 bytes of a batch of any message format, or -1. In the old formats 0 and 1,
+// a compressed batch has the offset of its last record there.
 func offsetIn(b []byte) int64 {
 	if len(b) < 8 {
 		return -1

@@ -50,6 +50,7 @@ func (c *Client) DelayedMessages(ctx context.Context, wanted func(topic string) 
 		}
 		for _, w := range backlog.Messages() {
 			m := DelayedMessage{Record: decodedRecord(w.Record), WaitsIn: partition, Due: time.UnixMilli(w.Due), Moved: w.Moved}
+			// A moved message may carry its original due time in a header, which then takes precedence.
 			if deadline := delay.KeptDeadline(&w.Record); deadline != share.Never {
 				m.Due = time.UnixMilli(deadline)
 			}
@@ -75,6 +76,7 @@ func (c *Client) delayPartitions(ctx context.Context) (int32, error) {
 		return int32(len(topics[i].Partitions)), nil
 	}
 
+	// The topic is not listed. That means no delayed messages, unless one of these checks finds another cause.
 	return 0, c.retry(ctx, func() error {
 		conn, err := c.cluster.AnyConn(ctx)
 		if err != nil {
@@ -113,8 +115,8 @@ func (c *Client) readBacklog(ctx context.Context, partition int32, b *delay.Back
 
 			b.Skip(starts[partition].Offset)
 			err := c.readBacklogTo(ctx, leader, partition, b, ends[partition].Offset)
-			// The log start offset moves past messages that were copied, and the copies may lie beyond the listed end.
-			// So the loop lists both offsets again.
+			// Meanwhile the broker may have moved waiting messages to the log's end, and deleted the start of the log.
+			// Their new offsets may lie beyond the listed end, so the loop lists both offsets again.
 			startMoved := errors.Is(err, ErrOffsetOutOfRange) && b.Next <= ends[partition].Offset
 			if !startMoved {
 				return err
@@ -131,7 +133,7 @@ func (c *Client) readBacklogTo(ctx context.Context, leader, partition int32, b *
 			return err
 		}
 		if err := b.Read(batches, end); err != nil {
-			return final(err)
+			return final(err) // not to be retried
 		}
 	}
 	return nil

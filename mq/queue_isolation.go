@@ -15,6 +15,9 @@ import (
 //  3. When the verdict is saved, step 2 repeats, until no broker has a suspect.
 //
 // Only one receiver of a Client isolates at a time. queue_isolation_gate.go keeps the others from running meanwhile.
+//
+// A receiver has one group member for each priority, and a member has one session with each broker that it fetches
+// from. A lease is a fetched message whose lock a session holds, and a verdict is its handler's result.
 
 // isolation is a receiver's state while it runs suspects.
 type isolation struct {
@@ -72,7 +75,7 @@ func (r *receiver) advanceIsolationLocked() {
 // advanceSuspectLocked supervises the current suspect until it has a verdict, and lets it go when that is saved.
 func (r *receiver) advanceSuspectLocked(now time.Time) {
 	l := r.isolation.suspect
-	if l.state < leaseSettled {
+	if l.state < leaseSettled { // it is neither settled nor lost
 		r.superviseSuspectLocked(now)
 		return
 	}
@@ -127,6 +130,7 @@ func (m *shareMember) releaseFetchedLocked() {
 func (r *receiver) nextSuspectSessionLocked() (next *shareSession) {
 	for _, m := range r.members {
 		for _, s := range m.sessions {
+			// The members come in ascending priority, so the broker id only decides among one member's sessions.
 			goesFirst := next == nil || m.priority > next.member.priority || s.broker < next.broker
 			if s.hasSuspects && goesFirst {
 				next = s
@@ -155,12 +159,12 @@ func (s *shareSession) mayFetchSuspectLocked() bool {
 func (s *shareSession) modeLocked() share.Mode {
 	switch {
 	case s.r.q.cfg.IgnoreSuspects:
-		return share.Relaying
+		return share.Relaying // delivers suspects like other messages, and only marks them
 	case s.r.isolation.active:
 		s.r.isolation.fetcher = s
 		return share.Alone
 	case s.hasSuspects:
-		return share.SkipSuspects
+		return share.SkipSuspects // the receiver knows of them, and cannot run them yet
 	}
 	return share.StopAtSuspect
 }
@@ -170,7 +174,7 @@ func (s *shareSession) isolateAfterFetchLocked(result *fetchResult) {
 	iso := &s.r.isolation
 	if iso.fetcher == s {
 		iso.fetcher = nil
-		s.hasSuspects = len(result.leases)+len(result.skipped) > 0
+		s.hasSuspects = len(result.leases)+len(result.skipped) > 0 // only an empty fetch shows that none is left
 		if len(result.leases) > 0 {
 			s.r.beginSuspectRunLocked(&result.leases[0])
 		}
@@ -183,7 +187,8 @@ func (s *shareSession) isolateAfterFetchLocked(result *fetchResult) {
 	}
 }
 
-// lastChance reports whether a message that runs alone is given up after another crash.
+// lastChance reports whether a message that runs alone is given up after another crash. That is so if its deliveries
+// are used up, or if the queue has a dead-letter topic and the crash would reach the limit on crashes while alone.
 func (l *lease) lastChance() bool {
 	r := l.member.r
 	lastCrash := r.hasLetters && l.crashes.Alone()+1 == r.q.cfg.crashesMax()

@@ -49,11 +49,11 @@ type Message struct {
 	// Kafka and brokers of earlier releases do not tell.
 	Suspect bool
 
-	expiresQuietly bool // the sender has asked that an expiry is not logged (share.HeaderQuiet)
-	replyTo        string
-	appendedHeader []byte // when the broker appended the record (share.HeaderAppended)
-	lease          *lease
-	relayed        *relayed
+	expiresQuietly bool      // the sender has asked that an expiry is not logged (share.HeaderQuiet)
+	replyTo        string    // the value of headerReplyTo
+	appendedHeader []byte    // when the broker appended the record (share.HeaderAppended)
+	lease          *lease    // the receiver's lock on the message; nil unless it was received from a Queue
+	relayed        *relayed  // nil unless it was received from a Relay
 	hook           *hookCall // of OnHandle
 }
 
@@ -101,7 +101,7 @@ func (m *Message) Settle(ctx context.Context, verdict error) error {
 	case err := <-result:
 		return err
 	case <-ctx.Done():
-		if len(result) > 0 { // ctx may be the message's own
+		if len(result) > 0 { // ctx may be the message's own, which the settling itself ends
 			return <-result
 		}
 		return unknownOutcome(ctx.Err())
@@ -160,7 +160,7 @@ func (m *Message) allHeaders() ([]Header, error) {
 		}
 	}
 
-	all := m.Headers[:len(m.Headers):len(m.Headers)]
+	all := m.Headers[:len(m.Headers):len(m.Headers)] // no spare capacity, so append leaves the caller's array alone
 	if m.Subject != "" {
 		all = append(all, Header{share.HeaderSubject, []byte(m.Subject)})
 	}
@@ -188,7 +188,7 @@ func (m *Message) read(r *batch.Record) (queue []byte) {
 			if string(v) != m.Topic { // the record was copied from another topic, whose queue it named
 				queue = nil
 			}
-		case share.LetterGroup: // earlier headers were for the queue that gave the message up
+		case share.LetterGroup: // a dead letter: the earlier headers were for the queue that gave it up
 			queue = nil
 			m.TTL = 0
 		}

@@ -28,7 +28,8 @@ type requester struct {
 	replies []*Message
 	err     error
 	replied bool
-	// Only stored requests have these: the request's headers, the queues that have given it up, and their reasons.
+	// Only Client.Request, which stores its request in a topic, uses these: the request's headers, the queues that have
+	// given it up, and their reasons.
 	headers    []Header
 	rejectedBy []string
 	rejection  error
@@ -54,7 +55,7 @@ func (a *requesters) unregister(w *requester) {
 	delete(a.waiting, w.id)
 }
 
-// await yields replies until an error is delivered, which it returns, or until the loop is left or ctx ends.
+// await yields replies until an error is delivered, which it returns, or until yield returns false or ctx ends.
 func (a *requesters) await(ctx context.Context, w *requester, yield func(*Message, error) bool) (err error) {
 	for err == nil {
 		select {

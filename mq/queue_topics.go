@@ -49,7 +49,7 @@ func (cfg QueueConfig) checkNames() error {
 func (q *Queue) createTopics(ctx context.Context) error {
 	deleted := q.c.missing(q.topics...)
 	if deleted {
-		q.created.done.Store(false)
+		q.created.done.Store(false) // makes created.do run its function again
 	}
 	return q.created.do(func() error {
 		configs := map[string]string{}
@@ -115,15 +115,18 @@ func (d *redeclarer) start(ctx context.Context, c *Client, topics []string, decl
 }
 
 // declareLetters makes the dead-letter topic meet KIP-1191's rules. Otherwise Apache Kafka logs and drops the letters.
+// Its name must have each broker's prefix for such topics, and it must have the setting share.KeyTakesLetters. vivarium
+// says that the brokers are ours, not Apache's.
 func (q *Queue) declareLetters(ctx context.Context, vivarium bool) error {
 	name := q.cfg.DeadLetters
 	if name == "" {
 		return nil
 	}
+	// The skipper limits the wait for a vivarium broker that is unresponsive and leads none of the queue's partitions.
 	skipper := q.c.newBrokerSkipper(ctx, q.topics, vivarium)
 	for id := range q.c.cluster.View().Brokers {
-		asking, end := skipper.ask(ctx, id)
-		configs, _ := q.configsAt(asking, id, kmsg.ConfigResourceTypeBroker, strconv.Itoa(int(id)), share.KeyLetterPrefix) // most clients lack the permission
+		requestCtx, end := skipper.ask(ctx, id)
+		configs, _ := q.configsAt(requestCtx, id, kmsg.ConfigResourceTypeBroker, strconv.Itoa(int(id)), share.KeyLetterPrefix) // most clients lack the permission; the prefix is then empty
 		_ = end(nil, configs != nil)
 		prefix := configs[share.KeyLetterPrefix]
 		enforced := !vivarium || !prefix.Default // vivarium's brokers insist only on a prefix that was configured

@@ -179,7 +179,7 @@ func (t *transactor) initProducerID(ctx context.Context) error {
 	req.TransactionalID = &t.p.cfg.TransactionalID
 	req.TransactionTimeoutMillis = int32(t.p.cfg.TransactionTimeout / time.Millisecond)
 	req.ProducerID, req.ProducerEpoch = t.identity()
-	req.UnknownTags.Set(wire.TxnIDExpirationTag, []byte{1})
+	req.UnknownTags.Set(wire.TxnIDExpirationTag, []byte{1}) // asks how long the coordinator keeps an unused id
 	began := time.Now()
 	return t.request(ctx, req, func(resp kmsg.Response) error {
 		r := resp.(*kmsg.InitProducerIDResponse)
@@ -259,6 +259,7 @@ func (t *transactor) endTxn(ctx context.Context, want txnOutcome) (maybeEnded bo
 	}
 
 	began := time.Now()
+	// lost says that an attempt may have arrived although its response did not.
 	lost, err := t.coordinator.doReportingLoss(ctx, req, func(resp kmsg.Response) error {
 		r := resp.(*kmsg.EndTxnResponse)
 		if err := codeError(r.ErrorCode); err != nil {
@@ -372,8 +373,9 @@ func (tx *Transaction) joinedOf(s *producerSink, ready []*producerPartition) []*
 	return joined
 }
 
-// haveJoined reports whether all ready partitions are part of the transaction. It also sets mayBeAtCoordinator, because
-// the caller is about to send AddPartitionsToTxn or Produce.
+// haveJoined reports whether all ready partitions, those that the sink is about to send, are part of the transaction.
+// The caller next sends AddPartitionsToTxn or Produce, so haveJoined also notes that the coordinator may know of the
+// transaction, which then needs an EndTxn.
 func (tx *Transaction) haveJoined(ready []*producerPartition) bool {
 	tx.mu.Lock()
 	defer tx.mu.Unlock()
@@ -409,6 +411,7 @@ func (tx *Transaction) addPartitions(id int64, epoch int16, unjoined []*producer
 		for _, t := range resp.(*kmsg.AddPartitionsToTxnResponse).Topics {
 			for _, part := range t.Partitions {
 				err := codeError(part.ErrorCode)
+				// ErrOperationNotAttempted only says that another partition has failed, whose error tells more.
 				if err != nil && (first == nil || errors.Is(first, ErrOperationNotAttempted)) {
 					first = fmt.Errorf("%s: %w", TopicPartition{t.Topic, part.Partition}, err)
 				}

@@ -37,7 +37,7 @@ func (l *Log) flushManifestLocked() error {
 // replaceManifestLocked writes m, releasing the lock meanwhile. The caller has exclusive access, and has synced the
 // segments that m lists. A failure poisons the log.
 func (l *Log) replaceManifestLocked(m *manifest) error {
-	dirDirty := l.dirDirty
+	dirDirty := l.dirDirty // the directory needs a sync too
 	l.manifestDirty = false
 	l.dirDirty = false
 	l.mu.Unlock()
@@ -51,12 +51,12 @@ func (l *Log) replaceManifestLocked(m *manifest) error {
 	return nil
 }
 
-// manifestWrittenLocked notes that the manifest is durable, and disposes of the first drops segments, which it does not
-// name.
+// manifestWrittenLocked notes that the manifest is durable. drops is how many of the oldest segments it no longer
+// lists, and these are disposed of.
 func (l *Log) manifestWrittenLocked(drops int) {
 	l.hasDir = true
 	l.hasManifest = true
-	l.indexDue = true
+	l.indexDue = true // newly sealed segments may need index files
 	if drops > 0 {
 		l.dropSegmentsLocked(l.segs[:drops])
 		// A new array: a flush may be looking at the old one.
@@ -70,9 +70,9 @@ func (l *Log) manifestWrittenLocked(drops int) {
 func (l *Log) dropSegmentsLocked(segs []*segment) {
 	for _, s := range segs {
 		s.dropped = true
-		s.droppedAtHead = s.dropping
+		s.droppedAtHead = s.dropping // TruncateBefore chose it, so a reader at its end has missed nothing
 		l.segsToClose = append(l.segsToClose, s)
-		inUse := s.activeReads != 0 || s.sentByKernel
+		inUse := s.activeReads != 0 || s.sentByKernel // sockets may still refer to pages that the kernel has sent
 		if l.spareFile == 0 && !inUse && !l.inMemory {
 			l.spareFile = s.fileNum
 			l.spareSince = l.now()
@@ -80,7 +80,7 @@ func (l *Log) dropSegmentsLocked(segs []*segment) {
 			l.filesToRemove = append(l.filesToRemove, s.fileNum)
 		}
 	}
-	l.generation.Add(1)
+	l.generation.Add(1) // makes readers check their positions
 	l.wakeReadersLocked()
 }
 

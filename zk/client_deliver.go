@@ -207,7 +207,7 @@ func (d *delivery) next(eventDone bool) (it deliveryItem, found bool) {
 	if !d.mu.running {
 		d.mu.queue = d.mu.queue[:0]
 		d.mu.head = 0
-		if cap(d.mu.queue) > 4096 {
+		if cap(d.mu.queue) > 4096 { // frees the memory of a burst
 			d.mu.queue = nil
 		}
 		d.mu.draining = false
@@ -217,7 +217,8 @@ func (d *delivery) next(eventDone bool) (it deliveryItem, found bool) {
 		return deliveryItem{}, false
 	}
 
-	if d.mu.head >= 1024 && 2*d.mu.head >= len(d.mu.queue) { // the queue may never become empty
+	// A busy queue may never become empty, so the taken items are also dropped once they make up half of a long queue.
+	if d.mu.head >= 1024 && 2*d.mu.head >= len(d.mu.queue) {
 		n := copy(d.mu.queue, d.mu.queue[d.mu.head:])
 		clear(d.mu.queue[n:])
 		d.mu.queue = d.mu.queue[:n]
@@ -313,7 +314,7 @@ func (d *delivery) drain(id uint64) {
 }
 
 // resumeAfterGoexit lets other goroutines continue after a callback has ended its goroutine, as a test's FailNow does.
-// it is the interrupted item, with the watchers that have not been called yet.
+// An interrupted event returns to the queue, with the watchers that have not been called yet.
 func (d *delivery) resumeAfterGoexit(it deliveryItem) {
 	d.mu.Lock()
 	if it.isEvent() {

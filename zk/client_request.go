@@ -46,7 +46,7 @@ type request struct {
 	ready    chan struct{}    // capacity 1
 	callback func(r *request) // asynchronous: called instead, on the delivery goroutine
 
-	context           *contextWatch // if its context is watched for it
+	context           *contextWatch // waits for the context on behalf of all requests that share it; may be nil
 	skipContextSelect bool          // the caller need not select on its context
 	abandonErr        error         // why the context's watcher abandoned it; set before ready is signalled
 
@@ -225,7 +225,7 @@ func (c *Client) newRequest(name, path string, typ jute.OpCode) *request {
 
 // finishFrame checks the request's size, when its body is complete.
 func (c *Client) finishFrame(r *request) (*request, error) {
-	if n := len(r.buf) - 4; n > c.cfg.RequestBytesMax {
+	if n := len(r.buf) - 4; n > c.cfg.RequestBytesMax { // without the length prefix
 		err := fmt.Errorf("request %w: %d bytes, RequestBytesMax is %d", ErrTooLarge, n, c.cfg.RequestBytesMax)
 		return nil, &OpError{Op: r.name, Path: r.path, Err: err}
 	}
@@ -243,7 +243,7 @@ func (c *Client) newOpRequest(o Op) (*request, error) {
 	typ, _ := c.supportedOp(o.code()) // submit rejects a type that the server lacks
 	r := c.newRequest(o.name(), o.path, typ)
 	r.resendable = o.kind >= opGet // the kinds from opGet on change no znode
-	if typ == jute.OpCreate {
+	if typ == jute.OpCreate {      // unlike that of create2, its response has no Stat
 		r.res.Stat = c.predictedStat(o)
 	}
 	r.buf = c.appendOp(r.buf, o)
@@ -302,6 +302,7 @@ func (c *Client) appendPath(b []byte, path string) []byte {
 	return jute.AppendString(b, serverPath(c.cfg.Chroot, path))
 }
 
+// appendACL appends an ACL. An empty one becomes a single entry that allows everything to everybody.
 func appendACL(b []byte, acl []ACL) []byte {
 	if len(acl) == 0 {
 		return jute.AppendString(jute.AppendString(jute.AppendInt32(jute.AppendInt32(b, 1), int32(PermAll)), "world"), "anyone")
@@ -435,7 +436,8 @@ func (c *Client) newEphemeralsRequest(prefix string) (*request, error) {
 	return c.finishFrame(r)
 }
 
-// createAt creates a plain znode at a path of the server, for EnsurePath.
+// createAt creates a persistent znode, for EnsurePath. full is its path at the server, with any chroot. path is only
+// for errors.
 func (c *Client) createAt(ctx context.Context, full, path string, acl []ACL) error {
 	r := c.newRequest("create", path, jute.OpCreate)
 	r.buf = jute.AppendBuffer(jute.AppendString(r.buf, full), []byte{})
@@ -447,11 +449,11 @@ func (c *Client) createAt(ctx context.Context, full, path string, acl []ACL) err
 	return c.do(ctx, r)
 }
 
-// existsAt asks for a znode at a path of the server, for EnsurePath.
+// existsAt returns nil if a znode exists, for EnsurePath. full and path are as in createAt.
 func (c *Client) existsAt(ctx context.Context, full, path string) error {
 	r := c.newRequest("exists", path, jute.OpExists)
 	r.resendable = true
-	r.buf = append(jute.AppendString(r.buf, full), 0)
+	r.buf = append(jute.AppendString(r.buf, full), 0) // 0: no watch
 	r, err := c.finishFrame(r)
 	if err != nil {
 		return err

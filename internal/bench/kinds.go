@@ -23,9 +23,10 @@ type Kind struct {
 	prepare step
 }
 
+// step works on n items of a kind, in a cluster of one broker that has the topic "t".
 type step func(ctx context.Context, cluster *mq.Cluster, c *mq.Client, n int) error
 
-// Kinds are all of them. Quotas and ACLs are created and deleted with one request each.
+// Kinds lists all that is measured. Quotas and ACLs are created and deleted with one request each.
 var Kinds = []Kind{
 	{Name: "quotas", N: 300, run: singly(func(ctx context.Context, c *mq.Client, name string) error {
 		return c.AlterQuotas(ctx, mq.QuotaEntity{User: name}, mq.ConfigChange{Name: "producer_byte_rate", Value: "1000000"})
@@ -50,11 +51,13 @@ var Kinds = []Kind{
 	{Name: "compacted-keys", N: 300_000, run: compactKeys},
 }
 
+// writer returns the ACL that lets a user write to a topic.
 func writer(user, topic string) mq.ACL {
 	return mq.ACL{Principal: "User:" + user, Operation: mq.ACLWrite, Resource: mq.ACLTopic, Name: topic}
 }
 
-// createWriters lets the users that singly names write to the topic. Their order in its list is another.
+// createWriters lets the n users of singly write to the topic. It shuffles the ACLs, so that they are not deleted in
+// the order of their creation.
 func createWriters(ctx context.Context, _ *mq.Cluster, c *mq.Client, n int) error {
 	var all []mq.ACL
 	for _, i := range rand.New(rand.NewPCG(1, 1)).Perm(n) {
@@ -91,6 +94,7 @@ func (k Kind) Seconds(ctx context.Context, n int) (float64, error) {
 	return ownSeconds() - began, err
 }
 
+// singly returns a step that calls change for n users, one after the other. Their names are u0, u1 and so on.
 func singly(change func(ctx context.Context, c *mq.Client, name string) error) step {
 	return func(ctx context.Context, _ *mq.Cluster, c *mq.Client, n int) (err error) {
 		for i := 0; i < n && err == nil; i++ {
@@ -100,7 +104,7 @@ func singly(change func(ctx context.Context, c *mq.Client, name string) error) s
 	}
 }
 
-// fillKeyed writes records to the topic, with so many keys in turn.
+// fillKeyed writes records to the topic. Their keys cycle through the numbers below keys.
 func fillKeyed(ctx context.Context, c *mq.Client, records, keys int) error {
 	p, err := c.NewProducer(mq.ProducerConfig{})
 	if err != nil {
@@ -113,7 +117,7 @@ func fillKeyed(ctx context.Context, c *mq.Client, records, keys int) error {
 	return p.Flush(ctx)
 }
 
-// drainOrdered drains a backlog with ten keys, in the order of each.
+// drainOrdered sends n messages with ten different keys to a queue that keeps each key's order, and receives them all.
 func drainOrdered(ctx context.Context, _ *mq.Cluster, c *mq.Client, n int) error {
 	q, err := c.NewQueue(mq.QueueConfig{Name: "q", Topic: "t", Concurrency: 64, OrderByKey: true})
 	if err != nil {

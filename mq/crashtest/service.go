@@ -15,14 +15,16 @@ import (
 	"github.com/vivarium-go/vivarium/mq/mqtest"
 )
 
-// service keeps the instances of one service running.
+// service keeps the instances of one service under test running. A Process is one run of an instance: a goroutine that
+// calls run, with a host of its own on the simulated network. When a fault has crashed it, the instance's supervisor
+// starts the next one.
 type service struct {
 	name    string
 	run     func(context.Context, *Process) error
 	t       *testing.T
 	cluster *mqtest.Cluster
 	addrs   []string
-	story   *story
+	story   *story // the event log that a failing test prints
 	timing  *timing
 
 	stop        context.CancelFunc // ends the supervisors, and the contexts of their processes
@@ -46,6 +48,8 @@ func (s *service) start(instances int) {
 	s.callTrap = newCallTrap()
 	s.observeRequests()
 
+	// A test in real time should not wait for sessions to time out, so the evictor removes dead processes from their
+	// consumer groups.
 	if s.timing.real {
 		e := evictor{cluster: s.cluster, client: s.cluster.Connect(), service: s}
 		s.supervisors.Go(func() { e.run(ctx) })

@@ -21,13 +21,13 @@ import (
 func Start(t testing.TB, cfg ...mq.ClusterConfig) *Cluster {
 	t.Helper()
 	owner, mute := inject.NewOwner(t)
-	defer t.Cleanup(mute) // runs first, because the servers' shutdown is not part of the test
+	defer t.Cleanup(mute) // registered last, so it runs first: the servers' shutdown stays out of the test's log
 	c, err := start(owner, cfg)
 	if err != nil {
 		t.Fatalf("mqtest: %v", err)
 	}
 
-	end := c.Close // copies c now, before any goroutine of the test can set a field
+	end := c.Close // Close's value receiver copies c now, before any goroutine of the test can set a field
 	t.Cleanup(func() {
 		c.explainMissingTopics(t)
 		if err := end(); err != nil {
@@ -47,6 +47,7 @@ func StartShared(cfg ...mq.ClusterConfig) (*Cluster, error) {
 	return c, nil
 }
 
+// start implements Start and StartShared. owner is the test or TestMain that the cluster belongs to.
 func start(owner *inject.Owner, configs []mq.ClusterConfig) (*Cluster, error) {
 	cfg, opts := configOf(configs)
 	if opts.versions != nil && opts.versions.lookup == nil {
@@ -71,6 +72,7 @@ func start(owner *inject.Owner, configs []mq.ClusterConfig) (*Cluster, error) {
 	cfg.Logger = cmp.Or(cfg.Logger, owner.Log)
 
 	c := &Cluster{Network: network, t: owner.Test, common: &common{owner: owner, log: cfg.Logger}}
+	// The brokers find the hook on their network, and show it their requests. That is how faults are injected.
 	memnet.Attach[intercept.Hook](memnet.Of(network), hook{c, opts.versions})
 	ctx, cancel := context.WithTimeout(context.Background(), inject.StartTimeout)
 	defer cancel()

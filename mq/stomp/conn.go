@@ -17,7 +17,7 @@ import (
 // and acknowledgements asynchronously.
 //
 // The invariant is that outside a transaction a receipt is sent only after the cluster has stored the frame's effect.
-// An earlier failure has by then got its ERROR, or has ended all receipts. A connection takes these steps:
+// If an earlier frame has failed, its ERROR goes first, or no receipt is sent at all. A connection takes these steps:
 //
 //  1. read handles the buffered frames. The receipt of a SEND waits for Confirm, and most others are deferred.
 //  2. Before the next read of the socket, sendReceipts waits for the cluster and queues the deferred receipts.
@@ -140,7 +140,7 @@ func (c *conn) read() (last *frame.Frame, _ error) {
 	for {
 		f, err := c.reader.Read()
 		if e, ok := errors.AsType[*frame.Error](err); ok && e.TooLarge {
-			c.session.Reached("MessageBytesMax", c.reader.BodyBytesMax)
+			c.session.Reached("MessageBytesMax", c.reader.BodyBytesMax) // logs that a limit was hit
 		}
 		if reason := c.stopped(); reason != nil {
 			return &frame.Frame{}, reason
@@ -232,7 +232,7 @@ func (in input) Read(p []byte) (int, error) {
 	if err := c.awaitWritten(); err != nil {
 		return 0, err
 	}
-	silenceMax := 2*c.beatIn + heartbeatMin
+	silenceMax := 2*c.beatIn + heartbeatMin // two intervals, and some slack
 	c.mu.Lock()
 	c.stopIfDrainedLocked()
 	if c.beatIn > 0 && c.mu.stopReason == nil {

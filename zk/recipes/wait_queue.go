@@ -45,8 +45,8 @@ const tagPrefix = "_c_"
 func newTag() string {
 	var b [16]byte
 	crand.Read(b[:])
-	b[6] = b[6]&0x0f | 0x40
-	b[8] = b[8]&0x3f | 0x80
+	b[6] = b[6]&0x0f | 0x40 // version 4
+	b[8] = b[8]&0x3f | 0x80 // the standard variant
 	return fmt.Sprintf("%s%x-%x-%x-%x-%x-", tagPrefix, b[:4], b[4:6], b[6:8], b[8:10], b[10:])
 }
 
@@ -65,7 +65,7 @@ func parseEntry(name string, kinds ...string) (entry, bool) {
 		if i < 0 {
 			continue
 		}
-		// Ten digits, or a sign: the number wraps after 2^31-1.
+		// The server pads the number to ten characters. It wraps after 2^31-1, and then has a minus sign.
 		digits := name[i+len(kind):]
 		seq, err := strconv.ParseInt(digits, 10, 32)
 		if err != nil || len(digits) < 10 || digits[0] == '+' {

@@ -57,7 +57,7 @@ type Ensemble struct {
 	Patience time.Duration
 
 	t    inject.Test
-	undo *inject.Undo // nil unless the Ensemble is a result of For
+	undo *inject.Undo // ends the test's faults when it ends; nil, which does nothing, except in a result of For
 	*common
 }
 
@@ -67,7 +67,7 @@ type common struct {
 	disks   disks
 	clients clients
 	hook    hook
-	client  atomic.Pointer[zk.Client] // see ownClient
+	client  atomic.Pointer[zk.Client] // the client of Put and the Wait methods
 }
 
 // clients records the in-memory host of each client that the Ensemble has opened, so that a fault can single it out.
@@ -85,6 +85,8 @@ type disks struct {
 	next func(id int64, op vfs.Op) error // the test's own EnsembleConfig.DiskHook; may be nil
 }
 
+// context returns the context for one method. It also works in a cleanup, when the test's own context has ended. Idle
+// servers slow their timers down in a synctest bubble, so it first restores those.
 func (e *Ensemble) context() (context.Context, context.CancelFunc) {
 	e.hook.leaveIdleMode()
 	return context.WithTimeout(context.WithoutCancel(e.t.Context()), e.patience())

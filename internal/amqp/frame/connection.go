@@ -1,7 +1,9 @@
 package frame
 
 // The AMQP 0-9-1 methods of the classes connection, channel and access. For each, id returns its class and method
-// number, and code lists its arguments in wire order, for both encoding and decoding.
+// number, and code lists its arguments in wire order, for both encoding and decoding. An argument that the
+// protocol no longer uses is written empty, and skipped when read. reservedString(n) is such a string, whose length
+// prefix has n bytes.
 
 // Start is connection.start.
 type Start struct {
@@ -72,7 +74,7 @@ func (*Open) id() ID { return ClassConnection<<16 | 40 }
 func (m *Open) code(c *coder) {
 	c.shortStrings(&m.VirtualHost)
 	c.reservedString(1)
-	c.bits(new(bool))
+	c.bits(new(bool)) // a reserved flag
 }
 
 // OpenOK is connection.open-ok.
@@ -146,7 +148,7 @@ type AccessRequest struct{}
 func (*AccessRequest) id() ID { return ClassAccess<<16 | 10 }
 func (*AccessRequest) code(c *coder) {
 	c.reservedString(1)
-	c.bits()
+	c.bits() // an octet of flags, which are all ignored
 }
 
 // AccessRequestOK is access.request-ok.

@@ -12,12 +12,13 @@ import (
 // that fall into them.
 //
 // This file feeds the Tracker with each verdict, the result of the clocks' vote (votes.go). A level there is a clock's
-// date minus monotonic time. The Clock's owner saves the Tracker's record.
+// date minus monotonic time. The Clock's owner saves the Tracker's record. In this file steady is the monotonic time,
+// so steady + level is a date. A step is a jump of a clock. All times are in milliseconds.
 
 // Resume makes the clock watch for signs that it is slow, given what the last process has saved. The owner calls it
 // before it stores a date. Later calls do nothing.
 func (c *Clock) Resume(saved slowclock.Record) {
-	c.Read() // an earlier step must not count twice
+	c.Read() // notices any earlier step now, so that the new tracker does not count it twice
 	c.update(func(v *votes, steady int64) {
 		if v.tracker == nil {
 			v.tracker = slowclock.Resume(saved, v.observation(steady))
@@ -49,9 +50,11 @@ func (r Reading) Correct(date int64) int64 { return r.History.Correct(date, r.No
 // observation describes the verdict to the tracker.
 func (v *verdict) observation(steady int64) slowclock.Observation {
 	o := slowclock.Observation{Now: steady + v.level, Tied: v.tied}
+	// In a tie, earliestLevel is the level of the slower half of the clocks.
 	if lead := v.level - v.earliestLevel; v.tied && lead > tolerance {
 		o.Lead = lead
 	}
+	// Trusted is the latest date by which retention may delete. Retention stays safeLag behind the present date.
 	o.Trusted = o.Now - max(v.safeLag, o.Lead)
 	return o
 }
@@ -65,11 +68,12 @@ func (v *votes) track(steady int64, before *verdict) {
 	o := v.observation(steady)
 	o.Alone = len(v.byPeer) == 0
 	o.Step = v.level - before.level
-	o.Trusted = max(o.Trusted, before.observation(steady).Trusted)
+	o.Trusted = max(o.Trusted, before.observation(steady).Trusted) // retention has used the old verdict until now
 	v.tracker.Observe(o)
 
 	v.history = v.tracker.History()
 	v.behindUntil = v.tracker.BehindUntil()
+	// The clock has shown the date behindUntil before. reviewAt is when the votes are next counted.
 	if o.Now < v.behindUntil { // count again when the clock has caught up, so that the suspicion ends
 		v.reviewAt = min(v.reviewAt, steady+min(v.behindUntil-o.Now, voteLifeMillis))
 	}

@@ -25,7 +25,8 @@ type conn struct {
 
 func (c *conn) Read(p []byte) (int, error) { return c.ReadOr(p, nil) }
 
-// ReadOr implements nowait.Reader.
+// ReadOr implements nowait.Reader. If resume is not nil, a read that would block returns 0 and nil instead, and resume
+// is called once when a retry may succeed.
 func (c *conn) ReadOr(p []byte, resume func(*workers.Worker)) (int, error) {
 	n, err := c.in.read(p, resume)
 	if err != nil && err != io.EOF {

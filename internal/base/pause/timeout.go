@@ -61,6 +61,8 @@ func (c *Clock) WithTimeout(parent context.Context, d time.Duration) (context.Co
 
 // WithTimeoutCause is WithTimeout with the cause that context.Cause returns after the timeout.
 func (c *Clock) WithTimeoutCause(parent context.Context, d time.Duration, cause error) (context.Context, context.CancelFunc) {
+	// Pauses are left out only if the process is alone, that is, holds the whole cluster. Other processes keep running
+	// during a pause, and so do their timeouts.
 	if c == nil || d <= 0 || !c.alone.Load() {
 		return context.WithTimeoutCause(parent, d, cause)
 	}
@@ -71,7 +73,7 @@ func (c *Clock) WithTimeoutCause(parent context.Context, d time.Duration, cause 
 	timer := c.AfterFunc(d, func() {
 		ctx.mu.Lock()
 		defer ctx.mu.Unlock()
-		ctx.timedOut = withCause.Err() == nil
+		ctx.timedOut = withCause.Err() == nil // false if the parent or the caller has cancelled first
 		cancel(cause)
 	})
 
@@ -90,8 +92,8 @@ type timeoutContext struct {
 	signal context.Context
 
 	clock        *Clock
-	pausedBefore time.Duration
-	deadline     time.Time // if no pause comes
+	pausedBefore time.Duration // the total of the clock's pauses when the context was made
+	deadline     time.Time     // if no pause comes
 
 	mu       sync.Mutex
 	timedOut bool

@@ -16,7 +16,8 @@ type Period struct {
 	Running bool `json:"running,omitempty"`
 }
 
-// end returns To, as far as it is known at the date now.
+// end returns To. For a running period it returns the date that the slow clock shows at the date now, plus a margin for
+// jumps of that clock that are too small to be noticed.
 func (p Period) end(now int64) int64 {
 	if p.Running {
 		return now - p.Lag + margin
@@ -67,7 +68,7 @@ func (h *History) Lag(first, last, now int64) int64 {
 	lag := int64(0)
 	for _, p := range h.periods {
 		overlaps := p.From <= last && first < p.end(now)
-		// A trusted clock that has not passed the period yet may be writing these dates itself.
+		// A clock that is not suspect, and has not passed the period yet, may be writing these dates itself.
 		applies := h.suspect || p.end(now) <= now
 		if overlaps && applies {
 			lag = max(lag, p.Lag)

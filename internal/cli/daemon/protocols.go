@@ -15,6 +15,8 @@ import (
 
 // This file adapts the MQTT, AMQP and STOMP gateways to one interface, gatewayConfig. For each protocol, a load
 // function reads the file of -PROTOCOL-config, and withEnv adds what comes from flags and from the running cluster.
+//
+// A protocol's native port is its ordinary port, as opposed to its WebSocket port.
 
 // protocol is one kind of gateway.
 type protocol struct {

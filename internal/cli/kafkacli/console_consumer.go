@@ -40,6 +40,7 @@ var printFlags = []flag{
 	{"enable-systest-events", "", "print shutdown_complete at the end"},
 }
 
+// consoleConsumerConfig builds the consumer's configuration from the command's flags and client properties.
 func consoleConsumerConfig(c *call) (mq.ConsumerConfig, error) {
 	reset := "latest"
 	if c.hasFlag("from-beginning") {
@@ -55,7 +56,7 @@ func consoleConsumerConfig(c *call) (mq.ConsumerConfig, error) {
 	cfg, err := consumerConfig(c.clientProps, reset)
 	err = cmp.Or(
 		c.exactlyOneOf("topic", "include"),
-		c.needsAnyOf("partition", "topic"),
+		c.needsAnyOf("partition", "topic"), // --partition needs --topic
 		c.needsAnyOf("offset", "partition"),
 		c.atMostOneOf("from-beginning", "offset"),
 		c.atLeast(0, "partition"),
@@ -81,7 +82,7 @@ func consoleConsumer(c *call) error {
 	if err != nil {
 		return err
 	}
-	format, err := newFormatter(c, noDelivery)
+	format, err := newFormatter(c, noDelivery) // only share groups have a delivery count to print
 	if err != nil {
 		return err
 	}
@@ -97,10 +98,10 @@ func consoleConsumer(c *call) error {
 
 // printer consumes records and prints them.
 type printer struct {
-	consumption
-	format    formatter
-	line      []byte
-	formatErr error // the formatting error that has ended the command
+	consumption // the loop that reads the topics, and calls onRecord for each record
+	format      formatter
+	line        []byte
+	formatErr   error // the formatting error that has ended the command
 }
 
 func newPrinter(c *call, format formatter) *printer {

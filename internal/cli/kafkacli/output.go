@@ -105,7 +105,7 @@ func (s *screen) setActivity(format string, args ...any) {
 	s.activity = text
 }
 
-// takeActivity returns and clears the text that setActivity has set, unless progress has replaced that text.
+// takeActivity returns and clears the text of setActivity. It returns "" if setProgressLine was called since.
 func (s *screen) takeActivity() (text string) {
 	s.lock()
 	defer s.unlock()
@@ -114,6 +114,7 @@ func (s *screen) takeActivity() (text string) {
 	return text
 }
 
+// erase removes the progress line from the terminal. The caller holds the lock.
 func (s *screen) erase() {
 	if s.shown {
 		fmt.Fprint(s.stderr, eraseLine)
@@ -180,7 +181,7 @@ func (c *call) showProgress(unit string) func(done, total int64) {
 	lastLogged := began
 	return func(done, total int64) {
 		text := fmt.Sprintf("%d of %d %s (%d%%)", done, total, unit, 100*done/max(total, 1))
-		if done > total {
+		if done > total { // the total is unknown, or was too low
 			text = fmt.Sprintf("%d %s", done, unit)
 		}
 		text += fmt.Sprintf(", %.0f a second", float64(done)/time.Since(began).Seconds())

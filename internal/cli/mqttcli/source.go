@@ -161,6 +161,8 @@ func (s *Source) apply(text string, disconnect func(match func(mqtt.ClientInfo) 
 	s.current.Store(next)
 
 	// Clients that may have lost a right are disconnected, so that they log in again under the new rules.
+	// The rules for all clients are those of the user everybody. limitsIDs says that "connect" rules restrict the
+	// client ids.
 	allAffected := old.losesRule(next, everybody) || (next.limitsIDs && !old.limitsIDs)
 	disconnect(func(c mqtt.ClientInfo) bool {
 		samePassword := bytes.Equal(old.users[c.User].key, next.users[c.User].key)
@@ -170,7 +172,8 @@ func (s *Source) apply(text string, disconnect func(match func(mqtt.ClientInfo) 
 	return nil
 }
 
-// losesRule reports whether the next version lacks one of a user's rules.
+// losesRule reports whether the next version lacks one of a user's rules. A rule is kept if the next version grants at
+// least its rights on the same topic filter.
 func (a *access) losesRule(next *access, user string) bool {
 	for _, old := range a.rules[user] {
 		keeps := func(r rule) bool { return r.rights&old.rights == old.rights && slices.Equal(r.levels, old.levels) }

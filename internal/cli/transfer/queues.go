@@ -15,6 +15,10 @@ import (
 // This file copies and verifies queues, which are share groups: their progress in each partition, and their settings
 // (queue_settings.go). A part that a cluster refuses does not fail the copy, but is reported as left behind. A topic is
 // "chosen" if Config.Topics selects it.
+//
+// A record may have another offset in the target, so a state is translated by its partition's offset map. A Detailed
+// state lists each unfinished message; Apache Kafka and earlier releases know only Start, the offset of the first one.
+// finishedCount measures a state's progress as the number of finished offsets, including all those below Start.
 
 type (
 	shareStates  = map[mq.TopicPartition]mq.ShareState
@@ -135,7 +139,7 @@ func (c *copier) countPriorities(ctx context.Context, q *queue) error {
 func (c *copier) stateChanges(ctx context.Context, q *queue) (want, current shareStates, equal int, _ error) {
 	want = shareStates{}
 	for tp, s := range q.states {
-		if p := c.journal.partitions[tp]; p != nil && p.mapChecked {
+		if p := c.journal.partitions[tp]; p != nil && p.mapChecked { // this run has verified the offset map
 			want[tp] = c.translateState(q, p, s)
 		}
 	}
@@ -197,6 +201,7 @@ func (c *copier) copyQueue(ctx context.Context, q *queue) error {
 	}
 
 	for tp, s := range want {
+		// advancedInTarget must not mistake this progress for that of the target's consumers.
 		c.finishedCountsSet[position{q.name, tp}] = finishedCount(s)
 		if !detailed {
 			c.finishedCountsSet[position{q.name, tp}] = s.Start

@@ -9,6 +9,10 @@ import (
 	"strings"
 )
 
+// Processes that share a secret-file use mutual TLS. Each secret in the file yields a certificate authority: the first
+// one signs the process's certificate, and all are trusted. So a wrong secret shows only as an obscure TLS error, which
+// this file explains.
+
 // ErrDiffer marks a connection that has failed because its two ends share no secret.
 var ErrDiffer = errors.New("the secrets differ")
 

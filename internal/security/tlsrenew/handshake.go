@@ -10,6 +10,10 @@ import (
 	"time"
 )
 
+// Load fills a tls.Config from files that may change while the program runs. This file gives each handshake their
+// current content: renewed(c) is a copy of c with what the files hold now. A source watches the files of one Load.
+// originOf(c) leads to that source from the loaded configuration or a copy of it, and is nil for any other.
+
 // Serving returns the configuration that a listener passes to tls.Server, or nil if c is nil. Each handshake gets c's
 // settings and the current certificates from the files that Load has read. If c requires a verified client certificate,
 // a GetConfigForClient cannot waive that.
@@ -73,6 +77,8 @@ func Dialing(c *tls.Config, nc net.Conn, address string) (*tls.Config, error) {
 		}
 	}
 
+	// crypto/tls can skip the check of the host name only together with that of the chain, which is therefore done
+	// here.
 	if o := originOf(out); o != nil && o.SkipHostname && out.InsecureSkipVerify {
 		o.verifyWithoutHostname(out)
 	}

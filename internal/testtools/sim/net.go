@@ -47,7 +47,7 @@ func DrawNetFaults(r *rand.Rand) NetFaults {
 	}
 	if Chance(r, 0.3) {
 		f.Slow = LogUniform(r, 0.0005, 0.02)
-		f.SlowDelay = time.Duration(LogUniform(r, 5e6, 1e9))
+		f.SlowDelay = time.Duration(LogUniform(r, float64(5*time.Millisecond), float64(time.Second)))
 	}
 	if Chance(r, 0.5) {
 		f.Stale = r.Float64()
@@ -140,6 +140,7 @@ func (n *Net[M]) Send(from, to int, m M) {
 	}
 }
 
+// schedule sends m with a random delay, but behind the link's earlier messages. The Engine calls Act when m arrives.
 func (n *Net[M]) schedule(from, to int, m M) {
 	l := n.link(from, to)
 	at := n.e.now + Exp(n.r, n.faults.Delay)
@@ -169,7 +170,7 @@ func (n *Net[M]) Act(i uint64) {
 		}
 	case n.down[f.to]:
 		n.refuse(f.to, f.from)
-	case f.conn != n.conn(f.from, f.to) && !f.loose:
+	case f.conn != n.conn(f.from, f.to) && !f.loose: // the connection broke while the message was in flight
 		if Chance(n.r, n.faults.Stale) {
 			n.e.Mark("net.stale")
 			f.loose = true

@@ -18,14 +18,15 @@ import (
 func (s *Server) incrementalAlterConfigs(cl *call, req *kmsg.IncrementalAlterConfigsRequest) {
 	cl.background(func() {
 		resp := response[*kmsg.IncrementalAlterConfigsResponse](cl)
-		again := repeated(req.Resources, func(r *kmsg.IncrementalAlterConfigsRequestResource) backend.Resource {
+		isRepeated := repeated(req.Resources, func(r *kmsg.IncrementalAlterConfigsRequestResource) backend.Resource {
 			return backend.Resource{Type: r.ResourceType, Name: r.ResourceName}
 		})
 		for i := range req.Resources {
 			rr := &req.Resources[i]
 			var changes map[string]*string
 			resource := backend.Resource{Type: rr.ResourceType, Name: rr.ResourceName}
-			out := namedOnce(again[resource], rr.Configs, func(c *kmsg.IncrementalAlterConfigsRequestResourceConfig) string { return c.Name })
+			// A resource or key that is named twice is refused, since one of its values would be lost.
+			out := namedOnce(isRepeated[resource], rr.Configs, func(c *kmsg.IncrementalAlterConfigsRequestResourceConfig) string { return c.Name })
 			if out.Code == kerr.None {
 				changes, out = s.increments(rr)
 			}
@@ -52,11 +53,11 @@ func (s *Server) increments(rr *kmsg.IncrementalAlterConfigsRequestResource) (ma
 
 	changes := map[string]*string{}
 	present := map[string]string{}
-	lists := map[string]bool{} // whether a key's value is a list
+	isList := map[string]bool{} // whether a key's value is a list
 	known, own := s.configsOf(resource)
 	for _, d := range known {
 		present[d.Name] = d.Default
-		lists[d.Name] = d.Type == kmsg.ConfigTypeList
+		isList[d.Name] = d.Type == kmsg.ConfigTypeList
 	}
 	maps.Copy(present, own)
 
@@ -69,7 +70,7 @@ func (s *Server) increments(rr *kmsg.IncrementalAlterConfigsRequestResource) (ma
 		c := &rr.Configs[i]
 		list := backend.SplitList(present[c.Name])
 		given := backend.SplitList(apimsg.Text(c.Value))
-		if (c.Op == kmsg.IncrementalAlterConfigOpAppend || c.Op == kmsg.IncrementalAlterConfigOpSubtract) && !lists[c.Name] {
+		if (c.Op == kmsg.IncrementalAlterConfigOpAppend || c.Op == kmsg.IncrementalAlterConfigOpSubtract) && !isList[c.Name] {
 			return nil, backend.Outcome{Code: kerr.InvalidConfig, Text: fmt.Sprintf("configuration %q is no list to append to or to subtract from", c.Name)}
 		}
 		switch c.Op {
@@ -96,7 +97,8 @@ func (s *Server) increments(rr *kmsg.IncrementalAlterConfigsRequestResource) (ma
 	return changes, backend.Outcome{}
 }
 
-// configsOf returns the keys that a resource can have, and its own values.
+// configsOf returns the keys that a resource can have, with their defaults, and the values that are set on the
+// resource.
 func (s *Server) configsOf(of backend.Resource) (known []backend.ConfigValue, own map[string]string) {
 	m := s.backend.Metadata
 	switch of.Type {
@@ -108,5 +110,5 @@ func (s *Server) configsOf(of backend.Resource) (known []backend.ConfigValue, ow
 	if t := m.Image().Topics.Get(of.Name); t != nil {
 		own = t.Config
 	}
-	return m.TopicDefaults(0), own // no list depends on the number of replicas
+	return m.TopicDefaults(0), own // 0 replicas will do: the caller uses only the defaults of lists
 }

@@ -17,6 +17,11 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/wire"
 )
 
+// This file handles the membership of share groups (KIP-932), and the brokers' requests about the groups' state.
+//
+// A handler clears call.inline before it lets another goroutine reply, because only the connection's own goroutines may
+// block on the socket.
+
 // shareIDMax bounds the id and the rack of a member, in bytes.
 const shareIDMax = 255
 
@@ -72,6 +77,7 @@ func (s *Server) shareGroupHeartbeat(cl *call, req *kmsg.ShareGroupHeartbeatRequ
 	case req.MemberEpoch == consumergroup.JoinEpoch && !s.backend.Metadata.Image().Queues():
 		reply(consumergroup.HeartbeatReply{Code: kerr.UnsupportedVersion, Message: sharesNotYet})
 	case receiverConfig == nil && s.backend.Metadata.Image().GroupConfig(req.GroupID)[share.KeyReceivers] == "":
+		// Neither the member nor its group has a receiver config, so there is nothing to agree on.
 		cl.inline = false
 		s.backend.ShareMembers.ShareHeartbeat(req.GroupID, hb, reply)
 	default:
@@ -111,7 +117,8 @@ func (s *Server) heartbeatAndAgree(group string, hb consumergroup.Heartbeat, rec
 	if receiverConfig == nil {
 		return r, nil
 	}
-	if s.cfg.Hook != nil { // a test may want to see every heartbeat
+	// A stamp lets the member replace its heartbeats by renewals, but a test's hook may want to see every heartbeat.
+	if s.cfg.Hook != nil {
 		agreement.Stamp = 0
 	}
 	return r, &agreement
@@ -177,7 +184,8 @@ func shareMessage(group string, code kerr.Code) *string {
 	return nil
 }
 
-// writeShareGroupState handles another broker's share.Call or share.NeedsQuery.
+// writeShareGroupState handles one of two requests of another broker, each in a tagged field. A share.NeedsQuery asks
+// which records this broker's groups still need. A share.Call is for the store of the groups' progress.
 func (s *Server) writeShareGroupState(cl *call, req *kmsg.WriteShareGroupStateRequest) {
 	var query share.NeedsQuery
 	if b := wire.Tagged(&req.UnknownTags, wire.NeedsQueryTag); b != nil && json.Unmarshal(b, &query) == nil {

@@ -10,6 +10,10 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
 )
 
+// A machine is a coordinator's state for one partition of an internal topic, and does no I/O. After each call its Ready
+// method returns writes to append to the partition, replies to the requests that tokens identify, and effects, which
+// are any other work and go to Config.Effect. A Shard carries all these out.
+
 // Shard is one machine, on one partition, for one leader epoch. All methods are safe for concurrent use.
 //
 // Its mutex guards the machine and is never held during an append or a reply: one goroutine at a time appends the
@@ -109,6 +113,8 @@ func (s *Shard[M]) readClock(m M) (now int64) {
 	s.paused = paused
 
 	now = r.Steady - paused
+	// Each lead is what the machine adds to its time to get a date: the present one, or the one up to which old data
+	// may safely be deleted.
 	m.SetCalendar(fsm.Calendar{DateLead: r.Now - now, SafeLead: r.Safe - now, History: r.History, ReadAt: r.Now})
 	return now
 }
@@ -138,7 +144,7 @@ func AskNow[R any, M fsm.Machine](s *Shard[M], request func(m M, now int64, toke
 	callerAppends := false
 	code := s.Do(func(m M, now int64) {
 		callerAppends = !s.mu.appending
-		s.mu.appending = true
+		s.mu.appending = true // keeps wakeLocked from handing the request's writes to run
 		request(m, now, expectLocked(s, done))
 	})
 	if callerAppends {

@@ -41,6 +41,7 @@ type PendingConn struct {
 	silentEntry  *list.Element // its entry in loginLimiter.silent
 }
 
+// newLoginLimiter gives pending connections a sixteenth of the process's file descriptors, but 16 to 1,024 places.
 func newLoginLimiter(limits *LimitLog) *loginLimiter {
 	return &loginLimiter{limits: limits, places: make(chan struct{}, min(max(descriptors.Limit()/16, 16), 1024))}
 }
@@ -73,7 +74,7 @@ func (l *loginLimiter) takePlace(ctx context.Context) bool {
 		select {
 		case l.places <- struct{}{}:
 			return true
-		case <-time.After(silenceMax / 4):
+		case <-time.After(silenceMax / 4): // a connection may have become old enough to evict
 		case <-ctx.Done():
 		}
 	}

@@ -18,6 +18,9 @@ import (
 	"github.com/vivarium-go/vivarium/zk/internal/zab"
 )
 
+// An ensemble id is stored in the tree, and servers with different ids refuse each other. Import, Restore and Recover
+// each begin a new ensemble, so they give the tree a new id, and drop its list of the old servers.
+
 // These errors refuse a data directory as the source of a recovery or an export.
 var (
 	errNeverSynced = errors.New("it never held all that was acknowledged: its server had not been synchronized")
@@ -75,12 +78,14 @@ func Recover(cfg servercfg.Config) (Imported, error) {
 		return Imported{}, err
 	}
 	cfg.Logger = cfg.Logger.With("server", cfg.ID)
-	restoreOwner := owner.Keep(cfg.FS, cfg.DataDir, cfg.DataLogDir)
+	restoreOwner := owner.Keep(cfg.FS, cfg.DataDir, cfg.DataLogDir) // files that root creates go to the directory's owner
 	t := tree.New(cfg.TreeConfig())
 	store, rec, err := txnlog.Open(StoreConfig(&cfg, func(loaded *tree.Tree) { t = loaded }))
 	if err != nil {
 		return Imported{}, ExplainDamage(&cfg, err)
 	}
+	// A server under repair has set its damaged history aside. It has one to recover only if an operator has salvaged
+	// the readable part with RepairDataDir.
 	if rec.Repairing && !store.Salvaged() {
 		damage := &txnlog.Damage{Path: cfg.DataDir, Err: errors.New("it has set damaged files aside")}
 		return Imported{}, ExplainDamage(&cfg, errors.Join(damage, store.Close()))

@@ -87,7 +87,7 @@ func (m *Membership) HasAddress(id int64, address string) bool {
 // id has another address in the list. majority reports whether so many voters have another address that the remaining
 // ones are no majority.
 func (m *Membership) MovedIn(list *Membership, id int64) (own, majority bool) {
-	if m.Version == 0 {
+	if m.Version == 0 { // never committed, so there are no stored addresses to move from
 		return false, false
 	}
 	stayed := 0

@@ -19,6 +19,9 @@ import (
 // The connection's reader decodes each request (serve, dispatch). A write joins the connection's queue and goes to the
 // loop (write). A read is served at once if that queue is empty. Otherwise it joins the queue, and the loop serves it
 // right after the write before it (read). For a sync or a slow read, the reader waits until the queue is empty.
+//
+// The loop is the goroutine that applies writes, and publishes them to readers. The frontend, conn.front, has what all
+// connections share, such as semaphores and the output budget, which bounds the memory of unsent replies.
 
 // largeRequestBytes is the size above which a request needs a slot of frontend.largeRequests.
 const largeRequestBytes = 64 << 10
@@ -87,7 +90,7 @@ func (q *requestReader) flush() {
 		clear(q.pending)
 		q.pending = q.pending[:0]
 	}
-	q.c.flush(q.handled <= smallBatchMax)
+	q.c.flush(q.handled <= smallBatchMax) // a small batch is written here, a larger one by the writer goroutine
 }
 
 // awaitEarlierReplies waits until the replies to all earlier requests are queued. It returns false if the connection
@@ -117,7 +120,7 @@ func (q *requestReader) acquireSlot(l *limits.Semaphore) bool {
 		return true
 	}
 	q.flush()
-	stopPings := q.c.simulatePings()
+	stopPings := q.c.simulatePings() // the client's pings stay unread during the wait, and its session must not expire
 	defer stopPings()
 	return l.Acquire(q.c.ctx)
 }
@@ -131,13 +134,14 @@ func (q *requestReader) handle(frame []byte) error {
 		return body.Err()
 	}
 	q.tally.note(&h, frame)
+	// Leases are our extension: they tell a client when a leader last restarted its session's timer.
 	wantsLeases := q.c.asksForLeases(&h, body)
 	if q.unauthenticated && !wantsLeases { // zk.Client asks for leases first, and may log in later
 		if err := q.requireLogin(&h); err != nil {
 			return err
 		}
 	}
-	q.c.front.pace.Heard(q.c.session, q.c.timeout)
+	q.c.front.pace.Heard(q.c.session, q.c.timeout) // for tests, whose idle servers slow their timers down
 	if wantsLeases {
 		return q.startLeases(&h)
 	}
@@ -218,7 +222,8 @@ func (q *requestReader) read(h *jute.RequestHeader, body *jute.Reader) error {
 	return err
 }
 
-// serveInTurn serves slow reads one at a time, because nothing is published while one runs.
+// serveInTurn is serveOrQueue, but lets only one slow read of all connections run at a time, because the loop cannot
+// publish writes during a read.
 func (q *requestReader) serveInTurn(slow bool, h *jute.RequestHeader, body *jute.Reader) (full bool, missing int64, err error) {
 	if slow {
 		if !q.acquireSlot(q.c.front.slowReads) {
@@ -229,8 +234,9 @@ func (q *requestReader) serveInTurn(slow bool, h *jute.RequestHeader, body *jute
 	return q.serveOrQueue(h, body)
 }
 
-// serveOrQueue serves a read if no earlier request is pending, and otherwise queues it. full and missing are the
-// results of serveRead.
+// serveOrQueue serves a read if no earlier request is pending, and otherwise queues it. full reports that the next
+// request must wait for the client to read its output. missing is how many bytes the output budget lacks for the reply;
+// unless it is 0, the read has not been served.
 func (q *requestReader) serveOrQueue(h *jute.RequestHeader, body *jute.Reader) (full bool, missing int64, err error) {
 	c := q.c
 	c.queue.Lock()
@@ -241,7 +247,7 @@ func (q *requestReader) serveOrQueue(h *jute.RequestHeader, body *jute.Reader) (
 	bytes := c.queue.backlog.estimateReply(c.front, h.Op, *body)
 	tooMuch := c.queue.backlog.readBytes+bytes > c.front.pauseBytes()
 	c.queue.Unlock()
-	if tooMuch || c.front.outputBudget.Tight.Load() { // the loop could not wait for the client, or for output budget
+	if tooMuch || c.front.outputBudget.Tight.Load() { // the reply may have to wait for space, which the loop must not do
 		if !q.awaitEarlierReplies() {
 			return false, 0, io.EOF
 		}
@@ -321,7 +327,7 @@ func (q *requestReader) publishTally() {
 // note counts a frame of a client.
 func (t *tally) note(h *jute.RequestHeader, frame []byte) {
 	t.frames++
-	t.bytes += int64(len(frame)) + 4
+	t.bytes += int64(len(frame)) + 4 // with the length prefix
 	t.lastXid = h.Xid
 	t.lastOp = int32(h.Op)
 }

@@ -64,7 +64,7 @@ func (s *loop) updateRelocation() bool {
 	movesWithMajority := !selfMoved && majorityMoved && s.joinsMove(active)
 	confined := staysConfined || awaitsMembers || movesWithMajority
 
-	inPlace := !selfMoved && !confined && s.pendingConfig == nil
+	inPlace := !selfMoved && !confined && s.pendingConfig == nil // pendingConfig is a reconfiguration that is not committed yet
 	caughtUp := s.role.Established && applied
 	s.moveSettled = s.moveSettled || (caughtUp && inPlace)
 
@@ -105,6 +105,7 @@ func (s *loop) updateMoveEpoch(currentEpoch uint32) {
 	switch relocation := s.members.Relocation.Load(); {
 	case relocation == membership.InPlace, relocation == membership.MayMove && !s.noStoredConfig:
 		s.members.MoveEpochMin.Store(-1) // no move
+	// PendingMoves is a move in the server's own log that may not be committed.
 	case s.noStoredConfig || s.identity.PendingMoves != nil:
 		s.members.MoveEpochMin.Store(0) // any move
 	default:
@@ -137,7 +138,7 @@ func (s *loop) relocate() {
 		value := s.identity.WithMove(newID, s.zab.NextZxid())
 		s.proposeInternal(&tree.Txn{Kind: tree.KindSetProperty, Features: tree.FeatureInternal, Name: identity.MovesProperty, Value: value})
 	}
-	if s.identity.MovedAt() <= s.lead.inheritedZxid {
+	if s.identity.MovedAt() <= s.lead.inheritedZxid { // inheritedZxid is the last entry of earlier leaders
 		return // this leader's new ensemble id is not applied yet
 	}
 	m := membership.Membership{Servers: slices.Clone(s.members.Active.Load().Servers)}
@@ -151,7 +152,8 @@ func (s *loop) relocate() {
 		}
 	}
 	m.AssignElectionPorts()
-	if err := s.proposeMembership(&m, logentry.Envelope{Origin: zab.ServerID(s.cfg.ID)}, true); err != nil {
+	const decidesQuorum = true
+	if err := s.proposeMembership(&m, logentry.Envelope{Origin: zab.ServerID(s.cfg.ID)}, decidesQuorum); err != nil {
 		s.log.Debug("new addresses not proposed yet", "err", err)
 		return
 	}

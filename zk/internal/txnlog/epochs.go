@@ -13,7 +13,9 @@ import (
 
 // The epochs file holds a server's promises to leaders: the last epoch that it has accepted, and the epoch of the last
 // leader that synchronized it. It also holds the voter mark, which says that the server has forgotten nothing and may
-// vote (R3). The file is replaced atomically, so these values always belong together.
+// vote. The file is replaced atomically, so these values always belong together.
+//
+// A server is under repair from when it sets its damaged files aside until it has copied a leader's history.
 
 // The epochs file has three parts, each added by a release. A release ignores the parts that it does not know.
 const (
@@ -72,7 +74,7 @@ func (s *Store) recoverEpochs() (rec zab.Recovered, err error) {
 	if s.repairing, err = Repairing(s.cfg.FS, s.cfg.Dir); err != nil {
 		return rec, err
 	}
-	rec.Repairing = s.repairing && !e.VoterMark
+	rec.Repairing = s.repairing && !e.VoterMark // with the voter mark, only the repair's cleanup is left
 	rec.Bootstrap, err = HasBootstrapMark(s.cfg.FS, s.cfg.Dir)
 	return rec, err
 }
@@ -102,7 +104,7 @@ func (s *Store) SetEpochs(e zab.Epochs) error {
 			return err
 		}
 	}
-	return s.remove(s.path(initializeFile))
+	return s.remove(s.path(initializeFile)) // the bootstrap mark
 }
 
 func (s *Store) writeEpochs(e zab.Epochs, start zab.Zxid) error {
@@ -165,6 +167,7 @@ func (s *Store) finishClear() error {
 		}
 	}
 
+	// A base marker is a file that names the zxid of the oldest snapshot that recovery can start from.
 	if err := s.writeBaseMarker(0); err != nil {
 		return err
 	}

@@ -66,7 +66,7 @@ func (m *Membership) Validate() error {
 		return fmt.Errorf("%w: %d voters, more than %d", ErrConfig, voters, VotersMax)
 	case grouped != 0 && grouped != voters:
 		return fmt.Errorf("%w: %d of %d participants are in a group", ErrConfig, grouped, voters)
-	case len(newElectorate(m, func(ServerID) int { return 0 }).voters) == 0:
+	case len(newElectorate(m, func(ServerID) int { return 0 }).voters) == 0: // only the count matters, so any index will do
 		return fmt.Errorf("%w: no participant has a vote", ErrConfig)
 	}
 	return nil

@@ -14,9 +14,12 @@ import (
 
 // The rules for share groups, on which queues are built. Each rule takes a request, moves its denied parts as errors
 // into denied, and reports whether the handler is to run. See rule.check.
+//
+// permits stores the code of a whole request. removeDenied takes single items out of a request, and mergeDenied later
+// adds their refusals to the handler's response. amend registers any other change to that response.
 
 func (a *Access) shareGroupHeartbeat(req *kmsg.ShareGroupHeartbeatRequest, denied *kmsg.ShareGroupHeartbeatResponse) bool {
-	if wire.Tagged(&req.UnknownTags, wire.MemberRenewalTag) != nil { // renewMembers checks each member
+	if wire.Tagged(&req.UnknownTags, wire.MemberRenewalTag) != nil { // it stands for many members, and the handler checks each
 		return true
 	}
 	code := a.needSubscription(req.GroupID, req.SubscribedTopicNames)
@@ -77,7 +80,7 @@ func (a *Access) shareGroupDescribe(req *kmsg.ShareGroupDescribeRequest, denied 
 	return mergeDenied(a, len(req.GroupIDs), denied, func(r *kmsg.ShareGroupDescribeResponse) *[]kmsg.ShareGroupDescribeResponseGroup { return &r.Groups })
 }
 
-// shareFetch and shareAcknowledge leave the topics to the queues, which get the call as backend.Rights.
+// shareFetch and shareAcknowledge check only the group. The queue service checks the topics, through backend.Rights.
 func (a *Access) shareFetch(req *kmsg.ShareFetchRequest, denied *kmsg.ShareFetchResponse) bool {
 	return permits(&denied.ErrorCode, a.Need(acl.Read, acl.Group, apimsg.Text(req.GroupID)))
 }
@@ -86,6 +89,8 @@ func (a *Access) shareAcknowledge(req *kmsg.ShareAcknowledgeRequest, denied *kms
 	return permits(&denied.ErrorCode, a.Need(acl.Read, acl.Group, apimsg.Text(req.GroupID)))
 }
 
+// writeShareGroupState guards a request among brokers. Its whole result travels in a tagged field, and so does a
+// refusal.
 func (a *Access) writeShareGroupState(_ *kmsg.WriteShareGroupStateRequest, denied *kmsg.WriteShareGroupStateResponse) bool {
 	refusal := share.Response{Code: a.needCluster(acl.ClusterAction)}
 	denied.UnknownTags.Set(wire.StoreCallTag, refusal.Encode())

@@ -47,7 +47,8 @@ func HeaderText(r *mq.Record, key string) string {
 	return string(value)
 }
 
-// FirstRecord returns the first error of a consumer with that configuration.
+// FirstRecord starts a consumer and waits for its first result. It returns nil if that is a record, and otherwise the
+// error.
 func FirstRecord(ctx context.Context, client *mq.Client, cfg mq.ConsumerConfig) error {
 	c, err := client.NewConsumer(cfg)
 	if err != nil {

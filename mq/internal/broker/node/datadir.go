@@ -21,6 +21,9 @@ import (
 	"github.com/vivarium-go/vivarium/zk"
 )
 
+// A node's DataDir holds zk-ID for its ZooKeeper server and mq-ID for its broker. An earlier release put them into the
+// subdirectories zk and mq; datadir.Roots finds the parent of each.
+
 // dataPattern matches what nodes, clusters and brokers keep in their directories.
 var dataPattern = lazy.Regexp{Expr: `^((zk|mq)(-\d+)?|broker\.json)$`}
 
@@ -31,9 +34,9 @@ func (c *Config) isFresh() (bool, error) {
 	if err != nil {
 		return false, err
 	}
-	servers, brokers := datadir.Roots(c.FS, c.DataDir)
-	own := []string{servers, brokers, c.Server.DataDir, c.Broker.DataDir}
-	for _, dir := range slices.Compact([]string{c.DataDir, brokers, servers}) {
+	serversRoot, brokersRoot := datadir.Roots(c.FS, c.DataDir)
+	own := []string{serversRoot, brokersRoot, c.Server.DataDir, c.Broker.DataDir}
+	for _, dir := range slices.Compact([]string{c.DataDir, brokersRoot, serversRoot}) {
 		names, err := c.FS.ReadDir(dir)
 		if err != nil && !errors.Is(err, fs.ErrNotExist) {
 			return false, err
@@ -41,7 +44,7 @@ func (c *Config) isFresh() (bool, error) {
 		for _, name := range names {
 			path := filepath.Join(dir, name)
 			isForeign := dataPattern.Get().MatchString(name) && !slices.Contains(own, path)
-			willBeMerged := c.ID == 1 && used && dir == servers && strings.HasPrefix(name, "zk-") // see mergeServers
+			willBeMerged := c.ID == 1 && used && dir == serversRoot && strings.HasPrefix(name, "zk-") // node 1 takes over a former Cluster's servers
 			switch {
 			case configkeys.IsApacheData(name):
 				return false, fmt.Errorf("%s is the data of an Apache Kafka (KRaft or ZooKeeper mode), which a node cannot read: name an empty directory, and move the topics with vivarium copy", path)
@@ -126,7 +129,7 @@ func (c *Config) inOneDir() bool {
 func (n *Node) saveMembers(servers int) {
 	c := &n.cfg
 	var names []string
-	if servers == 1 && c.Broker.Owner.Root != "" {
+	if servers == 1 && c.Broker.Owner.Root != "" { // Root is set if the node is inOneDir, on a real disk
 		names = []string{datadir.BrokerName(c.ID), datadir.ServerName(c.ID)}
 	}
 	_ = logdir.SaveMembers(c.FS, c.DataDir, names) // a full disk must not fail the start

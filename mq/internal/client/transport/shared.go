@@ -20,6 +20,10 @@ import (
 // A client may have thousands of queue receivers, each with a share session that long-polls a broker. Kafka's protocol
 // responds in order, so each would need a connection. On a shared connection, vivarium's brokers respond to share
 // requests out of order, so many sessions can use it.
+//
+// A Pool has one connection to a broker for each Class. A private class belongs to one caller, and QuickClass is for
+// requests that brokers respond to at once. A Conn keeps the unanswered share requests in mu.unordered, and all others
+// in mu.pending[mu.head:].
 
 // sharedClasses is how many shared connections a client has to one broker. Each has one reader on either side, so with
 // several, busy queues use several processors.
@@ -39,7 +43,7 @@ type Link struct {
 
 // Link returns a link to addr for the owner of a private class. The caller must close it.
 func (p *Pool) Link(ctx context.Context, addr string, class Class) (*Link, error) {
-	conn, err := p.Get(ctx, addr, QuickClass)
+	conn, err := p.Get(ctx, addr, QuickClass) // only to learn whether the broker can share
 	if err != nil {
 		return nil, err
 	}
@@ -118,7 +122,7 @@ func (c *Conn) mayRespondOutOfOrder(key kmsg.Key) bool {
 func (c *Conn) keepAlive(now time.Time) {
 	// Act once in each ping period. The periods are aligned to the wall clock, so that all connections ping at the same
 	// tick. That tick may come a little early, which adding beat.IdlePeriod makes up for.
-	wallTime := now.Add(c.pool.Running().Paused())
+	wallTime := now.Add(c.pool.Running().Paused()) // now leaves out the pauses of the process
 	periodStart := wallTime.Add(beat.IdlePeriod).Truncate(wire.PingMillis * time.Millisecond)
 	if !c.key.class.isShared() || periodStart.Equal(c.lastPingAt) {
 		return
@@ -131,7 +135,7 @@ func (c *Conn) keepAlive(now time.Time) {
 	c.mu.Unlock()
 
 	if slow {
-		c.pool.cluster.RefreshAvoiding(c.key.addr)
+		c.pool.cluster.RefreshAvoiding(c.key.addr) // asks the other brokers for metadata
 	}
 	for _, call := range overdue {
 		call.done(nil, fmt.Errorf("mq: %s did not answer in time: %w", c.key.addr, os.ErrDeadlineExceeded))
@@ -153,7 +157,7 @@ func (c *Conn) expireUnorderedLocked(now time.Time) (overdue []pendingCall, slow
 		}
 		if now.After(call.deadline) && now.After(c.mu.throttledUntil.Add(c.pool.cfg.RequestTimeout)) {
 			overdue = append(overdue, call)
-			c.mu.unordered[id] = pendingCall{}
+			c.mu.unordered[id] = pendingCall{} // the id stays, so that a late response is no protocol error
 		}
 	}
 	return overdue, slow
@@ -162,7 +166,7 @@ func (c *Conn) expireUnorderedLocked(now time.Time) (overdue []pendingCall, slow
 // skipOversized skips a response that is too long, and fails its request alone with err. It returns false if the
 // connection has to fail instead.
 func (c *Conn) skipOversized(r *bufio.Reader, size int, err error) bool {
-	var id [4]byte
+	var id [4]byte // the correlation id
 	if !c.key.class.isShared() || size < len(id) {
 		return false
 	}

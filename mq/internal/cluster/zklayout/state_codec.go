@@ -6,6 +6,7 @@ import (
 	"slices"
 )
 
+// stateJSON is the stored form of a PartitionState. The fields up to ISR are Apache Kafka's, and the others are ours.
 type stateJSON struct {
 	Version           int     `json:"version"`
 	ControllerEpoch   int32   `json:"controller_epoch"`
@@ -35,10 +36,11 @@ func EncodeState(s PartitionState) []byte {
 	return marshal(v)
 }
 
-// DecodeState reads the value of a partition's state. A state of Apache Kafka has no leader incarnation: NoIncarnation.
+// DecodeState reads the value of a partition's state. A state that Apache Kafka wrote gets NoIncarnation as its
+// LeaderIncarnation.
 func DecodeState(data []byte) (PartitionState, error) {
-	v, plain := decodeStateFast(data)
-	if !plain {
+	v, decoded := decodeStateFast(data)
+	if !decoded {
 		var other stateJSON
 		if err := unmarshal("partition state", data, &other); err != nil {
 			return PartitionState{}, err
@@ -86,14 +88,14 @@ type fixedJSON struct {
 	bad  bool
 }
 
-// number consumes the text before, and then a number of up to nine digits.
+// number consumes the literal text before, and then a number of up to nine digits, which cannot overflow an int32.
 func (t *fixedJSON) number(before string) (n int32) {
 	rest, found := bytes.CutPrefix(t.rest, []byte(before))
 	digits := 0
 	for ; digits < min(len(rest), 9) && rest[digits]-'0' <= 9; digits++ {
 		n = 10*n + int32(rest[digits]-'0')
 	}
-	malformed := digits == 0 || (digits > 1 && rest[0] == '0')
+	malformed := digits == 0 || (digits > 1 && rest[0] == '0') // JSON forbids leading zeros
 	t.rest = rest[digits:]
 	t.bad = t.bad || !found || malformed
 	return n

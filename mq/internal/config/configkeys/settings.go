@@ -101,6 +101,7 @@ func FromEnvironment(environ []string, secretsDir string) (all []Setting) {
 	var derived []Setting
 	const advertisedName = "KAFKA_ADVERTISED_LISTENERS"
 	advertised := variables[advertisedName]
+	// As in the image, the listeners default to the advertised ones, on all interfaces.
 	if advertised != "" && variables["KAFKA_LISTENERS"] == "" {
 		derived = append(derived, newSetting(advertisedName, "listeners", endpointHost.Get().ReplaceAllString(advertised, "://0.0.0.0:")))
 	}
@@ -147,7 +148,7 @@ func (f *File) apply(settings []Setting, check func(key, value string) error) {
 
 	for i, s := range settings {
 		key := s.property.Key
-		if key == "" && s.err != nil {
+		if key == "" && s.err != nil { // a malformed override, which has no key to report
 			f.failAt(Error{File: s.source}, s.err)
 			continue
 		}
@@ -168,7 +169,8 @@ func (f *File) apply(settings []Setting, check func(key, value string) error) {
 	}
 }
 
-// WarnOfAddresses is like WarnOfUnshared, for callers that also choose the addresses of these listeners.
+// WarnOfAddresses warns of variables and overrides that set listeners, for callers that choose the addresses
+// themselves. which names the affected listeners in the warning.
 func (f *File) WarnOfAddresses(which string) {
 	for _, key := range []string{"listeners", "advertised.listeners"} {
 		if f.sources[key] != "" {

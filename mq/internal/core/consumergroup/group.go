@@ -65,7 +65,8 @@ func newGroup(cfg *Config, name string, topics Topics, now int64) *Group {
 // markUnsaved marks a record for writing.
 func (g *Group) markUnsaved(kind int16, name string) { g.unsaved[recordKey{kind, name}] = true }
 
-// markMemberUnsaved marks all records of a member for writing.
+// markMemberUnsaved marks a member's three records for writing: its profile (the metadata that it has sent about
+// itself), its target assignment and its current assignment.
 func (g *Group) markMemberUnsaved(id string) {
 	g.markUnsaved(keyMember, id)
 	g.markUnsaved(keyTarget, id)
@@ -192,7 +193,7 @@ func (g *Group) sessionTimeout(m *member) int64 {
 // restartSession restarts a member's session.
 func (g *Group) restartSession(m *member) {
 	m.sessionDeadline = g.now + g.sessionTimeout(m)
-	m.overdueAt = 0
+	m.overdueAt = 0 // cancels the report of a late heartbeat
 	g.scheduleTick(m.nextDeadline())
 }
 
@@ -224,6 +225,8 @@ func (g *Group) heartbeatInterval(m *member) int64 {
 		interval = min(interval, g.sessionTimeout(m)/3)
 	}
 
+	// A revoking member must give partitions back before it enters the next epoch. An awaiting member waits for
+	// partitions that others have not revoked yet.
 	awaitsTarget := m.epoch < g.epoch && m.state != revoking
 	if m.state == awaiting || awaitsTarget {
 		interval /= 10

@@ -18,6 +18,9 @@ import (
 // A znode's version starts over when a topic is deleted and created again, so a version alone cannot keep a late write
 // from hitting the new topic. Each topic therefore has an id znode, whose name contains the topic's id, and every write
 // of a partition's state checks that this znode exists.
+//
+// A topic's value is the content of its znode: its id and its replica assignment. A move is a reassignment, and a
+// growth is a request for more partitions. A tombstone is a znode that tells brokers that a topic id is deleted.
 
 // wholeTopic stands for the whole topic where a partition index is expected.
 const wholeTopic int32 = -1
@@ -31,6 +34,7 @@ func (c *Controller) planQueued() {
 	if len(c.tombstoneQueue) > 0 {
 		c.planTombstones()
 	}
+	// Requests that await their replies may proceed for the topics that have changed since the last check.
 	if c.hasRequests() {
 		toRecheck := slices.Sorted(maps.Keys(c.toRecheck))
 		c.planCreations(toRecheck)
@@ -50,7 +54,7 @@ func (c *Controller) planQueued() {
 func (c *Controller) plan(t *topic, partition int32) {
 	c.failUnwritableMoves(t)
 	if t.writingTopic && partition != wholeTopic {
-		t.postponed = append(t.postponed, partition)
+		t.postponed = append(t.postponed, partition) // it is queued again after the topic's write
 	}
 	if t.writingTopic || t.pendingReads > 0 || t.refusedWrites >= refusalsMax {
 		return
@@ -87,6 +91,7 @@ func (c *Controller) writeTopic(t *topic, reason string, ops ...zklayout.Op) {
 
 // planTopic issues the first write that a topic still needs.
 func (c *Controller) planTopic(t *topic) {
+	// lastID is the id in the name of the topic's newest id znode.
 	if lostID := t.value.ID.IsZero() && c.znodeExists(zklayout.TopicIDPath(t.name, t.lastID)); lostID {
 		c.restoreID(t)
 		return
@@ -168,6 +173,7 @@ func (c *Controller) planPartition(t *topic, n int32) {
 	}
 	next, reason := c.desiredState(t, n)
 	if reason == "" {
+		// The state needs no change. A move may now take its next step, which is planned with the whole topic.
 		if t.assignment(n).moving() || c.moves[t.name][n] != nil {
 			c.enqueue(t.name, wholeTopic)
 		}

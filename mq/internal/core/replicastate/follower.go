@@ -13,6 +13,9 @@ import (
 //  1. NextFetch names the log end and the epoch of the last record.
 //  2. If the leader reports a divergence, HandleFetch orders a truncation, and the next fetch compares again.
 //  3. Otherwise HandleFetch orders an append. The next fetch, after the sync, acknowledges the records.
+//
+// To reset a log is to empty it, and start it anew at some offset. A response's Erased is the offset below which the
+// leader's compaction may have dropped tombstones. The action Stale means: fetch again after a pause.
 
 // idleFollower reports whether the replica follows, and its log is not being changed.
 func (r *Replica) idleFollower() bool { return r.role.Kind == Follower && r.logChange == idle }
@@ -36,7 +39,7 @@ func (r *Replica) NextFetch() (FetchRequest, bool) {
 }
 
 // lastEpoch returns the epoch of the last record, or -1. The epoch cache also lists epochs in which this replica led
-// without appending a record (K7), and lastEpoch skips those.
+// without appending a record, and lastEpoch skips those.
 func (r *Replica) lastEpoch() int32 {
 	if r.start == r.end {
 		return -1
@@ -45,7 +48,7 @@ func (r *Replica) lastEpoch() int32 {
 	epoch := r.epochs.LatestEpoch()
 	for epoch > 0 {
 		before, end := r.epochs.EndOffsetFor(epoch - 1)
-		if before < 0 || end < r.end {
+		if before < 0 || end < r.end { // no earlier epoch reaches the log end, so this one has the last record
 			break
 		}
 		epoch = before
@@ -73,6 +76,7 @@ func (r *Replica) HandleFetch(resp FetchResponse, records bool) Action {
 		return r.reset(resp.LogStart, resp.Erased)
 	}
 
+	// A restarted replica may have lost records. Its log counts as complete again once it reaches a leader's log end.
 	r.trust.noteLeaderEnd(resp.LogEnd)
 	r.trust.noteOwnEnd(r.end)
 	if records {
@@ -90,7 +94,7 @@ func (r *Replica) handleRefusal(resp FetchResponse) Action {
 	case kerr.OffsetOutOfRange:
 		return r.outOfRange(resp)
 	case kerr.NotLeaderOrFollower, kerr.FencedLeaderEpoch, kerr.UnknownLeaderEpoch:
-		r.requestStateRead()
+		r.requestStateRead() // this replica's view of the leader may be outdated
 	}
 	return Action{Kind: Stale}
 }
@@ -117,7 +121,7 @@ func (r *Replica) reset(start, erased int64) Action {
 // truncate removes what diverges from the leader's log (KIP-101, KIP-279): everything after the largest epoch that both
 // may have, or the whole log if they share none. The next fetch compares again.
 func (r *Replica) truncate(resp FetchResponse) Action {
-	if resp.DivergingEnd <= resp.LogStart {
+	if resp.DivergingEnd <= resp.LogStart { // the leader no longer has any record that the logs share
 		return r.withSetAside(r.reset(resp.LogStart, resp.Erased), resp.LogStart)
 	}
 
@@ -137,6 +141,7 @@ func (r *Replica) truncate(resp FetchResponse) Action {
 // been acknowledged. A leader that was in sync never makes a follower remove such records.
 func (r *Replica) withSetAside(action Action, from int64) Action {
 	from = max(from, r.start)
+	// Overruled lists the replicas that may hold acknowledged records which the leader lacks.
 	if from < r.end && (from < r.hw || slices.Contains(r.state.Overruled, r.cfg.Broker)) {
 		action.SetAside = true
 		action.AsideFrom = from

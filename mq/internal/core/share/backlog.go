@@ -14,6 +14,10 @@ import (
 //  1. addToBacklog starts or extends a backlog, instead of adding an entry.
 //  2. When the key's last entry reaches the front, it becomes "starved": it is not delivered before step 3.
 //  3. refillBacklogs finds the key's next records in the log, gives them entries, and frees the starved entry.
+//
+// The entries of one key form a chain by nextOfKey, which ends at Partition.lastOfKey. All but the first are "blocked".
+// A page is a range of records that was read from the log. Partition.alsoToSave lists entries that the next change must
+// save, here because they are new or their Run.HasBacklog has changed.
 
 // backlog stands for the unfinished records of one key that have no entries.
 type backlog struct {
@@ -81,7 +85,7 @@ func (s *Settings) PendingLimit() int {
 	switch {
 	case s.EntriesMax > 0:
 		return s.EntriesMax
-	case s.LongJobs:
+	case s.LongJobs: // every broker can read a state of that size
 		return PendingMax
 	}
 	return EarlierPendingMax
@@ -127,6 +131,7 @@ func (p *Partition) addToBacklog(r *Record, key uint64) bool {
 	if key == 0 && r.Key != nil {
 		s.orderedFrom = r.Offset + 1
 	}
+	// Settings.Backlogs is off while some broker's release does not know backlogs.
 	if key == 0 || !p.settings.Backlogs || p.tracked() < p.settings.backlogThreshold() {
 		return false
 	}
@@ -238,7 +243,7 @@ func (p *Partition) endBacklogs() {
 	}
 	passed, _ := slices.BinarySearch(s.duplicates, s.from)
 	s.duplicates = s.duplicates[passed:]
-	slices.Sort(p.freeOffsets)
+	slices.Sort(p.freeOffsets) // detachBacklog may have freed entries out of order
 }
 
 // trimBacklogs drops the records below an offset from the backlogs. It returns their number if no backlog is left, and

@@ -102,8 +102,10 @@ func hasHeader(headers batch.Headers, key, value string) bool {
 	return false
 }
 
+// subjectMatches compares a subject with a pattern, word by word between the dots. * matches any one word, and a final
+// > matches one or more words.
 func subjectMatches(pattern string, subject []byte) bool {
-	more := len(subject) > 0
+	more := len(subject) > 0 // the subject has another word
 	for want := range strings.SplitSeq(pattern, ".") {
 		if !more || want == ">" {
 			return more

@@ -72,7 +72,8 @@ func (s *Settings) BelowLimits(l Limits) bool {
 
 // Agreement is what the coordinator tells a receiver about its queue.
 type Agreement struct {
-	// Limits are those of all running receivers. DeadLetters is the group's topic, or empty if none of them names it.
+	// Limits combines the limits of all running receivers. Its DeadLetters is the group's dead-letter topic, or empty
+	// if no receiver names that topic.
 	Limits
 	// Plain reports a member without a receiver config, which may have overwritten the limits.
 	Plain bool `json:"plain,omitempty"`
@@ -87,8 +88,8 @@ type Agreement struct {
 	Levels int `json:"levels"`
 	// Now is the coordinator's time.
 	Now int64 `json:"now"`
-	// Stamp, unless it is 0, lets the member replace its heartbeats by a Renewal. It stands for all that this response
-	// depends on.
+	// Stamp is a fingerprint of all that this response depends on. Unless it is 0, the member may replace its
+	// heartbeats by a Renewal, which extends its session as long as the stamp is still the same.
 	Stamp uint64 `json:"stamp,omitempty,string"`
 }
 
@@ -110,7 +111,7 @@ func ParseReceiverConfig(b []byte) (*ReceiverConfig, error) {
 	if err := json.Unmarshal(b, config); err != nil {
 		return nil, err
 	}
-	if config.Topic == overflowTopic {
+	if config.Topic == overflowTopic { // reserved for the entry that sums up what does not fit into a Registry
 		return nil, fmt.Errorf("%q is not the name of a topic", config.Topic)
 	}
 	if config.Placeholder { // it needs the rights of a declaration; its other fields are meant for earlier releases
@@ -120,7 +121,7 @@ func ParseReceiverConfig(b []byte) (*ReceiverConfig, error) {
 }
 
 func (c *ReceiverConfig) check() error {
-	if c.Topic == "" || len(c.Topic) > 249 || strings.ContainsAny(c.Topic, ", *") {
+	if c.Topic == "" || len(c.Topic) > 249 || strings.ContainsAny(c.Topic, ", *") { // 249 is Kafka's limit
 		return fmt.Errorf("%.100q is not the name of a topic", c.Topic)
 	}
 	if c.DuplicateWindow < 0 || c.DuplicateWindow > waitMax || c.LockDuration < 0 {

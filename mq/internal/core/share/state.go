@@ -8,6 +8,10 @@ import (
 )
 
 // This file defines what a partition's leader saves of a group's progress, and how a change is applied to it.
+//
+// A member locks the records that it is handed. After a change of leader it may reclaim those locks from the new one. A
+// suspect is a record that may have been in flight during a crash, and so may have caused it. A backlog is the
+// unfinished records of a busy key that are kept only in the log.
 
 const (
 	// PendingMax bounds the unfinished records that a group keeps track of in one partition. At the bound the group
@@ -48,13 +52,13 @@ type Run struct {
 	Claimant    Claimant // who may reclaim the lock; see reclaim.go
 	Fate        Fate
 	Count       int16   // deliveries that have ended
-	Due         int64   // no delivery before this time, in milliseconds; for a dead letter its BatchID
+	Due         int64   // no delivery before this time, in milliseconds; a dead letter stores its BatchID here
 	Key         uint64  // hash of the key in a group that keeps order, else 0
-	Crashes     Crashes // during which the record may have been in flight; see suspects.go
+	Crashes     Crashes // counts the crashes during which the record may have been in flight
 	HasBacklog  bool    // every later record of the key below State.Next is unfinished too, and in no Run
 	Cancelled   bool    // the record is not to be delivered again; see cancel.go
-	// AsOf is 0 unless the clock that chose Due may be wrong. Then it is a date of that clock at which the wait had
-	// begun.
+	// AsOf is 0 unless the clock that chose Due may be wrong. Then it is a date that the same clock showed during the
+	// wait.
 	AsOf int64
 	// Renewal is 0, or the duration of a durable lock that may have been renewed beyond Due. See durable_locks.go.
 	Renewal   int64
@@ -65,7 +69,8 @@ type Run struct {
 // State too, whose Runs name the records that differ.
 type State struct {
 	Next int64
-	// Recall is the first offset whose id still counts for duplicates. It is at most Next.
+	// Recall is the offset of the oldest record whose message id is still used to detect duplicates. It is at most
+	// Next.
 	Recall int64
 	Runs   []Run // ascending
 	// Window is how many more records the leader may have handed out since it saved this state. The records in [Next,

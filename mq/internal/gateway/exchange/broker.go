@@ -26,14 +26,16 @@ const (
 	outageMax = 30 * time.Second
 )
 
-// Broker is what one gateway knows of the model. All methods are safe for concurrent use.
+// Broker is one gateway's view of the exchanges, queues and bindings, together with its clients. It is not a Kafka
+// broker; "the brokers" are those of the cluster. The state is in a backend, which lives for one ZooKeeper session and
+// is then replaced. All methods are safe for concurrent use.
 type Broker struct {
 	cfg      Settings
 	ctx      context.Context
 	cancel   context.CancelFunc
 	backends *gateway.Supervisor[*backend]
 	limits   *gateway.LimitLog
-	imported bool // a backend has applied the definitions
+	imported bool // a backend has applied Config.Definitions, RabbitMQ's definitions.json
 	counters
 }
 
@@ -96,7 +98,7 @@ func (br *Broker) Clients() (clients []ClientInfo) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	for c := range b.conns {
-		if c.info.VirtualHost != "" {
+		if c.info.VirtualHost != "" { // empty until Connection.Open
 			clients = append(clients, c.info)
 		}
 	}
@@ -123,10 +125,10 @@ func (br *Broker) Queue(ctx context.Context, vhost, name string) (mq.QueueConfig
 	}
 }
 
-// Metrics returns the model's metrics.
+// Metrics returns the metrics that the gateways for AMQP and STOMP have in common.
 func (br *Broker) Metrics() []gateway.Metric {
 	var up, clients, consumers, queues, exchanges, bindings, unacknowledged int
-	budget := br.newBudget()
+	budget := br.newBudget() // an empty one, in case there is no backend
 	if br.Health() == nil {
 		up = 1
 	}
@@ -169,6 +171,8 @@ func (br *Broker) Metrics() []gateway.Metric {
 	})
 }
 
+// newBudget returns an empty memory budget. Unless MemoryBytesMax is set, it grows with the connections and
+// declarations, so that these leave no less space for messages.
 func (br *Broker) newBudget() *gateway.Budget {
 	budget := gateway.NewBudget(br.cfg.budgetBytes(), br.cfg.UserMemoryBytesMax, br.limits)
 	return budget.Growing(br.cfg.growth.connectionBytes + br.cfg.growth.catalogBytes)

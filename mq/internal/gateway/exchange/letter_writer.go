@@ -13,9 +13,11 @@ import (
 // a time. All queues share the gateway's producer, whose buffer an unresponsive queue must not fill. So when a batch
 // has no response for stallTime, the writer is stalled: it fails all letters until the batch ends, and the letterRouter
 // tries them again later.
+//
+// A put is one letter with the callback, done, that takes its outcome. The backend's mutex, q.b.mu, guards the writer.
 type letterWriter struct {
 	waiting []put
-	running bool
+	running bool // a goroutine is writing the batches
 	stalled bool // the batch under way is older than stallTime
 }
 
@@ -106,6 +108,7 @@ func (q *queue) putLetters(batch []put) {
 	}
 	defer q.endBatch(bytes)
 
+	// ctx serves only to wait: it ends with the last response, or with the backend.
 	ctx, cancel := context.WithCancel(b.ctx)
 	defer cancel()
 	left := len(batch)

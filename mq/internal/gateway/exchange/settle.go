@@ -17,6 +17,9 @@ import (
 // An exclusive queue, whose source has no receiver, settles in memory. A shared queue sends the brokers a verdict: the
 // argument of mq.Message.Settle, which is nil to accept. The next request of the connection c waits until the brokers
 // have saved the verdict. c is nil if no client needs to wait.
+//
+// A source hands one queue's messages, the items, to this gateway's consumers. For a shared queue, which is stored in a
+// topic, it fetches and locks them through a receiver.
 
 // acceptLocked removes messages from their queue for good.
 func (s *source) acceptLocked(all []*item, c *Connection) {
@@ -46,11 +49,12 @@ func (s *source) requeueLocked(all []*item, c *Connection) {
 	s.releaseLocked(all, mq.RetryAfter(0, nil), c)
 }
 
+// releaseLocked returns messages to their queue. For a shared queue, verdict says whether their delivery counts.
 func (s *source) releaseLocked(all []*item, verdict error, c *Connection) {
 	switch {
 	case s.receiver != nil:
 		s.settleLocked(all, verdict, c)
-	case s.ended:
+	case s.ended: // no queue is left to return to, so only the memory is freed
 		s.acceptLocked(all, c)
 	default:
 		for _, it := range all {
@@ -80,9 +84,9 @@ func (s *source) settleLocked(all []*item, verdict error, c *Connection) {
 		return
 	}
 	if verdict != nil {
-		s.releasing += len(all)
-		s.q.cachedCount = 0
-		s.surplusUntil = time.Now().Add(giveBackTime)
+		s.releasing += len(all)                       // nothing newer is handed out until their return is saved
+		s.q.cachedCount = 0                           // the number of ready messages is unknown again
+		s.surplusUntil = time.Now().Add(giveBackTime) // by then the receiver has given back what no consumer took
 	}
 	s.account.Release(bytesOf(all))
 	c.beginSettlingLocked()
@@ -127,7 +131,7 @@ func (s *source) settle() {
 // sendVerdicts sends a batch of verdicts. A partition saves verdicts in order, so sendVerdicts waits, within ctx, only
 // for the last verdict of each partition.
 func sendVerdicts(ctx context.Context, batch []settlement) {
-	var last []settlement
+	var last []settlement // for each partition, its latest message, whose verdict is not sent yet
 	for _, v := range batch {
 		for n, it := range v.items {
 			next := settlement{items: v.items[n : n+1], verdict: v.verdict}

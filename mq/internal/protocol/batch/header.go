@@ -30,6 +30,23 @@ const (
 	recordMin = 7  // length, attributes, two deltas, two lengths, header count
 )
 
+// The positions of the header's fields, in bytes from the start of the batch.
+const (
+	baseOffsetAt      = 0
+	lengthAt          = 8
+	leaderEpochAt     = 12
+	magicAt           = 16
+	crcAt             = 17
+	attributesAt      = 21
+	lastOffsetDeltaAt = 23
+	baseTimestampAt   = 27
+	maxTimestampAt    = 35
+	producerIDAt      = 43
+	producerEpochAt   = 51
+	baseSequenceAt    = 53
+	countAt           = 57
+)
+
 var (
 	// ErrPartial is returned when bytes end before the batch does: normal at
 	// the end of a Fetch response, which may cut its last batch.
@@ -152,29 +169,29 @@ func AddSequence(seq, delta int32) int32 {
 // verify the CRC: see [Check].
 func ParseHeader(b []byte) (Header, error) {
 	if len(b) < HeaderLen {
-		// A wrong magic or length is worth reporting as soon as it is there.
-		if len(b) > 16 && b[16] != Magic {
+		// A wrong magic is worth reporting as soon as it is there.
+		if len(b) > magicAt && b[magicAt] != Magic {
 			return Header{}, magicError(b)
 		}
 		return Header{}, ErrPartial
 	}
 
 	h := Header{
-		BaseOffset:      int64(binary.BigEndian.Uint64(b[0:])),
-		Length:          int32(binary.BigEndian.Uint32(b[8:])),
-		LeaderEpoch:     int32(binary.BigEndian.Uint32(b[12:])),
-		CRC:             binary.BigEndian.Uint32(b[17:]),
-		Attributes:      Attributes(binary.BigEndian.Uint16(b[21:])),
-		LastOffsetDelta: int32(binary.BigEndian.Uint32(b[23:])),
-		BaseTimestamp:   int64(binary.BigEndian.Uint64(b[27:])),
-		MaxTimestamp:    int64(binary.BigEndian.Uint64(b[35:])),
-		ProducerID:      int64(binary.BigEndian.Uint64(b[43:])),
-		ProducerEpoch:   int16(binary.BigEndian.Uint16(b[51:])),
-		BaseSequence:    int32(binary.BigEndian.Uint32(b[53:])),
-		Count:           int32(binary.BigEndian.Uint32(b[57:])),
+		BaseOffset:      int64(binary.BigEndian.Uint64(b[baseOffsetAt:])),
+		Length:          int32(binary.BigEndian.Uint32(b[lengthAt:])),
+		LeaderEpoch:     int32(binary.BigEndian.Uint32(b[leaderEpochAt:])),
+		CRC:             binary.BigEndian.Uint32(b[crcAt:]),
+		Attributes:      Attributes(binary.BigEndian.Uint16(b[attributesAt:])),
+		LastOffsetDelta: int32(binary.BigEndian.Uint32(b[lastOffsetDeltaAt:])),
+		BaseTimestamp:   int64(binary.BigEndian.Uint64(b[baseTimestampAt:])),
+		MaxTimestamp:    int64(binary.BigEndian.Uint64(b[maxTimestampAt:])),
+		ProducerID:      int64(binary.BigEndian.Uint64(b[producerIDAt:])),
+		ProducerEpoch:   int16(binary.BigEndian.Uint16(b[producerEpochAt:])),
+		BaseSequence:    int32(binary.BigEndian.Uint32(b[baseSequenceAt:])),
+		Count:           int32(binary.BigEndian.Uint32(b[countAt:])),
 	}
 
-	if b[16] != Magic {
+	if b[magicAt] != Magic {
 		return Header{}, magicError(b)
 	}
 	if err := h.check(); err != nil {
@@ -184,7 +201,7 @@ func ParseHeader(b []byte) (Header, error) {
 }
 
 func magicError(b []byte) error {
-	return fmt.Errorf("%w: %w %d, want %d", ErrCorrupt, ErrMagic, int8(b[16]), Magic)
+	return fmt.Errorf("%w: %w %d, want %d", ErrCorrupt, ErrMagic, int8(b[magicAt]), Magic)
 }
 
 // check validates the values of a parsed header.
@@ -233,9 +250,9 @@ func Cut(buf []byte) (h Header, b, rest []byte, err error) {
 func End(b []byte) int64 {
 	end := int64(0)
 	for len(b) >= HeaderLen {
-		last := int32(binary.BigEndian.Uint32(b[23:]))
+		last := int32(binary.BigEndian.Uint32(b[lastOffsetDeltaAt:]))
 		end = int64(binary.BigEndian.Uint64(b)) + int64(last) + 1
-		b = b[min(prefixLen+int(binary.BigEndian.Uint32(b[8:])), len(b)):]
+		b = b[min(prefixLen+int(binary.BigEndian.Uint32(b[lengthAt:])), len(b)):]
 	}
 	return end
 }
@@ -271,29 +288,31 @@ func Section(b []byte) []byte { return b[HeaderLen:] }
 func SetBaseOffset(b []byte, offset int64) { binary.BigEndian.PutUint64(b, uint64(offset)) }
 
 // SetLeaderEpoch writes the leader epoch of the batch b. The CRC does not cover it.
-func SetLeaderEpoch(b []byte, epoch int32) { binary.BigEndian.PutUint32(b[12:], uint32(epoch)) }
+func SetLeaderEpoch(b []byte, epoch int32) {
+	binary.BigEndian.PutUint32(b[leaderEpochAt:], uint32(epoch))
+}
 
 // SetLogAppendTime marks the batch b as stamped by the broker at now
 // (milliseconds) and recomputes its CRC. The caller has verified the old one.
 func SetLogAppendTime(b []byte, now int64) {
-	attrs := Attributes(binary.BigEndian.Uint16(b[21:])) | LogAppendTime
-	binary.BigEndian.PutUint16(b[21:], uint16(attrs))
-	binary.BigEndian.PutUint64(b[35:], uint64(now))
+	attrs := Attributes(binary.BigEndian.Uint16(b[attributesAt:])) | LogAppendTime
+	binary.BigEndian.PutUint16(b[attributesAt:], uint16(attrs))
+	binary.BigEndian.PutUint64(b[maxTimestampAt:], uint64(now))
 	setCRC(b)
 }
 
 // SetMaxTimestamp writes the maximal timestamp of the batch b (milliseconds) and
 // recomputes its CRC.
 func SetMaxTimestamp(b []byte, ts int64) {
-	binary.BigEndian.PutUint64(b[35:], uint64(ts))
+	binary.BigEndian.PutUint64(b[maxTimestampAt:], uint64(ts))
 	setCRC(b)
 }
 
 // SetCreateTime says that the records of the batch b keep their own times, the
 // latest of which is ts (milliseconds), and recomputes its CRC.
 func SetCreateTime(b []byte, ts int64) {
-	attrs := Attributes(binary.BigEndian.Uint16(b[21:])) &^ LogAppendTime
-	binary.BigEndian.PutUint16(b[21:], uint16(attrs))
+	attrs := Attributes(binary.BigEndian.Uint16(b[attributesAt:])) &^ LogAppendTime
+	binary.BigEndian.PutUint16(b[attributesAt:], uint16(attrs))
 	SetMaxTimestamp(b, ts)
 }
 
@@ -301,30 +320,30 @@ func SetCreateTime(b []byte, ts int64) {
 // recomputes its CRC: what a client does when it learns or resets them after
 // having built the batch.
 func SetProducer(b []byte, id int64, epoch int16, baseSequence int32) {
-	binary.BigEndian.PutUint64(b[43:], uint64(id))
-	binary.BigEndian.PutUint16(b[51:], uint16(epoch))
-	binary.BigEndian.PutUint32(b[53:], uint32(baseSequence))
+	binary.BigEndian.PutUint64(b[producerIDAt:], uint64(id))
+	binary.BigEndian.PutUint16(b[producerEpochAt:], uint16(epoch))
+	binary.BigEndian.PutUint32(b[baseSequenceAt:], uint32(baseSequence))
 	setCRC(b)
 }
 
 func setCRC(b []byte) {
-	binary.BigEndian.PutUint32(b[17:], crc32.Checksum(b[crcFrom:], castagnoli))
+	binary.BigEndian.PutUint32(b[crcAt:], crc32.Checksum(b[crcFrom:], castagnoli))
 }
 
 // put writes h to the first HeaderLen bytes of b, which is the whole batch, and
 // computes length and CRC.
 func (h *Header) put(b []byte) {
-	binary.BigEndian.PutUint64(b[0:], uint64(h.BaseOffset))
-	binary.BigEndian.PutUint32(b[8:], uint32(len(b)-prefixLen))
-	binary.BigEndian.PutUint32(b[12:], uint32(h.LeaderEpoch))
-	b[16] = Magic
-	binary.BigEndian.PutUint16(b[21:], uint16(h.Attributes))
-	binary.BigEndian.PutUint32(b[23:], uint32(h.LastOffsetDelta))
-	binary.BigEndian.PutUint64(b[27:], uint64(h.BaseTimestamp))
-	binary.BigEndian.PutUint64(b[35:], uint64(h.MaxTimestamp))
-	binary.BigEndian.PutUint64(b[43:], uint64(h.ProducerID))
-	binary.BigEndian.PutUint16(b[51:], uint16(h.ProducerEpoch))
-	binary.BigEndian.PutUint32(b[53:], uint32(h.BaseSequence))
-	binary.BigEndian.PutUint32(b[57:], uint32(h.Count))
+	binary.BigEndian.PutUint64(b[baseOffsetAt:], uint64(h.BaseOffset))
+	binary.BigEndian.PutUint32(b[lengthAt:], uint32(len(b)-prefixLen))
+	binary.BigEndian.PutUint32(b[leaderEpochAt:], uint32(h.LeaderEpoch))
+	b[magicAt] = Magic
+	binary.BigEndian.PutUint16(b[attributesAt:], uint16(h.Attributes))
+	binary.BigEndian.PutUint32(b[lastOffsetDeltaAt:], uint32(h.LastOffsetDelta))
+	binary.BigEndian.PutUint64(b[baseTimestampAt:], uint64(h.BaseTimestamp))
+	binary.BigEndian.PutUint64(b[maxTimestampAt:], uint64(h.MaxTimestamp))
+	binary.BigEndian.PutUint64(b[producerIDAt:], uint64(h.ProducerID))
+	binary.BigEndian.PutUint16(b[producerEpochAt:], uint16(h.ProducerEpoch))
+	binary.BigEndian.PutUint32(b[baseSequenceAt:], uint32(h.BaseSequence))
+	binary.BigEndian.PutUint32(b[countAt:], uint32(h.Count))
 	setCRC(b)
 }

@@ -82,7 +82,7 @@ func (u *scramUsers) salt(m *SCRAM, user string) []byte {
 // encoded returns a user's present credential in the format of Encode, or "" if there is none.
 func (u *scramUsers) encoded(m *SCRAM, user string) string {
 	stored := u.stored(user)
-	if stored[SCRAMSHA256] != "" || stored[SCRAMSHA512] != "" {
+	if stored[SCRAMSHA256] != "" || stored[SCRAMSHA512] != "" { // either one overrides the passwords for both mechanisms
 		return stored[m.Name]
 	}
 
@@ -94,8 +94,9 @@ func (u *scramUsers) encoded(m *SCRAM, user string) string {
 	return credentials[m.Name]
 }
 
-// find returns a user's credential, and a function for Result.Withdrawn. An unknown user gets a credential that matches
-// no proof, so that the login fails at the same step as with a wrong password.
+// find returns a user's credential, and a function that reports whether it has been changed or removed since. An
+// unknown user gets a credential that matches no proof, so that the login fails at the same step as with a wrong
+// password.
 func (u *scramUsers) find(m *SCRAM, user string) (_ Credential, withdrawn func() bool) {
 	text := u.encoded(m, user)
 	if c, ok := ParseCredential(text); ok {
@@ -134,7 +135,7 @@ func (s *scramServer) first(message string) (Result, error) {
 	escapedUser, clientNonce := v[0], v[1]
 	s.user = unescapeName.Replace(escapedUser)
 	switch {
-	case escapeName.Replace(s.user) != escapedUser:
+	case escapeName.Replace(s.user) != escapedUser: // the name has an invalid escape
 		return Result{}, errMalformed
 	case actAs != "" && actAs != s.user:
 		return Result{}, errOtherUser

@@ -9,6 +9,9 @@ import (
 // These are the request decoders of FastDecoder, the fast path for frequent messages. Each type holds one request, and
 // the memory that its strings and arrays reuse. read takes the fields in wire order. Where it expects a rare field to
 // be absent and finds it, the scanner declines the message, and the caller falls back to Decode.
+//
+// r.skip(c) consumes the next byte if it is c, and r.expect(c) declines the message if it is not. elements reads an
+// array's length, and takes that many elements from the reused memory.
 
 type produceRequest struct {
 	m          kmsg.ProduceRequest
@@ -75,7 +78,7 @@ func (s *fetchRequest) read(r *scanner) kmsg.Request {
 		for j := range partitions {
 			partitions[j] = kmsg.FetchRequestTopicPartition{
 				Partition: r.int32(), CurrentLeaderEpoch: r.int32(), FetchOffset: r.int64(), LastFetchedEpoch: r.int32(),
-				LogStartOffset: r.int64(), PartitionMaxBytes: r.int32(), HighWatermark: math.MaxInt64,
+				LogStartOffset: r.int64(), PartitionMaxBytes: r.int32(), HighWatermark: math.MaxInt64, // the default of this tagged field
 			}
 			r.expect(noTags)
 		}

@@ -17,8 +17,8 @@ import (
 //
 // A message of a transaction is marked as "staged", so that it is not scheduled before the commit.
 
-// CheckDelayed implements backend.Queues. It refuses now what the target topic would refuse later, turns times to
-// deliver at into waits, and stages the messages of transactions.
+// CheckDelayed implements backend.Queues. It refuses now what the target topic would refuse later. It also edits the
+// records in place: a delivery date becomes a wait by this broker's clock, and a transaction's messages are staged.
 func (s *Service) CheckDelayed(records []byte, rights backend.Rights) (res backend.AppendResult) {
 	h, err := batch.Check(records)
 	if err != nil {
@@ -44,16 +44,17 @@ func (s *Service) CheckDelayed(records []byte, rights backend.Rights) (res backe
 
 	r := batch.NewReader(h, batch.Section(records))
 	changed := false
+	// rest is the unread bytes from record i on, from which the record's size follows.
 	for i, rest := int32(0), r.Rest(); r.Next(); i, rest = i+1, r.Rest() {
 		rec := r.Record()
 		changed = delay.SetWait(s.now(), &rec) || changed
-		a, ok := delay.AddressOf(&rec)
+		target, ok := delay.AddressOf(&rec)
 		if ok && h.IsTransactional() {
 			ok = delay.Stage(&rec)
 			changed = true
 		}
-		if ok && string(a.Topic) != topic {
-			topic = string(a.Topic)
+		if ok && string(target.Topic) != topic {
+			topic = string(target.Topic)
 			if code := rights.NeedWrite(topic); code != kerr.None || img.Topics.Get(topic) == nil {
 				return backend.AppendResult{Code: cmp.Or(code, kerr.UnknownTopicOrPartition), Message: fmt.Sprintf("a delayed message is for topic %.250q", topic)}
 			}
@@ -74,7 +75,7 @@ func (s *Service) CheckDelayed(records []byte, rights backend.Rights) (res backe
 	}
 
 	if changed {
-		batch.SetProducer(records, h.ProducerID, h.ProducerEpoch, h.BaseSequence) // for the checksum
+		batch.SetProducer(records, h.ProducerID, h.ProducerEpoch, h.BaseSequence) // the same values: this only recomputes the checksum
 	}
 	return res
 }
@@ -83,7 +84,7 @@ const lacksAddress = "a delayed message needs the headers " + delay.HeaderTopic 
 
 // whyUndeliverable returns why a record of size bytes cannot be delivered to a topic, or "".
 func whyUndeliverable(rec *batch.Record, size int, topic string, rules Rules) string {
-	_, moved := delay.FirstOf(rec)
+	_, moved := delay.FirstOf(rec) // brokers set this header when they move a message within delay.Topic
 	switch {
 	case moved:
 		return "the header " + delay.HeaderFirst + " is reserved for brokers"

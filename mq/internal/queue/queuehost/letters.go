@@ -24,6 +24,10 @@ import (
 //  1. writeLetters counts how many pending letters fit into a batch, and gives them a batch id.
 //  2. The partition saves the batch id with its state.
 //  3. writeLetters appends the batch, and finishes the records.
+//
+// A dead letter, or letter, tells of a record that the group has given up. With Settings.LetterCopies it includes that
+// record's key, value and headers. A batch id travels as the id and epoch of an idempotent producer. The core is the
+// share.Partition, which holds the records' states.
 
 const (
 	// lettersMax bounds the dead letters in one batch. bufferedBytesMax bounds their memory, and that of delayed
@@ -96,13 +100,14 @@ func (p *partition) writeLetterBatch(set *share.Settings, letters []share.Letter
 	if set.DeadLetters == "" { // the group no longer has a dead-letter topic
 		return len(letters), nil
 	}
+	// LettersFrom lists the topics whose records may go to the dead-letter topic.
 	if set.LettersFrom != "" && !p.letterSourceAuthorized(set) { // the records were locked before the list was set
 		return 0, fmt.Errorf("the topic of the records is not in %s", share.KeyLettersFrom)
 	}
 
 	to, err := p.s.letterTopic(set)
 	wasMissing := p.noLetterTopic.Swap(err != nil)
-	if err != nil && !wasMissing { // the responses ask the members to declare the topic
+	if err != nil && !wasMissing { // ends the waiting fetches, whose responses ask the members to declare the topic
 		p.waitQueue.wakeAll()
 	}
 	img := p.s.cfg.Cluster.Image()
@@ -111,6 +116,8 @@ func (p *partition) writeLetterBatch(set *share.Settings, letters []share.Letter
 		return 0, cmp.Or(err, errors.New("the topic of the records is deleted"))
 	}
 
+	// A copy reveals the record, and a handler's error often quotes it. So the letters must first be closed to clients
+	// that may not read the source topic.
 	if set.LetterCopies || slices.ContainsFunc(letters, func(l share.Letter) bool { return l.Reason != "" }) {
 		if err := p.protectLetters(to, from); err != nil {
 			return 0, err
@@ -170,17 +177,17 @@ func (p *partition) buildLetters(set *share.Settings, letters []share.Letter, so
 func (p *partition) sendLetters(set *share.Settings, b *batch.Builder, batchID share.BatchID, from, to *metadata.Topic) (err error) {
 	img := p.s.cfg.Cluster.Image()
 	records := b.Build(batchID.Spec(0))
-	most := p.s.cfg.Cluster.Rules(img, to).BatchBytesMax
-	if len(records) > min(most, bufferedBytesMax) {
+	topicBytesMax := p.s.cfg.Cluster.Rules(img, to).BatchBytesMax
+	if len(records) > min(topicBytesMax, bufferedBytesMax) {
 		records, err = b.BuildCompressed(batchID.Spec(0), batch.Zstd, func(dst, src []byte) ([]byte, error) { return codec.Compress(dst, src, batch.Zstd, 0) })
 		if err != nil {
 			return err
 		}
 	}
-	if len(records) > most && set.LetterTopicGrows && len(records) <= requestBytesMax {
+	if len(records) > topicBytesMax && set.LetterTopicGrows && len(records) <= requestBytesMax {
 		want := max(len(records), p.s.cfg.Cluster.Rules(img, from).BatchBytesMax)
 		code := p.s.cfg.Cluster.RaiseBatchBytesMax(p.s.ctx, to.Name, want)
-		p.s.cfg.Logger.Warn("max.message.bytes is raised for a dead letter", "topic", to.Name, "from", most, "to", want, "result", code.String())
+		p.s.cfg.Logger.Warn("max.message.bytes is raised for a dead letter", "topic", to.Name, "from", topicBytesMax, "to", want, "result", code.String())
 	}
 	return p.s.produce(to.Name, p.Index%int32(len(to.Partitions)), records)
 }

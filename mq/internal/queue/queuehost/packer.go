@@ -15,24 +15,26 @@ import (
 // packer builds one partition's response. It copies a batch whole if the member has acquired all its records, and
 // otherwise reduces it to the acquired ones, as compaction would.
 type packer struct {
-	rangeRecords int // an acquired range that has this many records ends with its batch
+	rangeRecords int // a range with this many records is not extended into the next batch; 0: no limit
 	records      []byte
 	acquired     []kmsg.ShareFetchResponseTopicPartitionAcquiredRecord
-	section      []byte
-	last         share.Delivery // of the last range
+	section      []byte         // scratch space for the records of a reduced batch
+	last         share.Delivery // the delivery that began the last range
 }
 
+// add packs the records that the member has acquired from pg, a stretch of the log in memory. got is in log order, and
+// each Batch is an index into pg.batches.
 func (k *packer) add(pg *page, got []share.Delivery) {
-	if len(got) > 0 && got[0].Batch != got[len(got)-1].Batch {
+	if len(got) > 0 && got[0].Batch != got[len(got)-1].Batch { // one allocation for several batches
 		k.records = slices.Grow(k.records, packedBytes(got))
 	}
 	for len(got) > 0 {
-		n := 0
+		n := 0 // the acquired records of the next batch
 		for ; n < len(got) && got[n].Batch == got[0].Batch; n++ {
 			k.addToRanges(got[n], n == 0)
 		}
 		if b := &pg.batches[got[0].Batch]; n == int(b.Count) && k.records == nil {
-			k.records = slices.Clip(b.whole)
+			k.records = slices.Clip(b.whole) // saves a copy; Clip keeps a later append from writing into the page
 		} else if n == int(b.Count) {
 			k.records = append(k.records, b.whole...)
 		} else {
@@ -58,6 +60,8 @@ func packedBytes(got []share.Delivery) (n int) {
 }
 
 // addToRanges adds a record to the last acquired range, or starts a new range.
+// The records of a range share their delivery count and two tags: the crashes during which they may have been in
+// flight, and whether they are retries.
 func (k *packer) addToRanges(d share.Delivery, firstOfBatch bool) {
 	if n := len(k.acquired); n > 0 {
 		last := &k.acquired[n-1]

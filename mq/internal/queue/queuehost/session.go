@@ -30,7 +30,8 @@ type session struct {
 	holder   share.Holder
 	settings settingsCache
 	ended    atomic.Bool
-	// unknownParts is Service.unknownParts. It is nil for a guest, which lists no partitions.
+	// unknownParts counts the use of an allowance, shared by all sessions, for listed partitions that the image lacks.
+	// It is nil for a guest: a session that the broker opens for its own work, and that lists no partitions.
 	unknownParts *atomic.Int64
 	// filter is the member's own filter, or nil.
 	filter atomic.Pointer[share.Filter]
@@ -38,8 +39,8 @@ type session struct {
 	// for it.
 	catchingUp        atomic.Bool
 	blockedFetch      atomic.Pointer[backend.Waiter]
-	mode              atomic.Int32  // a share.Mode
-	claimant          atomic.Uint32 // a share.Claimant
+	mode              atomic.Int32  // a share.Mode: how fetches treat records that may have caused a crash
+	claimant          atomic.Uint32 // a share.Claimant: the id by which the member reclaims locks from a new leader
 	crashesMax        atomic.Int32  // see share.Fetch
 	sentDeliveriesMax atomic.Int32  // the delivery limit that the member was last sent
 	paused            atomic.Int64  // until when a quota pauses the session; see backend.ShareRequest.Paused
@@ -50,7 +51,7 @@ type session struct {
 	mu struct {
 		sync.Mutex
 		parts []share.Part // to fetch from, ascending; replaced, never changed
-		// borrowed is the session's part of unknownParts.
+		// borrowed is how much the session has added to unknownParts.
 		borrowed int64
 		// joined has the partitions that the session has joined. It keeps those that the member has removed from parts,
 		// since the member may still hold locks there.
@@ -84,7 +85,7 @@ func (s *Service) sessionFor(r *backend.ShareRequest) (*session, kerr.Code) {
 		return nil, kerr.InvalidShareSessionEpoch
 	}
 	sess.conn = r.Conn
-	sess.epoch = r.Epoch%math.MaxInt32 + 1
+	sess.epoch = r.Epoch%math.MaxInt32 + 1 // the epoch after MaxInt32 is 1
 	return sess, kerr.None
 }
 
@@ -221,7 +222,7 @@ func (s *Service) joinPartition(sess *session, part share.Part) (*partition, ker
 
 	key := partitionKey{sess.group, part}
 	p := s.mu.partitions[key]
-	if p == nil || p.epoch < end.LeaderEpoch || !p.join(sess.holder) {
+	if p == nil || p.epoch < end.LeaderEpoch || !p.join(sess.holder) { // join fails if the partition has ended
 		p = newPartition(s, key, log, end.LeaderEpoch)
 		p.join(sess.holder)
 		p.dispatcher = s.dispatcherLocked(p)
@@ -262,7 +263,7 @@ func (s *Service) Disconnected(conn any, brokerFailed bool) {
 	s.mu.Unlock()
 	for _, sess := range ended {
 		if brokerFailed {
-			sess.detachLocks()
+			sess.detachLocks() // the locks that the member can reclaim outlast the session
 		}
 		sess.end(false)
 	}

@@ -23,6 +23,10 @@ import (
 //  2. It reports a broker that stays silent for unreachedTicks.
 //  3. That broker acknowledges the report after acknowledgeTicks, which shows that it is alive. Only then does the link
 //     count as cut.
+//
+// The session is this broker's ZooKeeper session. sessionStatus.unconfirmed counts the ticks since the ensemble may
+// last have heard of it, and it has lapsed when other brokers may have taken over. img.Diagnosis combines the reports
+// of all brokers. Times are in ticks of the watchdog.
 
 const (
 	// roundTicks is the least pause between two rounds of probes, and probeTicks that between two probes of a broker.
@@ -41,7 +45,7 @@ const (
 type probeState = int32
 
 const (
-	probeNone probeState = iota
+	probeNone probeState = iota // no probe is under way, or the last one has failed
 	probeRunning
 	probeAnswered
 	probeUnlisted // answered by a broker whose metadata lacks this one
@@ -59,7 +63,7 @@ type Fetcher struct {
 // linkWatch is the watchdog's knowledge of the links to other brokers.
 type linkWatch struct {
 	self       int32
-	quietTicks int // see Watchdog.QuietPeriod
+	quietTicks int // how long a healthy link may be without a fetch or its response
 	spawn      func(func())
 	probe      func(img *metadata.Image, broker int32) probeState
 
@@ -77,10 +81,10 @@ type link struct {
 	// probing says that the broker has not responded since the tick silentAt.
 	probing       bool
 	silentAt      int
-	unlisted      bool // the other broker's metadata lacks this broker
-	damper        replicastate.Damper
-	unreached     bool // this broker's report lists the other broker as unreached
-	reportedTicks int  // for how long the other broker's report has listed this broker as unreached
+	unlisted      bool                // the other broker's metadata lacks this broker
+	damper        replicastate.Damper // delays the end of a cut that keeps coming back
+	unreached     bool                // this broker's report lists the other broker as unreached
+	reportedTicks int                 // for how long the other broker's report has listed this broker as unreached
 }
 
 // check advances the probes, and reports whether a new round of them has begun.
@@ -103,7 +107,7 @@ func (w *linkWatch) check(now int, img *metadata.Image, fetchers []Fetcher, sess
 		w.roundAt = now
 	}
 
-	accusers := img.Diagnosis.Accusers(w.self)
+	accusers := img.Diagnosis.Accusers(w.self) // the brokers that report this one as unreached
 	for id, l := range peers {
 		if newRound && !l.probing {
 			l.probing = true

@@ -19,7 +19,7 @@ import (
 
 // A ZooKeeper ensemble that has lost part of its log has forgotten topics, partitions or leader epochs that are on the
 // broker's disk. A starting broker raises such epochs in ZooKeeper. It leaves the files of forgotten topics untouched
-// until an operator recovers them (R12).
+// until an operator recovers them. An image is the broker's copy of the metadata in ZooKeeper.
 
 const (
 	// epochsSkipped is how far a leader epoch is raised beyond the log's last one. Clients and transaction markers may
@@ -74,7 +74,7 @@ func (h *Host) Forgotten() []logdir.Forgotten { return h.forgotten.current() }
 
 // IsOnlyBroker reports whether the ensemble knows of no other broker, alive or not.
 func (h *Host) IsOnlyBroker() bool {
-	for id := range h.view.Image().Features {
+	for id := range h.view.Image().Features { // dead brokers keep their entries there
 		if id != h.self {
 			return false
 		}
@@ -107,13 +107,15 @@ func (h *Host) DescribeForgotten(topics []logdir.Forgotten) string {
 // refuses to lead in an earlier epoch.
 func (h *Host) raiseEpochs(ctx context.Context, s *zksession.Session, img *metadata.Image) error {
 	for _, p := range h.All() {
-		t, mp := h.assigned(img, p.key)
-		last := p.log.LatestEpoch()
-		epochKnown := mp != nil && mp.Version >= 0 && last <= mp.State.LeaderEpoch
+		t, mp := h.assigned(img, p.key) // the image's topic and partition
+		last := p.log.LatestEpoch()     // negative if the log has no epoch
+		hasStateZnode := mp != nil && mp.Version >= 0
+		epochKnown := hasStateZnode && last <= mp.State.LeaderEpoch
 		if mp == nil || last < 0 || epochKnown {
 			continue
 		}
 
+		// raise returns a state with the raised epoch and no leader, and whether that needs to be written.
 		raise := func(state zklayout.PartitionState) (zklayout.PartitionState, bool) {
 			next := state.Clone()
 			next.Leader = zklayout.NoLeader
@@ -122,7 +124,7 @@ func (h *Host) raiseEpochs(ctx context.Context, s *zksession.Session, img *metad
 			return next, last > state.LeaderEpoch
 		}
 		var err error
-		if mp.Version < 0 { // the partition has no state znode
+		if !hasStateZnode {
 			first, _ := raise(zklayout.PartitionState{ISR: mp.Replicas})
 			err = h.createState(ctx, s, t.Name, p.key.Index, first)
 		} else {

@@ -34,6 +34,8 @@ func (s *Scheduler) flush() {
 }
 
 // flushDue syncs the logs whose flush.ms has passed.
+// s.flushed is the set of replicas whose topics may set flush.ms. Take empties it, and those that still do are put
+// back.
 func (s *Scheduler) flushDue() {
 	for p := range s.flushed.Take() {
 		status := p.UpkeepStatus()
@@ -51,7 +53,7 @@ func (s *Scheduler) flushDue() {
 
 // Used queues a replica for the next checkpoint, because its log was read or written.
 func (s *Scheduler) Used(p *Replica) {
-	if !p.used.Load() && !p.used.Swap(true) {
+	if !p.used.Load() && !p.used.Swap(true) { // the Load saves a write if the replica is queued already
 		s.used.Add(p)
 	}
 }
@@ -83,7 +85,7 @@ func (s *Scheduler) settleLogs() {
 		s.cfg.Pace.WaitWhileIdle(s.ctx)
 		s.saveLastAppends()
 
-		due := map[*Replica]int64{}
+		due := map[*Replica]int64{} // the bytes that a start would have to read
 		for _, p := range s.cfg.Replicas() {
 			if n, d := p.Log.Checkpoints.RecoveryBytes(), p.Dir(); n >= settleBytes && !d.Full() && !d.InMemory() {
 				due[p] = n

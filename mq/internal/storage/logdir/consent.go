@@ -19,7 +19,8 @@ const (
 // Consent is what an operator has allowed the next start to do, by running a repair. The repair itself cannot write to
 // the ensemble.
 type Consent struct {
-	// Trust says that the directory is this broker's, and that replicas without another copy in sync serve as they are.
+	// Trust says that the directory is this broker's. A replica in it may serve with the records that it has, if its
+	// partition has no other in-sync replica.
 	Trust bool `json:"trust,omitempty"`
 	// NewCluster says that the ensemble has lost the cluster's id, so the directory takes the new one.
 	NewCluster bool `json:"newCluster,omitempty"`

@@ -155,7 +155,7 @@ func (f *FS) replayRecord(rec wal.Record) error {
 		d := f.mu.dirs[name]
 		if d == nil && c.kind != beginDir {
 			if len(c.data) > 0 {
-				f.hasDeadData.Store(true)
+				f.hasDeadData.Store(true) // the journal holds data that no file has, which is yet to be erased
 			}
 			continue
 		}
@@ -173,6 +173,7 @@ func (f *FS) replayRecord(rec wal.Record) error {
 // reconcile compares the packed directories with the disk, and finishes the calls of Unpack that a crash has
 // interrupted.
 func (f *FS) reconcile() error {
+	// A parent is a directory above packed ones. One listing of it finds the copies of all of them.
 	maps.DeleteFunc(f.mu.parents, func(_ string, p *parent) bool { return len(p.packed) == 0 })
 	for name := range f.mu.parents {
 		onDisk, err := f.disk.ReadDir(f.path(name))
@@ -201,7 +202,7 @@ func (d *Dir) reconcile() error {
 	f := d.fs
 	names, err := f.disk.ReadDir(d.path("."))
 	if err != nil || !slices.Contains(names, f.cfg.MarkerFile) {
-		d.staleCopy = true
+		d.staleCopy = true // the copy is incomplete, and is removed before the directory's next change
 		return err
 	}
 
@@ -211,6 +212,6 @@ func (d *Dir) reconcile() error {
 		}
 		f.journal.forget(d.name)
 	}
-	d.apply(noRecord, change{kind: dropDir})
+	d.apply(noRecord, change{kind: dropDir}) // no sync has to wait for this change
 	return nil
 }

@@ -53,7 +53,7 @@ type erasure struct {
 //
 // Appends and reads continue. After an error or a crash the log has the same records, epochs and producers.
 func (er *Eraser) Erase(budget packfs.Budget) (left bool, err error) {
-	if !er.store.compactMu.tryLock() {
+	if !er.store.compactMu.tryLock() { // other work, such as a compaction, is rewriting the log
 		return true, nil
 	}
 	defer er.store.compactMu.unlock()
@@ -73,7 +73,7 @@ func (er *Eraser) Erase(budget packfs.Budget) (left bool, err error) {
 	}
 
 	e := &er.erasure
-	if e.gen != gen {
+	if e.gen != gen { // the log was truncated since the last call
 		e.gen = gen
 		e.erasedBelow = 0
 		e.waitingBelow = min(e.waitingBelow, start)
@@ -180,12 +180,13 @@ func (er *Eraser) eraseUnopened(start int64, budget packfs.Budget) (done bool, e
 
 // rewriteHead replaces the head with a copy that has no dead records.
 func (er *Eraser) rewriteHead(head logHead) error {
-	if err := head.budget.Reserve(0); err != nil {
+	if err := head.budget.Reserve(0); err != nil { // gives up early if the budget allows no writing
 		return err
 	}
 	if err := er.store.markDirty(); err != nil {
 		return err
 	}
+	// A small log shares a journal with others. It gets its own files if erasing there would rewrite much of theirs.
 	if err := er.leaveJournalIfCostly(); err != nil {
 		return err
 	}
@@ -196,7 +197,7 @@ func (er *Eraser) rewriteHead(head logHead) error {
 	}
 	defer r.Abort()
 	er.live.mu.Lock()
-	stubs := newStubs(er.live.state.producers)
+	stubs := newStubs(er.live.state.producers) // for the empty batches that preserve the producers' state
 	er.live.mu.Unlock()
 	if err := head.copyTo(r, stubs); err != nil {
 		return err
@@ -241,12 +242,13 @@ func (er *Eraser) advanceInherited(start int64) error {
 		return nil
 	}
 	er.live.mu.Lock()
-	now := er.live.state.producersBelow(start)
+	current := er.live.state.producersBelow(start)
 	er.live.mu.Unlock()
-	return er.store.dir.saveInherited(now)
+	return er.store.dir.saveInherited(current)
 }
 
-// rereadLast updates the state's checksum of the last batch if that begins below start, and reports whether it does.
+// rereadLast reports whether the log's last batch begins below start. The erasure may then have reduced that batch, so
+// rereadLast reads its new checksum into the state.
 func (er *Eraser) rereadLast(l *wal.Log, start int64) (bool, error) {
 	er.store.changeMu.lock()
 	defer er.store.changeMu.unlock()

@@ -20,6 +20,9 @@ var markerBytes = len(batch.AppendMarker(nil, batch.NewSpec(), batch.Marker{}))
 //
 // A gap within the log stays empty, as those of compaction do. One at either end gets a batch without records, so that
 // the log starts and ends where it did.
+//
+// Each record of the wal is one batch, and its key is the batch's base offset. A gap may have held the marker of a
+// transaction that was open there. That transaction's lastGapEnd notes this, so that the marker can be replaced.
 type salvageScan struct {
 	logStart   int64
 	checkpoint *state // nil if there is none
@@ -123,7 +126,7 @@ func (s *salvageScan) addLost(l wal.Loss) error {
 		return nil
 	}
 
-	if l.Payload == nil || len(l.Payload) == markerBytes {
+	if l.Payload == nil || len(l.Payload) == markerBytes { // nil: the stretch may have held any number of batches
 		g.mayHaveMarker = true
 	}
 	end, known := endOfLoss(l)
@@ -177,6 +180,7 @@ func (s *salvageScan) intactEnd(next int64) int64 {
 
 // finish closes the last gap, replaces the lost markers, and fills in the plan. The intact batches end at reached, and
 // the log is known to have had records up to end.
+// If plan.Unbounded is set, records beyond end may be lost too.
 func (s *salvageScan) finish(plan *Salvage, reached, end int64) {
 	if s.batches == 0 { // no batch can lend its time and epoch to the new ones
 		s.last.MaxTimestamp = time.Now().UnixMilli()
@@ -200,7 +204,7 @@ func (s *salvageScan) finish(plan *Salvage, reached, end int64) {
 		s.replaceLostMarker(s.openTxns[id], nil, batch.Marker{})
 	}
 
-	plan.End = s.placeMarkers(plan, end)
+	plan.End = s.placeMarkers(plan, end)                       // a marker that goes behind the end raises it
 	if plan.End > reached && s.newBatches[plan.End-1] == nil { // the offsets of a lost tail must not be used again
 		s.newBatches[end-1] = emptyBatch(end-1, s.last.LeaderEpoch, s.last.MaxTimestamp)
 	}

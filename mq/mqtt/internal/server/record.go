@@ -12,6 +12,11 @@ import (
 	"github.com/vivarium-go/vivarium/mq/mqtt/internal/session"
 )
 
+// This file converts an MQTT publication to a Kafka record, and a record to the message that subscribers get.
+//
+// A gateway knows two dates, its machine's and the ZooKeeper ensemble's, and either may be wrong. Where they differ, a
+// message that expires carries both in headerClocks.
+
 // The headers of a publication's record. The documentation of package mqtt describes them.
 const (
 	headerPrefix      = "mqtt."
@@ -52,7 +57,7 @@ func (g *Gateway) route(name string) string {
 			return route.Topic
 		}
 	}
-	return g.topics[0]
+	return g.topics[0] // the default topic
 }
 
 // recordOf returns a publication as a record of a Kafka topic. It shares memory with p.
@@ -132,6 +137,7 @@ func nameOf(r *mq.Record) string {
 
 // messageOf converts a record to a message whose MQTT topic is name. It leaves out the headers that no packet can
 // carry. It copies all data, because a reference to the record would keep its whole batch in memory.
+// log is the name under which sessions keep their position. A record without headerQoS gets QoS 2.
 func messageOf(log, name string, r *mq.Record, clocks *dates) *session.Message {
 	m := &session.Message{
 		Position: session.Position{Log: log, Partition: r.Partition, Offset: r.Offset},
@@ -176,9 +182,9 @@ func expiryOf(r *mq.Record, seconds int64, clocks *dates) *session.Expiry {
 func addProperty(m *session.Message, h mq.Header) {
 	if m.Properties == nil {
 		m.Properties = new(packet.Properties)
-		m.Size += 2 * messageBytes
+		m.Size += 2 * messageBytes // an estimate of the struct's memory
 	}
-	m.Size += 32 + len(h.Key) + len(h.Value)
+	m.Size += 32 + len(h.Key) + len(h.Value) // 32 for the two string headers
 	p, text := m.Properties, string(h.Value)
 	if h.Key == headerCorrelation && len(text) < 1<<16 { // the only property that may be binary
 		p.CorrelationData = []byte(text)

@@ -9,6 +9,10 @@ import (
 	"github.com/vivarium-go/vivarium/internal/mqtt/filter"
 )
 
+// A Snapshot is the saved form of a session, and the sizes here bound it. A subscription matches only records from its
+// start on: the offsets in From or, for partitions that had no leader at the time, the leader epochs in Epochs. A new
+// subscription may also be owed retained messages, and is listed in Session.awaiting until it has got them.
+
 // Subscriptions returns the subscriptions, sorted by filter.
 func (s *Session) Subscriptions() []*Subscription {
 	return slices.SortedFunc(maps.Values(s.subs), func(a, b *Subscription) int { return cmp.Compare(a.Filter, b.Filter) })
@@ -37,14 +41,15 @@ func (s *Session) PlainSubscriptions() []*Subscription {
 	return s.plain
 }
 
-// ProgressOnly reports whether SnapshotProgress can and should replace a full Snapshot: the subscriptions are as in the
-// last Snapshot, and the session uses QoS 2, which saves it for each message.
+// ProgressOnly reports whether the smaller SnapshotProgress should replace a full Snapshot. That pays off with QoS 2,
+// where the session is saved for each message. It is possible if the subscriptions are as in the last Snapshot, and
+// none awaits retained messages.
 func (s *Session) ProgressOnly() bool { return s.usedQoS2 && !s.subsChanged && len(s.awaiting) == 0 }
 
 // StoredSize estimates what a subscription adds to an encoded State.
 func StoredSize(filter string) int {
 	quoted, _ := json.Marshal(filter) // cannot fail for a string
-	return len(quoted) + 64
+	return len(quoted) + 64           // 64 for the field names and options
 }
 
 // Subscribe adds a subscription, or replaces the one with its filter.
@@ -71,7 +76,7 @@ func (s *Session) Unsubscribe(filter string) bool {
 	delete(s.subs, filter)
 	s.subsChanged = true
 	s.plain = nil
-	s.filterBytes -= StoredSize(filter)
+	s.filterBytes -= StoredSize(filter) // startBytes is only an upper bound, which the next Snapshot recomputes
 	s.pruneAwaiting()
 	return true
 }
