@@ -132,6 +132,9 @@ func (rd *Reader) takeCursor(from int64) (*cursor, error) {
 
 	key, ok, err := l.Floor(uint64(from)) // the greatest base offset up to from
 	if err != nil {
+		if c != nil {
+			c.close()
+		}
 		return nil, err
 	}
 	if !ok {
