@@ -22,10 +22,13 @@ import (
 
 // ListedMessage is an unfinished message or a dead letter of a queue. It cannot be settled.
 type ListedMessage struct {
-	// Message has the Topic and Partition that a delayed message goes to, and in DeliverAt when. For a dead letter
-	// Topic, Partition and Offset say where the message was, Deliveries how often it was delivered, and Timestamp when
-	// it was given up. Any other message has its place and Deliveries too, and no Timestamp. Its DeliverAt is when its
-	// running delivery began, or when its retry is due, or else zero.
+	// Some fields of Message depend on State:
+	//
+	//   - A delayed message goes to Topic and Partition at the time DeliverAt.
+	//   - A dead letter was at Topic, Partition and Offset. It was delivered Deliveries times, and given up at the time
+	//     Timestamp.
+	//   - Any other message is at Topic, Partition and Offset, was delivered Deliveries times, and has no Timestamp.
+	//     Its DeliverAt is when its running delivery began, or when its retry is due, or else zero.
 	Message
 	// Ref names a delayed message for CancelDelayed, a dead letter for RedriveLetters and DropLetters, and any other
 	// message for RetryNow and CancelListed, in any process.
