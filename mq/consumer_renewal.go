@@ -43,9 +43,9 @@ func (k *groupClient) retentionOrAssumed() time.Duration {
 	return cmp.Or(time.Duration(k.retention.Load()), retentionAssumed)
 }
 
-// lapsed reports whether renewals have stopped for so long that an offset may have expired. It allows for one more
-// period, because the last renewal skipped recently committed offsets. Round(0) selects the wall clock, by which
-// offsets expire also while this machine sleeps.
+// lapsed reports whether renewals have stopped for so long that an offset may have expired. The last renewal skipped
+// the offsets that were committed in the period before it, so those expire up to one period sooner. Round(0) selects
+// the wall clock, which goes on while this machine sleeps.
 func (r *offsetRenewal) lapsed(retention time.Duration) bool {
 	return time.Since(r.succeeded.Round(0)) >= retention-renewalPeriod(retention)
 }
@@ -87,9 +87,15 @@ func (c *Consumer) renew(r *offsetRenewal) {
 	r.due = time.After(wait)
 }
 
-// recommit commits the group's stored offsets again, and returns them. It takes the offsets from the coordinator so as
-// not to undo a commit that the consumer knows nothing of: a successor's, an administrator's, or its own with an
-// unknown outcome.
+// recommit fetches the group's offsets, commits them again, and returns them. The consumer's own last commit could undo
+// a later one: a successor's, an administrator's, or its own with an unknown outcome. So recommit uses that only in
+// place of an offset that has expired:
+//
+//	the coordinator's offset is                  recommit
+//	changed since the last renewal               skips it, since that commit has renewed it
+//	unchanged, or not known to have changed      commits it again ("renewed")
+//	missing, and renewals have lapsed            commits the consumer's last offset ("restored")
+//	missing, although it cannot have expired     leaves it deleted, even after a later lapse
 func (c *Consumer) recommit(ctx context.Context, r *offsetRenewal) (map[TopicPartition]CommittedOffset, error) {
 	if err := c.lockCommits(ctx); err != nil {
 		return nil, err
@@ -102,7 +108,8 @@ func (c *Consumer) recommit(ctx context.Context, r *offsetRenewal) (map[TopicPar
 		return nil, nil
 	}
 
-	// Close ends the fetch, which waits for open transactions, but not the commit, which could then arrive late.
+	// The fetch may wait long for open transactions, so Close cancels it through untilClose. The commit below uses ctx
+	// instead: a cancelled commit could still reach the coordinator later, and undo a newer one.
 	fetching, cancel := c.client.running().WithTimeout(c.untilClose, c.client.cfg.RequestTimeout)
 	defer cancel()
 	stored, ids, err := c.fetchCommitted(fetching, partitions)
@@ -110,8 +117,7 @@ func (c *Consumer) recommit(ctx context.Context, r *offsetRenewal) (map[TopicPar
 		return nil, err
 	}
 
-	// renewed repeats the offsets that the coordinator still has. restored replaces expired ones by the consumer's last
-	// commit. One request cannot hold both kinds.
+	// The two kinds go in separate requests, because the tag that marks a renewal applies to a whole request.
 	var renewed, restored []commitItem
 	lapsed := r.lapsed(c.group.coordinator.retentionOrAssumed())
 	c.mu.Lock()

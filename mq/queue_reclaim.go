@@ -10,20 +10,23 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/wire"
 )
 
-// A running job outlives the leader that has delivered it, because the receiver reclaims its lock at the next leader
-// (share/reclaim.go). Until then the delivery is an orphan, which belongs to the member and to no session. An orphan
-// holds the lease of a running handler, or a verdict (an acknowledgement) that no broker has confirmed.
-//
-//  1. A session fails, has a verdict refused, or sees a later leader epoch. Its deliveries become orphans, and their
-//     handlers go on.
-//  2. The session with the partition's leader sends a fetch for no records, which lists the orphans.
-//  3. That session adopts each orphan that is granted, and sends its verdict if it has one. A refused one is lost.
-//
-// If the lock expires first, the handler's context ends. The orphan stays, as a release that does not count, so that a
-// long outage of the brokers is not taken for a crash of the job.
+// A partition's leader keeps the locks of delivered messages in memory. If it dies nine minutes into a job of ten, the
+// job should not have to run again. So the next leader reserves the message for a while, and the receiver reclaims the
+// lock there (share/reclaim.go).
 //
 // A receiver (r) has one member of the share group for each priority, and a member has one session for each broker. A
-// lease is a fetched message with its lock. The receiver's mutex guards all of them.
+// session holds leases, which are fetched messages with their locks, and verdicts, which are acknowledgements that the
+// broker has yet to confirm. The receiver's mutex guards all of them.
+//
+//  1. A session fails, has a verdict refused, or sees a later leader epoch. It hands the affected leases and verdicts
+//     to its member, as "orphans". Their handlers go on.
+//  2. The session with the partition's present leader sends a fetch for no records, which lists the orphans.
+//  3. If the leader grants a lock, that session adopts the orphan, and sends its verdict if it has one. If the leader
+//     refuses, the orphan is lost, and the message may be delivered again.
+//
+// If the lock expires before step 3, the handler's context ends. The orphan then gets the verdict "release, untouched",
+// which tells the leader not to count the delivery. Otherwise a long outage of the brokers would look like a crash of
+// the job.
 
 // reclaimRenewPeriod is how often a lock is renewed that can be reclaimed. A receiver whose handlers are all busy
 // learns of a new leader that way, well within share.ReclaimWait.
@@ -38,9 +41,12 @@ type orphan struct {
 	waitUntil time.Time
 }
 
-// reclaims reports whether the receiver asks for locks that it can reclaim. A client that has opened its only broker
-// itself ends with that broker, which should not wait for it at the next start. Nor does a receiver with IgnoreSuspects
-// reclaim, which only passes messages on.
+// reclaims reports whether the receiver asks for locks that it can reclaim. It does not in three cases:
+//
+//   - The brokers are Apache Kafka's, which have no such locks.
+//   - The queue has IgnoreSuspects, which is for receivers that only pass messages on.
+//   - The client embeds the cluster's only broker. Both end together, so after a restart the broker would reserve
+//     messages for a receiver that no longer exists.
 func (r *receiver) reclaims() bool {
 	endsWithBroker := r.q.c.embedded != nil && len(r.q.c.cluster.View().Brokers) == 1
 	return r.onVivarium && !r.q.cfg.IgnoreSuspects && !endsWithBroker
@@ -137,7 +143,7 @@ func (s *shareSession) addOrphanLocked(key leaseKey, o *orphan) bool {
 
 	if m.orphans == nil {
 		m.orphans = map[leaseKey]*orphan{}
-		s.r.wg.Go(m.tendOrphans) // safe beside Wait: the session is in wg
+		s.r.wg.Go(m.tendOrphans) // cannot race with wg.Wait, since wg still counts the session's goroutine
 	}
 	o.waitUntil = m.r.q.c.running().Now().Add(s.lockDuration)
 	m.orphans[key] = o
@@ -213,9 +219,9 @@ func (m *shareMember) expireOrphanLocked(o *orphan, now time.Time) {
 	}
 }
 
-// nextReclaimLocked builds a reclaim if one is due, or first the acknowledgement that ends the fetch in flight.
-// Otherwise it returns nil. A reclaim is itself a fetch, so it must wait for the pending one, whose long poll the
-// broker ends at the session's next request.
+// nextReclaimLocked returns the next request that the orphans need, or nil. A reclaim is a fetch, and a session has
+// only one fetch in flight. If a long poll is in the way, the result is an acknowledgement instead, because the broker
+// ends a long poll at the session's next request. A later call then returns the reclaim.
 func (s *shareSession) nextReclaimLocked() *shareCall {
 	reclaims := s.reclaimsDueLocked()
 	switch {

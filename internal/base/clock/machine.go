@@ -7,7 +7,8 @@ import (
 	"time"
 )
 
-// Machine is a wall clock. A process has one; a test makes more, and sets them.
+// Machine is the wall clock of one computer. A real process has one, Process. A test that runs several servers in one
+// process can give each its own Machine, and make that wrong with Set.
 type Machine struct {
 	id          uint64
 	errorMillis atomic.Int64 // by how much Set has made the clock wrong
@@ -18,15 +19,15 @@ type Machine struct {
 // Process is the wall clock of this process.
 var Process = NewMachine()
 
-// NewMachine returns a wall clock that is right. Processes compare their clocks to outvote a wrong one, and its random
-// id makes each Machine count as a separate process there.
+// NewMachine returns a wall clock that shows the system's time, under a new random id. Servers send each other Reports
+// of their clocks, so that a majority can outvote a wrong clock. The id shows which Reports come from the same clock.
 func NewMachine() *Machine {
 	var b [8]byte
 	_, _ = rand.Read(b[:]) // never fails
 	return &Machine{id: binary.BigEndian.Uint64(b[:])}
 }
 
-// NewSimulated is NewMachine for a simulator, which has a true time of its own.
+// NewSimulated is like NewMachine, but the clock reads a simulator's time from now instead of time.Now.
 func NewSimulated(now func() time.Time) *Machine {
 	m := NewMachine()
 	m.simulated = now

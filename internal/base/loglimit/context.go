@@ -7,7 +7,9 @@ import (
 
 type loggerKey struct{}
 
-// NewContext returns a context that carries a client's logger to the adapters around its handlers.
+// NewContext returns a context that carries a logger. An mq client passes such a context to the program's message
+// handlers. Code that wraps a handler and has no client, such as the decoder of mq/typed, can then use the client's
+// logger.
 func NewContext(ctx context.Context, log *slog.Logger) context.Context {
 	return context.WithValue(ctx, loggerKey{}, log)
 }

@@ -7,12 +7,17 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
 )
 
-// endTxn responds to EndTxn when the outcome is decided. From version 5 on it returns a new producer epoch (KIP-890).
+// endTxn passes EndTxn to the transaction coordinator, and responds once that has decided to commit or abort.
+//
+// From version 5 on, each transaction ends with a bump of the producer's epoch, and the response has the id and epoch
+// for the next transaction (KIP-890). Epochs have 16 bits, so after txn.LastEpoch the producer needs a new id. The
+// coordinator cannot allocate one, so endTxn does that beforehand, and passes the id in Fresh.
 func (s *Server) endTxn(cl *call, req *kmsg.EndTxnRequest) {
 	r := txn.End{ID: req.TransactionalID, Producer: req.ProducerID, Epoch: req.ProducerEpoch, Commit: req.Commit, Bumps: cl.version >= 5}
 	reply := func(g txn.Granted) {
 		resp := response[*kmsg.EndTxnResponse](cl)
-		resp.ErrorCode = int16(fencedBefore(cl, 2, g.Code))
+		const producerFencedVersion = 2 // older clients get INVALID_PRODUCER_EPOCH in place of PRODUCER_FENCED
+		resp.ErrorCode = int16(fencedBefore(cl, producerFencedVersion, g.Code))
 		resp.ProducerID = g.Producer
 		resp.ProducerEpoch = g.Epoch
 		cl.reply(resp)

@@ -14,11 +14,20 @@ const (
 	txnOffsetsLoadingVersion = 2
 	// txnOffsetsAbortableVersion is the first version whose clients know TRANSACTION_ABORTABLE.
 	txnOffsetsAbortableVersion = 4
-	// txnOffsetsJoinVersion is the first version that adds the group's partition without an AddOffsetsToTxn.
+	// txnOffsetsJoinVersion is the first version whose clients send no AddOffsetsToTxn. The request itself adds the
+	// group's partition of __consumer_offsets to the transaction.
 	txnOffsetsJoinVersion = 5
 )
 
 // txnOffsetCommit responds when the offsets are replicated. They become visible when the transaction commits.
+//
+// The response has an error code for each partition, but the coordinator returns only one:
+//
+//  1. commit.add checks each partition, and remembers a code for it. It leaves out an offset whose partition does not
+//     exist, or whose metadata is too long.
+//  2. The group's coordinator writes the remaining offsets.
+//  3. commit.nextCode returns the remembered codes in the same order. If the coordinator has failed, its error replaces
+//     the code of every partition that exists.
 func (s *Server) txnOffsetCommit(cl *call, req *kmsg.TxnOffsetCommitRequest) {
 	byID := cl.version >= apimsg.TxnOffsetsByIDVersion
 	c := s.newCommit(byID, classicgroup.Commit{Group: req.Group, Member: req.MemberID, Instance: apimsg.Text(req.InstanceID), Generation: req.Generation, KnowsMemberEpochs: byID})
@@ -48,12 +57,12 @@ func (s *Server) txnOffsetCommit(cl *call, req *kmsg.TxnOffsetCommitRequest) {
 	}
 
 	switch {
-	case !c.anyExists:
+	case !c.anyExists: // no partition exists, so each has its own error already
 		reply(kerr.None)
 	case req.Group == "":
 		reply(kerr.InvalidGroupID)
 	default:
-		cl.inline = false
+		cl.inline = false // reply may now run on another goroutine, which must not block on this client's socket
 		s.backend.Offsets.CommitTxn(txn, c.Commit, reply)
 	}
 }

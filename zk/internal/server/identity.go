@@ -11,20 +11,29 @@ import (
 	"github.com/vivarium-go/vivarium/zk/internal/zab"
 )
 
-// Histories of different ensembles must never mix. So a history has an ensemble id, which an early entry sets and
-// which is certain once that entry is committed. A move to new addresses replaces the id (relocate.go).
+// A server that synchronized with the leader of another ensemble would lose its own data. So each history has an
+// ensemble id, and servers whose committed ids differ refuse each other. This file keeps that id, in loop.identity, in
+// step with the log and the tree.
 //
-// This file keeps loop.identity in step with the log and the tree. It also tells the peers that id and how much of the
-// history this server holds (peer.Info), from which they decide whether they may vote (voting.go).
+// The id comes from a property, a named value that the tree holds beside its znodes. That is EnsembleProperty if it is
+// set, and otherwise the secret for session passwords, which the first leader proposes. loop.identity has these states:
 //
-// The id comes from a property, a named value that the tree holds beside its znodes: EnsembleProperty, or else the
-// session secret. identity.SetAt is the zxid of the uncommitted entry that sets the id, or 0. An imported history has
-// an id without such an entry. The voter mark, on disk, says that the server has forgotten nothing that it
-// acknowledged.
+//	zero        no entry has set an id yet
+//	SetAt != 0  the entry at that zxid sets the id, but until Committed a truncation may remove it
+//	Committed   the id is certain
+//	Imported    an old release imported the tree without either property; a hash of the tree stands in
+//
+// Only a "move" replaces a committed id: an ensemble that starts at new addresses may be a copy, and so takes a new id
+// (relocate.go). Relocation is InPlace once no move can happen.
+//
+// The server announces its id, and how much of the history it holds, in a peer.Info. From those announcements a peer
+// without data decides whether it may vote (voting.go). They include the "voters", the servers whose votes have counted
+// for this history. The "voter mark", on disk, says that this server has forgotten nothing that it acknowledged.
 
 // recoverIdentity determines which ensemble the stored history belongs to.
 func (s *loop) recoverIdentity(rec *zab.Recovered) (err error) {
 	s.peerInfos = make(map[zab.ServerID]*peer.Info)
+	// A vote that rests only on Config.Bootstrap is revoked if a peer turns out to have data.
 	s.bootstrapVote = rec.Bootstrap && !rec.HasVoterMark && !rec.Repairing
 	s.identity = identity.OfTree(s.tree.Load())
 	s.identity.FindID(rec.Entries)
@@ -95,7 +104,9 @@ func (s *loop) repeatInfo() {
 	s.peers.Announce(s.peers.Info())
 }
 
-// onPeerInfo records a peer's announcement, which may be nil. An uncommitted ensemble id gives way to a committed one.
+// onPeerInfo records a peer's announcement, which may be nil. If the peer has committed another ensemble id while this
+// server's is uncommitted, reviewVote discards this server's history. That loses no client's write, because servers
+// accept no client before the id is committed.
 func (s *loop) onPeerInfo(from zab.ServerID, info *peer.Info) {
 	old := s.peerInfos[from]
 	sameProcess := info != nil && old != nil && old.Incarnation == info.Incarnation

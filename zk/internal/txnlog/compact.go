@@ -6,6 +6,15 @@ import (
 	"github.com/vivarium-go/vivarium/zk/internal/zab"
 )
 
+// Purge keeps several snapshots, and the log since the oldest of them. A server whose disk is full keeps only one:
+//
+//  1. It calls Roll, because the log can remove only whole segments.
+//  2. It saves a snapshot that covers those segments.
+//  3. It calls Compact with that snapshot's zxid.
+//
+// Before Compact removes anything, it writes the base marker, a file named base.<zxid>. The marker tells recovery not
+// to begin from an older snapshot, since the entries after that one may be gone.
+
 // Roll ends the log's current segment, and returns its last zxid. After a snapshot at or above that, Compact frees the
 // whole log up to there. Like Purge, it may run concurrently with the Store's other methods.
 func (s *Store) Roll() (zab.Zxid, error) {
@@ -43,6 +52,6 @@ func (s *Store) FinishCompact() error {
 		return err
 	}
 	err = s.log().TruncateBefore(uint64(slices.Max(bases)) + 1)
-	s.log().RemoveSpare()
+	s.log().RemoveSpare() // the wal would keep one freed segment file for reuse
 	return err
 }

@@ -8,6 +8,9 @@
 //  3. Access.Amend adds an error for each denied resource to the response, and removes what the client may not see.
 //
 // A request without a rule is refused. A handler that learns of a resource only later, as in a fetch session, asks the
-// Access itself. Package acl matches the ACLs. This package adds that no internal or derived topic leads around them:
-// see payloads.go and private.go.
+// Access itself.
+//
+// Package acl matches a resource against the ACLs. That is not enough where one topic holds the data of another. For
+// example, a client that may not read "orders" must not find its messages in a dead-letter topic. payloads.go has the
+// rules for such topics, and private.go those for the topics in which a gateway keeps the messages of all its users.
 package authz

@@ -11,19 +11,22 @@ import (
 // quorum was away, or that this process was paused.
 const expiryStepMax = time.Second
 
-// Expiry tells when the session of a process that has just died must have expired, so that a session which is still
-// there belongs to a live process. An ensemble expires sessions only while it has a quorum, and each new leader
-// restarts their timeouts. So Expiry counts only time under one leader that a quorum confirms.
+// Expiry helps a caller that finds the ephemeral znode of another session, as a restarted broker may find its own id
+// registered. If the owner has died, the session will expire and the znode will go. If the znode outlasts the wait that
+// Expiry measures, the owner is alive.
+//
+// A plain timer would end too early: an ensemble expires sessions only while it has a quorum, and each new leader
+// restarts their timeouts. So the wait starts again whenever a Sync fails or the leader changes.
 type Expiry struct {
 	client *zk.Client
 	limit  time.Duration
-	waited time.Duration
-	epoch  int64
-	at     time.Time // of the last call
+	waited time.Duration // since the wait last started
+	epoch  int64         // of the ensemble's leader at the last call of Overdue
+	at     time.Time     // the time of that call
 }
 
-// NewExpiry starts the wait for a session with the given timeout. A session expires up to one tick after its timeout,
-// which is at least two ticks.
+// NewExpiry starts the wait for a session with the given timeout, or the client's own if that is longer. ZooKeeper
+// expires a session up to one tickTime late, and a timeout is at least two of those. So twice the timeout is enough.
 func NewExpiry(client *zk.Client, timeout time.Duration) *Expiry {
 	return &Expiry{client: client, limit: 2*max(timeout, client.SessionTimeout()) + time.Second, at: time.Now()}
 }

@@ -6,10 +6,21 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/core/fsm"
 )
 
-// An embedded broker is switched off together with its consumers, whose offsets may pass their retention meanwhile. So
-// a coordinator keeps such offsets for a grace period after its start (Config.OffsetsGrace). If every start began a new
-// period, nothing would expire in a service that restarts daily. So the period's start is stored with each offset that
-// needs it, and later coordinators go by that date.
+// An embedded broker is switched off together with its consumers. Say that offsets are retained for a week, and the
+// service is off for two. At the next start all offsets are overdue, and the coordinator could delete them before the
+// consumers have rejoined. So it keeps them for a grace period after its start (Config.OffsetsGrace).
+//
+// If every start began a new period, nothing would expire in a service that restarts often. So the coordinator stores
+// the period's start in Offset.GraceStart, and a later coordinator decides by that date:
+//
+//	the offset                                      the later coordinator
+//	has no GraceStart                               begins a period
+//	is of a group that has become empty since then  begins a new period
+//	has a GraceStart older than graceRepeatsAfter   begins a new period
+//	has any other GraceStart                        lets the stored period run out
+//
+// Groups.expire calls grantGrace for an entry, which is one group with its offsets. It then spares the offsets that are
+// inGrace.
 //
 // g.now and g.loadedAt, the coordinator's start, are readings of its own timer, whereas stored times are dates.
 // SafeDate converts a reading to a date, and lags while the wall clock may be wrong. Corrected moves a stored date

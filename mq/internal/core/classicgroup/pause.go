@@ -6,8 +6,10 @@ import "strings"
 // Kafka, and otherwise "PROCESS/HOST".
 func InOtherProcess(clientHost string) bool { return strings.HasPrefix(clientHost, "/") }
 
-// Paused implements fsm.Pausable. The groups' time stood still while the broker's process was paused. Members in other
-// processes kept running, so the pause is taken off their sessions.
+// Paused implements fsm.Pausable. It reports that the broker's process has stood still for millis, for example in a
+// debugger. The groups' clock leaves that time out, so members in the same process, which could send no heartbeats,
+// keep their sessions. Members in other processes kept running, so for them the time must count: Paused makes their
+// deadlines earlier by millis.
 func (g *Groups) Paused(millis int64) {
 	if loading := g.loadedSnapshots != nil; loading { // the first Tick builds the groups and starts their sessions
 		return

@@ -2,8 +2,10 @@ package consumergroup
 
 import "github.com/vivarium-go/vivarium/mq/internal/core/classicgroup"
 
-// Paused implements fsm.Pausable. The groups' time stood still while the broker's process was paused. Members in other
-// processes kept running, so the pause is taken off their sessions.
+// Paused implements fsm.Pausable for classic groups, groups of KIP-848 and share groups. It reports that the broker's
+// process has stood still for millis, for example in a debugger. The groups' clock leaves that time out, so members in
+// the same process keep their sessions. Members in other processes kept running, so for them the time must count:
+// Paused makes their deadlines earlier by millis.
 func (g *Groups) Paused(millis int64) {
 	g.Groups.Paused(millis)
 

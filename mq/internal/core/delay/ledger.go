@@ -4,8 +4,15 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/batch"
 )
 
-// A delayed message stays in the log after it was delivered or cancelled. Only later records say so: a Plan, a
-// Cancellation, or the progress of Staging. Code that counts or lists messages replays those records into a Ledger.
+// A delayed message stays in the log after it was delivered or cancelled. Only later records of the same log say so:
+//
+//   - A Plan says which messages the leader has taken from the log for delivery. It also lists the pending batches,
+//     whose messages are taken but may not have arrived.
+//   - A Cancellation names messages that are not to be delivered, or that one queue is to ignore.
+//   - A message that was sent in a transaction is "staged", and never delivered itself. After the commit the leader
+//     "adopts" it: it appends an ordinary copy. A third kind of record has the offset that adoption has reached.
+//
+// Code that counts or lists messages passes every record to Ledger.Note, and then asks Ledger.Waits about each message.
 
 // Ledger tells which messages of a log still wait. The zero value has read nothing.
 type Ledger struct {
@@ -27,8 +34,11 @@ func (l *Ledger) Note(r *batch.Record) {
 	}
 }
 
-// Waits reports whether a message is still on its way to a queue. A message in a pending batch counts, although it may
-// already be in its topic or at a later offset. The ledger does not know whether a transaction was aborted.
+// Waits reports whether a queue has yet to get a message: the leader has not taken it, or its batch is still pending,
+// and it is not cancelled for that queue.
+//
+// In doubt the result is true. A pending batch may have arrived already, and a staged message that adoption has not
+// reached may belong to an aborted transaction.
 func (l *Ledger) Waits(m Entry, queue string) bool {
 	if l.pending == nil {
 		l.pending = map[int64]bool{}
@@ -38,9 +48,9 @@ func (l *Ledger) Waits(m Entry, queue string) bool {
 			}
 		}
 	}
-	left := l.plan.wasTaken(m.Offset, m.Due)
+	taken := l.plan.wasTaken(m.Offset, m.Due)
 	if m.Staged {
-		left = m.Offset < l.adopted
+		taken = m.Offset < l.adopted
 	}
-	return (l.pending[m.Offset] || !left) && !l.hides(m.Offset, queue)
+	return (l.pending[m.Offset] || !taken) && !l.hides(m.Offset, queue)
 }

@@ -7,15 +7,22 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
 )
 
-// A leader may have been replaced without being able to change its role. Either its broker cannot reach ZooKeeper, so
-// that the session has lapsed, or a hanging disk holds the lock that a change of role needs. Such a leader is
-// suspended: it refuses clients, who then look for the new leader (R18). Invariant: after a lapse, a leader serves
-// clients only while all members of its ISR keep fetching. Only one of them can be its successor, and a successor stops
-// fetching.
+// A leader may have been replaced without being able to change its role, and its clients would then wait in vain. So
+// such a leader is suspended: it refuses clients, who then look for the new leader (R18). There are two causes.
 //
-//  1. The broker calls Lapse when its session must have expired, or Foresee with a state that it cannot apply.
-//  2. updateSuspension suspends the leader if a member is silent after a lapse, or if a later epoch has begun.
-//  3. The leader still serves followers. Their fetches, or Renew, end a suspension that a lapse has caused.
+// A hanging disk may hold the lock that a change of role needs. The broker then passes the partition's new state to
+// Foresee. If that has a later leader epoch, the leader knows that it is replaced, and is suspended.
+//
+// Or the broker has not reached ZooKeeper for so long that its session must have expired, and calls Lapse. That alone
+// proves nothing: ZooKeeper may be down for all brokers, so that no election can happen. But a successor comes from the
+// ISR, and stops fetching. So after a lapse the leader goes by the other members of its ISR:
+//
+//	all of them keep fetching                                    it serves clients
+//	one has not fetched for Config.FetchTicks                    it is suspended
+//	one is fit to lead, and the leader's own disk has stalled    it is suspended
+//
+// A suspended leader still serves followers. So it resumes if the silent member fetches again, or if the broker has a
+// session again and calls Renew.
 
 // suspension is what decides whether a replica serves clients.
 type suspension struct {

@@ -5,19 +5,27 @@ import (
 	"slices"
 )
 
-// An entry is the in-memory state of an unfinished record, and a Partition has a limited number of them.
+// A Partition keeps an entry in memory for each unfinished record, up to Settings.PendingLimit. An ordered group
+// delivers the records of a key one at a time, so the key's entries form a chain, linked by nextOfKey and ending at
+// Partition.lastOfKey. All but the first are "blocked".
 //
-// In an ordered group, one busy key could fill all entries with blocked records, and stall the other keys. So once many
-// entries are in use, such records stay only in the log, as the key's backlog. A backlog holds all records of
-// its key after the key's last entry, so saving Run.HasBacklog on that entry is enough.
+// A million records of key A would use up all entries, and a record of key B behind them would wait although it could
+// run. So once backlogThreshold entries are in use, further records of A get none. They stay only in the log, as A's
+// backlog:
 //
-//  1. addToBacklog starts or extends a backlog, instead of adding an entry.
-//  2. When the key's last entry reaches the front, it becomes "starved": it is not delivered before step 3.
-//  3. refillBacklogs finds the key's next records in the log, gives them entries, and frees the starved entry.
+//	offset  10      11       12       13    14
+//	key     A       A        A        B     A
+//	state   locked  blocked  backlog  free  backlog
 //
-// The entries of one key form a chain by nextOfKey, which ends at Partition.lastOfKey. All but the first are "blocked".
-// A page is a range of records that was read from the log. Partition.alsoToSave lists entries that the next change must
-// save, here because they are new or their Run.HasBacklog has changed.
+//  1. addToBacklog starts A's backlog at offset 12, and extends it to the range [12, 15).
+//  2. Record 10 is finished, so 11 is A's only entry. That entry is now "starved", and its backlog "starving".
+//  3. The caller reads a page, a range of records, from offset 12. refillBacklogs gives entries to 12 and 14.
+//  4. Only now may record 11 be delivered.
+//
+// Record 11 waits because of how a backlog is saved: as the flag Run.HasBacklog on the key's last entry, which means
+// that all later records of the key are unfinished. That entry must stay until another has the flag, or the backlog is
+// empty. Partition.alsoToSave lists the entries that the next save must include, here because they are new or their
+// flag has changed.
 
 // backlog stands for the unfinished records of one key that have no entries.
 type backlog struct {
@@ -69,7 +77,8 @@ func (s *backlogs) setStarving(b *backlog, on bool) {
 	b.starving = on
 }
 
-// load finds the backlogs of a state.
+// load rebuilds the backlogs from a saved state, whose runs are the entries in order of offset. A key's backlog begins
+// after its last run, and may reach to state.Next, the first offset that the group has not read.
 func (s *backlogs) load(state *State) {
 	s.records = state.Backlogged
 	s.orderedFrom = state.Next
@@ -85,7 +94,7 @@ func (s *Settings) PendingLimit() int {
 	switch {
 	case s.EntriesMax > 0:
 		return s.EntriesMax
-	case s.LongJobs: // every broker can read a state of that size
+	case s.LongJobs: // all brokers have this feature, without which they cannot read so large a state
 		return PendingMax
 	}
 	return EarlierPendingMax
@@ -136,6 +145,7 @@ func (p *Partition) addToBacklog(r *Record, key uint64) bool {
 		return false
 	}
 
+	// Only a busy key gets a backlog: one whose last entry already waits behind another.
 	last, ok := p.lastOfKey[key]
 	if !ok || last < s.orderedFrom || p.entryAt(last).phase != blocked {
 		return false
@@ -246,8 +256,9 @@ func (p *Partition) endBacklogs() {
 	slices.Sort(p.freeOffsets) // detachBacklog may have freed entries out of order
 }
 
-// trimBacklogs drops the records below an offset from the backlogs. It returns their number if no backlog is left, and
-// otherwise one for each backlog that has lost some.
+// trimBacklogs drops the records below an offset from the backlogs, and returns an estimate of their number. Only the
+// total of all backlogs is known. So it returns that total if no backlog is left, and otherwise counts one record for
+// each backlog that it has shortened.
 func (p *Partition) trimBacklogs(offset int64) (dropped int64) {
 	s := &p.backlogs
 	records := s.records

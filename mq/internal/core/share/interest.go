@@ -5,16 +5,23 @@ import (
 	"strings"
 )
 
-// Many groups with filters may wait at the end of one log. The broker then reads each new record once, and wakes only
-// the groups whose Interest includes it. SkipUnwanted later moves a group past the other records.
+// Say that a thousand groups wait at the end of one log, each with a filter for another subject. (A record's subject is
+// a header, such as "orders.paid".) If each new record woke them all, 999 would read it in vain. So package queuehost
+// reads the log once on their behalf:
+//
+//  1. A group whose fetch has to wait registers its Settings.Interest.
+//  2. The reader finds the Address of each new record, and wakes only the groups that may want the record.
+//  3. SkipUnwanted moves a group past the records for which it was not woken.
+//
+// An Interest may include too much, since a woken group still applies its filters. It must never include too little.
 
 // Interest says which records a group may want, so that one reader of a log can stand in for many groups that wait.
 type Interest struct {
-	// Subjects select all records with one of these subjects. Filters holds the filters that need more than a lookup by
-	// subject.
+	// The group may want a record that has one of Subjects, or matches one of Filters. Subjects are literal, so the
+	// reader can look them up in a map. Filters has the filters with a wildcard (* or >), or with headers only.
 	Subjects []string
 	Filters  []*Filter
-	// KeyPattern replaces both, unless it is empty.
+	// KeyPattern is an MQTT topic filter for the records' keys. If it is set, the other fields are empty.
 	KeyPattern KeyPattern
 }
 
@@ -25,6 +32,7 @@ func (s *Settings) Interest(member *Filter) (in Interest, selective bool) {
 		return Interest{KeyPattern: s.KeyPattern}, true
 	}
 
+	// The group's receivers may each have registered a filter. If none has, the group's own filter applies.
 	filters := []*Filter{&s.Filter}
 	if s.receiverConfigs != nil {
 		filters = nil
@@ -36,12 +44,13 @@ func (s *Settings) Interest(member *Filter) (in Interest, selective bool) {
 		member = &s.Filter
 	}
 
+	// The settings do not list this member's filter, so an Interest built from them could miss its records.
 	if !slices.ContainsFunc(filters, member.equal) {
 		return in, false
 	}
 	for _, f := range filters {
 		switch {
-		case len(f.Subjects)+len(f.Headers) == 0:
+		case len(f.Subjects)+len(f.Headers) == 0: // an empty filter matches every record
 			return in, false
 		case len(f.Subjects) == 0 || slices.ContainsFunc(f.Subjects, func(pattern string) bool { return strings.ContainsAny(pattern, "*>") }):
 			in.Filters = append(in.Filters, f)
@@ -52,14 +61,18 @@ func (s *Settings) Interest(member *Filter) (in Interest, selective bool) {
 	return in, true
 }
 
-// Address returns the subject of a record of the topic, and the only group that it is for, or nil. That group takes it
-// whatever its filter.
+// Address returns the subject of a record of the topic. group is nil unless the record is meant for a single group, as
+// a dead letter is that was sent back to its queue. That group takes the record whatever its filter.
 func Address(r *Record, topic string) (subject, group []byte) {
 	headers := queueHeadersOf(r, topic)
 	return headers.subject, headers.onlyForGroup
 }
 
-// SkipUnwanted moves the group from one offset to another, between which no record is in its Interest.
+// SkipUnwanted moves the group's read position, firstUnread, to the offset to. The caller has found no record of the
+// group's Interest in [from, to).
+//
+// It does nothing if the position lies outside that range. Nor does it while idsReadTo lags behind the position: the
+// group is then reading earlier records again, to learn the message ids by which it detects duplicates.
 func (p *Partition) SkipUnwanted(from, to int64) {
 	if p.idsReadTo == p.firstUnread && from <= p.firstUnread && p.firstUnread < to {
 		p.firstUnread = to

@@ -7,9 +7,13 @@ const (
 	aheadMax = 1000
 )
 
-// Pace decides how many messages a receiver fetches ahead: as many as its handlers finish in paceWindow. It divides the
-// time for which handlers were busy by the messages that they finished, so it need not read the clock for each message.
-// Times are in microseconds.
+// Pace decides how many messages a receiver fetches ahead of its handlers. With too few, handlers idle during each
+// fetch. With too many, messages lie locked here while other receivers could run them. So Pace aims at as many as the
+// handlers finish in paceWindow: 4 handlers that take 10 ms for a message get 20, and at a second for a message they
+// get none.
+//
+// The time per message is the handlers' busy time divided by the messages that they have finished, so Pace need not
+// read the clock for each message. Times are in microseconds.
 type Pace struct {
 	// Handlers is how many messages the receiver works on at a time.
 	Handlers int
@@ -29,9 +33,12 @@ func (p *Pace) Busy(now int64, handlers int) {
 	p.busy = handlers
 }
 
-// Update revises the estimated time per message. The estimate rises at once, also while no handler finishes. It falls
-// by half at most, and only after as many messages as there are handlers. So a quick message among slow ones
-// fetches little.
+// Update revises the estimated time per message, and from it the result of Ahead. It is quick to slow down and slow to
+// speed up, so that one quick message among slow ones does not cause a large fetch:
+//
+//   - While fewer messages are done than there are handlers, the sample is too small and goes on. The estimate can only
+//     rise, as it does if all handlers hang.
+//   - Otherwise the estimate rises to a higher measurement, or falls half way to a lower one. A new sample begins.
 func (p *Pace) Update(now int64) {
 	p.Busy(now, p.busy)
 	measured := p.work / int64(max(p.Done, p.Handlers))
@@ -49,9 +56,9 @@ func (p *Pace) Update(now int64) {
 	p.ahead = int(min(int64(limit), finishedPerWindow))
 }
 
-// Gather returns how long a receiver may hold its verdicts back, to send them with its next fetch. took is the duration
-// of the last full fetch. Waiting pays only if round trips limit the rate, that is, if the handlers finish the messages
-// fetched ahead in less than took. Otherwise the result is 0.
+// Gather returns how long a receiver may hold its acknowledgements back, to send them with its next fetch. took is the
+// duration of the last full fetch. Waiting pays only if round trips limit the rate, that is, if the handlers finish the
+// messages fetched ahead in less than took. Otherwise the result is 0.
 func (p *Pace) Gather(took int64) int64 {
 	if p.ahead == 0 || took <= int64(p.ahead)*p.perMessage/int64(p.Handlers) {
 		return 0
@@ -62,9 +69,12 @@ func (p *Pace) Gather(took int64) int64 {
 // Ahead returns how many messages may wait for a handler.
 func (p *Pace) Ahead() int { return p.ahead }
 
-// AcceptDelay returns for how many milliseconds a member may hold back its accepts of the records that it has just
-// locked, so that they share one save. saveTook is the duration of the last save, in microseconds. The delay is 0 if
-// another record could have to wait for those accepts, or if saves cost next to nothing.
+// AcceptDelay runs in the broker, unlike Pace. It returns for how many milliseconds a member may collect its accepts of
+// the records that it has just fetched, so that the broker saves them in one write. saveTook is the duration of the
+// last save, in microseconds: 200 gives a delay of 10 ms, and less than 20 gives none.
+//
+// The delay is also 0 with durable locks, and where a late accept could hold up other records: if the group keeps order
+// by key, or nears its limit of locks or of unfinished records.
 func (p *Partition) AcceptDelay(saveTook int64) uint8 {
 	nearLimit := p.lockCount > p.settings.LocksMax/4 || p.tracked() > p.settings.PendingLimit()/2
 	if p.settings.Ordered || p.settings.DurableLocks || nearLimit {

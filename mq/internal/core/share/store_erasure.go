@@ -8,18 +8,25 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
 )
 
-// A saved state has the last error of each unfinished record. An error may quote its record, so it must not outlast the
-// record for ever. But the Store writes each state under several keys, its slots: a snapshot in slot 0, and changes in
-// the others. Compaction keeps the last value of each slot, which a quiet queue may never write again.
+// A group's saved state includes the handler's last error for each unfinished record. An error may quote the record's
+// payload, so it must leave the disk some time after the record is finished.
 //
-// So the Store counts the errors in each slot. If the slots have more errors than the current state, the surplus is
-// outdated, and the Store overwrites those slots.
+// Compaction alone does not see to that. The Store writes a state under several keys of a compacted topic, its slots: a
+// snapshot in slot 0, and each later change in the next slot. For example:
 //
-// A state consists of runs: ranges of records that have the same state. Their number measures the cost of a snapshot.
+//	slot 0  snapshot
+//	slot 1  record 7 has failed with "bad card number 1234"
+//	slot 2  record 7 is finished
+//
+// The current state has no error, but compaction keeps slot 1 until that is written again, which a quiet queue may
+// never do. So the Store counts the errors in each slot. If the slots have more than the current state, the surplus is
+// outdated. The Store's periodic sweep asks erasureDue, and calls eraseErrors to overwrite those slots.
+//
+// An erasure writes a snapshot. Its cost is the state's number of runs, which are ranges of records in the same state.
 
 const (
-	// ErrorErasureLag is how long outdated errors stay in their slots at most, and then how long they wait for
-	// compaction, in milliseconds.
+	// ErrorErasureLag, in milliseconds, bounds two waits: that of an outdated error until its slot is overwritten, and
+	// that of the overwritten value until compaction removes it.
 	ErrorErasureLag = 24 * 60 * 60 * 1000
 	// runsPerErasedError bounds the cost of an erasure before ErrorErasureLag has passed: its snapshot has at most so
 	// many runs for each outdated error.
@@ -62,10 +69,11 @@ func (k *storedState) erasureDue(now int64) bool {
 	return outdated > 0 && (cheap || now >= k.eraseErrorsAt)
 }
 
-// eraseErrors overwrites the changes that have errors by empty ones, in one batch with a snapshot that follows them. A
-// tombstone would delete the whole state.
+// eraseErrors writes an empty change to each slot that has errors. It cannot write tombstones, because one would delete
+// the whole state. The same batch ends with a new snapshot, which makes up for the overwritten changes.
 func (s *Store) eraseErrors(now int64, group string, part Part, stored *storedState) {
-	// The date of the last write is the only sign that the clock was set back, so use it before writing again.
+	// If the state's last write is dated in the future, the clock was set back, and the saved waits must allow for
+	// that. This write replaces that date, so check first.
 	stored.noteClockSetBack(s.Date(now))
 	snapshot := recordValue{stored.leaderEpoch, stored.owner, stored.changeNumber, *stored.state.current()}
 	empty := snapshot

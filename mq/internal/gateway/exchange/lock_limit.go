@@ -11,10 +11,19 @@ import (
 	"github.com/vivarium-go/vivarium/mq"
 )
 
-// Each unacknowledged message of a shared queue is a lock at the brokers, whose default allows 2,000. A gateway raises
-// that limit for the queues that hold many, so the others need no change of their settings.
+// A shared queue is one that the brokers store, and the gateway reads as a share group (KIP-932). Each message that a
+// client has not acknowledged is a lock of that group. At the group's limit, 2,000 by default, deliveries stop without
+// an error. Few queues need more, so the gateway raises the limit only on demand (checkLocks):
 //
-// A shared queue is one that the brokers store. A source is what fetches its messages for one user of this gateway.
+//	locks in use          the limit can be raised    it cannot
+//	less than half        nothing                    nothing
+//	half or more          raise it to locksMax       nothing
+//	all                   raise it to locksMax       warn, and return an error
+//
+// The limit can be raised if it still has its default, all brokers know wideLocksKey, and they accept the new value.
+//
+// Two things start a check. A source, which fetches the queue's messages for one user of this gateway, holds many locks
+// (watchLocksLocked). Or a client's poll gets no message (takeDespiteLocks).
 
 const (
 	// locksKey is Kafka's setting of a share group. wideLocksKey overrides it, up to locksMax.
@@ -30,7 +39,7 @@ const (
 type lockLimit struct {
 	value           int
 	isDefault       bool // neither an operator nor a gateway has set it
-	brokersUpgraded bool // all brokers know wideLocksKey, and 16 levels of priority
+	brokersUpgraded bool // all brokers know wideLocksKey, which implies that they support 16 priorities too
 }
 
 func (t *topicAdmin) describeLockLimit(ctx context.Context, group string) (lockLimit, error) {

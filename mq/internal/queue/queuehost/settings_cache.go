@@ -8,19 +8,25 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/core/share"
 )
 
-// Every fetch needs its group's settings, which are costly to parse from the metadata image.
+// Every fetch needs its group's settings, which are costly to parse from the image, the broker's immutable copy of the
+// cluster's metadata. Any change in the cluster makes a new image, but the settings depend on only three things:
+//
+//   - the group's own configuration;
+//   - the brokers, with their features and default settings;
+//   - whether the image has the topic. A group's receivers register their filters and guarantees by topic name, and
+//     Settings.For applies those of one topic.
 
 // settingsCache caches a group's settings for the newest image. They stay the same *share.Settings while only other
 // groups and topics change.
 type settingsCache struct {
-	topic zklayout.ID // zero in a session, which needs no receiver configs
+	topic zklayout.ID // zero in a share session's cache, which needs only the settings of the whole group
 	last  atomic.Pointer[cachedSettings]
 }
 
 // cachedSettings is a group's settings, with the versions of the metadata from which they were parsed.
 type cachedSettings struct {
 	img, brokers metadata.Revision // identify the whole image, and its part about the brokers
-	version      int64             // metadata.Image.GroupVersion
+	version      int64             // of the group's own configuration
 	hasTopic     bool              // the image had the topic
 	*share.Settings
 }

@@ -13,11 +13,18 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/topicname"
 )
 
-// Deleting a queue also deletes its topics and their delayed messages, unless another group uses them. A group uses a
-// topic if it has an offset there, or if its configuration names the topic.
+// Deleting a queue also deletes its topics and their delayed messages, unless something else uses them. A topic is used
+// if:
+//
+//   - another group has an offset in it, which only that group's coordinator knows;
+//   - another group is configured to read it or to put dead letters in it, which the metadata image shows;
+//   - it is internal, or lacks the setting share.KeyOwned. Whoever created it may then read it without a group.
+//
+// The first two are collected in a share.Needs, whose Offsets say from where on groups still need each partition. Here
+// it matters only whether a topic has any such offset.
 
-// findUsers asks the cluster which of a queue's topics other groups use. A topic without share.KeyOwned counts as used:
-// whoever created it may read it without a group.
+// findUsers sorts a queue's topics into q.result.Used and Unused. If a coordinator does not respond, any topic may be
+// used, so it sets q.result.Error instead.
 func (s *Service) findUsers(img *metadata.Image, q *managedQueue) {
 	query := &share.NeedsQuery{Positions: q.Topics, Except: []byte(q.name)}
 	needs := s.queryCluster(s.ctx, img, query)
@@ -37,13 +44,14 @@ func (s *Service) findUsers(img *metadata.Image, q *managedQueue) {
 	}
 }
 
-// addConfigNeeds adds the topics that other groups are configured to read, or to put dead letters in.
+// addConfigNeeds marks in n each topic of q.Positions that a group other than q.Except is configured to read, or to put
+// dead letters in.
 func (s *Service) addConfigNeeds(img *metadata.Image, q *share.NeedsQuery, n *share.Needs) {
 	users := s.configuredUsers(img)
 	isOther := func(group string) bool { return group != string(q.Except) }
 	for _, topic := range q.Positions {
 		if slices.ContainsFunc(users.readers.of(topic), isOther) || slices.ContainsFunc(hashtrie.Get(users.writers.queues, topic), isOther) {
-			n.Keep(topic, 0, 0)
+			n.Keep(topic, 0, 0) // any partition and offset would do
 		}
 	}
 }
@@ -52,7 +60,8 @@ func (s *Service) addConfigNeeds(img *metadata.Image, q *share.NeedsQuery, n *sh
 // Service.declared it includes the groups that were copied from another cluster.
 type topicUsers struct{ readers, writers *declarations }
 
-// configuredUsers returns the topicUsers of an image. It derives them from the last ones.
+// configuredUsers returns the topicUsers of an image. To avoid reading all groups, it starts from its previous result:
+// advance asks its callback only for the topics of the groups whose configuration has changed.
 func (s *Service) configuredUsers(img *metadata.Image) *topicUsers {
 	last := cmp.Or(s.users.Load(), &topicUsers{})
 	next := &topicUsers{

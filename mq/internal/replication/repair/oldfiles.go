@@ -6,7 +6,10 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/storage/damagedlog"
 )
 
-// oldFiles are the damaged files that a new copy replaces.
+// oldFiles are a replica's damaged files, which are kept aside while a new copy of the log is fetched from the leader.
+// They may hold the only copy of some records. So before the Repairer deletes them, it compares their readable batches
+// with the new copy, and saves what that lacks (verify.go). The files stay open from one round of Repairer.Run to the
+// next.
 type oldFiles struct {
 	reader         *damagedlog.Reader // nil unless the files are open
 	comparedOffset int64              // the batches below this offset have been compared with the new copy
@@ -29,7 +32,8 @@ func (o *oldFiles) close() {
 	}
 }
 
-// closeFinished closes the old files of the copies that were under way in the previous round, but not in this one.
+// closeFinished closes the old files of the repairs that have ended. previous has the copies that were under way in the
+// last round of Repairer.Run, and current those that still are.
 func closeFinished(previous, current []*newCopy) {
 	for _, c := range previous {
 		if c.old.reader != nil && !slices.Contains(current, c) {

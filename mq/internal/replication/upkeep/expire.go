@@ -8,9 +8,11 @@ import (
 // catchUpDelay is how long after its start a broker makes up for the checks that earlier processes have missed.
 const catchUpDelay = 5 * time.Second
 
-// expire forgets idle producers, once in each check interval. A process that is restarted more often than that would
-// never reach a check, and the same holds for retention. So soon after the start, expire applies both to the logs that
-// are older than their check intervals.
+// expire is the goroutine that makes the logs forget idle producers, once in each ProducerIDExpirationCheckInterval.
+//
+// It also catches up once, soon after the start. A program that runs for a minute at a time never reaches a check that
+// is due every five, and would keep its data for ever. So expire applies retention and the expiry of producers to the
+// logs that are old enough to have missed a check.
 func (s *Scheduler) expire() {
 	catchUp := time.NewTimer(catchUpDelay)
 	check := time.NewTicker(s.cfg.Broker.ProducerIDExpirationCheckInterval)
@@ -20,7 +22,7 @@ func (s *Scheduler) expire() {
 		select {
 		case <-catchUp.C:
 			s.saveLastAppends()
-			s.expireSetAside()
+			s.expireSetAside() // deletes old files in which followers have saved truncated records
 			s.retain(s.olderThan(s.cfg.Broker.LogRetentionCheckInterval))
 			s.expireProducers(s.olderThan(s.cfg.Broker.ProducerIDExpirationCheckInterval))
 		case <-check.C:
@@ -44,6 +46,9 @@ func (s *Scheduler) olderThan(age time.Duration) []*Replica {
 	})
 }
 
+// expireProducers makes some logs forget the producers that have been idle for ProducerIDExpiration. It goes by the
+// clock's Safe date, which lags after a forward jump, so that a wrong clock does not expire them early. To measure
+// idleness a log stores the times of its appends, and that write may fail.
 func (s *Scheduler) expireProducers(all []*Replica) {
 	for _, p := range all {
 		if s.ctx.Err() != nil {
@@ -54,6 +59,7 @@ func (s *Scheduler) expireProducers(all []*Replica) {
 }
 
 // saveLastAppends stores the time of the last append in the few logs whose retention or compaction depends on it.
+// Otherwise each restart after a kill would date their newest batches to that restart, and they would never age.
 func (s *Scheduler) saveLastAppends() {
 	for _, p := range s.cfg.Replicas() {
 		if s.ctx.Err() == nil && !p.Dir().Full() {
@@ -62,6 +68,8 @@ func (s *Scheduler) saveLastAppends() {
 	}
 }
 
+// reportAppendTimeError reports damaged files for repair, and logs any other error. It ignores nil, and the errors of a
+// log that is closed or has already failed.
 func (s *Scheduler) reportAppendTimeError(p *Replica, err error) {
 	if p.isNewError(err) && !p.ReportDamage(err) {
 		s.log.Warn("storing the time of appends failed", "topic", p.Topic, "partition", p.Key.Index, "err", err)

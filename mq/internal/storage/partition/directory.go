@@ -11,9 +11,13 @@ import (
 	"github.com/vivarium-go/vivarium/wal/vfs"
 )
 
+// A partition's directory has the wal's files in the subdirectory logDir, and beside it small files such as the meta
+// file and the checkpoints. Any other file, such as an operator's note, is "foreign" and is never deleted. So removals
+// use sweep.Dir, which deletes only the files that its callback selects, and then the directory if that is empty.
+
 // directory gives access to the files beside a log.
 type directory struct {
-	cfg     *Config  // a move changes its Dir and FS
+	cfg     *Config  // its Dir and FS change when the partition moves to another data directory
 	listing []string // the names in the directory while Open recovers the log; otherwise nil
 }
 
@@ -52,7 +56,8 @@ func Remove(fsys vfs.FS, dir string) error {
 	return vfs.SyncDir(fsys, filepath.Dir(dir))
 }
 
-// HasLog reports whether a partition's directory has files of a log, or may have.
+// HasLog reports whether a partition's directory has files of a log. It also returns true if the log's directory exists
+// but cannot be listed.
 func HasLog(fsys vfs.FS, dir string) bool {
 	names, err := fsys.ReadDir(filepath.Join(dir, logDir))
 	if err != nil {

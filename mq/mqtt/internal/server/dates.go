@@ -92,6 +92,8 @@ func (d *dates) refresh(ctx context.Context, s *store) error {
 			return err
 		}
 		after := d.local.Read()
+		// The ensemble has dated the write between the two local readings. So the clocks agree if Mtime lies between
+		// them. The local date then stands in for Mtime, which is already old when the response arrives.
 		stepped := before.Level != after.Level
 		agree := !stepped && before.Now-dateSlack <= stat.Mtime && stat.Mtime <= after.Now+dateSlack
 		lead := stat.Mtime - after.Steady
@@ -103,9 +105,18 @@ func (d *dates) refresh(ctx context.Context, s *store) error {
 	})
 }
 
-// nowFor returns the current date for judging a session's deadlines. If the session's disconnection time was in the
-// future, or comes from a clock that was reset, the deadlines count from when this gateway first saw that time. state
-// is nil if the session has gone.
+// nowFor returns the date with which the caller is to compare a session's deadlines. state is nil if the session has
+// gone.
+//
+// The deadlines count from state.Left, the date at which the client left, and a wrong clock may have written that. Take
+// a session that expires after an hour. With Left in 1970 it would expire at once, and with Left in next year it would
+// stay until then. So for such a date nowFor acts as if the client had left when this gateway first saw the date. With
+// elapsed as the time since then:
+//
+//	state.Left was    the result is
+//	plausible         the present date, by the earlier clock
+//	decades ago       Left + elapsed
+//	in the future     Left + elapsed, or the present date if that is later
 func (d *dates) nowFor(name string, state *session.State) int64 {
 	now := d.earlier()
 	steady := d.local.Steady()
