@@ -2,9 +2,13 @@ package slowclock
 
 import "slices"
 
-// A record that a slow clock has dated seems older than it is once the clock is corrected, and would expire early. A
-// History lists the ranges of dates that a slow clock may have written, and shifts such dates forward by that clock's
-// lag. A clock is "suspect" while it may be slow; the Tracker decides that. All times are in milliseconds.
+// A clock that is a day slow stamps a record on Tuesday with Monday's date. Once the clock is corrected, the record
+// seems a day old, and would expire a day early. So a History keeps a Period which says that dates of that Monday may
+// be a day behind. Code that computes an age first passes the stored date to Correct, and gets Tuesday.
+//
+// A Tracker watches the local clock and produces the History. It calls a clock "suspect" while that clock may be slow,
+// for example because it shows an earlier date than it has shown before. A peer is another server of the cluster. A
+// date is a reading of a wall clock, and now is always the local clock's. All times are in milliseconds.
 
 // Period says that the dates in [From, To) may come from a clock that was slow by Lag. A correct clock may have shown
 // the same dates at another time. Its records cannot be told apart, so they are shifted too, and expire late.
@@ -12,7 +16,7 @@ type Period struct {
 	From int64 `json:"from"`
 	To   int64 `json:"to"`
 	Lag  int64 `json:"lag"`
-	// Running is set while the slow clock goes on. To is not known yet.
+	// Running is set while the slow clock has not been corrected. The period then keeps growing, and To is unused.
 	Running bool `json:"running,omitempty"`
 }
 
@@ -28,9 +32,9 @@ func (p Period) end(now int64) int64 {
 // History is what is known of slow clocks at one moment. It is immutable. A nil History knows of none.
 type History struct {
 	periods     []Period
-	suspect     bool
+	suspect     bool  // the local clock may be slow
 	since       int64 // the date since which a suspect clock has run without a jump
-	peerSuspect bool
+	peerSuspect bool  // a running peer's clock may be slow
 	correctedAt int64
 }
 
@@ -56,7 +60,8 @@ func (h *History) Covers(date, now int64) bool {
 // Correct returns a stored date as the present clock would have written it. The result is never earlier than the date.
 func (h *History) Correct(date, now int64) int64 { return date + h.Lag(date, date, now) }
 
-// Lag returns the most that Correct adds to any date in [first, last]. It is 0 for a date that was just read.
+// Lag returns the most that Correct adds to any date in [first, last]: the largest lag of the periods that apply to
+// those dates, or 0 if none does. A date that the local clock has only just shown is never shifted.
 func (h *History) Lag(first, last, now int64) int64 {
 	if h == nil {
 		return 0
@@ -68,7 +73,8 @@ func (h *History) Lag(first, last, now int64) int64 {
 	lag := int64(0)
 	for _, p := range h.periods {
 		overlaps := p.From <= last && first < p.end(now)
-		// A clock that is not suspect, and has not passed the period yet, may be writing these dates itself.
+		// If the local clock is trusted and it is still that Monday, a record with Monday's date may be brand new. So
+		// under a trusted clock a period applies only once it lies in the past.
 		applies := h.suspect || p.end(now) <= now
 		if overlaps && applies {
 			lag = max(lag, p.Lag)

@@ -11,17 +11,24 @@ import (
 	"github.com/vivarium-go/vivarium/mq"
 )
 
-// Before the copier sends a record, it plans the record's offset in the target cluster, and adds that to the
-// partition's offset map. But the target also appends records itself: a delivery is a delayed message that has become
-// due there. A delivery shifts all later copies away from their planned offsets. The copier knows which deliveries to
-// expect, because its journal has a handover for each delayed message that it has copied.
+// The copier keeps an offset map for each partition, which says at which offset of the target cluster each record of
+// the source lies. It extends the map before it sends the records, so the newest part is only a plan. This file
+// corrects that plan from what the target really holds.
 //
-// The invariant is that the offset map is correct below partition.confirmedEnd. To restore the rest, reconcile
-// truncates the map there and reads the target. Each record must be the next planned copy or an expected delivery. Any
-// other record is an error, unless the run only verifies.
+// Delayed messages upset the plan. The copier passes them to the target before they are due, and notes each as a
+// "handover" in its journal, the saved state of the copy. When one becomes due, the target's broker appends it to the
+// partition: a "delivery". Say source offsets 50 and 51 are planned for target offsets 10 and 11, and a delivery lands
+// at 11. The copy of 51 is then at 12.
 //
-// The map covers the target's offsets below partition.targetEnd. It consists of runs, each a series of records with
-// consecutive offsets in both clusters.
+//	target offsets                       the map is
+//	below p.confirmedEnd                 correct
+//	from there to before p.targetEnd     a plan
+//	from p.targetEnd on                  empty
+//
+// reconcile drops the plan from the map, and reads the target from p.confirmedEnd on. Each record must be the next
+// planned copy or the delivery of a handover. Any other record is an error, unless the copier only verifies.
+//
+// The map is stored as p.runs. A run is a series of records with consecutive offsets in both clusters.
 
 // noteDeliveries looks for new deliveries in the target. It reconciles each partition that still awaits a handed-over
 // delayed message for which test returns true.
@@ -157,6 +164,7 @@ const (
 func (c *copier) identify(ctx context.Context, p *partition, next unmappedOffset) (recordKind, error) {
 	handovers := &c.journal.handovers
 	deliveries := &handovers.inPartition(p.TopicPartition).target
+	// A handover may have been matched with this offset earlier.
 	if deliveries.deliveredAt[p.targetEnd] != nil {
 		return deliveredRecord, nil
 	}

@@ -6,20 +6,29 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
-// After AddOffsetsToTxn, librdkafka sends the offsets to the group coordinator that it has cached. If that broker has
-// left the metadata since, even for a restart, version 2.16 waits forever, beyond the caller's timeout. It looks again
-// only when one of its connections goes up or down. So the server closes the idle connection to the transaction
-// coordinator. A producer that was merely slow reconnects, and its transaction goes on.
+// This file works around a hang in librdkafka 2.16. To commit offsets in a transaction, a producer sends
+// AddOffsetsToTxn to the transaction coordinator, and then TxnOffsetCommit to the group coordinator. librdkafka caches
+// which broker the group coordinator is. If that broker has left the metadata since, even for a restart, the library
+// waits forever. It looks the coordinator up again only when one of its connections opens or closes.
+//
+// So the transaction coordinator's broker closes one:
+//  1. At AddOffsetsToTxn, noteOffsets sets owesOffsets on the producer's connection.
+//  2. EndTxn or InitProducerID ends the transaction, and clears the flag.
+//  3. The janitor, a goroutine that checks all connections once a second, closes a connection that has the flag and has
+//     been silent for more than offsetsTicks of those checks.
+//
+// A producer that was merely slow reconnects, and its transaction goes on.
 
-// offsetsTicks is for how many ticks of the janitor such a producer may be idle.
+// offsetsTicks is for how many checks of the janitor a connection with owesOffsets may be silent.
 const offsetsTicks = 3
 
-// isLibrdkafka checks the software name in ApiVersions, which Confluent's bindings replace by their own.
+// isLibrdkafka reports whether the software name in a client's ApiVersions request is that of librdkafka, or of one of
+// Confluent's bindings, which wrap the library and send their own names.
 func isLibrdkafka(software string) bool {
 	return strings.Contains(software, "rdkafka") || strings.HasPrefix(software, "confluent-kafka-")
 }
 
-// noteOffsets records whether the open transaction has sent AddOffsetsToTxn. Only the reader calls it.
+// noteOffsets updates owesOffsets for a request with this key. Only the goroutine that reads the connection calls it.
 func (c *conn) noteOffsets(key kmsg.Key) {
 	changesTxn := key == kmsg.AddOffsetsToTxn || key == kmsg.EndTxn || key == kmsg.InitProducerID
 	if c.librdkafka && changesTxn {

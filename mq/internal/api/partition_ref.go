@@ -37,22 +37,26 @@ type leaderHints struct {
 	brokers []kmsg.MetadataResponseBroker // the leaders named so far
 }
 
-// leader returns a partition's leader and leader epoch. Each is -1 if the broker does not know it.
+// leader returns the leader and leader epoch to report for a partition that has failed with the code refusal. Each is
+// -1 if this broker's image, its copy of the cluster's metadata, does not tell. It also adds the leader's address on
+// the client's listener to h.brokers, once, for the end of the response.
 func (h *leaderHints) leader(topic topicRef, index int32, refusal kerr.Code) (id, epoch int32) {
 	m := h.c.server.backend.Metadata
 	img := m.Image()
-	if topic.name == "" {
+	if topic.name == "" { // the request names the topic by id
 		topic.name = apimsg.TopicName(img, topic.id)
 	}
 	p := img.Partition(topic.name, index)
-	if p == nil || p.Version < 0 {
+	if p == nil || p.Version < 0 { // a negative version: the partition has no state znode yet
 		return -1, -1
 	}
 	id = img.Leader(p)
-	if id == m.Self() && refusal == kerr.NotLeaderOrFollower { // the image lags, and the client would retry here without a pause
+	// This broker has just refused as a non-leader, although its image says that it leads. A hint to itself would make
+	// the client retry here without a pause.
+	if id == m.Self() && refusal == kerr.NotLeaderOrFollower {
 		return -1, -1
 	}
-	if img.Brokers[id] == nil {
+	if img.Brokers[id] == nil { // no live broker leads
 		return -1, p.State.LeaderEpoch
 	}
 	b, ok := brokerFor(img.Brokers[id], h.c.listener)

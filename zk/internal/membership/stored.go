@@ -6,7 +6,11 @@ import (
 	"github.com/vivarium-go/vivarium/zk/internal/zab"
 )
 
-// FromEntry returns the configuration that an entry establishes, or nil.
+// FromEntry returns the ensemble's new configuration if data, the entry of the transaction log at the zxid z, is a
+// reconfiguration. It returns nil for any other entry, and for a malformed one.
+//
+// A reconfiguration is marked by its first byte, and its transaction holds the new content of /zookeeper/config. As in
+// ZooKeeper, the version in that content must be the zxid of the entry itself.
 func FromEntry(z zab.Zxid, data []byte) *zab.Membership {
 	if len(data) == 0 || data[0] != logentry.VersionConfig {
 		return nil

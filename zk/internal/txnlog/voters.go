@@ -15,6 +15,10 @@ import (
 	"github.com/vivarium-go/vivarium/zk/internal/zab"
 )
 
+// A server with an empty disk may be new, or may have lost entries that it has acknowledged. Only in the first case is
+// it safe to let it vote at once. To tell the two apart, a data directory has a file that lists the servers whose votes
+// have counted. It holds their ids, from 1 to 255, in ascending order, such as "1 2 3 \n".
+
 // Voters returns the servers whose votes have counted for the history in dir. known is false for a directory from an
 // older release, until its server has met a leader.
 func Voters(fsys vfs.FS, dir string) (ids []zab.ServerID, known bool, err error) {

@@ -1,5 +1,7 @@
-// Command grow prints the processor time for some things of a kind and for ten times as many, on one broker in memory.
-// The client runs in the same process, and is included.
+// Command grow finds costs that grow faster than linearly. A kind is something of which a broker may have many, such as
+// quotas. For each kind, grow runs a workload with N of them and with 10 N, on one broker in memory. It prints both
+// processor times and their ratio: about 10 is linear, and about 100 quadratic. The times include the client, which
+// runs in the same process.
 //
 //	cd internal/bench
 //	go run ./cmd/grow             # all kinds, under a minute
@@ -27,23 +29,27 @@ func main() {
 		if *only != "" && *only != kind.Name {
 			continue
 		}
-		if found = true; *size > 0 {
+		found = true
+		if *size > 0 {
 			kind.N = *size
 		}
-		var seconds [2]float64
-		for i, n := range []int{kind.N, 10 * kind.N} {
-			runs := []int{smallRuns, 1}[i]
-			for range runs {
-				s, err := kind.Seconds(context.Background(), n)
-				if err != nil {
-					log.Fatalf("%d %s: %v", n, kind.Name, err)
-				}
-				seconds[i] += s / float64(runs)
-			}
-		}
-		fmt.Printf("%-18s %8d: %.3f s  %9d: %.3f s  %.1f times\n", kind.Name, kind.N, seconds[0], 10*kind.N, seconds[1], seconds[1]/seconds[0])
+		small := meanSeconds(kind, kind.N, smallRuns)
+		large := meanSeconds(kind, 10*kind.N, 1)
+		fmt.Printf("%-18s %8d: %.3f s  %9d: %.3f s  %.1f times\n", kind.Name, kind.N, small, 10*kind.N, large, large/small)
 	}
 	if !found {
 		log.Fatalf("there is no kind %q", *only)
 	}
+}
+
+// meanSeconds returns the processor time of a kind's workload of size n, averaged over some runs.
+func meanSeconds(kind bench.Kind, n, runs int) (mean float64) {
+	for range runs {
+		seconds, err := kind.Seconds(context.Background(), n)
+		if err != nil {
+			log.Fatalf("%d %s: %v", n, kind.Name, err)
+		}
+		mean += seconds / float64(runs)
+	}
+	return mean
 }

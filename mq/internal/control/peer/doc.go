@@ -4,5 +4,7 @@
 // A Conn belongs to the goroutine that uses it. A Sender owns its queues and its connections, and runs one goroutine
 // for each broker that it has sent to within the last minute. They end with the Sender's context.
 //
-// No request waits for TCP's retransmission after an outage: see [Conn.Guard], and Conn.Patience for fetches.
+// After an outage of the network, TCP may take long to retransmit, and a new connection is quicker. So [Conn.Guard]
+// closes a connection that still awaits its response when a test dial shows that the network is back. A follower's
+// fetch fails once its transfer has made no progress for the time Conn.Patience.
 package peer

@@ -10,13 +10,31 @@ import "slices"
 //  3. Acquire uses the page to restore ids, to refill a backlog, or to lock records: free entries before new ones.
 //  4. The caller repeats these steps until NextReadOffset returns false.
 //
-// An entry is the in-memory state of an unfinished record. It is "free" while any member may lock it.
+// A page is a range of decoded records. An entry is the in-memory state of a record that the group has read and not
+// finished; the records from p.firstUnread on have none yet. NextReadOffset picks the first of these needs that
+// applies, and Acquire serves the same one:
 //
-// A "suspect" is a record that may have crashed its receiver. A fetch in the mode Alone takes one suspect only.
+//	need             when                                        Acquire
+//	ids              a new leader lacks the recent message ids   rereads them, to detect duplicates
+//	a backlog        a busy key is running out of entries        gives its next records entries
+//	retries          released records have ended their wait      locks them, in rounds by offset
+//	free entries     records are read, but nobody holds them     locks them, and goes on to unread ones
+//	unread records   otherwise                                   gives them entries, and locks them
 //
-// A backlog is the unfinished records of a busy key that stay in the log, without entries. A retry is a record whose
-// wait after a delivery is over. A "change" is a numbered write of the Partition's state to the Store. p.window tracks
-// the records that a crashed leader may have handed out; they are suspects too (suspect_window.go).
+// A backlog is the records that wait behind others of their key, and that stay in the log without entries.
+//
+// A "suspect" is a record that was perhaps being handled when a process crashed, and so may have caused the crash. Our
+// client runs such a record alone, to find out. Fetch.Mode says what a fetch does with a suspect:
+//
+//	Plain           takes it like any record, as Kafka's clients expect
+//	Relaying        likewise, but the member, a gateway, is told which records are suspects
+//	StopAtSuspect   ends before it, and sets Fetch.Suspects
+//	SkipSuspects    passes over it
+//	Alone           takes one suspect, and nothing else
+//
+// A "change" is a numbered write of the Partition's state to the Store. Most deliveries need none, so after a leader's
+// crash the next leader knows only a range of records that may have been handed out (p.window). It treats them as
+// suspects, and reserves them for a few seconds, in which a member that still runs one can reclaim its lock.
 
 // Fetch is one pass of a member over a partition, by ascending offsets.
 type Fetch struct {
@@ -104,6 +122,8 @@ func (p *Partition) NextReadOffset(f *Fetch) (int64, bool) {
 // record keeps its place.
 func (p *Partition) Requeuing() bool { return !p.IsSaved(p.requeueChange) }
 
+// hasCapacity reports whether both the fetch's budget and the group's limit of locks allow another record. A retired
+// leader is stopping, and hands out none.
 func (p *Partition) hasCapacity(f *Fetch) bool {
 	hasBudget := f.Records > 0 && f.Bytes > 0
 	return hasBudget && p.lockCount < p.settings.LocksMax && !p.window.retired
@@ -198,7 +218,12 @@ func (p *Partition) acquireListed(now int64, f *Fetch, page *Page, offsets []int
 	return slices.Delete(offsets, kept, i)
 }
 
-// acquireNew reads records that the group has not seen.
+// acquireNew reads the page's records from p.firstUnread on, until the fetch is full or the group can track no more
+// records (AtLimit). Each record takes one of these ways:
+//   - It is skipped if the group does not admit it, as when no receiver wants it or it is a duplicate.
+//   - It waits, in a backlog or as an entry, if an earlier record of its key is unfinished.
+//   - It is locked if this member wants it.
+//   - It becomes a free entry if only another member wants it.
 func (p *Partition) acquireNew(now int64, f *Fetch, page *Page) {
 	known := len(p.entries) // the entries from this index on are new
 	next := page.To
@@ -252,9 +277,14 @@ func (p *Partition) fits(f *Fetch, r *Record) bool {
 	return withinBudget || finishesBatch()
 }
 
-// throttle reports whether the fetch may take the entry. It keeps a record that crashes its consumers from using up its
-// neighbours' deliveries: in the second half of its deliveries a record comes in ever smaller fetches, and for the last
-// delivery it comes alone.
+// throttle reports whether the fetch may take the entry, and may set f.limit. A record that crashes its consumer also
+// costs every other record of the same fetch a delivery. So a record that has used half of its deliveries comes in ever
+// smaller fetches. With DeliveriesMax 10, and a first fetch of 100 records:
+//
+//	delivery               1 to 5   6    7    8    9   10
+//	records in the fetch   any      50   25   12   6   1
+//
+// It returns false only for a last delivery, if the fetch already has another record.
 func (p *Partition) throttle(f *Fetch, e *entry) bool {
 	most := p.settings.DeliveriesMax
 	if most > 2 && e.deliveries == most-1 {
@@ -267,7 +297,9 @@ func (p *Partition) throttle(f *Fetch, e *entry) bool {
 	return true
 }
 
-// deliver locks a record, unless it has expired. left is the number of lower entries that the fetch has left free.
+// deliver locks a record and adds it to f.Got, or gives the record up if it has expired. left is the number of lower
+// entries that the fetch has left free. prepareForCrash needs that number to tell whether the next leader would suspect
+// this record. If not, the member must wait until a change is saved (f.Change).
 func (p *Partition) deliver(now int64, f *Fetch, e *entry, r *Record, headers queueHeaders, left int) {
 	e.expiresQuietly = headers.quiet
 	if p.expired(now, r, headers) {

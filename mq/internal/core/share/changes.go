@@ -41,10 +41,12 @@ func (p *Partition) Change() (State, int64) {
 	s.Provisional = p.provisional             // describes the records that were read without a fetch
 	s.Reclaimable = p.window.sent.reclaimable // members may ask the next leader for their locks in the window
 	s.ReservedUntil = p.window.reservedUntil
+	// Suspects from an earlier crash that are still unread have no entries, so they are saved as a range.
 	if p.window.suspectsEnd > p.firstUnread {
 		s.SuspectsEnd = p.window.suspectsEnd
 	}
 
+	// Of the entries that the Store knows already, list those with a new fate (decided) or another update (alsoToSave).
 	slices.Sort(p.decided)
 	p.alsoToSave = append(p.alsoToSave, p.decided...)
 	slices.Sort(p.alsoToSave)
@@ -70,8 +72,16 @@ func (p *Partition) Change() (State, int64) {
 	return s, p.sentChange
 }
 
-// savedForm returns the saved form of an entry. A locked entry is saved as if its delivery had been cut short. A
-// durable lock also saves its end, before which the next leader does not redeliver.
+// savedForm returns what the Store keeps of an entry: a Run, or range of records, of length one. Only the next leader
+// will act on it, so a locked entry is saved as that leader should see it if this one crashes:
+//
+//	the lock                                 is saved with
+//	is durable (Settings.DurableLocks)       the counts after an interrupted delivery, and the lock's end as Due
+//	is of a member that isolates suspects    the counts after an interrupted delivery
+//	is of a gateway (Relaying)               at least one crash, which makes the record a suspect
+//	is of any other member                   the counts from before this delivery
+//
+// The next leader does not deliver a record before its Due. For an entry that waits, Due is the time of the retry.
 func (p *Partition) savedForm(e *entry) Run {
 	r := Run{First: e.offset, Last: e.offset, Fate: e.fate}
 	if e.fate == Done {
@@ -105,8 +115,9 @@ func (p *Partition) savedForm(e *entry) Run {
 	return r
 }
 
-// Saved records that the Store has the last change. It returns what that change has given up without a member's
-// verdict, which no member can therefore report.
+// Saved records that the Store has the last change, and lets the fates in that change take effect. It returns the
+// records that the broker has given up by itself, for example because they expired. No member has rejected those, so
+// only the caller can report them.
 func (p *Partition) Saved(now int64) (unjudged []GivenUp) {
 	p.savedChange = p.sentChange
 	p.window.saved = p.window.sent

@@ -2,25 +2,34 @@ package share
 
 import "slices"
 
-// The receivers of a queue may have different filters and guarantees, and come and go during a deploy. A message must
-// not be skipped merely because its receiver is restarting. So a receiver config stays in the Registry for a grace
-// period after its last receiver has left. At a heartbeat, UpdateRegistry takes these steps:
+// A queue skips the messages that none of its receivers wants. Say receiver A filters for "mail.*" and receiver B for
+// "sms.*". While B restarts, only A runs, yet the sms messages must wait for B. So the group's coordinator keeps a
+// Registry of receiver configs: the topic, filter, guarantees and limits that each receiver has asked for. B's config
+// stays listed for a grace period (Settings.Grace) after B has left. Only then are its messages skipped.
 //
-//  1. It adds the member's receiver config, which replaces a placeholder (placeholder.go).
-//  2. It counts for how long each receiver config has had no member while other receivers ran.
-//  3. It drops an absent one if its grace period is over or revoked, or if a running filter matches all that its filter
-//     does.
-//  4. If the registry is too large, it merges the newest entries into one overflow entry.
+// At a heartbeat, the coordinator calls UpdateRegistry, which takes these steps:
 //
-// A plain member sends no receiver config. It goes by the plain config: the group settings KeyFilter and the like.
+//  1. It lists the member's config. That replaces a placeholder: a config that keeps every message until the queue's
+//     first real receiver comes.
+//  2. It counts for how long each config has had no member while other receivers ran.
+//  3. It drops the absent configs that need not stay, as the table shows.
+//  4. If the registry is too large to store, it merges the newest configs into one overflow entry, which is always the
+//     first. Partial marks the other entries whose topic may have a config in there.
 //
-// A receiver config is the topic, filter, guarantees and limits that one receiver asks for. A placeholder is one that
-// takes every message until the first real receiver comes. In the Registry, Plain says that the plain config counts as
-// a receiver config too, and Keys is the plain config's ID at the last update, which reveals a change by a client.
+// Each entry is a Listed. Its Away is the milliseconds of absence up to the time CountedAt, and begins at 1.
 //
-// Each entry is a Listed. Its Away is for how many milliseconds it has been absent as of CountedAt: 0 means present, so
-// an absence begins at 1. Revoked denies it the grace period. Partial says that more configs for its topic may be in
-// the overflow entry, which is always the first.
+//	the entry                                    is
+//	has a member (Away is 0)                     kept
+//	is absent, and a running filter covers it    dropped; its messages are still wanted
+//	is absent for up to the grace period         kept, unless it is Revoked
+//	is absent for longer, or absent and Revoked  dropped as "lapsed"; its messages no longer wait
+//
+// A heartbeat may be an explicit declaration of the queue. That marks the configs of its topic as Revoked.
+//
+// A "plain" member, such as a Kafka client or a receiver of an earlier release, sends no receiver config. It goes by
+// the "plain config": the ordinary group settings KeyFilter and the like. While Registry.Plain is set, those settings
+// count as one more receiver config. Otherwise the coordinator overwrites them with the combination of all entries.
+// Registry.Keys is their ID after the last update, so a different ID shows that a client has changed them.
 
 const (
 	// registryBytesMax is the size at which a Registry is full. The caller of UpdateRegistry may still set its Cluster.
@@ -49,6 +58,7 @@ type Membership struct {
 // receiver configs whose messages no longer wait.
 func (s *Settings) UpdateRegistry(now int64, own *ReceiverConfig, members Membership) (_ *Registry, plain ReceiverConfig, lapsed []ReceiverConfig) {
 	plain = s.PlainConfig()
+	// A first registry respects the plain config if members may have used it, or if it differs from the default.
 	r := Registry{Keys: plain.ID(), Plain: members.Used || !plain.SameSelection(&ReceiverConfig{})}
 	if s.Registry != nil {
 		r = *s.Registry
@@ -244,7 +254,7 @@ func (r *Registry) combined() ReceiverConfig {
 		}
 	}
 	if len(plain.Filter.Subjects)+len(plain.Filter.Headers) == 0 {
-		plain.Filter = Filter{} // as it is read back
+		plain.Filter = Filter{} // the form in which an empty filter is parsed, so that r.Keys matches later
 	}
 	return plain
 }

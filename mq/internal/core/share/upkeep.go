@@ -9,9 +9,14 @@ import (
 // then uses these methods to advance a group: ReadAhead gives unread records their entries, Expire gives up the expired
 // ones, and FinishRemoved finishes those that the log no longer has.
 //
-// A page is a range of records that the caller has read from the log. A group that detects duplicates remembers the ids
-// of the records from State.Recall on. A new leader must reread those first, and idsReadTo is below firstUnread until
-// it has.
+// A page is a range of records that the caller has read from the log. An entry's fate is Open while its record is still
+// to be delivered, and then Done or a reason to give the record up, such as Expired. A record that a member holds, or
+// that waits behind another of its key, cannot be given up at once. Its entry gets a deferredFate, which applies when
+// the entry would next become free.
+//
+// A State is the compact form of a group's progress. With Next 10 and one run from 4 to 6, the unfinished records are
+// 4, 5, 6 and all from 10 on. A group that detects duplicates also remembers the message ids of the records from
+// State.Recall on. A new leader must reread those first, and idsReadTo is below firstUnread until it has.
 
 // State returns the group's progress as it is in memory.
 func (p *Partition) State() State {
@@ -61,6 +66,8 @@ func (p *Partition) ReadAhead(now int64, page *Page, end int64) {
 		return
 	}
 
+	// A receiver may yet ask for other guarantees, such as order by key. Marking these records as provisional lets the
+	// group judge them again then.
 	p.beginProvisional(end)
 	next := min(page.To, end)
 	records := page.Since(p.firstUnread)
@@ -72,11 +79,13 @@ func (p *Partition) ReadAhead(now int64, page *Page, end int64) {
 		}
 		headers := queueHeadersOf(r, p.Topic)
 		const knownToMatch = false // no filter has been applied yet
+		// ok is false for a record that the group skips, such as a duplicate. key orders the record; 0 means no order.
 		key, ok := p.admits(now, r, headers, knownToMatch)
 		e := entry{offset: r.Offset, key: key, firstFetchSize: 1, expiresQuietly: headers.quiet}
 		if p.expired(now, r, headers) {
 			e.deferredFate = Expired
-			// The record must not begin a backlog of its key. There it would have no entry, and expire only at a fetch.
+			// The record must not begin a backlog: a range in which the records of a busy key wait without entries.
+			// There it would expire only at a fetch.
 			key = 0
 		}
 		if !ok || p.addToBacklog(r, key) {

@@ -46,7 +46,15 @@ func (r *rightsCache) permits(ctx context.Context, u *user, principal string, op
 	return r.permitsKey(ctx, u, rightsKey{asker: u.key, principal: principal, topic: topic}, op, false)
 }
 
-// permitsKey is like permits, but takes any key. With cacheRefusal it caches a refusal for as long as a permission.
+// permitsKey is like permits, but takes any key. What it does depends on the cached entry:
+//
+//	the entry                           permitsKey
+//	permits, younger than checkPeriod   returns true without a request
+//	permits, older                      asks again, and renews the entry if no response comes within a second
+//	refuses, or is missing              asks, and fails if no response comes within requestTimeout
+//
+// So a new right works at once, and an outage of the brokers withdraws none. With cacheRefusal, an entry that refuses
+// is reused and renewed just like one that permits.
 func (r *rightsCache) permitsKey(ctx context.Context, u *user, key rightsKey, op mq.ACLOperation, cacheRefusal bool) (bool, error) {
 	r.mu.Lock()
 	known, found := r.entries[key]
@@ -57,7 +65,7 @@ func (r *rightsCache) permitsKey(ctx context.Context, u *user, key rightsKey, op
 
 	permitted := slices.Contains(known.allowed, op)
 	timeout := requestTimeout
-	// A trusted entry is used as it is while it is recent, and later if the brokers do not respond within a second.
+	// trusted selects the first two rows of the table.
 	trusted := permitted || (found && cacheRefusal)
 	if trusted {
 		timeout = time.Second
@@ -102,8 +110,8 @@ func (r *rightsCache) pruneLocked() {
 
 // authorizerCheck is what the brokers last said about their authorizer.
 type authorizerCheck struct {
-	present bool // it is never unset
-	absent  bool // neither is set if the brokers did not respond
+	present bool // they have one; once this is set, they are not asked again
+	absent  bool // they have none; neither is set if the brokers did not respond
 	asked   time.Time
 }
 
@@ -131,7 +139,8 @@ func (r *rightsCache) allowsEverything(ctx context.Context) bool {
 	return check.absent
 }
 
-// hasACLs reports whether the brokers have an authorizer.
+// hasACLs reports whether the brokers have an authorizer. Any DescribeACLs request shows that: brokers without one
+// respond with ErrSecurityDisabled, and only brokers with one can deny the request.
 func (r *rightsCache) hasACLs(ctx context.Context) (bool, error) {
 	_, err := r.own.kafka.DescribeACLs(ctx, mq.ACLFilter{Name: r.name})
 	if errors.Is(err, mq.ErrSecurityDisabled) {
@@ -174,10 +183,13 @@ func (r *rightsCache) groupOperations(ctx context.Context, principal, name strin
 		})
 	}
 
-	// If the principal may read the topic although no ACL allows it, then either the principal is a super user or the
-	// brokers allow access to resources without ACLs. If the topic has ACLs, it must be a super user. If the group has
-	// none, either reason opens the group too.
-	needsNoACL := slices.Contains(onTopic, mq.ACLRead) && !hasMatchingACL(mq.ACLTopic, mq.ACLAllow, mq.ACLRead) && (hasAnyACL(mq.ACLTopic) || !hasAnyACL(mq.ACLGroup))
+	// The ACLs do not show who is a super user, or whether allow.everyone.if.no.acl.found is set. But one of the two
+	// must hold if the principal may read the topic of the same name although no ACL allows that:
+	//   - If the topic has ACLs, the principal is a super user, and may use the group too.
+	//   - If the group has no ACLs, either reason opens the group.
+	//   - Otherwise the reason is unknown, and the group's ACLs decide.
+	readsTopicWithoutACL := slices.Contains(onTopic, mq.ACLRead) && !hasMatchingACL(mq.ACLTopic, mq.ACLAllow, mq.ACLRead)
+	needsNoACL := readsTopicWithoutACL && (hasAnyACL(mq.ACLTopic) || !hasAnyACL(mq.ACLGroup))
 	for _, op := range groupNeeds {
 		if !hasMatchingACL(mq.ACLGroup, mq.ACLDeny, op) && (needsNoACL || hasMatchingACL(mq.ACLGroup, mq.ACLAllow, op)) {
 			allowed = append(allowed, op)

@@ -11,10 +11,23 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/gateway/exchange/topology"
 )
 
-// The sweeper works from the catalog, this gateway's copy of the znodes. A shared queue lives in topics, and an
-// exclusive queue in the memory of its owner's gateway. A source fetches a queue's messages for consumers. A queue is
-// broken if a topic or its share group needs repair. Consumed marks a queue with auto-delete or x-expires that has had
-// a consumer, so that the departure of the last one is noticed.
+// Queues, exchanges and bindings are stored as znodes, and the catalog is this gateway's copy of them. The sweeper
+// looks through the catalog for work that no client's request triggers, and starts a task for each such znode:
+//
+//	finding                                                       task
+//	a queue's creation or deletion is unfinished after graceTime  maintainQueue finishes or undoes it
+//	a shared queue is broken: a topic or its group needs repair   maintainQueue repairs it
+//	a shared queue is marked Consumed, and has no consumer        maintainQueue auto-deletes it, or starts x-expires
+//	a shared queue has been unused for its x-expires              maintainQueue deletes it
+//	an exclusive queue has been unused for its x-expires          deleteQueue
+//	a binding is dangling: its source or destination is gone      removeDangling
+//	an auto-delete exchange has lost its last binding             autoDelete
+//
+// A shared queue lives in topics, and an exclusive queue in the memory of the gateway that has its owner's connection.
+// Consumed is set in the znode of a queue with auto-delete or x-expires when the queue gets a consumer.
+//
+// The sweeper is also the timer of the connections, and of the sources, which fetch a queue's messages for consumers.
+// It runs every 100 ms (sweepPeriod) while anything is pending, and otherwise every five seconds (checkPeriod).
 
 const (
 	sweepPeriod = 100 * time.Millisecond
@@ -201,6 +214,7 @@ func (q *queue) dueLocked(e *entry, within time.Duration) bool {
 	// The znode's age stands for the time since the last use, but is renewed only once in a touchPeriod.
 	life := millis(q.options().ExpiresMillis) + q.touchPeriod()
 	if q.options().DeadLetterExchange != nil {
+		// Let the messages that expire with the queue become dead letters first.
 		life += expiryLag
 	}
 	return e.Queue.Consumed || e.olderThan(life-within)

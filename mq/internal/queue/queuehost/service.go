@@ -50,7 +50,7 @@ type Cluster interface {
 // Rules are the limits that a topic puts on batches.
 type Rules struct {
 	BatchBytesMax int
-	NeedsKeys     bool
+	NeedsKeys     bool // the topic is compacted
 	Deletes       bool // the cleanup policy lets records be deleted
 }
 
@@ -74,13 +74,23 @@ type Config struct {
 	Clock         *clock.Clock
 }
 
-// Service implements backend.Queues and backend.ShareStates. All methods are safe for concurrent use.
+// Service is a broker's side of all queues. It implements backend.Queues and backend.ShareStates. All methods are safe
+// for concurrent use. It owns these parts:
+//
+//	part         one for each                   does
+//	session      member that fetches here       holds locks, under a number that is its share.Holder
+//	partition    group and partition in use     runs the group's state machine, the "core"
+//	dispatcher   log with such partitions       reads the log once for all waiting groups with filters
+//	mover        led partition of delay.Topic   delivers delayed messages when they are due
+//
+// Two goroutines serve them all, and are woken through sweepWork and reviewWork. sweep expires messages and deletes
+// finished ones. review wakes the waiting fetches when settings, rights or the broker's role have changed.
 type Service struct {
 	cfg                   Config
 	ctx                   context.Context
 	wg                    sync.WaitGroup
 	cachedPageBytes       atomic.Int64                 // of the pages, the ranges of records that are kept between fetches
-	unknownParts          atomic.Int64                 // unknown partitions that sessions list beyond their own allowance
+	unknownParts          atomic.Int64                 // use of the sessions' common allowance for listing unknown partitions
 	lost                  atomic.Int64                 // unfinished offsets that queues have found removed from their logs
 	retired               atomic.Bool                  // the broker stops, and hands out no more records
 	declarations          atomic.Pointer[declarations] // the declared queues of each topic

@@ -11,15 +11,23 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
 )
 
-// A queue with a duplicate window keeps the records whose ids it remembers. This file has the step of a sweep that lets
-// queues forget the ids which no message can repeat any more, not even a delayed one.
+// A queue with a duplicate window skips a message if another with the same id was sent within that window. It remembers
+// the ids in memory, and their records must stay in the log, so that a new leader can reread them. This file lets
+// queues forget the ids that no message can repeat any more.
 //
-// A sweep is one round of the upkeep of the logs that this broker leads. A watch is what the sweeper knows of one queue
-// in one log. transitMillis is how long a message may take from its timestamp until it can be read, so all send times
-// get that margin.
+// Age alone does not decide that. Say the window is ten minutes, and a message is sent at 9:00. Its duplicate is sent
+// at 9:05 with a delay of a day, and waits in delay.Topic, perhaps on another broker. The id from 9:00 is then needed
+// until tomorrow. So forgetOldIDs first asks the brokers when their waiting messages were sent. In the merged response,
+// SendTimes has those times as intervals, and Sent has the earliest. All send times get a margin of transitMillis,
+// which is how long a message may take from its timestamp until it can be read.
+//
+// The sweeper is the goroutine that maintains the logs which this broker leads, in rounds called sweeps. A watch is
+// what it knows of one queue in one log. A partition runs that queue's state machine (p.mu.core), but only while a
+// session uses it. To work on an idle queue the sweeper "visits" it: it opens a guest session, which takes no records.
+// sweeper.withIDs has the running partitions that may have ids to forget.
 
-// forgetOldIDs asks the cluster when its delayed messages were sent, and lets the queues forget older ids. It returns
-// when more ids may be old.
+// forgetOldIDs is the step of a sweep that lets queues forget ids. due has the logs of this sweep. Nothing is forgotten
+// unless all partitions of delay.Topic have responded. It returns when it should run again, or share.Never.
 func (k *sweeper) forgetOldIDs(img *metadata.Image, due []*sweptLog) (wakeAt int64) {
 	k.noteVisited(due)
 
@@ -40,14 +48,17 @@ func (k *sweeper) forgetOldIDs(img *metadata.Image, due []*sweptLog) (wakeAt int
 	}
 
 	needs := share.NewNeeds()
-	if img.ReceiverConfigs() { // a broker of an earlier release would not respond, and its delayed messages have no send time
+	// Ask only if all brokers have the feature ReceiverConfigs. An earlier release would not respond, and its delayed
+	// messages have no send time.
+	if img.ReceiverConfigs() {
 		needs = k.s.queryCluster(k.s.ctx, img, &share.NeedsQuery{Delays: slices.Compact(slices.Sorted(maps.Values(topics)))})
 		if !allResponded(img, needs, delay.Topic) {
 			return wakeAt
 		}
 	}
 	for p, topic := range topics {
-		// Besides the delayed messages, any message that is sent from now on may still come.
+		// Besides the delayed messages, any message that is sent from now on may still come. Safe is earlier than now
+		// while the clock may be ahead.
 		needs.NoteWaiting(topic, intervals.From(min(now, k.s.cfg.Clock.Read().Safe)))
 		p.forgetIDs(now, needs.Sent[topic]-transitMillis)
 		if l := k.logs[p.Part]; l != nil && l.deletesFinished && l.watches[p.group] != nil {
@@ -60,16 +71,19 @@ func (k *sweeper) forgetOldIDs(img *metadata.Image, due []*sweptLog) (wakeAt int
 // idNeedsPeriod is how often a queue's ids are searched for those that delayed messages may repeat, in milliseconds.
 const idNeedsPeriod = 20_000
 
-// publishIDNeeds tells the removal of finished records (thinning.go) which records the queue still needs for their ids.
-// A queue forgets its ids in order, so an id that a delayed message may repeat would otherwise keep all later records
-// on disk. sent has the send times of the messages that are not in the log yet.
+// publishIDNeeds lists the records that the queue still needs for their ids, in Service.idNeeds. The broker may then
+// remove other finished records from the middle of the log. Without that list, the one id from 9:00 would keep a whole
+// day's records on disk, since forgetIDs goes from the oldest id on. sent has the send times of the messages that are
+// not in the log yet.
 //
-// A share.Horizon pairs those times with the end of the log, and the queue can use it only after reading to that end.
-// A busy queue may never reach the latest end, so the watch keeps an earlier horizon to fall back on.
+// A share.Horizon says that all records from the offset End on were sent at the times in Sent. The queue can use it
+// only after reading up to End. A busy queue may never reach the latest end, so w.horizon keeps an earlier horizon to
+// fall back on.
 func (w *watch) publishIDNeeds(p *partition, sent intervals.Set) {
 	steady := w.s.cfg.Clock.Steady()
 	end := logEnd(w.log, w.epoch)
-	if len(sent) < 2 || steady < w.idNeedsAt || end.Code != kerr.None { // with one interval, forgetting in order is enough
+	// Only the ids between two intervals of send times can be freed here. forgetIDs frees those before the first.
+	if len(sent) < 2 || steady < w.idNeedsAt || end.Code != kerr.None {
 		return
 	}
 	w.idNeedsAt = steady + idNeedsPeriod

@@ -1,8 +1,21 @@
 package queuehost
 
-// Deleted records are erased from the files within a minute, which copies the rest of their segment and saves the
-// log's producers. That may write a megabyte to delete one small job. So a costly deletion waits until enough finished
-// records share its cost. Those records stay readable meanwhile, and the promise on erasure does not apply to them yet.
+// A queue's leader deletes finished records from the start of its log. Deleted records must vanish from the files
+// within a minute, for which the log copies the rest of their segment and saves its producers' state. That may write a
+// megabyte to delete one small job. So the leader defers a costly deletion until enough finished records share its
+// cost. Until then the records stay readable, and their minute has not begun.
+//
+// The caller computes two numbers of bytes: the cost, which the deletion would write, and the allowance, which grows
+// with the number of deleted records. It asks allows, and calls spend after it has deleted. A cost above the allowance
+// adds to the debt. A cost below it pays debt off, and adds to the savings.
+//
+//	the cost beyond the allowance       the deletion happens
+//	keeps the debt within debtMax       at once
+//	else, is covered by the savings     after two minutes (savingsWaitMillis)
+//	else                                after a day (deferMillisMax)
+//
+// For example, with neither debt nor savings, a deletion that costs 1 MiB waits until it covers 148 jobs, or for a day.
+// All times are in milliseconds.
 
 const (
 	// A deletion in a queue's topic may write bytesPerDeletion, and bytesPerRecord for each record.
@@ -26,16 +39,17 @@ type writeBudget struct {
 	deadline int64
 }
 
-// newWriteBudget returns the budget of a leader. A former leader may have deferred a deletion for almost a day, so the
-// first one after an election or a restart is overdue.
+// newWriteBudget returns the budget for a leader epoch. Budgets are not stored, and the leader of an earlier epoch may
+// have deferred a deletion for almost a day. So in every epoch but 0, the first deletion is allowed at once.
 func newWriteBudget(epoch int32) writeBudget {
 	if epoch > 0 {
-		return writeBudget{deadline: 1}
+		return writeBudget{deadline: 1} // long past
 	}
 	return writeBudget{}
 }
 
-// allows reports whether a deletion may write cost bytes now. If not, it sets the deadline.
+// allows reports whether a deletion may write cost bytes now. If not, b.deadline says when it may. Further calls can
+// bring that deadline forward, but never postpone it.
 func (b *writeBudget) allows(now, cost, allowance int64) bool {
 	if b.debt+cost-allowance <= debtMax {
 		return true
@@ -56,7 +70,7 @@ func (b *writeBudget) spend(cost, allowance int64) {
 	b.deadline = 0
 	b.debt = max(b.debt+cost-allowance, 0)
 	b.savings = max(b.savings+allowance-cost, 0)
-	if b.debt > debtMax {
+	if b.debt > debtMax { // only its deadline has allowed this deletion
 		b.debt = debtMax
 		b.savings = 0
 	}

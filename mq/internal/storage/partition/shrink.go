@@ -16,7 +16,7 @@ func (ret *Retention) Shrink() error {
 	ret.store.upkeepMu.lock()
 	defer ret.store.upkeepMu.unlock()
 	l := ret.store.log.Load()
-	if l == nil || ret.store.usable() != nil {
+	if l == nil || ret.store.usable() != nil { // the log is not open, or has been closed or has failed
 		return nil
 	}
 	l.RemoveSpare()
@@ -24,11 +24,14 @@ func (ret *Retention) Shrink() error {
 	ret.store.changeMu.lock()
 	defer ret.store.changeMu.unlock()
 	key, ok := l.Last()
+	// All records are deleted if the log start has reached the log end offset (leo). But a backup may hold a pin, which
+	// keeps records on disk even below the log start.
 	firstNeeded := min(ret.live.logStart.Load(), ret.pins.lowest())
 	if !ok || firstNeeded < ret.live.leo.Load() || l.Size() < shrinkBytesMin {
 		return nil
 	}
 
+	// Each record of the wal is one batch. Copy the last one out of the reader's buffer, to append it again.
 	r := l.NewReader(key)
 	last, err := r.Next()
 	last.Payload = bytes.Clone(last.Payload)
@@ -37,10 +40,11 @@ func (ret *Retention) Shrink() error {
 		return err
 	}
 
+	// As before any change, mark the log as dirty on disk, so that it is recovered after a crash.
 	if _, err := ret.store.prepareWrite(0); err != nil {
 		return err
 	}
-	ret.cursors.closeIdle()
+	ret.cursors.closeIdle() // the readers that are cached between fetches point into the old segments
 	if err := keepOnly(l, last); err != nil {
 		return ret.store.fail(err)
 	}

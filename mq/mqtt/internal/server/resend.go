@@ -21,8 +21,10 @@ import (
 //  2. readSent groups the other positions by partition, and adds them to that partition's next batch.
 //  3. readResends reads one batch after another, and wakes the sessions that wait for each.
 //
-// A log is a Kafka topic, named together with its id to tell it from a deleted topic of the same name. The feed reads
-// the logs of publications; retained messages have a log of their own.
+// A log is a Kafka topic, named together with its id to tell it from a deleted topic of the same name. The feed is the
+// part of the gateway that reads the logs of publications, and the index is its cache of the messages that match stored
+// sessions. Retained messages have a log of their own. The backend (b, or c.b) holds the gateway's connections to the
+// cluster.
 
 // resendSkipMax is the distance between two wanted records from which the consumer seeks, instead of reading on.
 const resendSkipMax = 100
@@ -36,6 +38,7 @@ func (c *conn) findSent(ctx context.Context, sent []session.Sent) (map[session.P
 	found := map[session.Position]*session.Message{}
 	missing := c.b.feed.findIndexed(sent, found)
 
+	// Wait while the output that is queued for clients is short of memory. If ctx ends first, report that limit.
 	for attempts := 1; len(missing) > 0 && c.b.queues.pressure() != pressureNone; attempts++ {
 		if retry.Sleep(ctx, gateway.Backoff.Delay(attempts)) != nil {
 			return nil, c.b.g.reachedMemory(c.info.User, queuesPart)
@@ -68,7 +71,8 @@ func (b *backend) readSent(ctx context.Context, sent []session.Sent) (map[sessio
 		if partition.Log == b.retained.log {
 			ends = b.retained.ends.find()
 		}
-		// After an unclean election the log may end before these offsets, and a read would wait for them in vain.
+		// After an unclean election the log may end before these offsets, and a read would wait for them in vain. But a
+		// low end may also come from a deposed leader, so hasLost asks the in-sync replicas first.
 		last := session.Position{Log: partition.Log, Partition: partition.Number, Offset: slices.Max(offsets)}
 		if end := endIn(ends, partition.Log, partition.Number); end <= last.Offset && b.hasLost(ctx, last) {
 			offsets = slices.DeleteFunc(offsets, func(offset int64) bool { return offset >= end })
@@ -124,8 +128,8 @@ type resends struct {
 	waiting map[backlog.Partition][]*resendBatch // the first batch is being read
 }
 
-// resendBatch is one read for several sessions, whose messages are often neighbours after an outage. The constant
-// workers bounds their number.
+// resendBatch is one read for several sessions, whose messages are often neighbours after an outage. A batch is full
+// when it serves as many sessions as the constant workers says.
 type resendBatch struct {
 	offsets  []int64
 	sessions int
@@ -214,6 +218,8 @@ func (b *backend) readAt(ctx context.Context, tp mq.TopicPartition, offsets []in
 	}
 
 	for len(offsets) > 0 && ctx.Err() == nil {
+		// Read on while the next wanted offset is near. The read also ends after the time positionPoll: a removed
+		// record never arrives, and only the position shows that the consumer has passed it.
 		b.readFor(ctx, positionPoll, consumer, func(r *mq.Record) bool {
 			if _, wanted := slices.BinarySearch(offsets, r.Offset); wanted {
 				take(r)
