@@ -11,7 +11,7 @@ import (
 
 // brokerClock estimates the brokers' time. The estimate is never ahead of their clocks.
 type brokerClock struct {
-	reported     bool      // the brokers tell their time
+	reported     bool      // the brokers are of a release that reports its time, even if none has yet
 	brokerMillis int64     // their last report, in Unix milliseconds; 0 before the first
 	local        time.Time // when that report arrived
 }
@@ -28,12 +28,14 @@ func (c *brokerClock) age(m *Message) time.Duration {
 	case c.brokerMillis == 0:
 		return time.Since(m.Timestamp)
 	}
+	// If the sender's timestamp was off, the leader has put the time of the append into a header.
 	appended, _ := share.AppendedAt(m.appendedHeader, m.Timestamp.UnixMilli())
 	return time.UnixMilli(c.brokerMillis + time.Since(c.local).Milliseconds()).Sub(time.UnixMilli(appended))
 }
 
-// clockLocked returns the clock of the leader that has timestamped the session's messages. If the leader has not
-// reported its time, clockLocked returns the coordinator's clock.
+// clockLocked returns the clock by which a session's messages age. A session fetches from one broker, the leader that
+// has appended them, so that broker's clock is best. Until it has reported its time, the result is the clock of the
+// receiver s.r, which hears from the group's coordinator. The caller holds the receiver's mutex.
 func (s *shareSession) clockLocked() *brokerClock {
 	if s.clock.brokerMillis != 0 {
 		return &s.clock

@@ -17,9 +17,19 @@ import (
 //   - Slow or unmeasured handlers, or QueueConfig.Credit: nothing is prefetched. The sessions take turns to fetch for
 //     the idle handlers, or for the unused Credit or InFlightMax.
 //
-// A session "expects" messages if its broker probably has some, as after a full fetch. Otherwise its fetch is a long
-// poll. An idle receiver has a long poll at every broker, so it can get more messages than it has handlers. It releases
-// the surplus, which uses up no delivery.
+// A fetched message first counts as awaitingHandler, and then as handedOut until it is settled. Three numbers follow
+// from those counts:
+//
+//	demand   of a member: how many messages the receiver could take at once, less those that await a handler
+//	budget   of a session: how many it could fetch now
+//	surplus  of a session: how many it has fetched that no handler will take soon
+//
+// For example, a receiver with three brokers has two slow handlers, both idle. The demand is 2, so each session sends a
+// long poll for 2 messages. If all three return full, two messages run, and the demand is -4. The sessions release that
+// surplus at a tick (every sessionTick), which uses up no delivery.
+//
+// To avoid such waste, sessions that "expect" messages fetch one after the other. A session expects messages, and has
+// backlogExpectedAt set, if its broker probably has some, as after a full fetch.
 //
 // A lease is a fetched message with its lock, and a verdict is a handler's result. A suspect is a message that may have
 // crashed a process. While isolation is active, the receiver fetches only suspects, one at a time. onVivarium means
@@ -112,7 +122,8 @@ func (r *receiver) expectMessagesLocked() {
 	}
 }
 
-// creditLocked returns how many more messages a receiver with QueueConfig.Credit may hand out now.
+// creditLocked returns how many more messages a receiver with QueueConfig.Credit may hand out now. Two limits apply:
+// Credit for the unsettled messages, and the total of Queue.Grant for all messages since the receiver's start.
 func (r *receiver) creditLocked() int {
 	return int(max(min(int64(r.q.cfg.Credit-r.handedOut), r.q.grantedTotal.Load()-r.handedOutTotal), 0))
 }
@@ -123,6 +134,7 @@ func (r *receiver) atUnsettledLimitLocked() bool {
 	if r.q.cfg.Credit > 0 {
 		return r.creditLocked() == 0
 	}
+	// An explicit InFlightMax limits the fetches instead. Without one, the limit is twice Concurrency for each session.
 	return r.q.cfg.InFlightMax == 0 && r.handedOut >= 2*r.q.cfg.Concurrency*max(r.sessionCount, 1)
 }
 
@@ -139,7 +151,11 @@ func (m *shareMember) demandLocked() int {
 func (s *shareSession) inFlightLocked() int { return len(s.leases) - s.backingOff }
 
 // budgetLocked returns how many messages the session could fetch now. To avoid small fetches it returns 0 until half of
-// the session's capacity is free, unless the handlers have run out of messages.
+// the session's capacity is free, unless the handlers have run out of messages. Otherwise the budget is:
+//
+//	handlers  with InFlightMax                      without
+//	quick     the unused part of InFlightMax        the unused part of the prefetch limit, plus any demand
+//	slow      the same, but at most the demand      the demand
 func (s *shareSession) budgetLocked() int {
 	r := s.r
 	if r.isolation.active {
@@ -179,11 +195,13 @@ func (s *shareSession) mayFetchLocked() bool {
 	if cannotSend || s.fetchingPausedLocked() || s.runsRetriesFirstLocked() {
 		return false
 	}
+	// A session without assigned partitions still fetches if it has to tell the broker to forget its former ones.
 	if len(s.assigned)+len(s.partitionsAtBroker) == 0 || s.r.stopped() {
 		return false
 	}
 
-	// A receiver that polls for a peer fetches only during its check for an empty queue (queue_poll.go). A fetch that
+	// A program with Grant and a negative WaitMax forwards its peer's question "is there a message right now?". Its
+	// receiver fetches only while it asks all brokers whether the queue is empty (the empty check). A fetch that
 	// outlasted the check could take a message that nobody wants.
 	usesGrant := s.r.q.grantedTotal.Load() < math.MaxInt64 // the value until Grant is called
 	pollsForPeer := s.r.q.cfg.WaitMax < 0 && usesGrant
@@ -248,6 +266,7 @@ func (m *shareMember) awaitsResponseLocked() bool {
 // unwantedFetchLocked reports whether the fetch in flight should be ended, so that idle receivers get the next message
 // or the check for an empty queue can begin.
 func (s *shareSession) unwantedFetchLocked() bool {
+	// The fetch stays if it is being ended already, goes to Apache Kafka, or is the one that fetches a suspect.
 	if s.pendingFetch.interrupted || !s.r.onVivarium || s.r.isolation.fetcher == s {
 		return false
 	}

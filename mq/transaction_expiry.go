@@ -12,6 +12,7 @@ func (tx *Transaction) renewID() error {
 	if tx.idChecked.Load() {
 		return nil
 	}
+	// joinLock is a mutex, which a receive locks and a send unlocks. AddPartitionsToTxn takes it too.
 	<-tx.joinLock // its holder gives up when tx.ctx ends
 	defer func() { tx.joinLock <- struct{}{} }()
 	if err := tx.failure(); err != nil {
@@ -19,8 +20,11 @@ func (tx *Transaction) renewID() error {
 	}
 
 	t := tx.transactor
+	// A concurrent call may have renewed the id while this one waited. The id is not renewable at a coordinator from
+	// before KIP-360, which would take the request for that of a new producer.
 	if !tx.idChecked.Load() && t.renewable.Load() && t.mayHaveExpired() {
-		t.needNewEpoch() // in case the response is lost
+		// The request raises the epoch. If its response is lost, the next transaction must not use the old one.
+		t.needNewEpoch()
 		if err := t.initProducerID(tx.ctx); err != nil {
 			tx.fail(err)
 			return err
@@ -31,7 +35,8 @@ func (tx *Transaction) renewID() error {
 }
 
 // mayHaveExpired reports whether the TransactionalID has been idle for half of the time that the coordinator keeps it.
-// Round(0) selects the wall clock, by which the id expires also while this machine sleeps.
+// The monotonic clock may stand still while this machine sleeps, and the wall clock, which Round(0) selects, may be set
+// back. So the longer of their two measurements counts.
 func (t *transactor) mayHaveExpired() bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -39,6 +44,7 @@ func (t *transactor) mayHaveExpired() bool {
 	return idle >= t.coordinator.retentionOrAssumed()/2
 }
 
+// noteUse records the start of a request that has kept the TransactionalID from expiring.
 func (t *transactor) noteUse(at time.Time) {
 	t.mu.Lock()
 	defer t.mu.Unlock()

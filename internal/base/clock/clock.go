@@ -12,9 +12,14 @@ import (
 	"github.com/vivarium-go/vivarium/internal/base/wake"
 )
 
-// A Clock compares clocks by their level: the date that a clock shows, minus this process's monotonic time
-// (Reading.Steady). A level changes only when its clock steps, that is, jumps by more than stepMin. Two clocks agree
-// if their levels are within tolerance.
+// Reports of other clocks arrive at different moments, so their dates cannot be compared directly. A Clock compares
+// levels instead. A clock's level is the date that it shows, minus this process's monotonic time (Reading.Steady),
+// which starts at the machine's date. So this machine's level starts at 0, and a peer that is an hour ahead has a level
+// of one hour for as long as both clocks run evenly. A level changes only when its clock steps, that is, jumps by more
+// than stepMin. Two clocks agree if their levels are within tolerance.
+//
+// If two peers both have a level of one hour, the machine is outvoted. Its ownLevel stays 0, but the verdict's level is
+// one hour, and Now is Steady plus that hour.
 //
 //  1. Hear stores the level of a peer's clock as that peer's vote.
 //  2. update counts the votes, and publishes a verdict: which level is the date, and how far deletion must lag behind
@@ -135,7 +140,8 @@ func (c *Clock) Steady() int64 {
 	return c.originMillis + time.Since(c.origin).Milliseconds()
 }
 
-// Earliest returns Now, or the earlier date if the clocks are evenly split. It needs no call of Asked.
+// Earliest returns Now, unless half of the clocks show a date that is earlier by more than tolerance. Then it returns
+// that date plus tolerance. It needs no call of Asked.
 func (c *Clock) Earliest() int64 {
 	now := c.Read()
 	return min(now.Now, now.Steady+c.verdict.Load().earliestLevel+tolerance)
@@ -236,6 +242,8 @@ func (c *Clock) logChanges(before, after *votes) {
 	if after.ownLevel != before.ownLevel {
 		c.log.Warn("the clock of this machine has stepped, or the machine has slept", "by", roundedDuration(after.ownLevel-before.ownLevel))
 	}
+	// correctionDeadline is set while Safe stays behind after a forward step that no peer has confirmed. Before the
+	// first call of Asked nothing is deleted anyway, so the wait is not logged then.
 	waitBegan := after.correctionDeadline != 0 && before.correctionDeadline == 0
 	if waitBegan && after.absentPeers > notAsked {
 		c.log.Warn("retention waits, so that the clock can be corrected first", "for", roundedDuration(waitMillis),

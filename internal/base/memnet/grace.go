@@ -6,12 +6,16 @@ import (
 	"time"
 )
 
-// graceTimeout is the least time that Grace allows for a handshake or a renewal.
+// graceTimeout is the least time that Grace allows for a handshake, or for the confirmation of a session's renewal.
 const graceTimeout = 30 * time.Second
 
-// Grace lets a test's ZooKeeper sessions survive a starved machine, and yet expire quickly after a fault. While no link
-// of the network has a fault, an open connection is silent only because its goroutines wait for a processor. So neither
-// end counts that silence.
+// Grace keeps a test's ZooKeeper sessions from expiring merely because the machine is overloaded. Tests want short
+// session timeouts, so that a fault takes effect quickly. But a busy machine may not run a client's goroutine for that
+// long. An in-memory network knows which of the two is the case:
+//
+//   - While no link has a fault, the Grace "holds". A client with an open connection can be silent only for lack of a
+//     processor, so the leader keeps its session alive (Excused), and timeouts are longer (Extend).
+//   - While the test has put a fault on any link, the network sets suspended, and the ordinary timeouts apply.
 //
 // A nil Grace never holds, and that is what clients and servers have outside of tests. It is safe for concurrent use.
 type Grace struct {
@@ -47,7 +51,8 @@ func (g *Grace) Disconnected(session int64) {
 	}
 }
 
-// Excused yields the sessions that count as alive at the moment.
+// Excused yields the sessions that count as alive although they may be silent: all connected ones while the Grace
+// holds, and otherwise none.
 func (g *Grace) Excused(yield func(session int64) bool) {
 	if g.Holds() {
 		g.connected.Range(func(session, _ any) bool { return yield(session.(int64)) })

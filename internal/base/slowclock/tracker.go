@@ -5,9 +5,23 @@ import (
 	"slices"
 )
 
-// A Period is a range of dates that a slow clock may have put on data. Its Lag is by how much that clock was slow, and
-// it is Running while its end is not known. The vote is package clock's comparison of the cluster's clocks. Readers get
-// the periods as a History, an immutable copy that publish makes.
+// This file finds out which dates a slow clock has put on data. For example:
+//
+//	event                           clock  the Tracker's record
+//	retention runs                  12:00  Reached is 12:00
+//	the clock is set back by 3 h    09:00  Open has a Period from 09:00, which is Running: it has no end yet
+//	records are written for 30 min  09:30  no change
+//	the clock is set right          12:30  Closed has the Period from 09:00 to 09:30, with a Lag of 3 h
+//
+// A record dated 09:10 then counts as written at 12:10. Readers compute that from a History, the immutable copy of the
+// periods that publish makes.
+//
+// If nobody sets the clock right, it passes 12:00 by itself, and the suspicion "lapses". Perhaps the clock was fast
+// before, and is right now. The period's Lag is 0, so no date is shifted unless the clock still jumps forward later.
+//
+// There is a second cause of suspicion. Package clock compares the clocks of all processes in a "vote", and takes the
+// median. If one of two brokers shows 12:00 and the other 09:00, the vote is tied, and neither knows who is right. Both
+// open a period from about 09:00. The first broker's Lead is 3 h, and so is its period's Lag; the second's is 0.
 
 const (
 	// tolerance is how far a clock may lie behind a date that it has reached without becoming suspect.
@@ -88,7 +102,8 @@ func Resume(saved Record, o Observation) *Tracker {
 	return t
 }
 
-// Observe takes the clock's present state.
+// Observe takes the clock's present state, and carries out the four steps that Tracker lists. Package clock calls it
+// when it has counted the votes.
 func (t *Tracker) Observe(o Observation) {
 	r := &t.record
 	behindUntil := t.BehindUntil()
@@ -114,6 +129,7 @@ func (t *Tracker) Observe(o Observation) {
 	if lapses && wasBehind {
 		endedAt = behindUntil
 	}
+	// A period holds dates of the clock as it was before the jump, so the jump is subtracted from its end.
 	t.endPeriod(endedAt-o.Step, o.Step)
 	if lapses {
 		t.lapsed = newest(append(t.lapsed, r.Open...))
@@ -129,7 +145,8 @@ func (t *Tracker) Observe(o Observation) {
 	t.publish()
 }
 
-// correctLapsed adds a step to the lags of the lapsed periods, and closes them once the clock has jumped ahead.
+// correctLapsed adds the clock's jump, if any, to the lags of the lapsed periods. Once the newest lag has reached
+// correctionMin, the clock has turned out slow after all, and the periods move to Record.Closed.
 func (t *Tracker) correctLapsed(o Observation) {
 	for i := range t.lapsed {
 		t.lapsed[i].Lag += o.Step
@@ -147,7 +164,8 @@ func (t *Tracker) correctLapsed(o Observation) {
 // BehindUntil returns the date below which the clock is suspect.
 func (t *Tracker) BehindUntil() int64 { return t.record.Reached - tolerance }
 
-// beginPeriod opens a period. In a tie it has the dates of the slower clock, whose data this process may take over.
+// beginPeriod opens a running period at the present date. If this clock is the faster one in a tie, the period begins
+// at the slower clock's date instead, since this process may take over data which that clock has dated.
 func (t *Tracker) beginPeriod(o Observation) {
 	t.since = o.Now - margin
 	p := Period{From: t.since, Lag: o.Lead, Running: true}
@@ -174,6 +192,7 @@ func (t *Tracker) addClosed(periods []Period) {
 	t.record.Closed = newest(slices.Compact(all))
 }
 
+// newest returns the last periodsMax periods of a list.
 func newest(periods []Period) []Period { return periods[max(len(periods)-periodsMax, 0):] }
 
 // Learn merges the Records of the peers, because this process may take over data that their clocks have dated. The

@@ -28,7 +28,9 @@ type service struct {
 	state   func() string                    // the status line for the service manager
 }
 
-// serve prints the ready line once the service serves clients, and shuts the service down when ctx ends.
+// serve prints "ready" and the addresses once the service serves clients, and keeps the service manager (systemd)
+// informed. When ctx ends, it shuts the service down gracefully. If the service fails first, or never gets ready, serve
+// closes it and returns the service's error.
 func serve(ctx context.Context, s service, stdout io.Writer, log *slog.Logger) error {
 	stopReporting := s.manager.reportStatus(s.state)
 	if addrs, err := s.ready(); err == nil {

@@ -6,6 +6,15 @@ import (
 	"sort"
 )
 
+// A copied record rarely keeps its offset. The source has gaps, as after compaction, which the copy closes. And the
+// target appends records of its own: delayed messages that become due there. For example:
+//
+//	source offset  10  11  12  20  21   -  22
+//	target offset   0   1   2   3   4   5   6
+//
+// Here the source lacks 13 to 19, and the target has appended offset 5 itself. The offsetMap has three runs of {source,
+// target, count}: {10, 0, 3}, {20, 3, 2} and {22, 6, 1}.
+
 // run is count records that have consecutive offsets in both clusters, starting at the offsets source and target.
 type run struct{ source, target, count int64 }
 
@@ -49,8 +58,8 @@ func (m *offsetMap) sourceEnd() int64 {
 	return last.source + last.count
 }
 
-// toTarget returns the target's offset of the first record at or after an offset of the source. That record may not be
-// copied yet. exact says that the record has exactly the given source offset.
+// toTarget returns the target's offset of the first copied record at or after an offset of the source, or targetEnd if
+// there is none yet. exact says that the record has exactly the given source offset.
 func (m *offsetMap) toTarget(source int64) (target int64, exact bool) {
 	i := sort.Search(len(m.runs), func(i int) bool { return source < m.runs[i].source+m.runs[i].count })
 	if i == len(m.runs) {
@@ -93,6 +102,7 @@ func (m *offsetMap) truncate(target int64) {
 
 // encode returns the runs from an offset of the target on, as pairs of uvarints: the gap in the source before the run,
 // and its count. The first gap is from offset 0. A pair with a count of 0 is a gap in the target.
+// For the example at the top of the file, encode(0) gives (10, 3) (7, 2) (1, 0) (0, 1).
 func (m *offsetMap) encode(target int64) (b []byte) {
 	previousEnd := int64(0)
 	gapUpTo := func(end int64) {

@@ -10,6 +10,11 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
 )
 
+// createPartitions handles CreatePartitions, in the background. Only the controller adds partitions. On any other
+// broker, forward passes the request on and responds, through fail if it gets no response from the controller.
+//
+// The controller refuses internal topics (checkTopicChange), and responds once the other brokers show the new
+// partitions too (replyToChange).
 func (s *Server) createPartitions(cl *call, req *kmsg.CreatePartitionsRequest) {
 	cl.backgroundFor(adminTimeout(req.TimeoutMillis), func(ctx context.Context) {
 		resp := response[*kmsg.CreatePartitionsResponse](cl)

@@ -7,9 +7,17 @@ import (
 	"github.com/vivarium-go/vivarium/zk/internal/zab"
 )
 
-// A touch lists the sessions whose clients a server has heard from. This file carries a touch to the leader, and has
-// the leader's side: it restarts the sessions' timers (renew), and responds once a quorum has confirmed that it still
-// leads (confirmRenewal). lease.go explains why.
+// Only the leader expires sessions, but clients ping whichever server they are connected to. So each server sends the
+// leader "touches": lists of the sessions that it has heard from. It keeps a client connected only while the leader
+// confirms them. A deposed leader must confirm nothing, since its successor may be expiring those sessions.
+//
+//  1. submitTouch sends the touch as a peer.Work, a message between servers outside of Zab.
+//  2. renew, at the leader, restarts the sessions' timers. It then begins a barrier, by which a quorum confirms that
+//     this server still leads, and keeps the touch in s.lead.renewals under the barrier's token.
+//  3. When the barrier has passed, confirmRenewal responds with the sessions that are still alive.
+//
+// s.lead is nil unless this server leads. On other servers, s.fence.passed is set once the opening exchange with the
+// present leader is complete, before which no request may be sent.
 
 // hasLeader reports whether this server leads, or may send requests to a leader.
 func (s *loop) hasLeader() bool { return s.lead != nil || s.fence.passed }
@@ -33,6 +41,7 @@ func (s *loop) renew(from zab.ServerID, w *peer.Work) {
 			renewed = append(renewed, id)
 		}
 	}
+	// In a touch, the field Session names no session. It is a flag by which the sender asks for a confirmation.
 	if w.Session != confirmsTouches { // the sender is of an earlier release, and expects no response
 		return
 	}
@@ -44,6 +53,8 @@ func (s *loop) renew(from zab.ServerID, w *peer.Work) {
 }
 
 // confirmRenewal responds to a touch, once a quorum has confirmed that this server led when the touch arrived.
+// The response leaves out the sessions that have ended meanwhile. It lists none at all until this server has applied
+// inheritedZxid, the last entry of earlier leaders.
 func (s *loop) confirmRenewal(a *admittedWork) {
 	allApplied := s.applied >= s.lead.inheritedZxid // else an entry of an earlier leader may still close a session
 	sessions := slices.DeleteFunc(a.work.Sessions, func(id int64) bool { return !allApplied || !s.lead.sessions.Has(id) })

@@ -14,13 +14,24 @@ import (
 // or removes snapshots. None is taken while the tree's digest differs from another server's, since a snapshot could
 // make a wrong tree permanent.
 //
-// Normally a snapshot follows a number of writes (saveIfDue), and old files go after it or at intervals (purgeIfDue).
-// The server also keeps a reserve of disk space. If it cannot refill that (refillReserve), the disk is full, and one
-// new snapshot replaces the log and all older ones (compact).
+// Normally a snapshot follows a number of writes (saveIfDue). When the old files are purged depends on PurgeInterval:
 //
-// PurgeInterval is 0 to purge after each snapshot, and negative to keep all history. Ledger.Spent is a running total of
-// the disk space that applied entries may take, so its differences measure the log's growth. The goroutines pass their
-// results through inbox to the loop, the goroutine that owns the server's state.
+//	zero      after each snapshot
+//	positive  at that interval (purgeIfDue)
+//	negative  never, and a full disk is not compacted either
+//
+// A full disk needs more. The server holds back a reserve of disk space, so that it can still write then:
+//
+//  1. Whenever the log has grown notably, refillReserve tries to bring the reserve back to its full size.
+//  2. If that finds the disk nearly full, the log rolls to a new segment. compactZxid is the last entry before it.
+//  3. Once that entry is applied, a snapshot covers all older segments. compact saves one, and deletes those segments
+//     and all older snapshots.
+//
+// The log's growth is measured by spaceLedger.Spent (Ledger.Spent), a running total of the disk space that applied
+// entries may take. So refilledAt and compactedAt are byte counts, not times.
+//
+// The decisions are made on the loop, the goroutine that owns the server's state. The I/O runs on other goroutines,
+// which pass their results back through inbox.
 
 // snapshotter decides when the server saves snapshots and removes old files. The loop owns it.
 type snapshotter struct {
@@ -34,8 +45,7 @@ type snapshotter struct {
 	appliedBytes int           // the size of those entries
 	purgeAt      time.Duration // the uptime at which the next purge is due
 
-	// A compaction has three steps: a refill finds the disk full and rolls the log; the loop applies the entries of the
-	// older segments, up to compactZxid; compact replaces those segments by a snapshot.
+	// The state of the three steps for a full disk.
 	refilling      bool  // a goroutine is refilling the disk's reserve
 	refilledAt     int64 // Ledger.Spent when the last refill began
 	compactDue     bool  // a compaction begins once compactZxid is applied
@@ -143,6 +153,7 @@ func (s *snapshotter) logGrownSince(spent int64) bool {
 }
 
 // refillReserve starts a goroutine that refills the disk's reserve. If the disk is too full, a compaction becomes due.
+// treeShrunk says that the tree is notably smaller than at the last compaction.
 func (s *snapshotter) refillReserve(treeShrunk bool) {
 	treeBytes := snapshot.EstimateBytes(s.tree.Load())
 	mayCompact := s.worthCompacting(treeBytes)

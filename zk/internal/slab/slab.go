@@ -28,6 +28,8 @@ type Bytes struct{ free []byte }
 // that size will likely be taken soon.
 func (s *Bytes) Take(n, more int) []byte {
 	if n > len(s.free) {
+		// A new slab has about slabBytesMax at most. A slice that is large, or that no others follow, is allocated
+		// alone.
 		if n*(1+more) > slabBytesMax {
 			more = slabBytesMax / n
 		}

@@ -1,7 +1,16 @@
 package tree
 
-// This file has the reads with which package reaper finds the containers and TTL znodes to delete. The hidden entry
-// reapRoot lists all such znodes, so finding them takes no walk of the tree.
+// This file has the reads with which package reaper finds the containers and TTL znodes to delete. Such a znode expires
+// only while it has no children:
+//
+//	znode                             expires
+//	TTL znode                         when it has been unchanged for its TTL
+//	container that has had a child    at once
+//	container that never had a child  when it has been unchanged for neverUsed ms; never if that is 0
+//
+// An entry is a path in the tree, and a version is its znode at some zxid. The entry reapRoot, which clients do not
+// see, lists all containers and TTL znodes, so finding them takes no walk of the tree. eachInSet visits that list. A
+// concurrent write can make it start over, so its first callback discards the results so far.
 
 // ExpiringNode is a znode without children that is deleted once it has been unchanged for longer than Span, in ms.
 type ExpiringNode struct {
@@ -11,7 +20,8 @@ type ExpiringNode struct {
 	Due         bool // the znode has expired already
 }
 
-// ExpiringNodes returns the znodes that expire by age, at now or later. The parameters are those of Reapable.
+// ExpiringNodes returns the childless znodes that expire by age, whether or not they have expired at now. Those are the
+// first and the last kind in the table above.
 func (t *Tree) ExpiringNodes(now, neverUsed int64) (all []ExpiringNode) {
 	t.eachInSet(reapRoot, func() { all = all[:0] }, func(e *entry, v *version) {
 		span := neverUsed

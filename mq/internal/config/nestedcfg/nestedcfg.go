@@ -12,8 +12,8 @@ import (
 	"github.com/vivarium-go/vivarium/internal/base/abspath"
 )
 
-// CheckDir refuses a directory in a nested configuration unless it is empty or one of allowed. The first of those is
-// the outer directory.
+// CheckDir returns an error if a nested configuration names a data directory that will not be used. nested is the value
+// of the named field. It must be "", or the same directory as one of allowed, which begins with the outer DataDir.
 func CheckDir(field, nested string, allowed ...string) error {
 	isNested := func(dir string) bool { return isSameDir(dir, nested) }
 	if nested == "" || slices.ContainsFunc(allowed, isNested) {
@@ -25,6 +25,7 @@ func CheckDir(field, nested string, allowed ...string) error {
 // isSameDir reports whether two paths are equal once the links in their existing parts are resolved.
 func isSameDir(a, b string) bool { return physical(abspath.Of(a)) == physical(abspath.Of(b)) }
 
+// physical resolves the symbolic links in a path, whose last elements need not exist yet.
 func physical(path string) string {
 	path = filepath.Clean(path)
 	if resolved, err := filepath.EvalSymlinks(path); err == nil {
@@ -54,7 +55,8 @@ func (o Overridden) Warn(outer string, loggers ...*slog.Logger) {
 	}
 }
 
-// Differs reports whether a nested field is set, and to something other than the outer one.
+// Differs reports whether a nested field is set, and to something other than the outer one. An interface value on which
+// == would panic counts as different.
 func Differs[T comparable](nested, outer T) bool {
 	v := reflect.ValueOf(nested)
 	return v.IsValid() && !v.IsZero() && (!v.Comparable() || nested != outer)

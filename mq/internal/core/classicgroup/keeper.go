@@ -42,8 +42,14 @@ func (g *Groups) subscribed(e *entry) (map[string]bool, bool) {
 	return e.group.subscribed()
 }
 
-// expired returns the partitions whose offsets are past their retention at a date. The rules of Group.ExpiredOffsets
-// apply to a Keeper too.
+// expired returns the partitions whose offsets are past their retention at a date. e holds the offsets and the classic
+// group of one name. A name that ends in Config.KeptSuffix keeps its offsets for ever. For a Keeper, as for a classic
+// group (KIP-211):
+//
+//	the group                      the retention counts
+//	subscribes to the topic        not at all
+//	has members, for other topics  from the commit
+//	is empty                       from the commit or the last member's departure, whichever is later
 func (g *Groups) expired(e *entry, date int64) []TopicPartition {
 	if g.cfg.KeptSuffix != "" && strings.HasSuffix(e.name, g.cfg.KeptSuffix) {
 		return nil

@@ -1,22 +1,34 @@
 // Package delay decides when delayed messages leave the topic that they wait in, as a pure state machine. Package
 // queuehost runs one Schedule for each partition of Topic that its broker leads.
 //
-// The log is the only list of what waits. Memory holds a bounded number of spans of offsets, each with the earliest
-// time at which one of its messages is due. A round takes a cut, "below this offset and due by this time", and reads
-// the spans that have such messages. Each cut includes the one before it, so that a few numbers (Progress) say exactly
-// which messages have left, however many wait and in whatever order they are due.
+// # Finding the due messages
 //
-// Departing messages are packed into pending batches, each with a share.BatchID. Progress and batches are saved
-// together, as a Plan in the same log, before any is sent. The next leader resends them under the same batch ids, which
-// their partitions deduplicate. Only a batch that is in doubt for a minute loses its batch id, and may arrive twice.
+// Messages lie in the log in the order of their arrival, not of their due times, and may be too many for memory. So
+// memory holds only a bounded number of spans: ranges of offsets, each with the earliest due time of its messages.
 //
-// A Cancellation, another record of the log, cancels waiting messages or hides them from one queue. The leader writes
-// it between rounds, so a message either leaves or is cancelled.
+// The leader delivers in rounds. A round chooses a Cut, such as "below offset 500, and due by 12:00", reads the spans
+// that have such messages, and sends those messages to their topics. The next Cut, say "below 620, and due by 12:01",
+// includes the previous one. So no message needs a mark: a few numbers (Progress) say exactly which ones have left.
 //
-// A message that waits for a year would pin a year of log. So when most of its bytes are delivered, a round appends
-// the remaining messages again, and the log start offset advances.
+// # Delivering each message once
 //
-// After the clock was set back or corrected, such a round gives all messages new timestamps. See steps.go.
+// A round packs its messages into batches, each with a share.BatchID by which the target partition drops a repetition.
+// Before it sends any, the leader appends a Plan to its own log: the Progress, and the batches that have yet to arrive.
+// The next leader reads the Plan, and sends them again under the same ids. Only if the outcome of an append stays
+// unknown for a minute does the batch lose its id, and its messages may then arrive twice.
 //
-// A message of a transaction is staged, and is appended again as an ordinary one after the commit. See Staging.
+// # Cancelling
+//
+// A Cancellation, another record of the log, cancels waiting messages, or hides them from one of the queues that read
+// their topic. The leader writes it between rounds, so a message is either delivered or cancelled.
+//
+// # Appending messages again
+//
+// The leader also copies waiting messages to the end of its own log:
+//
+//   - When most of the log's bytes are delivered. A log is trimmed only at its start, so a message that waits for a
+//     year would otherwise keep a year of log.
+//   - After the clock was set back or corrected. The copies get timestamps by the new clock (steps.go).
+//   - When a transaction has committed. Its messages were only "staged", and rounds ignore them. The copies are
+//     ordinary delayed messages (Staging).
 package delay

@@ -19,8 +19,16 @@ import (
 // by that time. Progress has the Cuts of the current round (Round) and of the last finished one (Done), the offset that
 // the round has reached (At), and the offset below which no message waits (Floor).
 //
-// A log can be trimmed only at its start, so one message with a long delay would keep all later records. A round may
-// therefore also move the waiting messages: it appends them again at the log's end.
+// A round may also "move" the messages that go on waiting, which means appending them again at the log's end.
+// BeginRound chooses among three kinds of round:
+//
+//	when                                   due messages  the others
+//	normally                               delivered     stay
+//	most of the log is delivered           delivered     moved, so that the log's start can be trimmed
+//	the clock was set back, or corrected   moved         moved, so that all get timestamps by the new clock
+//
+// A page is a range of the log that the caller has read, up to the offset page.To. AddressOf returns a message's target
+// and due time, or false for another kind of record, such as the saved Progress.
 
 // Limits bound the memory of a Schedule, and the size of its log.
 type Limits struct {
@@ -131,7 +139,8 @@ func (s *Schedule) coarsen() {
 	}
 }
 
-// mostlyDelivered reports whether appending the waiting messages again would free most of the log.
+// mostlyDelivered reports whether appending the waiting messages again would free most of the log. It compares their
+// size with the bytes that they keep from being trimmed: all from the first span to the log's end.
 func (s *Schedule) mostlyDelivered() bool {
 	return len(s.spans) > 0 && s.indexedBytes-s.spans[0].position > 2*s.waitingBytes+s.limits.SlackBytes
 }
@@ -141,7 +150,9 @@ func (s *Schedule) WakeAt(now int64) int64 {
 	if s.mustRedate || s.mostlyDelivered() {
 		return now
 	}
-	// A round's time must not be before the last round's. A clock that is far behind is not waited for.
+	// Each Cut must include the last one, or delivered messages would seem to wait again. So if the clock is a little
+	// behind Done.Time, the next round waits for it. If it is far behind, the round does not wait, and only moves
+	// messages.
 	if now < s.Done.Time-clockSlack {
 		return s.wakeAt
 	}
@@ -211,7 +222,8 @@ type Leaving struct {
 	AddedBytes int
 }
 
-// Read processes the page that NextReadOffset has asked for, and appends the departing messages to out.
+// Read processes the page that NextReadOffset has asked for, and appends to out the messages to deliver or move. Once
+// it has read a whole span, it shrinks the span to the messages that stay.
 func (s *Schedule) Read(out []Leaving, page *share.Page) []Leaving {
 	t := &s.spans[s.spanIndex]
 	records := page.Since(s.cursor)

@@ -10,17 +10,24 @@
 //
 // # Trust in the log
 //
-// A log that an earlier process wrote may have been cut, or replaced by an older copy (R17). If its replica is elected
-// before it has caught up with a leader, it takes the role Comparing, as it also does after an unclean election. The
-// other replicas' fetches say where their logs end, and the replica with the best log leads. compare.go has the rules,
-// and trust.go the evidence. A replica that may have lost records leaves the ISR. The last member cannot leave, so the
-// state lists it as untrusted, and only an unclean election lets it lead.
+// While a broker is down, its log may be cut, or replaced by an older copy (R17). If that replica then led, its
+// followers would truncate acknowledged records to match it. So a replica that is elected before it has caught up with
+// any leader first takes the role Comparing, as it also does after an unclean election. It serves nobody, and learns
+// from the other replicas' fetches where their logs end. Logs rank by their last epoch, and then by their end. If its
+// own log is the best, it leads; otherwise it resigns in favour of the best (compare.go).
+//
+// A replica that may have lost records (trust.go) leaves the ISR. The last member cannot leave, so the state lists it
+// as untrusted, and only an unclean election lets it lead.
 //
 // # Sick brokers and lapsed sessions
 //
-// A leader drops sick followers at once, and drops no follower while it is sick itself. While it may have been
-// replaced, it is suspended, and refuses clients (R18). A suspension does not change the role, and ends when the
-// followers fetch again. See fitness.go and suspension.go.
+// A broker is sick if it is registered but cannot serve: its disk hangs, fails or is full, or its links to other
+// brokers are cut (R18). A healthy leader drops sick followers from the ISR at once, as long as min.insync.replicas
+// healthy members are left. A sick leader drops nobody, since a follower is to replace it (fitness.go).
+//
+// A broker's session has lapsed if ZooKeeper has been out of reach for so long that the session must have expired.
+// Another leader may have been elected unnoticed, and would have stopped fetching. So while any member of the ISR is
+// silent, such a leader is suspended: it keeps its role, but refuses clients (suspension.go).
 //
 // # Damaged logs
 //
@@ -57,14 +64,21 @@
 // # Comparisons in the partition's state
 //
 // The elected replica compares the logs, whereas in KIP-966 the controller does. Followers' fetches name their last
-// epoch and end in every release, so a start with all replicas costs no request and no write. Any other outcome is a
-// write that names the best logs as the ISR. A replica that only overrules absent ones begins the next epoch itself,
-// because a controller of an earlier release would drop these fields of the state in an election:
+// epoch and log end in every release. So if all replicas are there and none has a better log, the comparison costs no
+// request and no write. Any other outcome is written to the state znode, with the best logs as the ISR. The znode has
+// four fields for comparisons:
 //
-//   - overruled lists the replicas that may have acknowledged records which the leader lacks. A follower's own high
-//     watermark cannot tell, since it lags and is saved late.
-//   - inherited keeps uncommitted records of a later epoch from outranking committed ones (see mayCommit).
-//   - pending hides the leader from clients during an unclean election, and while it lacks records.
-//   - log_start keeps deleted records from returning with a replica that was down when they were deleted. An overruled
-//     replica's start counts only if its log is known to be part of the best one.
+//   - overruled lists the replicas that may have acknowledged records which the leader lacks, such as one that was down
+//     during the comparison. Such a replica saves the records to a file before it truncates them. It could not tell
+//     from its own high watermark that they were acknowledged, since that lags and is saved late.
+//   - inherited is the log end that a leader has committed without writing a record of its own epoch. If the leader of
+//     epoch 5 commits records of epoch 3, a log with uncommitted records of epoch 4 would otherwise rank higher.
+//   - pending says that the elected replica does not serve yet: it compares after an unclean election, or waits for a
+//     replica with the records that it lacks. Clients are told that there is no leader.
+//   - log_start is the highest log start offset in the comparison. The leader deletes the records below it, so that
+//     deleted records do not return with a replica that was down at the time. An overruled replica's start counts only
+//     if its log is known to be part of the best one.
+//
+// A controller of an earlier release drops these fields in an election. So a replica that has the best log, and only
+// has to list absent replicas as overruled, raises the leader epoch itself and needs no further election.
 package replicastate

@@ -9,13 +9,23 @@ import (
 // Thinning removes finished records from the middle of a log. A queue takes a missing record for a finished one, so a
 // mistake here loses a message without a trace. This file computes the offsets that must stay.
 //
-//  1. Each Store reports the GroupNeeds of its groups. Stale reports are safe, since a finished record stays finished.
-//  2. A finished record must also stay while a later message may repeat its id, because a new leader rebuilds the
-//     duplicate window from the log. The partition's leader narrows these records down to each group's IDNeeds.
-//  3. Needs.Unfinished and Needs.Remembered unite them.
+// A record must stay for either of two reasons:
 //
-// A message is a duplicate if an earlier one with its id was sent within the group's duplicate window, a span of time.
-// Never, as the end of a range of offsets, means that the range has no end.
+//   - Some group has not finished it (Needs.Unfinished).
+//   - A later message may repeat its id (Needs.Remembered). A message is a duplicate if an earlier one with its id was
+//     sent within the group's duplicate window. The ids are only in memory, and a new leader reads them from the log
+//     again. With a window of 10 minutes, a finished record that was sent at 12:00 must stay while a message sent
+//     before 12:10 may still be read, such as a delayed one.
+//
+// The facts come from two places:
+//
+//  1. Each Store, which holds the saved progress of some groups, reports their GroupNeeds. Needs collects the reports
+//     of all brokers. Stale reports are safe, since a finished record stays finished.
+//  2. A Store knows only the offset of the oldest id that counts (Recall). The partition's leader has the ids and their
+//     times, and narrows "all from Recall on" down to single records (IDNeeds).
+//
+// In a group that keeps order, a key's backlog is the records that wait behind an unfinished one of that key, and that
+// the saved state does not list. Never, as the end of a range of offsets, means that the range has no end.
 
 // GroupNeeds is what the stored state of a share group needs of one partition.
 type GroupNeeds struct {
@@ -38,6 +48,8 @@ func (s *Store) GroupNeeds(part Part) (all []GroupNeeds) {
 	return all
 }
 
+// needs derives a group's needs from its saved progress, in which every record below Next is finished except those in
+// Runs. From the first backlog on, all records count as unfinished.
 func (s *State) needs(group string) GroupNeeds {
 	g := GroupNeeds{Group: []byte(group), Recall: s.Recall, JudgedBelow: s.Next}
 	for _, r := range s.Runs {
@@ -74,8 +86,8 @@ func (n *Needs) Unfinished(topic string, index int32, declared []string) interva
 func (n *Needs) Remembered(ids map[string]IDNeeds) (remembered intervals.Set) {
 	for _, g := range n.Groups {
 		offsets := intervals.From(g.Recall)
-		// IDNeeds speaks only for the records from Below on. It does not apply while a new leader could have to check
-		// an earlier record for duplicates again.
+		// known has only the ids that the records from known.Below on may repeat. So it applies only if no record
+		// before those will be checked for duplicates again. For a missing group, Below is 0, and nothing is unneeded.
 		if known := ids[string(g.Group)]; known.Below <= g.JudgedBelow {
 			unneeded := intervals.Of(0, known.Below).Without(known.Offsets)
 			offsets = offsets.Without(unneeded)
@@ -109,8 +121,10 @@ func (p *Partition) IDNeeds(h Horizon) (IDNeeds, bool) {
 	near := func(sent int64) bool { return h.Sent.Count(sent-window, sent+min(window, Never/2)) > 0 } // min avoids an overflow
 	mayBeRepeated := func(e *dedupEntry) bool { return near(e.sent) || near(e.sentByPresentClock()) }
 
-	// In a fixed window, a leader that reread a duplicate without its first copy would take it for the first. So the
-	// copies that depend on each other stay for as long as any record with their id does.
+	// A fixed window counts from the first copy, and duplicates do not extend it. Say that it is 10 minutes, and an id
+	// is sent at 12:00, 12:08 and 12:12: only the second is a duplicate. If the first record were removed, a new leader
+	// would count from 12:08, and drop the third. So a first copy and its duplicates, which all have a lastDuplicate
+	// other than 0, stay for as long as any record with their id does.
 	list := p.recentIDs.list
 	keepsCopies := map[[16]byte]bool{}
 	for i := range list {

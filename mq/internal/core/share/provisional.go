@@ -1,8 +1,18 @@
 package share
 
-// A record gets its order and its check for duplicates when the group reads it. To cancel or expire one record, the
-// leader reads all before it, perhaps before any receiver has asked for those guarantees. So that reading is
-// provisional until the next delivery: if the guarantees change meanwhile, the leader reads the records again.
+// A queue's receivers may ask for two guarantees: order by key, and no duplicates of a message id within a window of
+// time. The leader applies them once, when it first reads a record for the group. It "judges" the record: it drops a
+// duplicate, and gives any other record an entry in memory, which is blocked if an earlier one has the same key.
+//
+// Normally a fetch causes that reading, so the guarantees are known. But suppose that an operator cancels offset 50
+// before any receiver has started. The leader reads offsets 0 to 50, without guarantees. If the first receiver then
+// asks for order by key, those records would be delivered in any order. So such a reading is provisional:
+//
+//  1. beginProvisional notes where it begins, and under which guarantees.
+//  2. When the settings change or a leader starts, reviewProvisional compares the guarantees. If they differ, it notes
+//     the new ones in Partition.judgingUnder, and has the records read again.
+//  3. rebuildIDs reads them, and calls rejudge for each. At the end it sets Provisional.Under to judgingUnder.
+//  4. The next delivery clears Partition.provisional, and the judgements are final.
 
 // Provisional describes the records that were read without a fetch, since the last delivery. It is zero without any.
 type Provisional struct {
@@ -10,8 +20,9 @@ type Provisional struct {
 	Under int64 // the readingRules by which they were judged
 }
 
-// readingRules returns a positive number that changes with the order by key and with the duplicate window. The number
-// is stored, and only ever compared for equality.
+// readingRules packs the two guarantees into one number: the duplicate window, and one bit for the order by key. It
+// adds 1, because a Provisional.Under of 0 means that nothing is provisional. The number is stored, and only ever
+// compared for equality.
 func (s *Settings) readingRules() int64 {
 	return 1 + 2*s.longestWindow() + numberOf(s.Ordered)
 }
@@ -32,18 +43,24 @@ func (p *Partition) reviewProvisional() {
 		return
 	}
 	p.judgingUnder = p.settings.readingRules()
+	// Forget all message ids, and which records were duplicates. rebuildIDs reads the log again from idsReadTo, which
+	// therefore goes back to the oldest forgotten id, or to the first provisional record if that is earlier.
 	p.idsReadTo = min(p.recentIDs.oldest(p.idsReadTo), p.provisional.From)
 	p.recentIDs = dedupWindow{}
 	p.backlogs.duplicates = nil
 }
 
-// rejudge applies the new guarantees to a provisional record: it cancels a duplicate, and queues any other record
-// behind the last one of its key. key and admitted are the results of admits. The caller calls pruneFree afterwards.
+// rejudge applies the new guarantees to a provisional record: it cancels a duplicate, and blocks any other record
+// behind the last one of its key. key is the hash of the record's key, or 0 if it needs no order. admitted is false if
+// the record is now a duplicate, or is not for this group. The caller then calls pruneFree, which takes the changed
+// entries off the lists of deliverable ones.
 func (p *Partition) rejudge(r *Record, key uint64, admitted bool) {
 	e := p.findEntry(r.Offset)
+	// It is too late for a record that is finished or locked, or that may have been delivered before a crash (suspect).
 	if e == nil || !e.awaitsDelivery() || e.suspect() {
 		return
 	}
+	// Takes makes the same checks as admits, except the one for duplicates.
 	if duplicate := !admitted && p.settings.Takes(p.group, p.Topic, r); duplicate {
 		e.cancelled = true // a blocked entry is finished later, and only this mark tells the next leader
 		p.setFateWhenFree(e, Done)
@@ -51,6 +68,8 @@ func (p *Partition) rejudge(r *Record, key uint64, admitted bool) {
 		return
 	}
 
+	// The entries of a key form a chain in offset order, of which only the first can be delivered. An entry that is
+	// deliverable (free) and in no chain yet joins the chain's end, unless a later record is there already.
 	last, keyIsBusy := p.lastOfKey[key]
 	needsOrder := key != 0 && e.key == 0 && e.phase == free
 	if !needsOrder || last > e.offset {

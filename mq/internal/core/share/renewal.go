@@ -6,9 +6,15 @@ import (
 	"github.com/vivarium-go/vivarium/internal/base/binread"
 )
 
-// A client may have thousands of idle receivers, each a member that must send heartbeats. A response to a heartbeat has
-// a stamp, which stands for everything that the response depends on. The client then sends only the stamps of all its
-// members, in one request. A member whose renewal is not granted goes back to full heartbeats.
+// A client may have thousands of idle receivers, each a member of a share group that must send heartbeats. Renewals
+// replace those heartbeats by one request:
+//
+//  1. The coordinator's response to a full heartbeat has a stamp: a hash of everything that the response depends on.
+//  2. From then on the client sends a Renewal with that stamp, for many members at once, in a tagged field.
+//  3. If the stamp is still the same, a heartbeat would bring no news, and the coordinator extends the member's
+//     session. Otherwise it does not grant the renewal, and the member goes back to full heartbeats.
+//
+// This file has the encodings of the request and the response.
 
 // RenewalsMax bounds the Renewals of one request.
 const RenewalsMax = 2000
@@ -16,7 +22,7 @@ const RenewalsMax = 2000
 // renewalTextMax bounds each text of a Renewal.
 const renewalTextMax = 1024
 
-// Renewal asks a coordinator to extend a member's session, provided that its Agreement.Stamp still holds.
+// Renewal asks a coordinator to extend a member's session, provided that Stamp is still current.
 type Renewal struct {
 	Group, Member string
 	Topic         string // that of the member's ReceiverConfig

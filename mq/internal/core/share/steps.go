@@ -17,7 +17,15 @@ import (
 //   - A slow clock is one that shows a date in the past, as after a boot without a battery (package slowclock). When
 //     it is corrected, the waits that began under it move forward by the correction.
 //
-// For the last two cases, Run.AsOf tells the next leader what the clock showed during the wait.
+// For example, a retry begins a wait of 10 minutes at 12:00, so its due time is 12:10. At once the clock steps:
+//
+//	step                                   stored due time  the retry comes
+//	forward to 13:00                       12:10            at once
+//	back to 11:00                          12:10            at 11:10 (dueOf)
+//	to 13:00, which corrects a slow clock  13:10            at 13:10 (correctWait)
+//
+// The next leader has not seen the step. So if the clock may be wrong, the wait is stored with a date that the same
+// clock showed during the wait: entry.asOf and Run.AsOf, here 12:00. At most Due minus AsOf is then left to wait.
 //
 // An entry is an unfinished record in memory, and a Run is the stored form of entries. entry.due is the end of its lock
 // or of its wait, or 0 for neither. Partition.clockLevel is the sum of all steps. entry.since has two meanings: in a
@@ -35,8 +43,8 @@ type Date struct {
 // Correct returns a stored date as this clock would have written it.
 func (d Date) Correct(stored int64) int64 { return d.History.Correct(stored, d.Now) }
 
-// asOf returns Run.AsOf for a due time that is chosen now. That is 0 unless the clock may be slow, and then the date,
-// which must not be 0.
+// asOf returns Run.AsOf for a due time that is chosen now: the present date if the clock may be slow, and otherwise 0.
+// A clock that was reset to 1970 may itself show 0, so the date is at least 1.
 func (d Date) asOf() int64 {
 	if !d.History.Suspect() {
 		return 0
@@ -44,7 +52,8 @@ func (d Date) asOf() int64 {
 	return max(d.Now, 1)
 }
 
-// correctWait returns Run.Due and Run.AsOf by this clock. They change only if a slow clock has chosen them.
+// correctWait returns Run.Due and Run.AsOf by this clock. If a slow clock has chosen them, the wait keeps its length,
+// due minus asOf, and counts from the corrected asOf, or from now if that is earlier. Otherwise both stay as they are.
 func (d Date) correctWait(due, asOf int64) (newDue, newAsOf int64) {
 	corrected := d.Correct(asOf)
 	if asOf == 0 || corrected == asOf {
@@ -57,10 +66,13 @@ func (d Date) correctWait(due, asOf int64) (newDue, newAsOf int64) {
 // calls Step before it passes the new date to any other method.
 func (p *Partition) Step(by int64) {
 	p.clockLevel += by
+	// Two other things hold dates: the time until which members may reclaim an earlier leader's locks, and the message
+	// ids that are kept to detect duplicates.
 	p.stepWindow(by)
 	p.recentIDs.step(by, p.Date)
 	for i := range p.entries {
 		e := &p.entries[i]
+		// An entry whose fate is not Open is finished or given up, and waits for nothing.
 		if e.fate != Open || e.due == 0 {
 			continue
 		}
@@ -76,7 +88,7 @@ func (p *Partition) Step(by int64) {
 	}
 }
 
-// InProcess is the bit of a Holder whose member runs in the broker's process.
+// InProcess is set in a Holder, the id under which a member locks records, if the member runs in the broker's process.
 const InProcess Holder = 1 << 63
 
 // Paused extends the locks of in-process members after the whole process was frozen for so many milliseconds. Those
@@ -103,6 +115,7 @@ func (p *Partition) stepWait(e *entry) {
 		e.asOf = asOf
 		e.since = p.clockLevel
 	}
+	// If the clock was set back during the wait, note what it would show now without that step.
 	if setBack := e.since - p.clockLevel; setBack > 0 && e.asOf == 0 {
 		e.asOf = p.Date.Now + setBack
 	}

@@ -9,11 +9,15 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/core/delay"
 )
 
-// failingTargetsMax bounds the partitions that a mover remembers, since one of a deleted topic never succeeds.
+// When a delayed message is due, the broker appends it to its target partition, and retries after a failure. Every
+// change of the target's leader causes a brief failure, so only failures that last are logged.
+
+// failingTargetsMax bounds the remembered targets. Only a success removes a target, and a partition of a deleted topic
+// never has one. At the bound all targets are forgotten, which only delays their next warnings.
 const failingTargetsMax = 1 << 14
 
-// failingTargets knows for how long each partition has refused delayed messages. Every change of its leader causes a
-// brief failure, which is not logged. The zero value is ready, and safe for concurrent use.
+// failingTargets knows for how long each partition has refused delayed messages. The zero value is ready, and safe for
+// concurrent use.
 type failingTargets struct {
 	mu      sync.Mutex
 	streaks map[delay.Target]retry.Lasting

@@ -14,8 +14,13 @@ func cureUnavailable(topic string) string {
 // transactionWait is how long an open transaction holds up a queue before that is logged.
 const transactionWait = 10 * time.Second
 
-// noteEndOfScan is called when the sweeper can read no further. It logs if the last stable offset has long stood still
-// below the high watermark: an open transaction then hides all later messages from the queue.
+// noteEndOfScan warns of an open transaction that hides all later messages from a queue. The sweeper, which scans logs
+// for expired messages, calls it when it can read no further committed record. w is the sweeper's state for one queue
+// in one partition.
+//
+// A transaction is open while the last stable offset is below the high watermark. w.heldAt is that offset, and
+// w.heldSince when it was first seen there. Once it has stood still for transactionWait, the warning comes at most once
+// a minute.
 func (w *watch) noteEndOfScan() {
 	high := readableEnd(w.log, w.epoch, readUncommitted).Offset
 	stable := readableEnd(w.log, w.epoch, readCommitted).Offset

@@ -13,20 +13,25 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
 )
 
-// A group's locks live on the leader of the topic partition, but its progress is stored in __share_group_state,
-// possibly on another broker. Only the latest claimant may save that progress, with one change in flight at a time.
+// This file serves one share group's fetches and acknowledgements in one partition that this broker leads. The
+// decisions are made by the "core", a pure state machine (share.Partition). Locks live in the core, but the group's
+// progress is saved in the "store": a partition of __share_group_state, possibly on another broker.
 //
-//  1. claim gets the state from the store, which fences the previous owner.
-//  2. Fetches and acknowledgements change the core under the mutex.
-//  3. serve saves each change, and wakes the requests that wait for it.
-//  4. When the leader epoch ends, handOver tries to save that the records in flight are not suspects.
+// Each partition has a goroutine, run (partition_run.go), which does steps 1, 3 and 4:
 //
-// Steps 1 and 3 are in partition_run.go.
+//  1. It claims the saved progress from the store, and builds the core. The store then refuses the previous leader.
+//  2. Fetches and acknowledgements call the core under the mutex.
+//  3. It sends the store a "change": all that is new since the last one. Changes are numbered, and one is in flight at
+//     a time. An acknowledgement that is made while change 7 is in flight gets the number 8, and its response waits
+//     until change 8 is saved (saveOutcome).
+//  4. When the leader epoch ends, it tries to save that the end was orderly. Otherwise the next leader treats the
+//     records in flight as suspects: records that may have caused a crash.
 //
-// The core is the pure state machine, a share.Partition. A suspect is a record that may have caused a crash.
+// Many groups with filters may read one log, and each wants few of its records. So such a group "sleeps" at the log's
+// end. The log's dispatcher reads new records once for all sleepers, and notes the range that each can skip.
 //
-// A group with a filter may sleep at the log's end. The dispatcher then reads the new records once for all such groups,
-// and notes the range that each can skip. Letters are dead letters, and a page is a piece of the log in memory.
+// A share.Holder identifies a member's session. Letters are dead letters, a page is a piece of the log in memory, and
+// the sweeper is the goroutine that expires messages and deletes finished ones.
 
 type partitionKey struct {
 	group string
@@ -114,7 +119,8 @@ func (p *partition) lock() *share.Settings {
 	return set
 }
 
-// unlock unlocks the mutex, and wakes run if it has something new to do.
+// unlock unlocks the mutex, and wakes run if it has something new to do: to save a change or write dead letters, to set
+// its timer earlier, or to end a partition that no session uses.
 func (p *partition) unlock() {
 	c := p.mu.core
 	if c == nil {
@@ -150,9 +156,13 @@ func (p *partition) reconfirmState() {
 	}
 }
 
-// leave removes a session. It returns the number of a change to wait for, or 0. That change saves that the session
-// fetches no more, so that the next leader suspects only the records that are locked.
+// leave removes a session, which its member has closed, or else has lost. It returns the number of a change to wait
+// for, or 0.
+//
+// The saved progress has a "window": how many more records the leader may hand out before its next save. After a crash,
+// all of those are suspects. The change closes the window, so that the next leader suspects only the locked records.
 func (p *partition) leave(h share.Holder, closed bool, mode share.Mode) (change int64) {
+	// If the group sleeps, its progress first moves past the records that the dispatcher has found unwanted.
 	p.skip(new(p.dispatcher.skippedSoFar(p)))
 	p.lock()
 	defer p.unlock()
@@ -185,6 +195,7 @@ func (p *partition) acknowledge(h share.Holder, acks []share.Ack, direct bool) (
 		p.waitQueue.Wake()
 	}
 	change, code, why = p.mu.core.Acknowledge(now, h, acks)
+	// Without a local store, or with nothing to store now, any further work is left to run.
 	if shard == nil || !p.mu.core.Unsaved() || p.mu.core.OnlyConfirms() {
 		p.unlock()
 		return change, code, why
@@ -214,11 +225,13 @@ func (p *partition) saveOutcome(change int64, w *backend.Waiter) (code kerr.Code
 	return kerr.RequestTimedOut, false
 }
 
-// fetch acquires records and packs them. If sure is false there may be more, and w will be woken.
+// fetch locks records for a member, and adds them to the response in out. sure is true if the partition has nothing
+// more for this response. If it is false there may be more, and w will be woken so that the caller tries again.
 //
 // The log is never read under the mutex. So each turn of the loop asks the core which offset it needs, and either
 // acquires records from a page in memory, or reads that page for the next turn.
 func (p *partition) fetch(f *share.Fetch, out *packer, w *backend.Waiter) (sure bool, code kerr.Code) {
+	// A group that sleeps, and has no earlier record to deliver, may stay asleep.
 	if p.sleepsThrough(f) {
 		return true, kerr.None
 	}
@@ -241,11 +254,14 @@ func (p *partition) fetch(f *share.Fetch, out *packer, w *backend.Waiter) (sure 
 			return p.endFetchAndUnlock(w), kerr.None
 		}
 
+		// If the core wants only scattered records that are due for a retry, only those need to be decoded.
 		retries := p.mu.core.RetriesToRead(f, offset)
 		pg := p.pageLocked(offset, set.Committed, read)
 		if pg != nil {
 			p.mu.core.Acquire(p.nowLocked(), f, &pg.Page)
+			// The slower the saves, the longer the member may hold back its accepts, so that they share one save.
 			f.AcceptDelay = p.mu.core.AcceptDelay(p.mu.saveTook.Microseconds())
+			// If the members' filters differ, a record must wake all waiting fetches, since the first may not take it.
 			p.waitQueue.setSelective(p.mu.core.Selective())
 		}
 		p.unlock()
@@ -260,6 +276,7 @@ func (p *partition) fetch(f *share.Fetch, out *packer, w *backend.Waiter) (sure 
 			continue
 		}
 
+		// No page in memory has the offset. Either the group is at the log's end, or the page must be read.
 		if end := logEnd(p.log, p.epoch); end.Code == kerr.None && end.Offset == offset {
 			if len(out.acquired) == 0 {
 				p.dispatcher.sleep(p, f, offset)

@@ -14,9 +14,13 @@ import (
 // can be read without an error, but lacks records. If the partition has other replicas, the log counts as damaged and
 // is copied anew. Otherwise the operator who salvaged it has accepted the loss.
 
-// AcceptSalvaged lets the salvaged logs of partitions without another replica serve, even if an earlier start has
-// listed them as untrusted. It removes a log's partition.DamagedFile last, so that after a kill the next start repeats
-// the work.
+// AcceptSalvaged lets the salvaged logs of partitions without another replica serve. Two marks stand in the way, and it
+// removes them in this order:
+//
+//  1. An earlier start may have listed the replica as Untrusted in the partition's state znode, which bars its
+//     election.
+//  2. partition.DamagedFile, beside the log, says that the log was salvaged. It goes last, so that after a kill the
+//     next start repeats the work.
 func (r *Repairer) AcceptSalvaged(ctx context.Context, s Session, img *metadata.Image, all []*Replica) error {
 	for _, p := range all {
 		t, mp := r.assigned(img, p.Key)
@@ -43,7 +47,8 @@ func (r *Repairer) acceptSalvagedLog(ctx context.Context, s Session, t *metadata
 	return nil
 }
 
-// ClearUntrusted returns the amendment that lets a broker be elected again, if it is alone in the ISR.
+// ClearUntrusted returns the change of a partition's state that lets a broker be elected again. The change applies only
+// if some replica is listed as Untrusted, and the broker is alone in the ISR.
 func ClearUntrusted(broker int32) zksession.Amendment {
 	return func(state zklayout.PartitionState) (zklayout.PartitionState, bool) {
 		next := state.Clone()

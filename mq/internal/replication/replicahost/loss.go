@@ -7,8 +7,15 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/storage/setaside"
 )
 
-// prepareTruncation does what has to be durable before a follower's log is truncated or reset: it lowers the saved high
-// watermark, and sets aside in a file the records that may have been acknowledged. The log is locked.
+// This file deals with acknowledged records that a replica has lost, or is about to drop. After an unclean election,
+// for example, a follower may have acknowledged records that its new leader lacks. It must truncate them, but first
+// "sets them aside": it copies them to a file, from which an operator can read them.
+
+// prepareTruncation does what has to be durable before a follower's log is truncated or reset. The log is locked, and
+// must stay as it is after an error.
+//
+//  1. It lowers the saved high watermark, or the next start would take the shorter log for a loss.
+//  2. If the action asks for it, p.tail sets the records aside. After a failure, p.tail pauses before the next attempt.
 func (p *Replica) prepareTruncation(action replicastate.Action) error {
 	if p.tail.paused() {
 		return errSetAsideLater
@@ -29,7 +36,9 @@ func (p *Replica) prepareTruncation(action replicastate.Action) error {
 	return nil
 }
 
-// logComparison tells the operator what a comparison of logs has found, if the write is the outcome of one.
+// logComparison tells the operator the outcome of a comparison of logs. A replica that is elected right after its start
+// compares its log with those of the others before it serves, and may record the outcome in the partition's state
+// znode. w is a write of that znode; one with any other reason is not logged here.
 func (p *Replica) logComparison(w *replicastate.StateWrite) {
 	log, index := p.shared.log, p.key.Index
 	switch w.Reason {
@@ -48,7 +57,8 @@ func (p *Replica) logComparison(w *replicastate.StateWrite) {
 	}
 }
 
-// logLost reports a replica whose log ends below its saved high watermark.
+// logLost reports a replica that was opened with a log that ends below acknowledged, its saved high watermark. only
+// says that the partition has no other replica.
 func (h *Host) logLost(p *Replica, acknowledged int64, only bool) {
 	d := p.dir.Load()
 	log := h.log.With("topic", p.topic, "partition", p.key.Index, "end", p.log.LEO(), "acknowledged below", acknowledged, "dir", d.PartitionDir(p.key))

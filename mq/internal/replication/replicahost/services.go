@@ -11,20 +11,20 @@ import (
 
 // services is what the replicas of a broker share, and all that a Replica can reach outside itself.
 type services struct {
-	env
-	hooks      *Hooks
-	ticks      *atomic.Int64 // the clock of the replicas' cores
-	upkeep     *upkeep.Scheduler
-	repairs    *repair.Repairer
-	watermarks *watermarkFiles
+	env                          // the configuration, logger, data directories and metadata
+	hooks      *Hooks            // calls into other parts of the broker, such as the coordinators
+	ticks      *atomic.Int64     // the clock by which the replicas' state machines measure timeouts
+	upkeep     *upkeep.Scheduler // runs flushes, retention and compaction
+	repairs    *repair.Repairer  // has damaged replicas copied anew
+	watermarks *watermarkFiles   // saves the high watermarks
 
-	assignFetcher func(*Replica, replicastate.Role) // gives a follower to its leader's fetcher, and other roles to none
+	assignFetcher func(*Replica, replicastate.Role) // makes a follower fetch from its leader; any other role stops fetching
 	readState     func(*Replica)                    // queues a read of the partition's state from ZooKeeper
-	reopenLater   func(*Replica)                    // queues a failed replica for the reopener
+	reopenLater   func(*Replica)                    // queues a failed replica to be opened again
 	reportOffline func()                            // wakes the goroutine that records failed replicas in their partitions' states
 	wakeRequests  func()                            // wakes the requests that wait for a replica to lead
 
 	behind         wake.Set[*Replica] // the replicas that need ticks, such as leaders whose followers lag
-	backupPause    appendHold
-	leaderThrottle *throttle
+	backupPause    appendHold         // stops appends while a backup chooses its offsets
+	leaderThrottle *throttle          // limits the bytes sent to followers outside the ISR (KIP-73)
 }

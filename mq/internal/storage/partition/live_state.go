@@ -8,14 +8,17 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/batch"
 )
 
-// liveState publishes a log's current state to the Partition and its parts.
+// liveState is what a log keeps in memory about its batches, shared by the code that appends, reads and compacts. The
+// log end offset (leo) and the log start offset can be read without a lock. state has the rest: the leader epochs,
+// producers, transactions and time index.
 type liveState struct {
 	leo, logStart atomic.Int64
 
-	// mu guards the fields below, and is never held across I/O. It also guards what has to change in one step with
-	// the state: the pending syncs, the pins and the transactions' guards.
+	// mu guards the fields below, and is never held across I/O. Other types of this package use it too, for what has to
+	// change in one step with the state: the pending syncs, the offsets that backups still read (pins), and the tokens
+	// of transactions that are being verified (guards).
 	mu                 sync.Mutex
-	state              *state // writers hold changeMu too, so either lock is enough for reading
+	state              *state // writers hold logStore.changeMu too, so either lock is enough for reading
 	generation         uint64 // the log's generation, which each truncation or move raises
 	abortedForgetCount uint64 // how often aborted transactions were forgotten
 }
@@ -37,6 +40,7 @@ func (live *liveState) inRange(from int64) error {
 	return nil
 }
 
+// aborted appends to dst the aborted transactions that overlap a range of offsets.
 func (live *liveState) aborted(dst []batch.AbortedTxn, from, to int64) []batch.AbortedTxn {
 	live.mu.Lock()
 	defer live.mu.Unlock()
