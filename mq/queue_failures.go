@@ -8,7 +8,14 @@ import (
 	"github.com/vivarium-go/vivarium/internal/base/retry"
 )
 
-// A single failure is an ordinary event, which only a Logger hears of. A message that keeps failing gets a warning.
+// This file logs the failures of a queue's handlers. A lease is a message that a receiver has fetched and locked, and a
+// verdict is the handler's result for it. The level depends on how bad the failure is:
+//
+//	the message                                                level
+//	was rejected, or has failed its last delivery (given up)   Warn
+//	has failed failuresToWarn times                            Warn, once per failureWarningPeriod; else Info
+//	has failed more than once, and now waits long for a retry  likewise
+//	has failed otherwise                                       Info
 
 const (
 	// failuresToWarn is the number of failures from which a message gets the warning, however short its waits are.
@@ -17,8 +24,9 @@ const (
 	failureWarningPeriod = time.Minute
 )
 
-// logFailureLocked logs a delivery that has failed. If it may have been the last one, the caller first waits for the
-// broker's response, which carries the delivery limit that applied.
+// logFailureLocked logs a delivery that has failed, unless its message was cancelled. Whether the message is given up
+// depends on the broker's delivery limit. So for what may be the last delivery, it is called only after the broker's
+// response to the verdict, which carries that limit. The caller holds the receiver's mutex.
 func (l *lease) logFailureLocked(v *verdict) {
 	r := l.member.r
 	if l.cancelled {
@@ -33,7 +41,8 @@ func (l *lease) logFailureLocked(v *verdict) {
 	waitsLong := v.waitDuration() >= retry.LastingAfter
 	keepsFailing := l.deliveries >= failuresToWarn || (l.deliveries > 1 && waitsLong)
 	warns := keepsFailing && time.Since(r.failureWarnedAt) >= failureWarningPeriod
-	informs := log.Enabled(context.Background(), slog.LevelInfo) && !r.q.cfg.onlyForwards() // a gateway has no error to tell
+	// A gateway's receiver only forwards messages to its clients, so it has no handler's error to log.
+	informs := log.Enabled(context.Background(), slog.LevelInfo) && !r.q.cfg.onlyForwards()
 	if !warns && !informs {
 		return
 	}

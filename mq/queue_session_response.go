@@ -22,8 +22,12 @@ import (
 // session is an "orphan", whose lock the receiver tries to reclaim. A suspect is a message that may have caused a
 // crash, and "isolation" is the receiver's state while it runs suspects alone.
 //
-// s.r is the receiver, s.r.q its Queue, and s.r.q.c the Client. A receiver has one group member for each priority.
-// s.backlogExpectedAt says since when the broker is believed to have more messages, and is zero if it is not.
+// s.r is the receiver (one call of Receive or Messages), s.r.q its Queue, and s.r.q.c the Client. A receiver has one
+// group member for each priority, and a member has a session with each broker. A tick is the session's periodic timer.
+//
+// Handlers should not take a low priority while a higher one has messages at a broker. So each fetch updates
+// s.backlogExpectedAt. A full fetch, for example, sets it to now, and lower priorities then wait up to backlogWaitMax
+// for the next response. A fetch that has drained the broker sets it to zero, and they go ahead.
 
 // handleResponse handles the call's response. It decodes the records before it takes the mutex.
 func (call *shareCall) handleResponse(body []byte, readErr error) {
@@ -72,10 +76,12 @@ func (s *shareSession) applyResponseLocked(call *shareCall, resp kmsg.Response, 
 	if !isFetch {
 		return s.applyAckLocked(call, resp.(*kmsg.ShareAcknowledgeResponse))
 	}
+	// Such a fetch has asked for the locks of orphans, and not for new records.
 	if call.reclaims != nil {
 		return s.applyReclaimLocked(call, result, fetched.AcquisitionLockTimeoutMillis)
 	}
-	// Locks count from sentAt, and the broker locked nothing while the fetch was waiting.
+	// The client times a lock from sentAt, so that it never overestimates how long the lock lasts. If the fetch has
+	// waited 5 s at the broker for a message, the lock began at least 5 s after that.
 	call.sentAt = call.sentAt.Add(min(result.waited, s.r.q.c.running().Since(call.sentAt)))
 	return s.applyFetchLocked(call, result, fetched.AcquisitionLockTimeoutMillis)
 }
@@ -108,8 +114,9 @@ func (s *shareSession) applyAckLocked(call *shareCall, acked *kmsg.ShareAcknowle
 		s.applyNoticeLocked(wire.Tagged(&acked.UnknownTags, wire.NoticeTag))
 	}
 	err := s.finishCallLocked(call, refused, acked.AcquisitionLockTimeoutMillis)
-	// The session confirms each cancelled message by a renewal. If the broker refuses that and lists the message again,
-	// the two would loop. So after a refusal the cancellations wait for the next poll.
+	// The response may list locked messages that somebody has cancelled. The session confirms each by renewing its
+	// lock. If the broker refused that renewal and listed the message again, the two would loop. So the list is ignored
+	// in a response with a refusal, and a later response repeats it.
 	if acked.UnknownTags.Len() > 0 && len(refused) == 0 {
 		s.applyCancellationsLocked(wire.Tagged(&acked.UnknownTags, wire.CancelledTag))
 	}
@@ -159,7 +166,8 @@ func (s *shareSession) finishCallLocked(call *shareCall, refused partErrors, loc
 		} else {
 			s.r.loseVerdict(v, cause)
 		}
-		// The verdicts sent with the bad one were refused too. Unless they are reclaimed, their locks would stay.
+		// One verdict on a lost lock makes the broker refuse all verdicts for that partition, so it still holds the
+		// other locks. If the session cannot reclaim those, it frees them by ending.
 		if errors.Is(cause, ErrInvalidRecordState) && !v.lock.Reclaimable() {
 			err = fmt.Errorf("%w: %s", ErrLockLost, cause.Error())
 		}
@@ -246,9 +254,10 @@ func (s *shareSession) applyFetchLocked(call *shareCall, result *fetchResult, lo
 		s.applyEmptyFetchLocked(call, result, expectedAt)
 	}
 
-	s.verdicts = append(s.verdicts, result.skipped...)
+	s.verdicts = append(s.verdicts, result.skipped...) // for locked offsets that hold no message for this queue
 	s.limitUnforwardedLocked(result)
 	if len(result.leases) > 0 {
+		// The broker says for how long the session may collect accepts before it sends them.
 		s.acceptDelay = time.Duration(share.ParseNotice(result.notice).AcceptDelay) * time.Millisecond
 	}
 	for i := range result.leases {
@@ -286,7 +295,12 @@ func (s *shareSession) applyEmptyFetchLocked(call *shareCall, result *fetchResul
 	}
 }
 
-// paceAfterFetchLocked is step 4 of applyFetchLocked. fetched is the number of new leases.
+// paceAfterFetchLocked decides when the next fetch is sent. fetched is the number of new leases, and hadBacklog says
+// that the broker was expected to have messages, so that the fetch's duration is a plain round trip.
+//
+//   - If the broker is drained and all handlers have work, a session of the lowest priority pauses.
+//   - If the receiver fetches nothing ahead, as with slow handlers, the member's other sessions get their turn.
+//   - Otherwise, after a full fetch, the session may wait up to a round trip, to send all verdicts with one fetch.
 func (s *shareSession) paceAfterFetchLocked(call *shareCall, fetched int, hadBacklog bool) {
 	drained := s.backlogExpectedAt.IsZero()
 	handlersBusy := fetched > 0 && s.r.idleHandlers <= len(s.member.ready)
@@ -367,7 +381,9 @@ func (s *shareSession) limitUnforwardedLocked(result *fetchResult) {
 	s.backlogExpectedAt = time.Now() // lower priorities must not overtake
 }
 
-// provesEmptyLocked reports whether a fetch without records shows that the broker has no message for the session.
+// provesEmptyLocked reports whether a fetch without records shows that the broker has no message for the session. It
+// does not if the broker has left out a partition, if suspects wait, if the fetch asked only for a suspect or only for
+// new messages, or if a vivarium broker has cut the fetch short because an acknowledgement came behind it.
 func (s *shareSession) provesEmptyLocked(call *shareCall, result *fetchResult) bool {
 	searchedAll := len(result.fetchErrs) == 0 && !result.throttledAtOpen && !s.partitionsChangedLocked()
 	noSuspects := !share.ParseNotice(result.notice).Suspects && s.r.isolation.fetcher != s

@@ -7,14 +7,21 @@ import (
 	"github.com/vivarium-go/vivarium/internal/base/slowclock"
 )
 
-// A wrong wall clock must not make a broker delete data early. So processes report their clocks to one another, and a
-// clock that is far from the median is outvoted: its process takes the median as the date (Reading.Now).
+// A wrong wall clock must not make a broker delete data early. So processes report their clocks to one another, and
+// each machine's clock is one vote. If this machine shows Tuesday and two others show Monday, this clock is outvoted:
+// the process takes the median, Monday, as the date.
 //
-// Clocks are compared by their level, which is the date minus this process's monotonic time (Reading.Steady). A level
-// changes only when a clock steps, so an old report stays usable.
+// Clocks are compared by their level, which is the date minus this process's monotonic time ("steady"). Both advance
+// together, so a level changes only when its clock is set (a step), and an old report stays usable.
 //
-// The dates that end times to live (Reading.Expiry) and allow deletion (Reading.Safe) lag behind Now while absent peers
-// could still outvote it. Safe also lags after a large forward step that no peer confirms.
+// The vote yields the three dates of a Reading. Now is the best guess. Expiry ends times to live, and Safe allows
+// deletion. Neither can be undone, so these two lag behind Now while Now may be too far ahead:
+//
+//	situation                                       Expiry            Safe              until
+//	the peers have not been asked                   nothing expires   as Expiry         Clock.Asked
+//	no peer has a vote, and two or more are absent  nothing expires   as Expiry         waitMillis after the start
+//	the vote is tied, and a peer is absent          the earlier date  as Expiry         the tie or the absence ends
+//	Now has jumped ahead, and no majority confirms  Now               ignores the jump  waitMillis after the jump
 
 // Times are in milliseconds.
 const (
@@ -45,7 +52,7 @@ type vote struct {
 type verdict struct {
 	ownLevel      int64 // the level of the machine's clock
 	level         int64 // the level of Now
-	earliestLevel int64 // the median level, or the lower one of two
+	earliestLevel int64 // the lower of the two middle votes; the median if their count is odd
 	outvoted      bool
 	expiryLag     int64 // Now minus Expiry
 	safeLag       int64 // Now minus Safe
@@ -84,7 +91,7 @@ func (v *votes) decide(steady, own int64) {
 	if !v.outvoted {
 		median = own
 	}
-	// Differences below a step leave the levels as they are.
+	// Measured levels vary a little. Differences up to stepMin are ignored, so that Now does not jump with each report.
 	if distance(median, v.level) > stepMin {
 		v.level = median
 	}
@@ -96,6 +103,7 @@ func (v *votes) decide(steady, own int64) {
 	for _, p := range v.byPeer {
 		v.reviewAt = min(v.reviewAt, p.heardAt+voteLifeMillis)
 	}
+	// Now is confirmed if a peer has voted, and more than half of all clocks are at most largeStepMin behind Now.
 	confirmed := len(levels) > 1 && v.level-low <= largeStepMin
 	v.setSafeLag(steady, confirmed)
 	alone := len(levels) == 1
@@ -104,7 +112,7 @@ func (v *votes) decide(steady, own int64) {
 
 // setExpiryLag holds expiry and deletion back while the peers that are absent could outvote this clock.
 func (v *votes) setExpiryLag(steady int64, alone bool) {
-	lead := v.level - v.earliestLevel
+	lead := v.level - v.earliestLevel // large only in a tie, if this machine has the later date
 	switch {
 	case v.absentPeers < 0: // notAsked: nothing is known of the peers yet
 		v.expiryLag = unbounded

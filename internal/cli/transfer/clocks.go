@@ -10,9 +10,13 @@ import (
 	"github.com/vivarium-go/vivarium/mq"
 )
 
-// A queue measures a message's time to live, and its deduplication window, from the time at which a broker appended the
-// message. The target cluster appends a copy much later. Left alone, the time to live would start again, and equal ids
-// that were sent days apart would count as duplicates. The copier therefore passes the original times in headers.
+// A queue measures a message's time to live (header vivarium.ttl.ms), and the window in which its id (vivarium.id)
+// counts as a duplicate, from the time at which a broker appended the message. Suppose that two messages with one id
+// were sent on Monday and Wednesday, and both are copied on Friday. The target would append them together, skip the
+// second as a duplicate, and start their times to live again. So the copier passes the original times in headers.
+//
+// The append time is normally the record's timestamp. If a timestamp is more than skewMax off, the broker notes its own
+// time in headerAppended instead. Every old copy would get Friday's date that way, unless it already has the header.
 
 // The clock headers. Brokers write them too, so comparisons of records ignore them.
 const (
@@ -51,6 +55,8 @@ func (c *copier) keepAppendTime(r *mq.Record) {
 		return
 	}
 
+	// The header counts only if the part after its @ is this record's timestamp. Such a header from the source's broker
+	// has the true append time, and stays. Without one, the source took the timestamp as the append time.
 	millis := r.Timestamp.UnixMilli()
 	value, _ := r.Header(headerAppended)
 	stampedBySource := bytes.HasSuffix(value, fmt.Appendf(nil, "@%d", millis))

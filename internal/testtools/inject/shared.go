@@ -9,7 +9,9 @@ import (
 	"github.com/vivarium-go/vivarium/internal/testtools/testwatch"
 )
 
-// mainTest is the Test of servers that TestMain has started.
+// mainTest stands in for a *testing.T, as the interface Test, where TestMain starts servers for all tests to share. No
+// test is running then. So mainTest logs to standard error, and collects cleanups and errors until the servers are
+// closed.
 type mainTest struct {
 	log      testwatch.SharedLog
 	cleanups cleanups
@@ -26,7 +28,7 @@ func (m *mainTest) Cleanup(fn func())        { m.cleanups.add(fn) }
 
 func (m *mainTest) Logf(format string, args ...any) { fmt.Fprintf(stderr, format+"\n", args...) }
 
-// Errorf keeps an error for end.
+// Errorf stores an error, which the method end returns.
 func (m *mainTest) Errorf(format string, args ...any) {
 	m.mu.Lock()
 	defer m.mu.Unlock()

@@ -11,6 +11,12 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
 )
 
+// The backup API is this project's own addition to Kafka's protocol (package backupwire). The backup tool opens one
+// connection to each broker, and sends a request for each step. This file ties the broker's side of the backup (package
+// backuphost) to that connection: it starts with the first request, and ends with the connection.
+//
+// Image().Backups() reports whether all brokers of the cluster support the API.
+
 const (
 	keyBackup = backupwire.Key
 	// backupsMax bounds the backups that read from a broker at a time.
@@ -43,15 +49,19 @@ func (s *Server) backup(cl *call, req *backupwire.Request) {
 			cl.reply(&backupwire.Response{Code: kerr.ThrottlingQuotaExceeded, Body: []byte("too many backups are running")})
 			return
 		}
+		// A privileged client may read all znodes, including those that ZooKeeper's ACLs hide. That takes a client that
+		// the authorizer has let through, or one on the network in memory, which runs in this process.
 		_, inProcess := c.nc.RemoteAddr().(memnet.Addr)
+		privileged := s.cfg.Authorizer != nil || inProcess
 		ctx, cancel := context.WithCancel(s.ctx)
-		l := &backupLink{s.backend.Backups(ctx, s.cfg.Authorizer != nil || inProcess), cancel}
+		l := &backupLink{s.backend.Backups(ctx, privileged), cancel}
 		c.backup.Store(l)
 		s.wg.Go(func() {
 			defer s.backups.Add(-1)
 			l.Run()
 		})
 	}
+	// A step may block, so it runs on another goroutine. Serve appends its result directly to the response buffer.
 	cl.background(func() { cl.endResponse(c.backup.Load().Serve(cl.beginResponse(), &req.Args)) })
 }
 

@@ -11,6 +11,13 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
 )
 
+// The versions of JoinGroup from which a client behaves differently.
+const (
+	joinKnownIDVersion        = 4 // a new member is first given its id, and joins again with it (KIP-394)
+	joinNullProtocolVersion   = 7 // the protocol's name in the response may be null
+	joinSkipAssignmentVersion = 9 // a returning static leader can be told to keep the assignment (KIP-814)
+)
+
 // joinGroup responds to JoinGroup when the group's rebalance is complete.
 func (s *Server) joinGroup(cl *call, req *kmsg.JoinGroupRequest) {
 	if req.Group == "" {
@@ -18,7 +25,8 @@ func (s *Server) joinGroup(cl *call, req *kmsg.JoinGroupRequest) {
 		return
 	}
 	j := classicgroup.Join{
-		MemberID: req.MemberID, InstanceID: apimsg.Text(req.InstanceID), RequireKnownMemberID: cl.version >= 4, SkipsAssignment: cl.version >= 9,
+		MemberID: req.MemberID, InstanceID: apimsg.Text(req.InstanceID),
+		RequireKnownMemberID: cl.version >= joinKnownIDVersion, SkipsAssignment: cl.version >= joinSkipAssignmentVersion,
 		ClientID: cl.clientID, ClientHost: cl.conn.memberHost(),
 		SessionTimeout: int64(req.SessionTimeoutMillis), RebalanceTimeout: int64(req.RebalanceTimeoutMillis),
 		ProtocolType: req.ProtocolType, Protocols: make([]classicgroup.Protocol, len(req.Protocols)),
@@ -30,7 +38,7 @@ func (s *Server) joinGroup(cl *call, req *kmsg.JoinGroupRequest) {
 		j.NewMemberID = s.backend.Members.NewMemberID(cmp.Or(j.InstanceID, cl.clientID))
 	}
 	s.logReason("a member joins its group", req.Group, cmp.Or(j.MemberID, j.NewMemberID), req.Reason)
-	cl.inline = false
+	cl.inline = false // another goroutine may respond, and must not block on this socket
 	s.backend.Members.Join(req.Group, j, cl.joinReply)
 }
 
@@ -53,7 +61,7 @@ func (cl *call) joinReply(r classicgroup.JoinReply) {
 	resp.SkipAssignment = r.SkipAssignment
 	resp.ProtocolType = apimsg.Optional(r.ProtocolType)
 	resp.Protocol = apimsg.Optional(r.Protocol)
-	if resp.Protocol == nil && cl.version < 7 {
+	if resp.Protocol == nil && cl.version < joinNullProtocolVersion {
 		resp.Protocol = new(string)
 	}
 	for _, m := range r.Members {

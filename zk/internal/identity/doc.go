@@ -1,11 +1,14 @@
-// Package identity determines which ensemble a history belongs to (R16).
+// Package identity determines which ensemble a server's history, its snapshot and log, belongs to (R16).
 //
-// Zxids do not tell two ensembles apart. If a server synchronized with a leader of another ensemble, it would lose its
-// own data. So each history has an EnsembleID, and servers whose committed ids differ refuse each other.
+// Zxids do not tell two ensembles apart. If a wrong address led a production server to the leader of a test ensemble,
+// the server would synchronize with that leader and lose its own data. So each history has an EnsembleID, and servers
+// whose committed ids differ refuse each other. The id has three sources, of which a later one overrides an earlier:
 //
-//  1. A new ensemble derives its id from the session secret, which its first leader generates.
-//  2. An import, restore or recovery stores a new id in the tree, which takes precedence.
-//  3. When a majority starts at new addresses, it commits a Move to a new id, because it may be a copy.
+//  1. The first leader of a new ensemble commits a random secret for the passwords of sessions. The id is derived from
+//     that secret.
+//  2. An import, restore or recovery begins a different history, and stores a new id in the tree.
+//  3. Servers that start at new addresses may be copies of servers that still run at the old ones. So when a majority
+//     does that, it commits a Move: a change to a new id.
 //
 // A starting server reads the id from its snapshot (OfTree), and then from its log (State.FindID, State.FindMoves).
 package identity

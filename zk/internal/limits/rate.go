@@ -17,5 +17,6 @@ type Rate struct {
 func (r *Rate) Take(perSecond int, now time.Duration) bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	return r.bucket.Take(now.Seconds(), 1, float64(perSecond), 1)
+	const tokens, burstSeconds = 1, 1
+	return r.bucket.Take(now.Seconds(), tokens, float64(perSecond), burstSeconds)
 }

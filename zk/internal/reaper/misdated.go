@@ -15,6 +15,13 @@ import (
 // Every later leader can detect this from the tree alone. Timestamps ("dates") should rise with zxids, so a write is
 // misdated if a write with a lower zxid has a later date. A misdated znode ages from the next write whose date is in
 // order again. If there is no such write, Reaper.findOverdue times the znode by the leader's uptime.
+//
+// For example:
+//
+//	zxid  date
+//	1     12:00  in order
+//	2     09:01  misdated: it happened between 12:00 and 12:05, so its znode ages from 12:05
+//	3     12:05  in order
 
 const (
 	// disorderMax is by how many milliseconds the dates of leaders with sound clocks may be out of order.
@@ -36,14 +43,16 @@ func findMisdated(writes []tree.DatedWrite, now int64) misdated {
 	anyAhead := false       // an earlier write is dated in the future
 	var uncorrected []int64 // the misdated zxids since the last write in order
 	for _, w := range writes {
-		// A clock that was ahead may have dated this write, and then no later date would ever be in order.
+		// A date in the future may come from a clock that was ahead. It must not raise latest, or all correct dates
+		// after it would count as misdated.
 		if w.Date > now+disorderMax {
 			anyAhead = true
 			continue
 		}
 
-		// Or the skipped dates were right, and the clock is still behind. latest then lacks them, so judge this date by
-		// whether it looks like that of a clock that was reset.
+		// The future dates may also be right, and the present clock behind: it was reset to 1970, say, and then only
+		// partly corrected. A write of 1970 would pass as in order, since latest omits the future dates before it. So
+		// after such a date, a write also counts as misdated if it is old enough to suggest a reset.
 		partlyCorrected := anyAhead && slowclock.LooksReset(w.Date, now)
 		if w.Date < latest-disorderMax || partlyCorrected {
 			found[w.Zxid] = math.MaxInt64
@@ -60,7 +69,8 @@ func findMisdated(writes []tree.DatedWrite, now int64) misdated {
 	return found
 }
 
-// spares reports whether a znode that is old by its mtime may still be within its time to live.
+// spares reports whether a znode that has expired by its mtime must be kept at the given date: its last write is
+// misdated, and its TTL (Span) has not passed since the latest date at which that write can have happened.
 func (m misdated) spares(n tree.ExpiringNode, date int64) bool {
 	writtenBy, ok := m[n.Mzxid]
 	return ok && date-n.Span <= writtenBy

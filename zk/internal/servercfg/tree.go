@@ -37,17 +37,22 @@ func (c *Config) Features() tree.Features {
 // LeaderFeatures are the flags that only the leader sets. It clears them in incoming requests.
 const LeaderFeatures = tree.FeatureExtendedTypes | tree.FeatureSkipACL | tree.FeatureEnforceQuota
 
-// internalVersion is the version of ConfigPath after the servers themselves have written it.
+// internalVersion is the data version of /zookeeper/config (tree.ConfigPath) after the servers themselves have written
+// it. A client's write changes the version.
 const internalVersion = -1
 
-// TreeMembership returns the configuration in a tree's last applied or loaded state.
+// TreeMembership returns the ensemble's members as a tree records them. It returns nil if reconfiguration is disabled.
+//
+// The servers store the members twice: in /zookeeper/config for clients to read, and in a property, a value in the tree
+// that no client can write. The property decides, so that a client cannot change the quorum. An old snapshot has only
+// the znode, which then counts unless a client has written it.
 func (c *Config) TreeMembership(t *tree.Tree) *zab.Membership {
 	if !c.ReconfigEnabled {
 		return nil
 	}
 	text := t.Property(tree.ConfigProperty)
 	if n, _ := t.Lookup(tree.ConfigPath); text == nil && n.Exists() && n.Stat().Version == internalVersion {
-		text = n.Data() // a snapshot older than the property; no client has written the znode since
+		text = n.Data()
 	}
 	return membership.FromZnode(text)
 }

@@ -1,6 +1,7 @@
 // Package localcluster implements mq.Cluster: several brokers in one process, usually with their own ensemble, which
 // the program can stop, kill, restart, add and remove.
 //
-// When a Cluster kills a broker in memory, it breaks the connections first and then takes a crash clone of the disk, so
-// the clone lacks nothing that was acknowledged.
+// A broker's disk may be simulated in memory. To kill such a broker, the Cluster first breaks its connections. Then it
+// copies the disk as a crash would leave it, and a restart uses that copy. In the opposite order, the broker could
+// still acknowledge a record that the copy lacks.
 package localcluster

@@ -16,17 +16,20 @@
 //	-{"principal":"User:*","permissionType":"Deny","operation":"All","host":"*"}
 //	+{"principal":"User:b","permissionType":"Deny","operation":"Read","host":"*"}
 //
-// The multi that begins a journal adds two entries to Kafka's znode, which the journal's first lines remove again:
+// In this example only the last line is a user's change. The first two cancel two artificial entries, which the multi
+// that creates the journal adds to Kafka's znode:
 //
-//   - The link, whose host is the journal's id. A journal counts only while Kafka's znode holds its link, so it is
-//     never applied to an earlier or a later list.
-//   - The guard, which denies everybody everything. A reader that lacks the journal, such as an earlier release,
-//     therefore misses no denial. If the list has that entry as an ACL of its own, the journal does not remove it.
+//   - The link (Vivarium:journal), whose host field holds the journal's id. A reader applies a journal only while
+//     Kafka's znode has its link, so never to an earlier or a later list.
+//   - The guard (User:*), which denies everybody everything. An earlier release does not read the journal, and would
+//     miss that User:b is denied; with the guard it refuses all users instead. If a user has set that very ACL, the
+//     journal does not cancel it.
 //
 // To fold a journal is to write the resulting list to Kafka's znode, and to delete the journal or begin the next in the
 // same multi. Each write is conditional on the versions of both znodes.
 //
-// Other programs may change Kafka's znode meanwhile, and the journal is applied on top of that. The journal must not
-// undo a restriction that they add. So a change folds the journal if it removes a denial, or adds an entry that Kafka's
-// znode has.
+// Other programs may change Kafka's znode meanwhile, and the journal is applied on top of that. It must not undo their
+// restrictions. A line that removes a denial would remove it again after such a program has put it back. A line that
+// adds an entry which Kafka's znode has would restore it after such a program has revoked it. So those two kinds of
+// change get no line, and fold the journal instead.
 package acl

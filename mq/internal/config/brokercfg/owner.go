@@ -7,11 +7,12 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/contract/backend"
 )
 
-// Owner holds the settings that a cluster or a node gives to the brokers that it starts. It is zero for a standalone
+// Owner tells a broker about the object that has started it in this process. That is an mq.Cluster, which runs all
+// brokers of a cluster, or an mq.Node, which runs one broker beside a ZooKeeper server. Owner is zero for a standalone
 // broker.
 type Owner struct {
-	// Token is a random value. A client sends it to show that the client ends together with the owner. See
-	// wire.LifeTag.
+	// Token is a random value that the owner also gives to the clients that it creates. They send it in wire.LifeTag,
+	// from which the broker learns that such a client cannot outlive the owner.
 	Token string
 	// Cluster says that all brokers are in this process.
 	Cluster bool
@@ -20,7 +21,8 @@ type Owner struct {
 	Running *pause.Clock
 	// Holds reports whether a broker is one of those that the owner runs. It is set with Running.
 	Holds func(id int32) bool
-	// Root is the owner's DataDir if that has the files of ZooKeeper too, and vivarium repair can read them.
+	// Root is the directory that advice to run "vivarium repair" names: the owner's DataDir, if that holds ZooKeeper's
+	// files too and the command can read them. Otherwise it is empty.
 	Root string
 	// OwnNetwork says that the network in memory, and so each client on it, ends with the owner.
 	OwnNetwork bool

@@ -22,8 +22,8 @@ import (
 // A queue records which dead letters it has sent back (redriven) as the offsets of a consumer group, whose name is the
 // queue's plus share.RedriveSuffix.
 
-// MetadataBytesMax implements backend.Offsets. The offsets that track a queue's dead letters (redriven.go) have longer
-// metadata than others, and a client that copies the cluster must be able to commit them.
+// MetadataBytesMax implements backend.Offsets. A redrive group has a higher limit, since its offsets' metadata lists
+// ranges of dead letters, and a client that copies the cluster must be able to commit them.
 func (g *Host) MetadataBytesMax(name string) int {
 	if strings.HasSuffix(name, share.RedriveSuffix) {
 		return share.RedrivenBytesMax
@@ -117,9 +117,10 @@ func (g *Host) Delete(ctx context.Context, name string, partitions []classicgrou
 // unread records. topics maps names to partition counts. covered lists the partitions of __consumer_offsets whose
 // groups were reported.
 //
-// If except names a queue, its redrive group is not to count. EachPosition does not name the groups, so one arbitrary
-// position is skipped in each partition that the redrive group has. The calls of keep then show only whether another
-// group has a position, not where.
+// A caller that only asks whether anybody but one queue uses the topics names that queue in except. The queue's redrive
+// group must then not count. EachPosition does not say whose position it reports, so Positions skips the first one in
+// each partition where the redrive group has an offset. If that group is at 5 and another at 9, keep gets either 5 or
+// 9; without the other group it gets nothing.
 func (g *Host) Positions(topics map[string]int32, except string, keep func(topic string, index int32, offset int64)) (covered []int32) {
 	for _, s := range g.Shards() {
 		code := s.Do(func(groups *consumergroup.Groups, _ int64) {

@@ -4,13 +4,23 @@ import (
 	"crypto/sha256"
 )
 
-// A queue with a duplicate window skips a record if an earlier one with the same id was sent within that time of it. A
-// sliding window counts from every copy, and a fixed window only from the copy that was taken. The leader adds each id
-// as it reads the log (addAndCheck), and drops ids when no record can repeat them any more (ForgetIDs).
+// A queue with a duplicate window skips a record if an earlier one with the same id was sent within that time of it.
+// Suppose that the window is 10 minutes, and one id is sent at minutes 0, 8 and 16:
+//
+//	                0          8        16
+//	sliding window  delivered  skipped  skipped     every copy opens a window
+//	fixed window    delivered  skipped  delivered   only a copy that is no duplicate opens one
+//
+// The partition's leader adds each id as it reads the log (addAndCheck), and drops ids when no record can repeat them
+// any more (ForgetIDs). The ids are not saved. A new leader rereads them from the log: Partition.idsReadTo is how far
+// it has come, and it has finished at Partition.firstUnread, the first offset that the group has not read.
 //
 // A record has two times: sent is when it first reached a broker, and appended is when it entered this log. They differ
-// for a delayed message. Timestamps that stand for them may be off by SkewMax each. A new leader rereads the ids from
-// the log, and Partition.idsReadTo is below firstUnread until it has finished.
+// for a delayed message. Each may be a producer's timestamp, and so be off by up to SkewMax.
+//
+// Both are wall-clock times, which need two corrections. A time from a clock that proved slow is moved forward
+// (correct, by Date, the current reading of the clock). And if the clock is set back by an hour, a copy sent a second
+// later seems an hour away from the first; dedupEntry.clockSetBack takes that hour out.
 
 const (
 	// dedupEntriesMax bounds a group's remembered ids per partition; beyond it the oldest are dropped early.
@@ -25,7 +35,8 @@ type dedupWindow struct {
 	list   []dedupEntry       // by offset
 	first  int64              // the number of list[0]; entries are numbered consecutively
 	newest map[[16]byte]int64 // by the hash of an id, the number of its last entry that opens a window
-	// No record from the offset horizon.end on was sent before horizon.sent. end is 0 if nothing is known.
+	// horizon is what ForgetIDs was told and could not apply yet: no record from the offset end on was sent before the
+	// time sent. end is 0 if there is no horizon.
 	horizon struct{ end, sent int64 }
 }
 
@@ -97,9 +108,10 @@ func (s *dedupWindow) drop(n int) {
 	}
 }
 
-// forget drops the first entries that were sent up to a time, as far as no later entry depends on them.
+// forget drops entries from the front of the list, and stops at the first window that was opened after the time upTo.
+// It never cuts the list between an entry and that entry's lastDuplicate, and so may drop fewer.
 func (s *dedupWindow) forget(upTo int64) (dropped int) {
-	lastDependent := int64(0)
+	lastDependent := int64(0) // the highest lastDuplicate so far
 	for i := range s.list {
 		e := &s.list[i]
 		windowIsOpen := e.lastDuplicate != opensNoWindow && e.sentByPresentClock() > upTo

@@ -6,19 +6,35 @@ import (
 	"sort"
 )
 
-// Members finish records in any order, and a new leader must continue from what was saved. So an entry's fate takes
-// effect only when the Store has it. The package documentation has the diagram of an entry's phases.
+// A Partition has an entry for each record that the group has read and not finished. An entry's fate says what is to
+// become of the record, and its phase says what the record waits for now. The fate is Open (to be delivered), Done, or
+// a reason for giving the record up (Rejected, Exhausted, Expired), all of which compare greater than Done.
 //
-//  1. setFate gives an entry its fate, and the phase saving.
-//  2. Change (changes.go) collects the decided entries into the next numbered change.
-//  3. Saved calls enterPhase for each of them, which frees, delays, dead-letters or removes the entry.
+// A new leader continues from what the Store, the share coordinator's state, has saved. So a fate takes effect only
+// once it is saved. When a member accepts a record, for example:
 //
-// A fate is Open (to be delivered), Done, or one of the reasons for giving a record up, which are all above Done.
+//  1. setFate gives the entry the fate Done, and the phase saving.
+//  2. Change (changes.go) collects such entries into a change: a numbered write, which the caller sends to the Store.
+//  3. When the Store has confirmed it, Saved calls enterPhase, which moves each entry on.
 //
-// A claimant is a member that may reclaim its lock after a change of leader; the record stays reserved for it
-// meanwhile. A suspect is a record that may have been in flight during a crash. A backlog is the records of a busy key
-// that wait only in the log, without entries. A batch id is saved before a dead letter is sent, so that the letter is
-// written once even if the next leader sends it again.
+// The phase depends on the fate:
+//
+//	fate      next phase
+//	Done      gone, which unblocks the next record with the same key
+//	Open      free; or waiting until its retry is due, and then retryable
+//	given up  dying, until its dead letter is written
+//
+// The file also uses these terms:
+//
+//   - A claimant is a member that may still be running a record after a change of leader. The record is reserved for a
+//     while, so that this member can reclaim its lock.
+//   - A suspect is a record that may have been in flight during a crash. Each change announces a window: how many more
+//     records the leader may hand out. The next leader takes those for suspects.
+//   - A durable lock (Settings.DurableLocks) is saved before its record is delivered.
+//   - A backlog is the records of a busy key that have no entries, and wait only in the log.
+//   - A batch id is saved before a dead letter is sent, so that the next leader's copy is recognized as a duplicate.
+//   - Provisional records were read only to cancel or expire one of them. If the settings for order or duplicates
+//     change before the next delivery, they are read again.
 
 // Never is the time of an event that will not happen.
 const Never = math.MaxInt64
@@ -42,10 +58,19 @@ const (
 )
 
 // entry is a record that is not finished.
+//
+// The fields due and since serve several purposes:
+//
+//	the entry is    due                                 since
+//	locked          when the lock ends                  when the lock began
+//	otherwise Open  when to retry; 0: at once           Partition.clockLevel when due was set
+//	given up        the dead letter's batch id, or 0    not used
+//
+// If the wall clock is set back, clockLevel falls below since, and dueOf makes the retry earlier by the difference.
 type entry struct {
 	offset    int64
-	due       int64  // locked: when the lock ends; given up: the letter's batch id; else the time of the retry
-	since     int64  // locked: when the lock began; else Partition.clockLevel when due was set
+	due       int64
+	since     int64
 	asOf      int64  // if the clock that chose due may be wrong, its date at the start of the wait; else 0
 	key       uint64 // the hash by which the record is ordered, or 0
 	nextOfKey int64  // the next entry of the same key, 0 if there is none
@@ -100,7 +125,7 @@ type Partition struct {
 	selection            selection
 	recentIDs            dedupWindow
 	provisional          Provisional // the records that were read without a fetch
-	judgingUnder         int64       // the rules by which provisional records are judged once the ids are read
+	judgingUnder         int64       // the Settings.readingRules that apply to provisional records
 	idsReadTo            int64       // ids have been read up to here; below firstUnread only while they are reread
 	wakeAt               int64       // no lock or backoff ends earlier
 	nextScanAt           int64       // backoffs wake Tick no earlier; without clockLevel
@@ -304,10 +329,11 @@ func (p *Partition) setFate(e *entry, fate Fate, due int64) {
 // WakeAt returns the earliest time at which Tick has work.
 func (p *Partition) WakeAt() int64 { return p.wakeAt }
 
-// entriesPerMilli bounds the rate at which backoffs make Tick scan the entries. So in a full partition a retry may be a
-// second late, and those of one second share their reads and writes.
+// entriesPerMilli spaces the scans that retries cause, since Tick looks at every entry. After a scan of 256,000
+// entries, no retry wakes Tick for a second. The retries of that second come late, and share their reads and writes.
 const entriesPerMilli = 256
 
+// wakeForRetry schedules a Tick for a waiting entry's due time, or for the next allowed scan if that is later.
 func (p *Partition) wakeForRetry(e *entry) {
 	p.wakeAt = min(p.wakeAt, max(p.dueOf(e), p.nextScanAt+p.clockLevel))
 }

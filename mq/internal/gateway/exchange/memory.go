@@ -10,11 +10,24 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/gateway/exchange/topology"
 )
 
-// A gateway bounds the memory that clients make it hold by a budget (gateway.Budget), of which each user may have a
-// limited share. Each holder counts its estimated bytes in an account. As the budget fills, Account.Grant (long-lived
-// objects) fails first, then ReserveLarge and last Reserve (messages in transit); Charge never fails. Memory is tight
-// when three quarters of the budget or the share are in use. The catalog is the gateway's copy of the znodes that
-// describe exchanges, queues, bindings and consumers.
+// A gateway bounds the memory that clients make it hold by a budget (gateway.Budget) of MemoryBytesMax. With
+// UserMemoryBytesMax, each user also has a limited share of it. Whoever holds memory adds an estimate to an account, by
+// a method that fails when the budget or the share is too full:
+//
+//	Grant         long-lived objects             up to 7/8
+//	ReserveLarge  large messages in transit      up to 15/16
+//	Reserve       other messages in transit      up to all of it
+//	Charge        memory that cannot be refused  never fails
+//
+// From 3/4 on, memory is "tight". This file adds limits that keep one use from taking the whole budget:
+//
+//	use                                               limit  at the limit
+//	a connection's transactions and exclusive queues  1/4    the message is refused
+//	a connection's unacknowledged deliveries          1/2    deliveries pause; sooner if memory is tight
+//	the catalog                                       1/2    the declaration is refused
+//
+// The catalog is the gateway's copy of the znodes that describe exchanges, queues, bindings and consumers. A receiver
+// is the member of a share group by which the gateway fetches a queue's messages.
 
 // These are estimates of what one object makes a gateway hold, with the stacks of its goroutines.
 const (
@@ -29,7 +42,7 @@ const (
 )
 
 const (
-	// SmallBytes is how much of each kind of memory a connection may have even if the budget is exhausted.
+	// SmallBytes is how much each Holding may count even if the budget is exhausted.
 	SmallBytes = 8 << 10
 	// largeBytes is the size above which a message in transit must leave a part of the budget to smaller messages.
 	largeBytes = 320 << 10
@@ -50,8 +63,9 @@ func (cfg *Settings) budgetBytes() int {
 	return max(cfg.MemoryBytesMax, 2*cfg.MessageBytesMax+amqpfield.SizeMax)
 }
 
-// budgetGrowth is how far the default budget grows, so that clients of usual sizes meet the limits on counts before the
-// limit on memory. Messages never get that space.
+// budgetGrowth is extra space for long-lived objects, which a gateway gets unless the operator has set MemoryBytesMax.
+// It lets ConnectionsMax connections and QueuesMax queues of usual sizes fit. Only accounts that are marked by
+// ForObjects use it, so messages never do.
 type budgetGrowth struct {
 	connectionBytes int // for connections, their users' Kafka clients and their receivers
 	catalogBytes    int
@@ -61,14 +75,15 @@ func (cfg *Settings) defaultGrowth() budgetGrowth {
 	const usualZnodeBytes = znodeBytes + 512
 	times := func(count, bytes int) int { return min(count, math.MaxInt/8/bytes) * bytes } // no sum of these overflows
 
-	// QueuesMax also bounds the exchanges, and BindingsMax the consumers.
+	// The znodes count twice, because QueuesMax also bounds the exchanges, and BindingsMax the consumers.
 	return budgetGrowth{
 		connectionBytes: times(cfg.ConnectionsMax, connectionBytes+gateway.UsualTransportBytes) + times(cfg.QueuesMax, receiverBytes),
 		catalogBytes:    times(cfg.QueuesMax, 2*usualZnodeBytes) + times(cfg.BindingsMax, 2*usualZnodeBytes),
 	}
 }
 
-// Holding counts one kind of a connection's memory. It is not safe for concurrent use.
+// Holding counts what a connection holds for one purpose, such as its buffered messages, and adds that to the
+// connection's account. It is not safe for concurrent use.
 type Holding struct {
 	account *gateway.Account
 	bytes   int
@@ -135,7 +150,8 @@ func (c *Connection) atUnackedLimitLocked() bool {
 		return true
 	}
 
-	// While memory is tight, the connections that hold little share an eighth of it.
+	// While memory is tight, the limit falls to an eighth of a user's share (or of the budget), divided by the number
+	// of connections. A connection that holds less than that, or less than SmallBytes, still gets deliveries.
 	fairPart := cmp.Or(c.b.cfg.UserMemoryBytesMax, c.b.cfg.MemoryBytesMax) / 8 / max(len(c.b.conns), 1)
 	return c.unackedBytes >= max(fairPart, SmallBytes) && c.account.Tight()
 }
@@ -148,9 +164,9 @@ func accountOf(budget *gateway.Budget, user string) *gateway.Account {
 	return budget.Account(user)
 }
 
-// catalogMemory counts the znodes of the catalog. They outlast their connections, so they get only half of the budget
-// and of a share, or their part of the budget's growth: a client must always be able to connect and delete them. The
-// backend's mutex guards it.
+// catalogMemory counts the znodes of the catalog. They outlast their connections, so if they could fill the budget, no
+// client could connect to delete them. They therefore get half of the budget, or budgetGrowth.catalogBytes if that is
+// more. One user's znodes get half of that user's share. The backend's mutex guards the fields.
 type catalogMemory struct {
 	budget                 *gateway.Budget
 	limits                 *gateway.LimitLog

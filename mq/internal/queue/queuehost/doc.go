@@ -1,13 +1,20 @@
 // Package queuehost runs share groups and delayed messages on a broker. It gives the state machines of packages share
 // and delay their goroutines, logs and clocks, and reaches the broker through a Cluster.
 //
-// A Service owns the members' share sessions, and a partition for each group and each topic partition in use. Each
-// partition has a goroutine that claims and saves its state, and a second one while it writes dead letters. Each
-// partition of delayed messages that the broker leads has a mover. One more goroutine, the sweeper, looks after
-// queues without a fetch (sweep.go, watch.go), and asks the other brokers what they still need (needs.go).
-// Another wakes waiting fetches when settings, rights or roles change (review.go), and a log with many filtered groups
-// has a dispatcher (dispatch.go). Requests of package queueadmin run on their own goroutines (manage.go,
-// manage_attempts.go, manage_delays.go, index.go).
+// A queue is a share group (KIP-932). The broker that leads a topic partition hands out its records, and saves each
+// group's progress at the share coordinator, here called the store. A Service owns the members' share sessions, and one
+// value of type partition for each pair of a group and a topic partition in use. It runs these goroutines:
+//
+//   - Each partition has one that claims the saved progress, which fences the previous leader, and then saves changes.
+//     A second one runs while there are dead letters to write.
+//   - A mover appends delayed messages to their topics when they are due. There is one for each partition of
+//     __delayed_messages that the broker leads (delays.go).
+//   - The sweeper expires messages and deletes finished records, even if nobody fetches (sweep.go, watch.go). Before it
+//     deletes, it asks the other brokers which records their groups still need (needs.go).
+//   - One goroutine wakes waiting fetches when settings, ACLs or leaders change (review.go).
+//   - Where many groups with filters wait at the end of one log, a dispatcher reads it once for all (dispatch.go).
+//   - Each administrative request (package queueadmin) has its own (manage.go, manage_attempts.go, manage_delays.go,
+//     index.go).
 //
 // Lock order: session.mu, Service.mu, partition.mu, waitQueue.mu. None is held during a read of a log or a request to
 // another broker. dispatcher.mu comes after session.mu, and before a replica's mutex and waitQueue.mu. A

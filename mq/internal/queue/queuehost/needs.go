@@ -16,16 +16,24 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/wire"
 )
 
-// Before a leader deletes finished records or forgets ids, it must know what other groups and delayed messages still
-// need. That knowledge is spread over the leaders of the internal topics. queryCluster asks them all, and each says
-// for which partitions it responds (Needs.Covered). Callers act only if no partition is missing.
+// A partition's leader may delete the records that a queue has finished only if no other group has yet to read them. It
+// may forget a message's id, by which it detects duplicates, only if no delayed message can still repeat that id. The
+// leaders of three internal topics know the answers, and queryCluster asks them all:
+//
+//	internal topic       knows                                  for the topics in
+//	__consumer_offsets   the offsets of consumer groups         NeedsQuery.Positions
+//	__share_group_state  the progress of share groups (stores)  NeedsQuery.Positions
+//	__delayed_messages   when the waiting messages were sent    NeedsQuery.Delays
+//
+// Each broker reports the lowest offsets that its groups need (Needs.Keep), and lists the internal partitions that it
+// has looked at (Needs.Covered). A partition that nobody lists may hold a group that needs everything. So callers
+// delete only if allResponded.
 
 // transitMillis is how long a message may take from its timestamp until it can be read.
 const transitMillis = 2000
 
-// QueryNeeds implements backend.ShareStates. It is this broker's part of the response. q.Positions names the topics in
-// which the groups' positions are wanted, and q.Delays those whose waiting delayed messages are. q.Gaps asks for the
-// offsets that are missing from the middle of one log.
+// QueryNeeds implements backend.ShareStates. It responds for the internal partitions that this broker leads. With
+// q.Gaps it also reports which offsets are missing from the middle of that partition's log.
 func (s *Service) QueryNeeds(q *share.NeedsQuery) *share.Needs {
 	img := s.cfg.Cluster.Image()
 	n := share.NewNeeds()
@@ -47,8 +55,9 @@ func (s *Service) QueryNeeds(q *share.NeedsQuery) *share.Needs {
 		}
 	}
 
-	// With Except, the query asks whether any other group uses the topics, if only by its configuration. Every broker
-	// checks that, since a group's coordinator sees a new declaration before the others do.
+	// Except names a queue, and asks whether any other group uses the topics. A group that has read nothing yet counts
+	// if its configuration names them. Every broker checks its own metadata for that, since a group's coordinator sees
+	// a new configuration before the others do.
 	if len(q.Except) > 0 {
 		s.addConfigNeeds(img, q, n)
 	}
@@ -68,7 +77,7 @@ func (s *Service) addStoreNeeds(names map[zklayout.ID]string, q *share.NeedsQuer
 		code := shard.Do(func(store *share.Store, _ int64) {
 			if q.Progress != nil { // the query wants each group's progress in one partition
 				n.Groups = append(n.Groups, store.GroupNeeds(*q.Progress)...)
-			} else if len(names) > 0 { // otherwise the topics are deleted
+			} else if len(names) > 0 { // otherwise none of the topics exists
 				store.EachNeed(selected, func(part share.Part, offset int64) { n.Keep(names[part.Topic], part.Index, offset) })
 			}
 		})

@@ -11,13 +11,21 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
 )
 
-// After a leader has crashed, the records that it had in flight become suspects, and count a crash
-// (share/suspects.go). A leader that stops in an orderly way avoids that. It first ends all deliveries, and then
-// saves a change that marks no new suspects. Retire does this before a stop, and handOver after an election.
+// A message may crash the process that handles it. So after a leader has vanished, its successor counts a crash against
+// each record that may have been in flight, and treats it as a suspect (share/suspects.go). A planned change of leader
+// should blame no record. The old leader therefore retires each partition: it stops handing out records, and saves that
+// fact. Retire and Drain do this before the broker stops, and handOver after another broker was elected.
 //
-// The store is the share coordinator, which keeps a partition's state as numbered changes. A new leader "claims" that
-// state, which fences the previous leader; partition.mu.core is nil until then. A job is a locked message that a
-// receiver works on, and a verdict is its acknowledgement. A job is "bound" if it cannot go on under another leader.
+// The store is the share coordinator, which keeps a partition's state by numbered writes (changes). A new leader
+// "claims" that state, which fences the previous leader. partition.mu.core, the state machine, is nil until then.
+//
+// Drain also waits for verdicts, the acknowledgements of locked messages. A job is a locked message that a receiver
+// works on. It is "bound" if its lock cannot pass to another leader, so that it would run twice. Drain waits for:
+//
+//	a bound job                                      up to the queue's LockDuration
+//	another job, while it is younger than longJob    up to drainMin
+//	a message that a gateway has passed to a client  up to drainMin
+//	unsaved changes and unwritten dead letters       up to drainMin
 
 // Retire ends all deliveries before a graceful stop, and waits until the stores know that the records in flight are no
 // suspects. It gives up when ctx ends, or after requestTimeout.
@@ -147,9 +155,9 @@ func (p *partition) retire() (change int64) {
 	return p.mu.core.Retire()
 }
 
-// awaitHandOver delays a claim that would make suspects, by 100 ms at most. The previous leader may learn of the
-// election later than this one, and the claim would fence its handOver. A stored Window of 0 means that the previous
-// leader hands out no more records.
+// awaitHandOver runs on a new leader before its claim, and gives the previous leader up to 100 ms for handOver. That
+// broker may learn of the election later than this one, and the claim would fence its last write. The stored Window is
+// how many more records it may hand out; at 0 there is nothing to wait for.
 func (p *partition) awaitHandOver() {
 	read := &share.Call{Op: share.Read, Group: p.group, Part: p.Part}
 	for _, pause := range [...]time.Duration{retryPause, 4 * retryPause} {

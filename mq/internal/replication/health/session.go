@@ -11,10 +11,16 @@ import (
 	"github.com/vivarium-go/vivarium/zk"
 )
 
-// A broker that cannot reach the ensemble is not told when its session expires and other brokers take over. So the
-// watchdog counts the ticks since the session was last confirmed. The session has lapsed when that count passes the
-// session timeout, or earlier if there is other evidence that the broker has been replaced. It is renewed as soon as
-// the ensemble responds.
+// A broker that cannot reach the ensemble is not told when its session expires and other brokers take over. The
+// watchdog has to infer that, and calls checkSession on each tick. The session has "lapsed" while one of these holds:
+//
+//   - It has been unconfirmed for longer than the session timeout.
+//   - It has been unconfirmed for stuckTicks (a second), and another broker's metadata no longer lists this broker.
+//   - The client has been disconnected for stuckTicks, a disk hangs, and another broker is healthy (isolatedByStall).
+//
+// The session normally counts as confirmed whenever the ZooKeeper client says that it is connected. But the client says
+// so for two thirds of the timeout after the ensemble has fallen silent. So when a disk or a link is in trouble, the
+// watchdog sends a read (confirm), and counts the session as unconfirmed until that read returns.
 
 // sessionStatus is how sure the broker is of its session.
 type sessionStatus struct {
@@ -34,8 +40,8 @@ type sessionWatch struct {
 func (s *sessionWatch) tickConnected() (confirmed bool) {
 	s.disconnected = 0
 	if s.confirming.Load() {
-		// The response may wait behind slow writes, whose responses show that the session lives. A client that has
-		// heard nothing at all for two thirds of the timeout is no longer connected.
+		// The read may only be queued behind slow writes, which must not make the session time out. A client that is
+		// still connected has heard from the ensemble within two thirds of the timeout, so the count stops there.
 		s.unconfirmed = min(s.unconfirmed+1, Ticks(s.timeout*2/3))
 		return false
 	}
@@ -68,9 +74,9 @@ func (s *sessionWatch) confirm(session *zksession.Session) {
 	_, _ = session.ZK.Exists(ctx, "/") // the next tick reads the outcome from the client's state
 }
 
-// checkSession reports whether the session has lapsed or has been renewed. session is nil unless the broker is
-// registered. The client notices a silent ensemble late, so any other sign of trouble makes the watchdog send a
-// request. One such sign is probing: the watchdog has just begun to probe its links to other brokers.
+// checkSession counts one tick, and reports whether sessionStatus.lapsed has changed, in either direction. session is
+// nil unless the broker is registered. probing says that the watchdog has just begun to test its links to other
+// brokers, which is a sign of trouble.
 func (w *Watchdog) checkSession(img *metadata.Image, session *zksession.Session, probing bool) (changed bool) {
 	s := &w.session
 	if session == nil || session.ZK.State() != zk.StateConnected {

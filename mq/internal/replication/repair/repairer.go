@@ -18,9 +18,16 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/storage/logdir"
 )
 
-// A repair has two phases. First the replica is a damage: its files are still in place, and it waits for its turn among
-// the partition's replicas, which a write to ZooKeeper grants. Then its files are quarantined, and it is a newCopy
-// until the copy from the leader is verified. An amendment is a change of a partition's state znode.
+// This file has the loop that drives all repairs of a broker. Repairer.table holds each replica under repair as one of
+// two types:
+//
+//  1. A damage still has its damaged files in place. A partition's damaged replicas are repaired one at a time, in the
+//     order of a list in its state znode, so each round asks whether it is this replica's turn (requestTurn).
+//  2. Once the turn is granted, the broker calls QuarantineGranted, which moves the files aside. The replica is now a
+//     newCopy: an empty log that fetches from the leader. Each round checks or verifies its progress (advance).
+//
+// An amendment is a change that this broker writes to a partition's state znode. An image is the broker's copy of the
+// cluster's metadata. The scrub reads all logs in the background, to find damage that no client meets.
 
 const (
 	// repairPause is the pause between two rounds of Repairer.Run while a copy is under way, and repairIdlePause while
@@ -33,7 +40,8 @@ const (
 	stuckMax = 30 * time.Second
 	// repairStepBytes is how much of one replica a round reads, so that large ones do not hold up the others.
 	repairStepBytes = 16 << 20
-	// quarantineMax bounds the replicas that one call of QuarantineGranted handles, because that delays the next image.
+	// quarantineMax bounds the replicas that one call of QuarantineGranted handles, because the broker applies no new
+	// metadata meanwhile.
 	quarantineMax = 64
 	// repairHeadroomBytes is the free space that a new copy leaves to others.
 	repairHeadroomBytes = 1 << 20
@@ -148,7 +156,7 @@ type round struct {
 	ctx     context.Context // of writes to ZooKeeper
 	session Session
 	img     *metadata.Image
-	space   spaceClaims
+	space   spaceClaims // the disk space that the repairs will need for their copies
 }
 
 // runRound takes one step for each replica, and reports whether some have more to read at once.
@@ -171,7 +179,8 @@ func (r *Repairer) runRound(damaged []*damage, copying []*newCopy) bool {
 	for _, d := range damaged {
 		steps.Go(func() {
 			r.requestTurn(rd, d)
-			// The last replica in sync gets no turn. After an I/O error its log may be readable again.
+			// The last replica in sync never gets a turn, since it has nobody to copy from. If its damage was an I/O
+			// error, that may have passed, so reread tries its log again.
 			if r.reread(img, d) {
 				busy.Store(true)
 			}

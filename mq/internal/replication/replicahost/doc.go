@@ -20,18 +20,23 @@
 // holds the request, an empty second request ends the long poll. A second connection, or shorter polls, would cost
 // more.
 //
-// During a reassignment, brokers see the new assignment and the new state one after the other. So a leader's high
-// watermark stands still while the ISR has a member that it does not know as assigned, and a broker deletes a replica
-// only after closing it and reading the assignment again (delete.go). That is the one deletion without a tombstone
-// (R12).
+// A reassignment changes two znodes, the topic's assignment and the partition's state, and a broker may see one change
+// before the other. So a leader's high watermark stands still while the ISR has a member that it does not know as
+// assigned. And a broker that is no longer assigned closes its replica, and reads the assignment again before it
+// deletes the files (delete.go). Any other deletion needs a tombstone, the znode that a deleted topic leaves (R12).
 //
 // # Trust in data
 //
-// A starting broker leaves every ISR in which it is not alone if its data directory has changed, or if the topic
-// relaxes flush and the machine has restarted without a clean end (R9). The page cache survives a process but not a
-// machine; an unsynced record counts once the next process would find it (partition.SyncedEnd). If the broker is alone
-// in the ISR, the partition stays offline until an unclean election accepts its data. A failed write, and a replica
-// whose directory has failed, are recorded in the partition's state, since that disk may lose its own record.
+// A member of an ISR may be elected, so it must have every acknowledged record. A starting broker cannot be sure of
+// that in two cases (R9):
+//
+//   - Its data directory is not the one that it had.
+//   - The topic acknowledges records before they are synced ("relaxes flush"), and the machine has restarted without a
+//     clean stop of the broker. A crash of the process alone loses nothing, since the page cache survives it.
+//
+// The broker then leaves the partition's ISR. If it is the only member, the partition instead stays offline until an
+// unclean election accepts its data. A failed write or a failed directory is recorded in the partition's state znode,
+// since the faulty disk might lose a note of its own failure.
 //
 // # Faults and periodic work
 //

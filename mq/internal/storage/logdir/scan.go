@@ -9,16 +9,25 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
 )
 
-// Directories may be added, removed, replaced or offline between two starts, and a replica may have been copied to
-// another one meanwhile. Invariant: a replica's files are trusted only if no absent directory can hold a newer copy.
-// A directory is absent if the broker's last registration in ZooKeeper lists its id, and no online directory has it.
+// A broker's data directories may be added, removed, replaced or offline between two starts. Suppose that it runs for a
+// week without directory A, and copies one of A's replicas from the leader into B. Then it starts with A but without B.
+// The files in A look intact, but lack a week of acknowledged records, so that replica must not stay in the ISR.
 //
-//  1. Set.Scan sorts the online directories into trusted, outdated and new ones, and finishes interrupted moves.
-//  2. Judge says for each assigned replica what it may have lost, or that it waits for an offline directory.
+// To detect this, each start registers the directories' ids in ZooKeeper, and since when each has been offline.
+// Set.Scan compares the directories with the last registration:
 //
-// A replica's home is the directory that it is assigned to, and Dir.foundAtOpen lists the replicas that had files
-// there. During a move between directories, each one records the stage of its copy: a "ready" copy is complete, and an
-// "obsolete" one is to be deleted. The scan finishes an interrupted move by "adopting" the ready copy.
+//	registered  online  the directory is
+//	yes         no      absent
+//	yes         yes     trusted, unless an absent one was in use later, as B was
+//	no          yes     unregistered: new, or a replacement
+//
+// The broker then calls Judge for each replica that is assigned to it. A replica's home is the directory in which it
+// will be opened. Dir.foundAtOpen lists the replicas that have files in a directory, and an entry in Set.mu.openErrors
+// keeps a replica from being opened.
+//
+// A stop may also interrupt a replica's move between directories. Each directory records the stage of its copy
+// (Dir.stages): a "ready" copy is complete, and an "obsolete" one is to be deleted. If the move's source is gone, the
+// scan "adopts" the ready copy as the replica.
 
 // These texts tell an operator what a replica may have lost.
 const (
@@ -38,10 +47,11 @@ type Scan struct {
 	trusted         []*Dir // no absent directory can have a newer copy of what they hold
 	unregistered    []*Dir // new or replaced since the last registration
 	someAbsent      bool   // a registered directory is not online, or there was no registration
-	absentMayReturn bool   // the absent one may be among the offline ones, and come back
+	absentMayReturn bool   // a configured directory is offline, and may be the absent one
 }
 
-// lastUsed orders registered directories by when they were last online.
+// lastUsed orders registered directories by when they were last online. OfflineSince is the first incarnation that ran
+// without the directory, or 0 if the last one had it, which ranks highest.
 func lastUsed(d zklayout.Directory) int64 { return cmp.Or(d.OfflineSince, math.MaxInt64) }
 
 // anyUsedLater reports whether one of the absent directories was online later than d, and so may hold newer copies.
@@ -132,8 +142,11 @@ func (s *Scan) adoptReady() {
 	}
 }
 
-// Judge describes what a replica of this broker may have lost with a directory. missing is empty if it has lost
-// nothing, or has to wait for an offline directory. found is the directory with its files, if they can be trusted.
+// Judge says whether a replica of this broker has kept its records. There are three outcomes:
+//
+//   - found is set: that directory has the replica's files, and they can be trusted.
+//   - missing is set: the replica may have lost records, and the text tells the operator which.
+//   - Neither is set: the replica never had records, or cannot be opened until a directory is readable again.
 func (s *Scan) Judge(key Key) (found *Dir, missing string) {
 	set := s.set
 	set.mu.Lock()

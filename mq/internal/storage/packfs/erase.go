@@ -2,8 +2,10 @@ package packfs
 
 import "cmp"
 
-// The journal only appends, so it still holds dead data: bytes that were removed, overwritten or moved to the disk.
-// Deleted records must leave the disk within file.delete.delay.ms. Erasure achieves that by rewriting the journal.
+// Small partitions keep their directories in memory (a tree each), and append every change to one shared journal. So
+// the journal still holds dead data: bytes that were since removed, overwritten or moved to ordinary files. Deleted
+// records must leave the disk within file.delete.delay.ms. Erase achieves that by a rewrite: it appends the current
+// contents of every directory to a new segment, and deletes the older segments.
 
 // Budget bounds the work of an erasure. An error from either method ends it.
 type Budget interface {
@@ -16,8 +18,8 @@ type Budget interface {
 // noDir is a valid name that no directory has. A record that drops it has no effect.
 const noDir = "-/-"
 
-// discards reports whether a change that has passed check takes data out of the tree. A file that is replaced by a
-// rename does not count: those are the small files that describe a log, and they hold no records.
+// discards reports whether applying c, which must be valid for the tree, leaves dead data in the journal. A file that
+// is replaced by a rename does not count: those are the small files that describe a log, and they hold no records.
 func (t tree) discards(c change) bool {
 	switch c.kind {
 	case dropDir:
@@ -31,9 +33,11 @@ func (t tree) discards(c change) bool {
 // rewriteShareMax is how many bytes of other directories may be rewritten for the sake of one erasure.
 const rewriteShareMax = 16 << 10
 
-// NoteErasure notes that the directory is about to lose data. It reports whether the directory should first be
-// unpacked: moved out of the journal into ordinary files. That is the case if too few erasures share the cost of the
-// next rewrite, since one busy directory would have all the others written again and again. d may be nil.
+// NoteErasure counts an erasure: the directory is about to delete data, which will cause a rewrite. It returns true if
+// the caller should first unpack the directory, that is, move it from the journal to ordinary files. d may be nil.
+//
+// One busy directory must not have all the others rewritten again and again. If the others hold 1 MiB, a rewrite is
+// worth its cost when it serves 64 erasures, at rewriteShareMax each. With fewer, the directory is unpacked.
 func (d *Dir) NoteErasure() (unpack bool) {
 	if d == nil || d.leftJournal.Load() {
 		return false

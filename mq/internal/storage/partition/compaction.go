@@ -22,6 +22,14 @@ import (
 // The first pass also feeds two helpers. lastBatches finds each producer's last batches, whose headers must stay so
 // that its retries are still recognized. txns decides which aborted batches and markers go. The wal's keys are base
 // offsets, so a segment's First and Last are those of its first and last batch.
+//
+// The first pass chooses its method by the number of dirty keys. What exceeds a limit is left to the next run.
+//
+//	dirty keys                 method                            limit
+//	up to compactFewKeys       scanKeys: a map in memory
+//	more                       sortKeys: a sorted file on disk   compactRecordsMax
+//	more, and sorting cannot   scanKeys: a larger map            compactKeysMax
+//	get space or a descriptor
 
 const (
 	// compactFewKeys is how many new keys a compaction keeps in a table. For more, sorting is quicker.
@@ -49,7 +57,7 @@ type compaction struct {
 
 	from, to      int64 // the log's first offset, and the first of the segments that stay as they are
 	lastBase, end int64 // the base offset of the log's last batch, and the log end
-	keysScannedTo int64 // the keys are known up to here
+	keysScannedTo int64 // where the first pass has stopped; below to if it met its limit
 	expiredBelow  int64 // tombstones below this offset are removed
 
 	// The first pass leaves its result in one of two forms. scanKeys fills latest with the offset of each dirty key's
@@ -87,7 +95,7 @@ func (c *compaction) plan(segments []wal.SegmentInfo, times *segmentTimes, upTo 
 		next := c.end
 		if i+1 < len(segments) {
 			next = int64(segments[i+1].First)
-		} else if !s.Sealed || int64(s.Last) != c.lastBase {
+		} else if !s.Sealed || int64(s.Last) != c.lastBase { // the last segment is active, or does not end at c.end
 			break
 		}
 		if next > upTo || s.Last > synced {
@@ -106,7 +114,9 @@ func (c *compaction) plan(segments []wal.SegmentInfo, times *segmentTimes, upTo 
 		oldest = min(oldest, s.FirstAppend)
 	}
 
-	if c.to < c.expiredBelow { // the run would forget the tombstones that it does not reach
+	// The tombstones below expiredBelow have outlived delete.retention.ms. A run that removes them also clears the
+	// stored note of their age. So a run that cannot reach them all removes none, and leaves that note for the next.
+	if c.to < c.expiredBelow {
 		c.expiredBelow = 0
 	}
 	dirtyEnough := float64(dirtyBytes) > rules.DirtyRatio*float64(cleanBytes+dirtyBytes)
@@ -161,6 +171,8 @@ func (c *compaction) scanKeys(keysMax int) error {
 		}
 		return true, nil
 	})
+	// A producer with few batches in the dirty part has some of its last batches in the compacted part, if there is
+	// one.
 	if err != nil || dirtyFrom == c.from || !c.lastBatches.incomplete() {
 		return err
 	}
@@ -239,7 +251,8 @@ func (c *compaction) unpack(h *batch.Header, b []byte) ([]byte, bool) {
 	return c.section, err == nil
 }
 
-// limitToSegments limits the run to the segments that the log lets it replace, which may be fewer than planned.
+// limitToSegments narrows [c.from, c.to) to segments, which are those that the wal has agreed to replace. They may be
+// fewer than plan chose. c.to then becomes the start of the first segment after them.
 func (c *compaction) limitToSegments(segments []wal.SegmentInfo) {
 	if last := int64(segments[len(segments)-1].Last); last < c.to-1 {
 		all := c.log.Segments()

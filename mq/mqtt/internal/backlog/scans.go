@@ -5,8 +5,13 @@ import (
 	"sort"
 )
 
-// The index has all matches of a filter only in the offset ranges that were read after the filter was added. Each
-// filter gets the next generation number, and each range notes the latest generation at the time of its reading.
+// The Index checks each record that is read against the topic filters that it has at that moment. A filter that is
+// added later lacks its matches among those records. This file tracks for which offsets a filter's matches are
+// complete.
+//
+// Filters are numbered as they are added; that number is the generation. Suppose that offsets 0 to 99 are read with
+// filters 1 and 2, then filter 3 is added, and offsets 100 to 149 are read. The scans are {0, 100, 2} and {100, 150,
+// 3}. So since(2, 150) is 0, but since(3, 150) is 100: the earlier matches of filter 3 must be read from the log.
 
 // scansMax bounds the scans that a partition remembers. Each new filter raises the generation, and so starts a new
 // scan.
@@ -63,7 +68,8 @@ func (all *scans) mergeShortest() {
 	*all = slices.Delete(list, best, best+1)
 }
 
-// since returns the lowest offset from which all records before end were matched with the filters of a generation.
+// since returns the lowest offset such that all of [offset, end) was checked against the filters up to generation. It
+// returns end if there is no such range.
 func (all *scans) since(generation, end int64) int64 {
 	for _, s := range slices.Backward(*all) {
 		if s.to < end || s.generation < generation {
@@ -74,7 +80,8 @@ func (all *scans) since(generation, end int64) int64 {
 	return end
 }
 
-// until returns the highest offset before which all records since start were matched with the filters of a generation.
+// until returns the highest offset such that all of [start, offset) was checked against the filters up to generation.
+// It returns start if there is no such range.
 func (all *scans) until(generation, start int64) int64 {
 	for _, s := range *all {
 		if s.to <= start {

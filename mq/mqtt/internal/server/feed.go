@@ -37,8 +37,8 @@ type feed struct {
 	logs         map[string]string // the logName of each topic
 	routeStarts  session.Offsets   // where the logs ended when a gateway first read them
 	leaderless   session.Epochs    // the partitions that had no leader at the start; the tail reads them from offset 0
-	ends         offsetFinder      // where the logs end
-	starts       offsetFinder      // where the logs begin
+	ends         offsetFinder      // asks the brokers where the logs end now
+	starts       offsetFinder      // asks the brokers where the logs begin now
 	subscribed   chan struct{}     // capacity 1: a subscription has been added
 	indexLoading context.Context   // ends when the index has the filters of the stored sessions
 	indexLoaded  context.CancelFunc
@@ -67,7 +67,13 @@ type reader struct {
 	indexedFrom session.Offsets            // a replay may stop here, since the index has the later matches
 }
 
-// feedPosition is a client's position in the feed.
+// feedPosition is a client's position in the feed. Each of its Offsets has one offset for each partition, and "covers"
+// the records below that offset.
+//
+// Suppose that a client disconnects at offset 10, and resumes its session when the log ends at 50. Its floor is 10 and
+// absentUntil is 50, so of the records 10 to 49 it gets those with QoS 1 or 2. If it adds a subscription when the log
+// ends at 60, backlog is 60. That subscription's retained messages wait until the records below 60 are sent, since an
+// old record must not follow the current state. (The field has nothing to do with package backlog.)
 type feedPosition struct {
 	reader      *reader          // nil while no reader serves the client
 	floor       session.Offsets  // the client needs no record below these offsets
@@ -153,12 +159,17 @@ func (f *feed) deliverLocked(c *conn, d session.Delivery, level pressure) bool {
 	m := d.Message
 	// afterRetained says that the record is newer than the retained messages of the client's latest subscription.
 	afterRetained := c.position.backlog != nil && !c.position.backlog.Covers(m.Position)
-	if afterRetained && c.position.reader != &f.mu.tail { // the retained messages may now be due
+	// A client that is catching up has now passed the backlog in this partition. Its session must learn that, so that
+	// it can send the retained messages that have waited.
+	if afterRetained && c.position.reader != &f.mu.tail {
 		f.reportOfferedLocked(c)
 	}
 
 	// A client skips the messages of QoS 0 from its absence. The exception is a retained publication that is newer than
 	// the retained messages that the client gets, because the client must end up with the current state.
+	//
+	// Where a partition had no leader at the gateway's start, its end offset was unknown. There a record's leader epoch
+	// tells whether the record is from before that start.
 	missed := d.QoS == 0 && (c.position.absentUntil.Covers(m.Position) || f.leaderless.Covers(m.Position, m.Epoch))
 	restoresState := afterRetained && m.Retain
 	if missed && !restoresState {
@@ -174,9 +185,10 @@ func (f *feed) deliverLocked(c *conn, d session.Delivery, level pressure) bool {
 
 // offeredLocked returns the offsets below which a client has been offered all that it needs.
 func (f *feed) offeredLocked(c *conn) session.Offsets {
-	offered := c.position.floor.Clone() // with the logs that only other gateways read
+	offered := c.position.floor.Clone() // keeps the offsets in logs that only other gateways read
 	for topic, log := range f.logs {
-		// Another gateway may have seen partitions that this one has not.
+		// Pad the list with zeros to the partitions that the tail reads. It may be longer already, if the session comes
+		// from a gateway that has seen newer partitions.
 		list := append(offered[log], make([]int64, max(len(f.mu.tail.next[log])-len(offered[log]), 0))...)
 		for p := range int32(len(list)) {
 			if r := f.readerOfLocked(c, mq.TopicPartition{Topic: topic, Partition: p}); r != nil {
@@ -272,7 +284,7 @@ func (f *feed) shed(c *conn) {
 		f.moveLocked(c, nil)
 		c.mu.behind = true
 	}
-	c.mu.session.Shed(c.position.floor)
+	c.mu.session.Shed(c.position.floor) // lowers the floor to the dropped messages, so that they are offered again
 	c.mu.session.Offered = c.position.floor.Clone()
 	c.recountQueueLocked()
 }

@@ -16,6 +16,14 @@ import (
 // This file bounds the memory that clients can make the gateway hold. A gateway.Budget only counts estimated bytes,
 // which each connection takes through its account. Long-lived things, such as connections and subscriptions, may fill
 // 7/8 of a budget. The rest stays free for packets.
+//
+// There are three budgets. With 1 GiB beside the retained messages, they allow:
+//
+//	connectionBudget  256 MiB  224 for the fixed cost of connections
+//	loginBudget        16 MiB  for large CONNECT packets, out of the 32 that connections leave free
+//	budget            256 MiB  192 for subscriptions and other long-lived things, and at least 64 for packets
+//
+// The output queues (256 MiB), the index and the prefetched messages (128 MiB each) do their own counting.
 
 // memoryParts is how the gateway divides MemoryBytesMax, in bytes. Each use of memory has its own part, so that it
 // cannot starve another. The part for retained messages is RetainedBytesMax.
@@ -62,8 +70,9 @@ func (g *Gateway) openBudgets() {
 	loginBytes := max(parts.connections/16, packetCopies*connectBytesMax)
 	g.loginBudget = gateway.NewBudget(loginBytes, 0, g.limits).AsPart("large CONNECT packets", parts.total)
 
-	// A Budget keeps an eighth of its size free for packets, but packets should get a quarter of parts.accounts. So
-	// this budget is made twice as large by adding the output queues' part, which is then marked as used.
+	// Packets should have a quarter of parts.accounts to themselves, but a Budget reserves only an eighth of its size.
+	// So this budget is declared twice as large (parts.queues equals parts.accounts), and the added half is charged at
+	// once and for good. An eighth of the whole is then a quarter of the usable half.
 	g.budget = gateway.NewBudget(parts.accounts+parts.queues, perUser, g.limits).AsPart("subscriptions and packets", parts.total)
 	g.budget.CommonAccount().Charge(parts.queues)
 }
