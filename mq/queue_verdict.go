@@ -14,13 +14,25 @@ import (
 
 // This file turns a handler's result into a verdict, and decides when the share session sends it.
 //
-// A verdict is the acknowledgement of a leased (locked) message: accept, release, reject, or renew the lock. For
-// vivarium's brokers it may carry a share.Remark, with the wait before a retry, the failure's text, or Untouched: the
-// delivery does not count.
+// A lease is a fetched message whose lock the receiver holds, and a verdict is its acknowledgement to the broker:
 //
-// A lease is orphaned when it has left its session, and waits for a new leader to grant the lock again. Notices are the
-// facts about the queue that current vivarium brokers add to their responses. In an isolation, the receiver runs a
-// suspect alone: a message that may have crashed the process.
+//	the handler                       verdict                         the delivery counts
+//	returns nil                       Accept                          yes
+//	fails                             Release, with a backoff (Wait)  yes
+//	returns Reject                    Reject                          yes
+//	returns Postpone                  Release, with its Wait          no (Untouched)
+//	fails because the receiver stops  Release                         no (Untouched)
+//
+// Wait and Untouched are in the share.Remark, an extension that Apache Kafka lacks. Earlier releases of vivarium cannot
+// combine the two. The client recognizes a current broker by another extension in its responses (sendsNotices).
+//
+// lease.settle builds the verdict, and appends it to the list of the lease's session, for that session's next request.
+// Two cases differ:
+//
+//   - After a change of leader, a lease is "orphaned" until the new leader has granted its lock again. Its verdict
+//     waits in the member's orphans meanwhile.
+//   - During an "isolation", the receiver runs only one message, a suspect that may have crashed a process before.
+//     Verdicts are then never held back.
 
 // verdict is a pending acknowledgement of the offsets from offset to lastOffset.
 type verdict struct {
@@ -69,7 +81,9 @@ func hasRenewal(verdicts []verdict) bool {
 	return slices.ContainsFunc(verdicts, func(v verdict) bool { return v.renewedLease != nil })
 }
 
-// settle records a handler's result, and sends the outcome to result unless that is nil.
+// settle queues the verdict for a handler's result; failure is nil for a success. If result is not nil, a call of
+// Settle waits there for the broker's response, so the verdict is sent at once. Otherwise it may be batched with
+// others.
 func (l *lease) settle(failure error, result chan<- error) {
 	r := l.member.r
 	v := l.verdictOf(failure)
@@ -227,19 +241,24 @@ func (l *lease) queueVerdictLocked(v verdict) {
 }
 
 // verdictBatching lets a session send the verdicts of quick handlers together, since each request with verdicts costs
-// the broker a disk sync. During a backlog the session lingers: it briefly sends nothing (lingerLocked). Without a
-// backlog it goes on fetching, and holds back only accepts (holdsAcceptsLocked).
+// the broker a disk sync. There are two ways:
+//
+//	the queue        the session                            until
+//	has a backlog    lingers: it sends no request at all    the fetched messages are handled, or lingerTimer fires
+//	is nearly empty  holds accepts back, but still fetches  acceptDelay has passed since it sent verdicts
+//
+// A failure or a call of Settle ends either wait.
 type verdictBatching struct {
 	lingerTimer   *time.Timer   // nil unless the session lingers
 	acceptDelay   time.Duration // how long accepts may be held, as the broker said with the last messages
 	delaysAccepts bool          // verdicts were sent less than acceptDelay ago
 }
 
-// lingerLocked runs after a full fetch. If the handlers are quicker than that fetch was, the session sends nothing
-// until they have finished its messages, and then one fetch with all verdicts. The broker saves each request's verdicts
-// before it responds to the next, so an earlier request for a few of them would cost the fetch a second sync.
+// lingerLocked may begin to linger after a full fetch, whose duration is took. Suppose that a fetch of 100 messages
+// took 5 ms, and the handlers need 1 ms for all of them. If the first verdict were sent at once, the next fetch would
+// wait for its sync, and then for a second sync for the other 99. Waiting 1 ms puts all verdicts into that fetch.
 //
-// The wait lasts no longer than the fetch did, which is how long a verdict would have waited behind that request.
+// The session lingers for no longer than took, which is how long the 99 would have waited behind the first request.
 func (s *shareSession) lingerLocked(took time.Duration) {
 	wait := s.r.pace.Gather(took.Microseconds()) // 0 unless the handlers are quicker than the fetch
 	neverLingers := s.r.q.cfg.InFlightMax > 0 || !s.r.onVivarium || s.r.isolation.active

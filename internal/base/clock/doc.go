@@ -1,21 +1,43 @@
-// Package clock is a broker's or a server's source of time (R23). One Read gives four times, in milliseconds:
+// Package clock is a broker's or a server's source of time (R23). It keeps a wrong wall clock from destroying data: a
+// broker that believed a clock which had jumped a year ahead would find all its records past their retention.
 //
-//	Steady  never steps. Sessions, locks and timeouts run on it, within one process less the pauses (ReadPaused).
-//	Now     is the date. Stamps and delays go by it, so they count time asleep.
-//	Expiry  is the date by which times to live end. It is Now, unless peers that are absent could outvote Now.
-//	Safe    is the date up to which old data may be deleted. It is Expiry, unless Now has just stepped forward.
+// # The vote
 //
-// Now is the machine's wall clock, unless the reports of other processes outvote it: then it is their median. A Clock
-// keeps each report as a distance from Steady, so a step of its own machine is outvoted at the first Read after it.
-// Each process has one vote, however many brokers it holds. Of two clocks that disagree, each keeps its own time.
+// Processes report their wall clocks to one another. Each process has one vote, however many brokers it holds. A
+// process whose clock is over two seconds from the median is outvoted, and takes the median as the date. If three
+// clocks show 12:00, 12:00 and 15:00, all three processes go by 12:00. Two clocks alone have no majority, so each
+// process keeps its own date.
 //
-// When Now steps forward by more than a minute and no other process confirms it, Safe goes on from before the step
-// for ten minutes, so that a correction can come first.
+// A Clock advances each peer's last report by monotonic time. So if its own wall clock jumps, the very next Read
+// outvotes it, without waiting for new reports.
 //
-// What a slow clock has dated seems old after the correction. So the age of a stored date counts from Reading.Correct.
+// # The four times
+//
+// One Read gives four times, in milliseconds:
+//
+//	Steady  monotonic time, which never jumps  for sessions, locks and timeouts
+//	Now     the date, as the vote has decided  for timestamps and delays
+//	Expiry  Now, or an earlier date            for ending times to live
+//	Safe    Expiry, or an earlier date         for deleting old data
+//
+// The three dates are normally equal. Expiry and deletion cannot be undone, so they wait while Now is in doubt:
+//
+//   - Expiry and Safe stay behind while peers that have not reported could still outvote Now, as just after a start.
+//   - If Now jumps forward by over a minute and no peer confirms that, Safe ignores the jump for ten minutes. An
+//     operator has that long to correct the clock.
+//
+// While the process is suspended, the dates go on. A timeout between two parts of one process should not count that
+// time, so ReadPaused also tells how much of Steady to subtract.
+//
+// # Slow clocks
+//
+// A clock that is a day slow stamps a record. Once the clock is set right, the new record seems a day old. So callers
+// pass a stored date through Reading.Correct, which moves such a date forward, before they compute an age.
+//
+// # Files
 //
 //	clock.go      readings
-//	votes.go      the decisions, as a pure state machine
+//	votes.go      the vote, as a pure state machine
 //	suspicion.go  whether the clock may be slow; see package slowclock
 //	machine.go    the wall clock itself, which tests can set
 package clock

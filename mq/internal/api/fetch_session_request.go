@@ -8,14 +8,27 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
 )
 
-// A follower's fetch session (KIP-227) keeps a followerPart for each partition. The part is open from the request that
-// names it until a response has records, an error or a divergence for it. The session lists the parts that change: an
-// urgent change, such as an append, may need a response now; a minor one, such as a new high watermark, waits for a
-// response that is sent anyway.
+// A follower may copy thousands of partitions, most of them idle. In a fetch session (KIP-227) it names a partition
+// only when its position there has changed, and the leader reads only the partitions in which something has happened.
+// This file builds the response to one such request.
 //
-// A part is joining if the follower has caught up but is outside the ISR. That follower has no reason to fetch again,
-// so the session repeats its read at joinAt, which lets the leader add it to the ISR. Other repeated reads have
-// read.Again set, which tells the replica that they say nothing new about the follower's position.
+// The session has a followerPart for each partition, with the local replica (p), the follower's last fetch (read), and
+// the offsets that were last sent to it (highWatermark and logStart). A part is open while that fetch still waits for
+// its result, which may take many requests. Records, an error or a divergence of the logs close the part, until the
+// follower names the partition again.
+//
+// The session keeps two lists of the parts that must be read. markChanged adds to one, and takeChanged empties it:
+//
+//	kind          example               the part is read
+//	urgentChange  an append             at once, and may cause a response
+//	minorChange   a new high watermark  only into a response that is sent anyway
+//
+// So one fetch may be read many times. The repeats have read.Again set, which tells the replica that the follower has
+// not reported its position anew.
+//
+// A part is joining if the follower has caught up but is outside the ISR. A leader adds a follower to the ISR when that
+// fetches, but this follower has no reason to name the partition again. So at the time joinAt, repeatJoining has the
+// joining parts read as if it had.
 
 // sessionFetch is one request in a follower's fetchSession. It holds the session's lock until it responds.
 //
@@ -45,6 +58,8 @@ func (op *sessionFetch) tryRespond(force bool) bool {
 		return false
 	}
 
+	// All responses of the broker share a budget of memory. Reserve what the reads may return, as far as the budget
+	// allows. The unused rest goes back after the reads.
 	budget := &op.s.responseBudget
 	wanted := 0
 	for _, part := range urgent {
@@ -82,7 +97,8 @@ func (op *sessionFetch) tryRespond(force bool) bool {
 // clockReportPeriod is the least time between two reports of the clock to a follower.
 const clockReportPeriod = time.Second
 
-// endWithClock writes the response's tagged fields: a report of this broker's clock if one is due, or none.
+// endWithClock writes the response's tagged fields. Brokers compare their wall clocks to detect a wrong one, so once in
+// clockReportPeriod the fields carry this broker's time. Otherwise they are empty.
 func (op *sessionFetch) endWithClock() {
 	if op.s.cfg.Clock == nil || time.Until(op.reportAt) > 0 {
 		op.w.tags()
@@ -183,7 +199,8 @@ func (op *sessionFetch) awaitsLeadership(part *followerPart, code kerr.Code) boo
 	return notLeader && part.p != nil && op.s.backend.Logs.Replica(part.key.topic, part.key.index) == part.p
 }
 
-// resume implements resumable.
+// resume implements resumable: it continues a parked request that was woken. runOnPoller uses a goroutine that serves
+// only this connection, so the response may be written inline, blocking on the socket.
 func (op *sessionFetch) resume() {
 	op.cl.inline = true
 	op.cl.conn.runOnPoller(op.run)
@@ -205,7 +222,7 @@ func (op *sessionFetch) run() {
 	}
 }
 
-// endWait implements longPoll.
+// endWait implements longPoll: it makes the request respond now, because another has arrived behind it.
 func (op *sessionFetch) endWait() {
 	op.cutShort.Store(true)
 	op.parking.wake()

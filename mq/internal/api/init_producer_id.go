@@ -15,10 +15,12 @@ import (
 func (s *Server) initProducerID(cl *call, req *kmsg.InitProducerIDRequest) {
 	r := txn.Init{ID: apimsg.Text(req.TransactionalID), Timeout: int64(req.TransactionTimeoutMillis), Producer: txn.None, Epoch: txn.None}
 	r.InProcess = cl.conn.inProcess()
+	// From version 3 on, a producer that resumes after an error sends its current id and epoch (KIP-360).
 	if cl.version >= 3 {
 		r.Producer = req.ProducerID
 		r.Epoch = req.ProducerEpoch
 	}
+	// With this tagged field, our own client asks how long the broker keeps an idle transactional id.
 	asksExpiration := wire.Tagged(&req.UnknownTags, wire.TxnIDExpirationTag) != nil
 	reply := func(g txn.Granted) {
 		resp := response[*kmsg.InitProducerIDResponse](cl)
@@ -45,13 +47,16 @@ func (s *Server) initProducerID(cl *call, req *kmsg.InitProducerIDRequest) {
 		case r.ID == "":
 			reply(txn.Granted{Producer: id})
 		default:
+			// Only the coordinator knows whether the transactional id needs a new producer id, so it is always offered
+			// one.
 			r.Fresh = id
 			s.backend.Txns.InitTxns(r, reply)
 		}
 	})
 }
 
-// fencedBefore replaces PRODUCER_FENCED for requests below version, whose clients do not know that code.
+// fencedBefore returns the error code to send for a request. version is the API version that introduced
+// PRODUCER_FENCED. Older requests get INVALID_PRODUCER_EPOCH in its place, and all other codes stay as they are.
 func fencedBefore(cl *call, version int16, code kerr.Code) kerr.Code {
 	if code == kerr.ProducerFenced && cl.version < version {
 		return kerr.InvalidProducerEpoch

@@ -39,6 +39,6 @@ func (s *Server) syncGroup(cl *call, req *kmsg.SyncGroupRequest) {
 		reply(classicgroup.SyncReply{Code: kerr.InvalidGroupID})
 		return
 	}
-	cl.inline = false
+	cl.inline = false // another goroutine may call reply, and must not block on the socket
 	s.backend.Members.Sync(req.Group, sy, reply)
 }

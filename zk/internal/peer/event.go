@@ -6,6 +6,10 @@ import "github.com/vivarium-go/vivarium/zk/internal/zab"
 type EventKind uint8
 
 // The kinds of events.
+//
+// The last two occur only with Config.Relocate, when servers start at other addresses than their stored configuration
+// has. EventReached tells a moved server that the members know its new address. EventInvited tells a server that others
+// have moved, and that it may join them.
 const (
 	EventMessage     EventKind = iota + 1 // Event.Message has arrived
 	EventWork                             // Event.Work has arrived
@@ -20,9 +24,9 @@ const (
 type Event struct {
 	Kind    EventKind
 	Peer    zab.ServerID // 0 with EventReached and EventInvited
-	Message *zab.Message
-	Work    *Work
-	Info    *Info // nil from a peer of version 2
+	Message *zab.Message // a message of the Zab protocol
+	Work    *Work        // a message outside Zab, such as a request that is forwarded to the leader
+	Info    *Info        // describes the peer's history; nil if the peer speaks the old protocol version 2
 }
 
 func (t *Transport) deliver(e Event) { t.host.Deliver([]Event{e}) }

@@ -11,18 +11,28 @@ import (
 	"github.com/vivarium-go/vivarium/zk/internal/zab"
 )
 
-// With Config.Relocate a server can start with its data at a new address. It cannot tell whether its directory was
-// moved or copied, and a copy must never disturb an original that still runs.
+// With Config.Relocate a server can start with its data at a new address. Suppose that the directories of servers on
+// the hosts a, b and c turn up on x, y and z. Each server then has two lists of addresses:
 //
-// So while its history names other addresses than Config.Servers, the server is confined: it talks only to the
-// addresses in Config.Servers, and serves no client (updateRelocation). That ends in one of two ways:
+//   - the stored ones (a, b, c), from the configuration in its data: members.Active;
+//   - the given ones (x, y, z), from Config.Servers: members.AddressBook.
 //
-//  1. The members that stayed are reconfigured with its new address, and dial it there.
-//  2. A confined majority elects a leader. That leader commits a new ensemble id, which shuts out any originals, and
-//     then the new addresses (relocate).
+// The server cannot tell whether its directory was moved or copied. The originals may still run on a, b and c, and a
+// copy must never disturb them. So members.Relocation limits whom the server talks to:
 //
-// members.Relocation holds the state: Confined; MayMove while the server is not confined but its addresses are not
-// final; otherwise InPlace. Once the server has settled at its stored address, the state stays InPlace.
+//	state     when                                                the server
+//	Confined  it has moved, or takes part in a majority's move    talks only to given addresses, and serves no client
+//	MayMove   not confined, but it or a majority has new          also lets a moved member invite it to a move
+//	          addresses, or it started without stored ones
+//	InPlace   otherwise, and for good once it has settled         goes by the stored addresses
+//
+// Confinement ends in one of two ways:
+//
+//  1. A minority has moved. The members that stayed are reconfigured with the server's new address, and dial it there.
+//  2. A majority has moved, and elects a leader. That leader commits a "move": a new ensemble id, which shuts out any
+//     originals. Then it commits the given addresses as the stored ones (relocate).
+//
+// A server has settled once it is synchronized with a leader, is not confined, and its own two addresses agree.
 
 // moveState is the loop's state for Config.Relocate.
 type moveState struct {
@@ -55,17 +65,18 @@ func (s *loop) updateRelocation() bool {
 	active := s.members.Active.Load()
 	book := s.members.AddressBook.Load()
 	selfMoved, majorityMoved := active.MovedIn(book, s.cfg.ID)
-	applied := int64(s.applied) >= active.Version
+	configApplied := int64(s.applied) >= active.Version // a configuration's version is the zxid of its entry
 
-	// New addresses take effect before their entry is applied, but the new ensemble id only once it is. So a confined
-	// server stays confined until it has applied both.
-	staysConfined := s.members.Relocation.Load() == membership.Confined && !s.reachedAtNewAddress && !applied
+	// The two lists agree as soon as the entry with the new addresses takes effect, which is before it is applied. But
+	// the server keeps the old ensemble id until it has applied the move, which precedes that entry. So it stays
+	// confined until both are applied, unless the members have reached it (case 1), which needs no new id.
+	staysConfined := s.members.Relocation.Load() == membership.Confined && !s.reachedAtNewAddress && !configApplied
 	awaitsMembers := selfMoved && !s.reachedAtNewAddress
 	movesWithMajority := !selfMoved && majorityMoved && s.joinsMove(active)
 	confined := staysConfined || awaitsMembers || movesWithMajority
 
 	inPlace := !selfMoved && !confined && s.pendingConfig == nil // pendingConfig is a reconfiguration that is not committed yet
-	caughtUp := s.role.Established && applied
+	caughtUp := s.role.Established && configApplied
 	s.moveSettled = s.moveSettled || (caughtUp && inPlace)
 
 	relocation := membership.InPlace
@@ -77,15 +88,17 @@ func (s *loop) updateRelocation() bool {
 	case selfMoved || majorityMoved || s.noStoredConfig:
 		relocation = membership.MayMove
 	}
-	was := s.members.Relocation.Swap(relocation)
-	if relocation == membership.Confined && was != membership.Confined && !s.noStoredConfig {
+	previous := s.members.Relocation.Swap(relocation)
+	if relocation == membership.Confined && previous != membership.Confined && !s.noStoredConfig {
 		s.log.Info("addresses have changed: this server dials only those that it was given, until it has joined a quorum",
 			"stored", active.DescribePeers(), "given", book.DescribePeers())
 	}
-	return was != relocation
+	return previous != relocation
 }
 
-// joinsMove reports whether a server that has kept its own address takes part in the move of a majority.
+// joinsMove decides for a server that has kept its own address, while Config.Servers gives a majority new ones. That
+// list may simply be wrong. So the server takes part in the move only if a moved member has invited it, or if it is a
+// newcomer that no member of the unmoved ensemble has dialed. It never does while it has a leader that is not moving.
 func (s *loop) joinsMove(active *membership.Membership) bool {
 	leader := s.peerInfos[s.role.Leader]
 	if s.role.Established && leader != nil && !leader.Has(peer.InfoMoving) {
@@ -99,8 +112,9 @@ func (s *loop) joinsMove(active *membership.Membership) bool {
 	return newcomer && !s.reachedAtNewAddress
 }
 
-// updateMoveEpoch records the earliest epoch of a move that the server may still join. If the server's own epoch is
-// later than a move, it has continued with the original ensemble, and must stay there.
+// updateMoveEpoch tells the transport which moves this server may still join, for when it meets a peer that has the new
+// ensemble id already. Suppose that the move was made in epoch 7. A server in epoch 6 has merely missed it, and may
+// join. A server in epoch 9 has gone on with the original ensemble since, and must stay there.
 func (s *loop) updateMoveEpoch(currentEpoch uint32) {
 	switch relocation := s.members.Relocation.Load(); {
 	case relocation == membership.InPlace, relocation == membership.MayMove && !s.noStoredConfig:
@@ -113,7 +127,8 @@ func (s *loop) updateMoveEpoch(currentEpoch uint32) {
 	}
 }
 
-// advanceMove takes the next step of a server that has not settled.
+// advanceMove updates the state of a server that has not settled, and lets a confined leader propose the move. The
+// event loop calls it at each tick, after each Ready of Zab, and when the server is reached or invited.
 func (s *loop) advanceMove() {
 	if !s.cfg.Relocate || s.moveSettled {
 		return

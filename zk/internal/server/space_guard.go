@@ -10,12 +10,25 @@ import (
 	"github.com/vivarium-go/vivarium/zk/internal/zab"
 )
 
-// A disk's "budget" is how many more bytes of entries it can take. Each server reports its budget, and the leader keeps
-// the reports in spaceLedger. A negative PurgeInterval means that the log is never compacted, and a negative
-// TreeBytesMax that memory has no limit.
+// A committed write must be stored and applied, so the leader refuses a write that does not fit before it proposes it.
+// There are two limits:
+//
+//   - Memory: the tree may take TreeBytesMax, or any amount if that is negative.
+//   - Disks: each server reports its budget, which is how many more bytes of log entries its disk can take. The leader
+//     keeps the reports in spaceLedger. A write must fit the budgets of a majority of the voters.
+//
+// A full ensemble must still let clients connect and delete znodes. So each write has a priority, its space.Need:
+//
+//	priority   writes                                 beyond TreeBytesMax  beyond the budgets
+//	Ordinary   most                                   refused              refused
+//	Essential  those that mq's brokers need to run    up to an eighth      up to an overdraft
+//	higher     sessions, deletions, the server's own  allowed              up to an overdraft, or without limit
+//
+// An overdraft comes out of disk space that the servers hold in reserve. Its size depends on whether old entries are
+// ever purged from the log, which they are unless PurgeInterval is negative.
 
 // spaceGuard decides for a leader whether memory and the ensemble's disks have space for a write. The loop owns it.
-// Package space has the rules for disks. The times are uptimes.
+// Package space has the rules for disks. The times count from the server's start.
 type spaceGuard struct {
 	*env
 	disk      *diskWriter
@@ -111,14 +124,18 @@ func (g *spaceGuard) voters() (voters int, others []int64) {
 	return voters, others
 }
 
-// refusalNeedsEntry reports whether a write that is refused for lack of space must still get an entry, which holds only
-// the error. There are two reasons for one. A server of an earlier release needs it to reply in order. And a compaction
-// frees the log's last segment only once an entry follows it, so one refusal in a second gets an entry.
+// refusalNeedsEntry decides how the leader refuses a write for lack of space. origin is the server of the write's
+// client. Normally the result is false, and the refusal adds nothing to the log. In two cases the leader must propose
+// an entry that holds only the error:
+//
+//   - Once a second, if the log is purged. The log's last segment can be freed only once an entry follows it, so a
+//     leader that proposed nothing would never get that space back.
+//   - If origin runs an earlier release, which needs the entry to reply to its client in order.
 func (g *spaceGuard) refusalNeedsEntry(origin zab.ServerID) bool {
 	if now := time.Since(g.started); g.cfg.PurgeInterval >= 0 && now >= g.refusalEntryAt {
 		g.refusalEntryAt = now + time.Second
 		return true
 	}
-	// origin is the server of the write's client. Only earlier releases report no budget.
+	// Only earlier releases report no budget.
 	return origin != zab.ServerID(g.cfg.ID) && !g.disk.spaceLedger.HasReported(int64(origin))
 }

@@ -1,25 +1,44 @@
-// Package zksession is a broker's side of ZooKeeper: its session, its registration, its image of the cluster's
-// metadata, and the I/O of its controller core (package controller).
+// Package zksession is a broker's side of ZooKeeper. It keeps the broker's session and registration, reads the
+// cluster's metadata, and does the I/O for the controller's state machine (package controller), here called the core.
 //
-// A [View] lasts as long as the broker, and owns the newest image and the current [Session]. A Session owns its client,
-// the metadata reader and the [Controller].
+// # Metadata
 //
-// Each Session runs these goroutines, which end with it: the metadata reader; after Start, one that chooses which
-// brokers to watch, one for each watched broker, the leader balancer and the keeper of znode ACLs; and one for each
-// batch of znodes that the controller wants to read again.
+// An image is a copy of the cluster's metadata at one moment. The metadata reader watches the znodes, and publishes a
+// new image when they change. After each new connection it reads all of them again; the broker uses the old image until
+// that is done.
 //
-// The incarnation is the data version of /brokers/incarnations/N, which each registration raises. Followers' fetches
-// carry it, and an ISR grows only by a write that checks it. After each new connection the metadata is scanned in
-// full, and the old image holds until the scan ends.
+// A [View] lasts as long as the broker, and holds the newest image and the current [Session]. A Session owns its
+// ZooKeeper client, the metadata reader, and the [Controller], which runs the core.
 //
-// Every broker runs the controller core on the znodes that it reads, and one of them acts. Its writes are multis, sent
-// without waiting; after an unknown outcome it reads the znode again. The controller sends brokers no requests that
-// could be lost.
+// # Incarnations
 //
-// For fast failover, brokers keep idle connections to each other, and the core suspects a broker whose port refuses.
-// Fetchers alone would miss a dead follower that leads nothing. The registration stays, so a wrong suspicion costs only
-// a clean election.
+// A restarted broker may have lost records, so it must not join an ISR because its former process had caught up. An
+// incarnation is a number that tells the two apart: the data version of /brokers/incarnations/N, which broker N raises
+// whenever it registers. A follower sends its incarnation with its fetches. The leader's write that adds the follower
+// to the ISR checks that version, and fails if the follower has registered again since.
 //
-// The core also writes the broker's health report ([Controller.Report]). It needs no disk, so a broker whose disk hangs
-// can still say so.
+// # The controller
+//
+// Every broker passes the znodes that it reads to its own core, but only the elected broker's core acts as the
+// controller. Unlike Kafka's, it sends brokers no requests, which could be lost: it writes znodes, and the brokers read
+// them. Its writes are multis, and several may be in flight. If a response is lost, it reads the znodes again.
+//
+// Each core also writes its own broker's report on failing disks and links ([Controller.Report]). That needs no local
+// disk, so a broker whose disk hangs can still say so.
+//
+// # Fast failover
+//
+// A dead broker's session takes a while to expire. To notice the death sooner, brokers keep idle connections to each
+// other, and dial again when one closes. (The connections for replication would not do: nobody dials a broker that
+// leads nothing.) If the port refuses, the core suspects that broker, and its partitions get new leaders from their
+// ISRs. The broker stays registered, so a wrong suspicion costs only those elections.
+//
+// # Goroutines
+//
+// All goroutines end with their Session:
+//
+//   - the metadata reader;
+//   - after Start, one for each idle connection, and one that chooses the brokers to connect to;
+//   - after Start, one that returns leadership to the preferred replicas, and one that maintains the znodes' ACLs;
+//   - one for each batch of znodes that the core wants to read again.
 package zksession

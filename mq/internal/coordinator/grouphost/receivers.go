@@ -13,16 +13,24 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
 )
 
-// Each receiver of a queue brings its own configuration, and during a deployment old and new receivers disagree. The
-// queue must then satisfy all of them. So the coordinator keeps a registry of their configurations in the group's
-// configuration, from which the partitions' leaders read the combined settings.
-//  1. After a heartbeat, Agree locks the group and computes the new registry (planRegistry).
-//  2. If the registry has changed, Agree waits for the newest configuration, computes it again, and writes it.
-//  3. Agree returns the combined settings. If the group is stable it adds a stamp, a hash of what they depend on.
-//  4. While the stamp stays valid, the receiver needs only Renew, which is cheaper than a heartbeat.
+// A queue is a share group, and a receiver is a member that sends its own configuration with its heartbeats: a filter,
+// limits and guarantees. During a deployment, old receivers may ask for locks of 30 s and new ones for 60 s. The queue
+// must satisfy both, and so takes 60 s.
 //
-// A "plain" member, such as a Kafka share consumer, sends no configuration. The ordinary keys of the group's
-// configuration hold its settings.
+// For that the coordinator lists the receivers' configurations in the registry. The registry is stored as JSON under
+// one key of the group's configuration in ZooKeeper, so the partitions' leaders find it in their image (their copy of
+// the metadata). After each heartbeat:
+//
+//  1. Agree locks the group, and computes the registry for its present members (planRegistry).
+//  2. If that differs from the stored one, Agree waits until its image is current, computes it again, and writes it.
+//  3. Agree returns the combined settings, the share.Agreement, for the heartbeat's response.
+//
+// Most heartbeats change nothing. So once nothing is pending, the agreement carries a stamp: a hash of all that it
+// depends on. The receiver then sends only the stamp, and Renew extends its session while the hash is still the same.
+//
+// A "plain" member, such as a Kafka share consumer, sends no configuration. It goes by the ordinary keys of the group's
+// configuration, which Settings.PlainConfig returns. While the group has no plain member, the coordinator writes the
+// receivers' combined filter and guarantees into those keys.
 
 // ShareSettings implements backend.ShareMembers.
 func (g *Host) ShareSettings(name string) *share.Settings {
@@ -48,6 +56,9 @@ func (g *Host) Agree(ctx context.Context, name, member string, own *share.Receiv
 
 	agreement := g.combinedSettings(img, name, settings, own)
 	g.withGroups(name, func(groups *consumergroup.Groups, now int64) {
+		// A receiver with a stamp stops sending heartbeats, so it gets one only if they have nothing left to do: its
+		// membership is replicated and it has all its partitions (steady), and the registry lists exactly the running
+		// receivers' configurations (settled).
 		epoch, steady := groups.SteadyShare(name, member, img)
 		if steady && settings.RegistrySettled(share.Membership(groups.ShareMembership(now, name, member))) {
 			agreement.Stamp = stampOf(img, name, own.Topic, epoch)
@@ -67,6 +78,7 @@ func (g *Host) combinedSettings(img *metadata.Image, name string, settings *shar
 
 	settingsDeleted := img.GroupConfig(name)[share.KeyReset] == "" // every receiver sets this key at its start
 	loweredByPlainMember := a.Plain && settings.BelowLimits(a.Limits)
+	// Unset asks the receiver to store its settings again.
 	a.Unset = settingsDeleted || loweredByPlainMember
 	return a
 }
@@ -101,7 +113,8 @@ func stampOf(img *metadata.Image, group, topic string, epoch int32) uint64 {
 	return maphash.Comparable(stampSeed, stamp) | 1 // 0 would mean no stamp
 }
 
-// Renew implements backend.ShareMembers.
+// Renew implements backend.ShareMembers. It extends a member's session if the member's stamp is still valid. Otherwise
+// it returns false, and the member must send a full heartbeat.
 func (g *Host) Renew(n share.Renewal) (granted bool) {
 	img := g.cfg.Image()
 	g.withGroups(n.Group, func(groups *consumergroup.Groups, now int64) {
@@ -115,7 +128,7 @@ type registryChange struct {
 	before   *share.Settings
 	registry *share.Registry
 	plain    share.ReceiverConfig   // the new filter and guarantees for plain members
-	lapsed   []share.ReceiverConfig // the configurations whose messages no longer wait for a receiver
+	lapsed   []share.ReceiverConfig // of receivers that have left, and whose messages the queue stops keeping
 	changes  map[string]*string     // empty if there is nothing to write
 }
 
@@ -154,7 +167,8 @@ func (c *registryChange) collectChanges(img *metadata.Image, name string, own *s
 	}
 
 	declared := share.DeclaredTopics(img.GroupConfig(name), img.ClusterID)
-	if own != nil { // a full registry does not list this receiver's topic
+	// The registry's size is limited. If it had no space for this receiver, the topic must be listed all the same.
+	if own != nil {
 		declared += "," + own.Topic
 	}
 	topics := c.registry.TopicsWith(declared, func(topic string) bool { return img.Topics.Get(topic) != nil })
@@ -214,8 +228,8 @@ func (g *Host) logRegistry(name string, c *registryChange) {
 
 	for _, l := range c.registry.ReceiverConfigs {
 		filter, _ := l.Filter.Text()
-		// Away is for how long no receiver has had this configuration. It starts at 1 ms, so the last one has just
-		// left.
+		// When the last receiver with some filter leaves, its messages wait for a grace period, in case it returns.
+		// Away counts that time in milliseconds, from 1. So this is true once, in the change that notes the departure.
 		if l.Away == 1 && c.before.Honors(&l.ReceiverConfig) {
 			log.Info("messages wait for a receiver that has left", "topic", l.Topic, "filter", filter, "grace", time.Duration(c.before.Grace)*time.Millisecond)
 		}

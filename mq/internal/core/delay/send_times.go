@@ -8,14 +8,17 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/core/share"
 )
 
-// A queue drops a message whose id repeats that of another message sent at about the same time. A delayed message
-// reaches its queue long after it was sent, so the queue must remember the ids from that time until the message
-// arrives.
+// A queue drops a message whose id repeats that of another message sent at about the same time. Suppose that a message
+// is sent at 9:00 with a delay of eight hours. When it reaches its queue at 17:00, the queue must still know the ids
+// that were sent around 9:00, but not those from noon. This file tells a queue which send times still matter. All times
+// are in milliseconds.
 
 // SendTimes holds, for each destination topic, the times at which its waiting messages with an id were sent.
 //
-// It rounds due times up by at most half of the delay, so a topic takes a few entries for each doubling of delays. The
-// zero value is not usable.
+// An entry for each message would take too much memory. So messages with similar due times share a bucket, whose key is
+// their due time rounded up, and which is dropped when deliveries have passed that time. The longer the delay, the
+// wider the bucket: 16 seconds for a delay of a minute, and 17 minutes for a delay of an hour. The rounding only makes
+// a queue remember ids for longer. The zero value is not usable.
 type SendTimes map[string]map[int64]intervals.Set // by topic and rounded due time
 
 const (
@@ -43,7 +46,8 @@ func (s SendTimes) Index(page *share.Page) {
 			s[string(a.Topic)] = byDue
 		}
 
-		// Round up by setting the low bits: two fewer than the delay has, which adds at most half of the delay.
+		// The bucket's width is the largest power of two within half of the delay. Setting the low bits of the due time
+		// gives the bucket's last millisecond.
 		roundedBits := max(bits.Len64(uint64(a.Due-r.Timestamp))-2, 10) // about a second at least
 		due := a.Due | (1<<roundedBits - 1)
 		byDue[due] = withSendTime(byDue[due], max(sent, 0))
@@ -61,7 +65,7 @@ func withSendTime(times intervals.Set, sent int64) intervals.Set {
 	return times
 }
 
-// Delivered drops the messages that were due before a time.
+// Delivered drops the buckets whose messages were all due before a time, which the caller gets from DeliveredBefore.
 func (s SendTimes) Delivered(before int64) {
 	for topic, byDue := range s {
 		maps.DeleteFunc(byDue, func(due int64, _ intervals.Set) bool { return due < before })
@@ -71,7 +75,8 @@ func (s SendTimes) Delivered(before int64) {
 	}
 }
 
-// Of returns the times at which the messages for a topic were sent, and all times from now on.
+// Of returns the send times that a delayed message may have when it reaches a topic: those of the waiting messages, and
+// all times from now on, for the messages that are yet to be sent.
 func (s SendTimes) Of(topic string, now int64) intervals.Set {
 	all := intervals.From(now)
 	for _, times := range s[topic] {
@@ -80,7 +85,9 @@ func (s SendTimes) Of(topic string, now int64) intervals.Set {
 	return all
 }
 
-// DeliveredBefore returns a time such that all messages that were due before it have been delivered.
+// DeliveredBefore returns a time such that all messages that were due before it have been delivered. A message waits in
+// the Schedule until it is due, and then in the Outbox until its topic has acknowledged it. While the Outbox has any,
+// the result is 0, which promises nothing.
 func DeliveredBefore(s *Schedule, o *Outbox) int64 {
 	if len(o.pending) > 0 { // some messages are not known to have arrived
 		return 0

@@ -30,11 +30,17 @@ type HealthView struct {
 	SharedStall bool // its own disk was slow too, so the others' stalls may have a common cause
 }
 
-// Fitness judges a broker's replica of a partition.
+// Fitness judges a broker's replica of a partition, from the point of view of its leader, o.Broker.
+//
+// It follows the Diagnosis, with two exceptions. Both keep the ISR whole when all disks stall together, as on shared
+// storage, where dropping followers would not help:
+//
+//   - The followers' reports may arrive before the leader's own. So a leader whose stall is Unreported counts as sick
+//     already, and drops nobody.
+//   - The leader's disk may recover first. So during a SharedStall a follower with a stalled disk still counts as able
+//     to follow, unless its link to the leader is cut as well.
 func (o HealthView) Fitness(broker int32, topic zklayout.ID, partition int32) Fitness {
 	d := o.Diagnosis
-	// If all disks stall, the followers' reports may arrive before the leader's. The leader must not drop them
-	// meanwhile, so it counts itself as sick already.
 	leads := d.Leads(broker, topic, partition) && (broker != o.Broker || !o.Unreported)
 	inGrace := o.SharedStall && d.Disk(broker) == zklayout.DiskStalled && !d.Cut(broker, o.Broker)
 	return Fitness{Leads: leads, Follows: inGrace || d.Follows(broker, o.Broker, topic, partition)}
@@ -47,7 +53,8 @@ func (r *Replica) fitness(broker int32) Fitness {
 	return r.cfg.Fitness(broker)
 }
 
-// awaitsHealthySuccessor reports whether this leader is sick, and a member of the ISR can take over.
+// awaitsHealthySuccessor reports whether this leader is sick, and a member of the ISR can take over. An Untrusted
+// member cannot: it may have lost records, so the controller does not elect it.
 func (r *Replica) awaitsHealthySuccessor() bool {
 	return !r.fitness(r.cfg.Broker).Leads && slices.ContainsFunc(r.state.ISR, func(b int32) bool {
 		return r.fitness(b).Leads && !slices.Contains(r.state.Untrusted, b)
@@ -69,8 +76,11 @@ func (r *Replica) Excludes(follower int32) bool {
 	return healthy >= r.cfg.MinInsync
 }
 
-// lagTicks returns for how long a member of the ISR may lag. If all lag, the leader itself may be at fault, and waits
-// until the brokers have had time to find that out.
+// lagTicks returns for how long a follower may lag before the leader drops it from the ISR.
+//
+// That is LagTicks (replica.lag.time.max) while some follower in the ISR keeps up: it has the whole log, or was caught
+// up within half that time. If none does, the fault may be the leader's, which would then drop all its possible
+// successors. So it waits for at least DiagnosisTicks, the time that the brokers' reports need to show a fault.
 func (r *Replica) lagTicks() int {
 	keepsUp := func(m member) bool {
 		return slices.Contains(r.state.ISR, m.broker) && (m.end >= r.end || r.now-m.caughtUpAt <= r.cfg.LagTicks/2)

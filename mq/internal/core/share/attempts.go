@@ -8,8 +8,12 @@ import (
 // This file serves administrators: it lists a partition's running and retrying records with their last errors, and ends
 // the wait before a retry on request.
 //
-// Not every entry in the phase waiting awaits a retry. After a change of leader it may be reserved: it waits for the
-// member that held its lock to reclaim it.
+// A Partition has an entry for each unfinished record. A running record's entry is in the phase locked. An entry in the
+// phase waiting is not delivered before its due time, for one of three reasons:
+//
+//   - A handler has failed, and the record backs off before its retry. Only this wait may be cut short.
+//   - The entry is reserved: a member had locked it under the previous leader, and may still reclaim that lock.
+//   - The group saves its locks (DurableLocks), and a member may still hold one from the previous leader.
 
 // deliveryStats is what a Partition remembers of past deliveries, for administrators.
 type deliveryStats struct {
@@ -67,7 +71,8 @@ func (p *Partition) Retrying(from int64, n int) (list []Attempt) {
 	return list
 }
 
-// RetryNow ends the waits of the chosen records. It returns their number, and the change that saves this.
+// RetryNow ends the backoff of the chosen records. It returns how many there were, and the number of the change (the
+// write to the Store) for which the caller must wait before it reports success.
 func (p *Partition) RetryNow(now int64, chosen func(offset int64) bool) (retried, change int64) {
 	for i := range p.entries {
 		e := &p.entries[i]
@@ -83,8 +88,9 @@ func (p *Partition) RetryNow(now int64, chosen func(offset int64) bool) (retried
 	return retried, p.ForceChange()
 }
 
-// mayHaveDurableLock reports whether an entry's wait may be an earlier leader's durable lock, because the saved state
-// does not tell such a lock from the wait before a retry. An entry with a holder was locked under this leader.
+// mayHaveDurableLock reports whether a waiting record may still be running under a lock from an earlier leader. A lock
+// and a backoff are saved alike, as a due time, so a new leader cannot tell them apart. The wait is certainly a backoff
+// only if this leader has delivered the record itself (it has a holder), or if it ends later than any lock could.
 func (p *Partition) mayHaveDurableLock(now int64, e *entry) bool {
 	return p.settings.DurableLocks && e.holder == 0 && p.dueOf(e) <= now+p.settings.LockDuration
 }

@@ -2,10 +2,17 @@ package share
 
 import "slices"
 
-// The Store holds each group's State, a list of runs of unfinished offsets, and receives a stream of small changes to
-// it. This file makes applying those changes cheap.
+// The Store holds each group's State, and receives a stream of small changes to it. This file makes applying those
+// changes cheap.
+//
+// A State says that all records below the offset Next are finished, except those in its Runs, which are ranges of
+// offsets. A change is a State too, with the new Next and only the runs that differ. For example:
+//
+//	state   Next 10, runs: 4-6 Open
+//	change  Next 12, runs: 5 Done, 11 Open
+//	result  Next 12, runs: 4 Open, 6 Open, 11 Open
 
-// eagerRuns is the size up to which a State takes each change at once.
+// eagerRuns is the number of runs up to which a State is so cheap to copy that each change is applied at once.
 const eagerRuns = 64
 
 // history stores a State as a base and the changes since. Applying a change copies all runs, which is costly in an
@@ -14,10 +21,10 @@ const eagerRuns = 64
 type history struct {
 	base    State
 	changes []State
-	runs    int // of the changes, and one more for each
+	runs    int // the size of changes: their runs, plus one for each change so that empty ones count too
 }
 
-// add appends a change. It does not keep the change's Runs.
+// add applies a change, or keeps a copy of it to apply later. The caller may reuse the change's Runs.
 func (h *history) add(change State) {
 	next := h.base.Next
 	if n := len(h.changes); n > 0 {
@@ -25,7 +32,9 @@ func (h *history) add(change State) {
 	}
 	h.runs += len(change.Runs) + 1
 	worthApplying := len(h.base.Runs) <= eagerRuns+h.runs
-	truncates := change.Next < next // merging with later changes would lose the truncation
+	// A change that lowers Next drops the runs above it. Merged with a later change that raises Next again, it would
+	// leave them in place.
+	truncates := change.Next < next
 	if worthApplying || truncates {
 		*h = history{base: h.current().withChange(&change)}
 		return
@@ -51,5 +60,6 @@ func merged(changes []State) *State {
 		return &changes[0]
 	}
 	half := len(changes) / 2
-	return new(merged(changes[:half]).overlaid(merged(changes[half:]), true))
+	const keepDone = true // the result is still a change, whose Done runs must remove records from the base
+	return new(merged(changes[:half]).overlaid(merged(changes[half:]), keepDone))
 }

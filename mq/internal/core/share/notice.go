@@ -1,21 +1,23 @@
 package share
 
-// Notice is what a broker tells our client in a response to a fetch or to verdicts, in the tagged field
-// wire.NoticeTag.
+// Notice has facts about a queue for which Kafka's protocol has no field. A broker sends it to our own client in the
+// tagged field wire.NoticeTag, when it responds to a share fetch or to acknowledgements.
 type Notice struct {
 	// NoLetterTopic reports dead letters that wait because their topic is missing or refuses dead letters.
 	NoLetterTopic bool
-	// Suspects reports that a record which may have crashed its receiver waits for a fetch in the mode Alone.
+	// Suspects reports that a record waits which may have crashed its receiver. To get it, the member sends a fetch in
+	// the mode Alone, which takes that one record and nothing else.
 	Suspects bool
-	// DeliveriesMax is the group's limit if the session has not been told it yet, or the request reports a failed
-	// delivery. Otherwise it is 0.
+	// DeliveriesMax is how often the group delivers a record before it gives up. It is sent if the share session has
+	// not been told it yet, or if the request reports a failed delivery. Otherwise it is 0.
 	DeliveriesMax int16
-	// Retries reports that retries are due which the fetch has not taken.
+	// Retries reports that the fetch has left records behind whose backoff after a failure is over.
 	Retries bool
-	// Reserved reports that a new leader may be keeping records for their former holders, so the queue may not be
-	// empty.
+	// Reserved reports that a new leader may be holding records back for the members that had locked them under its
+	// predecessor. An empty response then does not mean that the queue is empty.
 	Reserved bool
-	// AcceptDelay is how long the member may hold back its accepts of the response's records, in milliseconds.
+	// AcceptDelay is for how many milliseconds the member may wait before it acknowledges the response's records as
+	// done, so that the broker can save several acknowledgements with one write.
 	AcceptDelay uint8
 }
 

@@ -1,19 +1,32 @@
 package share
 
-// Other groups may read the same topic, so a purge removes nothing from the log. It only finishes records for one
-// group. In an ordered group, the unfinished records of each key form a chain, of which only the first can be locked.
-// A purge cuts each chain after that first record, which still blocks the key's future records while it runs.
+// A purge empties a queue. Other groups may read the same topic, so it removes nothing from the log: it only marks the
+// records as finished (the fate Done) for this group.
+//
+// The group has read the log up to firstUnread, and has an entry in memory for each unfinished record below that. In an
+// ordered group the entries of one key form a chain, linked by nextOfKey and ending at lastOfKey, in which all but the
+// first are blocked. The later records of a very busy key have no entries; they are the key's backlog.
+//
+//	record                          what the purge does
+//	unread, and below end           skips it, by raising firstUnread
+//	in a backlog                    drops the backlog
+//	blocked                         takes it out of its chain, and finishes it
+//	deliverable, or awaits a retry  finishes it
+//	released, but not saved yet     finishes it after that save
+//	locked by a member              nothing: it runs on, and still blocks future records of its key
+//	given up                        nothing: it still gets its dead letter
 
-// Purge finishes, without dead letters, every record that the group has read or that lies below end, except those that
-// are locked or given up. It returns the number of purged records that the group had read, and the first offset that it
-// had not read. To save the purge, the caller calls ForceChange and waits for that change, twice: a record whose
-// release is being saved is finished only after that.
+// Purge finishes the records as the table above says, without dead letters. purged counts those that the group had
+// read. unread is the former firstUnread, from which the caller can count the skipped ones.
+//
+// To make the purge durable, the caller calls ForceChange and waits for that save, twice. The first save completes the
+// releases that were under way, and the second finishes those records.
 func (p *Partition) Purge(end int64) (purged, unread int64) {
-	p.stats.dropped = 0
+	p.stats.dropped = 0 // a purge also resets the count of lost records that administrators see
 	purged = p.trimBacklogs(p.firstUnread)
 	for i := range p.entries {
 		e := &p.entries[i]
-		if e.phase == gone {
+		if e.phase == gone { // finished already
 			continue
 		}
 		e.nextOfKey = 0
@@ -25,7 +38,7 @@ func (p *Partition) Purge(end int64) (purged, unread int64) {
 			}
 			continue
 		}
-		if e.key != 0 {
+		if e.key != 0 { // the first entry of a chain is now its last too
 			p.lastOfKey[e.key] = e.offset
 		}
 		if e.awaitsDelivery() {
@@ -38,7 +51,9 @@ func (p *Partition) Purge(end int64) (purged, unread int64) {
 	unread = p.firstUnread
 	p.firstUnread = max(unread, end)
 	p.needsSave = true
-	if p.settings.longestWindow() == 0 { // otherwise the ids of the purged records are still to be read
+	// A group with a duplicate window must still read the message ids of the skipped records, to recognize their
+	// repeats. Any other group skips the ids too.
+	if p.settings.longestWindow() == 0 {
 		p.idsReadTo = p.firstUnread
 	}
 	return purged, unread

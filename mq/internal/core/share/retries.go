@@ -2,12 +2,16 @@ package share
 
 import "slices"
 
-// A retry is a record whose wait is over. Retries have lower offsets than new records, so in the order of offsets a few
-// jobs that keep failing would take every turn. A Partition therefore keeps retries apart, and one pass of a fetch
-// takes either retries or other records. The receiver says which it prefers (balance.go).
+// A retry is a record whose delivery has failed, and whose backoff is over. Retries have lower offsets than new
+// records, so in the order of offsets a few jobs that keep failing would take every turn. A Partition therefore lists
+// its retries apart from its other deliverable ("free") records.
 //
-// Among themselves, retries go in rounds. One that becomes due during a round waits for the next round, so it cannot
-// come twice before another has come once. A round goes by offsets, and so reads each page of the log once.
+// A fetch goes over its partitions up to three times. In each such pass, whose state is a Fetch, a partition hands out
+// either retries or new records, never both. The receiver says which it prefers (balance.go).
+//
+// Among themselves, retries go in rounds, each by ascending offsets. Suppose that a round has 3, 8 and 20, and that 3
+// fails and is due again before 8 is fetched. Then 3 waits for the next round, and cannot starve the other two. The
+// order also lets a round read each page, a range of the log's records, only once.
 
 // Preference says whether a fetch takes retries or new records. All deliverable records but retries count as new. The
 // numbers are part of the protocol.
@@ -24,8 +28,15 @@ const (
 	NewOnly
 )
 
-// Passes makes the passes of one fetch. pass goes over all partitions with the given Fetch.Prefers. It reports whether
-// the fetch has got something, and whether a partition has set Fetch.RetriesLeft.
+// Passes calls pass until the fetch has got records, or has tried each kind that it may take. pass goes over all
+// partitions, and reports whether it has got records, and whether it has left retries behind. Within a single pass,
+// RetriesFirst takes only retries, and NewFirst only new records.
+//
+//	prefers       first pass   second pass           third pass
+//	InTurn        either kind  retries, if any left
+//	RetriesFirst  retries      new records           retries, if any left
+//	NewFirst      new records  retries, if any left
+//	NewOnly       new records
 func (prefers Preference) Passes(pass func(Preference) (got, retriesLeft bool)) {
 	got, retriesLeft := pass(prefers)
 	if !got && prefers == RetriesFirst {
@@ -48,6 +59,7 @@ type retries struct {
 	hadTurn   bool // the partition's last delivery was a retry
 }
 
+// add lists an entry whose backoff is over: for the next round, unless it has yet to have its turn in this one.
 func (r *retries) add(e *entry) {
 	if e.due != dueInThisRound {
 		r.nextRound = append(r.nextRound, e.offset)
@@ -83,7 +95,8 @@ func (p *Partition) nextRetry(f *Fetch) (offset int64, ok bool) {
 	return p.firstOfRound(f)
 }
 
-// requeuedComesFirst reports whether the first free record was released without a wait, and so keeps its place.
+// requeuedComesFirst reports whether the first free record is one that a handler has released without a backoff. Such a
+// record keeps its place at the head of the queue, so the retries do not go before it.
 func (p *Partition) requeuedComesFirst(f *Fetch) bool {
 	offset, ok := p.firstFree(f)
 	return ok && p.entryAt(offset).requeued
@@ -121,8 +134,9 @@ func (p *Partition) beginRound(f *Fetch) {
 // retriesPerPage bounds the result of RetriesToRead.
 const retriesPerPage = 1024
 
-// RetriesToRead returns the only offsets that matter in the page that NextReadOffset has just asked for, or nil if all
-// do. The retries of one moment are scattered over the log, and decoding all records between them would be costly.
+// RetriesToRead tells the caller which records to decode when it reads a page of the log for a pass, starting at from.
+// For a pass that takes retries it returns their offsets: they are scattered, and decoding all records between them
+// would be costly. Otherwise it returns nil, which means all records.
 func (p *Partition) RetriesToRead(f *Fetch, from int64) []int64 {
 	if !p.readsRetries(f) {
 		return nil
@@ -132,8 +146,11 @@ func (p *Partition) RetriesToRead(f *Fetch, from int64) []int64 {
 	return slices.Clone(rest[:min(len(rest), retriesPerPage)])
 }
 
-// readsRetries reports whether Acquire would look for retries in the next page. Acquire first uses pages to restore the
-// ids of the duplicate window, and to refill the backlogs of busy keys.
+// readsRetries reports whether the next page is read only for its retries. Two other uses of a page come first, and
+// need all its records:
+//
+//   - While idsReadTo is below firstUnread, the partition reads message ids again, to detect duplicates.
+//   - While a backlog is starving, an ordered group searches the log for the next records of a busy key.
 func (p *Partition) readsRetries(f *Fetch) bool {
 	return f.takesRetries && p.idsReadTo >= p.firstUnread && p.backlogs.starvingCount == 0
 }

@@ -9,22 +9,30 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
 )
 
-// A queue must remember a message id for as long as a delayed message may repeat it. So each mover, the goroutine that
-// delivers the delayed messages of one log, publishes when its waiting messages were sent. Other goroutines read that
-// in its moverStatus, through which they also hand it cancellations.
+// A queue drops a message whose id repeats that of another sent at about the same time. If a message was sent at 9:00
+// and is delayed until 17:00, its queue must keep the ids from around 9:00 all day. This file lets a queue find out
+// when the delayed messages that are still to come were sent.
 //
-// Service.QueryNeeds collects those send times into a share.Needs. A staged message is a delayed message that was sent
-// in a transaction. It is scheduled only once that transaction has committed.
+// Delayed messages wait in delay.Topic. Each partition of it has a mover, a goroutine on its leader that reads the log
+// and delivers the messages when they are due. The mover shares a moverStatus with other goroutines:
+//
+//  1. When the mover reads new messages, index adds their send times to the status.
+//  2. In each pass of the mover's loop, publishStatus records how far it has read and delivered.
+//  3. When a broker asks (Service.QueryNeeds), addDelayNeeds copies the send times into the response, a share.Needs.
+//
+// Too many send times only make a queue keep ids for longer, while too few would let duplicates through. So if the
+// mover has not read the whole log, the response includes all times since it last had.
 
-// moverStatus is the part of a mover's state that QueryNeeds and Manage use.
+// moverStatus is the part of a mover's state that other goroutines use. Its times are in milliseconds.
 type moverStatus struct {
-	epoch         int32
-	cancellations chan *cancelCall // the sender then wakes work
-	work          *backend.Waiter
+	epoch         int32            // the leader epoch in which the mover runs
+	cancellations chan *cancelCall // requests of Service.Manage to cancel waiting messages
+	work          *backend.Waiter  // wakes the mover, after a send to cancellations
 
 	mu sync.Mutex
 	delay.SendTimes
-	// The mover had read its log up to the offset indexed at the time indexedAt, which is 0 before its first pass.
+	// SendTimes covers the log below the offset indexed, and so all messages that were appended before the time
+	// indexedAt. That time is 0 until the first publishStatus.
 	indexed, indexedAt int64
 	// All messages that were due before the time delivered have been delivered. publishStatus next drops their send
 	// times at pruneAt.
@@ -37,7 +45,8 @@ func (m *mover) register(work *backend.Waiter) (unregister func()) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	m.status = &moverStatus{epoch: m.epoch, cancellations: make(chan *cancelCall, 1), work: work, SendTimes: delay.SendTimes{}}
-	// A late mover must not replace its successor.
+	// The goroutine of an earlier leader epoch may get here after its successor, and must not replace that one's
+	// status.
 	if last := s.mu.moverStatuses[m.log]; last == nil || last.epoch <= m.epoch {
 		s.mu.moverStatuses[m.log] = m.status
 	}
@@ -50,17 +59,19 @@ func (m *mover) register(work *backend.Waiter) (unregister func()) {
 	}
 }
 
-// index passes a page of new messages to the schedule, the staging and the send times.
+// index takes a page of records that the mover has just read. The mover's Schedule notes when they are due, its staging
+// which of them belong to transactions, and its status when they were sent.
 func (m *mover) index(page *share.Page) {
 	m.Index(page)
 	m.staging.Index(page)
 	m.status.mu.Lock()
 	defer m.status.mu.Unlock()
 	m.status.Index(page)
-	m.status.delivered = 0 // until the next publishStatus
+	// A new message may be due before delivered, so no send time may be dropped until publishStatus has run again.
+	m.status.delivered = 0
 }
 
-// publishStatus tells QueryNeeds that the mover has indexed what its log had at a time.
+// publishStatus records the mover's progress. The mover has read all that its log had at the time at.
 func (m *mover) publishStatus(at int64) {
 	status := m.status
 	status.mu.Lock()
@@ -68,17 +79,22 @@ func (m *mover) publishStatus(at int64) {
 	status.indexed = m.Indexed()
 	status.indexedAt = at
 	status.delivered = delay.DeliveredBefore(m.Schedule, m.outbox)
-	if staged, ok := m.staging.NextReadOffset(); ok { // the send times lack staged messages
+	// A message that was sent in a transaction is "staged": it enters SendTimes only after the commit, when the mover
+	// appends it again. So the status covers the log only up to the first staged message.
+	if staged, ok := m.staging.NextReadOffset(); ok {
 		status.indexed = min(status.indexed, staged)
 		status.indexedAt = min(at, m.staging.Since())
 	}
-	if at >= status.pruneAt { // a busy mover passes here for every message
+	// Pruning visits all send times, which is too costly for every pass of a busy mover.
+	if at >= status.pruneAt {
 		status.Delivered(status.delivered)
 		status.pruneAt = at + trimPeriod
 	}
 }
 
-// addDelayNeeds adds the send times of the messages that wait in one partition of delay.Topic, if this broker leads it.
+// addDelayNeeds adds to n the send times of the messages for some topics that wait in one partition of delay.Topic, and
+// lists that partition in n.Covered. If this broker does not lead the partition, or its mover has published nothing
+// yet, n stays as it is, which shows the asker that the response is incomplete.
 func (s *Service) addDelayNeeds(index int32, topics []string, n *share.Needs) {
 	log, code := s.cfg.Logs.Find(delay.Topic, index)
 	s.mu.Lock()
@@ -88,20 +104,20 @@ func (s *Service) addDelayNeeds(index int32, topics []string, n *share.Needs) {
 		return
 	}
 
-	now := s.now()
+	unknownFrom := s.now() // a message that SendTimes lacks may have any send time from here on
 	end := logEnd(log, status.epoch)
 	status.mu.Lock()
 	defer status.mu.Unlock()
 	if end.Code != kerr.None || status.indexedAt == 0 {
 		return
 	}
-	if status.indexed < end.Offset { // the unread messages may have been sent at any time since then
-		now = status.indexedAt
+	if status.indexed < end.Offset {
+		unknownFrom = status.indexedAt
 	}
 
 	status.Delivered(status.delivered)
 	for _, topic := range topics {
-		n.NoteWaiting(topic, status.Of(topic, now))
+		n.NoteWaiting(topic, status.Of(topic, unknownFrom))
 	}
-	n.Covered[delay.Topic] = append(n.Covered[delay.Topic], index) // the result accounts for this partition
+	n.Covered[delay.Topic] = append(n.Covered[delay.Topic], index)
 }

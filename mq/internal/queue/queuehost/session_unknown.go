@@ -7,8 +7,16 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/core/share"
 )
 
-// A session may list partitions that are not in the image, since the image may lag. A client can make up any number of
-// those, so they are bounded for each session and in sum.
+// A share session remembers the partitions from which its client fetches. A partition is unknown if this broker's
+// image, its copy of the metadata, lacks it. The session keeps such a partition, since its topic may just have been
+// created. But a client could make up any number of them to fill the broker's memory, so they are limited:
+//
+//	a session's unknown partitions  are
+//	the first 16                    always kept
+//	the 17th to the 1000th          kept if each can borrow one of 100,000 slots that all sessions share
+//	further ones                    dropped
+//
+// session.unknownParts points to the broker's count of borrowed slots, and session.mu.borrowed is this session's part.
 
 const (
 	// Every session may list unknownPartsOwn, whatever the others do.
@@ -34,9 +42,9 @@ func (m *session) limitUnknownLocked(parts []share.Part, img *metadata.Image) []
 	})
 }
 
-// borrowUnknownLocked takes one of unknownPartsShared, and reports whether it could.
+// borrowUnknownLocked takes one of the shared slots, and reports whether it could.
 func (m *session) borrowUnknownLocked() bool {
-	if m.ended.Load() { // nothing would return it
+	if m.ended.Load() { // an ended session has returned its slots, and would never return this one
 		return false
 	}
 	if m.unknownParts.Add(1) > unknownPartsShared {
@@ -47,6 +55,7 @@ func (m *session) borrowUnknownLocked() bool {
 	return true
 }
 
+// returnUnknownLocked gives back all the session's slots, when its list is replaced or the session ends.
 func (m *session) returnUnknownLocked() {
 	if m.mu.borrowed > 0 {
 		m.unknownParts.Add(-m.mu.borrowed)

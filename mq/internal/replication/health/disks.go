@@ -9,22 +9,33 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/storage/logdir"
 )
 
-// A data directory is hung while a call to its disk is overdue. Its condition says why it takes no records: it is full,
-// failing or stalled. Its fault is that condition as reported to the cluster, prolonged if it keeps coming back. An
-// image is a version of the cluster's metadata, which the broker applies to the replicas of all directories together.
-// Times are in ticks.
+// A broker reports a bad disk to the cluster, so that other brokers take over its partitions. At each tick of the
+// Watchdog, this file decides what to report. It knows these facts about each data directory:
+//
+//	Dir.Hung       a call to the disk has lasted for stallTicks, and has not returned yet
+//	Dir.Condition  full, failing, stalled, or ""; a directory that has hung stays stalled until a test write is quick
+//	disk.fault     what the broker reports: the condition, prolonged for a while after it has ended
+//	Dir.Failure    the directory is offline, and its condition is ignored
+//
+// The fault is prolonged because an overloaded disk recovers as soon as its work has moved away, and would get that
+// work back every few seconds. The damper doubles the wait with each relapse.
+//
+// A report normally affects only the partitions in the bad directory. But the broker applies each image, a new version
+// of the cluster's metadata, to the replicas of all directories together. If a hung disk blocks that, the replicas on
+// the healthy disks learn of no changes either, and the report must cover all partitions (blocksAll).
 
 // diskWatch turns the conditions of the data directories into the fault that the broker reports.
 type diskWatch struct {
 	dirs       *logdir.Set
-	stallTicks int // after how long a call is overdue
-	spawn      func(func())
-	resumed    func() // called when one of several directories no longer hangs
+	stallTicks int          // after how long a call is overdue
+	spawn      func(func()) // starts a goroutine
+	resumed    func()       // called when one of several directories no longer hangs
 
 	all []disk // in the order of dirs
 	// applyingAt is the tick, plus one, at which the broker began to apply an image. It is 0 between images.
 	applyingAt atomic.Int64
-	// blocksAll says that a stalled directory has held up an image, and thereby the healthy directories too.
+	// blocksAll is set when applying an image has taken stuckTicks while a directory hangs. It stays set until no stall
+	// is reported any more.
 	blocksAll bool
 }
 
@@ -58,8 +69,8 @@ func (w *diskWatch) check(now int) (changed bool) {
 		anyHung = anyHung || d.hung
 	}
 
-	since := int(w.applyingAt.Load())
-	applyStuck := anyHung && since > 0 && now-since >= stuckTicks
+	applyingSince := int(w.applyingAt.Load())
+	applyStuck := anyHung && applyingSince > 0 && now-applyingSince >= stuckTicks
 	w.blocksAll = w.stalled() && (w.blocksAll || applyStuck)
 	return changed
 }

@@ -26,18 +26,22 @@ import (
 // cannot be trusted. former are the directories of its last registration, and incarnation is the one that it is about
 // to register with.
 func (h *Host) Recover(ctx context.Context, s *zksession.Session, former []zklayout.Directory, incarnation int64) error {
-	// Replace the directories' damaged identity files, where that is safe.
+	// Each directory has an identity file, by which the broker recognizes it as one of former. Replace the damaged ones
+	// where that is safe. lastCopy tells whether this broker has the only in-sync copy of some partition.
 	if err := h.dirs.MendIdentities(former, h.trust.lastCopy); err != nil {
 		return err
 	}
 	h.forgotten.set(h.FindForgotten()) // topics that are on the disk, but unknown to ZooKeeper
+	// Step 1. Judge says for each replica what it may have lost with a directory that is missing or not trusted.
 	if err := h.trust.leaveUntrusted(ctx, s, h.dirs.Scan(former, incarnation).Judge); err != nil {
 		return err
 	}
-	if err := h.dirs.ClearLostRelaxed(); err != nil { // the listed topics' replicas have left their ISRs now
+	// After a reboot, the replicas of relaxed topics have now left their ISRs, so the lists of those topics start over.
+	if err := h.dirs.ClearLostRelaxed(); err != nil {
 		return err
 	}
 
+	// Step 2. What it has found is logged and saved even if it fails.
 	err := h.openReplicas(ctx, s)
 	h.logRecovered()
 	for _, d := range h.dirs.Online() {
@@ -48,10 +52,12 @@ func (h *Host) Recover(ctx context.Context, s *zksession.Session, former []zklay
 		return err
 	}
 
+	// Step 3.
 	if err := h.dirs.Each((*logdir.Dir).NoteBoot); err != nil {
 		return err
 	}
-	if h.dirs.Several() { // no directory may keep naming a replica that now lives in another
+	// A directory's file of high watermarks lists its replicas, and must not list one that now lives in another.
+	if h.dirs.Several() {
 		return h.dirs.Each(h.watermarks.save)
 	}
 	return nil
@@ -73,7 +79,8 @@ func (h *Host) openReplicas(ctx context.Context, s *zksession.Session) error {
 	if err := h.repairs.LeaveISRs(ctx, s, img); err != nil {
 		return err
 	}
-	// An operator has rewritten a salvaged log without its unreadable batches. It serves if it is the only replica.
+	// A log is "salvaged" if an operator has had it rewritten without its unreadable batches. Such a log lacks records,
+	// but may serve if the partition has no other replica.
 	if err := h.repairs.AcceptSalvaged(ctx, s, img, h.replicas.forRepair()); err != nil {
 		return err
 	}
@@ -96,17 +103,23 @@ func (h *Host) openReplicas(ctx context.Context, s *zksession.Session) error {
 // remindOfLoss logs a partition that is still offline because an earlier start found that it may lack records.
 func (h *Host) remindOfLoss(t *metadata.Topic, index int32) {
 	state := t.Partitions[index].State
-	// Consent means that a repair has allowed this start to serve the replica as it is.
+	// An operator who repairs a directory can consent to the loss. The replica then serves as it is.
 	untrusted := slices.Contains(state.Untrusted, h.self) && !h.dirs.HasConsent(logdir.Key{Topic: t.ID, Index: index})
-	awaitsRecords := slices.Equal(state.ISR, []int32{h.self}) && state.Pending == zklayout.PendingRecords // which an absent replica may have
+	// This replica is alone in the ISR, but does not serve yet: an absent replica may have records that it lacks.
+	awaitsRecords := slices.Equal(state.ISR, []int32{h.self}) && state.Pending == zklayout.PendingRecords
 	if untrusted || awaitsRecords {
 		h.trust.logOffline(t.Name, index, "as an earlier start has said")
 	}
 }
 
-// leaveISRIfUnopened takes a replica that cannot be opened out of its ISR. Otherwise it could be elected, and the
-// healthy replicas would drop out. A replica that is alone in its ISR stays electable, since the cause may pass, unless
-// its topic acknowledges records before they are synced: then it may have lost records, and is listed as untrusted.
+// leaveISRIfUnopened handles a replica whose log cannot be opened:
+//
+//	ISR                topic    the replica
+//	has other members  any      leaves the ISR; if it were elected, the healthy replicas would drop out
+//	only this replica  relaxed  is listed as untrusted, since it may have lost records
+//	only this replica  durable  stays electable, since the cause may pass
+//
+// missingUnknown is the text that tells the operator that the extent of the loss is unknown.
 func (h *Host) leaveISRIfUnopened(ctx context.Context, s *zksession.Session, img *metadata.Image, t *metadata.Topic, index int32) error {
 	if !h.replicas.cannotOpen(logdir.Key{Topic: t.ID, Index: index}) {
 		return nil

@@ -28,9 +28,12 @@ const (
 // ErrFull rejects records on a full disk. Clients get KAFKA_STORAGE_ERROR, and retry.
 var ErrFull = errors.New("the disk is full")
 
-// dirReserve holds back some disk space. Even to shrink, a log must write its manifest, the list of its segments. If
-// that fails, the log refuses all further changes. Once an operation has found the disk full, the broker rejects
-// clients' records, which would use up the reserve, until the reserve is whole again.
+// dirReserve is a file that holds back some disk space, so that a broker can get out of a full disk. Even to delete
+// segments, a log must write its manifest, the list of its segments, and if that fails it refuses all further changes.
+//
+//  1. An operation finds the disk full. The reserve's file shrinks to make space, and the operation is retried.
+//  2. noteFull sets full. The broker now rejects clients' records, which would use up the reserve.
+//  3. WatchSpace tries to grow the file back, and clears full when it has succeeded.
 type dirReserve struct {
 	*reserve.Reserve
 	log        *slog.Logger
@@ -87,15 +90,21 @@ func (d *Dir) WatchSpace(ctx context.Context, freeSpace func()) {
 // guard returns a view of the reserve's disk whose operations draw on it.
 func (r *dirReserve) guard(disk vfs.FS) vfs.FS { return r.Guard(disk, reserveToLeave) }
 
-// reserveToLeave returns how much of the reserve a write must leave. Small writes to segments may use half of it.
-// Offset commits and markers are small, so groups can keep reading from a full disk.
+// reserveToLeave returns how much of the reserve must remain after an operation that writes so many bytes to a file on
+// a full disk. The more the broker depends on the operation, the more it may use:
+//
+//	operation                              may use  reason
+//	anything but a write to a segment      all      deleting data takes new manifests and other small files
+//	small write to the journal's segments  3/4      small partitions keep all their files there, manifests too
+//	small write to another segment         1/2      offset commits and markers let groups go on reading
+//	large write to a segment               nothing  it would use up the reserve
 func reserveToLeave(name string, bytes int) int64 {
 	switch {
 	case bytes == 0 || !reserve.IsSegment(name):
 		return 0
 	case bytes >= reserve.Step:
-		return reserve.All // a large write gets nothing from the reserve
-	case filepath.Base(filepath.Dir(name)) == packfs.JournalDir: // a log that many partitions share, for their manifests too
+		return reserve.All
+	case filepath.Base(filepath.Dir(name)) == packfs.JournalDir:
 		return ReserveBytes / 4
 	}
 	return ReserveBytes / 2

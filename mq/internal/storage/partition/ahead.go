@@ -5,12 +5,18 @@ import (
 	"github.com/vivarium-go/vivarium/wal"
 )
 
-// A clock that was ahead, and has been corrected, leaves stored times in the future. They would hold up retention and
-// compaction until their dates. So each is replaced, in memory, by a time that is certainly no earlier than the true
-// one. Nothing is rewritten on disk, because it may be the present clock that is wrong.
+// Retention and compaction count from stored times, which a wrong clock may have written. This file makes up for that.
+// All times are in milliseconds.
 //
-// The opposite fault, a clock that was behind, is handled by the Correct methods of package clock. They move a time
-// that such a clock has stored forward, and every stored time passes through them here.
+// A clock that is a year ahead dates a segment, and is then set right. The segment would now be kept for a year too
+// long. Its true time is lost, so its age counts from a moment by which it had certainly been written: that of a later
+// append with a plausible time, or else the moment at which the broker first noticed the future date. This substitute
+// stays in memory, because it may be the present clock that is wrong.
+//
+// A clock that is a year behind has the opposite effect: once it is set right, new data seems old, and would be
+// deleted. The clock keeps a History of when it may have been slow, and Correct moves a date from such a period
+// forward. It returns other dates unchanged. The substitutes pass through Correct too, since they come from the same
+// clock.
 
 // skewTolerance is by how many milliseconds two clocks may differ before one of them counts as wrong.
 const skewTolerance = 60_000
@@ -27,6 +33,7 @@ func (s *futureTime) effective(stored, now int64) int64 {
 	if !datedAhead(stored, now) {
 		return stored
 	}
+	// Start over for another stored time, or if the clock has gone back so far that seen lies in the future too.
 	if s.stored != stored || s.seen > now {
 		*s = futureTime{stored, now}
 	}
@@ -36,14 +43,17 @@ func (s *futureTime) effective(stored, now int64) int64 {
 // segmentTimes tells the ages of a log's segments, and seals the active one when it is old. upkeepMu guards it.
 type segmentTimes struct {
 	clock *clock.Clock
-	fail  func(error) error // see logStore.fail
+	fail  func(error) error // makes the log refuse further changes, after an I/O error
 
 	active      activeSegment
 	appendAhead futureTime // corrects the time of the last append
 }
 
-// lastAppend returns the time of the last append to segments[0]. segments must reach to the log's end. If that time
-// lies in the future, it returns the time of a later append: the wal begins a new segment when the clock goes back.
+// lastAppend returns the time from which the age of segments[0] counts. segments must reach to the log's end.
+//
+// That is normally the time of its last append. If that lies in the future, the first later segment with a plausible
+// time supplies the substitute. The wal begins a new segment when the clock goes back, so there is one as soon as
+// anything has been appended since.
 func (t *segmentTimes) lastAppend(segments []wal.SegmentInfo) int64 {
 	reading := t.clock.Read()
 	if last := reading.Correct(segments[0].LastAppend); !datedAhead(last, reading.Now) {
@@ -71,8 +81,9 @@ func (co *Compactor) tombstonesSince(now int64) int64 {
 	history := co.store.cfg.Clock.History()
 	since := history.Correct(m.tombstonesSince, now)
 	if since != m.tombstonesSince && !history.Suspect() {
-		// The clock was behind, and is right now. A machine that always boots in 1970 will show the same dates again,
-		// so each further correction would postpone these tombstones unless this one is stored.
+		// A slow clock wrote the date, and the present clock is trusted (not Suspect), so store the corrected date.
+		// Take a machine that boots in 1970 each time: a stored date of 1970 would seem to come from the latest boot,
+		// and be moved forward again and again, so that the tombstones would never go.
 		co.saveTombstonesSince(min(since, now))
 	}
 	return history.Correct(co.tombstonesAhead.effective(since, now), now)

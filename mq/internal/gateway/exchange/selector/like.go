@@ -5,11 +5,11 @@ import "unicode/utf8"
 // pattern is the right side of LIKE: characters, anyCharacter and anyText.
 type pattern []rune
 
-// These values are no characters.
+// These values are negative, so that they equal no real character.
 const (
-	anyCharacter rune = -1 - iota
-	anyText
-	noEscape
+	anyCharacter rune = -1 - iota // the wildcard _
+	anyText                       // the wildcard %
+	noEscape                      // the escape character of a LIKE without ESCAPE
 )
 
 func newPattern(text string, escape rune) (p pattern) {
@@ -34,15 +34,16 @@ func newPattern(text string, escape rune) (p pattern) {
 	return p
 }
 
-// like reports whether a text matches a pattern. After a mismatch only the last % takes another character, so the
-// number of steps is at most the product of the two lengths.
+// like reports whether a text matches a pattern. A % first matches nothing. After a mismatch, the latest % swallows one
+// more character, and matching resumes behind it. Earlier ones are never revisited, so the number of steps is at most
+// the product of the two lengths.
 func (e *evaluation) like(text string, p pattern) value {
 	// These are the rests of the text and of the pattern after the last %.
 	var retryText string
 	var retryPattern pattern
 	for len(p) > 0 || text != "" {
 		if !e.spend(1) {
-			return value{}
+			return value{} // SQL's unknown: the evaluation has used up its limit of steps
 		}
 
 		r, size := utf8.DecodeRuneInString(text)
