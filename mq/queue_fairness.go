@@ -6,12 +6,20 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/core/share"
 )
 
-// Within a priority, retries and new messages share the handlers' time. The member's share.Balance says which kind has
-// had less, and each fetch asks its broker for that kind first. A broker knows only its own partitions, so this file
-// also keeps one broker's retries from taking the turn of another broker's new messages.
+// A retry is a failed message whose backoff is over. A flood of retries must not starve new messages, nor the reverse,
+// so within a priority the two kinds get equal shares of the handlers' time.
 //
-// A receiver (s.r) has a member for each priority, and a member has a session for each broker. A fetch prefers
-// NewFirst, RetriesFirst or NewOnly, or else InTurn, which lets each partition alternate between the two kinds.
+// A receiver (s.r) has a member for each priority, and a member has a session for each broker. The member's
+// share.Balance measures the time that each kind has had. Each fetch then tells its broker what to prefer:
+//
+//	InTurn        both kinds have had the same time; each partition alternates between them
+//	RetriesFirst  retries have had less time
+//	NewFirst      new messages have had less time
+//	NewOnly       likewise, and another broker probably has new messages
+//
+// NewOnly is needed because a broker knows only its own partitions. Say broker 1 has only retries, and broker 2 only
+// new messages. Asked for NewFirst, broker 1 would still send retries, and those would occupy the handlers although it
+// is the turn of broker 2's messages. So each session notes which kinds its broker has (supply), for the others to see.
 
 // supply is what a session knows of its broker's two kinds of messages: new ones and retries. The broker lacks a kind
 // if a fetch that preferred that kind has brought none, and no later fetch has brought any.
@@ -35,17 +43,20 @@ func (s *shareSession) preferenceLocked() (_ share.Preference, waitMax time.Dura
 	mayLeaveRetries := !s.r.q.cfg.StrictPriorities || s.member.priority == 0
 	if newHaveTurn && mayLeaveRetries && s.otherMayHaveNewLocked() {
 		prefers = share.NewOnly
+		// The other broker may run out of new messages, so the session soon decides again.
 		waitMax = sessionTick
 	}
-	if newHaveTurn && !s.supply.lacksNew { // other sessions may wait for the result
+	// The other sessions may be leaving their retries because this broker seems to have new messages. If it has none,
+	// they must learn that at once, and not after a long poll.
+	if newHaveTurn && !s.supply.lacksNew {
 		waitMax = 0
 	}
 	return prefers, waitMax
 }
 
-// runsRetriesFirstLocked reports whether the session is to fetch nothing until handlers have taken its fetched retries.
-// Another fetch could bring the next attempts of messages that have just failed, or new messages that would take the
-// retries' turn.
+// runsRetriesFirstLocked reports whether the session must not fetch for now: retries that it has fetched still wait for
+// a handler, and the member has enough messages for all its free handlers. Another fetch could bring the next attempts
+// of messages that have just failed, or new messages that would take the retries' turn.
 func (s *shareSession) runsRetriesFirstLocked() bool {
 	return s.supply.fetchedRetries > 0 && s.member.demandLocked() <= 0
 }
@@ -76,6 +87,7 @@ func (s *shareSession) balanceAfterFetchLocked(call *shareCall, result *fetchRes
 	if gotNew || call.prefers == share.NewFirst || call.prefers == share.NewOnly {
 		s.supply.lacksNew = !gotNew
 	}
+	// This is the usual case of a queue without retries, which has nothing to balance.
 	if call.prefers == share.InTurn && !gotRetries {
 		return
 	}

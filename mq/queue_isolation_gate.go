@@ -9,16 +9,25 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/core/share"
 )
 
-// A suspect is a message that may have crashed the process. One receiver of a Client runs suspects one at a time, in an
-// isolation (queue_isolation.go). This file holds the Client's other receivers back meanwhile.
+// A suspect is a message that was in flight when its process crashed, and so may be the cause. To find out, a receiver
+// runs its suspects one at a time, which is called an isolation (queue_isolation.go). But a crash proves nothing if a
+// handler of another queue was running too. So this file holds the Client's other receivers back meanwhile.
 //
-// A suspect is accompanied, or has company, while another handler of the Client runs. A crash counts against it only if
-// it is unaccompanied. The receiver reports the company to the broker in a renewal of the suspect's lock.
+// The broker counts the crashes, and so must know beforehand whether the suspect has "company". The receiver tells it
+// in a renewal of the suspect's lock (its lease): Unaccompanied if no other handler of the Client runs, or else
+// Accompanied. Only an unaccompanied crash counts towards giving the message up. Invariant: while the broker may take
+// the suspect for unaccompanied, no other receiver starts a handler.
 //
-// The other receivers cannot pause without limit: the suspect may be a long and innocent job, or may be waiting for
-// them. So their pause is short at first, and grows with each crash that the suspect has had in company.
+//  1. The other receivers pause: they start no handlers, and their running ones have time to return.
+//  2. If those have returned, the isolating receiver shuts the gate, reports Unaccompanied, and starts the suspect once
+//     the broker has saved that. If the pause ends first, the suspect starts in company.
+//  3. The suspect may be a long and innocent job, or may be waiting for another queue. So if the pause is over and
+//     another receiver has a message, the isolating receiver reports Accompanied, and opens the gate once that is
+//     saved.
 //
-// Invariant: while the broker may take the suspect for unaccompanied, no other receiver starts a handler.
+// A job that crashes only after the pause would thus never be blamed. So the pause grows with the suspect's crashes in
+// company: up to two, it shares the first 5 s of the isolation (othersPause) with the other suspects; after three it
+// gets 25 s of its own, after four 125 s, and so on.
 
 const (
 	// pauseGrowth is the factor by which a crash in company lengthens the pause. With 5, even a job that crashes only
@@ -44,9 +53,8 @@ type suspectRun struct {
 	accompanied bool // the receiver no longer tries to run it alone
 }
 
-// pauseFor returns how long other receivers pause for one suspect: once for their handlers to return, and once more for
-// the suspect's. It is 0 at first, so that many innocent suspects share the pause at the start of the isolation.
-// The pause grows only with the crashes beyond share.CrashesToIsolate, the number from which a message runs alone.
+// pauseFor returns the length of a suspect's own pause, or 0 if it has had too few crashes in company to get one. The
+// pause applies twice: while the other handlers return, and again from the suspect's start.
 func pauseFor(crashes share.Crashes) time.Duration {
 	growths := min(int(crashes.InCompany())-share.CrashesToIsolate, pauseGrowthsMax)
 	if growths <= 0 {
@@ -116,8 +124,9 @@ func (r *receiver) beginSuspectRunLocked(l *lease) {
 	gate.awaited = false
 }
 
-// superviseSuspectLocked tells the broker whether the suspect has company. When the broker has saved that, it lets the
-// suspect or the other receivers start.
+// superviseSuspectLocked takes the steps 2 and 3. The isolating receiver calls it repeatedly until the suspect has a
+// verdict or its lock is lost. One call reports the company, and a later one finds that saved, and lets the suspect or
+// the other receivers start.
 func (r *receiver) superviseSuspectLocked(now time.Time) {
 	l := r.isolation.suspect
 	run := &r.isolation.run

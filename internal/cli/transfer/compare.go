@@ -10,12 +10,21 @@ import (
 	"github.com/vivarium-go/vivarium/mq"
 )
 
-// This file compares the records of one partition in the source cluster with their copies in the target cluster. It
-// reads both sides in offset order, and pairs the records through the partition's offset map, which has the target
-// offset of every record that was copied.
+// This file compares the records of one partition in the source cluster with their copies in the target cluster. Verify
+// does that to check a copy. A Copy that resumes does it for the records that an earlier run sent, but did not see
+// acknowledged.
 //
-// The map consists of runs: ranges of records whose offsets are consecutive in both clusters. toTarget and toSource
-// translate offsets by it, and targetEnd is the offset after the last copy.
+// A record and its copy may have different offsets, since transaction markers, aborted records and the gaps of
+// compaction are not copied. The partition's offset map pairs them. Say the source's offsets 10, 11 and 14 were copied
+// to 0, 1 and 2:
+//
+//	runs          two ranges that are consecutive on both sides: 10-11 → 0-1, and 14 → 2
+//	targetEnd     3, the offset after the last copy
+//	toSource(2)   14
+//	toTarget(14)  2, true
+//	toTarget(12)  2, false: 12 has no copy, and the next copy is at 2
+//
+// A cursor reads one cluster's records in offset order, without those for which its function skips returns true.
 
 // comparison describes the records of a partition to compare.
 type comparison struct {
@@ -34,6 +43,7 @@ func (c *copier) compare(ctx context.Context, p comparison) (equal int64, err er
 	first, _ := p.toTarget(p.sourceRange.from)
 	first = max(first, p.from, p.targetRange.from)
 
+	// Progress is reported in target offsets, summed over all partitions.
 	doneBefore := c.offsetsDone
 	c.offsetsDone += max(p.targetEnd-p.from, 0)
 	c.offsetsTotal = max(c.offsetsTotal, c.offsetsDone)
@@ -42,7 +52,9 @@ func (c *copier) compare(ctx context.Context, p comparison) (equal int64, err er
 	}
 
 	originals := offsetRange{p.toSource(first), min(p.sourceEnd(), p.sourceRange.to)}
-	if c.verifyOnly && p.compacted && first <= p.runs[0].target { // records without a key may come before the first copy
+	// Verify counts the records without a key, which a compacted target refuses. Some may precede the first copied
+	// record, so a comparison that begins with that record reads the source from its start.
+	if c.verifyOnly && p.compacted && first <= p.runs[0].target {
 		originals.from = p.sourceRange.from
 	}
 
@@ -64,8 +76,12 @@ func (c *copier) compare(ctx context.Context, p comparison) (equal int64, err er
 	return equal, cmp.Or(source.err, target.err)
 }
 
-// needsNoCopy reports whether a record of the source was left out on purpose. It is then either a delayed message,
-// which the target appends itself, or a record without a key in a compacted topic.
+// needsNoCopy reports whether a record of the source was left out on purpose. There are two such kinds:
+//
+//   - A delayed message that was handed over to the target before it was due. Each cluster then appends the message
+//     itself, and the journal notes at which offset the source did.
+//   - A record without a key in a compacted topic. For Verify, dropIfKeyless recognizes it and counts it as left
+//     behind. For Copy this function returns false, and pairRecords excuses the record.
 func (c *copier) needsNoCopy(p *partition, r *mq.Record) bool {
 	if _, isMapped := p.toTarget(r.Offset); isMapped {
 		return false

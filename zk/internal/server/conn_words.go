@@ -9,6 +9,11 @@ import (
 	"github.com/vivarium-go/vivarium/zk/internal/report"
 )
 
+// A connection may begin with a four-letter word, such as ruok or mntr, in place of a handshake. The response is built
+// in memory, and stays there until the client has read it. Each connection may hold outputFreeBytes that way. Anything
+// more must be reserved from the output budget, which all connections share. A word is Large if its response is
+// expected to need that. Any other word is tried without a reservation first, and is built again if it does not fit.
+
 // serveFourLetters responds to the word that the connection began with. rest holds the bytes that followed it.
 func (q *requestReader) serveFourLetters(name string, rest []byte) error {
 	q.c.stats.received.Add(1)
@@ -59,7 +64,8 @@ func (c *conn) writeResponse(text string, reserved int64) error {
 			return err
 		}
 		text = text[n:]
-		c.front.outputBudget.Progress(&c.account, false)
+		const readToEnd = false
+		c.front.outputBudget.Progress(&c.account, readToEnd) // tells the budget that this client is still reading
 	}
 	c.output.Lock()
 	defer c.output.Unlock()

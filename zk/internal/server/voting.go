@@ -10,13 +10,21 @@ import (
 	"github.com/vivarium-go/vivarium/zk/internal/zab"
 )
 
-// A server without data may be new, or may have lost a disk with acknowledged writes. In the second case its vote
-// could elect a leader that lacks those writes. So the server votes only after a leader has synchronized it, or if
-// it cannot have forgotten an acknowledgement.
+// A server that starts without data may be new, or may have lost its disk. Say A and B have committed a write that C
+// lacks, and B loses its disk. If B voted, B and C could elect C, and the write would be lost. So a server without data
+// normally votes only after a leader has given it a copy of the history (the snapshot and the log).
 //
-// Each server records the voters of its history on disk (recordVoters), and announces them with its ensemble id
-// (announceInfo). A server without a vote examines the announcements of all others (peer.MayVoteWithoutData). It votes
-// at once if no server has data, or if one server holds the whole history and never counted this server's vote.
+// There are three exceptions, without which an ensemble could not begin or grow:
+//
+//	ExemptAsFirst     all configured servers are connected, and none has data
+//	ExemptAsNewcomer  all are connected, and one holds the whole history and never counted this server's vote
+//	Config.Bootstrap  the operator says that the ensemble is new; revoked if a peer turns out to have data
+//
+// To make this decidable, each server stores whose votes have counted for its history (recordVoters). It sends its
+// peers that list, its accepted epoch and whether it has data, as a peer.Info (announceInfo).
+//
+// The Info also has the ensemble id, which an ensemble's first leader creates to tell its history from all others. If
+// this server's id was never committed, and a peer has committed another, the loop sets mustDiscardHistory.
 
 // votingState is what the loop knows about this server's history and those of its peers.
 type votingState struct {
@@ -87,9 +95,11 @@ func (s *loop) setVoters(ids []zab.ServerID) {
 	s.announceInfo()
 }
 
-// reviewVote decides whether a server that has no vote, or no committed ensemble id, may vote. It discards the server's
-// history if a peer has committed another ensemble id. It grants the vote if the server cannot have forgotten an
-// acknowledgement. It does nothing while a write is in progress.
+// reviewVote applies the rules above. The loop calls it periodically, and when a peer's Info arrives. It discards the
+// history if that is due, revokes a vote that rests on a mistaken Bootstrap, and grants the vote to an exempt server.
+//
+// Each of these replaces the zab.Peer by one that starts from what is on the disk. So while the files are being written
+// or await a repair, reviewVote does nothing, and a later call does the work.
 func (s *loop) reviewVote() {
 	st := s.zab.Status()
 	if st.State != zab.Looking && !s.mustDiscardHistory {

@@ -12,6 +12,17 @@ import (
 	"github.com/vivarium-go/vivarium/zk/internal/zab"
 )
 
+// Besides its files with fixed names, a server makes these. ZXID is 16 hexadecimal digits, and STAMP is a time such as
+// 20240131T120000Z, which names one set of damaged files.
+//
+//	snapshot.ZXID     a snapshot
+//	base.ZXID         a base marker, which says after which zxid the log begins
+//	damaged-STAMP     a marker: damaged files are being set aside
+//	repairing-STAMP   a marker: they are set aside, and the new copy is not verified yet
+//	aside-STAMP.NAME  the damaged file NAME; moveAside appends "+" while that name is taken
+//
+// A file that is still being written has a temporary suffix, which sweep.WithoutTemp removes.
+//
 // People keep copies beside a server's files, under names such as snapshot.0000000100000005.bak. So the server reads,
 // moves and deletes a file only if it could have chosen the whole name itself.
 
@@ -64,5 +75,6 @@ func stampOf(name, prefix string) string {
 	return stamp
 }
 
-// tailNames matches the names that SaveTail gives to its files.
+// tailNames matches the files in tailDir, in which SaveTail keeps the end of a history before that is truncated. Their
+// names are STAMP.AFTER-LAST.KIND, where AFTER and LAST are zxids.
 var tailNames = lazy.Regexp{Expr: `^\w+\.[0-9a-f]+-[0-9a-f]+\.(entries|snapshot|uncommitted)(\.tmp)?$`}

@@ -2,10 +2,14 @@ package zab
 
 import "fmt"
 
-// After a start, servers wait only so long for a missing voter (start.go). That voter may return with committed
-// entries, or with a later epoch, that the ensemble has gone on without. It must not depose the working leader, which
-// would lose the newer writes. Instead its peer fails with a DivergedError, and the caller decides what becomes of the
-// history.
+// In Zab a leader normally has every committed entry. That can fail if servers lose data. Say A and B commit an entry
+// without C, all three stop, and B's disk is restored from an older backup. B and C wait only so long for A (start.go),
+// and then elect a leader and take new writes. When A returns, it has a committed entry, and perhaps a later epoch,
+// that the ensemble has gone on without.
+//
+// A must not depose the working leader, which would lose the newer writes. Nor may it silently truncate a committed
+// entry. So the leader stays (mayIgnoreLaterEpoch), A's Peer fails with a DivergedError (failDiverged), and A's caller
+// decides what becomes of its history.
 
 // DivergedError is the error of a peer whose history conflicts with its leader's. Following the leader would remove
 // entries known to be committed, or lower the peer's epochs. It wraps ErrDiverged.
@@ -28,9 +32,13 @@ func (e *DivergedError) Error() string {
 // Unwrap returns ErrDiverged.
 func (e *DivergedError) Unwrap() error { return ErrDiverged }
 
-// mayIgnoreLaterEpoch reports whether an established leader may go on although the server that sent m has a later
-// current epoch. If the leader was deposed, it loses its quorum by SyncLimitTicks. If it keeps the quorum, the later
-// epoch was abandoned, and that server finds this out by its probe.
+// mayIgnoreLaterEpoch reports whether a leader may go on although m, an election notification, comes from a server with
+// a later current epoch. It may if it is established and still has a synchronized quorum. Both explanations of that
+// epoch are then safe:
+//
+//   - This leader was deposed, and does not know yet. It loses its quorum within SyncLimitTicks, and steps down.
+//   - The ensemble has abandoned that epoch. The sender finds this out by a "probe": it connects as a follower, but
+//     writes nothing, and only learns where the two histories diverge.
 func (p *Peer) mayIgnoreLaterEpoch(m *Message) bool {
 	senderEpoch := m.Prev.Epoch() // where a notification carries the current epoch
 	return p.established && senderEpoch > p.leading.epoch && p.hasSyncedQuorum()
@@ -40,6 +48,7 @@ func (p *Peer) mayIgnoreLaterEpoch(m *Message) bool {
 func (p *Peer) failDiverged(m *Message) {
 	err := &DivergedError{Leader: p.leader, Epoch: p.following.epoch, After: m.Zxid, Committed: p.window.zxid(p.committedPos)}
 	if m.Type == MsgSnap {
+		// In a SNAP, Zxid is the snapshot's, and Prev is the zxid above which the follower is to remove its entries.
 		err.After = m.Prev
 		err.Snapshot = m.Snapshot
 	}

@@ -1,8 +1,16 @@
 package delay
 
-// A message "leaves" the log when the leader takes it for delivery. Messages leave in the order of their due times, so
-// one offset cannot say which have left. Each round of delivery instead takes all messages within a Cut, and each Cut
-// includes the one before it.
+// Delayed messages wait in a log, and a message "leaves" when the log's leader takes it for delivery. Messages leave as
+// they become due, and not in the order of their offsets, so one offset cannot say which have left.
+//
+// The leader therefore works in rounds. A round picks a Cut, such as "below offset 100 and due by 12:00", and takes the
+// messages within it in offset order. Each Cut includes the one before it. If that round is done, and the next one,
+// "below 120 and due by 12:01", has reached offset 50:
+//
+//	offset 70, due 11:59  has left, in the finished round
+//	offset 30, due 12:01  has left, in the current round
+//	offset 70, due 12:01  leaves later in the current round
+//	offset 30, due 12:05  waits for a later round
 
 // Cut selects the messages that lie below the offset End and are due by Time, in milliseconds.
 type Cut struct{ End, Time int64 }

@@ -8,21 +8,33 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
 )
 
-// An elected replica may have lost records while its broker was down, and its followers would truncate their logs to
-// match. Invariant: a replica that has not been verified since its start leads only if no replica that reports has a
-// better log (R17).
+// An elected replica may have lost records while its broker was down. Say broker 1 restarts with a log that ends at 90
+// instead of 100, is still in the ISR, and is elected. If it led, brokers 2 and 3 would truncate ten acknowledged
+// records. So a replica is "unverified" from its start until it has caught up with a leader, or has won a comparison of
+// the logs. Invariant: an unverified replica leads only if no replica that reports has a better log (R17).
 //
-//  1. The elected replica refuses fetches, and notes the last epoch and the log end that each one names.
-//  2. It waits until every assigned replica has fetched, or until the time is over.
-//  3. If no log is better than its own, it leads, usually without a write. Otherwise it resigns and makes the best logs
-//     the ISR, from which the controller elects.
+//  1. handleElection puts the elected replica into the role Comparing, in which it serves nobody.
+//  2. The other replicas (r.members) fetch from it as usual. Each fetch is refused, but is that replica's "report": it
+//     names the last epoch and the end of its log (noteReport). A replica without a report is "absent".
+//  3. When all have reported, or the time is over (awaited), decide takes the first row that applies below.
 //
-// The state then lists as "overruled" the replicas that were absent, or whose logs may differ from the best one. They
-// may hold acknowledged records, which they set aside before they truncate their logs.
+// Most outcomes are written to "the state", which is the partition's state znode (r.state):
 //
-// A replica is verified once it has caught up with a leader, or has won a comparison. The state's Pending says why the
-// elected leader does not serve yet: PendingUnclean after an unclean election, and PendingRecords while it lacks
-// records that an absent replica may have. It is empty if there is no such reason.
+//	finding                                               Reason    what the replica writes to the state
+//	all logs lack committed records, a replica is absent  Await     Pending = PendingRecords, and it waits on
+//	all logs lack committed records, none is absent       Abandon   no leader; the best logs are the ISR, but Untrusted
+//	another log is better                                 Yield     no leader; the best logs are the ISR
+//	an absent or damaged replica is not Overruled yet     Overrule  a new epoch; the best logs are the ISR
+//	Pending is set                                        Confirm   Pending is cleared
+//	none of these                                                   nothing: it leads at once
+//
+// Besides Kafka's fields, the state has these:
+//
+//	Pending    why the elected leader does not serve yet: PendingUnclean after an unclean election, or PendingRecords
+//	Overruled  replicas that may hold acknowledged records which the leader lacks; they save those before they truncate
+//	Untrusted  members of the ISR that may have lost records; only an operator can have one elected
+//	Offline    replicas whose data directory has failed
+//	Damaged    replicas whose files await a repair, or are being repaired
 
 // joinRetryTicks is how long a comparison waits before it tries again to yield to a replica that ZooKeeper has refused.
 const joinRetryTicks = 10
@@ -41,14 +53,15 @@ type candidate struct {
 	member *member // nil for this replica
 }
 
-// allUntrusted reports whether the state lists every member of the ISR as possibly incomplete. Only an unclean election
-// ends that. A controller of an earlier release does not announce such an election, so the replica infers it from this
-// change.
+// allUntrusted reports whether every member of the ISR is listed as Untrusted. A partition gets out of such a state
+// only by an unclean election. A controller of an earlier release does not set PendingUnclean, so a replica recognizes
+// its unclean election by this: the old state was allUntrusted, and the new one is not.
 func allUntrusted(s zklayout.PartitionState) bool {
 	return len(s.ISR) > 0 && !slices.ContainsFunc(s.ISR, func(b int32) bool { return !slices.Contains(s.Untrusted, b) })
 }
 
-// acceptLoss forgets the high watermarks which show that the log lacks records, after an unclean election.
+// acceptLoss is called after an unclean election, which accepts that records are lost. It forgets both proofs that the
+// log is too short: the high watermark that was saved before the restart, and the one that a leader has sent.
 func (r *Replica) acceptLoss() {
 	r.trust.lostHighWatermark = 0
 	r.leaderHW = 0
@@ -112,9 +125,13 @@ func (r *Replica) committed() int64 {
 	return max(r.trust.lostHighWatermark, r.leaderHW)
 }
 
-// awaited reports whether the comparison still waits for a replica. The wait for a broker that is down counts from this
-// broker's start, so later elections do not repeat it. The wait for a live broker counts from the election. Only an
-// unclean election waits for a live broker that has been overruled before.
+// awaited reports whether the comparison still waits for a replica's report. It does not wait for an Offline replica,
+// nor for a Damaged one unless Pending is set. For the others there are two waits, of CompareTicks each:
+//
+//   - An unverified replica waits for every broker, even one that is down. This wait counts from the first registration
+//     of its own broker, so later elections do not repeat it.
+//   - Any replica waits for a live broker, counted from the election. Only an unclean election does so for a broker
+//     that is Overruled already.
 func (r *Replica) awaited(m member) bool {
 	switch {
 	case m.reported || slices.Contains(r.state.Offline, m.broker):
@@ -175,9 +192,10 @@ func (r *Replica) candidates() (all []candidate, absent []int32) {
 // rank returns the position with which a log takes part in a comparison. That is where the log ends, unless the
 // partition's state shows that the end is misleading.
 //
-// The inherited tail is a log end that a leader has committed without writing a record of its own epoch. The logs do
-// not show that commit, so uncommitted records of an epoch in between would outrank it (figure 8 of the Raft paper). A
-// log that ends in such records is ranked just below the tail.
+// For example, replica A ends with records of epoch 2, and B with uncommitted ones of epoch 3. A leads epoch 4, and
+// commits its records without writing a new one. By the last epochs B would now win, and the committed records would be
+// lost (figure 8 of the Raft paper). So A has noted in state.Inherited that LeaderEpoch 4 committed a log that ends at
+// End with LastEpoch 2. A log whose last epoch lies between those two is ranked just below that end.
 func (r *Replica) rank(broker int32, log Position) Position {
 	tail := r.state.Inherited
 	switch {
@@ -246,7 +264,8 @@ func (r *Replica) yield(all, best []candidate, absent []int32, reason Reason) {
 	r.proposeState(s, reason, joins...)
 }
 
-// mayJoin reports whether another replica may be proposed for the ISR: ZooKeeper has not refused that lately.
+// mayJoin reports whether another replica may be proposed for the ISR. It may not if ZooKeeper has refused such a write
+// within joinRetryTicks, unless the replica's broker has registered anew since, and so has a new incarnation.
 func (r *Replica) mayJoin(c candidate) bool {
 	return c.member.refusedIncarnation != c.member.incarnation || r.now-c.member.refusedAt >= joinRetryTicks
 }

@@ -6,12 +6,17 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
 )
 
-// Offline returns the state in which a broker's replica is listed as offline, does not lead, and has left the ISR. The
-// last member of the ISR stays. It is listed as untrusted only if the caller says so, since its directory may come back
-// with all records. Offline returns false if the state need not change.
+// Offline returns the partition's state after the data directory of a broker's replica has failed, and whether that
+// differs from s. The replica is added to the state's Offline list, so that it is not elected, and stops leading. It
+// also leaves the ISR, unless it is the only member.
+//
+// untrusted says that the replica may have lost records, and matters for such an only member. If it is set, the replica
+// is listed as Untrusted, and needs an operator to be elected. Otherwise that list stays as it was, since the directory
+// may come back with all records.
 func Offline(s zklayout.PartitionState, broker int32, untrusted bool) (zklayout.PartitionState, bool) {
 	n, _ := Leave(s.Clone(), broker)
 	if !untrusted && len(s.ISR) < 2 {
+		// Leave always lists an only member as untrusted. Undo that.
 		n.Untrusted = slices.Clone(s.Untrusted)
 	}
 	if !slices.Contains(n.Offline, broker) {

@@ -10,10 +10,18 @@ import (
 // applies them to the locked records of a Partition. A verdict takes effect when the next numbered change of the state
 // is saved, so the functions return that number for the caller to wait on.
 //
-// An entry is an unfinished record, and a Holder is the member's session that has its lock. The entry's fate says what
-// becomes of it: Open (to be delivered), Done, or one of the fates above Done, which give the record up. A retry is a
-// released record whose wait is over. Retries are delivered in rounds, so that none comes twice before another has come
-// once.
+// An entry is an unfinished record, and a Holder is the member's session that has its lock. A verdict sets the entry's
+// fate:
+//
+//	Accept, Gap  Done: the record is finished
+//	Release      Open: it is delivered again, at once or after Remark.Wait
+//	Reject       Rejected or Expired: like all fates above Done, these give it up, and may lead to a dead letter
+//	Renew        unchanged: the record stays locked
+//
+// A cancelled record is Done after any verdict but Renew.
+//
+// A retry is a released record whose wait is over. Retries are delivered in rounds, so that none comes twice before
+// another has come once.
 
 // The verdicts of members, as the protocol numbers them.
 const (
@@ -35,14 +43,14 @@ type Ack struct {
 type Remark struct {
 	// Wait is how long a released record waits for its next delivery, in milliseconds.
 	Wait int64
-	// Untouched says that the delivery of the released record does not count. Brokers that send no wire.NoticeTag then
-	// ignore Wait.
+	// Untouched says that this delivery of the released record does not count towards the delivery limit. Older
+	// brokers, which a client knows by the lack of wire.NoticeTag in their responses, then ignore Wait.
 	Untouched bool
-	// Reason is for the dead letter, and for Attempt.LastError. A member rejects a record that has expired before a
-	// handler took it with Expired.Message.
+	// Reason says why the delivery failed, for the dead letter and for Attempt.LastError. One text is special: a Reject
+	// with Expired.Message() means that the record's time to live passed before a handler took it.
 	Reason string
-	// Surplus says that no handler has seen the released record, which is also Untouched. A retry then keeps
-	// its place in the current round of retries.
+	// Surplus says that the member fetched the released record, but gave it to no handler. Untouched is then set too. A
+	// retry that comes back this way keeps its place in the current round.
 	Surplus bool
 	// Cancelled, on a renewal, confirms that the member knows of the record's cancellation.
 	Cancelled bool
@@ -206,9 +214,13 @@ func (p *Partition) unlock(e *entry, fate Fate, due int64) {
 	p.setFate(e, fate, due)
 }
 
-// Leave releases the records of a session that has ended. If the member has not closed the session, it may still be
-// handling the records, so durable locks are left to expire. A broker that stops ends its connections itself, and
-// keeps the locks that can be reclaimed.
+// Leave ends the deliveries of a session that has ended. closed says that the member closed the session itself, and its
+// records are then simply released. Otherwise the member may have crashed, or may still be handling them:
+//
+//   - A durable lock, which must hold for its whole time, stays until it expires.
+//   - If this leader is handing the partition over (window.retired), as when its broker stops, a lock stays if its
+//     member can reclaim it at the next leader (claimant).
+//   - Any other delivery ends without a verdict, and the record is delivered again.
 func (p *Partition) Leave(h Holder, closed bool) {
 	if p.settings.DurableLocks && !closed {
 		return
@@ -218,8 +230,6 @@ func (p *Partition) Leave(h Holder, closed bool) {
 		if !e.heldBy(h) {
 			continue
 		}
-		// A claimant is a member that can reclaim its lock at the next leader. A retired leader hands out no more
-		// records.
 		awaitsReclaim := e.claimant != 0 && p.window.retired
 		if closed {
 			p.unlock(e, Open, 0)

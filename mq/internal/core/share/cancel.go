@@ -6,16 +6,19 @@ import (
 	"slices"
 )
 
-// A cancelled record is never delivered again. It cannot always be finished at once: that would free the next record
-// of its key while a handler still runs. So its entry gets a mark, which is saved:
+// A cancelled record is never delivered again. But it cannot always be finished at once: in a queue that keeps order by
+// key, that would start the key's next record while a handler still runs this one. So Cancel sets entry.cancelled,
+// which is saved, and then goes by who has the record:
 //
-//   - A record that no member can have is finished now, or when its turn within its key comes.
-//   - A locked record keeps its lock, which can be renewed and reclaimed. Responses tell its holder of the mark,
-//     until a renewal confirms it. However the delivery ends, the record is then finished.
+//   - No member has it. It is finished now or, if it waits behind its key, when its turn comes (setFateWhenFree).
+//   - A member holds its lock. The lock stays, and can be renewed. The offset is listed in p.cancelledLocks, and
+//     responses tell the member of it until the member confirms that in a renewal. However the delivery ends, the
+//     record is then finished.
+//   - A member may still run it under a lock from an earlier leader (mayBeRunning). It only gets the mark for now.
 //
 // An entry is the state in memory of an unfinished record, and its fate is Open while it is still to be delivered. A
-// change is a numbered save of the partition's state. A claimant is the member that may reclaim a lock, as after a
-// change of leader; meanwhile the entry is reserved for it.
+// Target names a record by its offset and key. A change is a numbered save of the partition's state: ForceChange asks
+// for one and returns its number, and alsoToSave lists entries for it.
 
 // Capacity returns how many more unfinished records the group can keep track of.
 func (p *Partition) Capacity() int { return p.settings.PendingLimit() - p.tracked() }
@@ -41,6 +44,7 @@ func (p *Partition) Cancel(now int64, targets []Target) (cancelled, change int64
 			p.setFateWhenFree(e, Done)
 		}
 	}
+	// The finished entries must leave the lists from which fetches take records.
 	p.pruneFree()
 	return cancelled, change, refusal
 }
@@ -61,12 +65,15 @@ func (p *Partition) cancelRefusal(now int64, t Target) error {
 		t.Offset, p.settings.PendingLimit())
 }
 
-// mayBeRunning reports whether a member may still handle an unlocked record, under the lock of an earlier leader.
+// mayBeRunning reports whether a member may still handle a record that this leader has not locked. A lock from an
+// earlier leader shows here as a wait that is not over. The entry is then either reserved for its claimant, the member
+// that may ask for the lock again, or waits out a durable lock, which holds across leaders.
 func (p *Partition) mayBeRunning(now int64, e *entry) bool {
 	return p.dueOf(e) > now && (e.claimant != 0 || p.mayHaveDurableLock(now, e))
 }
 
-// noteCancelledLock makes CancelledLocks report a locked entry, once the next change is saved.
+// noteCancelledLock lists a locked entry with the number of the change that saves its cancellation. CancelledLocks
+// reports the entry once that change is saved.
 func (p *Partition) noteCancelledLock(e *entry) {
 	if p.cancelledLocks == nil {
 		p.cancelledLocks = map[int64]int64{}

@@ -5,18 +5,27 @@ import (
 	"strings"
 )
 
-// A purge or a cancellation must set up a queue that has had no receiver yet. Its caller is often a sender or a tool,
-// whose configuration is not that of the receivers to come, and storing it could lose their messages:
+// Each receiver of a queue sends a receiver config: a filter for the messages that it wants, and guarantees such as the
+// removal of duplicates. The group's Registry stores these configs, and the partitions' leaders read the log by them.
 //
-//   - Under a narrower filter, the leaders pass over wanted messages for good.
-//   - Under a wider filter, another queue's message with the same id makes a wanted message a duplicate.
-//   - A duplicate window discards messages that the receivers would take.
+// A purge or a cancellation must set up a queue even if that has had no receiver yet. But its caller is often a sender
+// or a tool, whose config is not that of the receivers to come. Say they will want the subjects "a" and "b". Storing
+// the caller's config could lose their messages:
 //
-// So the caller registers a placeholder: a receiver config that takes every message, asks for no guarantee, and ends
-// without a grace period when the topic gets its first receiver or declaration.
+//   - If its filter is only "a", the leaders pass over the messages for "b" for good.
+//   - If its filter also takes "c", a message for "c" can make a wanted one with the same id a duplicate.
+//   - If only the caller asks for the removal of duplicates, the leaders discard messages that the receivers would
+//     take.
+//
+// So the caller registers a placeholder: a config that takes every message and asks for no guarantee. Unlike a real
+// config, whose filter outlasts its receivers for a while, it ends as soon as the topic gets a receiver or a
+// declaration.
 
-// dropPlaceholders drops the placeholders of the topics that have another receiver config, or all placeholders if the
-// plain config is in use.
+// dropPlaceholders drops the placeholders of the topics that have a real receiver config by now.
+//
+// Members that send no config, such as other Kafka clients, go by the group's own settings, which are given as plain.
+// Those apply to every topic. So all placeholders are dropped if there is such a member (members.Plain), or if those
+// settings count as a receiver config (r.Plain) and have a filter or a guarantee.
 func (r *Registry) dropPlaceholders(plain *ReceiverConfig, members Membership) {
 	plainInUse := members.Plain || (r.Plain && !plain.SameSelection(&ReceiverConfig{}))
 	hasReceiver := map[string]bool{}

@@ -8,15 +8,26 @@ import (
 	"strings"
 )
 
-// The receivers of a queue may have different filters and guarantees, as during a deploy. This file defines the stored
-// list of their configs, and derives the queue's effective settings from it. registry_update.go maintains the list.
+// Each receiver of a queue sends the coordinator a ReceiverConfig: its topic, a filter, limits, and guarantees (order
+// by key, durable locks, deduplication). The configs may differ, as during a deploy. This file defines their stored
+// list, the Registry, and combines them into the settings by which a leader works (For). registry_update.go maintains
+// the list.
 //
-// Guarantees are order by key, durable locks and deduplication. Each holds as soon as one receiver asks for it. A
-// config whose receivers have all left is "away": its guarantees end, but its filter stays for a period of grace
-// (KeyGrace). The constants named Key are the names of group configs.
+// Say the old receivers want the subject "a", and the new ones want "b" with order by key. While both run, the queue
+// takes both subjects, and keeps order: a guarantee holds as soon as one receiver asks for it. If the new ones are
+// rolled back, their config is "away". Its guarantee ends, but its filter stays for a period of grace, so that the
+// messages for "b" are still there if those receivers return.
+//
+// A program may also declare a queue explicitly. The guarantees of the last declaration hold whoever receives.
+//
+// The constants whose names begin with Key name entries of the group's configuration:
+//
+//	KeyReceivers  the Registry, as JSON
+//	KeyTopics     the queue's "declared topics", in which retention keeps its unfinished records
+//	KeyGrace      the length of the period of grace
 
-// overflowTopic is the Topic of the overflow entry, which stands for the receiver configs that do not fit into a
-// Registry.
+// A Registry's size is bounded. The receiver configs that do not fit are merged into one overflow entry, which asks for
+// all that they do. It has overflowTopic in place of a topic.
 const overflowTopic = "(others)"
 
 // Registry lists what the receivers of a queue ask for. The group's coordinator keeps it in KeyReceivers, and each
@@ -147,9 +158,10 @@ func (s *Settings) PlainConfig() ReceiverConfig {
 	return ReceiverConfig{Filter: s.Filter, Guarantees: s.guarantees()}
 }
 
-// Knows reports whether the group's configuration already has a receiver config's filter and guarantees, and limits at
-// least as large. Other receivers would store larger ones under their own rights. A "selection" is a filter together
-// with guarantees.
+// Knows reports whether a receiver config asks for nothing new: the group already has its "selection" (its filter
+// together with its guarantees), and limits at least as large. If not, the receiver needs the right to alter the
+// group's configs. The limits count because the other receivers would adopt larger ones, and store them under their own
+// rights.
 func (s *Settings) Knows(config *ReceiverConfig) bool {
 	plain := s.PlainConfig()
 	hasSelection := config.SameSelection(&plain)
@@ -178,6 +190,7 @@ func (s *Settings) Honors(config *ReceiverConfig) bool {
 	if slices.ContainsFunc(s.Registry.running(), same) {
 		return true
 	}
+	// The overflow entry helps only if it is among the configs that apply to this topic.
 	isOverflow := func(l Listed) bool { return l.Topic == overflowTopic }
 	return s.Registry.overflowHas(config) && slices.ContainsFunc(s.For(config.Topic).receiverConfigs, isOverflow)
 }
@@ -232,7 +245,12 @@ func (s *Settings) For(topic string) *Settings {
 	return &out
 }
 
-// appendConfigsFor appends the receiver configs that apply to a topic. At least one does.
+// appendConfigsFor appends the receiver configs that apply to a topic:
+//
+//   - those that are listed for the topic;
+//   - the overflow entry, if some of the topic's configs may be in it: none is listed, or one is marked Partial;
+//   - the plain config, if Plain is set, if somebody has edited it (its ID is no longer Keys), or if nothing else
+//     applies.
 func (r *Registry) appendConfigsFor(configs []Listed, topic string, plain ReceiverConfig) []Listed {
 	for _, l := range r.ReceiverConfigs {
 		if l.reads(topic) {

@@ -7,11 +7,23 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
 )
 
-// This file defines what a partition's leader saves of a group's progress, and how a change is applied to it.
+// This file defines what a partition's leader saves of a group's progress. Members finish records in any order, so one
+// committed offset is not enough. A State has the offset up to which the group has read (Next), and the unfinished
+// records below it (Runs). The leader usually saves only a change, which is a State with the records that differ:
 //
-// A member locks the records that it is handed. After a change of leader it may reclaim those locks from the new one. A
-// suspect is a record that may have been in flight during a crash, and so may have caused it. A backlog is the
-// unfinished records of a busy key that are kept only in the log.
+//	stored  Next 10  Runs 4-7 Open                       0-3 and 8-9 are finished
+//	change  Next 12  Runs 5 Done, 10-11 Open             5 was accepted, and two more were read
+//	result  Next 12  Runs 4 Open, 6-7 Open, 10-11 Open
+//
+// All fields but Runs are simply replaced by the change's. Most of them serve one of these features:
+//
+//   - Reclaims (Claimant, Reclaimable, ReservedUntil). A member locks the records that it is handed. After a change of
+//     leader it may ask the new leader for the same locks, which keeps the records for it for a few seconds.
+//   - Suspects (Crashes, Window, SuspectsEnd). A record that was in flight during a crash may have caused that crash.
+//     The leader does not save each fetch. With Next 12 and Window 50 it may hand out the records 12-61 without a save,
+//     and after a crash the next leader suspects them all.
+//   - Backlogs (HasBacklog, Backlogged). In a group that keeps order by key, very many records may wait behind one busy
+//     key. They stay only in the log, and are the exception to the rule that Runs lists all unfinished records.
 
 const (
 	// PendingMax bounds the unfinished records that a group keeps track of in one partition. At the bound the group
@@ -62,7 +74,7 @@ type Run struct {
 	AsOf int64
 	// Renewal is 0, or the duration of a durable lock that may have been renewed beyond Due. See durable_locks.go.
 	Renewal   int64
-	LastError string // see last_errors.go
+	LastError string // why the last delivery failed
 }
 
 // State is a group's progress in a partition: every record below Next is finished, except those in Runs. A change is a
@@ -85,7 +97,8 @@ type State struct {
 	// Dropped counts the records that were given up without a dead letter, or left the log unfinished. A purge
 	// resets it.
 	Dropped int64
-	// Provisional describes the records that were read without a fetch.
+	// Provisional says from which offset on, and under which settings, the leader has read records of its own accord
+	// since the last delivery, and not for a fetch.
 	Provisional Provisional
 }
 

@@ -1,5 +1,9 @@
 package share
 
+// A receiver serves the higher priorities (levels) of a queue first, but must not starve the lower ones. Handing out
+// one message is a turn. After turnsMax turns a level yields one turn to the levels below it. So if the levels 1 and 0
+// always have messages, the order is 1 1 1 1 1 1 1 1 0, again and again.
+
 const (
 	// PrioritiesMax bounds the levels of a queue.
 	PrioritiesMax = 16
@@ -13,9 +17,9 @@ const (
 // had one.
 type Turns [PrioritiesMax]int
 
-// Next takes a turn and returns its level. ready has a bit for each level with a fetched message, expected for each
-// whose messages may be about to arrive. It returns false if there is no message, or a more urgent one is worth waiting
-// for.
+// Next chooses the level of the next message, and counts the turn. Bit n of ready is set if level n has a fetched
+// message, and bit n of expected if its messages may be about to arrive. Next returns false, and counts nothing, if no
+// level is ready, or if the caller should wait for an expected level above the ready ones.
 func (t *Turns) Next(ready, expected uint) (level int, ok bool) {
 	for level := len(t) - 1; level >= 0; level-- {
 		bit := uint(1) << level
@@ -27,6 +31,7 @@ func (t *Turns) Next(ready, expected uint) (level int, ok bool) {
 			t.take(level)
 			return level, true
 		}
+		// This level has no message. Go further down only if a lower one has, and this one is not worth waiting for.
 		if !lowerIsReady || expected&bit != 0 {
 			return 0, false
 		}

@@ -13,8 +13,10 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/gateway/exchange/topology"
 )
 
-// Dead letters and delayed messages have no publisher that could retry them, and one failing destination must not hold
-// up the others.
+// A letter is a message that the gateway publishes by itself: a dead letter, or a delayed message that has become due.
+// It has no publisher that could retry it, so the gateway does. If a letter is routed to the queues A and B, and B
+// fails, A counts as "served". The letter is stored with that note, and a later attempt goes only to B. Other letters
+// pass meanwhile.
 //
 // Invariant: a letter's origin keeps the letter until it is routed, deliberately dropped, or stored for another
 // attempt.
@@ -22,9 +24,8 @@ import (
 //  2. noteOutcomeLocked records the served destinations in the envelope.
 //  3. If a destination has failed, postpone stores the letter and its envelope as a delayed message.
 //
-// A letter is routed with the rights of its principal. A hop is one step of the route, from an exchange to a queue or
-// another exchange. The user who creates a binding delegates, to all messages that take that hop, the right to write
-// its destination. "The mutex" is that of the embedded session.
+// A destination is a queue, or a delaying exchange, which stores a message until its delay is over. "The mutex" is that
+// of the embedded session.
 
 // letter is a message that the gateway publishes by itself: a dead letter, or a delayed message that is due.
 type letter struct {
@@ -234,9 +235,18 @@ func (r *letterRouter) postpone(l *letter) {
 	})
 }
 
-// destinations returns the queues and the delaying exchanges that are to get a letter. It marks the queues of a cycle
-// as served. It omits a destination unless the letter's principal may write it, or reaches it through another user's
-// binding.
+// destinations returns the queues and the delaying exchanges that are still to get a letter. It marks a queue as served
+// if the letter would circle through it forever.
+//
+// The gateway writes letters under its own login, so it checks the rights of the letter's principal here. Say alice's
+// letter enters the exchange X, which is bound to the queue Q. Q gets the letter in two cases, and is otherwise left
+// out with a warning:
+//
+//   - alice may write Q.
+//   - Another user has created the binding, and has thereby "delegated" the right to write Q. alice then needs only the
+//     right to write X, and any other exchange that the letter enters without such a delegation.
+//
+// r.route calls its last argument for each hop, which is one step from an exchange to a queue or another exchange.
 func (r *letterRouter) destinations(ctx context.Context, l *letter) (queues []*queue, delaying []*topology.Exchange, _ error) {
 	if err := r.catalog.ensureFresh(ctx); err != nil {
 		return nil, nil, err

@@ -13,18 +13,28 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/gateway/exchange/topology"
 )
 
-// A message of a shared queue takes this way to a consumer:
+// A source stands between a queue and the clients that take its messages. Those are consumers, to which messages are
+// pushed, and polls, which ask once for what is ready. There are two kinds of queues:
 //
-//  1. dispatchLocked grants the consumers' credit to the receiver, an mq.Queue, which fetches and locks that many.
-//  2. receivedLocked counts each message in the budget. It gives the message back, makes a dead letter of it, or adds
-//     it to the ready ones.
+//   - An exclusive queue lives in this gateway's memory. Its messages are all in source.ready, and source.receiver is
+//     nil.
+//   - A shared queue is stored by the brokers. The source fetches its messages through a receiver, an mq.Queue, which
+//     holds a lock on each. A locked message is hidden from other gateways, so the source fetches only what is wanted.
+//
+// A message of a shared queue takes this way:
+//
+//  1. grantLocked adds up the consumers' credit, and lets the receiver fetch that many. A consumer with a prefetch
+//     count of 10 and 7 unacknowledged messages has a credit of 3.
+//  2. receivedLocked adds each message to the ready ones. It makes a dead letter of one that has expired or has had too
+//     many deliveries. If memory is short or no client is left, it "gives the message back": it releases the lock
+//     without counting a delivery.
 //  3. dispatchLocked passes the ready messages to the consumers in turn, or to a waiting poll.
-//  4. The client's verdict goes to the brokers (settle.go). The sweeper gives back what no consumer has taken.
+//  4. The client's verdict waits in settlements, and goes to the brokers (settle.go). The sweeper, the gateway's
+//     periodic cleanup, calls releaseUnusedLocked, which gives back what no consumer has taken.
 //
-// The brokers store a shared queue, whereas an exclusive queue lives in this gateway's memory and has no receiver.
-// Credit is how many more messages a consumer takes. To give a message back is to release its lock without counting a
-// delivery. The sweeper is the gateway's periodic cleanup. An account is Tight when three quarters of the gateway's
-// memory budget, or of the user's share of it, are in use.
+// Memory is counted in accounts. Reserve fails if the bytes do not fit, whereas Charge counts them in any case. An
+// account is Tight when three quarters of the gateway's memory, or of the user's share of it, are in use. The source
+// then fetches for its consumers one message at a time.
 
 // source distributes a queue's messages to consumers. An exclusive queue has one source, which holds all its messages.
 // In each gateway, a shared queue has one source for each consuming user and one for each polling user. Such a source
@@ -224,6 +234,7 @@ func (s *source) reserveMemoryLocked(it *item) bool {
 		return true
 	}
 	if s.pausedUntil.IsZero() {
+		// A Holding is used only because it chooses between the limits for small and for large reservations.
 		message := Holding{account: s.account}
 		err := message.reserve(it.size)
 		if err == nil {
@@ -478,7 +489,9 @@ func (s *source) needsNoSweepLocked() bool {
 	return onlyWaits && s.pausedUntil.IsZero() && !s.needsLockCheckLocked()
 }
 
-// releaseUnusedLocked gives back what no consumer takes, and ends a receiver that is not used.
+// releaseUnusedLocked is the sweeper's visit. It checks whether the queue has reached its limit of locks, ends a pause
+// for lack of memory, gives back the messages that no consumer takes, and ends a source that has been unused for
+// lingerTime.
 func (s *source) releaseUnusedLocked() {
 	s.watchLocksLocked()
 	if !s.pausedUntil.IsZero() && time.Until(s.pausedUntil) <= 0 {
@@ -487,6 +500,8 @@ func (s *source) releaseUnusedLocked() {
 	}
 	if len(s.ready) > 0 && (len(s.consumers) == 0 || time.Since(s.lastPushed) > giveBackTime) {
 		for _, k := range s.consumers {
+			// Another queue may have used up the credit of the consumer's channel. The consumer may then go first next
+			// time.
 			k.ch.reserveCreditLocked(k)
 		}
 		s.giveBackLocked(s.drainLocked(), nil)

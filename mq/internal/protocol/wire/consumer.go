@@ -7,8 +7,9 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
-// These are our extensions of ConsumerGroupHeartbeat. They let a consumer that was written for classic groups behave
-// the same under the consumer protocol.
+// ConsumerGroupHeartbeat (KIP-848) has two extensions here, so that a consumer that was written for classic groups
+// behaves the same under that protocol. One is the assignor below. The other is a tagged field in which the member asks
+// for a session timeout, as it does in a classic group, and the broker returns the one that it grants.
 const (
 	// ClassicRange is the assignor name of a member that can also join a classic group, with the assignors range and
 	// roundrobin. It assigns partitions as range does.
@@ -32,8 +33,9 @@ func SessionTimeout(tags *kmsg.Tags) (millis int32, ok bool) {
 // subscriptionVersionMax is the newest version of a member's metadata.
 const subscriptionVersionMax = 3
 
-// DecodeSubscription decodes a member's metadata. Some clients, kafka-go among them, declare a version but omit its new
-// fields, so it falls back to the newest version that decodes.
+// DecodeSubscription decodes the metadata that a classic member sends in JoinGroup, whose first two bytes are its
+// version. Some clients, kafka-go among them, declare a version but omit its new fields. So after a failure it tries
+// the same bytes under each lower version, and returns the first error only if none decodes.
 func DecodeSubscription(b []byte) (kmsg.ConsumerMemberMetadata, error) {
 	meta := kmsg.NewConsumerMemberMetadata()
 	err := Decode(&meta, b)

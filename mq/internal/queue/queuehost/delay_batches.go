@@ -13,12 +13,21 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
 )
 
-// This file is the sending half of a mover, which delivers the delayed messages of one partition of delay.Topic. Before
-// it sends any batch, it saves a plan with the batch's id and offsets in its own log. The next leader can then resend
-// the same batch, and the target drops the copy. A batch without a topic goes back into the mover's own log:
-// that is how a waiting message moves to the log's end, so that the log's start can be deleted.
+// Delayed messages wait in the internal topic delay.Topic. The leader of each of its partitions runs a mover, and "this
+// log" below is that partition. This file is the mover's sending half. A message goes one of two ways:
 //
-// The mover's outbox groups the messages into pending batches, and those into one send queue for each target partition.
+//   - If it is due, it is appended to its target partition.
+//   - If it must wait on, it is appended to this log again, so that the log's start can be deleted. A pending batch
+//     with an empty Topic goes this way.
+//
+// No message may arrive twice, even if the leader fails halfway:
+//
+//  1. send puts the messages into the outbox, which groups them into pending batches, each with a batch id.
+//  2. savePlan appends the plan to this log: the ids of the pending batches, and the offsets of their messages.
+//  3. flush sends the batches, with one send queue and one goroutine for each target partition. A new leader resends
+//     the batches of the plan under the same ids, by which a target drops those that it has already.
+//  4. outbox.Report ends the batches that have arrived, and keeps those of unknown outcome for a later attempt.
+//     Messages that certainly did not arrive get a new batch for this log, which is why flush loops.
 
 // send appends due messages to their target partitions, or back to this log.
 func (m *mover) send(out []delay.Leaving) error {
@@ -73,7 +82,8 @@ func (m *mover) flush(inMemory map[int64]*share.Record) error {
 	}
 }
 
-// savePlan appends the plan to this log if it has changed, together with the progress through transactions.
+// savePlan appends the plan to this log if it has changed. The same batch has the record of m.staging, which says how
+// far the mover has come with the delayed messages that were sent in transactions.
 func (m *mover) savePlan() error {
 	if !m.outbox.Unsaved {
 		return nil
@@ -156,7 +166,9 @@ func (m *mover) outgoing(r *share.Record, pending *delay.PendingBatch, now clock
 	}
 	next.headers = append(next.headers, m.skipHeaders(r)...)
 
-	// Queues detect duplicates by the time of sending, which the new timestamp would hide.
+	// Queues detect duplicates by a message's id and its time of sending. The new record's timestamp is the present, so
+	// HeaderDelayed says how many milliseconds earlier the message was sent. Correct allows for a clock that was slow
+	// at that time.
 	if sent, hasID := share.DelayedSince(r); hasID {
 		waited := now.Now - now.Correct(sent)
 		if delivers {
@@ -175,6 +187,8 @@ func (m *mover) withRemainingWait(r *share.Record, waitMin int64, now clock.Read
 	next.remove(delay.HeaderStaged) // it marks a message that waits for its transaction
 	next.remove(delay.HeaderDue)
 
+	// Remaining allows for steps of the clock since the message was appended. If the wait alone may then not end at the
+	// message's original deadline, it also returns that deadline as due.
 	wait, due := m.clockLevels.Remaining(&r.Record, dateOf(now), now.Level)
 	next.add(delay.HeaderWait, strconv.FormatInt(max(wait, waitMin), 10))
 	if due != share.Never {
@@ -192,7 +206,8 @@ func (m *mover) skipHeaders(r *share.Record) []batch.RecordHeader {
 	return m.Cancellations.Headers(r.Offset, a.Topic)
 }
 
-// reread returns copies of records, which keep no pages in memory.
+// reread reads a batch's records from this log again, for a batch from an earlier call of send or an earlier leader. It
+// copies each record, so that the page (the range of the log) around it can be freed.
 func (m *mover) reread(offsets []int64) (map[int64]*share.Record, error) {
 	inMemory := make(map[int64]*share.Record, len(offsets))
 	var pg *page

@@ -7,8 +7,15 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
 )
 
-// A fetch may wait for minutes, and its log wakes it only for new records. The review goroutine compares each new
-// metadata image with the last one, and wakes the partitions that the difference concerns.
+// A fetch may wait for minutes, and its log wakes it only for new records. But it must also notice if its client loses
+// the right to read, its group's settings change, or the broker stops leading. So the review goroutine compares each
+// new metadata image with the last one, and wakes the fetches of the partitions concerned. A partition here is one
+// group's state in one log.
+//
+//	what has changed                  which partitions are woken
+//	the brokers or the ACLs           all
+//	a group's configuration           that group's
+//	a replica's role (Demoted)        those of its topic
 
 // reviewPause is the shortest time between two reviews. It may delay a former leader's last save (handOver), for which
 // the next leader waits twice as long.
@@ -52,7 +59,9 @@ func (s *Service) review() {
 		clear(s.mu.demoted)
 		s.mu.Unlock()
 		for _, p := range due {
-			p.alive() // starts a former leader's handOver, also if no fetch waits
+			// alive is called for its effect: if the broker no longer leads, it ends the partition, which then saves
+			// its state for the next leader. That must happen even if no fetch waits.
+			p.alive()
 			p.waitQueue.wakeAll()
 			p.notifySweeper() // its duplicate window may have changed
 		}

@@ -9,12 +9,20 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/topicname"
 )
 
-// The sweeper tends the logs of queues in the background, and has a "watch" with each queue's progress in a log. This
-// file has its step that deletes finished records, by raising the log start to the "floor": the first offset that any
-// group needs.
+// A topic can be configured to delete the records that its queues have finished. The sweeper, the broker's background
+// goroutine for queues, does that by raising the log start offset. For each log (sweptLog) it has one watch for each
+// declared queue, with that queue's progress.
 //
-// A deletion causes writes, because the rest of the segment is copied. So each log has a budget (write_budget.go), by
-// which a costly deletion waits until enough finished records share its cost, or until the budget's deadline.
+//  1. finishedBelow finds the "floor", the first offset that a queue needs. With queues at 500 and 800 that is 500.
+//  2. deleteFinished asks all coordinators about the topic's other groups. A consumer group at 300 lowers the floor to
+//     300.
+//  3. deleteBelow checks that the queues and the topic's settings still allow the deletion, and deletes.
+//
+// Deleted records are erased from the files by copying the rest of their segment, so deleting one small job may write a
+// megabyte. Each deletion therefore has an allowance of bytes, which grows with its number of records. If the cost is
+// too far above that, the log's budget refuses, and sets a deadline at most a day ahead. The deletion then waits until
+// more records are finished, or until that deadline. The budget is asked before step 2, to save the query, and again in
+// step 3, because the floor may have fallen.
 
 // finishedBelow returns the offset below which the log's declared queues need nothing.
 func (l *sweptLog) finishedBelow() int64 {
@@ -33,7 +41,8 @@ func (l *sweptLog) allowance(floor int64) int64 {
 	return bytesPerDeletion + (floor-l.start)*bytesPerRecord
 }
 
-// nextDeletion returns when to try a deletion in a log that does not change meanwhile.
+// nextDeletion returns when to try a deletion in a log that does not change meanwhile: after the pause that follows an
+// attempt (deleteAt), or else at the budget's deadline. That is 0, meaning now, if the budget has deferred nothing.
 func (l *sweptLog) nextDeletion(now int64) int64 {
 	if !l.hasFinished() {
 		return share.Never

@@ -10,18 +10,29 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
 )
 
-// The sweeper (sweep.go) keeps a watch for each queue in each log, so that messages expire and losses are reported
-// without a receiver. Starting the queue's partition costs a write, so a check does that only if there is work:
+// A queue needs some work even while no receiver fetches. For example, a message with a time to live of a minute must
+// be given up after that minute. The sweeper, a background goroutine of the broker (sweep.go), does this work. It keeps
+// a watch for each queue in each log that the broker leads, and checks the watch when workAt says so.
 //
-//  1. readProgress gets the queue's state, from memory or from the store.
-//  2. scan searches the unfinished records for times to isRunning.
-//  3. If messages have expired or were removed, old ids may be forgotten, or a former leader has left a renewed lock,
-//     visit joins the partition as a guest: a member that takes no records. expireAndReport then updates the state.
+// A queue is a share group. Its progress in one log is a share.State, which a coordinator keeps ("the store"). Only the
+// group's "partition" can change that state: the object on this broker that serves the group's fetches from the log,
+// and runs only while it has members. Starting it costs a write, so check looks before it acts:
 //
-// The state's Next is the first offset that the queue has not read. If its Recall is below Next, the queue still
-// remembers message ids to detect duplicates, and the log is kept from Recall on.
+//  1. readProgress gets the state, from the partition if that runs, and otherwise from the store.
+//  2. scan reads the unfinished records, a page (a range of the log) at a time, and notes when they expire.
+//  3. Only if there is work, visit joins the partition as a guest: a member that takes no records. That starts the
+//     partition, in which expireAndReport then updates the state.
 //
-// "Queue" and "group" mean the same here. A page is a range of records read from the log.
+// There are four reasons for a visit:
+//
+//	newlyExpired  a message's time to live has passed
+//	lost          the log start has passed unfinished messages, which must be reported
+//	rereadsIDs    it may be time to forget old message ids
+//	inheritsLock  a former leader has left a renewed lock, whose time runs only once the partition has started
+//
+// A queue that drops duplicates remembers the message ids from the state's Recall up to its Next, the first unread
+// offset. The ids are stored only in the records themselves, so the log is kept from Recall on. To raise Recall, the
+// partition must run and read those ids again.
 
 const (
 	// busyOffsets is the progress since the last sweep at which a group counts as busy. The sweeper does not search a
@@ -51,7 +62,7 @@ type watch struct {
 	// idleChecks counts the consecutive checks that have found no change. The next one is due at backoffUntil.
 	idleChecks   int
 	backoffUntil int64
-	// expiring lists the unfinished messages with a time to isRunning below the offset scannedTo. nextExpiryAt is the
+	// expiring lists the unfinished messages with a time to live below the offset scannedTo. nextExpiryAt is the
 	// earliest expiry that the sweeper has not acted on.
 	expiring                []expiry
 	scannedTo, nextExpiryAt int64
@@ -114,8 +125,13 @@ func (w *watch) checkAndBackOff() {
 	w.backoffUntil = w.s.now() + pause.Milliseconds()
 }
 
-// skipUnwanted moves the scan past the records that a sleeping group does not want, and reports whether that leaves
-// nothing to do. A group sleeps while the dispatcher filters new records for it (dispatch.go).
+// skipUnwanted spares the sweeper from reading records that a group's filter rejects. It returns true if that leaves
+// nothing to check, and false if the watch still needs its check.
+//
+// It applies to a sleeping partition. Such a partition does not read new records itself: the log's dispatcher reads
+// them once for all sleepers (dispatch.go), and knows the range that this group does not want. If the group's progress
+// matters now, the group itself moves past that range. Otherwise only the scan does, provided that it has reached the
+// range.
 func (w *watch) skipUnwanted(now int64) bool {
 	p := w.runningPartition()
 	if p == nil || !p.asleep.Load() {
@@ -200,9 +216,11 @@ func (w *watch) currentSettings() *share.Settings {
 	return w.settings.get(w.s.cfg.Cluster, w.group)
 }
 
-// mayCreateState reports whether the sweeper may store the first state of a group that has none in this log.
+// mayCreateState reports whether the sweeper may store the first state of a group that has none in this log. The group
+// must begin at the earliest offset, and must still be declared, that is, have KeyTopics.
 func (w *watch) mayCreateState(set *share.Settings) bool {
-	// Only a receiver can add a source of dead letters, so a guest would be refused at every attempt.
+	// A group may list the topics from which it writes dead letters (LettersFrom). Only a receiver can add this topic
+	// to that list, so a guest would be refused at every attempt.
 	unlisted := set.DeadLetters != "" && set.LettersFrom != "" && !w.s.isListedLetterSource(set, w.Topic)
 	if set.Start != share.Earliest || unlisted {
 		return false
@@ -233,7 +251,7 @@ func (w *watch) readProgress() (isRunning bool, _ kerr.Code) {
 	return false, resp.Code
 }
 
-// scan searches the unfinished records for times to isRunning, a bounded number at a time.
+// scan searches the unfinished records for times to live, a bounded number at a time.
 func (w *watch) scan(set *share.Settings) {
 	var unwanted skippedRange
 	if p := w.runningPartition(); p != nil {
@@ -313,7 +331,9 @@ func (w *watch) expireAndReport(p *partition, due []int64) {
 	w.scheduleRereadOfIDs(now, c.ForgetIDsAt())
 }
 
-// scheduleRereadOfIDs sets the next visit for the group's ids, the oldest of which leaves its window at forgetAt.
+// scheduleRereadOfIDs sets the time of the next visit that is to forget message ids. forgetAt is when the oldest id
+// leaves the duplicate window, or share.Never. The visit comes transitMillis later, since a duplicate may take that
+// long to become readable. If the id is overdue even by that measure, the visits back off.
 func (w *watch) scheduleRereadOfIDs(now, forgetAt int64) {
 	switch {
 	case forgetAt == share.Never:

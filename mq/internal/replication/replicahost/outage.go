@@ -14,15 +14,20 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/storage/logdir"
 )
 
-// A data directory that has gone offline returns without a restart. Invariant: its replicas are trusted no more than
-// they would be after a restart.
+// A data directory goes offline if its disk fails, or if it "vanishes": its path no longer leads to it, as after an
+// unmount. This file brings it back without a restart of the broker. Its logs may return shorter than they were, so the
+// invariant is that its replicas are trusted no more than they would be after a restart.
 //
-//  1. Its replicas fail, and offlineReporter records that in their states.
-//  2. Then the host closes them and the directory. Their high watermarks stay in memory, to reveal a log that
-//     comes back shorter (R17).
-//  3. When the path leads to the same directory again and takes writes, the host opens it, and leaves the ISRs that a
-//     start would leave (R9).
-//  4. Host.run opens the replicas as after a start, so they compare their logs or catch up before they lead.
+// One goroutine for each directory (supervise) repeats these steps:
+//
+//  1. watchDisk waits for the failure, and fails the directory's replicas. The offlineReporter then lists them as
+//     offline in their partitions' state znodes. An ISR's last member that may have lost records is also listed as
+//     "untrusted", which keeps it from being elected.
+//  2. closeReplicas closes each replica once its state znode shows the failure. The high watermarks stay in memory, to
+//     reveal a log that comes back shorter (R17).
+//  3. awaitReturn tries to open the directory, until the path leads to the same directory again and takes writes.
+//  4. admit decides which replicas can be trusted (R9), and hands the directory to Host.run, the goroutine that opens
+//     replicas. As after a start, they catch up or compare their logs with the others' before they lead.
 
 // dirSupervisor takes failed data directories out of use, and brings them back.
 type dirSupervisor struct {
@@ -166,15 +171,19 @@ func (sup *dirSupervisor) closeReplicas(o *outage, session *zksession.Session) b
 		p.failIfDirOffline()
 		t, mp := sup.assigned(img, p.key)
 		hasState := mp != nil && mp.Version >= 0 // -1: the state znode does not exist yet
+		// The state znode does not show the failure yet. The replica stays open until a later call.
 		if hasState && sup.offline.neededAmendment(img, t, p.key.Index) != nil {
 			sup.offline.updateSoon()
 			continue
 		}
+		// The partition still relies on the replica. If that is its leader and alone in sync, endEpoch ends its epoch.
 		if hasState && !p.mayReopen(mp) {
 			working.Go(func() { _, _ = session.AmendState(ctx, t, p.key.Index, p.endEpoch) }) // the next round tries again
 			continue
 		}
 
+		// Note the end of a log that was complete: it had caught up since the broker's start (verified), and needs no
+		// repair.
 		mayReturnComplete := hasState && o.keepsSyncedRecords(t.ID) && p.verified()
 		if mayReturnComplete && !sup.repairs.Pending(p.key) {
 			end := p.log.SyncedEnd()
@@ -210,6 +219,9 @@ func (o *outage) keepsSyncedRecords(topic zklayout.ID) bool {
 // admit puts a reopened directory back into use.
 func (sup *dirSupervisor) admit(o *outage, session *zksession.Session, back *logdir.Return) error {
 	ctx := session.Context()
+	// A log that has come back with its noted end is trusted again. The replicas that may have lost records leave their
+	// ISRs. Only then is the machine's present boot recorded in the directory: after a crash in between, the next start
+	// must still see the signs of the loss.
 	if err := sup.trust.acceptComplete(ctx, o.ends, session, back.Dir); err != nil {
 		return err
 	}
@@ -225,6 +237,7 @@ func (sup *dirSupervisor) admit(o *outage, session *zksession.Session, back *log
 	// the directory which topics do not sync their records.
 	deleted, duplicates := back.Commit()
 	sup.repairs.Forget(o.dir)
+	// Topics may have been reassigned or deleted during the outage, so the deleter looks for files that are left over.
 	for name := range sup.view.Image().Topics.Keys() {
 		sup.deleter.mayHaveStrays(name)
 	}

@@ -35,8 +35,13 @@ func (d *Dir) EndScrub() error {
 	return ignoreNotExist(d.fs.Remove(d.name(scrubFile)))
 }
 
-// MendFiles checks the small files beside the topics, and writes those anew from memory that are damaged. It reports
-// whether the high watermarks have to be saved again.
+// MendFiles checks the data directory's own small files. The broker has their contents in memory, so it can simply
+// write a damaged one anew. They hold:
+//
+//   - the directory's identity (CheckIdentity);
+//   - the topics that acknowledge records before they are synced (mendRelaxed);
+//   - the partitions that are moving between directories (mendStages);
+//   - the high watermarks (offsetsFile). Only the caller knows those, and must save them if saveWatermarks is true.
 func (d *Dir) MendFiles() (saveWatermarks bool, err error) {
 	if err := d.CheckIdentity(); err != nil {
 		return false, err
@@ -49,7 +54,8 @@ func (d *Dir) MendFiles() (saveWatermarks bool, err error) {
 	return saveWatermarks, errors.Join(d.mendRelaxed(), d.mendStages())
 }
 
-// mendFile rewrites a file unless it holds want. A missing file counts as if it held the bytes in empty.
+// mendFile writes want to the file named base, unless the file holds that already. empty is the encoding of a file
+// without entries. A missing file counts as holding that, so it is not created just to list nothing.
 func (d *Dir) mendFile(base string, want, empty []byte) error {
 	has, err := vfs.ReadFile(d.fs, d.name(base), stagesBytesMax)
 	if errors.Is(err, fs.ErrNotExist) {

@@ -6,12 +6,24 @@ import (
 	"github.com/vivarium-go/vivarium/wal"
 )
 
-// This is the second pass of a compaction. The first (compaction.go) has read the keys below keysScannedTo. The copy
-// leaves out superseded and aborted records, and the tombstones and transaction markers whose delete.retention.ms has
-// passed.
+// This is the second pass of a compaction, which copies what stays into new segments. The first pass (compaction.go)
+// has read the keys below keysScannedTo, and so knows which records are superseded by a later one with the same key.
+// The copy leaves out:
+//
+//   - superseded records, and those of aborted transactions;
+//   - tombstones below expiredBelow, the offset up to which delete.retention.ms has passed;
+//   - transaction markers below expiredBelow, once an earlier compaction has removed their transactions' batches.
 //
 // A batch that loses all its records keeps its header if a replay of the log needs it: the first batch of a leader
-// epoch, a producer's last batches, and the log's last batch.
+// epoch (to know where the epoch begins), a producer's last batches (c.lastBatches, to detect duplicates), and the
+// log's last batch (at c.lastBase, to know the log end).
+//
+// The pass leaves these results in the compaction:
+//
+//	removed         the number of removed records and markers
+//	erased          the offset after the last tombstone or marker that has expired
+//	keptTombstones  a tombstone or marker has stayed that a later compaction may remove
+//	lastCRC         the new checksum of the log's last batch
 
 // beforeFirstBatch differs from every leader epoch, so that the first batch of a copy counts as beginning an epoch.
 const beforeFirstBatch = noEpoch - 1
@@ -141,6 +153,7 @@ func (c *compaction) drops(*batch.Record) bool {
 // transaction does. So does a current producer's last marker, which recovery needs.
 func (c *compaction) dropsMarker(h *batch.Header) bool {
 	t := &c.txns
+	// begun: this pass has met a batch of the marker's transaction. stays: it has kept such a batch.
 	stays, begun := t.keepsBatchOfTxn[h.ProducerID]
 	mayBeProducersLast := t.knownProducers[h.ProducerID] && t.lastMarkerOffset[h.ProducerID] <= h.BaseOffset
 	if stays || mayBeProducersLast {

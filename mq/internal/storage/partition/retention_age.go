@@ -10,10 +10,22 @@ import (
 	"github.com/vivarium-go/vivarium/wal"
 )
 
-// A segment expires when its largest timestamp is older than the retention time. Producers set the timestamps, so one
-// batch dated in the future could keep the log for ever. Such a batch, and one without a timestamp, is instead dated to
-// the last append to its segment. Future dates below ages.clampFrom are the exception: an earlier release stored those
-// batches, and promised to keep them until their date.
+// This file decides whether a log's oldest segment has expired. As in Kafka it has if all its batches are older than
+// the cutoff, which is the present minus the retention time. But producers set the timestamps, and one batch that is
+// dated next year would keep its segment, and all later ones, until then. So some batches count by the time at which
+// the broker last appended to their segment (LastAppend):
+//
+//	the batch's largest timestamp                    the batch counts as of
+//	is not after LastAppend                          its timestamp
+//	is missing, or over ten years after LastAppend   LastAppend
+//	is after LastAppend, at an offset >= clampFrom   LastAppend
+//	is after LastAppend, at an offset < clampFrom    its timestamp
+//
+// clampFrom is stored in the log's file "ages". Future-dated batches below it were stored by an earlier release, which
+// promised to keep them until their date.
+//
+// Retention calls firstExpired, which allows for a wrong clock of the broker. That calls expired, which tries to decide
+// without reading the segment, and falls back on expiredByBatches. Times are in milliseconds.
 
 // segmentTime is the largest timestamp of one segment, as far as that has been read. It is kept between the runs of
 // retention, so that each batch is read once.
@@ -29,9 +41,10 @@ type segmentTime struct {
 // expired reports whether all records of a segment are older than the cutoff. next is the first offset after the
 // segment. The caller holds upkeepMu.
 //
-// The time index usually decides. But its bound also covers deleted records, and up to indexBytes of later ones, which
-// on a quiet topic may span months. So a segment that the index would keep is read once, if it is small or was written
-// before the cutoff.
+// The log's time index, which is in memory, gives an upper bound of the segment's timestamps. If that bound is below
+// the cutoff, the segment has expired. The reverse does not hold: the bound also covers deleted records, and up to
+// indexBytes of later ones, which on a quiet topic may span months. So a segment that the bound would keep is examined
+// further if it is sealed and small, or if its last append is before the cutoff.
 func (ret *Retention) expired(l *wal.Log, seg *wal.SegmentInfo, next, cutoff int64) (bool, error) {
 	ret.live.mu.Lock()
 	bound := ret.live.state.maxTimestampBound(seg, next)
@@ -119,9 +132,13 @@ func (ret *Retention) warnOfEarlyExpiry(s *Settings, seg *wal.SegmentInfo, now i
 		"if a producer's clock is behind, correct it or set message.timestamp.type=LogAppendTime", "topic", s.Topic)
 }
 
-// firstExpired is like expired for segments[0], but allows for a wrong clock of the broker. If the clock was ahead, the
-// segment looks too young, and a corrected time of its last append counts. If the clock was behind, the segment looks
-// too old, and a "hold" keeps it. segments must reach to the log's end.
+// firstExpired is like expired for segments[0], but allows for a wrong clock of the broker. segments must reach to the
+// log's end.
+//
+//   - A clock that was a year ahead has dated the segment next year, which would keep it for too long. times.lastAppend
+//     then estimates the true time from the appends after the clock's correction.
+//   - A clock that was a day slow has made the segment look a day too old. The log has then stored a "hold": from the
+//     hold's offset on, records age only from the clock's correction. held reports whether a hold keeps the segment.
 func (ret *Retention) firstExpired(l *wal.Log, segments []wal.SegmentInfo, next, cutoff int64) (bool, error) {
 	correctedLast := ret.times.lastAppend(segments)
 	if datedAhead(cutoff, ret.store.cfg.Clock.Now()) && ret.store.cfg.Clock.History().Suspect() {

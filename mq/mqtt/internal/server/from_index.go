@@ -6,17 +6,24 @@ import (
 	"github.com/vivarium-go/vivarium/mq/mqtt/internal/session"
 )
 
-// A returning session should cost only its own messages, not a read of everybody's. So the feed caches the matches of
-// stored sessions in an index, and this file serves clients from it. A client's floor is the offset, in each partition,
-// from which the client still needs messages. A log is a Kafka topic of publications.
+// MQTT publications are records in Kafka topics ("logs"), and the feed is the part of the gateway that reads them and
+// offers them to clients, that is, queues those that match. Say a device reconnects after an hour, in which a million
+// records were published, three of them for it. Reading the million again for each such device would be too slow. So
+// the feed keeps "the index": a cache in memory of the messages that match the filters of stored sessions.
 //
-// The feed offers records to clients through two kinds of readers. The tail reads each new record for all clients that
-// keep up; tail.next has its next offsets. A replay reads older records for clients that are behind.
+// A client's floor is the offset, in each partition, from which it still needs messages. It gets them in one of three
+// ways:
 //
-// Invariant: a client's floor passes only offsets for which the index has every match of the client's filters.
+//	the tail   the reader of new records, for all clients that keep up; tail.next has its next offsets
+//	the index  for a client below the tail, as far as the index is complete for its filters (this file)
+//	a replay   an extra reader of old records, where the index is not complete (replay.go)
+//
+// Invariant: the index moves a client's floor only past offsets for which it has every match of the client's filters.
+//
 //  1. indexSession gives the index a session's filters whenever the gateway reads or writes that session.
 //  2. The tail and the replays add each matching record to the index.
-//  3. offerIndexedLocked queues the cached messages from the client's floor on. At a gap the client needs a replay.
+//  3. offerIndexedLocked queues the cached messages from the client's floor on. If that brings the floor up to the
+//     tail, the client joins the tail.
 
 // indexSession makes the index keep the messages of a stored session. state is nil if the session has ended.
 func (f *feed) indexSession(name string, state *session.State) {
@@ -38,11 +45,14 @@ func (f *feed) indexSession(name string, state *session.State) {
 	if !fits {
 		f.b.g.reachedMemory("", "the index of stored sessions")
 	} else if len(filters) > 0 {
+		// The tail reads nothing while there is no filter at all. Now it has to fill the index.
 		wake.Up(f.subscribed)
 	}
 }
 
-// hideDeleted keeps the index from giving a returning session the messages that the logs have deleted.
+// hideDeleted is called when the session with this name reconnects. Retention may have deleted messages that the index
+// still has. So hideDeleted asks the brokers for the log start offsets, and tells the index to serve nothing below
+// them.
 func (f *feed) hideDeleted(name string) {
 	f.mu.Lock()
 	indexed := f.mu.index.HasMessages(name)
@@ -51,10 +61,10 @@ func (f *feed) hideDeleted(name string) {
 		return
 	}
 
-	starts := f.starts.find()
+	earliestOffsets := f.starts.find()
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	for log, list := range starts {
+	for log, list := range earliestOffsets {
 		for p, start := range list {
 			f.mu.index.Deleted(backlog.Partition{Log: log, Number: int32(p)}, start)
 		}
@@ -105,11 +115,13 @@ func (f *feed) offerIndexedLocked(c *conn) (served bool) {
 // client's queue is full before that.
 func (f *feed) offerIndexedPartitionLocked(c *conn, subs []*session.Subscription, p backlog.Partition) bool {
 	floor := &c.position.floor[p.Log][p.Number]
+	// The index has every match from the floor up to until. The tail offers the records from its own offset on.
 	until := min(f.mu.index.Until(subs, p, *floor), f.mu.tail.next[p.Log][p.Number])
 	if until == *floor {
 		return true
 	}
 
+	// This only logs a warning, if messages for the client were removed before it got them.
 	f.checkMissedLocked(c, subs, p)
 	for m, matching := range f.mu.index.Read(subs, p, *floor) {
 		if m.Offset >= until {
@@ -131,9 +143,10 @@ func (f *feed) offerIndexedPartitionLocked(c *conn, subs []*session.Subscription
 	return true
 }
 
-// backlogLocked returns where the backlog of a subscribing client ends. The client must get the messages below these
-// offsets before the retained messages that it asks for. The offsets are the tail's, but no higher than ends, so that
-// the retained messages do not wait for a leaderless partition.
+// backlogLocked is for a client that subscribes while it may be behind. Its backlog, the older messages that it has yet
+// to get, must be sent before the retained messages of the new subscription. backlogLocked returns the offsets at which
+// that backlog ends: the tail's, but no higher than ends, the log ends that the brokers have reported. A partition
+// without a leader has no end there, so the retained messages do not wait for it.
 func (f *feed) backlogLocked(ends session.Offsets) session.Offsets {
 	offsets := f.mu.tail.next.Clone()
 	for log, list := range offsets {
