@@ -22,11 +22,16 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/core/share"
 )
 
-// Dead letters stay in their topic, so a queue must record which of them it has resent or dropped. These marks
-// (share.Redriven) are the committed offset and metadata of a consumer group. A letter without a mark is open. A resent
-// letter is marked only after its topic has accepted it, so a crash can repeat a letter but not lose one.
+// A dead letter is the record of a message that a queue has given up. To redrive it is to send the message again.
+// Letters stay in their topic, so the queue must remember which of them it has resent or dropped. It "marks" their
+// offsets, and a letter without a mark is "open".
 //
-// For each partition, a redriver reads a batch of open letters, resends or drops them, and saves the marks.
+// The marks (share.Redriven) are ranges of offsets. They are stored as the committed offset and the metadata of a
+// consumer group, and brokers limit the size of that metadata. Marking the offsets 0 to 999 takes one range, but
+// marking every second one takes 500. So a redriver checks that the marks will fit before it acts (freeBytes).
+//
+// For each partition, a redriver reads a batch of open letters, resends or drops them, and then saves the marks. So a
+// crash can repeat a letter, but not lose one.
 
 const (
 	// redriveBytes is roughly how much Redrive sends between two commits.
@@ -265,7 +270,9 @@ func (d *redriver) runChosen(ctx context.Context, chosen []int64) error {
 		return nil
 	}
 	d.end = min(d.end, chosen[len(chosen)-1]+1)
-	from := int64(0) // the offset after the previous open letter; a mark covers the records from here on
+	// from is the offset after the previous open letter. The records between it and a chosen letter are marked already
+	// or belong to other queues. Marking them too lets neighbouring ranges merge.
+	from := int64(0)
 	return d.scan(ctx, func(letters []*Record, _, _ int64) (bool, error) {
 		var picked []*Record
 		var marks share.Redriven

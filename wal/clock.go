@@ -2,11 +2,12 @@ package wal
 
 import "time"
 
-// rewindMillis is how far the clock must have gone back for an append to begin a new segment. So a segment keeps the
-// time of its last append by the clock as it was, and its records do not seem older or newer than they are.
+// rewindMillis is how far the clock must have gone back for an append to begin a new segment. A segment's age is that
+// of its last append. If the clock is set back by a day, one more append to the same segment would date all its records
+// a day earlier, and retention could delete them too soon.
 const rewindMillis = 60_000
 
-// now returns the time in Unix milliseconds.
+// now returns the time in Unix milliseconds, by Config.Clock if that is set.
 func (l *Log) now() int64 {
 	if l.clock != nil {
 		return l.clock.Now()
@@ -14,8 +15,9 @@ func (l *Log) now() int64 {
 	return time.Now().UnixMilli()
 }
 
-// cachedClock returns wall time at half the cost of time.Now: for a second after reading the wall clock it reads only
-// the monotonic clock.
+// cachedClock is a cheaper Log.now for appends. time.Now reads both the wall clock and the monotonic clock, and
+// time.Since only the latter. So cachedClock reads the wall clock once a second, and adds the time that has passed
+// since.
 type cachedClock struct {
 	base time.Time
 	ms   int64 // base in Unix milliseconds

@@ -6,17 +6,22 @@ import (
 	"github.com/vivarium-go/vivarium/internal/base/slowclock"
 )
 
-// Records that a slow clock has dated would seem old once the clock is corrected, and retention would delete them
-// early. So a clock is "suspect" while it shows an earlier date than it has shown before, or while the cluster's clocks
-// are split evenly between two dates. A slowclock.Tracker remembers those periods, and Reading.Correct shifts the dates
-// that fall into them.
+// Suppose that a clock is a day slow, and stamps a record. Once the clock is corrected, the record seems a day old, and
+// retention deletes it a day early. A slowclock.Tracker prevents that. It remembers the periods in which the clock was
+// "suspect" of being slow, and Reading.Correct adds the missing day to the dates from such a period.
 //
-// This file feeds the Tracker with each verdict, the result of the clocks' vote (votes.go). A level there is a clock's
-// date minus monotonic time. The Clock's owner saves the Tracker's record. In this file steady is the monotonic time,
-// so steady + level is a date. A step is a jump of a clock. All times are in milliseconds.
+// The processes of a cluster report their clocks to each other, and take the median as the right date. That is the
+// "vote", and a verdict is its latest result. This file passes each verdict to the Tracker, which suspects the clock in
+// two cases:
+//
+//   - The clock shows an earlier date than it has reached before, perhaps in an earlier process.
+//   - The vote is tied: half of the clocks show one date and half another, so nobody knows which is right.
+//
+// All times are in milliseconds. steady is the monotonic time. A clock's level is its date minus steady, so the level
+// changes only when the clock jumps, which is called a step.
 
-// Resume makes the clock watch for signs that it is slow, given what the last process has saved. The owner calls it
-// before it stores a date. Later calls do nothing.
+// Resume makes the clock watch for signs that it is slow. saved is the Tracker's state, as Learn returned it to the
+// last process. The server that owns the Clock calls Resume before it stores any date. Later calls do nothing.
 func (c *Clock) Resume(saved slowclock.Record) {
 	c.Read() // notices any earlier step now, so that the new tracker does not count it twice
 	c.update(func(v *votes, steady int64) {
@@ -26,7 +31,8 @@ func (c *Clock) Resume(saved slowclock.Record) {
 	})
 }
 
-// Learn merges the records of the peers' clocks, and returns this clock's record. Call Resume first.
+// Learn adds the periods in which the peers' clocks were suspect, since this process may take over data that they have
+// dated. It returns the Tracker's state, which the caller saves. Call Resume first.
 func (c *Clock) Learn(peers []slowclock.Record) slowclock.Record {
 	c.recount() // the tracker compares the peers' dates with the present date
 	c.update(func(v *votes, _ int64) { v.tracker.Learn(peers) })
@@ -36,7 +42,7 @@ func (c *Clock) Learn(peers []slowclock.Record) slowclock.Record {
 	return c.mu.tracker.Record()
 }
 
-// History returns the History of the last Read, and costs no reading of the machine's clock.
+// History returns the suspect periods as of the last Read, without reading the machine's clock.
 func (c *Clock) History() *slowclock.History {
 	if c == nil {
 		return nil
@@ -50,16 +56,17 @@ func (r Reading) Correct(date int64) int64 { return r.History.Correct(date, r.No
 // observation describes the verdict to the tracker.
 func (v *verdict) observation(steady int64) slowclock.Observation {
 	o := slowclock.Observation{Now: steady + v.level, Tied: v.tied}
-	// In a tie, earliestLevel is the level of the slower half of the clocks.
+	// Lead is how far this clock is ahead of the slower half in a tie. Clocks within tolerance count as agreeing.
 	if lead := v.level - v.earliestLevel; v.tied && lead > tolerance {
 		o.Lead = lead
 	}
-	// Trusted is the latest date by which retention may delete. Retention stays safeLag behind the present date.
+	// Trusted is the date that the clock counts as having reached: the latest that retention may take for the present.
+	// Retention stays behind by safeLag after a step forward, or while absent peers could still outvote this clock.
 	o.Trusted = o.Now - max(v.safeLag, o.Lead)
 	return o
 }
 
-// track passes a new verdict on to the tracker.
+// track passes the new verdict, which v embeds, to the tracker, and copies the tracker's conclusions into it.
 func (v *votes) track(steady int64, before *verdict) {
 	if v.tracker == nil {
 		return
@@ -73,8 +80,9 @@ func (v *votes) track(steady int64, before *verdict) {
 
 	v.history = v.tracker.History()
 	v.behindUntil = v.tracker.BehindUntil()
-	// The clock has shown the date behindUntil before. reviewAt is when the votes are next counted.
-	if o.Now < v.behindUntil { // count again when the clock has caught up, so that the suspicion ends
+	// The clock is suspect until it shows the date behindUntil. Only a new verdict ends the suspicion, so the next
+	// count of the votes (reviewAt) must come by then.
+	if o.Now < v.behindUntil {
 		v.reviewAt = min(v.reviewAt, steady+min(v.behindUntil-o.Now, voteLifeMillis))
 	}
 }

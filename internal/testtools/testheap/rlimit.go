@@ -25,7 +25,8 @@ func capGrowth(bytesMax int) error {
 		return fmt.Errorf("VmData in /proc/self/status: %w", err)
 	}
 
-	// The collector does not know the system's limit. Near a soft limit of its own, it would run without a break.
+	// The garbage collector does not know RLIMIT_DATA, so it must run often, or garbage alone would reach the limit.
+	// debug.SetMemoryLimit is no alternative: near that limit the collector would run without a break.
 	debug.SetGCPercent(20)
 	limit := usedKiB<<10 + uint64(bytesMax)
 	return syscall.Setrlimit(syscall.RLIMIT_DATA, &syscall.Rlimit{Cur: limit, Max: limit})

@@ -9,8 +9,9 @@ import (
 // fallbackWindow is the time within which a client tries its other mechanisms.
 const fallbackWindow = 2 * time.Second
 
-// lastRefusal recognizes a client that tries one password by several mechanisms, as the AMQP and STOMP gateways must.
-// Those attempts are one refused login. A second attempt by the same mechanism is another.
+// lastRefusal keeps one wrong password from counting as several refused logins. The AMQP and STOMP gateways do not know
+// which SASL mechanism a user has, so they try the password with one after the other. Refusals of the same host and
+// user within fallbackWindow count as one login, until a mechanism comes a second time.
 type lastRefusal struct {
 	mu           sync.Mutex
 	at           time.Time

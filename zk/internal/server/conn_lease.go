@@ -7,13 +7,17 @@ import (
 	"github.com/vivarium-go/vivarium/zk/internal/jute"
 )
 
-// A lease tells a client until when its session cannot expire (R26). lease.go gets the leader's confirmation that a
-// session is renewed. This file converts the time of that renewal to the client's clock, and sends it. A touch is this
-// server's request to the leader to renew the sessions whose clients it has heard from.
+// A client that holds a lock must know until when its session cannot expire (R26). An ordinary response to a ping does
+// not tell, since the server may be cut off from the leader, which expires sessions. So a client may ask for leases:
 //
-// The loop is the server's event loop, and the frontend holds its client connections.
+//  1. The client pings with the time of its own clock. The server holds the response back (deferPing).
+//  2. The server's event loop sends the leader a "touch": a request to renew the sessions whose clients it has heard.
+//  3. When the leader has confirmed the touch (lease.go), the server responds to the ping with the time of the renewal,
+//     converted to the client's clock (extendLease). The session lasts for at least its timeout from then.
+//
+// The frontend is the part of the server that holds the client connections.
 
-// lease is what a connection knows of its session's renewals; see lease.go. Its times count from env.started.
+// lease is what a connection knows of its session's renewals. Its times are uptimes of this server.
 type lease struct {
 	opened time.Duration // before the session was created or resumed; set before registration
 
@@ -35,9 +39,9 @@ func (l *lease) markUnconfirmed(now time.Duration) {
 	}
 }
 
-// overdue reports whether the client must be disconnected, while it has a third of its timeout left to find another
-// server. The leader always gets a third to confirm a touch, so a client that was long silent is not disconnected at
-// its next request.
+// overdue reports whether the client must be disconnected, so that it can find another server before its session
+// expires. With a timeout of 30 s, that is 20 s after the last renewal. But the leader must also have had 10 s to
+// confirm, or a client that was silent for 20 s would be disconnected at its next request.
 func (l *lease) overdue(now, timeout time.Duration) bool {
 	return l.unconfirmed && now-l.since >= timeout/3 && now-max(l.opened, l.renewed) >= 2*timeout/3
 }
@@ -61,7 +65,9 @@ func (c *conn) deferPing(body *jute.Reader) (full bool) {
 	if body.Len() == jute.LeaseBytes { // the ping carries the time of the client's clock
 		now := time.Since(c.front.started)
 		sent := time.Duration(body.Int64())
-		if sent > c.lease.clock.Load().at(now) { // a ping that has waited in a queue tells less than an earlier one
+		// Both values are lower bounds of the client's clock now. Keep the higher one, since this ping may have been
+		// slow.
+		if sent > c.lease.clock.Load().at(now) {
 			c.lease.clock.Store(&clientClock{server: now, client: sent})
 		}
 	}
@@ -94,7 +100,8 @@ func (c *conn) extendLease(at time.Duration, smallBatch bool) {
 	}
 }
 
-// ping handles a client's ping, or acts as if one had come. It reports whether the client has too much to read.
+// ping handles a client's ping. A client without leases gets its response at once, and any other after the next
+// renewal. ping reports whether the connection's output is full or closed.
 func (c *conn) ping(body *jute.Reader) (full bool) {
 	if c.lease.clock.Load() == nil {
 		full, _ = c.serveRead(jute.XidPing, jute.OpPing, body, cannotWait) // ignore the client's xid, as Apache does
@@ -131,7 +138,8 @@ func (f *frontend) extendLeases(sessions []int64, at time.Duration) {
 	}
 }
 
-// touchLocals keeps the timers of local sessions, which this server alone renews.
+// touchLocals renews the local sessions whose clients were heard from, and ends those that have expired. Only this
+// server knows a local session, so its lease needs no leader's confirmation.
 func (f *frontend) touchLocals() {
 	if f.localSessions.len() == 0 {
 		return

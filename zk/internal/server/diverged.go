@@ -13,16 +13,21 @@ import (
 	"github.com/vivarium-go/vivarium/zk/internal/zab"
 )
 
-// If disks went back in time, a leader can lack entries that this server has already applied. The server cannot undo
-// them, and must not drop them unnoticed. See "Disks that go back" in DESIGN.md.
+// Say servers A and B have committed an entry, while C lags. A goes down, and B's disk is restored from a backup. B and
+// C now elect a leader that lacks the entry. When A returns, its history has diverged: it has applied the entry to its
+// tree and cannot undo that, but it must not drop the entry unnoticed either. So A starts over:
 //
-//  1. Package zab fails with a DivergedError. The server continues only if the leader is of its own ensemble
-//     (scheduleStartOver).
-//  2. It saves the entries that the leader lacks, and empties its directory and tree (startOverIfDiverged).
-//  3. It restarts the protocol, and the leader synchronizes it.
+//  1. Package zab fails with a DivergedError. If the leader belongs to another ensemble, A keeps its data and stops.
+//     Otherwise it goes on (scheduleStartOver).
+//  2. A saves its "tail", the entries that the leader lacks, in a file. It then empties its directory and its tree
+//     (startOverIfDiverged).
+//  3. A restarts the protocol, and the leader synchronizes it.
+//
+// B and C cannot know which epochs A has used, and one zxid must never name two entries. So an election that gives up
+// waiting for a voter after a start skips hundreds of epochs. That is an "epoch gap". "Disks that go back" in DESIGN.md
+// has the limits of all this.
 
-// tailPruneInterval is the time between two checks for saved tails that are old enough to delete. A tail is the end of
-// a log that the leader lacked.
+// tailPruneInterval is the time between two checks for saved tails that are old enough to delete.
 const tailPruneInterval = time.Hour
 
 // divergedState is the loop's state for histories that differ between servers.
@@ -64,6 +69,8 @@ func (s *loop) scheduleStartOver(err error) bool {
 	if !ok {
 		return false
 	}
+	// A leader that has disconnected cannot be judged here. startOverIfDiverged checks again before it removes
+	// anything.
 	info, connected := s.peerInfos[d.Leader]
 	if connected && !s.sameEnsemble(info) {
 		return false
@@ -91,7 +98,8 @@ func (s *loop) startOverIfDiverged() {
 		return
 	}
 
-	// The server keeps its vote: the leader's history is on the disks of a quorum without this server.
+	// A server with an emptied disk must normally not vote, since it has forgotten what it acknowledged. This one keeps
+	// its right to vote (VoterMark), because a quorum has the leader's history without it.
 	err := s.saveTailAndClear(d, zab.Epochs{Accepted: d.Epoch, VoterMark: rec.HasVoterMark})
 	if s.scheduleRepair(err) { // the files are damaged, and a repair replaces them instead
 		return
@@ -118,8 +126,9 @@ func (s *loop) saveTailAndClear(d *zab.DivergedError, epochs zab.Epochs) error {
 // the peer belongs to its ensemble, or if no client can have written to this server's history.
 func (s *loop) sameEnsemble(info *peer.Info) bool {
 	own := &s.identity
-	// Clients write only after the entry with the ensemble's id is committed, but an imported history has older writes.
-	// MovedFrom is not 0 if the peer's ensemble had this id before it moved.
+	// An ensemble's id is an entry of its history, and clients can write only once that entry is committed. The
+	// exception is an imported history, which has writes from before it got an id.
 	noClientWrites := !own.Committed && !own.Imported
+	// An ensemble takes a new id when it is relocated. MovedFrom is not 0 if the peer's ensemble once had own.ID.
 	return info != nil && (info.Ensemble == own.ID || info.MovedFrom(own.ID) != 0 || noClientWrites)
 }

@@ -8,23 +8,28 @@ import (
 	"github.com/vivarium-go/vivarium/zk/internal/zab"
 )
 
-// An idle server saves wake-ups by sleeping through several ticks. The protocol's timeouts and the session clock are
-// driven by ticks, so a sleep begins only if no timeout can expire during it (scheduleTick), and the skipped ticks are
-// added to both afterwards (countSleptTicks). Any event other than a sign of life ends the sleep (wakeIfBusy).
+// The server's event loop normally wakes at every tick. An idle server saves processor time by sleeping through several
+// ticks. Two clocks count ticks, and must not go wrong by that: the one for Zab's timeouts, and the session clock, by
+// which the leader expires sessions.
 //
-// A short sleep lasts up to beat.IdlePeriod. A server without peers that stays idle takes long sleeps of
-// beat.QuietPeriod. s.pace exists only in tests, where it stretches the timers of an idle cluster instead.
+//  1. After a tick, scheduleTick begins a sleep if there is no work, and no timeout can expire before its end.
+//  2. Events still wake the loop. countSleptTicks then adds the ticks that have passed to both clocks.
+//  3. If the events were only signs of life, such as pings, the sleep goes on. Otherwise wakeIfBusy ends it.
 //
-// Times are uptimes. s.idleSleep is the current sleep: until is its end, or 0 while the loop is awake, and ticksLeft
-// counts its ticks that the protocol has not been told of. A "touch" tells the leader which sessions were heard from.
-// s.lead is nil unless this server is an established leader.
+// A short sleep lasts up to beat.IdlePeriod (100 ms). A server without peers that stays idle takes long sleeps of
+// beat.QuietPeriod (1 s). Sleeps end at multiples of their period, so that all parts of a process wake together. Tests
+// may set s.pace, which stretches the timers of an idle cluster instead.
+//
+// Times are uptimes. s.tick is the loop's period, not ZooKeeper's TickTime. s.idleSleep is the current sleep: until is
+// its end, or 0 while the loop is awake, and ticksLeft counts its ticks that Zab has not been told of. A "touch" asks
+// the leader to renew the sessions whose clients were heard. s.lead is nil unless this server is an established leader.
 
 // sleepsInSyncLimit is the least number of sleeps that fit into SyncLimit. A sleeping leader pings once per sleep.
 const sleepsInSyncLimit = 5
 
 // sleepTicks returns the length of a short sleep, in ticks. If it is below 2, the server never sleeps.
 func (s *Server) sleepTicks() int {
-	if s.cfg.LocalSessions { // connections read the session clock themselves
+	if s.cfg.LocalSessions { // connections then read the session clock, which stands still during a sleep
 		return 0
 	}
 	return int(min(beat.IdlePeriod, s.cfg.TickTime*time.Duration(s.cfg.SyncLimit)/sleepsInSyncLimit) / s.tick)
@@ -54,8 +59,8 @@ func (s *loop) scheduleTick() {
 	}
 	s.idleSleep = idleSleep{
 		until:       now + length,
-		ticksLeft:   int((length - s.tick/2) / s.tick),
-		touchesLeft: 1 + int(2*length/s.cfg.TickTime), // as many as housekeeping would send
+		ticksLeft:   int((length - s.tick/2) / s.tick), // rounded, and without the tick that ends the sleep
+		touchesLeft: 1 + int(2*length/s.cfg.TickTime),  // two in a TickTime, as when awake
 	}
 	s.ticker.Reset(length)
 }
@@ -68,13 +73,14 @@ func (s *loop) sleepLength(now time.Duration, hasSlept bool) time.Duration {
 	}
 	length := beat.Next(s.tick/2, period) // to the next multiple of period that is over half a tick away
 	if s.lead != nil {
-		return min(length, s.reaper.IdleFor(now))
+		return min(length, s.reaper.IdleFor(now)) // wake for the next check of containers and TTL znodes
 	}
 	return length
 }
 
-// sleepsInSession is the least number of long sleeps that fit into the time that any session has left. A pause that
-// ends within a sleep goes unnoticed, so the clients need time to be heard after it.
+// sleepsInSession is how many long sleeps every session must have left for one to begin. If the process is paused and
+// resumed within a sleep, the loop does not notice, and counts that time against clients that it could not hear. The
+// margin gives them time to be heard afterwards.
 const sleepsInSession = 3
 
 // maySleepLong reports whether a sleep may last for beat.QuietPeriod. Only a server without peers sleeps so long.
@@ -101,8 +107,8 @@ func (s *loop) idleFor(d time.Duration) bool {
 	return !ok || deadline > s.sessionMillis()+(d+s.cfg.TickTime).Milliseconds()
 }
 
-// shortSleepTime is how long a server does without long sleeps after it has woken late. Otherwise timers that are
-// always late would slow the session clock to a tenth.
+// shortSleepTime is how long a server does without long sleeps after it has woken late. A sleep of 1 s that ends late
+// counts as only 100 ms. On a machine whose timers are always late, sessions would otherwise last ten times too long.
 const shortSleepTime = time.Minute
 
 // countSleptTicks advances the clocks by the part of a sleep that has passed.

@@ -5,13 +5,17 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/core/share"
 )
 
-// A gateway, such as the one for AMQP, keeps the messages of all its users in a few topics and groups of its own. A
-// wildcard ACL must not open these private resources. The gateway closes them by the setting acl.KeyPrivate on its
-// relay topic. A client then needs an ACL with the resource's literal name, unless the setting lists it as exempt.
+// A gateway, such as the one for AMQP, keeps the messages of all its users in a few topics and groups of its own. Their
+// names are the gateway's name with fixed suffixes. A Kafka client that may read the topic "*" could read everybody's
+// messages there, so wildcard ACLs must not apply to these private resources.
+//
+// A gateway named "amqp" closes all of them by setting acl.KeyPrivate on one topic, "amqp--relay". From then on, only
+// these clients get in: brokers, those with an ACL for the resource's exact name, and the exempt principals that the
+// setting's value lists, for whom wildcards still count.
 
 // IsBarred reports whether a resource is private to gateways, and closed to the client whatever wildcards grant.
 func (a *Access) IsBarred(op acl.Operation, t acl.Type, name string) bool {
-	gateway, ok := acl.GatewayOf(t, share.BaseTopic(name)) // a receiver also reads the topics of further priorities
+	gateway, ok := acl.GatewayOf(t, share.BaseTopic(name)) // "t.priority1" is as private as its base topic "t"
 	if !ok {
 		return false
 	}
@@ -25,6 +29,7 @@ func (a *Access) IsBarred(op acl.Operation, t acl.Type, name string) bool {
 // hasLiteralGrant reports whether an ACL with the resource's literal name allows an operation, or the client is a
 // broker. Brokers append the dead letters and the delayed messages, and can act as any principal anyway.
 func (a *Access) hasLiteralGrant(op acl.Operation, t acl.Type, name string) bool {
+	// With len(name), JudgeNamed ignores prefixed ACLs as well as the wildcard. ClusterAction identifies a broker.
 	return a.img.ACLs.JudgeNamed(a.client, op, t, name, len(name)) == acl.Allowed ||
 		a.img.ACLs.Judge(a.client, acl.ClusterAction, acl.Cluster, acl.ClusterName) == acl.Allowed
 }

@@ -5,8 +5,11 @@ import "github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
 // Brokers delete the znode with a topic's settings only together with the topic. But a program that uses the same
 // ZooKeeper root may mistake /config for its own znode, and clear it. The topics then silently have default settings.
 
-// writeLostSettings logs the topics of lostSettings that still exist. That check comes this late because a broker may
-// see the deletions of a topic's znodes in any order.
+// writeLostSettings logs an error for each topic whose settings have vanished since the last call. c.lostSettings has
+// those topics as they were before.
+//
+// An ordinary deletion can look the same at first, because a broker may see a topic's znodes go in any order. So a
+// topic is skipped if the latest metadata (c.reported) shows it as deleted, created anew, or being deleted.
 func (c *Log) writeLostSettings() {
 	c.mu.Lock()
 	img := c.reported

@@ -9,6 +9,16 @@ import (
 	"github.com/vivarium-go/vivarium/zk"
 )
 
+// A node is a ZooKeeper server and a broker in one process. Three changes of a cluster's nodes take work after the
+// start, which the controller's node does one step at a time:
+//
+//   - grow gives new nodes a vote in the ensemble, and then replicas.
+//   - readdress puts a node's new address into the ensemble's configuration.
+//   - advanceRemovals takes nodes out of the cluster.
+//
+// The progress is stored at the znode nodesPath, and every node keeps a copy: settledSize is the number of nodes to
+// which the cluster has finished growing, and departures lists the nodes that are leaving or have left.
+
 // maintainPeriod is how often a node checks a cluster whose nodes are not changing.
 const maintainPeriod = time.Second
 
@@ -22,16 +32,18 @@ func (n *Node) maintain() {
 		err := n.asSuperUser(n.ctx, func(ctx context.Context, members zk.Membership) error {
 			if len(members.Servers) > largestSize {
 				largestSize = len(members.Servers)
-				n.saveMembers(largestSize)
+				n.saveMembers(largestSize) // notes on disk that this directory does not hold the whole cluster
 				n.log.Info("the cluster has more nodes than this one lists: list all hosts at its next start", "nodes", largestSize)
 			}
 			err := n.advanceChanges(ctx, members)
 			if n.isChanging(members) {
-				period = nodeTick
+				period = nodeTick // shorter, so that the next step follows soon
 			}
 			return err
 		})
 
+		// The next round retries after any error. An error is logged, once, if it may not pass by itself, or if the
+		// controller has refused to move a partition.
 		newFailure := err != nil && n.ctx.Err() == nil && err.Error() != lastWarning
 		if newFailure && (!isRetriable(err) || errors.Is(err, errMoveRefused)) {
 			lastWarning = err.Error()
@@ -51,6 +63,7 @@ func (n *Node) isChanging(members zk.Membership) bool {
 // node also takes the next step of each change.
 func (n *Node) advanceChanges(ctx context.Context, members zk.Membership) error {
 	stat, err := n.readNodesZnode(ctx, members)
+	// If the read has failed, the departures of an earlier round decide whether this node was removed.
 	if !hasServerOf(members, n.cfg.ID) && n.departures.Load().has(n.cfg.ID) {
 		return n.leave(ctx)
 	}

@@ -10,19 +10,29 @@ import (
 
 // A program that runs both the ZooKeeper servers and the brokers calls these functions before it restarts its brokers.
 
-// RestoredChroot returns the chroot that a restore has recorded in an ensemble, or "". It ignores the record if there
-// is a cluster at the root, since any client could otherwise redirect that cluster's brokers. The client z must have no
-// chroot.
+// RestoredChroot returns the chroot below which a cluster was restored from a backup, or "" if there is none. The
+// restore writes it to ChrootPath, for brokers that are configured without one. The client z must have no chroot.
+//
+// If a cluster lives at the root, RestoredChroot returns "". Otherwise any client could send that cluster's brokers
+// elsewhere by writing ChrootPath.
 func RestoredChroot(ctx context.Context, z *zk.Client) (string, error) {
 	found, err := z.MultiRead(ctx, zk.GetOp(zklayout.ChrootPath), zk.GetOp(zklayout.IncarnationsPath))
-	if err != nil || found[0].Err != nil || !errors.Is(found[1].Err, zk.ErrNoNode) {
+	if err != nil {
 		return "", err
 	}
-	return string(found[0].Data), nil
+
+	chroot, incarnations := found[0], found[1]
+	noClusterAtRoot := errors.Is(incarnations.Err, zk.ErrNoNode) // every cluster has that znode
+	if chroot.Err == nil && noClusterAtRoot {
+		return string(chroot.Data), nil
+	}
+	return "", nil
 }
 
-// DropRegistration deletes a broker's registration below chroot, if dead returns true for it. If the same session holds
-// /controller, it deletes that too. It reports no error: the new broker then just waits for the session to expire.
+// DropRegistration speeds up the restart of a killed broker, whose ephemeral znodes would stay until its session
+// expires. It deletes the broker's registration below chroot, if dead confirms from the znode's Stat that its owner has
+// ended. If the same session holds /controller, it deletes that too. It reports no error: after a failure the new
+// broker just waits for the expiry.
 func DropRegistration(ctx context.Context, z *zk.Client, chroot string, id int32, dead func(zk.Stat) bool) {
 	own := chroot + zklayout.BrokerPath(id)
 	controller := chroot + zklayout.ControllerPath
@@ -34,6 +44,7 @@ func DropRegistration(ctx context.Context, z *zk.Client, chroot string, id int32
 	c, err := zklayout.DecodeController(found[1].Data)
 	wasController := err == nil && found[1].Stat.EphemeralOwner == found[0].Stat.EphemeralOwner
 	if wasController {
+		// The check fails if another broker has become the controller since the read, whose znode must stay.
 		ops = append(ops, zk.CheckOp(chroot+zklayout.ControllerEpochPath, c.EpochVersion), zk.DeleteOp(controller, zk.AnyVersion))
 	}
 	_, _ = z.Multi(ctx, ops...)

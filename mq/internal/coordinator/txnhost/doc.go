@@ -1,26 +1,33 @@
 // Package txnhost runs a broker's transaction coordinator. It routes requests to the state machines of package txn, and
 // writes the markers that they decide on.
 //
-// A transaction's outcome is decided when its record PrepareCommit or PrepareAbort is replicated in
-// __transaction_state. Then markers.go writes a marker to every partition that took part, and the next coordinator
-// does so again if needed.
+// # A transaction's way
 //
-//   - A partition lets a transaction begin only after the coordinator has confirmed it (confirm.go), and forgets
-//     the confirmation at the marker, so a batch that arrives after the end opens nothing. It ignores a
-//     coordinator older than the one that wrote the producer's last marker. Producers of Kafka 4 have an epoch for each
-//     transaction, so a request of one cannot touch the next.
-//   - A producer's next transaction, or a successor, waits at the coordinator for up to 0.5 s for the last markers.
-//     Apache Kafka responds CONCURRENT_TRANSACTIONS at once, and clients then back off for 20 to 100 ms, which is
-//     longer than the markers take.
-//   - A log derives its open and aborted transactions from its batches. A read_committed consumer gets the records
-//     below the last stable offset: the first record of a transaction that is open or whose marker is not replicated
-//     yet. Aborted records come too, with a list by which clients skip them.
-//   - Before a coordinator fences a producer or rejects its transaction, ZooKeeper confirms that the coordinator has
-//     not been replaced.
-//   - A new coordinator serves nothing until its whole log is replicated. The log may hold a decision that the next
-//     leader lacks, and markers cannot be taken back.
-//   - Records are Kafka's, plus the tagged field 10000: the producer's previous epoch, by which the next coordinator
-//     recognizes a repeated InitProducerId.
+//  1. Before a partition's leader appends a transaction's first batch, it has the coordinator confirm that the
+//     transaction is open (confirm.go).
+//  2. The outcome is decided when the record PrepareCommit or PrepareAbort is replicated in __transaction_state.
+//  3. The coordinator writes a marker to every partition that took part (markers.go). The marker cancels the
+//     confirmation of step 1, so a batch that arrives late cannot open the transaction again. Producers of Kafka 4 also
+//     get a new epoch, so their late requests cannot touch the next transaction either.
+//  4. Once the marker is replicated, the partition's last stable offset can pass the transaction, and read_committed
+//     consumers get its records. They get aborted records too, with a list by which they skip them.
+//
+// # A change of coordinator
+//
+// A new coordinator writes the markers of decided transactions again if needed. But it serves nothing until its whole
+// log is replicated: the log may hold a decision that the next leader would lack, and markers cannot be taken back.
+//
+// The old coordinator may not know that it was replaced. So a partition ignores a coordinator older than the one that
+// wrote the producer's last marker. And before a coordinator fences a producer or rejects its transaction, it asks
+// ZooKeeper whether it is still in charge.
+//
+// # Differences from Apache Kafka
+//
+//   - While markers are being written, the next request for that transactional id waits for up to 0.5 s. Apache Kafka
+//     responds CONCURRENT_TRANSACTIONS at once, and clients then back off for 20 to 100 ms, which is longer than the
+//     markers take.
+//   - The records of __transaction_state have one more tagged field, 10000: the producer's previous epoch, by which the
+//     next coordinator recognizes a repeated InitProducerId.
 //   - There is no coordinator until every live broker has registered the feature "transactions", since an earlier
 //     release would show uncommitted records to read_committed consumers. If such a broker returns later, leaders
 //     reject its fetches of logs with transactions.

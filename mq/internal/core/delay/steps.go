@@ -7,20 +7,24 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/batch"
 )
 
-// A step is a jump of the wall clock. A message is due at its timestamp plus its wait, so a step back would lengthen
-// the wait. The due time of a record cannot be changed, because the saved Progress depends on it. So after a step back
-// the leader "moves" all waiting messages: it appends them again, with new timestamps and their remaining waits.
+// This file keeps delays right when the wall clock jumps, which is called a step. A message is due at its timestamp
+// plus its wait. Take one that is sent at 12:00 with a wait of 30 minutes:
 //
-// The new date may be the wrong one: a "slow" clock shows a date in the past. So a moved message keeps its original due
-// date, its deadline, in a HeaderDue. When a slow clock is corrected, the leader moves the messages once more before it
-// delivers any. Each message then waits for the rest of its duration, or until its deadline if that comes first. A
-// message that was sent under the slow clock has no deadline.
+//  1. At 12:10 the clock is set back to 11:10. The message would now wait for 80 more minutes instead of 20. Its record
+//     cannot be changed, so the leader "moves" it: it appends a copy with the timestamp 11:10 and a wait of 20 minutes.
+//  2. The new date may be the wrong one, in which case the clock is "slow". So the copy keeps the original due date,
+//     12:30, in a HeaderDue. That is its deadline.
+//  3. At 11:15 the clock is corrected to 12:15. The copy, due at 11:30, seems overdue. So the leader moves it again
+//     before it delivers anything. It then waits for its remaining 15 minutes, or until its deadline if that is sooner.
 //
-// Dates and waits are in milliseconds. A share.Date is the present date with a History, which knows the ranges of dates
-// that slow clocks have shown.
+// A message that was first sent under the slow clock has no deadline, since its due date was never right.
+//
+// Dates and waits are in milliseconds. A share.Date is the present date (Now) with a History, which knows the ranges of
+// dates that slow clocks have shown, and by how much each was wrong.
 
 // Levels remembers the clock's level at the time when messages were appended. The level is the sum of the clock's
-// steps. The zero value is empty.
+// steps: in the example 0, then minus one hour, then 0 again. So the level at an append minus the present level is how
+// far the clock has gone back since. The zero value is empty.
 type Levels struct {
 	known bool
 	level int64 // at the last Observe
@@ -32,7 +36,8 @@ type Levels struct {
 type pastLevel struct{ end, level int64 }
 
 // Observe records the clock's present level, and reports whether the clock has stepped back since the last call. The
-// messages below the offset end were appended at the previous level. The levels of offsets below floor are dropped.
+// messages below the offset end were appended at the previous level. No message waits below the offset floor, so the
+// levels there are forgotten.
 func (l *Levels) Observe(level, end, floor int64) (back bool) {
 	l.past = slices.DeleteFunc(l.past, func(p pastLevel) bool { return p.end <= floor })
 	if l.known && level != l.level {
@@ -86,7 +91,7 @@ func (l *Levels) appendedAt(r *batch.Record, date share.Date, level int64) int64
 	return r.Timestamp - back
 }
 
-// overdueMax is by how many milliseconds a round may be late without a jump of the clock as the likely cause.
+// overdueMax is by how many milliseconds a message may be overdue before a step of the clock is the likely cause.
 const overdueMax = 10 * 60_000
 
 // clockSkippedWait reports whether a message is long overdue by its timestamp, but not due by its HeaderDue. That
@@ -121,7 +126,7 @@ func hasAbsoluteTime(r *batch.Record) bool {
 	return false
 }
 
-// Redate makes the next round come at once, and move all messages.
+// Redate makes the next round, the Schedule's pass over the waiting messages, come at once and move all of them.
 func (s *Schedule) Redate() { s.mustRedate = len(s.spans) > 0 } // without spans, no message waits
 
 // CheckDates calls Redate if a waiting message may be dated in the future, or by a slow clock that has been corrected.
@@ -131,6 +136,7 @@ func (s *Schedule) CheckDates(date share.Date) {
 	if !t.known {
 		return
 	}
+	// AheadMax tolerates small differences between clocks. Lag is the largest correction of any date in the range.
 	if t.newest > date.Now+share.AheadMax || date.History.Lag(t.oldest, t.newest, date.Now) > 0 {
 		s.Redate()
 		s.timestamps = timestampRange{}

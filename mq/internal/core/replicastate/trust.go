@@ -6,13 +6,15 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
 )
 
-// A log may have lost records while its broker was down. Invariant: a saved high watermark above the log's end, which
-// is evidence of such a loss, is kept until the log is complete again or an unclean election accepts the loss (R17).
+// A log may have lost records while its broker was down. So after a restart it is "unverified", until one of two things
+// shows that it is complete:
 //
-//  1. After a restart the log is unverified.
-//  2. It becomes verified when it reaches the log end of a leader, or wins a comparison of logs (compare.go).
+//   - As a follower, it reaches the log end of a leader.
+//   - As the elected leader, it wins a comparison: it checks its log against those of other replicas (compare.go).
 //
-// In a comparison, an elected replica checks its log against those of other replicas before it leads.
+// Sometimes the loss is evident: the saved high watermark is 100, but the log ends at 80. The replica then goes on
+// saving 100, so that another restart does not hide the loss. It stops when the log is complete again, or when an
+// unclean election accepts the loss (R17).
 
 // trust is what a replica knows about the completeness of its own log.
 type trust struct {
@@ -41,10 +43,10 @@ func newTrust(log Log) trust {
 	return t
 }
 
-// noteLeaderEnd notes the log end of a leader whose log continues this one.
+// noteLeaderEnd is told a leader's log end, if this follower's log is a prefix of that leader's.
 func (t *trust) noteLeaderEnd(leaderEnd int64) { t.goal = min(t.goal, leaderEnd) }
 
-// noteOwnEnd notes where a follower's log ends.
+// noteOwnEnd is told this follower's log end, and marks the log as verified once that has reached goal.
 func (t *trust) noteOwnEnd(end int64) {
 	if end >= t.goal {
 		t.verified = true
@@ -69,10 +71,15 @@ func (t *trust) beginLeading(r *Replica, compared bool) {
 
 // mayCommit reports whether the leader's high watermark may move to hw, which the whole ISR has reached.
 //
-// Comparisons rank logs by their last epoch first. A leader that commits records of an old epoch, and none of its own,
-// would let a replica outside the ISR outrank them with uncommitted records of an epoch in between (figure 8 of the
-// Raft paper). Raft appends an empty entry against that, which here would take an offset. The leader records the tail
-// in the partition's state instead, once the whole ISR has it.
+// Comparisons rank logs by the epoch of their last record first. That could lose records (figure 8 of the Raft paper):
+//
+//  1. Replica A has an uncommitted record of epoch 1. B leads in epoch 2, writes another at that offset, and fails.
+//  2. A leads in epoch 3 and commits its record, but appends nothing new.
+//  3. In a later comparison B's epoch 2 beats A's epoch 1, and the committed record is truncated.
+//
+// In Raft, A would append an empty entry of epoch 3, but here that would take an offset. Instead, once the whole ISR
+// has these inherited records (the tail), mayCommit asks for a write to the partition's state znode, which says that
+// epoch 3 has adopted them. It returns false until that write has succeeded.
 func (r *Replica) mayCommit(hw int64) bool {
 	tail := r.trust.inherited
 	// Committing is safe once it includes a record of this epoch, or once the state records the tail.
@@ -98,9 +105,9 @@ func (r *Replica) Lost() int64 {
 	return r.trust.lostHighWatermark
 }
 
-// Checkpoint returns the high watermark to save. The log on disk reaches it unless records are lost, so the caller
-// saves a lower one before it carries out a Truncate or Reset. Evidence of a loss stays in it until the log is
-// verified.
+// Checkpoint returns the high watermark to save on disk. The next start takes a log that ends below it for one that has
+// lost records. So before a deliberate Truncate or Reset the result drops to the new end, and the caller saves it
+// first. After a real loss the result stays at lostHighWatermark until the log is verified.
 func (r *Replica) Checkpoint() int64 {
 	hw := min(r.hw, r.countedEnd())
 	if r.logChange == truncating || r.logChange == resetting {

@@ -10,13 +10,24 @@
 //	                              └────────────── waiting ◄──────────────── released ───────────────┘ ▼ │ dead letter written
 //	                                    due                                                          dying
 //
-// A verdict takes effect when it is saved: only then is the record redelivered, or the next one of its key delivered.
-// Locks end with the leader, unless they are reclaimed. A durable one is saved before the record goes out. An entry is
-// starved instead of free while the log is searched for the next record of its key's backlog, and retryable instead of
-// free after a wait.
+// A record is blocked only in a group that orders by key, while an earlier record of its key is unfinished. A verdict
+// is the member's acknowledgement: accept, release for a retry, or reject. It takes effect when it is saved: only then
+// is the record redelivered, or the next one of its key delivered. A record that the group gives up is dying until its
+// dead letter, a report in another topic, is written.
 //
-// The Store keeps what Partitions save, as the state machine of __share_group_state (package coordinator). A Partition
-// begins by claiming its State, which fences the one before it.
+// The diagram leaves out two variants of free. An entry is retryable after a wait, so that retries and new records can
+// take turns. And the later records of a busy key may have no entries, and stay in the log as the key's backlog. The
+// key's first entry is starved while the next of those records must still be read.
+//
+// Locks are in the leader's memory, and end with it. There are two exceptions: a member may reclaim its lock from the
+// next leader, and a group may ask for durable locks, which are saved before the record goes out.
+//
+// The Store keeps what Partitions save, as the state machine of __share_group_state (package coordinator). A new
+// leader's Partition begins by claiming its State. From then on the Store refuses the writes of the former leader.
+//
+// # Files
+//
+// A queue is a share group, and a receiver is a member that uses package mq.
 //
 //	partition.go    entries, their phases and timers; changes.go saves them
 //	acquire.go      fetches; admission.go decides which records are for the group

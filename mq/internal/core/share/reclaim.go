@@ -6,13 +6,14 @@ import (
 	"slices"
 )
 
-// Locks are in the leader's memory, but a job should outlive that leader. So its receiver reclaims the lock:
+// A member may be ten minutes into a job when the partition's leader fails. The lock was in that leader's memory, so
+// the next leader would give the record to a second member. To prevent that, the first member reclaims its lock:
 //
 //  1. A locked record is saved with its Claimant, which names the member. But a leader may hand out a window of
 //     further records before it saves (suspect_window.go). Their holders are unknown, so any member may reclaim them.
 //  2. The next leader reserves these records: they wait for ReclaimWait, or to the end of a durable lock.
-//  3. Reclaim locks a record again, and undoes the counts that were saved for the case of a crash. That also works
-//     after the wait, until the record is delivered again.
+//  3. Reclaim locks the record again. The stored state may count the delivery as ended by a crash, so Reclaim resets
+//     the counts of deliveries and crashes. That also works after the wait, until the record is delivered again.
 //
 // A record with a claimant is saved before its next delivery, so the store never names a former holder of a running
 // job.
@@ -91,9 +92,12 @@ func (p *Partition) claimantOf(f *Fetch) Claimant {
 // returns false if none is needed.
 func (p *Partition) ReclaimReadOffset(offset int64) (int64, bool) {
 	e := p.findEntry(offset)
-	// A record needs a read in two cases. It may lie in the last leader's window, and have no entry yet. Or it is
-	// starved: the next records of its key (the backlog) must be read first. While idsReadTo is below firstUnread, the
-	// leader is rereading message ids to detect duplicates, and that goes first.
+	// A record can be reclaimed only if it has an entry that could be locked. Two kinds need a read for that:
+	//   - An unread record in the last leader's window has no entry yet. It gets none while the group is AtLimit.
+	//   - A starved entry becomes free only when the next records of its key are read, from starvedAt on.
+	//
+	// Reading normally goes on at idsReadTo. If that is below firstUnread, the new leader is still rereading old
+	// message ids to detect duplicates, which goes before both kinds.
 	unread := offset >= p.firstUnread && offset < p.window.suspectsEnd && !p.AtLimit()
 	starving := e != nil && e.phase == starved
 	if starving && p.idsReadTo >= p.firstUnread {
@@ -131,7 +135,8 @@ func (p *Partition) Reclaim(now int64, h Holder, claimant Claimant, r Reclaim) (
 	}
 	e.holder = h
 	e.claimant = claimant
-	e.alone = false // until the member says so again
+	// No fetch has made this lock, so the entry gets the mode of the fetch that would have delivered it.
+	e.alone = false // until the member reports again that nothing else runs in its process
 	e.mode = StopAtSuspect
 	if e.runsAlone() {
 		e.mode = Alone
@@ -163,6 +168,8 @@ func (e *entry) reclaimableBy(claimant Claimant, lock Lock) bool {
 	if e.claimant == anyClaimant {
 		return e.deliveries == lock.Count-1
 	}
+	// In its third delivery, the member has Count 3 and the entry has 2 deliveries. But the entry has 3 if it was
+	// loaded from a state that counted the running delivery as ended, in case of a crash.
 	savedAsInterrupted := e.phase != locked && e.deliveries == lock.Count
 	return e.claimant == claimant && (e.deliveries == lock.Count-1 || savedAsInterrupted)
 }

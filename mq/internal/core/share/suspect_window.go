@@ -1,20 +1,22 @@
 package share
 
-// After a leader has crashed, the next one must know which records may have been in flight, to treat them as suspects
-// (suspects.go). A write for each fetch would be too slow. Instead every saved change of the state lists the locked
-// records, and announces a window: how many more records the leader may hand out.
+// A record that was in flight during a crash may have caused the crash, and is called a suspect (suspects.go). So a new
+// leader must know which records the last one had handed out. A write for each fetch would be too slow. Instead each
+// write of the state lists the locked records, and announces a window: how many more records the leader may hand out.
+//
+// Say the stored state has Next 100 and Window 20. The leader hands out the offsets 100 to 119 without waiting for a
+// write, but 120 has to wait for one. If the leader crashes, the next one suspects all of 100 to 119. Free entries
+// below Next are covered too: the window includes the lowest 20 of them.
 //
 // Invariant: a record that is handed out is listed in the stored state, or lies within that state's window.
 //
-//  1. announce chooses the window of each change, from the size of recent fetches.
-//  2. prepareForCrash checks each delivery against the window. One beyond it waits until a new change is saved.
-//     So does a retry, which does not go by the order of offsets, and a suspect, whose count must be exact.
-//  3. Recover, on the next leader, makes suspects of the records within the stored window. It also reserves them: for
-//     a few seconds they go to no member but one that still runs them and reclaims their locks (reclaim.go).
+//  1. announce chooses the window of each write, from the size of recent fetches.
+//  2. prepareForCrash checks each delivery against the window, and says whether it has to wait for a write.
+//  3. Recover, on the next leader, makes suspects of the records within the stored window. It also reserves them: for a
+//     few seconds they go only to a member that still runs them, and reclaims their locks (reclaim.go).
 
-// A suspect is a record that may have crashed its receiver. A change is a numbered write of the state: it is first
-// "sent" to the Store, and "saved" once the Store confirms it. An entry's claimant is the member that may reclaim its
-// lock from a new leader, or 0.
+// The writes are numbered, and are called changes. A change is first "sent" to the Store, and "saved" once the Store
+// confirms it. An entry's claimant is the member that may reclaim its lock from a new leader, or 0.
 
 // windowMax bounds State.Window.
 const windowMax = 4096
@@ -48,6 +50,7 @@ func (p *Partition) Recover(now int64, s State, end int64) {
 	}
 	p.window.suspectsEnd = max(p.window.suspectsEnd, min(s.Next+s.Window, end))
 	p.needsSave = true
+	// Reserve only if members may come to reclaim, and the window has records: unread ones, or entries (s.Runs).
 	if s.Reclaimable && (p.window.suspectsEnd > s.Next || len(s.Runs) > 0) {
 		p.reserveWindow(now, Never) // for as long as a reservation may last
 	}
@@ -111,6 +114,8 @@ func (p *Partition) prepareForCrash(f *Fetch, e *entry, left int) (change int64)
 	if e.offset < p.sentFirstUnread { // an earlier change has covered the entry, so the next must list it again
 		p.alsoToSave = append(p.alsoToSave, e.offset)
 	}
+	// Recover passes over retries and entries with a claimant, so no window covers them. A suspect needs a write too if
+	// its member runs suspects alone, since that depends on an exact count of crashes.
 	outsideWindow := e.phase == retryable || e.claimant != 0
 	if outsideWindow || (e.suspect() && f.Mode.isolates()) {
 		return p.ForceChange()
@@ -118,7 +123,9 @@ func (p *Partition) prepareForCrash(f *Fetch, e *entry, left int) (change int64)
 
 	w := &p.window
 	w.reclaimable = w.reclaimable || p.claimantOf(f) != 0
+	// The next window should hold this whole fetch: the records that it has taken, and those that it still wants.
 	w.demand = max(w.demand, int64(min(f.taken+f.Records, p.settings.LocksMax)))
+	// A crash now may leave either change in the store, so the record must lie within both windows.
 	for _, announced := range [...]announcement{w.saved, w.sent} {
 		position, skipped := p.positionInWindow(announced, e, left)
 		w.demand = max(w.demand, position)

@@ -15,10 +15,17 @@ import (
 
 // This file starts and ends consumers, and decides how many messages each may take.
 //
-// An exclusive queue lives in this gateway's memory. A shared queue is stored in topics, and each of its consumers has
-// an ephemeral znode, which all gateways see in their catalog. A source distributes a queue's messages to consumers.
-// Only the source of a shared queue has a receiver, the mq.Queue that fetches from the brokers. An exclusive consumer
-// is another matter: it demands to be the only consumer of its queue.
+// A source is the part of a queue that hands its messages to this gateway's consumers. There are two kinds of queues:
+//
+//	                 exclusive queue           shared queue
+//	messages         in this gateway's memory  in Kafka topics
+//	source.receiver  nil                       the mq.Queue that fetches from the brokers
+//	consumers        known only here           each has an ephemeral znode
+//
+// Every gateway keeps a copy of the znodes, its catalog, and so knows all consumers of a shared queue.
+//
+// An exclusive consumer (k.exclusive) has nothing to do with an exclusive queue (q.exclusive()). It demands to be the
+// only consumer of its queue, which may be of either kind.
 
 // consumer is a subscription of a channel to a queue.
 type consumer struct {
@@ -45,7 +52,8 @@ func (k *consumer) bytes() int { return consumerBytes + 2*len(k.tag) }
 // throttleLocked schedules another try.
 func (k *consumer) creditLocked() int {
 	ch, c := k.ch, k.ch.c
-	overQuota := k.s.receiver == nil && time.Until(c.user.consumedUntil) > 0 // the brokers throttle a receiver
+	// Brokers enforce the user's quota on a shared queue. On an exclusive queue the gateway has to.
+	overQuota := k.s.receiver == nil && time.Until(c.user.consumedUntil) > 0
 	if overQuota {
 		c.throttleLocked()
 		return 0
@@ -94,7 +102,7 @@ func (k *consumer) deliverLocked(it *item) {
 	}
 	d.Consumer = k.tag
 	if !k.ch.handler.Deliver(d) {
-		k.ch.c.paused = true
+		k.ch.c.paused = true // the connection takes no more deliveries for now
 	}
 	// In these cases no broker has checked the user's right to read, so the gateway does.
 	if it.stored == nil || k.ch.c.usesGatewayLogin() {
@@ -111,11 +119,13 @@ func (k *consumer) endLocked() {
 	k.q.used = time.Now()
 	s.lastUsed = k.q.used
 	k.q.b.sweeper.sweepSoon()
+	// The channel's queue for direct replies (RabbitMQ's direct reply-to) ends with its consumer.
 	if k.ch.replies == k.q {
 		k.ch.replies = nil
 		k.q.endLocked()
 	}
 	s.dispatchLocked()
+	// If no consumer is left here, the fetched messages go back to the brokers.
 	if s.receiver != nil && len(s.consumers) == 0 && !s.ended {
 		s.giveBackLocked(s.drainLocked(), k.ch.c)
 	}
@@ -177,8 +187,8 @@ func (ch *Channel) checkNewConsumer(tag string) error {
 	return nil
 }
 
-// admitConsumer returns an error if the budget has no space for a consumer and its receiver. A refusal after its
-// registration would delete an auto-delete queue.
+// admitConsumer returns an error if the memory budget has no space for a consumer and its receiver. It reserves
+// nothing. The check comes before register, because to unregister a refused consumer would delete an auto-delete queue.
 func (c *Connection) admitConsumer(k *consumer, queue string) error {
 	bytes := k.bytes()
 	if q := c.b.catalog.queue(c.info.VirtualHost, cmp.Or(oneLine(queue), k.ch.lastQueue)); q != nil && !q.exclusive() {
@@ -213,6 +223,7 @@ func (k *consumer) start(ctx context.Context, ok func(tag string)) (err error) {
 	if k.s, err = q.sourceLocked(sourceKey{user: ch.c.user}); err != nil {
 		return err
 	}
+	// For a shared queue, register has already checked for exclusive consumers, in all gateways.
 	others := k.s.consumers
 	conflicts := len(others) > 0 && (k.exclusive || others[0].exclusive)
 	if q.exclusive() && conflicts {
@@ -305,7 +316,8 @@ func (k *consumer) unregister(ctx context.Context) error {
 		return b.znodes.remove(topology.ConsumersDir, k.znode)
 	}
 
-	// If the lock is free, one write takes it and removes the consumer.
+	// maintainQueue decides under the queue's lock whether the queue is to be deleted. If that lock is free, one write
+	// takes it and removes the consumer's znode. Otherwise the znode is removed first, without the lock.
 	lock := b.znodes.lockOf(topology.QueuesDir, q.znode())
 	if lock.tryAcquire(zk.DeleteOp(b.znodes.Path(topology.ConsumersDir, k.znode), zk.AnyVersion)) != nil {
 		if err := b.znodes.remove(topology.ConsumersDir, k.znode); err != nil { // the lock's holder may be waiting for that

@@ -7,13 +7,14 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/gateway/amqpfield"
 )
 
-// item is a message of a queue that is in the gateway's memory.
+// item is a message of a queue that is in the gateway's memory. An exclusive queue has all its messages there. A shared
+// queue keeps them in topics, and its items are those that this gateway has fetched and locked.
 type item struct {
 	*Message
-	s      *source
+	s      *source     // hands the item to a consumer
 	stored *mq.Message // the locked record; nil in an exclusive queue
-	size   int         // in the budget of memory
-	// priority and number give the item its place among the ready ones.
+	size   int         // the bytes that it takes of the gateway's memory budget
+	// Items are delivered by descending priority, and then by number, which is their order of arrival at s.
 	priority int
 	number   int64
 	// deliveries counts the earlier deliveries of the message.
@@ -49,7 +50,9 @@ func (h *items) Pop() any {
 
 // deliveryLocked counts a delivery of the item. The caller sets the result's Tag and Consumer.
 func (it *item) deliveryLocked() Delivery {
+	// A Suspect was in flight during a crash, so a client may have seen it although no delivery was counted.
 	d := Delivery{Message: it.Message, Redelivered: it.deliveries > 0 || (it.stored != nil && it.stored.Suspect)}
+	// RabbitMQ's quorum queues report the count in a header. It goes into a copy, so that the item stays unchanged.
 	if it.deliveries > 0 && it.s.q.options().Quorum {
 		d.Message = new(*it.Message)
 		d.Properties.Headers = d.Properties.Headers.With("x-delivery-count", amqpfield.Int(int64(it.deliveries)))

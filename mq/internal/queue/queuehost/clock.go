@@ -8,15 +8,19 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/core/share"
 )
 
-// Queues use the wall clock (the date), since their times are stored and compared with timestamps. This file has what
-// partitions and the sweeper do when the date steps; package delay has the same for delayed messages.
+// Queues use the wall clock (the date), since their times are stored and compared with timestamps. But the date can
+// jump, which is called a step. If it steps back by an hour, a lock with 30 s left must not last for an hour more. This
+// file makes two parts follow such steps:
 //
-// A step is a jump of the wall clock, and the clock's level is the sum of its steps so far. The core is a partition's
-// share.Partition.
+//   - A partition tells its state machine (the core), which shifts its timers.
+//   - The sweeper, the goroutine that expires messages and deletes finished ones, makes all its work due at once. Its
+//     fields named …At hold the dates at which work is due, so it sets them to 0.
 //
-// The sweeper is the goroutine that expires messages and deletes finished ones. A clock.Reading has two dates: Now, and
-// Expiry, by which times to live end. Expiry lags behind Now while other brokers' clocks could still outvote this one.
-// All fields named …At hold the date at which some work is due, so 0 makes that work due at once.
+// Three fields of a clock.Reading matter here, all in milliseconds:
+//
+//	Now     the date
+//	Level   the sum of all steps so far; a change shows a step, and Now-Level never jumps
+//	Expiry  the date by which messages expire; it lags behind Now while other brokers may yet prove this clock fast
 
 // now returns the date in milliseconds.
 func (s *Service) now() int64 { return s.cfg.Clock.Now() }
@@ -46,7 +50,7 @@ func (s *Service) ClockStepped() {
 	for _, p := range s.mu.partitions {
 		p.work.Wake()
 	}
-	for _, status := range s.mu.moverStatuses {
+	for _, status := range s.mu.moverStatuses { // a mover delivers delayed messages
 		status.work.Wake()
 	}
 }
@@ -59,7 +63,7 @@ func (p *partition) nowLocked() int64 {
 	if now.Level != p.mu.clockLevel {
 		p.mu.core.Step(now.Level - p.mu.clockLevel)
 		p.mu.clockLevel = now.Level
-		p.mu.forgetAt = 0
+		p.mu.forgetAt = 0 // the sweeper may drop old message ids at once
 		p.work.Wake()
 	}
 	if paused != p.mu.paused {
@@ -71,7 +75,8 @@ func (p *partition) nowLocked() int64 {
 	return now.Now
 }
 
-// followClockStep makes all work due after a step, since the dates for which it was put off mean nothing any more.
+// followClockStep makes all work due if the clock has stepped, or if Expiry has begun or ceased to lag. The dates for
+// which the work was put off mean nothing after that.
 func (k *sweeper) followClockStep(now clock.Reading) {
 	clocksDisagree := now.Expiry != now.Now
 	if now.Level == k.clockLevel && clocksDisagree == k.clocksDisagree {
@@ -95,9 +100,9 @@ func (k *sweeper) followClockStep(now clock.Reading) {
 // expiry is an unfinished message with a time to live.
 type expiry struct {
 	offset int64
-	// date is when the message expires by its timestamp. steadyEnd is one time to live after the sweeper first saw the
-	// message. It is stored minus the clock's level, so that steps do not affect it. It can be the earlier of the two
-	// if the clock was set back after the append.
+	// The time to live has two ends, and the earlier one counts. date is the message's timestamp plus ttl. If the clock
+	// is set back by a day, that end comes a day late. So steadyEnd is ttl after the sweeper first saw the message, on
+	// the scale Now-Level, which no step affects.
 	date, steadyEnd int64
 	ttl             int64
 	quiet           bool // the message is meant to expire, so its expiry is not reported
@@ -109,8 +114,9 @@ func (s *Service) newExpiry(r *share.Record, date int64) expiry {
 	return expiry{offset: r.Offset, date: date, ttl: r.TTL(), steadyEnd: now.Now - now.Level + min(r.TTL(), share.Never/4), quiet: r.Quiet()}
 }
 
-// deadline returns the last moment at which the message may be delivered. It is the earlier of two ends of the time to
-// live: counted from the timestamp, corrected for steps of the clock, and counted from when the sweeper first saw it.
+// deadline returns the last value of Now at which the message may be delivered. It is the earlier of these two:
+//   - e.date, postponed by the lag of Expiry, and by the correction if a slow clock has stamped the message;
+//   - e.steadyEnd, converted to a date. It depends on no other broker's clock, so the lag cancels out.
 func (e *expiry) deadline(now clock.Reading) int64 {
 	lag := now.Now - now.Expiry // while the brokers' clocks disagree, messages expire by an earlier date
 	appended := e.date - e.ttl

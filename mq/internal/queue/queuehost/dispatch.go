@@ -12,15 +12,18 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
 )
 
-// If many filtered groups each read every new record of a log, an append costs work for all of them. A dispatcher reads
-// the record once instead. A sleeping group wants no record between its own offset and the dispatcher's.
+// Say 1,000 groups wait at the end of one log, each with a filter for another subject. If each group watched the log,
+// every append would be read 1,000 times, to be delivered once. So such groups "sleep": they stop watching the log, and
+// one dispatcher reads it for them.
 //
-//  1. sleep registers a group whose fetch has reached the end of the log.
-//  2. dispatch reads new records, and wakes the groups that may want one, or whose settings have changed.
-//  3. endSleep moves a woken group past the records that it has slept through.
+//  1. A group's fetch finds the log ending at offset 50, and sleep registers the group.
+//  2. dispatch reads each new record once. The record at 80 matches the group's filter, so dispatch wakes the group,
+//     and notes that it can skip 50 to 79. A change of the group's settings wakes it too.
+//  3. endSleep moves the group past those offsets, without reading them.
 //
 // The type partition is one group's state in one log, so many partitions share a dispatcher. A page is a range of
-// decoded records. An image is a snapshot of the cluster's metadata, which includes the groups' settings.
+// decoded records. An image is a snapshot of the cluster's metadata, which includes the groups' settings. A key pattern
+// is an MQTT topic filter, by which a group selects the keys of records.
 
 // dispatchGroupsMin is the number of groups on a log from which a dispatcher saves more than its extra hop costs.
 const dispatchGroupsMin = 8
@@ -44,7 +47,7 @@ type dispatcher struct {
 		sync.Mutex
 		running  bool
 		next     int64           // the first offset that is not dispatched
-		img      *metadata.Image // no sleeper's settings have changed until this image
+		img      *metadata.Image // the image in which the sleepers' settings were last checked
 		sleepers map[string]*sleeper
 		// bySubject, byFilter and byKey index the sleepers by their share.Interest.
 		bySubject map[string]map[*sleeper]struct{}
@@ -151,7 +154,7 @@ func (d *dispatcher) sleep(p *partition, f *share.Fetch, from int64) {
 	d.log.Unwatch(&p.waitQueue)
 	if !d.mu.running {
 		d.mu.running = true
-		d.s.wg.Go(d.run) // the partition's goroutine keeps the count above zero
+		d.s.wg.Go(d.run) // cannot race with wg.Wait, since wg still counts the partition's goroutine
 	}
 }
 
@@ -190,7 +193,7 @@ func (d *dispatcher) wakeLocked(sl *sleeper, offset int64) {
 	sl.p.asleep.Store(false)
 	d.log.Watch(&sl.p.waitQueue, false)
 	if len(d.mu.sleepers) == 0 {
-		d.work.Wake()
+		d.work.Wake() // lets run return
 	}
 }
 
@@ -312,8 +315,10 @@ func (d *dispatcher) matchKeyLocked(key []byte) (matched []*sleeper) {
 // unsavedMax is how many records a group with a key pattern passes over before a fetch saves that progress.
 const unsavedMax = 100_000
 
-// sleepsThrough reports whether a group with a key pattern sleeps, and has no earlier record for a fetch either. Waking
-// it would save its progress, and that would wake the fetch again, for as long as the log grows.
+// sleepsThrough reports whether a fetch can leave a sleeping group with a key pattern asleep. It can if the next offset
+// that it would read is not below the range that the dispatcher has skipped, and that range is within unsavedMax.
+//
+// Waking the group would save its progress, and the save would wake the fetch again, for as long as the log grows.
 func (p *partition) sleepsThrough(f *share.Fetch) bool {
 	if !p.asleep.Load() {
 		return false

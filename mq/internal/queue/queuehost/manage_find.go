@@ -12,11 +12,18 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
 )
 
-// No index has the ids of messages, so a search reads the unfinished records of a partition. Its results come in pages,
-// each with a cursor: the offset at which the next request goes on, or endOfList, which is negative.
+// This file finds a queue's unfinished messages by their id. No index has the ids, so find takes three steps:
 //
-// A task is the work for one queue in one partition, and t.part is its result. part.Unfinished is about the task, not
-// about messages: it means that the task has failed, and that the client must ask again.
+//  1. It asks the queue's state for the candidates: the offsets that may be unfinished.
+//  2. It reads those records from the log, without a lock, and keeps the ones with the id (search).
+//  3. It asks the state again for the status of each match, and drops those that are finished (addMatch).
+//
+// A task is this work in one partition. t.q is the queue as the request names it, and t.part is the result:
+//
+//   - part.Cursor is the offset at which the client's next request goes on (as q.From), if time or space has run out.
+//     After a complete search it is endOfList, which is negative.
+//   - part.Unfinished is about the task, not about messages. It is true from the start, and only success clears it, so
+//     a bare return reports a failure.
 
 // match is a record with the id that a request looks for.
 type match struct {
@@ -58,7 +65,8 @@ func (t *task) find(ctx context.Context, rights backend.Rights, size *atomic.Int
 	}
 }
 
-// search reads candidates from the cursor on, and moves the cursor. It reads at least one page of the log.
+// search reads candidates from the cursor on, and moves the cursor. It stops at the high watermark, when the response
+// is full, or at the deadline, but reads at least once. readable is false if the log has returned an error.
 func (t *task) search(candidates *share.State, size *atomic.Int64) (matches []match, readable bool) {
 	for more := true; more; more = time.Now().Before(t.deadline) {
 		from := candidates.NextUnfinished(max(t.part.Cursor, t.start))
@@ -78,7 +86,9 @@ func (t *task) search(candidates *share.State, size *atomic.Int64) (matches []ma
 			if !r.HasID(string(t.q.ID)) || candidates.NextUnfinished(r.Offset) != r.Offset {
 				continue
 			}
-			if t.q.hasPlaceholder && !t.takes(r) { // the candidates were read without the caller's filter
+			// A queue that was set up before its first receiver has only a placeholder for its filter. Its candidates
+			// then include records that the caller's filter excludes.
+			if t.q.hasPlaceholder && !t.takes(r) {
 				continue
 			}
 			message := listedAttempt(t.part.Place, share.Attempt{Offset: r.Offset}, r)

@@ -15,18 +15,18 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/core/replicastate"
 )
 
-// A cut link between two brokers stops replication although both are registered. Fetches show at no cost that the links
-// work, so a healthy cluster sends no probes.
+// A cut link between two brokers stops replication although both are registered. Each broker's watchdog publishes its
+// findings in a report, which reaches the others through ZooKeeper, and img.Diagnosis combines all reports. Fetches
+// show at no cost that the links work, so a healthy cluster sends no probes. If the link between A and B is cut:
 //
-//  1. When a fetch is overdue, all followers fall silent, or the session is unconfirmed, the watchdog probes all
-//     brokers at once, so that one report covers every link. It probes each broker until that one responds.
-//  2. It reports a broker that stays silent for unreachedTicks.
-//  3. That broker acknowledges the report after acknowledgeTicks, which shows that it is alive. Only then does the link
-//     count as cut.
+//  1. A notices a sign of trouble: a fetch is overdue, all its followers are silent, or its ZooKeeper session is
+//     unconfirmed. It begins a round of probes, which asks every other broker until that one responds.
+//  2. B stays silent for unreachedTicks, so A's report lists B as unreached. But B might simply be dead or paused.
+//  3. B sees A's report for acknowledgeTicks, and then acknowledges it in its own. That proves B to be alive, and only
+//     now does the link count as cut.
 //
-// The session is this broker's ZooKeeper session. sessionStatus.unconfirmed counts the ticks since the ensemble may
-// last have heard of it, and it has lapsed when other brokers may have taken over. img.Diagnosis combines the reports
-// of all brokers. Times are in ticks of the watchdog.
+// Times are in ticks of the watchdog. sessionStatus.unconfirmed counts the ticks since the ensemble may last have heard
+// from this broker. The session has "lapsed" when other brokers may have taken over its partitions.
 
 const (
 	// roundTicks is the least pause between two rounds of probes, and probeTicks that between two probes of a broker.
@@ -161,9 +161,11 @@ func (w *linkWatch) advance(now int, img *metadata.Image, l *link, session sessi
 
 	l.unlisted = l.unlisted && session.unconfirmed > 0 // a confirmed session proves that this broker is registered
 	timedOut := l.probing && now-l.silentAt >= unreachedTicks
-	// A broker that the controller suspects to be dead needs no report. After a lapse that suspicion may be outdated.
+	// A broker that the controller already suspects to be dead needs no report. But if this broker's session has
+	// lapsed, its metadata may be stale, so it does not rely on that suspicion.
 	silent := timedOut && (session.lapsed || !img.Suspected(l.Broker))
-	// Only an acknowledged report is damped. A report about a broker that was merely paused is withdrawn at once.
+	// The damper keeps a link that fails again and again listed for a while after it works. It sees only acknowledged
+	// cuts, so a report about a broker that was merely paused is withdrawn at once.
 	cut := l.damper.Observe(now, silent && img.Diagnosis.Cut(w.self, l.Broker))
 	l.unreached = silent || cut
 }

@@ -1,10 +1,11 @@
 // Package bulkio creates, recovers and closes thousands of partitions at a time.
 //
-// Each of these steps is a chain of syncs of small files and directories.
-// Done one after the other, they take milliseconds for each partition. A [Group] runs many such chains concurrently,
-// and an [FS] replaces the syncs that wait at the same moment with one sync of the file system. The order within each
-// chain stays the same, so crash safety is not affected.
+// Creating, recovering or closing one partition is a chain of syncs of small files and directories, which takes
+// milliseconds. A [Group] runs many such chains concurrently. When many of them wait for a sync at the same moment, an
+// [FS] serves them all with one sync of the whole file system. Each chain still waits for its sync before it goes on,
+// so crash safety is not affected.
 //
-// One such sync covers all that the last process has left. So a start, which changes nothing while it recovers its
-// logs, needs only the first.
+// The FS also skips a sync if nothing has changed since it last synced the whole file system. That helps a starting
+// broker, which must sync the files that the last process has left, but does not write to them: one sync serves all
+// logs.
 package bulkio

@@ -12,15 +12,19 @@ type Config struct {
 	BrokerID int32
 	FS       vfs.FS
 	Dirs     []string
-	// ClusterRoot is the directory of the cluster that runs this broker in its own process, or "".
+	// ClusterRoot is the root directory of a cluster that runs within this process, or "". That directory is durable
+	// already, which saves syncs when a data directory is created in it.
 	ClusterRoot string
 	Logger      *slog.Logger
 
-	// PackPartitionBytes is the size up to which a partition's log may be in the shared journal; 0 packs none.
+	// Small logs may be "packed": kept in one journal for the whole data directory, instead of files of their own
+	// (package packfs). PackPartitionBytes is the size up to which a log may stay there; 0 packs none.
 	PackPartitionBytes int64
-	// PackMinReplicas is how many replicas a broker needs to pack logs. In memory, it packs only if this is 0.
+	// PackMinReplicas is the number of replicas from which a broker packs logs. If FS is in memory, the broker begins
+	// to pack only if this is 0.
 	PackMinReplicas int64
-	// SetAsideBytes and SetAsideRetention bound the records that package setaside keeps.
+	// A follower that must truncate records which may have been acknowledged saves them in separate files (package
+	// setaside). SetAsideBytes bounds the size of those files, and SetAsideRetention their age.
 	SetAsideBytes     int64
 	SetAsideRetention time.Duration
 }

@@ -9,9 +9,13 @@ import (
 	"github.com/vivarium-go/vivarium/wal/vfs"
 )
 
+// A cluster that runs in one process has a root directory, with a subdirectory for each member: each broker and each
+// ZooKeeper server. A file in the root lists those subdirectories, one on a line. By that list a start, or vivarium
+// repair, notices a member whose whole directory is gone.
+
 const membersBytesMax = 1 << 20
 
-// Members returns the names that SaveMembers has saved in a cluster's directory, as far as they are readable.
+// Members returns the names that SaveMembers has saved in root, or none if the file is missing or unreadable.
 func Members(disk vfs.FS, root string) []string {
 	data, _ := vfs.ReadFile(disk, filepath.Join(root, clusterdir.MembersFile), membersBytesMax) // a repair works without the file
 	return strings.Fields(string(data))

@@ -21,11 +21,19 @@ import (
 //  3. Judge says for each replica which records it may have lost. The caller takes those replicas out of their ISRs.
 //  4. Commit puts the new Dir into the Set.
 //
-// If the directory failed while in use, the Set knows which replicas lived there. If it has been offline since the
-// start (it is not "scanned"), any replica that the start found nowhere may live there.
+// A replica's home is the directory that the Set has chosen for it. There are two kinds of return:
 //
-// A replica's home is the directory that the Set has chosen for it. The journal (Dir.pack) holds the small partitions
-// that have no files of their own, so a damaged journal may hide any replica. "The start" is the broker's start.
+//   - The directory failed while in use. The Set knows whose home it was, and only checks that their files are there.
+//   - The directory has been offline since the broker's start, so it was never "scanned". Any replica that the start
+//     found nowhere may live there, and has been waiting with ErrOffline in the Set's openErrors.
+//
+// The second kind is harder if two directories are absent. Say disk A failed on Monday, the broker went on with disk B,
+// and today it has started without either. If A returns, its copy of a replica may be older than one on B, so A is not
+// "trusted". And a replica that A lacks goes on waiting, for as long as B may return.
+//
+// Missing files prove no loss by themselves. An empty replica has none, so it takes a saved high watermark above 0 to
+// show that records are gone. And small replicas live in a shared journal (Dir.pack), which hides them if it is
+// damaged.
 
 // ErrUnknown says that a path leads to a data directory which is not the one that the broker misses.
 var ErrUnknown = errors.New("it is not the directory that this broker has registered: restart the broker to use it")
@@ -148,7 +156,9 @@ func (r *Return) decideTrust() {
 	r.someAbsent = len(absent) > 0
 	r.absentMayReturn = r.someAbsent && slices.ContainsFunc(set.All(), func(o *Dir) bool { return o != r.old && !o.scanned })
 
-	if r.old.scanned { // the disk may have lost writes, including the removal of the file boot
+	// A disk that failed in use may have lost unsynced writes, as in a crash of the machine. Its file boot, which tells
+	// whether the machine has restarted, would deny that, and is overruled.
+	if r.old.scanned {
 		d.pageCacheSurvived = false
 		d.bootRecorded = false
 	}
@@ -214,7 +224,7 @@ func (r *Return) judgeWaitingLocked(key Key) (becomesHome bool, missing string) 
 	case d.SavedWatermark(key) > 0 || slices.ContainsFunc(online, knowsOfRecords):
 		return true, lostWithFiles
 	case !listed && r.someAbsent:
-		return true, lostWithDirectory
+		return true, lostWithDirectory // it may have lived in an absent directory that cannot return
 	}
 	return true, ""
 }

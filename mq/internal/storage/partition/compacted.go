@@ -2,12 +2,16 @@ package partition
 
 // compacted is the progress of a log's compaction, as the meta file stores it. It is zero for a log that was never
 // compacted.
+//
+// Tombstones must stay for DeleteRetention, so that consumers see them. Say a run at noon compacts up to offset 500,
+// and keeps some tombstones. It sets compactedBelow and tombstonesBelow to 500, and tombstonesSince to noon. Later runs
+// raise only compactedBelow, until DeleteRetention has passed. The next run then removes the tombstones below 500, and
+// starts the wait for those that it keeps.
 type compacted struct {
 	// compactedBelow is the offset below which each key has at most one record.
 	compactedBelow int64
-	// tombstonesBelow is an offset, and tombstonesSince is the time in milliseconds at which compaction had removed the
-	// values that the tombstones below it delete. Those tombstones may be removed DeleteRetention later. Both are 0 if
-	// no tombstone waits.
+	// The tombstones below the offset tombstonesBelow have been waiting for their removal since the time
+	// tombstonesSince, in milliseconds. Both are 0 if no tombstone waits.
 	tombstonesBelow, tombstonesSince int64
 	// erased is the offset below which compaction may have removed tombstones; see Partition.Erased.
 	erased int64
@@ -41,7 +45,9 @@ func (c compacted) truncatedTo(end int64) compacted {
 	return c
 }
 
-// Erased returns the offset below which compaction may have removed tombstones; the Eraser does not affect it. A
-// follower whose log ends below this offset may still have the values that those tombstones deleted, and would bring
-// them back as a leader. Such a follower copies the log anew, and takes over the leader's offset.
+// Erased returns the offset below which compaction may have removed tombstones. Despite its name, it has nothing to do
+// with the type Eraser.
+//
+// A follower whose log ends below the leader's Erased may have a value whose tombstone it can no longer fetch. As a
+// leader it would bring that value back. So such a follower copies the log anew, and adopts the leader's Erased.
 func (p *Partition) Erased() int64 { return p.store.erased.Load() }

@@ -9,12 +9,17 @@ import (
 	"github.com/vivarium-go/vivarium/mq/mqtt/internal/session"
 )
 
-// The index has a list of matching messages for each filter and partition, which scans of the log fill. Each new filter
-// raises the index's generation, so a scan of an older generation has not looked for that filter. This file tells for
-// which offsets the lists are complete, and reads them.
+// The Index caches messages for the stored sessions of absent clients: one list for each topic filter and partition.
+// The lists are filled by scans, which are reads of some range of the log. This file tells for which offsets the lists
+// are complete, and reads them. A list can be incomplete for two reasons:
+//
+//   - Its filter is newer than a scan. If the offsets 0 to 99 were scanned before "a/#" was added, nobody has looked
+//     for "a/#" there. So each new filter raises a counter, the generation, and a scan counts only for the filters of
+//     its own generation or an earlier one.
+//   - The list has dropped its oldest messages: those below its floor.
 
-// Since returns the lowest offset n for which the index has every match of the subscriptions in [n, end). No scan may
-// reach beyond end. Since returns math.MaxInt64 if the index lacks one of the filters.
+// Since returns the lowest offset n for which the index has every match of the subscriptions in [n, end). The caller
+// passes an end that no scan has gone beyond. Since returns math.MaxInt64 if the index lacks one of the filters.
 func (x *Index) Since(subs []*session.Subscription, name Partition, end int64) int64 {
 	p := x.partition(name)
 	generation, floor := x.needs(subs, p)
@@ -53,6 +58,7 @@ func (x *Index) needs(subs []*session.Subscription, p *partition) (generation, f
 
 // Lacks reports whether the index has filters, but has not scanned the record at an offset.
 func (x *Index) Lacks(name Partition, offset int64) bool {
+	// Generation 0 accepts any scan. until returns the offset itself if no scan covers it.
 	return !x.Empty() && x.partition(name).scans.until(0, offset) == offset
 }
 
@@ -62,7 +68,9 @@ func (x *Index) HasMessages(name string) bool {
 	return slices.ContainsFunc(x.sessions[name], func(e *entry) bool { return slices.ContainsFunc(e.lists, filled) })
 }
 
-// Missed reports whether deleted records from an offset on may have matched a subscription with a QoS above 0.
+// Missed reports whether a session that resumes at the offset from may have lost a message that it was owed, because
+// the log has deleted the record. A message is owed only if both it and the subscription have a QoS above 0. If the
+// index cannot tell what the deleted records were, Missed returns true.
 func (x *Index) Missed(subs []*session.Subscription, name Partition, from int64) bool {
 	p := x.partition(name)
 	// The log has deleted the records below p.start. Those below p.unreadable may have gone before any scan saw them.

@@ -10,18 +10,30 @@ import (
 	"github.com/vivarium-go/vivarium/mq/mqtt/internal/session"
 )
 
-// Each client has a queue of output, and any number of clients may stop reading. The log keeps every message, so the
-// gateway can refuse to queue one and offer it again later.
+// This file bounds the memory of the output that waits for clients, any number of which may stop reading.
 //
-// Invariant: once the queues have used their part of the budget, a client's output grows only to about smallBytes.
-//  1. recountQueueLocked adds up what each client holds: messages, replies, unacknowledged deliveries and its write
-//     buffer.
-//  2. That sum sets the pressure. The higher the pressure, the less offer queues and the less the writer copies.
-//  3. Under pressure, checkQueue disconnects a client that holds more than its allowance and takes no message.
+// The feed reads the Kafka log, and offers each message to the queue of each subscriber. The client's writer empties
+// that queue into the socket. The log keeps the message, so offer may refuse it, and the feed reads it again later.
 //
-// Clients share a message's memory. A large message that is being written, or is next, is therefore pinned: it is
-// reference-counted, and counts once for all those clients. A client is starved if pressure has kept a message out of
-// its empty queue. No write will then restart its delivery, so checkQueue does.
+// A client "holds" its queued messages and replies, its unacknowledged deliveries, and its write buffer. What all
+// clients hold sets the pressure, and the pressure sets each client's limits:
+//
+//	pressure  allowance  queue   write buffer
+//	none      unlimited  1 MiB   32 KiB
+//	high      32 KiB     16 KiB  32 KiB
+//	critical  2 KiB      16 KiB  2 KiB
+//
+// The allowance does two things. A message that is larger is refused. And a client that holds more, and reads nothing
+// for stallTimeout, is disconnected. Under critical pressure such a client also gets no further message.
+//
+// After a refusal, something must make the feed offer the message again:
+//
+//   - If the queue has messages, the client is "behind". Its writer asks the feed once it has emptied the queue.
+//   - If the queue is empty, no write is coming, and the client is "starved". checkQueue wakes the writer once the
+//     message would be admitted.
+//
+// A message of 1 MiB for 1,000 subscribers is in memory once, and should not count as 1,000 MiB. So a client "pins" a
+// large message that is first in its queue or is being written. A pinned message counts once for all who pin it.
 
 const (
 	// queueBytesMax bounds the messages that wait in memory for one client. queueBytesMin is the bound under pressure.
@@ -40,9 +52,9 @@ type pressure int
 
 const (
 	pressureNone pressure = iota
-	// pressureHigh means that the bytes beyond each client's ordinaryBytes take half of the queues' part.
+	// pressureHigh means that queues.beyondOrdinary exceeds half of the budget, queues.bytesMax.
 	pressureHigh
-	// pressureCritical means that the bytes beyond each client's smallBytes take all of that part.
+	// pressureCritical means that queues.beyondSmall exceeds the whole budget.
 	pressureCritical
 )
 
@@ -73,10 +85,11 @@ func (p pressure) writeBytes() int { return min(writeBytes, p.allowance()) }
 type queues struct {
 	bytesMax int64
 	bytes    atomic.Int64
-	// These are the parts of bytes that exceed the clients' allowances. Only they cause pressure, because the gateway
-	// never takes an allowance back, and the pressure would then never end.
+	// beyondSmall and beyondOrdinary add up what each client holds beyond smallBytes and ordinaryBytes, plus the pinned
+	// messages. A client with 40 KiB adds 38 KiB and 8 KiB. Only this excess causes pressure: clients within their
+	// allowance are never disconnected, so pressure from their bytes might never end.
 	beyondSmall, beyondOrdinary atomic.Int64
-	starving                    atomic.Bool // some client may be starved
+	starving                    atomic.Bool // some client may be starved, so reclaimMemory must call checkQueue
 
 	mu   sync.Mutex
 	pins map[*session.Message]int // the reference counts
@@ -92,7 +105,8 @@ type queueCount struct {
 	stalled      time.Duration    // how long the client has exceeded its allowance and taken no message
 }
 
-// admits reports whether the client may get a message of some size.
+// admits reports whether a message may join the client's queue. The message must fit the allowance. Under critical
+// pressure, so must what the client holds already, apart from its write buffer.
 func (q *queueCount) admits(size int, level pressure) bool {
 	if level == pressureCritical && q.bytes-q.bufferBytes > smallBytes {
 		return false
@@ -151,8 +165,8 @@ func (q *queues) pin(slot **session.Message, m *session.Message) {
 	}
 }
 
-// offer queues a message from the feed, which reads the log for all clients. It returns false if there is no space. The
-// client is then behind: once its queue is empty, its writer has the missed messages read from the log again.
+// offer queues a message from the feed, and returns true. If there is no space, it marks the client as starved or as
+// behind, and returns false.
 func (c *conn) offer(d session.Delivery, level pressure) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -169,13 +183,16 @@ func (c *conn) offer(d session.Delivery, level pressure) bool {
 	}
 
 	c.recountQueueLocked()
+	// Start the writer, unless it is running or has nothing that it may send now.
 	if !c.mu.writing && !c.mu.session.Idle() {
 		c.flushLocked()
 	}
 	return true
 }
 
-// offerShared queues a message of a shared subscription, if fewer than credit messages await the client.
+// offerShared queues a message of a shared subscription, and returns true. It returns false if the connection is
+// ending, if credit messages await the client already, or if there is no space. The caller then tries another member of
+// the subscription, so this client is neither behind nor starved.
 func (c *conn) offerShared(d session.Delivery, credit int) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -193,7 +210,7 @@ func (c *conn) offerShared(d session.Delivery, credit int) bool {
 	return true
 }
 
-// recountQueueLocked brings the client's part of the queues up to date.
+// recountQueueLocked counts anew what the client holds. A large first message is pinned instead of being counted here.
 func (c *conn) recountQueueLocked() {
 	bytes := c.mu.session.HeldBytes() + c.mu.queue.bufferBytes
 	if first := c.mu.session.First(); first != nil && first.Size > ordinaryBytes {
@@ -219,8 +236,9 @@ func (c *conn) uncountQueue() {
 	c.setCountLocked(0, nil)
 }
 
-// checkQueue runs once in a reclaimPeriod. It restarts the delivery to a starved client whose message now fits, and
-// disconnects a client that has stalled with more than its allowance.
+// checkQueue restarts the delivery to a starved client whose message now fits, and disconnects a client that has
+// stalled with more than its allowance. While memory is short or a client is starved, reclaimMemory calls it for each
+// client, once in a reclaimPeriod.
 func (c *conn) checkQueue() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -231,10 +249,13 @@ func (c *conn) checkQueue() {
 		c.mu.behind = true // makes the writer refill the empty queue
 		c.flushLocked()
 	}
+	// reclaimMemory has cleared the flag, so a client that is still starved asks for the next check.
 	if q.starvedBytes > 0 {
 		c.b.queues.starving.Store(true)
 	}
 
+	// A stall grows only under pressure. It ends here if the client holds next to nothing, and in the writer whenever
+	// the client reads.
 	hasPinned := q.first != nil || q.writing != nil
 	if !hasPinned && q.bytes <= smallBytes {
 		q.stalled = 0

@@ -5,7 +5,13 @@ import (
 	"slices"
 )
 
-// A shared queue has a topic for each level of priority. If it has more priorities than levels, neighbours share one.
+// AMQP allows the priorities 0 to 255, up to a queue's x-max-priority (PriorityMax). A queue that is stored in Kafka
+// needs a topic for each priority that it keeps apart, so it maps them to at most 16 levels, with one topic each.
+//
+// Queue.Levels, which Options.levels copies, lists the lowest priority of each level. With a PriorityMax of 20 it is 0,
+// 1, … 10, 11, 13, 15, 17, 19: the priorities up to 10 have a level each, and the others share one in pairs. A queue
+// without that list, as from an earlier release, spreads its priorities evenly over at most 8 levels.
+
 const (
 	// defaultLevelsMax bounds the levels of a queue without Queue.Levels, and levelsMax those of any other.
 	defaultLevelsMax, levelsMax = 8, 16
@@ -41,6 +47,7 @@ func (o *Options) Priority(p uint8) int { return int(min(int64(p), max(o.Priorit
 func (o *Options) Level(p uint8) int {
 	priority := o.Priority(p)
 	if len(o.levels) > 0 {
+		// Count the levels above level 0 that begin at or below this priority.
 		level, _ := slices.BinarySearch(o.levels[1:], priority+1)
 		return level
 	}
