@@ -197,7 +197,7 @@ func TestWholeServerComesLate(t *testing.T) {
 				metrics := httptest.NewRecorder()
 				h.servers[1].Reports().MetricsHandler().ServeHTTP(metrics, httptest.NewRequest(http.MethodGet, "/metrics", nil))
 				require.Contains(t, metrics.Body.String(), "\nvivarium_zookeeper_histories_set_aside_total 1.0\n")
-				require.Regexp(t, `level=ERROR.*set aside.*data(/|\\\\)set-aside(/|\\\\)`, h.logs[1].String())
+				require.Regexp(t, `level=ERROR.*set aside.*data[/\\]+set-aside[/\\]`, h.logs[1].String())
 				entries, snapshot := h.setAside(1, ".entries"), h.setAside(1, ".snapshot")
 				require.Equal(t, o.snapshots, len(snapshot) > 0)
 				require.NotContains(t, string(entries), "/old")
