@@ -18,9 +18,7 @@ const (
 	// offsetValueExpiring is the only version with a field for an expiry time. It lacks the leader epoch, but so do the
 	// requests that can set an expiry time.
 	offsetValueExpiring = 1
-	// offsetValueTagged has tagged fields, among them the topic's id.
-	offsetValueTagged = 4
-	groupValueVersion = 3
+	groupValueVersion   = 3
 )
 
 // Key is the key of a record of __consumer_offsets: of a committed offset, or of a group's metadata.
@@ -66,8 +64,9 @@ func AppendOffsetKey(dst []byte, group string, tp TopicPartition) []byte {
 
 // AppendOffsetValue appends the value of a committed offset.
 //
-// Three tagged fields are not Kafka's: the expiry time, GraceStart (the coordinator's start that has postponed the
-// expiry), and ByName (the client gave only the topic's name, and the coordinator looked up the id).
+// A trailer, which other readers ignore, holds what version 3 lacks: the topic's id, the expiry time, GraceStart (the
+// coordinator's start that has postponed the expiry), and ByName (the client gave only the topic's name, and the
+// coordinator looked up the id). Version 4 has a field for the id, but Burrow and Kafka 2's tools cannot read it.
 func AppendOffsetValue(dst []byte, o Offset) []byte {
 	v := kmsg.NewOffsetCommitValue()
 	v.Version = offsetValueVersion
@@ -75,30 +74,45 @@ func AppendOffsetValue(dst []byte, o Offset) []byte {
 	v.LeaderEpoch = o.LeaderEpoch
 	v.Metadata = o.Metadata
 	v.CommitTimestamp = o.CommitTime
-	switch {
-	case o.TopicID != [16]byte{} || o.GraceStart > 0:
-		v.Version = offsetValueTagged
-		v.TopicID = o.TopicID
-		setDateTag(&v.UnknownTags, wire.ExpireTimeTag, o.ExpireTime)
-		setDateTag(&v.UnknownTags, wire.GraceStartTag, o.GraceStart)
-		if o.ByName {
-			v.UnknownTags.Set(wire.ByNameTag, []byte{1})
-		}
-	case o.ExpireTime > 0:
+	if o.TopicID != [16]byte{} || o.GraceStart > 0 {
+		return appendOffsetTrailer(v.AppendTo(dst), o)
+	}
+	if o.ExpireTime > 0 {
 		v.Version = offsetValueExpiring
 		v.ExpireTimestamp = o.ExpireTime
 	}
 	return v.AppendTo(dst)
 }
 
-// setDateTag adds a tagged field with a date, unless the date is 0.
-func setDateTag(tags *kmsg.Tags, tag uint32, date int64) {
-	if date > 0 {
-		tags.Set(tag, binary.BigEndian.AppendUint64(nil, uint64(date)))
+const (
+	// offsetValueFixedBytes is the length of a value of version 3, without its metadata.
+	offsetValueFixedBytes = 24
+	// offsetTrailerBytes is the length of TopicID, ExpireTime, GraceStart and ByName, which are stored in this order.
+	offsetTrailerBytes = 16 + 8 + 8 + 1
+)
+
+func appendOffsetTrailer(dst []byte, o Offset) []byte {
+	dst = append(dst, o.TopicID[:]...)
+	dst = binary.BigEndian.AppendUint64(dst, uint64(o.ExpireTime))
+	dst = binary.BigEndian.AppendUint64(dst, uint64(o.GraceStart))
+	if o.ByName {
+		return append(dst, 1)
 	}
+	return append(dst, 0)
 }
 
-// dateTag returns the date that setDateTag has added, or 0.
+// readTrailer reads the bytes that follow a value of version 3, if they hold a trailer.
+func (o *Offset) readTrailer(b []byte) {
+	if len(b) < offsetTrailerBytes {
+		return
+	}
+	o.TopicID = [16]byte(b)
+	o.ExpireTime = max(int64(binary.BigEndian.Uint64(b[16:])), 0)
+	o.GraceStart = max(int64(binary.BigEndian.Uint64(b[24:])), 0)
+	o.ByName = b[32] != 0
+}
+
+// dateTag returns the date in a tagged field, or 0.
 func dateTag(tags *kmsg.Tags, tag uint32) int64 {
 	b := wire.Tagged(tags, tag)
 	if len(b) != 8 {
@@ -107,7 +121,7 @@ func dateTag(tags *kmsg.Tags, tag uint32) int64 {
 	return max(int64(binary.BigEndian.Uint64(b)), 0)
 }
 
-// ParseOffsetValue reads the value of a committed offset.
+// ParseOffsetValue reads the value of a committed offset. In version 4 the trailer's fields are tagged fields.
 func ParseOffsetValue(b []byte) (Offset, error) {
 	v := kmsg.NewOffsetCommitValue()
 	if err := wire.Decode(&v, b); err != nil {
@@ -123,6 +137,9 @@ func ParseOffsetValue(b []byte) (Offset, error) {
 	}
 	if v.Version == offsetValueExpiring {
 		o.ExpireTime = max(v.ExpireTimestamp, 0)
+	}
+	if v.Version == offsetValueVersion {
+		o.readTrailer(b[offsetValueFixedBytes+len(v.Metadata):])
 	}
 	return o, nil
 }

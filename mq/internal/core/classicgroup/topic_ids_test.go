@@ -13,6 +13,19 @@ func TestOffsetValueWithTags(t *testing.T) {
 	o := classicgroup.Offset{Offset: 1, LeaderEpoch: 2, Metadata: "m", CommitTime: 3, TopicID: [16]byte{4}, ExpireTime: 5, GraceStart: 6, ByName: true}
 	const golden = "0004" + "0000000000000001" + "00000002" + "026d" + "0000000000000003" + "04" +
 		"001004000000000000000000000000000000" + "a64f080000000000000005" + "a74f080000000000000006" + "a94f0101"
+	value, err := hex.DecodeString(golden)
+	require.NoError(t, err)
+
+	parsed, err := classicgroup.ParseOffsetValue(value)
+	require.NoError(t, err)
+	require.Equal(t, o, parsed)
+}
+
+// Burrow reads no version above 3.
+func TestOffsetValueWithTrailer(t *testing.T) {
+	o := classicgroup.Offset{Offset: 1, LeaderEpoch: 2, Metadata: "m", CommitTime: 3, TopicID: [16]byte{4}, ExpireTime: 5, GraceStart: 6, ByName: true}
+	const golden = "0003" + "0000000000000001" + "00000002" + "00016d" + "0000000000000003" +
+		"04000000000000000000000000000000" + "0000000000000005" + "0000000000000006" + "01"
 	value := classicgroup.AppendOffsetValue(nil, o)
 	require.Equal(t, golden, hex.EncodeToString(value))
 
