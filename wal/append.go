@@ -83,11 +83,11 @@ func (l *Log) appendLocked(recs []Record, keys keySource) error {
 	case err == nil:
 		l.rollbackErr = nil
 		l.publishLocked(w, recs, payloadBytes)
-	case !rolledBack:
+	case rolledBack:
+		l.noteRollbackLocked(recs[0].Key, err)
+	default:
 		l.poisonLocked(err)
 		err = l.poisonErr
-	default:
-		l.noteRollbackLocked(recs[0].Key, err)
 	}
 	w.end()
 	l.writing = false
@@ -140,7 +140,7 @@ func (l *Log) publishLocked(w *writer, recs []Record, payload int) {
 	l.stats.Records += uint64(len(recs))
 	l.stats.BytesAppended += uint64(payload)
 
-	if l.wantFlush { // a background flush has been requested
+	if l.backgroundFlushDue {
 		l.scheduleFlushLocked()
 	}
 	l.wakeReadersLocked()

@@ -277,7 +277,7 @@ func (c *checker) checkSegment(e manifestEntry, exists, clean bool) error {
 		r.add(Torn, s.file.name, s.end, "the records end here; %d bytes behind were never known synced", n)
 	}
 
-	f, err := l.flusher.files.pin(&s.file, 0)
+	f, err := l.flusher.files.pin(&s.file, openExisting)
 	if err != nil {
 		return err
 	}

@@ -57,7 +57,7 @@ func (l *Log) Commit(payload []byte) (key uint64, err error) {
 		l.openGroup = g
 	}
 	i := len(g.recs)
-	l.syncRequests++ // tells a yielding leader that callers still arrive
+	l.syncArrivals++ // a yielding leader watches this count
 	g.recs = append(g.recs, Record{Payload: payload})
 
 	if i == 0 { // the first caller leads
@@ -113,7 +113,7 @@ func (l *Log) appendAndSyncLocked(recs []Record) error {
 	if err := l.appendLocked(recs, nextKeys); err != nil {
 		return err
 	}
-	l.syncRequested = true
+	l.everAskedToSync = true
 	return l.waitDurableLocked(l.changeCount)
 }
 
@@ -125,14 +125,14 @@ func (l *Log) yieldLocked(enough func() bool) {
 	}
 	start := time.Now()
 	for idle := 0; idle < yieldIdleMax; idle++ {
-		before := l.syncRequests
+		before := l.syncArrivals
 		l.mu.Unlock()
 		runtime.Gosched()
 		l.mu.Lock()
 		if enough() || time.Since(start) > yieldTimeMax {
 			return
 		}
-		if l.syncRequests != before {
+		if l.syncArrivals != before {
 			idle = 0
 		}
 	}

@@ -60,23 +60,27 @@ var spaceWait = 2 * time.Second
 // nothing relies on yet. It waits indefinitely for a file descriptor. For free space it first removes the file that the
 // log keeps to recycle, and then waits for spaceWait.
 func (l *Log) retryWhileExhausted(do func() error) error {
-	waited := time.Duration(0)
+	waitedForSpace := time.Duration(0)
 	for failures := 1; ; failures++ {
 		err := do()
-		pause := retry.Backoff{First: time.Millisecond, Max: time.Second}.Delay(failures)
-		switch {
-		case !retriable(err): // nil, too
+		if !retriable(err) { // nil, too
 			return err
-		case vfs.OutOfFiles(err):
+		}
+
+		pause := retry.Backoff{First: time.Millisecond, Max: time.Second}.Delay(failures)
+		if vfs.OutOfFiles(err) {
 			l.warnOnce("wal: a log waits for a file descriptor", "dir", l.dir, "err", err,
 				"cure", "raise ulimit -n, or close other files and connections")
-		case l.removeSpareFile(): // space was freed, so retry at once
+			time.Sleep(pause)
 			continue
-		case waited >= spaceWait:
-			return err
-		default:
-			waited += pause
 		}
+		if freedSpace := l.removeSpareFile(); freedSpace {
+			continue
+		}
+		if waitedForSpace >= spaceWait {
+			return err
+		}
+		waitedForSpace += pause
 		time.Sleep(pause)
 	}
 }

@@ -36,7 +36,7 @@ func (e Extent) WriteTo(w io.Writer) (int64, error) {
 	}
 
 	files := &e.l.flusher.files
-	f, err := files.pin(&e.seg.file, 0)
+	f, err := files.pin(&e.seg.file, openExisting)
 	if err != nil {
 		return 0, cmp.Or(e.markSent(), err) // ErrGone or ErrClosed explains the failure better
 	}

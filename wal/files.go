@@ -140,6 +140,9 @@ func (h *segFile) unlink() {
 	h.next = nil
 }
 
+// openExisting is the flag with which pin and beginWrite create no file.
+const openExisting = 0
+
 // pin opens the file if need be, and keeps it open until unpin. flag holds extra flags for opening, such as O_CREATE.
 func (c *fileCache) pin(h *segFile, flag int) (vfs.File, error) {
 	process.Lock()
@@ -197,10 +200,13 @@ func (c *fileCache) openLocked(h *segFile, flag int) (vfs.File, error) {
 
 // reserveLocked counts a file that is about to be opened, first evicting others to stay within the limits.
 func (c *fileCache) reserveLocked(h *segFile) error {
-	for c.open >= c.max && c.evictIdleLocked() {
+	for c.open >= c.max {
+		if evicted := c.evictIdleLocked(); !evicted {
+			break // files that are in use may exceed the cache's own limit, but not that of the process
+		}
 	}
 	for tries := 0; h.usesDescriptor && process.open >= descriptors.FilesMax(); {
-		if evictAnywhereLocked(c) {
+		if evicted := evictAnywhereLocked(c); evicted {
 			continue
 		}
 		tries++
@@ -326,7 +332,10 @@ func (c *fileCache) unpinLocked(h *segFile) {
 }
 
 func (c *fileCache) trimLocked() {
-	for c.open > c.max && c.evictIdleLocked() {
+	for c.open > c.max {
+		if evicted := c.evictIdleLocked(); !evicted {
+			return
+		}
 	}
 }
 
@@ -364,7 +373,7 @@ func (h *segFile) endWrite() { h.writeState.Store(fileUnsynced) }
 
 // markSynced lets the cache close a fully synced file, unless an append is writing to it. It closes nothing itself, so
 // it may be called under Log.mu. It reports whether the caller should call trim.
-func (c *fileCache) markSynced(h *segFile) bool {
+func (c *fileCache) markSynced(h *segFile) (overLimit bool) {
 	process.Lock()
 	defer process.Unlock()
 	if h.writeState.CompareAndSwap(fileUnsynced, fileSynced) {
@@ -396,7 +405,7 @@ func (c *fileCache) sync(h *segFile) error {
 		return later()
 	}
 
-	f, err := c.pinLocked(h, 0)
+	f, err := c.pinLocked(h, openExisting)
 	if err != nil {
 		return err
 	}
@@ -413,7 +422,8 @@ func (c *fileCache) closeForGood(h *segFile) {
 	defer process.Unlock()
 	c.waitLocked(h)
 	h.closeOnUnpin = true
-	if h.writeState.Swap(fileSynced) != fileSynced {
+	wasUnsynced := h.writeState.Swap(fileSynced) != fileSynced
+	if wasUnsynced {
 		h.unlink() // from the unsynced ring, which held a pin
 		h.pins--
 	} else if h.pins == 0 && h.f != nil {

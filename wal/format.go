@@ -24,6 +24,8 @@ const (
 
 	kindData = 1
 
+	nothingSynced = 0 // the synced mark of a record that is written before its file's first sync
+
 	// segAfterManifest is a flag of a segment's header. It says that the log had a manifest when the segment was begun.
 	segAfterManifest = 1 << 0
 

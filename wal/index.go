@@ -37,9 +37,9 @@ func (x *sparseIndex) resumeAt(off int64) {
 
 // prependSaved prepends the entries of an index file that lie before x.denseStart.
 func (x *sparseIndex) prependSaved(file sparseIndex) {
-	end := file.indexedEnd
+	closesGap := file.indexedEnd >= x.denseStart
 	file.truncate(x.denseStart)
-	if end >= x.denseStart { // the file's entries close the gap
+	if closesGap {
 		x.denseStart = 0
 	}
 	x.entries = append(file.entries, x.entries...)
@@ -71,8 +71,10 @@ func (x *sparseIndex) truncate(end int64) {
 func (l *Log) locateLocked(s *segment, key uint64) (searchResult, error) {
 	l.loadIndexLocked(s)
 	p, err := l.searchLocked(s, key)
-	if errors.Is(err, ErrCorrupt) && l.distrustIndexLocked(s) { // the index file may be at fault: retry without it
-		p, err = l.searchLocked(s, key)
+	if errors.Is(err, ErrCorrupt) { // the index file may be at fault: retry without it
+		if discarded := l.discardLoadedIndexLocked(s); discarded {
+			p, err = l.searchLocked(s, key)
+		}
 	}
 	if err != nil {
 		return p, err
@@ -97,7 +99,7 @@ func (l *Log) searchLocked(s *segment, key uint64) (searchResult, error) {
 }
 
 func (l *Log) searchFile(s *segment, x sparseIndex, end int64, key uint64) (searchResult, error) {
-	f, err := l.flusher.files.pin(&s.file, 0)
+	f, err := l.flusher.files.pin(&s.file, openExisting)
 	if err != nil {
 		return searchResult{}, err
 	}

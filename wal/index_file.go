@@ -16,8 +16,8 @@ import (
 )
 
 // An index has the file offset of one record in about every indexStride bytes of a segment, up to indexedEnd. If its
-// denseStart is not 0, entries before that offset may be missing. A segment is dropping once a truncation has chosen
-// it, and dropped once it has left the log. While its activeReads is above 0, its file is not recycled.
+// denseStart is not 0, entries before that offset may be missing. A segment is dropped once it has left the log.
+// While its activeReads is above 0, its file is not recycled.
 
 // The index of a segment is kept beside it in a file, so that the first search
 // after Open need not read the segment from its beginning. The file is only a cache, so it
@@ -105,10 +105,10 @@ func decodeIndex(b []byte, id uint64) (x sparseIndex, err error) {
 
 // loadIndexLocked loads a segment's index file on the first call. It releases the lock while it reads.
 func (l *Log) loadIndexLocked(s *segment) {
-	if s.indexTried || s.dropped {
+	if s.indexFileTried || s.dropped {
 		return
 	}
-	s.indexTried = true
+	s.indexFileTried = true
 	complete := s.index.denseStart == 0 && s.index.indexedEnd == s.end
 	if complete || !l.indexFiles[s.fileNum] {
 		return
@@ -125,7 +125,7 @@ func (l *Log) loadIndexLocked(s *segment) {
 	}
 	if err != nil {
 		l.log.Warn("wal: an index file is of no use", "file", indexName(s.fileNum), "dir", l.dir, "err", err)
-		l.forgetIndexLocked(s.fileNum)
+		l.markIndexStaleLocked(s.fileNum)
 		return
 	}
 
@@ -136,7 +136,7 @@ func (l *Log) loadIndexLocked(s *segment) {
 	} else {
 		s.index.prependSaved(x)
 	}
-	s.indexLoaded = true
+	s.indexFromFile = true
 	l.stats.IndexesLoaded++
 }
 
@@ -148,17 +148,17 @@ func (l *Log) readIndex(s *segment) (sparseIndex, error) {
 	return decodeIndex(b, s.id)
 }
 
-// distrustIndexLocked discards an index that was loaded from a file, after a search with it has failed. It reports
+// discardLoadedIndexLocked discards an index that was loaded from a file, after a search with it has failed. It reports
 // whether there was one.
-func (l *Log) distrustIndexLocked(s *segment) bool {
-	if !s.indexLoaded || s.dropped {
+func (l *Log) discardLoadedIndexLocked(s *segment) bool {
+	if !s.indexFromFile || s.dropped {
 		return false
 	}
 	l.log.Warn("wal: an index file was wrong", "file", indexName(s.fileNum), "dir", l.dir)
 	s.index = sparseIndex{indexedEnd: segHeaderBytes}
-	s.indexLoaded = false
+	s.indexFromFile = false
 	s.indexSavedEnd = 0
-	l.forgetIndexLocked(s.fileNum) // the file is removed after the next manifest
+	l.markIndexStaleLocked(s.fileNum) // the file is removed after the next manifest
 	return true
 }
 
@@ -166,7 +166,7 @@ func (l *Log) distrustIndexLocked(s *segment) bool {
 // large enough, and no saved index covers all of it.
 func (s *segment) wantsIndexLocked() bool {
 	final := s.sealed && s.syncedEnd == s.end
-	if !final || s.dropped || s.dropping {
+	if !final || s.dropped || s.dropPending {
 		return false
 	}
 	largeEnough := s.end-segHeaderBytes >= int64(indexFileMin)*indexStride
@@ -176,10 +176,10 @@ func (s *segment) wantsIndexLocked() bool {
 // saveIndexesLocked writes the index files that are due, releasing the lock
 // meanwhile. Appends and flushes may run concurrently, because nothing depends on these files.
 func (l *Log) saveIndexesLocked() {
-	if !l.indexDue {
+	if !l.indexFilesDue {
 		return
 	}
-	l.indexDue = false
+	l.indexFilesDue = false
 	for _, s := range l.segs {
 		if s.wantsIndexLocked() {
 			l.saveIndexLocked(s)
@@ -223,8 +223,8 @@ func (l *Log) saveIndexLocked(s *segment) {
 	}
 }
 
-// forgetIndexLocked schedules a segment's index file for removal.
-func (l *Log) forgetIndexLocked(num uint32) {
+// markIndexStaleLocked schedules a segment's index file for removal.
+func (l *Log) markIndexStaleLocked(num uint32) {
 	if l.indexFiles[num] {
 		delete(l.indexFiles, num)
 		l.staleIndexes = append(l.staleIndexes, num)

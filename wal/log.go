@@ -61,13 +61,13 @@ type logState struct {
 	// Callers of Sync share flushes (sync.go).
 	// A caller whose changes the running flush makes durable waits on flushDone[flushNumber%2]. A caller that needs the
 	// next flush waits on the other element.
-	flushDone       [2]sync.Cond
-	flushWaiters    [2]int    // callers waiting on each element of flushDone
-	flushNumber     uint64    // of the running flush, or else of the next one
-	flushStarting   bool      // a caller is about to flush for the waiters on flushDone[flushNumber%2]
-	expectedSyncers int       // callers that waited for the last flush or arrived during it
-	syncRequests    uint64    // counts the requests for a sync
-	closeCond       sync.Cond // scheduled or backgroundIO has changed; Close waits on it
+	flushDone           [2]sync.Cond
+	flushWaiters        [2]int    // callers waiting on each element of flushDone
+	flushNumber         uint64    // of the running flush, or else of the next one
+	flushLeaderYielding bool      // a caller is about to flush for the waiters on flushDone[flushNumber%2]
+	expectedSyncers     int       // callers that waited for the last flush or arrived during it
+	syncArrivals        uint64    // counts the callers that have come to wait for a sync
+	closeCond           sync.Cond // scheduled or backgroundIO has changed; Close waits on it
 
 	// Concurrent callers of Commit form a group, whose records share one append and one sync.
 	openGroup       *commitGroup // collects the records of Commit; nil if there are none
@@ -92,14 +92,14 @@ type logState struct {
 	segsToClose   []*segment // segments to close after the manifest was written
 	backgroundIO  int        // I/O that runs beside appends and flushes; Close waits for it
 
-	indexFiles   map[uint32]bool // which segments, by number, have an index file
-	staleIndexes []uint32        // index files to remove
-	indexDue     bool            // newly sealed segments may need index files
+	indexFiles    map[uint32]bool // which segments, by number, have an index file
+	staleIndexes  []uint32        // index files to remove
+	indexFilesDue bool            // newly sealed segments may need index files
 
-	hasDir          bool // the directory is durable
+	dirDurable      bool
 	hasManifest     bool // a manifest has been written
 	manifestDirty   bool // the manifest on disk is out of date
-	dirDirty        bool // a file was created since the last SyncDir
+	unsyncedNames   bool // a file was created since the last SyncDir
 	needsCleanClose bool // Close must flush and write a clean manifest
 
 	// changeCount counts the changes to the log. A flush makes durable all that were counted when it began.
@@ -110,12 +110,12 @@ type logState struct {
 	syncedKey      uint64 // key of the last durable record, if hasSynced
 	hasSynced      bool
 
-	syncCallbacks    callbackQueue
-	scheduled        bool  // in the flusher's queue or being served
-	wantFlush        bool  // a flush that nobody waits for
-	flusherClosed    bool  // the Flusher was closed before the log, so callers of SyncAsync flush by themselves
-	syncRequested    bool  // somebody asked for durability since Open
-	averageSyncBytes int64 // what recent syncs made durable: a moving average
+	syncCallbacks      callbackQueue
+	scheduled          bool  // in the flusher's queue or being served
+	backgroundFlushDue bool  // a flush that nobody waits for
+	flusherClosed      bool  // the Flusher was closed before the log, so callers of SyncAsync flush by themselves
+	everAskedToSync    bool  // somebody asked for durability since Open
+	averageSyncBytes   int64 // what recent syncs made durable: a moving average
 
 	appended chan struct{} // closed at the next append; nil: nobody waits
 	stats    Stats
@@ -330,7 +330,7 @@ func (l *Log) closeCleanlyLocked() error {
 		return nil
 	}
 
-	if err := l.flushAllLocked(); err != nil {
+	if err := l.flushExclusiveLocked(); err != nil {
 		return err
 	}
 	if a := l.activeLocked(); a != nil && a.fileSize != a.end {
@@ -348,7 +348,7 @@ func (l *Log) closeCleanlyLocked() error {
 	if err := l.replaceManifestLocked(m); err != nil {
 		return err
 	}
-	l.indexDue = true
+	l.indexFilesDue = true
 	l.saveIndexesLocked()
 	if a := l.activeLocked(); a != nil && a.indexSavedEnd < a.end {
 		l.saveIndexLocked(a)

@@ -37,26 +37,26 @@ func (l *Log) flushManifestLocked() error {
 // replaceManifestLocked writes m, releasing the lock meanwhile. The caller has exclusive access, and has synced the
 // segments that m lists. A failure poisons the log.
 func (l *Log) replaceManifestLocked(m *manifest) error {
-	dirDirty := l.dirDirty // the directory needs a sync too
+	unsyncedNames := l.unsyncedNames
 	l.manifestDirty = false
-	l.dirDirty = false
+	l.unsyncedNames = false
 	l.mu.Unlock()
-	err := l.syncFiles(nil, m, dirDirty)
+	err := l.storeManifest(m, unsyncedNames)
 	l.mu.Lock()
 	if err != nil {
 		l.poisonLocked(err)
 		return l.poisonErr
 	}
-	l.manifestWrittenLocked(0)
+	l.manifestWrittenLocked(0) // the caller drops the segments that m omits
 	return nil
 }
 
 // manifestWrittenLocked notes that the manifest is durable. drops is how many of the oldest segments it no longer
 // lists, and these are disposed of.
 func (l *Log) manifestWrittenLocked(drops int) {
-	l.hasDir = true
+	l.dirDurable = true
 	l.hasManifest = true
-	l.indexDue = true // newly sealed segments may need index files
+	l.indexFilesDue = true // for newly sealed segments
 	if drops > 0 {
 		l.dropSegmentsLocked(l.segs[:drops])
 		// A new array: a flush may be looking at the old one.
@@ -70,7 +70,7 @@ func (l *Log) manifestWrittenLocked(drops int) {
 func (l *Log) dropSegmentsLocked(segs []*segment) {
 	for _, s := range segs {
 		s.dropped = true
-		s.droppedAtHead = s.dropping // TruncateBefore chose it, so a reader at its end has missed nothing
+		s.droppedAtHead = s.dropPending // TruncateBefore chose it, so a reader at its end has missed nothing
 		l.segsToClose = append(l.segsToClose, s)
 		inUse := s.activeReads != 0 || s.sentByKernel // sockets may still refer to pages that the kernel has sent
 		if l.spareFile == 0 && !inUse && !l.inMemory {
@@ -96,10 +96,10 @@ func (l *Log) removeDroppedFilesLocked() {
 	l.segsToClose = nil
 	l.filesToRemove = nil
 	for _, s := range toClose {
-		l.forgetIndexLocked(s.fileNum)
+		l.markIndexStaleLocked(s.fileNum)
 	}
 	for _, num := range toRemove {
-		l.forgetIndexLocked(num)
+		l.markIndexStaleLocked(num)
 	}
 	stale := l.staleIndexes
 	l.staleIndexes = nil

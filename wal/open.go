@@ -46,7 +46,7 @@ func newLog(dir string, cfg Config) (*Log, error) {
 		preallocStepMin: preallocMin, preallocStepMax: cfg.PreallocateBytes, flusher: cfg.Flusher, log: cfg.Logger,
 		newID: randomID, readOnly: cfg.ReadOnly, parentDurable: cfg.ParentDurable, progress: cfg.Progress,
 	}
-	l.hasDir = cfg.DirDurable
+	l.dirDurable = cfg.DirDurable
 
 	if l.fs == nil {
 		l.fs = vfs.OS
@@ -108,8 +108,7 @@ func (l *Log) open(noLock bool) error {
 	return nil
 }
 
-// segmentFiles holds the numbers of a directory's segment files. load sets the value to true for each file that the
-// manifest lists.
+// segmentFiles maps the number of each segment file in the directory to whether load has found it in the manifest.
 type segmentFiles map[uint32]bool
 
 // noteFiles records the index files and the highest file number among names, and returns the segment files.
@@ -140,7 +139,7 @@ func (l *Log) recoverManifest(names []string) (*manifest, error) {
 	}
 
 	l.hasManifest = true
-	l.hasDir = true // a manifest is written only into a durable directory
+	l.dirDurable = true // a manifest is written only into a durable directory
 	if m.clean || l.readOnly {
 		return m, nil
 	}
@@ -162,11 +161,11 @@ func (l *Log) disposeUnlistedFiles(listed segmentFiles) {
 		}
 		l.spareFile = num
 		// The file's creator may have died before the name was durable, and the next manifest may list it.
-		l.dirDirty = true
+		l.unsyncedNames = true
 	}
 	for _, num := range slices.Sorted(maps.Keys(l.indexFiles)) {
 		if !listed[num] {
-			l.forgetIndexLocked(num) // left by a crash
+			l.markIndexStaleLocked(num) // left by a crash
 		}
 	}
 }
@@ -196,7 +195,7 @@ func (l *Log) takeLock() error {
 		return err
 	}
 	l.lock = lock
-	l.hasDir = true
+	l.dirDurable = true
 	return nil
 }
 
@@ -224,7 +223,7 @@ func (l *Log) load(m *manifest, files segmentFiles) error {
 		l.report(done)
 		done.Segments++
 		s := l.listedSegment(e)
-		if _, ok := files[e.fileNum]; !ok {
+		if _, exists := files[e.fileNum]; !exists {
 			return &CorruptError{File: s.file.name, Reason: "segment named in the manifest is missing"}
 		}
 		files[e.fileNum] = true
@@ -250,7 +249,7 @@ func (l *Log) report(p Progress) {
 // loadSegment checks a segment's size and header against the manifest. It then recovers the tail of an active segment,
 // unless the log was closed cleanly and the file has not grown since.
 func (l *Log) loadSegment(s *segment, clean bool, done Progress) error {
-	f, err := l.flusher.files.pin(&s.file, 0)
+	f, err := l.flusher.files.pin(&s.file, openExisting)
 	if err != nil {
 		return err
 	}
@@ -260,11 +259,8 @@ func (l *Log) loadSegment(s *segment, clean bool, done Progress) error {
 		return err
 	}
 
-	corrupt := func(off int64, reason string) error {
-		return &CorruptError{File: s.file.name, Offset: off, Reason: reason}
-	}
 	if size < s.end {
-		return corrupt(size, fmt.Sprintf("segment ends here, but its records up to %d were durable", s.end))
+		return s.corruptAt(size, fmt.Sprintf("segment ends here, but its records up to %d were durable", s.end))
 	}
 
 	var b [segHeaderBytes]byte
@@ -273,10 +269,10 @@ func (l *Log) loadSegment(s *segment, clean bool, done Progress) error {
 	}
 	hdr, err := parseSegHeader(b[:])
 	if err != nil {
-		return corrupt(0, err.Error())
+		return s.corruptAt(0, err.Error())
 	}
 	if hdr.id != s.id || hdr.firstKey != s.firstKey {
-		return corrupt(0, fmt.Sprintf("this is segment %016x from key %d where the manifest names %016x from key %d", hdr.id, hdr.firstKey, s.id, s.firstKey))
+		return s.corruptAt(0, fmt.Sprintf("this is segment %016x from key %d where the manifest names %016x from key %d", hdr.id, hdr.firstKey, s.id, s.firstKey))
 	}
 
 	s.fileSize = size
@@ -311,7 +307,7 @@ func (l *Log) checkOrphans(names []string) error {
 // orphanHadManifest reports whether a segment proves that the log once had a manifest: by the flag in its header, or by
 // a record that was written after a sync.
 func (l *Log) orphanHadManifest(s *segment) (bool, error) {
-	f, err := l.flusher.files.pin(&s.file, 0)
+	f, err := l.flusher.files.pin(&s.file, openExisting)
 	if err != nil {
 		return false, err
 	}
@@ -340,7 +336,7 @@ func (l *Log) orphanHadManifest(s *segment) (bool, error) {
 	}
 
 	// Each record's header says how much of the segment was synced when the record was written.
-	t := tailScanner{off: segHeaderBytes, seed: seedOf(hdr.id), onProgress: func(int64) {}}
+	t := tailScanner{validEnd: segHeaderBytes, seed: seedOf(hdr.id), onProgress: func(int64) {}}
 	syncedBytes, _, err := t.searchHeaders(&w)
 	return syncedBytes > 0, err
 }

@@ -19,7 +19,7 @@ import (
 // Preallocated zeros never overwrite a record. The lengths lie on both sides of the threshold for writing a payload
 // without a copy, with and without padding.
 func TestPreallocationKeepsRecords(t *testing.T) {
-	for _, base := range []int{100, directBytes - 8, directBytes, directBytes + 8, 144504, preallocUpTo - 16} {
+	for _, base := range []int{100, directBytes - 8, directBytes, directBytes + 8, 144504, preallocAppendMax - 16} {
 		for extra := range 9 {
 			fs := vfs.NewMem()
 			l := openT(t, fs, Config{PreallocateBytes: 1 << 20, SegmentBytes: 2 << 20})
@@ -54,12 +54,12 @@ func TestPreallocationKeepsRecords(t *testing.T) {
 func TestZerosAhead(t *testing.T) {
 	rng := rand.New(rand.NewPCG(4, 4))
 	zeroed, images := 0, 0
-	for _, most := range []int{200, 9000, aheadLong + 500, directBytes + aheadStepLong} {
+	for _, most := range []int{200, 9000, longWriteBytes + 500, directBytes + aheadStepLong} {
 		mem := vfs.NewMem()
 		cfg := Config{PreallocateBytes: preallocDefault, SegmentBytes: 700_000}
 		var want []Record
 		l := openT(t, vfs.Inject(mem, func(op vfs.Op) error {
-			if op.Kind != vfs.OpWrite || op.Off < aheadMin {
+			if op.Kind != vfs.OpWrite || op.Off < aheadFromOffset {
 				return nil
 			}
 			if op.Off%aheadStep == 0 && op.Len%aheadStep == 0 {

@@ -19,10 +19,12 @@ type staleBytes struct {
 	since int64 // when the oldest were removed, in Unix milliseconds; 0: before Open
 }
 
+func (s *segment) hasStaleBytes() bool { return s.staleBytes.end > s.end }
+
 // noteStaleBytesLocked records that the segment is about to lose records at its end. If it has stale bytes already,
 // their older date stays.
 func (s *segment) noteStaleBytesLocked(now int64) {
-	if s.staleBytes.end <= s.end {
+	if !s.hasStaleBytes() {
 		s.staleBytes = staleBytes{end: s.end, since: now}
 	}
 }
@@ -55,15 +57,20 @@ func (l *Log) Purge(age time.Duration) (left bool, err error) {
 	}
 	err = l.purgeFilesLocked()
 	for _, s := range slices.Clone(l.segs) {
-		var failed error
-		hasDueBytes := func() bool { return !s.dropped && s.staleBytes.end > s.end && due(s.staleBytes.since) }
-		for failed == nil && hasDueBytes() {
-			failed = l.truncateStaleBytesLocked(s)
-		}
-		err = errors.Join(err, failed)
+		err = errors.Join(err, l.purgeSegmentLocked(s, due))
 	}
-	hasStaleBytes := func(s *segment) bool { return s.staleBytes.end > s.end }
-	return l.spareFile != 0 || len(l.filesToRemove) > 0 || slices.ContainsFunc(l.segs, hasStaleBytes), err
+	left = l.spareFile != 0 || len(l.filesToRemove) > 0 || slices.ContainsFunc(l.segs, (*segment).hasStaleBytes)
+	return left, err
+}
+
+// purgeSegmentLocked truncates a segment's stale bytes step by step, if they are due.
+func (l *Log) purgeSegmentLocked(s *segment, due func(since int64) bool) error {
+	for !s.dropped && s.hasStaleBytes() && due(s.staleBytes.since) {
+		if err := l.truncateStaleBytesLocked(s); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 // purgeFilesLocked removes l.filesToRemove, releasing the lock meanwhile. Files that it cannot remove stay in the list.
@@ -115,7 +122,7 @@ func (l *Log) truncateStaleBytesLocked(s *segment) error {
 // shorten cuts up to purgeStepBytes off a segment's file, behind its records, and returns the new size. The caller has
 // exclusive access to the log.
 func (l *Log) shorten(s *segment) (int64, error) {
-	f, err := l.flusher.files.pin(&s.file, 0)
+	f, err := l.flusher.files.pin(&s.file, openExisting)
 	if err != nil {
 		return 0, err
 	}

@@ -83,7 +83,7 @@ func (r *Reader) Close() error {
 // the file system may be transient.
 func (r *Reader) Next() (Record, error) {
 	for {
-		if r.seg == nil || r.generation != r.l.generation.Load() || r.fileOffset() >= r.visibleEnd {
+		if r.seg == nil || r.logChanged() || r.fileOffset() >= r.visibleEnd {
 			if err := r.advanceToRecord(); err != nil {
 				return Record{}, err
 			}
@@ -108,13 +108,13 @@ func (r *Reader) parse() (Record, bool, error) {
 	seed := r.seg.crcSeed
 	h, ok := parseRecordHeader(r.buf[r.bufPos:r.bufEnd], seed, at)
 	if !ok {
-		return Record{}, false, r.corrupt(at, badHeader)
+		return Record{}, false, r.corruptUnlessChanged(at, badHeader)
 	}
 
 	size := int(h.size())
 	if r.bufEnd-r.bufPos < size {
 		if at+h.size() > r.visibleEnd {
-			return Record{}, false, r.corrupt(at, beyondEnd)
+			return Record{}, false, r.corruptUnlessChanged(at, beyondEnd)
 		}
 		if ok, err := r.fill(size, readBufBytes); !ok {
 			return Record{}, false, err
@@ -123,16 +123,19 @@ func (r *Reader) parse() (Record, bool, error) {
 
 	body := r.buf[r.bufPos+recHeaderBytes : r.bufPos+size]
 	if !h.payloadOK(body, seed, at) {
-		return Record{}, false, r.corrupt(at, badPayload)
+		return Record{}, false, r.corruptUnlessChanged(at, badPayload)
 	}
 	r.bufPos += size
 	r.fromKey = h.key + 1
 	return Record{Key: h.key, Payload: body[:h.len:h.len]}, true, nil
 }
 
-// corrupt reports damage, unless the log changed meanwhile: then the file may have been reused, and Next reads again.
-func (r *Reader) corrupt(at int64, reason string) error {
-	if r.generation != r.l.generation.Load() {
+// logChanged reports whether the reader's position may have become invalid since it was last checked.
+func (r *Reader) logChanged() bool { return r.generation != r.l.generation.Load() }
+
+// corruptUnlessChanged reports damage. If the log has changed, the file may have been reused, and Next reads again.
+func (r *Reader) corruptUnlessChanged(at int64, reason string) error {
+	if r.logChanged() {
 		return nil
 	}
 	return &CorruptError{File: r.seg.file.name, Offset: at, Reason: reason}
@@ -259,7 +262,7 @@ func (r *Reader) seekLocked() error {
 // false without an error if the log changed.
 func (r *Reader) fill(n, ahead int) (bool, error) {
 	if at := r.fileOffset(); at+int64(n) > r.visibleEnd {
-		return false, r.corrupt(at, beyondEnd)
+		return false, r.corruptUnlessChanged(at, beyondEnd)
 	}
 	r.compact(n, ahead)
 	end := min(int64(min(len(r.buf), n+ahead)), r.visibleEnd-r.bufOffset)
@@ -273,7 +276,7 @@ func (r *Reader) fill(n, ahead int) (bool, error) {
 func (r *Reader) readAt(p []byte, off int64, need int) (got int, ok bool, err error) {
 	l, s := r.l, r.seg
 	l.mu.Lock()
-	if l.closed || r.generation != l.generation.Load() {
+	if l.closed || r.logChanged() {
 		l.mu.Unlock()
 		return 0, false, nil
 	}
@@ -285,7 +288,7 @@ func (r *Reader) readAt(p []byte, off int64, need int) (got int, ok bool, err er
 
 	l.mu.Lock()
 	s.activeReads--
-	changed := l.closed || r.generation != l.generation.Load()
+	changed := l.closed || r.logChanged()
 	l.mu.Unlock()
 	at := r.fileOffset()
 	switch {
@@ -294,9 +297,9 @@ func (r *Reader) readAt(p []byte, off int64, need int) (got int, ok bool, err er
 	case err == nil, got == len(p), err == io.EOF && got >= need:
 		return got, true, nil
 	case errors.Is(err, fs.ErrNotExist):
-		err = r.corrupt(at, "segment is missing")
+		err = r.corruptUnlessChanged(at, "segment is missing")
 	case err == io.EOF:
-		err = r.corrupt(at, errShort.Error())
+		err = r.corruptUnlessChanged(at, errShort.Error())
 	}
 	return 0, false, err
 }
@@ -304,7 +307,7 @@ func (r *Reader) readAt(p []byte, off int64, need int) (got int, ok bool, err er
 // readFile does the I/O of readAt, and notes whether the file supports sendfile.
 func (r *Reader) readFile(p []byte, off int64) (int, error) {
 	files := &r.l.flusher.files
-	f, err := files.pin(&r.seg.file, 0)
+	f, err := files.pin(&r.seg.file, openExisting)
 	if err != nil {
 		return 0, err
 	}
@@ -377,5 +380,5 @@ func (r *Reader) hasMoreLocked() bool {
 	if r.seg == nil {
 		return len(l.segs) > 0 && r.fromKey < l.nextKey
 	}
-	return r.generation != l.generation.Load() || r.seg.end > r.visibleEnd || l.segs[len(l.segs)-1] != r.seg
+	return r.logChanged() || r.seg.end > r.visibleEnd || l.segs[len(l.segs)-1] != r.seg
 }

@@ -48,9 +48,7 @@ func (r *Reader) AppendHead(dst []byte, bytesMax int) (out []byte, rest Extent, 
 func (r *Reader) appendNext(dst []byte, bytesMax int, rest *Extent) (out []byte, key uint64, err error) {
 	defer r.releaseDrainedBuffer()
 	for {
-		// Find the position anew if there is none, if a change of the log may have invalidated it, or if it is at the
-		// end of the segment's visible records.
-		if r.seg == nil || r.generation != r.l.generation.Load() || r.fileOffset() >= r.visibleEnd {
+		if r.seg == nil || r.logChanged() || r.fileOffset() >= r.visibleEnd {
 			if err := r.advanceToRecord(); err != nil {
 				return dst, 0, err
 			}
@@ -112,10 +110,10 @@ func (r *Reader) peekHeader() (h recHeader, ok bool, err error) {
 
 	at := r.fileOffset()
 	if h, ok = parseRecordHeader(r.buf[r.bufPos:r.bufEnd], r.seg.crcSeed, at); !ok {
-		return h, false, r.corrupt(at, badHeader)
+		return h, false, r.corruptUnlessChanged(at, badHeader)
 	}
 	if at+h.size() > r.visibleEnd {
-		return h, false, r.corrupt(at, beyondEnd)
+		return h, false, r.corruptUnlessChanged(at, beyondEnd)
 	}
 	return h, true, nil
 }
@@ -140,7 +138,7 @@ func (r *Reader) appendPayload(dst []byte, h *recHeader) ([]byte, bool, error) {
 	}
 
 	if sum != h.payloadCRC {
-		return nil, false, r.corrupt(at, badPayload)
+		return nil, false, r.corruptUnlessChanged(at, badPayload)
 	}
 	return dst[:len(dst)+h.len], true, nil
 }
@@ -171,7 +169,7 @@ func (r *Reader) appendPayloadHead(dst []byte, h *recHeader, rest *Extent) ([]by
 	}
 
 	if !trusted && sum != h.payloadCRC {
-		return nil, false, r.corrupt(at, badPayload)
+		return nil, false, r.corruptUnlessChanged(at, badPayload)
 	}
 	*rest = Extent{r.l, r.seg, at + recHeaderBytes + headBytes, int64(h.len - headBytes)}
 	return dst, true, nil

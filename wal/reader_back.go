@@ -14,8 +14,8 @@ import (
 // Records can only be parsed forward. To go backward, a Reader finds the start of an earlier record, usually in the
 // segment's index, and reads the block from there to its position. It then returns the block's records in reverse.
 //
-// The log's mutex is released during I/O. Log.generation rises whenever positions in the files may have become invalid,
-// as by a truncation. A Reader that sees a new generation finds its position again by key (fromKey).
+// The log's mutex is released during I/O. If the log has changed meanwhile, as by a truncation, the Reader checks its
+// position and tries again.
 
 // backBytes is the approximate size of a block.
 const backBytes = 64 << 10
@@ -34,7 +34,7 @@ type backBlock struct {
 // errors, and the lifetime of the payload, are as with Next.
 func (r *Reader) Prev() (Record, error) {
 	for {
-		if r.seg == nil || r.generation != r.l.generation.Load() || r.fileOffset() <= segHeaderBytes {
+		if r.seg == nil || r.logChanged() || r.fileOffset() <= segHeaderBytes {
 			if err := r.positionBack(); err != nil {
 				return Record{}, err
 			}
@@ -103,7 +103,7 @@ func (r *Reader) parseBack() (Record, bool, error) {
 		r.back = &backBlock{}
 	}
 	b := r.back
-	i, ok := b.before(r.seg, at)
+	i, ok := b.recordEndingAt(r.seg, at)
 	if !ok {
 		if ok, err := r.loadBack(at); !ok {
 			return Record{}, false, err
@@ -117,7 +117,7 @@ func (r *Reader) parseBack() (Record, bool, error) {
 	body := rec[recHeaderBytes:]
 	if !ok || !h.payloadOK(body, r.seg.crcSeed, off) {
 		b.seg = nil
-		return Record{}, false, r.corrupt(off, badPayload)
+		return Record{}, false, r.corruptUnlessChanged(off, badPayload)
 	}
 	// Move to the start of the record, and empty the buffer that Next reads from.
 	r.bufOffset = off
@@ -127,8 +127,8 @@ func (r *Reader) parseBack() (Record, bool, error) {
 	return Record{Key: h.key, Payload: body[:h.len:h.len]}, true, nil
 }
 
-// before returns the index of the block's record that ends at a file offset.
-func (b *backBlock) before(s *segment, at int64) (int, bool) {
+// recordEndingAt returns the index of the block's record that ends at a file offset.
+func (b *backBlock) recordEndingAt(s *segment, at int64) (int, bool) {
 	if b.seg != s {
 		return 0, false
 	}
@@ -144,7 +144,7 @@ func (r *Reader) loadBack(at int64) (bool, error) {
 	b := r.back
 	l.mu.Lock()
 	l.loadIndexLocked(s)
-	if l.closed || r.generation != l.generation.Load() {
+	if l.closed || r.logChanged() {
 		l.mu.Unlock()
 		return false, nil
 	}
@@ -157,26 +157,27 @@ func (r *Reader) loadBack(at int64) (bool, error) {
 
 	l.mu.Lock()
 	s.activeReads--
-	changed := l.closed || r.generation != l.generation.Load()
+	changed := l.closed || r.logChanged()
 	l.mu.Unlock()
 	switch {
 	case changed:
 		return false, nil
 	case errors.Is(err, fs.ErrNotExist):
-		return false, r.corrupt(at, "segment is missing")
+		return false, r.corruptUnlessChanged(at, "segment is missing")
 	case err == io.EOF || err == errShort:
-		return false, r.corrupt(at, errShort.Error())
+		return false, r.corruptUnlessChanged(at, errShort.Error())
 	case err != nil:
 		return false, err
 	}
-	if off, ok := b.split(s.crcSeed); !ok {
+	damagedAt, ok := b.split(s.crcSeed)
+	if !ok {
 		l.mu.Lock()
-		indexDiscarded := l.distrustIndexLocked(s)
+		indexDiscarded := l.discardLoadedIndexLocked(s)
 		l.mu.Unlock()
 		if indexDiscarded {
 			return false, nil // a wrong index may have misplaced the block, so Prev tries again
 		}
-		return false, r.corrupt(off, badHeader)
+		return false, r.corruptUnlessChanged(damagedAt, badHeader)
 	}
 	b.seg = s
 	return true, nil
@@ -184,12 +185,12 @@ func (r *Reader) loadBack(at int64) (bool, error) {
 
 // read fills b.buf with a block of the records that end at a file offset.
 func (b *backBlock) read(files *fileCache, s *segment, x *sparseIndex, at int64) error {
-	f, err := files.pin(&s.file, 0)
+	f, err := files.pin(&s.file, openExisting)
 	if err != nil {
 		return err
 	}
 	defer files.unpin(&s.file)
-	b.start, err = blockBefore(f, s, x, at)
+	b.start, err = findBlockStart(f, s, x, at)
 	if err != nil {
 		return err
 	}
@@ -198,9 +199,9 @@ func (b *backBlock) read(files *fileCache, s *segment, x *sparseIndex, at int64)
 	return err
 }
 
-// blockBefore returns the offset of the earliest indexed record within backBytes before at or, failing that, of the
-// nearest one before at. The segment's first record counts as indexed.
-func (x *sparseIndex) blockBefore(at int64) int64 {
+// indexedBlockStart returns the offset of the earliest indexed record within backBytes before at or, failing that, of
+// the nearest one before at. The segment's first record counts as indexed.
+func (x *sparseIndex) indexedBlockStart(at int64) int64 {
 	i := sort.Search(len(x.entries), func(i int) bool { return x.entries[i].off >= at }) - 1
 	for i > 0 && at-x.entries[i].off < backBytes && at-x.entries[i-1].off <= backBytes {
 		i--
@@ -211,10 +212,10 @@ func (x *sparseIndex) blockBefore(at int64) int64 {
 	return x.entries[i].off
 }
 
-// blockBefore returns where to begin reading the records that end at a file offset. If the nearest index entry is far
-// away, it searches the file for a nearer record.
-func blockBefore(f vfs.File, s *segment, x *sparseIndex, at int64) (int64, error) {
-	start := x.blockBefore(at)
+// findBlockStart returns where to begin reading the records that end at a file offset. If the nearest index entry is
+// far away, it searches the file for a nearer record.
+func findBlockStart(f vfs.File, s *segment, x *sparseIndex, at int64) (int64, error) {
+	start := x.indexedBlockStart(at)
 	if at-start <= 2*backBytes {
 		return start, nil
 	}

@@ -42,43 +42,43 @@ func (l *Log) recoverTail(s *segment, f vfs.File, progress Progress) error {
 	buf := scanBufs.Get().(*[]byte)
 	defer scanBufs.Put(buf)
 	w := fileWindow{f: f, end: size, buf: *buf}
-	t := tailScanner{off: s.end, last: s.lastKey, seed: s.crcSeed, index: s.index}
+	t := tailScanner{validEnd: s.end, lastKey: s.lastKey, seed: s.crcSeed, index: s.index}
 	t.onProgress = l.tailProgress(progress, size-s.end)
 	if err := t.scan(&w); err != nil {
 		return err
 	}
 
 	// The remaining bytes may be torn, never written, or left from before the file was recycled.
-	mark, validEnd, err := t.searchHeaders(&w)
+	highestMark, tornEnd, err := t.searchHeaders(&w)
 	if err != nil {
 		return err
 	}
-	if mark > t.off {
+	if highestMark > t.validEnd {
 		return &CorruptError{
-			File: s.file.name, Offset: t.off,
-			Reason: fmt.Sprintf("no valid record here, but a later one says that all up to %d was durable", mark),
+			File: s.file.name, Offset: t.validEnd,
+			Reason: fmt.Sprintf("no valid record here, but a later one says that all up to %d was durable", highestMark),
 		}
 	}
 
-	if t.off > s.end {
+	if t.validEnd > s.end {
 		if dropCacheErr != nil {
 			l.warnOnce("wal: records were recovered through the system's cache, which could not be dropped; if a sync of them failed before, the disk may lack them",
 				"file", s.file.name, "err", dropCacheErr)
 		}
 		s.lastAppend = max(s.lastAppend, l.now())
 	}
-	s.lastKey = t.last
-	s.end = t.off
-	s.syncedEnd = t.off
+	s.lastKey = t.lastKey
+	s.end = t.validEnd
+	s.syncedEnd = t.validEnd
 	s.fileSize = size
 	s.index = t.index
 	l.needsCleanClose = true
-	if validEnd > t.off {
+	if tornEnd > t.validEnd {
 		// Overwriting the tear could make the old records after it valid again, so the segment is sealed.
 		s.sealed = true
 		l.manifestDirty = true
-		l.stats.TornBytes = validEnd - t.off
-		l.log.Info("wal: cut a torn tail, behind all that was known to be synced", "file", s.file.name, "offset", t.off, "bytes", l.stats.TornBytes)
+		l.stats.TornBytes = tornEnd - t.validEnd
+		l.log.Info("wal: cut a torn tail, behind all that was known to be synced", "file", s.file.name, "offset", t.validEnd, "bytes", l.stats.TornBytes)
 	}
 	return nil
 }
@@ -115,50 +115,50 @@ func (l *Log) tailProgress(done Progress, total int64) func(n int64) {
 
 // tailScanner scans the records at the end of a segment, whose extent is unknown.
 type tailScanner struct {
-	off        int64  // where the valid records found so far end
-	last       uint64 // key of the last of those records
+	validEnd   int64  // where the valid records found so far end
+	lastKey    uint64 // key of the last of those records
 	seed       uint32 // of the segment's checksums
 	index      sparseIndex
 	onProgress func(n int64) // is told of bytes as they are passed
 }
 
-// scan goes on from off as long as there are valid records.
+// scan goes on from validEnd as long as there are valid records.
 func (t *tailScanner) scan(w *fileWindow) error {
-	t.index.resumeAt(t.off)
-	for t.off+recHeaderBytes <= w.end {
-		b, err := w.bytesAt(t.off, recHeaderBytes)
+	t.index.resumeAt(t.validEnd)
+	for t.validEnd+recHeaderBytes <= w.end {
+		b, err := w.bytesAt(t.validEnd, recHeaderBytes)
 		if err != nil {
 			return err
 		}
-		h, ok := parseRecordHeader(b, t.seed, t.off)
-		inOrder := h.key > t.last && h.key <= KeyMax && h.syncedMark <= t.off
-		if !ok || !inOrder || t.off+h.size() > w.end {
+		h, ok := parseRecordHeader(b, t.seed, t.validEnd)
+		inOrder := h.key > t.lastKey && h.key <= KeyMax && h.syncedMark <= t.validEnd
+		if !ok || !inOrder || t.validEnd+h.size() > w.end {
 			return nil
 		}
-		sum, err := w.checksum(initialCRC(t.seed, t.off), t.off+recHeaderBytes, t.off+h.size())
+		sum, err := w.checksum(initialCRC(t.seed, t.validEnd), t.validEnd+recHeaderBytes, t.validEnd+h.size())
 		if err != nil {
 			return err
 		}
 		if sum != h.payloadCRC {
 			return nil
 		}
-		if t.off-t.index.lastOff() >= indexStride {
-			t.index.entries = append(t.index.entries, indexEntry{h.key, t.off})
+		if t.validEnd-t.index.lastOff() >= indexStride {
+			t.index.entries = append(t.index.entries, indexEntry{h.key, t.validEnd})
 		}
-		t.off += h.size()
+		t.validEnd += h.size()
 		t.onProgress(h.size())
-		t.last = h.key
-		t.index.indexedEnd = t.off
+		t.lastKey = h.key
+		t.index.indexedEnd = t.validEnd
 	}
 	return nil
 }
 
-// searchHeaders looks for valid record headers at every aligned offset from t.off on. It returns their highest synced
-// mark, and the end of the last such record, or t.off if there is none. It ignores payloads, because a header's mark is
-// true even if its payload is torn.
+// searchHeaders looks for valid record headers at every aligned offset from t.validEnd on. It returns their highest
+// synced mark, and the end of the last such record, or t.validEnd if there is none. It ignores payloads, because a
+// header's mark is true even if its payload is torn.
 func (t *tailScanner) searchHeaders(w *fileWindow) (mark, end int64, err error) {
-	mark, end = 0, t.off
-	off := t.off
+	mark, end = 0, t.validEnd
+	off := t.validEnd
 	for off+recHeaderBytes <= w.end {
 		n := int(min(w.end-off, scanBufBytes))
 		b, err := w.bytesAt(off, n)

@@ -52,7 +52,7 @@ func (l *Log) NewTailReplacement(first, last uint64) (*Replacement, error) {
 	return l.newReplacement(first, last, true)
 }
 
-func (l *Log) newReplacement(first, last uint64, tail bool) (*Replacement, error) {
+func (l *Log) newReplacement(first, last uint64, mayTakeTail bool) (*Replacement, error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if err := l.usableLocked(); err != nil {
@@ -61,15 +61,16 @@ func (l *Log) newReplacement(first, last uint64, tail bool) (*Replacement, error
 
 	p := &Replacement{l: l, segmentBytes: l.segmentBytes}
 	for i, s := range l.segs {
-		protected := i == len(l.segs)-1 && !(tail && s.sealed)
-		if s.firstKey < first || s.lastKey > last || protected {
+		isTail := i == len(l.segs)-1
+		replaceable := !isTail || (mayTakeTail && s.sealed)
+		if s.firstKey < first || s.lastKey > last || !replaceable {
 			continue
 		}
-		if s.syncedEnd != s.end || s.dropping { // not durable yet, or TruncateBefore is removing it
+		if s.syncedEnd != s.end || s.dropPending { // not durable yet, or TruncateBefore is removing it
 			break
 		}
 		p.old = append(p.old, replaced{s, s.info()})
-		p.includesTail = i == len(l.segs)-1
+		p.includesTail = isTail
 	}
 
 	if len(p.old) == 0 {
@@ -137,7 +138,7 @@ func (p *Replacement) add(r *Record) error {
 	}
 	n := len(p.buf)
 	p.buf = slices.Grow(p.buf, int(size))[:n+recHeaderBytes]
-	putRecordHeader(p.buf[n:], s.crcSeed, at, r.Key, r.Payload, 0)
+	putRecordHeader(p.buf[n:], s.crcSeed, at, r.Key, r.Payload, nothingSynced)
 	p.buf = append(p.buf, r.Payload...)
 	p.buf = append(p.buf, zeroPad[:padded(len(r.Payload))-len(r.Payload)]...)
 	s.lastKey = r.Key
@@ -282,7 +283,7 @@ func (p *Replacement) findOldLocked() (int, bool) {
 		return 0, false
 	}
 	for i, old := range p.old {
-		if s := segs[first+i]; s != old.seg || s.end != old.info.Bytes || s.dropping {
+		if s := segs[first+i]; s != old.seg || s.end != old.info.Bytes || s.dropPending {
 			return 0, false
 		}
 	}
@@ -294,7 +295,7 @@ func (p *Replacement) findOldLocked() (int, bool) {
 func (p *Replacement) commitLocked() error {
 	l := p.l
 	// A manifest declares all its segments durable, so flush first.
-	if err := l.flushAllLocked(); err != nil {
+	if err := l.flushExclusiveLocked(); err != nil {
 		return err
 	}
 	if err := l.usableLocked(); err != nil {
@@ -318,7 +319,7 @@ func (p *Replacement) commitLocked() error {
 	}
 	segs := slices.Concat(l.segs[:i], p.segs, l.segs[i+n:])
 	l.needsCleanClose = true
-	l.dirDirty = true // the new files' names are not synced yet
+	l.unsyncedNames = true // the new files' names are not synced yet
 	if err := l.replaceManifestLocked(l.manifestLocked(segs)); err != nil {
 		return err
 	}
@@ -330,8 +331,8 @@ func (p *Replacement) commitLocked() error {
 	l.segs = segs
 	l.dropSegmentsLocked(old)
 	l.stats.Replaced += uint64(n)
-	l.indexDue = true // the new segments have no index files yet
-	pinned := p.segs  // roll has pinned their files, to keep them open
+	l.indexFilesDue = true // the new segments have no index files yet
+	pinned := p.segs       // roll has pinned their files, to keep them open
 	p.end()
 	l.removeDroppedFilesLocked()
 

@@ -43,10 +43,10 @@ func (l *Log) roll(w *writer, firstKey uint64) error {
 	l.mu.Lock()
 	header := l.nextHeaderLocked(w, firstKey)
 	file := l.claimFileLocked()
-	hasDir := l.hasDir
+	dirDurable := l.dirDurable
 	l.mu.Unlock()
 
-	if !hasDir {
+	if !dirDurable {
 		if err := l.fs.MkdirAll(l.dir, 0o700); err != nil { // durable with the first manifest
 			return err
 		}
@@ -110,7 +110,7 @@ func (l *Log) openClaimedFile(s *segment, file claimedFile) (vfs.File, error) {
 	if !file.recycled {
 		return l.flusher.files.beginWrite(&s.file, os.O_CREATE|os.O_EXCL)
 	}
-	f, err := l.flusher.files.beginWrite(&s.file, 0)
+	f, err := l.flusher.files.beginWrite(&s.file, openExisting)
 	if err != nil {
 		// The log no longer tracks the file as its spare, so Purge would never erase the old records in it.
 		l.removeFile(segName(file.num))
@@ -162,7 +162,7 @@ func (l *Log) noteRoll(file claimedFile) {
 	if file.recycled {
 		l.stats.Recycled++
 	} else {
-		l.dirDirty = true
+		l.unsyncedNames = true
 	}
 }
 
@@ -180,7 +180,7 @@ func (l *Log) publishRollsLocked(w *writer) {
 		l.segs = append(l.segs, s)
 	}
 	l.manifestDirty = true
-	l.wantFlush = true
+	l.backgroundFlushDue = true
 	l.lastRollChange = l.changeCount + 1 // publishLocked is about to count this append
 }
 
@@ -201,7 +201,7 @@ func (l *Log) Roll() error {
 	if s == nil {
 		return nil
 	}
-	if err := l.flushAllLocked(); err != nil {
+	if err := l.flushExclusiveLocked(); err != nil {
 		return err
 	}
 

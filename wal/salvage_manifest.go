@@ -96,11 +96,13 @@ func (s *salvage) guessSegments(manifestMissing bool) error {
 		}
 		b = append(b, make([]byte, segHeaderBytes+recHeaderBytes-len(b))...)
 		h, headerIntact := correctSegHeader(b)
-		if first, ok := parseRecordHeader(b[segHeaderBytes:], seedOf(h.id), segHeaderBytes); ok {
-			h.firstKey = first.key
-		} else if !headerIntact {
+		firstRecord, idConfirmed := parseRecordHeader(b[segHeaderBytes:], seedOf(h.id), segHeaderBytes)
+		if !headerIntact && !idConfirmed {
 			s.report.add(severity, name, 0, "the segment's id is lost with its header and the manifest")
 			continue
+		}
+		if idConfirmed {
+			h.firstKey = firstRecord.key
 		}
 		// If several files name the same predecessor, that segment was truncated in between, so the lowest end counts.
 		if end, known := endByID[h.prevID]; headerIntact && (!known || h.prevEnd < end) {
@@ -112,7 +114,8 @@ func (s *salvage) guessSegments(manifestMissing bool) error {
 	}
 	s.chainSegments(headers, endByID)
 
-	s.manifestGuessed = !manifestMissing || len(s.segments) > 0
+	emptyLog := manifestMissing && len(s.segments) == 0
+	s.manifestGuessed = !emptyLog
 	if s.manifestGuessed {
 		s.report.add(severity, manifestName, 0, "it is lost")
 	}
@@ -134,7 +137,7 @@ func (s *salvage) chainSegments(headers map[uint32]segHeader, endByID map[uint64
 	})
 	for i := range s.segments {
 		p := &s.segments[i]
-		p.end, p.sealed = endByID[p.id]
+		p.end, p.sealed = endByID[p.id] // a segment that has a successor is sealed
 		p.gapBefore = i > 0 && headers[p.fileNum].prevID != s.segments[i-1].id
 	}
 }

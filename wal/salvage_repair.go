@@ -64,7 +64,7 @@ func repair(dir string, cfg RepairConfig) error {
 	}
 	defer s.close()
 
-	r := &repairer{salvage: s, cfg: cfg, put: cfg.Put}
+	r := &repairer{salvage: s, cfg: cfg, toAdd: cfg.Put}
 	for _, name := range s.fileNames {
 		if num, ok := parseSegName(name); ok {
 			r.lastFile = max(r.lastFile, num)
@@ -75,19 +75,19 @@ func repair(dir string, cfg RepairConfig) error {
 	}
 
 	for i, seg := range s.segments {
-		puts := len(r.put) // how many of the added records belong before the next segment
+		addCount := len(r.toAdd) // how many of the added records belong before the next segment
 		if i+1 < len(s.segments) {
-			puts = sort.Search(puts, func(j int) bool { return r.put[j].Key >= s.segments[i+1].firstKey })
+			addCount = sort.Search(len(r.toAdd), func(j int) bool { return r.toAdd[j].Key >= s.segments[i+1].firstKey })
 		}
-		if err := r.repairSegment(seg, puts); err != nil {
+		if err := r.repairSegment(seg, addCount); err != nil {
 			return err
 		}
 	}
 
-	if len(r.put) > 0 { // the log has no segment that could take them
+	if len(r.toAdd) > 0 { // the log has no segment that could take them
 		now := time.Now().UnixMilli()
 		empty := salvageSegment{manifestEntry: manifestEntry{firstAppend: now, lastAppend: now}}
-		if err := r.rewrite(empty, len(r.put)); err != nil {
+		if err := r.rewrite(empty, len(r.toAdd)); err != nil {
 			return err
 		}
 	}
@@ -98,7 +98,7 @@ func repair(dir string, cfg RepairConfig) error {
 type repairer struct {
 	*salvage
 	cfg      RepairConfig
-	put      []Record        // the records of cfg.Put that are not written yet
+	toAdd    []Record        // the records of cfg.Put that are not written yet
 	lastFile uint32          // the highest file number in use
 	entries  []manifestEntry // of the new manifest
 	replaced []uint32        // file numbers of the segments that were rewritten
@@ -106,19 +106,18 @@ type repairer struct {
 
 func (r *repairer) keeps(key uint64) bool { return r.cfg.Keep == nil || r.cfg.Keep(key) }
 
-// repairSegment keeps a segment's file if nothing in it changes, and else rewrites it. puts is how many records of
-// r.put belong in the segment.
-func (r *repairer) repairSegment(seg salvageSegment, puts int) error {
+// repairSegment keeps a segment's file if nothing in it changes, and else rewrites it. The first addCount records
+// of r.toAdd belong in the segment.
+func (r *repairer) repairSegment(seg salvageSegment, addCount int) error {
 	minKeyBefore := r.minNextKey
-	findings := len(r.report.Findings)
-	changed := puts > 0
+	findingsBefore := len(r.report.Findings)
+	changed := addCount > 0
 	records := 0
 	scanned := seg // the scan corrects end and lastKey in this copy
 	r.onRecord = func(rec Record) error {
 		firstLost := records == 0 && rec.Key != seg.firstKey
-		overlapsPut := len(r.put) > 0 && r.put[0].Key <= rec.Key
-		changed = changed || !r.keeps(rec.Key)
-		changed = changed || firstLost || overlapsPut
+		overlapsPut := len(r.toAdd) > 0 && r.toAdd[0].Key <= rec.Key
+		changed = changed || !r.keeps(rec.Key) || firstLost || overlapsPut
 		scanned.lastKey = rec.Key
 		records++
 		return nil
@@ -127,11 +126,11 @@ func (r *repairer) repairSegment(seg salvageSegment, puts int) error {
 		return err
 	}
 
-	damaged := slices.ContainsFunc(r.report.Findings[findings:], func(f Finding) bool { return f.File == segName(seg.fileNum) })
+	damaged := slices.ContainsFunc(r.report.Findings[findingsBefore:], func(f Finding) bool { return f.File == segName(seg.fileNum) })
 	if changed || damaged || records == 0 {
 		r.minNextKey = minKeyBefore // rewrite scans the segment again
 		r.replaced = append(r.replaced, seg.fileNum)
-		return r.rewrite(seg, puts)
+		return r.rewrite(seg, addCount)
 	}
 
 	scanned.sealed = true
@@ -143,7 +142,7 @@ func (r *repairer) repairSegment(seg salvageSegment, puts int) error {
 }
 
 // rewrite writes what merge yields to a new segment file, and adds that to the new manifest unless it is empty.
-func (r *repairer) rewrite(seg salvageSegment, puts int) error {
+func (r *repairer) rewrite(seg salvageSegment, addCount int) error {
 	if r.lastFile >= math.MaxUint32-1 {
 		return errors.New("no file number is left")
 	}
@@ -153,7 +152,7 @@ func (r *repairer) rewrite(seg salvageSegment, puts int) error {
 	name := r.path(segName(r.lastFile))
 	err := vfs.ReplaceFile(r.fs, name, func(f vfs.File) error {
 		w.out = bufio.NewWriterSize(io.NewOffsetWriter(f, 0), scanBufBytes)
-		if err := r.merge(&w, seg, puts); err != nil {
+		if err := r.merge(&w, seg, addCount); err != nil {
 			return err
 		}
 		return w.out.Flush()
@@ -171,15 +170,15 @@ func (r *repairer) rewrite(seg salvageSegment, puts int) error {
 	return nil
 }
 
-// merge writes the kept records of seg and records of r.put in key order. It consumes at least puts records of r.put,
-// and more if they lie between the records of seg. If seg.fileNum is 0, there is no old file to read.
-func (r *repairer) merge(w *segmentWriter, seg salvageSegment, puts int) error {
-	done := 0
+// merge writes the kept records of seg and records of r.toAdd in key order. It consumes at least addCount of the
+// latter, and more if they lie between the records of seg. If seg.fileNum is 0, there is no old file to read.
+func (r *repairer) merge(w *segmentWriter, seg salvageSegment, addCount int) error {
+	added := 0
 	r.onRecord = func(rec Record) error {
-		for ; done < len(r.put) && r.put[done].Key <= rec.Key; done++ {
-			w.add(r.put[done])
+		for ; added < len(r.toAdd) && r.toAdd[added].Key <= rec.Key; added++ {
+			w.add(r.toAdd[added])
 		}
-		overwritten := done > 0 && r.put[done-1].Key == rec.Key
+		overwritten := added > 0 && r.toAdd[added-1].Key == rec.Key
 		if r.keeps(rec.Key) && !overwritten {
 			w.add(rec)
 		}
@@ -190,10 +189,10 @@ func (r *repairer) merge(w *segmentWriter, seg salvageSegment, puts int) error {
 			return err
 		}
 	}
-	for ; done < puts; done++ {
-		w.add(r.put[done])
+	for ; added < addCount; added++ {
+		w.add(r.toAdd[added])
 	}
-	r.put = r.put[done:]
+	r.toAdd = r.toAdd[added:]
 	return nil
 }
 
@@ -212,7 +211,7 @@ func (w *segmentWriter) add(rec Record) {
 		e.end = segHeaderBytes
 	}
 	var header [recHeaderBytes]byte
-	putRecordHeader(header[:], seedOf(e.id), e.end, rec.Key, rec.Payload, 0)
+	putRecordHeader(header[:], seedOf(e.id), e.end, rec.Key, rec.Payload, nothingSynced)
 	for _, b := range [][]byte{header[:], rec.Payload, zeroPad[:padded(len(rec.Payload))-len(rec.Payload)]} {
 		_, _ = w.out.Write(b)
 	}

@@ -121,26 +121,25 @@ func (k *segmentScan) find(off int64) (int64, recHeader, error) {
 			return 0, recHeader{}, err
 		}
 		h, ok := parseRecordHeader(b, k.seed, at)
-		mended := !ok && at == off
-		if mended {
-			h, ok = correctRecordHeader(b, k.seed, at)
-		}
-		if !ok || h.key > KeyMax || h.syncedMark > at { // a true header's mark never lies beyond its own offset
-			continue
-		}
-
-		fits := at+h.size() <= k.w.end
-		switch {
-		case fits && mended:
-			return at, h, k.addFinding(at, Corrupt, "one byte of a record's header is wrong")
-		case fits:
+		if ok && h.plausibleAt(at) {
+			if at+h.size() > k.w.end { // the file ends within this record's payload
+				return noRecord, h, nil
+			}
 			return at, h, nil
-		case !mended: // a corrected length may be wrong, but this one shows that the file ends within the payload
-			return noRecord, h, nil
+		}
+		if !ok && at == off {
+			h, corrected := correctRecordHeader(b, k.seed, at)
+			// A corrected length may be wrong, so the search goes on if the record does not fit.
+			if corrected && h.plausibleAt(at) && at+h.size() <= k.w.end {
+				return at, h, k.addFinding(at, Corrupt, "one byte of a record's header is wrong")
+			}
 		}
 	}
 	return noRecord, recHeader{}, nil
 }
+
+// plausibleAt reports whether a log can have written the header at off. A synced mark never lies beyond its own record.
+func (h *recHeader) plausibleAt(off int64) bool { return h.key <= KeyMax && h.syncedMark <= off }
 
 // correctRecordHeader parses a header that has one wrong byte. Its first four bytes are the checksum of the rest.
 func correctRecordHeader(damaged []byte, seed uint32, off int64) (recHeader, bool) {
@@ -187,7 +186,7 @@ func (k *segmentScan) reportRecord(off int64, h recHeader) error {
 func (k *segmentScan) addFinding(off int64, severity Severity, text string) error {
 	if off >= k.durableEnd && !k.marksSearched {
 		w := fileWindow{f: k.w.f, end: k.w.end, buf: make([]byte, scanBufBytes)} // the caller still needs the buffer
-		t := tailScanner{off: off, seed: k.seed, onProgress: func(int64) {}}
+		t := tailScanner{validEnd: off, seed: k.seed, onProgress: func(int64) {}}
 		mark, _, err := t.searchHeaders(&w)
 		if err != nil {
 			return err

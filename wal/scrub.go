@@ -39,7 +39,7 @@ func (l *Log) Scrub(from uint64, bytesMax int) (next uint64, verified int64, err
 		return from, 0, ErrClosed
 	case err == nil:
 		return last + 1, end - r.bufOffset, nil // bufOffset is where in the file the scrub began
-	case r.generation != l.generation.Load(): // no proof of damage: the file may have been cut or reused meanwhile
+	case r.logChanged(): // no proof of damage: the file may have been cut or reused meanwhile
 		return from, 0, nil
 	}
 	return from, 0, err

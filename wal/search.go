@@ -97,16 +97,15 @@ func search(f vfs.File, s *segment, x sparseIndex, end int64, key uint64) (p sea
 	if i < len(x.entries) {
 		hi = min(hi, x.entries[i].off)
 	}
-	// The index has no gap between the file offsets denseStart and indexedEnd.
-	if x.denseStart <= lo.off && hi <= x.indexedEnd {
-		hi = lo.off // skip bisecting: the index is complete here, so only a long record can make the range wide
-	}
 
 	buf := scanBufs.Get().(*[]byte)
 	defer scanBufs.Put(buf)
 	w := fileWindow{f: f, end: end, buf: *buf}
-	if lo, err = w.bisect(s.crcSeed, lo, hi, key); err != nil {
-		return p, corruptIfShort(err, s, lo.off)
+	// Where the index has no gap, only a long record can make the range wide, and bisecting would not help.
+	if indexHasGap := lo.off < x.denseStart || hi > x.indexedEnd; indexHasGap {
+		if lo, err = w.bisect(s.crcSeed, lo, hi, key); err != nil {
+			return p, corruptIfShort(err, s, lo.off)
+		}
 	}
 
 	for off := lo.off; off < end; {

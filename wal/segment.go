@@ -15,7 +15,7 @@ import (
 // The manifest is the file that lists the log's segments. A dropped segment's file may be "recycled": reused for a new
 // segment.
 //
-// Log.mu guards the fields, except id, crcSeed, firstKey and file. fileSize and noZerosAhead belong to the append that
+// Log.mu guards the fields, except id, crcSeed, firstKey and file. fileSize and zerosGivenUp belong to the append that
 // has set Log.writing.
 type segment struct {
 	file        segFile
@@ -30,9 +30,9 @@ type segment struct {
 	lastAppend  int64
 	sealed      bool
 
-	dropping bool // TruncateBefore has chosen the segment, and the next manifest omits it
-	dropped  bool // no longer in the log
-	replaced bool // dropped in favor of the segments of a Replacement
+	dropPending bool // TruncateBefore has chosen the segment, and the next manifest omits it
+	dropped     bool // no longer in the log
+	replaced    bool // dropped in favor of the segments of a Replacement
 	// droppedAtHead means that TruncateBefore dropped the segment. A reader at its end has missed nothing, and
 	// continues.
 	droppedAtHead bool
@@ -40,16 +40,16 @@ type segment struct {
 	activeReads   int           // reads under way; their file is not recycled
 	sentByKernel  bool          // sockets may refer to its pages: the file is not recycled, and no record is cut off it
 	fileSize      int64         // the file's size, including zeros written ahead of the records
-	noZerosAhead  bool          // the disk was full, so no more zeros are written ahead
+	zerosGivenUp  bool          // the disk was full, so no more zeros are written ahead
 	recentAppends recentAppends // samples of when the records at some file offsets were appended
 	staleBytes    staleBytes    // the bytes after the records that may still hold removed records
 
-	index         sparseIndex
-	indexTried    bool  // the index file was looked for
-	indexLoaded   bool  // index has entries from the index file
-	indexSavedEnd int64 // file offset up to which the index file covers the segment
-	indexSaving   bool
-	lastSeek      indexEntry // caches the last search, since tailing readers seek the same key
+	index          sparseIndex
+	indexFileTried bool  // the index file was looked for
+	indexFromFile  bool  // index has entries from the index file
+	indexSavedEnd  int64 // file offset up to which the index file covers the segment
+	indexSaving    bool
+	lastSeek       indexEntry // caches the last search, since tailing readers seek the same key
 }
 
 func (l *Log) newSegment(num uint32, id, first uint64) *segment {
@@ -97,7 +97,7 @@ func (s *segment) info() SegmentInfo {
 
 // truncateToRecords shortens a segment's file to its records.
 func (l *Log) truncateToRecords(s *segment, mode syncMode) error {
-	f, err := l.flusher.files.pin(&s.file, 0)
+	f, err := l.flusher.files.pin(&s.file, openExisting)
 	if err != nil {
 		return err
 	}

@@ -18,14 +18,14 @@ func (l *Log) Sync() error {
 	if err := l.usableLocked(); err != nil {
 		return err
 	}
-	l.syncRequested = true
+	l.everAskedToSync = true
 	return l.waitDurableLocked(l.changeCount)
 }
 
 // waitDurableLocked waits until changes up to target are durable, flushing when
 // nobody else does.
 func (l *Log) waitDurableLocked(target uint64) error {
-	l.syncRequests++
+	l.syncArrivals++
 	for l.durableChanges < target {
 		if err := l.usableLocked(); err != nil {
 			return err
@@ -35,7 +35,7 @@ func (l *Log) waitDurableLocked(target uint64) error {
 			l.waitForFlushLocked(l.flushNumber)
 		case l.flushing || l.exclusive:
 			l.waitForFlushLocked(l.flushNumber + 1)
-		case l.flushStarting: // another caller is in leadFlushLocked
+		case l.flushLeaderYielding:
 			l.waitForFlushLocked(l.flushNumber)
 		default:
 			l.leadFlushLocked() // a failure poisons the log, which the next iteration finds
@@ -47,11 +47,12 @@ func (l *Log) waitDurableLocked(target uint64) error {
 // leadFlushLocked flushes for all waiters. It first yields, to let as many callers arrive as shared the last flush. If
 // a flush or an exclusive operation begins meanwhile, it does nothing more.
 func (l *Log) leadFlushLocked() {
-	l.flushStarting = true
+	l.flushLeaderYielding = true
 	l.yieldLocked(func() bool {
-		return l.flushing || l.exclusive || l.flushWaiters[l.flushNumber%2]+1 >= l.expectedSyncers
+		arrived := l.flushWaiters[l.flushNumber%2] + 1 // this caller, too
+		return l.flushing || l.exclusive || arrived >= l.expectedSyncers
 	})
-	l.flushStarting = false
+	l.flushLeaderYielding = false
 	if !l.flushing && !l.exclusive {
 		_ = l.flushLocked()
 	}
@@ -105,8 +106,8 @@ func (l *Log) wakeFlushWaitersLocked() {
 	}
 }
 
-// flushAllLocked flushes for a caller that has exclusive access to the log. A failure poisons the log.
-func (l *Log) flushAllLocked() error {
+// flushExclusiveLocked flushes for a caller that has exclusive access to the log. A failure poisons the log.
+func (l *Log) flushExclusiveLocked() error {
 	if l.poisonErr != nil {
 		return l.poisonErr
 	}
@@ -127,7 +128,7 @@ func (l *Log) runFlushLocked() error {
 	var one [1]dirtySegment // saves an allocation in the usual case
 	dirty := one[:0]
 	for _, s := range l.segs {
-		if s.end != s.syncedEnd && !s.dropping {
+		if s.end != s.syncedEnd && !s.dropPending {
 			dirty = append(dirty, dirtySegment{s, s.end})
 		}
 	}
@@ -139,19 +140,19 @@ func (l *Log) runFlushLocked() error {
 
 	var m *manifest // nil if the manifest on disk is up to date
 	drops := 0      // leading segments that TruncateBefore wants dropped
-	dirDirty := l.dirDirty
+	unsyncedNames := l.unsyncedNames
 	if l.manifestDirty {
-		for drops < len(l.segs) && l.segs[drops].dropping {
+		for drops < len(l.segs) && l.segs[drops].dropPending {
 			drops++
 		}
 		m = l.manifestLocked(l.segs[drops:])
 		l.manifestDirty = false
-		l.dirDirty = false
+		l.unsyncedNames = false
 	}
-	l.wantFlush = false
+	l.backgroundFlushDue = false
 
 	l.mu.Unlock()
-	err := l.syncFiles(dirty, m, dirDirty)
+	err := l.syncFiles(dirty, m, unsyncedNames)
 	l.mu.Lock()
 	if err != nil {
 		return err
@@ -194,7 +195,7 @@ func (l *Log) markSegmentsSyncedLocked(dirty []dirtySegment) (tooManyOpen bool) 
 
 // syncFiles does a flush's I/O. A manifest names only what is durable, so it
 // comes last.
-func (l *Log) syncFiles(dirty []dirtySegment, m *manifest, dirDirty bool) error {
+func (l *Log) syncFiles(dirty []dirtySegment, m *manifest, unsyncedNames bool) error {
 	for _, d := range dirty {
 		if err := l.flusher.files.sync(&d.seg.file); err != nil {
 			return err
@@ -204,13 +205,18 @@ func (l *Log) syncFiles(dirty []dirtySegment, m *manifest, dirDirty bool) error 
 	if m == nil {
 		return nil
 	}
-	if !l.hasDir { // only the running flush changes it
+	return l.storeManifest(m, unsyncedNames)
+}
+
+// storeManifest makes the log's directory and the names in it durable if they are not, and then writes m.
+func (l *Log) storeManifest(m *manifest, unsyncedNames bool) error {
+	if !l.dirDurable { // only the running flush changes it
 		if err := l.retryWhileExhausted(l.makeDir); err != nil {
 			return err
 		}
 	}
 
-	if dirDirty {
+	if unsyncedNames {
 		if err := l.retryWhileExhausted(func() error { return l.syncDir(l.dir) }); err != nil {
 			return err
 		}

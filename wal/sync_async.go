@@ -4,8 +4,8 @@ package wal
 // has to become durable. The log then queues itself with its Flusher, whose worker flushes the log and calls back.
 // Log.scheduled keeps a log from being queued twice, so its callbacks run in order.
 //
-// Log.durableChanges is the changeCount that is durable so far. Log.wantFlush asks for a flush that nobody waits for.
-// usableLocked returns an error once the log is closed, or poisoned by a failure.
+// Log.durableChanges is the changeCount that is durable so far. usableLocked returns an error once the log is
+// closed, or poisoned by a failure.
 
 // SyncAsync calls done once what was appended before it is durable, or will
 // never be. It returns at once. The calls come in the order of the SyncAsyncs,
@@ -14,7 +14,9 @@ package wal
 // none); err is nil, ErrPoisoned or ErrClosed.
 func (l *Log) SyncAsync(done func(synced uint64, err error)) {
 	l.mu.Lock()
-	l.syncRequested = l.syncRequested || !l.closed
+	if !l.closed {
+		l.everAskedToSync = true
+	}
 	l.addCallbackAndUnlock(l.changeCount, done)
 }
 
@@ -38,8 +40,8 @@ func (l *Log) addCallbackAndUnlock(target uint64, done func(synced uint64, err e
 // scheduleFlushLocked queues the log with the Flusher if it has callbacks or a flush pending. Work that must wait for a
 // running flush or an exclusive operation is queued when that ends.
 func (l *Log) scheduleFlushLocked() {
-	idle := l.syncCallbacks.empty() && (!l.wantFlush || l.usableLocked() != nil)
-	if l.scheduled || idle {
+	hasWork := !l.syncCallbacks.empty() || (l.backgroundFlushDue && l.usableLocked() == nil)
+	if l.scheduled || !hasWork {
 		return
 	}
 	if (l.flushing || l.exclusive) && !l.callbackReadyLocked() {
@@ -59,7 +61,7 @@ func (l *Log) callbackReadyLocked() bool {
 func (l *Log) runScheduledFlush() {
 	l.mu.Lock()
 	l.runCallbacksLocked()
-	wanted := !l.syncCallbacks.empty() || l.wantFlush
+	wanted := !l.syncCallbacks.empty() || l.backgroundFlushDue
 	mayFlush := !l.flushing && !l.exclusive
 	if wanted && mayFlush && l.usableLocked() == nil {
 		_ = l.flushLocked() // a failure poisons the log, which the callbacks report

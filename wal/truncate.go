@@ -33,7 +33,7 @@ func (l *Log) TruncateAfter(key uint64) error {
 	}
 
 	// What stays must be durable before the manifest says where it ends.
-	if err := l.flushAllLocked(); err != nil {
+	if err := l.flushExclusiveLocked(); err != nil {
 		return err
 	}
 
@@ -114,7 +114,7 @@ func (l *Log) TruncateBefore(key uint64) error {
 	}
 	n := 0
 	for n < len(l.segs)-1 && l.segs[n].lastKey < key {
-		l.segs[n].dropping = true // the next manifest omits it
+		l.segs[n].dropPending = true // the next manifest omits it
 		n++
 	}
 
@@ -147,14 +147,14 @@ func (l *Log) Reset(next uint64) error {
 	}
 
 	for _, s := range l.segs {
-		s.dropping = false // so that even a reader at the segment's end gets ErrGone
+		s.dropPending = false // so that even a reader at the segment's end gets ErrGone
 	}
 	l.dropSegmentsLocked(l.segs)
 	l.segs = nil
 	l.nextKey = next
 	l.rollbackErr = nil
 	l.durableChanges = l.changeCount // nothing is left to flush
-	l.wantFlush = false
+	l.backgroundFlushDue = false
 	l.hasSynced = false
 	l.syncedKey = 0
 	l.removeDroppedFilesLocked()

@@ -127,7 +127,7 @@ func (w *writer) end() {
 // write does an append's I/O. The caller has set l.writing.
 func (l *Log) write(w *writer, recs []Record) (err error) {
 	if w.seg != nil {
-		if w.f, err = l.flusher.files.beginWrite(&w.seg.file, 0); err != nil {
+		if w.f, err = l.flusher.files.beginWrite(&w.seg.file, openExisting); err != nil {
 			return err
 		}
 		w.touchedActive = true

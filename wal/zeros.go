@@ -16,14 +16,14 @@ import (
 //     writes into the range cost half as much as many small writes that each extend the file.
 //
 // In a writer, bufOff is the file offset up to which records are written, and pos is the end of those that are still
-// buffered. Log.syncRequested says that some caller has asked for durability since Open.
+// buffered.
 
 // Constants of preallocate.
 const (
-	preallocMin     = 64 << 10  // a segment's first step, unless Roll has lowered it
-	preallocPage    = 4 << 10   // the least to which Roll lowers the first step
-	preallocDefault = 4 << 20   // the largest step, unless Config.PreallocateBytes is set
-	preallocUpTo    = 256 << 10 // the sync of a larger append would gain nothing
+	preallocMin       = 64 << 10  // a segment's first step, unless Roll has lowered it
+	preallocPage      = 4 << 10   // the least to which Roll lowers the first step
+	preallocDefault   = 4 << 20   // the largest step, unless Config.PreallocateBytes is set
+	preallocAppendMax = 256 << 10 // the sync of a larger append would gain nothing
 	// The disk writes each preallocated byte twice: as a zero, then as a record. That costs more than it saves while
 	// syncs carry more than bulkSyncBytes, averaged over about syncsAveraged syncs.
 	bulkSyncBytes = 96 << 10
@@ -32,10 +32,10 @@ const (
 
 // Constants of zeroAhead. Larger steps would make small writes cost more.
 const (
-	aheadMin      = 64 << 10 // no zeros before this file offset
-	aheadStep     = 64 << 10
-	aheadStepLong = 256 << 10
-	aheadLong     = 32 << 10 // writes of this length or more take the long step
+	aheadFromOffset = 64 << 10 // no zeros before this file offset
+	aheadStep       = 64 << 10
+	aheadStepLong   = 256 << 10
+	longWriteBytes  = 32 << 10 // writes of this length or more take the long step
 )
 
 var zeros [aheadStepLong]byte
@@ -51,27 +51,25 @@ func (l *Log) planZerosLocked(payloadBytes, records int) zeroPlan {
 	if l.preallocStepMax <= 0 {
 		return zeroPlan{}
 	}
-	if smallSyncs := l.syncRequested && l.averageSyncBytes <= bulkSyncBytes; smallSyncs {
+	switch {
+	case !l.everAskedToSync:
+		if shortRecords := payloadBytes/aheadStepLong < records; shortRecords { // below aheadStepLong on average
+			return zeroPlan{aheadLimit: l.segmentBytes}
+		}
+	case l.averageSyncBytes <= bulkSyncBytes: // small syncs
 		// The next step is about as long as the segment so far. A larger append would use it up at once.
-		payloadMax := min(max(l.writer.pos, preallocMin/2), preallocUpTo)
+		payloadMax := min(max(l.writer.pos, preallocMin/2), preallocAppendMax)
 		return zeroPlan{preallocate: int64(payloadBytes) <= payloadMax}
+	case payloadBytes < longWriteBytes: // large syncs of small appends
+		return zeroPlan{aheadLimit: l.segmentBytes}
 	}
-
-	// Otherwise zeroAhead applies, but only to small writes.
-	smallWrites := payloadBytes < aheadLong
-	if !l.syncRequested {
-		smallWrites = payloadBytes/aheadStepLong < records // the average record is shorter than the long step
-	}
-	if !smallWrites {
-		return zeroPlan{}
-	}
-	return zeroPlan{aheadLimit: l.segmentBytes}
+	return zeroPlan{}
 }
 
 // preallocate writes zeros after the records if they have reached the end of the file.
 func (l *Log) preallocate(w *writer) error {
 	s := w.seg
-	if w.pos < s.fileSize || w.pos >= l.segmentBytes || s.noZerosAhead {
+	if w.pos < s.fileSize || w.pos >= l.segmentBytes || s.zerosGivenUp {
 		return nil
 	}
 	invariant.Check(s.fileSize == w.pos, "wal: records end at %d, zeros would begin at %d", w.pos, s.fileSize)
@@ -80,25 +78,25 @@ func (l *Log) preallocate(w *writer) error {
 	if r, ok := w.f.(vfs.Reserver); ok {
 		_ = r.Reserve(end - s.fileSize) // the writes below report a full disk
 	}
-	return w.zero(end, aheadStep)
+	return w.fillZeros(end, aheadStep)
 }
 
 // zeroAhead extends the file with zeros before a write of n bytes, where that pays.
 func (w *writer) zeroAhead(n int) error {
 	end := w.bufOff + int64(n)
-	pays := end > w.seg.fileSize && end < w.zeros.aheadLimit && w.bufOff >= aheadMin
-	if !pays || w.seg.noZerosAhead {
+	pays := end > w.seg.fileSize && end < w.zeros.aheadLimit && w.bufOff >= aheadFromOffset
+	if !pays || w.seg.zerosGivenUp {
 		return nil
 	}
 	step := int64(aheadStep)
-	if n >= aheadLong {
+	if n >= longWriteBytes {
 		step = aheadStepLong
 	}
-	return w.zero(min((end+step-1)/step*step, w.zeros.aheadLimit), step)
+	return w.fillZeros(min((end+step-1)/step*step, w.zeros.aheadLimit), step)
 }
 
-// zero fills the file with zeros from its current end up to end, in writes that end at multiples of step.
-func (w *writer) zero(end, step int64) error {
+// fillZeros fills the file from its current end up to end, in writes that end at multiples of step.
+func (w *writer) fillZeros(end, step int64) error {
 	s := w.seg
 	for s.fileSize < end {
 		n := min(end-s.fileSize, step-s.fileSize%step)
@@ -117,7 +115,7 @@ func (w *writer) giveUpZeros(cause error) error {
 		return cause
 	}
 	w.zerosErr = cause
-	w.seg.noZerosAhead = true
+	w.seg.zerosGivenUp = true
 	if err := w.f.Truncate(w.bufOff); err != nil {
 		return nil // the zeros only waste space
 	}
