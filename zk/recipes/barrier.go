@@ -292,15 +292,11 @@ func (p *Party) leave(ctx context.Context) error {
 			err = b.close(ctx, p.round)
 		case i < 0: // this party has left, and waits for the one that leaves last
 			err = b.waitGone(ctx, names[0])
-		case len(names) == 1: // this party is the last, and closes the barrier as it leaves
-			p.end(ErrReleased)
-			_, err = b.c.Multi(ctx, zk.DeleteOp(p.path, zk.AnyVersion), zk.SetOp(b.path, nil, p.round))
-			if errors.Is(err, zk.ErrNoNode) || errors.Is(err, zk.ErrBadVersion) || lostResponse(ctx, err) {
-				err = nil
-			}
+		case len(names) == 1: // this party is the last
+			err = p.leaveAndClose(ctx)
 		case i == 0: // this party has the lowest name, and stays until the others have left
 			err = b.waitGone(ctx, names[len(names)-1])
-		default:
+		default: // a party with a lower name stays, so this one leaves now
 			p.end(ErrReleased)
 			if err = remove(ctx, b.c, ownZnode{path: p.path}); errors.Is(err, errZnodeDeleted) {
 				err = nil // the next iteration finds this party's znode gone
@@ -310,6 +306,16 @@ func (p *Party) leave(ctx context.Context) error {
 			return err
 		}
 	}
+}
+
+// leaveAndClose deletes this party's znode and closes the barrier, in one transaction.
+func (p *Party) leaveAndClose(ctx context.Context) error {
+	p.end(ErrReleased)
+	_, err := p.b.c.Multi(ctx, zk.DeleteOp(p.path, zk.AnyVersion), zk.SetOp(p.b.path, nil, p.round))
+	if errors.Is(err, zk.ErrNoNode) || errors.Is(err, zk.ErrBadVersion) || lostResponse(ctx, err) {
+		return nil // the caller checks again
+	}
+	return err
 }
 
 // waitGone waits for the end of a party.

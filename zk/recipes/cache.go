@@ -94,23 +94,10 @@ func (k *Cache) Start(ctx context.Context) error {
 		k.inbox.close()
 		return wrapError("cache", k.path, err)
 	}
-	run, cancel := context.WithCancel(context.Background())
+	lifetime, cancel := context.WithCancel(context.Background())
 	k.cancel = cancel
 	k.inbox.requestRescan()
-	go func() {
-		defer close(k.done)
-		// This error remains if updateLoop never returns, as after a test's FailNow in OnEvent.
-		err := fmt.Errorf("%w: %s: OnEvent has ended its goroutine", ErrLost, k.path)
-		defer func() {
-			k.staleReads.begin()
-			k.unwatch()
-			k.mu.Lock()
-			defer k.mu.Unlock()
-			k.mu.online = nil
-			k.mu.err = err
-		}()
-		err = k.updateLoop(run)
-	}()
+	go k.run(lifetime)
 	select {
 	case <-k.ready:
 		return nil
@@ -120,6 +107,22 @@ func (k *Cache) Start(ctx context.Context) error {
 		k.Close()
 		return wrapError("cache", k.path, ctx.Err())
 	}
+}
+
+// run updates the copy for as long as it can, and then records why it has stopped.
+func (k *Cache) run(ctx context.Context) {
+	defer close(k.done)
+	// This error remains if updateLoop never returns, as after a test's FailNow in OnEvent.
+	err := fmt.Errorf("%w: %s: OnEvent has ended its goroutine", ErrLost, k.path)
+	defer func() {
+		k.staleReads.begin()
+		k.unwatch()
+		k.mu.Lock()
+		defer k.mu.Unlock()
+		k.mu.online = nil
+		k.mu.err = err
+	}()
+	err = k.updateLoop(ctx)
 }
 
 // Close stops the updates; the copy stays as it is. Other watches that this client has on exactly the Cache's path get

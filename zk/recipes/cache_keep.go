@@ -62,9 +62,14 @@ func (k *Cache) applyChanges(ctx context.Context, changes *pendingChanges) error
 		changes.watchRemoved = false
 	}
 
-	if !changes.rescan {
-		return k.refresh(ctx, changes.dirty, nil)
+	if changes.rescan {
+		return k.rescan(ctx)
 	}
+	return k.refresh(ctx, changes.dirty, nil) // a new child has its own event, so no children are listed
+}
+
+// rescan runs a scan, during which the copy counts as stale.
+func (k *Cache) rescan(ctx context.Context) error {
 	k.mu.Lock()
 	k.mu.online = nil
 	k.mu.Unlock()
@@ -128,16 +133,15 @@ func deepestFirst(paths []string) {
 	slices.SortFunc(paths, func(a, b string) int { return strings.Compare(b, a) })
 }
 
-// refresh reads znodes and updates the copy. If list is not nil, refresh calls it with the children of each existing
-// znode.
-func (k *Cache) refresh(ctx context.Context, paths []string, list func(path string, names []string)) error {
+// refresh reads znodes and updates the copy. Unless it is nil, onChildren gets the children of each existing znode.
+func (k *Cache) refresh(ctx context.Context, paths []string, onChildren func(path string, names []string)) error {
 	batch := cacheBatch
 	for len(paths) > 0 {
 		some := paths[:min(batch, len(paths))]
 		var ops []zk.Op
 		for _, path := range some {
 			ops = append(ops, zk.GetOp(path))
-			if list != nil {
+			if onChildren != nil {
 				ops = append(ops, zk.ChildrenOp(path))
 			}
 		}
@@ -152,11 +156,12 @@ func (k *Cache) refresh(ctx context.Context, paths []string, list func(path stri
 		}
 		opsPerPath := len(ops) / len(some)
 		for i, path := range some {
-			if err := k.apply(path, res[i*opsPerPath]); err != nil {
+			results := res[i*opsPerPath:] // of the GetOp, and then of the ChildrenOp
+			if err := k.apply(path, results[0]); err != nil {
 				return err
 			}
-			if list != nil && res[i*opsPerPath+1].Err == nil {
-				list(path, res[i*opsPerPath+1].Children)
+			if onChildren != nil && results[1].Err == nil {
+				onChildren(path, results[1].Children)
 			}
 		}
 		paths = paths[len(some):]
@@ -173,7 +178,8 @@ func (k *Cache) apply(path string, r zk.OpResult) error {
 	k.recordAccess(path, r.Err)
 	switch {
 	case k.isHidden(path) || errors.Is(r.Err, zk.ErrNoNode):
-		k.dropAll(path, math.MaxInt64)
+		const keepNone = math.MaxInt64
+		k.dropAll(path, keepNone)
 	case r.Err != nil:
 		return r.Err
 	case !had:
@@ -204,8 +210,10 @@ func (k *Cache) recordAccess(path string, readErr error) {
 
 // isHidden reports whether an ACL hides a znode or one of its ancestors.
 func (k *Cache) isHidden(path string) bool {
-	belowRoot := func() bool { return path != k.path && path != "/" }
-	for len(k.hidden) > 0 && !k.hidden[path] && belowRoot() {
+	for len(k.hidden) > 0 && !k.hidden[path] {
+		if path == k.path || path == "/" {
+			return false
+		}
 		path = zk.ParentPath(path)
 	}
 	return k.hidden[path]

@@ -39,7 +39,7 @@ func NewElection(c *zk.Client, path string) *Election {
 // Campaign waits until this candidate leads. It resigns by Grant.Release. Calling
 // it twice makes two candidates.
 func (e *Election) Campaign(ctx context.Context) (*Grant, error) {
-	g, err := e.waiters.acquire(ctx, acquireRequest{kind: kindLatch, kinds: []string{kindLatch}, data: e.Data, acl: e.ACL})
+	g, err := e.waiters.acquire(ctx, acquireRequest{kind: kindLatch, rivalKinds: []string{kindLatch}, data: e.Data, acl: e.ACL})
 	return g, wrapError("campaign", e.waiters.path, err)
 }
 

@@ -101,13 +101,15 @@ func (g *Grant) lostError(cause error) error {
 	return fmt.Errorf("%w: %s: %w", ErrLost, g.path, cause)
 }
 
+func (g *Grant) inDoubtLocked() bool { return g.mu.stopConnWatch == nil }
+
 // updateDoubtLocked puts the grant in doubt if online, the context of the client's connection, has ended. Otherwise it
 // clears the doubt until online ends. A state callback would not do, because other callbacks could delay it.
 func (g *Grant) updateDoubtLocked(online context.Context) {
 	switch {
 	case online.Err() != nil:
 		g.enterDoubtLocked(ErrInDoubt)
-	case g.mu.err == nil && g.mu.stopConnWatch == nil:
+	case g.mu.err == nil && g.inDoubtLocked():
 		g.mu.doubt = make(chan struct{})
 		g.mu.stopConnWatch = context.AfterFunc(online, func() {
 			g.mu.Lock()
@@ -119,7 +121,7 @@ func (g *Grant) updateDoubtLocked(online context.Context) {
 
 // enterDoubtLocked puts the grant in doubt, and cancels its contexts.
 func (g *Grant) enterDoubtLocked(cause error) {
-	if g.mu.stopConnWatch == nil {
+	if g.inDoubtLocked() {
 		return
 	}
 	g.mu.stopConnWatch()
@@ -234,7 +236,7 @@ func (g *Grant) Context(parent context.Context) (ctx context.Context, cancel con
 	switch {
 	case g.mu.err != nil:
 		cancelCause(g.mu.err)
-	case g.mu.stopConnWatch == nil:
+	case g.inDoubtLocked():
 		cancelCause(ErrInDoubt)
 	default:
 		g.mu.contexts[key] = struct{}{}
@@ -272,7 +274,7 @@ func (g *Grant) SetData(ctx context.Context, data []byte) error {
 // client's server has no quorum, it goes on in the background, and the error says why. If the grant was lost before,
 // the error says so. Releasing again does nothing.
 func (g *Grant) Release(ctx context.Context) error {
-	if !g.end(ErrReleased) {
+	if wasHeld := g.end(ErrReleased); !wasHeld {
 		if err := g.Err(); !errors.Is(err, ErrReleased) {
 			return err
 		}

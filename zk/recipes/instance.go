@@ -96,9 +96,9 @@ func (in *Instance) UnmarshalJSON(data []byte) error {
 	*in = Instance(read.plainInstance)
 	in.Port = read.Port
 	in.Disabled = read.Enabled != nil && !*read.Enabled
-	metadata, whole := metadataOf(in.Payload)
+	metadata, lossless := metadataOf(in.Payload)
 	in.Metadata = metadata
-	if whole {
+	if lossless {
 		in.Payload = nil
 	}
 	return nil
@@ -107,9 +107,8 @@ func (in *Instance) UnmarshalJSON(data []byte) error {
 // springInstance is the Java class of Spring Cloud's payloads, which keep their metadata in a nested object.
 const springInstance = "org.springframework.cloud.zookeeper.discovery.ZookeeperInstance"
 
-// metadataOf converts a payload to Metadata. whole reports that the conversion has lost nothing. The member "@class"
-// names the payload's Java type, and is no metadata.
-func metadataOf(payload json.RawMessage) (metadata map[string]string, whole bool) {
+// metadataOf converts a payload to Metadata. The member "@class" names the payload's Java type, and is no metadata.
+func metadataOf(payload json.RawMessage) (metadata map[string]string, lossless bool) {
 	if len(payload) == 0 || string(payload) == "null" {
 		return nil, true
 	}
@@ -123,19 +122,20 @@ func metadataOf(payload json.RawMessage) (metadata map[string]string, whole bool
 		return metadata, false
 	}
 	metadata = make(map[string]string, len(members))
-	whole = true
+	lossless = true
 	for name, value := range members {
 		var text string
 		isText := json.Unmarshal(value, &text) == nil && value[0] == '"' // null unmarshals into a string too
-		whole = whole && isText && name != "@class"
 		notScalar := value[0] == '{' || value[0] == '[' || string(value) == "null"
-		if name == "@class" || notScalar {
-			continue
+		switch {
+		case name == "@class" || notScalar:
+			lossless = false
+		case isText:
+			metadata[name] = text
+		default: // a number or a boolean loses its type
+			metadata[name] = string(value)
+			lossless = false
 		}
-		if !isText {
-			text = string(value)
-		}
-		metadata[name] = text
 	}
-	return metadata, whole
+	return metadata, lossless
 }

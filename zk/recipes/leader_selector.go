@@ -39,13 +39,12 @@ func (s *LeaderSelector) Run(ctx context.Context, lead func(context.Context, *zk
 	if err := zk.ValidatePath(s.path); err != nil {
 		return wrapError("campaign", s.path, err)
 	}
-	// The runner calls the outer function once for each session, and repeats the inner one while that session lasts.
 	runner := newSessionRunner(s.connect, s.Logger, s.path)
-	return runner.run(ctx, func(c *zk.Client) func(context.Context) error {
+	beginSession := func(c *zk.Client) (round func(context.Context) error) {
 		e := NewElection(c, s.path)
 		e.ACL = s.ACL
 		e.Data = s.Data
-		return func(ctx context.Context) error {
+		return func(ctx context.Context) error { // the runner repeats this while the session lasts
 			g, err := e.Campaign(ctx)
 			if err != nil {
 				return err
@@ -56,7 +55,8 @@ func (s *LeaderSelector) Run(ctx context.Context, lead func(context.Context, *zk
 			}
 			return g.Release(ctx)
 		}
-	})
+	}
+	return runner.run(ctx, beginSession)
 }
 
 // whileHeld calls fn with the grant's context, and again after each lost connection that the grant survives. It returns

@@ -56,7 +56,7 @@ func (m *Mutex) TryLock(ctx context.Context) (*Grant, error) {
 }
 
 func (m *Mutex) request(mode waitMode) acquireRequest {
-	return acquireRequest{kind: kindLock, kinds: []string{kindLock, kindKazoo}, isLock: true, mode: mode, data: m.Data, acl: m.ACL}
+	return acquireRequest{kind: kindLock, rivalKinds: []string{kindLock, kindKazoo}, logLongWait: true, mode: mode, data: m.Data, acl: m.ACL}
 }
 
 // RWMutex is a lock that many readers or one writer hold. Both are served in the
@@ -120,7 +120,7 @@ func (m *RWMutex) Downgrade(ctx context.Context, g *Grant) error {
 const downgraded = "\x00downgraded to reading"
 
 func (m *RWMutex) request(kind string, mode waitMode) acquireRequest {
-	q := acquireRequest{kind: kind, kinds: []string{kindRead, kindWrite}, isLock: true, mode: mode, data: m.Data, acl: m.ACL}
+	q := acquireRequest{kind: kind, rivalKinds: []string{kindRead, kindWrite}, logLongWait: true, mode: mode, data: m.Data, acl: m.ACL}
 	// A reader waits only for earlier writers, and not for those that have downgraded.
 	if kind == kindRead {
 		q.blocks = func(before entry) bool { return before.kind == kindWrite }

@@ -105,28 +105,32 @@ func (n *namedEphemerals) createNode(ctx context.Context, own ownZnode, data []b
 			own.czxid = res.Stat.Czxid
 			return own, false, nil
 		case errors.Is(err, zk.ErrNoNode):
-			err = ensureNode(ctx, n.c, zk.ParentPath(own.path), nil, zk.Container, acl, ensurePath)
+			if err := ensureNode(ctx, n.c, zk.ParentPath(own.path), nil, zk.Container, acl, ensurePath); err != nil {
+				return own, mayExist, err
+			}
 		case errors.Is(err, zk.ErrConnectionLoss):
 			mayExist = true
-			if ctx.Err() == nil {
-				continue
+			if ctx.Err() != nil {
+				return own, mayExist, err
 			}
 		case errors.Is(err, zk.ErrNodeExists):
-			var ours bool
-			own.czxid, ours, err = n.adopt(ctx, own, data)
-			if ours {
+			czxid, adopted, err := n.adoptOrWait(ctx, own, data)
+			if err != nil {
+				return own, mayExist, err
+			}
+			if adopted {
+				own.czxid = czxid
 				return own, false, nil
 			}
-		}
-		if err != nil {
+		default:
 			return own, mayExist, err
 		}
 	}
 }
 
-// adopt takes over an existing znode of this session. If the znode belongs to another session or has been released,
-// adopt waits for its deletion. If ours is false and err is nil, the caller should try its create again.
-func (n *namedEphemerals) adopt(ctx context.Context, own ownZnode, data []byte) (czxid int64, ours bool, err error) {
+// adoptOrWait takes over an existing znode of this session. If the znode belongs to another session or has been
+// released, it waits for the deletion. Unless it has adopted the znode or failed, the caller tries its create again.
+func (n *namedEphemerals) adoptOrWait(ctx context.Context, own ownZnode, data []byte) (czxid int64, adopted bool, err error) {
 	w := n.gone.forPath(own.path)
 	_, stat, err := n.c.Get(ctx, own.path, w.option)
 	switch {

@@ -23,13 +23,13 @@ import (
 // One transaction creates a claim and checks that its item exists. One transaction deletes both. So only the session
 // that holds an item removes it, and a consumer can find out the outcome of a request whose response was lost.
 type queue struct {
-	c       *zk.Client
-	path    string
-	items   *waitQueue
-	claims  string
-	takers  *waitQueue // the consumers that wait, below line
-	changed watches    // of items and claims
-	delayed bool       // the rank is the time, in ms since 1970, at which an item is due
+	c          *zk.Client
+	path       string
+	items      *waitQueue
+	claimsPath string
+	takers     *waitQueue // the consumers that wait, below line
+	changed    watches    // of items and claims
+	delayed    bool       // the rank is the time, in ms since 1970, at which an item is due
 }
 
 const (
@@ -40,7 +40,7 @@ const (
 func newQueue(c *zk.Client, path string) *queue {
 	return &queue{
 		c: c, path: path, items: newWaitQueue(c, zk.JoinPath(path, "items")),
-		claims: zk.JoinPath(path, "claims"), takers: newWaitQueue(c, zk.JoinPath(path, "line")),
+		claimsPath: zk.JoinPath(path, "claims"), takers: newWaitQueue(c, zk.JoinPath(path, "line")),
 	}
 }
 
@@ -119,13 +119,13 @@ func (q *queue) len(ctx context.Context) (int, error) {
 
 // tryClaim claims a free item, or returns ErrNone.
 func (q *queue) tryClaim(ctx context.Context, acl []zk.ACL) (*Item, error) {
-	if it, _, err := q.claimFree(ctx, acl, nil, nil); it != nil || err != nil {
+	if it, err := q.claimUnwatched(ctx, acl); it != nil || err != nil {
 		return it, wrapError("claim from", q.path, err)
 	}
 	if err := q.c.Sync(ctx, q.path); err != nil { // the server may have been behind
 		return nil, wrapError("claim from", q.path, err)
 	}
-	if it, _, err := q.claimFree(ctx, acl, nil, nil); it != nil || err != nil {
+	if it, err := q.claimUnwatched(ctx, acl); it != nil || err != nil {
 		return it, wrapError("claim from", q.path, err)
 	}
 	return nil, wrapError("claim from", q.path, ErrNone)
@@ -134,17 +134,17 @@ func (q *queue) tryClaim(ctx context.Context, acl []zk.ACL) (*Item, error) {
 // claim claims a free item. If there is none, it joins the wait queue. Only the first waiter watches the items, so a
 // new item wakes one consumer.
 func (q *queue) claim(ctx context.Context, acl []zk.ACL) (*Item, error) {
-	it, _, err := q.claimFree(ctx, acl, nil, nil)
+	it, err := q.claimUnwatched(ctx, acl)
 	if it != nil || err != nil {
 		return it, wrapError("claim from", q.path, err)
 	}
 	for {
 		// Being first in the wait queue works like holding a lock.
-		turn, err := q.takers.acquire(ctx, acquireRequest{kind: kindLock, kinds: []string{kindLock}, acl: acl})
+		turn, err := q.takers.acquire(ctx, acquireRequest{kind: kindLock, rivalKinds: []string{kindLock}, acl: acl})
 		if err != nil {
 			return nil, wrapError("claim from", q.path, err)
 		}
-		it, err := q.claimInTurn(ctx, turn, acl)
+		it, err := q.awaitItem(ctx, turn, acl)
 		turn.end(ErrReleased)
 		removeLater(q.c, ownZnode{path: turn.path})
 		if !errors.Is(err, errZnodeDeleted) {
@@ -153,13 +153,13 @@ func (q *queue) claim(ctx context.Context, acl []zk.ACL) (*Item, error) {
 	}
 }
 
-// claimInTurn waits for an item and claims it. turn is the caller's entry at the head of the wait queue; if that entry
-// is lost, claimInTurn returns errZnodeDeleted.
-func (q *queue) claimInTurn(ctx context.Context, turn *Grant, acl []zk.ACL) (*Item, error) {
+// awaitItem waits for an item and claims it. turn is the caller's entry at the head of the wait queue; if that entry
+// is lost, awaitItem returns errZnodeDeleted.
+func (q *queue) awaitItem(ctx context.Context, turn *Grant, acl []zk.ACL) (*Item, error) {
 	for {
 		items := q.changed.forPath(q.items.path)
-		claims := q.changed.forPath(q.claims)
-		it, due, err := q.claimFree(ctx, acl, items, claims)
+		claims := q.changed.forPath(q.claimsPath)
+		it, due, err := q.claimFirstFree(ctx, acl, items, claims)
 		if it != nil || err != nil {
 			return it, err
 		}
@@ -181,10 +181,16 @@ func (q *queue) claimInTurn(ctx context.Context, turn *Grant, acl []zk.ACL) (*It
 	}
 }
 
-// claimFree claims the first free item. If there is none, it returns the time until the next item is due, or zero.
+// claimUnwatched is claimFirstFree without watches.
+func (q *queue) claimUnwatched(ctx context.Context, acl []zk.ACL) (*Item, error) {
+	it, _, err := q.claimFirstFree(ctx, acl, nil, nil)
+	return it, err
+}
+
+// claimFirstFree claims the first free item. If there is none, it returns the time until the next item is due, or zero.
 // It arms the watches that are not nil.
-func (q *queue) claimFree(ctx context.Context, acl []zk.ACL, items, claims *oneShotWatch) (*Item, time.Duration, error) {
-	taken, err := q.list(ctx, q.claims, claims)
+func (q *queue) claimFirstFree(ctx context.Context, acl []zk.ACL, items, claims *oneShotWatch) (*Item, time.Duration, error) {
+	taken, err := q.list(ctx, q.claimsPath, claims)
 	if err != nil {
 		return nil, 0, err
 	}
@@ -198,7 +204,7 @@ func (q *queue) claimFree(ctx context.Context, acl []zk.ACL, items, claims *oneS
 		if q.delayed && x.rank > now {
 			return nil, time.Duration(x.rank-now) * time.Millisecond, nil
 		}
-		it, err := q.claimOne(ctx, x.name, acl)
+		it, err := q.claimByName(ctx, x.name, acl)
 		if it != nil || err != nil {
 			return it, 0, err
 		}
@@ -217,9 +223,9 @@ func (q *queue) list(ctx context.Context, path string, w *oneShotWatch) ([]strin
 	return names, err
 }
 
-// claimOne claims an item. It returns nil if the item is gone or another consumer holds it.
-func (q *queue) claimOne(ctx context.Context, name string, acl []zk.ACL) (it *Item, err error) {
-	claim := zk.JoinPath(q.claims, name)
+// claimByName claims an item. It returns nil if the item is gone or another consumer holds it.
+func (q *queue) claimByName(ctx context.Context, name string, acl []zk.ACL) (it *Item, err error) {
+	claim := zk.JoinPath(q.claimsPath, name)
 	tag := newTag()
 	mayExist := false // an attempt may have created the claim
 	item := zk.JoinPath(q.items.path, name)
@@ -247,7 +253,7 @@ func (q *queue) claimOne(ctx context.Context, name string, acl []zk.ACL) (it *It
 			}
 			return nil, err
 		case claimsParentMissing:
-			if err := ensurePath(ctx, q.c, q.claims, acl); err != nil {
+			if err := ensurePath(ctx, q.c, q.claimsPath, acl); err != nil {
 				return nil, err
 			}
 		case errors.Is(err, zk.ErrNoNode) || errors.Is(err, zk.ErrNodeExists):
@@ -356,18 +362,19 @@ func (it *Item) ops() []zk.Op {
 // remove deletes the claim and the item, both or neither.
 func (it *Item) remove(ctx context.Context) error {
 	it.end(ErrReleased) // first, so that the watch does not report the deletion as a loss
-	// lost says that an earlier attempt got no response, and so may have taken effect.
-	for lost := false; ; lost = true {
+	mayBeDone := false  // an earlier attempt got no response
+	for {
 		_, err := it.c.Multi(ctx, it.ops()...)
 		switch {
-		case errors.Is(err, zk.ErrNoNode) && lost: // the earlier attempt succeeded: only the claim's holder deletes it
+		case errors.Is(err, zk.ErrNoNode) && mayBeDone: // the earlier attempt succeeded: only the claim's holder deletes it
 			return nil
 		case errors.Is(err, zk.ErrNoNode):
 			removeIfOursLater(it.c, ownZnode{path: it.Path(), czxid: it.token}) // the claim may remain, if only the item is gone
 			return it.lostError(errZnodeDeleted)
 		case lostResponse(ctx, err):
+			mayBeDone = true
 			continue
-		case err != nil && lost && !errors.Is(err, zk.ErrConnectionLoss):
+		case err != nil && mayBeDone && !errors.Is(err, zk.ErrConnectionLoss):
 			return &zk.OpError{Op: "remove", Path: it.itemPath, Err: err, Unknown: true}
 		}
 		return err
@@ -380,7 +387,7 @@ func (it *Item) removeLater() {
 		if err == nil {
 			return
 		}
-		retryInBackground(it.c, 0, func(ctx context.Context) error {
+		retryInBackground(it.c, untilFirstSuccess, func(ctx context.Context) error {
 			if err := it.remove(ctx); !errors.Is(err, ErrLost) {
 				return err
 			}

@@ -173,8 +173,9 @@ func (s *Service) onEvent(ev CacheEvent) {
 	}
 
 	s.mu.instances = slices.Insert(s.mu.instances, i, countedInstance{Instance: in, path: ev.Node.Path})
-	if !wasPickable && !in.Disabled { // or the new instance would get every pick until its count had caught up
-		s.forgetPicksLocked(math.MaxInt)
+	if becamePickable := !wasPickable && !in.Disabled; becamePickable {
+		const all = math.MaxInt
+		s.forgetPicksLocked(all) // or the new instance would get every pick until its count had caught up
 	}
 }
 

@@ -50,11 +50,17 @@ func remove(ctx context.Context, c *zk.Client, n ownZnode) error {
 	if errors.Is(err, zk.ErrNoNode) {
 		return errZnodeDeleted
 	}
-	if err != nil && !errors.Is(err, zk.ErrConnectionLoss) { // not executed, so it is safe to repeat
-		removeLater(c, n)
-		return err
+	if errors.Is(err, zk.ErrConnectionLoss) {
+		return resolveLostDelete(ctx, c, n, err)
 	}
+	if err != nil { // not executed, so it is safe to repeat
+		removeLater(c, n)
+	}
+	return err
+}
 
+// resolveLostDelete finishes a deletion that has failed with the connection loss err, and so may have been executed.
+func resolveLostDelete(ctx context.Context, c *zk.Client, n ownZnode, err error) error {
 	for lostResponse(ctx, err) {
 		err = removeIfOurs(ctx, c, n)
 	}
@@ -79,7 +85,7 @@ func removeLater(c *zk.Client, n ownZnode) {
 // removeIfOursLater retries removeIfOurs in the background, for a znode that may already be deleted. The channel is
 // closed when the retries have ended.
 func removeIfOursLater(c *zk.Client, n ownZnode) <-chan struct{} {
-	return retryInBackground(c, 0, func(ctx context.Context) error {
+	return retryInBackground(c, untilFirstSuccess, func(ctx context.Context) error {
 		if err := removeIfOurs(ctx, c, n); !errors.Is(err, errZnodeDeleted) {
 			return err
 		}
@@ -129,6 +135,9 @@ func retryTransient(ctx context.Context, fn func() error) error {
 
 // retryPause is the time between retries, for example while a server has no quorum.
 const retryPause = 100 * time.Millisecond
+
+// untilFirstSuccess is the minDuration of a retryInBackground that needs only one success.
+const untilFirstSuccess = 0
 
 // retryInBackground calls fn repeatedly on a new goroutine. It stops when the client ends, when an ACL denies fn, or
 // when a call succeeds that began after minDuration had passed. Then it closes the channel. A positive minDuration is

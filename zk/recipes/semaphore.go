@@ -84,7 +84,7 @@ func (s *Semaphore) acquire(ctx context.Context, mode waitMode) (*Grant, error) 
 // acquireOnce gets to the head of the wait queue, and then takes a permit. It returns errZnodeDeleted if another client
 // has deleted the caller's entry or lease.
 func (s *Semaphore) acquireOnce(ctx context.Context, mode waitMode) (*Grant, error) {
-	turn, err := s.waiters.acquire(ctx, acquireRequest{kind: kindLock, kinds: []string{kindLock}, mode: mode, data: s.Data, acl: s.ACL})
+	turn, err := s.waiters.acquire(ctx, acquireRequest{kind: kindLock, rivalKinds: []string{kindLock}, mode: mode, data: s.Data, acl: s.ACL})
 	if err != nil {
 		return nil, err
 	}

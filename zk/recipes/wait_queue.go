@@ -195,7 +195,7 @@ func (l *waitQueue) removeTagged(ctx context.Context, tag, keep string) error {
 
 // acquire joins the queue, waits until no earlier entry blocks the new one, and returns its grant.
 func (l *waitQueue) acquire(ctx context.Context, q acquireRequest) (*Grant, error) {
-	if q.isLock {
+	if q.logLongWait {
 		defer warnOfHolder(l.c, l.path)()
 	}
 
@@ -226,21 +226,21 @@ const (
 
 // acquireRequest describes an entry, and the rules by which it waits.
 type acquireRequest struct {
-	kind    string
-	kinds   []string                // the kinds of entries that count, including this entry's
-	blocks  func(before entry) bool // nil: every earlier entry blocks
-	exempts func(data []byte) bool  // exempts an earlier entry by its data; may be nil
-	isLock  bool                    // a long wait is logged
-	mode    waitMode
-	data    []byte
-	acl     []zk.ACL
+	kind        string
+	rivalKinds  []string                // the kinds of entries that count, including this entry's
+	blocks      func(before entry) bool // nil: every earlier entry blocks
+	exempts     func(data []byte) bool  // exempts an earlier entry by its data; may be nil
+	logLongWait bool
+	mode        waitMode
+	data        []byte
+	acl         []zk.ACL
 }
 
-// nearestBlocker returns the last of the earlier entries that blocks the request, ignoring those named in exempt.
-func (q acquireRequest) nearestBlocker(earlier []entry, exempt []string) (_ entry, found bool) {
+// nearestBlocker returns the last of the earlier entries that blocks the request, ignoring those named in passed.
+func (q acquireRequest) nearestBlocker(earlier []entry, passed []string) (_ entry, found bool) {
 	for _, e := range slices.Backward(earlier) {
 		blocks := q.blocks == nil || q.blocks(e)
-		if blocks && !slices.Contains(exempt, e.name) {
+		if blocks && !slices.Contains(passed, e.name) {
 			return e, true
 		}
 	}
@@ -254,9 +254,9 @@ func (l *waitQueue) await(ctx context.Context, n ownZnode, q acquireRequest) (*G
 	if q.mode == failIfTaken {
 		checkBlocker = l.failOnBlocker
 	}
-	var exempt []string // earlier entries whose data lets n pass, such as downgraded writers
+	var passed []string // earlier entries whose data lets n pass, such as downgraded writers
 	for {
-		entries, err := l.entries(ctx, q.kinds...)
+		entries, err := l.entries(ctx, q.rivalKinds...)
 		if err != nil {
 			return nil, err
 		}
@@ -264,7 +264,7 @@ func (l *waitQueue) await(ctx context.Context, n ownZnode, q acquireRequest) (*G
 		if own < 0 {
 			return nil, errZnodeDeleted
 		}
-		blocker, found := q.nearestBlocker(entries[:own], exempt)
+		blocker, found := q.nearestBlocker(entries[:own], passed)
 		if !found {
 			return newGrant(ctx, l.c, n)
 		}
@@ -273,7 +273,7 @@ func (l *waitQueue) await(ctx context.Context, n ownZnode, q acquireRequest) (*G
 			return nil, err
 		}
 		if isExempt {
-			exempt = append(exempt, blocker.name)
+			passed = append(passed, blocker.name)
 		}
 	}
 }
