@@ -31,7 +31,9 @@ func (rep *Reporter) adminSnapshot(w http.ResponseWriter, r *http.Request) {
 	case !s.serving():
 		writeAdmin(w, http.StatusServiceUnavailable, command, "This ZooKeeper instance is not currently serving requests", nil)
 		return
-	case !rep.snapshotStreams.TryLock():
+	}
+
+	if !rep.snapshotStreams.TryLock() {
 		writeAdmin(w, http.StatusTooManyRequests, command, "a snapshot is being taken", nil)
 		return
 	}

@@ -44,14 +44,16 @@ func processStats() []processMetric {
 
 // systemStats takes the contents of /proc/self/stat and /proc/stat, and returns the process's metrics; see proc(5).
 func systemStats(stat, system string) (all []processMetric) {
-	const state, utime, stime, starttime, vsize, rss = 3, 14, 15, 22, 23, 24 // the numbers of the fields
+	const utime, stime, starttime, vsize, rss = 14, 15, 22, 23, 24 // the numbers of the fields
+	// field 2 is the program's name in parentheses, which may contain anything
+	const firstAfterName = 3
 
-	fields := strings.Fields(stat[strings.LastIndexByte(stat, ')')+1:]) // after the name, which may contain anything
-	if len(fields) <= rss-state {
+	afterName := strings.Fields(stat[strings.LastIndexByte(stat, ')')+1:])
+	if len(afterName) <= rss-firstAfterName {
 		return nil
 	}
 	field := func(n int) float64 {
-		v, _ := strconv.ParseFloat(fields[n-state], 64)
+		v, _ := strconv.ParseFloat(afterName[n-firstAfterName], 64)
 		return v
 	}
 	all = []processMetric{
