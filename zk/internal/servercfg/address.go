@@ -15,9 +15,12 @@ import (
 // ClientAddress returns the client address in the server's own entry of Servers. If the entry has none and exactly one
 // of Clients is without TLS, it returns that endpoint's address.
 func (c *Config) ClientAddress() string {
-	plain := slices.DeleteFunc(slices.Clone(c.Clients), func(e Endpoint) bool { return e.TLS != nil })
-	if own := c.Self().Client; own != "" || len(plain) != 1 {
+	if own := c.Self().Client; own != "" {
 		return own
+	}
+	plain := slices.DeleteFunc(slices.Clone(c.Clients), func(e Endpoint) bool { return e.TLS != nil })
+	if len(plain) != 1 {
+		return ""
 	}
 	return plain[0].Address
 }
