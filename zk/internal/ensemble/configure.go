@@ -58,7 +58,10 @@ func (e *Ensemble) configure(ctx context.Context, cfg *Config) error {
 		}
 		m.cfg.Clients = []servercfg.Endpoint{{Network: n, Address: address}}
 	}
-	e.setPublished(specs, cfg.Clients == nil)
+	published := e.publishedSpecs(specs, cfg)
+	for _, m := range e.members {
+		m.cfg.Published = published
+	}
 	return nil
 }
 
@@ -96,8 +99,8 @@ func newMember(cfg *Config, id int64) *member {
 func (e *Ensemble) prepareDirs(cfg *Config) (isNew bool, err error) {
 	restore := datadir.Restorer(cfg.Backup)
 	isNew = true
-	soleVoter := true // at most one server has voted, so that server holds the whole history
-	var blank []int64 // servers that lost their disk or never had one
+	hadOneVoter := true   // at most one server has voted, so that server holds the whole history
+	var maybeLost []int64 // servers whose directories are empty and lack markNew's mark, as after the loss of a disk
 	for _, id := range e.IDs() {
 		m := e.members[id]
 		target := servercfg.Config{ID: id, FS: m.fs, DataDir: m.cfg.DataDir, DataLogDir: m.cfg.DataLogDir, Logger: e.log}
@@ -109,59 +112,70 @@ func (e *Ensemble) prepareDirs(cfg *Config) (isNew bool, err error) {
 			return false, err
 		}
 		isNew = isNew && dir.Empty
-		soleVoter = soleVoter && dir.SoleVoter
+		hadOneVoter = hadOneVoter && dir.SoleVoter
 		if dir.LacksVote {
-			blank = append(blank, id)
+			maybeLost = append(maybeLost, id)
 		}
 	}
 
 	if err := checkNoOtherServers(cfg); err != nil {
 		return false, err
 	}
-	lacksMajority := !isNew && 2*len(blank) >= cfg.Servers
-	if lacksMajority && !cfg.Server.ReconfigEnabled && !soleVoter {
-		return false, fmt.Errorf("zk: the directories of the servers %v are empty, and those of the others are no majority of %d: an ensemble grows by Client.Reconfig", blank, cfg.Servers)
-	}
-
-	if isNew && cfg.Servers > 1 {
+	if isNew {
 		return true, e.markNew()
 	}
-	return isNew, nil
+
+	intactMajority := 2*len(maybeLost) < cfg.Servers
+	if intactMajority || hadOneVoter || cfg.Server.ReconfigEnabled {
+		return false, nil
+	}
+	return false, fmt.Errorf("zk: the directories of the servers %v are empty, and those of the others are no majority of %d: an ensemble grows by Client.Reconfig", maybeLost, cfg.Servers)
 }
 
-// setPublished decides what /zookeeper/config says. If other processes can reach a server, the text names that endpoint
-// instead of a host that exists only in memory. reserved means that reserveAddress has chosen the client endpoints.
-func (e *Ensemble) setPublished(specs []membership.ServerSpec, reserved bool) {
+// publishedSpecs returns the servers as /zookeeper/config lists them. If other processes can reach a server's client
+// endpoint, the list names that endpoint's host instead of one that exists only in memory.
+func (e *Ensemble) publishedSpecs(specs []membership.ServerSpec, cfg *Config) []membership.ServerSpec {
 	_, inMemory := e.network.(*memnet.Network)
+	onReservedPorts := cfg.Clients == nil && !inMemory // reserveAddress has chosen loopback ports for the clients
 	// An endpoint without a Network uses TCP.
-	reachable := func(c servercfg.Endpoint) bool { return c.Network == nil || (reserved && !inMemory) }
-	specs = slices.Clone(specs)
-	for i := range specs {
-		spec := &specs[i]
-		clients := e.members[spec.ID].cfg.Clients
-		at := slices.IndexFunc(clients, reachable)
+	reachable := func(c servercfg.Endpoint) bool { return c.Network == nil || onReservedPorts }
+
+	published := slices.Clone(specs)
+	for i := range published {
+		spec := &published[i]
+		endpoints := e.members[spec.ID].cfg.Clients
+		at := slices.IndexFunc(endpoints, reachable)
 		if at < 0 {
 			continue
 		}
-		host, port, _ := net.SplitHostPort(clients[at].Address)
-		switch {
-		case membership.IsUnspecified(host):
-			host = "localhost" // the name by which clients know this machine is unknown
-		case port != "0" && clients[at].TLS == nil: // only a fixed plaintext port is published
-			spec.Client = clients[at].Address
-		}
+		host, clientAddress := publishedAddress(endpoints[at])
+		spec.Client = clientAddress
 		if inMemory {
 			spec.Peer = net.JoinHostPort(host, strconv.Itoa(peerPort+i))
 		}
 	}
-	for _, m := range e.members {
-		m.cfg.Published = specs
+	return published
+}
+
+// publishedAddress returns an endpoint's host. It also returns the address, if that has a specific host and a fixed
+// plaintext port.
+func publishedAddress(endpoint servercfg.Endpoint) (host, address string) {
+	host, port, _ := net.SplitHostPort(endpoint.Address)
+	if membership.IsUnspecified(host) {
+		return "localhost", "" // the name by which clients know this machine is unknown
 	}
+	if port == "0" || endpoint.TLS != nil {
+		return host, ""
+	}
+	return host, endpoint.Address
 }
 
 // markNew durably marks all directories as new before any server starts. Otherwise a crash during the start would
-// leave empty directories that look like lost disks.
+// leave empty directories that look like lost disks. An ensemble of one is not marked.
 func (e *Ensemble) markNew() error {
+	if len(e.members) == 1 {
+		return nil
+	}
 	for _, id := range e.IDs() {
 		m := e.members[id]
 		if err := vfs.MakeDir(m.fs, m.cfg.DataDir); err != nil {
