@@ -105,27 +105,33 @@ func (r *Reaper) scan(now time.Duration, neverUsed int64) {
 	}
 
 	t := r.host.Tree()
-	var waiting []tree.ExpiringNode
+	var notDue []tree.ExpiringNode
 	spared := map[string]bool{}
 	for _, n := range t.ExpiringNodes(date, neverUsed) {
-		_, seenBefore := r.seen[n.Mzxid]
-		// The clock may have jumped back and forth between two scans, so a new write needs a new check.
-		unchecked := !seenBefore && n.Mzxid > r.checkedZxid
-		if n.Due && (r.misdated == nil || unchecked) {
-			r.misdated = findMisdated(t.DatedWrites(sampleMax), date)
-			r.checkedZxid = t.Published()
-		}
-
 		if !n.Due {
-			waiting = append(waiting, n)
-		} else if r.misdated.spares(n, date) {
-			waiting = append(waiting, n)
+			notDue = append(notDue, n)
+			continue
+		}
+		r.updateMisdated(t, n.Mzxid, date)
+		if r.misdated.spares(n, date) {
+			notDue = append(notDue, n)
 			spared[n.Path] = true
 		}
 	}
 
 	r.due = slices.DeleteFunc(t.Reapable(nil, date, neverUsed), func(path string) bool { return spared[path] })
-	r.findOverdue(waiting, now)
+	r.findOverdue(notDue, now)
+}
+
+// updateMisdated searches the tree for misdated writes, unless the last search still holds for the write mzxid. The
+// clock may have jumped back and forth between two scans, so a new write needs a new search.
+func (r *Reaper) updateMisdated(t *tree.Tree, mzxid, date int64) {
+	_, seenBefore := r.seen[mzxid]
+	isNew := !seenBefore && mzxid > r.checkedZxid
+	if r.misdated == nil || isNew {
+		r.misdated = findMisdated(t.DatedWrites(sampleMax), date)
+		r.checkedZxid = t.Published()
+	}
 }
 
 // busy reports whether the last scan has left something to propose.
