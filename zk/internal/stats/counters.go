@@ -21,7 +21,8 @@ type Counters struct {
 	Reads  [ReadShards]paddedSummary
 	Writes Summary // written by the loop; includes reads that waited for a write
 
-	created, deleted, changed, children      Summary // the watches that each event fired; written by the loop
+	createdWatches, deletedWatches           Summary // the watches that each event fired; written by the loop
+	changedWatches, childrenWatches          Summary
 	eventBytes                               atomic.Int64
 	proposals, Commits                       atomic.Int64
 	proposalLast                             atomic.Int64 // the size in bytes plus one, so that 0 means none
@@ -37,10 +38,10 @@ type Counters struct {
 	pendingSyncs                             atomic.Int64
 	EntryAge                                 EntryAges
 
-	fsync, batch Summary // written by the disk goroutine
+	fsync, batchEntries Summary // written by the disk goroutine
 
 	snapshot                                                 Summary // written by the goroutine that saves a snapshot
-	snapshotErrors, lastSnap                                 atomic.Int64
+	snapshotErrors, lastSnapZxid                             atomic.Int64
 	lastSnapAt                                               atomic.Int64 // Unix seconds
 	ConnectionsRejected, ConnectionsDropped, ConnectRequests atomic.Int64 // written by connections, about once each
 	SessionsRevalidated, AuthFailures, FramesTooLong         atomic.Int64
@@ -106,24 +107,24 @@ func (c *Counters) SetLeaderGauges(p *zab.Peer, syncs int) {
 	}
 }
 
-// eventBytes is an event's length on the wire without its path.
-const eventBytes = 32
+// eventOverheadBytes is an event's length on the wire without its path.
+const eventOverheadBytes = 32
 
 // CountEvent counts the watches that an event goes to. The loop calls it.
 func (c *Counters) CountEvent(typ jute.EventType, path string, watchers int) {
 	if watchers == 0 {
 		return
 	}
-	c.eventBytes.Add(int64(watchers) * int64(eventBytes+len(path)))
+	c.eventBytes.Add(int64(watchers) * int64(eventOverheadBytes+len(path)))
 	switch typ {
 	case jute.EventCreated:
-		c.created.Observe(int64(watchers))
+		c.createdWatches.Observe(int64(watchers))
 	case jute.EventDeleted:
-		c.deleted.Observe(int64(watchers))
+		c.deletedWatches.Observe(int64(watchers))
 	case jute.EventDataChanged:
-		c.changed.Observe(int64(watchers))
+		c.changedWatches.Observe(int64(watchers))
 	case jute.EventChildrenChanged:
-		c.children.Observe(int64(watchers))
+		c.childrenWatches.Observe(int64(watchers))
 	}
 }
 
@@ -131,7 +132,7 @@ func (c *Counters) CountEvent(typ jute.EventType, path string, watchers int) {
 func (c *Counters) CountWrite(w *zab.Write, took time.Duration) {
 	c.fsync.Observe(took.Microseconds())
 	if w.Kind == zab.WriteEntries {
-		c.batch.Observe(int64(len(w.Entries)))
+		c.batchEntries.Observe(int64(len(w.Entries)))
 	}
 }
 
@@ -142,7 +143,7 @@ func (c *Counters) CountSnapshot(z zab.Zxid, took time.Duration, err error) {
 		return
 	}
 	c.snapshot.Observe(took.Microseconds())
-	c.lastSnap.Store(int64(z))
+	c.lastSnapZxid.Store(int64(z))
 	c.lastSnapAt.Store(time.Now().Unix())
 }
 
@@ -177,10 +178,10 @@ func (c *Counters) Read(now time.Duration) Stats {
 		LargeRequestsRejected:    c.FramesTooLong.Load(),
 		SessionsExpired:          c.SessionsExpired.Load(),
 		EventBytes:               c.eventBytes.Load(),
-		NodeCreatedWatches:       Merge(&c.created),
-		NodeDeletedWatches:       Merge(&c.deleted),
-		NodeChangedWatches:       Merge(&c.changed),
-		NodeChildrenWatches:      Merge(&c.children),
+		NodeCreatedWatches:       Merge(&c.createdWatches),
+		NodeDeletedWatches:       Merge(&c.deletedWatches),
+		NodeChangedWatches:       Merge(&c.changedWatches),
+		NodeChildrenWatches:      Merge(&c.childrenWatches),
 		ProposalLatency:          Merge(&c.EntryAge.Proposed),
 		ProposalAckLatency:       Merge(&c.EntryAge.Synced),
 		QuorumAckLatency:         Merge(&c.EntryAge.Acked),
@@ -200,12 +201,12 @@ func (c *Counters) Read(now time.Duration) Stats {
 		SnapshotsSent:            c.SnapshotsSent.Load(),
 		LearnerCommits:           c.LearnerCommits.Load(),
 		FsyncTime:                Merge(&c.fsync),
-		BatchSize:                Merge(&c.batch),
+		BatchSize:                Merge(&c.batchEntries),
 		SnapshotTime:             Merge(&c.snapshot),
 		SnapshotErrors:           c.snapshotErrors.Load(),
 		HistoriesSetAside:        c.HistoriesSetAside.Load(),
 		DigestMismatches:         c.DigestMismatches.Load(),
-		LastSnapshot:             c.lastSnap.Load(),
+		LastSnapshot:             c.lastSnapZxid.Load(),
 	}
 
 	if since := c.leadSince.Load(); since > 0 {
