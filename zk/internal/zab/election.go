@@ -115,8 +115,9 @@ func (p *Peer) tickLooking() {
 // stepNotification handles the state and vote of another server. c is that server, and i its index in p.others.
 func (p *Peer) stepNotification(c *contact, i int, m Message) {
 	c.noteReport(&m)
-	if p.noteConfigCommitted(m.Commit) && p.state == Looking && p.afterWrite == afterWriteNothing {
-		p.startElection() // the quorum has changed
+	quorumChanged := p.noteConfigCommitted(m.Commit)
+	if quorumChanged && p.state == Looking && p.afterWrite == afterWriteNothing {
+		p.startElection()
 		if p.state != Looking {
 			p.notify(m.From, 0)
 			return
@@ -203,16 +204,20 @@ func (p *Peer) onRoleWhileLooking(c *contact, m Message) {
 		return
 	}
 
-	// This server joins a leader in discovery unless it is ahead of that leader. It joins an established leader unless
-	// it has promised a later epoch. If even its current epoch is later, it joins only to check whether the leader
-	// still has a quorum; see takeOffer.
-	join := p.mayVote() && !p.election.minVote.ahead(m.Vote)
-	if m.Flags.has(FlagEstablished) {
-		join = m.Epoch >= p.epochs.Accepted || m.Epoch < p.epochs.Current
-	}
-	if join {
+	if p.mayJoin(&m) {
 		c.leaderOffer = m // tally decides when to join
 	}
+}
+
+// mayJoin reports whether this server may open a session with the leader that has sent the notification m.
+func (p *Peer) mayJoin(m *Message) bool {
+	if !m.Flags.has(FlagEstablished) {
+		return p.mayVote() && !p.election.minVote.ahead(m.Vote)
+	}
+	promisedLaterEpoch := p.epochs.Accepted > m.Epoch
+	// A server with the history of a later epoch joins only to check whether the leader still has a quorum.
+	probes := p.epochs.Current > m.Epoch
+	return !promisedLaterEpoch || probes
 }
 
 // tally ends the election if there is a leader to join, or if a quorum votes as this server does and no better vote is

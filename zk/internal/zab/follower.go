@@ -47,9 +47,9 @@ type following struct {
 
 	newLeaderPos     uint64    // followerNewLeader: position up to which NEWLEADER wants the history durable
 	newLeaderAcked   bool      // the ACK of NEWLEADER is in p.msgs or p.afterSync, or has left
-	upToDate         bool      // UPTODATE arrived before Persisted reported the write of the current epoch
+	earlyUpToDate    bool      // UPTODATE arrived before Persisted reported the write of the current epoch
 	commit           Zxid      // the highest commit that the leader has announced
-	leaderDurable    uint64    // position up to which the leader's disk has the history
+	leaderDurablePos uint64    // position up to which the leader's disk has the history
 	commitAfterWrite uint64    // position that will be committed once the outstanding write is durable
 	deferredMessages []Message // the leader's messages that arrived while the accepted epoch was being written
 }
@@ -313,7 +313,7 @@ func (p *Peer) onProposal(m Message) {
 		p.following.progressAt = p.now
 	}
 	if m.Flags.has(FlagDurable) && len(m.Entries) > 0 {
-		p.following.leaderDurable = max(p.following.leaderDurable, p.window.pos(m.Entries[len(m.Entries)-1].Zxid))
+		p.following.leaderDurablePos = max(p.following.leaderDurablePos, p.window.pos(m.Entries[len(m.Entries)-1].Zxid))
 	}
 	p.onCommit(m.Commit)
 }
@@ -337,7 +337,7 @@ func (p *Peer) onUpToDate(m Message) {
 	}
 	p.following.commit = max(p.following.commit, m.Commit)
 	if p.writeOutstanding && p.write.Kind == WriteCurrentEpoch {
-		p.following.upToDate = true
+		p.following.earlyUpToDate = true
 		return
 	}
 	p.activate()

@@ -42,18 +42,18 @@ func (p *Peer) issueFollowerWrite() {
 	// Step 3. If this write completes a quorum, the follower commits without waiting for COMMIT, and its ACK says so.
 	to := p.window.batchEnd(p.issuedPos, p.window.end(), p.cfg.BatchEntriesMax, p.cfg.BatchBytesMax)
 	ack.Zxid = p.window.zxid(to)
-	p.following.commitAfterWrite = p.commitsWith(to)
+	p.following.commitAfterWrite = p.committedOnceDurable(to)
 	if p.following.commitAfterWrite > p.committedPos {
 		ack.Commit = p.window.zxid(p.following.commitAfterWrite)
 	}
 	p.issueEntries(to, ack)
 }
 
-// commitsWith returns the position that is committed once this follower's log is durable up to pos. That covers the
-// entries on both its own disk and the leader's, if the two servers form a quorum. Otherwise it returns 0.
+// committedOnceDurable returns the position that is committed once this follower's log is durable up to pos. That
+// covers the entries on both its own disk and the leader's, if the two servers form a quorum.
 //
-// It also returns 0 while a reconfiguration is pending, which changes what a quorum is.
-func (p *Peer) commitsWith(pos uint64) uint64 {
+// It returns 0 otherwise, and while a reconfiguration is pending, which changes what a quorum is.
+func (p *Peer) committedOnceDurable(pos uint64) uint64 {
 	if p.following.phase != followerActive || p.pendingConfigPos != 0 || !p.epochs.VoterMark {
 		return 0
 	}
@@ -61,7 +61,7 @@ func (p *Peer) commitsWith(pos uint64) uint64 {
 	if !p.isQuorum(func(at int) bool { return at == self || at == leader }) {
 		return 0
 	}
-	return min(pos, p.following.leaderDurable)
+	return min(pos, p.following.leaderDurablePos)
 }
 
 // followerPersisted continues the session after a write has become durable.
@@ -81,8 +81,8 @@ func (p *Peer) followerPersisted(k WriteKind) {
 		}
 	case k == WriteEntries:
 		p.commitTo(p.following.commitAfterWrite)
-	case p.following.upToDate && k == WriteCurrentEpoch: // UPTODATE has arrived during this write
-		p.following.upToDate = false
+	case p.following.earlyUpToDate && k == WriteCurrentEpoch: // UPTODATE has arrived during this write
+		p.following.earlyUpToDate = false
 		p.activate()
 	}
 }

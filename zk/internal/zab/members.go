@@ -119,7 +119,7 @@ func (p *Peer) updateQuorums() {
 	p.electorates = append(p.electorates, last.electorate)
 	p.isQuorumAlone = p.isQuorum(func(at int) bool { return at == self })
 	p.removedFromVoters = len(p.electorates) == 1 && !last.electorate.includesSelf
-	p.reconfigured = p.reconfigured || p.reportedMemberships != p.Memberships()
+	p.membershipsChanged = p.membershipsChanged || p.reportedMemberships != p.Memberships()
 }
 
 // noteConfigCommitted records another server's report that the configuration of this version is committed. It returns

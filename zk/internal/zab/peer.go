@@ -33,9 +33,9 @@ type Peer struct {
 	provenConfigVersion Zxid          // version of a configuration that some server knows to be committed
 	isQuorumAlone       bool          // this server is a quorum
 	removedFromVoters   bool          // the committed configuration gives this server no vote
-	reconfigured        bool          // Ready has not reported the change yet
+	membershipsChanged  bool          // Ready has not reported the change yet
 	reportedMemberships Memberships   // what Ready reported last
-	members             Memberships   // storage for Ready.Memberships
+	readyMemberships    Memberships   // Ready.Memberships points here
 
 	now             uint64 // ticks since New
 	lastSkippedTick uint64 // the last tick that the caller slept through
@@ -67,7 +67,7 @@ type Peer struct {
 	established  bool
 	err          error
 	reportedRole Role // what Ready last returned
-	role         Role // storage for Ready.Role
+	readyRole    Role // Ready.Role points here
 
 	startup startup // of a voter that has not been synchronized since it started
 

@@ -105,14 +105,14 @@ func (p *Peer) Ready() (Ready, bool) {
 	role := Role{State: p.state, Leader: p.leader, Epoch: p.roleEpoch(), Established: p.established, Err: p.err}
 	if role != p.reportedRole {
 		p.reportedRole = role
-		p.role = role
-		rd.Role = &p.role
+		p.readyRole = role
+		rd.Role = &p.readyRole
 	}
-	if p.reconfigured {
-		p.reconfigured = false
-		p.members = p.Memberships()
-		p.reportedMemberships = p.members
-		rd.Memberships = &p.members
+	if p.membershipsChanged {
+		p.membershipsChanged = false
+		p.readyMemberships = p.Memberships()
+		p.reportedMemberships = p.readyMemberships
+		rd.Memberships = &p.readyMemberships
 	}
 
 	hasIO := rd.Messages != nil || rd.Persist != nil
