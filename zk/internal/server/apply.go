@@ -19,8 +19,8 @@ import (
 // and queues the batch's events while it excludes readers, and then queues the replies to writers (publish). Last, it
 // sends the output (flush).
 //
-// s.lead is nil unless this server leads. s.txn and s.result belong to the entry that is being applied. A submission is
-// a request that this server has sent to the leader, and stays in s.requests until its outcome is known.
+// s.lead is nil unless this server leads. A submission is a request that this server has sent to the leader, and stays
+// in s.requests until its outcome is known.
 
 // batch is what has been applied and not yet published.
 type batch struct {
@@ -91,13 +91,13 @@ func (s *loop) apply(entries []zab.Entry) {
 	s.publish()
 	s.observeAge(&s.stats.EntryAge.Applied, entries)
 	s.afterApplying()
-	s.clock.invalidate()
+	s.cachedTime.invalidate()
 }
 
 // applyOne applies an entry to the tree, and adds its effects to the batch. It reports whether a queued read waits for
 // that entry.
 func (s *loop) applyOne(e *zab.Entry) (readWaits bool, err error) {
-	envelope, err := decodeEntry(e.Data, &s.txn)
+	envelope, err := decodeEntry(e.Data, &s.appliedTxn)
 	if err != nil {
 		return false, fmt.Errorf("zk: entry %v cannot be applied: %w", e.Zxid, err)
 	}
@@ -119,24 +119,27 @@ func (s *loop) applyOne(e *zab.Entry) (readWaits bool, err error) {
 	}
 
 	t := s.tree.Load()
-	t.Apply(int64(e.Zxid), &s.txn, &s.result)
+	t.Apply(int64(e.Zxid), &s.appliedTxn, &s.appliedResult)
 	s.digests.Record(e.Zxid, t.Digest())
-	if s.txn.Kind == tree.KindSetProperty {
-		s.noteProperty(s.txn.Name, s.txn.Value)
+	if s.appliedTxn.Kind == tree.KindSetProperty {
+		s.noteProperty(s.appliedTxn.Name, s.appliedTxn.Value)
 	}
 
 	s.disk.spaceLedger.Applied(len(e.Data))
 	s.snapshots.countEntry(len(e.Data))
 	s.applied = e.Zxid
 	s.batch.zxid = e.Zxid
-	s.batch.events = append(s.batch.events, s.result.Events...)
+	s.batch.events = append(s.batch.events, s.appliedResult.Events...)
 
 	s.followSessions(&envelope)
 	s.warnOfQuota()
-	if s.result.RefusedBy != "" && s.lead != nil {
-		s.stats.CountQuotaRefusal(s.result.RefusedBy)
+	if s.appliedResult.RefusedBy != "" && s.lead != nil {
+		s.stats.CountQuotaRefusal(s.appliedResult.RefusedBy)
 	}
-	return own != nil && s.completeRequest(own, e.Zxid), nil
+	if own == nil {
+		return false, nil
+	}
+	return s.completeRequest(own, e.Zxid), nil
 }
 
 // decodeEntry decodes an entry's transaction into txn, and returns the envelope that precedes the transaction.
@@ -150,29 +153,29 @@ func decodeEntry(data []byte, txn *tree.Txn) (logentry.Envelope, error) {
 
 // followSessions updates the leader's session table, and notes which clients to disconnect.
 func (s *loop) followSessions(envelope *logentry.Envelope) {
-	if s.result.Err != jute.CodeOK {
-		if s.lead != nil && s.txn.Kind == tree.KindAttachSession {
-			delete(s.lead.sessionOwners, s.txn.Session) // there is no such session
+	if s.appliedResult.Err != jute.CodeOK {
+		if s.lead != nil && s.appliedTxn.Kind == tree.KindAttachSession {
+			delete(s.lead.sessionOwners, s.appliedTxn.Session) // there is no such session
 		}
 		return
 	}
-	switch s.txn.Kind {
+	switch s.appliedTxn.Kind {
 	case tree.KindCreateSession:
 		if s.lead != nil {
-			s.lead.addSession(s.txn.Session, s.txn.Timeout, envelope.Origin, s.sessionMillis())
+			s.lead.addSession(s.appliedTxn.Session, s.appliedTxn.Timeout, envelope.Origin, s.sessionMillis())
 		}
 	case tree.KindAttachSession:
 		if envelope.Origin != zab.ServerID(s.cfg.ID) {
-			s.batch.moved = append(s.batch.moved, s.txn.Session)
+			s.batch.moved = append(s.batch.moved, s.appliedTxn.Session)
 		}
 		if s.lead != nil {
-			s.lead.moveSession(s.applied, s.txn.Session, s.txn.Timeout, envelope.Origin, s.sessionMillis())
+			s.lead.moveSession(s.applied, s.appliedTxn.Session, s.appliedTxn.Timeout, envelope.Origin, s.sessionMillis())
 		}
 	case tree.KindCloseSession:
 		if s.lead != nil {
-			s.lead.removeSession(s.txn.Session)
+			s.lead.removeSession(s.appliedTxn.Session)
 		}
-		s.batch.closed = append(s.batch.closed, s.txn.Session)
+		s.batch.closed = append(s.batch.closed, s.appliedTxn.Session)
 	}
 }
 
@@ -181,15 +184,15 @@ func (s *loop) followSessions(envelope *logentry.Envelope) {
 func (s *loop) completeRequest(r *submission, z zab.Zxid) (readWaits bool) {
 	delete(s.requests, r.seq)
 	if r.done != nil {
-		s.batch.completions = append(s.batch.completions, completion{done: r.done, outcome: outcome{code: s.result.Err, zxid: z}})
+		s.batch.completions = append(s.batch.completions, completion{done: r.done, outcome: outcome{code: s.appliedResult.Err, zxid: z}})
 		return false
 	}
-	if r.op.op == jute.OpReconfig && s.result.Err == jute.CodeOK {
+	if r.op.op == jute.OpReconfig && s.appliedResult.Err == jute.CodeOK {
 		s.deferReconfigReply(r, z)
 		return false
 	}
 	from := len(s.batch.frames)
-	s.batch.frames = appendWriteReply(s.batch.frames, r.op, z, &s.result)
+	s.batch.frames = appendWriteReply(s.batch.frames, r.op, z, &s.appliedResult)
 	s.batch.completions = append(s.batch.completions, completion{conn: r.conn, op: r.op, from: from, to: len(s.batch.frames)})
 	return r.conn.readWaitsBehind(r.op)
 }
@@ -210,8 +213,8 @@ func (s *loop) publish() {
 		s.front.publishMu.Unlock()
 	}
 
-	s.clock.invalidate() // drops the cached time
-	now := s.clock.read().Sub(s.started)
+	s.cachedTime.invalidate()
+	now := s.cachedTime.read().Sub(s.started)
 	for i := range b.completions {
 		c := &b.completions[i]
 		if c.done != nil {
@@ -243,15 +246,16 @@ func (f *frontend) flush(b *batch) {
 			c.flush(smallBatch)
 		}
 	}
-	var slow []*conn
+	manyWatchers := len(b.notified) >= connsPerSender
+	var forSenders []*conn
 	for _, c := range b.notified {
-		if len(b.notified) < connsPerSender || c.writesWithoutSyscall() {
-			c.flush(smallBatch)
+		if manyWatchers && !c.writesWithoutSyscall() {
+			forSenders = append(forSenders, c)
 		} else {
-			slow = append(slow, c)
+			c.flush(smallBatch)
 		}
 	}
-	for chunk := range slices.Chunk(slow, connsPerSender) {
+	for chunk := range slices.Chunk(forSenders, connsPerSender) {
 		f.goroutines.Go(func() {
 			for _, c := range chunk {
 				c.flush(writeInline)
@@ -267,14 +271,14 @@ func (s *loop) notify(e *tree.Event) {
 	if len(s.watchers) == 0 {
 		return
 	}
-	s.frame = jute.AppendNotification(s.frame[:0], e.Zxid, e.Type, e.Path)
+	s.watchEventFrame = jute.AppendNotification(s.watchEventFrame[:0], e.Zxid, e.Type, e.Path)
 	readableByAll := s.cfg.SkipACL || s.tree.Load().Allowed(e.ACL, jute.PermRead, nil)
 	for _, w := range s.watchers {
 		c := w.Value
 		if !readableByAll && !s.tree.Load().Allowed(e.ACL, jute.PermRead, c.identity()) {
 			continue
 		}
-		c.notify(s.frame)
+		c.notify(s.watchEventFrame)
 		s.batch.notified = append(s.batch.notified, c)
 	}
 }
@@ -304,7 +308,7 @@ func (s *loop) replaceTree(t *tree.Tree) {
 		s.moveState = moveState{noStoredConfig: true}
 	}
 	s.announceInfo()
-	conns := s.front.clientList()
+	conns := s.front.sessionConnsLocked()
 	for _, c := range conns {
 		c.closeOutput()
 	}
@@ -331,7 +335,7 @@ func (s *loop) observeAge(to *stats.Summary, entries []zab.Entry) {
 	if len(entries) == 0 || !s.role.Established {
 		return
 	}
-	now := s.clock.readDate(s.wallClock)
+	now := s.cachedTime.readDate(s.wallClock)
 	for i := 0; i < len(entries); {
 		first := &entries[i]
 		at, ok := logentry.Time(first)

@@ -153,7 +153,7 @@ func (c *conn) MarkAlive() {
 	if alreadyMarked {
 		return
 	}
-	if !c.front.anyClientHeard.Swap(true) {
+	if !c.front.anyHeardSinceTouch.Swap(true) {
 		c.front.inbox.push(event{kind: eventClientHeard})
 	}
 }

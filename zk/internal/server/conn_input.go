@@ -59,7 +59,7 @@ func (q *requestReader) awaitFrame() ([]byte, error) {
 func (q *requestReader) fill() error {
 	q.discardConsumed()
 	full := len(q.buf) == cap(q.buf)
-	tooSmallForTraffic := q.filled && cap(q.buf) < clientReadBytes
+	tooSmallForTraffic := q.lastReadFilled && cap(q.buf) < clientReadBytes
 	if full || tooSmallForTraffic {
 		if err := q.grow(); err != nil {
 			return err
@@ -73,7 +73,7 @@ func (q *requestReader) fill() error {
 	}
 	n, err := q.c.net.Read(q.buf[len(q.buf):cap(q.buf)])
 	q.buf = q.buf[:len(q.buf)+n]
-	q.filled = len(q.buf) == cap(q.buf)
+	q.lastReadFilled = len(q.buf) == cap(q.buf)
 	q.tally.at = time.Since(q.c.front.started) // the time of arrival, for the statistics
 	if n > 0 {
 		return nil

@@ -22,10 +22,10 @@ type lease struct {
 	opened time.Duration // before the session was created or resumed; set before registration
 
 	// The loop owns these.
-	renewed     time.Duration // a leader with a quorum has restarted the session's timer at this time or later
-	sent        time.Duration // the renewal that the client was last sent
-	unconfirmed bool          // the client was heard from, and no leader has confirmed that yet
-	since       time.Duration // when unconfirmed was set
+	renewed          time.Duration // a leader with a quorum has restarted the session's timer at this time or later
+	sent             time.Duration // the renewal that the client was last sent
+	unconfirmed      bool          // the client was heard from, and no leader has confirmed that yet
+	unconfirmedSince time.Duration
 
 	clock  atomic.Pointer[clientClock] // nil: the client has not asked for leases
 	pinged atomic.Bool                 // the client waits for the response to a ping
@@ -35,7 +35,7 @@ type lease struct {
 func (l *lease) markUnconfirmed(now time.Duration) {
 	if !l.unconfirmed {
 		l.unconfirmed = true
-		l.since = now
+		l.unconfirmedSince = now
 	}
 }
 
@@ -43,7 +43,7 @@ func (l *lease) markUnconfirmed(now time.Duration) {
 // expires. With a timeout of 30 s, that is 20 s after the last renewal. But the leader must also have had 10 s to
 // confirm, or a client that was silent for 20 s would be disconnected at its next request.
 func (l *lease) overdue(now, timeout time.Duration) bool {
-	return l.unconfirmed && now-l.since >= timeout/3 && now-max(l.opened, l.renewed) >= 2*timeout/3
+	return l.unconfirmed && now-l.unconfirmedSince >= timeout/3 && now-max(l.opened, l.renewed) >= 2*timeout/3
 }
 
 // clientClock relates the client's clock to this server's. It is a pair of readings: when this server's uptime had the
@@ -83,7 +83,7 @@ func (c *conn) deferPing(body *jute.Reader) (full bool) {
 func (c *conn) extendLease(at time.Duration, smallBatch bool) {
 	l := &c.lease
 	l.renewed = max(l.renewed, at)
-	if at >= l.since {
+	if at >= l.unconfirmedSince {
 		l.unconfirmed = false
 	}
 
@@ -108,7 +108,7 @@ func (c *conn) ping(body *jute.Reader) (full bool) {
 	} else {
 		full = c.deferPing(body)
 	}
-	c.front.anyClientPinged.Store(true)
+	c.front.touchAtNextTick.Store(true)
 	if !full { // not if the client has hung up, or reads nothing
 		c.MarkAlive()
 	}

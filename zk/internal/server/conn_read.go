@@ -106,10 +106,9 @@ func (c *conn) serveRead(xid int32, op jute.OpCode, body *jute.Reader, canWait b
 	return c.outputFullLocked(), 0
 }
 
-// reserveOutput reserves output budget for a large reply that can wait, and reports whether the reply may be sent. A
-// read arms its one-shot watch only after that, since a read without budget is repeated.
+// reserveOutput reserves output budget for a large reply that can wait, and reports whether the reply may be sent.
 func (r *readOp) reserveOutput() bool {
-	if r.exceeded() != nil {
+	if r.exceededLimit() != nil {
 		return false
 	}
 	covered := cap(r.out) <= r.c.output.allowedCap
@@ -117,10 +116,23 @@ func (r *readOp) reserveOutput() bool {
 	if !r.canWait || covered || small {
 		return true
 	}
-	if r.missing == 0 { // otherwise an earlier call for this reply has failed
-		r.missing = r.c.tryReserveLocked(r.out)
+	if r.missing != 0 { // watchIfReplyFits has tried already
+		return false
 	}
+	r.missing = r.c.tryReserveLocked(r.out)
 	return r.missing == 0
+}
+
+// watchIfReplyFits arms the one-shot watch of a read whose reply is built, and returns the read's code. A reply that
+// cannot be sent arms no watch, since its read is refused or repeated.
+func (r *readOp) watchIfReplyFits(path string, kind watch.Kind) jute.Code {
+	if !r.reserveOutput() {
+		return jute.CodeOK
+	}
+	if !r.armOrWarn(path, kind) {
+		return jute.CodeQuotaExceeded
+	}
+	return jute.CodeOK
 }
 
 // reply appends a reply frame and returns its length. For setWatches, the missed events precede the frame.
@@ -136,7 +148,7 @@ func (r *readOp) reply(xid int32, op jute.OpCode, body *jute.Reader) (bytes int)
 	if body.Err() != nil {
 		code = jute.CodeMarshallingError
 	}
-	if limit := r.exceeded(); limit != nil {
+	if limit := r.exceededLimit(); limit != nil {
 		r.logRefusal(op, limit)
 		header.Err = jute.CodeBadArguments     // a disconnected client would only repeat the read
 		earlier := slices.Clone(r.out[:start]) // lets go of the oversized buffer
@@ -149,8 +161,8 @@ func (r *readOp) reply(xid int32, op jute.OpCode, body *jute.Reader) (bytes int)
 	return len(r.out) - start
 }
 
-// exceeded returns the configured limit that the reply already exceeds by itself, or nil.
-func (r *readOp) exceeded() *jute.TooLarge {
+// exceededLimit returns the configured limit that the reply already exceeds by itself, or nil.
+func (r *readOp) exceededLimit() *jute.TooLarge {
 	f := r.c.front
 	bytes := len(r.out) - r.start
 	switch {
@@ -200,7 +212,7 @@ func (r *readOp) exists(body *jute.Reader) jute.Code {
 		return jute.CodeBadArguments
 	}
 	n, code := r.find(path, jute.PermRead)
-	if watching && code != jute.CodeNoAuth && !r.watch(path, watch.Data) {
+	if watching && code != jute.CodeNoAuth && !r.armOrWarn(path, watch.Data) {
 		return jute.CodeQuotaExceeded
 	}
 	if code == jute.CodeOK {
@@ -222,8 +234,8 @@ func (r *readOp) getData(body *jute.Reader) jute.Code {
 	}
 	stat := r.dataStat(n)
 	r.out = stat.Append(jute.AppendBuffer(r.out, n.Data()))
-	if watching && r.reserveOutput() && !r.watch(path, watch.Data) {
-		return jute.CodeQuotaExceeded
+	if watching {
+		return r.watchIfReplyFits(path, watch.Data)
 	}
 	return jute.CodeOK
 }
@@ -280,8 +292,8 @@ func (r *readOp) children(body *jute.Reader) (tree.Node, jute.Code) {
 		return n, code
 	}
 	r.out = n.AppendChildrenRecord(r.out)
-	if watching && r.reserveOutput() && !r.watch(path, watch.Child) {
-		return n, jute.CodeQuotaExceeded
+	if watching {
+		return n, r.watchIfReplyFits(path, watch.Child)
 	}
 	return n, jute.CodeOK
 }
@@ -320,7 +332,7 @@ func (r *readOp) multiRead(body *jute.Reader) jute.Code {
 	}
 	for i := range q.Ops {
 		r.readOne(&q.Ops[i])
-		if r.exceeded() != nil {
+		if r.exceededLimit() != nil {
 			return jute.CodeBadArguments
 		}
 	}
@@ -334,7 +346,7 @@ func (r *readOp) readOne(op *jute.Op) {
 	if op.Type == jute.OpGetChildren {
 		kind = watch.Child
 	}
-	if code == jute.CodeOK && op.Watch && !r.watch(op.Path, kind) {
+	if code == jute.CodeOK && op.Watch && !r.armOrWarn(op.Path, kind) {
 		code = jute.CodeQuotaExceeded
 	}
 	switch {

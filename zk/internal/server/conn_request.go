@@ -32,7 +32,7 @@ type requestReader struct {
 	buf            []byte // bytes read and not yet taken: buf[from:]
 	from           int
 	smallBuf       []byte // the buffer that buf has outgrown, while buf is larger than clientKeepBytes
-	filled         bool   // the last read filled the buffer
+	lastReadFilled bool   // the last read filled the buffer
 	hasLargeBuffer bool   // it holds a slot of frontend.largeBuffers
 	txn            tree.Txn
 	pending        []event // writes that the loop has not been told of
@@ -40,7 +40,7 @@ type requestReader struct {
 	txns           slab.Bytes
 	tally          tally
 	handled        int  // requests handled since the last read from the socket
-	synced         bool // the leader has confirmed a sync sent after the last read
+	batchSynced    bool // the leader has confirmed a sync sent after the last read
 
 	unauthenticated bool // the client may not satisfy RequireAuth yet; see requireLogin
 	saslAttempt     saslAttempt
@@ -57,7 +57,7 @@ func (q *requestReader) serve() error {
 		q.publishTally()
 		q.flush()
 		q.handled = 0
-		q.synced = false
+		q.batchSynced = false
 		q.c.waitForDrain()
 		if err := q.fill(); err != nil {
 			if nowait.HungUp(err) {
@@ -107,11 +107,11 @@ func (q *requestReader) acquire(op *operation, bytes int) bool {
 		return false
 	}
 	op.large = bytes > largeRequestBytes
-	if !op.large || q.acquireSlot(q.c.front.largeRequests) {
-		return true
+	if op.large && !q.acquireSlot(q.c.front.largeRequests) {
+		q.c.front.outstanding.Release()
+		return false
 	}
-	q.c.front.outstanding.Release()
-	return false
+	return true
 }
 
 // acquireSlot waits for a slot of l. It returns false if the connection ends first.
@@ -244,19 +244,26 @@ func (q *requestReader) serveOrQueue(h *jute.RequestHeader, body *jute.Reader) (
 		defer c.queue.Unlock()
 		return q.serveLocked(h, body)
 	}
-	bytes := c.queue.backlog.estimateReply(c.front, h.Op, *body)
-	tooMuch := c.queue.backlog.readBytes+bytes > c.front.pauseBytes()
+	replyBytes := c.queue.backlog.estimateReply(c.front, h.Op, *body)
+	backlogFull := c.queue.backlog.readBytes+replyBytes > c.front.pauseBytes()
 	c.queue.Unlock()
-	if tooMuch || c.front.outputBudget.Tight.Load() { // the reply may have to wait for space, which the loop must not do
-		if !q.awaitEarlierReplies() {
-			return false, 0, io.EOF
-		}
-		c.queue.Lock()
-		defer c.queue.Unlock()
-		return q.serveLocked(h, body)
+	if !backlogFull && !c.front.outputBudget.Tight.Load() {
+		return q.queueRead(h, body, replyBytes)
 	}
 
-	op := &operation{xid: h.Xid, op: h.Op, arrivedAt: q.tally.at, bytes: bytes}
+	// The reply may have to wait for space, which the loop must not do. So this goroutine serves the read.
+	if !q.awaitEarlierReplies() {
+		return false, 0, io.EOF
+	}
+	c.queue.Lock()
+	defer c.queue.Unlock()
+	return q.serveLocked(h, body)
+}
+
+// queueRead leaves a read to the loop, which serves it after the earlier requests. Its results are serveOrQueue's.
+func (q *requestReader) queueRead(h *jute.RequestHeader, body *jute.Reader, replyBytes int) (full bool, missing int64, err error) {
+	c := q.c
+	op := &operation{xid: h.Xid, op: h.Op, arrivedAt: q.tally.at, bytes: replyBytes}
 	if !q.acquire(op, len(body.Rest())) {
 		return false, 0, io.EOF
 	}

@@ -19,13 +19,12 @@ import (
 // A session outlives its connections, and may move between servers. Its client must never see an older state after a
 // move, and a write from its old connection must never follow one from the new.
 //
-// openSession waits until the server serves, and has applied the client's last zxid (waitForZxid). It then commits an
+// openSession waits until the server serves, and has applied the client's last zxid (catchUp). It then commits an
 // entry that creates or attaches the session (negotiate), registers the connection, and responds. Local and
 // read-only sessions have no such entry.
 //
-// To attach a session is to make this server its owner. serving, readOnly and steppedAside are gates: flags that can be
-// waited for, and that are open while their condition holds. A server steps aside, and refuses clients, because of a
-// fault of its disk.
+// To attach a session is to make this server its owner. A server steps aside, and refuses clients, because of a fault
+// of its disk.
 
 // passwordBytes is the length of a session's password.
 const passwordBytes = 16
@@ -45,9 +44,14 @@ func (f *frontend) openSession(ctx context.Context, c *conn, hello *jute.Connect
 	if err != nil {
 		return err
 	}
-	foreign, err := f.waitForZxid(ctx, c, hello.LastZxidSeen, readOnly)
-	if err != nil && !foreign {
-		return err
+	behindClient := f.checkZxid(hello.LastZxidSeen)
+	caughtUp := false
+	if behindClient != nil && !readOnly {
+		caughtUp = f.catchUp(ctx, c)
+		behindClient = f.checkZxid(hello.LastZxidSeen)
+	}
+	if behindClient != nil && !caughtUp {
+		return behindClient // another server may have the zxid
 	}
 
 	f.stats.ConnectRequests.Add(1)
@@ -55,9 +59,9 @@ func (f *frontend) openSession(ctx context.Context, c *conn, hello *jute.Connect
 	if readOnly {
 		return f.openReadOnly(c, hello)
 	}
-	if foreign {
+	if behindClient != nil { // not even the leader has the zxid, so the session belongs to a former ensemble
 		f.respondExpired(c, hello)
-		return err
+		return behindClient
 	}
 
 	c.lease.opened = time.Since(f.started)
@@ -96,20 +100,11 @@ func (f *frontend) checkZxid(seen int64) error {
 	return nil
 }
 
-// waitForZxid waits until this server has applied the last zxid that the client has seen. If an error comes with
-// foreign set, no server has that zxid, so the session belongs to a former ensemble. After any other error, another
-// server may have the zxid.
-func (f *frontend) waitForZxid(ctx context.Context, c *conn, seen int64, readOnly bool) (foreign bool, err error) {
-	behind := f.checkZxid(seen)
-	if behind == nil || readOnly {
-		return false, behind
-	}
-
-	// After a sync, this server has every zxid that a client of this ensemble can have seen.
+// catchUp syncs with the leader, and reports whether that has succeeded. This server then has every zxid that a client
+// of this ensemble can have seen.
+func (f *frontend) catchUp(ctx context.Context, c *conn) bool {
 	o, ok := f.submitAndWait(ctx, &submission{kind: peer.WorkSync, conn: c})
-	synced := ok && o.code == jute.CodeOK
-	behind = f.checkZxid(seen)
-	return synced && behind != nil, behind
+	return ok && o.code == jute.CodeOK
 }
 
 // negotiate creates or resumes the session that the client asks for, and returns its timeout in ms. An error that wraps
@@ -251,8 +246,8 @@ func (f *frontend) register(c *conn) bool {
 func (f *frontend) sessionIsAlive(c *conn) bool {
 	switch {
 	case c.readOnly:
-		return f.readOnly.isOpen()
-	case f.steppedAside.isOpen():
+		return f.readOnly.isSet()
+	case f.steppedAside.isSet():
 		return false
 	case c.hasLocalSession.Load():
 		return f.localSessions.has(c.session)
@@ -278,14 +273,14 @@ func (f *frontend) unregister(c *conn) {
 const watchesAtATime = 4096
 
 // waitServing waits until the server can serve a client, and reports whether it serves only reads. A read-only
-// server returns an error at once unless readOnlyToo is set.
-func (f *frontend) waitServing(ctx context.Context, readOnlyToo bool) (readOnly bool, err error) {
-	switch aside := f.steppedAside.isOpen(); {
-	case aside && readOnlyToo && f.readOnly.isOpen():
+// server returns an error at once unless acceptsReadOnly is set.
+func (f *frontend) waitServing(ctx context.Context, acceptsReadOnly bool) (readOnly bool, err error) {
+	switch aside := f.steppedAside.isSet(); {
+	case aside && acceptsReadOnly && f.readOnly.isSet():
 		return true, nil
 	case aside:
 		return false, errSteppedAside
-	case f.serving.isOpen():
+	case f.serving.isSet():
 		return false, nil
 	}
 	select {
@@ -294,7 +289,7 @@ func (f *frontend) waitServing(ctx context.Context, readOnlyToo bool) (readOnly 
 	case <-f.steppedAside.channel():
 		return false, errSteppedAside
 	case <-f.readOnly.channel():
-		if !readOnlyToo {
+		if !acceptsReadOnly {
 			return false, errReadOnlyBegins
 		}
 		return true, nil

@@ -11,8 +11,8 @@ import (
 // This file arms, checks and removes a connection's watches. These requests are reads (conn_read.go): they hold the
 // publication lock, so no change can be published between looking at a znode and arming its watch.
 
-// arm arms a watch, unless the client's watches would then take more than WatchBytesMax.
-func (r *readOp) arm(path string, kind watch.Kind) bool {
+// tryArm arms a watch, unless the client's watches would then take more than WatchBytesMax.
+func (r *readOp) tryArm(path string, kind watch.Kind) bool {
 	f := r.c.front
 	w := &r.c.watcher
 	f.watchesMu.Lock()
@@ -26,11 +26,11 @@ func (r *readOp) arm(path string, kind watch.Kind) bool {
 	return true
 }
 
-// watch arms a watch, or returns false if the request must be refused. Disconnecting would not help, because the
+// armOrWarn arms a watch, or returns false if the request must be refused. Disconnecting would not help, because the
 // client would reconnect and ask again forever.
-func (r *readOp) watch(path string, kind watch.Kind) bool {
+func (r *readOp) armOrWarn(path string, kind watch.Kind) bool {
 	c := r.c
-	armed := r.arm(path, kind)
+	armed := r.tryArm(path, kind)
 	if !armed && !c.watchRefused {
 		c.watchRefused = true
 		c.log.Warn("watches refused", "session", sessionID(c.session), "err", errWatchesMany, "limit", c.front.cfg.WatchBytesMax,
@@ -39,10 +39,10 @@ func (r *readOp) watch(path string, kind watch.Kind) bool {
 	return armed
 }
 
-// rearm arms a watch that the client had on its last connection. If the watch exceeds the limit, it closes the
+// armOrClose arms a watch that the client had on its last connection. If the watch exceeds the limit, it closes the
 // connection, because clients ignore an error in the reply to setWatches.
-func (r *readOp) rearm(path string, kind watch.Kind) {
-	if !r.arm(path, kind) {
+func (r *readOp) armOrClose(path string, kind watch.Kind) {
+	if !r.tryArm(path, kind) {
 		r.c.closeLocked(errWatchesMany)
 	}
 }
@@ -59,7 +59,7 @@ func (r *readOp) addWatch(body *jute.Reader) jute.Code {
 	case mode != jute.AddWatchPersistent:
 		return jute.CodeMarshallingError
 	}
-	if !r.watch(path, kind) {
+	if !r.armOrWarn(path, kind) {
 		return jute.CodeQuotaExceeded
 	}
 	r.out = jute.AppendInt32(r.out, 0) // the body of ZooKeeper's reply is an error code
@@ -111,10 +111,10 @@ func (r *readOp) renewWatches(op jute.OpCode, body *jute.Reader) {
 		}
 	}
 	for _, path := range q.Persistent {
-		r.rearm(path, watch.Persistent)
+		r.armOrClose(path, watch.Persistent)
 	}
 	for _, path := range q.PersistentRecursive {
-		r.rearm(path, watch.PersistentRecursive)
+		r.armOrClose(path, watch.PersistentRecursive)
 	}
 }
 
@@ -124,7 +124,7 @@ func (r *readOp) renewWatch(kind watch.Kind, path string, seen int64) {
 	n, _ := r.tree.Lookup(path)
 	if n.Exists() {
 		if !r.allowed(n, jute.PermRead) {
-			r.rearm(path, kind) // the client may not learn what it missed; notify filters later events
+			r.armOrClose(path, kind) // the client may not learn what it missed; notify filters later events
 			return
 		}
 		mzxid = n.Mzxid()
@@ -134,5 +134,5 @@ func (r *readOp) renewWatch(kind watch.Kind, path string, seen int64) {
 		r.out = jute.AppendNotification(r.out, noZxid, typ, path)
 		return
 	}
-	r.rearm(path, kind)
+	r.armOrClose(path, kind)
 }

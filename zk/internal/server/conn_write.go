@@ -100,20 +100,20 @@ func (q *requestReader) sync(h *jute.RequestHeader, body *jute.Reader) error {
 	if body.Err() != nil {
 		return q.replyInOrder(h, jute.CodeMarshallingError)
 	}
-	if mustWait := !q.synced || !q.c.idle(); mustWait { // otherwise batch the replies to syncs that arrived together
+	if mustWait := !q.batchSynced || !q.c.idle(); mustWait { // otherwise batch the replies to syncs that arrived together
 		q.flush()
 	}
 	if !q.c.waitIdle() {
 		return io.EOF
 	}
-	if !q.synced {
+	if !q.batchSynced {
 		stop := q.c.simulatePings() // no pings are read during the wait, and the session must not expire
 		o, ok := q.c.front.submitAndWait(q.c.ctx, &submission{kind: peer.WorkSync, session: q.c.session})
 		stop()
 		if !ok || o.code != jute.CodeOK {
 			return fmt.Errorf("%w: sync: %w", errRejected, o.code)
 		}
-		q.synced = true
+		q.batchSynced = true
 	}
 	q.c.reply(h.Xid, jute.CodeOK, &jute.SyncResponse{Path: path})
 	return nil

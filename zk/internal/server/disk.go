@@ -26,7 +26,7 @@ const stallLogInterval = time.Minute
 func (s *loop) writeBlocking(write func() error) error {
 	s.disk.watchdog.Enter()
 	defer s.disk.watchdog.Leave()
-	defer s.clock.invalidate() // the loop's cached time is stale after the wait
+	defer s.cachedTime.invalidate()
 	return s.disk.retryWrite(write)
 }
 
@@ -46,16 +46,21 @@ func (s *loop) checkDisk() {
 	switch {
 	case stalled && s.zab.Aside():
 		s.front.stepAside()
-	case stalled:
-		state, _ := s.disk.condition.State()
-		if now := time.Since(s.started); changed && state == diskhealth.Stalled && now >= s.stallLogAt {
-			s.stallLogAt = now + stallLogInterval
-			s.log.Warn("the server's disk has stalled: writes wait for it", "for", stallLimit, "directory", s.cfg.DataDir,
-				"cure", diskCure)
-		}
-	case changed && s.front.steppedAside.isOpen(): // the stall is over, and the server still refuses clients
+	case stalled && changed:
+		s.warnOfStall()
+	case !stalled && changed && s.front.steppedAside.isSet():
 		s.front.steppedAside.set(false)
 		s.log.Info("the server's disk has completed a write: the server returns")
+	}
+}
+
+// warnOfStall logs a new stall, unless the disk is also full or failing.
+func (s *loop) warnOfStall() {
+	state, _ := s.disk.condition.State()
+	if now := time.Since(s.started); state == diskhealth.Stalled && now >= s.nextStallLogAt {
+		s.nextStallLogAt = now + stallLogInterval
+		s.log.Warn("the server's disk has stalled: writes wait for it", "for", stallLimit, "directory", s.cfg.DataDir,
+			"cure", diskCure)
 	}
 }
 

@@ -80,10 +80,10 @@ func (d *diskWriter) retryWrite(write func() error) error {
 	for failures := 1; ; failures++ {
 		err := write()
 		if err == nil || !d.mayRetry(err) {
-			d.noteWrite(nil) // the retries are over; the caller reports a permanent error
+			d.clearFailure() // the retries are over; the caller reports a permanent error
 			return err
 		}
-		d.noteWrite(err)
+		d.noteFailure(err)
 		if retry.Sleep(d.ctx, writeBackoff.Delay(failures)) != nil {
 			return err
 		}
@@ -96,14 +96,18 @@ func (d *diskWriter) mayRetry(err error) bool {
 		!errors.Is(err, tree.ErrDamaged) && !errors.Is(err, wal.ErrKeyOrder) && !errors.Is(err, wal.ErrTooLarge)
 }
 
-// noteWrite records the result of a write, and logs the first failure and the first success after it.
-func (d *diskWriter) noteWrite(err error) {
-	switch changed := d.condition.SetFailure(err); {
-	case changed && err != nil:
+// noteFailure records that a write has failed and will be repeated. It logs the first failure.
+func (d *diskWriter) noteFailure(err error) {
+	if changed := d.condition.SetFailure(err); changed {
 		_, why := d.condition.State()
 		d.log.Error("the server acknowledges nothing until it can write again, and keeps trying", "why", why, "directory", d.cfg.DataDir,
 			"cure", diskCure)
-	case changed && d.ctx.Err() == nil:
+	}
+}
+
+// clearFailure undoes noteFailure.
+func (d *diskWriter) clearFailure() {
+	if changed := d.condition.SetFailure(nil); changed && d.ctx.Err() == nil {
 		d.log.Info("the server can write again")
 	}
 }

@@ -18,7 +18,7 @@ import (
 // tree and cannot undo that, but it must not drop the entry unnoticed either. So A starts over:
 //
 //  1. Package zab fails with a DivergedError. If the leader belongs to another ensemble, A keeps its data and stops.
-//     Otherwise it goes on (scheduleStartOver).
+//     Otherwise it goes on. recoverableDivergence decides which.
 //  2. A saves its "tail", the entries that the leader lacks, in a file. It then empties its directory and its tree
 //     (startOverIfDiverged).
 //  3. A restarts the protocol, and the leader synchronizes it.
@@ -61,22 +61,20 @@ func (s *loop) pruneTailsIfDue(now time.Duration) {
 	}
 }
 
-// scheduleStartOver arranges for startOverIfDiverged to run, if the protocol failed because a leader of this same
-// ensemble has a different history. It reports whether it did. Nothing is removed for a leader that does not identify
-// its ensemble (R16).
-func (s *loop) scheduleStartOver(err error) bool {
+// recoverableDivergence returns err as a DivergedError if the server may start over because of it, and otherwise nil.
+// Nothing is removed for a leader that does not identify its ensemble (R16).
+func (s *loop) recoverableDivergence(err error) *zab.DivergedError {
 	d, ok := errors.AsType[*zab.DivergedError](err)
 	if !ok {
-		return false
+		return nil
 	}
 	// A leader that has disconnected cannot be judged here. startOverIfDiverged checks again before it removes
 	// anything.
 	info, connected := s.peerInfos[d.Leader]
-	if connected && !s.sameEnsemble(info) {
-		return false
+	if connected && !s.mayYieldTo(info) {
+		return nil
 	}
-	s.diverged = d
-	return true
+	return d
 }
 
 // storeInUse reports whether a write, a snapshot or a task is in progress.
@@ -93,7 +91,7 @@ func (s *loop) startOverIfDiverged() {
 	}
 	s.diverged = nil
 	rec, _ := s.zab.Recovered()
-	if !s.sameEnsemble(s.peerInfos[d.Leader]) {
+	if !s.mayYieldTo(s.peerInfos[d.Leader]) {
 		s.startProtocol(rec) // the leader has gone meanwhile: the next one decides
 		return
 	}
@@ -101,7 +99,8 @@ func (s *loop) startOverIfDiverged() {
 	// A server with an emptied disk must normally not vote, since it has forgotten what it acknowledged. This one keeps
 	// its right to vote (VoterMark), because a quorum has the leader's history without it.
 	err := s.saveTailAndClear(d, zab.Epochs{Accepted: d.Epoch, VoterMark: rec.HasVoterMark})
-	if s.scheduleRepair(err) { // the files are damaged, and a repair replaces them instead
+	if s.isRepairable(err) {
+		s.damageToRepair = err // repairIfDue replaces the damaged files instead
 		return
 	}
 	if err != nil {
@@ -122,9 +121,9 @@ func (s *loop) saveTailAndClear(d *zab.DivergedError, epochs zab.Epochs) error {
 	return s.writeBlocking(func() error { return s.disk.store.Load().Clear(epochs) })
 }
 
-// sameEnsemble reports whether the server may give up its history for that of a peer, whose info may be nil. It may if
-// the peer belongs to its ensemble, or if no client can have written to this server's history.
-func (s *loop) sameEnsemble(info *peer.Info) bool {
+// mayYieldTo reports whether the server may give up its history for that of a peer, whose info may be nil. It may
+// if the peer belongs to its ensemble, or if no client can have written to this server's history.
+func (s *loop) mayYieldTo(info *peer.Info) bool {
 	own := &s.identity
 	// An ensemble's id is an entry of its history, and clients can write only once that entry is committed. The
 	// exception is an imported history, which has writes from before it got an id.

@@ -73,7 +73,7 @@ func (s *loop) Disputed() bool { return s.digests.Disputed() }
 func (s *loop) Gathers() int { return s.yieldsLeft }
 
 // AppliedBytes is what was applied since the last snapshot.
-func (s *loop) AppliedBytes() int { return s.snapshots.appliedBytes }
+func (s *loop) AppliedBytes() int { return s.snapshots.bytesSinceSnapshot }
 
 // TreeBytes is about what a snapshot would have.
 func (s *Server) TreeBytes() int { return s.treeBytes() }

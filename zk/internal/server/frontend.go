@@ -22,17 +22,17 @@ type frontend struct {
 	hook      intercept.Hook   // nil outside of tests
 	saslUsers map[string]digestmd5.Key
 
-	// A gate is a condition that goroutines can wait for. It is "open" while the condition is true.
-	serving      gate // open while the server has a leader and can take writes
-	readOnly     gate // open in read-only mode
-	steppedAside gate // open while the server refuses clients because of its disk
+	// A gate is a flag that goroutines can wait for.
+	serving      gate // set while the server has a leader and can take writes
+	readOnly     gate // set in read-only mode
+	steppedAside gate // set while the server refuses clients because of its disk
 
 	nextConn      atomic.Uint64
 	openConns     openConns
 	localSessions *localSessions
-	// touchSessions tells the leader which clients are alive.
-	anyClientHeard  atomic.Bool // some client has sent something since the last touchSessions
-	anyClientPinged atomic.Bool // some client has pinged since the last touchSessions
+	// A touch tells the leader which clients are alive.
+	anyHeardSinceTouch atomic.Bool // some client has sent something that no touch has reported yet
+	touchAtNextTick    atomic.Bool // a client has pinged, or a touch has to be repeated
 
 	connections         *limits.Connections
 	outstanding         *limits.Semaphore // requests that have no reply yet
@@ -83,11 +83,11 @@ func newFrontend(e *env) *frontend {
 func (f *frontend) sessionConns() []*conn {
 	f.publishMu.RLock()
 	defer f.publishMu.RUnlock()
-	return f.clientList()
+	return f.sessionConnsLocked()
 }
 
-// clientList is sessionConns for a caller that holds publishMu.
-func (f *frontend) clientList() []*conn { return slices.Collect(maps.Values(f.clients)) }
+// sessionConnsLocked is sessionConns for a caller that holds publishMu.
+func (f *frontend) sessionConnsLocked() []*conn { return slices.Collect(maps.Values(f.clients)) }
 
 // endSession closes the connection of a session that has ended or moved to another server. If the client itself closed
 // the session, the response is sent first.
@@ -103,14 +103,14 @@ func (f *frontend) endSession(session int64, why error) {
 // stepAside disconnects the clients and refuses new ones. They move to other servers, or their sessions expire, since
 // nobody tells the leader of them any more.
 func (f *frontend) stepAside() {
-	if f.ctx.Err() != nil || f.steppedAside.isOpen() {
+	if f.ctx.Err() != nil || f.steppedAside.isSet() {
 		return
 	}
 	f.log.Warn("the server steps aside until its disk completes a write: it does not lead or vote, and sends its clients to the others", "directory", f.cfg.DataDir,
 		"cure", diskCure)
 	f.publishMu.Lock() // so that no connection joins clients meanwhile
 	f.steppedAside.set(true)
-	conns := f.clientList()
+	conns := f.sessionConnsLocked()
 	f.publishMu.Unlock()
 	for _, c := range conns {
 		if !c.readOnly {

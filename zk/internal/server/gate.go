@@ -5,7 +5,7 @@ import (
 	"sync"
 )
 
-// gate is a condition that goroutines can wait for, and that can become false again.
+// gate is a flag that goroutines can wait for, and that can be cleared again. The gate is open while the flag is set.
 type gate struct {
 	mu     sync.Mutex
 	opened chan struct{} // closed while the gate is open
@@ -26,7 +26,7 @@ func (g *gate) set(open bool) {
 	g.open = open
 }
 
-func (g *gate) isOpen() bool {
+func (g *gate) isSet() bool {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	return g.open

@@ -128,11 +128,14 @@ func (l *leadership) onWork(s *loop, from zab.ServerID, w *peer.Work) {
 
 // admit handles work for the leader in order of arrival.
 func (s *loop) admit(from zab.ServerID, w *peer.Work) {
-	if len(s.lead.backlog) > 0 || !s.tryAdmit(from, w) {
-		s.lead.backlog = append(s.lead.backlog, admittedWork{from, *w})
-		if w.Seq != 0 {
-			s.lead.sessions.Touch(w.Session, s.sessionMillis()) // the client is alive, however long its request waits
+	if len(s.lead.backlog) == 0 {
+		if handled := s.tryAdmit(from, w); handled {
+			return
 		}
+	}
+	s.lead.backlog = append(s.lead.backlog, admittedWork{from, *w})
+	if fromClient := w.Seq != 0; fromClient {
+		s.lead.sessions.Touch(w.Session, s.sessionMillis()) // the client is alive, however long its request waits
 	}
 }
 
@@ -176,8 +179,7 @@ func (s *loop) tryAdmit(from zab.ServerID, w *peer.Work) bool {
 	return true
 }
 
-// admitWrite adds the time and the feature flags to a write, so that it has the same effect on every server, and
-// proposes it. It returns false if the write must wait.
+// admitWrite proposes a write, or refuses it. It returns false if the write must wait.
 func (s *loop) admitWrite(from zab.ServerID, w *peer.Work) bool {
 	if s.applied < s.lead.inheritedZxid {
 		return false // not all session moves are known yet
@@ -195,26 +197,32 @@ func (s *loop) admitWrite(from zab.ServerID, w *peer.Work) bool {
 		}
 	}
 
-	encoded := w.Data
-	size := logentry.EnvelopeBytes + len(encoded)
+	size := logentry.EnvelopeBytes + len(w.Data)
 	fits := s.spaceGuard.hasMemoryFor(txn, size) && (s.disk.spaceLedger.FitsVerifiedBudget(size) || s.spaceGuard.hasSpaceFor(txn, size))
-	if !fits {
-		// Some refusals are logged as an entry with only the error. A server of an earlier release needs that to reply
-		// in order, and the log's last segment can be freed only once an entry follows it.
-		if !s.spaceGuard.refusalNeedsEntry(from) {
-			s.reply(from, w, peer.Work{Kind: peer.WorkRejected, Code: jute.CodeQuotaExceeded})
-			return true
-		}
-		encoded = tree.AppendTxn(nil, &tree.Txn{Kind: tree.KindError, Session: txn.Session, Code: jute.CodeQuotaExceeded})
+	if fits {
+		return s.proposeWrite(from, w.Seq, w.Data, txn.Features)
 	}
 
+	// Some refusals are logged as an entry with only the error. A server of an earlier release needs that to reply in
+	// order, and the log's last segment can be freed only once an entry follows it.
+	if s.spaceGuard.refusalNeedsEntry(from) {
+		refusal := tree.AppendTxn(nil, &tree.Txn{Kind: tree.KindError, Session: txn.Session, Code: jute.CodeQuotaExceeded})
+		return s.proposeWrite(from, w.Seq, refusal, txn.Features)
+	}
+	s.reply(from, w, peer.Work{Kind: peer.WorkRejected, Code: jute.CodeQuotaExceeded})
+	return true
+}
+
+// proposeWrite adds the time and the feature flags to an encoded transaction, so that it has the same effect on every
+// server, and proposes it. It returns false if the write must wait.
+func (s *loop) proposeWrite(from zab.ServerID, seq uint64, encoded []byte, senderFeatures tree.Features) bool {
 	data := s.lead.entries.Take(logentry.EnvelopeBytes+len(encoded), entriesAtATime-1)
 	// The envelope lets the origin find its request, and lets every server compare its tree with the leader's.
 	data = logentry.AppendEnvelope(data, logentry.Envelope{
-		Origin: from, Seq: w.Seq, DigestZxid: s.applied, Digest: s.tree.Load().Digest(),
+		Origin: from, Seq: seq, DigestZxid: s.applied, Digest: s.tree.Load().Digest(),
 	})
 	data = append(data, encoded...)
-	features := txn.Features&^servercfg.LeaderFeatures | s.cfg.Features() // the leader's settings replace the sender's
+	features := senderFeatures&^servercfg.LeaderFeatures | s.cfg.Features() // the leader's settings replace the sender's
 	tree.StampTxn(data[logentry.EnvelopeBytes:], features, s.leaderTime())
 	if _, err := s.zab.Propose(data); err != nil {
 		return !mustWait(err)
@@ -264,7 +272,7 @@ func (s *loop) reply(to zab.ServerID, asked *peer.Work, response peer.Work) {
 // would expire until the clock had caught up.
 func (s *loop) leaderTime() int64 {
 	const setBack = 1000 // ms
-	if now := s.clock.readDate(s.wallClock); now > s.lead.lastTime || now < s.lead.lastTime-setBack {
+	if now := s.cachedTime.readDate(s.wallClock); now > s.lead.lastTime || now < s.lead.lastTime-setBack {
 		s.lead.lastTime = now
 	}
 	return s.lead.lastTime
@@ -272,7 +280,7 @@ func (s *loop) leaderTime() int64 {
 
 // warnOfQuota logs which quota is exceeded, at most once a minute.
 func (s *loop) warnOfQuota() {
-	if s.result.OverQuota == "" || s.lead == nil {
+	if s.appliedResult.OverQuota == "" || s.lead == nil {
 		return
 	}
 	now := time.Since(s.started)
@@ -280,5 +288,5 @@ func (s *loop) warnOfQuota() {
 		return
 	}
 	s.quotaWarnedAt = now
-	s.log.Warn("quota exceeded", "path", s.result.OverQuota)
+	s.log.Warn("quota exceeded", "path", s.appliedResult.OverQuota)
 }

@@ -64,8 +64,8 @@ func (s *loop) expireSessions() {
 		}
 	}
 
-	s.expired = s.lead.sessions.Expired(s.sessionMillis(), s.expired[:0])
-	for _, id := range s.expired {
+	s.expiredSessions = s.lead.sessions.Expired(s.sessionMillis(), s.expiredSessions[:0])
+	for _, id := range s.expiredSessions {
 		s.stats.SessionsExpired.Add(1)
 		s.log.Info("session expired", "session", sessionID(id))
 		s.proposeInternal(&tree.Txn{Kind: tree.KindCloseSession, Session: id})

@@ -53,30 +53,39 @@ func (s *loop) reportNoLeader(now time.Duration) {
 	}
 
 	// A server that has stepped aside refuses clients because of its disk, which is reported elsewhere.
-	if s.hasLeader() || s.front.steppedAside.isOpen() || now-s.leaderLostAt < noLeaderLogTicks*s.cfg.TickTime {
+	if s.hasLeader() || s.front.steppedAside.isSet() || now-s.leaderLostAt < noLeaderLogTicks*s.cfg.TickTime {
 		s.noLeaderReason.Store(nil)
 		return
 	}
 	why := s.whyNoLeader()
 	old := s.noLeaderReason.Swap(&why)
-	electionLasts := now-max(s.leaderLostAt, s.lookingSince) >= retry.LastingAfter
-	if !electionLasts && now-s.leaderLostAt < synchronizationLogDelay {
+	reasonChanged := old == nil || *old != why
+	if !s.noLeaderLogDue(now, reasonChanged) {
 		return
+	}
+
+	log := s.log
+	if err := s.missingPeerErrs(); err != nil {
+		log = log.With("err", err)
+	}
+	log.Warn("no leader yet: "+why, "directory", s.cfg.DataDir,
+		"cure", "start the servers that are down, give all the same list of servers, and let them reach each other's peer ports; "+
+			"on a slow disk raise InitLimit and SyncLimit")
+	s.noLeaderLoggedAt = now
+}
+
+// noLeaderLogDue reports whether the lack of a leader has lasted long enough to be logged, or to be logged again.
+func (s *loop) noLeaderLogDue(now time.Duration, reasonChanged bool) bool {
+	longElection := now-max(s.leaderLostAt, s.lookingSince) >= retry.LastingAfter
+	longOutage := now-s.leaderLostAt >= synchronizationLogDelay
+	if !longElection && !longOutage {
+		return false
 	}
 
 	firstOfOutage := s.noLeaderLoggedAt <= s.leaderLostAt
 	sinceLogged := now - s.noLeaderLoggedAt
-	newReason := (old == nil || *old != why) && sinceLogged > noLeaderLogTicks*s.cfg.TickTime
-	if firstOfOutage || newReason || sinceLogged > noLeaderLogInterval {
-		log := s.log
-		if err := s.missingPeerErrs(); err != nil {
-			log = log.With("err", err)
-		}
-		log.Warn("no leader yet: "+why, "directory", s.cfg.DataDir,
-			"cure", "start the servers that are down, give all the same list of servers, and let them reach each other's peer ports; "+
-				"on a slow disk raise InitLimit and SyncLimit")
-		s.noLeaderLoggedAt = now
-	}
+	newReasonDue := reasonChanged && sinceLogged > noLeaderLogTicks*s.cfg.TickTime
+	return firstOfOutage || newReasonDue || sinceLogged > noLeaderLogInterval
 }
 
 // missingPeerErrs returns why the servers that have not been heard of cannot be reached.

@@ -42,10 +42,10 @@ type renewer struct {
 func (r *renewer) touchSessions() {
 	now := time.Since(r.front.started)
 	hasLeader := r.hasLeader()
-	if hasLeader {
-		r.front.anyClientHeard.Store(false)
+	if hasLeader { // otherwise the clients stay marked as heard, until a leader can be told
+		r.front.anyHeardSinceTouch.Store(false)
 	}
-	r.front.anyClientPinged.Store(false)
+	r.front.touchAtNextTick.Store(false)
 	r.front.touchLocals()
 
 	overdue := r.collectHeard(now, hasLeader)
@@ -68,13 +68,7 @@ func (r *renewer) collectHeard(now time.Duration, hasLeader bool) (overdue []*co
 			continue
 		}
 		if c.heardSinceTouch.Load() {
-			c.lease.markUnconfirmed(now)
-			if hasLeader { // otherwise the flag stays set until a leader can be told
-				c.heardSinceTouch.Store(false)
-			}
-			if hasLeader || r.legacyLeader { // under a legacy leader, sendTouch itself extends the lease
-				r.touched = append(r.touched, c.session)
-			}
+			r.addToTouch(c, now, hasLeader)
 		}
 		expectsConfirmation := !c.readOnly && !r.legacyLeader
 		if expectsConfirmation && c.lease.overdue(now, r.front.grace.Extend(c.timeout)) {
@@ -82,6 +76,18 @@ func (r *renewer) collectHeard(now time.Duration, hasLeader bool) (overdue []*co
 		}
 	}
 	return overdue
+}
+
+// addToTouch notes that c's session needs a renewal, and adds it to r.touched if a touch can extend its lease now.
+func (r *renewer) addToTouch(c *conn, now time.Duration, hasLeader bool) {
+	c.lease.markUnconfirmed(now)
+	switch {
+	case hasLeader:
+		c.heardSinceTouch.Store(false)
+		r.touched = append(r.touched, c.session)
+	case r.legacyLeader: // that leader is gone, but sendTouch extends the lease without a response
+		r.touched = append(r.touched, c.session)
+	}
 }
 
 // sendTouch sends r.touched to the leader, with the time in Seq, which the response repeats. Under a leader of an
@@ -95,9 +101,11 @@ func (r *renewer) sendTouch(now time.Duration) {
 	}
 }
 
-// touchesDue reports whether touchSessions must run before the next housekeeping.
+// touchesDue reports whether touchSessions must run at this tick, and not only every half TickTime. A client's ping
+// sets touchAtNextTick.
 func (r *renewer) touchesDue() bool {
-	return r.front.anyClientPinged.Load() || r.lastConfirmed < r.lastTouch
+	awaitsConfirmation := r.lastConfirmed < r.lastTouch
+	return r.front.touchAtNextTick.Load() || awaitsConfirmation
 }
 
 // touchAgain repeats the touches that an earlier leader has left unconfirmed.
@@ -112,9 +120,8 @@ func (r *renewer) onRenewed(w *peer.Work) {
 	at := time.Duration(w.Seq)
 	r.lastConfirmed = max(r.lastConfirmed, at)
 	r.front.extendLeases(w.Sessions, at)
-	// A response without sessions has renewed nothing. Setting anyClientPinged makes touchesDue true.
-	if len(w.Sessions) == 0 { // the leader may still be applying its history: the next tick asks again
+	if len(w.Sessions) == 0 { // nothing was renewed: the leader may still be applying its history
 		r.front.retouchUnconfirmed()
-		r.front.anyClientPinged.Store(true)
+		r.front.touchAtNextTick.Store(true)
 	}
 }

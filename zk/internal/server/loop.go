@@ -17,8 +17,8 @@ import (
 //
 // An idle loop sleeps through several ticks, and counts them when it wakes (countSleptTicks).
 //
-// s.clock caches the time until it is invalidated. s.pace slows the timers of an idle cluster in tests. s.lead is nil
-// unless the server is an established leader. A "move" takes the ensemble to new addresses (Config.Relocate).
+// s.pace slows the timers of an idle cluster in tests. s.lead is nil unless the server is an established leader. A
+// "move" takes the ensemble to new addresses (Config.Relocate).
 
 // eventsKeepMax bounds the mailbox capacity that is kept after a burst. sweepPerTick bounds the old versions that an
 // idle server's tree frees at a time.
@@ -35,7 +35,7 @@ func (s *loop) run() {
 	var events []event
 	s.drain()
 	for {
-		s.clock.invalidate()
+		s.cachedTime.invalidate()
 		smallBatch := true         // the loop then writes to the peers itself, which is cheaper than waking their goroutines
 		var firstPeer zab.ServerID // its link is flushed first, since a client probably waits there
 		select {
@@ -58,7 +58,7 @@ func (s *loop) run() {
 				events = nil
 			}
 		}
-		s.clock.invalidate()
+		s.cachedTime.invalidate()
 		s.drain()
 		s.peers.Flush(smallBatch, firstPeer)
 		s.wakeIfBusy()
@@ -205,16 +205,16 @@ func (s *loop) writesOnLoop() bool {
 
 // writeOnLoop performs a write to memory. If that fails, the disk goroutine repeats it.
 func (s *loop) writeOnLoop(w diskWrite) {
-	began := s.clock.read()
+	began := s.cachedTime.read()
 	s.disk.watchdog.Enter()
 	err := s.disk.persist(&w)
 	s.disk.watchdog.Leave()
-	s.clock.invalidate()
+	s.cachedTime.invalidate()
 	if err != nil && s.disk.mayRetry(err) {
 		s.disk.queue <- w
 		return
 	}
-	e := s.disk.finishWrite(&w, s.clock.read().Sub(began), err)
+	e := s.disk.finishWrite(&w, s.cachedTime.read().Sub(began), err)
 	s.onPersisted(&e)
 }
 
@@ -240,21 +240,24 @@ func (s *loop) sendZab(m *zab.Message) {
 func (s *loop) onPersisted(e *event) {
 	w := s.outstandingWrite
 	s.outstandingWrite = nil
-	if e.err == nil && w.Kind == zab.WriteSnapshot {
-		s.replaceTree(w.Snapshot.(*snapshot.Received).Tree)
-	}
-	if e.err == nil {
+	durable := e.err == nil
+	if durable {
+		if w.Kind == zab.WriteSnapshot {
+			s.replaceTree(w.Snapshot.(*snapshot.Received).Tree)
+		}
 		s.updateIdentityAfterWrite(w)
 		s.observeAge(&s.stats.EntryAge.Synced, w.Entries)
 	}
-	kind := w.Kind // w belongs to the protocol again after Persisted
-	s.zab.Persisted(e.write, e.err)
+	// The current epoch is written only when the copy of the leader's history is complete.
+	completesCopy := w.Kind == zab.WriteCurrentEpoch
+	s.zab.Persisted(e.write, e.err) // w belongs to the protocol again
 	s.checkDisk()
-	if kind == zab.WriteCurrentEpoch && e.err == nil {
+
+	if completesCopy && durable {
 		s.endRepair()
 	}
-	if kind == zab.WriteCurrentEpoch && s.peers.Info().Has(peer.InfoPartial) {
-		s.announceInfo() // the current epoch is written only when the copy of the history is complete
+	if completesCopy && s.peers.Info().Has(peer.InfoPartial) {
+		s.announceInfo()
 	}
 	if s.mustDiscardHistory {
 		s.reviewVote()
@@ -278,7 +281,7 @@ func (s *loop) onTick() {
 	now := time.Since(s.started)
 	s.advanceClock(now)
 	s.reaper.Tick(now, s.lead != nil)
-	if now-s.housekeepingAt < s.cfg.TickTime/2 {
+	if now-s.lastHousekeeping < s.cfg.TickTime/2 {
 		if s.leases.touchesDue() {
 			s.leases.touchSessions()
 		}
@@ -289,7 +292,7 @@ func (s *loop) onTick() {
 
 // housekeep does the periodic work that is due every half TickTime.
 func (s *loop) housekeep(now time.Duration) {
-	s.housekeepingAt = now
+	s.lastHousekeeping = now
 	s.wallClock.Read() // notices and logs a jump of the wall clock, on followers too
 	s.startOverIfDiverged()
 	s.repairIfDue(now)
@@ -318,6 +321,6 @@ func (s *loop) housekeep(now time.Duration) {
 // advanceClock moves the session clock to now, an uptime, but by at most one TickTime.
 // So a stall of this server does not make sessions expire.
 func (s *loop) advanceClock(now time.Duration) {
-	s.sessionClock.Add(int64(min(now-s.tickedAt, s.cfg.TickTime)))
-	s.tickedAt = now
+	s.sessionClock.Add(int64(min(now-s.sessionClockAt, s.cfg.TickTime)))
+	s.sessionClockAt = now
 }

@@ -42,7 +42,7 @@ func (s *loop) scheduleTick() {
 	s.activeSinceTick = false
 	s.idleSleep = idleSleep{}
 	// A test's cluster is not idle during an election, a disk write, or a disk fault that turns clients away.
-	if !s.role.Established || s.outstandingWrite != nil || s.front.steppedAside.isOpen() {
+	if !s.role.Established || s.outstandingWrite != nil || s.front.steppedAside.isSet() {
 		s.pace.Wake()
 	}
 	if busy || s.sleepTicks() < 2 || s.pace.Idle() {
@@ -96,7 +96,7 @@ func (s *loop) maySleepLong() bool {
 func (s *loop) idleFor(d time.Duration) bool {
 	unfinished := s.hasOldVersions || s.mustDiscardHistory || s.snapshots.compactDue || !s.digests.Idle()
 	damaged := len(s.damageToRewrite) > 0 || s.rewrite != nil || s.damageToRepair != nil
-	if s.front.anyClientHeard.Load() || unfinished || damaged || len(s.requests) > 0 {
+	if s.front.anyHeardSinceTouch.Load() || unfinished || damaged || len(s.requests) > 0 {
 		return false
 	}
 	if s.lead == nil {
@@ -120,19 +120,19 @@ func (s *loop) countSleptTicks() {
 		return
 	}
 	uptime := time.Since(s.started)
-	now := min(uptime, s.idleSleep.until)
-	// The ticks that still lie ahead, without the one that ends the sleep.
-	left := min(int((s.idleSleep.until-now-1)/s.tick), s.idleSleep.ticksLeft)
-	s.zab.SkippedTicks(s.idleSleep.ticksLeft - left)
-	s.idleSleep.ticksLeft = left
+	sleptUntil := min(uptime, s.idleSleep.until)
+	ticksAhead := int((s.idleSleep.until - sleptUntil - 1) / s.tick) // without the tick that ends the sleep
+	ticksPassed := max(s.idleSleep.ticksLeft-ticksAhead, 0)
+	s.zab.SkippedTicks(ticksPassed)
+	s.idleSleep.ticksLeft -= ticksPassed
 
-	slept := now - s.tickedAt
+	slept := sleptUntil - s.sessionClockAt
 	if wokeLate := uptime-s.idleSleep.until > s.cfg.TickTime; wokeLate {
 		slept = min(slept, beat.IdlePeriod)
 		s.shortSleepsUntil = uptime + shortSleepTime
 	}
 	s.sessionClock.Add(int64(slept))
-	s.tickedAt = now
+	s.sessionClockAt = sleptUntil
 }
 
 // wakeIfBusy ends a sleep if events have arrived. The next tick comes when it would have without the sleep.

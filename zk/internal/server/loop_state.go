@@ -20,28 +20,36 @@ import (
 type loop struct {
 	*Server
 
+	// Replication.
 	zab              *zab.Peer
 	rand             *rand.Rand
 	role             zab.Role
-	outstandingWrite *zab.Write // the write in progress
+	lead             *leadership // nil unless this server leads, and has synchronized a quorum
+	outstandingWrite *zab.Write  // the disk write in progress
+	diskTaskRunning  bool        // the disk goroutine runs a task that needs the files to itself
 	applied          zab.Zxid
-	requests         map[uint64]*submission              // without an outcome yet, by seq
-	seq              uint64                              // of the newest request
-	syncs            []pendingSync                       // clients' syncs that wait for a zxid to be applied here
-	refusedForSpace  []*submission                       // refused by the leader; they wait for earlier writes of their connections
-	reconfigReplies  []reconfigReply                     // they wait for the entry after their reconfiguration
-	fence            fence                               // the exchange with a leader that settles the fate of earlier requests
-	lead             *leadership                         // nil unless an established leader
-	pendingConfig    *membership.Membership              // proposed, not known to be committed; may be nil
-	reportedConfig   *membership.Membership              // reported by another server; may be nil or out of date
-	configFlawed     bool                                // the active configuration's stored text has to be corrected
-	batch            batch                               // what is applied, but not yet visible to readers
-	historyReads     map[zab.ServerID]*zab.HistoryWanted // log reads for learners, in the current role; may be nil
-	unsentSnapshots  []*snapshot.Handle                  // given to the protocol, which may have no use for them
+	batch            batch // what is applied, but not yet visible to readers
 
-	digests    *digest.Checker
-	reaper     *reaper.Reaper
-	leases     renewer // keeps the sessions of this server's clients alive
+	// Requests of this server's clients that go through the leader.
+	requests        map[uint64]*submission // those without an outcome yet, by sequence number
+	lastRequestSeq  uint64
+	syncs           []pendingSync   // syncs that wait for a zxid to be applied here
+	refusedForSpace []*submission   // writes that did not fit; their errors wait for the replies to earlier writes
+	reconfigReplies []reconfigReply // held until a later entry proves that the reconfiguration is committed
+	fence           fence           // finds out from a new leader which requests were lost, and must be sent again
+
+	// The ensemble's configuration. The one in force is members.Active.
+	pendingConfig  *membership.Membership // proposed, not known to be committed; may be nil
+	reportedConfig *membership.Membership // reported by another server; may be nil or out of date
+	configFlawed   bool                   // the stored text lacks election ports, or has a wildcard client address
+
+	// A leader's work for learners that are catching up.
+	historyReads    map[zab.ServerID]*zab.HistoryWanted // reads of the log, by learner; may be nil
+	unsentSnapshots []*snapshot.Handle                  // offered to zab; the loop releases those that zab does not send
+
+	digests    *digest.Checker // compares this server's tree with those of its peers
+	reaper     *reaper.Reaper  // deletes expired TTL znodes and empty containers
+	leases     renewer         // keeps the sessions of this server's clients alive
 	snapshots  snapshotter
 	spaceGuard spaceGuard // decides whether memory and disks have space for a write
 
@@ -50,32 +58,32 @@ type loop struct {
 	divergedState // for histories that differ between servers
 	repairState   // for damaged files
 
-	clock           stepClock
-	yieldsLeft      int // iterations that will still yield first, so that more events join a batch
+	// Scheduling of the loop.
+	cachedTime      stepClock
+	yieldsLeft      int // for so many more iterations the loop yields the processor first, to let events accumulate
 	ticker          beat.Timer
-	ticks           int // the ticks for which the loop has woken up
+	ticks           int // the ticks for which the loop has woken up; only tests read it
 	idleSleep       idleSleep
-	activeSinceTick bool // an event other than a sign of life came since the last tick
-	hasOldVersions  bool // the tree has more old versions to free
-
-	diskTaskRunning bool // the disk goroutine runs a task that needs the store to itself
+	activeSinceTick bool // something other than pings and session renewals has happened since the last tick
+	hasOldVersions  bool // the tree still has superseded versions of znodes to free
 
 	// These times are uptimes: durations since the server's start.
-	tickedAt         time.Duration // when the session clock last advanced
-	housekeepingAt   time.Duration // when housekeep last ran
+	sessionClockAt   time.Duration // when the clock by which sessions expire last advanced
+	lastHousekeeping time.Duration
 	leaderLostAt     time.Duration
 	shortSleepsUntil time.Duration // the loop has woken late, and takes no long idleSleep until then
 	lookingSince     time.Duration // when the current election began
 	noLeaderLoggedAt time.Duration
-	quotaWarnedAt    time.Duration // when an exceeded quota was last logged
-	stallLogAt       time.Duration // when a stalled disk may next be logged
+	quotaWarnedAt    time.Duration
+	nextStallLogAt   time.Duration // a stalled disk is not logged again before then
 
 	// These buffers are reused to save allocations.
-	txn, proposalTxn tree.Txn
-	result           tree.Result
-	watchers         []*watch.Watcher[*conn]
-	frame            []byte // of an event
-	expired          []int64
+	proposalTxn     tree.Txn
+	appliedTxn      tree.Txn
+	appliedResult   tree.Result
+	watchers        []*watch.Watcher[*conn]
+	watchEventFrame []byte
+	expiredSessions []int64
 }
 
 // stepClock reads the time at most once for each step of the loop: handling the events, writing, applying. A lone write
@@ -105,9 +113,9 @@ func (c *stepClock) readDate(dates *clock.Clock) int64 {
 func (c *stepClock) invalidate() { *c = stepClock{} }
 
 // idleSleep is a run of ticks that an idle loop sleeps through. The clocks still count them, and a sleep begins only if
-// no timeout can expire during it. Any event other than a sign of life ends it.
+// no timeout can expire during it. Any event other than a ping or a session renewal ends it.
 type idleSleep struct {
 	until       time.Duration // the tick that ends it, as an uptime; 0: not sleeping
 	ticksLeft   int           // earlier ticks that the protocol has not been told of
-	touchesLeft int           // session touches that may still be sent during it
+	touchesLeft int           // how many more times the loop may ask the leader to renew sessions without ending the sleep
 }

@@ -141,11 +141,13 @@ func (s *loop) warnOfIgnoredConfig(rec *zab.Recovered) {
 // initialMembership returns the configuration at the start of the history. A server that joined later has no vote in
 // it, and gets one by a reconfiguration.
 func (s *loop) initialMembership(rec *zab.Recovered) membership.Membership {
+	// The voter mark says that the disk has all that the server has acknowledged. A founder of a new ensemble
+	// (Bootstrap) and a server that joins a single one (Newcomer) need no mark.
+	needsNoMark := (rec.Bootstrap || rec.Newcomer) && !rec.Repairing
+	lacksVote := !rec.HasVoterMark && !needsNoMark
+
 	m := membership.Membership{}
 	for _, spec := range s.cfg.Servers {
-		// The voter mark says that the disk has all that the server has acknowledged. Without it, only a founder of a
-		// new ensemble (Bootstrap) or a server that joins a single one (Newcomer) votes, and neither during a repair.
-		lacksVote := !rec.HasVoterMark && (rec.Repairing || (!rec.Bootstrap && !rec.Newcomer))
 		if spec.ID == s.cfg.ID && s.cfg.ReconfigEnabled && lacksVote {
 			spec.Observer = true
 		}

@@ -39,19 +39,24 @@ func (s *loop) admitReconfig(from zab.ServerID, w *peer.Work) bool {
 		return false
 	}
 	m, code := s.decideReconfig(w)
-	if code == jute.CodeOK {
-		err := s.proposeMembership(m, logentry.Envelope{Origin: from, Seq: w.Seq}, s.cfg.ReconfigEnabled)
-		switch {
-		case err == nil, errors.Is(err, zab.ErrNotLeader):
-			return true
-		case mustWait(err):
-			return false
-		}
-		s.log.Warn("reconfiguration refused", "err", err)
-		code = jute.CodeSystemError
+	if code != jute.CodeOK {
+		return s.refuseReconfig(from, w, code)
 	}
 
-	// A refusal gets an entry too, so that its reply keeps its place among the client's other replies.
+	err := s.proposeMembership(m, logentry.Envelope{Origin: from, Seq: w.Seq}, s.cfg.ReconfigEnabled)
+	switch {
+	case err == nil, errors.Is(err, zab.ErrNotLeader):
+		return true
+	case mustWait(err):
+		return false
+	}
+	s.log.Warn("reconfiguration refused", "err", err)
+	return s.refuseReconfig(from, w, jute.CodeSystemError)
+}
+
+// refuseReconfig proposes an entry with only an error, so that the reply keeps its place among the client's other
+// replies. It returns false if that entry must wait.
+func (s *loop) refuseReconfig(from zab.ServerID, w *peer.Work, code jute.Code) bool {
 	e := logentry.Envelope{Origin: from, Seq: w.Seq, DigestZxid: s.applied, Digest: s.tree.Load().Digest()}
 	txn := tree.Txn{Kind: tree.KindError, Time: s.leaderTime(), Code: code}
 	_, err := s.zab.Propose(tree.AppendTxn(logentry.AppendEnvelope(nil, e), &txn))
@@ -184,7 +189,8 @@ func (s *loop) correctMembership() {
 		return
 	}
 	m.AssignElectionPorts()
-	err := s.proposeMembership(&m, logentry.Envelope{Origin: zab.ServerID(s.cfg.ID)}, true)
+	const decidesQuorum = true
+	err := s.proposeMembership(&m, logentry.Envelope{Origin: zab.ServerID(s.cfg.ID)}, decidesQuorum)
 	if err != nil && !mustWait(err) {
 		s.log.Debug("configuration not mended yet", "err", err)
 	}
@@ -211,11 +217,11 @@ type reconfigReply struct {
 	frame []byte
 }
 
-// deferReconfigReply builds and holds the reply to the reconfiguration that was just applied (s.txn and s.result).
+// deferReconfigReply builds and holds the reply to the reconfiguration that was just applied.
 func (s *loop) deferReconfigReply(r *submission, z zab.Zxid) {
-	header := jute.ReplyHeader{Xid: r.op.xid, Zxid: int64(z), Err: s.result.Err}
+	header := jute.ReplyHeader{Xid: r.op.xid, Zxid: int64(z), Err: s.appliedResult.Err}
 	frame := header.Append(jute.BeginFrame(nil))
-	frame = s.result.Stat.Append(jute.AppendBuffer(frame, s.txn.Op.Data))
+	frame = s.appliedResult.Stat.Append(jute.AppendBuffer(frame, s.appliedTxn.Op.Data))
 	s.reconfigReplies = append(s.reconfigReplies, reconfigReply{conn: r.conn, op: r.op, frame: jute.EndFrame(frame, 0)})
 }
 

@@ -65,19 +65,11 @@ func (s *loop) updateRelocation() bool {
 	active := s.members.Active.Load()
 	book := s.members.AddressBook.Load()
 	selfMoved, majorityMoved := active.MovedIn(book, s.cfg.ID)
-	configApplied := int64(s.applied) >= active.Version // a configuration's version is the zxid of its entry
-
-	// The two lists agree as soon as the entry with the new addresses takes effect, which is before it is applied. But
-	// the server keeps the old ensemble id until it has applied the move, which precedes that entry. So it stays
-	// confined until both are applied, unless the members have reached it (case 1), which needs no new id.
-	staysConfined := s.members.Relocation.Load() == membership.Confined && !s.reachedAtNewAddress && !configApplied
-	awaitsMembers := selfMoved && !s.reachedAtNewAddress
-	movesWithMajority := !selfMoved && majorityMoved && s.joinsMove(active)
-	confined := staysConfined || awaitsMembers || movesWithMajority
-
-	inPlace := !selfMoved && !confined && s.pendingConfig == nil // pendingConfig is a reconfiguration that is not committed yet
-	caughtUp := s.role.Established && configApplied
-	s.moveSettled = s.moveSettled || (caughtUp && inPlace)
+	confined := s.mustBeConfined(active, selfMoved, majorityMoved)
+	caughtUp := s.role.Established && s.hasApplied(active) && s.pendingConfig == nil
+	if caughtUp && !selfMoved && !confined {
+		s.moveSettled = true
+	}
 
 	relocation := membership.InPlace
 	switch {
@@ -94,6 +86,24 @@ func (s *loop) updateRelocation() bool {
 			"stored", active.DescribePeers(), "given", book.DescribePeers())
 	}
 	return previous != relocation
+}
+
+// hasApplied reports whether the entry of a configuration is applied. Its version is that entry's zxid.
+func (s *loop) hasApplied(m *membership.Membership) bool { return int64(s.applied) >= m.Version }
+
+// mustBeConfined reports whether the server may talk only to the given addresses.
+func (s *loop) mustBeConfined(active *membership.Membership, selfMoved, majorityMoved bool) bool {
+	if selfMoved {
+		return !s.reachedAtNewAddress
+	}
+	if majorityMoved && s.joinsMove(active) {
+		return true
+	}
+
+	// A majority's move may be just ending (case 2): the new addresses take effect before their entry is applied. The
+	// server keeps the old ensemble id until it has applied the move, so it stays confined until both are applied.
+	wasConfined := s.members.Relocation.Load() == membership.Confined
+	return wasConfined && !s.reachedAtNewAddress && !s.hasApplied(active)
 }
 
 // joinsMove decides for a server that has kept its own address, while Config.Servers gives a majority new ones. That
@@ -116,12 +126,13 @@ func (s *loop) joinsMove(active *membership.Membership) bool {
 // ensemble id already. Suppose that the move was made in epoch 7. A server in epoch 6 has merely missed it, and may
 // join. A server in epoch 9 has gone on with the original ensemble since, and must stay there.
 func (s *loop) updateMoveEpoch(currentEpoch uint32) {
+	const noMove, anyMove = -1, 0
+	moveInOwnLog := s.identity.PendingMoves != nil // it may not be committed
 	switch relocation := s.members.Relocation.Load(); {
 	case relocation == membership.InPlace, relocation == membership.MayMove && !s.noStoredConfig:
-		s.members.MoveEpochMin.Store(-1) // no move
-	// PendingMoves is a move in the server's own log that may not be committed.
-	case s.noStoredConfig || s.identity.PendingMoves != nil:
-		s.members.MoveEpochMin.Store(0) // any move
+		s.members.MoveEpochMin.Store(noMove)
+	case s.noStoredConfig || moveInOwnLog:
+		s.members.MoveEpochMin.Store(anyMove)
 	default:
 		s.members.MoveEpochMin.Store(int64(currentEpoch))
 	}
@@ -133,7 +144,7 @@ func (s *loop) advanceMove() {
 	if !s.cfg.Relocate || s.moveSettled {
 		return
 	}
-	if s.updateRelocation() {
+	if changed := s.updateRelocation(); changed {
 		s.connectMembers()
 		s.announceInfo()
 		s.publishStatus()

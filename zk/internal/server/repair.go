@@ -13,7 +13,7 @@ import (
 // A repair replaces a damaged history by a copy from the leader. The server has then forgotten what it acknowledged, so
 // it must not vote until the copy is complete. See "Damaged files" in DESIGN.md.
 //
-//  1. The start finds damage (checkRecovered), or a write does (scheduleRepair). A server that has the only copy stops.
+//  1. The start finds damage (checkRecovered), or a write does (damageToRepair). A server that has the only copy stops.
 //  2. The server moves its files out of the way (abandonFiles), and runs the protocol without data.
 //  3. A leader synchronizes it, and it votes again (endRepair).
 //
@@ -24,7 +24,7 @@ type repairState struct {
 	damageToRewrite []*txnlog.Damage // damaged files that wait to be rewritten from memory
 	rewrite         *rewrite         // the rewrite in progress, or nil
 	damageToRepair  error            // the damage that made the protocol fail, until repairIfDue has restarted it
-	repairAt        time.Duration    // the uptime before which no further repair begins
+	nextRepairAt    time.Duration    // the uptime before which no further repair begins
 }
 
 // repairPause is the least time between two repairs of a running server, whose disk may spoil every copy.
@@ -98,20 +98,15 @@ func (s *Server) abandonFiles(damage error) error {
 	return nil
 }
 
-// scheduleRepair arranges for repairIfDue to run, if err is damage that a copy from other servers can repair. It
-// reports whether it did.
-func (s *loop) scheduleRepair(err error) bool {
-	if !txnlog.IsDamage(err) || datadir.IsOnlyCopy(&s.cfg) {
-		return false
-	}
-	s.damageToRepair = err
-	return true
+// isRepairable reports whether err is damage that a copy from other servers can repair.
+func (s *loop) isRepairable(err error) bool {
+	return txnlog.IsDamage(err) && !datadir.IsOnlyCopy(&s.cfg)
 }
 
 // repairIfDue sets a running server's damaged history aside and restarts the protocol without data. It does nothing
 // while the store is in use.
 func (s *loop) repairIfDue(now time.Duration) {
-	if s.damageToRepair == nil || now < s.repairAt || s.storeInUse() {
+	if s.damageToRepair == nil || now < s.nextRepairAt || s.storeInUse() {
 		return
 	}
 	s.repairing.Store(true)
@@ -124,7 +119,7 @@ func (s *loop) repairIfDue(now time.Duration) {
 
 	s.damageToRepair = nil
 	s.damageToRewrite = nil
-	s.repairAt = now + repairPause
+	s.nextRepairAt = now + repairPause
 	s.pruneTailsAt = now
 	// The server starts over as one with an empty directory.
 	s.voters = nil

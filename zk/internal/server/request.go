@@ -27,11 +27,11 @@ import (
 // nonce. From then on the leader drops requests with another nonce, and it responds with its last proposed zxid. A
 // request that is not among the entries up to that zxid was never proposed and never will be.
 type fence struct {
-	nonce  uint64
-	index  uint64 // of the next work to send under nonce
-	zxid   zab.Zxid
-	fenced bool // zxid is known
-	passed bool // zxid is applied: requests may go to the leader
+	nonce    uint64
+	index    uint64 // of the next work to send under nonce
+	zxid     zab.Zxid
+	answered bool // the leader has responded with zxid
+	passed   bool // zxid is applied: requests may go to the leader
 }
 
 // onRequest accepts a new submission, unless its connection has ended. The client may have continued its session
@@ -40,8 +40,8 @@ func (s *loop) onRequest(r *submission) {
 	if r.conn != nil && r.conn.ended() {
 		return
 	}
-	s.seq++
-	r.seq = s.seq
+	s.lastRequestSeq++
+	r.seq = s.lastRequestSeq
 	s.requests[r.seq] = r
 	if r.op != nil { // a client's write: link it to the connection's previous one, to keep the replies in order
 		r.previousSeq = r.conn.lastSeq
@@ -95,7 +95,7 @@ func (s *loop) sendToLeader(w *peer.Work) {
 
 // passFence lets requests go to the leader once the fence's zxid is applied.
 func (s *loop) passFence() {
-	if !s.fence.fenced || s.fence.passed || s.applied < s.fence.zxid {
+	if !s.fence.answered || s.fence.passed || s.applied < s.fence.zxid {
 		return
 	}
 	s.fence.passed = true
@@ -125,7 +125,7 @@ func (s *loop) onWork(from zab.ServerID, w *peer.Work) {
 // onLeaderResponse handles the leader's response to this server's work.
 func (s *loop) onLeaderResponse(w *peer.Work) {
 	if w.Kind == peer.WorkFenced {
-		s.fence.fenced = true
+		s.fence.answered = true
 		s.fence.zxid = w.Zxid
 		// Here the field Session is a flag, which leaders of releases without WorkRenewed leave zero.
 		s.leases.legacyLeader = w.Session != confirmsTouches

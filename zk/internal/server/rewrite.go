@@ -31,11 +31,11 @@ func (s *loop) onDamage(found ...*txnlog.Damage) {
 
 // rewrite is a replacement of damaged files that is in progress.
 type rewrite struct {
-	found  []*txnlog.Damage
-	tree   *tree.Tree
-	memory txnlog.Memory // its entries are those that have been applied since the snapshot
-	saved  bool          // the attempt to save the snapshot has ended, with err
-	err    error
+	found     []*txnlog.Damage
+	tree      *tree.Tree
+	memory    txnlog.Memory // its entries are those that have been applied since the snapshot
+	saveEnded bool          // the attempt to save the snapshot has ended, with err
+	err       error
 }
 
 // rewriteIfDue begins or finishes a rewrite. It does either only while memory holds exactly what is durable. If the
@@ -58,7 +58,7 @@ func (s *loop) rewriteIfDue() {
 
 // continueRewrite finishes or abandons a rewrite, once the attempt to save its snapshot has ended.
 func (s *loop) continueRewrite(job *rewrite) {
-	if !job.saved {
+	if !job.saveEnded {
 		return
 	}
 	if job.err != nil {
@@ -111,7 +111,7 @@ func (s *loop) beginRewrite() {
 		defer snap.Release()
 		err := s.disk.store.Load().PrepareRewrite(job.found, z, snap.Stream, time.Now())
 		s.inbox.push(event{kind: eventCall, call: func(s *loop) {
-			job.saved = true
+			job.saveEnded = true
 			job.err = err
 			s.rewriteIfDue()
 		}})

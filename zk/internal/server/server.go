@@ -26,9 +26,8 @@ import (
 )
 
 // This file builds, starts and stops a server. A Server has what all goroutines share. A loop is a Server plus the
-// state of the one goroutine that runs Zab, and front is the part that faces clients. front.steppedAside is open, that
-// is set, while the server refuses clients because of its disk. disk.reserves is space that is kept back for a full
-// disk.
+// state of the one goroutine that runs Zab, and front is the part that faces clients. front.steppedAside is set while
+// the server refuses clients because of its disk. disk.reserves is space that is kept back for a full disk.
 
 // Start recovers a server from its data directory and starts it. It returns as soon as the server listens for peers and
 // clients; Ready waits for a leader. The context bounds only the start.
@@ -50,7 +49,7 @@ func Start(ctx context.Context, cfg servercfg.Config) (*Server, error) {
 	}
 	if diskErr != nil { // the disk is full or failing: refuse clients until startLate succeeds
 		s.members.Begin(new(s.initialMembership(&zab.Recovered{})))
-		s.disk.noteWrite(diskErr)
+		s.disk.noteFailure(diskErr)
 		s.front.steppedAside.set(true)
 	}
 
@@ -100,7 +99,7 @@ func newServer(cfg servercfg.Config) *loop {
 	}
 	s.peers = peer.NewTransport(ctx, peer.Host{
 		Config: &s.cfg, Log: log, Members: s.members, Clock: s.wallClock, Ledger: &s.disk.spaceLedger, Pace: s.pace,
-		Deliver: s.inbox.pushFromPeers, Go: s.goroutines.Go, DiskBudget: s.disk.reserves.Budget, Serving: s.front.serving.isOpen,
+		Deliver: s.inbox.pushFromPeers, Go: s.goroutines.Go, DiskBudget: s.disk.reserves.Budget, Serving: s.front.serving.isSet,
 	})
 	s.disk.peers = s.peers
 	s.Listeners = listen.New(ctx, &s.cfg, log, s.members, listen.Acceptors{
@@ -115,7 +114,7 @@ func newServer(cfg servercfg.Config) *loop {
 func (s *loop) initLoop() {
 	s.rand = rand.New(rand.NewPCG(binary.BigEndian.Uint64(identity.RandomBytes(8)), binary.BigEndian.Uint64(identity.RandomBytes(8))))
 	s.requests = make(map[uint64]*submission)
-	s.seq = s.rand.Uint64() >> 1 // entries of an earlier run may still be applied, and must match no new request
+	s.lastRequestSeq = s.rand.Uint64() >> 1 // entries of an earlier run may still be applied, and must match no new request
 
 	s.digests = digest.New(digest.Host{
 		ID:           zab.ServerID(s.cfg.ID),
@@ -166,7 +165,7 @@ func (s *Server) Shutdown(ctx context.Context) error {
 // Quiesce is Shutdown without the final Close: the server still serves its peers.
 func (s *Server) Quiesce(ctx context.Context) {
 	s.Listeners.CloseClients()
-	if state, _ := s.disk.condition.State(); s.front.steppedAside.isOpen() || state == diskhealth.Full || state == diskhealth.Failing {
+	if state, _ := s.disk.condition.State(); s.front.steppedAside.isSet() || state == diskhealth.Full || state == diskhealth.Failing {
 		return // pending requests cannot complete
 	}
 	s.shutdown.Lock()

@@ -18,8 +18,8 @@ import (
 // NotReadOnly. Its sessions are not replicated and end with their connection. When the server has a leader again it
 // closes them, as Apache ZooKeeper does.
 //
-// A role is Established once a quorum, and this server, are synchronized with the leader. Connections wait at one of
-// two gates, which are conditions that open and close: front.serving for full service, and front.readOnly.
+// A role is Established once a quorum, and this server, are synchronized with the leader. Connections wait for one of
+// two flags: front.serving for full service, and front.readOnly.
 
 // onRole handles a change of this server's role.
 func (s *loop) onRole(r *zab.Role) {
@@ -27,9 +27,12 @@ func (s *loop) onRole(r *zab.Role) {
 	s.role = *r
 	s.log.Info("role", "state", r.State.String(), "leader", r.Leader, "epoch", r.Epoch, "established", r.Established)
 	if r.State == zab.Failed {
-		// The server can recover from a history that differs from the leader's, and from damaged files.
-		recovering := s.scheduleStartOver(r.Err) || s.scheduleRepair(r.Err)
-		if !recovering {
+		switch divergence := s.recoverableDivergence(r.Err); {
+		case divergence != nil:
+			s.diverged = divergence // startOverIfDiverged gives up the history that differs from the leader's
+		case s.isRepairable(r.Err):
+			s.damageToRepair = r.Err // repairIfDue replaces the damaged files
+		default:
 			s.fail(datadir.ExplainDamage(&s.cfg, r.Err))
 			return
 		}
@@ -55,30 +58,31 @@ func (s *loop) onRole(r *zab.Role) {
 	s.checkReadOnly(time.Since(s.started))
 }
 
-// checkReadOnly opens or closes the gate for clients that only read. It opens when there has been no leader for a tick.
+// checkReadOnly turns read-only mode on when there has been no leader for a tick, and off again.
 func (s *loop) checkReadOnly(now time.Duration) {
-	open := s.cfg.ReadOnlyMode && !s.role.Established && !s.repairing.Load() && now-s.leaderLostAt >= s.cfg.TickTime
-	if open == s.front.readOnly.isOpen() {
+	leaderless := !s.role.Established && now-s.leaderLostAt >= s.cfg.TickTime
+	on := s.cfg.ReadOnlyMode && leaderless && !s.repairing.Load()
+	if on == s.front.readOnly.isSet() {
 		return
 	}
 	s.front.publishMu.Lock() // no connection registers between the change and the listing
-	s.front.readOnly.set(open)
-	conns := s.front.clientList()
+	s.front.readOnly.set(on)
+	conns := s.front.sessionConnsLocked()
 	s.front.publishMu.Unlock()
-	s.log.Info("read-only mode", "on", open)
+	s.log.Info("read-only mode", "on", on)
 	for _, c := range conns {
-		if c.readOnly && !open {
+		if c.readOnly && !on {
 			c.close(errReadOnlyEnds)
 		}
 	}
 	s.publishStatus()
 }
 
-// checkServing opens the gate for clients when this server can serve all their requests.
+// checkServing lets clients in when this server can serve all their requests.
 func (s *loop) checkServing() {
 	// Session passwords are derived from a secret that the first leader writes into the tree. A server that serves
 	// already has it, which saves the lookup.
-	hasSecret := s.front.serving.isOpen() || s.tree.Load().Property(identity.SecretProperty) != nil
+	hasSecret := s.front.serving.isSet() || s.tree.Load().Property(identity.SecretProperty) != nil
 	// A Confined server was started at new addresses (Config.Relocate), and may serve no client yet.
 	s.front.serving.set(s.hasLeader() && hasSecret && s.members.Relocation.Load() != membership.Confined)
 }
@@ -101,7 +105,7 @@ func (s *loop) dropClientsIfLeaderless(now time.Duration) {
 func (s *loop) publishStatus() {
 	st := &stats.ServerStatus{ID: s.cfg.ID, State: "looking", Leader: int64(s.role.Leader), Epoch: s.role.Epoch, MovedAt: int64(s.identity.MovedAt())}
 	switch {
-	case s.front.readOnly.isOpen():
+	case s.front.readOnly.isSet():
 		st.State = stats.ReadOnlyState
 	case s.role.State == zab.Leading && s.cfg.IsStandalone():
 		st.State = "standalone"

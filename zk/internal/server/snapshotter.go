@@ -28,7 +28,7 @@ import (
 //     and all older snapshots.
 //
 // The log's growth is measured by spaceLedger.Spent (Ledger.Spent), a running total of the disk space that applied
-// entries may take. So refilledAt and compactedAt are byte counts, not times.
+// entries may take.
 //
 // The decisions are made on the loop, the goroutine that owns the server's state. The I/O runs on other goroutines,
 // which pass their results back through inbox.
@@ -40,24 +40,24 @@ type snapshotter struct {
 	digests *digest.Checker
 	fail    func(error) // stops the server
 
-	busy         bool          // a goroutine is writing or removing snapshots
-	appliedSince int           // entries applied since the last snapshot
-	appliedBytes int           // the size of those entries
-	purgeAt      time.Duration // the uptime at which the next purge is due
+	busy                 bool // a goroutine is writing or removing snapshots
+	entriesSinceSnapshot int
+	bytesSinceSnapshot   int
+	nextPurgeAt          time.Duration // the uptime at which the next purge is due
 
 	// The state of the three steps for a full disk.
-	refilling      bool  // a goroutine is refilling the disk's reserve
-	refilledAt     int64 // Ledger.Spent when the last refill began
-	compactDue     bool  // a compaction begins once compactZxid is applied
-	compactZxid    zab.Zxid
-	compactedAt    int64 // Ledger.Spent at the last compaction
-	compactedBytes int64 // the size of the last compaction's snapshot; 0 before the first
+	refilling         bool  // a goroutine is refilling the disk's reserve
+	spentAtRefill     int64 // Ledger.Spent when the last refill began
+	compactDue        bool  // a compaction begins once compactZxid is applied
+	compactZxid       zab.Zxid
+	spentAtCompaction int64 // Ledger.Spent at the last compaction
+	compactedBytes    int64 // the size of the last compaction's snapshot; 0 before the first
 }
 
 // countEntry counts an applied entry of that size towards the next snapshot.
 func (s *snapshotter) countEntry(bytes int) {
-	s.appliedSince++
-	s.appliedBytes += bytes
+	s.entriesSinceSnapshot++
+	s.bytesSinceSnapshot += bytes
 }
 
 // pin pins this server's tree for a goroutine to read. If the reader finds the tree damaged, the server
@@ -68,7 +68,7 @@ func (s *snapshotter) pin(members *zab.Membership) *snapshot.Handle {
 
 // saveIfDue starts a snapshot when enough has been applied since the last one.
 func (s *snapshotter) saveIfDue() {
-	tooEarly := s.appliedSince < s.cfg.SnapCount && s.appliedBytes < s.dueBytes()
+	tooEarly := s.entriesSinceSnapshot < s.cfg.SnapCount && s.bytesSinceSnapshot < s.dueBytes()
 	if s.busy || s.digests.Disputed() || tooEarly {
 		return
 	}
@@ -79,8 +79,8 @@ func (s *snapshotter) saveIfDue() {
 // begin marks a snapshot as in progress, and pins the tree for it.
 func (s *snapshotter) begin() *snapshot.Handle {
 	s.busy = true
-	s.appliedSince = 0
-	s.appliedBytes = 0
+	s.entriesSinceSnapshot = 0
+	s.bytesSinceSnapshot = 0
 	return s.pin(nil)
 }
 
@@ -109,11 +109,11 @@ func (s *snapshotter) save(snap *snapshot.Handle) {
 // purgeIfDue starts a goroutine that removes old snapshots, if a purge interval is set: first right after the
 // start, since the process may not live for a whole interval.
 func (s *snapshotter) purgeIfDue(now time.Duration) {
-	if s.busy || s.cfg.PurgeInterval <= 0 || now < s.purgeAt {
+	if s.busy || s.cfg.PurgeInterval <= 0 || now < s.nextPurgeAt {
 		return
 	}
 	s.busy = true
-	s.purgeAt = now + min(s.cfg.PurgeInterval, math.MaxInt64-now) // without overflow
+	s.nextPurgeAt = now + min(s.cfg.PurgeInterval, math.MaxInt64-now) // without overflow
 	s.goroutines.Go(func() {
 		if err := s.disk.store.Load().Purge(s.cfg.SnapRetainCount); err != nil {
 			s.log.Error("old snapshots not removed", "err", err)
@@ -125,8 +125,9 @@ func (s *snapshotter) purgeIfDue(now time.Duration) {
 // refillAfterWrites refills the disk's reserve once enough has been written since the last refill.
 func (s *snapshotter) refillAfterWrites() {
 	s.compactIfDue()
-	if !s.refilling && s.logGrownSince(s.refilledAt) {
-		s.refillReserve(false)
+	if !s.refilling && s.logGrownSince(s.spentAtRefill) {
+		const treeShrunk = false // only refillPeriodically looks for that
+		s.refillReserve(treeShrunk)
 	}
 }
 
@@ -138,7 +139,7 @@ func (s *snapshotter) refillPeriodically() {
 		return
 	}
 	treeShrunk := s.compactedBytes-snapshot.EstimateBytes(s.tree.Load()) >= s.notableBytes()
-	if treeShrunk || s.logGrownSince(s.refilledAt) || s.disk.reserves.ReserveShort() {
+	if treeShrunk || s.logGrownSince(s.spentAtRefill) || s.disk.reserves.ReserveShort() {
 		s.refillReserve(treeShrunk)
 	}
 }
@@ -158,7 +159,7 @@ func (s *snapshotter) refillReserve(treeShrunk bool) {
 	treeBytes := snapshot.EstimateBytes(s.tree.Load())
 	mayCompact := s.worthCompacting(treeBytes)
 	s.refilling = true
-	s.refilledAt = s.disk.spaceLedger.Spent()
+	s.spentAtRefill = s.disk.spaceLedger.Spent()
 	s.goroutines.Go(func() {
 		last, rolled := s.refillOrRoll(mayCompact)
 		s.inbox.call(func() {
@@ -181,7 +182,7 @@ func (s *snapshotter) worthCompacting(treeBytes int64) bool {
 		return false
 	}
 	treeResized := max(treeBytes-s.compactedBytes, s.compactedBytes-treeBytes) >= s.notableBytes()
-	return s.compactedBytes == 0 || s.logGrownSince(s.compactedAt) || treeResized
+	return s.compactedBytes == 0 || s.logGrownSince(s.spentAtCompaction) || treeResized
 }
 
 // refillOrRoll does the I/O of refillReserve. If the disk is nearly full and mayCompact is set, it begins a new log
@@ -208,7 +209,7 @@ func (s *snapshotter) compactIfDue() {
 // compact starts a goroutine that replaces the log and all older snapshots by a new snapshot.
 func (s *snapshotter) compact() {
 	s.compactDue = false
-	s.compactedAt = s.disk.spaceLedger.Spent()
+	s.spentAtCompaction = s.disk.spaceLedger.Spent()
 	s.compactedBytes = snapshot.EstimateBytes(s.tree.Load())
 	snap := s.begin()
 	s.goroutines.Go(func() {

@@ -34,10 +34,10 @@ type spaceGuard struct {
 	disk      *diskWriter
 	connected func(zab.ServerID) bool
 
-	inheritedBytes int64         // the tree's memory at this leader's first write; 0 before it
-	refusedAt      time.Duration // when a write was last refused for a full disk; 0: not lately
-	treeFullLogAt  time.Duration // when the log may next say that TreeBytesMax is reached
-	refusalEntryAt time.Duration // when a refused write may next get an entry
+	inheritedBytes     int64         // the tree's memory at this leader's first write; 0 before it
+	lastRefusedAt      time.Duration // when a write was last refused for a full disk; 0: not lately
+	nextTreeFullLogAt  time.Duration // when the log may next say that TreeBytesMax is reached
+	nextRefusalEntryAt time.Duration // when a refused write may next get an entry
 }
 
 // refusalsEnd is how long no write must have been refused before the leader logs that there is space again.
@@ -73,8 +73,8 @@ func (g *spaceGuard) hasMemoryFor(txn *tree.Txn, size int) bool {
 	if need > space.Essential || (need == space.Essential && withinExtra) {
 		return true
 	}
-	if now := time.Since(g.started); now >= g.treeFullLogAt {
-		g.treeFullLogAt = now + time.Minute
+	if now := time.Since(g.started); now >= g.nextTreeFullLogAt {
+		g.nextTreeFullLogAt = now + time.Minute
 		g.log.Error("the znodes take all the memory that TreeBytesMax (treeBytesMax) allows: writes that add more are refused", "limit", limit, "bytes", used,
 			"cure", "delete znodes, or raise TreeBytesMax on all servers")
 	}
@@ -96,15 +96,15 @@ func (g *spaceGuard) hasSpaceFor(txn *tree.Txn, size int) bool {
 	budget := g.disk.reserves.Budget()
 	g.disk.watchdog.Leave()
 	if !g.disk.spaceLedger.Admits(size, overdraft, budget, voters, others) {
-		if g.refusedAt == 0 {
+		if g.lastRefusedAt == 0 {
 			g.log.Error("the disks of a quorum are full: writes other than deletions are refused until there is free space",
 				"cure", "delete znodes or other files, or enlarge the disks")
 		}
-		g.refusedAt = now + 1 // never 0
+		g.lastRefusedAt = now + 1 // never 0
 		return false
 	}
-	if need == space.Ordinary && g.refusedAt != 0 && now-g.refusedAt > refusalsEnd {
-		g.refusedAt = 0
+	if need == space.Ordinary && g.lastRefusedAt != 0 && now-g.lastRefusedAt > refusalsEnd {
+		g.lastRefusedAt = 0
 		g.log.Info("the disks have free space again")
 	}
 	return true
@@ -132,8 +132,8 @@ func (g *spaceGuard) voters() (voters int, others []int64) {
 //     leader that proposed nothing would never get that space back.
 //   - If origin runs an earlier release, which needs the entry to reply to its client in order.
 func (g *spaceGuard) refusalNeedsEntry(origin zab.ServerID) bool {
-	if now := time.Since(g.started); g.cfg.PurgeInterval >= 0 && now >= g.refusalEntryAt {
-		g.refusalEntryAt = now + time.Second
+	if now := time.Since(g.started); g.cfg.PurgeInterval >= 0 && now >= g.nextRefusalEntryAt {
+		g.nextRefusalEntryAt = now + time.Second
 		return true
 	}
 	// Only earlier releases report no budget.

@@ -65,7 +65,7 @@ func (s *loop) startLate() {
 	for failures := 1; retry.Sleep(s.ctx, writeBackoff.Delay(failures)) == nil; failures++ {
 		switch err := s.recover(); {
 		case err == nil:
-			s.disk.noteWrite(nil)           // the disk works again
+			s.disk.clearFailure()
 			s.front.steppedAside.set(false) // accept clients again
 			s.start()
 			return
@@ -82,8 +82,7 @@ func (s *loop) recover() error {
 		return err
 	}
 	err := s.load()
-	repairable := txnlog.IsDamage(err) && !datadir.IsOnlyCopy(&s.cfg)
-	if !repairable {
+	if !s.isRepairable(err) {
 		return datadir.ExplainDamage(&s.cfg, err)
 	}
 	if err := s.abandonFiles(err); err != nil { // moves the damaged files aside

@@ -54,8 +54,7 @@ func (s *Server) ID() int64 { return s.cfg.ID }
 func (s *Server) Status() stats.ServerStatus {
 	st := *s.status.Load()
 	st.Zxid = s.tree.Load().Published()
-	// The gate steppedAside is open while the server refuses clients because of its disk.
-	st.Serving = s.front.serving.isOpen() && !s.front.steppedAside.isOpen()
+	st.Serving = s.front.serving.isSet() && !s.front.steppedAside.isSet() // a server steps aside because of its disk
 	return st
 }
 

@@ -37,7 +37,7 @@ func (s *Server) ReportState(parts report.Parts) *report.State {
 	if parts&report.WithDisk != 0 {
 		out.Stats.DiskFreeBytes = s.disk.space.Free(s.cfg.FS, s.cfg.DataDir, s.cfg.DataLogDir)
 		out.DiskProblem = s.diskProblem()
-		out.SteppedAside = s.front.steppedAside.isOpen()
+		out.SteppedAside = s.front.steppedAside.isSet()
 	}
 	if parts&report.WithPeers != 0 {
 		out.LearnerQueues = s.learnerQueues()

@@ -35,7 +35,7 @@ type votingState struct {
 	acceptingEpoch     uint32                      // the greatest epoch that the disk was told to accept
 	zabConfig          zab.Config                  // the settings of loop.zab, for restarting it
 	mustDiscardHistory bool                        // discardHistory is due
-	bootstrapVote      bool                        // the server votes only because of Config.Bootstrap; see revokeBootstrap
+	bootstrapVote      bool                        // the server votes only because of Config.Bootstrap
 }
 
 // recordBeforeActing records the voters and announces the accepted epoch before the server acts on rd. A peer may lose
@@ -117,8 +117,8 @@ func (s *loop) reviewVote() {
 		s.discardHistory(&st)
 		st = s.zab.Status()
 	}
-	if s.bootstrapVote && s.revokeBootstrap(&st) {
-		s.startProtocol(zab.Recovered{})
+	if s.bootstrapVote {
+		s.reviewBootstrapVote(&st)
 	}
 	s.voteIfExempt()
 }
@@ -147,21 +147,21 @@ func (s *loop) voteIfExempt() {
 	s.startProtocol(rec)
 }
 
-// revokeBootstrap reports whether the server must give up the vote that Config.Bootstrap gave it. If a peer has
-// data, the ensemble is not new, and this server may have lost its disk.
-func (s *loop) revokeBootstrap(st *zab.Status) bool {
+// reviewBootstrapVote gives up the vote that Config.Bootstrap gave the server, if a peer has data. The ensemble is then
+// not new, and this server may have lost its disk.
+func (s *loop) reviewBootstrapVote(st *zab.Status) {
 	if st.LastZxid != 0 || st.AcceptedEpoch != 0 {
 		s.bootstrapVote = false // the server has joined an epoch, so its vote no longer rests on Bootstrap
-		return false
+		return
 	}
 	for id, info := range s.peerInfos {
 		if info != nil && !info.Has(peer.InfoEmpty) {
 			s.bootstrapVote = false
 			s.log.Info("this server was told that the ensemble is new (-new, Config.Bootstrap), and another one has data: it goes by those", "peer", id)
-			return true
+			s.startProtocol(zab.Recovered{}) // as a server without data or a vote
+			return
 		}
 	}
-	return false
 }
 
 // discardHistory discards a history without writes of clients, because a peer has committed a different ensemble id.
