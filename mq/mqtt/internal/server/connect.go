@@ -216,10 +216,10 @@ func (c *conn) resume(ctx context.Context, state *session.State) (_ *session.Ses
 	c.position.absentUntil = f.startAt(ends) // QoS 0 messages below these offsets are skipped
 	if s.AwaitsRetained() {                  // retained messages must wait for the backlog, which the client has missed
 		f.mu.Lock()
-		c.position.backlog = f.backlogLocked(ends)
+		c.position.backlogEnd = f.backlogEndLocked(ends)
 		f.mu.Unlock()
 		for _, sub := range s.Subscriptions() {
-			sub.Backlog = c.position.backlog
+			sub.Backlog = c.position.backlogEnd
 		}
 	}
 	return s, f.resumeOffsets(ctx, state.Next, ends), nil
@@ -241,17 +241,20 @@ func (c *conn) takeSession(ctx context.Context, clean, mustStore bool) (_ *sessi
 	}
 	state, err := c.lock.load(ctx)
 	hadZnode := c.lock.stored
-	switch {
-	case clean && errors.Is(err, errUnreadable):
+	if clean && errors.Is(err, errUnreadable) { // a clean start does not need the old session
 		err = c.lock.deleteSession(ctx)
-	case state != nil:
-		present, err = c.keepOrEndSession(ctx, state, clean)
 	}
 	if err != nil {
 		return nil, false, err
 	}
-	if present {
-		return state, true, nil
+	if state != nil {
+		kept, err := c.keepOrEndSession(ctx, state, clean)
+		if err != nil {
+			return nil, false, err
+		}
+		if kept {
+			return state, true, nil
+		}
 	}
 
 	if mustStore && !hadZnode {

@@ -63,7 +63,7 @@ type reader struct {
 	members map[*conn]struct{} // the clients that it serves
 
 	// Only a replay has these.
-	behind      map[mq.TopicPartition]bool // the partitions in which a replay has not reached the tail
+	belowTail   map[mq.TopicPartition]bool // the partitions in which a replay has not reached the tail
 	indexedFrom session.Offsets            // a replay may stop here, since the index has the later matches
 }
 
@@ -72,13 +72,13 @@ type reader struct {
 //
 // Suppose that a client disconnects at offset 10, and resumes its session when the log ends at 50. Its floor is 10 and
 // absentUntil is 50, so of the records 10 to 49 it gets those with QoS 1 or 2. If it adds a subscription when the log
-// ends at 60, backlog is 60. That subscription's retained messages wait until the records below 60 are sent, since an
-// old record must not follow the current state. (The field has nothing to do with package backlog.)
+// ends at 60, backlogEnd is 60. That subscription's retained messages wait until the records below 60 are sent, since
+// an old record must not follow the current state.
 type feedPosition struct {
 	reader      *reader          // nil while no reader serves the client
 	floor       session.Offsets  // the client needs no record below these offsets
 	absentUntil session.Offsets  // records below these offsets came while the client was away, so QoS 0 is skipped
-	backlog     session.Offsets  // records below these offsets precede its latest retained messages; may be nil
+	backlogEnd  session.Offsets  // records below these offsets precede its latest retained messages; may be nil
 	match       session.Delivery // scratch space in which offerLocked merges the matching subscriptions
 }
 
@@ -106,7 +106,7 @@ func startFeed(ctx context.Context, b *backend, topics []mq.TopicInfo, deadline 
 // readerOfLocked returns the reader that offers a client the records of a partition, or nil if the client has no
 // reader. A member of a replay is served by the tail in the partitions where that replay has caught up.
 func (f *feed) readerOfLocked(c *conn, tp mq.TopicPartition) *reader {
-	if r := c.position.reader; r == nil || r.behind[tp] {
+	if r := c.position.reader; r == nil || r.belowTail[tp] {
 		return r
 	}
 	return &f.mu.tail
@@ -133,7 +133,7 @@ func (f *feed) offerLocked(from *reader, log string, r *mq.Record) {
 			if !expectsRecord || !sub.Takes(decode(), c.info.ID) {
 				continue
 			}
-			if c.position.match.Message == nil {
+			if c.position.match.Message == nil { // the first of the client's subscriptions that matches
 				c.position.match.Message = m
 				f.mu.matched = append(f.mu.matched, c)
 			}
@@ -145,8 +145,9 @@ func (f *feed) offerLocked(from *reader, log string, r *mq.Record) {
 	for _, c := range f.mu.matched {
 		d := c.position.match
 		c.position.match = session.Delivery{}
-		if !f.deliverLocked(c, d, memoryPressure) {
-			f.moveLocked(c, nil)
+		hadSpace := f.deliverLocked(c, d, memoryPressure)
+		if !hadSpace {
+			f.leaveReaderLocked(c)
 		}
 	}
 	clear(f.mu.matched)
@@ -157,22 +158,16 @@ func (f *feed) offerLocked(from *reader, log string, r *mq.Record) {
 // the queue has no space, and the client is behind from now on.
 func (f *feed) deliverLocked(c *conn, d session.Delivery, level pressure) bool {
 	m := d.Message
-	// afterRetained says that the record is newer than the retained messages of the client's latest subscription.
-	afterRetained := c.position.backlog != nil && !c.position.backlog.Covers(m.Position)
-	// A client that is catching up has now passed the backlog in this partition. Its session must learn that, so that
-	// it can send the retained messages that have waited.
-	if afterRetained && c.position.reader != &f.mu.tail {
-		f.reportOfferedLocked(c)
+	pastBacklog := c.position.backlogEnd != nil && !c.position.backlogEnd.Covers(m.Position)
+	catchingUp := c.position.reader != &f.mu.tail
+	if pastBacklog && catchingUp {
+		f.reportOfferedLocked(c) // lets the session send the retained messages that have waited for the backlog
 	}
 
-	// A client skips the messages of QoS 0 from its absence. The exception is a retained publication that is newer than
-	// the retained messages that the client gets, because the client must end up with the current state.
-	//
-	// Where a partition had no leader at the gateway's start, its end offset was unknown. There a record's leader epoch
-	// tells whether the record is from before that start.
-	missed := d.QoS == 0 && (c.position.absentUntil.Covers(m.Position) || f.leaderless.Covers(m.Position, m.Epoch))
-	restoresState := afterRetained && m.Retain
-	if missed && !restoresState {
+	// A retained publication past the backlog is newer than the retained messages that the client gets. It is never
+	// skipped, because the client must end up with the current state.
+	updatesRetained := pastBacklog && m.Retain
+	if d.QoS == 0 && f.cameWhileAwayLocked(c, m) && !updatesRetained {
 		return true
 	}
 
@@ -183,13 +178,20 @@ func (f *feed) deliverLocked(c *conn, d session.Delivery, level pressure) bool {
 	return queued
 }
 
+// cameWhileAwayLocked reports whether a message is older than the client's connection. Where a partition had no leader
+// at the gateway's start, its end was unknown, and the leader epoch tells whether the message is older than that start.
+func (f *feed) cameWhileAwayLocked(c *conn, m *session.Message) bool {
+	return c.position.absentUntil.Covers(m.Position) || f.leaderless.Covers(m.Position, m.Epoch)
+}
+
 // offeredLocked returns the offsets below which a client has been offered all that it needs.
 func (f *feed) offeredLocked(c *conn) session.Offsets {
 	offered := c.position.floor.Clone() // keeps the offsets in logs that only other gateways read
 	for topic, log := range f.logs {
 		// Pad the list with zeros to the partitions that the tail reads. It may be longer already, if the session comes
 		// from a gateway that has seen newer partitions.
-		list := append(offered[log], make([]int64, max(len(f.mu.tail.next[log])-len(offered[log]), 0))...)
+		missing := max(len(f.mu.tail.next[log])-len(offered[log]), 0)
+		list := append(offered[log], make([]int64, missing)...)
 		for p := range int32(len(list)) {
 			if r := f.readerOfLocked(c, mq.TopicPartition{Topic: topic, Partition: p}); r != nil {
 				list[p] = max(list[p], r.next.At(log, p))
@@ -200,16 +202,20 @@ func (f *feed) offeredLocked(c *conn) session.Offsets {
 	return offered
 }
 
-// moveLocked assigns a client to another reader, or to none if to is nil. The client's floor keeps its position.
-func (f *feed) moveLocked(c *conn, to *reader) {
+// leaveReaderLocked takes a client from its reader, if it has one. The client's floor keeps its position.
+func (f *feed) leaveReaderLocked(c *conn) {
 	if from := c.position.reader; from != nil {
 		c.position.floor = f.offeredLocked(c)
 		delete(from.members, c)
+		c.position.reader = nil
 	}
+}
+
+// moveLocked assigns a client to another reader.
+func (f *feed) moveLocked(c *conn, to *reader) {
+	f.leaveReaderLocked(c)
 	c.position.reader = to
-	if to != nil {
-		to.members[c] = struct{}{}
-	}
+	to.members[c] = struct{}{}
 }
 
 // joinLocked adds a client with its subscriptions. The client gets the records from the given offsets on, or only new
@@ -223,8 +229,8 @@ func (f *feed) joinLocked(c *conn, subs []*session.Subscription, from session.Of
 	c.position.floor = from
 	if from == nil {
 		f.moveLocked(c, &f.mu.tail)
-	} else if !f.offerIndexedLocked(c) {
-		f.requestReplayLocked(c)
+	} else {
+		f.catchUpLocked(c)
 	}
 }
 
@@ -239,7 +245,7 @@ func (f *feed) leave(c *conn, subs []*session.Subscription) {
 	if c.position.reader == nil {
 		f.mu.waiting = slices.DeleteFunc(f.mu.waiting, func(other *conn) bool { return other == c })
 	}
-	f.moveLocked(c, nil)
+	f.leaveReaderLocked(c)
 }
 
 func (f *feed) subscribeLocked(c *conn, sub *session.Subscription) {
@@ -281,7 +287,7 @@ func (f *feed) shed(c *conn) {
 	}
 	if c.position.reader != nil { // otherwise it is behind already, or waits for a replay
 		f.b.g.counts.fellBehind.Add(1)
-		f.moveLocked(c, nil)
+		f.leaveReaderLocked(c)
 		c.mu.behind = true
 	}
 	c.mu.session.Shed(c.position.floor) // lowers the floor to the dropped messages, so that they are offered again

@@ -85,9 +85,9 @@ func (f *feed) findIndexed(sent []session.Sent, found map[session.Position]*sess
 	return missing
 }
 
-// offerIndexedLocked queues the indexed messages for a client that has no reader. It returns false if the client needs
-// a replay. Otherwise the client has joined the tail, or its queue is full.
-func (f *feed) offerIndexedLocked(c *conn) (served bool) {
+// offerIndexedLocked queues the indexed messages for a client that has no reader. The client needs a replay afterwards,
+// unless it has joined the tail or its queue is full.
+func (f *feed) offerIndexedLocked(c *conn) (needsReplay bool) {
 	defer f.reportOfferedLocked(c)
 	c.position.floor = f.offeredLocked(c) // extends the floor to every partition
 	subs := c.plainSubscriptions()
@@ -99,16 +99,16 @@ func (f *feed) offerIndexedLocked(c *conn) (served bool) {
 			}
 			hadSpace := f.offerIndexedPartitionLocked(c, subs, backlog.Partition{Log: log, Number: int32(p)})
 			if !hadSpace {
-				return true // the connection calls catchUp when it has emptied its queue
+				return false // the connection calls catchUp when it has emptied its queue
 			}
 		}
 	}
 
-	caughtUp := c.position.floor.Reaches(f.mu.tail.next)
-	if caughtUp {
-		f.moveLocked(c, &f.mu.tail)
+	if !c.position.floor.Reaches(f.mu.tail.next) {
+		return true
 	}
-	return caughtUp
+	f.moveLocked(c, &f.mu.tail)
+	return false
 }
 
 // offerIndexedPartitionLocked moves a client as far as the index reaches in one partition. It returns false if the
@@ -135,7 +135,11 @@ func (f *feed) offerIndexedPartitionLocked(c *conn, subs []*session.Subscription
 				d.Add(sub)
 			}
 		}
-		if d.Message != nil && !f.deliverLocked(c, d, f.b.queues.pressure()) {
+		if d.Message == nil {
+			continue
+		}
+		hadSpace := f.deliverLocked(c, d, f.b.queues.pressure())
+		if !hadSpace {
 			return false
 		}
 	}
@@ -143,11 +147,10 @@ func (f *feed) offerIndexedPartitionLocked(c *conn, subs []*session.Subscription
 	return true
 }
 
-// backlogLocked is for a client that subscribes while it may be behind. Its backlog, the older messages that it has yet
-// to get, must be sent before the retained messages of the new subscription. backlogLocked returns the offsets at which
-// that backlog ends: the tail's, but no higher than ends, the log ends that the brokers have reported. A partition
-// without a leader has no end there, so the retained messages do not wait for it.
-func (f *feed) backlogLocked(ends session.Offsets) session.Offsets {
+// backlogEndLocked returns where the backlog of a subscribing client ends: the older messages that it must get before
+// the new subscription's retained messages. That is at the tail, but no higher than ends, which the brokers have
+// reported. A partition without a leader has no end there, so the retained messages do not wait for it.
+func (f *feed) backlogEndLocked(ends session.Offsets) session.Offsets {
 	offsets := f.mu.tail.next.Clone()
 	for log, list := range offsets {
 		for p := range list {
@@ -160,7 +163,7 @@ func (f *feed) backlogLocked(ends session.Offsets) session.Offsets {
 // reportOfferedLocked tells a session how much of its backlog has been offered, because its retained messages may be
 // waiting for that backlog.
 func (f *feed) reportOfferedLocked(c *conn) {
-	if c.position.backlog == nil {
+	if c.position.backlogEnd == nil {
 		return
 	}
 

@@ -52,15 +52,15 @@ type holder struct {
 
 // lock is the right to change one session.
 type lock struct {
-	store       *store
-	name        string // of the session's and the client's znode
-	fence       string // the name of the fence
-	owner       string // the user's escaped name; empty without a login
-	held        atomic.Bool
-	stored      bool  // whether the session's znode exists, as far as the holder knows
-	split       bool  // whether the session's znode names a progress znode
-	serial      int64 // numbers the saved states
-	hasProgress bool  // whether the znode of progress exists
+	store          *store
+	name           string // of the session's and the client's znode
+	fence          string // the name of the fence
+	owner          string // the user's escaped name; empty without a login
+	held           atomic.Bool
+	stored         bool  // whether the session's znode exists, as far as the holder knows
+	namesProgress  bool  // whether the session's znode names a progress znode
+	serial         int64 // numbers the saved states
+	progressStored bool  // whether the znode of progress exists
 	// uncontested is a time at which nobody had asked for the lock. It belongs to the goroutine that calls verify.
 	uncontested time.Time
 }
@@ -83,7 +83,8 @@ func (l *lock) creation(info ClientInfo) []zk.Op {
 func (l *lock) try(ctx context.Context, info ClientInfo) (bool, error) {
 	err := gateway.Again(ctx, func() error {
 		results, err := l.store.Client.Multi(ctx, l.creation(info)...)
-		if len(results) > 0 && errors.Is(results[0].Err, zk.ErrNodeExists) { // an earlier attempt has succeeded
+		fenceExists := len(results) > 0 && errors.Is(results[0].Err, zk.ErrNodeExists)
+		if fenceExists { // an earlier attempt, or evictHolder, has taken the lock
 			return nil
 		}
 		return err
@@ -226,14 +227,14 @@ func (l *lock) save(ctx context.Context, state *session.State) error {
 	if err := l.put(ctx, l.store.Path(sessionsDir, l.name), data, &l.stored); err != nil {
 		return err
 	}
-	l.split = state.Progress != ""
+	l.namesProgress = state.Progress != ""
 	l.store.seen(l.name, state, len(data))
 	return nil
 }
 
 // saveProgress stores the progress of a session that is split.
 func (l *lock) saveProgress(ctx context.Context, progress *session.State) error {
-	return l.put(ctx, l.store.Path(progressDir, l.fence), progress.Encode(), &l.hasProgress)
+	return l.put(ctx, l.store.Path(progressDir, l.fence), progress.Encode(), &l.progressStored)
 }
 
 // put creates or sets a znode. exists says which to try first, and is true afterwards if the znode may exist.
@@ -243,18 +244,17 @@ func (l *lock) put(ctx context.Context, path string, data []byte, exists *bool) 
 	}
 	for {
 		op := zk.SetOp(path, data, zk.AnyVersion)
+		var wrongGuess error = zk.ErrNoNode
 		if !*exists {
 			op = zk.CreateOp(path, data, zk.Persistent, l.store.ACL()...)
+			wrongGuess = zk.ErrNodeExists
 		}
-		switch err := l.do(ctx, op); {
-		case *exists && errors.Is(err, zk.ErrNoNode):
-			*exists = false
-		case !*exists && errors.Is(err, zk.ErrNodeExists):
-			*exists = true
-		default:
-			*exists = true
+		err := l.do(ctx, op)
+		if !errors.Is(err, wrongGuess) {
+			*exists = true // even a failed create may have been executed
 			return err
 		}
+		*exists = !*exists
 	}
 }
 

@@ -30,28 +30,28 @@ const (
 
 // offsetFinder asks the brokers where logs end or begin. Callers that arrive during a request share the next request.
 type offsetFinder struct {
-	b     *backend
-	logs  map[string]string // for each topic, the log name under which sessions store their offsets
-	at    int64             // mq.OffsetLatest, or mq.OffsetEarliest for where the logs begin
-	begun atomic.Int64      // counts the requests
+	b             *backend
+	logs          map[string]string // for each topic, the log name under which sessions store their offsets
+	at            int64             // mq.OffsetLatest, or mq.OffsetEarliest for where the logs begin
+	requestsBegun atomic.Int64
 
-	mu     wake.Mutex // held during a request
-	latest session.Offsets
-	number int64 // of the request that gave latest
+	mu       wake.Mutex // held during a request
+	result   session.Offsets
+	resultOf int64 // the number of the request that gave result
 }
 
 // find returns the logs' ends as of the call or later. If a partition does not respond in time, its end is missing or
 // -1. The caller must not change the result.
 func (e *offsetFinder) find() session.Offsets {
-	before := e.begun.Load()
+	before := e.requestsBegun.Load()
 	e.mu.Lock()
 	defer e.mu.Unlock()
-	if e.number > before { // another caller has made a request that began after this call
-		return e.latest
+	if e.resultOf > before { // another caller has made a request that began after this call
+		return e.result
 	}
 
-	e.number = e.begun.Add(1)
-	e.latest = session.Offsets{}
+	e.resultOf = e.requestsBegun.Add(1)
+	e.result = session.Offsets{}
 	timeout := endsTimeout
 	if e.b.health() != nil || e.at == mq.OffsetEarliest {
 		timeout = endsTimeoutBrief
@@ -60,7 +60,7 @@ func (e *offsetFinder) find() session.Offsets {
 	ctx, cancel := context.WithTimeout(e.b.ctx, timeout)
 	defer cancel()
 	var requests sync.WaitGroup
-	var latestMu sync.Mutex
+	var resultMu sync.Mutex
 	for topic, log := range e.logs {
 		requests.Go(func() {
 			listed, err := e.b.kafka.ListOffsets(ctx, topic, e.at)
@@ -68,13 +68,13 @@ func (e *offsetFinder) find() session.Offsets {
 				e.b.log.Warn("the MQTT gateway cannot find the end of a topic, and goes on from what it has read", "err", err,
 					"cure", gateway.Cure(err))
 			}
-			latestMu.Lock()
-			defer latestMu.Unlock()
-			e.latest[log] = offsetList(listed)
+			resultMu.Lock()
+			defer resultMu.Unlock()
+			e.result[log] = offsetList(listed)
 		})
 	}
 	requests.Wait()
-	return e.latest
+	return e.result
 }
 
 // endIn returns a partition's end from a result of find, or unknownEnd.
@@ -101,11 +101,11 @@ func offsetList(listed map[int32]mq.ListedOffset) (list []int64) {
 func (b *backend) stableEnds(ctx context.Context, topic string, deadline time.Time) (list []int64, leaderless map[int32]int32, _ error) {
 	for timeout := max(time.Until(deadline), endsTimeoutBrief); ; timeout *= 2 {
 		attempt, cancel := context.WithTimeout(ctx, timeout)
-		listed, failure := b.kafka.ListStableOffsets(attempt, topic, mq.OffsetLatest)
-		mayLackLeader := attempt.Err() != nil || errors.Is(failure, mq.ErrLeaderNotAvailable)
+		listed, listErr := b.kafka.ListStableOffsets(attempt, topic, mq.OffsetLatest)
+		mayLackLeader := attempt.Err() != nil || errors.Is(listErr, mq.ErrLeaderNotAvailable)
 		cancel()
-		if failure == nil || !mayLackLeader || ctx.Err() != nil {
-			return offsetList(listed), nil, failure
+		if listErr == nil || !mayLackLeader || ctx.Err() != nil {
+			return offsetList(listed), nil, listErr
 		}
 
 		info, err := b.kafka.DescribeTopic(ctx, topic)
@@ -124,8 +124,8 @@ func (b *backend) stableEnds(ctx context.Context, topic string, deadline time.Ti
 		onlyLeaderlessMissing := len(leaderless) > 0 && len(listed)+len(leaderless) == len(list)
 		if onlyLeaderlessMissing { // otherwise a leader was merely slow, and gets twice the time
 			b.setTopicsErr(fmt.Errorf("a partition of topic %s has no leader", topic))
-			b.log.Warn("the MQTT gateway starts without a partition, and reads it when it has a leader", "err", failure,
-				"cure", gateway.Cure(failure))
+			b.log.Warn("the MQTT gateway starts without a partition, and reads it when it has a leader", "err", listErr,
+				"cure", gateway.Cure(listErr))
 			return list, leaderless, nil
 		}
 	}
@@ -147,12 +147,14 @@ func (b *backend) hasLost(ctx context.Context, at session.Position) (lost bool) 
 		}
 		for _, topic := range resp.(*kmsg.ListOffsetsResponse).Topics {
 			for _, p := range topic.Partitions {
-				// Each replica must either lead and lack the record, or say that it does not lead.
-				if p.ErrorCode == 0 && p.Offset <= at.Offset {
-					lost = true
-				} else if mq.Error(p.ErrorCode) != mq.ErrNotLeaderOrFollower {
+				if mq.Error(p.ErrorCode) == mq.ErrNotLeaderOrFollower {
+					continue
+				}
+				leadsWithoutRecord := p.ErrorCode == 0 && p.Offset <= at.Offset
+				if !leadsWithoutRecord {
 					return false
 				}
+				lost = true
 			}
 		}
 	}

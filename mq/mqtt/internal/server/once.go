@@ -58,21 +58,21 @@ var errVoidSequenceID = errors.New("the partition has lost the records before th
 // writeOnce writes a record so that no gateway writes it again. save must store the record's sequence id where the
 // session's next owner finds it. stored is the sequence id that an earlier attempt has saved, or nil.
 func (b *backend) writeOnce(ctx context.Context, r *mq.Record, stored *session.SequenceID, save func(*session.SequenceID) error) error {
-	if stored != nil {
-		again := *r
-		again.Topic = stored.Topic
-		again.Partition = stored.Partition
-		err := b.kafka.SendSequenced(ctx, &again, stored.Producer, stored.Sequence)
-		// If the partition was deleted, the record is gone and must be written anew. But a partition that the gateway
-		// still reads is only temporarily unknown.
-		deleted := errors.Is(err, mq.ErrUnknownTopicOrPartition) && stored.Partition >= b.partitions(stored.Topic)
-		if !deleted || ctx.Err() != nil {
-			// Either error shows that the producer's sequence has moved on, so the record is written.
-			return gateway.Ignore(err, mq.ErrOutOfOrderSequenceNumber, mq.ErrDuplicateSequenceNumber)
-		}
+	if stored == nil {
+		return b.writeWithNewSequenceID(ctx, r, save)
 	}
 
-	return b.writeWithNewSequenceID(ctx, r, save)
+	again := *r
+	again.Topic = stored.Topic
+	again.Partition = stored.Partition
+	err := b.kafka.SendSequenced(ctx, &again, stored.Producer, stored.Sequence)
+	// A partition that the gateway still reads is only temporarily unknown.
+	partitionDeleted := errors.Is(err, mq.ErrUnknownTopicOrPartition) && stored.Partition >= b.partitions(stored.Topic)
+	if partitionDeleted && ctx.Err() == nil { // the record is gone too
+		return b.writeWithNewSequenceID(ctx, r, save)
+	}
+	// Either error shows that the producer's sequence has moved on, so the record is written.
+	return gateway.Ignore(err, mq.ErrOutOfOrderSequenceNumber, mq.ErrDuplicateSequenceNumber)
 }
 
 // writeWithNewSequenceID borrows a producer from the pool, saves its next sequence id, and then sends the record.

@@ -36,15 +36,15 @@ const (
 
 // publication is a PUBLISH from a client on its way to the log.
 type publication struct {
-	c        *conn
-	record   mq.Record
-	size     int  // as counted in pendingBytes; 0 unless it is staged or the producer has it
-	reserved int  // bytes reserved in the connection's account
-	retain   bool // it must become its topic's retained message first
-	id       uint16
-	qos      byte
-	done     bool
-	code     packet.ReasonCode
+	c            *conn
+	record       mq.Record
+	pendingBytes int  // as counted in conn.mu.pendingBytes; 0 unless it is staged or the producer has it
+	reserved     int  // bytes reserved in the connection's account
+	retain       bool // it must become its topic's retained message first
+	id           uint16
+	qos          byte
+	done         bool
+	code         packet.ReasonCode
 }
 
 // recordSize returns an upper bound for the size of a record in a batch. Its constants cover the framing of the record
@@ -166,8 +166,8 @@ func (c *conn) admit(pub *publication) (_ *session.SequenceID, repeated bool, _ 
 // send begins to write a publication. If the budget has no space for it, send waits for the write, so that the client
 // has only one under way.
 func (c *conn) send(pub *publication) error {
-	pub.size = recordSize(&pub.record)
-	memory := pub.size + publicationBytes + headerBytes*len(pub.record.Headers)
+	pub.pendingBytes = recordSize(&pub.record)
+	memory := pub.pendingBytes + publicationBytes + headerBytes*len(pub.record.Headers)
 	reserved := c.account.Reserve(memory) == nil
 	if reserved {
 		pub.reserved = memory
@@ -175,7 +175,7 @@ func (c *conn) send(pub *publication) error {
 
 	c.mu.Lock()
 	c.mu.pending++
-	c.mu.pendingBytes += pub.size
+	c.mu.pendingBytes += pub.pendingBytes
 	if pub.qos == 2 {
 		c.mu.session.Receive(pub.id, nil)
 		c.recountQueueLocked()
@@ -269,21 +269,21 @@ func (pub *publication) finish(err error) {
 	}
 	pub.record = mq.Record{} // the publication may wait long in acks, where no budget counts its payload
 
-	refused, failed := pub.classify(err)
+	refused, disconnect := pub.classify(err)
 
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if pub.size > 0 {
+	if pub.pendingBytes > 0 {
 		c.mu.pending--
-		c.mu.pendingBytes -= pub.size
+		c.mu.pendingBytes -= pub.pendingBytes
 	}
 	wake.Up(c.wakeReader)
-	// In both cases nothing was written, so the next packet with this id must count as new.
-	if pub.qos == 2 && (refused != nil || errors.Is(err, errVoidSequenceID)) {
-		c.mu.session.Forget(pub.id)
+	surelyUnwritten := refused != nil || errors.Is(err, errVoidSequenceID)
+	if pub.qos == 2 && surelyUnwritten {
+		c.mu.session.Forget(pub.id) // the next packet with this id counts as new
 	}
-	if failed != nil {
-		c.stopLocked(failed)
+	if disconnect != nil {
+		c.stopLocked(disconnect)
 		return
 	}
 
@@ -295,8 +295,8 @@ func (pub *publication) finish(err error) {
 }
 
 // classify counts the outcome of a publication, and decides what the client learns. refused has the code for a negative
-// acknowledgement, and failed the reason to disconnect the client. Both are nil for a positive acknowledgement.
-func (pub *publication) classify(err error) (refused, failed *packet.Error) {
+// acknowledgement, and disconnect the reason to end the connection. Both are nil for a positive acknowledgement.
+func (pub *publication) classify(err error) (refused, disconnect *packet.Error) {
 	c := pub.c
 	switch {
 	case err == nil:

@@ -99,8 +99,8 @@ type queues struct {
 type queueCount struct {
 	bytes        int              // without the pinned messages
 	bufferBytes  int              // the part of bytes that is the buffer of a write in progress
-	first        *session.Message // the first message that waits, pinned if it is large
-	writing      *session.Message // the pinned message whose payload is being written without a copy
+	pinnedFirst  *session.Message // the first message that waits, pinned if it is large
+	pinnedWrite  *session.Message // the pinned message whose payload is being written without a copy
 	starvedBytes int              // the size of a message that was refused although the client's queue was empty
 	stalled      time.Duration    // how long the client has exceeded its allowance and taken no message
 }
@@ -140,7 +140,7 @@ func (q *queues) addPinned(bytes int) {
 	q.beyondOrdinary.Add(int64(bytes))
 }
 
-// pin pins m in place of the message in slot, which is a queueCount's first or writing. Either message may be nil.
+// pin pins m in place of the message in slot, a field of a queueCount. Either message may be nil.
 func (q *queues) pin(slot **session.Message, m *session.Message) {
 	old := *slot
 	if old == m {
@@ -170,14 +170,17 @@ func (q *queues) pin(slot **session.Message, m *session.Message) {
 func (c *conn) offer(d session.Delivery, level pressure) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	admitted := c.mu.queue.admits(d.Size(), level)
-	if !admitted && c.mu.session.QueuedBytes() == 0 {
-		c.mu.queue.starvedBytes = d.Size()
-		c.b.queues.starving.Store(true)
+	if !c.mu.queue.admits(d.Size(), level) {
+		if c.mu.session.QueuedBytes() == 0 {
+			c.mu.queue.starvedBytes = d.Size()
+			c.b.queues.starving.Store(true)
+		} else {
+			c.mu.behind = true
+		}
 		return false
 	}
-
-	if !admitted || !c.mu.session.Offer(d, level.queueBytes()) {
+	queued := c.mu.session.Offer(d, level.queueBytes())
+	if !queued {
 		c.mu.behind = true
 		return false
 	}
@@ -222,7 +225,7 @@ func (c *conn) recountQueueLocked() {
 
 // setCountLocked records that the client holds bytes, besides the message first, which it pins. first may be nil.
 func (c *conn) setCountLocked(bytes int, first *session.Message) {
-	c.b.queues.pin(&c.mu.queue.first, first)
+	c.b.queues.pin(&c.mu.queue.pinnedFirst, first)
 	if bytes != c.mu.queue.bytes {
 		c.b.queues.resize(c.mu.queue.bytes, bytes)
 		c.mu.queue.bytes = bytes
@@ -242,21 +245,28 @@ func (c *conn) uncountQueue() {
 func (c *conn) checkQueue() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	q := &c.mu.queue
 	level := c.b.queues.pressure()
-	if q.starvedBytes > 0 && q.admits(q.starvedBytes, level) {
-		q.starvedBytes = 0
-		c.mu.behind = true // makes the writer refill the empty queue
-		c.flushLocked()
+	if c.mu.queue.starvedBytes > 0 {
+		c.retryStarvedLocked(level)
 	}
-	// reclaimMemory has cleared the flag, so a client that is still starved asks for the next check.
-	if q.starvedBytes > 0 {
-		c.b.queues.starving.Store(true)
-	}
+	c.checkStallLocked(level)
+}
 
-	// A stall grows only under pressure. It ends here if the client holds next to nothing, and in the writer whenever
-	// the client reads.
-	hasPinned := q.first != nil || q.writing != nil
+func (c *conn) retryStarvedLocked(level pressure) {
+	if !c.mu.queue.admits(c.mu.queue.starvedBytes, level) {
+		c.b.queues.starving.Store(true) // asks for the next check: reclaimMemory has cleared the flag
+		return
+	}
+	c.mu.queue.starvedBytes = 0
+	c.mu.behind = true // makes the writer refill the empty queue
+	c.flushLocked()
+}
+
+// checkStallLocked times a client's stall, which grows only under pressure. A stall ends here if the client holds next
+// to nothing, and in the writer whenever the client reads.
+func (c *conn) checkStallLocked(level pressure) {
+	q := &c.mu.queue
+	hasPinned := q.pinnedFirst != nil || q.pinnedWrite != nil
 	if !hasPinned && q.bytes <= smallBytes {
 		q.stalled = 0
 	}

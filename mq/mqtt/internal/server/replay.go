@@ -14,15 +14,14 @@ import (
 // the index is the cache of messages for stored sessions (from_index.go).
 //
 // Invariant: in each partition a replay offers only the records below the tail's offset. The tail offers all others.
-//  1. requestReplayLocked puts the client on the waiting list, and starts a goroutine unless replaysMax are running.
+//  1. catchUpLocked puts the client on the waiting list, and starts a goroutine unless replaysMax are running.
 //  2. nextReplay groups the longest waiting client with the clients that are about as far behind.
 //  3. replay reads until the tail or the index can take over, or until its turn ends while others wait.
 //  4. endReplay passes each member to the index and the tail, or puts it back on the waiting list.
 //
 // To offer a record is to queue it for the clients whose subscriptions match. Offsets are kept by log, which is a
 // topic's name with its id, and by partition. A client needs no record below its position.floor. A replay reads from
-// its next offsets, and may stop at indexedFrom, since the index has the later matches. Its set behind has the
-// partitions in which it has not reached the tail.
+// its next offsets, and may stop at indexedFrom, since the index has the later matches.
 
 const (
 	// replaysMax bounds the concurrent replays. replayTurn is how long a replay may run while other clients wait.
@@ -40,12 +39,17 @@ const (
 func (f *feed) catchUp(c *conn) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	if c.ctx.Err() == nil && !f.offerIndexedLocked(c) {
-		f.requestReplayLocked(c)
+	if c.ctx.Err() == nil {
+		f.catchUpLocked(c)
 	}
 }
 
-func (f *feed) requestReplayLocked(c *conn) {
+// catchUpLocked serves a client from the index, and requests a replay for what the index lacks.
+func (f *feed) catchUpLocked(c *conn) {
+	needsReplay := f.offerIndexedLocked(c)
+	if !needsReplay {
+		return
+	}
 	f.mu.waiting = append(f.mu.waiting, c)
 	if f.mu.replays < replaysMax {
 		f.mu.replays++
@@ -80,14 +84,17 @@ func (f *feed) lagLocked(c *conn) (lag int64) {
 func (f *feed) nextReplay() (*reader, map[mq.TopicPartition]int64) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	f.mu.waiting = slices.DeleteFunc(f.mu.waiting, f.offerIndexedLocked) // other replays may have read their records
+	f.mu.waiting = slices.DeleteFunc(f.mu.waiting, func(c *conn) bool {
+		needsReplay := f.offerIndexedLocked(c) // other replays may have put the client's records into the index
+		return !needsReplay
+	})
 	if len(f.mu.waiting) == 0 || f.b.ctx.Err() != nil {
 		f.mu.replays--
 		return nil, nil
 	}
 
 	// The replay's range begins empty, with next at the tail and indexedFrom at 0. Each member widens it.
-	r := &reader{next: f.mu.tail.next.Clone(), members: map[*conn]struct{}{}, behind: map[mq.TopicPartition]bool{}}
+	r := &reader{next: f.mu.tail.next.Clone(), members: map[*conn]struct{}{}, belowTail: map[mq.TopicPartition]bool{}}
 	r.indexedFrom = f.mu.tail.next.Clone()
 	for _, list := range r.indexedFrom {
 		clear(list)
@@ -108,7 +115,7 @@ func (f *feed) nextReplay() (*reader, map[mq.TopicPartition]int64) {
 		return start >= f.mu.tail.next.At(f.logs[tp.Topic], tp.Partition)
 	})
 	for tp := range starts {
-		r.behind[tp] = true
+		r.belowTail[tp] = true
 	}
 	return r, starts
 }
@@ -148,10 +155,10 @@ func (f *feed) replay(r *reader, starts map[mq.TopicPartition]int64) {
 
 		f.mu.Lock()
 		f.followConsumerLocked(r, consumer)
-		finished := !f.unfinishedLocked(r)
+		hasWork := f.hasWorkLocked(r)
 		turnOver := len(f.mu.waiting) > 0 && time.Since(began) >= replayTurn
 		f.mu.Unlock()
-		if finished || turnOver {
+		if !hasWork || turnOver {
 			return
 		}
 	}
@@ -162,17 +169,18 @@ func (f *feed) takeReplayed(r *reader, record *mq.Record) bool {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	tp := mq.TopicPartition{Topic: record.Topic, Partition: record.Partition}
-	if f.advanceLocked(r, tp, record.Offset) {
+	mustOffer := f.advanceLocked(r, tp, record.Offset)
+	if mustOffer {
 		f.offerLocked(r, f.logs[tp.Topic], record)
 		f.advanceLocked(r, tp, record.Offset+1)
 	}
-	return f.unfinishedLocked(r)
+	return f.hasWorkLocked(r)
 }
 
 // followConsumerLocked moves a replay to its consumer's position, which may lie beyond transaction markers and gaps,
 // and reports that progress to the members' sessions.
 func (f *feed) followConsumerLocked(r *reader, consumer *mq.Consumer) {
-	for tp := range r.behind {
+	for tp := range r.belowTail {
 		at, _ := consumer.Position(tp) // negative with an error
 		f.advanceLocked(r, tp, at)
 	}
@@ -192,11 +200,11 @@ func (f *feed) replayConsumer(r *reader, starts map[mq.TopicPartition]int64) (*m
 	return f.b.smallConsumer(starts)
 }
 
-// unfinishedLocked reports whether a replay still has records that neither the tail nor the index can offer. A replay
+// hasWorkLocked reports whether a replay still has records that neither the tail nor the index can offer. A replay
 // without members continues to fill the index. Devices disconnect as soon as they have their messages, so otherwise
 // each device would need its own replay.
-func (f *feed) unfinishedLocked(r *reader) bool {
-	for tp := range r.behind {
+func (f *feed) hasWorkLocked(r *reader) bool {
+	for tp := range r.belowTail {
 		p := backlog.Partition{Log: f.logs[tp.Topic], Number: tp.Partition}
 		next := r.next.At(p.Log, p.Number)
 		if next < r.indexedFrom.At(p.Log, p.Number) && (len(r.members) > 0 || f.mu.index.Lacks(p, next)) {
@@ -208,20 +216,20 @@ func (f *feed) unfinishedLocked(r *reader) bool {
 
 // advanceLocked moves a replay forward to an offset. It reports whether the replay, and not the tail, must offer the
 // record at that offset.
-func (f *feed) advanceLocked(r *reader, tp mq.TopicPartition, offset int64) bool {
+func (f *feed) advanceLocked(r *reader, tp mq.TopicPartition, offset int64) (mustOffer bool) {
 	log := f.logs[tp.Topic]
 	next := &r.next[log][tp.Partition]
-	end := f.mu.tail.next[log][tp.Partition]
-	if !r.behind[tp] || offset < *next {
+	tail := f.mu.tail.next[log][tp.Partition]
+	if !r.belowTail[tp] || offset < *next {
 		return false
 	}
 
-	f.mu.index.Scanned(backlog.Partition{Log: log, Number: tp.Partition}, *next, min(offset, end))
+	f.mu.index.Scanned(backlog.Partition{Log: log, Number: tp.Partition}, *next, min(offset, tail))
 	*next = offset
-	if offset >= end {
-		delete(r.behind, tp)
+	if offset >= tail {
+		delete(r.belowTail, tp)
 	}
-	return r.behind[tp]
+	return r.belowTail[tp]
 }
 
 // endReplay hands the members to the index and the tail, or has them wait for another replay.
@@ -229,8 +237,9 @@ func (f *feed) endReplay(r *reader) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	for c := range r.members {
-		f.moveLocked(c, nil)
-		if !f.offerIndexedLocked(c) {
+		f.leaveReaderLocked(c)
+		needsReplay := f.offerIndexedLocked(c)
+		if needsReplay {
 			f.mu.waiting = append(f.mu.waiting, c)
 		}
 	}

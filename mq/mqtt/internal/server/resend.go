@@ -162,12 +162,13 @@ func (b *backend) joinResend(partition backlog.Partition, offsets []int64) *rese
 // readResends reads the batches of a partition until none is left. After a failure all waiting batches fail too.
 // Otherwise the batches of clients that have given up would pile up.
 func (b *backend) readResends(partition backlog.Partition, batch *resendBatch) {
-	for batch != nil {
-		err := b.readBatch(partition, batch)
+	var err error
+	for batch != nil && err == nil {
+		err = b.readBatch(partition, batch)
 		batch = b.resends.finishFirst(partition, err)
-		for err != nil && batch != nil {
-			batch = b.resends.finishFirst(partition, err)
-		}
+	}
+	for batch != nil {
+		batch = b.resends.finishFirst(partition, err)
 	}
 }
 
@@ -216,6 +217,7 @@ func (b *backend) readAt(ctx context.Context, tp mq.TopicPartition, offsets []in
 		i, _ := slices.BinarySearch(offsets, next)
 		offsets = offsets[i:]
 	}
+	nextIsNear := func(lastRead int64) bool { return offsets[0]-lastRead < resendSkipMax }
 
 	for len(offsets) > 0 && ctx.Err() == nil {
 		// Read on while the next wanted offset is near. The read also ends after the time positionPoll: a removed
@@ -225,12 +227,11 @@ func (b *backend) readAt(ctx context.Context, tp mq.TopicPartition, offsets []in
 				take(r)
 			}
 			dropBelow(r.Offset + 1)
-			return len(offsets) > 0 && offsets[0]-r.Offset < resendSkipMax
+			return len(offsets) > 0 && nextIsNear(r.Offset)
 		})
 		at, _ := consumer.Position(tp) // negative with an error
 		dropBelow(at)
-		// This is the same distance as above, since at is one beyond the last record read.
-		if len(offsets) > 0 && at >= 0 && offsets[0]-at >= resendSkipMax-1 {
+		if len(offsets) > 0 && at >= 0 && !nextIsNear(at-1) {
 			_ = consumer.Seek(tp, offsets[0]) // fails only for a partition that is not assigned
 		}
 	}

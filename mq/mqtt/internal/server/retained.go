@@ -108,7 +108,11 @@ func (t *retained) loadLate() {
 			return
 		}
 		listed, err := t.b.kafka.ListStableOffsets(ctx, t.b.cfg.retainedTopic(), mq.OffsetLatest) // watchTopics reports errors
-		t.loaded.Store(err == nil && t.await(ctx, listed[0].Offset, stepTimeout))
+		if err != nil {
+			continue
+		}
+		complete := t.await(ctx, listed[0].Offset, stepTimeout)
+		t.loaded.Store(complete)
 	}
 	for _, c := range t.b.conns() {
 		c.mu.Lock()
@@ -156,7 +160,7 @@ func (t *retained) applyLocked(name, key string, r *mq.Record) {
 	hasUniqueKey := key != name
 	isTombstone := len(r.Value) == 0
 	oldUniqueKey := t.mu.expiring[name]
-	deletesReplaced := isTombstone && hasUniqueKey && key != oldUniqueKey
+	deletesReplaced := isTombstone && hasUniqueKey && key != oldUniqueKey // the current message stays
 	validName := packet.ValidString(name) && filter.CheckName(name) == nil
 	if deletesReplaced || !validName {
 		delete(t.mu.replaced, key)
@@ -317,19 +321,18 @@ func (t *retained) probe(ctx context.Context) error {
 // records returns the records that make a publication its topic's retained message. For an empty payload it returns the
 // tombstone that deletes the retained message.
 func (t *retained) records(publication *mq.Record) []*mq.Record {
-	r := &mq.Record{Topic: t.b.cfg.retainedTopic(), Key: publication.Key}
+	topic, plainKey := t.b.cfg.retainedTopic(), publication.Key
 	if len(publication.Value) == 0 {
+		return []*mq.Record{{Topic: topic, Key: plainKey}}
+	}
+	r := &mq.Record{Topic: topic, Key: plainKey, Value: publication.Value, Headers: publication.Headers}
+	if _, expires := r.Header(headerExpiry); !expires {
 		return []*mq.Record{r}
 	}
-	tombstone := *r
-	r.Value = publication.Value
-	r.Headers = publication.Headers
-	if _, expires := r.Header(headerExpiry); expires {
-		r.Key = fmt.Appendf(nil, "%s\x00%s", r.Key, rand.Text())
-		// Delete the plain key too, or an older message under it would come back when this one has expired.
-		return []*mq.Record{&tombstone, r}
-	}
-	return []*mq.Record{r}
+	r.Key = fmt.Appendf(nil, "%s\x00%s", plainKey, rand.Text())
+	// Delete the plain key too, or an older message under it would come back when this one has expired.
+	tombstone := &mq.Record{Topic: topic, Key: plainKey}
+	return []*mq.Record{tombstone, r}
 }
 
 // sweep writes a tombstone for each unique key whose message has expired or been replaced.

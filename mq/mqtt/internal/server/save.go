@@ -53,7 +53,8 @@ func (c *conn) save(ctx context.Context) (err error) {
 		return context.Cause(c.ctx)
 	}
 
-	if state, whole := c.snapshot(progressIfPossible); whole {
+	state, whole := c.snapshot(progressIfPossible)
+	if whole {
 		err = c.lock.save(ctx, state)
 	} else {
 		err = c.lock.saveProgress(ctx, state)
@@ -72,7 +73,8 @@ const (
 	progressIfPossible
 )
 
-// snapshot returns the session's state, or only its progress if whole is false. The caller holds c.saving.
+// snapshot marks the session as saved, and returns the state to store: only the progress if whole is false. The caller
+// holds c.saving.
 func (c *conn) snapshot(scope snapshotScope) (_ *session.State, whole bool) {
 	f := c.b.feed
 	now := time.Now()
@@ -99,7 +101,7 @@ func (c *conn) snapshot(scope snapshotScope) (_ *session.State, whole bool) {
 		c.lock.serial++
 		state.Progress = c.lock.fence
 		state.Serial = c.lock.serial
-		if c.lock.split { // the session's znode already names the progress znode
+		if c.lock.namesProgress { // an earlier save has split the session
 			s.SnapshotProgress(state, offered)
 			return state, false
 		}
@@ -117,12 +119,17 @@ func (c *conn) snapshot(scope snapshotScope) (_ *session.State, whole bool) {
 func (s *store) sweepProgress(ctx context.Context) error {
 	fences, err := s.Children(ctx, progressDir)
 	for _, fence := range fences {
-		used, failure := s.usesProgress(ctx, fence)
-		if !used && failure == nil {
-			_, failure = s.Do(ctx, zk.DeleteOp(s.Path(progressDir, fence), zk.AnyVersion))
-		}
-		err = cmp.Or(err, gateway.Ignore(failure, zk.ErrNoNode, errUnreadable))
+		deleteErr := s.deleteProgressIfUnused(ctx, fence)
+		err = cmp.Or(err, gateway.Ignore(deleteErr, zk.ErrNoNode, errUnreadable))
 	}
+	return err
+}
+
+func (s *store) deleteProgressIfUnused(ctx context.Context, fence string) error {
+	if used, err := s.usesProgress(ctx, fence); used || err != nil {
+		return err
+	}
+	_, err := s.Do(ctx, zk.DeleteOp(s.Path(progressDir, fence), zk.AnyVersion))
 	return err
 }
 

@@ -149,8 +149,7 @@ func (s *share) run(ctx context.Context, topic string) {
 	}
 }
 
-// receive passes the messages of the subscription's queue on one topic to the members, until ctx ends or the queue
-// fails. Settling a message with nil acknowledges it, and with Postpone returns it to the queue.
+// receive passes the messages of the subscription's queue on one topic to the members, until ctx ends or it fails.
 func (s *share) receive(ctx context.Context, topic string) error {
 	q, err := s.b.kafka.NewQueue(mq.QueueConfig{
 		Name: s.b.queueName(s.id, topic), Topic: topic, DeliveriesMax: -1, Credit: shareCredit,
@@ -170,8 +169,11 @@ func (s *share) receive(ctx context.Context, topic string) error {
 	_ = q.Grant(1) // fails only without Credit
 
 	// With a context that has ended, Settle does not wait. If the acknowledgement is lost, the message comes again.
-	ended, cancel := context.WithCancel(ctx)
+	noWait, cancel := context.WithCancel(ctx)
 	cancel()
+	acknowledge := func(m *mq.Message) { _ = m.Settle(noWait, nil) }
+	requeue := func(m *mq.Message) { _ = m.Settle(noWait, mq.Postpone(0)) }
+
 	waitLeft := shareWaitMax
 	var returning giveBack
 	for m, err := range q.Messages(ctx) {
@@ -183,9 +185,9 @@ func (s *share) receive(ctx context.Context, topic string) error {
 		}
 		settle := func(finished bool) {
 			if finished {
-				_ = m.Settle(ended, nil)
+				acknowledge(m)
 			} else {
-				_ = m.Settle(ended, mq.Postpone(0))
+				requeue(m)
 			}
 		}
 		r := &mq.Record{Topic: topic, Timestamp: m.Timestamp, Key: m.Key, Value: m.Value, Headers: m.Headers}
@@ -193,13 +195,18 @@ func (s *share) receive(ctx context.Context, topic string) error {
 		_ = q.Grant(ahead.next(recordSize(r), aheadBytes))
 
 		returning.endIfDue(m)
-		switch name := nameOf(r); {
-		case !filter.Match(s.filter, name):
-			_ = m.Settle(ended, nil)
-		case returning.active():
-			_ = m.Settle(ended, mq.Postpone(0))
-		case !s.dispatch(ctx, messageOf("", name, r, &s.b.dates), settle, &waitLeft):
-			_ = m.Settle(ended, mq.Postpone(0))
+		name := nameOf(r)
+		if !filter.Match(s.filter, name) {
+			acknowledge(m)
+			continue
+		}
+		if returning.active() {
+			requeue(m)
+			continue
+		}
+		taken := s.dispatch(ctx, messageOf("", name, r, &s.b.dates), settle, &waitLeft)
+		if !taken {
+			requeue(m)
 			waitLeft = shareWaitMax
 			returning = giveBack{first: m, deadline: time.Now().Add(giveBackMax)}
 		}
@@ -250,7 +257,8 @@ func (s *share) offer(m *session.Message, settle func(finished bool)) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	credit := memberCredit
-	if s.held.Add(1) > shareCredit/2 {
+	held := s.held.Add(1) // undone below if no member takes the message
+	if held > shareCredit/2 {
 		credit = 1
 	}
 

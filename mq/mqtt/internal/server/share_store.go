@@ -71,11 +71,12 @@ func (b *backend) prepareQueues(ctx context.Context, l *lock, name string) (id s
 		data.Start = session.Offsets{}
 	}
 
+	preparedBefore := version > 0
 	changed := false
 	// These are the Kafka topics that the gateway reads, each with the name under which its offsets are stored.
 	for topic, log := range b.feed.logs {
 		_, hasStart := data.Start[log]
-		if hasStart && version > 0 {
+		if hasStart && preparedBefore {
 			continue
 		}
 		if !hasStart { // the topic or its route is newer than the subscription

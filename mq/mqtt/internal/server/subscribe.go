@@ -38,12 +38,12 @@ func (c *conn) subscribe(p *packet.Subscribe) error {
 	ends := c.b.feed.ends.find()
 	from, epochs := c.b.feed.subscriptionStart(ends) // leader epochs stand in for the ends that are unknown
 	if c.hasPassed(from) {
-		from = nil
+		from = nil // no older record can reach the client, so there is no start to keep
 	}
-	older := c.pauseDeliveries(ends)
+	backlogEnd := c.pauseDeliveries(ends)
 
 	ack := &packet.Suback{ID: p.ID, Codes: make([]packet.ReasonCode, len(p.Subscriptions))}
-	var awaiting []*session.Subscription // the subscriptions that may get retained messages
+	var mayGetRetained []*session.Subscription
 	for i, asked := range p.Subscriptions {
 		sub := c.subscriptionOf(asked, p.Properties.SubscriptionIDs)
 		var err error
@@ -55,7 +55,7 @@ func (c *conn) subscribe(p *packet.Subscribe) error {
 		default:
 			sub.From = from
 			sub.Epochs = epochs
-			sub.Backlog = older
+			sub.Backlog = backlogEnd
 			err = c.addSubscription(sub, asked.RetainHandling)
 		}
 		if err != nil {
@@ -70,15 +70,15 @@ func (c *conn) subscribe(p *packet.Subscribe) error {
 
 		ack.Codes[i] = packet.ReasonCode(sub.QoS) // the code of a success is the granted QoS
 		if !isShared(sub.Filter) {
-			awaiting = append(awaiting, sub)
+			mayGetRetained = append(mayGetRetained, sub)
 		}
 	}
 
-	end := c.b.retained.sync(c.ctx) // what is retained after this offset arrives as a publication
+	retainedEnd := c.b.retained.sync(c.ctx) // what is retained after this offset arrives as a publication
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	for _, sub := range awaiting {
-		sub.Retained.To = min(sub.Retained.To, end)
+	for _, sub := range mayGetRetained {
+		sub.Retained.To = min(sub.Retained.To, retainedEnd)
 	}
 	c.mu.session.Paused = false
 	c.mu.session.ReplySaved(ack)
@@ -115,9 +115,9 @@ func (c *conn) pauseDeliveries(ends session.Offsets) session.Offsets {
 	if s.SubscriptionCount() == 0 && s.QueuedBytes() == 0 {
 		return nil
 	}
-	c.position.backlog = f.backlogLocked(ends)
+	c.position.backlogEnd = f.backlogEndLocked(ends)
 	s.Offered = f.offeredLocked(c)
-	return c.position.backlog
+	return c.position.backlogEnd
 }
 
 func (c *conn) plainSubscriptions() []*session.Subscription {
@@ -126,7 +126,7 @@ func (c *conn) plainSubscriptions() []*session.Subscription {
 	return c.mu.session.PlainSubscriptions()
 }
 
-// hasPassed reports whether the client is beyond all records below offsets. A new subscription then needs no start.
+// hasPassed reports whether the client is beyond all records below offsets.
 func (c *conn) hasPassed(offsets session.Offsets) bool {
 	f := c.b.feed
 	f.mu.Lock()
@@ -262,7 +262,8 @@ func (c *conn) unsubscribe(p *packet.Unsubscribe) error {
 				return c.failure(err)
 			}
 		}
-		if !c.removeSubscription(topicFilter) {
+		existed := c.removeSubscription(topicFilter)
+		if !existed {
 			ack.Codes[i] = packet.NoSubscriptionExisted
 		}
 	}

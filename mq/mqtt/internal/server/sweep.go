@@ -45,8 +45,8 @@ type sweeper struct {
 
 	mu struct {
 		sync.Mutex
-		scan     bool             // events may have been missed
-		left     map[string]bool  // sessions to visit now, because their lock was released
+		visitAll bool             // events may have been missed
+		visitNow map[string]bool  // sessions whose lock was released, or whose visit must be repeated
 		due      map[string]int64 // when to visit the other sessions, in monotonic milliseconds
 		earliest int64            // no entry of due is handled before this
 		visiting map[string]bool  // sessions being visited; true if another visit must follow
@@ -55,8 +55,8 @@ type sweeper struct {
 
 func startSweeper(b *backend) error {
 	s := &sweeper{b: b, more: make(chan struct{}, 1)}
-	s.mu.scan = true
-	s.mu.left = map[string]bool{}
+	s.mu.visitAll = true
+	s.mu.visitNow = map[string]bool{}
 	s.mu.due = map[string]int64{}
 	s.mu.visiting = map[string]bool{}
 	if err := b.store.Client.AddWatch(b.ctx, b.store.Path(clientsDir), zk.WatchRecursive, s.clientChanged); err != nil {
@@ -71,9 +71,9 @@ func (s *sweeper) clientChanged(e zk.Event) {
 	defer s.mu.Unlock()
 	switch e.Type {
 	case zk.EventResync:
-		s.mu.scan = true
+		s.mu.visitAll = true
 	case zk.EventDeleted:
-		s.mu.left[zk.BaseName(e.Path)] = true
+		s.mu.visitNow[zk.BaseName(e.Path)] = true
 	default:
 		return
 	}
@@ -85,8 +85,8 @@ func (s *sweeper) run() {
 	visits.SetLimit(workers)
 	defer visits.Wait()
 	for ctx := s.b.ctx; ctx.Err() == nil; {
-		names, scan, wait := s.take(s.b.dates.local.Steady())
-		if scan {
+		names, visitAll, wait := s.take(s.b.dates.local.Steady())
+		if visitAll {
 			all, err := s.b.store.Children(ctx, sessionsDir)
 			if err != nil {
 				s.b.cancel(err)
@@ -115,13 +115,13 @@ func (s *sweeper) run() {
 	}
 }
 
-// take returns the sessions to visit now, whether a full scan is needed, and how long to wait if there is no work.
-func (s *sweeper) take(now int64) (names map[string]bool, scan bool, wait time.Duration) {
+// take returns the sessions to visit now, whether to visit all others too, and how long to wait if there is no work.
+func (s *sweeper) take(now int64) (names map[string]bool, visitAll bool, wait time.Duration) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	names, scan = s.mu.left, s.mu.scan
-	s.mu.left = map[string]bool{}
-	s.mu.scan = false
+	names, visitAll = s.mu.visitNow, s.mu.visitAll
+	s.mu.visitNow = map[string]bool{}
+	s.mu.visitAll = false
 	if now >= s.mu.earliest {
 		s.mu.earliest = math.MaxInt64
 		for name, due := range s.mu.due {
@@ -135,7 +135,7 @@ func (s *sweeper) take(now int64) (names map[string]bool, scan bool, wait time.D
 	for name := range names {
 		delete(s.mu.due, name)
 	}
-	return names, scan, time.Duration(min(s.mu.earliest-now, time.Minute.Milliseconds())) * time.Millisecond
+	return names, visitAll, time.Duration(min(s.mu.earliest-now, time.Minute.Milliseconds())) * time.Millisecond
 }
 
 // schedule plans a visit of a session in at most wait milliseconds.
@@ -168,49 +168,62 @@ func (s *sweeper) visitInTurn(name string) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.mu.visiting[name] {
-		s.mu.left[name] = true
+		s.mu.visitNow[name] = true
 		wake.Up(s.more)
 	}
 	delete(s.mu.visiting, name)
 }
 
-// visit handles a session if its will or its expiry is due, and otherwise schedules the next visit. It skips a locked
-// session, because the release of the lock triggers another visit.
+// visit calls sweepIfDue. After a failure it schedules another visit, unless the session is unreadable.
 func (s *sweeper) visit(name string) {
-	b := s.b
-	state, err := b.store.session(b.ctx, name)
-	now := b.dates.nowFor(name, state)
-	if state != nil && !s.postpone(name, state, now) {
-		if _, err = b.store.Do(b.ctx, zk.ExistsOp(b.store.Path(clientsDir, name))); errors.Is(err, zk.ErrNoNode) {
-			err = b.sweepSession(name, state.ClientID)
-		}
+	err := s.sweepIfDue(name)
+	if err == nil || s.b.ctx.Err() != nil {
+		return
 	}
-	if err != nil && b.ctx.Err() == nil {
-		b.log.Warn("the MQTT gateway cannot send a will or end a session", "session", name, "err", err,
-			"cure", gateway.Cure(err))
-		if !errors.Is(err, errUnreadable) {
-			s.schedule(name, checkPeriod.Milliseconds())
-		}
+	s.b.log.Warn("the MQTT gateway cannot send a will or end a session", "session", name, "err", err,
+		"cure", gateway.Cure(err))
+	if !errors.Is(err, errUnreadable) {
+		s.schedule(name, checkPeriod.Milliseconds())
 	}
 }
 
-// postpone schedules the next visit of a session, or returns false if the session must be changed now.
-func (s *sweeper) postpone(name string, state *session.State, now int64) bool {
+// sweepIfDue sweeps a session that has a change due, and otherwise schedules the next visit. It skips a locked session,
+// because the release of the lock triggers another visit.
+func (s *sweeper) sweepIfDue(name string) error {
+	b := s.b
+	state, err := b.store.session(b.ctx, name)
+	now := b.dates.nowFor(name, state) // without a state, this forgets the session
+	if state == nil {
+		return err
+	}
+	if due := s.nextDue(state, now); due > now {
+		s.schedule(name, due-now)
+		return nil
+	}
+
+	_, err = b.store.Do(b.ctx, zk.ExistsOp(b.store.Path(clientsDir, name)))
+	if unlocked := errors.Is(err, zk.ErrNoNode); !unlocked {
+		return err
+	}
+	return b.sweepSession(name, state.ClientID)
+}
+
+// nextDue returns when a session next needs a sweeper: for its will, its expiry, or its sequence ids.
+func (s *sweeper) nextDue(state *session.State, now int64) int64 {
 	due := state.Due()
-	if due <= now {
-		return false
+	if due <= now || !state.HasSequenceIDs() {
+		return due
 	}
 	away := now - state.Left
-	if state.HasSequenceIDs() {
-		if away >= sequenceIDWait.Milliseconds() && s.b.clearSequenceIDs(s.b.ctx, state) {
-			return false
+	if away >= sequenceIDWait.Milliseconds() {
+		canClear := s.b.clearSequenceIDs(s.b.ctx, state) // only in this copy: the stored session needs the lock
+		if canClear {
+			return now
 		}
-		firstCheck := state.Left + sequenceIDWait.Milliseconds()
-		nextCheck := now + min(away, sequenceIDWaitMax.Milliseconds()) // when the absence has doubled
-		due = min(due, max(firstCheck, nextCheck))
 	}
-	s.schedule(name, due-now)
-	return true
+	firstCheck := state.Left + sequenceIDWait.Milliseconds()
+	nextCheck := now + min(away, sequenceIDWaitMax.Milliseconds()) // when the absence has doubled
+	return min(due, max(firstCheck, nextCheck))
 }
 
 // sweepSession locks the session of an absent client, and makes the changes that are due. It does nothing if the
@@ -240,8 +253,11 @@ func (b *backend) applyDueChanges(ctx context.Context, l *lock) error {
 	}
 
 	nothingDue := state.Due() > b.dates.nowFor(l.name, state)
-	if nothingDue && b.clearSequenceIDs(ctx, state) { // asking the brokers must not delay a will
-		return l.save(ctx, state)
+	if nothingDue { // asking the brokers must not delay a will
+		cleared := b.clearSequenceIDs(ctx, state)
+		if cleared {
+			return l.save(ctx, state)
+		}
 	}
 	_, err = b.applyDeadlines(ctx, l, state)
 	return err

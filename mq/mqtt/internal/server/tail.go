@@ -33,10 +33,10 @@ func (f *feed) follow() {
 			f.b.cancel(err)
 			return
 		}
-		for needed && ctx.Err() == nil {
+		for keepConsumer := true; keepConsumer && ctx.Err() == nil; {
 			f.b.readFor(ctx, time.Second, consumer, f.takeTail)
 			f.mu.Lock()
-			needed = f.neededLocked() && !f.mu.grown
+			keepConsumer = f.neededLocked() && !f.mu.grown
 			f.mu.Unlock()
 		}
 		_ = consumer.Close() // it has nothing to commit

@@ -51,7 +51,8 @@ func (b *backend) openTopics() (err error) {
 			return err
 		}
 		infos = append(infos, info)
-		batchBytesMax = min(batchBytesMax, b.raiseLimit(ctx, topic, bytesMax))
+		bytesMax = b.raiseLimit(ctx, topic, bytesMax)
+		batchBytesMax = min(batchBytesMax, bytesMax)
 	}
 
 	b.packetBytesMax = max(batchBytesMax-recordExtraBytes, batchBytesMax/2) // stays positive under a tiny limit
@@ -184,19 +185,20 @@ func (b *backend) widenTopics(ctx context.Context) error { return b.store.WidenT
 
 // watchTopics follows new partitions, and ends the backend when a topic has been deleted or a leader is out of reach.
 func (b *backend) watchTopics() {
-	failedBefore := false // one failed check is no outage: the process may have stood still during it
-	for reached := time.Now(); retry.Sleep(b.ctx, checkPeriod) == nil; {
+	timedOutBefore := false // one timeout is no outage: the process may have stood still during the check
+	lastResponse := time.Now()
+	for retry.Sleep(b.ctx, checkPeriod) == nil {
 		ctx, cancel := context.WithTimeout(b.ctx, stepTimeout)
 		failure := b.checkTopic(ctx, b.cfg.retainedTopic(), b.retained.log)
 		for topic, log := range b.feed.logs {
 			failure = cmp.Or(failure, b.checkTopic(ctx, topic, log))
 		}
 		if ctx.Err() == nil { // the checks have not timed out; an error in time is no outage
-			reached = time.Now()
-		} else if failedBefore && time.Since(reached) >= outageMax {
+			lastResponse = time.Now()
+		} else if timedOutBefore && time.Since(lastResponse) >= outageMax {
 			b.cancel(fmt.Errorf("brokers have not responded for %v: %w", outageMax, failure))
 		}
-		failedBefore = ctx.Err() != nil
+		timedOutBefore = ctx.Err() != nil
 		cancel()
 		b.setTopicsErr(failure)
 	}

@@ -62,7 +62,8 @@ func (c *conn) write() {
 		if cap(out) <= bufferBytesMax {
 			*buffer = out
 		}
-		save := c.mu.session.TakeUnsaved() && c.durable           // only a session that outlasts its connection is stored
+		unsaved := c.mu.session.TakeUnsaved()
+		save := unsaved && c.durable                              // only a session that outlasts its connection is stored
 		catchUp := c.mu.behind && c.mu.session.QueuedBytes() == 0 // the queue was full, and can now be refilled
 		if len(out) == 0 && !save && !catchUp {
 			break
@@ -71,19 +72,20 @@ func (c *conn) write() {
 			c.mu.behind = false
 		}
 		broken := c.mu.broken
-		large := c.mu.queue.writing // a message whose payload must follow out, or nil
+		large := c.mu.queue.pinnedWrite // a message whose payload must follow out, or nil
 		c.mu.Unlock()
 
 		if catchUp {
 			c.b.feed.catchUp(c)
 		}
 		if !broken {
-			broken = c.saveAndWrite(save, out, large) != nil
+			err := c.saveAndWrite(save, out, large)
+			broken = err != nil
 		}
 
 		c.mu.Lock()
 		c.mu.broken = broken
-		c.b.queues.pin(&c.mu.queue.writing, nil)
+		c.b.queues.pin(&c.mu.queue.pinnedWrite, nil)
 	}
 
 	stopped := c.mu.stopped
@@ -165,8 +167,8 @@ func (c *conn) close(disconnectPacket []byte, inputLeft bool) {
 }
 
 // collectLocked appends the replies to out, and as many messages as the client may get. It does not copy a large
-// payload: it pins that message in queue.writing and returns. It releases the mutex while it calls Authorize or looks
-// up retained messages.
+// payload: it pins that message in queue.pinnedWrite and returns. It releases the mutex while it calls Authorize or
+// looks up retained messages.
 func (c *conn) collectLocked(out []byte) []byte {
 	s := c.mu.session
 	now := c.b.dates.now()
@@ -175,9 +177,10 @@ func (c *conn) collectLocked(out []byte) []byte {
 		wake.Up(c.wakeReader)
 	}
 
-	var checked *session.Message // the message to which allowed applies
 	var sent, skipped int64
-	allowed := true
+	var checked *session.Message // the last message about which Authorize was asked
+	allowed := true              // its decision
+	// Each round begins with Drain, which appends the replies.
 	for out = s.Drain(out); len(out) < bytesMax && !c.mu.stopped && !c.mu.broken; out = s.Drain(out) {
 		if sub := s.RetainedDue(); sub != nil {
 			c.supplyLocked(sub)
@@ -193,7 +196,7 @@ func (c *conn) collectLocked(out []byte) []byte {
 			c.mu.Unlock()
 			allowed = c.may(Subscribe, m.Topic)
 			c.mu.Lock()
-			continue // the session may have changed meanwhile
+			continue // the session may have changed meanwhile, so see whether m is still next
 		}
 
 		if !allowed {
@@ -210,7 +213,7 @@ func (c *conn) collectLocked(out []byte) []byte {
 		}
 		sent++
 		if m.Size > bytesMax {
-			c.b.queues.pin(&c.mu.queue.writing, m)
+			c.b.queues.pin(&c.mu.queue.pinnedWrite, m)
 			break
 		}
 		out = append(out, m.Payload...)
