@@ -79,7 +79,7 @@ func (a *addresses) equal(b *addresses) bool {
 // configuredAddresses returns the peer addresses of the committed and the pending configurations, and the client
 // addresses of the committed one.
 func (s *Set) configuredAddresses() addresses {
-	own := s.cfg.Self()
+	initial := s.cfg.Self()
 	var at addresses
 	for _, m := range *s.members.AddressSources.Load() {
 		if spec, ok := m.Member(s.cfg.ID); ok {
@@ -93,7 +93,7 @@ func (s *Set) configuredAddresses() addresses {
 
 	active, ok := s.members.Active.Load().Member(s.cfg.ID)
 	if !ok {
-		active = own
+		active = initial
 	}
 	// With Config.Relocate, a server may be started at other addresses than the ensemble's history has. Until that is
 	// settled, the addresses given at the start count, which AddressBook holds.
@@ -102,7 +102,7 @@ func (s *Set) configuredAddresses() addresses {
 		at.peers = s.cfg.PeerListenAddresses(active)
 	}
 	if len(at.peers) == 0 { // the server is no member, and may become one again
-		at.peers = s.cfg.PeerListenAddresses(own)
+		at.peers = s.cfg.PeerListenAddresses(initial)
 	}
 
 	// An endpoint at the member's original client port follows a reconfiguration of that port. The others stay.
@@ -265,7 +265,10 @@ func (s *Set) move() {
 			s.log.Warn("the configuration has this server at an address where it cannot listen", "err", err,
 				"cure", "free that port, or reconfigure the server with an address of this machine")
 			_ = retry.Sleep(s.ctx, moveRetryPause)
-		} else if s.finishMove(&at) {
+			continue
+		}
+		finished := s.finishMove(&at)
+		if finished {
 			return
 		}
 	}
@@ -291,7 +294,7 @@ func (s *Set) moveTo(at *addresses) error {
 			errs = append(errs, err)
 			continue
 		}
-		s.replaceClients(i, l)
+		s.replaceClientListener(i, l)
 		s.accept.Go(func() { s.accept.Clients(l, s.cfg.Clients[i]) })
 	}
 	for _, address := range at.peers {
@@ -303,7 +306,7 @@ func (s *Set) moveTo(at *addresses) error {
 			errs = append(errs, err)
 			continue
 		}
-		s.addPeers(l)
+		s.addPeerListener(l)
 		s.accept.Go(func() { s.accept.Peers(l) })
 	}
 	if len(errs) == 0 {
@@ -312,7 +315,7 @@ func (s *Set) moveTo(at *addresses) error {
 	return errors.Join(errs...)
 }
 
-func (s *Set) replaceClients(i int, l listener) {
+func (s *Set) replaceClientListener(i int, l listener) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	_ = s.clients[i].Close()
@@ -322,7 +325,7 @@ func (s *Set) replaceClients(i int, l listener) {
 	}
 }
 
-func (s *Set) addPeers(l listener) {
+func (s *Set) addPeerListener(l listener) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.peers = append(s.peers, l)
