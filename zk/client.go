@@ -118,12 +118,12 @@ type Client struct {
 	state    atomic.Int32 // State
 	mu       clientState
 
-	cfg     ClientConfig
-	log     *slog.Logger
-	stopLog func()
-	cancel  context.CancelFunc // ends the session goroutine and what it waits for
-	ended   chan struct{}      // closed when the session goroutine has returned
-	done    chan struct{}      // closed when the state is final
+	cfg         ClientConfig
+	log         *slog.Logger
+	stopLog     func()
+	cancel      context.CancelFunc // ends the session goroutine and what it waits for
+	runReturned chan struct{}      // closed when the session goroutine has returned
+	done        chan struct{}      // closed when the state is final
 	// closeCalled gets a value when the program calls Close, also on a client that has ended. A Connector reads it.
 	closeCalled chan struct{}
 
@@ -134,10 +134,10 @@ type Client struct {
 	requests sync.Pool // of *request; not global, because their channels belong to a synctest bubble
 
 	// The client learns which requests its servers support by a probe: a request at which older servers hang up.
-	features     atomic.Int32 // the servers' featureLevel
-	ownServers   atomic.Bool  // the last server has granted a lease, so the ensemble is not Apache ZooKeeper
-	probeHangUps int          // connections closed during detectFeatures; owned by the session goroutine
-	probeRefused bool         // the last server has wanted authentication before the probe; owned by the session goroutine
+	features      atomic.Int32 // the servers' featureLevel
+	ownServers    atomic.Bool  // the last server has granted a lease, so the ensemble is not Apache ZooKeeper
+	probeHangUps  int          // connections closed during detectFeatures; owned by the session goroutine
+	skipNextProbe bool         // the last server has demanded a login first; owned by the session goroutine
 
 	timeout   atomic.Int64 // negotiated session timeout, ns
 	sessionID atomic.Int64

@@ -162,15 +162,15 @@ func (c *Client) submit(ctx context.Context, r *request) error {
 
 	c.mu.Lock()
 	full := c.mu.outstanding >= c.cfg.OutstandingMax
-	// A callback that waits, for a slot or for its reply, must not wait behind itself. Finding out whether the caller
-	// is a callback is slow, so submit asks only while one is running.
+	// A callback that waits, for a slot or for its reply, must not wait behind itself, so its request is urgent.
+	// Finding out whether the caller is a callback is slow, so submit asks only while one is running.
 	mayWait := full || r.callback == nil
 	if mayWait && c.delivery.runsCallback() {
 		c.mu.Unlock()
-		r.inCallback = c.delivery.inCallback()
+		r.urgent = c.delivery.keepReadingIfCallback()
 		c.mu.Lock()
 	}
-	for c.mu.refuseErr == nil && c.mu.outstanding >= c.cfg.OutstandingMax && !r.inCallback {
+	for c.mu.refuseErr == nil && c.mu.outstanding >= c.cfg.OutstandingMax && !r.urgent {
 		if err := c.waitSlotLocked(ctx); err != nil {
 			c.mu.Unlock()
 			return err
@@ -181,11 +181,17 @@ func (c *Client) submit(ctx context.Context, r *request) error {
 		return err
 	}
 
-	// An asynchronous request needs a contextWatch. A waiting caller gets one if it reuses its context, and otherwise
-	// selects on the context itself.
+	c.bindContextLocked(ctx, r)
+	c.enqueueAndUnlock(r)
+	return nil
+}
+
+// bindContextLocked decides who notices the end of ctx. An asynchronous request needs a contextWatch. A waiting caller
+// gets one if it reuses the last call's context, and otherwise selects on the context itself.
+func (c *Client) bindContextLocked(ctx context.Context, r *request) {
 	done := ctx.Done()
 	switch {
-	case done == nil:
+	case done == nil: // the context never ends
 		r.skipContextSelect = true
 	case r.callback != nil:
 		c.watchContextLocked(ctx, r)
@@ -194,12 +200,10 @@ func (c *Client) submit(ctx context.Context, r *request) error {
 		c.watchContextLocked(ctx, r)
 	}
 	c.mu.lastContextDone = done
-	c.enqueue(r)
-	return nil
 }
 
-// enqueue queues a request, arranges for it to be written, and releases Client.mu.
-func (c *Client) enqueue(r *request) {
+// enqueueAndUnlock queues a request, arranges for it to be written, and releases Client.mu.
+func (c *Client) enqueueAndUnlock(r *request) {
 	c.mu.outstanding++
 	r.phase = phaseQueued
 	c.mu.queue.push(r)
@@ -221,20 +225,19 @@ func (c *Client) waitSlotLocked(ctx context.Context) error {
 	slotFreed := make(chan struct{})
 	c.mu.slotWaiters = append(c.mu.slotWaiters, slotFreed)
 	c.mu.Unlock()
-	var err error
 	select {
 	case <-slotFreed:
+		c.mu.Lock()
+		return nil
 	case <-ctx.Done():
-		err = ctx.Err()
 	}
 
+	err := ctx.Err()
 	c.mu.Lock()
-	if err != nil {
-		n := len(c.mu.slotWaiters)
-		c.mu.slotWaiters = slices.DeleteFunc(c.mu.slotWaiters, func(w chan struct{}) bool { return w == slotFreed })
-		if len(c.mu.slotWaiters) == n { // this caller was woken too, so the free slot goes to the next waiter
-			c.wakeWaiterLocked()
-		}
+	if i := slices.Index(c.mu.slotWaiters, slotFreed); i >= 0 {
+		c.mu.slotWaiters = slices.Delete(c.mu.slotWaiters, i, i+1)
+	} else { // this caller was woken too, so the free slot goes to the next waiter
+		c.wakeWaiterLocked()
 	}
 	return err
 }

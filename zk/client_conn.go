@@ -218,7 +218,8 @@ func (cn *clientConn) roundTrip(frame []byte) ([]byte, error) {
 // write is the writer goroutine: it sends the queued requests in batches.
 func (cn *clientConn) write() error {
 	for {
-		if !cn.collect() {
+		hasOutput := cn.collect()
+		if !hasOutput {
 			select {
 			case <-cn.wake:
 				nowait.Gather() // yields, so that other callers can add to the batch
@@ -248,13 +249,17 @@ func (cn *clientConn) wrote(n int) {
 // writeNow writes the queued requests on the goroutine of a caller that found the writer idle and took its turn, which
 // saves a wake-up. It leaves to the writer goroutine the bytes that would block and requests queued meanwhile.
 func (cn *clientConn) writeNow() {
-	if !cn.collect() {
+	hasOutput := cn.collect()
+	if !hasOutput {
 		return
 	}
 	if n, err := cn.direct.WriteNow(cn.out); err == nil { // else the writer goroutine will get the error
 		cn.wrote(n)
 	}
-	if len(cn.out) > 0 || cn.collect() {
+	if len(cn.out) == 0 {
+		hasOutput = cn.collect()
+	}
+	if hasOutput {
 		cn.wake <- struct{}{}
 	}
 }
@@ -275,7 +280,7 @@ func (cn *clientConn) wakeIdle() {
 
 // collect moves requests from the queue to the output. If there is nothing to write it returns false, and the caller's
 // turn to write ends.
-func (cn *clientConn) collect() (more bool) {
+func (cn *clientConn) collect() (hasOutput bool) {
 	c := cn.c
 	c.mu.Lock()
 	defer c.mu.Unlock()

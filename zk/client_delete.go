@@ -64,8 +64,11 @@ func forEachParallel[T any](ctx context.Context, d *deletion, items iter.Seq[T],
 				defer d.slots.Release(1)
 				return f(ctx, item)
 			})
-		} else if err := f(ctx, item); err != nil { // waiting for a slot could deadlock: its holders wait for their descendants
-			group.Go(func() error { return err })
+			continue
+		}
+		// Waiting for a slot could deadlock: its holders wait for their descendants.
+		if err := f(ctx, item); err != nil {
+			group.Go(func() error { return err }) // fails the group, which cancels ctx
 		}
 	}
 	return group.Wait()

@@ -34,7 +34,7 @@ func (it *deliveryItem) hasWaitingCaller() bool { return it.r != nil && it.r.cal
 //
 // delivery also orders events before newer data. A reply that arrived after an event is queued behind it, and reaches
 // its caller when the event's callbacks have returned. There are two exceptions: a reply that a callback waits for
-// (request.inCallback), and one that a slow callback has delayed for replyDelayMax.
+// (request.urgent), and one that a slow callback has delayed for replyDelayMax.
 //
 // The goroutine that sets draining delivers items until the queue is empty, and then clears the flag. Meanwhile a timer
 // runs checkSlow, which detects a stuck callback by seeing that no further item was taken. After close, the delivery
@@ -49,12 +49,13 @@ type delivery struct {
 		head          int // queue[:head] has been taken
 		events        int // in the queue or running
 		closed        bool
-		ended         bool        // the goroutine has returned
-		draining      bool        // a goroutine is in drain, or about to be
-		running       bool        // an item is being delivered
-		slow          bool        // that item is slow: replies are not held for it
-		takenCount    uint64      // items taken so far
-		takenAtCheck  uint64      // takenCount when the timer was set; 0: the timer is not set
+		exited        bool   // the delivery goroutine has returned
+		draining      bool   // a goroutine is in drain, or about to be
+		inItem        bool   // that goroutine is delivering an item
+		itemIsSlow    bool   // replies are not held for that item
+		takenCount    uint64 // items taken so far
+		timerSet      bool
+		takenAtCheck  uint64      // takenCount when the timer was set
 		queuedAtCheck uint64      // items queued so far, as of the last checkSlow
 		timer         *time.Timer // runs checkSlow
 	}
@@ -91,8 +92,8 @@ func (d *delivery) put(items []deliveryItem, canDrain bool) (spare []deliveryIte
 		return items, false
 	}
 	spare = d.enqueueLocked(items)
-	restart := d.mu.ended
-	d.mu.ended = false
+	restart := d.mu.exited
+	d.mu.exited = false
 	otherWillDrain := d.mu.draining || restart
 	drain = canDrain && !otherWillDrain
 	if drain {
@@ -118,8 +119,8 @@ func (d *delivery) wakeCallersLocked(items []deliveryItem) []deliveryItem {
 		if it.isEvent() {
 			d.mu.events++
 		}
-		holdReplies := d.mu.events > 0 && !d.mu.slow && !d.mu.closed
-		if it.hasWaitingCaller() && (!holdReplies || it.r.inCallback) {
+		holdReplies := d.mu.events > 0 && !d.mu.itemIsSlow && !d.mu.closed
+		if it.hasWaitingCaller() && (!holdReplies || it.r.urgent) {
 			it.r.ready <- struct{}{}
 			continue
 		}
@@ -144,34 +145,37 @@ func (d *delivery) enqueueLocked(items []deliveryItem) (spare []deliveryItem) {
 	return items[:0]
 }
 
-// wakeUp wakes the goroutine.
-func (d *delivery) wakeUp() {
-	wake.Up(d.wake)
-}
+func (d *delivery) wakeUp() { wake.Up(d.wake) }
 
 // checkSlow detects slow callbacks. It then releases held replies to their callers, and lets another goroutine read the
 // connection. It runs on a timer that is shared by many callbacks, because setting one for each costs too much.
 func (d *delivery) checkSlow() {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	switch {
-	case !d.mu.running:
-		d.mu.takenAtCheck = 0
-	case d.mu.takenCount != d.mu.takenAtCheck: // the queue moves: release only the replies queued before the last check
+	if !d.mu.inItem {
+		d.mu.timerSet = false
+		return
+	}
+
+	stuckInOneItem := d.mu.takenCount == d.mu.takenAtCheck
+	if stuckInOneItem {
+		d.mu.timerSet = false
+		d.mu.itemIsSlow = true
+		d.releaseLocked(d.waitingLocked())
+	} else {
+		// The queue moves. Only the items that were in it at the last check have waited too long.
 		if d.mu.queuedAtCheck > d.mu.takenCount {
 			d.releaseLocked(int(d.mu.queuedAtCheck - d.mu.takenCount))
 		}
 		d.mu.takenAtCheck = d.mu.takenCount
-		d.mu.queuedAtCheck = d.mu.takenCount + uint64(len(d.mu.queue)-d.mu.head)
+		d.mu.queuedAtCheck = d.mu.takenCount + uint64(d.waitingLocked())
 		d.mu.timer.Reset(replyDelayMax)
-		d.replaceBusyReader()
-	default: // one callback has run since the last check: release all replies
-		d.mu.takenAtCheck = 0
-		d.mu.slow = true
-		d.releaseLocked(len(d.mu.queue) - d.mu.head)
-		d.replaceBusyReader()
 	}
+	d.replaceBusyReader()
 }
+
+// waitingLocked returns the number of items that have not been taken.
+func (d *delivery) waitingLocked() int { return len(d.mu.queue) - d.mu.head }
 
 // replaceBusyReader starts a new reader if the current one is running callbacks.
 func (d *delivery) replaceBusyReader() {
@@ -202,9 +206,9 @@ func (d *delivery) next(eventDone bool) (it deliveryItem, found bool) {
 	if eventDone {
 		d.mu.events--
 	}
-	d.mu.running = d.mu.head < len(d.mu.queue)
-	d.mu.slow = false
-	if !d.mu.running {
+	d.mu.inItem = d.waitingLocked() > 0
+	d.mu.itemIsSlow = false
+	if !d.mu.inItem {
 		d.mu.queue = d.mu.queue[:0]
 		d.mu.head = 0
 		if cap(d.mu.queue) > 4096 { // frees the memory of a burst
@@ -234,9 +238,10 @@ func (d *delivery) next(eventDone bool) (it deliveryItem, found bool) {
 
 // startSlowCheckLocked sets the timer of checkSlow, unless it is set already.
 func (d *delivery) startSlowCheckLocked() {
-	if d.mu.takenAtCheck != 0 {
+	if d.mu.timerSet {
 		return
 	}
+	d.mu.timerSet = true
 	d.mu.takenAtCheck = d.mu.takenCount
 	d.mu.queuedAtCheck = 0
 	if d.mu.timer == nil {
@@ -270,16 +275,18 @@ func (d *delivery) run() {
 	}
 }
 
-// begin reports whether the delivery goroutine must drain the queue, and whether it must end.
+// begin decides, and records, whether the delivery goroutine drains the queue or ends. While a reader is draining, it
+// does neither.
 func (d *delivery) begin() (drain, ended bool) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	if d.mu.draining {
 		return false, false
 	}
-	d.mu.draining = d.mu.head < len(d.mu.queue)
-	d.mu.ended = !d.mu.draining && d.mu.closed
-	return d.mu.draining, d.mu.ended
+	empty := d.waitingLocked() == 0
+	d.mu.draining = !empty
+	d.mu.exited = empty && d.mu.closed
+	return d.mu.draining, d.mu.exited
 }
 
 // drain delivers the queued items. id identifies the calling goroutine.
@@ -295,21 +302,21 @@ func (d *delivery) drain(id uint64) {
 	for {
 		var found bool
 		it, found = d.next(eventDone)
-		eventDone = false
-		switch {
-		case !found:
+		if !found {
 			returned = true
 			return
+		}
+		switch {
+		case it.isEvent():
+			it.call()
 		case it.hasWaitingCaller():
 			it.r.ready <- struct{}{}
-		case it.r != nil:
+		default: // an asynchronous request
 			it.r.decode(d.c.cfg.Chroot)
 			it.r.callback(it.r)
 			d.c.recycle(it.r)
-		default:
-			it.call()
-			eventDone = true
 		}
+		eventDone = it.isEvent()
 	}
 }
 
@@ -321,7 +328,7 @@ func (d *delivery) resumeAfterGoexit(it deliveryItem) {
 		d.mu.head--
 		d.mu.queue[d.mu.head] = it
 	}
-	d.mu.running = false
+	d.mu.inItem = false
 	d.mu.draining = false
 	d.mu.Unlock()
 	d.replaceBusyReader()
@@ -356,12 +363,12 @@ func (d *delivery) close() {
 func (d *delivery) runsCallback() bool {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	return d.mu.running
+	return d.mu.inItem
 }
 
-// inCallback reports whether the caller is a callback. If so, the caller is about to wait for a response, so inCallback
-// makes sure that another goroutine reads the connection.
-func (d *delivery) inCallback() bool {
+// keepReadingIfCallback is for a caller that is about to wait for a response. If that caller is a callback, it makes
+// sure that another goroutine reads the connection.
+func (d *delivery) keepReadingIfCallback() (isCallback bool) {
 	if !d.runsCallback() || goid.Current() != d.gid.Load() {
 		return false
 	}

@@ -95,10 +95,11 @@ func (cn *clientConn) endLease() (ended bool) {
 // checkLease returns errLeaseOver if the lease has expired, and the response that was arriving then is complete. The
 // reader calls it after parsing.
 func (cn *clientConn) checkLease() error {
-	midway := cn.midFrame()
-	cn.lease.midFrame.Store(midway)
+	midFrame := cn.midFrame()
+	cn.lease.midFrame.Store(midFrame)
 	// If the last read completed a response (gotReply), a partial frame belongs to a later one, which is not awaited.
-	if cn.lease.expired.Load() && (cn.gotReply || !midway) {
+	stillArriving := midFrame && !cn.gotReply
+	if cn.lease.expired.Load() && !stillArriving {
 		return errLeaseOver
 	}
 	return nil

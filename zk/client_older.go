@@ -18,25 +18,26 @@ import (
 // A lease is this project's extension by which a server tells the client when its session was last renewed. The client
 // asks for leases by naming jute.LeasePath in the probe.
 
-// featureLevel says which requests a client's servers support. The levels above knowsCreate2 are those of servers that
-// lack the probe.
+// featureLevel says which requests a client's servers support.
 type featureLevel = int32
 
 const (
 	featuresUnknown featureLevel = iota
 	knowsCreate2                 // create2 and the probe: ZooKeeper 3.5 and later
-	knows34                      // the requests of ZooKeeper 3.4
-	knowsSome                    // the requests of 3.4, and perhaps others: the server hangs up on the probe
+	knowsOnly34                  // the requests of ZooKeeper 3.4
+	knowsAtLeast34               // the requests of 3.4, and perhaps others: the server hangs up on the probe
 )
 
 const (
-	// unansweredMax is how many connections in a row must close during the probe before it counts as unsupported.
-	unansweredMax = 3
+	// probeHangUpsMax is how many connections in a row must close during the probe before it counts as unsupported.
+	probeHangUpsMax = 3
 
-	// hangUpsMax applies at the level knowsSome, to a read that ZooKeeper 3.4 lacks. The read counts as unsupported
-	// once this many connections have broken while it was the oldest outstanding one.
-	hangUpsMax = 2
+	// readHangUpsMax applies at the level knowsAtLeast34, to a read that ZooKeeper 3.4 lacks. The read counts as
+	// unsupported once this many connections have broken while it was the oldest outstanding one.
+	readHangUpsMax = 2
 )
+
+func lacksProbe(level featureLevel) bool { return level == knowsOnly34 || level == knowsAtLeast34 }
 
 var errOlder = errors.New("the server knows the requests of ZooKeeper 3.4 only")
 
@@ -45,8 +46,8 @@ var errOlder = errors.New("the server knows the requests of ZooKeeper 3.4 only")
 func (cn *clientConn) detectFeatures() error {
 	c := cn.c
 	level := c.features.Load()
-	if level > knowsCreate2 || c.probeRefused {
-		c.probeRefused = false // the program may log in on this connection, and then the next probe passes
+	if lacksProbe(level) || c.skipNextProbe {
+		c.skipNextProbe = false // the program may log in on this connection, and then the next probe passes
 		return nil
 	}
 
@@ -58,8 +59,8 @@ func (cn *clientConn) detectFeatures() error {
 	if level == featuresUnknown && nowait.HungUp(err) {
 		cn.keepSession()
 		c.probeHangUps++
-		if c.probeHangUps == unansweredMax {
-			c.features.Store(knowsSome)
+		if c.probeHangUps == probeHangUpsMax {
+			c.features.Store(knowsAtLeast34)
 		}
 	}
 	if err != nil {
@@ -74,14 +75,14 @@ func (cn *clientConn) detectFeatures() error {
 		return fmt.Errorf("first request: %w", d.Err())
 	case h.Err == jute.CodeUnimplemented:
 		cn.keepSession()
-		c.features.Store(knows34)
+		c.features.Store(knowsOnly34)
 		return errOlder
 	}
 
 	c.features.Store(knowsCreate2)
 	if h.Err == jute.CodeSessionClosedSASL {
 		// The server demands a login. The next connection skips the probe, so that the program gets this error.
-		c.probeRefused = true
+		c.skipNextProbe = true
 		return fmt.Errorf("first request: %w", Error(h.Err))
 	}
 	return cn.startLeases(sentAt, &d)
@@ -99,7 +100,7 @@ func (cn *clientConn) keepSession() {
 // lack, because they would close the connection.
 func (c *Client) supportedOp(op jute.OpCode) (jute.OpCode, error) {
 	level := c.features.Load()
-	if level <= knowsCreate2 {
+	if !lacksProbe(level) {
 		return op, nil
 	}
 	if op == jute.OpCreate2 {
@@ -107,7 +108,7 @@ func (c *Client) supportedOp(op jute.OpCode) (jute.OpCode, error) {
 	}
 
 	newerCreate := op == jute.OpCreateContainer || op == jute.OpCreateTTL
-	tooNew := level == knows34 && (isReadAfter34(op) || op == jute.OpReconfig)
+	tooNew := level == knowsOnly34 && (isReadAfter34(op) || op == jute.OpReconfig)
 	if newerCreate || tooNew {
 		return op, fmt.Errorf("%w: %w", ErrUnimplemented, errOlder)
 	}
@@ -125,7 +126,7 @@ func isReadAfter34(op jute.OpCode) bool {
 
 // seemsUnsupported reports whether r seems to be unsupported, judging by the connections that broke under it.
 func (c *Client) seemsUnsupported(r *request) bool {
-	return r.connsLost >= hangUpsMax && isReadAfter34(r.typ) && c.features.Load() == knowsSome
+	return r.connsLost >= readHangUpsMax && isReadAfter34(r.typ) && c.features.Load() == knowsAtLeast34
 }
 
 // predictedStat returns the known part of the Stat for a create whose response has none. The reply adds the zxid.

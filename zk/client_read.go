@@ -20,6 +20,7 @@ import (
 // that returns from the callbacks and finds another turn there has been replaced, and exits.
 
 const (
+	firstTurn       = 0
 	turnInCallbacks = 1 // this bit of readerTurn is set while the reader runs callbacks, and may be replaced
 	turnStep        = 2 // from one reader's turn to the next, which leaves that bit free
 
@@ -132,7 +133,8 @@ func (cn *clientConn) deliver(turn uint64, worker *workers.Worker) (replaced boo
 	d.reader.Store(cn) // tells the queue of callbacks whose reader to replace
 	worker.MayBlock()
 	d.drain(worker.Goroutine)
-	return !cn.readerTurn.CompareAndSwap(turn|turnInCallbacks, turn)
+	stillReader := cn.readerTurn.CompareAndSwap(turn|turnInCallbacks, turn)
+	return !stillReader
 }
 
 // replaceReader starts a new reader goroutine if the current one is running callbacks.

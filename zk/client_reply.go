@@ -43,9 +43,11 @@ func (cn *clientConn) handleReplyLocked(h jute.ReplyHeader, d *jute.Reader) erro
 		}
 		return nil
 	}
-	// The reply to a ping may carry a lease, and must then not advance answeredZxid.
-	if h.Xid == jute.XidPing && cn.lease.enabled && cn.extendLease(d) {
-		return nil
+	if h.Xid == jute.XidPing && cn.lease.enabled {
+		isLease := cn.extendLease(d)
+		if isLease {
+			return nil // a lease must not advance answeredZxid
+		}
 	}
 	c.mu.answeredZxid = max(c.mu.answeredZxid, h.Zxid)
 	switch h.Xid {
@@ -170,12 +172,9 @@ func (cn *clientConn) handleAuthLocked(h jute.ReplyHeader) error {
 	}
 
 	// Later connections send the accepted credential again. An equal one is dropped from their list.
-	auths := make([]Auth, 0, len(c.mu.auths)+1)
-	for _, a := range c.mu.auths {
-		if a.Scheme != r.auth.Scheme || string(a.Data) != string(r.auth.Data) {
-			auths = append(auths, a)
-		}
-	}
+	auths := slices.DeleteFunc(slices.Clone(c.mu.auths), func(a Auth) bool {
+		return a.Scheme == r.auth.Scheme && bytes.Equal(a.Data, r.auth.Data)
+	})
 	c.mu.auths = append(auths, *r.auth)
 	cn.items = appendFinished(cn.items, r)
 	return nil
@@ -277,10 +276,11 @@ func (r *request) decodeMulti(d *jute.Reader, chroot string) {
 			continue
 		}
 		failed = true
-		if from.Err == 0 {
+		if from.Err == jute.CodeOK {
 			to.Err = ErrRuntimeInconsistency // executed, then undone
 		}
-		if r.err == nil && !errors.Is(to.Err, ErrRuntimeInconsistency) {
+		causedFailure := !errors.Is(to.Err, ErrRuntimeInconsistency) // the other operations have this error
+		if r.err == nil && causedFailure {
 			r.err = &OpError{Op: "multi " + r.ops[i].name(), Path: to.Path, Err: to.Err}
 		}
 	}

@@ -35,7 +35,7 @@ type request struct {
 	connsLost  uint8 // connections that broke while this was their oldest outstanding read
 	resendable bool  // changes no znode, so it may be resent after a lost response
 	abandoned  bool  // guarded by Client.mu: nobody waits for it
-	inCallback bool  // a callback waits for the reply, so neither OutstandingMax nor earlier events delay it
+	urgent     bool  // a callback or Close waits for the reply, so neither OutstandingMax nor earlier events delay it
 
 	watcher    *watcher // to arm, if the reply says so
 	watchKind  watchKind
@@ -219,7 +219,7 @@ func (c *Client) newRequest(name, path string, typ jute.OpCode) *request {
 	r.name = name
 	r.path = path
 	r.typ = typ
-	r.buf = jute.AppendInt32(append(r.buf[:0], 0, 0, 0, 0, 0, 0, 0, 0), int32(typ)) // the length and the xid come later
+	r.buf = (&jute.RequestHeader{Op: typ}).Append(jute.BeginFrame(r.buf[:0])) // the length and the xid come later
 	return r
 }
 
@@ -305,7 +305,7 @@ func (c *Client) appendPath(b []byte, path string) []byte {
 // appendACL appends an ACL. An empty one becomes a single entry that allows everything to everybody.
 func appendACL(b []byte, acl []ACL) []byte {
 	if len(acl) == 0 {
-		return jute.AppendString(jute.AppendString(jute.AppendInt32(jute.AppendInt32(b, 1), int32(PermAll)), "world"), "anyone")
+		acl = []ACL{WorldACL(PermAll)}
 	}
 	b = jute.AppendInt32(b, int32(len(acl)))
 	for _, a := range acl {

@@ -71,11 +71,11 @@ const (
 func newClient(cfg ClientConfig) *Client {
 	log, stopLog := loglimit.Wrap(cfg.Logger)
 	c := &Client{
-		cfg:     cfg,
-		log:     log,
-		stopLog: stopLog,
-		ended:   make(chan struct{}),
-		done:    make(chan struct{}),
+		cfg:         cfg,
+		log:         log,
+		stopLog:     stopLog,
+		runReturned: make(chan struct{}),
+		done:        make(chan struct{}),
 
 		closeCalled:      make(chan struct{}, 1),
 		handshakeTimeout: handshakeWait,
@@ -143,7 +143,7 @@ func newRand(seed uint64) *rand.Rand {
 // run is the session goroutine. It tries the servers in turn, and uses each connection until it breaks. After a round
 // in which every server has failed, it backs off.
 func (c *Client) run(ctx context.Context) {
-	defer close(c.ended)
+	defer close(c.runReturned)
 	rng := newRand(c.cfg.Seed)
 	servers := slices.Clone(c.cfg.Servers)
 	rng.Shuffle(len(servers), func(i, j int) { servers[i], servers[j] = servers[j], servers[i] })
@@ -317,7 +317,7 @@ func (c *Client) secure(ctx context.Context, nc net.Conn, server string) (net.Co
 func (c *Client) serve(ctx context.Context, cn *clientConn) error {
 	c.attachConn(cn)
 	cn.goroutines.Add(1) // the reading may pass to other goroutines, and the last one calls Done
-	go func() { cn.read(0, workers.Self()) }()
+	go func() { cn.read(firstTurn, workers.Self()) }()
 	cn.goroutines.Go(func() {
 		err := cn.write()
 		c.goOffline()
@@ -385,42 +385,33 @@ func (c *Client) detachConn(cn *clientConn) {
 	sessionEnded := stateAfter(cn.err).Final()
 	var resend requestList
 	var items []deliveryItem
-	lostWrite := false // an earlier write has failed
+	lostAsyncWrite := false
 	for _, list := range []*requestList{&cn.authSent, &c.mu.sent} {
-		blamed := false // only the oldest read is blamed, since it may be what breaks each connection
+		blameOldestRead(list)
 		for r := list.pop(); r != nil; r = list.pop() {
-			if r.resendable && !r.abandoned && !blamed {
-				blamed = true
-				r.connsLost++
-			}
 			if r.typ == jute.OpCloseSession && !sessionEnded {
 				c.mu.closeRequestLost = true
 			}
-			unsupported := c.seemsUnsupported(r)
-			mayResend := r.resendable && !r.abandoned && r.connsLost < connsLostMax
-			if mayResend && !unsupported {
+			switch {
+			case !r.resendable:
+				lostAsyncWrite = lostAsyncWrite || (!r.abandoned && r.callback != nil)
+				r.outcomeUnknown = true
+				items = c.failLocked(items, r, ErrConnectionLoss)
+			case c.seemsUnsupported(r):
+				items = c.failLocked(items, r, fmt.Errorf("%w: the server hangs up on it", ErrUnimplemented))
+			case r.abandoned || r.connsLost >= connsLostMax:
+				items = c.failLocked(items, r, ErrConnectionLoss)
+			default:
 				r.phase = phaseQueued
 				resend.push(r)
-				continue
 			}
-			asyncWrite := !r.resendable && !r.abandoned && r.callback != nil
-			lostWrite = lostWrite || asyncWrite
-			c.answeredLocked(r)
-			r.err = ErrConnectionLoss
-			r.outcomeUnknown = !r.resendable
-			if unsupported {
-				r.err = fmt.Errorf("%w: the server hangs up on it", ErrUnimplemented)
-			}
-			items = appendFinished(items, r)
 		}
 	}
 
-	if lostWrite && !sessionEnded {
-		behind := c.mu.queue.remove(func(r *request) bool { return !r.resendable })
-		for r := behind.pop(); r != nil; r = behind.pop() {
-			c.answeredLocked(r)
-			r.err = ErrConnectionLoss
-			items = appendFinished(items, r)
+	if lostAsyncWrite && !sessionEnded {
+		unsentWrites := c.mu.queue.remove(func(r *request) bool { return !r.resendable })
+		for r := unsentWrites.pop(); r != nil; r = unsentWrites.pop() {
+			items = c.failLocked(items, r, ErrConnectionLoss)
 		}
 	}
 	c.mu.queue.prepend(&resend)
@@ -428,6 +419,23 @@ func (c *Client) detachConn(cn *clientConn) {
 		items = c.setStateLocked(items, StateConnecting)
 	}
 	c.delivery.add(items)
+}
+
+// blameOldestRead counts a broken connection against its oldest awaited read, which may be what breaks each connection.
+func blameOldestRead(sent *requestList) {
+	for r := sent.head; r != nil; r = r.next {
+		if r.resendable && !r.abandoned {
+			r.connsLost++
+			return
+		}
+	}
+}
+
+// failLocked finishes a request with err, and appends it to the items to deliver.
+func (c *Client) failLocked(items []deliveryItem, r *request, err error) []deliveryItem {
+	c.answeredLocked(r)
+	r.err = err
+	return appendFinished(items, r)
 }
 
 // end fails all waiting requests and delivers the final state. It is the session goroutine's last call.
@@ -488,9 +496,9 @@ func (c *Client) Close() error {
 	}
 
 	c.mu.refuseErr = ErrClosed
-	r.inCallback = true     // the reply must not wait for callbacks
-	c.enqueue(r)            // releases c.mu
-	c.delivery.inCallback() // if Close runs in a callback, this makes another goroutine read the reply
+	r.urgent = true // the reply must not wait for callbacks
+	c.enqueueAndUnlock(r)
+	c.delivery.keepReadingIfCallback()
 	var err error
 	t := time.NewTimer(closeWait)
 	defer t.Stop()
@@ -520,16 +528,16 @@ func (c *Client) Abandon() {
 // waitEnded waits for the client's goroutines, but not for the callback that it
 // is called from, nor for one that does not return.
 func (c *Client) waitEnded() {
-	callback := c.delivery.inCallback()
+	inCallback := c.delivery.keepReadingIfCallback()
 	t := time.NewTimer(2 * closeWait)
 	defer t.Stop()
 	select {
-	case <-c.ended:
+	case <-c.runReturned:
 	case <-t.C:
 		return
 	}
 
-	if callback {
+	if inCallback {
 		return
 	}
 	t.Reset(closeWait)

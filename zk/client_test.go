@@ -678,7 +678,7 @@ func FuzzClientBytes(f *testing.F) {
 			r, err := c.newOpRequest(op)
 			require.NoError(t, err)
 			c.mu.Lock()
-			c.enqueue(r)
+			c.enqueueAndUnlock(r)
 			requests = append(requests, r)
 		}
 		c.mu.conn = cn

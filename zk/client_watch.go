@@ -36,7 +36,7 @@ func (t *watchTable) add(kind watchKind, path string, w *watcher) {
 	t[kind][path] = append(t[kind][path], w)
 }
 
-// take appends to ws the watches of a one-shot kind on path, removing them.
+// take appends to ws the watches of a kind on path, removing them.
 func (t *watchTable) take(ws []*watcher, kind watchKind, path string) []*watcher {
 	found, ok := t[kind][path]
 	if !ok {
@@ -62,18 +62,18 @@ func appendNew(ws, more []*watcher) []*watcher {
 // fire returns the watchers of an event, and removes the one-shot ones. The rules are those of ZooKeeper's
 // ZKWatchManager.materialize.
 func (t *watchTable) fire(typ EventType, path string) []*watcher {
-	var from, to watchKind // the range of one-shot kinds that the event triggers
+	var oneShotKinds []watchKind
 	switch typ {
 	case EventCreated, EventDataChanged:
-		from, to = watchData, watchExist+1
+		oneShotKinds = []watchKind{watchData, watchExist}
 	case EventChildrenChanged:
-		from, to = watchChild, watchChild+1
+		oneShotKinds = []watchKind{watchChild}
 	case EventDeleted:
-		from, to = watchData, watchChild+1
+		oneShotKinds = []watchKind{watchData, watchExist, watchChild}
 	}
 
 	var ws []*watcher
-	for kind := from; kind < to; kind++ {
+	for _, kind := range oneShotKinds {
 		if len(t[kind]) > 0 {
 			ws = t.take(ws, kind, path)
 		}
@@ -139,6 +139,10 @@ func (t *watchTable) rearmFrames(seen int64) []byte {
 	useSetWatches2 := len(t[watchPersistent]) > 0 || len(t[watchRecursive]) > 0
 	var frames []byte
 	q := jute.SetWatchesRequest{Two: useSetWatches2, RelativeZxid: seen}
+	lists := [watchKinds]*[]string{
+		watchData: &q.Data, watchExist: &q.Exist, watchChild: &q.Child,
+		watchPersistent: &q.Persistent, watchRecursive: &q.PersistentRecursive,
+	}
 	size := 0
 	flush := func() {
 		if size == 0 {
@@ -166,8 +170,7 @@ func (t *watchTable) rearmFrames(seen int64) []byte {
 			if size > 0 && size+len(path)+4 > rearmChunkBytes {
 				flush()
 			}
-			list := [...]*[]string{&q.Data, &q.Exist, &q.Child, &q.Persistent, &q.PersistentRecursive}[k]
-			*list = append(*list, strings.Clone(path))
+			*lists[k] = append(*lists[k], strings.Clone(path))
 			size += len(path) + 4 // with its length prefix
 		}
 	}
@@ -206,7 +209,7 @@ func (t *watchTable) rearmPathFrames(r *request, sent *requestList, seen int64) 
 		rearm(watchPersistent)
 		if armed(watchRecursive) {
 			rearm(watchRecursive)
-			rearm(watchChild)
+			rearm(watchChild) // which the recursive watch silences in turn
 		}
 	case watchChild:
 		rearm(watchPersistent)
