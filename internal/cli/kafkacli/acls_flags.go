@@ -61,8 +61,6 @@ func checkACLFlags(f *flags) error {
 		}
 	}
 
-	// In excludes and needsAnyOf, the first argument is the flag that excludes, or needs one of, the others. needsAnyOf
-	// takes several such flags, separated by spaces.
 	err := cmp.Or(
 		f.refuseController(),
 		f.exactlyOneOf("bootstrap-server", "authorizer-properties"),
@@ -70,13 +68,13 @@ func checkACLFlags(f *flags) error {
 		f.excludes("list", "producer", "consumer", "allow-principal", "deny-principal", "allow-host", "deny-host"),
 		f.excludes("producer", "operation", "deny-principal"),
 		f.excludes("consumer", "operation", "deny-principal"),
-		f.needsAnyOf("principal json", "list"),
-		f.needsAnyOf("idempotent", "producer"),
-		f.needsAnyOf("producer consumer", "topic"),
-		f.needsAnyOf("consumer", "group"),
-		f.needsAnyOf("add remove", "topic", "group", "cluster", "transactional-id", "delegation-token", "user-principal"),
-		f.needsAnyOf("allow-host producer consumer", "allow-principal"),
-		f.needsAnyOf("deny-host", "deny-principal"),
+		f.ifGiven("principal", "json").require("list"),
+		f.ifGiven("idempotent").require("producer"),
+		f.ifGiven("producer", "consumer").require("topic"),
+		f.ifGiven("consumer").require("group"),
+		f.ifGiven("add", "remove").requireAnyOf("topic", "group", "cluster", "transactional-id", "delegation-token", "user-principal"),
+		f.ifGiven("allow-host", "producer", "consumer").require("allow-principal"),
+		f.ifGiven("deny-host").require("deny-principal"),
 	)
 	if !f.hasFlag("producer") {
 		err = cmp.Or(err, f.excludes("consumer", "cluster", "transactional-id"))
@@ -85,7 +83,7 @@ func checkACLFlags(f *flags) error {
 	// --operation needs a principal even with --remove. Without one, Kafka's script would remove the ACLs of the other
 	// operations too.
 	if !f.hasFlag("list") {
-		err = cmp.Or(err, f.needsAnyOf("add operation", "allow-principal", "deny-principal"))
+		err = cmp.Or(err, f.ifGiven("add", "operation").requireAnyOf("allow-principal", "deny-principal"))
 	}
 	return err
 }

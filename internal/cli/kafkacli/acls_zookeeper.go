@@ -66,22 +66,23 @@ const (
 	aclJournalMark = "Vivarium:journal"
 )
 
-// replay brings v, the value of the znode at path, up to date with the znode's journal, if it has one. It returns the
+// foldInJournal brings v, the value of the znode at path, up to date with its journal, if it has one. It returns the
 // operation that deletes the journal, which a caller that writes v back must include in the same multi.
-func (z aclZnodes) replay(path string, v *aclZnode) ([]zk.Op, error) {
+func (z aclZnodes) foldInJournal(path string, v *aclZnode) ([]zk.Op, error) {
 	if !slices.ContainsFunc(v.ACLs, func(e aclEntry) bool { return e.Principal == aclJournalMark }) {
 		return nil, nil
 	}
-	journal := aclJournals + url.PathEscape(path)
+	journalPath := aclJournals + url.PathEscape(path)
 	// A broker may have folded the journal into the list since v was read, so read both in one atomic request.
-	found, err := z.c.zookeeper.MultiRead(z.c.stepContext(), zk.GetOp(path), zk.GetOp(journal))
+	found, err := z.c.zookeeper.MultiRead(z.c.stepContext(), zk.GetOp(path), zk.GetOp(journalPath))
 	if err != nil {
 		return nil, err
 	}
 
+	list, journal := found[0], found[1]
 	*v = aclZnode{}
-	if len(found[0].Data) > 0 {
-		err = json.Unmarshal(found[0].Data, v)
+	if len(list.Data) > 0 {
+		err = json.Unmarshal(list.Data, v)
 	}
 
 	for _, r := range found {
@@ -93,18 +94,18 @@ func (z aclZnodes) replay(path string, v *aclZnode) ([]zk.Op, error) {
 		return nil, fmt.Errorf("znode %s or its journal: %w", path, err)
 	}
 
-	entries, ok := replayed(v.ACLs, found[1].Data)
+	entries, ok := applyJournal(v.ACLs, journal.Data)
 	if !ok {
 		return nil, nil // the brokers ignore such a journal too
 	}
 	v.ACLs = entries
-	return []zk.Op{zk.DeleteOp(journal, found[1].Stat.Version)}, nil
+	return []zk.Op{zk.DeleteOp(journalPath, journal.Stat.Version)}, nil
 }
 
-// replayed applies a journal to a list of ACLs. Each line is + or -, followed by the entry to add or remove as JSON.
+// applyJournal applies a journal to a list. Each line is + or -, followed by the entry to add or remove as JSON.
 // The first line must name the list's journal mark. The result is false if the journal is empty or damaged, or belongs
 // to another list.
-func replayed(list []aclEntry, journal []byte) (_ []aclEntry, ok bool) {
+func applyJournal(list []aclEntry, journal []byte) (_ []aclEntry, ok bool) {
 	list = slices.Clone(list)
 	for i, line := range slices.Collect(bytes.Lines(journal)) {
 		var e aclEntry
@@ -133,7 +134,7 @@ func (z aclZnodes) replace(a mq.ACL, with ...aclEntry) error {
 
 	path := aclRoots[a.Pattern] + "/" + camelCase(a.Resource) + "/" + a.Name
 	return updateZnode(z.c, path, notification, func(v *aclZnode) (znodeEdit, error) {
-		deleteJournal, err := z.replay(path, v)
+		deleteJournal, err := z.foldInJournal(path, v)
 		if err != nil {
 			return znodeEdit{}, err
 		}
@@ -167,7 +168,7 @@ func (z aclZnodes) DeleteACLs(_ context.Context, filters ...mq.ACLFilter) ([]mq.
 	// Remove denials last, so that no intermediate state allows too much. ALLOW sorts before DENY.
 	slices.SortFunc(found, func(a, b mq.ACL) int { return cmp.Compare(a.Permission, b.Permission) })
 	for i, a := range found {
-		if err := z.replace(a); err != nil {
+		if err := z.replace(a); err != nil { // with nothing
 			return found[:i], err
 		}
 	}
@@ -184,7 +185,7 @@ func (z aclZnodes) find(filters ...mq.ACLFilter) (found []mq.ACL, _ error) {
 			if _, err := z.c.readZnode(path, &v); err != nil {
 				return nil, err
 			}
-			if _, err := z.replay(path, &v); err != nil {
+			if _, err := z.foldInJournal(path, &v); err != nil {
 				return nil, err
 			}
 

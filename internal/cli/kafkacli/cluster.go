@@ -42,8 +42,12 @@ func cluster(c *call) error {
 	if c.hasFlag("include-fenced-brokers") {
 		return usagef("--include-fenced-brokers: this program lists only live brokers")
 	}
-	// --bootstrap-controller is not supported, and the verb unregister and --id each need the other.
-	err := cmp.Or(c.refuseController(), c.needsAnyOf("unregister", "id"), c.needsAnyOf("id", "unregister"), c.atMostOneOf("unregister", "json"))
+	err := cmp.Or(
+		c.refuseController(),
+		c.ifGiven("unregister").require("id"),
+		c.ifGiven("id").require("unregister"),
+		c.atMostOneOf("unregister", "json"),
+	)
 	if err != nil {
 		return err
 	}

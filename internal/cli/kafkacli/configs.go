@@ -55,11 +55,11 @@ func configs(c *call) error {
 		c.refuseController(),
 		c.exactlyOneOf("bootstrap-server", "zookeeper"),
 		errEntities,
-		c.needsAnyOf("alter", "add-config", "add-config-file", "delete-config"),
-		c.needsAnyOf("add-config add-config-file delete-config", "alter"),
+		c.ifGiven("alter").requireAnyOf("add-config", "add-config-file", "delete-config"),
+		c.ifGiven("add-config", "add-config-file", "delete-config").require("alter"),
 		c.atMostOneOf("add-config", "add-config-file"),
 		c.excludes("zookeeper", "all"),
-		c.needsAnyOf("json", "describe"),
+		c.ifGiven("json").require("describe"),
 		errChange,
 	)
 	if err != nil {
@@ -131,8 +131,13 @@ func resourceNames(c *call, kind kmsg.ConfigResourceType) (names []string, compl
 		}
 		return append(names, ""), true, err // the empty name is the default of all brokers
 	}
+	return listConfigResources(c, kind)
+}
 
-	err := ignoreUnsupported(request(c, c.toAnyBroker, &kmsg.ListConfigResourcesRequest{Version: 1, ResourceTypes: []int8{int8(kind)}}, func(r *kmsg.ListConfigResourcesResponse) error {
+// listConfigResources is resourceNames for groups and client metrics, which older brokers cannot list completely.
+func listConfigResources(c *call, kind kmsg.ConfigResourceType) (names []string, complete bool, _ error) {
+	req := &kmsg.ListConfigResourcesRequest{Version: 1, ResourceTypes: []int8{int8(kind)}}
+	err := ignoreUnsupported(request(c, c.toAnyBroker, req, func(r *kmsg.ListConfigResourcesResponse) error {
 		// Version 0 of the request lists only client metrics.
 		complete = r.ErrorCode == 0 && (r.Version > 0 || kind == kmsg.ConfigResourceTypeClientMetrics)
 		if complete {
@@ -161,7 +166,7 @@ func describeConfigs(c *call, e entity) error {
 		return err
 	}
 
-	if e.named {
+	if !e.isWildcard {
 		missing := complete && !slices.Contains(names, e.name)
 		if missing && !c.hasFlag("all") && c.outputRelease >= kafka4 {
 			c.printf("The %s '%s' doesn't exist and doesn't have dynamic config.\n", e.kind.singular(), e.name)

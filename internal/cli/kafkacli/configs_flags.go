@@ -34,18 +34,14 @@ func (t entityType) singular() string { return strings.TrimSuffix(t.name, "s") }
 
 func (t entityType) hasQuotas() bool { return t.resourceType == kmsg.ConfigResourceTypeUnknown }
 
-// entity is what the command describes or alters. It has three forms:
-//
-//   - named, with a name: one topic, broker, user and so on (--entity-name);
-//   - named, with an empty name: the default for all entities of the type (--entity-default);
-//   - not named: each entity of the type, which only --describe accepts.
+// entity is what the command describes or alters.
 type entity struct {
-	kind  entityType
-	named bool
-	name  string
+	kind       entityType
+	name       string // empty for a wildcard, and for the type's default (--entity-default)
+	isWildcard bool   // it stands for each entity of the type, which only --describe accepts
 }
 
-func (e entity) isDefault() bool { return e.named && e.name == "" }
+func (e entity) isDefault() bool { return !e.isWildcard && e.name == "" }
 
 // parseEntities returns one entity, or a user and a client id in the order of the flags.
 func parseEntities(f *flags) (all []entity, _ error) {
@@ -55,15 +51,15 @@ func parseEntities(f *flags) (all []entity, _ error) {
 
 	// The n-th --entity-name or --entity-default belongs to the n-th --entity-type.
 	names := f.flagValues("entity-name", "entity-default")
-	for i, name := range f.flagValues("entity-type") {
-		j := slices.IndexFunc(entityTypes, func(t entityType) bool { return t.name == name })
+	for i, typeName := range f.flagValues("entity-type") {
+		j := slices.IndexFunc(entityTypes, func(t entityType) bool { return t.name == typeName })
 		if j < 0 {
-			return nil, usagef("--entity-type %q is not known", name)
+			return nil, usagef("--entity-type %q is not known", typeName)
 		}
-		all = append(all, entity{kind: entityTypes[j]})
 		if i < len(names) {
-			all[i].named = true
-			all[i].name = names[i]
+			all = append(all, entity{kind: entityTypes[j], name: names[i]})
+		} else {
+			all = append(all, entity{kind: entityTypes[j], isWildcard: true})
 		}
 	}
 
@@ -78,7 +74,7 @@ func parseEntities(f *flags) (all []entity, _ error) {
 				return nil, err
 			}
 			if f.hasFlag(t.flag + suffix) {
-				all = append(all, entity{kind: t, named: true, name: f.flagText(t.flag + suffix)})
+				all = append(all, entity{kind: t, name: f.flagText(t.flag + suffix)})
 			}
 		}
 	}
@@ -115,7 +111,7 @@ func (e entity) check(f *flags) error {
 	_, addrErr := netip.ParseAddr(e.name)
 	invalidIP := e.name != "" && e.kind.name == "ips" && addrErr != nil
 	switch {
-	case !e.named && (f.hasFlag("alter") || e.kind.name == "broker-loggers"):
+	case e.isWildcard && (f.hasFlag("alter") || e.kind.name == "broker-loggers"):
 		return usagef("--entity-type %s needs --entity-name", e.kind.name)
 	case e.isDefault() && !e.kind.hasDefault:
 		return usagef("%s need a name: they have no --entity-default", e.kind.name)

@@ -21,9 +21,7 @@ import (
 // This file has the part of "vivarium configs" that describes and alters quotas and SCRAM passwords through the
 // brokers. A list of entities names one user, client id or IP address, or a user together with a client id.
 //
-// An entity that is "named" but has an empty name is the default of its type (--entity-default). An entity that is not
-// named stands for every entity of its type.
-//
+// An entity without a name is the default of its type (--entity-default), or else a wildcard for all of its type.
 // In a pair the user comes first. So if the last entity is a user, the list has no client id.
 
 var (
@@ -121,22 +119,29 @@ func quotaEntity(entities []entity) (q mq.QuotaEntity) {
 func eachQuota(c *call, filter []entity, f func(found []entity, limits map[string]string)) error {
 	all, err := c.client.Quotas(c.stepContext())
 	for _, q := range all {
-		// A filter entity without a name matches every name, so it takes the name of this quota.
-		found := slices.Clone(filter)
-		for i, e := range found {
-			if name := *e.kind.nameField(&q.Entity); !e.named && name != mq.QuotaDefault {
-				found[i].name = name
-			}
+		found, matches := matchQuotaEntity(filter, q.Entity)
+		if !matches {
+			continue
 		}
-		if quotaEntity(found) == q.Entity {
-			limits := make(map[string]string)
-			for key, limit := range q.Limits {
-				limits[key] = javaFloat(limit, 64)
-			}
-			f(found, limits)
+		limits := make(map[string]string)
+		for key, limit := range q.Limits {
+			limits[key] = javaFloat(limit, 64)
 		}
+		f(found, limits)
 	}
 	return err
+}
+
+// matchQuotaEntity fills the names that filter leaves open with those of q, and reports whether the result is q.
+func matchQuotaEntity(filter []entity, q mq.QuotaEntity) (filled []entity, matches bool) {
+	filled = slices.Clone(filter)
+	for i, e := range filter {
+		name := *e.kind.nameField(&q)
+		if e.isWildcard && name != mq.QuotaDefault { // a default keeps the empty name
+			filled[i].name = name
+		}
+	}
+	return filled, quotaEntity(filled) == q
 }
 
 func describeUsers(c *call, entities []entity) error {
@@ -158,7 +163,7 @@ func describeUsers(c *call, entities []entity) error {
 // describeCredentials prints the SCRAM mechanisms of one user or of all users.
 func describeCredentials(c *call, e entity) error {
 	req := new(kmsg.DescribeUserSCRAMCredentialsRequest)
-	if e.named { // in the list of all users, Kafka 2.7 returns the escaped names of the znodes
+	if !e.isWildcard { // in the list of all users, Kafka 2.7 returns the escaped names of the znodes
 		req.Users = []kmsg.DescribeUserSCRAMCredentialsRequestUser{{Name: e.name}}
 	}
 

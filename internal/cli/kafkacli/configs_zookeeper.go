@@ -12,8 +12,8 @@ import (
 	"strings"
 )
 
-// An entity is what has a configuration: a topic, broker, user, client id or IP address. A named entity with an empty
-// name is the default of its type (--entity-default). A slice of entities addresses one znode, such as
+// An entity is what has a configuration: a topic, broker, user, client id or IP address. Without a name it is a
+// wildcard, or else the default of its type (--entity-default). A slice of entities addresses one znode, such as
 // /config/users/alice/clients/app.
 
 // defaultZnode is the name of the default entity in ZooKeeper.
@@ -45,7 +45,7 @@ func configsInZookeeper(c *call, entities []entity, change configChange) error {
 	e := entities[0]
 	if c.hasFlag("describe") {
 		// A user's znode may exist only as the parent of client ids. The list of all users leaves those out.
-		skipEmpty := len(entities) == 1 && e.kind.name == "users" && !e.named
+		skipEmpty := len(entities) == 1 && e.kind.name == "users" && e.isWildcard
 		return describeConfigZnodes(c, entities, skipEmpty)
 	}
 
@@ -65,10 +65,10 @@ func configsInZookeeper(c *call, entities []entity, change configChange) error {
 	return nil
 }
 
-// describeConfigZnodes prints the stored configuration of entities. An entity that is not named stands for all of its
-// type, so the function calls itself with each name that ZooKeeper has in that place.
+// describeConfigZnodes prints the stored configuration of entities. For a wildcard it calls itself with each name
+// that ZooKeeper has in that place.
 func describeConfigZnodes(c *call, entities []entity, skipEmpty bool) error {
-	wildcard := slices.IndexFunc(entities, func(e entity) bool { return !e.named })
+	wildcard := slices.IndexFunc(entities, func(e entity) bool { return e.isWildcard })
 	if wildcard < 0 {
 		return printConfigZnode(c, entities, skipEmpty)
 	}
@@ -81,7 +81,7 @@ func describeConfigZnodes(c *call, entities []entity, skipEmpty bool) error {
 	}
 	for _, name := range names {
 		expanded := slices.Clone(entities)
-		expanded[wildcard].named = true
+		expanded[wildcard].isWildcard = false
 		if name != defaultZnode {
 			if expanded[wildcard].name, err = url.QueryUnescape(name); err != nil {
 				return fmt.Errorf("znode %s: %w", name, err)

@@ -56,8 +56,8 @@ func consoleConsumerConfig(c *call) (mq.ConsumerConfig, error) {
 	cfg, err := consumerConfig(c.clientProps, reset)
 	err = cmp.Or(
 		c.exactlyOneOf("topic", "include"),
-		c.needsAnyOf("partition", "topic"), // --partition needs --topic
-		c.needsAnyOf("offset", "partition"),
+		c.ifGiven("partition").require("topic"),
+		c.ifGiven("offset").require("partition"),
 		c.atMostOneOf("from-beginning", "offset"),
 		c.atLeast(0, "partition"),
 		err,

@@ -145,7 +145,7 @@ func TestShareConsumerHandlesOnlyAcquiredRecords(t *testing.T) {
 		return ackAccept, nil
 	}
 	acks := m.handleAcquired(0, batchAt(0, 1, 2, 5, 6, 7), []acquiredRange{{FirstOffset: 1, LastOffset: 5}, {FirstOffset: 7, LastOffset: 9}})
-	require.NoError(t, m.stopErr)
+	require.NoError(t, m.recordErr)
 	require.Equal(t, []int64{1, 2, 5, 7}, handled)
 	var got []string
 	for _, a := range acks {

@@ -144,10 +144,11 @@ func (k *consumption) subscribe() {
 func (k *consumption) newConsumer() (*mq.Consumer, error) {
 	cfg := k.cfg
 	resume := k.positions
+	memberWithoutCommits := cfg.Group != "" && cfg.AutoCommitInterval == 0
 	onAssigned := k.cfg.OnAssigned
 	cfg.OnAssigned = func(ctx context.Context, consumer *mq.Consumer, partitions []mq.TopicPartition) {
 		for _, tp := range partitions {
-			if position, known := resume[tp]; known && cfg.Group != "" && cfg.AutoCommitInterval == 0 {
+			if position, known := resume[tp]; known && memberWithoutCommits {
 				_ = consumer.Seek(tp, position) // fails if the partition is gone again
 				delete(resume, tp)
 			}
@@ -179,12 +180,13 @@ func (k *consumption) runConsumer() error {
 
 	var stopReason error
 	for r, err := range consumer.Records(ctx) {
-		if stopReason = k.handle(r, err); stopReason != nil {
+		stopReason = k.handle(r, err)
+		if stopReason != nil {
 			break // the record is not committed
 		}
 		if k.reachedLimit() {
 			stopReason = errRecordsMax
-			end(stopReason)
+			end(stopReason) // ends the loop too; a break would leave this record uncommitted
 		}
 	}
 
@@ -230,13 +232,17 @@ func (k *consumption) handle(r *mq.Record, err error) error {
 
 // watchIdle stops the consumer when no record comes. The time that a slow reader of the output takes does not count.
 func (k *consumption) watchIdle(ctx context.Context, end func(error)) {
-	seen := k.recordsDone.Load()
-	since := time.Now()
-	for k.idleTimeout >= 0 && retry.Sleep(ctx, retryPause) == nil {
-		if k.recordsBegun.Load() != seen { // a record has come since the last check, or onRecord is still running
-			seen = k.recordsDone.Load()
-			since = time.Now()
-		} else if time.Since(since) >= k.idleTimeout {
+	if k.idleTimeout < 0 {
+		return
+	}
+	doneAtLastCheck := k.recordsDone.Load()
+	idleSince := time.Now()
+	for retry.Sleep(ctx, retryPause) == nil {
+		busy := k.recordsBegun.Load() != doneAtLastCheck // a record has come since, or onRecord is still running
+		if busy {
+			doneAtLastCheck = k.recordsDone.Load()
+			idleSince = time.Now()
+		} else if time.Since(idleSince) >= k.idleTimeout {
 			end(errIdle)
 		}
 	}

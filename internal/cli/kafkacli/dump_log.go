@@ -110,7 +110,7 @@ func (d *dump) printFile(path string) error {
 func (d *dump) beginSegment(name string, start, size int64) {
 	d.printf("%s offset: %d\n", ifReleaseAtLeast(d.c, kafka3, "Log starting", "Starting"), start)
 	d.position.Store(0)
-	d.c.setProgressLine(func() string { return name + ": " + progressLine(d.position.Load(), size, "bytes") })
+	d.c.setProgressLine(func() string { return name + ": " + progressText(d.position.Load(), size, "bytes") })
 }
 
 // printSegments prints the segments of the wal.Log in dir. If onlyFile is not empty, it prints just that segment.

@@ -31,7 +31,7 @@ func Elect(ctx context.Context, args []string, stdout, stderr io.Writer) error {
 	cmdline.SecretFlag(set, &secretFile)
 	_ = set.Parse(args) // to find out where the flags end
 	flags := args[:len(args)-set.NArg()]
-	names := set.Args()
+	operands := set.Args()
 	if err := cmdline.Parse(set, flags, stderr); err != nil {
 		return err
 	}
@@ -40,7 +40,7 @@ func Elect(ctx context.Context, args []string, stdout, stderr io.Writer) error {
 	if !known {
 		return fmt.Errorf("%w: -type %q is neither preferred nor unclean", cmdline.ErrUsage, *kind)
 	}
-	if *all == (len(names) > 0) { // either -all or a topic, but not both
+	if *all == (len(operands) > 0) { // either -all or a topic, but not both
 		return fmt.Errorf("%w: elect [-server HOST:PORT,…] [-type preferred|unclean] -all | TOPIC [PARTITION…]", cmdline.ErrUsage)
 	}
 
@@ -57,7 +57,7 @@ func Elect(ctx context.Context, args []string, stdout, stderr io.Writer) error {
 	}
 	defer c.Close()
 
-	partitions, err := toElect(ctx, c, how, names)
+	partitions, err := toElect(ctx, c, how, operands)
 	if err != nil {
 		return err
 	}
@@ -111,14 +111,16 @@ func describeEach(ctx context.Context, c *mq.Client, partitions []mq.TopicPartit
 
 // printReplicas prints where the log of each replica ends.
 func printReplicas(ctx context.Context, c *mq.Client, partitions []mq.TopicPartition, stdout io.Writer) error {
-	silent := map[int32]error{} // brokers that have not responded are not asked again
+	failedBrokers := map[int32]error{} // brokers that have not responded are not asked again
 	return describeEach(ctx, c, partitions, func(tp mq.TopicPartition, p mq.PartitionInfo) {
 		for _, broker := range p.Replicas {
 			var description string
-			if silent[broker] == nil {
-				description, silent[broker] = logEnd(ctx, c, broker, tp)
+			err := failedBrokers[broker]
+			if err == nil {
+				description, err = logEnd(ctx, c, broker, tp)
 			}
-			if err := silent[broker]; err != nil {
+			if err != nil {
+				failedBrokers[broker] = err
 				description = fmt.Sprintf("unknown=%q", err)
 			}
 			fmt.Fprintf(stdout, "%s %d replica=%d in-sync=%t %s\n", tp.Topic, tp.Partition, broker, slices.Contains(p.ISR, broker), description)
@@ -161,22 +163,27 @@ func logEnd(ctx context.Context, c *mq.Client, broker int32, tp mq.TopicPartitio
 	return fmt.Sprintf("last-epoch=%d end=%d", p.LeaderEpoch, p.Offset), nil
 }
 
-// toElect returns the named partitions, or all partitions of the topic if only that is named. Without names it returns
-// all partitions that need an election of this type.
-func toElect(ctx context.Context, c *mq.Client, how mq.Election, names []string) ([]mq.TopicPartition, error) {
-	var partitions []mq.TopicPartition
-	if len(names) > 1 {
-		for _, text := range names[1:] {
-			n, err := strconv.ParseInt(text, 10, 32)
-			if err != nil || n < 0 {
-				return nil, fmt.Errorf("%w: %q is not the number of a partition", cmdline.ErrUsage, text)
-			}
-			partitions = append(partitions, mq.TopicPartition{Topic: names[0], Partition: int32(n)})
+// parsePartitions returns the partitions of a topic whose numbers the command line gives.
+func parsePartitions(topic string, numbers []string) (partitions []mq.TopicPartition, _ error) {
+	for _, text := range numbers {
+		n, err := strconv.ParseInt(text, 10, 32)
+		if err != nil || n < 0 {
+			return nil, fmt.Errorf("%w: %q is not the number of a partition", cmdline.ErrUsage, text)
 		}
-		return partitions, nil
+		partitions = append(partitions, mq.TopicPartition{Topic: topic, Partition: int32(n)})
+	}
+	return partitions, nil
+}
+
+// toElect returns the partitions that the operands TOPIC [PARTITION…] name. Without operands it returns all partitions
+// that need an election of this type.
+func toElect(ctx context.Context, c *mq.Client, how mq.Election, operands []string) (partitions []mq.TopicPartition, _ error) {
+	if len(operands) > 1 {
+		return parsePartitions(operands[0], operands[1:])
 	}
 
-	topics, err := c.Topics(ctx, names...)
+	wholeTopic := len(operands) == 1
+	topics, err := c.Topics(ctx, operands...)
 	if err != nil {
 		return nil, err
 	}
@@ -184,7 +191,7 @@ func toElect(ctx context.Context, c *mq.Client, how mq.Election, names []string)
 	for _, t := range topics {
 		for _, p := range t.Partitions {
 			notPreferred := how == mq.ElectPreferred && len(p.Replicas) > 0 && p.Leader != p.Replicas[0]
-			if len(names) > 0 || p.Leader < 0 || notPreferred {
+			if wholeTopic || p.Leader < 0 || notPreferred {
 				partitions = append(partitions, mq.TopicPartition{Topic: t.Name, Partition: p.Partition})
 			}
 		}

@@ -234,11 +234,20 @@ func (f *flags) excludes(name string, others ...string) error {
 	return nil
 }
 
-// needsAnyOf returns an error if one of the space-separated names is given without any of others.
-func (f *flags) needsAnyOf(names string, others ...string) error {
-	for name := range strings.FieldsSeq(names) {
-		if f.hasFlag(name) && !f.hasFlag(others...) {
-			return usagef("%s needs %s", f.flagAsTyped(name), joinAlternatives(others))
+// dependentFlags are flags of which each, if it is given, needs another flag.
+type dependentFlags struct {
+	line  *flags
+	names []string
+}
+
+func (f *flags) ifGiven(names ...string) dependentFlags { return dependentFlags{f, names} }
+
+func (deps dependentFlags) require(other string) error { return deps.requireAnyOf(other) }
+
+func (deps dependentFlags) requireAnyOf(others ...string) error {
+	for _, name := range deps.names {
+		if deps.line.hasFlag(name) && !deps.line.hasFlag(others...) {
+			return usagef("%s needs %s", deps.line.flagAsTyped(name), joinAlternatives(others))
 		}
 	}
 	return nil

@@ -38,6 +38,9 @@ type partitionRule struct {
 	first, last int32
 }
 
+// allPartitions is the range that is open at both ends.
+const allPartitions = "-"
+
 // parseRule parses a pattern of topics, and a partition (2) or a range that excludes its end (1-3, 1-, -3 or -). An
 // empty argument selects all topics, or all partitions.
 func parseRule(topics, partitions string) (partitionRule, error) {
@@ -45,24 +48,25 @@ func parseRule(topics, partitions string) (partitionRule, error) {
 	if err != nil {
 		return partitionRule{}, err
 	}
-	from, to, isRange := strings.Cut(cmp.Or(partitions, "-"), "-")
-	bounds, err := parseIDs(cmp.Or(from, "0")+"-"+cmp.Or(to, strconv.Itoa(math.MaxInt32)), "-")
-	switch {
-	case err != nil || len(bounds) != 2:
+	from, to, isRange := strings.Cut(cmp.Or(partitions, allPartitions), "-")
+	first, errFirst := strconv.ParseUint(strings.TrimSpace(cmp.Or(from, "0")), 10, 31)
+	end, errEnd := strconv.ParseUint(strings.TrimSpace(cmp.Or(to, strconv.Itoa(math.MaxInt32))), 10, 31)
+	if errFirst != nil || errEnd != nil {
 		return partitionRule{}, usagef("%q is neither a partition nor a range of them", partitions)
-	case isRange:
-		return partitionRule{pattern, bounds[0], bounds[1] - 1}, nil
 	}
-	return partitionRule{pattern, bounds[0], bounds[0]}, nil
+	if isRange {
+		return partitionRule{pattern, int32(first), int32(end) - 1}, nil
+	}
+	return partitionRule{pattern, int32(first), int32(first)}, nil
 }
 
 // partitionRules returns a rule for each item of --topic-partitions, or else for each item of --partitions.
 func partitionRules(f *flags) (rules []partitionRule, _ error) {
-	items := commaList(cmp.Or(f.flagText("topic-partitions"), f.flagText("partitions"), "-"))
-	for _, partitions := range items {
-		topics := f.flagText("topic")
+	items := commaList(cmp.Or(f.flagText("topic-partitions"), f.flagText("partitions"), allPartitions))
+	for _, item := range items {
+		topics, partitions := f.flagText("topic"), item
 		if f.flagText("topic-partitions") != "" {
-			topics, partitions, _ = strings.Cut(partitions, ":")
+			topics, partitions, _ = strings.Cut(item, ":")
 		}
 		rule, err := parseRule(topics, partitions)
 		if err != nil {

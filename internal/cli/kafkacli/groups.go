@@ -69,19 +69,18 @@ func checkGroupsFlags(f *flags) error {
 	if f.hasFlag("delete-offsets") && len(f.flagValues("group")) != 1 {
 		return usagef("--delete-offsets needs one --group")
 	}
-	// needsAnyOf("a b", "c", "d") says that each of --a and --b needs --c or --d.
 	return cmp.Or(
 		f.exactlyOneOf("list", "describe", "delete", "reset-offsets", "delete-offsets", "validate-regex"),
-		f.needsAnyOf("describe delete reset-offsets", "group", "all-groups"),
+		f.ifGiven("describe", "delete", "reset-offsets").requireAnyOf("group", "all-groups"),
 		f.excludes("group", "all-groups", "list"),
-		f.needsAnyOf("topic", "reset-offsets", "delete-offsets"),
-		f.needsAnyOf("delete-offsets", "topic"),
-		f.needsAnyOf("members offsets verbose", "describe"),
-		f.needsAnyOf("state json", "describe", "list"),
-		f.needsAnyOf("type", "list"),
+		f.ifGiven("topic").requireAnyOf("reset-offsets", "delete-offsets"),
+		f.ifGiven("delete-offsets").require("topic"),
+		f.ifGiven("members", "offsets", "verbose").require("describe"),
+		f.ifGiven("state", "json").requireAnyOf("describe", "list"),
+		f.ifGiven("type").require("list"),
 		f.atMostOneOf("members", "offsets", "state"),
-		f.needsAnyOf("reset-offsets", resetFlags...),
-		f.needsAnyOf("reset-offsets", "topic", "all-topics", "from-file"),
+		f.ifGiven("reset-offsets").requireAnyOf(resetFlags...),
+		f.ifGiven("reset-offsets").requireAnyOf("topic", "all-topics", "from-file"),
 		f.atMostOneOf(resetFlags...),
 		f.excludes("dry-run", "execute", "delete", "delete-offsets"), // Kafka's script would delete despite --dry-run
 	)
@@ -151,6 +150,7 @@ func listGroups(c *call, all []mq.GroupListing) error {
 	wanted := func(name, word string) bool {
 		return c.flagText(name) == "" || findIgnoringCase(commaList(c.flagText(name)), word) != ""
 	}
+	asTable := c.hasFlag("state", "type")
 	var rows [][]string
 	width := 15
 	for _, g := range all {
@@ -158,7 +158,7 @@ func listGroups(c *call, all []mq.GroupListing) error {
 			continue
 		}
 		addJSONRow(c, groupRow{Group: g.Group, State: g.State, Type: g.Type})
-		if !c.hasFlag("state", "type") {
+		if !asTable {
 			c.printf("%s\n", g.Group)
 		} else {
 			rows = append(rows, []string{g.Group, cmp.Or(findIgnoringCase(groupTypes, g.Type), "Unknown"), cmp.Or(findIgnoringCase(groupStates, g.State), "Unknown")})
@@ -168,8 +168,8 @@ func listGroups(c *call, all []mq.GroupListing) error {
 
 	switch {
 	case c.tool.name == "share-groups" && c.hasFlag("state"):
-		c.printf("%s", table(rows, col("GROUP", width), column{hidden: true}, col("STATE", 0)))
-	case c.hasFlag("state", "type"):
+		c.printf("%s", table(rows, col("GROUP", width), column{title: "TYPE", hidden: true}, col("STATE", 0)))
+	case asTable:
 		c.printf("%s", table(
 			rows,
 			col("GROUP", width+ifReleaseAtLeast(c, kafka3, 10, 0)),

@@ -57,8 +57,8 @@ func (g *group) committed() (map[mq.TopicPartition]mq.CommittedOffset, error) {
 	})
 }
 
-// epochs describes a group of the consumer protocol (KIP-848). For other groups its epochs are -1.
-func (g *group) epochs() (d kmsg.ConsumerGroupDescribeResponseGroup, err error) {
+// consumerProtocolDetails returns what KIP-848 adds to a description. A classic group gets epochs of -1 and no members.
+func (g *group) consumerProtocolDetails() (d kmsg.ConsumerGroupDescribeResponseGroup, err error) {
 	d.Epoch = -1
 	d.AssignmentEpoch = -1
 	if g.Type != "consumer" {
@@ -181,7 +181,7 @@ func assignmentText(c *call, partitions []mq.TopicPartition) string {
 }
 
 func printMembers(c *call, g *group) error {
-	d, err := g.epochs()
+	d, err := g.consumerProtocolDetails()
 	if err != nil || (len(g.Members) == 0 && c.outputRelease == kafka2) {
 		return err
 	}
@@ -206,7 +206,10 @@ func printMembers(c *call, g *group) error {
 		anyStatic = anyStatic || m.InstanceID != ""
 		seenUpgraded[upgraded] = true
 		rows = append(rows, []string{
-			g.Group, m.ID, m.InstanceID, m.Host, m.ClientID, fmt.Sprint(len(m.Assigned)), "", assigned,
+			g.Group, m.ID, m.InstanceID, m.Host, m.ClientID, fmt.Sprint(len(m.Assigned)),
+			// The table shows one of these three endings: the plain one, the verbose one, or that with epochs.
+			"",
+			assigned,
 			numberCell(details.MemberEpoch), assigned, numberCell(d.AssignmentEpoch), assignmentText(c, target), upgraded,
 		})
 	}
@@ -240,7 +243,7 @@ func topicPartitions(topic string, numbers []int32) (all []mq.TopicPartition) {
 }
 
 func printState(c *call, g *group) error {
-	d, err := g.epochs()
+	d, err := g.consumerProtocolDetails()
 	if err != nil {
 		return err
 	}

@@ -217,41 +217,53 @@ func (r *reset) targets(name string, store offsetStore) (offsets, error) {
 // choose returns the new offset of each partition, clamped to the partition's start and end.
 func (r *reset) choose(name string, partitions []mq.TopicPartition, committed offsets) (offsets, error) {
 	c := r.c
-	var timed offsets // the first offset at or after r.at; negative if no record is that recent
+	var atTime offsets // the first offset at or after r.at; negative if no record is that recent
 	var timeErrs map[mq.TopicPartition]error
-	if c.hasFlag("to-datetime", "by-duration") {
-		timed, timeErrs = listOffsets(c, partitions, r.at)
+	byTime := c.hasFlag("to-datetime", "by-duration")
+	if byTime {
+		atTime, timeErrs = listOffsets(c, partitions, r.at)
 	}
 
 	starts, startErrs := listOffsets(c, partitions, mq.OffsetEarliest)
 	ends, endErrs := listOffsets(c, partitions, mq.OffsetLatest)
 	chosen := make(offsets)
 	for _, tp := range partitions {
-		if err := cmp.Or(timeErrs[tp], startErrs[tp], endErrs[tp]); errors.Is(err, mq.ErrUnknownTopicOrPartition) {
+		err := cmp.Or(timeErrs[tp], startErrs[tp], endErrs[tp])
+		if errors.Is(err, mq.ErrUnknownTopicOrPartition) {
 			return nil, scriptErrorf("The partitions %q do not exist", partitionText(tp))
-		} else if err != nil {
+		}
+		if err != nil {
 			return nil, fmt.Errorf("%s: %w", partitionText(tp), err)
 		}
 
-		current, hasCommit := committed[tp]
-		hasCommit = hasCommit && current >= 0       // a share group that has not fetched has -1
-		want := c.flagNumber("to-offset", ends[tp]) // the end serves --to-latest, and is the fallback of the other flags
-		switch {
-		case c.hasFlag("to-current") && hasCommit:
-			chosen[tp] = current
+		current, listed := committed[tp]
+		hasCommit := listed && current >= 0 // a share group that has not fetched has -1
+		if c.hasFlag("to-current") && hasCommit {
+			chosen[tp] = current // not clamped
 			continue
+		}
+
+		var want int64
+		switch { // the flags exclude each other
+		case c.hasFlag("to-offset"):
+			want = c.flagNumber("to-offset", 0)
 		case c.hasFlag("to-earliest"):
 			want = starts[tp]
 		case c.hasFlag("shift-by") && !hasCommit:
 			return nil, usagef("--shift-by: group %s has no offset for %s", name, partitionText(tp))
 		case c.hasFlag("shift-by"):
 			want = current + min(c.flagNumber("shift-by", 0), math.MaxInt64-current) // min prevents an overflow
-		case r.plan != nil:
+		case c.hasFlag("from-file"):
 			want = r.plan[name][tp]
-		case timed != nil && timed[tp] >= 0:
-			want = timed[tp]
-		case timed != nil && c.outputRelease > kafka2 && !c.hasFlag("export"):
-			c.printf("\nWarn: Partition %d from topic %s is empty. Falling back to latest known offset.\n", tp.Partition, tp.Topic)
+		case byTime && atTime[tp] >= 0:
+			want = atTime[tp]
+		case byTime:
+			want = ends[tp]
+			if c.outputRelease > kafka2 && !c.hasFlag("export") {
+				c.printf("\nWarn: Partition %d from topic %s is empty. Falling back to latest known offset.\n", tp.Partition, tp.Topic)
+			}
+		default: // --to-latest, or --to-current without a commit
+			want = ends[tp]
 		}
 
 		chosen[tp] = max(starts[tp], min(want, ends[tp]))

@@ -54,27 +54,31 @@ func copyText(w io.Writer, r *bufio.Reader) error {
 		return err
 	}
 
-	lead := first[0]
-	skipMark := func(mark string) bool {
-		if lead != mark[0] {
-			return false // without waiting for more to be typed
-		}
-		if b, _ := r.Peek(len(mark)); string(b) != mark {
-			return false
-		}
-		_, _ = r.Discard(len(mark))
-		return true
-	}
-
-	switch {
-	case skipMark("\xff\xfe"):
+	mark := skipByteOrderMark(r, first[0])
+	switch mark {
+	case markUTF16LE:
 		return copyUTF16(w, r, binary.LittleEndian)
-	case skipMark("\xfe\xff"):
+	case markUTF16BE:
 		return copyUTF16(w, r, binary.BigEndian)
 	}
-	skipMark("\xef\xbb\xbf") // UTF-8
 	_, err = r.WriteTo(w)
 	return err
+}
+
+const markUTF16LE, markUTF16BE, markUTF8 = "\xff\xfe", "\xfe\xff", "\xef\xbb\xbf"
+
+// skipByteOrderMark consumes and returns the mark at the start of r, or returns "".
+func skipByteOrderMark(r *bufio.Reader, firstByte byte) string {
+	for _, mark := range []string{markUTF16LE, markUTF16BE, markUTF8} {
+		if firstByte != mark[0] {
+			continue // Peek would wait for more to be typed
+		}
+		if b, _ := r.Peek(len(mark)); string(b) == mark {
+			_, _ = r.Discard(len(mark))
+			return mark
+		}
+	}
+	return ""
 }
 
 // copyUTF16 converts UTF-16 to UTF-8. At the end of the input it returns io.EOF.
@@ -121,34 +125,34 @@ type lineParser struct {
 }
 
 func newLineParser(s *settings) (*lineParser, error) {
-	marks := map[string]string{"key.separator": "\t", "headers.delimiter": "\t", "headers.separator": ",", "headers.key.separator": ":"}
-	for key, otherwise := range marks {
-		marks[key] = s.untrimmed(key, otherwise)
+	tokens := map[string]string{"key.separator": "\t", "headers.delimiter": "\t", "headers.separator": ",", "headers.key.separator": ":"}
+	for key, otherwise := range tokens {
+		tokens[key] = s.untrimmed(key, otherwise)
 	}
 
 	p := &lineParser{
 		keys: s.boolean("parse.key", false), headers: s.boolean("parse.headers", false), lenient: s.boolean("ignore.error", false),
-		afterKey: []byte(marks["key.separator"]), afterHeaders: []byte(marks["headers.delimiter"]), afterHeaderKey: []byte(marks["headers.key.separator"]),
+		afterKey: []byte(tokens["key.separator"]), afterHeaders: []byte(tokens["headers.delimiter"]), afterHeaderKey: []byte(tokens["headers.key.separator"]),
 	}
 
 	if s.has("null.marker") {
-		marks["null.marker"] = s.untrimmed("null.marker", "")
-		p.null = []byte(marks["null.marker"])
+		tokens["null.marker"] = s.untrimmed("null.marker", "")
+		p.null = []byte(tokens["null.marker"])
 	}
 
-	// All marks must differ, except that key.separator may equal a separator of the headers. The test a < b takes each
+	// All tokens must differ, except that key.separator may equal a separator of the headers. The test a < b takes each
 	// pair once.
-	for a := range marks {
-		for b := range marks {
+	for a := range tokens {
+		for b := range tokens {
 			mayBeEqual := strings.HasPrefix(a, "headers.") && b == "key.separator"
-			if a < b && !mayBeEqual && marks[a] == marks[b] {
-				return nil, usagef("%s and %s are both %q", a, b, marks[a])
+			if a < b && !mayBeEqual && tokens[a] == tokens[b] {
+				return nil, usagef("%s and %s are both %q", a, b, tokens[a])
 			}
 		}
 	}
 
 	var err error
-	if p.betweenHeaders, err = regexp.Compile(marks["headers.separator"]); err != nil {
+	if p.betweenHeaders, err = regexp.Compile(tokens["headers.separator"]); err != nil {
 		s.refuse("headers.separator", "is no regular expression")
 	}
 	return p, s.err
@@ -200,13 +204,13 @@ func (p *lineParser) parse(line []byte, r *mq.Record) (err error) {
 }
 
 // cut splits a line at a separator. name is the separator's property, for the error.
-func (p *lineParser) cut(line, mark []byte, name string) (before, rest []byte, _ error) {
-	before, rest, found := bytes.Cut(line, mark)
+func (p *lineParser) cut(line, separator []byte, name string) (before, rest []byte, _ error) {
+	before, rest, found := bytes.Cut(line, separator)
 	switch {
 	case found:
 		return p.orNull(before), rest, nil
 	case p.lenient:
 		return nil, line, nil
 	}
-	return nil, nil, fmt.Errorf("no %s %q in %.80q", name, mark, line)
+	return nil, nil, fmt.Errorf("no %s %q in %.80q", name, separator, line)
 }

@@ -99,11 +99,11 @@ func (m *readMeter) interval() time.Duration {
 }
 
 // begin prints the titles, and shows the progress from now on.
-func (m *readMeter) begin(k *consumption, titles string) {
+func (m *readMeter) begin(loop *consumption, titles string) {
 	if !m.c.hasFlag("hide-header") {
 		m.c.printf("%s\n", titles)
 	}
-	m.c.setProgressLine(func() string { return progressLine(k.recordsDone.Load(), k.recordsMax, "records") })
+	m.c.setProgressLine(func() string { return progressText(loop.recordsDone.Load(), loop.recordsMax, "records") })
 }
 
 // printTotals prints the metrics of a measurement that took d.
@@ -134,13 +134,14 @@ func (m *readMeter) report(now time.Time) {
 	bytes := m.bytes - m.reported.bytes
 	elapsed := now.Sub(m.reported.since)
 	rebalancing := min(time.Duration(m.rebalanceNanos.Swap(0)), elapsed)
-	first := m.date(m.reported.since)
-	second := m.date(now)
+	fetching := elapsed - rebalancing
+	timeColumns := m.date(m.reported.since) + ", " + m.date(now) // start.time, end.time
 	if m.reportEvery > 0 {
-		first, second = second, "0" // the columns are time and threadId instead of start.time and end.time
+		timeColumns = m.date(now) + ", 0" // time, threadId
 	}
-	m.c.printf("%s, %s, %.4f, %.4f, %d, %.4f, %d, %d, %.4f, %.4f\n", first, second, float64(m.bytes)/mebibyte, perSecond(bytes, elapsed)/mebibyte, m.records, perSecond(records, elapsed),
-		rebalancing.Milliseconds(), (elapsed - rebalancing).Milliseconds(), perSecond(bytes, elapsed-rebalancing)/mebibyte, perSecond(records, elapsed-rebalancing))
+	m.c.printf("%s, %.4f, %.4f, %d, %.4f, %d, %d, %.4f, %.4f\n", timeColumns,
+		float64(m.bytes)/mebibyte, perSecond(bytes, elapsed)/mebibyte, m.records, perSecond(records, elapsed),
+		rebalancing.Milliseconds(), fetching.Milliseconds(), perSecond(bytes, fetching)/mebibyte, perSecond(records, fetching))
 	m.reported = recordStats{since: now, records: m.records, bytes: m.bytes}
 }
 
@@ -151,8 +152,8 @@ func perfConsumerConfig(c *call, m *readMeter) (mq.ConsumerConfig, error) {
 		cfg.AutoOffsetReset = mq.ResetLatest
 	}
 
-	cfg.OnRevoked = func(_ context.Context, k *mq.Consumer, partitions []mq.TopicPartition) {
-		if len(k.Assignment()) <= len(partitions) { // the member loses all its partitions
+	cfg.OnRevoked = func(_ context.Context, consumer *mq.Consumer, partitions []mq.TopicPartition) {
+		if len(consumer.Assignment()) <= len(partitions) { // the member loses all its partitions
 			m.unassignedSince = time.Now()
 		}
 	}
@@ -166,16 +167,16 @@ func perfConsumerConfig(c *call, m *readMeter) (mq.ConsumerConfig, error) {
 }
 
 func perfConsumer(c *call) error {
-	m, k, err := newMeasurement(c, fmt.Sprint("perf-consumer-", rand.Uint32()))
+	m, loop, err := newMeasurement(c, fmt.Sprint("perf-consumer-", rand.Uint32()))
 	if err != nil {
 		return err
 	}
-	if k.cfg, err = perfConsumerConfig(c, m); err != nil {
+	if loop.cfg, err = perfConsumerConfig(c, m); err != nil {
 		return err
 	}
 
-	k.onRecord = m.add
-	if err := k.connect(perfConsumerID); err != nil {
+	loop.onRecord = m.add
+	if err := loop.connect(perfConsumerID); err != nil {
 		return err
 	}
 
@@ -185,17 +186,17 @@ func perfConsumer(c *call) error {
 		m.reportEvery = m.interval()
 	}
 
-	m.begin(k, titles+", data.consumed.in.MB, MB.sec, data.consumed.in.nMsg, nMsg.sec, rebalance.time.ms, fetch.time.ms, fetch.MB.sec, fetch.nMsg.sec")
+	m.begin(loop, titles+", data.consumed.in.MB, MB.sec, data.consumed.in.nMsg, nMsg.sec, rebalance.time.ms, fetch.time.ms, fetch.MB.sec, fetch.nMsg.sec")
 	began := time.Now()
 	m.reported.since = began
 	m.unassignedSince = began
-	if err := k.run(); errors.Is(err, errIdle) {
-		k.printTimeout()
+	if err := loop.run(); errors.Is(err, errIdle) {
+		loop.printTimeout()
 	} else if err != nil {
 		return err
 	}
 
-	ended := cmp.Or(k.endedAt, time.Now())
+	ended := cmp.Or(loop.endedAt, time.Now())
 	if m.reportEvery == 0 {
 		m.report(ended)
 	}
@@ -217,7 +218,7 @@ func (m *readMeter) shareFigures(from recordStats, now time.Time) string {
 }
 
 func perfShareConsumer(c *call) error {
-	m, k, err := newMeasurement(c, c.tool.name)
+	m, loop, err := newMeasurement(c, c.tool.name)
 	if err != nil {
 		return err
 	}
@@ -225,16 +226,16 @@ func perfShareConsumer(c *call) error {
 		return usagef("--threads %s: this program runs one member; for more, run it several times", c.flagText("threads"))
 	}
 
-	member, err := newShareMember(k, "")
+	member, err := newShareMember(loop, c.tool.name)
 	if err := cmp.Or(c.exactlyOneOf("topic"), m.checkCounts(), err); err != nil {
 		return err
 	}
-	if err := k.connect(perfShareConsumerID); err != nil {
+	if err := loop.connect(perfShareConsumerID); err != nil {
 		return err
 	}
 
 	c.outputRelease = kafka4 // older releases have no such script
-	m.begin(k, "start.time, end.time, data.consumed.in.MB, MB.sec, nMsg.sec, data.consumed.in.nMsg, fetch.time.ms")
+	m.begin(loop, "start.time, end.time, data.consumed.in.MB, MB.sec, nMsg.sec, data.consumed.in.nMsg, fetch.time.ms")
 	began := recordStats{since: time.Now()}
 	detailed := c.hasFlag("show-detailed-stats")
 	every := m.interval()
@@ -250,17 +251,18 @@ func perfShareConsumer(c *call) error {
 	}
 
 	err = member.receive()
-	if err != nil && !errors.Is(err, errIdle) {
+	timedOut := errors.Is(err, errIdle)
+	if err != nil && !timedOut {
 		return err
 	}
 
 	if c.hasFlag("show-consumer-stats") {
-		c.printf("Share consumer 1 having client id %s consumption metrics- %s\n", c.clientProps.text("client.id", perfShareConsumerID), m.shareFigures(began, k.endedAt))
+		c.printf("Share consumer 1 having client id %s consumption metrics- %s\n", c.clientProps.text("client.id", perfShareConsumerID), m.shareFigures(began, loop.endedAt))
 	}
-	if err != nil { // errIdle: no record came within --timeout
-		k.printTimeout()
+	if timedOut {
+		loop.printTimeout()
 	}
-	c.printf("%s\n", m.shareFigures(began, k.endedAt))
-	m.printTotals("consumer-share-fetch-manager-metrics", perfShareConsumerID, k.endedAt.Sub(began.since))
+	c.printf("%s\n", m.shareFigures(began, loop.endedAt))
+	m.printTotals("consumer-share-fetch-manager-metrics", perfShareConsumerID, loop.endedAt.Sub(began.since))
 	return nil
 }

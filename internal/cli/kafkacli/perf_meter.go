@@ -13,8 +13,7 @@ import (
 
 const mebibyte = 1 << 20
 
-// progressLine formats a progress line.
-func progressLine(done, total int64, unit string) string {
+func progressText(done, total int64, unit string) string {
 	return fmt.Sprintf("%d of %d %s (%.0f%%)", done, total, unit, 100*float64(done)/float64(max(total, 1)))
 }
 
@@ -89,14 +88,7 @@ func newSendMeter(c *call) *sendMeter {
 func (m *sendMeter) add(number int64, sent time.Time, size int) {
 	took := time.Since(sent)
 	if m.warmup > 0 && number >= m.warmup {
-		if m.steady.records == 0 {
-			m.window = recordStats{since: sent}
-		}
-		// Records of different partitions complete out of order, so the first to complete sets a provisional start.
-		if number == m.warmup || m.steady.records == 0 {
-			m.steady.since = sent
-		}
-		m.steady.add(fractionalMillis(took), size)
+		m.addSteady(number, sent, took, size)
 	}
 
 	m.written.Add(1)
@@ -105,6 +97,21 @@ func (m *sendMeter) add(number int64, sent time.Time, size int) {
 	if now := sent.Add(took); now.Sub(m.window.since) >= m.reportEvery {
 		m.reportWindow(now)
 	}
+}
+
+// addSteady counts a record that was sent after the warm-up. The steady state starts when the first of those was sent,
+// but records of different partitions complete out of order.
+func (m *sendMeter) addSteady(number int64, sent time.Time, took time.Duration, size int) {
+	firstToComplete := m.steady.records == 0
+	firstSent := number == m.warmup
+	if firstToComplete {
+		m.window = recordStats{since: sent} // drops the warm-up's records from the interval
+		m.steady.since = sent               // provisional
+	}
+	if firstSent {
+		m.steady.since = sent
+	}
+	m.steady.add(fractionalMillis(took), size)
 }
 
 // reportWindow prints the current interval, and begins the next one.

@@ -187,7 +187,7 @@ func perfProducer(c *call) error {
 	}
 
 	l.meter = newSendMeter(c)
-	c.setProgressLine(func() string { return progressLine(l.meter.written.Load(), l.total, "records") })
+	c.setProgressLine(func() string { return progressText(l.meter.written.Load(), l.total, "records") })
 	if err := cmp.Or(l.sendAll(), l.p.Flush(c.ctx)); err != nil {
 		return err
 	}

@@ -54,18 +54,17 @@ type mover struct {
 }
 
 func reassign(c *call) error {
-	// needsAnyOf("a b", "c", "d") says that each of --a and --b needs --c or --d.
 	err := cmp.Or(
 		c.refuseController(),
 		c.exactlyOneOf("generate", "execute", "verify", "cancel", "list"),
-		c.needsAnyOf("generate", "topics-to-move-json-file"),
-		c.needsAnyOf("generate", "broker-list"),
-		c.needsAnyOf("topics-to-move-json-file broker-list disable-rack-aware", "generate"),
-		c.needsAnyOf("execute verify cancel", "reassignment-json-file"),
-		c.needsAnyOf("reassignment-json-file", "execute", "verify", "cancel"),
-		c.needsAnyOf("throttle additional disallow-replication-factor-change", "execute"),
-		c.needsAnyOf("preserve-throttles", "verify", "cancel"),
-		c.needsAnyOf("json", "list"),
+		c.ifGiven("generate").require("topics-to-move-json-file"),
+		c.ifGiven("generate").require("broker-list"),
+		c.ifGiven("topics-to-move-json-file", "broker-list", "disable-rack-aware").require("generate"),
+		c.ifGiven("execute", "verify", "cancel").require("reassignment-json-file"),
+		c.ifGiven("reassignment-json-file").requireAnyOf("execute", "verify", "cancel"),
+		c.ifGiven("throttle", "additional", "disallow-replication-factor-change").require("execute"),
+		c.ifGiven("preserve-throttles").requireAnyOf("verify", "cancel"),
+		c.ifGiven("json").require("list"),
 	)
 	if err != nil {
 		return err

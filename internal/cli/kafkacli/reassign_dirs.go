@@ -61,7 +61,6 @@ func (m *mover) readDirs() error {
 		if err != nil {
 			return err
 		}
-		online[id] = nil // the key marks the broker as alive, even if no directory is online
 		for _, dir := range dirs {
 			if dir.Err == nil {
 				online[id] = append(online[id], dir.Path)
@@ -77,34 +76,40 @@ func (m *mover) readDirs() error {
 	}
 
 	for _, r := range d.plan.sorted() {
-		if dirs, alive := online[r.broker]; alive && m.c.hasFlag("execute") && !slices.Contains(dirs, d.plan[r]) {
+		mustBeOnline := m.c.hasFlag("execute") && slices.Contains(m.liveBrokers, r.broker)
+		if dirs := online[r.broker]; mustBeOnline && !slices.Contains(dirs, d.plan[r]) {
 			return fmt.Errorf("%s cannot move to %q: the directories that broker %d has online are %q", partitionText(r.TopicPartition), d.plan[r], r.broker, dirs)
 		}
 	}
 	return nil
 }
 
-// moveDirs starts moves between directories. It retries while a broker does not know its new replica yet.
+// moveDirs starts moves between directories.
 func (m *mover) moveDirs(to replicaDirs) error {
 	c := m.c
 	began := time.Now()
 	for _, r := range to.sorted() {
-		for {
-			ctx := c.stepContext()
-			err := c.client.MoveToLogDir(ctx, r.broker, r.TopicPartition, to[r])
-			if err == nil {
-				break
-			}
-			if !errors.Is(err, mq.ErrReplicaNotAvailable) || time.Since(began).Milliseconds() >= c.flagNumber("timeout", 10_000) {
-				return err
-			}
-			if retry.Sleep(ctx, 100*time.Millisecond) != nil {
-				return err
-			}
+		if err := m.startDirMove(r, to[r], began); err != nil {
+			return err
 		}
 		c.printf("Successfully started moving log directory to %s for replica %s with broker %d \n", to[r], partitionText(r.TopicPartition), r.broker)
 	}
 	return nil
+}
+
+// startDirMove retries while the broker does not know its new replica yet, until --timeout after began.
+func (m *mover) startDirMove(r replicaName, dir string, began time.Time) error {
+	for {
+		ctx := m.c.stepContext()
+		err := m.c.client.MoveToLogDir(ctx, r.broker, r.TopicPartition, dir)
+		if !errors.Is(err, mq.ErrReplicaNotAvailable) {
+			return err
+		}
+		timedOut := time.Since(began).Milliseconds() >= m.c.flagNumber("timeout", 10_000)
+		if timedOut || retry.Sleep(ctx, 100*time.Millisecond) != nil {
+			return err
+		}
+	}
 }
 
 // verifyDirs prints how far the moves are, and reports whether one is under way.

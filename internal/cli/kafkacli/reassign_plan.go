@@ -131,14 +131,18 @@ func spread(current assignment, brokers []int32, racks map[int32]string) (assign
 		if len(current[tp]) > len(brokers) {
 			return nil, fmt.Errorf("%s has %d replicas, and --broker-list has %d brokers", partitionText(tp), len(current[tp]), len(brokers))
 		}
-		proposed[tp] = []int32{brokers[i%len(brokers)]}
-		held[proposed[tp][0]]++
+		leader := brokers[i%len(brokers)]
+		proposed[tp] = []int32{leader}
+		held[leader]++
 	}
 
 	for i, tp := range partitions {
-		first := (i + i/len(brokers)) % len(brokers) // ties go to each broker in turn, so that a leader has many followers
+		// The order breaks ties. It shifts with each round of leaders, so that a leader has many followers.
+		round := i / len(brokers)
+		first := (i + round) % len(brokers)
+		candidates := slices.Concat(brokers[first:], brokers[:first])
 		for len(proposed[tp]) < len(current[tp]) {
-			id, _ := placement.LeastLoaded(slices.Concat(brokers[first:], brokers[:first]), proposed[tp], racks, held)
+			id, _ := placement.LeastLoaded(candidates, proposed[tp], racks, held)
 			proposed[tp] = append(proposed[tp], id)
 			held[id]++
 		}

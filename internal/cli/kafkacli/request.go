@@ -43,7 +43,7 @@ func (c *call) loadCluster(ctx context.Context) error {
 }
 
 func (c *call) toController(ctx context.Context, failures int) (int32, error) {
-	_, err := c.toAnyBroker(ctx, failures)
+	_, err := c.toAnyBroker(ctx, failures) // only to load c.cluster
 	return c.cluster.Controller, err
 }
 

@@ -32,7 +32,8 @@ const (
 )
 
 const (
-	closingEpoch         = -1 // as a session's epoch it closes the session; as a member's epoch it leaves the group
+	closeSessionEpoch    = -1
+	leaveGroupEpoch      = -1
 	shareFetchRecordsMax = 500
 	shareFetchBytesMax   = 8 << 20
 	shareRecordLimitMode = 1 // of ShareFetch: the broker locks no more than MaxRecords
@@ -69,13 +70,13 @@ type shareMember struct {
 	// handleRecord handles a record and returns its acknowledgement type. An error ends the member.
 	handleRecord func(r *mq.Record, deliveries int) (int8, error)
 
-	epoch         int32
+	memberEpoch   int32 // 0 joins the group
 	nextHeartbeat time.Time
 	assigned      []kmsg.ShareGroupHeartbeatResponseAssignmentTopicPartition
 	topicID       [16]byte
 	leaders       map[int32][]int32      // the assigned partitions, by leader
 	sessions      map[int32]shareSession // by broker
-	stopErr       error                  // why no further record is handled
+	recordErr     error                  // of a record that could not be decoded or handled; it ends the member
 }
 
 // shareSession is a member's session with one broker.
@@ -103,8 +104,8 @@ func (m *shareMember) receive() error {
 		before := m.recordsDone.Load()
 		err := m.poll(wait)
 		switch {
-		case m.stopErr != nil:
-			return m.stopErr
+		case m.recordErr != nil:
+			return m.recordErr
 		case m.c.ctx.Err() != nil:
 			return nil
 		case err != nil && !mayRetryShare(err):
@@ -162,7 +163,7 @@ func (m *shareMember) poll(wait time.Duration) (err error) {
 	}
 	for _, broker := range slices.Sorted(maps.Keys(m.leaders)) {
 		failedForGood := err != nil && !mayRetryShare(err)
-		finished := m.stopErr != nil || m.reachedLimit()
+		finished := m.recordErr != nil || m.reachedLimit()
 		if failedForGood || finished || m.c.ctx.Err() != nil {
 			break
 		}
@@ -198,7 +199,7 @@ func (m *shareMember) heartbeatRequest(epoch int32) *kmsg.ShareGroupHeartbeatReq
 
 // heartbeat joins the group or stays in it, and takes the assignment.
 func (m *shareMember) heartbeat() error {
-	req := m.heartbeatRequest(m.epoch)
+	req := m.heartbeatRequest(m.memberEpoch)
 	req.SubscribedTopicNames = []string{m.c.flagText("topic")}
 	if m.c.clientProps.has("client.rack") {
 		req.RackID = new(m.c.clientProps.text("client.rack", ""))
@@ -207,12 +208,12 @@ func (m *shareMember) heartbeat() error {
 	return request(m.c, groupCoordinator(m.c, m.group).route, req, func(r *kmsg.ShareGroupHeartbeatResponse) error {
 		err := responseError(m.group, r.ErrorCode, r.ErrorMessage)
 		if errors.Is(err, mq.ErrUnknownMemberID) || errors.Is(err, mq.ErrFencedMemberEpoch) {
-			m.epoch = 0 // the next heartbeat joins anew
+			m.memberEpoch = 0 // the next heartbeat joins anew
 		}
 		if err != nil {
 			return err
 		}
-		m.epoch = r.MemberEpoch
+		m.memberEpoch = r.MemberEpoch
 		m.nextHeartbeat = time.Now().Add(milliseconds(int64(r.HeartbeatIntervalMillis)))
 		if r.Assignment != nil {
 			m.assigned = r.Assignment.TopicPartitions
@@ -260,8 +261,9 @@ func (m *shareMember) partitionError(partition int32, code int16, message *strin
 	return responseError(partitionText(mq.TopicPartition{Topic: m.c.flagText("topic"), Partition: partition}), code, message)
 }
 
-// nextEpoch returns the epoch of the next request to a broker. If the partitions have changed, it opens a new session.
-func (m *shareMember) nextEpoch(broker int32) int32 {
+// advanceSession uses up and returns the next epoch of the session with a broker. If the partitions have changed, it
+// opens a new session.
+func (m *shareMember) advanceSession(broker int32) int32 {
 	s := m.sessions[broker]
 	if !slices.Equal(s.partitions, m.leaders[broker]) {
 		s = shareSession{partitions: m.leaders[broker]}
@@ -282,8 +284,9 @@ func (m *shareMember) fetch(broker int32, wait time.Duration) error {
 		topic.Partitions = append(topic.Partitions, kmsg.ShareFetchRequestTopicPartition{Partition: p})
 	}
 
+	fetchEpoch := m.advanceSession(broker)
 	resp, err := m.send(toBroker(broker), &kmsg.ShareFetchRequest{
-		Version: 2, GroupID: &m.group, MemberID: &m.id, ShareSessionEpoch: m.nextEpoch(broker), Topics: []kmsg.ShareFetchRequestTopic{topic},
+		Version: 2, GroupID: &m.group, MemberID: &m.id, ShareSessionEpoch: fetchEpoch, Topics: []kmsg.ShareFetchRequestTopic{topic},
 		MaxWaitMillis: int32(wait.Milliseconds()), MinBytes: 1, MaxBytes: m.bytesMax,
 		MaxRecords: records, BatchSize: records, ShareAcquireMode: shareRecordLimitMode,
 	})
@@ -306,17 +309,21 @@ func (m *shareMember) fetch(broker int32, wait time.Duration) error {
 	if len(acks) == 0 {
 		return err
 	}
-	failed := m.acknowledge(broker, m.nextEpoch(broker), acks)
-	if failed != nil {
-		m.c.warnf("WARN handled records were not acknowledged, and may be delivered again: %v\n", failed)
+	ackEpoch := m.advanceSession(broker)
+	ackErr := m.acknowledge(broker, ackEpoch, acks)
+	if ackErr != nil {
+		m.c.warnf("WARN handled records were not acknowledged, and may be delivered again: %v\n", ackErr)
 	}
-	return cmp.Or(failed, err)
+	return cmp.Or(ackErr, err)
 }
+
+// errSkipRest ends the loop over a fetch's records, at the record limit or after an interrupt.
+var errSkipRest = errors.New("no more records are wanted")
 
 // handleAcquired handles those records of the batches that the member has acquired, and returns their acknowledgements.
 // It leaves out the records after the record limit or an error. The broker releases those when the session ends.
 func (m *shareMember) handleAcquired(partition int32, batches []byte, acquired []acquiredRange) []ackRange {
-	if m.stopErr != nil || len(acquired) == 0 {
+	if m.recordErr != nil || len(acquired) == 0 {
 		return nil
 	}
 	acks := ackBuilder{pending: acquired}
@@ -326,7 +333,7 @@ func (m *shareMember) handleAcquired(partition int32, batches []byte, acquired [
 			return nil // brokers send whole batches, including records that the member has not acquired
 		}
 		if m.reachedLimit() || m.c.ctx.Err() != nil {
-			return errRecordsMax
+			return errSkipRest
 		}
 
 		r.Topic = m.c.flagText("topic")
@@ -341,9 +348,9 @@ func (m *shareMember) handleAcquired(partition int32, batches []byte, acquired [
 	})
 	switch {
 	case err == nil:
-		acks.addThrough(math.MaxInt64, ackGap)
-	case !errors.Is(err, errRecordsMax):
-		m.stopErr = err
+		acks.addThrough(math.MaxInt64, ackGap) // the acquired offsets after the last record
+	case !errors.Is(err, errSkipRest):
+		m.recordErr = err
 	}
 	return acks.ranges
 }
@@ -401,10 +408,10 @@ func (m *shareMember) leave() {
 	m.endedAt = time.Now()
 	for broker, s := range m.sessions {
 		if s.epoch > 0 {
-			_ = m.acknowledge(broker, closingEpoch, nil)
+			_ = m.acknowledge(broker, closeSessionEpoch, nil)
 		}
 	}
-	if m.epoch > 0 {
-		_, _ = m.send(groupCoordinator(m.c, m.group).route, m.heartbeatRequest(closingEpoch))
+	if m.memberEpoch > 0 {
+		_, _ = m.send(groupCoordinator(m.c, m.group).route, m.heartbeatRequest(leaveGroupEpoch))
 	}
 }

@@ -59,14 +59,15 @@ func checkTopicsFlags(f *flags) error {
 	err := cmp.Or(
 		f.exactlyOneOf("create", "list", "describe", "alter", "delete"),
 		f.exactlyOneOf("bootstrap-server", "zookeeper"),
-		f.needsAnyOf("create alter delete", "topic"),
-		f.needsAnyOf("config partitions replica-assignment", "create", "alter"),
-		f.needsAnyOf("replication-factor if-not-exists", "create"),
-		f.needsAnyOf("topic-id topics-with-overrides "+strings.Join(healthFilterFlags, " "), "describe"),
-		f.needsAnyOf("if-exists", "alter", "delete", "describe"),
-		f.needsAnyOf("if-exists", "topic", "topic-id"),
-		f.needsAnyOf("exclude-internal json", "list", "describe"),
-		f.needsAnyOf("delete-config", "alter"),
+		f.ifGiven("create", "alter", "delete").require("topic"),
+		f.ifGiven("config", "partitions", "replica-assignment").requireAnyOf("create", "alter"),
+		f.ifGiven("replication-factor", "if-not-exists").require("create"),
+		f.ifGiven("topic-id", "topics-with-overrides").require("describe"),
+		f.ifGiven(healthFilterFlags...).require("describe"),
+		f.ifGiven("if-exists").requireAnyOf("alter", "delete", "describe"),
+		f.ifGiven("if-exists").requireAnyOf("topic", "topic-id"),
+		f.ifGiven("exclude-internal", "json").requireAnyOf("list", "describe"),
+		f.ifGiven("delete-config").require("alter"),
 		f.excludes("topics-with-overrides", healthFilterFlags...),
 		f.excludes("zookeeper", "topic-id", "under-min-isr-partitions", "at-min-isr-partitions"),
 		f.atLeast(1, "partition-size-limit-per-response"),
@@ -75,9 +76,9 @@ func checkTopicsFlags(f *flags) error {
 	case f.hasFlag("create"):
 		return cmp.Or(err, f.excludes("replica-assignment", "partitions", "replication-factor"))
 	case f.hasFlag("zookeeper"):
-		return cmp.Or(err, f.needsAnyOf("alter", "partitions", "config", "delete-config"))
+		return cmp.Or(err, f.ifGiven("alter").requireAnyOf("partitions", "config", "delete-config"))
 	}
-	return cmp.Or(err, f.needsAnyOf("config delete-config", "zookeeper"), f.needsAnyOf("alter", "partitions"))
+	return cmp.Or(err, f.ifGiven("config", "delete-config").require("zookeeper"), f.ifGiven("alter").require("partitions"))
 }
 
 // topics runs the command. With --zookeeper it lists and describes topics from the znodes, which works while brokers

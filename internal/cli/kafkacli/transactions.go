@@ -41,26 +41,25 @@ var transactionsTool = &tool{
 	},
 }
 
-// checkTransactionsFlags refuses combinations that make no sense. Verbs count as flags. needsAnyOf("a b", "x", "y")
-// means that each of a and b needs x or y.
+// checkTransactionsFlags refuses combinations that make no sense. Verbs count as flags.
 func checkTransactionsFlags(c *call) error {
 	err := cmp.Or(
-		c.needsAnyOf("duration-filter transactional-id-pattern", "list"),
-		c.needsAnyOf("max-transaction-timeout", "find-hanging"),
-		c.needsAnyOf("describe forceTerminateTransaction", "transactional-id"),
-		c.needsAnyOf("transactional-id", "describe", "forceTerminateTransaction"),
-		c.needsAnyOf("describe-producers abort partition", "topic"),
-		c.needsAnyOf("describe-producers abort", "partition"),
-		c.needsAnyOf("topic", "describe-producers", "abort", "find-hanging"),
-		c.needsAnyOf("broker-id", "describe-producers", "find-hanging"),
-		c.needsAnyOf("find-hanging", "topic", "broker-id"),
+		c.ifGiven("duration-filter", "transactional-id-pattern").require("list"),
+		c.ifGiven("max-transaction-timeout").require("find-hanging"),
+		c.ifGiven("describe", "forceTerminateTransaction").require("transactional-id"),
+		c.ifGiven("transactional-id").requireAnyOf("describe", "forceTerminateTransaction"),
+		c.ifGiven("describe-producers", "abort", "partition").require("topic"),
+		c.ifGiven("describe-producers", "abort").require("partition"),
+		c.ifGiven("topic").requireAnyOf("describe-producers", "abort", "find-hanging"),
+		c.ifGiven("broker-id").requireAnyOf("describe-producers", "find-hanging"),
+		c.ifGiven("find-hanging").requireAnyOf("topic", "broker-id"),
 		c.excludes("json", "abort", "forceTerminateTransaction"),
-		c.needsAnyOf("abort", "start-offset", "producer-id"),
-		c.needsAnyOf("start-offset producer-id", "abort"),
+		c.ifGiven("abort").requireAnyOf("start-offset", "producer-id"),
+		c.ifGiven("start-offset", "producer-id").require("abort"),
 		c.atMostOneOf("start-offset", "producer-id"),
-		c.needsAnyOf("producer-id", "producer-epoch"),
-		c.needsAnyOf("producer-id", "coordinator-epoch"),
-		c.needsAnyOf("producer-epoch coordinator-epoch", "producer-id"),
+		c.ifGiven("producer-id").require("producer-epoch"),
+		c.ifGiven("producer-id").require("coordinator-epoch"),
+		c.ifGiven("producer-epoch", "coordinator-epoch").require("producer-id"),
 		c.atLeast(0, "partition", "producer-epoch", "max-transaction-timeout"),
 	)
 	if err != nil {

@@ -158,13 +158,7 @@ func updateZnode[V any](c *call, path string, notification changeNotification, e
 			return err
 		}
 
-		op := zk.SetOp(path, jsonOf(v), version)
-		if version == absentVersion {
-			op = zk.CreateOp(path, jsonOf(v), zk.Persistent, c.znodeACL(path)...)
-		} else if children, _ := c.znodeChildren(path); edited.delete && len(children) == 0 {
-			op = zk.DeleteOp(path, version)
-		}
-
+		op := c.writeBackOp(path, jsonOf(v), version, edited)
 		notify := zk.CreateOp(notification.prefix, notification.data, zk.PersistentSequential, c.znodeACL(notification.prefix)...)
 		_, err = c.zookeeper.Multi(c.stepContext(), append(edited.extraOps, op, notify)...)
 		conflict := errors.Is(err, zk.ErrBadVersion) || errors.Is(err, zk.ErrNodeExists) || errors.Is(err, zk.ErrNoNode)
@@ -172,6 +166,18 @@ func updateZnode[V any](c *call, path string, notification changeNotification, e
 			return err
 		}
 	}
+}
+
+// writeBackOp returns the operation that creates, deletes or sets a znode that was read at version.
+func (c *call) writeBackOp(path string, data []byte, version int32, edited znodeEdit) zk.Op {
+	if version == absentVersion {
+		return zk.CreateOp(path, data, zk.Persistent, c.znodeACL(path)...)
+	}
+	children, _ := c.znodeChildren(path)
+	if edited.delete && len(children) == 0 {
+		return zk.DeleteOp(path, version)
+	}
+	return zk.SetOp(path, data, version)
 }
 
 func (c *call) makeParents(path string) error {
