@@ -94,21 +94,25 @@ func (t *Transport) checkDuplicateID(h *hello, theirs *Info) error {
 	return err
 }
 
-// rivalIsAlive reports whether the link is connected to a live process other than the given incarnation. A process may
-// vanish without closing its connections, so the rival must show a sign of life: a heartbeat or a frame. Earlier
+// rivalIsAlive reports whether the link is connected to a live process other than the incarnation claimant. A process
+// may vanish without closing its connections, so the rival must show a sign of life: a heartbeat or a frame. Earlier
 // releases may send neither, so after livenessWait the link redials, and a handshake counts too.
-func (l *Link) rivalIsAlive(ctx context.Context, incarnation uint64) (bool, error) {
-	signs := l.signsOfLife.Load()
+func (l *Link) rivalIsAlive(ctx context.Context, claimant uint64) (bool, error) {
+	signsBefore := l.signsOfLife.Load()
 	for waited := time.Duration(0); waited < 2*livenessWait; waited += livenessPoll {
 		holder := l.incarnation.Load()
-		connected := holder != 0
-		redialed := waited > livenessWait
+		connected := holder != noIncarnation
+		awaitsRedial := waited > livenessWait
 		switch {
-		case holder == incarnation, !connected && !redialed:
+		case holder == claimant: // the link has reached the claimant itself
 			return false, nil
-		case connected && l.signsOfLife.Load() != signs:
+		case !connected && !awaitsRedial: // no process holds the id
+			return false, nil
+		case connected && l.signsOfLife.Load() != signsBefore:
 			return true, nil
-		case waited == livenessWait:
+		}
+
+		if waited == livenessWait {
 			l.redial()
 		}
 		if err := retry.Sleep(ctx, livenessPoll); err != nil {
@@ -121,7 +125,7 @@ func (l *Link) rivalIsAlive(ctx context.Context, incarnation uint64) (bool, erro
 // checkSender ends an incoming connection that a handshake would refuse by now. info is nil for a peer of version 2.
 func (t *Transport) checkSender(id zab.ServerID, info *Info) error {
 	if l := t.Link(id); l != nil && info != nil {
-		if holder := l.incarnation.Load(); holder != 0 && holder != info.Incarnation {
+		if holder := l.incarnation.Load(); holder != noIncarnation && holder != info.Incarnation {
 			if _, member := t.host.Members.Member(int64(id)); member {
 				return fmt.Errorf("%w: another process answers as server %d", errPeerRefused, id)
 			}
@@ -136,7 +140,7 @@ func (t *Transport) checkSender(id zab.ServerID, info *Info) error {
 // checkInfo refuses a peer whose history belongs to another ensemble, unless one side may follow the other's move.
 func (t *Transport) checkInfo(from zab.ServerID, theirs *Info) error {
 	mine := t.info.Load()
-	if mine.foreign(theirs) {
+	if mine.isForeignTo(theirs) {
 		follows, err := t.checkFollowsMove(mine, theirs)
 		if err != nil {
 			return err
@@ -145,7 +149,7 @@ func (t *Transport) checkInfo(from zab.ServerID, theirs *Info) error {
 			return t.refuseForeign(from, mine, theirs)
 		}
 	}
-	t.foreign.Delete(from)
+	t.foreignReasons.Delete(from)
 	return nil
 }
 
@@ -156,9 +160,9 @@ func (t *Transport) refuseForeign(from zab.ServerID, mine, theirs *Info) error {
 		address = spec.Peer
 	}
 	err := fmt.Errorf("%w: server %d at %s has it in %s, this server's is in %s", ErrForeign, from, address, theirs.Directory, mine.Directory)
-	t.foreign.Store(from, err.Error())
+	t.foreignReasons.Store(from, err.Error())
 	if theirs.MovedFrom(mine.Ensemble) != 0 || mine.MovedFrom(theirs.Ensemble) != 0 {
-		t.foreign.Store(from, err.Error()+" (one side has moved, or is a copy at new addresses: a server that is to follow it needs the new list of servers)")
+		t.foreignReasons.Store(from, err.Error()+" (one side has moved, or is a copy at new addresses: a server that is to follow it needs the new list of servers)")
 	}
 	if t.refusals.due(fmt.Sprintf("server %d", from)) {
 		t.host.Log.Error("two servers hold the data of two ensembles, and neither takes the other's", "peer", from, "address", address,

@@ -60,7 +60,7 @@ func MayVoteWithoutData(cfg *servercfg.Config, own *Info, peers map[zab.ServerID
 // history's sole voter. If no server has voted yet, as after an import, it is the peer with the oldest history. peers
 // must have the Info of every other configured server.
 func findHolder(cfg *servercfg.Config, peers map[zab.ServerID]*Info) *Info {
-	var holder *Info
+	var oldest *Info // among the peers for which HoldsAll is true
 	var namedVoters []zab.ServerID
 	for _, spec := range cfg.Servers {
 		info := peers[zab.ServerID(spec.ID)]
@@ -68,21 +68,28 @@ func findHolder(cfg *servercfg.Config, peers map[zab.ServerID]*Info) *Info {
 			continue
 		}
 		mayHaveSeveralVoters := info.Has(InfoConfigured) || !info.Has(InfoVoters) || len(info.Voters) > 1
-		otherEnsemble := holder != nil && holder.Ensemble != info.Ensemble
+		otherEnsemble := oldest != nil && oldest.Ensemble != info.Ensemble
 		if mayHaveSeveralVoters || otherEnsemble {
 			return nil
 		}
-		oldestSoFar := holder == nil || info.vote().Compare(holder.vote()) < 0
-		if info.HoldsAll(spec.ID) && oldestSoFar {
-			holder = info
+		isOlder := oldest == nil || info.vote().Compare(oldest.vote()) < 0
+		if info.HoldsAll(spec.ID) && isOlder {
+			oldest = info
 		}
 		namedVoters = append(namedVoters, info.Voters...)
 	}
-	if holder == nil || len(namedVoters) == 0 {
-		return holder
-	}
 
-	// The peers with data must all name the same sole voter, and that voter must still hold everything.
+	switch {
+	case oldest == nil:
+		return nil
+	case len(namedVoters) == 0: // no server has voted yet
+		return oldest
+	}
+	return soleVoterInfo(namedVoters, peers)
+}
+
+// soleVoterInfo returns the voter's Info if namedVoters are all one server, which still holds everything; else nil.
+func soleVoterInfo(namedVoters []zab.ServerID, peers map[zab.ServerID]*Info) *Info {
 	soleVoter := namedVoters[0]
 	if slices.ContainsFunc(namedVoters, func(id zab.ServerID) bool { return id != soleVoter }) {
 		return nil

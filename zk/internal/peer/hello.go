@@ -47,12 +47,11 @@ import (
 // mark, so a broken connection cannot make two servers do without Infos.
 const (
 	peerMagic      = 0x56565a42 // "VVZB"
-	version        = 3
+	versionCurrent = 3
 	versionOld     = 2
 	peerNonceBytes = 16
 	peerDowngrade  = "VVZBDOWN"
 	helloBytes     = 4 + 1 + 1 + 8 + 8 + peerNonceBytes + 1
-	helloAddressAt = helloBytes
 
 	helloHasSecret = 1
 	helloConfined  = 2
@@ -80,6 +79,8 @@ type hello struct {
 	address  string
 }
 
+func (h *hello) isConfined() bool { return h.flags&helloConfined != 0 }
+
 func (h *hello) append(dst []byte) []byte {
 	dst = binary.BigEndian.AppendUint32(dst, peerMagic)
 	dst = append(dst, h.version, h.flags)
@@ -99,20 +100,23 @@ func readHello(r io.Reader) (h hello, err error) {
 	if binary.BigEndian.Uint32(b[:]) != peerMagic {
 		return h, fmt.Errorf("%w: not a hello: %x", errPeerFrame, b[:8])
 	}
-	if h.version = b[4]; h.version != version && h.version != versionOld {
-		return h, fmt.Errorf("%w: version %d, neither %d nor %d", errPeerFrame, b[4], versionOld, version)
+	h.version = b[4]
+	if h.version != versionCurrent && h.version != versionOld {
+		return h, fmt.Errorf("%w: version %d, neither %d nor %d", errPeerFrame, b[4], versionOld, versionCurrent)
 	}
-	if h.flags = b[5]; h.flags&^(helloHasSecret|helloConfined) != 0 {
+	h.flags = b[5]
+	if h.flags&^(helloHasSecret|helloConfined) != 0 {
 		return h, fmt.Errorf("%w: flags %x", errPeerFrame, h.flags)
 	}
 	h.from = zab.ServerID(binary.BigEndian.Uint64(b[6:]))
 	h.to = zab.ServerID(binary.BigEndian.Uint64(b[14:]))
 	copy(h.nonce[:], b[22:])
-	n := int(b[helloBytes-1])
-	if _, err := io.ReadFull(r, b[helloAddressAt:helloAddressAt+n]); err != nil {
+	addressBytes := int(b[helloBytes-1])
+	address := b[helloBytes:][:addressBytes]
+	if _, err := io.ReadFull(r, address); err != nil {
 		return h, err
 	}
-	h.address = string(b[helloAddressAt : helloAddressAt+n])
+	h.address = string(address)
 	return h, nil
 }
 
@@ -275,7 +279,8 @@ func (t *Transport) acceptHello(conn net.Conn) (net.Conn, zab.ServerID, *Info, e
 		return nil, h.from, nil, err
 	}
 	t.claimedAddresses.Store(h.from, h.address)
-	t.Connect(spec, false) // dial back, since a server sends only on connections that it has dialed
+	const authoritative = false    // spec may be only the dialer's claim
+	t.Connect(spec, authoritative) // dial back, since a server sends only on connections that it has dialed
 	return conn, h.from, info, conn.SetDeadline(time.Time{})
 }
 

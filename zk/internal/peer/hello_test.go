@@ -49,11 +49,11 @@ func notStarted(f *testing.F, cfg servercfg.Config) *Transport {
 func FuzzPeerHello(f *testing.F) {
 	servers := []*Transport{notStarted(f, servercfg.Config{}), notStarted(f, servercfg.Config{ReconfigEnabled: true}), notStarted(f, servercfg.Config{PeerSecret: []byte("secret")})}
 	for _, h := range []hello{
-		{version: version, from: 2, to: 1, address: "b:1"},
+		{version: versionCurrent, from: 2, to: 1, address: "b:1"},
 		{version: versionOld, from: 2, to: 1, flags: helloHasSecret},
-		{version: version, from: 9, to: 1, address: "new:2888"},
-		{version: version, from: 2, to: 2, address: "b:1"},
-		{version: version, from: -1, to: 1 << 40},
+		{version: versionCurrent, from: 9, to: 1, address: "new:2888"},
+		{version: versionCurrent, from: 2, to: 2, address: "b:1"},
+		{version: versionCurrent, from: -1, to: 1 << 40},
 	} {
 		f.Add(append(h.append(nil), make([]byte, sha256.Size)...))
 		f.Add(h.append(nil)[:helloBytes-1])
@@ -65,7 +65,7 @@ func FuzzPeerHello(f *testing.F) {
 		var err error
 		allocatesLittle(t, func() { h, err = readHello(r) })
 		for _, s := range servers {
-			_, _, dialErr := s.dialHello(t.Context(), &scriptConn{says: bytes.NewReader(said)}, 2, "b:1", version)
+			_, _, dialErr := s.dialHello(t.Context(), &scriptConn{says: bytes.NewReader(said)}, 2, "b:1", versionCurrent)
 			if len(s.host.Config.PeerSecret) > 0 {
 				require.Error(t, dialErr, "it does not know the secret")
 			}

@@ -147,8 +147,8 @@ func (info *Info) SameAs(o *Info) bool {
 	return info.Flags == o.Flags && info.Ensemble == o.Ensemble && sameVoters && !epochChanged
 }
 
-// foreign reports whether the two servers have committed different ensemble ids.
-func (info *Info) foreign(o *Info) bool {
+// isForeignTo reports whether the two servers have committed different ensemble ids.
+func (info *Info) isForeignTo(o *Info) bool {
 	return info.Ensemble != o.Ensemble && info.Has(InfoCommitted) && o.Has(InfoCommitted)
 }
 

@@ -24,6 +24,6 @@ func FuzzPeerInfo(f *testing.F) {
 		again, err := readInfo(bytes.NewReader(c.append(nil)))
 		require.NoError(t, err)
 		require.Equal(t, c, again)
-		require.False(t, c.foreign(again))
+		require.False(t, c.isForeignTo(again))
 	})
 }

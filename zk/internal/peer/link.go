@@ -33,16 +33,16 @@ import (
 // "hello", in which the servers exchange an Info that describes each process. run is the link's goroutine.
 
 const (
-	peerDialTimeout   = 5 * time.Second
-	peerWriteTimeout  = 30 * time.Second // of one write; a peer that reads nothing for so long is considered dead
-	peerRedialMin     = 5 * time.Millisecond
-	peerRedialMax     = 500 * time.Millisecond
-	peerKeepBytesMax  = 1 << 20         // buffers beyond this are not kept for reuse
-	peerQueueItemsMax = 4               // snapshots that wait in one queue
-	peerEarlyBytesMax = 64 << 10        // queued while there is no connection
-	peerWriteBytes    = 1 << 20         // written at a time
-	peerStallMax      = 2 * time.Second // a peer that reads nothing for so long may have only queueMax queued
-	peerQueueFactor   = 4               // a peer that keeps reading may have so many times queueMax queued
+	peerDialTimeout     = 5 * time.Second
+	peerWriteTimeout    = 30 * time.Second // of one write; a peer that reads nothing for so long is considered dead
+	peerRedialMin       = 5 * time.Millisecond
+	peerRedialMax       = 500 * time.Millisecond
+	peerKeepBytesMax    = 1 << 20         // buffers beyond this are not kept for reuse
+	peerQueueItemsMax   = 4               // snapshots that wait in one queue
+	peerOfflineBytesMax = 64 << 10        // queued while there is no connection
+	peerWriteBytes      = 1 << 20         // written at a time
+	peerStallMax        = 2 * time.Second // a peer that reads nothing for so long may have only queueMax queued
+	peerQueueFactor     = 4               // a peer that keeps reading may have so many times queueMax queued
 )
 
 // Link is the sending side towards one peer: a queue, and the goroutine that dials and drains it. Whatever a broken
@@ -64,7 +64,7 @@ type Link struct {
 	framesArrived  atomic.Bool   // the peer has sent frames, on its own connection, since watch last checked
 
 	// These two fields let checkDuplicateID find out whether the process behind the link is alive.
-	incarnation atomic.Uint64 // that process's Info.Incarnation; 0 if unknown, or without a connection
+	incarnation atomic.Uint64 // that process's Info.Incarnation, or noIncarnation
 	signsOfLife atomic.Uint64 // counts its handshakes, heartbeats and batches of frames
 
 	lastErr atomic.Pointer[error] // why the last dial or connection failed
@@ -95,15 +95,18 @@ type Link struct {
 
 		// Each of these flags makes the link's goroutine give up the connection.
 		mustReconnect bool // this side has broken the connection; nothing is queued until dial succeeds
-		ended         bool // the peer has closed the connection or fallen silent
-		closed        bool // the link is stopped for good
+		peerGone      bool // the peer has closed the connection or fallen silent
+		stopped       bool // the link is stopped for good
 
 		// flush and the link's goroutine take turns at writing.
-		writing bool // one of the two is writing, without holding the mutex
-		partial bool // flush has written only a part of its frames, and the goroutine must write the rest
+		writing       bool // one of the two is writing, without holding the mutex
+		flushLeftRest bool // flush has written only a part of its frames, and the goroutine must write the rest
 	}
 	deadline limits.WriteDeadline // of conn; owned by run
 }
+
+// noIncarnation says that a link has no connection, or does not know the process that holds the peer's id.
+const noIncarnation = 0
 
 // outgoing is a run of frames or, after its frames, a snapshot to stream.
 type outgoing struct {
@@ -147,7 +150,7 @@ func (l *Link) tryRetarget(addresses []string) bool {
 	}
 	l.mu.addresses = addresses
 	if !slices.Contains(addresses, l.mu.dialedAddress) {
-		l.incarnation.Store(0) // the process at the old address no longer has a claim to the peer's id
+		l.incarnation.Store(noIncarnation) // the process at the old address no longer has a claim to the peer's id
 	}
 	return true
 }
@@ -194,23 +197,21 @@ func (l *Link) send(offline offlinePolicy, snap *snapshot.Handle, add func(dst [
 }
 
 func (l *Link) sendLocked(offline offlinePolicy, snap *snapshot.Handle, add func(dst []byte) []byte) {
-	keep := l.mu.connected || (offline == queueOffline && l.mu.bytes < peerEarlyBytesMax)
-	if !keep || l.mu.mustReconnect || l.mu.closed {
+	keep := l.mu.connected || (offline == queueOffline && l.mu.bytes < peerOfflineBytesMax)
+	if !keep || l.mu.mustReconnect || l.mu.stopped {
 		snap.Release()
 		return
 	}
-	n := len(l.mu.queue)
-	if n == 0 || l.mu.queue[n-1].snapshot != nil {
+	if n := len(l.mu.queue); n == 0 || l.mu.queue[n-1].snapshot != nil { // a snapshot ends its item
 		l.mu.queue = append(l.mu.queue, outgoing{frames: l.mu.spare[:0]})
 		l.mu.spare = nil
-		n++
 	}
-	tail := &l.mu.queue[n-1]
+	tail := &l.mu.queue[len(l.mu.queue)-1]
 	before := len(tail.frames)
 	tail.frames = add(tail.frames)
 	tail.snapshot = snap
 	l.mu.bytes += len(tail.frames) - before
-	if l.overflows() || n > peerQueueItemsMax {
+	if l.overflows() || len(l.mu.queue) > peerQueueItemsMax {
 		l.log.Warn("peer does not keep up, connection starts over", "queued", l.mu.bytes,
 			"cure", "check the peer's disk and network, or raise PeerQueueBytesMax")
 		l.breakLocked()
@@ -250,7 +251,7 @@ func (l *Link) flush(smallBatch bool) {
 		return // nothing to write, or the current writer will do it
 	}
 	cheap := smallBatch || l.mu.noSyscall
-	writable := l.mu.direct != nil && !l.mu.partial && !l.mu.mustReconnect
+	writable := l.mu.direct != nil && !l.mu.flushLeftRest && !l.mu.mustReconnect
 	hasSnapshot := len(l.mu.queue) > 1 || l.mu.queue[0].snapshot != nil // only a snapshot makes send begin a second item
 	if !cheap || !writable || hasSnapshot {
 		l.mu.cond.Broadcast()
@@ -283,7 +284,7 @@ func (l *Link) flush(smallBatch bool) {
 func (l *Link) endWriteLocked(frames []byte, n int) {
 	l.mu.writing = false
 	if n < len(frames) {
-		l.mu.partial = true
+		l.mu.flushLeftRest = true
 		l.mu.bytes += len(frames) - n
 		if len(l.mu.queue) == 0 {
 			l.mu.queue = append(l.mu.queue, outgoing{})

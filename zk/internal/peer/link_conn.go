@@ -81,17 +81,18 @@ func (l *Link) dial(ctx context.Context) (net.Conn, error) {
 	l.mu.Unlock()
 	l.nextAddress++
 
-	conn, infos, err := l.connect(ctx, &address, version)
+	result, err := l.connect(ctx, address, versionCurrent)
 	if errors.Is(err, errPeerOld) {
-		conn, infos, err = l.connect(ctx, &address, versionOld)
+		result, err = l.connect(ctx, result.address, versionOld)
 	}
 	if err != nil {
 		return nil, err
 	}
+	conn, infos := result.conn, result.infos
 
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if l.mu.closed {
+	if l.mu.stopped {
 		_ = conn.Close()
 		return nil, net.ErrClosed
 	}
@@ -100,7 +101,7 @@ func (l *Link) dial(ctx context.Context) (net.Conn, error) {
 	l.mu.conn = conn
 	l.mu.progressAt = time.Now()
 	l.mu.connectedAt = l.mu.progressAt
-	l.mu.dialedAddress = address
+	l.mu.dialedAddress = result.address
 	l.mu.direct, l.mu.noSyscall = nowait.New(conn)
 	l.deadline = limits.WriteDeadline{}
 
@@ -111,40 +112,48 @@ func (l *Link) dial(ctx context.Context) (net.Conn, error) {
 	if newest := l.info.Load(); newest != infos.sent { // the Info has changed during the handshake
 		l.sendInfoLocked(newest)
 	}
-	if slices.Contains(l.mu.addresses, address) { // else the process at address does not own the id
+	if slices.Contains(l.mu.addresses, result.address) { // a process at another address does not own the id
 		l.incarnation.Store(infos.received.Incarnation)
 		l.signsOfLife.Add(1)
 	}
 	return conn, nil
 }
 
+// dialResult is the outcome of connect. Its address is valid even after an error.
+type dialResult struct {
+	address string
+	conn    net.Conn
+	infos   *helloInfos // nil in the old version
+}
+
 // connect dials the peer and does the handshake. A peer that has missed a reconfiguration still listens on its old
 // port, and must be reached there to learn the new one. So if the dial fails, connect tries the port in the peer's last
-// hello, and updates address.
-func (l *Link) connect(ctx context.Context, address *string, version byte) (net.Conn, *helloInfos, error) {
-	raw, err := redial.Dial(ctx, l.network.DialContext, *address)
-	atClaimedPort := membership.FollowPort(*address, *address, l.claimedAddress())
-	if err != nil && atClaimedPort != *address {
-		*address = atClaimedPort
-		raw, err = redial.Dial(ctx, l.network.DialContext, *address)
+// hello.
+func (l *Link) connect(ctx context.Context, address string, version byte) (dialResult, error) {
+	raw, err := redial.Dial(ctx, l.network.DialContext, address)
+	atClaimedPort := membership.FollowPort(address, address, l.claimedAddress()) // keeps the host
+	if err != nil && atClaimedPort != address {
+		address = atClaimedPort
+		raw, err = redial.Dial(ctx, l.network.DialContext, address)
 	}
 	if err != nil {
-		return nil, nil, err
+		return dialResult{address: address}, err
 	}
 	stop := context.AfterFunc(ctx, func() { _ = raw.Close() }) // interrupts the handshake
 	defer stop()
-	conn, infos, err := l.hello(ctx, raw, *address, version)
+	conn, infos, err := l.hello(ctx, raw, address, version)
 	if err != nil {
 		_ = raw.Close()
 	}
-	return conn, infos, err
+	return dialResult{address, conn, infos}, err
 }
 
 // watch makes drain return when the peer closes the connection or falls silent. Otherwise an idle link would lose its
 // next message, and a busy one would wait for TCP's retransmissions.
 //
 // In two cases watch dials the peer once more, as a probe of the network: when heartbeats are overdue, and when a peer
-// of an earlier release, which sends no heartbeats, has sent no frame since this link last wrote.
+// of an earlier release, which sends no heartbeats, has sent no frame since this link last wrote. If the probe finds
+// that the network was down and is back, it closes the connection.
 func (l *Link) watch(ctx context.Context, conn net.Conn) {
 	var probe redial.Probe
 	defer probe.Stop()
@@ -159,7 +168,8 @@ func (l *Link) watch(ctx context.Context, conn net.Conn) {
 		wrote := l.mu.writing || l.mu.progressAt.After(checkedAt)
 		l.mu.Unlock()
 		checkedAt = time.Now()
-		if !l.framesArrived.Swap(false) && wrote {
+		answered := l.framesArrived.Swap(false)
+		if wrote && !answered {
 			startProbe()
 		}
 	}
@@ -182,7 +192,7 @@ func (l *Link) watch(ctx context.Context, conn net.Conn) {
 	_ = conn.Close() // drain may be blocked in a write
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.mu.ended = true
+	l.mu.peerGone = true
 	l.mu.cond.Broadcast()
 }
 
@@ -212,7 +222,7 @@ func (l *Link) drain(conn net.Conn) error {
 func (l *Link) take() (batch []outgoing, ok bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	usable := func() bool { return !l.mu.mustReconnect && !l.mu.ended && !l.mu.closed }
+	usable := func() bool { return !l.mu.mustReconnect && !l.mu.peerGone && !l.mu.stopped }
 	for usable() && (l.mu.writing || len(l.mu.queue) == 0) {
 		l.mu.cond.Wait()
 		l.mu.Unlock()
@@ -226,7 +236,7 @@ func (l *Link) take() (batch []outgoing, ok bool) {
 	l.mu.queue = nil
 	l.mu.bytes = 0
 	l.mu.writing = true
-	l.mu.partial = false
+	l.mu.flushLeftRest = false
 	return batch, true
 }
 
@@ -238,7 +248,8 @@ func (l *Link) write(conn net.Conn, o *outgoing) error {
 		if err := l.writeSome(conn, rest[:n]); err != nil {
 			return err
 		}
-		if rest = rest[n:]; len(rest) > 0 {
+		rest = rest[n:]
+		if len(rest) > 0 {
 			l.onProgress(l.peer)
 		}
 	}
@@ -292,16 +303,16 @@ func (l *Link) disconnect() {
 	l.mu.conn = nil
 	l.mu.direct = nil
 	l.mu.writing = false
-	l.mu.partial = false
-	l.mu.ended = false
-	l.incarnation.Store(0)
+	l.mu.flushLeftRest = false
+	l.mu.peerGone = false
+	l.incarnation.Store(noIncarnation)
 }
 
 func (l *Link) close() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.mu.closed = true
-	l.incarnation.Store(0)
+	l.mu.stopped = true
+	l.incarnation.Store(noIncarnation)
 	if l.mu.conn != nil {
 		_ = l.mu.conn.Close()
 	}

@@ -54,7 +54,8 @@ func (t *Transport) receive(conn net.Conn, slot *descriptors.Slot) {
 	from, err := t.receiveFrom(conn, slot)
 	_ = conn.Close()
 
-	if t.receivers.remove(from, conn) { // it was the peer's current connection
+	wasCurrent := t.receivers.remove(from, conn)
+	if wasCurrent {
 		t.host.Log.Debug("connection from peer ended", "peer", from, "err", err)
 		t.reportDown(from)
 		return
@@ -62,7 +63,7 @@ func (t *Transport) receive(conn net.Conn, slot *descriptors.Slot) {
 	refused := from == 0 && t.ctx.Err() == nil && !errors.Is(err, errPeerMustRedial)
 	if refused && t.refusals.shouldLog(conn.RemoteAddr(), err) {
 		log := t.host.Log
-		if nowait.HungUp(err) { // a port probe, or a peer that stops
+		if nowait.HungUp(err) { // a port probe, or a peer that stops: only a logger that the program has set is told
 			log = loglimit.IfSet(log)
 		}
 		log.Warn("connection to the peer port refused", "remote", conn.RemoteAddr().String(), "err", err,
@@ -81,7 +82,8 @@ func (t *Transport) receiveFrom(raw net.Conn, slot *descriptors.Slot) (zab.Serve
 		return 0, &refusedError{id, limits.ErrNoDescriptors}
 	}
 
-	if t.receivers.identify(id, raw) {
+	replacedOlder := t.receivers.identify(id, raw)
+	if replacedOlder {
 		t.reportDown(id) // what the older connection had not delivered is lost
 	}
 	t.deliverInfo(id, info)

@@ -28,24 +28,28 @@ func (t *Transport) lookUpDialer(h *hello) (spec membership.ServerSpec, known bo
 	relocation := t.host.Members.Relocation.Load()
 	book := t.host.Members.AddressBook.Load()
 	spec, isMember := t.host.Members.Member(int64(h.from))
-	dialerConfined := h.flags&helloConfined != 0
+	dialerConfined := h.isConfined()
 	dialerMoved := isMember && !t.host.Members.IsAt(h.from, h.address)
+	selfConfined := relocation == membership.Confined
 
-	switch {
-	case relocation != membership.InPlace && book.HasAddress(int64(h.from), h.address):
-		if dialerMoved || relocation == membership.Confined {
-			spec, _ = book.Member(int64(h.from))
-			return spec, true, nil
-		}
-	case dialerConfined && dialerMoved:
-		return spec, true, fmt.Errorf("%w: server %d has come to %s, and belongs at %s", errPeerRefused, h.from, h.address, spec.Peer)
-	case relocation == membership.Confined:
-		if spec, ok := t.host.Members.Active.Load().Member(int64(h.from)); ok && !dialerConfined {
-			return spec, true, nil // checkMove reports that this server was reached, and then refuses the dialer
-		}
-		return spec, true, t.checkAddress(h.from, h.address)
+	bookApplies := selfConfined || (relocation == membership.MayMove && dialerMoved)
+	if bookApplies && book.HasAddress(int64(h.from), h.address) {
+		inBook, _ := book.Member(int64(h.from))
+		return inBook, true, nil
 	}
-	return spec, isMember, nil
+	if dialerConfined && dialerMoved { // it may be a copy of the member
+		return spec, true, fmt.Errorf("%w: server %d has come to %s, and belongs at %s", errPeerRefused, h.from, h.address, spec.Peer)
+	}
+	if !selfConfined {
+		return spec, isMember, nil
+	}
+
+	// This server must refuse the dialer, whose address is not in the book. For an unconfined member it leaves that to
+	// checkMove, which first reports that the member has reached this server.
+	if active, ok := t.host.Members.Active.Load().Member(int64(h.from)); ok && !dialerConfined {
+		return active, true, nil
+	}
+	return spec, true, t.checkAddress(h.from, h.address)
 }
 
 // checkMove tells the event loop if an authenticated dialer invites this server to a move, or has reached this server
@@ -54,25 +58,25 @@ func (t *Transport) checkMove(h *hello, theirs *Info) error {
 	mine := t.info.Load()
 	relocation := t.host.Members.Relocation.Load()
 	sameEnsemble := theirs.Has(InfoCommitted) && theirs.Ensemble == mine.Ensemble
-	movedEnsemble := theirs.MovedFrom(mine.Ensemble) != 0 // a move has given the dialer's ensemble a new id
-	atBookAddress := t.host.Members.AddressBook.Load().HasAddress(int64(h.from), h.address)
-	dialerMoved := atBookAddress && !t.host.Members.IsAt(h.from, h.address)
-	dialerConfined := h.flags&helloConfined != 0
-	dialerInPlace := theirs.Has(InfoConfigured) && !theirs.Has(InfoMoving)
-	invites := dialerMoved && (sameEnsemble || movedEnsemble)
 
-	switch {
-	case relocation == membership.MayMove && invites:
-		t.deliver(Event{Kind: EventInvited})
-		if dialerConfined {
-			return errPeerMustRedial
+	if relocation == membership.Confined {
+		dialerInPlace := theirs.Has(InfoConfigured) && !theirs.Has(InfoMoving)
+		if sameEnsemble && dialerInPlace {
+			t.deliver(Event{Kind: EventReached})
 		}
-	case relocation == membership.Confined && sameEnsemble && dialerInPlace:
-		t.deliver(Event{Kind: EventReached})
-	case relocation != membership.Confined && dialerMoved && dialerConfined:
+		return t.checkAddress(h.from, h.address)
+	}
+
+	atBookAddress := t.host.Members.AddressBook.Load().HasAddress(int64(h.from), h.address)
+	movedToBookAddress := atBookAddress && !t.host.Members.IsAt(h.from, h.address)
+	hasOrHadOurID := sameEnsemble || theirs.MovedFrom(mine.Ensemble) != 0
+	if relocation == membership.MayMove && movedToBookAddress && hasOrHadOurID {
+		t.deliver(Event{Kind: EventInvited})
+	}
+	if movedToBookAddress && h.isConfined() {
 		return errPeerMustRedial // lookUpDialer let the dialer in only as a possible invitation
 	}
-	return t.checkAddress(h.from, h.address)
+	return t.checkAddress(h.from, h.address) // the event loop may have confined this server meanwhile
 }
 
 // checkAddress refuses a peer at an address that is not in a confined server's address book.

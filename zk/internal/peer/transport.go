@@ -49,7 +49,7 @@ type Transport struct {
 	info             atomic.Pointer[Info] // this server's own
 	admission        *admission.Gate      // nil without Config.PeerJoinSecret
 	claimedAddresses sync.Map             // by zab.ServerID: the address that the peer gave in its last hello
-	foreign          sync.Map             // by zab.ServerID: why a peer of another ensemble is refused
+	foreignReasons   sync.Map             // by zab.ServerID: why a peer of another ensemble is refused
 	refusals         refusals
 }
 
@@ -91,7 +91,7 @@ func (t *Transport) DropIncoming() {
 
 // Foreign reports whether a peer is refused because it holds another ensemble's data, and explains that for operators.
 func (t *Transport) Foreign(id zab.ServerID) (explanation string, refused bool) {
-	text, _ := t.foreign.Load(id)
+	text, _ := t.foreignReasons.Load(id)
 	explanation, refused = text.(string)
 	return explanation, refused
 }
@@ -106,16 +106,16 @@ func (t *Transport) claimedAddress(id zab.ServerID) string {
 // Link returns the link to a server, or nil if there is none.
 func (t *Transport) Link(id zab.ServerID) *Link { return (*t.links.Load())[id] }
 
-// Connect ensures that there is a link to a server. If member is false, spec is the server's own claim, which is used
-// only if no configuration lists the server.
-func (t *Transport) Connect(spec membership.ServerSpec, member bool) {
+// Connect ensures that there is a link to a server. A spec that is not authoritative, such as the server's own
+// claim, is used only if no configuration lists the server.
+func (t *Transport) Connect(spec membership.ServerSpec, authoritative bool) {
 	id := zab.ServerID(spec.ID)
 	if spec.ID == t.host.Config.ID {
 		return
 	}
 	t.linksMu.Lock()
 	defer t.linksMu.Unlock()
-	if m, ok := t.host.Members.Member(spec.ID); ok && !member {
+	if m, ok := t.host.Members.Member(spec.ID); ok && !authoritative {
 		spec = m // it became a member meanwhile
 	}
 	old := t.Link(id)
