@@ -387,7 +387,7 @@ func fuzzRecord(t *testing.T, b []byte, rec, back Record) {
 		require.ErrorIs(t, r.Err(), ErrMalformed)
 		return
 	}
-	if m, ok := rec.(*MultiRequest); ok && slices.ContainsFunc(m.Ops, func(o Op) bool { return !o.fitFlags() }) {
+	if m, ok := rec.(*MultiRequest); ok && slices.ContainsFunc(m.Ops, func(o Op) bool { return !o.hasValidFlags() }) {
 		return // a createTTL whose flags are found impossible later: it is a create by now, which may not have them
 	}
 	first := rec.Append(nil)

@@ -91,7 +91,7 @@ type MultiRequest struct {
 // Append implements Record.
 func (m *MultiRequest) Append(dst []byte) []byte {
 	for i := range m.Ops {
-		dst = appendMultiHeader(dst, m.Ops[i].Type, false, -1)
+		dst = appendOpHeader(dst, m.Ops[i].Type, unusedField)
 		dst = m.Ops[i].Append(dst)
 	}
 	return AppendMultiEnd(dst)
@@ -116,33 +116,32 @@ func (m *MultiRequest) Decode(r *Reader) {
 		m.Ops = append(m.Ops, Op{})
 		op := &m.Ops[len(m.Ops)-1]
 		op.DecodeBody(r, typ)
-		if !op.fitFlags() {
+		if !op.hasValidFlags() {
 			r.Fail("flags of a create in a multi")
 			return
 		}
+		op.fitTypeToFlags()
 	}
 }
 
-// fitFlags corrects the type of a create in a multi from its flags, as org.apache.zookeeper.Op does. A createTTL
-// without a TTL flag becomes a create, and a create with the container flag becomes a createContainer. It reports
-// whether the flags are valid. Those of a createTTL are checked later.
-func (o *Op) fitFlags() bool {
-	ttl := o.Flags == FlagTTL || o.Flags == FlagPersistentSequentialTTL
+// hasValidFlags reports whether a create in a multi may have its flags. Those of a createTTL are checked later.
+func (o *Op) hasValidFlags() bool {
 	switch o.Type {
 	case OpCreate, OpCreate2, OpCreateContainer:
-		if ttl || o.Flags < FlagPersistent || o.Flags > FlagPersistentSequentialTTL {
-			return false
-		}
-	case OpCreateTTL:
-		if !ttl {
-			o.Type = OpCreate
-		}
+		return FlagPersistent <= o.Flags && o.Flags <= FlagContainer // all but the two with a TTL
 	}
+	return true
+}
 
+// fitTypeToFlags corrects the type of a create in a multi, as org.apache.zookeeper.Op does.
+func (o *Op) fitTypeToFlags() {
+	hasTTLFlag := o.Flags == FlagTTL || o.Flags == FlagPersistentSequentialTTL
+	if o.Type == OpCreateTTL && !hasTTLFlag {
+		o.Type = OpCreate
+	}
 	if o.Type == OpCreate && o.Flags == FlagContainer {
 		o.Type = OpCreateContainer
 	}
-	return true
 }
 
 func inMulti(typ OpCode, read bool) bool {
@@ -155,8 +154,12 @@ func inMulti(typ OpCode, read bool) bool {
 	return false
 }
 
-// appendMultiHeader appends the header that precedes each operation or result. done marks the end of the multi.
-func appendMultiHeader(dst []byte, typ OpCode, done bool, err Code) []byte {
+// unusedField fills the error code in the header of a request, and the type and the code in the end marker.
+const unusedField = -1
+
+// appendOpHeader appends the header that precedes each operation or result.
+func appendOpHeader(dst []byte, typ OpCode, err Code) []byte {
+	const done = false // true only in the end marker
 	return AppendInt32(AppendBool(AppendInt32(dst, int32(typ)), done), int32(err))
 }
 
@@ -194,25 +197,28 @@ func (m *MultiResponse) Append(dst []byte) []byte {
 }
 
 // AppendMultiEnd appends the end marker of a multi.
-func AppendMultiEnd(dst []byte) []byte { return appendMultiHeader(dst, -1, true, -1) }
+func AppendMultiEnd(dst []byte) []byte {
+	const typ, done, err = unusedField, true, unusedField
+	return AppendInt32(AppendBool(AppendInt32(dst, typ), done), err)
+}
 
 // Append appends the result with its header.
 func (o *OpResult) Append(dst []byte) []byte {
 	switch o.Type {
 	case OpCreate:
-		return AppendString(appendMultiHeader(dst, OpCreate, false, 0), o.Path)
+		return AppendString(appendOpHeader(dst, OpCreate, CodeOK), o.Path)
 	case OpCreate2, OpCreateContainer, OpCreateTTL:
-		return o.Stat.Append(AppendString(appendMultiHeader(dst, OpCreate2, false, 0), o.Path))
+		return o.Stat.Append(AppendString(appendOpHeader(dst, OpCreate2, CodeOK), o.Path))
 	case OpSetData:
-		return o.Stat.Append(appendMultiHeader(dst, OpSetData, false, 0))
+		return o.Stat.Append(appendOpHeader(dst, OpSetData, CodeOK))
 	case OpGetData:
-		return o.Stat.Append(AppendBuffer(appendMultiHeader(dst, OpGetData, false, 0), o.Data))
+		return o.Stat.Append(AppendBuffer(appendOpHeader(dst, OpGetData, CodeOK), o.Data))
 	case OpGetChildren:
-		return AppendStrings(appendMultiHeader(dst, OpGetChildren, false, 0), o.Children)
+		return AppendStrings(appendOpHeader(dst, OpGetChildren, CodeOK), o.Children)
 	case OpError:
-		return AppendInt32(appendMultiHeader(dst, OpError, false, o.Err), int32(o.Err))
+		return AppendInt32(appendOpHeader(dst, OpError, o.Err), int32(o.Err))
 	default:
-		return appendMultiHeader(dst, o.Type, false, 0)
+		return appendOpHeader(dst, o.Type, CodeOK)
 	}
 }
 
