@@ -32,11 +32,14 @@ type OutputBudget struct {
 	mu           sync.Mutex
 	used         int64
 	evictedBytes int64        // the part of used that disconnected clients have yet to release
-	wanted       int64        // the sum that the waiting replies need
+	waitingBytes int64        // the sum that the waiting replies need
 	holders      list.List    // of *OutputAccount: the one without progress for the longest time first
-	waiting      [2]list.List // of *outputWait, oldest first: new clients, and clients with provenReader
+	waiting      [2]list.List // of *outputWait, oldest first; at newClients and provenReaders
 	turn         int          // the index in waiting of the queue that is served next
 }
+
+// The indexes of OutputBudget.waiting.
+const newClients, provenReaders = 0, 1
 
 // Client is the connection that an OutputAccount belongs to.
 type Client interface {
@@ -87,7 +90,7 @@ func (b *OutputBudget) fitsLocked(n int64) bool {
 func (b *OutputBudget) TryReserve(account *OutputAccount, n int64) bool {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	if b.waiting[0].Len()+b.waiting[1].Len() > 0 || !b.fitsLocked(n) {
+	if b.waiting[newClients].Len()+b.waiting[provenReaders].Len() > 0 || !b.fitsLocked(n) {
 		return false
 	}
 	b.reserveLocked(account, n)
@@ -158,7 +161,7 @@ func (b *OutputBudget) grantLocked() {
 		}
 		w := b.waiting[b.turn].Remove(e).(*outputWait)
 		b.turn = 1 - b.turn
-		b.wanted -= w.bytes
+		b.waitingBytes -= w.bytes
 		b.reserveLocked(w.account, w.bytes)
 		close(w.granted)
 	}
@@ -169,26 +172,27 @@ func (b *OutputBudget) grantLocked() {
 func (b *OutputBudget) Wait(ctx context.Context, account *OutputAccount, n int64) bool {
 	w := &outputWait{account: account, bytes: n, granted: make(chan struct{})}
 	b.mu.Lock()
-	b.wanted += n
-	w.queue = &b.waiting[0]
+	b.waitingBytes += n
+	w.queue = &b.waiting[newClients]
 	if account.provenReader {
-		w.queue = &b.waiting[1]
+		w.queue = &b.waiting[provenReaders]
 	}
 	place := w.queue.PushBack(w)
 	b.grantLocked()
 	b.mu.Unlock()
 
 	for {
-		again := time.NewTimer(b.evictStalled())
+		untilRecheck := b.evictStalled()
+		recheck := time.NewTimer(untilRecheck)
 		select {
 		case <-w.granted:
-			again.Stop()
+			recheck.Stop()
 			return true
 		case <-ctx.Done():
-			again.Stop()
+			recheck.Stop()
 			b.cancelWait(w, place)
 			return false
-		case <-again.C:
+		case <-recheck.C:
 			account.Client.MarkAlive()
 		}
 	}
@@ -204,25 +208,27 @@ func (b *OutputBudget) cancelWait(w *outputWait, place *list.Element) {
 	default:
 		defer b.mu.Unlock()
 		w.queue.Remove(place)
-		b.wanted -= w.bytes
+		b.waitingBytes -= w.bytes
 		b.grantLocked()
 	}
 }
 
 // evictStalled disconnects stalled clients until the waiting replies fit. It returns the time until the next check.
 func (b *OutputBudget) evictStalled() time.Duration {
-	again := outputGrace
+	untilRecheck := outputGrace
 	var gone []*OutputAccount
 	now := time.Now()
 	b.mu.Lock()
 	for e := b.holders.Front(); e != nil; e = b.holders.Front() {
-		left := b.used - b.evictedBytes
-		if left+b.wanted <= b.Max/2 {
+		heldByConnected := b.used - b.evictedBytes
+		if heldByConnected+b.waitingBytes <= b.Max/2 {
 			break
 		}
 		account := e.Value.(*OutputAccount)
-		if silent := now.Sub(account.progressAt); silent < outputGrace && left <= b.Max/4*3 {
-			again = outputGrace - silent
+		stalledFor := now.Sub(account.progressAt)
+		graceApplies := heldByConnected <= b.Max/4*3
+		if graceApplies && stalledFor < outputGrace {
+			untilRecheck = outputGrace - stalledFor
 			break
 		}
 		b.holders.Remove(e)
@@ -235,7 +241,7 @@ func (b *OutputBudget) evictStalled() time.Duration {
 	for _, account := range gone {
 		account.Client.HangUp(ErrOutputFull)
 	}
-	return again
+	return untilRecheck
 }
 
 // Bytes returns the reserved bytes.
