@@ -34,7 +34,7 @@ type call struct {
 	// fastDecoded reports that req lives in the reader's memory, which the next request overwrites.
 	fastDecoded bool
 	req         kmsg.Request
-	// statsIndex is the request's index in the statistics. arrived is its arrival by the server's clock.
+	// statsIndex is the request's index in the statistics. arrived is the server's uptime at its arrival.
 	statsIndex int16
 	arrived    time.Duration
 	// decodedBytes is how many bytes req has taken from the budget Server.decodeBudget. It keeps them until the handler

@@ -1,9 +1,6 @@
 package api
 
-import (
-	"slices"
-	"time"
-)
+import "slices"
 
 // Handlers finish in any order and on any goroutine, but Kafka's clients expect responses in the order of their
 // requests. So a connection has a queue of calls in that order, and only one goroutine at a time writes the finished
@@ -32,7 +29,7 @@ func (c *conn) finish(cl *call) {
 		return
 	}
 
-	c.server.times.add(cl.statsIndex, time.Since(c.server.meter.began)-cl.arrived)
+	c.server.times.add(cl.statsIndex, c.server.uptime()-cl.arrived)
 	c.mu.Lock()
 	cl.done = true
 	if c.mu.closed {

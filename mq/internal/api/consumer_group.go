@@ -143,8 +143,8 @@ func (s *Server) consumerGroupDescribe(cl *call, req *kmsg.ConsumerGroupDescribe
 			r.ClientHost = shownHost(m.ClientHost)
 			r.SubscribedTopics = m.Topics
 			r.SubscribedTopicRegex = &m.Regex
-			r.Assignment.TopicPartitions = s.named(m.Assigned)
-			r.TargetAssignment.TopicPartitions = s.named(m.Target)
+			r.Assignment.TopicPartitions = s.withTopicNames(m.Assigned)
+			r.TargetAssignment.TopicPartitions = s.withTopicNames(m.Target)
 			r.MemberType = memberTypeConsumer
 			if m.Classic {
 				r.MemberType = memberTypeClassic
@@ -156,8 +156,8 @@ func (s *Server) consumerGroupDescribe(cl *call, req *kmsg.ConsumerGroupDescribe
 	cl.reply(resp)
 }
 
-// named adds topic names to a list of partitions, and omits those of deleted topics.
-func (s *Server) named(list []consumergroup.Partition) (out []kmsg.AssignmentTopicPartition) {
+// withTopicNames adds topic names to a list of partitions, and omits those of deleted topics.
+func (s *Server) withTopicNames(list []consumergroup.Partition) (out []kmsg.AssignmentTopicPartition) {
 	img := s.backend.Metadata.Image()
 	for id, indexes := range byTopic(list) {
 		if t := img.TopicByID(id); t != nil {

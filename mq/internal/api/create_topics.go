@@ -38,23 +38,22 @@ func checkCreateLimits(req *kmsg.CreateTopicsRequest) string {
 // createTopics responds to CreateTopics when every topic has leaders or has failed.
 func (s *Server) createTopics(cl *call, req *kmsg.CreateTopicsRequest) {
 	cl.backgroundFor(adminTimeout(req.TimeoutMillis), func(ctx context.Context) {
-		limitExceeded := apimsg.Optional(checkCreateLimits(req))
-		fail := func(code kerr.Code) {
+		failAll := func(code kerr.Code, message *string) {
 			resp := response[*kmsg.CreateTopicsResponse](cl)
 			for i := range req.Topics {
 				t := kmsg.NewCreateTopicsResponseTopic()
 				t.Topic = req.Topics[i].Topic
 				t.ErrorCode = int16(code)
-				t.ErrorMessage = limitExceeded
+				t.ErrorMessage = message
 				resp.Topics = append(resp.Topics, t)
 			}
 			cl.reply(resp)
 		}
-		if limitExceeded != nil {
-			fail(kerr.PolicyViolation)
+		if why := checkCreateLimits(req); why != "" {
+			failAll(kerr.PolicyViolation, &why)
 			return
 		}
-		if s.forward(ctx, cl, fail) { // another broker is the controller
+		if s.forward(ctx, cl, func(code kerr.Code) { failAll(code, nil) }) { // another broker is the controller
 			return
 		}
 		resp := response[*kmsg.CreateTopicsResponse](cl)

@@ -38,23 +38,23 @@ func (s *Server) describeResources(ctx context.Context, req *kmsg.DescribeConfig
 	for i := range req.Resources {
 		rr := &req.Resources[i]
 		resource := backend.Resource{Type: rr.ResourceType, Name: rr.ResourceName}
-		values, own, out := s.lookUpConfigs(resource, topicDefaults)
+		values, overrides, out := s.lookUpConfigs(resource, topicDefaults)
 		if out.Code == kerr.None {
 			s.awaitSettings(ctx, resource)
 		}
 		resp.Resources = append(resp.Resources, kmsg.DescribeConfigsResponseResource{
 			ResourceType: rr.ResourceType, ResourceName: rr.ResourceName,
 			ErrorCode: int16(out.Code), ErrorMessage: apimsg.Optional(out.Text),
-			Configs: describedConfigs(req, rr, values, own),
+			Configs: describedConfigs(req, rr, values, overrides),
 		})
 	}
 }
 
 // lookUpConfigs returns all keys of a resource with their values. For a topic these are the defaults, which it caches
-// in topicDefaults, and own has the topic's overrides.
+// in topicDefaults, and overrides has what is set on the topic.
 func (s *Server) lookUpConfigs(
 	of backend.Resource, topicDefaults map[int][]backend.ConfigValue,
-) (values []backend.ConfigValue, own map[string]string, out backend.Outcome) {
+) (values []backend.ConfigValue, overrides map[string]string, out backend.Outcome) {
 	if of.Type != kmsg.ConfigResourceTypeTopic {
 		if refusal := s.checkResource(of); refusal.Code != kerr.None {
 			return nil, nil, refusal
@@ -108,12 +108,13 @@ func (s *Server) checkBrokerName(name string) string {
 }
 
 // describedConfigs lists the requested keys with the resource's own values, or else the defaults.
-func describedConfigs(req *kmsg.DescribeConfigsRequest, rr *kmsg.DescribeConfigsRequestResource, values []backend.ConfigValue, own map[string]string) []kmsg.DescribeConfigsResponseResourceConfig {
+func describedConfigs(req *kmsg.DescribeConfigsRequest, rr *kmsg.DescribeConfigsRequestResource, values []backend.ConfigValue, overrides map[string]string) []kmsg.DescribeConfigsResponseResourceConfig {
 	out := make([]kmsg.DescribeConfigsResponseResourceConfig, 0, len(values))
 	for _, v := range values {
-		_, overridden := own[v.Name]
+		override, overridden := overrides[v.Name]
 		hidden := v.Internal && !overridden
-		if hidden || (len(rr.ConfigNames) > 0 && !slices.Contains(rr.ConfigNames, v.Name)) {
+		requested := len(rr.ConfigNames) == 0 || slices.Contains(rr.ConfigNames, v.Name)
+		if hidden || !requested {
 			continue
 		}
 		shown := func(value string) *string {
@@ -132,9 +133,9 @@ func describedConfigs(req *kmsg.DescribeConfigsRequest, rr *kmsg.DescribeConfigs
 			c.Documentation = apimsg.Optional(v.Doc)
 		}
 		given := v.Given // the key's values from all sources, in order of precedence
-		if o, ok := own[v.Name]; ok {
-			c.Value = &o
-			given = slices.Insert(slices.Clone(given), 0, backend.GivenConfig{Name: v.Name, Value: o, Source: kmsg.ConfigSourceDynamicTopicConfig})
+		if overridden {
+			c.Value = new(override)
+			given = slices.Insert(slices.Clone(given), 0, backend.GivenConfig{Name: v.Name, Value: override, Source: kmsg.ConfigSourceDynamicTopicConfig})
 		}
 		c.Source = sourceOf(given)
 		c.IsDefault = c.Source == kmsg.ConfigSourceDefaultConfig

@@ -38,7 +38,7 @@ func (s *Server) electLeaders(cl *call, req *kmsg.ElectLeadersRequest) {
 		unclean := req.ElectionType == uncleanElection
 		topics, all := req.Topics, req.Topics == nil
 		if all {
-			topics = s.wantElection(unclean)
+			topics = s.electablePartitions(unclean)
 		}
 		resp := response[*kmsg.ElectLeadersResponse](cl)
 		resp.Topics = s.elect(ctx, topics, unclean)
@@ -54,8 +54,8 @@ func (s *Server) electLeaders(cl *call, req *kmsg.ElectLeadersRequest) {
 	})
 }
 
-// wantElection returns the partitions whose leader an election could change.
-func (s *Server) wantElection(unclean bool) []kmsg.ElectLeadersRequestTopic {
+// electablePartitions returns the partitions whose leader an election could change.
+func (s *Server) electablePartitions(unclean bool) []kmsg.ElectLeadersRequestTopic {
 	var topics []kmsg.ElectLeadersRequestTopic
 	img := s.backend.Metadata.Image()
 	for _, name := range img.TopicNames() {

@@ -48,7 +48,7 @@ type fetchRequest struct {
 	cl                 *call
 	bytesMin, bytesMax int
 	until              time.Time        // the end of the wait for records
-	parked             int64            // the bytes that the request holds of Server.parkingBudget while it waits
+	parkedBytes        int64            // the bytes that the request holds of Server.parkingBudget while it waits
 	parts              []*fetchPart     // in the order of the response
 	session            *consumerSession // nil if there is none
 }
@@ -104,7 +104,7 @@ func (s *Server) fetch(cl *call, req *kmsg.FetchRequest) {
 		op.follower = follower
 	}
 	op.fetchRequest = fetchRequest{
-		cl: cl, bytesMin: int(req.MinBytes), bytesMax: min(s.cfg.FetchBytesMax, int(max(req.MaxBytes, 0))), parked: cl.decodedBytes,
+		cl: cl, bytesMin: int(req.MinBytes), bytesMax: min(s.cfg.FetchBytesMax, int(max(req.MaxBytes, 0))), parkedBytes: cl.decodedBytes,
 	}
 	op.parts = op.partsOf(req)
 	if code := op.enterSession(req); code != kerr.None {
@@ -116,8 +116,11 @@ func (s *Server) fetch(cl *call, req *kmsg.FetchRequest) {
 
 	body, total, mustRespond := op.build(cl.beginResponse())
 	ready := mustRespond || total >= op.bytesMin
-	// A request also gets its response at once if the waiting requests hold too much memory already.
-	if ready || req.MaxWaitMillis <= 0 || !s.parkingBudget.tryTake(op.parked) {
+	if ready || req.MaxWaitMillis <= 0 {
+		op.respond(body)
+		return
+	}
+	if !s.parkingBudget.tryTake(op.parkedBytes) { // the waiting requests hold too much memory already
 		op.respond(body)
 		return
 	}
@@ -162,10 +165,10 @@ func (op *fetchOp) partsOf(req *kmsg.FetchRequest) []*fetchPart {
 // to the sum of the partitions' limits, so that build reserves no more than it can use.
 func (op *fetchOp) find(s *Server, sender *backend.Read) {
 	requested := 0
-	_, plain := op.cl.conn.nc.(*net.TCPConn) // only such a socket can take records straight from their files
+	_, plainTCP := op.cl.conn.nc.(*net.TCPConn) // only such a socket can take records straight from their files
 	for _, part := range op.parts {
 		r := &part.read
-		r.Regions = plain && !op.follower
+		r.Regions = plainTCP && !op.follower
 		r.Follower = sender.Follower
 		r.Incarnation = sender.Incarnation
 		r.Committed = sender.Committed
@@ -195,25 +198,27 @@ func (op *fetchOp) build(dst []byte) (body []byte, total int, mustRespond bool) 
 
 	w := &op.w
 	*w = fetchWriter{b: dst, version: op.cl.version, hints: leaderHints{c: op.cl.conn}}
-	id := int32(0)
+	sessionID := int32(0)
 	if op.session != nil {
-		id = op.session.id
+		sessionID = op.session.id
 	}
-	topicsAt := w.header(id)
+	topicCountAt := w.header(sessionID)
 	topics := 0
 	for rest := op.parts; len(rest) > 0; {
-		topic, begin := rest[0].topicRef, len(w.b)
-		partitionsAt := w.topic(topic)
+		topic := rest[0].topicRef
+		topicStart := len(w.b)
+		partitionCountAt := w.topic(topic)
 		partitions := 0
 		for ; len(rest) > 0 && rest[0].topicRef == topic; rest = rest[1:] {
-			part, at := rest[0], len(w.b)
-			// While the response has no records, one batch may exceed the limit, so that the client makes progress.
-			n, needsAction := w.partition(part, int(free)-total, total == 0)
+			part := rest[0]
+			partStart := len(w.b)
+			mayExceedLimit := total == 0 // the first batch is sent whatever its size, so that the client makes progress
+			n, needsAction := w.partition(part, int(free)-total, mayExceedLimit)
 			part.bytes = n
 			part.outcome = w.res.Code
 			part.lastRead = fetchOffsets{w.res.Code == kerr.None, w.res.HighWatermark, w.res.LastStable, w.res.LogStart}
 			if n == 0 && !needsAction && part.lastRead == part.lastSent { // a session leaves out unchanged partitions
-				w.b = w.b[:at]
+				w.b = w.b[:partStart]
 				continue
 			}
 			total += n
@@ -222,15 +227,15 @@ func (op *fetchOp) build(dst []byte) (body []byte, total int, mustRespond bool) 
 			partitions++
 		}
 		if partitions == 0 {
-			w.b = w.b[:begin]
+			w.b = w.b[:topicStart]
 			continue
 		}
-		w.setCount(partitionsAt, partitions)
-		w.tags()
+		w.setCount(partitionCountAt, partitions)
+		w.emptyTags()
 		topics++
 	}
 
-	w.setCount(topicsAt, topics)
+	w.setCount(topicCountAt, topics)
 	w.trailer()
 	body = w.b
 	w.b = nil
@@ -372,7 +377,7 @@ func (op *fetchOp) run() {
 		body, total, mustRespond := op.build(op.cl.beginResponse())
 		ready := mustRespond || total >= op.bytesMin
 		if left <= 0 || ready || op.cutShort.Load() {
-			op.cl.conn.server.parkingBudget.put(op.parked)
+			op.cl.conn.server.parkingBudget.put(op.parkedBytes)
 			op.respond(body)
 			return
 		}

@@ -34,10 +34,11 @@ const (
 // enterSession starts, continues or ends the connection's session. On entry op.parts has the partitions that the
 // request names. In a session they are replaced with all the session's partitions.
 func (op *fetchOp) enterSession(req *kmsg.FetchRequest) kerr.Code {
-	c, byID := op.cl.conn, req.Version >= apimsg.FetchIDsVersion
-	session, forgotten := c.consumerSession, req.ForgottenTopics
+	c := op.cl.conn
+	session := c.consumerSession
 	known := session != nil && session.id == req.SessionID
 	begins := req.SessionEpoch == epochNewSession
+	byID := req.Version >= apimsg.FetchIDsVersion
 	switch {
 	case req.SessionEpoch == epochNoSession, begins && op.follower: // a follower never gets this kind of session
 		if known {
@@ -45,10 +46,8 @@ func (op *fetchOp) enterSession(req *kmsg.FetchRequest) kerr.Code {
 		}
 		return kerr.None
 	case begins:
-		c.endConsumerSession()
-		session = &consumerSession{id: newSessionID(), byID: byID, byKey: map[partitionRef]*fetchPart{}}
-		forgotten = nil
-		c.consumerSession = session
+		op.beginSession(byID)
+		return kerr.None
 	case !known:
 		return kerr.FetchSessionIDNotFound
 	case req.SessionEpoch != session.epoch:
@@ -58,21 +57,37 @@ func (op *fetchOp) enterSession(req *kmsg.FetchRequest) kerr.Code {
 	}
 
 	fits := session.add(op.parts, &c.server.parkingBudget)
-	session.forget(forgotten, &c.server.parkingBudget)
-	if fits && (begins || len(session.parts) > 0) {
-		session.epoch = session.epoch%math.MaxInt32 + 1 // wraps around to 1
-		op.session = session
-		op.parts = session.parts
+	session.forget(req.ForgottenTopics, &c.server.parkingBudget)
+	if !fits {
+		c.endConsumerSession()
+		return kerr.FetchSessionIDNotFound // makes the consumer start over, and name all its partitions
+	}
+	if len(session.parts) == 0 {
+		c.endConsumerSession()
 		return kerr.None
 	}
-
-	// The session is empty, or over the budget. A first request names all its partitions, and is served without a
-	// session. A later request does not, so the error makes the consumer start over.
-	c.endConsumerSession()
-	if !fits && !begins {
-		return kerr.FetchSessionIDNotFound
-	}
+	op.useSession(session)
 	return kerr.None
+}
+
+// beginSession replaces the connection's session. If the new one is over the budget, the request is served without a
+// session, which works because a first request names all its partitions.
+func (op *fetchOp) beginSession(byID bool) {
+	c := op.cl.conn
+	c.endConsumerSession()
+	c.consumerSession = &consumerSession{id: newSessionID(), byID: byID, byKey: map[partitionRef]*fetchPart{}}
+	if fits := c.consumerSession.add(op.parts, &c.server.parkingBudget); !fits {
+		c.endConsumerSession()
+		return
+	}
+	op.useSession(c.consumerSession)
+}
+
+// useSession advances the session's epoch, and makes the request read all of the session's partitions.
+func (op *fetchOp) useSession(session *consumerSession) {
+	session.epoch = session.epoch%math.MaxInt32 + 1 // wraps around to 1
+	op.session = session
+	op.parts = session.parts
 }
 
 // cost returns about how many bytes a session needs for the partition.
@@ -119,7 +134,7 @@ func (session *consumerSession) responded() {
 	others := session.parts[:0]
 	for _, part := range session.parts {
 		part.lastSent = part.lastRead // the offsets with which the next response is compared
-		part.p = nil
+		part.p = nil                  // each request looks the replica up again
 		if part.bytes > 0 {
 			served = append(served, part)
 		} else {

@@ -66,8 +66,8 @@ func (w *fetchWriter) count(n int) {
 	}
 }
 
-// tags ends a structure that has no tagged fields.
-func (w *fetchWriter) tags() {
+// emptyTags ends a structure that has no tagged fields.
+func (w *fetchWriter) emptyTags() {
 	if w.flexible() {
 		w.b = append(w.b, 0)
 	}
@@ -115,7 +115,7 @@ func (w *fetchWriter) header(session int32) (countAt int) {
 // trailer ends the response, with the addresses of the leaders that it has named.
 func (w *fetchWriter) trailer() {
 	if len(w.hints.brokers) == 0 {
-		w.tags()
+		w.emptyTags()
 		return
 	}
 	list := fetchWriter{version: w.version}
@@ -129,7 +129,7 @@ func (w *fetchWriter) trailer() {
 		} else {
 			list.text(*b.Rack)
 		}
-		list.tags()
+		list.emptyTags()
 	}
 	w.beginOnlyTag(nodeEndpointsTag, len(list.b))
 	w.b = append(w.b, list.b...)
@@ -158,38 +158,37 @@ func (w *fetchWriter) topic(t topicRef) (countAt int) {
 	return w.countLater()
 }
 
-// partition writes one partition with at most free bytes of records, and returns their size. With first, the response
-// has no records yet, so one batch may exceed the limit. needsAction reports an error, a divergence or a preferred
-// replica.
-func (w *fetchWriter) partition(part *fetchPart, free int, first bool) (n int, needsAction bool) {
+// partition writes one partition with at most free bytes of records, and returns their size. With mayExceedLimit, the
+// first batch is written whatever its size. needsAction reports an error, a divergence or a preferred replica.
+func (w *fetchWriter) partition(part *fetchPart, free int, mayExceedLimit bool) (n int, needsAction bool) {
 	// The fields before the records have a fixed size, so they are filled in after the read.
-	at := len(w.b)
+	fieldsAt := len(w.b)
 	w.b = append(w.b, make([]byte, w.fixedBytes())...)
-	start := len(w.b)
+	recordsAt := len(w.b)
 
 	res := failedRead(part.code)
 	if part.p != nil { // otherwise part.code says why the partition cannot be read
 		w.read = part.read
 		r := &w.read
 		r.MaxBytes = min(r.MaxBytes, free)
-		r.Whole = first
-		if free <= 0 && !first {
+		r.Whole = mayExceedLimit
+		if free <= 0 && !mayExceedLimit {
 			r.MaxBytes = 0
 		}
 		w.b, res = part.p.Read(w.b, r)
 	}
 	if len(res.Producers) > 0 && w.producerBytes >= producerBytesMax { // the follower retries after a pause
-		w.b = w.b[:start]
+		w.b = w.b[:recordsAt]
 		res = failedRead(kerr.ThrottlingQuotaExceeded)
 	}
 
-	n = len(w.b) - start
+	n = len(w.b) - recordsAt
 	w.res = res
-	w.fixed(w.b[at:start], part.index, &res, n)
+	w.fillFixedFields(w.b[fieldsAt:recordsAt], part.index, &res, n)
 	// Referred sends the consumer to a preferred read replica in its own rack.
 	served := res.Code == kerr.None && res.DivergingEpoch < 0 && !res.Referred
 	if part.read.Committed && served {
-		w.aborted(start, res.Aborted)
+		w.insertAborted(recordsAt, res.Aborted)
 	}
 	needsAction = res.Code != kerr.None || res.Referred
 	if !w.flexible() {
@@ -215,20 +214,20 @@ func (w *fetchWriter) partitionTags(part *fetchPart, res *backend.ReadResult) {
 		w.beginOnlyTag(divergingEpochTag, 4+8+1)
 		w.b = binary.BigEndian.AppendUint32(w.b, uint32(res.DivergingEpoch))
 		w.b = binary.BigEndian.AppendUint64(w.b, uint64(res.DivergingEnd))
-		w.tags()
+		w.emptyTags()
 	case res.Erased > 0: // the follower may have missed tombstones below this offset
 		w.beginOnlyTag(snapshotTag, 8+4+1)
 		w.b = binary.BigEndian.AppendUint64(w.b, uint64(res.Erased))
 		w.b = binary.BigEndian.AppendUint32(w.b, 0)
-		w.tags()
+		w.emptyTags()
 	case namesLeaders && leaderMoved:
 		leader, epoch := w.hints.leader(part.topicRef, part.index, res.Code)
 		w.beginOnlyTag(currentLeaderTag, 4+4+1)
 		w.b = binary.BigEndian.AppendUint32(w.b, uint32(leader))
 		w.b = binary.BigEndian.AppendUint32(w.b, uint32(epoch))
-		w.tags()
+		w.emptyTags()
 	default:
-		w.tags()
+		w.emptyTags()
 	}
 
 	if size := len(res.Producers); size > 0 {
@@ -249,11 +248,11 @@ func (w *fetchWriter) fixedBytes() int {
 	if w.version >= 5 {
 		n += 8 // log start offset
 	}
-	return n + w.abortedAt()
+	return n + w.abortedToRecordsBytes()
 }
 
-// abortedAt returns how many bytes before the records the list of aborted transactions begins.
-func (w *fetchWriter) abortedAt() int {
+// abortedToRecordsBytes returns how many bytes before the records the list of aborted transactions begins.
+func (w *fetchWriter) abortedToRecordsBytes() int {
 	n := 4 + 4 // the null list, and the length of the records
 	if w.flexible() {
 		n = 1 + lengthBytes
@@ -264,16 +263,16 @@ func (w *fetchWriter) abortedAt() int {
 	return n
 }
 
-// aborted writes the aborted transactions over the null list that fixed has written. That moves the records, which
-// begin at start, but it is rare, and cheaper than a second read of the log.
-func (w *fetchWriter) aborted(start int, all []batch.AbortedTxn) {
-	at := start - w.abortedAt()
+// insertAborted writes the aborted transactions over the null list of fillFixedFields. That moves the records, but
+// it is rare, and cheaper than a second read of the log.
+func (w *fetchWriter) insertAborted(recordsAt int, all []batch.AbortedTxn) {
+	at := recordsAt - w.abortedToRecordsBytes()
 	list := fetchWriter{version: w.version}
 	list.count(len(all))
 	for _, a := range all {
 		list.b = binary.BigEndian.AppendUint64(list.b, uint64(a.Producer))
 		list.b = binary.BigEndian.AppendUint64(list.b, uint64(a.First))
-		list.tags()
+		list.emptyTags()
 	}
 	nullBytes := 4
 	if w.flexible() {
@@ -282,8 +281,8 @@ func (w *fetchWriter) aborted(start int, all []batch.AbortedTxn) {
 	w.b = slices.Replace(w.b, at, at+nullBytes, list.b...)
 }
 
-// fixed writes a partition's fields before its n bytes of records.
-func (w *fetchWriter) fixed(b []byte, index int32, res *backend.ReadResult, n int) {
+// fillFixedFields writes a partition's fields before its n bytes of records.
+func (w *fetchWriter) fillFixedFields(b []byte, index int32, res *backend.ReadResult, n int) {
 	be := binary.BigEndian
 	be.PutUint32(b, uint32(index))
 	be.PutUint16(b[4:], uint16(res.Code))

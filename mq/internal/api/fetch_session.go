@@ -32,12 +32,12 @@ type fetchSession struct {
 	// joining has the open fetches of a follower that is out of the ISR although it has caught up. The follower has no
 	// reason to fetch again, so the session repeats the read for it at joinAt. The delay lets a follower that is about
 	// to stop withdraw its fetches when it learns that it has left the ISR.
-	joining  map[*followerPart]struct{}
-	joinAt   time.Time
-	held     int64     // bytes taken from Server.parkingBudget, which bounds the memory of sessions
-	round    int64     // the last result of Config.FollowerFetched; a new result makes rereadOpen act
-	parking  parking   // holds the request while it waits, without a goroutine
-	reportAt time.Time // when the next report of this broker's clock is due
+	joining    map[*followerPart]struct{}
+	joinAt     time.Time
+	held       int64     // bytes taken from Server.parkingBudget, which bounds the memory of sessions
+	proofRound int64     // the last round in which proveFetching has repeated the open fetches
+	parking    parking   // holds the request while it waits, without a goroutine
+	reportAt   time.Time // when the next report of this broker's clock is due
 
 	changed struct {
 		sync.Mutex
@@ -129,10 +129,11 @@ func (f *fetchSession) takeChanged(kind changeKind) []*followerPart {
 }
 
 // fetchInSession handles a follower's fetch in a session. It returns false if there is no budget for a new session.
-func (s *Server) fetchInSession(cl *call, req *kmsg.FetchRequest) bool {
+func (s *Server) fetchInSession(cl *call, req *kmsg.FetchRequest) (handled bool) {
 	c := cl.conn
 	f := c.followerSession
-	if req.SessionEpoch == epochNewSession {
+	begins := req.SessionEpoch == epochNewSession
+	if begins {
 		c.endFollowerSession()
 		f = &fetchSession{s: s, id: newSessionID(), lock: make(chan struct{}, 1)}
 		f.parts = map[partitionKey]*followerPart{}
@@ -146,7 +147,7 @@ func (s *Server) fetchInSession(cl *call, req *kmsg.FetchRequest) bool {
 	if !f.reserve(req) {
 		<-f.lock
 		c.endFollowerSession()
-		if req.SessionEpoch == epochNewSession {
+		if begins {
 			return false
 		}
 		refuseFetch(cl, kerr.FetchSessionIDNotFound)
@@ -156,7 +157,7 @@ func (s *Server) fetchInSession(cl *call, req *kmsg.FetchRequest) bool {
 	c.followerSession = f
 	f.epoch++
 	f.applyRequest(req)
-	f.rereadOpen()
+	f.proveFetching()
 	wait := min(time.Duration(max(req.MaxWaitMillis, 0))*time.Millisecond, fetchWaitMax)
 	op := &sessionFetch{fetchSession: f, cl: cl, bytesMax: s.cfg.FetchBytesMax, until: time.Now().Add(beat.Within(wait))}
 	if req.MaxBytes > 0 {
@@ -168,20 +169,20 @@ func (s *Server) fetchInSession(cl *call, req *kmsg.FetchRequest) bool {
 	return true
 }
 
-// reserve takes the budget for the partitions that the request adds.
+// reserve grows the session's budget to cover its partitions and those of the request, as if all of those were new.
 func (f *fetchSession) reserve(req *kmsg.FetchRequest) bool {
-	n := int64(0)
+	partitions := len(f.parts)
 	for i := range req.Topics {
-		n += int64(len(req.Topics[i].Partitions)) * sessionPartBytes
+		partitions += len(req.Topics[i].Partitions)
 	}
-	n += int64(len(f.parts)) * sessionPartBytes
-	if n <= f.held {
+	missing := int64(partitions)*sessionPartBytes - f.held
+	if missing <= 0 {
 		return true
 	}
-	if !f.s.parkingBudget.tryTake(n - f.held) {
+	if !f.s.parkingBudget.tryTake(missing) {
 		return false
 	}
-	f.held = n
+	f.held += missing
 	return true
 }
 
@@ -220,14 +221,14 @@ func (f *fetchSession) applyRequest(req *kmsg.FetchRequest) {
 	}
 }
 
-// rereadOpen makes the session read all open fetches again, if Config.FollowerFetched asks for that. A leader cannot
-// tell otherwise that the follower of an idle partition keeps fetching.
-func (f *fetchSession) rereadOpen() {
+// proveFetching repeats all open fetches once in each round. Config.FollowerFetched begins a new round when the leaders
+// need proof that their followers still fetch, which an idle partition does not give otherwise.
+func (f *fetchSession) proveFetching() {
 	if f.s.cfg.FollowerFetched == nil {
 		return
 	}
-	if round := f.s.cfg.FollowerFetched(); round != f.round {
-		f.round = round
+	if round := f.s.cfg.FollowerFetched(); round != f.proofRound {
+		f.proofRound = round
 		for _, part := range f.parts {
 			if part.open {
 				f.repeatFetch(part)

@@ -101,7 +101,7 @@ const clockReportPeriod = time.Second
 // clockReportPeriod the fields carry this broker's time. Otherwise they are empty.
 func (op *sessionFetch) endWithClock() {
 	if op.s.cfg.Clock == nil || time.Until(op.reportAt) > 0 {
-		op.w.tags()
+		op.w.emptyTags()
 		return
 	}
 	op.reportAt = time.Now().Add(clockReportPeriod)
@@ -134,7 +134,7 @@ func (op *sessionFetch) readPart(part *followerPart, kind changeKind) {
 	entry := fetchPart{partitionRef: partitionRef{index: part.key.index}, p: part.p, code: kerr.UnknownTopicID, read: part.read}
 	mayExceedLimit := op.recordBytes == 0 // the first batch of a response is sent whatever its size
 	n, _ := op.w.partition(&entry, op.reservedBytes-op.recordBytes, mayExceedLimit)
-	op.w.tags()
+	op.w.emptyTags()
 
 	res := &op.w.res
 	send := false

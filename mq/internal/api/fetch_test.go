@@ -199,7 +199,7 @@ func TestFetchResponseBoundsProducers(t *testing.T) {
 	for range 3 {
 		w.partition(&fetchPart{p: log}, 0, true)
 	}
-	w.tags()
+	w.emptyTags()
 	w.trailer()
 	resp := kmsg.NewPtrFetchResponse()
 	resp.SetVersion(w.version)

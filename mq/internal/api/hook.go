@@ -21,7 +21,7 @@ import (
 // same API, whose response is then captured instead of sent.
 //
 // A fetch that already waits would miss a new fault. So each connection tracks its current fetch, and the hook can end
-// all waits through endFetches. The clients then fetch again.
+// all waits through cutFetches. The clients then fetch again.
 
 // startHooked replaces reader.start on a server with a hook.
 func (r *reader) startHooked(cl *call, body []byte) error {
@@ -50,7 +50,7 @@ func (r *reader) startHooked(cl *call, body []byte) error {
 
 func (c *conn) untrackFetch() { c.trackFetch(nil, nil) }
 
-// trackFetch records the connection's current fetch for endFetches. waiting is nil until the fetch begins to wait.
+// trackFetch records the connection's current fetch for cutFetches. waiting is nil until the fetch begins to wait.
 func (c *conn) trackFetch(cl *call, waiting longPoll) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -58,8 +58,8 @@ func (c *conn) trackFetch(cl *call, waiting longPoll) {
 	c.mu.hookedWait = waiting
 }
 
-// endFetches makes the clients' waiting fetches respond now. It returns when they have responded, or when ctx ends.
-func (s *Server) endFetches(ctx context.Context) {
+// cutFetches makes the clients' waiting fetches respond now. It returns when they have responded, or when ctx ends.
+func (s *Server) cutFetches(ctx context.Context) {
 	s.mu.Lock()
 	conns := slices.Collect(maps.Keys(s.mu.conns))
 	s.mu.Unlock()
@@ -67,7 +67,10 @@ func (s *Server) endFetches(ctx context.Context) {
 		c.mu.Lock()
 		cl := c.mu.hookedFetch
 		c.mu.Unlock()
-		for cl != nil && c.cutFetch(cl) {
+		for cl != nil { // repeated, because a fetch that has not begun to wait cannot be cut yet
+			if pending := c.cutFetch(cl); !pending {
+				break
+			}
 			if retry.Sleep(ctx, time.Millisecond) != nil {
 				break
 			}
@@ -141,8 +144,11 @@ func (r *reader) respondByHook(cl *call, req kmsg.Request, respond func(context.
 		return served
 	})
 
-	if resp == nil || r.enqueue(cl) != nil {
+	if resp == nil {
 		return net.ErrClosed
+	}
+	if err := r.enqueue(cl); err != nil {
+		return err
 	}
 	if intercept.Unanswered(req) {
 		cl.replyNothing()
@@ -182,17 +188,17 @@ func (r *reader) serveCaptured(ctx context.Context, outer *call, req kmsg.Reques
 	captured := cl.captured
 	resp := req.ResponseKind()
 
-	var err error
+	var serveErr error
 	if cl.key == kmsg.ApiVersions {
-		err = cl.apiVersions(req.AppendTo(nil))
+		serveErr = cl.apiVersions(req.AppendTo(nil))
 	} else {
-		err = r.serve(cl, req.AppendTo(nil))
+		serveErr = r.serve(cl, req.AppendTo(nil))
 	}
 	if cl.key == keyRelay { // a relay request is also a long poll, and no next request is read that could end it
 		r.endLongPoll()
 	}
-	if err != nil && len(captured) == 0 {
-		return nil, err
+	if responded := len(captured) > 0; serveErr != nil && !responded {
+		return nil, serveErr
 	}
 
 	select {
@@ -200,7 +206,7 @@ func (r *reader) serveCaptured(ctx context.Context, outer *call, req kmsg.Reques
 		return nil, net.ErrClosed
 	case frame := <-captured:
 		if len(frame) == 0 { // a Produce with acks=0
-			return resp, err
+			return resp, serveErr
 		}
 		header := 4 + 4 // the size and the correlation id
 		if outer.flexible && outer.key != kmsg.ApiVersions {
@@ -209,7 +215,7 @@ func (r *reader) serveCaptured(ctx context.Context, outer *call, req kmsg.Reques
 		if err := wire.Decode(resp, frame[header:]); err != nil {
 			return nil, err
 		}
-		return resp, err
+		return resp, serveErr
 	}
 }
 

@@ -68,33 +68,35 @@ func (s *Server) increments(rr *kmsg.IncrementalAlterConfigsRequestResource) (ma
 	}
 	for i := range rr.Configs {
 		c := &rr.Configs[i]
-		list := backend.SplitList(present[c.Name])
-		given := backend.SplitList(apimsg.Text(c.Value))
-		if (c.Op == kmsg.IncrementalAlterConfigOpAppend || c.Op == kmsg.IncrementalAlterConfigOpSubtract) && !isList[c.Name] {
-			return nil, backend.Outcome{Code: kerr.InvalidConfig, Text: fmt.Sprintf("configuration %q is no list to append to or to subtract from", c.Name)}
-		}
 		switch c.Op {
 		case kmsg.IncrementalAlterConfigOpSet:
 			changes[c.Name] = c.Value
-			continue
 		case kmsg.IncrementalAlterConfigOpDelete:
 			changes[c.Name] = nil
-			continue
-		case kmsg.IncrementalAlterConfigOpAppend:
-			for _, v := range given {
-				if !slices.Contains(list, v) {
-					list = append(list, v)
-				}
+		case kmsg.IncrementalAlterConfigOpAppend, kmsg.IncrementalAlterConfigOpSubtract:
+			if !isList[c.Name] {
+				return nil, backend.Outcome{Code: kerr.InvalidConfig, Text: fmt.Sprintf("configuration %q is no list to append to or to subtract from", c.Name)}
 			}
-		case kmsg.IncrementalAlterConfigOpSubtract:
-			list = slices.DeleteFunc(list, func(v string) bool { return slices.Contains(given, v) })
+			list := editList(backend.SplitList(present[c.Name]), c.Op, backend.SplitList(*c.Value))
+			changes[c.Name] = new(strings.Join(list, ","))
 		default:
 			return nil, backend.Outcome{Code: kerr.InvalidRequest, Text: fmt.Sprintf("unknown operation %d", c.Op)}
 		}
-		joined := strings.Join(list, ",")
-		changes[c.Name] = &joined
 	}
 	return changes, backend.Outcome{}
+}
+
+// editList subtracts items from a list, or appends those that it lacks.
+func editList(list []string, op kmsg.IncrementalAlterConfigOp, items []string) []string {
+	if op == kmsg.IncrementalAlterConfigOpSubtract {
+		return slices.DeleteFunc(list, func(v string) bool { return slices.Contains(items, v) })
+	}
+	for _, v := range items {
+		if !slices.Contains(list, v) {
+			list = append(list, v)
+		}
+	}
+	return list
 }
 
 // configsOf returns the keys that a resource can have, with their defaults, and the values that are set on the
@@ -103,7 +105,8 @@ func (s *Server) configsOf(of backend.Resource) (known []backend.ConfigValue, ow
 	m := s.backend.Metadata
 	switch of.Type {
 	case kmsg.ConfigResourceTypeBroker:
-		return m.BrokerConfigs(false), m.Image().BrokerConfigs[zklayout.BrokerEntity(of.Name)]
+		const ofAllBrokers = false
+		return m.BrokerConfigs(ofAllBrokers), m.Image().BrokerConfigs[zklayout.BrokerEntity(of.Name)]
 	case kmsg.ConfigResourceTypeGroupConfig:
 		return s.backend.Consumers.GroupConfigs(of.Name), m.Image().GroupConfig(of.Name)
 	}

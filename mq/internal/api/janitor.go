@@ -17,7 +17,7 @@ func (s *Server) janitor() {
 	defer t.Stop()
 	for {
 		began := time.Now()
-		idleMode := s.cfg.Pace.Idle()
+		slowedDown := s.cfg.Pace.Idle()
 		select {
 		case <-s.ctx.Done():
 			return
@@ -27,7 +27,7 @@ func (s *Server) janitor() {
 		now := s.ticks.Add(1)
 		s.meter.sweep() // forgets the quota buckets that are full again
 		s.evictSlowLogins(now)
-		s.closeOverdue(now, idleMode, time.Since(began))
+		s.closeOverdue(now, slowedDown, time.Since(began))
 	}
 }
 
@@ -41,25 +41,25 @@ func (s *Server) evictSlowLogins(now int64) {
 	}
 }
 
-// closeOverdue closes the idle and the stalled connections. In idleMode, a test cluster has slowed down its timers, and
+// closeOverdue closes the idle and the stalled connections. If a test cluster has slowedDown its timers,
 // the last tick has lasted tickLength instead of janitorPeriod.
-func (s *Server) closeOverdue(now int64, idleMode bool, tickLength time.Duration) {
+func (s *Server) closeOverdue(now int64, slowedDown bool, tickLength time.Duration) {
 	// One tick is added, since a wait may have begun just before a tick.
-	idle := int64(s.cfg.IdleMax/janitorPeriod) + 1
-	stall := int64(s.cfg.StallMax/janitorPeriod) + 1
+	idleTicksMax := int64(s.cfg.IdleMax/janitorPeriod) + 1
+	stallTicksMax := int64(s.cfg.StallMax/janitorPeriod) + 1
 	skippedTicks := max(int64(tickLength/janitorPeriod)-1, 0)
 
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for c := range s.mu.conns {
-		if idleMode && c.lastFrame.Load() < now-1 { // the connection was idle during the skipped ticks too
-			c.lastFrame.Add(-skippedTicks)
+		if slowedDown && c.lastFrame.Load() < now-1 { // no request has arrived during the long tick
+			c.lastFrame.Add(-skippedTicks) // backdated, so that the whole tick counts as idle time
 		}
-		why, level := c.overdue(now, idle, stall)
+		why, level := c.overdue(now, idleTicksMax, stallTicksMax)
 		if why == "" {
 			continue
 		}
-		if idleMode && level == slog.LevelInfo { // a test that skips a week would log thousands of these
+		if slowedDown && level == slog.LevelInfo { // a test that skips a week would log thousands of these
 			level = slog.LevelDebug
 		}
 		s.connLog.log(level, "connection closed", "remote", c.remote, "reason", why)
@@ -68,18 +68,18 @@ func (s *Server) closeOverdue(now int64, idleMode bool, tickLength time.Duration
 }
 
 // overdue returns why the connection should be closed, or "", and the level at which to log that. Times are in ticks.
-func (c *conn) overdue(now, idle, stall int64) (why string, level slog.Level) {
-	if t := c.writeSince.Load(); t != 0 && now-t > stall {
+func (c *conn) overdue(now, idleTicksMax, stallTicksMax int64) (why string, level slog.Level) {
+	if t := c.writeSince.Load(); t != 0 && now-t > stallTicksMax {
 		return "an answer was not taken in time", slog.LevelWarn
 	}
-	if t := c.frameSince.Load(); t != 0 && now-t > stall {
+	if t := c.frameSince.Load(); t != 0 && now-t > stallTicksMax {
 		return "a request did not arrive in time", slog.LevelWarn
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	silentTicks := now - c.lastFrame.Load()
 	inBackup := c.backup.Load() != nil // a backup is silent here while it reads from another broker
-	if !c.hasCallsLocked() && silentTicks > idle && !inBackup {
+	if !c.hasCallsLocked() && silentTicks > idleTicksMax && !inBackup {
 		return "idle", slog.LevelInfo
 	}
 	// owesOffsets marks a librdkafka producer that has sent AddOffsetsToTxn in its open transaction. If the group's

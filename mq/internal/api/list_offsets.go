@@ -22,10 +22,10 @@ var namedOffsetVersions = map[int64]int16{
 // So listOffsets has the backend confirm the leaders before it responds.
 func (s *Server) listOffsets(cl *call, req *kmsg.ListOffsetsRequest) {
 	resp := response[*kmsg.ListOffsetsResponse](cl)
-	requested := map[partitionRef]int{} // a search reads the log, so a partition may be named only once
+	timesNamed := map[partitionRef]int{} // a search reads the log, so a partition may be named only once
 	for i := range req.Topics {
 		for _, rp := range req.Topics[i].Partitions {
-			requested[partitionRef{topicRef{name: req.Topics[i].Topic}, rp.Partition}]++
+			timesNamed[partitionRef{topicRef{name: req.Topics[i].Topic}, rp.Partition}]++
 		}
 	}
 
@@ -37,7 +37,7 @@ func (s *Server) listOffsets(cl *call, req *kmsg.ListOffsetsRequest) {
 		out.Partitions = make([]kmsg.ListOffsetsResponseTopicPartition, len(rt.Partitions))
 		for j := range rt.Partitions {
 			rp := &rt.Partitions[j]
-			if requested[partitionRef{topicRef{name: rt.Topic}, rp.Partition}] > 1 {
+			if timesNamed[partitionRef{topicRef{name: rt.Topic}, rp.Partition}] > 1 {
 				out.Partitions[j] = listedPartition(cl.version, rp, noOffset(kerr.InvalidRequest))
 				continue
 			}

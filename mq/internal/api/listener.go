@@ -57,13 +57,13 @@ const brokerLoginTicks = int64(3 * time.Second / janitorPeriod)
 // evictLocked closes the oldest unauthenticated connection if it was accepted before the given tick, and reports
 // whether it did. It spares brokers that are logging in: otherwise each new attempt of a refused client would evict
 // one.
-func (s *Server) evictLocked(before int64, why string) bool {
+func (s *Server) evictLocked(openedBefore int64, why string) bool {
 	spared := func(c *conn) bool { return c.overLimit && s.ticks.Load()-c.openedAtTick <= brokerLoginTicks }
 	oldest := s.mu.unauthenticated.Front()
 	for oldest != nil && spared(oldest.Value.(*conn)) {
 		oldest = oldest.Next()
 	}
-	if oldest == nil || oldest.Value.(*conn).openedAtTick >= before {
+	if oldest == nil || oldest.Value.(*conn).openedAtTick >= openedBefore {
 		return false
 	}
 	c := oldest.Value.(*conn)
@@ -125,7 +125,7 @@ func (s *Server) gateLocked(l *Listener) *descriptors.Gate {
 // keep clients out. Failing that, or beyond the budget of descriptors, only a broker is served (provisional.go).
 func (s *Server) admit(nc net.Conn, l *Listener) {
 	const anyAge = math.MaxInt64
-	const evicted = "too many are open, and this one has not authenticated"
+	const evictReason = "too many are open, and this one has not authenticated"
 	c := newConn(s, nc, l)
 	totalMax, hostMax := s.cfg.ConnectionsMax()
 	if override, ok := s.cfg.HostConnectionsMax[c.host]; ok {
@@ -142,7 +142,8 @@ func (s *Server) admit(nc net.Conn, l *Listener) {
 	hostFull := s.mu.hosts[c.host] >= hostMax
 	serverFull := len(s.mu.conns) >= totalMax
 	if serverFull && !hostFull {
-		serverFull = !s.evictLocked(anyAge, evicted)
+		evicted := s.evictLocked(anyAge, evictReason)
+		serverFull = !evicted
 	}
 	if hostFull || serverFull {
 		// A provisional slot lets the server read enough to tell a broker from a client. The last arguments of
@@ -155,7 +156,7 @@ func (s *Server) admit(nc net.Conn, l *Listener) {
 
 	slot := gate.Enter(nc)
 	if slot.Provisional() {
-		s.evictLocked(anyAge, evicted) // the client finds a free slot when it tries again
+		s.evictLocked(anyAge, evictReason) // the client finds a free slot when it tries again
 		s.wg.Go(func() {
 			s.serveIfBroker(c, slot, l.InterBroker, "limit of descriptors (ulimit -n)", descriptors.Limit())
 		})

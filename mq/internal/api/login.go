@@ -176,7 +176,8 @@ func (r *reader) saslHandshake(cl *call) error {
 	}
 
 	resp.SupportedMechanisms = r.listenerConfig.SASL.Mechanisms
-	if l.exchange = r.listenerConfig.SASL.Begin(mechanism); l.exchange == nil {
+	l.exchange = r.listenerConfig.SASL.Begin(mechanism)
+	if l.exchange == nil {
 		resp.ErrorCode = int16(kerr.UnsupportedSASLMechanism)
 		return r.server.refuseLogin("login by mechanism %.60q, which is not enabled", mechanism)
 	}
@@ -258,7 +259,7 @@ func (r *reader) loginStep(message []byte) ([]byte, error) {
 // failLogin waits for loginFailurePause, and returns the error that ends the connection.
 func (r *reader) failLogin(cause error) error {
 	_ = retry.Sleep(r.server.ctx, loginFailurePause)
-	if r.server.lastRefusal.note(r.client.Host, r.login.mechanism, cause.Error()) {
+	if sameLogin := r.server.lastRefusal.note(r.client.Host, r.login.mechanism, cause.Error()); sameLogin {
 		return errRefusedAgain
 	}
 	return r.server.refuseLogin("login by %s: %v", r.login.mechanism, cause)

@@ -49,20 +49,21 @@ func (s *Server) manageQueues(ctx context.Context, cl *call, img *metadata.Image
 		s.backend.Admin.Announce(ctx) // the group's configuration has changed
 	}
 
-	// A request without a name lists all queues, so the results need a check of rights too.
+	first := &allowed[0]
+	listsAllQueues := first.Name == ""
+	// The results may have queues and topics that the request did not name, so the rights to those are checked now.
 	results = slices.DeleteFunc(results, func(result queueadmin.Result) bool {
 		if result.Name == "" || result.Definition == nil {
 			return false
 		}
-		listsHiddenTopic := allowed[0].Name == "" && cl.access.HidesQueueTopic(result.Definition)
+		listsHiddenTopic := listsAllQueues && cl.access.HidesQueueTopic(result.Definition)
 		return listsHiddenTopic || !cl.access.Can(acl.Describe, acl.Group, string(result.Name))
 	})
-	// A result may name topics that the request did not. ScreenQueue checks the rights to those.
 	for i := range results {
-		cl.access.ScreenQueue(img, &allowed[0], &results[i])
+		cl.access.ScreenQueue(img, first, &results[i])
 	}
-	if r.Op == queueadmin.Describe && len(results) == 1 && allowed[0].WithCounts {
-		s.addCounts(ctx, cl, allowed[0], &results[0])
+	if r.Op == queueadmin.Describe && len(results) == 1 && first.WithCounts {
+		s.addCounts(ctx, cl, *first, &results[0])
 	}
 	return &queueadmin.Response{Results: append(results, refused...)}
 }

@@ -51,15 +51,11 @@ func (s *Server) metadata(cl *call, req *kmsg.MetadataRequest) {
 			resp.Topics = append(resp.Topics, topicFor(img, img.Topics.Get(name), cl.conn.listener))
 		}
 	}
-	type subject struct {
-		name string
-		id   [16]byte
-	}
-	req.Topics = apimsg.DistinctBy(req.Topics, func(t *kmsg.MetadataRequestTopic) subject {
+	req.Topics = apimsg.DistinctBy(req.Topics, func(t *kmsg.MetadataRequestTopic) topicRef {
 		if t.TopicID != [16]byte{} { // the id decides
-			return subject{id: t.TopicID}
+			return topicRef{id: t.TopicID}
 		}
-		return subject{name: apimsg.Text(t.Topic)}
+		return topicRef{name: apimsg.Text(t.Topic)}
 	})
 	for i := range req.Topics {
 		t := &req.Topics[i]
@@ -171,13 +167,15 @@ func (s *Server) requestedTopic(img *metadata.Image, req *kmsg.MetadataRequestTo
 	if t := img.Topics.Get(name); t != nil {
 		return topicFor(img, t, listener)
 	}
-	code := kerr.UnknownTopicOrPartition
 	if topicname.Check(name) != "" {
-		code = kerr.InvalidTopicException
-	} else if (create || name == delay.Topic) && s.backend.Admin.AutoCreate(name) {
-		code = kerr.LeaderNotAvailable
+		return apimsg.UnknownTopic(req.Topic, req.TopicID, kerr.InvalidTopicException)
 	}
-	return apimsg.UnknownTopic(req.Topic, req.TopicID, code)
+	if create || name == delay.Topic {
+		if creating := s.backend.Admin.AutoCreate(name); creating {
+			return apimsg.UnknownTopic(req.Topic, req.TopicID, kerr.LeaderNotAvailable)
+		}
+	}
+	return apimsg.UnknownTopic(req.Topic, req.TopicID, kerr.UnknownTopicOrPartition)
 }
 
 // brokerFor describes a live broker to the clients of a listener. It returns false if the broker has no such listener.

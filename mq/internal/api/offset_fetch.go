@@ -90,13 +90,14 @@ func (s *Server) offsetFetchGroup(cl *call, g *kmsg.OffsetFetchRequestGroup, sta
 	for i := range g.Topics {
 		t := &g.Topics[i]
 		if byID {
-			if t.Topic = apimsg.TopicName(img, t.TopicID); t.Topic == "" {
+			t.Topic = apimsg.TopicName(img, t.TopicID)
+			if t.Topic == "" {
 				unknown = append(unknown, refusedOffsets(t, kerr.UnknownTopicID))
 				continue
 			}
 		}
-		for _, p := range g.Topics[i].Partitions {
-			requested = append(requested, classicgroup.TopicPartition{Topic: g.Topics[i].Topic, Partition: p})
+		for _, p := range t.Partitions {
+			requested = append(requested, classicgroup.TopicPartition{Topic: t.Topic, Partition: p})
 		}
 	}
 	requested = apimsg.Distinct(requested)

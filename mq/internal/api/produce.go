@@ -20,18 +20,18 @@ import (
 
 // produceOp is a Produce request whose partitions complete one by one, on any goroutine.
 //
-// left counts the pending partitions, plus one for the handler while it starts the appends. The goroutine that lowers
-// left to zero responds. If the timeout comes first, expire responds, and later results are ignored.
+// pending counts the unfinished appends, plus one for the handler while it starts them. The goroutine that lowers
+// it to zero responds. If the timeout comes first, expire responds, and later results are ignored.
 type produceOp struct {
-	cl     *call
-	resp   kmsg.ProduceResponse
-	cold   bulkio.Group // runs the appends that must create files concurrently; the handler owns it
-	budget codec.Budget // bounds what the request's batches decompress to
+	cl          *call
+	resp        kmsg.ProduceResponse
+	coldAppends bulkio.Group // runs the appends that must create files concurrently; the handler owns it
+	budget      codec.Budget // bounds what the request's batches decompress to
 
-	mu      sync.Mutex
-	left    int
-	replied bool // the timeout has sent the response
-	timer   *pause.Timer
+	mu       sync.Mutex
+	pending  int
+	timedOut bool // expire has sent the response
+	timer    *pause.Timer
 }
 
 // acksAll asks for a response when all in-sync replicas have the batch.
@@ -51,7 +51,7 @@ const produceTimeoutMax = 10 * time.Minute
 // produce handles Produce. It appends every partition's batch at once, in order, and responds when all are replicated
 // as acks demands, or at the timeout. acks=0 gets no response: as in Kafka, a failure closes the connection instead.
 func (s *Server) produce(cl *call, req *kmsg.ProduceRequest) {
-	op := &produceOp{cl: cl, left: 1}
+	op := &produceOp{cl: cl}
 	cl.inline = false // another goroutine may respond, and must not block on this client's socket
 	onePartition := len(req.Topics) == 1 && len(req.Topics[0].Partitions) == 1
 	onlyProduce := s.producing.Add(1) == 1
@@ -59,22 +59,23 @@ func (s *Server) produce(cl *call, req *kmsg.ProduceRequest) {
 	// the producer directly, instead of waking the writers of their connections.
 	cl.eager = onlyProduce && !cl.nextRequestArrived && req.Acks == acksAll && onePartition
 
-	refuse := kerr.None
+	requestErr := kerr.None
 	switch {
 	case cl.version < produceVersionMin:
-		refuse = kerr.UnsupportedVersion
+		requestErr = kerr.UnsupportedVersion
 	case req.TransactionID == nil && transactional(req):
-		refuse = kerr.TransactionalIDAuthorizationFailed
+		requestErr = kerr.TransactionalIDAuthorizationFailed
 	case req.TransactionID != nil && severalProducers(req):
-		refuse = kerr.InvalidProducerIDMapping
+		requestErr = kerr.InvalidProducerIDMapping
 	}
 
-	op.prepareResponse(s, req)
-	op.cold.Expect(op.left - 1) // the number of partitions
+	partitions := op.prepareResponse(s, req)
+	op.pending = partitions + 1
+	op.coldAppends.Expect(partitions)
 
 	var joined []*backend.Joined // for each partition, the result of adding it to the transaction
-	if req.TransactionID != nil && refuse == kerr.None && transactional(req) {
-		joined = op.join(s, req)
+	if req.TransactionID != nil && requestErr == kerr.None && transactional(req) {
+		joined = op.join(s, req, partitions)
 	}
 	at := 0 // the partition's index in joined
 	for i := range req.Topics {
@@ -85,14 +86,14 @@ func (s *Server) produce(cl *call, req *kmsg.ProduceRequest) {
 				join = joined[at]
 			}
 			at++
-			op.append(s, out, &rt.Partitions[j], &out.Partitions[j], req.Acks, refuse, join)
+			op.append(s, out, &rt.Partitions[j], &out.Partitions[j], req.Acks, requestErr, join)
 		}
 	}
-	op.cold.Wait()
+	op.coldAppends.Wait()
 
 	op.mu.Lock()
-	op.left--
-	if op.left == 0 {
+	op.pending--
+	if op.pending == 0 {
 		op.mu.Unlock()
 		cl.inline = true // the connection's own goroutine responds after all
 		op.respond(req.Acks)
@@ -103,8 +104,8 @@ func (s *Server) produce(cl *call, req *kmsg.ProduceRequest) {
 	op.mu.Unlock()
 }
 
-// prepareResponse allocates a result for each partition, and counts the partitions as pending.
-func (op *produceOp) prepareResponse(s *Server, req *kmsg.ProduceRequest) {
+// prepareResponse allocates a result for each partition, and returns their number.
+func (op *produceOp) prepareResponse(s *Server, req *kmsg.ProduceRequest) (partitions int) {
 	op.resp.Topics = make([]kmsg.ProduceResponseTopic, len(req.Topics))
 	for i := range req.Topics {
 		rt, out := &req.Topics[i], &op.resp.Topics[i]
@@ -115,15 +116,16 @@ func (op *produceOp) prepareResponse(s *Server, req *kmsg.ProduceRequest) {
 			out.TopicID = rt.TopicID
 		}
 		out.Partitions = make([]kmsg.ProduceResponseTopicPartition, len(rt.Partitions))
-		op.left += len(rt.Partitions)
+		partitions += len(rt.Partitions)
 	}
+	return partitions
 }
 
-// append appends one partition's batch, and has its result stored in out. refuse is an error of the whole request, or
-// None. join is nil for a batch outside of transactions.
+// append appends one partition's batch, and has its result stored in out. join is nil for a batch outside of
+// transactions.
 func (op *produceOp) append(
 	s *Server, topic *kmsg.ProduceResponseTopic, rp *kmsg.ProduceRequestTopicPartition,
-	out *kmsg.ProduceResponseTopicPartition, acks int16, refuse kerr.Code, join *backend.Joined,
+	out *kmsg.ProduceResponseTopicPartition, acks int16, requestErr kerr.Code, join *backend.Joined,
 ) {
 	*out = kmsg.NewProduceResponseTopicPartition()
 	out.Partition = rp.Partition
@@ -136,11 +138,12 @@ func (op *produceOp) append(
 		done(r)
 	}
 
-	if refuse == kerr.None && join != nil {
-		refuse = join.Code
+	if requestErr != kerr.None {
+		fail(backend.AppendResult{Code: requestErr})
+		return
 	}
-	if refuse != kerr.None {
-		fail(backend.AppendResult{Code: refuse})
+	if join != nil && join.Code != kerr.None {
+		fail(backend.AppendResult{Code: join.Code})
 		return
 	}
 	p, code := op.target(s, topic, rp, acks)
@@ -155,7 +158,7 @@ func (op *produceOp) append(
 
 	switch {
 	case p.Cold(len(rp.Records)): // the append must create files, so it waits for the disk beside the others
-		op.cold.Go(func() { appendJoined(p, join, rp.Records, &op.budget, acks, done) })
+		op.coldAppends.Go(func() { appendJoined(p, join, rp.Records, &op.budget, acks, done) })
 	case op.cl.eager && join == nil && len(rp.Records) < coalesceBytes:
 		// A small batch on an idle broker: this goroutine also responds to the followers' waiting fetches.
 		p.AppendAlone(rp.Records, &op.budget, acks, done)
@@ -243,7 +246,7 @@ func checkProduced(records []byte, version int16) kerr.Code {
 // done records one partition's result.
 func (op *produceOp) done(out *kmsg.ProduceResponseTopicPartition, r backend.AppendResult, acks int16) {
 	op.mu.Lock()
-	if op.replied {
+	if op.timedOut {
 		op.mu.Unlock()
 		return
 	}
@@ -261,8 +264,8 @@ func (op *produceOp) done(out *kmsg.ProduceResponseTopicPartition, r backend.App
 	if r.Code != kerr.None {
 		out.BaseOffset = -1
 	}
-	op.left--
-	last := op.left == 0
+	op.pending--
+	last := op.pending == 0
 	timer := op.timer
 	op.mu.Unlock()
 	if last {
@@ -276,11 +279,11 @@ func (op *produceOp) done(out *kmsg.ProduceResponseTopicPartition, r backend.App
 // expire responds with a timeout for the pending partitions. Their batches may or may not be replicated.
 func (op *produceOp) expire() {
 	op.mu.Lock()
-	if op.left == 0 {
+	if op.pending == 0 {
 		op.mu.Unlock()
 		return
 	}
-	op.replied = true
+	op.timedOut = true
 	for i := range op.resp.Topics {
 		for j := range op.resp.Topics[i].Partitions {
 			if p := &op.resp.Topics[i].Partitions[j]; p.ErrorCode == pendingCode {

@@ -48,23 +48,23 @@ func severalProducers(req *kmsg.ProduceRequest) bool {
 // join adds the request's partitions to the producer's transaction, concurrently. It waits for the results, because
 // batches must be appended in request order. The results are indexed by the partition's position in the whole request,
 // and are nil for batches that are not transactional.
-func (op *produceOp) join(s *Server, req *kmsg.ProduceRequest) []*backend.Joined {
+func (op *produceOp) join(s *Server, req *kmsg.ProduceRequest, partitions int) []*backend.Joined {
 	type result struct {
-		at     int
-		joined backend.Joined
+		position int
+		joined   backend.Joined
 	}
-	partitions := op.left // those without a result, which are still all of the request
 	joined := make([]*backend.Joined, partitions)
 	responses := make(chan result, partitions)
 	txn := backend.Txn{
 		ID: strings.Clone(*req.TransactionID), Add: op.cl.version >= produceJoinsVersion, Abortable: op.cl.version >= produceAbortableVersion,
 	}
-	at, requested := 0, 0
 
+	nextPosition, awaited := 0, 0
 	for i := range req.Topics {
 		for j := range req.Topics[i].Partitions {
-			rp, position := &req.Topics[i].Partitions[j], at
-			at++
+			rp := &req.Topics[i].Partitions[j]
+			position := nextPosition
+			nextPosition++
 			h, ok := txnOf(rp.Records)
 			if !ok {
 				continue
@@ -78,15 +78,15 @@ func (op *produceOp) join(s *Server, req *kmsg.ProduceRequest) []*backend.Joined
 			partitionTxn.Producer = h.ProducerID
 			partitionTxn.ProducerEpoch = h.ProducerEpoch
 			partitionTxn.Sequence = h.BaseSequence
-			requested++
+			awaited++
 			p.Join(&partitionTxn, func(j backend.Joined) { responses <- result{position, j} })
 		}
 	}
 
-	for range requested {
+	for range awaited {
 		select {
 		case r := <-responses:
-			joined[r.at] = &r.joined
+			joined[r.position] = &r.joined
 		case <-s.ctx.Done():
 			for i := range joined {
 				joined[i] = &backend.Joined{Code: kerr.NotLeaderOrFollower}

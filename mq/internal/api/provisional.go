@@ -30,8 +30,10 @@ const (
 func (s *Server) serveIfBroker(c *conn, slot *descriptors.Slot, admitsBrokers bool, limits ...any) {
 	_ = c.nc.SetDeadline(time.Now().Add(helloWait))
 	br := bufio.NewReaderSize(c.nc, readBufferBytes)
-	if admitsBrokers && s.fromBroker(br) && s.serveOverLimit(c, slot, br) {
-		return
+	if admitsBrokers && s.fromBroker(br) {
+		if served := s.serveOverLimit(c, slot, br); served {
+			return
+		}
 	}
 	limits = append(limits, "cure", "close clients that are not needed, or raise the limit that this line names")
 	s.connLog.log(slog.LevelWarn, "connection refused: too many are open", append([]any{"remote", c.remote}, limits...)...)

@@ -9,7 +9,6 @@ import (
 	"io"
 	"log/slog"
 	"net"
-	"time"
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
@@ -289,7 +288,7 @@ func (r *reader) handle(a *api) error {
 	}
 	r.clientID = cl.clientID
 	cl.statsIndex = kindOf(cl.key)
-	cl.arrived = time.Since(r.server.meter.began)
+	cl.arrived = r.server.uptime()
 	if r.shared {
 		r.lastRequestAt.Store(int64(cl.arrived))
 	}
@@ -329,7 +328,7 @@ func (r *reader) serve(cl *call, body []byte) error {
 		}
 		cl.decodedBytes = decodedBytes
 		defer func() {
-			r.server.decodeBudget.put(cl.decodedBytes)
+			r.server.decodeBudget.put(cl.decodedBytes) // 0 if the handler's background work has taken them over
 			cl.decodedBytes = 0
 		}()
 	}
@@ -359,7 +358,8 @@ func (r *reader) dispatch(cl *call) error {
 	}
 
 	if table := r.server.quotas(); table != nil {
-		if cl.metered = cl.startMeter(table, len(r.frame)); cl.metered != nil {
+		cl.metered = cl.startMeter(table, len(r.frame))
+		if cl.metered != nil {
 			defer cl.metered.chargeHandlerTime()
 		}
 	}
@@ -368,8 +368,10 @@ func (r *reader) dispatch(cl *call) error {
 			return err
 		}
 	}
-	if cl.metered != nil && !cl.metered.admit(cl) {
-		return nil
+	if cl.metered != nil {
+		if admitted := cl.metered.admit(cl); !admitted {
+			return nil // admit has responded
+		}
 	}
 	if cl.key == kmsg.Envelope {
 		return r.openEnvelope(cl)

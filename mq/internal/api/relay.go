@@ -66,7 +66,7 @@ type relayLink struct {
 	rights       relay.Rights
 	authorizedBy *metadata.Image // the image that rights were computed from
 	poll         *call           // the request that waits for messages, or nil
-	responded    time.Time       // when the last poll ended; zero before the first response
+	lastPollEnd  time.Time       // zero before the first response
 }
 
 // offerRelay advertises the relay API to our own clients only. Kafka's tools would show it as unknown.
@@ -92,7 +92,8 @@ func (s *Server) relay(cl *call, req *relay.Request) {
 	}
 	*req = relay.Request{} // or the waiting poll would keep the request's bytes in memory
 	l.poll = cl
-	if l.member.HasMail() || l.responded.IsZero() {
+	firstRequest := l.lastPollEnd.IsZero()
+	if l.member.HasMail() || firstRequest {
 		l.respondAndUnlock()
 		return
 	}
@@ -134,7 +135,8 @@ func (l *relayLink) join() {
 	all := &l.c.server.relays
 	all.mu.Lock()
 	defer all.mu.Unlock()
-	if l.hub = all.hubs[l.log]; l.hub == nil {
+	l.hub = all.hubs[l.log]
+	if l.hub == nil {
 		core := relay.NewHub(relay.Limits{BytesFree: relayBytesFree, BytesMax: relayBytesMax, Reserve: all.buffered.tryTake})
 		l.hub = &relayHub{core: core, links: map[*relay.Member]*relayLink{}}
 		all.hubs[l.log] = l.hub
@@ -195,20 +197,20 @@ func (l *relayLink) authorizeLocked(a *authz.Access) {
 	}
 }
 
-// takeLocked ends the poll, and returns it with its response.
-func (l *relayLink) takeLocked() (*call, []byte) {
+// takePollLocked ends the poll, and returns it with its response.
+func (l *relayLink) takePollLocked() (*call, []byte) {
 	cl := l.poll
 	resp := relay.Response{Refusals: l.rights.Refusals}
 	resp.Ops, cl.relayedBytes = l.hub.core.Take(l.member)
 	l.poll = nil
-	l.responded = l.c.timeoutClock().Now()
+	l.lastPollEnd = l.c.timeoutClock().Now()
 	return cl, resp.AppendTo(cl.beginResponse())
 }
 
 // respondLocked responds to the pending poll, if there is one, without blocking on the connection.
 func (l *relayLink) respondLocked() {
 	if l.poll != nil {
-		cl, frame := l.takeLocked()
+		cl, frame := l.takePollLocked()
 		cl.inline = false // this goroutine must not block on that client's socket
 		cl.eager = l.eager
 		cl.endResponse(frame)
@@ -221,7 +223,7 @@ func (l *relayLink) respondAndUnlock() {
 		l.hub.mu.Unlock()
 		return
 	}
-	cl, frame := l.takeLocked()
+	cl, frame := l.takePollLocked()
 	l.hub.mu.Unlock()
 	cl.endResponse(frame)
 }
@@ -241,17 +243,17 @@ func (l *relayLink) Note() {}
 // expire ends a poll that has waited long enough, or the connection of a client that has stopped polling.
 func (l *relayLink) expire() {
 	l.hub.mu.Lock()
-	if l.hub.links[l.member] == nil {
+	if hasLeft := l.hub.links[l.member] == nil; hasLeft {
 		l.hub.mu.Unlock()
 		return
 	}
 	l.respondLocked()
 	l.c.mu.Lock()
-	if time.Now().Before(l.c.mu.mutedUntil) { // a quota keeps the client's polls from being read
-		l.responded = l.c.timeoutClock().Now()
+	if time.Now().Before(l.c.mu.mutedUntil) { // a quota keeps the client's polls from being read, which is no silence
+		l.lastPollEnd = l.c.timeoutClock().Now()
 	}
 	l.c.mu.Unlock()
-	silent := !l.responded.IsZero() && l.c.timeoutClock().Since(l.responded) > relaySilenceMax
+	silent := !l.lastPollEnd.IsZero() && l.c.timeoutClock().Since(l.lastPollEnd) > relaySilenceMax
 	l.timer.Reset(relayPoll)
 	l.hub.mu.Unlock()
 	if silent {

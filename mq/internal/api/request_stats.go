@@ -55,17 +55,20 @@ type latencies struct {
 	}
 }
 
-// bucketOf returns the bucket of a latency. Like a floating-point number, the index has an exponent (shift) and the
-// three leading bits of micros.
+// bucketOf returns the bucket of a latency. It keeps the three leading bits of micros, so buckets 0 to 7 are 1 µs wide,
+// 8 to 11 are 2 µs wide, 12 to 15 are 4 µs wide, and so on.
 func bucketOf(micros int64) int {
-	shift := max(bits.Len64(uint64(micros))-3, 0)
-	return min(4*shift+int(micros>>shift), latencyBuckets-1)
+	droppedBits := max(bits.Len64(uint64(micros))-3, 0)
+	leading := int(micros >> droppedBits) // 4 to 7 if any bit was dropped
+	return min(4*droppedBits+leading, latencyBuckets-1)
 }
 
-// bucketMax is the longest time in a bucket.
+// bucketMax is the longest time that bucketOf puts into a bucket.
 func bucketMax(bucket int) time.Duration {
-	shift := max(bucket/4-1, 0)
-	return (time.Duration(bucket-4*shift+1)<<shift - 1) * time.Microsecond
+	droppedBits := max(bucket/4-1, 0)
+	leading := bucket - 4*droppedBits
+	nextBucketMicros := int64(leading+1) << droppedBits
+	return time.Duration(nextBucketMicros-1) * time.Microsecond
 }
 
 func (r *requestTimes) add(kind int16, took time.Duration) {
@@ -82,21 +85,21 @@ func (l *latencies) stats() RequestStats {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	s := RequestStats{Time: time.Duration(min(l.micros.Load(), math.MaxInt64/1000)) * time.Microsecond}
-	var now [latencyBuckets]int64
-	for i := range now {
-		now[i] = l.buckets[i].Load()
-		s.Count += now[i]
+	var counts [latencyBuckets]int64
+	for i := range counts {
+		counts[i] = l.buckets[i].Load()
+		s.Count += counts[i]
 	}
 	if time.Since(l.mu.copied) >= latencyWindow {
 		l.mu.older = l.mu.newer
-		l.mu.newer = now
+		l.mu.newer = counts
 		l.mu.copied = time.Now()
 	}
 
 	recent := int64(0)
 	var recentUpTo [latencyBuckets]int64 // cumulative
-	for i := range now {
-		recent += now[i] - l.mu.older[i]
+	for i := range counts {
+		recent += counts[i] - l.mu.older[i]
 		recentUpTo[i] = recent
 	}
 	quantile := func(thousandths int64) time.Duration {

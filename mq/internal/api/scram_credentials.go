@@ -26,9 +26,10 @@ func (s *Server) describeUserSCRAMCredentials(cl *call, req *kmsg.DescribeUserSC
 	for _, u := range req.Users {
 		requested[u.Name]++
 	}
-	if len(req.Users) == 0 { // all users; those without a password are skipped below
+	listsAll := len(req.Users) == 0
+	if listsAll {
 		for e := range hashtrie.All(configs) {
-			requested[e.User.Name] = 0
+			requested[e.User.Name] = 1
 		}
 	}
 
@@ -44,7 +45,7 @@ func (s *Server) describeUserSCRAMCredentials(cl *call, req *kmsg.DescribeUserSC
 			r.ErrorCode = int16(kerr.DuplicateResource)
 			r.ErrorMessage = new("the user is named twice")
 			r.CredentialInfos = nil
-		case r.CredentialInfos == nil && requested[user] == 0:
+		case r.CredentialInfos == nil && listsAll:
 			continue
 		case r.CredentialInfos == nil:
 			r.ErrorCode = int16(kerr.ResourceNotFound)

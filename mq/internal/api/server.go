@@ -160,10 +160,13 @@ func New(cfg Config, b backend.Backend) *Server {
 	s.wg.Go(s.janitor)
 
 	if cfg.Hook != nil {
-		cfg.Hook.Started(b.Metadata.Self(), s.endFetches)
+		cfg.Hook.Started(b.Metadata.Self(), s.cutFetches)
 	}
 	return s
 }
+
+// uptime is the clock for the arrival of requests and for the pauses of share sessions.
+func (s *Server) uptime() time.Duration { return time.Since(s.meter.began) }
 
 // Drop closes every connection and listener without waiting. No later response reaches a client.
 func (s *Server) Drop() {

@@ -45,27 +45,7 @@ func (s *Server) shareGroupHeartbeat(cl *call, req *kmsg.ShareGroupHeartbeatRequ
 	}
 
 	receiverConfig, malformed := apimsg.ReceiverConfigOf(&req.UnknownTags)
-	var agreement *share.Agreement
-	reply := func(r consumergroup.HeartbeatReply) {
-		resp := response[*kmsg.ShareGroupHeartbeatResponse](cl)
-		if agreement != nil {
-			resp.UnknownTags.Set(wire.ReceiverConfigTag, []byte(share.JSON(agreement)))
-		}
-		resp.ErrorCode = int16(r.Code)
-		resp.ErrorMessage = apimsg.Optional(r.Message)
-		resp.MemberID = apimsg.Optional(r.MemberID)
-		resp.MemberEpoch = r.Epoch
-		resp.HeartbeatIntervalMillis = int32(r.Interval)
-		if r.Assignment != nil {
-			resp.Assignment = &kmsg.ShareGroupHeartbeatResponseAssignment{}
-			for topic, indexes := range byTopic(r.Assignment) {
-				t := kmsg.ShareGroupHeartbeatResponseAssignmentTopicPartition{TopicID: topic, Partitions: indexes}
-				resp.Assignment.TopicPartitions = append(resp.Assignment.TopicPartitions, t)
-			}
-		}
-		cl.reply(resp)
-	}
-
+	reply := func(r consumergroup.HeartbeatReply) { cl.reply(shareHeartbeatResponse(cl, r)) }
 	hb := consumergroup.Heartbeat{
 		MemberID: req.MemberID, Epoch: req.MemberEpoch, ClientID: cl.clientID, ClientHost: cl.conn.memberHost(), Rack: req.RackID, Topics: req.SubscribedTopicNames,
 	}
@@ -82,11 +62,31 @@ func (s *Server) shareGroupHeartbeat(cl *call, req *kmsg.ShareGroupHeartbeatRequ
 		s.backend.ShareMembers.ShareHeartbeat(req.GroupID, hb, reply)
 	default:
 		cl.background(func() {
-			var r consumergroup.HeartbeatReply
-			r, agreement = s.heartbeatAndAgree(req.GroupID, hb, receiverConfig)
-			reply(r)
+			r, agreement := s.heartbeatAndAgree(req.GroupID, hb, receiverConfig)
+			resp := shareHeartbeatResponse(cl, r)
+			if agreement != nil {
+				resp.UnknownTags.Set(wire.ReceiverConfigTag, []byte(share.JSON(agreement)))
+			}
+			cl.reply(resp)
 		})
 	}
+}
+
+func shareHeartbeatResponse(cl *call, r consumergroup.HeartbeatReply) *kmsg.ShareGroupHeartbeatResponse {
+	resp := response[*kmsg.ShareGroupHeartbeatResponse](cl)
+	resp.ErrorCode = int16(r.Code)
+	resp.ErrorMessage = apimsg.Optional(r.Message)
+	resp.MemberID = apimsg.Optional(r.MemberID)
+	resp.MemberEpoch = r.Epoch
+	resp.HeartbeatIntervalMillis = int32(r.Interval)
+	if r.Assignment != nil {
+		resp.Assignment = &kmsg.ShareGroupHeartbeatResponseAssignment{}
+		for topic, indexes := range byTopic(r.Assignment) {
+			t := kmsg.ShareGroupHeartbeatResponseAssignmentTopicPartition{TopicID: topic, Partitions: indexes}
+			resp.Assignment.TopicPartitions = append(resp.Assignment.TopicPartitions, t)
+		}
+	}
+	return resp
 }
 
 // heartbeatAndAgree handles a heartbeat in a group whose members send receiver configs: the filters and guarantees that
@@ -137,7 +137,9 @@ func (s *Server) renewMembers(cl *call, encoded []byte) {
 	}
 	granted := make([]bool, len(renewals))
 	for i, n := range renewals {
-		granted[i] = cl.access.Can(acl.Read, acl.Group, n.Group) && cl.access.Can(acl.Describe, acl.Topic, n.Topic) && s.backend.ShareMembers.Renew(n)
+		if cl.access.Can(acl.Read, acl.Group, n.Group) && cl.access.Can(acl.Describe, acl.Topic, n.Topic) {
+			granted[i] = s.backend.ShareMembers.Renew(n)
+		}
 	}
 	resp.UnknownTags.Set(wire.MemberRenewalTag, share.EncodeRenewed(s.cfg.Clock.Now(), granted))
 	cl.reply(resp)
@@ -163,7 +165,7 @@ func (s *Server) shareGroupDescribe(cl *call, req *kmsg.ShareGroupDescribeReques
 			r := kmsg.ShareGroupDescribeResponseGroupMember{
 				MemberID: m.MemberID, RackID: apimsg.Optional(m.Rack), MemberEpoch: m.Epoch, ClientID: m.ClientID, ClientHost: shownHost(m.ClientHost), SubscribedTopicNames: m.Topics,
 			}
-			for _, t := range s.named(m.Assigned) {
+			for _, t := range s.withTopicNames(m.Assigned) {
 				r.Assignment.TopicPartitions = append(r.Assignment.TopicPartitions, kmsg.ShareGroupDescribeResponseGroupMemberAssignmentTopicPartition(t))
 			}
 			g.Members = append(g.Members, r)

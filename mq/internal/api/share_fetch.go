@@ -19,7 +19,7 @@ import (
 // acknowledgements must apply in order, and the response must tell whether they were saved.
 //  1. run applies the acknowledgements on the connection's reader, by Queues.Begin.
 //  2. advance acquires records, and checks whether the acknowledgements are saved.
-//  3. If either needs more time, wait repeats advance on another goroutine.
+//  3. If either needs more time, awaitComplete repeats advance on another goroutine.
 //  4. respond ends the exchange, and sends the results (share_response.go).
 //
 // The exchange is the backend's side of a request in progress. The reader is the goroutine that reads the connection.
@@ -31,16 +31,19 @@ const shareSettleMax = 5 * time.Second
 // that dead letters are held up, because their topic is missing or refuses them.
 const noticeWaitMax = time.Second
 
+// acquireRecordLimit is the ShareAcquireMode in which MaxRecords is a strict limit.
+const acquireRecordLimit = 1
+
 // shareOp runs a ShareExchange. After its response it is reused for another request of its connection.
 type shareOp struct {
 	backend.ShareRequest
 	backend.ShareExchange
-	cl       *call
-	bytesMax int
-	fetching bool          // the request still looks for records
-	notice   bool          // the client has asked for a share.Notice in the response
-	cutShort atomic.Bool   // set by endWait
-	waited   time.Duration // how long the request waited before it locked records; our client is told
+	cl          *call
+	bytesMax    int
+	fetching    bool          // the request still looks for records
+	wantsNotice bool          // the client has asked for a share.Notice in the response
+	cutShort    atomic.Bool   // set by endWait
+	waited      time.Duration // how long the request waited before it locked records; our client is told
 	// Reused memory for responses.
 	fetched kmsg.ShareFetchResponse
 	acked   kmsg.ShareAcknowledgeResponse
@@ -67,7 +70,7 @@ func newShareOp(cl *call, r backend.ShareRequest) *shareOp {
 	op.ShareRequest = r
 	op.cl = cl
 	op.fetching = false
-	op.notice = false
+	op.wantsNotice = false
 	op.waited = 0
 	op.cutShort.Store(false)
 	return op
@@ -98,7 +101,7 @@ func shareAck(b kmsg.ShareAcknowledgeRequestTopicPartitionAcknowledgementBatch) 
 func (s *Server) shareFetch(cl *call, req *kmsg.ShareFetchRequest) {
 	op := newShareOp(cl, backend.ShareRequest{
 		Group: apimsg.Text(req.GroupID), Member: apimsg.Text(req.MemberID), Epoch: req.ShareSessionEpoch, Adds: true, Renews: req.IsRenewAck,
-		Records: int(req.MaxRecords), Batch: int(req.BatchSize), Strict: req.ShareAcquireMode == 1,
+		Records: int(req.MaxRecords), Batch: int(req.BatchSize), Strict: req.ShareAcquireMode == acquireRecordLimit,
 	})
 	op.bytesMax = min(int(req.MaxBytes), s.cfg.FetchBytesMax)
 
@@ -158,7 +161,7 @@ func (op *shareOp) readFetchTags(tags *kmsg.Tags) (malformed string) {
 	}
 
 	if op.Epoch == backend.ShareOpen {
-		op.notice = wire.Tagged(tags, wire.NoticeTag) != nil
+		op.wantsNotice = wire.Tagged(tags, wire.NoticeTag) != nil
 		op.ReceiverConfig, malformed = apimsg.ReceiverConfigOf(tags)
 	}
 	return malformed
@@ -209,9 +212,11 @@ func (op *shareOp) run(wait time.Duration) {
 	op.ShareExchange = exchange
 
 	pause := op.quotaPause()
-	if pause <= 0 && op.advance(wait <= 0) {
-		op.respond()
-		return
+	if pause <= 0 {
+		if complete := op.advance(wait <= 0); complete {
+			op.respond()
+			return
+		}
 	}
 	parked := cl.decodedBytes
 	if !s.parkingBudget.tryTake(parked) { // waiting requests hold too much memory already
@@ -226,7 +231,7 @@ func (op *shareOp) run(wait time.Duration) {
 		if pause > 0 {
 			op.awaitQuota(pause)
 		}
-		op.wait(wait)
+		op.awaitComplete(wait)
 		cl.inline = true // this goroutine has nothing else to do, so it may block on the socket
 		op.respond()
 	})
@@ -263,8 +268,8 @@ func (w *shareWaits) next() func() {
 }
 
 // advance tries to acquire records, within the memory that is free for responses, and reports whether the response is
-// complete. over means that the client's wait time has passed.
-func (op *shareOp) advance(over bool) bool {
+// complete.
+func (op *shareOp) advance(clientWaitOver bool) bool {
 	if op.cutShort.Load() {
 		op.fetching = false
 	}
@@ -274,7 +279,7 @@ func (op *shareOp) advance(over bool) bool {
 		bytes, hasResults, unsure := op.Fetch(max(int(free), 1))
 		op.cl.responseBytes = min(int64(bytes), free)
 		responses.put(free - op.cl.responseBytes)
-		mayWait := !over || unsure // a partition that is still loading may have records
+		mayWait := !clientWaitOver || unsure // a partition that is still loading may have records
 		op.fetching = !hasResults && mayWait
 	}
 	return !op.fetching && op.Settled()
@@ -292,14 +297,14 @@ func (op *shareOp) quotaPause() time.Duration {
 	if !op.fetching || op.cl.metered == nil {
 		return 0
 	}
-	// Paused is the end of the pause, counted from meter.began.
-	return (time.Duration(op.Paused.Load()) - time.Since(op.cl.conn.server.meter.began)).Truncate(time.Millisecond)
+	pausedUntil := time.Duration(op.Paused.Load())
+	return (pausedUntil - op.cl.conn.server.uptime()).Truncate(time.Millisecond)
 }
 
 // awaitQuota returns after a quota's pause, or when the next request ends the fetch's wait. The client's wait time
 // begins only then.
 func (op *shareOp) awaitQuota(pause time.Duration) {
-	defer op.Waiter.Wake() // for the first pass of wait
+	defer op.Waiter.Wake() // for the first pass of awaitComplete
 	timer := time.NewTimer(pause)
 	defer timer.Stop()
 	for !op.cutShort.Load() {
@@ -316,34 +321,35 @@ func (op *shareOp) awaitQuota(pause time.Duration) {
 	}
 }
 
-// wait calls advance after each wake, until the response is complete. It waits for records for the given time, and then
-// up to shareSettleMax for the share store.
-func (op *shareOp) wait(wait time.Duration) {
-	over := wait <= 0
-	if over {
-		wait = shareSettleMax
+// awaitComplete calls advance after each wake, until the response is complete. Its timer runs twice: first for the
+// client's wait time, if there is one, and then for shareSettleMax, after which the share store is given up.
+func (op *shareOp) awaitComplete(clientWait time.Duration) {
+	clientWaitOver := clientWait <= 0
+	timeout := clientWait
+	if clientWaitOver {
+		timeout = shareSettleMax
 	}
-	timer := time.NewTimer(wait)
+	timer := time.NewTimer(timeout)
 	defer timer.Stop()
 	for {
-		if op.Notice.NoLetterTopic && wait > noticeWaitMax && !over {
-			wait = noticeWaitMax
-			timer.Reset(wait)
+		if op.Notice.NoLetterTopic && clientWait > noticeWaitMax && !clientWaitOver {
+			clientWait = noticeWaitMax
+			timer.Reset(clientWait)
 		}
 		select {
 		case <-op.Waiter.Woken():
 		case <-timer.C:
-			if over {
+			if clientWaitOver {
 				return
 			}
-			over = true
+			clientWaitOver = true
 			timer.Reset(shareSettleMax)
 		case <-op.cl.conn.server.ctx.Done():
 			return
 		}
 
 		op.recheckClient()
-		if op.advance(over) {
+		if complete := op.advance(clientWaitOver); complete {
 			return
 		}
 	}
@@ -354,7 +360,7 @@ func (op *shareOp) wait(wait time.Duration) {
 func (op *shareOp) recheckClient() {
 	cl := op.cl
 	if cl.session != nil && op.fetching { // the connection is shared by many share sessions
-		op.waited = time.Since(cl.conn.server.meter.began) - cl.arrived
+		op.waited = cl.conn.server.uptime() - cl.arrived
 		op.fetching = !cl.conn.missedPing()
 	}
 	cl.access.Renew()

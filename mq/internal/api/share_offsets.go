@@ -46,26 +46,33 @@ func (s *Server) describeShareGroupOffsets(cl *call, req *kmsg.DescribeShareGrou
 				resp.Groups = append(resp.Groups, s.shareCounts(img, rg.GroupID))
 				continue
 			}
-			a := share.Response{Code: kerr.InvalidGroupID}
-			if rg.GroupID != "" && len(rg.GroupID) <= backend.GroupNameMax {
-				a = s.backend.ShareStates.Call(ctx, &share.Call{Op: share.List, Group: rg.GroupID})
-			}
-			g := kmsg.DescribeShareGroupOffsetsResponseGroup{GroupID: rg.GroupID, ErrorCode: int16(a.Code)}
-			if rg.Topics == nil || a.Code != kerr.None { // null asks for all topics; after an error none has progress
-				rg.Topics = topicsWithProgress(img, a.Progress)
-			}
-			for _, rt := range rg.Topics {
-				t := s.shareOffsetsOf(ctx, img, rt, a.Progress)
-				// A state has the hashes of keys, so Describe on the topic is not enough.
-				if tag := wire.Tagged(&req.UnknownTags, wire.ShareStateTag); tag != nil && cl.access.Can(acl.Read, acl.Topic, t.Topic) {
-					s.addShareStates(ctx, rg.GroupID, &t, slices.Contains(tag, share.WantsLargeStates))
-				}
-				g.Topics = append(g.Topics, t)
-			}
-			resp.Groups = append(resp.Groups, g)
+			resp.Groups = append(resp.Groups, s.shareGroupOffsets(ctx, cl, img, rg, wire.Tagged(&req.UnknownTags, wire.ShareStateTag)))
 		}
 		return resp
 	})
+}
+
+// shareGroupOffsets returns one group's offsets, with their whole states unless stateTag is nil.
+func (s *Server) shareGroupOffsets(
+	ctx context.Context, cl *call, img *metadata.Image, rg kmsg.DescribeShareGroupOffsetsRequestGroup, stateTag []byte,
+) kmsg.DescribeShareGroupOffsetsResponseGroup {
+	listed := share.Response{Code: kerr.InvalidGroupID}
+	if rg.GroupID != "" && len(rg.GroupID) <= backend.GroupNameMax {
+		listed = s.backend.ShareStates.Call(ctx, &share.Call{Op: share.List, Group: rg.GroupID})
+	}
+	g := kmsg.DescribeShareGroupOffsetsResponseGroup{GroupID: rg.GroupID, ErrorCode: int16(listed.Code)}
+	if rg.Topics == nil || listed.Code != kerr.None { // null asks for all topics; after an error none has progress
+		rg.Topics = topicsWithProgress(img, listed.Progress)
+	}
+	for _, rt := range rg.Topics {
+		t := s.shareOffsetsOf(ctx, img, rt, listed.Progress)
+		// A state has the hashes of keys, so Describe on the topic is not enough.
+		if stateTag != nil && cl.access.Can(acl.Read, acl.Topic, t.Topic) {
+			s.addShareStates(ctx, rg.GroupID, &t, slices.Contains(stateTag, share.WantsLargeStates))
+		}
+		g.Topics = append(g.Topics, t)
+	}
+	return g
 }
 
 // topicsWithProgress names the partitions in which a group has progress.
@@ -121,15 +128,15 @@ func (s *Server) addShareStates(ctx context.Context, group string, t *kmsg.Descr
 	}
 }
 
-// vacantShare checks that a group's offsets may be changed, which requires that it has no members.
-func (s *Server) vacantShare(ctx context.Context, img *metadata.Image, group string, create bool) kerr.Code {
+// checkNoMembers checks that a group's offsets may be changed, which requires that it has no members.
+func (s *Server) checkNoMembers(ctx context.Context, img *metadata.Image, group string, createMissing bool) kerr.Code {
 	switch {
 	case group == "":
 		return kerr.InvalidGroupID
 	case !img.Queues(): // some live broker does not support share groups
 		return kerr.UnsupportedVersion
 	}
-	return s.backend.ShareMembers.VacantShare(ctx, group, create)
+	return s.backend.ShareMembers.VacantShare(ctx, group, createMissing)
 }
 
 // alterShareGroupOffsets restarts a group at the given offsets, without delivery counts, or with the state in
@@ -137,7 +144,8 @@ func (s *Server) vacantShare(ctx context.Context, img *metadata.Image, group str
 func (s *Server) alterShareGroupOffsets(cl *call, req *kmsg.AlterShareGroupOffsetsRequest) {
 	s.shareAdmin(cl, func(ctx context.Context, img *metadata.Image) kmsg.Response {
 		resp := response[*kmsg.AlterShareGroupOffsetsResponse](cl)
-		if code := s.vacantShare(ctx, img, req.GroupID, true); code != kerr.None {
+		const createMissing = true
+		if code := s.checkNoMembers(ctx, img, req.GroupID, createMissing); code != kerr.None {
 			resp.ErrorCode = int16(code)
 			resp.ErrorMessage = shareMessage(req.GroupID, code)
 			return resp
@@ -194,7 +202,8 @@ func (s *Server) resetShare(ctx context.Context, group string, topic zklayout.ID
 func (s *Server) deleteShareGroupOffsets(cl *call, req *kmsg.DeleteShareGroupOffsetsRequest) {
 	s.shareAdmin(cl, func(ctx context.Context, img *metadata.Image) kmsg.Response {
 		resp := response[*kmsg.DeleteShareGroupOffsetsResponse](cl)
-		if code := s.vacantShare(ctx, img, req.GroupID, false); code != kerr.None {
+		const createMissing = false
+		if code := s.checkNoMembers(ctx, img, req.GroupID, createMissing); code != kerr.None {
 			resp.ErrorCode = int16(code)
 			resp.ErrorMessage = shareMessage(req.GroupID, code)
 			return resp

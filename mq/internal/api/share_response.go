@@ -22,12 +22,13 @@ import (
 // respond ends the exchange, sends its results, and keeps the op for the connection's next request.
 func (op *shareOp) respond() {
 	results, lockMillis := op.End()
-	// A quota pauses the session. An empty response starts no pause, or a session could wait forever for the bytes
-	// that other sessions have fetched.
+	// A quota pauses a session only when it opens or gets records. If every empty response started a pause, a session
+	// could wait forever for the bytes that other sessions have fetched.
 	acquired := func(r backend.ShareResult) bool { return len(r.Acquired) > 0 }
 	if m := op.cl.metered; m != nil && (op.Epoch == backend.ShareOpen || slices.ContainsFunc(results, acquired)) {
-		m.sessionPausedUntil = op.Paused
+		m.sessionPausedUntil = op.Paused // reply stores the end of the pause through this pointer
 	}
+
 	isFetch := op.Adds // only a ShareFetch adds partitions to its session
 	if isFetch {
 		op.cl.reply(op.fetchResponse(results, lockMillis))
@@ -57,7 +58,7 @@ func (op *shareOp) fetchResponse(results []backend.ShareResult, lockMillis int32
 		resp.UnknownTags.Set(wire.ReclaimTag, share.EncodeOutcomes(op.Outcomes))
 	}
 	op.addCancelled(&resp.UnknownTags)
-	if op.notice || op.Notice != (share.Notice{}) { // the request asks for a notice, or there is news
+	if op.wantsNotice || op.Notice != (share.Notice{}) {
 		resp.UnknownTags.Set(wire.NoticeTag, op.Notice.Encode())
 	}
 	// For records with a time to live, the member needs the time of the clock that has dated them. ClockLag is the most

@@ -34,10 +34,13 @@ type sessionCalls struct {
 // this one shared (SharedBegin). The broker agrees by repeating the byte. A test's hook holds or cuts whole
 // connections, so a server with a hook offers no sharing.
 func (c *conn) offerSharing(req *kmsg.ApiVersionsRequest, resp *kmsg.ApiVersionsResponse) {
-	if value := wire.Tagged(&req.UnknownTags, wire.SharedTag); len(value) == 1 && value[0] <= wire.SharedBegin && c.server.cfg.Hook == nil {
-		resp.UnknownTags.Set(wire.SharedTag, value)
-		c.shared = c.shared || value[0] == wire.SharedBegin
+	value := wire.Tagged(&req.UnknownTags, wire.SharedTag)
+	understood := len(value) == 1 && value[0] <= wire.SharedBegin
+	if !understood || c.server.cfg.Hook != nil {
+		return
 	}
+	resp.UnknownTags.Set(wire.SharedTag, value)
+	c.shared = c.shared || value[0] == wire.SharedBegin
 }
 
 // mayOvertake reports whether a call's response keeps its order only within its session.
@@ -137,7 +140,7 @@ func (c *conn) dropSessionsLocked() {
 }
 
 // missedPing reports whether the client of a shared connection has missed its periodic ping. Its process may be frozen,
-// so the broker acquires no more records for its waiting fetches. lastRequestAt counts from meter.began.
+// so the broker acquires no more records for its waiting fetches.
 func (c *conn) missedPing() bool {
-	return time.Since(c.server.meter.began)-time.Duration(c.lastRequestAt.Load()) > wire.PingLateMillis*time.Millisecond
+	return c.server.uptime()-time.Duration(c.lastRequestAt.Load()) > wire.PingLateMillis*time.Millisecond
 }

@@ -134,9 +134,9 @@ type metered struct {
 	table        *quota.Table
 	user, client string
 	began        time.Time
-	pause        time.Duration // as of the request's arrival
-	// sessionPausedUntil is where chargeResponse stores the end of a share session's pause, in nanoseconds since
-	// meter.began. It is nil if the response pauses no session.
+	requestPause time.Duration // the longest pause that a quota demands for the request, without its response
+	// sessionPausedUntil is where chargeResponse stores the end of a share session's pause, as the server's
+	// uptime. It is nil if the response pauses no session.
 	sessionPausedUntil *atomic.Int64
 }
 
@@ -148,16 +148,16 @@ func (cl *call) startMeter(table *quota.Table, bytes int) *metered {
 		return nil
 	}
 	m := &metered{c: cl.conn, table: table, user: strings.TrimPrefix(cl.conn.client.Principal, acl.UserPrefix), client: cl.clientID, began: time.Now()}
-	m.pause = min(m.use(quota.Request, 0), briefPause)
+	m.requestPause = min(m.pauseOwed(quota.Request), briefPause)
 	if cl.key == kmsg.Produce || cl.key == keyRelay {
-		m.pause = max(m.pause, m.use(quota.Produce, float64(bytes)))
+		m.requestPause = max(m.requestPause, m.charge(quota.Produce, float64(bytes)))
 	}
 	c := cl.conn
-	if cl.session != nil && m.pause > 0 { // the connection carries many share sessions, and is only slowed down
+	if cl.session != nil && m.requestPause > 0 { // the connection carries many share sessions, and is only slowed down
 		seconds := c.overQuota.Use(c.server.meter.now(), 1, sharedRequestRate, 1)
-		c.mute(min(m.pause, time.Duration(seconds*float64(time.Second))))
+		c.mute(min(m.requestPause, time.Duration(seconds*float64(time.Second))))
 	} else {
-		c.mute(m.pause)
+		c.mute(m.requestPause)
 	}
 	return m
 }
@@ -174,7 +174,7 @@ func amongBrokers(req kmsg.Request) bool {
 	return key == kmsg.WriteTxnMarkers || apis.Get()[key].hidden // the APIs that only brokers use are not advertised
 }
 
-func (m *metered) use(kind quota.Kind, amount float64) time.Duration {
+func (m *metered) charge(kind quota.Kind, amount float64) time.Duration {
 	limit, sharers, ok := m.table.Find(kind, m.user, m.client)
 	if !ok {
 		return 0
@@ -182,15 +182,18 @@ func (m *metered) use(kind quota.Kind, amount float64) time.Duration {
 	return m.c.server.meter.use(kind, sharers, amount, limit)
 }
 
+// pauseOwed returns the pause that the client's earlier requests have earned under a quota.
+func (m *metered) pauseOwed(kind quota.Kind) time.Duration { return m.charge(kind, 0) }
+
 // chargeHandlerTime counts the time that the connection's reader has spent on the request. The quota is a percentage of
 // one thread's time.
-func (m *metered) chargeHandlerTime() { m.use(quota.Request, 100*time.Since(m.began).Seconds()) }
+func (m *metered) chargeHandlerTime() { m.charge(quota.Request, 100*time.Since(m.began).Seconds()) }
 
 // admit counts and limits what an authorized request asks for. It returns false if it has responded itself.
 func (m *metered) admit(cl *call) bool {
 	if n := mutations(cl); n > 0 {
-		m.pause = max(m.pause, m.use(quota.Mutation, float64(n)))
-		m.c.mute(m.pause)
+		m.requestPause = max(m.requestPause, m.charge(quota.Mutation, float64(n)))
+		m.c.mute(m.requestPause)
 	}
 	limit, _, ok := m.table.Find(quota.Fetch, m.user, m.client)
 	if !ok {
@@ -202,7 +205,7 @@ func (m *metered) admit(cl *call) bool {
 	bytesMax := int32(min(max(limit, 1), math.MaxInt32))
 	switch req := cl.req.(type) {
 	case *kmsg.FetchRequest:
-		if req.SessionEpoch <= 0 && m.use(quota.Fetch, 0) > briefPause {
+		if req.SessionEpoch <= epochNewSession && m.pauseOwed(quota.Fetch) > briefPause {
 			cl.reply(response[*kmsg.FetchResponse](cl))
 			return false
 		}
@@ -212,7 +215,7 @@ func (m *metered) admit(cl *call) bool {
 		}
 	case *kmsg.ShareFetchRequest:
 		req.MaxBytes = min(req.MaxBytes, bytesMax)
-		if req.ShareSessionEpoch == backend.ShareOpen && m.use(quota.Fetch, 0) > briefPause {
+		if req.ShareSessionEpoch == backend.ShareOpen && m.pauseOwed(quota.Fetch) > briefPause {
 			req.MaxRecords = 0
 		}
 	}
@@ -253,7 +256,7 @@ func mutations(cl *call) (n int) {
 // setThrottle sets the throttle time of a response.
 func (m *metered) setThrottle(resp kmsg.Response) {
 	if r, ok := resp.(kmsg.SetThrottleResponse); ok {
-		r.SetThrottle(int32(m.pause.Milliseconds()))
+		r.SetThrottle(int32(m.requestPause.Milliseconds()))
 	}
 }
 
@@ -263,17 +266,19 @@ func (m *metered) chargeResponse(cl *call, frame []byte) {
 	if cl.key != kmsg.Fetch && cl.key != kmsg.ShareFetch && cl.key != keyRelay {
 		return
 	}
-	pause := m.use(quota.Fetch, float64(len(frame)))
-	at := 4 + 4 // after the size and the correlation id
-	if cl.flexible {
-		at++ // and the header's count of tagged fields
-	}
+	responsePause := m.charge(quota.Fetch, float64(len(frame)))
+	pause := max(responsePause, m.requestPause)
 	if cl.key != kmsg.ShareFetch {
-		m.c.mute(pause)
+		m.c.mute(responsePause) // the request's pause has been running since its arrival
 	} else if m.sessionPausedUntil != nil {
-		m.sessionPausedUntil.Store(int64(time.Since(m.c.server.meter.began) + max(pause, m.pause)))
+		m.sessionPausedUntil.Store(int64(m.c.server.uptime() + pause))
 	}
-	binary.BigEndian.PutUint32(frame[at:], uint32(max(pause, m.pause).Milliseconds()))
+
+	throttleAt := 4 + 4 // after the size and the correlation id
+	if cl.flexible {
+		throttleAt++ // and the header's count of tagged fields
+	}
+	binary.BigEndian.PutUint32(frame[throttleAt:], uint32(pause.Milliseconds()))
 }
 
 // mute suspends reading from the connection. It ignores a pause under a millisecond, which the protocol cannot
