@@ -82,7 +82,7 @@ func (t *Tree) Allowed(a *ACL, perm int32, ids []jute.ID) bool {
 		}
 	}
 
-	if a.perms != nil {
+	if indexed := a.perms != nil; indexed {
 		return slices.ContainsFunc(ids, func(id jute.ID) bool {
 			s, known := t.schemes[id.Scheme]
 			return known && a.allows(&s, perm, id)
@@ -90,28 +90,23 @@ func (t *Tree) Allowed(a *ACL, perm int32, ids []jute.ID) bool {
 	}
 
 	for i := range a.entries {
-		e := &a.entries[i]
-		if e.Perms&perm == 0 {
-			continue
-		}
-		s, known := t.schemes[e.ID.Scheme]
-		if !known {
-			continue
-		}
-		for j := range ids {
-			if ids[j].Scheme != e.ID.Scheme {
-				continue
-			}
-			matches := ids[j].ID == e.ID.ID
-			if s.Matches != nil {
-				matches = s.Matches(ids[j].ID, e.ID.ID)
-			}
-			if matches {
-				return true
-			}
+		if e := &a.entries[i]; e.Perms&perm != 0 && t.namesCaller(e.ID, ids) {
+			return true
 		}
 	}
 	return false
+}
+
+// namesCaller reports whether the id in an ACL entry matches one of a caller's ids.
+func (t *Tree) namesCaller(named jute.ID, ids []jute.ID) bool {
+	s, known := t.schemes[named.Scheme]
+	if !known {
+		return false
+	}
+	if s.Matches == nil {
+		return slices.Contains(ids, named)
+	}
+	return slices.ContainsFunc(ids, func(id jute.ID) bool { return id.Scheme == named.Scheme && s.Matches(id.ID, named.ID) })
 }
 
 // aclEntriesMax bounds a stored list, since every access looks through it; ZooKeeper bounds it by the frame only.

@@ -74,9 +74,9 @@ func (t *Tree) applyOp(txn *Txn, op *jute.Op, res *Result) jute.Code {
 // the type error: the earlier ones with code 0, the failed one with its cause, and the later ones with
 // CodeRuntimeInconsistency.
 func (t *Tree) applyMulti(txn *Txn, res *Result) {
-	frozen := t.frozenZxid
-	digest := t.digest
-	stats := t.stats
+	frozenBefore := t.frozenZxid
+	digestBefore := t.digest
+	statsBefore := t.stats
 	t.inMulti = true
 	// Frozen versions are copied and not changed in place, so each change makes a version that rollBack can remove.
 	t.frozenZxid = max(t.frozenZxid, t.zxid-1)
@@ -97,15 +97,16 @@ func (t *Tree) applyMulti(txn *Txn, res *Result) {
 	res.Path = ""
 	res.Stat = jute.Stat{}
 	t.inMulti = false
-	t.frozenZxid = frozen
-	t.endMultiForQuotas(failed >= 0)
+	t.frozenZxid = frozenBefore
 	if failed >= 0 {
+		t.rollBackQuotas()
 		t.rollBack()
-		t.digest = digest
-		t.stats = stats
+		t.digest = digestBefore
+		t.stats = statsBefore
 		res.failMulti(failed, len(txn.Ops))
 	}
 
+	t.quotasUndo = nil
 	clear(t.changedByMulti)
 	t.changedByMulti = t.changedByMulti[:0]
 }

@@ -283,16 +283,20 @@ func (d *decoder) blob() []byte {
 	return d.bytes(n - 1)
 }
 
-// acl appends the entries of an ACL to list. n is their number plus one, or 0 for the open ACL.
+// acl appends the entries of an ACL to list.
 func (d *decoder) acl(list []jute.ACL) []jute.ACL {
-	n := d.uvarint()
-	if n == 0 && d.err == nil {
+	prefix := d.uvarint()
+	if d.err != nil {
+		return list
+	}
+	if prefix == aclOpen {
 		return append(list, openACL.entries[0])
 	}
-	if n > 0 && n-1 > uint64(len(d.buf)/aclBytesMin) {
+	entries := prefix - 1
+	if entries > uint64(len(d.buf)/aclBytesMin) {
 		d.fail("list longer than what is left")
 	}
-	for ; n > 1 && d.err == nil; n-- {
+	for ; entries > 0 && d.err == nil; entries-- {
 		list = append(list, jute.ACL{Perms: d.int32(), ID: jute.ID{Scheme: d.text(), ID: d.text()}})
 	}
 	return list

@@ -26,7 +26,7 @@ func (t *Tree) ExpiringNodes(now, neverUsed int64) (all []ExpiringNode) {
 	t.eachInSet(reapRoot, func() { all = all[:0] }, func(e *entry, v *version) {
 		span := neverUsed
 		if v.kind == kindTTL {
-			span = v.owner // the TTL
+			span = v.ttl()
 		}
 		goesByAge := span > 0 && (v.kind == kindTTL || v.childrenCreated == 0)
 		if goesByAge && v.children.len() == 0 {

@@ -204,7 +204,8 @@ func (l *Loader) session(d *decoder) {
 	l.sessions++
 	e := l.t.newEntry(sessionsRoot + string(d.bytes(8)))
 	v := &version{znode: znode{kind: kindSession, owner: d.varint(), aversion: int32(d.byte()), czxid: d.varint(), ctime: d.varint()}}
-	if d.err == nil && (v.owner != int64(int32(v.owner)) || sessionID(e.path) == 0) {
+	timeoutOverflows := v.sessionTimeout() != int64(int32(v.sessionTimeout()))
+	if d.err == nil && (timeoutOverflows || sessionID(e.path) == 0) {
 		d.fail("impossible session")
 	}
 	l.insertDecoded(d, e, v)
@@ -274,7 +275,7 @@ func (l *Loader) invalidReason(path string, v *version) string {
 		return "impossible path"
 	}
 	strayOwner := (v.kind == kindPersistent || v.kind == kindContainer) && v.owner != 0
-	badTTL := v.kind == kindTTL && (v.owner <= 0 || v.owner > ttlMax)
+	badTTL := v.kind == kindTTL && (v.ttl() <= 0 || v.ttl() > ttlMax)
 	switch {
 	case v.kind > kindTTL, strayOwner, badTTL:
 		return "impossible kind or owner"

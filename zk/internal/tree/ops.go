@@ -46,11 +46,7 @@ func (t *Tree) create(txn *Txn, op *jute.Op, res *Result) jute.Code {
 	if code != jute.CodeOK {
 		return code
 	}
-	if kind == kindEphemeral {
-		if code := t.checkOwner(txn); code != jute.CodeOK {
-			return code
-		}
-	} else if code := t.checkSession(txn); code != jute.CodeOK {
+	if code := t.checkCreator(txn, kind); code != jute.CodeOK {
 		return code
 	}
 	if op.Type == jute.OpCreateContainer {
@@ -81,10 +77,12 @@ func (t *Tree) create(txn *Txn, op *jute.Op, res *Result) jute.Code {
 	t.pathBuf = path
 	e := t.table.find(string(path)) // may be nil, or left by a deleted znode; live returns nil for both
 	switch {
-	case e.live() == nil && !ValidPath(string(path)), len(path) > pathMax(txn):
+	case len(path) > pathMax(txn):
 		return jute.CodeBadArguments
 	case e.live() != nil:
 		return jute.CodeNodeExists
+	case !ValidPath(string(path)):
+		return jute.CodeBadArguments
 	case parent.kind == kindEphemeral:
 		return jute.CodeNoChildrenForEphemerals
 	}
@@ -135,9 +133,11 @@ func pathMax(txn *Txn) int {
 	return int(min(txn.PathMax, pathBytesMax))
 }
 
-// checkOwner reports whether the caller's session may own an ephemeral.
-func (t *Tree) checkOwner(txn *Txn) jute.Code {
+// checkCreator reports whether the caller's session may create a znode of this kind.
+func (t *Tree) checkCreator(txn *Txn, kind nodeKind) jute.Code {
 	switch {
+	case kind != kindEphemeral:
+		return t.checkSession(txn)
 	case txn.Features&FeatureLocalSession != 0:
 		return jute.CodeEphemeralOnLocalSession
 	case t.session(txn.Session) == nil:
@@ -246,7 +246,7 @@ func (t *Tree) deleteContainer(txn *Txn, op *jute.Op, res *Result) jute.Code {
 func reapable(v *version, now, neverUsed int64) bool {
 	switch v.kind {
 	case kindTTL:
-		return elapsed(v.mtime, now, v.owner) // owner holds the TTL
+		return elapsed(v.mtime, now, v.ttl())
 	case kindContainer:
 		return v.childrenCreated != 0 || (neverUsed > 0 && elapsed(v.mtime, now, neverUsed))
 	}

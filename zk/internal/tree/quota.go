@@ -29,52 +29,52 @@ type quota struct{ limits, stats string }
 func (q quota) target() string { return q.limits[len(quotaPath) : len(q.limits)-len(quotaLimitsName)] }
 
 // quotaTarget returns P for a path of the form /zookeeper/quota + P + last. ok is false for all other paths.
-func quotaTarget(path, last string) (on string, ok bool) {
+func quotaTarget(path, last string) (target string, ok bool) {
 	if len(path) <= len(quotaPath) || path[:len(quotaPath)] != quotaPath {
 		return "", false
 	}
 	return strings.CutSuffix(path[len(quotaPath):], last)
 }
 
-// indexQuota updates the index of quotas after a znode was inserted or, if gone is set, removed.
+// The values of indexQuota's parameter gone.
+const znodeInserted, znodeRemoved = false, true
+
+// indexQuota updates the index of quotas after a znode was inserted or removed.
 func (t *Tree) indexQuota(path string, gone bool) {
-	on, ok := quotaTarget(path, quotaLimitsName)
-	if !ok || on == "" {
+	target, ok := quotaTarget(path, quotaLimitsName)
+	if !ok || target == "" {
 		return
 	}
 	if t.inMulti {
-		was, had := t.quotas[on]
-		t.quotasUndo = append(t.quotasUndo, quotaUndo{on, was, had})
+		previous, existed := t.quotas[target]
+		t.quotasUndo = append(t.quotasUndo, quotaUndo{target, previous, existed})
 	}
 
 	if gone {
-		delete(t.quotas, on)
+		delete(t.quotas, target)
 		return
 	}
 	if t.quotas == nil {
 		t.quotas = map[string]quota{}
 	}
-	t.quotas[on] = quota{limits: quotaPath + on + quotaLimitsName, stats: quotaPath + on + quotaStatsName}
+	t.quotas[target] = quota{limits: quotaPath + target + quotaLimitsName, stats: quotaPath + target + quotaStatsName}
 }
 
-// endMultiForQuotas ends a multi. If the multi failed, it undoes the changes to the index of quotas.
-func (t *Tree) endMultiForQuotas(failed bool) {
-	if failed {
-		for _, u := range slices.Backward(t.quotasUndo) {
-			delete(t.quotas, u.on)
-			if u.had {
-				t.quotas[u.on] = u.was
-			}
+// rollBackQuotas undoes the current multi's changes to the index of quotas.
+func (t *Tree) rollBackQuotas() {
+	for _, u := range slices.Backward(t.quotasUndo) {
+		delete(t.quotas, u.target)
+		if u.existed {
+			t.quotas[u.target] = u.previous
 		}
 	}
-	t.quotasUndo = nil
 }
 
-// quotaUndo is the state of Tree.quotas[on] before a multi changed it.
+// quotaUndo is the state of Tree.quotas[target] before a multi changed it.
 type quotaUndo struct {
-	on  string // the path that the quota is on
-	was quota
-	had bool // there was a quota
+	target   string
+	previous quota
+	existed  bool
 }
 
 // quotaAbove returns the nearest quota on a znode or above it.
@@ -99,8 +99,8 @@ func (t *Tree) checkQuota(txn *Txn, path string, bytes, count int64, res *Result
 	if !ok {
 		return jute.CodeOK
 	}
-	limits := t.quotaTrack(q.limits)
-	stats := t.quotaTrack(q.stats)
+	limits := t.readTrack(q.limits)
+	stats := t.readTrack(q.stats)
 	if exceeds(count, stats.value(trackCount), limits.value(trackCountHard)) || exceeds(bytes, stats.value(trackBytes), limits.value(trackBytesHard)) {
 		res.RefusedBy = q.target()
 		return jute.CodeQuotaExceeded
@@ -121,8 +121,8 @@ func (t *Tree) addQuotaUsage(path string, bytes, count int64, res *Result) {
 		return
 	}
 
-	stats := t.quotaTrack(q.stats)
-	limits := t.quotaTrack(q.limits)
+	stats := t.readTrack(q.stats)
+	limits := t.readTrack(q.limits)
 	if exceeds(count, stats.value(trackCount), limits.effectiveLimit(trackCount, trackCountHard)) ||
 		exceeds(bytes, stats.value(trackBytes), limits.effectiveLimit(trackBytes, trackBytesHard)) {
 		res.OverQuota = q.target()
@@ -133,12 +133,12 @@ func (t *Tree) addQuotaUsage(path string, bytes, count int64, res *Result) {
 
 // recountQuota computes a quota's usage, if path is the quota's stats znode.
 func (t *Tree) recountQuota(path string) {
-	on, ok := quotaTarget(path, quotaStatsName)
+	target, ok := quotaTarget(path, quotaStatsName)
 	if !ok {
 		return
 	}
 	var count, bytes int64
-	root, _ := t.lookup(on)
+	root, _ := t.lookup(target)
 	for stack := []*entry{root}; len(stack) > 0; {
 		e := stack[len(stack)-1]
 		stack = stack[:len(stack)-1]
@@ -183,8 +183,8 @@ const (
 // quotaBytesMax bounds the data of a quota's znode, because every write under the quota parses it.
 const quotaBytesMax = 512
 
-// quotaTrack reads a quota's znode.
-func (t *Tree) quotaTrack(path string) quotaTrack {
+// readTrack reads a quota's znode.
+func (t *Tree) readTrack(path string) quotaTrack {
 	_, v := t.lookup(path)
 	return v.quotaTrack()
 }

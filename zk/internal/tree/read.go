@@ -12,8 +12,7 @@ import (
 // newer version, the writer may meanwhile have freed the wanted one, so entry.at reports the result as not sure. The
 // read then checks that the published zxid has not moved, and otherwise starts over.
 //
-// Sessions and properties are hidden entries of the tree. A session's entry keeps its timeout in the field owner, its
-// server in aversion, and its ephemerals as children. A TTL znode keeps its time to live in owner.
+// Sessions and properties are hidden entries of the tree. The children of a session's entry are its ephemerals.
 
 // Node is a znode as it was at some zxid. It never changes. The zero value is a znode that does not exist, of which
 // only Exists may be asked.
@@ -43,7 +42,7 @@ func (n Node) StoredOwner() int64 {
 	case kindContainer:
 		return -1 << 63 // Java's Long.MIN_VALUE
 	case kindTTL:
-		return -1<<56 | n.v.owner // 0xff in the top byte, and the time to live below
+		return -1<<56 | n.v.ttl() // 0xff in the top byte, and the time to live below
 	}
 	return n.v.owner
 }
@@ -142,12 +141,14 @@ func (t *Tree) CountDescendants(path string) (n int, zxid int64, ok bool) {
 		if v == nil {
 			return 0, z, false
 		}
-		if n, sure := countBelow(e, z); sure || t.published.Load() == z {
-			if path == "" {
-				n++
-			}
-			return n, z, true
+		n, sure := countBelow(e, z)
+		if !sure && t.published.Load() != z {
+			continue
 		}
+		if path == "" {
+			n++ // the root
+		}
+		return n, z, true
 	}
 }
 
@@ -205,7 +206,7 @@ type Session struct {
 func (t *Tree) Session(id int64) (s Session, ok bool) {
 	var b [9]byte
 	if _, v, _ := t.readPublished(string(sessionPath(&b, id))); v != nil {
-		return Session{ID: id, Timeout: int32(v.owner), Ephemerals: v.children.len(), Owner: uint8(v.aversion)}, true
+		return Session{ID: id, Timeout: int32(v.sessionTimeout()), Ephemerals: v.children.len(), Owner: v.sessionServer()}, true
 	}
 	return Session{}, false
 }
@@ -214,7 +215,7 @@ func (t *Tree) Session(id int64) (s Session, ok bool) {
 func (t *Tree) Sessions(dst []Session) []Session {
 	n := len(dst)
 	t.eachInSet(sessionsRoot, func() { dst = dst[:n] }, func(e *entry, v *version) {
-		dst = append(dst, Session{ID: sessionID(e.path), Timeout: int32(v.owner), Ephemerals: v.children.len(), Owner: uint8(v.aversion)})
+		dst = append(dst, Session{ID: sessionID(e.path), Timeout: int32(v.sessionTimeout()), Ephemerals: v.children.len(), Owner: v.sessionServer()})
 	})
 	return dst
 }

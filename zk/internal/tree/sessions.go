@@ -19,8 +19,8 @@ func (t *Tree) createSession(txn *Txn) jute.Code {
 	if txn.Session == 0 {
 		return jute.CodeBadArguments
 	}
-	if t.attachSession(txn) == jute.CodeOK {
-		return jute.CodeOK
+	if t.session(txn.Session) != nil {
+		return t.attachSession(txn)
 	}
 	timeout := int64(max(txn.Timeout, 0))
 	var path [9]byte // sessionPath fills it

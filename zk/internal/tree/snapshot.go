@@ -13,7 +13,7 @@ import (
 )
 
 // In memory an entry holds the versions of one path, and a snapshot reads each entry's version at its zxid. Sessions
-// and properties are entries too, below roots of their own, and reuse the fields of a znode's version.
+// and properties are entries too, below roots of their own.
 
 // The snapshot format. The bytes depend only on the state and on the requested chunk size.
 //
@@ -57,16 +57,16 @@ type Snapshot struct {
 	digest uint64
 	closed atomic.Bool
 
-	walk       []walkFrame
-	started    bool
-	done       bool
-	chunks     uint32
-	sum        uint64 // digest of what was encoded, with every hash recomputed
-	path       string // of the last znode
-	acl        *ACL   // the last one written
-	sessions   uint64
-	properties uint64
-	znodes     uint64
+	walk          []walkFrame
+	started       bool
+	done          bool
+	chunks        uint32
+	encodedDigest uint64 // of what was encoded so far, with every hash recomputed
+	lastPath      string // of the last znode
+	lastACL       *ACL   // the last one written
+	sessions      uint64
+	properties    uint64
+	znodes        uint64
 }
 
 // walkFrame is one level of the depth-first walk. The walk pauses between chunks, which an iteration over a B-tree
@@ -74,7 +74,7 @@ type Snapshot struct {
 type walkFrame struct {
 	set    *childSet
 	window []*entry
-	next   int
+	next   int // index in window
 }
 
 const walkWindow = 64
@@ -98,8 +98,8 @@ func (s *Snapshot) Digest() uint64 { return s.digest }
 // maintained with each change. If so, memory was corrupted, by hardware or by a stray write, and no Loader accepts the
 // bytes. The error wraps ErrDamaged.
 func (s *Snapshot) Err() error {
-	if s.done && s.sum != s.digest {
-		return fmt.Errorf("%w: digest at %#x is %016x, its contents have %016x", ErrDamaged, s.zxid, s.digest, s.sum)
+	if s.done && s.encodedDigest != s.digest {
+		return fmt.Errorf("%w: digest at %#x is %016x, its contents have %016x", ErrDamaged, s.zxid, s.digest, s.encodedDigest)
 	}
 	return nil
 }
@@ -117,7 +117,7 @@ func (s *Snapshot) Append(dst []byte, chunkBytes int) ([]byte, bool) {
 	if !s.started {
 		s.started = true
 		dst = s.appendHeader(dst)
-		s.push(s.t.sessions, s.t.props)
+		s.pushChildren(s.t.sessions, s.t.props)
 	}
 
 	start := len(dst)
@@ -147,8 +147,8 @@ func (s *Snapshot) appendHeader(dst []byte) []byte {
 	return binary.BigEndian.AppendUint32(dst, crc32.Checksum(dst[start:], castagnoli))
 }
 
-// push schedules the child sets of entries for the walk, in the order given.
-func (s *Snapshot) push(entries ...*entry) {
+// pushChildren schedules the child sets of entries for the walk, in the order given.
+func (s *Snapshot) pushChildren(entries ...*entry) {
 	for _, e := range slices.Backward(entries) {
 		if kids := s.at(e).children; kids.len() > 0 {
 			s.walk = append(s.walk, walkFrame{set: kids})
@@ -200,12 +200,12 @@ func (s *Snapshot) appendNext(dst []byte) []byte {
 	}
 
 	v := s.at(e)
-	s.sum += nodeSum(hashBytes(e.path), hashData(v.data), v)
+	s.encodedDigest += nodeSum(hashBytes(e.path), hashData(v.data), v)
 	switch v.kind {
 	case kindSession:
 		s.sessions++
 		dst = append(append(dst, recordSession), e.path[len(sessionsRoot):]...)
-		dst = append(binary.AppendVarint(dst, v.owner), byte(v.aversion)) // a session's timeout and server
+		dst = append(binary.AppendVarint(dst, v.sessionTimeout()), v.sessionServer())
 		dst = binary.AppendVarint(dst, v.czxid)
 		return binary.AppendVarint(dst, v.ctime)
 	case kindProperty:
@@ -215,27 +215,27 @@ func (s *Snapshot) appendNext(dst []byte) []byte {
 	}
 
 	s.znodes++
-	s.push(e)
+	s.pushChildren(e)
 	return s.appendZnode(dst, e.path, v)
 }
 
 func (s *Snapshot) appendZnode(dst []byte, path string, v *version) []byte {
 	shared := 0
-	for shared < min(len(path), len(s.path)) && path[shared] == s.path[shared] {
+	for shared < min(len(path), len(s.lastPath)) && path[shared] == s.lastPath[shared] {
 		shared++
 	}
-	s.path = path
+	s.lastPath = path
 
 	dst = binary.AppendUvarint(append(dst, recordZnode), uint64(shared))
 	dst = appendBlob(appendText(dst, path[shared:]), v.data)
 	switch {
 	case v.acl == openACL:
 		dst = append(dst, aclOpen)
-	case v.acl.same(s.acl):
+	case v.acl.same(s.lastACL):
 		dst = append(dst, aclRepeated)
 	default:
-		s.acl = v.acl
-		s.sum += newACL(v.acl.entries).sum - v.acl.sum // adds 0 unless the list is damaged in memory
+		s.lastACL = v.acl
+		s.encodedDigest += newACL(v.acl.entries).sum - v.acl.sum // adds 0 unless the list is damaged in memory
 		dst = appendACL(dst, v.acl.entries)
 	}
 
@@ -265,12 +265,12 @@ func (s *Snapshot) Znodes() iter.Seq[*Znode] {
 			case kindEphemeral:
 				z.Session = v.owner
 			case kindTTL:
-				z.TTL = v.owner
+				z.TTL = v.ttl()
 			}
 			if !yield(&z) {
 				return
 			}
-			walk.push(e)
+			walk.pushChildren(e)
 		}
 	}
 }

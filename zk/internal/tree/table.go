@@ -43,6 +43,11 @@ type slot struct {
 // removed marks a slot whose entry is gone. No real entry has its path.
 var removed = &entry{path: "\xff"}
 
+func (s *slot) holdsEntry() bool {
+	e := s.e.Load()
+	return e != nil && e != removed
+}
+
 const shardSlotsMin = 8
 
 func (tb *table) hash(path string) uint64 { return maphash.String(tb.seed, path) }
@@ -78,15 +83,11 @@ func (tb *table) insert(e *entry) {
 	}
 
 	i := h & a.mask
-	for {
-		old := a.s[i].e.Load()
-		if old == nil {
-			sh.used++
-		}
-		if old == nil || old == removed {
-			break
-		}
+	for a.s[i].holdsEntry() {
 		i = (i + 1) & a.mask
+	}
+	if a.s[i].e.Load() == nil { // a removed mark is counted already
+		sh.used++
 	}
 
 	a.s[i].hash.Store(h)

@@ -134,7 +134,7 @@ func (t *Tree) insert(e *entry, v *version) {
 		t.stats.Znodes++
 		t.stats.DataBytes += int64(len(e.path) + len(v.data))
 		t.stats.ACLBytes += v.acl.heapBytes()
-		t.indexQuota(e.path, false)
+		t.indexQuota(e.path, znodeInserted)
 		switch e.path {
 		case rootPath:
 			t.root = e
@@ -148,7 +148,7 @@ func (t *Tree) insert(e *entry, v *version) {
 	}
 
 	t.writable(e.parent).writableChildren().insert(e)
-	if set := t.ownerSet(v); set != nil {
+	if set := t.hiddenSetOf(v); set != nil {
 		t.writable(set).writableChildren().insert(e)
 	}
 	if v.kind == kindEphemeral {
@@ -184,11 +184,11 @@ func (t *Tree) remove(e *entry) {
 		t.stats.Znodes--
 		t.stats.DataBytes -= int64(len(e.path) + len(v.data))
 		t.stats.ACLBytes -= v.acl.heapBytes()
-		t.indexQuota(e.path, true)
+		t.indexQuota(e.path, znodeRemoved)
 	}
 
 	t.writable(e.parent).writableChildren().remove(e)
-	if set := t.ownerSet(v); set != nil {
+	if set := t.hiddenSetOf(v); set != nil {
 		t.writable(set).writableChildren().remove(e)
 	}
 	if v.kind == kindEphemeral {
@@ -198,8 +198,8 @@ func (t *Tree) remove(e *entry) {
 	t.scheduleSweep(e)
 }
 
-// ownerSet returns the hidden entry that lists a znode like v in addition to its parent, or nil.
-func (t *Tree) ownerSet(v *version) *entry {
+// hiddenSetOf returns the hidden entry that lists a znode like v in addition to its parent, or nil.
+func (t *Tree) hiddenSetOf(v *version) *entry {
 	switch v.kind {
 	case kindEphemeral:
 		var b [9]byte

@@ -60,6 +60,12 @@ type znode struct {
 	ownsChildren    bool // the child set was made for this version, so the writer may change it with the version
 }
 
+// These methods read the fields that TTL znodes and sessions reuse.
+
+func (n *znode) ttl() int64            { return n.owner }
+func (n *znode) sessionTimeout() int64 { return n.owner }
+func (n *znode) sessionServer() uint8  { return uint8(n.aversion) }
+
 // version is a znode between two zxids: its own and the next newer version's. Versions up to the frozen zxid are
 // immutable but for prev, which sweeping shortens.
 type version struct {
@@ -76,10 +82,15 @@ func (e *entry) at(z int64) (v *version, sure bool) {
 	if v != nil && v.zxid <= z {
 		return v, true
 	}
+	return v.asOf(z), false
+}
+
+// asOf follows the links from v, which may be nil, to the first version at or below z. It returns nil if there is none.
+func (v *version) asOf(z int64) *version {
 	for v != nil && v.zxid > z {
 		v = v.prev.Load()
 	}
-	return v, false
+	return v
 }
 
 // live returns the newest version if its znode exists. It is for the writer.
@@ -177,34 +188,8 @@ func (t *Tree) sweep(e *entry) {
 		return
 	}
 
-	// Keep the unpublished versions, and the one that readers see.
-	keep := head
 	published := t.published.Load()
-	for keep.zxid > published {
-		prev := keep.prev.Load()
-		if prev == nil {
-			break
-		}
-		keep = prev
-	}
-
-	// Of the older versions, keep only the one that each open snapshot sees.
-	for _, snapshot := range slices.Backward(t.openSnapshots) { // newest first, like the versions
-		pin := snapshot.zxid
-		if keep.zxid <= pin {
-			continue
-		}
-		prev := keep.prev.Load()
-		for prev != nil && prev.zxid > pin {
-			prev = prev.prev.Load()
-		}
-		keep.prev.Store(prev)
-		if prev == nil {
-			break
-		}
-		keep = prev
-	}
-	keep.prev.Store(nil)
+	t.unlinkUnseen(head, published)
 
 	switch {
 	case head.zxid > published: // sweep again after the next publication
@@ -219,6 +204,28 @@ func (t *Tree) sweep(e *entry) {
 	case head.deleted: // no snapshot needs e, since it has no version old enough to be pinned
 		t.table.remove(e)
 	}
+}
+
+// unlinkUnseen unlinks the versions behind head that neither readers nor open snapshots see.
+func (t *Tree) unlinkUnseen(head *version, published int64) {
+	// Keep the unpublished versions, and the one that readers see.
+	oldestKept := head
+	for oldestKept.zxid > published && oldestKept.prev.Load() != nil {
+		oldestKept = oldestKept.prev.Load()
+	}
+
+	// Of the older versions, keep only the one that each open snapshot sees.
+	for _, snapshot := range slices.Backward(t.openSnapshots) { // newest first, like the versions
+		seen := oldestKept.asOf(snapshot.zxid)
+		if seen == nil { // the entry is newer than the remaining snapshots
+			break
+		}
+		if seen != oldestKept {
+			oldestKept.prev.Store(seen)
+			oldestKept = seen
+		}
+	}
+	oldestKept.prev.Store(nil)
 }
 
 // dropClosedSnapshots forgets snapshots that were closed, and lets what they held be swept.
