@@ -71,21 +71,22 @@ func Load(snapshots, logs fs.FS) (*Image, error) {
 			continue
 		}
 		im.unreadableSnapshots = unreadable
-		from, covered := logFiles.from(s.zxid)
+		laterLogs, covered := logFiles.from(s.zxid)
 		// An older snapshot can stand in for an unreadable one only if the logs go on from it.
 		if snapshotErrs != nil && !covered {
 			return nil, errors.Join(snapshotErrs, fmt.Errorf("%s: no log continues it", s.name))
 		}
-		return replay(logs, from, im, snapshotErrs)
+		return replay(logs, laterLogs, im, snapshotErrs)
 	}
 
-	switch {
-	case len(logFiles) == 0 && snapshotErrs == nil:
+	if len(logFiles) == 0 && len(snaps) == 0 {
 		return nil, errors.New("no snapshot and no log")
-	case len(logFiles) == 0 || (logFiles[0].zxid != 1 && logFiles[0].zxid != firstOfEnsemble):
+	}
+	logsFromStart := len(logFiles) > 0 && (logFiles[0].zxid == 1 || logFiles[0].zxid == firstOfEnsemble)
+	if !logsFromStart {
 		return nil, errors.Join(snapshotErrs, errors.New("no snapshot from which the logs go on, and they do not begin with the first transaction"))
 	}
-	im := newTree()
+	im := initialImage()
 	im.unreadableSnapshots = unreadable
 	return replay(logs, logFiles, im, snapshotErrs)
 }
@@ -109,7 +110,7 @@ func replay(dir fs.FS, logs files, im *Image, snapshotErrs error) (*Image, error
 		}
 	}
 
-	if err := im.checkNoGapBefore(math.MaxInt64); err != nil {
+	if err := im.checkNoGapBefore(math.MaxInt64); err != nil { // the logs must reach every unreadable snapshot
 		return nil, errors.Join(err, snapshotErrs)
 	}
 	if err := im.finishReplay(); err != nil {
@@ -159,7 +160,8 @@ func (im *Image) Beyond(dir fs.FS) (string, error) {
 	}
 	newest := logs[len(logs)-1]
 	probe := newImage(im.Zxid) // a scratch image, only to learn the log's last zxid
-	if err := readLog(dir, newest, probe, true); err != nil || probe.Zxid > im.Zxid {
+	const last = true
+	if err := readLog(dir, newest, probe, last); err != nil || probe.Zxid > im.Zxid {
 		return newest.name, err
 	}
 	return "", nil

@@ -60,14 +60,12 @@ func (r *reader) read(b []byte) bool {
 		return false
 	}
 	n, err := io.ReadFull(r.r, b)
+	if errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF) {
+		r.failAt(r.at+int64(n), "it ends too early")
+		return false
+	}
 	if err != nil {
-		if errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF) {
-			r.at += int64(n)
-			r.fail("it ends too early")
-		}
-		if r.err == nil {
-			r.err = err
-		}
+		r.err = err
 		return false
 	}
 	r.sum.Write(b)

@@ -88,8 +88,8 @@ func newImage(zxid int64) *Image {
 	}
 }
 
-// newTree returns the state that a server begins with.
-func newTree() *Image {
+// initialImage returns the state that a server begins with.
+func initialImage() *Image {
 	im := newImage(0)
 	im.logsOnly = true
 	for _, path := range []string{"/", "/zookeeper", "/zookeeper/quota"} {

@@ -46,14 +46,17 @@ func applyRecords(in io.ReaderAt, size int64, im *Image) error {
 		start := r.at
 		checksum := r.int64()
 		txn := r.buffer()
-
-		switch {
-		case r.err == nil && len(txn) == 0:
+		if r.err == nil && len(txn) == 0 {
 			if !holdsTransaction(in, start+1, size) {
 				return nil // the rest is preallocated space
 			}
 			r.failAt(start, "a transaction without a length, and intact ones after it")
-		case r.int8() != endOfRecord: // also after a read error, which failAt keeps
+			return r.err
+		}
+
+		endMarker := r.int8() // 0 after a read error, which failAt does not overwrite
+		switch {
+		case endMarker != endOfRecord:
 			r.failAt(start, "a transaction without its end")
 			if errors.Is(r.err, ErrCorrupt) && !holdsTransaction(in, start+1, size) {
 				return fmt.Errorf("%w: %w", r.err, errTornTail)
@@ -72,19 +75,19 @@ func applyRecords(in io.ReaderAt, size int64, im *Image) error {
 // hasTornHeader reports whether a log holds at most part of its header, followed by zeros. That happens if the server
 // was killed, or its disk filled up, before the first transaction.
 func hasTornHeader(in io.ReaderAt, size int64) (bool, error) {
-	header := binary.BigEndian.AppendUint32(nil, logMagic)
-	header = binary.BigEndian.AppendUint32(header, fileVersion)
+	magicAndVersion := binary.BigEndian.AppendUint32(nil, logMagic)
+	magicAndVersion = binary.BigEndian.AppendUint32(magicAndVersion, fileVersion)
 	first := make([]byte, min(size, headerBytes))
 	if _, err := in.ReadAt(first, 0); err != nil && !errors.Is(err, io.EOF) {
 		return false, err
 	}
-	complete := size >= headerBytes && bytes.HasPrefix(first, header)
-	beginsLikeHeader := bytes.HasPrefix(header, bytes.TrimRight(first, "\x00"))
+	complete := size >= headerBytes && bytes.HasPrefix(first, magicAndVersion)
+	beginsLikeHeader := bytes.HasPrefix(magicAndVersion, bytes.TrimRight(first, "\x00"))
 	if complete || !beginsLikeHeader {
 		return false, nil
 	}
-	rest, err := io.ReadAll(io.NewSectionReader(in, 0, size))
-	return len(bytes.TrimRight(rest, "\x00")) <= len(header), err
+	wholeLog, err := io.ReadAll(io.NewSectionReader(in, 0, size))
+	return len(bytes.TrimRight(wholeLog, "\x00")) <= len(magicAndVersion), err
 }
 
 // holdsTransaction reports whether an intact transaction begins between two offsets of a log. After a read error it

@@ -60,15 +60,15 @@ func WriteSnapshot(to io.Writer, zxid int64, sessions map[int64]int32, znodes it
 		w.buf = jute.AppendInt32(w.buf, sessions[id])
 	}
 
-	lists := w.appendACLs(znodes)
-	if err := w.flush(); err != nil {
+	aclIndexes := w.appendACLs(znodes)
+	if err := w.writeBuf(); err != nil {
 		return err
 	}
 
 	var digest int64
 	for path, n := range znodes {
-		digest += w.node(path, n, lists)
-		if err := w.flush(); err != nil {
+		digest += w.node(path, n, aclIndexes)
+		if err := w.writeBuf(); err != nil {
 			return err
 		}
 	}
@@ -95,7 +95,7 @@ type writer struct {
 	scratch []byte
 }
 
-func (w *writer) flush() error {
+func (w *writer) writeBuf() error {
 	_, err := w.out.Write(w.buf)
 	w.buf = w.buf[:0]
 	return err
@@ -103,7 +103,7 @@ func (w *writer) flush() error {
 
 // writeChecksum writes the checksum of all so far.
 func (w *writer) writeChecksum() error {
-	if err := w.flush(); err != nil {
+	if err := w.writeBuf(); err != nil {
 		return err
 	}
 	if err := w.out.Flush(); err != nil {
@@ -111,7 +111,7 @@ func (w *writer) writeChecksum() error {
 	}
 	w.buf = jute.AppendInt64(w.buf, int64(w.sum.Sum32()))
 	w.buf = jute.AppendString(w.buf, "/")
-	if err := w.flush(); err != nil {
+	if err := w.writeBuf(); err != nil {
 		return err
 	}
 	return w.out.Flush()
@@ -119,30 +119,31 @@ func (w *writer) writeChecksum() error {
 
 // appendACLs appends the access control lists, and returns their indexes by their bytes.
 func (w *writer) appendACLs(znodes iter.Seq2[string, *Node]) map[string]int64 {
-	lists := map[string]int64{string(jute.AppendACLs(nil, nil)): openList, string(jute.AppendACLs(nil, jute.OpenACL())): openList}
+	aclIndexes := map[string]int64{string(jute.AppendACLs(nil, nil)): openList, string(jute.AppendACLs(nil, jute.OpenACL())): openList}
 	var found []string
 	for _, n := range znodes {
 		w.scratch = jute.AppendACLs(w.scratch[:0], n.ACL)
-		if _, ok := lists[string(w.scratch)]; !ok {
-			found = append(found, string(w.scratch))
-			lists[found[len(found)-1]] = int64(len(found))
+		if _, ok := aclIndexes[string(w.scratch)]; !ok {
+			encoded := string(w.scratch)
+			found = append(found, encoded)
+			aclIndexes[encoded] = int64(len(found)) // counted from 1
 		}
 	}
 	w.buf = jute.AppendInt32(w.buf, int32(len(found)))
 	for i, list := range found {
 		w.buf = append(jute.AppendInt64(w.buf, int64(i+1)), list...)
 	}
-	return lists
+	return aclIndexes
 }
 
 // node appends a znode, and returns what it adds to the digest.
-func (w *writer) node(path string, n *Node, lists map[string]int64) int64 {
+func (w *writer) node(path string, n *Node, aclIndexes map[string]int64) int64 {
 	if path == "/" {
 		path = "" // the name of the root, since "/" ends the list of znodes
 	}
 	w.scratch = jute.AppendACLs(w.scratch[:0], n.ACL)
 	w.buf = jute.AppendBuffer(jute.AppendString(w.buf, path), n.Data)
-	w.buf = jute.AppendInt64(w.buf, lists[string(w.scratch)])
+	w.buf = jute.AppendInt64(w.buf, aclIndexes[string(w.scratch)])
 	w.buf = appendInts(w.buf, n.Czxid, n.Mzxid, n.Ctime, n.Mtime)
 	w.buf = n.appendVersions(w.buf)
 	w.buf = appendInts(w.buf, n.Owner, n.Pzxid)
