@@ -42,13 +42,13 @@ type Host struct {
 
 // Checker compares one server's digests with those of its peers. It is not safe for concurrent use.
 type Checker struct {
-	host       Host
-	applied    zab.Zxid // the zxid of the last Record
-	digests    [Kept]digestAt
-	poll       poll
-	polled     map[zab.ServerID]digestAt // peers' polls about zxids that are not applied yet; may be nil
-	disputedAt time.Duration             // when a dispute was last logged
-	wanted     []wantedSnapshot          // oldest first
+	host            Host
+	applied         zab.Zxid // the zxid of the last Record
+	digests         [Kept]digestAt
+	poll            poll
+	unanswered      map[zab.ServerID]digestAt // peers' polls about zxids that are not applied yet; may be nil
+	disputeLoggedAt time.Duration
+	waitingLearners []waitingLearner // oldest first
 }
 
 // New returns a Checker that knows no digest yet.
@@ -67,7 +67,7 @@ func (c *Checker) Applied() zab.Zxid { return c.applied }
 func (c *Checker) Disputed() bool { return c.poll.disputed }
 
 // Idle reports whether no poll is open and no learner waits for a snapshot.
-func (c *Checker) Idle() bool { return !c.poll.open && len(c.wanted) == 0 }
+func (c *Checker) Idle() bool { return !c.poll.open && len(c.waitingLearners) == 0 }
 
 // All yields the remembered digests, in no particular order.
 func (c *Checker) All(yield func(zab.Zxid, uint64) bool) {
@@ -87,17 +87,17 @@ type digestAt struct {
 // poll is the question whether a quorum holds the same digest at a zxid as this
 // server. There is at most one at a time.
 type poll struct {
-	open             bool
-	own              digestAt
-	since            time.Duration           // when it began, counted from Host.Started
-	disputed         bool                    // a voter has a different digest, so the poll has a deadline
-	stale            bool                    // a voter no longer has its digest at own.zxid
-	digests          map[zab.ServerID]uint64 // digests at own.zxid, this server's among them
-	snapshotsWaiting int                     // how many learners waited for a snapshot when the poll began
+	open            bool
+	own             digestAt
+	since           time.Duration           // when it began, counted from Host.Started
+	disputed        bool                    // a voter has a different digest, so the poll has a deadline
+	forgotten       bool                    // a voter no longer has its digest at own.zxid
+	digests         map[zab.ServerID]uint64 // digests at own.zxid, this server's among them
+	learnersCovered int                     // how many waitingLearners came before the poll, and get a snapshot by it
 }
 
-// wantedSnapshot is a learner that waits for this leader's tree.
-type wantedSnapshot struct {
+// waitingLearner is a learner that waits for this leader's tree.
+type waitingLearner struct {
 	zab.SnapshotWanted
 	since time.Duration // when it began, counted from Host.Started
 }
@@ -132,12 +132,15 @@ func (c *Checker) dispute(own digestAt, other uint64) {
 		return
 	}
 	c.host.Mismatches.Add(1)
-	if now := time.Since(c.host.Started); c.disputedAt == 0 || now-c.disputedAt > time.Second {
-		c.disputedAt = now
+	if now := time.Since(c.host.Started); c.disputeLoggedAt == 0 || now-c.disputeLoggedAt > time.Second {
+		c.disputeLoggedAt = now
 		c.host.Log.Error("trees differ", "zxid", own.zxid, "digest", fmt.Sprintf("%016x", own.digest), "other", fmt.Sprintf("%016x", other))
 	}
-	c.openPoll(own, true)
+	c.openPoll(own, forDispute)
 }
+
+// The values of openPoll's parameter disputed.
+const forDispute, forSnapshots = true, false
 
 // openPoll asks all voters for their digests, and replaces any open poll. A dispute keeps its deadline, because
 // under load voters forget old digests quickly and the poll restarts often.
@@ -147,7 +150,7 @@ func (c *Checker) openPoll(own digestAt, disputed bool) {
 		since = c.poll.since
 	}
 	c.poll = poll{
-		open: true, own: own, since: since, disputed: disputed, snapshotsWaiting: len(c.wanted),
+		open: true, own: own, since: since, disputed: disputed, learnersCovered: len(c.waitingLearners),
 		digests: map[zab.ServerID]uint64{c.host.ID: own.digest},
 	}
 	c.sendPoll()
@@ -172,30 +175,30 @@ func (c *Checker) sendPoll() {
 func (c *Checker) OnWork(from zab.ServerID, w *peer.Work) {
 	switch w.Kind {
 	case peer.WorkPoll:
-		if c.polled == nil {
-			c.polled = make(map[zab.ServerID]digestAt)
+		if c.unanswered == nil {
+			c.unanswered = make(map[zab.ServerID]digestAt)
 		}
-		c.polled[from] = digestAt{w.Zxid, w.Seq}
+		c.unanswered[from] = digestAt{w.Zxid, w.Seq}
 		c.AnswerPolls()
 	case peer.WorkDigest:
 		c.onPeerDigest(from, digestAt{w.Zxid, w.Seq})
 	case peer.WorkNoDigest:
 		if w.Zxid == c.poll.own.zxid {
-			c.poll.stale = true
+			c.poll.forgotten = true
 		}
 	}
 }
 
 // AnswerPolls responds to the polls whose zxids have been applied.
 func (c *Checker) AnswerPolls() {
-	if len(c.polled) == 0 {
+	if len(c.unanswered) == 0 {
 		return
 	}
-	for from, theirs := range c.polled {
+	for from, theirs := range c.unanswered {
 		if theirs.zxid > c.applied {
 			continue
 		}
-		delete(c.polled, from)
+		delete(c.unanswered, from)
 		own, ok := c.digestOf(theirs.zxid)
 		if !ok {
 			c.host.Send(from, &peer.Work{Kind: peer.WorkNoDigest, Zxid: theirs.zxid})
@@ -225,11 +228,11 @@ func (c *Checker) countPoll() {
 		return c.host.Voters().Quorum(func(id zab.ServerID) bool { d, ok := p.digests[id]; return ok && d == digest })
 	}
 	if agree(p.own.digest) {
-		covered := c.wanted[:p.snapshotsWaiting]
-		c.wanted = c.wanted[p.snapshotsWaiting:]
+		covered := c.waitingLearners[:p.learnersCovered]
+		c.waitingLearners = c.waitingLearners[p.learnersCovered:]
 		c.poll = poll{}
 		c.sendSnapshots(covered)
-		c.OfferSnapshots()
+		c.OfferSnapshots() // the learners that came later need a new poll
 		return
 	}
 	for _, d := range p.digests {
@@ -247,10 +250,10 @@ func (c *Checker) Tick(now time.Duration, hasLeader bool) {
 	if !p.open {
 		return
 	}
-	if !hasLeader && len(c.wanted) == 0 {
+	if !hasLeader && len(c.waitingLearners) == 0 {
 		p.since = now // postpone the deadline: the tree is unused, and the voters may be down
 	}
-	if own, ok := c.digestOf(c.applied); ok && p.stale && own.zxid > p.own.zxid {
+	if own, ok := c.digestOf(c.applied); ok && p.forgotten && own.zxid > p.own.zxid {
 		c.openPoll(own, p.disputed)
 		return
 	}
@@ -263,8 +266,8 @@ func (c *Checker) Tick(now time.Duration, hasLeader bool) {
 
 // DropWanted forgets the learners that wait for a snapshot. The server calls it when it stops leading.
 func (c *Checker) DropWanted() {
-	c.wanted = nil
-	c.poll.snapshotsWaiting = 0
+	c.waitingLearners = nil
+	c.poll.learnersCovered = 0
 	if !c.poll.disputed {
 		c.poll = poll{}
 	}
@@ -273,7 +276,7 @@ func (c *Checker) DropWanted() {
 // WantSnapshots queues the learners that are too far behind to catch up from the log.
 func (c *Checker) WantSnapshots(ws []zab.SnapshotWanted) {
 	for _, w := range ws {
-		c.wanted = append(c.wanted, wantedSnapshot{w, time.Since(c.host.Started)})
+		c.waitingLearners = append(c.waitingLearners, waitingLearner{w, time.Since(c.host.Started)})
 	}
 	c.OfferSnapshots()
 }
@@ -281,21 +284,21 @@ func (c *Checker) WantSnapshots(ws []zab.SnapshotWanted) {
 // OfferSnapshots arranges for the waiting learners to get their snapshots: after a poll, or after
 // unelectedSnapshotWait if this leader is not established.
 func (c *Checker) OfferSnapshots() {
-	if len(c.wanted) == 0 || c.poll.open {
+	if len(c.waitingLearners) == 0 || c.poll.open {
 		return
 	}
 	switch {
 	case c.host.Leads():
 		own, _ := c.digestOf(c.applied)
-		c.openPoll(own, false)
-	case time.Since(c.host.Started)-c.wanted[0].since > unelectedSnapshotWait:
-		ws := c.wanted
-		c.wanted = nil
+		c.openPoll(own, forSnapshots)
+	case time.Since(c.host.Started)-c.waitingLearners[0].since > unelectedSnapshotWait:
+		ws := c.waitingLearners
+		c.waitingLearners = nil
 		c.sendSnapshots(ws)
 	}
 }
 
-func (c *Checker) sendSnapshots(ws []wantedSnapshot) {
+func (c *Checker) sendSnapshots(ws []waitingLearner) {
 	for _, w := range ws {
 		c.host.SendSnapshot(w.SnapshotWanted)
 	}
