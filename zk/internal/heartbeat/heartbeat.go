@@ -64,25 +64,25 @@ func Send(ctx context.Context, conn net.Conn, pace *beat.Pace, wallClock *clock.
 
 // repeatDuring returns the result of budget. While that call blocks, it writes the last heartbeat every half Period.
 func repeatDuring(conn net.Conn, last []byte, budget func() int64) int64 {
-	returned, ended := make(chan struct{}), make(chan struct{})
-	late := time.AfterFunc(Period/2, func() {
-		defer close(ended)
+	budgetReturned, repeaterEnded := make(chan struct{}), make(chan struct{})
+	repeater := time.AfterFunc(Period/2, func() {
+		defer close(repeaterEnded)
 		for {
 			if _, err := conn.Write(last); err != nil {
 				return
 			}
 			select {
 			case <-time.After(Period / 2):
-			case <-returned:
+			case <-budgetReturned:
 				return
 			}
 		}
 	})
 
 	n := budget()
-	close(returned)
-	if !late.Stop() { // the repetition has begun, and must end before the caller writes again
-		<-ended
+	close(budgetReturned)
+	if !repeater.Stop() { // the repetition has begun, and must end before the caller writes again
+		<-repeaterEnded
 	}
 	return n
 }
@@ -106,12 +106,12 @@ type Watcher struct {
 
 // Watch returns when the connection ends, or when a peer that sends heartbeats has been silent for too long.
 func (w Watcher) Watch(ctx context.Context, conn net.Conn) error {
-	silence := max(w.Silence, silenceMin)
+	silenceLimit := max(w.Silence, silenceMin)
 	var buf [heartbeatBytes + clock.ReportBytes + heartbeatBytes]byte
 	buffered := 0
 	everHeard := false // a peer of an earlier release is never heard, and never times out
-	for silentFor := time.Duration(0); silentFor < silence; {
-		if err := conn.SetReadDeadline(time.Now().Add(min(readTimeout, silence-silentFor))); err != nil {
+	for silentFor := time.Duration(0); silentFor < silenceLimit; {
+		if err := conn.SetReadDeadline(time.Now().Add(min(readTimeout, silenceLimit-silentFor))); err != nil {
 			return err
 		}
 		n, err := conn.Read(buf[buffered:])
@@ -125,21 +125,25 @@ func (w Watcher) Watch(ctx context.Context, conn net.Conn) error {
 			continue
 		}
 
-		switch {
-		case !errors.Is(err, os.ErrDeadlineExceeded):
+		if !errors.Is(err, os.ErrDeadlineExceeded) {
 			return err
-		case ctx.Err() == nil && w.Pace.WaitWhileIdle(ctx):
-			silentFor = 0
-		case everHeard:
-			silentFor += readTimeout
-			if silentFor >= silenceMin && silentFor < silence {
-				w.Overdue()
+		}
+		if ctx.Err() == nil {
+			if wasIdle := w.Pace.WaitWhileIdle(ctx); wasIdle {
+				silentFor = 0
+				continue
 			}
-		default:
+		}
+		if !everHeard {
 			w.Unheard()
+			continue
+		}
+		silentFor += readTimeout
+		if silentFor >= silenceMin && silentFor < silenceLimit {
+			w.Overdue()
 		}
 	}
-	return fmt.Errorf("no heartbeat for %v: %w", silence, os.ErrDeadlineExceeded)
+	return fmt.Errorf("no heartbeat for %v: %w", silenceLimit, os.ErrDeadlineExceeded)
 }
 
 // take passes on the whole heartbeats and reports at the start of b, and returns the rest.
