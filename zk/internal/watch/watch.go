@@ -47,13 +47,13 @@ func (k Kind) modes() modes {
 
 // Table holds the watches of one server. Its zero value is not usable; see New.
 type Table[V any] struct {
-	paths     map[string]*watchedPath[V] // only paths that have watches
-	watchers  int                        // with any watch
-	recursive int                        // recursive watches; 0: no parent needs looking at
-	data      int                        // registrations with a data, persistent or recursive watch
-	child     int                        // registrations with a child or persistent watch
-	bytes     int                        // the estimated memory of all watches
-	eventSeq  uint64                     // numbers the calls of Trigger, to detect duplicate watchers
+	paths            map[string]*watchedPath[V] // only paths that have watches
+	watchers         int                        // with any watch
+	recursiveWatches int                        // 0: no parent needs looking at
+	data             int                        // registrations with a data, persistent or recursive watch
+	child            int                        // registrations with a child or persistent watch
+	bytes            int                        // the estimated memory of all watches
+	eventSeq         uint64                     // numbers the calls of Trigger, to detect duplicate watchers
 }
 
 // Watcher is a receiver of events. The caller sets Value, such as a connection, and a unique ID, which orders
@@ -122,7 +122,7 @@ func (t *Table[V]) Add(path string, kind Kind, w *Watcher[V]) bool {
 	was := reg.modes
 	reg.modes |= m
 	if m == recursive {
-		t.recursive++
+		t.recursiveWatches++
 	}
 	t.updateCounts(was, reg.modes)
 	return true
@@ -194,8 +194,8 @@ func (t *Table[V]) Trigger(dst []*Watcher[V], typ jute.EventType, path string) [
 	}
 
 	start := len(dst)
-	var eventSeq uint64
-	if t.recursive > 0 { // without recursive watches, no watcher can match twice
+	eventSeq := noDuplicates
+	if t.recursiveWatches > 0 { // a watcher may match at the path and at its ancestors
 		t.eventSeq++
 		eventSeq = t.eventSeq
 	}
@@ -204,7 +204,7 @@ func (t *Table[V]) Trigger(dst []*Watcher[V], typ jute.EventType, path string) [
 		t.disarm(p, consumed)
 	}
 
-	if t.recursive == 0 || notified&recursive == 0 {
+	if t.recursiveWatches == 0 || notified&recursive == 0 {
 		return dst
 	}
 	ancestorsStart := len(dst)
@@ -223,15 +223,17 @@ func (t *Table[V]) Trigger(dst []*Watcher[V], typ jute.EventType, path string) [
 	return dst
 }
 
-// appendWatchers appends the watchers that have one of the modes m. If eventSeq is not 0, it skips those already
-// appended for that event.
+// noDuplicates is the eventSeq of an event that no watcher can match twice.
+const noDuplicates uint64 = 0
+
+// appendWatchers appends the watchers that have one of the modes m, except those already appended for this event.
 func (p *watchedPath[V]) appendWatchers(dst []*Watcher[V], m modes, eventSeq uint64) []*Watcher[V] {
 	for _, s := range p.list {
 		if s.reg.modes&m == 0 {
 			continue
 		}
 		w := s.reg.watcher
-		if eventSeq != 0 {
+		if eventSeq != noDuplicates {
 			if w.lastEventSeq == eventSeq {
 				continue
 			}
@@ -311,7 +313,7 @@ func (t *Table[V]) Remove(path string, watcherType int32, w *Watcher[V]) bool {
 
 	reg := p.list[i].reg
 	if reg.modes&m&recursive != 0 {
-		t.recursive--
+		t.recursiveWatches--
 	}
 	was := reg.modes
 	reg.modes &^= m

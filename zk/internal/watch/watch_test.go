@@ -164,7 +164,7 @@ func (m plain) check(t *testing.T, tb table) {
 		}
 	}
 	require.Equal(t, len(byPath), tb.t.Stats().Paths)
-	require.Equal(t, recursive, tb.t.recursive)
+	require.Equal(t, recursive, tb.t.recursiveWatches)
 	require.Equal(t, []int{len(data), len(child)}, []int{tb.t.Stats().Data, tb.t.Stats().Child})
 	bytes := 0
 	for p, ids := range byPath {
