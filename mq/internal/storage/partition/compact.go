@@ -105,9 +105,7 @@ func (co *Compactor) plan(now, upTo int64) (*compaction, error) {
 		return nil, err
 	}
 
-	stored := co.store.meta.compacted
-	stored.tombstonesSince = co.tombstonesSince(now)
-	expiredBelow := stored.expiredBelow(now, s.Compaction.DeleteRetention)
+	expiredBelow := co.tombstonesExpiredBelow(now, s)
 	if expiredBelow == 0 && co.store.meta.compactedBelow >= co.live.leo.Load() { // no tombstone has expired, and nothing is dirty
 		return nil, nil
 	}
@@ -116,12 +114,13 @@ func (co *Compactor) plan(now, upTo int64) (*compaction, error) {
 	if err != nil {
 		return nil, err
 	}
-	overdue, err := co.overdueByTimestamp(l, s.Compaction.LagMax, now)
+	overdueBelow, err := co.overdueByTimestamp(l, s.Compaction.LagMax, now)
 	if err != nil {
 		return nil, err
 	}
 	// Expired tombstones may be in the active segment after a restart, because a Roll is not durable.
-	if err := co.times.rollIfDue(l, s, now, max(overdue, expiredBelow)); err != nil {
+	sealBelow := max(overdueBelow, expiredBelow)
+	if err := co.times.rollIfDue(l, s, now, sealBelow); err != nil {
 		return nil, err
 	}
 
@@ -134,7 +133,8 @@ func (co *Compactor) plan(now, upTo int64) (*compaction, error) {
 	c.lastBase = co.live.state.lastBatchOffset
 	c.end = co.live.state.end
 	co.live.mu.Unlock()
-	if !c.plan(l.Segments(), co.times, upTo, overdue > 0) {
+	due := c.plan(l.Segments(), co.times, upTo, overdueBelow > 0)
+	if !due {
 		return nil, nil
 	}
 
@@ -144,6 +144,13 @@ func (co *Compactor) plan(now, upTo int64) (*compaction, error) {
 	c.lastBatches = newLastBatches(co.live.state.producers, c.to)
 	c.txns = newTxnCleaner(co.live.state, c.to, upTo)
 	return c, nil
+}
+
+// tombstonesExpiredBelow returns the offset below which tombstones have outlived delete.retention.ms, or 0.
+func (co *Compactor) tombstonesExpiredBelow(now int64, s *Settings) int64 {
+	progress := co.store.meta.compacted
+	progress.tombstonesSince = co.tombstonesSince(now) // the stored time, corrected if a wrong clock wrote it
+	return progress.expiredBelow(now, s.Compaction.DeleteRetention)
 }
 
 // commit swaps the replacement in, unless the log was truncated since plan. It stores the run's progress last, so that

@@ -40,7 +40,7 @@ func TestCompactionRemembersFewKeys(t *testing.T) {
 		require.NoError(t, err)
 		c.pace = free
 		require.NoError(t, c.scanKeys(compactKeysMax))
-		require.Len(t, c.latest, keysMax)
+		require.Len(t, c.lastOffsetOfKey, keysMax)
 		b.clean(0)
 	}
 	require.Zero(t, b.Compactor.DirtyBytes())

@@ -67,6 +67,9 @@ func (lb lastBatches) older() lastBatches {
 	return o
 }
 
+// forgetSeen undoes all calls of see.
+func (lb *lastBatches) forgetSeen() { lb.fromLog = lb.older().fromLog }
+
 // prepend adds the batches that older has seen.
 func (lb lastBatches) prepend(older lastBatches) {
 	for id, last := range lb.fromLog {

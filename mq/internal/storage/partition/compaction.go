@@ -60,12 +60,12 @@ type compaction struct {
 	keysScannedTo int64 // where the first pass has stopped; below to if it met its limit
 	expiredBelow  int64 // tombstones below this offset are removed
 
-	// The first pass leaves its result in one of two forms. scanKeys fills latest with the offset of each dirty key's
-	// last record. sortKeys numbers all records in log order, and fills sorted with the numbers of the superseded ones.
-	latest           map[superseded.Hash]int64
-	hasher           superseded.Hasher
-	sorted           superseded.Set
-	nextRecordNumber uint64 // the number, in sorted, of the next record that is copied
+	// The first pass leaves its result in one of two forms. scanKeys fills lastOffsetOfKey for the dirty keys. sortKeys
+	// numbers all records in log order, and fills supersededNumbers.
+	lastOffsetOfKey   map[superseded.Hash]int64
+	hasher            superseded.Hasher
+	supersededNumbers superseded.Set
+	nextRecordNumber  uint64 // of the next record that is copied
 
 	lastBatches    lastBatches
 	txns           txnCleaner
@@ -78,19 +78,13 @@ type compaction struct {
 	section, records, packed, out []byte // scratch
 }
 
-// plan chooses the sealed and synced segments below upTo, and reports whether compaction is due. overdue says that
-// max.compaction.lag.ms has passed according to the records' timestamps.
-func (c *compaction) plan(segments []wal.SegmentInfo, times *segmentTimes, upTo int64, overdue bool) bool {
-	if len(segments) == 0 {
-		return false
-	}
-
+// chooseSegments sets [c.from, c.to) to the sealed and synced segments below upTo that are old enough. It returns their
+// sizes, and the time of the first append to a dirty one.
+func (c *compaction) chooseSegments(segments []wal.SegmentInfo, times *segmentTimes, upTo int64) (cleanBytes, dirtyBytes, dirtySince int64) {
 	rules := &c.settings.Compaction
 	synced, _ := c.log.Synced()
 	c.from = int64(segments[0].First)
-	cleanBytes := int64(0)
-	dirtyBytes := int64(0)
-	oldest := c.now
+	dirtySince = c.now
 	for i, s := range segments {
 		next := c.end
 		if i+1 < len(segments) {
@@ -111,16 +105,28 @@ func (c *compaction) plan(segments []wal.SegmentInfo, times *segmentTimes, upTo 
 			continue
 		}
 		dirtyBytes += s.Bytes
-		oldest = min(oldest, s.FirstAppend)
+		dirtySince = min(dirtySince, s.FirstAppend)
 	}
+	return cleanBytes, dirtyBytes, dirtySince
+}
+
+// plan chooses the segments, and reports whether compaction is due. overdue says that max.compaction.lag.ms has passed
+// according to the records' timestamps.
+func (c *compaction) plan(segments []wal.SegmentInfo, times *segmentTimes, upTo int64, overdue bool) bool {
+	if len(segments) == 0 {
+		return false
+	}
+	cleanBytes, dirtyBytes, dirtySince := c.chooseSegments(segments, times, upTo)
 
 	// The tombstones below expiredBelow have outlived delete.retention.ms. A run that removes them also clears the
 	// stored note of their age. So a run that cannot reach them all removes none, and leaves that note for the next.
 	if c.to < c.expiredBelow {
 		c.expiredBelow = 0
 	}
+
+	rules := &c.settings.Compaction
 	dirtyEnough := float64(dirtyBytes) > rules.DirtyRatio*float64(cleanBytes+dirtyBytes)
-	oldEnough := rules.LagMax > 0 && oldest <= c.now-rules.LagMax
+	oldEnough := rules.LagMax > 0 && dirtySince <= c.now-rules.LagMax
 	due := overdue || dirtyEnough || oldEnough
 	hasWork := c.expiredBelow > 0 || (dirtyBytes > 0 && due)
 	return c.to > c.from && hasWork
@@ -150,13 +156,13 @@ func (c *compaction) findSuperseded() error {
 // scanKeys finds each key's last record in the uncompacted part, until it has keysMax. In the compacted part every key
 // is unique.
 func (c *compaction) scanKeys(keysMax int) error {
-	c.latest = map[superseded.Hash]int64{}
+	c.lastOffsetOfKey = map[superseded.Hash]int64{}
 	c.hasher = superseded.NewHasher()
 	c.keysScannedTo = c.to
 	dirtyFrom := max(c.progressBefore.compactedBelow, c.from)
 	err := c.each(dirtyFrom, func(h *batch.Header, b []byte) (bool, error) {
 		// Only tests set Compaction.keysMax.
-		if len(c.latest) >= cmp.Or(c.settings.Compaction.keysMax, keysMax) {
+		if len(c.lastOffsetOfKey) >= cmp.Or(c.settings.Compaction.keysMax, keysMax) {
 			c.keysScannedTo = h.BaseOffset
 			return false, nil
 		}
@@ -165,7 +171,7 @@ func (c *compaction) scanKeys(keysMax int) error {
 		if section, ok := c.unpack(h, b); ok && !c.txns.isAborted(h) {
 			for r := batch.NewReader(*h, section); r.Next(); {
 				if rec := r.Record(); rec.Key != nil {
-					c.latest[c.hasher.Hash(rec.Key)] = rec.Offset
+					c.lastOffsetOfKey[c.hasher.Hash(rec.Key)] = rec.Offset
 				}
 			}
 		}
@@ -197,13 +203,13 @@ func (c *compaction) findLastBatchesBelow(dirty int64) error {
 func (c *compaction) sortKeys() error {
 	finder := superseded.NewFinder(c.dir.cfg.FS, c.dir.path(keysFile))
 	defer finder.Close()
-	c.latest = nil
+	c.lastOffsetOfKey = nil
 	c.keysScannedTo = c.to
-	c.lastBatches.fromLog = c.lastBatches.older().fromLog // forget what scanKeys has seen: this scan sees it again
+	c.lastBatches.forgetSeen() // this scan sees the batches of scanKeys again
 
-	var old uint64 // records in the compacted part
+	var cleanRecords uint64 // records in the compacted part
 	err := c.each(c.from, func(h *batch.Header, b []byte) (bool, error) {
-		if finder.Records()-old >= cmp.Or(c.settings.Compaction.recordsMax, compactRecordsMax) {
+		if finder.Records()-cleanRecords >= cmp.Or(c.settings.Compaction.recordsMax, compactRecordsMax) {
 			c.keysScannedTo = h.BaseOffset
 			return false, nil
 		}
@@ -222,7 +228,7 @@ func (c *compaction) sortKeys() error {
 			}
 		}
 		if h.NextOffset() <= c.progressBefore.compactedBelow {
-			old = finder.Records()
+			cleanRecords = finder.Records()
 		}
 		return true, nil
 	})
@@ -230,7 +236,7 @@ func (c *compaction) sortKeys() error {
 		return err
 	}
 
-	c.sorted, err = finder.Find(old, func(bytes int) error {
+	c.supersededNumbers, err = finder.Find(cleanRecords, func(bytes int) error {
 		if c.closed() {
 			return ErrClosed
 		}

@@ -14,10 +14,6 @@ import (
 //   - tombstones below expiredBelow, the offset up to which delete.retention.ms has passed;
 //   - transaction markers below expiredBelow, once an earlier compaction has removed their transactions' batches.
 //
-// A batch that loses all its records keeps its header if a replay of the log needs it: the first batch of a leader
-// epoch (to know where the epoch begins), a producer's last batches (c.lastBatches, to detect duplicates), and the
-// log's last batch (at c.lastBase, to know the log end).
-//
 // The pass leaves these results in the compaction:
 //
 //	removed         the number of removed records and markers
@@ -65,15 +61,25 @@ func splitsByAge(segments []wal.SegmentInfo, span int64) (splits []int64) {
 	return splits
 }
 
+// needsHeader reports whether a replay of the log needs the next batch even without its records: to know where a leader
+// epoch begins, to detect a producer's duplicates by its last batches, or to know the log end.
+func (c *compaction) needsHeader(h *batch.Header) bool {
+	beginsEpoch := h.LeaderEpoch != c.epoch // that of the previous batch
+	endsLog := h.BaseOffset == c.lastBase
+	// An idempotent batch that the first pass has not reached may be among its producer's last ones.
+	unscannedIdempotent := h.BaseOffset >= c.keysScannedTo && h.BaseSequence >= 0
+	return beginsEpoch || c.lastBatches.has(h) || endsLog || unscannedIdempotent
+}
+
 // reduce returns a batch without the removed records, or nil to remove the whole batch.
 func (c *compaction) reduce(h *batch.Header, b []byte) []byte {
-	needsHeader := h.LeaderEpoch != c.epoch || c.lastBatches.has(h) || h.BaseOffset == c.lastBase
-	if h.BaseOffset >= c.keysScannedTo && h.BaseSequence >= 0 { // only an idempotent producer's batch has a sequence
-		needsHeader = true // lastBatches has not seen it, and it may be among its producer's last ones
-	}
+	needsHeader := c.needsHeader(h)
 	c.epoch = h.LeaderEpoch
-	if h.IsControl() && !needsHeader && c.dropsMarker(h) {
-		return nil
+	if h.IsControl() && !needsHeader {
+		dropped := c.dropMarkerIfExpired(h)
+		if dropped {
+			return nil
+		}
 	}
 
 	uncompressed, ok := c.unpack(h, b)
@@ -117,9 +123,8 @@ func (c *compaction) keeps(rec *batch.Record) bool {
 	if rec.Key == nil {
 		return true
 	}
-	// The first pass has recorded the superseded records in one of two forms: sorted has their numbers in log order, or
-	// latest has the offset of each key's last record.
-	if c.sorted.Has(number) || (c.latest != nil && c.latest[c.hasher.Hash(rec.Key)] > rec.Offset) {
+	// The first pass has filled only one of these two.
+	if c.supersededNumbers.Has(number) || (c.lastOffsetOfKey != nil && c.lastOffsetOfKey[c.hasher.Hash(rec.Key)] > rec.Offset) {
 		c.removed++
 		return false
 	}
@@ -149,18 +154,17 @@ func (c *compaction) drops(*batch.Record) bool {
 	return false
 }
 
-// dropsMarker decides whether a transaction marker is removed, and counts it if so. A marker stays while a batch of its
-// transaction does. So does a current producer's last marker, which recovery needs.
-func (c *compaction) dropsMarker(h *batch.Header) bool {
+// dropMarkerIfExpired reports whether a transaction marker is removed, and counts it if so. A marker stays while a
+// batch of its transaction does. So does a current producer's last marker, which recovery needs.
+func (c *compaction) dropMarkerIfExpired(h *batch.Header) bool {
 	t := &c.txns
-	// begun: this pass has met a batch of the marker's transaction. stays: it has kept such a batch.
-	stays, begun := t.keepsBatchOfTxn[h.ProducerID]
+	keptTxnBatch, sawTxnBatch := t.keepsBatchOfTxn[h.ProducerID]
 	mayBeProducersLast := t.knownProducers[h.ProducerID] && t.lastMarkerOffset[h.ProducerID] <= h.BaseOffset
-	if stays || mayBeProducersLast {
+	if keptTxnBatch || mayBeProducersLast {
 		return false
 	}
-	// The marker waits like a tombstone. If this run has met its transaction's batches (begun), the wait starts now.
-	if begun || h.BaseOffset >= c.expiredBelow {
+	// The marker waits like a tombstone. If this run has removed its transaction's batches, the wait starts now.
+	if sawTxnBatch || h.BaseOffset >= c.expiredBelow {
 		c.keptTombstones = true
 		return false
 	}

@@ -27,7 +27,7 @@ func TestCompactionRulesForARecord(t *testing.T) {
 	} {
 		c := compaction{
 			settings: &Settings{}, expiredBelow: 5, keysScannedTo: 10, end: 10,
-			hasher: hasher, latest: map[superseded.Hash]int64{hasher.Hash(key): 2},
+			hasher: hasher, lastOffsetOfKey: map[superseded.Hash]int64{hasher.Hash(key): 2},
 		}
 		require.Equal(t, r.stays, c.keeps(&r.record), name)
 		require.Equal(t, r.erased, c.erased, name)

@@ -34,14 +34,14 @@ type Eraser struct {
 	cursors     *cursorCache
 	pins        *pinSet
 
-	erasure erasure // guarded by compactMu
+	progress eraseProgress // guarded by compactMu
 }
 
-// erasure is what Erase remembers between calls. None of it is stored: after Open, whatever is dead is overdue.
-type erasure struct {
-	caughtUp    bool   // the records that were dead at Open have been erased
-	gen         uint64 // the log's generation; a truncation outdates the offsets that follow
-	erasedBelow int64  // the segments have no records below this offset
+// eraseProgress is what Erase remembers between calls. It is not stored: after Open, whatever is dead is overdue.
+type eraseProgress struct {
+	backlogErased bool   // the records that were dead at Open have been erased
+	gen           uint64 // the log's generation; a truncation outdates the offsets that follow
+	erasedBelow   int64  // the segments have no records below this offset
 	// The records below waitingBelow are the next to be erased. waitingSince is when they were first found dead.
 	waitingBelow int64
 	waitingSince time.Time
@@ -72,14 +72,14 @@ func (er *Eraser) Erase(budget packfs.Budget) (left bool, err error) {
 		return true, nil
 	}
 
-	e := &er.erasure
+	e := &er.progress
 	if e.gen != gen { // the log was truncated since the last call
 		e.gen = gen
 		e.erasedBelow = 0
 		e.waitingBelow = min(e.waitingBelow, start)
 	}
 	if exists {
-		left, err = er.erase(start, budget)
+		left, err = er.eraseFiles(start, budget)
 	}
 
 	switch {
@@ -90,13 +90,14 @@ func (er *Eraser) Erase(budget packfs.Budget) (left bool, err error) {
 	case err != nil:
 		return true, err
 	}
-	e.caughtUp = true
+	e.backlogErased = true
 	return left, nil
 }
 
-// erase does the work of Erase for a partition that has files.
-func (er *Eraser) erase(start int64, budget packfs.Budget) (left bool, err error) {
-	if done, err := er.eraseUnopened(start, budget); done || err != nil {
+// eraseFiles does the work of Erase for a partition that has files.
+func (er *Eraser) eraseFiles(start int64, budget packfs.Budget) (left bool, err error) {
+	done, err := er.eraseUnopened(start, budget)
+	if done || err != nil {
 		return false, err
 	}
 	l, err := er.store.wal()
@@ -105,7 +106,7 @@ func (er *Eraser) erase(start int64, budget packfs.Budget) (left bool, err error
 	}
 
 	var wait time.Duration
-	if er.erasure.caughtUp {
+	if er.progress.backlogErased {
 		wait = er.store.settings.Load().EraseWait()
 	}
 	outcome, headErr := er.eraseHeadAfter(wait, l, start, budget)
@@ -128,7 +129,7 @@ const (
 
 // eraseHeadAfter erases the records below start, if the oldest of them has been dead for wait.
 func (er *Eraser) eraseHeadAfter(wait time.Duration, l *wal.Log, start int64, budget packfs.Budget) (headOutcome, error) {
-	e := &er.erasure
+	e := &er.progress
 	first, ok := l.First()
 	firstStored := max(int64(first), e.erasedBelow)
 	if !ok || start <= firstStored {
@@ -148,15 +149,15 @@ func (er *Eraser) eraseHeadAfter(wait time.Duration, l *wal.Log, start int64, bu
 	if err != nil {
 		return headPending, err
 	}
-	outcome := headClean
-	if dead {
-		if err := er.rewriteHead(head); err != nil {
-			return headPending, err
-		}
-		outcome = headRewritten
+	if !dead {
+		e.erasedBelow = start
+		return headClean, nil
+	}
+	if err := er.rewriteHead(head); err != nil {
+		return headPending, err
 	}
 	e.erasedBelow = start
-	return outcome, nil
+	return headRewritten, nil
 }
 
 // eraseUnopened purges a log that has not been used since a clean start, and leaves it closed. It reports whether that
@@ -210,7 +211,7 @@ func (er *Eraser) commitHead(l *wal.Log, r *wal.Replacement, start int64) error 
 	er.store.upkeepMu.lock()
 	defer er.store.upkeepMu.unlock()
 	er.live.mu.Lock()
-	truncated := er.live.generation != er.erasure.gen
+	truncated := er.live.generation != er.progress.gen
 	er.live.mu.Unlock()
 	if truncated {
 		return wal.ErrGone
@@ -229,7 +230,8 @@ func (er *Eraser) commitHead(l *wal.Log, r *wal.Replacement, start int64) error 
 		return err
 	}
 	er.cursors.closeIdle()
-	if reduced, err := er.rereadLast(l, start); !reduced || err != nil {
+	refreshed, err := er.refreshLastCRC(l, start)
+	if !refreshed || err != nil {
 		return err
 	}
 	return er.checkpoints.writeNow() // earlier releases would ignore a checkpoint with the old checksum
@@ -247,9 +249,9 @@ func (er *Eraser) advanceInherited(start int64) error {
 	return er.store.dir.saveInherited(current)
 }
 
-// rereadLast reports whether the log's last batch begins below start. The erasure may then have reduced that batch, so
-// rereadLast reads its new checksum into the state.
-func (er *Eraser) rereadLast(l *wal.Log, start int64) (bool, error) {
+// refreshLastCRC reads the checksum of the log's last batch into the state, if that batch begins below start and so may
+// have lost records. It reports whether it did.
+func (er *Eraser) refreshLastCRC(l *wal.Log, start int64) (bool, error) {
 	er.store.changeMu.lock()
 	defer er.store.changeMu.unlock()
 	st := er.live.state

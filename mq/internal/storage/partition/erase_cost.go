@@ -68,8 +68,12 @@ func (er *Eraser) leaveJournalIfCostly() error {
 	er.store.changeMu.lock()
 	defer er.store.changeMu.unlock()
 	packed := er.store.packed.Load() // nil if the log has its own files; NoteErasure then returns false
-	if err := er.store.usable(); err != nil || !packed.NoteErasure() {
+	if err := er.store.usable(); err != nil {
 		return err
+	}
+	costly := packed.NoteErasure()
+	if !costly {
+		return nil
 	}
 	if err := packed.Unpack(); err != nil {
 		return er.store.failUnlessExhausted(err)

@@ -128,45 +128,43 @@ func replaceHead(l *wal.Log, start int64) (r *wal.Replacement, err error) {
 
 // copyTo fills the replacement: first with the stubs of the batches below the log start, then with all other batches.
 func (head logHead) copyTo(r *wal.Replacement, stubs *stubs) error {
-	start, budget := head.start, head.budget
 	run := r.Segments()
 	liveBytes := int64(0) // the dead batches are subtracted as they are read
 	for _, s := range run {
 		liveBytes += s.Bytes
 	}
 
-	// Only after the last dead batch is it known which stubs stay, and how much space the copy needs.
-	stubsWritten := false
-	writeStubsOnce := func() error {
-		if stubsWritten {
-			return nil
-		}
-		stubsWritten = true
-		r.SetSegmentBytes(max(liveBytes/headPieces, headPieceMin))
-		if err := budget.Reserve(liveBytes); err != nil {
-			return err
-		}
-		return r.Append(stubs.records()...)
-	}
-
+	inDeadPrefix := true
 	replaced := Range{0, int64(run[len(run)-1].Last) + 1}
-	err := eachBatch(head.log, replaced, head.closed, budget.Pace, func(h *batch.Header, b []byte) (bool, error) {
-		kept, _ := withoutDead(h, b, start)
+	err := eachBatch(head.log, replaced, head.closed, head.budget.Pace, func(h *batch.Header, b []byte) (bool, error) {
+		kept, _ := withoutDead(h, b, head.start)
 		rec := wal.Record{Key: uint64(h.BaseOffset), Payload: kept}
-		if !stubsWritten && h.NextOffset() <= start {
+		if inDeadPrefix && h.NextOffset() <= head.start {
 			liveBytes -= int64(len(b))
 			stubs.see(h, rec)
 			return true, nil
 		}
-		if err := writeStubsOnce(); err != nil {
-			return false, err
+		if inDeadPrefix { // this is the first live batch
+			inDeadPrefix = false
+			if err := head.beginCopy(r, stubs, liveBytes); err != nil {
+				return false, err
+			}
 		}
 		return true, r.Append(rec)
 	})
-	if err != nil {
+	if err != nil || !inDeadPrefix {
 		return err
 	}
-	return writeStubsOnce() // all batches may have been dead
+	return head.beginCopy(r, stubs, liveBytes) // all batches were dead
+}
+
+// beginCopy reserves space for the live batches, and writes the stubs. Both are known only after the last dead batch.
+func (head logHead) beginCopy(r *wal.Replacement, stubs *stubs, liveBytes int64) error {
+	r.SetSegmentBytes(max(liveBytes/headPieces, headPieceMin))
+	if err := head.budget.Reserve(liveBytes); err != nil {
+		return err
+	}
+	return r.Append(stubs.records()...)
 }
 
 // stubsMax is how many batches of a producer stay below the log start: the last windowLen, by which the log recognizes
@@ -181,8 +179,8 @@ type stubs struct {
 }
 
 type producerStubs struct {
-	marker []stub // the last one before recent, if any; it tells the coordinator's epoch
-	recent []stub
+	olderMarker []stub // at most one: the last marker before recent, which tells the coordinator's epoch
+	recent      []stub
 }
 
 type stub struct {
@@ -209,7 +207,7 @@ func (s *stubs) see(h *batch.Header, rec wal.Record) {
 	}
 	if len(q.recent) == stubsMax {
 		if q.recent[0].control {
-			q.marker = append(q.marker[:0], q.recent[0])
+			q.olderMarker = append(q.olderMarker[:0], q.recent[0])
 		}
 		q.recent = slices.Delete(q.recent, 0, 1)
 	}
@@ -219,7 +217,7 @@ func (s *stubs) see(h *batch.Header, rec wal.Record) {
 // records returns the batches that stay, in order.
 func (s *stubs) records() (all []wal.Record) {
 	for _, q := range s.producers {
-		for _, b := range slices.Concat(q.marker, q.recent) {
+		for _, b := range slices.Concat(q.olderMarker, q.recent) {
 			all = append(all, b.Record)
 		}
 	}

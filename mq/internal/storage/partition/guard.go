@@ -35,11 +35,12 @@ type txnGuard struct {
 // take returns the number of a producer's guard, which it creates if necessary.
 func (gs *txnGuards) take(producer int64, producerEpoch int16, sequence int32) uint64 {
 	g, ok := gs.byProducer[producer]
-	if !ok || producerEpoch != g.epoch {
+	if ok && producerEpoch < g.epoch { // the newer epoch keeps its guard, and the caller gets a number that matches none
 		gs.lastNumber++
-		if ok && producerEpoch < g.epoch { // the newer epoch keeps its guard, and this number matches none
-			return gs.lastNumber
-		}
+		return gs.lastNumber
+	}
+	if !ok || producerEpoch > g.epoch {
+		gs.lastNumber++
 		g = txnGuard{number: gs.lastNumber, epoch: producerEpoch, lowest: sequence}
 	}
 

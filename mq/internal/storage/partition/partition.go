@@ -126,7 +126,7 @@ func (p *Partition) load() error {
 		}
 	}
 
-	p.store.found = true
+	p.store.existedAtOpen = true
 	p.store.meta = m
 	p.store.dirExists = true
 	p.unclean = m.dirty

@@ -50,19 +50,19 @@ func (ex *ProducerExpiry) Expire(now, idleMax int64) error {
 	if producersEnd < 0 || !hasDirectory || ex.store.usable() != nil {
 		return nil
 	}
-	err := ex.dropMisdatedStamps()
-	if err != nil {
+	if err := ex.dropMisdatedStamps(); err != nil {
 		return err
 	}
-	a := ex.ages.cached.Load()
-	if a.needsStamp(producersEnd, now, idleMax) {
-		err = ex.stampEnd(now, idleMax) // after a failure, the older stamps still apply
+
+	var stampErr error // after a failure, the older stamps still apply
+	if ex.ages.cached.Load().needsStamp(producersEnd, now, idleMax) {
+		stampErr = ex.stampEnd(now, idleMax)
 	}
-	a = ex.ages.cached.Load()
+	a := ex.ages.cached.Load()
 	if i := a.lastExpired(now, idleMax); i >= 0 {
 		ex.forgetProducers(a.stamps[i].end)
 	}
-	return err
+	return stampErr
 }
 
 // needsStamp reports whether a new stamp is due. The first is due at once. Each costs a write, so a further one is due

@@ -39,32 +39,37 @@ type inherited struct {
 	producers map[int64]*producer
 }
 
+// asOf returns a copy of the producer without what happened at an offset or later.
+func (p *producer) asOf(offset int64) producer {
+	q := *p
+	for q.batchCount > 0 && q.window[q.batchCount-1].End > offset {
+		q.batchCount--
+		q.window[q.batchCount] = sequenceRange{}
+	}
+	if q.markerOffset >= offset {
+		q.markerOffset = -1
+		q.coordinatorEpoch = -1
+	}
+	if q.txnStart >= offset {
+		q.txnStart = -1
+	}
+	if q.batchCount > 0 && q.batchCount < p.batchCount {
+		q.lastTimestamp = q.window[q.batchCount-1].Timestamp
+	}
+	return q
+}
+
 // producersBelow returns copies of the producers as they were at an offset, as far as the state still tells.
 func (s *state) producersBelow(offset int64) inherited {
 	out := inherited{offset, map[int64]*producer{}}
 	for id, p := range s.producers {
-		q := *p // p, without what happened at offset or later
-		for q.batchCount > 0 && q.window[q.batchCount-1].End > offset {
-			q.batchCount--
-			q.window[q.batchCount] = sequenceRange{}
-		}
-		if q.markerOffset >= offset {
-			q.markerOffset = -1
-			q.coordinatorEpoch = -1
-		}
-		if q.txnStart >= offset {
-			q.txnStart = -1
-		}
-		if q.batchCount > 0 && q.batchCount < p.batchCount {
-			q.lastTimestamp = q.window[q.batchCount-1].Timestamp
-		}
-
+		past := p.asOf(offset)
 		// The log expects sequence 0 from a known producer without batches. If the producer's batches below offset have
 		// merely dropped out of the window, it is left out instead, so that any sequence is accepted.
-		forgotten := q.batchCount == 0 && p.batchCount > 0 && p.window[0].First != 0
-		hasHistory := q.batchCount > 0 || q.markerOffset >= 0 || q.txnStart >= 0
-		if hasHistory && !forgotten {
-			out.producers[id] = &q
+		droppedOut := past.batchCount == 0 && p.batchCount > 0 && p.window[0].First != 0
+		hasHistory := past.batchCount > 0 || past.markerOffset >= 0 || past.txnStart >= 0
+		if hasHistory && !droppedOut {
+			out.producers[id] = &past
 		}
 	}
 	return out
@@ -85,7 +90,9 @@ func (s *state) inherit(in inherited) {
 			replayed := func(w sequenceRange) bool { return p.batchCount > 0 && w.End > p.window[0].Base }
 			older := slices.DeleteFunc(old.window[:old.batchCount], replayed)
 			all := slices.Concat(older, p.window[:p.batchCount])
-			p.batchCount = uint8(copy(p.window[:], all[max(len(all)-windowLen, 0):]))
+			newest := all[max(len(all)-windowLen, 0):]
+			copy(p.window[:], newest)
+			p.batchCount = uint8(len(newest))
 		}
 	}
 	slices.Sort(s.txns.open)

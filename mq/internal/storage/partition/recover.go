@@ -111,16 +111,19 @@ func (cp *Checkpointer) rebuild(l *wal.Log, first, end int64) (*state, error) {
 	// The producers of deleted batches come from a file (producers_inherit.go), and are added when the replay reaches
 	// that file's offset. The file is outdated if the checkpoint is newer, or if later batches have been deleted too.
 	inherited := cp.store.dir.loadInherited()
-	fromScratch := st.lastBatchOffset < 0
-	current := inherited.below >= st.end || (fromScratch && inherited.below >= cp.store.meta.logStart)
-	if len(inherited.producers) > 0 && current {
-		if err := replay(l, st, min(inherited.below, end)); err != nil {
-			return st, err
-		}
-		logEndsEarlier := inherited.below >= end && inherited.below > st.end
-		if !logEndsEarlier {
-			st.inherit(inherited)
-		}
+	noCheckpointFits := st.lastBatchOffset < 0
+	upToDate := inherited.below >= st.end || (noCheckpointFits && inherited.below >= cp.store.meta.logStart)
+	if len(inherited.producers) == 0 || !upToDate {
+		return st, replay(l, st, end)
+	}
+
+	if err := replay(l, st, min(inherited.below, end)); err != nil {
+		return st, err
+	}
+	// end bounds only the base offsets, so the last replayed batch may have taken st.end beyond it.
+	logReachesFile := inherited.below < end || inherited.below <= st.end
+	if logReachesFile {
+		st.inherit(inherited)
 	}
 	return st, replay(l, st, end)
 }
@@ -134,11 +137,12 @@ func (cp *Checkpointer) newestUsable(l *wal.Log, first, end int64) *state {
 			cp.store.cfg.Logger.Warn("partition checkpoint ignored", "dir", cp.store.cfg.Dir, "file", name, "err", err)
 			continue
 		}
-		// Erasure and compaction may have removed the marker of a transaction that is open in an old checkpoint.
-		if c != nil && len(c.txns.open) > 0 && c.end < max(cp.store.meta.logStart, cp.store.meta.erased) {
+		if c == nil {
 			continue
 		}
-		if c != nil && c.end > st.end && c.fits(l, cp.store.meta.logStart, end) {
+		// Erasure and compaction may have removed the marker of a transaction that is open in an old checkpoint.
+		markerMayBeGone := len(c.txns.open) > 0 && c.end < max(cp.store.meta.logStart, cp.store.meta.erased)
+		if !markerMayBeGone && c.end > st.end && c.fits(l, cp.store.meta.logStart, end) {
 			st = c
 		}
 	}

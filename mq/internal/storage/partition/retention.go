@@ -29,9 +29,9 @@ type Retention struct {
 	grown atomic.Int64 // bytes appended since Due last returned true
 
 	// upkeepMu guards these fields.
-	oldest      segmentTime // what has been read of the oldest segment
-	saved       position    // the log end at the last SaveLastAppend
-	warnedEarly bool        // the log has warned of a segment that expired soon after it was written
+	oldest      timestampScan // what has been read of the oldest segment
+	saved       position      // the log end at the last SaveLastAppend
+	warnedEarly bool          // the log has warned of a segment that expired soon after it was written
 }
 
 // appended counts the bytes of an append.
@@ -72,7 +72,8 @@ func (ret *Retention) raiseStart(offset int64) error {
 
 	ret.live.mu.Lock()
 	ret.live.logStart.Store(offset)
-	if ret.live.state.raiseStart(offset) { // true if that has dropped aborted transactions
+	forgotAbortedTxns := ret.live.state.raiseStart(offset)
+	if forgotAbortedTxns {
 		ret.live.abortedForgetCount++
 	}
 	ret.live.mu.Unlock()

@@ -27,15 +27,15 @@ import (
 // Retention calls firstExpired, which allows for a wrong clock of the broker. That calls expired, which tries to decide
 // without reading the segment, and falls back on expiredByBatches. Times are in milliseconds.
 
-// segmentTime is the largest timestamp of one segment, as far as that has been read. It is kept between the runs of
+// timestampScan has the largest timestamp of one segment, as far as that has been read. It is kept between the runs of
 // retention, so that each batch is read once.
-type segmentTime struct {
-	id      uint64   // of the segment
-	start   position // the batches below it are deleted, and do not count
-	next    int64    // the offset up to which it has been read
-	largest int64
-	untimed bool // some batch has no usable timestamp, and is dated to the segment's last append
-	warned  bool
+type timestampScan struct {
+	id            uint64   // of the segment
+	start         position // the batches below it are deleted, and do not count
+	readTo        int64    // the offset up to which it has been read
+	largest       int64
+	datedByAppend bool // some batch counts as of the segment's LastAppend
+	warned        bool
 }
 
 // expired reports whether all records of a segment are older than the cutoff. next is the first offset after the
@@ -73,26 +73,29 @@ func (ret *Retention) expired(l *wal.Log, seg *wal.SegmentInfo, next, cutoff int
 func (ret *Retention) expiredByBatches(l *wal.Log, seg *wal.SegmentInfo, start position, next, cutoff, clampFrom int64) (bool, error) {
 	t := &ret.oldest
 	if t.id != seg.ID || t.start != start {
-		*t = segmentTime{id: seg.ID, start: start, next: int64(seg.First), largest: math.MinInt64}
+		*t = timestampScan{id: seg.ID, start: start, readTo: int64(seg.First), largest: math.MinInt64}
 	}
 	if err := t.read(l, seg, next, cutoff, clampFrom); err != nil {
 		return false, err
 	}
 
-	if !t.warned && t.largest >= cutoff && t.largest > seg.LastAppend+skewTolerance {
+	keptByTimestamp := t.largest >= cutoff
+	keptByAppend := t.datedByAppend && seg.LastAppend >= cutoff
+	futureDated := t.largest > seg.LastAppend+skewTolerance
+	if keptByTimestamp && futureDated && !t.warned {
 		t.warned = true
 		ret.store.cfg.Logger.Warn("retention waits for a record that an earlier release stored with a date in the future",
-			"dir", ret.store.cfg.Dir, "below offset", t.next, "timestamp", time.UnixMilli(t.largest).UTC(),
+			"dir", ret.store.cfg.Dir, "below offset", t.readTo, "timestamp", time.UnixMilli(t.largest).UTC(),
 			"cure", "remove the record with DeleteRecords")
 	}
-	return t.largest < cutoff && (!t.untimed || seg.LastAppend < cutoff), nil
+	return !keptByTimestamp && !keptByAppend, nil
 }
 
 // read continues through the batches below next, and stops at the first one that is not older than the cutoff.
-func (t *segmentTime) read(l *wal.Log, seg *wal.SegmentInfo, next, cutoff, clampFrom int64) error {
-	r := l.NewReader(uint64(t.next))
+func (t *timestampScan) read(l *wal.Log, seg *wal.SegmentInfo, next, cutoff, clampFrom int64) error {
+	r := l.NewReader(uint64(t.readTo))
 	defer r.Close()
-	for t.next < next && t.largest < cutoff {
+	for t.readTo < next && t.largest < cutoff {
 		rec, err := r.Next()
 		if errors.Is(err, io.EOF) || (err == nil && rec.Key >= uint64(next)) {
 			return nil
@@ -104,15 +107,15 @@ func (t *segmentTime) read(l *wal.Log, seg *wal.SegmentInfo, next, cutoff, clamp
 		if err != nil {
 			return err
 		}
-		t.next = h.NextOffset()
-		if t.next <= t.start.offset {
+		t.readTo = h.NextOffset()
+		if t.readTo <= t.start.offset {
 			continue
 		}
 
 		implausible := h.MaxTimestamp > seg.LastAppend+aheadMax // by more than ten years
 		clamped := h.MaxTimestamp > seg.LastAppend && h.BaseOffset >= clampFrom
 		if h.MaxTimestamp == batch.NoTimestamp || implausible || clamped {
-			t.untimed = true
+			t.datedByAppend = true
 		} else {
 			t.largest = max(t.largest, h.MaxTimestamp)
 		}
@@ -132,30 +135,36 @@ func (ret *Retention) warnOfEarlyExpiry(s *Settings, seg *wal.SegmentInfo, now i
 		"if a producer's clock is behind, correct it or set message.timestamp.type=LogAppendTime", "topic", s.Topic)
 }
 
-// firstExpired is like expired for segments[0], but allows for a wrong clock of the broker. segments must reach to the
-// log's end.
+// firstExpired reports whether segments[0], which ends before the offset next, may be deleted for its age. segments
+// must reach to the log's end. It allows for three faults of the broker's clock:
 //
-//   - A clock that was a year ahead has dated the segment next year, which would keep it for too long. times.lastAppend
-//     then estimates the true time from the appends after the clock's correction.
-//   - A clock that was a day slow has made the segment look a day too old. The log has then stored a "hold": from the
-//     hold's offset on, records age only from the clock's correction. held reports whether a hold keeps the segment.
+//  1. The clock has just stepped back, so that the cutoff is outdated. Nothing expires.
+//  2. A wrong clock has dated the segment. It is old enough if the corrected time of its last append is.
+//  3. A slow clock has made records look too old. The log has then stored a "hold", which keeps them for the retention
+//     time after the clock's correction.
 func (ret *Retention) firstExpired(l *wal.Log, segments []wal.SegmentInfo, next, cutoff int64) (bool, error) {
-	correctedLast := ret.times.lastAppend(segments)
-	if datedAhead(cutoff, ret.store.cfg.Clock.Now()) && ret.store.cfg.Clock.History().Suspect() {
-		return false, nil // the clock has stepped back since the caller read it
+	correctedLastAppend := ret.times.lastAppend(segments)
+	if ret.clockSteppedBackPast(cutoff) {
+		return false, nil
 	}
 
-	// If a wrong clock has dated the segment, the corrected time of its last append is enough to expire it.
-	oldByCorrectedTime := correctedLast != segments[0].LastAppend && correctedLast < cutoff
-	if !oldByCorrectedTime {
-		expired, err := ret.expired(l, &segments[0], next, cutoff)
-		if err != nil || !expired {
-			return false, err
-		}
+	misdated := correctedLastAppend != segments[0].LastAppend
+	if misdated && correctedLastAppend < cutoff {
+		return ret.freeOfHolds(segments, next, cutoff)
 	}
 
-	held, err := ret.held(segments, next, cutoff)
-	return err == nil && !held, err
+	expired, err := ret.expired(l, &segments[0], next, cutoff)
+	if err != nil || !expired {
+		return false, err
+	}
+	return ret.freeOfHolds(segments, next, cutoff)
+}
+
+// clockSteppedBackPast reports whether the cutoff, which lay in the past when it was computed, now lies in the future
+// of a clock that is suspected of being slow.
+func (ret *Retention) clockSteppedBackPast(cutoff int64) bool {
+	clock := ret.store.cfg.Clock
+	return datedAhead(cutoff, clock.Now()) && clock.History().Suspect()
 }
 
 // SaveLastAppend stores the time of the last append if retention or compaction goes by it. After a kill the wal would

@@ -11,11 +11,11 @@ import (
 // A machine may boot with its clock far behind, say in 1970, and be corrected later. The records that arrived in
 // between would then seem old, and retention would delete them at once. A hold prevents that: from the hold's offset
 // on, records age from the correction, whatever their timestamps. The clock's History tells whether a clock is suspect
-// of being behind now, and when the last correction was.
+// of being behind now (AnySuspect), and when the last correction was (CorrectedAt).
 //
 //  1. Before it appends the first such record, a replica stores a pending hold in its ages file (holdMisdated).
 //  2. After the correction, the hold gets that date (datePendingHolds).
-//  3. Once that date is older than the retention time, the hold is dropped (held).
+//  3. Once that date is older than the retention time, the hold is dropped (dropExpiredHolds).
 //
 // A hold names its records by offset, because a machine that always boots in 1970 shows the same dates each time.
 
@@ -96,32 +96,40 @@ func (a *ages) datePendingHolds(now clock.Reading) {
 	}
 }
 
-// held reports whether a hold keeps segments[0], which ends before the offset next. cutoff is the time before which
-// records have expired. segments must reach to the log's end. The caller holds upkeepMu.
-func (ret *Retention) held(segments []wal.SegmentInfo, next, cutoff int64) (bool, error) {
+// dropExpiredHolds dates the pending holds, and drops those whose correction lies before the cutoff.
+func (a *ages) dropExpiredHolds(now clock.Reading, cutoff int64) {
+	a.datePendingHolds(now)
+	// If the clock was still behind at correctedAt, that date is itself too early, and Correct moves it forward.
+	a.holds = slices.DeleteFunc(a.holds, func(h hold) bool { return !h.pending && now.Correct(h.correctedAt) < cutoff })
+}
+
+// freeOfHolds reports whether no hold keeps segments[0], which ends before the offset next. cutoff is the time before
+// which records have expired. segments must reach to the log's end. The caller holds upkeepMu.
+func (ret *Retention) freeOfHolds(segments []wal.SegmentInfo, next, cutoff int64) (bool, error) {
 	stored, err := ret.ages.load()
-	if err != nil || len(stored.holds) == 0 {
+	if err != nil {
 		return false, err
 	}
-
-	// Retention must work on a full disk, so it ignores a failed write, and makes the same change to a copy.
-	review := func(a *ages) {
-		now := ret.store.cfg.Clock.Read()
-		a.datePendingHolds(now)
-		// correctedAt is itself too early if the clock was still behind at that time.
-		a.holds = slices.DeleteFunc(a.holds, func(h hold) bool { return !h.pending && now.Correct(h.correctedAt) < cutoff })
+	if len(stored.holds) == 0 {
+		return true, nil
 	}
-	_ = ret.ages.update(review)
-	a := stored.clone()
-	review(a)
+
+	// Retention must work on a full disk, so it ignores a failed write, and goes by a copy with the same change.
+	_ = ret.ages.update(func(a *ages) { a.dropExpiredHolds(ret.store.cfg.Clock.Read(), cutoff) })
+	current := stored.clone()
+	current.dropExpiredHolds(ret.store.cfg.Clock.Read(), cutoff)
 
 	now := ret.store.cfg.Clock.Now()
-	return slices.ContainsFunc(a.holds, func(h hold) bool {
+	for _, h := range current.holds {
+		if h.from >= next {
+			continue
+		}
 		// The awaited correction may never come, since it may be the earlier clock that was wrong. So a hold without a
 		// usable date keeps a segment only for the retention time since its last append.
-		if h.pending || datedAhead(h.correctedAt, now) {
-			return h.from < next && ret.times.lastAppend(segments) >= cutoff
+		hasUsableDate := !h.pending && !datedAhead(h.correctedAt, now)
+		if hasUsableDate || ret.times.lastAppend(segments) >= cutoff {
+			return false, nil
 		}
-		return h.from < next
-	}), nil
+	}
+	return true, nil
 }

@@ -60,19 +60,19 @@ type Salvage struct {
 	End       int64
 	Unbounded bool
 
-	cfg        SalvageConfig
-	meta       meta            // what the meta file will hold
-	discard    []string        // damaged files that the partition can do without
-	rewrite    bool            // the log or the meta file is damaged, so Apply rewrites both
-	changed    bool            // the salvaged log may differ from the original, so Apply marks the partition as salvaged
-	newBatches []wal.Record    // markers and empty batches to put at lost offsets
-	drop       map[uint64]bool // the keys of the wal's records that are no valid batches
+	cfg                SalvageConfig
+	meta               meta            // what the meta file will hold
+	filesToRemove      []string        // damaged files that the partition can do without
+	rewritesLogAndMeta bool            // one of the two is damaged
+	contentMayDiffer   bool            // from the original log's, so Apply marks the partition as salvaged
+	newBatches         []wal.Record    // markers and empty batches to put at lost offsets
+	invalidKeys        map[uint64]bool // the keys of the wal's records that are no valid batches
 }
 
 // PlanSalvage reads all of a partition's files and changes nothing. An error means that the files could not be read, or
 // that a later release wrote them.
 func PlanSalvage(cfg SalvageConfig) (*Salvage, error) {
-	s := &Salvage{cfg: cfg, rewrite: cfg.MayLackWrites, drop: map[uint64]bool{}}
+	s := &Salvage{cfg: cfg, rewritesLogAndMeta: cfg.MayLackWrites, invalidKeys: map[uint64]bool{}}
 	closedCleanly, err := s.readMeta()
 	if err != nil {
 		return nil, err
@@ -87,8 +87,8 @@ func PlanSalvage(cfg SalvageConfig) (*Salvage, error) {
 
 	s.Lost = mergeRanges(s.Lost, s.meta.logStart)
 	s.Aborted = mergeRanges(s.Aborted, s.meta.logStart)
-	s.changed = s.changed || s.Unbounded
-	if len(s.Damage) == 0 && s.changed {
+	s.contentMayDiffer = s.contentMayDiffer || s.Unbounded
+	if len(s.Damage) == 0 && s.contentMayDiffer {
 		s.noteDamage(".", "writes to its files are lost")
 	}
 	return s, nil
@@ -112,8 +112,8 @@ func (s *Salvage) read(name string) (b []byte, exists bool, err error) {
 	return b, true, err
 }
 
-// readMeta reads the meta file, or what is left of it. closed says that it has the exact end of the log.
-func (s *Salvage) readMeta() (closed bool, err error) {
+// readMeta reads the meta file, or what is left of it. closedCleanly says that it has the exact end of the log.
+func (s *Salvage) readMeta() (closedCleanly bool, err error) {
 	b, exists, err := s.read(metaFile)
 	if err != nil {
 		return false, err
@@ -121,10 +121,11 @@ func (s *Salvage) readMeta() (closed bool, err error) {
 	// A crash may tear a new partition's meta file, which is no damage: readMetaFile then derives the initial content.
 	// But no crash leaves just one wrong byte, so such a file does count as damaged.
 	initial, derived, _ := readMetaFile(s.cfg.FS, s.cfg.Dir, s.cfg.TopicID) // errors show below
-	if derived && correctOneByte(b) == nil {
+	if tornByCrash := derived && correctOneByte(b) == nil; tornByCrash {
 		b = initial
 	}
-	if s.resume(b) {
+	resumed := s.resume(b)
+	if resumed {
 		s.noteDamage(metaFile, "an earlier repair was interrupted")
 		return !s.meta.dirty, nil
 	}
@@ -141,17 +142,21 @@ func (s *Salvage) readMeta() (closed bool, err error) {
 	case !exists:
 		err = errors.New("it is missing")
 	}
-
-	s.rewrite = true
 	s.noteDamage(metaFile, err)
-	m, err = decodeMeta(correctOneByte(b))
+	return s.reconstructMeta(b), nil
+}
+
+// reconstructMeta sets s.meta from a damaged file if only one byte is wrong, and otherwise starts a new one.
+func (s *Salvage) reconstructMeta(damaged []byte) (closedCleanly bool) {
+	s.rewritesLogAndMeta = true
+	m, err := decodeMeta(correctOneByte(damaged))
 	if err != nil || m.topicID != s.cfg.TopicID {
 		s.meta = meta{topicID: s.cfg.TopicID, logStart: logStartUnknown}
-		s.changed = true
-		return false, nil
+		s.contentMayDiffer = true
+		return false
 	}
 	s.meta = m
-	return !m.dirty, nil
+	return !m.dirty
 }
 
 // logStartUnknown is the log start of a lost meta file, until readSideFiles has estimated it from a checkpoint.
@@ -197,7 +202,7 @@ func (s *Salvage) readSideFiles() (checkpoint *state, _ error) {
 		}
 		if errors.Is(err, ErrCorrupt) {
 			s.noteDamage(f.name, err)
-			s.discard = append(s.discard, f.name)
+			s.filesToRemove = append(s.filesToRemove, f.name)
 		} else if err != nil {
 			return nil, fmt.Errorf("%s: %w", s.path(f.name), err)
 		}
@@ -213,7 +218,7 @@ func (s *Salvage) readSideFiles() (checkpoint *state, _ error) {
 	cause, recorded, err := s.read(DamagedFile)
 	if recorded && string(cause) != salvagedText {
 		s.noteDamage(DamagedFile, fmt.Sprintf("the broker has found damage: %q", cause))
-		s.discard = append(s.discard, DamagedFile)
+		s.filesToRemove = append(s.filesToRemove, DamagedFile)
 	}
 	return checkpoint, err
 }
@@ -226,38 +231,38 @@ func (s *Salvage) readLog(checkpoint *state, closedCleanly bool) error {
 		return err
 	}
 
-	// The intact batches end at reached, while the log is known to have had records up to end.
-	reached := scan.intactEnd(int64(found.Next))
-	end := max(s.cfg.Replicated, s.End) // s.End is set if an interrupted salvage is resumed
+	intactEnd := scan.intactEnd(int64(found.Next))
+	// The log is known to have had records up to knownEnd. s.End is set only if an interrupted salvage is resumed.
+	knownEnd := max(s.cfg.Replicated, s.End)
 	if closedCleanly {
-		end = max(end, s.meta.end)
+		knownEnd = max(knownEnd, s.meta.end)
 	}
 	// What looks like a torn tail is damage if acknowledged records lie behind it.
-	gapBelowEnd := len(scan.gaps) > 0 && scan.gaps[0].From < end
+	gapBelowEnd := len(scan.closedGaps) > 0 && scan.closedGaps[0].From < knownEnd
 	manifestLost := found.Guessed
-	tornIsDamage := gapBelowEnd || (manifestLost && end > 0)
+	tornIsDamage := gapBelowEnd || (manifestLost && knownEnd > 0)
 	s.noteFindings(append(found.Findings, scan.findings...), tornIsDamage)
 
-	if reached < end {
-		s.rewrite = true
-		s.noteDamage(logDir, fmt.Sprintf("the whole records end at offset %d, and there were records below %d", reached, end))
+	if intactEnd < knownEnd {
+		s.rewritesLogAndMeta = true
+		s.noteDamage(logDir, fmt.Sprintf("the whole records end at offset %d, and there were records below %d", intactEnd, knownEnd))
 	}
-	if closedCleanly && reached > s.meta.end && s.cfg.MayLackWrites {
+	if closedCleanly && intactEnd > s.meta.end && s.cfg.MayLackWrites {
 		s.noteDamage(metaFile, "it is older than the log")
 	}
-	if !s.rewrite { // the broker itself cuts off a tail that a crash has torn
+	if !s.rewritesLogAndMeta { // the broker itself cuts off a tail that a crash has torn
 		return nil
 	}
 
 	if checkpoint != nil {
-		end = max(end, checkpoint.end)
+		knownEnd = max(knownEnd, checkpoint.end)
 	}
-	endUnknown := !closedCleanly && (manifestLost || scan.gap.unbounded)
+	endUnknown := !closedCleanly && (manifestLost || scan.openGap.unbounded)
 	s.Unbounded = s.Unbounded || s.cfg.MayLackTail || endUnknown
-	scan.finish(s, reached, end)
+	scan.finish(s, intactEnd, knownEnd)
 	s.meta.end = s.End
 	if manifestLost { // segments that compaction had replaced may be back
-		s.changed = true
+		s.contentMayDiffer = true
 		// Compaction starts over, and only remembers below which offset it may have removed tombstones.
 		s.meta.compacted = compacted{erased: s.meta.erased}
 	}
@@ -270,9 +275,9 @@ func (s *Salvage) noteFindings(findings []wal.Finding, tornIsDamage bool) {
 		name := path.Join(logDir, f.File)
 		switch {
 		case strings.HasSuffix(name, ".idx"):
-			s.discard = append(s.discard, name)
+			s.filesToRemove = append(s.filesToRemove, name)
 		case f.Severity == wal.Corrupt, f.Severity == wal.Torn && tornIsDamage:
-			s.rewrite = true
+			s.rewritesLogAndMeta = true
 		default:
 			continue
 		}

@@ -15,12 +15,8 @@ import (
 // when the evidence of what was lost is already gone. So Apply works in this order:
 //
 //  1. It stores the plan's outcome in the meta file, and rewrites the log.
-//  2. It removes outdated files, and writes the DamagedFile if the log has changed.
+//  2. It removes outdated files, and marks the partition with the DamagedFile if the log has changed.
 //  3. It writes a normal meta file.
-//
-// In the plan, rewrite says that the log or the meta file is damaged, and changed that the salvaged log may differ from
-// the original. discard lists damaged files that the partition can do without. The DamagedFile marks the partition as
-// known to be damaged.
 
 // salvagingMagic begins the meta file while a salvage is applied. No release opens such a partition.
 const salvagingMagic = "VVPR"
@@ -31,18 +27,18 @@ const salvagingMagic = "VVPR"
 // While Apply is at work the meta file holds the plan's outcome in a form that Open refuses. So an interrupted salvage
 // serves nothing, and the next one finishes it and names the same losses.
 func (s *Salvage) Apply(backupPath func(name string) string) error {
-	fsys, discard := s.cfg.FS, s.discard
-	if s.changed { // these files of derived state describe batches that the log no longer has
+	fsys, discard := s.cfg.FS, s.filesToRemove
+	if s.contentMayDiffer { // these files of derived state describe batches that the log no longer has
 		discard = append(discard, stateFile, oldStateFile, inheritedFile)
 	}
-	if s.rewrite {
+	if s.rewritesLogAndMeta {
 		if err := s.repairLog(backupPath); err != nil {
 			return err
 		}
 	}
 
 	for _, name := range discard {
-		if name == DamagedFile && s.changed {
+		if name == DamagedFile && s.contentMayDiffer {
 			continue // it is replaced below
 		}
 		if err := s.backUp(name, backupPath); err != nil {
@@ -53,12 +49,12 @@ func (s *Salvage) Apply(backupPath func(name string) string) error {
 		}
 	}
 
-	if s.changed {
+	if s.contentMayDiffer {
 		if err := vfs.WriteFile(fsys, s.path(DamagedFile), []byte(salvagedText)); err != nil {
 			return err
 		}
 	}
-	if !s.rewrite {
+	if !s.rewritesLogAndMeta {
 		return nil
 	}
 	return vfs.WriteFile(fsys, s.path(metaFile), s.meta.encode())
@@ -75,7 +71,7 @@ func (s *Salvage) repairLog(backupPath func(name string) string) error {
 	if err := replaceMeta(s.cfg.FS, s.cfg.Dir, s.encodeBegun()); err != nil {
 		return err
 	}
-	cfg := wal.RepairConfig{FS: s.cfg.FS, Put: s.newBatches, Keep: func(key uint64) bool { return !s.drop[key] }}
+	cfg := wal.RepairConfig{FS: s.cfg.FS, Put: s.newBatches, Keep: func(key uint64) bool { return !s.invalidKeys[key] }}
 	if backupPath != nil {
 		cfg.Aside = func(name string) string { return backupPath(path.Join(logDir, name)) }
 	}
@@ -95,7 +91,7 @@ func (s *Salvage) encodeBegun() []byte {
 	return frameFile(salvagingMagic, formatV1, func(b []byte) []byte {
 		m := s.meta.encode()
 		b = append(binary.AppendUvarint(b, uint64(len(m))), m...)
-		for _, flag := range []bool{s.changed, s.Unbounded} {
+		for _, flag := range []bool{s.contentMayDiffer, s.Unbounded} {
 			b = append(b, 0)
 			if flag {
 				b[len(b)-1] = 1
@@ -120,9 +116,9 @@ func (s *Salvage) resume(b []byte) bool {
 	f := fieldReader{binread.New(b, ErrCorrupt)}
 	next := *s
 	next.meta, err = decodeMeta(f.Bytes(f.Count(1)))
-	next.rewrite = true
+	next.rewritesLogAndMeta = true
 	next.End = next.meta.end
-	next.changed = f.Uint8() == 1
+	next.contentMayDiffer = f.Uint8() == 1
 	next.Unbounded = f.Uint8() == 1
 	for _, ranges := range []*[]Range{&next.Lost, &next.Aborted} {
 		for range f.Count(2) { // a range takes at least 2 bytes

@@ -28,12 +28,12 @@ type salvageScan struct {
 	checkpoint *state // nil if there is none
 	findings   []wal.Finding
 
-	batches    int              // how many were intact so far
-	last       batch.Header     // the last intact batch
-	gap        gap              // the open gap, after the last intact batch
-	gaps       []gap            // the closed gaps
-	newBatches map[int64][]byte // the batches to insert, by offset
-	drop       map[uint64]bool  // the keys of the records to remove
+	intactCount int          // batches so far
+	last        batch.Header // the last intact batch
+	openGap     gap          // after the last intact batch
+	closedGaps  []gap
+	newBatches  map[int64][]byte // the batches to insert, by offset
+	invalidKeys map[uint64]bool  // the keys of the records to remove
 
 	// These fields follow the transactions (salvage_txns.go).
 	openTxns       map[int64]*salvagedTxn // by producer
@@ -54,7 +54,7 @@ type gap struct {
 func newSalvageScan(logStart int64, checkpoint *state) *salvageScan {
 	return &salvageScan{
 		logStart: logStart, checkpoint: checkpoint,
-		newBatches: map[int64][]byte{}, drop: map[uint64]bool{}, openTxns: map[int64]*salvagedTxn{},
+		newBatches: map[int64][]byte{}, invalidKeys: map[uint64]bool{}, openTxns: map[int64]*salvagedTxn{},
 	}
 }
 
@@ -71,7 +71,7 @@ func (s *salvageScan) parse(rec wal.Record) (h batch.Header, m batch.Marker, err
 			return h, m, err
 		}
 	}
-	outOfOrder := s.batches > 0 && (h.BaseOffset < s.last.NextOffset() || h.LeaderEpoch < s.last.LeaderEpoch)
+	outOfOrder := s.intactCount > 0 && (h.BaseOffset < s.last.NextOffset() || h.LeaderEpoch < s.last.LeaderEpoch)
 	if outOfOrder {
 		return h, m, fmt.Errorf("leader epoch %d follows offset %d of epoch %d", h.LeaderEpoch, s.last.LastOffset(), s.last.LeaderEpoch)
 	}
@@ -83,22 +83,22 @@ func (s *salvageScan) addIntact(rec wal.Record) error {
 	h, m, err := s.parse(rec)
 	if err != nil {
 		s.findings = append(s.findings, wal.Finding{Severity: wal.Corrupt, Text: fmt.Sprintf("the batch of offset %d: %v", rec.Key, err)})
-		s.drop[rec.Key] = true
+		s.invalidKeys[rec.Key] = true
 		return s.addLost(wal.Loss{First: rec.Key, Last: rec.Key})
 	}
-	s.take(&h, m)
+	s.addBatch(&h, m)
 	return nil
 }
 
-// take adds an intact batch, with its marker m if it is one.
-func (s *salvageScan) take(h *batch.Header, m batch.Marker) {
-	if s.batches == 0 {
+// addBatch adds an intact batch, with its marker m if it is one.
+func (s *salvageScan) addBatch(h *batch.Header, m batch.Marker) {
+	if s.intactCount == 0 {
 		s.last = *h // a gap at the start takes its epoch and time from this batch
 	}
 	s.closeGap(h.BaseOffset)
 	s.followTxn(h, m)
 	s.last = *h
-	s.batches++
+	s.intactCount++
 }
 
 // addLost adds damaged records to the open gap. If one wrong byte explains the damage, l.Likely is the record with that
@@ -108,15 +108,15 @@ func (s *salvageScan) addLost(l wal.Loss) error {
 	corrected := err == nil
 	if corrected && h.IsControl() { // a marker is so short and regular that its correction can be trusted
 		s.newBatches[h.BaseOffset] = slices.Clone(l.Likely)
-		s.take(&h, m)
+		s.addBatch(&h, m)
 		return nil
 	}
 
-	g := &s.gap
+	g := &s.openGap
 	if !g.found {
 		g.found = true
 		g.From = int64(l.First)
-		if s.batches > 0 {
+		if s.intactCount > 0 {
 			g.From = max(g.From, s.last.NextOffset())
 		}
 	}
@@ -147,16 +147,16 @@ func endOfLoss(l wal.Loss) (end int64, known bool) {
 
 // closeGap ends the gap, if there is one, at an offset.
 func (s *salvageScan) closeGap(end int64) {
-	g := s.gap
-	s.gap = gap{}
+	g := s.openGap
+	s.openGap = gap{}
 	if !g.found || g.From >= end {
 		return
 	}
 	g.End = end
 	g.epoch = s.last.LeaderEpoch
 	g.timestamp = s.last.MaxTimestamp
-	s.gaps = append(s.gaps, g)
-	if start := max(g.From, s.logStart); s.batches == 0 && start < end {
+	s.closedGaps = append(s.closedGaps, g)
+	if start := max(g.From, s.logStart); s.intactCount == 0 && start < end {
 		s.newBatches[start] = emptyBatch(start, g.epoch, g.timestamp)
 	}
 	for _, t := range s.openTxns {
@@ -170,46 +170,52 @@ func (s *salvageScan) closeGap(end int64) {
 // log.
 func (s *salvageScan) intactEnd(next int64) int64 {
 	switch {
-	case s.batches > 0:
+	case s.intactCount > 0:
 		return max(s.logStart, s.last.NextOffset())
-	case s.gap.found:
-		return max(s.logStart, s.gap.From)
+	case s.openGap.found:
+		return max(s.logStart, s.openGap.From)
 	}
 	return max(s.logStart, next)
 }
 
-// finish closes the last gap, replaces the lost markers, and fills in the plan. The intact batches end at reached, and
-// the log is known to have had records up to end.
-// If plan.Unbounded is set, records beyond end may be lost too.
-func (s *salvageScan) finish(plan *Salvage, reached, end int64) {
-	if s.batches == 0 { // no batch can lend its time and epoch to the new ones
+// closeTailGap turns the lost offsets after the intact batches into the last gap, and returns where they end.
+func (s *salvageScan) closeTailGap(plan *Salvage, intactEnd, knownEnd int64) (tailEnd int64) {
+	if s.intactCount == 0 { // no batch can lend its time and epoch to the new ones
 		s.last.MaxTimestamp = time.Now().UnixMilli()
 		if s.checkpoint != nil {
 			s.last.LeaderEpoch = max(s.checkpoint.lastEpoch, 0)
 		}
 	}
 
-	if end > max(reached, s.gap.End) || plan.Unbounded { // batches are gone without a trace
-		s.gap.found = true
-		s.gap.mayHaveMarker = true
+	scannedEnd := max(intactEnd, s.openGap.End)
+	if knownEnd > scannedEnd || plan.Unbounded { // batches are gone without a trace
+		s.openGap.found = true
+		s.openGap.mayHaveMarker = true
 	}
-	end = max(end, reached, s.gap.End)
-	s.gap.From = reached
-	s.closeGap(end)
+	tailEnd = max(knownEnd, scannedEnd)
+	s.openGap.From = intactEnd
+	s.closeGap(tailEnd)
+	return tailEnd
+}
 
+// finish closes the last gap, replaces the lost markers, and fills in the plan. The log is known to have had records up
+// to knownEnd. If plan.Unbounded is set, later records may be lost too.
+func (s *salvageScan) finish(plan *Salvage, intactEnd, knownEnd int64) {
+	tailEnd := s.closeTailGap(plan, intactEnd, knownEnd)
 	for _, id := range slices.Sorted(maps.Keys(s.openTxns)) {
 		if plan.Unbounded { // the marker may have been beyond the known end
-			s.openTxns[id].lastGapEnd = end + 1
+			s.openTxns[id].lastGapEnd = tailEnd + 1
 		}
-		s.replaceLostMarker(s.openTxns[id], nil, batch.Marker{})
+		s.replaceLostMarker(s.openTxns[id], nil, batch.Marker{}) // nil: its producer has no next batch
+	}
+	plan.End = s.placeMarkers(plan, tailEnd) // above tailEnd only if the log now ends in a new marker
+
+	endsInGap := plan.End > intactEnd && s.newBatches[plan.End-1] == nil
+	if endsInGap { // the offsets of a lost tail must not be used again
+		s.newBatches[tailEnd-1] = emptyBatch(tailEnd-1, s.last.LeaderEpoch, s.last.MaxTimestamp)
 	}
 
-	plan.End = s.placeMarkers(plan, end)                       // a marker that goes behind the end raises it
-	if plan.End > reached && s.newBatches[plan.End-1] == nil { // the offsets of a lost tail must not be used again
-		s.newBatches[end-1] = emptyBatch(end-1, s.last.LeaderEpoch, s.last.MaxTimestamp)
-	}
-
-	for _, g := range s.gaps {
+	for _, g := range s.closedGaps {
 		plan.Lost = append(plan.Lost, g.Range)
 	}
 	for offset, b := range s.newBatches {
@@ -217,8 +223,8 @@ func (s *salvageScan) finish(plan *Salvage, reached, end int64) {
 	}
 	slices.SortFunc(plan.newBatches, func(a, b wal.Record) int { return cmp.Compare(a.Key, b.Key) })
 	plan.Aborted = append(plan.Aborted, s.aborted...)
-	plan.drop = s.drop
-	plan.changed = plan.changed || len(plan.Lost)+len(s.missingMarkers)+len(s.drop) > 0
+	plan.invalidKeys = s.invalidKeys
+	plan.contentMayDiffer = plan.contentMayDiffer || len(plan.Lost)+len(s.missingMarkers)+len(s.invalidKeys) > 0
 }
 
 // emptyBatch returns a batch of one offset without a record, like those that compaction leaves.

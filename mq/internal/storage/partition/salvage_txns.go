@@ -36,10 +36,12 @@ func (t *salvagedTxn) span() Range { return Range{t.batches[0].From, t.batches[l
 // missingMarker is a marker that has to follow a transaction's batches, below the offset before.
 type missingMarker struct {
 	*salvagedTxn
-	how    batch.ControlType
-	before int64 // the producer's next batch; math.MaxInt64 if there is none
-	at     int64 // the lost marker's offset; -1 if that is not known
+	how          batch.ControlType
+	before       int64 // the producer's next batch, or noNextBatch
+	formerOffset int64 // the lost marker's offset; -1 if that is not known
 }
+
+const noNextBatch = math.MaxInt64
 
 // txnOutcome is what a checkpoint says of the transaction that a batch belongs to.
 type txnOutcome uint8
@@ -57,7 +59,7 @@ func (s *salvageScan) outcome(producer, offset int64) (txnOutcome, int64) {
 	if c == nil || offset >= c.end {
 		return outcomeUnknown, -1
 	}
-	for _, a := range c.txns.aborted[c.txns.from(offset):] {
+	for _, a := range c.txns.aborted[c.txns.abortedIndex(offset):] {
 		if a.Producer == producer && a.First <= offset {
 			return outcomeAborted, a.marker
 		}
@@ -73,8 +75,11 @@ func (s *salvageScan) followTxn(h *batch.Header, m batch.Marker) {
 	if !h.IsTransactional() && !h.IsControl() {
 		return
 	}
-	if t := s.openTxns[h.ProducerID]; t != nil && s.replaceLostMarker(t, h, m) {
-		delete(s.openTxns, h.ProducerID) // the new marker ends it before this batch
+	if t := s.openTxns[h.ProducerID]; t != nil {
+		endedByNewMarker := s.replaceLostMarker(t, h, m)
+		if endedByNewMarker {
+			delete(s.openTxns, h.ProducerID)
+		}
 	}
 	if h.IsControl() {
 		delete(s.openTxns, h.ProducerID)
@@ -98,23 +103,23 @@ func (s *salvageScan) replaceLostMarker(t *salvagedTxn, next *batch.Header, m ba
 		return false
 	}
 
-	need := missingMarker{salvagedTxn: t, how: batch.Abort, before: math.MaxInt64}
+	missing := missingMarker{salvagedTxn: t, how: batch.Abort, before: noNextBatch}
 	if next != nil {
-		need.before = next.BaseOffset
+		missing.before = next.BaseOffset
 	}
 	nextIsMarker := func(how batch.ControlType) bool { return next != nil && next.IsControl() && m.Type == how }
 	outcome, marker := s.outcome(t.producer, t.span().End-1)
-	need.at = marker
+	missing.formerOffset = marker
 	switch outcome {
 	case outcomeAborted:
-		if marker >= need.before { // the transaction goes on after the gap
+		if marker >= missing.before { // the transaction goes on after the gap
 			return false
 		}
 	case outcomeCommitted:
 		if nextIsMarker(batch.Commit) || s.hasCommittedRecords(next) { // a later commit marker covers these records too
 			return false
 		}
-		need.how = batch.Commit
+		missing.how = batch.Commit
 	case outcomeOpen, outcomeUnknown:
 		openAfterGap := outcome == outcomeOpen && t.lastGapEnd <= s.checkpoint.end
 		if openAfterGap {
@@ -125,7 +130,7 @@ func (s *salvageScan) replaceLostMarker(t *salvagedTxn, next *batch.Header, m ba
 			return false
 		}
 	}
-	s.missingMarkers = append(s.missingMarkers, need)
+	s.missingMarkers = append(s.missingMarkers, missing)
 	return true
 }
 
@@ -144,32 +149,34 @@ func (s *salvageScan) hasCommittedRecords(h *batch.Header) bool {
 func (s *salvageScan) placeMarkers(plan *Salvage, end int64) int64 {
 	// Markers whose offsets are known choose first, and then those that must come earliest.
 	slices.SortStableFunc(s.missingMarkers, func(a, b missingMarker) int {
-		return cmp.Or(cmp.Compare(b.at, a.at), cmp.Compare(a.before, b.before))
+		return cmp.Or(cmp.Compare(b.formerOffset, a.formerOffset), cmp.Compare(a.before, b.before))
 	})
-	for _, need := range s.missingMarkers {
-		offset, g := s.freeOffset(Range{max(need.span().End, need.at), need.before})
-		if offset < 0 && need.before == math.MaxInt64 {
-			offset = end
-			g.epoch = s.last.LeaderEpoch
-			g.timestamp = s.last.MaxTimestamp
+	for _, missing := range s.missingMarkers {
+		offset, g := s.freeOffset(Range{max(missing.span().End, missing.formerOffset), missing.before})
+		switch {
+		case offset >= 0:
+			s.putMarker(missing, offset, g.epoch, g.timestamp)
+		case missing.before == noNextBatch:
+			s.putMarker(missing, end, s.last.LeaderEpoch, s.last.MaxTimestamp)
 			end++
-		}
-		if offset >= 0 {
-			spec := batch.Spec{BaseOffset: offset, LeaderEpoch: g.epoch, ProducerID: need.producer, ProducerEpoch: need.epoch}
-			s.newBatches[offset] = batch.AppendMarker(nil, spec, batch.Marker{Type: need.how, Timestamp: g.timestamp})
-			continue
-		}
-		for _, b := range need.batches {
-			s.newBatches[b.From] = emptyBatch(b.From, b.leaderEpoch, b.timestamp)
-			plan.Lost = append(plan.Lost, b.Range)
+		default:
+			for _, b := range missing.batches {
+				s.newBatches[b.From] = emptyBatch(b.From, b.leaderEpoch, b.timestamp)
+				plan.Lost = append(plan.Lost, b.Range)
+			}
 		}
 	}
 	return end
 }
 
+func (s *salvageScan) putMarker(m missingMarker, offset int64, leaderEpoch int32, timestamp int64) {
+	spec := batch.Spec{BaseOffset: offset, LeaderEpoch: leaderEpoch, ProducerID: m.producer, ProducerEpoch: m.epoch}
+	s.newBatches[offset] = batch.AppendMarker(nil, spec, batch.Marker{Type: m.how, Timestamp: timestamp})
+}
+
 // freeOffset returns the first lost offset in a range at which nothing has been put, and its gap; -1 if there is none.
 func (s *salvageScan) freeOffset(within Range) (int64, gap) {
-	for _, g := range s.gaps {
+	for _, g := range s.closedGaps {
 		for offset := max(g.From, within.From); offset < min(g.End, within.End); offset++ {
 			if s.newBatches[offset] == nil {
 				return offset, g

@@ -26,12 +26,12 @@ import (
 //
 // prepareWrite makes the files dirty before any change, and only Partition.Close makes them clean again.
 type logStore struct {
-	cfg      Config // relocate changes Dir, FS, Pack and Flusher
-	dir      directory
-	inMemory bool
-	found    bool // Open has found the partition's files; constant afterwards
-	settings atomic.Pointer[Settings]
-	live     *liveState // the log's current state; leo is the log end offset
+	cfg           Config // relocate changes Dir, FS, Pack and Flusher
+	dir           directory
+	inMemory      bool
+	existedAtOpen bool // Open has found the partition's files
+	settings      atomic.Pointer[Settings]
+	live          *liveState // the log's current state; leo is the log end offset
 
 	compactMu ioMutex // for a compaction, a thinning or an erasure
 	upkeepMu  ioMutex // for checkpoints, the log start and truncation
@@ -214,8 +214,8 @@ const preallocateBytes = 256 << 10
 func (ls *logStore) openLog(at *Config) (*wal.Log, error) {
 	cfg := wal.Config{FS: at.FS, SegmentBytes: ls.segmentBytes(ls.settings.Load()), Flusher: at.Flusher, Logger: ls.cfg.Logger, NoLock: true}
 	cfg.Clock = ls.cfg.Clock
-	cfg.ParentDurable = true   // the directory is durable by the time that it has a meta file, or a move begins
-	cfg.DirDurable = !ls.found // a log's directory that this process has created is synced already
+	cfg.ParentDurable = true           // the directory is durable by the time that it has a meta file, or a move begins
+	cfg.DirDurable = !ls.existedAtOpen // a log's directory that this process has created is synced already
 	if !ls.inMemory {
 		cfg.PreallocateBytes = preallocateBytes
 	}

@@ -31,9 +31,9 @@ type Thinner struct {
 	pins        *pinSet // held by backups, which need the log unchanged
 	lastStable  func(hw int64) int64
 
-	gaps      atomic.Pointer[intervals.Set] // as of the last pass; nil unless that was a leader's
-	requested atomic.Bool                   // another pass is due, however small the log is
-	measured  map[uint64]*measurement       // by the id of the segment; guarded by compactMu
+	gaps          atomic.Pointer[intervals.Set] // as of the last pass; nil unless that was a leader's
+	passRequested atomic.Bool                   // another pass is due, however small the log is
+	measured      map[uint64]*measurement       // by the id of the segment; guarded by compactMu
 }
 
 func (th *Thinner) segmentBytes() int64 {
@@ -47,13 +47,17 @@ func (th *Thinner) Due() bool {
 		return false
 	}
 	l, err := th.store.wal()
-	return err == nil && (th.requested.Swap(false) || l.Size() >= th.segmentBytes()/2)
+	if err != nil {
+		return false
+	}
+	requested := th.passRequested.Swap(false)
+	return requested || l.Size() >= th.segmentBytes()/2
 }
 
 // Gaps returns the offsets that the last pass of a leader has found missing from the log. The caller must not change
 // them. Gaps makes another pass due, since a new leader knows none.
 func (th *Thinner) Gaps() intervals.Set {
-	th.requested.Store(true)
+	th.passRequested.Store(true)
 	if gaps := th.gaps.Load(); gaps != nil {
 		return *gaps
 	}
@@ -92,8 +96,8 @@ func (p *ThinPass) AsLeader(unneeded intervals.Set) (rewritten bool, err error) 
 		unneeded = unneeded[1:]
 	}
 
-	return p.run(unneeded, func() ([]thinSegment, error) {
-		if p.th.gaps.Load() == nil {
+	return p.removeOffsets(unneeded, func() ([]thinSegment, error) {
+		if newLeader := p.th.gaps.Load() == nil; newLeader {
 			p.th.measured = nil // as a follower, the log may have copied gaps since it was measured
 		}
 		segments, err := p.measure(roughly)
@@ -103,7 +107,8 @@ func (p *ThinPass) AsLeader(unneeded intervals.Set) (rewritten bool, err error) 
 		p.th.gaps.Store(new(p.th.gapsOf(segments)))
 
 		worthwhile := func(s thinSegment) bool { return 2*s.freed >= s.Bytes }
-		return chooseRun(segments, worthwhile, p.th.segmentBytes(), p.th.segmentBytes()), nil
+		freedMin := p.th.segmentBytes()
+		return chooseRun(segments, worthwhile, freedMin, p.th.segmentBytes()), nil
 	})
 }
 
@@ -114,23 +119,24 @@ func (p *ThinPass) AsFollower(gaps intervals.Set, finished func() intervals.Set)
 	p.th.gaps.Store(nil)
 	hasRemovable := func(s thinSegment) bool { return s.freed > 0 }
 
-	return p.run(gaps, func() ([]thinSegment, error) {
+	return p.removeOffsets(gaps, func() ([]thinSegment, error) {
 		segments, err := p.measure(exactly)
 		if err != nil || !slices.ContainsFunc(segments, hasRemovable) {
 			return nil, err
 		}
 
-		p.th.requested.Store(true)
+		p.th.passRequested.Store(true)
 		p.removable = intersect(p.removable, finished())
 		segments, err = p.measure(exactly)
-		return chooseRun(segments, hasRemovable, 1, p.th.segmentBytes()), err
+		const freedMin = 1
+		return chooseRun(segments, hasRemovable, freedMin, p.th.segmentBytes()), err
 	})
 }
 
 func intersect(a, b intervals.Set) intervals.Set { return a.Without(b.Complement()) }
 
-// run removes offsets from the segments that choose returns. It sets p.removable before it calls choose.
-func (p *ThinPass) run(offsets intervals.Set, choose func() ([]thinSegment, error)) (rewritten bool, err error) {
+// removeOffsets removes offsets from the segments that choose returns. It sets p.removable before it calls choose.
+func (p *ThinPass) removeOffsets(offsets intervals.Set, choose func() ([]thinSegment, error)) (rewritten bool, err error) {
 	store := p.th.store
 	store.compactMu.lock()
 	defer store.compactMu.unlock()
@@ -307,7 +313,7 @@ func (p *ThinPass) commit(r *wal.Replacement, c *thinCopy) error {
 	}
 
 	th.cursors.closeIdle()
-	th.requested.Store(true)
+	th.passRequested.Store(true)
 	th.store.notifyDiscard()
 	return nil
 }
@@ -324,8 +330,8 @@ func (th *Thinner) pruneTimeIndex(within Range, bytes int64) {
 	first, _ := slices.BinarySearchFunc(st.timeIndex, within.From, byOffset)
 	end, _ := slices.BinarySearchFunc(st.timeIndex, within.End, byOffset)
 
-	// The index needs one entry for every indexEvery bytes.
-	stride := max((end-first)/int(bytes/st.indexEvery+1), 1)
+	entriesNeeded := int(bytes/st.indexEvery + 1)
+	stride := max((end-first)/entriesNeeded, 1)
 	var kept []indexEntry
 	for i := first; i < end; i += stride {
 		kept = append(kept, st.timeIndex[i])

@@ -23,10 +23,10 @@ type thinCopy struct {
 	pass    *ThinPass // has the removable offsets, and the limit from which all batches stay as they are
 	batches Range
 
-	lastBatches lastBatches     // by whose headers a replay recognizes each producer's retries
-	lastMarkers map[int64]int64 // by producer, the offset of its last marker in the range, below the pass's limit
-	txnRemoved  map[int64]bool  // by producer: the copy has passed a marker, and kept no batch since
-	epoch       int32           // the leader epoch of the previous batch
+	lastBatches         lastBatches     // by whose headers a replay recognizes each producer's retries
+	lastMarkers         map[int64]int64 // by producer, the offset of its last marker in the range, below the pass's limit
+	keptNoneSinceMarker map[int64]bool  // by producer; false before its first marker in the range
+	epoch               int32           // the leader epoch of the previous batch
 
 	written    int64 // bytes
 	removedAny bool
@@ -38,7 +38,7 @@ func (p *ThinPass) newCopy(batches Range) *thinCopy {
 	defer live.mu.Unlock()
 	return &thinCopy{
 		pass: p, batches: batches, lastBatches: newLastBatches(live.state.producers, p.limit),
-		lastMarkers: map[int64]int64{}, txnRemoved: map[int64]bool{}, epoch: beforeFirstBatch,
+		lastMarkers: map[int64]int64{}, keptNoneSinceMarker: map[int64]bool{}, epoch: beforeFirstBatch,
 	}
 }
 
@@ -74,8 +74,7 @@ func (c *thinCopy) reduce(h *batch.Header, b []byte) []byte {
 
 	if h.IsControl() {
 		removed := !beginsEpoch && c.removesMarker(h, b)
-		// The producer's next transaction begins here, and counts as removed until one of its batches is kept.
-		c.txnRemoved[h.ProducerID] = true
+		c.keptNoneSinceMarker[h.ProducerID] = true
 		if removed {
 			return nil
 		}
@@ -87,7 +86,7 @@ func (c *thinCopy) reduce(h *batch.Header, b []byte) []byte {
 	if emptied && !beginsEpoch && !c.lastBatches.has(h) {
 		return nil
 	}
-	delete(c.txnRemoved, h.ProducerID)
+	delete(c.keptNoneSinceMarker, h.ProducerID)
 	return kept
 }
 
@@ -96,7 +95,7 @@ func (c *thinCopy) removesMarker(h *batch.Header, b []byte) bool {
 	if err != nil || marker.Type != batch.Commit || !c.pass.removable.Contains(h.BaseOffset) {
 		return false
 	}
-	return c.txnRemoved[h.ProducerID] && h.BaseOffset < c.lastMarkers[h.ProducerID]
+	return c.keptNoneSinceMarker[h.ProducerID] && h.BaseOffset < c.lastMarkers[h.ProducerID]
 }
 
 func (c *thinCopy) withoutRemovable(h *batch.Header, b []byte) []byte {

@@ -21,12 +21,12 @@ type thinSegment struct {
 
 // measurement is the result of reading a segment.
 type measurement struct {
-	bytes     int64         // the size of the segment at that time
-	from      int64         // its first offset that could be removable
-	removable int64         // how many of its offsets were removable
-	freed     int64         // about how many bytes their removal frees
-	largest   int64         // the most that one more removable offset can add to freed
-	gaps      intervals.Set // the offsets without a record or marker, up to the next segment
+	bytes          int64         // the size of the segment at that time
+	from           int64         // its first offset that could be removable
+	removableCount int64         // how many of its offsets were removable
+	freed          int64         // about how many bytes their removal frees
+	perOffsetMax   int64         // the most that one more removable offset can add to freed
+	gaps           intervals.Set // the offsets without a record or marker, up to the next segment
 }
 
 // precision says how current the measurements have to be.
@@ -42,57 +42,63 @@ const (
 
 // measure returns the log's segments with what a rewrite would free. It drops the measurements of deleted segments.
 func (p *ThinPass) measure(how precision) ([]thinSegment, error) {
-	exact := how == exactly
 	infos := p.log.Segments()
 	segments := make([]thinSegment, len(infos))
 	measured := map[uint64]*measurement{}
 	for i, info := range infos {
-		segments[i].SegmentInfo = info
-		offsets := Range{int64(info.First), p.limit} // the last segment counts only up to the pass's limit
+		offsets := Range{int64(info.First), p.limit} // the batches from p.limit on are never removed
 		if i+1 < len(infos) {
 			offsets.End = int64(infos[i+1].First)
 		}
-		m := p.th.measured[info.ID]
+		m, freed, err := p.measureSegment(info, offsets, how)
+		if err != nil {
+			return nil, err
+		}
+		segments[i] = thinSegment{info, freed}
 		if m != nil {
 			measured[info.ID] = m
-		}
-
-		current := &measurement{bytes: info.Bytes, removable: p.removable.Count(offsets.From, offsets.End)}
-		if current.removable == 0 {
-			continue
-		}
-		current.from = max(offsets.From, p.removable[0].From)
-
-		// A leader leaves the active segment alone, unless it is oversized. That happens if it was begun before the
-		// topic had a queue.
-		eligible := exact || info.Sealed || info.Bytes > 2*p.th.segmentBytes()
-		if m == nil || (eligible && m.outdated(current, exact)) {
-			if err := p.read(offsets, current); err != nil {
-				return nil, err
-			}
-			m = current
-			measured[info.ID] = m
-		}
-		if eligible {
-			segments[i].freed = min(m.freed, info.Bytes)
 		}
 	}
 	p.th.measured = measured
 	return segments, nil
 }
 
+// measureSegment returns the measurement to cache for a segment, if any, and how many bytes this pass can free there.
+func (p *ThinPass) measureSegment(info wal.SegmentInfo, offsets Range, how precision) (m *measurement, freed int64, err error) {
+	m = p.th.measured[info.ID]
+	removable := p.removable.Count(offsets.From, offsets.End)
+	if removable == 0 {
+		return m, 0, nil
+	}
+
+	// A leader leaves the active segment alone, unless it is oversized. That happens if it was begun before the topic
+	// had a queue.
+	mayRewrite := how == exactly || info.Sealed || info.Bytes > 2*p.th.segmentBytes()
+	unread := &measurement{bytes: info.Bytes, from: max(offsets.From, p.removable[0].From), removableCount: removable}
+	if m == nil || (mayRewrite && m.outdated(unread, how)) {
+		m = unread
+		if err := p.read(offsets, m); err != nil {
+			return nil, 0, err
+		}
+	}
+	if !mayRewrite {
+		return m, 0, nil
+	}
+	return m, min(m.freed, info.Bytes), nil
+}
+
 // outdated reports whether the segment has to be read again. current has the fields that are known without reading it.
-func (m *measurement) outdated(current *measurement, exact bool) bool {
-	added := current.removable - m.removable
+func (m *measurement) outdated(current *measurement, how precision) bool {
+	added := current.removableCount - m.removableCount
 	if added < 0 || current.from > m.from { // m counts records that are no longer removable
 		return true
 	}
 	if added == 0 {
 		return false
 	}
-	freedAtMost := m.freed + min(added, m.bytes)*m.largest // a segment has fewer records than bytes
+	freedAtMost := m.freed + min(added, m.bytes)*m.perOffsetMax // a segment has fewer records than bytes
 	mayBeHalf := 2*freedAtMost >= m.bytes
-	return exact || current.bytes != m.bytes || mayBeHalf
+	return how == exactly || current.bytes != m.bytes || mayBeHalf
 }
 
 // read completes a measurement from the batches in a range.
@@ -117,26 +123,26 @@ func (p *ThinPass) measureBatch(h *batch.Header, b []byte, m *measurement, prese
 		overhead *= 2 // its marker may go with it
 	}
 
-	removed := int64(0)
+	removedBytes := int64(0)
 	r := batch.NewReader(*h, section)
 	for rest := section; r.Next(); rest = r.Rest() {
 		offset := r.Record().Offset
 		size := int64(len(rest) - len(r.Rest()))
 		present = present.Append(offset, offset+1)
 		if p.removable.Contains(offset) {
-			removed += size
+			removedBytes += size
 		} else {
-			m.largest = max(m.largest, size+overhead)
+			m.perOffsetMax = max(m.perOffsetMax, size+overhead)
 		}
 	}
-	if r.Err() != nil || removed == 0 {
+	if r.Err() != nil || removedBytes == 0 {
 		return present
 	}
 
-	// removed counts uncompressed bytes, so scale it to the batch's stored size.
-	compressedShare := removed * int64(len(batch.Section(b))) / int64(len(section))
+	// removedBytes counts uncompressed bytes, so scale it to the batch's stored size.
+	compressedShare := removedBytes * int64(len(batch.Section(b))) / int64(len(section))
 	m.freed += max(compressedShare, 1)
-	if removed == int64(len(section)) {
+	if removedBytes == int64(len(section)) {
 		m.freed += overhead
 	}
 	return present

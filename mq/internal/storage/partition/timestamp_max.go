@@ -28,25 +28,28 @@ func (rd *Reader) OffsetOfMaxTimestamp(upTo int64) (found Found, ok bool, err er
 // only if the record with the index's maximum has been deleted, or if the index does not cover all batches.
 func (rd *Reader) offsetOfMaxTimestamp(upTo int64) (Found, error) {
 	rd.live.mu.Lock()
-	from := rd.live.logStart.Load()
-	indexCoversAll := rd.live.state.untimedBelow <= from // the index may lack the timestamps of batches below untimedBelow
-	var last indexEntry                                  // its Max is the largest timestamp below its Offset
+	logStart := rd.live.logStart.Load()
+	indexCoversAll := rd.live.state.untimedBelow <= logStart // the index may lack the batches below untimedBelow
+	var indexedEnd, indexedMax int64                         // indexedMax is the largest timestamp below the offset indexedEnd
 	for _, e := range rd.live.state.timeIndex {
 		if indexCoversAll && e.Offset <= upTo {
-			last = e
+			indexedEnd, indexedMax = e.Offset, e.Max
 		}
 	}
 	rd.live.mu.Unlock()
+	if indexedEnd <= logStart {
+		return rd.scanForMax(logStart, upTo)
+	}
 
-	best, err := rd.scanForMax(max(from, last.Offset), upTo)
-	if err != nil || last.Offset <= from || best.Timestamp > last.Max {
-		return best, err
+	tailMax, err := rd.scanForMax(indexedEnd, upTo)
+	if err != nil || tailMax.Timestamp > indexedMax {
+		return tailMax, err
 	}
 	// The maximum lies in the indexed part. Find its record, which may have been deleted since.
-	if found, ok, err := rd.offsetForTimestamp(last.Max, upTo); ok || err != nil {
+	if found, ok, err := rd.offsetForTimestamp(indexedMax, upTo); ok || err != nil {
 		return found, err
 	}
-	return rd.scanForMax(from, upTo)
+	return rd.scanForMax(logStart, upTo)
 }
 
 // scanForMax returns the record with the largest timestamp between two offsets. It decodes only the batches that may

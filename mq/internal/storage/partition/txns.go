@@ -27,7 +27,7 @@ type txns struct {
 // endedTxn is a transaction, or several consecutive ones that count as if all had ended with the last marker.
 type endedTxn struct {
 	first, marker int64
-	n             int // how many
+	size          int // how many transactions
 }
 
 // abortedTxn is an entry of the index of aborted transactions.
@@ -67,16 +67,18 @@ func (t *txns) end(producer, first, marker int64, how batch.ControlType) {
 // carry in a binary counter, a merge may overfill the next size. Merging can only lower the last stable offset.
 func mergeOldest(all []endedTxn) []endedTxn {
 	for end := len(all); end > endedPerSize; {
-		i := end - 1
-		for i > 0 && all[i-1].n == all[i].n { // until all[i:end] are all the entries of one size
-			i--
+		size := all[end-1].size
+		oldest := end - 1 // all[oldest:end] will be the entries of that size
+		for oldest > 0 && all[oldest-1].size == size {
+			oldest--
 		}
-		if end-i <= endedPerSize {
+		if end-oldest <= endedPerSize {
 			break
 		}
-		all[i+1] = endedTxn{min(all[i].first, all[i+1].first), all[i+1].marker, 2 * all[i].n}
-		all = slices.Delete(all, i, i+1)
-		end = i + 1
+		a, b := all[oldest], all[oldest+1]
+		all[oldest] = endedTxn{first: min(a.first, b.first), marker: b.marker, size: 2 * size}
+		all = slices.Delete(all, oldest+1, oldest+2)
+		end = oldest + 1 // the merged entry is the newest of the next size
 	}
 	return all
 }
@@ -102,8 +104,8 @@ func (t *txns) lastStable(hw int64) int64 {
 	return hw
 }
 
-// from returns the index of the first aborted transaction that ends at an offset or later.
-func (t *txns) from(offset int64) int {
+// abortedIndex returns the index of the first aborted transaction that ends at an offset or later.
+func (t *txns) abortedIndex(offset int64) int {
 	return sort.Search(len(t.aborted), func(i int) bool { return t.aborted[i].marker >= offset })
 }
 
@@ -117,14 +119,14 @@ func (t *txns) forgetAborted(markers []int64) {
 
 // raiseStart forgets the aborted transactions that end below start.
 func (t *txns) raiseStart(start int64) (forgot bool) {
-	i := t.from(start)
+	i := t.abortedIndex(start)
 	t.aborted = slices.Delete(t.aborted, 0, i)
 	return i > 0
 }
 
 // appendAborted appends the aborted transactions with records in [from, to), in the order of their markers.
 func (t *txns) appendAborted(dst []batch.AbortedTxn, from, to int64) []batch.AbortedTxn {
-	for _, a := range t.aborted[t.from(from):] {
+	for _, a := range t.aborted[t.abortedIndex(from):] {
 		if a.First < to {
 			dst = append(dst, a.AbortedTxn)
 		}
