@@ -95,10 +95,12 @@ func Abandon(cfg Config, now time.Time) (err error) {
 	defer func() { err = errors.Join(err, s.Close()) }()
 	for _, dir := range s.dirs() {
 		err := s.checkID(dir)
+		if err == nil || IsDamage(err) || errors.Is(err, fs.ErrNotExist) {
+			continue
+		}
 		// The files of another server must stay. A wrong myid is mere damage if the epochs file names this server.
-		mayBeForeign := err != nil && !IsDamage(err) && !errors.Is(err, fs.ErrNotExist)
-		ownByEpochs := func() bool { return dir == cfg.Dir && s.epochsOwner() == cfg.ID }
-		if mayBeForeign && !ownByEpochs() {
+		ownByEpochs := dir == cfg.Dir && s.epochsOwner() == cfg.ID
+		if !ownByEpochs {
 			return err
 		}
 	}

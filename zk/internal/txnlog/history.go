@@ -53,19 +53,23 @@ func (s *Store) commonPrefix(w *zab.HistoryWanted) (zab.Zxid, bool, error) {
 		}
 	}
 
-	// The logs share no epoch. This log can still continue the learner's base, if it has that entry or the next one.
-	z, ok, err := s.lastZxidUpTo(w.Base)
+	return s.continueBase(w.Base) // the logs share no epoch
+}
+
+// continueBase returns the learner's base, and whether this log can continue it: it must have that entry or the next.
+func (s *Store) continueBase(base zab.Zxid) (zab.Zxid, bool, error) {
+	floor, reachesBack, err := s.lastZxidUpTo(base)
 	if err != nil {
 		return 0, false, err
 	}
-	if ok {
-		return w.Base, z == w.Base, nil
+	if reachesBack {
+		return base, floor == base, nil
 	}
-	// This log has nothing up to the base, so it must begin right after it. After an empty history comes zxid (1, 1).
-	first, ok := s.log().First()
-	z = zab.Zxid(first)
-	followsBase := z == w.Base+1 || (w.Base == 0 && z == zab.MakeZxid(1, 1))
-	return w.Base, ok && followsBase, nil
+
+	key, hasEntries := s.log().First()
+	first := zab.Zxid(key)
+	followsEmptyHistory := base == 0 && first == zab.MakeZxid(1, 1)
+	return base, hasEntries && (first == base+1 || followsEmptyHistory), nil
 }
 
 // lastZxidUpTo returns the greatest zxid in the log up to z.

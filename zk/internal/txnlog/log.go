@@ -66,11 +66,13 @@ func (s *Store) openLog() error {
 // another.
 func (s *Store) missingLog() error {
 	dir := s.logPath()
-	former := s.path(logDir) // where the log is without a LogDir
-	if _, err := s.cfg.FS.ReadDir(former); err == nil && former != filepath.Clean(s.cfg.LogDir) {
-		return fmt.Errorf("%s: the log is missing, and there is one in %s: move it, or start without a directory for the log", dir, former)
+	defaultPath := s.path(logDir) // where the log is without a LogDir
+	_, err := s.cfg.FS.ReadDir(defaultPath)
+	isLogDirItself := defaultPath == filepath.Clean(s.cfg.LogDir)
+	if leftBehind := err == nil && !isLogDirItself; leftBehind {
+		return fmt.Errorf("%s: the log is missing, and there is one in %s: move it, or start without a directory for the log", dir, defaultPath)
 	}
-	_, err := fileSize(s.cfg.FS, s.path(elsewhereFile))
+	_, err = fileSize(s.cfg.FS, s.path(elsewhereFile))
 	hadLogDir := !errors.Is(err, fs.ErrNotExist)
 	if s.hasLogDir() || hadLogDir {
 		return fmt.Errorf("%s: the log is missing: name and mount the directory that has it (dataLogDir). If it is lost, move %s away, "+

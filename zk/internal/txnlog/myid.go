@@ -72,7 +72,7 @@ func (s *Store) claimDataDir() error {
 // missing.
 func (s *Store) checkID(dir string) error {
 	path := filepath.Join(dir, myidFile)
-	switch id, ok, err := s.readNumber(path); {
+	switch id, ok, err := s.readMyID(path); {
 	case err != nil:
 		return err
 	case !ok:
@@ -93,8 +93,8 @@ func (s *Store) writeMyID(dir string) error {
 	return vfs.WriteFile(s.cfg.FS, filepath.Join(dir, myidFile), fmt.Appendf(nil, "%d\n", s.cfg.ID))
 }
 
-// readNumber reads the server id in a myid file. ok is false if the file is missing.
-func (s *Store) readNumber(path string) (n int64, ok bool, err error) {
+// readMyID reads the server id in a myid file. ok is false if the file is missing.
+func (s *Store) readMyID(path string) (n int64, ok bool, err error) {
 	data, err := readSmall(s.cfg.FS, path, smallFileMax)
 	if errors.Is(err, fs.ErrNotExist) {
 		return 0, false, nil

@@ -24,7 +24,7 @@ func Read(cfg Config, apply func(e zab.Entry) error) (rec zab.Recovered, err err
 	}
 	defer func() { err = errors.Join(err, s.Close()) }()
 
-	id, ok, err := s.readNumber(s.path(myidFile))
+	id, ok, err := s.readMyID(s.path(myidFile))
 	if err != nil {
 		return rec, err
 	}
@@ -105,7 +105,7 @@ func Check(cfg Config, checked func(path, summary string, err error)) {
 	}
 	defer s.Close()
 
-	id, _, err := s.readNumber(s.path(myidFile))
+	id, _, err := s.readMyID(s.path(myidFile))
 	report(s.path(myidFile), "", err)
 	_, err = s.recoverEpochs()
 	report(s.path(epochsFile), "", err)

@@ -41,10 +41,10 @@ type Salvaged struct {
 	Starts   bool           // Open succeeds in spite of the damage
 	Salvaged bool           // the directory holds the result of Keep, which no server has used yet
 
-	s      *Store
-	stamp  string // names the set-aside files to read; empty for the regular files
-	moving bool   // Abandon was interrupted, so some files may not have been moved
-	epoch  uint32 // the highest epoch found in the files
+	s           *Store
+	asideStamp  string // names the set-aside files to read; empty for the regular files
+	partlyMoved bool   // Abandon was interrupted, so some files may not have been moved
+	epoch       uint32 // the highest epoch found in the files
 }
 
 // Salvage reads a directory however damaged it is, and changes nothing. For a server under repair it reads the files
@@ -76,7 +76,7 @@ func (r *Salvaged) Close() error { return r.s.Close() }
 // starts reports whether a server could start from the directory with its vote.
 func (r *Salvaged) starts() bool {
 	cfg := r.s.cfg
-	id, _, _ := r.s.readNumber(r.s.path(myidFile)) // Read reports an error
+	id, _, _ := r.s.readMyID(r.s.path(myidFile)) // Read reports an error
 	cfg.ID = zab.ServerID(id)
 	cfg.Restore = cfg.Check // only verify the snapshot; the caller's Restore is for the salvage
 	rec, err := Read(cfg, func(zab.Entry) error { return nil })
@@ -92,40 +92,42 @@ func (r *Salvaged) collectDamage(err error) error {
 	return err
 }
 
-// findSet decides which files to read. If a repair is in progress, those are the files that its first Abandon has moved
-// aside.
-func (r *Salvaged) findSet() error {
+// chooseFiles decides which files to read. If a repair is in progress, those are the files that its first Abandon has
+// moved aside.
+func (r *Salvaged) chooseFiles() error {
 	markers, err := r.s.listStamps(damagedPrefix, repairingPrefix)
 	if err != nil || len(markers) == 0 {
 		return err
 	}
-	moving, err := r.s.listStamps(damagedPrefix)
+	interrupted, err := r.s.listStamps(damagedPrefix)
 	if err != nil {
 		return err
 	}
 	r.s.repairing = true
-	r.Salvaged = r.s.Salvaged() && len(moving) == 0
+	keepFinished := r.s.Salvaged() // looks for the marker file that Keep writes last
+	r.Salvaged = keepFinished && len(interrupted) == 0
 	if r.Salvaged {
 		return nil // Keep has written the regular files
 	}
-	r.stamp = markers[0]
-	r.moving = slices.Contains(moving, markers[0])
+	r.asideStamp = markers[0]
+	r.partlyMoved = slices.Contains(interrupted, markers[0])
 	return nil
 }
 
 // locate returns the current location of the file that normally lives at path.
 func (r *Salvaged) locate(path string) string {
-	if r.stamp == "" {
+	if r.asideStamp == "" {
 		return path
 	}
-	aside := asidePath(path, r.stamp)
-	if names, _ := r.s.cfg.FS.ReadDir(filepath.Dir(path)); r.moving && !slices.Contains(names, filepath.Base(aside)) {
+	aside := asidePath(path, r.asideStamp)
+	names, _ := r.s.cfg.FS.ReadDir(filepath.Dir(path))
+	if notMovedYet := r.partlyMoved && !slices.Contains(names, filepath.Base(aside)); notMovedYet {
 		return path
 	}
 	return aside
 }
 
-// listZxids is like Store.listZxids for the files that findSet has chosen.
+// listZxids is like Store.listZxids for the files that chooseFiles has chosen.
 func (r *Salvaged) listZxids(prefix string) (zs []zab.Zxid, err error) {
 	names, err := r.s.cfg.FS.ReadDir(r.s.cfg.Dir)
 	for _, name := range names {
@@ -142,11 +144,11 @@ func (r *Salvaged) listZxids(prefix string) (zs []zab.Zxid, err error) {
 // read examines all files, and records their damage. It returns only errors that are not damage.
 func (r *Salvaged) read(to Replay) error {
 	s := r.s
-	if err := r.findSet(); err != nil {
+	if err := r.chooseFiles(); err != nil {
 		return err
 	}
-	if r.stamp != "" {
-		r.Damage = append(r.Damage, damagef(s.cfg.Dir, "the server has set damaged files aside as %s%s.*, and has no verified copy yet", asidePrefix, r.stamp))
+	if r.asideStamp != "" {
+		r.Damage = append(r.Damage, damagef(s.cfg.Dir, "the server has set damaged files aside as %s%s.*, and has no verified copy yet", asidePrefix, r.asideStamp))
 	}
 
 	epochs, err := readEpochs(s.cfg.FS, r.locate(s.path(epochsFile)))
@@ -181,7 +183,7 @@ func (r *Salvaged) read(to Replay) error {
 func (r *Salvaged) identify(epochsOwner zab.ServerID, needsMyID bool) error {
 	s := r.s
 	path := s.path(myidFile)
-	id, ok, err := s.readNumber(path)
+	id, ok, err := s.readMyID(path)
 	missing := err == nil && !ok
 	switch {
 	case missing && needsMyID:

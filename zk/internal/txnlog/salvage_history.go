@@ -118,35 +118,41 @@ type logWalk struct {
 }
 
 func (w *logWalk) intact(rec wal.Record) error {
-	w.entry(zab.Entry{Zxid: zab.Zxid(rec.Key), Data: rec.Payload}, false)
+	const guessed = false
+	w.entry(zab.Entry{Zxid: zab.Zxid(rec.Key), Data: rec.Payload}, guessed)
 	return nil
 }
 
-// lost handles a damaged record. It passes on the likely content if changing one byte makes the checksum fit. It skips
-// a record that the snapshot covers. Any other loss may be a gap.
+// lost handles a damaged stretch of the log.
 func (w *logWalk) lost(l wal.Loss) error {
-	// Payload is set only if the loss is one record with an intact header, so that First is its zxid.
-	covered := l.Payload != nil && zab.Zxid(l.First) <= w.last
-	if l.Likely != nil || covered {
-		w.entry(zab.Entry{Zxid: zab.Zxid(l.First), Data: l.Likely}, true)
-	} else {
-		w.maybeGap = true
+	if guessed := l.Likely != nil; guessed { // changing one byte has made the checksum fit
+		w.entry(zab.Entry{Zxid: zab.Zxid(l.First), Data: l.Likely}, guessed)
+		return nil
 	}
+	// Payload is set only if the loss is one record with an intact header, so that First is its zxid.
+	coveredBySnapshot := l.Payload != nil && zab.Zxid(l.First) <= w.last
+	w.maybeGap = !coveredBySnapshot
 	return nil
 }
 
 // entry passes on e, after a gap if e does not follow w.last. It skips an entry at or below w.last.
 func (w *logWalk) entry(e zab.Entry, guessed bool) {
 	if e.Zxid > w.last {
-		// After a loss, even the first entry of an epoch may follow a gap, unless it begins the whole history.
-		beginsEpoch := e.Zxid.Counter() == 1 && (!w.maybeGap || e.Zxid.Epoch() == 1)
-		if e.Zxid != w.last+1 && !beginsEpoch {
+		if !w.followsLast(e.Zxid) {
 			w.gap(e.Zxid)
 		}
 		w.to.Entry(e, guessed)
 		w.last = e.Zxid
 	}
 	w.maybeGap = false
+}
+
+// followsLast reports whether no entry is missing between w.last and z. The first entry of an epoch may follow any
+// zxid, but after a loss the end of the previous epoch may be missing.
+func (w *logWalk) followsLast(z zab.Zxid) bool {
+	beginsEpoch := z.Counter() == 1
+	beginsHistory := beginsEpoch && z.Epoch() == 1
+	return z == w.last+1 || beginsHistory || (beginsEpoch && !w.maybeGap)
 }
 
 func (w *logWalk) gap(before zab.Zxid) {

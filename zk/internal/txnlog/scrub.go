@@ -88,7 +88,7 @@ func (d *Damage) place() string {
 
 func (s *Store) scrubID(dir string) error {
 	path := filepath.Join(dir, myidFile)
-	id, ok, err := s.readNumber(path)
+	id, ok, err := s.readMyID(path)
 	if err != nil {
 		return err
 	}
@@ -108,19 +108,13 @@ func (s *Store) scrubEpochs(uncached vfs.FS) error {
 }
 
 // scrubSnapshot compares a snapshot's checksum with the one from its first read or write since Open. If there is none
-// yet, it decodes the tree instead, and keeps the checksum in mu.scrubbed. It does not add the snapshot to mu.valid,
-// the snapshots that snapshotChecksum knows and that must exist, since Purge may have removed the file meanwhile.
+// yet, it decodes the tree instead, and keeps the checksum for the next time.
 func (s *Store) scrubSnapshot(uncached vfs.FS, z zab.Zxid) error {
 	path := s.snapshotPath(z)
-	consume := s.cfg.Check
-	want, known := s.snapshotChecksum(z)
-	if !known {
-		s.mu.Lock()
-		want, known = s.mu.scrubbed[z]
-		s.mu.Unlock()
-	}
-	if known || consume == nil {
-		consume = func(_ zab.Zxid, r io.Reader) error { _, err := io.Copy(io.Discard, r); return err }
+	want, known := s.expectedChecksum(z)
+	consume := func(_ zab.Zxid, r io.Reader) error { _, err := io.Copy(io.Discard, r); return err }
+	if !known && s.cfg.Check != nil {
+		consume = s.cfg.Check
 	}
 
 	sum, err := readSnapshot(uncached, path, z, consume)
@@ -130,17 +124,33 @@ func (s *Store) scrubSnapshot(uncached vfs.FS, z zab.Zxid) error {
 		return damagef(path, "the file is missing")
 	case err != nil:
 		return err
-	case known && sum != want:
-		return damagef(path, "checksum %08x, and %08x was written", sum, want)
 	case !known:
-		s.mu.Lock()
-		defer s.mu.Unlock()
-		if s.mu.scrubbed == nil {
-			s.mu.scrubbed = make(map[zab.Zxid]uint32)
-		}
-		s.mu.scrubbed[z] = sum
+		s.noteScrubbed(z, sum)
+	case sum != want:
+		return damagef(path, "checksum %08x, and %08x was written", sum, want)
 	}
 	return nil
+}
+
+// expectedChecksum returns the checksum of a snapshot that the Store has written or read, or else that a scrub has.
+func (s *Store) expectedChecksum(z zab.Zxid) (sum uint32, known bool) {
+	if sum, known = s.snapshotChecksum(z); known {
+		return sum, true
+	}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	sum, known = s.mu.scrubbed[z]
+	return sum, known
+}
+
+// noteScrubbed keeps a checksum apart from those of the snapshots that must exist: Purge may have removed this file.
+func (s *Store) noteScrubbed(z zab.Zxid, sum uint32) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.mu.scrubbed == nil {
+		s.mu.scrubbed = make(map[zab.Zxid]uint32)
+	}
+	s.mu.scrubbed[z] = sum
 }
 
 // scrubLog reads the log as the next start would: through its manifest, and not through open files.
