@@ -238,16 +238,23 @@ func (f *FileConfig) applySetting(key, value string) error {
 		return f.applyTLSKey(strings.TrimPrefix(name, "ssl."), value)
 	}
 
-	set := configKeys.Get()[name] // nil if the key has no setter
-	property := isProperty(name)
-	if set == nil || property {
-		f.Properties[propertyName(name)] = value
+	set := configKeys.Get()[name]
+	if set == nil {
+		return f.applyKeyWithoutSetter(key, name, value)
 	}
-	switch {
-	case set != nil && (property || name == key):
-		return set(f, value)
-	case set != nil: // a key of zoo.cfg itself, wrongly written with the prefix
+	if isProperty(name) {
+		f.Properties[propertyName(name)] = value
+	} else if hasPrefix := name != key; hasPrefix {
 		f.warn("%s means nothing, as there: the key is %s", key, name)
+		return nil
+	}
+	return set(f, value)
+}
+
+// applyKeyWithoutSetter applies a key that configKeys lacks. name is the key without the prefix "zookeeper.".
+func (f *FileConfig) applyKeyWithoutSetter(key, name, value string) error {
+	f.Properties[propertyName(name)] = value
+	switch {
 	case name == "superUser" || strings.HasPrefix(name, "superUser."):
 		f.Server.SASLSuperUsers = append(f.Server.SASLSuperUsers, value)
 	case strings.HasPrefix(name, "authProvider.") && strings.HasSuffix(value, ".EnsembleAuthenticationProvider"):

@@ -231,12 +231,12 @@ func (f *FileConfig) setClientEndpoints(c *servercfg.Config) error {
 // plainAddress reconciles two sources of the address for clients without TLS: the server's own line server.N, and
 // static, which comes from clientPort and may be empty. It returns "" if the server has only a secure port.
 func (f *FileConfig) plainAddress(static string, self membership.ServerSpec) (string, error) {
-	host, port, err := net.SplitHostPort(self.Client)
+	memberHost, memberPort, err := net.SplitHostPort(self.Client)
 	if err != nil {
 		return self.Client, err
 	}
 	if static == "" {
-		namesSecurePort := f.SecureClientPort != 0 && port == strconv.Itoa(f.SecureClientPort) && f.isSecureHost(host)
+		namesSecurePort := f.SecureClientPort != 0 && memberPort == strconv.Itoa(f.SecureClientPort) && f.isSecureHost(memberHost)
 		if namesSecurePort {
 			return "", nil
 		}
@@ -245,18 +245,21 @@ func (f *FileConfig) plainAddress(static string, self membership.ServerSpec) (st
 
 	staticHost, staticPort, _ := net.SplitHostPort(static)
 	hasStaticHost := !membership.IsUnspecified(staticHost)
-	switch {
-	case f.DynamicConfigFile != "": // a reconfiguration replaces only the dynamic file, so the two may disagree
-		if staticPort != port {
-			f.warn("clientPort %s is out of date: server.%d says %s, which counts", staticPort, self.ID, port)
+	if f.DynamicConfigFile != "" { // a reconfiguration replaces only the dynamic file, so the two may disagree
+		if staticPort != memberPort {
+			f.warn("clientPort %s is out of date: server.%d says %s, which counts", staticPort, self.ID, memberPort)
 		}
 		if hasStaticHost {
 			return membership.FollowPort(static, static, self.Client), nil // static's host with the port of server.N
 		}
-	case staticPort != port:
-		return self.Client, f.keyError("clientPort", "is %s, and server.%d says %s", staticPort, self.ID, port)
-	case hasStaticHost && differ(staticHost, host):
-		return self.Client, f.keyError("clientPortAddress", "is %s, and server.%d says %s", staticHost, self.ID, host)
+		return self.Client, nil
+	}
+
+	switch {
+	case staticPort != memberPort:
+		return self.Client, f.keyError("clientPort", "is %s, and server.%d says %s", staticPort, self.ID, memberPort)
+	case hasStaticHost && differ(staticHost, memberHost):
+		return self.Client, f.keyError("clientPortAddress", "is %s, and server.%d says %s", staticHost, self.ID, memberHost)
 	}
 	return self.Client, nil
 }

@@ -12,10 +12,10 @@ import (
 // applyTLSKey applies a key of ssl.* or ssl.quorum.*, given without "ssl.". It opens no file. It refuses the value
 // "true" for a check that this server does not make.
 func (f *FileConfig) applyTLSKey(key, value string) error {
+	key, forPeers := strings.CutPrefix(key, "quorum.")
 	side := &f.tls
-	if quorum, ok := strings.CutPrefix(key, "quorum."); ok {
+	if forPeers {
 		side = &f.peerTLS
-		key = quorum
 	}
 
 	if *side == nil {
@@ -26,7 +26,7 @@ func (f *FileConfig) applyTLSKey(key, value string) error {
 	case "crl", "ocsp":
 		return forbidden("true", "revocation of certificates is not looked up")(f, value)
 	case "clientHostnameVerification":
-		if side == &f.tls {
+		if !forPeers {
 			return forbidden("true", "clients are known by their certificates, not by their addresses")(f, value)
 		}
 	case "hostnameVerification":
