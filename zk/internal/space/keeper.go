@@ -26,13 +26,13 @@ const (
 
 // Keeper holds the reserves of one server. Its methods are safe for concurrent use.
 type Keeper struct {
-	disk          vfs.FS
-	guarded       vfs.FS         // wraps disk: a write that finds the disk full shrinks a reserve
-	dirs          []*reservedDir // the data directory, and the log's if that is another
-	snapshotBytes func() int64
-	short         atomic.Bool                     // a reserve is below its target size
-	exhausted     atomic.Bool                     // the last Refill found almost no budget left
-	compacting    atomic.Pointer[compactionSpace] // nil unless Compact runs
+	disk            vfs.FS
+	guarded         vfs.FS         // wraps disk: a write that finds the disk full shrinks a reserve
+	dirs            []*reservedDir // the data directory, and the log's if that is another
+	snapshotBytes   func() int64
+	reserveShort    atomic.Bool                     // a reserve is below its target size
+	budgetExhausted atomic.Bool                     // the last Refill found almost no budget left
+	compacting      atomic.Pointer[compactionSpace] // nil unless Compact runs
 }
 
 // compactionSpace is the space that a compaction's snapshot takes until the older files are removed.
@@ -43,8 +43,8 @@ type reservedDir struct {
 	path           string
 	base           int64
 	holdsSnapshots bool
-	// overstated says that the volume has refused the reserve some space that it reports as free, as under a quota.
-	overstated atomic.Bool
+	// freeOverstated says that the volume has refused the reserve space that it reports as free, as under a quota.
+	freeOverstated atomic.Bool
 }
 
 // Open opens the reserves that the directories have, and changes nothing there. logDir may be empty. snapshot returns
@@ -57,15 +57,15 @@ func Open(disk vfs.FS, dataDir, logDir string, snapshot func() int64) *Keeper {
 	}
 
 	for i, path := range paths {
-		r := reserve.Open(disk, filepath.Join(path, reserve.FileName), func(error) { k.short.Store(true) })
+		r := reserve.Open(disk, filepath.Join(path, reserve.FileName), func(error) { k.reserveShort.Store(true) })
 		k.dirs = append(k.dirs, &reservedDir{Reserve: r, path: path, holdsSnapshots: i == 0})
-		// The function returns how much of the reserve a write must leave. Only this directory's files may use it.
-		k.guarded = r.Guard(k.guarded, func(name string, _ int) int64 {
+		mustLeave := func(name string, _ int) int64 { // only this directory's files may use its reserve
 			if containingDir(paths, name) != i {
 				return reserve.All
 			}
 			return 0
-		})
+		}
+		k.guarded = r.Guard(k.guarded, mustLeave)
 	}
 	return k
 }
@@ -94,8 +94,9 @@ func (k *Keeper) Begin() {
 			d.base = min(max(total/10, baseMin), baseMax)
 		}
 		// Only grow: the log is not replayed yet, so the target may be too low.
-		if reserve.NoSpace(d.Grow(k.target(d))) {
-			k.short.Store(true)
+		err := d.Grow(k.target(d))
+		if reserve.NoSpace(err) {
+			k.reserveShort.Store(true)
 		}
 	}
 }
@@ -112,7 +113,7 @@ func (k *Keeper) Close() (err error) {
 func (k *Keeper) LogReserveBytes() int64 { return k.dirs[len(k.dirs)-1].base }
 
 // ReserveShort reports whether a reserve lacks space that Refill should try to get. It does not wait for the disk.
-func (k *Keeper) ReserveShort() bool { return k.short.Load() }
+func (k *Keeper) ReserveShort() bool { return k.reserveShort.Load() }
 
 func (k *Keeper) target(d *reservedDir) int64 {
 	if d.holdsSnapshots {
@@ -122,19 +123,19 @@ func (k *Keeper) target(d *reservedDir) int64 {
 }
 
 // Refill brings the reserves to their targets, as far as there is space. It reports whether a disk is nearly full.
-func (k *Keeper) Refill() (tight bool) {
-	k.short.Store(false)
+func (k *Keeper) Refill() (nearlyFull bool) {
+	k.reserveShort.Store(false)
 	for _, d := range k.dirs {
 		refused := d.resize(k.target(d))
 		if refused {
-			k.short.Store(true)
+			k.reserveShort.Store(true)
 		}
 		_, free, err := vfs.Space(k.disk, d.path)
-		d.overstated.Store(refused && free >= d.base)
-		tight = tight || (err == nil && free < d.base)
+		d.freeOverstated.Store(refused && free >= d.base)
+		nearlyFull = nearlyFull || (err == nil && free < d.base)
 	}
-	k.exhausted.Store(k.ReserveShort() && k.Budget() < reserve.Step)
-	return tight || k.ReserveShort()
+	k.budgetExhausted.Store(k.ReserveShort() && k.Budget() < reserve.Step)
+	return nearlyFull || k.ReserveShort()
 }
 
 // resize brings the reserve close to target, and reports whether the disk was too full for that. It tolerates a small
@@ -151,7 +152,7 @@ func (d *reservedDir) resize(target int64) (refused bool) {
 }
 
 // Exhausted reports whether the last Refill found almost no budget left. It does not wait for the disk.
-func (k *Keeper) Exhausted() bool { return k.exhausted.Load() }
+func (k *Keeper) Exhausted() bool { return k.budgetExhausted.Load() }
 
 // Budget returns how many more bytes the server can take for its clients. It is negative when it has taken more.
 func (k *Keeper) Budget() int64 {
@@ -162,11 +163,12 @@ func (k *Keeper) Budget() int64 {
 		if err != nil && !k.ReserveShort() {
 			continue // the free space is unknown, and no write has found the disk full
 		}
-		if d.overstated.Load() {
+		if d.freeOverstated.Load() {
 			free = 0
 		}
 		mustKeep := k.target(d) - d.base/2
-		budget = min(budget, max(free, 0)/freeShare+d.Size()-mustKeep)
+		available := max(free, 0)/freeShare + d.Size()
+		budget = min(budget, available-mustKeep)
 	}
 
 	// A compaction will free the space that its snapshot takes now, but must not raise the budget before it ends.

@@ -26,8 +26,8 @@ func Cost(entryBytes int) int64 { return 2*int64(entryBytes) + 128 }
 type Ledger struct {
 	appliedCost atomic.Int64 // the cost of all entries that this process has applied
 
-	pendingCost  int64 // the cost of this leader's proposals that are not applied yet
-	verifiedCost int64 // up to this value of appliedCost plus pendingCost, the quorum is known to have a budget
+	pendingCost   int64 // the cost of this leader's proposals that are not applied yet
+	verifiedLimit int64 // up to this value of appliedCost plus pendingCost, the quorum is known to have a budget
 
 	mu     sync.Mutex
 	limits map[int64]int64 // by id: the value of appliedCost at which another server's budget is used up
@@ -53,7 +53,7 @@ func (l *Ledger) Forget(server int64) {
 // BeginLeadership forgets the proposals and the verified budget of an earlier leadership.
 func (l *Ledger) BeginLeadership() {
 	l.pendingCost = 0
-	l.verifiedCost = 0
+	l.verifiedLimit = 0
 }
 
 // Proposed counts an entry of this leader.
@@ -71,7 +71,7 @@ func (l *Ledger) Spent() int64 { return l.appliedCost.Load() }
 // FitsVerifiedBudget is the fast path of admission. It reports whether an entry fits the budget that Admits last
 // verified.
 func (l *Ledger) FitsVerifiedBudget(entryBytes int) bool {
-	return l.appliedCost.Load()+l.pendingCost+Cost(entryBytes) <= l.verifiedCost
+	return l.appliedCost.Load()+l.pendingCost+Cost(entryBytes) <= l.verifiedLimit
 }
 
 // HasReported reports whether a server has sent its budget. A server of an earlier release does not.
@@ -84,10 +84,23 @@ func (l *Ledger) HasReported(server int64) bool {
 
 // Admits reports whether a majority of the voters has the budget for an entry. A positive overdraft is added to the
 // budgets, and makes this server's budget sufficient by itself. own is this server's budget. others lists the other
-// connected voters; disconnected ones store nothing. A voter that has not reported is assumed to have this server's
-// budget.
+// connected voters; disconnected ones store nothing. Admits also renews the limit of FitsVerifiedBudget.
 func (l *Ledger) Admits(entryBytes int, overdraft, own int64, voters int, others []int64) bool {
 	ownLimit := l.appliedCost.Load() + own
+	limit := l.majorityLimit(ownLimit, voters, others)
+	spent := l.appliedCost.Load() + l.pendingCost
+	l.verifiedLimit = min(limit, spent+measureBytes)
+	// The others' reports may be a heartbeat old. That is too weak a reason to refuse an entry with priority, which
+	// clients such as Kafka brokers expect to succeed.
+	if overdraft > 0 {
+		limit = max(limit, ownLimit)
+	}
+	return spent+Cost(entryBytes) <= limit+overdraft
+}
+
+// majorityLimit returns the highest limit that a majority of the voters reaches, or the lowest limit if too few are
+// connected. A voter that has not reported is assumed to have ownLimit.
+func (l *Ledger) majorityLimit(ownLimit int64, voters int, others []int64) int64 {
 	limits := []int64{ownLimit}
 	l.mu.Lock()
 	for _, id := range others {
@@ -100,13 +113,6 @@ func (l *Ledger) Admits(entryBytes int, overdraft, own int64, voters int, others
 	l.mu.Unlock()
 
 	slices.Sort(limits)
-	limit := limits[max(len(limits)-voters/2-1, 0)] // the highest limit that a majority reaches
-	spent := l.appliedCost.Load() + l.pendingCost
-	l.verifiedCost = min(limit, spent+measureBytes)
-	// The others' reports may be a heartbeat old. That is too weak a reason to refuse an entry with priority, which
-	// clients such as Kafka brokers expect to succeed.
-	if overdraft > 0 {
-		limit = max(limit, ownLimit)
-	}
-	return spent+Cost(entryBytes) <= limit+overdraft
+	majority := voters/2 + 1
+	return limits[max(len(limits)-majority, 0)]
 }

@@ -25,9 +25,7 @@ const (
 )
 
 // Overdraft returns how far an entry may exceed a server's budget, given the sizes of the reserve's base and of a
-// snapshot. If the server purges, entries that store no data are unlimited, since compaction frees them. Otherwise
-// every entry stays for good. The log may then use the space reserved for a snapshot, but clients never get the last
-// eighth of the base: a budget ends at half of the base, and an overdraft adds at most three eighths.
+// snapshot. purges says that the server removes old snapshots and log entries.
 func (n Need) Overdraft(base, snapshot int64, purges bool) int64 {
 	switch {
 	case n == Ordinary:
@@ -36,11 +34,16 @@ func (n Need) Overdraft(base, snapshot int64, purges bool) int64 {
 		return Unlimited
 	case purges && n == Essential:
 		return base / 4
-	case purges:
+	case purges: // the other needs store no data, so a compaction frees their entries
 		return Unlimited
-	case n == Futile:
+	}
+
+	// Every entry stays for good. The log may use the space reserved for a snapshot, but clients never get the last
+	// eighth of the base: a budget ends at half of the base, and an overdraft adds at most three eighths.
+	switch n {
+	case Futile:
 		return snapshot + base/8
-	case n == Freeing:
+	case Freeing:
 		return snapshot + base*3/8
 	}
 	return snapshot + base/4 // Essential and Session
