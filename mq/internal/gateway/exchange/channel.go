@@ -15,7 +15,7 @@ import (
 // message in the gateway's memory, and its source (item.s) hands out the messages of one queue. item.stored is the
 // record that the brokers have locked; it is nil in an exclusive queue, which lives only in the gateway. Credit is how
 // many more deliveries a prefetch count allows. Global credit is that of the count which all the channel's consumers
-// share: the consumer with the lowest lastTag has waited longest, and goes first.
+// share: the consumer with the lowest lastServed has waited longest, and goes first.
 
 // Channel is a channel of a Connection. After an error the caller closes it.
 type Channel struct {
@@ -29,13 +29,13 @@ type Channel struct {
 
 	// The backend's mutex, c.b.mu, guards the following fields.
 
-	// stopped is set once the channel has no more consumers or deliveries. closed is set once the handler must not
-	// be called, and failed once the handler has got an error.
-	stopped, closed, failed bool
-	consumers               map[string]*consumer
-	replies                 *queue // of the consumer of direct replies
-	lastTag                 uint64
-	unacked                 []*delivery // by tag
+	stopped         bool // the channel has no more consumers or deliveries
+	failed          bool // the handler has got an error
+	closed          bool // the handler must not be called
+	consumers       map[string]*consumer
+	replies         *queue // of the consumer of direct replies
+	lastDeliveryTag uint64
+	unacked         []*delivery // by tag
 	// globalPrefetch bounds consumerUnacked, which counts the unacknowledged deliveries to consumers.
 	globalPrefetch, consumerUnacked int
 	// starved is a consumer whose message went back to the brokers for lack of global credit. The channel reserves one
@@ -44,11 +44,11 @@ type Channel struct {
 	reservedUntil time.Time
 
 	// confirms is set in confirm mode, in which published is the number of the last publication.
-	confirms  bool
-	published uint64
-	pending   []*publication // in order, from the oldest publication that has no outcome
-	copies    map[target]int // how many pending publications go to each target
-	tx        transaction
+	confirms        bool
+	published       uint64
+	pending         []*publication // in order, from the oldest publication that has no outcome
+	pendingByTarget map[target]int
+	tx              transaction
 }
 
 // delivery is a message that a client has not settled.
@@ -76,7 +76,7 @@ type acknowledgement struct {
 
 // Channel opens a channel.
 func (c *Connection) Channel(h Handler) *Channel {
-	ch := &Channel{c: c, handler: h, consumers: map[string]*consumer{}, copies: map[target]int{}}
+	ch := &Channel{c: c, handler: h, consumers: map[string]*consumer{}, pendingByTarget: map[target]int{}}
 	c.b.mu.Lock()
 	defer c.b.mu.Unlock()
 	c.channels[ch] = struct{}{}
@@ -111,9 +111,8 @@ func (c *Connection) closeChannels(ctx context.Context, channels []*Channel) {
 	b.mu.Unlock()
 
 	c.cleanUp(ctx, func(ctx context.Context) error {
-		// Wait until the brokers have saved all verdicts, and every publication has its outcome.
 		errs := []error{c.await(ctx, func() bool {
-			return c.settling == 0 && !slices.ContainsFunc(channels, func(ch *Channel) bool { return len(ch.pending) > 0 })
+			return c.unsavedVerdicts == 0 && !slices.ContainsFunc(channels, func(ch *Channel) bool { return len(ch.pending) > 0 })
 		})}
 		for _, k := range ended {
 			errs = append(errs, k.unregister(ctx))
@@ -149,7 +148,7 @@ func (ch *Channel) recoverLocked() {
 func (ch *Channel) dispatchLocked() {
 	consumers := maps.Values(ch.consumers)
 	if ch.globalPrefetch > 0 && len(ch.consumers) > 1 {
-		consumers = slices.Values(slices.SortedFunc(consumers, func(a, b *consumer) int { return cmp.Compare(a.lastTag, b.lastTag) }))
+		consumers = slices.Values(slices.SortedFunc(consumers, func(a, b *consumer) int { return cmp.Compare(a.lastServed, b.lastServed) }))
 	}
 	for k := range consumers {
 		k.s.dispatchLocked()
@@ -172,7 +171,7 @@ func (ch *Channel) globalCreditLocked(k *consumer) int {
 		ch.starved = nil
 		return free
 	}
-	ch.c.throttleLocked() // has deliveries tried again later, when the reservation may have ended
+	ch.c.retryDeliveriesLocked() // by then the reservation may have ended
 	return free - 1
 }
 
@@ -181,7 +180,7 @@ func (ch *Channel) globalCreditLocked(k *consumer) int {
 // would always win.
 func (ch *Channel) reserveCreditLocked(k *consumer) {
 	outOfCredit := ch.globalPrefetch > 0 && ch.consumerUnacked >= ch.globalPrefetch
-	if outOfCredit && (ch.starved == nil || k.lastTag < ch.starved.lastTag) {
+	if outOfCredit && (ch.starved == nil || k.lastServed < ch.starved.lastServed) {
 		ch.starved = k
 		ch.reservedUntil = time.Time{}
 	}
@@ -203,17 +202,17 @@ func (ch *Channel) Qos(prefetch int, global bool) {
 func (ch *Channel) newDeliveryLocked(it *item, k *consumer, noAck bool) Delivery {
 	c := ch.c
 	d := it.deliveryLocked()
-	ch.lastTag++
+	ch.lastDeliveryTag++
 	c.b.counters.delivered.Add(1)
-	d.Tag = ch.lastTag
+	d.Tag = ch.lastDeliveryTag
 	if it.stored == nil { // no broker counts the messages of an exclusive queue
 		c.b.quotas.chargeConsumedLocked(c.user, it.size-it.overhead())
 	}
 
 	if noAck {
-		waiter := c
-		if k != nil { // a consumer's automatic acknowledgements must not hold up the connection's requests
-			waiter = nil
+		waiter := noWaiter // a consumer's automatic acknowledgements must not hold up the connection's requests
+		if isGet := k == nil; isGet {
+			waiter = c
 		}
 		it.s.acceptLocked([]*item{it}, waiter)
 		return d
@@ -275,7 +274,7 @@ func (ch *Channel) acknowledge(tag uint64, multiple bool, v verdict) error {
 	from, to := i, i+1
 	switch {
 	case multiple && tag == 0:
-		to = len(ch.unacked)
+		from, to = 0, len(ch.unacked)
 	case !found:
 		return ch.c.reply(Refuse(PreconditionFailed, "unknown delivery tag %d", tag))
 	case multiple:
@@ -314,8 +313,8 @@ func (ch *Channel) applyVerdictLocked(ack acknowledgement) {
 
 	// Freed global credit goes to the consumer whose turn it is, before the settled messages' queues can use it. But
 	// requeued messages must be back in their queues first, or newer messages would overtake them.
-	takesTurns := ch.globalPrefetch > 0 && ack.verdict != requeue
-	if takesTurns {
+	sharesCredit := ch.globalPrefetch > 0
+	if sharesCredit && ack.verdict != requeue {
 		ch.dispatchLocked()
 	}
 
@@ -336,14 +335,14 @@ func (ch *Channel) applyVerdictLocked(ack acknowledgement) {
 
 	if wasAtLimit { // the connection's limit has held up its other channels too
 		c.dispatchLocked()
-	} else if ch.globalPrefetch > 0 && !takesTurns {
+	} else if sharesCredit && ack.verdict == requeue {
 		ch.dispatchLocked()
 	}
 }
 
 // Settle waits until the brokers have saved the connection's verdicts, or until the messages' locks are lost.
 func (ch *Channel) Settle(ctx context.Context) error {
-	return ch.c.reply(ch.c.await(ctx, func() bool { return ch.c.settling == 0 }))
+	return ch.c.reply(ch.c.await(ctx, func() bool { return ch.c.unsavedVerdicts == 0 }))
 }
 
 // Recover requeues all deliveries. As in RabbitMQ, they cannot be sent to the same consumers instead.

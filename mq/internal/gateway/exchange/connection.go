@@ -19,7 +19,7 @@ import (
 
 // A Connection belongs to a backend: the gateway's state for one ZooKeeper session, whose mutex guards the connection's
 // maps, flags and counts. The backend's catalog is its copy of the znodes, and its sweeper does the periodic cleanup. A
-// verdict is a client's acknowledgement or requeue of a delivery. It is "settling" until the brokers have saved it.
+// verdict is a client's acknowledgement or requeue of a delivery.
 
 const (
 	// A connection's next publication waits while this many publications, or bytes, have no outcome.
@@ -43,16 +43,15 @@ type Connection struct {
 	// incompleteSince is set while the connection waits for the rest of a message.
 	incompleteSince atomic.Pointer[time.Time]
 
-	channels map[*Channel]struct{}
-	queues   map[*queue]struct{} // the exclusive ones
-	// Both flags stop deliveries. paused is set when Handler.Deliver returns false. throttled is set by a quota, at the
-	// limit of unacknowledged bytes, or while a channel keeps its credit for one consumer. The sweeper clears it.
-	paused, throttled     bool
-	pending, pendingBytes int           // publications without an outcome
-	settling              int           // acknowledgements and requeues that the brokers have not saved
-	unackedBytes          int           // of messages in topics
-	messageMemory         Holding       // of exclusive queues and open transactions
-	changed               chan struct{} // closed when pending or settling falls; nil unless somebody waits
+	channels              map[*Channel]struct{}
+	queues                map[*queue]struct{} // the exclusive ones
+	paused                bool                // Handler.Deliver has returned false, which stops deliveries until Resume
+	awaitsRetry           bool                // see retryDeliveriesLocked
+	pending, pendingBytes int                 // publications without an outcome
+	unsavedVerdicts       int                 // acknowledgements and requeues that the brokers have not saved
+	unackedBytes          int                 // of messages in topics
+	messageMemory         Holding             // of exclusive queues and open transactions
+	changed               chan struct{}       // closed when pending or unsavedVerdicts falls; nil unless somebody waits
 }
 
 // Login checks a client's password with the brokers. The caller must Open the connection, and Close it in any case.
@@ -121,7 +120,7 @@ func (c *Connection) reply(err error) error {
 
 // do runs an operation that a client waits for, once its earlier publications and verdicts have taken effect.
 func (c *Connection) do(ctx context.Context, op func(context.Context) error) error {
-	err := c.await(ctx, func() bool { return c.pending+c.settling == 0 })
+	err := c.await(ctx, func() bool { return c.pending+c.unsavedVerdicts == 0 })
 	c.busy.Lock()
 	defer c.busy.Unlock()
 	if c.ctx.Err() != nil {
@@ -179,9 +178,10 @@ func (c *Connection) Resume() {
 	c.dispatchLocked()
 }
 
-// throttleLocked has the sweeper try the connection's deliveries again.
-func (c *Connection) throttleLocked() {
-	c.throttled = true
+// retryDeliveriesLocked has the sweeper try the connection's deliveries again. They were held up by a quota, the limit
+// of unacknowledged bytes, or a credit that a channel reserves for one consumer.
+func (c *Connection) retryDeliveriesLocked() {
+	c.awaitsRetry = true
 	c.b.sweeper.sweepSoon()
 }
 
@@ -216,7 +216,7 @@ func (c *Connection) release(ctx context.Context) error {
 
 	errs := []error{b.znodes.remove(topology.ConnectionsDir, c.info.ID)}
 	for _, q := range queues {
-		errs = append(errs, b.removeExclusive(q))
+		errs = append(errs, b.endExclusive(q))
 	}
 	if len(queues) > 0 {
 		errs = append(errs, b.peers.announce(ctx)) // waits until no gateway routes to those queues
@@ -254,7 +254,7 @@ func (c *Connection) cleanUp(ctx context.Context, cleanup func(context.Context) 
 	}
 }
 
-// await waits for a condition on pending and settling, which it checks under the mutex.
+// await waits for a condition on pending and unsavedVerdicts, which it checks under the mutex.
 func (c *Connection) await(ctx context.Context, holds func() bool) error {
 	b := c.b
 	for {
@@ -285,17 +285,20 @@ func (c *Connection) changedLocked() {
 	}
 }
 
+// noWaiter takes the place of the connection for a verdict that no client waits for.
+var noWaiter *Connection
+
 // beginSettlingLocked counts a verdict that the connection's next request must wait for, until endSettlingLocked. Both
-// methods accept a nil connection, for a verdict that no client waits for.
+// methods accept noWaiter.
 func (c *Connection) beginSettlingLocked() {
-	if c != nil {
-		c.settling++
+	if c != noWaiter {
+		c.unsavedVerdicts++
 	}
 }
 
 func (c *Connection) endSettlingLocked() {
-	if c != nil {
-		c.settling--
+	if c != noWaiter {
+		c.unsavedVerdicts--
 		c.changedLocked()
 	}
 }

@@ -23,39 +23,36 @@ import (
 //	consumers        known only here           each has an ephemeral znode
 //
 // Every gateway keeps a copy of the znodes, its catalog, and so knows all consumers of a shared queue.
-//
-// An exclusive consumer (k.exclusive) has nothing to do with an exclusive queue (q.exclusive()). It demands to be the
-// only consumer of its queue, which may be of either kind.
 
 // consumer is a subscription of a channel to a queue.
 type consumer struct {
-	ch               *Channel
-	q                *queue
-	s                *source
-	tag              string
-	znode            string // empty for an exclusive queue
-	turn             int64  // higher than that of the queue's earlier consumers
-	priority         int64  // x-priority
-	noAck, exclusive bool
-	prefetch         int
-	timeoutMillis    int64
+	ch            *Channel
+	q             *queue
+	s             *source
+	tag           string
+	znode         string // empty for an exclusive queue
+	joinOrder     int64  // higher than that of the queue's earlier consumers
+	priority      int64  // x-priority
+	noAck         bool
+	mustBeAlone   bool // AMQP's exclusive consumer, which a queue of either kind can have
+	prefetch      int
+	timeoutMillis int64
 
-	unacked int
-	lastTag uint64    // of its latest delivery
-	checked time.Time // when the gateway last checked the user's right to the queue
+	unacked         int
+	lastServed      uint64 // the tag of its latest delivery
+	rightsCheckedAt time.Time
 }
 
 // bytes estimates the consumer's memory.
 func (k *consumer) bytes() int { return consumerBytes + 2*len(k.tag) }
 
-// creditLocked returns how many messages the consumer takes now. Where a quota or a limit of the connection stops it,
-// throttleLocked schedules another try.
+// creditLocked returns how many messages the consumer takes now.
 func (k *consumer) creditLocked() int {
 	ch, c := k.ch, k.ch.c
 	// Brokers enforce the user's quota on a shared queue. On an exclusive queue the gateway has to.
-	overQuota := k.s.receiver == nil && time.Until(c.user.consumedUntil) > 0
+	overQuota := k.s.receiver == nil && time.Until(c.user.consumeThrottledUntil) > 0
 	if overQuota {
-		c.throttleLocked()
+		c.retryDeliveriesLocked()
 		return 0
 	}
 	switch {
@@ -66,7 +63,7 @@ func (k *consumer) creditLocked() int {
 	case k.noAck:
 		return creditWindow
 	case k.s.receiver != nil && c.atUnackedLimitLocked():
-		c.throttleLocked()
+		c.retryDeliveriesLocked()
 		return 0
 	}
 
@@ -87,7 +84,7 @@ func (k *consumer) activeLocked() bool {
 		return k.s.consumers[0] == k
 	}
 	for _, other := range k.q.b.catalog.consumers[k.q.def.ID] {
-		if other.Turn < k.turn {
+		if other.Turn < k.joinOrder {
 			return false
 		}
 	}
@@ -96,7 +93,7 @@ func (k *consumer) activeLocked() bool {
 
 func (k *consumer) deliverLocked(it *item) {
 	d := k.ch.newDeliveryLocked(it, k, k.noAck)
-	k.lastTag = d.Tag
+	k.lastServed = d.Tag
 	if k.ch.starved == k { // the channel has been reserving a credit for this consumer
 		k.ch.starved = nil
 	}
@@ -134,7 +131,7 @@ func (k *consumer) endLocked() {
 // Consume starts a consumer. It calls ok as it would a method of the Handler, before the first delivery.
 func (ch *Channel) Consume(ctx context.Context, spec ConsumerSpec, ok func(tag string)) error {
 	c := ch.c
-	k := &consumer{ch: ch, tag: spec.Tag, noAck: spec.NoAck, exclusive: spec.Exclusive, prefetch: ch.prefetch, checked: time.Now()}
+	k := &consumer{ch: ch, tag: spec.Tag, noAck: spec.NoAck, mustBeAlone: spec.Exclusive, prefetch: ch.prefetch, rightsCheckedAt: time.Now()}
 	if k.tag == "" {
 		k.tag = "amq.ctag-" + rand.Text()
 	}
@@ -225,7 +222,7 @@ func (k *consumer) start(ctx context.Context, ok func(tag string)) (err error) {
 	}
 	// For a shared queue, register has already checked for exclusive consumers, in all gateways.
 	others := k.s.consumers
-	conflicts := len(others) > 0 && (k.exclusive || others[0].exclusive)
+	conflicts := len(others) > 0 && (k.mustBeAlone || others[0].mustBeAlone)
 	if q.exclusive() && conflicts {
 		return inExclusiveUse(q)
 	}
@@ -262,17 +259,17 @@ func (k *consumer) register(ctx context.Context) error {
 	}
 	return b.catalog.changeQueue(ctx, q, func(lock *znodeLock, e *entry) error {
 		// In these cases a consumer that a dead gateway has left would block the new one.
-		if k.exclusive || q.options().SingleActive || q.hasExclusiveConsumer() {
+		if k.mustBeAlone || q.options().SingleActive || q.hasExclusiveConsumer() {
 			if err := b.reclaimConsumers(ctx, q); err != nil {
 				return err
 			}
 		}
 
-		conflict := k.exclusive && q.options().SingleActive
+		conflict := k.mustBeAlone && q.options().SingleActive
 		b.mu.Lock()
 		for _, other := range b.catalog.consumers[q.def.ID] {
-			k.turn = max(k.turn, other.Turn+1)
-			conflict = conflict || k.exclusive || other.Exclusive
+			k.joinOrder = max(k.joinOrder, other.Turn+1)
+			conflict = conflict || k.mustBeAlone || other.Exclusive
 		}
 		b.mu.Unlock()
 		if conflict {
@@ -286,7 +283,7 @@ func (k *consumer) register(ctx context.Context) error {
 			writes = append(writes, b.znodes.stateOp(def, topology.Ready))
 		}
 		k.znode = rand.Text()
-		z := topology.Znode{Consumer: &topology.Consumer{QueueID: q.def.ID, Connection: k.ch.c.info.ID, Tag: k.tag, Exclusive: k.exclusive, Turn: k.turn}}
+		z := topology.Znode{Consumer: &topology.Consumer{QueueID: q.def.ID, Connection: k.ch.c.info.ID, Tag: k.tag, Exclusive: k.mustBeAlone, Turn: k.joinOrder}}
 		writes = append(writes, b.znodes.createOp(topology.ConsumersDir, k.znode, z, zk.Ephemeral))
 		if err := lock.release(writes...); err != nil {
 			return err
@@ -300,26 +297,27 @@ func (k *consumer) register(ctx context.Context) error {
 func (k *consumer) unregister(ctx context.Context) error {
 	q, b := k.q, k.q.b
 	if q.exclusive() {
-		if q.def.AutoDelete && q.consumers() == 0 && b.catalog.queue(q.def.VirtualHost, q.def.Name) == q {
-			return b.deleteQueue(ctx, nil, q)
+		if q.def.AutoDelete && q.consumers() == 0 && q.isInCatalog() {
+			return b.deleteExclusive(ctx, q)
 		}
 		return nil
 	}
-	if k.znode == "" {
+	if k.znode == "" { // register has not got as far as the znode
 		return nil
 	}
 	if !q.def.AutoDelete {
-		q.awaitSurplus(ctx)
+		q.awaitHandover(ctx)
 	}
 	mayBeDeleted := q.def.AutoDelete || q.options().ExpiresMillis != topology.None
-	if !mayBeDeleted || b.catalog.queue(q.def.VirtualHost, q.def.Name) != q {
+	if !mayBeDeleted || !q.isInCatalog() {
 		return b.znodes.remove(topology.ConsumersDir, k.znode)
 	}
 
 	// maintainQueue decides under the queue's lock whether the queue is to be deleted. If that lock is free, one write
 	// takes it and removes the consumer's znode. Otherwise the znode is removed first, without the lock.
 	lock := b.znodes.lockOf(topology.QueuesDir, q.znode())
-	if lock.tryAcquire(zk.DeleteOp(b.znodes.Path(topology.ConsumersDir, k.znode), zk.AnyVersion)) != nil {
+	removal := zk.DeleteOp(b.znodes.Path(topology.ConsumersDir, k.znode), zk.AnyVersion)
+	if err := lock.tryAcquire(removal); err != nil {
 		if err := b.znodes.remove(topology.ConsumersDir, k.znode); err != nil { // the lock's holder may be waiting for that
 			return err
 		}
@@ -327,18 +325,18 @@ func (k *consumer) unregister(ctx context.Context) error {
 	return b.maintainQueue(ctx, lock, q.znode())
 }
 
-// awaitSurplus is called when a consumer has ended. If that was the queue's only or active consumer, it waits until the
-// receivers have given back the messages that they have fetched. Otherwise the next consumer would get newer messages
-// first.
-func (q *queue) awaitSurplus(ctx context.Context) {
+// awaitHandover is called when a consumer has ended. If that was the queue's only or active consumer, it waits until
+// the receivers have given back their surplus: the messages that they have fetched, and no consumer has taken.
+// Otherwise the next consumer would get newer messages first.
+func (q *queue) awaitHandover(ctx context.Context) {
 	q.b.mu.Lock()
-	until := q.surplusUntilLocked(sourceKey{})
+	until := q.surplusUntilLocked(exceptNone)
 	keepsOrder := (q.consumersLocked() == 1 || q.options().SingleActive) && !q.gone
 	q.b.mu.Unlock()
 	if keepsOrder && time.Until(until) > 0 {
 		ctx, cancel := context.WithDeadline(ctx, until)
 		defer cancel()
-		_, _ = q.count(ctx, exactCount) // called only for its wait
+		_ = q.awaitSurplus(ctx)
 	}
 }
 
@@ -353,8 +351,7 @@ func (ch *Channel) Cancel(ctx context.Context, tag string) error {
 	b.mu.Unlock()
 	if k != nil {
 		ch.c.cleanUp(ctx, func(ctx context.Context) error {
-			// First wait until the brokers have saved the connection's acknowledgements and requeues.
-			return errors.Join(ch.c.await(ctx, func() bool { return ch.c.settling == 0 }), k.unregister(ctx))
+			return errors.Join(ch.c.await(ctx, func() bool { return ch.c.unsavedVerdicts == 0 }), k.unregister(ctx))
 		})
 	}
 	return nil

@@ -161,7 +161,8 @@ func (ch *Channel) createOrCheckQueue(ctx context.Context, def topology.Queue, p
 
 	for attempts := 1; ; attempts++ {
 		if catalog.queue(def.VirtualHost, def.Name) == nil && !passive {
-			if created, err := ch.c.createQueue(ctx, def, generated); err != nil || created {
+			newAndEmpty, err := ch.c.createQueue(ctx, def, generated)
+			if err != nil || newAndEmpty {
 				return QueueStatus{Name: def.Name}, err
 			}
 		}
@@ -238,7 +239,7 @@ func (c *Connection) checkQueue(ctx context.Context, def *topology.Queue, genera
 // createQueue makes one attempt to create a queue. It returns true if the queue is known to be new and empty. Otherwise
 // the caller looks the name up again: another client may have been faster, the queue may have adopted a topic with
 // records, or the attempt may only have cleared away an earlier queue.
-func (c *Connection) createQueue(ctx context.Context, def topology.Queue, generated bool) (bool, error) {
+func (c *Connection) createQueue(ctx context.Context, def topology.Queue, generated bool) (newAndEmpty bool, _ error) {
 	b := c.b
 	key := topology.Key(def.VirtualHost, def.Name)
 	if err := c.checkQueue(ctx, &def, generated); err != nil {
@@ -246,8 +247,9 @@ func (c *Connection) createQueue(ctx context.Context, def topology.Queue, genera
 	}
 
 	def.ID = rand.Text()
+	exclusive := def.Connection != ""
 	if b.catalog.entry(topology.QueuesDir, key) == nil {
-		if def.Connection != "" {
+		if exclusive {
 			return c.createExclusive(def)
 		}
 		if created, err := c.createSharedQuickly(ctx, def); created || err != nil {
@@ -257,28 +259,33 @@ func (c *Connection) createQueue(ctx context.Context, def topology.Queue, genera
 
 	err := b.catalog.change(ctx, topology.QueuesDir, key, func(_ *znodeLock, e *entry) error {
 		switch {
-		case e != nil && (e.Queue == nil || e.Queue.State == topology.Ready): // the name is taken
+		case e == nil && exclusive: // the znode has just gone, so the next attempt can call createExclusive
 			return nil
-		case e != nil && e.Queue.State != topology.Deleted: // a gateway has stopped halfway
+		case e == nil:
+			return c.createSharedUnderLock(ctx, def)
+		case e.Queue == nil || e.Queue.State == topology.Ready: // the name is taken
+			return nil
+		case e.Queue.State != topology.Deleted: // a gateway has stopped halfway
 			return b.finishStateChange(ctx, e.Queue)
-		case def.Connection != "": // an exclusive queue needs a new, ephemeral znode
-			if e == nil {
-				return nil
-			}
+		case exclusive: // the Deleted queue's znode must make way for an ephemeral one
 			return b.znodes.remove(topology.QueuesDir, key)
 		}
-		if err := b.peers.checkFormat(ctx, topology.Znode{Queue: &def}); err != nil {
-			return err
-		}
-		if err := c.chooseLevels(ctx, &def); err != nil {
-			return err
-		}
-		return c.createUnderFreeTopic(ctx, def)
+		return c.createSharedUnderLock(ctx, def) // reuses the Deleted queue's znode
 	})
 	if err != nil {
 		return false, err
 	}
 	return false, b.peers.announce(ctx)
+}
+
+func (c *Connection) createSharedUnderLock(ctx context.Context, def topology.Queue) error {
+	if err := c.b.peers.checkFormat(ctx, topology.Znode{Queue: &def}); err != nil {
+		return err
+	}
+	if err := c.chooseLevels(ctx, &def); err != nil {
+		return err
+	}
+	return c.createUnderFreeTopic(ctx, def)
 }
 
 func (c *Connection) createExclusive(def topology.Queue) (created bool, _ error) {
@@ -304,7 +311,7 @@ func (c *Connection) createExclusive(def topology.Queue) (created bool, _ error)
 	if err := b.peers.announce(b.ctx); err != nil {
 		return false, err
 	}
-	return b.catalog.queue(def.VirtualHost, def.Name) == q, nil // another client may have taken the name
+	return q.isInCatalog(), nil // another client may have taken the name
 }
 
 // touch restarts a queue's x-expires period. For a shared queue it rewrites the znode, whose age all gateways see.
@@ -336,7 +343,7 @@ func (ch *Channel) Purge(ctx context.Context, name string) (messages int, _ erro
 		if err != nil {
 			return err
 		}
-		if _, err := q.count(ctx, exactCount); err != nil { // waits for the messages that receivers give back
+		if err := q.awaitSurplus(ctx); err != nil { // the messages that receivers give back
 			return err
 		}
 		if !q.exclusive() {

@@ -34,24 +34,23 @@ func (ch *Channel) DeclareExchange(ctx context.Context, spec ExchangeSpec) error
 		return errDefaultExchange
 	}
 	return c.do(ctx, func(ctx context.Context) error {
-		for {
-			current := b.catalog.exchange(vhost, x.Name)
-			if current == nil && !spec.Passive {
-				if err := c.createExchange(ctx, x); err != nil {
-					return err
-				}
-				continue // another client may have been faster, with other arguments
-			}
-			switch err := c.needExchange(ctx, mq.ACLDescribe, x.Name); {
-			case err != nil:
+		current := b.catalog.exchange(vhost, x.Name)
+		for current == nil && !spec.Passive {
+			if err := c.createExchange(ctx, x); err != nil {
 				return err
-			case current == nil:
-				return notFound("exchange", x.Name, vhost)
-			case spec.Passive:
-				return nil
 			}
-			return inequivalent(x.Differs(current), describe("exchange", x.Name, vhost)) // nil if nothing differs
+			current = b.catalog.exchange(vhost, x.Name) // another client may have been faster, with other arguments
 		}
+
+		switch err := c.needExchange(ctx, mq.ACLDescribe, x.Name); {
+		case err != nil:
+			return err
+		case current == nil:
+			return notFound("exchange", x.Name, vhost)
+		case spec.Passive:
+			return nil
+		}
+		return inequivalent(x.Differs(current), describe("exchange", x.Name, vhost)) // nil if nothing differs
 	})
 }
 
@@ -109,7 +108,7 @@ func (ch *Channel) DeleteExchange(ctx context.Context, name string, ifUnused boo
 
 // deleteExchange deletes an exchange if it exists and decide says so. used says that it is the source of a binding.
 func (b *backend) deleteExchange(ctx context.Context, key string, decide func(x *topology.Exchange, used bool) (bool, error)) error {
-	var id string
+	var deletedID string
 	err := b.catalog.change(ctx, topology.ExchangesDir, key, func(_ *znodeLock, e *entry) error {
 		if e == nil || e.Exchange == nil {
 			return nil
@@ -120,16 +119,16 @@ func (b *backend) deleteExchange(ctx context.Context, key string, decide func(x 
 		if yes, err := decide(e.Exchange, used); !yes {
 			return err
 		}
-		id = e.Exchange.ID
+		deletedID = e.Exchange.ID
 		return b.znodes.remove(topology.ExchangesDir, key)
 	})
-	if err != nil || id == "" {
+	if err != nil || deletedID == "" {
 		return err
 	}
 	if err := b.peers.announce(ctx); err != nil {
 		return err
 	}
-	return b.unbindAll(ctx, id)
+	return b.unbindAll(ctx, deletedID)
 }
 
 // autoDelete deletes an auto-delete exchange that has lost its last binding.

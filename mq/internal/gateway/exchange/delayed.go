@@ -138,8 +138,8 @@ func (r *letterRouter) takeDelayedLocked(stored *mq.Message, from origin) {
 		from.done()
 		return
 	}
-	if from.served != nil { // an earlier attempt has already dealt with these destinations
-		l.Served = from.served
+	if from.servedBefore != nil { // an earlier attempt has already dealt with these destinations
+		l.Served = from.servedBefore
 	}
 	r.enqueueLocked(l)
 }

@@ -59,7 +59,7 @@ func (p *peers) startEviction(id string) {
 
 // evict takes the steps above, and reports whether it has deleted the suspect's znode.
 func (p *peers) evict(id string) bool {
-	const step = 250 * time.Millisecond
+	const probePeriod = 250 * time.Millisecond
 	client := p.znodes.Client
 	path := p.znodes.Path(topology.GatewaysDir, id)
 	connected := client.WhileConnected()
@@ -78,20 +78,29 @@ func (p *peers) evict(id string) bool {
 
 		overdue := min(time.Since(connectedSince), time.Since(e.seen)) > suspectTime
 		if !e.isSuspected() {
-			_ = p.bumpVersion(id, e) // fails if another gateway has written first
-		} else if overdue && client.Delete(p.ctx, path, e.stat.Version) == nil {
-			return true
+			_ = p.bumpVersion(id, e) // step 1, which fails if another gateway has written first
+		} else if overdue {
+			if err := client.Delete(p.ctx, path, e.stat.Version); err == nil {
+				return true
+			}
 		}
 
-		if retry.Sleep(p.ctx, step) != nil || p.responds(id, step) {
+		if retry.Sleep(p.ctx, probePeriod) != nil || p.responds(id, probePeriod) {
 			return false
 		}
-		// A request to this gateway itself shows whether the relay works.
-		if !p.responds(p.id, step) {
+		relayWorks := p.responds(p.id, probePeriod) // a request to this gateway itself
+		if !relayWorks {
 			relayWorksSince = time.Now()
 		} else if time.Since(relayWorksSince) > silenceMax {
-			// The suspect gets one last request, with a longer timeout.
-			return !p.responds(id, callTimeout) && p.znodes.remove(topology.GatewaysDir, id) == nil
+			return p.evictSilent(id)
 		}
 	}
+}
+
+// evictSilent gives a suspect one last request, with a longer timeout, and reports whether it has deleted the znode.
+func (p *peers) evictSilent(id string) bool {
+	if p.responds(id, callTimeout) {
+		return false
+	}
+	return p.znodes.remove(topology.GatewaysDir, id) == nil
 }

@@ -26,69 +26,69 @@ func (q *queue) expiredLocked(stored *mq.Message) bool {
 }
 
 // Brokers look for expired messages once a second, and whenever a receiver fetches. So the gateway that has stored a
-// message polls the queue when the message expires, unless consumers fetch anyway. queue.expiries has the times of the
-// planned polls in order, and the timer queue.expiry is set for the first.
+// message polls the queue when the message expires, unless consumers fetch anyway.
 
 const (
 	// expiryStep is the least time between two such polls of a queue.
 	expiryStep = 20 * time.Millisecond
-	// expiriesMax bounds the polls that a gateway plans for a queue.
-	expiriesMax = 128
+	// expiryPollsMax bounds the polls that a gateway plans for a queue.
+	expiryPollsMax = 128
 )
 
 // noteExpiryLocked plans a poll of the queue for when a message with this time to live has expired.
 func (q *queue) noteExpiryLocked(ttl time.Duration) {
-	// Nearby expiries share a poll. The margin keeps the rounded time after the expiry. The distance to the first poll
-	// is rounded, because Time.Round would drop the monotonic clock.
-	at := time.Now().Add(ttl + 2*time.Millisecond + expiryStep/2)
-	if len(q.expiries) > 0 {
-		at = q.expiries[0].Add(at.Sub(q.expiries[0]).Round(expiryStep))
+	const margin = 2*time.Millisecond + expiryStep/2 // keeps the rounded time after the expiry
+	at := time.Now().Add(ttl + margin)
+	if len(q.expiryPolls) > 0 {
+		// Rounding lets nearby expiries share a poll. Time.Round would drop the monotonic clock.
+		first := q.expiryPolls[0]
+		at = first.Add(at.Sub(first).Round(expiryStep))
 	}
 
-	i, found := slices.BinarySearchFunc(q.expiries, at, time.Time.Compare)
-	if found || q.gone || i >= expiriesMax {
+	i, found := slices.BinarySearchFunc(q.expiryPolls, at, time.Time.Compare)
+	if found || q.gone || i >= expiryPollsMax {
 		return
 	}
 
 	// A full list drops its latest poll.
-	q.expiries = slices.Insert(q.expiries[:min(len(q.expiries), expiriesMax-1)], i, at)
+	q.expiryPolls = slices.Insert(q.expiryPolls[:min(len(q.expiryPolls), expiryPollsMax-1)], i, at)
 	if i > 0 { // the timer is set for an earlier poll
 		return
 	}
 
 	wait := max(time.Until(at), time.Millisecond)
-	if q.expiry != nil {
-		q.expiry.Reset(wait)
+	if q.expiryTimer != nil {
+		q.expiryTimer.Reset(wait)
 		return
 	}
 
-	q.expiry = time.AfterFunc(wait, q.onExpiry)
+	q.expiryTimer = time.AfterFunc(wait, q.onExpiry)
 }
 
 // onExpiry starts the poll that is due, and sets the timer for the next.
 func (q *queue) onExpiry() {
 	q.b.mu.Lock()
 	defer q.b.mu.Unlock()
-	q.expiries = slices.DeleteFunc(q.expiries, func(at time.Time) bool { return time.Until(at) <= 0 })
-	if len(q.expiries) > 0 && !q.gone {
-		q.expiry.Reset(max(time.Until(q.expiries[0]), time.Millisecond))
+	q.expiryPolls = slices.DeleteFunc(q.expiryPolls, func(at time.Time) bool { return time.Until(at) <= 0 })
+	if len(q.expiryPolls) > 0 && !q.gone {
+		q.expiryTimer.Reset(max(time.Until(q.expiryPolls[0]), time.Millisecond))
 	}
-	if q.consumersLocked() == 0 && !q.expiring {
-		q.expiring = true
-		q.b.goLocked(q.expire)
+	if q.consumersLocked() == 0 && !q.pollingExpired {
+		q.pollingExpired = true
+		q.b.goLocked(q.pollExpired)
 	}
 }
 
-// expire polls the queue once, which makes the brokers give up the expired messages at its head.
-func (q *queue) expire() {
+// pollExpired polls the queue once, which makes the brokers give up the expired messages at its head.
+func (q *queue) pollExpired() {
 	b := q.b
 	ctx, cancel := context.WithTimeout(b.ctx, time.Second)
 	defer cancel()
 	taken, _ := q.take(ctx, b.own, 1) // on failure the brokers expire the message
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	q.expiring = false
+	q.pollingExpired = false
 	if len(taken) > 0 { // the poll has got a live message, which goes back without using up a delivery
-		taken[0].s.giveBackLocked(taken, nil)
+		taken[0].s.giveBackLocked(taken, noWaiter)
 	}
 }

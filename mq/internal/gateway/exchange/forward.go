@@ -64,32 +64,31 @@ func (f *forwarder) forwardLocked(q *queue, p put) {
 	if !l.running {
 		l.running = true
 		f.goLocked(func() {
-			for f.sendBatch(id, l) {
+			for copies := f.nextBatch(l); len(copies) > 0; copies = f.nextBatch(l) {
+				f.sendBatch(id, l, copies)
 			}
 		})
 	}
 }
 
-// sendBatch sends the next batch of a link, and returns false if there is none.
-func (f *forwarder) sendBatch(id string, l *link) bool {
+// nextBatch returns the copies for a link's first puts. If there are none, the link's goroutine must end.
+func (f *forwarder) nextBatch(l *link) (copies []forwarded) {
 	f.mu.Lock()
-	var copies []forwarded
-	for size := 0; len(copies) < len(l.puts) && size < partBytesMax/2; { // half, since JSON enlarges the copies
-		p := l.puts[len(copies)]
-		copies = append(copies, forwarded{l.queues[len(copies)].def.ID, p.headers, p.Body})
+	defer f.mu.Unlock()
+	if len(l.puts) == 0 {
+		*l = link{batch: l.batch}
+		return nil
+	}
+	for i, size := 0, 0; i < len(l.puts) && size < partBytesMax/2; i++ { // half, since JSON enlarges the copies
+		p := l.puts[i]
+		copies = append(copies, forwarded{l.queues[i].def.ID, p.headers, p.Body})
 		size += p.size
 	}
+	return copies
+}
 
-	l.running = len(copies) > 0
-	if !l.running {
-		l.queues = nil
-		l.puts = nil
-	}
-	f.mu.Unlock()
-
-	if len(copies) == 0 {
-		return false
-	}
+// sendBatch sends the result of nextBatch, reports the outcomes, and removes those puts from the link.
+func (f *forwarder) sendBatch(id string, l *link, copies []forwarded) {
 	l.batch++
 	resp, err := f.sendInParts(id, l.batch, copies)
 
@@ -110,7 +109,6 @@ func (f *forwarder) sendBatch(id string, l *link) bool {
 	clear(l.puts[:len(copies)])
 	l.queues = l.queues[len(copies):]
 	l.puts = l.puts[len(copies):]
-	return true
 }
 
 // sendInParts sends a batch to a gateway, and returns the response to the last part.

@@ -49,7 +49,7 @@ func (ch *Channel) takeOne(ctx context.Context, q *queue, noAck bool) ([]*item, 
 	c, b := ch.c, ch.c.b
 	b.mu.Lock()
 	full := c.atUnackedLimitLocked()
-	throttle := time.Until(c.user.consumedUntil)
+	throttle := time.Until(c.user.consumeThrottledUntil)
 	b.mu.Unlock()
 
 	if full && !noAck && !q.exclusive() {

@@ -78,7 +78,7 @@ func (r *letterReader) handOver(stored *mq.Message, credit *letterCredit) {
 	account.Charge(size)
 	settle := func(verdict error) {
 		account.Close()
-		_ = stored.Settle(cancelled, verdict) // with a cancelled context, Settle sends the verdict and does not wait
+		_ = stored.Settle(withoutWaiting, verdict)
 		credit.settled++
 		credit.heldBytes -= size
 		credit.grantLocked(account)
@@ -94,7 +94,7 @@ func (r *letterReader) handOver(stored *mq.Message, credit *letterCredit) {
 
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	from := origin{done: func() { settle(nil) }, putBack: putBack, served: r.served[key]}
+	from := origin{done: func() { settle(acceptVerdict) }, putBack: putBack, servedBefore: r.served[key]}
 	delete(r.served, key)
 	credit.heldBytes += size
 	credit.grantLocked(account)

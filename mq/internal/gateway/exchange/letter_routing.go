@@ -27,7 +27,6 @@ import (
 // A destination is a queue, or a delaying exchange, which stores a message until its delay is over. "The mutex" is that
 // of the embedded session.
 
-// letter is a message that the gateway publishes by itself: a dead letter, or a delayed message that is due.
 type letter struct {
 	envelope
 	origin
@@ -42,8 +41,8 @@ type origin struct {
 	// done lets the origin forget the letter.
 	done func()
 	// putBack makes the origin deliver the letter again later, and remembers the served destinations. It may be nil.
-	putBack func(served []destination)
-	served  []destination // from an earlier putBack
+	putBack      func(served []destination)
+	servedBefore []destination // from an earlier putBack
 }
 
 // envelope has what routing a letter needs besides its message. It is stored as JSON with a letter that waits.
@@ -56,10 +55,10 @@ type envelope struct {
 	// Principal is the user whose rights apply. If Admitted is set, the user needs no right to write Exchange.
 	Principal string `json:"principal,omitempty"`
 	Admitted  bool   `json:"admitted,omitempty"`
-	// Origin is the name of a dead letter's queue. KeptFor is that queue's id, if its dead letters must wait rather
-	// than be dropped when they have no route or their destination is full (at-least-once).
-	Origin  string `json:"origin,omitempty"`
-	KeptFor string `json:"keptFor,omitempty"`
+	// DiedIn is the name of a dead letter's queue. AtLeastOnceID is that queue's id, if its dead letters must wait
+	// rather than be dropped when they have no route or their destination is full.
+	DiedIn        string `json:"origin,omitempty"`
+	AtLeastOnceID string `json:"keptFor,omitempty"`
 	// Failures counts the earlier attempts. Served has the destinations that they have dealt with.
 	Failures int           `json:"failures,omitempty"`
 	Served   []destination `json:"served,omitempty"`
@@ -128,9 +127,9 @@ func (r *letterRouter) routeLetters() {
 // attempt gathers the outcomes of one attempt to route a letter. The mutex guards it.
 type attempt struct {
 	*letter
-	kept            bool // the queue of KeptFor exists, so the letter waits for a route and for space
+	atLeastOnce     bool // the queue of AtLeastOnceID exists, so the letter waits for a route and for space
 	pendingOutcomes int
-	reached         int // the destinations that have taken the letter
+	accepted        int // the destinations that have taken the letter
 	failure         error
 }
 
@@ -144,14 +143,15 @@ func (r *letterRouter) routeLetter(l *letter) {
 	if r.mu.closed { // the catalog has lost its queues, which must not pass for a letter without a route
 		return
 	}
-	a := &attempt{letter: l, kept: r.catalog.queues[l.KeptFor] != nil, pendingOutcomes: len(queues) + len(delaying)}
+	a := &attempt{letter: l, atLeastOnce: r.catalog.queues[l.AtLeastOnceID] != nil, pendingOutcomes: len(queues) + len(delaying)}
 	if a.pendingOutcomes == 0 {
 		if err != nil {
 			a.failure = err
-		} else if a.kept && len(l.Served) == 0 {
+		} else if a.atLeastOnce && len(l.Served) == 0 {
 			a.failure = errNoRoute
 		}
 		r.endAttemptLocked(a)
+		return
 	}
 
 	for _, q := range queues {
@@ -174,13 +174,13 @@ func (r *letterRouter) routeLetter(l *letter) {
 func (r *letterRouter) noteOutcomeLocked(a *attempt, to destination, err error) {
 	oversized := errors.Is(err, errOversized)
 	if oversized {
-		r.warn("drops a dead letter", err, "from", a.Origin, "to", cmp.Or(to.Queue, to.Exchange), "bytes", len(a.message.Body))
+		r.warn("drops a dead letter", err, "from", a.DiedIn, "to", cmp.Or(to.Queue, to.Exchange), "bytes", len(a.message.Body))
 	}
 	// errOverflow comes from a queue at its length limit, and errMemory from an exclusive queue that is out of memory.
-	skipsFullQueue := (errors.Is(err, errOverflow) && !a.kept) || (errors.Is(err, errMemory) && a.transient)
+	skipsFullQueue := (errors.Is(err, errOverflow) && !a.atLeastOnce) || (errors.Is(err, errMemory) && a.transient)
 	switch {
 	case err == nil:
-		a.reached++
+		a.accepted++
 		a.Served = append(a.Served, to)
 	case oversized || skipsFullQueue:
 		a.Served = append(a.Served, to)
@@ -198,13 +198,13 @@ func (r *letterRouter) endAttemptLocked(a *attempt) {
 	switch {
 	case a.failure != nil:
 		r.warnOfCluster("cannot route a dead letter or a delayed message, and tries again later", a.failure,
-			"vhost", a.VirtualHost, "exchange", a.Exchange, "from", a.Origin)
+			"vhost", a.VirtualHost, "exchange", a.Exchange, "from", a.DiedIn)
 		a.Failures++
 		r.goLocked(func() { r.postpone(a.letter) })
 		return
-	case a.reached == 0:
+	case a.accepted == 0:
 		r.counters.dropped.Add(1)
-	case a.Origin != "":
+	case a.DiedIn != "":
 		r.counters.deadLettered.Add(1)
 	}
 	a.done()
@@ -213,7 +213,7 @@ func (r *letterRouter) endAttemptLocked(a *attempt) {
 // postpone stores a letter until its next attempt, so that it holds up no other.
 func (r *letterRouter) postpone(l *letter) {
 	r.delays.store(r.ctx, l.envelope, l.message, l.pause(), func(err error) {
-		r.warnOfCluster("cannot store a letter for a later attempt", err, "topic", r.delays.topic, "from", l.Origin)
+		r.warnOfCluster("cannot store a letter for a later attempt", err, "topic", r.delays.topic, "from", l.DiedIn)
 		switch {
 		case err == nil:
 			r.counters.postponed.Add(1)
@@ -237,14 +237,6 @@ func (r *letterRouter) postpone(l *letter) {
 
 // destinations returns the queues and the delaying exchanges that are still to get a letter. It marks a queue as served
 // if the letter would circle through it forever.
-//
-// The gateway writes letters under its own login, so it checks the rights of the letter's principal here. Say alice's
-// letter enters the exchange X, which is bound to the queue Q. Q gets the letter in two cases, and is otherwise left
-// out with a warning:
-//
-//   - alice may write Q.
-//   - Another user has created the binding, and has thereby "delegated" the right to write Q. alice then needs only the
-//     right to write X, and any other exchange that the letter enters without such a delegation.
 //
 // r.route calls its last argument for each hop, which is one step from an exchange to a queue or another exchange.
 func (r *letterRouter) destinations(ctx context.Context, l *letter) (queues []*queue, delaying []*topology.Exchange, _ error) {
@@ -271,23 +263,6 @@ func (r *letterRouter) destinations(ctx context.Context, l *letter) (queues []*q
 		return nil, nil, nil
 	}
 
-	// With a delegated right to a destination, the principal needs only the right to the exchanges on the way.
-	permitted := func(topic string, isDelegated bool) (bool, error) {
-		ok, err := r.rights.permitsKey(ctx, r.own, rightsKey{principal: l.Principal, topic: topic}, mq.ACLWrite, isDelegated)
-		if ok || err != nil {
-			return ok, err
-		}
-		if isDelegated {
-			if ok, err := r.mayWriteExchanges(ctx, &l.envelope, entered); ok || err != nil {
-				return ok, err
-			}
-		}
-		r.warn("does not route a dead letter or a delayed message, because its user may not write the destination",
-			mq.ErrTopicAuthorizationFailed, "exchange", l.Exchange, "from", l.Origin, "topic", topic, "principal", l.Principal,
-			"cure", "give that user the right to write the topic by an ACL")
-		return false, nil
-	}
-
 	for _, q := range routed {
 		to := destination{Queue: q.def.Name}
 		if slices.Contains(l.Served, to) {
@@ -298,20 +273,43 @@ func (r *letterRouter) destinations(ctx context.Context, l *letter) (queues []*q
 			l.Served = append(l.Served, to)
 			continue
 		}
-		if ok, err := permitted(q.resource, delegated[q.def.ID]); err != nil {
+		if ok, err := r.mayWrite(ctx, l, q.resource, delegated[q.def.ID], entered); err != nil {
 			return nil, nil, err
 		} else if ok {
 			queues = append(queues, q)
 		}
 	}
 	for _, x := range reachedDelays {
-		if ok, err := permitted(r.exchangeTopic(x.VirtualHost, x.Name), true); err != nil {
+		const isDelegated = true // the right to the entered exchanges is always enough
+		if ok, err := r.mayWrite(ctx, l, r.exchangeTopic(x.VirtualHost, x.Name), isDelegated, entered); err != nil {
 			return nil, nil, err
 		} else if ok && !slices.Contains(l.Served, destination{Exchange: x.Name}) {
 			delaying = append(delaying, x)
 		}
 	}
 	return queues, delaying, nil
+}
+
+// mayWrite reports whether a letter may go to the destination that ACLs name by topic, and warns if not. No broker
+// checks that, because the gateway writes letters under its own login. The letter passes in two cases:
+//   - Its principal may write the destination.
+//   - Another user has bound the destination, and has thereby "delegated" the right to write it. The principal then
+//     needs only the right to write the exchanges that the letter has entered without such a delegation.
+func (r *letterRouter) mayWrite(ctx context.Context, l *letter, topic string, isDelegated bool, entered []string) (bool, error) {
+	cacheRefusal := isDelegated
+	ok, err := r.rights.permitsKey(ctx, r.own, rightsKey{principal: l.Principal, topic: topic}, mq.ACLWrite, cacheRefusal)
+	if ok || err != nil {
+		return ok, err
+	}
+	if isDelegated {
+		if ok, err := r.mayWriteExchanges(ctx, &l.envelope, entered); ok || err != nil {
+			return ok, err
+		}
+	}
+	r.warn("does not route a dead letter or a delayed message, because its user may not write the destination",
+		mq.ErrTopicAuthorizationFailed, "exchange", l.Exchange, "from", l.DiedIn, "topic", topic, "principal", l.Principal,
+		"cure", "give that user the right to write the topic by an ACL")
+	return false, nil
 }
 
 // mayWriteExchanges reports whether a letter's principal may write all of some exchanges.

@@ -57,16 +57,18 @@ func (q *queue) nextLetters() []put {
 	q.b.mu.Lock()
 	defer q.b.mu.Unlock()
 	w := &q.letterWriter
+	if len(w.waiting) == 0 {
+		*w = letterWriter{}
+		return nil
+	}
 
 	n := 0
 	for size := 0; n < len(w.waiting) && size < letterWriterBatchBytes; n++ {
 		size += w.waiting[n].size
 	}
 	batch := w.waiting[:n]
-	*w = letterWriter{waiting: w.waiting[n:], running: true}
-	if n == 0 {
-		*w = letterWriter{}
-	}
+	w.waiting = w.waiting[n:]
+	w.stalled = false
 	return batch
 }
 
@@ -108,20 +110,19 @@ func (q *queue) putLetters(batch []put) {
 	}
 	defer q.endBatch(bytes)
 
-	// ctx serves only to wait: it ends with the last response, or with the backend.
-	ctx, cancel := context.WithCancel(b.ctx)
-	defer cancel()
+	responses, allResponded := context.WithCancel(b.ctx)
+	defer allResponded()
 	left := len(batch)
 	for i, p := range batch {
 		q.put(b.ctx, put{p.user, p.encodedMessage, func(err error) {
 			reportLocked(i, err)
 			left--
 			if left == 0 {
-				cancel()
+				allResponded()
 			}
 		}})
 	}
-	<-ctx.Done()
+	<-responses.Done() // or the backend has ended
 }
 
 // beginBatch waits until the queue's virtual host has space for a batch. It returns false if the batch stalls first.

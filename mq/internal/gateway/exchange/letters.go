@@ -21,11 +21,11 @@ import (
 // memory, and item.stored is nil.
 
 // deadLetterItemLocked dead-letters an item, or drops it if the queue has no dead-letter exchange. The next request of
-// c, which may be nil, waits until a drop is saved, but not until a dead letter is routed.
-func (s *source) deadLetterItemLocked(it *item, reason string, c *Connection) {
+// waiter waits until a drop is saved, but not until a dead letter is routed.
+func (s *source) deadLetterItemLocked(it *item, reason string, waiter *Connection) {
 	if s.q.options().DeadLetterExchange == nil || s.q.deletedLocked() {
 		s.q.b.counters.dropped.Add(1)
-		s.acceptLocked([]*item{it}, c)
+		s.acceptLocked([]*item{it}, waiter)
 		return
 	}
 	// it.deliveries starts one below the brokers' count, and catches up when a client gets the message. A source that
@@ -36,7 +36,7 @@ func (s *source) deadLetterItemLocked(it *item, reason string, c *Connection) {
 	}
 	s.q.deadLetterLocked(it.Message, reason, origin{transient: it.stored == nil, done: func() {
 		delete(s.rejected, it)
-		s.acceptLocked([]*item{it}, nil)
+		s.acceptLocked([]*item{it}, noWaiter)
 	}})
 }
 
@@ -68,13 +68,13 @@ func (q *queue) deadLetterLocked(original *Message, reason string, from origin) 
 
 	// The letter is routed with the rights of the queue's declarer, who needs no right to an exchange that a policy
 	// names.
-	env := envelope{VirtualHost: q.def.VirtualHost, Exchange: m.Exchange, Principal: q.def.Principal, Admitted: o.LettersByPolicy, Origin: q.def.Name}
-	env.Served = from.served                                             // the destinations that an earlier attempt has dealt with
+	env := envelope{VirtualHost: q.def.VirtualHost, Exchange: m.Exchange, Principal: q.def.Principal, Admitted: o.LettersByPolicy, DiedIn: q.def.Name}
+	env.Served = from.servedBefore
 	if o.LettersByPolicy && m.Exchange == "" && o.DeadLetterKey != nil { // the policy alone has chosen the queue
 		env.Principal = "" // the gateway's own rights apply
 	}
 	if o.KeepsLetters { // the letter waits while it has no route, or its next queue is full
-		env.KeptFor = q.def.ID
+		env.AtLeastOnceID = q.def.ID
 	}
 	q.b.letters.enqueueLocked(&letter{envelope: env, message: &m, origin: from})
 }
@@ -133,32 +133,29 @@ func (b *backend) takeLetterLocked(stored *mq.Message, from origin) {
 // awaitRouted waits until a queue's existing dead letters are routed. Routing them needs the queue's znode.
 func (l *brokerLetters) awaitRouted(ctx context.Context, group string) error {
 	// First the brokers must write the letters. Dying counts the messages for which they have yet to do so.
-	err := awaitInfo(ctx, func() (mq.QueueInfo, error) {
+	err := pollQueue(ctx, func() (bool, error) {
 		infos, err := l.own.kafka.Queues(ctx, group)
-		if err != nil {
-			return mq.QueueInfo{}, err
-		}
-		return infos[0], nil
-	}, func(info mq.QueueInfo) bool { return info.Dying == 0 })
+		return err == nil && infos[0].Dying == 0, err
+	})
 	if err != nil {
 		return err
 	}
 
-	// Queue.Info, unlike Client.Queues, counts the letters even if no gateway has begun to read them.
 	written := time.Now()
 	return withQueue(l.own, ownQueue(l.topic), func(letters *mq.Queue) error {
-		return awaitInfo(ctx, func() (mq.QueueInfo, error) { return letters.Info(ctx) }, func(info mq.QueueInfo) bool {
-			// Other queues keep adding letters. It is enough that the oldest one left was written after this queue's.
-			return info.Unfinished() == 0 || info.Oldest+time.Second < time.Since(written)
+		return pollQueue(ctx, func() (bool, error) {
+			// Queue.Info, unlike Client.Queues, counts the letters even if no gateway has begun to read them.
+			info, err := letters.Info(ctx)
+			onlyNewerLeft := info.Oldest+time.Second < time.Since(written) // other queues keep adding letters
+			return info.Unfinished() == 0 || onlyNewerLeft, err
 		})
 	})
 }
 
-// awaitInfo describes a queue until a condition holds, or the queue turns out not to exist.
-func awaitInfo(ctx context.Context, describe func() (mq.QueueInfo, error), holds func(mq.QueueInfo) bool) error {
+// pollQueue repeats the check of a queue until it returns true or an error. A queue that does not exist is no error.
+func pollQueue(ctx context.Context, check func() (done bool, _ error)) error {
 	for attempts := 1; ; attempts++ {
-		info, err := describe()
-		if err != nil || holds(info) {
+		if done, err := check(); err != nil || done {
 			return gateway.Ignore(err, mq.ErrGroupIDNotFound, mq.ErrUnknownTopicOrPartition)
 		}
 		if err := retry.Sleep(ctx, pollBackoff.Delay(attempts)); err != nil {

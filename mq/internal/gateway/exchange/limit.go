@@ -174,19 +174,16 @@ func (q *queue) storeWhatFits(ctx context.Context, batch []put) (outcomes []erro
 		if err != nil {
 			return outcomes, err
 		}
-		rest, n := batch[len(outcomes):], 0
-		for ; n < len(rest) && !q.exceeded(messages+n+1, bytes+int64(len(rest[n].Body))); n++ {
-			bytes += int64(len(rest[n].Body))
-		}
-		switch {
-		case n > 0:
-			outcomes = append(outcomes, q.storeAll(ctx, rest[:n])...)
+		rest := batch[len(outcomes):]
+		switch fitting := q.fittingPrefix(rest, messages, bytes); {
+		case len(fitting) > 0:
+			outcomes = append(outcomes, q.storeAll(ctx, fitting)...)
 			waited = false
 		case !waited && q.hasReadyConsumer(): // the consumer may make space
 			waited = retry.Sleep(ctx, drainTime) == nil
 		default: // refuse messages up to the next that is small enough
 			for _, p := range rest {
-				if !q.exceeded(messages+1, bytes+int64(len(p.Body))) {
+				if !q.overLimit(messages+1, bytes+int64(len(p.Body))) {
 					break
 				}
 				outcomes = append(outcomes, errOverflow)
@@ -194,6 +191,18 @@ func (q *queue) storeWhatFits(ctx context.Context, batch []put) (outcomes []erro
 		}
 	}
 	return outcomes, nil
+}
+
+// fittingPrefix returns the first messages of a batch that fit into the queue, which has so many messages and bytes.
+func (q *queue) fittingPrefix(batch []put, messages int, bytes int64) []put {
+	for i, p := range batch {
+		messages++
+		bytes += int64(len(p.Body))
+		if q.overLimit(messages, bytes) {
+			return batch[:i]
+		}
+	}
+	return batch
 }
 
 // hasReadyConsumer reports whether a consumer may be about to take a message: a local consumer has credit, or another
@@ -213,27 +222,29 @@ func (q *queue) hasReadyConsumer() bool {
 
 // dropHead gives up the oldest messages until the queue is within its limits.
 func (q *queue) dropHead(ctx context.Context) error {
-	waitBelow := math.MaxInt // consumers get more time only while they reduce the excess
-	for {
-		excess, err := q.excess(ctx)
-		if excess == 0 {
-			return err
-		}
-		if excess < waitBelow && q.hasReadyConsumer() {
-			waitBelow = excess
-			if retry.Sleep(ctx, drainTime) == nil {
-				continue
-			}
-		}
-
-		waitBelow = 0                                                 // no more waiting once dropping has begun
-		taken, err := q.take(ctx, q.b.own, min(excess, creditWindow)) // at most a consumer's usual prefetch
+	excess, err := q.excessAfterDraining(ctx)
+	for excess > 0 {
+		taken, takeErr := q.take(ctx, q.b.own, min(excess, creditWindow)) // at most a consumer's usual prefetch
 		if len(taken) == 0 {
-			return err
+			return takeErr
 		}
 		if err := q.dropExcess(ctx, taken); err != nil || excess <= creditWindow {
 			return err
 		}
+		excess, err = q.excess(ctx)
+	}
+	return err
+}
+
+// excessAfterDraining is like excess, but first gives the consumers time for as long as they reduce the excess.
+func (q *queue) excessAfterDraining(ctx context.Context) (int, error) {
+	for previous := math.MaxInt; ; {
+		excess, err := q.excess(ctx)
+		draining := excess > 0 && excess < previous && q.hasReadyConsumer()
+		if !draining || retry.Sleep(ctx, drainTime) != nil {
+			return excess, err
+		}
+		previous = excess
 	}
 }
 
@@ -245,22 +256,23 @@ func (q *queue) dropExcess(ctx context.Context, taken []*item) error {
 	q.b.mu.Lock()
 	defer q.b.mu.Unlock()
 	if err != nil {
-		s.giveBackLocked(taken, nil)
+		s.giveBackLocked(taken, noWaiter)
 		return err
 	}
 
+	// Keep the newest of the taken messages while they fit.
 	dropped := len(taken)
 	for ; dropped > 0; dropped-- {
 		messages++
 		bytes += int64(len(taken[dropped-1].Body))
-		if q.exceeded(messages, bytes) {
+		if q.overLimit(messages, bytes) {
 			break
 		}
 	}
 	for _, it := range taken[:dropped] {
-		s.deadLetterItemLocked(it, topology.MaxLength, nil)
+		s.deadLetterItemLocked(it, topology.MaxLength, noWaiter)
 	}
-	s.giveBackLocked(taken[dropped:], nil)
+	s.giveBackLocked(taken[dropped:], noWaiter)
 	return nil
 }
 
@@ -281,18 +293,18 @@ func (q *queue) countNewerThan(ctx context.Context, head *mq.Message) (messages 
 	return int(ends[0].Offset - head.Offset - 1), bytes, nil
 }
 
-func (q *queue) exceeded(messages int, bytes int64) bool {
+func (q *queue) overLimit(messages int, bytes int64) bool {
 	return q.options().Exceeded(int64(messages), bytes) || (q.options().BytesMax != topology.None && messages > sizesMax)
 }
 
-// excess returns how many of the oldest messages are beyond the limits.
+// excess returns how many of the oldest messages are beyond the limits, or 0 with an error.
 func (q *queue) excess(ctx context.Context) (n int, _ error) {
 	messages, bytes, err := q.measure(ctx)
 	if err != nil {
 		return 0, err
 	}
 	unmeasured := messages - len(q.limiter.sizes) // the oldest messages, whose sizes are not in bytes
-	for ; n < messages && q.exceeded(messages-n, bytes); n++ {
+	for ; n < messages && q.overLimit(messages-n, bytes); n++ {
 		if n >= unmeasured {
 			bytes -= int64(q.limiter.sizes[n-unmeasured])
 		}

@@ -100,18 +100,20 @@ func (a *authenticator) findLogins(ctx context.Context) error {
 	}
 
 	former := a.logins.Load()
-	if former != nil && len(l.cfg.Seeds) == 0 {
+	foundListener := len(l.cfg.Seeds) > 0
+	if former != nil && !foundListener {
 		return nil // the brokers that take passwords may be down, which must not let everybody in
 	}
 
 	if l.cfg.SASL != nil && l.cfg.SASL.Mechanism != "" {
 		l.mechanisms = []string{l.cfg.SASL.Mechanism}
-	} else if len(l.cfg.Seeds) > 0 {
+	} else if foundListener {
 		l.mechanisms = a.enabledMechanisms(ctx, cluster.Brokers)
 	}
 
 	a.logins.Store(&l)
-	if former != nil && len(former.mechanisms) == 0 { // l has seeds here, so passwords are new
+	tookNoPasswords := former != nil && len(former.mechanisms) == 0
+	if tookNoPasswords && foundListener {
 		a.cancel(errors.New("the brokers take passwords now"))
 	}
 	return nil
@@ -147,7 +149,7 @@ func (a *authenticator) findListeners(ctx context.Context, brokers []mq.BrokerIn
 	if len(takesPasswords) == 0 {
 		return fmt.Errorf("cannot tell whether the brokers take passwords, and Config.Users has no Seeds: %w", failure)
 	}
-	noted, err := a.notePasswords(ctx, takesPasswords)
+	absentWithPasswords, err := a.notePasswords(ctx, takesPasswords)
 	if err != nil {
 		return err
 	}
@@ -155,11 +157,16 @@ func (a *authenticator) findListeners(ctx context.Context, brokers []mq.BrokerIn
 	if len(cfg.Seeds) > 0 || !starting {
 		return nil
 	}
+	return a.checkNoneTakesPasswords(ctx, absentWithPasswords, silent)
+}
 
-	// The gateway is about to admit clients without passwords, so no absent broker may be one that takes them.
-	if len(noted) > 0 {
+// checkNoneTakesPasswords is the last check before the gateway admits clients without passwords. It returns an error if
+// an absent broker is known to take passwords, or if a silent one, which the cluster still lists, may take them.
+func (a *authenticator) checkNoneTakesPasswords(ctx context.Context, absentWithPasswords []string, silent []mq.BrokerInfo) error {
+	if len(absentWithPasswords) > 0 {
+		id := absentWithPasswords[0]
 		return fmt.Errorf("broker %s takes passwords, and does not respond; if it is gone for good, delete the znode %s",
-			noted[0], a.znodes.Path(topology.PasswordsDir, noted[0]))
+			id, a.znodes.Path(topology.PasswordsDir, id))
 	}
 
 	for _, broker := range silent {
@@ -172,7 +179,7 @@ func (a *authenticator) findListeners(ctx context.Context, brokers []mq.BrokerIn
 
 // notePasswords keeps a znode for each broker that takes passwords, since one that is down leaves no other trace of its
 // listeners. It returns the ids of the brokers that have a znode and are not in takesPasswords.
-func (a *authenticator) notePasswords(ctx context.Context, takesPasswords map[string]bool) (others []string, _ error) {
+func (a *authenticator) notePasswords(ctx context.Context, takesPasswords map[string]bool) (absent []string, _ error) {
 	noted, err := a.znodes.Children(ctx, topology.PasswordsDir)
 	if err != nil {
 		return nil, err

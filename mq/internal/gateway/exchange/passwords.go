@@ -53,11 +53,11 @@ func (a *authenticator) checkPassword(ctx context.Context, l *logins, who Creden
 		return nil, err
 	}
 
-	mechanisms, oneSCRAM := a.mechanismsOf(ctx, who.User, l.mechanisms)
-	refusedSCRAM := false
+	mechanisms, oneSCRAMDecides := a.mechanismsOf(ctx, who.User, l.mechanisms)
+	skipSCRAM := false
 	for _, mechanism := range mechanisms {
 		isSCRAM := mechanism != plainMechanism
-		if isSCRAM && oneSCRAM && refusedSCRAM {
+		if isSCRAM && skipSCRAM {
 			continue
 		}
 
@@ -67,15 +67,16 @@ func (a *authenticator) checkPassword(ctx context.Context, l *logins, who Creden
 		if !isRefusedLogin(err) {
 			break
 		}
-		refusedSCRAM = isSCRAM && errors.Is(err, mq.ErrSASLAuthenticationFailed)
+		wrongPassword := errors.Is(err, mq.ErrSASLAuthenticationFailed) // and not an unsupported mechanism
+		skipSCRAM = isSCRAM && wrongPassword && oneSCRAMDecides
 	}
 	return u, err
 }
 
-// mechanismsOf returns the enabled mechanisms for which a user may have a password, the likeliest first. oneSCRAM is
-// set if the cluster stores no credentials for the user. One SCRAM attempt is then enough, because a password in the
-// brokers' configuration works with both kinds of SCRAM or with neither.
-func (a *authenticator) mechanismsOf(ctx context.Context, name string, enabled []string) (mechanisms []string, oneSCRAM bool) {
+// mechanismsOf returns the enabled mechanisms for which a user may have a password, the likeliest first.
+// oneSCRAMDecides is set if the cluster stores no credentials for the user: a password in the brokers' configuration
+// works with both kinds of SCRAM or with neither.
+func (a *authenticator) mechanismsOf(ctx context.Context, name string, enabled []string) (mechanisms []string, oneSCRAMDecides bool) {
 	if len(enabled) == 1 || len(name) > amqpfield.ShortMax { // a broker closes the connection for a huge name
 		return enabled, false
 	}

@@ -200,7 +200,8 @@ func (p *peers) call(ctx context.Context, id string, req *request) (resp respons
 		reply, err := p.callOnce(asking, id, value)
 		cancel()
 		if err == nil {
-			return resp, json.Unmarshal(reply.Value, &resp)
+			err = json.Unmarshal(reply.Value, &resp)
+			return resp, err
 		}
 		if time.Since(began) >= callTimeout/2 {
 			p.startEviction(id)

@@ -15,7 +15,7 @@ import (
 // A publication may go to several queues, which store their copies independently and at different speeds.
 //
 // Invariant: a channel confirms publications in order, and only after every copy has an outcome.
-//  1. prepare validates the message, and route finds and authorizes its destinations.
+//  1. prepare validates the message, and newPublication finds and authorizes its destinations.
 //  2. send waits for flow control, and appends the publication to Channel.pending.
 //  3. put passes each copy to a topic, to a local exclusive queue, or to another gateway (put.go).
 //  4. confirmLocked confirms the finished publications at the head of Channel.pending.
@@ -55,12 +55,11 @@ type publication struct {
 	targets       []target
 	delaying      []*topology.Exchange // the x-delayed-message exchanges that it has reached, which route it later
 
-	number        uint64 // 0 without confirms
+	confirmNumber uint64 // 0 without confirms
 	pendingCopies int    // copies without an outcome
 	err           error
-	// copiedBytes is the size of its copies in the buffers of producers. stalledBytes is the part of it that
-	// awaitCopies no longer waits for.
-	copiedBytes, stalledBytes int
+	bufferedBytes int // the size of its copies in the buffers of producers
+	stalledBytes  int // the part of bufferedBytes that awaitCopies no longer waits for
 }
 
 // target is a queue that gets a publication. delegated is set if the publisher may not write the queue. The gateway
@@ -78,7 +77,7 @@ func (ch *Channel) Publish(ctx context.Context, m *Message, mandatory bool) erro
 		return err
 	}
 
-	p, err := c.route(ctx, m)
+	p, err := c.newPublication(ctx, m)
 	if err != nil {
 		return c.reply(err)
 	}
@@ -93,7 +92,8 @@ func (ch *Channel) Publish(ctx context.Context, m *Message, mandatory bool) erro
 	defer c.b.mu.Unlock()
 	const destinationBytes = 16 // the memory of one element of targets or delaying, at most
 	size := p.size + destinationBytes*(len(p.targets)+len(p.delaying))
-	if err := c.reserveMessageLocked(size, false); err != nil {
+	const deliveredNow = false
+	if err := c.reserveMessageLocked(size, deliveredNow); err != nil {
 		return AsError(err)
 	}
 	ch.tx.publications = append(ch.tx.publications, p)
@@ -136,8 +136,8 @@ func (ch *Channel) prepare(m *Message) (err error) {
 	return nil
 }
 
-// route finds the destinations of a client's message. If the user may not take some hops, it routes again without them.
-func (c *Connection) route(ctx context.Context, m *Message) (*publication, error) {
+// newPublication routes a client's message. If the user may not take some hops, it routes again without them.
+func (c *Connection) newPublication(ctx context.Context, m *Message) (*publication, error) {
 	if err := c.b.catalog.ensureFresh(ctx); err != nil {
 		return nil, err
 	}
@@ -183,10 +183,13 @@ func (b *backend) route(vhost, name string, m *Message, open func(topology.Hop) 
 	// The default exchange also routes to the addresses of direct replies, which are not in the table.
 	for _, key := range keys {
 		q := b.replyQueue(vhost, key)
-		if q != nil && q.def.Gateway == b.id { // the address is this gateway's, so take the real queue if it still exists
+		if q == nil || x.Name != "" {
+			continue
+		}
+		if q.def.Gateway == b.id { // q only stands for the address, and this gateway has the real queue, if any
 			q = b.catalog.queues[q.def.ID]
 		}
-		if q != nil && x.Name == "" && b.catalog.entries[topology.GatewaysDir][q.def.Gateway] != nil { // its gateway must still be registered
+		if q != nil && b.catalog.entries[topology.GatewaysDir][q.def.Gateway] != nil { // its gateway must still be registered
 			targets = append(targets, q)
 		}
 	}
@@ -233,11 +236,11 @@ func (ch *Channel) send(ctx context.Context, p *publication) error {
 func (ch *Channel) awaitFlowControl(ctx context.Context, p *publication) error {
 	c := ch.c
 	// If the user's right to a queue has changed, another producer writes to it now. Two producers keep no order.
-	otherProducerBusy := func(t target) bool { return ch.copies[target{t.q, !t.delegated}] > 0 }
+	otherProducerBusy := func(t target) bool { return ch.pendingByTarget[target{t.q, !t.delegated}] > 0 }
 
 	var throttle time.Duration
 	err := c.await(ctx, func() bool {
-		throttle = time.Until(c.user.producedUntil)
+		throttle = time.Until(c.user.produceThrottledUntil)
 		if slices.ContainsFunc(p.targets, otherProducerBusy) {
 			return false
 		}
@@ -255,7 +258,7 @@ func (ch *Channel) addPendingLocked(p *publication) {
 	c, b := ch.c, ch.c.b
 	if ch.confirms {
 		ch.published++
-		p.number = ch.published
+		p.confirmNumber = ch.published
 	}
 
 	p.pendingCopies = len(p.targets) + len(p.delaying)
@@ -270,7 +273,7 @@ func (ch *Channel) addPendingLocked(p *publication) {
 	}
 
 	for _, t := range p.targets {
-		ch.copies[t]++
+		ch.pendingByTarget[t]++
 		bypassesBrokersQuota := t.q.exclusive() || (t.delegated && c.user != b.own)
 		if bypassesBrokersQuota {
 			b.quotas.chargeProducedLocked(c.user, p.size-p.overhead())
@@ -285,10 +288,10 @@ const copyWaitMax = time.Second
 func (c *Connection) awaitCopies(ctx context.Context, p *publication) {
 	ctx, cancel := context.WithTimeout(ctx, copyWaitMax)
 	defer cancel()
-	err := c.await(ctx, func() bool { return p.copiedBytes-p.stalledBytes < SmallBytes || !c.account.Tight() })
+	err := c.await(ctx, func() bool { return p.bufferedBytes-p.stalledBytes < SmallBytes || !c.account.Tight() })
 	if err != nil {
 		c.b.mu.Lock()
-		p.stalledBytes = p.copiedBytes
+		p.stalledBytes = p.bufferedBytes
 		c.b.mu.Unlock()
 	}
 }
@@ -306,12 +309,12 @@ func (c *Connection) putCopy(ctx context.Context, p *publication, t target, done
 	}
 
 	c.b.mu.Lock()
-	p.copiedBytes += p.size
+	p.bufferedBytes += p.size
 	c.b.mu.Unlock()
 
 	c.account.Charge(p.size)
 	t.q.put(ctx, put{writer, p.encodedMessage, func(err error) {
-		p.copiedBytes -= p.size
+		p.bufferedBytes -= p.size
 		c.account.Release(p.size)
 		c.changedLocked()
 		done(err)
@@ -327,7 +330,7 @@ func (ch *Channel) confirmLocked() {
 		if p.failsChannel() {
 			ch.failLocked(p.err)
 		}
-		if p.number == 0 || ch.closed || ch.failed {
+		if p.confirmNumber == 0 || ch.closed || ch.failed {
 			continue
 		}
 
@@ -336,7 +339,7 @@ func (ch *Channel) confirmLocked() {
 			multiple = true
 			continue
 		}
-		ch.handler.Confirm(p.number, multiple, p.err == nil)
+		ch.handler.Confirm(p.confirmNumber, multiple, p.err == nil)
 		multiple = false
 	}
 }
@@ -355,9 +358,9 @@ func (ch *Channel) popPendingLocked() *publication {
 	c.pendingBytes -= p.size
 	c.account.Release(p.size)
 	for _, t := range p.targets {
-		ch.copies[t]--
-		if ch.copies[t] == 0 {
-			delete(ch.copies, t)
+		ch.pendingByTarget[t]--
+		if ch.pendingByTarget[t] == 0 {
+			delete(ch.pendingByTarget, t)
 		}
 	}
 	c.changedLocked()
@@ -388,7 +391,7 @@ func (p *publication) failsChannel() bool {
 		return false
 	}
 	unexpected := !p.declined() && !errors.Is(p.err, errMemory)
-	return AsError(p.err).Code == AccessRefused || (p.number == 0 && unexpected)
+	return AsError(p.err).Code == AccessRefused || (p.confirmNumber == 0 && unexpected)
 }
 
 // Flush waits until the channel's publications have their outcomes.

@@ -35,7 +35,7 @@ type put struct {
 func (q *queue) put(ctx context.Context, p put) {
 	done := p.done
 	p.done = func(err error) { q.reportLocked(done, err) }
-	if !q.putSpecially(p) {
+	if handled := q.putSpecially(p); !handled {
 		q.store(ctx, p)
 	}
 }

@@ -36,16 +36,15 @@ type queue struct {
 	cachedCount int
 	countedAt   time.Time
 	// used is when a client last declared an exclusive queue, got from it or stopped consuming it.
-	used            time.Time
-	limiter         limiter      // applies x-max-length and x-max-length-bytes
-	letterWriter    letterWriter // writes dead letters and due delayed messages to this queue
-	nextLockCheck   time.Time    // the earliest time for the next checkLocks
-	consumerStarted time.Time    // of the latest one in this gateway
-	// expiries are the times at which messages that this gateway has stored expire, in order.
-	expiries            []time.Time
-	expiry              *time.Timer
-	expiring            bool // a call of expire is running
-	sawRecordWithoutTTL bool // such a record has had the topic's settings checked, which is done once
+	used                time.Time
+	limiter             limiter      // applies x-max-length and x-max-length-bytes
+	letterWriter        letterWriter // writes dead letters and due delayed messages to this queue
+	nextLockCheck       time.Time    // the earliest time for the next checkLocks
+	consumerStarted     time.Time    // of the latest one in this gateway
+	expiryPolls         []time.Time  // when messages that this gateway has stored expire, in order
+	expiryTimer         *time.Timer  // set for the first of those
+	pollingExpired      bool         // pollExpired runs
+	sawRecordWithoutTTL bool         // such a record has had the topic's settings checked, which is done once
 }
 
 // sourceKey identifies one of a queue's sources. It is zero for the only source of an exclusive queue.
@@ -76,6 +75,9 @@ func (q *queue) String() string  { return describe("queue", q.def.Name, q.def.Vi
 func (q *queue) exclusive() bool { return q.def.Topic == "" }
 func (q *queue) znode() string   { return topology.Key(q.def.VirtualHost, q.def.Name) }
 func (q *queue) notFound() error { return notFound("queue", q.def.Name, q.def.VirtualHost) }
+
+// isInCatalog reports whether the queue is Ready, and no other queue has its name.
+func (q *queue) isInCatalog() bool { return q.b.catalog.queue(q.def.VirtualHost, q.def.Name) == q }
 
 // lockDuration is how long the messages of a gateway that hangs stay locked.
 const lockDuration = 15 * time.Second
@@ -115,8 +117,8 @@ func (q *queue) endLocked() {
 	if q.owner != nil {
 		delete(q.owner.queues, q)
 	}
-	if q.expiry != nil {
-		q.expiry.Stop()
+	if q.expiryTimer != nil {
+		q.expiryTimer.Stop()
 	}
 }
 
@@ -147,8 +149,10 @@ func (q *queue) exclusiveSourceLocked() *source { return q.sources[sourceKey{}] 
 // giveBackTime is a little more than a receiver takes to give back the messages that no consumer has taken.
 const giveBackTime = 300 * time.Millisecond
 
-// surplusUntilLocked returns when all sources except one will have given back their surplus. The zero key excepts no
-// source of a shared queue.
+// exceptNone is a key that no source of a shared queue has.
+var exceptNone sourceKey
+
+// surplusUntilLocked returns when all sources except one will have given back their surplus.
 func (q *queue) surplusUntilLocked(except sourceKey) (until time.Time) {
 	for key, s := range q.sources {
 		if key != except && s.surplusUntil.After(until) {
@@ -160,16 +164,23 @@ func (q *queue) surplusUntilLocked(except sourceKey) (until time.Time) {
 
 // awaitOtherSources waits until the gateway's other sources have given back their surplus messages, so that a source
 // does not hand out later messages first. A source that has lost its consumers waits for itself too.
-func (q *queue) awaitOtherSources(ctx context.Context, key sourceKey) (err error) {
+func (q *queue) awaitOtherSources(ctx context.Context, key sourceKey) error {
 	q.b.mu.Lock()
+	except := key
 	if s := q.sources[key]; s != nil && !key.polls && len(s.consumers) == 0 {
-		key = sourceKey{}
+		except = exceptNone
 	}
-	until := q.surplusUntilLocked(key)
+	until := q.surplusUntilLocked(except)
 	q.b.mu.Unlock()
-	if time.Until(until) > 0 {
-		_, err = q.count(ctx, exactCount) // called only for its wait
+	if time.Until(until) <= 0 {
+		return nil
 	}
+	return q.awaitSurplus(ctx)
+}
+
+// awaitSurplus waits until this gateway's receivers have given back their surplus, which only a count shows.
+func (q *queue) awaitSurplus(ctx context.Context) error {
+	_, err := q.count(ctx, exactCount)
 	return err
 }
 
@@ -187,7 +198,7 @@ func (q *queue) count(ctx context.Context, mode countMode) (int, error) {
 		return q.countInMemory()
 	}
 	q.b.mu.Lock()
-	until := q.surplusUntilLocked(sourceKey{})
+	until := q.surplusUntilLocked(exceptNone)
 	q.b.mu.Unlock()
 
 	for {
@@ -235,7 +246,7 @@ func (q *queue) countStored(ctx context.Context) (ready, maybeSurplus int, _ err
 	maybeSurplus = int(info.Locked)
 	for _, s := range q.sources {
 		ready += len(s.ready)
-		maybeSurplus -= s.heldLocks - s.releasing
+		maybeSurplus -= s.heldLocks - s.unsavedReturns
 	}
 	return ready, maybeSurplus, nil
 }

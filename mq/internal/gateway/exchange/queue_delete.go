@@ -37,30 +37,7 @@ func (ch *Channel) DeleteQueue(ctx context.Context, name string, ifUnused, ifEmp
 			return err
 		}
 
-		remove := func(lock *znodeLock, e *entry) (err error) {
-			if ifUnused {
-				// The consumers of dead gateways must not count as use.
-				if err := b.reclaimConsumers(ctx, q); err != nil {
-					return err
-				}
-			}
-			switch messages, err = q.count(ctx, exactCount); {
-			case err != nil:
-				return err
-			case ifUnused && q.consumers() > 0:
-				return Refuse(PreconditionFailed, "%s in use", q)
-			case ifEmpty && messages > 0:
-				return q.notEmpty()
-			case ifEmpty && !q.exclusive():
-				return b.deleteIfEmpty(ctx, lock, q, *e.Queue)
-			}
-			return b.deleteQueue(ctx, lock, q)
-		}
-		if q.exclusive() {
-			err = remove(nil, nil) // only its owner changes an exclusive queue, so it needs no lock
-		} else {
-			err = b.catalog.changeQueue(ctx, q, remove)
-		}
+		messages, err = b.checkAndDelete(ctx, q, ifUnused, ifEmpty)
 		if isNotFound(err) {
 			return nil
 		}
@@ -70,6 +47,47 @@ func (ch *Channel) DeleteQueue(ctx context.Context, name string, ifUnused, ifEmp
 		return b.catalog.sync(ctx) // so that the queue and its bindings no longer count for the limits
 	})
 	return messages, err
+}
+
+// checkAndDelete deletes a queue if checkDeletion allows it. Only a shared queue needs the lock of its znode.
+func (b *backend) checkAndDelete(ctx context.Context, q *queue, ifUnused, ifEmpty bool) (messages int, err error) {
+	if q.exclusive() {
+		if messages, err = b.checkDeletion(ctx, q, ifUnused, ifEmpty); err != nil {
+			return messages, err
+		}
+		return messages, b.deleteExclusive(ctx, q)
+	}
+
+	err = b.catalog.changeQueue(ctx, q, func(lock *znodeLock, e *entry) (err error) {
+		if messages, err = b.checkDeletion(ctx, q, ifUnused, ifEmpty); err != nil {
+			return err
+		}
+		if ifEmpty {
+			return b.deleteIfEmpty(ctx, lock, q, *e.Queue)
+		}
+		return b.deleteShared(ctx, lock, q)
+	})
+	return messages, err
+}
+
+// checkDeletion counts a queue's ready messages, and returns an error if the client's conditions do not hold.
+func (b *backend) checkDeletion(ctx context.Context, q *queue, ifUnused, ifEmpty bool) (int, error) {
+	if ifUnused {
+		// The consumers of dead gateways must not count as use.
+		if err := b.reclaimConsumers(ctx, q); err != nil {
+			return 0, err
+		}
+	}
+	messages, err := q.count(ctx, exactCount)
+	switch {
+	case err != nil:
+		return 0, err
+	case ifUnused && q.consumers() > 0:
+		return messages, Refuse(PreconditionFailed, "%s in use", q)
+	case ifEmpty && messages > 0:
+		return messages, q.notEmpty()
+	}
+	return messages, nil
 }
 
 // deleteIfEmpty deletes a shared queue that was empty a moment ago, unless it has got a message since. The caller holds
@@ -95,21 +113,15 @@ func (b *backend) deleteIfEmpty(ctx context.Context, lock *znodeLock, q *queue, 
 	if messages > 0 {
 		return reopen(q.notEmpty())
 	}
-	return b.deleteQueue(ctx, lock, q)
+	return b.deleteShared(ctx, lock, q)
 }
 
 func (q *queue) notEmpty() error { return Refuse(PreconditionFailed, "%s not empty", q) }
 
-// deleteQueue deletes a queue. For a shared queue the caller holds the znode's lock, which deleteQueue may release. For
-// an exclusive queue lock is nil. If the brokers cannot delete the topics now, a sweeper deletes them later.
-func (b *backend) deleteQueue(ctx context.Context, lock *znodeLock, q *queue) error {
-	var err error
-	if q.exclusive() {
-		err = b.removeExclusive(q)
-	} else {
-		err = b.znodes.setState(*q.def, topology.Deleting)
-	}
-	if err != nil {
+// deleteShared deletes a shared queue. The caller holds the znode's lock, which deleteShared may release. If the
+// brokers cannot delete the topics now, a sweeper deletes them later.
+func (b *backend) deleteShared(ctx context.Context, lock *znodeLock, q *queue) error {
+	if err := b.znodes.setState(*q.def, topology.Deleting); err != nil {
 		return err
 	}
 	if err := b.peers.announce(ctx); err != nil {
@@ -118,14 +130,24 @@ func (b *backend) deleteQueue(ctx context.Context, lock *znodeLock, q *queue) er
 	if err := b.unbindAll(ctx, q.def.ID); err != nil {
 		return err
 	}
-	if !q.exclusive() {
-		b.warnOfCluster("cannot delete the topics of a queue yet", b.finishDeletionAndUnlock(ctx, lock, q.def), "queue", q.def.Name)
-	}
+	err := b.finishDeletionAndUnlock(ctx, lock, q.def)
+	b.warnOfCluster("cannot delete the topics of a queue yet", err, "queue", q.def.Name)
 	return nil
 }
 
-// removeExclusive deletes the znode of an exclusive queue, but not that of a later queue with its name.
-func (b *backend) removeExclusive(q *queue) error {
+// deleteExclusive deletes an exclusive queue. Only its owner's gateway calls it, so it needs no lock.
+func (b *backend) deleteExclusive(ctx context.Context, q *queue) error {
+	if err := b.endExclusive(q); err != nil {
+		return err
+	}
+	if err := b.peers.announce(ctx); err != nil {
+		return err
+	}
+	return b.unbindAll(ctx, q.def.ID)
+}
+
+// endExclusive ends an exclusive queue and deletes its znode, but not that of a later queue with its name.
+func (b *backend) endExclusive(q *queue) error {
 	b.mu.Lock()
 	wasGone := q.gone
 	q.endLocked()
@@ -178,7 +200,7 @@ func (b *backend) finishDeletionAndUnlock(ctx context.Context, lock *znodeLock, 
 // deleteStorage deletes the topics and the share group of a queue, and returns the writes that record the outcome.
 func (b *backend) deleteStorage(ctx context.Context, def *topology.Queue) ([]zk.Op, error) {
 	q := b.newQueue(def, b.catalog.host(def.VirtualHost))
-	own, err := q.ownTopics(ctx)
+	own, err := q.deletableTopics(ctx)
 	if err != nil {
 		return nil, err
 	}
@@ -198,20 +220,23 @@ func (b *backend) deleteStorage(ctx context.Context, def *topology.Queue) ([]zk.
 		return nil, err
 	}
 
-	if len(own) == len(q.topics()) { // with a foreign topic, the group of that name may be foreign too
-		err = q.deleteGroup(ctx)
+	removeZnode := zk.DeleteOp(b.znodes.Path(topology.QueuesDir, q.znode()), zk.AnyVersion)
+	if hasForeignTopic := len(own) != len(q.topics()); hasForeignTopic { // the group of that name may be foreign too
+		return append(writes, removeZnode), nil
 	}
-	switch {
+	switch err := q.deleteGroup(ctx); {
 	case err == nil:
-		return append(writes, zk.DeleteOp(b.znodes.Path(topology.QueuesDir, q.znode()), zk.AnyVersion)), nil
+		return append(writes, removeZnode), nil
 	case !errors.Is(err, mq.ErrNonEmptyGroup):
 		return nil, err
-	case def.State == topology.Deleted:
-		return writes, nil
 	}
+
 	// The group still has members, such as a killed gateway's receivers. They may take long to expire, so free the name
 	// for a new declaration now.
-	return append(writes, b.znodes.stateOp(*def, topology.Deleted)), nil
+	if def.State != topology.Deleted {
+		writes = append(writes, b.znodes.stateOp(*def, topology.Deleted))
+	}
+	return writes, nil
 }
 
 // deleteTopics deletes topics of a queue. The caller holds the lock of its znode.

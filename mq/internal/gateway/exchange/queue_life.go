@@ -18,12 +18,15 @@ import (
 // Invariant: only a Ready queue is in the routing table, and the state changes only under the znode's lock.
 //  1. Creating: createShared has written the znode, and creates the topics and the group.
 //  2. Ready: clients use the queue.
-//  3. Deleting: deleteQueue removes the bindings, the topics, the group and the znode (queue_delete.go).
+//  3. Deleting: deleteShared removes the bindings, the topics, the group and the znode (queue_delete.go).
 //  4. Deleted: the topics are gone, but the group still has members. A client may declare the name again.
 //
 // A queue has one topic for each level of priority. If it is Marked, each topic has the queue's id in its
 // configuration. To adopt a topic is to use one that existed before the queue. The catalog is this gateway's copy of
-// the znodes. An error with the code InternalError is a failure that may pass, and any other error is a refusal.
+// the znodes.
+
+// isTransient reports whether an error is a failure that may pass. Any other error is a refusal.
+func isTransient(err error) bool { return AsError(err).Code == InternalError }
 
 // createSharedQuickly is a fast path for createShared, with only two writes to ZooKeeper. It applies if the queue has
 // one topic, all releases read its znode, and nothing of it exists. Otherwise it returns false and no error.
@@ -80,7 +83,7 @@ func (c *Connection) createSharedQuickly(ctx context.Context, def topology.Queue
 // if it was missing a moment ago.
 func (q *queue) undoCreation(ctx context.Context, created []string, cause error) error {
 	b := q.b
-	if AsError(cause).Code == InternalError {
+	if isTransient(cause) {
 		return cause
 	}
 	if len(created) == len(q.topics()) {
@@ -216,15 +219,16 @@ func (b *backend) maintainQueue(ctx context.Context, lock *znodeLock, key string
 		}
 		b.mu.Lock()
 		q := b.catalog.queues[def.ID]
-		due := q != nil && q.dueLocked(e, 0)
+		lostConsumers := q != nil && q.lostLastConsumerLocked(e)
+		expired := q != nil && q.expiresWithinLocked(e, 0)
 		broken := q != nil && q.broken // a topic or the share group is missing, or has other settings
 		b.mu.Unlock()
 		switch {
-		case due && def.Consumed && !def.AutoDelete: // the last consumer has left, so x-expires begins to count
+		case lostConsumers && def.AutoDelete, expired:
+			return b.deleteShared(ctx, lock, q)
+		case lostConsumers: // x-expires begins to count
 			def.Consumed = false
 			return b.znodes.setState(def, topology.Ready)
-		case due:
-			return b.deleteQueue(ctx, lock, q)
 		case broken:
 			return q.repair(ctx)
 		}
@@ -245,7 +249,7 @@ func (b *backend) finishStateChange(ctx context.Context, def *topology.Queue) er
 	switch err := b.newQueue(def, b.catalog.host(def.VirtualHost)).provision(ctx); {
 	case err == nil:
 		return b.znodes.setState(*def, topology.Ready)
-	case AsError(err).Code == InternalError:
+	case isTransient(err):
 		return err
 	}
 	// The brokers refuse the queue. Its topics stay, since they may have been there before.

@@ -79,7 +79,7 @@ func (q *queue) repair(ctx context.Context) error {
 	q.b.mu.Unlock()
 
 	err := q.provision(ctx)
-	if err != nil && AsError(err).Code == InternalError { // any other code is a refusal
+	if err != nil && isTransient(err) {
 		q.b.mu.Lock()
 		defer q.b.mu.Unlock()
 		q.markBrokenLocked()

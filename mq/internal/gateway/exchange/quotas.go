@@ -3,6 +3,7 @@ package exchange
 import (
 	"cmp"
 	"context"
+	"math"
 	"slices"
 	"strings"
 	"time"
@@ -23,7 +24,7 @@ type quotaMeter struct {
 
 // usage has the times until which a user is throttled for the traffic that the gateway counts against quotas. It
 // outlasts the user's connections.
-type usage struct{ producedUntil, consumedUntil time.Time }
+type usage struct{ produceThrottledUntil, consumeThrottledUntil time.Time }
 
 // quotaBurst is how long a user can save up unused quota, as at the brokers.
 const quotaBurst = 10 * time.Second
@@ -39,39 +40,44 @@ func (m *quotaMeter) load(ctx context.Context) {
 	m.configured = quotas
 }
 
-// chargeLocked advances until, the end of a user's throttling, by the time that some bytes take at the user's rate, and
-// by an hour at most. The rate is the value of key in the most specific quota that applies, in Kafka's order: first by
-// user, then by client id.
-func (m *quotaMeter) chargeLocked(u *user, until *time.Time, key string, bytes int) {
+// rateLocked returns the value of key in the most specific quota that applies to a user, or 0 if none does. The order
+// is Kafka's: first by user, then by client id.
+func (m *quotaMeter) rateLocked(u *user, key string) (rate float64) {
 	if len(m.configured) == 0 {
-		return
+		return 0
 	}
 	// Both lists go from the most specific to the least: the name, the default, and a quota without that part.
 	users := []string{cmp.Or(u.key.name, "ANONYMOUS"), mq.QuotaDefault, ""}
 	clients := []string{u.kafka.Config().ClientID, mq.QuotaDefault, ""}
-	rate, best := 0.0, len(users)*len(clients)
+	bestRank := math.MaxInt
 	for _, q := range m.configured {
-		i := slices.Index(users, q.Entity.User)
-		j := slices.Index(clients, q.Entity.ClientID)
-		applies := i >= 0 && j >= 0
-		if rank := i*len(clients) + j; applies && rank < best && q.Limits[key] > 0 {
-			rate, best = q.Limits[key], rank
+		userRank := slices.Index(users, q.Entity.User)
+		clientRank := slices.Index(clients, q.Entity.ClientID)
+		applies := userRank >= 0 && clientRank >= 0
+		if rank := userRank*len(clients) + clientRank; applies && rank < bestRank && q.Limits[key] > 0 {
+			rate, bestRank = q.Limits[key], rank
 		}
 	}
-	if rate > 0 {
-		now := time.Now()
-		debt := max(time.Until(*until), -quotaBurst) // negative: quota that the user has saved up
-		cost := time.Duration(min(float64(bytes)/rate, time.Hour.Seconds()) * float64(time.Second))
-		*until = now.Add(debt + cost)
+	return rate
+}
+
+// extendThrottle advances until by the time that some bytes take at a rate, and by an hour at most.
+func extendThrottle(until *time.Time, bytes int, rate float64) {
+	if rate == 0 {
+		return
 	}
+	now := time.Now()
+	debt := max(time.Until(*until), -quotaBurst) // negative: quota that the user has saved up
+	cost := time.Duration(min(float64(bytes)/rate, time.Hour.Seconds()) * float64(time.Second))
+	*until = now.Add(debt + cost)
 }
 
 func (m *quotaMeter) chargeProducedLocked(u *user, bytes int) {
-	m.chargeLocked(u, &u.producedUntil, "producer_byte_rate", bytes)
+	extendThrottle(&u.produceThrottledUntil, bytes, m.rateLocked(u, "producer_byte_rate"))
 }
 
 func (m *quotaMeter) chargeConsumedLocked(u *user, bytes int) {
-	m.chargeLocked(u, &u.consumedUntil, "consumer_byte_rate", bytes)
+	extendThrottle(&u.consumeThrottledUntil, bytes, m.rateLocked(u, "consumer_byte_rate"))
 }
 
 // chargeLetterLocked counts a dead letter or a delayed message against the quota of its principal, if that user is

@@ -76,10 +76,10 @@ func (c *Connection) needToConsume(ctx context.Context, q *queue) error {
 // asks whether the user may still read the queue, and fails the channel if not.
 func (k *consumer) recheckLocked() {
 	c, b := k.ch.c, k.q.b
-	if c.principal == "" || time.Since(k.checked) < checkPeriod {
+	if c.principal == "" || time.Since(k.rightsCheckedAt) < checkPeriod {
 		return
 	}
-	k.checked = time.Now()
+	k.rightsCheckedAt = time.Now()
 	b.goLocked(func() {
 		if err := c.needToConsume(c.ctx, k.q); err != nil && (AsError(err).Code == AccessRefused || errors.Is(err, mq.ErrSASLAuthenticationFailed)) {
 			b.mu.Lock()
@@ -107,14 +107,15 @@ type hopAuthorizer struct {
 
 // hopKey is a hop, with the topic by which ACLs name its destination.
 type hopKey struct {
-	topic, principal string // principal has created the hop, if delegated is set
-	delegated        bool
+	topic      string
+	hasCreator bool // false for the hops of the default exchange
+	creator    string
 }
 
 // openLocked reports whether routing may take a hop. A hop counts as open until check has found it closed.
 func (w *hopAuthorizer) openLocked(h topology.Hop) bool {
 	b := w.c.b
-	k := hopKey{principal: h.Principal, delegated: h.Delegated}
+	k := hopKey{hasCreator: h.Delegated, creator: h.Principal}
 	switch {
 	case w.m.Exchange == "" || (h.Exchange != nil && h.Exchange.Name == ""):
 		return true // the right to the queue decides
@@ -150,12 +151,12 @@ func (w *hopAuthorizer) check(ctx context.Context) (open bool, _ error) {
 			w.closed = map[hopKey]bool{}
 		}
 		switch {
-		case !k.delegated: // no user has created the hop
+		case !k.hasCreator:
 			w.closed[k] = true
 			b.warn("does not route a message through the default exchange to a queue that its publisher may not write",
 				mq.ErrTopicAuthorizationFailed, "exchange", w.m.Exchange, "topic", k.topic, "publisher", c.principal,
 				"cure", "give that user the right to write the topic by an ACL")
-		case k.principal != c.principal: // another user has
+		case k.creator != c.principal:
 			w.delegated[k.topic] = true
 		default: // the publisher's own hop; need asks the brokers again, since the refusal may be from the cache
 			if err := c.need(ctx, mq.ACLWrite, "a destination of exchange", w.m.Exchange, k.topic); err != nil {

@@ -43,7 +43,8 @@ func (cfg *Settings) rightsMax() int { return cfg.budgetBytes() / 5000 }
 // permits reports whether the brokers let a principal do something to a topic. It asks them as u. A permission is
 // remembered for checkPeriod, and for longer while the brokers do not respond.
 func (r *rightsCache) permits(ctx context.Context, u *user, principal string, op mq.ACLOperation, topic string) (bool, error) {
-	return r.permitsKey(ctx, u, rightsKey{asker: u.key, principal: principal, topic: topic}, op, false)
+	const cacheRefusal = false
+	return r.permitsKey(ctx, u, rightsKey{asker: u.key, principal: principal, topic: topic}, op, cacheRefusal)
 }
 
 // permitsKey is like permits, but takes any key. What it does depends on the cached entry:
@@ -64,14 +65,13 @@ func (r *rightsCache) permitsKey(ctx context.Context, u *user, key rightsKey, op
 	}
 
 	permitted := slices.Contains(known.allowed, op)
+	reusable := permitted || (found && cacheRefusal)
+	if reusable && time.Since(known.asked) < checkPeriod {
+		return permitted, nil
+	}
 	timeout := requestTimeout
-	// trusted selects the first two rows of the table.
-	trusted := permitted || (found && cacheRefusal)
-	if trusted {
+	if reusable {
 		timeout = time.Second
-		if time.Since(known.asked) < checkPeriod {
-			return permitted, nil
-		}
 	}
 
 	principal := key.principal
@@ -85,7 +85,7 @@ func (r *rightsCache) permitsKey(ctx context.Context, u *user, key rightsKey, op
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	allowed, err := ask(ctx, principal, key.topic)
-	if trusted && errors.Is(err, context.DeadlineExceeded) {
+	if reusable && errors.Is(err, context.DeadlineExceeded) {
 		allowed = known.allowed
 	} else if err != nil {
 		return false, err
@@ -111,7 +111,7 @@ func (r *rightsCache) pruneLocked() {
 // authorizerCheck is what the brokers last said about their authorizer.
 type authorizerCheck struct {
 	present bool // they have one; once this is set, they are not asked again
-	absent  bool // they have none; neither is set if the brokers did not respond
+	absent  bool // they have none; a timeout keeps this, and any other failure clears it
 	asked   time.Time
 }
 
@@ -128,7 +128,7 @@ func (r *rightsCache) allowsEverything(ctx context.Context) bool {
 	ctx, cancel := context.WithTimeout(ctx, time.Second)
 	defer cancel()
 	hasACLs, err := r.hasACLs(ctx)
-	check := authorizerCheck{present: hasACLs && err == nil, absent: !hasACLs, asked: time.Now()}
+	check := authorizerCheck{present: err == nil && hasACLs, absent: err == nil && !hasACLs, asked: time.Now()}
 	if errors.Is(err, context.DeadlineExceeded) {
 		check.absent = last.absent
 	}
@@ -171,15 +171,7 @@ func (r *rightsCache) groupOperations(ctx context.Context, principal, name strin
 	}
 	hasMatchingACL := func(resource mq.ACLResource, permission mq.ACLPermission, op mq.ACLOperation) bool {
 		return slices.ContainsFunc(acls, func(a mq.ACL) bool {
-			// grants marks an ACL that would open the group, and so must hold for every host. Allowing AlterConfigs
-			// implies DescribeConfigs.
-			grants := permission == mq.ACLAllow && resource == mq.ACLGroup
-			implied := grants && op == mq.ACLDescribeConfigs && a.Operation == mq.ACLAlterConfigs
-			matchesPrincipal := a.Principal == principal || a.Principal == "User:*"
-			matchesOperation := a.Operation == op || a.Operation == mq.ACLAll || implied
-			matchesHost := a.Host == "*" || !grants
-			matches := matchesPrincipal && matchesOperation && matchesHost
-			return a.Resource == resource && a.Permission == permission && matches
+			return a.Resource == resource && a.Permission == permission && aclCovers(a, principal, op)
 		})
 	}
 
@@ -191,9 +183,24 @@ func (r *rightsCache) groupOperations(ctx context.Context, principal, name strin
 	readsTopicWithoutACL := slices.Contains(onTopic, mq.ACLRead) && !hasMatchingACL(mq.ACLTopic, mq.ACLAllow, mq.ACLRead)
 	needsNoACL := readsTopicWithoutACL && (hasAnyACL(mq.ACLTopic) || !hasAnyACL(mq.ACLGroup))
 	for _, op := range groupNeeds {
-		if !hasMatchingACL(mq.ACLGroup, mq.ACLDeny, op) && (needsNoACL || hasMatchingACL(mq.ACLGroup, mq.ACLAllow, op)) {
+		denied := hasMatchingACL(mq.ACLGroup, mq.ACLDeny, op)
+		if !denied && (needsNoACL || opensGroup(acls, principal, op)) {
 			allowed = append(allowed, op)
 		}
 	}
 	return allowed, nil
+}
+
+// opensGroup reports whether one of the ACLs allows a principal an operation on a group, from every host.
+func opensGroup(acls []mq.ACL, principal string, op mq.ACLOperation) bool {
+	return slices.ContainsFunc(acls, func(a mq.ACL) bool {
+		allowsEveryHost := a.Resource == mq.ACLGroup && a.Permission == mq.ACLAllow && a.Host == "*"
+		implied := op == mq.ACLDescribeConfigs && aclCovers(a, principal, mq.ACLAlterConfigs)
+		return allowsEveryHost && (aclCovers(a, principal, op) || implied)
+	})
+}
+
+func aclCovers(a mq.ACL, principal string, op mq.ACLOperation) bool {
+	matchesPrincipal := a.Principal == principal || a.Principal == "User:*"
+	return matchesPrincipal && (a.Operation == op || a.Operation == mq.ACLAll)
 }

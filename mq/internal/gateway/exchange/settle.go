@@ -15,16 +15,18 @@ import (
 //   - give back: the message returns to its queue as if it had never been fetched.
 //
 // An exclusive queue, whose source has no receiver, settles in memory. A shared queue sends the brokers a verdict: the
-// argument of mq.Message.Settle, which is nil to accept. The next request of the connection c waits until the brokers
-// have saved the verdict. c is nil if no client needs to wait.
+// argument of mq.Message.Settle. The next request of the connection waiter waits until the brokers have saved it.
 //
 // A source hands one queue's messages, the items, to this gateway's consumers. For a shared queue, which is stored in a
 // topic, it fetches and locks them through a receiver.
 
+// acceptVerdict is the nil error, with which mq.Message.Settle accepts a message.
+var acceptVerdict error
+
 // acceptLocked removes messages from their queue for good.
-func (s *source) acceptLocked(all []*item, c *Connection) {
+func (s *source) acceptLocked(all []*item, waiter *Connection) {
 	if s.receiver != nil {
-		s.settleLocked(all, nil, c)
+		s.settleLocked(all, acceptVerdict, waiter)
 		return
 	}
 	for _, it := range all {
@@ -33,29 +35,31 @@ func (s *source) acceptLocked(all []*item, c *Connection) {
 }
 
 // giveBackLocked returns messages that no client has seen.
-func (s *source) giveBackLocked(all []*item, c *Connection) { s.releaseLocked(all, mq.Postpone(0), c) }
+func (s *source) giveBackLocked(all []*item, waiter *Connection) {
+	s.returnLocked(all, mq.Postpone(0), waiter)
+}
 
 // requeueLocked returns delivered messages to their places, or dead-letters those beyond x-delivery-limit.
-func (s *source) requeueLocked(all []*item, c *Connection) {
+func (s *source) requeueLocked(all []*item, waiter *Connection) {
 	limit := s.q.options().DeliveryLimit
 	all = slices.DeleteFunc(all, func(it *item) bool {
 		over := limit != topology.None && int64(it.deliveries) > limit
 		if over {
-			s.deadLetterItemLocked(it, topology.DeliveryLimit, c)
+			s.deadLetterItemLocked(it, topology.DeliveryLimit, waiter)
 		}
 		return over
 	})
 	s.q.b.counters.requeued.Add(int64(len(all)))
-	s.releaseLocked(all, mq.RetryAfter(0, nil), c)
+	s.returnLocked(all, mq.RetryAfter(0, nil), waiter)
 }
 
-// releaseLocked returns messages to their queue. For a shared queue, verdict says whether their delivery counts.
-func (s *source) releaseLocked(all []*item, verdict error, c *Connection) {
+// returnLocked returns messages to their queue. For a shared queue, verdict says whether their delivery counts.
+func (s *source) returnLocked(all []*item, verdict error, waiter *Connection) {
 	switch {
 	case s.receiver != nil:
-		s.settleLocked(all, verdict, c)
+		s.settleLocked(all, verdict, waiter)
 	case s.ended: // no queue is left to return to, so only the memory is freed
-		s.acceptLocked(all, c)
+		s.acceptLocked(all, waiter)
 	default:
 		for _, it := range all {
 			s.pushLocked(it)
@@ -64,8 +68,8 @@ func (s *source) releaseLocked(all []*item, verdict error, c *Connection) {
 	s.dispatchLocked()
 }
 
-// cancelled is a context that has ended. With it, Settle sends its verdict and does not wait for the response.
-var cancelled = func() context.Context {
+// withoutWaiting is a context that has ended. With it, Settle sends its verdict and does not wait for the response.
+var withoutWaiting = func() context.Context {
 	ctx, cancel := context.WithCancel(context.Background())
 	cancel()
 	return ctx
@@ -75,24 +79,24 @@ var cancelled = func() context.Context {
 type settlement struct {
 	items   []*item
 	verdict error
-	c       *Connection
+	waiter  *Connection
 }
 
 // settleLocked has a verdict sent to the brokers. If that fails the locks are lost, and the messages come again.
-func (s *source) settleLocked(all []*item, verdict error, c *Connection) {
+func (s *source) settleLocked(all []*item, verdict error, waiter *Connection) {
 	if len(all) == 0 {
 		return
 	}
-	if verdict != nil {
-		s.releasing += len(all)                       // nothing newer is handed out until their return is saved
+	if verdict != acceptVerdict {
+		s.unsavedReturns += len(all)                  // nothing newer is handed out until their return is saved
 		s.q.cachedCount = 0                           // the number of ready messages is unknown again
 		s.surplusUntil = time.Now().Add(giveBackTime) // by then the receiver has given back what no consumer took
 	}
 	s.account.Release(bytesOf(all))
-	c.beginSettlingLocked()
-	s.settlements = append(s.settlements, settlement{all, verdict, c})
-	if !s.settling {
-		s.settling = true
+	waiter.beginSettlingLocked()
+	s.settlements = append(s.settlements, settlement{all, verdict, waiter})
+	if !s.settleRuns {
+		s.settleRuns = true
 		s.q.b.goLocked(s.settle)
 	}
 }
@@ -103,24 +107,24 @@ func (s *source) settle() {
 	for {
 		b.mu.Lock()
 		batch := s.settlements
-		s.settling = len(batch) > 0
+		s.settleRuns = len(batch) > 0
 		b.mu.Unlock()
 		if len(batch) == 0 {
 			return
 		}
 		sendVerdicts(b.ctx, batch)
 		b.mu.Lock()
-		released := 0
+		returned := 0
 		for _, v := range batch {
 			s.heldLocks -= len(v.items)
-			if v.verdict != nil {
-				released += len(v.items)
+			if v.verdict != acceptVerdict {
+				returned += len(v.items)
 			}
-			v.c.endSettlingLocked()
+			v.waiter.endSettlingLocked()
 		}
 		s.settlements = slices.Clone(s.settlements[len(batch):]) // the batch stayed queued, so that endLocked could flush it
-		s.releasing -= released
-		if released > 0 {
+		s.unsavedReturns -= returned
+		if returned > 0 {
 			s.dispatchLocked()
 			s.q.recheckLimitLocked()
 		}
@@ -131,22 +135,26 @@ func (s *source) settle() {
 // sendVerdicts sends a batch of verdicts. A partition saves verdicts in order, so sendVerdicts waits, within ctx, only
 // for the last verdict of each partition.
 func sendVerdicts(ctx context.Context, batch []settlement) {
-	var last []settlement // for each partition, its latest message, whose verdict is not sent yet
+	type unsent struct {
+		stored  *mq.Message
+		verdict error
+	}
+	var last []unsent // one for each partition
 	for _, v := range batch {
-		for n, it := range v.items {
-			next := settlement{items: v.items[n : n+1], verdict: v.verdict}
-			i := slices.IndexFunc(last, func(l settlement) bool {
-				return l.items[0].stored.Topic == it.stored.Topic && l.items[0].stored.Partition == it.stored.Partition
+		for _, it := range v.items {
+			next := unsent{it.stored, v.verdict}
+			i := slices.IndexFunc(last, func(l unsent) bool {
+				return l.stored.Topic == it.stored.Topic && l.stored.Partition == it.stored.Partition
 			})
 			if i < 0 {
 				last = append(last, next)
 				continue
 			}
-			_ = last[i].items[0].stored.Settle(cancelled, last[i].verdict)
+			_ = last[i].stored.Settle(withoutWaiting, last[i].verdict)
 			last[i] = next
 		}
 	}
 	for _, l := range last {
-		_ = l.items[0].stored.Settle(ctx, l.verdict)
+		_ = l.stored.Settle(ctx, l.verdict)
 	}
 }

@@ -30,15 +30,14 @@ import (
 //     without counting a delivery.
 //  3. dispatchLocked passes the ready messages to the consumers in turn, or to a waiting poll.
 //  4. The client's verdict waits in settlements, and goes to the brokers (settle.go). The sweeper, the gateway's
-//     periodic cleanup, calls releaseUnusedLocked, which gives back what no consumer has taken.
+//     periodic cleanup, calls sweepLocked, which gives back what no consumer has taken.
 //
 // Memory is counted in accounts. Reserve fails if the bytes do not fit, whereas Charge counts them in any case. An
 // account is Tight when three quarters of the gateway's memory, or of the user's share of it, are in use. The source
 // then fetches for its consumers one message at a time.
 
-// source distributes a queue's messages to consumers. An exclusive queue has one source, which holds all its messages.
-// In each gateway, a shared queue has one source for each consuming user and one for each polling user. Such a source
-// fetches through a receiver, and grants the receiver as much credit as the consumers have.
+// An exclusive queue has one source. In each gateway, a shared queue has one for each user that consumes it, and one
+// for each user that polls it.
 type source struct {
 	q *queue
 	sourceKey
@@ -48,7 +47,7 @@ type source struct {
 	readyBodyBytes int64
 	received       int64 // counts all messages since the source's start
 	ended          bool
-	expiry         *time.Timer
+	expiryTimer    *time.Timer // for the head of an exclusive queue
 
 	// Only the sources of shared queues use the fields of this block.
 	receiver        *mq.Queue
@@ -63,17 +62,17 @@ type source struct {
 	pausedUntil time.Time
 	// rejected has the delivered messages whose dead letters are being routed.
 	rejected map[*item]struct{}
-	// releasing counts the messages whose return is not saved yet. Meanwhile nothing newer is handed out.
-	releasing   int
-	settlements []settlement
-	settling    bool      // the goroutine of settle runs
-	lastUsed    time.Time // when it last had a consumer, a lock or a poll
-	lastPushed  time.Time // when ready last got an item
+	// unsavedReturns counts the messages whose return is not saved yet. Meanwhile nothing newer is handed out.
+	unsavedReturns int
+	settlements    []settlement
+	settleRuns     bool
+	lastUsed       time.Time // when it last had a consumer, a lock or a poll
+	lastPushed     time.Time // when ready last got an item
 	// surplusUntil is when the receiver will have given back the messages that no consumer has taken.
 	surplusUntil time.Time
 
-	polling wake.Mutex // orders the calls of take
-	poll    *poll
+	pollTurn wake.Mutex // orders the calls of take
+	poll     *poll
 }
 
 // poll is a request for up to want messages that are ready now.
@@ -166,20 +165,22 @@ func (s *source) receive(ctx context.Context) {
 	b := s.q.b
 	var failure error
 	for stored, err := range s.receiver.Messages(ctx) {
-		var it *item
-		if err == nil {
-			m := messageOf(s.q.def.Name, stored.Headers, stored.Value)
-			it = &item{Message: m, s: s, stored: stored, size: m.sizeIn(stored.Headers)}
-		} else if !errors.Is(err, mq.ErrNoMessage) {
+		if errors.Is(err, mq.ErrNoMessage) { // a poll has found the queue empty
+			b.mu.Lock()
+			s.endPollLocked(nil)
+			s.dispatchLocked()
+			b.mu.Unlock()
+			continue
+		}
+		if err != nil {
 			failure = err
 			break
 		}
+
+		m := messageOf(s.q.def.Name, stored.Headers, stored.Value)
+		it := &item{Message: m, s: s, stored: stored, size: m.sizeIn(stored.Headers)}
 		b.mu.Lock()
-		if it != nil {
-			s.receivedLocked(it)
-		} else {
-			s.endPollLocked(nil)
-		}
+		s.receivedLocked(it)
 		s.dispatchLocked()
 		b.mu.Unlock()
 	}
@@ -208,46 +209,47 @@ func (s *source) receivedLocked(it *item) {
 		return
 	}
 
+	fits := s.reserveMemoryLocked(it)
 	switch {
-	case !s.reserveMemoryLocked(it):
+	case !fits:
+		s.account.Charge(it.size) // giveBackLocked releases the size of a refused message too
 		// Free the memory now, and not only when the brokers have responded.
 		it.Message = nil
 		stored.Value = nil
 		stored.Headers = nil
-		s.giveBackLocked([]*item{it}, nil)
+		s.giveBackLocked([]*item{it}, noWaiter)
 	case s.q.expiredLocked(stored):
-		s.deadLetterItemLocked(it, topology.Expired, nil)
+		s.deadLetterItemLocked(it, topology.Expired, noWaiter)
 	case o.DeliveryLimit != topology.None && int64(it.deliveries) > o.DeliveryLimit:
-		s.deadLetterItemLocked(it, topology.DeliveryLimit, nil)
+		s.deadLetterItemLocked(it, topology.DeliveryLimit, noWaiter)
 	case len(s.consumers) == 0 && s.poll == nil:
-		s.giveBackLocked([]*item{it}, nil)
+		s.giveBackLocked([]*item{it}, noWaiter)
 	default:
 		s.pushLocked(it)
 	}
 }
 
-// reserveMemoryLocked counts the memory of a fetched message, and reports whether it fits. After one refusal the
-// following messages are refused too, which keeps them in order.
-func (s *source) reserveMemoryLocked(it *item) bool {
-	if s.pausedUntil.IsZero() && !s.account.Tight() { // with memory to spare, a message of any size is accepted
+// reserveMemoryLocked counts the memory of a fetched message if it fits. Otherwise it pauses the source.
+func (s *source) reserveMemoryLocked(it *item) (fits bool) {
+	if !s.pausedUntil.IsZero() { // the message must not overtake the one that was refused
+		return false
+	}
+	if !s.account.Tight() { // with memory to spare, a message of any size is accepted
 		s.account.Charge(it.size)
 		return true
 	}
-	if s.pausedUntil.IsZero() {
-		// A Holding is used only because it chooses between the limits for small and for large reservations.
-		message := Holding{account: s.account}
-		err := message.reserve(it.size)
-		if err == nil {
-			return true
-		}
 
-		s.pausedUntil = time.Now().Add(time.Second)
-		if s.poll != nil && len(s.poll.taken) > 0 {
-			err = nil // the poll succeeds with the messages that it has
-		}
-		s.endPollLocked(err)
+	// A Holding is used only because it chooses between the limits for small and for large reservations.
+	message := Holding{account: s.account}
+	err := message.reserve(it.size)
+	if err == nil {
+		return true
 	}
-	s.account.Charge(it.size) // settleLocked releases the size of a refused message too
+	s.pausedUntil = time.Now().Add(time.Second)
+	if s.poll != nil && len(s.poll.taken) > 0 {
+		err = nil // the poll succeeds with the messages that it has
+	}
+	s.endPollLocked(err)
 	return false
 }
 
@@ -270,7 +272,7 @@ func (s *source) dispatchLocked() {
 	if s.ended {
 		return
 	}
-	for s.releasing == 0 && len(s.ready) > 0 {
+	for s.unsavedReturns == 0 && len(s.ready) > 0 {
 		if p := s.poll; p != nil {
 			p.taken = append(p.taken, s.popLocked())
 			if len(p.taken) == p.want {
@@ -278,7 +280,7 @@ func (s *source) dispatchLocked() {
 			}
 			continue
 		}
-		if s.expireLocked() {
+		if someExpired := s.expireLocked(); someExpired {
 			continue
 		}
 		k := s.nextConsumerLocked()
@@ -293,7 +295,7 @@ func (s *source) dispatchLocked() {
 		return
 	}
 
-	if !s.needsNoSweepLocked() {
+	if s.needsSweepLocked() {
 		s.q.b.sweeper.sweepSoon()
 	}
 	s.grantLocked()
@@ -309,13 +311,12 @@ func (s *source) grantLocked() {
 	if demand > 1 && s.account.Tight() {
 		demand = 1
 	}
-	if s.poll != nil {
+	if s.unsavedReturns > 0 || !s.pausedUntil.IsZero() {
+		demand = 0
+	} else if s.poll != nil {
 		demand = s.poll.want - len(s.poll.taken)
 	}
 
-	if s.releasing > 0 || !s.pausedUntil.IsZero() {
-		demand = 0
-	}
 	// Grant takes a total since the receiver's start, not an increment.
 	if total := s.received + int64(demand); total != s.grantedTotal {
 		if total < s.grantedTotal {
@@ -352,7 +353,7 @@ func (s *source) nextConsumerLocked() *consumer {
 // expireLocked gives up the expired messages at the head of an exclusive queue, and reports whether there were any.
 func (s *source) expireLocked() (some bool) {
 	for len(s.ready) > 0 && !s.ready[0].expires.IsZero() && time.Until(s.ready[0].expires) <= 0 {
-		s.deadLetterItemLocked(s.popLocked(), topology.Expired, nil)
+		s.deadLetterItemLocked(s.popLocked(), topology.Expired, noWaiter)
 		some = true
 	}
 	return some
@@ -363,18 +364,18 @@ func (s *source) trimLocked() {
 	o := s.q.options()
 	s.expireLocked()
 	for o.Overflow == topology.DropHead && o.Exceeded(int64(len(s.ready)), s.readyBodyBytes) {
-		s.deadLetterItemLocked(s.popLocked(), topology.MaxLength, nil)
+		s.deadLetterItemLocked(s.popLocked(), topology.MaxLength, noWaiter)
 		s.expireLocked()
 	}
 	if len(s.ready) == 0 || s.ready[0].expires.IsZero() {
 		return
 	}
 	wait := max(time.Until(s.ready[0].expires), time.Millisecond)
-	if s.expiry != nil {
-		s.expiry.Reset(wait)
+	if s.expiryTimer != nil {
+		s.expiryTimer.Reset(wait)
 		return
 	}
-	s.expiry = time.AfterFunc(wait, func() {
+	s.expiryTimer = time.AfterFunc(wait, func() {
 		s.q.b.mu.Lock()
 		defer s.q.b.mu.Unlock()
 		s.dispatchLocked()
@@ -398,8 +399,8 @@ func (q *queue) take(ctx context.Context, u *user, n int) ([]*item, error) {
 		return nil, err
 	}
 
-	s.polling.Lock()
-	defer s.polling.Unlock()
+	s.pollTurn.Lock()
+	defer s.pollTurn.Unlock()
 	p := &poll{want: n, done: make(chan error, 1)}
 	b.mu.Lock()
 	s.expireLocked()
@@ -407,7 +408,7 @@ func (q *queue) take(ctx context.Context, u *user, n int) ([]*item, error) {
 	s.dispatchLocked()
 	if s.ended {
 		s.endPollLocked(q.notFound())
-	} else if s.receiver == nil {
+	} else if s.receiver == nil { // an exclusive queue has nothing more to wait for
 		s.endPollLocked(nil)
 	}
 	b.mu.Unlock()
@@ -424,7 +425,7 @@ func (q *queue) take(ctx context.Context, u *user, n int) ([]*item, error) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	s.endPollLocked(nil)
-	s.giveBackLocked(p.taken, nil)
+	s.giveBackLocked(p.taken, noWaiter)
 	return nil, err
 }
 
@@ -451,18 +452,17 @@ func (s *source) endLocked(err error) {
 	if s.receiver == nil {
 		s.purgeLocked()
 	} else {
-		// cancelled is a context that has ended: the verdicts are sent, and nothing waits for the responses.
-		sendVerdicts(cancelled, s.settlements)
+		sendVerdicts(withoutWaiting, s.settlements)
 		for it := range s.rejected { // the receiver's stop would not count the delivery
-			_ = it.stored.Settle(cancelled, mq.RetryAfter(0, nil))
+			_ = it.stored.Settle(withoutWaiting, mq.RetryAfter(0, nil))
 		}
 		s.cancel()
 		s.receiverAccount.Close()
 		s.account.Release(bytesOf(s.drainLocked()))
 	}
 
-	if s.expiry != nil {
-		s.expiry.Stop()
+	if s.expiryTimer != nil {
+		s.expiryTimer.Stop()
 	}
 	delete(s.q.sources, s.sourceKey)
 	s.q.b.sweeper.removeSourceLocked(s)
@@ -478,21 +478,19 @@ func (s *source) drainLocked() (all []*item) {
 
 func (s *source) purgeLocked() int {
 	all := s.drainLocked()
-	s.acceptLocked(all, nil)
+	s.acceptLocked(all, noWaiter)
 	return len(all)
 }
 
-// needsNoSweepLocked reports whether the source has no work for the sweeper, and gets none before the next
-// dispatchLocked.
-func (s *source) needsNoSweepLocked() bool {
+// needsSweepLocked reports whether the source has work for the sweeper, or may get some before the next dispatchLocked.
+func (s *source) needsSweepLocked() bool {
 	onlyWaits := len(s.consumers) > 0 && len(s.ready) == 0
-	return onlyWaits && s.pausedUntil.IsZero() && !s.needsLockCheckLocked()
+	return !onlyWaits || !s.pausedUntil.IsZero() || s.needsLockCheckLocked()
 }
 
-// releaseUnusedLocked is the sweeper's visit. It checks whether the queue has reached its limit of locks, ends a pause
-// for lack of memory, gives back the messages that no consumer takes, and ends a source that has been unused for
-// lingerTime.
-func (s *source) releaseUnusedLocked() {
+// sweepLocked is the sweeper's visit. It checks whether the queue has reached its limit of locks, ends a pause for lack
+// of memory, gives back the messages that no consumer takes, and ends a source that has been unused for lingerTime.
+func (s *source) sweepLocked() {
 	s.watchLocksLocked()
 	if !s.pausedUntil.IsZero() && time.Until(s.pausedUntil) <= 0 {
 		s.pausedUntil = time.Time{}
@@ -504,7 +502,7 @@ func (s *source) releaseUnusedLocked() {
 			// time.
 			k.ch.reserveCreditLocked(k)
 		}
-		s.giveBackLocked(s.drainLocked(), nil)
+		s.giveBackLocked(s.drainLocked(), noWaiter)
 	}
 	if len(s.consumers)+s.heldLocks > 0 || s.poll != nil {
 		s.lastUsed = time.Now()

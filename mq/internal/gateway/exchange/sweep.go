@@ -19,7 +19,7 @@ import (
 //	a shared queue is broken: a topic or its group needs repair   maintainQueue repairs it
 //	a shared queue is marked Consumed, and has no consumer        maintainQueue auto-deletes it, or starts x-expires
 //	a shared queue has been unused for its x-expires              maintainQueue deletes it
-//	an exclusive queue has been unused for its x-expires          deleteQueue
+//	an exclusive queue has been unused for its x-expires          deleteExclusive
 //	a binding is dangling: its source or destination is gone      removeDangling
 //	an auto-delete exchange has lost its last binding             autoDelete
 //
@@ -64,7 +64,7 @@ type sweeper struct {
 // sweepTasks is the work that a sweeper schedules.
 type sweepTasks interface {
 	maintainQueue(ctx context.Context, lock *znodeLock, key string) error
-	deleteQueue(ctx context.Context, lock *znodeLock, q *queue) error
+	deleteExclusive(ctx context.Context, q *queue) error
 	removeDangling(ctx context.Context, binding *topology.Binding) error
 	autoDelete(ctx context.Context, vhost, exchange string) error
 	pruneCachesLocked()
@@ -106,19 +106,19 @@ func (w *sweeper) run() {
 // sweepOnceLocked does what is due. It calls sweepSoon if anything may become due within a checkPeriod.
 func (w *sweeper) sweepOnceLocked() {
 	for s := range w.sources {
-		if !s.needsNoSweepLocked() {
-			s.releaseUnusedLocked()
+		if s.needsSweepLocked() {
+			s.sweepLocked()
 			w.sweepSoon()
 		}
 	}
 
 	for c := range w.conns {
-		c.timeOutIncomplete()                                     // a message of which the client has sent only a part
-		if c.throttled && time.Until(c.user.consumedUntil) <= 0 { // the pause for the user's quota is over
-			c.throttled = false
+		c.timeOutIncomplete() // a message of which the client has sent only a part
+		if c.awaitsRetry && time.Until(c.user.consumeThrottledUntil) <= 0 {
+			c.awaitsRetry = false
 			c.dispatchLocked()
 		}
-		if c.throttled || c.incompleteSince.Load() != nil {
+		if c.awaitsRetry || c.incompleteSince.Load() != nil {
 			w.sweepSoon()
 		}
 	}
@@ -174,41 +174,55 @@ func (w *sweeper) sweepQueuesLocked() {
 			delete(w.watched, key)
 			continue
 		}
-		n := znodeName{topology.QueuesDir, key}
 		q := w.catalog.queues[e.Queue.ID]
-		needsWatching := func() bool { return q.broken || e.Queue.Consumed || q.options().ExpiresMillis != topology.None }
-		var due, dueSoon bool
-		task := func(ctx context.Context) error {
-			return w.tasks.maintainQueue(ctx, w.znodes.lockOf(topology.QueuesDir, key), key)
-		}
+		needsWatching := q != nil && (q.broken || e.Queue.Consumed || q.options().ExpiresMillis != topology.None)
 		switch {
 		case e.Queue.State != topology.Ready || e.Queue.Closing: // a change is under way, or abandoned
-			due = e.olderThan(graceTime)
-			dueSoon = true
-		case q == nil || !needsWatching():
+			if e.olderThan(graceTime) {
+				w.beginMaintenanceLocked(key)
+			}
+			w.sweepSoon()
+		case !needsWatching:
 			delete(w.watched, key)
-		case !q.exclusive():
-			due = q.broken || q.dueLocked(e, 0)
-			dueSoon = q.dueLocked(e, checkPeriod)
-		case q.owner != nil && q.consumersLocked() == 0: // an unused exclusive queue with x-expires
-			left := millis(q.options().ExpiresMillis) - time.Since(q.used)
-			due, dueSoon = left < 0, left < checkPeriod
-			task = func(ctx context.Context) error { return w.tasks.deleteQueue(ctx, nil, q) }
-		}
-
-		if due {
-			w.beginLocked(n, task)
-		}
-		if due || dueSoon {
+		case q.exclusive():
+			w.expireExclusiveLocked(key, q)
+		case q.broken || q.lostLastConsumerLocked(e) || q.expiresWithinLocked(e, 0):
+			w.beginMaintenanceLocked(key)
+			w.sweepSoon()
+		case q.expiresWithinLocked(e, checkPeriod):
 			w.sweepSoon()
 		}
 	}
 }
 
-// dueLocked reports whether a shared queue with auto-delete or x-expires has lost its last consumer, or expires within
-// the given duration. e is the queue's znode.
-func (q *queue) dueLocked(e *entry, within time.Duration) bool {
-	if (!e.Queue.Consumed && q.options().ExpiresMillis == topology.None) || q.consumersLocked() > 0 {
+func (w *sweeper) beginMaintenanceLocked(key string) {
+	w.beginLocked(znodeName{topology.QueuesDir, key}, func(ctx context.Context) error {
+		return w.tasks.maintainQueue(ctx, w.znodes.lockOf(topology.QueuesDir, key), key)
+	})
+}
+
+// expireExclusiveLocked applies x-expires to an exclusive queue, if this gateway has its owner.
+func (w *sweeper) expireExclusiveLocked(key string, q *queue) {
+	if q.owner == nil || q.consumersLocked() > 0 {
+		return
+	}
+	left := millis(q.options().ExpiresMillis) - time.Since(q.used)
+	if left < 0 {
+		w.beginLocked(znodeName{topology.QueuesDir, key}, func(ctx context.Context) error { return w.tasks.deleteExclusive(ctx, q) })
+	}
+	if left < checkPeriod {
+		w.sweepSoon()
+	}
+}
+
+// lostLastConsumerLocked reports whether a shared queue has no consumer, although its znode e is marked Consumed.
+func (q *queue) lostLastConsumerLocked(e *entry) bool {
+	return e.Queue.Consumed && q.consumersLocked() == 0
+}
+
+// expiresWithinLocked reports whether the x-expires of a shared queue with the znode e is counting, and ends within d.
+func (q *queue) expiresWithinLocked(e *entry, d time.Duration) bool {
+	if q.options().ExpiresMillis == topology.None || e.Queue.Consumed || q.consumersLocked() > 0 {
 		return false
 	}
 	// The znode's age stands for the time since the last use, but is renewed only once in a touchPeriod.
@@ -217,7 +231,7 @@ func (q *queue) dueLocked(e *entry, within time.Duration) bool {
 		// Let the messages that expire with the queue become dead letters first.
 		life += expiryLag
 	}
-	return e.Queue.Consumed || e.olderThan(life-within)
+	return e.olderThan(life - d)
 }
 
 // markMaybeDanglingLocked marks the bindings and exchanges that sweepBindingsLocked must check after a znode has

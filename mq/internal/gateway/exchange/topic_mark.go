@@ -57,8 +57,8 @@ func (q *queue) ownerOf(ctx context.Context, topic string) (topicOwner, error) {
 	return foreignTopic, nil
 }
 
-// ownTopics returns the topics that are deleted with the queue, and logs the others.
-func (q *queue) ownTopics(ctx context.Context) (own []string, _ error) {
+// deletableTopics returns the topics that are deleted with the queue, and logs the others.
+func (q *queue) deletableTopics(ctx context.Context) (own []string, _ error) {
 	for _, topic := range q.topics() {
 		owner, err := q.ownerOf(ctx, topic)
 		if err != nil {

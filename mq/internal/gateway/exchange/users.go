@@ -113,7 +113,7 @@ func (p *userPool) releaseLocked(u *user) {
 // pruneUsagesLocked drops the quota usage of the users who have disconnected and whose quota has recovered.
 func (p *userPool) pruneUsagesLocked() {
 	maps.DeleteFunc(p.usages, func(_ string, u *usage) bool {
-		return min(time.Since(u.producedUntil), time.Since(u.consumedUntil)) > quotaBurst
+		return min(time.Since(u.produceThrottledUntil), time.Since(u.consumeThrottledUntil)) > quotaBurst
 	})
 	for key, u := range p.byKey { // puts back the usages of connected users
 		p.usages[key.name] = u.usage
