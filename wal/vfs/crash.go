@@ -39,21 +39,20 @@ const (
 )
 
 // undoUnsynced returns the content without the unsynced writes, and the bytes of each of those writes.
-func (n *inode) undoUnsynced() (base []byte, redo [][]byte) {
+func (n *inode) undoUnsynced() (base []byte, written [][]byte) {
 	base = make([]byte, n.size)
 	n.copyOut(base, 0)
-	redo = make([][]byte, len(n.unsyncedOps))
+	written = make([][]byte, len(n.unsyncedOps))
 	for i, op := range slices.Backward(n.unsyncedOps) {
 		if op.truncate {
-			base = append(base[:min(op.oldSize, op.newSize)], op.oldBytes...)
-			base = base[:min(int64(len(base)), op.oldSize)]
+			base = append(base[:min(op.oldSize, op.newSize)], op.oldBytes...) // oldBytes is empty if the file grew
 			continue
 		}
-		redo[i] = slices.Clone(base[op.off : op.off+op.n])
+		written[i] = slices.Clone(base[op.off : op.off+op.n])
 		copy(base[op.off:], op.oldBytes)
 		base = base[:op.oldSize]
 	}
-	return base, redo
+	return base, written
 }
 
 // fit truncates b to size, or extends it with zeros.
@@ -219,8 +218,7 @@ func (d *dirNode) entriesAfterCrash(outcomes []uint8, lost uint64) map[string]an
 	return entries
 }
 
-// afterCrash returns the file as a crash with these outcomes leaves it. An operation's units come in the order of
-// fileOp.kinds.
+// afterCrash returns the file as a crash with these outcomes leaves it.
 func (n *inode) afterCrash(outcomes []uint8) *inode {
 	c := &inode{size: n.size}
 	if len(n.unsyncedOps) == 0 {
@@ -231,52 +229,60 @@ func (n *inode) afterCrash(outcomes []uint8) *inode {
 		return c
 	}
 
-	img, redo := n.undoUnsynced()
+	img, written := n.undoUnsynced()
 	for i, op := range n.unsyncedOps {
-		unit := op.unit
-		nextOutcome := func() uint8 {
-			switch {
-			case op.lostBySync:
-				return outcomeOld
-			case op.synced:
-				return outcomeNew
-			}
-			unit++
-			return outcomes[unit-1]
+		if !op.lostBySync {
+			img = op.redo(img, written[i], outcomes)
 		}
-		if op.truncate {
-			if nextOutcome() != outcomeOld {
-				img = fit(img, op.newSize)
-			}
-			continue
-		}
-		if op.newSize > op.oldSize && nextOutcome() != outcomeOld {
-			img = fit(img, max(op.newSize, int64(len(img))))
-		}
-		eachSector(op.off, op.n, func(from, to int64) {
-			o := nextOutcome()
-			if o == outcomeOld {
-				return
-			}
-			img = fit(img, max(to, int64(len(img))))
-			piece := img[from:to]
-			switch o {
-			case outcomeNew:
-				copy(piece, redo[i][from-op.off:])
-			case outcomeZero:
-				clear(piece)
-			case outcomeGarbage:
-				garbage := rand.NewPCG(uint64(from), uint64(unit))
-				for j := range piece {
-					piece[j] = byte(garbage.Uint64())
-				}
-			}
-		})
 	}
-
 	c.size = int64(len(img))
 	c.copyIn(img, 0)
 	return c
+}
+
+// redo applies the units of an operation to a file's content as the outcomes say, in the order of fileOp.kinds.
+func (op *fileOp) redo(img, written []byte, outcomes []uint8) []byte {
+	unit := op.unit
+	nextOutcome := func() uint8 {
+		if op.synced {
+			return outcomeNew
+		}
+		unit++
+		return outcomes[unit-1]
+	}
+
+	if op.truncate {
+		if sizeOutcome := nextOutcome(); sizeOutcome == outcomeOld {
+			return img
+		}
+		return fit(img, op.newSize)
+	}
+	if op.newSize > op.oldSize {
+		if sizeOutcome := nextOutcome(); sizeOutcome != outcomeOld {
+			img = fit(img, max(op.newSize, int64(len(img))))
+		}
+	}
+
+	eachSector(op.off, op.n, func(from, to int64) {
+		o := nextOutcome()
+		if o == outcomeOld {
+			return
+		}
+		img = fit(img, max(to, int64(len(img))))
+		piece := img[from:to]
+		switch o {
+		case outcomeNew:
+			copy(piece, written[from-op.off:])
+		case outcomeZero:
+			clear(piece)
+		case outcomeGarbage:
+			garbage := rand.NewPCG(uint64(from), uint64(unit))
+			for j := range piece {
+				piece[j] = byte(garbage.Uint64())
+			}
+		}
+	})
+	return img
 }
 
 // CrashClone returns a state that the disk may be in after a power loss now, chosen with rng. The result is an

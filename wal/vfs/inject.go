@@ -133,7 +133,8 @@ func (i *injectFS) OpenFile(name string, flag int, perm fs.FileMode) (File, erro
 func (i *injectFS) Rename(oldName, newName string) error {
 	if err := i.runHook(Op{Kind: OpRename, Name: oldName}); err != nil {
 		if m, ok := i.fsys.(*Mem); ok && errors.Is(err, ErrSyncLost) {
-			_ = m.rename(oldName, newName, false) // the injected error takes precedence
+			const writeThrough = false
+			_ = m.rename(oldName, newName, writeThrough) // the injected error takes precedence
 		}
 		return err
 	}

@@ -58,15 +58,19 @@ func (f *mappedFile) WriteAt(p []byte, off int64) (int, error) {
 // storeLocked reports whether it has written p through the mapping.
 func (f *mappedFile) storeLocked(p []byte, off int64) bool {
 	at, n := off%windowBytes, int64(len(p))
-	if f.mu.window == nil || f.mu.base != off-at {
-		f.mu.disabled = f.mapLocked(off-at) != nil
+	if base := off - at; f.mu.window == nil || f.mu.base != base {
+		if err := f.mapLocked(base); err != nil {
+			f.mu.disabled = true
+			return false
+		}
 	}
 	// A store can neither cross the end of the window nor extend the file.
-	if f.mu.disabled || at+n > windowBytes || off > f.mu.size-n {
+	if at+n > windowBytes || off > f.mu.size-n {
 		return false
 	}
-	f.mu.disabled = !store(f.mu.window[at:], p)
-	return !f.mu.disabled
+	stored := store(f.mu.window[at:], p)
+	f.mu.disabled = !stored
+	return stored
 }
 
 // store copies into a mapping. It returns false after a fault: an I/O error, a full disk, or a file that another

@@ -131,20 +131,22 @@ func (n *inode) truncate(size int64, seq uint64) {
 	if size < n.size {
 		op.oldBytes = make([]byte, n.size-size)
 		n.copyOut(op.oldBytes, size)
-		keep := int((size + chunkBytes - 1) / chunkBytes)
-		if keep < len(n.chunks) {
-			clear(n.chunks[keep:])
-			n.chunks = n.chunks[:keep]
-		}
-		if keep > 0 && keep == len(n.chunks) {
-			last := n.chunks[keep-1]
-			if at := int(size - int64(keep-1)*chunkBytes); at < len(last) {
-				clear(last[at:])
-			}
-		}
+		n.discardFrom(size)
 	}
 	n.size = size
 	n.unsyncedOps = append(n.unsyncedOps, op)
+}
+
+// discardFrom frees the chunks from off on, and zeroes the rest of a chunk that begins before off.
+func (n *inode) discardFrom(off int64) {
+	if keep := int((off + chunkBytes - 1) / chunkBytes); keep < len(n.chunks) {
+		clear(n.chunks[keep:])
+		n.chunks = n.chunks[:keep]
+	}
+	i, at := int(off/chunkBytes), int(off%chunkBytes)
+	if i < len(n.chunks) && at < len(n.chunks[i]) {
+		clear(n.chunks[i][at:])
+	}
 }
 
 // sync makes the changes durable by forgetting their history. If some are lost, it keeps the history and marks the
@@ -177,30 +179,30 @@ func (n *inode) loseWrites() {
 
 // dropCache makes the lost writes invisible.
 func (n *inode) dropCache() {
-	// base is the content before all operations of the history, and redo[i] has the bytes that operation i wrote.
-	base, redo := n.undoUnsynced()
+	// base is the content before all operations of the history, and written[i] has the bytes of operation i.
+	base, written := n.undoUnsynced()
 	ops := n.unsyncedOps
 	n.unsyncedOps = nil
 	n.chunks = nil
 	n.size = int64(len(base))
 	n.copyIn(base, 0)
-	apply := func(synced bool) {
+	redo := func(selected func(fileOp) bool) {
 		for i, op := range ops {
-			if op.lostBySync || op.synced != synced {
+			if op.lostBySync || !selected(op) {
 				continue
 			}
 			if op.truncate {
 				n.truncate(op.newSize, op.seq)
 			} else {
-				n.write(redo[i], op.off, op.seq)
+				n.write(written[i], op.off, op.seq)
 			}
 		}
 	}
 
 	// Redo the synced changes and forget their history. Then redo the unsynced ones, which a crash may still undo.
-	apply(true)
+	redo(func(op fileOp) bool { return op.synced })
 	n.unsyncedOps = nil
-	apply(false)
+	redo(func(op fileOp) bool { return !op.synced })
 }
 
 type memFile struct {
@@ -314,8 +316,8 @@ func (f *memFile) Truncate(size int64) error {
 	f.lock()
 	defer f.unlock()
 	granted := f.m.allocate(f.ino, size)
-	// The used space now counts the file at the larger of these sizes. On return it is corrected to the actual size.
-	defer f.m.correctUsed(f.ino, max(granted, f.ino.size))
+	counted := max(granted, f.ino.size) // in the used space, which is corrected to the actual size on return
+	defer f.m.correctUsed(f.ino, counted)
 	if granted < size {
 		return &fs.PathError{Op: "truncate", Path: f.name, Err: syscall.ENOSPC}
 	}
@@ -330,8 +332,9 @@ func (f *memFile) DropCache() error {
 	}
 	f.lock()
 	defer f.unlock()
-	defer f.m.correctUsed(f.ino, f.ino.size)
+	counted := f.ino.size
 	f.ino.dropCache()
+	f.m.correctUsed(f.ino, counted)
 	return nil
 }
 
