@@ -36,9 +36,10 @@ func ReadDataDir(dataDir, dataLogDir string, visit func(path string, data []byte
 	t, _, err := readState(&servercfg.Config{FS: vfs.OS, DataDir: dataDir, DataLogDir: dataLogDir, Logger: slog.New(slog.DiscardHandler)})
 	if err != nil {
 		err = fmt.Errorf("zk: reading %s: %w", dataDir, err)
-		replay := newSalvage(vfs.OS, dataDir, dataLogDir)
-		salvaged, salvageErr := txnlog.Salvage(replay.store, false, replay)
-		if salvageErr != nil || salvaged.Close() != nil {
+		replay := newReplayer(vfs.OS, dataDir, dataLogDir)
+		const exclusive = false
+		scan, salvageErr := txnlog.Salvage(replay.storeConfig, exclusive, replay)
+		if salvageErr != nil || scan.Close() != nil {
 			return err
 		}
 		t = replay.published()
@@ -69,24 +70,25 @@ func RepairDataDir(fsys vfs.FS, dataDir, dataLogDir string, apply bool) (out Dat
 			err = fmt.Errorf("zk: repair of %s: %w", dataDir, err)
 		}
 	}()
-	replay := newSalvage(fsys, dataDir, dataLogDir)
-	salvaged, err := txnlog.Salvage(replay.store, apply, replay)
+	replay := newReplayer(fsys, dataDir, dataLogDir)
+	scan, err := txnlog.Salvage(replay.storeConfig, apply, replay)
 	if err != nil {
 		return out, err
 	}
-	defer func() { err = errors.Join(err, salvaged.Close()) }()
+	defer func() { err = errors.Join(err, scan.Close()) }()
 
 	t := replay.published()
-	out = DataDirRepair{Zxid: t.Applied(), Lost: replay.report(), Voters: len(salvaged.Voters)}
-	for _, d := range salvaged.Damage {
+	out = DataDirRepair{Zxid: t.Applied(), Lost: replay.report(), Voters: len(scan.Voters)}
+	for _, d := range scan.Damage {
 		out.Damage = append(out.Damage, d.Error())
 	}
-	hasPeers := len(salvaged.Voters) > 1
+	hasPeers := len(scan.Voters) > 1
+	intact := len(out.Damage) == 0
+	justRepaired := scan.Salvaged // no server has used the result yet
 	switch {
-	// The directory is intact, and is not an earlier repair's result that no server has used yet.
-	case len(out.Damage) == 0 && !salvaged.Salvaged:
+	case intact && !justRepaired:
 		return out, nil
-	case hasPeers && salvaged.Starts: // the server can open the directory in spite of the damage
+	case hasPeers && scan.Starts: // the server can open the directory in spite of the damage
 		out.Lost = nil
 		out.Advice = "Start the server: it mends this by itself. Nothing was changed."
 		return out, nil
@@ -96,104 +98,104 @@ func RepairDataDir(fsys vfs.FS, dataDir, dataLogDir string, apply bool) (out Dat
 		out.Advice = "After the repair a lone server starts with what is kept. One that has others copies the znodes from them."
 	}
 
-	if !apply || len(out.Damage) == 0 {
+	if !apply || intact {
 		return out, nil
 	}
 	snap := snapshot.Take(t, nil, nil)
 	defer snap.Release()
-	return out, errors.Join(salvaged.Keep(snap.Zxid(), snap.Stream, time.Now()), restoreOwner())
+	return out, errors.Join(scan.Keep(snap.Zxid(), snap.Stream, time.Now()), restoreOwner())
 }
 
 // lostLinesMax bounds the lines that name lost transactions.
 const lostLinesMax = 1000
 
-// salvage applies what is left of a history to a tree, and lists what is lost. It also applies the entries after a gap:
-// any entry can be applied to any tree, and most do not depend on the missing ones.
+// replayer applies what is left of a history to a tree, and lists what is lost. It also applies the entries after a
+// gap: any entry can be applied to any tree, and most do not depend on the missing ones.
 //
 // txnlog may guess a damaged entry, by changing one byte so that its checksum fits. The guess is confirmed if a later
 // entry carries the digest that this tree had after the guessed entry. The report lists the unconfirmed guesses.
-type salvage struct {
-	store       txnlog.Config
+type replayer struct {
+	storeConfig txnlog.Config
 	tree        *tree.Tree
 	txn         tree.Txn
 	res         tree.Result
 	digests     map[zab.Zxid]uint64 // the tree's digests since the last guessed entry
 	unconfirmed []string            // lines about entries that no digest has confirmed yet
-	altered     bool                // the tree may differ from the one that the entries were applied to
+	afterLoss   bool                // the tree may differ from the one that the entries were applied to
 	lost        []string
 	omitted     int // lines beyond lostLinesMax
 }
 
-func newSalvage(fsys vfs.FS, dataDir, dataLogDir string) *salvage {
+func newReplayer(fsys vfs.FS, dataDir, dataLogDir string) *replayer {
 	cfg := &servercfg.Config{FS: fsys, DataDir: dataDir, DataLogDir: dataLogDir, Logger: slog.New(slog.DiscardHandler)}
-	v := &salvage{tree: tree.New(cfg.TreeConfig()), digests: make(map[zab.Zxid]uint64)}
-	v.store = StoreConfig(cfg, func(loaded *tree.Tree) { v.tree = loaded })
-	return v
+	r := &replayer{tree: tree.New(cfg.TreeConfig()), digests: make(map[zab.Zxid]uint64)}
+	r.storeConfig = StoreConfig(cfg, func(loaded *tree.Tree) { r.tree = loaded })
+	return r
 }
 
 // published returns the tree, with all that was applied visible to a snapshot.
-func (v *salvage) published() *tree.Tree {
-	t := v.tree
+func (r *replayer) published() *tree.Tree {
+	t := r.tree
 	if t.Applied() > t.Published() {
 		t.Publish(t.Applied())
 	}
 	return t
 }
 
-func (v *salvage) addLine(format string, args ...any) {
-	if len(v.lost) < lostLinesMax {
-		v.lost = append(v.lost, strings.TrimSpace(fmt.Sprintf(format, args...)))
+func (r *replayer) addLine(format string, args ...any) {
+	if len(r.lost) < lostLinesMax {
+		r.lost = append(r.lost, strings.TrimSpace(fmt.Sprintf(format, args...)))
 	} else {
-		v.omitted++
+		r.omitted++
 	}
 }
 
 // Gap implements txnlog.Replay. before is 0 if the gap reaches the end of the log.
-func (v *salvage) Gap(after, before zab.Zxid) {
-	v.altered = true
+func (r *replayer) Gap(after, before zab.Zxid) {
+	r.afterLoss = true
 	if before == 0 {
-		v.addLine("whatever followed zxid %#x", int64(after))
+		r.addLine("whatever followed zxid %#x", int64(after))
 	} else {
-		v.addLine("the transactions between zxid %#x and %#x", int64(after), int64(before))
+		r.addLine("the transactions between zxid %#x and %#x", int64(after), int64(before))
 	}
 }
 
 // Entry implements txnlog.Replay.
-func (v *salvage) Entry(e zab.Entry, guessed bool) {
-	t := v.tree
-	env, err := decodeEntry(bytes.Clone(e.Data), &v.txn)
+func (r *replayer) Entry(e zab.Entry, guessed bool) {
+	t := r.tree
+	env, err := decodeEntry(bytes.Clone(e.Data), &r.txn)
 	if err != nil {
-		v.altered = true
-		v.addLine("%s", logentry.AppendText(nil, e))
+		r.afterLoss = true
+		r.addLine("%s", logentry.AppendText(nil, e))
 		return
 	}
 
-	digest, known := v.digests[env.DigestZxid]
+	digest, known := r.digests[env.DigestZxid]
 	confirmsGuesses := known && digest == env.Digest && !guessed
 	if confirmsGuesses {
-		v.unconfirmed = nil
-		clear(v.digests)
+		r.unconfirmed = nil
+		clear(r.digests)
 	}
-	t.Apply(int64(e.Zxid), &v.txn, &v.res)
+	t.Apply(int64(e.Zxid), &r.txn, &r.res)
 	if guessed {
-		clear(v.digests)
-		v.unconfirmed = append(v.unconfirmed, "kept with one byte corrected, which only its checksum confirms: "+string(logentry.AppendText(nil, e)))
+		clear(r.digests)
+		r.unconfirmed = append(r.unconfirmed, "kept with one byte corrected, which only its checksum confirms: "+string(logentry.AppendText(nil, e)))
 	}
-	if len(v.unconfirmed) > 0 {
-		v.digests[e.Zxid] = t.Digest()
+	if len(r.unconfirmed) > 0 {
+		r.digests[e.Zxid] = t.Digest()
 	}
 	// The log also holds transactions that were refused. Only after a loss may a refusal be a new one.
-	if v.altered && v.res.Err != jute.CodeOK {
-		v.addLine("whole, but refused now (%v), as it may have been at the time: %s", v.res.Err, logentry.AppendText(nil, e))
+	if r.afterLoss && r.res.Err != jute.CodeOK {
+		r.addLine("whole, but refused now (%v), as it may have been at the time: %s", r.res.Err, logentry.AppendText(nil, e))
 	}
 }
 
-func (v *salvage) report() []string {
-	for _, line := range v.unconfirmed {
-		v.addLine("%s", line)
+func (r *replayer) report() []string {
+	for _, line := range r.unconfirmed {
+		r.addLine("%s", line)
 	}
-	if v.omitted > 0 {
-		return append(v.lost, fmt.Sprintf("and %d more", v.omitted))
+	if r.omitted > 0 {
+		return append(r.lost, fmt.Sprintf("and %d more", r.omitted))
 	}
-	return v.lost
+	return r.lost
 }
