@@ -50,13 +50,13 @@ type lease struct {
 	member     *shareMember
 	session    *shareSession // changes when the lock is reclaimed
 	lock       share.Lock    // identifies the delivery to a new leader
-	orphaned   bool          // the lease has left its session, and waits for a new leader to grant the lock again
 	id         string        // Message.ID, for the log
 	deliveries int
 	crashes    share.Crashes // during which the message may have been in flight
 	company    share.Company // whether the broker has saved that the message runs alone; 0: not known
-	size       int32         // its bytes in a gateway's prefetch limit, Client.unforwardedBytes, while in leaseFetched
 	state      leaseState
+	orphaned   bool  // the lease has left its session, and waits for a new leader to grant the lock again
+	size       int32 // its bytes in a gateway's prefetch limit, Client.unforwardedBytes, while in leaseFetched
 	// lockedAt is roughly when the broker granted or renewed the lock; retryAt is when leaseBackoff ends.
 	lockedAt, retryAt time.Time
 	handedOutAt       time.Time

@@ -3,6 +3,7 @@ package mq
 import (
 	"encoding/binary"
 	"fmt"
+	"slices"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kmsg"
@@ -48,17 +49,7 @@ func (s *shareSession) unpackAll(result *fetchResult, resp *kmsg.ShareFetchRespo
 	if err := codeErrorWithText(resp.ErrorCode, resp.ErrorMessage); err != nil {
 		return err
 	}
-	if resp.UnknownTags.Len() > 0 {
-		result.notice = wire.Tagged(&resp.UnknownTags, wire.NoticeTag)
-		result.outcomes = wire.Tagged(&resp.UnknownTags, wire.ReclaimTag)
-		result.cancelled = wire.Tagged(&resp.UnknownTags, wire.CancelledTag)
-		if now := wire.Tagged(&resp.UnknownTags, wire.LeaderTimeTag); len(now) == 8 {
-			result.clock = brokerClock{brokerMillis: int64(binary.BigEndian.Uint64(now)), local: time.Now()}
-		}
-		if waited := wire.Tagged(&resp.UnknownTags, wire.WaitedTag); len(waited) == 4 {
-			result.waited = time.Duration(binary.BigEndian.Uint32(waited)) * time.Millisecond
-		}
-	}
+	resp.UnknownTags.Each(result.readTag)
 
 	result.leases = make([]lease, 0, countAcquired(resp))
 	for _, t := range resp.Topics {
@@ -74,6 +65,22 @@ func (s *shareSession) unpackAll(result *fetchResult, resp *kmsg.ShareFetchRespo
 		}
 	}
 	return nil
+}
+
+// readTag reads one of the fields that vivarium's brokers add to a response.
+func (result *fetchResult) readTag(tag uint32, value []byte) {
+	switch {
+	case tag == wire.NoticeTag:
+		result.notice = value
+	case tag == wire.ReclaimTag:
+		result.outcomes = value
+	case tag == wire.CancelledTag:
+		result.cancelled = value
+	case tag == wire.LeaderTimeTag && len(value) == 8:
+		result.clock = brokerClock{brokerMillis: int64(binary.BigEndian.Uint64(value)), local: time.Now()}
+	case tag == wire.WaitedTag && len(value) == 4:
+		result.waited = time.Duration(binary.BigEndian.Uint32(value)) * time.Millisecond
+	}
 }
 
 // leasesPresizedMax bounds the leases that are allocated from a response's counts, before its records confirm those
@@ -94,9 +101,10 @@ func countAcquired(resp *kmsg.ShareFetchResponse) (n uint64) {
 
 // unpack reads the locked records of one partition into result.
 func (s *shareSession) unpack(result *fetchResult, part share.Part, p *kmsg.ShareFetchResponseTopicPartition) error {
-	d := partitionDecoder{s: s, result: result, part: part, locked: p.AcquiredRecords, leaderEpoch: p.CurrentLeader.LeaderEpoch}
+	d := partitionDecoder{s: s, result: *result, part: part, locked: p.AcquiredRecords, leaderEpoch: p.CurrentLeader.LeaderEpoch}
 	// Our brokers mark locks as reclaimable by naming themselves and their epoch in CurrentLeader.
 	d.reclaimable = s.r.onVivarium && p.CurrentLeader.LeaderID == s.broker && d.leaderEpoch >= 0
+	defer func() { *result = d.result }()
 	if _, err := codec.EachBatch(p.Records, 0, d.readBatch); err != nil {
 		return err
 	}
@@ -110,7 +118,7 @@ func (s *shareSession) unpack(result *fetchResult, part share.Part, p *kmsg.Shar
 // hold records that are not locked, and a locked offset may have no record, as after compaction.
 type partitionDecoder struct {
 	s           *shareSession
-	result      *fetchResult
+	result      fetchResult // a copy, since a pointer would move each result to the heap
 	part        share.Part
 	locked      []kmsg.ShareFetchResponseTopicPartitionAcquiredRecord // the offsets that are still to come
 	reclaimable bool                                                  // a later leader can grant these locks again (queue_reclaim.go)
@@ -158,26 +166,36 @@ func (d *partitionDecoder) advanceTo(offset int64) bool {
 
 // addLease makes a lease for a locked record. A record that is addressed to another queue is accepted unhandled.
 func (d *partitionDecoder) addLease(record *batch.Record) {
-	member := d.s.member
-	acquired := &d.locked[0]
-	crashes := share.Crashes(taggedByte(&acquired.UnknownTags, wire.SuspectTag))
-	m := Message{Topic: member.topic, Partition: d.part.Index, Priority: member.priority, Deliveries: int(acquired.DeliveryCount), Suspect: crashes > 0}
-	addressee := m.read(record)
+	// A lease is large, so it is filled where it stays. The slice's spare capacity is all zero.
+	n := len(d.result.leases)
+	d.result.leases = slices.Grow(d.result.leases, 1)[:n+1]
+	l := &d.result.leases[n]
+	l.message.Topic = d.s.member.topic
+	addressee := l.message.read(record)
 	if addressee != nil && string(addressee) != d.s.r.q.cfg.Name {
+		d.result.leases = slices.Delete(d.result.leases, n, n+1)
 		d.skip(record.Offset, record.Offset, share.Accept)
 		return
 	}
 
-	retry := taggedByte(&acquired.UnknownTags, wire.RetryTag) != 0
-	d.result.retries += btoi(retry)
-	var lock share.Lock
-	if d.reclaimable {
-		lock = share.Lock{LeaderEpoch: d.leaderEpoch, Count: acquired.DeliveryCount, Crashes: crashes}
+	acquired := &d.locked[0]
+	l.leaseKey = leaseKey{d.part, record.Offset}
+	l.member = d.s.member
+	l.session = d.s
+	l.deliveries = int(acquired.DeliveryCount)
+	if acquired.UnknownTags.Len() > 0 {
+		l.crashes = share.Crashes(taggedByte(&acquired.UnknownTags, wire.SuspectTag))
+		l.retry = taggedByte(&acquired.UnknownTags, wire.RetryTag) != 0
+		d.result.retries += btoi(l.retry)
 	}
-	d.result.leases = append(d.result.leases, lease{
-		message: m, leaseKey: leaseKey{d.part, record.Offset}, member: member, session: d.s,
-		deliveries: m.Deliveries, retry: retry, crashes: crashes, lock: lock,
-	})
+	if d.reclaimable {
+		l.lock = share.Lock{LeaderEpoch: d.leaderEpoch, Count: acquired.DeliveryCount, Crashes: l.crashes}
+	}
+
+	l.message.Partition = d.part.Index
+	l.message.Priority = l.member.priority
+	l.message.Deliveries = l.deliveries
+	l.message.Suspect = l.crashes > 0
 }
 
 // skip adds a verdict on offsets that no handler gets, unless their range is empty.

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
+	"slices"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kmsg"
@@ -260,6 +261,7 @@ func (s *shareSession) applyFetchLocked(call *shareCall, result *fetchResult, lo
 		// The broker says for how long the session may collect accepts before it sends them.
 		s.acceptDelay = time.Duration(share.ParseNotice(result.notice).AcceptDelay) * time.Millisecond
 	}
+	s.member.ready = slices.Grow(s.member.ready, len(result.leases))
 	for i := range result.leases {
 		s.addLeaseLocked(&result.leases[i], call)
 	}

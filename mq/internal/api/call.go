@@ -154,7 +154,8 @@ func (cl *call) keepString(s string) string {
 // beginResponse starts the response frame with a placeholder for its size, and the response header.
 func (cl *call) beginResponse() []byte {
 	pool := &smallBuffers
-	if cl.key == kmsg.Fetch || cl.key == keyBackup {
+	hasManyRecords := cl.responseBytes >= largeBufferBytes/2 // a ShareFetch knows its size by now
+	if cl.key == kmsg.Fetch || cl.key == keyBackup || hasManyRecords {
 		pool = &largeBuffers
 	}
 	cl.buf = getBuffer(pool)

@@ -15,7 +15,7 @@ func TestAcceptDelay(t *testing.T) {
 	}{
 		"a quick disk":  {locks: 25, saveTook: 200, want: 10},
 		"a slow disk":   {saveTook: 20_000, want: 50},
-		"memory":        {saveTook: 10},
+		"memory":        {saveTook: 40},
 		"many locks":    {locks: 26, saveTook: 200},
 		"order by key":  {settings: Settings{Ordered: true}, saveTook: 200},
 		"durable locks": {settings: Settings{DurableLocks: true}, saveTook: 200},

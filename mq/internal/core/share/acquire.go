@@ -228,6 +228,7 @@ func (p *Partition) acquireNew(now int64, f *Fetch, page *Page) {
 	known := len(p.entries) // the entries from this index on are new
 	next := page.To
 	records := page.Since(p.firstUnread)
+	f.Got = slices.Grow(f.Got, max(min(len(records), f.Records), 0))
 	for i := range records {
 		r := &records[i]
 		f.complete = p.AtLimit() || !p.fits(f, r)

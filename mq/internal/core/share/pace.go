@@ -71,11 +71,15 @@ func (p *Pace) Ahead() int { return p.ahead }
 
 // AcceptDelay runs in the broker, unlike Pace. It returns for how many milliseconds a member may collect its accepts of
 // the records that it has just fetched, so that the broker saves them in one write. saveTook is the duration of the
-// last save, in microseconds: 200 gives a delay of 10 ms, and less than 20 gives none.
+// last save, in microseconds: 200 gives a delay of 10 ms.
 //
-// The delay is also 0 with durable locks, and where a late accept could hold up other records: if the group keeps order
+// The delay is 0 with durable locks, and where a late accept could hold up other records: if the group keeps order
 // by key, or nears its limit of locks or of unfinished records.
 func (p *Partition) AcceptDelay(saveTook int64) uint8 {
+	const cheapSave = 100 // a quicker save has not waited for a disk, so there is no sync to spare
+	if saveTook < cheapSave {
+		return 0
+	}
 	nearLimit := p.lockCount > p.settings.LocksMax/4 || p.tracked() > p.settings.PendingLimit()/2
 	if p.settings.Ordered || p.settings.DurableLocks || nearLimit {
 		return 0

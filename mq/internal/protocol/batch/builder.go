@@ -242,14 +242,19 @@ func Retain(dst []byte, h *Header, section []byte, keep func(*Record) bool) (out
 // records, compressed with c, and latest is their highest timestamp. The offsets, producer and leader epoch are kept,
 // so that even an empty batch updates a replica's state as the original did.
 func AppendReduced(dst []byte, h Header, section []byte, c Codec, count int32, latest int64) []byte {
+	at := len(dst)
+	dst = append(dst, make([]byte, HeaderLen)...)
+	dst = append(dst, section...)
+	PutReducedHeader(dst[at:], h, c, count, latest)
+	return dst
+}
+
+// PutReducedHeader is AppendReduced in place. b has HeaderLen bytes for the header, and then the remaining records.
+func PutReducedHeader(b []byte, h Header, c Codec, count int32, latest int64) {
 	h.Count = count
 	h.Attributes = h.Attributes&^codecMask | Attributes(c)
 	if count > 0 && !h.IsLogAppendTime() {
 		h.MaxTimestamp = latest
 	}
-	at := len(dst)
-	dst = append(dst, make([]byte, HeaderLen)...)
-	dst = append(dst, section...)
-	h.put(dst[at:])
-	return dst
+	h.put(b)
 }

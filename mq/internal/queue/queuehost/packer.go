@@ -18,7 +18,6 @@ type packer struct {
 	rangeRecords int // a range with this many records is not extended into the next batch; 0: no limit
 	records      []byte
 	acquired     []kmsg.ShareFetchResponseTopicPartitionAcquiredRecord
-	section      []byte         // scratch space for the records of a reduced batch
 	last         share.Delivery // the delivery that began the last range
 }
 
@@ -33,18 +32,26 @@ func (k *packer) add(pg *page, got []share.Delivery) {
 		for ; n < len(got) && got[n].Batch == got[0].Batch; n++ {
 			k.addToRanges(got[n], n == 0)
 		}
-		if b := &pg.batches[got[0].Batch]; n == int(b.Count) && k.records == nil {
-			k.records = slices.Clip(b.whole) // saves a copy; Clip keeps a later append from writing into the page
-		} else if n == int(b.Count) {
-			k.records = append(k.records, b.whole...)
-		} else {
-			k.section = slices.Grow(k.section[:0], packedBytes(got[:n]))
-			for _, d := range got[:n] {
-				k.section = append(k.section, d.Raw...)
-			}
-			k.records = batch.AppendReduced(k.records, b.Header, k.section, batch.None, int32(n), b.MaxTimestamp)
-		}
+		k.addBatch(&pg.batches[got[0].Batch], got[:n])
 		got = got[n:]
+	}
+}
+
+// addBatch packs the acquired records of one batch.
+func (k *packer) addBatch(b *pageBatch, got []share.Delivery) {
+	switch {
+	case len(got) < int(b.Count):
+		start := len(k.records)
+		packed := slices.Grow(k.records, packedBytes(got))[:start+batch.HeaderLen]
+		for _, d := range got {
+			packed = append(packed, d.Raw...)
+		}
+		batch.PutReducedHeader(packed[start:], b.Header, batch.None, int32(len(got)), b.MaxTimestamp)
+		k.records = packed
+	case k.records == nil:
+		k.records = slices.Clip(b.whole) // saves a copy; Clip keeps a later append from writing into the page
+	default:
+		k.records = append(k.records, b.whole...)
 	}
 }
 
