@@ -57,7 +57,11 @@ type candidate struct {
 // only by an unclean election. A controller of an earlier release does not set PendingUnclean, so a replica recognizes
 // its unclean election by this: the old state was allUntrusted, and the new one is not.
 func allUntrusted(s zklayout.PartitionState) bool {
-	return len(s.ISR) > 0 && !slices.ContainsFunc(s.ISR, func(b int32) bool { return !slices.Contains(s.Untrusted, b) })
+	return len(s.ISR) > 0 && containsAll(s.Untrusted, s.ISR)
+}
+
+func containsAll(list, wanted []int32) bool {
+	return !slices.ContainsFunc(wanted, func(b int32) bool { return !slices.Contains(list, b) })
 }
 
 // acceptLoss is called after an unclean election, which accepts that records are lost. It forgets both proofs that the
@@ -73,7 +77,8 @@ func (r *Replica) handleElection() {
 		r.acceptLoss()
 	}
 	if r.state.LeaderEpoch == 0 || (r.trust.verified && r.state.Pending == "") { // no records precede the first epoch
-		r.lead(false)
+		const provenBest = false // no logs were compared
+		r.lead(provenBest)
 		return
 	}
 
@@ -107,7 +112,7 @@ func (r *Replica) reviewTrust() {
 		return
 	}
 	comparing := r.role.Kind == Comparing
-	lacksRecords := r.Lost() > 0 || (comparing && r.committed() > r.end)
+	lacksRecords := r.Lost() > 0 || (comparing && r.knownCommitted() > r.end)
 	switch {
 	case len(r.state.ISR) > 1 && lacksRecords:
 		r.leaveISR()
@@ -116,34 +121,33 @@ func (r *Replica) reviewTrust() {
 	}
 }
 
-// committed returns the offset up to which an unverified replica knows that records were committed. It is 0 for a
+// knownCommitted returns the offset up to which an unverified replica knows that records were committed. It is 0 for a
 // verified replica.
-func (r *Replica) committed() int64 {
+func (r *Replica) knownCommitted() int64 {
 	if r.trust.verified {
 		return 0
 	}
 	return max(r.trust.lostHighWatermark, r.leaderHW)
 }
 
-// awaited reports whether the comparison still waits for a replica's report. It does not wait for an Offline replica,
-// nor for a Damaged one unless Pending is set. For the others there are two waits, of CompareTicks each:
-//
-//   - An unverified replica waits for every broker, even one that is down. This wait counts from the first registration
-//     of its own broker, so later elections do not repeat it.
-//   - Any replica waits for a live broker, counted from the election. Only an unclean election does so for a broker
-//     that is Overruled already.
+// awaited reports whether the comparison still waits for a replica's report.
 func (r *Replica) awaited(m member) bool {
-	switch {
-	case m.reported || slices.Contains(r.state.Offline, m.broker):
-		return false
-	case r.state.Pending == "" && slices.Contains(r.state.Damaged, m.broker): // it may not be fetching
-		return false
-	case !r.trust.verified && r.now-r.trust.registeredAt <= r.cfg.CompareTicks:
-		return true
-	case r.state.Pending != zklayout.PendingUnclean && slices.Contains(r.state.Overruled, m.broker):
+	mayAwaitRepair := r.state.Pending == "" && slices.Contains(r.state.Damaged, m.broker) // it would not fetch then
+	if m.reported || slices.Contains(r.state.Offline, m.broker) || mayAwaitRepair {
 		return false
 	}
-	return r.expectsFetch(m.broker)
+
+	// An unverified replica waits even for a broker that is down. This wait counts from the first registration of its
+	// own broker, so later elections do not repeat it.
+	if !r.trust.verified && r.now-r.trust.registeredAt <= r.cfg.CompareTicks {
+		return true
+	}
+	return !r.staysOverruled(m.broker) && r.expectsFetch(m.broker)
+}
+
+// staysOverruled reports whether an earlier decision against a replica holds. An unclean election considers all anew.
+func (r *Replica) staysOverruled(broker int32) bool {
+	return slices.Contains(r.state.Overruled, broker) && r.state.Pending != zklayout.PendingUnclean
 }
 
 // expectsFetch reports whether a broker is live, and the wait for it is not over.
@@ -156,22 +160,22 @@ func (r *Replica) expectsFetch(broker int32) bool {
 func (r *Replica) decide() {
 	all, absent := r.candidates()
 	best := bestOf(all)
-	committedMissing := best[0].log.End < r.committed()
-	notOverruled := func(b int32) bool { return !slices.Contains(r.state.Overruled, b) }
+	committedMissing := best[0].log.End < r.knownCommitted()
 	switch {
 	case committedMissing && len(absent) > 0:
 		r.setPending(zklayout.PendingRecords, Await)
 	case committedMissing: // no replica has the records, so they are given up
-		r.yield(all, best, absent, Abandon)
+		r.proposeBestAsISR(all, best, absent, Abandon)
 	case best[0].member != nil: // another replica has a better log
-		r.yield(all, best, absent, Yield)
-	case slices.ContainsFunc(r.uncompared(absent), notOverruled):
-		r.yield(all, best, absent, Overrule) // in a new epoch, so that no follower fetches before it has seen the list
+		r.proposeBestAsISR(all, best, absent, Yield)
+	case !containsAll(r.state.Overruled, r.absentOrDamaged(absent)):
+		r.proposeBestAsISR(all, best, absent, Overrule) // in a new epoch, so that no follower fetches before it has seen the list
 	case r.state.Pending != "":
 		r.setPending("", Confirm)
 	default:
-		unbeatable := len(absent) == 0 && all[0].log == r.Position() // all have reported, and rank has left out nothing
-		r.lead(unbeatable)
+		rankedAsItIs := all[0].log == r.Position() // all[0] is this replica
+		provenBest := len(absent) == 0 && rankedAsItIs
+		r.lead(provenBest)
 		r.advanceHighWatermark()
 	}
 }
@@ -201,8 +205,8 @@ func (r *Replica) rank(broker int32, log Position) Position {
 	switch {
 	case log.Epoch > tail.LastEpoch && log.Epoch < tail.LeaderEpoch: // its last records were never committed
 		return Position{tail.LastEpoch, tail.End - 1}
-	case log.Epoch < 0 && r.state.Pending != zklayout.PendingUnclean && slices.Contains(r.state.Overruled, broker):
-		return Position{-1, 0} // its offsets may be those of a history that was given up
+	case log.Epoch < 0 && r.staysOverruled(broker):
+		return Position{Epoch: -1, End: 0} // its offsets may be those of a history that was given up
 	}
 	return log
 }
@@ -224,11 +228,12 @@ func bestOf(all []candidate) []candidate {
 	})
 }
 
-// yield ends the epoch, and reduces the ISR to the best candidates. If none of them is in the ISR, one of them joins
+// proposeBestAsISR ends the epoch, and reduces the ISR to the best candidates. If none of them is in the ISR, one joins
 // it. A replica that is absent, or whose records may differ from theirs, is listed as overruled.
-func (r *Replica) yield(all, best []candidate, absent []int32, reason Reason) {
+func (r *Replica) proposeBestAsISR(all, best []candidate, absent []int32, reason Reason) {
 	s := r.state.Clone()
-	if reason != Overrule { // else this replica stays elected: the controller of an earlier release would drop the list
+	staysElected := reason == Overrule // in an election, the controller of an earlier release would drop s.Overruled
+	if !staysElected {
 		s.Leader = zklayout.NoLeader
 		s.LeaderIncarnation = zklayout.NoIncarnation
 	}
@@ -272,7 +277,7 @@ func (r *Replica) mayJoin(c candidate) bool {
 
 // overruledIn returns the list of overruled replicas for next, the state that a comparison is about to write.
 func (r *Replica) overruledIn(next zklayout.PartitionState, all []candidate, best candidate, absent []int32) []int32 {
-	overruled := append(next.Overruled, r.uncompared(absent)...)
+	overruled := append(next.Overruled, r.absentOrDamaged(absent)...)
 	for _, c := range all {
 		otherEpoch := c.log.Epoch >= 0 && c.log.Epoch != best.log.Epoch
 		electedUncleanly := c.broker == r.cfg.Broker && next.Pending != ""
@@ -315,7 +320,9 @@ func (r *Replica) awaitBest(best []candidate) {
 		return
 	}
 	for _, c := range best {
-		c.member.reported = r.expectsFetch(c.broker)
+		if !r.expectsFetch(c.broker) {
+			c.member.reported = false
+		}
 	}
 }
 

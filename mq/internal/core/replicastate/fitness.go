@@ -41,9 +41,10 @@ type HealthView struct {
 //     to follow, unless its link to the leader is cut as well.
 func (o HealthView) Fitness(broker int32, topic zklayout.ID, partition int32) Fitness {
 	d := o.Diagnosis
-	leads := d.Leads(broker, topic, partition) && (broker != o.Broker || !o.Unreported)
-	inGrace := o.SharedStall && d.Disk(broker) == zklayout.DiskStalled && !d.Cut(broker, o.Broker)
-	return Fitness{Leads: leads, Follows: inGrace || d.Follows(broker, o.Broker, topic, partition)}
+	ownStallUnreported := broker == o.Broker && o.Unreported
+	leads := d.Leads(broker, topic, partition) && !ownStallUnreported
+	stallExcused := o.SharedStall && d.Disk(broker) == zklayout.DiskStalled && !d.Cut(broker, o.Broker)
+	return Fitness{Leads: leads, Follows: stallExcused || d.Follows(broker, o.Broker, topic, partition)}
 }
 
 func (r *Replica) fitness(broker int32) Fitness {

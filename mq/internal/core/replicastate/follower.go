@@ -56,14 +56,15 @@ func (r *Replica) lastEpoch() int32 {
 	return epoch
 }
 
-// HandleFetch handles a fetch response, unless it is stale; records says whether it carried any. After Append, Truncate
-// or Reset the caller changes the log and calls EndAppend, EndTruncate or EndReset.
-func (r *Replica) HandleFetch(resp FetchResponse, records bool) Action {
+// HandleFetch handles a fetch response. After Append, Truncate or Reset the caller changes the log and calls
+// EndAppend, EndTruncate or EndReset.
+func (r *Replica) HandleFetch(resp FetchResponse, hasRecords bool) Action {
 	if !r.idleFollower() {
-		return Action{}
+		return Action{Kind: Ignore}
 	}
-	if resp.LeaderEpoch != r.role.Epoch || resp.Offset != r.end || resp.LastEpoch != r.lastEpoch() {
-		return Action{}
+	answersEarlierFetch := resp.LeaderEpoch != r.role.Epoch || resp.Offset != r.end || resp.LastEpoch != r.lastEpoch()
+	if answersEarlierFetch {
+		return Action{Kind: Ignore}
 	}
 
 	if resp.Code != kerr.None {
@@ -79,13 +80,13 @@ func (r *Replica) HandleFetch(resp FetchResponse, records bool) Action {
 	// A restarted replica may have lost records. Its log counts as complete again once it reaches a leader's log end.
 	r.trust.noteLeaderEnd(resp.LogEnd)
 	r.trust.noteOwnEnd(r.end)
-	if records {
+	if hasRecords {
 		r.logChange = appending
 		r.leaderHW = resp.HighWatermark
 		return Action{Kind: Append, Offset: r.end}
 	}
 	r.raiseHighWatermark(min(resp.HighWatermark, r.end))
-	return Action{}
+	return Action{Kind: Ignore}
 }
 
 // handleRefusal handles a fetch response with an error code.

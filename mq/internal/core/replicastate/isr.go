@@ -24,7 +24,7 @@ import (
 // does not commit, WriteDone replaces inFlight with refused or unknown, and sets wantRead. Ready turns wantRead into
 // reading, which ReadDone clears.
 type isrWrite struct {
-	last     uint64     // id of the newest write
+	lastID   uint64     // of the newest write
 	inFlight bool       // the outcome of write has not been reported yet
 	unsent   bool       // write has not been handed out yet
 	write    StateWrite // the newest write
@@ -56,10 +56,10 @@ func (w *isrWrite) idle() bool {
 // proposeState makes s the state to write at the present version.
 func (r *Replica) proposeState(s zklayout.PartitionState, reason Reason, joins ...Join) {
 	w := &r.stateWrites
-	w.last++
+	w.lastID++
 	w.inFlight = true
 	w.unsent = true
-	w.write = StateWrite{ID: w.last, State: s, Version: r.version, Joins: joins, Reason: reason}
+	w.write = StateWrite{ID: w.lastID, State: s, Version: r.version, Joins: joins, Reason: reason}
 	for _, b := range s.ISR {
 		if !slices.Contains(w.proposedISR, b) {
 			w.proposedISR = append(w.proposedISR, b)
@@ -139,19 +139,18 @@ func (r *Replica) WriteDone(id uint64, outcome zklayout.Outcome) {
 	if !w.inFlight || w.write.ID != id {
 		return
 	}
-	switch outcome {
-	case zklayout.Committed:
+	if outcome == zklayout.Committed {
 		r.SetState(w.write.State, w.write.Version+1) // calls settle, at once or after a pending change of the log
-	case zklayout.Refused:
-		w.inFlight = false
-		w.unsent = false
+		return
+	}
+
+	w.inFlight = false
+	w.unsent = false
+	w.wantRead = true
+	if outcome == zklayout.Refused {
 		w.refused = true
-		w.wantRead = true
-	default:
-		w.inFlight = false
-		w.unsent = false
+	} else {
 		w.unknown = true
-		w.wantRead = true
 	}
 }
 
@@ -173,21 +172,24 @@ func (r *Replica) ReadDone(ok bool) {
 	// The state still has the version on which the write was conditional.
 	if w.refused {
 		w.refused = false
-		for _, j := range w.write.Joins {
-			if m := r.member(j.Broker); m != nil {
-				m.refusedIncarnation = j.Incarnation
-				m.refusedAt = r.now
-			}
-		}
-		if !w.unknown {
-			w.proposedISR = w.proposedISR[:0]
-		}
+		r.noteRefusedJoins(w.write.Joins)
 	}
 	if w.unknown {
 		r.proposeState(r.state.Clone(), Settle)
 		return
 	}
+	w.proposedISR = w.proposedISR[:0] // every write at this version was refused
 	r.resume()
+}
+
+// noteRefusedJoins delays the next attempt to add these brokers to the ISR.
+func (r *Replica) noteRefusedJoins(joins []Join) {
+	for _, j := range joins {
+		if m := r.member(j.Broker); m != nil {
+			m.refusedIncarnation = j.Incarnation
+			m.refusedAt = r.now
+		}
+	}
 }
 
 // resume continues the work that the outstanding write or read has held up.

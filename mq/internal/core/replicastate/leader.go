@@ -45,7 +45,7 @@ func (r *Replica) BeginAppend(expected int32, acksAll bool) (epoch int32, code k
 	switch {
 	case r.role.Kind == Failed:
 		return -1, kerr.KafkaStorageError
-	case r.role.Kind != Leader || r.suspension.active:
+	case r.role.Kind != Leader || r.suspension.suspended:
 		return -1, kerr.NotLeaderOrFollower
 	case r.logChange != idle: // another change of the log is under way
 		return -1, Busy
@@ -60,10 +60,15 @@ func (r *Replica) BeginAppend(expected int32, acksAll bool) (epoch int32, code k
 	return r.role.Epoch, kerr.None
 }
 
+// servesIn reports whether the replica serves clients as the leader of an epoch.
+func (r *Replica) servesIn(epoch int32) bool {
+	return r.role.Kind == Leader && r.role.Epoch == epoch && !r.suspension.suspended
+}
+
 // WaitAll queues an acks=all producer until the high watermark reaches end. epoch is the one from BeginAppend.
 func (r *Replica) WaitAll(epoch int32, end int64, token uint64) {
 	switch {
-	case r.role.Kind != Leader || r.role.Epoch != epoch || r.suspension.active:
+	case !r.servesIn(epoch):
 		r.acks = append(r.acks, Ack{token, kerr.NotLeaderOrFollower})
 	case end <= r.hw:
 		r.acks = append(r.acks, Ack{token, kerr.None})
@@ -77,8 +82,7 @@ func (r *Replica) WaitAll(epoch int32, end int64, token uint64) {
 // WaitReplicated is like WaitAll, for a coordinator that must know the outcome of its write. It keeps waiting when the
 // ISR becomes too small, because the records stay in the log and may yet be committed.
 func (r *Replica) WaitReplicated(epoch int32, end int64, token uint64) {
-	serves := r.role.Kind == Leader && r.role.Epoch == epoch && !r.suspension.active
-	if serves && end > r.hw {
+	if r.servesIn(epoch) && end > r.hw {
 		r.acksAllWaiters.push(waiter{end: end, token: token, ignoresMinInsync: true})
 		return
 	}
@@ -89,7 +93,7 @@ func (r *Replica) WaitReplicated(epoch int32, end int64, token uint64) {
 // it is released at once. epoch is the one that BeginAppend returned.
 func (r *Replica) WaitSynced(epoch int32, end int64, token uint64) {
 	switch {
-	case r.role.Kind != Leader || r.role.Epoch != epoch || r.suspension.active:
+	case !r.servesIn(epoch):
 		r.acks = append(r.acks, Ack{token, kerr.NotLeaderOrFollower})
 	case end <= r.countedEnd():
 		r.acks = append(r.acks, Ack{token, kerr.None})
@@ -116,7 +120,7 @@ func (r *Replica) checkLeader(epoch int32) kerr.Code {
 // CheckReader checks a consumer's current leader epoch (-1: none). Records below the high watermark may then be served.
 func (r *Replica) CheckReader(currentEpoch int32) kerr.Code {
 	code := r.checkLeader(currentEpoch)
-	if code == kerr.None && r.suspension.active {
+	if code == kerr.None && r.suspension.suspended {
 		return kerr.NotLeaderOrFollower
 	}
 	return code
@@ -268,19 +272,23 @@ func (r *Replica) advanceHighWatermark() {
 		}
 	}
 
-	// mayCommit holds back records of earlier epochs that another log could still outrank (figure 8 of the Raft paper).
-	if hw > r.hw && r.mayCommit(hw) {
-		r.raiseHighWatermark(hw)
-		for w, ok := r.acksAllWaiters.pop(r.hw); ok; w, ok = r.acksAllWaiters.pop(r.hw) {
-			r.acks = append(r.acks, Ack{w.token, kerr.None})
-		}
+	if hw <= r.hw {
+		return
 	}
+	// Records of earlier epochs wait while another log could still outrank them (figure 8 of the Raft paper).
+	if !r.mayCommit(hw) {
+		r.proposeInheritedTail(hw)
+		return
+	}
+	r.raiseHighWatermark(hw)
+	r.acknowledge(&r.acksAllWaiters, r.hw)
 }
 
 func (r *Replica) unassigned(broker int32) bool { return !slices.Contains(r.cfg.Replicas, broker) }
 
-func (r *Replica) releaseSynced() {
-	for w, ok := r.acksOneWaiters.pop(r.countedEnd()); ok; w, ok = r.acksOneWaiters.pop(r.countedEnd()) {
+// acknowledge releases a queue's producers whose records end at or below reached.
+func (r *Replica) acknowledge(q *waiters, reached int64) {
+	for w, ok := q.pop(reached); ok; w, ok = q.pop(reached) {
 		r.acks = append(r.acks, Ack{w.token, kerr.None})
 	}
 }
@@ -288,18 +296,18 @@ func (r *Replica) releaseSynced() {
 // checkMinInsync fails the producers that wait for an ISR that has become too small; their records stay in the log.
 func (r *Replica) checkMinInsync() {
 	if len(r.state.ISR) < r.cfg.MinInsync {
-		r.release(&r.acksAllWaiters, kerr.NotEnoughReplicasAfterAppend, func(w waiter) bool { return w.ignoresMinInsync })
+		r.failWaiters(&r.acksAllWaiters, kerr.NotEnoughReplicasAfterAppend, func(w waiter) bool { return w.ignoresMinInsync })
 	}
 }
 
-func (r *Replica) releaseAll(code kerr.Code) {
+func (r *Replica) failAllWaiters(code kerr.Code) {
 	none := func(waiter) bool { return false }
-	r.release(&r.acksAllWaiters, code, none)
-	r.release(&r.acksOneWaiters, code, none)
+	r.failWaiters(&r.acksAllWaiters, code, none)
+	r.failWaiters(&r.acksOneWaiters, code, none)
 }
 
-// release completes a queue's waiters with a code, except those for which keep returns true.
-func (r *Replica) release(q *waiters, code kerr.Code, keep func(waiter) bool) {
+// failWaiters releases a queue's waiters with a code, except those for which keep returns true.
+func (r *Replica) failWaiters(q *waiters, code kerr.Code, keep func(waiter) bool) {
 	stay := 0
 	for _, w := range q.list[q.head:] {
 		if keep(w) {

@@ -59,8 +59,8 @@ func Leave(s zklayout.PartitionState, broker int32) (zklayout.PartitionState, bo
 	}
 	switch {
 	case len(n.ISR) > 1:
-		n.ISR = slices.DeleteFunc(n.ISR, func(b int32) bool { return b == broker })
-		n.Untrusted = slices.DeleteFunc(n.Untrusted, func(b int32) bool { return b == broker })
+		n.ISR = deleteBroker(n.ISR, broker)
+		n.Untrusted = deleteBroker(n.Untrusted, broker)
 	case in && !slices.Contains(n.Untrusted, broker):
 		n.Untrusted = append(n.Untrusted, broker)
 	}
@@ -83,6 +83,5 @@ func StateOps(topic string, id zklayout.ID, partition int32, s zklayout.Partitio
 // must still have this version, at which replicas is the partition's assignment. It returns false if a member of isr is
 // not assigned, and so may have deleted its log.
 func AssignmentCheck(topic string, replicas []int32, version int32, isr []int32) (zklayout.Op, bool) {
-	assigned := !slices.ContainsFunc(isr, func(b int32) bool { return !slices.Contains(replicas, b) })
-	return zklayout.Check(zklayout.TopicPath(topic), version), assigned
+	return zklayout.Check(zklayout.TopicPath(topic), version), containsAll(replicas, isr)
 }

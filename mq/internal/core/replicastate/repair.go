@@ -25,7 +25,7 @@ func ListDamaged(s zklayout.PartitionState, broker int32) (zklayout.PartitionSta
 	n := s.Clone()
 	if len(s.ISR) > 1 && slices.Contains(s.ISR, broker) {
 		n, _ = Leave(s, broker)
-		n, _ = EndRepair(n, broker) // drops an earlier entry, so that the replica joins the end of the queue
+		n.Damaged = deleteBroker(n.Damaged, broker) // drops an earlier entry, so that the replica joins the end of the queue
 	}
 	if !slices.Contains(n.Damaged, broker) {
 		n.Damaged = append(n.Damaged, broker)
@@ -49,17 +49,17 @@ func BeginRepair(s zklayout.PartitionState, broker int32, repairs func(broker in
 	if s.Leader == zklayout.NoLeader || s.Pending != "" || !HasTurn(s, broker, repairs) {
 		return s, false
 	}
-	n, _ := EndRepair(s, broker) // only to take the broker out of the list
-	n.Damaged = slices.Insert(n.Damaged, 0, broker)
+	n := s.Clone()
+	n.Damaged = slices.Insert(deleteBroker(n.Damaged, broker), 0, broker)
 	return n, true
 }
 
 // PassTurn moves a broker whose repair is stuck to the end of the queue. The next replica may have the records that
 // this one and the leader both lack. It returns false if the state need not change.
 func PassTurn(s zklayout.PartitionState, broker int32) (zklayout.PartitionState, bool) {
-	n, listed := EndRepair(s, broker)
-	if listed {
-		n.Damaged = append(n.Damaged, broker)
+	n := s.Clone()
+	if slices.Contains(n.Damaged, broker) {
+		n.Damaged = append(deleteBroker(n.Damaged, broker), broker)
 	}
 	return n, !n.Equal(s)
 }
@@ -67,8 +67,13 @@ func PassTurn(s zklayout.PartitionState, broker int32) (zklayout.PartitionState,
 // EndRepair returns the state of step 3. It returns false if the state need not change.
 func EndRepair(s zklayout.PartitionState, broker int32) (zklayout.PartitionState, bool) {
 	n := s.Clone()
-	n.Damaged = slices.DeleteFunc(n.Damaged, func(b int32) bool { return b == broker })
+	n.Damaged = deleteBroker(n.Damaged, broker)
 	return n, !n.Equal(s)
+}
+
+// deleteBroker removes a broker from a list, in place.
+func deleteBroker(list []int32, broker int32) []int32 {
+	return slices.DeleteFunc(list, func(b int32) bool { return b == broker })
 }
 
 // SetDamaged records whether the log is known to be damaged. Outside the ISR a damaged log does not fetch, or a leader
@@ -82,9 +87,9 @@ func (r *Replica) awaitsRepair() bool {
 	return r.trust.damaged && r.state.Pending == "" && !slices.Contains(r.state.ISR, r.cfg.Broker)
 }
 
-// uncompared returns the replicas that may hold records of which a comparison has not learned: the absent ones, and
-// those whose damaged files may be quarantined.
-func (r *Replica) uncompared(absent []int32) []int32 {
+// absentOrDamaged returns the replicas that may hold records of which a comparison has not learned: the absent ones,
+// and those whose damaged files may be quarantined.
+func (r *Replica) absentOrDamaged(absent []int32) []int32 {
 	others := slices.DeleteFunc(slices.Clone(r.state.Damaged), func(b int32) bool {
 		return r.unassigned(b) || slices.Contains(r.state.ISR, b)
 	})

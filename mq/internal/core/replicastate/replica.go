@@ -78,7 +78,7 @@ func New(cfg Config, log Log, epochs Epochs) *Replica {
 		role: Role{Kind: Waiting, Leader: zklayout.NoLeader, Epoch: -1}, suspension: suspension{newestEpoch: -1, droppedVersion: -1},
 	}
 	r.trust = newTrust(log)
-	r.Configure(cfg)
+	r.setConfig(cfg)
 	return r
 }
 
@@ -88,7 +88,8 @@ func (r *Replica) Register(incarnation int64) {
 	if incarnation >= 0 && r.trust.registeredAt < 0 {
 		r.trust.registeredAt = r.now
 	}
-	if r.version < 0 || r.nextVersion >= 0 {
+	hasState, newerStateWaits := r.version >= 0, r.nextVersion >= 0
+	if !hasState || newerStateWaits {
 		return // the role is derived when the next state is adopted
 	}
 
@@ -103,21 +104,21 @@ func (r *Replica) Register(incarnation int64) {
 
 // Configure changes Replicas, MinInsync, Durable and LagTicks, and ignores the other fields.
 func (r *Replica) Configure(cfg Config) {
-	if r.cfg.Replicas != nil { // nil only in the first call, from New
-		cfg.Broker = r.cfg.Broker
-		cfg.Incarnation = r.cfg.Incarnation
-		cfg.CompareTicks = r.cfg.CompareTicks
-		cfg.Live = r.cfg.Live
-		cfg.Fitness = r.cfg.Fitness
-		cfg.DiagnosisTicks = r.cfg.DiagnosisTicks
-		cfg.FetchTicks = r.cfg.FetchTicks
-	}
+	next := r.cfg
+	next.Replicas = cfg.Replicas
+	next.MinInsync = cfg.MinInsync
+	next.Durable = cfg.Durable
+	next.LagTicks = cfg.LagTicks
+	r.setConfig(next)
+}
 
+// setConfig puts cfg into effect with its defaults, and keeps what is known of the replicas that stay assigned.
+func (r *Replica) setConfig(cfg Config) {
 	cfg.MinInsync = max(cfg.MinInsync, 1)
 	if cfg.LagTicks <= 0 {
 		cfg.LagTicks = 30
 	}
-	cfg.Replicas = append(make([]int32, 0, len(cfg.Replicas)), cfg.Replicas...)
+	cfg.Replicas = slices.Clone(cfg.Replicas)
 	r.cfg = cfg
 
 	old := r.members
@@ -190,8 +191,8 @@ func (r *Replica) adopt(s zklayout.PartitionState, version int32) {
 	r.reviewTrust()
 }
 
-// lead starts a leader epoch. compared means that no other replica has a better log.
-func (r *Replica) lead(compared bool) {
+// lead starts a leader epoch. provenBest means that no other replica has a better log.
+func (r *Replica) lead(provenBest bool) {
 	role := Role{Kind: Leader, Leader: r.cfg.Broker, Epoch: r.state.LeaderEpoch, EpochStart: r.end}
 	// A comparison of logs may have shown that another replica had already deleted the records below state.LogStart.
 	if start := min(r.state.LogStart, r.end); start > r.start {
@@ -199,7 +200,7 @@ func (r *Replica) lead(compared bool) {
 		r.SetLogStart(start)
 	}
 	r.setRole(role)
-	r.trust.beginLeading(r, compared)
+	r.trust.beginLeading(r, provenBest)
 	r.forgetMembers()
 }
 
@@ -218,11 +219,11 @@ func (r *Replica) setRole(role Role) {
 		return
 	}
 	if r.role.Kind == Leader {
-		r.releaseAll(kerr.NotLeaderOrFollower)
+		r.failAllWaiters(kerr.NotLeaderOrFollower)
 	}
 	r.role = role
 	r.roleMoved = true
-	r.suspension.active = false
+	r.suspension.suspended = false
 }
 
 // endChange ends a change of the log, and applies a state that arrived meanwhile.
@@ -337,12 +338,13 @@ func (r *Replica) EndAppend(end int64) {
 // Synced records that the log is on disk below end. The caller reads end under the partition's lock, so that it never
 // covers truncated records.
 func (r *Replica) Synced(end int64) {
-	if end = min(end, r.end); end <= r.synced {
+	end = min(end, r.end)
+	if end <= r.synced {
 		return
 	}
 	r.synced = end
 	if r.role.Kind == Leader {
-		r.releaseSynced()
+		r.acknowledge(&r.acksOneWaiters, r.countedEnd())
 		r.advanceHighWatermark()
 	}
 }
@@ -359,7 +361,7 @@ func (r *Replica) Fail() {
 	if r.role.Kind == Failed {
 		return
 	}
-	r.releaseAll(kerr.KafkaStorageError)
+	r.failAllWaiters(kerr.KafkaStorageError)
 	r.role = Role{Kind: Failed, Leader: zklayout.NoLeader, Epoch: r.role.Epoch}
 	r.roleMoved = true
 	r.updateSuspension()

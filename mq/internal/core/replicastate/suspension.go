@@ -27,12 +27,12 @@ import (
 // suspension is what decides whether a replica serves clients.
 type suspension struct {
 	lapsed           bool  // the broker's session must have expired
-	stalled          bool  // the replica's disk has stalled too
+	ownDiskStalled   bool  // the replica's disk has stalled too
 	unconfirmedSince int   // the tick since which the session is unconfirmed
 	newestEpoch      int32 // the newest leader epoch that is known to have begun
 	droppedVersion   int32 // the newest version of the state that is known to lack this replica in its ISR; -1: none
-	active           bool  // the replica leads, and refuses clients
-	moved            bool  // active has changed since the last Ready
+	suspended        bool  // the replica leads, and refuses clients
+	moved            bool  // suspended has changed since the last Ready
 }
 
 // Lapse records that the broker's session must have expired. ticks says for how long ZooKeeper has not confirmed it.
@@ -40,7 +40,7 @@ type suspension struct {
 // it still fetches or not.
 func (r *Replica) Lapse(ticks int, stalled bool) {
 	r.suspension.lapsed = true
-	r.suspension.stalled = stalled
+	r.suspension.ownDiskStalled = stalled
 	r.suspension.unconfirmedSince = r.now - ticks
 	r.updateSuspension()
 }
@@ -61,7 +61,7 @@ func (r *Replica) Foresee(s zklayout.PartitionState, version int32) {
 }
 
 // Suspended reports whether the replica leads, but refuses clients.
-func (r *Replica) Suspended() bool { return r.suspension.active }
+func (r *Replica) Suspended() bool { return r.suspension.suspended }
 
 // stateIsCurrent reports whether the state in effect is the newest, as far as the replica can tell.
 func (r *Replica) stateIsCurrent() bool {
@@ -72,18 +72,18 @@ func (r *Replica) stateIsCurrent() bool {
 // have stopped fetching.
 func (r *Replica) updateSuspension() {
 	s := &r.suspension
-	active := false
+	suspended := false
 	if r.role.Kind == Leader {
 		replaced := s.newestEpoch > r.role.Epoch
-		active = replaced || (s.lapsed && slices.ContainsFunc(r.members, r.stoppedFetching))
+		suspended = replaced || (s.lapsed && slices.ContainsFunc(r.members, r.mayTakeOver))
 	}
-	if active == s.active {
+	if suspended == s.suspended {
 		return
 	}
-	s.active = active
+	s.suspended = suspended
 	s.moved = true
-	if active {
-		r.releaseAll(kerr.NotLeaderOrFollower)
+	if suspended {
+		r.failAllWaiters(kerr.NotLeaderOrFollower)
 	}
 }
 
@@ -101,12 +101,11 @@ func (r *Replica) electable(m member) bool {
 	return slices.Contains(r.state.ISR, m.broker) || slices.Contains(r.stateWrites.proposedISR, m.broker)
 }
 
-// stoppedFetching reports whether a member of the ISR has stopped fetching, or is about to.
-func (r *Replica) stoppedFetching(m member) bool {
-	silent := r.now-max(m.fetchedAt, r.suspension.unconfirmedSince) > r.cfg.FetchTicks
+// mayTakeOver reports whether a member may have replaced this leader, or is about to.
+func (r *Replica) mayTakeOver(m member) bool {
 	if !r.electable(m) {
 		return false
 	}
-	// If this replica's disk has stalled, a member that is fit to lead is about to take over.
-	return silent || (r.suspension.stalled && r.fitness(m.broker).Leads)
+	silent := r.now-max(m.fetchedAt, r.suspension.unconfirmedSince) > r.cfg.FetchTicks
+	return silent || (r.suspension.ownDiskStalled && r.fitness(m.broker).Leads)
 }

@@ -20,9 +20,9 @@ import (
 type trust struct {
 	// verified is false from a restart until the log has caught up with a leader, or has won a comparison.
 	verified bool
-	// goal is the lowest log end that a leader has told the unverified replica. Every record that was committed before
-	// the restart lies below it.
-	goal int64
+	// completeAt is the lowest log end that a leader has told the unverified replica. Every record that was committed
+	// before the restart lies below it.
+	completeAt int64
 	// lostHighWatermark is a saved high watermark beyond the log's end, or 0.
 	lostHighWatermark int64
 	// registeredAt and electedAt are the ticks of the broker's first registration (-1 before) and of the last
@@ -36,7 +36,7 @@ type trust struct {
 }
 
 func newTrust(log Log) trust {
-	t := trust{verified: !log.Reopened, goal: math.MaxInt64, registeredAt: -1}
+	t := trust{verified: !log.Reopened, completeAt: math.MaxInt64, registeredAt: -1}
 	if log.Reopened && log.HighWatermark > log.End {
 		t.lostHighWatermark = log.HighWatermark
 	}
@@ -44,11 +44,11 @@ func newTrust(log Log) trust {
 }
 
 // noteLeaderEnd is told a leader's log end, if this follower's log is a prefix of that leader's.
-func (t *trust) noteLeaderEnd(leaderEnd int64) { t.goal = min(t.goal, leaderEnd) }
+func (t *trust) noteLeaderEnd(leaderEnd int64) { t.completeAt = min(t.completeAt, leaderEnd) }
 
-// noteOwnEnd is told this follower's log end, and marks the log as verified once that has reached goal.
+// noteOwnEnd is told this follower's log end, and marks the log as verified once that has reached completeAt.
 func (t *trust) noteOwnEnd(end int64) {
-	if end >= t.goal {
+	if end >= t.completeAt {
 		t.verified = true
 		t.lostHighWatermark = 0
 	}
@@ -56,12 +56,12 @@ func (t *trust) noteOwnEnd(end int64) {
 
 // beginLeading notes that the replica has begun to lead. If it has uncommitted records of an old epoch that another log
 // could outrank, it notes them as the inherited tail; see mayCommit.
-func (t *trust) beginLeading(r *Replica, compared bool) {
+func (t *trust) beginLeading(r *Replica, provenBest bool) {
 	t.verified = true
 	t.lostHighWatermark = 0
 	t.inherited = zklayout.Tail{}
 	// No tail is needed if all records are committed, if the log has just won a comparison, or without other replicas.
-	if r.hw == r.end || compared || len(r.members) == 0 {
+	if r.hw == r.end || provenBest || len(r.members) == 0 {
 		return
 	}
 	if last := r.lastEpoch(); last < r.role.Epoch-1 { // another replica may have led in an epoch in between
@@ -78,20 +78,20 @@ func (t *trust) beginLeading(r *Replica, compared bool) {
 //  3. In a later comparison B's epoch 2 beats A's epoch 1, and the committed record is truncated.
 //
 // In Raft, A would append an empty entry of epoch 3, but here that would take an offset. Instead, once the whole ISR
-// has these inherited records (the tail), mayCommit asks for a write to the partition's state znode, which says that
-// epoch 3 has adopted them. It returns false until that write has succeeded.
+// has these inherited records (the tail), A writes to the partition's state znode that epoch 3 has adopted them.
 func (r *Replica) mayCommit(hw int64) bool {
-	tail := r.trust.inherited
-	// Committing is safe once it includes a record of this epoch, or once the state records the tail.
-	if hw > tail.End || r.state.Inherited == tail {
-		return true
-	}
-	if hw == tail.End && r.stateWrites.idle() {
+	beyondTail := hw > r.trust.inherited.End // there is no tail, or a record of this epoch is committed with it
+	tailRecorded := r.state.Inherited == r.trust.inherited
+	return beyondTail || tailRecorded
+}
+
+// proposeInheritedTail writes the inherited tail to the state, once the whole ISR has reached the tail's end.
+func (r *Replica) proposeInheritedTail(reached int64) {
+	if reached == r.trust.inherited.End && r.stateWrites.idle() {
 		s := r.state.Clone()
-		s.Inherited = tail
+		s.Inherited = r.trust.inherited
 		r.proposeState(s, Inherit)
 	}
-	return false
 }
 
 // Verified reports whether the log has caught up with a leader, or has won a comparison, since the broker started.
