@@ -20,18 +20,21 @@ import (
 // restarts. It returns nil if there are still too few, or if none is available.
 func (c *Controller) placeReplicas(spec placement.Spec) [][]int32 {
 	available := slices.DeleteFunc(c.availableBrokers(), c.isBeingRemoved)
-	spec.Brokers = slices.DeleteFunc(slices.Clone(available), c.diagnosis.Unfit)
-	if len(spec.Brokers) == 0 {
-		spec.Brokers = available
+	preferred := slices.DeleteFunc(slices.Clone(available), c.diagnosis.Unfit)
+	if len(preferred) == 0 {
+		preferred = available
 	}
-	spec.Racks = c.racks(spec.Brokers)
-	spec.Dead = without(available, spec.Brokers) // RoundRobin falls back on these
+	fallback := without(available, preferred)
 	if spec.Replicas > len(available) {
-		spec.Dead = without(c.knownBrokers(), spec.Brokers)
+		fallback = without(c.knownBrokers(), preferred)
 	}
-	if len(spec.Brokers) == 0 || spec.Replicas > len(spec.Brokers)+len(spec.Dead) {
+	if len(preferred) == 0 || spec.Replicas > len(preferred)+len(fallback) {
 		return nil
 	}
+
+	spec.Brokers = preferred
+	spec.Racks = c.racks(preferred)
+	spec.Dead = fallback
 	return placement.RoundRobin(spec, c.cfg.Rand)
 }
 

@@ -31,10 +31,10 @@ type Controller struct {
 	role         Role
 	reportedRole Role // the role that Ready last returned
 
-	lastWrite     uint64 // the id of the latest write
-	inFlight      map[uint64]*pendingWrite
-	electing      bool // the write of standForElection is in flight
-	electionReads int  // reads of /controller and /controller_epoch in flight; planning waits for them
+	lastWrite       uint64 // the id of the latest write
+	inFlight        map[uint64]*pendingWrite
+	electing        bool // the write of standForElection is in flight
+	controllerReads int  // reads of /controller and /controller_epoch in flight; planning waits for them
 
 	// queue holds the partitions and topics that need planning, oldest first.
 	queue  []TopicPartition
@@ -138,12 +138,24 @@ func (c *Controller) Done(id uint64, outcome zklayout.Outcome) {
 		return
 	}
 	delete(c.inFlight, id)
-	if p.failover {
+	switch {
+	case p.failover:
 		c.failoverDone(p, outcome)
-		return
+	case p.topic != "":
+		c.topicWriteDone(p, outcome)
+	case !p.tombstone.IsZero():
+		if s := c.tombstones[p.tombstone]; s != nil {
+			s.writing = false
+		}
+		c.recordOutcome(p, outcome)
+	default: // the write of standForElection
+		c.electing = false
+		c.recordOutcome(p, outcome)
 	}
+}
 
-	c.clearWriting(p, outcome)
+// recordOutcome brings the copy of the znodes up to date after a write.
+func (c *Controller) recordOutcome(p *pendingWrite, outcome zklayout.Outcome) {
 	if outcome == zklayout.Committed {
 		c.recordCommitted(p)
 	} else {
@@ -152,10 +164,12 @@ func (c *Controller) Done(id uint64, outcome zklayout.Outcome) {
 		}
 		c.reread(zklayout.ControllerPath) // another controller may have been elected
 	}
+}
 
-	if p.topic == "" {
-		return
-	}
+// topicWriteDone takes the outcome of a write of a topic or its partitions, and queues them for planning again.
+func (c *Controller) topicWriteDone(p *pendingWrite, outcome zklayout.Outcome) {
+	c.clearWriting(p, outcome)
+	c.recordOutcome(p, outcome)
 	for _, part := range p.parts {
 		c.enqueue(p.topic, part)
 	}
@@ -164,17 +178,8 @@ func (c *Controller) Done(id uint64, outcome zklayout.Outcome) {
 	}
 }
 
-// clearWriting lets the subject of a finished write be planned again, and counts the topic's refused writes.
+// clearWriting lets a finished write's topic or partitions be planned again, and counts the topic's refused writes.
 func (c *Controller) clearWriting(p *pendingWrite, outcome zklayout.Outcome) {
-	if p.topic == "" {
-		if p.tombstone.IsZero() {
-			c.electing = false
-		} else if s := c.tombstones[p.tombstone]; s != nil {
-			s.writing = false
-		}
-		return
-	}
-
 	t := c.topic(p.topic)
 	c.recheck(p.topic) // requests that wait for the topic may be able to go on
 	if p.parts == nil {
@@ -250,10 +255,10 @@ func (c *Controller) countReads(ref zklayout.Ref, n int) {
 		s.pendingReads += n
 		if s.pendingReads == 0 {
 			c.tombstoneQueue[ref.ID] = true
-			c.forgetTombstone(ref.ID) // only if its znode is gone and nothing is in flight
+			c.forgetTombstoneIfGone(ref.ID)
 		}
 	case ref.Kind == zklayout.KindController || ref.Kind == zklayout.KindControllerEpoch:
-		c.electionReads += n
+		c.controllerReads += n
 		c.failoverDirty = true
 	case ref.Kind == zklayout.KindSuspicion || ref.Kind == zklayout.KindReport:
 		c.failoverDirty = true
@@ -276,14 +281,14 @@ func (c *Controller) ReadDone(path string, ok bool) {
 
 // Ready returns the work that the caller has to carry out, or false if there is none.
 func (c *Controller) Ready() (Ready, bool) {
-	vacant := !c.hasController && c.electionReads == 0
+	vacant := !c.hasController && c.controllerReads == 0
 	if c.candidate && vacant && !c.electing {
 		c.standForElection()
 	}
 	if c.failoverDirty {
 		c.planFailover()
 	}
-	if c.role.Active && c.electionReads == 0 {
+	if c.role.Active && c.controllerReads == 0 {
 		c.planQueued()
 	}
 	c.respond()

@@ -18,8 +18,8 @@ type topicCounts struct {
 // metricName is a topic's name in metrics. As in Kafka, no two topics may have the same one.
 func metricName(name string) string { return strings.ReplaceAll(name, ".", "_") }
 
-// count adds a topic, if its znode exists.
-func (c *topicCounts) count(t *topic) {
+// countTopic adds a topic, if its znode exists.
+func (c *topicCounts) countTopic(t *topic) {
 	flat := metricName(t.name)
 	if t.exists {
 		c.partitions += len(t.value.Replicas)
@@ -27,8 +27,8 @@ func (c *topicCounts) count(t *topic) {
 	}
 }
 
-// uncount undoes count.
-func (c *topicCounts) uncount(t *topic) {
+// uncountTopic undoes countTopic.
+func (c *topicCounts) uncountTopic(t *topic) {
 	if !t.exists {
 		return
 	}

@@ -213,11 +213,11 @@ func (c *Controller) grownAssignment(t *topic, total int, assignment [][]int32) 
 	return slices.Concat(have, more), kerr.None, ""
 }
 
-// planGrowth writes the longer assignment that CreatePartitions has asked for. It returns false if the topic already
-// has it, or if the request has failed.
+// planGrowth writes the longer assignment that CreatePartitions has asked for. It returns false if there is no such
+// request, if the topic already has the partitions, or if the request has failed.
 func (c *Controller) planGrowth(t *topic) bool {
 	g := c.growths[t.name]
-	if len(t.value.Replicas) >= g.total {
+	if g == nil || len(t.value.Replicas) >= g.total {
 		return false
 	}
 	replicas, code, text := c.grownAssignment(t, g.total, g.assignment)

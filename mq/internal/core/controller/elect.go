@@ -14,64 +14,55 @@ import (
 // A registered broker may be suspected of being dead, because its port refuses connections (failover.go). Or it may be
 // sick, because its disk or its links to other brokers fail (resign.go).
 //
-// desiredState applies the first of these rules that fits:
-//  1. A requested election takes place.
-//  2. Replicas that are no longer assigned leave the ISR.
-//  3. A leader that waits for the records of an absent replica stops waiting, if unclean elections are allowed.
-//  4. An available leader stays, unless it is sick and a healthy replica can take over. Unavailable brokers leave the
-//     ISR.
-//  5. Another replica is elected cleanly.
-//  6. A leader that is shutting down or suspected of being dead stays, since it has no successor.
-//  7. Any available replica is elected, if unclean elections are allowed.
-//  8. The partition goes offline. Its ISR stays, to tell which replicas may lead later.
-//
 // A state's Pending says why its leader does not serve yet. With PendingRecords the leader lacks records that an absent
 // replica may have. With PendingUnclean it is still looking for the best log among the live replicas.
 
 // desiredState returns a partition's desired state and the reason for the change. An empty reason means no change.
 func (c *Controller) desiredState(t *topic, n int32) (zklayout.PartitionState, string) {
 	s, replicas := t.parts[n].state, t.value.Replicas[n]
-	hasLeader := c.hasValidLeader(s)
-	request, requested := c.elections[TopicPartition{t.name, n}]
-	if requested && request.how == Preferred {
-		requested = len(replicas) > 0 && c.canLead(replicas[0], t, n)
-	}
-	if requested {
-		if next, reason := c.electOnRequest(s, replicas, hasLeader, request.how); reason != "" {
-			return next, reason
-		}
+	if next, reason := c.electOnRequest(t, n); reason != "" {
+		return next, reason
 	}
 
+	hasLeader := c.hasValidLeader(s)
 	// A leader that has not yet seen a reassignment may admit a removed replica to the ISR.
 	if hasLeader && slices.Contains(replicas, s.Leader) && len(without(s.ISR, replicas)) > 0 {
 		next, _ := c.restrictISR(s, replicas)
 		return next, "replicas that are not assigned leave the ISR"
 	}
-	unclean := t.allowsUnclean || (!t.uncleanSet && c.mayElectUncleanly())
-	if unclean && s.Pending == zklayout.PendingRecords {
+
+	// An unclean election ends a leader's wait for the records of an absent replica.
+	allowUnclean := t.allowsUnclean || (!t.uncleanSet && c.uncleanByDefault())
+	if allowUnclean && s.Pending == zklayout.PendingRecords {
 		if next, ok := c.electUncleanly(s, replicas); ok {
 			return next, fmt.Sprintf("broker %d leads by unclean election", next.Leader)
 		}
 	}
+
 	if hasLeader && c.isAvailable(s.Leader) {
 		if next, reason := c.replaceSickLeader(t, n); reason != "" {
 			return next, reason
 		}
 		return c.shrinkISR(s)
 	}
+	return c.replaceUnavailableLeader(s, replicas, allowUnclean)
+}
 
+// replaceUnavailableLeader is desiredState for a partition whose leader is gone, shutting down or suspected.
+func (c *Controller) replaceUnavailableLeader(s zklayout.PartitionState, replicas []int32, allowUnclean bool) (zklayout.PartitionState, string) {
 	if leader, ok := c.pickCleanLeader(s, replicas); ok {
 		return c.elect(s, leader), fmt.Sprintf("broker %d leads", leader)
 	}
-	switch {
-	case hasLeader:
+	if c.hasValidLeader(s) {
 		return s, "" // the leader is about to stop or suspected, and nobody can take over
-	case unclean:
+	}
+	if allowUnclean {
 		if next, ok := c.electUncleanly(s, replicas); ok {
 			return next, fmt.Sprintf("broker %d leads by unclean election", next.Leader)
 		}
 	}
 
+	// The partition goes offline. Its ISR stays, to tell which replicas may lead later.
 	if s.Leader == zklayout.NoLeader {
 		return s, ""
 	}
@@ -87,7 +78,7 @@ func (c *Controller) desiredState(t *topic, n int32) (zklayout.PartitionState, s
 func (c *Controller) firstState(replicas []int32) (zklayout.PartitionState, bool) {
 	s := zklayout.PartitionState{ControllerEpoch: c.role.Epoch}
 	for _, b := range replicas {
-		if _, ok := c.liveIncarnations[b]; ok {
+		if c.isLive(b) {
 			s.ISR = append(s.ISR, b)
 		}
 	}
@@ -115,8 +106,7 @@ func (c *Controller) isShuttingDown(broker int32) bool { _, ok := c.shuttingDown
 
 // isAvailable reports whether a broker is registered, is not shutting down, and is not suspected of being dead.
 func (c *Controller) isAvailable(broker int32) bool {
-	_, live := c.liveIncarnations[broker]
-	return live && !c.isShuttingDown(broker) && !c.suspected(broker)
+	return c.isLive(broker) && !c.isShuttingDown(broker) && !c.suspected(broker)
 }
 
 // cleanlyElectable reports whether a replica can become the leader without the loss of acknowledged records.
@@ -190,14 +180,17 @@ func (c *Controller) elect(s zklayout.PartitionState, leader int32) zklayout.Par
 	return next
 }
 
-// electOnRequest serves ElectLeaders. The returned reason is empty if the election is needless or impossible.
-func (c *Controller) electOnRequest(s zklayout.PartitionState, replicas []int32, hasLeader bool, how Election) (zklayout.PartitionState, string) {
-	if len(replicas) == 0 {
+// electOnRequest serves ElectLeaders. The returned reason is empty if no election is requested, or if it is needless or
+// impossible.
+func (c *Controller) electOnRequest(t *topic, n int32) (zklayout.PartitionState, string) {
+	s, replicas := t.parts[n].state, t.value.Replicas[n]
+	request, requested := c.elections[TopicPartition{t.name, n}]
+	if !requested || len(replicas) == 0 {
 		return s, ""
 	}
-	if how == Preferred {
+	if request.how == Preferred {
 		preferred := replicas[0]
-		if s.Leader == preferred || !c.cleanlyElectable(s, preferred) {
+		if !c.healthyToLead(preferred, t, n) || s.Leader == preferred || !c.cleanlyElectable(s, preferred) {
 			return s, ""
 		}
 		return c.elect(s, preferred), fmt.Sprintf("preferred broker %d leads", preferred)
@@ -205,7 +198,7 @@ func (c *Controller) electOnRequest(s zklayout.PartitionState, replicas []int32,
 
 	_, hasCleanCandidate := c.pickCleanLeader(s, replicas)
 	awaitsAbsentReplica := s.Pending == zklayout.PendingRecords
-	if (hasLeader || hasCleanCandidate) && !awaitsAbsentReplica {
+	if (c.hasValidLeader(s) || hasCleanCandidate) && !awaitsAbsentReplica {
 		return s, ""
 	}
 	if next, ok := c.electUncleanly(s, replicas); ok {

@@ -29,8 +29,8 @@ import (
 // one. An incarnation numbers a broker's registrations. A sick broker is alive, but has a failing disk or failing
 // links.
 
-// refusedDials is how many dials in a row must be refused.
-const refusedDials = 2
+// dialsToSuspect is how many dials in a row must be refused.
+const dialsToSuspect = 2
 
 // RefuteMillis is how long a suspected broker waits before it declares that it is alive. Its port does refuse
 // connections, so its partitions should move first. A suspected broker that stays silent for twice as long is dead.
@@ -58,18 +58,18 @@ type failover struct {
 	suspicions map[int32]*suspicion
 	watched    []Peer
 
-	failoverDirty   bool // planFailover must run again
-	writingFailover bool // a write of planFailover is in flight
-	refusedWrites   int  // such writes that ZooKeeper has refused since a broker or a suspicion last changed
+	failoverDirty         bool // planFailover must run again
+	writingFailover       bool // a write of planFailover is in flight
+	refusedFailoverWrites int  // by ZooKeeper, since a broker or a suspicion last changed
 }
 
 // contact holds a broker's registration and the results of dialing that broker.
 type contact struct {
-	endpoints       []zklayout.Endpoint
-	session         int64
-	refused         int  // consecutive refused dials
-	refusalsIgnored bool // the broker's refusals are no reason for a new suspicion
-	portClosed      bool // the broker has refused a dial since it last accepted one
+	endpoints          []zklayout.Endpoint
+	session            int64
+	refusedInARow      int  // consecutive refused dials
+	refusalsIgnored    bool // the broker's refusals are no reason for a new suspicion
+	refusedSinceAccept bool // unlike refusedInARow, only an accepted dial resets it
 }
 
 // suspicion is a znode below /brokers/suspicions. It holds until the suspected registration ends, or until the broker
@@ -79,8 +79,8 @@ type suspicion struct {
 	incarnation int64
 	returned    map[TopicPartition]bool // the ISRs that the suspected broker has rejoined
 	refuted     bool                    // the znode is to be deleted
-	dialed      bool                    // this broker has dialed some broker since it saw the suspicion
-	dialedAt    int64                   // the time of the first such dial
+	aging       bool                    // agingSince is set
+	agingSince  int64                   // the time of this broker's first dial after it saw the suspicion
 	confirmed   bool                    // the time for a refutation has passed
 }
 
@@ -115,22 +115,22 @@ func (c *Controller) Dialed(p Peer, outcome Dial, nowMillis int64) {
 	}
 	c.failoverDirty = true
 	for _, s := range c.suspicions { // any dial ages all suspicions, since a dial of the suspected broker itself may hang
-		if !s.dialed {
-			s.dialed = true
-			s.dialedAt = nowMillis
+		if !s.aging {
+			s.aging = true
+			s.agingSince = nowMillis
 		}
-		s.confirmed = nowMillis-s.dialedAt >= 2*RefuteMillis
+		s.confirmed = nowMillis-s.agingSince >= 2*RefuteMillis
 	}
 	switch outcome {
 	case DialAccepted:
-		k.refused = 0
+		k.refusedInARow = 0
 		k.refusalsIgnored = false
-		k.portClosed = false
+		k.refusedSinceAccept = false
 	case DialRefused:
-		k.refused = min(k.refused+1, refusedDials)
-		k.portClosed = true
+		k.refusedInARow = min(k.refusedInARow+1, dialsToSuspect)
+		k.refusedSinceAccept = true
 	case DialFailed:
-		k.refused = 0
+		k.refusedInARow = 0
 	}
 }
 
@@ -159,21 +159,22 @@ func (c *Controller) suspected(broker int32) bool {
 // leader, even if it is known to be alive.
 func (c *Controller) refusesConnections(broker int32) bool {
 	k := c.contacts[broker]
-	return k != nil && k.refused >= refusedDials
+	return k != nil && k.refusedInARow >= dialsToSuspect
 }
 
 // shouldSuspect reports whether this broker has reason for a new suspicion of another.
 func (c *Controller) shouldSuspect(broker int32) bool {
-	refusalsCount := c.refusesConnections(broker) && !c.contacts[broker].refusalsIgnored
-	return refusalsCount && !c.isShuttingDown(broker) && !c.mayBeCutOff()
+	suspicious := c.refusesConnections(broker) && !c.contacts[broker].refusalsIgnored
+	return suspicious && !c.isShuttingDown(broker) && !c.mayBeCutOff()
 }
 
-// mayBeCutOff reports whether a firewall may be isolating this broker: an earlier suspected broker has neither accepted
-// a connection again nor proved dead.
+// mayBeCutOff reports whether a firewall may be isolating this broker: a broker whose refusals it ignores has neither
+// accepted a connection again nor proved dead.
 func (c *Controller) mayBeCutOff() bool {
 	return slices.ContainsFunc(c.watched, func(p Peer) bool {
-		dead := c.suspected(p.Broker) && c.suspicions[p.Broker].confirmed
-		return c.contacts[p.Broker].portClosed && c.contacts[p.Broker].refusalsIgnored && !dead
+		k := c.contacts[p.Broker]
+		provedDead := c.suspected(p.Broker) && c.suspicions[p.Broker].confirmed
+		return k.refusalsIgnored && k.refusedSinceAccept && !provedDead
 	})
 }
 
@@ -195,7 +196,7 @@ func (c *Controller) recordSuspicion(broker int32, data []byte) error {
 // brokerChanged schedules the planning that is needed after a change of a broker's registration or suspicion.
 func (c *Controller) brokerChanged(broker int32) {
 	c.failoverDirty = true
-	c.refusedWrites = 0
+	c.refusedFailoverWrites = 0
 	c.out.Watch = c.out.Watch || broker == c.cfg.Broker // tells the caller to look at Suspected again
 	c.enqueueBroker(broker)
 	c.diagnose()
@@ -221,20 +222,18 @@ func (c *Controller) noteISRRejoins(tp TopicPartition, before, now []int32) {
 func (c *Controller) planFailover() {
 	c.failoverDirty = false
 	c.updateWatched()
-	reading := c.electionReads > 0 // a znode on which the plan depends is being read
 	for b, k := range c.contacts {
 		networkAtFault := c.Suspected() && c.refusesConnections(b)
 		k.refusalsIgnored = k.refusalsIgnored || c.suspected(b) || networkAtFault
-		reading = reading || c.pendingReads[zklayout.SuspicionPath(b)]
 	}
 
-	if c.writingFailover || c.refusedWrites >= refusalsMax {
+	if c.writingFailover || c.refusedFailoverWrites >= refusalsMax {
 		return // failoverDone, or the next change of a broker, triggers another plan
 	}
-	if c.planReport() {
+	if started := c.planReport(); started {
 		return
 	}
-	if !c.candidate || reading {
+	if !c.candidate || c.failoverAwaitsRead() {
 		return // Start, or the end of the read, triggers another plan
 	}
 
@@ -250,6 +249,16 @@ func (c *Controller) planFailover() {
 	case c.shouldReplaceSick():
 		c.replaceController()
 	}
+}
+
+// failoverAwaitsRead reports whether the controller's znodes, or the suspicion of a live broker, are being read.
+func (c *Controller) failoverAwaitsRead() bool {
+	for b := range c.contacts {
+		if c.pendingReads[zklayout.SuspicionPath(b)] {
+			return true
+		}
+	}
+	return c.controllerReads > 0
 }
 
 // isController reports whether a live broker holds /controller, in the session of its current registration. An entry
@@ -275,7 +284,7 @@ func (c *Controller) updateWatched() {
 	}
 	for _, p := range c.watched {
 		if k := c.contact(p); k != nil && !slices.Contains(peers, p) {
-			k.refused = 0 // without dials the count would go stale
+			k.refusedInARow = 0 // without dials the count would go stale
 		}
 	}
 	c.out.Watch = c.out.Watch || !slices.Equal(peers, c.watched)
@@ -346,7 +355,7 @@ func (c *Controller) failoverDone(write *pendingWrite, outcome zklayout.Outcome)
 	if outcome != zklayout.Committed {
 		c.reread(zklayout.ControllerPath)
 		if outcome == zklayout.Refused {
-			c.refusedWrites++
+			c.refusedFailoverWrites++
 		}
 		return
 	}

@@ -96,14 +96,14 @@ func (c *Controller) planTopic(t *topic) {
 		c.restoreID(t)
 		return
 	}
-	if c.growths[t.name] != nil && c.planGrowth(t) {
+	if issued := c.planGrowth(t); issued {
 		return
 	}
 	if t.value.ID.IsZero() || !c.znodeExists(zklayout.TopicIDPath(t.name, t.value.ID)) {
 		c.createIDZnode(t)
 		return
 	}
-	if c.planFirstStates(t) {
+	if issued := c.planFirstStates(t); issued {
 		return
 	}
 	c.planMoves(t)

@@ -75,7 +75,7 @@ func (c *Controller) Reassign(token uint64, m Move) {
 	}
 }
 
-func (c *Controller) finishMove(move *pendingMove, code kerr.Code, text string) {
+func (c *Controller) replyToMove(move *pendingMove, code kerr.Code, text string) {
 	delete(c.moves[move.Topic], move.Partition)
 	if len(c.moves[move.Topic]) == 0 {
 		delete(c.moves, move.Topic)
@@ -92,9 +92,9 @@ func (c *Controller) failUnwritableMoves(t *topic) {
 	}
 	for _, n := range slices.Sorted(maps.Keys(moves)) {
 		if t.refusedWrites >= refusalsMax {
-			c.finishMove(moves[n], kerr.RequestTimedOut, fmt.Sprintf("the replicas of topic %q could not be written", t.name))
+			c.replyToMove(moves[n], kerr.RequestTimedOut, fmt.Sprintf("the replicas of topic %q could not be written", t.name))
 		} else {
-			c.finishMove(moves[n], kerr.UnknownTopicOrPartition, fmt.Sprintf("topic %q was deleted", t.name))
+			c.replyToMove(moves[n], kerr.UnknownTopicOrPartition, fmt.Sprintf("topic %q was deleted", t.name))
 		}
 	}
 }
@@ -142,13 +142,12 @@ func (t *topic) with(next map[int32]assignment) zklayout.Topic {
 	return v
 }
 
-// nextMoveStep returns the next assignment and state of a partition, or false if there is nothing to write. It also
-// replies to the partition's pending move, once that move is recorded or proves invalid.
+// nextMoveStep returns the next assignment and state of a partition, or false if there is nothing to write.
 func (c *Controller) nextMoveStep(t *topic, n int32) (next assignment, s zklayout.PartitionState, ok bool) {
 	p, move := t.parts[n], c.moves[t.name][n]
 	if p == nil || !p.stateReadable || int(n) >= len(t.value.Replicas) {
 		if move != nil {
-			c.finishMove(move, kerr.UnknownTopicOrPartition, fmt.Sprintf("partition %s-%d does not exist", t.name, n))
+			c.replyToMove(move, kerr.UnknownTopicOrPartition, fmt.Sprintf("partition %s-%d does not exist", t.name, n))
 		}
 		return next, s, false
 	}
@@ -157,25 +156,39 @@ func (c *Controller) nextMoveStep(t *topic, n int32) (next assignment, s zklayou
 	}
 
 	current := t.assignment(n)
-	// The first write adds the new replicas.
 	if move != nil {
-		if cancels := move.Replicas == nil && current.moving(); cancels { // a cancellation is a move back
-			move.Replicas = current.origin()
-			move.KeepFactor = false
+		if next, s, ok = c.beginMoveStep(move, current, p); ok {
+			return next, s, true
 		}
-		code, text := c.checkMove(move.Move, current)
-		if code == kerr.None && !slices.Equal(current.target(), move.Replicas) {
-			next = current.towards(move.Replicas)
-			if s, ok = c.restrictISR(p.state, intersect(next.replicas, current.replicas)); ok {
-				return next, s, true
-			}
-			code = kerr.InvalidReplicaAssignment
-			text = fmt.Sprintf("none of brokers %v is alive and in sync with %s-%d: records would be lost", next.replicas, t.name, n)
-		}
-		c.finishMove(move, code, text)
+	}
+	return c.endMoveStep(current, p)
+}
+
+// beginMoveStep returns a move's first write, which adds the new replicas. If the move is invalid or already recorded,
+// it replies to the client instead, and returns false.
+func (c *Controller) beginMoveStep(move *pendingMove, current assignment, p *part) (next assignment, s zklayout.PartitionState, ok bool) {
+	if cancels := move.Replicas == nil && current.moving(); cancels { // a cancellation is a move back
+		move.Replicas = current.origin()
+		move.KeepFactor = false
+	}
+	code, text := c.checkMove(move.Move, current)
+	recorded := slices.Equal(current.target(), move.Replicas)
+	if code != kerr.None || recorded {
+		c.replyToMove(move, code, text)
+		return next, s, false
 	}
 
-	// The second write removes the old replicas.
+	next = current.towards(move.Replicas)
+	s, ok = c.restrictISR(p.state, intersect(next.replicas, current.replicas))
+	if !ok {
+		c.replyToMove(move, kerr.InvalidReplicaAssignment,
+			fmt.Sprintf("none of brokers %v is alive and in sync with %s-%d: records would be lost", next.replicas, move.Topic, move.Partition))
+	}
+	return next, s, ok
+}
+
+// endMoveStep returns a move's second write, which removes the old replicas, or false if that is not due.
+func (c *Controller) endMoveStep(current assignment, p *part) (next assignment, s zklayout.PartitionState, ok bool) {
 	next = assignment{replicas: current.target()}
 	lags := func(b int32) bool { return !c.cleanlyElectable(p.state, b) }
 	if !current.moving() || slices.ContainsFunc(next.replicas, lags) {

@@ -20,8 +20,7 @@ import (
 //
 // Every broker runs a Controller, also while another holds the role. A broker is blamed if the diagnosis holds it
 // responsible for broken links. Events only note what must be planned again: enqueueAll does so for all partitions, and
-// failoverDirty for the writes that any broker may make, such as its report. refusedWrites counts how many of the
-// latter ZooKeeper has refused, and starts over when the facts change.
+// failoverDirty for the writes that any broker may make, such as its report.
 
 // healthState is what a broker knows about the health of all brokers.
 type healthState struct {
@@ -40,14 +39,15 @@ func (c *Controller) Report(r zklayout.Report) {
 	if !r.Equal(c.ownReport) {
 		c.ownReport = r
 		c.failoverDirty = true
-		c.refusedWrites = 0
+		c.refusedFailoverWrites = 0
 	}
 }
 
 // TolerateStalls sets whether brokers with stalled disks keep their leaderships, and the controller role, for now. The
 // caller sets it when this broker's disk has just been slow too: if all disks stall together, elections do not help.
 func (c *Controller) TolerateStalls(tolerateStalls bool) {
-	if c.tolerateStalls && !tolerateStalls && !c.diagnosis.Empty() {
+	toleranceEnds := c.tolerateStalls && !tolerateStalls
+	if toleranceEnds && !c.diagnosis.Empty() {
 		c.failoverDirty = true
 		c.enqueueAll()
 	}
@@ -77,7 +77,7 @@ func (c *Controller) diagnose() {
 	before := c.diagnosis
 	c.diagnosis = zklayout.Diagnose(c.reports, c.liveIncarnations)
 	c.failoverDirty = true
-	c.refusedWrites = 0
+	c.refusedFailoverWrites = 0
 	if !before.Equal(&c.diagnosis) {
 		c.enqueueAll()
 	}
@@ -113,7 +113,8 @@ func (c *Controller) planReport() bool {
 
 // shouldReplaceSick reports whether this broker is healthy and should replace a sick controller.
 func (c *Controller) shouldReplaceSick() bool {
-	if c.ownReport.Disk == zklayout.DiskStalled && c.diagnosis.Disk(c.cfg.Broker) == "" { // the stall is not reported yet
+	ownStallUnreported := c.ownReport.Disk == zklayout.DiskStalled && c.diagnosis.Disk(c.cfg.Broker) == ""
+	if ownStallUnreported {
 		return false
 	}
 	old := c.controllerZnode.Broker
@@ -125,8 +126,8 @@ func (c *Controller) shouldReplaceSick() bool {
 	return healthier && !c.Suspected() && c.isController(old)
 }
 
-// canLead reports whether a broker's health allows it to lead a partition.
-func (c *Controller) canLead(broker int32, t *topic, n int32) bool {
+// healthyToLead reports whether a broker's health allows it to lead a partition.
+func (c *Controller) healthyToLead(broker int32, t *topic, n int32) bool {
 	return c.diagnosis.Leads(broker, t.value.ID, n)
 }
 
@@ -134,20 +135,21 @@ func (c *Controller) canLead(broker int32, t *topic, n int32) bool {
 // is nothing to do.
 func (c *Controller) replaceSickLeader(t *topic, n int32) (zklayout.PartitionState, string) {
 	s := t.parts[n].state
-	if c.canLead(s.Leader, t, n) {
+	if c.healthyToLead(s.Leader, t, n) {
 		return s, ""
 	}
 	if c.toleratesStall(s.Leader) {
 		return s, ""
 	}
-	healthy := slices.DeleteFunc(slices.Clone(t.value.Replicas[n]), func(b int32) bool { return !c.canLead(b, t, n) })
+	successors := slices.DeleteFunc(slices.Clone(t.value.Replicas[n]), func(b int32) bool { return !c.healthyToLead(b, t, n) })
 	if c.ownReport.Disk == zklayout.DiskStalled {
 		// This controller's own disk is stalled. If all disks are, the ensemble's too, then reports are delayed, and a
 		// missing report is no proof of health. So only a broker that has reported a fault of other partitions is
 		// elected here. A broker that is really healthy replaces this controller, and then holds the election.
-		healthy = slices.DeleteFunc(healthy, func(b int32) bool { return !c.diagnosis.Sick(b) })
+		hasNoKnownFault := func(b int32) bool { return !c.diagnosis.Sick(b) }
+		successors = slices.DeleteFunc(successors, hasNoKnownFault)
 	}
-	leader, ok := c.pickCleanLeader(s, healthy)
+	leader, ok := c.pickCleanLeader(s, successors)
 	if !ok {
 		return s, ""
 	}

@@ -22,9 +22,9 @@ func (c *Controller) respond() {
 		return
 	}
 	// c.toRecheck has the topics that have changed since the last check. Planning needs that set too, and is put off
-	// while reads of /controller or /controller_epoch (electionReads) are in flight.
+	// while reads of /controller or /controller_epoch are in flight.
 	toRecheck := slices.Sorted(maps.Keys(c.toRecheck))
-	if c.electionReads == 0 {
+	if c.controllerReads == 0 {
 		clear(c.toRecheck)
 	}
 
@@ -160,7 +160,7 @@ func (c *Controller) electionResult(t *topic, tp TopicPartition, e *election) (k
 		return kerr.None, ""
 	case hasWantedLeader:
 		return kerr.ElectionNotNeeded, ""
-	case e.how == Preferred && len(replicas) > 0 && !c.canLead(replicas[0], t, tp.Partition):
+	case e.how == Preferred && len(replicas) > 0 && !c.healthyToLead(replicas[0], t, tp.Partition):
 		return kerr.PreferredLeaderNotAvailable, fmt.Sprintf("the preferred leader of %s-%d has a fault of its disk or its links", tp.Topic, tp.Partition)
 	case e.how == Preferred:
 		return kerr.PreferredLeaderNotAvailable, fmt.Sprintf("the preferred leader of %s-%d is not there or not in the ISR", tp.Topic, tp.Partition)

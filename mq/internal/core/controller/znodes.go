@@ -47,9 +47,9 @@ type znodes struct {
 
 // znodeVersion is the known version of a znode.
 type znodeVersion struct {
-	version int32
-	mzxid   int64
-	local   bool // from our own write, and not read since
+	version  int32
+	mzxid    int64
+	ownWrite bool // it comes from this controller's write, and has not been read since
 }
 
 // topic is a topic, or what is left of one.
@@ -169,8 +169,8 @@ func (t *topic) firstWithoutState() int {
 	return t.statesKnown
 }
 
-// forgetTombstone drops a tombstone from memory once its znodes are gone, and no read or write of it is under way.
-func (p *znodes) forgetTombstone(id zklayout.ID) {
+// forgetTombstoneIfGone drops a tombstone from memory once its znodes are gone, and none is being read or written.
+func (p *znodes) forgetTombstoneIfGone(id zklayout.ID) {
 	s := p.tombstones[id]
 	gone := s != nil && !s.exists && len(s.confirmed) == 0
 	if gone && s.pendingReads == 0 && !s.writing {
@@ -193,37 +193,38 @@ func (c *Controller) Remove(path string, zxid int64) {
 	if !exists || writtenSince {
 		return
 	}
-	if known.local && !c.pendingReads[path] {
+	if known.ownWrite && !c.pendingReads[path] {
 		c.reread(path) // we have just written this path, so the deletion may be that of an earlier znode
 		return
 	}
 	c.recordDeletion(path)
 }
 
-// The values of recordZnode's parameter local.
+// The values of recordZnode's parameter ownWrite.
 const fromRead, fromOwnWrite = false, true
 
-// recordZnode records a znode unless a newer version is known. local means that the data comes from our own write.
-func (c *Controller) recordZnode(n Node, local bool) {
+// recordZnode records a znode unless a newer version is known.
+func (c *Controller) recordZnode(n Node, ownWrite bool) {
 	ref := zklayout.ParsePath(n.Path)
 	if ref.Kind == zklayout.KindOther {
 		return
 	}
 	known, isKnown := c.znodeVersions[n.Path]
 	older := n.Mzxid < known.mzxid || (n.Mzxid == known.mzxid && n.Version < known.version)
-	if isKnown && !local && older {
+	if isKnown && !ownWrite && older {
 		return
 	}
 
-	same := isKnown && known == znodeVersion{version: n.Version, mzxid: n.Mzxid}
-	c.znodeVersions[n.Path] = znodeVersion{version: n.Version, mzxid: n.Mzxid, local: local}
-	if same {
+	alreadyRead := isKnown && known == znodeVersion{version: n.Version, mzxid: n.Mzxid}
+	c.znodeVersions[n.Path] = znodeVersion{version: n.Version, mzxid: n.Mzxid, ownWrite: ownWrite}
+	if alreadyRead {
 		return
 	}
 	if ref.Topic != "" {
 		c.recheck(ref.Topic)
-		if t := c.topics[ref.Topic]; t != nil && !known.local && !local { // another writer's change is a reason to try again
-			t.refusedWrites = 0
+		byAnotherWriter := !known.ownWrite && !ownWrite
+		if t := c.topics[ref.Topic]; t != nil && byAnotherWriter {
+			t.refusedWrites = 0 // the change is a reason to try again
 		}
 	}
 	if err := c.decode(ref, n); err != nil {
@@ -284,11 +285,11 @@ func (c *Controller) decodeTopic(ref zklayout.Ref, n Node) (err error) {
 	t := c.topic(ref.Topic)
 	switch ref.Kind {
 	case zklayout.KindTopic:
-		c.uncount(t)
+		c.uncountTopic(t)
 		t.value, err = zklayout.DecodeTopic(n.Data)
 		t.exists = err == nil
 		t.version = n.Version
-		c.count(t)
+		c.countTopic(t)
 		c.enqueueTopic(t)
 		return err
 	case zklayout.KindState:
@@ -348,19 +349,19 @@ func uncleanIn(config map[string]string) (value, ok bool) {
 
 // setUnclean applies the configuration of a broker, or of all brokers.
 func (c *Controller) setUnclean(entity string, config map[string]string) {
-	before := c.mayElectUncleanly()
+	before := c.uncleanByDefault()
 	delete(c.unclean, entity)
 	if v, ok := uncleanIn(config); ok {
 		c.unclean[entity] = v
 	}
-	if !before && c.mayElectUncleanly() {
+	if !before && c.uncleanByDefault() {
 		c.enqueueAll() // leaderless partitions may be electable now
 	}
 }
 
-// mayElectUncleanly reports whether topics without a setting of their own allow unclean elections. As in Apache Kafka,
+// uncleanByDefault reports whether topics without a setting of their own allow unclean elections. As in Apache Kafka,
 // the configuration of the controller's broker decides.
-func (c *Controller) mayElectUncleanly() bool {
+func (c *Controller) uncleanByDefault() bool {
 	for _, entity := range [...]string{strconv.Itoa(int(c.cfg.Broker)), zklayout.DefaultEntity} {
 		if v, ok := c.unclean[entity]; ok {
 			return v
@@ -395,7 +396,7 @@ func (c *Controller) recordDeletion(path string) {
 		c.epoch = 0
 		c.epochVersion = 0
 	case zklayout.KindBroker:
-		if _, ok := c.liveIncarnations[ref.Broker]; ok {
+		if c.isLive(ref.Broker) {
 			delete(c.liveIncarnations, ref.Broker)
 			delete(c.rackOf, ref.Broker)
 			delete(c.shuttingDown, ref.Broker)
@@ -412,26 +413,26 @@ func (c *Controller) recordDeletion(path string) {
 		c.setUnclean(ref.Entity, nil)
 	case zklayout.KindTombstone:
 		c.recordMissingTombstone(ref.ID)
-		c.forgetTombstone(ref.ID)
+		c.forgetTombstoneIfGone(ref.ID)
 	case zklayout.KindTombstoneConfirm:
 		delete(c.tombstone(ref.ID).confirmed, ref.Broker)
-		c.forgetTombstone(ref.ID)
+		c.forgetTombstoneIfGone(ref.ID)
 	default:
 		if ref.Topic != "" {
-			c.dropTopic(ref)
+			c.recordDeletionInTopic(ref)
 		}
 	}
 }
 
-// dropTopic is recordDeletion for the znodes that belong to a topic.
-func (c *Controller) dropTopic(ref zklayout.Ref) {
+// recordDeletionInTopic is recordDeletion for the znodes that belong to a topic.
+func (c *Controller) recordDeletionInTopic(ref zklayout.Ref) {
 	t := c.topic(ref.Topic)
 	t.refusedWrites = 0
 	c.recheck(ref.Topic)
 
 	switch ref.Kind {
 	case zklayout.KindTopic:
-		c.uncount(t)
+		c.uncountTopic(t)
 		t.exists = false
 		if c.tombstones[t.value.ID] != nil {
 			c.tombstoneQueue[t.value.ID] = true
