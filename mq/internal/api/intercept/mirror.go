@@ -14,8 +14,8 @@ import (
 // A Refusal is an error code and a selector, which picks the entries that are to fail. The selector looks at an entry's
 // subject: what the entry is about, by its own fields and those of the entries around it.
 
-// sources maps the name of a list in a response to the other names that the same list has in requests.
-var sources = map[string][]string{
+// namesInRequests maps the name of a list in a response to the other names that the same list has in requests.
+var namesInRequests = map[string][]string{
 	"Topics":            {"TopicNames", "Dirs"},
 	"Groups":            {"GroupIDs"},
 	"Coordinators":      {"CoordinatorKeys"},
@@ -41,7 +41,7 @@ func (r Refusal) errorResponse(req kmsg.Request, from wire.Message) kmsg.Respons
 	resp.(interface{ Default() }).Default()
 	r.mirror(v, reflect.ValueOf(from).Elem(), subjectOf(reflect.ValueOf(req).Elem()))
 	// Fetch and Metadata use the response's own ErrorCode for only a few codes.
-	if code := field(v, "ErrorCode"); code.IsValid() && !r.isTopLevel(req) {
+	if code := field(v, "ErrorCode"); code.IsValid() && !r.allowsTopLevelCode(req) {
 		code.SetInt(0)
 	}
 	return resp
@@ -56,15 +56,16 @@ func (r Refusal) mirror(to, from reflect.Value, sub subject) bool {
 		r.setError(to, from)
 	}
 
-	lists(to, func(name string, list reflect.Value) {
+	lists(to, func(toName string, list reflect.Value) {
 		if !hasCode(list.Type().Elem()) {
 			return
 		}
-		for _, source := range append([]string{name}, sources[name]...) {
-			for _, entry := range entries(from, source, name) {
+		for _, fromName := range append([]string{toName}, namesInRequests[toName]...) {
+			for _, entry := range entries(from, fromName, toName) {
 				failed := reflect.New(list.Type().Elem())
 				failed.Interface().(interface{ Default() }).Default()
-				if r.mirror(failed.Elem(), entry, sub.with(entry, source)) {
+				entryPicked := r.mirror(failed.Elem(), entry, sub.with(entry, fromName))
+				if entryPicked {
 					list.Set(reflect.Append(list, failed.Elem()))
 					picked = true
 				}
@@ -95,15 +96,23 @@ func acknowledges(partition reflect.Value) bool {
 	return batches.IsValid() && batches.Len() > 0
 }
 
-// entries returns the entries in v's list called source. name is the response's list that will repeat them.
-func entries(v reflect.Value, source, name string) (all []reflect.Value) {
-	if list := field(v, source); list.Kind() == reflect.Slice {
-		for _, entry := range list.Seq2() {
-			if source == "Dirs" && name == "Topics" { // AlterReplicaLogDirs has its topics under their directories
-				all = append(all, entries(entry, name, name)...)
-			} else {
-				all = append(all, entry)
-			}
+// entries returns the entries of from's list fromName, which the response's list toName will repeat.
+func entries(from reflect.Value, fromName, toName string) []reflect.Value {
+	if fromName == "Dirs" && toName == "Topics" { // AlterReplicaLogDirs has its topics under their directories
+		var topics []reflect.Value
+		for _, dir := range elements(field(from, "Dirs")) {
+			topics = append(topics, elements(field(dir, "Topics"))...)
+		}
+		return topics
+	}
+	return elements(field(from, fromName))
+}
+
+// elements returns the elements of a slice, and nil for any other value.
+func elements(list reflect.Value) (all []reflect.Value) {
+	if list.Kind() == reflect.Slice {
+		for _, element := range list.Seq2() {
+			all = append(all, element)
 		}
 	}
 	return all
@@ -126,7 +135,7 @@ func hasCode(t reflect.Type) bool {
 func identify(to, from reflect.Value) {
 	if from.Kind() != reflect.Struct { // a bare name or partition number
 		for _, name := range identities {
-			if assign(field(to, name), from) {
+			if copied := assign(field(to, name), from); copied {
 				break
 			}
 		}
@@ -144,7 +153,7 @@ func identify(to, from reflect.Value) {
 		assign(field(to, "ProducerID"), field(from, "ProducerID"))
 	}
 	if entity := field(to, "Entity"); entity.Kind() == reflect.Slice { // a quota is identified by its entity
-		for _, part := range entries(from, "Entity", "Entity") {
+		for _, part := range elements(field(from, "Entity")) {
 			entity.Set(reflect.Append(entity, part.Convert(entity.Type().Elem())))
 		}
 	}
@@ -153,16 +162,13 @@ func identify(to, from reflect.Value) {
 // assign copies a field, and reports whether it could. Both fields must exist and have the same type, except that a
 // string may be nullable on either side.
 func assign(to, from reflect.Value) bool {
-	if from = reflect.Indirect(from); !to.IsValid() || !from.IsValid() {
+	from = reflect.Indirect(from)
+	switch {
+	case !to.IsValid() || !from.IsValid():
 		return false
-	}
-	switch from.Type() {
-	case to.Type():
+	case from.Type() == to.Type():
 		to.Set(from)
-	case reflect.TypeFor[string]():
-		if to.Type() != reflect.TypeFor[*string]() {
-			return false
-		}
+	case from.Type() == reflect.TypeFor[string]() && to.Type() == reflect.TypeFor[*string]():
 		to.Set(reflect.ValueOf(new(from.String())))
 	default:
 		return false

@@ -15,7 +15,7 @@ import (
 // A test can fail some entries of a request, such as one partition, while the broker serves the others:
 //  1. errorResponse builds a response that has only the picked entries, each with the error code (mirror.go).
 //  2. prune removes those entries from a copy of the request, and the broker serves the copy.
-//  3. overwrite merges the failed entries into the broker's response.
+//  3. overwrite merges the refused entries into the broker's response.
 //
 // This works by reflection on the messages of kmsg. An entry is an element of a list in a message, at any depth. Its
 // subject is what it is about, such as a topic and a partition, by its own fields and those of the entries around it.
@@ -36,16 +36,16 @@ type Refusal struct {
 func (r Refusal) Fits(req kmsg.Request) bool {
 	switch req := req.(type) {
 	case *kmsg.MetadataRequest:
-		return len(req.Topics) > 0 || allTopics(req) || r.isTopLevel(req)
+		return len(req.Topics) > 0 || allTopics(req) || r.allowsTopLevelCode(req)
 	case *kmsg.FetchRequest:
-		return len(req.Topics) > 0 || r.isTopLevel(req)
+		return len(req.Topics) > 0 || r.allowsTopLevelCode(req)
 	}
 	return true
 }
 
-// isTopLevel reports whether the code belongs in a response's own ErrorCode. Fetch and Metadata use that field for only
-// a few codes.
-func (r Refusal) isTopLevel(req kmsg.Request) bool {
+// allowsTopLevelCode reports whether the code may stand in a response's own ErrorCode. Fetch and Metadata use that
+// field for only a few codes.
+func (r Refusal) allowsTopLevelCode(req kmsg.Request) bool {
 	switch kmsg.Key(req.Key()) {
 	case kmsg.Fetch:
 		return slices.Contains([]kerr.Code{kerr.FetchSessionIDNotFound, kerr.InvalidFetchSessionEpoch, kerr.FetchSessionTopicIDError}, r.Code)
@@ -65,63 +65,83 @@ func (r Refusal) Refuse(req kmsg.Request, serve Serve) (kmsg.Response, error) {
 		return &relay.Response{Code: r.Code}, nil
 	}
 
-	rest := kmsg.Key(req.Key()).Request() // a copy of req, for the broker to serve
-	rest.SetVersion(req.GetVersion())
-	if err := wire.Decode(rest, req.AppendTo(nil)); err != nil {
+	toServe := kmsg.Key(req.Key()).Request() // a copy of req, which may be changed
+	toServe.SetVersion(req.GetVersion())
+	if err := wire.Decode(toServe, req.AppendTo(nil)); err != nil {
 		return nil, err
 	}
 	if key := kmsg.Key(req.Key()); key == kmsg.CreateACLs || key == kmsg.DeleteACLs {
 		r.Selector = Selector{} // their results are known only by position, so all fail
 	}
 
-	failed := r.errorResponse(req, req)
-	if !r.isTopLevel(req) {
+	refused := r.errorResponse(req, req)
+	if !r.allowsTopLevelCode(req) {
 		// The broker serves the whole request: a Fetch must keep its session going, and a Metadata response must list
 		// the brokers. The error need not wait for records.
-		if fetch, ok := rest.(*kmsg.FetchRequest); ok {
+		if fetch, ok := toServe.(*kmsg.FetchRequest); ok {
 			fetch.MaxWaitMillis = 0
 		}
-		return r.overwrite(req, serve(rest), failed)
+		return r.overwrite(req, serve(toServe), refused)
 	}
 
-	restValue := reflect.ValueOf(rest).Elem()
-	// The request fails as a whole if it is picked itself, or if no entry can show the code. A Fetch gets here only
-	// with an error of its session.
-	failsWhole := r.picks(subjectOf(restValue)) || req.Key() == kmsg.Fetch.Int16() || !r.carries(failed)
-	if code := field(reflect.ValueOf(failed).Elem(), "ErrorCode"); failsWhole && code.IsValid() {
-		code.SetInt(int64(r.Code))
+	picksRequest := r.picks(subjectOf(reflect.ValueOf(toServe).Elem()))
+	failsFetchSession := req.Key() == kmsg.Fetch.Int16() // a Fetch's top-level codes are all about its session
+	if picksRequest || failsFetchSession || !r.showsCode(refused) {
+		return r.refuseRequest(req, toServe, refused, serve)
 	}
-	if !r.carries(failed) { // the request has no entries, like a DescribeLogDirs for all directories
-		return r.overwrite(req, serve(rest), nil)
-	}
-
-	needsOtherResults := !failsWhole
-	if needsOtherResults && !r.Applied {
-		needsOtherResults = r.prune(restValue, subjectOf(restValue))
-	}
-	if needsOtherResults {
-		failed, _ = r.overwrite(req, serve(rest), failed) // failed carries the code, so there is no ErrNoPlace
-	} else if r.Applied && serve(rest) == nil {
-		return nil, nil
-	}
-	if Unanswered(req) { // a Produce with acks=0
-		return nil, nil
-	}
-	return failed, nil
+	return unlessAcksZero(req, r.refuseEntries(req, toServe, refused, serve)), nil
 }
 
-// overwrite puts failed entries into the broker's response. If there are none, it fails the response's own entries.
-func (r Refusal) overwrite(req kmsg.Request, resp, failed kmsg.Response) (kmsg.Response, error) {
+// refuseRequest fails a request as a whole.
+func (r Refusal) refuseRequest(req, toServe kmsg.Request, refused kmsg.Response, serve Serve) (kmsg.Response, error) {
+	if code := field(reflect.ValueOf(refused).Elem(), "ErrorCode"); code.IsValid() {
+		code.SetInt(int64(r.Code))
+	}
+	if !r.showsCode(refused) { // it has neither a top-level code nor entries, but the broker's response may have entries
+		return r.overwrite(req, serve(toServe), refused)
+	}
+	if r.Applied {
+		if served := serve(toServe); served == nil {
+			return nil, nil
+		}
+	}
+	return unlessAcksZero(req, refused), nil
+}
+
+// refuseEntries returns the refused entries together with the broker's results for the others.
+func (r Refusal) refuseEntries(req, toServe kmsg.Request, refused kmsg.Response, serve Serve) kmsg.Response {
+	if !r.Applied {
+		v := reflect.ValueOf(toServe).Elem()
+		anyLeft := r.prune(v, subjectOf(v))
+		if !anyLeft {
+			return refused
+		}
+	}
+	resp, _ := r.overwrite(req, serve(toServe), refused) // refused shows the code, so there is no ErrNoPlace
+	return resp
+}
+
+// unlessAcksZero returns resp, or nil for a Produce with acks=0.
+func unlessAcksZero(req kmsg.Request, resp kmsg.Response) kmsg.Response {
+	if Unanswered(req) {
+		return nil
+	}
+	return resp
+}
+
+// overwrite puts the refused entries into the broker's response. If there are none, as when a request asks for all
+// topics, it fails the picked entries of the response itself.
+func (r Refusal) overwrite(req kmsg.Request, resp, refused kmsg.Response) (kmsg.Response, error) {
 	if resp == nil {
 		return nil, nil
 	}
-	if failed == nil || !r.carries(failed) {
-		failed = r.errorResponse(req, resp)
+	if !r.showsCode(refused) {
+		refused = r.errorResponse(req, resp)
 	}
-	if !r.carries(failed) {
+	if !r.showsCode(refused) {
 		return resp, ErrNoPlace
 	}
-	r.graft(reflect.ValueOf(resp).Elem(), reflect.ValueOf(failed).Elem(), subjectOf(reflect.ValueOf(req).Elem()))
+	r.graft(reflect.ValueOf(resp).Elem(), reflect.ValueOf(refused).Elem(), subjectOf(reflect.ValueOf(req).Elem()))
 	return resp, nil
 }
 
@@ -130,24 +150,25 @@ func (r Refusal) prune(v reflect.Value, sub subject) bool {
 	if r.picks(sub) {
 		return false
 	}
-	removed, left := false, false
+	anyRemoved, anyKept := false, false
 	lists(v, func(name string, list reflect.Value) {
 		kept := list.Slice(0, 0)
 		for _, entry := range list.Seq2() {
-			if r.prune(entry, sub.with(entry, name)) {
+			stays := r.prune(entry, sub.with(entry, name))
+			if stays {
 				kept = reflect.Append(kept, entry)
 			}
 		}
-		removed = removed || kept.Len() < list.Len()
-		left = left || kept.Len() > 0
+		anyRemoved = anyRemoved || kept.Len() < list.Len()
+		anyKept = anyKept || kept.Len() > 0
 		list.Set(kept)
 	})
-	return left || !removed
+	return anyKept || !anyRemoved
 }
 
-// graft puts the picked entries of failed into resp, in place of the entries with the same subject.
-func (r Refusal) graft(resp, failed reflect.Value, sub subject) {
-	lists(failed, func(name string, list reflect.Value) {
+// graft puts the picked entries of refused into resp, in place of the entries with the same subject.
+func (r Refusal) graft(resp, refused reflect.Value, sub subject) {
+	lists(refused, func(name string, list reflect.Value) {
 		into := resp.FieldByName(name)
 		for _, entry := range list.Seq2() {
 			about := sub.with(entry, name)
@@ -167,8 +188,8 @@ func (r Refusal) graft(resp, failed reflect.Value, sub subject) {
 	})
 }
 
-// carries reports whether a client would find the code in a response, which depends on its version.
-func (r Refusal) carries(resp kmsg.Response) (found bool) {
+// showsCode reports whether a client would find the code in a response, which depends on its version.
+func (r Refusal) showsCode(resp kmsg.Response) (found bool) {
 	received := kmsg.Key(resp.Key()).Response()
 	received.SetVersion(resp.GetVersion())
 	if wire.Decode(received, resp.AppendTo(nil)) != nil {

@@ -68,29 +68,21 @@ const topicResource = 2
 // with returns the subject of an entry in the named list, given the subject s of the entry's parent. The entry is a
 // struct, a name or a partition number.
 func (s subject) with(entry reflect.Value, list string) subject {
-	take := func(into *string, v reflect.Value) {
-		if v = reflect.Indirect(v); v.Kind() == reflect.String && v.Len() > 0 {
-			*into = v.String()
-		} else if v.Kind() == reflect.Slice { // a relay's topic
-			*into = string(v.Bytes())
-		}
-	}
-
 	switch list {
 	case "TopicNames":
-		take(&s.topic, entry)
+		s.topic = nameOr(entry, s.topic)
 	case "Groups", "GroupIDs", "CoordinatorKeys":
-		take(&s.group, entry)
+		s.group = nameOr(entry, s.group)
 	case "Coordinators":
-		take(&s.group, field(entry, "Key"))
+		s.group = nameOr(field(entry, "Key"), s.group)
 	}
 
-	take(&s.topic, field(entry, "Topic"))
+	s.topic = nameOr(field(entry, "Topic"), s.topic)
 	for _, name := range []string{"Group", "GroupID", "CoordinatorKey"} {
-		take(&s.group, field(entry, name))
+		s.group = nameOr(field(entry, name), s.group)
 	}
 	if kind := field(entry, "ResourceType"); kind.IsValid() && kind.Int() == topicResource {
-		take(&s.topic, field(entry, "ResourceName"))
+		s.topic = nameOr(field(entry, "ResourceName"), s.topic)
 	}
 
 	if id := field(entry, "TopicID"); id.IsValid() {
@@ -105,6 +97,17 @@ func (s subject) with(entry reflect.Value, list string) subject {
 		s.hasPartition = true
 	}
 	return s
+}
+
+// nameOr returns the name that v holds, or fallback if v holds none.
+func nameOr(v reflect.Value, fallback string) string {
+	switch v := reflect.Indirect(v); {
+	case v.Kind() == reflect.String && v.Len() > 0:
+		return v.String()
+	case v.Kind() == reflect.Slice: // the request of package relay has its topic as bytes
+		return string(v.Bytes())
+	}
+	return fallback
 }
 
 // field returns a struct's field, and the zero Value if v is no struct or has no such field.
