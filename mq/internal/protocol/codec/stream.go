@@ -42,7 +42,8 @@ func appendAll(dst []byte, r io.Reader, hint, limit int) ([]byte, error) {
 	for {
 		n, err := r.Read(dst[len(dst):cap(dst)])
 		dst = dst[:len(dst)+n]
-		if len(dst)-start > limit {
+		produced := len(dst) - start
+		if produced > limit {
 			return dst, ErrTooLarge
 		}
 		if errors.Is(err, io.EOF) {
@@ -53,7 +54,7 @@ func appendAll(dst []byte, r io.Reader, hint, limit int) ([]byte, error) {
 		}
 		if len(dst) == cap(dst) {
 			// Double the space, up to one byte beyond the limit.
-			more := min(max(len(dst)-start, 4096), limit+1-(len(dst)-start))
+			more := min(max(produced, 4096), limit+1-produced)
 			dst = grow(dst, more)[:len(dst)]
 		}
 	}
@@ -105,17 +106,16 @@ func decompressGzip(dst, src []byte, limit int, strict strictness) ([]byte, erro
 	}()
 
 	r.src.Reset(src)
-	for start := len(dst); ; {
+	start := len(dst)
+	hint := guessedRatio * len(src)
+	for {
 		if err := r.zr.Reset(&r.src); err != nil {
 			return dst, corrupt(batch.Gzip, err)
 		}
 		r.zr.Multistream(strict == anyForm)
-		before, hint := len(dst), 0
-		if before == start {
-			hint = guessedRatio * len(src)
-		}
+		memberStart := len(dst)
 		var err error
-		dst, err = appendAll(dst, &r.zr, hint, limit-(before-start))
+		dst, err = appendAll(dst, &r.zr, hint, limit-(memberStart-start))
 		switch {
 		case errors.Is(err, ErrTooLarge):
 			return dst, err
@@ -123,9 +123,10 @@ func decompressGzip(dst, src []byte, limit int, strict strictness) ([]byte, erro
 			return dst, corrupt(batch.Gzip, err)
 		case r.src.Len() == 0:
 			return dst, nil
-		case len(dst) == before:
+		case len(dst) == memberStart:
 			return dst, corrupt(batch.Gzip, errEmptyMember)
 		}
+		hint = 0 // the first guess was for all members
 	}
 }
 

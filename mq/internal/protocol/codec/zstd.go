@@ -64,7 +64,7 @@ func compressZstd(dst, src []byte, level int) ([]byte, error) {
 func decompressZstd(dst, src []byte, limit int) ([]byte, error) {
 	start := len(dst)
 	var h zstd.Header
-	capacity := min(max(4*len(src), 4096, cap(dst)-start), limit) // use all spare capacity, since a retry costs more
+	capacity := min(max(guessedRatio*len(src), 4096, cap(dst)-start), limit) // use all spare capacity, since a retry costs more
 	headerErr := h.Decode(src)
 	declaresSize := h.HasFCS // the frame content size
 	if headerErr == nil && declaresSize && !h.Skippable {
@@ -74,19 +74,24 @@ func decompressZstd(dst, src []byte, limit int) ([]byte, error) {
 		capacity = int(h.FrameContentSize)
 	}
 
-	// The decoder never grows its buffer. Frames from librdkafka and the Java client do not declare their size, so for
-	// such frames retry with a larger buffer after any error: running out of space within a block is not reported as
-	// ErrDecoderSizeExceeded.
+	// The decoder never grows its buffer, so the loop retries with larger ones.
 	for {
 		grown := grow(dst, capacity)[:start]
 		out, err := zstdDecoder.DecodeAll(src, grown[:start:start+capacity])
-		switch {
-		case err == nil:
+		if err == nil {
 			return out, nil
-		case !errors.Is(err, zstd.ErrDecoderSizeExceeded) && (declaresSize || capacity >= limit):
-			return dst, corrupt(batch.Zstd, err)
-		case capacity >= limit:
+		}
+
+		// Running out of space within a block is not reported as ErrDecoderSizeExceeded. So any error may mean that,
+		// unless the frame declares its size. Those from librdkafka and the Java client do not.
+		lacksSpace := errors.Is(err, zstd.ErrDecoderSizeExceeded)
+		mayLackSpace := lacksSpace || !declaresSize
+		atLimit := capacity >= limit
+		if atLimit && lacksSpace {
 			return dst, ErrTooLarge
+		}
+		if atLimit || !mayLackSpace {
+			return dst, corrupt(batch.Zstd, err)
 		}
 		capacity = min(4*capacity+4096, limit)
 	}
