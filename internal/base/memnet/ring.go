@@ -125,7 +125,7 @@ func (h *halfConn) read(p []byte, resume func(*workers.Worker)) (int, error) {
 	}
 }
 
-// arrivedLocked returns how many bytes have arrived by now, and sets a timer for when the next ones are due.
+// arrivedLocked returns how many bytes have arrived by now. If all are still delayed, it sets a timer for the first.
 func (h *halfConn) arrivedLocked() int {
 	if h.stalled || h.buffered == 0 {
 		return 0
@@ -135,14 +135,18 @@ func (h *halfConn) arrivedLocked() int {
 	}
 
 	now := time.Now()
+	if first := h.arrivals[0]; first.due.After(now) {
+		if h.wakeAt.IsZero() || first.due.Before(h.wakeAt) {
+			h.wakeAt = first.due
+			time.AfterFunc(first.due.Sub(now), h.wake)
+		}
+		return 0
+	}
+
 	totalRead := h.totalWritten - int64(h.buffered)
 	ready := 0
 	for _, next := range h.arrivals {
 		if next.due.After(now) {
-			if ready == 0 && (h.wakeAt.IsZero() || next.due.Before(h.wakeAt)) {
-				h.wakeAt = next.due
-				time.AfterFunc(next.due.Sub(now), h.wake)
-			}
 			break
 		}
 		ready = int(next.end - totalRead)
@@ -195,16 +199,16 @@ func (h *halfConn) readBlockedWriteLocked(p []byte) int {
 }
 
 func (h *halfConn) write(p []byte) (written int, err error) {
-	written, cut, err := h.fill(p)
-	if cut != nil {
-		cut()
+	written, resetConn, err := h.fill(p)
+	if resetConn != nil {
+		resetConn()
 	}
 	return written, err
 }
 
 // fill writes p, waiting for free space. If it reaches the byte at which the connection is to be reset, it returns a
 // function that the caller must call without the lock.
-func (h *halfConn) fill(p []byte) (written int, cut func(), err error) {
+func (h *halfConn) fill(p []byte) (written int, resetConn func(), err error) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	for h.writing {
@@ -378,9 +382,9 @@ func (h *halfConn) setFaults(blocked bool, latency time.Duration, backOff bool) 
 	h.stalledWriteAt = time.Time{}
 }
 
-func (h *halfConn) resetAfter(n int64, cut func()) {
+func (h *halfConn) resetAfter(n int64, resetConn func()) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	h.bytesUntilReset = n
-	h.resetConn = cut
+	h.resetConn = resetConn
 }
