@@ -333,7 +333,7 @@ func (d *decoder) uint32(field string) uint32 {
 
 func (d *decoder) varint(field string) uint32 {
 	value, size := parseVarint(d.rest)
-	if size <= 0 {
+	if size == varintIncomplete || size == varintOverlong {
 		d.fail(MalformedPacket, "%s is cut short or encoded in too many bytes", field)
 		return 0
 	}

@@ -68,13 +68,14 @@ func (r *Reader) frame(data []byte) (header, size int, err error) {
 		return 0, 0, err
 	}
 	length, n := parseVarint(data[1:])
-	header, size = 1+n, 1+n+int(length)
-	switch {
-	case n == 0:
+	switch n {
+	case varintIncomplete:
 		return 0, 0, nil
-	case n < 0:
+	case varintOverlong:
 		return 0, 0, violation(MalformedPacket, t, "the remaining length is encoded in too many bytes")
-	case r.SizeMax > 0 && size > r.SizeMax:
+	}
+	header, size = 1+n, 1+n+int(length)
+	if r.SizeMax > 0 && size > r.SizeMax {
 		return 0, 0, violation(PacketTooLarge, t, fmt.Sprintf("%d bytes exceed the limit of %d", size, r.SizeMax))
 	}
 	return header, size, nil
@@ -151,19 +152,24 @@ func (r *Reader) decode(first byte, body []byte) (Packet, error) {
 	return p, nil
 }
 
-// parseVarint returns the variable byte integer at the start of b and its size. The size is 0 if b ends first, and -1
-// if the encoding is longer than four bytes or than the value needs.
+// parseVarint returns these in place of a size.
+const (
+	varintIncomplete = 0
+	varintOverlong   = -1 // longer than four bytes, or than the value needs
+)
+
+// parseVarint returns the variable byte integer at the start of b and its size.
 func parseVarint(b []byte) (value uint32, size int) {
 	for i, digit := range b {
 		value |= uint32(digit&0x7f) << (7 * i)
 		switch {
 		case i > 0 && digit == 0, i == 3 && digit >= 0x80:
-			return 0, -1
+			return 0, varintOverlong
 		case digit < 0x80:
 			return value, i + 1
 		}
 	}
-	return 0, 0
+	return 0, varintIncomplete
 }
 
 // isClientOnly reports whether only a client may send packets of a type in the reader's version.
