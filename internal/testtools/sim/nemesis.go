@@ -2,6 +2,7 @@ package sim
 
 import (
 	"math/rand/v2"
+	"slices"
 	"time"
 )
 
@@ -46,23 +47,22 @@ func NewNemesis(e *Engine, until time.Duration, limit int, faults []Fault) *Neme
 
 // draw picks each fault with probability one half, and at least one that is not marked Always.
 func (n *Nemesis) draw(faults []Fault) {
-	var idle []Fault
-	picked := false
+	var skipped []Fault
 	add := func(f Fault) {
 		f.Mean = time.Duration(float64(f.Mean) * LogUniform(n.r, 1.0/3, 3))
 		n.faults = append(n.faults, f)
-		picked = picked || !f.Always
 	}
 
 	for _, f := range faults {
 		if f.Always || Chance(n.r, 0.5) {
 			add(f)
 		} else {
-			idle = append(idle, f)
+			skipped = append(skipped, f)
 		}
 	}
-	if !picked && len(idle) > 0 {
-		add(idle[n.r.IntN(len(idle))])
+	drewOne := slices.ContainsFunc(n.faults, func(f Fault) bool { return !f.Always })
+	if !drewOne && len(skipped) > 0 {
+		add(skipped[n.r.IntN(len(skipped))])
 	}
 }
 

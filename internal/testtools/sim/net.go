@@ -60,12 +60,12 @@ func DrawNetFaults(r *rand.Rand) NetFaults {
 
 // flight is a message or a connection reset on its way to a node.
 type flight[M any] struct {
-	m        M
-	from, to int
-	conn     uint64 // generation of the connection it travels on
-	reset    bool
-	loose    bool // it is delivered even if its connection has broken
-	next     int  // in an unused entry of Net.slab: the next unused one, encoded like Net.free
+	m             M
+	from, to      int
+	conn          uint64 // generation of the connection it travels on
+	reset         bool
+	survivesBreak bool // it is delivered even if its connection has broken
+	next          int  // in an unused entry of Net.slab: the next unused one, encoded like Net.free
 }
 
 // link is one direction between two nodes.
@@ -135,7 +135,7 @@ func (n *Net[M]) Send(from, to int, m M) {
 	n.schedule(from, to, m)
 	if Chance(n.r, n.faults.Duplicate) {
 		n.e.Mark("net.duplicated")
-		i := n.allocFlight(flight[M]{m: m, from: from, to: to, conn: n.conn(from, to), loose: true})
+		i := n.allocFlight(flight[M]{m: m, from: from, to: to, conn: n.conn(from, to), survivesBreak: true})
 		n.e.Wake(n.e.now+Exp(n.r, 10*n.faults.Delay), n, uint64(i))
 	}
 }
@@ -169,11 +169,11 @@ func (n *Net[M]) Act(i uint64) {
 			n.receiver.Reset(f.to, f.from)
 		}
 	case n.down[f.to]:
-		n.refuse(f.to, f.from)
-	case f.conn != n.conn(f.from, f.to) && !f.loose: // the connection broke while the message was in flight
+		n.sendReset(f.to, f.from)
+	case f.conn != n.conn(f.from, f.to) && !f.survivesBreak: // the connection broke while the message was in flight
 		if Chance(n.r, n.faults.Stale) {
 			n.e.Mark("net.stale")
-			f.loose = true
+			f.survivesBreak = true
 			n.e.Wake(n.e.now+Exp(n.r, 20*n.faults.Delay), n, uint64(n.allocFlight(f)))
 		}
 	default:
@@ -181,8 +181,8 @@ func (n *Net[M]) Act(i uint64) {
 	}
 }
 
-// refuse tells node to that its connection with node from is reset, unless the reset cannot reach it.
-func (n *Net[M]) refuse(from, to int) {
+// sendReset tells node to that its connection with node from is reset, unless the reset cannot reach it.
+func (n *Net[M]) sendReset(from, to int) {
 	if n.down[to] || n.silent[from] || n.link(from, to).cut {
 		return
 	}
@@ -194,8 +194,8 @@ func (n *Net[M]) refuse(from, to int) {
 // late, and both ends are told.
 func (n *Net[M]) ResetConn(a, b int) {
 	n.breakConn(a, b)
-	n.refuse(a, b)
-	n.refuse(b, a)
+	n.sendReset(a, b)
+	n.sendReset(b, a)
 }
 
 // breakConn starts a new generation of the connection between a and b. New messages do not queue behind the old ones.
@@ -215,7 +215,7 @@ func (n *Net[M]) Down(x int) {
 	for y := range n.nodes {
 		if y != x {
 			n.breakConn(x, y)
-			n.refuse(x, y)
+			n.sendReset(x, y)
 		}
 	}
 }
