@@ -47,7 +47,7 @@ func (c *copier) compare(ctx context.Context, p comparison) (equal int64, err er
 	doneBefore := c.offsetsDone
 	c.offsetsDone += max(p.targetEnd-p.from, 0)
 	c.offsetsTotal = max(c.offsetsTotal, c.offsetsDone)
-	if p.runIndex(first) == len(p.runs) { // no copied record is left in both clusters
+	if noCopyLeft := p.runIndex(first) == len(p.runs); noCopyLeft {
 		return 0, nil
 	}
 
@@ -99,7 +99,7 @@ func (p comparison) pairRecords(ctx context.Context, source, target *cursor, pro
 	copied := target.next(ctx)
 	readable := func() bool { return source.err == nil && target.err == nil }
 	for (original != nil || copied != nil) && readable() {
-		// targetOffset is where the copy of original belongs.
+		// targetOffset is where the copy of original belongs. After the last original, it lies beyond every copy.
 		targetOffset, isMapped := p.targetEnd, false
 		if original != nil {
 			targetOffset, isMapped = p.toTarget(original.Offset)

@@ -24,7 +24,6 @@ import (
 //
 // The journal is the copy's durable state, and its handover table has an entry for each such message. A handover's
 // Source and Target are the offsets at which the two clusters have delivered the message, or undelivered.
-// journal.write(nil) saves only the changes to that table.
 
 const (
 	// With Config.Follow, a message that is due within followHorizon is not handed over. The source delivers it, and it
@@ -93,23 +92,23 @@ func (c *copier) notHandedOver(ctx context.Context) ([]*mq.DelayedMessage, error
 	}
 
 	var unknown []*mq.DelayedMessage
-	inPlace := map[string]bool{}
+	stillWaiting := map[string]bool{}
 	for i := range all {
 		if id := idOfMessage(&all[i]); c.journal.handovers.byID[id] != nil {
-			inPlace[id] = true
+			stillWaiting[id] = true
 		} else {
 			unknown = append(unknown, &all[i])
 		}
 	}
 	slices.SortStableFunc(unknown, func(a, b *mq.DelayedMessage) int { return a.Due.Compare(b.Due) })
-	return c.withoutMoved(unknown, inPlace), nil
+	return c.withoutMoved(unknown, stillWaiting), nil
 }
 
 // withoutMoved removes the messages that were already handed over under another ID. A broker may move a waiting message
 // to a later offset of the internal topic, which changes its ID. A moved message is taken for an earlier handover if
 // that handover has the same contents and partitions, is due no later, and has vanished from its offset without a
-// delivery. inPlace has the IDs of the handovers that have not vanished.
-func (c *copier) withoutMoved(messages []*mq.DelayedMessage, inPlace map[string]bool) []*mq.DelayedMessage {
+// delivery. stillWaiting has the IDs of the handovers that have not vanished.
+func (c *copier) withoutMoved(messages []*mq.DelayedMessage, stillWaiting map[string]bool) []*mq.DelayedMessage {
 	type messageKey struct {
 		mq.TopicPartition
 		waitsIn, digest string
@@ -120,11 +119,11 @@ func (c *copier) withoutMoved(messages []*mq.DelayedMessage, inPlace map[string]
 		return messageKey{h.partition(), waitsIn, h.Digest}
 	}
 
-	gone := c.journal.handovers.matching(func(h *handover) bool { return h.Source == undelivered && !inPlace[h.ID] })
-	slices.SortFunc(gone, func(a, b *handover) int { return cmp.Compare(a.Due, b.Due) })
-	dueTimes := map[messageKey][]int64{}
-	for _, h := range gone {
-		dueTimes[keyOf(h)] = append(dueTimes[keyOf(h)], h.Due)
+	vanished := c.journal.handovers.matching(func(h *handover) bool { return h.Source == undelivered && !stillWaiting[h.ID] })
+	slices.SortFunc(vanished, func(a, b *handover) int { return cmp.Compare(a.Due, b.Due) })
+	unmatchedDue := map[messageKey][]int64{} // the due times of vanished handovers that no message has been taken for
+	for _, h := range vanished {
+		unmatchedDue[keyOf(h)] = append(unmatchedDue[keyOf(h)], h.Due)
 	}
 	return slices.DeleteFunc(messages, func(m *mq.DelayedMessage) bool {
 		if !m.Moved {
@@ -132,10 +131,10 @@ func (c *copier) withoutMoved(messages []*mq.DelayedMessage, inPlace map[string]
 		}
 		h := c.handoverOf(m, idOfMessage(m))
 		key := keyOf(&h)
-		if len(dueTimes[key]) == 0 || dueTimes[key][0] > h.Due {
+		if len(unmatchedDue[key]) == 0 || unmatchedDue[key][0] > h.Due {
 			return false
 		}
-		dueTimes[key] = dueTimes[key][1:]
+		unmatchedDue[key] = unmatchedDue[key][1:]
 		return true
 	})
 }
@@ -187,12 +186,11 @@ func (c *copier) copyDelayed(ctx context.Context) error {
 // handOver writes messages to the handover table, and then to the target.
 func (c *copier) handOver(messages []*mq.DelayedMessage) error {
 	c.beginStep("writing delayed messages to the target")
-	handovers := &c.journal.handovers
 	for _, m := range messages {
-		handovers.put(c.handoverOf(m, idOfMessage(m)))
+		c.journal.handovers.put(c.handoverOf(m, idOfMessage(m)))
 	}
 
-	if err := c.journal.write(nil); err != nil {
+	if err := c.journal.writeHandovers(); err != nil {
 		return err
 	}
 	producer, err := c.Target.NewProducer(mq.ProducerConfig{BatchBytesMax: delayedBatchBytes, DeliveryTimeout: neverExpire, Linger: time.Millisecond})
@@ -213,6 +211,15 @@ func (c *copier) handOver(messages []*mq.DelayedMessage) error {
 		return inTarget(cmp.Or(flushErr, c.workCtx.Err()))
 	}
 
+	sendErr := c.noteOutcomes(messages, outcomes)
+	journalErr := c.journal.writeHandovers()
+	return cmp.Or(sendErr, journalErr)
+}
+
+// noteOutcomes confirms the handovers of the messages that the target has accepted, and drops those of the messages
+// that it refuses for good. After any other error a handover stays unconfirmed, and the last such error is returned.
+func (c *copier) noteOutcomes(messages []*mq.DelayedMessage, outcomes []error) (err error) {
+	handovers := &c.journal.handovers
 	for i, m := range messages {
 		h := handovers.byID[idOfMessage(m)]
 		switch outcome := outcomes[i]; {
@@ -226,7 +233,7 @@ func (c *copier) handOver(messages []*mq.DelayedMessage) error {
 			err = inTarget(outcome)
 		}
 	}
-	return cmp.Or(err, c.journal.write(nil))
+	return err
 }
 
 // permanentRejection returns the error code in err if it is a permanent rejection, and nil otherwise.
@@ -260,14 +267,15 @@ func (c *copier) recordOf(m *mq.DelayedMessage) *mq.Record {
 // the message has an offset in the target.
 func (c *copier) awaitDeliveries(ctx context.Context) error {
 	c.beginStep("waiting for the target to deliver delayed messages that are due")
-	late := func(h *handover) bool {
+	deliveredBySourceOnly := func(h *handover) bool {
 		return h.Source != undelivered && h.Target == undelivered && c.isPrepared(h.Topic)
 	}
 	for {
 		now := time.Now().UnixMilli()
-		err := c.noteDeliveries(ctx, func(h *handover) bool { return h.Due <= now || h.Source != undelivered })
-		if err != nil || c.Follow || len(c.journal.handovers.matching(late)) == 0 {
-			return cmp.Or(err, c.journal.write(nil))
+		isDue := func(h *handover) bool { return h.Due <= now || h.Source != undelivered }
+		err := c.noteDeliveries(ctx, isDue)
+		if err != nil || c.Follow || len(c.journal.handovers.matching(deliveredBySourceOnly)) == 0 {
+			return cmp.Or(err, c.journal.writeHandovers())
 		}
 		if err := retry.Sleep(ctx, retryPause); err != nil {
 			return err

@@ -58,7 +58,7 @@ func (c *copier) recoverHandovers(ctx context.Context) error {
 	for name := range c.topics {
 		c.handoversRecovered[name] = true
 	}
-	return c.journal.write(nil) // saves only the changed handovers
+	return c.journal.writeHandovers()
 }
 
 // confirmWaiting gives each message that waits in the target a confirmed handover.

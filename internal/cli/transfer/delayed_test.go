@@ -295,7 +295,7 @@ func TestDeliveryIsNotTakenForAnUnsureMessage(t *testing.T) {
 	r := &mq.Record{Offset: 5}
 	l.put(handover{ID: "unsure", Digest: digestOf(r), Due: 1, Source: undelivered, Target: undelivered})
 	l.put(handover{ID: "sure", Digest: digestOf(r), Due: 2, Confirmed: true, Source: undelivered, Target: undelivered})
-	require.True(t, l.matchTargetDelivery(r))
+	require.True(t, l.noteIfTargetDelivery(r))
 	require.EqualValues(t, 5, l.byID["sure"].Target)
 	require.False(t, l.byID["unsure"].Confirmed)
 }

@@ -16,8 +16,8 @@ import (
 // Each cluster later delivers the message, that is, appends it to its topic. This file tracks at which offsets they do.
 //
 // A handover begins unconfirmed, and is confirmed when the target acknowledges the message or is seen to have it. Its
-// two offsets begin as undelivered, and the match methods set them when the copier reads a delivery. A delivery carries
-// no ID, so it is matched by a digest of its contents, which several messages may share.
+// two offsets begin as undelivered, and are set when the copier reads a delivery. A delivery carries no ID, so it is
+// matched by a digest of its contents, which several messages may share.
 //
 // The journal is the copier's durable record of its progress, from which a later run reloads the handovers.
 
@@ -110,13 +110,15 @@ func (d *deliveries) add(h *handover, offset int64) {
 }
 
 func (d *deliveries) remove(h *handover, offset int64) {
+	if offset != undelivered {
+		delete(d.deliveredAt, offset)
+		return
+	}
 	identical := d.awaitedByDigest[h.Digest]
 	switch {
-	case offset != undelivered:
-		delete(d.deliveredAt, offset)
 	case len(identical) == 1:
 		delete(d.awaitedByDigest, h.Digest)
-	case identical[0] == h:
+	case identical[0] == h: // as below, but in constant time
 		d.awaitedByDigest[h.Digest] = identical[1:]
 	default:
 		from := sort.Search(len(identical), func(i int) bool { return identical[i].Due >= h.Due })
@@ -192,8 +194,8 @@ func (t *handoverTable) matching(matches func(*handover) bool) (found []*handove
 	return found
 }
 
-// matchSourceDelivery reports whether a record of the source is the delivery of a handover, and notes that.
-func (t *handoverTable) matchSourceDelivery(r *mq.Record) bool {
+// noteIfSourceDelivery reports whether a record of the source is the delivery of a handover, and notes that.
+func (t *handoverTable) noteIfSourceDelivery(r *mq.Record) bool {
 	p := t.byPartition[partitionOf(r)]
 	switch {
 	case p == nil:
@@ -218,9 +220,9 @@ func (t *handoverTable) matchSourceDelivery(r *mq.Record) bool {
 	return true
 }
 
-// matchTargetDelivery reports whether r is the target's delivery of a handover, and if so records its offset. The
+// noteIfTargetDelivery reports whether r is the target's delivery of a handover, and if so records its offset. The
 // caller has established that r is not a copied record.
-func (t *handoverTable) matchTargetDelivery(r *mq.Record) bool {
+func (t *handoverTable) noteIfTargetDelivery(r *mq.Record) bool {
 	identical := t.inPartition(partitionOf(r)).target.awaitedByDigest[digestOf(r)]
 	if len(identical) == 0 {
 		return false
@@ -244,9 +246,9 @@ func bestMatch(identical []*handover) *handover {
 	return identical[0]
 }
 
-// matchRemovedDelivery handles an offset whose record the target has removed. It assumes that the record was the
-// delivery of the handover that is due first.
-func (t *handoverTable) matchRemovedDelivery(tp mq.TopicPartition, offset int64) bool {
+// assumeTargetDelivery handles an offset whose record the target has removed. It assumes that the record was the
+// delivery of the handover that is due first, and returns false if no delivery is awaited.
+func (t *handoverTable) assumeTargetDelivery(tp mq.TopicPartition, offset int64) bool {
 	var first *handover
 	for _, identical := range t.inPartition(tp).target.awaitedByDigest {
 		if first == nil || identical[0].Due < first.Due {

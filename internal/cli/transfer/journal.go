@@ -175,6 +175,9 @@ func (j *journal) write(entries []entry) error {
 	return j.append(append(j.takeChanges(), entries...))
 }
 
+// writeHandovers makes only the handover table's changes durable.
+func (j *journal) writeHandovers() error { return j.write(nil) }
+
 // takeChanges returns the handover table's changes as entries.
 func (j *journal) takeChanges() (entries []entry) {
 	for chunk := range slices.Chunk(j.handovers.unwritten, handoverChunk) {

@@ -103,23 +103,25 @@ func (m *offsetMap) truncate(target int64) {
 // encode returns the runs from an offset of the target on, as pairs of uvarints: the gap in the source before the run,
 // and its count. The first gap is from offset 0. A pair with a count of 0 is a gap in the target.
 // For the example at the top of the file, encode(0) gives (10, 3) (7, 2) (1, 0) (0, 1).
-func (m *offsetMap) encode(target int64) (b []byte) {
-	previousEnd := int64(0)
-	gapUpTo := func(end int64) {
-		if end > target {
-			b = append(binary.AppendUvarint(b, uint64(end-target)), 0)
+func (m *offsetMap) encode(from int64) (b []byte) {
+	sourceDone, targetDone := int64(0), from // b describes the offsets below these
+	for _, r := range m.runs[m.runIndex(from):] {
+		if r.target > targetDone {
+			b = appendPair(b, r.target-targetDone, 0)
 		}
+		cut := max(targetDone-r.target, 0) // the part of the first run that lies before from
+		b = appendPair(b, r.source+cut-sourceDone, r.count-cut)
+		sourceDone, targetDone = r.source+r.count, r.target+r.count
 	}
-	for _, r := range m.runs[m.runIndex(target):] {
-		gapUpTo(r.target)
-		skip := max(target-r.target, 0)
-		b = binary.AppendUvarint(b, uint64(r.source+skip-previousEnd))
-		b = binary.AppendUvarint(b, uint64(r.count-skip))
-		previousEnd = r.source + r.count
-		target = r.target + r.count
+	if m.targetEnd > targetDone {
+		b = appendPair(b, m.targetEnd-targetDone, 0)
 	}
-	gapUpTo(m.targetEnd)
 	return b
+}
+
+func appendPair(b []byte, gap, count int64) []byte {
+	b = binary.AppendUvarint(b, uint64(gap))
+	return binary.AppendUvarint(b, uint64(count))
 }
 
 var errRuns = errors.New("offsets do not follow from the earlier ones")

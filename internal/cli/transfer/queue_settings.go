@@ -37,29 +37,37 @@ func (c *copier) settingChanges(ctx context.Context, q *queue) (changes []mq.Con
 	current, describeErr := byName(c.Target.DescribeGroupConfigs(ctx, q.name))
 	for _, name := range slices.Sorted(maps.Keys(q.settings)) {
 		source := q.settings[name]
-		target, known := current[name]
-		equal := known && source.Value == target.Value
-		dispensable := !known && slices.Contains(requestSettings, name)
-		if equal || dispensable {
+		if target, known := current[name]; known {
+			changes = appendChange(changes, source, target)
 			continue
 		}
 
-		mustCopy := isGroupOverride(source) || slices.Contains(vitalQueueSettings, name)
-		switch {
-		case known && mustCopy:
-			changes = append(changes, mq.ConfigChange{Name: name, Value: source.Value})
-		case isGroupOverride(target): // the source uses its default, so the target must too
-			changes = append(changes, mq.ConfigChange{Name: name, Delete: true})
-		case isGroupOverride(source) && describeErr != nil:
+		if !isGroupOverride(source) || slices.Contains(requestSettings, name) {
+			continue // the target does not know the setting, but there is nothing to report
+		}
+		if describeErr != nil {
 			// A permanent refusal is reported as one item left behind. Only other errors are returned.
 			if err := c.reportQueueRefusal(q, 1, partSettings, "target", describeErr); err != nil {
 				return nil, err
 			}
-		case isGroupOverride(source) && !isOff(source.Value):
+		} else if !isOff(source.Value) {
 			c.leftBehind.add(Queues, 1, fmt.Sprintf("setting %s of queue %q", name, q.name), "the target does not know it")
 		}
 	}
 	return changes, nil
+}
+
+// appendChange appends the change, if any, that the target needs for a setting which both clusters know.
+func appendChange(changes []mq.ConfigChange, source, target mq.ConfigEntry) []mq.ConfigChange {
+	switch {
+	case source.Value == target.Value:
+		return changes
+	case isGroupOverride(source) || slices.Contains(vitalQueueSettings, source.Name):
+		return append(changes, mq.ConfigChange{Name: source.Name, Value: source.Value})
+	case isGroupOverride(target): // the source uses its default, so the target must too
+		return append(changes, mq.ConfigChange{Name: source.Name, Delete: true})
+	}
+	return changes
 }
 
 // copyQueueSettings gives the target's queue the source's settings, unless consumers have used the queue there.

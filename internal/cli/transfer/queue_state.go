@@ -54,39 +54,40 @@ func (c *copier) translateState(q *queue, p *partition, s mq.ShareState) mq.Shar
 	}
 
 	handovers := c.journal.handovers.inPartition(p.TopicPartition)
-	out := mq.ShareState{Detailed: true, Unfinished: translateUnfinished(p, handovers, s.Unfinished)}
+	unfinished := translateUnfinished(p, handovers, s.Unfinished)
+	next, unread := translateReadPosition(p, handovers, s.Next)
 
-	next, unread := readUpTo(p, handovers, s.Next)
-	// A record that is listed as unfinished bypasses selectingKeys. If that matters, or the list would be too long, the
-	// queue is rewound to the first unread record instead.
-	mustRewind := q.maySelect() || len(unread)+len(out.Unfinished) > unfinishedMax
-	if len(unread) > 0 && mustRewind {
-		out.Unfinished = slices.DeleteFunc(out.Unfinished, func(r mq.ShareRecord) bool { return r.Offset > unread[0] })
-		// The queue had read the other records between unread[0] and next, and will now read them again.
-		if again := next - unread[0] - int64(len(unread)); again > 0 {
-			c.leftBehind.add(Queues, again, fmt.Sprintf("what queue %q knows of messages that it reads again", q.name),
-				"the target has delivered a delayed message in another order than the source")
+	// The unread records below next are listed as unfinished. But a listed record bypasses selectingKeys. If that
+	// matters, or the list would be too long, the queue is rewound to the first unread record instead.
+	canList := !q.maySelect() && len(unread)+len(unfinished) <= unfinishedMax
+	if canList {
+		for _, offset := range unread {
+			unfinished = append(unfinished, mq.ShareRecord{Offset: offset})
 		}
+	} else if len(unread) > 0 {
+		c.reportReadTwice(q, next, unread)
 		next = unread[0]
-		unread = nil
+		unfinished = slices.DeleteFunc(unfinished, func(r mq.ShareRecord) bool { return r.Offset > next })
 	}
 
-	for _, offset := range unread {
-		out.Unfinished = append(out.Unfinished, mq.ShareRecord{Offset: offset})
+	slices.SortFunc(unfinished, func(a, b mq.ShareRecord) int { return cmp.Compare(a.Offset, b.Offset) })
+	out := mq.ShareState{Detailed: true, Start: next, Next: next, Recall: next, Unfinished: unfinished}
+	if len(unfinished) > 0 {
+		out.Start = unfinished[0].Offset
 	}
-	slices.SortFunc(out.Unfinished, func(a, b mq.ShareRecord) int { return cmp.Compare(a.Offset, b.Offset) })
-	out.Start = next
-	out.Next = next
-	out.Recall = next
-	if len(out.Unfinished) > 0 {
-		out.Start = out.Unfinished[0].Offset
-	}
-
 	// Recall is the first offset in the queue's deduplication window.
 	if s.Recall < s.Next {
 		out.Recall = min(c.resumeOffset(p, s.Recall), next)
 	}
 	return out
+}
+
+// reportReadTwice counts the records that a queue has read, and reads again once it is rewound from next to unread[0].
+func (c *copier) reportReadTwice(q *queue, next int64, unread []int64) {
+	if n := next - unread[0] - int64(len(unread)); n > 0 {
+		c.leftBehind.add(Queues, n, fmt.Sprintf("what queue %q knows of messages that it reads again", q.name),
+			"the target has delivered a delayed message in another order than the source")
+	}
 }
 
 // maySelect reports whether one of selectingKeys is on, or the queue's settings are unknown.
@@ -110,10 +111,10 @@ func translateUnfinished(p *partition, handovers *partitionHandovers, records []
 	return translated
 }
 
-// readUpTo translates the position of a reader that has read the source up to an offset. next is the target's offset
+// translateReadPosition takes the offset up to which a reader has read the source. next is the target's offset
 // after the last record that was read. unread lists, ascending, the offsets below next that were not read. It is empty
 // unless the two clusters have delivered a delayed message at different positions.
-func readUpTo(p *partition, handovers *partitionHandovers, source int64) (next int64, unread []int64) {
+func translateReadPosition(p *partition, handovers *partitionHandovers, source int64) (next int64, unread []int64) {
 	firstUnreadCopy, _ := p.toTarget(source)
 	wasRead := func(h *handover) bool { return h.Source != undelivered && h.Source < source }
 
@@ -145,7 +146,7 @@ func readUpTo(p *partition, handovers *partitionHandovers, source int64) (next i
 // resumeOffset translates a reader's offset in the source to the offset in the target from which the reader misses
 // nothing.
 func (c *copier) resumeOffset(p *partition, source int64) int64 {
-	next, unread := readUpTo(p, c.journal.handovers.inPartition(p.TopicPartition), source)
+	next, unread := translateReadPosition(p, c.journal.handovers.inPartition(p.TopicPartition), source)
 	if len(unread) > 0 {
 		return unread[0]
 	}

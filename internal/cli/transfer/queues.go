@@ -40,13 +40,14 @@ var priorityTopic = regexp.MustCompile(`^(.+)\.priority\d+(?:--plus\d)?$`)
 // reportQueueRefusal filters the error of a request to side, "source" or "target". If that cluster refuses the request
 // for good, it reports count items of a part of the queue as left behind, and returns nil. Other errors are returned.
 func (c *copier) reportQueueRefusal(q *queue, count int, part, side string, err error) error {
-	why := permanentRejection(err)
-	switch {
-	case err == nil:
+	if err == nil {
 		return nil
-	case errors.Is(err, mq.ErrVersion), errors.Is(err, mq.ErrUnsupportedVersion), errors.Is(err, mq.ErrInvalidRequest):
+	}
+	why := permanentRejection(err)
+	if errors.Is(err, mq.ErrVersion) || errors.Is(err, mq.ErrUnsupportedVersion) || errors.Is(err, mq.ErrInvalidRequest) {
 		why = errors.New("it has no share groups")
-	case why == nil:
+	}
+	if why == nil {
 		return fmt.Errorf("queue %q: %s: %w", q.name, side, err)
 	}
 	c.leftBehind.add(Queues, int64(count), fmt.Sprintf("%s of queue %q", part, q.name), fmt.Sprintf("%s: %v", side, why))
@@ -75,9 +76,9 @@ func (c *copier) readQueue(ctx context.Context, name string) (q *queue, err erro
 	}
 
 	// A queue that has read nothing yet is copied too, for its settings.
-	begun := len(q.states) > 0
+	hasProgress := len(q.states) > 0
 	maps.DeleteFunc(q.states, func(tp mq.TopicPartition, _ mq.ShareState) bool { return !c.Topics(tp.Topic) })
-	if begun && len(q.states) == 0 {
+	if hasProgress && len(q.states) == 0 {
 		return nil, nil
 	}
 
@@ -93,17 +94,23 @@ func (c *copier) countDeadLetters(ctx context.Context, q *queue) error {
 	}
 
 	all, err := c.Source.Topics(ctx)
-	i := slices.IndexFunc(all, func(t mq.TopicInfo) bool { return t.Name == name })
-	if err != nil || i < 0 {
+	if err != nil {
 		return c.reportQueueRefusal(q, unknownCount, "dead letters", "source", err)
 	}
+	i := slices.IndexFunc(all, func(t mq.TopicInfo) bool { return t.Name == name })
+	if i < 0 {
+		return nil
+	}
 	available, err := offsetRanges(ctx, c.Source, all[i])
+	if err != nil {
+		return c.reportQueueRefusal(q, unknownCount, "dead letters", "source", err)
+	}
 	for _, offsets := range available {
 		if offsets.to > offsets.from {
 			c.leftBehind.add(Queues, offsets.to-offsets.from, fmt.Sprintf("dead letters of queue %q", q.name), "their topic "+name+" is not chosen")
 		}
 	}
-	return c.reportQueueRefusal(q, unknownCount, "dead letters", "source", err)
+	return nil
 }
 
 // countPriorities reports a queue's unfinished messages in the priority topics that are not chosen as left behind.
@@ -195,16 +202,17 @@ func (c *copier) copyQueue(ctx context.Context, q *queue) error {
 		}
 	}
 
-	detailed, err := c.Target.SetShareStates(ctx, q.name, want)
+	detailsStored, err := c.Target.SetShareStates(ctx, q.name, want)
 	if err != nil {
 		return c.reportQueueRefusal(q, len(want), partStates, "target", err)
 	}
 
 	for tp, s := range want {
 		// advancedInTarget must not mistake this progress for that of the target's consumers.
-		c.finishedCountsSet[position{q.name, tp}] = finishedCount(s)
-		if !detailed {
-			c.finishedCountsSet[position{q.name, tp}] = s.Start
+		if detailsStored {
+			c.finishedByCopy[position{q.name, tp}] = finishedCount(s)
+		} else {
+			c.finishedByCopy[position{q.name, tp}] = s.Start
 			c.reportDetailsLeft(q, s)
 		}
 	}
@@ -217,11 +225,13 @@ func (c *copier) copyQueue(ctx context.Context, q *queue) error {
 // must not be undone, whereas progress that this run has set itself may be.
 func (c *copier) advancedInTarget(at position, actual, want mq.ShareState) bool {
 	finished := finishedCount(actual)
-	if finished <= finishedCount(want) || finished == c.finishedCountsSet[at] {
+	if finished <= finishedCount(want) || finished == c.finishedByCopy[at] {
 		return false
 	}
-	countsComparable := actual.Detailed == want.Detailed
-	return countsComparable || actual.Start > want.Start
+	if actual.Detailed != want.Detailed { // only one of the two counts includes the finished offsets above Start
+		return actual.Start > want.Start
+	}
+	return true
 }
 
 // verifyQueue notes a queue's differences as left behind.

@@ -163,34 +163,53 @@ const (
 // identify decides who has written the target's offset p.targetEnd. It notes a delivery in its handover.
 func (c *copier) identify(ctx context.Context, p *partition, next unmappedOffset) (recordKind, error) {
 	handovers := &c.journal.handovers
-	deliveries := &handovers.inPartition(p.TopicPartition).target
-	// A handover may have been matched with this offset earlier.
-	if deliveries.deliveredAt[p.targetEnd] != nil {
+	targetDeliveries := &handovers.inPartition(p.TopicPartition).target
+	if targetDeliveries.deliveredAt[p.targetEnd] != nil { // noted earlier
 		return deliveredRecord, nil
 	}
-
-	bothExist := next.found != nil && next.original != nil
-	isCopy := bothExist && difference(next.original, next.found) == ""
-	if isCopy && len(deliveries.awaitedByDigest[digestOf(next.found)]) > 0 {
-		// An expected delivery has the same contents, and may have the same timestamp. Only the producer id differs.
-		byBroker, err := c.writtenByBroker(ctx, next.found)
-		if err != nil {
-			return foreignRecord, err
-		}
-		isCopy = !byBroker
+	if next.found == nil {
+		return c.identifyRemoved(p, next.copyPlanned), nil
 	}
 
-	switch {
-	case isCopy:
+	isCopy, err := c.isPlannedCopy(ctx, next, targetDeliveries)
+	if err != nil {
+		return foreignRecord, err
+	}
+	if isCopy {
 		return copiedRecord, nil
-	case next.found != nil && handovers.matchTargetDelivery(next.found):
+	}
+	if noted := handovers.noteIfTargetDelivery(next.found); noted {
 		return deliveredRecord, nil
-	case !bothExist && next.copyPlanned: // nothing is left to compare, so trust the plan
+	}
+	if next.copyPlanned && next.original == nil { // nothing is left to compare, so trust the plan
 		return copiedRecord, nil
-	case next.found == nil && handovers.matchRemovedDelivery(p.TopicPartition, p.targetEnd):
-		return deliveredRecord, nil
 	}
 	return foreignRecord, nil
+}
+
+// identifyRemoved is identify for a record that the target has removed. It trusts the plan while a copy is missing, and
+// then takes the record for an awaited delivery, if there is one.
+func (c *copier) identifyRemoved(p *partition, copyPlanned bool) recordKind {
+	if copyPlanned {
+		return copiedRecord
+	}
+	if noted := c.journal.handovers.assumeTargetDelivery(p.TopicPartition, p.targetEnd); noted {
+		return deliveredRecord
+	}
+	return foreignRecord
+}
+
+// isPlannedCopy reports whether next.found is known to be the copy of next.original.
+func (c *copier) isPlannedCopy(ctx context.Context, next unmappedOffset, targetDeliveries *deliveries) (bool, error) {
+	if next.original == nil || difference(next.original, next.found) != "" {
+		return false, nil
+	}
+	if len(targetDeliveries.awaitedByDigest[digestOf(next.found)]) == 0 {
+		return true, nil
+	}
+	// An awaited delivery has the same contents, and may have the same timestamp. Only the producer id differs.
+	byBroker, err := c.writtenByBroker(ctx, next.found)
+	return !byBroker, err
 }
 
 // firstBrokerProducerID is the lowest producer id under which brokers write batches.

@@ -80,9 +80,9 @@ func (c *copier) copyRecords(ctx context.Context, ranges map[mq.TopicPartition]o
 	return c.journal.write(entries)
 }
 
-// skipsRecord reports whether a record of the source is not to be written to the target.
+// skipsRecord reports whether a record of the source is not to be written to the target, and notes why.
 func (c *copier) skipsRecord(r *mq.Record) bool {
-	return c.journal.handovers.matchSourceDelivery(r) || c.dropIfKeyless(r)
+	return c.journal.handovers.noteIfSourceDelivery(r) || c.dropIfKeyless(r)
 }
 
 // dropIfKeyless reports whether a record has no key although its topic is now compacted. No broker takes such a record,
@@ -100,10 +100,10 @@ func (c *copier) plan(records []*mq.Record) error {
 	var touched []*partition
 	for _, r := range records {
 		p := c.journal.partitions[partitionOf(r)]
-		switch {
-		case r.Offset < p.sourceEnd():
+		if r.Offset < p.sourceEnd() {
 			return fmt.Errorf("%s: the source has lost the records from offset %d on, which were copied: %s", p, r.Offset, startOverAdvice)
-		case p.confirmedEnd == p.targetEnd: // the partition's first record in this chunk
+		}
+		if p.confirmedEnd == p.targetEnd { // the partition's first record in this chunk
 			touched = append(touched, p)
 		}
 		p.addCopies(r.Offset, 1)
@@ -196,12 +196,13 @@ func (c *copier) send(ctx context.Context, r *mq.Record, done func(*mq.Record, e
 	if err := errors.Join(p.Flush(ctx), ctx.Err()); err != nil {
 		return err
 	}
-	if p, err = c.producer(largeBytes, mq.CompressionZstd); err != nil {
+	large, err := c.producer(largeBytes, mq.CompressionZstd)
+	if err != nil {
 		return err
 	}
-	offset := r.Offset
-	if err := p.SendSync(ctx, r); err != nil {
-		return fmt.Errorf("the record at offset %d of the source: %w", offset, err)
+	sourceOffset := r.Offset // the producer overwrites it
+	if err := large.SendSync(ctx, r); err != nil {
+		return fmt.Errorf("the record at offset %d of the source: %w", sourceOffset, err)
 	}
 	return nil
 }

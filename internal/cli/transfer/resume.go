@@ -5,6 +5,7 @@ import (
 	"encoding/base64"
 	"errors"
 	"fmt"
+	"slices"
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
@@ -47,14 +48,16 @@ func (c *copier) resume(ctx context.Context, t *topic, target mq.TopicInfo) erro
 			c.summary.Partitions++
 		}
 
-		var changed entry
 		if startsEmpty(p, target, targetRange) {
 			p = c.beginCopy(tp, t.TopicInfo, target, targetRange)
-			changed = p.fullEntry()
-		} else if changed, err = c.continueCopy(ctx, tp, t, target, sourceRanges[i], targetRange); err != nil {
-			return err
+			entries = append(entries, p.fullEntry())
+		} else {
+			changed, err := c.continueCopy(ctx, tp, t, target, sourceRanges[i], targetRange) // fails if p is nil
+			if err != nil {
+				return err
+			}
+			entries = append(entries, changed)
 		}
-		entries = append(entries, changed)
 		p.mapChecked = true
 		p.nextSourceOffset = p.sourceEnd()
 	}
@@ -132,14 +135,9 @@ func (c *copier) settledRanges(ctx context.Context, target mq.TopicInfo) ([]offs
 		if err != nil {
 			return nil, err
 		}
-		complete := true
-		for i, targetRange := range targetRanges {
-			p := c.journal.partitions[mq.TopicPartition{Topic: target.Name, Partition: int32(i)}]
-			if p != nil && !wasRecreated(p.targetID, target) && c.mayLackCopies(p, targetRange.to) {
-				complete = complete && waited && c.logEndsAt(ctx, p.TopicPartition, targetRange.to)
-			}
-		}
-		if complete {
+		incomplete := c.possiblyIncomplete(target, targetRanges)
+		mayGrow := func(p *partition) bool { return !c.logEndsAt(ctx, p.TopicPartition, targetRanges[p.Partition].to) }
+		if len(incomplete) == 0 || (waited && !slices.ContainsFunc(incomplete, mayGrow)) {
 			return targetRanges, nil
 		}
 		if err := retry.Sleep(ctx, settleTime); err != nil {
@@ -148,13 +146,20 @@ func (c *copier) settledRanges(ctx context.Context, target mq.TopicInfo) ([]offs
 	}
 }
 
-// mayLackCopies reports whether planned copies may be missing from a partition of the target that ends at end.
-func (c *copier) mayLackCopies(p *partition, end int64) bool {
-	if end < p.targetEnd {
-		return true
+// possiblyIncomplete returns the partitions of the target's topic from which planned copies may be missing.
+func (c *copier) possiblyIncomplete(target mq.TopicInfo, targetRanges []offsetRange) (incomplete []*partition) {
+	for i, targetRange := range targetRanges {
+		p := c.journal.partitions[mq.TopicPartition{Topic: target.Name, Partition: int32(i)}]
+		if p == nil || wasRecreated(p.targetID, target) {
+			continue
+		}
+		// Even in a log that is long enough, deliveries may have taken the offsets of unacknowledged copies.
+		mayBeDisplaced := p.confirmedEnd < p.targetEnd && c.journal.handovers.mayInterleave(p)
+		if targetRange.to < p.targetEnd || mayBeDisplaced {
+			incomplete = append(incomplete, p)
+		}
 	}
-	// The log is long enough, but deliveries may have taken the offsets of unacknowledged copies.
-	return p.confirmedEnd < p.targetEnd && c.journal.handovers.mayInterleave(p)
+	return incomplete
 }
 
 // logEndsAt reports whether the log of the target's leader is known to end at offset. It asks as a replica does, since

@@ -89,7 +89,10 @@ func listRanges(ctx context.Context, cluster *mq.Client, t mq.TopicInfo) ([]offs
 func retryUnknownTopic[T any](ctx context.Context, ask func() (T, error)) (T, error) {
 	for {
 		response, err := ask()
-		if !errors.Is(err, mq.ErrUnknownTopicOrPartition) || retry.Sleep(ctx, retryPause) != nil {
+		if !errors.Is(err, mq.ErrUnknownTopicOrPartition) {
+			return response, err
+		}
+		if ended := retry.Sleep(ctx, retryPause); ended != nil {
 			return response, err
 		}
 	}
@@ -137,14 +140,13 @@ func (c *copier) prepare(ctx context.Context, source mq.TopicInfo) error {
 // ensureTopic describes the target's topic, which it creates if it is not there.
 func (c *copier) ensureTopic(ctx context.Context, source mq.TopicInfo) (mq.TopicInfo, error) {
 	target, err := retryUnknownTopic(ctx, func() (mq.TopicInfo, error) {
-		target, err := c.Target.DescribeTopic(ctx, source.Name)
-		if !errors.Is(err, mq.ErrUnknownTopicOrPartition) {
-			return target, err
+		described, describeErr := c.Target.DescribeTopic(ctx, source.Name)
+		if errors.Is(describeErr, mq.ErrUnknownTopicOrPartition) { // the next attempt describes the new topic
+			if err := c.create(ctx, source); err != nil {
+				return described, err
+			}
 		}
-		if err := c.create(ctx, source); err != nil {
-			return target, err
-		}
-		return target, err // still "unknown topic", so that the new topic is described
+		return described, describeErr
 	})
 	if err != nil {
 		return target, err

@@ -68,14 +68,14 @@ const followPause = 500 * time.Millisecond
 // copier is one call of Copy or Verify. One goroutine owns it.
 type copier struct {
 	Config
-	summary           Summary
-	journal           *journal
-	topics            map[string]*topic
-	producers         map[int]*mq.Producer // by the size of their batches
-	committedByCopy   map[position]int64   // what this run has committed in the target
-	finishedCountsSet map[position]int64   // how many offsets this run has marked as finished in the target's queues
-	leftBehind        leftBehindCounts
-	verifyOnly        bool // set by Verify
+	summary         Summary
+	journal         *journal
+	topics          map[string]*topic
+	producers       map[int]*mq.Producer // by the size of their batches
+	committedByCopy map[position]int64   // what this run has committed in the target
+	finishedByCopy  map[position]int64   // how many offsets this run has marked as finished in the target's queues
+	leftBehind      leftBehindCounts
+	verifyOnly      bool // set by Verify
 	delays
 	warned            map[string]bool
 	targetBrokerCount int
@@ -138,15 +138,15 @@ const (
 // withCopier runs fn with a new copier, and with a context that also ends after Timeout without progress.
 func withCopier(ctx context.Context, cfg Config, mode runMode, fn func(context.Context, *copier) error) (Summary, error) {
 	c := &copier{
-		Config:            cfg,
-		topics:            map[string]*topic{},
-		producers:         map[int]*mq.Producer{},
-		committedByCopy:   map[position]int64{},
-		finishedCountsSet: map[position]int64{},
-		leftBehind:        leftBehindCounts{},
-		verifyOnly:        mode == verifying,
-		delays:            delays{handoversRecovered: map[string]bool{}},
-		warned:            map[string]bool{},
+		Config:          cfg,
+		topics:          map[string]*topic{},
+		producers:       map[int]*mq.Producer{},
+		committedByCopy: map[position]int64{},
+		finishedByCopy:  map[position]int64{},
+		leftBehind:      leftBehindCounts{},
+		verifyOnly:      mode == verifying,
+		delays:          delays{handoversRecovered: map[string]bool{}},
+		warned:          map[string]bool{},
 	}
 
 	workCtx, giveUp := context.WithCancelCause(context.WithoutCancel(ctx))
