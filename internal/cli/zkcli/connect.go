@@ -138,7 +138,8 @@ func (sh *shell) awaitSession(ctx context.Context) error {
 	if sh.pending == nil {
 		return nil
 	}
-	for slow := time.After(connectNotice); ; {
+	slow := time.After(connectNotice)
+	for {
 		select {
 		case <-sh.pending.ready:
 			return sh.adoptPendingClient()
@@ -190,15 +191,15 @@ func (p *connection) connected() bool {
 // which would otherwise retry forever, and with errInterrupted on Ctrl-C. A recursive command has no deadline, and
 // survives a lost connection that comes back within -timeout.
 func (sh *shell) commandContext(recursive bool) (context.Context, context.CancelFunc) {
-	timed := sh.ctx
+	parent := sh.ctx
 	cancel := func() {}
 	reconnectGrace := sh.timeout
 	if !recursive {
-		timed, cancel = context.WithTimeout(sh.ctx, sh.timeout)
+		parent, cancel = context.WithTimeout(sh.ctx, sh.timeout)
 		reconnectGrace = connectGrace
 	}
 
-	ctx, end := context.WithCancelCause(timed)
+	ctx, end := context.WithCancelCause(parent)
 	removeHandler := sh.onInterrupt(func() { end(errInterrupted) })
 	if sh.session != nil {
 		go sh.session.watchForLoss(ctx, sh.pending != nil, reconnectGrace, func() { end(zk.ErrConnectionLoss) })
@@ -219,14 +220,15 @@ func (sh *shell) onInterrupt(f func()) (removeHandler func()) {
 	return func() { sh.setInterruptHandler(nil) }
 }
 
-// watchForLoss calls lost once all servers have been tried in vain, counting from now or, for a new session, from its
-// start. A session that has been connected gets reconnectGrace to connect again.
-func (p *connection) watchForLoss(ctx context.Context, isNew bool, reconnectGrace time.Duration, lost func()) {
+// watchForLoss calls lost once all servers have been tried in vain and a grace period has passed. Both count from the
+// call, and again from each poll that finds the session connected. The grace period is connectGrace before the first
+// such poll, and reconnectGrace after it.
+func (p *connection) watchForLoss(ctx context.Context, isPending bool, reconnectGrace time.Duration, lost func()) {
 	endedBefore := p.net.ended.Load()
-	began := time.Now()
+	graceBegan := time.Now()
 	grace := connectGrace
-	if isNew {
-		endedBefore = 0
+	if isPending {
+		endedBefore = 0 // the attempts before the call count too
 	}
 
 	ticker := time.NewTicker(connectPollPeriod)
@@ -241,9 +243,9 @@ func (p *connection) watchForLoss(ctx context.Context, isNew bool, reconnectGrac
 		switch {
 		case p.connected():
 			endedBefore = p.net.ended.Load()
-			began = time.Now()
+			graceBegan = time.Now()
 			grace = reconnectGrace
-		case allTried && time.Since(began) >= grace:
+		case allTried && time.Since(graceBegan) >= grace:
 			lost()
 			return
 		}
@@ -254,7 +256,8 @@ func (p *connection) watchForLoss(ctx context.Context, isNew bool, reconnectGrac
 func (sh *shell) awaitFirstConnection(timeout time.Duration) error {
 	ctx, cancel := context.WithTimeoutCause(sh.ctx, timeout, zk.ErrConnectionLoss)
 	defer cancel()
-	defer sh.onInterrupt(cancel)()
+	removeHandler := sh.onInterrupt(cancel)
+	defer removeHandler()
 	return withPath("", sh.awaitSession(ctx))
 }
 
@@ -264,7 +267,7 @@ func (sh *shell) close() {
 		p.stop()
 		<-p.ready
 		sh.pending = nil
-		sh.client = p.client
+		sh.client = p.client // it may have connected meanwhile, and is then closed below
 	}
 
 	sh.session = nil
@@ -273,7 +276,7 @@ func (sh *shell) close() {
 	}
 	c := sh.client
 	sh.client = nil
-	if s := c.State(); s == zk.StateConnecting {
+	if c.State() == zk.StateConnecting {
 		c.Abandon() // no server is reachable to close the session
 		return
 	}

@@ -88,15 +88,16 @@ func setQuota(c *call) error {
 		if !ok {
 			continue
 		}
+		isCount := o.name == keyCount || o.name == keyCountHard
 		bits := 64
-		if o.name == keyCount || o.name == keyCountHard {
+		if isCount {
 			bits = 32
 		}
 		n, err := strconv.ParseInt(text, 10, bits)
 		switch {
 		case err != nil:
 			return cliError("NumberFormatException happens when parsing the option value")
-		case bits == 32 && n <= 0:
+		case isCount && n <= 0:
 			return cliError("the num quota must be greater than zero")
 		case n < 0:
 			return cliError("the bytes quota must be greater than or equal to zero")
@@ -104,14 +105,14 @@ func setQuota(c *call) error {
 		limits[o.name] = n
 	}
 
-	if err := c.mayHaveQuota(target); err != nil {
+	if err := c.checkQuotaTarget(target); err != nil {
 		return err
 	}
 	return c.writeQuota(target, limits)
 }
 
-// mayHaveQuota refuses a path that does not exist, or has a quota above or below.
-func (c *call) mayHaveQuota(target string) error {
+// checkQuotaTarget refuses a path that does not exist, or has a quota above or below.
+func (c *call) checkQuotaTarget(target string) error {
 	if err := checkPath(target); err != nil {
 		return err
 	}

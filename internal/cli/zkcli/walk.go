@@ -175,9 +175,14 @@ func (c *call) inParallel(n int, f func(ctx context.Context, i int) error) error
 	var group sync.WaitGroup
 	for range min(n, walkersMax) {
 		group.Go(func() {
-			for i := int(next.Add(1)) - 1; i < n && !failed.Load(); i = int(next.Add(1)) - 1 {
+			for {
+				i := int(next.Add(1)) - 1
+				if i >= n || failed.Load() {
+					return
+				}
 				ctx, cancel := context.WithTimeout(c.ctx, c.timeout)
-				if errs[i] = f(ctx, i); errs[i] != nil {
+				errs[i] = f(ctx, i)
+				if errs[i] != nil {
 					failed.Store(true)
 				}
 				cancel()
