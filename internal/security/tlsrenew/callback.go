@@ -13,35 +13,36 @@ import (
 //
 // An origin stands for one call of Load, and o.loaded is the configuration which that call has filled. Load "marks" it
 // by storing the origin in NameToCertificate, so that clones can be recognized (config.go).
-//
-// To "renew" a configuration is to copy it, and give the copy what the origin's files hold now.
 
 // hasLoadedCallback reports whether c's GetConfigForClient is one that Load has set, and not a function of the caller.
 func hasLoadedCallback(c *tls.Config) bool {
-	return sameMethod(c.GetConfigForClient, (*origin)(nil).configForClient)
+	var anyOrigin *origin
+	return sameMethod(c.GetConfigForClient, anyOrigin.configForClient)
 }
 
 // configForClient is GetConfigForClient of a loaded configuration and of its copies. Its result replaces the whole
 // configuration of a handshake, so it has to start from the copy that is in use.
 func (o *origin) configForClient(hello *tls.ClientHelloInfo) (*tls.Config, error) {
-	inUse, known := handshakeConfig(hello)
+	inUse, readable := handshakeConfig(hello)
 	switch {
-	case !known:
+	case !readable:
 		return nil, nil // the handshake keeps its configuration; our own listeners renew that through Serving
-	case inUse != nil && originOf(inUse) == o:
-		return o.renew(inUse), nil
-	case inUse != nil && hasLoadedCallback(inUse):
+	case inUse == nil: // the caller has made the hello up
+		return o.withCurrentFiles(o.loaded), nil
+	case originOf(inUse) == o:
+		return o.withCurrentFiles(inUse), nil
+	case hasLoadedCallback(inUse):
 		return o.mergeUnmarked(inUse), nil
 	}
-	return o.renew(o.loaded), nil // the caller's own callback has chosen these files
+	return o.withCurrentFiles(o.loaded), nil // the caller's own callback has chosen these files
 }
 
 // mergeUnmarked serves a configuration that has o's callback without o's mark: the caller has built it field by field,
 // or has called BuildNameToCertificate on a copy. The result has the settings of c, the loaded configuration's where c
 // has none, and the checks of both.
 func (o *origin) mergeUnmarked(c *tls.Config) *tls.Config {
-	c = o.renew(c)
-	loaded := o.renew(o.loaded)
+	c = o.withCurrentFiles(c)
+	loaded := o.withCurrentFiles(o.loaded)
 	//lint:ignore SA1019 see originKey
 	builtByField := c.NameToCertificate == nil
 	if builtByField && len(loaded.Certificates) > 0 { // such a caller relies on the callback, and has only placeholders
@@ -93,9 +94,9 @@ func addVerifiers(c, loaded *tls.Config) {
 // up.
 //
 // crypto/tls has no accessor for that configuration, so the field is read by reflection. A server of another library,
-// such as net/http, needs this to get both a clone's settings and renewed files. If Go removes the field, known is
+// such as net/http, needs this to get both a clone's settings and renewed files. If Go removes the field, readable is
 // false: such a server then keeps its settings but loses renewal, and TestOtherServersKeepSettingsAndRenew fails.
-func handshakeConfig(hello *tls.ClientHelloInfo) (c *tls.Config, known bool) {
+func handshakeConfig(hello *tls.ClientHelloInfo) (c *tls.Config, readable bool) {
 	if hello == nil {
 		return nil, true
 	}

@@ -11,17 +11,17 @@ import (
 )
 
 // Callers clone and edit the tls.Config that Load has filled, and each copy must still get renewed certificates. So
-// Load marks the configuration with an origin, which survives Clone. At each handshake, renew clones the configuration
-// in use, and replaces only those values that are still the ones that Load read from the files.
+// Load marks the configuration with an origin, which survives Clone. At each handshake, renewed clones the
+// configuration in use, and replaces only those values that are still the ones that Load read from the files.
 //
 // Load also sets GetConfigForClient (the "loaded callback"), so that servers of other libraries get renewed files too.
 // callback.go has that part.
 
 // origin marks a configuration as loaded, and says which of its values came from the files.
 type origin struct {
-	*source                // watches the files; its method current returns their latest content
-	first   *content       // what Load has read
-	pool    *x509.CertPool // the copy of first.pool that the caller has, and may add to
+	*source                    // watches the files; its method current returns their latest content
+	atLoad      *content       // what Load has read
+	callersPool *x509.CertPool // the copy of atLoad.pool that the caller has, and may add to
 }
 
 // originKey is where a configuration keeps its origin. tls.Config has no field for a caller's data, so the origin
@@ -48,24 +48,24 @@ func (o *origin) mark(c *tls.Config) {
 func Load(c *tls.Config, f Files) error {
 	s := &source{Files: f, loaded: c}
 	s.mu.checked = time.Now()
-	if err := s.keys.first(f.Keys); err != nil {
+	if err := s.keys.load(f.Keys); err != nil {
 		return err
 	}
-	if err := s.trust.first(f.Trust); err != nil {
+	if err := s.trust.load(f.Trust); err != nil {
 		return err
 	}
 
-	o := &origin{source: s, first: &content{cert: s.keys.value, pool: s.trust.value}}
-	s.now.Store(o.first)
-	if o.first.cert.Leaf != nil {
-		c.Certificates = []tls.Certificate{o.first.cert}
+	o := &origin{source: s, atLoad: &content{cert: s.keys.value, pool: s.trust.value}}
+	s.latest.Store(o.atLoad)
+	if o.atLoad.cert.Leaf != nil {
+		c.Certificates = []tls.Certificate{o.atLoad.cert}
 	}
 
-	if o.first.pool != nil {
-		o.pool = o.first.pool.Clone()
+	if o.atLoad.pool != nil {
+		o.callersPool = o.atLoad.pool.Clone()
 	}
-	c.RootCAs = o.pool
-	c.ClientCAs = o.pool
+	c.RootCAs = o.callersPool
+	c.ClientCAs = o.callersPool
 	c.SessionTicketsDisabled = true // a ticket would stay valid after its issuer's trust is withdrawn
 	c.GetConfigForClient = o.configForClient
 	o.mark(c)
@@ -101,32 +101,34 @@ func renewed(c *tls.Config) *tls.Config {
 		return c
 	}
 	if o := originOf(c); o != nil {
-		return o.renew(c)
+		return o.withCurrentFiles(c)
 	}
 	return c.Clone()
 }
 
-// renew is like renewed, for the values that came from o's files.
-func (o *origin) renew(c *tls.Config) *tls.Config {
+// withCurrentFiles returns a copy of c in which the values that came from the files of o are what those hold now.
+func (o *origin) withCurrentFiles(c *tls.Config) *tls.Config {
 	c = c.Clone()
 	latest := o.current()
-	if latest.cert.Leaf != o.first.cert.Leaf {
+	if latest.cert.Leaf != o.atLoad.cert.Leaf {
 		c.Certificates = slices.Clone(c.Certificates)
 		for i := range c.Certificates {
-			if c.Certificates[i].Leaf == o.first.cert.Leaf {
+			if c.Certificates[i].Leaf == o.atLoad.cert.Leaf {
 				c.Certificates[i] = latest.cert
 			}
 		}
 	}
 
-	trustRenewed := latest.pool != o.first.pool
-	if !trustRenewed || !o.pool.Equal(o.first.pool) { // a pool that the caller has added to stays as it is
+	if latest.pool == o.atLoad.pool {
 		return c
 	}
-	if c.RootCAs == o.pool {
+	if callerHasAdded := !o.callersPool.Equal(o.atLoad.pool); callerHasAdded {
+		return c
+	}
+	if c.RootCAs == o.callersPool {
 		c.RootCAs = latest.pool
 	}
-	if c.ClientCAs == o.pool {
+	if c.ClientCAs == o.callersPool {
 		c.ClientCAs = latest.pool
 	}
 	return c

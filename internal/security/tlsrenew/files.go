@@ -57,7 +57,7 @@ type content struct {
 type source struct {
 	Files
 	loaded      *tls.Config // the configuration that Load has filled from the stores
-	now         atomic.Pointer[content]
+	latest      atomic.Pointer[content]
 	fallbackLog atomic.Pointer[slog.Logger]
 
 	mu struct {
@@ -80,8 +80,8 @@ type tracked[T any] struct {
 	logged  string // the last refusal that was logged
 }
 
-// first reads a store for the first time.
-func (t *tracked[T]) first(s Store[T]) (err error) {
+// load reads a store for the first time.
+func (t *tracked[T]) load(s Store[T]) (err error) {
 	t.raw, err = s.Read()
 	if err != nil || t.raw.Data == "" {
 		return err
@@ -90,8 +90,8 @@ func (t *tracked[T]) first(s Store[T]) (err error) {
 	return err
 }
 
-// renew reads a store again. If it holds a new value that is complete and passes accept, renew stores that in inUse.
-func (t *tracked[T]) renew(s Store[T], inUse *T, accept func(T) error, log *slog.Logger) {
+// adoptIfChanged reads a store again, and stores a new value in inUse if it is complete and passes accept.
+func (t *tracked[T]) adoptIfChanged(s Store[T], inUse *T, accept func(T) error, log *slog.Logger) {
 	if err := t.reread(s, accept); err != nil {
 		if err.Error() != t.logged {
 			t.logged = err.Error()
@@ -175,42 +175,44 @@ func checkValidity(leaf *x509.Certificate, now time.Time) error {
 // checkInterval, in case the file system hangs.
 func (s *source) current() *content {
 	if s.Once {
-		return s.now.Load()
+		return s.latest.Load()
 	}
 
 	s.mu.Lock()
-	done := s.mu.checking
+	running := s.mu.checking
 	age := time.Since(s.mu.checked)
-	due := done == nil && age >= checkInterval
-	if due {
-		done = make(chan struct{})
-		s.mu.checking = done
-		s.mu.checked = time.Now()
-	}
-	s.mu.Unlock()
-
-	switch {
-	case due:
-		s.check()
-		s.mu.Lock()
-		s.mu.checking = nil
+	if running != nil {
 		s.mu.Unlock()
-		close(done)
-	case done != nil:
 		select {
-		case <-done:
+		case <-running:
 		case <-time.After(checkInterval - age):
 		}
+		return s.latest.Load()
 	}
-	return s.now.Load()
+	if age < checkInterval {
+		s.mu.Unlock()
+		return s.latest.Load()
+	}
+	done := make(chan struct{})
+	s.mu.checking = done
+	s.mu.checked = time.Now()
+	s.mu.Unlock()
+
+	s.check()
+
+	s.mu.Lock()
+	s.mu.checking = nil
+	s.mu.Unlock()
+	close(done)
+	return s.latest.Load()
 }
 
 // check renews each store by itself, so that a broken key file does not keep a withdrawn authority trusted.
 func (s *source) check() {
 	log := cmp.Or(s.Logger, s.fallbackLog.Load(), slog.New(slog.DiscardHandler))
-	next := *s.now.Load()
+	next := *s.latest.Load()
 	if former := next.cert.Leaf; former != nil {
-		s.keys.renew(s.Keys, &next.cert, func(c tls.Certificate) error {
+		s.keys.adoptIfChanged(s.Keys, &next.cert, func(c tls.Certificate) error {
 			if checkValidity(former, time.Now()) != nil {
 				return nil // the certificate in use is not valid either
 			}
@@ -218,7 +220,7 @@ func (s *source) check() {
 		}, log)
 	}
 	if next.pool != nil {
-		s.trust.renew(s.Trust, &next.pool, func(*x509.CertPool) error { return nil }, log)
+		s.trust.adoptIfChanged(s.Trust, &next.pool, func(*x509.CertPool) error { return nil }, log)
 	}
-	s.now.Store(&next)
+	s.latest.Store(&next)
 }

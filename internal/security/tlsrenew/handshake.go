@@ -23,7 +23,7 @@ func Serving(c *tls.Config) *tls.Config {
 	}
 	outer := c.Clone()
 	outer.GetConfigForClient = func(hello *tls.ClientHelloInfo) (chosen *tls.Config, err error) {
-		if hasOwnCallback(c) {
+		if hasCallersCallback(c) {
 			if chosen, err = c.GetConfigForClient(hello); err != nil {
 				return nil, err
 			}
@@ -38,8 +38,10 @@ func Serving(c *tls.Config) *tls.Config {
 	return outer
 }
 
-// hasOwnCallback reports whether c has a GetConfigForClient that the caller has set, and not Load.
-func hasOwnCallback(c *tls.Config) bool { return c.GetConfigForClient != nil && !hasLoadedCallback(c) }
+// hasCallersCallback reports whether c has a GetConfigForClient that the caller has set, and not Load.
+func hasCallersCallback(c *tls.Config) bool {
+	return c.GetConfigForClient != nil && !hasLoadedCallback(c)
+}
 
 var errUnverified = errors.New("a certificate is required, and the client has shown none that was verified")
 
@@ -69,8 +71,8 @@ func Dialing(c *tls.Config, nc net.Conn, address string) (*tls.Config, error) {
 		out.ServerName, _, _ = net.SplitHostPort(address) // crypto/tls refuses an empty name
 	}
 
-	if hasOwnCallback(c) {
-		err := applyOwnCallback(out, c, nc)
+	if hasCallersCallback(c) {
+		err := applyCallersCallback(out, c, nc)
 		noFallback := out.RootCAs == nil && len(out.Certificates) == 0 && out.GetClientCertificate == nil
 		if err != nil && noFallback {
 			return nil, err
@@ -85,8 +87,8 @@ func Dialing(c *tls.Config, nc net.Conn, address string) (*tls.Config, error) {
 	return out, nil
 }
 
-// applyOwnCallback calls c.GetConfigForClient, and copies the certificates and authorities of its result to out.
-func applyOwnCallback(out, c *tls.Config, nc net.Conn) error {
+// applyCallersCallback calls c.GetConfigForClient, and copies the certificates and authorities of its result to out.
+func applyCallersCallback(out, c *tls.Config, nc net.Conn) error {
 	chosen, err := c.GetConfigForClient(&tls.ClientHelloInfo{ServerName: out.ServerName, Conn: configConn{nc, c}})
 	if err != nil || chosen == nil {
 		return err
@@ -106,13 +108,16 @@ func (s *source) verifyWithoutHostname(c *tls.Config) {
 		c.VerifyConnection = nil
 	}
 	callerVerify := c.VerifyPeerCertificate
+	if sameMethod(callerVerify, s.verifyPeer) {
+		callerVerify = nil
+	}
 	c.VerifyPeerCertificate = func(raw [][]byte, _ [][]*x509.Certificate) error {
 		var now time.Time
 		if c.Time != nil {
 			now = c.Time()
 		}
 		chains, err := verifyChain(raw, c.RootCAs, now)
-		if err != nil || callerVerify == nil || sameMethod(callerVerify, s.verifyPeer) {
+		if err != nil || callerVerify == nil {
 			return err
 		}
 		return callerVerify(raw, chains)
