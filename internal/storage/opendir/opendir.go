@@ -37,17 +37,20 @@ func KindOf(fsys vfs.FS, dir string) Kind {
 	return kind
 }
 
-// examine returns the kind of dir. For an Open directory it also returns self, the owner that the volume shows for this
-// process's files. That may differ from the process's user id, since a file server may map users.
-func examine(fsys vfs.FS, dir string) (_ Kind, self int) {
+// examine returns the kind of dir. For an Open directory it also returns ourUID, the owner that the volume shows for
+// this process's files. That may differ from the process's user id, since a file server may map users.
+func examine(fsys vfs.FS, dir string) (_ Kind, ourUID int) {
 	onOS := vfs.Abs(fsys, ".") != "." // only the operating system's disk has a working directory
 	if dir == "" || !onOS {
 		return Closed, 0
 	}
 	info, err := os.Stat(dir)
-	// A missing directory will be created private, which has no effect on a volume without modes.
-	if up := filepath.Dir(dir); errors.Is(err, fs.ErrNotExist) && up != dir && KindOf(fsys, up) == Modeless {
-		return Modeless, 0
+	if errors.Is(err, fs.ErrNotExist) {
+		// The directory will be created private, which has no effect on a volume without modes.
+		if parent := filepath.Dir(dir); parent != dir && KindOf(fsys, parent) == Modeless {
+			return Modeless, 0
+		}
+		return Closed, 0
 	}
 	if err != nil || !isOpen(info) {
 		return Closed, 0
@@ -60,8 +63,8 @@ func examine(fsys vfs.FS, dir string) (_ Kind, self int) {
 	if isOpen(probed) { // even a private file appears world-writable
 		return Modeless, 0
 	}
-	self, _ = ownerAndLinks(probed)
-	return Open, self
+	ourUID, _ = ownerAndLinks(probed)
+	return Open, ourUID
 }
 
 // probe returns how the volume shows a new private file. Tests replace it, since they cannot mount a volume.
@@ -93,33 +96,33 @@ func Warn(fsys vfs.FS, dir string, log *slog.Logger) {
 	log.Warn("every user of this machine may write to the data directory, and so replace its files", "dir", dir, "cure", cure)
 }
 
-// Check returns an error if dir is Open, and a name for which own returns true is a link or belongs to another user. If
-// such a name is a world-writable directory, the same goes for all that it holds.
-func Check(fsys vfs.FS, dir string, own func(name string) bool) error {
-	kind, self := examine(fsys, dir)
+// Check returns an error if dir is Open, and a name for which isOurName returns true is a link or belongs to another
+// user. If such a name is a world-writable directory, the same goes for all that it holds.
+func Check(fsys vfs.FS, dir string, isOurName func(name string) bool) error {
+	kind, ourUID := examine(fsys, dir)
 	if kind != Open {
 		return nil
 	}
-	return checkEntries(dir, own, self)
+	return checkEntries(dir, isOurName, ourUID)
 }
 
-func checkEntries(dir string, own func(name string) bool, self int) error {
+func checkEntries(dir string, isOurName func(name string) bool, ourUID int) error {
 	names, err := vfs.OS.ReadDir(dir)
 	if err != nil {
 		return err
 	}
 	for _, name := range litter.Without(names) {
-		if !own(name) {
+		if !isOurName(name) {
 			continue
 		}
-		if err := checkEntry(filepath.Join(dir, name), self); err != nil && !errors.Is(err, fs.ErrNotExist) {
+		if err := checkEntry(filepath.Join(dir, name), ourUID); err != nil && !errors.Is(err, fs.ErrNotExist) {
 			return err
 		}
 	}
 	return nil
 }
 
-func checkEntry(path string, self int) error {
+func checkEntry(path string, ourUID int) error {
 	info, err := os.Lstat(path)
 	if err != nil {
 		return err
@@ -131,11 +134,11 @@ func checkEntry(path string, self int) error {
 	case info.Mode()&fs.ModeSymlink != 0 || isHardLink:
 		return fmt.Errorf("%s is a link, in a directory that every user may write to: remove it or, if you trust it, run chmod o-w %s",
 			path, filepath.Dir(path))
-	case owner != self:
+	case owner != ourUID:
 		return fmt.Errorf("%s belongs to user %d, in a directory that every user may write to: remove it or, if you trust it, run chown -R %d %s",
-			path, owner, self, path)
+			path, owner, ourUID, path)
 	case info.IsDir() && isOpen(info):
-		return checkEntries(path, func(string) bool { return true }, self)
+		return checkEntries(path, func(string) bool { return true }, ourUID)
 	}
 	return nil
 }
