@@ -29,13 +29,17 @@ func (g *Host) topicIsGone(topic string, o classicgroup.Offset) bool {
 		return false
 	}
 
+	clock := g.cfg.Broker.Clock.Read()
+	if !o.ByName {
+		return true
+	}
 	// If the clock has been set back, a commit from before that step would seem newer than a topic created since. Such
 	// a commit is recognized by its date, which lies in the future.
-	// Suspect says that the clock may be behind at present. Correct moves a date forward if a slow clock wrote it.
-	now := g.cfg.Broker.Clock.Read()
-	precedesSlowClock := now.History.Suspect() && o.CommitTime > now.Now
-	meantForCurrent := o.ByName && !precedesSlowClock && now.Correct(o.CommitTime) > now.Correct(current.Created)
-	return !meantForCurrent
+	if mayBeSetBack := clock.History.Suspect(); mayBeSetBack && o.CommitTime > clock.Now {
+		return true
+	}
+	// Correct moves a date forward if a slow clock wrote it.
+	return clock.Correct(o.CommitTime) <= clock.Correct(current.Created)
 }
 
 // ImageChanged removes the offsets of topics that a new image has deleted. In the first image, those are the topics

@@ -43,19 +43,23 @@ func (g *Host) reserveMetadata(bytes int64) bool {
 
 // Join implements backend.Members.
 func (g *Host) Join(name string, j classicgroup.Join, done func(classicgroup.JoinReply)) {
-	_, code := g.Shard(name)
-	if code == kerr.None && !g.reserveMetadata(j.MetadataBytes()) {
-		code = kerr.CoordinatorNotAvailable
-	}
-	if code == kerr.None {
-		code = askGroups(g, name, func(groups *consumergroup.Groups, now int64, token fsm.Token) {
-			j.Token = token
-			groups.Join(now, name, j)
-		}, done)
-	}
-	if code != kerr.None {
+	if code := g.submitJoin(name, j, done); code != kerr.None {
 		done(classicgroup.JoinReply{Code: code, Generation: -1, MemberID: j.MemberID})
 	}
+}
+
+// submitJoin passes a join to its shard, which calls done later, or returns why it cannot.
+func (g *Host) submitJoin(name string, j classicgroup.Join, done func(classicgroup.JoinReply)) kerr.Code {
+	if _, code := g.Shard(name); code != kerr.None {
+		return code
+	}
+	if reserved := g.reserveMetadata(j.MetadataBytes()); !reserved {
+		return kerr.CoordinatorNotAvailable
+	}
+	return askGroups(g, name, func(groups *consumergroup.Groups, now int64, token fsm.Token) {
+		j.Token = token
+		groups.Join(now, name, j)
+	}, done)
 }
 
 // Sync implements backend.Members.
@@ -112,17 +116,21 @@ type heartbeatHandler func(groups *consumergroup.Groups, now int64, name string,
 
 // heartbeat passes a heartbeat to its handler, if the budget for members' metadata allows it.
 func (g *Host) heartbeat(name string, hb consumergroup.Heartbeat, done func(consumergroup.HeartbeatReply), handle heartbeatHandler) {
-	_, code := g.Shard(name)
-	if size := hb.Bytes(); code == kerr.None && size > 0 && !g.reserveMetadata(size) {
-		code = kerr.CoordinatorNotAvailable
+	if _, code := g.Shard(name); code != kerr.None {
+		done(consumergroup.HeartbeatReply{Code: code})
+		return
 	}
-	if code == kerr.None {
-		code = askGroups(g, name, func(groups *consumergroup.Groups, now int64, token fsm.Token) {
-			hb.Token = token
-			groups.SetTopics(g.cfg.Image())
-			handle(groups, now, name, hb)
-		}, done)
+	if size := hb.Bytes(); size > 0 {
+		if reserved := g.reserveMetadata(size); !reserved {
+			done(consumergroup.HeartbeatReply{Code: kerr.CoordinatorNotAvailable})
+			return
+		}
 	}
+	code := askGroups(g, name, func(groups *consumergroup.Groups, now int64, token fsm.Token) {
+		hb.Token = token
+		groups.SetTopics(g.cfg.Image())
+		handle(groups, now, name, hb)
+	}, done)
 	if code != kerr.None {
 		done(consumergroup.HeartbeatReply{Code: code})
 	}

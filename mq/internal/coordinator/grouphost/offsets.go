@@ -97,6 +97,9 @@ func (g *Host) TxnEnded(partition int32, producer, markerOffset int64, commit bo
 	}
 }
 
+// allPartitions is the nil list, which selects all of a group's offsets.
+var allPartitions []classicgroup.TopicPartition
+
 // Fetch implements backend.Offsets.
 func (g *Host) Fetch(name string, partitions []classicgroup.TopicPartition, stable bool) ([]classicgroup.OffsetFetched, kerr.Code) {
 	var offsets []classicgroup.OffsetFetched
@@ -117,24 +120,25 @@ func (g *Host) Delete(ctx context.Context, name string, partitions []classicgrou
 // unread records. topics maps names to partition counts. covered lists the partitions of __consumer_offsets whose
 // groups were reported.
 //
-// A caller that only asks whether anybody but one queue uses the topics names that queue in except. The queue's redrive
-// group must then not count. EachPosition does not say whose position it reports, so Positions skips the first one in
-// each partition where the redrive group has an offset. If that group is at 5 and another at 9, keep gets either 5 or
-// 9; without the other group it gets nothing.
-func (g *Host) Positions(topics map[string]int32, except string, keep func(topic string, index int32, offset int64)) (covered []int32) {
+// exceptQueue, if not empty, names a queue whose redrive group does not count as a reader. The calls of keep then show
+// only which partitions other groups read, and their offsets must not be used.
+func (g *Host) Positions(topics map[string]int32, exceptQueue string, keep func(topic string, index int32, offset int64)) (covered []int32) {
 	for _, s := range g.Shards() {
 		code := s.Do(func(groups *consumergroup.Groups, _ int64) {
-			own := map[classicgroup.TopicPartition]bool{}
-			if except != "" {
-				for _, o := range groups.Committed(except+share.RedriveSuffix, nil, false) {
-					own[o.TopicPartition] = true
+			// EachPosition does not say whose position it reports, so any one is skipped for that of the redrive group.
+			skipOne := map[classicgroup.TopicPartition]bool{}
+			if exceptQueue != "" {
+				const requireStable = false
+				for _, o := range groups.Committed(exceptQueue+share.RedriveSuffix, allPartitions, requireStable) {
+					skipOne[o.TopicPartition] = true
 				}
 			}
 			groups.EachPosition(topics, func(tp classicgroup.TopicPartition, offset int64) {
-				if !own[tp] {
-					keep(tp.Topic, tp.Partition, offset)
+				if skipOne[tp] {
+					delete(skipOne, tp)
+					return
 				}
-				delete(own, tp) // only one position is the queue's own; any further one is another group's
+				keep(tp.Topic, tp.Partition, offset)
 			})
 		})
 		if code == kerr.None {

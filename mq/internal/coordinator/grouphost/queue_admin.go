@@ -49,18 +49,21 @@ func (g *Host) Manage(ctx context.Context, r *queueadmin.Request, rights backend
 		return outcome(g.createQueue(ctx, q))
 	case queueadmin.DeleteOrphan:
 		return outcome(g.deleteOrphan(ctx, q))
-	case queueadmin.Users: // asks who else uses the topics, which may prepare a deletion
-		if err := g.checkDeletable(q); err != nil {
-			return outcome(err)
+	case queueadmin.Users: // asks who else uses the topics
+		if q.Deleting {
+			if err := g.checkDeletable(string(q.Name)); err != nil {
+				return outcome(err)
+			}
 		}
-	}
-	results := g.cfg.Queues.Manage(ctx, r, rights)
-	if r.Op == queueadmin.CountDelayed {
+		return g.cfg.Queues.Manage(ctx, r, rights)
+	case queueadmin.CountDelayed:
+		results := g.cfg.Queues.Manage(ctx, r, rights)
 		for i := range results {
 			results[i].Redriven, _ = g.redriven(&r.Queues[i])
 		}
+		return results
 	}
-	return results
+	return g.cfg.Queues.Manage(ctx, r, rights)
 }
 
 // hasGroups reports whether any group can exist.
@@ -69,26 +72,27 @@ func hasGroups(img *metadata.Image) bool { return img.Topics.Get(topicname.Offse
 // describeQueues describes the requested queues, except those that another broker coordinates.
 func (g *Host) describeQueues(ctx context.Context, queues []queueadmin.Queue) (results []queueadmin.Result) {
 	img := g.cfg.Image()
-	unread := g.unreadTopics(ctx, img, queues)
+	topicOnly := g.topicOnlyQueues(ctx, img, queues)
 
 	ctx, cancel := context.WithTimeout(ctx, storeWait)
 	defer cancel()
 	if queues[0].Name == "" { // an empty name asks for all queues
 		var listing queueadmin.Result
-		queues, listing = g.listQueues(img, unread)
+		queues, listing = g.listQueues(img, topicOnly)
 		results = append(results, listing)
 	}
 	for i := range queues {
 		name := string(queues[i].Name)
 		group, code := g.DescribeShare(name)
-		coordinatedHere := code == kerr.None || code == kerr.GroupIDNotFound
+		groupExists := code == kerr.None
+		coordinatedHere := groupExists || code == kerr.GroupIDNotFound
 		if !coordinatedHere && hasGroups(img) { // without __consumer_offsets there is no coordinator to defer to
 			continue
 		}
 
 		r := g.describeQueue(ctx, img, &queues[i], group.Members)
-		r.Definition.Exists = r.Definition.Exists || code == kerr.None
-		if _, isUnread := slices.BinarySearch(unread, name); isUnread && len(r.Definition.Topics) == 0 {
+		r.Definition.Exists = r.Definition.Exists || groupExists
+		if _, isTopicOnly := slices.BinarySearch(topicOnly, name); isTopicOnly && len(r.Definition.Topics) == 0 {
 			r.Definition.Topics = slices.Sorted(slices.Values(levelTopics(img, name)))
 			r.Definition.Exists = true
 			r.Definition.OnlyTopic = true
@@ -98,14 +102,16 @@ func (g *Host) describeQueues(ctx context.Context, queues []queueadmin.Queue) (r
 	return results
 }
 
-// unreadTopics returns the requested queues that are known only by their topics, sorted.
-func (g *Host) unreadTopics(ctx context.Context, img *metadata.Image, queues []queueadmin.Queue) []string {
+// topicOnlyQueues returns the requested queues that are known only by their topics, sorted.
+func (g *Host) topicOnlyQueues(ctx context.Context, img *metadata.Image, queues []queueadmin.Queue) []string {
 	var names []string
 	for _, q := range queues {
-		// OrTopic asks for such queues too, and an empty name stands for all queues.
-		if q.OrTopic && q.Name == "" {
+		if !q.OrTopic { // the client does not ask for such queues
+			continue
+		}
+		if q.Name == "" { // all queues
 			names = slices.Collect(img.Topics.Keys())
-		} else if q.OrTopic {
+		} else {
 			names = append(names, string(q.Name))
 		}
 	}
@@ -127,15 +133,16 @@ func levelTopics(img *metadata.Image, base string) (topics []string) {
 	return topics
 }
 
-// listQueues returns the share groups of this coordinator, all declared queues, and the queues in onlyTopic. listing
+// listQueues returns the share groups of this coordinator, all declared queues, and the queues in topicOnly. listing
 // names the partitions of __consumer_offsets that were searched, so that the client can tell if its list is complete.
-func (g *Host) listQueues(img *metadata.Image, onlyTopic []string) (queues []queueadmin.Queue, listing queueadmin.Result) {
+func (g *Host) listQueues(img *metadata.Image, topicOnly []string) (queues []queueadmin.Queue, listing queueadmin.Result) {
 	_, size, _ := img.Topic(topicname.Offsets)
 	listing.Sizes = map[string]int32{topicname.Offsets: int32(size)}
 	names := slices.DeleteFunc(img.ConfiguredGroups(), func(name string) bool { return img.GroupConfig(name)[share.KeyTopics] == "" })
 	for _, s := range g.Shards() {
 		var all []consumergroup.Listed
-		if s.Do(func(groups *consumergroup.Groups, _ int64) { all = groups.List() }) == kerr.None {
+		code := s.Do(func(groups *consumergroup.Groups, _ int64) { all = groups.List() })
+		if code == kerr.None {
 			listing.Parts = append(listing.Parts, queueadmin.Part{Place: queueadmin.Place{Topic: topicname.Offsets, Index: s.Partition()}})
 		}
 		for _, l := range all {
@@ -144,7 +151,7 @@ func (g *Host) listQueues(img *metadata.Image, onlyTopic []string) (queues []que
 			}
 		}
 	}
-	names = append(names, onlyTopic...)
+	names = append(names, topicOnly...)
 	slices.Sort(names)
 	for _, name := range slices.Compact(names) {
 		queues = append(queues, queueadmin.Queue{Name: queueadmin.Name(name)})

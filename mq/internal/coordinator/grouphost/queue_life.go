@@ -68,19 +68,20 @@ func (g *Host) createQueue(ctx context.Context, q *queueadmin.Queue) *queueadmin
 
 // ensureEmptyShare creates a share group unless it exists, and returns None if the group has no members.
 func (g *Host) ensureEmptyShare(ctx context.Context, name string) kerr.Code {
-	return g.VacantShare(ctx, name, true)
+	const create = true
+	return g.VacantShare(ctx, name, create)
 }
 
-// firstConfig returns the group configuration that declares a new queue. own has only a topic and limits.
-func (g *Host) firstConfig(img *metadata.Image, own *share.ReceiverConfig) map[string]string {
-	// The registry lists what the receivers ask for. Keys identifies the group's own settings for filters and order, of
-	// which a new queue has none.
-	registry := &share.Registry{Cluster: img.ClusterID, ReceiverConfigs: []share.Listed{{ReceiverConfig: *own}}, Keys: new(share.ReceiverConfig).ID()}
+// firstConfig returns the group configuration that declares a new queue. receiver has only a topic and limits.
+func (g *Host) firstConfig(img *metadata.Image, receiver *share.ReceiverConfig) map[string]string {
+	// The registry lists what the receivers ask for. Keys identifies the group's own settings for filters and order.
+	var noSettings share.ReceiverConfig
+	registry := &share.Registry{Cluster: img.ClusterID, ReceiverConfigs: []share.Listed{{ReceiverConfig: *receiver}}, Keys: noSettings.ID()}
 	config := map[string]string{
 		share.KeyIsolation: "read_committed",
 		share.KeyReset:     "earliest",
 		share.KeyReceivers: share.JSON(registry),
-		share.KeyTopics:    own.Topic,
+		share.KeyTopics:    receiver.Topic,
 	}
 
 	// A limit is stored under Kafka's key, which other tools know. If it is beyond that key's bounds, our own is used.
@@ -95,35 +96,34 @@ func (g *Host) firstConfig(img *metadata.Image, own *share.ReceiverConfig) map[s
 			config[wideKey] = value
 		}
 	}
-	deliveries := int64(own.DeliveriesMax)
+	deliveries := int64(receiver.DeliveriesMax)
 	if deliveries < 0 {
 		deliveries = share.Unlimited
 	}
 	setLimit(share.KeyDeliveriesMax, share.KeyQueueDeliveries, deliveries)
-	setLimit(share.KeyLockDuration, share.KeyQueueLock, own.LockDuration)
+	setLimit(share.KeyLockDuration, share.KeyQueueLock, receiver.LockDuration)
 	return config
 }
 
-// checkDeletable returns why a queue cannot be deleted, or nil. It checks only if the request prepares a deletion.
-func (g *Host) checkDeletable(q *queueadmin.Queue) *queueadmin.Error {
-	if !q.Deleting {
-		return nil
-	}
-	name := string(q.Name)
+// checkDeletable returns why a queue cannot be deleted, or nil.
+func (g *Host) checkDeletable(name string) *queueadmin.Error {
 	d, code := g.DescribeShare(name)
 	if len(d.Members) > 0 {
 		return queueadmin.Refusal(kerr.NonEmptyGroup, "the queue has receivers")
 	}
+	if code == kerr.None {
+		return nil
+	}
 	if code != kerr.GroupIDNotFound {
-		return queueadmin.Refusal(code, "looking for receivers") // nil for kerr.None
+		return queueadmin.Refusal(code, "looking for receivers")
 	}
 
 	// There is no such share group, but a consumer group may have the name.
 	other, code := g.DescribeAsClassic(name)
-	if code == kerr.None && other.State != classicgroup.Dead {
-		code = kerr.GroupIDNotFound
+	if nameIsFree := code == kerr.None && other.State == classicgroup.Dead; nameIsFree {
+		return nil
 	}
-	return queueadmin.Refusal(code, "the name is not that of a queue")
+	return queueadmin.Refusal(cmp.Or(code, kerr.GroupIDNotFound), "the name is not that of a queue")
 }
 
 // deleteOrphan serves queueadmin.DeleteOrphan. An orphan is a queue whose topics are gone, and that can have neither
@@ -153,7 +153,7 @@ func (g *Host) deleteOrphan(ctx context.Context, q *queueadmin.Queue) *queueadmi
 	if refusal := g.deleteQueueConfig(ctx, name); refusal != nil {
 		return refusal
 	}
-	return queueadmin.Refusal(g.deleteUndeclared(ctx, name), "deleting the group")
+	return queueadmin.Refusal(g.deleteProgressAndGroup(ctx, name), "deleting the group")
 }
 
 // deleteQueue deletes a share group with its progress and its configuration. It first creates a missing group, since a
@@ -173,7 +173,8 @@ func (g *Host) deleteQueue(ctx context.Context, name string) *queueadmin.Error {
 func (g *Host) deleteShare(ctx context.Context, name string) kerr.Code {
 	ctx, cancel := context.WithTimeout(ctx, zksession.CallTimeout)
 	defer cancel()
-	if code := g.VacantShare(ctx, name, false); code != kerr.None { // the group must exist, and have no members
+	const create = false
+	if code := g.VacantShare(ctx, name, create); code != kerr.None { // the group must exist, and have no members
 		return code
 	}
 	if declared := g.cfg.Image().GroupConfig(name)[share.KeyReceivers] != ""; declared {
@@ -182,12 +183,12 @@ func (g *Host) deleteShare(ctx context.Context, name string) kerr.Code {
 			return kerr.CoordinatorNotAvailable
 		}
 	}
-	return g.deleteUndeclared(ctx, name)
+	return g.deleteProgressAndGroup(ctx, name)
 }
 
-// deleteUndeclared deletes a share group's progress and then the group. The declaration must be gone by now, or a
-// partition's leader would store new progress for the queue.
-func (g *Host) deleteUndeclared(ctx context.Context, name string) kerr.Code {
+// deleteProgressAndGroup deletes a share group's progress and then the group. The declaration must be gone by now, or
+// a partition's leader would store new progress for the queue.
+func (g *Host) deleteProgressAndGroup(ctx context.Context, name string) kerr.Code {
 	if code := g.cfg.Queues.Call(ctx, &share.Call{Op: share.Delete, Group: name}).Code; code != kerr.None {
 		return code
 	}

@@ -125,44 +125,44 @@ func (g *Host) Renew(n share.Renewal) (granted bool) {
 
 // registryChange is the result of a heartbeat for a group's configuration.
 type registryChange struct {
-	before   *share.Settings
-	registry *share.Registry
-	plain    share.ReceiverConfig   // the new filter and guarantees for plain members
-	lapsed   []share.ReceiverConfig // of receivers that have left, and whose messages the queue stops keeping
-	changes  map[string]*string     // empty if there is nothing to write
+	oldSettings *share.Settings
+	newRegistry *share.Registry
+	newPlain    share.ReceiverConfig   // the filter and guarantees for plain members
+	lapsed      []share.ReceiverConfig // of receivers that have left, and whose messages the queue stops keeping
+	writes      map[string]*string     // the keys of the configuration that change
 }
 
 // planRegistry computes the changes of the group's configuration that a heartbeat calls for, and writes nothing. own is
 // the member's receiver configuration, or nil if the member sends none or leaves.
 func (g *Host) planRegistry(name, member string, own *share.ReceiverConfig) (c registryChange, code kerr.Code) {
 	img := g.cfg.Image()
-	c.before = g.cfg.Broker.ShareSettings(img, name)
-	needsRegistry := own != nil || c.before.Registry != nil
+	c.oldSettings = g.cfg.Broker.ShareSettings(img, name)
+	needsRegistry := own != nil || c.oldSettings.Registry != nil
 	if !needsRegistry || !img.ReceiverConfigs() { // all brokers must support registries
 		return c, kerr.None
 	}
 	code = g.withGroups(name, func(groups *consumergroup.Groups, now int64) {
 		members := groups.ShareMembership(now, name, member)
 		members.Since = groups.Date(members.Since) // other coordinators read the registry, so it has wall-clock times
-		c.registry, c.plain, c.lapsed = c.before.UpdateRegistry(groups.Date(now), own, share.Membership(members))
+		c.newRegistry, c.newPlain, c.lapsed = c.oldSettings.UpdateRegistry(groups.Date(now), own, share.Membership(members))
 	})
 	if code != kerr.None {
 		return c, code
 	}
-	c.registry.Cluster = img.ClusterID
-	c.collectChanges(img, name, own)
+	c.newRegistry.Cluster = img.ClusterID
+	c.collectWrites(img, name, own)
 	return c, kerr.None
 }
 
-// collectChanges fills c.changes with the keys that differ from the group's configuration in img: the settings of plain
+// collectWrites fills c.writes with the keys that differ from the group's configuration in img: the settings of plain
 // members, the registry, and the list of the queue's topics.
-func (c *registryChange) collectChanges(img *metadata.Image, name string, own *share.ReceiverConfig) {
-	want := c.plain.GroupSettings()
-	has := c.before.PlainConfig()
-	c.changes = map[string]*string{}
-	for key, value := range has.GroupSettings() {
+func (c *registryChange) collectWrites(img *metadata.Image, name string, own *share.ReceiverConfig) {
+	want := c.newPlain.GroupSettings()
+	oldPlain := c.oldSettings.PlainConfig()
+	c.writes = map[string]*string{}
+	for key, value := range oldPlain.GroupSettings() {
 		if want[key] != value {
-			c.changes[key] = new(want[key])
+			c.writes[key] = new(want[key])
 		}
 	}
 
@@ -171,10 +171,10 @@ func (c *registryChange) collectChanges(img *metadata.Image, name string, own *s
 	if own != nil {
 		declared += "," + own.Topic
 	}
-	topics := c.registry.TopicsWith(declared, func(topic string) bool { return img.Topics.Get(topic) != nil })
-	for key, value := range map[string]string{share.KeyReceivers: share.JSON(c.registry), share.KeyTopics: topics} {
+	topics := c.newRegistry.TopicsWith(declared, func(topic string) bool { return img.Topics.Get(topic) != nil })
+	for key, value := range map[string]string{share.KeyReceivers: share.JSON(c.newRegistry), share.KeyTopics: topics} {
 		if img.GroupConfig(name)[key] != value {
-			c.changes[key] = &value
+			c.writes[key] = &value
 		}
 	}
 }
@@ -187,15 +187,15 @@ func (g *Host) updateRegistry(ctx context.Context, name, member string, own *sha
 	defer g.groupLocks.unlock(name)
 
 	c, code := g.planRegistry(name, member, own)
-	if len(c.changes) > 0 { // the image may lack what another broker has written
+	if len(c.writes) > 0 { // the image may lack what another broker has written
 		g.cfg.Configs.AwaitGroupConfig(ctx, name)
 		c, code = g.planRegistry(name, member, own)
 	}
-	if len(c.changes) == 0 {
+	if len(c.writes) == 0 {
 		return backend.Outcome{Code: code}
 	}
 
-	out := g.changeConfig(ctx, name, c.changes)
+	out := g.changeConfig(ctx, name, c.writes)
 	if out.Code == kerr.None {
 		g.logRegistry(name, &c)
 		return out
@@ -209,13 +209,13 @@ func (g *Host) updateRegistry(ctx context.Context, name, member string, own *sha
 // logRegistry logs the consequences of a stored change that an operator should know of.
 func (g *Host) logRegistry(name string, c *registryChange) {
 	log := g.cfg.Broker.Logger.With("queue", name)
-	before := c.before.Registry
-	if before == nil {
-		before = &share.Registry{}
+	oldRegistry := c.oldSettings.Registry
+	if oldRegistry == nil {
+		oldRegistry = &share.Registry{}
 	}
-	for _, topic := range c.registry.Topics() {
-		oldDifferences := before.Agreement(topic, c.before.PlainConfig(), "").Differences
-		differences := c.registry.Agreement(topic, c.plain, "").Differences
+	for _, topic := range c.newRegistry.Topics() {
+		oldDifferences := oldRegistry.Agreement(topic, c.oldSettings.PlainConfig(), "").Differences
+		differences := c.newRegistry.Agreement(topic, c.newPlain, "").Differences
 		if differences == oldDifferences {
 			continue
 		}
@@ -226,19 +226,21 @@ func (g *Host) logRegistry(name string, c *registryChange) {
 		}
 	}
 
-	for _, l := range c.registry.ReceiverConfigs {
+	for _, l := range c.newRegistry.ReceiverConfigs {
 		filter, _ := l.Filter.Text()
 		// When the last receiver with some filter leaves, its messages wait for a grace period, in case it returns.
-		// Away counts that time in milliseconds, from 1. So this is true once, in the change that notes the departure.
-		if l.Away == 1 && c.before.Honors(&l.ReceiverConfig) {
-			log.Info("messages wait for a receiver that has left", "topic", l.Topic, "filter", filter, "grace", time.Duration(c.before.Grace)*time.Millisecond)
+		// Away counts that time in milliseconds, from 1. Honors is false for a receiver that was away already.
+		justLeft := l.Away == 1 && c.oldSettings.Honors(&l.ReceiverConfig)
+		if justLeft {
+			log.Info("messages wait for a receiver that has left", "topic", l.Topic, "filter", filter, "grace", time.Duration(c.oldSettings.Grace)*time.Millisecond)
 		}
 	}
 	for _, w := range c.lapsed {
 		filter, _ := w.Filter.Text()
 		log.Warn("the filter of a queue narrows: messages that only this filter matches are passed over from now on", "topic", w.Topic, "filter", filter)
 	}
-	if oldPlain := c.before.PlainConfig(); before.Plain && !c.plain.SameSelection(&oldPlain) {
+	oldPlain := c.oldSettings.PlainConfig()
+	if oldRegistry.Plain && !c.newPlain.SameSelection(&oldPlain) {
 		log.Warn("settings of a queue that no running member has asked for are replaced by those of its receivers", "were", oldPlain.GroupSettings())
 	}
 }

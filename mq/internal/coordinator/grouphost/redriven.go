@@ -19,7 +19,7 @@ import (
 // redriven returns a queue's stored sets by partition. It fails if another broker coordinates their group.
 func (g *Host) redriven(q *queueadmin.Queue) (map[int32]queueadmin.Position, kerr.Code) {
 	const requireStable = false
-	offsets, code := g.Fetch(string(q.Name)+share.RedriveSuffix, nil, requireStable)
+	offsets, code := g.Fetch(string(q.Name)+share.RedriveSuffix, allPartitions, requireStable)
 	// The sets are empty if the suffix makes the name too long for a group, or if the cluster has no groups yet.
 	cannotExist := code == kerr.InvalidGroupID || !hasGroups(g.cfg.Image())
 	if code != kerr.None && !cannotExist {
