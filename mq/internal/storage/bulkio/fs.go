@@ -31,7 +31,8 @@ func Open(root string) *FS {
 	for dir := filepath.Clean(root); dir != filepath.Dir(dir); dir = filepath.Dir(dir) {
 		f.ancestors[filepath.Dir(dir)] = true
 	}
-	f.coalescer = newRounds(f.volume.open(root))
+	syncVolume := f.volume.open(root)
+	f.coalescer = newRounds(syncVolume)
 	return f
 }
 
@@ -46,7 +47,9 @@ func (f *FS) SyncDir(name string) error {
 	if f.ancestors[name] { // Open requires these directories to be durable already
 		return nil
 	}
-	return f.coalescer.sync(func() error { return f.FS.SyncDir(name) }, func() bool { return f.volume.holds(os.Stat(name)) })
+	syncAlone := func() error { return f.FS.SyncDir(name) }
+	onVolume := func() bool { return f.volume.holds(os.Stat(name)) }
+	return f.coalescer.sync(syncAlone, onVolume)
 }
 
 // SyncAll is for a caller that needs several syncs below a directory, in any order. If enough others wait too, it syncs
@@ -121,8 +124,10 @@ func (f *file) Truncate(size int64) error {
 
 // Sync implements vfs.File.
 func (f *file) Sync() error {
-	if f.syncsAlone.Swap(true) { // only a file's first sync may be coalesced
+	alone := f.syncsAlone.Swap(true) // only a file's first sync may be coalesced
+	if alone {
 		return f.osFile.Sync()
 	}
-	return f.fs.coalescer.sync(f.osFile.Sync, func() bool { return f.fs.volume.holds(f.Stat()) })
+	onVolume := func() bool { return f.fs.volume.holds(f.Stat()) }
+	return f.fs.coalescer.sync(f.osFile.Sync, onVolume)
 }

@@ -16,21 +16,21 @@ import (
 const (
 	// aloneMax is how many callers sync their own files at a time. Each takes a thread.
 	aloneMax = 8
-	// roundMin is the least number of callers for which a sync of the whole file system pays off.
+	// roundMin is the least number of files' syncs for which a sync of the whole file system pays off.
 	roundMin = 16
 	// A round begins when no caller has come for gatherStep, and after gatherSteps of them at the latest.
 	gatherStep  = time.Millisecond
 	gatherSteps = 20
-	// A round that takes longer than slowEach for each of its callers has mostly written other files. Rounds then pause
-	// for as long as that one took.
+	// A round that takes longer than slowEach for each sync that it replaces has mostly written other files. Rounds
+	// then pause for as long as that one took.
 	slowEach = 5 * time.Millisecond
 )
 
 // rounds is group commit for files that have nothing in common but their file system.
 type rounds struct {
 	syncVolume func() error  // syncs the file system; nil if the system cannot
-	alone      chan struct{} // has an element for each caller that syncs its own file
-	running    chan struct{} // has an element while a round is under way
+	aloneSlots chan struct{} // has an element for each caller that syncs its own file
+	roundSlot  chan struct{} // has an element while a round is under way
 	// changes counts the changes that have ended, and durable those that a round has covered. changes starts at 1, for
 	// what the last process has left unsynced.
 	changes, durable atomic.Uint64
@@ -38,21 +38,21 @@ type rounds struct {
 	mu struct {
 		sync.Mutex
 		next      *round    // has not begun
-		failed    bool      // no more rounds take place: syncVolume is nil, or has failed
+		disabled  bool      // no more rounds take place: syncVolume is nil, or has failed
 		notBefore time.Time // no round begins before this time
 	}
 }
 
 // round is one sync of the file system. It covers the callers that joined before it began.
 type round struct {
-	callers int // one for each sync that it replaces
-	done    chan struct{}
-	synced  bool // set before done is closed
+	syncs  int // how many syncs of files it replaces
+	done   chan struct{}
+	synced bool // set before done is closed
 }
 
 func newRounds(syncVolume func() error) *rounds {
-	r := &rounds{syncVolume: syncVolume, alone: make(chan struct{}, aloneMax), running: make(chan struct{}, 1)}
-	r.mu.failed = syncVolume == nil
+	r := &rounds{syncVolume: syncVolume, aloneSlots: make(chan struct{}, aloneMax), roundSlot: make(chan struct{}, 1)}
+	r.mu.disabled = syncVolume == nil
 	r.noteChange()
 	return r
 }
@@ -68,13 +68,15 @@ func (r *rounds) sync(syncFile func() error, onVolume func() bool) error {
 	if allDurable && onVolume() {
 		return nil
 	}
-	busy := len(r.running) > 0 || len(r.alone) == aloneMax
-	if busy && onVolume() && r.join(1) {
-		return nil
+	busy := len(r.roundSlot) > 0 || len(r.aloneSlots) == aloneMax
+	if busy && onVolume() {
+		if synced := r.join(1); synced {
+			return nil
+		}
 	}
 
-	r.alone <- struct{}{}
-	defer func() { <-r.alone }()
+	r.aloneSlots <- struct{}{}
+	defer func() { <-r.aloneSlots }()
 	return syncFile()
 }
 
@@ -82,20 +84,20 @@ func (r *rounds) sync(syncFile func() error, onVolume func() bool) error {
 // synced the file system.
 func (r *rounds) join(syncs int) bool {
 	r.mu.Lock()
-	if r.mu.failed || time.Now().Before(r.mu.notBefore) {
+	if r.mu.disabled || time.Now().Before(r.mu.notBefore) {
 		r.mu.Unlock()
 		return false
 	}
 
-	first := r.mu.next == nil
-	if first {
+	leads := r.mu.next == nil
+	if leads {
 		r.mu.next = &round{done: make(chan struct{})}
 	}
 	next := r.mu.next
-	next.callers += syncs
+	next.syncs += syncs
 	r.mu.Unlock()
 
-	if first {
+	if leads {
 		r.lead(next)
 	}
 	<-next.done
@@ -106,9 +108,9 @@ func (r *rounds) join(syncs int) bool {
 // nothing. After a failure every caller therefore syncs its own file, and learns whether that file has failed.
 func (r *rounds) lead(next *round) {
 	defer close(next.done)
-	r.running <- struct{}{}
-	defer func() { <-r.running }()
-	if !r.gather(next) {
+	r.roundSlot <- struct{}{}
+	defer func() { <-r.roundSlot }()
+	if takesPlace := r.gather(next); !takesPlace {
 		return
 	}
 
@@ -123,8 +125,8 @@ func (r *rounds) lead(next *round) {
 
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	r.mu.failed = !next.synced
-	if took := time.Since(begin); took > time.Duration(next.callers)*slowEach {
+	r.mu.disabled = !next.synced
+	if took := time.Since(begin); took > time.Duration(next.syncs)*slowEach {
 		r.mu.notBefore = time.Now().Add(took)
 	}
 }
@@ -133,12 +135,13 @@ func (r *rounds) lead(next *round) {
 func (r *rounds) gather(next *round) bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	for step, before := 0, 0; step < gatherSteps && next.callers > before; step++ {
-		before = next.callers
+	syncsSeen := 0
+	for step := 0; step < gatherSteps && next.syncs > syncsSeen; step++ {
+		syncsSeen = next.syncs
 		r.mu.Unlock()
 		time.Sleep(gatherStep)
 		r.mu.Lock()
 	}
 	r.mu.next = nil
-	return next.callers >= roundMin && !r.mu.failed
+	return next.syncs >= roundMin && !r.mu.disabled
 }
