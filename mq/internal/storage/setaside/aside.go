@@ -115,10 +115,11 @@ func (s *Store) Save(log Log, tail Tail, now time.Time) (saved Saved, err error)
 	return saved, err
 }
 
-// copy writes the tail's batches within the limit, and returns their size.
+// copy writes the tail's batches within the limit, and returns their size. It sets saved.End and saved.Records.
 func (s *Store) copy(out vfs.File, log Log, tail Tail, saved *Saved) (size int64, err error) {
 	var chunk []byte
-	for saved.End = tail.From; saved.End < tail.End; {
+	saved.End = tail.From
+	for saved.End < tail.End {
 		if chunk, err = log.Read(chunk[:0], saved.End, chunkBytes, tail.End); err != nil {
 			return size, err
 		}
@@ -132,7 +133,8 @@ func (s *Store) copy(out vfs.File, log Log, tail Tail, saved *Saved) (size int64
 			if err != nil {
 				return size, err
 			}
-			if total := size + int64(fittingBytes); total > 0 && total+int64(h.Size()) > s.bytesMax {
+			batchStart := size + int64(fittingBytes)
+			if isFirst := batchStart == 0; !isFirst && batchStart+int64(h.Size()) > s.bytesMax {
 				break
 			}
 			fittingBytes += h.Size()
@@ -144,7 +146,7 @@ func (s *Store) copy(out vfs.File, log Log, tail Tail, saved *Saved) (size int64
 			return size, err
 		}
 		size += int64(fittingBytes)
-		if fittingBytes < len(chunk) {
+		if limitReached := fittingBytes < len(chunk); limitReached {
 			break
 		}
 	}
@@ -186,6 +188,7 @@ func (s *Store) DeleteTopic(topic zklayout.ID) error {
 	})
 }
 
+// remove deletes the files that are due, and returns their paths. A file that cannot be deleted stays in s.files.
 func (s *Store) remove(due func(file) bool) (deleted []string, err error) {
 	s.files = slices.DeleteFunc(s.files, func(f file) bool {
 		if !due(f) {
@@ -196,13 +199,14 @@ func (s *Store) remove(due func(file) bool) (deleted []string, err error) {
 		if errors.Is(removeErr, fs.ErrNotExist) { // an earlier attempt may have only renamed the file
 			removeErr = s.fs.Remove(name + ".tmp")
 		}
-		switch {
-		case removeErr == nil:
-			deleted = append(deleted, name)
-		case !errors.Is(removeErr, fs.ErrNotExist):
+		if errors.Is(removeErr, fs.ErrNotExist) { // gone under both names
+			return true
+		}
+		if removeErr != nil {
 			err = errors.Join(err, removeErr)
 			return false
 		}
+		deleted = append(deleted, name)
 		return true
 	})
 	return deleted, err
