@@ -15,9 +15,8 @@ import (
 //  3. Send gives the delivery a packet id, and moves it to flights. PUBACK, or PUBREC and PUBCOMP, remove it.
 //  4. Resume restores the flights of a snapshot, and marks each for retransmission.
 //
-// The waiting deliveries are queue[head:]. Only those of shared subscriptions have a Settle function, whose argument is
-// false if another client should get the message. New subscriptions get their retained messages one subscription at a
-// time: awaiting lists them, and retained has the messages for awaiting[0].
+// The waiting deliveries are queue[head:]. Only those of shared subscriptions have a Settle function. New subscriptions
+// get their retained messages in turn: awaiting lists them, and retained has the messages for awaiting[0].
 
 // Offer queues a delivery. It refuses the delivery and returns false if the queue is not empty and would exceed
 // bytesMax.
@@ -67,9 +66,7 @@ func (s *Session) Shed(offered Offsets) {
 			continue
 		}
 		s.queuedBytes -= d.Size()
-		if at := d.Message.Position; offered.Covers(at) {
-			offered[at.Log][at.Partition] = at.Offset
-		}
+		offered.rewindTo(d.Message.Position)
 	}
 	s.queue = kept
 	s.head = 0
@@ -85,12 +82,12 @@ func (s *Session) WantsShared(credit int) bool {
 func (s *Session) ReturnShared() {
 	for _, f := range s.flights {
 		if f.settle != nil {
-			f.settle(false)
+			f.settle(forAnotherClient)
 		}
 	}
 	for _, d := range s.queue[s.head:] {
 		if d.Settle != nil {
-			d.Settle(false)
+			d.Settle(forAnotherClient)
 		}
 	}
 }
@@ -103,20 +100,12 @@ func (s *Session) Next() *Delivery {
 		if windowFull || f.Released { // Drain repeats the PUBREL of a released flight
 			return nil
 		}
-		s.next = Delivery{Message: f.message, QoS: f.QoS, Retain: f.Retain, SubscriptionIDs: f.SubscriptionIDs}
-		return &s.next
+		s.builtByNext = Delivery{Message: f.message, QoS: f.QoS, Retain: f.Retain, SubscriptionIDs: f.SubscriptionIDs}
+		return &s.builtByNext
 	}
 
-	d := &s.next
-	switch {
-	case s.Paused || s.RetainedDue() != nil: // due retained messages go first, once the caller supplies them
-		return nil
-	case len(s.retained) > 0:
-		*d = Delivery{Message: s.retained[0], Retain: true}
-		d.Add(s.awaiting[0])
-	case s.head < len(s.queue):
-		d = &s.queue[s.head]
-	default:
+	d := s.nextUnsent()
+	if d == nil {
 		return nil
 	}
 	if d.QoS > 0 && (windowFull || s.sentBytes >= sentBytesMax) {
@@ -125,22 +114,30 @@ func (s *Session) Next() *Delivery {
 	return d
 }
 
-// pop removes the delivery that Next returned, which must not be a retransmission.
-func (s *Session) pop() (d Delivery) {
+// nextUnsent returns the first supplied retained message, or else the head of the queue, or nil.
+func (s *Session) nextUnsent() *Delivery {
+	switch {
+	case s.Paused || s.RetainedDue() != nil: // due retained messages go first, once the caller supplies them
+		return nil
+	case len(s.retained) > 0:
+		s.builtByNext = Delivery{Message: s.retained[0], Retain: true}
+		s.builtByNext.Add(s.awaiting[0])
+		return &s.builtByNext
+	case s.head < len(s.queue):
+		return &s.queue[s.head]
+	}
+	return nil
+}
+
+// popUnsent removes the delivery that nextUnsent returned.
+func (s *Session) popUnsent() Delivery {
 	if len(s.retained) > 0 {
-		d = s.next
-		s.next = Delivery{}
-		s.awaiting[0].Retained.From = d.Message.Offset + 1
-		s.retained = s.retained[1:]
-		s.finishRetained()
-		return d
+		return s.popRetained()
 	}
-	d = s.queue[s.head]
+
+	d := s.queue[s.head]
 	s.queue[s.head] = Delivery{}
-	// The Backlog is meant to go before the retained messages. A publication beyond it is newer, and overtakes them.
-	if d.Message.Retain && s.AwaitsRetained() && !s.awaiting[0].Backlog.Covers(d.Message.Position) {
-		s.overtaken = true
-	}
+	s.noteIfOvertaking(d.Message)
 	s.queuedBytes -= d.Size()
 	s.head++
 	if s.head == len(s.queue) {
@@ -155,16 +152,17 @@ func (s *Session) pop() (d Delivery) {
 
 // Skip drops what Next returned.
 func (s *Session) Skip() {
-	switch f := s.firstToResend(); {
-	case f == nil:
-		if d := s.pop(); d.Settle != nil {
-			d.Settle(true)
+	switch resend := s.firstToResend(); {
+	case resend == nil:
+		d := s.popUnsent()
+		if d.Settle != nil {
+			d.Settle(asFinished)
 		}
-	case f.QoS == 2: // the client may hold the id, and only PUBREL frees it
-		f.Released = true
-		f.message = nil
+	case resend.QoS == 2: // the client may hold the id, and only PUBREL frees it
+		resend.Released = true
+		resend.message = nil
 	default:
-		s.endFlight(s.flightIndex(f.ID))
+		s.endFlight(s.flightIndex(resend.ID))
 	}
 }
 
@@ -203,9 +201,9 @@ func (s *Session) Send(dst []byte, d *Delivery, now Time) (_ []byte, sent bool) 
 	if resend != nil {
 		p.ID = resend.ID
 		p.Dup = true
-		s.markResent(resend)
+		s.clearMustResend(resend)
 	} else {
-		p.ID = s.beginFlight(s.pop())
+		p.ID = s.beginFlight(s.popUnsent())
 	}
 
 	return packet.AppendHead(dst, s.limits.Version, &p), true

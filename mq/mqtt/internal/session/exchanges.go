@@ -21,7 +21,7 @@ import (
 type flight struct {
 	Sent
 	size       int
-	settle     func(finished bool) // only for a shared subscription; false gives the message to another client
+	settle     func(finished bool) // only for a shared subscription
 	mustResend bool                // sent on an earlier connection, and not yet on this one
 	message    *Message            // the message to retransmit; nil if only PUBREL must be repeated
 }
@@ -30,22 +30,22 @@ type flight struct {
 func (s *Session) beginFlight(d Delivery) uint16 {
 	if d.QoS == 0 {
 		if d.Settle != nil {
-			d.Settle(true)
+			d.Settle(asFinished)
 		}
 		return 0
 	}
 
-	s.lastID++
-	for s.lastID == 0 || s.flightIndex(s.lastID) >= 0 { // 0 is no valid packet id
-		s.lastID++
+	s.lastPacketID++
+	for s.lastPacketID == 0 || s.flightIndex(s.lastPacketID) >= 0 { // 0 is no valid packet id
+		s.lastPacketID++
 	}
 	s.flights = append(s.flights, flight{
-		Sent: Sent{Position: d.Message.Position, ID: s.lastID, QoS: d.QoS, Retain: d.Retain, SubscriptionIDs: d.SubscriptionIDs},
+		Sent: Sent{Position: d.Message.Position, ID: s.lastPacketID, QoS: d.QoS, Retain: d.Retain, SubscriptionIDs: d.SubscriptionIDs},
 		size: d.Message.Size, settle: d.Settle,
 	})
 
 	s.sentBytes += d.Message.Size
-	s.sentIDs += len(d.SubscriptionIDs)
+	s.sentSubIDs += len(d.SubscriptionIDs)
 	if d.Settle != nil {
 		s.sharedBytes += d.Message.Size
 	}
@@ -54,7 +54,7 @@ func (s *Session) beginFlight(d Delivery) uint16 {
 		s.unsaved = true
 		s.usedQoS2 = true
 	}
-	return s.lastID
+	return s.lastPacketID
 }
 
 // flightIndex returns the index of the flight with a packet id, or -1.
@@ -74,12 +74,12 @@ func (s *Session) firstToResend() *flight {
 	return &s.flights[slices.IndexFunc(s.flights, func(f flight) bool { return f.mustResend })]
 }
 
-// markResent notes that a flight no longer needs a retransmission.
-func (s *Session) markResent(f *flight) {
+// clearMustResend notes that a flight no longer needs a retransmission.
+func (s *Session) clearMustResend(f *flight) {
 	if f.mustResend {
 		f.mustResend = false
 		f.message = nil
-		s.next = Delivery{} // what Next has returned may be this retransmission
+		s.builtByNext = Delivery{} // what Next has returned may be this retransmission
 		s.resends--
 		s.resendBytes -= f.size
 	}
@@ -88,12 +88,12 @@ func (s *Session) markResent(f *flight) {
 // endFlight removes a delivery from those that await an acknowledgement.
 func (s *Session) endFlight(i int) {
 	f := &s.flights[i]
-	s.markResent(f)
+	s.clearMustResend(f)
 	s.sentBytes -= f.size
-	s.sentIDs -= len(f.SubscriptionIDs)
+	s.sentSubIDs -= len(f.SubscriptionIDs)
 	if f.settle != nil {
 		s.sharedBytes -= f.size
-		f.settle(true)
+		f.settle(asFinished)
 	}
 	if i == 0 && len(s.flights) > 1 { // the usual case, in constant time
 		*f = flight{}
@@ -112,8 +112,10 @@ func (s *Session) Puback(id uint16) {
 
 // Pubrec responds to the PUBREC of a QoS 2 delivery with PUBREL, or ends the delivery if the client has refused it.
 func (s *Session) Pubrec(id uint16, code packet.ReasonCode) {
-	switch i := s.flightIndex(id); {
-	case i < 0 || s.flights[i].QoS != 2:
+	i := s.flightIndex(id)
+	known := i >= 0 && s.flights[i].QoS == 2
+	switch {
+	case !known:
 		if !code.Failed() {
 			s.Reply(&packet.Pubrel{ID: id, Code: packet.PacketIdentifierNotFound})
 		}
@@ -121,7 +123,7 @@ func (s *Session) Pubrec(id uint16, code packet.ReasonCode) {
 		s.endFlight(i)
 	default:
 		s.flights[i].Released = true
-		s.markResent(&s.flights[i])
+		s.clearMustResend(&s.flights[i])
 		s.ReplySaved(&packet.Pubrel{ID: id})
 	}
 }

@@ -48,6 +48,24 @@ func (s *Session) Supply(sub *Subscription, matches []*Message) {
 	s.finishRetained()
 }
 
+// popRetained removes the first supplied message, and returns the delivery that Next has built for it.
+func (s *Session) popRetained() Delivery {
+	d := s.builtByNext
+	s.builtByNext = Delivery{}
+	s.awaiting[0].Retained.From = d.Message.Offset + 1
+	s.retained = s.retained[1:]
+	s.finishRetained()
+	return d
+}
+
+// noteIfOvertaking notes for TakeOvertaken that m leaves the queue. The backlog is meant to go before the retained
+// messages, so only a publication beyond the backlog overtakes them.
+func (s *Session) noteIfOvertaking(m *Message) {
+	if m.Retain && s.AwaitsRetained() && !s.awaiting[0].Backlog.Covers(m.Position) {
+		s.overtaken = true
+	}
+}
+
 // TakeOvertaken reports whether, since the last call, a publication with the retain flag was sent ahead of pending
 // retained messages. The caller must then update its retained messages before Supply, or it might supply an older one.
 func (s *Session) TakeOvertaken() bool {
@@ -58,14 +76,20 @@ func (s *Session) TakeOvertaken() bool {
 
 // finishRetained removes the first awaiting subscription once all its retained messages are sent.
 func (s *Session) finishRetained() {
-	if len(s.retained) == 0 {
-		s.awaiting[0].Retained = Span{}
-		s.retained = nil
-		s.awaiting[0] = nil
-		s.awaiting = s.awaiting[1:]
-		s.subsChanged = true
-		s.pruneAwaiting()
+	if len(s.retained) > 0 {
+		return
 	}
+	s.awaiting[0].Retained = Span{}
+	s.dropFirstAwaiting()
+	s.subsChanged = true
+	s.pruneAwaiting()
+}
+
+// dropFirstAwaiting removes awaiting[0], and the messages that were supplied for it.
+func (s *Session) dropFirstAwaiting() {
+	s.retained = nil
+	s.awaiting[0] = nil
+	s.awaiting = s.awaiting[1:]
 }
 
 // pruneAwaiting drops removed subscriptions from the front of s.awaiting. It filters the whole list only when they are
@@ -73,9 +97,7 @@ func (s *Session) finishRetained() {
 func (s *Session) pruneAwaiting() {
 	removed := func(sub *Subscription) bool { return s.subs[sub.Filter] != sub }
 	for len(s.awaiting) > 0 && removed(s.awaiting[0]) {
-		s.awaiting[0] = nil
-		s.retained = nil
-		s.awaiting = s.awaiting[1:]
+		s.dropFirstAwaiting()
 	}
 	if len(s.awaiting) > 2*len(s.subs) {
 		s.awaiting = slices.DeleteFunc(s.awaiting, removed)

@@ -24,7 +24,7 @@ const (
 	// aliasesMax and aliasBytesMax bound the topics that get an alias.
 	aliasesMax, aliasBytesMax = 32, 256
 	// These are the memory for a flight, and for each subscription identifier of a delivery.
-	flightBytes, idBytes = 128, 4
+	flightBytes, subIDBytes = 128, 4
 )
 
 // Message is a record as subscribers see it. Sessions share it, so it does not change.
@@ -52,8 +52,11 @@ type Delivery struct {
 	Settle func(finished bool)
 }
 
+// The arguments of Delivery.Settle.
+const asFinished, forAnotherClient = true, false
+
 // Size estimates the memory for the delivery and its message.
-func (d *Delivery) Size() int { return d.Message.Size + idBytes*len(d.SubscriptionIDs) }
+func (d *Delivery) Size() int { return d.Message.Size + subIDBytes*len(d.SubscriptionIDs) }
 
 // Add merges a matching subscription into the delivery: the highest QoS wins, and all identifiers are kept.
 func (d *Delivery) Add(sub *Subscription) {
@@ -101,19 +104,19 @@ type Session struct {
 	head        int
 	queuedBytes int
 	stuckAt     Position          // the queue's first message at the last call of Stuck
-	next        Delivery          // what Next returned, unless that is in the queue
+	builtByNext Delivery          // the retransmission or retained message that Next returned
 	aliases     map[string]uint16 // by topic
 
 	// The open exchanges of QoS 1 and 2 (exchanges.go).
-	flights     []flight               // to the client, in the order of sending
-	sentBytes   int                    // the size of the messages in flights
-	sharedBytes int                    // the part of sentBytes for shared subscriptions, whose messages stay in memory
-	resendBytes int                    // the part of sentBytes that awaits its retransmission
-	resends     int                    // how many flights await their retransmission
-	sentIDs     int                    // the number of subscription identifiers in flights
-	lastID      uint16                 // the packet id of the latest flight
-	received    map[uint16]*SequenceID // from the client, as in State.Received
-	usedQoS2    bool                   // in either direction, on this connection
+	flights      []flight               // to the client, in the order of sending
+	sentBytes    int                    // the size of the messages in flights
+	sharedBytes  int                    // the part of sentBytes for shared subscriptions, whose messages stay in memory
+	resendBytes  int                    // the part of sentBytes that awaits its retransmission
+	resends      int                    // how many flights await their retransmission
+	sentSubIDs   int                    // the number of subscription identifiers in flights
+	lastPacketID uint16                 // the packet id of the latest flight
+	received     map[uint16]*SequenceID // from the client, as in State.Received
+	usedQoS2     bool                   // in either direction, on this connection
 
 	replies []byte // encoded packets other than PUBLISH that wait to be sent
 	unsaved bool   // the pending output must not be written before the session is saved
@@ -122,7 +125,7 @@ type Session struct {
 // Resume builds a session from a stored state, which is empty for a new session. messages has the messages of
 // state.Sent that are still in their logs.
 func Resume(state *State, messages map[Position]*Message, limits Limits) *Session {
-	s := &Session{limits: limits, lastID: state.LastID, received: maps.Clone(state.Received)}
+	s := &Session{limits: limits, lastPacketID: state.LastID, received: maps.Clone(state.Received)}
 	for _, sub := range state.Subscriptions {
 		s.Subscribe(&sub)
 	}
@@ -139,7 +142,7 @@ func Resume(state *State, messages map[Position]*Message, limits Limits) *Sessio
 		}
 		s.flights = append(s.flights, f)
 		s.sentBytes += f.size
-		s.sentIDs += len(f.SubscriptionIDs)
+		s.sentSubIDs += len(f.SubscriptionIDs)
 	}
 	s.resends = len(s.flights)
 	s.resendBytes = s.sentBytes
@@ -166,12 +169,12 @@ func (s *Session) Snapshot(state *State, offered Offsets) {
 func (s *Session) SnapshotProgress(state *State, offered Offsets) {
 	// The queue is not stored. The offsets go back to its messages instead, so that they are offered again.
 	for _, d := range s.queue[s.head:] {
-		if at := d.Message.Position; d.Settle == nil && offered.Covers(at) {
-			offered[at.Log][at.Partition] = at.Offset
+		if d.Settle == nil {
+			offered.rewindTo(d.Message.Position)
 		}
 	}
 	state.Next = offered
-	state.LastID = s.lastID
+	state.LastID = s.lastPacketID
 	state.Received = maps.Clone(s.received)
 	for _, f := range s.flights {
 		if f.settle == nil { // deliveries of shared subscriptions are not stored
@@ -184,7 +187,7 @@ func (s *Session) SnapshotProgress(state *State, offered Offsets) {
 func (s *Session) HeldBytes() int {
 	const pointerBytes, receivedBytes = 8, 32
 	messages := s.queuedBytes + s.resendBytes + s.sharedBytes + pointerBytes*cap(s.retained)
-	exchanges := flightBytes*len(s.flights) + idBytes*s.sentIDs + receivedBytes*len(s.received)
+	exchanges := flightBytes*len(s.flights) + subIDBytes*s.sentSubIDs + receivedBytes*len(s.received)
 	return messages + exchanges + len(s.replies)
 }
 
@@ -214,7 +217,7 @@ func (s *Session) DropReplies(n int) { s.replies = slices.Delete(s.replies, 0, n
 // Drain appends the queued replies to dst, and the PUBREL packets of an earlier connection whose turn has come.
 func (s *Session) Drain(dst []byte) []byte {
 	for f := s.firstToResend(); f != nil && f.Released; f = s.firstToResend() {
-		s.markResent(f)
+		s.clearMustResend(f)
 		s.ReplySaved(&packet.Pubrel{ID: f.ID})
 	}
 	dst = append(dst, s.replies...)

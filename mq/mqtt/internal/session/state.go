@@ -39,6 +39,13 @@ func (o Offsets) At(log string, partition int32) int64 {
 // Covers reports whether p lies below the offset of its partition.
 func (o Offsets) Covers(p Position) bool { return p.Offset < o.At(p.Log, p.Partition) }
 
+// rewindTo lowers the offset of p's partition to p, if it is higher.
+func (o Offsets) rewindTo(p Position) {
+	if o.Covers(p) {
+		o[p.Log][p.Partition] = p.Offset
+	}
+}
+
 // Reaches reports whether no offset of o lies below that of other.
 func (o Offsets) Reaches(other Offsets) bool {
 	for log, list := range other {
@@ -210,9 +217,7 @@ func (s *State) Needed() Offsets {
 	}
 	needed := s.Next.Clone()
 	for _, sent := range s.Sent {
-		if needed.Covers(sent.Position) {
-			needed[sent.Log][sent.Partition] = sent.Offset
-		}
+		needed.rewindTo(sent.Position)
 	}
 	return needed
 }
@@ -225,13 +230,15 @@ func (s *State) Orphan(now int64) {
 }
 
 // Ends returns when the session of a client that has left expires.
-func (s *State) Ends() int64 { return s.after(s.Expiry) }
+func (s *State) Ends() int64 { return s.afterLeaving(s.Expiry) }
 
-// after returns the time some seconds after the client has left. For no delay it returns 0, which is in the past by
-// every gateway's clock.
-func (s *State) after(seconds uint32) int64 {
+// atOnce is a time that is in the past by every gateway's clock.
+const atOnce = 0
+
+// afterLeaving returns the time some seconds after the client has left.
+func (s *State) afterLeaving(seconds uint32) int64 {
 	if seconds == 0 {
-		return 0
+		return atOnce
 	}
 	return s.Left + 1000*int64(seconds)
 }
@@ -242,9 +249,9 @@ func (s *State) Due() int64 {
 	willBegun := s.Will != nil && (s.Will.SequenceID != nil || s.Will.Written > 0)
 	switch {
 	case s.Left == 0, willBegun:
-		return 0
+		return atOnce
 	case s.Will != nil:
-		return min(s.after(s.Will.Delay), s.Ends())
+		return min(s.afterLeaving(s.Will.Delay), s.Ends())
 	}
 	return s.Ends()
 }
