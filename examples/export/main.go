@@ -87,13 +87,15 @@ func (e *exporter) start(r *http.Request) (string, error) {
 
 // watch reads the table, which is in memory. Queue.Find would search the queue at every poll.
 func (e *exporter) watch(r *http.Request) (string, error) {
-	if state, err := e.progress.Get("cancelled" + r.URL.EscapedPath()); err == nil {
+	if state, err := e.progress.Get(cancelKey(r.URL.EscapedPath())); err == nil {
 		return state, nil
 	}
 	return e.progress.Get(r.URL.EscapedPath())
 }
 
-// cancel writes a key of its own, since the handler may report progress for another moment.
+// cancelKey is where a cancellation is stored. Under the export's own key, a last report of progress could replace it.
+func cancelKey(export string) string { return "cancelled" + export }
+
 func (e *exporter) cancel(r *http.Request) (string, error) {
 	export := r.URL.EscapedPath()
 	if _, err := e.progress.Get(export); err != nil {
@@ -104,7 +106,7 @@ func (e *exporter) cancel(r *http.Request) (string, error) {
 	if _, err := e.jobs.Cancel(ctx, export); err != nil {
 		return "", err
 	}
-	return "cancelled", e.progress.Put(ctx, "cancelled"+export, "cancelled")
+	return "cancelled", e.progress.Put(ctx, cancelKey(export), "cancelled")
 }
 
 // run handles an export. After a failure or a restart it begins again.
