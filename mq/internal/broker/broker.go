@@ -233,10 +233,13 @@ func (b *Broker) ownerHoldsCluster(img *metadata.Image) bool {
 			return false
 		}
 	}
+	if owner.Cluster { // unlike a Node, a Cluster has all brokers in its process, even those that are down
+		return true
+	}
 
 	// Features also lists the brokers that are down. The ZooKeeper server of such a broker's node may still run.
 	for id := range img.Features {
-		if !owner.Cluster && !owner.Holds(id) {
+		if !owner.Holds(id) {
 			return false
 		}
 	}

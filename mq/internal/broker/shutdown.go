@@ -32,13 +32,13 @@ func (b *Broker) Shutdown(ctx context.Context) error {
 		b.handOver(ctx)
 		b.linger(ctx)
 	}
-	b.groups.Retire() // otherwise Drain would wait for JoinGroup requests, whose timeout the members choose
+	b.groups.Retire() // otherwise the server would wait for JoinGroup requests, whose timeout the members choose
 	b.txns.Retire()
-	err := b.server.Drain(ctx)
+	drainErr := b.server.Drain(ctx)
 	b.clockWatch.Leave(ctx)
 	b.admin.FoldACLs(ctx) // an earlier release may start next, and would not read the journals of ACL changes
-	drained := err == nil
-	return errors.Join(err, b.end(kerr.ErrClosed, drained))
+	clean := drainErr == nil
+	return errors.Join(drainErr, b.end(kerr.ErrClosed, clean))
 }
 
 // RetireQueues is the first step of Shutdown, for a cluster that is about to stop all its brokers.

@@ -42,12 +42,11 @@ type DiskStats struct {
 // disks describes the data directories. It does not ask a disk that has stalled.
 func (b *Broker) disks() (all []DiskStats) {
 	for _, d := range b.dirs.All() {
-		s := DiskStats{Dir: d.Label(), TotalBytes: -1, FreeBytes: -1, Full: d.Full(), Failing: d.Failure() != nil}
-		fault := d.Condition()
-		if !s.Failing {
-			s.Stalled = fault == zklayout.DiskStalled
-			s.Failing = fault == zklayout.DiskFailing
-		}
+		s := DiskStats{Dir: d.Label(), TotalBytes: -1, FreeBytes: -1, Full: d.Full()}
+		failed := d.Failure() != nil
+		condition := d.Condition()
+		s.Failing = failed || condition == zklayout.DiskFailing
+		s.Stalled = !failed && condition == zklayout.DiskStalled
 		if !s.Stalled {
 			s.TotalBytes, s.FreeBytes = d.Size()
 		}
@@ -74,12 +73,8 @@ func (e *events) count(self int32, before, after *metadata.Image, changed []stri
 			if !stateChanged || next.State.Leader != self {
 				continue
 			}
-			// A leader that was no trusted member of the ISR was elected uncleanly, unless it may have joined the ISR
-			// in a state between the two images. An untrusted member may have lost records.
-			trusted := slices.Contains(prev.State.ISR, self) && !slices.Contains(prev.State.Untrusted, self)
-			mayHaveJoined := next.Version > prev.Version+1 && before.Leader(prev) >= 0
 			switch {
-			case !trusted && !mayHaveJoined:
+			case electedUncleanly(before, prev, next):
 				e.unclean.Add(1)
 			case len(next.State.ISR) < len(prev.State.ISR):
 				e.shrinks.Add(1)
@@ -88,6 +83,17 @@ func (e *events) count(self int32, before, after *metadata.Image, changed []stri
 			}
 		}
 	}
+}
+
+// electedUncleanly reports whether next's leader surely was no trusted member of the ISR. before is prev's image.
+func electedUncleanly(before *metadata.Image, prev, next *metadata.Partition) bool {
+	statesSkipped := next.Version > prev.Version+1
+	if statesSkipped && before.Leader(prev) >= 0 {
+		return false // the old leader may have added the new one to the ISR in between
+	}
+	leader := next.State.Leader
+	mayLackRecords := slices.Contains(prev.State.Untrusted, leader)
+	return mayLackRecords || !slices.Contains(prev.State.ISR, leader)
 }
 
 // Stats returns the broker's counters and the state of its replicas.
