@@ -42,10 +42,10 @@ type Config[M fsm.Machine] struct {
 
 // Coordinator has a shard for each partition of one topic that this broker leads. It is safe for concurrent use.
 type Coordinator[M fsm.Machine] struct {
-	cfg   Config[M]
-	wg    sync.WaitGroup
-	wake  chan struct{} // tells followRoles that roles has entries
-	ended chan struct{} // closed by Close
+	cfg          Config[M]
+	wg           sync.WaitGroup
+	rolesChanged chan struct{} // tells followRoles that roles has entries
+	ended        chan struct{} // closed by Close
 
 	alarm           wake.Alarm    // brings the next tick forward, at most once between two ticks
 	tickRequested   chan struct{} // the alarm signals it
@@ -72,7 +72,7 @@ type role struct {
 
 // New returns a Coordinator. Start runs it.
 func New[M fsm.Machine](cfg Config[M]) *Coordinator[M] {
-	c := &Coordinator[M]{cfg: cfg, wake: make(chan struct{}, 1), ended: make(chan struct{})}
+	c := &Coordinator[M]{cfg: cfg, rolesChanged: make(chan struct{}, 1), ended: make(chan struct{})}
 	c.mu.shards = map[int32]*Shard[M]{}
 	c.roles.m = map[int32]role{}
 	c.tickRequested = make(chan struct{}, 1)
@@ -98,14 +98,14 @@ func (c *Coordinator[M]) roleChanged(partition int32, r role) {
 	c.roles.Lock()
 	c.roles.m[partition] = r
 	c.roles.Unlock()
-	wake.Up(c.wake)
+	wake.Up(c.rolesChanged)
 }
 
 // followRoles starts and closes shards, in the order of leader epochs.
 func (c *Coordinator[M]) followRoles() {
 	for {
 		select {
-		case <-c.wake:
+		case <-c.rolesChanged:
 		case <-c.ended:
 			return
 		}

@@ -43,7 +43,6 @@ func (s *Shard[M]) load() error {
 
 // replay passes the partition's records to a new machine. It needs no mutex, since no other goroutine has the machine.
 func (s *Shard[M]) replay(m M) error {
-	loadBatch := s.batchLoader(m)
 	start, end := s.log.Bounds()
 	var buf []byte
 	for next := start; next < end; {
@@ -51,7 +50,7 @@ func (s *Shard[M]) replay(m M) error {
 		if buf, err = s.log.Read(buf[:0], next, loadBytes, end); err != nil {
 			return err
 		}
-		after, err := codec.EachBatch(buf, next, func(h *batch.Header, b []byte) error { return loadBatch(h, b, next) })
+		after, err := codec.EachBatch(buf, next, func(h *batch.Header, b []byte) error { return s.loadBatch(m, h, b, next) })
 		if after == next { // no progress: the batch is unreadable or, without an error, no batch is left before end
 			return err
 		}
@@ -88,36 +87,36 @@ func (s *Shard[M]) open(m M) {
 	s.unlockAndDeliver()
 }
 
-// batchLoader returns a function that loads a batch's records from an offset on. Only an fsm.Transactional gets
-// transactional records and markers.
-func (s *Shard[M]) batchLoader(m M) func(h *batch.Header, b []byte, from int64) error {
-	logSkipped := func(offset int64, err error) {
-		if err != nil {
-			s.cfg.Logger.Warn("a record of a coordinator's state is passed over", "partition", s.partition, "offset", offset, "err", err)
-		}
+// loadBatch loads a batch's records from an offset on.
+func (s *Shard[M]) loadBatch(m M, h *batch.Header, b []byte, from int64) error {
+	if dated, ok := any(m).(fsm.Dated); ok {
+		dated.LoadDate(h.MaxTimestamp)
 	}
-	txns, _ := any(m).(fsm.Transactional)
-	dated, _ := any(m).(fsm.Dated)
+	if !h.IsControl() && !h.IsTransactional() {
+		return codec.Records(h, b, from, func(offset int64, key, value []byte) {
+			s.warnIfSkipped(offset, m.Load(offset, key, value))
+		})
+	}
 
-	return func(h *batch.Header, b []byte, from int64) error {
-		if dated != nil {
-			dated.LoadDate(h.MaxTimestamp)
-		}
-		switch {
-		case !h.IsControl() && !h.IsTransactional():
-			return codec.Records(h, b, from, func(offset int64, key, value []byte) { logSkipped(offset, m.Load(offset, key, value)) })
-		case txns == nil:
-			return nil
-		case !h.IsControl():
-			return codec.Records(h, b, from, func(offset int64, key, value []byte) {
-				logSkipped(offset, txns.LoadTxn(offset, h.ProducerID, key, value))
-			})
-		}
-		marker, err := batch.ParseMarker(*h, b)
-		if err != nil {
-			return err
-		}
-		txns.LoadMarker(h.BaseOffset, h.ProducerID, marker.Type == batch.Commit)
+	txns, takesTransactions := any(m).(fsm.Transactional)
+	if !takesTransactions {
 		return nil
+	}
+	if !h.IsControl() {
+		return codec.Records(h, b, from, func(offset int64, key, value []byte) {
+			s.warnIfSkipped(offset, txns.LoadTxn(offset, h.ProducerID, key, value))
+		})
+	}
+	marker, err := batch.ParseMarker(*h, b)
+	if err != nil {
+		return err
+	}
+	txns.LoadMarker(h.BaseOffset, h.ProducerID, marker.Type == batch.Commit)
+	return nil
+}
+
+func (s *Shard[M]) warnIfSkipped(offset int64, err error) {
+	if err != nil {
+		s.cfg.Logger.Warn("a record of a coordinator's state is passed over", "partition", s.partition, "offset", offset, "err", err)
 	}
 }

@@ -58,7 +58,7 @@ func (s *Shard[M]) run() {
 
 	for {
 		select {
-		case <-s.wake:
+		case <-s.appendRequested:
 			s.appendQueued()
 		case <-s.done:
 			return
@@ -79,7 +79,7 @@ func (s *Shard[M]) appendQueued() {
 		s.mu.Lock()
 	}
 	s.mu.appending = false
-	s.wakeLocked()
+	s.requestAppendLocked()
 }
 
 // writesInBatch returns how many of the oldest writes go into one batch: at least one. A transactional write gets its
@@ -105,11 +105,13 @@ func size(w fsm.Write) int {
 	return n
 }
 
-// appended is a batch of writes that awaits replication.
-type appended struct {
+// pendingBatch is a batch of writes that awaits replication.
+type pendingBatch struct {
 	writes []fsm.Write
-	offset int64 // -1 until it is replicated
+	offset int64 // of its first record, or notReplicated
 }
+
+const notReplicated = -1
 
 // appendBatch appends writes as one batch, and reports the outcome to the machine.
 func (s *Shard[M]) appendBatch(writes []fsm.Write) {
@@ -122,11 +124,11 @@ func (s *Shard[M]) appendBatch(writes []fsm.Write) {
 	}()
 
 	now := s.cfg.Clock.Now()
-	a := &appended{writes: writes, offset: -1}
+	a := &pendingBatch{writes: writes, offset: notReplicated}
 	for _, w := range writes {
 		for _, r := range w.Records {
 			if err := b.Append(now, r.Key, r.Value, nil); err != nil {
-				s.written(a, -1, kerr.MessageTooLarge)
+				s.written(a, notReplicated, kerr.MessageTooLarge)
 				return
 			}
 		}
@@ -143,13 +145,13 @@ func (s *Shard[M]) appendBatch(writes []fsm.Write) {
 	}
 
 	s.mu.Lock()
-	s.mu.appended = append(s.mu.appended, a)
+	s.mu.inFlight = append(s.mu.inFlight, a)
 	s.mu.Unlock()
 	s.log.Append(s.epoch, b.Build(spec), guard, func(offset int64, code kerr.Code) { s.written(a, offset, code) })
 }
 
 // written records a batch's outcome. Outcomes may arrive concurrently; the machine gets successes in log order.
-func (s *Shard[M]) written(a *appended, offset int64, code kerr.Code) {
+func (s *Shard[M]) written(a *pendingBatch, offset int64, code kerr.Code) {
 	s.mu.Lock()
 	if s.mu.closed {
 		s.mu.Unlock()
@@ -158,18 +160,18 @@ func (s *Shard[M]) written(a *appended, offset int64, code kerr.Code) {
 
 	a.offset = offset
 	if code != kerr.None {
-		s.mu.appended = slices.DeleteFunc(s.mu.appended, func(other *appended) bool { return other == a })
+		s.mu.inFlight = slices.DeleteFunc(s.mu.inFlight, func(other *pendingBatch) bool { return other == a })
 		s.reportWrittenLocked(a, clientCode(code))
 	}
-	for len(s.mu.appended) > 0 && s.mu.appended[0].offset >= 0 {
-		s.reportWrittenLocked(s.mu.appended[0], kerr.None)
-		s.mu.appended = s.mu.appended[1:]
+	for len(s.mu.inFlight) > 0 && s.mu.inFlight[0].offset > notReplicated {
+		s.reportWrittenLocked(s.mu.inFlight[0], kerr.None)
+		s.mu.inFlight = s.mu.inFlight[1:]
 	}
 	s.unlockAndDeliver()
 }
 
 // reportWrittenLocked reports the outcome of a batch's writes to the machine.
-func (s *Shard[M]) reportWrittenLocked(a *appended, code kerr.Code) {
+func (s *Shard[M]) reportWrittenLocked(a *pendingBatch, code kerr.Code) {
 	offset := a.offset
 	for _, w := range a.writes {
 		s.mu.machine.Written(w.ID, offset, code)

@@ -20,14 +20,14 @@ import (
 // queued writes in order, and the goroutine that called the machine delivers the replies after unlocking.
 type Shard[M fsm.Machine] struct {
 	role
-	cfg       *Config[M]
-	alarm     *wake.Alarm // brings the coordinator's next tick forward
-	partition int32
-	wake      chan struct{} // tells run to append the queued writes
-	done      chan struct{} // closed by Close
-	loaded    chan struct{} // closed when the machine is loaded
-	paused    int64         // how long the process had been paused in all at the last readClock, in milliseconds
-	builder   batch.Builder // belongs to the goroutine that is appending
+	cfg             *Config[M]
+	alarm           *wake.Alarm // brings the coordinator's next tick forward
+	partition       int32
+	appendRequested chan struct{} // tells run to append the queued writes
+	done            chan struct{} // closed by Close
+	loaded          chan struct{} // closed when the machine is loaded
+	pausedMillis    int64         // how long the process had been paused in all at the last readClock
+	builder         batch.Builder // belongs to the goroutine that is appending
 
 	mu struct {
 		sync.Mutex
@@ -41,8 +41,8 @@ type Shard[M fsm.Machine] struct {
 		queuedWrites []fsm.Write
 		// appending is set while a goroutine drains queuedWrites; it checks them again before it stops.
 		appending bool
-		// appended holds, in log order, the batches whose outcome the machine has not been told yet.
-		appended []*appended
+		// inFlight holds, in log order, the batches whose outcome the machine has not been told yet.
+		inFlight []*pendingBatch
 		// deferredReports wait for the machine to be loaded.
 		deferredReports []func(m M, now int64)
 		// effects are pending, oldest first; runningEffects is set while a goroutine runs them.
@@ -52,8 +52,8 @@ type Shard[M fsm.Machine] struct {
 }
 
 func newShard[M fsm.Machine](cfg *Config[M], alarm *wake.Alarm, partition int32, r role) *Shard[M] {
-	s := &Shard[M]{role: r, cfg: cfg, alarm: alarm, partition: partition, wake: make(chan struct{}, 1), done: make(chan struct{}), loaded: make(chan struct{})}
-	s.paused = cfg.Clock.Running().Paused().Milliseconds()
+	s := &Shard[M]{role: r, cfg: cfg, alarm: alarm, partition: partition, appendRequested: make(chan struct{}, 1), done: make(chan struct{}), loaded: make(chan struct{})}
+	s.pausedMillis = cfg.Clock.Running().Paused().Milliseconds()
 	s.mu.machine = cfg.New()
 	s.mu.waiting = map[fsm.Token]func(any){}
 	return s
@@ -107,10 +107,10 @@ func (s *Shard[M]) Do(fn func(m M, now int64)) kerr.Code {
 // also tells the machine of a new pause, and how to convert its time to wall-clock dates. The caller holds mu.
 func (s *Shard[M]) readClock(m M) (now int64) {
 	r, paused := s.cfg.Clock.ReadPaused()
-	if pausable, ok := any(m).(fsm.Pausable); ok && paused != s.paused {
-		pausable.Paused(paused - s.paused)
+	if pausable, ok := any(m).(fsm.Pausable); ok && paused != s.pausedMillis {
+		pausable.Paused(paused - s.pausedMillis)
 	}
-	s.paused = paused
+	s.pausedMillis = paused
 
 	now = r.Steady - paused
 	// Each lead is what the machine adds to its time to get a date: the present one, or the one up to which old data
@@ -144,7 +144,7 @@ func AskNow[R any, M fsm.Machine](s *Shard[M], request func(m M, now int64, toke
 	callerAppends := false
 	code := s.Do(func(m M, now int64) {
 		callerAppends = !s.mu.appending
-		s.mu.appending = true // keeps wakeLocked from handing the request's writes to run
+		s.mu.appending = true // keeps requestAppendLocked from handing the request's writes to run
 		request(m, now, expectLocked(s, done))
 	})
 	if callerAppends {
@@ -160,11 +160,11 @@ func expectLocked[R any, M fsm.Machine](s *Shard[M], done func(R)) fsm.Token {
 	return s.mu.token
 }
 
-// wakeLocked makes run append the queued writes, unless a goroutine is already appending.
-func (s *Shard[M]) wakeLocked() {
+// requestAppendLocked makes run append the queued writes, unless a goroutine is already appending.
+func (s *Shard[M]) requestAppendLocked() {
 	if len(s.mu.queuedWrites) > 0 && !s.mu.appending {
 		s.mu.appending = true
-		s.wake <- struct{}{} // never blocks: run took the last signal before appending was cleared
+		s.appendRequested <- struct{}{} // never blocks: run took the last signal before appending was cleared
 	}
 }
 
@@ -189,7 +189,7 @@ func (s *Shard[M]) unlockAndDeliver() {
 		s.mu.effects = append(s.mu.effects, rd.Effects...)
 		if len(rd.Writes) > 0 {
 			s.mu.queuedWrites = append(s.mu.queuedWrites, rd.Writes...)
-			s.wakeLocked()
+			s.requestAppendLocked()
 		}
 	}
 	if len(s.mu.waiting) > 0 {
@@ -231,7 +231,7 @@ func (s *Shard[M]) Close() {
 	}
 	s.mu.closed = true
 	s.mu.queuedWrites = nil
-	s.mu.appended = nil
+	s.mu.inFlight = nil
 	s.mu.deferredReports = nil
 	s.mu.effects = nil
 	close(s.done)

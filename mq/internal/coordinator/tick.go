@@ -87,9 +87,9 @@ func (c *Coordinator[M]) awaitTick(t *time.Timer) bool {
 	}
 }
 
-// untilTick returns the time until the next periodic tick, or until the first tick after the next deadline if that
-// comes sooner. untilDeadline is the time until that deadline. Package beat aligns the ticks, so that the timers of a
-// process fire together.
+// untilTick returns the time until the next periodic tick, or until the first tick after the deadline if that comes
+// sooner. beat.Next(least, period) is the time until the first multiple of period that is more than least away, so that
+// the timers of a process fire together.
 func (c *Coordinator[M]) untilTick(untilDeadline time.Duration) time.Duration {
 	period := beat.QuietPeriod
 	if time.Since(c.tickRequestedAt) < followUpTime {
@@ -97,8 +97,8 @@ func (c *Coordinator[M]) untilTick(untilDeadline time.Duration) time.Duration {
 	}
 
 	const waitMin = TickPeriod / 8                                // keeps the timer from being due at once
-	untilDeadline = min(untilDeadline, period) - time.Millisecond // the machines' time is rounded down
+	deadlineWait := min(untilDeadline, period) - time.Millisecond // the machines' time is rounded down
 	untilPeriodicTick := beat.Next(waitMin, period)
-	untilDeadlineTick := beat.Next(max(untilDeadline, waitMin), TickPeriod)
+	untilDeadlineTick := beat.Next(max(deadlineWait, waitMin), TickPeriod)
 	return min(untilPeriodicTick, untilDeadlineTick)
 }
