@@ -51,6 +51,9 @@ func (g *Group) assignor() string {
 	return best
 }
 
+// runAssignor returns new targets, in the order of sortedMembers.
+func (g *Group) runAssignor() [][]Partition { return assignorNamed(g.assignor())(g.assignorInput()) }
+
 // computeTargets computes the target assignment for the group's epoch. For N members that takes about N microseconds,
 // so it runs at most once in N milliseconds. When a thousand members join at once, most of them share one computation.
 func (g *Group) computeTargets() {
@@ -61,7 +64,7 @@ func (g *Group) computeTargets() {
 		g.scheduleTick(g.assignAt)
 		return
 	}
-	for i, next := range assignorNamed(g.assignor())(g.assignorInput()) {
+	for i, next := range g.runAssignor() {
 		m := g.sortedMembers[i]
 		slices.SortFunc(next, Partition.compare)
 		if !slices.Equal(next, m.target) {
@@ -81,7 +84,7 @@ func (g *Group) targetIncomplete() bool {
 	if g.targetEpoch < g.epoch {
 		return false
 	}
-	for i, next := range assignorNamed(g.assignor())(g.assignorInput()) {
+	for i, next := range g.runAssignor() {
 		m := g.sortedMembers[i]
 		slices.SortFunc(next, Partition.compare)
 		reconciled := m.state == stable && m.epoch == g.targetEpoch
@@ -112,9 +115,8 @@ type subscribedTopic struct {
 	id         zklayout.ID
 	partitions int
 	pool       *pool
-	// subscribers holds the indexes of the classes that include the topic. A class is the members with one
-	// subscription.
-	subscribers []int
+	// classes numbers the classes that subscribe to the topic, ascending. A class is the members with one subscription.
+	classes []int
 	// keptByOwner marks the partitions that stay with their current member.
 	keptByOwner []bool
 }
@@ -150,13 +152,13 @@ func (p *assignorInput) buildPools(classMembers [][]int) {
 	var key []byte
 	for _, t := range topics {
 		key = key[:0]
-		for _, class := range t.subscribers {
+		for _, class := range t.classes {
 			key = binary.BigEndian.AppendUint32(key, uint32(class))
 		}
 		t.pool = poolByClasses[string(key)]
 		if t.pool == nil {
 			t.pool = &pool{}
-			for _, class := range t.subscribers {
+			for _, class := range t.classes {
 				t.pool.members = append(t.pool.members, classMembers[class]...)
 			}
 			slices.Sort(t.pool.members)
@@ -180,8 +182,9 @@ func (p *assignorInput) subscribe(topics Topics, name string, class int) {
 		t = &subscribedTopic{id: id, partitions: n, keptByOwner: make([]bool, n)}
 		p.topics[id] = t
 	}
-	if k := len(t.subscribers); k == 0 || t.subscribers[k-1] != class {
-		t.subscribers = append(t.subscribers, class)
+	repeated := len(t.classes) > 0 && t.classes[len(t.classes)-1] == class // by name and by regular expression
+	if !repeated {
+		t.classes = append(t.classes, class)
 	}
 }
 

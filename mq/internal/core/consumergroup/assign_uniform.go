@@ -75,7 +75,7 @@ func (u *uniformAssignor) keep() {
 
 // assignFree gives the unassigned partitions of a pool to the least loaded members.
 func (u *uniformAssignor) assignFree(pool *pool) {
-	least := byLoad{load: u.load, members: append([]int(nil), pool.members...), sign: 1}
+	least := byLoad{load: u.load, members: slices.Clone(pool.members)}
 	heap.Init(&least)
 	for _, t := range pool.topics {
 		for index, taken := range t.keptByOwner {
@@ -91,8 +91,8 @@ func (u *uniformAssignor) assignFree(pool *pool) {
 // top of each heap, so the order below may be stale and another pass may be needed. Each move is decided on current
 // loads.
 func (u *uniformAssignor) rebalancePool(pool *pool) (moved bool) {
-	least := byLoad{load: u.load, members: append([]int(nil), pool.members...), sign: 1}
-	most := byLoad{load: u.load, sign: -1, soonest: u.members}
+	least := byLoad{load: u.load, members: slices.Clone(pool.members)}
+	most := byLoad{load: u.load, mostFirst: true, all: u.members}
 	for _, i := range pool.members {
 		if len(u.assigned[pool][i]) > 0 {
 			most.members = append(most.members, i)
@@ -121,14 +121,12 @@ func (u *uniformAssignor) rebalancePool(pool *pool) (moved bool) {
 	return moved
 }
 
-// byLoad is a heap of members with the least loaded on top, or the most loaded if sign is -1.
+// byLoad is a heap of members with the least loaded on top, unless mostFirst is set.
 type byLoad struct {
-	load    []int
-	members []int
-	sign    int
-	// soonest, if set, lists all members and breaks ties: the member whose heartbeat is due next comes first, since it
-	// can revoke a partition soonest.
-	soonest []*member
+	load      []int
+	members   []int
+	mostFirst bool
+	all       []*member // by index; needed only with mostFirst
 }
 
 func (h *byLoad) Len() int { return len(h.members) }
@@ -136,10 +134,14 @@ func (h *byLoad) Len() int { return len(h.members) }
 func (h *byLoad) Less(a, b int) bool {
 	i, j := h.members[a], h.members[b]
 	if h.load[i] != h.load[j] {
-		return h.load[i]*h.sign < h.load[j]*h.sign
+		if h.mostFirst {
+			return h.load[i] > h.load[j]
+		}
+		return h.load[i] < h.load[j]
 	}
-	if h.soonest != nil && h.soonest[i].nextHeartbeatAt != h.soonest[j].nextHeartbeatAt {
-		return h.soonest[i].nextHeartbeatAt < h.soonest[j].nextHeartbeatAt
+	// The member whose heartbeat is due next can revoke a partition soonest.
+	if h.mostFirst && h.all[i].nextHeartbeatAt != h.all[j].nextHeartbeatAt {
+		return h.all[i].nextHeartbeatAt < h.all[j].nextHeartbeatAt
 	}
 	return i < j
 }

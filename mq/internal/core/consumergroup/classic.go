@@ -106,10 +106,11 @@ func (g *Group) classicJoin(j *classicgroup.Join) classicgroup.JoinReply {
 	if code := g.checkJoin(j); code != kerr.None {
 		return refuse(code, j.MemberID)
 	}
-	next, owned, ok := classicProfile(g.topics, &classicgroup.HandedMember{Protocols: j.Protocols, MemberSnapshot: classicgroup.MemberSnapshot{
+	joiner := classicgroup.MemberSnapshot{
 		InstanceID: j.InstanceID, ClientID: j.ClientID, ClientHost: j.ClientHost,
 		SessionTimeout: j.SessionTimeout, RebalanceTimeout: cmp.Or(max(j.RebalanceTimeout, 0), j.SessionTimeout),
-	}})
+	}
+	newProfile, owned, ok := classicProfile(g.topics, &classicgroup.HandedMember{MemberSnapshot: joiner, Protocols: j.Protocols})
 	if !ok {
 		return refuse(kerr.InconsistentGroupProtocol, j.MemberID)
 	}
@@ -122,8 +123,8 @@ func (g *Group) classicJoin(j *classicgroup.Join) classicgroup.JoinReply {
 		return refuse(code, j.MemberID)
 	}
 
-	next.instance = cmp.Or(next.instance, m.instance)
-	g.updateProfile(m, next)
+	newProfile.instance = cmp.Or(newProfile.instance, m.instance)
+	g.updateProfile(m, newProfile)
 	g.computeTargets()
 	g.reconcile(m, owned)
 	m.joinOrSyncDeadline = g.now + m.rebalanceTimeout
@@ -134,7 +135,7 @@ func (g *Group) classicJoin(j *classicgroup.Join) classicgroup.JoinReply {
 // checkJoin validates a JoinGroup. The classic members must have an assignor in common, because the group may be
 // downgraded later.
 func (g *Group) checkJoin(j *classicgroup.Join) kerr.Code {
-	common := func(p classicgroup.Protocol) bool {
+	acceptedByAll := func(p classicgroup.Protocol) bool {
 		return !slices.ContainsFunc(g.sortedMembers, func(m *member) bool { return !m.accepts(p.Name) })
 	}
 	switch {
@@ -142,7 +143,7 @@ func (g *Group) checkJoin(j *classicgroup.Join) kerr.Code {
 		return kerr.CoordinatorLoadInProgress
 	case !g.cfg.classic.AllowsSession(j.SessionTimeout):
 		return kerr.InvalidSessionTimeout
-	case j.ProtocolType != protocolType || !slices.ContainsFunc(j.Protocols, common):
+	case j.ProtocolType != protocolType || !slices.ContainsFunc(j.Protocols, acceptedByAll):
 		return kerr.InconsistentGroupProtocol
 	}
 	return kerr.None
@@ -164,17 +165,25 @@ func (g *Group) identifyClassic(j *classicgroup.Join) (*member, kerr.Code) {
 		return g.replaceStatic(static, j.NewMemberID), kerr.None
 	}
 	m, code := g.findMember(j.MemberID, j.InstanceID)
-	_, isPending := g.pendingIDs[j.MemberID]
-	maps.DeleteFunc(g.pendingIDs, func(id string, until int64) bool { return id == j.MemberID || until <= g.now })
-	// A new member has no id, or is dynamic and returns with the id that MEMBER_ID_REQUIRED has given it.
+	_, isPending := g.pendingIDs[j.MemberID] // MEMBER_ID_REQUIRED has handed out this id, which is good for one join
+	delete(g.pendingIDs, j.MemberID)
+	maps.DeleteFunc(g.pendingIDs, func(_ string, expiry int64) bool { return expiry <= g.now })
+
 	isNew := j.MemberID == "" || (j.InstanceID == "" && isPending)
 	switch {
-	case m != nil && !m.classic():
-		return nil, kerr.UnknownMemberID
-	case m != nil:
-		return m, kerr.None
-	case !isNew:
+	case m == nil && isNew:
+		return g.admitClassic(j)
+	case m == nil:
 		return nil, code
+	case !m.classic():
+		return nil, kerr.UnknownMemberID
+	}
+	return m, kerr.None
+}
+
+// admitClassic adds a new member, unless the group is full or the member must first come back with an id.
+func (g *Group) admitClassic(j *classicgroup.Join) (*member, kerr.Code) {
+	switch {
 	case g.cfg.full(len(g.sortedMembers) + len(g.pendingIDs)):
 		return nil, kerr.GroupMaxSizeReached
 	case j.MemberID == "" && j.InstanceID == "" && j.RequireKnownMemberID:

@@ -12,14 +12,11 @@ import (
 // This file decodes and encodes the subscriptions and assignments that classic consumers embed in their requests. A
 // classic group passes them on unread, but a consumer group (KIP-848) with classic members has to understand them.
 // A profile is the metadata that a member has sent about itself.
-//
-// Our own client asks for the assignor wire.ClassicRange when its user has chosen no protocol. Such a member can fall
-// back to the classic protocol.
 
 // protocolType is the protocol type with which classic consumers join.
 const protocolType = "consumer"
 
-// roundRobin is the assignor that a member with wire.ClassicRange has besides range.
+// roundRobin names the round robin assignor of classic clients.
 const roundRobin = "roundrobin"
 
 // commonAssignors are the assignors built into Kafka's clients. They work even if an assignment's user data is lost.
@@ -114,13 +111,20 @@ func (g *Group) snapshot(m *member) classicgroup.MemberSnapshot {
 	}
 }
 
-// rejectsRange reports whether the member is classic and either lacks the range assignor or prefers round robin to it.
-// These are the two assignors that a member with wire.ClassicRange offers in a classic group.
-func (p *profile) rejectsRange() bool {
-	for _, q := range p.protocols {
-		if q.Name == rangeAssignor || q.Name == roundRobin {
-			return q.Name == roundRobin
+// forcesFallback reports whether this member makes our own clients leave the consumer protocol for the classic one.
+// Unless their user has chosen a protocol, those clients get the range assignor here, and offer range and round robin
+// in a classic group. They fall back for a classic member that would not vote for range between these two.
+func (p *profile) forcesFallback() bool {
+	if !p.classic() {
+		return false
+	}
+	for _, assignor := range p.protocols { // in order of preference
+		switch assignor.Name {
+		case rangeAssignor:
+			return false
+		case roundRobin:
+			return true
 		}
 	}
-	return p.classic() // it offers neither assignor
+	return true
 }

@@ -37,9 +37,9 @@ type Group struct {
 	// in use.
 	subscribersByTopic map[string]int
 	patterns           map[string]*pattern
-	// classicMembers counts the members of the classic protocol. rejectingRange counts those that do not prefer the
-	// range assignor.
-	classicMembers, rejectingRange int
+	// classicMembers counts the members of the classic protocol. forcingFallback counts those whose assignors send
+	// our own clients back to that protocol.
+	classicMembers, forcingFallback int
 	// autoUpgraded is set when a member with wire.ClassicRange joins: its client, not its user, chose this protocol.
 	// The flag is cleared when another kind of member joins the empty group.
 	autoUpgraded bool
@@ -211,34 +211,37 @@ func (g *Group) blockingOwner(m *member) *member {
 const handoverTime = 10
 
 // heartbeatInterval returns the time until a member's next heartbeat, in milliseconds.
-//
-// Unless the group configures an interval, it aims at 200 heartbeats a second for the whole group, so that small groups
-// learn of changes sooner. The result lies between a fifth of Config.HeartbeatInterval and all of it. A member that
-// awaits partitions or a new target sends ten times as often, and just after the owner that it waits for.
+// A member that awaits partitions or a new target sends ten times as often as usual, and just after the member that
+// still owns one of those partitions.
 func (g *Group) heartbeatInterval(m *member) int64 {
+	usual := g.usualHeartbeatInterval(m)
+	awaitsPartitions := m.state == awaiting
+	awaitsTarget := m.epoch < g.epoch && m.state != revoking // a revoking member must first give partitions back
+	if !awaitsPartitions && !awaitsTarget {
+		return max(usual, 1)
+	}
+
+	interval := usual / 10
+	if owner := g.blockingOwner(m); owner != nil {
+		ownerDueIn := owner.nextHeartbeatAt - g.now
+		ownerLateBy := g.now - owner.nextHeartbeatAt // the later the owner is, the further the member backs off
+		interval = min(interval, max(ownerDueIn, ownerLateBy)+handoverTime)
+	}
+	return max(interval, 1)
+}
+
+// usualHeartbeatInterval aims at 200 heartbeats a second for the whole group, so that small groups learn of changes
+// sooner. An interval in the group's settings takes precedence.
+func (g *Group) usualHeartbeatInterval(m *member) int64 {
 	const millisPerMember = 1000 / 200
 	longest := g.cfg.HeartbeatInterval
 	shortest := max(longest/5, g.cfg.HeartbeatIntervalMin)
 	bySize := min(longest, max(shortest, millisPerMember*int64(len(g.sortedMembers))))
 	interval := cmp.Or(g.settings().HeartbeatInterval, bySize)
 	if m.sessionTimeout > 0 { // the member has chosen its own, which may be short
-		interval = min(interval, g.sessionTimeout(m)/3)
+		return min(interval, g.sessionTimeout(m)/3)
 	}
-
-	// A revoking member must give partitions back before it enters the next epoch. An awaiting member waits for
-	// partitions that others have not revoked yet.
-	awaitsTarget := m.epoch < g.epoch && m.state != revoking
-	if m.state == awaiting || awaitsTarget {
-		interval /= 10
-		if owner := g.blockingOwner(m); owner != nil {
-			untilOwner := owner.nextHeartbeatAt - g.now
-			if untilOwner < 0 { // the later the owner is, the further the member backs off
-				untilOwner = -untilOwner
-			}
-			interval = min(interval, untilOwner+handoverTime)
-		}
-	}
-	return max(interval, 1)
+	return interval
 }
 
 // state is the group's state, by Kafka's names.

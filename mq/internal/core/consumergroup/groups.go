@@ -22,19 +22,19 @@ type Groups struct {
 	cfg    Config
 	now    int64
 	topics Topics
-	// topicsCurrent means that the groups know the current topics; topicsAt is the earliest time of the next update.
-	topicsCurrent bool
-	topicsAt      int64
-	byName        map[string]*entry
+	// topicsCurrent means that the groups know the current topics. No update runs before updateTopicsAt.
+	topicsCurrent  bool
+	updateTopicsAt int64
+	byName         map[string]*entry
 	// sortedGroups holds the same entries, sorted by name.
 	sortedGroups []*entry
 	loading      bool
-	// writes are in flight, oldest first; lastWrite is the newest one's id.
-	writes    []*write
-	lastWrite uint64
-	expireAt  int64 // the time of the next deleteUnused
-	ready     fsm.Ready
-	shares    shareGroups
+	// writes are in flight, oldest first; writesQueued numbers them.
+	writes       []*write
+	writesQueued uint64
+	expireAt     int64 // the time of the next deleteUnused
+	ready        fsm.Ready
+	shares       shareGroups
 }
 
 const (
@@ -58,7 +58,7 @@ func NewGroups(cfg Config, classic classicgroup.Config) *Groups {
 		if s := g.shares.byName[name]; s != nil {
 			return s
 		}
-		if e := g.byName[name]; e != nil && !e.deleted {
+		if e := g.consumer(name); e != nil {
 			return e
 		}
 		return nil
@@ -69,18 +69,23 @@ func NewGroups(cfg Config, classic classicgroup.Config) *Groups {
 // Load implements fsm.Machine. The log may have a classic group and a consumer protocol group of one name, and the one
 // whose own record comes later counts.
 func (g *Groups) Load(offset int64, key, value []byte) error {
-	if isShareKey(key) {
+	switch {
+	case isShareKey(key):
 		return g.shares.load(key, value)
-	}
-	if !Owns(key) { // an offset, or a classic group's record
-		k, err := classicgroup.ParseKey(key)
-		isClassicGroup := err == nil && !k.IsOffset && value != nil
-		if isClassicGroup && g.byName[k.Group] != nil {
-			g.byName[k.Group].deleted = true // a classic group has taken the name
-		}
-		return g.Groups.Load(offset, key, value)
+	case Owns(key):
+		return g.loadConsumerRecord(offset, key, value)
 	}
 
+	k, err := classicgroup.ParseKey(key)
+	isClassicGroup := err == nil && !k.IsOffset && value != nil
+	if isClassicGroup && g.byName[k.Group] != nil {
+		g.byName[k.Group].deleted = true // a classic group has taken the name
+	}
+	return g.Groups.Load(offset, key, value)
+}
+
+// loadConsumerRecord loads a record of a consumer protocol group. A nil value is a tombstone.
+func (g *Groups) loadConsumerRecord(offset int64, key, value []byte) error {
 	name, k, err := parseKey(key)
 	if err != nil || k.kind == keyTopics { // only Kafka 3.7 to 4.0 write keyTopics
 		return err
@@ -156,7 +161,7 @@ func (g *Groups) updateTopics() {
 		})
 	}
 	g.topicsCurrent = true
-	g.topicsAt = g.now + topicsPeriod
+	g.updateTopicsAt = g.now + topicsPeriod
 }
 
 // Tick implements fsm.Machine.
@@ -167,7 +172,7 @@ func (g *Groups) Tick(now int64) {
 	if g.loading {
 		g.finishLoading()
 	}
-	if !g.topicsCurrent && g.topics != nil && g.now >= g.topicsAt {
+	if !g.topicsCurrent && g.topics != nil && g.now >= g.updateTopicsAt {
 		g.updateTopics()
 	}
 
@@ -179,7 +184,7 @@ func (g *Groups) Tick(now int64) {
 		if len(e.unsaved) > 0 && g.now >= e.retryAt {
 			g.save(e)
 		}
-		g.downgrade(e) // only if all its remaining members are classic
+		g.downgradeIfAllClassic(e)
 	}
 
 	if g.now >= g.expireAt {

@@ -12,12 +12,12 @@ import (
 // partitions and leaves.
 //
 //  1. check validates the request by itself.
-//  2. identify finds or adds the member, and fences one with a wrong epoch.
+//  2. identify finds the member, and fences one with a wrong epoch. identifyJoiner may add it.
 //  3. updateProfile stores its subscription, and computeTargets computes new targets if the group has changed.
 //  4. reconcile moves the member one step towards its target, and the reply has the resulting assignment.
 //
 // Our own client asks for the assignor wire.ClassicRange when its user has chosen no protocol. Such a member is sent
-// back to the classic protocol if a classic member prefers another assignor.
+// back to the classic protocol if a classic member prefers another assignor. forcingFallback counts those.
 //
 // A member's profile is what it has sent about itself, and its target is the assignment that it should end up with.
 // Three values of a heartbeat's epoch are commands: JoinEpoch, LeaveEpoch, and PauseEpoch, with which a static member
@@ -63,30 +63,45 @@ func supportedAssignor(name string) bool {
 
 // heartbeat handles a heartbeat that has passed check.
 func (g *Group) heartbeat(hb *Heartbeat) HeartbeatReply {
-	if hb.Epoch == LeaveEpoch || hb.Epoch == PauseEpoch {
+	switch hb.Epoch {
+	case JoinEpoch:
+		return g.join(hb)
+	case LeaveEpoch, PauseEpoch:
 		return g.leave(hb)
-	}
-	if hb.Epoch == JoinEpoch && hb.classicRange() {
-		if g.rejectingRange > 0 { // some classic member prefers another assignor
-			return assignorMismatch
-		}
-		g.delayFirstTarget()
 	}
 
 	m, code, message := g.identify(hb)
 	if code != kerr.None {
 		return refused(code, message)
 	}
-	if hb.Epoch != JoinEpoch && m.assignor == wire.ClassicRange && g.rejectingRange > 0 {
+	if m.assignor == wire.ClassicRange && g.forcingFallback > 0 {
 		g.restartSession(m) // the member needs its session to commit before it leaves
-		return assignorMismatch
+		return fallBackToClassic
+	}
+	return g.advance(m, hb)
+}
+
+// join handles the heartbeat with which a member joins or rejoins.
+func (g *Group) join(hb *Heartbeat) HeartbeatReply {
+	if hb.canFallBack() {
+		if g.forcingFallback > 0 {
+			return fallBackToClassic
+		}
+		g.delayFirstTarget()
+	}
+	m, code, message := g.identifyJoiner(hb)
+	if code != kerr.None {
+		return refused(code, message)
 	}
 
-	if hb.Epoch == JoinEpoch {
-		// autoUpgraded records that a client, and not its user, has chosen this protocol for the group.
-		hasOtherMembers := len(g.sortedMembers) > 1
-		g.autoUpgraded = hb.classicRange() || (g.autoUpgraded && hasOtherMembers)
-	}
+	// autoUpgraded records that a client, and not its user, has chosen this protocol for the group.
+	hasOtherMembers := len(g.sortedMembers) > 1
+	g.autoUpgraded = hb.canFallBack() || (g.autoUpgraded && hasOtherMembers)
+	return g.advance(m, hb)
+}
+
+// advance applies an accepted heartbeat: steps 3 and 4 above.
+func (g *Group) advance(m *member, hb *Heartbeat) HeartbeatReply {
 	m.joinOrSyncDeadline = 0 // only a classic member owes a JoinGroup or SyncGroup
 	g.updateProfile(m, m.profile.updated(hb))
 	g.computeTargets()
@@ -106,8 +121,8 @@ func (g *Group) heartbeat(hb *Heartbeat) HeartbeatReply {
 	return r
 }
 
-// classicRange reports whether the member asks for wire.ClassicRange.
-func (hb *Heartbeat) classicRange() bool {
+// canFallBack reports whether the member may be sent back to the classic protocol.
+func (hb *Heartbeat) canFallBack() bool {
 	return hb.Assignor != nil && *hb.Assignor == wire.ClassicRange
 }
 
@@ -121,14 +136,9 @@ func (g *Group) delayFirstTarget() {
 	}
 }
 
-// identify returns the sender of a heartbeat, and adds it to the group if it is joining. An error code comes with a
-// message for the client.
+// identify returns the sender of a heartbeat, which must be a member. An error code comes with its message.
 func (g *Group) identify(hb *Heartbeat) (*member, kerr.Code, string) {
 	id := cmp.Or(hb.MemberID, hb.NewMemberID)
-	if hb.Epoch == JoinEpoch {
-		return g.identifyJoiner(hb, id)
-	}
-
 	m, static := g.members[id], g.byInstanceID[hb.InstanceID]
 	isStatic := hb.InstanceID != ""
 	switch {
@@ -146,7 +156,8 @@ func (g *Group) identify(hb *Heartbeat) (*member, kerr.Code, string) {
 
 // identifyJoiner is identify for a joining member, which is new, rejoins, or replaces the static member with its
 // instance id.
-func (g *Group) identifyJoiner(hb *Heartbeat, id string) (*member, kerr.Code, string) {
+func (g *Group) identifyJoiner(hb *Heartbeat) (*member, kerr.Code, string) {
+	id := cmp.Or(hb.MemberID, hb.NewMemberID)
 	m, static := g.members[id], g.byInstanceID[hb.InstanceID]
 	switch {
 	case static != nil && static.id != id && !g.replaceable(static):

@@ -20,10 +20,11 @@ import (
 
 // load reads one record of the group. A nil value is a tombstone.
 func (g *Group) load(k recordKey, value []byte) error {
-	r := newReader(value)
 	if value == nil {
-		r = newReader(make([]byte, 32)) // enough zeros to decode as any record with all fields empty
+		g.loadTombstone(k)
+		return nil
 	}
+	r := newReader(value)
 	if version := r.int16(); version != 0 {
 		return fmt.Errorf("consumergroup: record of kind %d has value version %d, want 0", k.kind, version)
 	}
@@ -44,12 +45,53 @@ func (g *Group) load(k recordKey, value []byte) error {
 		p.changedAt = r.int64()
 		r.tags(skipTag)
 		delete(g.patterns, k.name)
-		if value != nil && r.Err() == nil {
+		if r.Err() == nil {
 			g.patterns[k.name] = p
 		}
 		return r.Err()
 	}
-	return g.loadMember(k, value, &r)
+	return g.loadMember(k, &r)
+}
+
+// loadTombstone clears what the earlier records of a key have set.
+func (g *Group) loadTombstone(k recordKey) {
+	switch k.kind {
+	case keyGroup:
+		g.epoch = 0
+		g.topicsHash = 0
+		g.autoUpgraded = false
+		g.emptySince = 0
+	case keyTargetEpoch:
+		g.targetEpoch = 0
+	case keyRegex:
+		delete(g.patterns, k.name)
+	default:
+		g.loadMemberTombstone(k)
+	}
+}
+
+// loadMemberTombstone clears one of a member's three records, and drops the member once all three are clear.
+func (g *Group) loadMemberTombstone(k recordKey) {
+	m := g.members[k.name]
+	if m == nil {
+		return
+	}
+	switch k.kind {
+	case keyMember:
+		m.profile = profile{}
+		m.hasProfile = false
+	case keyTarget:
+		m.target = nil
+	case keyCurrent:
+		m.epoch = 0
+		m.previousEpoch = 0
+		m.state = stable
+		m.assigned = nil
+		m.toRevoke = nil
+	}
+	if !m.hasProfile && m.target == nil && m.epoch == 0 {
+		delete(g.members, k.name)
+	}
 }
 
 // loadGroup reads the value of a keyGroup.
@@ -78,8 +120,8 @@ func (g *Group) loadGroup(r *reader) error {
 	return nil
 }
 
-// loadMember reads one of a member's three records. The member is dropped once tombstones have cleared all three.
-func (g *Group) loadMember(k recordKey, value []byte, r *reader) error {
+// loadMember reads one of a member's three records.
+func (g *Group) loadMember(k recordKey, r *reader) error {
 	m := g.members[k.name]
 	if m == nil {
 		m = &member{id: k.name}
@@ -87,11 +129,8 @@ func (g *Group) loadMember(k recordKey, value []byte, r *reader) error {
 
 	next := *m // a copy, so that a damaged record changes nothing
 	loadTag := skipTag
-	switch {
-	case k.kind == keyMember && value == nil:
-		next.profile = profile{}
-		next.hasProfile = false
-	case k.kind == keyMember:
+	switch k.kind {
+	case keyMember:
 		next.profile = profile{}
 		next.hasProfile = true
 		loadTag = next.loadTag
@@ -103,17 +142,9 @@ func (g *Group) loadMember(k recordKey, value []byte, r *reader) error {
 		next.regex = r.text()
 		next.rebalanceTimeout = int64(r.int32())
 		next.assignor = r.text()
-	case k.kind == keyTarget && value == nil:
-		next.target = nil
-	case k.kind == keyTarget:
+	case keyTarget:
 		next.target = partitions(r.owned())
-	case k.kind == keyCurrent && value == nil:
-		next.epoch = 0
-		next.previousEpoch = 0
-		next.state = stable
-		next.assigned = nil
-		next.toRevoke = nil
-	case k.kind == keyCurrent:
+	case keyCurrent:
 		next.epoch = r.int32()
 		next.previousEpoch = r.int32()
 		next.state = memberState(r.int8())
@@ -126,21 +157,19 @@ func (g *Group) loadMember(k recordKey, value []byte, r *reader) error {
 	}
 
 	*m = next
-	hasRecords := m.hasProfile || m.epoch != 0 || m.target != nil
-	if hasRecords || value != nil {
-		g.members[k.name] = m
-	} else {
-		delete(g.members, k.name)
-	}
+	g.members[k.name] = m
 	return nil
 }
 
 // loadTag reads a tagged field of a keyMember.
 func (p *profile) loadTag(tag uint64, r *reader) {
-	switch {
-	case tag == wire.MemberSessionTag:
+	switch tag {
+	case wire.MemberSessionTag:
 		p.sessionTimeout = int64(r.int32())
-	case tag == classicTag && r.Uvarint() > 0: // not null
+	case classicTag:
+		if isNull := r.Uvarint() == 0; isNull {
+			return
+		}
 		p.sessionTimeout = int64(r.int32())
 		for range r.length(3) { // a protocol has at least two lengths and a count of tags
 			p.protocols = append(p.protocols, classicgroup.Protocol{Name: r.text(), Metadata: []byte(r.text())})

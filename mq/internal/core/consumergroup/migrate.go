@@ -11,7 +11,7 @@ import (
 // A group changes protocol while its members keep consuming, so no partition may get a second owner on the way.
 //   - Upgrade: when the first consumer protocol member joins, createOrUpgrade converts each classic member. Its
 //     assignment becomes its target, and it must revoke any other partition that it still owns.
-//   - Downgrade: when only classic members remain, downgrade hands them to a classic group, which rebalances.
+//   - Downgrade: when only classic members remain, they are handed to a classic group, which rebalances.
 //
 // A single record switches the protocol in the log. While a group is upgrading, its own record waits for those of its
 // members. While it is downgrading, its tombstones wait for the classic group's record.
@@ -19,7 +19,8 @@ import (
 // Groups embeds the classic groups, whose methods move the members: Handover lists them, Yield drops them, and Adopt
 // takes them back. The field topics is nil until the coordinator has the cluster's metadata.
 //
-// Our own client asks for the assignor wire.ClassicRange when its user has chosen no protocol.
+// Our own client asks for the assignor wire.ClassicRange when its user has chosen no protocol. It can then fall back
+// to the classic protocol, and must do so if a classic member prefers another assignor than range.
 
 // migrant is a member of a classic group that is being upgraded.
 type migrant struct {
@@ -29,8 +30,8 @@ type migrant struct {
 	leaderAssigned, owned []Partition
 }
 
-// assignorMismatch is the reply that makes a member with wire.ClassicRange fall back to the classic protocol.
-var assignorMismatch = refused(kerr.InconsistentGroupProtocol, "A classic member of the group prefers another assignor than range.")
+// fallBackToClassic is the reply that sends a member with wire.ClassicRange to the classic protocol.
+var fallBackToClassic = refused(kerr.InconsistentGroupProtocol, "A classic member of the group prefers another assignor than range.")
 
 // createOrUpgrade creates a group for the first member that joins by this protocol. A classic group of the same name is
 // upgraded, and its members keep their partitions. If that is impossible, it returns nil and the refusal.
@@ -72,7 +73,7 @@ func (g *Groups) createOrUpgrade(name string, hb *Heartbeat) (*entry, HeartbeatR
 
 // migrants converts the members of a classic group, or returns the reason why the sender of hb cannot join them.
 func (g *Groups) migrants(name string, h *classicgroup.Handover, hb *Heartbeat) (out []migrant, refusal HeartbeatReply) {
-	others := 0 // the members that the joiner does not replace
+	staying := 0
 	for i := range h.Members {
 		m := &h.Members[i]
 		p, owned, subscribes := classicProfile(g.topics, m)
@@ -82,15 +83,17 @@ func (g *Groups) migrants(name string, h *classicgroup.Handover, hb *Heartbeat) 
 			return nil, refused(kerr.GroupIDNotFound, fmt.Sprintf("Group %.100s stays classic: member %.100s has no usable subscription.", name, m.MemberID))
 		case !onlyPartitions:
 			return nil, refused(kerr.GroupIDNotFound, fmt.Sprintf("Group %.100s stays classic: its assignor hands out more than partitions.", name))
-		case p.rejectsRange() && hb.classicRange():
-			return nil, assignorMismatch
-		case m.InstanceID == "" || m.InstanceID != hb.InstanceID:
-			others++
+		case p.forcesFallback() && hb.canFallBack():
+			return nil, fallBackToClassic
+		}
+		replacedByJoiner := m.InstanceID != "" && m.InstanceID == hb.InstanceID
+		if !replacedByJoiner {
+			staying++
 		}
 		converted := &member{id: m.MemberID, profile: p, epoch: m.Generation, previousEpoch: m.Generation}
 		out = append(out, migrant{member: converted, leaderAssigned: given, owned: owned})
 	}
-	if g.cfg.full(others) {
+	if g.cfg.full(staying) {
 		return nil, refused(kerr.GroupMaxSizeReached, g.cfg.fullMessage())
 	}
 	return out, HeartbeatReply{}
@@ -130,9 +133,9 @@ func (g *Group) takeOver(generation int32, migrants []migrant) {
 	g.topicsHash = g.hashTopics()
 }
 
-// downgrade converts a group that has only classic members left into a classic group. It waits until the group's
+// downgradeIfAllClassic converts a group with only classic members into a classic group. It waits until the group's
 // records are saved, because a new coordinator relies on them until the classic group has written its own record.
-func (g *Groups) downgrade(e *entry) {
+func (g *Groups) downgradeIfAllClassic(e *entry) {
 	onlyClassic := e.classicMembers != 0 && e.classicMembers >= len(e.sortedMembers)
 	if !onlyClassic || !e.saved() || e.topics == nil {
 		return

@@ -130,12 +130,12 @@ func (e *entry) withholdGroupRecord(keys []recordKey) []recordKey {
 	return keys[1:]
 }
 
-func (g *Groups) nextWriteID() uint64 { return (g.lastWrite + 1) | consumerWriteBit }
+func (g *Groups) nextWriteID() uint64 { return (g.writesQueued + 1) | consumerWriteBit }
 
 // queueWrite hands records to Ready, and tracks the write until Written reports its outcome.
 func (g *Groups) queueWrite(w *write, records []fsm.Record) {
 	w.id = g.nextWriteID()
-	g.lastWrite++
+	g.writesQueued++
 	w.entry.lastWriteID = w.id
 	w.entry.writesInFlight++
 	g.writes = append(g.writes, w)
@@ -202,30 +202,40 @@ func (g *Groups) Written(id uint64, offset int64, code kerr.Code) {
 	}
 	w := g.writes[i]
 	g.writes = slices.Delete(g.writes, i, i+1)
-	e := w.entry
-	e.writesInFlight--
-
+	w.entry.writesInFlight--
 	if code != kerr.None {
-		for _, k := range w.keys {
-			e.unsaved[k] = true
-		}
-		if w.deletesClassicRecord && !e.deleted { // after a deletion the record may be a new classic group's
-			e.classicRecordLeft = true
-		}
-		e.retryAt = g.now + retryPause
-		g.failPendingReplies(e, code)
+		g.writeFailed(w, code)
 		return
 	}
+	g.writeReplicated(w)
+}
+
+// writeFailed marks a write's records for a retry, and fails the replies that wait.
+func (g *Groups) writeFailed(w *write, code kerr.Code) {
+	e := w.entry
+	for _, k := range w.keys {
+		e.unsaved[k] = true
+	}
+	if w.deletesClassicRecord && !e.deleted { // after a deletion the record may be a new classic group's
+		e.classicRecordLeft = true
+	}
+	e.retryAt = g.now + retryPause
+	g.failPendingReplies(e, code)
+}
+
+// writeReplicated continues what has waited for a write: an upgrade, replies, a downgrade or a deletion.
+func (g *Groups) writeReplicated(w *write) {
+	e := w.entry
 	if e.upgrading { // the keyGroup record may be due now, and the replies wait for it
 		g.save(e)
 		return
 	}
 
-	for len(e.pendingReplies) > 0 && e.pendingReplies[0].awaitedWrite <= id {
+	for len(e.pendingReplies) > 0 && e.pendingReplies[0].awaitedWrite <= w.id {
 		g.reply(e.pendingReplies[0].Token, e.pendingReplies[0].Value)
 		e.pendingReplies = e.pendingReplies[1:]
 	}
-	g.downgrade(e) // only if the group is saved, and has just classic members left
+	g.downgradeIfAllClassic(e)
 	if e.deleted && e.saved() {
 		delete(g.byName, e.name)
 		if i, ok := g.search(e.name); ok {

@@ -31,7 +31,7 @@ type shareGroup struct {
 type shareMember struct {
 	rack, clientID, clientHost string
 	topics                     []string // ascending
-	epoch                      int32    // 0: loaded from the log, with no heartbeat since
+	epoch                      int32    // 0 until this coordinator has handled a heartbeat
 	assigned                   []Partition
 	deadline                   int64   // the end of the session; 0 from loading until the first tick
 	timeout                    int64   // the session timeout at the last heartbeat
@@ -40,6 +40,9 @@ type shareMember struct {
 	receiverConfig             uint64  // identifies the settings that the member asks of its queue; 0: none
 	firstSeenAt                int64   // when this coordinator first heard of the member
 }
+
+// heardFrom reports whether this coordinator has handled a heartbeat of the member. The log has no member epochs.
+func (m *shareMember) heardFrom() bool { return m.epoch != 0 }
 
 // ShareLimits holds the limits of one share group. Times are in milliseconds.
 type ShareLimits struct {
@@ -94,7 +97,7 @@ func (g *Groups) ShareHeartbeat(now int64, name string, hb Heartbeat) {
 		return
 	}
 
-	if m.epoch == 0 {
+	if !m.heardFrom() {
 		m.firstSeenAt = now
 	}
 	m.update(&hb)
@@ -142,7 +145,7 @@ func (g *Groups) evictLoadedMembers(now int64, name string, hb *Heartbeat, membe
 		return
 	}
 	for _, id := range slices.Sorted(maps.Keys(s.members)) {
-		if s.members[id].epoch == 0 && len(s.members) >= membersMax {
+		if !s.members[id].heardFrom() && len(s.members) >= membersMax {
 			delete(s.members, id)
 			g.shares.write(now, name, &fsm.PendingWrite{}, s.memberRecord(name, id))
 		}
@@ -202,7 +205,7 @@ func (s *shareGroup) assign(m *shareMember, topics Topics) (complete bool) {
 			assigned = append(assigned, Partition{id, index})
 		}
 	}
-	if m.epoch == 0 || !slices.Equal(assigned, m.assigned) {
+	if !m.heardFrom() || !slices.Equal(assigned, m.assigned) {
 		s.epoch++
 		m.epoch = s.epoch
 		m.assigned = assigned
@@ -227,6 +230,17 @@ func (g *Groups) DescribeShare(name string) (Description, bool) {
 	return d, true
 }
 
+// checkEmpty returns None if the group exists and has no members. s may be nil.
+func (s *shareGroup) checkEmpty() kerr.Code {
+	switch {
+	case s == nil:
+		return kerr.GroupIDNotFound
+	case len(s.members) > 0:
+		return kerr.NonEmptyGroup
+	}
+	return kerr.None
+}
+
 // VacantShare replies None if the name is an empty share group, which it creates if create is set.
 func (g *Groups) VacantShare(now int64, token fsm.Token, name string, create bool) {
 	if create && g.refusesNewShare(name) {
@@ -234,20 +248,23 @@ func (g *Groups) VacantShare(now int64, token fsm.Token, name string, create boo
 		return
 	}
 	s := g.shareGroup(name, create)
-	if g.shares.requireEmpty(token, s) {
-		g.shares.write(now, name, &fsm.PendingWrite{Token: token, Reply: codeReply}, s.record(name))
+	if code := s.checkEmpty(); code != kerr.None {
+		g.shares.Respond(token, code)
+		return
 	}
+	g.shares.write(now, name, &fsm.PendingWrite{Token: token, Reply: codeReply}, s.record(name))
 }
 
 // DeleteShare deletes an empty share group. The reply is a code.
 func (g *Groups) DeleteShare(now int64, token fsm.Token, name string) {
 	s := g.shares.byName[name]
-	if !g.shares.requireEmpty(token, s) {
+	if code := s.checkEmpty(); code != kerr.None {
+		g.shares.Respond(token, code)
 		return
 	}
-	deletionNumber := s.writeCount + 1
+	countWithTombstone := s.writeCount + 1 // the write below raises the count
 	forget := func(_ int64, code kerr.Code) {
-		recreated := s.writeCount != deletionNumber // for example, a member has joined meanwhile
+		recreated := s.writeCount != countWithTombstone // for example, a member has joined meanwhile
 		if code == kerr.None && !recreated {
 			delete(g.shares.byName, name)
 		}

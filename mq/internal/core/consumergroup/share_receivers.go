@@ -24,19 +24,18 @@ func (g *Groups) ShareMembership(now int64, name, member string) Membership {
 	if s == nil {
 		return membership
 	}
-	for id, m := range s.members {
+	for _, m := range s.members {
 		switch {
-		case m.epoch == 0: // loaded from the log, with no heartbeat since
+		case !m.heardFrom():
 			membership.Unknown = true
-			continue
 		case m.receiverConfig == 0:
 			membership.Plain = true
 		default:
 			membership.ReceiverConfigs = append(membership.ReceiverConfigs, m.receiverConfig)
 		}
-		if id == member {
-			membership.Since = m.firstSeenAt
-		}
+	}
+	if asking := s.members[member]; asking != nil && asking.heardFrom() {
+		membership.Since = asking.firstSeenAt
 	}
 	slices.Sort(membership.ReceiverConfigs)
 	membership.Used = s.hasGroupRecord || s.hadPlainMember
@@ -56,7 +55,8 @@ func (g *Groups) SteadyShare(name, member string, topics Topics) (epoch int32, s
 	rest := m.assigned
 	for _, name := range m.topics {
 		id, partitions, _ := topics.Topic(name)
-		if partitions == 0 || partitions > len(rest) || rest[partitions-1] != (Partition{id, int32(partitions - 1)}) {
+		last := Partition{id, int32(partitions - 1)}
+		if partitions == 0 || partitions > len(rest) || rest[partitions-1] != last {
 			return 0, false
 		}
 		rest = rest[partitions:]

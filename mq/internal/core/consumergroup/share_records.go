@@ -6,7 +6,6 @@ import (
 	"slices"
 
 	"github.com/vivarium-go/vivarium/mq/internal/core/fsm"
-	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
 )
 
 // This file stores and loads the membership of share groups (queues), and expires their members' sessions. Their
@@ -51,19 +50,6 @@ func (g *shareGroups) add(name string) *shareGroup {
 		g.byName[name] = &shareGroup{members: map[string]*shareMember{}}
 	}
 	return g.byName[name]
-}
-
-// requireEmpty reports whether a group exists and is empty, and otherwise replies to the request.
-func (g *shareGroups) requireEmpty(token fsm.Token, s *shareGroup) bool {
-	switch {
-	case s == nil:
-		g.Respond(token, kerr.GroupIDNotFound)
-	case len(s.members) > 0:
-		g.Respond(token, kerr.NonEmptyGroup)
-	default:
-		return true
-	}
-	return false
 }
 
 func (g *shareGroups) write(now int64, name string, f *fsm.PendingWrite, records ...fsm.Record) {
@@ -117,8 +103,9 @@ func (g *shareGroups) checkSessions(now int64, cfg *Config) (expired []shareMemb
 	g.changedSinceCheck = false
 	for name, s := range g.byName {
 		for id, m := range s.members {
-			// A member that was just loaded has no deadline. It gets a full session, unless its process has ended.
-			if m.deadline == 0 && !cfg.classic.DiedWithProcess("", m.clientHost) {
+			// A loaded member gets a full session. If its process has ended, it keeps the deadline 0, and so expires.
+			justLoaded := m.deadline == 0
+			if justLoaded && !cfg.classic.DiedWithProcess("", m.clientHost) {
 				m.deadline = now + cfg.Share(name).SessionTimeout
 			} else if m.deadline < now {
 				expired = append(expired, shareMemberKey{name, id})

@@ -65,8 +65,8 @@ func (g *Group) countSubscription(p *profile, n int) {
 	if p.classic() {
 		g.classicMembers += n
 	}
-	if p.rejectsRange() {
-		g.rejectingRange += n
+	if p.forcesFallback() { // its assignors send our own clients back to the classic protocol
+		g.forcingFallback += n
 	}
 	g.metadataBytes += int64(n) * (int64(len(p.regex)) + classicgroup.ProtocolBytes(p.protocols))
 	for _, t := range p.topics {
@@ -82,22 +82,27 @@ func (g *Group) countSubscription(p *profile, n int) {
 	}
 	pat := g.patterns[p.regex]
 	if pat == nil {
-		re, err := compile(p.regex)
-		if err != nil { // another release accepted and stored this expression; let it match nothing
-			re = regexp.MustCompile(`[^\x00-\x{10FFFF}]`)
-		}
-		pat = &pattern{re: re}
-		g.patterns[p.regex] = pat
-		if g.topics != nil {
-			g.resolve(p.regex, pat, g.topics.TopicNames())
-		}
+		pat = g.addPattern(p.regex)
 	}
-
 	pat.members += n
 	if pat.members == 0 {
 		delete(g.patterns, p.regex)
 		g.markUnsaved(keyRegex, p.regex)
 	}
+}
+
+// addPattern adds a regular expression that has no members yet.
+func (g *Group) addPattern(expr string) *pattern {
+	re, err := compile(expr)
+	if err != nil { // another release accepted and stored this expression; let it match nothing
+		re = regexp.MustCompile(`[^\x00-\x{10FFFF}]`)
+	}
+	pat := &pattern{re: re}
+	g.patterns[expr] = pat
+	if g.topics != nil {
+		g.resolve(expr, pat, g.topics.TopicNames())
+	}
+	return pat
 }
 
 // resolve finds the topics that a regular expression matches.
