@@ -50,29 +50,29 @@ func (l *Login) password() string {
 	return cmp.Or(l.NewPassword(), l.Password)
 }
 
-// Following returns a broker's login to other brokers, with a password that follows the changes of that user's password
-// on the broker's own listener. All brokers list the same passwords, so the others then expect the new password too.
+// Following adapts l, a broker's login to other brokers, to password changes: each login asks the hook of the broker's
+// own listener for the user's current password. All brokers list the same passwords, so the others expect that one too.
 func (l *Login) Following(listener *Config) *Login {
 	if l.NewPassword != nil || !l.usesPassword() {
 		return l
 	}
 
-	configured := listener.SCRAMUsers
-	changes := listener.SCRAMPassword
+	configured, hook := listener.SCRAMUsers[l.User], listener.SCRAMPassword
 	if l.Name() == Plain {
-		configured = listener.PlainUsers
-		changes = listener.PlainPassword
+		configured, hook = listener.PlainUsers[l.User], listener.PlainPassword
 	}
-	listed := configured[l.User]
-	overridden := listed != "" && listed != l.Password // by a SCRAM password that the cluster stores
-	if changes == nil || overridden {
+	// A SCRAM password that the cluster stores overrides the listener's, so the hook does not apply to it.
+	usesStoredPassword := configured != "" && configured != l.Password
+	if hook == nil || usesStoredPassword {
 		return l
 	}
 
 	following := *l
 	following.NewPassword = func() string {
-		password, _ := currentPassword(l.User, nil, changes)
-		return password
+		if password, ok := hook(l.User); ok {
+			return password
+		}
+		return "" // Password stays in use
 	}
 	return &following
 }

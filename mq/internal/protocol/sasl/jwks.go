@@ -24,17 +24,17 @@ import (
 // With OAUTHBEARER, a broker verifies a token's signature with the public keys that the token's issuer publishes at a
 // URL.
 
-// rereadInterval is the minimum time between two reads of the keys, however many tokens name unknown keys.
-const rereadInterval = 10 * time.Second
+// reloadInterval is the minimum time between two reads of the keys, however many tokens name unknown keys.
+const reloadInterval = 10 * time.Second
 
 // keySet caches an issuer's public keys (RFC 7517). A login reloads them if they are stale or lack its token's key. If
 // reloading fails, the previous keys stay in use.
 type keySet struct {
-	url     *url.URL
-	secure  *tls.Config
-	refresh time.Duration
-	current atomic.Pointer[loadedKeys]
-	reading chan struct{} // a semaphore, held while a login reloads the keys
+	url       *url.URL
+	secure    *tls.Config
+	refresh   time.Duration
+	current   atomic.Pointer[loadedKeys]
+	reloading chan struct{} // a semaphore, held while a login reloads the keys
 }
 
 // loadedKeys is one version of a key set. byID also lists all keys under the empty id, for tokens that name no key.
@@ -49,7 +49,7 @@ func newKeySet(ctx context.Context, address string, secure *tls.Config, refresh 
 	if err != nil {
 		return nil, err
 	}
-	s := &keySet{url: u, secure: secure, refresh: refresh, reading: make(chan struct{}, 1)}
+	s := &keySet{url: u, secure: secure, refresh: refresh, reloading: make(chan struct{}, 1)}
 	s.current.Store(&loadedKeys{})
 	s.reload(ctx)
 	return s, s.current.Load().err
@@ -58,7 +58,7 @@ func newKeySet(ctx context.Context, address string, secure *tls.Config, refresh 
 // reload reloads the keys, unless the last attempt was too recent.
 func (s *keySet) reload(ctx context.Context) {
 	next := *s.current.Load()
-	if time.Since(next.triedAt) < min(rereadInterval, s.refresh) {
+	if time.Since(next.triedAt) < min(reloadInterval, s.refresh) {
 		return
 	}
 
@@ -85,12 +85,13 @@ func (s *keySet) fetch(ctx context.Context) (map[string][]issuerKey, error) {
 // find returns the keys that may have signed a token with this key id and algorithm.
 func (s *keySet) find(ctx context.Context, id, alg string) (set jwt.VerificationKeySet, err error) {
 	keys := s.current.Load()
-	refreshDue := time.Since(keys.loadedAt) >= s.refresh && len(s.reading) == 0 // stale keys serve during a reload
-	if keys.byID[id] == nil || refreshDue {
+	stale := time.Since(keys.loadedAt) >= s.refresh
+	otherLoginReloads := len(s.reloading) > 0 // stale keys serve meanwhile
+	if keys.byID[id] == nil || (stale && !otherLoginReloads) {
 		select {
-		case s.reading <- struct{}{}:
+		case s.reloading <- struct{}{}:
 			s.reload(ctx)
-			<-s.reading
+			<-s.reloading
 		case <-ctx.Done():
 		}
 		keys = s.current.Load()

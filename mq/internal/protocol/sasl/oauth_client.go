@@ -12,6 +12,8 @@ import (
 	"time"
 
 	"github.com/golang-jwt/jwt/v5"
+
+	"github.com/vivarium-go/vivarium/internal/security/tlskeys"
 )
 
 // separator ends each field of OAUTHBEARER's message, and the message.
@@ -71,30 +73,32 @@ type issuedToken struct {
 	until time.Time
 }
 
-// token returns the token for a login: from the program's function, an unsigned one, or one from TokenURL. A token from
-// an HTTP endpoint is reused for half of its lifetime.
+// token returns the token for a login: from the program's function, an unsigned one, or one from TokenURL.
 func (c *Client) token(ctx context.Context) (string, error) {
 	now := time.Now()
-	switch t := c.issued.Load(); {
+	switch {
 	case c.Token != nil:
 		return c.Token(ctx)
 	case c.tokenURL == nil:
 		claims := jwt.MapClaims{"sub": c.User, "iat": now.Unix(), "exp": now.Add(time.Hour).Unix()}
 		return jwt.NewWithClaims(jwt.SigningMethodNone, claims).SignedString(jwt.UnsafeAllowNoneSignatureType)
-	case t != nil && now.Before(t.until):
-		return t.text, nil
-	}
-
-	u := new(*c.tokenURL)
-	if u.Scheme == "file" {
-		data, err := load(ctx, u, nil, nil)
+	case c.tokenURL.Scheme == "file":
+		data, err := tlskeys.ReadFile(c.tokenURL.Path)
 		return strings.TrimSpace(string(data)), err
 	}
+	if cached := c.issued.Load(); cached != nil && now.Before(cached.until) {
+		return cached.text, nil
+	}
+	return c.requestToken(ctx, now)
+}
 
+// requestToken gets a token from the HTTP endpoint, and caches it for half of its lifetime.
+func (c *Client) requestToken(ctx context.Context, now time.Time) (string, error) {
 	form := url.Values{"grant_type": {"client_credentials"}}
 	if c.Scope != "" {
 		form.Set("scope", c.Scope)
 	}
+	u := new(*c.tokenURL)
 	u.User = url.UserPassword(c.User, c.Password)
 	data, err := load(ctx, u, c.TokenTLS, form)
 	if err != nil {

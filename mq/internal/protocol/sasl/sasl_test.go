@@ -127,7 +127,7 @@ func TestSignedTokens(t *testing.T) {
 		require.True(t, passes(jwt.SigningMethodES256, first, nil), "the former keys hold")
 		publish(fmt.Sprintf(`{"kty":"OKP","kid":"EdDSA","crv":"Ed25519","x":%q}`, encoded(public)))
 		require.False(t, passes(jwt.SigningMethodEdDSA, second, nil), "keys are not read for each token")
-		time.Sleep(rereadInterval)
+		time.Sleep(reloadInterval)
 		require.True(t, passes(jwt.SigningMethodEdDSA, second, nil))
 		require.False(t, passes(jwt.SigningMethodES256, first, nil))
 
