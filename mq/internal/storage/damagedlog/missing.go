@@ -42,11 +42,11 @@ type Missing struct {
 	// finds a later record.
 	absent map[superseded.Hash]int64
 	hasher superseded.Hasher
-	// searched is the offset from which the log has yet to be searched for later records.
-	searched int64
-	// aborted says, by producer id, whether the new copy counts the producer's last compared batch as aborted.
-	aborted map[int64]bool
-	buf     []byte // for a batch of the new copy
+	// searchFrom is the offset at which search continues.
+	searchFrom int64
+	// lastAborted says, by producer id, whether the new copy counts the producer's last compared batch as aborted.
+	lastAborted map[int64]bool
+	buf         []byte // for a batch of the new copy
 }
 
 func (m *Missing) add(r partition.Range) {
@@ -67,8 +67,8 @@ func (m *Missing) addGap(r partition.Range) {
 func (r *Reader) Compare(log *partition.Partition, missing *Missing, offset, bytesMax int64, compacts bool) (next int64, err error) {
 	if missing.absent == nil {
 		missing.absent = map[superseded.Hash]int64{}
-		missing.aborted = map[int64]bool{}
-		missing.searched = math.MaxInt64
+		missing.lastAborted = map[int64]bool{}
+		missing.searchFrom = math.MaxInt64
 		missing.hasher = superseded.NewHasher()
 	}
 
@@ -146,8 +146,8 @@ func (m *Missing) compareBatch(log *partition.Partition, old storedBatch, compac
 // explainsMarker reports whether the new copy has an old transaction marker, or has removed it harmlessly.
 func (m *Missing) explainsMarker(log *partition.Partition, old, copied *storedBatch, compacts bool) bool {
 	marker, _ := batch.ParseMarker(old.Header, old.raw)
-	commitBecameAbort := marker.Type == batch.Commit && m.aborted[old.ProducerID]
-	delete(m.aborted, old.ProducerID)
+	commitBecameAbort := marker.Type == batch.Commit && m.lastAborted[old.ProducerID]
+	delete(m.lastAborted, old.ProducerID)
 	if commitBecameAbort {
 		return false
 	}
@@ -161,27 +161,33 @@ func (m *Missing) explainsMarker(log *partition.Partition, old, copied *storedBa
 	return err == nil && sameProducer && other.Type == marker.Type
 }
 
-// explainsRecords reports whether the new copy has each record of an old batch, or may have removed it harmlessly. An
-// absent record that a later one may have superseded passes here, and is left to search. start is the log start offset.
+// explainsRecords reports whether the new copy has each record of an old batch, or may have removed it harmlessly.
+// copied is the new copy's batch at that offset, or nil. start is the log start offset.
 func (m *Missing) explainsRecords(log *partition.Partition, old, copied *storedBatch, start int64, compacts bool) bool {
 	aborted := isAborted(log, &old.Header)
 	if old.IsTransactional() {
-		m.aborted[old.ProducerID] = aborted
+		m.lastAborted[old.ProducerID] = aborted
 	}
 	if copied != nil {
 		if copied.IsControl() {
 			return false
 		}
-		complete := copied.CRC == old.CRC || (copied.Count >= old.Count && !compacts)
+		identical := copied.CRC == old.CRC
+		noneThinned := !compacts && copied.Count >= old.Count
 		straddlesStart := old.BaseOffset < start // each replica erases the deleted part of that batch at its own time
-		if complete || straddlesStart {
+		if identical || noneThinned || straddlesStart {
 			return true
 		}
 	}
-	if compacts && aborted {
+	if compacts && aborted { // compaction removes aborted batches
 		return true
 	}
+	return m.explainsEachRecord(log, old, copied, start, compacts)
+}
 
+// explainsEachRecord is explainsRecords for a batch whose header does not decide. An absent record that a later one may
+// have superseded passes here, and is left to search.
+func (m *Missing) explainsEachRecord(log *partition.Partition, old, copied *storedBatch, start int64, compacts bool) bool {
 	held := map[int64]bool{}
 	if copied != nil {
 		eachRecord(&copied.Header, copied.raw, func(rec batch.Record) { held[rec.Offset] = true })
@@ -198,7 +204,7 @@ func (m *Missing) explainsRecords(log *partition.Partition, old, copied *storedB
 			delete(m.absent, m.hasher.Hash(rec.Key))
 		default:
 			m.absent[m.hasher.Hash(rec.Key)] = rec.Offset
-			m.searched = min(m.searched, rec.Offset)
+			m.searchFrom = min(m.searchFrom, rec.Offset)
 		}
 	})
 	return readable && explained
@@ -210,11 +216,11 @@ func (m *Missing) explainsRecords(log *partition.Partition, old, copied *storedB
 func (m *Missing) search(log *partition.Partition, bytesMax int64) (done bool, err error) {
 	end := log.Txns.StableEnd()
 	var buf []byte
-	for len(m.absent) > 0 && max(m.searched, log.LogStart()) < end {
+	for len(m.absent) > 0 && max(m.searchFrom, log.LogStart()) < end {
 		if bytesMax <= 0 {
 			return false, nil
 		}
-		if buf, err = log.Read(buf[:0], max(m.searched, log.LogStart()), 1<<20, end); err != nil {
+		if buf, err = log.Read(buf[:0], max(m.searchFrom, log.LogStart()), 1<<20, end); err != nil {
 			return false, err
 		}
 		if len(buf) == 0 {
@@ -243,7 +249,7 @@ func (m *Missing) dropSuperseded(log *partition.Partition, batches []byte) error
 			return err
 		}
 		batches = rest
-		m.searched = h.NextOffset()
+		m.searchFrom = h.NextOffset()
 		if h.IsControl() || isAborted(log, &h) {
 			continue
 		}

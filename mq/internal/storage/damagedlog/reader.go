@@ -133,21 +133,21 @@ func (r *Reader) Continuation(end int64, lastEpoch int32, maxBytes int) (records
 		return nil, err
 	}
 
+	nextOffset := end
 	previousMatches := r.hasPrevious && r.previous.NextOffset() == end && r.previous.LeaderEpoch == lastEpoch
-	if lastEpoch >= 0 && r.head.LeaderEpoch != lastEpoch && !previousMatches {
+	if otherIsEmpty := lastEpoch < 0; otherIsEmpty {
+		nextOffset = min(end, r.head.BaseOffset) // a log may start inside a batch
+	} else if r.head.LeaderEpoch != lastEpoch && !previousMatches {
 		return nil, nil
-	}
-	if lastEpoch < 0 { // a log may start inside a batch
-		end = min(end, r.head.BaseOffset)
 	}
 
 	for !r.atEnd() && len(records) < maxBytes {
 		compacted := int64(r.head.Count) != r.head.NextOffset()-r.head.BaseOffset
-		if r.head.BaseOffset != end || compacted {
+		if r.head.BaseOffset != nextOffset || compacted {
 			break
 		}
 		records = append(records, r.raw...)
-		end = r.head.NextOffset()
+		nextOffset = r.head.NextOffset()
 		if err := r.step(); err != nil {
 			return records, err
 		}
