@@ -53,13 +53,13 @@ func (f *FS) Scrub(budget Budget) (mended, err error) {
 		return nil, nil
 	}
 
-	err = f.journal.verify(budget)
-	if !IsDamage(err) {
-		return nil, err
+	found := f.journal.verify(budget)
+	if !IsDamage(found) {
+		return nil, found
 	}
-	// Erase rewrites the journal only if this flag is set.
-	f.hasDeadData.Store(true) // if this attempt fails, or another rewrite is under way, the next Erase makes up for it
-	return err, f.Erase(budget)
+	// The flag makes Erase rewrite the journal: now or, if that fails or another rewrite is under way, next time.
+	f.hasDeadData.Store(true)
+	return found, f.Erase(budget)
 }
 
 // verify reads the journal's files piece by piece. Records that are appended meanwhile are left to the next call.
@@ -113,10 +113,13 @@ func (f *FS) Discard() error {
 // Revive reopens a journal whose write or sync has failed. It appends a snapshot of every directory, since the failure
 // may have lost records that memory still has. It does nothing to a journal that works. f may be nil.
 func (f *FS) Revive() error {
-	if f == nil || f.Err() != nil || f.journal.log.Load().Sync() == nil {
+	if f == nil || f.Err() != nil {
 		return nil
 	}
-	if f.rewriting.Swap(true) {
+	if works := f.journal.log.Load().Sync() == nil; works {
+		return nil
+	}
+	if underWay := f.rewriting.Swap(true); underWay {
 		return errors.New("the journal is being rewritten")
 	}
 	defer f.rewriting.Store(false)

@@ -46,13 +46,15 @@ func (f *FS) Add(name string, size int) (*Dir, error) {
 		return nil, nil
 	}
 	at := f.locate(name)
-	isNewDir := at.dir == nil && at.depth == depthDir // root/topic/partition
-	if !isNewDir || !f.fits(0, size) || !f.cfg.Wanted() {
+	if at.dir != nil { // it is packed already
 		return at.dir, nil
 	}
-
+	isPartitionDir := at.depth == depthDir
+	if !isPartitionDir || !f.fits(0, size) || !f.cfg.Wanted() {
+		return nil, nil
+	}
 	if _, err := f.disk.ReadDir(name); !errors.Is(err, fs.ErrNotExist) {
-		return nil, err
+		return nil, err // nil if the directory is on the disk
 	}
 
 	f.mu.Lock()
@@ -60,7 +62,7 @@ func (f *FS) Add(name string, size int) (*Dir, error) {
 	d.ioMu.lock() // it is free: no other goroutine knows d
 	f.mu.Unlock()
 	defer d.ioMu.unlock()
-	if err := d.change(change{kind: beginDir}); err != nil {
+	if err := d.journalAndApply(change{kind: beginDir}); err != nil {
 		d.apply(noRecord, change{kind: dropDir})
 		return nil, err
 	}
@@ -106,8 +108,8 @@ func (d *Dir) unlockAndTrim() {
 	d.fs.trim()
 }
 
-// change writes a change to the journal, and then applies it in memory. The caller holds ioMu.
-func (d *Dir) change(c change) error {
+// journalAndApply writes a change to the journal, and then applies it in memory. The caller holds ioMu.
+func (d *Dir) journalAndApply(c change) error {
 	if err := d.tree.check(c); err != nil {
 		return err
 	}
@@ -149,7 +151,8 @@ func (d *Dir) apply(key uint64, c change) {
 		delete(p.packed, path.Base(d.name))
 		delete(f.mu.dirs, d.name)
 	}
-	f.bytes.Add(size - d.bytes.Swap(size))
+	oldSize := d.bytes.Swap(size)
+	f.bytes.Add(size - oldSize)
 }
 
 // appendSnapshot appends the directory's whole content to the journal. The caller holds ioMu.

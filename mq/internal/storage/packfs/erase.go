@@ -30,21 +30,23 @@ func (t tree) discards(c change) bool {
 	return false
 }
 
-// rewriteShareMax is how many bytes of other directories may be rewritten for the sake of one erasure.
-const rewriteShareMax = 16 << 10
+// rewriteBytesPerErasure is how many bytes of other directories may be rewritten for the sake of one erasure.
+const rewriteBytesPerErasure = 16 << 10
 
 // NoteErasure counts an erasure: the directory is about to delete data, which will cause a rewrite. It returns true if
 // the caller should first unpack the directory, that is, move it from the journal to ordinary files. d may be nil.
 //
 // One busy directory must not have all the others rewritten again and again. If the others hold 1 MiB, a rewrite is
-// worth its cost when it serves 64 erasures, at rewriteShareMax each. With fewer, the directory is unpacked.
+// worth its cost when it serves 64 erasures, at rewriteBytesPerErasure each. With fewer, the directory is unpacked.
 func (d *Dir) NoteErasure() (unpack bool) {
 	if d == nil || d.leftJournal.Load() {
 		return false
 	}
-	// Expect at least as many erasures as the last rewrite served.
-	sharing := max(d.fs.erasures.Add(1), d.fs.lastErasures.Load())
-	return d.fs.bytes.Load()-d.bytes.Load() > sharing*rewriteShareMax
+	f := d.fs
+	pending := f.erasures.Add(1)
+	expected := max(pending, f.lastErasures.Load()) // the next rewrite should serve as many as the last one
+	othersBytes := f.bytes.Load() - d.bytes.Load()
+	return othersBytes > expected*rewriteBytesPerErasure
 }
 
 // Erase removes deleted and overwritten data from the journal's files. If there is such data, Erase appends every
@@ -60,7 +62,10 @@ func (f *FS) Erase(budget Budget) error {
 
 // rewriteIfDeadData rewrites the journal if it may hold dead data, unless another rewrite is under way.
 func (f *FS) rewriteIfDeadData(budget Budget) error {
-	if !f.hasDeadData.Load() || f.rewriting.Swap(true) {
+	if !f.hasDeadData.Load() {
+		return nil
+	}
+	if underWay := f.rewriting.Swap(true); underWay {
 		return nil
 	}
 	defer f.rewriting.Store(false)

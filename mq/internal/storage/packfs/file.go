@@ -26,9 +26,9 @@ func (d *Dir) openFile(name string, flag int) (vfs.File, error) {
 	var err error
 	switch n := d.tree.find(name); {
 	case flag&os.O_CREATE != 0 && (n == nil || flag&os.O_EXCL != 0):
-		err = d.change(change{kind: create, name: name})
+		err = d.journalAndApply(change{kind: create, name: name}) // fails if the file exists
 	case flag&os.O_TRUNC != 0:
-		err = d.change(change{kind: truncate, name: name})
+		err = d.journalAndApply(change{kind: truncate, name: name})
 	default:
 		err = d.tree.check(change{kind: write, name: name}) // changes nothing, and fails unless the file exists
 	}
@@ -51,9 +51,8 @@ func (h *file) unpacked() vfs.File {
 	return nil
 }
 
-// readIfPacked calls packed under the lock that guards the file's node, and returns nil. If the file has been unpacked,
-// it returns the file on the disk instead.
-func (h *file) readIfPacked(packed func()) vfs.File {
+// inMemoryOrDisk returns the file on the disk if it exists. Otherwise it calls inMemory under FS.mu, and returns nil.
+func (h *file) inMemoryOrDisk(inMemory func()) (onDisk vfs.File) {
 	if f := h.unpacked(); f != nil {
 		return f
 	}
@@ -61,14 +60,14 @@ func (h *file) readIfPacked(packed func()) vfs.File {
 	defer h.dir.fs.mu.Unlock()
 	f := h.unpacked()
 	if f == nil {
-		packed()
+		inMemory()
 	}
 	return f
 }
 
-// change applies a change to a packed file, and returns nil. If the file has been unpacked, it returns the file on the
+// changeIfPacked changes a packed file, and returns nil. If the file has been unpacked, it returns the file on the
 // disk instead, and the caller makes the change there.
-func (h *file) change(c change) (vfs.File, error) {
+func (h *file) changeIfPacked(c change) (onDisk vfs.File, _ error) {
 	if f := h.unpacked(); f != nil {
 		return f, nil
 	}
@@ -88,17 +87,18 @@ func (h *file) change(c change) (vfs.File, error) {
 
 // changeFile writes to a packed file, or truncates it. The caller holds ioMu.
 func (d *Dir) changeFile(n *node, c change) error {
-	// Zeros behind a file's data, as a log preallocates them, only raise the file's size.
-	if c.kind == write && c.offset >= int64(len(n.data)) && bytes.Count(c.data, []byte{0}) == len(c.data) {
+	// A node does not store the zeros between its data and its size, so a log's preallocation only raises the size.
+	appendsZeros := c.kind == write && c.offset >= int64(len(n.data)) && bytes.Count(c.data, []byte{0}) == len(c.data)
+	if appendsZeros {
 		c = change{kind: truncate, offset: max(n.size, c.offset+int64(len(c.data)))}
 	}
-	if removed := n.name == ""; removed {
+	if removed := n.name == ""; removed { // the file lives on only for its open handles
 		d.changeInMemory(n, c)
 		return nil
 	}
 
 	c.name = n.name
-	err := d.change(c)
+	err := d.journalAndApply(c)
 	cutsZeros := c.kind == truncate && c.offset >= int64(len(n.data)) && c.offset <= n.size
 	if vfs.Exhausted(err) && cutsZeros {
 		// A log cuts off its preallocated zeros when it undoes an append, which must work on a full disk. That change
@@ -117,15 +117,15 @@ func (d *Dir) changeInMemory(n *node, c change) {
 
 // ReadAt implements vfs.File.
 func (h *file) ReadAt(p []byte, off int64) (n int, err error) {
-	f := h.readIfPacked(func() {
+	onDisk := h.inMemoryOrDisk(func() {
 		data := h.node.data
 		n = int(max(0, min(int64(len(p)), h.node.size-off)))
 		copied := copy(p, data[min(off, int64(len(data))):])
 		clear(p[copied:n]) // a node does not store its trailing zeros
 	})
 	switch {
-	case f != nil:
-		return f.ReadAt(p, off)
+	case onDisk != nil:
+		return onDisk.ReadAt(p, off)
 	case n < len(p):
 		return n, io.EOF
 	}
@@ -134,17 +134,17 @@ func (h *file) ReadAt(p []byte, off int64) (n int, err error) {
 
 // Size implements vfs.File.
 func (h *file) Size() (size int64, err error) {
-	if f := h.readIfPacked(func() { size = h.node.size }); f != nil {
-		return f.Size()
+	if onDisk := h.inMemoryOrDisk(func() { size = h.node.size }); onDisk != nil {
+		return onDisk.Size()
 	}
 	return size, nil
 }
 
 // WriteAt implements vfs.File.
 func (h *file) WriteAt(p []byte, off int64) (int, error) {
-	switch f, err := h.change(change{kind: write, offset: off, data: p}); {
-	case f != nil:
-		return f.WriteAt(p, off)
+	switch onDisk, err := h.changeIfPacked(change{kind: write, offset: off, data: p}); {
+	case onDisk != nil:
+		return onDisk.WriteAt(p, off)
 	case err != nil:
 		return 0, err
 	}
@@ -153,9 +153,9 @@ func (h *file) WriteAt(p []byte, off int64) (int, error) {
 
 // Truncate implements vfs.File.
 func (h *file) Truncate(size int64) error {
-	f, err := h.change(change{kind: truncate, offset: size})
-	if f != nil {
-		return f.Truncate(size)
+	onDisk, err := h.changeIfPacked(change{kind: truncate, offset: size})
+	if onDisk != nil {
+		return onDisk.Truncate(size)
 	}
 	return err
 }
@@ -184,7 +184,7 @@ func (h *file) SyncLater() func() error {
 func (h *file) Close() error {
 	d := h.dir
 	unregister := func() { d.openFiles = slices.DeleteFunc(d.openFiles, func(other *file) bool { return other == h }) }
-	if f := h.readIfPacked(unregister); f != nil {
+	if f := h.inMemoryOrDisk(unregister); f != nil {
 		return f.Close()
 	}
 	return nil

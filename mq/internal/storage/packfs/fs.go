@@ -3,7 +3,6 @@ package packfs
 import (
 	"errors"
 	"io/fs"
-	"math"
 	"path"
 	"path/filepath"
 	"slices"
@@ -68,17 +67,18 @@ func (f *FS) locate(name string) place {
 	below, ok := strings.CutPrefix(filepath.ToSlash(filepath.Clean(name)), f.root)
 	switch {
 	case ok && below == "":
-		return place{name: "."}
+		return place{name: ".", depth: depthRoot}
 	case !ok || below[0] != '/':
 		return place{depth: depthOutside}
 	}
 
 	at := place{name: below[1:], depth: strings.Count(below, "/"), inside: "."}
 	dir := at.name
-	if at.depth > depthDir { // split topic/partition/inside
-		_, rest, _ := strings.Cut(dir, "/")
-		_, at.inside, _ = strings.Cut(rest, "/")
-		dir = dir[:len(dir)-len(at.inside)-1]
+	if at.depth > depthDir {
+		topic, rest, _ := strings.Cut(at.name, "/")
+		partition, inside, _ := strings.Cut(rest, "/")
+		dir = at.name[:len(topic)+len("/")+len(partition)]
+		at.inside = inside
 	}
 
 	f.mu.Lock()
@@ -131,7 +131,7 @@ func (f *FS) Rename(oldName, newName string) error {
 		if from.dir != to.dir {
 			return pathError("rename", oldName, fs.ErrInvalid)
 		}
-		return pathError("rename", oldName, from.dir.change(change{kind: rename, name: from.inside, data: []byte(to.inside)}))
+		return pathError("rename", oldName, from.dir.journalAndApply(change{kind: rename, name: from.inside, data: []byte(to.inside)}))
 	}
 	if err := f.beforeRemoval(from); err != nil {
 		return err
@@ -147,14 +147,14 @@ func (f *FS) Remove(name string) error {
 		defer d.unlockAndTrim()
 		switch {
 		case at.depth > depthDir:
-			return pathError("remove", name, d.change(change{kind: remove, name: at.inside}))
+			return pathError("remove", name, d.journalAndApply(change{kind: remove, name: at.inside}))
 		case len(d.tree) > 0:
 			return pathError("remove", name, syscall.ENOTEMPTY)
 		}
-		return pathError("remove", name, d.change(change{kind: dropDir}))
+		return pathError("remove", name, d.journalAndApply(change{kind: dropDir}))
 	}
 
-	if at.depth == depthTopic && len(f.packedIn(at.name, 1)) > 0 {
+	if at.depth == depthTopic && f.hasPacked(at.name) {
 		return pathError("remove", name, syscall.ENOTEMPTY)
 	}
 	if err := f.beforeRemoval(at); err != nil {
@@ -167,7 +167,7 @@ func (f *FS) Remove(name string) error {
 // beforeRemoval syncs the journal before a parent or a marker file is removed from the disk. Otherwise a crash could
 // bring back a packed directory whose drop was not durable yet.
 func (f *FS) beforeRemoval(at place) error {
-	f.forgetCreation(at)
+	f.forgetCreation(at) // if the name is created again, the root needs another sync
 	if at.depth == depthTopic || at.inside == f.cfg.MarkerFile {
 		return f.journal.flush()
 	}
@@ -185,15 +185,13 @@ func (f *FS) ReadDir(name string) ([]string, error) {
 		return d.tree.list(at.inside), nil
 	}
 
-	packed := f.packedIn(at.name, math.MaxInt) // read first, so that a directory being unpacked is in at least one list
+	packed := f.packedIn(at.name) // read first, so that a directory being unpacked is in at least one list
 	if at.depth == depthRoot {
 		packed = f.packedParents()
 	}
 	names, err := f.disk.ReadDir(name)
-	if len(packed) > 0 && errors.Is(err, fs.ErrNotExist) {
-		err = nil
-	}
-	if err != nil {
+	onlyInJournal := len(packed) > 0 && errors.Is(err, fs.ErrNotExist)
+	if err != nil && !onlyInJournal {
 		return nil, f.explainMissing(at, err)
 	}
 
@@ -211,10 +209,11 @@ func (f *FS) MkdirAll(name string, perm fs.FileMode) error {
 	}
 	err := f.disk.MkdirAll(name, perm)
 	if err == nil && at.depth >= depthDir {
-		f.noteMkdirAll(at)
+		f.noteMkdirAll(at) // unlike the loop below, it has the root synced only once for each topic
 		return nil
 	}
-	for ; at.depth > depthRoot; at.depth-- { // any of the ancestors may be new
+	// The path is above the partitions, or the call has failed at an unknown level. Any level may be new.
+	for ; at.depth > depthRoot; at.depth-- {
 		f.noteDiskChange(at)
 		at.name = path.Dir(at.name)
 	}
@@ -228,7 +227,7 @@ func (d *Dir) mkdirAll(name string) error {
 	if err := d.mkdirAll(path.Dir(name)); err != nil {
 		return err
 	}
-	return d.change(change{kind: mkdir, name: name})
+	return d.journalAndApply(change{kind: mkdir, name: name})
 }
 
 // SyncDir implements vfs.FS.

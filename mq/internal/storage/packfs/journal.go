@@ -115,33 +115,37 @@ func raise(v *atomic.Uint64, to uint64) {
 func (f *FS) trim() {
 	j := &f.journal
 	limit := max(2*(f.bytes.Load()+f.cfg.SegmentBytes), f.retryTrimAtBytes.Load())
-	if j.size.Load() < limit || f.rewriting.Swap(true) {
+	if j.size.Load() < limit {
+		return
+	}
+	if underWay := f.rewriting.Swap(true); underWay {
 		return
 	}
 	defer f.rewriting.Store(false)
-	_ = f.rewrite(j.lastKey.Load()+1, func(int) error { return nil }) // the next record reports a lasting failure
+	unpaced := func(int) error { return nil }
+	_ = f.rewrite(j.lastKey.Load()+1, unpaced) // the next record reports a lasting failure
 }
 
-// rewrite appends every directory anew, and deletes the segments that lie below the key keep. If a directory cannot be
+// rewrite appends every directory anew, and deletes the segments below the key keepFrom. If a directory cannot be
 // appended, the segments that it and the later ones need stay. The caller has set rewriting. pace is called with the
 // size of each directory, and may delay or end the work.
-func (f *FS) rewrite(keep uint64, pace func(bytes int) error) error {
+func (f *FS) rewrite(keepFrom uint64, pace func(bytes int) error) error {
 	j := &f.journal
 	f.mu.Lock()
 	dirs := slices.SortedFunc(maps.Values(f.mu.dirs), func(a, b *Dir) int { return cmp.Compare(a.snapshotKey, b.snapshotKey) })
 	f.mu.Unlock()
 
 	skipped, appendErr := appendSnapshots(dirs, pace)
-	retryAtBytes := int64(0)
+	retryAtBytes := int64(0) // a complete rewrite does not delay the next trim
 	for _, d := range skipped {
 		if d.lockIfPacked() {
-			keep = min(keep, d.snapshotKey)
+			keepFrom = min(keepFrom, d.snapshotKey)
 			retryAtBytes = j.size.Load() + f.cfg.SegmentBytes
 			d.ioMu.unlock()
 		}
 	}
 
-	deleteErr := j.deleteBefore(keep)
+	deleteErr := j.deleteBefore(keepFrom)
 	j.size.Store(j.log.Load().Size())
 	f.retryTrimAtBytes.Store(retryAtBytes)
 	return cmp.Or(appendErr, deleteErr)

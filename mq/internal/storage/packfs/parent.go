@@ -3,7 +3,9 @@ package packfs
 import (
 	"errors"
 	"io/fs"
+	"maps"
 	"path"
+	"slices"
 	"strings"
 	"sync/atomic"
 )
@@ -17,10 +19,11 @@ type parent struct {
 	packed  map[string]struct{} // the names of the packed entries; guarded by FS.mu
 	lastKey atomic.Uint64       // the key of the journal's last record that added or dropped a packed entry
 
-	// changes counts the changes of the entries on the disk, and synced the changes that are durable.
-	changes, synced atomic.Uint64
-	syncing         ioMutex // held during a sync, which the callers that wait may share
-	created         bool    // its creation on the disk has been counted as a change of the root; guarded by FS.mu
+	// diskChanges counts the changes of the entries on the disk, and syncedChanges those that are durable.
+	diskChanges, syncedChanges atomic.Uint64
+
+	syncing ioMutex // held during a sync, which the callers that wait may share
+	created bool    // its creation on the disk has been counted as a change of the root; guarded by FS.mu
 }
 
 // parentLocked returns the state of a parent, which it creates if necessary. The root's name is ".".
@@ -28,25 +31,28 @@ func (f *FS) parentLocked(name string) *parent {
 	p := f.mu.parents[name]
 	if p == nil {
 		p = &parent{packed: map[string]struct{}{}, syncing: make(ioMutex, 1)}
-		p.changes.Store(1) // the last process may have left an unsynced change
+		p.diskChanges.Store(1) // the last process may have left an unsynced change
 		f.mu.parents[name] = p
 	}
 	return p
 }
 
-// packedIn returns the names of the packed directories in a parent, but no more than most.
-func (f *FS) packedIn(name string, most int) (names []string) {
+// packedIn returns the names of the packed directories in a parent.
+func (f *FS) packedIn(name string) []string {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	if p := f.mu.parents[name]; p != nil {
-		for base := range p.packed {
-			names = append(names, base)
-			if len(names) == most {
-				break
-			}
-		}
+		return slices.Collect(maps.Keys(p.packed))
 	}
-	return names
+	return nil
+}
+
+// hasPacked reports whether a parent has a packed directory.
+func (f *FS) hasPacked(name string) bool {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	p := f.mu.parents[name]
+	return p != nil && len(p.packed) > 0
 }
 
 // packedParents returns the names of the parents that have packed directories.
@@ -70,7 +76,7 @@ func (f *FS) noteDiskChange(at place) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	if p := f.mu.parents[path.Dir(at.name)]; p != nil {
-		p.changes.Add(1)
+		p.diskChanges.Add(1)
 	}
 	// The name may be that of a removed parent. Its entry goes once nothing in the journal depends on it.
 	if p := f.mu.parents[at.name]; p != nil && len(p.packed) == 0 && p.lastKey.Load() <= f.journal.syncedKey.Load() {
@@ -85,10 +91,10 @@ func (f *FS) noteMkdirAll(at place) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	p := f.parentLocked(name)
-	p.changes.Add(1)
+	p.diskChanges.Add(1)
 	if !p.created {
 		p.created = true
-		f.parentLocked(".").changes.Add(1)
+		f.parentLocked(".").diskChanges.Add(1)
 	}
 }
 
@@ -106,22 +112,25 @@ func (f *FS) syncParent(name string) error {
 	f.mu.Lock()
 	p := f.parentLocked(name)
 	f.mu.Unlock()
-	changes := p.changes.Load()
-	if err := f.journal.sync(p.lastKey.Load()); err != nil || p.synced.Load() >= changes {
+	needed := p.diskChanges.Load()
+	if err := f.journal.sync(p.lastKey.Load()); err != nil {
 		return err
+	}
+	if p.syncedChanges.Load() >= needed {
+		return nil
 	}
 
 	p.syncing.lock()
 	defer p.syncing.unlock()
-	if p.synced.Load() >= changes { // another caller's sync has covered these changes
+	if p.syncedChanges.Load() >= needed { // another caller's sync has covered these changes
 		return nil
 	}
-	changes = p.changes.Load() // this sync also covers the changes made during the wait
+	covered := p.diskChanges.Load() // this sync also covers the changes made during the wait
 	err := f.disk.SyncDir(f.path(name))
 	onlyInJournal := errors.Is(err, fs.ErrNotExist) && p.lastKey.Load() > 0
 	if err != nil && !onlyInJournal {
 		return err
 	}
-	raise(&p.synced, changes)
+	raise(&p.syncedChanges, covered)
 	return nil
 }

@@ -58,14 +58,6 @@ type salvagedTree struct {
 func Salvage(cfg Config) (*Salvaged, error) {
 	s := &Salvaged{Files: vfs.NewMem(), cfg: cfg}
 	trees := salvagedTrees{}
-	noteLostRecords := func() { // they may have changed any directory
-		s.Incomplete = true
-		for _, t := range trees {
-			t.MayLackWrites = true
-			t.MayLackTail = true
-		}
-	}
-
 	onIntact := func(rec wal.Record) error {
 		name, changes, err := parseRecord(rec.Payload, nil)
 		if err != nil {
@@ -77,7 +69,7 @@ func Salvage(cfg Config) (*Salvaged, error) {
 	onDamaged := func(l wal.Loss) error {
 		name, changes, ok := parseDamaged(l)
 		if !ok {
-			noteLostRecords()
+			s.noteLostRecords(trees)
 			return nil
 		}
 		trees.replayDamaged(name, changes)
@@ -90,7 +82,7 @@ func Salvage(cfg Config) (*Salvaged, error) {
 
 	s.next = found.Next
 	if found.Guessed { // the manifest is lost, so whole segments may be missing
-		noteLostRecords()
+		s.noteLostRecords(trees)
 	}
 	for _, f := range found.Findings {
 		// Package wal rates a wrong index file only as a note, but it is listed too.
@@ -100,9 +92,13 @@ func Salvage(cfg Config) (*Salvaged, error) {
 	}
 
 	corrupt := slices.ContainsFunc(found.Findings, func(f wal.Finding) bool { return f.Severity == wal.Corrupt })
-	lacksRecords := s.Incomplete || slices.ContainsFunc(slices.Collect(maps.Values(trees)), (*salvagedTree).mayLackWrites)
-	if lacksRecords && !corrupt { // only a crash has torn the tail
-		return s, s.takeAsOpened()
+	lacksRecords := s.Incomplete
+	for _, t := range trees {
+		lacksRecords = lacksRecords || t.MayLackWrites
+	}
+	if onlyTornTail := lacksRecords && !corrupt; onlyTornTail { // a crash leaves that, and it counts as no loss
+		s.Incomplete = false
+		return s, s.addIgnoringTornTail()
 	}
 	for _, name := range slices.Sorted(maps.Keys(trees)) {
 		if err := s.add(trees[name]); err != nil {
@@ -112,17 +108,23 @@ func Salvage(cfg Config) (*Salvaged, error) {
 	return s, nil
 }
 
-func (t *salvagedTree) mayLackWrites() bool { return t.MayLackWrites }
+// noteLostRecords notes that records are lost which may have changed any of the directories.
+func (s *Salvaged) noteLostRecords(trees salvagedTrees) {
+	s.Incomplete = true
+	for _, t := range trees {
+		t.MayLackWrites = true
+		t.MayLackTail = true
+	}
+}
 
 func (s *Salvaged) path(names ...string) string {
 	return filepath.Join(s.cfg.Root, path.Join(names...))
 }
 
-// takeAsOpened reads a journal with a torn tail as a broker would, which ignores that tail.
-func (s *Salvaged) takeAsOpened() error {
+// addIgnoringTornTail reads the journal again as a broker would, and adds the directories that it finds.
+func (s *Salvaged) addIgnoringTornTail() error {
 	cfg := s.cfg
 	cfg.ReadOnly = true
-	s.Incomplete = false
 	f := Open(cfg)
 	err := f.Err()
 	for _, name := range slices.Sorted(maps.Keys(f.mu.dirs)) {
@@ -153,18 +155,21 @@ type salvagedTrees map[string]*salvagedTree
 // replay applies the changes of a record as far as it can.
 func (trees salvagedTrees) replay(name string, changes []change) {
 	for _, c := range changes {
-		if c.kind == dropDir {
+		switch c.kind {
+		case dropDir:
 			delete(trees, name)
 			continue
-		}
-		t := trees[name]
-		if t == nil || c.kind == beginDir {
-			creationLost := c.kind != beginDir
-			t = &salvagedTree{SalvagedDir: SalvagedDir{Name: name, MayLackWrites: creationLost, MayLackTail: creationLost}}
-			trees[name] = t
+		case beginDir:
+			trees[name] = &salvagedTree{SalvagedDir: SalvagedDir{Name: name}}
+			continue
 		}
 
-		if t.MayLackWrites && c.kind != beginDir {
+		t := trees[name]
+		if t == nil { // the record that began the directory is gone
+			t = &salvagedTree{SalvagedDir: SalvagedDir{Name: name, MayLackWrites: true, MayLackTail: true}}
+			trees[name] = t
+		}
+		if t.MayLackWrites {
 			t.prepareFor(c)
 		}
 		t.applyIfValid(c)
@@ -207,7 +212,9 @@ func (t *salvagedTree) applyIfValid(c change) {
 // MarkerFile last, so that file proves that the copy on the disk is complete.
 func (s *Salvaged) add(t *salvagedTree) error {
 	onDisk, err := s.cfg.Disk.ReadDir(s.path(t.Name))
-	if (err != nil && !errors.Is(err, fs.ErrNotExist)) || slices.Contains(onDisk, s.cfg.MarkerFile) {
+	unreadable := err != nil && !errors.Is(err, fs.ErrNotExist)
+	unpacked := slices.Contains(onDisk, s.cfg.MarkerFile)
+	if unreadable || unpacked {
 		return err
 	}
 	s.Dirs = append(s.Dirs, t.SalvagedDir)
@@ -225,7 +232,8 @@ func (s *Salvaged) add(t *salvagedTree) error {
 // Commit replaces the journal, atomically and durably, by one that holds Dirs as Files has them now. backupPath returns
 // the path to which a file of the old journal is copied first.
 func (s *Salvaged) Commit(backupPath func(name string) string) error {
-	cfg := wal.RepairConfig{FS: s.cfg.Disk, Keep: func(uint64) bool { return false }, Aside: backupPath}
+	noOldRecord := func(uint64) bool { return false }
+	cfg := wal.RepairConfig{FS: s.cfg.Disk, Keep: noOldRecord, Aside: backupPath}
 	for i, d := range s.Dirs {
 		t, err := s.readTree(nil, d.Name, ".")
 		if err != nil {

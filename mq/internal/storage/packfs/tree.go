@@ -63,24 +63,35 @@ func (t tree) check(c change) error {
 	if c.kind == beginDir || c.kind == dropDir {
 		return nil
 	}
+	if !t.isDir(path.Dir(c.name)) {
+		return fs.ErrNotExist
+	}
 
 	n := t.find(c.name)
+	creates := c.kind == mkdir || c.kind == create
 	switch {
-	case !t.isDir(path.Dir(c.name)):
-		return fs.ErrNotExist
-	case c.kind == mkdir || c.kind == create:
-		if n != nil || c.name == "." {
-			return fs.ErrExist
-		}
+	case creates && (n != nil || c.name == "."):
+		return fs.ErrExist
+	case creates:
+		return nil
 	case n == nil:
 		return fs.ErrNotExist
+	case c.kind == remove && len(t.list(c.name)) > 0:
+		return syscall.ENOTEMPTY
 	case c.kind == remove:
-		if len(t.list(c.name)) > 0 {
-			return syscall.ENOTEMPTY
-		}
-	case n.isDir || (c.kind == rename && t.isDir(string(c.data))):
+		return nil
+	}
+	return t.checkFileChange(n, c)
+}
+
+// checkFileChange is check for a write, a truncate or a rename of the node n.
+func (t tree) checkFileChange(n *node, c change) error {
+	replacesDir := c.kind == rename && t.isDir(string(c.data))
+	leavesDir := c.kind == rename && path.Dir(string(c.data)) != path.Dir(c.name)
+	switch {
+	case n.isDir || replacesDir:
 		return syscall.EISDIR
-	case c.offset < 0 || (c.kind == rename && path.Dir(string(c.data)) != path.Dir(c.name)):
+	case c.offset < 0 || leavesDir:
 		return fs.ErrInvalid
 	case c.offset > fileBytesMax-int64(len(c.data)):
 		return syscall.EFBIG

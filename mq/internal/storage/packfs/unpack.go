@@ -103,7 +103,8 @@ func (u *unsynced) write(n *node, name string) error {
 		return u.disk.MkdirAll(name, 0o700)
 	}
 
-	if len(u.files) == min(1+descriptors.Burst()/32, 3) {
+	openMax := min(1+descriptors.Burst()/32, 3)
+	if len(u.files) == openMax {
 		oldest := u.files[0]
 		u.files = u.files[1:]
 		if err := errors.Join(oldest.Sync(), oldest.Close()); err != nil {
