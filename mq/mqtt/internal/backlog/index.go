@@ -23,7 +23,7 @@ const (
 	listLengthMax = 1 << 14
 	// These estimate the overhead in memory of a session, a filter, a list, a message, and a pointer in a growing
 	// slice.
-	sessionBytes, entryBytes, listBytes, messageBytes, pointerBytes = 96, 128, 96, 48, 16
+	sessionOverhead, entryOverhead, listOverhead, messageOverhead, pointerOverhead = 96, 128, 96, 48, 16
 )
 
 // Partition names a partition of a log.
@@ -56,10 +56,10 @@ type entry struct {
 // partition is what the index knows of a Partition.
 type partition struct {
 	Partition
-	start      int64 // the log has deleted the records below this offset
-	unreadable int64 // records below this offset were deleted, perhaps before a scan saw them
-	scans      scans
-	messages   map[int64]listed // by offset
+	logStart    int64 // the log has deleted the records below this offset
+	unseenBelow int64 // records below this offset were deleted, perhaps before a scan saw them
+	scans       scans
+	messages    map[int64]listed // by offset
 }
 
 // listed is a message, and the number of lists that have it.
@@ -83,17 +83,7 @@ func (x *Index) Empty() bool { return x.filters.Len() == 0 }
 // below needed. The result is false if the session was left out, because filters would take over three quarters of the
 // memory.
 func (x *Index) SetSession(name string, filters []string, needed session.Offsets) bool {
-	old := x.sessions[name]
-	same := slices.EqualFunc(old, filters, func(e *entry, f string) bool { return e.filter == f })
-	fits := same || len(filters) == 0 || x.filterBytes+x.bytesFor(filters) <= x.bytesMax/4*3
-	if !same {
-		delete(x.sessions, name)
-		if fits && len(filters) > 0 {
-			x.addSession(name, filters)
-		}
-		x.releaseSession(name, old) // last, so that the filters which stay keep their messages
-	}
-
+	fits := x.replaceFilters(name, filters)
 	for _, e := range x.sessions[name] {
 		if e.sessions > 1 { // other sessions may need the messages, which stay until they are evicted
 			continue
@@ -106,12 +96,31 @@ func (x *Index) SetSession(name string, filters []string, needed session.Offsets
 	return fits
 }
 
+// replaceFilters gives a session its new filters. If they do not fit, it removes the session and returns false.
+func (x *Index) replaceFilters(name string, filters []string) (fits bool) {
+	old := x.sessions[name]
+	if slices.EqualFunc(old, filters, func(e *entry, f string) bool { return e.filter == f }) {
+		return true
+	}
+	delete(x.sessions, name)
+	defer x.releaseSession(name, old) // last, so that the filters which stay keep their messages
+
+	if len(filters) == 0 {
+		return true
+	}
+	if x.filterBytes+x.bytesFor(filters) > x.bytesMax/4*3 {
+		return false
+	}
+	x.addSession(name, filters)
+	return true
+}
+
 // bytesFor returns how much a session with some filters adds to filterBytes, without its name.
 func (x *Index) bytesFor(filters []string) int {
-	bytes := sessionBytes + pointerBytes*len(filters)
+	bytes := sessionOverhead + pointerOverhead*len(filters)
 	for _, f := range filters {
 		if _, known := x.filters.Get(f); !known {
-			bytes += entryBytes + filter.MemoryBytes(f)
+			bytes += entryOverhead + filter.MemoryBytes(f)
 		}
 	}
 	return bytes
@@ -125,13 +134,13 @@ func (x *Index) addSession(name string, filters []string) {
 			x.generation++
 			e = &entry{filter: f, generation: x.generation}
 			x.filters.Set(f, e)
-			x.filterBytes += entryBytes + filter.MemoryBytes(f)
+			x.filterBytes += entryOverhead + filter.MemoryBytes(f)
 		}
 		e.sessions++
 		entries[i] = e
 	}
 	x.sessions[name] = entries
-	x.filterBytes += sessionBytes + len(name) + pointerBytes*len(entries)
+	x.filterBytes += sessionOverhead + len(name) + pointerOverhead*len(entries)
 }
 
 func (x *Index) releaseSession(name string, entries []*entry) {
@@ -139,7 +148,7 @@ func (x *Index) releaseSession(name string, entries []*entry) {
 		return
 	}
 
-	x.filterBytes -= sessionBytes + len(name) + pointerBytes*len(entries)
+	x.filterBytes -= sessionOverhead + len(name) + pointerOverhead*len(entries)
 	for _, e := range entries {
 		e.sessions--
 		if e.sessions > 0 {
@@ -149,7 +158,7 @@ func (x *Index) releaseSession(name string, entries []*entry) {
 			x.dropOldest(l, len(l.messages))
 		}
 		x.filters.Delete(e.filter)
-		x.filterBytes -= entryBytes + filter.MemoryBytes(e.filter) + listBytes*len(e.lists)
+		x.filterBytes -= entryOverhead + filter.MemoryBytes(e.filter) + listOverhead*len(e.lists)
 	}
 }
 
@@ -171,7 +180,7 @@ func (x *Index) Note(at session.Position, topic string, decode func() *session.M
 		if l == nil {
 			l = &list{partition: p}
 			e.lists = append(e.lists, l)
-			x.filterBytes += listBytes
+			x.filterBytes += listOverhead
 		}
 		x.insert(l, at.Offset, decode)
 	}
@@ -188,11 +197,11 @@ func (x *Index) Scanned(name Partition, from, to int64) {
 // Unreadable records that a scan has found the records below an offset deleted, so their matches are unknown.
 func (x *Index) Unreadable(name Partition, start int64) {
 	p := x.partition(name)
-	p.unreadable = max(p.unreadable, start)
+	p.unseenBelow = max(p.unseenBelow, start)
 }
 
 // Deleted hides the messages below an offset, which their log no longer has.
 func (x *Index) Deleted(name Partition, start int64) {
 	p := x.partition(name)
-	p.start = max(p.start, start)
+	p.logStart = max(p.logStart, start)
 }

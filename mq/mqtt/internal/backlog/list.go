@@ -8,9 +8,7 @@ import (
 )
 
 // An entry is a topic filter of stored sessions, and has a list for each partition. Lists share their messages:
-// partition.messages holds each once, with the number of lists that have it. The field Index.messageBytes is the memory
-// of them all. The constants messageBytes and pointerBytes estimate the overhead of a message, and of its place in a
-// list.
+// partition.messages holds each once, with the number of lists that have it.
 
 // list holds the messages of one partition that match one filter.
 type list struct {
@@ -49,14 +47,14 @@ func (x *Index) insert(l *list, offset int64, decode func() *session.Message) {
 	m := l.partition.messages[offset]
 	if m.lists == 0 {
 		m.message = decode()
-		x.messageBytes += messageBytes + m.message.Size
+		x.messageBytes += messageOverhead + m.message.Size
 	}
 	m.lists++
 	l.partition.messages[offset] = m
 
 	l.messages = slices.Insert(l.messages, i, m.message)
 	l.bytes += m.message.Size
-	x.messageBytes += pointerBytes
+	x.messageBytes += pointerOverhead
 	x.filled[l] = struct{}{}
 	if len(l.messages) > listLengthMax {
 		x.dropOldest(l, listLengthMax/4)
@@ -72,12 +70,12 @@ func (x *Index) dropOldest(l *list, n int) {
 	for _, m := range l.messages[:n] {
 		l.floor = m.Offset + 1
 		l.bytes -= m.Size
-		x.messageBytes -= pointerBytes
+		x.messageBytes -= pointerOverhead
 		if others := l.partition.messages[m.Offset].lists - 1; others > 0 {
 			l.partition.messages[m.Offset] = listed{m, others}
 		} else {
 			delete(l.partition.messages, m.Offset)
-			x.messageBytes -= messageBytes + m.Size
+			x.messageBytes -= messageOverhead + m.Size
 		}
 	}
 

@@ -22,7 +22,7 @@ import (
 // passes an end that no scan has gone beyond. Since returns math.MaxInt64 if the index lacks one of the filters.
 func (x *Index) Since(subs []*session.Subscription, name Partition, end int64) int64 {
 	p := x.partition(name)
-	generation, floor := x.needs(subs, p)
+	generation, floor := x.requirements(subs, p)
 	return max(floor, p.scans.since(generation, end))
 }
 
@@ -33,16 +33,16 @@ func (x *Index) Until(subs []*session.Subscription, name Partition, from int64) 
 	}
 
 	p := x.partition(name)
-	generation, floor := x.needs(subs, p)
+	generation, floor := x.requirements(subs, p)
 	if from < floor {
 		return from
 	}
 	return p.scans.until(generation, from)
 }
 
-// needs returns what the index requires to be complete for the subscriptions. Scans must have at least the generation
-// of their newest filter, and offsets must be at least floor, below which matches have been dropped.
-func (x *Index) needs(subs []*session.Subscription, p *partition) (generation, floor int64) {
+// requirements says where the index is complete for the subscriptions. Scans must have at least the generation of their
+// newest filter, and offsets must be at least floor, below which matches have been dropped.
+func (x *Index) requirements(subs []*session.Subscription, p *partition) (generation, floor int64) {
 	for _, sub := range subs {
 		e, known := x.filters.Get(sub.Filter)
 		if !known {
@@ -58,8 +58,9 @@ func (x *Index) needs(subs []*session.Subscription, p *partition) (generation, f
 
 // Lacks reports whether the index has filters, but has not scanned the record at an offset.
 func (x *Index) Lacks(name Partition, offset int64) bool {
-	// Generation 0 accepts any scan. until returns the offset itself if no scan covers it.
-	return !x.Empty() && x.partition(name).scans.until(0, offset) == offset
+	const anyGeneration = 0
+	// until returns the offset itself if no scan covers it.
+	return !x.Empty() && x.partition(name).scans.until(anyGeneration, offset) == offset
 }
 
 // HasMessages reports whether the index has a message for any filter of a session.
@@ -73,8 +74,7 @@ func (x *Index) HasMessages(name string) bool {
 // index cannot tell what the deleted records were, Missed returns true.
 func (x *Index) Missed(subs []*session.Subscription, name Partition, from int64) bool {
 	p := x.partition(name)
-	// The log has deleted the records below p.start. Those below p.unreadable may have gone before any scan saw them.
-	if from >= max(p.start, p.unreadable) {
+	if from >= max(p.logStart, p.unseenBelow) {
 		return false
 	}
 
@@ -83,7 +83,7 @@ func (x *Index) Missed(subs []*session.Subscription, name Partition, from int64)
 			return false
 		}
 		e, known := x.filters.Get(sub.Filter)
-		if !known || from < p.unreadable {
+		if !known || from < p.unseenBelow { // the records may have been deleted before a scan checked them
 			return true
 		}
 
@@ -91,7 +91,7 @@ func (x *Index) Missed(subs []*session.Subscription, name Partition, from int64)
 		if l == nil {
 			return false
 		}
-		deleted := l.messages[l.countBelow(from):l.countBelow(p.start)]
+		deleted := l.messages[l.countBelow(from):l.countBelow(p.logStart)]
 		return slices.ContainsFunc(deleted, func(m *session.Message) bool { return m.QoS > 0 })
 	})
 }
@@ -99,7 +99,7 @@ func (x *Index) Missed(subs []*session.Subscription, name Partition, from int64)
 // Message returns the message at a position, or nil if the index does not have it.
 func (x *Index) Message(at session.Position) *session.Message {
 	p := x.partitions[Partition{at.Log, at.Partition}]
-	if p == nil || at.Offset < p.start {
+	if p == nil || at.Offset < p.logStart {
 		return nil
 	}
 	return p.messages[at.Offset].message
@@ -114,7 +114,7 @@ func (x *Index) Read(subs []*session.Subscription, name Partition, from int64) i
 		for _, sub := range subs {
 			e, _ := x.filters.Get(sub.Filter) // the caller has checked with Until that the filter is indexed
 			if l := e.listOf(p); l != nil {
-				cursors = append(cursors, cursor{sub, l.messages[l.countBelow(max(from, p.start)):]})
+				cursors = append(cursors, cursor{sub, l.messages[l.countBelow(max(from, p.logStart)):]})
 			}
 		}
 		cursors = slices.DeleteFunc(cursors, func(r cursor) bool { return len(r.messages) == 0 })

@@ -30,11 +30,12 @@ func (all *scans) add(s scan) {
 	first := sort.Search(len(list), func(i int) bool { return list[i].to >= s.from })
 	end := sort.Search(len(list), func(i int) bool { return list[i].from > s.to })
 
-	var before, after scan // what remains of the scans that s touches
+	var before, after scan // the parts of older generations' scans that stick out of s; zero if there is none
 	for _, old := range list[first:end] {
-		if old.generation == s.generation {
+		if old.generation == s.generation { // s absorbs it
 			s.from = min(s.from, old.from)
 			s.to = max(s.to, old.to)
+			continue
 		}
 		if old.from < s.from {
 			before = scan{old.from, s.from, old.generation}
