@@ -19,7 +19,7 @@ func settle(ctx context.Context, ask func(context.Context) string) string {
 	defer cancel()
 	for {
 		difference := ask(ctx)
-		if difference == "" || spend(ctx, 50*time.Millisecond) != nil {
+		if difference == "" || sleep(ctx, 50*time.Millisecond) != nil {
 			return difference
 		}
 	}

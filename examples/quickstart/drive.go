@@ -31,12 +31,12 @@ type result struct {
 	serverKilled int64
 	// These run from the kill of the broker to the acknowledgement of the first record that was sent after the kill:
 	// to any partition, and to a partition that the broker had led.
-	brokerFirst, brokerLed time.Duration
+	untilAnyAck, untilFailoverAck time.Duration
 	// From the kill of the ensemble's leader to the first znode written after it.
-	serverFirst time.Duration
-	tally       *tally
-	brokersDiff string // how the brokers' data differ at the end; empty if they are equal
-	serversDiff string // the same for the ZooKeeper servers
+	untilZnodeWrite time.Duration
+	tally           *tally
+	brokersDiff     string // how the brokers' data differ at the end; empty if they are equal
+	serversDiff     string // the same for the ZooKeeper servers
 }
 
 // driver holds the state of one run, in which produce, consume and disturb run concurrently.
@@ -53,11 +53,11 @@ type driver struct {
 	acked atomic.Int64
 	gate  gate // keeps the sender from running ahead of the faults
 
-	mu        sync.Mutex
-	killedAt  time.Time
-	wasLed    map[int32]bool // partitions that the killed broker led
-	firstErr  error
-	milestone map[int64]chan struct{} // each channel is closed when that many lines are acknowledged
+	mu          sync.Mutex
+	killedAt    time.Time
+	ledByKilled map[int32]bool // partitions that the killed broker led
+	firstErr    error
+	milestone   map[int64]chan struct{} // each channel is closed when that many lines are acknowledged
 }
 
 func drive(ctx context.Context, in *input, data string, p *progress) (*result, error) {
@@ -96,7 +96,7 @@ func (d *driver) run(ctx context.Context) (err error) {
 	total := int64(d.in.lines)
 	d.gate.init(total / 2)
 	d.milestone = map[int64]chan struct{}{total / 3: make(chan struct{}), total / 2: make(chan struct{})}
-	d.reach(0)
+	d.reach(0) // with fewer than three lines, a milestone is 0
 
 	var consuming, working sync.WaitGroup
 	for range members {
@@ -156,11 +156,11 @@ func (d *driver) onAck(r *mq.Record, err error) {
 	}
 	if !d.killedAt.IsZero() && r.Timestamp.After(d.killedAt) { // the record was also sent after the kill
 		since := time.Since(d.killedAt)
-		if d.res.brokerFirst == 0 {
-			d.res.brokerFirst = since
+		if d.res.untilAnyAck == 0 {
+			d.res.untilAnyAck = since
 		}
-		if d.res.brokerLed == 0 && d.wasLed[r.Partition] {
-			d.res.brokerLed = since
+		if d.res.untilFailoverAck == 0 && d.ledByKilled[r.Partition] {
+			d.res.untilFailoverAck = since
 		}
 	}
 	n := d.acked.Add(1)
@@ -242,9 +242,9 @@ func (d *driver) killBroker(ctx context.Context) error {
 	}
 	d.mu.Lock()
 	d.killedAt = time.Now()
-	d.wasLed = led[d.res.brokerKilled]
+	d.ledByKilled = led[d.res.brokerKilled]
 	d.mu.Unlock()
-	d.p.event("killing broker %d, which leads %d of %d partitions", d.res.brokerKilled, len(d.wasLed), partitions)
+	d.p.event("killing broker %d, which leads %d of %d partitions", d.res.brokerKilled, len(d.ledByKilled), partitions)
 	return d.cluster.Kill(d.res.brokerKilled)
 }
 
@@ -270,7 +270,7 @@ func (d *driver) killServer(ctx context.Context) error {
 		if err != nil {
 			return err
 		}
-		d.res.serverFirst = time.Since(start)
+		d.res.untilZnodeWrite = time.Since(start)
 		return nil
 	}
 }

@@ -43,7 +43,7 @@ func run(ctx context.Context, args []string, stdout, stderr io.Writer) int {
 	flags := flag.NewFlagSet("quickstart", flag.ContinueOnError)
 	flags.SetOutput(io.Discard)
 	data := flags.String("data", "", "directory for the data; empty: memory")
-	page := flags.Bool("console", false, "run a shop and open the console")
+	withConsole := flags.Bool("console", false, "run a shop and open the console")
 	port := flags.Int("console-port", 0, "port of the console; 0: a free one")
 	if err := flags.Parse(args); err != nil {
 		if errors.Is(err, flag.ErrHelp) {
@@ -53,13 +53,13 @@ func run(ctx context.Context, args []string, stdout, stderr io.Writer) int {
 		fmt.Fprintln(stderr, "quickstart:", err)
 		return 2
 	}
-	if *page || *port != 0 {
+	if *withConsole || *port != 0 {
 		if flags.NArg() > 0 {
 			fmt.Fprintf(stderr, "quickstart: -console takes no files, such as %q\n", flags.Arg(0))
 			return 2
 		}
 		err := showConsole(ctx, *data, *port, stdout)
-		if ctx.Err() == nil {
+		if ctx.Err() == nil { // only a signal ends the console without a failure
 			fmt.Fprintln(stderr, "quickstart:", err)
 			return 1
 		}

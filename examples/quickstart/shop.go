@@ -38,9 +38,10 @@ func openShop(ctx context.Context, cluster *mq.Cluster) (*shop, error) {
 	for index := range int32(3) {
 		start[mq.TopicPartition{Topic: "payments", Partition: index}] = mq.CommittedOffset{LeaderEpoch: -1}
 	}
-	producer, noProducer := client.NewProducer(mq.ProducerConfig{})
-	mailer, noMailer := client.NewQueue(mq.QueueConfig{Name: "mailer", Topic: "receipts", DeadLetters: "receipts.dead", DeliveriesMax: 3, Concurrency: 4})
-	return &shop{client, producer, mailer}, errors.Join(noProducer, noMailer, client.CommitOffsets(ctx, "audit", start))
+	producer, producerErr := client.NewProducer(mq.ProducerConfig{})
+	mailer, mailerErr := client.NewQueue(mq.QueueConfig{Name: "mailer", Topic: "receipts", DeadLetters: "receipts.dead", DeliveriesMax: 3, Concurrency: 4})
+	commitErr := client.CommitOffsets(ctx, "audit", start) // a group without members, whose lag grows
+	return &shop{client, producer, mailer}, errors.Join(producerErr, mailerErr, commitErr)
 }
 
 // run works until ctx ends. A job that fails begins again: the viewer may have killed every broker.
@@ -53,15 +54,15 @@ func (s *shop) run(ctx context.Context) {
 		working.Go(func() {
 			for ctx.Err() == nil {
 				_ = job(ctx)
-				_ = spend(ctx, time.Second)
+				_ = sleep(ctx, time.Second)
 			}
 		})
 	}
 	working.Wait()
 }
 
-// spend stands for work that takes time.
-func spend(ctx context.Context, d time.Duration) error {
+// sleep waits for d, or until ctx ends. In the shop it stands for work that takes time.
+func sleep(ctx context.Context, d time.Duration) error {
 	select {
 	case <-time.After(d):
 	case <-ctx.Done():
@@ -79,7 +80,7 @@ func (s *shop) sell(ctx context.Context) error {
 			Value: fmt.Appendf(nil, `{"order":%d,"customer":%q,"item":%q,"cents":%d}`, n, customer, items[rand.N(len(items))], 250+rand.N(5000)),
 		}
 		perSecond := 25 + 18*math.Sin(time.Since(start).Seconds()/4)
-		if err := errors.Join(s.producer.Send(ctx, order, nil), spend(ctx, time.Second/time.Duration(perSecond))); err != nil {
+		if err := errors.Join(s.producer.Send(ctx, order, nil), sleep(ctx, time.Second/time.Duration(perSecond))); err != nil {
 			return err
 		}
 	}
@@ -110,11 +111,11 @@ func (s *shop) bill(ctx context.Context, order *mq.Record) error {
 	return s.mailer.Send(ctx, &mq.Message{Key: order.Key, Value: order.Value})
 }
 
-func ship(ctx context.Context, _ *mq.Record) error { return spend(ctx, 32*time.Millisecond) }
+func ship(ctx context.Context, _ *mq.Record) error { return sleep(ctx, 32*time.Millisecond) }
 
 func mail(ctx context.Context, m *mq.Message) error {
 	if m.Offset%15 == 1 {
 		return errors.New("the mailbox is full")
 	}
-	return spend(ctx, 300*time.Millisecond)
+	return sleep(ctx, 300*time.Millisecond)
 }
