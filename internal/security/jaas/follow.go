@@ -50,7 +50,8 @@ type follower struct {
 func (f *follower) password(user string) (password string, changed bool) {
 	if f.beginRead() {
 		users, err := f.read(f.path)
-		if f.endRead(users, err) {
+		firstFailure := f.endRead(users, err)
+		if firstFailure {
 			f.log.Warn("a file of passwords cannot be read again, so the former passwords stay in use", "err", err)
 		}
 	}

@@ -41,8 +41,8 @@ func Parse(text string) (File, error) {
 	file := make(File)
 	s := scanner{rest: text, line: 1}
 	s.next()
-	for s.kind != end {
-		name := s.word("the name of a section")
+	for s.kind != endToken {
+		name := s.expectWord("the name of a section")
 		_, twice := file[name]
 		s.expect('{')
 		modules := []Module{}
@@ -71,7 +71,8 @@ func Parse(text string) (File, error) {
 func ParseModules(text string) ([]Module, error) {
 	var modules []Module
 	s := scanner{rest: text, line: 1, singleQuotes: true}
-	for s.next(); s.kind != end; {
+	s.next()
+	for s.kind != endToken {
 		modules = append(modules, s.module())
 	}
 	if s.err != nil {
@@ -82,11 +83,11 @@ func ParseModules(text string) ([]Module, error) {
 
 // The kinds of tokens. The kind of a punctuation mark is the character itself.
 const (
-	end  = 0
-	word = 'w'
+	endToken  = 0
+	wordToken = 'w'
 )
 
-// scanner splits text into tokens. After the first error, which it keeps in err, it yields only end.
+// scanner splits text into tokens. After the first error, which it keeps in err, it yields only endToken.
 type scanner struct {
 	rest string
 	line int
@@ -98,15 +99,15 @@ type scanner struct {
 }
 
 func (s *scanner) module() Module {
-	m := Module{Line: s.line, Class: s.word("the class of a module"), Options: make(map[string]string)}
-	flag := s.word("required, requisite, sufficient or optional")
-	if !slices.Contains([]string{"required", "requisite", "sufficient", "optional", ""}, strings.ToLower(flag)) {
+	m := Module{Line: s.line, Class: s.expectWord("the class of a module"), Options: make(map[string]string)}
+	flag := s.expectWord("required, requisite, sufficient or optional")
+	if flag != "" && !slices.Contains([]string{"required", "requisite", "sufficient", "optional"}, strings.ToLower(flag)) {
 		s.fail(fmt.Errorf("%.40q is not required, requisite, sufficient or optional", flag))
 	}
 	for s.err == nil && s.kind != ';' {
-		name := s.word("the name of an option or ;")
+		name := s.expectWord("the name of an option or ;")
 		s.expect('=')
-		m.Options[name] = s.word("the value of an option")
+		m.Options[name] = s.expectWord("the value of an option")
 	}
 	s.expect(';')
 	return m
@@ -116,13 +117,13 @@ func (s *scanner) fail(err error) {
 	if s.err == nil {
 		s.err = err
 	}
-	s.kind = end
+	s.kind = endToken
 	s.rest = ""
 }
 
-// word consumes a word. what describes the expected word for the error message.
-func (s *scanner) word(what string) string {
-	if s.kind != word {
+// expectWord consumes a word. what describes the expected word for the error message.
+func (s *scanner) expectWord(what string) string {
+	if s.kind != wordToken {
 		s.fail(fmt.Errorf("here should be %s", what))
 		return ""
 	}
@@ -144,7 +145,7 @@ func (s *scanner) next() {
 	s.skip()
 	switch {
 	case s.rest == "":
-		s.kind = end
+		s.kind = endToken
 	case strings.IndexByte("{};=", s.rest[0]) >= 0:
 		s.kind = s.rest[0]
 		s.rest = s.rest[1:]
@@ -162,7 +163,7 @@ func (s *scanner) next() {
 			s.fail(errors.New("a character that must stand in double quotes"))
 			return
 		}
-		s.kind = word
+		s.kind = wordToken
 		s.text = s.rest[:end]
 		s.rest = s.rest[end:]
 	}
@@ -174,13 +175,11 @@ func (s *scanner) skip() {
 		n := 1
 		switch {
 		case strings.HasPrefix(s.rest, "//"):
-			if n = strings.IndexByte(s.rest, '\n'); n < 0 {
-				n = len(s.rest)
-			}
+			comment, _, _ := strings.Cut(s.rest, "\n")
+			n = len(comment)
 		case strings.HasPrefix(s.rest, "/*"):
-			if n = strings.Index(s.rest[2:], "*/") + 4; n < 4 { // 4 counts both delimiters; less means no end
-				n = len(s.rest)
-			}
+			_, after, _ := strings.Cut(s.rest[len("/*"):], "*/") // a comment without an end takes the rest
+			n = len(s.rest) - len(after)
 		case s.rest[0] > ' ':
 			return
 		}
@@ -197,7 +196,7 @@ func (s *scanner) quoted() {
 	for i := 1; i < len(s.rest) && s.rest[i] != '\n' && s.rest[i] != '\r'; i++ {
 		c := s.rest[i]
 		if c == s.rest[0] {
-			s.kind = word
+			s.kind = wordToken
 			s.text = b.String()
 			s.rest = s.rest[i+1:]
 			return
