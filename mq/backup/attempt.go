@@ -186,7 +186,9 @@ func (a *attempt) copyZnodes(znodeBroker *broker, h *backupfile.Header) error {
 		if err != nil || len(znodes) == 0 {
 			return err
 		}
-		if err := cmp.Or(backupfile.EachZnode(znodes, a.catalog.AddZnode), a.out.Frame(backupfile.KindZnodes, znodes)); err != nil {
+		catalogErr := backupfile.EachZnode(znodes, a.catalog.AddZnode)
+		writeErr := a.out.Frame(backupfile.KindZnodes, znodes)
+		if err := cmp.Or(catalogErr, writeErr); err != nil {
 			return asFatal(err)
 		}
 	}
@@ -253,7 +255,7 @@ func (a *attempt) copySection(s *section, done int64) (err error) {
 		if len(batches) == 0 {
 			return fmt.Errorf("broker %d has no batch at offset %d", s.leader.ID, next)
 		}
-		if next, err = s.Follow(next, batches); err != nil {
+		if next, err = s.Follow(next, batches); err != nil { // checks the offsets, and steps past the batches
 			return err
 		}
 

@@ -74,8 +74,8 @@ func Write(ctx context.Context, client *mq.Client, w io.Writer, cfg Config) (Inf
 // tryCuts makes attempts until one has written everything. Attempts that get no cut are repeated for cfg.Timeout. An
 // attempt that fails after its cut counts as a restart, and resets that timeout and the backoff.
 func tryCuts(ctx context.Context, client *mq.Client, out *backupfile.Writer, cfg *Config) (Info, error) {
-	since := time.Now()
-	failures := 0
+	seekingCutSince := time.Now()
+	failures := 0 // since then; they lengthen the backoff
 	restarts := 0
 	rng := rand.New(rand.NewPCG(rand.Uint64(), 0)) // so that two backups do not keep spoiling each other's cuts
 	for number := 0; ; number++ {
@@ -88,12 +88,13 @@ func tryCuts(ctx context.Context, client *mq.Client, out *backupfile.Writer, cfg
 			return Info(a.catalog.Info), nil
 		}
 
-		failures++
 		if a.cutAccepted {
-			since = time.Now()
-			failures = 1
+			seekingCutSince = time.Now()
+			failures = 0
 			restarts++
 		}
+		failures++
+
 		switch _, isFatal := errors.AsType[fatalError](err); {
 		case ctx.Err() != nil:
 			return Info{}, context.Cause(ctx)
@@ -101,7 +102,7 @@ func tryCuts(ctx context.Context, client *mq.Client, out *backupfile.Writer, cfg
 			return Info{}, err
 		case restarts > restartsMax:
 			return Info{}, fmt.Errorf("it was interrupted %d times: %w", restarts, err)
-		case time.Since(since) >= cfg.Timeout:
+		case time.Since(seekingCutSince) >= cfg.Timeout:
 			return Info{}, fmt.Errorf("no cut within %v: %w", cfg.Timeout, err)
 		case a.cutAccepted:
 			cmp.Or(cfg.Logger, client.Config().Logger).Warn("the backup begins again, with a new cut", "err", err)
