@@ -12,12 +12,7 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
 )
 
-// The rules for configurations and for the cluster itself. Each rule takes a request, writes the errors for its denied
-// parts into denied, and reports whether the handler is to run.
-//
-// A need method returns kerr.None or the code of the denial. permits stores such a code, and reports whether it is
-// None. Where items are denied one by one, removeDenied takes them out of the request, and mergeDenied adds their
-// errors to the handler's response later. amend registers any other change to that response.
+// The rules for configurations and for the cluster itself.
 
 // narrowCluster reduces the cluster's authorized operations in a response (KIP-430) to the client's. A client that may
 // not describe the cluster gets none. A negative value stays: the client has not asked for the operations.

@@ -11,15 +11,7 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
 )
 
-// The rules for groups and their offsets. Each rule takes a request, moves its denied parts as errors into denied, and
-// reports whether the handler is to run. If not, denied is the response. The rules are made of these parts:
-//
-//   - Need returns the error code for a missing right, or kerr.None.
-//   - permits stores such a code for the whole request, and reports whether it is kerr.None.
-//   - removeDenied takes the denied items out of a request's list, and returns a refusal for each.
-//   - mergeDenied has those refusals added to the handler's response. It returns false if all items were refused.
-//   - amend registers a function that edits the handler's response.
-//   - Narrow reduces a response's authorized operations (KIP-430) to those of the client.
+// The rules for groups and their offsets.
 
 func (a *Access) findCoordinator(req *kmsg.FindCoordinatorRequest, denied *kmsg.FindCoordinatorResponse) bool {
 	check := func(key *string) kerr.Code {
@@ -188,7 +180,8 @@ func (a *Access) offsetFetch(req *kmsg.OffsetFetchRequest, denied *kmsg.OffsetFe
 	}
 
 	amend(a, func(resp *kmsg.OffsetFetchResponse) {
-		resp.Topics = slices.DeleteFunc(resp.Topics, func(t kmsg.OffsetFetchResponseTopic) bool { return req.Topics == nil && !a.canDescribe(t.Topic) })
+		asksForAll := req.Topics == nil
+		resp.Topics = slices.DeleteFunc(resp.Topics, func(t kmsg.OffsetFetchResponseTopic) bool { return asksForAll && !a.canDescribe(t.Topic) })
 		for _, t := range resp.Topics {
 			code := a.Need(acl.Describe, acl.Topic, t.Topic)
 			if code == kerr.None {

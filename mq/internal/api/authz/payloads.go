@@ -31,13 +31,13 @@ func (a *Access) canTopic(op acl.Operation, name string) bool {
 	case holdsOtherTopics && op != acl.Describe && op != acl.DescribeConfigs:
 		return a.canEveryTopic(op) // these hold the messages, errors and hashes of keys of any topic
 	case op == acl.Read:
-		return a.canReadTopic(name) && a.canReadLetterSources(name)
+		return a.canReadOwnRecords(name) && a.canReadLetterSources(name)
 	}
-	return a.granted(op, name)
+	return a.topicACLsAllow(op, name)
 }
 
-// granted reports what a topic's own ACLs allow.
-func (a *Access) granted(op acl.Operation, topic string) bool {
+// topicACLsAllow reports what a topic's own ACLs allow, whatever its sources are.
+func (a *Access) topicACLsAllow(op acl.Operation, topic string) bool {
 	return a.grants(a.img.ACLs.Judge(a.client, op, acl.Topic, topic))
 }
 
@@ -46,25 +46,25 @@ func (a *Access) canEveryTopic(op acl.Operation) bool {
 	return a.grants(a.img.ACLs.JudgeEvery(a.client, op, acl.Topic))
 }
 
-// canReadTopic reports whether the client may read a topic, ignoring its dead letters. A queue's reply and priority
-// topics are created on demand and often have no ACLs. So a wildcard, or the lack of an ACL, opens them only to users
-// of the queue's topic. An ACL that names them always applies.
-func (a *Access) canReadTopic(topic string) bool {
-	if !a.granted(acl.Read, topic) {
+// canReadOwnRecords reports whether the client may read a topic, ignoring its dead letters. A queue's reply and
+// priority topics are created on demand and often have no ACLs. So a wildcard, or the lack of an ACL, opens them only
+// to users of the queue's topic. An ACL that names them always applies.
+func (a *Access) canReadOwnRecords(topic string) bool {
+	if !a.topicACLsAllow(acl.Read, topic) {
 		return false
 	}
-	queue, replies := queueTopicOf(topic)
+	queue, isReplyTopic := queueTopicOf(topic)
 	if queue == "" || a.img.Topics.Get(queue) == nil {
 		return true
 	}
 
-	usesQueue := a.granted(acl.Read, queue) || (replies && a.granted(acl.Write, queue))
+	usesQueue := a.topicACLsAllow(acl.Read, queue) || (isReplyTopic && a.topicACLsAllow(acl.Write, queue))
 	// JudgeNamed ignores the wildcard, and prefixes that are no longer than the queue's name.
 	return usesQueue || a.img.ACLs.JudgeNamed(a.client, acl.Read, acl.Topic, topic, len(queue)) == acl.Allowed
 }
 
 // queueTopicOf returns the queue's topic for the name of a reply or priority topic, and otherwise "".
-func queueTopicOf(topic string) (queue string, replies bool) {
+func queueTopicOf(topic string) (queue string, isReplyTopic bool) {
 	dot := strings.LastIndexByte(topic, '.')
 	if dot < 0 {
 		return "", false
@@ -94,7 +94,7 @@ func (a *Access) canReadLetterSources(topic string) bool {
 		if source == share.AllSources || topicname.Internal(source) {
 			return a.canEveryTopic(acl.Read)
 		}
-		if !a.canReadTopic(source) {
+		if !a.canReadOwnRecords(source) {
 			return false
 		}
 	}
@@ -116,17 +116,21 @@ func (a *Access) needAlterConfigs(of backend.Resource, changes map[string]*strin
 	if of.Type != kmsg.ConfigResourceTypeGroupConfig {
 		return kerr.None
 	}
+	return a.needGroupConfigTopics(of.Name, changes)
+}
 
+// needGroupConfigTopics checks the rights to the topics that brokers would read or write for a group after the changes.
+func (a *Access) needGroupConfigTopics(group string, changes map[string]*string) kerr.Code {
 	// A group's topics are listed in one setting, and in the stored configurations of its receivers.
 	topics := apimsg.Text(changes[share.KeyTopics])
 	if registry, _ := share.ParseRegistry(apimsg.Text(changes[share.KeyReceivers])); registry != nil {
 		topics = strings.Join(append(registry.Topics(), topics), ",")
 	}
-	if code := a.needQueueTopics(of.Name, topics); code != kerr.None {
+	if code := a.needQueueTopics(group, topics); code != kerr.None {
 		return code
 	}
 
-	for _, topic := range affectedLetterTopics(a.img.GroupConfig(of.Name), changes) {
+	for _, topic := range affectedLetterTopics(a.img.GroupConfig(group), changes) {
 		if code := a.Need(acl.Write, acl.Topic, topic); code != kerr.None {
 			return code // brokers write only where the client could write itself
 		}

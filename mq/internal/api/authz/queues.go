@@ -40,66 +40,70 @@ func (a *Access) NeedQueue(img *metadata.Image, op queueadmin.Op, q *queueadmin.
 		return nil
 	}
 
-	group := func(op acl.Operation) *queueadmin.Error { return a.needEach(op, acl.Group, name) }
-	topics := func(op acl.Operation) *queueadmin.Error { return a.needEach(op, acl.Topic, q.Topics...) }
+	needGroup := func(op acl.Operation) *queueadmin.Error { return a.needEach(op, acl.Group, name) }
+	needTopics := func(op acl.Operation) *queueadmin.Error { return a.needEach(op, acl.Topic, q.Topics...) }
 
-	var needs []*queueadmin.Error // nil for each right that the client has
+	var denials []*queueadmin.Error // nil for each right that the client has
 	switch op {
 	case queueadmin.CountDelayed, queueadmin.CountMessages:
-		needs = append(needs, topics(countRight(img, q)))
+		denials = append(denials, needTopics(countRight(img, q)))
 	case queueadmin.CountDead:
-		needs = append(needs, a.needEach(acl.Describe, acl.Topic, q.DeadLetters))
+		denials = append(denials, a.needEach(acl.Describe, acl.Topic, q.DeadLetters))
 	case queueadmin.ListDelayed:
-		needs = append(needs, topics(acl.Read))
+		denials = append(denials, needTopics(acl.Read))
 	case queueadmin.CancelDelayed:
-		needs = append(needs, group(acl.Read), topics(acl.Read), topics(acl.Delete))
+		denials = append(denials, needGroup(acl.Read), needTopics(acl.Read), needTopics(acl.Delete))
 	case queueadmin.PurgeDelayed, queueadmin.Purge, queueadmin.PurgeChosenDelayed, queueadmin.Cancel:
 		// Read is enough, since any member could discard these messages by acknowledging them.
-		needs = append(needs, group(acl.Read), topics(acl.Read))
+		denials = append(denials, needGroup(acl.Read), needTopics(acl.Read))
 		q.Unused = slices.DeleteFunc(q.Unused, func(topic string) bool { return !a.Can(acl.Delete, acl.Topic, topic) })
 	case queueadmin.ListRunning, queueadmin.ListRetrying, queueadmin.RetryNow, queueadmin.FindDelayed, queueadmin.Find:
 		// Describe is not enough, since the results have the error texts of the queue's members.
-		needs = append(needs, group(acl.Read), topics(acl.Read))
+		denials = append(denials, needGroup(acl.Read), needTopics(acl.Read))
 	case queueadmin.Create:
-		needs = append(needs, group(acl.Read), group(acl.DescribeConfigs), group(acl.AlterConfigs), topics(acl.Read))
+		denials = append(denials, needGroup(acl.Read), needGroup(acl.DescribeConfigs), needGroup(acl.AlterConfigs), needTopics(acl.Read))
 	case queueadmin.DeleteOrphan:
-		needs = append(needs, group(acl.Read), group(acl.Delete), group(acl.AlterConfigs), topics(acl.Read))
+		denials = append(denials, needGroup(acl.Read), needGroup(acl.Delete), needGroup(acl.AlterConfigs), needTopics(acl.Read))
 	case queueadmin.MarkLetters:
 		return cmp.Or(a.needEach(acl.Read, acl.Group, name+share.RedriveSuffix), a.needEach(acl.Read, acl.Topic, q.DeadLetters))
 	case queueadmin.Users: // asks which of the topics other groups use
 		q.Topics = slices.DeleteFunc(q.Topics, func(topic string) bool { return !a.canDescribe(topic) })
 		if q.Deleting && q.DeadLetters != "" {
-			needs = append(needs, a.needEach(acl.Delete, acl.Group, name+share.RedriveSuffix), a.needEach(acl.Describe, acl.Topic, q.DeadLetters))
+			denials = append(denials, a.needEach(acl.Delete, acl.Group, name+share.RedriveSuffix), a.needEach(acl.Describe, acl.Topic, q.DeadLetters))
 		}
 	}
 	if op == queueadmin.Delete || q.Deleting {
-		needs = append(needs, group(acl.Delete), group(acl.AlterConfigs))
+		denials = append(denials, needGroup(acl.Delete), needGroup(acl.AlterConfigs))
 	}
-	return cmp.Or(group(acl.Describe), cmp.Or(needs...))
+	return cmp.Or(needGroup(acl.Describe), cmp.Or(denials...))
 }
 
 // countRight returns the right on its topics that counting a queue takes. A count under a filter reveals something
-// about the messages' headers. So Describe is enough only for a queue without a filter, or for one that a reader of
-// these topics has declared.
+// about the messages' headers. So it takes Read, unless a reader of these topics has declared the filter.
 func countRight(img *metadata.Image, q *queueadmin.Queue) acl.Operation {
 	config := img.GroupConfig(string(q.Name))
-	// Every declaration sets KeyReset. So does a purge or a cancellation before the first receiver, which leaves a
-	// placeholder for that receiver. While a queue is undeclared, the caller's own filter (q.Assumed) applies.
-	undeclared := config[share.KeyReset] == "" || share.HasPlaceholder(config)
-	bringsFilter := q.Assumed != nil && len(q.Assumed.Subjects)+len(q.Assumed.Headers) > 0
-	if undeclared && bringsFilter {
-		return acl.Read
-	}
-	declared := slices.Collect(share.Sources(config[share.KeyTopics]))
-	foreign := func(topic string) bool {
-		return !slices.Contains(declared, topic) && !slices.Contains(declared, share.BaseTopic(topic))
-	}
-	// KeyReceivers lists the receivers' configurations, each of which may have a filter.
-	mayHaveFilter := config[share.KeyFilter] != "" || config[share.KeyReceivers] != ""
-	if mayHaveFilter && slices.ContainsFunc(q.Topics, foreign) {
+	if usesCallersFilter(config, q) || mayFilterUndeclaredTopic(config, q.Topics) {
 		return acl.Read
 	}
 	return acl.Describe
+}
+
+// usesCallersFilter reports whether the request brings a filter, which applies while the queue is undeclared.
+func usesCallersFilter(config map[string]string, q *queueadmin.Queue) bool {
+	// Every declaration sets KeyReset. A purge or a cancellation before that sets it too, but leaves a placeholder.
+	isDeclared := config[share.KeyReset] != "" && !share.HasPlaceholder(config)
+	bringsFilter := q.Assumed != nil && len(q.Assumed.Subjects)+len(q.Assumed.Headers) > 0
+	return bringsFilter && !isDeclared
+}
+
+// mayFilterUndeclaredTopic reports whether a stored filter may be applied to a topic that the queue has not declared.
+func mayFilterUndeclaredTopic(config map[string]string, topics []string) bool {
+	declared := slices.Collect(share.Sources(config[share.KeyTopics]))
+	// KeyReceivers lists the receivers' configurations, each of which may have a filter.
+	mayHaveFilter := config[share.KeyFilter] != "" || config[share.KeyReceivers] != ""
+	return mayHaveFilter && slices.ContainsFunc(topics, func(topic string) bool {
+		return !slices.Contains(declared, topic) && !slices.Contains(declared, share.BaseTopic(topic))
+	})
 }
 
 // HidesQueueTopic reports whether a queue has no group yet, and consists of a topic that the client may not describe.

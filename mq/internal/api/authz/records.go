@@ -12,12 +12,7 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
 )
 
-// This file has the authorization rules of the requests that read or write records. Each rule takes a request, moves
-// its denied parts as errors into the response denied, and reports whether the handler is to run.
-//
-// Most rules have two steps. removeDenied takes the topics that its first function refuses out of the request, and
-// builds their errors with the second. mergeDenied arranges for those errors to be added to the handler's response, and
-// returns false if every topic was refused.
+// This file has the authorization rules of the requests that read or write records.
 
 func (a *Access) produce(req *kmsg.ProduceRequest, denied *kmsg.ProduceResponse) bool {
 	txnCode := kerr.None
@@ -47,7 +42,8 @@ func (a *Access) fetch(req *kmsg.FetchRequest, denied *kmsg.FetchResponse) bool 
 		return true
 	}
 	if req.SessionEpoch > 0 { // the follower then sends a full request, whose partitions can carry the error
-		return permits(&denied.ErrorCode, kerr.FetchSessionIDNotFound) // stores the code, and returns false
+		denied.ErrorCode = int16(kerr.FetchSessionIDNotFound)
+		return false
 	}
 	for _, t := range req.Topics {
 		out := kmsg.FetchResponseTopic{Topic: t.Topic, TopicID: t.TopicID}

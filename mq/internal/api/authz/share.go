@@ -12,11 +12,7 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/wire"
 )
 
-// The rules for share groups, on which queues are built. Each rule takes a request, moves its denied parts as errors
-// into denied, and reports whether the handler is to run. See rule.check.
-//
-// permits stores the code of a whole request. removeDenied takes single items out of a request, and mergeDenied later
-// adds their refusals to the handler's response. amend registers any other change to that response.
+// The rules for share groups, on which queues are built.
 
 func (a *Access) shareGroupHeartbeat(req *kmsg.ShareGroupHeartbeatRequest, denied *kmsg.ShareGroupHeartbeatResponse) bool {
 	if wire.Tagged(&req.UnknownTags, wire.MemberRenewalTag) != nil { // it stands for many members, and the handler checks each
@@ -107,25 +103,30 @@ func (a *Access) describeShareGroupOffsets(req *kmsg.DescribeShareGroupOffsetsRe
 	req.Groups = apimsg.DistinctBy(req.Groups, func(g *requested) string { return g.GroupID })
 	denied.Groups = removeDenied(&req.Groups, func(g *requested) kerr.Code { return a.needDescribeGroup(&g.GroupID) },
 		func(g *requested, code int16) result { return result{GroupID: g.GroupID, ErrorCode: code} })
-	refused := map[string][]topic{}
+	refusedTopics := map[string][]topic{} // by group
 	for i, g := range req.Groups {
-		refused[g.GroupID] = removeDenied(&req.Groups[i].Topics, func(t *kmsg.DescribeShareGroupOffsetsRequestGroupTopic) kerr.Code {
-			return a.Need(acl.Describe, acl.Topic, t.Topic)
-		}, func(t *kmsg.DescribeShareGroupOffsetsRequestGroupTopic, code int16) topic {
-			out := topic{Topic: t.Topic}
-			for _, index := range t.Partitions {
-				out.Partitions = append(out.Partitions, kmsg.DescribeShareGroupOffsetsResponseGroupTopicPartition{Partition: index, StartOffset: -1, Lag: -1, ErrorCode: code})
-			}
-			return out
-		})
+		refusedTopics[g.GroupID] = a.removeDeniedShareTopics(&req.Groups[i])
 	}
 
 	amend(a, func(resp *kmsg.DescribeShareGroupOffsetsResponse) {
 		for i, g := range resp.Groups {
-			resp.Groups[i].Topics = append(slices.DeleteFunc(g.Topics, func(t topic) bool { return !a.canDescribe(t.Topic) }), refused[g.GroupID]...)
+			visible := slices.DeleteFunc(g.Topics, func(t topic) bool { return !a.canDescribe(t.Topic) })
+			resp.Groups[i].Topics = append(visible, refusedTopics[g.GroupID]...)
 		}
 	})
 	return mergeDenied(a, len(req.Groups), denied, func(r *kmsg.DescribeShareGroupOffsetsResponse) *[]result { return &r.Groups })
+}
+
+func (a *Access) removeDeniedShareTopics(g *kmsg.DescribeShareGroupOffsetsRequestGroup) (refusals []kmsg.DescribeShareGroupOffsetsResponseGroupTopic) {
+	return removeDenied(&g.Topics, func(t *kmsg.DescribeShareGroupOffsetsRequestGroupTopic) kerr.Code {
+		return a.Need(acl.Describe, acl.Topic, t.Topic)
+	}, func(t *kmsg.DescribeShareGroupOffsetsRequestGroupTopic, code int16) kmsg.DescribeShareGroupOffsetsResponseGroupTopic {
+		out := kmsg.DescribeShareGroupOffsetsResponseGroupTopic{Topic: t.Topic}
+		for _, index := range t.Partitions {
+			out.Partitions = append(out.Partitions, kmsg.DescribeShareGroupOffsetsResponseGroupTopicPartition{Partition: index, StartOffset: -1, Lag: -1, ErrorCode: code})
+		}
+		return out
+	})
 }
 
 func (a *Access) alterShareGroupOffsets(req *kmsg.AlterShareGroupOffsetsRequest, denied *kmsg.AlterShareGroupOffsetsResponse) bool {

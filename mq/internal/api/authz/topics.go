@@ -11,13 +11,7 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
 )
 
-// The rules for topics as a whole. A client that may not describe a topic does not learn whether it exists. Each rule
-// takes a request, moves its denied parts as errors into denied, and reports whether the handler is to run. A function
-// passed to amend edits the handler's response. See rule.check.
-//
-// Can and Need both check a right; Need also logs a denial, and returns its error code. Narrow reduces a response's
-// authorized operations to the client's. removeDenied takes the denied items out of a request and returns their errors,
-// and mergeDenied has those appended to the handler's response.
+// The rules for topics as a whole. A client that may not describe a topic does not learn whether it exists.
 
 // needCreate checks that the client may create a topic. The right to create on the cluster covers every topic but the
 // barred ones, which are private to gateways.
@@ -63,30 +57,23 @@ func (a *Access) metadata(req *kmsg.MetadataRequest, _ *kmsg.MetadataResponse) b
 
 // describeTopicPartitions rewrites a request for all topics to name the visible ones: a cursor would reveal others.
 func (a *Access) describeTopicPartitions(req *kmsg.DescribeTopicPartitionsRequest, denied *kmsg.DescribeTopicPartitionsResponse) bool {
-	requests := func(topic string) bool {
-		return slices.ContainsFunc(req.Topics, func(t kmsg.DescribeTopicPartitionsRequestTopic) bool { return t.Topic == topic })
-	}
 	if len(req.Topics) == 0 {
-		for _, name := range a.img.TopicNames() {
-			if a.canDescribe(name) {
-				req.Topics = append(req.Topics, kmsg.DescribeTopicPartitionsRequestTopic{Topic: name})
-			}
-		}
-	} else if req.Cursor != nil && !requests(req.Cursor.Topic) {
-		req.Cursor.Partition = -1 // keeps the cursor invalid after the changes below, so that the handler refuses it
+		a.nameVisibleTopics(req)
+	} else if req.Cursor != nil && !namesCursorTopic(req) {
+		req.Cursor.Partition = -1 // the request is invalid; this makes the handler refuse it even after the changes below
 	}
 
-	from := cmp.Or(req.Cursor, &kmsg.DescribeTopicPartitionsRequestCursor{})
-	validCursor := from.Partition >= 0
-	req.Topics = slices.DeleteFunc(req.Topics, func(t kmsg.DescribeTopicPartitionsRequestTopic) bool {
-		return validCursor && t.Topic < from.Topic // an earlier page had the topic
-	})
+	resumes := req.Cursor != nil && req.Cursor.Partition >= 0
+	if resumes {
+		onEarlierPage := func(t kmsg.DescribeTopicPartitionsRequestTopic) bool { return t.Topic < req.Cursor.Topic }
+		req.Topics = slices.DeleteFunc(req.Topics, onEarlierPage)
+	}
 	denied.Topics = removeDenied(&req.Topics, func(t *kmsg.DescribeTopicPartitionsRequestTopic) kerr.Code {
 		return a.Need(acl.Describe, acl.Topic, t.Topic)
 	}, func(t *kmsg.DescribeTopicPartitionsRequestTopic, code int16) kmsg.DescribeTopicPartitionsResponseTopic {
 		return apimsg.DescribedPage(new(apimsg.UnknownTopic(new(t.Topic), [16]byte{}, kerr.Code(code))))
 	})
-	if validCursor && !requests(from.Topic) { // the page begins with the first topic that is left
+	if resumes && !namesCursorTopic(req) { // that topic is denied or gone, so the page begins with the next one
 		req.Cursor = nil
 	}
 
@@ -97,6 +84,18 @@ func (a *Access) describeTopicPartitions(req *kmsg.DescribeTopicPartitionsReques
 		resp.Topics = append(resp.Topics, denied.Topics...)
 	})
 	return len(req.Topics) > 0
+}
+
+func (a *Access) nameVisibleTopics(req *kmsg.DescribeTopicPartitionsRequest) {
+	for _, name := range a.img.TopicNames() {
+		if a.canDescribe(name) {
+			req.Topics = append(req.Topics, kmsg.DescribeTopicPartitionsRequestTopic{Topic: name})
+		}
+	}
+}
+
+func namesCursorTopic(req *kmsg.DescribeTopicPartitionsRequest) bool {
+	return slices.ContainsFunc(req.Topics, func(t kmsg.DescribeTopicPartitionsRequestTopic) bool { return t.Topic == req.Cursor.Topic })
 }
 
 func (a *Access) createTopics(req *kmsg.CreateTopicsRequest, denied *kmsg.CreateTopicsResponse) bool {
@@ -122,12 +121,13 @@ func (a *Access) createTopics(req *kmsg.CreateTopicsRequest, denied *kmsg.Create
 }
 
 func (a *Access) deleteTopics(req *kmsg.DeleteTopicsRequest, denied *kmsg.DeleteTopicsResponse) bool {
-	byName := removeDenied(&req.TopicNames, func(name *string) kerr.Code {
+	// Version 6 replaces TopicNames by Topics, each of which has a name or an id.
+	refusedNames := removeDenied(&req.TopicNames, func(name *string) kerr.Code {
 		return a.needDelete(*name)
 	}, func(name *string, code int16) kmsg.DeleteTopicsResponseTopic {
 		return kmsg.DeleteTopicsResponseTopic{Topic: new(*name), ErrorCode: code}
 	})
-	denied.Topics = append(byName, removeDenied(&req.Topics, func(t *kmsg.DeleteTopicsRequestTopic) kerr.Code {
+	refusedTopics := removeDenied(&req.Topics, func(t *kmsg.DeleteTopicsRequestTopic) kerr.Code {
 		switch {
 		case t.Topic == nil:
 			return cmp.Or(a.NeedTopicID(acl.Describe, t.TopicID), a.NeedTopicID(acl.Delete, t.TopicID))
@@ -141,7 +141,8 @@ func (a *Access) deleteTopics(req *kmsg.DeleteTopicsRequest, denied *kmsg.Delete
 			out.Topic = apimsg.Optional(name)
 		}
 		return out
-	})...)
+	})
+	denied.Topics = append(refusedNames, refusedTopics...)
 	return mergeDenied(a, len(req.Topics)+len(req.TopicNames), denied, func(r *kmsg.DeleteTopicsResponse) *[]kmsg.DeleteTopicsResponseTopic { return &r.Topics })
 }
 

@@ -12,12 +12,7 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/topicname"
 )
 
-// The rules for producers' ids and transactions. Each rule takes a request, moves its denied parts as errors into
-// denied, and reports whether the handler is to run. If not, denied is the response.
-//
-// Need returns the error code for a missing permission, or None. permits stores such a code for the whole request, and
-// reports whether it is None. A request that may succeed in part uses removeDenied to take items out, and mergeDenied
-// to add their errors to the handler's response. amend edits that response before it is sent.
+// The rules for producers' ids and transactions.
 
 func (a *Access) initProducerID(req *kmsg.InitProducerIDRequest, denied *kmsg.InitProducerIDResponse) bool {
 	denied.ProducerEpoch = -1
@@ -29,7 +24,7 @@ func (a *Access) initProducerID(req *kmsg.InitProducerIDRequest, denied *kmsg.In
 	return writesSomeTopic || permits(&denied.ErrorCode, a.needCluster(acl.IdempotentWrite))
 }
 
-// addPartitionsToTxn adds no partition if one is refused.
+// addPartitionsToTxn adds no partition if one is refused. So denied gets an error for the permitted ones too.
 func (a *Access) addPartitionsToTxn(req *kmsg.AddPartitionsToTxnRequest, denied *kmsg.AddPartitionsToTxnResponse) bool {
 	if req.Version >= apimsg.BrokersJoinVersion { // only brokers send these versions
 		return permits(&denied.ErrorCode, a.needCluster(acl.ClusterAction))
@@ -44,11 +39,11 @@ func (a *Access) addPartitionsToTxn(req *kmsg.AddPartitionsToTxnRequest, denied 
 		refused = refused || code != kerr.None
 		out := kmsg.AddPartitionsToTxnResponseTopic{Topic: t.Topic}
 		for _, p := range t.Partitions {
-			otherwise := kerr.OperationNotAttempted
+			codeIfPermitted := kerr.OperationNotAttempted
 			if a.img.Partition(t.Topic, p) == nil {
-				otherwise = kerr.UnknownTopicOrPartition
+				codeIfPermitted = kerr.UnknownTopicOrPartition
 			}
-			out.Partitions = append(out.Partitions, kmsg.AddPartitionsToTxnResponseTopicPartition{Partition: p, ErrorCode: int16(cmp.Or(code, otherwise))})
+			out.Partitions = append(out.Partitions, kmsg.AddPartitionsToTxnResponseTopicPartition{Partition: p, ErrorCode: int16(cmp.Or(code, codeIfPermitted))})
 		}
 		denied.Topics = append(denied.Topics, out)
 	}
