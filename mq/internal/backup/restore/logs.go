@@ -42,7 +42,7 @@ func (w *restorer) writePartition(s *Section, blocks <-chan []byte) error {
 		return logs.appendRecords(clients.now, clients.endingValues)
 	})
 	// These committed offsets may belong to deleted topics. deleteStaleOffsets decides once all logs are written.
-	if found := offsets.staleCandidates(); len(found) > 0 {
+	if found := offsets.finish(); len(found) > 0 {
 		w.mu.Lock()
 		defer w.mu.Unlock()
 		w.staleCandidates[s] = found
@@ -70,7 +70,8 @@ func (w *restorer) withLogs(s *Section, write func(*logSet) error) (err error) {
 		}
 	}()
 
-	settings := w.defaults.PartitionSettings(new(metadata.Image), &metadata.Topic{Name: s.Topic, Config: t.Config}, 1)
+	const replicationFactor = 1
+	settings := w.defaults.PartitionSettings(new(metadata.Image), &metadata.Topic{Name: s.Topic, Config: t.Config}, replicationFactor)
 	settings.Harden() // turns syncs on, so that the disk writes while the backup is still being read
 	key := logdir.Key{Topic: t.ID, Index: s.Partition}
 	for _, id := range w.replicas[s.Topic][s.Partition] {
@@ -109,11 +110,12 @@ func (set *logSet) startAt(s *Section) error {
 	if s.Start == 0 {
 		return nil
 	}
+	const noTombstonesErased = 0
 	for _, log := range set.logs {
 		if err := log.Create(); err != nil { // an empty log has no files otherwise, and would forget its start
 			return err
 		}
-		if err := log.TruncateFullyAndStartAt(set.epoch, s.Start, 0, s.Producers); err != nil {
+		if err := log.TruncateFullyAndStartAt(set.epoch, s.Start, noTombstonesErased, s.Producers); err != nil {
 			return err
 		}
 	}
@@ -151,9 +153,9 @@ func (set *logSet) appendRecords(now int64, values map[string][]byte) error {
 // each. They belong to clients of the original cluster, and would block new clients until they time out.
 type clientScan struct {
 	now int64
-	// end returns the value that ends a record's transaction or membership, or false if there is nothing to end. The
-	// function is nil for topics that have neither.
-	end          func(now int64, key, value []byte) (next []byte, ok bool)
+	// buildEnding returns the value that ends a record's transaction or membership, or false if there is nothing to
+	// end. The function is nil for topics that have neither.
+	buildEnding  func(now int64, key, value []byte) (next []byte, ok bool)
 	endingValues map[string][]byte // by key
 }
 
@@ -161,9 +163,9 @@ func newClientScan(topic string, now int64) *clientScan {
 	l := &clientScan{now: now, endingValues: map[string][]byte{}}
 	switch topic {
 	case topicname.Transactions:
-		l.end = txn.Abort
+		l.buildEnding = txn.Abort
 	case topicname.Offsets:
-		l.end = removeMembers
+		l.buildEnding = removeMembers
 	}
 	return l
 }
@@ -190,16 +192,16 @@ func removeMembers(now int64, key, value []byte) ([]byte, bool) {
 
 // scan scans the next batches of a log. Like a coordinator, it skips a batch whose records it cannot read.
 func (l *clientScan) scan(batches []byte, start int64) error {
-	if l.end == nil {
+	if l.buildEnding == nil {
 		return nil
 	}
 	_, err := codec.EachBatch(batches, start, func(h *batch.Header, b []byte) error {
 		if !h.IsTransactional() {
 			_ = codec.Records(h, b, start, func(_ int64, key, value []byte) {
-				if next, ok := l.end(l.now, key, value); ok {
+				if next, ok := l.buildEnding(l.now, key, value); ok {
 					l.endingValues[string(key)] = next
 				} else {
-					delete(l.endingValues, string(key))
+					delete(l.endingValues, string(key)) // the log itself has ended it
 				}
 			})
 		}

@@ -20,9 +20,12 @@ type committedOffset struct {
 	offset, time int64
 }
 
-// staleCandidates holds the committed offsets that may belong to a deleted topic, by record key. In a set of updates,
-// nil stands for a record that is no candidate, and that cancels the earlier candidate of its key.
+// staleCandidates holds the committed offsets that may belong to a deleted topic, by record key.
 type staleCandidates map[string]*committedOffset
+
+// candidateUpdates holds changes to staleCandidates. A nil value removes the candidate of its key, because the newer
+// record is a valid offset, a tombstone or unreadable.
+type candidateUpdates map[string]*committedOffset
 
 // isDeleted reports whether an offset's partition is deleted.
 func (c *Catalog) isDeleted(p *committedOffset) bool {
@@ -32,17 +35,16 @@ func (c *Catalog) isDeleted(p *committedOffset) bool {
 
 // offsetScan finds the candidates in a partition of __consumer_offsets. It is nil for other topics.
 type offsetScan struct {
-	catalog   *Catalog
-	committed staleCandidates
-	// open has the updates of each open transaction, by producer id.
-	open map[int64]staleCandidates
+	catalog    *Catalog
+	candidates staleCandidates
+	openTxns   map[int64]candidateUpdates // by producer id
 }
 
 func newOffsetScan(topic string, c *Catalog) *offsetScan {
 	if topic != topicname.Offsets {
 		return nil
 	}
-	return &offsetScan{catalog: c, committed: staleCandidates{}, open: map[int64]staleCandidates{}}
+	return &offsetScan{catalog: c, candidates: staleCandidates{}, openTxns: map[int64]candidateUpdates{}}
 }
 
 // scan scans the next batches of the log. Like a coordinator, it skips a batch whose records it cannot read.
@@ -53,9 +55,9 @@ func (s *offsetScan) scan(batches []byte, start int64) error {
 	_, err := codec.EachBatch(batches, start, func(h *batch.Header, b []byte) error {
 		if h.IsControl() {
 			if m, err := batch.ParseMarker(*h, b); err == nil && m.Type == batch.Commit {
-				s.commit(s.open[h.ProducerID])
+				s.apply(s.openTxns[h.ProducerID])
 			}
-			delete(s.open, h.ProducerID)
+			delete(s.openTxns, h.ProducerID)
 		}
 		_ = codec.Records(h, b, start, func(_ int64, key, value []byte) { s.record(h, key, value) })
 		return nil
@@ -69,22 +71,22 @@ func (s *offsetScan) record(h *batch.Header, key, value []byte) {
 	if err != nil || !k.IsOffset {
 		return
 	}
-	candidate := s.candidate(k.TopicPartition, value)
+	candidate := s.parseCandidate(k.TopicPartition, value)
 	if h.IsTransactional() {
-		if s.open[h.ProducerID] == nil {
-			s.open[h.ProducerID] = staleCandidates{}
+		if s.openTxns[h.ProducerID] == nil {
+			s.openTxns[h.ProducerID] = candidateUpdates{}
 		}
-		s.open[h.ProducerID][string(key)] = candidate
+		s.openTxns[h.ProducerID][string(key)] = candidate
 		return
 	}
-	s.commit(staleCandidates{string(key): candidate})
-	for _, earlier := range s.open { // the later record counts, whenever the transaction commits
+	s.apply(candidateUpdates{string(key): candidate})
+	for _, earlier := range s.openTxns { // the later record counts, whenever the transaction commits
 		delete(earlier, string(key))
 	}
 }
 
-// candidate returns the offset in a record's value if that may belong to a deleted topic, and otherwise nil.
-func (s *offsetScan) candidate(partition classicgroup.TopicPartition, value []byte) *committedOffset {
+// parseCandidate returns the offset in a record's value if that may belong to a deleted topic, and otherwise nil.
+func (s *offsetScan) parseCandidate(partition classicgroup.TopicPartition, value []byte) *committedOffset {
 	stored, err := classicgroup.ParseOffsetValue(value)
 	if value == nil || err != nil {
 		return nil
@@ -102,45 +104,53 @@ func (s *offsetScan) candidate(partition classicgroup.TopicPartition, value []by
 	return nil
 }
 
-// commit applies a set of updates to the candidates.
-func (s *offsetScan) commit(offsets staleCandidates) {
-	for key, p := range offsets {
-		s.committed[key] = p
-		if p == nil {
-			delete(s.committed, key)
+func (s *offsetScan) apply(updates candidateUpdates) {
+	for key, candidate := range updates {
+		if candidate == nil {
+			delete(s.candidates, key)
+		} else {
+			s.candidates[key] = candidate
 		}
 	}
 }
 
-// staleCandidates returns the candidates at the end of the log. An open transaction may still commit, if its
-// coordinator has decided so. Its candidates are therefore included. Keys for which it has a valid offset are excluded,
-// because a tombstone would delete that offset too.
-func (s *offsetScan) staleCandidates() staleCandidates {
+// finish returns the candidates at the end of the log. An open transaction may still commit, if its coordinator has
+// decided so. Its candidates are therefore included; of several for one key, the highest offset counts. Keys for which
+// it has a valid offset are excluded, because a tombstone would delete that offset too.
+func (s *offsetScan) finish() staleCandidates {
 	if s == nil {
 		return nil
 	}
 	hasValidOffset := map[string]bool{}
-	for _, offsets := range s.open {
-		for key, p := range offsets {
+	for _, updates := range s.openTxns {
+		for key, p := range updates {
 			if p == nil {
 				hasValidOffset[key] = true
-			} else if old := s.committed[key]; old == nil || old.offset < p.offset {
-				s.committed[key] = p
+			} else if old := s.candidates[key]; old == nil || old.offset < p.offset {
+				s.candidates[key] = p
 			}
 		}
 	}
-	maps.DeleteFunc(s.committed, func(key string, _ *committedOffset) bool { return hasValidOffset[key] })
-	return s.committed
+	maps.DeleteFunc(s.candidates, func(key string, _ *committedOffset) bool { return hasValidOffset[key] })
+	return s.candidates
 }
 
-// deleteStaleOffsets appends tombstones for the candidates that belong to deleted topics. It needs the ends of all
-// logs. A commit time before the topic's creation is no proof, since the two times come from different clocks. So the
-// offset must also lie beyond the log's end, or an earlier topic of that name must have left the znode that records its
-// deletion.
+// isProvablyStale reports whether a candidate belongs to a deleted topic. It needs the ends of all logs.
+func (c *Catalog) isProvablyStale(p *committedOffset) bool {
+	if c.isDeleted(p) {
+		return true
+	}
+	// The commit is older than the topic. That alone is no proof, since the two times come from different clocks.
+	nameWasDeleted := c.tombstoned[p.Topic]
+	beyondLogEnd := p.offset > c.Topics[p.Topic].logEnds[p.Partition]
+	return nameWasDeleted || beyondLogEnd
+}
+
+// deleteStaleOffsets appends tombstones for the candidates that belong to deleted topics.
 func (w *restorer) deleteStaleOffsets(s *Section, found staleCandidates) error {
 	tombstones := map[string][]byte{}
 	for key, p := range found {
-		if w.catalog.isDeleted(p) || w.catalog.tombstoned[p.Topic] || p.offset > w.catalog.Topics[p.Topic].logEnds[p.Partition] {
+		if w.catalog.isProvablyStale(p) {
 			tombstones[key] = nil
 		}
 	}

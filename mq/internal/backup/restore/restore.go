@@ -62,8 +62,8 @@ type Dir struct {
 	Path string
 }
 
-// restorer writes the contents of a backup to directories. scan calls its methods begin, znode, partition and batches
-// as it reads the frames.
+// restorer writes the contents of a backup to directories. scan calls begin, addZnode, beginPartition and
+// writeBatches as it reads the frames.
 type restorer struct {
 	plan        Plan
 	verifyOnly  bool // it writes no logs, and leaves out the data of the znodes
@@ -73,11 +73,11 @@ type restorer struct {
 	freeBuffers chan []byte // buffers of batches that the writers have finished with
 
 	// These fields are reset by each header in the stream.
-	*rewriter // adapts the znodes, and has the new cluster's id, its directories' ids and the catalog of topics
-	znodes    bytes.Buffer
-	out       *backupfile.Writer // to znodes
-	writers   errgroup.Group
-	blocks    chan []byte // feeds the writer of the current partition; nil when that is complete
+	*rewriter   // adapts the znodes, and has the new cluster's id, its directories' ids and the catalog of topics
+	znodes      bytes.Buffer
+	znodeWriter *backupfile.Writer // to znodes; nil before the first header
+	writers     errgroup.Group
+	blocks      chan []byte // feeds the writer of the current partition; nil when that is complete
 
 	mu              sync.Mutex
 	logEnds         map[replicaID]int64
@@ -150,12 +150,12 @@ func (w *restorer) write(ctx context.Context, r io.Reader) (Info, error) {
 		w.dirs[id] = d
 	}
 
-	info, err := scan(ctx, r, w)
-	if w.out != nil {
-		defer w.out.Abort()
+	info, scanErr := scan(ctx, r, w)
+	if w.znodeWriter != nil {
+		defer w.znodeWriter.Abort()
 	}
-	// All three arguments are evaluated, so the writers have ended even if the scan has failed.
-	if err := cmp.Or(err, w.awaitWriters(), context.Cause(ctx)); err != nil {
+	writeErr := w.awaitWriters()
+	if err := cmp.Or(scanErr, writeErr, context.Cause(ctx)); err != nil {
 		return Info{}, err
 	}
 
@@ -173,7 +173,7 @@ func (w *restorer) write(ctx context.Context, r io.Reader) (Info, error) {
 	if err := w.addMissing(w.emit); err != nil {
 		return Info{}, err
 	}
-	_, err = w.out.Close()
+	_, err := w.znodeWriter.Close()
 	return info, err
 }
 
@@ -209,8 +209,8 @@ func (w *restorer) awaitWriters() error {
 
 // begin handles a header, and discards everything restored from earlier frames.
 func (w *restorer) begin(h *backupfile.Header, c *Catalog) error {
-	if w.out != nil {
-		w.out.Abort()
+	if w.znodeWriter != nil {
+		w.znodeWriter.Abort()
 		err := w.awaitWriters()
 		for _, d := range w.dirs {
 			err = errors.Join(err, d.RemoveLogs())
@@ -223,22 +223,22 @@ func (w *restorer) begin(h *backupfile.Header, c *Catalog) error {
 	w.staleCandidates = map[*Section]staleCandidates{}
 	w.logEnds = map[replicaID]int64{}
 	w.rewriter = newRewriter(*h, c, &w.plan)
-	w.out = backupfile.NewWriter(&w.znodes)
-	return backupfile.JSON(w.out, backupfile.KindHeader, h)
+	w.znodeWriter = backupfile.NewWriter(&w.znodes)
+	return backupfile.JSON(w.znodeWriter, backupfile.KindHeader, h)
 }
 
-// znode rewrites and stores a znode that has been added to the catalog.
-func (w *restorer) znode(z *backupfile.Znode) error { return w.rewrite(z, w.emit) }
+// addZnode rewrites and stores a znode that has been added to the catalog.
+func (w *restorer) addZnode(z *backupfile.Znode) error { return w.rewrite(z, w.emit) }
 
 func (w *restorer) emit(z *backupfile.Znode) error {
 	if w.verifyOnly {
 		z.Data = nil
 	}
-	return w.out.Znode(z)
+	return w.znodeWriter.Znode(z)
 }
 
-// partition starts the writer of the next partition.
-func (w *restorer) partition(s *Section) {
+// beginPartition starts the writer of the next partition.
+func (w *restorer) beginPartition(s *Section) {
 	w.endPartition()
 	if w.verifyOnly {
 		return
@@ -256,30 +256,46 @@ func (w *restorer) partition(s *Section) {
 	})
 }
 
-// batches hands a buffer to the current partition's writer, and returns a free buffer for the next frame. It waits
-// until a large buffer is written, so that only one exists at a time.
-func (w *restorer) batches(buf []byte) (free []byte) {
+// writeBatches hands a buffer to the current partition's writer. It returns a free buffer for the next frame, or nil.
+func (w *restorer) writeBatches(buf []byte) (free []byte) {
 	if w.verifyOnly {
 		return buf
 	}
 	w.blocks <- buf
-	if cap(buf) > backupfile.LargeBytes {
-		// The channel holds one element, so the second empty block waits until the writer has finished with buf.
-		w.blocks <- nil
-		w.blocks <- nil
-		if len(buf) > backupfile.LargeBytes {
-			return buf // a large buffer is reused only while the frames are large too
-		}
+	if !isLargeBuffer(buf) {
+		return w.takeFreeBuffer()
 	}
-	select {
-	case free = <-w.freeBuffers:
-	default:
+
+	// To bound memory, only one large buffer exists at a time, and only for as long as the frames need it.
+	w.awaitBlocksWritten()
+	frameIsLarge := len(buf) > backupfile.LargeBytes
+	if frameIsLarge {
+		return buf
 	}
-	return free
+	return w.takeFreeBuffer()
 }
 
+func isLargeBuffer(buf []byte) bool { return cap(buf) > backupfile.LargeBytes }
+
+// awaitBlocksWritten waits until the current partition's writer has finished with all blocks sent so far.
+func (w *restorer) awaitBlocksWritten() {
+	var emptyBlock []byte
+	w.blocks <- emptyBlock // fills the channel's only slot
+	w.blocks <- emptyBlock // waits until the writer has come back for the first empty block
+}
+
+func (w *restorer) takeFreeBuffer() []byte {
+	select {
+	case free := <-w.freeBuffers:
+		return free
+	default:
+		return nil
+	}
+}
+
+// recycle offers a buffer that a writer has finished with to takeFreeBuffer.
 func (w *restorer) recycle(buf []byte) {
-	if buf == nil || cap(buf) > backupfile.LargeBytes {
+	if buf == nil || isLargeBuffer(buf) {
 		return
 	}
 	select {

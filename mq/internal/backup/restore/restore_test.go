@@ -124,5 +124,5 @@ func TestWhichOffsetsMayBeStale(t *testing.T) {
 	want := []string{commit("a", "deleted", 200), commit("a", "t", 99)}
 	commit("b", "t", 99)
 	commit("b", "t", 100)
-	require.ElementsMatch(t, want, slices.Collect(maps.Keys(s.staleCandidates())))
+	require.ElementsMatch(t, want, slices.Collect(maps.Keys(s.finish())))
 }

@@ -144,12 +144,12 @@ func (s *Section) Follow(next int64, batches []byte) (int64, error) {
 
 // scanner checks that the frames of a backup fit together, and gives their contents to a restorer.
 type scanner struct {
-	to      *restorer
-	catalog *Catalog
-	seen    map[logID]string // with the name of the topic
-	section *Section         // nil before the first
-	next    int64            // its next offset
-	epoch   int32            // the leader epoch of its last batch
+	to         *restorer
+	catalog    *Catalog
+	seen       map[logID]string // with the name of the topic
+	section    *Section         // nil before the first
+	nextOffset int64            // in section
+	lastEpoch  int32            // the leader epoch of the last batch in section, or -1
 }
 
 // logID decides a partition's directory, which no two may share.
@@ -167,7 +167,7 @@ func scan(ctx context.Context, r io.Reader, to *restorer) (Info, error) {
 		kind, payload, err := in.Next(buf)
 		if errors.Is(err, io.EOF) {
 			s.catalog.Info.StreamBytes = in.Offset() // a backup begins with a header, so there is a catalog
-			return s.catalog.Info, s.checkComplete()
+			return s.catalog.Info, s.checkBackupComplete()
 		}
 		if err != nil {
 			return Info{}, err
@@ -181,12 +181,12 @@ func scan(ctx context.Context, r io.Reader, to *restorer) (Info, error) {
 		case backupfile.KindZnodes:
 			err = backupfile.EachZnode(payload, s.znode)
 		case backupfile.KindPartition:
-			err = s.partition(payload)
+			err = s.beginSection(payload)
 		case backupfile.KindBatches:
 			if err := s.checkBatches(payload); err != nil {
 				return Info{}, err
 			}
-			buf = to.batches(payload) // the restorer keeps payload
+			buf = to.writeBatches(payload) // the restorer keeps payload
 		}
 		if err != nil {
 			return Info{}, err
@@ -199,33 +199,33 @@ func (s *scanner) znode(z *backupfile.Znode) error {
 	if err := s.catalog.AddZnode(z); err != nil {
 		return err
 	}
-	return s.to.znode(z)
+	return s.to.addZnode(z)
 }
 
-// partition ends the current section, and begins the one that payload describes.
-func (s *scanner) partition(payload []byte) error {
-	if err := s.checkSection(); err != nil {
+// beginSection ends the current section, and begins the one that payload describes.
+func (s *scanner) beginSection(payload []byte) error {
+	if err := s.checkSectionComplete(); err != nil {
 		return err
 	}
-	next := new(Section)
-	if err := json.Unmarshal(payload, next); err != nil {
+	section := new(Section)
+	if err := json.Unmarshal(payload, section); err != nil {
 		return backupfile.Damaged("the description of a partition: %v", err)
 	}
-	id, known := logID{index: next.Partition}, false
-	if t := s.catalog.Topics[next.Topic]; t != nil {
+	id, known := logID{index: section.Partition}, false
+	if t := s.catalog.Topics[section.Topic]; t != nil {
 		id.topic = t.ID
-		_, known = t.States[next.Partition]
+		_, known = t.States[section.Partition]
 	}
-	validRange := next.Start >= 0 && next.End >= next.Start && next.End <= offsetMax
+	validRange := section.Start >= 0 && section.End >= section.Start && section.End <= offsetMax
 	if !known || s.seen[id] != "" || !validRange {
-		return backupfile.Damaged("%.300q-%d from offset %d to %d is unknown, repeated or impossible", next.Topic, next.Partition, next.Start, next.End)
+		return backupfile.Damaged("%.300q-%d from offset %d to %d is unknown, repeated or impossible", section.Topic, section.Partition, section.Start, section.End)
 	}
-	s.seen[id] = next.Topic
-	s.section = next
-	s.next = next.Start
-	s.epoch = -1
-	s.catalog.AddSection(next)
-	s.to.partition(next)
+	s.seen[id] = section.Topic
+	s.section = section
+	s.nextOffset = section.Start
+	s.lastEpoch = -1
+	s.catalog.AddSection(section)
+	s.to.beginPartition(section)
 	return nil
 }
 
@@ -233,15 +233,15 @@ func (s *scanner) partition(payload []byte) error {
 func (s *scanner) checkBatches(payload []byte) (err error) {
 	p := s.section
 	s.catalog.Info.BatchBytes += int64(len(payload))
-	if s.next, err = p.Follow(s.next, payload); err != nil {
+	if s.nextOffset, err = p.Follow(s.nextOffset, payload); err != nil {
 		return err
 	}
 	latest := s.catalog.Topics[p.Topic].States[p.Partition].LeaderEpoch
 	_, err = codec.EachBatch(payload, 0, func(h *batch.Header, b []byte) error {
-		if h.LeaderEpoch < s.epoch || h.LeaderEpoch > latest {
-			return fmt.Errorf("its leader epoch is %d, want %d to %d", h.LeaderEpoch, s.epoch, latest)
+		if h.LeaderEpoch < s.lastEpoch || h.LeaderEpoch > latest {
+			return fmt.Errorf("its leader epoch is %d, want %d to %d", h.LeaderEpoch, s.lastEpoch, latest)
 		}
-		s.epoch = h.LeaderEpoch
+		s.lastEpoch = h.LeaderEpoch
 		if err := h.VerifyCRC(b); err != nil {
 			return err
 		}
@@ -257,16 +257,16 @@ func (s *scanner) checkBatches(payload []byte) (err error) {
 	return nil
 }
 
-// checkSection checks that the last partition has all its batches.
-func (s *scanner) checkSection() error {
-	if p := s.section; p != nil && s.next != p.End {
-		return backupfile.Damaged("%s-%d ends at offset %d, not at %d", p.Topic, p.Partition, s.next, p.End)
+// checkSectionComplete checks that the last partition has all its batches.
+func (s *scanner) checkSectionComplete() error {
+	if p := s.section; p != nil && s.nextOffset != p.End {
+		return backupfile.Damaged("%s-%d ends at offset %d, not at %d", p.Topic, p.Partition, s.nextOffset, p.End)
 	}
 	return nil
 }
 
-// checkComplete checks, at the end of the backup, that it has every partition that its znodes call for.
-func (s *scanner) checkComplete() error {
+// checkBackupComplete checks, at the end of the backup, that it has every partition that its znodes call for.
+func (s *scanner) checkBackupComplete() error {
 	if s.catalog.isClusterBackup && s.catalog.Info.Cluster == "" {
 		return backupfile.Damaged("it lacks the cluster's id")
 	}
@@ -277,5 +277,5 @@ func (s *scanner) checkComplete() error {
 			}
 		}
 	}
-	return s.checkSection()
+	return s.checkSectionComplete()
 }

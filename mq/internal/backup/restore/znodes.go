@@ -72,7 +72,9 @@ func (w *rewriter) rewrite(z *backupfile.Znode, emit func(*backupfile.Znode) err
 	path := w.catalog.relative(z.Path)
 	ref := zklayout.ParsePath(path)
 	switch t := w.catalog.Topics[ref.Topic]; {
-	case ofOldBrokers(path), z.Path == zklayout.ChrootPath && w.catalog.isClusterBackup: // addMissing writes ChrootPath anew
+	case ofOldBrokers(path):
+		return nil
+	case z.Path == zklayout.ChrootPath && w.catalog.isClusterBackup: // addMissing writes ChrootPath anew
 		return nil
 	case path == zklayout.IncarnationsPath:
 		return w.register(z, emit)
@@ -87,10 +89,7 @@ func (w *rewriter) rewrite(z *backupfile.Znode, emit func(*backupfile.Znode) err
 		w.hasProducerIDs = true
 		z.Data, err = skipProducerIDs(z.Data)
 	case ref.Kind == zklayout.KindGroupConfig:
-		// A queue's declaration counts only in the cluster whose id it names, so it gets the new id.
-		if config, err := zklayout.DecodeConfig(z.Data); err == nil && share.MoveRegistry(config, w.catalog.Info.Cluster, w.cluster) {
-			z.Data = zklayout.EncodeConfig(config)
-		}
+		z.Data = w.moveQueueDeclaration(z.Data)
 	case ref.Kind == zklayout.KindTopicConfig && w.keepExpired && !topicname.Internal(ref.Topic):
 		if config, err := zklayout.DecodeConfig(z.Data); err == nil {
 			config["retention.ms"] = "-1"
@@ -107,6 +106,20 @@ func (w *rewriter) rewrite(z *backupfile.Znode, emit func(*backupfile.Znode) err
 		return backupfile.Damaged("znode %.300q: %v", z.Path, err)
 	}
 	return emit(z)
+}
+
+// moveQueueDeclaration returns a group's configuration with the new cluster's id in its queue's declaration, if it has
+// one. A declaration counts only in the cluster that it names.
+func (w *rewriter) moveQueueDeclaration(data []byte) []byte {
+	config, err := zklayout.DecodeConfig(data)
+	if err != nil {
+		return data
+	}
+	moved := share.MoveRegistry(config, w.catalog.Info.Cluster, w.cluster)
+	if !moved {
+		return data
+	}
+	return zklayout.EncodeConfig(config)
 }
 
 // register emits the parent of the incarnation znodes, in which brokers register their data directories, and a child
