@@ -86,13 +86,18 @@ func (n *Node) grow(ctx context.Context, members zk.Membership, nodesVersion int
 	if lacking > 0 || !hasNewNodes || !allLive {
 		return nil
 	}
-	if settledSize == 1 && time.Since(n.secondBrokerSeenAt) < 2*wire.BrokerDiscoveryMillis*time.Millisecond {
+	return n.settle(ctx, settledSize, live, voters, nodesVersion)
+}
+
+// settle records the number of live nodes as the new settled size, unless it is too early for that.
+func (n *Node) settle(ctx context.Context, formerSize int, live []int32, voters int, nodesVersion int32) error {
+	if formerSize == 1 && time.Since(n.secondBrokerSeenAt) < 2*wire.BrokerDiscoveryMillis*time.Millisecond {
 		return nil // clients survive the first node's failure only after they have discovered another broker
 	}
 
 	// A topic may just have been placed on fewer brokers, and not be in the image yet.
 	_ = retry.Sleep(ctx, nodeTick)
-	if _, lacking = planMoreReplicas(n.Broker.Config(), n.Broker.View().Image(), settledSize, live); lacking > 0 {
+	if _, lacking := planMoreReplicas(n.Broker.Config(), n.Broker.View().Image(), formerSize, live); lacking > 0 {
 		return nil
 	}
 	if _, err := n.superClient.Set(ctx, nodesPath, fmt.Append(nil, len(live)), nodesVersion); err != nil {
@@ -161,53 +166,70 @@ func defaultFactor(c *brokercfg.Config, topic string) int {
 // small: those with a replica on every node that the cluster had, and those of internal topics. lacking counts all such
 // partitions, including those that are being copied or wait their turn.
 func planMoreReplicas(c *brokercfg.Config, img *metadata.Image, formerSize int, nodes []int32) (moves []controller.Move, lacking int) {
-	factors := map[string]int{}
+	wantedFactor := map[string]int{}
 	for name := range img.Topics.Keys() {
 		if !img.Deleting[name] && (formerSize < len(nodes) || topicname.Internal(name)) {
-			factors[name] = min(defaultFactor(c, name), len(nodes))
+			wantedFactor[name] = min(defaultFactor(c, name), len(nodes))
 		}
 	}
 
 	// Find the partitions that can get replicas now, and count the load that all other partitions put on each node.
-	replicaCount := map[int32]int{}
-	leads := map[int32]int{} // as the preferred leader
+	load := nodeLoad{replicas: map[int32]int{}, preferredLeaders: map[int32]int{}}
 	copying := 0
-	for _, name := range slices.Sorted(maps.Keys(factors)) {
+	for _, name := range slices.Sorted(maps.Keys(wantedFactor)) {
 		t := img.Topics.Get(name)
 		for i := range int32(len(t.Partitions)) {
 			p := &t.Partitions[i]
 			wasOnAllNodes := t.Factor(i) >= formerSize
-			lacks := t.Factor(i) < factors[name] && (wasOnAllNodes || topicname.Internal(name))
+			needsReplicas := t.Factor(i) < wantedFactor[name] && (wasOnAllNodes || topicname.Internal(name))
 			moving := len(t.Adding[i])+len(t.Removing[i]) > 0
-			lacking += oneIf(lacks)
-			copying += oneIf(lacks && moving)
-			if lacks && !moving && img.Leader(p) >= 0 {
+			lacking += oneIf(needsReplicas)
+			copying += oneIf(needsReplicas && moving)
+			if needsReplicas && !moving && img.Leader(p) >= 0 {
 				moves = append(moves, controller.Move{TopicPartition: controller.TopicPartition{Topic: name, Partition: i}, Replicas: p.Replicas})
 				continue
 			}
-			for at, id := range p.Replicas {
-				replicaCount[id]++
-				leads[id] += oneIf(at == 0)
-			}
+			load.add(p.Replicas)
 		}
 	}
 
-	// Add the least loaded nodes, and prefer as leader the replica that leads the fewest partitions.
-	moves = moves[:min(len(moves), max(movesMax-copying, 0))]
+	freeSlots := max(movesMax-copying, 0)
+	moves = moves[:min(len(moves), freeSlots)]
 	for i := range moves {
 		m := &moves[i]
-		m.Replicas = slices.Clone(m.Replicas)
-		for len(m.Replicas) < factors[m.Topic] {
-			id, _ := placement.LeastLoaded(nodes, m.Replicas, nil, replicaCount) // no factor exceeds len(nodes)
-			m.Replicas = append(m.Replicas, id)
-		}
-		slices.SortStableFunc(m.Replicas, func(a, b int32) int { return leads[a] - leads[b] })
-		leads[m.Replicas[0]]++
-		for _, id := range m.Replicas {
-			replicaCount[id]++
-		}
+		m.Replicas = load.extended(m.Replicas, wantedFactor[m.Topic], nodes)
+		load.add(m.Replicas)
 	}
 	return moves, lacking
+}
+
+// countLackingInternal counts the partitions of internal topics that have yet to get more replicas.
+func countLackingInternal(c *brokercfg.Config, img *metadata.Image, nodes []int32) int {
+	const formerSize = nodesMax // as if the cluster had not grown, which leaves out the other topics
+	_, lacking := planMoreReplicas(c, img, formerSize, nodes)
+	return lacking
+}
+
+// nodeLoad counts what is assigned to each node.
+type nodeLoad struct{ replicas, preferredLeaders map[int32]int }
+
+func (l nodeLoad) add(replicas []int32) {
+	for at, id := range replicas {
+		l.replicas[id]++
+		l.preferredLeaders[id] += oneIf(at == 0)
+	}
+}
+
+// extended returns a copy of replicas that is filled up to factor with the least loaded nodes. The replica that leads
+// the fewest partitions comes first, as the preferred leader.
+func (l nodeLoad) extended(replicas []int32, factor int, nodes []int32) []int32 {
+	replicas = slices.Clone(replicas)
+	for len(replicas) < factor {
+		id, _ := placement.LeastLoaded(nodes, replicas, nil, l.replicas) // without racks; no factor exceeds len(nodes)
+		replicas = append(replicas, id)
+	}
+	slices.SortStableFunc(replicas, func(a, b int32) int { return l.preferredLeaders[a] - l.preferredLeaders[b] })
+	return replicas
 }
 
 func oneIf(ok bool) int {

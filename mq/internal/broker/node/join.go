@@ -86,7 +86,7 @@ func (n *Node) checkAlone(ctx context.Context, network brokercfg.Network) error 
 	for {
 		c, err := l.Accept()
 		if err != nil {
-			return ctx.Err()
+			return ctx.Err() // nil if peerWaitMax has passed, and no other server has dialed
 		}
 		_ = c.SetReadDeadline(time.Now().Add(nodeTick))
 		received, _ := c.Read(make([]byte, 1)) // a port probe sends nothing
@@ -118,9 +118,9 @@ func (n *Node) awaitEnsemble(ctx context.Context) error {
 	}
 }
 
-// warnOfUnlisted warns of the voters that the configuration does not list, except those in warned. It returns all
-// unlisted voters.
-func (n *Node) warnOfUnlisted(warned []int64) (unlisted []int64) {
+// warnOfUnlistedVoters warns of the voters that the configuration does not list, except those in warned. It returns
+// all unlisted voters.
+func (n *Node) warnOfUnlistedVoters(warned []int64) (unlisted []int64) {
 	for _, s := range n.Server.Membership().Servers {
 		if _, listed := memberOf(zk.Membership{Servers: n.cfg.Server.Servers}, s.ID); listed || s.Observer {
 			continue
@@ -142,10 +142,11 @@ func (n *Node) awaitFormerBrokers(ctx context.Context) error {
 	if movedAt == 0 {
 		return nil
 	}
-	defer zksession.WarnOfFormerSession(n.log)()
+	stopWarning := zksession.WarnOfFormerSession(n.log)
+	defer stopWarning()
 	logWait := sync.OnceFunc(func() { n.log.Info("waiting for the sessions of the brokers at the former addresses to end") })
 
-	var expiry *zksession.Expiry
+	var expiry *zksession.Expiry // tells when a session timeout has passed; asSuperUser must connect first
 	for {
 		mustWait := false
 		err := n.asSuperUser(ctx, func(ctx context.Context, _ zk.Membership) (err error) {
@@ -211,10 +212,11 @@ func (n *Node) registeredBefore(ctx context.Context, zxid int64) (bool, error) {
 func (n *Node) becomeMember(ctx context.Context) error {
 	var lastErr atomic.Pointer[error]
 	lastErr.Store(new(os.ErrDeadlineExceeded)) // the first attempt may block
-	defer retry.WhileWaiting(func(waited time.Duration) {
+	stopWarning := retry.WhileWaiting(func(waited time.Duration) {
 		n.log.Warn("the node waits to become a member", "for", waited, "err", *lastErr.Load(),
 			"cure", "check that the other nodes run, that their disks work, and that they reach this one")
-	})()
+	})
+	defer stopWarning()
 
 	for {
 		err := n.asSuperUser(ctx, n.tryBecomeMember)
@@ -231,7 +233,8 @@ func (n *Node) becomeMember(ctx context.Context) error {
 
 // tryBecomeMember is one attempt of becomeMember.
 func (n *Node) tryBecomeMember(ctx context.Context, members zk.Membership) error {
-	if found, err := n.findChroot(ctx, n.superClient); err != nil || found {
+	adopted, err := n.adoptChroot(ctx, n.superClient)
+	if err != nil || adopted {
 		n.superClient.Abandon()
 		return cmp.Or[error](err, zk.ErrSessionMoved) // causes a retry, whose session has the chroot
 	}
@@ -245,26 +248,28 @@ func (n *Node) tryBecomeMember(ctx context.Context, members zk.Membership) error
 	}
 
 	own := n.ownServerSpec()
-	listed, member := memberOf(members, own.ID)
+	stored, member := memberOf(members, own.ID)
 	if err := n.refuseIfRemoved(ctx, member); err != nil {
 		return err
 	}
 	// The former broker of a sole node has ended together with its server, so the start need not wait for its session.
 	restartsAlone := member && !n.fresh && len(members.Servers) == 1
 	if restartsAlone {
-		zksession.DropRegistration(ctx, n.superClient, "", n.cfg.ID, func(zk.Stat) bool { return true })
+		const chroot = "" // superClient applies it
+		ownerIsDead := func(zk.Stat) bool { return true }
+		zksession.DropRegistration(ctx, n.superClient, chroot, n.cfg.ID, ownerIsDead)
 	}
 
-	if member && sameAddresses(listed, own) {
+	if member && sameAddresses(stored, own) {
 		return nil
 	}
-	own.Observer = !member || listed.Observer
+	own.Observer = !member || stored.Observer
 	return n.reconfigure(ctx, members, own)
 }
 
-// findChroot adopts the chroot of a restored cluster if the node has none configured. If it returns true, the caller
+// adoptChroot adopts the chroot of a restored cluster if the node has none configured. If it returns true, the caller
 // must replace z by a client with that chroot. Only the node's start calls it.
-func (n *Node) findChroot(ctx context.Context, z *zk.Client) (found bool, _ error) {
+func (n *Node) adoptChroot(ctx context.Context, z *zk.Client) (adopted bool, _ error) {
 	b := &n.cfg.Broker
 	if b.Zookeeper.Chroot != "" {
 		return false, nil

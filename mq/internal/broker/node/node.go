@@ -128,14 +128,14 @@ func (n *Node) start(ctx context.Context) error {
 		return err
 	}
 	n.warnOfMovedVoters()
-	warned := n.warnOfUnlisted(nil)
+	warned := n.warnOfUnlistedVoters(nil)
 	if err := n.awaitEnsemble(ctx); err != nil {
 		return err
 	}
 	if err := n.becomeMember(ctx); err != nil {
 		return err
 	}
-	n.warnOfUnlisted(warned) // the leader may have brought a newer configuration
+	n.warnOfUnlistedVoters(warned) // the leader may have brought a newer configuration
 	// If the data is a copy, its registrations still name the original's brokers, which this broker must not contact.
 	if err := n.awaitFormerBrokers(ctx); err != nil {
 		return err
@@ -201,7 +201,7 @@ func (n *Node) stopOnFailure() {
 	case <-n.Server.Done():
 	case <-n.Broker.Done():
 	}
-	if n.ctx.Err() == nil {
+	if n.ctx.Err() == nil { // the server or the broker has ended by itself
 		n.cancel(cmp.Or(n.Server.Err(), n.Broker.Err()))
 		_ = n.Close()
 	} else if context.Cause(n.ctx) == ErrRemoved {
@@ -224,11 +224,12 @@ func (n *Node) brokerOf(s zk.ServerSpec) int32 {
 	// The node is not in this node's list. Its broker has the server's id, unless ServerID has wrapped that id around
 	// to fit ZooKeeper's range. Features has every broker that has ever registered.
 	known := n.Broker.View().Image().Features
-	if _, ok := known[int32(s.ID)]; !ok {
-		for _, id := range slices.Sorted(maps.Keys(known)) {
-			if configkeys.ServerID(id) == s.ID {
-				return id
-			}
+	if _, ok := known[int32(s.ID)]; ok {
+		return int32(s.ID)
+	}
+	for _, id := range slices.Sorted(maps.Keys(known)) {
+		if configkeys.ServerID(id) == s.ID {
+			return id
 		}
 	}
 	return int32(s.ID)
@@ -289,10 +290,8 @@ func (n *Node) Ready(ctx context.Context) error {
 		if want := len(members.Servers) + n.countUnjoined(members); int(n.settledSize.Load()) < want {
 			return fmt.Errorf("%w: the cluster is growing to %d nodes, of which %d have joined", broker.ErrNotServing, want, len(members.Servers))
 		}
-		// planMoreReplicas counts internal topics, and topics that were on every node before the cluster grew. Passing
-		// nodesMax as that former size leaves only the internal ones.
 		img := n.Broker.View().Image()
-		if _, lacking := planMoreReplicas(n.Broker.Config(), img, nodesMax, n.liveNodes(members, img)); lacking > 0 {
+		if lacking := countLackingInternal(n.Broker.Config(), img, n.liveNodes(members, img)); lacking > 0 {
 			return fmt.Errorf("%w: %d partitions of internal topics are being copied", broker.ErrNotServing, lacking)
 		}
 		return n.Broker.CaughtUp()

@@ -46,7 +46,8 @@ func (n *Node) requestAddress(ctx context.Context) error {
 	expiry := zksession.NewExpiry(c, n.cfg.Broker.ZookeeperSessionTimeout)
 	asking, cancel := context.WithTimeout(ctx, expiry.Limit()+2*peerWaitMax)
 	defer cancel()
-	if found, _ := n.findChroot(asking, c); found {
+	adopted, _ := n.adoptChroot(asking, c) // a restored cluster may have one
+	if adopted {
 		return n.requestAddress(ctx) // again, with a client that has the chroot
 	}
 	// If the others have ZookeeperSetACL and this node lacks their login, their quorum ports would refuse this one
@@ -84,12 +85,12 @@ func (n *Node) awaitNewAddress(ctx context.Context, c *zk.Client, expiry *zksess
 	requestPath := path.Join(nodesPath, fmt.Sprint(own.ID))
 	for {
 		members, _, err := c.Config(ctx)
-		configured, isMember := memberOf(members, own.ID)
-		if err != nil || !isMember || configured.Peer == own.Peer {
-			return nil
+		stored, isMember := memberOf(members, own.ID)
+		if err != nil || !isMember || stored.Peer == own.Peer {
+			return nil // also when ctx has ended
 		}
 		if !n.fresh && n.movesMajority(members) {
-			n.log.Warn("a cluster serves at addresses that this node does not list: it stays out, and waits for a majority with its own list", "held at", configured.Peer,
+			n.log.Warn("a cluster serves at addresses that this node does not list: it stays out, and waits for a majority with its own list", "held at", stored.Peer,
 				"cure", "give this node the cluster's list of hosts, or restart a majority with the new list")
 			return nil
 		}
@@ -99,7 +100,7 @@ func (n *Node) awaitNewAddress(ctx context.Context, c *zk.Client, expiry *zksess
 		_, _, err = c.Get(ctx, zklayout.BrokerPath(n.cfg.ID))
 		stillRegistered := err == nil
 		if overdue && stillRegistered {
-			return fmt.Errorf("another node runs under this id, at %s", configured.Peer)
+			return fmt.Errorf("another node runs under this id, at %s", stored.Peer)
 		}
 
 		_, err = c.Create(ctx, requestPath, []byte(own.String()), zk.Ephemeral, n.cfg.Broker.Znodes.ACL(nodesPath)...)
@@ -107,7 +108,7 @@ func (n *Node) awaitNewAddress(ctx context.Context, c *zk.Client, expiry *zksess
 			return zksession.ExplainNoAuth(err)
 		}
 		if err == nil { // in later rounds the znode exists
-			n.log.Info("asking the cluster to take this node's new address", "from", configured.Peer, "to", own.Peer)
+			n.log.Info("asking the cluster to take this node's new address", "from", stored.Peer, "to", own.Peer)
 		}
 		_ = retry.Sleep(ctx, nodeTick)
 	}
@@ -122,7 +123,8 @@ func (n *Node) movesMajority(members zk.Membership) bool {
 		voters += oneIf(!s.Observer)
 		moved += oneIf(!s.Observer && listed && given.Peer != s.Peer)
 	}
-	return 2*(voters-moved) <= voters
+	unmoved := voters - moved
+	return 2*unmoved <= voters
 }
 
 // readdress changes the address of a member that is down, if a new node with its id has asked for that.
@@ -130,20 +132,20 @@ func (n *Node) readdress(ctx context.Context, members zk.Membership) error {
 	if len(n.cfg.Voters) > 0 {
 		return n.readdressFromVoters(ctx, members)
 	}
-	names, _, err := n.superClient.Children(ctx, nodesPath)
+	names, _, listErr := n.superClient.Children(ctx, nodesPath)
 	for _, name := range names {
 		id, _ := strconv.ParseInt(name, 10, 32)
-		configured, isMember := memberOf(members, id)
+		stored, isMember := memberOf(members, id)
 		if !isMember {
 			continue
 		}
 		data, _, _ := n.superClient.Get(ctx, path.Join(nodesPath, name))
 		requested, err := zk.ParseServerSpec(id, string(data))
-		if err != nil || sameAddresses(configured, requested) || n.Broker.View().Image().Brokers[int32(id)] != nil {
+		if err != nil || sameAddresses(stored, requested) || isRegistered(n.Broker.View().Image(), int32(id)) {
 			continue
 		}
-		requested.Observer = configured.Observer
+		requested.Observer = stored.Observer
 		return n.reconfigure(ctx, members, requested)
 	}
-	return err
+	return listErr
 }

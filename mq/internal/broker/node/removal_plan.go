@@ -65,13 +65,13 @@ func (n *Node) planRemoval(members zk.Membership, img *metadata.Image, leaving [
 	if len(r.voters) == 0 && len(r.live) > 0 {
 		r.voters = r.live[:1] // an observer takes over
 	}
-	r.planMoves()
+	affected := r.countReplicas()
+	r.planMoves(affected)
 	return r
 }
 
-// planMoves finds new replicas for the partitions of the leaving nodes, movesMax at a time.
-func (r *removal) planMoves() {
-	var affected []controller.TopicPartition
+// countReplicas fills in replicaCount and replicasLeft, and returns the partitions that must move.
+func (r *removal) countReplicas() (affected []controller.TopicPartition) {
 	for _, name := range r.img.TopicNames() {
 		for i, p := range r.img.Topics.Get(name).Partitions {
 			for _, id := range p.Replicas {
@@ -83,7 +83,11 @@ func (r *removal) planMoves() {
 			}
 		}
 	}
+	return affected
+}
 
+// planMoves finds new replicas for the affected partitions, movesMax at a time.
+func (r *removal) planMoves(affected []controller.TopicPartition) {
 	copying := 0 // the partitions whose reassignment off the leaving nodes is already under way
 	for _, tp := range affected {
 		t := r.img.Topics.Get(tp.Topic)
@@ -92,7 +96,7 @@ func (r *removal) planMoves() {
 		// target is the replicas that the partition has once its current reassignment, if any, ends.
 		target := slices.DeleteFunc(slices.Clone(p.Replicas), func(id int32) bool { return slices.Contains(removing, id) })
 		next, blocked := r.replace(target)
-		hasState := p.Version >= 0
+		hasState := p.Version >= 0 // the version of its state znode
 		if hasState && !slices.ContainsFunc(p.State.ISR, r.runs) {
 			blocked = fmt.Sprintf("has its last copy on the nodes %v, which are down: start one of them, elect an unclean leader, or delete the topic", p.State.ISR)
 		}

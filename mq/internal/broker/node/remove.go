@@ -35,10 +35,10 @@ var ErrRemoved = errors.New("the node was removed from its cluster")
 // A node that is a member again, or is fresh (its broker has never run on this directory), may take a removed node's
 // id, and deletes the record of the removal.
 func (n *Node) refuseIfRemoved(ctx context.Context, member bool) error {
-	switch gone := n.departures.Load(); {
-	case slices.Contains(gone.removed, n.cfg.ID) && (n.fresh || member):
+	switch departures := n.departures.Load(); {
+	case slices.Contains(departures.removed, n.cfg.ID) && (n.fresh || member):
 		return n.superClient.Delete(ctx, zklayout.RemovedPath(n.cfg.ID), zk.AnyVersion)
-	case gone.has(n.cfg.ID) && !member:
+	case departures.has(n.cfg.ID) && !member:
 		return fmt.Errorf("%w: to add it again, start it with an empty directory", ErrRemoved)
 	}
 	return nil
@@ -57,7 +57,7 @@ func (n *Node) leave(ctx context.Context) error {
 
 // remove handles a request to remove a node. It begins the removal unless that has begun, and reports the progress.
 func (n *Node) remove(ctx context.Context, id int32) backend.Outcome {
-	out, err := n.askRemoval(ctx, id)
+	out, err := n.beginRemoval(ctx, id)
 	switch {
 	case errors.Is(err, zk.ErrNoAuth), errors.Is(err, zk.ErrQuotaExceeded):
 		return backend.Outcome{Code: kerr.UnknownServerError, Text: err.Error()}
@@ -69,8 +69,8 @@ func (n *Node) remove(ctx context.Context, id int32) backend.Outcome {
 
 var errNoSession = errors.New("the node is starting, or has no session")
 
-// askRemoval takes step 1 unless that is done, and returns the progress. The zero Outcome means that the node is gone.
-func (n *Node) askRemoval(ctx context.Context, id int32) (out backend.Outcome, err error) {
+// beginRemoval takes step 1 unless it is done, and returns the progress. The zero Outcome means that the node is gone.
+func (n *Node) beginRemoval(ctx context.Context, id int32) (out backend.Outcome, err error) {
 	if !n.serving.Load() {
 		return out, errNoSession
 	}
@@ -87,7 +87,7 @@ func (n *Node) askRemoval(ctx context.Context, id int32) (out backend.Outcome, e
 	if err != nil {
 		return out, err
 	}
-	gone, err := readDepartures(ctx, c, st)
+	departures, err := readDepartures(ctx, c, st)
 	if err != nil {
 		return out, err
 	}
@@ -95,21 +95,22 @@ func (n *Node) askRemoval(ctx context.Context, id int32) (out backend.Outcome, e
 	if err != nil {
 		return out, err
 	}
-	wasRemoved := slices.Contains(gone.removed, id)
+	wasRemoved := slices.Contains(departures.removed, id)
 	if wasRemoved && !hasServerOf(members, id) {
 		return backend.Outcome{}, nil
 	}
 
 	session.AwaitRegistrations(ctx) // a node that has just started must count as running
-	plan := n.planRemoval(members, n.Broker.View().Image(), append(slices.Clone(gone.leaving), id))
-	if slices.Contains(gone.leaving, id) {
+	plan := n.planRemoval(members, n.Broker.View().Image(), append(slices.Clone(departures.leaving), id))
+	if slices.Contains(departures.leaving, id) {
 		return removalProgress(plan, id), nil
 	}
 	if refusal := n.refuseRemoval(members, plan, id); refusal.Code != kerr.None {
 		return refusal, nil
 	}
 
-	// The check of the version fails one of two concurrent removals, each of which expects the other's node to stay.
+	// The SetOp changes only the version. That fails one of two concurrent removals, each of which expects the other's
+	// node to stay.
 	ops := []zk.Op{
 		zk.SetOp(nodesPath, settledSize, st.Version),
 		zk.CreateOp(zklayout.LeavingPath(id), nil, zk.Persistent, n.cfg.Broker.Znodes.ACL(nodesPath)...),
@@ -194,7 +195,9 @@ func (n *Node) removeServer(ctx context.Context, members zk.Membership, plan *re
 
 	change := zk.Reconfiguration{Version: members.Version}
 	for _, s := range members.Servers {
-		s.Observer = s.Observer && !slices.Contains(plan.voters, n.brokerOf(s))
+		if s.Observer && slices.Contains(plan.voters, n.brokerOf(s)) {
+			s.Observer = false
+		}
 		if s.ID != configkeys.ServerID(id) {
 			change.Members = append(change.Members, s)
 		}

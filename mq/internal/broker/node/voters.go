@@ -89,7 +89,8 @@ func (c *Config) listenAddress(e endpoint) (string, error) {
 	if anyHostAllowed || loopback.IsHost(host) {
 		return net.JoinHostPort(host, port), nil
 	}
-	if host != "" || !loopback.IsHost(e.advertisedHost) {
+	loopbackSuffices := host == "" && loopback.IsHost(e.advertisedHost)
+	if !loopbackSuffices {
 		return "", fmt.Errorf("other machines reach %s at %s: %s, or set AllowInsecure (-allow-insecure) on a network that you trust", e.what, e.address, e.advice)
 	}
 	address := net.JoinHostPort(e.advertisedHost, port)
@@ -105,7 +106,7 @@ func (n *Node) readdressFromVoters(ctx context.Context, members zk.Membership) e
 	for _, h := range n.hosts {
 		configured := h.spec()
 		stored, isMember := memberOf(members, configured.ID)
-		if !isMember || stored.Peer == configured.Peer || n.Broker.View().Image().Brokers[h.id] != nil { // a registered broker is up
+		if !isMember || stored.Peer == configured.Peer || isRegistered(n.Broker.View().Image(), h.id) {
 			continue
 		}
 		n.log.Info("moving a node that is down to its address among the voters", "voter", h.id, "from", stored.Peer, "to", configured.Peer)
