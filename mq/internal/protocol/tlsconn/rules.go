@@ -136,26 +136,31 @@ func (rules Rules) Apply(subject string) (string, error) {
 func (r *rule) replaceAll(subject string) string {
 	var out []byte
 	copied := 0
-	for m := r.pattern.FindStringSubmatchIndex(subject); m != nil; m = r.next(subject, m) {
+	for m := r.pattern.FindStringSubmatchIndex(subject); m != nil; m = r.nextMatch(subject, m) {
 		out = r.pattern.ExpandString(append(out, subject[copied:m[0]]...), r.template, subject, m)
 		copied = m[1]
 	}
 	return string(out) + subject[copied:]
 }
 
-// next returns the first match at or after the end of last. If last is empty, the search starts one character later.
-func (r *rule) next(subject string, last []int) []int {
-	from := last[1]
-	if last[0] < last[1] { // step back over the character that afterFirstChar skips
-		_, size := utf8.DecodeLastRuneInString(subject[:from])
-		from -= size
+// nextMatch returns the match that follows last, or nil. Both are indexes as from FindStringSubmatchIndex.
+func (r *rule) nextMatch(subject string, last []int) []int {
+	start, end := last[0], last[1]
+	if start == end { // skipping a character keeps this empty match from being found again
+		return r.matchAfterCharAt(subject, end)
 	}
+	_, lastCharBytes := utf8.DecodeLastRuneInString(subject[:end])
+	return r.matchAfterCharAt(subject, end-lastCharBytes)
+}
+
+// matchAfterCharAt returns the first match that begins after the character at the index from, or nil.
+func (r *rule) matchAfterCharAt(subject string, from int) []int {
 	m := r.afterFirstChar.FindStringSubmatchIndex(subject[from:])
 	if m == nil {
 		return nil
 	}
 	for i := range m {
-		if m[i] >= 0 {
+		if m[i] >= 0 { // a group without a match has -1
 			m[i] += from
 		}
 	}
