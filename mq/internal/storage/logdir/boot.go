@@ -23,13 +23,13 @@ const bootBytesMax = 1 << 10
 // loadBoot finds out whether the page cache has survived. A boot file that is missing or unreadable counts as another
 // boot.
 func (d *Dir) loadBoot() {
-	boot, _ := vfs.ReadFile(d.fs, d.name(bootFile), bootBytesMax)
-	mounted, err := vfs.ReadFile(d.fs, d.name(mountFile), bootBytesMax)
-	unnamed := errors.Is(err, fs.ErrNotExist) // an earlier release ran here, or the system does not name its mounts
-	sameBoot := len(boot) > 0 && string(boot) == vfs.Boot(d.fs)
-	sameMount := unnamed || (err == nil && string(mounted) == d.mount)
-	d.pageCacheSurvived = sameBoot && sameMount
-	d.bootRecorded = d.pageCacheSurvived && string(mounted) == d.mount // NoteBoot has nothing to write
+	savedBoot, _ := vfs.ReadFile(d.fs, d.name(bootFile), bootBytesMax)
+	savedMount, err := vfs.ReadFile(d.fs, d.name(mountFile), bootBytesMax)
+	noMountFile := errors.Is(err, fs.ErrNotExist) // an earlier release ran here, or the system does not name its mounts
+	sameBoot := len(savedBoot) > 0 && string(savedBoot) == vfs.Boot(d.fs)
+	sameMount := string(savedMount) == d.mount
+	d.pageCacheSurvived = sameBoot && (noMountFile || (err == nil && sameMount))
+	d.bootRecorded = d.pageCacheSurvived && sameMount // NoteBoot has nothing to write
 }
 
 // PageCacheSurvived reports whether all that the last process wrote is there, synced or not: since then the machine has

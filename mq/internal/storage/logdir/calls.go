@@ -20,7 +20,7 @@ import (
 const bulkBytes = 32 << 20
 
 // watchedDisk wraps a disk, and reports the beginning and the end of each call to one of two stall detectors. The vital
-// detector gets the calls that appends, reads and test writes wait for. The other detector gets the calls that prove no
+// detector gets the calls that appends, reads and test writes wait for. The nonVital one gets the calls that prove no
 // stall by themselves: they concern the directory's own small files, or move or free so many bytes that they may take
 // long on a healthy disk. After Dir.Fence, the calls that open or change a path fail.
 type watchedDisk struct {
@@ -36,7 +36,7 @@ func (d watchedDisk) detectorFor(name string) *stall.Detector {
 	c := d.condition
 	rest, inside := strings.CutPrefix(filepath.ToSlash(name), c.root)
 	if inside && !strings.HasPrefix(rest, topicsDir) && !strings.HasPrefix(rest, probeFile) {
-		return &c.other
+		return &c.nonVital
 	}
 	return &c.vital
 }
@@ -55,7 +55,7 @@ func (d watchedDisk) OpenFile(name string, flag int, perm fs.FileMode) (vfs.File
 	if err != nil {
 		return nil, err
 	}
-	watched := &watchedFile{file: f, detector: d.detectorFor(name), other: &d.condition.other}
+	watched := &watchedFile{file: f, detector: d.detectorFor(name), nonVital: &d.condition.nonVital}
 	if d.shared {
 		watched.unsynced.Store(bulkBytes) // so that the first sync does not count as vital
 	}
@@ -71,7 +71,7 @@ func (d watchedDisk) Rename(oldName, newName string) error {
 }
 
 func (d watchedDisk) Remove(name string) error {
-	defer d.condition.other.Begin().End()
+	defer d.condition.nonVital.Begin().End()
 	if d.condition.fenced.Load() {
 		return ErrOffline
 	}
@@ -94,7 +94,7 @@ func (d watchedDisk) MkdirAll(name string, perm fs.FileMode) error {
 func (d watchedDisk) SyncDir(name string) error {
 	detector := d.detectorFor(name)
 	if d.shared {
-		detector = &d.condition.other
+		detector = &d.condition.nonVital
 	}
 	defer detector.Begin().End()
 	if d.condition.fenced.Load() {
@@ -105,9 +105,10 @@ func (d watchedDisk) SyncDir(name string) error {
 
 // watchedFile is a file of a watchedDisk.
 type watchedFile struct {
-	file            vfs.File
-	detector, other *stall.Detector
-	unsynced        atomic.Int64 // bytes that the next sync may have to write
+	file     vfs.File
+	detector *stall.Detector // the result of detectorFor
+	nonVital *stall.Detector
+	unsynced atomic.Int64 // bytes that the next sync may have to write
 }
 
 func (f *watchedFile) ReadAt(p []byte, off int64) (int, error) {
@@ -124,14 +125,14 @@ func (f *watchedFile) WriteAt(p []byte, off int64) (int, error) {
 func (f *watchedFile) Sync() error {
 	detector := f.detector
 	if f.unsynced.Swap(0) >= bulkBytes {
-		detector = f.other
+		detector = f.nonVital
 	}
 	defer detector.Begin().End()
 	return f.file.Sync()
 }
 
 func (f *watchedFile) Truncate(size int64) error {
-	defer f.other.Begin().End()
+	defer f.nonVital.Begin().End()
 	return f.file.Truncate(size)
 }
 
@@ -141,7 +142,7 @@ func (f *watchedFile) Size() (int64, error) {
 }
 
 func (f *watchedFile) Close() error {
-	defer f.other.Begin().End()
+	defer f.nonVital.Begin().End()
 	return f.file.Close()
 }
 
@@ -150,7 +151,7 @@ func (f *watchedFile) SendfileSource() *os.File { return sendfile.Of(f.file) }
 
 func (f *watchedFile) DropCache() error {
 	if d, ok := f.file.(vfs.CacheDropper); ok {
-		defer f.other.Begin().End()
+		defer f.nonVital.Begin().End()
 		return d.DropCache()
 	}
 	return errors.ErrUnsupported
@@ -158,7 +159,7 @@ func (f *watchedFile) DropCache() error {
 
 func (f *watchedFile) Reserve(n int64) error {
 	if r, ok := f.file.(vfs.Reserver); ok {
-		defer f.other.Begin().End()
+		defer f.nonVital.Begin().End()
 		return r.Reserve(n)
 	}
 	return errors.ErrUnsupported

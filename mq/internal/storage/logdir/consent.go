@@ -78,14 +78,15 @@ func (set *Set) changeCluster(id string) error {
 		return nil
 	}
 
-	dirs[i], dirs[len(dirs)-1] = dirs[len(dirs)-1], dirs[i]
-	former := dirs[len(dirs)-1].id.Cluster
+	former := dirs[i].id.Cluster
+	last := len(dirs) - 1
+	dirs[i], dirs[last] = dirs[last], dirs[i]
 	for _, d := range dirs {
 		if d.id.Cluster != former {
 			continue
 		}
 		d.id.Cluster = id
-		if err := d.saveIdentity(); err != nil {
+		if err := d.writeIdentityUnlessDamaged(); err != nil {
 			return err
 		}
 	}

@@ -33,8 +33,8 @@ import (
 // A small partition may have no directory, because it is packed into a journal that many share (package packfs). If
 // that journal is damaged, N.damaged is empty, and the journal serves as the old files until DiscardJournal.
 //
-// Dir.fs shows packed partitions as if they had directories, while Dir.disk shows only what is really on the disk. A
-// partition's directory counts as existing once it has partition.MarkerFile.
+// Dir.fs shows packed partitions as if they had directories, and Dir.unpackedFS does not. A partition's directory
+// counts as existing once it has partition.MarkerFile.
 
 // damagedSuffix follows the name of a partition's directory once that is quarantined. Such a directory, even an empty
 // one, says that the replica beside it is a new copy which has not been verified.
@@ -74,30 +74,37 @@ func (d *Dir) noteQuarantined(key Key) {
 // from the damaged journal.
 func (d *Dir) OpenDamaged(key Key) (*damagedlog.Reader, error) {
 	if !d.damagedInJournal(key) {
-		return damagedlog.Open(d.disk, d.DamagedDir(key)), nil
+		return damagedlog.Open(d.unpackedFS, d.DamagedDir(key)), nil
 	}
 
 	d.salvageLock <- struct{}{}
 	defer func() { <-d.salvageLock }()
 	if d.salvagedJournal == nil {
-		// Salvage skips each partition whose directory on the disk has the marker file. A name that no file has turns
-		// that off, so the result includes the partitions that have a new copy by now.
-		whole, err := packfs.Salvage(packfs.Config{Disk: d.disk, Root: d.name(topicsDir), MarkerFile: damagedSuffix})
-		switch {
-		case err == nil:
-			d.salvagedJournal = whole.Files
-		case partition.IsDamage(err) || errors.Is(err, fs.ErrNotExist): // nothing is left to read
-			d.salvagedJournal = vfs.NewMem()
-		default:
+		files, err := d.salvageJournal()
+		if err != nil {
 			return nil, err
 		}
+		d.salvagedJournal = files
 	}
 	return damagedlog.Open(d.salvagedJournal, d.PartitionDir(key)), nil
 }
 
+// salvageJournal returns what is intact in the damaged journal, even of partitions that have a new copy by now.
+func (d *Dir) salvageJournal() (*vfs.Mem, error) {
+	const nameOfNoFile = damagedSuffix // Salvage would skip a partition whose directory has the MarkerFile
+	salvaged, err := packfs.Salvage(packfs.Config{Disk: d.unpackedFS, Root: d.name(topicsDir), MarkerFile: nameOfNoFile})
+	switch {
+	case err == nil:
+		return salvaged.Files, nil
+	case partition.IsDamage(err) || errors.Is(err, fs.ErrNotExist): // nothing is left to read
+		return vfs.NewMem(), nil
+	}
+	return nil, err
+}
+
 // damagedInJournal reports whether a replica's old files are in the damaged journal, and not in its quarantine.
 func (d *Dir) damagedInJournal(key Key) bool {
-	names, _ := d.disk.ReadDir(d.DamagedDir(key))
+	names, _ := d.unpackedFS.ReadDir(d.DamagedDir(key))
 	return d.JournalDamaged() && !slices.Contains(names, partition.LogDir)
 }
 
@@ -108,20 +115,22 @@ func (d *Dir) KeepDamaged(key Key, old *damagedlog.Reader, tail setaside.Tail) (
 	from := d.DamagedDir(key)
 	to := d.PartitionDir(key) + KeptInfix + strconv.FormatInt(time.Now().UnixMilli(), 10)
 	if d.damagedInJournal(key) {
-		if _, err := setaside.New(d.disk, from, math.MaxInt64, 0).Save(old, tail, time.Now()); err != nil {
+		const bytesMax, ageMax = math.MaxInt64, 0 // Save ignores the age
+		store := setaside.New(d.unpackedFS, from, bytesMax, ageMax)
+		if _, err := store.Save(old, tail, time.Now()); err != nil {
 			return "", err
 		}
 	}
 	old.Close()
-	if err := d.disk.Rename(from, to); err != nil && !errors.Is(err, fs.ErrNotExist) { // an earlier attempt may have renamed it, and failed to sync
+	if err := d.unpackedFS.Rename(from, to); err != nil && !errors.Is(err, fs.ErrNotExist) { // an earlier attempt may have renamed it, and failed to sync
 		return "", err
 	}
-	return to, vfs.SyncDir(d.disk, path.Dir(to))
+	return to, vfs.SyncDir(d.unpackedFS, path.Dir(to))
 }
 
 // removeKept deletes what KeepDamaged has kept of a topic.
 func (d *Dir) removeKept(topic zklayout.ID) error {
-	names, err := d.disk.ReadDir(d.name(topicsDir, topic.String()))
+	names, err := d.unpackedFS.ReadDir(d.name(topicsDir, topic.String()))
 	if err != nil {
 		return ignoreNotExist(err)
 	}
@@ -139,13 +148,13 @@ func (d *Dir) removeKept(topic zklayout.ID) error {
 // removeQuarantine deletes a directory of damaged files. If other programs' files are left in it, the directory is
 // renamed, because the next start would take its name for an unfinished repair.
 func (d *Dir) removeQuarantine(dir string) error {
-	if err := sweep.Dir(d.disk, path.Join(dir, setaside.DirName), setaside.IsOwnFile); err != nil {
+	if err := sweep.Dir(d.unpackedFS, path.Join(dir, setaside.DirName), setaside.IsOwnFile); err != nil {
 		return err
 	}
-	if err := partition.Remove(d.disk, dir); err != nil {
+	if err := partition.Remove(d.unpackedFS, dir); err != nil {
 		return err
 	}
-	if left, _ := d.disk.ReadDir(dir); len(left) == 0 {
+	if left, _ := d.unpackedFS.ReadDir(dir); len(left) == 0 {
 		return nil
 	}
 
@@ -158,7 +167,7 @@ func (d *Dir) removeQuarantine(dir string) error {
 func (d *Dir) StoredBytes(key Key) int64 { return logBytes(d.fs, d.PartitionDir(key)) }
 
 // DamagedBytes returns about how much space a replica's quarantined files take.
-func (d *Dir) DamagedBytes(key Key) int64 { return logBytes(d.disk, d.DamagedDir(key)) }
+func (d *Dir) DamagedBytes(key Key) int64 { return logBytes(d.unpackedFS, d.DamagedDir(key)) }
 
 func logBytes(fsys vfs.FS, partitionDir string) (total int64) {
 	dir := path.Join(partitionDir, partition.LogDir)
@@ -183,7 +192,7 @@ func logBytes(fsys vfs.FS, partitionDir string) (total int64) {
 func (d *Dir) Quarantine(key Key) error {
 	from := d.PartitionDir(key)
 	to := d.DamagedDir(key)
-	_, err := d.disk.ReadDir(to)
+	_, err := d.unpackedFS.ReadDir(to)
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return err
 	}
@@ -227,7 +236,7 @@ func (d *Dir) renameOrCreate(from, to string) error {
 
 // RemoveDamaged deletes a replica's quarantined files, if there are any.
 func (d *Dir) RemoveDamaged(key Key) error {
-	if _, err := d.disk.ReadDir(d.DamagedDir(key)); !errors.Is(err, fs.ErrNotExist) {
+	if _, err := d.unpackedFS.ReadDir(d.DamagedDir(key)); !errors.Is(err, fs.ErrNotExist) {
 		if err := d.removeQuarantine(d.DamagedDir(key)); err != nil && !errors.Is(err, fs.ErrNotExist) {
 			return err
 		}
@@ -251,7 +260,7 @@ func (d *Dir) CreateBesideJournal(key Key) error {
 	if !d.JournalDamaged() || d.foundAtOpen[key] {
 		return nil
 	}
-	if names, _ := d.disk.ReadDir(d.PartitionDir(key)); slices.Contains(names, partition.MarkerFile) {
+	if names, _ := d.unpackedFS.ReadDir(d.PartitionDir(key)); slices.Contains(names, partition.MarkerFile) {
 		return nil
 	}
 	return partition.Create(d.LogConfig(key))

@@ -41,7 +41,7 @@ func TestFailedQuarantineKeepsPackedFiles(t *testing.T) {
 
 		for range 2 { // the second call quarantines the new copy, and keeps the first files
 			require.NoError(t, d.Quarantine(key))
-			kept, err := vfs.ReadFile(d.disk, filepath.Join(d.DamagedDir(key), partition.MarkerFile), 100)
+			kept, err := vfs.ReadFile(d.unpackedFS, filepath.Join(d.DamagedDir(key), partition.MarkerFile), 100)
 			require.NoError(t, err)
 			require.Equal(t, "old", string(kept))
 		}

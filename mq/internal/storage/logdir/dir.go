@@ -62,16 +62,16 @@ type Dir struct {
 	lockID         string    // identifies the lock file; empty unless the disk is the operating system's
 	id             identity
 	// damagedIdentity is set while the identity file is damaged. id is only provisional meanwhile.
-	damagedIdentity atomic.Pointer[lostIdentity]
+	damagedIdentity atomic.Pointer[identityDamage]
 
 	// The layers, and three views of them.
-	bulkFS    *bulkio.FS // nil unless the disk is the operating system's
-	condition condition
-	reserve   *dirReserve
-	pack      *packfs.FS // nil if partitions are never packed
-	fs        vfs.FS     // all layers
-	disk      vfs.FS     // without pack
-	unshared  vfs.FS     // without pack and bulkFS, for syncs that must reach the disk by themselves
+	bulkFS     *bulkio.FS // nil unless the disk is the operating system's
+	condition  condition
+	reserve    *dirReserve
+	pack       *packfs.FS // nil if partitions are never packed
+	fs         vfs.FS     // all layers
+	unpackedFS vfs.FS     // without pack
+	directFS   vfs.FS     // without pack and bulkFS, for syncs that must reach the disk by themselves
 
 	// What the partitions share.
 	flusher       *wal.Flusher
@@ -110,13 +110,12 @@ type Dir struct {
 
 	// Failures (probe.go).
 	offline     atomic.Pointer[error] // why the directory is no longer used
-	probeWanted chan struct{}
-	probing     chan struct{} // held while the file probe is written
+	wakeWatcher chan struct{}         // wakes Watch for a probe, or AwaitFailure
+	probing     chan struct{}         // held while the file probe is written
 
-	// scanned says that the Set knows which replicas live here, and deletedWhileOffline has the topics that were
-	// deleted while the directory was offline. The Set's mutex guards both.
-	scanned             bool
-	deletedWhileOffline map[zklayout.ID]bool
+	// The Set's mutex guards these.
+	everOnline          bool                 // the Set has taken the directory into use in this process, and knows which replicas live here
+	deletedWhileOffline map[zklayout.ID]bool // topics
 }
 
 // Key names a partition of a topic by the topic's id.
@@ -134,7 +133,7 @@ func (k Key) Compare(other Key) int {
 var errForeign = errors.New("belongs to broker")
 
 func newDir(disk vfs.FS, dir string) *Dir {
-	d := &Dir{fs: disk, dir: dir, label: filepath.Clean(dir), probeWanted: make(chan struct{}, 1), saveLock: make(chan struct{}, 1)}
+	d := &Dir{fs: disk, dir: dir, label: filepath.Clean(dir), wakeWatcher: make(chan struct{}, 1), saveLock: make(chan struct{}, 1)}
 	d.probing = make(chan struct{}, 1)
 	d.log = slog.New(slog.DiscardHandler)
 	d.watermarks = map[Key]int64{}
@@ -197,8 +196,8 @@ func (d *Dir) prepare(cfg *Config, newID zklayout.ID) (err error) {
 	}
 
 	d.aside = setaside.New(d.condition.watch(plain), d.dir, cfg.SetAsideBytes, cfg.SetAsideRetention) // on the plain disk: it never draws on the reserve
-	d.fs = d.reserve.guard(d.condition.watch(plain))
-	d.unshared = d.fs
+	d.directFS = d.reserve.guard(d.condition.watch(plain))
+	d.fs = d.directFS // until the other layers exist
 	if err := d.load(cfg.BrokerID, newID); err != nil {
 		return err
 	}
@@ -215,8 +214,8 @@ func (d *Dir) prepare(cfg *Config, newID zklayout.ID) (err error) {
 		d.fs = d.reserve.guard(d.condition.watchShared(d.bulkFS))
 		d.flusher.SetNewLogsMax(descriptors.Burst())
 	}
-	d.disk = d.fs
-	d.openPack(cfg)
+	d.unpackedFS = d.fs
+	d.openPack(cfg) // adds the last layer to d.fs
 	return nil
 }
 

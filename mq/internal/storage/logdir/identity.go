@@ -74,8 +74,8 @@ func decodeOwner(data []byte) (id identity, err error) {
 	return id, nil
 }
 
-// lostIdentity is an identity file that the start found damaged.
-type lostIdentity struct {
+// identityDamage is an identity file that the start found damaged.
+type identityDamage struct {
 	cause error
 	text  []byte
 }
@@ -93,34 +93,45 @@ func (d *Dir) readIdentity() (id identity, text []byte, err error) {
 // loadIdentity reads the identity file. If there is none, it stores fresh as the identity, and reports that the
 // directory is new. If the file is damaged, it uses fresh in memory only, until MendIdentities has asked the cluster.
 func (d *Dir) loadIdentity(fresh identity) (isNew bool, err error) {
-	var data []byte
-	d.id, data, err = d.readIdentity()
-	_, journalErr := d.fs.ReadDir(d.name(topicsDir, packfs.JournalDir))
-	if err != nil && journalErr == nil { // a new identity file must still keep out releases that cannot read the journal
+	stored, text, readErr := d.readIdentity()
+	d.id = stored
+	if d.hasJournal() { // a new identity file must still keep out releases that cannot read the journal
 		fresh.Version = packedVersion
 	}
 
 	switch {
-	case err != nil && fresh.Directory.IsZero(): // the caller allows no new identity
-		return false, err
-	case errors.Is(err, fs.ErrNotExist):
+	case readErr == nil:
+		return false, stored.checkUsableBy(fresh.Broker)
+	case fresh.Directory.IsZero(): // the caller allows no new identity
+		return false, readErr
+	case errors.Is(readErr, fs.ErrNotExist):
 		d.id = fresh
-		return true, d.saveIdentity()
-	case errors.Is(err, ErrIdentityDamaged) || partition.IsDamage(err):
+		return true, d.writeIdentityUnlessDamaged()
+	case errors.Is(readErr, ErrIdentityDamaged) || partition.IsDamage(readErr):
 		d.id = fresh
-		d.damagedIdentity.Store(&lostIdentity{err, data})
-	case err != nil:
-		return false, err
-	case d.id.Version > packedVersion:
-		return false, fmt.Errorf("%s is of version %v, and this release knows %v", identityFile, d.id.Version, packedVersion)
-	case d.id.Broker != fresh.Broker:
-		return false, fmt.Errorf("%w %d, not %d", errForeign, d.id.Broker, fresh.Broker)
+		d.damagedIdentity.Store(&identityDamage{readErr, text})
+		return false, nil
 	}
-	return false, nil
+	return false, readErr
 }
 
-// saveIdentity writes the identity file, unless that is damaged and not yet mended.
-func (d *Dir) saveIdentity() error {
+func (d *Dir) hasJournal() bool {
+	_, err := d.fs.ReadDir(d.name(topicsDir, packfs.JournalDir))
+	return err == nil
+}
+
+func (id identity) checkUsableBy(broker int32) error {
+	switch {
+	case id.Version > packedVersion:
+		return fmt.Errorf("%s is of version %v, and this release knows %v", identityFile, id.Version, packedVersion)
+	case id.Broker != broker:
+		return fmt.Errorf("%w %d, not %d", errForeign, id.Broker, broker)
+	}
+	return nil
+}
+
+// writeIdentityUnlessDamaged leaves a damaged file in place, for MendIdentities.
+func (d *Dir) writeIdentityUnlessDamaged() error {
 	if d.damagedIdentity.Load() != nil {
 		return nil
 	}
@@ -142,17 +153,17 @@ func (d *Dir) writeIdentity() error {
 // lastCopy names a partition that no other broker has in sync, or returns "".
 func (set *Set) MendIdentities(former []zklayout.Directory, lastCopy func() string) error {
 	for _, d := range set.Online() {
-		lost := d.damagedIdentity.Load()
-		if lost == nil {
+		damage := d.damagedIdentity.Load()
+		if damage == nil {
 			if d.id.Checksum == 0 && d.among(former) {
 				_ = d.writeIdentity() // the file of an earlier release gets its checksum, now or at the next start
 			}
 			continue
 		}
 
-		outcome, obstacle := set.reidentify(d, lost.text, former, lastCopy)
+		outcome, obstacle := set.reidentify(d, damage.text, former, lastCopy)
 		if obstacle != "" {
-			err := fmt.Errorf("data directory %s: %w, and %s: restore the file, or run %s", d.dir, lost.cause, obstacle, d.RepairAdvice())
+			err := fmt.Errorf("data directory %s: %w, and %s: restore the file, or run %s", d.dir, damage.cause, obstacle, d.RepairAdvice())
 			if len(set.Online()) == 1 {
 				return err
 			}
@@ -165,7 +176,7 @@ func (set *Set) MendIdentities(former []zklayout.Directory, lastCopy func() stri
 			return err
 		}
 		d.damagedIdentity.Store(nil)
-		d.log.Warn("a damaged identity is written anew: "+outcome, "dir", d.dir, "err", lost.cause)
+		d.log.Warn("a damaged identity is written anew: "+outcome, "dir", d.dir, "err", damage.cause)
 	}
 	return nil
 }
@@ -177,7 +188,8 @@ func (set *Set) MendIdentities(former []zklayout.Directory, lastCopy func() stri
 // directory, whose contents are not trusted. That needs a Consent if no registered directory is absent, since d may
 // then be another broker's. It also needs one if lastCopy names a partition that no other broker has in sync.
 func (set *Set) reidentify(d *Dir, text []byte, former []zklayout.Directory, lastCopy func() string) (outcome, obstacle string) {
-	absent := slices.DeleteFunc(slices.Clone(former), func(f zklayout.Directory) bool { return set.Among([]zklayout.Directory{f}) })
+	isOnline := func(f zklayout.Directory) bool { return set.Among([]zklayout.Directory{f}) }
+	absent := slices.DeleteFunc(slices.Clone(former), isOnline)
 	for _, registered := range absent {
 		if bytes.Contains(text, []byte(registered.ID.String())) {
 			d.id.Directory = registered.ID
@@ -233,7 +245,7 @@ func (d *Dir) joinCluster(id string) error {
 		return nil
 	case "":
 		d.id.Cluster = id
-		err := d.saveIdentity()
+		err := d.writeIdentityUnlessDamaged()
 		if err != nil {
 			d.id.Cluster = "" // the next attempt must write the file again
 		}

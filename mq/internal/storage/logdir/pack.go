@@ -27,7 +27,12 @@ func (d *Dir) openPack(cfg *Config) {
 	d.pack = packfs.Open(packfs.Config{
 		Disk: d.fs, Root: d.name(topicsDir), MarkerFile: partition.MarkerFile, Logger: cfg.Logger, DirBytes: size, SyncAll: d.syncAll,
 		RemoveCopy: partition.Remove,
-		Wanted:     func() bool { return size > 0 && d.shouldPack() && d.markPacked() },
+		Wanted: func() bool {
+			if size <= 0 || !d.shouldPack() {
+				return false
+			}
+			return d.markPacked() // must be durable before the first partition is packed
+		},
 	})
 	d.fs = d.pack
 	err := d.pack.Err()
@@ -43,7 +48,7 @@ func (d *Dir) openPack(cfg *Config) {
 // syncAll may sync the whole file system in place of that many single syncs, and reports whether it has. The detector
 // of stalled disks times the call, like the syncs that it replaces.
 func (d *Dir) syncAll(dir string, syncs int) bool {
-	defer d.condition.other.Begin().End()
+	defer d.condition.nonVital.Begin().End()
 	return d.bulkFS != nil && d.bulkFS.SyncAll(dir, syncs)
 }
 
@@ -59,7 +64,8 @@ func (d *Dir) markPacked() bool {
 	defer func() { <-d.saveLock }()
 	if !d.markedPacked.Load() {
 		d.id.Version = packedVersion
-		d.markedPacked.Store(d.saveIdentity() == nil)
+		err := d.writeIdentityUnlessDamaged()
+		d.markedPacked.Store(err == nil)
 	}
 	return d.markedPacked.Load()
 }

@@ -30,10 +30,10 @@ func (d *Dir) Failure() error {
 // ProbeSoon asks for a test write after an operation has failed. That shows whether one file or the whole directory is
 // at fault.
 func (d *Dir) ProbeSoon() {
-	wake.Up(d.probeWanted)
-	// Condition, which says why the directory takes no records for now, rests on a test write of its own.
+	wake.Up(d.wakeWatcher)
+	// The probe of Watch may take the directory offline. Tick asks for a second one, whose result Condition reports.
 	d.condition.errorSeen.Store(true)
-	d.condition.testRequested.Ring()
+	d.condition.testAlarm.Ring()
 }
 
 // Watch takes the directory offline when it fails, and returns the reason, or nil when ctx ends. A lack of space or of
@@ -43,7 +43,7 @@ func (d *Dir) Watch(ctx context.Context) error {
 		wantsProbe := false
 		select {
 		case <-tick:
-		case <-d.probeWanted:
+		case <-d.wakeWatcher:
 			wantsProbe = true
 		case <-ctx.Done():
 			return nil
@@ -69,7 +69,7 @@ func (d *Dir) Watch(ctx context.Context) error {
 func (d *Dir) AwaitFailure(ctx context.Context) error {
 	for d.Failure() == nil {
 		select {
-		case <-d.probeWanted:
+		case <-d.wakeWatcher:
 		case <-ctx.Done():
 			return nil
 		}
@@ -88,7 +88,7 @@ func (d *Dir) Vanished() bool {
 		return false
 	}
 	d.offline.CompareAndSwap(nil, &err)
-	wake.Up(d.probeWanted)
+	wake.Up(d.wakeWatcher)
 	return true
 }
 
@@ -96,15 +96,21 @@ func (d *Dir) Vanished() bool {
 // small partitions share (d.pack), if that has failed.
 func (d *Dir) Revive() bool {
 	healthy := d.Failure() == nil && d.Condition() == ""
-	return healthy && d.probe() == nil && d.pack.Revive() == nil
+	if !healthy {
+		return false
+	}
+	if err := d.probe(); err != nil {
+		return false
+	}
+	return d.pack.Revive() == nil
 }
 
 // probe tries a durable write. A lack of space or of descriptors does not count as an error.
 func (d *Dir) probe() error {
 	d.probing <- struct{}{}
 	defer func() { <-d.probing }()
-	// d.unshared bypasses the journal and the shared syncs, so this write reaches the disk by itself.
-	if err := vfs.WriteFile(d.unshared, d.name(probeFile), []byte("probe\n")); !vfs.Exhausted(err) {
+	// d.directFS bypasses the journal and the shared syncs, so this write reaches the disk by itself.
+	if err := vfs.WriteFile(d.directFS, d.name(probeFile), []byte("probe\n")); !vfs.Exhausted(err) {
 		return err
 	}
 	return nil

@@ -120,7 +120,7 @@ func (d *Dir) assumeRelaxed() error {
 func (d *Dir) mendRelaxed() error {
 	d.relaxed.lock <- struct{}{}
 	defer func() { <-d.relaxed.lock }()
-	return d.mendFile(relaxedFile, d.relaxed.ids.Load().encode(), nil)
+	return d.mendFile(relaxedFile, d.relaxed.ids.Load().encode(), idSet{}.encode())
 }
 
 // remove removes the file. The removal need not be durable: a topic that is listed needlessly only makes its replicas
@@ -130,13 +130,14 @@ func (r *relaxedTopics) remove() error {
 }
 
 // add and forget change the list durably, or not at all.
-func (r *relaxedTopics) add(topics []zklayout.ID) error { return r.write(r.ids.Load().with(topics)) }
+func (r *relaxedTopics) add(topics []zklayout.ID) error { return r.replace(r.ids.Load().with(topics)) }
 
 func (r *relaxedTopics) forget(topics []zklayout.ID) error {
-	return r.write(slices.DeleteFunc(slices.Clone(*r.ids.Load()), idSet{}.with(topics).has))
+	forgotten := idSet{}.with(topics)
+	return r.replace(slices.DeleteFunc(slices.Clone(*r.ids.Load()), forgotten.has))
 }
 
-func (r *relaxedTopics) write(next idSet) error {
+func (r *relaxedTopics) replace(next idSet) error {
 	if slices.Equal(next, *r.ids.Load()) {
 		return nil
 	}
@@ -185,6 +186,6 @@ func (set *Set) ClearLostRelaxed() error {
 		if d.pageCacheSurvived {
 			return nil
 		}
-		return d.relaxed.write(nil)
+		return d.relaxed.replace(idSet{})
 	})
 }

@@ -69,15 +69,15 @@ func (d *Dir) WatchSpace(ctx context.Context, freeSpace func()) {
 		case <-ctx.Done():
 			return
 		}
-		for passed := 0; passed < 2; {
+		for passedInARow := 0; passedInARow < 2; {
 			if retry.Sleep(ctx, beat.Next(spacePeriod/2, spacePeriod)) != nil {
 				return
 			}
 			freeSpace()
-			passed++
+			passedInARow++
 			// Growing the reserve beyond its size tests for the spare bytes, which Shrink gives back.
 			if reserve.NoSpace(r.Grow(ReserveBytes + spareBytes)) {
-				passed = 0
+				passedInARow = 0
 			}
 			r.Shrink(ReserveBytes)
 		}

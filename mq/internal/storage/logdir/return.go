@@ -24,7 +24,7 @@ import (
 // A replica's home is the directory that the Set has chosen for it. There are two kinds of return:
 //
 //   - The directory failed while in use. The Set knows whose home it was, and only checks that their files are there.
-//   - The directory has been offline since the broker's start, so it was never "scanned". Any replica that the start
+//   - The directory has been offline since the broker's start (Dir.everOnline is false). Any replica that the start
 //     found nowhere may live there, and has been waiting with ErrOffline in the Set's openErrors.
 //
 // The second kind is harder if two directories are absent. Say disk A failed on Monday, the broker went on with disk B,
@@ -81,7 +81,8 @@ func (set *Set) Reopen(old *Dir, cluster string) (*Return, error) {
 		return nil, err
 	}
 	d.shouldPack = old.shouldPack
-	if err := d.open(set.cfg, zklayout.ID{}); err != nil {
+	var noNewID zklayout.ID // so an empty directory is an error
+	if err := d.open(set.cfg, noNewID); err != nil {
 		return nil, err
 	}
 
@@ -105,7 +106,8 @@ func (d *Dir) checkReopened(id zklayout.ID, cluster string) error {
 		return d.pack.Err()
 	}
 	unreadable := slices.Collect(maps.Values(d.unreadableTopics))
-	return errors.Join(append(unreadable, d.joinCluster(cluster))...)
+	joinErr := d.joinCluster(cluster)
+	return errors.Join(append(unreadable, joinErr)...)
 }
 
 // recognize returns the id of the directory that is now at old's path. It fails unless that is the missing directory
@@ -123,15 +125,7 @@ func (set *Set) recognize(old *Dir, disk vfs.FS) (zklayout.ID, error) {
 		return zklayout.ID{}, err
 	}
 
-	same := func(d zklayout.Directory) bool { return d.ID == id.Directory }
-	set.mu.Lock()
-	// owner is the index of the Dir that has had this id in this process, if any.
-	owner := slices.IndexFunc(set.All(), func(d *Dir) bool { return d.scanned && d.id.Directory == id.Directory })
-	offlineSinceStart := owner < 0 && !old.scanned
-	sameAsBefore := owner >= 0 && set.All()[owner] == old
-	known := slices.ContainsFunc(set.mu.registered, same) && (offlineSinceStart || sameAsBefore)
-	set.mu.Unlock()
-	if !known {
+	if !set.mayReplace(old, id.Directory) {
 		return zklayout.ID{}, ErrUnknown
 	}
 
@@ -142,23 +136,46 @@ func (set *Set) recognize(old *Dir, disk vfs.FS) (zklayout.ID, error) {
 	return id.Directory, nil
 }
 
-// decideTrust decides how far the directory is trusted, from the registration and from what this process knows of it.
-func (r *Return) decideTrust() {
-	d, set := r.Dir, r.set
+// mayReplace reports whether the directory with this id may take the place of old.
+func (set *Set) mayReplace(old *Dir, id zklayout.ID) bool {
 	set.mu.Lock()
 	defer set.mu.Unlock()
+	if !slices.ContainsFunc(set.mu.registered, func(d zklayout.Directory) bool { return d.ID == id }) {
+		return false
+	}
+	for _, d := range set.All() {
+		if d.everOnline && d.id.Directory == id {
+			return d == old
+		}
+	}
+	return !old.everOnline // then old may be any registered directory that this process has not seen
+}
+
+// decideTrust decides how far the directory is trusted, from the registration and from what this process knows of it.
+func (r *Return) decideTrust() {
+	r.set.mu.Lock()
+	defer r.set.mu.Unlock()
+	r.compareWithAbsentLocked()
+	r.inheritFromOldLocked()
+}
+
+func (r *Return) compareWithAbsentLocked() {
+	d, set := r.Dir, r.set
 	// absent has the other registered directories that this process has never had online.
 	absent := slices.DeleteFunc(slices.Clone(set.mu.registered), func(a zklayout.Directory) bool {
-		return d.is(a) || slices.ContainsFunc(set.All(), func(o *Dir) bool { return o.scanned && o.is(a) })
+		return d.is(a) || slices.ContainsFunc(set.All(), func(o *Dir) bool { return o.everOnline && o.is(a) })
 	})
 	self := set.mu.registered[slices.IndexFunc(set.mu.registered, d.is)]
 	r.trusted = !anyUsedLater(absent, self)
 	r.someAbsent = len(absent) > 0
-	r.absentMayReturn = r.someAbsent && slices.ContainsFunc(set.All(), func(o *Dir) bool { return o != r.old && !o.scanned })
+	r.absentMayReturn = r.someAbsent && slices.ContainsFunc(set.All(), func(o *Dir) bool { return o != r.old && !o.everOnline })
+}
 
+func (r *Return) inheritFromOldLocked() {
+	d := r.Dir
 	// A disk that failed in use may have lost unsynced writes, as in a crash of the machine. Its file boot, which tells
 	// whether the machine has restarted, would deny that, and is overruled.
-	if r.old.scanned {
+	if r.old.everOnline {
 		d.pageCacheSurvived = false
 		d.bootRecorded = false
 	}
@@ -167,20 +184,20 @@ func (r *Return) decideTrust() {
 	maps.Copy(d.updates.watermarks, r.old.updates.watermarks) // they reveal a directory that has come back as an older copy (R17)
 }
 
-// Judge describes the records that a replica in the returning directory may have lost. missing is empty if it has lost
+// Judge describes the records that a replica in the returning directory may have lost. loss is empty if it has lost
 // none, or lives elsewhere. found is the directory, if that has the replica's files and they can be trusted.
-func (r *Return) Judge(key Key) (found *Dir, missing string) {
+func (r *Return) Judge(key Key) (found *Dir, loss string) {
 	r.set.mu.Lock()
 	defer r.set.mu.Unlock()
-	becomesHome, missing := r.judgeLocked(key)
-	if becomesHome && missing == "" && r.Dir.foundAtOpen[key] {
+	becomesHome, loss := r.judgeLocked(key)
+	if becomesHome && loss == "" && r.Dir.foundAtOpen[key] {
 		return r.Dir, ""
 	}
-	return nil, missing
+	return nil, loss
 }
 
 // judgeLocked reports whether the directory becomes a replica's home, and what the replica may have lost.
-func (r *Return) judgeLocked(key Key) (becomesHome bool, missing string) {
+func (r *Return) judgeLocked(key Key) (becomesHome bool, loss string) {
 	d := r.Dir
 	if r.set.mu.homes[key] == r.old { // the replica lived here when the directory failed
 		mayHaveFiles := d.foundAtOpen[key] || d.JournalDamaged()
@@ -197,7 +214,7 @@ func (r *Return) judgeLocked(key Key) (becomesHome bool, missing string) {
 
 // judgeWaitingLocked is judgeLocked for a replica that the start found nowhere, and that has waited for an offline
 // directory since.
-func (r *Return) judgeWaitingLocked(key Key) (becomesHome bool, missing string) {
+func (r *Return) judgeWaitingLocked(key Key) (becomesHome bool, loss string) {
 	d := r.Dir
 	if d.foundAtOpen[key] {
 		if !r.trusted {
@@ -217,7 +234,7 @@ func (r *Return) judgeWaitingLocked(key Key) (becomesHome bool, missing string) 
 		return false, "" // the replica goes on waiting, for the other directory
 	}
 
-	knowsOfRecords := func(other *Dir) bool { return other.scanned && other.watermarks[key] > 0 }
+	knowsOfRecords := func(other *Dir) bool { return other.everOnline && other.watermarks[key] > 0 }
 	switch {
 	case d.JournalDamaged():
 		return true, "" // the replica may be in the journal, so Commit leaves it to the repair
@@ -249,7 +266,7 @@ func (r *Return) Commit() (deleted []zklayout.ID, duplicates error) {
 		}
 		set.setHomeLocked(key, d)
 		if d.JournalDamaged() && !d.foundAtOpen[key] && set.mu.openErrors[key] == nil {
-			set.mu.openErrors[key] = d.pack.Err()
+			set.mu.openErrors[key] = d.pack.Err() // the replica may be in the journal, and waits for the repair
 		}
 	}
 
@@ -271,7 +288,7 @@ func (r *Return) Commit() (deleted []zklayout.ID, duplicates error) {
 	set.mu.registered[slices.IndexFunc(set.mu.registered, d.is)].OfflineSince = 0
 	all := slices.Clone(set.All())
 	all[slices.Index(all, r.old)] = d
-	d.scanned = true
+	d.everOnline = true
 	set.all.Store(&all)
 	return slices.Collect(maps.Keys(r.old.deletedWhileOffline)), duplicates
 }

@@ -93,7 +93,7 @@ func (set *Set) Scan(former []zklayout.Directory, incarnation int64) *Scan {
 	defer set.mu.Unlock()
 	set.mu.registered = registration
 	for _, d := range s.online {
-		d.scanned = true
+		d.everOnline = true
 		for key := range d.foundAtOpen {
 			if other := set.mu.homes[key]; other != nil && other != d {
 				set.mu.openErrors[key] = fmt.Errorf("it is both in %s and in %s: remove the older one, and restart the broker", other.PartitionDir(key), d.PartitionDir(key))
@@ -119,7 +119,10 @@ func (s *Scan) resolveLostStages() {
 		}
 		for key := range d.foundAtOpen {
 			hasCurrentCopy := func(o *Dir) bool { return o != d && !o.stages.fileDamaged && o.foundAtOpen[key] }
-			if slices.ContainsFunc(s.trusted, hasCurrentCopy) && d.SetStage(key, StageObsolete) == nil {
+			if !slices.ContainsFunc(s.trusted, hasCurrentCopy) {
+				continue
+			}
+			if err := d.SetStage(key, StageObsolete); err == nil {
 				delete(d.foundAtOpen, key)
 				delete(d.watermarks, key)
 			}
@@ -145,9 +148,9 @@ func (s *Scan) adoptReady() {
 // Judge says whether a replica of this broker has kept its records. There are three outcomes:
 //
 //   - found is set: that directory has the replica's files, and they can be trusted.
-//   - missing is set: the replica may have lost records, and the text tells the operator which.
+//   - loss is set: the replica may have lost records, and the text tells the operator which.
 //   - Neither is set: the replica never had records, or cannot be opened until a directory is readable again.
-func (s *Scan) Judge(key Key) (found *Dir, missing string) {
+func (s *Scan) Judge(key Key) (found *Dir, loss string) {
 	set := s.set
 	set.mu.Lock()
 	defer set.mu.Unlock()
@@ -183,7 +186,7 @@ func (s *Scan) refuseLocked(key Key, d *Dir, listingErr error) {
 
 // judgeUnfoundLocked handles a replica that has no files in any online directory. It chooses a home, or refuses the
 // replica while its files may be in a place that cannot be read.
-func (s *Scan) judgeUnfoundLocked(key Key) (missing string) {
+func (s *Scan) judgeUnfoundLocked(key Key) (loss string) {
 	set := s.set
 	for _, d := range s.online {
 		if err := d.listingError(key); err != nil {
@@ -202,20 +205,28 @@ func (s *Scan) judgeUnfoundLocked(key Key) (missing string) {
 		}
 	}
 
-	homes := s.unregistered // a replacement disk takes the replicas of the old one
-	switch {
-	case len(empty) > 0 && !hadRecords:
-		homes = empty
-	case s.absentMayReturn:
+	if len(empty) > 0 && !hadRecords {
+		s.placeOnceLocked(key, empty)
+		return ""
+	}
+	if s.absentMayReturn {
 		set.mu.openErrors[key] = ErrOffline
 		return ""
+	}
+
+	s.placeOnceLocked(key, s.unregistered) // a replacement disk takes the replicas of the old one
+	switch {
 	case s.someAbsent:
-		missing = lostWithDirectory
+		return lostWithDirectory
 	case hadRecords:
-		missing = lostWithFiles
+		return lostWithFiles
 	}
-	if set.mu.homes[key] == nil { // otherwise an earlier attempt to start has chosen one
-		set.placeLocked(key, homes)
+	return "" // nothing shows that the replica ever had records
+}
+
+// placeOnceLocked chooses a replica's home among the candidates, if any, unless an earlier attempt to start has.
+func (s *Scan) placeOnceLocked(key Key, candidates []*Dir) {
+	if s.set.mu.homes[key] == nil {
+		s.set.placeLocked(key, candidates)
 	}
-	return missing
 }

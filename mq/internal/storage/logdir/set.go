@@ -70,11 +70,12 @@ func Open(cfg *Config, rng *rand.Rand) (*Set, error) {
 	}
 	set.all.Store(&all)
 
+	const notClean = false
 	var failures []error
 	for _, d := range slices.Concat(used, empty) { // a start under a wrong id must not claim the empty ones
 		err := d.open(cfg, zklayout.NewID(rng))
 		if errors.Is(err, vfs.ErrLocked) || errors.Is(err, errForeign) || vfs.OutOfFiles(err) {
-			return nil, errors.Join(err, set.Close(false))
+			return nil, errors.Join(err, set.Close(notClean))
 		}
 		if err != nil {
 			d.offline.Store(&err)
@@ -83,7 +84,7 @@ func Open(cfg *Config, rng *rand.Rand) (*Set, error) {
 		}
 		sameID := func(other *Dir) bool { return other != d && other.id.Directory == d.id.Directory }
 		if i := slices.IndexFunc(used, sameID); i >= 0 {
-			return nil, errors.Join(fmt.Errorf("data directory %s is a copy of %s: name only one of them", d.dir, used[i].dir), set.Close(false))
+			return nil, errors.Join(fmt.Errorf("data directory %s is a copy of %s: name only one of them", d.dir, used[i].dir), set.Close(notClean))
 		}
 	}
 

@@ -155,7 +155,8 @@ func (d *Dir) Unstage(key Key) error {
 	}
 	d.stages.lock <- struct{}{}
 	defer func() { <-d.stages.lock }()
-	if d.Staged()[key] != StageCurrent && !d.adopted(key) {
+	stillStaged := d.Staged()[key] != StageCurrent // it may have changed before the lock was free
+	if stillStaged && !d.adopted(key) {
 		if err := d.RemovePartition(key); err != nil {
 			return err
 		}

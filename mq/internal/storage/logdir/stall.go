@@ -20,36 +20,36 @@ import (
 
 // The pauses between two test writes, in ticks: after a sign of a fault, and for Dir.TestSoon.
 const (
-	testTicks     = 3
-	idleTestTicks = 50
+	urgentTestTicks = 3
+	idleTestTicks   = 50
 )
 
 // condition records whether a directory stalls or fails.
 type condition struct {
-	root         string         // the directory's path, with slashes and one at the end
-	vital, other stall.Detector // each one's Tick returns the age of its oldest outstanding call, in ticks
+	root            string         // the directory's path, with slashes and one at the end
+	vital, nonVital stall.Detector // each one's Tick returns the age of its oldest outstanding call, in ticks
 
 	// Tick derives these from the age of the oldest vital call.
-	slow    atomic.Bool // that call has reached half the limit
-	hung    atomic.Bool // that call has reached the limit
-	stalled atomic.Bool // a call has hung, and no quick test write has followed
+	callSlow atomic.Bool // that call has reached half the limit
+	callHung atomic.Bool // that call has reached the limit
+	stalled  atomic.Bool // a call has hung, and no quick test write has followed
 
 	// Any goroutine may ask for a test write. Tick begins it, and Test carries it out.
-	errorSeen     atomic.Bool // ProbeSoon has asked, after an error
-	testWanted    atomic.Bool // TestSoon has asked
-	testRequested wake.Alarm  // rings when errorSeen or testWanted is set
-	testing       atomic.Bool // a test write is under way
-	failing       atomic.Bool // the last test write has failed
+	errorSeen      atomic.Bool // ProbeSoon has asked, after an error
+	idleTestWanted atomic.Bool // TestSoon has asked
+	testAlarm      wake.Alarm  // rings when errorSeen or idleTestWanted is set
+	testRunning    atomic.Bool
+	lastTestFailed atomic.Bool
 
 	fenced atomic.Bool // set by Dir.Fence: calls by path fail, since the path may now lead to other files
 
 	// Tick owns the rest.
-	sinceTest int  // ticks since the last test write began
-	allFast   bool // no call has been slow since then
+	ticksSinceTest int  // since the last test write began
+	fastSinceTest  bool // no vital call has been slow since then
 }
 
 // idle reports whether no call is outstanding.
-func (c *condition) idle() bool { return c.vital.Idle() && c.other.Idle() }
+func (c *condition) idle() bool { return c.vital.Idle() && c.nonVital.Idle() }
 
 // watch returns a view of a disk whose calls count for the condition.
 func (c *condition) watch(disk vfs.FS) vfs.FS { return watchedDisk{disk: disk, condition: c} }
@@ -64,36 +64,43 @@ func (c *condition) watchShared(disk vfs.FS) vfs.FS {
 // directory is not tested, but needs its ticks for Hung.
 func (d *Dir) Tick(limit int) (test bool) {
 	c := &d.condition
-	age := c.vital.Tick()
-	otherAge := c.other.Tick()
-	slow := (limit + 1) / 2
-	c.sinceTest++
-	c.allFast = c.allFast && age < slow
-	c.slow.Store(age >= slow)
-	c.hung.Store(age >= limit)
-	if age >= limit {
+	slowAge := (limit + 1) / 2
+	vitalAge := c.vital.Tick()
+	nonVitalAge := c.nonVital.Tick()
+	c.ticksSinceTest++
+	c.fastSinceTest = c.fastSinceTest && vitalAge < slowAge
+	c.callSlow.Store(vitalAge >= slowAge)
+	c.callHung.Store(vitalAge >= limit)
+	if vitalAge >= limit {
 		c.stalled.Store(true)
 	}
 
-	if c.testing.Load() || d.Failure() != nil {
+	if c.testRunning.Load() || d.Failure() != nil {
 		return false
 	}
-
-	if c.allFast { // the last test write has ended, and was quick
+	if c.fastSinceTest { // the last test write has ended, and was quick
 		c.stalled.Store(false)
 	}
-	faulty := c.stalled.Load() || c.failing.Load()
-	urgent := faulty || c.errorSeen.Load() || otherAge >= slow
-	idleTestDue := c.testWanted.Load() && c.sinceTest >= idleTestTicks
-	if idleTestDue || (urgent && c.sinceTest >= testTicks) {
-		c.errorSeen.Store(false)
-		c.testWanted.Store(false)
-		c.testing.Store(true)
-		c.sinceTest = 0
-		c.allFast = true
-		return true
+	if !c.testDue(nonVitalAge >= slowAge) {
+		return false
 	}
-	return false
+	c.beginTest()
+	return true
+}
+
+func (c *condition) testDue(nonVitalCallSlow bool) bool {
+	urgent := c.stalled.Load() || c.lastTestFailed.Load() || c.errorSeen.Load() || nonVitalCallSlow
+	urgentTestDue := urgent && c.ticksSinceTest >= urgentTestTicks
+	idleTestDue := c.idleTestWanted.Load() && c.ticksSinceTest >= idleTestTicks
+	return urgentTestDue || idleTestDue
+}
+
+func (c *condition) beginTest() {
+	c.errorSeen.Store(false)
+	c.idleTestWanted.Store(false)
+	c.testRunning.Store(true)
+	c.ticksSinceTest = 0
+	c.fastSinceTest = true
 }
 
 // Quiet reports whether the directory needs no ticks: it is healthy, no call is outstanding, and no test write is
@@ -102,41 +109,41 @@ func (d *Dir) Quiet(activity chan<- struct{}) bool {
 	c := &d.condition
 	// The alarms are armed before the check, so that activity in between is not missed.
 	c.vital.Begun.Arm(activity)
-	c.other.Begun.Arm(activity)
-	c.testRequested.Arm(activity)
+	c.nonVital.Begun.Arm(activity)
+	c.testAlarm.Arm(activity)
 
-	testPending := c.errorSeen.Load() || c.testWanted.Load() || c.testing.Load()
+	testPending := c.errorSeen.Load() || c.idleTestWanted.Load() || c.testRunning.Load()
 	healthy := !d.Slow() && d.Condition() == ""
 	return c.idle() && !testPending && healthy
 }
 
 // SkippedTicks counts ticks that the caller of Tick has left out while the directory was Quiet.
-func (d *Dir) SkippedTicks(n int) { d.condition.sinceTest += n }
+func (d *Dir) SkippedTicks(n int) { d.condition.ticksSinceTest += n }
 
 // Test makes the test write that Tick has asked for.
 func (d *Dir) Test() {
-	d.condition.failing.Store(d.probe() != nil)
-	d.condition.testing.Store(false)
+	d.condition.lastTestFailed.Store(d.probe() != nil)
+	d.condition.testRunning.Store(false)
 }
 
 // TestSoon requests a test write within a few seconds. Without it, a disk that nobody uses can hang unnoticed.
 func (d *Dir) TestSoon() {
-	d.condition.testWanted.Store(true)
-	d.condition.testRequested.Ring()
+	d.condition.idleTestWanted.Store(true)
+	d.condition.testAlarm.Ring()
 }
 
 // Hung reports whether a call of the disk is overdue right now, so that another one would probably block too.
-func (d *Dir) Hung() bool { return d.condition.hung.Load() }
+func (d *Dir) Hung() bool { return d.condition.callHung.Load() }
 
 // Slow reports whether a call of the disk is half way to being overdue.
-func (d *Dir) Slow() bool { return d.condition.slow.Load() }
+func (d *Dir) Slow() bool { return d.condition.callSlow.Load() }
 
 // Condition returns why the directory takes no records, or "". It does not wait for the disk.
 func (d *Dir) Condition() zklayout.DiskFault {
 	switch {
 	case d.condition.stalled.Load():
 		return zklayout.DiskStalled
-	case d.condition.failing.Load():
+	case d.condition.lastTestFailed.Load():
 		return zklayout.DiskFailing
 	case d.Full():
 		return zklayout.DiskFull

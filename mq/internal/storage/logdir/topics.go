@@ -17,7 +17,7 @@ import (
 
 // This file lists and removes the directories topics/<topic id>/<partition>. A damaged replica is quarantined: its
 // directory gets damagedSuffix, and a new copy may stand beside it. Small partitions live in a shared journal
-// (Dir.pack), which Dir.fs shows as such directories too, and Dir.disk does not.
+// (Dir.pack), which Dir.fs shows as such directories too, and Dir.unpackedFS does not.
 
 // listReplicas finds the replicas that have files here.
 func (d *Dir) listReplicas() error {
@@ -142,10 +142,10 @@ func (d *Dir) SyncRemovals() error {
 	d.saveLock <- struct{}{}
 	defer func() { <-d.saveLock }()
 	name := d.name(barrierFile)
-	if err := d.unshared.Remove(name); err != nil && !errors.Is(err, fs.ErrNotExist) {
+	if err := d.directFS.Remove(name); err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return err
 	}
-	f, err := d.unshared.OpenFile(name, os.O_RDWR|os.O_CREATE|os.O_EXCL, 0o600)
+	f, err := d.directFS.OpenFile(name, os.O_RDWR|os.O_CREATE|os.O_EXCL, 0o600)
 	if err != nil {
 		return err
 	}
@@ -165,7 +165,7 @@ func (d *Dir) RemovePartition(key Key) error {
 func (d *Dir) removeFiles(key Key) error {
 	fsys := d.fs
 	if d.JournalDamaged() {
-		fsys = d.disk
+		fsys = d.unpackedFS
 	}
 	return ignoreNotExist(partition.Remove(fsys, d.PartitionDir(key)))
 }
