@@ -46,7 +46,7 @@ func Broker(ctx context.Context, args []string, stdout, stderr io.Writer) error 
 		}
 		return f.run(ctx, node, stdout, log)
 	}
-	if f.nodeOnly.secretFile != "" || f.nodeOnly.openMetrics {
+	if f.nodeOnly.secretFile != "" || f.nodeOnly.insecureMetrics {
 		return fmt.Errorf("%w: -secret-file and -metrics-allow-insecure are for vivarium node with -hosts", cmdline.ErrUsage)
 	}
 	if f.nodeOnly != (nodeOnlyFlags{}) {

@@ -37,7 +37,7 @@ type nodeOnlyFlags struct {
 	listen, cert, key, ca string
 	secretFile            string
 	isNew, survivor       bool
-	openMetrics           bool
+	insecureMetrics       bool
 	gateways              gatewayFlags
 }
 
@@ -48,7 +48,7 @@ func newNodeFlags(set *flag.FlagSet) *nodeFlags {
 	nodeOnly := &f.nodeOnly
 	set.StringVar(&nodeOnly.listen, "listen", "", "address for a node to listen at, such as 0.0.0.0; empty: its own in -hosts. With process.roles it applies to listeners without a host")
 	cmdline.SecretFlag(set, &nodeOnly.secretFile)
-	set.BoolVar(&nodeOnly.openMetrics, "metrics-allow-insecure", false, "with -secret-file, let -metrics serve more than the status of its probes")
+	set.BoolVar(&nodeOnly.insecureMetrics, "metrics-allow-insecure", false, "with -secret-file, let -metrics serve more than the status of its probes")
 	set.StringVar(&nodeOnly.cert, "tls-cert", "", "PEM file with this node's certificate")
 	set.StringVar(&nodeOnly.key, "tls-key", "", "PEM file with its private key, if -tls-cert has none")
 	set.StringVar(&nodeOnly.ca, "tls-ca", "", "PEM file with the authorities of all nodes and clients")

@@ -19,7 +19,7 @@ import (
 func (f *nodeFlags) applySecret(cfg *mq.NodeConfig, all gateways) (err error) {
 	n := &f.nodeOnly
 	switch {
-	case n.secretFile == "" && n.openMetrics:
+	case n.secretFile == "" && n.insecureMetrics:
 		return fmt.Errorf("%w: -metrics-allow-insecure needs -secret-file", cmdline.ErrUsage)
 	case n.secretFile == "":
 		return nil
@@ -38,7 +38,7 @@ func (f *nodeFlags) applySecret(cfg *mq.NodeConfig, all gateways) (err error) {
 		}
 	}
 	// Metrics name topics, groups and hosts, so by default the monitoring port serves only the health probes.
-	f.monitor.probesOnly = !n.openMetrics
+	f.monitor.probesOnly = !n.insecureMetrics
 
 	cfg.TLS, err = mq.SecretTLS(n.secretFile, cfg.Hosts[cfg.ID-1])
 	return err

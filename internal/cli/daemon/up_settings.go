@@ -35,14 +35,16 @@ func (f *upFlags) settings(log *slog.Logger) (s upSettings, err error) {
 	}
 
 	// If only the brokers' files have a login, as zookeeper.set.acl needs, the servers are told to accept that login.
-	if own := s.broker.Zookeeper.SASL; s.login == nil && own != nil {
-		users := map[string]string{own.User: own.Password}
+	if brokerLogin := s.broker.Zookeeper.SASL; s.login == nil && brokerLogin != nil {
+		users := map[string]string{brokerLogin.User: brokerLogin.Password}
 		maps.Copy(users, s.server.SASLUsers)
-		s.login = own
+		s.login = brokerLogin
 		s.server.SASLUsers = users
 	}
 
-	if s.login != nil { // the brokers keep this password until they restart, even if the JAAS file changes
+	// SASLPassword looks users up in the JAAS file, which may change. The brokers keep their password until they
+	// restart, so their user is left out of that lookup, and gets the fixed password of SASLUsers.
+	if s.login != nil {
 		s.server.SASLPassword = jaas.Except(s.server.SASLPassword, s.login.User)
 	}
 	if s.broker.ZookeeperSetACL && s.login == nil {
@@ -64,7 +66,7 @@ func (s upSettings) validate() error {
 
 // serverSettings reads the settings of a zoo.cfg that apply to every server. If clients must use SASL, it also returns
 // the brokers' login, which is the section Client of the JAAS file.
-func serverSettings(path string, log *slog.Logger) (cfg zk.Config, brokers *zk.SASLLogin, err error) {
+func serverSettings(path string, log *slog.Logger) (cfg zk.Config, brokerLogin *zk.SASLLogin, err error) {
 	if path == "" {
 		return zk.Config{}, nil, nil
 	}
@@ -86,10 +88,10 @@ func serverSettings(path string, log *slog.Logger) (cfg zk.Config, brokers *zk.S
 	}
 
 	if slices.Contains(f.Server.RequireAuth, "sasl") && f.JAASFile != "" {
-		brokers, err = zk.SASLLoginFromJAAS(f.JAASFile, "Client")
+		brokerLogin, err = zk.SASLLoginFromJAAS(f.JAASFile, "Client")
 	}
 	for _, w := range f.Warnings {
 		log.Warn(path, "warning", w)
 	}
-	return f.Server, brokers, err
+	return f.Server, brokerLogin, err
 }

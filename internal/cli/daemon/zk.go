@@ -70,8 +70,8 @@ func Zookeeper(ctx context.Context, args []string, stdout, stderr io.Writer) err
 		log.Warn(*path, "warning", w)
 	}
 	if *check {
-		_, err := decideBootstrap(file, &cfg, *isNew)
-		return reportCheck(stdout, errors.Join(err, cfg.Validate()))
+		cfg.Bootstrap = pathExists(filepath.Join(file.DataDir, initializeFile)) || *isNew || mayBootstrapAlone(file, cfg)
+		return reportCheck(stdout, errors.Join(refuseUnimportedData(file, cfg, *isNew), cfg.Validate()))
 	}
 	if exports.dir != "" {
 		return exports.write(cfg, stdout)
@@ -85,8 +85,9 @@ func Zookeeper(ctx context.Context, args []string, stdout, stderr io.Writer) err
 // runServer starts a server and serves until ctx ends.
 func runServer(ctx context.Context, file *zk.FileConfig, cfg zk.Config, isNew bool, stdout io.Writer) error {
 	log := cfg.Logger
-	hasInitializeFile, err := decideBootstrap(file, &cfg, isNew)
-	if err != nil {
+	hasInitializeFile := pathExists(filepath.Join(file.DataDir, initializeFile))
+	cfg.Bootstrap = hasInitializeFile || isNew || mayBootstrapAlone(file, cfg)
+	if err := refuseUnimportedData(file, cfg, isNew); err != nil {
 		return err
 	}
 
@@ -150,32 +151,36 @@ func noStateHint(file *zk.FileConfig) string {
 		"; if this server has lost its disk, and the ensemble has others by now, put their lines server.N into " + file.MembersFile() + ": they give it its state"
 }
 
-// decideBootstrap sets cfg.Bootstrap, and reports whether initializeFile exists. A server that is the only member in
-// its file, and cannot have grown by reconfig since, may always bootstrap: no other server can have data that it has
-// lost. It returns an error if only Apache ZooKeeper's data is there, and has not been imported.
-func decideBootstrap(file *zk.FileConfig, cfg *zk.Config, isNew bool) (hasInitializeFile bool, err error) {
-	_, err = os.Stat(filepath.Join(file.DataDir, initializeFile))
-	hasInitializeFile = err == nil
+// mayBootstrapAlone reports whether the server is the only member in its file, and cannot have grown by reconfig since.
+// Such a server may always bootstrap: no other server can have data that it has lost.
+func mayBootstrapAlone(file *zk.FileConfig, cfg zk.Config) bool {
 	alone := len(file.Members) == 0 || (len(file.Members) == 1 && !cfg.ReconfigEnabled)
-	staticAlone := alone && file.DynamicConfigFile == "" // an empty dynamic file may be a lost one
-	cfg.Bootstrap = isNew || hasInitializeFile || staticAlone
+	return alone && file.DynamicConfigFile == "" // an empty dynamic file may be a lost one
+}
 
+// refuseUnimportedData returns an error if only Apache ZooKeeper's data is there, unless -new asks for an empty tree.
+func refuseUnimportedData(file *zk.FileConfig, cfg zk.Config, isNew bool) error {
 	// cfg.DataDir is this server's own subdirectory of file.DataDir, which is the dataDir of zoo.cfg.
-	if !isEmpty(cfg.DataDir) {
-		return hasInitializeFile, nil
+	if !isEmpty(cfg.DataDir) || isNew {
+		return nil
 	}
 
 	for _, dir := range []string{file.DataDir, file.DataLogDir} {
-		if dir == "" || isNew || !hasApacheData(dir) {
+		if dir == "" || !hasApacheData(dir) {
 			continue
 		}
 		text := "%s has the data of an Apache ZooKeeper, and nothing was made of it yet: take it along by -import %s, or begin with an empty tree by -new"
 		if len(file.Members) > 1 {
 			text += "; if the others serve already, and are to give this server its state, move version-2 away"
 		}
-		return hasInitializeFile, fmt.Errorf(text, filepath.Join(dir, "version-2"), file.DataDir)
+		return fmt.Errorf(text, filepath.Join(dir, "version-2"), file.DataDir)
 	}
-	return hasInitializeFile, nil
+	return nil
+}
+
+func pathExists(path string) bool {
+	_, err := os.Stat(path)
+	return err == nil
 }
 
 // hasApacheData reports whether Apache ZooKeeper has written a snapshot or a log below dir.

@@ -87,11 +87,12 @@ func (imports *importFlags) importData(file *zk.FileConfig, cfg zk.Config) (zk.I
 // may also name the subdirectory version-2, where Apache ZooKeeper has its files. It returns "" if dir is neither, or
 // the other directory does not exist.
 func otherDir(dir string, file *zk.FileConfig) string {
-	for _, pair := range [][2]string{{file.DataDir, file.DataLogDir}, {file.DataLogDir, file.DataDir}} {
-		otherExists := sameDir(pair[1], pair[1])
-		if otherExists && (sameDir(dir, pair[0]) || sameDir(dir, filepath.Join(pair[0], "version-2"))) {
-			return pair[1]
-		}
+	dirIs := func(root string) bool { return sameDir(dir, root) || sameDir(dir, filepath.Join(root, "version-2")) }
+	switch {
+	case pathExists(file.DataLogDir) && dirIs(file.DataDir):
+		return file.DataLogDir
+	case pathExists(file.DataDir) && dirIs(file.DataLogDir):
+		return file.DataDir
 	}
 	return ""
 }

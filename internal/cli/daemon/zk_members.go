@@ -46,30 +46,30 @@ func (k *memberKeeper) onMembership(m zk.Membership) {
 // stopped.
 func (k *memberKeeper) keep() {
 	defer close(k.done)
-	known := membersText(k.file.Members)
-	warned := false
+	previous := membersText(k.file.Members)
+	warnedOfZooCfg := false
 	for first := true; ; first = false {
 		m, more := <-k.changes
 		if !more {
 			return
 		}
 		current := membersText(k.keepWildcardHost(m.Servers))
-		if m.Version == 0 || current == known { // version 0 comes from the file and was never committed
+		if m.Version == 0 || current == previous { // version 0 comes from the file and was never committed
 			continue
 		}
 
 		if first { // the file was already out of date when the server started
 			k.log.Warn("the file names other servers than the configuration that this server has stored, which counts",
-				"file", k.file.MembersFile(), "names", oneLine(known), "stored", oneLine(current))
+				"file", k.file.MembersFile(), "names", oneLine(previous), "stored", oneLine(current))
 		}
 
-		known = current
+		previous = current
 		if k.file.DynamicConfigFile != "" {
-			k.writeDynamicFile(known)
-		} else if !warned {
-			warned = true
+			k.writeDynamicFile(current)
+		} else if !warnedOfZooCfg {
+			warnedOfZooCfg = true
 			k.log.Warn("zoo.cfg is out of date: put the servers of the ensemble into it, or into a file that its key dynamicConfigFile names, which is then kept up to date. "+lostDiskHint,
-				"file", k.file.File, "servers", oneLine(known))
+				"file", k.file.File, "servers", oneLine(current))
 		}
 	}
 }
