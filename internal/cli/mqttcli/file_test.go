@@ -147,8 +147,8 @@ func TestLogins(t *testing.T) {
 	}
 
 	busy := newLogins(map[string]hash{"ann": {}}, nil)
-	for range cap(busy.hashing) {
-		busy.hashing <- struct{}{}
+	for range cap(busy.globalSlots) {
+		busy.globalSlots <- struct{}{}
 	}
 	ended, cancel := context.WithCancel(t.Context())
 	cancel()
@@ -160,8 +160,8 @@ func TestFloodOfWrongPasswordsDelaysOnlyItsHost(t *testing.T) {
 		h, err := parseHash(secretHash)
 		require.NoError(t, err)
 		l := newLogins(map[string]hash{"ann": h}, nil)
-		l.hashing = make(chan struct{}, 1)
-		l.hashing <- struct{}{}
+		l.globalSlots = make(chan struct{}, 1)
+		l.globalSlots <- struct{}{}
 		results := make(chan error, 11)
 		login := func(address, password string) {
 			go func() {
@@ -173,12 +173,12 @@ func TestFloodOfWrongPasswordsDelaysOnlyItsHost(t *testing.T) {
 			login(fmt.Sprint("flood:", port), "wrong")
 		}
 		login("device:1", "secret")
-		go func() { l.hashing <- struct{}{} }() // stops the hashing right after the device's turn
+		go func() { l.globalSlots <- struct{}{} }() // stops the hashing right after the device's turn
 		synctest.Wait()
-		<-l.hashing
+		<-l.globalSlots
 		synctest.Wait()
 		checked := len(results)
-		<-l.hashing
+		<-l.globalSlots
 		synctest.Wait()
 		require.Equal(t, 2, checked)
 		require.Len(t, results, 11)

@@ -21,13 +21,13 @@ var (
 // Password hashing is expensive, so a login first takes a slot of its remote host, and then a global slot. One host
 // thus cannot starve the others.
 type logins struct {
-	users     map[string]hash
-	rules     rules
-	limitsIDs bool // the file has "connect" rules, which restrict client ids
+	users              map[string]hash
+	rules              rules
+	restrictsClientIDs bool // the file has "connect" rules
 	// decoy is hashed for an unknown user, so that the time of a refusal does not tell who exists.
 	decoy hash
-	// hashing bounds the MQTT logins that wait in hashing.Do, so that they do not crowd out other gateways' logins.
-	hashing chan struct{}
+	// globalSlots bounds the MQTT logins that wait in hashing.Do, so that they do not crowd out other gateways' logins.
+	globalSlots chan struct{}
 
 	mu    sync.Mutex
 	hosts map[string]*hostLimiter // of the hosts whose passwords wait or are being checked
@@ -40,7 +40,7 @@ type hostLimiter struct {
 }
 
 func newLogins(users map[string]hash, all rules) *logins {
-	l := &logins{users: users, rules: all, limitsIDs: all.have(mayConnect), hashing: make(chan struct{}, hashing.Max())}
+	l := &logins{users: users, rules: all, restrictsClientIDs: all.have(mayConnect), globalSlots: make(chan struct{}, hashing.Max())}
 	l.hosts = map[string]*hostLimiter{}
 	for _, h := range users { // the decoy costs as much as the most expensive real hash
 		if h.iterations > l.decoy.iterations {
@@ -59,7 +59,7 @@ func (l *logins) authenticate(ctx context.Context, c *mqtt.Login) (err error) {
 	if err != nil {
 		return err
 	}
-	if l.limitsIDs && !l.rules.allow(subject{c.User, c.ClientID}, mayConnect, c.ClientID) {
+	if l.restrictsClientIDs && !l.rules.allow(subject{c.User, c.ClientID}, mayConnect, c.ClientID) {
 		return errClientID
 	}
 	return nil
@@ -72,7 +72,7 @@ func (l *logins) enter(address string) (slots chan struct{}, leave func()) {
 	defer l.mu.Unlock()
 	limiter := l.hosts[host]
 	if limiter == nil {
-		limiter = &hostLimiter{slots: make(chan struct{}, cap(l.hashing))}
+		limiter = &hostLimiter{slots: make(chan struct{}, cap(l.globalSlots))}
 		l.hosts[host] = limiter
 	}
 	limiter.logins++
@@ -87,9 +87,9 @@ func (l *logins) enter(address string) (slots chan struct{}, leave func()) {
 }
 
 func (l *logins) checkPassword(ctx context.Context, address, user, password string) error {
-	slots, leave := l.enter(address)
+	hostSlots, leave := l.enter(address)
 	defer leave()
-	for _, semaphore := range []chan struct{}{slots, l.hashing} {
+	for _, semaphore := range []chan struct{}{hostSlots, l.globalSlots} {
 		select {
 		case semaphore <- struct{}{}:
 			defer func() { <-semaphore }()

@@ -67,42 +67,42 @@ type subject struct{ user, client string }
 
 // covers reports whether the rule matches asked, a topic name. If asked is a filter, the rule must match every name
 // that asked matches.
-//
-// A placeholder matches exactly one level, which must equal the user name or client id. So a value that is empty, is a
-// wildcard or contains a slash matches nothing, and neither does a first level that begins with $.
 func (r rule) covers(asked string, who subject) bool {
-	reserved := strings.HasPrefix(asked, "$") // in MQTT, a leading wildcard does not match such a name
-	more := true                              // asked has levels left
-	for i, want := range r.levels {
-		if i == 0 && reserved && !strings.HasPrefix(want, "$") {
+	reserved := strings.HasPrefix(asked, "$") // no leading wildcard or placeholder matches such a name
+	rest, hasRest := asked, true
+	for i, pattern := range r.levels {
+		if i == 0 && reserved && !strings.HasPrefix(pattern, "$") {
 			return false
 		}
-		if want == "#" {
+		if pattern == "#" {
 			return true
 		}
-		if !more {
+		if !hasRest {
 			return false
 		}
 
 		var level string
-		level, asked, more = strings.Cut(asked, "/")
-		literal := level != "" && level != "+" && level != "#"
-		var ok bool
-		switch want {
-		case "+":
-			ok = level != "#"
-		case userLevel:
-			ok = literal && level == who.user
-		case clientLevel:
-			ok = literal && level == who.client
-		default:
-			ok = level == want
-		}
-		if !ok {
+		level, rest, hasRest = strings.Cut(rest, "/")
+		if !coversLevel(pattern, level, who) {
 			return false
 		}
 	}
-	return !more
+	return !hasRest
+}
+
+// coversLevel is covers for one level. A placeholder matches only a level that equals the user name or client id, and
+// nothing if that value is empty, is a wildcard or contains a slash.
+func coversLevel(pattern, level string, who subject) bool {
+	literal := level != "" && level != "+" && level != "#"
+	switch pattern {
+	case "+":
+		return level != "#"
+	case userLevel:
+		return literal && level == who.user
+	case clientLevel:
+		return literal && level == who.client
+	}
+	return level == pattern
 }
 
 // everybody is the name in a rule for all clients.

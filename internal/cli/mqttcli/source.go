@@ -24,7 +24,7 @@ const watchPeriod = time.Second
 type Source struct {
 	path    string
 	log     *slog.Logger
-	first   *file // as loaded at the start
+	initial *file // as loaded at the start
 	current atomic.Pointer[access]
 }
 
@@ -41,18 +41,18 @@ func Load(path string, log *slog.Logger) (_ *Source, err error) {
 	if f.cfg.TLS, err = f.Load(path, log, f.parse); err != nil {
 		return nil, err
 	}
-	s := &Source{path: path, log: log.With("file", path), first: f}
+	s := &Source{path: path, log: log.With("file", path), initial: f}
 	s.current.Store(&access{logins: newLogins(f.users, f.rules)})
 	return s, nil
 }
 
 // Config returns the settings with the hooks. The caller adds the cluster and the address.
 func (s *Source) Config() mqtt.Config {
-	cfg := s.first.cfg
-	if s.first.hasLogin() {
+	cfg := s.initial.cfg
+	if s.initial.hasLogin() {
 		cfg.Authenticate = s.authenticate
 	}
-	if len(s.first.rules) > 0 {
+	if len(s.initial.rules) > 0 {
 		cfg.Authorize = s.authorize
 	}
 	return cfg
@@ -62,11 +62,14 @@ func (s *Source) Config() mqtt.Config {
 func (s *Source) authenticate(ctx context.Context, login *mqtt.Login) error {
 	for {
 		a := s.current.Load()
-		if len(a.users) == 0 && !s.first.byCertificate() { // the last user has been removed
+		if len(a.users) == 0 && !s.initial.byCertificate() { // the last user has been removed
 			return errPassword
 		}
-		if err := a.authenticate(ctx, login); err != nil || a == s.current.Load() {
+		if err := a.authenticate(ctx, login); err != nil {
 			return err
+		}
+		if reloaded := s.current.Load() != a; !reloaded {
+			return nil
 		}
 	}
 }
@@ -82,7 +85,7 @@ func (s *Source) Watch(ctx context.Context, disconnect func(match func(mqtt.Clie
 		return
 	}
 
-	poller := filePoller{path: s.path, lastText: s.first.text}
+	poller := filePoller{path: s.path, lastText: s.initial.text}
 	loggedError := "" // a lasting error is logged only once
 	for retry.Sleep(ctx, watchPeriod) == nil {
 		text, changed, err := poller.poll()
@@ -139,37 +142,44 @@ func (s *Source) apply(text string, disconnect func(match func(mqtt.ClientInfo) 
 	if err := f.check(); err != nil { // only a warning: a leftover rule must not prevent its user's removal
 		s.log.Warn("the MQTT gateway applies its changed file, but will not start with it", "err", err)
 	}
-	firstUser := len(f.users) > 0 && len(s.first.users) == 0
-	firstRule := len(f.rules) > 0 && len(s.first.rules) == 0
+	firstUser := len(f.users) > 0 && len(s.initial.users) == 0
+	firstRule := len(f.rules) > 0 && len(s.initial.rules) == 0
 	if firstUser || firstRule {
 		return errors.New("the first user and the first rule need a restart")
 	}
-	if !slices.Equal(f.settings(), s.first.settings()) {
+	if !slices.Equal(f.settings(), s.initial.settings()) {
 		s.log.Warn("the MQTT gateway needs a restart for changes other than users and rules")
 	}
 
 	old := s.current.Load()
-	next := &access{logins: newLogins(f.users, f.rules), removed: map[string]bool{}}
-	next.limitsIDs = next.limitsIDs || old.limitsIDs // removing the last "connect" rule must not allow all ids
-	maps.Copy(next.removed, old.removed)
-	for user := range old.users {
-		next.removed[user] = true
-	}
-	for user := range next.users {
-		delete(next.removed, user)
-	}
+	next := old.successor(f)
 	s.current.Store(next)
 
 	// Clients that may have lost a right are disconnected, so that they log in again under the new rules.
-	// The rules for all clients are those of the user everybody. limitsIDs says that "connect" rules restrict the
-	// client ids.
-	allAffected := old.losesRule(next, everybody) || (next.limitsIDs && !old.limitsIDs)
+	allAffected := old.losesRule(next, everybody) || (next.restrictsClientIDs && !old.restrictsClientIDs)
 	disconnect(func(c mqtt.ClientInfo) bool {
 		samePassword := bytes.Equal(old.users[c.User].key, next.users[c.User].key)
 		return allAffected || !samePassword || old.losesRule(next, c.User)
 	})
 	s.log.Info("the MQTT gateway has read its users and rules again", "users", len(f.users))
 	return nil
+}
+
+// successor returns the users and rules of f, the file's next version, with the restrictions that outlast a reload.
+func (a *access) successor(f *file) *access {
+	next := &access{logins: newLogins(f.users, f.rules), removed: map[string]bool{}}
+	if a.restrictsClientIDs { // removing the last "connect" rule must not allow all ids
+		next.restrictsClientIDs = true
+	}
+
+	maps.Copy(next.removed, a.removed)
+	for user := range a.users {
+		next.removed[user] = true
+	}
+	for user := range next.users {
+		delete(next.removed, user)
+	}
+	return next
 }
 
 // losesRule reports whether the next version lacks one of a user's rules. A rule is kept if the next version grants at
