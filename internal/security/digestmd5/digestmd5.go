@@ -68,7 +68,9 @@ type exchange struct {
 	authzid            *string // the identity that the client wants to act as; nil if absent
 }
 
-// response computes the client's digest if method is "AUTHENTICATE", and the server's proof if method is empty.
+const clientMethod, serverMethod = "AUTHENTICATE", ""
+
+// response computes the client's digest for clientMethod, and the server's proof for serverMethod.
 func (e *exchange) response(method string) string {
 	a1 := string(e.key[:]) + ":" + e.nonce + ":" + e.cnonce
 	if e.authzid != nil {
@@ -81,8 +83,6 @@ func hash(s string) string {
 	sum := md5.Sum([]byte(s)) //nolint:gosec // the mechanism prescribes MD5
 	return hex.EncodeToString(sum[:])
 }
-
-const clientMethod = "AUTHENTICATE"
 
 // Challenge returns a server's first token. The nonce must be random and must not contain a quote or a backslash.
 func Challenge(nonce string) []byte {
@@ -130,7 +130,7 @@ func Verify(nonce string, response []byte, users map[string]Key) (user string, p
 	if !equal || !known {
 		return "", nil, refused("user %.60q: wrong name or password", user)
 	}
-	return user, []byte("rspauth=" + e.response("")), nil
+	return user, []byte("rspauth=" + e.response(serverMethod)), nil
 }
 
 // Respond returns the client's response to a challenge. cnonce is the client's nonce, with the same requirements as
@@ -157,7 +157,7 @@ func Respond(challenge []byte, user, password, cnonce string) (response []byte, 
 	e := exchange{key: NewKey(user, fields["realm"], password), nonce: fields["nonce"], cnonce: cnonce, uri: URI}
 	response = fmt.Appendf(nil, `charset=%s,username=%s,realm=%s,nonce=%s,nc=%s,cnonce=%s,digest-uri="%s",response=%s,qop=%s`,
 		charset, quote(user), quote(fields["realm"]), quote(e.nonce), nonceCount, quote(cnonce), URI, e.response(clientMethod), protection)
-	return response, e.response(""), nil
+	return response, e.response(serverMethod), nil
 }
 
 // CheckProof checks the token by which a server shows that it knows the password.

@@ -19,7 +19,7 @@ func TestExampleOfTheRFC(t *testing.T) {
 		uri: "imap/elwood.innosoft.com",
 	}
 	require.Equal(t, "d388dad90d4bbd760a152321f2143af7", e.response(clientMethod))
-	require.Equal(t, "ea40f60335c427b5527b84dbabcdfffd", e.response(""))
+	require.Equal(t, "ea40f60335c427b5527b84dbabcdfffd", e.response(serverMethod))
 }
 
 // The challenge is the one that Apache ZooKeeper 3.9.5 sends.
