@@ -78,19 +78,19 @@ func install(t Test, w *watch) {
 // report names the servers that still run. A cluster and its own ensemble have the same call site, and only the cluster
 // should be named. The cluster finishes starting last, so report goes through the list backwards.
 func (w *watch) report(t Test) {
-	last := ""
+	const text = "the %s started at %s was not closed"
+	loggedSite := ""
 	for _, s := range slices.Backward(w.started) {
-		const text = "the %s started at %s was not closed"
-		switch {
-		case s.ended() != nil:
+		if s.ended() != nil {
 			continue
-		case w.strict:
+		}
+		if w.strict {
 			t.Errorf(text, s.what, s.where)
 			_ = s.close()
-		case s.where != last:
+		} else if s.where != loggedSite {
 			t.Logf(text, s.what, s.where)
+			loggedSite = s.where
 		}
-		last = s.where
 	}
 }
 
