@@ -185,16 +185,20 @@ func (m *Mirror) Freeze(ctx context.Context) (zxid int64, warning string, _ erro
 	}
 }
 
-// refresh reads the paths in toRead and those that have changed. It returns the paths that changed meanwhile and were
-// not read, which make the copy inconsistent. It leaves in toRead the paths for the next call.
+// refresh is one round of Freeze. It adds the changed paths to toRead, and reads all of toRead by one request, which is
+// a snapshot of them. It returns the paths outside that snapshot that changed meanwhile, which make the copy
+// inconsistent. They join toRead, so that the next round's snapshot covers them too.
 func (m *Mirror) refresh(ctx context.Context, toRead map[string]bool) (missed []string, _ error) {
-	changed, err := m.takeChanged()
-	maps.Copy(toRead, changed)
-	if err != nil || len(toRead) == 0 {
+	changedBefore, err := m.takeChanged()
+	if err != nil {
 		return nil, err
 	}
+	maps.Copy(toRead, changedBefore)
+	if len(toRead) == 0 {
+		return nil, nil
+	}
 
-	found, atOnce, err := m.fetch(ctx, slices.Sorted(maps.Keys(toRead)))
+	found, inOneRequest, err := m.fetch(ctx, slices.Sorted(maps.Keys(toRead)))
 	if err != nil {
 		return nil, err
 	}
@@ -203,15 +207,16 @@ func (m *Mirror) refresh(ctx context.Context, toRead map[string]bool) (missed []
 	if err := m.await(ctx, zk.ExistsOp(m.cfg.Chroot+zklayout.BrokersPath)); err != nil {
 		return nil, err
 	}
-	if changed, err = m.takeChanged(); err != nil {
+	changedDuring, err := m.takeChanged()
+	if err != nil {
 		return nil, err
 	}
 
-	if !atOnce { // several requests may have seen different states, so every change counts as missed
+	if !inOneRequest { // several requests are no snapshot: every change counts as missed, and toRead starts over
 		clear(toRead)
 	}
-	for p := range changed {
-		if !toRead[p] {
+	for p := range changedDuring {
+		if inSnapshot := toRead[p]; !inSnapshot {
 			toRead[p] = true
 			missed = append(missed, p)
 		}

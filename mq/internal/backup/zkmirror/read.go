@@ -51,7 +51,7 @@ const (
 )
 
 // fetch reads the data of znodes, and reports whether one request has sufficed.
-func (m *Mirror) fetch(ctx context.Context, paths []string) (found []result, atOnce bool, err error) {
+func (m *Mirror) fetch(ctx context.Context, paths []string) (found []result, inOneRequest bool, err error) {
 	found, err = m.multiRead(ctx, paths)
 	responseTooLarge := errors.Is(err, zk.ErrBadArguments) // the server bounds the response to a multi
 	tooLarge := responseTooLarge || errors.Is(err, zk.ErrTooLarge)
@@ -152,12 +152,7 @@ func (m *Mirror) remove(p string) {
 // complete reads a znode's ACL, unless the copy has it, and its children if depth asks for them. It returns
 // zk.ErrNoNode for znodes that backups omit: ephemerals and the configuration.
 func (m *Mirror) complete(ctx context.Context, r *result, depth readDepth) error {
-	if errors.Is(r.Err, zk.ErrNoAuth) { // an unreadable znode does not matter if it is ephemeral or gone
-		if st, err := m.client.Exists(ctx, r.Path); errors.Is(err, zk.ErrNoNode) || (err == nil && ephemeral(&st)) {
-			return zk.ErrNoNode
-		}
-	}
-	if r.Path == configPath || (r.Err == nil && ephemeral(&r.Stat)) {
+	if m.isEphemeralOrGone(ctx, r) || r.Path == configPath {
 		return zk.ErrNoNode
 	}
 	if r.Err != nil {
@@ -180,6 +175,15 @@ func (m *Mirror) complete(ctx context.Context, r *result, depth readDepth) error
 		r.children = append(r.children, path.Join(r.Path, name))
 	}
 	return err
+}
+
+// isEphemeralOrGone reports whether a fetched znode is ephemeral, or was unreadable and has been deleted since.
+func (m *Mirror) isEphemeralOrGone(ctx context.Context, r *result) bool {
+	if !errors.Is(r.Err, zk.ErrNoAuth) {
+		return r.Err == nil && ephemeral(&r.Stat)
+	}
+	st, err := m.client.Exists(ctx, r.Path) // the refused read has brought no Stat
+	return errors.Is(err, zk.ErrNoNode) || (err == nil && ephemeral(&st))
 }
 
 func (m *Mirror) readACL(ctx context.Context, r *result) error {
