@@ -14,8 +14,7 @@ import (
 
 // A data directory has a subdirectory mq-ID for each broker, and zk-ID for each ZooKeeper server. It holds either a
 // whole cluster, or one node: the broker and the server of one machine among several. A whole cluster also lists its
-// subdirectories in a file, which logdir.Members reads. clusterdir.SizeOf returns the highest ids among some names, and
-// clusterdir.Members counts the names.
+// subdirectories in a file, its member list.
 
 // BrokerName is the name of a broker's directory. It is also the broker's host name on a network in memory.
 func BrokerName(id int32) string { return fmt.Sprintf("mq-%d", id) }
@@ -43,11 +42,11 @@ func Roots(disk vfs.FS, dir string) (servers, brokers string) {
 // StoredSize returns the size of the cluster in dir, which is one broker and one server if dir holds none yet. It
 // refuses a directory with only a part of a cluster, since new members would start empty beside that part.
 func StoredSize(dir string) (clusterdir.Size, error) {
-	members := logdir.Members(vfs.OS, dir)
-	names := append(clusterdir.Names(vfs.OS, dir), members...)
-	size := clusterdir.SizeOf(names)
-	hasFirst := slices.Contains(names, BrokerName(1)) || slices.Contains(names, ServerName(1))
-	looksAlone := size.Servers == 1 && len(members) == 0
+	names, hasMemberList := storedNames(vfs.OS, dir)
+	size := clusterdir.SizeOf(names) // the highest ids
+	hasID1 := slices.Contains(names, BrokerName(1)) || slices.Contains(names, ServerName(1))
+	isLaterNode := size.Servers > 0 && !hasID1
+	mayBeFirstNode := size.Servers == 1 && !hasMemberList
 	switch {
 	case slices.ContainsFunc(names, configkeys.IsApacheData):
 		return size, fmt.Errorf("%s is the data of an Apache Kafka: name an empty directory, and move the topics with vivarium copy", dir)
@@ -55,7 +54,7 @@ func StoredSize(dir string) (clusterdir.Size, error) {
 		return size, fmt.Errorf("%s is the directory of one broker: name the directory that holds mq-1 and zk-1", dir)
 	case size.Brokers > 0 && size.Servers == 0:
 		return size, fmt.Errorf("%s has brokers but no directory zk-1: restore that, or give StartCluster the brokers' ensemble", dir)
-	case size.Servers > 0 && !hasFirst, looksAlone && hasOtherVoters(vfs.OS, dir, 1):
+	case isLaterNode, mayBeFirstNode && hasOtherVoters(vfs.OS, dir, 1):
 		return size, oneNodeError(dir)
 	}
 	return clusterdir.Size{Brokers: max(size.Brokers, 1), Servers: max(size.Servers, 1)}, nil
@@ -65,18 +64,23 @@ func StoredSize(dir string) (clusterdir.Size, error) {
 // acknowledge writes that the other nodes undo. disk may be nil.
 func RefuseOneNode(disk vfs.FS, dir string) error {
 	disk = cmp.Or(disk, vfs.OS)
-	members := logdir.Members(disk, dir)
-	names := append(clusterdir.Names(disk, dir), members...)
-	if brokers, servers := clusterdir.Members(names); brokers > 1 || servers != 1 {
+	names, hasMemberList := storedNames(disk, dir)
+	if brokerCount, serverCount := clusterdir.Members(names); brokerCount > 1 || serverCount != 1 {
 		return nil
 	}
 
-	id := int32(clusterdir.SizeOf(names).Servers) // of the only server
-	hasJoined := id > 1 && len(members) == 0      // a later node, which may have no vote yet
-	if hasJoined || hasOtherVoters(disk, dir, id) {
+	id := int32(clusterdir.SizeOf(names).Servers) // the highest id, and so that of the only server
+	isLaterNode := id > 1 && !hasMemberList       // it may have no vote yet
+	if isLaterNode || hasOtherVoters(disk, dir, id) {
 		return oneNodeError(dir)
 	}
 	return nil
+}
+
+// storedNames returns the names in dir, together with those in its member list.
+func storedNames(disk vfs.FS, dir string) (names []string, hasMemberList bool) {
+	listed := logdir.Members(disk, dir)
+	return append(clusterdir.Names(disk, dir), listed...), len(listed) > 0
 }
 
 func oneNodeError(dir string) error {
