@@ -102,8 +102,8 @@ var replicaColumns = []column[*replicahost.ReplicaStats]{
 	{"kafka_cluster_partition_laststableoffsetlag", "Offsets that open transactions hold back.", func(r *replicahost.ReplicaStats) int64 { return oneIf(r.Leads) * (r.HighWatermark - r.LastStable) }},
 }
 
-// appendRows adds a row for each entry of a map, with its key as a label.
-func appendRows[T any](rows []row[T], l promtext.Labels, label string, m map[string]T) []row[T] {
+// rowsByKey returns a row for each entry of a map. Its labels are l, and the entry's key under the name label.
+func rowsByKey[T any](l promtext.Labels, label string, m map[string]T) (rows []row[T]) {
 	for _, key := range slices.Sorted(maps.Keys(m)) {
 		rows = append(rows, row[T]{l.With(label, key), m[key]})
 	}
@@ -133,9 +133,10 @@ func (p *page) brokers(all []*broker.Broker, labelled bool) {
 			l = l.With("broker", strconv.Itoa(int(b.ID())))
 		}
 		states = append(states, row[*brokerState]{l, s})
-		traffic = appendRows(append(traffic, row[replicahost.Traffic]{l, s.Traffic}), l, "topic", s.Topics)
-		requests = appendRows(requests, l, "request", s.Requests)
-		connections = appendRows(connections, l, "listener", s.Connections)
+		traffic = append(traffic, row[replicahost.Traffic]{l, s.Traffic})
+		traffic = append(traffic, rowsByKey(l, "topic", s.Topics)...)
+		requests = append(requests, rowsByKey(l, "request", s.Requests)...)
+		connections = append(connections, rowsByKey(l, "listener", s.Connections)...)
 		for _, c := range b.Certificates() {
 			named := l.With("use", c.Use)
 			if c.Listener != "" {
@@ -155,7 +156,7 @@ func (p *page) brokers(all []*broker.Broker, labelled bool) {
 	writeTable(p, states, brokerColumns)
 	p.beginFamily("vivarium_compaction_seconds_total", "Time of the compactions that ended.")
 	for _, s := range states {
-		p.writeFloat(s.labels, s.of.Compaction.Time.Seconds())
+		p.writeFloat(s.labels, s.data.Compaction.Time.Seconds())
 	}
 	writeCounts(p, "kafka_server_socket_server_metrics_connection_count", "Open connections.", connections)
 	if len(expiries) > 0 {
@@ -163,7 +164,7 @@ func (p *page) brokers(all []*broker.Broker, labelled bool) {
 	}
 	writeTable(p, disks, diskColumns)
 	// A negative size means that the volume's size is unknown.
-	if known := slices.DeleteFunc(disks, func(d row[broker.DiskStats]) bool { return d.of.TotalBytes < 0 }); len(known) > 0 {
+	if known := slices.DeleteFunc(disks, func(d row[broker.DiskStats]) bool { return d.data.TotalBytes < 0 }); len(known) > 0 {
 		writeTable(p, known, spaceColumns)
 	}
 	p.requests(requests)
@@ -174,11 +175,11 @@ func (p *page) brokers(all []*broker.Broker, labelled bool) {
 func (p *page) requests(rows []row[api.RequestStats]) {
 	p.beginFamily(requestMetrics+"requests_total", "Requests answered.")
 	for _, r := range rows {
-		p.writeInt(r.labels, r.of.Count)
+		p.writeInt(r.labels, r.data.Count)
 	}
 	p.beginFamily(requestMetrics+"totaltimems", "Milliseconds until recent requests had their answers.")
 	for _, r := range rows {
-		for i, took := range []time.Duration{r.of.P50, r.of.P95, r.of.P99, r.of.P999} {
+		for i, took := range []time.Duration{r.data.P50, r.data.P95, r.data.P99, r.data.P999} {
 			p.writeFloat(r.labels.With("quantile", []string{"0.50", "0.95", "0.99", "0.999"}[i]), float64(took.Microseconds())/1000)
 		}
 	}

@@ -15,9 +15,7 @@ import (
 
 // This file writes the metrics of the whole cluster, from the responses of all brokers (scrape.go). A column is a
 // metric family, with a function that reads its value from a row. A series with the value unknown is left out.
-//
-// A row is an object (its field of) with the labels of its series. appendRows makes a row of each entry of a map, with
-// the key as a label. A page is the Prometheus text that is being written.
+// A row is some data with the labels of its series, and a page is the Prometheus text that is being written.
 
 type partition struct {
 	*metadata.Partition
@@ -103,8 +101,8 @@ func (p *page) groups(s clusterScrape, newest offsets) {
 	}
 
 	var byPartition, byTopic []row[progress]
-	for _, g := range appendRows(nil, noLabels, "consumergroup", committed) {
-		for _, t := range g.of {
+	for _, g := range rowsByKey(noLabels, "consumergroup", committed) {
+		for _, t := range g.data {
 			sum := progress{}
 			allLagsKnown := true
 			for _, part := range t.Partitions {
@@ -127,7 +125,7 @@ func (p *page) groups(s clusterScrape, newest offsets) {
 			byTopic = append(byTopic, row[progress]{g.labels.With("topic", t.Topic), sum})
 		}
 	}
-	writeCounts(p, "kafka_consumergroup_members", "Members of the group.", appendRows(nil, noLabels, "consumergroup", members))
+	writeCounts(p, "kafka_consumergroup_members", "Members of the group.", rowsByKey(noLabels, "consumergroup", members))
 	writeTable(p, byPartition, progressColumns)
 	writeTable(p, byTopic, progressSumColumns)
 }
@@ -141,10 +139,10 @@ func (p *page) shareGroups(s clusterScrape) {
 			shared[g.GroupID] = g.Topics
 		}
 	}
-	writeCounts(p, "vivarium_sharegroup_members", "Members of the share group, or receivers of the queue.", appendRows(nil, noLabels, "sharegroup", members))
+	writeCounts(p, "vivarium_sharegroup_members", "Members of the share group, or receivers of the queue.", rowsByKey(noLabels, "sharegroup", members))
 	p.beginFamily("vivarium_sharegroup_lag", "Messages that the share group has not finished.")
-	for _, g := range appendRows(nil, noLabels, "sharegroup", shared) {
-		for _, t := range g.of {
+	for _, g := range rowsByKey(noLabels, "sharegroup", shared) {
+		for _, t := range g.data {
 			for _, part := range t.Partitions {
 				if part.Lag >= 0 {
 					p.writeInt(withPartition(g.labels, t.Topic, part.Partition), part.Lag)
@@ -177,5 +175,5 @@ func (p *page) queues(all []*queueadmin.Info) {
 			complete[q.Name] = q
 		}
 	}
-	writeTable(p, appendRows(nil, noLabels, "queue", complete), queueColumns)
+	writeTable(p, rowsByKey(noLabels, "queue", complete), queueColumns)
 }

@@ -21,9 +21,9 @@ const (
 )
 
 type handler struct {
-	brokers       func() []*broker.Broker
-	labelsBrokers bool
-	scrapeSlots   chan struct{}
+	brokers           func() []*broker.Broker
+	hasSeveralBrokers bool
+	scrapeSlots       chan struct{}
 }
 
 // Handler serves the metrics of the running brokers. If several is true, the series have a broker label, and the
@@ -59,7 +59,8 @@ func (h *handler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	w.Header().Set("X-Content-Type-Options", "nosniff")
 	w.Header().Set("Vary", "Accept-Encoding")
 	p := &page{w: bufio.NewWriterSize(w, 32<<10)}
-	if slices.Contains(strings.Split(strings.ReplaceAll(r.Header.Get("Accept-Encoding"), " ", ""), ","), "gzip") {
+	encodings := strings.Split(strings.ReplaceAll(r.Header.Get("Accept-Encoding"), " ", ""), ",")
+	if slices.Contains(encodings, "gzip") {
 		w.Header().Set("Content-Encoding", "gzip")
 		packed, _ := gzip.NewWriterLevel(w, gzip.BestSpeed) // the level is valid
 		defer packed.Close()
@@ -67,17 +68,17 @@ func (h *handler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	}
 	defer p.w.Flush()
 	if scope != "cluster" {
-		p.brokers(running, h.labelsBrokers)
+		p.brokers(running, h.hasSeveralBrokers)
 	}
 
 	// Only one broker exports the cluster's series, because dashboards either sum them over all targets or expect all
 	// of them on one target.
 	controller := slices.IndexFunc(running, func(b *broker.Broker) bool { return b.Admin().Controls() })
-	exportsCluster := controller >= 0 || h.labelsBrokers
+	exportsCluster := controller >= 0 || h.hasSeveralBrokers
 	if scope == "cluster" || (scope == "" && exportsCluster) {
 		ctx, cancel := context.WithTimeout(r.Context(), scrapeTimeout)
 		defer cancel()
-		b := running[max(controller, 0)]
+		b := running[max(controller, 0)] // the controller, or else the first broker
 		p.cluster(scrapeCluster(ctx, b.Dialer(), b.View().Image, b.Config().Listeners[0].Name))
 	}
 }

@@ -65,7 +65,7 @@ func scrapeCluster(ctx context.Context, dialer *peer.Dialer, image func() *metad
 			defer context.AfterFunc(ctx, q.conn.Close)()
 			q.Oldest = q.offsets(s.Image, backend.OffsetEarliest)
 			q.Newest = q.offsets(s.Image, backend.OffsetLatest)
-			q.groups()
+			q.collectGroups()
 		})
 	}
 	wg.Wait()
@@ -102,8 +102,8 @@ func scrapeAsk[R kmsg.Response](q *scraper, req kmsg.Request) R {
 	return resp.(R)
 }
 
-// ok reports whether a code is None, and records the first one that is not.
-func (q *scraper) ok(code int16) bool {
+// checkCode reports whether a code is None, and records the first one that is not.
+func (q *scraper) checkCode(code int16) bool {
 	if code != 0 && q.Err == nil {
 		q.Err = fmt.Errorf("refused: %v", kerr.Code(code))
 	}
@@ -129,7 +129,7 @@ func (q *scraper) offsets(img *metadata.Image, at int64) map[classicgroup.TopicP
 	for some := range slices.Chunk(topics, scrapeTopicsMax) {
 		for _, t := range scrapeAsk[*kmsg.ListOffsetsResponse](q, &kmsg.ListOffsetsRequest{Version: 1, ReplicaID: -1, Topics: some}).Topics {
 			for _, p := range t.Partitions {
-				if q.ok(p.ErrorCode) {
+				if q.checkCode(p.ErrorCode) {
 					found[classicgroup.TopicPartition{Topic: t.Topic, Partition: p.Partition}] = p.Offset
 				}
 			}
@@ -138,56 +138,56 @@ func (q *scraper) offsets(img *metadata.Image, at int64) map[classicgroup.TopicP
 	return found
 }
 
-// groups collects the member counts and the offsets of the groups that the broker coordinates.
-func (q *scraper) groups() {
+// collectGroups collects the member counts and the offsets of the groups that the broker coordinates.
+func (q *scraper) collectGroups() {
 	list := scrapeAsk[*kmsg.ListGroupsResponse](q, &kmsg.ListGroupsRequest{Version: 5})
 	byType := map[string][]string{}
-	q.ok(list.ErrorCode)
+	q.checkCode(list.ErrorCode)
 	for _, g := range list.Groups {
 		byType[g.GroupType] = append(byType[g.GroupType], g.Group)
 	}
 
 	for names := range slices.Chunk(byType["classic"], scrapeGroupsMax) {
 		for _, g := range scrapeAsk[*kmsg.DescribeGroupsResponse](q, &kmsg.DescribeGroupsRequest{Version: 5, Groups: names}).Groups {
-			if q.ok(g.ErrorCode) {
+			if q.checkCode(g.ErrorCode) {
 				q.Members[g.Group] = len(g.Members)
 			}
 		}
-		q.committed(names)
+		q.collectCommitted(names)
 	}
 
 	for names := range slices.Chunk(byType["consumer"], scrapeGroupsMax) {
 		for _, g := range scrapeAsk[*kmsg.ConsumerGroupDescribeResponse](q, &kmsg.ConsumerGroupDescribeRequest{Groups: names}).Groups {
-			if q.ok(g.ErrorCode) {
+			if q.checkCode(g.ErrorCode) {
 				q.Members[g.Group] = len(g.Members)
 			}
 		}
-		q.committed(names)
+		q.collectCommitted(names)
 	}
 
 	for names := range slices.Chunk(byType["share"], scrapeGroupsMax) {
 		req := &kmsg.DescribeShareGroupOffsetsRequest{Version: 1}
 		for _, g := range scrapeAsk[*kmsg.ShareGroupDescribeResponse](q, &kmsg.ShareGroupDescribeRequest{Version: 1, GroupIDs: names}).Groups {
-			if q.ok(g.ErrorCode) {
+			if q.checkCode(g.ErrorCode) {
 				q.ShareMembers[g.GroupID] = len(g.Members)
 				req.Groups = append(req.Groups, kmsg.DescribeShareGroupOffsetsRequestGroup{GroupID: g.GroupID})
 			}
 		}
 		for _, g := range scrapeAsk[*kmsg.DescribeShareGroupOffsetsResponse](q, req).Groups {
-			if q.ok(g.ErrorCode) {
+			if q.checkCode(g.ErrorCode) {
 				q.Shares = append(q.Shares, g)
 			}
 		}
 	}
 }
 
-func (q *scraper) committed(names []string) {
+func (q *scraper) collectCommitted(names []string) {
 	req := &kmsg.OffsetFetchRequest{Version: 8}
 	for _, name := range names {
 		req.Groups = append(req.Groups, kmsg.OffsetFetchRequestGroup{Group: name})
 	}
 	for _, g := range scrapeAsk[*kmsg.OffsetFetchResponse](q, req).Groups {
-		if q.ok(g.ErrorCode) {
+		if q.checkCode(g.ErrorCode) {
 			q.Offsets = append(q.Offsets, g)
 		}
 	}

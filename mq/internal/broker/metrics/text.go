@@ -51,7 +51,7 @@ func oneIf(ok bool) int64 {
 // row is an object that has series, with the labels of those series.
 type row[T any] struct {
 	labels promtext.Labels
-	of     T
+	data   T
 }
 
 // column is a metric family with one series for each row.
@@ -67,7 +67,7 @@ func writeTable[T any](p *page, rows []row[T], columns []column[T]) {
 	for _, c := range columns {
 		p.beginFamily(c.name, c.help)
 		for _, r := range rows {
-			if v := c.value(r.of); v != unknown {
+			if v := c.value(r.data); v != unknown {
 				p.writeInt(r.labels, v)
 			}
 		}
