@@ -30,6 +30,9 @@ import (
 // confirmedTime is how long Confirm trusts the view's brokers and controller.
 const confirmedTime = time.Second
 
+// noDigest stands for a hash of the metadata that is not known.
+const noDigest = 0
+
 // Cluster keeps the cluster's metadata fresh, and routes requests by it. It refreshes when the view is older than
 // Config.MetadataMaxAge and when a caller asks, and backs off while callers keep asking. It is safe for concurrent use.
 type Cluster struct {
@@ -38,13 +41,13 @@ type Cluster struct {
 
 	// Signals to the goroutine of run.
 	wake            chan struct{} // capacity 1: a refresh is wanted
-	shortenPause    chan struct{} // capacity 1: the refresh should not wait for a long pause
-	skipPause       chan struct{} // capacity 1: the refresh should not wait at all, because it is a topic's first
+	skipExtraPause  chan struct{} // capacity 1: the refresh should wait only for Config.RefreshBackoff
+	skipWholePause  chan struct{} // capacity 1: the refresh should not wait at all, because it is a topic's first
 	connectionBroke atomic.Bool   // a connection has broken since the last pause began
 	rotateNext      atomic.Bool   // the next refresh goes to the broker whose turn it is
 
 	// digest identifies the state of the cluster that the whole view reflects. Vivarium's brokers send this hash of all
-	// their metadata, so that crossCheck can compare brokers cheaply. It is 0 if no single state is known.
+	// their metadata, so that crossCheck can compare brokers cheaply. It is noDigest if no single state is known.
 	digest atomic.Uint64
 
 	// lastResponder is the address that last responded to RequestAny. The view may lack it: a broker that has not yet
@@ -67,13 +70,13 @@ type Cluster struct {
 		updated          chan struct{} // closed and replaced when an attempt succeeds or fails permanently
 		startedAttempt   uint64        // the number of the newest attempt
 		succeededAttempt uint64        // the number of the last attempt that succeeded
-		rejectedAttempt  uint64        // the number of the last attempt that failed permanently
+		fatalAttempt     uint64        // the number of the last attempt that failed permanently
 		lastErr          error         // why the last attempt failed; nil if it succeeded
 	}
 }
 
 func newCluster(p *Pool) *Cluster {
-	c := &Cluster{pool: p, wake: make(chan struct{}, 1), shortenPause: make(chan struct{}, 1), skipPause: make(chan struct{}, 1)}
+	c := &Cluster{pool: p, wake: make(chan struct{}, 1), skipExtraPause: make(chan struct{}, 1), skipWholePause: make(chan struct{}, 1)}
 	c.view.Store(&View{Controller: -1})
 	c.mu.topics = make(map[string]*trackedTopic)
 	c.mu.suspectedAt = make(map[string]time.Time)
@@ -93,11 +96,11 @@ func (c *Cluster) RefreshSoon(topics ...string) {
 	c.wantLocked(topics)
 }
 
-// refreshPeriodically asks for a refresh of all topics, which notifies only the users of topics that have changed.
-func (c *Cluster) refreshPeriodically() {
+// checkAllTopicsSoon asks for a refresh of all topics, which notifies only the users of topics that have changed.
+func (c *Cluster) checkAllTopicsSoon() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.mu.wanted.periodic = true
+	c.mu.wanted.checkAll = true
 	wake.Up(c.wake)
 }
 
@@ -105,19 +108,19 @@ func (c *Cluster) refreshPeriodically() {
 // attempt fails permanently. If ctx ends first, the error wraps both ctx's error and that of the last attempt.
 func (c *Cluster) Refresh(ctx context.Context, topics ...string) error {
 	c.mu.Lock()
-	after := c.mu.startedAttempt
-	for c.mu.succeededAttempt <= after {
-		if err := c.mu.lastErr; c.mu.rejectedAttempt > after && c.permanentLocked(err) {
+	firstFresh := c.mu.startedAttempt + 1 // the first attempt that begins after this call
+	for c.mu.succeededAttempt < firstFresh {
+		if err := c.mu.lastErr; c.mu.fatalAttempt >= firstFresh && c.permanentLocked(err) {
 			c.mu.Unlock()
 			return err
 		}
 		updated := c.mu.updated
 		// An attempt that has begun since the call already includes the topics. If it fails, run asks for all topics.
-		if c.mu.startedAttempt == after {
+		if c.mu.startedAttempt < firstFresh {
 			c.wantLocked(topics)
 		}
 		c.mu.Unlock()
-		wake.Up(c.shortenPause)
+		wake.Up(c.skipExtraPause)
 		select {
 		case <-updated:
 		case <-ctx.Done():
@@ -174,7 +177,7 @@ func (c *Cluster) attempt(ctx context.Context, rotate bool) (refreshScope, error
 	c.mu.Unlock()
 
 	if err := c.autoCreate(ctx, create); err != nil {
-		return wanted, c.failed(err)
+		return wanted, c.recordFailure(err)
 	}
 	candidates := c.candidates
 	if rotate {
@@ -182,7 +185,7 @@ func (c *Cluster) attempt(ctx context.Context, rotate bool) (refreshScope, error
 	}
 	resp, from, digest, err := c.requestMetadata(ctx, candidates(), topics)
 	if err != nil {
-		return wanted, c.failed(err)
+		return wanted, c.recordFailure(err)
 	}
 
 	formerID := c.View().ClusterID
@@ -192,9 +195,11 @@ func (c *Cluster) attempt(ctx context.Context, rotate bool) (refreshScope, error
 	if stale {
 		c.mu.suspectedAt[from] = time.Now()
 	}
-	otherTopicsDiffer := !wanted.includesAllTopics() && digest != c.digest.Load()
-	if stale || otherTopicsDiffer { // the view may now mix different states of the cluster
-		digest = 0
+	// The view mixes two states of the cluster if merge has refused stale parts of the response, or if the cluster
+	// has changed and only some topics were refreshed.
+	partlyRefreshed := !wanted.includesAllTopics() && digest != c.digest.Load()
+	if stale || partlyRefreshed {
+		digest = noDigest
 	}
 	c.digest.Store(digest)
 	c.mu.Unlock()
@@ -208,7 +213,7 @@ func (c *Cluster) attempt(ctx context.Context, rotate bool) (refreshScope, error
 			user.changed()
 		}
 	}
-	c.succeeded()
+	c.recordSuccess()
 	return wanted, nil
 }
 
@@ -226,7 +231,7 @@ func (c *Cluster) autoCreate(ctx context.Context, topics []string) error {
 }
 
 // requestMetadata asks the brokers at addrs for metadata, and returns the first response with its sender. digest is
-// that broker's hash of all its metadata, or 0 if it sends none.
+// that broker's hash of all its metadata, or noDigest if it sends none.
 func (c *Cluster) requestMetadata(ctx context.Context, addrs, topics []string) (resp *kmsg.MetadataResponse, from string, digest uint64, err error) {
 	r, from, err := c.requestFirst(ctx, addrs, func() kmsg.Request {
 		req := metadataRequest(topics)
@@ -234,7 +239,7 @@ func (c *Cluster) requestMetadata(ctx context.Context, addrs, topics []string) (
 		return req
 	})
 	if err != nil {
-		return nil, "", 0, err
+		return nil, "", noDigest, err
 	}
 	resp = r.(*kmsg.MetadataResponse)
 	if b := wire.Tagged(&resp.UnknownTags, wire.DigestTag); len(b) == 8 {
@@ -243,8 +248,8 @@ func (c *Cluster) requestMetadata(ctx context.Context, addrs, topics []string) (
 	return resp, from, digest, nil
 }
 
-// succeeded records the success of the current attempt, and wakes the callers of Refresh.
-func (c *Cluster) succeeded() {
+// recordSuccess records the success of the current attempt, and wakes the callers of Refresh.
+func (c *Cluster) recordSuccess() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.mu.succeededAttempt = c.mu.startedAttempt
@@ -254,13 +259,13 @@ func (c *Cluster) succeeded() {
 	c.mu.updated = make(chan struct{})
 }
 
-// failed records the error of an attempt and returns it. If it is permanent, failed wakes the callers of Refresh.
-func (c *Cluster) failed(err error) error {
+// recordFailure records the error of an attempt and returns it. A permanent error wakes the callers of Refresh.
+func (c *Cluster) recordFailure(err error) error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.mu.lastErr = err
 	if c.permanentLocked(err) {
-		c.mu.rejectedAttempt = c.mu.startedAttempt
+		c.mu.fatalAttempt = c.mu.startedAttempt
 		close(c.mu.updated)
 		c.mu.updated = make(chan struct{})
 	}

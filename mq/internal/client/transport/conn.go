@@ -56,7 +56,7 @@ type Conn struct {
 	transactionsV2 bool
 	brokerCanShare bool // the broker lets many share sessions use one connection (shared.go)
 
-	lastPingAt time.Time // belongs to Pool.watch; see keepAlive
+	lastPingPeriod time.Time // belongs to Pool.watch; see keepAlive
 
 	mu struct {
 		sync.Mutex
@@ -64,7 +64,7 @@ type Conn struct {
 		correlation int32         // the last correlation id that was assigned
 		out         []*Frame      // not yet written, in order
 		flushing    bool          // some goroutine is writing to conn; no other may
-		sentFetch   bool          // a fetch was in flight since the last call of fetchedNothing
+		sentFetch   bool          // a fetch was in flight since the last call of endFetchPeriod
 		pending     []pendingCall // queued or written, in order
 		head        int           // pending[:head] have had their responses
 		// unordered has the calls whose responses may overtake others, by correlation id. A call that has timed out
@@ -87,9 +87,9 @@ type outgoing struct {
 
 // pendingCall is a request that awaits its response, with the times of outgoing made absolute.
 type pendingCall struct {
-	correlation    int32
-	slow, deadline time.Time
-	done           func(body []byte, err error)
+	correlation      int32
+	slowAt, deadline time.Time
+	done             func(body []byte, err error)
 }
 
 // Send queues a frame. If the encoding or the connection has already failed, Send returns that error and does not call
@@ -129,7 +129,7 @@ func (c *Conn) Throttle(d time.Duration) {
 	}
 	for i := range c.mu.pending[c.mu.head:] {
 		call := &c.mu.pending[c.mu.head+i]
-		call.slow = call.slow.Add(d)
+		call.slowAt = call.slowAt.Add(d)
 		call.deadline = call.deadline.Add(d)
 	}
 }
@@ -177,24 +177,30 @@ func (c *Conn) submit(req outgoing) error {
 // writeNowLocked avoids starting a flush goroutine for a single frame. It writes as much as the connection accepts
 // without blocking, and leaves the rest, and any error, to flush. It releases the mutex during the write.
 func (c *Conn) writeNowLocked(req outgoing, now time.Time) {
-	c.mu.flushing = true // keeps enqueueLocked and other senders from starting a flush
-	c.enqueueLocked(req, now)
-	c.mu.out = slices.Delete(c.mu.out, 0, 1) // the queue has only this frame, since no flush was running
+	c.mu.flushing = true // keeps other senders from starting a flush
+	c.registerLocked(req, now)
 	c.mu.Unlock()
 	n, _ := c.nonblocking.WriteNow(req.f.b)
 	c.mu.Lock()
 	c.mu.flushing = false
 	req.f.b = req.f.b[:copy(req.f.b, req.f.b[n:])] // keeps the unwritten bytes
 	if len(req.f.b) > 0 && c.mu.err == nil {
-		c.mu.out = slices.Insert(c.mu.out, 0, req.f)
+		c.mu.out = slices.Insert(c.mu.out, 0, req.f) // ahead of the frames that were queued during the write
 	} else {
 		req.f.release()
 	}
 	c.startFlushLocked()
 }
 
-// enqueueLocked assigns the next correlation id to a request and queues it for flush.
+// enqueueLocked registers a request and queues it for flush.
 func (c *Conn) enqueueLocked(req outgoing, now time.Time) {
+	c.registerLocked(req, now)
+	c.mu.out = append(c.mu.out, req.f)
+	c.startFlushLocked()
+}
+
+// registerLocked assigns the next correlation id to a request, and adds a pending call if the request has a response.
+func (c *Conn) registerLocked(req outgoing, now time.Time) {
 	f := req.f
 	if c.mu.throttledUntil.After(now) {
 		now = c.mu.throttledUntil // the timeouts begin when the broker reads again
@@ -205,18 +211,18 @@ func (c *Conn) enqueueLocked(req outgoing, now time.Time) {
 	}
 
 	binary.BigEndian.PutUint32(f.b[correlationOffset:], uint32(c.mu.correlation))
-	c.mu.out = append(c.mu.out, f)
-	f.timeout = req.timeout
-	if req.done != nil {
-		f.timeout = 0 // the pool watches the deadline of the pending call instead
-		call := pendingCall{c.mu.correlation, now.Add(req.slow), now.Add(req.timeout), req.done}
-		if c.mayRespondOutOfOrder(f.key()) {
-			c.mu.unordered[call.correlation] = call
-		} else {
-			c.mu.pending = append(c.mu.pending, call)
-		}
+	if req.done == nil {
+		f.writeTimeout = req.timeout
+		return
 	}
-	c.startFlushLocked()
+
+	f.writeTimeout = 0 // the pool watches the deadline of the pending call instead
+	call := pendingCall{c.mu.correlation, now.Add(req.slow), now.Add(req.timeout), req.done}
+	if c.mayRespondOutOfOrder(f.key()) {
+		c.mu.unordered[call.correlation] = call
+	} else {
+		c.mu.pending = append(c.mu.pending, call)
+	}
 }
 
 func (c *Conn) startFlushLocked() {
@@ -244,9 +250,9 @@ func (c *Conn) flush() {
 		c.mu.Unlock()
 
 		// A request without a response has no pending call that could time out, so its write gets a deadline.
-		oneWay := slices.IndexFunc(frames, func(f *Frame) bool { return f.timeout > 0 })
+		oneWay := slices.IndexFunc(frames, func(f *Frame) bool { return f.writeTimeout > 0 })
 		if oneWay >= 0 {
-			_ = c.conn.SetWriteDeadline(time.Now().Add(frames[oneWay].timeout))
+			_ = c.conn.SetWriteDeadline(time.Now().Add(frames[oneWay].writeTimeout))
 		}
 		var err error
 		joined, err = c.writeFrames(frames, joined)
@@ -358,7 +364,7 @@ func (c *Conn) takeCall(correlation int32) (pendingCall, bool) {
 		return call, true
 	}
 
-	if c.mu.head == len(c.mu.pending) || c.mu.pending[c.mu.head].correlation != correlation {
+	if !c.hasOrderedCallLocked() || c.mu.pending[c.mu.head].correlation != correlation {
 		return pendingCall{}, false
 	}
 	call := c.mu.pending[c.mu.head]
@@ -421,20 +427,23 @@ func (c *Conn) Err() error {
 	return c.mu.err
 }
 
-// inFlight reports whether any request awaits its response.
+// hasOrderedCallLocked reports whether a request awaits a response that must come in order.
+func (c *Conn) hasOrderedCallLocked() bool { return c.mu.head < len(c.mu.pending) }
+
+// inFlight reports whether any request awaits its response. Those in mu.unordered do not count.
 func (c *Conn) inFlight() bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	return c.mu.head < len(c.mu.pending) || len(c.mu.awaitingLogin) > 0
+	return c.hasOrderedCallLocked() || len(c.mu.awaitingLogin) > 0
 }
 
 // overdue reports whether the oldest pending request is slow, and whether it has passed its deadline.
 func (c *Conn) overdue(now time.Time) (slow, dead bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if c.mu.head == len(c.mu.pending) {
+	if !c.hasOrderedCallLocked() {
 		return false, false
 	}
 	oldest := &c.mu.pending[c.mu.head]
-	return now.After(oldest.slow), now.After(oldest.deadline)
+	return now.After(oldest.slowAt), now.After(oldest.deadline)
 }

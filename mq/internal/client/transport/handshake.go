@@ -53,10 +53,10 @@ func (p *Pool) dial(ctx context.Context, key connKey, version int16) (*Conn, err
 
 	c := &Conn{pool: p, key: key, conn: nc}
 	c.start()
-	mayRetryOlder, err := c.negotiate(ctx, version, p.cluster.expectedBroker(key))
+	unanswered, err := c.negotiate(ctx, version, p.cluster.expectedBroker(key))
 	if err != nil {
 		c.Fail(err)
-		tryOlder := mayRetryOlder && version > 0
+		tryOlder := unanswered && version > 0
 		if tryOlder && ctx.Err() == nil && !AuthenticationFailed(err) {
 			return p.dial(ctx, key, 0) // a broker from before KIP-511 closes the connection on an unknown version
 		}
@@ -76,12 +76,11 @@ func (p *Pool) dial(ctx context.Context, key connKey, version int16) (*Conn, err
 // process knows that the client cannot outlive the process.
 var ProcessToken = rand.Text()
 
-// negotiate learns the broker's versions. mayRetryOlder reports that an older ApiVersions on a new connection may
-// succeed.
+// negotiate learns the broker's versions. unanswered reports that it has failed because no response came.
 //
 // If the broker refuses the version of ApiVersions, negotiate steps down on the same connection: from
 // apiVersionsTargeted to apiVersionsDefault, and from there to 0 unless the refusal itself lists the broker's versions.
-func (c *Conn) negotiate(ctx context.Context, version int16, want brokerIdentity) (mayRetryOlder bool, err error) {
+func (c *Conn) negotiate(ctx context.Context, version int16, want brokerIdentity) (unanswered bool, err error) {
 	timeout := c.pool.cfg.RequestTimeout
 	req := c.newAPIVersionsRequest()
 	if want.cluster != "" && version >= apiVersionsDefault {
@@ -97,32 +96,38 @@ func (c *Conn) negotiate(ctx context.Context, version int16, want brokerIdentity
 			return true, err
 		}
 		// The error code comes first in every version, and decides how the rest is encoded.
-		unsupported := len(body) >= 2 && kerr.Code(binary.BigEndian.Uint16(body)) == kerr.UnsupportedVersion
-		if unsupported && version > apiVersionsDefault {
+		refused := len(body) >= 2 && kerr.Code(binary.BigEndian.Uint16(body)) == kerr.UnsupportedVersion
+		if !refused || version == 0 {
+			return false, c.finishNegotiation(body, version, want)
+		}
+		if version > apiVersionsDefault {
 			version = apiVersionsDefault
 			continue
 		}
 
-		resp := kmsg.NewPtrApiVersionsResponse()
-		resp.SetVersion(version)
-		if unsupported {
-			resp.SetVersion(0) // KIP-511: this response has version 0, whatever the request had
+		refusal := kmsg.NewPtrApiVersionsResponse()
+		refusal.SetVersion(0)          // KIP-511: a refusal has version 0, whatever the request had
+		_ = wire.Decode(refusal, body) // all that matters is whether it yields versions
+		if len(refusal.ApiKeys) > 0 {
+			c.storeFeatures(refusal)
+			return false, nil
 		}
-		canStepDown := unsupported && version > 0
-		if err := wire.Decode(resp, body); err != nil && !canStepDown {
-			return false, fmt.Errorf("%w: ApiVersions response of %s: %w", ErrProtocol, c.key.addr, err)
-		}
-		if canStepDown && len(resp.ApiKeys) == 0 {
-			version = 0
-			continue
-		}
-
-		if code := kerr.Code(resp.ErrorCode); code != kerr.None && !unsupported {
-			return false, c.negotiationError(code, want)
-		}
-		c.storeFeatures(resp)
-		return false, nil
+		version = 0
 	}
+}
+
+// finishNegotiation stores the features in the last response to ApiVersions, even if that has refused version 0.
+func (c *Conn) finishNegotiation(body []byte, version int16, want brokerIdentity) error {
+	resp := kmsg.NewPtrApiVersionsResponse()
+	resp.SetVersion(version)
+	if err := wire.Decode(resp, body); err != nil {
+		return fmt.Errorf("%w: ApiVersions response of %s: %w", ErrProtocol, c.key.addr, err)
+	}
+	if code := kerr.Code(resp.ErrorCode); code != kerr.None && code != kerr.UnsupportedVersion {
+		return c.negotiationError(code, want)
+	}
+	c.storeFeatures(resp)
+	return nil
 }
 
 // newAPIVersionsRequest returns a request with vivarium's tagged fields, which other brokers ignore. LifeTag names the

@@ -251,7 +251,8 @@ func (p *Pool) watch() {
 func (p *Pool) crossCheckAfterEmptyFetches() {
 	anyEmpty := false
 	for _, c := range p.conns() {
-		anyEmpty = c.fetchedNothing() || anyEmpty // called for each connection, since it starts a new period
+		fetchedNothing := c.endFetchPeriod()
+		anyEmpty = anyEmpty || fetchedNothing
 	}
 	if anyEmpty {
 		p.cluster.crossCheck()

@@ -58,8 +58,9 @@ func (c *Cluster) run() {
 		}
 		// If refreshes have not helped for a while, the broker that serves them may have stale metadata. rotate
 		// sends this refresh to the next broker in turn.
-		rotate := c.rotateNext.Swap(false) || time.Since(streak.began) > refreshQuietTime
-		wanted, err := c.attempt(ctx, rotate) // wanted says which topics the refresh was for
+		rotationRequested := c.rotateNext.Swap(false)
+		rotate := rotationRequested || time.Since(streak.began) > refreshQuietTime
+		scope, err := c.attempt(ctx, rotate)
 		failing = err != nil
 		if failing {
 			if ctx.Err() != nil {
@@ -71,12 +72,12 @@ func (c *Cluster) run() {
 			stopWarning()
 		}
 
-		if wanted.includesAllTopics() {
+		if scope.includesAllTopics() {
 			lastFullRefresh = time.Now()
 		}
 		streak.lastRefresh = time.Now()
 		streak.length++
-		if !failing && wanted.hasNewTopic && !wanted.all {
+		if !failing && scope.hasNewTopic && !scope.notifyAll {
 			streak.length = 0 // a new topic may take a moment to reach all brokers, so its retries begin with short pauses
 		}
 	}
@@ -87,7 +88,8 @@ func (c *Cluster) backOff(ctx context.Context, streak *refreshStreak) {
 	if time.Since(streak.lastRefresh) > refreshQuietTime {
 		streak.length = 0
 	}
-	if c.connectionBroke.Swap(false) || streak.length == 0 {
+	connectionBroke := c.connectionBroke.Swap(false)
+	if connectionBroke || streak.length == 0 {
 		streak.began = time.Now()
 	}
 	if streak.length > 0 {
@@ -95,21 +97,21 @@ func (c *Cluster) backOff(ctx context.Context, streak *refreshStreak) {
 	}
 }
 
-// pause waits between two refreshes of a streak, in two parts. The first part is Config.RefreshBackoff. The second
-// extends the pause to a twentieth of the streak's age, because a problem that has lasted long may last forever.
-// shortenPause drops the second part, and skipPause both.
-func (c *Cluster) pause(ctx context.Context, streak int, age time.Duration) {
-	least := c.pool.cfg.RefreshBackoff(streak)
+// pause waits between two refreshes of a streak: for Config.RefreshBackoff, and then for an extra pause. That extends
+// the whole to a twentieth of the streak's age, because a problem that has lasted long may last forever.
+func (c *Cluster) pause(ctx context.Context, streakLength int, streakAge time.Duration) {
+	backoff := c.pool.cfg.RefreshBackoff(streakLength)
+	extra := min(streakAge/20, refreshPauseMax) - backoff
 	select {
-	case <-time.After(max(least, 1)):
-	case <-c.skipPause:
+	case <-time.After(max(backoff, time.Nanosecond)):
+	case <-c.skipWholePause:
 		return
 	case <-ctx.Done():
 	}
 	select {
-	case <-timer.After(min(age/20, refreshPauseMax) - least):
-	case <-c.shortenPause:
-	case <-c.skipPause:
+	case <-timer.After(extra):
+	case <-c.skipExtraPause:
+	case <-c.skipWholePause:
 	case <-ctx.Done():
 	}
 }
@@ -118,7 +120,7 @@ func (c *Cluster) pause(ctx context.Context, streak int, age time.Duration) {
 // long another problem has lasted.
 func (c *Cluster) connectionLost() {
 	c.connectionBroke.Store(true)
-	wake.Up(c.shortenPause)
+	wake.Up(c.skipExtraPause)
 }
 
 // warnOfOutage logs that no broker has given the metadata for a while.
@@ -138,10 +140,10 @@ func (c *Cluster) warnOfOutage(waited time.Duration) {
 func (c *Cluster) awaitDue(ctx context.Context, lastFullRefresh time.Time) {
 	left := c.pool.cfg.MetadataMaxAge - time.Since(lastFullRefresh)
 	if left <= 0 { // frequent refreshes of single topics must not postpone the full one
-		c.refreshPeriodically()
+		c.checkAllTopicsSoon()
 		return
 	}
-	age := time.After(left)
+	viewExpired := time.After(left)
 
 	const period = wire.BrokerDiscoveryMillis * time.Millisecond
 	pollTimer := c.pool.cfg.Pace.New(period)
@@ -157,8 +159,8 @@ func (c *Cluster) awaitDue(ctx context.Context, lastFullRefresh time.Time) {
 			pollTimer.Again()
 			continue
 		case <-c.wake:
-		case <-age:
-			c.refreshPeriodically()
+		case <-viewExpired:
+			c.checkAllTopicsSoon()
 		case <-ctx.Done():
 		}
 		return

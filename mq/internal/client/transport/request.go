@@ -66,8 +66,8 @@ type Frame struct {
 	b   []byte
 	err error // why the request could not be encoded; sending the frame returns it
 	// These are set only if the request has no response.
-	written func(error)   // called once, when the frame has been written or never will be
-	timeout time.Duration // for the write; after it the connection counts as dead
+	written      func(error)   // called once, when the frame has been written or never will be
+	writeTimeout time.Duration // after it the connection counts as dead
 }
 
 var framePool = sync.Pool{New: func() any { return new(Frame) }}
@@ -87,7 +87,7 @@ func (c *Conn) Encode(req kmsg.Request) *Frame {
 	}
 
 	f.b = req.AppendTo(b)
-	f.timeout = 0
+	f.writeTimeout = 0
 	if f.b == nil { // AppendTo has failed
 		return &Frame{err: wire.EncodeError(req)}
 	}

@@ -53,15 +53,15 @@ func (c *Cluster) RequestAny(ctx context.Context, build func() kmsg.Request) (km
 // cluster, it keeps responding promptly with stale metadata.
 func (c *Cluster) RequestOther(ctx context.Context, addr string, build func() kmsg.Request) (kmsg.Response, error) {
 	addrs := c.candidates()
-	choices := c.rotationSize(addrs)
+	inRotation := c.rotationSize(addrs)
 	if i := slices.Index(addrs, addr); i >= 0 {
-		addrs = append(slices.Delete(addrs, i, i+1), addr)
-		if i < choices {
-			choices--
+		addrs = append(slices.Delete(addrs, i, i+1), addr) // moves addr to the end, and so out of the rotation
+		if i < inRotation {
+			inRotation--
 		}
 	}
-	if choices > 1 {
-		first := c.pool.cfg.IntN(choices)
+	if inRotation > 1 {
+		first := c.pool.cfg.IntN(inRotation)
 		addrs[0], addrs[first] = addrs[first], addrs[0]
 	}
 	resp, _, err := c.requestFirst(ctx, addrs, build)
@@ -94,15 +94,19 @@ func (c *Cluster) takeTurnLocked(addr string) {
 func (c *Cluster) requestFirst(ctx context.Context, addrs []string, build func() kmsg.Request) (kmsg.Response, string, error) {
 	ctx, cancel := c.pool.Running().WithTimeout(ctx, c.pool.cfg.RequestTimeout)
 	defer cancel()
-	if len(addrs) == 1 { // there is no other broker to ask meanwhile
-		resp, err := c.pool.Request(ctx, addrs[0], QuickClass, build(), 0)
-		if err != nil {
-			return nil, "", err
-		}
-		c.lastResponder.Store(new(addrs[0]))
-		return resp, addrs[0], nil
+	if len(addrs) != 1 {
+		return c.requestHedged(ctx, addrs, build)
 	}
+	resp, err := c.pool.Request(ctx, addrs[0], QuickClass, build(), 0)
+	if err != nil {
+		return nil, "", err
+	}
+	c.lastResponder.Store(new(addrs[0]))
+	return resp, addrs[0], nil
+}
 
+// requestHedged asks one more broker whenever one has failed or hedgeAfter has passed, until one responds.
+func (c *Cluster) requestHedged(ctx context.Context, addrs []string, build func() kmsg.Request) (kmsg.Response, string, error) {
 	type result struct {
 		addr string
 		resp kmsg.Response
@@ -119,10 +123,9 @@ func (c *Cluster) requestFirst(ctx context.Context, addrs []string, build func()
 	hedge := time.NewTicker(hedgeAfter)
 	defer hedge.Stop()
 	var lastErr error = c.pool.cfg.CodeError(kerr.BrokerNotAvailable)
-	// Each round asks one more broker, and then waits for a result or for the next hedge.
 	for asked, failed := 0, 0; failed < len(addrs); {
 		if asked < len(addrs) {
-			if !ask(addrs[asked]) {
+			if started := ask(addrs[asked]); !started {
 				return nil, "", kerr.ErrClosed
 			}
 			asked++
@@ -172,16 +175,16 @@ func (c *Cluster) crossCheck() {
 	}
 	refresh := func() {
 		c.rotateNext.Store(true)
-		c.refreshPeriodically()
+		c.checkAllTopicsSoon()
 	}
 	known := c.digest.Load()
-	if known == 0 {
+	if known == noDigest {
 		refresh()
 		return
 	}
 
 	c.pool.Go(func() {
-		_, from, digest, _ := c.requestMetadata(c.pool.ctx, c.rotatedCandidates(), nil) // after an error digest is 0
+		_, from, digest, _ := c.requestMetadata(c.pool.ctx, c.rotatedCandidates(), nil) // after an error it is noDigest
 		if digest == known {
 			return
 		}
@@ -223,9 +226,8 @@ func (c *Cluster) candidates() []string {
 	}
 	c.mu.Unlock()
 
-	listed := len(addrs)
-	if listed > 1 {
-		first := c.pool.cfg.IntN(listed)
+	if len(addrs) > 1 {
+		first := c.pool.cfg.IntN(len(addrs))
 		addrs = slices.Concat(addrs[first:], addrs[:first])
 	}
 	for _, seed := range c.pool.cfg.Seeds {
@@ -233,12 +235,12 @@ func (c *Cluster) candidates() []string {
 			addrs = append(addrs, seed)
 		}
 	}
-
 	if last := c.lastResponder.Load(); last != nil && !slices.Contains(addrs, *last) {
 		addrs = append(addrs, *last)
 	}
+
 	for i, addr := range addrs {
-		if i >= listed && c.hasLeft(addr) {
+		if inView := i < len(brokers); !inView && c.hasLeft(addr) {
 			rank[addr] = rankLeft
 		}
 		if !c.pool.connected(addr) {

@@ -22,8 +22,7 @@ import (
 // requests out of order, so many sessions can use it.
 //
 // A Pool has one connection to a broker for each Class. A private class belongs to one caller, and QuickClass is for
-// requests that brokers respond to at once. A Conn keeps the unanswered share requests in mu.unordered, and all others
-// in mu.pending[mu.head:].
+// requests that brokers respond to at once. A Conn keeps the unanswered share requests in mu.unordered.
 
 // sharedClasses is how many shared connections a client has to one broker. Each has one reader on either side, so with
 // several, busy queues use several processors.
@@ -120,17 +119,14 @@ func (c *Conn) mayRespondOutOfOrder(key kmsg.Key) bool {
 // show the broker that the client is alive, and time out like any request if the broker is not. An overdue share
 // request fails without closing the connection.
 func (c *Conn) keepAlive(now time.Time) {
-	// Act once in each ping period. The periods are aligned to the wall clock, so that all connections ping at the same
-	// tick. That tick may come a little early, which adding beat.IdlePeriod makes up for.
-	wallTime := now.Add(c.pool.Running().Paused()) // now leaves out the pauses of the process
-	periodStart := wallTime.Add(beat.IdlePeriod).Truncate(wire.PingMillis * time.Millisecond)
-	if !c.key.class.isShared() || periodStart.Equal(c.lastPingAt) {
+	period := c.pingPeriod(now)
+	if !c.key.class.isShared() || period.Equal(c.lastPingPeriod) {
 		return
 	}
-	c.lastPingAt = periodStart
+	c.lastPingPeriod = period
 
 	c.mu.Lock()
-	ping := len(c.mu.unordered) > 0 && c.mu.head == len(c.mu.pending) // an ordered request in flight serves as a ping
+	ping := len(c.mu.unordered) > 0 && !c.hasOrderedCallLocked() // an ordered request in flight serves as a ping
 	overdue, slow := c.expireUnorderedLocked(now)
 	c.mu.Unlock()
 
@@ -145,6 +141,14 @@ func (c *Conn) keepAlive(now time.Time) {
 	}
 }
 
+// pingPeriod returns the start of the current period, in which keepAlive acts once. The periods are aligned to the wall
+// clock, so that all connections ping at the same tick.
+func (c *Conn) pingPeriod(now time.Time) time.Time {
+	const earlyTickMargin = beat.IdlePeriod        // a tick that comes a little early counts for the next period
+	wallTime := now.Add(c.pool.Running().Paused()) // now leaves out the pauses of the process
+	return wallTime.Add(earlyTickMargin).Truncate(wire.PingMillis * time.Millisecond)
+}
+
 // expireUnorderedLocked marks the share requests that have passed their deadlines as timed out, and returns them for
 // the caller to fail. slow reports whether any request is late. Throttling by the broker postpones both limits.
 func (c *Conn) expireUnorderedLocked(now time.Time) (overdue []pendingCall, slow bool) {
@@ -152,7 +156,7 @@ func (c *Conn) expireUnorderedLocked(now time.Time) (overdue []pendingCall, slow
 		if call.done == nil { // it has timed out earlier
 			continue
 		}
-		if now.After(call.slow) && now.After(c.mu.throttledUntil.Add(slowAfter)) {
+		if now.After(call.slowAt) && now.After(c.mu.throttledUntil.Add(slowAfter)) {
 			slow = true
 		}
 		if now.After(call.deadline) && now.After(c.mu.throttledUntil.Add(c.pool.cfg.RequestTimeout)) {

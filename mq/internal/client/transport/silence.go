@@ -33,13 +33,13 @@ const (
 // NoteRecordsFetched records that a fetch on this connection has brought records, so its broker still leads.
 func (c *Conn) NoteRecordsFetched() { c.gotRecords.Store(true) }
 
-// fetchedNothing reports whether the connection has carried fetches since the last call, and none has brought records.
-func (c *Conn) fetchedNothing() bool {
+// endFetchPeriod reports whether the connection has carried fetches since the last call, and none has brought records.
+func (c *Conn) endFetchPeriod() (fetchedNothing bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	fetched := c.mu.sentFetch
-	stillInFlight := c.mu.head < len(c.mu.pending) || len(c.mu.unordered) > 0
-	c.mu.sentFetch = fetched && stillInFlight // a long poll counts for the next call too
+	stillInFlight := c.hasOrderedCallLocked() || len(c.mu.unordered) > 0
+	c.mu.sentFetch = fetched && stillInFlight // a long poll counts for the next period too
 	gotRecords := c.gotRecords.Swap(false)
 	return fetched && !gotRecords
 }

@@ -29,15 +29,14 @@ type topicUser struct {
 
 // refreshScope says which topics a refresh is wanted for.
 type refreshScope struct {
-	all    bool                // a caller has asked for all tracked topics, so all users are notified
-	topics map[string]struct{} // the topics that callers have named; their users are notified
+	topics    map[string]struct{} // the topics that callers have named; their users are notified
+	notifyAll bool                // all tracked topics are wanted, and all users are notified
+	checkAll  bool                // all tracked topics are wanted, and the users of changed ones are notified
 	// hasNewTopic reports that one of topics has never been requested. Such a refresh is no retry, and needs no pause.
 	hasNewTopic bool
-	// periodic also makes the refresh include all topics, but notifies the users of a topic only if it has changed.
-	periodic bool
 }
 
-func (s refreshScope) includesAllTopics() bool { return s.all || s.periodic }
+func (s refreshScope) includesAllTopics() bool { return s.notifyAll || s.checkAll }
 
 // Track keeps topics in the view until shortly after ctx has ended. The caller must ask for the first refresh. With
 // create, refreshes ask brokers to create the topics that are missing.
@@ -86,7 +85,7 @@ func (c *Cluster) untrack(user *topicUser, topics []string) {
 // wantLocked asks for a refresh of some tracked topics, or of all if none is named.
 func (c *Cluster) wantLocked(topics []string) {
 	wanted := &c.mu.wanted
-	wanted.all = wanted.all || len(topics) == 0
+	wanted.notifyAll = wanted.notifyAll || len(topics) == 0
 	for _, name := range topics {
 		if t := c.mu.topics[name]; t != nil {
 			if wanted.topics == nil {
@@ -98,7 +97,7 @@ func (c *Cluster) wantLocked(topics []string) {
 	}
 	wake.Up(c.wake)
 	if wanted.hasNewTopic {
-		wake.Up(c.skipPause)
+		wake.Up(c.skipWholePause)
 	}
 }
 
@@ -106,7 +105,7 @@ func (c *Cluster) wantLocked(topics []string) {
 func (c *Cluster) takeWantedLocked() (wanted refreshScope, topics, create []string) {
 	wanted = c.mu.wanted
 	c.mu.wanted = refreshScope{}
-	for _, signal := range []chan struct{}{c.wake, c.skipPause} { // this refresh serves all who have asked so far
+	for _, signal := range []chan struct{}{c.wake, c.skipWholePause} { // this refresh serves all who have asked so far
 		select {
 		case <-signal:
 		default:
@@ -159,23 +158,24 @@ func (c *Cluster) publishLocked(wanted refreshScope, requested []string, resp *k
 		c.mu.everListed[addr] = true
 	}
 
-	// A change of the brokers concerns the users of all topics.
-	if !maps.Equal(before.Brokers, v.Brokers) || before.ClusterID != v.ClusterID {
-		if len(requested) < len(c.mu.topics) && !wanted.includesAllTopics() { // the other topics may have new leaders too
-			c.wantLocked(nil)
+	users = map[*topicUser]struct{}{}
+	if !maps.Equal(before.Brokers, v.Brokers) || before.ClusterID != v.ClusterID { // this concerns all users
+		if len(requested) < len(c.mu.topics) && !wanted.includesAllTopics() {
+			c.wantLocked(nil) // all topics, since the others may have new leaders too
 		}
-		wanted.all = true
-		requested = slices.Collect(maps.Keys(c.mu.topics))
+		for _, t := range c.mu.topics {
+			maps.Copy(users, t.users)
+		}
+		return users, stale
 	}
 
-	users = map[*topicUser]struct{}{}
 	for _, name := range requested {
 		t := c.mu.topics[name]
 		if t == nil {
 			continue
 		}
 		// Comparing pointers is enough, because merge keeps the pointer of an unchanged topic.
-		if _, asked := wanted.topics[name]; asked || wanted.all || v.Topics.Get(name) != before.Topics.Get(name) {
+		if _, named := wanted.topics[name]; named || wanted.notifyAll || v.Topics.Get(name) != before.Topics.Get(name) {
 			maps.Copy(users, t.users)
 		}
 	}

@@ -100,18 +100,20 @@ func (v *View) merge(resp *kmsg.MetadataResponse) (next *View, stale bool) {
 		}
 	}
 
-	if stale && next.keepBroker(v, v.Controller) {
-		next.Controller = v.Controller
+	if stale {
+		next.keepBroker(v, v.Controller)
+		if next.Brokers[v.Controller] != "" {
+			next.Controller = v.Controller
+		}
 	}
 	return next, stale
 }
 
-// keepBroker adds a broker of an earlier view if v lacks it. It reports whether v has the broker then.
-func (v *View) keepBroker(earlier *View, id int32) bool {
+// keepBroker adds a broker of an earlier view if v lacks it.
+func (v *View) keepBroker(earlier *View, id int32) {
 	if addr, known := earlier.Brokers[id]; known && v.Brokers[id] == "" {
 		v.Brokers[id] = addr
 	}
-	return v.Brokers[id] != ""
 }
 
 // mergeTopic returns a topic's state after a response. No partition goes back to an older leader epoch (KIP-320),
